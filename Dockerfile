@@ -13,7 +13,7 @@ WORKDIR /src
 COPY go.mod go.sum ./
 RUN ["go", "mod", "download"]
 COPY . .
-RUN ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", "/out/usr/local/bin/parley", "./cmd/node"]
+RUN ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", "/out/usr/local/bin/parley", "./cmd/parley"]
 # Empty directories, for the image below: it has no mkdir.
 WORKDIR /out/run
 WORKDIR /out/identity/ca
@@ -35,7 +35,9 @@ ENV PATH=/usr/local/bin \
 USER 65532:65532
 # Gossip. The overlay's endpoints take a free port each and travel in the gossip.
 EXPOSE 7946/tcp 7946/udp
-HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["parley", "info"]
+# Healthy means ready: the agent has joined, or has tried every seed once. --ready exits
+# with 0 or 1 only; Docker reserves 2.
+HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["parley", "info", "--ready"]
 # SIGTERM, docker stop's signal, lets the agent say goodbye: others see it left, not failed.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["parley"]

@@ -1,49 +1,89 @@
-# The long forms of the tests that "go test ./..." runs in short: each prints tables of
-# what it has checked, and wants a machine with nothing else to do.
+# "make" lists the targets. A variable can be set on the command line: make sim SEEDS=50
 
-TEST = go test -count=1 -v -parallel 1 -timeout 8h
-
-.PHONY: chaos faults resets sim soak kills links fuzz
-
-# Connections that break in every way: package sp and unicast, CHAOS for each test.
+RUNS = 20
 CHAOS = 1m
-chaos:
-	PARLEY_TEST_CHAOS=$(CHAOS) $(TEST) ./test/chaos
-
-# Processes that are restarted, killed, suspended, cut off, and short of descriptors:
-# CYCLES of each.
 CYCLES = 200
-faults:
-	PARLEY_TEST_CYCLES=$(CYCLES) $(TEST) -run 'RollingRestart|Kill|Suspend|Partition|Descriptors' ./test/faults
-
-# Processes that lose ten connections a second, and one in five packets, or have a receiver
-# that is too slow, for RESETS each.
 RESETS = 10m
-resets:
-	PARLEY_TEST_CHAOS=$(RESETS) $(TEST) -run 'Resets|Loss|Slow' ./test/faults
-
-# Clusters of eight nodes in simulated time, ten minutes for each of SEEDS.
 SEEDS = 1000
-sim:
-	PARLEY_TEST_SIM=$(SEEDS) go test -count=1 -v -timeout 8h -run TestSeeds ./test/sim
-
-# Three processes and 10,000 acknowledged messages a second for SOAK.
+NODES = 8
+ROUNDS = 6
 SOAK = 10m
-soak:
-	PARLEY_TEST_SOAK=$(SOAK) $(TEST) -run Soak ./test/faults
-
-# Senders and receivers of an outbox that are killed, KILLS times in all.
 KILLS = 500
-kills:
-	PARLEY_TEST_OUTBOX_KILLS=$(KILLS) $(TEST) -run Kill ./outbox
-
-# Agents in network namespaces whose links are cut, cut one way, and suspended: LINKS times.
 LINKS = 200
-links:
-	PARLEY_TEST_LINKS=$(LINKS) $(TEST) -run LinkCycles ./test/netns
-
-# All fuzz targets in turn, until they have had EXECS executions together. An input that fails
-# stays in testdata/fuzz of its package.
 EXECS = 100000000
+IDLE = 1m
+CLUSTERS = parley/sim/100,memberlist/sim/100,parley/sim/400,memberlist/sim/400,parley/sim/1000,parley/real/400,memberlist/real/400,parley/real/800
+
+# These runs also check the promised times on the real clock.
+TIMED = PARLEY_TEST_LONG=1 PARLEY_TEST_TIMED=1 go test -count=1 -v -p 1 -parallel 1 -timeout 8h
+
+.PHONY: help build test long ci stress mixed sim scale fuzz timed chaos faults resets soak kills links
+
+help:
+	@echo 'make build    build bin/parley'
+	@echo 'make test     go test ./...'
+	@echo 'make long     the same with the long forms of tests'
+	@echo 'make ci       everything that must pass before a change lands'
+	@echo 'make stress   the tests RUNS=$(RUNS) times while all CPUs are busy, with the time of each run'
+	@echo 'make mixed    the fault scenarios with nodes of the last release among them'
+	@echo 'make sim      SEEDS=$(SEEDS) clusters of NODES=$(NODES), for ROUNDS=$(ROUNDS) times 100 simulated seconds'
+	@echo 'make fuzz     all fuzz targets in turn, EXECS=$(EXECS) executions in all'
+	@echo
+	@echo 'These also check real time, so they need an idle machine:'
+	@echo 'make timed    all tests and their long forms, one at a time'
+	@echo 'make scale    the table of 100 to 1,000 nodes; IDLE=$(IDLE) of simulated idling'
+	@echo 'make chaos    connections that break in every way, CHAOS=$(CHAOS) per test'
+	@echo 'make faults   CYCLES=$(CYCLES) restarts, kills, suspensions, partitions, descriptor shortages'
+	@echo 'make resets   reset connections, packet loss and a slow receiver, RESETS=$(RESETS) each'
+	@echo 'make soak     10,000 acknowledged messages a second for SOAK=$(SOAK)'
+	@echo 'make kills    KILLS=$(KILLS) kills of the senders and receivers of an outbox'
+	@echo 'make links    LINKS=$(LINKS) cuts and suspensions of agents in network namespaces (needs root)'
+
+build:
+	go build -o bin/ ./cmd/parley
+
+test:
+	go test ./...
+
+long:
+	PARLEY_TEST_LONG=1 go test -timeout 30m ./...
+
+ci:
+	.ci/run
+
+stress:
+	.ci/stress $(RUNS)
+
+mixed:
+	PARLEY_TEST_RELEASED=1 go test -count=1 -v -run TestMixedFaults ./test/released
+
+sim:
+	PARLEY_TEST_SIM=$(SEEDS) go test -count=1 -v -timeout 8h -run TestSeeds ./test/sim -nodes $(NODES) -rounds $(ROUNDS)
+
+scale:
+	go test -count=1 -v -timeout 8h -run TestScale ./test/scale -columns $(CLUSTERS) -idle $(IDLE)
+
+# An input that fails stays in testdata/fuzz of its package.
 fuzz:
 	go run ./.ci/fuzz -execs $(EXECS)
+
+timed:
+	$(TIMED) ./...
+
+chaos:
+	PARLEY_TEST_CHAOS=$(CHAOS) $(TIMED) ./test/chaos
+
+faults:
+	PARLEY_TEST_CYCLES=$(CYCLES) $(TIMED) -run 'RollingRestart|Kill|Suspend|Partition|Descriptors' ./test/faults
+
+resets:
+	PARLEY_TEST_CHAOS=$(RESETS) $(TIMED) -run 'Resets|Loss|Slow' ./test/faults
+
+soak:
+	PARLEY_TEST_SOAK=$(SOAK) $(TIMED) -run Soak ./test/faults
+
+kills:
+	PARLEY_TEST_OUTBOX_KILLS=$(KILLS) $(TIMED) -run Kill ./outbox
+
+links:
+	PARLEY_TEST_LINKS=$(LINKS) $(TIMED) -run LinkCycles ./test/netns

@@ -21,6 +21,8 @@ x-node: &node
   depends_on:
     identities: {condition: service_completed_successfully}
   networks: [mesh]
+  # Keep the limit. An agent whose name another node has taken exits with 10, and Docker cannot
+  # exempt one exit code: with unlimited restarts the two would evict each other for ever.
   restart: on-failure:5
   # A node says goodbye on SIGTERM and lets what it accepted drain.
   stop_grace_period: 15s
@@ -28,8 +30,8 @@ x-node: &node
     - /run:uid=65532,gid=65532,size=1m
   environment:
     PARLEY_IDENTITY: /identity
-    # Tried until one answers, so the nodes may start in any order; and again
-    # whenever a node finds itself alone.
+    # The nodes may start in any order: a node retries these seeds whenever it is alone.
+    # It is healthy once it has joined another node, or has tried them all.
     PARLEY_RETRY_JOIN: node1,node2,node3
 
 services:

@@ -27,11 +27,11 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 		err = b.checkReliable(&env)
 	}
 	if err == nil && env.From != from {
-		err = fmt.Errorf("it says it is from %q", env.From)
+		err = fmt.Errorf("it claims to be from %q", env.From)
 	}
 	if err != nil {
 		b.bad("reliable broadcast", from, err)
-		return nil, malformed("reliable broadcast refused: %v", err)
+		return nil, malformed("reliable broadcast rejected: %v", err)
 	}
 
 	if p, ok := b.sender.(policed); ok && !p.Allows(ctx, "broadcast", env.Topic) {
@@ -47,7 +47,7 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 		case errQueueClosed:
 			b.refuse(j, errClosing)
 		default:
-			b.count.busy.Add(1)
+			b.count(&b.stats.Busy, 1)
 			b.refuse(j, errBusy)
 		}
 	}
@@ -55,7 +55,7 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 	case <-out.done:
 	case <-ctx.Done():
 		if b.end(out, keyOf(&env), errNotBegun) {
-			b.count.expired.Add(1)
+			b.count(&b.stats.Expired, 1)
 		}
 		select {
 		case <-out.done: // what is known says more than that time is over
@@ -72,14 +72,14 @@ func (b *Broadcaster) checkReliable(env *codec.Envelope) error {
 		return fmt.Errorf("a %v is not a broadcast", env.Kind)
 	case len(env.Body) > b.cfg.MaxMessage:
 		return &codec.LimitError{What: "body", Size: len(env.Body), Limit: b.cfg.MaxMessage}
-	case env.ID.Instance() == b.inst:
+	case env.ID.Instance() == b.inst && (env.From != b.self || !b.mailbox): // To includes this node
 		return fmt.Errorf("message %v has this node's own instance", env.ID)
 	}
 	return checkForAll(env)
 }
 
 func (b *Broadcaster) message(env codec.Envelope) Message {
-	return Message{ID: env.ID, From: env.From, Topic: env.Topic, Body: env.Body, Proven: b.identity != nil, Reliable: true}
+	return Message{ID: env.ID, From: env.From, Topic: env.Topic, Body: env.Body, Headers: env.Headers, Proven: b.identity != nil, Reliable: true}
 }
 
 func (m *Message) key() key { return key{m.From, m.ID} }
@@ -91,12 +91,12 @@ func (b *Broadcaster) claim(id key) (out *outcome, first bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if out, ok := b.answered.get(id); ok {
-		b.count.reliableDuplicates.Add(1)
+		b.count(&b.stats.ReliableDuplicates, 1)
 		return out, false
 	}
 	out = &outcome{done: make(chan struct{})}
 	b.answered.put(id, out)
-	b.count.reliableReceived.Add(1)
+	b.count(&b.stats.ReliableReceived, 1)
 	return out, true
 }
 
@@ -108,7 +108,7 @@ func (b *Broadcaster) begins(j *job) bool {
 	}
 	if j.ctx != nil && j.ctx.Err() != nil {
 		if b.end(j.out, j.msg.key(), errNotBegun) {
-			b.count.expired.Add(1)
+			b.count(&b.stats.Expired, 1)
 		}
 		return false
 	}

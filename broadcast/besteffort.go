@@ -1,6 +1,7 @@
 package broadcast
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -9,28 +10,27 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// BestEffort puts a small message into the cluster's gossip. nil means that it
-// was queued: in a quiet cluster every live node has it after about a second
-// (the rare ones that gossip misses, after one of their next push/pull exchanges),
-// at most once each, in no particular order. Nobody tells who got it. A node that
-// is alone keeps the message for those that come within two minutes, unless theirs
-// is the first exchange of their life. body may be reused when the call returns.
+// BestEffort queues a small message for gossip. nil means queued; no node acknowledges it. body
+// may be reused after the call.
 //
-// Nothing is queued when it returns an error:
-//   - *codec.LimitError: the body is over MaxGossip (1 KiB), or the topic over 255
-//     bytes, or together with the names, and the signature of some 270 bytes where names
-//     are proven, they do not fit a gossip packet;
-//   - ErrReservedTopic: the topic begins with '$';
-//   - the cluster's own error when its gossip budget is spent (cluster.ErrGossipBusy):
-//     the cluster cannot carry more, try again later;
+// In a quiet cluster every live node has the message after about a second, at most once and in
+// no particular order. A node that gossip misses gets it by a later push/pull exchange. A lone
+// node keeps the message for two minutes for members that reconnect.
+//
+// After an error nothing was queued:
+//   - *codec.LimitError: the body exceeds MaxGossip, the topic 255 bytes, or the whole message
+//     a gossip packet. With identities it includes a signature and the certificate: about 270
+//     bytes, more with most other PKIs.
+//   - ErrReservedTopic: the topic begins with '$'.
+//   - cluster.ErrGossipBusy: the gossip budget is spent; retry later.
 //   - ErrClosed.
 func (b *Broadcaster) BestEffort(topic string, body []byte) error {
 	err := b.bestEffort(topic, body)
 	if err != nil {
-		b.count.gossipRefused.Add(1)
+		b.count(&b.stats.GossipRefused, 1)
 		return fmt.Errorf("broadcast: best effort: %w", err)
 	}
-	b.count.gossipSent.Add(1)
+	b.count(&b.stats.GossipSent, 1)
 	return nil
 }
 
@@ -144,7 +144,7 @@ func (b *Broadcaster) isKnown(env *codec.Envelope) bool {
 	defer b.mu.Unlock()
 	_, seen := b.heard.get(keyOf(env))
 	if seen {
-		b.count.gossipDuplicates.Add(1)
+		b.count(&b.stats.GossipDuplicates, 1)
 	}
 	return seen
 }
@@ -155,12 +155,12 @@ func (b *Broadcaster) take(env *codec.Envelope, payload []byte, age time.Duratio
 	defer b.mu.Unlock()
 	k := keyOf(env)
 	if _, seen := b.heard.get(k); seen {
-		b.count.gossipDuplicates.Add(1)
+		b.count(&b.stats.GossipDuplicates, 1)
 		return false
 	}
 	b.heard.put(k, struct{}{})
 	b.recent.add(time.Now().Add(-age), payload)
-	b.count.gossipReceived.Add(1)
+	b.count(&b.stats.GossipReceived, 1)
 	return true
 }
 
@@ -168,11 +168,11 @@ func (b *Broadcaster) take(env *codec.Envelope, payload []byte, age time.Duratio
 // from its originator only, to a dozen nodes.
 func (b *Broadcaster) relay(payload []byte) {
 	if err := b.gossip.Gossip(payload, true); err != nil {
-		b.count.relaysDropped.Add(1)
+		b.count(&b.stats.RelaysDropped, 1)
 		b.log.Warn("gossip is not relayed", slog.Any("err", err))
 		return
 	}
-	b.count.gossipRelayed.Add(1)
+	b.count(&b.stats.GossipRelayed, 1)
 }
 
 // deliver hands gossip to the handler's queue.
@@ -189,15 +189,15 @@ func (b *Broadcaster) deliver(l *letter) {
 }
 
 func (b *Broadcaster) dropped(m Message, err error) {
-	b.count.dropped.Add(1)
+	b.count(&b.stats.Dropped, 1)
 	b.log.Warn("broadcast dropped before the handler", slog.String("peer", m.From),
 		slog.String("topic", m.Topic), slog.Bool("reliable", m.Reliable), slog.Any("err", err))
 }
 
 // bad counts and logs what could not be read, or believed.
 func (b *Broadcaster) bad(what, peer string, err error) {
-	b.count.malformed.Add(1)
-	b.log.Warn(what+" refused", slog.String("peer", peer), slog.Any("err", err))
+	b.count(&b.stats.Malformed, 1)
+	b.log.Warn(what+" rejected", slog.String("peer", peer), slog.Any("err", err))
 }
 
 // state is what push/pull offers to another node.
@@ -221,16 +221,17 @@ func (b *Broadcaster) merge(state []byte, fresh bool) {
 	}
 	now := time.Now()
 	for _, r := range records {
+		l, _ := parseGossip(r.payload, b.identity != nil) // parseState has checked it
 		if fresh || now.Add(-r.age).Before(b.opened) {
-			b.skip(&r.letter)
+			b.skip(&l)
 			continue
 		}
-		news, err := b.hear(&r.letter, r.payload, r.age)
+		news, err := b.hear(&l, bytes.Clone(r.payload), r.age) // a slice would keep all of state in memory
 		if err != nil {
-			b.bad("push/pull state", r.env.From, err)
+			b.bad("push/pull state", l.env.From, err)
 		}
 		if news {
-			b.count.caughtUp.Add(1)
+			b.count(&b.stats.CaughtUp, 1)
 		}
 	}
 }
@@ -247,6 +248,6 @@ func (b *Broadcaster) skip(l *letter) {
 	defer b.mu.Unlock()
 	if _, seen := b.heard.get(keyOf(&l.env)); !seen {
 		b.heard.put(keyOf(&l.env), struct{}{})
-		b.count.skipped.Add(1)
+		b.count(&b.stats.Skipped, 1)
 	}
 }

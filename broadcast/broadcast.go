@@ -14,9 +14,8 @@ import (
 	"github.com/parley-mesh/parley/internal/quiet"
 )
 
-// Gossip is what a Broadcaster needs of the cluster; *cluster.Node satisfies it.
-//
-// What SendReliable writes arrives at the other node's receive, as gossip does.
+// Gossip is a Broadcaster's view of the cluster; *cluster.Node implements it and documents the
+// methods. A payload of SendReliable arrives at the peer's receive function, as gossip does.
 type Gossip interface {
 	Name() string
 	Instance() uint64
@@ -27,66 +26,69 @@ type Gossip interface {
 	SendReliable(ctx context.Context, node string, payload []byte) error
 }
 
-// Sender is what a Broadcaster needs of the overlay; *unicast.Messenger
-// satisfies it. The function given to Reserve owns the body it gets; Reserve
-// with a nil function withdraws it.
+// Sender carries reliable broadcasts; *unicast.Messenger implements it. The function given to
+// Reserve owns the body it gets, and a nil function removes the route.
 type Sender interface {
 	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
 	SendReserved(ctx context.Context, node, topic string, body []byte) error
 }
 
-// Message is what a Handler gets.
+// Message is a received broadcast.
 type Message struct {
-	ID    codec.ID
-	From  string // the node that broadcast it
-	Topic string
-	Body  []byte // owned by the handler
-	// Proven says that From is a fact: the node has signed the message, or it came over
-	// connections that prove names. Else From is a claim, which any member could have made.
+	ID    codec.ID // the same at every receiver
+	From  string   // the node that broadcast it
+	Topic string   // as given by the sender
+	Body  []byte   // owned by the handler
+
+	// Proven reports that From is authenticated, by a signature or by the connection. Otherwise
+	// any member could have used that name.
 	Proven bool
-	// Reliable says that it came by Reliable, not by BestEffort. On a node with a
-	// mailbox it then came by the overlay, which acknowledges it; on a node without one
-	// this is a claim where From is.
+
+	// Reliable reports that the message was sent by Reliable or To, not BestEffort. On a node without a
+	// mailbox this is only as trustworthy as From.
 	Reliable bool
+
+	// Headers are those of the context given to Reliable or To.
+	Headers codec.Headers
 }
 
-// Handler gets every broadcast of the other nodes, one at a time, in order of
-// arrival. The error that it returns for a reliable message is reported to the
-// sender; for a best-effort message it is logged and counted. A panic is
-// recovered, logged with its stack and treated as an error.
+// Handler handles the broadcasts of other nodes, one at a time and in order of arrival. A slow
+// handler delays later messages.
 //
-// ctx ends when the Broadcaster is closed and, for a reliable message, when the
-// sender no longer waits. A slow handler delays the messages behind it. A handler
-// must not call Close, which waits for it; one that answers with a Reliable
-// broadcast of its own should do so from another goroutine, since two nodes that
-// both do it here would wait for each other until their contexts end.
+// An error for a reliable message goes to the sender. An error for a best-effort message is
+// logged and counted. A panic is recovered, logged with its stack and treated as an error.
+//
+// ctx ends when the Broadcaster closes, or when the sender of a reliable message stops waiting.
+//
+// A handler must not call Close, which waits for it. It should call Reliable from another
+// goroutine only: two handlers that call it wait for each other until their contexts end.
 type Handler interface {
 	HandleBroadcast(ctx context.Context, m Message) error
 }
 
-// HandlerFunc is a function that is a Handler.
+// HandlerFunc adapts a function to Handler.
 type HandlerFunc func(ctx context.Context, m Message) error
 
 // HandleBroadcast calls f.
 func (f HandlerFunc) HandleBroadcast(ctx context.Context, m Message) error { return f(ctx, m) }
 
-// Config of a Broadcaster. The zero value is good.
+// Config configures a Broadcaster. The zero value selects the defaults.
 type Config struct {
 	MaxMessage int          // largest body of Reliable, sent or accepted, in bytes; default 1 MiB, at most MaxMaxMessage
 	MaxGossip  int          // largest body of BestEffort, in bytes; default and maximum 1 KiB
-	Fanout     int          // sends of one Reliable call that are under way at once; default 32
+	Fanout     int          // concurrent sends of one Reliable call; default 32
 	Logger     *slog.Logger // nil: slog.Default()
 }
 
 // Limits of the formats and the defaults.
 const (
 	DefaultMaxMessage = 1 << 20                                // bytes
-	MaxMaxMessage     = codec.MaxBody - codec.EnvelopeOverhead // bytes; the overlay's envelope carries ours
+	MaxMaxMessage     = codec.MaxBody - codec.EnvelopeOverhead // bytes; leaves room for the unicast envelope
 	MaxGossip         = 1 << 10                                // bytes
-	DefaultFanout     = 32
+	DefaultFanout     = 32                                     // concurrent sends
 )
 
-// What is wired, not chosen.
+// Fixed names and limits.
 const (
 	reliableTopic  = "$broadcast"  // the overlay's topic that carries reliable broadcasts
 	mailboxService = "unicast-rep" // a member that advertises it can acknowledge
@@ -117,8 +119,8 @@ func (c Config) withDefaults() (Config, error) {
 	return c, nil
 }
 
-// Broadcaster sends to every node and hands what the others send to its
-// Handler. Its methods may be called concurrently.
+// Broadcaster sends to all nodes and passes their broadcasts to a Handler. It is safe for
+// concurrent use.
 type Broadcaster struct {
 	gossip   Gossip
 	identity *identity.Identity // nil: names are claims
@@ -149,19 +151,20 @@ type Broadcaster struct {
 	running sync.WaitGroup // the worker, Reliable calls and reliable messages being answered
 	done    chan struct{}  // closed when Close has finished
 
-	count counters
+	statsMu sync.Mutex
+	stats   Stats // the counters; see count
 }
 
-// Open starts a Broadcaster on a node. A nil Sender makes one whose Reliable
-// fails with ErrNoSender; a nil Handler makes one that only sends, and relays
-// gossip for the others: reliable broadcasts of other nodes fail there for want
-// of a listener.
+// Open starts a Broadcaster on a node. Call it before the node joins, so that no member sees
+// the node without it.
 //
-// Open it before the node joins, so that nobody sees the node without it. Whether
-// the node has a mailbox is decided here, by what it advertises: then reliable
-// broadcasts are taken from the overlay's acknowledged links, and those that come
-// by gossip are refused and counted as malformed. Open fails when the configuration is out of range, or when another Broadcaster is
-// open on the same node.
+// With a nil Sender, Reliable fails with ErrNoSender. With a nil Handler the node only sends
+// and relays gossip, and reliable broadcasts to it fail for lack of a listener.
+//
+// If the node advertises a mailbox at this moment, it accepts reliable broadcasts by unicast
+// only. Any that arrive by gossip are rejected and counted as malformed.
+//
+// Open fails if cfg is out of range or the node already has a Broadcaster.
 func Open(g Gossip, s Sender, h Handler, cfg Config) (*Broadcaster, error) {
 	if g == nil {
 		return nil, errors.New("broadcast: open: no Gossip given")
@@ -197,6 +200,12 @@ func Open(g Gossip, s Sender, h Handler, cfg Config) (*Broadcaster, error) {
 			return nil, fmt.Errorf("broadcast: open on %s: %w", b.self, err)
 		}
 		b.reserved = true
+		if _, ok := g.(roster); ok {
+			if err = s.Reserve(downTopic, b.answerDown); err != nil {
+				_ = b.Close()
+				return nil, fmt.Errorf("broadcast: open on %s: %w", b.self, err)
+			}
+		}
 	}
 	return b, nil
 }
@@ -209,11 +218,12 @@ func offersMailbox(g Gossip) bool {
 	return g.WaitForNode(over, g.Name(), mailboxService) == nil
 }
 
-// Close stops it: nothing more is sent, received or relayed here, Reliable
-// calls under way end with ErrClosed for the members that have not answered,
-// messages that wait for the handler are refused (reliable) or dropped, and the
-// handler's context ends. Close returns when the handler has returned and all
-// goroutines are gone. Calling it again waits for the same and returns nil.
+// Close stops sending, receiving and relaying, and cancels the handler's context. Running
+// Reliable calls report ErrClosed for members that have not answered. Queued reliable messages
+// are rejected, queued gossip is dropped.
+//
+// Close returns when the handler and all goroutines have ended. A second Close waits for the
+// first and returns nil.
 func (b *Broadcaster) Close() error {
 	b.lifeMu.Lock()
 	first := !b.closed
@@ -235,6 +245,7 @@ func (b *Broadcaster) Close() error {
 	if b.reserved {
 		// After the wait: until here the others are told that we are closing.
 		_ = b.sender.Reserve(reliableTopic, nil)
+		_ = b.sender.Reserve(downTopic, nil)
 	}
 	return nil
 }

@@ -1,5 +1,5 @@
-// Package broadcast carries one message to every node of the cluster, in two
-// ways that promise different things. Its core type is [Broadcaster].
+// Package broadcast sends a message to every node of the cluster, either by gossip or with
+// acknowledgements. Its core type is [Broadcaster].
 //
 //	node, err := cluster.Start(cluster.Config{Name: "billing-1"})
 //	mail, err := unicast.Listen(node, mux, unicast.Config{})
@@ -9,47 +9,43 @@
 //			return nil
 //		}), broadcast.Config{})
 //	defer all.Close()
-//	err = all.BestEffort("cache.flush", []byte("users"))           // small, soon, probably everyone
-//	receipt, err := all.Reliable(ctx, "config.new", body)          // any size; the receipt names who has it
+//	err = all.BestEffort("cache.flush", []byte("users"))  // small and unacknowledged
+//	receipt, err := all.Reliable(ctx, "config.new", body) // nil: no live member failed
+//	err = receipt.Complete()                              // nil: and no member is down
 //
 // # Best effort
 //
-// [Broadcaster.BestEffort] puts the message into the cluster's gossip. Every
-// node that sees it for the first time passes it on and hands it to its
-// handler, once; whoever missed it gets it with one of the next push/pull
-// exchanges, as long as it is at most two minutes old. There is no order and
-// no acknowledgement. Gossip has a small, fixed capacity that the whole cluster
-// shares (about ten messages of 200 bytes a second for 50 nodes): it is for
-// hints. A call beyond it gets an error and nothing is queued.
+// [Broadcaster.BestEffort] gossips the message, without order or acknowledgement. Each node
+// relays and handles it once. A node that missed it gets it by push/pull while it is at most
+// two minutes old.
 //
-// A node that has just started is not given what was said before it came: its
-// first push/pull exchange only tells it which messages are old news. The same
-// goes for a Broadcaster that is opened on a node after another: push/pull brings
-// it nothing older than itself. (It does not know what the first one got, so a copy
-// by gossip that is still under way, as for a second or two, is news to it.)
+// Use it for hints. The whole cluster shares a small gossip capacity: about ten messages of
+// 200 bytes a second for 50 nodes. A call beyond that fails and queues nothing.
 //
-// Where names are proven, gossip that was sent more than seven minutes ago, by the clock of the
-// node that gets it, is refused: somebody may have kept it until now. So a node whose clock is more
-// than five minutes behind may not be heard; Stats.Old counts that, and the log says it.
+// A new instance does not get earlier messages; its first push/pull only marks them as seen.
+// Nor does push/pull bring a Broadcaster messages older than itself. If it replaces another
+// on the same node, it may repeat gossip of the last second or two.
+//
+// With identities, gossip older than seven minutes by the receiver's clock is rejected as a
+// replay. So a node whose clock is over five minutes behind may go unheard. Receivers log
+// that and count it in Stats.Old.
 //
 // # Reliable
 //
-// [Broadcaster.Reliable] asks the cluster who is alive, sends the message to
-// each of them over the acknowledged links of the overlay, and returns when
-// each has answered or failed. The [Receipt] names every one of them.
+// [Broadcaster.Reliable] sends the message to each live member by unicast, and returns when
+// each has answered or failed. The [Receipt] names them, and the members that are down.
+// [Broadcaster.To] does the same for the members of a group.
 //
-// # The receiving side
+// # Receiving
 //
-// Both kinds come to the same [Handler] with the sender's name. It runs on one
-// goroutine, message after message in order of arrival, behind a queue of at
-// most 1,024 messages and 8 MiB (or four messages, when that is more).
-// When the queue is full, a best-effort message is dropped and counted, and a
-// reliable one waits for room until its sender's time is over; beyond 256 that
-// wait the sender is told at once that this node is busy. The last quarter of all
-// this is for senders that have less than that, so that none keeps the others out.
-// A reliable message that
-// the handler has not begun with when its sender's time is over is not handled;
-// the answer is "not begun in time", for a sender that still gets it.
+// Both kinds reach the same [Handler], on one goroutine and in order of arrival. A node does
+// not receive its own broadcasts, except as a member of the group given to To.
 //
-// A node's own handler is not called for what the node itself broadcasts.
+// The handler's queue holds 1,024 messages and 8 MiB, or four of the largest messages if that
+// is more. When it is full:
+//   - A best-effort message is dropped and counted.
+//   - Up to 256 reliable messages wait for room. Further ones are rejected as busy.
+//
+// The last quarter of each limit is reserved for senders that use less than a quarter. A
+// reliable message still queued at its sender's deadline is rejected as "not begun in time".
 package broadcast

@@ -17,6 +17,9 @@ var (
 	ErrReservedTopic = errors.New("topics that begin with '$' are reserved")
 	// ErrNoSender says that Open was given no Sender, so there is no Reliable.
 	ErrNoSender = errors.New("opened without a sender, best effort only")
+	// ErrListedDown is the error in Receipt.Unreached for a member that an observer knows of
+	// only through another member.
+	ErrListedDown = errors.New("lists it as failed or just left")
 )
 
 type closedError struct{}
@@ -24,14 +27,13 @@ type closedError struct{}
 func (closedError) Error() string        { return "broadcaster closed" }
 func (closedError) Is(target error) bool { return target == net.ErrClosed }
 
-// PartialError says that some members did not get a reliable broadcast, or may
-// not have: each member's own error, which errors.Is and errors.As look through,
-// says what is known.
+// PartialError reports the members that did not handle a reliable broadcast, or may not have.
+// errors.Is and errors.As see each member's error.
 type PartialError struct {
-	ID      codec.ID
+	ID      codec.ID         // identifies the message
 	Handled int              // members whose handler returned nil
-	Written int              // members it was written to that do not acknowledge
-	Failed  map[string]error // by name; never empty; the Receipt's own map
+	Written int              // members without a mailbox, which do not acknowledge
+	Failed  map[string]error // by name, never empty; from Reliable, the same map as Receipt.Failed
 }
 
 // Error names up to three of the failed members, in order of their names.

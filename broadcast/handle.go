@@ -32,9 +32,9 @@ func (b *Broadcaster) handle(j *job) {
 		ctx = withCause
 	}
 	err := b.call(ctx, j.msg)
-	b.count.handled.Add(1)
+	b.count(&b.stats.Handled, 1)
 	if err != nil {
-		b.count.handlerErrors.Add(1)
+		b.count(&b.stats.HandlerErrors, 1)
 	}
 	if j.out != nil {
 		j.out.err = err
@@ -50,7 +50,7 @@ func (b *Broadcaster) handle(j *job) {
 func (b *Broadcaster) call(ctx context.Context, m Message) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			b.count.handlerPanics.Add(1)
+			b.count(&b.stats.HandlerPanics, 1)
 			b.log.Error("broadcast handler panicked", slog.String("peer", m.From), slog.String("topic", m.Topic),
 				slog.String("err", fmt.Sprint(p)), slog.String("stack", string(debug.Stack())))
 			err = &refusal{codec.StatusHandlerPanic, fmt.Sprintf("panic: %v", p)}

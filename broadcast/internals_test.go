@@ -77,8 +77,9 @@ func TestRecentIsBounded(t *testing.T) {
 	}
 	check(&many, maxRecent)
 	check(&large, (maxRecentBytes-stateHeader)/(recordHeader+len(gossipFrom(t, "x", 7, 0, strings.Repeat("l", 1024)))))
-	if records, _ := parseState(many.encode(start), false); records[0].env.ID.Seq() != 1000-maxRecent {
-		t.Errorf("the oldest kept is %d", records[0].env.ID.Seq())
+	kept, _ := parseState(many.encode(start), false)
+	if oldest, _ := parseGossip(kept[0].payload, false); oldest.env.ID.Seq() != 1000-maxRecent {
+		t.Errorf("the oldest kept is %d", oldest.env.ID.Seq())
 	}
 
 	// Oldest first, however they come; the oldest gives way.
@@ -300,6 +301,7 @@ func FuzzParseState(f *testing.F) {
 	r.add(now, gossipFrom(f, "node-2", 8, 2, ""))
 	f.Add(r.encode(now))
 	f.Add([]byte{1, 255, 255})
+	f.Add(append([]byte{1, 1, 0}, make([]byte, maxRecent*recordHeader)...)) // the most records in the fewest bytes
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = parseState(b, false) })
 		records, err := parseState(b, false)
@@ -310,7 +312,11 @@ func FuzzParseState(f *testing.F) {
 		again := []byte{stateVersion, byte(len(records) >> 8), byte(len(records))}
 		for _, rec := range records {
 			ms := rec.age.Milliseconds()
-			payload := encode(t, rec.env)
+			l, err := parseGossip(rec.payload, false)
+			if err != nil {
+				t.Fatalf("accepted the record %x: %v", rec.payload, err)
+			}
+			payload := encode(t, l.env)
 			again = append(again, byte(ms>>24), byte(ms>>16), byte(ms>>8), byte(ms), byte(len(payload)>>8), byte(len(payload)))
 			again = append(again, payload...)
 		}

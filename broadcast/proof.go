@@ -67,7 +67,7 @@ func (b *Broadcaster) prove(l *letter, to ...[]byte) error {
 		err = fmt.Errorf("%s has signed a message of %s", p.Name, l.env.From)
 	}
 	if err != nil {
-		b.count.unproven.Add(1)
+		b.count(&b.stats.Unproven, 1)
 		return err
 	}
 	l.peer = p
@@ -78,7 +78,7 @@ func (b *Broadcaster) prove(l *letter, to ...[]byte) error {
 // still hears all of its gossip.
 const maxSkew = 5 * time.Minute
 
-var errForgotten = errors.New("later messages of its sender were forgotten: it is old, and somebody kept it")
+var errForgotten = errors.New("later messages of its sender were forgotten: it may be a replay")
 
 // proveNews holds gossip to its signature, and to the clock: whoever carries it may have kept
 // it until it does harm.
@@ -93,13 +93,13 @@ func (b *Broadcaster) proveNews(l *letter) error {
 	var err error
 	switch {
 	case age > maxRecentAge+maxSkew:
-		err = fmt.Errorf("by the clock here it was sent %v ago: somebody kept it, or a clock is wrong", age.Round(time.Second))
+		err = fmt.Errorf("sent %v ago by the local clock: it is a replay, or a clock is wrong", age.Round(time.Second))
 	case forgotten:
 		err = errForgotten
 	default:
 		return nil
 	}
-	b.count.old.Add(1)
+	b.count(&b.stats.Old, 1)
 	return err
 }
 
@@ -114,6 +114,6 @@ func (b *Broadcaster) mayHear(l *letter) bool {
 }
 
 func (b *Broadcaster) forbidden(from, topic string) {
-	b.count.forbidden.Add(1)
-	b.log.Warn("broadcast refused by the policy", slog.String("peer", from), slog.String("topic", topic))
+	b.count(&b.stats.Forbidden, 1)
+	b.log.Warn("broadcast rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
 }

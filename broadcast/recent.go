@@ -98,9 +98,8 @@ func (r *recent) encode(now time.Time) []byte {
 
 // record is one message of another node's state.
 type record struct {
-	age time.Duration
-	letter
-	payload []byte // of the letter
+	age     time.Duration
+	payload []byte // valid gossip; decoded it would be several times as large
 }
 
 // parseState decodes another node's state, all of it or nothing. The records
@@ -138,11 +137,10 @@ func parseState(b []byte, sealed bool) ([]record, error) {
 			return nil, fmt.Errorf("state: message %d of %d is %v old, at most %v are allowed", i+1, n, age, maxRecentAge)
 		}
 		payload := b[:size:size]
-		l, err := parseGossip(payload, sealed)
-		if err != nil {
+		if _, err := parseGossip(payload, sealed); err != nil {
 			return nil, fmt.Errorf("state: message %d of %d: %w", i+1, n, err)
 		}
-		records = append(records, record{age, l, payload})
+		records = append(records, record{age, payload})
 		b = b[size:]
 	}
 	if len(b) > 0 {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -16,54 +17,85 @@ import (
 // context has no deadline. (The overlay has its own.)
 const writeTimeout = 10 * time.Second
 
-// Receipt names every member that was alive at the call, and what became of the
-// message there. Handled and Written are sorted.
+// RestartWindow is how long a member that left still counts as unreached, since it may be
+// restarting. After that it is no longer expected.
+const RestartWindow = 30 * time.Second
+
+// Receipt is the result of a reliable broadcast at each member.
 type Receipt struct {
-	ID      codec.ID
-	Handled []string         // its handler returned nil
-	Written []string         // written to a member that offers no mailbox; not acknowledged
-	Failed  map[string]error // and why; nil when empty
+	ID      codec.ID         // identifies the message
+	Handled []string         // members whose handler returned nil, sorted
+	Written []string         // members without a mailbox, sorted; they do not acknowledge
+	Failed  map[string]error // live members that did not handle it, or may not have; nil when empty
+
+	// Unreached has the members that nothing was sent to because they are listed as failed
+	// or left within RestartWindow. It is nil when empty. An observer also asks a member
+	// for that list; older releases do not answer.
+	Unreached map[string]error
 }
 
-// Reliable sends body, of any size up to MaxMessage, to every live member but
-// this node, and returns when each has answered or failed. At most Fanout sends are
-// under way at once.
+// Complete returns nil if no member is in Failed or Unreached. Otherwise it returns a
+// *PartialError that names both kinds. Use it where the whole cluster needs the message.
+func (r Receipt) Complete() error {
+	missed := make(map[string]error)
+	maps.Copy(missed, r.Unreached)
+	maps.Copy(missed, r.Failed)
+	if len(missed) == 0 {
+		return nil
+	}
+	return &PartialError{ID: r.ID, Handled: len(r.Handled), Written: len(r.Written), Failed: missed}
+}
+
+// Reliable sends body to every other live member and returns when each has answered or
+// failed. At most Config.Fanout sends run at once. body must not change during the call.
+// The message has the headers of ctx, see [codec.WithHeaders]. Members of older releases and
+// those without a mailbox get it without them.
 //
-// The recipients are fixed at the call. Members that join during it do not get
-// the message; those that leave or fail during it are under Failed with the
-// reason, unless they had already handled it; one that restarts during it may get
-// it in its new life. With no other member alive the receipt is empty and the
-// error nil.
+// A nil error covers the live members only, and there may be none. [Receipt.Complete]
+// also reports the members that are down.
 //
-// A member is Handled when its handler returned nil. A member without a mailbox
-// (it runs no unicast endpoint) gets the message over memberlist's own stream and
-// is Written, which says nothing about its arrival. A member that has a mailbox and
-// no broadcast handler is Failed.
+// The recipients are fixed at the call:
+//   - A member that joins during the call does not get the message.
+//   - A member that leaves or fails before it has handled the message is Failed.
+//   - A member that restarts may get the message in its new instance.
+//   - A member with a mailbox but no broadcast handler is Failed.
+//   - A member without a mailbox (no unicast endpoint) gets it over memberlist's stream
+//     and is Written, which does not prove arrival.
 //
-// The error is a *PartialError if any member failed; the receipt is complete
-// then too. It matches the members' errors, such as cluster.ErrFailed or
-// context.DeadlineExceeded. Other errors mean that nothing was sent: *codec.LimitError
-// (body or topic), ErrReservedTopic, ErrNoSender, ErrClosed, or ctx's error when it
-// was over already.
+// If a recipient failed, the error is a *PartialError and the receipt is still valid. The
+// error matches the members' errors, such as cluster.ErrFailed. Any other error means that
+// nothing was sent: *codec.LimitError (body or topic), ErrReservedTopic, ErrNoSender,
+// ErrClosed, or the error of a ctx that had already ended.
 //
-// When ctx ends or the Broadcaster is closed, Reliable returns at once; members
-// that have not answered are under Failed, and those among them to which it was
-// sent may still handle it. Without a deadline in ctx each send has ten seconds.
-// body must not change during the call.
+// Reliable returns at once when ctx ends or the Broadcaster closes. Members that have not
+// answered are then Failed, but may still handle the message. Without a deadline in ctx,
+// each send has ten seconds.
 func (b *Broadcaster) Reliable(ctx context.Context, topic string, body []byte) (Receipt, error) {
+	live, unreached := b.members()
+	return b.reliable(ctx, audience{"", live, unreached}, topic, body)
+}
+
+// audience is the nodes that a reliable broadcast is for.
+type audience struct {
+	group     string          // "": all
+	live      map[string]bool // true: it has a mailbox
+	unreached map[string]error
+}
+
+func (b *Broadcaster) reliable(ctx context.Context, to audience, topic string, body []byte) (Receipt, error) {
 	env, payload, err := b.prepare(ctx, topic, body)
 	if err != nil {
-		b.count.reliableRefused.Add(1)
+		b.count(&b.stats.ReliableRefused, 1)
 		return Receipt{}, fmt.Errorf("broadcast: reliable: %w", err)
 	}
 	defer b.running.Done() // prepare has begun
-	b.count.reliableSent.Add(1)
+	b.count(&b.stats.ReliableSent, 1)
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(b.ctx, func() { cancel(ErrClosed) })()
 
-	hops := plan(b.gossip.Recipients(mailboxService))
+	hops := plan(to.live)
 	errs := make([]error, len(hops))
 	var next atomic.Int64
 	var workers sync.WaitGroup
@@ -75,12 +107,14 @@ func (b *Broadcaster) Reliable(ctx context.Context, topic string, body []byte) (
 		})
 	}
 	workers.Wait()
-	return b.receipt(env.ID, hops, errs)
+	receipt, err := b.receipt(Receipt{ID: env.ID, Unreached: to.unreached}, hops, errs)
+	b.queryDown(ctx, &receipt, to)
+	return receipt, err
 }
 
 // prepare checks the call and encodes the message. Without an error the caller is
 // counted among those that Close waits for.
-func (b *Broadcaster) prepare(ctx context.Context, topic string, body []byte) (env codec.Envelope, payload []byte, err error) {
+func (b *Broadcaster) prepare(ctx context.Context, topic string, body []byte) (env codec.Envelope, payload *encoded, err error) {
 	if b.sender == nil {
 		return env, nil, ErrNoSender
 	}
@@ -94,13 +128,40 @@ func (b *Broadcaster) prepare(ctx context.Context, topic string, body []byte) (e
 		return env, nil, context.Cause(ctx)
 	}
 	env = codec.Envelope{Kind: codec.KindBroadcast, ID: b.nextID(), From: b.self, Topic: topic, Body: body}
-	if payload, err = env.Append(make([]byte, 0, env.Size())); err != nil {
+	payload = new(encoded)
+	payload.bare, err = env.Append(make([]byte, 0, env.Size()))
+	if env.Headers = codec.HeadersFrom(ctx); err == nil && !env.Headers.IsZero() {
+		payload.withHeaders, err = env.Append(make([]byte, 0, env.Size()))
+	}
+	if err != nil {
 		return env, nil, err
 	}
 	if !b.begin() {
 		return env, nil, ErrClosed
 	}
 	return env, payload, nil
+}
+
+// encoded is a reliable message. withHeaders is nil if it has none.
+type encoded struct{ bare, withHeaders []byte }
+
+// headerSender is a Sender that knows whether a node's release reads headers; *unicast.Messenger is one.
+type headerSender interface {
+	ReadsHeaders(ctx context.Context, node string) (bool, error)
+}
+
+// sendAcked sends to a member that has a mailbox.
+func (b *Broadcaster) sendAcked(ctx context.Context, node string, m *encoded) (err error) {
+	reads := m.withHeaders != nil
+	if s, ok := b.sender.(headerSender); ok && reads {
+		if reads, err = s.ReadsHeaders(ctx, node); err != nil {
+			return err
+		}
+	}
+	if reads {
+		return b.sender.SendReserved(ctx, node, reliableTopic, m.withHeaders)
+	}
+	return b.sender.SendReserved(ctx, node, reliableTopic, m.bare)
 }
 
 // hop is one send of a broadcast.
@@ -110,8 +171,6 @@ type hop struct {
 }
 
 // plan lays out the sends: straight to every recipient, in order of their names.
-// A tree for large clusters and large bodies would begin here, with hops that
-// stand for the members below them.
 func plan(recipients map[string]bool) []hop {
 	hops := make([]hop, 0, len(recipients))
 	for node, mailbox := range recipients {
@@ -127,13 +186,13 @@ func plan(recipients map[string]bool) []hop {
 }
 
 // sendTo makes one hop. ctx is the caller's, and ends with Close.
-func (b *Broadcaster) sendTo(ctx context.Context, h hop, payload []byte) error {
+func (b *Broadcaster) sendTo(ctx context.Context, h hop, m *encoded) error {
 	if ctx.Err() != nil {
 		return fmt.Errorf("not sent: %w", context.Cause(ctx))
 	}
 	var err error
 	if h.mailbox {
-		err = b.sender.SendReserved(ctx, h.node, reliableTopic, payload)
+		err = b.sendAcked(ctx, h.node, m)
 	} else {
 		wctx := ctx
 		if _, ok := ctx.Deadline(); !ok {
@@ -141,7 +200,8 @@ func (b *Broadcaster) sendTo(ctx context.Context, h hop, payload []byte) error {
 			wctx, cancel = context.WithTimeout(ctx, writeTimeout)
 			defer cancel()
 		}
-		if payload, err = b.sign(payload, []byte(h.node)); err == nil {
+		var payload []byte
+		if payload, err = b.sign(m.bare, []byte(h.node)); err == nil {
 			err = b.gossip.SendReliable(wctx, h.node, payload)
 		}
 	}
@@ -152,8 +212,7 @@ func (b *Broadcaster) sendTo(ctx context.Context, h hop, payload []byte) error {
 }
 
 // receipt sums up what became of the hops.
-func (b *Broadcaster) receipt(id codec.ID, hops []hop, errs []error) (Receipt, error) {
-	r := Receipt{ID: id}
+func (b *Broadcaster) receipt(r Receipt, hops []hop, errs []error) (Receipt, error) {
 	for i, h := range hops {
 		switch {
 		case errs[i] != nil:
@@ -167,11 +226,11 @@ func (b *Broadcaster) receipt(id codec.ID, hops []hop, errs []error) (Receipt, e
 			r.Written = append(r.Written, h.node)
 		}
 	}
-	b.count.membersHandled.Add(uint64(len(r.Handled)))
-	b.count.membersWritten.Add(uint64(len(r.Written)))
-	b.count.membersFailed.Add(uint64(len(r.Failed)))
+	b.count(&b.stats.MembersHandled, len(r.Handled))
+	b.count(&b.stats.MembersWritten, len(r.Written))
+	b.count(&b.stats.MembersFailed, len(r.Failed))
 	if len(r.Failed) > 0 {
-		return r, &PartialError{ID: id, Handled: len(r.Handled), Written: len(r.Written), Failed: r.Failed}
+		return r, &PartialError{ID: r.ID, Handled: len(r.Handled), Written: len(r.Written), Failed: r.Failed}
 	}
 	return r, nil
 }

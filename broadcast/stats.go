@@ -1,108 +1,70 @@
 package broadcast
 
-import (
-	"sync/atomic"
-	"time"
-)
+import "time"
 
-// Stats is a snapshot. The counters grow from Open on; the rest is the present.
+// Stats is a snapshot of a Broadcaster. Counters start at Open.
 type Stats struct {
 	// Best effort.
 	GossipSent       uint64 // BestEffort calls that returned nil
 	GossipRefused    uint64 // BestEffort calls that returned an error
 	GossipReceived   uint64 // messages of others, each counted once
-	GossipDuplicates uint64 // further copies of those
-	GossipRelayed    uint64 // passed on
-	RelaysDropped    uint64 // not passed on: the cluster's gossip queue refused
-	CaughtUp         uint64 // of GossipReceived: came by push/pull
-	Skipped          uint64 // said before this node came or Open was called; not delivered
+	GossipDuplicates uint64 // further copies of those messages
+	GossipRelayed    uint64 // messages relayed
+	RelaysDropped    uint64 // messages not relayed: the gossip queue rejected them
+	CaughtUp         uint64 // part of GossipReceived: arrived by push/pull
+	Skipped          uint64 // not delivered: sent before this node joined or Open was called
 
 	// Reliable, sending.
 	ReliableSent    uint64 // Reliable calls that sent
 	ReliableRefused uint64 // Reliable calls that sent nothing
-	MembersHandled  uint64 // over all receipts
-	MembersWritten  uint64
-	MembersFailed   uint64
+	MembersHandled  uint64 // sum of Receipt.Handled
+	MembersWritten  uint64 // sum of Receipt.Written
+	MembersFailed   uint64 // sum of Receipt.Failed
 
 	// Reliable, receiving.
 	ReliableReceived   uint64 // messages of others, each counted once
 	ReliableDuplicates uint64 // copies, answered like the first
-	Busy               uint64 // refused: no room in the queue
-	Expired            uint64 // refused: not begun before the sender stopped waiting
+	Busy               uint64 // rejected: the queue was full
+	Expired            uint64 // rejected: the sender stopped waiting before the handler began
 
 	// Both, receiving.
 	Handled       uint64 // handler calls
-	HandlerErrors uint64 // of those: returned an error or panicked
-	HandlerPanics uint64 // of those: panicked
-	Dropped       uint64 // lost before the handler, nobody told: no room in the queue, closing or no handler
-	Malformed     uint64 // could not be read, or was not allowed
-	Unproven      uint64 // of those: in a name that the signature does not prove
-	Old           uint64 // of those: signed gossip that somebody kept, or whose sender's clock is behind
-	Forbidden     uint64 // not handled: this node's policy does not allow them
+	HandlerErrors uint64 // calls that returned an error or panicked
+	HandlerPanics uint64 // calls that panicked
+	Dropped       uint64 // lost without an answer: queue full, closing, or no handler
+	Malformed     uint64 // unreadable or invalid messages
+	Unproven      uint64 // part of Malformed: the signature does not prove the sender's name
+	Old           uint64 // part of Malformed: signed gossip that is replayed, or from a slow clock
+	Forbidden     uint64 // rejected by this node's policy
 
 	QueueMessages  int // waiting for the handler now
-	QueueBytes     int
+	QueueBytes     int // their topics and bodies
 	QueueWaiting   int // reliable messages waiting for room in the queue
 	RecentMessages int // offered to others in push/pull
-	RecentBytes    int
+	RecentBytes    int // their encoded size
 
 	// Limits in force.
 	MaxMessage       int // bytes, body of Reliable
 	MaxGossip        int // bytes, body of BestEffort
 	Fanout           int // sends at once of one Reliable call
-	MaxQueueMessages int
-	MaxQueueBytes    int
+	MaxQueueMessages int // limit of QueueMessages
+	MaxQueueBytes    int // limit of QueueBytes
 }
 
-type counters struct {
-	gossipSent, gossipRefused, gossipReceived, gossipDuplicates atomic.Uint64
-	gossipRelayed, relaysDropped, caughtUp, skipped             atomic.Uint64
-	reliableSent, reliableRefused                               atomic.Uint64
-	membersHandled, membersWritten, membersFailed               atomic.Uint64
-	reliableReceived, reliableDuplicates, busy, expired         atomic.Uint64
-	handled, handlerErrors, handlerPanics, dropped, malformed   atomic.Uint64
-	unproven, old, forbidden                                    atomic.Uint64
+// count adds n to a counter in b.stats.
+func (b *Broadcaster) count(counter *uint64, n int) {
+	b.statsMu.Lock()
+	defer b.statsMu.Unlock()
+	*counter += uint64(n)
 }
 
-// Stats returns a snapshot, of a closed Broadcaster too.
+// Stats returns a snapshot. It also works after Close.
 func (b *Broadcaster) Stats() Stats {
-	c := &b.count
-	s := Stats{
-		GossipSent:       c.gossipSent.Load(),
-		GossipRefused:    c.gossipRefused.Load(),
-		GossipReceived:   c.gossipReceived.Load(),
-		GossipDuplicates: c.gossipDuplicates.Load(),
-		GossipRelayed:    c.gossipRelayed.Load(),
-		RelaysDropped:    c.relaysDropped.Load(),
-		CaughtUp:         c.caughtUp.Load(),
-		Skipped:          c.skipped.Load(),
-
-		ReliableSent:    c.reliableSent.Load(),
-		ReliableRefused: c.reliableRefused.Load(),
-		MembersHandled:  c.membersHandled.Load(),
-		MembersWritten:  c.membersWritten.Load(),
-		MembersFailed:   c.membersFailed.Load(),
-
-		ReliableReceived:   c.reliableReceived.Load(),
-		ReliableDuplicates: c.reliableDuplicates.Load(),
-		Busy:               c.busy.Load(),
-		Expired:            c.expired.Load(),
-
-		Handled:       c.handled.Load(),
-		HandlerErrors: c.handlerErrors.Load(),
-		HandlerPanics: c.handlerPanics.Load(),
-		Dropped:       c.dropped.Load(),
-		Malformed:     c.malformed.Load(),
-		Unproven:      c.unproven.Load(),
-		Old:           c.old.Load(),
-		Forbidden:     c.forbidden.Load(),
-
-		MaxMessage:       b.cfg.MaxMessage,
-		MaxGossip:        b.cfg.MaxGossip,
-		Fanout:           b.cfg.Fanout,
-		MaxQueueMessages: b.queue.maxItems,
-		MaxQueueBytes:    b.queue.maxBytes,
-	}
+	b.statsMu.Lock()
+	s := b.stats
+	b.statsMu.Unlock()
+	s.MaxMessage, s.MaxGossip, s.Fanout = b.cfg.MaxMessage, b.cfg.MaxGossip, b.cfg.Fanout
+	s.MaxQueueMessages, s.MaxQueueBytes = b.queue.maxItems, b.queue.maxBytes
 	s.QueueMessages, s.QueueBytes, s.QueueWaiting = b.queue.load()
 	b.mu.Lock()
 	b.recent.prune(time.Now())

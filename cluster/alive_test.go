@@ -5,13 +5,20 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // impostor joins with plain memberlist and the metadata it was given.
@@ -40,16 +47,16 @@ func TestImpostors(t *testing.T) {
 	}{
 		{"no metadata", "node9", nil, func(r Rejected) uint64 { return r.Metadata }},
 		{"garbage", "node9", []byte("{\"name\":\"node9\"}"), func(r Rejected) uint64 { return r.Metadata }},
-		{"too much", memberKey("node9", 9), append(meta(honest), make([]byte, 300)...), func(r Rejected) uint64 { return r.Metadata }},
+		{"too much", roster.Key("node9", 9), append(meta(honest), make([]byte, 300)...), func(r Rejected) uint64 { return r.Metadata }},
 		{"name without instance", "node9", meta(honest), func(r Rejected) uint64 { return r.Name }},
-		{"another's metadata", memberKey("node8", 9), meta(honest), func(r Rejected) uint64 { return r.Name }},
-		{"line break", "node9\n" + memberKey("node9", 9), meta(honest), func(r Rejected) uint64 { return r.Name }},
+		{"another's metadata", roster.Key("node8", 9), meta(honest), func(r Rejected) uint64 { return r.Name }},
+		{"line break", "node9\n" + roster.Key("node9", 9), meta(honest), func(r Rejected) uint64 { return r.Name }},
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			t.Parallel()
 			log := &recorder{}
 			n := start(t, "node1", func(c *Config) { c.Logger = log.logger(slog.LevelInfo) })
-			cfg := tuned(memberlist.DefaultLANConfig())
+			cfg := lanConfig()
 			cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.AdvertisePort = c.name, "127.0.0.1", 0, 0
 			cfg.Label = n.settings.Cluster
 			cfg.Delegate, cfg.LogOutput = &impostor{c.meta}, io.Discard
@@ -61,14 +68,12 @@ func TestImpostors(t *testing.T) {
 			if _, err := ml.Join([]string{n.Addr()}); err != nil {
 				t.Fatal(err)
 			}
-			eventually(t, "it was refused", func() bool { return c.count(n.Stats().Rejected) > 0 })
-			eventually(t, "its state was refused", func() bool { return n.Stats().Malformed > 0 })
+			testwait.For(t, "it was refused", func() bool { return c.count(n.Stats().Rejected) > 0 })
+			testwait.For(t, "its state was refused", func() bool { return n.Stats().Malformed > 0 })
 			if len(n.Members()) != 1 || n.ml.NumMembers() != 1 {
 				t.Errorf("the members are %v", n.Members())
 			}
-			if !log.has("WARN", "refused a member") {
-				t.Error("it was not logged")
-			}
+			testwait.For(t, "the warning", func() bool { return log.has("WARN", "rejected a member") })
 			log.mu.Lock()
 			defer log.mu.Unlock()
 			for _, line := range log.lines {
@@ -80,10 +85,10 @@ func TestImpostors(t *testing.T) {
 	}
 }
 
-func TestClaims(t *testing.T) {
+func TestAliveMessages(t *testing.T) {
 	t.Parallel()
 	n := start(t, "node1")
-	d := &delegate{n}
+	d := callbacks(n)
 	for _, c := range []struct {
 		what   string
 		change func(*memberlist.Node)
@@ -103,7 +108,7 @@ func TestClaims(t *testing.T) {
 		{"delegate protocol", func(p *memberlist.Node) { p.DMin, p.DMax, p.DCur = 1, 1, 1 }, func(r Rejected) uint64 { return r.Protocol }},
 	} {
 		t.Run(c.what, func(t *testing.T) {
-			peer := claimOf(t, &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1})
+			peer := aliveOf(t, &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1})
 			c.change(peer)
 			before := n.Stats().Rejected
 			err := d.NotifyAlive(peer)
@@ -119,101 +124,164 @@ func TestClaims(t *testing.T) {
 	}
 }
 
-// FuzzNotifyAlive: whatever a stranger claims, the table stays sane.
+// No alive message puts an invalid record into the table.
 func FuzzNotifyAlive(f *testing.F) {
 	md := codec.Metadata{Name: "node2", Instance: 7, Epoch: 1, Tags: map[string]string{"a": "b"}, Services: map[string]string{"s": ":1"}}
 	meta, err := md.Append(nil)
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.Add(memberKey("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
+	f.Add(roster.Key("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
 	md.Revision = 9
 	if meta, err = md.Append(nil); err != nil {
 		f.Fatal(err)
 	}
-	f.Add(memberKey("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
+	f.Add(roster.Key("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
 	md.Observer, md.Leaving = true, true
 	if meta, err = md.Append(nil); err != nil {
 		f.Fatal(err)
 	}
-	f.Add(memberKey("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
+	f.Add(roster.Key("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
+	own := aliveOf(f, &codec.Metadata{Name: "node1", Instance: 7, Epoch: 1, Leaving: true})
+	f.Add(own.Name, own.Meta, []byte(own.Addr), own.Port, byte(2))
 	f.Add("", []byte{}, []byte{}, uint16(0), byte(0))
-	n := &Node{settings: &settings{}, name: "node1", key: memberKey("node1", 1), log: slog.New(slog.DiscardHandler), quiet: newQuiet(slog.New(slog.DiscardHandler)),
-		nodeNews: make(watches), serviceNews: make(watches), fetches: newFetches(), conflicts: newConflicts(), rejoinNow: make(chan struct{}, 1)}
-	d := &delegate{n}
+	n := isolated(f)
+	d := callbacks(n)
 	f.Fuzz(func(t *testing.T, name string, meta, addr []byte, port uint16, version byte) {
 		peer := &memberlist.Node{Name: name, Meta: meta, Addr: addr, Port: port, PMin: 1, PMax: 5, PCur: version}
-		n.table = newTable(n.key, 4) // or earlier inputs would have taken the starts that a name may have
+		own := n.record(n.key)
+		n.table, n.limiter = roster.NewTable(n.key, 4), pace.Limiter{} // without earlier inputs
+		n.table.Put(own)
 		fuzzing.Allocs(t, len(name)+len(meta)+len(addr), func() { _ = d.NotifyAlive(peer) })
-		if d.NotifyAlive(peer) != nil {
+		if d.NotifyAlive(peer) != nil || name == n.key {
 			return
 		}
 		d.NotifyJoin(peer)
-		r := n.table.instances[name]
+		r := n.table.Get(name)
 		if r == nil {
-			if md := n.considered.md; !md.Observer || !md.Leaving {
+			if md := d.admitted; !md.Leaving || !md.Observer && md.Name != n.name {
 				t.Fatalf("%q was accepted and forgotten", name)
 			}
 			return
 		}
-		if codec.ValidName(r.member.Name) != nil || !r.addr.IsValid() || r.addr.Port() == 0 || r.member.Instance == 0 {
-			t.Fatalf("accepted %+v", r.member)
+		if codec.ValidName(r.Name) != nil || !r.Addr.IsValid() || r.Addr.Port() == 0 || r.Instance == 0 {
+			t.Fatalf("accepted %+v", r)
 		}
 		d.NotifyLeave(peer)
 	})
 }
 
 func TestMaxMembers(t *testing.T) {
-	t.Parallel()
-	n := start(t, "node1", func(c *Config) { c.MaxMembers = 3 })
-	var others []*Node
-	for i := range 2 {
-		other := start(t, fmt.Sprintf("other%d", i))
-		join(t, other, n)
-		waitStatus(t, n, other.Name(), Alive)
-		others = append(others, other)
-	}
-	var log recorder
-	late := start(t, "late", func(c *Config) { c.Logger = log.logger(slog.LevelInfo) })
-	if _, err := late.Join(testContext(t), n.Addr()); err != nil {
-		t.Fatal(err) // it cannot know
-	}
-	eventually(t, "it is refused", func() bool { return n.Stats().Rejected.Members > 0 })
-	eventually(t, "it is told", func() bool { return log.has("another node does not list this one", errFull.Error()) })
-	if _, known := n.Member("late"); known || len(n.Members()) != 3 {
-		t.Errorf("the members are %v", n.Members())
-	}
-	if err := others[0].Leave(testContext(t)); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "there is room again", func() bool {
-		_, _ = late.Join(testContext(t), n.Addr())
-		return status(n, "late") == Alive
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1", func(c *Config) { c.MaxMembers = 3 })
+		var others []*Node
+		for i := range 2 {
+			other := start(t, fmt.Sprintf("other%d", i))
+			join(t, other, n)
+			waitStatus(t, n, other.Name(), Alive)
+			others = append(others, other)
+		}
+		var log recorder
+		late := start(t, "late", func(c *Config) { c.Logger = log.logger(slog.LevelInfo) })
+		if _, err := late.Join(testContext(t), n.Addr()); err != nil {
+			t.Fatal(err) // it cannot know
+		}
+		testwait.For(t, "it is refused", func() bool { return n.Stats().Rejected.Members > 0 })
+		testwait.For(t, "it is told", func() bool { return log.has("another node does not list this one", errFull.Error()) })
+		if _, known := n.Member("late"); known || len(n.Members()) != 3 {
+			t.Errorf("the members are %v", n.Members())
+		}
+		if err := others[0].Leave(testContext(t)); err != nil {
+			t.Fatal(err)
+		}
+		testwait.For(t, "there is room again", func() bool {
+			_, _ = late.Join(testContext(t), n.Addr())
+			return status(n, "late") == Alive
+		})
+		if len(n.Members()) > 3 {
+			t.Errorf("the members are %v", n.Members())
+		}
 	})
-	if len(n.Members()) > 3 {
-		t.Errorf("the members are %v", n.Members())
-	}
 }
 
-// TestProtocolOfKnownMember: what a message says of memberlist's protocol is
-// looked at for members that are known too; a wrong one that is believed makes
-// every exchange of states fail.
+// The protocol versions are checked for known members too.
 func TestProtocolOfKnownMember(t *testing.T) {
-	t.Parallel()
-	ns := startCluster(t, "a", "b")
-	a, b := ns[0], ns[1]
-	a.mu.RLock()
-	known := a.table.instances[b.key]
-	a.mu.RUnlock()
-	claim := &memberlist.Node{
-		Name: b.key, Addr: known.addr.Addr().AsSlice(), Port: known.addr.Port(), Meta: known.meta,
-		PMin: 1, PMax: 5, PCur: memberlistProtocol,
+	simulated(t, func(t *testing.T) {
+		ns := startCluster(t, "a", "b")
+		a, b := ns[0], ns[1]
+		a.mu.RLock()
+		known := a.table.Get(b.key)
+		a.mu.RUnlock()
+		claim := &memberlist.Node{
+			Name: b.key, Addr: known.Addr.Addr().AsSlice(), Port: known.Addr.Port(), Meta: known.Raw,
+			PMin: 1, PMax: 5, PCur: memberlistProtocol,
+		}
+		if err := callbacks(a).NotifyAlive(claim); err != nil {
+			t.Fatalf("the truth is refused: %v", err)
+		}
+		claim.PMin, claim.PCur = 3, 3
+		if err := callbacks(a).NotifyAlive(claim); err == nil || a.Stats().Rejected.Protocol != 1 {
+			t.Errorf("a wrong protocol is believed: %v, %+v", err, a.Stats().Rejected)
+		}
+	})
+}
+
+func TestProtocolIsPinned(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		otherDefault := func(c *Config) { c.hooks.memberlist = func(m *memberlist.Config) { m.ProtocolVersion = 5 } }
+		a, b := start(t, "a"), start(t, "b", otherDefault)
+		join(t, b, a)
+		converge(t, a, b)
+	})
+}
+
+// slowCreate is a network on which packets arrive while memberlist.Create waits for NodeMeta.
+type slowCreate struct {
+	underlay.Network
+	memberlist.Delegate
+	config  *memberlist.Config
+	packets [][]byte
+}
+
+func (s *slowCreate) ListenPacket(at netip.AddrPort) (underlay.PacketConn, error) {
+	s.Delegate, s.config.Delegate = s.config.Delegate, s
+	conn, err := s.Network.ListenPacket(at)
+	for _, p := range s.packets {
+		_, _ = conn.WriteToUDPAddrPort(p, at)
 	}
-	if err := a.consider(claim); err != nil {
-		t.Fatalf("the truth is refused: %v", err)
-	}
-	claim.PMin, claim.PCur = 3, 3
-	if err := a.consider(claim); err == nil || a.Stats().Rejected.Protocol != 1 {
-		t.Errorf("a wrong protocol is believed: %v, %+v", err, a.Stats().Rejected)
-	}
+	return conn, err
+}
+
+func (s *slowCreate) NodeMeta(limit int) []byte {
+	time.Sleep(time.Second)
+	return s.Delegate.NodeMeta(limit)
+}
+
+// A node that restarts at its old port finds packets waiting. Answering one needs Node.ml, which Create returns.
+func TestPacketsDuringStart(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		s := &slowCreate{Network: process(t, "127.0.0.1:0")}
+		for _, name := range []string{"b", "c"} {
+			peer := aliveOf(t, &codec.Metadata{Name: name, Instance: 1, Epoch: 1})
+			s.packets = append(s.packets, aliveMessage(peer.Name, 1, string(peer.Meta)))
+		}
+		n, err := Start(Config{Name: "a", MaxMembers: 2, Logger: testLog(t), hooks: hooks{network: s, memberlist: func(c *memberlist.Config) { s.config = c }}})
+		must(t, err)
+		defer n.Close()
+		testwait.For(t, "one is told that the cluster is full", func() bool { return n.Stats().Rejected.Members == 1 })
+	})
+}
+
+// memberlist stores a node of incarnation 0 without NotifyJoin. The rate of new instances covers those too.
+func TestIgnoredInstancesAreLimited(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "a")
+		for i := range uint64(instanceRate.Burst + 10) {
+			peer := aliveOf(t, &codec.Metadata{Name: "b", Instance: i + 1})
+			n.transport.Inject(aliveMessage(peer.Name, 0, string(peer.Meta)))
+		}
+		if synctest.Wait(); n.Stats().Rejected.Members != 10 {
+			t.Errorf("%+v", n.Stats().Rejected)
+		}
+	})
 }

@@ -1,100 +1,107 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
 	"net/netip"
+	"slices"
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 const (
-	// DefaultPort is the gossip port, TCP and UDP, of addresses that name none.
+	// DefaultPort is the gossip port, TCP and UDP, of an address without a port.
 	DefaultPort = 7946
 
 	// DefaultMaxMembers is Config.MaxMembers when it is 0.
 	DefaultMaxMembers = 4096
-
-	// maxSeeds bounds RetryJoin, the seeds of one Join, and those remembered.
-	maxSeeds = 64
 )
 
-// Config is what Start needs. It is copied; the zero value of each field but
-// Name is a good default.
+// Config configures a Node. Start copies it. Every field but Name has a default.
 type Config struct {
-	// Name is required: 1 to 63 bytes of a-z A-Z 0-9 . _ -, beginning with a
-	// letter or digit, and different for each node of a cluster.
+	// Name identifies the node and must be unique in the cluster. It has 1 to 63 bytes of a-z A-Z 0-9 . _ - and
+	// begins with a letter or digit.
 	Name string
 
-	// Cluster names the cluster, with the alphabet of Name; the same on all its
-	// nodes. Nodes of different clusters ignore each other, even when one dials
-	// an address that another cluster's node has taken over. It is no secret:
-	// Key keeps strangers out. Default none.
+	// Cluster names the cluster, in the alphabet of Name. Nodes with different cluster names ignore each other. The
+	// name is no secret; use Key to keep other hosts out. Default none.
 	Cluster string
 
-	// Bind is where to listen, TCP and UDP: "host:port", "host", ":port", IPv6
-	// with or without brackets. Default 127.0.0.1:7946. Port 0 takes any free
-	// one; "0.0.0.0", "[::]" and an empty host mean all interfaces. Elsewhere than on
-	// loopback set Security, or a Key at least: without both, whoever reaches the address can
-	// join and claim to be any node, and the log warns of it.
+	// Bind is the TCP and UDP address to listen on: "host:port", "host", ":port", or IPv6 with or without brackets.
+	// Port 0 picks a free port. "0.0.0.0", "[::]" and an empty host mean all interfaces. Default 127.0.0.1:7946.
+	//
+	// Beyond loopback, set Security or at least Key. Otherwise any host that reaches the address can join under any
+	// name, and Start logs a warning.
 	Bind string
 
-	// Advertise is what others are told, "host" or "host:port"; a host name is
-	// resolved once, at the start. Default: the host and port of Bind, and for
-	// all interfaces the source address of the default route, else the first
-	// address of an interface that is up, private before public and IPv4 before
-	// IPv6. Set it behind NAT and where there are several networks.
+	// Advertise is the address that peers dial, "host" or "host:port". Start resolves a host name once. Set it
+	// behind NAT and on hosts with several networks.
+	//
+	// The default is Bind. For all interfaces it is the source address of the default route. Without such a route it
+	// is the first address of an interface that is up, private before public and IPv4 before IPv6.
 	Advertise string
 
 	// Profile fits the timing to the network. Default LAN.
 	Profile Profile
 
-	// Key encrypts and authenticates gossip: 16, 24 or 32 random bytes, the same on
-	// all nodes. Without it gossip is plain, and whoever can send a packet can claim
-	// anything. See Node.Keys for changing it while nodes run.
+	// Key encrypts and authenticates gossip: 16, 24 or 32 random bytes, the same on all nodes. Without it, any host
+	// that can send a packet can forge gossip. Node.Keys changes it while nodes run.
 	Key []byte
 
-	// Security makes the node one of a cluster whose names are proven. Its
-	// Identity gives Name and Cluster, which need not be set then, and its Keys stand for Key.
+	// Security authenticates node names by certificates. Its Identity supplies Name and Cluster, and its Keys
+	// replace Key.
 	Security *Security
 
-	// RetryJoin are seeds (see Join) that are tried in the background: until one
-	// answers, whenever nobody else is alive, and now and then when one of them
-	// is not among the live members. At most 64. The first attempt follows
-	// right after Start; leave it empty and call Join to decide when to appear.
+	// RetryJoin lists up to 64 seeds (see Node.Join) to try in the background, beginning about a second after Start.
+	// They are tried until one answers, and whenever no other member is alive. A seed that is not a live member is
+	// also tried now and then.
 	RetryJoin []string
+
+	// SeedCommand resolves the seeds "exec:COMMAND": it runs the command, or asks a cloud's API, and returns addresses
+	// separated by white space or commas. It may be called concurrently, and must return when ctx ends. With nil such
+	// seeds are rejected, so that an address from elsewhere never starts a process.
+	SeedCommand func(ctx context.Context, command string) ([]byte, error)
+
+	// Hidden keeps the node out of every cluster until the first call of Join, JoinWait, Bootstrap or RetryJoin.
+	// Until then the node holds its ports, dials no seed and answers no gossip. Set it to attach services
+	// first: members keep dialling the address of a failed node, so they find its next instance unasked.
+	Hidden bool
 
 	// Tags are free text about the node; see SetTags.
 	Tags map[string]string
 
-	// Endpoints are networks of hosts at which other nodes may offer services. Default: each
-	// node at its own address only, so that none can send this one's messages to a host that has
-	// nothing to do with it. Others that are offered are counted and not listed.
+	// Endpoints lists the networks in which a member may offer services, beside its own address. Offers elsewhere
+	// are counted and ignored. Default none, so a member cannot direct this node's messages at an unrelated host.
 	Endpoints []netip.Prefix
 
-	// DataDir keeps the epoch, so that it grows even if the clock goes
-	// backwards; it is made when it is missing. Default none: the epoch is the
-	// time of the start in milliseconds.
+	// DataDir stores the epoch, so that it grows even if the clock goes backwards. Start creates the directory.
+	// Default none: the epoch is the start time in milliseconds.
 	DataDir string
 
-	// Observer makes a short-lived client: others do not list it, count on it
-	// or send it broadcasts. Of more than eight at a time under one name, or two a second for long,
-	// the others hear what is new with exchanges of states only.
+	// Observer makes the node a short-lived client. Members do not list it, rely on it or send it broadcasts.
+	//
+	// Gossip goes to 64 new observers of one name in a burst, then to two a second. Further observers
+	// work, but see changes only at their next state exchange.
 	Observer bool
 
-	// Logger gets what is decided and what is lost, memberlist's lines
-	// included. Default slog.Default().
+	// Logger receives the lines of the node and of memberlist. It is never called under a lock of the node. While it
+	// blocks, up to 4,096 lines wait; more are dropped and counted. Default slog.Default().
 	Logger *slog.Logger
 
-	// MaxMembers bounds the live members, and with them the departed that are
-	// still listed; more are refused and counted, as are more than eight live starts
-	// of one name, and more than 64 at once and two a second. Default 4096.
+	// MaxMembers limits the live members; more are rejected and counted. Departed members are listed within the same
+	// limit. Default 4096.
+	//
+	// One name is also limited to 64 new instances in a burst, then two a second.
 	MaxMembers int
 
 	hooks hooks
@@ -102,16 +109,20 @@ type Config struct {
 
 // hooks are the seams of this package's tests.
 type hooks struct {
-	lookup lookupFunc                   // instead of DNS
-	cut    func(to netip.AddrPort) bool // reports whether nothing gets to that address
-	epoch  uint64                       // instead of the clock
+	lookup seeds.Lookup // instead of DNS
+	epoch  uint64       // instead of the clock
 
 	memberlist func(*memberlist.Config) // changes the profile
 
 	network underlay.Network // instead of the system's
 }
 
-// A simulation is outside of this package.
+// Check returns a [*ConfigError] for an invalid field. It resolves no name and binds no port.
+func (c Config) Check() error {
+	_, err := c.check()
+	return err
+}
+
 func init() {
 	underlay.Cluster = func(config any, network underlay.Network) { config.(*Config).hooks.network = network }
 }
@@ -119,25 +130,45 @@ func init() {
 // settings is a Config that was checked and filled in.
 type settings struct {
 	Config
-	security  Security // what Key or Security give; empty without either
+	metadata  codec.Metadata     // the node's first
+	identity  *identity.Identity // nil without Security
+	keys      *Keyring           // nil without Key and Security
 	profile   profile
-	bind      hostPort
-	advertise hostPort // host is "" when none was given
+	bind      seeds.HostPort
+	advertise seeds.HostPort // host is "" when none was given
 	seeds     []seed
 }
 
 // check returns *ConfigError for what can be seen without touching the system.
 func (c Config) check() (*settings, error) {
 	fault := func(field string, err error) (*settings, error) {
-		return nil, &ConfigError{Field: field, Err: err}
+		return nil, &ConfigError{Field: field, Err: exportAddressError(err)}
 	}
-	field, security, err := c.secure()
-	if err != nil {
-		return fault(field, err)
+	s := &settings{Config: c}
+	var err error
+	switch {
+	case c.Security == nil && len(c.Key) == 0:
+	case c.Security == nil:
+		if s.keys, err = NewKeyring(c.Key); err != nil {
+			return fault("Key", err)
+		}
+	case len(c.Key) > 0:
+		return fault("Key", errors.New("is set beside Security, which has keys of its own; leave one of the two out"))
+	case c.Security.Identity == nil || c.Security.Keys == nil:
+		return fault("Security", errors.New("needs an Identity and Keys, as LoadSecurity gives them"))
+	default:
+		const differs = "is %q, and the certificate in %s is for %q; leave it out, or have a certificate made for it"
+		id := c.Security.Identity
+		s.identity, s.keys, s.Name, s.Cluster = id, c.Security.Keys, id.Name(), id.Cluster()
+		if c.Name != "" && c.Name != s.Name {
+			return fault("Name", fmt.Errorf(differs, c.Name, id.Dir(), s.Name))
+		}
+		if c.Cluster != "" && c.Cluster != s.Cluster {
+			return fault("Cluster", fmt.Errorf(differs, c.Cluster, id.Dir(), s.Cluster))
+		}
 	}
-	s := &settings{Config: c, security: security}
 	s.Tags, s.Key, s.RetryJoin = maps.Clone(c.Tags), nil, nil
-	if err := codec.ValidName(c.Name); err != nil {
+	if err := codec.ValidName(s.Name); err != nil {
 		return fault("Name", err)
 	}
 	if c.Cluster != "" {
@@ -152,99 +183,53 @@ func (c Config) check() (*settings, error) {
 	if c.MaxMembers < 0 || c.MaxMembers == 1 {
 		return fault("MaxMembers", fmt.Errorf("is %d; a cluster needs at least 2", c.MaxMembers))
 	}
-	if c.MaxMembers == 0 {
-		s.MaxMembers = DefaultMaxMembers
-	}
-	if c.Bind == "" {
-		s.Bind = fmt.Sprintf("127.0.0.1:%d", DefaultPort)
-	}
-	if s.bind, err = parseHostPort(s.Bind); err != nil {
+	s.MaxMembers = cmp.Or(c.MaxMembers, DefaultMaxMembers)
+	if s.bind, err = seeds.ParseHostPort(cmp.Or(c.Bind, "127.0.0.1")); err != nil {
 		return fault("Bind", err)
 	}
-	if s.bind.port < 0 {
-		s.bind.port = DefaultPort
+	if s.bind.Port < 0 {
+		s.bind.Port = DefaultPort
 	}
 	if c.Advertise != "" {
-		if s.advertise, err = parseHostPort(c.Advertise); err != nil {
+		if s.advertise, err = seeds.ParseRemote(c.Advertise); err != nil {
 			return fault("Advertise", err)
 		}
-		if s.advertise.host == "" {
-			return fault("Advertise", &AddressError{Addr: c.Advertise, Reason: "has no host"})
-		}
-		if ip := s.advertise.ip; ip.IsValid() && hostFault(ip) != "" {
-			return fault("Advertise", &AddressError{Addr: c.Advertise, Reason: hostFault(ip)})
-		}
-		if s.advertise.port == 0 {
-			return fault("Advertise", &AddressError{Addr: c.Advertise, Reason: "has port 0, where nobody listens"})
-		}
 	}
-	if s.seeds, err = parseSeeds(c.RetryJoin); err != nil {
+	if s.seeds, err = c.parseSeeds(c.RetryJoin); err != nil {
 		return fault("RetryJoin", err)
 	}
-	// The epoch is not known yet, but its encoding has one length whatever it is.
-	probe := codec.Metadata{Name: c.Name, Instance: ^uint64(0), Epoch: ^uint64(0), Tags: s.Tags}
-	if _, err := probe.Append(nil); err != nil {
+	// Start sets the epoch; none has a longer encoding.
+	s.metadata = codec.Metadata{Name: s.Name, Instance: wire.RandomID(), Epoch: maxEpoch, Observer: c.Observer, Tags: s.Tags, Services: map[string]string{}}
+	if _, err := s.metadata.Append(nil); err != nil {
 		return fault("Tags", err)
 	}
-	if s.Logger == nil {
-		s.Logger = slog.Default()
-	}
-	s.Endpoints = append([]netip.Prefix(nil), c.Endpoints...)
+	s.Logger = cmp.Or(c.Logger, slog.Default())
+	s.Endpoints = slices.Clone(c.Endpoints)
 	if s.hooks.lookup == nil {
-		s.hooks.lookup = lookupHost
+		s.hooks.lookup = seeds.LookupHost
 	}
 	return s, nil
 }
 
-// secure returns what Key or Security give, and takes from the latter what it says about the
-// node. An error is about that field.
-func (c *Config) secure() (field string, s Security, err error) {
-	switch {
-	case c.Security == nil && len(c.Key) == 0:
-		return "", s, nil
-	case c.Security == nil:
-		s.Keys, err = NewKeyring(c.Key)
-		return "Key", s, err
-	case len(c.Key) > 0:
-		return "Key", s, errors.New("is set beside Security, which has keys of its own; leave one of the two out")
-	case c.Security.Identity == nil || c.Security.Keys == nil:
-		return "Security", s, errors.New("needs an Identity and Keys, as LoadSecurity gives them")
-	}
-	id := c.Security.Identity
-	for _, f := range []struct {
-		field  string
-		value  *string
-		proven string
-	}{{"Name", &c.Name, id.Name()}, {"Cluster", &c.Cluster, id.Cluster()}} {
-		if *f.value == "" {
-			*f.value = f.proven
-		}
-		if *f.value != f.proven {
-			return f.field, s, fmt.Errorf("is %q, and the certificate in %s is for %q; leave it out, or have a certificate made for it", *f.value, id.Dir(), f.proven)
-		}
-	}
-	return "", *c.Security, nil
-}
-
 // addresses resolves what Bind and Advertise say. The advertised port is 0 when
-// it is to be the one that is bound. guess is as in advertiseAddr.
+// it is to be the one that is bound. guess is as in seeds.AdvertiseAddr.
 func (s *settings) addresses(ctx context.Context) (bind, advertise netip.AddrPort, guess string, err error) {
-	bindIP, err := bindAddr(ctx, s.bind, s.hooks.lookup)
+	bindIP, err := seeds.BindAddr(ctx, s.bind, s.hooks.lookup)
 	if err != nil {
-		return bind, advertise, "", &ConfigError{Field: "Bind", Err: err}
+		return bind, advertise, "", &ConfigError{Field: "Bind", Err: exportAddressError(err)}
 	}
-	bind = netip.AddrPortFrom(bindIP, uint16(s.bind.port))
-	if s.advertise.host == "" {
+	bind = netip.AddrPortFrom(bindIP, uint16(s.bind.Port))
+	if s.advertise.Host == "" {
 		var ip netip.Addr
-		ip, guess = advertiseAddr(bindIP)
+		ip, guess = seeds.AdvertiseAddr(bindIP)
 		return bind, netip.AddrPortFrom(ip, 0), guess, nil
 	}
-	ips, err := s.advertise.resolve(ctx, s.hooks.lookup)
-	if err == nil && hostFault(ips[0]) != "" {
-		err = errors.New("resolves to " + ips[0].String() + ", which " + hostFault(ips[0]))
+	ips, err := s.advertise.Resolve(ctx, s.hooks.lookup)
+	if err == nil && seeds.HostFault(ips[0]) != "" {
+		err = errors.New("resolves to " + ips[0].String() + ", which " + seeds.HostFault(ips[0]))
 	}
 	if err != nil {
 		return bind, advertise, "", &ConfigError{Field: "Advertise", Err: err}
 	}
-	return bind, netip.AddrPortFrom(ips[0], uint16(max(s.advertise.port, 0))), "", nil
+	return bind, netip.AddrPortFrom(ips[0], uint16(max(s.advertise.Port, 0))), "", nil
 }

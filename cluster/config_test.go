@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/codec"
 )
 
@@ -81,21 +82,13 @@ func TestPortInUse(t *testing.T) {
 	addr := udp.LocalAddr().String()
 	_ = udp.Close()
 	start(t, "node2", withBind(addr))
-	if _, err = tryStart(t, "node3", withBind("192.0.2.77:0")); !errors.Is(err, syscall.EADDRNOTAVAIL) || !strings.Contains(err.Error(), "no address of this machine") {
+	if _, err = tryStart(t, "node3", withBind("192.0.2.77:0")); !errors.Is(err, syscall.EADDRNOTAVAIL) || !strings.Contains(err.Error(), "not an address of this machine") {
 		t.Errorf("error is %v", err)
 	}
 }
 
 func TestBindAndAdvertise(t *testing.T) {
 	t.Parallel()
-	free := func() uint16 {
-		l, err := net.Listen("tcp4", "0.0.0.0:0") // where it is to be free
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close()
-		return l.Addr().(*net.TCPAddr).AddrPort().Port()
-	}
 	for _, c := range []struct {
 		name            string
 		bind, advertise string
@@ -109,7 +102,7 @@ func TestBindAndAdvertise(t *testing.T) {
 		{"explicit port", "127.0.0.1:0", "10.1.2.3:999", "127.0.0.1", "10.1.2.3", 999},
 		{"host name", "0.0.0.0:0", "localhost:999", "0.0.0.0", "127.0.0.1", 999},
 		{"IPv6", "127.0.0.1:0", "fd00::9", "127.0.0.1", "fd00::9", 0},
-		{"no host", fmt.Sprintf(":%d", free()), "127.0.0.2", "0.0.0.0", "127.0.0.2", 0},
+		{"no host", ":0", "127.0.0.2", "0.0.0.0", "127.0.0.2", 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -117,7 +110,7 @@ func TestBindAndAdvertise(t *testing.T) {
 			addr := netip.MustParseAddrPort(n.Addr())
 			port := c.port
 			if port == 0 {
-				port = n.transport.bound.Port()
+				port = n.transport.Bound.Port()
 			}
 			if n.BindHost() != c.bindHost || addr.Addr().String() != c.host || addr.Port() != port || port == 0 {
 				t.Errorf("bound to %s, advertises %s", n.BindHost(), addr)
@@ -132,7 +125,7 @@ func TestBindAndAdvertise(t *testing.T) {
 	}
 }
 
-// TestOpenGossipIsLoud: nobody opens a node to strangers without a word in the log.
+// A node without a key logs a warning if it listens beyond loopback.
 func TestOpenGossipIsLoud(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -164,7 +157,7 @@ func TestWildcard(t *testing.T) {
 				t.Skipf("cannot listen on %s: %v", bind, err)
 			}
 			addr := netip.MustParseAddrPort(a.Addr())
-			if hostFault(addr.Addr()) != "" || addr.Port() == 0 {
+			if seeds.HostFault(addr.Addr()) != "" || addr.Port() == 0 {
 				t.Fatalf("advertises %s", addr)
 			}
 			if addr.Addr().IsLoopback() {
@@ -242,7 +235,7 @@ func TestEpochFile(t *testing.T) {
 		t.Error("nobody was warned")
 	}
 	aside, _ := filepath.Glob(path + ".damaged-*")
-	temporary, _ := filepath.Glob(path + ".tmp-*")
+	temporary, _ := filepath.Glob(filepath.Join(dir, ".*"))
 	if len(aside) == 0 || len(temporary) != 0 {
 		t.Errorf("set aside: %v, left over: %v", aside, temporary)
 	}

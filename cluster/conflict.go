@@ -2,285 +2,132 @@ package cluster
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"net"
-	"sync"
-	"time"
+	"maps"
+	"slices"
 
-	"github.com/hashicorp/memberlist"
-
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
-// conflicts is what is known of other instances under this node's own name.
+// conflicts tracks other instances of this node's own name.
 //
-// Such an instance may run, by mistake; then the one that ranks lower has to
-// stop. Or it is the record of an earlier start of this node that the cluster
-// has not yet found to be dead; then nothing is wrong. Gossip does not tell the
-// two apart, so the instance is asked: an exchange of states with its address,
-// in which it has to name itself.
+// Such an instance may run by mistake; then the one of lower rank has to stop. Or it is an earlier instance of this
+// node whose crash has not been detected yet. Gossip cannot tell the two apart, so a liveness check does.
 type conflicts struct {
-	pending chan struct{} // buffered: wakes resolveConflicts
+	seen    await.Bell     // rings when such an instance appears
+	highest *roster.Record // of the signed records, goodbyes included, that outranked this node; guarded by Node.mu
 
-	// deciding is held, as the one token in the channel, while an instance is asked.
-	deciding chan struct{}
-
-	mu     sync.Mutex
-	heard  map[uint64]time.Time // instances under this name that named themselves in an exchange
-	judged map[uint64]uint64    // instances asked already, and the epoch they had
-	raises int                  // how often the epoch was raised over a stale record
+	resolving chan struct{}     // a lock for the fields below, held during checks
+	resolved  map[string]uint64 // the epoch that each instance had when it was checked
+	raises    int
 }
 
-// heardRecently is how long an instance counts as running after it was heard.
-const heardRecently = 3 * time.Second
-
-// maxRaises bounds how often the epoch is raised in the life of a node.
+// maxRaises bounds how often a node raises its epoch. Two nodes that cannot reach each other would otherwise outbid
+// each other for ever.
 const maxRaises = 8
 
-// maxNamesakes bounds the maps; when it is reached they begin anew.
-const maxNamesakes = 64
-
-func newConflicts() *conflicts {
-	c := &conflicts{
-		pending:  make(chan struct{}, 1),
-		deciding: make(chan struct{}, 1),
-		heard:    make(map[uint64]time.Time),
-		judged:   make(map[uint64]uint64),
-	}
-	c.deciding <- struct{}{}
-	return c
-}
-
-func (c *conflicts) wake() {
-	select {
-	case c.pending <- struct{}{}:
-	default:
-	}
-}
-
-// hear notes that an instance under this name took part in an exchange.
-func (c *conflicts) hear(instance uint64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.heard) >= maxNamesakes {
-		clear(c.heard)
-	}
-	c.heard[instance] = time.Now()
-}
-
-func (c *conflicts) heardSince(instance uint64, t time.Time) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.heard[instance].After(t)
-}
-
-// settled reports whether r, with its epoch, was looked at before.
-func (c *conflicts) settled(r *record) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	epoch, ok := c.judged[r.member.Instance]
-	return ok && epoch == r.member.Epoch
-}
-
-func (c *conflicts) settle(r *record) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.judged) >= maxNamesakes {
-		clear(c.judged)
-	}
-	c.judged[r.member.Instance] = r.member.Epoch
-}
-
-// mayRaise reports whether the epoch may be raised; it may a few times. Otherwise two
-// nodes that cannot reach each other would outbid each other for ever.
-func (c *conflicts) mayRaise() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.raises >= maxRaises {
-		return false
-	}
-	c.raises++
-	return true
-}
-
-// resolveConflicts looks at every instance that appears under this node's name.
-// The end of n.ctx ends it.
-func (n *Node) resolveConflicts() {
-	for {
+// watchConflicts calls resolveConflicts whenever an instance of this node's name appears.
+func (n *Node) watchConflicts() {
+	for !n.stopping() {
+		seen := n.conflicts.seen.Next()
+		_ = n.resolveConflicts(n.ctx)
 		select {
-		case <-n.conflicts.pending:
-			_ = n.settleName(n.ctx)
+		case <-seen:
 		case <-n.ctx.Done():
-			return
 		}
 	}
 }
 
-// settleName looks at all live instances under this node's name that it has not
-// looked at before, and returns the cause when the name is lost.
-func (n *Node) settleName(ctx context.Context) error {
-	if n.settings.Observer {
-		return nil
-	}
+// resolveConflicts checks each new instance of this node's name. It returns the cause if the node has stopped.
+func (n *Node) resolveConflicts(ctx context.Context) error {
+	c := &n.conflicts
 	select {
-	case token := <-n.conflicts.deciding:
-		defer func() { n.conflicts.deciding <- token }()
+	case c.resolving <- struct{}{}:
+		defer func() { <-c.resolving }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	select {
-	case <-n.lost:
-		return n.cause
-	default:
-	}
-	for _, other := range n.namesakes() {
-		if n.conflicts.settled(other) {
+	maps.DeleteFunc(c.resolved, func(key string, _ uint64) bool { return !n.record(key).Alive() })
+	for _, other := range n.otherInstances() {
+		if epoch, ok := c.resolved[other.Key]; ok && epoch == other.Epoch || n.stopping() {
 			continue
 		}
-		cause := n.decide(ctx, other)
+		timeout := n.settings.profile.retryDial
+		if other.Outranks(n.record(n.key)) {
+			timeout = n.settings.profile.dial // if it is only slow, it would lose its name
+		}
+		running := other.Alive() && !n.isSelf(other.Addr) && n.isRunning(ctx, other, timeout)
 		if ctx.Err() != nil {
-			return context.Cause(ctx) // undecided; resolveConflicts was woken too
+			return context.Cause(ctx) // watchConflicts will decide
 		}
-		n.conflicts.settle(other)
-		if cause != nil {
-			n.surrender(cause)
-			return cause
+		c.resolved[other.Key] = other.Epoch
+		if reason := n.resolveConflict(other, running); reason != nil {
+			n.surrender(fmt.Errorf("cluster: %w: %s belongs to the node at %v with epoch %d, this one at %s has epoch %d (%v); give one of them another name",
+				ErrNameTaken, n.name, other.Addr, other.Epoch, n.Addr(), n.Epoch(), reason))
 		}
 	}
-	return nil
+	return context.Cause(n.ctx)
 }
 
-// outranked reports whether some instance under this node's name ranks above it.
-func (n *Node) outranked() bool {
-	for _, other := range n.namesakes() {
-		n.mu.RLock()
-		self := n.table.instances[n.key]
-		n.mu.RUnlock()
-		if other.outranks(self) {
-			return true
-		}
-	}
-	return false
-}
-
-// namesakes returns the live instances under this node's name, itself excepted.
-func (n *Node) namesakes() []*record {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	var out []*record
-	for _, r := range n.table.names[n.name] {
-		if r.alive() && r.key != n.key {
-			out = append(out, r)
-		}
-	}
-	return out
-}
-
-// decide returns why this node has to stop because of other, or nil.
-func (n *Node) decide(ctx context.Context, other *record) error {
-	n.mu.RLock()
-	outranked := other.outranks(n.table.instances[n.key])
-	n.mu.RUnlock()
-	m := other.member
-	runs := n.answers(ctx, other, outranked)
-	if ctx.Err() != nil {
-		return nil
-	}
-	if runs {
-		n.stats.conflicts.Add(1)
-		n.mu.Lock()
+// resolveConflict acts on the result of a check. It returns why this node has to stop, or nil.
+func (n *Node) resolveConflict(other *roster.Record, running bool) error {
+	outranked, addr := other.Outranks(n.record(n.key)), other.Addr.String()
+	n.mu.Lock()
+	if running {
+		n.count(&n.stats.Conflicts)
 		n.emit(EventConflict, other)
-		n.mu.Unlock()
+	} else {
+		n.markFailed(other.Key)
+		n.declareLeftAfter(other.Key, spreadIntervals) // so that the members need not detect its crash
 	}
+	n.mu.Unlock()
 	switch {
-	case runs && !outranked:
-		n.log.Warn("took over the name from an older node that still runs; it will stop", "addr", m.Addr, "epoch", m.Epoch)
-	case !runs && !outranked:
-		n.log.Info("took over the name from an earlier start, which does not answer", "addr", m.Addr, "epoch", m.Epoch)
-		n.spawn(func() { n.bury(other.key) })
-	case !runs && n.conflicts.mayRaise():
-		if err := n.raiseEpoch(m.Epoch); errors.Is(err, ErrClosed) {
-			return nil
-		} else if err != nil {
-			return n.nameTaken(m, err.Error())
-		}
-		n.log.Warn("an earlier start under this name had a clock that was ahead, and does not answer; raised the epoch over it",
-			"addr", m.Addr, "epoch", m.Epoch+1)
-		n.spawn(func() { n.bury(other.key) })
-	case !runs:
-		return n.nameTaken(m, "it does not answer, but others hold it alive")
+	case running && outranked:
+		return errors.New("it runs")
+	case running:
+		n.log.Warn("took over the name from an older node that still runs; it will stop", "addr", addr, "epoch", other.Epoch)
+	case !outranked:
+		n.log.Info("took over the name from an earlier instance, which does not answer", "addr", addr, "epoch", other.Epoch)
+	case n.conflicts.raises == maxRaises, other.Epoch == maxEpoch:
+		return errors.New("it does not answer, but others hold it alive")
 	default:
-		return n.nameTaken(m, "it runs")
+		n.conflicts.raises++
+		n.log.Warn("an earlier instance under this name had a clock that was ahead, and does not answer; raised the epoch over it",
+			"addr", addr, "epoch", other.Epoch+1)
+		return n.raiseEpoch(other.Epoch)
 	}
 	return nil
-}
-
-const (
-	buryIntervals   = 5       // of gossip, in which all hear of this start, lest they take the node for dead
-	buryIncarnation = 1 << 30 // more than any start has got to, and less than what one that lives can say to deny it
-)
-
-// bury has memberlist know, and tell the others, that an earlier start of this node is over. They would find out by
-// themselves, but a node that is restarted again and again might run out of places until then.
-func (n *Node) bury(key string) {
-	if n.linger(n.ctx, buryIntervals*n.config.GossipInterval) != nil {
-		return
-	}
-	var b []byte
-	if label := n.config.Label; label != "" {
-		b = append([]byte{kindLabel, byte(len(label))}, label...)
-	}
-	b = append(b, kindDead, 0x83) // and a map of three in msgpack
-	b = binary.BigEndian.AppendUint32(append(append(b, 0xab), "Incarnation\xce"...), buryIncarnation)
-	for _, field := range []string{"Node", "From"} { // who says it of itself gets no gossip any more
-		b = append(append(b, 0xa0|byte(len(field))), field...)
-		b = append(append(b, 0xd9, byte(len(key))), key...)
-	}
-	select {
-	case n.transport.packets <- &memberlist.Packet{Buf: b, From: net.UDPAddrFromAddrPort(n.transport.bound), Timestamp: time.Now()}:
-	case <-n.transport.ctx.Done():
-	}
-}
-
-func (n *Node) nameTaken(m Member, how string) error {
-	return fmt.Errorf("cluster: %w: %s belongs to the node at %s with epoch %d, this one at %s has epoch %d (%s); give one of them another name",
-		ErrNameTaken, n.name, m.Addr, m.Epoch, n.Addr(), n.Epoch(), how)
-}
-
-// answers asks the instance at its address whether it is there. A process that
-// is stopped does not answer; it will meet its successor when it goes on. One that outranks
-// this node gets more time: were it only slow, it would be the one to stop.
-func (n *Node) answers(ctx context.Context, other *record, outranked bool) bool {
-	recently := time.Now().Add(-heardRecently)
-	if n.isSelf(other.addr) {
-		return false // its port is ours now
-	}
-	limit, tries := n.settings.profile.retryDial, askTries
-	if outranked {
-		limit, tries = n.settings.profile.dial, askTriesAbove
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	if n.identity != nil {
-		return n.challenge(ctx, other.key, other.member.Instance, other.addr, tries) != nil
-	}
-	if n.conflicts.heardSince(other.member.Instance, recently) {
-		return true // perhaps about to stop because of us
-	}
-	return n.exchange(ctx, other.addr) == nil && n.conflicts.heardSince(other.member.Instance, recently)
 }
 
 // raiseEpoch puts this node above a stale record.
 func (n *Node) raiseEpoch(over uint64) error {
 	epoch, err := nextEpoch(n.settings.DataDir, over+1, n.log)
 	if err != nil {
-		// The file is for the next start; it must not cost this one its name.
+		// The file is for the next instance; it must not cost this one its name.
 		n.log.Warn("the raised epoch cannot be kept", "epoch", over+1, "err", err)
 		epoch = over + 1
 	}
 	return n.updateSelf(func() error {
-		return n.setSelf(n.own.set, func(md *codec.Metadata) { md.Epoch = epoch })
+		return n.setSelf(n.own, func(md *codec.Metadata) { md.Epoch = epoch })
 	})
+}
+
+// otherInstances returns the other live instances of this node's name, and one for which peers reject this node
+// as stale. An observer has none.
+func (n *Node) otherInstances() []*roster.Record {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	others := slices.DeleteFunc(n.table.Instances(n.name), func(r *roster.Record) bool { return !r.Alive() || r.Key == n.key || n.settings.Observer })
+	if r := n.conflicts.highest; r != nil && r.Outranks(n.table.Get(n.key)) {
+		others = append(others, r)
+	}
+	return others
+}
+
+// outranked reports whether one of them ranks above this node.
+func (n *Node) outranked() bool {
+	return slices.ContainsFunc(n.otherInstances(), func(r *roster.Record) bool { return r.Outranks(n.record(n.key)) })
 }

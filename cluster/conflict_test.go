@@ -11,163 +11,205 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // TestNewerNodeTakesName: a second node is started under a name in use, and is
 // the newer one.
 func TestNewerNodeTakesName(t *testing.T) {
-	t.Parallel()
-	old := start(t, "node1", withEpoch(1000))
-	third := start(t, "node2")
-	join(t, third, old)
-	converge(t, old, third)
-	thirdEvents := watch(t, third)
+	simulated(t, func(t *testing.T) {
+		old := start(t, "node1", withEpoch(1000))
+		third := start(t, "node2")
+		join(t, third, old)
+		converge(t, old, third)
+		thirdEvents := watch(t, third)
 
-	newer := start(t, "node1", withEpoch(2000))
-	newerEvents := watch(t, newer)
-	join(t, newer, third)
+		newer := start(t, "node1", withEpoch(2000))
+		newerEvents := watch(t, newer)
+		join(t, newer, third)
 
-	eventually(t, "the older one stops", func() bool { return old.Err() != nil })
-	err := old.Err()
-	for _, want := range []string{newer.Addr(), "epoch 2000", "node1"} {
-		if !errors.Is(err, ErrNameTaken) || !strings.Contains(err.Error(), want) {
-			t.Errorf("the loser's error does not say %q: %v", want, err)
+		testwait.For(t, "the older one stops", func() bool { return old.Err() != nil })
+		err := old.Err()
+		for _, want := range []string{newer.Addr(), "epoch 2000", "node1"} {
+			if !errors.Is(err, ErrNameTaken) || !strings.Contains(err.Error(), want) {
+				t.Errorf("the loser's error does not say %q: %v", want, err)
+			}
 		}
-	}
-	if _, err := old.Lookup("node2", "x"); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrNameTaken) {
-		t.Errorf("lookup at the loser: %v", err)
-	}
-	eventually(t, "the winner hears of it", func() bool { return newer.Stats().Conflicts == 1 })
-	eventually(t, "and says so", func() bool { return strings.Contains(newerEvents.of("node1"), "conflict") })
-	converge(t, newer, third)
-	eventually(t, "the loser is forgotten", func() bool { return third.instanceStatus(old.key) == "" })
-	// The newer one asks the older one itself, which may have left before the third
-	// node has read what the newer one told it.
-	if got := thirdEvents.of("node1"); got != "joined" && got != "left joined" {
-		t.Errorf("the third node saw %q, want joined", got)
-	}
+		if _, err := old.Lookup("node2", "x"); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrNameTaken) {
+			t.Errorf("lookup at the loser: %v", err)
+		}
+		testwait.For(t, "the winner hears of it", func() bool { return newer.Stats().Conflicts == 1 })
+		testwait.For(t, "and says so", func() bool { return strings.Contains(newerEvents.of("node1"), "conflict") })
+		converge(t, newer, third)
+		testwait.For(t, "the loser is forgotten", func() bool { return third.instanceStatus(old.key) == "" })
+		// The newer one checks the older one itself, which may have left before the third
+		// node has read what the newer one told it.
+		if got := thirdEvents.of("node1"); got != "joined" && got != "left joined" {
+			t.Errorf("the third node saw %q, want joined", got)
+		}
+	})
 }
 
-// TestOlderNodeIsTurnedAway: the second node's clock is behind.
-func TestOlderNodeIsTurnedAway(t *testing.T) {
-	t.Parallel()
-	winner := start(t, "node1", withEpoch(2000))
-	third := start(t, "node2")
-	join(t, third, winner)
-	converge(t, winner, third)
-	events := watch(t, third)
+// TestOlderNodeStops: the second node's clock is behind.
+func TestOlderNodeStops(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		winner := start(t, "node1", withEpoch(2000))
+		third := start(t, "node2")
+		join(t, third, winner)
+		converge(t, winner, third)
+		events := watch(t, third)
 
-	late := start(t, "node1", withEpoch(1000))
-	if _, err := late.Join(testContext(t), third.Addr()); !errors.Is(err, ErrNameTaken) || !strings.Contains(err.Error(), winner.Addr()) {
-		t.Fatalf("Join says %v", err)
-	}
-	<-late.Done()
-	if !errors.Is(late.Err(), ErrNameTaken) {
-		t.Errorf("Err is %v", late.Err())
-	}
-	if _, err := late.Join(testContext(t), third.Addr()); !errors.Is(err, net.ErrClosed) || !errors.Is(err, ErrNameTaken) {
-		t.Errorf("Join after the end says %v", err)
-	}
-	converge(t, winner, third)
-	if got := events.of("node1"); got != "" {
-		t.Errorf("the third node saw %q", got)
-	}
-	if winner.Err() != nil {
-		t.Errorf("the winner stopped: %v", winner.Err())
-	}
+		late := start(t, "node1", withEpoch(1000))
+		if _, err := late.Join(testContext(t), third.Addr()); !errors.Is(err, ErrNameTaken) || !strings.Contains(err.Error(), winner.Addr()) {
+			t.Fatalf("Join says %v", err)
+		}
+		<-late.Done()
+		if !errors.Is(late.Err(), ErrNameTaken) {
+			t.Errorf("Err is %v", late.Err())
+		}
+		if _, err := late.Join(testContext(t), third.Addr()); !errors.Is(err, net.ErrClosed) || !errors.Is(err, ErrNameTaken) {
+			t.Errorf("Join after the end says %v", err)
+		}
+		converge(t, winner, third)
+		if got := events.of("node1"); got != "" {
+			t.Errorf("the third node saw %q", got)
+		}
+		if winner.Err() != nil {
+			t.Errorf("the winner stopped: %v", winner.Err())
+		}
+	})
 }
 
 // TestStaleRecordIsNoConflict: the predecessor was killed a moment ago and the
 // clock went backwards since.
 func TestStaleRecordIsNoConflict(t *testing.T) {
-	t.Parallel()
-	old := start(t, "node1", withEpoch(2000))
-	third := start(t, "node2")
-	join(t, third, old)
-	converge(t, old, third)
-	_ = old.Close()
+	simulated(t, func(t *testing.T) {
+		old := start(t, "node1", withEpoch(2000))
+		third := start(t, "node2")
+		join(t, third, old)
+		converge(t, old, third)
+		_ = old.Close()
 
-	again := start(t, "node1", withEpoch(1000))
-	join(t, again, third)
-	eventually(t, "the new start is visible", func() bool {
-		m, _ := third.Member("node1")
-		return m.Status == Alive && m.Instance == again.Instance()
+		again := start(t, "node1", withEpoch(1000))
+		join(t, again, third)
+		testwait.For(t, "the new instance is visible", func() bool {
+			m, _ := third.Member("node1")
+			return m.Status == Alive && m.Instance == again.Instance()
+		})
+		if again.Epoch() != 2001 {
+			t.Errorf("the epoch is %d, want 2001", again.Epoch())
+		}
+		if s := again.Stats(); s.Conflicts != 0 {
+			t.Errorf("%d conflicts were counted", s.Conflicts)
+		}
+		converge(t, again, third)
 	})
-	if again.Epoch() != 2001 {
-		t.Errorf("the epoch is %d, want 2001", again.Epoch())
-	}
-	if s := again.Stats(); s.Conflicts != 0 {
-		t.Errorf("%d conflicts were counted", s.Conflicts)
-	}
-	converge(t, again, third)
 }
 
 // TestRaiseIsBounded: a few stale records may be raised over, but two that cannot
 // reach each other must not outbid each other for ever.
 func TestRaiseIsBounded(t *testing.T) {
-	t.Parallel()
-	n := start(t, "node1", withEpoch(1000))
-	for i := range maxRaises + 1 {
-		other := testRecord("node1", uint64(i+1), uint64(2000+1000*i), Alive)
-		other.addr = n.transport.advertise // nobody else is there
-		cause := n.decide(n.ctx, other)
-		if stays := cause == nil; stays != (i < maxRaises) {
-			t.Errorf("%d: decide says %v", i, cause)
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1", withEpoch(1000))
+		for i := range maxRaises + 1 {
+			other := testRecord("node1", uint64(i+1), uint64(2000+1000*i), Alive)
+			cause := n.resolveConflict(other, false)
+			if stays := cause == nil; stays != (i < maxRaises) {
+				t.Errorf("%d: decide says %v", i, cause)
+			}
 		}
-	}
-	if want := uint64(2000 + 1000*(maxRaises-1) + 1); n.Epoch() != want {
-		t.Errorf("the epoch is %d, want %d", n.Epoch(), want)
-	}
+		if want := uint64(2000 + 1000*(maxRaises-1) + 1); n.Epoch() != want {
+			t.Errorf("the epoch is %d, want %d", n.Epoch(), want)
+		}
+	})
 }
 
-func TestManyStarts(t *testing.T) {
-	t.Parallel()
-	seed := start(t, "seed")
-	var last *Node
-	for i := range 5 {
-		last = start(t, "node1", withEpoch(uint64(1000+i)))
-		join(t, last, seed)
-		eventually(t, fmt.Sprintf("start %d is visible", i), func() bool {
-			m, _ := seed.Member("node1")
-			return m.Instance == last.Instance()
-		})
-		if i < 4 {
-			_ = last.Close()
+func TestManyRestarts(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		seed := start(t, "seed")
+		var last *Node
+		for i := range 5 {
+			last = start(t, "node1", withEpoch(uint64(1000+i)))
+			join(t, last, seed)
+			testwait.For(t, fmt.Sprintf("start %d is visible", i), func() bool {
+				m, _ := seed.Member("node1")
+				return m.Instance == last.Instance()
+			})
+			if i < 4 {
+				_ = last.Close()
+			}
 		}
-	}
-	converge(t, seed, last)
-	eventually(t, "the dead are buried", func() bool {
-		seed.mu.RLock()
-		defer seed.mu.RUnlock()
-		return len(seed.table.instances) == 2
+		converge(t, seed, last)
+		testwait.For(t, "the dead are buried", func() bool {
+			seed.mu.RLock()
+			defer seed.mu.RUnlock()
+			return seed.table.Len() == 2
+		})
+		if last.Err() != nil {
+			t.Error(last.Err())
+		}
 	})
-	if last.Err() != nil {
-		t.Error(last.Err())
-	}
 }
 
 // TestEpochCannotBeKept: a disk that is full costs a node nothing but the memory
 // of its epoch.
 func TestEpochCannotBeKept(t *testing.T) {
-	t.Parallel()
-	dir := filepath.Join(t.TempDir(), "data")
-	hub := start(t, "hub", func(c *Config) { // it does not find out that the first x is gone
-		c.hooks.memberlist = func(m *memberlist.Config) { m.ProbeInterval = time.Hour }
+	simulated(t, func(t *testing.T) {
+		dir := filepath.Join(t.TempDir(), "data")
+		hub := start(t, "hub", func(c *Config) { // it does not find out that the first x is gone
+			c.hooks.memberlist = func(m *memberlist.Config) { m.ProbeInterval = time.Hour }
+		})
+		stale := start(t, "x", withEpoch(1<<50))
+		join(t, stale, hub)
+		if err := stale.Close(); err != nil {
+			t.Fatal(err)
+		}
+		n := start(t, "x", withEpoch(1000), func(c *Config) { c.DataDir = dir })
+		if err := os.RemoveAll(dir); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(dir, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := n.Join(testContext(t), hub.Addr()); err != nil {
+			t.Fatalf("Join: %v", err)
+		}
+		testwait.For(t, "the epoch is raised", func() bool { return n.Epoch() > 1<<50 })
 	})
-	stale := start(t, "x", withEpoch(1<<50))
-	join(t, stale, hub)
-	if err := stale.Close(); err != nil {
-		t.Fatal(err)
+}
+
+func TestOthersLogConflict(t *testing.T) {
+	t.Parallel()
+	for _, secured := range []bool{false, true} {
+		t.Run(fmt.Sprint("secured ", secured), func(t *testing.T) {
+			simulated(t, func(t *testing.T) {
+				start := start
+				if secured {
+					start = newPKI(t).start
+				}
+				var log recorder
+				third, old := start(t, "third", withLog(&log)), start(t, "web")
+				join(t, old, third)
+				time.Sleep(time.Second)
+				must(t, old.Close())
+				old = start(t, "web") // a restart at another address is no conflict
+				join(t, old, third)
+				time.Sleep(logInterval)
+				if log.has("same name") {
+					t.Fatalf("%q", log.lines)
+				}
+				for range 4 {
+					newer := start(t, "web")
+					join(t, newer, old)
+					time.Sleep(2 * logInterval)
+					if !log.has("WARN", "same name", old.Addr(), newer.Addr()) || log.has("gossip keys") || log.has(mlnet.ErrThirdParty.Error()) {
+						t.Fatalf("%q", log.lines)
+					}
+					old = newer
+				}
+			})
+		})
 	}
-	n := start(t, "x", withEpoch(1000), func(c *Config) { c.DataDir = dir })
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(dir, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := n.Join(testContext(t), hub.Addr()); err != nil {
-		t.Fatalf("Join: %v", err)
-	}
-	eventually(t, "the epoch is raised", func() bool { return n.Epoch() > 1<<50 })
 }

@@ -6,13 +6,13 @@ import "testing"
 func BenchmarkExchange(b *testing.B) {
 	for name, with := range map[string]option{
 		"plain": func(*Config) {},
-		"key":   withKey(gateKey),
+		"key":   withKey(testKey),
 	} {
 		b.Run(name, func(b *testing.B) {
 			n, other := start(b, "node1", with), start(b, "node2", with)
 			join(b, n, other)
 			for b.Loop() {
-				if err := n.exchange(b.Context(), other.transport.advertise); err != nil {
+				if err := n.exchange(b.Context(), other.transport.Advertise); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -1,52 +1,36 @@
 package cluster
 
 import (
-	"crypto/sha256"
 	"encoding/binary"
 	"net/netip"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
 )
 
-// Gossip reaches each node with high probability, not for certain: when many
-// join at once, a few pairs do not hear of each other, and memberlist mends
-// that with a periodic exchange of states, after a minute or more in a cluster
-// of some size. Therefore each ack of a probe, which goes around once a second
-// anyhow, carries a digest of the live members. Who finds its own to differ
-// from its neighbours', twice in a row and since gossip had its time, exchanges
-// states with one of them.
+// Gossip reaches each node only with high probability. When many nodes join at once, a few pairs miss each other
+// until memberlist's next state exchange: every 5 s in a small cluster, every 30 s at 1,000 nodes. To repair sooner,
+// each ack of a probe carries a digest of the live members. A node whose digest keeps differing exchanges states
+// with a peer.
 //
-// The digest on the wire is a byte for the version, 1, and 8 bytes. In a cluster whose
-// names are proven the node's record follows.
+// The digest on the wire is a byte for the version, 1, and 8 bytes. With certificates, the node's record follows.
 const (
 	digestVersion = 1
 	digestSize    = 1 + 8
 
-	digestSettle = 10 // gossip intervals without an agreement before a difference counts
-	digestMisses = 2  // differences in a row
+	digestIntervals = 10 // gossip intervals without an agreement before a difference counts
+	digestMisses    = 2  // differences in a row
 )
 
-// digest is a record's part in the digest of the table, which is the exclusive
-// or of all parts: the same for the same members, in whatever order they came. Of signed metadata the seal does not
-// count: anybody can write the certificate in it another way, and then nodes would have different ones.
-func (r *record) digest() uint64 {
-	h := sha256.New()
-	h.Write([]byte(r.key))
-	h.Write([]byte{0})
-	h.Write([]byte(r.member.Addr))
-	h.Write([]byte{0})
-	h.Write(r.meta[:len(r.meta)-len(r.seal)])
-	return binary.BigEndian.Uint64(h.Sum(nil))
-}
-
-// comparison is what a node remembers of the digests it has met.
+// comparison is what a node remembers of its peers' digests.
 type comparison struct {
-	diverged chan netip.AddrPort // buffered: where rejoin should look
+	diverged chan netip.AddrPort // buffered: the peer for the next repair
 
 	mu     sync.Mutex
-	agreed time.Time // when a neighbour had the same digest last
+	agreed time.Time // of the latest match
 	misses int
 	next   time.Time // no repair before
 	pause  time.Duration
@@ -56,48 +40,54 @@ func newComparison() *comparison {
 	return &comparison{diverged: make(chan netip.AddrPort, 1), agreed: time.Now()}
 }
 
-// AckPayload implements memberlist.PingDelegate.
-func (d *delegate) AckPayload() []byte {
-	n := d.n
+// ackPayload returns what this node adds to the ack of a probe.
+func (n *Node) ackPayload() []byte {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	b := binary.BigEndian.AppendUint64([]byte{digestVersion}, n.table.digest)
+	b := binary.BigEndian.AppendUint64([]byte{digestVersion}, n.table.Digest)
 	if n.identity != nil {
-		b = append(b, n.meta...)
+		b = append(b, n.table.Get(n.key).Raw...)
 	}
 	return b
 }
 
-// NotifyPingComplete implements memberlist.PingDelegate.
-func (d *delegate) NotifyPingComplete(other *memberlist.Node, _ time.Duration, payload []byte) {
-	n := d.n
+// handleAck compares a peer's digest with this node's.
+func (n *Node) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
+	n.noteRoundTrip(other.Name, took)
 	if len(payload) < digestSize || payload[0] != digestVersion || (len(payload) > digestSize) != (n.identity != nil) {
-		return // a stranger, or a version that has more to say
+		return // not a Parley node, or an unknown version
 	}
 	if n.identity != nil {
-		n.hear(payload[digestSize:])
+		n.mergeRecord(payload[digestSize:])
 	}
 	n.mu.RLock()
-	same := n.table.digest == binary.BigEndian.Uint64(payload[1:digestSize])
+	same := n.table.Digest == binary.BigEndian.Uint64(payload[1:digestSize])
 	n.mu.RUnlock()
-	if !n.comparison.met(same, time.Now(), digestSettle*n.config.GossipInterval, n.settings.profile.recheck) {
-		return
+	if n.comparison.repairDue(same, time.Now(), n.repairDelay(), n.settings.profile.recheck) {
+		n.requestExchange(peerAddr(other))
 	}
+}
+
+// repairDelay is the time that gossip gets before a difference counts.
+func (n *Node) repairDelay() time.Duration {
+	return n.scaled(digestIntervals * n.config.GossipInterval)
+}
+
+// requestExchange has rejoin exchange states with addr, unless a request is pending.
+func (n *Node) requestExchange(addr netip.AddrPort) {
 	select {
-	case n.comparison.diverged <- peerAddr(other):
+	case n.comparison.diverged <- addr:
 	default:
 	}
 }
 
-// met notes a comparison and reports whether to repair now. Differences count while
-// gossip does its work, too: one probe a second makes so few of them that waiting for
-// new ones would double the time that a node that was missed has to wait. Gossip gets the time
-// settle since the last agreement, and not since the last change: where tags or
-// observers keep changing, no node is ever without a recent one. Repairs that do
-// not help come less and less often, down to one in most: the difference may be
-// there to stay, for one when a node refuses a member that others accept, and
-// then some neighbours agree and others never will.
-func (c *comparison) met(same bool, now time.Time, settle, most time.Duration) bool {
+// repairDue records a comparison of member lists and reports whether to exchange states now. That is so after
+// two mismatches in a row, and no sooner than delay after the last match. While repairs do not help, the pause
+// between them doubles up to most.
+//
+// The time counts from the last match because tags and observers may never stop changing. A mismatch can be
+// permanent, as when one node rejects a member that others accept.
+func (c *comparison) repairDue(same bool, now time.Time, delay, most time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if same {
@@ -105,23 +95,28 @@ func (c *comparison) met(same bool, now time.Time, settle, most time.Duration) b
 		return false
 	}
 	c.misses++
-	if now.Sub(c.agreed) < settle || c.misses < digestMisses || now.Before(c.next) {
+	if now.Sub(c.agreed) < delay || c.misses < digestMisses || now.Before(c.next) {
 		return false
 	}
 	if now.Sub(c.next) > most { // nothing to repair for so long: the last one helped
 		c.pause = 0
 	}
 	c.misses = 0
-	first := 2 * settle
+	first := 2 * delay
 	c.pause = min(max(2*c.pause, first), max(most, first))
-	c.next = now.Add(jitter(c.pause))
+	c.next = now.Add(pace.Jitter(c.pause))
 	return true
 }
 
 // repair exchanges states with a member whose list differs.
 func (n *Node) repair(addr netip.AddrPort) {
-	n.stats.repairs.Add(1)
-	for addr, err := range n.attempt(n.ctx, []netip.AddrPort{addr}) {
-		n.log.Debug("exchanged states with a member whose list differs", "addr", addr.String(), "err", err)
+	n.count(&n.stats.Repairs)
+	before := n.generation.Load()
+	err := n.attempt(n.ctx, addr)[0]
+	n.log.Debug("exchanged states with a member whose list differs", "addr", addr.String(), "err", err)
+	if c := n.comparison; n.generation.Load() != before { // it helped, so the pause does not grow
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.pause, c.next = 0, time.Now().Add(n.repairDelay())
 	}
 }

@@ -1,7 +1,7 @@
-// Package cluster knows who is here and where each node offers what. Its core
-// type is [Node]: one member of a gossip cluster.
+// Package cluster tracks the members of a gossip cluster and the services that each offers.
+// A [Node] is one member. Most programs start it through package parley, which adds messaging.
 //
-//	node, err := cluster.Start(cluster.Config{Name: "billing-1", Bind: "10.0.0.4:7946"})
+//	node, err := cluster.Start(cluster.Config{Name: "billing-1", Bind: "10.0.0.4:7946", Hidden: true})
 //	if err != nil {
 //		return err
 //	}
@@ -9,50 +9,67 @@
 //	if err := node.Advertise("invoices", ":41234"); err != nil {
 //		return err
 //	}
-//	_, err = node.Join(ctx, "10.0.0.5:7946")
+//	if err := node.JoinWait(ctx, "10.0.0.5:7946"); err != nil {
+//		return err
+//	}
 //	where, err := node.Lookup("billing-2", "invoices") // tcp://10.0.0.5:41234
+//	…
+//	return node.Leave(ctx)
 //
-// Advertise first, then join: then nobody ever sees the node without its
-// services, those excepted that its metadata has no room for, which the others
-// ask it for when they see it. Leave says goodbye, Close goes without a word.
+// Advertise before joining, so that members see the node together with its services. End with [Node.Leave]:
+// after [Node.Close] alone, the members list the node as failed.
+//
+// # Joining
+//
+//   - [Node.Join] tries the seeds once.
+//   - [Node.JoinWait] tries until a seed answers.
+//   - [Node.RetryJoin] tries in the background.
+//   - [Node.Bootstrap] tries once, founds the cluster if no seed runs, and continues in the background.
 //
 // # Names, instances and epochs
 //
-// A node has a name that its operator chose, an instance (random, new at each
-// start) and an epoch that grows with each start. All three travel in the
-// node's gossip metadata together with its tags and services. To memberlist
-// each start is a member of its own, so a node that was killed and comes back,
-// at once and elsewhere, is visible there at once: of several instances under
-// one name the one alive with the highest epoch counts. The same rule decides
-// between two running nodes that were given one name: the newer one stays, the
-// other stops by itself with [ErrNameTaken].
+// An instance is one run of a node. It has a random number, and an epoch that is higher than that of the run before.
+// A name stands for its live instance with the highest epoch. A node that is killed and restarts at another address
+// is therefore found there at once, and no failure is reported.
 //
-// # What is known of a node
+// The same rule decides between two running nodes with one name. The newer node stays, and the older one
+// stops with [ErrNameTaken].
 //
-// [Alive], [Left] (it said goodbye) or [Failed] (it did not). Left nodes stay
-// in the list for an hour, failed ones for a day, so that an operator sees what
-// is missing; their known addresses are tried again and again, so that a
-// cluster which was cut in two heals by itself. Observers are short-lived
-// clients; they are in no list but may look.
+// # Members
 //
-// Clusters that share hosts or address ranges should have names (Config.Cluster):
-// otherwise a node that looks for a lost member may find another cluster's at
-// its old address, and the two become one.
+// A member is [Alive], [Left] or [Failed]. Left members are listed for an hour. Failed members are listed and
+// dialled for a day, so a partition heals by itself. Observers are short-lived clients that no node lists.
 //
-// A node may offer thousands of services (see Node.Advertise): the metadata
-// carries the first ones, and of the rest a revision, by which the others know
-// when to ask the node for what has changed.
+// A member fails when gossip gives it up and it also fails a liveness check, a probe over TCP from this node.
+// Lookups and lists are answered from memory, never from the network.
 //
-// Lookups, lists and recipients are answered from memory, never from the
-// network. What they say of others is what those others claim; gossip with a
-// Key keeps strangers from claiming anything, and with Config.Security nobody can
-// claim anything in the name of another.
+// Set [Config.Cluster] where clusters share hosts or address ranges. Otherwise a node that dials a failed member
+// may find another cluster at that address, and the two clusters merge.
+//
+// # Groups
+//
+// "@workers" stands for the nodes that called [Node.Enter] with that name, and "@role=web" for the nodes with that
+// tag. [Node.GroupMembers] lists them, and package unicast gives a message to one that is free.
+//
+// # Security
+//
+// Without a key, any host that reaches the gossip port can join and claim any name. [Config.Key] encrypts gossip
+// and keeps out hosts without the key. Packets use AES-GCM and streams TLS 1.3; memberlist's encryption is not used.
+//
+// With [Config.Security], each node also signs its address, tags, services and goodbye. Gossip about failures is
+// unsigned, but the liveness check authenticates the member. A holder of the gossip
+// key cannot take a live node's name, address, services or membership. It can still make a dead node look alive,
+// provoke liveness checks, slow a node's updates to the pace of state exchanges, and flood the gossip.
 //
 // # Concurrency
 //
-// All methods of Node may be called concurrently, and what they return is the
-// caller's own. After Close, Leave or a lost name they return errors that match
+// All methods of Node are safe for concurrent use and return copies. Once the node has stopped, their errors match
 // [ErrClosed] and net.ErrClosed.
 //
-// This package is the only door to hashicorp/memberlist.
+// # For sibling packages
+//
+// These names are exported for Parley's other packages; applications rarely need them: [Node.AttachGossip],
+// [Node.Gossip], [Node.MaxGossip], [Node.SendReliable], [Node.Recipients], [Node.Expected], [Node.AllowsMember],
+// [Node.ExpectedIn], [Node.GroupsChanged], [Node.ForeignPackets], [Node.BindHost], [MaxReliable] and [MaxGossipState].
+// No other package imports hashicorp/memberlist. To read the source, begin with memberlist.go, self.go and liveness.go.
 package cluster

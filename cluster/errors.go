@@ -4,58 +4,62 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"strings"
 	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
 )
 
-// Errors to compare with errors.Is. What the methods return wraps them with
-// what was tried, on whom, and what is known beside.
+// Errors to compare with errors.Is. Methods wrap them with the operation and the node concerned.
 var (
+	// ErrUnknownNode means that no member has the name.
 	ErrUnknownNode = errors.New("unknown node")
-	ErrLeft        = errors.New("node has left the cluster")
-	ErrNoService   = errors.New("no such service")
+	// ErrLeft means that the member said goodbye.
+	ErrLeft = errors.New("node has left the cluster")
+	// ErrNoService means that the member is alive and does not offer the service.
+	ErrNoService = errors.New("no such service")
 
-	// ErrFailed has beside its text a method NodeFailed() bool that returns
-	// true, for packages that do not import this one.
-	ErrFailed error = failedError{}
+	// ErrFailed means that the member stopped answering. For packages that do not import this one, it has a method
+	// NodeFailed() bool that returns true.
+	ErrFailed error = failedError("node has failed")
 
-	// ErrUnproven says that a node can no longer prove who it is: its certificate has
-	// expired or was revoked. What wraps it says which. It has NodeFailed, too.
-	ErrUnproven error = unprovenError{}
+	// ErrUnproven means that the member's certificate has expired or was revoked; the wrapping error says which. It
+	// also has the method NodeFailed.
+	ErrUnproven error = failedError("node's certificate is no longer valid")
 
-	// ErrNameTaken ends a node when a newer one runs under its name.
+	// ErrAlive means that Forget was given the name of a live member.
+	ErrAlive = errors.New("node is alive")
+
+	// ErrNameTaken means that the node stopped because a newer node runs under its name.
 	ErrNameTaken = errors.New("name taken by a newer node")
 
-	// ErrKeyMismatch says that a seed is alive but refuses to talk, because
-	// only one of the two has a key or the keys differ.
+	// ErrKeyMismatch means that a seed has another gossip key, or that only one of the two nodes has a key.
 	ErrKeyMismatch = errors.New("does not share this node's gossip key")
 
-	// ErrHungUp says that a seed took the connection and ended it without a
-	// word: it may belong to another Config.Cluster, or be no node, or overloaded.
-	ErrHungUp = errors.New("hung up: it belongs to another cluster, is no node at all, or is overloaded")
+	// ErrHungUp means that a seed accepted the connection and closed it without a reply.
+	ErrHungUp = errors.New("hung up: it belongs to another cluster, is not a Parley node, is still starting, or is overloaded")
 
-	// ErrRefused says that a seed answered but is no member that this node
-	// accepts: its metadata is of another version, or MaxMembers is reached.
-	ErrRefused = errors.New("answered, but this node refuses it as a member (its log says why)")
+	// ErrRefused means that a seed answered and this node does not list it as alive. For example, its metadata has
+	// another version, it is leaving, or MaxMembers is reached.
+	ErrRefused = errors.New("answered, but is leaving or was rejected as a member (see this node's log)")
 
-	// ErrSelf says that all seeds which answered are this node itself.
-	ErrSelf = errors.New("is this node itself")
+	// ErrSelf means that a seed is this node itself.
+	ErrSelf = seeds.ErrSelf
 
 	// ErrUnreachableFrom says that this node advertises a loopback address, so
 	// a seed on another host could never answer it.
 	ErrUnreachableFrom = errors.New("cannot reach this node")
 
-	// ErrGossipBusy says that the cluster's gossip budget is spent; see GossipBusyError.
+	// ErrGossipBusy means that the cluster's gossip budget is spent; see GossipBusyError.
 	ErrGossipBusy = errors.New("gossip budget spent")
 
-	// ErrAttached says that somebody consumes the gossip of this node already.
+	// ErrAttached means that AttachGossip has already set a consumer.
 	ErrAttached = errors.New("gossip already has a consumer")
 
-	// ErrEmpty says that there is nothing to send.
+	// ErrEmpty means that the payload has no bytes.
 	ErrEmpty = errors.New("empty payload")
 
-	// ErrClosed also matches net.ErrClosed.
+	// ErrClosed means that the node has stopped. It also matches net.ErrClosed.
 	ErrClosed error = closedError{}
 )
 
@@ -64,18 +68,12 @@ type closedError struct{}
 func (closedError) Error() string        { return "node is closed" }
 func (closedError) Is(target error) bool { return target == net.ErrClosed }
 
-type failedError struct{}
+type failedError string
 
-func (failedError) Error() string    { return "node has failed" }
+func (e failedError) Error() string  { return string(e) }
 func (failedError) NodeFailed() bool { return true }
 
-type unprovenError struct{}
-
-func (unprovenError) Error() string    { return "node can no longer prove who it is" }
-func (unprovenError) NodeFailed() bool { return true }
-
-// ConfigError says which field of Config cannot be used and why. Start returns
-// it before anything is started.
+// ConfigError reports an unusable field of Config.
 type ConfigError struct {
 	Field string
 	Err   error
@@ -84,23 +82,23 @@ type ConfigError struct {
 func (e *ConfigError) Error() string { return fmt.Sprintf("cluster: config: %s: %v", e.Field, e.Err) }
 func (e *ConfigError) Unwrap() error { return e.Err }
 
-// AddressError says that something is not written as an address.
+// AddressError reports a malformed address.
 type AddressError struct {
 	Addr   string // as given
 	Reason string
 }
 
-func (e *AddressError) Error() string { return fmt.Sprintf("address %q %s", e.Addr, e.Reason) }
+func (e *AddressError) Error() string { return (*seeds.AddressError)(e).Error() }
 
-// SeedError says why one seed did not let this node in.
+// SeedError reports why one seed did not admit this node. Err is [ErrKeyMismatch], [ErrHungUp], [ErrRefused],
+// [ErrSelf], [ErrUnreachableFrom], a [*CertificateError], or a DNS or network error.
 type SeedError struct {
 	Seed string // as given
 	Err  error
 }
 
 func (e *SeedError) Error() string {
-	var certificate *CertificateError
-	verb := errors.As(e.Err, &certificate)
+	verb := errors.As(e.Err, new(*CertificateError))
 	for _, known := range []error{ErrKeyMismatch, ErrHungUp, ErrSelf, ErrRefused, ErrUnreachableFrom} {
 		verb = verb || errors.Is(e.Err, known)
 	}
@@ -111,8 +109,8 @@ func (e *SeedError) Error() string {
 }
 func (e *SeedError) Unwrap() error { return e.Err }
 
-// CertificateError says why this node and a seed do not let each other in although they
-// reach each other: one of them does not believe the other's certificate, or only one has any.
+// CertificateError reports that this node or a seed rejects the other's certificate, or that only one has a
+// certificate.
 type CertificateError struct {
 	Reason string // such as "answered, but node2 is refused: it is revoked"
 	Remedy string // such as `"parley ca issue NAME" makes a new one`
@@ -122,19 +120,16 @@ type CertificateError struct {
 func (e *CertificateError) Error() string { return e.Reason + "; " + e.Remedy }
 func (e *CertificateError) Unwrap() error { return e.Err }
 
-// JoinError says why Join reached nobody, seed by seed.
+// JoinError reports why no seed admitted this node.
 type JoinError struct {
 	Seeds []*SeedError
-	Cause error // of the context when that ended first, or that no seeds were given
+	Cause error // the context's cause if it ended first, or that no seeds were given
 }
 
 func (e *JoinError) Error() string {
-	texts := make([]string, len(e.Seeds))
-	for i, seed := range e.Seeds {
-		texts[i] = seed.Error()
-	}
-	if e.Cause != nil {
-		texts = append([]string{e.Cause.Error()}, texts...)
+	var texts []string
+	for _, err := range e.Unwrap() {
+		texts = append(texts, err.Error())
 	}
 	return "cluster: join: " + strings.Join(texts, "; ")
 }
@@ -151,15 +146,15 @@ func (e *JoinError) Unwrap() []error {
 	return errs
 }
 
-// LookupError says why a node or its service cannot be had now. It wraps
-// ErrUnknownNode, ErrLeft, ErrFailed, ErrUnproven or ErrNoService.
+// LookupError reports why a node or its service is unavailable. It wraps [ErrUnknownNode], [ErrLeft],
+// [ErrFailed], [ErrUnproven], [ErrNoService] or, for a group, [ErrEmptyGroup].
 type LookupError struct {
 	Node      string
 	Service   string    // empty when the node itself is at fault
 	Since     time.Time // ErrLeft, ErrFailed, ErrUnproven: since when, by the local clock
 	Instance  uint64    // ErrLeft, ErrFailed, ErrUnproven, ErrNoService: the instance of the node that this is about
-	Refusal   Refusal   // ErrFailed: that others refuse this node, which is the likely reason then
-	Similar   []string  // ErrUnknownNode: nodes alive under a similar name, the nearest first
+	Refusal   Refusal   // ErrFailed: peers reject this node's certificate, which is the likely cause
+	Similar   []string  // ErrUnknownNode, ErrEmptyGroup: live nodes and groups with a similar name, the nearest first
 	Elsewhere string    // ErrNoService: where the node offers it, if Config.Endpoints does not allow that
 	Offers    []string  // ErrNoService: what the node offers instead, sorted, at most 16 of it
 	More      int       // ErrNoService: how much more it offers
@@ -169,23 +164,19 @@ type LookupError struct {
 func (e *LookupError) Error() string { return "cluster: lookup " + e.Node + ": " + e.Reason() }
 func (e *LookupError) Unwrap() error { return e.Err }
 
-// GoneSince says since when the node is gone, if it left or failed, for packages that
-// do not import this one.
+// GoneSince returns when the node left or failed, if it did. It serves packages that do not import this one.
 func (e *LookupError) GoneSince() (time.Time, bool) { return e.Since, !e.Since.IsZero() }
 
 // NodeInstance is the instance of the node that the error is about, or 0.
 func (e *LookupError) NodeInstance() uint64 { return e.Instance }
 
-// Reason is the text of Error without what was tried, such as "unknown node
-// (did you mean node2?)", for those who say that themselves.
+// Reason returns the text of Error without the operation, such as "unknown node (did you mean node2?)".
 func (e *LookupError) Reason() string {
 	switch {
 	case !e.Since.IsZero():
-		ago := time.Since(e.Since)
+		ago := time.Since(e.Since).Round(time.Millisecond)
 		if ago >= time.Second {
 			ago = ago.Round(time.Second)
-		} else {
-			ago = ago.Round(time.Millisecond)
 		}
 		reason := fmt.Sprintf("%v (%v ago, at %s)", e.Err, ago, e.Since.Format(time.TimeOnly))
 		if e.Refusal.Node != "" {
@@ -206,12 +197,12 @@ func (e *LookupError) Reason() string {
 	return e.Err.Error()
 }
 
-// GossipBusyError says how much gossip the cluster can carry. It wraps ErrGossipBusy.
+// GossipBusyError reports how much gossip the cluster can carry. It wraps [ErrGossipBusy].
 type GossipBusyError struct {
-	Size       int           // of the payload refused, bytes
+	Size       int           // of the rejected payload, in bytes
 	Rate       float64       // messages of that size a second, for all nodes together
 	Members    int           // on which Rate depends
-	RetryAfter time.Duration // when there will be room, if nobody else uses it
+	RetryAfter time.Duration // until the budget allows it, unless other messages come first
 }
 
 func (e *GossipBusyError) Error() string {
@@ -219,58 +210,3 @@ func (e *GossipBusyError) Error() string {
 		ErrGossipBusy, e.Members, e.Rate, e.Size, e.RetryAfter.Round(10*time.Millisecond))
 }
 func (e *GossipBusyError) Unwrap() error { return ErrGossipBusy }
-
-// similar returns up to three of names that a typist could have meant by name,
-// the nearest first.
-func similar(name string, names []string) []string {
-	type candidate struct {
-		name     string
-		distance int
-	}
-	most := min(2, len(name)/2)
-	var found []candidate
-	for _, other := range names {
-		if d := editDistance(strings.ToLower(name), strings.ToLower(other), most); d <= most {
-			found = append(found, candidate{other, d})
-		}
-	}
-	slices.SortFunc(found, func(a, b candidate) int {
-		if a.distance != b.distance {
-			return a.distance - b.distance
-		}
-		return strings.Compare(a.name, b.name)
-	})
-	var out []string
-	for _, c := range found[:min(3, len(found))] {
-		out = append(out, c.name)
-	}
-	return out
-}
-
-// editDistance counts the insertions, deletions, substitutions and swaps of
-// neighbours between a and b; a result over most only says "more than most".
-func editDistance(a, b string, most int) int {
-	if d := len(a) - len(b); d > most || -d > most {
-		return most + 1
-	}
-	var before, last []int
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := 1; i <= len(a); i++ {
-		before, last, row = last, row, make([]int, len(b)+1)
-		row[0] = i
-		for j := 1; j <= len(b); j++ {
-			cost := 1
-			if a[i-1] == b[j-1] {
-				cost = 0
-			}
-			row[j] = min(last[j]+1, row[j-1]+1, last[j-1]+cost)
-			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
-				row[j] = min(row[j], before[j-2]+1)
-			}
-		}
-	}
-	return row[len(b)]
-}

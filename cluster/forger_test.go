@@ -10,9 +10,11 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// forger is somebody who has the key of gossip, and says what memberlist would never say.
+// forger holds the gossip key and forges memberlist's messages.
 type forger struct {
 	t    testing.TB
 	node *Node // whose socket and key it uses
@@ -54,7 +56,7 @@ func (f *forger) flood(to *Node, frames ...[]byte) (stop func()) {
 	wg.Go(func() {
 		for ctx.Err() == nil {
 			for _, frame := range frames {
-				_, _ = f.node.transport.WriteTo(labeled(to, append([]byte{kindUser}, frame...)), to.Addr())
+				_, _ = f.node.transport.WriteTo(labeled(to, append([]byte{wire.KindUser}, frame...)), to.Addr())
 			}
 			time.Sleep(2 * time.Millisecond)
 		}
@@ -65,7 +67,7 @@ func (f *forger) flood(to *Node, frames ...[]byte) (stop func()) {
 // alive says that an instance is alive at addr and has that metadata.
 func (f *forger) alive(to *Node, key string, addr netip.AddrPort, meta []byte, incarnation int) {
 	f.t.Helper()
-	f.send(to, kindAlive, field{"Incarnation", incarnation}, field{"Node", key}, field{"Addr", addr.Addr().AsSlice()},
+	f.send(to, wire.KindAlive, field{"Incarnation", incarnation}, field{"Node", key}, field{"Addr", addr.Addr().AsSlice()},
 		field{"Port", int(addr.Port())}, field{"Meta", meta}, field{"Vsn", []byte{1, 5, 2, 0, 0, 0}})
 }
 

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"net"
-	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -16,7 +14,10 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // mailbag is a consumer of gossip.
@@ -57,34 +58,35 @@ func TestGossip(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{"", "0123456789abcdef"} {
 		t.Run("key "+key, func(t *testing.T) {
-			t.Parallel()
-			a, b := start(t, "node1", withKey(key)), start(t, "node2", withKey(key))
-			bag := attach(t, b, nil)
-			if err := a.Gossip([]byte("nobody is there"), false); err != nil || a.Stats().GossipAlone != 1 {
-				t.Errorf("alone: %v", err)
-			}
-			join(t, b, a)
-			converge(t, a, b)
-			largest := bytes.Repeat([]byte("x"), a.MaxGossip())
-			for _, payload := range [][]byte{[]byte("small"), {0}, largest} {
-				if err := a.Gossip(payload, false); err != nil {
-					t.Fatal(err)
+			simulated(t, func(t *testing.T) {
+				a, b := start(t, "node1", withKey(key)), start(t, "node2", withKey(key))
+				bag := attach(t, b, nil)
+				if err := a.Gossip([]byte("nobody is there"), false); err != nil || a.Stats().GossipAlone != 1 {
+					t.Errorf("alone: %v", err)
 				}
-				eventually(t, fmt.Sprintf("%d bytes arrive", len(payload)), func() bool {
-					return slices.Contains(bag.got(), string(payload))
-				})
-			}
-			var limit *codec.LimitError
-			if err := a.Gossip(append(largest, 'x'), true); !errors.As(err, &limit) || limit.Size != limit.Limit+1 || limit.Limit != a.MaxGossip() {
-				t.Errorf("too large: %v", err)
-			}
-			if err := a.Gossip(nil, false); !errors.Is(err, ErrEmpty) {
-				t.Errorf("empty: %v", err)
-			}
-			_ = a.Close()
-			if err := a.Gossip([]byte("x"), false); !errors.Is(err, ErrClosed) {
-				t.Errorf("closed: %v", err)
-			}
+				join(t, b, a)
+				converge(t, a, b)
+				largest := bytes.Repeat([]byte("x"), a.MaxGossip())
+				for _, payload := range [][]byte{[]byte("small"), {0}, largest} {
+					if err := a.Gossip(payload, false); err != nil {
+						t.Fatal(err)
+					}
+					testwait.For(t, fmt.Sprintf("%d bytes arrive", len(payload)), func() bool {
+						return slices.Contains(bag.got(), string(payload))
+					})
+				}
+				var limit *codec.LimitError
+				if err := a.Gossip(append(largest, 'x'), true); !errors.As(err, &limit) || limit.Size != limit.Limit+1 || limit.Limit != a.MaxGossip() {
+					t.Errorf("too large: %v", err)
+				}
+				if err := a.Gossip(nil, false); !errors.Is(err, ErrEmpty) {
+					t.Errorf("empty: %v", err)
+				}
+				_ = a.Close()
+				if err := a.Gossip([]byte("x"), false); !errors.Is(err, ErrClosed) {
+					t.Errorf("closed: %v", err)
+				}
+			})
 		})
 	}
 }
@@ -104,7 +106,7 @@ func TestGossipLaw(t *testing.T) {
 		var members atomic.Int64
 		members.Store(int64(c.members))
 		g := newGossip(cfg, &members)
-		if got := g.rate(c.members) * float64(g.perPacket(200-frameHeader)); math.Abs(got-c.want) > 0.02*c.want {
+		if got := g.rate(c.members) * float64(g.perPacket(200-wire.FrameHeader)); math.Abs(got-c.want) > 0.02*c.want {
 			t.Errorf("%+v: %.2f a second", c, got)
 		}
 	}
@@ -113,9 +115,9 @@ func TestGossipLaw(t *testing.T) {
 func TestGossipBudget(t *testing.T) {
 	var members atomic.Int64
 	members.Store(50)
-	g := newGossip(tuned(memberlist.DefaultLANConfig()), &members)
+	g := newGossip(lanConfig(), &members)
 	now := time.Now()
-	payload := make([]byte, 200-frameHeader)
+	payload := make([]byte, 200-wire.FrameHeader)
 	send := func(relay bool) *GossipBusyError {
 		_, busy := g.enqueue(payload, relay, now)
 		return busy
@@ -161,7 +163,7 @@ func TestGossipBudget(t *testing.T) {
 func TestGossipQueueIsBounded(t *testing.T) {
 	var members atomic.Int64
 	members.Store(50)
-	g := newGossip(tuned(memberlist.DefaultLANConfig()), &members)
+	g := newGossip(lanConfig(), &members)
 	now := time.Now()
 	dropped := 0
 	for range gossipQueue + 100 {
@@ -180,274 +182,213 @@ func TestGossipQueueIsBounded(t *testing.T) {
 
 // TestTinyGossip: memberlist corrupts a packet of more than 255 messages.
 func TestTinyGossip(t *testing.T) {
-	t.Parallel()
-	nodes := startCluster(t, "node1", "node2")
-	bag := attach(t, nodes[1], nil)
-	const messages = 600
-	for i := range messages {
-		if err := nodes[0].Gossip([]byte{byte(i)}, true); err != nil {
-			t.Fatal(err)
+	simulated(t, func(t *testing.T) {
+		nodes := startCluster(t, "node1", "node2")
+		bag := attach(t, nodes[1], nil)
+		const messages = 600
+		for i := range messages {
+			if err := nodes[0].Gossip([]byte{byte(i)}, true); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	eventually(t, "all arrive", func() bool { return len(bag.got()) >= messages })
-	var q memberlist.TransmitLimitedQueue
-	q.RetransmitMult, q.NumNodes = 4, func() int { return 2 }
-	for range 1000 {
-		q.QueueBroadcast(frame(newFrame(frameGossip, []byte{1})))
-	}
-	if n := len(q.GetBroadcasts(messageHeader, nodes[0].gossip.packet)); n > 240 {
-		t.Errorf("%d messages in a packet", n)
-	}
+		testwait.For(t, "all arrive", func() bool { return len(bag.got()) >= messages })
+		var q memberlist.TransmitLimitedQueue
+		q.RetransmitMult, q.NumNodes = 4, func() int { return 2 }
+		for range 1000 {
+			q.QueueBroadcast(frame(wire.Frame(wire.FrameGossip, []byte{1})))
+		}
+		if n := len(q.GetBroadcasts(messageHeader, nodes[0].gossip.packet)); n > 240 {
+			t.Errorf("%d messages in a packet", n)
+		}
+	})
 }
 
 func TestAttach(t *testing.T) {
-	t.Parallel()
-	nodes := startCluster(t, "node1", "node2")
-	a, b := nodes[0], nodes[1]
-	if err := a.Gossip([]byte("too early"), false); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "it is ignored and counted", func() bool { return b.Stats().InboundIgnored > 0 })
-	entered, leave := make(chan struct{}, 8), make(chan struct{})
-	detach, err := b.AttachGossip(func([]byte) { entered <- struct{}{}; <-leave }, nil, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := b.AttachGossip(func([]byte) {}, nil, nil); !errors.Is(err, ErrAttached) {
-		t.Errorf("a second consumer: %v", err)
-	}
-	if err := a.SendReliable(testContext(t), "node2", []byte("x")); err != nil {
-		t.Fatal(err)
-	}
-	<-entered
-	detached := make(chan struct{})
-	go func() { detach(); close(detached) }()
-	select {
-	case <-detached:
-		t.Error("detach did not wait for the consumer")
-	case <-time.After(20 * time.Millisecond):
-	}
-	close(leave)
-	<-detached
-	detach() // again
-	bag := &mailbag{}
-	detach, err = b.AttachGossip(bag.receive, nil, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := a.SendReliable(testContext(t), "node2", []byte("again")); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "the next consumer gets it", func() bool { return slices.Contains(bag.got(), "again") })
-	_ = b.Close()
-	detach()
-	if _, err := b.AttachGossip(func([]byte) {}, nil, nil); !errors.Is(err, ErrClosed) {
-		t.Errorf("closed: %v", err)
-	}
+	simulated(t, func(t *testing.T) {
+		nodes := startCluster(t, "node1", "node2")
+		a, b := nodes[0], nodes[1]
+		if err := a.Gossip([]byte("too early"), false); err != nil {
+			t.Fatal(err)
+		}
+		testwait.For(t, "it is ignored and counted", func() bool { return b.Stats().InboundIgnored > 0 })
+		entered, leave := make(chan struct{}, 8), make(chan struct{})
+		detach, err := b.AttachGossip(func([]byte) { entered <- struct{}{}; <-leave }, nil, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := b.AttachGossip(func([]byte) {}, nil, nil); !errors.Is(err, ErrAttached) {
+			t.Errorf("a second consumer: %v", err)
+		}
+		if err := a.SendReliable(testContext(t), "node2", []byte("x")); err != nil {
+			t.Fatal(err)
+		}
+		<-entered
+		detached := make(chan struct{})
+		go func() { detach(); close(detached) }()
+		select {
+		case <-detached:
+			t.Error("detach did not wait for the consumer")
+		case <-time.After(20 * time.Millisecond):
+		}
+		close(leave)
+		<-detached
+		detach() // again
+		bag := &mailbag{}
+		detach, err = b.AttachGossip(bag.receive, nil, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := a.SendReliable(testContext(t), "node2", []byte("again")); err != nil {
+			t.Fatal(err)
+		}
+		testwait.For(t, "the next consumer gets it", func() bool { return slices.Contains(bag.got(), "again") })
+		_ = b.Close()
+		detach()
+		if _, err := b.AttachGossip(func([]byte) {}, nil, nil); !errors.Is(err, ErrClosed) {
+			t.Errorf("closed: %v", err)
+		}
+	})
 }
 
 func TestInboxIsBounded(t *testing.T) {
-	t.Parallel()
-	n := start(t, "node1")
-	entered, leave := make(chan struct{}, inboxMessages+1), make(chan struct{})
-	if _, err := n.AttachGossip(func([]byte) { entered <- struct{}{}; <-leave }, nil, nil); err != nil {
-		t.Fatal(err)
-	}
-	message := newFrame(frameGossip, []byte("x"))
-	n.receive(message)
-	<-entered
-	for range inboxMessages + 10 {
-		n.receive(message)
-	}
-	if s := n.Stats(); s.InboundQueued != inboxMessages || s.InboundDropped != 10 {
-		t.Errorf("%d queued, %d dropped", s.InboundQueued, s.InboundDropped)
-	}
-	close(leave)
-	eventually(t, "the queue is empty", func() bool { return n.Stats().InboundQueued == 0 })
-
-	in := newInbox()
-	in.on.Store(true)
-	for i, c := range []struct {
-		size int
-		want inboxResult
-	}{{inboxBytes + 1, inboxTaken}, {1, inboxFull}} {
-		if got := in.push(make([]byte, c.size)); got != c.want {
-			t.Errorf("%d: %v", i, got)
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		entered, leave := make(chan struct{}, inboxMessages+1), make(chan struct{})
+		if _, err := n.AttachGossip(func([]byte) { entered <- struct{}{}; <-leave }, nil, nil); err != nil {
+			t.Fatal(err)
 		}
-	}
-	if _, ok := in.pop(); !ok || in.bytes != 0 {
-		t.Errorf("%d bytes are counted", in.bytes)
-	}
+		message := wire.Frame(wire.FrameGossip, []byte("x"))
+		n.handleFrame(message)
+		<-entered
+		for range inboxMessages + 10 {
+			n.handleFrame(message)
+		}
+		if s := n.Stats(); s.InboundQueued != inboxMessages || s.InboundDropped != 10 {
+			t.Errorf("%d queued, %d dropped", s.InboundQueued, s.InboundDropped)
+		}
+		close(leave)
+		testwait.For(t, "the queue is empty", func() bool { return n.Stats().InboundQueued == 0 })
+
+		n = start(t, "node2")
+		c := &consumer{detach: func() {}}
+		n.consumer.Store(c)
+		n.deliver(make([]byte, inboxBytes+1))
+		n.deliver(make([]byte, 1))
+		if size := len(c.next(t.Context())); size != inboxBytes+1 || c.bytes != 0 || n.Stats().InboundDropped != 1 {
+			t.Errorf("got %d bytes, %d are still counted", size, c.bytes)
+		}
+	})
 }
 
 func TestStates(t *testing.T) {
-	t.Parallel()
-	a, b := start(t, "node1"), start(t, "node2")
-	atA := attach(t, a, func() []byte { return []byte("from a") })
-	atB := attach(t, b, func() []byte { return []byte("from b") })
-	join(t, b, a)
-	states := func(bag *mailbag) []string {
-		bag.mu.Lock()
-		defer bag.mu.Unlock()
-		return slices.Clone(bag.states)
-	}
-	eventually(t, "the first exchange", func() bool { return len(states(atA)) > 0 && len(states(atB)) > 0 })
-	join(t, b, a)
-	eventually(t, "the second exchange", func() bool { return len(states(atA)) > 1 && len(states(atB)) > 1 })
-	if got := states(atA)[:2]; !slices.Equal(got, []string{"from b true", "from b false"}) {
-		t.Errorf("a got %q", got)
-	}
-	if got := states(atB)[:2]; !slices.Equal(got, []string{"from a true", "from a false"}) {
-		t.Errorf("b got %q", got)
-	}
-	big := start(t, "big")
-	attach(t, big, func() []byte { return make([]byte, MaxGossipState+1) })
-	join(t, big, a)
-	if big.Stats().StateTooLarge == 0 || a.Stats().Malformed != 0 {
-		t.Error("a state that is too large was not held back")
-	}
+	simulated(t, func(t *testing.T) {
+		a, b := start(t, "node1"), start(t, "node2")
+		atA := attach(t, a, func() []byte { return []byte("from a") })
+		atB := attach(t, b, func() []byte { return []byte("from b") })
+		join(t, b, a)
+		states := func(bag *mailbag) []string {
+			bag.mu.Lock()
+			defer bag.mu.Unlock()
+			return slices.Clone(bag.states)
+		}
+		testwait.For(t, "the first exchange", func() bool { return len(states(atA)) > 0 && len(states(atB)) > 0 })
+		join(t, b, a)
+		testwait.For(t, "the second exchange", func() bool { return len(states(atA)) > 1 && len(states(atB)) > 1 })
+		if got := states(atA)[:2]; !slices.Equal(got, []string{"from b true", "from b false"}) {
+			t.Errorf("a got %q", got)
+		}
+		if got := states(atB)[:2]; !slices.Equal(got, []string{"from a true", "from a false"}) {
+			t.Errorf("b got %q", got)
+		}
+		big := start(t, "big")
+		attach(t, big, func() []byte { return make([]byte, MaxGossipState+1) })
+		join(t, big, a)
+		if big.Stats().StateTooLarge == 0 || a.Stats().Malformed != 0 {
+			t.Error("a state that is too large was not held back")
+		}
+	})
 }
 
 func TestReceiveMalformed(t *testing.T) {
-	t.Parallel()
-	n := start(t, "node1")
-	bad := [][]byte{nil, {1}, {1, 1}, {2, 1, 0}, {1, 99, 0}, {1, frameGuestQuery, 1}, {1, frameGoodbye, 1}, newFrame(frameGoodbye, make([]byte, 8+maxName+1))}
-	for _, b := range bad {
-		n.receive(b)
-	}
-	if got := n.Stats().Malformed; got != uint64(len(bad)) {
-		t.Errorf("%d of %d were counted", got, len(bad))
-	}
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		bad := [][]byte{nil, {1}, {1, 1}, {2, 1, 0}, {1, 99, 0}, {1, wire.FrameGuestQuery, 1}, {1, wire.FrameGoodbye, 1}, wire.Frame(wire.FrameGoodbye, make([]byte, 8+codec.MaxName+1))}
+		for _, b := range bad {
+			n.handleFrame(b)
+		}
+		if got := n.Stats().Malformed; got != uint64(len(bad)) {
+			t.Errorf("%d of %d were counted", got, len(bad))
+		}
+	})
 }
 
 func TestSendReliable(t *testing.T) {
-	t.Parallel()
-	nodes := startCluster(t, "node1", "node2")
-	a := nodes[0]
-	bag, own := attach(t, nodes[1], nil), attach(t, a, nil)
-	ctx := testContext(t)
-	big := string(bytes.Repeat([]byte("big"), 1<<20))
-	for _, payload := range []string{"x", big} {
-		if err := a.SendReliable(ctx, "node2", []byte(payload)); err != nil {
+	simulated(t, func(t *testing.T) {
+		nodes := startCluster(t, "node1", "node2")
+		a := nodes[0]
+		bag, own := attach(t, nodes[1], nil), attach(t, a, nil)
+		ctx := testContext(t)
+		big := string(bytes.Repeat([]byte("big"), 1<<20))
+		for _, payload := range []string{"x", big} {
+			if err := a.SendReliable(ctx, "node2", []byte(payload)); err != nil {
+				t.Fatal(err)
+			}
+			testwait.For(t, "it arrives", func() bool { return slices.Contains(bag.got(), payload) })
+		}
+		if err := a.SendReliable(ctx, "node1", []byte("to myself")); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "it arrives", func() bool { return slices.Contains(bag.got(), payload) })
-	}
-	if err := a.SendReliable(ctx, "node1", []byte("to myself")); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "it arrives", func() bool { return slices.Contains(own.got(), "to myself") })
-	var limit *codec.LimitError
-	if err := a.SendReliable(ctx, "node2", make([]byte, MaxReliable+1)); !errors.As(err, &limit) {
-		t.Errorf("too large: %v", err)
-	}
-	if err := a.SendReliable(ctx, "node2", nil); !errors.Is(err, ErrEmpty) {
-		t.Errorf("empty: %v", err)
-	}
-	if err := a.SendReliable(ctx, "node9", []byte("x")); !errors.Is(err, ErrUnknownNode) {
-		t.Errorf("unknown: %v", err)
-	}
-	cancelled, cancel := context.WithCancel(ctx)
-	cancel()
-	if err := a.SendReliable(cancelled, "node2", []byte("x")); !errors.Is(err, context.Canceled) {
-		t.Errorf("cancelled: %v", err)
-	}
-	_ = nodes[1].Close()
-	if err := a.SendReliable(ctx, "node2", []byte("x")); err == nil {
-		t.Error("written to a node that is gone")
-	}
-	waitStatus(t, a, "node2", Failed)
-	if err := a.SendReliable(ctx, "node2", []byte("x")); !errors.Is(err, ErrFailed) {
-		t.Errorf("failed: %v", err)
-	}
-	if s := a.Stats(); s.ReliableSent != 3 || s.ReliableFailed != 1 {
-		t.Errorf("%d sent, %d failed", s.ReliableSent, s.ReliableFailed)
-	}
+		testwait.For(t, "it arrives", func() bool { return slices.Contains(own.got(), "to myself") })
+		var limit *codec.LimitError
+		if err := a.SendReliable(ctx, "node2", make([]byte, MaxReliable+1)); !errors.As(err, &limit) {
+			t.Errorf("too large: %v", err)
+		}
+		if err := a.SendReliable(ctx, "node2", nil); !errors.Is(err, ErrEmpty) {
+			t.Errorf("empty: %v", err)
+		}
+		if err := a.SendReliable(ctx, "node9", []byte("x")); !errors.Is(err, ErrUnknownNode) {
+			t.Errorf("unknown: %v", err)
+		}
+		cancelled, cancel := context.WithCancel(ctx)
+		cancel()
+		if err := a.SendReliable(cancelled, "node2", []byte("x")); !errors.Is(err, context.Canceled) {
+			t.Errorf("cancelled: %v", err)
+		}
+		_ = nodes[1].Close()
+		if err := a.SendReliable(ctx, "node2", []byte("x")); err == nil {
+			t.Error("written to a node that is gone")
+		}
+		waitStatus(t, a, "node2", Failed)
+		if err := a.SendReliable(ctx, "node2", []byte("x")); !errors.Is(err, ErrFailed) {
+			t.Errorf("failed: %v", err)
+		}
+		if s := a.Stats(); s.ReliableSent != 3 || s.ReliableFailed != 1 {
+			t.Errorf("%d sent, %d failed", s.ReliableSent, s.ReliableFailed)
+		}
+	})
 }
 
 // TestSendReliableToMutePeer: the peer takes no bytes; memberlist has no write deadline.
 func TestSendReliableToMutePeer(t *testing.T) {
-	t.Parallel()
-	a := start(t, "node1")
-	mute := muteListener(t)
-	h, err := parseHostPort(mute)
-	if err != nil {
-		t.Fatal(err)
-	}
-	peer := claimOf(t, &codec.Metadata{Name: "mute", Instance: 7, Epoch: 1})
-	peer.Port = uint16(h.port)
-	(&delegate{a}).NotifyJoin(peer)
-	cause := errors.New("enough")
-	ctx, cancel := context.WithTimeoutCause(context.Background(), 50*time.Millisecond, cause)
-	defer cancel()
-	if err := a.SendReliable(ctx, "mute", make([]byte, 16<<20)); !errors.Is(err, cause) {
-		t.Errorf("time is up: %v", err)
-	}
-	time.AfterFunc(50*time.Millisecond, func() { _ = a.Close() })
-	if err := a.SendReliable(context.Background(), "mute", make([]byte, 16<<20)); !errors.Is(err, ErrClosed) {
-		t.Errorf("closed: %v", err)
-	}
-}
-
-// TestGossipForTheDead: memberlist goes on to gossip to who has just died. A name that starts and ends again and
-// again gets none of that, and keeps none from the members.
-func TestGossipForTheDead(t *testing.T) {
-	t.Parallel()
-	ns := startCluster(t, "a", "b")
-	a, b := ns[0], ns[1]
-	grave, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer grave.Close()
-	f, at := &forger{t, b}, grave.LocalAddr().(*net.UDPAddr).AddrPort()
-	for i := range uint64(20) {
-		md := codec.Metadata{Name: "mallory", Instance: i + 1, Epoch: 1, Observer: true}
-		meta, err := md.Append(nil)
+	simulated(t, func(t *testing.T) {
+		a := start(t, "node1")
+		mute := muteListener(t)
+		h, err := seeds.ParseHostPort(mute)
 		if err != nil {
 			t.Fatal(err)
 		}
-		key := memberKey(md.Name, md.Instance)
-		for _, n := range ns {
-			f.alive(n, key, at, meta, 1)
-			eventually(t, "it has started", func() bool { return n.knows(key, at) })
+		peer := aliveOf(t, &codec.Metadata{Name: "mute", Instance: 7, Epoch: 1})
+		peer.Port = uint16(h.Port)
+		must(t, hear(a, peer))
+		cause := errors.New("enough")
+		ctx, cancel := context.WithTimeoutCause(context.Background(), 50*time.Millisecond, cause)
+		defer cancel()
+		if err := a.SendReliable(ctx, "mute", make([]byte, 16<<20)); !errors.Is(err, cause) {
+			t.Errorf("time is up: %v", err)
 		}
-		for _, n := range ns {
-			f.gone(n, kindDead, key, "somebody", 1)
-			eventually(t, "it is dead", func() bool { return !n.knows(key, at) })
+		time.AfterFunc(50*time.Millisecond, func() { _ = a.Close() })
+		if err := a.SendReliable(context.Background(), "mute", make([]byte, 16<<20)); !errors.Is(err, ErrClosed) {
+			t.Errorf("closed: %v", err)
 		}
-	}
-	if err := a.SetTags(map[string]string{"news": "secret"}); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "b has heard", func() bool { m, _ := b.Member("a"); return m.Tags["news"] != "" })
-	for buf := make([]byte, 2000); ; {
-		_ = grave.SetReadDeadline(time.Now().Add(3 * a.config.GossipInterval))
-		n, err := grave.Read(buf)
-		if err != nil {
-			break
-		}
-		if bytes.Contains(buf[:n], []byte("secret")) {
-			t.Fatal("the dead have heard, too")
-		}
-	}
-}
-
-// TestGossipIsForNames: however many starts of a node live, they get the gossip of one member.
-func TestGossipIsForNames(t *testing.T) {
-	n := &Node{table: newTable("", 10)}
-	earlier, latest, other := testRecord("a", 1, 1, Alive), testRecord("a", 2, 2, Alive), testRecord("b", 3, 1, Alive)
-	for _, r := range []*record{earlier, latest, other} {
-		n.table.put(r)
-	}
-	got := make(map[netip.AddrPort]int)
-	for range 100 {
-		got[n.successor(earlier.key, earlier.addr)]++
-		if n.successor(latest.key, latest.addr) != latest.addr {
-			t.Fatal("the latest start does not get its own")
-		}
-	}
-	if got[earlier.addr] != 0 || got[latest.addr] == 0 || got[other.addr] == 0 {
-		t.Errorf("what is for the earlier start went to %v", got)
-	}
+	})
 }

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -11,9 +10,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func newAuthority(t testing.TB, cluster string) *identity.Authority {
@@ -25,7 +28,7 @@ func newAuthority(t testing.TB, cluster string) *identity.Authority {
 	return a
 }
 
-// certify makes what a node needs, which has the keys of gossip that all in these tests have.
+// certify makes what a node needs, which has the gossip keys that all in these tests have.
 func certify(t testing.TB, a *identity.Authority, name string, leaf identity.Leaf) *Security {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), name)
@@ -36,25 +39,25 @@ func certify(t testing.TB, a *identity.Authority, name string, leaf identity.Lea
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &Security{Identity: id, Keys: ring(t, gateKey)}
+	return &Security{Identity: id, Keys: ring(t, testKey)}
 }
 
 func withSecurity(s *Security) option {
 	return func(c *Config) { c.Name, c.Cluster, c.Security = "", "", s }
 }
 
-// refuse has a file say who is refused; it counts when id is read again.
-func refuse(t testing.TB, id *identity.Identity, lines string) {
+// writeRevoked writes the revocation list, which counts once id is reloaded.
+func writeRevoked(t testing.TB, id *identity.Identity, lines string) {
 	t.Helper()
 	if err := identity.Replace(filepath.Join(id.Dir(), identity.FileRevoked), 0o600, []byte(lines)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// revoke has a node refuse another one.
+// revoke makes a node reject another.
 func revoke(t testing.TB, s *Security, name string) {
 	t.Helper()
-	refuse(t, s.Identity, "node:"+name+"\n")
+	writeRevoked(t, s.Identity, "node:"+name+"\n")
 	if _, err := s.Identity.Reload(); err != nil { // or the node was quicker
 		t.Fatal(err)
 	}
@@ -73,9 +76,9 @@ func TestCertifiedNodes(t *testing.T) {
 	if err := b.SendReliable(testContext(t), "node1", []byte("x")); err != nil {
 		t.Error(err)
 	}
-	eventually(t, "no stranger is there or was", func() bool { return a.Stats().Strangers == Strangers{} })
-	// The key of gossip alone gets nobody into a stream.
-	if _, err := start(t, "node3", withKey(gateKey), func(c *Config) { c.Cluster = testCluster(t) }).Join(testContext(t), a.Addr()); err == nil {
+	testwait.For(t, "no stranger is there or was", func() bool { return a.Stats().Strangers == Strangers{} })
+	// The gossip key alone gets nobody into a stream.
+	if _, err := start(t, "node3", withKey(testKey), func(c *Config) { c.Cluster = testCluster(t) }).Join(testContext(t), a.Addr()); err == nil {
 		t.Error("a node without a certificate got in")
 	}
 }
@@ -89,7 +92,7 @@ func TestSecurityAndConfigAgree(t *testing.T) {
 	}{
 		{"Name", `"node2"`, func(c *Config) { c.Name = "node2" }},
 		{"Cluster", `"bank"`, func(c *Config) { c.Cluster = "bank" }},
-		{"Key", "leave one of the two out", withKey(gateKey)},
+		{"Key", "leave one of the two out", withKey(testKey)},
 		{"Security", "LoadSecurity", withSecurity(&Security{Identity: s.Identity})},
 		{"Security", "LoadSecurity", withSecurity(&Security{Keys: s.Keys})},
 	} {
@@ -108,12 +111,12 @@ func TestSecurityAndConfigAgree(t *testing.T) {
 	}
 }
 
-// A clock that is wrong is named as such, whoever has it.
+// The error names a wrong clock, on either side.
 func TestClocksThatDiffer(t *testing.T) {
 	early := &identity.PeerError{Name: "node2", Err: fmt.Errorf("%w: it begins tomorrow", identity.ErrNotYetValid)}
 	for _, err := range []error{
-		(&Security{}).explainHandshake(early),
-		explainRejection(textRefused + reasonOf(early)),
+		new(Node).explainHandshake(&mlnet.HandshakeError{Err: early}),
+		explainRejection(mlnet.TextRejected + mlnet.ReasonOf(early)),
 	} {
 		if !errors.Is(err, identity.ErrNotYetValid) || !strings.Contains(err.Error(), "begins tomorrow") || !strings.Contains(err.Error(), "set the clocks") {
 			t.Error(err)
@@ -121,19 +124,20 @@ func TestClocksThatDiffer(t *testing.T) {
 	}
 }
 
-// Each of the two in turn is who asks to be let in.
+// Each of two nodes that cannot authenticate each other gets the reason when it joins.
 func TestWhyTheyDoNotTalk(t *testing.T) {
 	t.Parallel()
 	cluster := testCluster(t)
-	authority, other := newAuthority(t, cluster), newAuthority(t, cluster)
+	var authority, other *identity.Authority
+	synctest.Test(t, func(t *testing.T) { authority, other = newAuthority(t, cluster), newAuthority(t, cluster) }) // valid in simulated time
 	good := func(t *testing.T, name string) *Security { return certify(t, authority, name, identity.Leaf{}) }
-	open, keyed := func(*Config) {}, withKey(gateKey)
+	open, keyed := func(*Config) {}, withKey(testKey)
 	type pair struct{ a, b option }
 	for _, c := range []struct {
 		name string
 		make func(t *testing.T) pair
 		is   error  // both get it
-		ab   string // what a is told that asks b
+		ab   string // a's error when it joins b
 		ba   string
 	}{
 		{"a certificate and nothing", func(t *testing.T) pair { return pair{withSecurity(good(t, "a")), open} }, nil,
@@ -159,36 +163,37 @@ func TestWhyTheyDoNotTalk(t *testing.T) {
 		}, identity.ErrExpired, "b is refused: its certificate has expired", `refuses this node's certificate and says "its certificate has expired`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			p := c.make(t)
-			same := func(cfg *Config) {
-				if cfg.Security == nil {
-					cfg.Cluster = cluster
+			simulated(t, func(t *testing.T) {
+				p := c.make(t)
+				same := func(cfg *Config) {
+					if cfg.Security == nil {
+						cfg.Cluster = cluster
+					}
 				}
-			}
-			a, b := start(t, "a", p.a, same), start(t, "b", p.b, same)
-			for _, way := range []struct {
-				from, to *Node
-				want     string
-			}{{a, b, c.ab}, {b, a, c.ba}} {
-				_, err := way.from.Join(testContext(t), way.to.Addr())
-				var certificate *CertificateError
-				if c.is != nil && !errors.Is(err, c.is) || c.is != ErrKeyMismatch && !errors.As(err, &certificate) {
-					t.Errorf("%s asks: %v", way.from.Name(), err)
+				a, b := start(t, "a", p.a, same), start(t, "b", p.b, same)
+				for _, way := range []struct {
+					from, to *Node
+					want     string
+				}{{a, b, c.ab}, {b, a, c.ba}} {
+					_, err := way.from.Join(testContext(t), way.to.Addr())
+					var certificate *CertificateError
+					if c.is != nil && !errors.Is(err, c.is) || c.is != ErrKeyMismatch && !errors.As(err, &certificate) {
+						t.Errorf("%s asks: %v", way.from.Name(), err)
+					}
+					if text := fmt.Sprint(err); !strings.Contains(text, way.want) || !strings.Contains(text, "seed "+way.to.Addr()+" ") {
+						t.Errorf("%s is told: %v", way.from.Name(), err)
+					}
 				}
-				if text := fmt.Sprint(err); !strings.Contains(text, way.want) || !strings.Contains(text, "seed "+way.to.Addr()+" ") {
-					t.Errorf("%s is told: %v", way.from.Name(), err)
+				if len(a.Members()) != 1 || len(b.Members()) != 1 {
+					t.Error("they know each other all the same")
 				}
-			}
-			if len(a.Members()) != 1 || len(b.Members()) != 1 {
-				t.Error("they know each other all the same")
-			}
+			})
 		})
 	}
 }
 
-// Who is refused sends all of its state before it reads why, and there may be more of that than a handshake takes.
-func TestRefusedWithALargeState(t *testing.T) {
+// A rejected peer writes its whole state before it reads the reason.
+func TestRejectedWithALargeState(t *testing.T) {
 	t.Parallel()
 	n := start(t, "", withSecurity(certify(t, newAuthority(t, testCluster(t)), "a", identity.Leaf{})))
 	c, err := net.Dial("tcp", n.Addr())
@@ -196,124 +201,90 @@ func TestRefusedWithALargeState(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(patience))
-	if _, err := c.Write(append([]byte{kindPushPull}, make([]byte, 8<<20)...)); err != nil { // more than the system keeps
+	_ = c.SetDeadline(time.Now().Add(testwait.Limit))
+	if _, err := c.Write(append([]byte{wire.KindPushPull}, make([]byte, 8<<20)...)); err != nil { // more than the system keeps
 		t.Fatal(err)
 	}
 	said := make([]byte, 1<<10)
-	if size, err := c.Read(said); !strings.Contains(string(said[:size]), textCertified) {
+	if size, err := c.Read(said); !strings.Contains(string(said[:size]), mlnet.TextCertified) {
 		t.Errorf("it is told %q, %v", said[:size], err)
 	}
 }
 
-// A ring that is behind, or ahead, still has a key that the other side knows.
-func TestRingsThatDiffer(t *testing.T) {
-	t.Parallel()
-	const one, two, three = "1111111111111111", "2222222222222222", "3333333333333333"
-	for _, c := range []struct {
-		client, server []string
-		good           bool
-	}{
-		{[]string{one}, []string{one}, true},
-		{[]string{one}, []string{two, one}, true},
-		{[]string{two, one}, []string{one}, true},
-		{[]string{two, one}, []string{one, two}, true},
-		{[]string{one, two}, []string{three, two}, true},
-		{[]string{one, two}, []string{three}, false},
-	} {
-		a, b := net.Pipe()
-		done := make(chan error, 1)
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		go func() {
-			_, err := (&Security{Keys: ring(t, c.server...)}).accepted(ctx, b)
-			done <- err
-		}()
-		_, err := (&Security{Keys: ring(t, c.client...)}).dialed(ctx, a)
-		if (err == nil) != c.good || (<-done == nil) != c.good {
-			t.Errorf("%q and %q: %v", c.client, c.server, err)
-		}
-		cancel()
-		_, _ = a.Close(), b.Close()
-	}
-}
-
-// A hundred keys, one after the other, while all talk: no stream fails, and nobody seems to.
+// Rotations under traffic fail no stream and no member.
 func TestKeysAreReplacedUnderTraffic(t *testing.T) {
-	t.Parallel()
-	var nodes []*Node
-	for _, name := range []string{"node1", "node2", "node3"} {
-		n := start(t, name, withKey(gateKey))
-		if len(nodes) > 0 {
-			join(t, n, nodes[0])
-		}
-		nodes = append(nodes, n)
-	}
-	converge(t, nodes...)
-	var logs []*eventLog
-	for _, n := range nodes {
-		logs = append(logs, watch(t, n))
-	}
-
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	exchanged := make([]atomic.Int64, len(nodes))
-	for i, n := range nodes {
-		next := nodes[(i+1)%len(nodes)]
-		wg.Go(func() {
-			for {
-				select {
-				case <-stop:
-					return
-				default:
-				}
-				if err := n.exchange(testContext(t), next.transport.advertise); err != nil {
-					t.Errorf("%s and %s: %v", n.Name(), next.Name(), err)
-					return
-				}
-				_ = n.Gossip([]byte("x"), false) // as much as there is room for
-				exchanged[i].Add(1)
+	simulated(t, func(t *testing.T) {
+		var nodes []*Node
+		for _, name := range []string{"node1", "node2", "node3"} {
+			n := start(t, name, withKey(testKey))
+			if len(nodes) > 0 {
+				join(t, n, nodes[0])
 			}
-		})
-	}
-	// step does the same everywhere, and then waits until what had begun before is over.
-	step := func(what string, do func(*Keyring) error) {
+			nodes = append(nodes, n)
+		}
+		converge(t, nodes...)
+		var logs []*eventLog
 		for _, n := range nodes {
-			if err := do(n.Keys()); err != nil {
-				t.Fatalf("%s: %v", what, err)
+			logs = append(logs, watch(t, n))
+		}
+
+		stop := make(chan struct{})
+		var wg sync.WaitGroup
+		exchanged := make([]atomic.Int64, len(nodes))
+		for i, n := range nodes {
+			next := nodes[(i+1)%len(nodes)]
+			wg.Go(func() {
+				for {
+					select {
+					case <-stop:
+						return
+					default:
+					}
+					if err := n.exchange(testContext(t), next.transport.Advertise); err != nil {
+						t.Errorf("%s and %s: %v", n.Name(), next.Name(), err)
+						return
+					}
+					_ = n.Gossip([]byte("x"), false) // as much as there is room for
+					exchanged[i].Add(1)
+				}
+			})
+		}
+		// step does the same everywhere, and then waits until what had begun before is over.
+		step := func(what string, do func(*Keyring) error) {
+			for _, n := range nodes {
+				if err := do(n.Keys()); err != nil {
+					t.Fatalf("%s: %v", what, err)
+				}
+			}
+			for i := range nodes {
+				begun := exchanged[i].Load()
+				testwait.For(t, what, func() bool { return exchanged[i].Load() > begun || t.Failed() })
 			}
 		}
-		for i := range nodes {
-			begun := exchanged[i].Load()
-			eventually(t, what, func() bool { return exchanged[i].Load() > begun || t.Failed() })
+		last := []byte(testKey)
+		for range testwait.Size(5, 100) {
+			key := make([]byte, 32)
+			_, _ = rand.Read(key)
+			step("add", func(k *Keyring) error { _, err := k.Add(key); return err })
+			step("use", func(k *Keyring) error { return k.Use(KeyID(key), time.Now()) })
+			step("remove", func(k *Keyring) error { return k.Remove(KeyID(last)) })
+			last = key
 		}
-	}
-	last := []byte(gateKey)
-	rounds := 100
-	if testing.Short() {
-		rounds = 10
-	}
-	for range rounds {
-		key := make([]byte, 32)
-		_, _ = rand.Read(key)
-		step("add", func(k *Keyring) error { _, err := k.Add(key); return err })
-		step("use", func(k *Keyring) error { return k.Use(KeyID(key), time.Now()) })
-		step("remove", func(k *Keyring) error { return k.Remove(KeyID(last)) })
-		last = key
-	}
-	close(stop)
-	wg.Wait()
-	for i, n := range nodes {
-		for _, other := range nodes {
-			if news := logs[i].of(other.Name()); strings.Contains(news, string(EventFailed)) {
-				t.Errorf("%s saw %s: %s", n.Name(), other.Name(), news)
+		close(stop)
+		wg.Wait()
+		for i, n := range nodes {
+			for _, other := range nodes {
+				if news := logs[i].of(other.Name()); strings.Contains(news, string(EventFailed)) {
+					t.Errorf("%s saw %s: %s", n.Name(), other.Name(), news)
+				}
+			}
+			if s := n.Stats().Strangers; s.ForeignStreams != 0 || s.PlainPackets != 0 || s.PlainStreams != 0 {
+				t.Errorf("%s: %+v", n.Name(), s)
+			}
+			if ids := n.Keys().IDs(); len(ids) != 1 || ids[0] != KeyID(last) {
+				t.Errorf("%s has the keys %v", n.Name(), ids)
 			}
 		}
-		if s := n.Stats().Strangers; s.ForeignStreams != 0 || s.PlainPackets != 0 || s.PlainStreams != 0 {
-			t.Errorf("%s: %+v", n.Name(), s)
-		}
-		if ids := n.Keys().IDs(); len(ids) != 1 || ids[0] != KeyID(last) {
-			t.Errorf("%s has the keys %v", n.Name(), ids)
-		}
-	}
-	converge(t, nodes...)
+		converge(t, nodes...)
+	})
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/netip"
 	"os"
 	"os/signal"
@@ -14,23 +15,73 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
-// patience is how long a condition may take on a machine that is busy with
-// other things. What is promised to be quick is shown by the order of events,
-// not by the clock.
-const patience = 30 * time.Second
+// networks holds the network of each simulated test, by its *testing.T.
+var networks sync.Map
 
-// eventually waits for a condition.
-func eventually(t testing.TB, what string, condition func() bool) {
+var loopback = netip.MustParseAddr("127.0.0.1")
+
+// simulated runs a parallel test in simulated time. Its nodes and listeners are on a network in memory.
+func simulated(t *testing.T, test func(*testing.T)) {
+	t.Parallel()
+	simulatedAlone(t, test)
+}
+
+// simulatedAlone is simulated for a test that measures the whole process.
+func simulatedAlone(t *testing.T, test func(*testing.T)) {
+	synctest.Test(t, func(t *testing.T) {
+		networks.Store(t, simnet.New(1))
+		t.Cleanup(func() {
+			networks.Delete(t)
+			time.Sleep(time.Minute) // memberlist's goroutines end with their last probe
+		})
+		test(t)
+	})
+}
+
+// network returns the network of a simulated test, or nil.
+func network(t testing.TB) *simnet.Network {
+	v, _ := networks.Load(t)
+	n, _ := v.(*simnet.Network)
+	return n
+}
+
+// process returns a new process at the host of addr, or nil outside a simulation.
+func process(t testing.TB, addr string) underlay.Network {
+	if n := network(t); n != nil {
+		return n.Start(netip.MustParseAddrPort(addr).Addr())
+	}
+	return nil
+}
+
+// listenAt listens until the test ends.
+func listenAt(t testing.TB, addr string) net.Listener {
 	t.Helper()
-	deadline := time.Now().Add(patience)
-	for !condition() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s", patience, what)
-		}
-		time.Sleep(5 * time.Millisecond)
+	listen := func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) }
+	if p := process(t, addr); p != nil {
+		listen = p.Listen
+	}
+	l, err := listen(addr)
+	must(t, err)
+	t.Cleanup(func() { _ = l.Close() })
+	return l
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 
@@ -43,6 +94,10 @@ func withKey(key string) option { return func(c *Config) { c.Key = []byte(key) }
 func withBind(bind string) option { return func(c *Config) { c.Bind = bind } }
 
 func withEpoch(epoch uint64) option { return func(c *Config) { c.hooks.epoch = epoch } }
+
+func withLog(r *recorder) option { return func(c *Config) { c.Logger = r.logger(slog.LevelInfo) } }
+
+func onLAN(c *Config) { c.Profile = LAN }
 
 func asObserver(c *Config) { c.Observer = true }
 
@@ -65,6 +120,11 @@ func tryStart(t testing.TB, name string, options ...option) (*Node, error) {
 	cfg := Config{Name: name, Cluster: testCluster(t), Bind: "127.0.0.1:0", Profile: Local, Logger: testLog(t)}
 	for _, o := range options {
 		o(&cfg)
+	}
+	if cut, ok := cfg.hooks.network.(*cutNetwork); ok {
+		cut.Network = process(t, cfg.Bind)
+	} else {
+		cfg.hooks.network = process(t, cfg.Bind)
 	}
 	n, err := Start(cfg)
 	if err == nil {
@@ -135,7 +195,7 @@ func (r *recorder) has(parts ...string) bool {
 }
 
 func testContext(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testwait.Limit)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -170,7 +230,7 @@ func startCluster(t testing.TB, names ...string) []*Node {
 func converge(t testing.TB, nodes ...*Node) {
 	t.Helper()
 	for _, n := range nodes {
-		eventually(t, fmt.Sprintf("%s sees all %d", n.Name(), len(nodes)), func() bool {
+		testwait.For(t, fmt.Sprintf("%s sees all %d", n.Name(), len(nodes)), func() bool {
 			alive := make(map[string]uint64)
 			for _, m := range n.Members() {
 				if m.Status == Alive {
@@ -197,7 +257,7 @@ func status(n *Node, name string) Status {
 
 func waitStatus(t testing.TB, n *Node, name string, want Status) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("%s sees %s %s", n.Name(), name, want), func() bool { return status(n, name) == want })
+	testwait.For(t, fmt.Sprintf("%s sees %s %s", n.Name(), name, want), func() bool { return status(n, name) == want })
 }
 
 // eventLog collects the events of a node.
@@ -236,6 +296,33 @@ func (l *eventLog) of(name string) string {
 	return strings.Join(words, " ")
 }
 
+// cutNetwork is a simulated network on which nothing reaches some addresses.
+type cutNetwork struct {
+	underlay.Network
+	underlay.PacketConn
+	cut func(to netip.AddrPort) bool
+}
+
+func (c *cutNetwork) DialContext(ctx context.Context, addr string) (net.Conn, error) {
+	if c.cut(netip.MustParseAddrPort(addr)) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return c.Network.DialContext(ctx, addr)
+}
+
+func (c *cutNetwork) ListenPacket(at netip.AddrPort) (_ underlay.PacketConn, err error) {
+	c.PacketConn, err = c.Network.ListenPacket(at)
+	return c, err
+}
+
+func (c *cutNetwork) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
+	if c.cut(to) {
+		return len(b), nil
+	}
+	return c.PacketConn.WriteToUDPAddrPort(b, to)
+}
+
 // wall is a network that can be cut.
 type wall struct {
 	mu    sync.Mutex
@@ -255,15 +342,15 @@ func (w *wall) set(up bool) {
 func (w *wall) start(t testing.TB, name string, side int, options ...option) *Node {
 	t.Helper()
 	n := start(t, name, append(options, func(c *Config) {
-		c.hooks.cut = func(to netip.AddrPort) bool {
+		c.hooks.network = &cutNetwork{cut: func(to netip.AddrPort) bool {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			other, known := w.sides[to]
 			return w.up && known && other != side
-		}
+		}}
 	})...)
 	w.mu.Lock()
-	w.sides[n.transport.advertise] = side
+	w.sides[n.transport.Advertise] = side
 	w.mu.Unlock()
 	return n
 }
@@ -301,4 +388,60 @@ func runChild() {
 		fmt.Println("stopped", n.Err())
 	}
 	os.Exit(0)
+}
+
+func testRecord(name string, instance, epoch uint64, status Status) *roster.Record {
+	addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(instance)}), 7946)
+	r := roster.New(addr, nil, codec.Metadata{Name: name, Instance: instance, Epoch: epoch}, nil)
+	r.Status = roster.Status(status)
+	return r
+}
+
+// lockedDelegate calls a node's callbacks under memberlist's node lock, as memberlist does.
+type lockedDelegate struct {
+	*delegate
+	*sync.RWMutex
+}
+
+func callbacks(n *Node) lockedDelegate { return lockedDelegate{&delegate{n: n}, nodeLock(n.ml)} }
+
+func (d lockedDelegate) call(f func(*memberlist.Node), peer *memberlist.Node) {
+	d.Lock()
+	defer d.Unlock()
+	f(peer)
+}
+
+func (d lockedDelegate) NotifyJoin(peer *memberlist.Node)   { d.call(d.delegate.NotifyJoin, peer) }
+func (d lockedDelegate) NotifyUpdate(peer *memberlist.Node) { d.call(d.delegate.NotifyUpdate, peer) }
+func (d lockedDelegate) NotifyLeave(peer *memberlist.Node)  { d.call(d.delegate.NotifyLeave, peer) }
+
+func (d lockedDelegate) NotifyAlive(peer *memberlist.Node) error {
+	d.Lock()
+	defer d.Unlock()
+	return d.delegate.NotifyAlive(peer)
+}
+
+// hear passes an alive message through the callbacks, as memberlist does.
+func hear(n *Node, peer *memberlist.Node) error {
+	d := callbacks(n)
+	err := d.NotifyAlive(peer)
+	if err == nil {
+		d.NotifyJoin(peer)
+	}
+	return err
+}
+
+// isolated returns a node on a network of its own that starts no goroutines.
+func isolated(t testing.TB) *Node {
+	n, err := Start(Config{Name: "node1", Logger: slog.New(slog.DiscardHandler), hooks: hooks{network: simnet.New(1).Start(loopback)}})
+	must(t, err)
+	n.stop(ErrClosed)
+	n.wg.Wait()
+	t.Cleanup(n.tearDown)
+	return n
+}
+
+func lanConfig() *memberlist.Config {
+	p, _ := profiles(LAN)
+	return &p.memberlist
 }

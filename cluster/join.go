@@ -4,239 +4,271 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
-	"os"
-	"strings"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
-// joinParallel bounds the exchanges that one Join has under way.
-const joinParallel = 64
+const (
+	// joinParallel bounds the concurrent state exchanges of one Join.
+	joinParallel = 64
 
-// exchangeRest is how long a seed that answered is not looked at again, unless
-// nobody else is alive.
-const exchangeRest = 10 * time.Minute
+	// firstAddresses is how many seeds, or addresses of one seed, are dialled without delay.
+	firstAddresses = 3
 
-// Join makes this node a member of the seeds' cluster and returns how many of
-// the seeds let it in. A seed is "host:port", "host" (port 7946), or an IPv6
-// address with or without brackets; of a DNS name all addresses are tried. All
-// seeds are tried at once, each for up to 5 s (15 s on a WAN), and once one has
-// answered, the others get one second more (3 s). Where the cluster lists a node of
-// this name with a later epoch, that one then has up to 5 s (15 s) to say that it runs.
-// Seeds that answered are tried again later whenever nobody else is alive.
+	// hangUpRetries is how often an address that hung up is dialled again within one Join.
+	// memberlist hangs up while it has 128 state exchanges under way, as in a mass start.
+	hangUpRetries = 2
+
+	// seedPause is how long a seed that answered is not checked again, unless no other member is alive.
+	seedPause = 10 * time.Minute
+)
+
+// Join makes one attempt to join the cluster of the seeds and returns how many seeds admitted this node.
+// Those seeds list this node by then. For nodes that start together, see [Node.Bootstrap] and [Node.JoinWait].
 //
-// An error is returned only if none answered. Errors: *JoinError with one
-// *SeedError for each seed (which may wrap ErrKeyMismatch, ErrSelf,
-// ErrUnreachableFrom, a DNS or network error); *AddressError, before anything
-// is dialled, for a seed that is not written as an address; ErrNameTaken when
-// the cluster has a newer node under this name, which ends this one; the cause
-// of ctx; ErrClosed.
+// A seed is "host:port", "host" (port 7946), or an IPv6 address with or without brackets. A DNS name stands for up
+// to 32 of its addresses. Seeds that answered are dialled again whenever no other member is alive.
+//
+// Three further forms each find up to 32 addresses, within 10 s:
+//   - "dns+srv://NAME": the hosts and ports of the SRV records of NAME.
+//   - "mdns://CLUSTER": the nodes that use the same seed in the network of the advertised address. This node then
+//     answers such queries until it stops.
+//   - "exec:COMMAND": the addresses that [Config.SeedCommand] returns.
+//
+// All seeds are tried concurrently, with these limits:
+//
+//	                                                      LAN   WAN
+//	for each seed, once it is resolved                    5 s   15 s
+//	for the other seeds, once one has answered            1 s   3 s
+//	for a newer instance of this name to show it is live  5 s   15 s
+//
+// Errors:
+//   - [*JoinError] if no seed admitted this node. It has a [*SeedError] for each seed, and the cause of ctx.
+//   - [*AddressError] for a malformed seed, before anything is dialled.
+//   - [ErrNameTaken] if the cluster has a newer instance of this name. This node then stops.
+//   - [ErrClosed].
 func (n *Node) Join(ctx context.Context, seeds ...string) (joined int, err error) {
-	if n.stopping.Load() {
-		return 0, n.closedError("join")
-	}
-	parsed, err := parseSeeds(seeds)
+	parsed, err := n.prepareJoin(seeds)
 	if err != nil {
-		return 0, fmt.Errorf("cluster: join: %w", err)
+		return 0, err
 	}
-	if len(parsed) == 0 {
-		return 0, &JoinError{Cause: errNoSeeds}
-	}
-	outer := ctx
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	defer context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })()
+	return n.join(ctx, parsed)
+}
 
-	answered, failed := n.tryAll(ctx, cancel, parsed)
-	if len(answered) > 0 && n.outranked() {
-		if err := n.settleName(outer); errors.Is(err, ErrNameTaken) {
+// JoinWait repeats [Node.Join] until a seed admits this node. If this node is one of the seeds, JoinWait also
+// returns once another node has joined it.
+//
+// JoinWait returns the errors of Join that waiting does not cure. A [*JoinError] means that ctx ended, that no
+// seeds were given, or that a seed failed with [ErrKeyMismatch], [ErrUnreachableFrom] or a [*CertificateError].
+func (n *Node) JoinWait(ctx context.Context, seeds ...string) error {
+	parsed, err := n.prepareJoin(seeds)
+	if err != nil {
+		return err
+	}
+	p := n.settings.profile
+	var last *JoinError
+	for pause := p.rejoinMin / 4; ; pause = min(2*pause, p.rejoinMax/4) {
+		_, err := n.join(ctx, parsed)
+		failed, ok := errors.AsType[*JoinError](err)
+		switch {
+		case !ok || permanent(err):
+			return err
+		case failed.Cause != nil:
+			if last != nil {
+				failed.Seeds = last.Seeds // an interrupted attempt says nothing about the seeds
+			}
+			return failed
+		case errors.Is(err, ErrSelf) && len(n.Recipients("")) > 0:
+			return nil
+		case last == nil:
+			n.log.Info("waiting for a seed", "err", err)
+		}
+		last = failed
+		select {
+		case <-time.After(pace.Jitter(pause)):
+		case <-ctx.Done():
+			return &JoinError{Seeds: last.Seeds, Cause: context.Cause(ctx)}
+		case <-n.ctx.Done():
+			return n.closedError("join")
+		}
+	}
+}
+
+// Bootstrap joins the cluster of the seeds, or founds it if no seed is running. Every node of a cluster can be given
+// the same seeds, its own address included. A node is ready for work when Bootstrap returns a nil error.
+//
+// Bootstrap calls [Node.RetryJoin], tries every seed in [Node.Seeds] once, and returns how many admitted this node.
+// It returns 0 and nil if no other node answered, or if there are no seeds.
+//
+// The errors are those of [Node.JoinWait]. The background attempts continue after a [*JoinError].
+func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err error) {
+	if err := n.RetryJoin(seeds...); err != nil {
+		return 0, err
+	}
+	all := n.seeds.Due(true, time.Now(), 0)
+	if len(all) == 0 {
+		return 0, nil
+	}
+	joined, err = n.join(ctx, all)
+	if failed, ok := errors.AsType[*JoinError](err); ok && failed.Cause == nil && !permanent(err) {
+		return 0, nil
+	}
+	return joined, err
+}
+
+// RetryJoin adds seeds to those of [Config.RetryJoin], which are tried in the background. It does not wait.
+//
+// Errors: [*AddressError], [ErrClosed], or that the node would have more than 128 seeds.
+func (n *Node) RetryJoin(seeds ...string) error {
+	parsed, err := n.prepareJoin(seeds)
+	if err != nil {
+		return err
+	}
+	if err := n.seeds.Add(parsed); err != nil {
+		return fmt.Errorf("cluster: join: %w", err)
+	}
+	n.wakeRejoin()
+	return nil
+}
+
+// prepareJoin parses the seeds and ends Config.Hidden.
+func (n *Node) prepareJoin(seeds []string) ([]seed, error) {
+	if n.stopping() {
+		return nil, n.closedError("join")
+	}
+	parsed, err := n.settings.parseSeeds(seeds)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: join: %w", err)
+	}
+	n.flush() // peers see the node together with its services
+	n.transport.Hidden.Store(false)
+	return parsed, nil
+}
+
+// permanent reports whether a failure to join lasts until a configuration changes. ErrHungUp and
+// ErrRefused do not: a seed that is starting or leaving causes them.
+func permanent(err error) bool {
+	_, certificate := errors.AsType[*CertificateError](err)
+	return certificate || errors.Is(err, ErrKeyMismatch) || errors.Is(err, ErrUnreachableFrom)
+}
+
+func (n *Node) join(ctx context.Context, seeds []seed) (joined int, err error) {
+	if len(seeds) == 0 {
+		return 0, &JoinError{Cause: errors.New("no seeds were given")}
+	}
+	slots := make(chan struct{}, joinParallel)
+	errs := n.staggered(ctx, len(seeds), n.settings.profile.joinGrace, func(ctx context.Context, i int) error {
+		return n.trySeed(ctx, seeds[i], slots)
+	})
+	if slices.Contains(errs, nil) && n.outranked() {
+		if err := n.resolveConflicts(ctx); errors.Is(err, ErrNameTaken) {
 			return 0, err
 		}
 	}
-	switch {
-	case len(answered) > 0 && n.members.Load() < 2 && !n.stopping.Load():
-		// Whoever answered is not in the list.
-		err := ErrRefused
-		if n.metSelf.Load() {
-			err = ErrSelf // by way of an address that was not known to be its own
-		}
-		failed = append(failed, &SeedError{Seed: answered[0].text, Err: err})
-	case len(answered) > 0:
-		for _, f := range failed {
-			n.log.Warn("a seed did not answer", "seed", f.Seed, "err", f.Err)
-		}
-		rest := time.Now().Add(exchangeRest)
-		for _, s := range answered {
-			n.seeds.answered(s, rest)
-		}
-		return len(answered), nil
-	}
-	if n.stopping.Load() {
+	if n.stopping() {
 		return 0, n.closedError("join")
 	}
-	return 0, &JoinError{Seeds: failed, Cause: context.Cause(outer)}
-}
-
-// tryAll tries all seeds at once and returns when all have answered or failed;
-// it cancels those that are still trying some time after the first answer.
-func (n *Node) tryAll(ctx context.Context, cancel context.CancelCauseFunc, seeds []seed) (answered []seed, failed []*SeedError) {
-	var (
-		mu    sync.Mutex
-		wg    sync.WaitGroup
-		slots = make(chan struct{}, joinParallel)
-		grace *time.Timer
-	)
-	for _, s := range seeds {
-		started := n.spawnWith(&wg, func() {
-			err := n.try(ctx, s, slots)
-			mu.Lock()
-			defer mu.Unlock()
-			if err != nil {
-				failed = append(failed, &SeedError{Seed: s.text, Err: err})
-				return
-			}
-			answered = append(answered, s)
-			if grace == nil {
-				grace = time.AfterFunc(n.settings.profile.joinGrace, func() { cancel(errGrace) })
-			}
-		})
-		if !started {
-			break
+	var failed []*SeedError
+	for i, s := range seeds {
+		err := errs[i]
+		if err == nil && n.members.Load() < 2 {
+			err = ErrRefused // the seed answered and is not listed
+		}
+		if err == nil {
+			n.seeds.Answered(s, time.Now().Add(seedPause))
+			joined++
+			continue
+		}
+		if ctx.Err() == nil {
+			n.seeds.Failed(s, err)
+		}
+		failed = append(failed, &SeedError{Seed: s.Text, Err: err})
+	}
+	if joined == 0 {
+		return 0, &JoinError{Seeds: failed, Cause: context.Cause(ctx)}
+	}
+	for _, f := range failed {
+		if !errors.Is(f.Err, ErrSelf) {
+			n.logQueue.to.Warn("a seed did not answer", "seed", f.Seed, "err", f.Err)
 		}
 	}
-	wg.Wait()
-	if grace != nil {
-		grace.Stop()
-	}
-	return answered, failed
+	return joined, nil
 }
 
-var errNoSeeds = errors.New("no seeds were given")
-
-var errGrace = errors.New("other seeds answered sooner")
-
-// spawnWith is spawn for a goroutine that wg waits for too.
-func (n *Node) spawnWith(wg *sync.WaitGroup, f func()) bool {
-	wg.Add(1)
-	if n.spawn(func() { defer wg.Done(); f() }) {
-		return true
-	}
-	wg.Done()
-	return false
-}
-
-// try exchanges states with every address of s and returns nil if one answered.
-func (n *Node) try(ctx context.Context, s seed, slots chan struct{}) error {
-	limit := n.settings.profile.dial
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
-	defer cancel()
-	addrs, err := s.addresses(ctx, n.settings.hooks.lookup)
-	if err != nil {
-		return err
-	}
-	addrs, err = n.reachable(addrs)
-	if err != nil {
-		return err
-	}
-	errs := make([]error, len(addrs))
+// staggered runs count attempts concurrently and returns their results. A few go first, and the others follow
+// after the first success or a short delay. By then the member list is known, and need not be fetched again.
+// Attempts end with the node, and grace after the first success.
+func (n *Node) staggered(ctx context.Context, count int, grace time.Duration, try func(context.Context, int) error) []error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })()
+	headStart, end := context.WithTimeout(ctx, n.settings.profile.joinGrace/4)
+	defer end()
 	var wg sync.WaitGroup
-	for i, addr := range addrs {
+	errs := make([]error, count)
+	for i := range errs {
+		if i == firstAddresses {
+			<-headStart.Done()
+		}
 		wg.Go(func() {
-			select {
-			case slots <- struct{}{}:
-				defer func() { <-slots }()
-			case <-ctx.Done():
-				errs[i] = context.Cause(ctx)
-				return
+			if errs[i] = try(ctx, i); errs[i] == nil {
+				end()
+				timer := time.AfterFunc(grace, func() { cancel(errors.New("other seeds answered sooner")) })
+				context.AfterFunc(ctx, func() { timer.Stop() })
 			}
-			errs[i] = n.exchange(ctx, addr)
 		})
 	}
 	wg.Wait()
-	for _, err := range errs {
-		if err == nil {
+	return errs
+}
+
+// trySeed exchanges states with the addresses of s and returns nil if one answered.
+// It skips the addresses that an earlier answer listed. The others are tried, so nodes that started apart meet.
+func (n *Node) trySeed(ctx context.Context, s seed, slots chan struct{}) error {
+	limit, grace := n.settings.profile.dial, n.settings.profile.joinGrace/4
+	addrs, err := n.resolveSeed(ctx, s) // it has time limits of its own
+	if err != nil {
+		return err
+	}
+	ctx, stop := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
+	defer stop()
+	var listed atomic.Pointer[map[netip.AddrPort]bool]
+	errs := n.staggered(ctx, len(addrs), grace, func(ctx context.Context, i int) error {
+		if members := listed.Load(); members != nil && (*members)[addrs[i]] {
 			return nil
 		}
-	}
-	return errs[0]
-}
-
-// reachable leaves out what is this node itself, and what could not answer it.
-func (n *Node) reachable(addrs []netip.AddrPort) ([]netip.AddrPort, error) {
-	var out []netip.AddrPort
-	var last error
-	for _, addr := range addrs {
-		switch {
-		case n.isSelf(addr):
-			last = ErrSelf
-		case n.transport.advertise.Addr().IsLoopback() && !addr.Addr().IsLoopback():
-			last = fmt.Errorf("%w, which advertises %s; give it an address of this host to bind or to advertise", ErrUnreachableFrom, n.Addr())
-		default:
-			out = append(out, addr)
+		err := n.tryAddress(ctx, addrs[i], slots)
+		if err == nil {
+			_, members, _ := n.census()
+			listed.Store(&members)
 		}
-	}
-	if len(out) == 0 {
-		return nil, last
-	}
-	return out, nil
-}
-
-// exchange gives this node's state to the node at addr and takes that one's:
-// it is what memberlist calls both a join and a push/pull. ctx bounds all of it.
-func (n *Node) exchange(ctx context.Context, addr netip.AddrPort) error {
-	n.flush()
-	c, end := n.transport.begin(ctx)
-	defer end()
-	certificate := n.certificate()
-	_, err := n.ml.Join([]string{c.name + "/" + addr.String()})
-	if err == nil {
+		return err
+	})
+	if slices.Contains(errs, nil) {
 		return nil
 	}
-	if cause := ended(ctx); cause != nil {
-		return cause
-	}
-	err = explainExchange(c.dialErr, err)
-	if refused, ok := errors.AsType[*CertificateError](err); ok && c.dialErr == nil && certificate != nil {
-		n.refusedAt(addr, certificate, refused) // what comes from dialErr is that this node refuses the other one
-	}
-	return err
+	return errs[max(0, slices.IndexFunc(errs, permanent))]
 }
 
-// ended returns the cause of ctx, also when its deadline has just passed and
-// the network has noticed first.
-func ended(ctx context.Context) error {
-	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
-		<-ctx.Done()
+// tryAddress exchanges states with addr when one of the slots is free.
+func (n *Node) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan struct{}) error {
+	select {
+	case slots <- struct{}{}:
+		defer func() { <-slots }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
-	return context.Cause(ctx)
-}
-
-// explainExchange says in an operator's words why an exchange failed.
-func explainExchange(dialErr, err error) error {
-	if dialErr != nil {
-		var op *net.OpError
-		if errors.As(dialErr, &op) {
-			dialErr = op.Err
-		}
-		var sys *os.SyscallError
-		if errors.As(dialErr, &sys) {
-			dialErr = sys.Err
-		}
-		return dialErr
-	}
-	text := err.Error()
-	if _, after, found := strings.Cut(text, "failed to join "); found {
-		if _, reason, found := strings.Cut(after, ": "); found {
-			text = strings.TrimSpace(reason)
+	pause := n.settings.profile.rejoinMin / 4
+	for retry := 0; ; retry++ {
+		err := n.exchange(ctx, addr)
+		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !await.Sleep(ctx, pace.Jitter(pause<<retry)) {
+			return err
 		}
 	}
-	if said, found := strings.CutPrefix(text, "remote error: "); found {
-		return explainRejection(said)
-	}
-	if strings.HasSuffix(text, "EOF") || strings.Contains(text, "connection reset by peer") {
-		return ErrHungUp
-	}
-	return fmt.Errorf("answered, but not as a node: %s", text)
 }

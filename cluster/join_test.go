@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // lookupNothing is a name server that knows no name.
@@ -25,10 +27,7 @@ func lookupNothing(_ context.Context, host string) ([]netip.Addr, error) {
 
 // muteListener accepts and never answers.
 func muteListener(t testing.TB) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listenAt(t, "127.0.0.1:0")
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -58,10 +57,7 @@ func ownHost() string {
 
 // deadAddr is one where nobody listens, and a node can later.
 func deadAddr(t testing.TB) string {
-	l, err := net.Listen("tcp", ownHost()+":0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listenAt(t, ownHost()+":0")
 	defer l.Close()
 	return l.Addr().String()
 }
@@ -121,67 +117,71 @@ func TestJoinErrors(t *testing.T) {
 
 // TestJoinSomeSeeds: one of several answers, and the mute ones cost little.
 func TestJoinSomeSeeds(t *testing.T) {
-	t.Parallel()
-	a, b := start(t, "node1"), start(t, "node2")
-	seeds := []string{muteListener(t), muteListener(t), deadAddr(t), b.Addr(), muteListener(t), a.Addr()}
-	began := time.Now()
-	joined, err := b.Join(testContext(t), seeds...)
-	if err != nil || joined != 1 {
-		t.Errorf("%d, %v", joined, err)
-	}
-	if took := time.Since(began); took > b.settings.profile.dial {
-		t.Errorf("Join waited %v for seeds that do not answer", took)
-	}
-	converge(t, a, b)
+	simulated(t, func(t *testing.T) {
+		a, b := start(t, "node1"), start(t, "node2")
+		seeds := []string{muteListener(t), muteListener(t), deadAddr(t), b.Addr(), muteListener(t), a.Addr()}
+		began := time.Now()
+		joined, err := b.Join(testContext(t), seeds...)
+		if err != nil || joined != 1 {
+			t.Errorf("%d, %v", joined, err)
+		}
+		if took := time.Since(began); took > b.settings.profile.dial {
+			t.Errorf("Join waited %v for seeds that do not answer", took)
+		}
+		converge(t, a, b)
+	})
 }
 
 func TestJoinHonoursContext(t *testing.T) {
-	t.Parallel()
-	n := start(t, "node1")
-	mute := muteListener(t)
-	cause := errors.New("enough")
-	ctx, cancel := context.WithCancelCause(context.Background())
-	time.AfterFunc(20*time.Millisecond, func() { cancel(cause) })
-	if _, err := n.Join(ctx, mute); !errors.Is(err, cause) || !strings.Contains(err.Error(), mute) {
-		t.Errorf("cancelled: %v", err)
-	}
-	time.AfterFunc(20*time.Millisecond, func() { _ = n.Close() })
-	if _, err := n.Join(context.Background(), mute); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {
-		t.Errorf("closed: %v", err)
-	}
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		mute := muteListener(t)
+		cause := errors.New("enough")
+		ctx, cancel := context.WithCancelCause(context.Background())
+		time.AfterFunc(20*time.Millisecond, func() { cancel(cause) })
+		if _, err := n.Join(ctx, mute); !errors.Is(err, cause) || !strings.Contains(err.Error(), mute) {
+			t.Errorf("cancelled: %v", err)
+		}
+		time.AfterFunc(20*time.Millisecond, func() { _ = n.Close() })
+		if _, err := n.Join(context.Background(), mute); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {
+			t.Errorf("closed: %v", err)
+		}
+	})
 }
 
 // TestJoinByName: a DNS name has several addresses, only one of which answers.
 func TestJoinByName(t *testing.T) {
-	t.Parallel()
-	a := start(t, "node1")
-	b := start(t, "node2", func(c *Config) {
-		c.hooks.lookup = func(ctx context.Context, host string) ([]netip.Addr, error) {
-			if host != "cluster.example" {
-				return lookupNothing(ctx, host)
+	simulated(t, func(t *testing.T) {
+		a := start(t, "node1")
+		b := start(t, "node2", func(c *Config) {
+			c.hooks.lookup = func(ctx context.Context, host string) ([]netip.Addr, error) {
+				if host != "cluster.example" {
+					return lookupNothing(ctx, host)
+				}
+				return []netip.Addr{netip.MustParseAddr("127.0.0.9"), netip.MustParseAddr("127.0.0.1")}, nil
 			}
-			return []netip.Addr{netip.MustParseAddr("127.0.0.9"), netip.MustParseAddr("127.0.0.1")}, nil
+		})
+		_, port, _ := net.SplitHostPort(a.Addr())
+		if joined, err := b.Join(testContext(t), "cluster.example:"+port); err != nil || joined != 1 {
+			t.Fatalf("%d, %v", joined, err)
 		}
+		converge(t, a, b)
 	})
-	_, port, _ := net.SplitHostPort(a.Addr())
-	if joined, err := b.Join(testContext(t), "cluster.example:"+port); err != nil || joined != 1 {
-		t.Fatalf("%d, %v", joined, err)
-	}
-	converge(t, a, b)
 }
 
 func TestKeys(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{16, 24, 32} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
-			t.Parallel()
-			key := strings.Repeat("k", size)
-			a, b := start(t, "node1", withKey(key)), start(t, "node2", withKey(key))
-			join(t, b, a)
-			converge(t, a, b)
-			if err := b.Leave(testContext(t)); err != nil || status(a, "node2") != Left {
-				t.Errorf("%v, %s", err, status(a, "node2"))
-			}
+			simulated(t, func(t *testing.T) {
+				key := strings.Repeat("k", size)
+				a, b := start(t, "node1", withKey(key)), start(t, "node2", withKey(key))
+				join(t, b, a)
+				converge(t, a, b)
+				if err := b.Leave(testContext(t)); err != nil || status(a, "node2") != Left {
+					t.Errorf("%v, %s", err, status(a, "node2"))
+				}
+			})
 		})
 	}
 	const key1, key2 = "0123456789abcdef", "fedcba9876543210"
@@ -194,16 +194,17 @@ func TestKeys(t *testing.T) {
 		{"a key too many", withKey(""), withKey(key2)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			seed, n := start(t, "node1", c.seed), start(t, "node2", c.node)
-			_, err := n.Join(testContext(t), seed.Addr())
-			want := "seed " + seed.Addr() + " answered but does not share this node's gossip key"
-			if !errors.Is(err, ErrKeyMismatch) || !strings.Contains(err.Error(), want) {
-				t.Errorf("Join says %v", err)
-			}
-			if len(seed.Members()) != 1 || len(n.Members()) != 1 {
-				t.Error("they know each other all the same")
-			}
+			simulated(t, func(t *testing.T) {
+				seed, n := start(t, "node1", c.seed), start(t, "node2", c.node)
+				_, err := n.Join(testContext(t), seed.Addr())
+				want := "seed " + seed.Addr() + " answered but does not share this node's gossip key"
+				if !errors.Is(err, ErrKeyMismatch) || !strings.Contains(err.Error(), want) {
+					t.Errorf("Join says %v", err)
+				}
+				if len(seed.Members()) != 1 || len(n.Members()) != 1 {
+					t.Error("they know each other all the same")
+				}
+			})
 		})
 	}
 }
@@ -211,96 +212,100 @@ func TestKeys(t *testing.T) {
 // TestCutAndHeal: two halves find each other again by themselves, and not because
 // memberlist gossips to the dead for some seconds, which ends before most cuts do.
 func TestCutAndHeal(t *testing.T) {
-	t.Parallel()
-	w := newWall()
-	mute := func(c *Config) {
-		c.hooks.memberlist = func(m *memberlist.Config) { m.GossipToTheDeadTime = time.Nanosecond }
-	}
-	a, b := w.start(t, "a", 0, mute), w.start(t, "b", 0, mute)
-	c, d := w.start(t, "c", 1, mute), w.start(t, "d", 1, mute)
-	for _, n := range []*Node{b, c, d} {
-		join(t, n, a)
-	}
-	converge(t, a, b, c, d)
-	w.set(true)
-	for _, n := range []*Node{a, b} {
-		waitStatus(t, n, "c", Failed)
-		waitStatus(t, n, "d", Failed)
-	}
-	for _, n := range []*Node{c, d} {
-		waitStatus(t, n, "a", Failed)
-		waitStatus(t, n, "b", Failed)
-	}
-	w.set(false)
-	converge(t, a, b, c, d)
-	var attempts, successes uint64
-	for _, n := range []*Node{a, b, c, d} {
-		s := n.Stats()
-		attempts, successes = attempts+s.RejoinAttempts, successes+s.RejoinSuccesses
-	}
-	if successes == 0 || attempts < successes {
-		t.Errorf("%d attempts, %d successes", attempts, successes)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newWall()
+		mute := func(c *Config) {
+			c.hooks.memberlist = func(m *memberlist.Config) { m.GossipToTheDeadTime = time.Nanosecond }
+		}
+		a, b := w.start(t, "a", 0, mute), w.start(t, "b", 0, mute)
+		c, d := w.start(t, "c", 1, mute), w.start(t, "d", 1, mute)
+		for _, n := range []*Node{b, c, d} {
+			join(t, n, a)
+		}
+		converge(t, a, b, c, d)
+		w.set(true)
+		for _, n := range []*Node{a, b} {
+			waitStatus(t, n, "c", Failed)
+			waitStatus(t, n, "d", Failed)
+		}
+		for _, n := range []*Node{c, d} {
+			waitStatus(t, n, "a", Failed)
+			waitStatus(t, n, "b", Failed)
+		}
+		w.set(false)
+		converge(t, a, b, c, d)
+		var attempts, successes uint64
+		for _, n := range []*Node{a, b, c, d} {
+			s := n.Stats()
+			attempts, successes = attempts+s.RejoinAttempts, successes+s.RejoinSuccesses
+		}
+		if successes == 0 || attempts < successes {
+			t.Errorf("%d attempts, %d successes", attempts, successes)
+		}
+	})
 }
 
 // TestSeedComesLater: a node whose seed is not up keeps trying, and finds a
 // seed again that was replaced by another node while it was alone.
 func TestSeedComesLater(t *testing.T) {
-	t.Parallel()
-	addr := deadAddr(t)
-	log := &recorder{}
-	n := start(t, "node1", func(c *Config) { c.RetryJoin = []string{addr}; c.Logger = log.logger(0) })
-	eventually(t, "it tried", func() bool { return n.Stats().RejoinAttempts > 1 })
-	if !log.has("cannot reach a node", addr, "connection refused") {
-		t.Error("the first failure was not logged")
-	}
-	seed := start(t, "seed", withBind(addr))
-	converge(t, n, seed)
-	eventually(t, "the success is logged", func() bool { return log.has("rejoined", addr) })
-	if err := seed.Leave(testContext(t)); err != nil {
-		t.Fatal(err)
-	}
-	waitStatus(t, n, "seed", Left)
-	other := start(t, "other", withBind(addr))
-	converge(t, n, other)
+	simulated(t, func(t *testing.T) {
+		addr := deadAddr(t)
+		log := &recorder{}
+		n := start(t, "node1", func(c *Config) { c.RetryJoin = []string{addr}; c.Logger = log.logger(0) })
+		testwait.For(t, "it tried", func() bool { return n.Stats().RejoinAttempts > 1 })
+		if !log.has("cannot reach a node", addr, "connection refused") {
+			t.Error("the first failure was not logged")
+		}
+		seed := start(t, "seed", withBind(addr))
+		converge(t, n, seed)
+		testwait.For(t, "the success is logged", func() bool { return log.has("rejoined", addr) })
+		if err := seed.Leave(testContext(t)); err != nil {
+			t.Fatal(err)
+		}
+		waitStatus(t, n, "seed", Left)
+		other := start(t, "other", withBind(addr))
+		converge(t, n, other)
+	})
 }
 
 // TestRetryByName: the addresses of a name change while it is tried.
 func TestRetryByName(t *testing.T) {
-	t.Parallel()
-	seed := start(t, "seed")
-	_, port, _ := net.SplitHostPort(seed.Addr())
-	var asked atomic.Int32
-	n := start(t, "node1", func(c *Config) {
-		c.RetryJoin = []string{"seed.example:" + port}
-		c.hooks.lookup = func(ctx context.Context, host string) ([]netip.Addr, error) {
-			switch asked.Add(1) {
-			case 1:
-				return lookupNothing(ctx, host)
-			case 2:
-				return []netip.Addr{netip.MustParseAddr("127.0.0.9")}, nil
+	simulated(t, func(t *testing.T) {
+		seed := start(t, "seed")
+		_, port, _ := net.SplitHostPort(seed.Addr())
+		var asked atomic.Int32
+		n := start(t, "node1", func(c *Config) {
+			c.RetryJoin = []string{"seed.example:" + port}
+			c.hooks.lookup = func(ctx context.Context, host string) ([]netip.Addr, error) {
+				switch asked.Add(1) {
+				case 1:
+					return lookupNothing(ctx, host)
+				case 2:
+					return []netip.Addr{netip.MustParseAddr("127.0.0.9")}, nil
+				}
+				return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 			}
-			return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
-		}
+		})
+		converge(t, n, seed)
 	})
-	converge(t, n, seed)
 }
 
 // TestRejoinIsQuiet: with everybody there, nobody is dialled.
 func TestRejoinIsQuiet(t *testing.T) {
-	t.Parallel()
-	a := start(t, "node1")
-	b := start(t, "node2", func(c *Config) { c.RetryJoin = []string{a.Addr()} })
-	converge(t, a, b)
-	eventually(t, "the seed answered", func() bool { return !b.seeds.waiting() })
-	before := b.Stats().RejoinAttempts
-	round := rejoinRound{node: b, reported: make(map[netip.AddrPort]bool), silent: make(map[string]bool)}
-	for range 20 {
-		if round.run(b.ctx) {
-			t.Fatal("something is missing")
+	simulated(t, func(t *testing.T) {
+		a := start(t, "node1")
+		b := start(t, "node2", func(c *Config) { c.RetryJoin = []string{a.Addr()} })
+		converge(t, a, b)
+		testwait.For(t, "the seed answered", func() bool { return !b.seeds.Waiting() })
+		before := b.Stats().RejoinAttempts
+		round := rejoinRound{node: b, reported: make(map[netip.AddrPort]bool), silent: make(map[string]bool)}
+		for range 20 {
+			if round.run(b.ctx) {
+				t.Fatal("something is missing")
+			}
 		}
-	}
-	if after := b.Stats().RejoinAttempts; after != before {
-		t.Errorf("%d attempts", after-before)
-	}
+		if after := b.Stats().RejoinAttempts; after != before {
+			t.Errorf("%d attempts", after-before)
+		}
+	})
 }

@@ -1,62 +1,77 @@
 package cluster
 
 import (
-	"crypto/sha256"
+	"cmp"
 	"encoding/base64"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/durable"
 )
 
 // maxKeys is how many keys a Keyring can have.
 const maxKeys = 8
 
 var (
-	// ErrUnknownKey says that a Keyring has no such key.
+	// ErrUnknownKey means that a Keyring has no key with that ID.
 	ErrUnknownKey = errors.New("no such gossip key")
 
-	// ErrKeyInUse says that a key cannot be removed, since a node seals with it.
+	// ErrKeyInUse means that the key is the primary key and cannot be removed.
 	ErrKeyInUse = errors.New("the gossip key is in use")
 )
 
-// Keyring is the keys of gossip: what a node sends is sealed with the first one, and what
-// it receives may be sealed with any. So a key is replaced without a moment in which
-// nodes do not understand each other: everywhere Add, then everywhere Use, then everywhere
-// Remove the old one. All methods may be called concurrently, also while a Node uses it.
+// Keyring holds up to eight gossip keys. The first, the primary key, encrypts; any key decrypts.
+//
+// To rotate without interruption, Add the new key on all nodes, then Use it on all, then Remove the old one. The
+// methods are safe for concurrent use, also while a Node runs.
 type Keyring struct {
-	mu    sync.RWMutex
-	path  string       // "": it is kept in memory only
-	keys  []*gossipKey // replaced, never changed
-	since time.Time    // see Since
+	changing sync.Mutex               // held during a change, which may wait for the disk
+	path     string                   // empty: the ring is kept in memory only
+	state    atomic.Pointer[keyState] // read for every packet
 }
 
-// NewKeyring returns a ring of keys of 16, 24 or 32 bytes, the one to seal with first.
-func NewKeyring(keys ...[]byte) (*Keyring, error) {
-	if len(keys) == 0 || len(keys) > maxKeys {
-		return nil, fmt.Errorf("a ring has 1 to %d keys, not %d", maxKeys, len(keys))
+// keyState is replaced, never changed.
+type keyState struct {
+	keys  mlnet.Ring
+	since time.Time
+}
+
+func (s *keyState) index(id string) int {
+	return slices.IndexFunc(s.keys, func(key *mlnet.Key) bool { return key.ID == id })
+}
+
+// add appends a key, unless s has it.
+func (s *keyState) add(secret []byte) error {
+	key, err := mlnet.NewKey(secret)
+	switch {
+	case err != nil || s.index(key.ID) >= 0:
+		return err
+	case len(s.keys) == maxKeys:
+		return fmt.Errorf("the ring has %d keys already; remove one first", maxKeys)
 	}
-	k := &Keyring{}
-	for _, secret := range keys {
-		key, err := newGossipKey(secret)
-		if err != nil {
-			return nil, err
-		}
-		if index(k.keys, key.id) < 0 { // else Remove would leave one
-			k.keys = append(k.keys, key)
-		}
+	s.keys = append(s.keys, key)
+	return nil
+}
+
+// NewKeyring returns a ring of keys of 16, 24 or 32 bytes. The first is the primary key.
+func NewKeyring(keys ...[]byte) (*Keyring, error) {
+	k := new(Keyring)
+	if err := k.Replace(time.Time{}, keys...); err != nil {
+		return nil, err
 	}
 	return k, nil
 }
 
-// LoadKeyring reads a file with a key in base64 on each line, the one to seal with first. Changes are
-// written back to it before they count, with Since in a comment. A file that everybody on this machine could read is an error.
+// LoadKeyring reads a file with one base64 key a line, the primary key first. It rejects a world-readable file.
+// Each change of the ring is written to the file before it takes effect, with Since in a comment.
 func LoadKeyring(path string) (*Keyring, error) {
 	b, err := identity.ReadSecret(path)
 	if err != nil {
@@ -78,14 +93,12 @@ const sinceMark = "# in use since "
 func parseKeyring(text string) (*Keyring, error) {
 	var keys [][]byte
 	var since time.Time
-	number := 0
-	for line := range strings.Lines(text) {
-		number++
+	for i, line := range strings.Split(strings.TrimPrefix(text, "\ufeff"), "\n") {
 		line = strings.TrimSpace(line)
 		if at, ok := strings.CutPrefix(line, sinceMark); ok {
 			var err error
 			if since, err = time.Parse(sinceFormat, at); err != nil {
-				return nil, fmt.Errorf("line %d: %.40q is no time", number, at)
+				return nil, fmt.Errorf("line %d: %.40q is not a time", i+1, at)
 			}
 		}
 		if line == "" || strings.HasPrefix(line, "#") {
@@ -93,137 +106,119 @@ func parseKeyring(text string) (*Keyring, error) {
 		}
 		key, err := base64.StdEncoding.DecodeString(line)
 		if err != nil {
-			return nil, fmt.Errorf("line %d is not base64", number)
+			return nil, fmt.Errorf("line %d is not base64", i+1)
 		}
 		keys = append(keys, key)
 	}
-	k, err := NewKeyring(keys...)
-	if err == nil {
-		k.since = since
-	}
-	return k, err
+	k := new(Keyring)
+	return k, k.Replace(since, keys...)
 }
 
-func encodeKeyring(keys []*gossipKey, since time.Time) (b []byte) {
+func encodeKeyring(keys mlnet.Ring, since time.Time) (b []byte) {
 	if !since.IsZero() {
 		b = append(b, sinceMark+since.Format(sinceFormat)+"\n"...)
 	}
 	for _, key := range keys {
-		b = append(base64.StdEncoding.AppendEncode(b, key.secret), '\n')
+		b = append(base64.StdEncoding.AppendEncode(b, key.Secret), '\n')
 	}
 	return b
 }
 
-// KeyID names a key without telling it: 8 hexadecimal digits of its hash.
-func KeyID(key []byte) string {
-	sum := sha256.Sum256(append([]byte("parley gossip key\n"), key...))
-	return hex.EncodeToString(sum[:4])
-}
-
-// IDs returns the names of the keys, that of the one to seal with first.
+// IDs returns the IDs of the keys, the primary key first.
 func (k *Keyring) IDs() []string {
 	var ids []string
 	for _, key := range k.all() {
-		ids = append(ids, key.id)
+		ids = append(ids, key.ID)
 	}
 	return ids
 }
 
-// Secrets returns the keys themselves, in the same order, for nodes that have missed a change.
+// Secrets returns copies of the keys in the order of IDs, for nodes that missed a rotation.
 func (k *Keyring) Secrets() [][]byte {
 	var secrets [][]byte
 	for _, key := range k.all() {
-		secrets = append(secrets, slices.Clone(key.secret))
+		secrets = append(secrets, slices.Clone(key.Secret))
 	}
 	return secrets
 }
 
-// all returns the keys of this moment, the one to seal with first. They must not be changed.
-func (k *Keyring) all() []*gossipKey {
-	k.mu.RLock()
-	defer k.mu.RUnlock()
-	return k.keys
+// load returns the current state. A nil ring has no keys.
+func (k *Keyring) load() keyState {
+	if k == nil || k.state.Load() == nil {
+		return keyState{}
+	}
+	return *k.state.Load()
 }
 
-// Since returns when the nodes of the cluster began to use the key that the ring seals with: of two that
-// seal with different keys, the one with the earlier time has missed a change. It is zero until a key is replaced.
-func (k *Keyring) Since() time.Time {
-	k.mu.RLock()
-	defer k.mu.RUnlock()
-	return k.since
-}
+func (k *Keyring) all() mlnet.Ring { return k.load().keys }
 
-// Add has the ring open what is sealed with a key, and returns its name. One that it has already
-// changes nothing.
+// Since returns when the cluster began to use the primary key, or zero before the first rotation. Of two nodes
+// with different primary keys, the one with the earlier time missed a rotation.
+func (k *Keyring) Since() time.Time { return k.load().since }
+
+// Add adds a key for decrypting and returns its ID. Adding a key twice changes nothing.
 func (k *Keyring) Add(secret []byte) (id string, err error) {
-	key, err := newGossipKey(secret)
-	if err != nil {
-		return "", err
-	}
-	return key.id, k.change(func(keys []*gossipKey, since time.Time) ([]*gossipKey, time.Time, error) {
-		if index(keys, key.id) >= 0 {
-			return keys, since, nil
-		}
-		if len(keys) == maxKeys {
-			return nil, since, fmt.Errorf("the ring has %d keys already; remove one first", maxKeys)
-		}
-		return append(slices.Clone(keys), key), since, nil
-	})
+	return KeyID(secret), k.change(func(s *keyState) error { return s.add(secret) })
 }
 
-// Use has the ring seal with the key of that ID from now on. It notes since when, to the millisecond: best the same
-// time at all nodes, and later than that of the key before. Errors: ErrUnknownKey.
+// Use makes the key with that ID primary and records since, to the millisecond. Pass the same time on all nodes,
+// later than that of the previous key.
+//
+// Errors: [ErrUnknownKey], or that the file cannot be written.
 func (k *Keyring) Use(id string, since time.Time) error {
-	return k.change(func(keys []*gossipKey, _ time.Time) ([]*gossipKey, time.Time, error) {
-		i := index(keys, id)
+	return k.change(func(s *keyState) error {
+		i := s.index(id)
 		if i < 0 {
-			return nil, since, fmt.Errorf("%w: %s", ErrUnknownKey, id)
+			return fmt.Errorf("%w: %s", ErrUnknownKey, id)
 		}
-		return append([]*gossipKey{keys[i]}, slices.Delete(slices.Clone(keys), i, i+1)...), since, nil
+		s.keys, s.since = slices.Concat(s.keys[i:i+1], s.keys[:i], s.keys[i+1:]), since
+		return nil
 	})
 }
 
-// Replace has the ring have these keys and no others, as NewKeyring takes them, for a node that missed changes.
+// Replace replaces all keys, for a node that missed rotations. The secrets are as for [NewKeyring].
 func (k *Keyring) Replace(since time.Time, secrets ...[]byte) error {
-	other, err := NewKeyring(secrets...)
-	if err != nil {
-		return err
+	if len(secrets) == 0 || len(secrets) > maxKeys {
+		return fmt.Errorf("a ring has 1 to %d keys, not %d", maxKeys, len(secrets))
 	}
-	return k.change(func([]*gossipKey, time.Time) ([]*gossipKey, time.Time, error) { return other.keys, since, nil })
-}
-
-// Remove forgets a key. One that is not there is no error; the one that seals is ErrKeyInUse.
-func (k *Keyring) Remove(id string) error {
-	return k.change(func(keys []*gossipKey, since time.Time) ([]*gossipKey, time.Time, error) {
-		switch i := index(keys, id); i {
-		case -1:
-			return keys, since, nil
-		case 0:
-			return nil, since, fmt.Errorf("%w: %s", ErrKeyInUse, id)
-		default:
-			return slices.Delete(slices.Clone(keys), i, i+1), since, nil
+	return k.change(func(s *keyState) (err error) {
+		*s = keyState{since: since}
+		for _, secret := range secrets {
+			err = cmp.Or(err, s.add(secret))
 		}
+		return err
 	})
 }
 
-func index(keys []*gossipKey, id string) int {
-	return slices.IndexFunc(keys, func(key *gossipKey) bool { return key.id == id })
+// Remove removes a key if the ring has it. For the primary key it returns [ErrKeyInUse].
+func (k *Keyring) Remove(id string) error {
+	return k.change(func(s *keyState) error {
+		if i := s.index(id); i == 0 {
+			return fmt.Errorf("%w: %s", ErrKeyInUse, id)
+		} else if i > 0 {
+			s.keys = slices.Delete(s.keys, i, i+1)
+		}
+		return nil
+	})
 }
 
-// change writes the ring to its file before it counts.
-func (k *Keyring) change(f func([]*gossipKey, time.Time) ([]*gossipKey, time.Time, error)) error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	keys, since, err := f(k.keys, k.since)
-	if err != nil {
+// change applies f to a copy of the state, and writes the file before the copy takes effect.
+func (k *Keyring) change(f func(*keyState) error) error {
+	k.changing.Lock()
+	defer k.changing.Unlock()
+	s := &keyState{slices.Clone(k.all()), k.Since()}
+	if err := f(s); err != nil {
 		return err
 	}
-	since = since.UTC().Truncate(time.Millisecond)
-	if k.path != "" && (!slices.Equal(keys, k.keys) || !since.Equal(k.since)) {
-		if err := identity.Replace(k.path, 0o600, encodeKeyring(keys, since)); err != nil {
+	s.since = s.since.UTC().Truncate(time.Millisecond)
+	if k.path != "" && (!slices.Equal(s.keys, k.all()) || !s.since.Equal(k.Since())) {
+		if err := durable.WriteFile(k.path, 0o600, encodeKeyring(s.keys, s.since)); err != nil {
 			return fmt.Errorf("%s could not be written: %w", filepath.Base(k.path), err)
 		}
 	}
-	k.keys, k.since = keys, since
+	k.state.Store(s)
 	return nil
 }
+
+// KeyID identifies a key without revealing it: 8 hexadecimal digits of its hash.
+func KeyID(key []byte) string { return mlnet.KeyID(key) }

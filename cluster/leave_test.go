@@ -3,15 +3,18 @@ package cluster
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // TestEndings calls Close and Leave in any order and all at once.
 func TestEndings(t *testing.T) {
 	t.Parallel()
-	leave := func(n *Node) error { return n.Leave(testContext(t)) }
+	leave := func(n *Node) error { return n.Leave(context.Background()) }
 	closing := (*Node).Close
 	for name, ends := range map[string][]func(*Node) error{
 		"close twice":       {closing, closing},
@@ -20,48 +23,51 @@ func TestEndings(t *testing.T) {
 		"close, then leave": {closing, leave},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			nodes := startCluster(t, "node1", "node2")
-			for _, end := range ends {
-				if err := end(nodes[0]); err != nil {
-					t.Error(err)
-				}
-				select {
-				case <-nodes[0].Done():
-				default:
-					t.Error("Done is open")
-				}
-			}
-			if err := nodes[0].Err(); err != nil {
-				t.Error(err)
-			}
-		})
-	}
-	t.Run("all at once", func(t *testing.T) {
-		t.Parallel()
-		nodes := startCluster(t, "node1", "node2")
-		var wg sync.WaitGroup
-		for range 4 {
-			for _, end := range []func(*Node) error{leave, closing} {
-				wg.Go(func() {
+			simulated(t, func(t *testing.T) {
+				nodes := startCluster(t, "node1", "node2")
+				for _, end := range ends {
 					if err := end(nodes[0]); err != nil {
 						t.Error(err)
 					}
-				})
+					select {
+					case <-nodes[0].Done():
+					default:
+						t.Error("Done is open")
+					}
+				}
+				if err := nodes[0].Err(); err != nil {
+					t.Error(err)
+				}
+			})
+		})
+	}
+	t.Run("all at once", func(t *testing.T) {
+		simulated(t, func(t *testing.T) {
+			nodes := startCluster(t, "node1", "node2")
+			var wg sync.WaitGroup
+			for range 4 {
+				for _, end := range []func(*Node) error{leave, closing} {
+					wg.Go(func() {
+						if err := end(nodes[0]); err != nil {
+							t.Error(err)
+						}
+					})
+				}
 			}
-		}
-		wg.Wait()
+			wg.Wait()
+		})
 	})
 	t.Run("alone", func(t *testing.T) {
-		t.Parallel()
-		n := start(t, "node1", func(c *Config) { c.Profile = WAN })
-		began := time.Now()
-		if err := n.Leave(testContext(t)); err != nil {
-			t.Error(err)
-		}
-		if took, wait := time.Since(began), 5*n.config.GossipInterval; took >= wait {
-			t.Errorf("Leave took %v with nobody to tell", took)
-		}
+		simulated(t, func(t *testing.T) {
+			n := start(t, "node1", func(c *Config) { c.Profile = WAN })
+			began := time.Now()
+			if err := n.Leave(testContext(t)); err != nil {
+				t.Error(err)
+			}
+			if took, wait := time.Since(began), 5*n.config.GossipInterval; took >= wait {
+				t.Errorf("Leave took %v with nobody to tell", took)
+			}
+		})
 	})
 }
 
@@ -74,65 +80,99 @@ func TestLeaveCutShort(t *testing.T) {
 		"close":   func(n *Node, _ context.CancelCauseFunc) { _ = n.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			a, b := start(t, "node1", slow), start(t, "node2", slow)
-			join(t, b, a)
-			converge(t, a, b)
-			ctx, cancel := context.WithCancelCause(context.Background())
-			defer cancel(nil)
-			left := make(chan error, 1)
-			go func() { left <- b.Leave(ctx) }()
-			waitStatus(t, a, "node2", Left) // the packet is there
-			if b.Stats().Left != 1 {
-				t.Error("it does not see itself leaving")
-			}
-			cut(b, cancel)
-			err := <-left
-			if name == "context" && !errors.Is(err, cause) || name == "close" && err != nil {
-				t.Errorf("Leave says %v", err)
-			}
-			<-b.Done()
+			simulated(t, func(t *testing.T) {
+				a, b := start(t, "node1", slow), start(t, "node2", slow)
+				join(t, b, a)
+				converge(t, a, b)
+				ctx, cancel := context.WithCancelCause(context.Background())
+				defer cancel(nil)
+				left := make(chan error, 1)
+				go func() { left <- b.Leave(ctx) }()
+				waitStatus(t, a, "node2", Left) // the packet is there
+				if b.Stats().Left != 1 {
+					t.Error("it does not see itself leaving")
+				}
+				cut(b, cancel)
+				err := <-left
+				if name == "context" && !errors.Is(err, cause) || name == "close" && err != nil {
+					t.Errorf("Leave says %v", err)
+				}
+				<-b.Done()
+			})
 		})
 	}
 }
 
 // TestCloseUnblocks: whatever waits on a node ends with it.
 func TestCloseUnblocks(t *testing.T) {
-	t.Parallel()
-	n := start(t, "node1")
-	mute := muteListener(t)
-	var wg sync.WaitGroup
-	ctx := context.Background()
-	for _, wait := range []func(){
-		func() { _, _ = n.Join(ctx, mute) },
-		func() { _ = n.WaitForNode(ctx, "node2") },
-		func() {
-			for range n.Events(ctx) {
-			}
-		},
-		func() {
-			for range n.Providers(ctx, "mail") {
-			}
-		},
-		func() { <-n.Done() },
-	} {
-		wg.Go(wait)
-	}
-	time.Sleep(20 * time.Millisecond) // so that they do wait
-	_ = n.Close()
-	wg.Wait()
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		mute := muteListener(t)
+		var wg sync.WaitGroup
+		ctx := context.Background()
+		for _, wait := range []func(){
+			func() { _, _ = n.Join(ctx, mute) },
+			func() { _ = n.WaitForNode(ctx, "node2") },
+			func() {
+				for range n.Events(ctx) {
+				}
+			},
+			func() {
+				for range n.Providers(ctx, "mail") {
+				}
+			},
+			func() { <-n.Done() },
+		} {
+			wg.Go(wait)
+		}
+		time.Sleep(20 * time.Millisecond) // so that they do wait
+		_ = n.Close()
+		wg.Wait()
+	})
 }
 
 // TestLeaveWithoutTime: a goodbye for which there is no time is said all the same.
 func TestLeaveWithoutTime(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		ns := startCluster(t, "a", "b", "c")
+		ctx, cancel := context.WithCancel(testContext(t))
+		cancel()
+		if err := ns[2].Leave(ctx); !errors.Is(err, context.Canceled) {
+			t.Errorf("Leave: %v", err)
+		}
+		for _, n := range ns[:2] {
+			testwait.For(t, "c is known to have left", func() bool { return status(n, "c") == Left })
+		}
+	})
+}
+
+// A node crashes, restarts and leaves before the crash is detected. The crashed instance must not reappear.
+func TestLeaveSoonAfterRestart(t *testing.T) {
 	t.Parallel()
-	ns := startCluster(t, "a", "b", "c")
-	ctx, cancel := context.WithCancel(testContext(t))
-	cancel()
-	if err := ns[2].Leave(ctx); !errors.Is(err, context.Canceled) {
-		t.Errorf("Leave: %v", err)
-	}
-	for _, n := range ns[:2] {
-		eventually(t, "c is known to have left", func() bool { return status(n, "c") == Left })
+	for _, c := range []struct{ secured, hasty bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			simulated(t, func(t *testing.T) {
+				start := start
+				if c.secured {
+					start = newPKI(t).start
+				}
+				a, crashed := start(t, "a"), start(t, "b")
+				join(t, crashed, a)
+				must(t, crashed.Close())
+				b := start(t, "b")
+				join(t, b, a)
+				events := watch(t, a)
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				if c.hasty {
+					cancel()
+				}
+				_ = b.Leave(ctx)
+				time.Sleep(20 * time.Second)
+				if status(a, "b") != Left || !c.hasty && events.of("b") != "left" {
+					t.Errorf("b is %s after the events %q", status(a, "b"), events.of("b"))
+				}
+			})
+		})
 	}
 }

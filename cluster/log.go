@@ -17,9 +17,6 @@ const logInterval = 10 * time.Second
 // memberLines is how many lines about the coming and going of one name are logged per logInterval.
 const memberLines = 10
 
-// newQuiet makes a log for what strangers cause.
-func newQuiet(log *slog.Logger) *quiet.Log { return quiet.NewLimited(log, 1, logInterval) }
-
 // logAdapter takes memberlist's lines and gives them to slog.
 type logAdapter struct {
 	log   *slog.Logger
@@ -29,35 +26,38 @@ type logAdapter struct {
 
 func newLogAdapter(log *slog.Logger) *logAdapter {
 	log = log.With("component", "memberlist")
-	return &logAdapter{log: log, quiet: newQuiet(log)}
+	return &logAdapter{log: log, quiet: quiet.NewLimited(log, 1, logInterval)}
 }
 
 // instanceSuffix is what makes a node's name unique to memberlist; people know the name.
 var instanceSuffix = regexp.MustCompile(`~[0-9a-f]{16}\b`)
 
-// memberlistLevels corrects levels that memberlist chose for itself: what this
-// package says in other words, what is ordinary when a node is gone or was
-// restarted, and what a port scan or a health check causes. The first prefix
-// that fits counts.
+// levelMarks begin memberlist's lines. Nearly all with [ERR] are about what peers sent or did not answer.
+var levelMarks = map[string]slog.Level{
+	"[DEBUG]": slog.LevelDebug, "[INFO]": slog.LevelInfo, "[WARN]": slog.LevelWarn, "[ERR]": slog.LevelWarn, "[ERROR]": slog.LevelError,
+}
+
+// memberlistLevels corrects the levels of lines that this package logs itself, or that restarts and health checks
+// cause. The first matching prefix counts.
 var memberlistLevels = []struct {
 	prefix string
 	level  slog.Level
 }{
 	{"ignoring alive message for", slog.LevelDebug},   // NotifyAlive logs and counts it
-	{"Suspect", slog.LevelDebug},                      // followed by "member failed", or it was an earlier start of a node that lives
+	{"Suspect", slog.LevelDebug},                      // followed by "member failed", or it was an earlier instance of a node that lives
 	{"Marking", slog.LevelDebug},                      // the same
 	{"Push/Pull with", slog.LevelInfo},                // the peer is about to be suspected
 	{"Failed fallback TCP ping", slog.LevelDebug},     // the same
+	{"Failed to send UDP ping", slog.LevelDebug},      // the same, or an overloaded node skipped the probe
 	{"Failed to send", slog.LevelInfo},                // the same
-	{"Got ping for unexpected node", slog.LevelDebug}, // for an earlier start at this address
+	{"Got ping for unexpected node", slog.LevelDebug}, // for an earlier instance at this address
 	{"Refuting an alive message", slog.LevelDebug},    // prints two whole metadata as numbers
-	{"Refuting", slog.LevelInfo},                      // somebody did not hear us in time
+	{"Refuting", slog.LevelInfo},                      // a peer missed this node's ack
 	{"failed to receive and remove the stream label", slog.LevelDebug},
 	{"Encryption of message failed", slog.LevelError},
 }
 
-// memberlist never sees the packets that cannot be read here, so when its probes get through by TCP only, it
-// blames the network. Where streams are opened by certificates, or by one key of several, it may be the keys.
+// memberlist blames the network when only its TCP probes succeed. It never sees the packets with another gossip key.
 const (
 	blamesNetwork = "UDP probes failed, network may be misconfigured"
 	blamesKeys    = "UDP probes failed: the two nodes have different gossip keys, or the network loses UDP packets"
@@ -68,7 +68,12 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 	if a.muted.Load() {
 		return len(p), nil
 	}
-	level, text := splitLevel(strings.TrimSpace(string(p)))
+	line := strings.TrimSpace(string(p))
+	mark, text, _ := strings.Cut(line, " ")
+	level, ok := levelMarks[mark]
+	if !ok {
+		level, text = slog.LevelWarn, line
+	}
 	text = instanceSuffix.ReplaceAllString(strings.TrimPrefix(text, "memberlist: "), "")
 	text = strings.Replace(text, blamesNetwork, blamesKeys, 1)
 	for _, rule := range memberlistLevels {
@@ -83,23 +88,4 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 		a.log.Log(context.Background(), level, text)
 	}
 	return len(p), nil
-}
-
-// splitLevel takes "[WARN] text" apart; a line without a level is a warning.
-func splitLevel(line string) (slog.Level, string) {
-	for _, l := range []struct {
-		mark  string
-		level slog.Level
-	}{
-		{"[DEBUG]", slog.LevelDebug},
-		{"[INFO]", slog.LevelInfo},
-		{"[WARN]", slog.LevelWarn},
-		{"[ERR]", slog.LevelWarn}, // nearly all of them are about what others sent or did not answer
-		{"[ERROR]", slog.LevelError},
-	} {
-		if rest, ok := strings.CutPrefix(line, l.mark); ok {
-			return l.level, strings.TrimSpace(rest)
-		}
-	}
-	return slog.LevelWarn, line
 }

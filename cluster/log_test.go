@@ -5,9 +5,13 @@ import (
 	"log"
 	"log/slog"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func TestLogAdapter(t *testing.T) {
@@ -64,29 +68,85 @@ func TestLogIsRateLimited(t *testing.T) {
 	})
 }
 
-// TestMemberThatComesAndGoes: one that starts and leaves again and again does not fill the log, nor does it keep
-// others out of it.
+// A node that restarts often neither fills the log nor suppresses the lines about others.
 func TestMemberThatComesAndGoes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{}
-		n := &Node{log: r.logger(slog.LevelInfo)}
-		sub := &subscription{wake: make(chan struct{}, 1)}
+		n := &Node{memberLog: quiet.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)}
 		for i := range uint64(100) {
-			sub.push(change{kind: EventJoined, record: testRecord("mallory", i+1, i, Alive)})
-			sub.push(change{kind: EventLeft, record: testRecord("mallory", i+1, i, Left)})
+			n.emit(EventJoined, testRecord("mallory", i+1, i, Alive))
+			n.emit(EventLeft, testRecord("mallory", i+1, i, Left))
 		}
-		sub.push(change{kind: EventJoined, record: testRecord("b", 1, 1, Alive)})
-		go n.logMembers(sub)
-		synctest.Wait()
+		n.emit(EventJoined, testRecord("b", 1, 1, Alive))
 		if len(r.lines) != memberLines+1 || !r.has("member joined", "peer=b") {
 			t.Errorf("%d lines: %q", len(r.lines), r.lines)
 		}
 		time.Sleep(logInterval)
-		sub.push(change{kind: EventFailed, record: testRecord("mallory", 100, 100, Failed)})
-		sub.close()
-		synctest.Wait()
+		n.emit(EventFailed, testRecord("mallory", 100, 100, Failed))
 		if !r.has("member failed", "suppressed=190") {
 			t.Errorf("what was held back is not told: %q", r.lines[len(r.lines)-1])
+		}
+	})
+}
+
+// stalledWriter blocks the first line that contains text, until resume is closed.
+type stalledWriter struct {
+	recorder
+	text            string
+	once            sync.Once
+	stalled, resume chan struct{}
+}
+
+func newStalledWriter(text string) *stalledWriter {
+	return &stalledWriter{text: text, stalled: make(chan struct{}), resume: make(chan struct{})}
+}
+
+func (w *stalledWriter) Write(p []byte) (int, error) {
+	if bytes.Contains(p, []byte(w.text)) {
+		w.once.Do(func() { close(w.stalled); <-w.resume })
+	}
+	return w.recorder.Write(p)
+}
+
+func TestLogRunsUnderNoLock(t *testing.T) {
+	t.Parallel()
+	w := newStalledWriter("Config.Endpoints")
+	defer close(w.resume)
+	a, b := start(t, "a", func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(w, nil)) }), start(t, "b")
+	must(t, b.Advertise("mail", "tcp://127.0.0.9:1"))
+	join(t, b, a)
+	testwait.Receive(t, "the warning", w.stalled)
+	done := make(chan error, 1)
+	go func() { done <- a.Advertise("mail", ":1") }() // takes the node's lock and memberlist's
+	must(t, testwait.Receive(t, "Advertise", done))
+}
+
+func TestWrongKeyIsLogged(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		var log recorder
+		seed := start(t, "seed", withKey(testKey), withLog(&log))
+		_, _ = start(t, "a", withKey("fedcba9876543210")).Join(t.Context(), seed.Addr())
+		time.Sleep(time.Second)
+		if !log.has("another gossip key", "parley keys list") || log.has("tls:") {
+			t.Errorf("%q", log.lines)
+		}
+	})
+}
+
+func TestLogQueueIsBounded(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newStalledWriter("first")
+		q := newLogQueue(slog.New(slog.NewTextHandler(w, nil)))
+		q.logger().Info("first")
+		<-w.stalled
+		for range logQueueSize + 7 {
+			q.logger().Info("more")
+		}
+		q.close() // returns although the logger blocks
+		close(w.resume)
+		<-q.done
+		if len(w.lines) != logQueueSize+2 || !w.has("dropped", "lines=7") {
+			t.Errorf("%d lines", len(w.lines))
 		}
 	})
 }

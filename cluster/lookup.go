@@ -1,227 +1,110 @@
 package cluster
 
 import (
-	"context"
-	"fmt"
-	"iter"
-	"maps"
+	"cmp"
 	"slices"
+	"sync/atomic"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/nearest"
 )
 
-// Members returns what is known of every node, sorted by name: this one, those
-// alive, those that left within the hour and those that failed within the day.
-// Observers are not among them, not even when this node is one.
-func (n *Node) Members() []Member {
-	n.mu.RLock()
-	records := n.table.sorted()
-	n.mu.RUnlock()
-	members := make([]Member, len(records))
-	for i, r := range records {
-		members[i] = r.copy()
-	}
-	return members
-}
-
-// Member returns what is known of the node called name. It knows this node
-// itself even when it is an observer.
-func (n *Node) Member(name string) (Member, bool) {
-	n.mu.RLock()
-	r := n.find(name)
-	n.mu.RUnlock()
-	if r == nil {
-		return Member{}, false
-	}
-	return r.copy(), true
-}
-
-// find returns the record that name stands for, or nil; a node's own name is
-// its own until it stops, whatever others claim. n.mu is held.
-func (n *Node) find(name string) *record {
-	if name == n.name && !n.settings.Observer {
-		return n.table.instances[n.key]
-	}
-	if r := n.table.visible(name); r != nil {
-		return r
-	}
-	if name == n.name {
-		return n.table.instances[n.key]
-	}
-	return nil
-}
-
-// Lookup returns where node offers service. It reads memory, never the
-// network, so what it says is as old as the latest gossip. node may be this one.
+// Lookup returns where node, which may be this one, offers service. It reads memory, so the answer is as old as
+// the latest gossip.
 //
-// Errors: *LookupError, which wraps ErrUnknownNode, ErrLeft, ErrFailed, ErrUnproven
-// or ErrNoService; ErrClosed.
+// Errors: [*LookupError], [ErrClosed].
 func (n *Node) Lookup(node, service string) (Endpoint, error) {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	if n.ended {
-		return Endpoint{}, n.closedError("lookup " + node)
+	r, err := n.liveMember(node)
+	if err != nil {
+		return Endpoint{}, err
 	}
-	if r := n.find(node); r != nil && r.alive() {
-		if endpoint, ok := r.endpoint(service); ok {
-			return endpoint, nil
+	if endpoint, ok := r.Endpoint(service); ok {
+		return endpoint, nil
+	}
+	return Endpoint{}, noServiceError(r, service)
+}
+
+// liveMember returns the record of a live member, or the error of Lookup.
+func (n *Node) liveMember(name string) (r *roster.Record, err error) {
+	n.mu.RLock()
+	if r = n.find(name); n.ended {
+		err = n.closedError("lookup " + name)
+	} else if !r.Alive() {
+		err = n.lookupError(name)
+	}
+	n.mu.RUnlock()
+	return r, n.withSuggestions(err)
+}
+
+// Generation returns a counter that grows whenever a result of Lookup may have changed. It returns nil
+// unless directory is n itself, because a type that embeds a Node may have a Lookup of its own.
+// It is for Parley's own packages, which only read the counter.
+func (n *Node) Generation(directory any) *atomic.Uint64 {
+	if directory != any(n) {
+		return nil
+	}
+	return &n.generation
+}
+
+// withSuggestions adds similar names to the error for an unknown node. It compares them without holding n.mu.
+func (n *Node) withSuggestions(err error) error {
+	e, ok := err.(*LookupError)
+	if !ok || e.Err != ErrUnknownNode {
+		return err
+	}
+	n.mu.RLock()
+	names := make([]string, 0, n.table.Len())
+	asGroup, isGroup := GroupService+e.Node, false // the '@' was forgotten
+	for r := range n.table.Listed() {
+		if r.Alive() {
+			names = append(names, r.Name)
+			isGroup = isGroup || r.Offer(asGroup) != ""
 		}
 	}
-	return Endpoint{}, n.lookupError(node, service)
+	n.mu.RUnlock()
+	e.Similar = nearest.Words(e.Node, names)
+	if isGroup {
+		e.Similar = slices.Insert(e.Similar, 0, "@"+e.Node)
+	}
+	return e
 }
 
-// lookupError says why node, with all the services, cannot be had, or is nil.
-// n.mu is held.
+// lookupError returns nil if node is alive and offers all the services, else the reason. n.mu is held.
 func (n *Node) lookupError(node string, services ...string) error {
 	r := n.find(node)
 	if r == nil {
-		var names []string
-		n.table.each(func(r *record) bool {
-			if r.alive() {
-				names = append(names, r.member.Name)
-			}
-			return true
-		})
-		return &LookupError{Node: node, Similar: similar(node, names), Err: ErrUnknownNode}
+		return &LookupError{Node: node, Err: ErrUnknownNode}
 	}
-	switch r.member.Status {
-	case Left:
-		return &LookupError{Node: node, Since: r.member.Since, Instance: r.member.Instance, Err: ErrLeft}
-	case Failed:
-		e := &LookupError{Node: node, Since: r.member.Since, Instance: r.member.Instance, Err: r.refused}
-		if r.refused == nil {
-			e.Err = ErrFailed
-			if why := n.refusal(); why.Node == node || n.isAlone() {
-				e.Refusal = why // else it may have died like any other
-			}
+	if !r.Alive() {
+		e := &LookupError{Node: node, Since: r.Since, Instance: r.Instance, Err: cmp.Or(r.CertificateErr, ErrFailed)}
+		if why := n.refusal(); r.Status == roster.Left {
+			e.Err = ErrLeft
+		} else if r.CertificateErr == nil && (why.Node == node || n.table.Live-n.table.Observers <= 1) {
+			e.Refusal = why // while other members answer, it may simply have crashed
 		}
 		return e
 	}
-	if missing, ok := r.offers(services...); !ok {
-		return r.noService(missing)
+	for _, service := range services {
+		if r.Offer(service) == "" {
+			return noServiceError(r, service)
+		}
 	}
 	return nil
-}
-
-// isAlone reports whether no other member is alive. n.mu is held.
-func (n *Node) isAlone() bool {
-	alone := true
-	n.table.each(func(r *record) bool {
-		alone = !r.alive() || r.member.Name == n.name
-		return alone
-	})
-	return alone
 }
 
 // maxOffers is how many services an error names.
 const maxOffers = 16
 
-// noService says that r does not offer service, and some of what it offers.
-func (r *record) noService(service string) *LookupError {
-	e := &LookupError{Node: r.member.Name, Service: service, Instance: r.member.Instance, Elsewhere: r.elsewhere(service), Err: ErrNoService}
-	offers := slices.Collect(maps.Keys(r.member.Services))
-	r.set.each(func(s codec.Service) bool {
-		offers = append(offers, s.Name)
-		return len(offers) < len(r.member.Services)+maxOffers
-	})
-	slices.Sort(offers)
-	e.Offers = offers[:min(maxOffers, len(offers))]
-	e.More = len(r.member.Services) + r.set.len() - len(e.Offers)
+// noServiceError says that r does not offer service, and names some that it offers.
+func noServiceError(r *roster.Record, service string) *LookupError {
+	e := &LookupError{Node: r.Name, Service: service, Instance: r.Instance, Elsewhere: cmp.Or(r.Disallowed[service], r.Fetched.Get(service)), Err: ErrNoService}
+	for name := range r.ServiceNames {
+		if e.Offers = append(e.Offers, name); len(e.Offers) == len(r.Services)+maxOffers {
+			break
+		}
+	}
+	slices.Sort(e.Offers)
+	e.Offers = e.Offers[:min(maxOffers, len(e.Offers))]
+	e.More = len(r.Services) + r.Fetched.Len() - len(e.Offers)
 	return e
-}
-
-// WaitForNode returns nil as soon as node is alive and offers all the services,
-// and when ctx or this node ends before that, an error that says what was
-// missing and also matches what Lookup would say.
-//
-// Errors: the cause of ctx, ErrClosed.
-func (n *Node) WaitForNode(ctx context.Context, node string, services ...string) error {
-	own, stop := n.follow(n.nodeNews, node)
-	defer stop()
-	for {
-		n.mu.RLock()
-		missing, news, ended := n.lookupError(node, services...), own.news, n.ended
-		n.mu.RUnlock()
-		if ended {
-			return n.closedError("wait for " + node)
-		}
-		if missing == nil {
-			return nil
-		}
-		select {
-		case <-news:
-		case <-ctx.Done():
-			if lookup, ok := missing.(*LookupError); ok {
-				return &waitError{node: node, cause: context.Cause(ctx), last: lookup}
-			}
-			return fmt.Errorf("cluster: wait for %s: %w", node, context.Cause(ctx))
-		}
-	}
-}
-
-// waitError is what WaitForNode returns when time is up.
-type waitError struct {
-	node  string
-	cause error
-	last  *LookupError
-}
-
-func (e *waitError) Error() string {
-	return fmt.Sprintf("cluster: wait for %s: %v: %s", e.node, e.cause, e.last.Reason())
-}
-func (e *waitError) Unwrap() []error { return []error{e.cause, e.last} }
-
-// Providers returns all live nodes that offer service, this one included, with
-// their endpoints: the whole set now and again after each change of it. A
-// reader that is slow misses sets in between, never the latest. Each set is the
-// reader's own. The sequence ends when ctx or the node ends. What changes at
-// other services costs a reader nothing.
-func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[string]Endpoint] {
-	return func(yield func(map[string]Endpoint) bool) {
-		own, stop := n.follow(n.serviceNews, service)
-		defer stop()
-		var last map[string]Endpoint
-		for ctx.Err() == nil {
-			set := make(map[string]Endpoint)
-			n.mu.RLock()
-			n.table.each(func(r *record) bool {
-				if r.alive() {
-					if endpoint, ok := r.endpoint(service); ok {
-						set[r.member.Name] = endpoint
-					}
-				}
-				return true
-			})
-			news, ended := own.news, n.ended
-			n.mu.RUnlock()
-			if ended {
-				return
-			}
-			if last == nil || !maps.Equal(last, set) {
-				last = maps.Clone(set)
-				if !yield(set) {
-					return
-				}
-			}
-			select {
-			case <-news:
-			case <-ctx.Done():
-			}
-		}
-	}
-}
-
-// Recipients returns every live member but this node and observers, and
-// whether it offers service.
-func (n *Node) Recipients(service string) map[string]bool {
-	out := make(map[string]bool)
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	n.table.each(func(r *record) bool {
-		if r.alive() && (r.member.Name != n.name || n.settings.Observer) {
-			_, out[r.member.Name] = r.offers(service)
-		}
-		return true
-	})
-	return out
 }

@@ -6,269 +6,246 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func TestLookup(t *testing.T) {
-	t.Parallel()
-	a := start(t, "node1", anywhere)
-	b := start(t, "node2")
-	nodes := []*Node{a, b}
-	join(t, b, a)
-	converge(t, a, b)
-	if err := b.Advertise("mail", ":1111"); err != nil {
-		t.Fatal(err)
-	}
-	if err := b.Advertise("other", "tls+tcp://10.9.8.7:443"); err != nil {
-		t.Fatal(err)
-	}
-	if err := a.WaitForNode(testContext(t), "node2", "mail", "other"); err != nil {
-		t.Fatal(err)
-	}
-	for service, want := range map[string]string{"mail": "tcp://127.0.0.1:1111", "other": "tls+tcp://10.9.8.7:443"} {
-		for _, n := range nodes {
-			if e, err := n.Lookup("node2", service); err != nil || e != (Endpoint{URL: want, Instance: b.Instance()}) {
-				t.Errorf("%s at %s: %v, %v", service, n.Name(), e, err)
-			}
-		}
-	}
-	for _, c := range []struct {
-		node, service string
-		is            error
-		text          string
-	}{
-		{"node3", "mail", ErrUnknownNode, "cluster: lookup node3: unknown node (did you mean node1 or node2?)"},
-		{"Node2", "mail", ErrUnknownNode, "cluster: lookup Node2: unknown node (did you mean node2 or node1?)"},
-		{"noed2", "mail", ErrUnknownNode, "cluster: lookup noed2: unknown node (did you mean node2 or node1?)"},
-		{"elsewhere", "mail", ErrUnknownNode, "cluster: lookup elsewhere: unknown node"},
-		{"", "mail", ErrUnknownNode, "cluster: lookup : unknown node"},
-		{"node2", "post", ErrNoService, "cluster: lookup node2: no such service: post (it offers mail, other)"},
-		{"node1", "post", ErrNoService, "cluster: lookup node1: no such service: post (it offers none)"},
-	} {
-		_, err := a.Lookup(c.node, c.service)
-		var lookup *LookupError
-		if !errors.Is(err, c.is) || !errors.As(err, &lookup) || err.Error() != c.text {
-			t.Errorf("%s/%s: %v, want %s", c.node, c.service, err, c.text)
-			continue
-		}
-		if m, known := a.Member(c.node); lookup.NodeInstance() != m.Instance {
-			t.Errorf("%s/%s: it is about instance %x of %x", c.node, c.service, lookup.NodeInstance(), m.Instance)
-		} else if since, gone := lookup.GoneSince(); gone || !since.IsZero() {
-			t.Errorf("%s/%s: gone since %v, and it is known: %v", c.node, c.service, since, known)
-		}
-	}
-	_ = a.Close()
-	if _, err := a.Lookup("node2", "mail"); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {
-		t.Errorf("after Close: %v", err)
-	}
-	if len(a.Members()) != 2 {
-		t.Errorf("after Close the members are %v", a.Members())
-	}
-}
-
-func TestEditDistance(t *testing.T) {
-	for _, c := range []struct {
-		a, b string
-		want int
-	}{
-		{"", "", 0}, {"a", "", 1}, {"node1", "node1", 0}, {"node1", "node2", 1}, {"noed1", "node1", 1},
-		{"nod1", "node1", 1}, {"nodee1", "node1", 1}, {"kitten", "sitting", 3}, {"ab", "ba", 1},
-	} {
-		if got := editDistance(c.a, c.b, 9); got != c.want || editDistance(c.b, c.a, 9) != c.want {
-			t.Errorf("%q to %q: %d, want %d", c.a, c.b, got, c.want)
-		}
-	}
-	names := []string{"db-1", "db-2", "db-3", "web-1", "db-11"}
-	for name, want := range map[string][]string{"db1": {"db-1"}, "db-12": {"db-1", "db-11", "db-2"}, "x": nil, "cache-7": nil} {
-		if got := similar(name, names); !slices.Equal(got, want) {
-			t.Errorf("similar to %s: %v, want %v", name, got, want)
-		}
-	}
-}
-
-func TestWaitForNode(t *testing.T) {
-	t.Parallel()
-	a := start(t, "node1")
-	if err := a.WaitForNode(testContext(t), "node1"); err != nil {
-		t.Errorf("waiting for oneself: %v", err)
-	}
-	cause := errors.New("enough")
-	ctx, cancel := context.WithTimeoutCause(context.Background(), 20*time.Millisecond, cause)
-	defer cancel()
-	err := a.WaitForNode(ctx, "node2", "mail")
-	if !errors.Is(err, cause) || !errors.Is(err, ErrUnknownNode) || err.Error() != "cluster: wait for node2: enough: unknown node (did you mean node1?)" {
-		t.Errorf("time is up: %v", err)
-	}
-	waited := make(chan error, 1)
-	go func() { waited <- a.WaitForNode(testContext(t), "node2", "mail") }()
-	b := start(t, "node2")
-	join(t, b, a)
-	select {
-	case err := <-waited:
-		t.Fatalf("returned before the service was there: %v", err)
-	case <-time.After(20 * time.Millisecond):
-	}
-	if err := b.Advertise("mail", ":1111"); err != nil {
-		t.Fatal(err)
-	}
-	if err := <-waited; err != nil {
-		t.Error(err)
-	}
-	go func() { waited <- a.WaitForNode(context.Background(), "node3") }()
-	_ = a.Close()
-	if err := <-waited; !errors.Is(err, ErrClosed) {
-		t.Errorf("closed: %v", err)
-	}
-}
-
-func TestTagsTravel(t *testing.T) {
-	t.Parallel()
-	a := start(t, "node1", func(c *Config) { c.Tags = map[string]string{"zone": "a"} })
-	b := start(t, "node2")
-	join(t, b, a)
-	if m, _ := b.Member("node1"); m.Tags["zone"] != "a" {
-		t.Errorf("tags of the start are %v", m.Tags)
-	}
-	events := watch(t, b)
-	tags := map[string]string{"zone": "b", "role": "db"}
-	if err := a.SetTags(tags); err != nil {
-		t.Fatal(err)
-	}
-	tags["zone"] = "changed after the call"
-	eventually(t, "the tags arrive", func() bool {
-		m, _ := b.Member("node1")
-		return m.Tags["zone"] == "b" && m.Tags["role"] == "db" && len(m.Tags) == 2
-	})
-	eventually(t, "the event", func() bool { return events.of("node1") == "updated" })
-	if err := a.SetTags(nil); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "the tags go", func() bool { m, _ := b.Member("node1"); return len(m.Tags) == 0 })
-}
-
-// TestAdvertiseThenBeJoined: who joins through a node sees what it offered
-// before, at once.
-func TestAdvertiseThenBeJoined(t *testing.T) {
-	t.Parallel()
-	a := start(t, "node1")
-	for i := range 5 {
-		for _, service := range []string{"mail", "post"} {
-			if err := a.Advertise(service, fmt.Sprintf(":%d", 1000+i)); err != nil {
-				t.Fatal(err)
-			}
-		}
-		b := start(t, fmt.Sprintf("new%d", i))
+	simulated(t, func(t *testing.T) {
+		a := start(t, "node1", anywhere)
+		b := start(t, "node2")
+		nodes := []*Node{a, b}
 		join(t, b, a)
-		want := fmt.Sprintf("tcp://127.0.0.1:%d", 1000+i)
-		for _, service := range []string{"mail", "post"} {
-			if e, err := b.Lookup("node1", service); err != nil || e.URL != want {
-				t.Errorf("%d: %s is at %v, %v", i, service, e, err)
-			}
-		}
-		_ = b.Close()
-	}
-}
-
-func TestPublicationsAreSpaced(t *testing.T) {
-	n := &Node{settings: &settings{profile: profile{publishGap: time.Second}}, publishing: make(chan struct{}, 1)}
-	now := time.Now()
-	count := func() (k int) {
-		for n.mayPublish(now) {
-			k++
-		}
-		return k
-	}
-	if k := count(); k != publishBurst {
-		t.Errorf("%d publications at once, want %d", k, publishBurst)
-	}
-	now = now.Add(3 * time.Second)
-	if k := count(); k != 3 {
-		t.Errorf("%d publications after three seconds, want 3", k)
-	}
-	now = now.Add(time.Hour)
-	if k := count(); k != publishBurst {
-		t.Errorf("%d publications after an hour, want %d", k, publishBurst)
-	}
-}
-
-// TestAdvertiseThenJoin: nobody sees a node without its services, although
-// publishing takes a while.
-func TestAdvertiseThenJoin(t *testing.T) {
-	t.Parallel()
-	a := start(t, "node1")
-	for i := range 5 {
-		name := fmt.Sprintf("new%d", i)
-		b := start(t, name)
+		converge(t, a, b)
 		if err := b.Advertise("mail", ":1111"); err != nil {
 			t.Fatal(err)
 		}
-		events := a.Events(testContext(t))
-		join(t, b, a)
-		for e := range events {
-			if e.Member.Name != name {
+		if err := b.Advertise("other", "tls+tcp://10.9.8.7:443"); err != nil {
+			t.Fatal(err)
+		}
+		if err := a.WaitForNode(testContext(t), "node2", "mail", "other"); err != nil {
+			t.Fatal(err)
+		}
+		for service, want := range map[string]string{"mail": "tcp://127.0.0.1:1111", "other": "tls+tcp://10.9.8.7:443"} {
+			for _, n := range nodes {
+				if e, err := n.Lookup("node2", service); err != nil || e != (Endpoint{URL: want, Instance: b.Instance()}) {
+					t.Errorf("%s at %s: %v, %v", service, n.Name(), e, err)
+				}
+			}
+		}
+		for _, c := range []struct {
+			node, service string
+			is            error
+			text          string
+		}{
+			{"node3", "mail", ErrUnknownNode, "cluster: lookup node3: unknown node (did you mean node1 or node2?)"},
+			{"Node2", "mail", ErrUnknownNode, "cluster: lookup Node2: unknown node (did you mean node2 or node1?)"},
+			{"noed2", "mail", ErrUnknownNode, "cluster: lookup noed2: unknown node (did you mean node2 or node1?)"},
+			{"elsewhere", "mail", ErrUnknownNode, "cluster: lookup elsewhere: unknown node"},
+			{"", "mail", ErrUnknownNode, "cluster: lookup : unknown node"},
+			{"node2", "post", ErrNoService, "cluster: lookup node2: no such service: post (it offers mail, other)"},
+			{"node1", "post", ErrNoService, "cluster: lookup node1: no such service: post (it offers none)"},
+		} {
+			_, err := a.Lookup(c.node, c.service)
+			var lookup *LookupError
+			if !errors.Is(err, c.is) || !errors.As(err, &lookup) || err.Error() != c.text {
+				t.Errorf("%s/%s: %v, want %s", c.node, c.service, err, c.text)
 				continue
 			}
-			if len(e.Member.Services) != 1 {
-				t.Fatalf("first seen %s with services %v", e.Type, e.Member.Services)
+			if m, known := a.Member(c.node); lookup.NodeInstance() != m.Instance {
+				t.Errorf("%s/%s: it is about instance %x of %x", c.node, c.service, lookup.NodeInstance(), m.Instance)
+			} else if since, gone := lookup.GoneSince(); gone || !since.IsZero() {
+				t.Errorf("%s/%s: gone since %v, and it is known: %v", c.node, c.service, since, known)
 			}
-			break
 		}
-	}
+		_ = a.Close()
+		if _, err := a.Lookup("node2", "mail"); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {
+			t.Errorf("after Close: %v", err)
+		}
+		if len(a.Members()) != 2 {
+			t.Errorf("after Close the members are %v", a.Members())
+		}
+	})
+}
+
+func TestWaitForNode(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a := start(t, "node1")
+		if err := a.WaitForNode(testContext(t), "node1"); err != nil {
+			t.Errorf("waiting for oneself: %v", err)
+		}
+		cause := errors.New("enough")
+		ctx, cancel := context.WithTimeoutCause(context.Background(), 20*time.Millisecond, cause)
+		defer cancel()
+		err := a.WaitForNode(ctx, "node2", "mail")
+		if !errors.Is(err, cause) || !errors.Is(err, ErrUnknownNode) || err.Error() != "cluster: wait for node2: enough: unknown node (did you mean node1?)" {
+			t.Errorf("time is up: %v", err)
+		}
+		waited := make(chan error, 1)
+		go func() { waited <- a.WaitForNode(testContext(t), "node2", "mail") }()
+		b := start(t, "node2")
+		join(t, b, a)
+		select {
+		case err := <-waited:
+			t.Fatalf("returned before the service was there: %v", err)
+		case <-time.After(20 * time.Millisecond):
+		}
+		if err := b.Advertise("mail", ":1111"); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-waited; err != nil {
+			t.Error(err)
+		}
+		go func() { waited <- a.WaitForNode(context.Background(), "node3") }()
+		_ = a.Close()
+		if err := <-waited; !errors.Is(err, ErrClosed) {
+			t.Errorf("closed: %v", err)
+		}
+	})
+}
+
+func TestTagsTravel(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a := start(t, "node1", func(c *Config) { c.Tags = map[string]string{"zone": "a"} })
+		b := start(t, "node2")
+		join(t, b, a)
+		if m, _ := b.Member("node1"); m.Tags["zone"] != "a" {
+			t.Errorf("tags of the start are %v", m.Tags)
+		}
+		events := watch(t, b)
+		tags := map[string]string{"zone": "b", "role": "db"}
+		if err := a.SetTags(tags); err != nil {
+			t.Fatal(err)
+		}
+		tags["zone"] = "changed after the call"
+		testwait.For(t, "the tags arrive", func() bool {
+			m, _ := b.Member("node1")
+			return m.Tags["zone"] == "b" && m.Tags["role"] == "db" && len(m.Tags) == 2
+		})
+		testwait.For(t, "the event", func() bool { return events.of("node1") == "updated" })
+		if err := a.SetTags(nil); err != nil {
+			t.Fatal(err)
+		}
+		testwait.For(t, "the tags go", func() bool { m, _ := b.Member("node1"); return len(m.Tags) == 0 })
+	})
+}
+
+// A joining node sees its seed's services at once.
+func TestAdvertiseThenBeJoined(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a := start(t, "node1")
+		for i := range 5 {
+			for _, service := range []string{"mail", "post"} {
+				if err := a.Advertise(service, fmt.Sprintf(":%d", 1000+i)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			b := start(t, fmt.Sprintf("new%d", i))
+			join(t, b, a)
+			want := fmt.Sprintf("tcp://127.0.0.1:%d", 1000+i)
+			for _, service := range []string{"mail", "post"} {
+				if e, err := b.Lookup("node1", service); err != nil || e.URL != want {
+					t.Errorf("%d: %s is at %v, %v", i, service, e, err)
+				}
+			}
+			_ = b.Close()
+		}
+	})
+}
+
+func TestPublicationsAreSpaced(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := startCluster(t, "a", "b")[0]
+		for i := range 2 * publishBurst {
+			if advertise(t, n, "mail", fmt.Sprint(":", i+1)); n.isPublished() != (i < publishBurst) {
+				t.Errorf("change %d is published at once: %t", i, n.isPublished())
+			}
+		}
+		testwait.For(t, "the last change is published", n.isPublished)
+	})
+}
+
+// No member sees a joining node without its services.
+func TestAdvertiseThenJoin(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a := start(t, "node1")
+		for i := range 5 {
+			name := fmt.Sprintf("new%d", i)
+			b := start(t, name)
+			if err := b.Advertise("mail", ":1111"); err != nil {
+				t.Fatal(err)
+			}
+			events := a.Events(testContext(t))
+			join(t, b, a)
+			for e := range events {
+				if e.Member.Name != name {
+					continue
+				}
+				if len(e.Member.Services) != 1 {
+					t.Fatalf("first seen %s with services %v", e.Type, e.Member.Services)
+				}
+				break
+			}
+		}
+	})
 }
 
 func TestMetadataLimit(t *testing.T) {
-	t.Parallel()
-	n := start(t, "node1", func(c *Config) { c.Tags = map[string]string{"keep": "me"} })
-	var limit *codec.LimitError
-	tags := map[string]string{"keep": "me"}
-	for i := 0; ; i++ {
-		tags[fmt.Sprint("more", i)] = strings.Repeat("x", 20)
-		if err := n.SetTags(tags); err == nil {
-			continue
-		} else if !errors.As(err, &limit) || limit.Limit != codec.MaxMetadata || limit.Size <= limit.Limit {
-			t.Fatalf("error is %v", err)
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1", func(c *Config) { c.Tags = map[string]string{"keep": "me"} })
+		var limit *codec.LimitError
+		tags := map[string]string{"keep": "me"}
+		for i := 0; ; i++ {
+			tags[fmt.Sprint("more", i)] = strings.Repeat("x", 20)
+			if err := n.SetTags(tags); err == nil {
+				continue
+			} else if !errors.As(err, &limit) || limit.Limit != codec.MaxMetadata || limit.Size <= limit.Limit {
+				t.Fatalf("error is %v", err)
+			}
+			delete(tags, fmt.Sprint("more", i))
+			break
 		}
-		delete(tags, fmt.Sprint("more", i))
-		break
-	}
-	if m, _ := n.Member("node1"); len(m.Tags) != len(tags) || len(tags) < 10 {
-		t.Errorf("%d tags fitted, %d are there", len(tags), len(m.Tags))
-	}
-	if err := n.Advertise("a-service-without-any-room", ":1"); !errors.As(err, &limit) {
-		t.Errorf("error is %v", err)
-	}
-	if m, _ := n.Member("node1"); len(m.Services) != 0 {
-		t.Errorf("the services are %v", m.Services)
-	}
-	if s := n.Stats(); s.MetadataBytes > codec.MaxMetadata || s.MetadataBytes < 400 {
-		t.Errorf("%d bytes of metadata", s.MetadataBytes)
-	}
-	// The goodbye must fit even so.
-	b := start(t, "node2")
-	join(t, b, n)
-	converge(t, b, n)
-	if err := n.Leave(testContext(t)); err != nil || status(b, "node1") != Left {
-		t.Errorf("leave with full metadata: %v, %s", err, status(b, "node1"))
-	}
-	var name *codec.NameError
-	for _, err := range []error{
-		b.Advertise("no spaces", ":1"), b.Advertise("mail", ":0"), b.Advertise("mail", "host:1"),
-		b.Advertise("mail", "tcp://host:1"), b.SetTags(map[string]string{"": "x"}), b.SetTags(map[string]string{"parley/services": "x"}),
-	} {
-		if !errors.As(err, &name) {
+		if m, _ := n.Member("node1"); len(m.Tags) != len(tags) || len(tags) < 10 {
+			t.Errorf("%d tags fitted, %d are there", len(tags), len(m.Tags))
+		}
+		if err := n.Advertise("a-service-without-any-room", ":1"); !errors.As(err, &limit) {
 			t.Errorf("error is %v", err)
 		}
-	}
-	for _, err := range []error{n.Advertise("mail", ":1"), n.Withdraw("mail"), n.SetTags(nil)} {
-		if !errors.Is(err, ErrClosed) {
-			t.Errorf("after the end: %v", err)
+		if m, _ := n.Member("node1"); len(m.Services) != 0 {
+			t.Errorf("the services are %v", m.Services)
 		}
-	}
+		if s := n.Stats(); s.MetadataBytes > codec.MaxMetadata || s.MetadataBytes < 400 {
+			t.Errorf("%d bytes of metadata", s.MetadataBytes)
+		}
+		// The goodbye must fit even so.
+		b := start(t, "node2")
+		join(t, b, n)
+		converge(t, b, n)
+		if err := n.Leave(testContext(t)); err != nil || status(b, "node1") != Left {
+			t.Errorf("leave with full metadata: %v, %s", err, status(b, "node1"))
+		}
+		var name *codec.NameError
+		for _, err := range []error{
+			b.Advertise("no spaces", ":1"), b.Advertise("mail", ":0"), b.Advertise("mail", "host:1"),
+			b.Advertise("mail", "tcp://host:1"), b.SetTags(map[string]string{"": "x"}), b.SetTags(map[string]string{"parley/services": "x"}),
+		} {
+			if !errors.As(err, &name) {
+				t.Errorf("error is %v", err)
+			}
+		}
+		for _, err := range []error{n.Advertise("mail", ":1"), n.Withdraw("mail"), n.SetTags(nil)} {
+			if !errors.Is(err, ErrClosed) {
+				t.Errorf("after the end: %v", err)
+			}
+		}
+	})
 }
 
 func BenchmarkLookup(b *testing.B) {
@@ -289,39 +266,74 @@ func BenchmarkLookup(b *testing.B) {
 // TestEndpointsElsewhere: a node can offer what is at its own address, and at others only where the
 // reader allows it.
 func TestEndpointsElsewhere(t *testing.T) {
-	t.Parallel()
-	lan := func(c *Config) { c.Endpoints = []netip.Prefix{netip.MustParsePrefix("10.9.0.0/16")} }
-	a, b := start(t, "node1", lan), start(t, "node2")
-	join(t, b, a)
-	services := map[string]string{"own": "tcp://127.0.0.1:1", "any": "tcp://0.0.0.0:2", "near": "tcp://10.9.8.7:3", "far": "tcp://10.10.8.7:4"}
-	for range 2 { // within the metadata, and beside it
-		for service, endpoint := range services {
-			advertise(t, b, service, endpoint)
-		}
-		advertise(t, b, "last", ":9")
-		if err := a.WaitForNode(testContext(t), "node2", "own", "any", "near", "last"); err != nil {
-			t.Fatal(err)
-		}
-		var lookup *LookupError
-		eventually(t, "the error says why", func() bool {
-			_, err := a.Lookup("node2", "far")
-			return errors.As(err, &lookup) && errors.Is(err, ErrNoService) && lookup.Elsewhere == services["far"]
-		})
-		m, _ := a.Member("node2")
-		if _, listed := m.Services["far"]; listed || m.Services["any"].URL != "tcp://127.0.0.1:2" || a.Recipients("far")["node2"] {
-			t.Errorf("node2 offers %v", m.Services)
-		}
-		if e, err := b.Lookup("node2", "far"); err != nil || e.URL != services["far"] {
-			t.Errorf("itself finds it at %v, %v", e, err)
-		}
-		if a.Stats().Services.Elsewhere == 0 {
-			t.Error("it is not counted")
-		}
-		for service := range services {
-			if err := b.Withdraw(service); err != nil {
+	simulated(t, func(t *testing.T) {
+		lan := func(c *Config) { c.Endpoints = []netip.Prefix{netip.MustParsePrefix("10.9.0.0/16")} }
+		a, b := start(t, "node1", lan), start(t, "node2")
+		join(t, b, a)
+		services := map[string]string{"own": "tcp://127.0.0.1:1", "any": "tcp://0.0.0.0:2", "near": "tcp://10.9.8.7:3", "far": "tcp://10.10.8.7:4"}
+		for range 2 { // within the metadata, and beside it
+			for service, endpoint := range services {
+				advertise(t, b, service, endpoint)
+			}
+			advertise(t, b, "last", ":9")
+			if err := a.WaitForNode(testContext(t), "node2", "own", "any", "near", "last"); err != nil {
 				t.Fatal(err)
 			}
+			var lookup *LookupError
+			testwait.For(t, "the error says why", func() bool {
+				_, err := a.Lookup("node2", "far")
+				return errors.As(err, &lookup) && errors.Is(err, ErrNoService) && lookup.Elsewhere == services["far"]
+			})
+			m, _ := a.Member("node2")
+			if _, listed := m.Services["far"]; listed || m.Services["any"].URL != "tcp://127.0.0.1:2" || a.Recipients("far")["node2"] {
+				t.Errorf("node2 offers %v", m.Services)
+			}
+			if e, err := b.Lookup("node2", "far"); err != nil || e.URL != services["far"] {
+				t.Errorf("itself finds it at %v, %v", e, err)
+			}
+			if a.Stats().Services.Elsewhere == 0 {
+				t.Error("it is not counted")
+			}
+			for service := range services {
+				if err := b.Withdraw(service); err != nil {
+					t.Fatal(err)
+				}
+			}
+			advertiseMany(t, b, 30)
 		}
-		advertiseMany(t, b, 30)
+	})
+}
+
+// dropOnce makes memberlist drop one update without an error, as it does when a refutation overtakes the update.
+type dropOnce struct {
+	memberlist.AliveDelegate
+	dropped bool
+}
+
+func (d *dropOnce) NotifyAlive(peer *memberlist.Node) error {
+	if !d.dropped {
+		d.dropped = true
+		return errors.New("overtaken")
+	}
+	return d.AliveDelegate.NotifyAlive(peer)
+}
+
+func TestDroppedUpdateIsRepeated(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a, b := start(t, "a"), start(t, "b")
+		a.config.Alive = &dropOnce{AliveDelegate: a.config.Alive}
+		must(t, a.Advertise("mail", ":1"))
+		join(t, b, a)
+		must(t, b.WaitForNode(testContext(t), "a", "mail"))
+	})
+}
+
+func TestUnknownNameIsCheap(t *testing.T) {
+	n := &Node{settings: &settings{}, table: roster.NewTable("", DefaultMaxMembers)}
+	for i := range 1000 {
+		n.table.Put(testRecord(fmt.Sprint("worker-", i), 1, 1, Alive))
+	}
+	if allocs := testing.AllocsPerRun(10, func() { _, _ = n.Lookup("billing-1", "mail") }); allocs > 100 {
+		t.Errorf("%v allocations", allocs)
 	}
 }

@@ -1,17 +1,15 @@
 package cluster
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
-)
 
-// parallel is how many tests run at a time: nearly all of them wait for gossip.
-const parallel = "8"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
 
 // TestMain looks for leaked goroutines as goleak.VerifyTestMain does, with more
 // patience: memberlist's Shutdown does not wait for its own, which end with
@@ -21,12 +19,11 @@ func TestMain(m *testing.M) {
 		runChild()
 		return
 	}
-	flag.Parse()
-	_ = flag.Set("test.parallel", parallel)
+	testwait.Overlap(16)
 	code := m.Run()
 	if code == 0 {
 		var leaked error
-		for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
+		for deadline := time.Now().Add(testwait.Limit); time.Now().Before(deadline); {
 			if leaked = goleak.Find(); leaked == nil {
 				break
 			}

@@ -1,23 +1,23 @@
 package cluster
 
 import (
+	"fmt"
 	"maps"
-	"net"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Status of a member.
+// Status is the state of a member.
 type Status string
 
 const (
 	Alive  Status = "alive"
-	Left   Status = "left"   // it said goodbye; listed for an hour
-	Failed Status = "failed" // it did not; listed, and tried again, for a day
+	Left   Status = "left"   // said goodbye; listed for an hour
+	Failed Status = "failed" // stopped answering; listed and dialled for a day
 )
 
 // How long the departed stay in Members. When alive and departed together are
@@ -30,185 +30,161 @@ const (
 // Endpoint is where a node offers a service.
 type Endpoint = codec.Endpoint
 
-// Member is a copy; it never changes after it was returned.
+// Member is a snapshot of a node.
 type Member struct {
 	Name     string
 	Addr     string // gossip address, ip:port
 	Status   Status
 	Tags     map[string]string   // never nil
 	Services map[string]Endpoint // never nil; the last known, see Advertise
-	Instance uint64              // random, another for each start
-	Epoch    uint64              // grows with each start
+	Instance uint64              // random; identifies one run of the node
+	Epoch    uint64              // higher for each new instance
 	Observer bool
 	Since    time.Time // when Status began, by the local clock
 }
 
-// record is one instance. It is never changed, only replaced, so that what
-// points to it needs no lock.
-type record struct {
-	key      string // the name that memberlist knows the instance by
-	addr     netip.AddrPort
-	meta     []byte      // as gossiped
-	member   Member      // its maps are never changed; Services are those in the metadata
-	revision uint64      // of the services beside the metadata, as gossiped; 0: there are none
-	set      *serviceSet // those services, as far as they are known here
-	have     uint64      // the revision of set; 0: it is not that of any
-	stamp    uint64      // of meta, when it is signed
-	seal     []byte      // of meta, when it is signed
-	apart    bool        // memberlist does not have this, see ask.go
-	refused  error       // why it is Failed, when it can no longer prove who it is
-
-	// What it offers elsewhere counts only in these networks; nil is this node itself, which may
-	// say what it likes.
-	networks *[]netip.Prefix
-	foreign  map[string]string // services in the metadata that do not count, and where they are
-}
-
-// copy returns the member with all that it offers.
-func (r *record) copy() Member {
-	m := r.member
-	m.Tags = maps.Clone(m.Tags)
-	m.Services = make(map[string]Endpoint, len(r.member.Services)+r.set.len())
-	r.set.each(func(s codec.Service) bool {
-		if r.allows(s.Endpoint) {
-			m.Services[s.Name] = r.resolve(s.Endpoint)
-		}
-		return true
-	})
-	maps.Copy(m.Services, r.member.Services)
+// newMember returns the public copy of a record. A field that peers tell each other travels in codec.Metadata, which
+// the record embeds; Config.check gives it its first value. One that this node finds out belongs in roster.Record.
+func newMember(r *roster.Record) Member {
+	m := Member{
+		Name:     r.Name,
+		Addr:     r.Addr.String(),
+		Status:   Status(r.Status),
+		Tags:     maps.Collect(maps.All(r.Tags)),
+		Services: make(map[string]Endpoint, len(r.Services)+r.Fetched.Len()),
+		Instance: r.Instance,
+		Epoch:    r.Epoch,
+		Observer: r.Observer,
+		Since:    r.Since,
+	}
+	for service := range r.ServiceNames {
+		m.Services[service], _ = r.Endpoint(service)
+	}
 	return m
 }
 
-// endpoint returns where r offers service.
-func (r *record) endpoint(service string) (Endpoint, bool) {
-	if e, ok := r.member.Services[service]; ok {
-		return e, true
+// Members returns the live, left and failed members, sorted by name. The list includes this node unless it is an
+// observer; observers are never listed.
+func (n *Node) Members() []Member {
+	records := n.records()
+	members := make([]Member, len(records))
+	for i, r := range records {
+		members[i] = newMember(r)
 	}
-	s, ok := r.set.get(service)
-	if !ok || !r.allows(s) {
-		return Endpoint{}, false
-	}
-	return r.resolve(s), true
+	return members
 }
 
-// allows reports whether what r offers at endpoint counts.
-func (r *record) allows(endpoint string) bool {
-	if r.networks == nil || strings.HasPrefix(endpoint, ":") {
-		return true
+// Member returns the member with that name. An observer finds itself too.
+func (n *Node) Member(name string) (Member, bool) {
+	n.mu.RLock()
+	r := n.find(name)
+	n.mu.RUnlock()
+	if r == nil {
+		return Member{}, false
 	}
-	_, hostport, _ := strings.Cut(endpoint, "://")
-	at, err := netip.ParseAddrPort(hostport)
-	if err != nil {
-		return false
-	}
-	host := at.Addr().Unmap()
-	return host == r.addr.Addr() || slices.ContainsFunc(*r.networks, func(p netip.Prefix) bool { return p.Contains(host) })
+	return newMember(r), true
 }
 
-// elsewhere returns where r offers service if that does not count.
-func (r *record) elsewhere(service string) string {
-	if endpoint, ok := r.foreign[service]; ok {
-		return endpoint
+// Forget removes left and failed members from this node's list and stops dialling them. Without names it
+// removes all of them. It returns the removed names, sorted. Other nodes keep their lists, and a member that
+// comes back is listed again.
+//
+// Errors: [ErrUnknownNode], [ErrAlive], [ErrClosed]. After an error nothing was removed.
+func (n *Node) Forget(names ...string) (forgotten []string, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.stopping() {
+		return nil, n.closedError("forget")
 	}
-	if endpoint, ok := r.set.get(service); ok && !r.allows(endpoint) {
-		return endpoint
-	}
-	return ""
-}
-
-// confine has what r offers elsewhere count in those networks only.
-func (r *record) confine(networks *[]netip.Prefix, md *codec.Metadata) {
-	r.networks = networks
-	for name, endpoint := range md.Services {
-		if r.allows(endpoint) {
-			continue
-		}
-		if r.foreign == nil {
-			r.foreign = make(map[string]string)
-		}
-		r.foreign[name] = endpoint
-		delete(r.member.Services, name)
-	}
-}
-
-func (r *record) resolve(endpoint string) Endpoint {
-	return Endpoint{URL: endpointURL(endpoint, r.addr.Addr(), r.seal != nil), Instance: r.member.Instance}
-}
-
-// offers reports whether r offers all of services.
-func (r *record) offers(services ...string) (missing string, ok bool) {
-	for _, service := range services {
-		if _, ok := r.member.Services[service]; ok {
-			continue
-		}
-		if endpoint, ok := r.set.get(service); !ok || !r.allows(endpoint) {
-			return service, false
+	for _, name := range names {
+		if r := n.find(name); r == nil {
+			return nil, fmt.Errorf("cluster: forget %s: %w", name, ErrUnknownNode)
+		} else if r.Alive() {
+			return nil, fmt.Errorf("cluster: forget %s: %w; only left and failed members can be forgotten", name, ErrAlive)
 		}
 	}
-	return "", true
+	for _, r := range n.table.Sorted() {
+		if !r.Alive() && (len(names) == 0 || slices.Contains(names, r.Name)) {
+			// The record stays until it expires, so that replayed gossip is still recognised.
+			unlisted := *r
+			unlisted.Forgotten = true
+			n.store(&unlisted)
+			forgotten = append(forgotten, r.Name)
+		}
+	}
+	return forgotten, nil
 }
 
-// eachService calls f for every service of r, some perhaps twice.
-func (r *record) eachService(f func(name string)) {
-	for name := range r.member.Services {
-		f(name)
+// Recipients returns every live member but this node and observers, and
+// whether it offers service.
+func (n *Node) Recipients(service string) map[string]bool {
+	out := make(map[string]bool)
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for r := range n.table.Listed() {
+		if r.Alive() && (r.Name != n.name || n.settings.Observer) {
+			out[r.Name] = r.Offer(service) != ""
+		}
 	}
-	r.set.each(func(s codec.Service) bool { f(s.Name); return true })
+	return out
 }
 
-// outranks says which of two instances of one name is to be believed.
-func (r *record) outranks(other *record) bool {
-	if r.member.Epoch != other.member.Epoch {
-		return r.member.Epoch > other.member.Epoch
+// Expected returns the other members that a message to the whole cluster should reach:
+// the live ones, the failed ones, and those that left within the given time and may be
+// restarting. The value is nil for a live member, else the error of [Node.Lookup].
+//
+// It is exported for package broadcast.
+func (n *Node) Expected(leftWithin time.Duration) map[string]error {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	expected := make(map[string]error)
+	for r := range n.table.Listed() {
+		if r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
+			expected[r.Name] = n.lookupError(r.Name)
+		}
 	}
-	return r.member.Instance > other.member.Instance
+	return expected
 }
 
-func (r *record) alive() bool { return r.member.Status == Alive }
-
-// with returns a copy of r in another status.
-func (r *record) with(status Status) *record {
-	c := *r
-	c.member.Status, c.member.Since, c.refused = status, time.Now(), nil
-	return &c
+// find returns the listed record of a name, or nil. This node's name stands for this node until it stops. n.mu is
+// held.
+func (n *Node) find(name string) *roster.Record {
+	if name == n.name && !n.settings.Observer {
+		return n.table.Get(n.key)
+	}
+	if r := n.table.Current(name); r != nil && !r.Forgotten {
+		return r
+	}
+	if name == n.name {
+		return n.table.Get(n.key)
+	}
+	return nil
 }
 
-// newRecord builds the record of a member that is alive (or says that it
-// leaves) as of now.
-func newRecord(key string, addr netip.AddrPort, meta []byte, md *codec.Metadata) *record {
-	signed, _ := codec.ParseRecord(meta) // of none: without a seal
-	services := make(map[string]Endpoint, len(md.Services))
-	for name, endpoint := range md.Services {
-		services[name] = Endpoint{URL: endpointURL(endpoint, addr.Addr(), signed.Seal != nil), Instance: md.Instance}
-	}
-	tags := make(map[string]string, len(md.Tags))
-	maps.Copy(tags, md.Tags)
-	status := Alive
-	if md.Leaving {
-		status = Left
-	}
-	return &record{key: key, addr: addr, meta: meta, revision: md.Revision, stamp: signed.Stamp, seal: signed.Seal, member: Member{
-		Name:     md.Name,
-		Addr:     addr.String(),
-		Status:   status,
-		Tags:     tags,
-		Services: services,
-		Instance: md.Instance,
-		Epoch:    md.Epoch,
-		Observer: md.Observer,
-		Since:    time.Now(),
-	}}
+// records returns the listed members, sorted by name.
+func (n *Node) records() []*roster.Record {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.table.Sorted()
 }
 
-// endpointURL completes ":PORT" with the member's own host, wherever that is now. Who has
-// signed what it offers listens with its certificate there.
-func endpointURL(endpoint string, host netip.Addr, signed bool) string {
-	port, own := strings.CutPrefix(endpoint, ":")
-	switch {
-	case !own:
-		return endpoint
-	case signed:
-		return "tls+tcp://" + net.JoinHostPort(host.String(), port)
-	}
-	return "tcp://" + net.JoinHostPort(host.String(), port)
+// record returns the record of an instance, or nil.
+func (n *Node) record(key string) *roster.Record {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.table.Get(key)
+}
+
+// current returns the current record of a name, or nil.
+func (n *Node) current(name string) *roster.Record {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.table.Current(name)
+}
+
+// isMember tells the transport which instances may be probed. memberlist goes on probing briefly after a goodbye.
+func (n *Node) isMember(key string, addr netip.AddrPort) bool {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.table.HasAddress(key, addr)
 }

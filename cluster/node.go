@@ -1,102 +1,121 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/binary"
+	"errors"
 	"fmt"
-	"log"
 	"log/slog"
 	"net/netip"
-	"strings"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	servicesync "github.com/parley-mesh/parley/cluster/internal/sync"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/meter"
 	"github.com/parley-mesh/parley/internal/quiet"
 )
 
-// Node is one member of a gossip cluster. Close or Leave it. All methods may be
-// called concurrently.
+// Node is one member of a gossip cluster. End it with Leave or Close. Its methods are safe for concurrent use.
 //
-// Its goroutines are publish, rejoin, resolveConflicts, fetchServices, followIdentity,
-// logMembers and the gossip consumer, one for each node in doubt, those that write services to streams,
-// beside the transport's two and memberlist's own; stopping the node ends them
-// and waits, memberlist's excepted: those end by themselves
-// within seconds and can do nothing any more.
+// Stopping a node waits for its goroutines. Those of memberlist end by themselves within seconds.
 type Node struct {
+	// Set by Start.
 	settings  *settings
-	log       *slog.Logger
 	name      string
 	instance  uint64
-	identity  *identity.Identity // nil: names are not proven here
 	key       string             // memberlist's name for this node
-	transport *transport
-	adapter   *logAdapter
+	identity  *identity.Identity // nil without certificates
+	transport *mlnet.Transport
 	ml        *memberlist.Memberlist
-	config    *memberlist.Config // memberlist's; read-only
+	config    *memberlist.Config // read-only, except in tune
 
-	ctx    context.Context // of the goroutines; ends when stopping begins
-	cancel context.CancelCauseFunc
-	wg     sync.WaitGroup
+	untuned    memberlist.Config // config as the profile has it
+	overloaded atomic.Bool       // see watchLoad
 
-	stopping atomic.Bool
-	cause    error         // why, when not by Close or Leave; set before lost is closed
-	lost     chan struct{} // closed when the name is lost
-	hurry    chan struct{} // closed to cut a goodbye short
-	hurried  sync.Once
-	done     chan struct{} // closed when all is over
+	// Logs, none of which blocks (log.go).
+	log       *slog.Logger
+	quiet     *quiet.Log // limited by message, for lines that peers can cause
+	memberLog *quiet.Log // limited by member
+	adapter   *logAdapter
+	logQueue  *logQueue
 
-	// mu guards what follows. It may be taken under memberlist's locks, so
-	// nothing of memberlist is called while it is held.
-	mu          sync.RWMutex
-	table       *table
-	self        codec.Metadata
-	encoded     []byte // self
-	meta        []byte // encoded as others get it, see sign
-	stamp       uint64 // of meta, when it is signed
-	signer      []byte // the certificate that it is signed with
-	considered  *claim // the latest that NotifyAlive let through
-	doubts      map[string]*doubt
-	asking      asking
-	questions   map[uint64]*question
-	ended       bool // no answers any more
-	subscribers map[*subscription]struct{}
-	nodeNews    watches // by node name
-	serviceNews watches // by service
-	own         ownSet
-	like        *serviceSet // the set that was taken over last; see newServiceSet
+	// The node's end (leave.go).
+	ctx        context.Context // ends, with the cause, when the node begins to stop
+	cancel     context.CancelCauseFunc
+	goodbye    context.Context // ends when the goodbye is cut short
+	cutGoodbye context.CancelFunc
+	spawning   sync.Mutex
+	wg         sync.WaitGroup
+	done       chan struct{}
 
-	members atomic.Int64  // live instances, for those who must not take mu
-	asked   atomic.Uint64 // signed questions
+	// mu guards this block. memberlist.go has the order of locks.
+	mu           sync.RWMutex
+	table        *roster.Table
+	self         codec.Metadata
+	own          servicesync.Own
+	encoded      []byte // self
+	signer       []byte // the certificate that this node's record is signed with
+	checks       map[checkKey]checked
+	requestsSeen map[string]uint64      // the latest number, by kind and instance
+	trips        map[string]tripSamples // by instance
+	subscribers  map[*subscription]struct{}
+	watchers     map[*watcher]struct{}
+	ended        bool // the goodbye is over, and lookups fail
 
-	publishing  chan struct{} // full while somebody publishes; see flush
-	spent       time.Time     // see mayPublish; guarded by publishing
-	dirty       atomic.Bool   // the metadata changed since the last one
-	changedSelf chan struct{} // buffered: wakes publish
+	// Views of the table that need no lock.
+	members       atomic.Int64  // live instances
+	generation    atomic.Uint64 // see Generation
+	groupsChanged await.Bell
 
-	refused    atomic.Pointer[refusedFor] // see refusal; nil once somebody believes this node
-	metSelf    atomic.Bool                // an exchange of states was one with this node itself
-	conflicts  *conflicts
-	comparison *comparison
-	seeds      *seedBook
-	rejoinNow  chan struct{} // buffered: wakes rejoin
-	gossip     *gossip
-	inbox      *inbox
-	fetches    *fetches   // of others' services
-	serving    *serving   // own services to others
-	quiet      *quiet.Log // for what others cause
-	stats      counters
+	// Publishing this node's record (self.go, certificates.go).
+	publishing        chan struct{}          // the lock of flush
+	published         atomic.Pointer[[]byte] // memberlist's copy
+	flushPending      atomic.Bool
+	shortSeals        atomic.Bool
+	certificatePacket atomic.Pointer[certificatePacket]
+
+	// Joining and staying together.
+	seeds         seeds.Book
+	responders    sync.Map      // the names that the node answers mDNS queries for
+	rejoinNow     chan struct{} // buffered: wakes rejoin
+	selfExchanges atomic.Uint64 // state exchanges that reached this node itself
+	comparison    *comparison
+	conflicts     conflicts
+	checkSlots    chan struct{}
+	missing       missingCertificates
+
+	// Frames.
+	gossip        *gossip
+	consumer      atomic.Pointer[consumer]
+	merging       sync.Mutex
+	merged        bool // a peer's state was merged; guarded by merging
+	fetcher       *servicesync.Fetcher
+	answerStreams servicesync.Streams
+	requestsSent  atomic.Uint64
+	limiter       pace.Limiter // all rate limits; a key begins with its purpose
+
+	// Reports.
+	statsMu     sync.Mutex
+	stats       Stats       // the counters, guarded by statsMu; see count
+	rejections  []Rejection // the latest last; guarded by statsMu
+	gossipAges  meter.Histogram
+	lastRefusal atomic.Pointer[certificateRefusal]
 }
 
-// Start checks cfg, listens and is from then on a cluster of one; see Join.
+// Start checks cfg, opens the gossip port and returns a cluster of one node; see [Node.Join].
 //
-// Errors: *ConfigError before anything is started; an error that wraps the
-// system's when the address or DataDir cannot be used.
+// Errors: [*ConfigError], or a wrapped system error if the address or DataDir cannot be used.
 func Start(cfg Config) (*Node, error) {
 	s, err := cfg.check()
 	if err != nil {
@@ -107,235 +126,152 @@ func Start(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	logger := s.Logger.With("node", s.Name)
-	now := uint64(time.Now().UnixMilli())
-	if s.hooks.epoch != 0 {
-		now = s.hooks.epoch
-	}
-	epoch, err := nextEpoch(s.DataDir, now, logger)
+	now := cmp.Or(s.hooks.epoch, uint64(time.Now().UnixMilli()))
+	s.metadata.Epoch, err = nextEpoch(s.DataDir, now, logger)
 	if err != nil {
+		return nil, fmt.Errorf("cluster: data directory: %w", err)
+	}
+	n := newNode(s, newLogQueue(logger))
+	if err := n.listen(bind, advertise); err != nil {
+		n.logQueue.close()
 		return nil, err
-	}
-	n := &Node{
-		settings: s, log: logger, quiet: newQuiet(logger), name: s.Name,
-		instance:    newInstance(),
-		adapter:     newLogAdapter(logger),
-		lost:        make(chan struct{}),
-		hurry:       make(chan struct{}),
-		done:        make(chan struct{}),
-		subscribers: make(map[*subscription]struct{}),
-		doubts:      make(map[string]*doubt),
-		asking:      asking{starts: make(map[string]int)},
-		questions:   make(map[uint64]*question),
-		nodeNews:    make(watches),
-		serviceNews: make(watches),
-		publishing:  make(chan struct{}, 1),
-		changedSelf: make(chan struct{}, 1),
-		rejoinNow:   make(chan struct{}, 1),
-		conflicts:   newConflicts(),
-		comparison:  newComparison(),
-		seeds:       newSeedBook(s.seeds),
-		inbox:       newInbox(),
-		fetches:     newFetches(),
-		serving:     newServing(),
-	}
-	if s.Security != nil {
-		n.identity = s.Security.Identity
-	}
-	n.key = memberKey(n.name, n.instance)
-	n.table = newTable(n.key, s.MaxMembers)
-	n.ctx, n.cancel = context.WithCancelCause(context.Background())
-	n.self = codec.Metadata{Name: n.name, Instance: n.instance, Epoch: epoch, Observer: s.Observer, Tags: s.Tags}
-	if n.encoded, err = n.self.Append(nil); err != nil {
-		return nil, &ConfigError{Field: "Tags", Err: err}
-	}
-	if n.transport, err = listen(bind, advertise, s.security, logger, s.hooks); err != nil {
-		return nil, err
-	}
-	n.transport.knows, n.transport.successor = n.knows, n.successor
-	n.mu.Lock()
-	if n.meta, err = n.sign(&n.self, n.encoded); err == nil {
-		n.changed(n.table.put(newRecord(n.key, n.transport.advertise, n.meta, &n.self)))
-	}
-	n.mu.Unlock()
-	if err != nil {
-		_ = n.transport.Shutdown()
-		return nil, &ConfigError{Field: "Tags", Err: err}
-	}
-
-	n.config = n.memberlistConfig()
-	n.gossip = newGossip(n.config, &n.members)
-	if n.ml, err = memberlist.Create(n.config); err != nil {
-		n.adapter.muted.Store(true)
-		n.cancel(ErrClosed)
-		_ = n.transport.Shutdown()
-		return nil, fmt.Errorf("cluster: start: %w", err)
 	}
 	n.logStart(guess)
-	events := n.subscribe()
-	n.wg.Go(func() { n.logMembers(events) })
-	n.wg.Go(n.publish)
-	n.wg.Go(n.resolveConflicts)
-	n.wg.Go(n.rejoin)
-	n.wg.Go(n.fetchServices)
+	n.spreadCertificate()
+	n.transport.Hidden.Store(s.Hidden)
+	n.transport.Start() // not earlier: the callbacks use n.ml
+	n.spawn(n.watchConflicts)
+	n.spawn(n.rejoin)
+	n.spawn(n.watchLoad)
 	if n.identity != nil {
-		n.wg.Go(n.followIdentity)
+		n.spawn(n.watchIdentity)
 	}
 	return n, nil
 }
 
-// memberlistConfig is used once: memberlist writes into it.
-func (n *Node) memberlistConfig() *memberlist.Config {
-	c := n.settings.profile.memberlist()
-	if n.settings.hooks.memberlist != nil {
-		n.settings.hooks.memberlist(c)
+// newNode returns a node without ports and without a record.
+func newNode(s *settings, queue *logQueue) *Node {
+	log := queue.logger()
+	n := &Node{
+		settings: s, name: s.Name, instance: s.metadata.Instance, identity: s.identity,
+		log: log, quiet: quiet.NewLimited(log, 1, logInterval), adapter: newLogAdapter(log), logQueue: queue,
+		memberLog:    quiet.NewLimited(log, memberLines, logInterval),
+		done:         make(chan struct{}),
+		checks:       make(map[checkKey]checked),
+		requestsSeen: make(map[string]uint64),
+		trips:        make(map[string]tripSamples),
+		subscribers:  make(map[*subscription]struct{}),
+		watchers:     make(map[*watcher]struct{}),
+		publishing:   make(chan struct{}, 1),
+		rejoinNow:    make(chan struct{}, 1),
+		comparison:   newComparison(),
+		conflicts:    conflicts{resolving: make(chan struct{}, 1), resolved: make(map[string]uint64)},
+		checkSlots:   make(chan struct{}, maxChecks),
 	}
-	c.Name = n.key
-	c.Transport = n.transport
-	c.BindAddr = n.transport.bound.Addr().String()
-	c.BindPort = int(n.transport.bound.Port())
-	c.AdvertiseAddr = n.transport.advertise.Addr().String()
-	c.AdvertisePort = int(n.transport.advertise.Port())
-	c.Label = n.settings.Cluster
-	if n.Keys() != nil {
-		c.UDPBufferSize -= sealOverhead
+	n.key = roster.Key(n.name, n.instance)
+	n.table = roster.NewTable(n.key, s.MaxMembers)
+	n.self = s.metadata
+	n.ctx, n.cancel = context.WithCancelCause(context.Background())
+	n.goodbye, n.cutGoodbye = context.WithCancel(context.Background())
+	n.fetcher = servicesync.NewFetcher(fetchingNode{n}, n.spawn, s.profile.answer)
+	n.answerStreams.Spawn = n.spawn
+	n.config = n.memberlistConfig()
+	n.untuned = *n.config
+	_ = n.seeds.Add(s.seeds) // check has bounded them
+	return n
+}
+
+// listen opens the ports, stores the node's first record and creates memberlist.
+func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
+	s := n.settings
+	n.transport, err = mlnet.Listen(bind, mlnet.Config{
+		Security:  mlnet.Security{Identity: s.identity, Keys: s.keys.all},
+		Advertise: advertise, Label: s.Cluster, StreamTimeout: n.config.TCPTimeout, Log: n.log,
+		Name: n.key, ProbeTimeout: n.config.ProbeInterval - n.config.ProbeTimeout, Patience: n.patience,
+		IsMember: n.isMember, OnReject: n.noteRejection, Network: s.hooks.network,
+	})
+	if err != nil {
+		return err
 	}
-	c.Logger = log.New(n.adapter, "", 0)
-	d := &delegate{n}
-	c.Delegate, c.Events, c.Alive, c.Ping = d, d, d, d
-	return c
+	if err := n.fitSelf(func(*codec.Metadata) {}); err != nil { // no lock: n is not shared yet
+		_ = n.transport.Shutdown()
+		return &ConfigError{Field: "Tags", Err: err}
+	}
+	n.config.Transport, n.gossip = n.transport, newGossip(&n.untuned, &n.members)
+	if n.ml, err = memberlist.Create(n.config); err != nil {
+		_ = n.transport.Shutdown()
+		return fmt.Errorf("cluster: start: %w", err)
+	}
+	return nil
 }
 
 func (n *Node) logStart(guess string) {
-	advertise := n.transport.advertise
-	n.log.Info("gossip started", "bind", n.transport.bound.String(), "advertise", advertise.String(),
+	log, advertise := n.logQueue.to, n.transport.Advertise // written before Start returns
+	log.Info("gossip started", "bind", n.transport.Bound.String(), "advertise", advertise.String(),
 		"epoch", n.self.Epoch, "encrypted", n.Keys() != nil, "certified", n.Identity() != nil)
-	if n.Keys() == nil && !n.transport.bound.Addr().IsLoopback() {
-		// With a key it is closed to strangers, and whoever gave one has thought of them.
-		n.log.Warn("gossip is open: whoever reaches this address can join and claim to be any node; Config.Security proves who is who, and Config.Key keeps strangers out",
-			"bind", n.transport.bound.String())
+	if n.Keys() == nil && !n.transport.Bound.Addr().IsLoopback() {
+		log.Warn("gossip is open: any host that reaches this address can join under any name; set Config.Security to authenticate nodes, or at least Config.Key",
+			"bind", n.transport.Bound.String())
 	}
 	loopback := advertise.Addr().IsLoopback()
 	switch {
 	case guess != "" && loopback:
-		n.log.Warn("other hosts cannot reach this node: "+guess+"; set the address to advertise", "advertise", advertise.String())
+		log.Warn("other hosts cannot reach this node: "+guess+"; set the address to advertise", "advertise", advertise.String())
 	case guess != "":
-		n.log.Info("advertising "+guess, "advertise", advertise.String())
-	case loopback && !n.transport.bound.Addr().IsLoopback():
-		n.log.Warn("other hosts cannot reach this node: it advertises a loopback address", "advertise", advertise.String())
+		log.Info("advertising "+guess, "advertise", advertise.String())
+	case loopback && !n.transport.Bound.Addr().IsLoopback():
+		log.Warn("other hosts cannot reach this node: it advertises a loopback address", "advertise", advertise.String())
 	}
 }
 
-// newInstance returns a random number that is not 0.
-func newInstance() uint64 {
-	for {
-		var b [8]byte
-		_, _ = rand.Read(b[:]) // never fails
-		if instance := binary.BigEndian.Uint64(b[:]); instance != 0 {
-			return instance
-		}
-	}
-}
-
-// memberKey is what memberlist calls an instance. '~' is in no name.
-func memberKey(name string, instance uint64) string {
-	return fmt.Sprintf("%s~%016x", name, instance)
-}
-
-func nameOf(memberKey string) string {
-	name, _, _ := strings.Cut(memberKey, "~")
-	return name
-}
-
-// Name is the node's name, from Config.
+// Name returns the node's name.
 func (n *Node) Name() string { return n.name }
 
-// Instance is random, not 0, and another for each start.
+// Instance returns the random number, never 0, that identifies this run of the node.
 func (n *Node) Instance() uint64 { return n.instance }
 
-// Epoch grows with each start under this name. It may grow again in the
-// node's life, when stale records of earlier starts, made with a clock that was
-// ahead, stand in its way.
-func (n *Node) Epoch() uint64 {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return n.self.Epoch
-}
+// Epoch returns the number that orders the instances of this name. It grows while the node runs if the cluster
+// remembers an earlier instance whose clock was ahead.
+func (n *Node) Epoch() uint64 { return n.record(n.key).Epoch }
 
-// Identity is who the node is by its certificate; nil without Config.Security.
-func (n *Node) Identity() *identity.Identity { return n.settings.security.Identity }
+// Identity returns the identity of [Config.Security], or nil.
+func (n *Node) Identity() *identity.Identity { return n.identity }
 
-// Keys are the keys of gossip, which may be changed while the node runs; nil without any.
-func (n *Node) Keys() *Keyring { return n.settings.security.Keys }
+// Keys returns the gossip keys, or nil if gossip is not encrypted. They may be changed while the node runs.
+func (n *Node) Keys() *Keyring { return n.settings.keys }
 
-// Addr is the gossip address that others are told, ip:port.
-func (n *Node) Addr() string { return n.transport.advertise.String() }
+// IsObserver reports whether the node was started with Config.Observer.
+func (n *Node) IsObserver() bool { return n.settings.Observer }
 
-// BindHost is the IP address, or wildcard, that services of this node should
-// listen on.
-func (n *Node) BindHost() string { return n.transport.bound.Addr().String() }
+// Addr returns the advertised gossip address as ip:port.
+func (n *Node) Addr() string { return n.transport.Advertise.String() }
 
-// Done is closed when the node has stopped: by Close, Leave or a lost name.
+// BindHost returns the IP address, or wildcard, on which the node's services should listen.
+func (n *Node) BindHost() string { return n.transport.Bound.Addr().String() }
+
+// Done returns a channel that is closed once the node has stopped: by Close, by Leave, or because its name was
+// taken.
 func (n *Node) Done() <-chan struct{} { return n.done }
 
-// Err says why Done was closed: nil after Close and Leave (and before), an
-// error that wraps ErrNameTaken with the name and the winner's address and
-// epoch after a lost name.
+// Err returns nil unless the node has stopped because its name was taken. That error wraps [ErrNameTaken] and
+// gives the address and epoch of the newer node.
 func (n *Node) Err() error {
 	select {
 	case <-n.done:
-		return n.cause
+		if cause := context.Cause(n.ctx); cause != ErrClosed {
+			return cause
+		}
 	default:
-		return nil
 	}
+	return nil
 }
 
 // closedError is what methods return when the node has stopped or is about to.
 func (n *Node) closedError(op string) error {
-	select {
-	case <-n.lost:
-		return fmt.Errorf("cluster: %s: %w (%w)", op, ErrClosed, n.cause)
-	default:
-		return fmt.Errorf("cluster: %s: %w", op, ErrClosed)
+	if cause := context.Cause(n.ctx); errors.Is(cause, ErrNameTaken) {
+		return fmt.Errorf("cluster: %s: %w (%w)", op, ErrClosed, cause)
 	}
-}
-
-// logMembers says who comes and goes. The end of its subscription ends it.
-func (n *Node) logMembers(sub *subscription) {
-	names := quiet.NewLimited(n.log, memberLines, logInterval) // a node that means harm can start and leave as often as it likes
-	for {
-		c, ok, open := sub.next()
-		switch {
-		case !ok && !open:
-			return
-		case !ok:
-			<-sub.wake
-			continue
-		}
-		if c.kind == EventLagged {
-			n.warn("membership log lagged", "lost", c.lost)
-			continue
-		}
-		m := &c.record.member
-		if m.Instance == n.instance {
-			continue
-		}
-		say := func(level slog.Level, msg string) {
-			names.Line(m.Name, level, msg, "peer", m.Name, "addr", m.Addr)
-		}
-		switch c.kind {
-		case EventJoined:
-			say(slog.LevelInfo, "member joined")
-			if ip, err := netip.ParseAddrPort(m.Addr); err == nil && ip.Addr().IsLoopback() && !n.transport.advertise.Addr().IsLoopback() {
-				say(slog.LevelWarn, "member advertises a loopback address, which only its own host can reach")
-			}
-		case EventLeft:
-			say(slog.LevelInfo, "member left")
-		case EventFailed:
-			say(slog.LevelWarn, "member failed")
-		case EventUpdated:
-			n.log.Debug("member updated", "peer", m.Name, "addr", m.Addr)
-		}
-	}
+	return fmt.Errorf("cluster: %s: %w", op, ErrClosed)
 }
 
 // warn logs at most one line of a kind per logInterval.
@@ -343,20 +279,10 @@ func (n *Node) warn(msg string, args ...any) { n.quiet.Warn(msg, args...) }
 
 // isSelf reports whether addr is where this node listens.
 func (n *Node) isSelf(addr netip.AddrPort) bool {
-	bound := n.transport.bound
-	if addr == n.transport.advertise || addr == bound {
+	bound := n.transport.Bound
+	if addr == n.transport.Advertise || addr == bound {
 		return true
 	}
-	if !bound.Addr().IsUnspecified() || addr.Port() != bound.Port() {
-		return false
-	}
-	if addr.Addr().IsLoopback() {
-		return true
-	}
-	for _, ip := range localAddrs() {
-		if ip == addr.Addr() {
-			return true
-		}
-	}
-	return false
+	return bound.Addr().IsUnspecified() && addr.Port() == bound.Port() &&
+		(addr.Addr().IsLoopback() || slices.Contains(seeds.LocalAddrs(), addr.Addr()))
 }

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // TestProcessStopped stops a real process long enough to be taken for dead.
@@ -25,18 +27,40 @@ func TestProcessStopped(t *testing.T) {
 	}
 	waitStatus(t, nodes[0], "node3", Failed)
 	waitStatus(t, nodes[1], "node3", Failed)
-	time.Sleep(time.Second) // the sleep must be longer than what the node takes for a slow machine
+	time.Sleep(2 * time.Second) // the stop must be longer than what the node takes for a slow machine
 	if err := cmd.Process.Signal(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
 	waitStatus(t, nodes[0], "node3", Alive)
 	waitStatus(t, nodes[1], "node3", Alive)
-	eventually(t, "it noticed", func() bool { return log.has("this process was stopped for a while") })
+	testwait.For(t, "it noticed", func() bool { return log.has("this process was stopped for a while") })
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
 	waitStatus(t, nodes[0], "node3", Left)
 	waitStatus(t, nodes[1], "node3", Left)
+}
+
+// A machine that stalls stops all its processes at once. None of them may blame the others.
+func TestAllProcessesStalled(t *testing.T) {
+	testwait.LongOnly(t)
+	t.Parallel()
+	seed, log := start(t, "seed"), &recorder{}
+	children := []*exec.Cmd{child(t, "node1", seed, log), child(t, "node2", seed, log), child(t, "node3", seed, log)}
+	must(t, seed.Leave(testContext(t)))
+	signal := func(s syscall.Signal, then time.Duration) {
+		for _, c := range children {
+			must(t, c.Process.Signal(s))
+		}
+		time.Sleep(then)
+	}
+	for range 4 {
+		signal(syscall.SIGSTOP, 3*time.Second)
+		signal(syscall.SIGCONT, time.Millisecond)
+	}
+	if time.Sleep(4 * time.Second); log.has("member failed", "peer=node") {
+		t.Error("a stalled node listed another as failed")
+	}
 }
 
 // child runs a node in a process of its own, which logs to log.

@@ -10,80 +10,69 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 )
 
 // What one round of rejoin may cost.
 const (
 	rejoinPicks  = 3 // failed members and seeds that are missing
-	rejoinUrgent = 8 // addresses, while nobody else is alive
+	rejoinUrgent = 8 // addresses, while no other member is alive
 	expireEvery  = 10 * time.Second
+
+	// In each round about rejoinDiallers nodes of the cluster dial a missing seed or a recently failed member.
+	// All older failures together get the dials of rejoinPicks recent ones, however many there are.
+	rejoinDiallers = 3
+	recentFailure  = 10 * time.Minute
 )
 
-// rejoin keeps the cluster together: memberlist never calls a dead node again,
-// so two halves that were cut apart would stay apart, and a node whose seed was
-// not up would stay alone. Its rounds come at rejoinMin after something was
-// found missing, then less and less often up to rejoinMax, all with a jitter of
-// a quarter. Where nearly all are there and only few are missing, most nodes
-// sit a round out, so that about three nodes of a big cluster dial, not all.
+// rejoin dials missing seeds and failed members until n.ctx ends. memberlist never dials a dead node, so the
+// halves of a partition would stay apart. The pause between rounds doubles from rejoinMin to rejoinMax while
+// something is missing.
 //
-// It also repairs differences between this node's list and others' (see
-// comparison), finds that this process was stopped for a while (the others have
-// given it up by then), and forgets the departed whose time is over. The end of
-// n.ctx ends it.
+// The same goroutine repairs differing member lists (see comparison) and expires departed members.
 func (n *Node) rejoin() {
 	p := n.settings.profile
-	tick := p.rejoinMin
 	var (
-		round    = rejoinRound{node: n, reported: make(map[netip.AddrPort]bool), silent: make(map[string]bool)}
-		pause    = p.rejoinMin
-		next     = time.Now().Add(jitter(p.rejoinMin))
-		expire   = time.Now()
-		sleeping = time.NewTimer(tick)
+		round  = rejoinRound{node: n, reported: make(map[netip.AddrPort]bool), silent: make(map[string]bool)}
+		pause  = p.rejoinMin
+		next   = time.Now().Add(pace.Jitter(pause))
+		expire = time.Now()
 	)
-	defer sleeping.Stop()
 	for {
-		began := time.Now()
-		sleeping.Reset(tick)
-		var diverged netip.AddrPort
 		select {
-		case <-sleeping.C:
+		case <-time.After(p.rejoinMin):
 		case <-n.rejoinNow:
-			pause = p.rejoinMin
-			if soon := time.Now().Add(jitter(pause)); soon.Before(next) {
-				next = soon // not later, however often there is news
+			pause = n.scaled(p.rejoinMin)
+			if soon := time.Now().Add(pace.Jitter(pause)); soon.Before(next) {
+				next = soon
 			}
-		case diverged = <-n.comparison.diverged:
+		case addr := <-n.comparison.diverged:
+			n.repair(addr)
 		case <-n.ctx.Done():
 			return
 		}
 		now := time.Now()
-		if late := max(now.Sub(began), now.Round(0).Sub(began.Round(0))) - tick; late > p.asleep {
-			n.wakeUp(late)
-			pause, next = p.rejoinMin, now
-		} else if diverged.IsValid() {
-			n.repair(diverged)
-		}
-		if now.Sub(expire) > expireEvery {
+		if now.Sub(expire) > n.scaled(expireEvery) {
 			expire = now
 			n.mu.Lock()
-			n.table.expire(now)
+			before := n.table.Len()
+			if n.table.Expire(now); n.table.Len() != before {
+				n.generation.Add(1)
+			}
 			n.mu.Unlock()
 		}
-		if now.Before(next) {
+		if now.Before(next) || n.transport.Hidden.Load() {
 			continue
 		}
-		if missing := round.run(n.ctx); missing {
+		if missing := round.run(n.ctx); missing || round.others > smallCluster { // a census is costly then, and a failure rings rejoinNow
 			pause = min(2*pause, p.rejoinMax)
 		} else {
 			pause = p.rejoinMin
 		}
-		next = time.Now().Add(jitter(pause))
+		next = time.Now().Add(pace.Jitter(pause))
 	}
-}
-
-// jitter spreads d by a quarter both ways.
-func jitter(d time.Duration) time.Duration {
-	return d*3/4 + time.Duration(rand.Int64N(int64(d)/2+1))
 }
 
 func (n *Node) wakeRejoin() {
@@ -93,173 +82,159 @@ func (n *Node) wakeRejoin() {
 	}
 }
 
-// wakeUp exchanges states with some members at once: they hold this node for
-// dead, and learn from the exchange that it is not.
-func (n *Node) wakeUp(late time.Duration) {
-	n.stats.sleeps.Add(1)
-	n.log.Warn("this process was stopped for a while; calling the others", "for", late.Round(time.Millisecond))
-	var addrs []netip.AddrPort
-	n.mu.RLock()
-	n.table.each(func(r *record) bool {
-		if r.key != n.key && r.member.Status != Left {
-			addrs = append(addrs, r.addr)
-		}
-		return true
-	})
-	n.mu.RUnlock()
-	n.attempt(n.ctx, pick(addrs, rejoinPicks))
-}
-
 // rejoinRound is the memory between rounds.
 type rejoinRound struct {
 	node     *Node
 	reported map[netip.AddrPort]bool // addresses whose failure was logged
 	silent   map[string]bool         // seeds whose failure to resolve was logged
+
+	// The latest census, valid while the node's generation stays the same.
+	generation uint64
+	failed     map[netip.AddrPort]*roster.Record
+	alive      map[netip.AddrPort]bool
+	others     int
 }
 
 // run tries some of what is missing and reports whether anything is.
 func (r *rejoinRound) run(ctx context.Context) (missing bool) {
 	n := r.node
-	failed, alive, others := n.census()
-	urgent := others == 0 || n.seeds.waiting()
-	seeds, looked := r.seedAddresses(ctx, urgent, alive)
-	for addr := range r.reported { // what is alive now may be reported again
-		if alive[addr] {
-			delete(r.reported, addr)
+	if generation, before := n.generation.Load(), r.others; generation != r.generation {
+		r.generation = generation
+		if r.failed, r.alive, r.others = n.census(); r.others > before {
+			n.seeds.RetryFailed() // the new member may be a seed, whose error would be stale
 		}
 	}
-	total := len(failed) + len(seeds)
-	if total == 0 {
-		return urgent && looked
+	failed, alive, others := r.failed, r.alive, r.others
+	urgent := others == 0 || n.seeds.Waiting()
+	seeds, reached, anyDue := r.seedAddresses(ctx, urgent, alive)
+	maps.DeleteFunc(r.reported, func(addr netip.AddrPort, _ bool) bool { return alive[addr] }) // its next failure is news
+	if len(failed)+len(seeds) == 0 {
+		return urgent && anyDue
+	}
+	var recent, old []netip.AddrPort
+	for addr, member := range failed {
+		if _, isSeed := seeds[addr]; isSeed {
+			continue
+		}
+		if time.Since(member.Since) < recentFailure {
+			recent = append(recent, addr)
+		} else {
+			old = append(old, addr)
+		}
 	}
 	var chosen []netip.AddrPort
-	switch {
-	case urgent:
-		chosen = append(pick(slices.Collect(maps.Keys(seeds)), rejoinUrgent), pick(slices.Collect(maps.Keys(failed)), rejoinPicks)...)
-	case rand.Float64() < float64(rejoinPicks*total)/float64(others+1):
-		chosen = pick(slices.AppendSeq(slices.Collect(maps.Keys(seeds)), maps.Keys(failed)), rejoinPicks)
-	default:
-		return true
+	if urgent {
+		chosen = pick(slices.Collect(maps.Keys(seeds)), rejoinUrgent)
+	} else {
+		recent = slices.AppendSeq(recent, maps.Keys(seeds))
 	}
-	for addr, err := range n.attempt(ctx, chosen) {
+	share := slices.DeleteFunc(append(recent, pick(old, rejoinPicks)...), func(netip.AddrPort) bool {
+		return rand.IntN(others+1) >= rejoinDiallers
+	})
+	chosen = append(chosen, pick(share, max(1, rejoinPicks-others/largeCluster))...)
+	for i, err := range n.attempt(ctx, chosen...) {
+		addr := chosen[i]
 		s, isSeed := seeds[addr]
 		attrs := []any{"addr", addr.String()}
 		if isSeed {
-			attrs = append(attrs, "seed", s.text)
+			attrs = append(attrs, "seed", s.Text)
 		} else {
-			attrs = append(attrs, "peer", failed[addr])
+			attrs = append(attrs, "peer", failed[addr].Name)
 		}
 		if err == nil {
 			if isSeed {
-				n.seeds.answered(s, time.Now().Add(exchangeRest))
+				reached[s] = true
+				n.seeds.Answered(s, time.Now().Add(seedPause))
 			}
 			if delete(r.reported, addr); isSeed || others == 0 {
 				n.log.Info("rejoined", attrs...)
 			}
 			continue
 		}
-		if ctx.Err() == nil && !r.reported[addr] {
-			if len(r.reported) > maxMemory {
+		if isSeed && !reached[s] {
+			n.seeds.Failed(s, err)
+		}
+		if ctx.Err() == nil && !r.reported[addr] && !errors.Is(err, ErrSelf) {
+			if len(r.reported) > maxReported {
 				clear(r.reported)
 			}
 			r.reported[addr] = true
-			n.log.Info("cannot reach a node; trying on", append(attrs, "err", err)...)
+			n.log.Info("cannot reach a node; retrying", append(attrs, "err", err)...)
 		}
 	}
 	return true
 }
 
-const maxMemory = 1024
+// maxReported bounds rejoinRound.reported.
+const maxReported = 1024
 
-// census returns the last addresses of failed members with their names, those
-// of live ones, and how many others are alive.
-func (n *Node) census() (failed map[netip.AddrPort]string, alive map[netip.AddrPort]bool, others int) {
-	failed, alive = make(map[netip.AddrPort]string), make(map[netip.AddrPort]bool)
+// census returns the failed members by address, the addresses of live members, and the number of live peers.
+func (n *Node) census() (failed map[netip.AddrPort]*roster.Record, alive map[netip.AddrPort]bool, others int) {
+	failed, alive = make(map[netip.AddrPort]*roster.Record), make(map[netip.AddrPort]bool)
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	n.table.each(func(r *record) bool {
-		if r.alive() {
-			alive[r.addr] = true
-			if r.key != n.key {
+	for r := range n.table.Listed() {
+		if r.Alive() {
+			alive[r.Addr] = true
+			if r.Key != n.key {
 				others++
 			}
+			delete(failed, r.Addr)
+		} else if r.Status == roster.Failed && r.CertificateErr == nil && !alive[r.Addr] {
+			failed[r.Addr] = r
 		}
-		return true
-	})
-	n.table.each(func(r *record) bool {
-		if r.member.Status == Failed && r.refused == nil && !alive[r.addr] {
-			failed[r.addr] = r.member.Name
-		}
-		return true
-	})
+	}
 	return failed, alive, others
 }
 
 // seedAddresses resolves the seeds that are due and returns the addresses that
-// are no live members. looked says that any was due.
-func (r *rejoinRound) seedAddresses(ctx context.Context, urgent bool, alive map[netip.AddrPort]bool) (missing map[netip.AddrPort]seed, looked bool) {
+// are no live members. reached has the seeds with a live member; anyDue reports whether any seed was due.
+func (r *rejoinRound) seedAddresses(ctx context.Context, urgent bool, alive map[netip.AddrPort]bool) (missing map[netip.AddrPort]seed, reached map[seed]bool, anyDue bool) {
 	n := r.node
 	now := time.Now()
-	due := n.seeds.due(urgent, now, n.settings.profile.recheck)
-	type answer struct {
-		addrs []netip.AddrPort
-		err   error
-	}
-	answers := make([]answer, len(due))
+	due := n.seeds.Due(urgent, now, n.settings.profile.recheck)
+	addrs, errs := make([][]netip.AddrPort, len(due)), make([]error, len(due))
 	var wg sync.WaitGroup
 	for i, s := range due {
-		wg.Go(func() {
-			addrs, err := s.addresses(ctx, n.settings.hooks.lookup)
-			if err == nil {
-				addrs, err = n.reachable(addrs)
-			}
-			answers[i] = answer{addrs, err}
-		})
+		wg.Go(func() { addrs[i], errs[i] = n.resolveSeed(ctx, s) })
 	}
 	wg.Wait()
-	missing = make(map[netip.AddrPort]seed)
+	missing, reached = make(map[netip.AddrPort]seed), make(map[seed]bool)
 	for i, s := range due {
-		if err := answers[i].err; err != nil {
-			if !errors.Is(err, ErrSelf) && !r.silent[s.text] && ctx.Err() == nil {
-				r.silent[s.text] = true
-				n.log.Info("cannot use a seed; trying on", "seed", s.text, "err", err)
+		if err := errs[i]; err != nil {
+			n.seeds.Failed(s, err)
+			if !errors.Is(err, ErrSelf) && !r.silent[s.Text] && ctx.Err() == nil {
+				r.silent[s.Text] = true
+				n.log.Info("cannot use a seed; retrying", "seed", s.Text, "err", err)
 			}
 			continue
 		}
-		delete(r.silent, s.text)
-		for _, addr := range answers[i].addrs {
+		delete(r.silent, s.Text)
+		for _, addr := range addrs[i] {
 			if alive[addr] {
-				n.seeds.found(s, now.Add(n.settings.profile.recheck))
+				reached[s] = true
+				n.seeds.Answered(s, now.Add(n.settings.profile.recheck))
 			} else {
 				missing[addr] = s
 			}
 		}
 	}
-	return missing, len(due) > 0
+	return missing, reached, len(due) > 0
 }
 
-// attempt exchanges states with addrs, all at once.
-func (n *Node) attempt(ctx context.Context, addrs []netip.AddrPort) map[netip.AddrPort]error {
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	results := make(map[netip.AddrPort]error, len(addrs))
-	for _, addr := range addrs {
-		n.stats.rejoinAttempts.Add(1)
-		wg.Go(func() {
-			limit := n.settings.profile.retryDial
-			ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
-			defer cancel()
-			err := n.exchange(ctx, addr)
-			if err == nil {
-				n.stats.rejoinSuccesses.Add(1)
-			}
-			mu.Lock()
-			results[addr] = err
-			mu.Unlock()
-		})
-	}
-	wg.Wait()
-	return results
+// attempt exchanges states with addrs and returns the result of each.
+func (n *Node) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
+	limit := n.scaled(n.settings.profile.retryDial)
+	return n.staggered(ctx, len(addrs), limit, func(ctx context.Context, i int) error {
+		n.count(&n.stats.RejoinAttempts)
+		ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
+		defer cancel()
+		err := n.exchange(ctx, addrs[i])
+		if err == nil {
+			n.count(&n.stats.RejoinSuccesses)
+		}
+		return err
+	})
 }
 
 // pick returns up to most of addrs, chosen at random.

@@ -1,19 +1,61 @@
 package cluster
 
 import (
+	"fmt"
+	"net/netip"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // TestRejoinUnderNews: news of failures hasten the next round and never put it off.
 func TestRejoinUnderNews(t *testing.T) {
-	t.Parallel()
-	n := start(t, "a", func(c *Config) { c.RetryJoin = []string{"127.0.0.1:1"} })
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	eventually(t, "three rounds were made", func() bool {
-		<-tick.C
-		n.wakeRejoin()
-		return n.Stats().RejoinAttempts >= 3
+	simulated(t, func(t *testing.T) {
+		n := start(t, "a", func(c *Config) { c.RetryJoin = []string{"127.0.0.1:1"} })
+		tick := time.NewTicker(20 * time.Millisecond)
+		defer tick.Stop()
+		testwait.For(t, "three rounds were made", func() bool {
+			<-tick.C
+			n.wakeRejoin()
+			return n.Stats().RejoinAttempts >= 3
+		})
+	})
+}
+
+// In a cluster of 1,000 with 400 members that failed hours ago, a node seldom dials one.
+func TestOldFailuresAreSeldomDialled(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "a", onLAN, withLog(&recorder{}))
+		n.mu.Lock()
+		for i := range 1400 {
+			r := testRecord(fmt.Sprint("node", i), 1, 1, Alive)
+			r.Addr = netip.AddrPortFrom(loopback, uint16(i+1))
+			if i < 400 {
+				r.Status, r.Since = roster.Failed, time.Now().Add(-3*time.Hour)
+			}
+			n.table.Put(r)
+		}
+		n.mu.Unlock()
+		time.Sleep(5 * time.Minute)
+		if dials := n.Stats().RejoinAttempts; dials > 10 {
+			t.Errorf("%d dials in five minutes", dials)
+		}
+	})
+}
+
+func TestExpiredMemberIsNotDialled(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n, r := start(t, "a"), testRecord("b", 1, 1, Failed)
+		r.Addr, r.Since = netip.AddrPortFrom(loopback, 1), time.Now().Add(5*time.Second-FailedRetention)
+		n.mu.Lock()
+		n.store(r)
+		n.mu.Unlock()
+		time.Sleep(30 * time.Second)
+		before := n.Stats().RejoinAttempts
+		if time.Sleep(30 * time.Second); before == 0 || n.Stats().RejoinAttempts != before {
+			t.Errorf("%d dials until it expired, %d in all", before, n.Stats().RejoinAttempts)
+		}
 	})
 }

@@ -5,10 +5,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
-const gateKey = "0123456789abcdef"
+const testKey = "0123456789abcdef"
 
 func ring(t testing.TB, keys ...string) *Keyring {
 	t.Helper()
@@ -25,7 +28,7 @@ func ring(t testing.TB, keys ...string) *Keyring {
 
 func TestSeal(t *testing.T) {
 	const older, newer, other = "0123456789abcdef", "0123456789abcdef01234567", "0123456789abcdef0123456789abcdef"
-	message, scratch := []byte("to all"), make([]byte, 0, maxDatagram)
+	message := []byte("to all")
 	both := ring(t, older, newer)
 	for _, c := range []struct {
 		name     string
@@ -35,19 +38,19 @@ func TestSeal(t *testing.T) {
 		{"one key", ring(t, older), ring(t, older), nil},
 		{"the second key", ring(t, newer), both, nil},
 		{"an older key", both, ring(t, older), nil},
-		{"a key that is not used yet", both, ring(t, newer), errForeignPacket},
-		{"another key", ring(t, other), both, errForeignPacket},
-		{"no key here", both, nil, errSealedPacket},
-		{"no key there", nil, both, errPlainPacket},
+		{"a key that is not used yet", both, ring(t, newer), mlnet.ErrForeignPacket},
+		{"another key", ring(t, other), both, mlnet.ErrForeignPacket},
+		{"no key here", both, nil, mlnet.ErrSealedPacket},
+		{"no key there", nil, both, mlnet.ErrPlainPacket},
 		{"no keys", nil, nil, nil},
 	} {
 		b := message
 		if c.from != nil {
-			if b = c.from.seal(message); len(b) != len(message)+sealOverhead || bytes.Contains(b, message) {
+			if b = c.from.all().Encrypt(message); len(b) != len(message)+mlnet.EncryptionOverhead || bytes.Contains(b, message) {
 				t.Errorf("%s: %d bytes became %d", c.name, len(message), len(b))
 			}
 		}
-		got, err := c.to.open(scratch, b)
+		got, err := c.to.all().Decrypt(b)
 		if err != c.err || err == nil && !bytes.Equal(got, message) {
 			t.Errorf("%s: %q, %v", c.name, got, err)
 		}
@@ -55,61 +58,70 @@ func TestSeal(t *testing.T) {
 	if err := both.Use(KeyID([]byte(newer)), time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ring(t, newer).open(scratch, both.seal(message)); err != nil {
+	if _, err := ring(t, newer).all().Decrypt(both.all().Encrypt(message)); err != nil {
 		t.Errorf("the next packet is sealed with the old key: %v", err)
 	}
 	twice := ring(t, newer, older, older)
 	if err := twice.Remove(KeyID([]byte(older))); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := twice.open(scratch, ring(t, older).seal(message)); err != errForeignPacket {
+	if _, err := twice.all().Decrypt(ring(t, older).all().Encrypt(message)); err != mlnet.ErrForeignPacket {
 		t.Errorf("a key that was removed is still good: %v", err)
 	}
-	sealed := both.seal(message)
+	sealed := both.all().Encrypt(message)
 	for i := range sealed {
 		sealed[i] ^= 1
-		if _, err := both.open(scratch, sealed); err == nil {
+		if _, err := both.all().Decrypt(sealed); err == nil {
 			t.Errorf("byte %d was changed, and nobody saw it", i)
 		}
 		sealed[i] ^= 1
 	}
 }
 
-// FuzzPacket: what a datagram of a stranger meets, and then of somebody with the key.
+// FuzzPacket sends packets without the key, and with it.
 func FuzzPacket(f *testing.F) {
-	keys, g := ring(f, gateKey, gateKey+gateKey), newGate()
-	f.Add([]byte{kindSealed}, false)
-	f.Add(keys.seal([]byte{kindCompound, 1, 0, 9, 1}), false)
-	f.Add([]byte{kindLabel, 3, 'a', kindCompound, 255, 0}, true)
-	f.Add([]byte{kindChecksum, 1, 2, 3, 4}, true)
-	scratch := make([]byte, 0, maxDatagram)
+	keys := ring(f, testKey, testKey+testKey)
+	f.Add([]byte{wire.KindEncrypted}, false)
+	f.Add(keys.all().Encrypt([]byte{wire.KindCompound, 1, 0, 9, 1}), false)
+	f.Add([]byte{wire.KindLabel, 3, 'a', wire.KindCompound, 255, 0}, true)
+	f.Add([]byte{wire.KindChecksum, 1, 2, 3, 4}, true)
 	f.Fuzz(func(t *testing.T, b []byte, member bool) {
-		if len(b) == 0 || len(b) > maxDatagram-sealOverhead {
+		if len(b) == 0 || len(b) > 64<<10-mlnet.EncryptionOverhead {
 			return
 		}
 		if member {
-			b = keys.seal(b)
+			b = keys.all().Encrypt(b)
 		}
 		before := bytes.Clone(b)
-		plain, err := keys.open(scratch, b)
-		if !bytes.Equal(b, before) || (err == nil) && len(plain) != len(b)-sealOverhead || member && err != nil {
+		plain, err := keys.all().Decrypt(b)
+		if !bytes.Equal(b, before) || (err == nil) && len(plain) != len(b)-mlnet.EncryptionOverhead || member && err != nil {
 			t.Errorf("%v, %v", plain, err)
 		}
 		fuzzing.Allocs(t, len(b), func() {
-			if plain, err := keys.open(scratch, b); err == nil {
-				_ = g.packet(plain)
+			if plain, err := keys.all().Decrypt(b); err == nil {
+				_ = wire.CheckPacket(plain)
 			}
 		})
 	})
 }
 
 func BenchmarkSeal(b *testing.B) {
-	keys, message, scratch := ring(b, gateKey), make([]byte, 1200), make([]byte, 0, maxDatagram)
+	keys, message := ring(b, testKey), make([]byte, 1200)
 	b.SetBytes(int64(len(message)))
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := keys.open(scratch, keys.seal(message)); err != nil {
+		if _, err := keys.all().Decrypt(keys.all().Encrypt(message)); err != nil {
 			b.Fatal(err)
 		}
 	}
+}
+
+func TestSealDuringKeyChange(t *testing.T) {
+	t.Parallel()
+	k := ring(t, testKey)
+	must(t, k.change(func(*keyState) error { // as slow as a disk
+		done := make(chan error, 1)
+		go func() { _, err := k.all().Decrypt(k.all().Encrypt([]byte("x"))); k.Since(); done <- err }()
+		return testwait.Receive(t, "a packet", done)
+	}))
 }

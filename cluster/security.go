@@ -1,23 +1,31 @@
 package cluster
 
 import (
+	"bytes"
 	"fmt"
+	"log/slog"
 	"path/filepath"
+	"slices"
+	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 )
 
-// Security is what a node needs in a cluster whose names are proven: who it is, and the
-// keys of gossip. Several nodes in one process have one each. While it runs, the node looks every ten seconds
-// whether the files of its Identity have changed: a new certificate, the policy, and who is revoked count without a restart.
-// [Node.ReloadIdentity] does not wait that long. Package rekey replaces the Keys of all nodes.
+// Security holds the certificate and gossip keys of one node; nodes in one process need one each.
+//
+// A running node checks the files of its Identity every ten seconds, or at [Node.ReloadIdentity]. A new
+// certificate, policy or revocation list needs no restart. Package rekey rotates the Keys of all nodes.
+//
+// The certificate may have up to 4 KiB. If it does not fit the gossip metadata, it is sent separately.
 type Security struct {
 	Identity *identity.Identity
 	Keys     *Keyring
 }
 
-// LoadSecurity reads the directory that "parley ca issue" made for a node; see package
-// identity for what is in it. Errors say which file is at fault.
+// LoadSecurity reads an identity directory, as "parley ca issue" creates it and package identity describes it.
+// An error names the file at fault.
 func LoadSecurity(dir string) (*Security, error) {
 	id, err := identity.Load(dir)
 	if err != nil {
@@ -25,7 +33,113 @@ func LoadSecurity(dir string) (*Security, error) {
 	}
 	keys, err := LoadKeyring(filepath.Join(dir, identity.FileGossipKeys))
 	if err != nil {
-		return nil, fmt.Errorf("the keys of gossip: %w", err)
+		return nil, fmt.Errorf("gossip keys: %w", err)
 	}
 	return &Security{Identity: id, Keys: keys}, nil
+}
+
+// reloadInterval is how often the identity's files and all members' certificates are checked.
+const reloadInterval = 10 * time.Second
+
+// watchIdentity reloads the identity, signs this node's record with a renewed certificate, and checks the members.
+func (n *Node) watchIdentity() {
+	ticker := time.NewTicker(reloadInterval)
+	defer ticker.Stop()
+	for {
+		reloaded := n.identity.Changed()
+		if err := n.updateSelf(func() error { return n.fitSelf(func(*codec.Metadata) {}) }); err != nil && n.ctx.Err() == nil {
+			n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
+		}
+		n.checkCertificates()
+		select {
+		case <-reloaded: // reloaded by another caller
+		case <-ticker.C:
+			if _, err := n.identity.Reload(); err != nil {
+				n.warn("the identity was not read again, and the old one stays", "identity", n.identity.Dir(), "err", err)
+			}
+		case <-n.ctx.Done():
+			return
+		}
+		if n.identity.Changed() != reloaded {
+			cert := n.identity.Certificate()
+			n.log.Info("the identity was read again", "identity", n.identity.Dir(), "serial", cert.SerialNumber.Text(16),
+				"until", cert.NotAfter.UTC().Format(time.RFC3339))
+		}
+	}
+}
+
+// ReloadIdentity reads the identity's files without waiting for the periodic check. When it returns, no member
+// that the files reject is listed as alive. After an error the previous files stay in force. Without an identity
+// it does nothing.
+func (n *Node) ReloadIdentity() error {
+	if n.identity == nil {
+		return nil
+	}
+	_, err := n.identity.Reload()
+	n.checkCertificates() // also if another caller has just reloaded the files
+	return err
+}
+
+// AllowsMember reports whether name is a live member that this node's policy allows to send that kind of message
+// to topic.
+func (n *Node) AllowsMember(name, kind, topic string) bool {
+	r := n.current(name)
+	if !r.Alive() {
+		return false
+	}
+	if n.identity == nil {
+		return true
+	}
+	p, err := n.identity.Sealer(r.Seal)
+	return err == nil && n.identity.Allows(p, kind, topic)
+}
+
+// ForeignPackets returns [Strangers.ForeignPackets]. A rising count may mean that this node missed a key
+// rotation.
+func (n *Node) ForeignPackets() uint64 { return n.counters().Strangers.ForeignPackets }
+
+// certificateError returns why the certificate of a signed record is no longer valid, or nil.
+func (n *Node) certificateError(r *roster.Record) (err error) {
+	if r.Signed() {
+		_, err = n.identity.Sealer(r.Seal)
+	}
+	return err
+}
+
+// checkCertificates fails the members whose certificates have expired or were revoked, and reverses that if they are
+// valid again.
+func (n *Node) checkCertificates() {
+	n.groupsChanged.Ring() // the policy may have changed
+	n.mu.RLock()
+	records := slices.Collect(n.table.All())
+	n.mu.RUnlock()
+	for _, r := range records {
+		err := n.certificateError(r) // slow after a change
+		switch {
+		case r.Key == n.key && err != nil:
+			n.warn("this node's certificate is not valid, so peers reject it", "err", err)
+		case r.Key == n.key || (err == nil) == (r.CertificateErr == nil):
+		default:
+			n.mu.Lock()
+			now := n.table.Get(r.Key)
+			switch {
+			case now == nil || !bytes.Equal(now.Seal, r.Seal): // apply has checked the newer record
+			case err != nil && now.Alive():
+				n.store(n.withInvalidCertificate(now, err))
+			case err == nil && now.CertificateErr != nil:
+				n.store(now.With(roster.Failed))
+				n.startChecks(now) // valid again, and perhaps still running
+			}
+			n.mu.Unlock()
+		}
+	}
+}
+
+// withInvalidCertificate logs that the certificate of r is no longer valid, and returns its record as failed.
+func (n *Node) withInvalidCertificate(r *roster.Record, err error) *roster.Record {
+	const msg = "a member's certificate is no longer valid"
+	n.quiet.Line(msg+r.Name, slog.LevelWarn, msg, "peer", r.Name, "err", err) // one line each, if many were revoked
+	failed := r.With(roster.Failed)
+	failed.CertificateErr = fmt.Errorf("%w: %w", ErrUnproven, err)
+	return failed
 }

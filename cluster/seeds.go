@@ -1,148 +1,118 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
-	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/internal/discover"
 )
 
-// seed is an address given by a person; it is resolved each time it is used.
-type seed struct {
-	text string
-	hostPort
+// seed is an alias because parameters named seeds hide the package.
+type seed = seeds.Seed
+
+// CheckSeed returns an [*AddressError] if addr is malformed as a seed. It does not resolve host names.
+func CheckSeed(addr string) error {
+	_, err := seeds.Parse(addr)
+	return exportAddressError(err)
 }
 
-// parseSeed takes host:port, host, a DNS name, IPv6 with and without brackets.
-func parseSeed(text string) (seed, error) {
-	h, err := parseHostPort(text)
-	if err != nil {
-		return seed{}, err
-	}
-	if h.port < 0 {
-		h.port = DefaultPort
-	}
-	reason := ""
-	switch {
-	case h.host == "":
-		reason = "has no host"
-	case h.port == 0:
-		reason = "has port 0, where nobody listens"
-	case h.ip.IsValid():
-		reason = hostFault(h.ip)
-	}
-	if reason != "" {
-		return seed{}, &AddressError{Addr: text, Reason: reason}
-	}
-	return seed{text: text, hostPort: h}, nil
+// CheckBind returns an [*AddressError] if addr is malformed as [Config.Bind], or names a network interface.
+// It does not resolve host names.
+func CheckBind(addr string) error {
+	h, err := seeds.ParseHostPort(addr)
+	return exportAddressError(cmp.Or(err, h.CheckNotInterface(addr)))
 }
 
-// parseSeeds leaves out repetitions. Errors are *AddressError, but for too many.
-func parseSeeds(texts []string) ([]seed, error) {
-	if len(texts) > maxSeeds {
-		return nil, fmt.Errorf("%d seeds are too many, the limit is %d", len(texts), maxSeeds)
+// CheckAdvertise is like [CheckBind] for [Config.Advertise].
+func CheckAdvertise(addr string) error {
+	if addr == "" {
+		return nil
 	}
-	var seeds []seed
-	seen := make(map[string]bool)
-	for _, text := range texts {
-		s, err := parseSeed(text)
-		if err != nil {
-			return nil, err
-		}
-		if !seen[s.text] {
-			seen[s.text] = true
-			seeds = append(seeds, s)
-		}
-	}
-	return seeds, nil
+	h, err := seeds.ParseRemote(addr)
+	return exportAddressError(cmp.Or(err, h.CheckNotInterface(addr)))
 }
 
-// addresses resolves the seed, to no more than maxSeedAddresses.
-func (s seed) addresses(ctx context.Context, lookup lookupFunc) ([]netip.AddrPort, error) {
-	ips, err := s.resolve(ctx, lookup)
-	if err != nil {
-		return nil, err
-	}
-	var out []netip.AddrPort
-	for _, ip := range ips[:min(len(ips), maxSeedAddresses)] {
-		out = append(out, netip.AddrPortFrom(ip, uint16(s.port)))
-	}
-	return out, nil
+// SeedStatus is the result of the latest attempt to reach a seed.
+type SeedStatus struct {
+	Seed  string    // as given
+	Tried time.Time // zero before the first attempt
+	Err   error     // nil if the seed answered or is a live member; ErrSelf if it is this node
 }
 
-// maxSeedAddresses bounds what one DNS name stands for.
-const maxSeedAddresses = 32
-
-// seedBook remembers seeds for the background: those of the configuration, and
-// those that have let this node in.
-type seedBook struct {
-	mu      sync.Mutex
-	seeds   []*knownSeed
-	answers bool // one of the configured ones, or one of Join's, has answered
-}
-
-type knownSeed struct {
-	seed
-	rest time.Time // not needed before, unless nobody else is alive
-}
-
-func newSeedBook(seeds []seed) *seedBook {
-	b := &seedBook{}
-	for _, s := range seeds {
-		b.seeds = append(b.seeds, &knownSeed{seed: s})
-	}
-	b.answers = len(seeds) == 0
-	return b
-}
-
-// answered notes that s let this node in. When the book is full, s is not kept.
-func (b *seedBook) answered(s seed, rest time.Time) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.answers = true
-	for _, k := range b.seeds {
-		if k.text == s.text {
-			k.rest = rest
-			return
-		}
-	}
-	if len(b.seeds) < 2*maxSeeds {
-		b.seeds = append(b.seeds, &knownSeed{seed: s, rest: rest})
-	}
-}
-
-// found notes that a live member has the address of s, and that s needs no look
-// before rest is over.
-func (b *seedBook) found(s seed, rest time.Time) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.answers = true
-	for _, k := range b.seeds {
-		if k.text == s.text {
-			k.rest = rest
-		}
-	}
-}
-
-// due returns the seeds to look at: all when it is urgent, else those whose
-// rest is over; these rest again for a while.
-func (b *seedBook) due(urgent bool, now time.Time, rest time.Duration) []seed {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	var out []seed
-	for _, k := range b.seeds {
-		if urgent || now.After(k.rest) {
-			out = append(out, k.seed)
-			k.rest = now.Add(rest)
-		}
+// Seeds returns the seeds that the node tries in the background, in the order they were added. They come from
+// [Config.RetryJoin], [Node.RetryJoin], [Node.Bootstrap] and successful joins.
+func (n *Node) Seeds() []SeedStatus {
+	var out []SeedStatus
+	for _, k := range n.seeds.Entries() {
+		out = append(out, SeedStatus{Seed: k.Text, Tried: k.Tried, Err: k.Err})
 	}
 	return out
 }
 
-// waiting reports whether no seed at all has answered yet.
-func (b *seedBook) waiting() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return !b.answers
+// exportAddressError turns the error type of package seeds into the public one.
+func exportAddressError(err error) error {
+	if e, ok := err.(*seeds.AddressError); ok {
+		return (*AddressError)(e)
+	}
+	return err
+}
+
+// parseSeeds also rejects commands, unless c allows them.
+func (c *Config) parseSeeds(texts []string) ([]seed, error) {
+	parsed, err := seeds.ParseAll(texts)
+	for _, s := range parsed {
+		if s.Source.Kind == discover.Exec && c.SeedCommand == nil {
+			return nil, &AddressError{Addr: s.Text, Reason: "is a command; set Config.SeedCommand to run it"}
+		}
+	}
+	return parsed, exportAddressError(err)
+}
+
+// resolveSeed returns the addresses of s, without those of this node and those that could not answer it.
+func (n *Node) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error) {
+	if s.Source.Kind == discover.MDNS && !n.settings.Observer {
+		if err := n.answerMulticast(s.Source.Arg); err != nil {
+			return nil, err
+		}
+	}
+	finder := discover.Finder{From: n.transport.Advertise.Addr(), Run: n.settings.SeedCommand}
+	addrs, err := s.Addresses(ctx, n.settings.hooks.lookup, finder)
+	var usable []netip.AddrPort
+	for _, addr := range addrs {
+		switch {
+		case n.isSelf(addr):
+			err = ErrSelf
+		case n.transport.Advertise.Addr().IsLoopback() && !addr.Addr().IsLoopback():
+			err = fmt.Errorf("%w, which advertises %s; give it an address of this host to bind or to advertise", ErrUnreachableFrom, n.Addr())
+		default:
+			usable = append(usable, addr)
+		}
+	}
+	if len(usable) == 0 {
+		return nil, err
+	}
+	return usable, nil
+}
+
+// answerMulticast makes the node answer mDNS queries for name until it stops. A responder that fails is replaced
+// when the seed is next used.
+func (n *Node) answerMulticast(name string) error {
+	if _, ok := n.responders.LoadOrStore(name, true); ok {
+		return nil
+	}
+	opened := make(chan error, 1)
+	if !n.spawn(func() {
+		defer n.responders.Delete(name)
+		r, err := discover.Listen(name, n.instance, n.transport.Advertise)
+		if opened <- err; err == nil {
+			r.Serve(n.ctx)
+		}
+	}) {
+		return ErrClosed
+	}
+	return <-opened
 }

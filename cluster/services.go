@@ -1,35 +1,29 @@
 package cluster
 
 import (
-	"bytes"
 	"fmt"
 	"maps"
 	"net/netip"
 	"strings"
-	"time"
 
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Advertise tells the cluster that this node offers service at endpoint: ":PORT"
-// for a port of the address that others are told, or a URL such as
-// tcp://10.0.0.5:41234; with the address 0.0.0.0 that, too, is a port of this node's address. With
-// Config.Security a mere port is for TLS: what is plain needs the URL. The others believe in hosts
-// that their Config.Endpoints allows. It replaces what was advertised for service before.
-// This node sees it at once, the others within about a second.
+// Advertise tells the cluster that this node offers service at endpoint, replacing an earlier offer. This node
+// sees the change at once, the members within about a second.
 //
-// A node may offer some services in its metadata and 4,096 more, of 256 KiB of
-// names and endpoints, that the others ask it for. The first ones go into the
-// metadata, which whoever meets the node has at once: those with a slash in
-// their name, as sp's are, while they are together no more than 96 bytes, those
-// without one while all are no more than 192; with Config.Security, 32 and 96. The rest is fetched a moment
-// later, and only then the others show it; what one of them had of this
-// instance before stays until then.
+// The endpoint is ":PORT" on the node's advertised address, or a URL such as tcp://10.0.0.5:41234. Host 0.0.0.0
+// also means the advertised address. A member accepts other hosts only within its [Config.Endpoints]. With
+// [Config.Security], ":PORT" means TLS, so a plain service needs a URL.
 //
-// Errors: *codec.NameError for a service or endpoint that is not valid,
-// *codec.LimitError when there are too many, or when tags leave no room for
-// them in the 512 bytes of metadata (then what was advertised before stays),
-// ErrClosed.
+// The first few services travel in the node's metadata, and a peer sees them as soon as it sees the node. Peers
+// fetch the others a moment later, and show their previous copy meanwhile. Those are limited to 4,096 services
+// and 256 KiB of names and endpoints.
+//
+// Errors, after which the earlier offers stay:
+//   - [*codec.NameError] for an invalid service or endpoint.
+//   - [*codec.LimitError] for too many services, or if tags fill the 512 bytes of metadata.
+//   - [ErrClosed].
 func (n *Node) Advertise(service, endpoint string) error {
 	err := codec.ValidService(service)
 	endpoint = n.atOwnAddress(endpoint)
@@ -45,21 +39,20 @@ func (n *Node) Advertise(service, endpoint string) error {
 	return nil
 }
 
-// atOwnAddress puts this node's address in the place of 0.0.0.0 or [::].
+// atOwnAddress replaces the host 0.0.0.0 or [::] with this node's address.
 func (n *Node) atOwnAddress(endpoint string) string {
-	scheme, rest, found := strings.Cut(endpoint, "://")
-	at, err := netip.ParseAddrPort(rest)
-	if !found || err != nil || !at.Addr().IsUnspecified() {
+	scheme, hostport, _ := strings.Cut(endpoint, "://")
+	at, err := netip.ParseAddrPort(hostport)
+	if err != nil || !at.Addr().IsUnspecified() {
 		return endpoint
 	}
 	if n.identity == nil && scheme == "tcp" {
 		return fmt.Sprint(":", at.Port())
 	}
-	return scheme + "://" + netip.AddrPortFrom(n.transport.advertise.Addr(), at.Port()).String()
+	return scheme + "://" + netip.AddrPortFrom(n.transport.Advertise.Addr(), at.Port()).String()
 }
 
-// Withdraw takes back what Advertise said of service; nothing advertised is no
-// error. Errors: ErrClosed.
+// Withdraw ends the offer of service, if there is one. The only error is [ErrClosed].
 func (n *Node) Withdraw(service string) error {
 	if err := n.updateSelf(func() error { return n.retract(service) }); err != nil {
 		return fmt.Errorf("cluster: withdraw %s: %w", service, err)
@@ -67,18 +60,16 @@ func (n *Node) Withdraw(service string) error {
 	return nil
 }
 
-// SetTags replaces this node's tags: keys of 1 to 63 bytes of a-z A-Z 0-9 . _ - /,
-// values of up to 128 bytes of printable UTF-8, and with the services no more
-// than fits the 512 bytes of metadata, of which a signature takes some 290 (see
-// Config.Security). Keep them short: each node sends them on.
-// The key "parley/services" is reserved.
+// SetTags replaces this node's tags. A key has 1 to 63 bytes of a-z A-Z 0-9 . _ - /, and "parley/services" is
+// reserved. A value has up to 128 bytes of printable UTF-8.
 //
-// Errors: *codec.NameError, *codec.LimitError (the old tags stay), ErrClosed.
+// Keep tags short: every member gossips them. They share 512 bytes of metadata with the first services and, with
+// [Config.Security], a signature of about 290 bytes.
+//
+// Errors, after which the old tags stay: [*codec.NameError], [*codec.LimitError], [ErrClosed].
 func (n *Node) SetTags(tags map[string]string) error {
 	err := n.updateSelf(func() error {
-		return n.squeeze(func() error {
-			return n.setSelf(n.own.set, func(md *codec.Metadata) { md.Tags = maps.Clone(tags) })
-		})
+		return n.fitSelf(func(md *codec.Metadata) { md.Tags = maps.Clone(tags) })
 	})
 	if err != nil {
 		return fmt.Errorf("cluster: set tags: %w", err)
@@ -86,129 +77,63 @@ func (n *Node) SetTags(tags map[string]string) error {
 	return nil
 }
 
-// updateSelf publishes what change does. change runs with n.mu held.
-func (n *Node) updateSelf(change func() error) error {
-	n.mu.Lock()
-	if n.stopping.Load() {
-		n.mu.Unlock()
-		return ErrClosed
-	}
-	err := change()
-	n.mu.Unlock()
-	if err == nil && n.dirty.Load() {
-		n.announce()
-	}
-	return err
-}
-
-// setSelf changes the metadata and the set of services that belongs to it, here
-// only; on error nothing has changed. n.mu is held.
-func (n *Node) setSelf(set *serviceSet, change func(*codec.Metadata)) error {
-	md := n.self
-	md.Services = maps.Clone(md.Services)
-	if md.Services == nil {
-		md.Services = make(map[string]string)
-	}
-	change(&md)
-	encoded, err := md.Append(nil)
-	if err != nil {
-		return err
-	}
-	if bytes.Equal(encoded, n.encoded) && bytes.Equal(n.signer, n.certificate()) {
+// offer puts a valid service into the metadata if it fits there, else into n.own. n.mu is held.
+func (n *Node) offer(service, endpoint string) error {
+	if n.own.Get(service) == endpoint {
 		return nil
 	}
-	meta, err := n.sign(&md, encoded)
+	if n.self.Services[service] != "" || n.own.Get(service) == "" && n.fitsMetadata(service, endpoint) {
+		if err := n.setSelf(n.own, func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
+			return err
+		}
+	}
+	return n.changeOwn(codec.Service{Name: service, Endpoint: endpoint})
+}
+
+// retract is the opposite of offer. n.mu is held.
+func (n *Node) retract(service string) error {
+	if n.own.Get(service) != "" {
+		return n.changeOwn(codec.Service{Name: service})
+	}
+	return n.setSelf(n.own, func(md *codec.Metadata) { delete(md.Services, service) })
+}
+
+// changeOwn changes services outside the metadata. After an error nothing has changed. n.mu is held.
+func (n *Node) changeOwn(changes ...codec.Service) error {
+	own, err := n.own.Change(changes...)
 	if err != nil {
 		return err
 	}
-	n.self, n.encoded, n.meta = md, encoded, meta
-	r := newRecord(n.key, n.transport.advertise, meta, &md)
-	r.set, r.have = set, md.Revision
-	if known := n.table.instances[n.key]; known != nil && known.member.Status == r.member.Status {
-		r.member.Since = known.member.Since
-	}
-	n.changed(n.table.put(r))
-	n.dirty.Store(true)
-	return nil
-}
-
-// publishBurst is how many changes in a row are published at once; after that
-// they go out together, one publication per publishGap.
-const publishBurst = 8
-
-// announce publishes a change at once if it can, so that whoever joins through
-// this node from now on gets it, and else leaves it to publish.
-func (n *Node) announce() {
-	if n.members.Load() < 2 || n.mayPublish(time.Now()) {
-		n.flush()
-		return
-	}
-	select {
-	case n.changedSelf <- struct{}{}:
-	default:
-	}
-}
-
-// mayPublish spends one publication, if there is one.
-func (n *Node) mayPublish(now time.Time) bool {
-	n.publishing <- struct{}{}
-	defer func() { <-n.publishing }()
-	gap := n.settings.profile.publishGap
-	// spent is the time that the publications so far have taken, were they a gap apart.
-	n.spent = maxTime(n.spent, now.Add(-publishBurst*gap)).Add(gap)
-	if n.spent.After(now) {
-		n.spent = n.spent.Add(-gap)
-		return false
-	}
-	return true
-}
-
-func maxTime(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
-}
-
-// publish publishes the changes that came too fast. The end of n.ctx ends it.
-func (n *Node) publish() {
-	for {
-		select {
-		case <-n.changedSelf:
-		case <-n.ctx.Done():
-			return
+	return n.setSelf(own, func(md *codec.Metadata) {
+		for _, c := range changes {
+			delete(md.Services, c.Name)
 		}
-		if !n.sleep(n.settings.profile.publishGap) {
-			return
+		if md.Revision = own.Revision; own.Len() == 0 {
+			md.Revision = 0
 		}
-		n.flush()
-	}
+	})
 }
 
-// flush publishes the metadata now if it has changed. Whoever is about to
-// exchange states calls it first: an exchange carries what memberlist knows.
-//
-// It waits for a timer while it keeps others out. These wait at a channel, because
-// simulated time stands still while somebody waits for a mutex.
-func (n *Node) flush() {
-	n.publishing <- struct{}{}
-	defer func() { <-n.publishing }()
-	if !n.dirty.Swap(false) {
-		return
+// fitsMetadata reports whether a new service is within the metadata's budget, which is small because every alive
+// message carries it. Names with a slash, as package sp gives to users' services, get only a part: the remainder is
+// for the node's mailbox. n.mu is held.
+func (n *Node) fitsMetadata(service, endpoint string) bool {
+	all, withSlash := 192, 96 // bytes
+	if n.identity != nil {
+		all, withSlash = 96, 32 // the seal takes more than half of the metadata
 	}
-	// UpdateNode queues the news and then waits for their last transmission,
-	// which is of no interest; only a timeout above 0 ends that.
-	_ = n.ml.UpdateNode(time.Nanosecond)
-}
-
-// sleep reports whether d passed before the node began to stop.
-func (n *Node) sleep(d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-n.ctx.Done():
-		return false
+	spend := func(service, endpoint string) {
+		size := 2 + len(service) + 2 + len(endpoint)
+		if strings.HasPrefix(endpoint, ":") {
+			size = 2 + len(service) + 3
+		}
+		if all -= size; strings.Contains(service, "/") {
+			withSlash -= size
+		}
 	}
+	spend(service, endpoint)
+	for service, endpoint := range n.self.Services {
+		spend(service, endpoint)
+	}
+	return all >= 0 && withSlash >= 0
 }

@@ -2,65 +2,33 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
+	"net/netip"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
 )
 
-// In a cluster whose names are proven, nodes do not believe what they hear of a node but
-// what it has signed. Whoever has the key of gossip can still repeat what a node said once,
-// so everything signed has something that grows, or a number that the asker chose.
+// With certificates, a node accepts only what a peer has signed about itself. A holder of the gossip key can replay
+// signed messages, so each has a growing number or a token that the receiver chose.
 
-// What a node's signature is for.
+// The purposes of seals. Their values are part of the wire format.
 const (
 	purposeRecord   = "node record"
 	purposeServices = "services"
+	purposeRequest  = "question"
+	purposeAlive    = "alive"
 )
 
-var (
-	errUnsigned = errors.New("it is not signed, and this cluster has names that are proven; start it with a certificate")
-	errSigned   = errors.New("it is signed, and this node has no certificate to check it with; start this one with a certificate")
-	errNotOwner = errors.New("it is signed by another node")
-	errMoved    = errors.New("its address is not the one that it signed")
-)
-
-// revisionRoom is what the revision of services beside the metadata takes of it, in bytes.
-const revisionRoom = 36
-
-// sign returns the metadata as others get it: as it is, or signed. Room is kept for
-// the revision, so that a service can always be offered beside the metadata. n.mu is held.
-func (n *Node) sign(md *codec.Metadata, encoded []byte) ([]byte, error) {
-	if n.identity == nil {
-		return encoded, nil
-	}
-	signer := n.certificate()
-	r := codec.Record{Addr: n.transport.advertise, Stamp: max(n.stamp+1, uint64(time.Now().UnixMilli())), Metadata: encoded}
-	size := codec.RecordSize(r.Addr.Addr(), len(encoded), n.identity.SealSize())
-	if md.Revision == 0 {
-		size += revisionRoom
-	}
-	if size > codec.MaxMetadata {
-		return nil, &codec.LimitError{What: "signed metadata", Size: size, Limit: codec.MaxMetadata}
-	}
-	var err error
-	if r.Seal, err = n.identity.Seal(purposeRecord, r.Signed(nil)); err != nil {
-		return nil, fmt.Errorf("sign: %w", err)
-	}
-	b, err := r.Append(nil)
-	if err == nil {
-		n.stamp, n.signer = r.Stamp, signer
-	}
-	return b, err
-}
-
-// resign signs the metadata again if there is a new certificate. n.mu is held.
-func (n *Node) resign() error {
-	return n.squeeze(func() error { return n.setSelf(n.own.set, func(*codec.Metadata) {}) })
-}
-
-// certificate is what this node signs with now, or nil.
+// certificate returns this node's current certificate, or nil.
 func (n *Node) certificate() []byte {
 	if n.identity == nil {
 		return nil
@@ -68,58 +36,100 @@ func (n *Node) certificate() []byte {
 	return n.identity.Certificate().Raw
 }
 
-// readClaim reads what a node gossips of itself. In a cluster whose names are proven the
-// node of that name must have signed it. What is refused is counted.
-func (n *Node) readClaim(meta []byte) (*claim, error) {
-	c := &claim{meta: bytes.Clone(meta)}
-	signed := codec.IsRecord(meta)
-	switch {
+var (
+	errUnsigned = errors.New("the record is not signed, and this cluster requires certificates; start the peer with one")
+	errSigned   = errors.New("the record is signed, and this node has no certificate to verify it; start this node with one")
+)
+
+// parseRecord decodes and verifies what an instance says about itself, and counts a rejection. A signed record
+// includes its address; an unsigned one gets addr.
+func (n *Node) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, err error) {
+	rejected, signed := &n.stats.Rejected, codec.IsRecord(raw)
+	envelope := codec.Record{Addr: addr, Metadata: raw}
+	if signed {
+		envelope, err = codec.ParseRecord(raw)
+	}
+	md, invalid := codec.ParseMetadata(envelope.Metadata)
+	switch fault := seeds.HostFault(envelope.Addr.Addr()); {
 	case signed && n.identity == nil:
-		n.stats.rejectedUnsigned.Add(1)
-		return nil, errSigned
-	case !signed:
-		md, err := codec.ParseMetadata(meta)
-		if err != nil {
-			n.stats.rejectedMetadata.Add(1)
+		return nil, n.counted(&rejected.Unsigned, errSigned)
+	case err != nil || invalid != nil:
+		return nil, n.counted(&rejected.Metadata, cmp.Or(err, invalid))
+	case !signed && n.identity != nil:
+		return nil, n.counted(&rejected.Unsigned, errUnsigned)
+	case md.Epoch > maxEpoch:
+		return nil, n.counted(&rejected.Metadata, fmt.Errorf("epoch %d is over the highest, %d", md.Epoch, uint64(maxEpoch)))
+	case fault != "" || envelope.Addr.Port() == 0:
+		return nil, n.counted(&rejected.Address, fmt.Errorf("address %v %s", envelope.Addr, cmp.Or(fault, "has port 0")))
+	case signed:
+		if known := n.record(roster.Key(md.Name, md.Instance)); known != nil && known.Status != roster.Failed && bytes.Equal(known.Raw, raw) {
+			break // verified before
+		}
+		if err := n.verifySeal(md.Name, envelope.Seal, purposeRecord, envelope.Signed(nil)); err != nil {
 			return nil, err
 		}
-		if n.identity != nil {
-			n.stats.rejectedUnsigned.Add(1)
-			return nil, errUnsigned
-		}
-		c.md = md
-		return c, n.checkEpoch(c)
 	}
-	r, err := codec.ParseRecord(c.meta)
-	if err != nil {
-		n.stats.rejectedMetadata.Add(1)
-		return nil, err
-	}
-	signer, err := n.identity.Open(r.Seal, purposeRecord, r.Signed(nil))
-	if err != nil {
-		n.stats.rejectedProof.Add(1)
-		return nil, err
-	}
-	if c.md, err = codec.ParseMetadata(r.Metadata); err != nil {
-		n.stats.rejectedMetadata.Add(1)
-		return nil, err
-	}
-	if signer.Name != c.md.Name {
-		n.stats.rejectedProof.Add(1)
-		return nil, fmt.Errorf("%w, %s", errNotOwner, signer.Name)
-	}
-	if fault := hostFault(r.Addr.Addr()); fault != "" {
-		n.stats.rejectedAddress.Add(1)
-		return nil, fmt.Errorf("address %v %s", r.Addr.Addr(), fault)
-	}
-	c.addr, c.stamp, c.seal = r.Addr, r.Stamp, r.Seal
-	return c, n.checkEpoch(c)
+	return roster.New(envelope.Addr, bytes.Clone(raw), md, n.settings.Endpoints), nil
 }
 
-func (n *Node) checkEpoch(c *claim) error {
-	if c.md.Epoch > maxEpoch {
-		n.stats.rejectedMetadata.Add(1)
-		return fmt.Errorf("epoch %d is over the highest, %d", c.md.Epoch, uint64(maxEpoch))
+// verifySeal returns nil if the named node has sealed the message, or if the cluster has no certificates.
+func (n *Node) verifySeal(name string, seal []byte, purpose string, message ...[]byte) error {
+	if n.identity == nil {
+		return nil
+	}
+	signer, err := n.identity.Open(seal, purpose, message...)
+	switch unknown, ok := errors.AsType[*identity.UnknownCertificateError](err); {
+	case ok:
+		n.missing.add(unknown.Fingerprint)
+		return n.counted(&n.stats.Rejected.Certificate, err)
+	case err != nil:
+		return n.counted(&n.stats.Rejected.Proof, err)
+	case signer.Name != name:
+		return n.counted(&n.stats.Rejected.Proof, fmt.Errorf("the signature belongs to another node, %s", signer.Name))
 	}
 	return nil
+}
+
+// replyRate limits the replies of one kind to one peer.
+var replyRate = pace.Rate{Every: 40 * time.Millisecond, Burst: 1}
+
+// signRequest returns the payload of a signed request. A holder of the gossip key could otherwise use up this node's
+// replyRate.
+func (n *Node) signRequest(kind byte, body []byte) (_ []byte, err error) {
+	q := wire.Request{Kind: kind, Number: n.requestsSent.Add(1), Body: body}
+	q.Seal, err = n.newSeal(purposeRequest, q.Signed()...)
+	return q.Payload(), err
+}
+
+// parseRequest returns a request without verifying it. Without certificates, the payload is the body.
+func (n *Node) parseRequest(kind byte, payload []byte) wire.Request {
+	if n.identity == nil {
+		return wire.Request{Kind: kind, Body: payload}
+	}
+	return wire.ParseRequest(kind, payload)
+}
+
+// acceptRequest reports whether q is authentic, is no replay, and is within replyRate.
+func (n *Node) acceptRequest(q wire.Request, from *roster.Record) bool {
+	if n.verifySeal(from.Name, q.Seal, purposeRequest, q.Signed()...) != nil {
+		return false
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	key := fmt.Sprintf("%02x%s", q.Kind, from.Key)
+	if n.identity != nil {
+		if q.Number <= n.requestsSeen[key] {
+			return false
+		}
+		if len(n.requestsSeen) > 4*n.table.Live+1024 {
+			maps.DeleteFunc(n.requestsSeen, func(key string, _ uint64) bool { return !n.table.Get(key[2:]).Alive() })
+		}
+		n.requestsSeen[key] = q.Number
+	}
+	if current := n.table.Current(from.Name); current != nil && current.Key == from.Key {
+		return n.limiter.Allow(key, replyRate)
+	}
+	// The other instances of a name share one limit, or many of them could aim the replies at a third party.
+	// The burst is for observers that share a certificate.
+	return n.limiter.Allow(roster.NameOf(key), pace.Rate{Every: replyRate.Every, Burst: 8})
 }

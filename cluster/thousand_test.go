@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // What a thousand names cost. These run with -bench only; docs/benchmarks.md
@@ -36,14 +38,14 @@ func knows(n, owner *Node) bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	r := n.find(owner.name)
-	return r != nil && len(r.member.Services)+r.set.len() >= thousand
+	return r != nil && len(r.Services)+r.Fetched.Len() >= thousand
 }
 
 func lan(c *Config) { c.Profile = LAN }
 
 func sinceKnown(b *testing.B, n, owner *Node, began time.Time) time.Duration {
 	for !knows(n, owner) {
-		if time.Since(began) > patience {
+		if time.Since(began) > testwait.Limit {
 			b.Fatal("never")
 		}
 		time.Sleep(100 * time.Microsecond)
@@ -127,10 +129,10 @@ func BenchmarkThousandFollowers(b *testing.B) {
 	quantiles(b, "all-names", known)
 }
 
-// loopback returns the bytes that the system has sent over loopback, with all
+// loopbackBytes returns the bytes that the system has sent over loopback, with all
 // headers, or 0 where that cannot be told. It is that of the benchmark alone in a
 // network namespace of its own.
-func loopback() float64 {
+func loopbackBytes() float64 {
 	text, _ := os.ReadFile("/proc/net/dev")
 	for line := range strings.Lines(string(text)) {
 		if f := strings.Fields(line); len(f) > 9 && f[0] == "lo:" {
@@ -200,11 +202,11 @@ func BenchmarkThousandChange(b *testing.B) {
 			}
 			<-seen
 			const rest = 3 * time.Second
-			used, sent := cpu(), loopback()
+			used, sent := cpu(), loopbackBytes()
 			time.Sleep(rest)
-			idleCPU, idleSent := (cpu()-used).Seconds()*1000/rest.Seconds(), (loopback()-sent)/rest.Seconds()
+			idleCPU, idleSent := (cpu()-used).Seconds()*1000/rest.Seconds(), (loopbackBytes()-sent)/rest.Seconds()
 			before := n.Stats().Services
-			used, sent = cpu(), loopback()
+			used, sent = cpu(), loopbackBytes()
 			var latency []time.Duration
 			made := make(map[string]time.Time, b.N)
 			tick := time.NewTicker(100 * time.Millisecond)
@@ -247,7 +249,7 @@ func BenchmarkThousandChange(b *testing.B) {
 			s := n.Stats().Services
 			b.ReportMetric(idleCPU, "cpu-ms/s-idle")
 			b.ReportMetric(idleSent, "lo-B/s-idle")
-			b.ReportMetric((loopback()-sent)/elapsed, "lo-B/s-both")
+			b.ReportMetric((loopbackBytes()-sent)/elapsed, "lo-B/s-both")
 			b.ReportMetric((cpu()-used).Seconds()*1000/elapsed, "cpu-ms/s-both")
 			b.ReportMetric(float64(s.LearnedBytes-before.LearnedBytes)/elapsed, "B/s-answers")
 			b.ReportMetric(float64(s.Learned-before.Learned)/elapsed, "answers/s")

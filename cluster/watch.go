@@ -1,95 +1,125 @@
 package cluster
 
-// watches wakes those who wait for news of one node or one service, and nobody
-// else. Node.mu guards them, their watches included.
-type watches map[string]*watched
+import (
+	"context"
+	"fmt"
+	"iter"
+	"maps"
+	"time"
 
-type watched struct {
-	news  chan struct{} // closed and replaced when there are
-	users int
-}
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
 
-// add must be followed by remove.
-func (w watches) add(key string) *watched {
-	one := w[key]
-	if one == nil {
-		one = &watched{news: make(chan struct{})}
-		w[key] = one
-	}
-	one.users++
-	return one
-}
-
-func (w watches) remove(key string) {
-	if w[key].users--; w[key].users == 0 {
-		delete(w, key)
-	}
-}
-
-func (w watches) wake(key string) {
-	if one := w[key]; one != nil {
-		one.wake()
-	}
-}
-
-func (w watches) wakeAll() {
-	for _, one := range w {
-		one.wake()
-	}
-}
-
-func (w *watched) wake() {
-	close(w.news)
-	w.news = make(chan struct{})
-}
-
-// follow waits for news of key in w, which is n.nodeNews or n.serviceNews, until
-// stop is called.
-func (n *Node) follow(w watches, key string) (one *watched, stop func()) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return w.add(key), func() {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		w.remove(key)
-	}
-}
-
-// wakeWatchers wakes those who follow the node that was before and is after, or
-// a service of it that has changed. n.mu is held.
-func (n *Node) wakeWatchers(before, after *record) {
-	for _, r := range []*record{before, after} {
-		if r != nil {
-			n.nodeNews.wake(r.member.Name)
-			break // both have one name
+// WaitForNode waits until node is alive and offers all the services. For a group, such as "@workers", it waits
+// until one member does.
+//
+// Errors: the cause of ctx, together with the [*LookupError] for what was missing; [ErrClosed].
+func (n *Node) WaitForNode(ctx context.Context, node string, services ...string) error {
+	w := &watcher{node: node}
+	defer n.watch(w)()
+	for {
+		changed, names, err := w.Next(), []string{node}, error(nil)
+		if codec.IsGroup(node) {
+			changed = n.GroupsChanged()
+			names, err = n.GroupMembers(node)
 		}
-	}
-	if len(n.serviceNews) == 0 {
-		return
-	}
-	if before != nil && !before.alive() {
-		before = nil
-	}
-	if after != nil && !after.alive() {
-		after = nil
-	}
-	if before == nil || after == nil || before.addr != after.addr || before.member.Instance != after.member.Instance {
-		for _, r := range []*record{before, after} {
-			if r != nil {
-				r.eachService(n.serviceNews.wake)
+		n.mu.RLock()
+		for _, name := range names {
+			if err = n.lookupError(name, services...); err == nil {
+				break
 			}
 		}
-		return
-	}
-	for service, endpoint := range before.member.Services {
-		if after.member.Services[service] != endpoint {
-			n.serviceNews.wake(service)
+		if n.ended {
+			err = n.closedError("wait for " + node)
+		}
+		n.mu.RUnlock()
+		missing, ok := err.(*LookupError)
+		if !ok {
+			return err
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			err = n.withSuggestions(missing)
+			return fmt.Errorf("cluster: wait for %s: %w: %s%.0w", node, context.Cause(ctx), missing.Reason(), err) // %.0w only wraps
 		}
 	}
-	for service := range after.member.Services {
-		if _, same := before.member.Services[service]; !same {
-			n.serviceNews.wake(service)
+}
+
+// Providers yields the live nodes that offer service, this one included, with their endpoints. It yields a copy
+// of the whole set at once and after each change, until ctx ends or the node stops.
+//
+// A slow reader skips sets but always gets the latest. Changes of other services do not wake the reader. Large sets
+// are paced: 30 ms apart for 100 nodes, a second for 1,000.
+func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[string]Endpoint] {
+	return func(yield func(map[string]Endpoint) bool) {
+		w := &watcher{service: service}
+		defer n.watch(w)()
+		for ctx.Err() == nil {
+			n.mu.RLock()
+			set, changed, ended := maps.Clone(w.providers), w.Next(), n.ended
+			n.mu.RUnlock()
+			gap := n.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond) // or a mass start copies the set for each join
+			if ended || !yield(set) || gap > 0 && !await.Sleep(ctx, gap) {
+				return
+			}
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
 		}
 	}
-	eachChange(before.set, after.set, n.serviceNews.wake)
+}
+
+// watcher waits for changes of one node or one service.
+type watcher struct {
+	node, service string
+	providers     map[string]Endpoint // of service; guarded by Node.mu
+	await.Bell
+}
+
+// update takes the current record of name, and reports whether the providers have changed.
+func (w *watcher) update(name string, r *roster.Record) bool {
+	var offer Endpoint
+	if r.Alive() {
+		offer, _ = r.Endpoint(w.service)
+	}
+	switch offer {
+	case w.providers[name]:
+		return false
+	case Endpoint{}:
+		delete(w.providers, name)
+	default:
+		w.providers[name] = offer
+	}
+	return true
+}
+
+// watch makes w ring at those changes and when the node stops, until stop is called.
+func (n *Node) watch(w *watcher) (stop func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.watchers[w] = struct{}{}
+	if w.providers = make(map[string]Endpoint); w.service != "" {
+		for r := range n.table.Listed() {
+			w.update(r.Name, r)
+		}
+	}
+	return func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(n.watchers, w)
+	}
+}
+
+// wakeWatchers rings the watchers that a change of a name's current record concerns. n.mu is held.
+func (n *Node) wakeWatchers(name string, current *roster.Record) {
+	n.groupsChanged.Ring()
+	for w := range n.watchers {
+		if w.node == name || w.update(name, current) {
+			w.Ring()
+		}
+	}
 }

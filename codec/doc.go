@@ -1,9 +1,12 @@
-// Package codec is the bytes of Parley: the [Envelope] that carries a message
-// from one node to another, the [Reply] that comes back, the [Metadata] that a
-// member gossips about itself, [ServiceQuery] and [ServiceAnswer] for what that
-// has no room for, [StreamFrame] and [StreamAck] of which streams are made, [OutboxBatch]
-// and [OutboxReply] between an outbox and an inbox, and value codecs ([Msgpack], [JSON], [Raw]) for
-// those who want them.
+// Package codec has the value codecs for message bodies, and Parley's wire formats.
+//
+// Most programs need only a [Codec] ([JSON], [Msgpack], [Raw]), the types [ID], [Kind] and
+// [Endpoint], and the errors [LimitError] and [NameError]. This is the only package that
+// imports go-msgpack.
+//
+// # Wire formats
+//
+// An [Envelope] carries a message from one node to another, and a [Reply] answers it.
 //
 //	env := codec.Envelope{
 //		Kind: codec.KindSend, ID: codec.NewID(instance, seq),
@@ -13,25 +16,30 @@
 //	…
 //	got, err := codec.ParseEnvelope(frame, 1<<20)
 //	if errors.Is(err, codec.ErrNotEnvelope) {
-//		// a foreign program spoke plain SP to us
+//		// another program sent plain SP
 //	}
 //
-// # Formats
+// [Version] documents the layouts byte for byte, except those at [RelayHop] and [AppendSealed].
+// On a connection they travel in SP framing: an 8-byte handshake, then an 8-byte big-endian
+// length before each message.
 //
-// The layouts are given byte for byte at [Version]. All of them are strict:
-// what this package does not know it refuses, with a typed error, and what it
-// accepts it could have sent. Everything that is parsed is the claim of a
-// stranger: names, topics, addresses and texts are validated here, so that the
-// packages above may log and compare them without a second look.
+// Parsers are strict. They reject unknown versions, unknown flags and trailing bytes with a typed
+// error. They treat all input as untrusted and validate names, topics, addresses and texts, so
+// callers may log and compare those.
 //
 // # Concurrency and memory
 //
-// Everything here is a plain value; functions may be called concurrently on
-// different values, and there is no state to close. Append allocates nothing
-// for envelopes and replies when dst has the capacity that Size reports. Parse
-// allocates the strings and nothing else, and a [Parser] not even those that it has
-// met; Body aliases the input, so the input must not be reused while the body is in
-// use.
+// Functions may be called concurrently on different values. Nothing needs closing.
 //
-// This package is the only door to go-msgpack.
+// Appending an envelope or a reply allocates nothing if dst has the capacity that Size reports.
+// Parsing allocates only the strings, and a [Parser] reuses those. Body aliases the input, so the
+// input must not be reused while the body is in use.
+//
+// # For Parley's own packages
+//
+// These formats, with their types and functions, are exported for sibling packages:
+//
+//   - cluster: [Metadata], [Record], [ServiceQuery], [ServiceAnswer]
+//   - unicast: [StreamFrame], [StreamAck], [RelayHop], [RelayResult]
+//   - outbox: [OutboxBatch], [OutboxReply], [OutboxJob], [OutboxResult]
 package codec

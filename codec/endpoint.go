@@ -1,6 +1,7 @@
 package codec
 
 import (
+	"fmt"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -9,16 +10,7 @@ import (
 // Endpoint is where a node offers a service.
 type Endpoint struct {
 	URL      string // such as tcp://10.0.0.5:41234
-	Instance uint64 // of the node that offers it: another value means another start of that node
-}
-
-// knownScheme is the one list of the URL schemes that metadata may carry.
-func knownScheme(s string) bool {
-	switch s {
-	case "tcp", "tls+tcp":
-		return true
-	}
-	return false
+	Instance uint64 // of the node that offers it; changes when that node restarts
 }
 
 const endpointAllowed = `":PORT" or "tcp://IP:PORT" or "tls+tcp://IP:PORT", the port from 1 to 65535 and the IP ` +
@@ -50,7 +42,7 @@ func endpointFault(s string) string {
 	if !found {
 		return "is neither a port nor a URL"
 	}
-	if !knownScheme(scheme) {
+	if scheme != "tcp" && scheme != "tls+tcp" {
 		return "has an unknown scheme"
 	}
 	hostport, err := netip.ParseAddrPort(rest)
@@ -80,4 +72,14 @@ func ownPort(s string) (uint16, bool) {
 	}
 	port, err := strconv.ParseUint(s[1:], 10, 16)
 	return uint16(port), err == nil
+}
+
+// url reads an endpoint of n bytes. A bare port travels as a number instead.
+func (r *reader) url(n uint64) string {
+	url := string(r.bytes(n))
+	if _, own := ownPort(url); own {
+		r.check("", fmt.Errorf("%w: a port as a string", ErrType))
+	}
+	r.check("", ValidEndpoint(url))
+	return url
 }

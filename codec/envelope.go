@@ -1,6 +1,7 @@
 package codec
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -8,26 +9,27 @@ import (
 	"time"
 )
 
-// Envelope is one message on its way.
+// Envelope is a message with its addressing.
 type Envelope struct {
 	Kind       Kind
 	ID         ID
-	ToInstance uint64        // receiver's instance the sender means; 0: any
+	ToInstance uint64        // the intended instance of the receiver; 0: any
 	Timeout    time.Duration // time left for the receiver, whole milliseconds on the wire (rounded up); 0: none
-	From       string        // sender's node name, a claim until links are authenticated
+	From       string        // sender's node name; this package does not authenticate it
 	To         string        // receiver's node name; may be empty for KindGossip and KindBroadcast
 	Topic      string        // 0..255 bytes, see ValidTopic
 	Body       []byte        // nil when empty, after ParseEnvelope
 	Extras     Extras        // of KindSend and KindRequest; usually none
+	Headers    Headers       // only for a receiver of Protocol 2
 }
 
 // Size is the encoded size in bytes.
 func (e *Envelope) Size() int {
-	return envelopeHeader + e.Extras.size() + len(e.From) + len(e.To) + len(e.Topic) + len(e.Body)
+	return e.Headers.prefixSize() + envelopeHeader + e.Extras.size() + len(e.From) + len(e.To) + len(e.Topic) + len(e.Body)
 }
 
 // Append appends the encoding to dst and returns the extended slice. It
-// allocates nothing when dst has room for Size more bytes. On error dst is
+// allocates nothing when dst has capacity for Size more bytes. On error dst is
 // returned as it was.
 //
 // A Timeout is rounded up to a whole millisecond, so that it is never turned
@@ -41,11 +43,7 @@ func (e *Envelope) Append(dst []byte) ([]byte, error) {
 	if err := e.check(); err != nil {
 		return dst, err
 	}
-	b, err := e.appendHead(dst, len(e.Body))
-	if err != nil {
-		return dst, err
-	}
-	return append(b, e.Body...), nil
+	return append(e.appendHead(dst, len(e.Body)), e.Body...), nil
 }
 
 // AppendHead appends what Append would, without the body at its end, so that the
@@ -54,12 +52,11 @@ func (e *Envelope) AppendHead(dst []byte) ([]byte, error) {
 	if err := e.check(); err != nil {
 		return dst, err
 	}
-	return e.appendHead(dst, 0)
+	return e.appendHead(dst, 0), nil
 }
 
-// HeadWriter is Envelope.AppendHead for one who sends many alike: names and topic that
-// are those of the envelope before are not checked again. The zero value is ready to be
-// used, by one goroutine at a time.
+// HeadWriter speeds up Envelope.AppendHead for a series of envelopes: it does not validate
+// unchanged names and topics again. The zero value is ready for use by one goroutine at a time.
 type HeadWriter struct {
 	kind            Kind // 0: there was none
 	from, to, topic string
@@ -72,16 +69,16 @@ func (w *HeadWriter) Append(dst []byte, e *Envelope) ([]byte, error) {
 			return dst, err
 		}
 		w.kind, w.from, w.to, w.topic = e.Kind, e.From, e.To, e.Topic
-	} else if err := e.Extras.check(e.Kind); err != nil {
+	} else if err := e.checkContent(); err != nil {
 		return dst, err
 	}
-	return e.appendHead(dst, 0)
+	return e.appendHead(dst, 0), nil
 }
 
 // appendHead leaves room for n more bytes. The envelope has been checked.
-func (e *Envelope) appendHead(dst []byte, n int) ([]byte, error) {
-	if len(e.Body) > MaxBody {
-		return dst, &LimitError{What: "body", Size: len(e.Body), Limit: MaxBody}
+func (e *Envelope) appendHead(dst []byte, n int) []byte {
+	if !e.Headers.IsZero() {
+		dst = e.Headers.Append(append(dst, envelopeMagic, headersVersion))
 	}
 	extras := e.Extras.size()
 	b := slices.Grow(dst, envelopeHeader+extras+len(e.From)+len(e.To)+len(e.Topic)+n)
@@ -94,61 +91,43 @@ func (e *Envelope) appendHead(dst []byte, n int) ([]byte, error) {
 	binary.BigEndian.PutUint32(h[36:], uint32(len(e.Body)))
 	b = b[:len(b)+envelopeHeader]
 	if extras > 0 {
-		h[1], h[3], h[35] = extendedVersion, e.Extras.flags(), byte(len(e.Extras.Key))
-		b = b[:len(b)+extrasHeader]
-		e.Extras.put(b[len(b)-extrasHeader:])
+		h[1], h[3], h[35] = extendedVersion, flagIf(e.Extras.Resent, flagResent)|flagIf(e.Extras.Accept, flagAccept), byte(len(e.Extras.Key))
+		b = binary.BigEndian.AppendUint32(b, wireTimeout(e.Extras.Age))
+		b = binary.BigEndian.AppendUint32(b, wireTimeout(e.Extras.TTL))
+	}
+	job := &e.Extras.Job
+	if job.Group != "" {
+		h[1] = jobVersion
+		b = job.appendHeader(b)
 	}
 	b = append(b, e.From...)
 	b = append(b, e.To...)
 	b = append(b, e.Topic...)
-	return append(b, e.Extras.Key...), nil
+	b = append(b, e.Extras.Key...)
+	if job.Group != "" {
+		b = append(append(b, job.Group...), job.Topic...)
+	}
+	return b
 }
 
 // ParseEnvelope decodes b. Body aliases b, and its capacity ends with it.
 // maxBody is the largest body accepted, in bytes; MaxBody is the limit above it.
 //
-// Errors: ErrNotEnvelope when b is not ours, *VersionError, *LimitError for a
+// Errors: ErrNotEnvelope when b is in another format, *VersionError, *LimitError for a
 // body over the limit, and *FormatError for everything else, with the reason
 // inside: ErrTruncated, ErrTrailing, ErrKind, ErrFlags or a *NameError.
 func ParseEnvelope(b []byte, maxBody int) (Envelope, error) {
-	extended := len(b) >= 2 && b[0] == envelopeMagic && b[1] == extendedVersion
+	if hasHeaders(b) {
+		return parseWithHeaders(b, maxBody)
+	}
+	extended := len(b) >= 2 && b[0] == envelopeMagic && (b[1] == extendedVersion || b[1] == jobVersion)
 	if !extended {
 		if err := checkPreamble(b, envelopeMagic, "envelope", ErrNotEnvelope); err != nil {
 			return Envelope{}, err
 		}
 	}
-	header, key := envelopeHeader, 0
-	if extended {
-		header += extrasHeader
-	}
-	if len(b) < header {
-		return Envelope{}, checkLength("envelope", len(b), uint64(header))
-	}
-	var extras Extras
-	if extended {
-		var err error
-		if extras, err = parseExtras(b); err != nil {
-			return Envelope{}, err
-		}
-		key = int(b[35])
-	} else {
-		if err := checkReserved("envelope", "flags", uint16(b[3])); err != nil {
-			return Envelope{}, err
-		}
-		if err := checkReserved("envelope", "reserved byte", uint16(b[35])); err != nil {
-			return Envelope{}, err
-		}
-	}
-	bodyLen := binary.BigEndian.Uint32(b[36:])
-	if err := checkBody(bodyLen, maxBody); err != nil {
-		return Envelope{}, err
-	}
-	from := header + int(b[32])
-	to := from + int(b[33])
-	topic := to + int(b[34])
-	head := topic + key
-	if err := checkLength("envelope", len(b), uint64(head)+uint64(bodyLen)); err != nil {
-		return Envelope{}, err
+	if len(b) < envelopeHeader {
+		return Envelope{}, checkLength("envelope", len(b), envelopeHeader)
 	}
 	e := Envelope{
 		Kind:       Kind(b[2]),
@@ -156,20 +135,28 @@ func ParseEnvelope(b []byte, maxBody int) (Envelope, error) {
 		ToInstance: binary.BigEndian.Uint64(b[20:]),
 		Timeout:    time.Duration(binary.BigEndian.Uint32(b[28:])) * time.Millisecond,
 	}
-	if bodyLen > 0 {
-		e.Body = b[head:len(b):len(b)]
-	}
-	// One string for all: one allocation instead of several.
-	text := string(b[header:head])
-	e.From = text[:from-header]
-	e.To = text[from-header : to-header]
-	e.Topic = text[to-header : topic-header]
+	r, x := reader{b: b[envelopeHeader:], what: "envelope"}, &e.Extras
+	from, to, topic, key, body := uint64(b[32]), uint64(b[33]), uint64(b[34]), uint64(b[35]), binary.BigEndian.Uint32(b[36:])
+	flags := r.flags("flags", uint64(b[3]), uint64(flagIf(extended, flagResent|flagAccept)))
 	if extended {
-		e.Extras = extras
-		e.Extras.Key = text[topic-header:]
-		if e.Extras.none() {
-			return Envelope{}, &FormatError{What: "envelope", Field: "extras", Err: fmt.Errorf("%w: none in version 2", ErrFlags)}
-		}
+		x.Resent, x.Accept = flags&flagResent != 0, flags&flagAccept != 0
+		x.Age, x.TTL = time.Duration(r.uint(4))*time.Millisecond, time.Duration(r.uint(4))*time.Millisecond
+	} else {
+		r.flags("reserved byte", key, 0)
+	}
+	var group, jobTopic uint64
+	if b[1] == jobVersion {
+		group, jobTopic = x.Job.parseHeader(&r)
+	}
+	size := from + to + topic + key + group + jobTopic
+	if err := cmp.Or(r.err, checkBody(body, maxBody), checkLength("envelope", len(b), uint64(len(b)-len(r.b))+size+uint64(body))); err != nil {
+		return Envelope{}, err
+	}
+	texts := string(r.bytes(size)) // one allocation for all
+	next := func(n uint64) (text string) { text, texts = texts[:n], texts[n:]; return text }
+	e.From, e.To, e.Topic, x.Key, x.Job.Group, x.Job.Topic = next(from), next(to), next(topic), next(key), next(group), next(jobTopic)
+	if e.Body = r.rest(); extended && x.none() {
+		return Envelope{}, &FormatError{What: "envelope", Field: "extras", Err: fmt.Errorf("%w: none in version 2", ErrFlags)}
 	}
 	if err := e.check(); err != nil {
 		if _, ok := err.(*FormatError); !ok {
@@ -180,32 +167,36 @@ func ParseEnvelope(b []byte, maxBody int) (Envelope, error) {
 	return e, nil
 }
 
-// EnvelopeID returns the id of an envelope that ParseEnvelope refused, so that
-// the refusal can be answered. ok is false when b is not an envelope of this
+// EnvelopeID returns the id of an envelope that ParseEnvelope rejected, so that
+// the rejection can be answered. ok is false when b is not an envelope of this
 // version or ends before its id does.
 func EnvelopeID(b []byte) (id ID, ok bool) {
-	if len(b) < 20 || b[0] != envelopeMagic || b[1] != Version && b[1] != extendedVersion {
+	if hasHeaders(b) {
+		_, b, _ = CutHeaders(b[2:])
+	}
+	if len(b) < 20 || b[0] != envelopeMagic || b[1] < Version || b[1] > jobVersion {
 		return ID{}, false
 	}
 	return ID(b[4:20]), true
 }
 
-// check holds both directions to the same rules, but for the body.
+// check holds both directions to the same rules.
 func (e *Envelope) check() error {
 	if !e.Kind.known() {
 		return &FormatError{What: "envelope", Field: "kind",
 			Err: fmt.Errorf("%w %d, known are 1 to %d", ErrKind, uint8(e.Kind), uint8(KindBroadcast))}
 	}
-	if err := ValidName(e.From); err != nil {
-		return err
+	to := e.To
+	if to == "" && e.Kind.forAll() {
+		to = e.From // it needs no receiver
 	}
-	if e.To != "" || !e.Kind.forAll() {
-		if err := ValidName(e.To); err != nil {
-			return err
-		}
-	}
-	if err := ValidTopic(e.Topic); err != nil {
-		return err
+	return cmp.Or(ValidName(e.From), ValidName(to), ValidTopic(e.Topic), e.checkContent())
+}
+
+// checkContent checks all but the addressing.
+func (e *Envelope) checkContent() error {
+	if len(e.Body) > MaxBody {
+		return &LimitError{What: "body", Size: len(e.Body), Limit: MaxBody}
 	}
 	return e.Extras.check(e.Kind)
 }
@@ -233,12 +224,5 @@ func wireTimeout(d time.Duration) uint32 {
 	if d == 0 {
 		return 0
 	}
-	if d < 0 {
-		return 1
-	}
-	ms := d / time.Millisecond
-	if d%time.Millisecond != 0 {
-		ms++
-	}
-	return uint32(min(ms, math.MaxUint32))
+	return uint32(min((max(d, 1)-1)/time.Millisecond+1, math.MaxUint32))
 }

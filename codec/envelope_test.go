@@ -181,8 +181,8 @@ func TestParseEnvelopeRefuses(t *testing.T) {
 		"foreign":         {func([]byte) []byte { return []byte("hello") }, ErrNotEnvelope, ""},
 		"foreign with P":  {func([]byte) []byte { return []byte("PING") }, ErrNotEnvelope, ""},
 		"a reply":         {at(0, replyMagic), ErrNotEnvelope, ""},
-		"version 0":       {at(1, 0), new(*VersionError), "envelope has format version 0, this release reads versions 1 and 2"},
-		"version 3":       {at(1, 3), new(*VersionError), "version 3"},
+		"version 0":       {at(1, 0), new(*VersionError), "envelope has format version 0, this release reads versions 1 to 4"},
+		"version 9":       {at(1, 9), new(*VersionError), "version 9"},
 		"kind 0":          {at(2, 0), ErrKind, "malformed envelope: kind: unknown kind 0"},
 		"kind 7":          {at(2, 7), ErrKind, "unknown kind 7"},
 		"flags":           {at(3, 1), ErrFlags, "flags: unknown flags 0x1"},
@@ -231,7 +231,7 @@ func TestParseExtrasRefuses(t *testing.T) {
 		"kind":        {at(2, byte(KindPing)), ErrFlags, "for a ping"},
 		"key":         {at(48+5+5+6, 0x1b), new(*NameError), "has U+001B at byte 0"},
 		"long key":    {func(b []byte) []byte { b[35] = 65; return append(b, make([]byte, 65)...) }, new(*FormatError), ""},
-		"header cut":  {func(b []byte) []byte { return b[:47] }, ErrTruncated, "47 bytes of 48"},
+		"header cut":  {func(b []byte) []byte { return b[:47] }, ErrTruncated, "3 bytes left of 4"},
 		"key cut":     {func(b []byte) []byte { b[35]++; return b }, ErrTruncated, ""},
 		"trailing":    {func(b []byte) []byte { return append(b, 0) }, ErrTrailing, ""},
 		"none at all": {func(b []byte) []byte { b[35] = 0; return append(b[:64], b[64+7:]...) }, ErrFlags, "none in version 2"},
@@ -319,7 +319,7 @@ func TestEnvelopeID(t *testing.T) {
 	if id, ok := EnvelopeID(b[:20]); !ok || id != want {
 		t.Errorf("%v, %v", id, ok)
 	}
-	for name, b := range map[string][]byte{"short": b[:19], "foreign": []byte(strings.Repeat("x", 40)), "version": {0x50, 3, 39: 0}} {
+	for name, b := range map[string][]byte{"short": b[:19], "foreign": []byte(strings.Repeat("x", 40)), "version": {0x50, 9, 39: 0}} {
 		if id, ok := EnvelopeID(b); ok || id != (ID{}) {
 			t.Errorf("%s: %v, %v", name, id, ok)
 		}

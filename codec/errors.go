@@ -1,13 +1,14 @@
 package codec
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strconv"
 )
 
-// What was given to a parser is not ours at all: most likely a foreign program
-// that speaks plain SP. Nothing more is known of it.
+// These errors mean that the input is in no format of Parley. It most likely comes from a
+// program that speaks plain SP.
 var (
 	ErrNotEnvelope = errors.New("not a Parley envelope")
 	ErrNotReply    = errors.New("not a Parley reply")
@@ -24,8 +25,7 @@ var (
 	ErrType      = errors.New("wrong type") // of a msgpack element
 )
 
-// FormatError says that bytes which begin like ours do not follow the format,
-// or that a value cannot be written in it.
+// FormatError reports input that violates its format, or a value that the format cannot hold.
 type FormatError struct {
 	What  string // "envelope", "reply", "metadata", "record", "service query", "service answer", "stream frame", "stream ack", "outbox batch", "outbox reply" or "msgpack"
 	Field string // such as "kind" or "from"; may be empty
@@ -41,22 +41,24 @@ func (e *FormatError) Error() string {
 
 func (e *FormatError) Unwrap() error { return e.Err }
 
-// VersionError says that bytes are in a version of the format that this
-// package does not read.
+// VersionError reports a format version that this release does not read.
 type VersionError struct {
 	What    string // "envelope", "reply", "metadata", "record", "service query", "service answer", "stream frame", "stream ack", "outbox batch" or "outbox reply"
-	Version uint64 // the version met
+	Version uint64 // the version found
 }
 
 func (e *VersionError) Error() string {
 	reads := fmt.Sprintf("version %d only", Version)
-	if e.What == "envelope" {
-		reads = fmt.Sprintf("versions %d and %d", Version, extendedVersion)
+	switch e.What {
+	case "envelope":
+		reads = fmt.Sprintf("versions %d to %d", Version, headersVersion)
+	case "reply":
+		reads = fmt.Sprintf("versions %d and %d", Version, roomVersion)
 	}
 	return fmt.Sprintf("%s has format version %d, this release reads %s", e.What, e.Version, reads)
 }
 
-// LimitError says that something is larger than its limit.
+// LimitError reports a size over its limit.
 type LimitError struct {
 	What  string // "body", "topic", "metadata", ...
 	Unit  string // of Size and Limit; "" means bytes
@@ -65,15 +67,12 @@ type LimitError struct {
 }
 
 func (e *LimitError) Error() string {
-	unit := e.Unit
-	if unit == "" {
-		unit = "bytes"
-	}
+	unit := cmp.Or(e.Unit, "bytes")
 	return fmt.Sprintf("%s is %d %s, the limit is %d %s", e.What, e.Size, unit, e.Limit, unit)
 }
 
-// NameError says that a name, topic, tag or endpoint is not a valid one, and
-// what is allowed. It wraps a *LimitError when the length is at fault.
+// NameError reports an invalid name, topic, tag or endpoint, and what is allowed.
+// It wraps a *LimitError if the value is too long.
 type NameError struct {
 	What    string // "node name", "service name", "topic", "tag key", "tag value" or "endpoint"
 	Value   string // as given
@@ -112,12 +111,4 @@ func checkLength(what string, have int, want uint64) error {
 		return &FormatError{What: what, Err: fmt.Errorf("%w: %d bytes, its lengths say %d", ErrTrailing, have, want)}
 	}
 	return nil
-}
-
-// checkReserved refuses bytes that this version does not define.
-func checkReserved(what, field string, v uint16) error {
-	if v == 0 {
-		return nil
-	}
-	return &FormatError{What: what, Field: field, Err: fmt.Errorf("%w %#x", ErrFlags, v)}
 }

@@ -1,14 +1,14 @@
 package codec
 
 import (
-	"encoding/binary"
+	"cmp"
 	"fmt"
 	"time"
 	"unicode"
 )
 
-// Extras are what an envelope of KindSend or KindRequest says only when it must:
-// with any of them it is written in version 2 of the format, else in version 1.
+// Extras are the optional fields of a KindSend or KindRequest envelope.
+// An envelope with any of them is written in version 2, others in version 1.
 type Extras struct {
 	// Resent says that the same message, with the same id, was sent before, and may
 	// have arrived. Age is how long ago that was at most, whole milliseconds on the
@@ -16,17 +16,18 @@ type Extras struct {
 	Resent bool
 	Age    time.Duration
 
-	// Accept asks for the answer as soon as the receiver has the message in a queue of
-	// its own, not when it is handled. Of KindSend only.
+	// Accept asks for the acknowledgement when the message is queued, not handled. KindSend only.
 	Accept bool
 
-	// Key is the sender's word for what the message does, 0 to 64 bytes, see ValidKey:
-	// of those with the same key from the same node one is handled.
+	// Key is the idempotency key, see ValidKey. The receiver handles one message per sender and key.
 	Key string
 
-	// TTL is how long after its arrival the message may still be begun to be handled,
-	// whole milliseconds on the wire (rounded up); 0: no limit.
+	// TTL is how long after arrival the handler may still begin; 0: no limit.
+	// It is rounded up to milliseconds on the wire.
 	TTL time.Duration
+
+	// Job is set in a message for a group, which may also be a KindPush. It takes version 3.
+	Job Job
 }
 
 const (
@@ -39,7 +40,7 @@ const (
 
 // none is whether version 1 can say it.
 func (x *Extras) none() bool {
-	return !x.Resent && !x.Accept && x.Key == "" && x.TTL == 0 && x.Age == 0
+	return !x.Resent && !x.Accept && x.Key == "" && x.TTL == 0 && x.Age == 0 && x.Job.Group == ""
 }
 
 // size is what they add to an envelope, in bytes.
@@ -47,17 +48,7 @@ func (x *Extras) size() int {
 	if x.none() {
 		return 0
 	}
-	return extrasHeader + len(x.Key)
-}
-
-func (x *Extras) flags() (f byte) {
-	if x.Resent {
-		f |= flagResent
-	}
-	if x.Accept {
-		f |= flagAccept
-	}
-	return f
+	return extrasHeader + len(x.Key) + x.Job.size()
 }
 
 // ValidKey reports whether s can be an idempotency key: 0 to 64 bytes of UTF-8
@@ -72,27 +63,9 @@ func (x *Extras) check(kind Kind) error {
 	if x.none() {
 		return nil
 	}
-	if kind != KindSend && kind != KindRequest || x.Accept && kind != KindSend || x.Age != 0 && !x.Resent {
+	answered := kind == KindSend || kind == KindRequest || kind == KindPush && x.Job.Group != ""
+	if !answered || x.Accept && kind != KindSend || x.Age != 0 && !x.Resent {
 		return &FormatError{What: "envelope", Field: "extras", Err: fmt.Errorf("%w for a %v", ErrFlags, kind)}
 	}
-	return ValidKey(x.Key)
-}
-
-// put writes their head, of extrasHeader bytes.
-func (x *Extras) put(b []byte) {
-	binary.BigEndian.PutUint32(b, wireTimeout(x.Age))
-	binary.BigEndian.PutUint32(b[4:], wireTimeout(x.TTL))
-}
-
-// parseExtras reads what is beside the key, from a whole header.
-func parseExtras(b []byte) (Extras, error) {
-	if b[3]&^(flagResent|flagAccept) != 0 {
-		return Extras{}, &FormatError{What: "envelope", Field: "flags", Err: fmt.Errorf("%w %#x", ErrFlags, b[3])}
-	}
-	return Extras{
-		Resent: b[3]&flagResent != 0,
-		Accept: b[3]&flagAccept != 0,
-		Age:    time.Duration(binary.BigEndian.Uint32(b[envelopeHeader:])) * time.Millisecond,
-		TTL:    time.Duration(binary.BigEndian.Uint32(b[envelopeHeader+4:])) * time.Millisecond,
-	}, nil
+	return cmp.Or(x.Job.check(), ValidKey(x.Key))
 }

@@ -1,15 +1,16 @@
 package codec
 
-// Version is the format version that this package writes and the only one that
-// it reads, for envelope, reply, metadata, service query, service answer, stream frame,
-// stream ack, outbox batch and outbox reply alike; but for envelopes with [Extras], which are of version 2 and which
-// releases that know only version 1 refuse as a whole, so that their sender hears of it.
+import "encoding/binary"
+
+// Version is the version of all formats below that this package writes and reads.
+// The exception is an envelope with [Extras], which has version 2. A release that knows only
+// version 1 rejects such an envelope, so its sender finds out.
 //
 // # Compatibility
 //
 // There are no optional parts: a byte that a version does not define must be
-// zero, a value that it does not define is refused. So any change of a format
-// takes the next version number, and a reader refuses the versions it does not
+// zero, a value that it does not define is rejected. So any change of a format
+// takes the next version number, and a reader rejects the versions it does not
 // know with a [*VersionError]. A cluster is upgraded without a pause by two
 // releases: the first reads both versions and writes the old one, the second
 // writes the new one. Versions stay below 32, so that a foreign text that
@@ -37,8 +38,7 @@ package codec
 //	     …     C  topic
 //	     …     B  body; the message ends with it
 //
-// Version 2 is for those of kind 2 and 3 that have something more to say, and only
-// for them. It differs in this:
+// Version 2 is for envelopes of kind 2 and 3 with extras only. It differs as follows:
 //
 //	 1     1  version, 2
 //	 3     1  flags: 1 sent before, 2 answer when queued (kind 2 only), added up
@@ -48,6 +48,69 @@ package codec
 //	48     F  from; to and topic follow as above
 //	 …     K  idempotency key
 //	 …     B  body
+//
+// Version 3, and version 2 of the reply, are for messages to groups: see [Job].
+//
+// # Hello
+//
+// Headers, short frames and splices need [Protocol] 2. A sender asks for the level once for each
+// instance, by a ping with the topic "$hello". The body of the reply is one byte, the level.
+// A reply without a body means level 1.
+//
+// On a spliced connection the hello comes first, and its body is the relay's name. On a connection
+// for pushes it has no reply, and goes only to a receiver of level 2.
+//
+// # Cancellation
+//
+// The body of a send to the topic "$cancel" has the sequence numbers of abandoned calls, 8 bytes each.
+//
+// # Splice frame
+//
+// The body of a ping with the topic "$splice", and of its reply. A reply without a body comes from a
+// relay of level 1. A connection to a relay carries one splice, which ends with it.
+//
+//	offset  size  field
+//	     0     1  version, 1
+//	     1     1  operation, 1 to 5, in the order of the SpliceOp constants
+//	     2     4  operations 1 and 2: the most data in a frame, 512 to 65,536; else ignored
+//	     6     8  operations 1 and 2: instance of the receiver; else ignored
+//	    14     …  data, to the end
+//
+// # Headers
+//
+// An envelope with [Headers] has version 4. It is a prefix to an envelope of a lower version:
+//
+//	offset  size  field
+//	     0     1  magic, 'P' (0x50)
+//	     1     1  version, 4
+//	     2     2  H, length of the entries, not 0; the header block begins here
+//	     4     H  1 to 16 entries, strictly ascending by name
+//	   4+H     …  the envelope
+//
+// An entry; the names and values of all have at most 1,024 bytes:
+//
+//	  0     1  N, length of name, 1 to 63
+//	  1     2  V, length of value
+//	  3     N  name: a-z, 0-9, '-', '_', '.'
+//	3+N     V  value: UTF-8 without control characters
+//
+// # Short frames
+//
+// On a connection for pushes, a definition delivers a push and gives its addressing an index:
+//
+//	offset  size  field
+//	     0     1  magic, 'D' (0x44)
+//	     1     1  version, 1
+//	     2     1  index
+//	     3     8  base, the same in all definitions of a connection
+//	    11     …  envelope of kind 1, without headers
+//
+// A short frame is a further push with that sender, receiver and topic. The n-th short frame
+// of a connection has the sequence number base+n.
+//
+//	0     1  magic, 'S' (0x53)
+//	1     1  index
+//	2     …  body, to the end
 //
 // # Reply
 //
@@ -62,6 +125,10 @@ package codec
 //	    24     4  B, length of body, at most 16,777,216
 //	    28     T  text: UTF-8; of the control characters only tab and line feed
 //	     …     B  body; the message ends with it
+//
+// The text of a handler's error, here and in a stream's reset, may end with the code of a
+// unicast.Failure: " [failure code=C text=T detail=D]". C is query-escaped. T and D are unpadded
+// base64url and optional; without T, the text before the trailer is "code: text".
 //
 // # Metadata
 //
@@ -90,8 +157,8 @@ package codec
 //
 // # Record
 //
-// In a cluster whose names are proven the metadata is signed, and what nodes gossip is
-// this, 512 bytes at most:
+// In a cluster with certificates, nodes gossip their metadata in a signed record of
+// 512 bytes at most:
 //
 //	offset  size  field
 //	     0     1  0xc1, which no msgpack has
@@ -151,7 +218,8 @@ package codec
 //	offset  size  field
 //	     0     1  version, 1
 //	     1     1  flags: 1 from the side that opened the stream, 2 open, 4 the
-//	              direction ends with this data, 8 takes no more of the other one
+//	              direction ends with this data, 8 stopped reading the other one,
+//	              16 fetch (Protocol 2)
 //	     2     1  reset: 0, or why the stream is over, 1 to 5, in the order of the
 //	              StreamReset constants
 //	     3     1  reserved, 0
@@ -160,10 +228,10 @@ package codec
 //	    28     8  offset of the data in its direction
 //	    36     4  CRC-32C (Castagnoli) of the direction from its beginning to the end
 //	              of the data
-//	    40     8  consumed: offset in the other direction up to which all was taken
-//	    48     8  limit: offset in the other direction up to which there is room
-//	    56     8  bytes of bodies that were taken
-//	    64     8  messages that were taken
+//	    40     8  consumed: offset in the other direction up to which all was read
+//	    48     8  limit: offset in the other direction up to which data may be sent
+//	    56     8  bytes of bodies that were read
+//	    64     8  messages that were read
 //	    72     2  T, length of text, at most 4,096; 0 but for open and reset
 //	    74     2  reserved, 0
 //	    76     T  text: the topic, or the reason
@@ -173,13 +241,18 @@ package codec
 // length (unsigned LEB128, the shortest form) and its body. Frames divide them
 // anywhere. A frame that is sent again has the same offset and the same data.
 //
+// An opener that cannot be dialed sets "fetch" beside "open", and then fetches its peer's
+// frames one by one. A fetch is a frame with the flags 1 and 16 whose offset counts the fetches.
+// Its data are the ack to the frame that the last fetch brought, if any. Its reply is the next
+// frame, or empty after a second at most. The status "no handler" ends the fetching.
+//
 // # Stream ack
 //
 // The reply to a stream frame.
 //
 //	offset  size  field
 //	     0     1  version, 1
-//	     1     1  flags: 8 takes no more
+//	     1     1  flags: 8 stopped reading
 //	     2     1  state, 0 to 3, in the order of the StreamState constants
 //	     3     1  reset, as in the frame; not 0 with state 3 only
 //	     4    32  consumed, limit, bytes, messages, as in the frame
@@ -215,6 +288,29 @@ package codec
 //	 …     K  key, of what may be in a topic
 //	 …     B  body
 //
+// A message with headers is preceded by the byte 3 and a header block that is not empty.
+//
+// # Outbox job
+//
+// The body of a request to "$outbox.job" or, without the message, to "$outbox.result".
+//
+//	offset  size  field
+//	     0     1  version, 1
+//	     1     1  A, number of acknowledgements, at most 32
+//	     2    16  id of the message
+//	    18     8  its number in the outbox
+//	    26     8  attempt
+//	    34     8  instance of the member
+//	    42  16×A  ids of acknowledged messages
+//	     …     …  the message, as in a batch; the job ends with it
+//
+// The reply to both:
+//
+//	0     1  version, 1
+//	1     1  state, 0 to 4, in the order of the AttemptState constants
+//	2     4  the largest job that the member accepts, bytes; 0: it does not say
+//	6     …  text, as in a reply
+//
 // # Outbox reply
 //
 //	offset  size  field
@@ -222,10 +318,10 @@ package codec
 //	     1     1  verdict, 0 to 5, in the order of the OutboxVerdict constants
 //	     2     2  T, length of text, at most 4,096
 //	     4    16  inbox: the random number of its file; zero: it remembers nothing of this stream
-//	    20     8  last: number of the last item that is settled
+//	    20     8  last: number of the last item handled or skipped
 //	    28     4  check of that item, see OutboxCheck; 0: it was skipped, or there is none
 //	    32     4  number of ranges, at most 1,024
-//	    36     4  most: the largest batch that the receiver takes, bytes; 0: it does not say
+//	    36     4  most: the largest batch that the receiver accepts, bytes; 0: it does not say
 //	    40     …  ranges of items that were skipped, first (8) and last (8) of each;
 //	              ascending, without overlap
 //	     …     T  text, as in a reply; the outbox reply ends with it
@@ -262,3 +358,19 @@ const (
 	envelopeHeader = 40
 	replyHeader    = 28
 )
+
+// append64 appends numbers of eight bytes each.
+func append64(dst []byte, numbers ...uint64) []byte {
+	for _, n := range numbers {
+		dst = binary.BigEndian.AppendUint64(dst, n)
+	}
+	return dst
+}
+
+// flagIf returns flag if set is true, and else 0.
+func flagIf(set bool, flag byte) byte {
+	if set {
+		return flag
+	}
+	return 0
+}

@@ -5,8 +5,8 @@ import (
 	"encoding/hex"
 )
 
-// ID names one message: the sender's instance id (8 bytes, big endian) and a
-// sequence number (8 bytes, big endian) that the sender never uses twice.
+// ID identifies a message: the sender's instance and a sequence number, each 8 bytes, big endian.
+// An instance never uses a number twice for one receiver.
 type ID [16]byte
 
 // NewID returns the id of message seq of instance.

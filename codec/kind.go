@@ -1,6 +1,6 @@
 package codec
 
-import "strconv"
+import "fmt"
 
 // Kind says what an envelope asks of its receiver.
 type Kind uint8
@@ -10,7 +10,7 @@ const (
 	KindPush      Kind = iota + 1 // one way, no answer
 	KindSend                      // answered by an acknowledgement
 	KindRequest                   // answered by the handler's reply
-	KindPing                      // answered by the overlay itself
+	KindPing                      // answered by the Messenger itself
 	KindGossip                    // best-effort broadcast, relayed on first sight
 	KindBroadcast                 // reliable broadcast, never relayed
 )
@@ -26,12 +26,7 @@ func (k Kind) known() bool { return k >= KindPush && k <= KindBroadcast }
 func (k Kind) forAll() bool { return k == KindGossip || k == KindBroadcast }
 
 // String returns the kind's name in lower case, such as "send".
-func (k Kind) String() string {
-	if k.known() {
-		return kindNames[k]
-	}
-	return "kind(" + strconv.Itoa(int(k)) + ")"
-}
+func (k Kind) String() string { return nameOf(k, kindNames[:], "kind(%d)") }
 
 // Status is the outcome that a reply reports.
 type Status uint8
@@ -40,16 +35,16 @@ type Status uint8
 const (
 	StatusOK            Status = iota // handled; Body is the reply
 	StatusHandlerError                // the handler returned an error; Text is its text
-	StatusHandlerPanic                // the handler panicked; Text says with what
-	StatusNoHandler                   // nobody listens on this topic; not handled
+	StatusHandlerPanic                // the handler panicked; Text is the panic value
+	StatusNoHandler                   // the topic has no listener; not handled
 	StatusBusy                        // the receiver is at a limit; not handled
 	StatusWrongNode                   // the receiver is not the node (or instance) named in To; not handled
 	StatusClosing                     // the receiver is shutting down; not handled
 	StatusTimeout                     // the deadline passed while the handler ran
 	StatusReplyTooLarge               // handled, but the reply is over the limit
 	StatusMalformed                   // the envelope could not be read; not handled
-	StatusForgotten                   // a copy of it may have come before, and what became of that is not known any more; not handled again. Only answers envelopes of version 2, and late ones
-	StatusUnproven                    // the sender is not who it says, or is revoked; not handled
+	StatusForgotten                   // a resent or late message whose first result is no longer known; not handled again
+	StatusUnproven                    // the sender failed to authenticate, or is revoked; not handled
 	StatusForbidden                   // the receiver's policy does not allow the sender to send it; not handled
 )
 
@@ -63,9 +58,12 @@ var statusNames = [...]string{
 func (s Status) known() bool { return s <= StatusForbidden }
 
 // String returns the status in words, in lower case, such as "no handler".
-func (s Status) String() string {
-	if s.known() {
-		return statusNames[s]
+func (s Status) String() string { return nameOf(s, statusNames[:], "status(%d)") }
+
+// nameOf returns the name of the constant n, or else formats n by unknown.
+func nameOf[T ~uint8](n T, names []string, unknown string) string {
+	if int(n) < len(names) && names[n] != "" {
+		return names[n]
 	}
-	return "status(" + strconv.Itoa(int(s)) + ")"
+	return fmt.Sprintf(unknown, uint8(n))
 }

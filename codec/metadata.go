@@ -1,21 +1,24 @@
 package codec
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strconv"
 )
 
-// Metadata is what a node says of itself in gossip.
+// Metadata is what a node gossips about itself.
+//
+// A new field travels as a tag that begins with "parley/", as Revision does: older nodes reject a longer array.
 type Metadata struct {
 	Name     string            // node name, see ValidName
-	Instance uint64            // random, new at each start, never 0
-	Epoch    uint64            // grows with each start under this name
+	Instance uint64            // random for each run of the node, never 0
+	Epoch    uint64            // grows with each instance of this name
 	Leaving  bool              // set before a graceful leave
-	Observer bool              // a short-lived client that others do not count on
+	Observer bool              // a short-lived client that does not count as a member
 	Tags     map[string]string // see ValidTag; nil when empty, after ParseMetadata
 	Services map[string]string // service name -> ":PORT" (host is the member's own) or a URL; nil when empty, after ParseMetadata
-	Revision uint64            // of the services that are not in here and that the node is asked for (see ServiceQuery); 0: there are none
+	Revision uint64            // of the further services, which a ServiceQuery fetches; 0: there are none
 }
 
 // revisionTag carries Revision; see Version.
@@ -30,7 +33,7 @@ const (
 // metadataElements is the length of the array; see Version.
 const metadataElements = 7
 
-var errInstance = errors.New("0 is no instance")
+var errZero = errors.New("must not be 0")
 
 // Append appends the encoding to dst (msgpack, keys sorted, so equal values
 // give equal bytes) and returns the extended slice. On error dst is returned as
@@ -44,7 +47,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 		return dst, err
 	}
 	if m.Instance == 0 {
-		return dst, &FormatError{What: "metadata", Field: "instance", Err: errInstance}
+		return dst, &FormatError{What: "metadata", Field: "instance", Err: errZero}
 	}
 	tags := make(map[string]string, len(m.Tags)) // never nil: it would become a msgpack nil
 	for key, value := range m.Tags {
@@ -61,10 +64,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 	}
 	services := make(map[string]any, len(m.Services))
 	for name, endpoint := range m.Services {
-		if err := ValidService(name); err != nil {
-			return dst, err
-		}
-		if err := ValidEndpoint(endpoint); err != nil {
+		if err := cmp.Or(ValidService(name), ValidEndpoint(endpoint)); err != nil {
 			return dst, err
 		}
 		if port, ok := ownPort(endpoint); ok {
@@ -73,13 +73,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 			services[name] = endpoint
 		}
 	}
-	var flags uint8
-	if m.Leaving {
-		flags |= flagLeaving
-	}
-	if m.Observer {
-		flags |= flagObserver
-	}
+	flags := flagIf(m.Leaving, flagLeaving) | flagIf(m.Observer, flagObserver)
 	b, err := marshalMsgpack([metadataElements]any{uint8(Version), flags, m.Name, m.Instance, m.Epoch, tags, services})
 	if err != nil {
 		return dst, &FormatError{What: "metadata", Err: err}
@@ -90,7 +84,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 	return append(dst, b...), nil
 }
 
-// ParseMetadata decodes and validates what a stranger claims. Nothing of the
+// ParseMetadata decodes and validates untrusted input. Nothing of the
 // result aliases b.
 //
 // Errors: *LimitError when b is over MaxMetadata; *VersionError; *FormatError
@@ -100,70 +94,25 @@ func ParseMetadata(b []byte) (Metadata, error) {
 	if len(b) > MaxMetadata {
 		return Metadata{}, &LimitError{What: "metadata", Size: len(b), Limit: MaxMetadata}
 	}
-	var m Metadata
-	field, err := m.parse(&msgpackReader{b: b})
-	if err == nil {
-		return m, nil
-	}
-	if _, ok := err.(*VersionError); ok {
-		return Metadata{}, err
-	}
-	return Metadata{}, &FormatError{What: "metadata", Field: field, Err: err}
-}
-
-// parse returns the field at fault beside the error.
-func (m *Metadata) parse(r *msgpackReader) (field string, err error) {
-	n, err := r.arrayLen()
-	if err != nil {
-		return "array", err
-	}
+	r := reader{b: b, what: "metadata"}
+	n := r.msgpack("array", mpArray)
 	if n == 0 {
-		return "array", fmt.Errorf("%w: empty", ErrTruncated)
+		r.check("", fmt.Errorf("%w: empty", ErrTruncated))
 	}
-	version, err := r.uint()
-	if err != nil {
-		return "version", err
+	if r.version(r.msgpack("version", mpUint)); n != metadataElements {
+		r.check("array", fmt.Errorf("%d elements instead of %d", n, metadataElements))
 	}
-	if version != Version {
-		return "version", &VersionError{What: "metadata", Version: version}
+	flags := r.flags("flags", r.msgpack("flags", mpUint), flagsKnown)
+	m := Metadata{Leaving: flags&flagLeaving != 0, Observer: flags&flagObserver != 0, Name: r.msgpackString("name")}
+	r.check("", ValidName(m.Name))
+	if m.Instance = r.msgpack("instance", mpUint); m.Instance == 0 {
+		r.check("", errZero)
 	}
-	if n != metadataElements {
-		return "array", fmt.Errorf("%d elements instead of %d", n, metadataElements)
-	}
-	flags, err := r.uint()
-	if err != nil {
-		return "flags", err
-	}
-	if flags&^flagsKnown != 0 {
-		return "flags", fmt.Errorf("%w %#x", ErrFlags, flags)
-	}
-	m.Leaving = flags&flagLeaving != 0
-	m.Observer = flags&flagObserver != 0
-	if m.Name, err = r.str(); err != nil {
-		return "name", err
-	}
-	if err = ValidName(m.Name); err != nil {
-		return "name", err
-	}
-	if m.Instance, err = r.uint(); err != nil {
-		return "instance", err
-	}
-	if m.Instance == 0 {
-		return "instance", errInstance
-	}
-	if m.Epoch, err = r.uint(); err != nil {
-		return "epoch", err
-	}
-	if m.Tags, err = r.stringMap(ValidTagKey, readTag); err != nil {
-		return "tags", err
-	}
-	if err = m.takeRevision(); err != nil {
-		return "revision", err
-	}
-	if m.Services, err = r.stringMap(ValidService, readService); err != nil {
-		return "services", err
-	}
-	return "", r.end()
+	m.Epoch = r.msgpack("epoch", mpUint)
+	m.Tags = r.msgpackMap("tags", r.tagValue)
+	r.check("revision", m.takeRevision())
+	m.Services = r.msgpackMap("services", r.serviceValue)
+	return parsed(&r, m)
 }
 
 // takeRevision moves the revision from the tags to its field.
@@ -183,31 +132,22 @@ func (m *Metadata) takeRevision() error {
 	return nil
 }
 
-func readTag(r *msgpackReader, key string) (string, error) {
-	value, err := r.str()
-	if err != nil {
-		return "", err
-	}
-	return value, ValidTag(key, value)
+func (r *reader) tagValue(key string) string {
+	value := r.msgpackString("tags")
+	r.check("", ValidTag(key, value))
+	return value
 }
 
-func readService(r *msgpackReader, _ string) (string, error) {
-	if r.isStr() {
-		url, err := r.str()
-		if err != nil {
-			return "", err
-		}
-		if _, own := ownPort(url); own {
-			return "", fmt.Errorf("%w: a port as a string", ErrType)
-		}
-		return url, ValidEndpoint(url)
+func (r *reader) serviceValue(name string) string {
+	r.check("", ValidService(name))
+	kind, n := r.msgpackHead()
+	switch {
+	case kind == mpString:
+		return r.url(n)
+	case kind != mpUint:
+		r.check("", fmt.Errorf("%s: %w: %s instead of a port", name, ErrType, kind))
+	case n == 0 || n > 65535:
+		r.check("", fmt.Errorf("%s: port %d is not within 1 to 65535", name, n))
 	}
-	port, err := r.uint()
-	if err != nil {
-		return "", err
-	}
-	if port == 0 || port > 65535 {
-		return "", fmt.Errorf("port %d is not within 1 to 65535", port)
-	}
-	return ":" + strconv.FormatUint(port, 10), nil
+	return ":" + strconv.FormatUint(n, 10)
 }

@@ -15,13 +15,13 @@ import (
 // What is decoded into an empty interface becomes a string, []byte, bool,
 // int64, uint64, float64, time.Time, []any, map[string]any or nil.
 //
-// Unmarshal believes no length: a body is walked before it is decoded, and what
+// Unmarshal trusts no length: a body is walked before it is decoded, and what
 // is not exactly one value, has a length beyond its end, is nested more than 100
 // deep or has extensions other than the timestamp is a *FormatError. What is
 // then allocated is in proportion to the body and the Go type: a byte for a
 // []byte or string, but up to some hundred bytes for each small map in an empty
 // interface. What does not fit the type may take some hundred KiB before it is
-// refused. Decode what strangers send into a struct.
+// rejected. Decode untrusted input into a struct.
 //
 // An integer that does not fit its field is an error, but for one over 2^63-1
 // that is decoded into an int64, which go-msgpack wraps.
@@ -36,7 +36,7 @@ func (Msgpack) Name() string { return "msgpack" }
 // that panics is an error, here and in Unmarshal.
 func (Msgpack) Marshal(v any) ([]byte, error) { return marshalMsgpack(v) }
 
-// Unmarshal decodes b into what v points to; see Msgpack for what is refused.
+// Unmarshal decodes b into what v points to; see Msgpack for what is rejected.
 // Well-formed bytes that do not fit the Go type are an error of go-msgpack, and
 // v may then be decoded in part. Keys that a struct does not have are passed
 // over, but for the empty key, which go-msgpack cannot look up.
@@ -45,7 +45,7 @@ func (Msgpack) Unmarshal(b []byte, v any) error {
 		return &TypeError{Codec: "msgpack", Type: fmt.Sprintf("%T", v), Allowed: "a pointer that is not nil"}
 	}
 	if err := scanMsgpack(b); err != nil {
-		return &FormatError{What: "msgpack", Err: err}
+		return err
 	}
 	if err := msgpack.NewDecoderBytes(b, msgpackHandle).Decode(v); err != nil {
 		return fmt.Errorf("decode into %T: %w", v, err)

@@ -1,171 +1,124 @@
 package codec
 
-import (
-	"encoding/binary"
-	"fmt"
+import "fmt"
+
+// msgpackType is a family of msgpack's formats.
+type msgpackType string
+
+const (
+	mpUint     msgpackType = "an integer"
+	mpNegative msgpackType = "a negative integer"
+	mpString   msgpackType = "a string"
+	mpArray    msgpackType = "an array"
+	mpMap      msgpackType = "a map"
+	mpOther    msgpackType = "another type"
 )
 
-// msgpackReader reads the few msgpack types that metadata consists of, from a
-// stranger's bytes: no length is believed before the bytes are there, nothing
-// is converted from one type to another, and there is no recursion.
-type msgpackReader struct {
-	b []byte // what is left
-}
-
-// take removes n bytes.
-func (r *msgpackReader) take(n uint64) ([]byte, error) {
-	if n > uint64(len(r.b)) {
-		return nil, fmt.Errorf("%w: %d bytes left of %d", ErrTruncated, len(r.b), n)
-	}
-	b := r.b[:n]
-	r.b = r.b[n:]
-	return b, nil
-}
-
-// bigEndian removes an integer of n bytes, n being 1, 2, 4 or 8.
-func (r *msgpackReader) bigEndian(n uint64) (uint64, error) {
-	b, err := r.take(n)
-	if err != nil {
-		return 0, err
-	}
-	switch n {
-	case 1:
-		return uint64(b[0]), nil
-	case 2:
-		return uint64(binary.BigEndian.Uint16(b)), nil
-	case 4:
-		return uint64(binary.BigEndian.Uint32(b)), nil
-	}
-	return binary.BigEndian.Uint64(b), nil
-}
-
-// next removes the byte that tells the type.
-func (r *msgpackReader) next() (byte, error) {
-	b, err := r.take(1)
-	if err != nil {
-		return 0, err
-	}
-	return b[0], nil
-}
-
-// uint reads an integer that is not negative, in any of its forms.
-func (r *msgpackReader) uint() (uint64, error) {
-	c, err := r.next()
-	if err != nil {
-		return 0, err
-	}
-	switch {
+// msgpackHead reads the head of a msgpack value. n is the value of an integer, the length of an
+// array or map, or else the number of bytes that follow.
+func (r *reader) msgpackHead() (_ msgpackType, n uint64) {
+	switch c := r.uint(1); {
 	case c <= 0x7f:
-		return uint64(c), nil
-	case c >= 0xcc && c <= 0xcf: // uint 8, 16, 32, 64
-		return r.bigEndian(1 << (c - 0xcc))
-	case c >= 0xd0 && c <= 0xd3: // int 8, 16, 32, 64
+		return mpUint, c
+	case c <= 0x8f:
+		return mpMap, c & 0x0f
+	case c <= 0x9f:
+		return mpArray, c & 0x0f
+	case c <= 0xbf:
+		return mpString, c & 0x1f
+	case c == 0xc1: // never used
+		r.check("", fmt.Errorf("%w: msgpack type %#x", ErrType, c))
+	case c <= 0xc3: // nil, false, true
+		return mpOther, 0
+	case c <= 0xc6: // bin
+		return mpOther, r.uint(1 << (c - 0xc4))
+	case c <= 0xc9: // ext
+		return mpOther, r.timestamp(r.uint(1 << (c - 0xc7)))
+	case c <= 0xcb: // float
+		return mpOther, 4 << (c - 0xca)
+	case c <= 0xcf:
+		return mpUint, r.uint(1 << (c - 0xcc))
+	case c <= 0xd3: // int
 		size := uint64(1) << (c - 0xd0)
-		v, err := r.bigEndian(size)
-		if err == nil && v>>(size*8-1) != 0 {
-			return 0, fmt.Errorf("%w: a negative integer", ErrType)
+		if n = r.uint(size); n>>(8*size-1) == 0 {
+			return mpUint, n
 		}
-		return v, err
+	case c <= 0xd8: // fixext
+		return mpOther, r.timestamp(1 << (c - 0xd4))
+	case c <= 0xdb:
+		return mpString, r.uint(1 << (c - 0xd9))
+	case c <= 0xdd:
+		return mpArray, r.uint(2 << (c - 0xdc))
+	case c <= 0xdf:
+		return mpMap, r.uint(2 << (c - 0xde))
 	}
-	return 0, typeError(c, "an integer")
+	return mpNegative, 0
 }
 
-// isStr tells whether a string comes next.
-func (r *msgpackReader) isStr() bool {
-	if len(r.b) == 0 {
-		return false
+// timestamp rejects an extension of size bytes that is no timestamp. It returns size.
+func (r *reader) timestamp(size uint64) uint64 {
+	if c := int8(r.uint(1)); c != -1 || size != 4 && size != 8 && size != 12 {
+		r.check("", fmt.Errorf("%w: extension %d of %d bytes, only timestamps are known", ErrType, c, size))
 	}
-	c := r.b[0]
-	return c&0xe0 == 0xa0 || c >= 0xd9 && c <= 0xdb
+	return size
 }
 
-func (r *msgpackReader) str() (string, error) {
-	c, err := r.next()
-	if err != nil {
-		return "", err
+// msgpack is msgpackHead for a field of one type. Nothing is converted.
+func (r *reader) msgpack(field string, want msgpackType) uint64 {
+	r.field = field
+	got, n := r.msgpackHead()
+	if got != want {
+		r.check("", fmt.Errorf("%w: %s instead of %s", ErrType, got, want))
 	}
-	var n uint64
-	switch {
-	case c&0xe0 == 0xa0:
-		n = uint64(c & 0x1f)
-	case c >= 0xd9 && c <= 0xdb: // str 8, 16, 32
-		if n, err = r.bigEndian(1 << (c - 0xd9)); err != nil {
-			return "", err
-		}
-	default:
-		return "", typeError(c, "a string")
-	}
-	b, err := r.take(n)
-	return string(b), err
+	return n
 }
 
-func (r *msgpackReader) arrayLen() (uint64, error) {
-	c, err := r.next()
-	if err != nil {
-		return 0, err
-	}
-	switch {
-	case c&0xf0 == 0x90:
-		return uint64(c & 0x0f), nil
-	case c == 0xdc, c == 0xdd:
-		return r.bigEndian(2 << (c - 0xdc))
-	}
-	return 0, typeError(c, "an array")
+func (r *reader) msgpackString(field string) string {
+	return string(r.bytes(r.msgpack(field, mpString)))
 }
 
-func (r *msgpackReader) mapLen() (uint64, error) {
-	c, err := r.next()
-	if err != nil {
-		return 0, err
-	}
-	switch {
-	case c&0xf0 == 0x80:
-		return uint64(c & 0x0f), nil
-	case c == 0xde, c == 0xdf:
-		return r.bigEndian(2 << (c - 0xde))
-	}
-	return 0, typeError(c, "a map")
-}
-
-// stringMap reads a map whose keys are strings; value reads what belongs to a
-// valid key. An empty map is nil.
-func (r *msgpackReader) stringMap(
-	valid func(key string) error, value func(r *msgpackReader, key string) (string, error),
-) (map[string]string, error) {
-	n, err := r.mapLen()
-	if err != nil || n == 0 {
-		return nil, err
-	}
-	if 2*n > uint64(len(r.b)) { // each key and value takes a byte at least
-		return nil, fmt.Errorf("%w: %d entries in %d bytes", ErrTruncated, n, len(r.b))
-	}
-	m := make(map[string]string, n)
-	for range n {
-		key, err := r.str()
-		if err != nil {
-			return nil, err
-		}
-		if err := valid(key); err != nil {
-			return nil, err
-		}
-		if _, found := m[key]; found {
-			return nil, fmt.Errorf("%w %q", ErrDuplicate, key)
-		}
-		if m[key], err = value(r, key); err != nil {
-			return nil, fmt.Errorf("%s: %w", key, err)
-		}
-	}
-	return m, nil
-}
-
-// end refuses what follows the last value.
-func (r *msgpackReader) end() error {
-	if len(r.b) == 0 {
+// msgpackMap reads a map whose keys are strings. value reads a value and validates the entry.
+// An empty map is nil.
+func (r *reader) msgpackMap(field string, value func(key string) string) map[string]string {
+	n := r.msgpack(field, mpMap)
+	if !r.has(n, "entries", 2) { // each key and value takes a byte at least
 		return nil
 	}
-	return fmt.Errorf("%w: %d after the end", ErrTrailing, len(r.b))
+	m := make(map[string]string, n)
+	for ; n > 0 && r.err == nil; n-- {
+		key := r.msgpackString(field)
+		if _, found := m[key]; found {
+			r.check("", fmt.Errorf("%w %q", ErrDuplicate, key))
+		}
+		m[key] = value(key)
+	}
+	return m
 }
 
-func typeError(c byte, want string) error {
-	return fmt.Errorf("%w: msgpack type %#x instead of %s", ErrType, c, want)
+// maxMsgpackDepth bounds the nesting of arrays and maps in a msgpack value.
+const maxMsgpackDepth = 100
+
+// scanMsgpack checks that b is exactly one value, without building it. After that a decoder can
+// believe the lengths in b.
+func scanMsgpack(b []byte) error {
+	r := reader{b: b, what: "msgpack"}
+	r.skipMsgpack(1, 0)
+	_, err := parsed(&r, 0)
+	return err
+}
+
+func (r *reader) skipMsgpack(values uint64, depth int) {
+	for ; r.has(values, "values", 1); values-- {
+		if depth > maxMsgpackDepth {
+			r.check("", fmt.Errorf("nested more than %d deep", maxMsgpackDepth))
+		}
+		switch kind, n := r.msgpackHead(); kind {
+		case mpArray:
+			r.skipMsgpack(n, depth+1)
+		case mpMap:
+			r.skipMsgpack(2*n, depth+1)
+		case mpString, mpOther:
+			r.bytes(n)
+		}
+	}
 }

@@ -7,9 +7,8 @@ import (
 	"net/netip"
 )
 
-// Record is what a node says of itself in a cluster whose names are proven: its
-// metadata, where it is, and a signature for both. It stands where the metadata
-// alone does elsewhere.
+// Record is a node's metadata and address with a signature over both.
+// Nodes with certificates gossip it instead of the bare metadata.
 type Record struct {
 	Addr     netip.AddrPort // of gossip; an IPv4 address is never written as an IPv6 one
 	Stamp    uint64         // grows with each record of an instance
@@ -23,17 +22,17 @@ const recordMagic = 0xc1
 // recordHeader is all but the address, the metadata and the seal.
 const recordHeader = 1 + 1 + 1 + 2 + 8 + 2
 
-var errRecordAddr = errors.New("no address of a node")
+var errRecordAddr = errors.New("not a node address")
 
-// RecordSize is what a record takes, in bytes, with metadata and a seal of so many.
+// RecordSize returns the size in bytes of a record with metadata and a seal of the given sizes.
 func RecordSize(addr netip.Addr, metadata, seal int) int {
 	return recordHeader + addr.BitLen()/8 + metadata + seal
 }
 
-// IsRecord reports whether b begins as a record does and as no metadata.
+// IsRecord reports whether b begins like a record rather than bare metadata.
 func IsRecord(b []byte) bool { return len(b) > 0 && b[0] == recordMagic }
 
-// Signed appends what the seal is for to dst: all of the record before it.
+// Signed appends the bytes that the seal covers to dst: the record up to the seal.
 func (r *Record) Signed(dst []byte) []byte {
 	ip := r.Addr.Addr().AsSlice()
 	dst = append(dst, recordMagic, Version, byte(len(ip)))
@@ -64,42 +63,19 @@ func (r *Record) check() error {
 	return nil
 }
 
-// ParseRecord takes a record apart; whether its seal is good, and its metadata, it
-// leaves to others. The result aliases b. Errors: *LimitError, *VersionError, *FormatError.
+// ParseRecord decodes a record. It verifies neither the seal nor the metadata.
+// The result aliases b. Errors: *LimitError, *VersionError, *FormatError.
 func ParseRecord(b []byte) (Record, error) {
-	fault := func(field string, err error) (Record, error) {
-		return Record{}, &FormatError{What: "record", Field: field, Err: err}
-	}
-	switch {
-	case len(b) > MaxMetadata:
+	if len(b) > MaxMetadata {
 		return Record{}, &LimitError{What: "signed metadata", Size: len(b), Limit: MaxMetadata}
-	case !IsRecord(b):
-		return fault("", fmt.Errorf("%w: it is not signed", ErrType))
-	case len(b) < recordHeader:
-		return fault("", fmt.Errorf("%w: %d bytes of %d", ErrTruncated, len(b), recordHeader))
-	case b[1] != Version:
-		return Record{}, &VersionError{What: "record", Version: uint64(b[1])}
 	}
-	size := int(b[2])
-	if size != 4 && size != 16 {
-		return fault("address", fmt.Errorf("%w: %d bytes", errRecordAddr, size))
+	if !IsRecord(b) {
+		return Record{}, &FormatError{What: "record", Err: fmt.Errorf("%w: it is not signed", ErrType)}
 	}
-	if len(b) < recordHeader+size {
-		return fault("address", ErrTruncated)
-	}
-	ip, _ := netip.AddrFromSlice(b[3 : 3+size])
-	rest := b[3+size:]
-	r := Record{
-		Addr:  netip.AddrPortFrom(ip, binary.BigEndian.Uint16(rest)),
-		Stamp: binary.BigEndian.Uint64(rest[2:]),
-	}
-	if err := r.check(); err != nil {
-		return fault("address", err)
-	}
-	metadata := int(binary.BigEndian.Uint16(rest[10:]))
-	if rest = rest[12:]; metadata > len(rest) {
-		return fault("metadata", fmt.Errorf("%w: %d bytes of %d", ErrTruncated, len(rest), metadata))
-	}
-	r.Metadata, r.Seal = rest[:metadata:metadata], rest[metadata:]
-	return r, nil
+	r := newReader("record", b[1:])
+	ip, _ := netip.AddrFromSlice(r.bytes(r.uint(1)))
+	record := Record{Addr: netip.AddrPortFrom(ip, uint16(r.uint(2))), Stamp: r.uint(8)}
+	r.check("address", record.check())
+	record.Metadata, record.Seal = r.bytes(r.uint(2)), r.rest()
+	return parsed(&r, record)
 }

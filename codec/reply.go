@@ -1,6 +1,7 @@
 package codec
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -16,13 +17,17 @@ type Reply struct {
 	Status Status
 	Text   string // human-readable, at most 4 KiB; longer is cut at Append on a rune boundary
 	Body   []byte // nil when empty, after ParseReply
+
+	// Room answers a [Job]: one more than the number of jobs that the member would admit now.
+	// With 0 it is not reported; any other value takes version 2.
+	Room uint16
 }
 
 // Size is the encoded size in bytes.
 func (r *Reply) Size() int { return replyHeader + len(wireText(r.Text)) + len(r.Body) }
 
 // Append appends the encoding to dst and returns the extended slice. It
-// allocates nothing when dst has room for Size more bytes and Text needs no
+// allocates nothing when dst has capacity for Size more bytes and Text needs no
 // cleaning. On error dst is returned as it was.
 //
 // Text is made fit for a terminal and a log: what is not UTF-8 and the control
@@ -52,10 +57,14 @@ func (r *Reply) appendHead(dst []byte, n int) ([]byte, error) {
 	}
 	text := wireText(r.Text)
 	b := slices.Grow(dst, replyHeader+len(text)+n)
-	b = append(b, replyMagic, Version, byte(r.Status), 0)
+	version := byte(Version)
+	if r.Room != 0 {
+		version = roomVersion
+	}
+	b = append(b, replyMagic, version, byte(r.Status), 0)
 	b = append(b, r.ID[:]...)
 	b = binary.BigEndian.AppendUint16(b, uint16(len(text)))
-	b = append(b, 0, 0)
+	b = binary.BigEndian.AppendUint16(b, r.Room)
 	b = binary.BigEndian.AppendUint32(b, uint32(len(r.Body)))
 	return append(b, text...), nil
 }
@@ -63,47 +72,32 @@ func (r *Reply) appendHead(dst []byte, n int) ([]byte, error) {
 // ParseReply decodes b. Body aliases b, and its capacity ends with it. maxBody
 // is the largest body accepted, in bytes; MaxBody is the limit above it.
 //
-// Errors: ErrNotReply when b is not ours, *VersionError, *LimitError for a body
+// Errors: ErrNotReply when b is in another format, *VersionError, *LimitError for a body
 // over the limit, and *FormatError for everything else, with the reason inside:
 // ErrTruncated, ErrTrailing, ErrStatus, ErrFlags, a *LimitError for the text,
 // or that the text has what Append would have replaced.
 func ParseReply(b []byte, maxBody int) (Reply, error) {
-	if err := checkPreamble(b, replyMagic, "reply", ErrNotReply); err != nil {
-		return Reply{}, err
+	hasRoom := len(b) >= replyHeader && b[0] == replyMagic && b[1] == roomVersion && b[22]|b[23] != 0
+	if !hasRoom {
+		if err := checkPreamble(b, replyMagic, "reply", ErrNotReply); err != nil {
+			return Reply{}, err
+		}
 	}
 	if len(b) < replyHeader {
 		return Reply{}, checkLength("reply", len(b), replyHeader)
 	}
 	r := Reply{Status: Status(b[2]), ID: ID(b[4:20])}
-	if err := r.checkStatus(); err != nil {
-		return Reply{}, err
+	text, body := uint64(binary.BigEndian.Uint16(b[20:])), binary.BigEndian.Uint32(b[24:])
+	in := reader{b: b[replyHeader:], what: "reply", err: r.checkStatus()}
+	in.flags("flags", uint64(b[3]), 0)
+	if r.Room = binary.BigEndian.Uint16(b[22:]); !hasRoom {
+		in.flags("reserved bytes", uint64(r.Room), 0)
 	}
-	if err := checkReserved("reply", "flags", uint16(b[3])); err != nil {
-		return Reply{}, err
+	if text <= MaxText { // else that is the error
+		in.err = cmp.Or(in.err, checkBody(body, maxBody), checkLength("reply", len(b), replyHeader+text+uint64(body)))
 	}
-	if err := checkReserved("reply", "reserved bytes", binary.BigEndian.Uint16(b[22:])); err != nil {
-		return Reply{}, err
-	}
-	textLen := int(binary.BigEndian.Uint16(b[20:]))
-	if textLen > MaxText {
-		return Reply{}, &FormatError{What: "reply", Err: &LimitError{What: "text", Size: textLen, Limit: MaxText}}
-	}
-	bodyLen := binary.BigEndian.Uint32(b[24:])
-	if err := checkBody(bodyLen, maxBody); err != nil {
-		return Reply{}, err
-	}
-	body := replyHeader + textLen
-	if err := checkLength("reply", len(b), uint64(body)+uint64(bodyLen)); err != nil {
-		return Reply{}, err
-	}
-	r.Text = string(b[replyHeader:body])
-	if unfit(r.Text) >= 0 {
-		return Reply{}, &FormatError{What: "reply", Field: "text", Err: errText}
-	}
-	if bodyLen > 0 {
-		r.Body = b[body:len(b):len(b)]
-	}
-	return r, nil
+	r.Text, r.Body = in.text(text), in.rest()
+	return parsed(&in, r)
 }
 
 var errText = errors.New("not UTF-8, or with control characters other than tab and line feed")
@@ -119,7 +113,7 @@ func (r *Reply) checkStatus() error {
 // wireText returns s as it travels. It allocates only when s must be cleaned.
 func wireText(s string) string {
 	s = cut(s, MaxText)
-	if unfit(s) < 0 {
+	if isFit(s) {
 		return s
 	}
 	return cut(strings.Map(func(c rune) rune {
@@ -144,19 +138,7 @@ func cut(s string, n int) string {
 	return s[:n]
 }
 
-// unfit returns the offset of the first thing in s that may not travel, or -1.
-func unfit(s string) int {
-	for i, c := range s {
-		if isUnfit(c) {
-			return i
-		}
-		if c == utf8.RuneError {
-			if _, size := utf8.DecodeRuneInString(s[i:]); size == 1 {
-				return i
-			}
-		}
-	}
-	return -1
-}
-
 func isUnfit(c rune) bool { return unicode.IsControl(c) && c != '\t' && c != '\n' }
+
+// isFit reports whether s may travel as text.
+func isFit(s string) bool { return utf8.ValidString(s) && !strings.ContainsFunc(s, isUnfit) }

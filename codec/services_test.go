@@ -87,7 +87,7 @@ func TestServicesAppendRefuses(t *testing.T) {
 		want   any
 		text   string
 	}{
-		"token":            {func(a *ServiceAnswer) { a.Token = 0 }, new(*FormatError), "0 is no token"},
+		"token":            {func(a *ServiceAnswer) { a.Token = 0 }, new(*FormatError), "must not be 0"},
 		"owner":            {func(a *ServiceAnswer) { a.Owner = 0 }, new(*FormatError), "owner"},
 		"revision":         {func(a *ServiceAnswer) { a.Revision = 0 }, new(*FormatError), "revision"},
 		"back":             {func(a *ServiceAnswer) { a.Base = 9 }, new(*FormatError), "5 upon 9"},
@@ -152,23 +152,23 @@ func TestParseServicesRefuse(t *testing.T) {
 	}{
 		"nothing":           {nil, ErrTruncated, "service answer"},
 		"version 2":         {[]byte{2}, new(*VersionError), "version 2"},
-		"head":              {[]byte{1, 0}, ErrTruncated, "2 bytes of 44"},
+		"head":              {[]byte{1, 0}, ErrTruncated, "1 bytes left of 3"},
 		"flags":             {append([]byte{1, 1}, make([]byte, 42)...), ErrFlags, "flags"},
 		"reserved":          {append([]byte{1, 0, 1}, make([]byte, 41)...), ErrFlags, "reserved"},
-		"zeros":             {append([]byte{1}, make([]byte, 43)...), new(*FormatError), "no token"},
+		"zeros":             {append([]byte{1}, make([]byte, 43)...), new(*FormatError), "must not be 0"},
 		"2^32 entries":      {whole("ffffffff", "ffffffff", ""), new(*LimitError), "4097 services"},
 		"4096 of them":      {whole("00001000", "00001000", "01610001"), ErrTruncated, "4096 entries in 4 bytes"},
 		"total":             {whole("00000002", "00000001", "01610001"), new(*FormatError), "1 of 2 services"},
 		"missing":           {whole("00000001", "00000001", "01610000 00"), new(*FormatError), "no endpoint"},
-		"long name":         {whole("00000001", "00000001", "05616161"), ErrTruncated, "within an entry"},
-		"no port":           {whole("00000001", "00000001", "02616100"), ErrTruncated, "no port"},
-		"no URL":            {changes("02616100 00"), ErrTruncated, "within an entry"},
-		"short URL":         {changes("01610000 0561"), ErrTruncated, "within an entry"},
+		"long name":         {whole("00000001", "00000001", "05616161"), ErrTruncated, "services: truncated"},
+		"no port":           {whole("00000001", "00000001", "02616100"), ErrTruncated, "1 bytes left of 2"},
+		"no URL":            {changes("02616100 00"), ErrTruncated, "services: truncated"},
+		"short URL":         {changes("01610000 0561"), ErrTruncated, "services: truncated"},
 		"name":              {changes("01200001"), new(*NameError), "service name"},
 		"empty name":        {changes("000001 00"), new(*NameError), "is empty"},
 		"port as a string":  {changes("01610000 033a3830"), ErrType, "a port as a string"},
 		"URL":               {changes("01610000 0a68747470733a2f2f7878"), new(*NameError), "unknown scheme"},
-		"order":             {whole("00000002", "00000002", "01620001 01610001"), new(*FormatError), `not in order: after "b"`},
+		"order":             {whole("00000002", "00000002", "01620001 01610001"), new(*FormatError), `not in order: "a" after "b"`},
 		"trailing":          {whole("00000001", "00000001", "01610001 00"), ErrTrailing, "1 after the end"},
 		"more than allowed": {append(whole("00000001", "00000001", "01610001"), make([]byte, MaxServiceSet)...), new(*LimitError), "262148 bytes"},
 	} {
@@ -190,7 +190,7 @@ func TestParseServicesRefuse(t *testing.T) {
 		"flags":     {append([]byte{1, 2}, make([]byte, 40)...), ErrFlags},
 		"reserved":  {append([]byte{1, 0, 0, 1}, make([]byte, 40)...), ErrFlags},
 		"trailing":  {append(readGolden(t, "testdata/query-first.hex"), 0), ErrTrailing},
-		"no name":   {readGolden(t, "testdata/query-first.hex")[:serviceQueryHeader], ErrTruncated},
+		"no name":   {readGolden(t, "testdata/query-first.hex")[:37], ErrTruncated},
 	} {
 		_, err := ParseServiceQuery(row.b)
 		if err == nil {

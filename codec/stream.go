@@ -4,17 +4,17 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"strconv"
+	"math"
 )
 
-// StreamFrame is what one side of a stream says to the other: some bytes of its own
-// direction, and how far it has come with those of the other. It is answered by a
-// StreamAck.
+// StreamFrame carries data in one direction of a stream, and the credit for the other direction.
+// A StreamAck answers it.
 type StreamFrame struct {
 	ID         ID          // of the stream: the instance that opened it, and a random number
 	Opener     bool        // it comes from the side that opened the stream
 	Open       bool        // it opens the stream; Text is the topic
 	Fin        bool        // Offset+len(Data) is where this direction ends
+	Fetch      bool        // with Open: the opener will fetch the frames for it; else this is such a fetch
 	Reset      StreamReset // not 0: the stream is over, and why; Text says more
 	ToInstance uint64      // instance of the receiver that is meant, not 0
 	Offset     uint64      // of Data in its direction
@@ -24,13 +24,13 @@ type StreamFrame struct {
 	Data       []byte // not with Open or Reset; nil when empty, after ParseStreamFrame
 }
 
-// StreamCredit is how far one side has come with what the other one sends.
+// StreamCredit reports how much a receiver has read and how much more it accepts.
 type StreamCredit struct {
-	Stopped  bool   // it takes no more
-	Consumed uint64 // offset: everything before has been taken
-	Limit    uint64 // offset: there is room for everything before, not below Consumed
-	Bytes    uint64 // bytes of bodies that have been taken, without what frames them
-	Messages uint64 // whole messages that have been taken
+	Stopped  bool   // the receiver has stopped reading
+	Consumed uint64 // offset up to which it has read
+	Limit    uint64 // offset up to which it accepts data, at least Consumed
+	Bytes    uint64 // body bytes read, without framing
+	Messages uint64 // whole messages read
 }
 
 // StreamAck answers a StreamFrame.
@@ -46,8 +46,8 @@ type StreamState uint8
 
 // The numbers are those on the wire.
 const (
-	StreamTaken   StreamState = iota // it is kept, or was before
-	StreamFull                       // it goes beyond the credit, and is not kept
+	StreamTaken   StreamState = iota // accepted, now or earlier
+	StreamFull                       // rejected: beyond the credit
 	StreamUnknown                    // there is no such stream, or not any more
 	StreamEnded                      // the stream was reset
 )
@@ -55,12 +55,7 @@ const (
 var streamStateNames = [...]string{StreamTaken: "taken", StreamFull: "full", StreamUnknown: "unknown", StreamEnded: "ended"}
 
 // String returns the state in words.
-func (s StreamState) String() string {
-	if int(s) < len(streamStateNames) {
-		return streamStateNames[s]
-	}
-	return "state(" + strconv.Itoa(int(s)) + ")"
-}
+func (s StreamState) String() string { return nameOf(s, streamStateNames[:], "state(%d)") }
 
 // StreamReset says why a stream is over.
 type StreamReset uint8
@@ -68,10 +63,10 @@ type StreamReset uint8
 // The numbers are those on the wire.
 const (
 	StreamResetNone     StreamReset = iota
-	StreamResetProgram              // the program over there said so
+	StreamResetProgram              // the program aborted the stream
 	StreamResetHandler              // the handler failed
 	StreamResetPanic                // the handler panicked
-	StreamResetProtocol             // what arrived cannot be: a checksum, an offset, a length
+	StreamResetProtocol             // an invalid checksum, offset or length
 	StreamResetClosing              // the Messenger is closing
 )
 
@@ -81,26 +76,20 @@ var streamResetNames = [...]string{
 }
 
 // String returns the reason in words.
-func (r StreamReset) String() string {
-	if int(r) < len(streamResetNames) {
-		return streamResetNames[r]
-	}
-	return "reset(" + strconv.Itoa(int(r)) + ")"
-}
+func (r StreamReset) String() string { return nameOf(r, streamResetNames[:], "reset(%d)") }
 
-// StreamOverhead is what a StreamFrame with Data takes beside it, in bytes.
+// StreamOverhead is the size of a StreamFrame's header, in bytes.
 const StreamOverhead = 76
 
-var errCredit = errors.New("a credit that cannot be")
+var errCredit = errors.New("invalid credit")
 
 const (
-	streamAckHeader = 40
-
 	streamOpener  = 1 << 0
 	streamOpen    = 1 << 1
 	streamFin     = 1 << 2
 	streamStopped = 1 << 3 // of an ack, too
-	streamFlags   = streamOpener | streamOpen | streamFin | streamStopped
+	streamFetch   = 1 << 4
+	streamFlags   = streamFetch | streamOpener | streamOpen | streamFin | streamStopped
 )
 
 // AppendHead appends the encoding without Data at its end, so that the data need not
@@ -110,19 +99,13 @@ func (f *StreamFrame) AppendHead(dst []byte) ([]byte, error) {
 	if field, err := f.check(); err != nil {
 		return dst, &FormatError{What: "stream frame", Field: field, Err: err}
 	}
-	text := f.Text
-	if f.Reset != StreamResetNone {
-		text = wireText(text)
-	}
-	dst = append(dst, Version, f.flags(), byte(f.Reset), 0)
+	flags := flagIf(f.Opener, streamOpener) | flagIf(f.Open, streamOpen) | flagIf(f.Fin, streamFin) |
+		flagIf(f.Credit.Stopped, streamStopped) | flagIf(f.Fetch, streamFetch)
+	dst = append(dst, Version, flags, byte(f.Reset), 0)
 	dst = append(dst, f.ID[:]...)
-	dst = binary.BigEndian.AppendUint64(dst, f.ToInstance)
-	dst = binary.BigEndian.AppendUint64(dst, f.Offset)
+	dst = append64(dst, f.ToInstance, f.Offset)
 	dst = binary.BigEndian.AppendUint32(dst, f.Sum)
-	dst = f.Credit.append(dst)
-	dst = binary.BigEndian.AppendUint16(dst, uint16(len(text)))
-	dst = append(dst, 0, 0)
-	return append(dst, text...), nil
+	return appendStreamTail(dst, f.Credit, f.Text), nil
 }
 
 // Append is AppendHead with Data.
@@ -134,23 +117,11 @@ func (f *StreamFrame) Append(dst []byte) ([]byte, error) {
 	return append(b, f.Data...), nil
 }
 
-func (f *StreamFrame) flags() (flags byte) {
-	for _, b := range []struct {
-		is   bool
-		flag byte
-	}{{f.Opener, streamOpener}, {f.Open, streamOpen}, {f.Fin, streamFin}, {f.Credit.Stopped, streamStopped}} {
-		if b.is {
-			flags |= b.flag
-		}
-	}
-	return flags
-}
-
 // check holds both directions to the same rules. It returns the field at fault.
 func (f *StreamFrame) check() (field string, err error) {
 	switch {
 	case f.ToInstance == 0:
-		return "instance", errInstance
+		return "instance", errZero
 	case f.Reset > StreamResetClosing:
 		return "reset", fmt.Errorf("%w %d", ErrStatus, uint8(f.Reset))
 	case f.Open && (!f.Opener || f.Fin || f.Reset != StreamResetNone || f.Offset != 0 || f.Sum != 0):
@@ -162,7 +133,7 @@ func (f *StreamFrame) check() (field string, err error) {
 	case !f.Open && f.Reset == StreamResetNone && f.Text != "":
 		return "text", fmt.Errorf("%w of neither open nor reset", ErrTrailing)
 	case f.Offset+uint64(len(f.Data)) < f.Offset || f.Offset > maxStream:
-		return "offset", &LimitError{What: "stream", Size: int(min(f.Offset, maxStream)), Limit: maxStream}
+		return "offset", &LimitError{What: "stream", Size: int(min(f.Offset, maxStream, math.MaxInt)), Limit: min(maxStream, math.MaxInt)}
 	}
 	if f.Open {
 		if err := ValidTopic(f.Text); err != nil {
@@ -183,68 +154,19 @@ func (c *StreamCredit) check() (field string, err error) {
 	return "", nil
 }
 
-func (c *StreamCredit) append(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint64(dst, c.Consumed)
-	dst = binary.BigEndian.AppendUint64(dst, c.Limit)
-	dst = binary.BigEndian.AppendUint64(dst, c.Bytes)
-	return binary.BigEndian.AppendUint64(dst, c.Messages)
-}
-
-func parseStreamCredit(b []byte, stopped bool) StreamCredit {
-	return StreamCredit{
-		Stopped:  stopped,
-		Consumed: binary.BigEndian.Uint64(b),
-		Limit:    binary.BigEndian.Uint64(b[8:]),
-		Bytes:    binary.BigEndian.Uint64(b[16:]),
-		Messages: binary.BigEndian.Uint64(b[24:]),
-	}
-}
-
-// ParseStreamFrame decodes and validates what a stranger sent. Data aliases b, and its
+// ParseStreamFrame decodes and validates untrusted input. Data aliases b, and its
 // capacity ends with it. Errors: *VersionError, *FormatError.
 func ParseStreamFrame(b []byte) (StreamFrame, error) {
-	const what = "stream frame"
-	fault := func(field string, err error) (StreamFrame, error) {
-		return StreamFrame{}, &FormatError{What: what, Field: field, Err: err}
-	}
-	if err := checkStreamStart(what, b, StreamOverhead); err != nil {
-		return StreamFrame{}, err
-	}
-	if b[1]&^streamFlags != 0 {
-		return fault("flags", fmt.Errorf("%w %#x", ErrFlags, b[1]))
-	}
-	if b[3] != 0 || b[74] != 0 || b[75] != 0 {
-		return fault("reserved", ErrFlags)
-	}
-	end := StreamOverhead + int(binary.BigEndian.Uint16(b[72:]))
-	if end > StreamOverhead+MaxText {
-		return fault("text", &LimitError{What: "text", Size: end - StreamOverhead, Limit: MaxText})
-	}
-	if end > len(b) {
-		return fault("", fmt.Errorf("%w: %d bytes of %d", ErrTruncated, len(b), end))
-	}
-	f := StreamFrame{
-		ID:         ID(b[4:20]),
-		Opener:     b[1]&streamOpener != 0,
-		Open:       b[1]&streamOpen != 0,
-		Fin:        b[1]&streamFin != 0,
-		Reset:      StreamReset(b[2]),
-		ToInstance: binary.BigEndian.Uint64(b[20:]),
-		Offset:     binary.BigEndian.Uint64(b[28:]),
-		Sum:        binary.BigEndian.Uint32(b[36:]),
-		Credit:     parseStreamCredit(b[40:], b[1]&streamStopped != 0),
-		Text:       string(b[StreamOverhead:end]),
-	}
-	if len(b) > end {
-		f.Data = b[end:len(b):len(b)]
-	}
-	if unfit(f.Text) >= 0 {
-		return fault("text", errText)
-	}
-	if field, err := f.check(); err != nil {
-		return fault(field, err)
-	}
-	return f, nil
+	r := newReader("stream frame", b)
+	flags := r.flags("flags", r.uint(1), streamFlags)
+	f := StreamFrame{Opener: flags&streamOpener != 0, Open: flags&streamOpen != 0, Fin: flags&streamFin != 0, Fetch: flags&streamFetch != 0}
+	f.Reset = StreamReset(r.uint(1))
+	r.reserved(1)
+	f.ID, f.ToInstance, f.Offset, f.Sum = r.id(), r.uint(8), r.uint(8), uint32(r.uint(4))
+	f.Credit, f.Text = r.streamTail(flags)
+	f.Data = r.rest()
+	r.check(f.check())
+	return parsed(&r, f)
 }
 
 // Append appends the encoding to dst and returns the extended slice; on error dst is
@@ -253,16 +175,8 @@ func (a *StreamAck) Append(dst []byte) ([]byte, error) {
 	if field, err := a.check(); err != nil {
 		return dst, &FormatError{What: "stream ack", Field: field, Err: err}
 	}
-	var flags byte
-	if a.Credit.Stopped {
-		flags = streamStopped
-	}
-	text := wireText(a.Text)
-	dst = append(dst, Version, flags, byte(a.State), byte(a.Reset))
-	dst = a.Credit.append(dst)
-	dst = binary.BigEndian.AppendUint16(dst, uint16(len(text)))
-	dst = append(dst, 0, 0)
-	return append(dst, text...), nil
+	dst = append(dst, Version, flagIf(a.Credit.Stopped, streamStopped), byte(a.State), byte(a.Reset))
+	return appendStreamTail(dst, a.Credit, a.Text), nil
 }
 
 func (a *StreamAck) check() (field string, err error) {
@@ -277,51 +191,27 @@ func (a *StreamAck) check() (field string, err error) {
 	return a.Credit.check()
 }
 
-// ParseStreamAck decodes and validates what a stranger sent. Nothing of the result
+// ParseStreamAck decodes and validates untrusted input. Nothing of the result
 // aliases b. Errors: *VersionError, *FormatError.
 func ParseStreamAck(b []byte) (StreamAck, error) {
-	const what = "stream ack"
-	fault := func(field string, err error) (StreamAck, error) {
-		return StreamAck{}, &FormatError{What: what, Field: field, Err: err}
-	}
-	if err := checkStreamStart(what, b, streamAckHeader); err != nil {
-		return StreamAck{}, err
-	}
-	if b[1]&^streamStopped != 0 {
-		return fault("flags", fmt.Errorf("%w %#x", ErrFlags, b[1]))
-	}
-	if b[38] != 0 || b[39] != 0 {
-		return fault("reserved", ErrFlags)
-	}
-	n := int(binary.BigEndian.Uint16(b[36:]))
-	if n > MaxText {
-		return fault("text", &LimitError{What: "text", Size: n, Limit: MaxText})
-	}
-	if err := checkLength(what, len(b), uint64(streamAckHeader+n)); err != nil {
-		return StreamAck{}, err
-	}
-	a := StreamAck{
-		State:  StreamState(b[2]),
-		Reset:  StreamReset(b[3]),
-		Credit: parseStreamCredit(b[4:], b[1]&streamStopped != 0),
-		Text:   string(b[streamAckHeader:]),
-	}
-	if unfit(a.Text) >= 0 {
-		return fault("text", errText)
-	}
-	if field, err := a.check(); err != nil {
-		return fault(field, err)
-	}
-	return a, nil
+	r := newReader("stream ack", b)
+	flags := r.flags("flags", r.uint(1), streamStopped)
+	a := StreamAck{State: StreamState(r.uint(1)), Reset: StreamReset(r.uint(1))}
+	a.Credit, a.Text = r.streamTail(flags)
+	r.check(a.check())
+	return parsed(&r, a)
 }
 
-// checkStreamStart checks version and length.
-func checkStreamStart(what string, b []byte, header int) error {
-	if len(b) > 0 && b[0] != Version {
-		return &VersionError{What: what, Version: uint64(b[0])}
-	}
-	if len(b) < header {
-		return &FormatError{What: what, Err: fmt.Errorf("%w: %d bytes of %d", ErrTruncated, len(b), header)}
-	}
-	return nil
+// appendStreamTail appends the fields with which an ack and the head of a frame both end.
+func appendStreamTail(dst []byte, c StreamCredit, text string) []byte {
+	text = wireText(text)
+	dst = binary.BigEndian.AppendUint16(append64(dst, c.Consumed, c.Limit, c.Bytes, c.Messages), uint16(len(text)))
+	return append(append(dst, 0, 0), text...)
+}
+
+func (r *reader) streamTail(flags uint64) (StreamCredit, string) {
+	c := StreamCredit{Stopped: flags&streamStopped != 0, Consumed: r.uint(8), Limit: r.uint(8), Bytes: r.uint(8), Messages: r.uint(8)}
+	size := r.uint(2)
+	r.reserved(2)
+	return c, r.text(size)
 }

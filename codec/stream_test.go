@@ -60,7 +60,7 @@ func TestStreamFrameRefuses(t *testing.T) {
 		change func(*StreamFrame)
 		want   any
 	}{
-		"no instance":          {func(f *StreamFrame) { f.ToInstance = 0 }, errInstance},
+		"no instance":          {func(f *StreamFrame) { f.ToInstance = 0 }, errZero},
 		"open from the other":  {func(f *StreamFrame) { f.Open, f.Opener, f.Offset, f.Sum, f.Data = true, false, 0, 0, nil }, ErrFlags},
 		"open with data":       {func(f *StreamFrame) { f.Open, f.Offset, f.Sum = true, 0, 0 }, ErrTrailing},
 		"open and fin":         {func(f *StreamFrame) { f.Open, f.Fin, f.Offset, f.Sum, f.Data = true, true, 0, 0, nil }, ErrFlags},

@@ -16,7 +16,7 @@ func ValidService(s string) error { return validWord("service name", s, MaxServi
 
 // ValidTopic reports whether s can be a topic: 0 to 255 bytes of UTF-8 without
 // control characters. nil or *NameError. A topic that begins with '$' is valid
-// here but reserved for Parley itself: whoever takes topics from users refuses it.
+// here but reserved for Parley itself: code that accepts topics from users must reject it.
 func ValidTopic(s string) error {
 	return validText("topic", s, MaxTopic, func(c rune) bool { return !unicode.IsControl(c) },
 		"0 to 255 bytes of UTF-8 without control characters")
@@ -42,7 +42,7 @@ func validWord(what, s string, limit int, slash bool) error {
 	}
 	for i := range len(s) {
 		c := s[i]
-		if class := wordBytes[c]; class == first || i > 0 && (class == inner || class == slashed && slash) {
+		if 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || i > 0 && (c == '.' || c == '_' || c == '-' || c == '/' && slash) {
 			continue
 		}
 		if i == 0 && c < utf8.RuneSelf {
@@ -55,28 +55,6 @@ func validWord(what, s string, limit int, slash bool) error {
 	}
 	return nil
 }
-
-// Classes of the bytes of a word. Names are checked with every message, so the
-// question is one look into a table.
-const (
-	first   = 1 + iota // may begin a word
-	inner              // may stand in it
-	slashed            // may stand in it where slashes may
-)
-
-var wordBytes = func() (class [256]uint8) {
-	for c := range class {
-		switch c := byte(c); {
-		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9':
-			class[c] = first
-		case c == '.', c == '_', c == '-':
-			class[c] = inner
-		case c == '/':
-			class[c] = slashed
-		}
-	}
-	return class
-}()
 
 func wordError(what, s string, limit int, slash bool, reason string) error {
 	allowed := "1 to 63 bytes of a-z A-Z 0-9 . _ - that begin with a letter or digit"
@@ -93,35 +71,18 @@ func validText(what, s string, limit int, ok func(rune) bool, allowed string) er
 	if len(s) > limit {
 		return &NameError{What: what, Value: s, Reason: lengthReason(s), Allowed: allowed, limit: limit}
 	}
-	if printableASCII(s) {
-		return nil
-	}
 	for i, c := range s {
-		reason := ""
-		if c == utf8.RuneError {
-			if _, size := utf8.DecodeRuneInString(s[i:]); size == 1 {
-				reason = fmt.Sprintf("is not UTF-8 at byte %d", i)
-			}
+		if ' ' <= c && c <= '~' { // valid in every text
+			continue
 		}
-		if reason == "" && !ok(c) {
-			reason = fmt.Sprintf("has %U at byte %d", c, i)
+		if _, size := utf8.DecodeRuneInString(s[i:]); c == utf8.RuneError && size == 1 {
+			return &NameError{What: what, Value: s, Reason: fmt.Sprintf("is not UTF-8 at byte %d", i), Allowed: allowed}
 		}
-		if reason != "" {
-			return &NameError{What: what, Value: s, Reason: reason, Allowed: allowed}
+		if !ok(c) {
+			return &NameError{What: what, Value: s, Reason: fmt.Sprintf("has %U at byte %d", c, i), Allowed: allowed}
 		}
 	}
 	return nil
-}
-
-// printableASCII reports whether s is of characters that are valid in every
-// text, as nearly all are.
-func printableASCII(s string) bool {
-	for i := range len(s) {
-		if c := s[i]; c < ' ' || c > '~' {
-			return false
-		}
-	}
-	return true
 }
 
 func lengthReason(s string) string {

@@ -21,43 +21,45 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/durable"
 )
 
 // KeyType is a kind of key pair.
 type KeyType string
 
 const (
-	Ed25519 KeyType = "ed25519"
-	P256    KeyType = "p256" // ECDSA, for those whose rules want a NIST curve
+	Ed25519 KeyType = "ed25519" // the default
+	P256    KeyType = "p256"    // ECDSA, where a NIST curve is required
 )
 
 const (
-	// AuthorityLifetime is how long the certificate of an authority lasts when nothing else is said.
+	// AuthorityLifetime is the default validity of an authority's certificate.
 	AuthorityLifetime = 10 * 365 * 24 * time.Hour
 
-	// LeafLifetime is how long that of a node does.
+	// LeafLifetime is the default validity of a node's certificate.
 	LeafLifetime = 365 * 24 * time.Hour
 
 	// backdated is by how much certificates begin in the past: clocks differ.
 	backdated = time.Hour
 )
 
-// Authority signs the certificates of a cluster's nodes. Its key is needed for nothing
-// else, so it may lie where no node runs. All methods may be called concurrently.
+// Authority signs the certificates of a cluster's nodes. Nodes do not need its key, so it can
+// be kept offline. It is safe for concurrent use.
 type Authority struct {
 	cluster string
 	cert    *x509.Certificate
 	key     crypto.Signer
 }
 
-// AuthorityConfig is how an authority is made; the zero value is good.
+// AuthorityConfig configures NewAuthority. The zero value selects the defaults.
 type AuthorityConfig struct {
 	Key      KeyType       // default Ed25519
 	Lifetime time.Duration // default AuthorityLifetime
 }
 
-// NewAuthority makes the authority of a cluster, whose name is as Config.Cluster of package
-// cluster. Errors: *codec.NameError; a KeyType or lifetime that cannot be.
+// NewAuthority creates the authority of the cluster with that name (cluster.Config.Cluster).
+//
+// Errors: *codec.NameError, an unknown KeyType, a negative lifetime.
 func NewAuthority(cluster string, cfg AuthorityConfig) (*Authority, error) {
 	if err := codec.ValidName(cluster); err != nil {
 		return nil, err
@@ -82,8 +84,8 @@ func NewAuthority(cluster string, cfg AuthorityConfig) (*Authority, error) {
 	return &Authority{cluster: cluster, cert: cert, key: key}, err
 }
 
-// OpenAuthority reads what Save wrote, or the ca.crt and ca.key of another PKI; then the
-// cluster has to be named, since the certificate does not say which it is for.
+// OpenAuthority reads ca.crt and ca.key from dir. cluster may be empty if Save wrote them. It
+// is required for another PKI, whose certificate does not name a cluster.
 func OpenAuthority(dir, cluster string) (*Authority, error) {
 	certs, err := readAuthorities(dir)
 	if err != nil {
@@ -118,14 +120,14 @@ func OpenAuthority(dir, cluster string) (*Authority, error) {
 	return a, nil
 }
 
-// Cluster is the name of the cluster.
+// Cluster returns the name of the cluster.
 func (a *Authority) Cluster() string { return a.cluster }
 
-// Certificate is the authority's own. It must not be changed.
+// Certificate returns the authority's certificate, which must not be modified.
 func (a *Authority) Certificate() *x509.Certificate { return a.cert }
 
-// Save writes ca.crt and ca.key to dir, which it makes when it is missing, with
-// mode 0700. Files that are there already are never replaced: errors.Is fs.ErrExist.
+// Save writes ca.crt and ca.key to dir, which it creates with mode 0700 if needed. It never
+// replaces a file; the error then matches fs.ErrExist.
 func (a *Authority) Save(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -143,18 +145,21 @@ func (a *Authority) Save(dir string) error {
 	return create(dir, FileAuthority, 0o644, encodePEM(pemCertificate, a.cert.Raw))
 }
 
-// Leaf is what a node's certificate says beside its name; the zero value is good.
+// Leaf configures a node's certificate. The zero value selects the defaults.
 type Leaf struct {
 	Key      KeyType           // default Ed25519
 	Lifetime time.Duration     // default LeafLifetime; never longer than the authority's own
-	Tags     map[string]string // that a policy can speak of; a value has no spaces
+	Tags     map[string]string // certified tags for policies; values have no spaces
 }
 
-// Issue makes a certificate for node with a new key, and writes them with ca.crt to
-// dir, which it makes with mode 0700 when it is missing. A certificate that is there already is
-// replaced, by renaming, so that a running node finds either the old pair or the new
-// one. A ca.crt that is there stays, since there may be others in it; without a's own certificate
-// nothing is replaced. Errors: *codec.NameError, a tag that cannot be certified, what the system says.
+// Issue creates a key and a certificate for node, and writes them with ca.crt to dir. It
+// creates dir with mode 0700 if needed.
+//
+// An existing pair is replaced by renaming, so a running node loads either the old pair or the
+// new one. An existing ca.crt is kept, since it may list other authorities. If it lacks this
+// one, Issue fails and changes nothing.
+//
+// Other errors: *codec.NameError, an invalid tag, a system error.
 func (a *Authority) Issue(dir, node string, leaf Leaf) (*x509.Certificate, error) {
 	trusted, err := readAuthorities(dir)
 	isNew := errors.Is(err, fs.ErrNotExist)
@@ -163,7 +168,7 @@ func (a *Authority) Issue(dir, node string, leaf Leaf) (*x509.Certificate, error
 	case err != nil:
 		return nil, err
 	case !slices.ContainsFunc(trusted, a.cert.Equal):
-		return nil, fmt.Errorf("%s is of another authority; add the certificate of this one to it first", filepath.Join(dir, FileAuthority))
+		return nil, fmt.Errorf("%s is of another authority; append this authority's certificate to it first", filepath.Join(dir, FileAuthority))
 	}
 	cert, key, err := a.sign(node, leaf)
 	if err != nil {
@@ -195,24 +200,6 @@ func (a *Authority) Issue(dir, node string, leaf Leaf) (*x509.Certificate, error
 		}
 	}
 	return cert, nil
-}
-
-// Replace writes a file so that whoever reads it finds all of the old one or all of the new
-// one, also after a crash.
-func Replace(path string, mode fs.FileMode, b []byte) error {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(b)
-	err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-	}
-	return err
 }
 
 func (a *Authority) sign(node string, leaf Leaf) (*x509.Certificate, crypto.Signer, error) {
@@ -283,3 +270,7 @@ func encodeKey(key crypto.Signer) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	return encodePEM(pemKey, der), err
 }
+
+// Replace writes a file atomically: readers see the old or the new contents, also after a
+// crash.
+func Replace(path string, mode fs.FileMode, b []byte) error { return durable.WriteFile(path, mode, b) }

@@ -54,9 +54,11 @@ func (s *state) inTime(leaf *x509.Certificate, now time.Time) error {
 	return nil
 }
 
-// Known returns the peer of a connection by what its String was when it began, or says why it is refused
-// meanwhile. It is quick enough to be asked for every message, and does not look at the certificate's time: whoever
-// owns the connection ends it then. Errors: *PeerError.
+// Known returns the peer of an established connection, given its Peer.String, unless it has
+// been revoked since. It is fast enough for every message. It does not check expiry; the
+// connection's owner must.
+//
+// Errors: *PeerError.
 func (id *Identity) Known(text string) (*Peer, error) {
 	s := id.current.Load()
 	p, ok := s.peers.get(text)

@@ -17,8 +17,8 @@ import (
 // are left of 350. In front are four bytes of the issuer's hash, which say who it is.
 const (
 	issuerBytes = 4
-	maxCompact  = 1 << 10 // with them
-	maxLeaf     = 2 << 10 // a certificate as it is
+	maxCompact  = maxLeaf + 64 // the compact form of a certificate that does not compress
+	maxLeaf     = 4 << 10      // a certificate in DER
 )
 
 // checked is a certificate that was believed once, under this list of the revoked; its time is looked at again.
@@ -28,8 +28,9 @@ type checked struct {
 }
 
 var (
-	errIssuer  = errors.New("the certificate that signed it must be in ca.crt itself")
-	errCompact = errors.New("there is no certificate")
+	errIssuer    = errors.New("the certificate that signed it must be in ca.crt itself")
+	errLargeLeaf = fmt.Errorf("its certificate has more than %d bytes", maxLeaf)
+	errCompact   = errors.New("there is no certificate")
 )
 
 func issuerID(cert *x509.Certificate) []byte {
@@ -64,17 +65,25 @@ func (id *Identity) pack(s *state) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// unpack returns the certificate, and whose it is, if that can be believed now. It is remembered as what it is, and
-// not by its compact form: anybody can compress it in thousands of ways, and no signature covers which one it is.
+// unpack decompresses and verifies a certificate. The caches are keyed by the DER, not by the compact form:
+// a carrier can compress a certificate in thousands of ways, and no signature covers the choice.
 func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
 	der, err := id.decompress(s, compact)
 	if err != nil {
 		return checked{}, &PeerError{Err: err}
 	}
+	return id.verifyDER(s, der)
+}
+
+// verifyDER verifies a certificate and remembers a valid one. It keeps der.
+func (id *Identity) verifyDER(s *state, der []byte) (checked, error) {
 	now, sum := time.Now(), sha256.Sum256(der)
 	if c, ok := s.leaves.get(sum); ok {
 		if err := s.inTime(c.cert, now); err != nil {
 			return checked{}, &PeerError{Name: c.peer.Name, Err: err}
+		}
+		if _, ok := id.certificates.get(sum); !ok {
+			id.certificates.put(sum, der)
 		}
 		return c, nil
 	}
@@ -87,6 +96,7 @@ func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
 		return checked{}, err
 	}
 	c := checked{cert, p}
+	id.certificates.put(sum, der)
 	s.leaves.put(sum, c)
 	return c, nil
 }
@@ -112,7 +122,7 @@ func (id *Identity) decompress(s *state, compact []byte) ([]byte, error) {
 		case err != nil:
 			return nil, fmt.Errorf("%w: %w", errCompact, err)
 		case len(der) > maxLeaf:
-			return nil, fmt.Errorf("its certificate has more than %d bytes", maxLeaf)
+			return nil, errLargeLeaf
 		case in.Len() > 0:
 			return nil, fmt.Errorf("%w: %d bytes follow it", errCompact, in.Len())
 		}

@@ -1,35 +1,40 @@
-// Package identity proves which node is which: by certificates that the authority of a
-// cluster signs, one for each node, with its name in them.
+// Package identity authenticates nodes. The cluster's authority signs a certificate for each
+// node, with the node's name in it.
 //
 //	authority, err := identity.NewAuthority("shop", identity.AuthorityConfig{})
-//	err = authority.Save("ca")                               // ca.crt, ca.key
-//	err = authority.Issue("node1", "node1", identity.Leaf{}) // a directory for node1
+//	err = authority.Save("ca")                                  // ca.crt, ca.key
+//	_, err = authority.Issue("node1", "node1", identity.Leaf{}) // a directory for node1
 //
 //	id, err := identity.Load("node1")
-//	id.TLS()    // for connections: both sides show a certificate, and know the other's name
-//	id.Seal()   // for what others carry: a signature, with the certificate
+//	config := id.TLS()                    // mutual TLS, for connections
+//	seal, err := id.Seal("purpose", body) // a signature, for relayed messages
 //
 // # Certificates
 //
-// They are ordinary X.509 ones, so a PKI of one's own can make them, too: with an Ed25519 or
-// ECDSA P-256 key, for use by clients and servers, and one URI among their alternative names,
-// parley://CLUSTER/NODE, in the manner of SPIFFE. Organizational units written KEY=VALUE are
-// the node's certified tags, which a policy can speak of. The certificate that signed it must
-// be in ca.crt, itself and not one above it.
+// Certificates are plain X.509, so any PKI can issue them. A node's certificate needs:
+//   - an Ed25519 or ECDSA P-256 key
+//   - the extended key usages for clients and servers
+//   - one URI parley://CLUSTER/NODE among its alternative names, in the manner of SPIFFE
+//   - its direct issuer in ca.crt; chains are not followed
 //
-// # A directory
+// Organizational units of the form KEY=VALUE are certified tags, which policies can match.
 //
-//	ca.crt      whose signatures count, one or more (while one authority follows another)
+// # The directory
+//
+//	ca.crt      the trusted authorities; several while one replaces another
 //	node.crt    the node's certificate
-//	node.key    its private key, readable by its owner only
-//	gossip.key  optional: the keys of gossip, see package cluster
-//	revoked     optional: who is refused although the certificate is good
-//	policy      optional: who may send what here; else every node may send everything
+//	node.key    its private key, unencrypted and not accessible to other users
+//	gossip.key  optional: the gossip keys, see package cluster
+//	revoked     optional: nodes and certificates to reject
+//	policy      optional: which nodes may send what; without it, everything is allowed
 //
-// Files are best replaced by renaming, so that nobody reads half of one. The files revoked and policy never
-// vanish silently: when one is empty, or gone while the node runs, that is an error, and what it said goes on to count.
-// To refuse nobody any more, leave a comment in revoked.
+// Replace files by renaming, so that no node reads half of one. If revoked or policy is empty,
+// or vanishes while the node runs, that is an error and the last contents still apply. To
+// revoke nobody, leave a comment in the file.
 //
-// This package knows of keys and names only. What is done with them is the matter of
-// those who ask: sp for connections, cluster for gossip, unicast for messages.
+// # For sibling packages
+//
+// This package only answers questions about keys and names. Package sp enforces the answers
+// for connections, cluster for gossip, and unicast for messages. Known, Sealer, SealSize,
+// ParsePeer, ReadSecret and Replace are exported for them.
 package identity

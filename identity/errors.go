@@ -2,8 +2,8 @@ package identity
 
 import "errors"
 
-// Why a certificate is not believed, for errors.Is. What the methods return says beside
-// it whose certificate it is, and what to do about it.
+// Reasons for rejecting a certificate, for errors.Is. They come wrapped in a *PeerError,
+// which names the peer.
 var (
 	ErrNoCertificate = errors.New("it shows no certificate")
 	ErrStranger      = errors.New("its certificate is signed by an authority that is not in ca.crt")
@@ -11,17 +11,18 @@ var (
 	ErrExpired       = errors.New("its certificate has expired")
 	ErrNotYetValid   = errors.New("its certificate is not valid yet")
 	ErrRevoked       = errors.New("it is revoked")
-	ErrNotANode      = errors.New("its certificate is none of a node")
+	ErrNotANode      = errors.New("its certificate is not a node certificate")
 	ErrSignature     = errors.New("its signature is wrong")
 	ErrNotMeant      = errors.New("it is not the node that was meant")
 )
 
-// PeerError says why a node is not believed to be who it says.
+// PeerError reports why a peer failed authentication.
 type PeerError struct {
-	Name string // as the certificate has it, when that can be read
-	Err  error
+	Name string // from the certificate; empty if that is unreadable
+	Err  error  // the reason
 }
 
+// Error names the peer and the reason.
 func (e *PeerError) Error() string {
 	if e.Name == "" {
 		return "a peer is refused: " + e.Err.Error()
@@ -29,4 +30,5 @@ func (e *PeerError) Error() string {
 	return e.Name + " is refused: " + e.Err.Error()
 }
 
+// Unwrap returns the reason.
 func (e *PeerError) Unwrap() error { return e.Err }

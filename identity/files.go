@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"bytes"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -10,10 +11,10 @@ import (
 	"runtime"
 )
 
-// The files of a directory.
+// Names of the files in an identity directory; the package comment describes them.
 const (
 	FileAuthority    = "ca.crt"
-	FileAuthorityKey = "ca.key" // where the authority is, and nowhere else
+	FileAuthorityKey = "ca.key" // in the authority's directory only
 	FileCertificate  = "node.crt"
 	FileKey          = "node.key"
 	FileGossipKeys   = "gossip.key"
@@ -35,9 +36,10 @@ func read(dir, name string, optional bool) ([]byte, error) {
 		return nil, err
 	}
 	if !info.Mode().IsRegular() || info.Size() > maxFile {
-		return nil, fmt.Errorf("%s is no file of up to %d bytes", path, maxFile)
+		return nil, fmt.Errorf("%s is not a regular file of up to %d bytes", path, maxFile)
 	}
-	return os.ReadFile(path)
+	b, err := os.ReadFile(path)
+	return bytes.TrimPrefix(b, []byte("\ufeff")), err // a byte order mark
 }
 
 // readList reads a file that narrows who may do what, and returns nil when there is none. A copy that fails,
@@ -49,15 +51,15 @@ func (id *Identity) readList(name string, wasThere bool) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case b == nil && wasThere:
-		return nil, fmt.Errorf("%s is gone, and what it said still counts: put it back, with a comment in it (#) if that shall be all, or start the node again to do without it", path)
+		return nil, fmt.Errorf("%s is gone, and its last contents still apply: restore it (a # comment alone is a file without entries), or restart the node to run without it", path)
 	case b != nil && len(b) == 0:
-		return nil, fmt.Errorf("%s is empty, as after a copy that failed: copy it again, or write a comment in it (#) if that shall be all", path)
+		return nil, fmt.Errorf("%s is empty, as after a failed copy: copy it again, or write a # comment in it for a file without entries", path)
 	}
 	return b, nil
 }
 
-// ReadSecret reads a file that only its owner may see, and who shares a group with it: what everybody on
-// this machine could read is no secret, and the error says what to run.
+// ReadSecret reads a file that only its owner and group may access. If other users can, the
+// error gives the command that corrects the mode. Windows is not checked.
 func ReadSecret(path string) ([]byte, error) {
 	if err := checkSecret(path); err != nil {
 		return nil, err

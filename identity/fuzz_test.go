@@ -55,7 +55,7 @@ func FuzzCertificate(f *testing.F) {
 		f.Add(id.current.Load().authorities[0].Raw)
 	}
 	f.Fuzz(func(t *testing.T, der []byte) {
-		fuzzing.Allocs(t, len(der), func() {
+		fuzzing.LibraryAllocs(t, len(der), func() {
 			if cert, err := x509.ParseCertificate(der); err == nil {
 				_, _ = own.current.Load().check(cert, time.Now())
 			}
@@ -106,7 +106,7 @@ func FuzzNames(f *testing.F) {
 		if err != nil {
 			return
 		}
-		fuzzing.Allocs(t, len(der), func() {
+		fuzzing.LibraryAllocs(t, len(der), func() {
 			if cert, err := x509.ParseCertificate(der); err == nil {
 				_, _, _ = PeerOf(cert)
 			}
@@ -176,7 +176,7 @@ func FuzzOpen(f *testing.F) {
 			b = append(binary.BigEndian.AppendUint16([]byte{sealVersion}, uint16(len(b))), b...)
 			b = append(b, make([]byte, ed25519.SignatureSize)...)
 		}
-		fuzzing.Allocs(t, len(b), func() { _, _ = own.Open(b, "test", message) })
+		fuzzing.LibraryAllocs(t, len(b), func() { _, _ = own.Open(b, "test", message) })
 		if p, err := own.Open(b, "test", message); err == nil && !bytes.HasSuffix(b, signature) {
 			t.Errorf("%x is a seal of %v", b, p)
 		}
@@ -188,6 +188,7 @@ func FuzzParsePolicy(f *testing.F) {
 	f.Add("node:web-*  send,request  orders.* invoices\ntag:role=admin * * # all\nnode:* push metrics", "web-1", "orders.new")
 	f.Add("node:*a*b* * *x*x*", "ab", "xx")
 	f.Add("tag:role=* outbox", "", "")
+	f.Add("node:a enter g", "b", "t")
 	f.Add("node:bank-* offer payments\nnode:b offer,sp pay*", "bank-1", "payments")
 	f.Add("node:"+strings.Repeat("*", 60)+"a * *", strings.Repeat("a", 60), "")
 	f.Fuzz(func(t *testing.T, text, node, topic string) {
@@ -213,7 +214,7 @@ func FuzzParsePolicy(f *testing.F) {
 			t.Errorf("%q: that %q offers %q is believed: %v", text, node, topic, !want)
 		}
 		for _, kind := range append(kinds, "other") {
-			want := len(p.rules) == 0 && len(p.offers) > 0 || slices.ContainsFunc(p.rules, func(r rule) bool {
+			want := len(p.rules) == 0 && len(p.offers)+len(p.groups) > 0 || slices.ContainsFunc(p.rules, func(r rule) bool {
 				return who(r) && (r.kinds == nil || slices.Contains(r.kinds, kind)) && about(r)
 			})
 			if want && !p.allowsSome(peer, kind) {

@@ -13,16 +13,18 @@ import (
 	"time"
 )
 
-// Identity is who a node is, and whom it believes. All methods may be called concurrently.
+// Identity holds a node's certificate and key, its trusted authorities, its revocation list and
+// its policy. It is safe for concurrent use.
 type Identity struct {
 	dir     string
 	current atomic.Pointer[state]
 
 	mu    sync.Mutex // of those who replace current
 	files [sha256.Size]byte
-	news  chan struct{} // closed when current is replaced
 
 	unpackers sync.Pool // see compact.go
+
+	certificates recent[Fingerprint, []byte] // in DER, for short seals; survives Reload
 }
 
 // state is what one reading of the directory gave. It is never changed, but for its caches.
@@ -36,26 +38,29 @@ type state struct {
 	compact     []byte // leaf, as seals carry it
 	revoked     revoked
 	policy      *policy
+	replaced    chan struct{} // closed when Reload installs the next state
 
 	peers  recent[string, *Peer]              // by their String
 	leaves recent[[sha256.Size]byte, checked] // by their hash
 }
 
-// Load reads a directory, as Authority.Issue makes it. Errors say which file is at fault,
-// and why.
+// Load reads an identity directory, as Authority.Issue writes it. An error names the file and
+// its fault.
 func Load(dir string) (*Identity, error) {
-	id := &Identity{dir: dir, news: make(chan struct{})}
+	id := &Identity{dir: dir}
 	if _, err := id.Reload(); err != nil {
 		return nil, err
 	}
 	return id, nil
 }
 
-// Reload reads the directory again, and reports whether anything is new. What it finds counts for
-// whatever begins after it: connections stay, but for those of peers that are refused now,
-// which whoever has them ends. On an error all stays as it was; it is one, too, if who is refused or the
-// policy has vanished. The node's name and its cluster cannot change. A running cluster.Node calls it every
-// ten seconds; who cannot wait for that calls the node's ReloadIdentity.
+// Reload reads the directory again and reports whether it changed. The result applies to later
+// checks. Connections stay open; their owners close those of peers that are now rejected.
+//
+// After an error nothing changes. It is an error if revoked or policy has vanished, or if the
+// certificate names another node or cluster.
+//
+// A running cluster.Node reloads every ten seconds, and at once on its ReloadIdentity.
 func (id *Identity) Reload() (changed bool, err error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
@@ -73,28 +78,25 @@ func (id *Identity) Reload() (changed bool, err error) {
 	}
 	id.current.Store(s)
 	id.files = files
-	close(id.news)
-	id.news = make(chan struct{})
+	if old != nil {
+		close(old.replaced)
+	}
 	return true, nil
 }
 
-// Changed returns a channel that is closed when Reload finds something new the next time.
-func (id *Identity) Changed() <-chan struct{} {
-	id.mu.Lock()
-	defer id.mu.Unlock()
-	return id.news
-}
+// Changed returns a channel that is closed when Reload next finds a change.
+func (id *Identity) Changed() <-chan struct{} { return id.current.Load().replaced }
 
-// Dir is where it was loaded from.
+// Dir returns the directory given to Load.
 func (id *Identity) Dir() string { return id.dir }
 
-// Name is the node's name.
+// Name returns the node's name.
 func (id *Identity) Name() string { return id.current.Load().self.Name }
 
-// Cluster is the name of its cluster.
+// Cluster returns the name of the node's cluster.
 func (id *Identity) Cluster() string { return id.current.Load().cluster }
 
-// Certificate is the node's own. It must not be changed.
+// Certificate returns the node's certificate, which must not be modified.
 func (id *Identity) Certificate() *x509.Certificate { return id.current.Load().leaf }
 
 func (id *Identity) read() (*state, [sha256.Size]byte, error) {
@@ -107,7 +109,7 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 	fault := func(name string, err error) (*state, [sha256.Size]byte, error) {
 		return nil, [sha256.Size]byte{}, fmt.Errorf("%s: %w", filepath.Join(id.dir, name), err)
 	}
-	s := &state{roots: x509.NewCertPool()}
+	s := &state{roots: x509.NewCertPool(), replaced: make(chan struct{})}
 	var err error
 	if s.authorities, err = readAuthorities(id.dir); err != nil {
 		return nil, [sha256.Size]byte{}, err
@@ -130,7 +132,7 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 	}
 	s.chain = tls.Certificate{Certificate: blocks(text, pemCertificate), PrivateKey: key}
 	if len(s.chain.Certificate) == 0 {
-		return fault(FileCertificate, errors.New("there is no certificate in PEM in it"))
+		return fault(FileCertificate, notPEM("certificate", text))
 	}
 	if s.leaf, err = x509.ParseCertificate(s.chain.Certificate[0]); err != nil {
 		return fault(FileCertificate, err)
@@ -164,6 +166,9 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 	// not keep this node from hearing who else is revoked.
 	inUse := old != nil && old.leaf.Equal(s.leaf)
 	if _, err = s.check(s.leaf, time.Now()); err != nil && !(inUse && (errors.Is(err, ErrExpired) || errors.Is(err, ErrRevoked))) {
+		if errors.Is(err, ErrStranger) && len(s.chain.Certificate) > 1 {
+			err = fmt.Errorf("%w; chains are not followed, so take the certificate of %q and append it to %s on every node", err, s.leaf.Issuer, FileAuthority)
+		}
 		return fault(FileCertificate, err)
 	}
 	if s.compact, err = id.pack(s); err != nil {
@@ -172,9 +177,8 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 	return s, [sha256.Size]byte(sum.Sum(nil)), nil
 }
 
-// TLS is the configuration for connections, to listen and to dial: TLS 1.3, in which both
-// sides show their certificates. Whoever is not believed gets no further than that. It
-// follows what Reload finds. The other side's name is the matter of Peer.
+// TLS returns a configuration for mutual TLS 1.3, for listening and for dialing. It follows
+// Reload. The handshake accepts any valid node of the cluster; use Peer to check which one.
 func (id *Identity) TLS() *tls.Config {
 	return &tls.Config{
 		MinVersion:     tls.VersionTLS13,
@@ -194,8 +198,10 @@ func (id *Identity) TLS() *tls.Config {
 	}
 }
 
-// Peer says who is at the other end of a connection, if that is to be believed now: when it begins, and again after
-// Changed, and when the certificate that was shown has expired. Errors: *PeerError.
+// Peer authenticates the other end of a connection. Call it after the handshake, after Changed,
+// and when the peer's certificate expires.
+//
+// Errors: *PeerError.
 func (id *Identity) Peer(cs *tls.ConnectionState) (*Peer, error) {
 	if cs == nil || len(cs.PeerCertificates) == 0 {
 		return nil, &PeerError{Err: ErrNoCertificate}

@@ -1,14 +1,19 @@
 package identity
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/elliptic"
+	"crypto/rsa"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"path/filepath"
+	"strings"
+	"unicode/utf8"
 )
 
 const (
@@ -27,7 +32,10 @@ func readAuthorities(dir string) ([]*x509.Certificate, error) {
 	}
 	path := filepath.Join(dir, FileAuthority)
 	ders := blocks(b, pemCertificate)
-	if len(ders) == 0 || len(ders) > maxAuthorities {
+	if len(ders) == 0 {
+		return nil, fmt.Errorf("%s: %w", path, notPEM("certificate", b))
+	}
+	if len(ders) > maxAuthorities {
 		return nil, fmt.Errorf("%s has %d certificates in PEM and must have 1 to %d", path, len(ders), maxAuthorities)
 	}
 	var certs []*x509.Certificate
@@ -37,7 +45,7 @@ func readAuthorities(dir string) ([]*x509.Certificate, error) {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
 		if !cert.IsCA {
-			return nil, fmt.Errorf("%s: %s is no certificate of an authority", path, cert.Subject)
+			return nil, fmt.Errorf("%s: %s is not a CA certificate", path, cert.Subject)
 		}
 		certs = append(certs, cert)
 	}
@@ -45,21 +53,56 @@ func readAuthorities(dir string) ([]*x509.Certificate, error) {
 }
 
 func parseKey(path string, b []byte) (crypto.Signer, error) {
-	var key any
-	err := errors.New("there is no private key in PEM in it")
-	if ders := blocks(b, pemKey); len(ders) > 0 {
-		key, err = x509.ParsePKCS8PrivateKey(ders[0])
-	} else if ders := blocks(b, pemECKey); len(ders) > 0 {
-		key, err = x509.ParseECPrivateKey(ders[0])
-	}
+	key, err := decodeKey(b)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	signer, ok := key.(crypto.Signer)
-	if !ok || !usable(signer.Public()) {
-		return nil, fmt.Errorf("%s: the key is neither Ed25519 nor ECDSA P-256", path)
+	if signer, ok := key.(crypto.Signer); ok && usable(signer.Public()) {
+		return signer, nil
 	}
-	return signer, nil
+	kind := "a key of an unsupported type"
+	switch key := key.(type) {
+	case *rsa.PrivateKey:
+		kind = "an RSA key"
+	case *ecdsa.PrivateKey:
+		kind = "an ECDSA " + key.Params().Name + " key"
+	}
+	return nil, fmt.Errorf("%s: this is %s; it must be Ed25519 or ECDSA P-256", path, kind)
+}
+
+// decodeKey returns the first private key of a PEM file.
+func decodeKey(b []byte) (any, error) {
+	for block, rest := pem.Decode(b); block != nil; block, rest = pem.Decode(rest) {
+		switch {
+		case block.Type == "ENCRYPTED "+pemKey, strings.Contains(block.Headers["Proc-Type"], "ENCRYPTED"):
+			return nil, errors.New(`the key is encrypted with a passphrase; decrypt it with "openssl pkey -in FILE -out NEWFILE"`)
+		case block.Type == pemKey:
+			return x509.ParsePKCS8PrivateKey(block.Bytes)
+		case block.Type == pemECKey:
+			return x509.ParseECPrivateKey(block.Bytes)
+		case block.Type == "RSA "+pemKey:
+			return x509.ParsePKCS1PrivateKey(block.Bytes)
+		}
+	}
+	return nil, notPEM("private key", b)
+}
+
+// notPEM says what a file holds instead of the wanted PEM block.
+func notPEM(wanted string, b []byte) error {
+	found := `has no "-----BEGIN" line`
+	switch block, _ := pem.Decode(b); {
+	case block != nil:
+		found = fmt.Sprintf("has a block of type %.40q", block.Type)
+	case len(bytes.TrimSpace(b)) == 0:
+		found = "is empty"
+	case bytes.HasPrefix(b, []byte("\xff\xfe")), bytes.HasPrefix(b, []byte("\xfe\xff")):
+		found = "is UTF-16 and must be UTF-8"
+	case bytes.Contains(b, []byte("-----BEGIN")):
+		found = "is cut off, indented, or has lost its line breaks"
+	case b[0] == 0x30 && !utf8.Valid(b): // an ASN.1 sequence
+		found = "looks like DER or PKCS #12, which openssl can convert"
+	}
+	return fmt.Errorf("no %s in PEM form: the file %s", wanted, found)
 }
 
 // usable reports whether signatures of a key are short and quick enough.

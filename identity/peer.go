@@ -13,16 +13,15 @@ import (
 
 const scheme = "parley"
 
-// Peer is who a certificate says a node is.
+// Peer is a node as its certificate describes it.
 type Peer struct {
-	Name   string
+	Name   string            // the node's name
 	Serial string            // of the certificate, in hexadecimal digits
-	Tags   map[string]string // certified ones; nil without any
+	Tags   map[string]string // certified tags; nil if there are none
 }
 
-// String is all of p in one line without control characters, such as "node1 4f2a role=db".
-// ParsePeer reads it; so it can stand for p where there is room for a text only, as with
-// the name that a connection has in package sp.
+// String encodes p in one line without control characters, such as "node1 4f2a role=db".
+// Package sp names connections with it.
 func (p *Peer) String() string {
 	if len(p.Tags) == 0 {
 		return p.Name + " " + p.Serial
@@ -39,7 +38,7 @@ func (p *Peer) String() string {
 func ParsePeer(s string) (*Peer, error) {
 	fields := strings.Split(s, " ")
 	if len(fields) < 2 || codec.ValidName(fields[0]) != nil {
-		return nil, fmt.Errorf("%.80q is no peer with a certificate", s)
+		return nil, fmt.Errorf("%.80q does not describe a certified peer", s)
 	}
 	p := &Peer{Name: fields[0], Serial: fields[1]}
 	for _, tag := range fields[2:] {
@@ -61,7 +60,7 @@ func validTag(key, value string) error {
 		return err
 	}
 	if err := codec.ValidService(value); err != nil {
-		return fmt.Errorf("tag %s: a certified value is a word of a-z A-Z 0-9 . _ - /, not %.80q", key, value)
+		return fmt.Errorf("tag %s: a certified value consists of a-z A-Z 0-9 . _ - /, not %.80q", key, value)
 	}
 	return nil
 }
@@ -74,7 +73,7 @@ func name(uris []*url.URL) (cluster, node string, err error) {
 			continue
 		}
 		if found != nil {
-			return "", "", fmt.Errorf("it has two names, %s and %s", found, uri)
+			return "", "", fmt.Errorf("it has two names, %.200s and %.200s", found, uri)
 		}
 		found = uri
 	}
@@ -88,7 +87,7 @@ func name(uris []*url.URL) (cluster, node string, err error) {
 	return cluster, node, nil
 }
 
-// PeerOf reads who a certificate is for, and of which cluster. It does not check it.
+// PeerOf returns the cluster and the node that a certificate names, without verifying it.
 func PeerOf(cert *x509.Certificate) (cluster string, p *Peer, err error) {
 	cluster, node, err := name(cert.URIs)
 	if err != nil {

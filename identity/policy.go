@@ -12,16 +12,20 @@ import (
 
 // kinds are the kinds of message that a policy tells apart. Pings are always allowed. With sp it is about
 // the names that package sp offers, which stand where topics do.
-var kinds = []string{"push", "send", "request", "stream", "broadcast", "outbox", "sp", offer}
+var kinds = []string{"push", "send", "request", "stream", "broadcast", "outbox", "sp", offer, enter, "publish", "subscribe"}
 
 // offer is the kind of lines that say who else may offer a name, see MayOffer.
 const offer = "offer"
+
+// enter is the kind of lines that say which nodes may be members of a group, see MayEnter.
+const enter = "enter"
 
 // policy says who may send what to a node, and who may offer what it looks for. There is no order in it: what any line allows
 // is allowed, and nothing else.
 type policy struct {
 	rules  []rule
 	offers []rule // see MayOffer
+	groups []rule // see MayEnter
 }
 
 type rule struct {
@@ -43,6 +47,7 @@ const maxRules = 1024
 //	tag:role=admin  *              *
 //	node:*          push           metrics
 //	node:bank-*     offer          payments
+//	node:w-*        enter          workers role=web
 func parsePolicy(r io.Reader) (*policy, error) {
 	p := &policy{}
 	lines := bufio.NewScanner(r)
@@ -60,10 +65,19 @@ func parsePolicy(r io.Reader) (*policy, error) {
 			p.offers = append(p.offers, rule)
 			rule.kinds = slices.DeleteFunc(rule.kinds, func(kind string) bool { return kind == offer })
 		}
+		if slices.Contains(rule.kinds, enter) {
+			members := rule
+			members.topics = nil
+			for _, group := range rule.topics {
+				members.topics = append(members.topics, strings.TrimPrefix(group, "@"))
+			}
+			p.groups = append(p.groups, members)
+			rule.kinds = slices.DeleteFunc(rule.kinds, func(kind string) bool { return kind == enter })
+		}
 		if rule.kinds == nil || len(rule.kinds) > 0 {
 			p.rules = append(p.rules, rule)
 		}
-		if len(p.rules) > maxRules || len(p.offers) > maxRules {
+		if max(len(p.rules), len(p.offers), len(p.groups)) > maxRules {
 			return nil, fmt.Errorf("it has more than %d lines", maxRules)
 		}
 	}
@@ -72,7 +86,7 @@ func parsePolicy(r io.Reader) (*policy, error) {
 
 func parseRule(fields []string) (rule, error) {
 	if len(fields) < 3 {
-		return rule{}, fmt.Errorf("%.80q needs three things: who, which kinds, which topics", strings.Join(fields, " "))
+		return rule{}, fmt.Errorf("%.80q needs three fields: sender, kinds, topics", strings.Join(fields, " "))
 	}
 	r := rule{topics: fields[2:]}
 	kind, who, _ := strings.Cut(fields[0], ":")
@@ -90,7 +104,7 @@ func parseRule(fields []string) (rule, error) {
 	r.kinds = strings.Split(fields[1], ",")
 	for _, k := range r.kinds {
 		if !slices.Contains(kinds, k) {
-			return rule{}, fmt.Errorf("%.80q is no kind of message; there are %s, and * for all", k, strings.Join(kinds, ", "))
+			return rule{}, fmt.Errorf("%.80q is not a kind of message; there are %s, and * for all", k, strings.Join(kinds, ", "))
 		}
 	}
 	return r, nil
@@ -102,9 +116,11 @@ func validPattern(s string) bool {
 	return codec.ValidService(s) == nil
 }
 
-// Allows reports whether the policy allows p to send a message of that kind, one of push, send, request,
-// stream, broadcast and outbox, to that topic, or to connect to what is offered under a name: then it is sp.
-// Without a policy every node may.
+// Allows reports whether the policy lets p send that kind of message on topic. Without a policy
+// everything is allowed.
+//
+// The kinds are push, send, request, stream, broadcast, outbox, publish, subscribe and sp. For sp, topic is the
+// offered name that p connects to. With subscribe, p may receive what this node publishes on topic.
 func (id *Identity) Allows(p *Peer, kind, topic string) bool {
 	policy := id.current.Load().policy
 	return policy == nil || policy.allows(p, kind, topic)
@@ -120,21 +136,31 @@ func (p *policy) allowsSome(peer *Peer, kind string) bool {
 	return p.isOpen() || slices.ContainsFunc(p.rules, func(r rule) bool { return r.isFor(peer, kind) })
 }
 
-// isOpen reports whether all that there is to say is about offers, which leaves messages to everybody.
-func (p *policy) isOpen() bool { return len(p.rules) == 0 && len(p.offers) > 0 }
+// isOpen reports whether all that there is to say is about offers and groups, which leaves messages to everybody.
+func (p *policy) isOpen() bool { return len(p.rules) == 0 && len(p.offers)+len(p.groups) > 0 }
 
-// MayOffer reports whether p is believed to offer name, as package sp does it. Every node may offer every name,
-// unless the policy has lines of the kind offer for it: then only those that they speak of. A
-// node that does harm could otherwise offer what others ask for, and be sent it.
+// MayOffer reports whether p may offer name in package sp. Any node may, unless the policy has
+// offer rules for that name; then only the nodes they match. This keeps a compromised node from
+// attracting the requests of others.
 func (id *Identity) MayOffer(p *Peer, name string) bool {
 	policy := id.current.Load().policy
 	return policy == nil || policy.mayOffer(p, name)
 }
 
-func (p *policy) mayOffer(peer *Peer, name string) bool {
+func (p *policy) mayOffer(peer *Peer, name string) bool { return mayClaim(p.offers, peer, name) }
+
+// MayEnter reports whether p may be a member of group, such as "@workers" or "@role=web". Any node
+// may, unless the policy has enter rules for that group; then only the nodes they match.
+func (id *Identity) MayEnter(p *Peer, group string) bool {
+	policy := id.current.Load().policy
+	return policy == nil || mayClaim(policy.groups, p, strings.TrimPrefix(group, "@"))
+}
+
+// mayClaim reports whether one of the rules about name matches peer, or there is none.
+func mayClaim(rules []rule, peer *Peer, name string) bool {
 	kept := false
-	for i := range p.offers {
-		if r := &p.offers[i]; r.about(name) {
+	for i := range rules {
+		if r := &rules[i]; r.about(name) {
 			if r.of(peer) {
 				return true
 			}

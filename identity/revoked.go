@@ -41,8 +41,8 @@ func parseRevoked(b []byte) (revoked, error) {
 	return r, nil
 }
 
-// RevokedLine is the line of the file "revoked" that refuses who, which is the name of a
-// node, or a certificate as serial:HEX.
+// RevokedLine returns the line for the file "revoked" that rejects a node, given its name, or
+// one certificate, given as serial:HEX.
 func RevokedLine(who string) (string, error) {
 	if codec.ValidName(who) == nil {
 		who = "node:" + who

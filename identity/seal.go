@@ -15,18 +15,13 @@ const sealVersion = 1
 
 const sealHead = 1 + 2
 
-// Seal signs a message that others carry, and returns the signature with the certificate, some 270
-// bytes: what Open needs. The purpose keeps a signature from being good for anything else than it was made for;
-// the parts of the message are told apart.
+// Seal signs a message that other nodes may relay. The seal holds the signature and the compressed certificate:
+// about 270 bytes with a certificate from an [Authority], up to 4.2 KiB with others.
+//
+// The seal is valid only for the same purpose, and for the same division of the message into parts.
 func (id *Identity) Seal(purpose string, message ...[]byte) ([]byte, error) {
 	s := id.current.Load()
-	digest := sealed(s.cluster, purpose, message)
-	key := s.chain.PrivateKey.(crypto.Signer)
-	options := crypto.SignerOpts(crypto.Hash(0)) // Ed25519 signs the digest as a message
-	if _, ec := key.Public().(*ecdsa.PublicKey); ec {
-		options = crypto.SHA256
-	}
-	signature, err := key.Sign(rand.Reader, digest, options)
+	signature, err := s.sign(purpose, message)
 	if err != nil {
 		return nil, err
 	}
@@ -37,12 +32,26 @@ func (id *Identity) Seal(purpose string, message ...[]byte) ([]byte, error) {
 	return append(b, signature...), nil
 }
 
-// Open says who sealed the message for that purpose. Errors: *PeerError.
+func (s *state) sign(purpose string, message [][]byte) ([]byte, error) {
+	key := s.chain.PrivateKey.(crypto.Signer)
+	options := crypto.SignerOpts(crypto.Hash(0)) // Ed25519 signs the digest as a message
+	if _, ec := key.Public().(*ecdsa.PublicKey); ec {
+		options = crypto.SHA256
+	}
+	return key.Sign(rand.Reader, sealed(s.cluster, purpose, message), options)
+}
+
+// Open verifies a full or short seal of the message for that purpose, and returns the signer.
+//
+// Errors: [*PeerError].
 func (id *Identity) Open(seal []byte, purpose string, message ...[]byte) (*Peer, error) {
 	s := id.current.Load()
 	c, signature, err := id.sealer(s, seal)
 	if err != nil {
 		return nil, err
+	}
+	if isShort(seal) {
+		purpose += shortPurpose
 	}
 	digest := sealed(s.cluster, purpose, message)
 	good := false
@@ -58,7 +67,7 @@ func (id *Identity) Open(seal []byte, purpose string, message ...[]byte) (*Peer,
 	return c.peer, nil
 }
 
-// SealSize is the most that a seal of this node takes now, in bytes. It may change with its certificate.
+// SealSize returns the largest size of a full seal with the current certificate, in bytes.
 func (id *Identity) SealSize() int {
 	s := id.current.Load()
 	signature := ed25519.SignatureSize
@@ -71,8 +80,10 @@ func (id *Identity) SealSize() int {
 // maxECDSA is the longest signature of a P-256 key, in ASN.1.
 const maxECDSA = 72
 
-// Sealer says whose certificate is in a seal, if that is to be believed now. It does not look at the
-// signature: for one that Open has found good, it is the quick way to see that it still counts. Errors: *PeerError.
+// Sealer verifies the certificate of a seal, but not the signature, and returns the certificate's owner.
+// It is the cheap way to check that a seal which passed [Identity.Open] is still valid.
+//
+// Errors: [*PeerError].
 func (id *Identity) Sealer(seal []byte) (*Peer, error) {
 	s := id.current.Load()
 	c, _, err := id.sealer(s, seal)
@@ -80,6 +91,10 @@ func (id *Identity) Sealer(seal []byte) (*Peer, error) {
 }
 
 func (id *Identity) sealer(s *state, seal []byte) (c checked, signature []byte, err error) {
+	if isShort(seal) {
+		c, err = id.verifyFingerprint(s, Fingerprint(seal[1:shortHead]))
+		return c, seal[shortHead:], err
+	}
 	if len(seal) < sealHead || seal[0] != sealVersion {
 		return c, nil, &PeerError{Err: ErrNoCertificate}
 	}

@@ -12,7 +12,7 @@ import (
 func BenchmarkPut(b *testing.B) {
 	for _, writers := range []int{1, 16, 256} {
 		b.Run(fmt.Sprintf("writers=%d", writers), func(b *testing.B) {
-			o := newTown().node("node1").open(b, b.TempDir(), Config{MaxBytes: 1 << 40})
+			o := newNetwork().node("node1").open(b, b.TempDir(), Config{MaxBytes: 1 << 40})
 			benchPut(b, o, writers)
 		})
 	}
@@ -23,7 +23,7 @@ func BenchmarkPut(b *testing.B) {
 func BenchmarkDelivered(b *testing.B) {
 	for _, writers := range []int{1, 16, 256} {
 		b.Run(fmt.Sprintf("writers=%d", writers), func(b *testing.B) {
-			w := newTown()
+			w := newNetwork()
 			w.node("node2").inbox(b, b.TempDir(), func(_ context.Context, tx *Tx, m Message) error {
 				return tx.Put("last", []byte("n"), m.Body)
 			})

@@ -1,124 +1,158 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // op is one change of the file. Those that come together are one transaction: group commit.
 type op struct {
-	size    int64                 // bytes that it writes
-	reserve int64                 // bytes of the quota that are reserved for it
-	apply   func(c *change) error // with an error it must have changed nothing, but for a fatalError
-	err     error
-	done    chan struct{} // closed when err is set
+	result
+	size  int64                 // bytes of the quota that are reserved for it
+	apply func(c *change) error // with an error it must have changed nothing
 }
 
-// change is a transaction on its way. States are copies until it is committed.
+// result is what a caller waits for, while its work is in line for a commit.
+type result struct {
+	err  error
+	done chan struct{} // closed when err is set
+}
+
+// finish ends the work. An error of its commit replaces its own.
+func (r *result) finish(err error) {
+	r.err = cmp.Or(err, r.err)
+	close(r.done)
+}
+
+// wait returns the result, or the error of ctx. That comes with ErrUncertain unless withdraw
+// has taken the work out of its line.
+func (r *result) wait(ctx context.Context, withdraw func() bool) error {
+	select {
+	case <-r.done:
+	case <-ctx.Done():
+		if withdraw() {
+			return await.Cause(ctx)
+		}
+	}
+	select {
+	case <-r.done:
+		return r.err
+	default:
+		return fmt.Errorf("%w: %w", ErrUncertain, await.Cause(ctx))
+	}
+}
+
+// change is a transaction on its way. It works on copies of the states and totals until it is committed.
 type change struct {
-	o        *Outbox
-	tx       *bbolt.Tx
-	states   map[string]*state
-	deleted  map[string]bool // receivers that are no more
-	dead     int64
+	o  *Outbox
+	tx *bbolt.Tx
+	totals
+	states map[string]*state // nil: that receiver is deleted
+	after  []func()          // see then
+	lines  []func()          // see log
+}
+
+// totals describe the whole file. Only the committing goroutine changes them.
+type totals struct {
+	used     int64  // bytes of all queues
+	pending  uint64 // messages of all queues
+	dead     uint64 // dead letters, damaged ones included
 	deadSize int64
-	keys     int
-	expiry   instant  // the earliest that was added; 0: none
-	expired  bool     // the earliest have been taken out: then expiry is the earliest of all
-	taken    bool     // messages have left a queue
-	after    []func() // when it is committed, with o.mu held
-	said     []func() // after that, without: what is logged
+	keys     int     // that are remembered
+	expiry   instant // the earliest end of a time to live; 0: none
 }
 
 func (o *Outbox) newChange(tx *bbolt.Tx) *change {
-	return &change{o: o, tx: tx, states: make(map[string]*state), deleted: make(map[string]bool)}
+	return &change{o: o, tx: tx, totals: o.totals, states: make(map[string]*state)}
 }
 
-// state returns what to change of node; nil: there is none.
+// then runs f after the commit, with o.mu held.
+func (c *change) then(f func()) { c.after = append(c.after, f) }
+
+// count adds n to a counter after the commit.
+func (c *change) count(field *uint64, n uint64) { c.then(func() { c.o.count(field, n) }) }
+
+// log writes a line after the commit, under no lock.
+func (c *change) log(to func(string, ...any), msg string, args ...any) {
+	c.lines = append(c.lines, func() { to(msg, args...) })
+}
+
+// damaged reports damage after the commit.
+func (c *change) damaged(err error) { c.lines = append(c.lines, func() { c.o.damaged(err) }) }
+
+// state returns the state of node to change, or nil if there is none.
 func (c *change) state(node string) *state {
-	if st := c.states[node]; st != nil || c.deleted[node] {
-		return st
+	if _, copied := c.states[node]; !copied && c.o.queues[node] != nil { // only this goroutine writes these
+		c.states[node] = new(c.o.queues[node].state)
 	}
-	c.o.mu.Lock()
-	defer c.o.mu.Unlock()
-	q := c.o.queues[node]
-	if q == nil {
-		return nil
-	}
-	st := q.state
-	c.states[node] = &st
-	return &st
+	return c.states[node]
+}
+
+// resize adds messages and bytes to the queue of st.
+func (c *change) resize(st *state, messages, size int64) {
+	st.count, st.bytes = st.count+uint64(messages), st.bytes+uint64(size)
+	c.pending, c.used = c.pending+uint64(messages), c.used+size
 }
 
 // write writes the states, when all ops have been applied.
 func (c *change) write() error {
 	for node, st := range c.states {
-		if err := c.tx.Bucket(bucketReceivers).Put([]byte(node), st.encode(node)); err != nil {
-			return err
+		if st != nil {
+			must(c.tx.Bucket(bucketReceivers).Put([]byte(node), st.encode(node)))
+			continue
+		}
+		must(c.tx.Bucket(bucketReceivers).Delete([]byte(node)))
+		if queueOf(c.tx, node) != nil {
+			must(c.tx.Bucket(bucketQueues).DeleteBucket([]byte(node)))
 		}
 	}
-	if c.expired {
-		c.expiry, _, _ = firstTime(c.tx.Bucket(bucketExpiry))
-	}
+	first, _ := c.tx.Bucket(bucketExpiry).Cursor().First()
+	c.expiry, _, _ = parseTimeKey(first)
 	return c.tx.Bucket(bucketMeta).Put(keyClock, c.o.clock.save(time.Now()))
 }
 
 // apply makes what was committed true in memory.
 func (c *change) apply() {
-	c.applyLocked()
-	for _, f := range c.said {
-		f()
-	}
-}
-
-func (c *change) applyLocked() {
 	o := c.o
 	o.mu.Lock()
-	defer o.mu.Unlock()
-	for node := range c.deleted {
-		delete(o.queues, node)
-	}
 	for node, st := range c.states {
-		q := o.queues[node]
-		if q == nil {
-			q = newQueue(node, state{})
-			o.queues[node] = q
+		if st == nil {
+			delete(o.queues, node)
+		} else if q := o.queues[node]; q != nil {
+			q.state = *st
+		} else {
+			o.queues[node] = &queue{node: node, state: *st, wake: make(chan struct{}, 1)}
 		}
-		o.used += int64(st.bytes) - int64(q.state.bytes)
-		o.pending += st.count - q.state.count
-		q.state = *st
 	}
-	o.dead += uint64(c.dead)
-	o.deadSize += c.deadSize
-	o.keys += c.keys
-	if c.expired {
-		o.expiry = 0
-	}
-	if c.expiry > 0 && (o.expiry == 0 || c.expiry < o.expiry) {
-		o.expiry = c.expiry
+	if c.expiry != o.expiry {
 		signal(o.swept)
 	}
-	if c.taken {
-		close(o.changed)
-		o.changed = make(chan struct{})
-	}
+	o.totals = c.totals
+	o.changed.Ring()
 	for _, f := range c.after {
 		f()
 	}
 	for node := range c.states {
 		o.kick(node)
 	}
+	o.mu.Unlock()
+	for _, f := range c.lines {
+		f()
+	}
 }
 
-// do has apply done, and waits for the disk. Errors: of apply; ErrClosed; *StoreError; that
-// of ctx, with ErrUncertain when it was being written already.
-func (o *Outbox) do(ctx context.Context, size int64, apply func(*change) error) error {
-	return o.doOp(ctx, &op{size: size, apply: apply})
+// do commits apply and waits for the disk. Errors: that of apply, ErrClosed, *StoreError, those of result.wait.
+func (o *Outbox) do(ctx context.Context, apply func(*change) error) error {
+	return o.doOp(ctx, &op{apply: apply})
 }
 
 func (o *Outbox) doOp(ctx context.Context, p *op) error {
@@ -128,57 +162,37 @@ func (o *Outbox) doOp(ctx context.Context, p *op) error {
 		o.mu.Unlock()
 		return ErrClosed
 	}
-	if p.reserve > 0 && o.used+o.reserved+p.reserve > o.cfg.MaxBytes {
+	if p.size > 0 && o.used+o.reserved+p.size > o.cfg.MaxBytes {
 		defer o.mu.Unlock()
-		return &FullError{What: "messages", Used: o.used + o.reserved, Size: p.reserve, Limit: o.cfg.MaxBytes}
+		return &FullError{What: "messages", Used: o.used + o.reserved, Size: p.size, Limit: o.cfg.MaxBytes}
 	}
-	o.reserved += p.reserve
+	o.reserved += p.size
 	o.ops = append(o.ops, p)
 	o.mu.Unlock()
 	signal(o.wake)
-	select {
-	case <-p.done:
-		return p.err
-	case <-ctx.Done():
-	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	for i, other := range o.ops {
-		if other == p {
-			o.ops = append(o.ops[:i:i], o.ops[i+1:]...)
-			o.reserved -= p.reserve
-			return ended(ctx)
+	return p.wait(ctx, func() bool {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		i := slices.Index(o.ops, p)
+		if i >= 0 {
+			o.ops = slices.Delete(o.ops, i, i+1)
+			o.reserved -= p.size
 		}
-	}
-	select {
-	case <-p.done:
-		return p.err
-	default:
-		return fmt.Errorf("%w: %w", ErrUncertain, ended(ctx))
-	}
+		return i >= 0
+	})
 }
 
-// ended is the cause of ctx's end, and always matches ctx.Err() too.
-func ended(ctx context.Context) error {
-	err, cause := ctx.Err(), context.Cause(ctx)
-	if errors.Is(cause, err) {
-		return cause
-	}
-	return fmt.Errorf("%w: %w", err, cause)
-}
-
-// commits writes ops until the Outbox is closed, and then those that were there.
+// commits is the file's only writer. It commits the ops that queued up during the last sync as
+// one transaction, and drains them when the Outbox closes.
 func (o *Outbox) commits() {
 	for {
-		group, closed := o.takeOps()
-		if len(group) == 0 {
-			if closed {
-				return
-			}
+		if group, closed := o.takeOps(); len(group) > 0 {
+			o.commitGroup(group)
+		} else if closed {
+			return
+		} else {
 			<-o.wake
-			continue
 		}
-		o.commitGroup(group)
 	}
 }
 
@@ -200,7 +214,7 @@ func (o *Outbox) takeOps() (group []*op, closed bool) {
 
 func (o *Outbox) commitGroup(group []*op) {
 	err := o.commitOnce(group)
-	if len(group) > 1 && errors.As(err, new(*DamagedError)) {
+	if len(group) > 1 && errors.As(err, new(*DamagedError)) && !errors.Is(err, ErrUncertain) {
 		// One of them met a damaged page. It shall not be the others' fault.
 		for _, p := range group {
 			o.finish([]*op{p}, o.commitOnce([]*op{p}))
@@ -212,19 +226,14 @@ func (o *Outbox) commitGroup(group []*op) {
 
 func (o *Outbox) finish(group []*op, err error) {
 	if err != nil {
-		o.count.commitsFailed.Add(1)
+		o.count(&o.stats.CommitsFailed, 1)
 		o.log.Error("writing to disk failed", slog.Int("changes", len(group)), slog.Any("err", err))
 	}
 	o.mu.Lock()
+	defer o.mu.Unlock()
 	for _, p := range group {
-		o.reserved -= p.reserve
-	}
-	o.mu.Unlock()
-	for _, p := range group {
-		if err != nil {
-			p.err = err
-		}
-		close(p.done)
+		o.reserved -= p.size
+		p.finish(err)
 	}
 }
 
@@ -235,80 +244,12 @@ func (o *Outbox) commitOnce(group []*op) error {
 		c = o.newChange(tx)
 		for _, p := range group {
 			p.err = p.apply(c)
-			if _, fatal := p.err.(*fatalError); fatal {
-				return p.err
-			}
 		}
 		return c.write()
 	})
 	if committed {
-		o.count.commits.Add(1)
+		o.count(&o.stats.Commits, 1)
 		c.apply()
 	}
-	if fatal, ok := err.(*fatalError); ok {
-		err = o.store.storeError(fatal.err)
-	}
 	return err
-}
-
-// fatalError ends the transaction: it is of bbolt, and something may have been written.
-type fatalError struct{ err error }
-
-func (e *fatalError) Error() string { return e.err.Error() }
-
-func fatal(err error) error {
-	if err == nil {
-		return nil
-	}
-	return &fatalError{err}
-}
-
-// sweep sets aside what expires and forgets old keys, until the Outbox is closed.
-func (o *Outbox) sweep() {
-	// The clock goes to disk with each change. When the machine's is set anew it must,
-	// lest the difference be taken for time that has passed.
-	const look = 10 * time.Second
-	offset := time.Now().UnixMilli() - int64(o.clock.now())
-	timer := time.NewTimer(look)
-	defer timer.Stop()
-	for {
-		o.mu.Lock()
-		expiry := o.expiry
-		o.mu.Unlock()
-		wait := look
-		if expiry > 0 {
-			wait = min(max(expiry.sub(o.clock.now()), 0), look)
-		}
-		timer.Reset(wait)
-		select {
-		case <-o.ctx.Done():
-			return
-		case <-o.swept:
-		case <-timer.C:
-		}
-		now := time.Now().UnixMilli() - int64(o.clock.now())
-		if moved := now - offset; moved > 1000 || moved < -1000 {
-			o.log.Warn("the machine's clock was set", slog.Duration("by", time.Duration(moved)*time.Millisecond))
-			if o.do(o.ctx, 0, func(*change) error { return nil }) == nil {
-				offset = now
-			}
-		}
-		if expiry > 0 && expiry <= o.clock.now() {
-			if err := o.do(o.ctx, 0, (*change).expire); err != nil && o.ctx.Err() == nil {
-				pause(o.ctx, time.Second) // the disk is full, say
-			}
-		}
-	}
-}
-
-// pause waits, and reports whether it was not ctx that ended it.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
 }

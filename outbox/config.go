@@ -1,37 +1,72 @@
 package outbox
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Config of an Outbox. The zero value is good.
+// Config configures an Outbox. The zero value selects the defaults.
 type Config struct {
-	MaxMessage   int           // largest body, bytes; default 1 MiB, at most 16 MiB less 1 KiB. Not above that of the Messengers
-	MaxBytes     int64         // of all messages that wait, with 32 and some bytes for each; default 256 MiB
-	MaxDeadBytes int64         // of those set aside, beside MaxBytes; default 64 MiB
-	MaxAttempts  int           // errors of its handler after which a message is set aside; default 10
-	MaxBackoff   time.Duration // longest pause between two of these attempts; default 1 min
-	Logger       *slog.Logger  // nil: slog.Default()
+	// MaxMessage is the largest body in bytes. It must not exceed the limit of either node's
+	// Messenger. Default 1 MiB, at most 16 MiB less 1 KiB.
+	MaxMessage int
 
-	noSync bool          // of tests: they are not about the disk
-	grace  time.Duration // of tests: how long a receiver that went away may take to come back and answer
+	// MaxBytes limits all waiting messages together. Each counts its body, topic and key, and 79
+	// bytes of overhead. Default 256 MiB.
+	MaxBytes int64
+
+	// MaxDeadBytes limits the dead letters, apart from MaxBytes. Default 64 MiB.
+	MaxDeadBytes int64
+
+	// MaxAttempts is the number of handler errors that makes a message a dead letter. Default 10.
+	MaxAttempts int
+
+	// MaxBackoff is the longest pause between those attempts. Default 1 minute.
+	MaxBackoff time.Duration
+
+	// FailOver is how long a member of a group may be silent before its message goes to another
+	// member. Default 1 minute.
+	FailOver time.Duration
+
+	// Logger receives the log. Default slog.Default().
+	Logger *slog.Logger
+
+	noSync   bool          // for tests
+	maxTasks int           // for tests; default maxTasks
+	grace    time.Duration // for tests: how long a receiver that went away may take to come back and answer
 }
 
-// InboxConfig of an Inbox. The zero value is good.
+// InboxConfig configures an Inbox. The zero value selects the defaults.
 type InboxConfig struct {
-	HandleTimeout time.Duration // after it a handler's context ends; default 10 s
-	MaxWaiting    int           // bytes of batches that wait for the handler; default 16 MiB. Beyond it senders are told to wait
-	Logger        *slog.Logger  // nil: slog.Default()
+	// HandleTimeout is the time after which a handler's context ends. Default 10 seconds.
+	HandleTimeout time.Duration
 
-	noSync     bool // of tests: they are not about the disk
-	maxStreams int  // of tests; default maxStreams
+	// Concurrent says that the Handler is safe for concurrent calls. Messages for groups are
+	// then handled in parallel: as many as the mailbox's handler has slots for their topic (see
+	// unicast.Limit), or 64. Transactions stay serial, from the first use of a Tx until its
+	// handler returns, so a handler should do its slow work first.
+	Concurrent bool
+
+	// GroupTimeout replaces HandleTimeout for those parallel calls. Default 1 hour.
+	GroupTimeout time.Duration
+
+	// MaxWaiting limits the bytes of batches that wait for the handler. Further batches are
+	// rejected as busy, and their senders retry. Default 16 MiB.
+	MaxWaiting int
+
+	// Logger receives the log. Default slog.Default().
+	Logger *slog.Logger
+
+	noSync     bool // for tests
+	maxStreams int  // for tests; default maxStreams; also limits receipts
 }
 
-// What is wired, not chosen.
+// Fixed names and limits.
 const (
 	reservedTopic  = "$outbox"
 	mailboxService = "unicast-rep" // what a node offers that can be asked
@@ -47,71 +82,53 @@ const (
 	maxSenderStreams = 16               // of these, of one sender
 	commitBytes      = 4 << 20          // of Puts that share a sync; one may have more
 	commitOps        = 4096
-	keyMemory        = time.Hour // for which an idempotency key is remembered
-	maxKeys          = 65536     // that are remembered; then the oldest are not
-	maxTxBytes       = 16 << 20  // that a Tx writes
-
-	firstBackoff     = 20 * time.Millisecond // when a receiver does not answer
-	maxSendBackoff   = 2 * time.Second
-	firstFailBackoff = 100 * time.Millisecond // when its handler fails
-	maxNotNow        = 5 * time.Second
+	keyMemory        = time.Hour        // for which an idempotency key is remembered
+	maxKeys          = 65536            // that are remembered; then the oldest are not
+	maxTxBytes       = 16 << 20         // that a Tx writes
+	stallTime        = 30 * time.Second // before a message that is put off is logged
 )
 
+// The pauses between attempts. Each user has a copy.
+var (
+	whileSilent = await.Backoff{Min: 20 * time.Millisecond, Max: 2 * time.Second}
+	whileNotNow = await.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
+)
+
+func (c *Config) whileFailing() await.Backoff {
+	return await.Backoff{Min: whileNotNow.Min, Max: c.MaxBackoff}
+}
+
 func (c Config) withDefaults() (Config, error) {
-	if c.MaxMessage == 0 {
-		c.MaxMessage = 1 << 20
-	}
-	if c.MaxBytes == 0 {
-		c.MaxBytes = 256 << 20
-	}
-	if c.MaxDeadBytes == 0 {
-		c.MaxDeadBytes = 64 << 20
-	}
-	if c.MaxAttempts == 0 {
-		c.MaxAttempts = 10
-	}
-	if c.MaxBackoff == 0 {
-		c.MaxBackoff = time.Minute
-	}
-	if c.grace == 0 {
-		c.grace = c.MaxBackoff + attemptTimeout
-	}
-	if c.Logger == nil {
-		c.Logger = slog.Default()
-	}
-	switch most := codec.MaxBody - 1<<10; {
-	case c.MaxMessage < 0 || c.MaxMessage > most:
+	if most := codec.MaxBody - 1<<10; c.MaxMessage < 0 || c.MaxMessage > most {
 		return c, fmt.Errorf("outbox: config: MaxMessage is %d bytes, allowed are 1 to %d", c.MaxMessage, most)
-	case c.MaxBytes < 0:
-		return c, fmt.Errorf("outbox: config: MaxBytes is %d, it cannot be negative", c.MaxBytes)
-	case c.MaxDeadBytes < 0:
-		return c, fmt.Errorf("outbox: config: MaxDeadBytes is %d, it cannot be negative", c.MaxDeadBytes)
-	case c.MaxAttempts < 0:
-		return c, fmt.Errorf("outbox: config: MaxAttempts is %d, it cannot be negative", c.MaxAttempts)
-	case c.MaxBackoff < 0:
-		return c, fmt.Errorf("outbox: config: MaxBackoff is %v, it cannot be negative", c.MaxBackoff)
 	}
-	return c, nil
+	err := cmp.Or(
+		orDefault("MaxMessage", &c.MaxMessage, 1<<20),
+		orDefault("MaxBytes", &c.MaxBytes, 256<<20),
+		orDefault("MaxDeadBytes", &c.MaxDeadBytes, 64<<20),
+		orDefault("MaxAttempts", &c.MaxAttempts, 10),
+		orDefault("MaxBackoff", &c.MaxBackoff, time.Minute),
+		orDefault("FailOver", &c.FailOver, time.Minute),
+	)
+	c.maxTasks, c.grace = cmp.Or(c.maxTasks, maxTasks), cmp.Or(c.grace, c.MaxBackoff+attemptTimeout)
+	c.Logger = cmp.Or(c.Logger, slog.Default())
+	return c, err
 }
 
 func (c InboxConfig) withDefaults() (InboxConfig, error) {
-	if c.HandleTimeout == 0 {
-		c.HandleTimeout = 10 * time.Second
+	err := cmp.Or(
+		orDefault("HandleTimeout", &c.HandleTimeout, 10*time.Second),
+		orDefault("GroupTimeout", &c.GroupTimeout, time.Hour),
+		orDefault("MaxWaiting", &c.MaxWaiting, 16<<20),
+	)
+	c.maxStreams, c.Logger = cmp.Or(c.maxStreams, maxStreams), cmp.Or(c.Logger, slog.Default())
+	return c, err
+}
+
+// orDefault replaces a zero field by its default, and rejects a negative one.
+func orDefault[T int | ~int64](name string, field *T, def T) error {
+	if *field = cmp.Or(*field, def); *field < 0 {
+		return fmt.Errorf("outbox: config: %s is %v, it cannot be negative", name, *field)
 	}
-	if c.MaxWaiting == 0 {
-		c.MaxWaiting = 16 << 20
-	}
-	if c.maxStreams == 0 {
-		c.maxStreams = maxStreams
-	}
-	if c.Logger == nil {
-		c.Logger = slog.Default()
-	}
-	switch {
-	case c.HandleTimeout < 0:
-		return c, fmt.Errorf("outbox: config: HandleTimeout is %v, it cannot be negative", c.HandleTimeout)
-	case c.MaxWaiting < 0:
-		return c, fmt.Errorf("outbox: config: MaxWaiting is %d, it cannot be negative", c.MaxWaiting)
-	}
-	return c, nil
+	return nil
 }

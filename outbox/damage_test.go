@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // spoil changes a byte in a file at the end of the first, or last, occurrence of text.
@@ -52,7 +54,8 @@ func spoil(t testing.TB, path, text string, all bool) {
 // A record that is damaged while nobody looks is found at Open, set aside, and shown. The
 // others are delivered, in order.
 func TestDamagedRecord(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, dir, Config{})
 	for i := range 5 {
 		put(t, o, "node2", fmt.Sprint("message-", i))
@@ -67,10 +70,10 @@ func TestDamagedRecord(t *testing.T) {
 	b := w.node("node2").inbox(t, t.TempDir(), journal)
 	flush(t, o)
 	wantEffects(t, b, "message-0", "message-1", "message-3", "message-4")
-	if _, err := o.Retry(within(t), ID{"node2", 3}); !errors.As(err, new(*DamagedError)) {
+	if _, err := o.Retry(t.Context(), ID{"node2", 3}); !errors.As(err, new(*DamagedError)) {
 		t.Errorf("a damaged record is tried again: %v", err)
 	}
-	if e, err := o.Remove(within(t), ID{"node2", 3}); err != nil || e.Reason != Damaged {
+	if e, err := o.Remove(t.Context(), ID{"node2", 3}); err != nil || e.Reason != Damaged {
 		t.Error(e, err)
 	}
 }
@@ -88,7 +91,8 @@ func wantDamaged(t *testing.T, o *Outbox, id ID) {
 
 // A record that is damaged while the outbox is open is found when it is to be sent.
 func TestDamagedWhileOpen(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, dir, Config{})
 	for i := range 5 {
 		put(t, o, "node2", fmt.Sprint("message-", i))
@@ -102,7 +106,8 @@ func TestDamagedWhileOpen(t *testing.T) {
 
 // The state of a receiver is damaged: it is made anew from the records.
 func TestDamagedState(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	node2 := w.node("node2")
 	o := w.node("node1").open(t, dir, Config{})
 	b := node2.inbox(t, t.TempDir(), journal)
@@ -144,7 +149,8 @@ func edit(t *testing.T, dir string, fn func(*bbolt.Tx) error) {
 
 // Records that are not there any more are missed.
 func TestVanishedRecords(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, dir, Config{})
 	for i := range 3 {
 		put(t, o, "node2", fmt.Sprint(i))
@@ -165,7 +171,8 @@ func TestVanishedRecords(t *testing.T) {
 // The structure of the file is damaged: what can be read is taken over, and what cannot is
 // counted. The old file is kept.
 func TestSalvage(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, dir, Config{})
 	body := strings.Repeat("x", 1000)
 	for i := range 40 {
@@ -207,7 +214,8 @@ func TestSalvage(t *testing.T) {
 
 // What was cut off to less than a file begins with is damaged, and stays as it is.
 func TestFileWithoutPages(t *testing.T) {
-	r := newTown().node("node1")
+	t.Parallel()
+	r := newNetwork().node("node1")
 	for _, size := range []int64{0, 1, 4096} {
 		dir := t.TempDir()
 		for _, name := range []string{fileName, inboxFileName} {
@@ -235,8 +243,9 @@ func TestFileWithoutPages(t *testing.T) {
 // set aside or counted, none twice, and nothing that is delivered is not what was put.
 // PARLEY_TEST_CHAOS=10m does it for about so long, PARLEY_TEST_CHAOS_SEED again.
 func TestAnyByteDamaged(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
-	w := newTown()
+	w := newNetwork()
 	o := w.node("node1").open(t, dir, Config{noSync: true})
 	put(t, o, "node2", "0")
 	w.node("node2").inbox(t, "", journal)
@@ -272,7 +281,7 @@ func TestAnyByteDamaged(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, fileName), b, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		w := newTown()
+		w := newNetwork()
 		o, err := Open(dir, w.node("node1"), w.node("node1"), Config{Logger: silent, noSync: true})
 		if err != nil {
 			if !errors.As(err, new(*DamagedError)) && !errors.Is(err, ErrOtherNode) {
@@ -282,7 +291,7 @@ func TestAnyByteDamaged(t *testing.T) {
 			continue
 		}
 		in := w.node("node2").inbox(t, "", journal)
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 		err = o.Flush(ctx)
 		cancel()
 		if err != nil {
@@ -312,11 +321,12 @@ func TestAnyByteDamaged(t *testing.T) {
 
 // The disk is full for a while: Puts fail, nothing else does, and it goes on by itself.
 func TestCommitFails(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	put(t, o, "node2", "1")
 	commitWith(o.store, func(*bbolt.Tx) error { return &os.PathError{Op: "write", Path: "x", Err: syscall.ENOSPC} })
-	_, err := o.Put(within(t), "node2", "topic", []byte("2"), Options{})
+	_, err := o.Put(t.Context(), "node2", "topic", []byte("2"), Options{})
 	if !errors.Is(err, ErrDiskFull) || errors.Is(err, ErrUncertain) || !errors.As(err, new(*StoreError)) {
 		t.Fatal(err)
 	}
@@ -328,7 +338,7 @@ func TestCommitFails(t *testing.T) {
 
 	// The last sync fails: the message may be on disk or not, and Put says so.
 	commitWith(o.store, func(tx *bbolt.Tx) error { return errors.Join(tx.Commit(), syscall.EIO) })
-	_, err = o.Put(within(t), "node2", "topic", []byte("4"), Options{})
+	_, err = o.Put(t.Context(), "node2", "topic", []byte("4"), Options{})
 	if !errors.Is(err, ErrUncertain) || !errors.Is(err, syscall.EIO) {
 		t.Fatal(err)
 	}
@@ -342,7 +352,7 @@ func TestCommitFails(t *testing.T) {
 	// The inbox has no room: the handler's effect is not there, and then once.
 	commitWith(b.store, func(*bbolt.Tx) error { return syscall.ENOSPC })
 	put(t, o, "node2", "5")
-	eventually(t, "commits fail", func() bool { return b.Stats().CommitsFailed > 1 })
+	testwait.For(t, "commits fail", func() bool { return b.Stats().CommitsFailed > 1 })
 	wantEffects(t, b, "1", "3", "4")
 	commitWith(b.store, (*bbolt.Tx).Commit)
 	flush(t, o)
@@ -357,7 +367,8 @@ func commitWith(s *store, commit func(*bbolt.Tx) error) {
 
 // A Put whose context ends while the disk is busy returns at once, and says what is known.
 func TestPutWhileDiskIsBusy(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	busy, free := make(chan struct{}, 10), make(chan struct{})
 	commitWith(o.store, func(tx *bbolt.Tx) error {
@@ -365,7 +376,7 @@ func TestPutWhileDiskIsBusy(t *testing.T) {
 		<-free
 		return tx.Commit()
 	})
-	ctx, cancel := context.WithCancel(within(t))
+	ctx, cancel := context.WithCancel(t.Context())
 	results := make(chan error)
 	putting := func(ctx context.Context, body string) {
 		_, err := o.Put(ctx, "node2", "topic", []byte(body), Options{})
@@ -374,7 +385,7 @@ func TestPutWhileDiskIsBusy(t *testing.T) {
 	go putting(ctx, "being written")
 	<-busy
 	go putting(ctx, "waits")
-	eventually(t, "it waits", func() bool {
+	testwait.For(t, "it waits", func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()
 		return len(o.ops) == 1
@@ -395,7 +406,7 @@ func TestPutWhileDiskIsBusy(t *testing.T) {
 	}
 	close(free)
 	b := w.node("node2").inbox(t, "", journal)
-	eventually(t, "what was being written is delivered", func() bool { return o.Stats().Delivered == 1 })
+	testwait.For(t, "what was being written is delivered", func() bool { return o.Stats().Delivered == 1 })
 	wantEffects(t, b, "being written")
 	if s := o.Stats(); s.PendingBytes != 0 {
 		t.Errorf("%+v", s)
@@ -410,14 +421,14 @@ func TestPutWhileDiskIsBusy(t *testing.T) {
 // The disk is really full: a file system of two megabytes.
 func TestDiskFull(t *testing.T) {
 	dir := smallDisk(t, "2m")
-	w := newTown()
+	w := newNetwork()
 	o := w.node("node1").open(t, filepath.Join(dir, "out"), Config{})
 	var want []string
 	body := strings.Repeat("z", 10_000)
 	var err error
 	for i := 0; err == nil && i < 1000; i++ {
 		text := fmt.Sprintf("%03d %s", i, body)
-		if _, err = o.Put(within(t), "node2", "topic", []byte(text), Options{}); err == nil {
+		if _, err = o.Put(t.Context(), "node2", "topic", []byte(text), Options{}); err == nil {
 			want = append(want, text)
 		}
 	}
@@ -438,6 +449,7 @@ func TestDiskFull(t *testing.T) {
 
 // The clock of an Outbox does not follow the machine's.
 func TestClock(t *testing.T) {
+	t.Parallel()
 	began := time.Now()
 	c, err := startClock(nil, began)
 	if err != nil || c.now() == 0 {
@@ -456,7 +468,7 @@ func TestClock(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if off := again.base.sub(at) - tt.want; off < 0 || off > patience {
+		if off := again.base.sub(at) - tt.want; off < 0 || off > testwait.Limit {
 			t.Errorf("%s: it has gone on by %v, want %v", name, again.base.sub(at), tt.want)
 		}
 	}
@@ -469,7 +481,8 @@ func TestClock(t *testing.T) {
 
 // The clock on disk is damaged: times to live begin anew, and nothing is lost.
 func TestDamagedClock(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, dir, Config{})
 	put(t, o, "node2", "1", Options{TTL: time.Hour})
 	put(t, o, "node2", "2")

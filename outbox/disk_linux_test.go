@@ -13,8 +13,9 @@ import (
 // Somebody cuts the file off while it is open. What is read there is no longer there (the
 // system says SIGBUS): that is an error, not the end of the process.
 func TestFileIsCutOff(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
-	o := newTown().node("node1").open(t, dir, Config{})
+	o := newNetwork().node("node1").open(t, dir, Config{})
 	for i := range 50 {
 		put(t, o, "node2", fmt.Sprint(i, strings.Repeat("x", 2000)))
 	}
@@ -27,7 +28,7 @@ func TestFileIsCutOff(t *testing.T) {
 	if _, err := o.Show(ID{"node2", 20}); !errors.As(err, new(*StoreError)) {
 		t.Errorf("Show says %v", err)
 	}
-	if _, err := o.Put(within(t), "node2", "topic", nil, Options{}); !errors.As(err, new(*StoreError)) {
+	if _, err := o.Put(t.Context(), "node2", "topic", nil, Options{}); !errors.As(err, new(*StoreError)) {
 		t.Errorf("Put says %v", err)
 	}
 	if err := o.Close(); err != nil && !errors.As(err, new(*StoreError)) {

@@ -1,6 +1,5 @@
-// Package outbox delivers messages that are on disk before they are on their way, to
-// nodes that may not be there yet. Its core types are [Outbox], which a sender opens,
-// and [Inbox], which a receiver opens.
+// Package outbox delivers messages durably, also to nodes that are down or have not joined
+// yet. A sender opens an [Outbox], a receiver an [Inbox].
 //
 //	out, err := outbox.Open(dir, mail, node, outbox.Config{}) // a *unicast.Messenger, a *cluster.Node
 //	…
@@ -16,83 +15,94 @@
 //	…
 //	defer in.Close()
 //
-// # What is promised
+// # Guarantees
 //
-//   - Put's nil: the message is in the file, and the file has been synced. It survives the
-//     death of either process and of the machine.
-//   - It is delivered in the order of the Puts to that receiver: when the receiver is
-//     there, as soon as it comes back, or when it first joins. Each receiver has a queue of
-//     its own. 64 are sent to at a time, each for 30 seconds at most: others wait only when so
-//     many do not answer.
-//   - Its effect happens exactly once: what the receiver's [Handler] writes by its [Tx] and
-//     the mark that says that the message was handled are one transaction in one file. The
-//     handler may run more than once, as after a crash; what it wrote is there once.
-//   - It is not handled after its time to live. What its receiver had been sent by then, and did not
-//     answer for some minutes, is set aside with the reason [Unknown]: it may have been handled.
-//   - Whatever was not delivered is there to be seen: a message that expired, that its
-//     handler failed on too often, that is larger than what the [Sender] or the receiver takes by
-//     now, or whose record was damaged on disk is set aside, listed with the reason, and can be
-//     tried again.
+//   - When Put returns nil, the message is synced to disk. It survives a crash of either
+//     process or machine.
+//   - Each receiver has its own queue, and gets its messages in the order of the Puts.
+//   - A message takes effect exactly once: the [Handler]'s writes to its [Tx] and the mark
+//     that it was handled are one transaction. The handler itself may run again after a crash.
+//   - A message is not handled after its time to live.
+//   - A message that cannot be delivered is set aside as a dead letter, with a [Reason].
+//     It can be listed and retried.
 //
-// # What is not
+// # Limits of the guarantees
 //
-// What a handler does elsewhere, outside of its Tx, it may do twice; [Message].ID tells it
-// that it has met the message. A receiver without its file has forgotten what it handled: an
-// Inbox opened in an empty directory gets again what it had not acknowledged before. And
-// what an Inbox had acknowledged and lost since, because its file was replaced by an older
-// copy, is gone; that is counted as Missed and logged, on both sides. An [Outbox] whose file
-// was replaced by an older copy is found out by its receivers and starts its streams anew;
-// messages that the older copy holds and that had been delivered since are delivered again.
+//   - Effects outside the Tx may happen twice. Message.ID identifies a redelivery.
+//   - A message that expires in flight becomes [Unknown] if its receiver stays away for
+//     some minutes. It may have been handled.
+//   - An Inbox in a new directory gets again what the old one had not acknowledged.
+//   - An Inbox restored from an older copy has lost what it acknowledged since. Both nodes
+//     log that and count it as Missed.
+//   - An Outbox restored from an older copy may deliver that copy's messages again. Receivers
+//     detect it by the checksum of their last message, and the Outbox starts new streams.
+//   - Damage to the newer of bbolt's two meta pages looks like a crash during a commit, so the
+//     last transaction is lost unnoticed. Other damage is detected; see [Open] and [Stats].
 //
-// Of the two pages that say which transaction is the latest, one that is damaged looks like
-// a machine that stopped while it was written: the last transaction before Open is then
-// missing, and nothing says so. All other damage is found, see Open and Stats.
+// # Failures and order
 //
-// # Order, and messages that fail
+// After a handler error the message stays at the head of its queue. It is retried after
+// 100 ms, with the pause doubling up to Config.MaxBackoff. After Config.MaxAttempts errors
+// it becomes a dead letter, and the queue moves on. A rejection by the receiver's policy
+// (see package identity) counts as such an error.
 //
-// A handler's error keeps the message at the head of its queue. It is tried again after
-// 100 ms, and then after twice as long each time, up to Config.MaxBackoff. After
-// Config.MaxAttempts errors, or when its time to live is over, it is set aside as a dead
-// letter, and the queue goes on with the next one: the others keep their order. The error
-// [ErrNotNow] is not counted: the message waits, with those behind it, for as long as it lives.
-// [Outbox.Retry] puts a dead letter at the end of its queue. What the policy of the
-// receiver's node refuses (see package identity) counts as such an error.
+// [ErrNotNow] does not count. The message holds up its queue, whatever the topics behind it,
+// until it is handled, removed or expires. [Outbox.List] names it in the entries behind it,
+// and the log warns after 30 seconds.
 //
-// Times to live are measured by a clock that goes on while the machine's is set forward or
-// back. Only what is set while the process is down is taken for the time that it was down;
-// a time to live is never prolonged beyond its length then.
+// Times to live ignore changes of the system clock while the process runs. Downtime is
+// measured by the system clock, but never extends a time to live.
 //
-// # Concurrency, and ends
+// # Groups
 //
-// All methods may be called concurrently. Puts that come together share one sync of the
-// disk. An Inbox handles one message at a time, and messages of different senders, too,
-// share a sync. Close ends the goroutines and waits for them; nothing that was stored is
-// lost by it, nor by a process that ends without it. A directory is used by one process at
-// a time, and by one node.
+// A message for "@workers" or "@role=web" stays on disk until one member has handled it. It goes
+// to a member only when that has a free slot. Messages of a topic start oldest first, but there
+// is no order among them: one that fails is retried at another member and holds up no other.
+//
+// The Outbox records the member before it sends. After a crash or a broken connection it asks
+// that member for the result, and the handler runs on meanwhile. The message goes to another
+// member, with the same Message.ID, if the first:
+//   - restarted without having committed it, or
+//   - is silent for Config.FailOver.
+//
+// So a message takes effect at most once at each member, and at least once in the group. Such a
+// lost attempt counts towards Config.MaxAttempts. [Options.Once] allows no second attempt.
+//
+// # Concurrency
+//
+// All methods are safe for concurrent use. Concurrent Puts share one sync. An Inbox handles
+// one message at a time, except with InboxConfig.Concurrent, and messages of all senders share
+// syncs. A process may end without Close and loses nothing.
+// A directory belongs to one node and to one process at a time.
 //
 // # Bounds
 //
-// An Outbox holds Config.MaxBytes; a Put beyond is refused with a [*FullError], and nothing
-// is lost for it. When the disk is full, Put fails with [ErrDiskFull]; nothing was stored
-// then, what had been stored goes on being delivered, and when there is room again so do
-// Puts. Dead letters have a bound of their own, Config.MaxDeadBytes; the oldest of them give way,
-// which is counted and logged.
+//	waiting messages     Config.MaxBytes       Put returns *FullError
+//	receivers            16,384                Put returns *FullError
+//	dead letters         Config.MaxDeadBytes   the oldest are dropped, counted and logged
+//	batches in flight    64, for 30 s each     other receivers wait
+//	one batch            1 MiB or one message  smaller while the handler is slow
+//	streams of a sender  16                    the Inbox forgets the oldest
+//	streams of an Inbox  65,536                those idle for an hour go, or new senders wait
+//	attempts of a group  1,024 at once         further messages wait; of failing topics, from 512
+//	results of a member  4,096                 the oldest of the sender with the most go
+//	receipts of a member 65,536                the oldest of the sender with the most go
 //
-// An Inbox remembers what it has handled of 65,536 streams: an Outbox has one for each receiver, and
-// begins another when it has lost it. A sender has 16 of them, and the oldest is forgotten for a new
-// one. When all are taken, those are forgotten that were quiet longest, and for an hour at least; if there are none,
-// new senders wait. Should an Outbox come back after all whose stream was forgotten, it is as with a
-// new Inbox: what was handled and not acknowledged is handled again, which is one batch at most, of
-// 1 MiB or one message. So a node should not have more than 16 Outboxes for one receiver.
+// An Outbox uses one stream for each receiver, so a node should have at most 16 Outboxes for
+// one receiver. If a forgotten stream returns, its unacknowledged batch is handled again.
 //
-// # On disk and on the wire
+// On a full disk Put fails with [ErrDiskFull], and stored messages are still delivered. If
+// the final sync of a commit fails, the file is replaced by a copy. Writes fail until the disk
+// has room for that copy.
 //
-// Both files are of go.etcd.io/bbolt, for which this package is the only door. Every record
-// in them has a CRC-32C, which is verified when it is read, and all are when a file is opened.
-// Between the nodes travel batches and what became of them, under the reserved topic
-// "$outbox"; their bytes are described at codec.Version. A receiver's mark of a sender is one
-// number: each stream is a sequence without gaps, and what is not to be delivered is said to
-// be skipped. So a copy of a batch, however late, is recognised as long as its stream is remembered. (Sequence numbers
-// and one mark for each stream: Birrell and Nelson, Implementing Remote Procedure Calls, 1984;
-// mark and effect in one transaction: Gray and Reuter, Transaction Processing, 1992, on queues.)
+// # Formats
+//
+// Both files use go.etcd.io/bbolt. Each record has a CRC-32C that is verified on every read.
+// Opening a file verifies its structure, the waiting messages and the marks.
+//
+// Batches travel on the reserved topic "$outbox"; codec.Version describes their bytes. A
+// stream is a sequence without gaps, in which a withdrawn message is an explicit skip. So one
+// number per stream lets the receiver recognise any late copy, and a skipped message is
+// certainly unhandled. (Sequence numbers: Birrell and Nelson, Implementing Remote Procedure
+// Calls, 1984. Mark and effect in one transaction: Gray and Reuter, Transaction Processing, 1992.)
 package outbox

@@ -8,22 +8,41 @@ import (
 
 // Causes, for errors.Is.
 var (
-	// ErrNotNow is for handlers: the message is kept, with those behind it, and brought
-	// again. It is not counted as a failure.
+	// ErrNotNow lets a Handler put a message off. The message is retried, later ones wait behind
+	// it, and no failure is counted.
 	ErrNotNow = errors.New("not now")
 
-	ErrDiskFull      = errors.New("the disk is full")                              // nothing was stored; it may work later
-	ErrUncertain     = errors.New("it is not known whether it was stored")         // as when a context ends while the disk writes
-	ErrNotFound      = errors.New("no such message")                               // of an ID
-	ErrInUse         = errors.New("another process uses the directory")            // of Open and OpenInbox
-	ErrOtherNode     = errors.New("the directory belongs to a node of other name") // of Open and OpenInbox
+	// ErrDiskFull means that nothing was stored. A later attempt may succeed.
+	ErrDiskFull = errors.New("the disk is full")
+
+	// ErrUncertain means that a change may or may not be on disk: the context ended during the
+	// write, or the final sync failed.
+	ErrUncertain = errors.New("it is not known whether it was stored")
+
+	// ErrNotFound means that the outbox has no message with that ID.
+	ErrNotFound = errors.New("no such message")
+
+	// ErrInUse means that another process has the directory open.
+	ErrInUse = errors.New("another process uses the directory")
+
+	// ErrOtherNode means that the directory was created under another node name.
+	ErrOtherNode = errors.New("the directory belongs to a node with another name")
+
+	// ErrReservedTopic rejects a topic that begins with '$'.
 	ErrReservedTopic = errors.New("topics that begin with '$' are reserved")
-	ErrReadOnly      = errors.New("a View only reads")
-	ErrTxOver        = errors.New("the transaction is over") // a Tx was used after its function returned
+
+	// ErrNoGroup rejects Options.Once for a node.
+	ErrNoGroup = errors.New("the option Once needs a group as the receiver")
+
+	// ErrReadOnly rejects a write in Inbox.View.
+	ErrReadOnly = errors.New("a View only reads")
+
+	// ErrTxOver means that a Tx was used after its function returned.
+	ErrTxOver = errors.New("the transaction is over")
 
 	errForbidden = errors.New("its policy does not allow this node to send that") // said by an Inbox
 
-	// ErrClosed also matches net.ErrClosed.
+	// ErrClosed means that the Outbox or Inbox is closed. It also matches net.ErrClosed.
 	ErrClosed error = closedError{}
 )
 
@@ -32,12 +51,13 @@ type closedError struct{}
 func (closedError) Error() string        { return "closed" }
 func (closedError) Is(target error) bool { return target == net.ErrClosed }
 
-// FullError says which bound of an Outbox a Put would exceed. Nothing was stored.
+// FullError reports the limit that a Put would exceed. Nothing was stored.
 type FullError struct {
 	What              string // "messages", in bytes, or "receivers"
-	Used, Size, Limit int64  // Size is what the message would take
+	Used, Size, Limit int64  // in use, needed by the message, and allowed
 }
 
+// Error names the limit.
 func (e *FullError) Error() string {
 	if e.What == "receivers" {
 		return fmt.Sprintf("the outbox is full: it has messages for %d receivers, which is its limit", e.Limit)
@@ -48,17 +68,21 @@ func (e *FullError) Error() string {
 // StoreError says that a file could not be read or written. It wraps ErrDiskFull,
 // ErrUncertain, a *DamagedError or the system's error.
 type StoreError struct {
-	Path string
-	Err  error
+	Path string // the file
+	Err  error  // the cause
 }
 
+// Error names the file and the cause.
 func (e *StoreError) Error() string { return "file " + e.Path + ": " + e.Err.Error() }
+
+// Unwrap returns the cause.
 func (e *StoreError) Unwrap() error { return e.Err }
 
-// DamagedError says that what is on disk is not what was written.
+// DamagedError reports data on disk that differs from what was written.
 type DamagedError struct {
 	What string // "record 17 for node2", "file structure", ...
-	Text string // what was seen
+	Text string // the symptom
 }
 
+// Error names the damaged part and the symptom.
 func (e *DamagedError) Error() string { return e.What + " is damaged: " + e.Text }

@@ -6,20 +6,23 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"slices"
 	"sync"
 	"time"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/quiet"
 )
 
-// Mailbox is what an Inbox needs of the overlay; *unicast.Messenger satisfies it. The
-// function owns the body it gets; Reserve with a nil function withdraws it. It takes
-// bodies of 1 KiB at least. If it has a method MaxReserved() int, as the Messenger does, senders are told
-// that it takes no larger ones than that.
+// Mailbox delivers batches to an Inbox; *unicast.Messenger implements it.
+//
+// A Mailbox must accept bodies of at least 1 KiB. If it has a method MaxReserved() int, senders
+// are told that limit.
 type Mailbox interface {
+	// Reserve routes a reserved topic to fn, which owns the body it gets. A nil fn removes the
+	// route.
 	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
 }
 
@@ -51,57 +54,63 @@ func (b *Inbox) most() uint32 {
 	return 0
 }
 
-// Named is what an Inbox needs of the cluster; *cluster.Node satisfies it.
+// Named gives an Inbox the name of its node; *cluster.Node implements it.
 type Named interface{ Name() string }
 
-// Message is what a Handler gets.
+// Message is a delivered message.
 type Message struct {
-	ID    string // the same for each copy of it, and of no other message of any node
-	From  string // the node whose Outbox it comes from: as true as the names of the overlay are
-	Seq   uint64 // its number there, of those for this node: ID.Seq over there
-	Topic string
-	Key   string    // its idempotency key, if it was put with one
-	Put   time.Time // when it was put, by the clock over there, in milliseconds
+	ID    string    // unique among all nodes, and the same for each redelivery
+	From  string    // the sender; authenticated if the nodes have identities
+	Seq   uint64    // ID.Seq in the sender's outbox
+	Topic string    // as given to Put
+	Key   string    // the idempotency key, if any
+	Put   time.Time // time of the Put by the sender's clock, to the millisecond
 	Body  []byte    // owned by the handler; nil when empty
+
+	Group   string        // the group that it was put for, such as "@workers"; "": this node
+	Headers codec.Headers // of the context given to Put
 }
 
-// Handler takes the messages of an Inbox, one at a time, those of each sender in their
-// order.
+func newMessage(from string, stream codec.OutboxStream, seq uint64, it *codec.OutboxItem) Message {
+	return Message{
+		ID:   fmt.Sprintf("%s/%x/%d", from, stream[:], seq),
+		From: from, Seq: seq, Topic: it.Topic, Key: it.Key, Put: it.Put, Headers: it.Headers,
+		Body: append([]byte(nil), it.Body...), // a copy: a handler may keep it longer than the batch
+	}
+}
+
+// Handler handles the messages of an Inbox, one at a time and in order for each sender.
+// Messages for groups have no order, and InboxConfig.Concurrent lets them run in parallel.
 //
-// With nil, what it wrote by tx and the mark that m was handled are committed together, and
-// the sender is told. With an error nothing is, and m is brought again later, with those of
-// its sender that are behind it: see the package comment for how often. ErrNotNow is an error
-// that does not count. A panic is recovered, logged and treated as an error.
+// If Handle returns nil, its writes to tx are committed together with the mark that m was
+// handled, and m is acknowledged. After an error nothing is committed, and m is retried before
+// later messages of its sender. [ErrNotNow] does not count as a failure. A panic is recovered,
+// logged and treated as an error.
 //
-// It may be called again for a message that it returned nil for, when the commit failed or
-// the process died before it: what it wrote by tx is then not there. What it does elsewhere
-// should therefore be such that it may be done twice.
+// Handle runs again for the same message if the commit fails or the process dies before it.
+// Effects outside tx must therefore be safe to repeat.
 //
-// ctx ends after InboxConfig.HandleTimeout, and when the Inbox is closed. A slow handler delays
-// the messages of all senders. It must not call Update or Close of its Inbox, which would wait
-// for it.
+// ctx ends after InboxConfig.HandleTimeout or when the Inbox closes. A slow handler delays all
+// senders. A handler must not call Update or Close of its Inbox, which wait for it.
 type Handler interface {
 	Handle(ctx context.Context, tx *Tx, m Message) error
 }
 
-// HandlerFunc is a function that is a Handler.
+// HandlerFunc adapts a function to Handler.
 type HandlerFunc func(ctx context.Context, tx *Tx, m Message) error
 
 // Handle calls f.
 func (f HandlerFunc) Handle(ctx context.Context, tx *Tx, m Message) error { return f(ctx, tx, m) }
 
-// Inbox takes what Outboxes send to this node, and hands each message to its Handler such
-// that its effect in the file happens once. OpenInbox makes one; Close it. Its methods may be called
-// concurrently.
+// Inbox receives the messages of other nodes' outboxes and commits the effect of each exactly
+// once. Create it with OpenInbox and end it with Close. It is safe for concurrent use.
 type Inbox struct {
 	mailbox Mailbox
 	handler Handler
 	cfg     InboxConfig
-	log     *slog.Logger
-	quiet   *quiet.Log // for what others cause
 	store   *store
 	id      [16]byte
-	count   inboxCounters
+	ledger[InboxStats]
 
 	ctx    context.Context // ends with Close, with cause ErrClosed
 	cancel context.CancelCauseFunc
@@ -115,11 +124,15 @@ type Inbox struct {
 	served  map[string]uint64 // senders, by when their turn was last: the worker's alone
 	turn    uint64
 	swept   time.Time      // when room was last made among the streams: the worker's alone
-	calls   sync.WaitGroup // of accept, once begun
+	calls   sync.WaitGroup // running calls of accept, acceptJob, Update and View
 
-	wake   chan struct{} // buffered
-	worker sync.WaitGroup
-	done   chan struct{} // closed when Close has finished
+	committing sync.Mutex // held during a commit, and to add to views
+	views      sync.Map   // set of the open *view
+
+	wake    chan struct{} // buffered
+	urgent  chan struct{} // buffered: jobs may have an urgent one
+	worker  sync.WaitGroup
+	closing sync.Once
 }
 
 // job is a batch, or an Update.
@@ -129,13 +142,13 @@ type job struct {
 	size    int
 	arrived time.Time
 	update  func(*Tx) error // not nil: it is an Update
+	urgent  bool            // an update for a message of a group; see callHandler
 
 	stranger bool // nothing is known of the stream, and its sender may send nothing
 
 	ctx   context.Context // of the one who waits; it is not begun when it has ended
 	reply codec.OutboxReply
-	err   error
-	done  chan struct{} // closed when reply and err are set
+	result
 }
 
 // Buckets of the file.
@@ -148,14 +161,18 @@ var (
 
 const inboxFileName = "inbox.db"
 
-// OpenInbox opens the inbox in dir, or makes one, and begins to take messages. With dir ""
-// its file is a temporary one that Close removes, and that is not synced: then effects happen once
-// for as long as the process lives, and never survive it.
+// OpenInbox opens or creates the inbox in dir and starts to accept messages.
 //
-// Errors: of the InboxConfig; *StoreError around ErrInUse, ErrOtherNode, a *DamagedError, or
-// the system's; that of Mailbox.Reserve, as when there is an Inbox on that mailbox already.
-// An inbox whose file is damaged is not mended: to go on without a part of it might mean to do
-// again what it has done, or to forget it, and that is for its owner to decide.
+// With an empty dir it uses a temporary file that is never synced and that Close removes.
+// Effects then happen once while the process lives, and do not outlast it.
+//
+// A damaged inbox is rejected, not repaired: without a part of it, messages could be handled
+// twice or forgotten.
+//
+// Errors:
+//   - an invalid InboxConfig
+//   - *StoreError wrapping ErrInUse, ErrOtherNode, a *DamagedError or a system error
+//   - the error of Mailbox.Reserve, as when the mailbox already has an Inbox
 func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inbox, error) {
 	node := n.Name()
 	cfg, err := cfg.withDefaults()
@@ -167,13 +184,12 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 	}
 	b := &Inbox{
 		mailbox: m, handler: h, cfg: cfg,
-		log:    cfg.Logger.With(slog.String("node", node), slog.String("service", "inbox")),
 		served: make(map[string]uint64),
 		shares: make(map[string]int),
+		urgent: make(chan struct{}, 1),
 		wake:   make(chan struct{}, 1),
-		done:   make(chan struct{}),
 	}
-	b.quiet = quiet.New(b.log)
+	b.openLog(cfg.Logger, node, "inbox")
 	if b.store, err = openInboxStore(dir, !cfg.noSync); err != nil {
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
@@ -187,43 +203,59 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		_ = b.end()
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
+	if err := b.serveGroups(n); err != nil {
+		_ = b.Close()
+		return nil, fmt.Errorf("outbox: open inbox: %w", err)
+	}
 	return b, nil
+}
+
+// openInboxStore opens the file in dir, or with "" one that goes when it is closed.
+func openInboxStore(dir string, sync bool) (*store, error) {
+	if dir != "" {
+		return openStore(dir, inboxFileName, sync)
+	}
+	dir, err := os.MkdirTemp("", "parley-inbox-")
+	if err != nil {
+		return nil, err
+	}
+	s, err := openStore(dir, inboxFileName, false)
+	if err != nil {
+		_ = os.RemoveAll(dir)
+		return nil, err
+	}
+	// Where a file that is open can be without a name it is from now on: then nothing is left
+	// behind by a process that is killed.
+	if os.RemoveAll(dir) != nil {
+		s.removeDir = dir
+	}
+	return s, nil
 }
 
 func (b *Inbox) load(node string) error {
 	_, err := b.store.update(func(tx *bbolt.Tx) error {
-		for _, name := range [][]byte{bucketMeta, bucketUser, bucketMarks} {
-			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
-				return err
-			}
-		}
-		meta := tx.Bucket(bucketMeta)
-		if err := checkOwner(meta, node, b.damaged); err != nil {
-			return b.store.storeError(err)
-		}
-		if v := meta.Get(keyInbox); v == nil {
+		ensureBucket(tx, bucketUser)
+		meta := ensureBucket(tx, bucketMeta)
+		must(checkOwner(meta, node, b.damaged))
+		if meta.Get(keyInbox) == nil {
 			rand.Read(b.id[:])
-			if err := meta.Put(keyInbox, seal("inbox", append(make([]byte, sealSize), b.id[:]...))); err != nil {
-				return err
-			}
-		} else if id, err := unseal("number of the inbox", "inbox", v, 16); err != nil {
-			return b.store.error(err)
-		} else {
-			b.id = [16]byte(id)
+			must(meta.Put(keyInbox, seal("inbox", append(make([]byte, sealSize), b.id[:]...))))
 		}
-		return tx.Bucket(bucketMarks).ForEach(func(k, v []byte) error {
+		id, err := unseal("number of the inbox", "inbox", meta.Get(keyInbox), 16)
+		copy(b.id[:], id)
+		for k, v := range pairs(ensureBucket(tx, bucketMarks), nil) {
 			if _, err := decodeMark(string(k), v); err != nil {
-				b.damaged(err) // its sender is refused, others are not
+				b.damaged(err) // its sender is rejected, others are not
 			}
 			b.streams++
-			return nil
-		})
+		}
+		return err
 	})
 	return err
 }
 
 func (b *Inbox) damaged(err error) {
-	b.count.damaged.Add(1)
+	b.count(&b.stats.Damaged, 1)
 	b.log.Error("damage on disk", slog.Any("err", err))
 }
 
@@ -242,22 +274,17 @@ func (r *refusal) ReplyStatus() codec.Status { return r.status }
 func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, error) {
 	batch, err := codec.ParseOutboxBatch(body)
 	if err != nil {
-		b.count.malformed.Add(1)
+		b.count(&b.stats.Malformed, 1)
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
-	j := &job{from: from, batch: batch, size: len(body) + recordOverhead, arrived: time.Now(), ctx: ctx, done: make(chan struct{})}
+	j := &job{from: from, batch: batch, size: len(body) + recordOverhead, arrived: time.Now(), ctx: ctx}
 	if err := b.enqueue(j); err != nil {
 		return nil, err
 	}
-	defer b.calls.Done()
-	select {
-	case <-j.done:
-	case <-ctx.Done():
-		b.withdraw(j)
-		return nil, ended(ctx)
-	}
-	if j.err != nil {
-		return nil, &refusal{codec.StatusBusy, j.err}
+	if err := b.wait(j); err != nil && ctx.Err() != nil {
+		return nil, err
+	} else if err != nil {
+		return nil, &refusal{codec.StatusBusy, err}
 	}
 	return j.reply.Append(nil)
 }
@@ -272,14 +299,28 @@ func (b *Inbox) enqueue(j *job) error {
 	// An outbox sends one batch at a time. Whoever sends many has a share, and others find room.
 	share := b.shares[j.from]
 	if j.update == nil && (b.waiting > 0 && b.waiting+j.size > b.cfg.MaxWaiting || share > 0 && share+j.size > b.cfg.MaxWaiting/4) {
-		b.count.busy.Add(1)
+		b.count(&b.stats.Busy, 1)
 		return &refusal{codec.StatusBusy, fmt.Errorf("%d bytes wait for the handler, %d of them are of this node", b.waiting, share)}
 	}
+	j.done = make(chan struct{})
 	b.waits(j, j.size)
 	b.jobs = append(b.jobs, j)
 	b.calls.Add(1)
 	signal(b.wake)
+	if j.urgent {
+		signal(b.urgent)
+	}
 	return nil
+}
+
+// beginCall counts the caller among b.calls, unless the Inbox is closed.
+func (b *Inbox) beginCall() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.closed {
+		b.calls.Add(1)
+	}
+	return !b.closed
 }
 
 // waits counts the bytes of j among those that wait, or, below zero, not any more. b.mu is held.
@@ -290,71 +331,46 @@ func (b *Inbox) waits(j *job, bytes int) {
 	}
 }
 
-// Update runs fn in a transaction, as a Handler is, and returns nil when it is committed. It
-// waits for messages that are being handled. Errors: of fn, and then nothing has changed;
-// ErrClosed, *StoreError; that of ctx, with ErrUncertain when fn had begun.
+// Update runs fn in a write transaction and returns nil once that is committed. It waits for
+// messages that are being handled.
+//
+// Errors:
+//   - the error of fn; nothing has changed
+//   - the error of ctx, with ErrUncertain if fn had begun
+//   - ErrClosed, *StoreError
 func (b *Inbox) Update(ctx context.Context, fn func(*Tx) error) error {
-	j := &job{update: fn, ctx: ctx, done: make(chan struct{})}
-	if err := b.enqueue(j); err != nil {
+	return b.runUpdate(&job{update: fn, ctx: ctx})
+}
+
+func (b *Inbox) runUpdate(j *job) error {
+	if b.enqueue(j) != nil {
 		return ErrClosed
 	}
+	return b.wait(j)
+}
+
+// wait returns the result of a queued job, and ends its caller's count among b.calls.
+func (b *Inbox) wait(j *job) error {
 	defer b.calls.Done()
-	select {
-	case <-j.done:
-		return j.err
-	case <-ctx.Done():
-	}
-	if b.withdraw(j) {
-		return ended(ctx)
-	}
-	select {
-	case <-j.done:
-		return j.err
-	default:
-		return fmt.Errorf("%w: %w", ErrUncertain, ended(ctx))
-	}
-}
-
-// withdraw takes back a job that the worker has not begun with.
-func (b *Inbox) withdraw(j *job) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for i, other := range b.jobs {
-		if other == j {
-			b.jobs = append(b.jobs[:i:i], b.jobs[i+1:]...)
+	return j.wait(j.ctx, func() bool {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		i := slices.Index(b.jobs, j)
+		if i >= 0 {
+			b.jobs = slices.Delete(b.jobs, i, i+1)
 			b.waits(j, -j.size)
-			return true
 		}
-	}
-	return false
+		return i >= 0
+	})
 }
 
-// View runs fn in a transaction that only reads, beside messages that are being handled. It
-// should be short: while it runs the file cannot grow. It must not call View or Close. Errors: of fn; ErrClosed, *StoreError.
-func (b *Inbox) View(fn func(*Tx) error) error {
-	b.mu.Lock()
-	closed := b.closed
-	b.mu.Unlock()
-	if closed {
-		return ErrClosed
-	}
-	s := &snapshot{store: b.store}
-	defer s.close()
-	tx := &Tx{base: s, readOnly: true}
-	defer func() { tx.over = true }()
-	if err := fn(tx); err != nil {
-		return err
-	}
-	return tx.err
-}
-
-// Forget removes all marks of a sender: for one that will not come back, or whose marks are
-// damaged. What it sends again after that is handled again. It returns how many streams
-// there were. Errors: as of Update.
+// Forget removes the marks of a sender that is gone for good, or whose marks are damaged.
+// Messages that it sends again are then handled again. Forget returns the number of streams
+// removed, and the same errors as Update.
 func (b *Inbox) Forget(ctx context.Context, sender string) (streams int, err error) {
 	err = b.Update(ctx, func(tx *Tx) error {
 		streams = 0
-		for k := range tx.marks(sender) {
+		for k := range tx.Range(markBucket, append([]byte(sender), 0)) {
 			tx.layers[len(tx.layers)-1].put(markBucket, string(k), nil)
 			streams++
 		}
@@ -369,20 +385,14 @@ func (b *Inbox) Forget(ctx context.Context, sender string) (streams int, err err
 	return streams, nil
 }
 
-// Close refuses what comes, ends the handler's context, and returns when the handler has
-// returned and what it did is on disk. Another Close waits for the first.
-func (b *Inbox) Close() error {
-	b.mu.Lock()
-	first := !b.closed
-	b.closed = true
-	b.mu.Unlock()
-	if !first {
-		<-b.done
-		return nil
-	}
-	defer close(b.done)
-	err := b.end()
-	_ = b.mailbox.Reserve(reservedTopic, nil)
+// Close rejects new batches and cancels the handler's context. It returns when the handler and
+// all Views have returned and the effects are on disk. A second Close waits for the first.
+func (b *Inbox) Close() (err error) {
+	b.closing.Do(func() {
+		err = b.end()
+		b.stopServingGroups()
+		_ = b.mailbox.Reserve(reservedTopic, nil)
+	})
 	return err
 }
 

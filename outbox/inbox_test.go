@@ -18,12 +18,14 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // A Tx reads what it has written, what others of its group have, and what is committed; an
 // error takes all of it back.
 func TestTx(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxBackoff: time.Millisecond})
 	fail := true
 	b := w.node("node2").inbox(t, t.TempDir(), func(_ context.Context, tx *Tx, m Message) error {
@@ -101,9 +103,10 @@ func TestTx(t *testing.T) {
 
 // Update is a transaction of the program itself.
 func TestUpdate(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	b := w.node("node2").inbox(t, dir, journal)
-	ctx := within(t)
+	ctx := t.Context()
 	if err := b.Update(ctx, func(tx *Tx) error { return tx.Put("b", []byte("k"), []byte("v")) }); err != nil {
 		t.Fatal(err)
 	}
@@ -145,7 +148,8 @@ func TestUpdate(t *testing.T) {
 // Close ends the context of a handler that is at work, whose message comes again to the next
 // Inbox.
 func TestInboxCloses(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 1})
 	at := make(chan struct{})
 	b := w.node("node2").inbox(t, dir, func(ctx context.Context, _ *Tx, _ Message) error {
@@ -171,7 +175,8 @@ func TestInboxCloses(t *testing.T) {
 
 // A handler that is too slow for HandleTimeout has failed.
 func TestHandleTimeout(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 1})
 	node2 := w.node("node2")
 	b, err := OpenInbox("", node2, node2, HandlerFunc(func(ctx context.Context, _ *Tx, _ Message) error {
@@ -192,7 +197,8 @@ func TestHandleTimeout(t *testing.T) {
 
 // What strangers send is refused, and what waits is bounded.
 func TestInboxRefuses(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	stuck, at := make(chan struct{}), make(chan struct{}, 10)
 	node2 := w.node("node2")
 	b, err := OpenInbox("", node2, node2, HandlerFunc(func(context.Context, *Tx, Message) error {
@@ -211,7 +217,7 @@ func TestInboxRefuses(t *testing.T) {
 			t.Errorf("%v, want status %v", err, want)
 		}
 	}
-	_, err = b.accept(within(t), "node1", []byte("hello"))
+	_, err = b.accept(t.Context(), "node1", []byte("hello"))
 	wantStatus(err, codec.StatusMalformed)
 	batch := codec.OutboxBatch{Stream: codec.OutboxStream{1}, First: 1, Items: []codec.OutboxItem{{Put: time.Now(), Body: make([]byte, 800)}}}
 	body, err := batch.Append(nil)
@@ -220,17 +226,17 @@ func TestInboxRefuses(t *testing.T) {
 	}
 	first := make(chan error)
 	go func() {
-		_, err := b.accept(within(t), "node1", body)
+		_, err := b.accept(t.Context(), "node1", body)
 		first <- err
 	}()
 	<-at
-	_, err = b.accept(within(t), "node1", body)
+	_, err = b.accept(t.Context(), "node1", body)
 	wantStatus(err, codec.StatusBusy)
 	close(stuck)
 	if err := <-first; err != nil {
 		t.Error(err)
 	}
-	over, cancel := context.WithCancel(within(t))
+	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := b.accept(over, "node1", body); err == nil {
 		t.Error("an answer for a call that is over")
@@ -238,9 +244,9 @@ func TestInboxRefuses(t *testing.T) {
 	if s := b.Stats(); s.Malformed != 1 || s.Busy != 1 || s.Handled != 1 {
 		t.Errorf("%+v", s)
 	}
-	eventually(t, "nothing waits", func() bool { return b.Stats().Waiting == 0 })
+	testwait.For(t, "nothing waits", func() bool { return b.Stats().Waiting == 0 })
 	b.Close()
-	_, err = b.accept(within(t), "node1", body)
+	_, err = b.accept(t.Context(), "node1", body)
 	wantStatus(err, codec.StatusClosing)
 	if _, err := OpenInbox("", node2, node2, nil, InboxConfig{}); err == nil {
 		t.Error("no handler")
@@ -254,8 +260,9 @@ func TestInboxRefuses(t *testing.T) {
 
 // Whoever sends many batches at once finds its share taken, and others find room.
 func TestSharesOfWaiting(t *testing.T) {
+	t.Parallel()
 	stuck, at := make(chan struct{}), make(chan struct{}, 10)
-	node2 := newTown().node("node2")
+	node2 := newNetwork().node("node2")
 	b, err := OpenInbox("", node2, node2, HandlerFunc(func(context.Context, *Tx, Message) error {
 		at <- struct{}{}
 		<-stuck
@@ -278,9 +285,9 @@ func TestSharesOfWaiting(t *testing.T) {
 	for range 9 {
 		offer("mallory")
 	}
-	eventually(t, "its share is taken", func() bool { return b.Stats().Busy == 8 })
+	testwait.For(t, "its share is taken", func() bool { return b.Stats().Busy == 8 })
 	offer("honest")
-	eventually(t, "another one finds room", func() bool {
+	testwait.For(t, "another one finds room", func() bool {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		return b.shares["honest"] > 0
@@ -289,7 +296,8 @@ func TestSharesOfWaiting(t *testing.T) {
 
 // A second Inbox on one mailbox is refused, and leaves the first alone.
 func TestOneInbox(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	node2 := w.node("node2")
 	b := node2.inbox(t, "", journal)
 	if _, err := OpenInbox("", node2, node2, HandlerFunc(journal), InboxConfig{Logger: silent}); err == nil {
@@ -303,7 +311,8 @@ func TestOneInbox(t *testing.T) {
 
 // An Inbox that starts from nothing gets what was not acknowledged, and no more.
 func TestNewInbox(t *testing.T) {
-	w, outDir := newTown(), t.TempDir()
+	t.Parallel()
+	w, outDir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, outDir, Config{})
 	b := w.node("node2").inbox(t, t.TempDir(), journal)
 	put(t, o, "node2", "1")
@@ -329,7 +338,7 @@ func TestNewInbox(t *testing.T) {
 		}
 	})
 	b = w.node("node2").inbox(t, t.TempDir(), journal)
-	eventually(t, "it was told, and asked again", func() bool { return len(requests) > 1 })
+	testwait.For(t, "it was told, and asked again", func() bool { return len(requests) > 1 })
 	o.Close()
 	w.change(func() { w.fault = nil })
 	o = w.node("node1").open(t, outDir, Config{})
@@ -343,7 +352,8 @@ func TestNewInbox(t *testing.T) {
 // The file of an Inbox is replaced by an older copy: what it had acknowledged since is gone,
 // and both sides say how much. What comes after goes on, in order.
 func TestInboxIsAnOlderCopy(t *testing.T) {
-	w, dir, older := newTown(), t.TempDir(), t.TempDir()
+	t.Parallel()
+	w, dir, older := newNetwork(), t.TempDir(), t.TempDir()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	b := w.node("node2").inbox(t, dir, journal)
 	put(t, o, "node2", "1")
@@ -370,9 +380,10 @@ func TestInboxIsAnOlderCopy(t *testing.T) {
 // The file of an Outbox is replaced by an older copy, and written to: the new messages have
 // the numbers of others that were delivered, and are delivered all the same.
 func TestOutboxIsAnOlderCopy(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"fewer", "as many", "more"} {
 		t.Run(name, func(t *testing.T) {
-			w, dir, older := newTown(), t.TempDir(), t.TempDir()
+			w, dir, older := newNetwork(), t.TempDir(), t.TempDir()
 			node1, node2 := w.node("node1"), w.node("node2")
 			b := node2.inbox(t, t.TempDir(), journal)
 			o := node1.open(t, dir, Config{})
@@ -405,7 +416,8 @@ func TestOutboxIsAnOlderCopy(t *testing.T) {
 
 // A mark that is damaged: nothing of that sender is handled until the owner decides.
 func TestDamagedMark(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	other := w.node("node3").open(t, t.TempDir(), Config{})
 	b := w.node("node2").inbox(t, dir, journal)
@@ -429,7 +441,7 @@ func TestDamagedMark(t *testing.T) {
 	put(t, o, "node2", "2")
 	put(t, other, "node2", "of another")
 	flush(t, other)
-	eventually(t, "it is said", func() bool {
+	testwait.For(t, "it is said", func() bool {
 		r := o.Receivers()
 		return len(r) == 1 && strings.Contains(r[0].Problem, "damaged")
 	})
@@ -437,10 +449,10 @@ func TestDamagedMark(t *testing.T) {
 	if s := b.Stats(); s.Damaged != 1 {
 		t.Errorf("%+v", s)
 	}
-	if n, err := b.Forget(within(t), "node1"); n != 1 || err != nil {
+	if n, err := b.Forget(t.Context(), "node1"); n != 1 || err != nil {
 		t.Fatal(n, err)
 	}
-	if _, err := o.Retry(within(t), ID{"node2", 2}); err != nil { // at once
+	if _, err := o.Retry(t.Context(), ID{"node2", 2}); err != nil { // at once
 		t.Fatal(err)
 	}
 	flush(t, o)
@@ -449,11 +461,12 @@ func TestDamagedMark(t *testing.T) {
 
 // A damaged file of an Inbox is refused: nobody but its owner can say what to do.
 func TestDamagedInbox(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, inboxFileName), bytes.Repeat([]byte("not a database "), 2000), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	node := newTown().node("node2")
+	node := newNetwork().node("node2")
 	if _, err := OpenInbox(dir, node, node, HandlerFunc(journal), InboxConfig{Logger: silent}); !errors.As(err, new(*DamagedError)) {
 		t.Error(err)
 	}
@@ -467,7 +480,8 @@ func TestDamagedInbox(t *testing.T) {
 
 // A handler sees all there is to know of a message, and owns the body.
 func TestMessage(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	var ids []string
 	var calls atomic.Int64
@@ -492,7 +506,7 @@ func TestMessage(t *testing.T) {
 // An Inbox without a directory leaves nothing behind.
 func TestVolatileInbox(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
-	b := newTown().node("node2").inbox(t, "", journal)
+	b := newNetwork().node("node2").inbox(t, "", journal)
 	if found, _ := filepath.Glob(filepath.Join(os.TempDir(), "parley-inbox-*")); len(found) != 0 && runtime.GOOS != "windows" {
 		t.Errorf("a process that is killed leaves behind %v", found)
 	}
@@ -505,8 +519,9 @@ func TestVolatileInbox(t *testing.T) {
 // Who has waited longest since its last turn comes first, so that a slow handler gets to
 // every sender, also to one that gave up waiting and came again.
 func TestSendersTakeTurns(t *testing.T) {
+	t.Parallel()
 	begun, goOn := make(chan string), make(chan struct{})
-	b := newTown().node("node1").inbox(t, "", func(_ context.Context, _ *Tx, m Message) error {
+	b := newNetwork().node("node1").inbox(t, "", func(_ context.Context, _ *Tx, m Message) error {
 		begun <- m.From
 		<-goOn
 		return nil
@@ -529,11 +544,11 @@ func TestSendersTakeTurns(t *testing.T) {
 		before := b.waiting
 		b.mu.Unlock()
 		calls.Go(func() {
-			if _, err := b.accept(within(t), from, body); err != nil {
+			if _, err := b.accept(t.Context(), from, body); err != nil {
 				t.Errorf("%s: %v", from, err)
 			}
 		})
-		eventually(t, from+" waits", func() bool {
+		testwait.For(t, from+" waits", func() bool {
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			return b.waiting > before

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -77,7 +78,7 @@ func TestKill(t *testing.T) {
 		killed[role]++
 		// It counts only if there is something to kill: both have done something since.
 		puts, effects := h.lines("ok"), h.lines("handled")
-		h.eventually(fmt.Sprintf("puts and effects flow before kill %d", n+1), func() bool {
+		testwait.For(t, fmt.Sprintf("puts and effects flow before kill %d", n+1), func() bool {
 			return h.lines("ok") > puts+2 && h.lines("handled") > effects+2
 		})
 		time.Sleep(time.Duration(mathrand.IntN(30_000)) * time.Microsecond) // the instant, by chance
@@ -86,7 +87,7 @@ func TestKill(t *testing.T) {
 	}
 	kill(procs["sender"])
 	procs["sender"] = h.start("drain")
-	h.eventually("all is delivered", func() bool { return h.lines("drained") > 0 })
+	testwait.For(t, "all is delivered", func() bool { return h.lines("drained") > 0 })
 	kill(procs["receiver"])
 	h.verify(killed)
 }
@@ -134,15 +135,6 @@ func kill(cmd *exec.Cmd) {
 func (h *house) lines(log string) int {
 	b, _ := os.ReadFile(filepath.Join(h.dir, log))
 	return bytes.Count(b, []byte("\n"))
-}
-
-func (h *house) eventually(what string, ok func() bool) {
-	h.t.Helper()
-	for end := time.Now().Add(60 * time.Second); !ok(); time.Sleep(2 * time.Millisecond) {
-		if time.Now().After(end) {
-			h.t.Fatalf("not in a minute: %s", what)
-		}
-	}
 }
 
 // read returns the set of lines of a log.

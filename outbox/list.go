@@ -10,40 +10,43 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Entry is a message in an Outbox.
+// Entry describes a waiting message or a dead letter.
 type Entry struct {
-	ID     ID
-	Topic  string
-	Key    string
-	Size   int           // of the body, bytes
-	Put    time.Time     // by the machine's clock
-	TTL    time.Duration // that it was given; 0: no end
-	Left   time.Duration // of it; 0 when it is over or has no end
-	Body   []byte        // of Show
-	Reason Reason        // why it was set aside; 0: it waits to be delivered
-	When   time.Time     // it was set aside
-	Text   string        // why it was set aside, or what its handler or its delivery failed with last
+	ID     ID            // receiver and number
+	Topic  string        // as given to Put
+	Key    string        // the idempotency key, if any
+	Size   int           // bytes of the body
+	Put    time.Time     // time of the Put by the system clock
+	TTL    time.Duration // time to live; 0: unlimited
+	Left   time.Duration // rest of TTL; 0 if it is over or unlimited
+	Body   []byte        // set by Show only
+	Reason Reason        // why it is a dead letter; 0: it is waiting
+	When   time.Time     // when it became a dead letter
+	Text   string        // the last error, or "behind ID: " and the error of the message that holds it up
 
-	Attempts     int  // errors of its handler
-	MaybeHandled bool // its receiver may have seen it
+	Attempts     int    // handler errors so far
+	MaybeHandled bool   // its receiver may have seen it
+	Member       string // the member of its group that it was given to, until that has answered
 }
 
-// Receiver is a node that messages were put for.
+// Receiver describes the queue for one node or group.
 type Receiver struct {
-	Node     string
-	Messages uint64 // that wait
-	Bytes    uint64 // that they count for
-	Present  bool   // the directory knows a mailbox of it
-	Problem  string // why the last attempt came to nothing; empty: none, or it did
-	RetryAt  time.Time
+	Node     string    // the receiver's name
+	Messages uint64    // waiting messages
+	Bytes    uint64    // their share of Config.MaxBytes
+	Present  bool      // the node is alive and has a mailbox, or the group has a member
+	Problem  string    // why the last attempt failed; empty if it did not, and for a group
+	RetryAt  time.Time // time of the next attempt; zero unless delivery is backing off
 }
 
-// Receivers returns those that messages wait for, by name.
+// Receivers returns the nodes that have waiting messages, sorted by name.
 func (o *Outbox) Receivers() []Receiver {
 	o.mu.Lock()
-	defer o.mu.Unlock()
 	var all []Receiver
 	for _, q := range o.queues {
 		if q.state.count == 0 {
@@ -53,44 +56,44 @@ func (o *Outbox) Receivers() []Receiver {
 		all = append(all, Receiver{Node: q.node, Messages: q.state.count, Bytes: q.state.bytes, Present: present,
 			Problem: cmp.Or(q.problem, q.state.text), RetryAt: q.retryAt})
 	}
+	o.mu.Unlock()
+	for i, r := range all {
+		if codec.IsGroup(r.Node) {
+			all[i].Present = len(o.groups.members(r.Node)) > 0
+		}
+	}
 	slices.SortFunc(all, func(a, b Receiver) int { return cmp.Compare(a.Node, b.Node) })
 	return all
 }
 
-// List returns up to limit messages without their bodies, sorted by receiver and number,
-// that come after the given one; those that wait and those that were set aside are
-// together. With a node it returns those for that node only.
+// List returns up to limit waiting messages and dead letters, without bodies. They are sorted
+// by receiver and number and begin behind after. A non-empty node selects one receiver.
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 	waiting, dead := []Entry(nil), []Entry(nil)
-	err := o.read(func(tx *bbolt.Tx) error {
-		cursor := tx.Bucket(bucketQueues).Cursor()
-		for k, _ := cursor.Seek([]byte(cmp.Or(node, after.Node))); k != nil && len(waiting) < limit; k, _ = cursor.Next() {
-			if node != "" && string(k) != node {
-				break
-			}
-			q := tx.Bucket(bucketQueues).Bucket(k)
-			from := uint64(0)
-			if string(k) == after.Node {
-				from = after.Seq + 1
-			} else if string(k) < after.Node {
-				continue
-			}
-			records := q.Cursor()
-			for seq, v := records.Seek(seqKey(from)); seq != nil && len(waiting) < limit; seq, v = records.Next() {
-				id, _ := recordID(string(k), seq)
-				waiting = append(waiting, o.entry(id, v))
-			}
-		}
-		asides := tx.Bucket(bucketAside).Cursor()
+	err := o.store.view(func(tx *bbolt.Tx) error {
 		start := ID{Node: node}
 		if after.Node >= node && after != (ID{}) {
 			start = ID{after.Node, after.Seq + 1}
 		}
-		for k, v := asides.Seek(idKey(start)); k != nil && len(dead) < limit; k, v = asides.Next() {
+		for name := range pairs(tx.Bucket(bucketQueues), []byte(start.Node)) {
+			var first []byte
+			if string(name) == start.Node {
+				first = seqKey(start.Seq)
+			}
+			if node != "" && string(name) != node || len(waiting) >= limit {
+				break
+			}
+			for s := range records(tx, string(name), first) {
+				if waiting = append(waiting, o.entry(tx, s)); len(waiting) == limit {
+					break
+				}
+			}
+		}
+		for k, v := range pairs(tx.Bucket(bucketAside), idKey(start)) {
 			id, ok := parseIDKey(k)
-			if !ok || node != "" && id.Node != node {
+			if !ok || node != "" && id.Node != node || len(dead) >= limit {
 				break
 			}
 			a, _ := decodeAside(id, v)
@@ -106,64 +109,50 @@ func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 		// As keys sort, in which a name ends with a zero.
 		return bytes.Compare(idKey(a.ID), idKey(b.ID))
 	})
-	return all[:min(limit, len(all))], nil
+	return all[:min(max(limit, 0), len(all))], nil
 }
 
-// Show returns a message with its body. Errors: ErrNotFound, ErrClosed, *StoreError; for a
-// damaged record the Entry with what can be said, and a *DamagedError.
+// Show returns a message with its body. For a damaged record it returns a partial Entry and a
+// *DamagedError.
+//
+// Other errors: ErrNotFound, ErrClosed, *StoreError.
 func (o *Outbox) Show(id ID) (Entry, error) {
 	var e Entry
-	err := o.read(func(tx *bbolt.Tx) error {
-		value := []byte(nil)
-		if q := tx.Bucket(bucketQueues).Bucket([]byte(id.Node)); q != nil {
-			value = q.Get(seqKey(id.Seq))
-		}
-		if value != nil {
-			e = o.entry(id, value)
+	err := o.store.view(func(tx *bbolt.Tx) error {
+		s := queued(tx, id)
+		if s.value != nil {
+			e = o.entry(tx, s)
 		} else {
 			a, _, err := findAside(tx, id)
 			if err != nil {
 				return err
 			}
-			value = a.value
+			s.value = a.value
 			e = o.asideEntry(id, &a)
 		}
-		r, err := decodeRecord(id, value)
+		r, err := s.decode()
 		e.Body = bytes.Clone(r.body)
 		return err
 	})
+	if errors.Is(err, ErrNotFound) {
+		err = ErrNotFound // no error of the file
+	}
 	if err != nil {
-		return e, fmt.Errorf("outbox: show %v: %w", id, plainDamage(err))
+		return e, fmt.Errorf("outbox: show %v: %w", id, err)
 	}
 	return e, nil
 }
 
-// plainDamage takes the file off the error of a record.
-func plainDamage(err error) error {
-	var store *StoreError
-	if errors.As(err, &store) && errors.Is(store.Err, ErrNotFound) {
-		return ErrNotFound
-	}
-	return err
-}
-
-// read is store.view for callers.
-func (o *Outbox) read(fn func(*bbolt.Tx) error) error {
-	o.mu.Lock()
-	closed := o.closed
-	o.mu.Unlock()
-	if closed {
-		return ErrClosed
-	}
-	return o.store.view(fn)
-}
-
 // entry describes a record in a queue.
-func (o *Outbox) entry(id ID, value []byte) Entry {
-	r, err := decodeRecord(id, value)
-	e := o.describe(id, &r)
+func (o *Outbox) entry(tx *bbolt.Tx, s stored) Entry {
+	r, err := s.decode()
+	id, e := s.ID, o.describe(s.ID, &r)
 	if err != nil {
 		e.Text = err.Error()
+		return e
+	}
+	if codec.IsGroup(id.Node) {
+		o.describeAttempt(&e, readAssignment(tx, id))
 		return e
 	}
 	o.mu.Lock()
@@ -172,8 +161,10 @@ func (o *Outbox) entry(id ID, value []byte) Entry {
 		e.MaybeHandled = id.Seq <= q.state.offered
 		if id.Seq == q.state.failed {
 			e.Attempts, e.Text = int(q.state.attempts), q.state.text
-		} else if id.Seq == q.state.acked+1 {
+		} else if head := (ID{id.Node, q.state.acked + 1}); id == head {
 			e.Text = q.problem
+		} else if q.problem != "" {
+			e.Text = fmt.Sprintf("behind %v: %s", head, q.problem)
 		}
 	}
 	return e
@@ -195,49 +186,61 @@ func (o *Outbox) describe(id ID, r *record) Entry {
 	return e
 }
 
-// Remove takes a message out of the outbox, whether it waits or was set aside, and returns
-// what it was, without its body. When it waits and Entry.MaybeHandled is set, it may have been
-// delivered, or be delivered just now. Its idempotency key is forgotten with it. Errors:
-// ErrNotFound, ErrClosed, *StoreError; that of ctx, with ErrUncertain when it may have been
-// removed.
+// Remove deletes a waiting message or a dead letter, and forgets its idempotency key. It
+// returns the Entry without the body. If Entry.MaybeHandled is set, the message may have been
+// delivered or be in flight.
+//
+// Errors:
+//   - ErrNotFound, ErrClosed, *StoreError
+//   - the error of ctx, with ErrUncertain if the message may have been removed
 func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 	var e Entry
-	err := o.do(ctx, 0, func(c *change) error {
-		if q := c.tx.Bucket(bucketQueues).Bucket([]byte(id.Node)); q != nil {
-			if v := q.Get(seqKey(id.Seq)); v != nil {
-				e = o.entry(id, v)
-				if err := c.rekey(id, v, 0); err != nil {
-					return fatal(err)
-				}
-				return fatal(c.take(id.Node, seqKey(id.Seq), v))
+	err := o.do(ctx, func(c *change) error {
+		if s := queued(c.tx, id); s.value != nil {
+			e = o.entry(c.tx, s)
+			c.rekey(id, s.value, 0)
+			if st := c.state(id.Node); st != nil && id.Seq == st.acked+1 {
+				c.then(func() { // the next message need not wait out this one's back-off
+					o.queues[id.Node].problem = ""
+					signal(o.queues[id.Node].wake)
+				})
 			}
+			c.dequeue(s)
+			return nil
 		}
 		a, order, err := findAside(c.tx, id)
 		if err != nil {
 			return err
 		}
 		e = o.asideEntry(id, &a)
-		return fatal(c.dropAside(id, order))
+		c.dropAside(id, order)
+		return nil
 	})
 	if err != nil {
 		return Entry{}, fmt.Errorf("outbox: remove %v: %w", id, err)
 	}
-	o.count.removed.Add(1)
+	o.count(&o.stats.Removed, 1)
 	return e, nil
 }
 
-// Retry puts a dead letter at the end of its queue, with all of its time to live, and
-// returns its new ID; one with Entry.MaybeHandled set may so be handled twice. Of a message that waits it forgets the failed attempts, and has it
-// tried at once; its ID stays. Errors: as of Remove; *FullError; a *DamagedError for a record
-// that cannot be read.
+// Retry requeues a dead letter at the end of its queue, with its full time to live, and returns
+// its new ID. If Entry.MaybeHandled is set, it may be handled twice.
+//
+// A waiting message keeps its ID: Retry resets its failed attempts and ends the back-off.
+//
+// Errors: those of Remove, *FullError, and *DamagedError for an unreadable record.
 func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
 	now := id
-	err := o.do(ctx, 0, func(c *change) error {
-		if q := c.tx.Bucket(bucketQueues).Bucket([]byte(id.Node)); q != nil && q.Get(seqKey(id.Seq)) != nil {
+	err := o.do(ctx, func(c *change) error {
+		if queued(c.tx, id).value != nil {
+			if codec.IsGroup(id.Node) {
+				c.resetFailures(id)
+				return nil
+			}
 			if st := c.state(id.Node); st.failed == id.Seq {
 				st.attempts = 0
 			}
-			c.after = append(c.after, func() { signal(o.queues[id.Node].wake) })
+			c.then(func() { signal(o.queues[id.Node].wake) })
 			return nil
 		}
 		a, order, err := findAside(c.tx, id)
@@ -251,44 +254,36 @@ func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
 		r.live(r.ttl, o.clock.now())
 		value := r.encode(id)
 		o.mu.Lock()
-		used := o.used + o.reserved
+		used := max(c.used, o.used+o.reserved)
 		o.mu.Unlock()
 		if used+cost(len(value)) > o.cfg.MaxBytes {
 			return &FullError{What: "messages", Used: used, Size: cost(len(value)), Limit: o.cfg.MaxBytes}
 		}
-		seq, err := c.append(id.Node, &r, value)
-		if err != nil {
-			return err
+		if now.Seq, err = c.enqueue(id.Node, r.expires, value); err == nil {
+			c.rekey(id, a.value, now.Seq)
+			c.dropAside(id, order)
 		}
-		now.Seq = seq
-		if err := c.rekey(id, a.value, seq); err != nil {
-			return fatal(err)
-		}
-		return fatal(c.dropAside(id, order))
+		return err
 	})
 	if err != nil {
 		return ID{}, fmt.Errorf("outbox: retry %v: %w", id, err)
 	}
-	o.count.retried.Add(1)
+	o.count(&o.stats.Retried, 1)
 	return now, nil
 }
 
-// Flush returns nil when no message waits to be delivered, those set aside not counted.
-// Errors: ErrClosed; that of ctx.
+// Flush returns nil once no message is waiting. Dead letters do not count.
+//
+// Errors: ErrClosed, also after StopDelivery; the error of ctx.
 func (o *Outbox) Flush(ctx context.Context) error {
-	for {
-		o.mu.Lock()
-		pending, changed := o.pending, o.changed
-		o.mu.Unlock()
-		if pending == 0 {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-o.ctx.Done():
-			return fmt.Errorf("outbox: flush: %d messages wait: %w", pending, ErrClosed)
-		case <-ctx.Done():
-			return fmt.Errorf("outbox: flush: %d messages wait: %w", pending, ended(ctx))
-		}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.changed.Await(&o.mu, ctx.Done(), o.delivering.Done(), func() bool { return o.pending == 0 }) {
+		return nil
 	}
+	cause := ErrClosed
+	if ctx.Err() != nil {
+		cause = await.Cause(ctx)
+	}
+	return fmt.Errorf("outbox: flush: %d messages wait: %w", o.pending, cause)
 }

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // longTime is how long the long form of a test runs, or 0.
@@ -50,10 +52,10 @@ func TestMachine(t *testing.T) {
 }
 
 type machine struct {
-	t    *testing.T
-	rt   *rapid.T
-	dir  string // for the directories of all incarnations
-	town *town
+	t       *testing.T
+	rt      *rapid.T
+	dir     string // for the directories of all incarnations
+	network *network
 
 	out      *Outbox
 	outDir   string
@@ -76,12 +78,12 @@ func runMachine(t *testing.T, rt *rapid.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := &machine{t: t, rt: rt, dir: dir, town: newTown()}
-	m.town.fault = func(int) (bool, bool) {
+	m := &machine{t: t, rt: rt, dir: dir, network: newNetwork()}
+	m.network.fault = func(int) (bool, bool) {
 		n := m.lose.Add(-1)
 		return n >= 0 && n%2 == 0, n >= 0 && n%2 == 1
 	}
-	m.town.keep = func(_, _ string, body []byte) {
+	m.network.keep = func(_, _ string, body []byte) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.copies = append(m.copies, slices.Clone(body))
@@ -100,8 +102,8 @@ func runMachine(t *testing.T, rt *rapid.T) {
 		"fail":    func(rt *rapid.T) { m.fail.Store(int64(rapid.IntRange(1, 3).Draw(rt, "calls"))) },
 		"refuse":  func(rt *rapid.T) { m.refuse.Store(int64(rapid.IntRange(1, 2).Draw(rt, "calls"))) },
 		"late":    m.late,
-		"absent":  func(*rapid.T) { m.town.node("node2").vanish() },
-		"present": func(*rapid.T) { m.town.node("node2").appear() },
+		"absent":  func(*rapid.T) { m.network.node("node2").vanish() },
+		"present": func(*rapid.T) { m.network.node("node2").appear() },
 		"crashOut": func(*rapid.T) {
 			m.outAlive.Store(false)
 			m.outDir = m.crash(m.out.store)
@@ -130,8 +132,8 @@ func runMachine(t *testing.T, rt *rapid.T) {
 	m.lose.Store(0)
 	m.fail.Store(0)
 	m.refuse.Store(0)
-	m.town.node("node2").appear()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	m.network.node("node2").appear()
+	ctx, cancel := context.WithTimeout(context.Background(), testwait.Limit)
 	defer cancel()
 	if err := m.out.Flush(ctx); err != nil {
 		rt.Fatalf("%v: %+v", err, m.out.Receivers())
@@ -180,7 +182,7 @@ func copyFile(t interface{ Fatal(...any) }, from, to string) {
 
 // mortal is a node whose process may have ended.
 type mortal struct {
-	resident
+	fakeNode
 	alive *atomic.Bool
 }
 
@@ -188,15 +190,15 @@ func (s mortal) RequestReserved(ctx context.Context, node, topic string, body []
 	if !s.alive.Load() {
 		return nil, errLost
 	}
-	return s.resident.RequestReserved(ctx, node, topic, body)
+	return s.fakeNode.RequestReserved(ctx, node, topic, body)
 }
 
 // Reserve is of a mortal, too: what it has not answered it never will.
 func (s mortal) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
 	if fn == nil {
-		return s.resident.Reserve(topic, nil)
+		return s.fakeNode.Reserve(topic, nil)
 	}
-	return s.resident.Reserve(topic, func(ctx context.Context, from string, body []byte) ([]byte, error) {
+	return s.fakeNode.Reserve(topic, func(ctx context.Context, from string, body []byte) ([]byte, error) {
 		answer, err := fn(ctx, from, body)
 		if !s.alive.Load() {
 			return nil, errLost
@@ -208,7 +210,7 @@ func (s mortal) Reserve(topic string, fn func(context.Context, string, []byte) (
 func (m *machine) openOut() {
 	m.outAlive = new(atomic.Bool)
 	m.outAlive.Store(true)
-	node := m.town.node("node1")
+	node := m.network.node("node1")
 	var err error
 	m.out, err = Open(m.outDir, mortal{node, m.outAlive}, node,
 		Config{MaxAttempts: 1000, MaxBackoff: time.Millisecond, Logger: silent, noSync: true})
@@ -218,7 +220,7 @@ func (m *machine) openOut() {
 }
 
 func (m *machine) openIn() {
-	node := m.town.node("node2")
+	node := m.network.node("node2")
 	m.inAlive = new(atomic.Bool)
 	m.inAlive.Store(true)
 	var err error
@@ -259,7 +261,7 @@ func (m *machine) late(rt *rapid.T) {
 	if len(copies) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testwait.Limit)
 	defer cancel()
 	n := rapid.IntRange(0, 1000).Draw(rt, "copy") // how many there are is not the same each time
 	_, _ = m.in.accept(ctx, "node1", slices.Clone(copies[n%len(copies)]))

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // TestMain looks for leaked goroutines with patience: memberlist's Shutdown does not wait
@@ -16,10 +18,11 @@ func TestMain(m *testing.M) {
 		child(role)
 		return
 	}
+	testwait.Overlap(8)
 	code := m.Run()
 	if code == 0 {
 		var leaked error
-		for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
+		for deadline := time.Now().Add(testwait.Limit); time.Now().Before(deadline); {
 			if leaked = goleak.Find(); leaked == nil {
 				break
 			}

@@ -52,12 +52,10 @@ func markKey(from string, stream codec.OutboxStream) string {
 
 func (m *mark) encode(key string) []byte {
 	b := make([]byte, sealSize, sealSize+markSize+16*len(m.skipped)+8)
-	b = binary.BigEndian.AppendUint64(b, m.last)
-	b = binary.BigEndian.AppendUint64(b, m.at)
+	b = append64(b, m.last, m.at)
 	b = binary.BigEndian.AppendUint32(b, m.check)
 	for _, r := range m.skipped {
-		b = binary.BigEndian.AppendUint64(b, r.From)
-		b = binary.BigEndian.AppendUint64(b, r.To)
+		b = append64(b, r.From, r.To)
 	}
 	return seal("mark "+key, binary.BigEndian.AppendUint64(b, uint64(m.used.UnixNano())))
 }
@@ -112,11 +110,11 @@ func (g *group) mark(key string) (m mark, found bool, err error) {
 	return m, true, err
 }
 
-// room sees to a place for one more stream of a sender, and returns the streams that are to
-// give way for it. Each sender has a few places and gives way to itself, so it takes none of
+// claimSlot finds a slot for one more stream of a sender, and returns the streams that are to
+// give way for it. Each sender has a few slots and gives way to itself, so it takes none of
 // the others': an outbox has one stream for each receiver, and the oldest are of those that are gone.
-func (g *group) room(from string) (oldest []stream, err error) {
-	own, err := g.streams(from + "\x00")
+func (g *group) claimSlot(from string) (oldest []stream, err error) {
+	own, err := g.listStreams(from + "\x00")
 	if err != nil {
 		return nil, err
 	}
@@ -129,21 +127,21 @@ func (g *group) room(from string) (oldest []stream, err error) {
 		}
 	}
 	if g.full() {
-		g.inbox.count.busy.Add(1)
+		g.inbox.count(&g.inbox.stats.Busy, 1)
 		return nil, fmt.Errorf("%d streams are known, which is the limit, and all were used lately", g.inbox.cfg.maxStreams)
 	}
 	return nil, nil
 }
 
-// full reports whether all places are taken.
+// full reports whether all slots are taken.
 func (g *group) full() bool {
 	in := g.inbox
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return in.streams+g.tally.streams >= in.cfg.maxStreams
+	return in.streams+g.streams >= in.cfg.maxStreams
 }
 
-// sweep frees some of the places of streams that have not been used for streamMemory, the
+// sweep frees some of the slots of streams that have not been used for streamMemory, the
 // oldest first. It reads all marks, so it does nothing when it has just done so.
 func (g *group) sweep() error {
 	in := g.inbox
@@ -151,7 +149,7 @@ func (g *group) sweep() error {
 		return nil
 	}
 	in.swept = time.Now()
-	all, err := g.streams("")
+	all, err := g.listStreams("")
 	if err != nil {
 		return err
 	}
@@ -169,9 +167,9 @@ type stream struct {
 	used time.Time
 }
 
-// streams returns those whose key begins with prefix, the one that was not used for longest
+// listStreams returns those whose key begins with prefix, the one that was not used for longest
 // first. Those with a damaged mark are not among them: what becomes of them is for the owner to say.
-func (g *group) streams(prefix string) (all []stream, err error) {
+func (g *group) listStreams(prefix string) (all []stream, err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
 	for k, v := range tx.Range(markBucket, []byte(prefix)) {
 		if m, err := decodeMark(string(k), v); err == nil {
@@ -187,6 +185,6 @@ func (g *group) forget(all []stream) {
 	for _, s := range all {
 		g.layer.put(markBucket, s.key, nil)
 	}
-	g.tally.streams -= len(all)
-	g.tally.forgotten += uint64(len(all))
+	g.streams -= len(all)
+	g.tally[&g.inbox.stats.Forgotten] += uint64(len(all))
 }

@@ -22,7 +22,7 @@ func offers(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, item
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, err := b.accept(within(t), from, body)
+	answer, err := b.accept(t.Context(), from, body)
 	if err != nil {
 		return codec.OutboxReply{}, err
 	}
@@ -40,7 +40,7 @@ func message(body string) codec.OutboxItem {
 // small opens an Inbox that knows so many streams.
 func small(t *testing.T, dir string, streams int) *Inbox {
 	t.Helper()
-	node := newTown().node("node2")
+	node := newNetwork().node("node2")
 	b, err := OpenInbox(dir, node, node, HandlerFunc(journal), InboxConfig{Logger: silent, noSync: true, maxStreams: streams})
 	if err != nil {
 		t.Fatal(err)
@@ -52,6 +52,7 @@ func small(t *testing.T, dir string, streams int) *Inbox {
 // However many streams a member begins, it takes no place of others: neither who is new
 // is refused, nor is what somebody sent before forgotten.
 func TestStreamsOfOneSender(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b := small(t, dir, 2*maxSenderStreams)
 	honest := newStream()
@@ -90,6 +91,7 @@ func TestStreamsOfOneSender(t *testing.T) {
 // When all places are taken, those streams are forgotten that nobody has used for long, and no
 // other ones.
 func TestQuietStreamsGiveWay(t *testing.T) {
+	t.Parallel()
 	const places = 32
 	dir := t.TempDir()
 	b := small(t, dir, places)
@@ -149,7 +151,8 @@ func TestQuietStreamsGiveWay(t *testing.T) {
 // A node that may send nothing leaves no trace, and a line in the log now and then. Its own
 // outbox gets rid of what it holds all the same, and goes on when it is allowed to.
 func TestForbiddenSender(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	w.policy = func(string, string) bool { return false }
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 2, MaxBackoff: time.Millisecond})
 	node2 := w.node("node2")

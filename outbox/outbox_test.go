@@ -10,17 +10,20 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // A message for a node that never was waits for it, through a restart of its sender, and
 // arrives in order.
 func TestReceiverJoinsLater(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	node1, node2 := w.node("node1"), w.node("node2")
 	o := node1.open(t, dir, Config{})
 	var want []string
@@ -51,7 +54,8 @@ func TestReceiverJoinsLater(t *testing.T) {
 
 // Requests and answers are lost all the time; effects happen once and in order.
 func TestLostAnswers(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	w.fault = func(n int) (bool, bool) { return n%3 == 0, n%3 == 1 }
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	b := w.node("node2").inbox(t, t.TempDir(), journal)
@@ -69,7 +73,8 @@ func TestLostAnswers(t *testing.T) {
 
 // Many batches to many receivers, one of which does not answer.
 func TestReceiversDoNotWaitForEachOther(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	put(t, o, "nobody", "x")
 	stuck := make(chan struct{})
@@ -85,7 +90,7 @@ func TestReceiversDoNotWaitForEachOther(t *testing.T) {
 			put(t, o, fmt.Sprint("other", i), "y")
 		}
 	}
-	eventually(t, "the others have all", func() bool { return o.Stats().Pending == 2 })
+	testwait.For(t, "the others have all", func() bool { return o.Stats().Pending == 2 })
 	for _, b := range boxes {
 		if got := len(effects(t, b)); got != 20 {
 			t.Errorf("%d effects", got)
@@ -96,13 +101,14 @@ func TestReceiversDoNotWaitForEachOther(t *testing.T) {
 
 // Puts that come together share commits.
 func TestGroupCommit(t *testing.T) {
-	o := newTown().node("node1").open(t, t.TempDir(), Config{})
+	t.Parallel()
+	o := newNetwork().node("node1").open(t, t.TempDir(), Config{})
 	before := o.Stats().Commits
 	var writers sync.WaitGroup
 	for i := range 64 {
 		writers.Go(func() {
 			for range 8 {
-				if _, err := o.Put(within(t), fmt.Sprint("node", i%3), "topic", nil, Options{}); err != nil {
+				if _, err := o.Put(t.Context(), fmt.Sprint("node", i%3), "topic", nil, Options{}); err != nil {
 					t.Error(err)
 				}
 			}
@@ -115,8 +121,9 @@ func TestGroupCommit(t *testing.T) {
 }
 
 func TestPutRefuses(t *testing.T) {
-	o := newTown().node("node1").open(t, t.TempDir(), Config{MaxMessage: 10, MaxBytes: 300})
-	ctx := within(t)
+	t.Parallel()
+	o := newNetwork().node("node1").open(t, t.TempDir(), Config{MaxMessage: 10, MaxBytes: 300})
+	ctx := t.Context()
 	over, cancel := context.WithCancel(ctx)
 	cancel()
 	for name, c := range map[string]struct {
@@ -172,7 +179,8 @@ func TestPutRefuses(t *testing.T) {
 // A message that its handler fails on is tried again, holds up those behind it, and is set
 // aside in the end. Those behind it keep their order.
 func TestPoison(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 3, MaxBackoff: time.Millisecond})
 	var tries atomic.Int64
 	var cured atomic.Bool
@@ -207,7 +215,7 @@ func TestPoison(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	cured.Store(true)
-	again, err := o.Retry(within(t), bad)
+	again, err := o.Retry(t.Context(), bad)
 	if err != nil || again != (ID{"node2", 5}) {
 		t.Fatal(again, err)
 	}
@@ -223,12 +231,13 @@ func TestPoison(t *testing.T) {
 
 // What the receiver's policy refuses is set aside, with the reason, and holds up nobody.
 func TestPolicy(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	w.policy = func(kind, topic string) bool { return kind == "outbox" && topic == "topic" }
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 2, MaxBackoff: time.Millisecond})
 	b := w.node("node2").inbox(t, t.TempDir(), journal)
 	put(t, o, "node2", "1")
-	bad, err := o.Put(within(t), "node2", "secret", []byte("bad"), Options{})
+	bad, err := o.Put(t.Context(), "node2", "secret", []byte("bad"), Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -246,7 +255,8 @@ func TestPolicy(t *testing.T) {
 // What is larger than the node sends since it was started with other limits is set aside and
 // holds up nobody, unless it was handled before.
 func TestLimitIsLowered(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	var away, cut atomic.Bool
 	cut.Store(true)
 	w.fault = func(int) (bool, bool) { return away.Load(), cut.Load() }
@@ -254,12 +264,12 @@ func TestLimitIsLowered(t *testing.T) {
 	b := w.node("node2").inbox(t, "", journal)
 	want := []string{strings.Repeat("handled", 100)}
 	put(t, o, "node2", want[0])
-	eventually(t, "it is handled", func() bool { return b.Stats().Handled == 1 })
+	testwait.For(t, "it is handled", func() bool { return b.Stats().Handled == 1 })
 	away.Store(true)
 	w.change(func() { w.most = 500 })
 	for range 50 { // of which the skips alone are too much for one batch
 		put(t, o, "node2", strings.Repeat("x", 500))
-		if _, err := o.Remove(within(t), put(t, o, "node2", "removed")); err != nil {
+		if _, err := o.Remove(t.Context(), put(t, o, "node2", "removed")); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -282,7 +292,8 @@ func TestLimitIsLowered(t *testing.T) {
 
 // A handler that does not want a message yet gets it later, however often it says so.
 func TestNotNow(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 1})
 	var ready atomic.Bool
 	var asked atomic.Int64
@@ -295,12 +306,12 @@ func TestNotNow(t *testing.T) {
 	})
 	id := put(t, o, "node2", "1")
 	put(t, o, "node2", "2")
-	eventually(t, "it was asked some times", func() bool { return asked.Load() >= 3 })
+	testwait.For(t, "it was asked some times", func() bool { return asked.Load() >= 3 })
 	if r := o.Receivers(); len(r) != 1 || !strings.Contains(r[0].Problem, "nobody listens") || !r[0].Present || r[0].Messages != 2 {
 		t.Errorf("%+v", r)
 	}
 	ready.Store(true)
-	if _, err := o.Retry(within(t), id); err != nil { // now, please
+	if _, err := o.Retry(t.Context(), id); err != nil { // now, please
 		t.Fatal(err)
 	}
 	flush(t, o)
@@ -310,53 +321,57 @@ func TestNotNow(t *testing.T) {
 // Times to live end for a receiver that does not come, and for one that has seen the message
 // and does not handle it; both are dead letters, and certain.
 func TestExpiry(t *testing.T) {
-	w := newTown()
-	o := w.node("node1").open(t, t.TempDir(), Config{})
-	absent := put(t, o, "node2", "absent", Options{TTL: 20 * time.Millisecond})
-	put(t, o, "node2", "stays")
-	eventually(t, "it expires", func() bool { return o.Stats().Expired == 1 })
-	e, err := o.Show(absent)
-	if err != nil || e.Reason != Expired || e.MaybeHandled || e.TTL != 20*time.Millisecond || string(e.Body) != "absent" {
-		t.Errorf("%+v, %v", e, err)
-	}
-	var ready atomic.Bool
-	b := w.node("node2").inbox(t, "", func(ctx context.Context, tx *Tx, m Message) error {
-		if string(m.Body) == "seen" && !ready.Load() {
-			return ErrNotNow
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newNetwork()
+		o := w.node("node1").open(t, t.TempDir(), Config{})
+		absent := put(t, o, "node2", "absent", Options{TTL: 20 * time.Millisecond})
+		put(t, o, "node2", "stays")
+		testwait.For(t, "it expires", func() bool { return o.Stats().Expired == 1 })
+		e, err := o.Show(absent)
+		if err != nil || e.Reason != Expired || e.MaybeHandled || e.TTL != 20*time.Millisecond || string(e.Body) != "absent" {
+			t.Errorf("%+v, %v", e, err)
 		}
-		return journal(ctx, tx, m)
+		var ready atomic.Bool
+		b := w.node("node2").inbox(t, "", func(ctx context.Context, tx *Tx, m Message) error {
+			if string(m.Body) == "seen" && !ready.Load() {
+				return ErrNotNow
+			}
+			return journal(ctx, tx, m)
+		})
+		flush(t, o)
+		seen := put(t, o, "node2", "seen", Options{TTL: 300 * time.Millisecond})
+		put(t, o, "node2", "behind")
+		flush(t, o)
+		ready.Store(true)
+		wantEffects(t, b, "stays", "behind")
+		if e, err := o.Show(seen); err != nil || e.Reason != Expired || e.MaybeHandled {
+			t.Errorf("%+v, %v", e, err)
+		}
+		again, err := o.Retry(t.Context(), seen)
+		if err != nil {
+			t.Fatal(err)
+		}
+		flush(t, o)
+		wantEffects(t, b, "stays", "behind", "seen")
+		if _, err := o.Show(again); !errors.Is(err, ErrNotFound) {
+			t.Error(err)
+		}
 	})
-	flush(t, o)
-	seen := put(t, o, "node2", "seen", Options{TTL: 300 * time.Millisecond})
-	put(t, o, "node2", "behind")
-	flush(t, o)
-	ready.Store(true)
-	wantEffects(t, b, "stays", "behind")
-	if e, err := o.Show(seen); err != nil || e.Reason != Expired || e.MaybeHandled {
-		t.Errorf("%+v, %v", e, err)
-	}
-	again, err := o.Retry(within(t), seen)
-	if err != nil {
-		t.Fatal(err)
-	}
-	flush(t, o)
-	wantEffects(t, b, "stays", "behind", "seen")
-	if _, err := o.Show(again); !errors.Is(err, ErrNotFound) {
-		t.Error(err)
-	}
 }
 
 // What was handled, and whose answer was lost, is delivered, although its time is over when
 // that is found out.
 func TestExpiredInDoubt(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	var cut atomic.Bool
 	cut.Store(true)
 	w.fault = func(int) (bool, bool) { return false, cut.Load() }
 	o := w.node("node1").open(t, dir, Config{})
 	b := w.node("node2").inbox(t, "", journal)
 	id := put(t, o, "node2", "1", Options{TTL: time.Hour})
-	eventually(t, "it is handled", func() bool { return b.Stats().Handled == 1 })
+	testwait.For(t, "it is handled", func() bool { return b.Stats().Handled == 1 })
 	o.Close()
 	twoHoursLater(t, dir)
 	o = w.node("node1").open(t, dir, Config{})
@@ -384,7 +399,7 @@ func twoHoursLater(t *testing.T, dir string) {
 // expiredAll waits until nothing is left to expire now.
 func (o *Outbox) expiredAll(t *testing.T) {
 	t.Helper()
-	eventually(t, "what is over has expired", func() bool {
+	testwait.For(t, "what is over has expired", func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()
 		return o.expiry == 0 || o.expiry > o.clock.now()
@@ -394,88 +409,96 @@ func (o *Outbox) expiredAll(t *testing.T) {
 // What was sent to a receiver that does not come back leaves the queue, as a dead letter of
 // which it is not known whether it was handled. The receiver may come back all the same.
 func TestExpiredUnknown(t *testing.T) {
-	for _, handled := range []bool{true, false} {
-		w, dir := newTown(), t.TempDir()
-		var cut atomic.Bool
-		cut.Store(true)
-		w.fault = func(int) (bool, bool) { return cut.Load() && !handled, cut.Load() && handled }
-		cfg := Config{grace: 20 * time.Millisecond}
-		o := w.node("node1").open(t, dir, cfg)
-		b := w.node("node2").inbox(t, "", journal)
-		id := put(t, o, "node2", "1", Options{TTL: time.Hour})
-		eventually(t, "its answer is lost", func() bool {
-			return o.Stats().Unanswered > 0 && (b.Stats().Handled == 1) == handled
-		})
-		w.node("node2").vanish()
-		o.Close()
-		twoHoursLater(t, dir)
-		o = w.node("node1").open(t, dir, cfg)
-		var e Entry
-		var err error
-		eventually(t, "it is set aside", func() bool {
-			e, err = o.Show(id)
-			return err != nil || e.Reason != 0 && o.Stats().PendingBytes == 0
-		})
-		if err != nil || e.Reason != Unknown || !e.MaybeHandled || string(e.Body) != "1" {
-			t.Fatalf("%+v, %v; %+v", e, err, o.Stats())
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		for _, handled := range []bool{true, false} {
+			w, dir := newNetwork(), t.TempDir()
+			var cut atomic.Bool
+			cut.Store(true)
+			w.fault = func(int) (bool, bool) { return cut.Load() && !handled, cut.Load() && handled }
+			cfg := Config{grace: 20 * time.Millisecond}
+			o := w.node("node1").open(t, dir, cfg)
+			b := w.node("node2").inbox(t, "", journal)
+			id := put(t, o, "node2", "1", Options{TTL: time.Hour})
+			testwait.For(t, "its answer is lost", func() bool {
+				return o.Stats().Unanswered > 0 && (b.Stats().Handled == 1) == handled
+			})
+			w.node("node2").vanish()
+			o.Close()
+			twoHoursLater(t, dir)
+			o = w.node("node1").open(t, dir, cfg)
+			var e Entry
+			var err error
+			testwait.For(t, "it is set aside", func() bool {
+				e, err = o.Show(id)
+				return err != nil || e.Reason != 0 && o.Stats().PendingBytes == 0
+			})
+			if err != nil || e.Reason != Unknown || !e.MaybeHandled || string(e.Body) != "1" {
+				t.Fatalf("%+v, %v; %+v", e, err, o.Stats())
+			}
+			cut.Store(false)
+			w.node("node2").appear()
+			put(t, o, "node2", "2")
+			flush(t, o)
+			want := []string{"2"}
+			if handled {
+				want = []string{"1", "2"}
+			}
+			wantEffects(t, b, want...)
+			if _, err := o.Retry(t.Context(), id); err != nil {
+				t.Fatal(err)
+			}
+			flush(t, o)
+			wantEffects(t, b, append(want, "1")...)
+			if s := o.Stats(); s.Dead+s.Diverged+s.Missed+s.Vanished != 0 {
+				t.Errorf("%+v", s)
+			}
 		}
-		cut.Store(false)
-		w.node("node2").appear()
-		put(t, o, "node2", "2")
-		flush(t, o)
-		want := []string{"2"}
-		if handled {
-			want = []string{"1", "2"}
-		}
-		wantEffects(t, b, want...)
-		if _, err := o.Retry(within(t), id); err != nil {
-			t.Fatal(err)
-		}
-		flush(t, o)
-		wantEffects(t, b, append(want, "1")...)
-		if s := o.Stats(); s.Dead+s.Diverged+s.Missed+s.Vanished != 0 {
-			t.Errorf("%+v", s)
-		}
-	}
+	})
 }
 
 // A receiver that is there and has no time yet says later what became of a message, however
 // long that takes.
 func TestExpiryWaitsForAnAnswer(t *testing.T) {
-	w := newTown()
-	var busy atomic.Bool
-	busy.Store(true)
-	o := w.node("node1").open(t, t.TempDir(), Config{grace: time.Millisecond})
-	w.node("node2").inbox(t, "", func(context.Context, *Tx, Message) error {
-		if busy.Load() {
-			return ErrNotNow
-		}
-		return nil
-	})
-	put(t, o, "node2", "1")
-	id := put(t, o, "node2", "2", Options{TTL: time.Millisecond})
-	var last instant
-	for range 5 {
-		eventually(t, "it is looked at again", func() bool {
-			o.mu.Lock()
-			defer o.mu.Unlock()
-			before := last
-			last = o.expiry
-			return last > before
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newNetwork()
+		var busy atomic.Bool
+		busy.Store(true)
+		o := w.node("node1").open(t, t.TempDir(), Config{grace: time.Millisecond})
+		w.node("node2").inbox(t, "", func(context.Context, *Tx, Message) error {
+			if busy.Load() {
+				return ErrNotNow
+			}
+			return nil
 		})
-	}
-	if e, err := o.Show(id); err != nil || e.Reason != 0 {
-		t.Fatalf("%+v, %v", e, err)
-	}
-	busy.Store(false)
-	eventually(t, "the answer is there", func() bool { return o.Stats().Delivered == 1 && o.Stats().Expired == 1 })
-	if e, err := o.Show(id); err != nil || e.Reason != Expired || e.MaybeHandled {
-		t.Errorf("%+v, %v", e, err)
-	}
+		synctest.Wait() // the outbox has noticed the receiver
+		put(t, o, "node2", "1")
+		id := put(t, o, "node2", "2", Options{TTL: time.Millisecond})
+		var last instant
+		for range 5 {
+			testwait.For(t, "it is looked at again", func() bool {
+				o.mu.Lock()
+				defer o.mu.Unlock()
+				before := last
+				last = o.expiry
+				return last > before
+			})
+		}
+		if e, err := o.Show(id); err != nil || e.Reason != 0 {
+			t.Fatalf("%+v, %v", e, err)
+		}
+		busy.Store(false)
+		testwait.For(t, "the answer is there", func() bool { return o.Stats().Delivered == 1 && o.Stats().Expired == 1 })
+		if e, err := o.Show(id); err != nil || e.Reason != Expired || e.MaybeHandled {
+			t.Errorf("%+v, %v", e, err)
+		}
+	})
 }
 
 func TestKeys(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, dir, Config{})
 	first := put(t, o, "node2", "1", Options{Key: "order-1"})
 	if again := put(t, o, "node2", "1", Options{Key: "order-1"}); again != first {
@@ -490,7 +513,7 @@ func TestKeys(t *testing.T) {
 		}
 		return journal(ctx, tx, m)
 	})
-	eventually(t, "it is delivered", func() bool { return o.Stats().Delivered == 1 })
+	testwait.For(t, "it is delivered", func() bool { return o.Stats().Delivered == 1 })
 	o.Close()
 	o = w.node("node1").open(t, dir, Config{})
 	if again := put(t, o, "node2", "1", Options{Key: "order-1"}); again != first {
@@ -504,9 +527,10 @@ func TestKeys(t *testing.T) {
 
 // A key stands for a message that is there, or was delivered: never for one that was removed.
 func TestKeysOfWhatWasRemoved(t *testing.T) {
-	o := newTown().node("node1").open(t, t.TempDir(), Config{})
+	t.Parallel()
+	o := newNetwork().node("node1").open(t, t.TempDir(), Config{})
 	first := put(t, o, "node2", "1", Options{Key: "order-1"})
-	if _, err := o.Remove(within(t), first); err != nil {
+	if _, err := o.Remove(t.Context(), first); err != nil {
 		t.Fatal(err)
 	}
 	again := put(t, o, "node2", "1", Options{Key: "order-1"})
@@ -515,19 +539,19 @@ func TestKeysOfWhatWasRemoved(t *testing.T) {
 	}
 
 	dead := put(t, o, "node3", "2", Options{Key: "order-2", TTL: time.Millisecond})
-	eventually(t, "it expires", func() bool { return o.Stats().Expired == 1 })
+	testwait.For(t, "it expires", func() bool { return o.Stats().Expired == 1 })
 	if same := put(t, o, "node3", "2", Options{Key: "order-2", TTL: time.Hour}); same != dead {
 		t.Errorf("of a message that was set aside the key is %v, want %v", same, dead)
 	}
-	tried, err := o.Retry(within(t), dead)
+	tried, err := o.Retry(t.Context(), dead)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if same := put(t, o, "node3", "2", Options{Key: "order-2"}); same != tried {
 		t.Errorf("of a message that is tried again the key is %v, want %v", same, tried)
 	}
-	eventually(t, "it expires again", func() bool { return o.Stats().Expired == 2 })
-	if _, err := o.Remove(within(t), tried); err != nil {
+	testwait.For(t, "it expires again", func() bool { return o.Stats().Expired == 2 })
+	if _, err := o.Remove(t.Context(), tried); err != nil {
 		t.Fatal(err)
 	}
 	again = put(t, o, "node3", "2", Options{Key: "order-2"})
@@ -540,14 +564,15 @@ func TestKeysOfWhatWasRemoved(t *testing.T) {
 }
 
 func TestList(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	for _, node := range []string{"a", "a.b", "b"} {
 		put(t, o, node, "dead", Options{TTL: time.Millisecond})
 		put(t, o, node, "x")
 		put(t, o, node, "yy")
 	}
-	eventually(t, "three expire", func() bool { return o.Stats().Expired == 3 })
+	testwait.For(t, "three expire", func() bool { return o.Stats().Expired == 3 })
 	ids := func(all []Entry, err error) (s []string) {
 		if err != nil {
 			t.Fatal(err)
@@ -583,18 +608,18 @@ func TestList(t *testing.T) {
 		t.Errorf("%+v", e)
 	}
 	for _, id := range []ID{{"a", 1}, {"a", 2}} {
-		if e, err := o.Remove(within(t), id); err != nil || e.ID != id {
+		if e, err := o.Remove(t.Context(), id); err != nil || e.ID != id {
 			t.Error(e, err)
 		}
-		if _, err := o.Remove(within(t), id); !errors.Is(err, ErrNotFound) {
+		if _, err := o.Remove(t.Context(), id); !errors.Is(err, ErrNotFound) {
 			t.Error(err)
 		}
 	}
-	if _, err := o.Retry(within(t), ID{"nobody", 1}); !errors.Is(err, ErrNotFound) {
+	if _, err := o.Retry(t.Context(), ID{"nobody", 1}); !errors.Is(err, ErrNotFound) {
 		t.Error(err)
 	}
 	b := w.node("a").inbox(t, "", journal)
-	eventually(t, "the rest is delivered", func() bool { return o.Stats().Delivered == 1 })
+	testwait.For(t, "the rest is delivered", func() bool { return o.Stats().Delivered == 1 })
 	wantEffects(t, b, "yy")
 	for _, s := range []string{"node2/17", "a.b/1"} {
 		if id, err := ParseID(s); err != nil || id.String() != s {
@@ -610,11 +635,12 @@ func TestList(t *testing.T) {
 
 // Dead letters have a bound, and the oldest give way, which is counted.
 func TestDeadLettersGiveWay(t *testing.T) {
-	o := newTown().node("node1").open(t, t.TempDir(), Config{MaxDeadBytes: 1000})
+	t.Parallel()
+	o := newNetwork().node("node1").open(t, t.TempDir(), Config{MaxDeadBytes: 1000})
 	for range 20 {
 		put(t, o, "node2", "x", Options{TTL: time.Millisecond})
 	}
-	eventually(t, "all expire", func() bool { return o.Stats().Expired == 20 })
+	testwait.For(t, "all expire", func() bool { return o.Stats().Expired == 20 })
 	s := o.Stats()
 	if s.Dead+s.Dropped != 20 || s.DeadBytes > 1000 || s.Dead < 3 {
 		t.Errorf("%+v", s)
@@ -627,31 +653,35 @@ func TestDeadLettersGiveWay(t *testing.T) {
 
 // A node that is two processes, or another node, does not get the directory.
 func TestDirectoryIsOwned(t *testing.T) {
-	w, dir := newTown(), t.TempDir()
-	o := w.node("node1").open(t, dir, Config{})
-	b := w.node("node1").inbox(t, dir, journal) // a file of its own, in the same one
-	if _, err := Open(dir, w.node("node1"), w.node("node1"), Config{Logger: silent}); !errors.Is(err, ErrInUse) {
-		t.Errorf("twice: %v", err)
-	}
-	o.Close()
-	b.Close()
-	if _, err := Open(dir, w.node("node9"), w.node("node9"), Config{Logger: silent}); !errors.Is(err, ErrOtherNode) {
-		t.Errorf("of another node: %v", err)
-	}
-	if _, err := OpenInbox(dir, w.node("node9"), w.node("node9"), HandlerFunc(journal), InboxConfig{Logger: silent}); !errors.Is(err, ErrOtherNode) {
-		t.Errorf("of another node: %v", err)
-	}
-	for _, cfg := range []Config{{MaxMessage: -1}, {MaxMessage: codec.MaxBody}, {MaxBytes: -1}, {MaxDeadBytes: -1}, {MaxAttempts: -1}, {MaxBackoff: -1}} {
-		if _, err := Open(dir, w.node("node1"), w.node("node1"), cfg); err == nil {
-			t.Errorf("%+v is accepted", cfg)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w, dir := newNetwork(), t.TempDir()
+		o := w.node("node1").open(t, dir, Config{})
+		b := w.node("node1").inbox(t, dir, journal) // a file of its own, in the same one
+		if _, err := Open(dir, w.node("node1"), w.node("node1"), Config{Logger: silent}); !errors.Is(err, ErrInUse) {
+			t.Errorf("twice: %v", err)
 		}
-	}
+		o.Close()
+		b.Close()
+		if _, err := Open(dir, w.node("node9"), w.node("node9"), Config{Logger: silent}); !errors.Is(err, ErrOtherNode) {
+			t.Errorf("of another node: %v", err)
+		}
+		if _, err := OpenInbox(dir, w.node("node9"), w.node("node9"), HandlerFunc(journal), InboxConfig{Logger: silent}); !errors.Is(err, ErrOtherNode) {
+			t.Errorf("of another node: %v", err)
+		}
+		for _, cfg := range []Config{{MaxMessage: -1}, {MaxMessage: codec.MaxBody}, {MaxBytes: -1}, {MaxDeadBytes: -1}, {MaxAttempts: -1}, {MaxBackoff: -1}} {
+			if _, err := Open(dir, w.node("node1"), w.node("node1"), cfg); err == nil {
+				t.Errorf("%+v is accepted", cfg)
+			}
+		}
+	})
 }
 
 // A batch is never larger than what the Messenger of a smaller configuration takes, whatever
 // is in the queue.
 func TestBatchesFit(t *testing.T) {
-	w := newTown()
+	t.Parallel()
+	w := newNetwork()
 	const most = 300
 	var largest atomic.Int64
 	w.keep = func(_, _ string, body []byte) { largest.Store(max(largest.Load(), int64(len(body)))) }
@@ -666,14 +696,14 @@ func TestBatchesFit(t *testing.T) {
 		id := put(t, o, "node2", body, opts)
 		switch {
 		case i%3 == 0 && i%2 == 1:
-			if _, err := o.Remove(within(t), id); err != nil {
+			if _, err := o.Remove(t.Context(), id); err != nil {
 				t.Fatal(err)
 			}
 		case i%2 == 1:
 			want = append(want, body)
 		}
 	}
-	eventually(t, "those with a time to live expire", func() bool { return o.Stats().Expired == 100 })
+	testwait.For(t, "those with a time to live expire", func() bool { return o.Stats().Expired == 100 })
 	b := w.node("node2").inbox(t, "", journal)
 	flush(t, o)
 	wantEffects(t, b, want...)

@@ -53,11 +53,17 @@ type pages struct {
 
 // walk reads a whole file. Errors: those of pair and damaged; *DamagedError when there is no
 // beginning; the system's.
-func (p *pages) walk(path string) (err error) {
-	if p.file, err = os.Open(path); err != nil {
+func (p *pages) walk(path string) error {
+	file, err := os.Open(path)
+	if err != nil {
 		return err
 	}
-	defer p.file.Close()
+	defer file.Close()
+	return p.walkFile(file)
+}
+
+func (p *pages) walkFile(file *os.File) error {
+	p.file = file
 	info, err := p.file.Stat()
 	if err != nil {
 		return err

@@ -65,6 +65,7 @@ func soundFile(t testing.TB) []byte {
 
 // The reader of pages finds what bbolt has written.
 func TestPages(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "x")
 	if err := os.WriteFile(path, soundFile(t), 0o600); err != nil {
 		t.Fatal(err)
@@ -146,6 +147,7 @@ func FuzzPages(f *testing.F) {
 
 // A store whose mapping was lost is opened again.
 func TestReopen(t *testing.T) {
+	t.Parallel()
 	s, err := openStore(t.TempDir(), fileName, false)
 	if err != nil {
 		t.Fatal(err)
@@ -161,7 +163,7 @@ func TestReopen(t *testing.T) {
 	if _, err := s.update(write); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.reopen(); err != nil {
+	if err := s.reopen(s.db); err != nil {
 		t.Fatal(err)
 	}
 	if committed, err := s.update(write); err != nil || !committed {

@@ -1,93 +1,92 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math"
 	"strings"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Options of one Put. The zero value is good.
+// Options modify one Put. All are optional.
 type Options struct {
-	TTL time.Duration // the message is not handled later than this from now; 0: no end, and it waits for ever. In milliseconds, rounded up
+	// TTL is the time after which the message is no longer handled, rounded up to milliseconds.
+	// Zero means no limit.
+	TTL time.Duration
 
-	// Key makes it safe to Put again what may have been put before: for an hour, another
-	// Put with the same Key for the same node stores nothing and returns the ID of the
-	// first, unless that one was removed or dropped. At most 64 bytes, of what may be in a
-	// topic. Of the last 65,536 keys.
+	// Key makes a Put safe to repeat. For an hour, another Put with the same Key and node stores
+	// nothing and returns the first ID, unless that message was removed or dropped. The last
+	// 65,536 keys are remembered. A key has at most 64 bytes and the syntax of a topic.
 	Key string
+
+	// Once gives a message for a group to at most one handler. If its member is lost, it becomes
+	// a dead letter as [Unknown]; if the handler fails, as [Failed].
+	Once bool
 }
 
-// Put stores a message for node, which need not be there, nor ever have been. nil means
-// that it is on disk, synced, and will be delivered after what was put for that node
-// before. A topic has at most 255 bytes of UTF-8 and does not begin with '$'; a body has at
-// most Config.MaxMessage bytes and is not used after the return.
+// Put stores a message for node, which need not exist yet. nil means that the message is synced
+// to disk and will be delivered after earlier ones for that node. node may be a group, such as
+// "@workers"; see the package documentation. The message has the headers of ctx, see
+// [codec.WithHeaders].
 //
-// Errors that mean that nothing was stored: *codec.NameError, *codec.LimitError,
-// ErrReservedTopic, ErrClosed, *FullError, *StoreError (around ErrDiskFull, say), and that of
-// ctx. With ErrUncertain, which comes with one of the latter two, that is not known: ctx
-// ended while the disk was writing, or the disk said that its writing may have failed.
+// A topic has at most 255 bytes of UTF-8 and does not begin with '$'. A body has at most
+// Config.MaxMessage bytes and may be reused after the call.
+//
+// After an error nothing was stored, unless it matches ErrUncertain:
+//   - *codec.NameError, *codec.LimitError, ErrReservedTopic, ErrNoGroup: an invalid argument
+//   - *FullError, ErrClosed
+//   - *StoreError, which may wrap ErrDiskFull or ErrUncertain
+//   - the error of ctx, with ErrUncertain if the write had begun
 func (o *Outbox) Put(ctx context.Context, node, topic string, body []byte, opts Options) (ID, error) {
 	id, err := o.put(ctx, node, topic, body, opts)
 	if err != nil {
-		o.count.putsFailed.Add(1)
+		o.count(&o.stats.PutsFailed, 1)
 		return ID{}, fmt.Errorf("outbox: put for %s: %w", shown(node), err)
 	}
-	o.count.puts.Add(1)
+	o.count(&o.stats.Puts, 1)
 	return id, nil
 }
 
 func (o *Outbox) put(ctx context.Context, node, topic string, body []byte, opts Options) (ID, error) {
-	if err := codec.ValidName(node); err != nil {
-		return ID{}, err
-	}
-	if strings.HasPrefix(topic, "$") {
+	switch invalid := cmp.Or(codec.ValidTarget(node), codec.ValidTopic(topic), codec.ValidKey(opts.Key)); {
+	case len(opts.Key) > codec.MaxKey:
+		return ID{}, &codec.LimitError{What: "key", Size: len(opts.Key), Limit: codec.MaxKey}
+	case invalid != nil:
+		return ID{}, invalid
+	case codec.IsGroup(node) && o.groups == nil:
+		return ID{}, errors.New("its Sender or Directory does not support groups")
+	case opts.Once && !codec.IsGroup(node):
+		return ID{}, ErrNoGroup
+	case strings.HasPrefix(topic, "$"):
 		return ID{}, ErrReservedTopic
-	}
-	if err := codec.ValidTopic(topic); err != nil {
-		return ID{}, err
-	}
-	if len(body) > o.cfg.MaxMessage {
+	case len(body) > o.cfg.MaxMessage:
 		return ID{}, &codec.LimitError{What: "body", Size: len(body), Limit: o.cfg.MaxMessage}
+	case opts.TTL < 0:
+		return ID{}, fmt.Errorf("the time to live is negative: %v", opts.TTL)
+	case ctx.Err() != nil:
+		return ID{}, await.Cause(ctx)
 	}
-	if len(opts.Key) > codec.MaxOutboxKey {
-		return ID{}, &codec.LimitError{What: "key", Size: len(opts.Key), Limit: codec.MaxOutboxKey}
-	}
-	if err := codec.ValidTopic(opts.Key); err != nil {
-		return ID{}, fmt.Errorf("key: %w", err)
-	}
-	if opts.TTL < 0 {
-		return ID{}, fmt.Errorf("a time to live of %v", opts.TTL)
-	}
-	if ctx.Err() != nil {
-		return ID{}, ended(ctx)
-	}
-	r := record{put: time.Now(), topic: topic, key: opts.Key, body: body}
+	r := record{put: time.Now(), topic: topic, key: opts.Key, body: body, once: opts.Once, headers: codec.HeadersFrom(ctx)}
 	r.live(opts.TTL, o.clock.now())
 	// A copy: when ctx ends the commit may be using it still.
 	value := r.encode(ID{Node: node})
-	r.body = nil
-	var id ID
-	p := &op{size: int64(len(value)), reserve: cost(len(value))}
-	p.apply = func(c *change) error {
-		found, err := c.keyed(node, opts.Key)
-		if err != nil || found > 0 {
-			id = ID{node, found}
+	id, expires := ID{Node: node}, r.expires
+	p := &op{size: cost(len(value)), apply: func(c *change) (err error) {
+		// After a damaged key nothing is stored: the message may be there already.
+		if id.Seq, err = c.keyed(node, opts.Key); id.Seq > 0 || err != nil {
 			return err
 		}
-		seq, err := c.append(node, &r, value)
-		if err != nil {
-			return err
+		if id.Seq, err = c.enqueue(node, expires, value); err == nil && opts.Key != "" {
+			c.remember(id, opts.Key)
 		}
-		id = ID{node, seq}
-		return fatal(c.remember(id, opts.Key))
-	}
+		return err
+	}}
 	if err := o.doOp(ctx, p); err != nil {
 		return ID{}, err
 	}
@@ -103,72 +102,50 @@ func (r *record) live(ttl time.Duration, now instant) {
 	}
 }
 
-// append puts an encoded record at the end of the queue of node. With an error that is no
-// fatalError nothing was changed.
-func (c *change) append(node string, r *record, value []byte) (seq uint64, err error) {
-	st := c.state(node)
-	if st == nil {
-		if st, err = c.receiver(node); err != nil {
-			return 0, err
-		}
+// enqueue puts an encoded record at the end of the queue of node. After an error nothing has changed.
+func (c *change) enqueue(node string, expires instant, value []byte) (seq uint64, err error) {
+	if c.state(node) == nil && !c.addReceiver(node) {
+		return 0, &FullError{What: "receivers", Used: maxReceivers, Size: 1, Limit: maxReceivers}
 	}
-	queue, err := c.tx.Bucket(bucketQueues).CreateBucketIfNotExists([]byte(node))
-	if err != nil {
-		return 0, fatal(err)
-	}
+	st, queue := c.state(node), ensureBucket(c.tx.Bucket(bucketQueues), []byte(node))
 	queue.FillPercent = 0.9 // it grows at its end
-	id := ID{node, st.next}
-	copy(value[sealSize:], st.stream[:])
-	if err := queue.Put(seqKey(id.Seq), seal(id.sealKey(), value)); err != nil {
-		return 0, fatal(err)
+	id, stream := ID{node, st.next}, st.stream
+	if codec.IsGroup(node) {
+		stream = newStream() // a restored file uses numbers again, which members could not detect
 	}
-	if r.expires > 0 {
-		if err := c.tx.Bucket(bucketExpiry).Put(timeKey(r.expires, id), nil); err != nil {
-			return 0, fatal(err)
-		}
-		if c.expiry == 0 || r.expires < c.expiry {
-			c.expiry = r.expires
-		}
+	copy(value[sealSize:], stream[:])
+	must(queue.Put(seqKey(id.Seq), seal(id.sealKey(value), value)))
+	if expires > 0 {
+		c.expireAt(expires, id)
 	}
 	st.next++
-	st.count++
-	st.bytes += uint64(cost(len(value)))
+	c.resize(st, 1, cost(len(value)))
 	c.o.mu.Lock()
+	defer c.o.mu.Unlock()
 	if _, online := c.o.online[node]; online {
 		st.offered = id.Seq // by the time that this is known to be on disk it may be on its way
 	}
-	c.o.mu.Unlock()
 	return id.Seq, nil
 }
 
-// receiver makes the state of a receiver that had none.
-func (c *change) receiver(node string) (*state, error) {
+// evictReceiver deletes an absent receiver without messages, if there is one. Its next message begins a new stream.
+func (c *change) evictReceiver() bool {
 	c.o.mu.Lock()
-	full := len(c.o.queues)+len(c.states) >= maxReceivers
-	var idle string
-	if full {
-		for name, q := range c.o.queues {
-			if _, online := c.o.online[name]; q.state.count == 0 && !q.running && !online && c.states[name] == nil && !c.deleted[name] {
-				idle = name
-				break
-			}
+	defer c.o.mu.Unlock()
+	for node, q := range c.o.queues {
+		_, changed := c.states[node]
+		if _, online := c.o.online[node]; q.state.count == 0 && !q.running && !online && !changed {
+			c.states[node] = nil
+			return true
 		}
 	}
-	c.o.mu.Unlock()
-	if full && idle == "" {
-		return nil, &FullError{What: "receivers", Used: maxReceivers, Size: 1, Limit: maxReceivers}
-	}
-	if full {
-		// What it had is settled. If it gets a message again, that is a new stream.
-		if err := c.tx.Bucket(bucketReceivers).Delete([]byte(idle)); err != nil {
-			return nil, fatal(err)
-		}
-		if c.tx.Bucket(bucketQueues).Bucket([]byte(idle)) != nil {
-			if err := c.tx.Bucket(bucketQueues).DeleteBucket([]byte(idle)); err != nil {
-				return nil, fatal(err)
-			}
-		}
-		c.deleted[idle] = true
+	return false
+}
+
+// addReceiver makes the state of a new receiver, unless there are too many.
+func (c *change) addReceiver(node string) bool {
+	if len(c.o.queues)+len(c.states) >= maxReceivers && !c.evictReceiver() {
+		return false
 	}
 	// Dead letters of an earlier stream keep their numbers.
 	first := uint64(1)
@@ -182,118 +159,80 @@ func (c *change) receiver(node string) (*state, error) {
 	if id, ok := parseIDKey(k); ok && id.Node == node {
 		first = id.Seq + 1
 	}
-	st := &state{stream: newStream(), next: first, acked: first - 1, offered: first - 1}
-	c.states[node] = st
-	delete(c.deleted, node)
-	return st, nil
+	c.states[node] = &state{stream: newStream(), next: first, acked: first - 1, offered: first - 1}
+	return true
 }
 
 // Idempotency keys: bucketKeys has node, 0, key → number of the message and when to forget
 // it; bucketKeyTimes has when to forget it and that key, so that the oldest come first.
 
-func keyOf(node, key string) []byte { return []byte(node + "\x00" + key) }
+// keyEntry is one idempotency key.
+type keyEntry struct {
+	key   []byte // in bucketKeys
+	seq   uint64 // 0: the key is not known
+	until instant
+}
 
-// keyed returns the number of the message for node that was put with key; 0: none is known.
-func (c *change) keyed(node, key string) (seq uint64, err error) {
-	if key == "" {
-		return 0, nil
-	}
-	k := keyOf(node, key)
-	v := c.tx.Bucket(bucketKeys).Get(k)
+func (e keyEntry) timeKey() []byte { return append(seqKey(uint64(e.until)), e.key...) }
+
+func (c *change) readKey(node, key string) (keyEntry, error) {
+	e := keyEntry{key: []byte(node + "\x00" + key)}
+	v := c.tx.Bucket(bucketKeys).Get(e.key)
 	if v == nil {
+		return e, nil
+	}
+	b, err := unseal("idempotency key", "key "+string(e.key), v, 16)
+	if err == nil {
+		e.seq, e.until = binary.BigEndian.Uint64(b), instant(binary.BigEndian.Uint64(b[8:]))
+	}
+	return e, err
+}
+
+func (c *change) writeKey(e keyEntry) {
+	must(c.tx.Bucket(bucketKeys).Put(e.key, seal("key "+string(e.key), append64(make([]byte, sealSize), e.seq, uint64(e.until)))))
+	must(c.tx.Bucket(bucketKeyTimes).Put(e.timeKey(), nil))
+	c.keys++
+}
+
+func (c *change) forgetKey(timeKey []byte) {
+	must(c.tx.Bucket(bucketKeys).Delete(timeKey[8:]))
+	must(c.tx.Bucket(bucketKeyTimes).Delete(timeKey))
+	c.keys--
+}
+
+// keyed returns the number of the message for node that was put with key, or 0.
+func (c *change) keyed(node, key string) (seq uint64, err error) {
+	e, err := c.readKey(node, key)
+	if e.seq > 0 && e.until <= c.o.clock.now() {
+		c.forgetKey(e.timeKey())
 		return 0, nil
 	}
-	b, err := unseal("idempotency key", "key "+string(k), v, 16)
-	if err != nil {
-		return 0, err // better than to store it twice
-	}
-	if instant(binary.BigEndian.Uint64(b[8:])) <= c.o.clock.now() {
-		return 0, c.forget(k, v)
-	}
-	return binary.BigEndian.Uint64(b), nil
+	return e.seq, err
 }
 
-// remember keeps the key of a message.
-func (c *change) remember(id ID, key string) error {
-	if key == "" {
-		return nil
+// remember keeps the key of a message, and forgets the keys that are too old or too many.
+func (c *change) remember(id ID, key string) {
+	now, times := c.o.clock.now(), c.tx.Bucket(bucketKeyTimes).Cursor()
+	for k, _ := times.First(); k != nil && (instant(binary.BigEndian.Uint64(k)) <= now || c.keys >= maxKeys); k, _ = times.First() {
+		c.forgetKey(k)
 	}
-	now := c.o.clock.now()
-	times := c.tx.Bucket(bucketKeyTimes)
-	for k, _ := times.Cursor().First(); k != nil; k, _ = times.Cursor().First() {
-		if instant(binary.BigEndian.Uint64(k)) > now && c.o.keyCount()+c.keys < maxKeys {
-			break
+	c.writeKey(keyEntry{[]byte(id.Node + "\x00" + key), id.Seq, now.add(keyMemory)})
+}
+
+// rekey moves the key of a record to message seq, if it still stands for id. With 0 it is forgotten.
+func (c *change) rekey(id ID, record []byte, seq uint64) {
+	r, _ := decodeRecord(id, record)
+	if e, _ := c.readKey(id.Node, r.key); e.seq > 0 && e.seq == id.Seq {
+		c.forgetKey(e.timeKey())
+		if e.seq = seq; seq > 0 {
+			c.writeKey(e)
 		}
-		if err := times.Delete(k); err != nil {
-			return err
-		}
-		if err := c.tx.Bucket(bucketKeys).Delete(k[8:]); err != nil {
-			return err
-		}
-		c.keys--
 	}
-	k, until := keyOf(id.Node, key), now.add(keyMemory)
-	b := binary.BigEndian.AppendUint64(make([]byte, sealSize, sealSize+16), id.Seq)
-	b = binary.BigEndian.AppendUint64(b, uint64(until))
-	if err := c.tx.Bucket(bucketKeys).Put(k, seal("key "+string(k), b)); err != nil {
-		return err
-	}
-	c.keys++
-	return times.Put(append(binary.BigEndian.AppendUint64(nil, uint64(until)), k...), nil)
-}
-
-// forget removes a key.
-func (c *change) forget(k, v []byte) error {
-	until := bytesOf(v[sealSize+8:], k)
-	if err := c.tx.Bucket(bucketKeys).Delete(k); err != nil {
-		return fatal(err)
-	}
-	c.keys--
-	return fatal(c.tx.Bucket(bucketKeyTimes).Delete(until))
-}
-
-// rekey has the key in the record of id, if it is that of id still, stand for the message
-// of that number from now on; 0: it is forgotten, since there is no such message any more.
-func (c *change) rekey(id ID, record []byte, seq uint64) error {
-	r, err := decodeRecord(id, record)
-	if err != nil || r.key == "" {
-		return nil
-	}
-	k := keyOf(id.Node, r.key)
-	v := c.tx.Bucket(bucketKeys).Get(k)
-	b, err := unseal("idempotency key", "key "+string(k), v, 16)
-	if err != nil || binary.BigEndian.Uint64(b) != id.Seq {
-		return nil
-	}
-	if seq == 0 {
-		return c.forget(k, v)
-	}
-	moved := binary.BigEndian.AppendUint64(make([]byte, sealSize, sealSize+16), seq)
-	return c.tx.Bucket(bucketKeys).Put(k, seal("key "+string(k), append(moved, b[8:16]...)))
-}
-
-func bytesOf(parts ...[]byte) (all []byte) {
-	for _, p := range parts {
-		all = append(all, p...)
-	}
-	return all
-}
-
-func (o *Outbox) keyCount() int {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.keys
-}
-
-// firstTime is the earliest key of a bucket of timeKeys.
-func firstTime(b *bbolt.Bucket) (at instant, id ID, ok bool) {
-	k, _ := b.Cursor().First()
-	return parseTimeKey(k)
 }
 
 // shown is a name that may not be one, for an error.
 func shown(node string) string {
-	if codec.ValidName(node) != nil {
+	if codec.ValidTarget(node) != nil {
 		return fmt.Sprintf("%.64q", node)
 	}
 	return node

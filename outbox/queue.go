@@ -1,9 +1,8 @@
 package outbox
 
 import (
-	"context"
 	"log/slog"
-	"math/rand/v2"
+	"maps"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -15,43 +14,52 @@ type queue struct {
 	state state // as it is on disk
 
 	running bool          // a deliver is at it
+	pool    *pool         // of a group, while running
 	ended   time.Time     // when the last one was not any more
 	wake    chan struct{} // buffered: do not wait any longer before the next attempt
 
-	most   int64          // the largest batch that the receiver takes, in bytes; 0: it was not asked yet
-	mostAt codec.Endpoint // where it was asked: once started anew it may take less
+	peerLimit int64          // the largest batch that the receiver takes, in bytes; 0: it was not asked yet
+	limitOf   codec.Endpoint // where it was asked: once started anew it may take less
+	budget    int            // bytes of the next batch, see nextBudget; 0: no limit
 
-	base    uint64    // what the receiver says is its last, when that is below state.acked
-	behind  bool      // base holds
-	lost    bool      // behind, although it is the inbox that acknowledged more
-	problem string    // why the last attempt came to nothing; empty: it did not
-	retryAt time.Time // zero: it does not wait
+	rewindTo      uint64    // what the receiver says is its last, when that is below state.acked
+	rewound       bool      // rewindTo holds
+	peerLostState bool      // rewound, although it is the inbox that acknowledged more
+	problem       string    // why the last attempt came to nothing; empty: it did not
+	retryAt       time.Time // zero: it does not wait
 }
 
-func newQueue(node string, st state) *queue {
-	return &queue{node: node, state: st, wake: make(chan struct{}, 1)}
+// reachable reports whether delivery to node can run. That to a group waits for members itself.
+// o.mu is held.
+func (o *Outbox) reachable(node string) bool {
+	_, online := o.online[node]
+	following := o.online != nil // Open has finished
+	return (online || following && codec.IsGroup(node) && o.groups != nil) && o.delivering.Err() == nil
 }
 
-// kick starts a deliver for node if there is something to do. o.mu is held.
+// kick starts the delivery to node if there is something to do. o.mu is held.
 func (o *Outbox) kick(node string) {
 	q := o.queues[node]
-	if q == nil || q.running || o.closed || q.state.count == 0 {
+	if q != nil && q.pool != nil {
+		signal(q.wake)
+	}
+	if q == nil || q.running || o.closed || q.state.count == 0 || !o.reachable(node) {
 		return
 	}
-	if _, online := o.online[node]; !online {
-		return
+	deliver := o.deliver
+	if codec.IsGroup(node) {
+		deliver = o.deliverToGroup
 	}
 	q.running = true
-	o.crew.Go(func() { o.deliver(q) }) // ended by an empty queue, an absent receiver, or Close, which waits
+	o.crew.Go(func() { deliver(q) }) // ended by an empty queue, an absent receiver, or Close, which waits
 }
 
-// goesOn reports whether there is something to deliver; else the deliver ends.
+// goesOn reports whether there is something to deliver; else the delivery ends.
 func (o *Outbox) goesOn(q *queue) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	_, online := o.online[q.node]
-	if o.closed || !online || q.state.count == 0 || o.queues[q.node] != q {
-		q.running, q.ended = false, time.Now()
+	if !o.reachable(q.node) || q.state.count == 0 || o.queues[q.node] != q {
+		q.running, q.pool, q.ended = false, nil, time.Now()
 		q.problem, q.retryAt = "", time.Time{}
 		return false
 	}
@@ -63,32 +71,20 @@ func (o *Outbox) follow(d Directory) {
 	for set := range d.Providers(o.ctx, mailboxService) {
 		o.mu.Lock()
 		before := o.online
-		o.online = make(map[string]codec.Endpoint, len(set))
-		for node, at := range set {
-			o.online[node] = at
-		}
-		for node, at := range set {
-			if q := o.queues[node]; q != nil && before[node] != at {
-				signal(q.wake)
-				o.kick(node)
-			}
-		}
+		o.online = maps.Collect(maps.All(set))
 		for node, q := range o.queues {
-			if _, online := set[node]; !online && q.running {
-				signal(q.wake) // to find out that it has gone
+			if at, online := set[node]; before[node] != at && (online || q.running) {
+				signal(q.wake)
+			}
+			o.kick(node)
+		}
+		for member := range o.acks {
+			if _, online := set[member]; !online {
+				delete(o.acks, member)
 			}
 		}
 		o.mu.Unlock()
 	}
-}
-
-// backoff is how long to wait before the next attempt.
-type backoff struct{ next time.Duration }
-
-// step doubles from first to most, with jitter of a quarter.
-func (b *backoff) step(first, most time.Duration) time.Duration {
-	b.next = min(max(2*b.next, first), most)
-	return b.next - time.Duration(rand.Int64N(int64(b.next)/4+1))
 }
 
 // waitFor waits before the next attempt, until d is over or there is news of the receiver.
@@ -98,13 +94,11 @@ func (o *Outbox) waitFor(q *queue, d time.Duration, why string) (news bool) {
 	q.problem, q.retryAt = why, time.Now().Add(d)
 	o.mu.Unlock()
 	o.log.Debug("delivery waits", slog.String("peer", q.node), slog.Duration("for", d), slog.String("err", why))
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
-	case <-o.ctx.Done():
+	case <-o.delivering.Done():
 	case <-q.wake:
 		news = true
-	case <-t.C:
+	case <-time.After(d):
 	}
 	o.mu.Lock()
 	q.retryAt = time.Time{}
@@ -112,12 +106,23 @@ func (o *Outbox) waitFor(q *queue, d time.Duration, why string) (news bool) {
 	return news
 }
 
-// place takes the right to have a batch in memory. It fails when ctx ends.
-func (o *Outbox) place(ctx context.Context) (free func(), ok bool) {
-	select {
-	case o.places <- struct{}{}:
-		return func() { <-o.places }, true
-	case <-ctx.Done():
-		return nil, false
+// stall watches for how long a receiver has put off the same message.
+type stall struct {
+	seq    uint64
+	since  time.Time
+	warnAt time.Time
+}
+
+// warnIfStalled logs a message that has held up its queue for stallTime, and hourly after that.
+func (o *Outbox) warnIfStalled(q *queue, s *stall, why string) {
+	st, now := o.stateOf(q), time.Now()
+	head, waiting := ID{q.node, st.acked + 1}, st.count
+	if s.seq != head.Seq {
+		*s = stall{head.Seq, now, now.Add(stallTime)}
+	}
+	if now.After(s.warnAt) {
+		s.warnAt = now.Add(time.Hour)
+		o.log.Warn("a message holds up its queue until it is handled, removed or expires", slog.String("id", head.String()),
+			slog.Uint64("waiting", waiting), slog.Duration("for", now.Sub(s.since).Round(time.Second)), slog.String("err", why))
 	}
 }

@@ -4,7 +4,10 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"iter"
 	"time"
+
+	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
 )
@@ -45,13 +48,34 @@ func unseal(what, key string, value []byte, least int) ([]byte, error) {
 
 // record is a message on disk, under its number in the queue of its receiver.
 type record struct {
-	stream  codec.OutboxStream // when it was put; with it a damaged state can be made anew
+	stream  codec.OutboxStream // when it was put, to rebuild a damaged state; for a group, the message's own id
 	put     time.Time          // by the machine's clock, for people
 	ttl     time.Duration      // 0: no end
 	expires instant            // 0: never
 	topic   string
 	key     string
 	body    []byte
+	once    bool
+	headers codec.Headers
+}
+
+// recordExtended is a bit in a record's key length: once and the headers follow the key.
+const recordExtended = 0x80
+
+func (r *record) extended() bool { return r.once || !r.headers.IsZero() }
+
+func append64(b []byte, numbers ...uint64) []byte {
+	for _, n := range numbers {
+		b = binary.BigEndian.AppendUint64(b, n)
+	}
+	return b
+}
+
+func bitIf(set bool, bit byte) byte {
+	if set {
+		return bit
+	}
+	return 0
 }
 
 const recordHeader = sealSize + 16 + 8 + 8 + 8 + 2
@@ -62,28 +86,32 @@ const recordOverhead = 32
 // cost is what a value of so many bytes counts for in the quota.
 func cost(size int) int64 { return int64(size) + recordOverhead }
 
-// sealKey is what the checksum of the record of a message covers beside its content.
-func (id ID) sealKey() string { return "record " + id.String() }
-
-// size is that of the encoding.
-func (r *record) size() int { return recordHeader + len(r.topic) + len(r.key) + len(r.body) }
+// sealKey is what the checksum of the record of a message covers beside its content. It differs
+// for an extended record, so that an older release sets that aside rather than misreading it.
+func (id ID) sealKey(value []byte) string {
+	if len(value) >= recordHeader && value[recordHeader-1]&recordExtended != 0 {
+		return "extended record " + id.String()
+	}
+	return "record " + id.String()
+}
 
 func (r *record) encode(id ID) []byte {
-	b := make([]byte, sealSize, r.size())
+	b := make([]byte, sealSize, recordHeader+len(r.topic)+len(r.key)+1+r.headers.Size()+len(r.body))
 	b = append(b, r.stream[:]...)
-	b = binary.BigEndian.AppendUint64(b, uint64(r.put.UnixMilli()))
-	b = binary.BigEndian.AppendUint64(b, uint64(r.ttl.Milliseconds()))
-	b = binary.BigEndian.AppendUint64(b, uint64(r.expires))
-	b = append(b, byte(len(r.topic)), byte(len(r.key)))
+	b = append64(b, uint64(r.put.UnixMilli()), uint64(r.ttl.Milliseconds()), uint64(r.expires))
+	b = append(b, byte(len(r.topic)), byte(len(r.key))|bitIf(r.extended(), recordExtended))
 	b = append(b, r.topic...)
 	b = append(b, r.key...)
-	return seal(id.sealKey(), append(b, r.body...))
+	if r.extended() {
+		b = r.headers.Append(append(b, bitIf(r.once, 1)))
+	}
+	return seal(id.sealKey(b), append(b, r.body...))
 }
 
 // decodeRecord returns a record whose body aliases value. Errors: *DamagedError.
 func decodeRecord(id ID, value []byte) (record, error) {
 	what := fmt.Sprintf("record %d for %s", id.Seq, id.Node)
-	b, err := unseal(what, id.sealKey(), value, recordHeader-sealSize)
+	b, err := unseal(what, id.sealKey(value), value, recordHeader-sealSize)
 	if err != nil {
 		return record{}, err
 	}
@@ -93,18 +121,57 @@ func decodeRecord(id ID, value []byte) (record, error) {
 		ttl:     time.Duration(binary.BigEndian.Uint64(b[24:])) * time.Millisecond,
 		expires: instant(binary.BigEndian.Uint64(b[32:])),
 	}
-	topic, key := int(b[40]), int(b[41])
-	if b = b[42:]; len(b) < topic+key {
+	topic, key, extended := int(b[40]), int(b[41]&^recordExtended), b[41]&recordExtended != 0
+	if b = b[42:]; len(b) < topic+key || extended && len(b) == topic+key {
 		return record{}, &DamagedError{what, "it is too short"}
 	}
 	text := string(b[:topic+key])
 	r.topic, r.key, r.body = text[:topic], text[topic:], b[topic+key:]
+	if extended {
+		r.once = r.body[0] != 0
+		if r.headers, r.body, err = codec.CutHeaders(r.body[1:]); err != nil {
+			return record{}, &DamagedError{what, err.Error()}
+		}
+	}
 	return r, nil
+}
+
+// stored is a record as its queue has it.
+type stored struct {
+	ID         // Seq is 0 if the key is damaged
+	key, value []byte
+}
+
+func (s stored) decode() (record, error) { return decodeRecord(s.ID, s.value) }
+
+// queueOf returns the queue of node, or nil.
+func queueOf(tx *bbolt.Tx, node string) *bbolt.Bucket {
+	return tx.Bucket(bucketQueues).Bucket([]byte(node))
+}
+
+// queued returns the record of a waiting message. Its value is nil if there is none.
+func queued(tx *bbolt.Tx, id ID) stored {
+	return stored{id, seqKey(id.Seq), lookup(queueOf(tx, id.Node), seqKey(id.Seq))}
+}
+
+// records yields the queue of node from the key first on.
+func records(tx *bbolt.Tx, node string, first []byte) iter.Seq[stored] {
+	return func(yield func(stored) bool) {
+		for k, v := range pairs(queueOf(tx, node), first) {
+			s := stored{ID{Node: node}, k, v}
+			if len(k) == 8 {
+				s.Seq = binary.BigEndian.Uint64(k)
+			}
+			if !yield(s) {
+				return
+			}
+		}
+	}
 }
 
 // item is what travels of the record, now.
 func (r *record) item(now instant) codec.OutboxItem {
-	it := codec.OutboxItem{Put: r.put, Topic: r.topic, Key: r.key, Body: r.body}
+	it := codec.OutboxItem{Put: r.put, Topic: r.topic, Key: r.key, Body: r.body, Headers: r.headers}
 	if r.expires > 0 {
 		it.TTL = max(r.expires.sub(now), time.Millisecond)
 	}
@@ -134,9 +201,7 @@ func (s *state) encode(node string) []byte {
 	b := make([]byte, sealSize, sealSize+stateSize+len(s.text))
 	b = append(b, s.stream[:]...)
 	b = append(b, s.inbox[:]...)
-	for _, n := range []uint64{s.next, s.acked, s.offered, s.count, s.bytes, s.failed, 0} {
-		b = binary.BigEndian.AppendUint64(b, n)
-	}
+	b = append64(b, s.next, s.acked, s.offered, s.count, s.bytes, s.failed, 0)
 	b = binary.BigEndian.AppendUint32(b, s.attempts)
 	return seal("receiver "+node, append(b, s.text...))
 }
@@ -169,8 +234,7 @@ const asideHeader = sealSize + 8 + 8 + 1 + 2
 
 func (a *aside) encode(id ID) []byte {
 	b := make([]byte, sealSize, asideHeader+len(a.text)+len(a.value))
-	b = binary.BigEndian.AppendUint64(b, a.order)
-	b = binary.BigEndian.AppendUint64(b, uint64(a.when.UnixMilli()))
+	b = append64(b, a.order, uint64(a.when.UnixMilli()))
 	b = append(b, byte(a.reason))
 	b = binary.BigEndian.AppendUint16(b, uint16(len(a.text)))
 	b = append(b, a.text...)

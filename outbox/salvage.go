@@ -1,8 +1,8 @@
 package outbox
 
 import (
+	"cmp"
 	"errors"
-	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -21,30 +21,24 @@ func (o *Outbox) salvage(dir string, cause error) error {
 		}
 		o.store = nil
 	}
-	path := filepath.Join(dir, fileName)
-	fresh := fileName + ".salvage"
-	if err := os.Remove(filepath.Join(dir, fresh)); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return &StoreError{path, err}
+	file, fresh := &store{path: filepath.Join(dir, fileName)}, filepath.Join(dir, fileName+".salvage")
+	path := file.path
+	if err := os.Remove(fresh); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return file.error(err)
 	}
-	pairs, err := copyReadable(path, dir, fresh)
-	if err == nil && pairs == 0 {
-		err = cause
-	}
-	if err != nil {
-		_ = os.Remove(filepath.Join(dir, fresh))
-		if !errors.As(err, new(*StoreError)) {
-			err = &StoreError{path, err}
-		}
-		return err
+	pairs, err := copyReadable(path, dir, filepath.Base(fresh))
+	if err != nil || pairs == 0 {
+		_ = os.Remove(fresh)
+		return file.error(cmp.Or(err, cause))
 	}
 	kept := path + ".damaged-" + time.Now().UTC().Format("20060102T150405.000")
 	if err := keep(path, kept); err != nil {
-		return &StoreError{path, err}
+		return file.error(err)
 	}
-	if err := os.Rename(filepath.Join(dir, fresh), path); err != nil {
-		return &StoreError{path, err}
+	if err := os.Rename(fresh, path); err != nil {
+		return file.error(err)
 	}
-	o.count.salvaged.Add(1)
+	o.count(&o.stats.Salvaged, 1)
 	o.damaged(cause)
 	o.log.Error("a damaged file was replaced by what could be read of it", slog.String("kept", kept), slog.Int("entries", pairs))
 	o.store, err = openStore(dir, fileName, true) // which syncs the directory
@@ -61,12 +55,7 @@ func keep(path, kept string) error {
 		return err
 	}
 	defer from.Close()
-	to, err := os.OpenFile(kept, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(to, from)
-	return errors.Join(err, to.Sync(), to.Close())
+	return copyTo(kept, from)
 }
 
 // copyReadable copies what it can read of the file at path to a new one, and returns how
@@ -84,25 +73,20 @@ func copyReadable(path, dir, fresh string) (pairs int, err error) {
 			if !belongs(path, v) {
 				return nil
 			}
-			if len(path) == 0 {
-				b, err := tx.CreateBucketIfNotExists(k)
-				if err != nil {
-					return err
-				}
-				return b.SetSequence(sequence)
-			}
-			b := tx.Bucket(path[0])
-			for _, name := range path[1:] {
+			b := tx.Cursor().Bucket() // the root
+			for _, name := range path {
 				b = b.Bucket(name)
 			}
 			if v == nil {
-				_, err := b.CreateBucketIfNotExists(k)
-				return err
+				return ensureBucket(b, k).SetSequence(sequence)
 			}
 			pairs++
 			return b.Put(k, v)
 		}
-		return p.walk(path)
+		if err := p.walk(path); err != nil {
+			return &StoreError{path, err}
+		}
+		return nil
 	})
 	return pairs, err
 }

@@ -1,58 +1,65 @@
 package outbox
 
-import "sync/atomic"
+import (
+	"log/slog"
+	"sync"
 
-// Stats of an Outbox. Counters begin with Open.
+	"github.com/parley-mesh/parley/internal/quiet"
+)
+
+// Stats is a snapshot of an Outbox. Counters start at Open.
 type Stats struct {
-	Pending, PendingBytes uint64 // messages that wait, and what they count for
-	Dead, DeadBytes       uint64 // messages set aside
-	Receivers             uint64 // that messages wait for
+	Pending, PendingBytes uint64 // waiting messages, and their share of Config.MaxBytes
+	Dead, DeadBytes       uint64 // dead letters, and their share of Config.MaxDeadBytes
+	Receivers             uint64 // nodes with waiting messages
 	Keys                  uint64 // idempotency keys that are remembered
 
-	Puts, PutsFailed       uint64
+	Puts, PutsFailed       uint64 // Put calls that returned nil, and an error
 	Commits, CommitsFailed uint64 // transactions written, each for one or more changes
-	Batches, Unanswered    uint64 // sent, and of these those that no answer came to
-	Delivered              uint64 // messages
-	Failures               uint64 // errors of handlers that were reported
-	Expired, Failed        uint64 // messages set aside: because of their time to live, Unknown ones included, or their handler
-	Damaged                uint64 // things on disk found damaged; records among them were set aside
-	Vanished               uint64 // records that were on disk and are not, by damage
-	Salvaged               uint64 // files that were damaged, of which the readable part was taken over
-	Dropped                uint64 // dead letters that gave way to newer ones
+	Batches, Unanswered    uint64 // batches sent, and those without an answer
+	Delivered              uint64 // messages acknowledged as handled
+	Failures               uint64 // handler errors reported by receivers
+	Expired, Failed        uint64 // dead letters by Reason; Expired includes Unknown
+	Damaged                uint64 // damaged items found on disk; records became dead letters
+	Vanished               uint64 // records lost to damage
+	Salvaged               uint64 // damaged files replaced by their readable part
+	Dropped                uint64 // dead letters dropped for newer ones
 	Removed, Retried       uint64 // by Remove and Retry
 	Missed                 uint64 // messages that an inbox had acknowledged and has lost
-	Diverged               uint64 // streams begun anew, because this file is an older copy
+	Diverged               uint64 // streams restarted because this file is an older copy
+	Lost                   uint64 // attempts whose member of a group went away without a result
 }
 
-type counters struct {
-	puts, putsFailed, commits, commitsFailed, batches, unanswered, delivered, failures atomic.Uint64
-	expired, failed, damaged, vanished, salvaged, dropped, removed, retried            atomic.Uint64
-	missed, diverged                                                                   atomic.Uint64
+// ledger has the counters and the logs of an Outbox or Inbox.
+type ledger[S any] struct {
+	log   *slog.Logger
+	quiet *quiet.Log // for what peers cause
+
+	counting sync.Mutex
+	stats    S // without the gauges
 }
 
-// aside counts a message that was set aside; a damaged one was counted when it was found.
-func (c *counters) aside(r Reason) {
-	switch r {
-	case Expired, Unknown:
-		c.expired.Add(1)
-	case Failed:
-		c.failed.Add(1)
-	}
+func (l *ledger[S]) openLog(to *slog.Logger, node, service string) {
+	l.log = to.With(slog.String("node", node), slog.String("service", service))
+	l.quiet = quiet.New(l.log)
 }
 
-// Stats returns what has happened and what there is.
+// count adds n to a field of l.stats.
+func (l *ledger[S]) count(field *uint64, n uint64) {
+	l.counting.Lock()
+	defer l.counting.Unlock()
+	*field += n
+}
+
+func (l *ledger[S]) counted() S {
+	l.counting.Lock()
+	defer l.counting.Unlock()
+	return l.stats
+}
+
+// Stats returns a snapshot.
 func (o *Outbox) Stats() Stats {
-	c := &o.count
-	s := Stats{
-		Puts: c.puts.Load(), PutsFailed: c.putsFailed.Load(),
-		Commits: c.commits.Load(), CommitsFailed: c.commitsFailed.Load(),
-		Batches: c.batches.Load(), Unanswered: c.unanswered.Load(),
-		Delivered: c.delivered.Load(), Failures: c.failures.Load(),
-		Expired: c.expired.Load(), Failed: c.failed.Load(),
-		Damaged: c.damaged.Load(), Vanished: c.vanished.Load(), Salvaged: c.salvaged.Load(), Dropped: c.dropped.Load(),
-		Removed: c.removed.Load(), Retried: c.retried.Load(),
-		Missed: c.missed.Load(), Diverged: c.diverged.Load(),
-	}
+	s := o.counted()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	s.Pending, s.PendingBytes = o.pending, uint64(o.used)
@@ -63,5 +70,32 @@ func (o *Outbox) Stats() Stats {
 			s.Receivers++
 		}
 	}
+	return s
+}
+
+// InboxStats is a snapshot of an Inbox. Counters start at OpenInbox.
+type InboxStats struct {
+	Waiting int // bytes of batches that are queued or being handled
+	Streams int // sender streams remembered
+
+	Handled                uint64 // messages whose effect was committed
+	Duplicates             uint64 // copies of messages already handled or skipped
+	Failures, NotNow       uint64 // handler errors: counted ones, and ErrNotNow
+	Forbidden              uint64 // rejections by this node's policy
+	Expired                uint64 // messages that expired before their turn
+	Skipped                uint64 // messages that their senders withdrew
+	Missed                 uint64 // part of Skipped: acknowledged earlier, then lost by this inbox
+	Forgotten              uint64 // streams, and receipts for messages of groups, evicted for newer ones
+	Busy, Malformed        uint64 // batches rejected
+	Commits, CommitsFailed uint64 // transactions
+	Damaged                uint64 // damaged items found on disk
+}
+
+// Stats returns a snapshot.
+func (b *Inbox) Stats() InboxStats {
+	s := b.counted()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	s.Waiting, s.Streams = b.waiting, b.streams
 	return s
 }

@@ -2,8 +2,14 @@ package outbox
 
 import (
 	"bytes"
+	"cmp"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
+	"iter"
+	"log"
 	"os"
 	"path/filepath"
 	"runtime/debug"
@@ -18,18 +24,32 @@ import (
 	"github.com/parley-mesh/parley/internal/durable"
 )
 
-// store is a file of bbolt, used such that nothing that is wrong with the file ends the
-// process. update must not be called concurrently; view may be.
+// store is a bbolt file whose damage and I/O failures become errors, never a crash. Reads may
+// run concurrently; update, makeDurable and close belong to one writer.
 type store struct {
 	path      string
 	sync      bool
 	removeDir string // when it is closed; "": it stays
 
-	mu sync.RWMutex // held for writing by whoever replaces db
-	db *bbolt.DB    // nil after close, and when it could not be opened again
+	// db changes under both locks. mu is write-locked only once that is certain, because a
+	// waiting writer would block a reader that holds it already.
+	reopening sync.Mutex
+	mu        sync.RWMutex // read-locked by each transaction
+	db        *bbolt.DB    // nil after close and after a failed reopen
+	closed    bool         // guarded by reopening
+	copied    bool         // guarded by reopening: a complete copy waits to replace the file
+
+	unsynced *bbolt.Tx // pins a commit whose last sync failed, see makeDurable
 
 	commit func(*bbolt.Tx) error // (*bbolt.Tx).Commit, or what a test makes of it
 }
+
+// newSuffix marks a file that is not complete yet.
+const newSuffix = ".new"
+
+// emptySuffix marks the files of createFile. A crash may leave one as a link to the store,
+// so it must differ from newSuffix, whose file copyTo truncates.
+const emptySuffix = ".empty"
 
 // lockWait is how long one waits for a process that is just ending to give up the file.
 const lockWait = time.Second
@@ -41,65 +61,73 @@ func openStore(dir, name string, sync bool) (*store, error) {
 	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return nil, s.error(err)
 	}
-	db, err := openFile(s.path, sync)
-	if err != nil {
-		return nil, s.error(err)
-	}
-	s.db = db
-	if sync {
-		if err := durable.SyncDir(dir); err != nil { // else the file itself might not survive
-			_ = s.close()
+	if _, err := os.Stat(s.path); errors.Is(err, os.ErrNotExist) {
+		if err := createFile(s.path, sync); err != nil {
 			return nil, s.error(err)
 		}
+	}
+	if err := s.reopen(nil); err != nil {
+		return nil, err
+	}
+	leftovers, _ := fs.Glob(os.DirFS(dir), name+emptySuffix+"*") // of a crash in createFile
+	for _, leftover := range leftovers {
+		_ = os.Remove(filepath.Join(dir, leftover))
 	}
 	return s, nil
 }
 
-// openFile opens a file, verifies its structure, and makes it when it is not there. bbolt
-// would take what is in it for true.
+// openFile verifies the structure of a file, which bbolt would trust, and opens it.
 func openFile(path string, sync bool) (*bbolt.DB, error) {
-	info, err := os.Stat(path)
-	switch {
-	case errors.Is(err, os.ErrNotExist):
-		err = createFile(path, sync)
-	case err == nil && info.Size() < int64(2*os.Getpagesize()):
-		// bbolt would take an empty one for new, and has no error of its own for the others.
-		err = &DamagedError{What: "file structure", Text: fmt.Sprintf("the file has %d bytes", info.Size())}
-	}
-	if err == nil {
-		err = verifyFile(path)
-	}
-	if err != nil {
+	if err := verifyFile(path); err != nil {
 		return nil, err
 	}
-	// The list of free pages is not kept on disk but made anew from the pages in use. If it
-	// were damaged, pages in use would be overwritten, and each commit is smaller without it.
-	return openRaw(path, &bbolt.Options{NoFreelistSync: true, NoSync: !sync})
+	return openRaw(path, &bbolt.Options{NoSync: !sync})
 }
 
-// createFile makes a file that is there as a whole or not at all.
+// createFile makes a file that is there as a whole or not at all. It does not replace the file
+// of a process that was quicker, which would go on writing to a file without a name.
 func createFile(path string, sync bool) error {
-	fresh := path + ".new"
-	if err := os.Remove(fresh); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
+	fresh := path + emptySuffix + rand.Text()
+	defer os.Remove(fresh)
+	db, err := openRaw(fresh, &bbolt.Options{NoSync: !sync})
+	if err == nil {
+		err = db.Close()
 	}
-	db, err := openRaw(fresh, &bbolt.Options{NoFreelistSync: true, NoSync: !sync})
 	if err != nil {
 		return err
 	}
-	if err := db.Close(); err != nil {
-		return err
+	_ = os.Link(fresh, path)
+	if _, err := os.Stat(path); err == nil {
+		return nil
 	}
-	return os.Rename(fresh, path)
+	return os.Rename(fresh, path) // the file system has no links
 }
 
 // verifyFile reads all of a file. Errors: *DamagedError, or the system's.
 func verifyFile(path string) error {
-	// While it is open for reading nobody writes to it, and nothing is done with it.
-	db, err := openRaw(path, &bbolt.Options{ReadOnly: true})
+	file, err := os.Open(path)
 	if err != nil {
 		return err
 	}
+	defer file.Close()
+	// The shared lock keeps writers out meanwhile.
+	db, err := openRaw(path, &bbolt.Options{ReadOnly: true})
+	if errors.Is(err, ErrInUse) {
+		return err
+	}
+	if err != nil {
+		// bbolt has no error of its own for a truncated file.
+		info, statErr := file.Stat()
+		if statErr == nil && info.Mode().IsRegular() {
+			return cmp.Or((&pages{file: file, size: info.Size()}).begin(), err)
+		}
+		return err
+	}
+	return errors.Join(verifyPages(file), guarded(db.Close))
+}
+
+// verifyPages checks every page that is in use, by the page size that the file states.
+func verifyPages(file *os.File) error {
 	p := &pages{
 		pair: func(path [][]byte, k, v []byte, _ uint64) error {
 			if !belongs(path, v) {
@@ -109,7 +137,7 @@ func verifyFile(path string) error {
 		},
 		damaged: func(err error) error { return err },
 	}
-	return errors.Join(p.walk(path), guarded(db.Close))
+	return p.walkFile(file)
 }
 
 // belongs reports whether a value, or with nil a bucket, is where our files have one.
@@ -121,21 +149,25 @@ func belongs(path [][]byte, value []byte) bool {
 
 // openRaw is bbolt.Open that gives up the file when bbolt panics over it.
 func openRaw(path string, opts *bbolt.Options) (db *bbolt.DB, err error) {
-	var file *os.File
+	guard := &rollbackGuard{DefaultLogger: &bbolt.DefaultLogger{Logger: log.New(io.Discard, "", 0)}}
+	opts.Logger = guard
 	opts.Timeout = lockWait
 	opts.FreelistType = bbolt.FreelistMapType
+	// The list of free pages is made anew from the pages in use. A damaged one would overwrite
+	// them, and each commit is smaller without it.
+	opts.NoFreelistSync = true
 	opts.NoStatistics = true
 	opts.OpenFile = func(name string, flag int, mode os.FileMode) (*os.File, error) {
 		var err error
-		file, err = os.OpenFile(name, flag, mode)
-		return file, err
+		guard.file, err = os.OpenFile(name, flag, mode)
+		return guard.file, err
 	}
 	err = guarded(func() (err error) {
 		db, err = bbolt.Open(path, 0o600, opts)
 		return err
 	})
-	if errors.As(err, new(*DamagedError)) && file != nil {
-		_ = file.Close()
+	if errors.As(err, new(*DamagedError)) && guard.file != nil {
+		_ = guard.file.Close()
 	}
 	for _, bad := range []error{bolterrors.ErrInvalid, bolterrors.ErrChecksum, bolterrors.ErrVersionMismatch} {
 		if errors.Is(err, bad) {
@@ -148,103 +180,140 @@ func openRaw(path string, opts *bbolt.Options) (db *bbolt.DB, err error) {
 	return db, err
 }
 
-// guarded calls fn, which does nothing but with bbolt. bbolt takes what is in the file for
-// true, and panics or reads beyond its mapping when it is not; that becomes a *DamagedError.
+// guarded calls fn, which uses bbolt and none of the program's code. bbolt trusts its file, and
+// panics or reads beyond its mapping if that is damaged; this becomes a *DamagedError.
 func guarded(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
-		if p := recover(); p != nil {
-			err = &DamagedError{What: "file structure", Text: fmt.Sprint(p)}
+		switch p := recover().(type) {
+		case nil:
+		case txFailure:
+			err = p.err
+		default:
+			err = brokenPage("%v", p)
 		}
 	}()
 	return fn()
 }
 
-// view runs fn in a transaction that reads. What fn gets is valid until it returns.
-func (s *store) view(fn func(*bbolt.Tx) error) error {
-	tx, done, err := s.begin()
+// must ends the transaction if err is not nil, by unwinding into guarded as bbolt itself does.
+// No caller could go on after a failed write.
+func must(err error) {
 	if err != nil {
-		return err
+		panic(txFailure{err})
 	}
-	defer done()
-	return s.storeError(guarded(func() error { return fn(tx) }))
 }
 
-// begin starts a transaction that reads, and that done ends.
-func (s *store) begin() (tx *bbolt.Tx, done func(), err error) {
-	s.mu.RLock()
-	if s.db == nil {
-		s.mu.RUnlock()
-		return nil, nil, s.error(ErrClosed)
-	}
-	err = guarded(func() (err error) {
-		tx, err = s.db.Begin(false)
-		return err
-	})
-	if err != nil {
-		s.mu.RUnlock()
-		return nil, nil, s.error(err)
-	}
-	return tx, func() {
-		_ = guarded(tx.Rollback)
-		s.mu.RUnlock()
-	}, nil
+type txFailure struct{ err error }
+
+// ensureBucket returns a bucket of a transaction or of another bucket, which it creates if necessary.
+func ensureBucket(in interface {
+	CreateBucketIfNotExists([]byte) (*bbolt.Bucket, error)
+}, name []byte) *bbolt.Bucket {
+	b, err := in.CreateBucketIfNotExists(name)
+	must(err)
+	return b
 }
 
-// update runs fn in a transaction and commits it. An error of fn is returned as it is.
-// Others are *StoreErrors, and mean that nothing has changed, or else are ErrUncertain:
-// then committed says what those who read will see until the machine stops.
-func (s *store) update(fn func(*bbolt.Tx) error) (committed bool, err error) {
-	committed, err = s.tryUpdate(fn)
-	if errors.Is(err, bolterrors.ErrInvalidMapping) {
-		// It ran out of memory or address space once and would not come back by itself.
-		if err := s.reopen(); err != nil {
-			return false, err
+// pairs yields the keys and values of b from first on. b may be nil, and must not change meanwhile.
+func pairs(b *bbolt.Bucket, first []byte) iter.Seq2[[]byte, []byte] {
+	return func(yield func(k, v []byte) bool) {
+		if b == nil {
+			return
 		}
-		committed, err = s.tryUpdate(fn)
+		cursor := b.Cursor()
+		for k, v := cursor.Seek(first); k != nil && yield(k, v); {
+			k, v = cursor.Next()
+		}
 	}
+}
+
+// lookup is b.Get for a bucket that may be nil.
+func lookup(b *bbolt.Bucket, key []byte) []byte {
+	if b == nil {
+		return nil
+	}
+	return b.Get(key)
+}
+
+// view runs fn in a read transaction. What fn reads is valid until it returns.
+func (s *store) view(fn func(*bbolt.Tx) error) error {
+	tx, err := s.lockAndBegin(false)
+	if err != nil {
+		return err
+	}
+	defer s.mu.RUnlock()
+	return s.error(guarded(func() error {
+		defer tx.Rollback()
+		return fn(tx)
+	}))
+}
+
+// lockAndBegin starts a transaction and leaves s.mu read-locked. It reopens the file if
+// needed: bbolt does not recover by itself from a failure to map it, as when memory is short.
+func (s *store) lockAndBegin(writable bool) (tx *bbolt.Tx, err error) {
+	for reopened := false; ; reopened = true {
+		s.mu.RLock()
+		db := s.db
+		if err = bolterrors.ErrInvalidMapping; db != nil {
+			err = guarded(func() (err error) {
+				tx, err = db.Begin(writable)
+				return err
+			})
+		}
+		if err == nil {
+			return tx, nil
+		}
+		s.mu.RUnlock()
+		if reopened || !errors.Is(err, bolterrors.ErrInvalidMapping) {
+			return nil, s.error(err)
+		}
+		if err := s.reopen(db); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// update runs fn in a transaction and commits it. An error
+// is a *StoreError and means that nothing changed, unless committed is true. Then
+// it wraps ErrUncertain: readers see the change, but it may not be on disk.
+func (s *store) update(fn func(*bbolt.Tx) error) (committed bool, err error) {
+	if err := s.makeDurable(); err != nil {
+		return false, err
+	}
+	committed, err = s.write(fn)
+	// At once, since the next process could not tell that a sync failed. The next update
+	// repeats it and reports its error.
+	_ = s.makeDurable()
 	return committed, err
 }
 
-func (s *store) tryUpdate(fn func(*bbolt.Tx) error) (committed bool, err error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if s.db == nil {
-		return false, s.error(ErrClosed)
+func (s *store) write(fn func(*bbolt.Tx) error) (committed bool, err error) {
+	tx, err := s.lockAndBegin(true)
+	if err != nil {
+		return false, err
 	}
-	var id int
-	var refused error
+	defer s.mu.RUnlock()
+	id := tx.ID()
 	err = guarded(func() error {
-		tx, err := s.db.Begin(true)
-		if err != nil {
-			return err
-		}
-		defer func() {
-			if tx.DB() != nil {
-				_ = tx.Rollback()
-			}
-		}()
-		id = tx.ID()
-		if refused = fn(tx); refused != nil {
-			return refused
-		}
+		defer tx.Rollback()
+		must(fn(tx))
 		return s.commit(tx)
 	})
-	switch {
-	case err == nil:
+	if err == nil {
 		return true, nil
-	case refused != nil:
-		return false, refused
 	}
-	// Had it come as far as the page that makes it valid?
+	// Did the commit get as far as its meta page?
 	_ = guarded(func() error {
 		tx, err := s.db.Begin(false)
 		if err != nil {
 			return err
 		}
-		defer tx.Rollback()
-		committed = tx.ID() == id
-		return nil
+		if committed = tx.ID() == id; committed && s.sync {
+			s.unsynced = tx
+			return nil
+		}
+		return tx.Rollback()
 	})
 	if committed {
 		err = fmt.Errorf("%w: %w", ErrUncertain, err)
@@ -252,44 +321,31 @@ func (s *store) tryUpdate(fn func(*bbolt.Tx) error) (committed bool, err error) 
 	return committed, s.error(err)
 }
 
-// reopen replaces db.
-func (s *store) reopen() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.db == nil {
-		return s.error(ErrClosed)
-	}
-	_ = guarded(s.db.Close)
-	db, err := openFile(s.path, s.sync)
-	s.db = db
-	return s.storeError(err)
-}
-
 func (s *store) close() error {
+	err := s.makeDurable()
+	if s.unsynced != nil {
+		_ = guarded(s.unsynced.Rollback)
+		s.unsynced = nil
+	}
+	s.reopening.Lock()
+	defer s.reopening.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.db == nil {
-		return nil
+	if s.db != nil {
+		err = errors.Join(err, guarded(s.db.Close))
 	}
-	db := s.db
-	s.db = nil
-	err := guarded(db.Close)
+	s.db, s.closed = nil, true
 	if s.removeDir != "" {
 		err = errors.Join(err, os.RemoveAll(s.removeDir))
-	}
-	return s.storeError(err)
-}
-
-// storeError is s.error for what may be nil or a *StoreError already.
-func (s *store) storeError(err error) error {
-	if err == nil || errors.As(err, new(*StoreError)) {
-		return err
 	}
 	return s.error(err)
 }
 
-// error wraps what bbolt or the system said.
+// error wraps what bbolt or the system said, unless that is nil or wrapped already.
 func (s *store) error(err error) error {
+	if err == nil || errors.As(err, new(*StoreError)) {
+		return err
+	}
 	full := diskFull(err) || errors.Is(err, bolterrors.ErrMaxSizeReached)
 	for _, no := range []syscall.Errno{syscall.ENOSPC, syscall.EFBIG} {
 		// bbolt keeps the text of some errors only.

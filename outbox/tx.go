@@ -2,37 +2,40 @@ package outbox
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"iter"
 	"maps"
 	"slices"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Tx is a transaction in the file of an Inbox: buckets of keys and values that are the
-// program's own. What it writes is on disk, all of it, with the mark of the message that it
-// belongs to, or none of it is. It reads what it has written.
+// Tx is a transaction on the program's own key-value buckets in the file of an Inbox. Its
+// writes are committed atomically with the mark of their message. It reads its own writes.
 //
-// A Tx is for one goroutine, and until the function returns that it was given to. What Get
-// and Range return is the caller's.
+// A Tx belongs to one goroutine and is valid until the function that received it returns. The
+// caller owns the slices that Get and Range return.
 type Tx struct {
-	base     reader
+	base     *view
 	layers   []*layer // what was written and is not committed; the last is this one's
 	readOnly bool
 	over     bool
-	err      error // of a read; the transaction fails with it
+	err      error        // of a read; the transaction fails with it
+	begin    func() error // if set, called at the first use
 }
 
-// reader is what is committed.
-type reader interface {
-	get(bucket string, key []byte) ([]byte, error)
-	from(bucket string, key []byte, yield func(k, v []byte) bool) error
+// usable begins the transaction if necessary, and reports whether it can be read.
+func (tx *Tx) usable() bool {
+	if begin := tx.begin; begin != nil && !tx.over {
+		tx.begin = nil
+		tx.err = begin()
+	}
+	return !tx.over && tx.err == nil
 }
 
-// layer is what was written, by bucket and key. nil is a key that was deleted.
+// layer holds uncommitted writes by bucket and key; nil is a deletion. Each handler call has
+// its own, so an error undoes one message and not all that share its commit.
 type layer struct {
 	buckets map[string]map[string][]byte
 	bytes   int
@@ -62,9 +65,9 @@ func (l *layer) merge(top *layer) {
 	l.bytes += top.bytes
 }
 
-// Get returns the value of key, which is not nil; nil: there is none.
+// Get returns the value of key, or nil if there is none. An empty value is not nil.
 func (tx *Tx) Get(bucket string, key []byte) []byte {
-	if tx.over || tx.err != nil {
+	if !tx.usable() {
 		return nil
 	}
 	for i := len(tx.layers) - 1; i >= 0; i-- {
@@ -80,8 +83,12 @@ func (tx *Tx) Get(bucket string, key []byte) []byte {
 // markBucket is the name that the marks have here: no program's bucket can have it.
 const markBucket = "\x00marks"
 
-// Put sets the value of key. Errors: a bucket without a name, a key that is empty;
-// *codec.LimitError for a key over 32 KiB or a transaction over 16 MiB; ErrReadOnly, ErrTxOver.
+// Put sets the value of key.
+//
+// Errors:
+//   - an empty key, or a bucket name that is empty or begins with a zero byte
+//   - *codec.LimitError: a key over 32 KiB, or a transaction over 16 MiB
+//   - ErrReadOnly, ErrTxOver
 func (tx *Tx) Put(bucket string, key, value []byte) error {
 	top, err := tx.writes(bucket, key)
 	if err != nil {
@@ -94,7 +101,7 @@ func (tx *Tx) Put(bucket string, key, value []byte) error {
 	return nil
 }
 
-// Delete removes key, if it is there. Errors: as of Put.
+// Delete removes key if it exists. It returns the same errors as Put.
 func (tx *Tx) Delete(bucket string, key []byte) error {
 	top, err := tx.writes(bucket, key)
 	if err != nil {
@@ -117,118 +124,37 @@ func (tx *Tx) writes(bucket string, key []byte) (*layer, error) {
 		return nil, errors.New("a key cannot be empty")
 	case len(key) > maxKey || len(bucket) > maxKey:
 		return nil, &codec.LimitError{What: "key", Size: max(len(key), len(bucket)), Limit: maxKey}
+	case !tx.usable():
+		return nil, tx.err
 	}
 	return tx.layers[len(tx.layers)-1], nil
 }
 
-// Range yields the keys that begin with prefix, and their values, in the order of their
-// bytes. What is written while it runs it may or may not yield.
+// Range yields the pairs whose keys begin with prefix, in byte order. Writes during the
+// iteration do not appear.
 func (tx *Tx) Range(bucket string, prefix []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {
-		if tx.over || tx.err != nil {
+		if !tx.usable() {
 			return
 		}
-		written := make(map[string][]byte)
+		written := chunk{bucket: bucket, prefix: string(prefix), pairs: make(map[string][]byte)}
 		for _, l := range tx.layers {
-			for k, v := range l.buckets[bucket] {
-				if len(k) >= len(prefix) && k[:len(prefix)] == string(prefix) {
-					written[k] = v
+			written.overlay(l.buckets[bucket])
+		}
+		for limit, next := 4, written.prefix; tx.usable(); limit = min(4*limit, chunkPairs) { // most ranges are short
+			c := chunk{bucket: bucket, prefix: written.prefix, first: next, pairs: make(map[string][]byte)}
+			if tx.err = cmp.Or(tx.err, tx.base.fill(&c, limit)); tx.err != nil {
+				return
+			}
+			c.overlay(written.pairs)
+			for _, k := range slices.Sorted(maps.Keys(c.pairs)) {
+				if c.pairs[k] != nil && !yield([]byte(k), bytes.Clone(c.pairs[k])) {
+					return
 				}
 			}
-		}
-		keys := slices.Sorted(maps.Keys(written))
-		// own yields what was written under keys below k, or all that is left.
-		own := func(k []byte) bool {
-			for len(keys) > 0 && (k == nil || keys[0] < string(k)) {
-				key := keys[0]
-				keys = keys[1:]
-				if v := written[key]; v != nil && !yield([]byte(key), bytes.Clone(v)) {
-					return false
-				}
+			if next = c.next; next == "" {
+				return
 			}
-			return true
-		}
-		on := true
-		err := tx.base.from(bucket, prefix, func(k, v []byte) bool {
-			if !bytes.HasPrefix(k, prefix) {
-				return false
-			}
-			if on = own(k); !on {
-				return false
-			}
-			if len(keys) > 0 && keys[0] == string(k) {
-				return true // own yields what it is now
-			}
-			on = yield(bytes.Clone(k), bytes.Clone(v))
-			return on
-		})
-		if err != nil {
-			tx.err = err
-			return
-		}
-		if on {
-			own(nil)
 		}
 	}
-}
-
-// snapshot reads the file as it was when it was first asked. It belongs to one goroutine.
-type snapshot struct {
-	store *store
-	tx    *bbolt.Tx // nil: nothing was asked yet
-	done  func()
-}
-
-func (s *snapshot) close() {
-	if s.tx != nil {
-		s.done()
-		s.tx = nil
-	}
-}
-
-// in calls fn with the bucket of that name, if there is one.
-func (s *snapshot) in(bucket string, fn func(*bbolt.Bucket)) error {
-	if s.tx == nil {
-		var err error
-		if s.tx, s.done, err = s.store.begin(); err != nil {
-			s.tx = nil
-			return err
-		}
-	}
-	return s.store.storeError(guarded(func() error {
-		b := s.tx.Bucket(bucketMarks)
-		if bucket != markBucket {
-			b = s.tx.Bucket(bucketUser).Bucket([]byte(bucket))
-		}
-		if b != nil {
-			fn(b)
-		}
-		return nil
-	}))
-}
-
-func (s *snapshot) get(bucket string, key []byte) (value []byte, err error) {
-	err = s.in(bucket, func(b *bbolt.Bucket) {
-		if v := b.Get(key); v != nil {
-			value = append([]byte{}, v...)
-		}
-	})
-	return value, err
-}
-
-// from calls yield outside of the guard, since that is the program's code.
-func (s *snapshot) from(bucket string, key []byte, yield func(k, v []byte) bool) error {
-	var cursor *bbolt.Cursor
-	var k, v []byte
-	err := s.in(bucket, func(b *bbolt.Bucket) {
-		cursor = b.Cursor()
-		k, v = cursor.Seek(key)
-	})
-	for err == nil && k != nil && yield(k, v) {
-		err = s.store.storeError(guarded(func() error {
-			k, v = cursor.Next()
-			return nil
-		}))
-	}
-	return err
 }

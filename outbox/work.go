@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Messages that are handled together share a commit, and the first of them waits for the
@@ -46,23 +48,11 @@ func (b *Inbox) work() {
 // finish gives jobs their end.
 func (b *Inbox) finish(jobs []*job, err error) {
 	b.mu.Lock()
+	defer b.mu.Unlock()
 	for _, j := range jobs {
 		b.waits(j, -j.size)
+		j.finish(err)
 	}
-	b.mu.Unlock()
-	for _, j := range jobs {
-		if err != nil {
-			j.err = err
-		}
-		close(j.done)
-	}
-}
-
-// tally is what a group has done, counted when it is committed.
-type tally struct {
-	handled, duplicates, skipped, missed, expired uint64
-	streams                                       int    // that are new, less those forgotten
-	forgotten                                     uint64 // streams
 }
 
 // line puts those first whose turn is longest ago. A sender waits for attemptTimeout and then
@@ -76,26 +66,26 @@ func (b *Inbox) line(jobs []*job) {
 
 // group runs as many of jobs as shall share a commit, commits, and puts the rest back.
 func (b *Inbox) group(jobs []*job) {
-	g := &group{inbox: b, layer: newLayer(), base: &snapshot{store: b.store}, end: time.Now().Add(groupTime)}
+	g := &group{inbox: b, layer: newLayer(), base: &view{store: b.store, undo: newLayer()}, tally: make(map[*uint64]uint64), end: time.Now().Add(groupTime)}
 	b.line(jobs)
 	n := 0
-	for n < len(jobs) && (n == 0 || !g.over()) {
+	for g.rest = jobs; len(g.rest) > 0 && (n == 0 || !g.over()); n++ {
 		b.turn++
 		b.served[jobs[n].from] = b.turn
+		g.rest = g.rest[1:]
 		g.run(jobs[n])
-		n++
 	}
-	g.base.close() // the file may have to grow
-	if n < len(jobs) {
-		b.mu.Lock()
-		b.jobs = append(slices.Clone(jobs[n:]), b.jobs...)
-		b.mu.Unlock()
-	}
+	g.requeue()
 	err := b.commit(g.layer)
-	if err == nil {
-		b.count.add(&g.tally)
+	if err != nil && g.partly && !errors.Is(err, ErrUncertain) {
+		err = fmt.Errorf("%w: %w", ErrUncertain, err)
+	}
+	if err == nil || errors.Is(err, ErrUncertain) { // readers see it either way
+		for field, n := range g.tally {
+			b.count(field, n)
+		}
 		b.mu.Lock()
-		b.streams += g.tally.streams
+		b.streams += g.streams
 		b.mu.Unlock()
 	}
 	b.finish(jobs[:n], err)
@@ -104,54 +94,58 @@ func (b *Inbox) group(jobs []*job) {
 // commit writes what was written in a group.
 func (b *Inbox) commit(l *layer) error {
 	if len(l.buckets) == 0 {
-		return nil
+		return b.store.makeDurable() // the answers rest on earlier commits
+	}
+	b.committing.Lock()
+	for v := range b.views.Range {
+		v.(*view).preserve(l)
 	}
 	_, err := b.store.update(func(tx *bbolt.Tx) error {
-		user := tx.Bucket(bucketUser)
-		for name, pairs := range l.buckets {
-			to := tx.Bucket(bucketMarks)
-			if name != markBucket {
-				var err error
-				if to, err = user.CreateBucketIfNotExists([]byte(name)); err != nil {
-					return err
-				}
+		for name, written := range l.buckets {
+			to := bucketOf(tx, name)
+			if to == nil {
+				to = ensureBucket(tx.Bucket(bucketUser), []byte(name))
 			}
-			// In their order, which is the file's.
-			keys := make([]string, 0, len(pairs))
-			for k := range pairs {
-				keys = append(keys, k)
-			}
-			slices.Sort(keys)
-			for _, k := range keys {
-				err := error(nil)
-				if v := pairs[k]; v == nil {
-					err = to.Delete([]byte(k))
+			for _, k := range slices.Sorted(maps.Keys(written)) { // the order of the file
+				if v := written[k]; v == nil {
+					must(to.Delete([]byte(k)))
 				} else {
-					err = to.Put([]byte(k), v)
-				}
-				if err != nil {
-					return err
+					must(to.Put([]byte(k), v))
 				}
 			}
 		}
 		return nil
 	})
-	b.count.commits.Add(1)
+	b.committing.Unlock()
+	b.count(&b.stats.Commits, 1)
 	if err != nil {
-		b.count.commitsFailed.Add(1)
+		b.count(&b.stats.CommitsFailed, 1)
 		b.quiet.Error("writing to disk failed", slog.Any("err", err))
-		return b.store.storeError(err)
 	}
-	return nil
+	return err
 }
 
 // group is a transaction on its way.
 type group struct {
 	inbox *Inbox
-	layer *layer    // what is to be committed
-	base  *snapshot // what is committed
+	layer *layer // what is to be committed
+	base  *view  // what is committed
 	end   time.Time
-	tally tally
+
+	tally   map[*uint64]uint64 // what its commit adds to each counter
+	streams int                // that are new, less those forgotten
+
+	rest     []*job // not begun
+	saveMark func() // adds the progress of the present batch to layer
+	partly   bool   // some of it may have been committed early
+}
+
+// requeue returns the jobs that g has not begun to the Inbox.
+func (g *group) requeue() {
+	b := g.inbox
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.jobs, g.rest = slices.Concat(g.rest, b.jobs), nil
 }
 
 func (g *group) over() bool {
@@ -160,45 +154,53 @@ func (g *group) over() bool {
 
 // run does one job. What it writes goes into g.layer when it succeeds.
 func (g *group) run(j *job) {
-	if j.ctx.Err() != nil {
-		j.err = ended(j.ctx) // nobody waits for it any more
-		return
+	switch {
+	case j.ctx.Err() != nil:
+		j.err = await.Cause(j.ctx) // its caller has gone
+	case j.update != nil:
+		j.err = g.call(j.update)
+	default:
+		g.batch(j)
 	}
-	if j.update != nil {
-		j.err = g.call(func(tx *Tx) error { return j.update(tx) })
-		return
-	}
-	g.batch(j)
 }
 
-// call runs fn with a Tx, in a goroutine of its own, which it may end (runtime.Goexit).
-func (g *group) call(fn func(*Tx) error) (err error) {
+// call runs fn with a Tx.
+func (g *group) call(fn func(*Tx) error) error {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}}
-	done := make(chan struct{})
-	go func() { // waited for below
-		defer close(done)
-		err = errors.New("it ended its goroutine")
-		defer func() {
-			if v := recover(); v != nil {
-				err = &panicError{fmt.Sprint(v), string(debug.Stack())}
-			}
-		}()
-		err = fn(tx)
-	}()
-	<-done
-	tx.over = true
-	if err == nil {
-		err = tx.err
-	}
+	return g.keep(tx, <-callWithTx(tx, fn))
+}
+
+// keep takes over the writes of tx if err is nil. It returns err.
+func (g *group) keep(tx *Tx, err error) error {
 	if err == nil {
 		g.layer.merge(tx.layers[1])
 	}
 	return err
 }
 
+// callWithTx runs fn in a goroutine of its own, which fn may end (runtime.Goexit), and then ends tx.
+// The caller waits for the result.
+func callWithTx(tx *Tx, fn func(*Tx) error) <-chan error {
+	done := make(chan error, 1)
+	go func() {
+		err := errors.New("the handler ended its goroutine")
+		defer func() {
+			if v := recover(); v != nil {
+				err = &panicError{fmt.Sprint(v), string(debug.Stack())}
+			}
+			if tx.over = true; err == nil {
+				err = tx.err
+			}
+			done <- err
+		}()
+		err = fn(tx)
+	}()
+	return done
+}
+
 type panicError struct{ text, stack string }
 
-func (e *panicError) Error() string { return "it panicked: " + e.text }
+func (e *panicError) Error() string { return "the handler panicked: " + e.text }
 
 // batch handles the items of a batch, until one fails or the group is over.
 func (g *group) batch(j *job) {
@@ -223,43 +225,42 @@ func (g *group) batch(j *job) {
 		j.stranger = true
 		m.last, j.reply.Inbox = batch.First-1, [16]byte{}
 	default:
-		if oldest, j.err = g.room(j.from); j.err != nil {
+		if oldest, j.err = g.claimSlot(j.from); j.err != nil {
 			return
 		}
 	}
+	defer m.answer(&j.reply)
 	if batch.First > m.last+1 {
 		j.reply.Verdict = codec.OutboxGap
-		m.answer(&j.reply)
 		return
 	}
 	if !m.knows(batch) {
 		j.reply.Verdict = codec.OutboxDiverged
-		m.answer(&j.reply)
 		return
 	}
-	before := m.last
+	saved := m.last
+	g.saveMark = func() {
+		if m.last == saved || j.stranger {
+			return
+		}
+		m.used = time.Now()
+		g.layer.put(markBucket, key, m.encode(key))
+		if !found {
+			g.streams++
+			g.forget(oldest)
+		}
+		saved, found = m.last, true
+	}
 	m.forget(batch.Acked)
 	seq := batch.First
 	for i := range batch.Items {
 		it := &batch.Items[i]
-		n := max(it.Skip, 1)
-		if i > 0 && g.over() || len(m.skipped) >= codec.MaxOutboxItems {
+		if i > 0 && g.over() || len(m.skipped) >= codec.MaxOutboxItems || !g.item(j, &m, seq, it) {
 			break // the sender sends the rest again
 		}
-		if !g.item(j, &m, seq, it) {
-			break
-		}
-		seq += n
+		seq += max(it.Skip, 1)
 	}
-	if m.last > before && !j.stranger {
-		m.used = time.Now()
-		g.layer.put(markBucket, key, m.encode(key))
-		if !found {
-			g.tally.streams++
-			g.forget(oldest)
-		}
-	}
-	m.answer(&j.reply)
+	g.saveMark()
 }
 
 // item settles the item of that number, or says in j.reply why not.
@@ -270,9 +271,9 @@ func (g *group) item(j *job, m *mark, seq uint64, it *codec.OutboxItem) (settled
 		if last <= m.last {
 			return true
 		}
-		g.tally.skipped += last - m.last
+		g.tally[&in.stats.Skipped] += last - m.last
 		if it.Reason == codec.SkipLost {
-			g.tally.missed += last - m.last
+			g.tally[&in.stats.Missed] += last - m.last
 			in.quiet.Error("messages that this inbox had acknowledged are missing: its file was replaced by an older one, or it has forgotten their sender",
 				slog.String("peer", j.from), slog.Uint64("from", m.last+1), slog.Uint64("to", last))
 		}
@@ -280,49 +281,50 @@ func (g *group) item(j *job, m *mark, seq uint64, it *codec.OutboxItem) (settled
 		return true
 	}
 	if seq <= m.last {
-		g.tally.duplicates++
+		g.tally[&in.stats.Duplicates]++
 		return true
 	}
 	if it.TTL > 0 && time.Since(j.arrived) >= it.TTL {
-		g.tally.expired++
+		g.tally[&in.stats.Expired]++
 		m.skip(seq)
 		return true
 	}
 	ctx, cancel := context.WithTimeout(in.ctx, in.cfg.HandleTimeout)
 	defer cancel()
-	msg := Message{
-		ID:   fmt.Sprintf("%s/%x/%d", j.from, j.batch.Stream[:], seq),
-		From: j.from, Seq: seq, Topic: it.Topic, Key: it.Key, Put: it.Put,
-		Body: append([]byte(nil), it.Body...), // a copy: a handler may keep it longer than the batch
-	}
+	msg := newMessage(j.from, j.batch.Stream, seq, it)
 	err := errForbidden
 	if in.allows(j, it.Topic) {
-		err = g.call(func(tx *Tx) error { return in.handler.Handle(ctx, tx, msg) })
+		err = g.callHandler(func(tx *Tx) error { return in.handler.Handle(ctx, tx, msg) })
 	}
 	if err == nil {
-		g.tally.handled++
+		g.tally[&in.stats.Handled]++
 		m.last, m.at, m.check = seq, seq, codec.OutboxCheck(it)
 		return true
 	}
+	j.reply.Verdict, j.reply.Text = in.judge(j.from, it.Topic, err)
+	return false
+}
+
+// judge counts and logs why a message was not handled, and returns what its sender is told.
+func (b *Inbox) judge(from, topic string, err error) (codec.OutboxVerdict, string) {
 	text := strings.ToValidUTF8(err.Error(), "\ufffd")
 	switch {
 	case err == errForbidden: // as a failure, so that it is set aside in the end and holds up nobody
-		in.count.forbidden.Add(1)
-		in.quiet.Warn("message refused by the policy", slog.String("peer", j.from), slog.String("topic", it.Topic))
-		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, text
+		b.count(&b.stats.Forbidden, 1)
+		b.quiet.Warn("message rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
+		return codec.OutboxFailed, text
 	case errors.Is(err, ErrNotNow):
-		in.count.notNow.Add(1)
-		j.reply.Verdict, j.reply.Text = codec.OutboxNotNow, text
-	case in.ctx.Err() != nil:
+		b.count(&b.stats.NotNow, 1)
+		return codec.OutboxNotNow, text
+	case b.ctx.Err() != nil:
 		// It was interrupted: that says nothing of the message.
-		j.reply.Verdict, j.reply.Text = codec.OutboxNotNow, "the inbox is closing"
+		return codec.OutboxNotNow, "the inbox is closing"
 	default:
-		in.count.failures.Add(1)
+		b.count(&b.stats.Failures, 1)
 		if p, ok := err.(*panicError); ok {
-			in.quiet.Error("handler panicked", slog.String("peer", j.from), slog.String("topic", it.Topic),
+			b.quiet.Error("handler panicked", slog.String("peer", from), slog.String("topic", topic),
 				slog.String("err", p.text), slog.String("stack", p.stack))
 		}
-		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, text
+		return codec.OutboxFailed, text
 	}
-	return false
 }

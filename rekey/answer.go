@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -50,6 +51,14 @@ type answer struct {
 	from string
 }
 
+// validID reports whether id is eight hexadecimal digits. IDs end up in logs and on terminals.
+func validID(id string) bool { return len(id) == 8 && strings.Trim(id, "0123456789abcdef") == "" }
+
+// hasIDs reports whether the answer lists a possible ring.
+func (a *answer) hasIDs() bool {
+	return len(a.IDs) > 0 && len(a.IDs) <= maxKeys && !slices.ContainsFunc(a.IDs, func(id string) bool { return !validID(id) })
+}
+
 // hasKeys reports whether there are keys, and all can be some.
 func (a *answer) hasKeys() bool {
 	wrong := func(key []byte) bool { return len(key) != 16 && len(key) != 24 && len(key) != 32 }
@@ -63,7 +72,7 @@ func (k *Keys) answer(ctx context.Context, from string, body []byte) ([]byte, er
 	_ = k.dir.ReloadIdentity()
 	var c call
 	if err := read(body, &c); err != nil {
-		return nil, fmt.Errorf("the call for keys makes no sense: %w", err)
+		return nil, fmt.Errorf("invalid key request: %w", err)
 	}
 	if c.Op != opList && c.Op != opFetch && !k.mail.Allows(ctx, "request", Topic) {
 		return nil, forbidden{}
@@ -120,7 +129,7 @@ func (k *Keys) do(c call) (a answer, err error) {
 	case opRemove:
 		err = k.ring.Remove(c.ID)
 	default:
-		err = fmt.Errorf("it cannot %.20q; is it of another version?", c.Op)
+		err = fmt.Errorf("unknown key operation %.20q; check the versions of both nodes", c.Op)
 	}
 	a.IDs, a.Age = k.ring.IDs(), 1+int64(time.Since(k.opened)/time.Millisecond) // 0 is the age of who is not believed
 	if since := k.ring.Since(); !since.IsZero() {

@@ -98,13 +98,15 @@ func (k *Keys) confirm(ctx context.Context, from string, c call) error {
 	}
 }
 
-// CatchUp asks some others what the keys are, and takes over theirs if this node has missed a change: theirs came into
-// use later, or, where no key was ever replaced, most use another one. It reports whether it did, and returns an error
-// when nobody said what the keys are. Keys calls it when there is a sign of that.
+// CatchUp asks up to five members for their keys, and adopts them if this node has missed a
+// change. The key that came into use last wins; if none was ever replaced, the majority's. Keys
+// calls it by itself when gossip is unreadable or the ring has several keys.
 //
-// One node alone is not enough: it could shut this one out with a key that nobody else has. But it may be the only one
-// that was there when the key was replaced. So this node first says that it would follow, and does when as
-// many others would.
+// CatchUp reports whether it adopted a key. It returns an error if no member answered.
+//
+// One member cannot impose a key, since it could lock this node out. But it may be the only
+// witness of a rotation. So this node first announces that it would follow, and follows once
+// half of the other members it asked would too.
 func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	own, err := k.do(call{Op: opFetch})
 	if err != nil {
@@ -116,7 +118,7 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	k.next = nil
 	if len(votes) == 0 {
 		if err == nil && len(k.dir.Recipients(service)) > 0 {
-			err = errors.New("they take no messages")
+			err = errors.New("no other member has a mailbox")
 		}
 		return false, err
 	}

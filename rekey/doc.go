@@ -8,17 +8,16 @@
 //	defer keys.Close()
 //	id, report, err := keys.Rotate(ctx)
 //
-// Every node has a ring of keys: it seals with the first, and opens what is sealed with any.
-// A key is replaced in three steps, each of them at all nodes before the next: they get the new
-// one, they use it, they forget the old one. Before each step the live nodes are asked
-// what they have, and a step that would keep one of them from understanding the others is refused. A
-// node that is told to use or to forget a key asks some others itself, lest one that does harm shut it out.
+// Each node has a ring of keys. It seals gossip with the first and opens it with any. A
+// rotation has three steps, each completed on all nodes before the next: add the new key, use
+// it, remove the old one. A step that could lock out a live node is rejected. Before a node
+// uses or removes a key it also asks other members, so that one compromised node cannot lock
+// it out.
 //
-// The keys travel as messages between nodes that prove their names, so a cluster without
-// identities cannot do this. The policy of each node says who may change its keys, as for a
-// request on the topic [Topic].
+// Keys travel between authenticated nodes, so the cluster needs identities. Each node's policy
+// decides which nodes may change its keys, as for a request on [Topic].
 //
-// A node that was away meanwhile takes part again, since its streams rest on its certificate, and
-// gets what it missed from the others by itself. All nodes of a cluster whose keys are to be replaced need a
-// Keys, a service that embeds the library as well: one that does not answer would be shut out, so nothing is replaced.
+// A node that was down during a rotation rejoins by its certificate and fetches the keys by
+// itself. Every node needs a Keys, embedded ones too: a live node that does not answer blocks
+// all rotations. Package parley opens one.
 package rekey

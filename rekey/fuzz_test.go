@@ -2,6 +2,7 @@ package rekey_test
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/fuzzing"
@@ -11,6 +12,7 @@ import (
 func FuzzAnswer(f *testing.F) {
 	for _, call := range []string{
 		`{"op":"list"}`, `{"op":"fetch"}`, `{"op":"add","key":"MDEyMzQ1Njc4OWFiY2RlZg=="}`, `{"op":"use","id":"1a2b3c4d"}`, `{"op":"remove","id":""}`, `{"op":`, `[]`,
+		`{"` + strings.Repeat("\xff", 4000) + `":1}`,
 	} {
 		f.Add([]byte(call))
 	}
@@ -19,7 +21,7 @@ func FuzzAnswer(f *testing.F) {
 		before := n.ring.IDs()
 		var reply []byte
 		var err error
-		fuzzing.Allocs(t, len(b), func() { reply, err = n.fn(t.Context(), "b", b) })
+		fuzzing.LibraryAllocs(t, len(b), func() { reply, err = n.fn(t.Context(), "b", b) })
 		if ids := n.ring.IDs(); len(ids) == 0 || len(ids) > 2 || ids[0] != before[0] {
 			t.Errorf("%s: the keys were %v and are %v", b, before, ids)
 		}

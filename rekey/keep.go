@@ -17,7 +17,6 @@ const (
 // keep catches up when this node may have been away while a key was replaced: packets come that it cannot read,
 // or it has more than one key, and then others may not read its own. Close ends it.
 func (k *Keys) keep() {
-	defer close(k.ended)
 	look := time.NewTimer(keepSoon)
 	defer look.Stop()
 	var (
@@ -47,7 +46,7 @@ func (k *Keys) keep() {
 				return
 			case err != nil: // they may have no mailbox yet, so once is nothing to speak of
 				if pause > keepEvery {
-					k.log.Warn("others may seal gossip with another key, and do not tell which", "err", err)
+					k.log.Warn("members may use another gossip key, and do not answer key requests", "err", err)
 				}
 				rested, pause = time.Now().Add(pause), min(2*pause, keepRest)
 			default:

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// Topic is what calls between nodes go to, and what policies call them.
+// Topic is the reserved topic of key requests between nodes. Policies refer to it.
 const Topic = "$keys"
 
 // service is what a node offers that can be asked.
@@ -24,11 +24,14 @@ const service = "unicast-rep"
 // keySize is that of a new key, in bytes.
 const keySize = 32
 
+// withdrawTimeout bounds the clean-up after a failed rotation.
+const withdrawTimeout = 10 * time.Second
+
 // atOnce is how many nodes are asked at a time.
 const atOnce = 32
 
-// Ring is the keys of one node; *cluster.Keyring is one. The first is what it seals with, and Since says when the
-// cluster began to use that.
+// Ring holds the gossip keys of one node; *cluster.Keyring implements it and documents the
+// methods. The first key seals, and Since is when the cluster began to use it.
 type Ring interface {
 	IDs() []string
 	Secrets() [][]byte
@@ -39,24 +42,24 @@ type Ring interface {
 	Replace(since time.Time, keys ...[]byte) error
 }
 
-// Directory knows who is alive; *cluster.Node is one.
+// Directory lists the live members; *cluster.Node implements it.
 type Directory interface {
-	Name() string
-	Recipients(service string) map[string]bool
-	ReloadIdentity() error                      // whoever is refused is no recipient after it
+	Name() string                               // of this node
+	Recipients(service string) map[string]bool  // the other live members, and whether each offers service
+	ReloadIdentity() error                      // afterwards, revoked nodes are no recipients
 	AllowsMember(name, kind, topic string) bool // the policy of this node
-	ForeignPackets() uint64                     // of gossip that it could not read
+	ForeignPackets() uint64                     // gossip packets that no key opened
 }
 
-// Mail carries the calls; *unicast.Messenger does.
+// Mail carries the requests; *unicast.Messenger implements it.
 type Mail interface {
 	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
 	RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error)
 	Allows(ctx context.Context, kind, topic string) bool // the policy of this node
 }
 
-// Keys answers for the ring of its node, gets what that misses, and changes the rings of all. All methods may be
-// called concurrently.
+// Keys changes the key rings of all nodes, answers their requests, and catches up on changes
+// that its node missed. It is safe for concurrent use.
 type Keys struct {
 	dir  Directory
 	mail Mail
@@ -66,7 +69,9 @@ type Keys struct {
 	opened time.Time
 	ctx    context.Context // ended by Close
 	end    context.CancelFunc
-	ended  chan struct{} // closed when keep has returned
+
+	starting sync.Mutex     // orders additions to running with the end of ctx
+	running  sync.WaitGroup // keep and withdrawals
 
 	mu   sync.Mutex // held while the ring is changed
 	next *version   // what this node would take over if others did
@@ -74,39 +79,42 @@ type Keys struct {
 	alone []string // IDs of keys that no other node had at the last look
 }
 
-// Open answers to others from now on, and catches up when it has to, until Close. A nil log is slog.Default().
+// Open starts to answer key requests and to catch up in the background, until Close. A nil log
+// means slog.Default().
 func Open(dir Directory, mail Mail, ring Ring, log *slog.Logger) (*Keys, error) {
 	if log == nil {
 		log = slog.Default()
 	}
-	k := &Keys{dir: dir, mail: mail, ring: ring, log: log, opened: time.Now(), ended: make(chan struct{})}
+	k := &Keys{dir: dir, mail: mail, ring: ring, log: log, opened: time.Now()}
 	if err := mail.Reserve(Topic, k.answer); err != nil {
 		return nil, fmt.Errorf("rekey: %w", err)
 	}
 	k.ctx, k.end = context.WithCancel(context.Background())
-	go k.keep()
+	k.running.Go(k.keep)
 	return k, nil
 }
 
-// Close answers no more. It may be called again.
+// Close stops answering and ends the background work. It may be called again.
 func (k *Keys) Close() error {
+	k.starting.Lock()
 	k.end()
-	<-k.ended
+	k.starting.Unlock()
+	k.running.Wait()
 	return k.mail.Reserve(Topic, nil)
 }
 
-// Report is what the live nodes said, by name.
+// Report has the answers of the live nodes, by name.
 type Report map[string]Node
 
-// Node is what one of them said.
+// Node is one node's answer in a Report.
 type Node struct {
-	IDs []string // of its keys, that which it seals with first
-	Err error    // why it did not do what it was asked; then IDs may be missing
+	IDs []string // its key IDs, eight hexadecimal digits each; the first key seals
+	Err error    // why the request failed there; IDs may then be empty
 
 	since int64
 }
 
-// Failed returns the names of those that did not do it, in order.
+// Failed returns the sorted names of the nodes with an error.
 func (r Report) Failed() []string {
 	return r.which(func(n Node) bool { return n.Err != nil })
 }
@@ -123,20 +131,22 @@ func (r Report) which(is func(Node) bool) (names []string) {
 // ErrUnknownKey says that no node has such a key.
 var ErrUnknownKey = errors.New("no node has such a key")
 
-// LockoutError says that a step was not taken, since these live nodes would then not
-// understand the others, or may not.
+// LockoutError reports a step that was not taken because it could cut live nodes off from
+// gossip.
 type LockoutError struct {
-	Nodes []string
-	Why   string
+	Nodes []string // the nodes at risk, sorted
+	Why   string   // the rest of a sentence that begins with their names
 }
 
+// Error names the nodes and the reason.
 func (e *LockoutError) Error() string { return strings.Join(e.Nodes, ", ") + " " + e.Why }
 
-// List asks all live nodes for the names of their keys.
+// List returns the key IDs of all live nodes.
 func (k *Keys) List(ctx context.Context) Report { return k.everywhere(ctx, call{Op: opList}) }
 
-// Add gives all live nodes one key more, a new one if key is nil, and returns its name.
-// Who has not got it is in the report. Nobody gets it when this node cannot read who is refused.
+// Add installs key on all live nodes and returns its ID. A nil key is generated. The report
+// names the nodes that failed. No node gets the key if this node cannot read its revocation
+// list.
 func (k *Keys) Add(ctx context.Context, key []byte) (id string, r Report, err error) {
 	if err = k.dir.ReloadIdentity(); err != nil {
 		return "", nil, err
@@ -145,17 +155,22 @@ func (k *Keys) Add(ctx context.Context, key []byte) (id string, r Report, err er
 		key = make([]byte, keySize)
 		_, _ = rand.Read(key) // never fails
 	}
-	if id, err = k.ring.Add(key); err != nil {
+	k.mu.Lock() // do reads keys and ids in two steps
+	id, err = k.ring.Add(key)
+	k.mu.Unlock()
+	if err != nil {
 		return "", nil, err
 	}
 	return id, k.everywhere(ctx, call{Op: opAdd, Key: key}), nil
 }
 
-// Use has all live nodes seal with a key. Errors: ErrUnknownKey, *LockoutError when one of them does not have it.
+// Use makes all live nodes seal with a key.
+//
+// Errors: ErrUnknownKey; *LockoutError if a node lacks the key or does not answer.
 func (k *Keys) Use(ctx context.Context, id string) (Report, error) {
 	now := k.List(ctx)
 	if silent := now.Failed(); len(silent) > 0 {
-		return now, &LockoutError{silent, "did not say which keys there are"}
+		return now, &LockoutError{silent, "did not answer the request for keys"}
 	}
 	switch without := now.which(func(n Node) bool { return !slices.Contains(n.IDs, id) }); len(without) {
 	case 0:
@@ -171,11 +186,13 @@ func (k *Keys) Use(ctx context.Context, id string) (Report, error) {
 	return k.everywhere(ctx, call{Op: opUse, ID: id, Since: since}), nil
 }
 
-// Remove has all live nodes forget a key. Errors: *LockoutError when one of them seals with it.
+// Remove deletes a key from all live nodes.
+//
+// Errors: *LockoutError if a node seals with the key or does not answer.
 func (k *Keys) Remove(ctx context.Context, id string) (Report, error) {
 	now := k.List(ctx)
 	if silent := now.Failed(); len(silent) > 0 {
-		return now, &LockoutError{silent, "did not say which keys there are"}
+		return now, &LockoutError{silent, "did not answer the request for keys"}
 	}
 	if users := now.which(func(n Node) bool { return len(n.IDs) > 0 && n.IDs[0] == id }); len(users) > 0 {
 		return now, &LockoutError{users, "would be locked out: key " + id + " is in use there"}
@@ -183,24 +200,31 @@ func (k *Keys) Remove(ctx context.Context, id string) (Report, error) {
 	return k.everywhere(ctx, call{Op: opRemove, ID: id}), nil
 }
 
-// Rotate replaces all keys by a new one, and returns its name. After an error the cluster goes on
-// with the keys that it has, and Rotate may be called again.
+// Rotate replaces all keys by a new one and returns its ID. If a ring is full, its unused keys
+// are removed first.
+//
+// After an error the cluster keeps working, and Rotate may be called again. If no node uses the
+// new key yet, id is empty and the key is withdrawn, in the background once ctx has ended.
 func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
 	// Nothing is changed where somebody would not follow.
 	now := k.List(ctx)
 	if silent := now.Failed(); len(silent) > 0 {
-		return "", now, &LockoutError{silent, "did not say which keys there are"}
+		return "", now, &LockoutError{silent, "did not answer the request for keys"}
+	}
+	if r, err := k.makeRoom(ctx, now); err != nil {
+		return "", r, err
 	}
 	id, r, err = k.Add(ctx, nil)
 	if err != nil {
 		return "", now, err
 	}
 	if without := r.Failed(); len(without) > 0 {
-		_, _ = k.Remove(ctx, id)
-		return "", r, &LockoutError{without, "did not take the new key"}
+		k.withdraw(ctx, id)
+		return "", r, &LockoutError{without, "did not accept the new key"}
 	}
-	if r, err = k.Use(ctx, id); err != nil {
-		return id, r, err
+	if r, err = k.Use(ctx, id); err != nil { // no node was told to use it
+		k.withdraw(ctx, id)
+		return "", r, err
 	}
 	if others := r.Failed(); len(others) > 0 {
 		return id, r, &LockoutError{others, "did not begin to use the new key, so the old one stays"}
@@ -227,6 +251,47 @@ func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
 	return id, r, nil
 }
 
+// makeRoom removes the unused keys of full rings, which unfinished rotations leave behind.
+func (k *Keys) makeRoom(ctx context.Context, rings Report) (Report, error) {
+	unused := make(map[string]bool)
+	for _, name := range rings.which(func(n Node) bool { return len(n.IDs) >= maxKeys }) {
+		for _, id := range rings[name].IDs {
+			unused[id] = true
+		}
+	}
+	for _, n := range rings {
+		delete(unused, n.IDs[0])
+	}
+	for id := range unused {
+		if r, err := k.Remove(ctx, id); err != nil {
+			return r, err
+		}
+	}
+	return nil, nil
+}
+
+// withdraw removes a key that no node uses yet from all nodes that answer. It returns when
+// ctx ends, and then finishes in the background.
+func (k *Keys) withdraw(ctx context.Context, id string) {
+	own, done := context.WithTimeout(k.ctx, withdrawTimeout)
+	k.starting.Lock()
+	if own.Err() != nil {
+		done()
+	} else {
+		k.running.Go(func() {
+			defer done()
+			if kept := k.everywhere(own, call{Op: opRemove, ID: id}).Failed(); len(kept) > 0 {
+				k.log.Warn("nodes may keep the unused key of a failed rotation; the next rotation removes it", "key", id, "nodes", kept)
+			}
+		})
+	}
+	k.starting.Unlock()
+	select {
+	case <-own.Done():
+	case <-ctx.Done():
+	}
+}
+
 // everywhere has all live nodes do something, this one included. Whoever was revoked a moment ago is not asked, so
 // nobody is when that cannot be known.
 func (k *Keys) everywhere(ctx context.Context, c call) Report {
@@ -246,7 +311,7 @@ func (k *Keys) everywhere(ctx context.Context, c call) Report {
 	}
 	for name, can := range k.dir.Recipients(service) {
 		if !can {
-			note(name, Node{Err: errors.New("it takes no messages")})
+			note(name, Node{Err: errors.New("it has no mailbox")})
 			continue
 		}
 		places <- struct{}{}
@@ -276,8 +341,8 @@ func (k *Keys) ask(ctx context.Context, node string, c call) (a answer, err erro
 	if err != nil {
 		return a, err
 	}
-	if err := read(reply, &a); err != nil || len(a.IDs) == 0 || c.Op == opFetch && !a.hasKeys() {
-		return answer{}, errors.New("its answer makes no sense; is it of another version?")
+	if err := read(reply, &a); err != nil || !a.hasIDs() || c.Op == opFetch && !a.hasKeys() {
+		return answer{}, errors.New("its answer is invalid; check its version")
 	}
 	return a, nil
 }

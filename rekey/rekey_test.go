@@ -271,7 +271,7 @@ func TestPolicy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		w.set(func() { w.nodes["b"].strict = true })
-		if _, _, err := w.nodes["a"].keys.Rotate(t.Context()); err == nil || !strings.Contains(err.Error(), "b did not take") {
+		if _, _, err := w.nodes["a"].keys.Rotate(t.Context()); err == nil || !strings.Contains(err.Error(), "b did not accept") {
 			t.Errorf("rotate: %v", err)
 		}
 		w.want(t, []string{cluster.KeyID(first())}, "a", "b", "c")

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -19,7 +20,7 @@ func TestNoFileDescriptorsLeft(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{Logger: log})
 	c := dialTCP(t, rep.URL()) // whatever the first one costs
 	_ = c.Close()
-	eventually(t, "it has gone", func() bool { st := rep.Stats(); return st.HandshakeFailed == 1 && st.Pending == 0 })
+	testwait.For(t, "it has gone", func() bool { st := rep.Stats(); return st.HandshakeFailed == 1 && st.Pending == 0 })
 
 	var before syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &before); err != nil {
@@ -49,7 +50,7 @@ func TestNoFileDescriptorsLeft(t *testing.T) {
 			return false
 		}
 		failed := false
-		eventually(t, "it fails", func() bool {
+		testwait.For(t, "it fails", func() bool {
 			st := rep.Stats()
 			failed = st.AcceptErrors >= first+5
 			return failed || st.Pending > 0
@@ -59,7 +60,7 @@ func TestNoFileDescriptorsLeft(t *testing.T) {
 		}
 		if !failed {
 			_ = c.Close()
-			eventually(t, "it has gone", func() bool { return rep.Stats().Pending == 0 })
+			testwait.For(t, "it has gone", func() bool { return rep.Stats().Pending == 0 })
 		}
 		return failed
 	}

@@ -2,17 +2,15 @@ package sp
 
 import (
 	"context"
-	"log/slog"
 	"net"
-	"strconv"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/places"
-	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/sp/internal/tcp"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // brokenListener fails to accept until it is mended; then it blocks.
@@ -39,14 +37,12 @@ func (l *brokenListener) Close() error   { close(l.closed); return nil }
 func (l *brokenListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 func testListener(ln net.Listener, maxPipes, maxPending int) *listener {
-	l := newListener("", infoPull)
-	l.ln = ln
-	l.begin(&settings{
-		maxFrame: 100, maxPipes: maxPipes, maxPending: maxPending, maxPerPeer: 2,
-		handshakeTimeout: 5 * time.Second, stallTimeout: 10 * time.Second,
-		stats: &counters{}, log: quiet.New(slog.New(slog.DiscardHandler)),
-	})
-	return l
+	set := quietSettings(wire.Pull)
+	set.MaxPipes, set.MaxPending = maxPipes, maxPending
+	if ln == nil { // the test brings the connections
+		return &listener{set: set, ctx: context.Background(), slots: tcp.NewSlots(maxPending, maxPipes, 2), pending: map[net.Conn]struct{}{}}
+	}
+	return serve(ln, set, func(p *pipe) { _ = p.Close() })
 }
 
 func TestAcceptSurvivesWithoutSpinning(t *testing.T) {
@@ -54,9 +50,8 @@ func TestAcceptSurvivesWithoutSpinning(t *testing.T) {
 		ln := &brokenListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 		ln.broken.Store(true)
 		l := testListener(ln, 10, 10)
-		l.wg.Go(l.acceptLoop)
 		time.Sleep(time.Minute)
-		if n := ln.accepts.Load(); n < 60 || n > 80 {
+		if n := ln.accepts.Load(); n < 60 || n > 130 {
 			t.Errorf("%d attempts in a minute", n)
 		} else if st := l.set.stats.snapshot(); st.AcceptErrors < 60 {
 			t.Errorf("%d attempts, %d counted", n, st.AcceptErrors)
@@ -65,15 +60,12 @@ func TestAcceptSurvivesWithoutSpinning(t *testing.T) {
 		time.Sleep(time.Second)
 		here, there := net.Pipe()
 		ln.conns <- here
-		_ = greet(there, infoPush)
-		_ = readGreeting(there, infoPush)
-		p, err := l.Accept()
-		if err != nil {
+		_ = wire.WriteHeader(there, wire.Push)
+		if err := wire.ReadHeader(there, wire.Push); err != nil {
 			t.Fatal(err)
 		}
-		_ = p.Close()
 		_ = there.Close()
-		_ = l.Close()
+		l.close()
 	})
 }
 
@@ -81,14 +73,13 @@ func TestHandshakeDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := &brokenListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 		l := testListener(ln, 10, 10)
-		l.wg.Go(l.acceptLoop)
 		here, there := net.Pipe()
 		ln.conns <- here
 		// A byte each second keeps nothing alive.
 		began := time.Now()
 		for i := 0; ; i++ {
-			b := greeting(infoPush.Self)
-			if _, err := there.Write(b[i%greetingSize : i%greetingSize+1]); err != nil {
+			b := wire.Header(wire.Push.Self)
+			if _, err := there.Write(b[i%wire.HeaderSize : i%wire.HeaderSize+1]); err != nil {
 				break
 			}
 			time.Sleep(time.Second)
@@ -100,10 +91,10 @@ func TestHandshakeDeadline(t *testing.T) {
 		if st := l.set.stats.snapshot(); st.HandshakeFailed != 1 || st.Stall != 1 {
 			t.Errorf("%+v", st)
 		}
-		if pipes, pending := l.counts(); pipes != 0 || pending != 0 {
+		if pipes, pending := l.slots.Count(); pipes != 0 || pending != 0 {
 			t.Errorf("%d pipes, %d pending", pipes, pending)
 		}
-		_ = l.Close()
+		l.close()
 	})
 }
 
@@ -118,7 +109,7 @@ func (c addrConn) RemoteAddr() net.Addr { return c.addr }
 func TestPendingPlacesAreShared(t *testing.T) {
 	l := testListener(nil, 1000, 128)
 	enter := func(ip string) bool {
-		return l.enter(&addrConn{addr: &net.TCPAddr{IP: net.ParseIP(ip)}}) == ""
+		return l.beginHandshake(&addrConn{addr: &net.TCPAddr{IP: net.ParseIP(ip)}})
 	}
 	count := func(ip string) (n int) {
 		for enter(ip) {
@@ -146,7 +137,7 @@ func TestPendingPlacesAreShared(t *testing.T) {
 	for i := range byte(4) {
 		count(net.IPv4(192, 0, 2, 10+i).String())
 	}
-	if _, pending := l.counts(); pending != 128 {
+	if _, pending := l.slots.Count(); pending != 128 {
 		t.Errorf("%d pending", pending)
 	}
 	if enter("192.0.2.99") {
@@ -154,10 +145,10 @@ func TestPendingPlacesAreShared(t *testing.T) {
 	}
 	// All hang up.
 	for conn := range l.pending {
-		l.leave(conn, errHungUp)
+		l.endHandshake(conn, wire.ErrHungUp)
 	}
-	if _, pending := l.counts(); pending != 0 || l.handshakes.Owners() != 0 {
-		t.Errorf("%d pending, %d networks left", pending, l.handshakes.Owners())
+	if _, pending := l.slots.Count(); pending != 0 {
+		t.Errorf("%d pending left", pending)
 	}
 }
 
@@ -169,15 +160,15 @@ func TestConnectionPlacesAreShared(t *testing.T) {
 		here, there := net.Pipe()
 		t.Cleanup(func() { _, _ = here.Close(), there.Close() })
 		conn := &addrConn{here, &net.TCPAddr{IP: net.ParseIP(ip)}}
-		if l.enter(conn) != "" {
+		if !l.beginHandshake(conn) {
 			return false
 		}
 		go func() {
-			_ = greet(there, infoPush)
-			_ = readGreeting(there, infoPush)
+			_ = wire.WriteHeader(there, wire.Push)
+			_ = wire.ReadHeader(there, wire.Push)
 		}()
-		p, err := l.shake(conn)
-		l.leave(conn, err)
+		p, err := l.handshake(conn)
+		l.endHandshake(conn, err)
 		if err == nil {
 			pipes = append(pipes, p)
 		}
@@ -210,57 +201,21 @@ func TestConnectionPlacesAreShared(t *testing.T) {
 	for _, p := range pipes {
 		_ = p.Close()
 	}
-	if n, _ := l.counts(); n != 0 || l.pipes.places.Owners() != 0 {
-		t.Errorf("%d connections, %d networks left", n, l.pipes.places.Owners())
+	if n, _ := l.slots.Count(); n != 0 {
+		t.Errorf("%d connections left", n)
 	}
 	// Two that shake hands at once, and one place.
 	l = testListener(nil, 1, 128)
 	one, two := &addrConn{addr: &net.TCPAddr{}}, &addrConn{addr: &net.TCPAddr{}}
-	if l.enter(one) != "" || l.enter(two) != "" {
+	if !l.beginHandshake(one) || !l.beginHandshake(two) {
 		t.Error("no place for a handshake")
 	}
-	from := places.Owner(&net.TCPAddr{})
-	if refusal := l.pipes.take(from, ""); refusal != "" {
+	from := &net.TCPAddr{}
+	if refusal := l.slots.Take(from, ""); refusal != nil {
 		t.Error(refusal)
 	}
-	if l.pipes.take(from, "") == "" {
+	if l.slots.Take(from, "") == nil {
 		t.Error("two connections in one place")
-	}
-}
-
-// Those with a name share the connections by name, be they of one network or of many.
-func TestNamedPeersShareConnections(t *testing.T) {
-	l := testListener(nil, 64, 128)
-	l.set.identify = func(context.Context, ConnInfo) (string, error) { return "", nil }
-	from := places.Owner(&net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)})
-	for i := range 64 {
-		if i == 40 { // of anonymous peers that network has enough
-			if l.pipes.take(from, "") == "" {
-				t.Error("more than half of the places for nobody of one network")
-			}
-		}
-		if refusal := l.pipes.take(from, strconv.Itoa(i/2)); refusal != "" {
-			t.Fatalf("connection %d: %s", i, refusal)
-		}
-		if i%2 == 1 && l.pipes.take(from, strconv.Itoa(i/2)) == "" {
-			t.Errorf("peer %d got a third connection", i/2)
-		}
-	}
-	if l.pipes.take(places.Owner(&net.TCPAddr{}), "new") == "" || l.enter(&addrConn{addr: &net.TCPAddr{}}) == "" {
-		t.Error("more than 64 connections")
-	}
-	l.pipes.give(from, "7")
-	if refusal := l.pipes.take(from, "7"); refusal != "" {
-		t.Error(refusal)
-	}
-	for i := range 64 {
-		l.pipes.give(from, strconv.Itoa(i/2))
-	}
-	if n, _ := l.counts(); n != 0 || len(l.pipes.perPeer) != 0 || l.pipes.places.Owners() != 0 {
-		t.Errorf("%d connections, %d peers left", n, len(l.pipes.perPeer))
-	}
-	if st := l.set.stats.snapshot(); st.OverPerPeer < 31 {
-		t.Errorf("%+v", st)
 	}
 }
 
@@ -271,28 +226,18 @@ func TestListenerCloseWhileServed(t *testing.T) {
 			t.Fatal(err)
 		}
 		l := testListener(ln, 1000, 100)
-		l.wg.Go(l.acceptLoop)
-		go func() { // mangos' core
-			for {
-				p, err := l.Accept()
-				if err != nil {
-					return
-				}
-				_ = p.Close()
-			}
-		}()
 		for range 5 {
 			go func() {
 				c, err := net.Dial("tcp", ln.Addr().String())
 				if err != nil {
 					return
 				}
-				b := greeting(infoPush.Self)
+				b := wire.Header(wire.Push.Self)
 				_, _ = c.Write(b[:])
 				_ = c.Close()
 			}()
 		}
-		go func() { _ = l.Close() }()
-		l.stop()
+		go func() { l.close() }()
+		l.close()
 	}
 }

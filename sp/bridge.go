@@ -1,50 +1,53 @@
 package sp
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync"
 
-	"go.nanomsg.org/mangos/v3"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Bridge joins two sockets of opposite roles and passes on what comes to either, raw: a
-// device in the words of SP. So clients of one fixed address reach whoever offers a name,
-// say, and neither side knows of the other. It is what its two sockets make of it:
+// Bridge forwards raw messages between two sockets of opposite roles: an SP device. For
+// example, it lets the clients of one fixed address reach the providers of a name:
 //
 //	b, err := sp.NewBridge("rep", sp.Config{})
-//	b.Front.Listen("tcp://0.0.0.0:7000") // requesters come here
-//	b.Back.Follow(node, "resize")        // repliers are there
+//	b.Front.Listen("tcp://0.0.0.0:7000") // for requesters
+//	b.Back.Follow(node, "resize")        // to repliers
 //
-// Requests and pushes go to one peer of the other side, in turn, and wait while nobody is
-// there or all are busy, by not reading who sent them. What is published, asked in a
-// survey or said on a bus goes to all peers of the other side, and those that do not take
-// it miss it. Replies and answers go back where their questions came from, or nowhere.
-// What is not passed on is counted as Dropped by the socket that it came to; what was, and
-// waited to be written when its peer's connection ended, is lost.
+// Messages are forwarded as follows:
 //
-// Requests, surveys and their answers carry the way they came, and the messages of pair1
-// and star count their steps, so a ring of bridges passes them on a few times and no
-// more: eight. The other protocols have nothing of the kind, and a ring of bridges between
-// them is one for ever; do not make one.
+//   - Requests and pushes go to one peer, in turn. While no peer has room, their sender is not
+//     read.
+//   - Publications, surveys and bus messages go to all peers that have room.
+//   - Replies and answers return along the path that their question recorded in its header.
+//
+// The receiving socket counts a message that is not forwarded as Dropped. A message that is
+// queued when its connection ends is lost.
+//
+// Do not form a ring of bridges. Requests, surveys, pair1 and star stop after eight hops; other
+// messages circle for ever.
 type Bridge struct {
+	// Front has the role given to NewBridge, and Back the opposite one.
 	Front, Back *Socket
 }
 
-// NewBridge makes a bridge without connections: Listen, Dial, Follow and Offer are
-// methods of its two sockets. role is what clients find at the front: rep, pull, pub,
-// respondent, pair, pair1, bus or star, and also req, push, sub or surveyor for servers
-// that dial; the back has the opposite role. Both have the limits of cfg.
+// NewBridge returns a bridge without connections. Both sockets have the limits of cfg.
 //
-// Errors: an unknown role, a bad Config.
+// role is the role of the front: rep, pull, pub, respondent, pair, pair1, bus or star. For
+// servers that dial the front it is req, push, sub or surveyor.
+//
+// Errors: an unknown role, an invalid Config.
 func NewBridge(role string, cfg Config) (*Bridge, error) {
 	kind, ok := roles[role]
 	if !ok {
 		return nil, fmt.Errorf("sp: bridge: %w", unknownRole(role))
 	}
-	front, back := newSide(kind), newSide(roles[kind.info.PeerName])
+	front, back := &side{kind: kind}, &side{kind: roles[kind.info.PeerName]}
 	front.other, back.other = back, front
 	b := &Bridge{}
 	var err error
@@ -52,13 +55,12 @@ func NewBridge(role string, cfg Config) (*Bridge, error) {
 		return nil, err
 	}
 	b.Back, _ = newSocket(back.role(), cfg) // the same, so good
-	front.s, back.s = b.Front, b.Back
 	front.out.s, back.out.s = b.Front, b.Back
 	return b, nil
 }
 
-// Shutdown ends both sockets in good order, the front first, see Socket's: what is on its
-// way to the back arrives there, and answers that come after that are lost.
+// Shutdown shuts down the front, then the back. Messages on their way to the back are written;
+// later replies are lost.
 func (b *Bridge) Shutdown(ctx context.Context) error {
 	return errors.Join(b.Front.Shutdown(ctx), b.Back.Shutdown(ctx))
 }
@@ -66,194 +68,115 @@ func (b *Bridge) Shutdown(ctx context.Context) error {
 // Close closes both sockets.
 func (b *Bridge) Close() error { return errors.Join(b.Front.Close(), b.Back.Close()) }
 
-// sideKind is what a side of a bridge does with what comes to it.
+// sideKind describes how one side of a bridge forwards its messages.
 type sideKind struct {
-	info       mangos.ProtocolInfo
+	info       wire.Protocol
 	headerRoom int
-	forward    func(*side, *link, []byte) (dropped string)
-	single     bool // one connection at a time
+	// forward is called on the other side, and returns why it dropped the message.
+	forward func(to *side, from *link, head, frame []byte) (dropped string)
 }
 
-// roles are those that there are, and how a bridge has them.
+// roles lists all roles, each with its behaviour in a bridge.
 var roles = map[string]sideKind{
-	"req":        {infoReq, maxHops * wordSize, (*side).back, false},
-	"rep":        {infoRep, maxHops * wordSize, (*side).ask, false},
-	"surveyor":   {infoSurveyor, maxHops * wordSize, (*side).back, false},
-	"respondent": {infoRespondent, maxHops * wordSize, (*side).askAll, false},
-	"push":       {infoPush, 0, (*side).ignore, false},
-	"pull":       {infoPull, 0, (*side).one, false},
-	"pub":        {infoPub, 0, (*side).ignore, false},
-	"sub":        {infoSub, 0, (*side).all, false},
-	"pair":       {infoPair, 0, (*side).one, true},
-	"pair1":      {infoPeer, wordSize, (*side).stepOne, false},
-	"bus":        {infoBus, 0, (*side).all, false},
-	"star":       {infoStar, wordSize, (*side).stepAll, false},
+	RoleReq:        {wire.Req, wire.MaxHops * wire.WordSize, (*side).toRequester},
+	RoleRep:        {wire.Rep, wire.MaxHops * wire.WordSize, (*side).toOne},
+	RoleSurveyor:   {wire.Surveyor, wire.MaxHops * wire.WordSize, (*side).toRequester},
+	RoleRespondent: {wire.Respondent, wire.MaxHops * wire.WordSize, (*side).toAll},
+	RolePush:       {wire.Push, 0, (*side).toNone},
+	RolePull:       {wire.Pull, 0, (*side).toOne},
+	RolePub:        {wire.Pub, 0, (*side).toNone},
+	RoleSub:        {wire.Sub, 0, (*side).toAll},
+	RolePair:       {wire.Pair, 0, (*side).toOne},
+	RolePair1:      {wire.Pair1, wire.WordSize, (*side).toOne},
+	RoleBus:        {wire.Bus, 0, (*side).toAll},
+	RoleStar:       {wire.Star, wire.WordSize, (*side).toAll},
 }
 
 func unknownRole(role string) error {
-	return fmt.Errorf("%q is no role; there are bus, pair, pair1, pub, pull, push, rep, req, respondent, star, sub and surveyor", role)
+	return fmt.Errorf("%q is not a role; the roles are bus, pair, pair1, pub, pull, push, rep, req, respondent, star, sub and surveyor", role)
 }
 
 // side is one socket of a bridge.
 type side struct {
-	kind  sideKind
-	s     *Socket
-	other *side
-
-	out outlets
-
-	mu     sync.Mutex
-	byID   map[uint32]*link
-	ids    map[*link]uint32
-	lastID uint32
-}
-
-func newSide(kind sideKind) *side {
-	return &side{kind: kind, byID: make(map[uint32]*link), ids: make(map[*link]uint32)}
+	kind   sideKind
+	other  *side
+	out    outlets
+	byID   sync.Map // *link by its bridgeID
+	lastID uint32   // under the socket's mu
 }
 
 func (e *side) role() role {
 	r := role{
-		info: e.kind.info, headerRoom: e.kind.headerRoom, patient: true, queueBytes: queueBytes,
-		added: e.add, read: e.read, gone: e.remove, ended: func(*link) {},
+		info: e.kind.info, headerRoom: e.kind.headerRoom, backPressure: true,
+		onConnect: e.add, read: eachFrame(e.read), onDisconnect: e.remove,
 	}
-	if e.kind.headerRoom == maxHops*wordSize { // the peer ends it, when it has answered
-		r.retire = func(ctx context.Context, _ *link) { <-ctx.Done() }
+	if e.kind.headerRoom == wire.MaxHops*wire.WordSize { // the peer ends it, when it has answered
+		r.beforeRetire = func(ctx context.Context, _ *link) { <-ctx.Done() }
+	}
+	if e.kind.info == wire.Pair {
+		r.full = e.out.single
 	}
 	return r
 }
 
-func (e *side) add(l *link) error {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.kind.single && len(e.out.links()) > 0 {
-		e.s.stats.refused.Add(1)
-		e.s.log.Warn("sp: connection refused", "peer", l.remote, "reason", "a pair has one")
-		return errRefused
+func (e *side) add(l *link) {
+	for taken := true; taken; _, taken = e.byID.LoadOrStore(l.bridgeID, l) {
+		e.lastID++
+		l.bridgeID = e.lastID &^ (wire.IDBit << 24)
 	}
-	for e.lastID = (e.lastID + 1) &^ (finalWord << 24); e.byID[e.lastID] != nil; e.lastID++ {
-	}
-	e.byID[e.lastID], e.ids[l] = l, e.lastID
 	e.out.add(l)
-	return nil
 }
 
 // remove takes out a link whose connection has ended.
 func (e *side) remove(l *link) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
 	e.out.forget(l)
-	delete(e.byID, e.ids[l])
-	delete(e.ids, l)
+	e.byID.Delete(l.bridgeID)
 }
 
-// read passes on what comes, until the connection ends or Shutdown interrupts it.
-func (e *side) read(l *link, _ *reading) bool {
-	for {
-		frame, own, err := l.in.next()
-		if err != nil {
-			l.lost(err)
-			return true
-		}
-		if own {
-			l.in.keep() // it is passed on where it is
-		}
-		if reason := e.kind.forward(e, l, frame); reason != "" {
-			e.s.stats.dropped.Add(1)
-			e.s.log.Warn("sp: message not passed on", "peer", l.remote, "reason", reason)
-		}
+// read forwards one message.
+func (e *side) read(l *link, frame []byte, own bool) error {
+	if own {
+		l.in.Keep() // it is passed on where it is
 	}
+	head, frame, reason := e.addHop(l, frame)
+	if reason == "" {
+		reason = e.kind.forward(e.other, l, head, frame)
+	}
+	if reason != "" {
+		l.s.stats.dropped.Add(1)
+		l.s.log.Warn("sp: message not forwarded", "peer", l.remote, "reason", reason)
+	}
+	return nil
+}
+
+// addHop records this bridge in the header of a message from l, if its protocol has one.
+// A request gets the word that routes its answer back.
+func (e *side) addHop(l *link, frame []byte) (head, rest []byte, dropped string) {
+	var hops int
+	var err error
+	switch e.kind.info.Self {
+	case wire.Rep.Self, wire.Respondent.Self:
+		head, _, err = wire.SplitRequest(frame)
+		hops, head = cmp.Or(len(head)/wire.WordSize, wire.MaxHops), binary.BigEndian.AppendUint32(nil, l.bridgeID)
+	case wire.Pair1.Self, wire.Star.Self:
+		hops, frame, err = wire.SplitHops(frame)
+		head = []byte{0, 0, 0, byte(hops + 1)}
+	}
+	if err != nil {
+		dropped = noHeader
+	} else if hops >= wire.MaxHops {
+		dropped = tooManyHops
+	}
+	return head, frame, dropped
 }
 
 const (
-	nobodyWaits = "nobody waits for it any more"
+	nobodyWaits = "its requester has disconnected"
 	tooManyHops = "too many hops: do the bridges form a ring?"
 	notTaken    = "the peer does not read"
 	ending      = "the bridge is closing"
 	noHeader    = "its header is malformed"
 )
-
-// ask passes a request on to one peer, and askAll a question to all, with the way back.
-func (e *side) ask(l *link, frame []byte) string {
-	id, reason := e.wayBack(l, frame)
-	if reason != "" {
-		return reason
-	}
-	return e.other.toOne(l, id[:], frame)
-}
-
-func (e *side) askAll(l *link, frame []byte) string {
-	id, reason := e.wayBack(l, frame)
-	if reason != "" {
-		return reason
-	}
-	return e.other.toAll(id[:], frame)
-}
-
-// wayBack is what an answer to frame will begin with, to find l by.
-func (e *side) wayBack(l *link, frame []byte) (id [wordSize]byte, reason string) {
-	header, _, err := splitRequest(frame)
-	switch {
-	case err != nil:
-		return id, noHeader
-	case header == nil, len(header) == maxHops*wordSize:
-		return id, tooManyHops
-	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	binary.BigEndian.PutUint32(id[:], e.ids[l])
-	return id, ""
-}
-
-// back passes an answer on to where the question came from.
-func (e *side) back(_ *link, frame []byte) string {
-	if len(frame) < 2*wordSize || frame[0]&finalWord != 0 {
-		return noHeader
-	}
-	e.other.mu.Lock()
-	to := e.other.byID[binary.BigEndian.Uint32(frame)]
-	e.other.mu.Unlock()
-	if to == nil {
-		return nobodyWaits
-	}
-	if ok, _ := to.out.offer(behind, nil, frame[wordSize:]); !ok {
-		return notTaken
-	}
-	return ""
-}
-
-func (e *side) one(l *link, frame []byte) string { return e.other.toOne(l, nil, frame) }
-func (e *side) all(_ *link, frame []byte) string { return e.other.toAll(nil, frame) }
-func (e *side) ignore(*link, []byte) string      { return "nothing is to come from there" }
-
-// stepOne and stepAll pass on what counts its steps.
-func (e *side) stepOne(l *link, frame []byte) string {
-	step, reason := nextStep(frame)
-	if reason != "" {
-		return reason
-	}
-	return e.other.toOne(l, step[:], frame[wordSize:])
-}
-
-func (e *side) stepAll(_ *link, frame []byte) string {
-	step, reason := nextStep(frame)
-	if reason != "" {
-		return reason
-	}
-	return e.other.toAll(step[:], frame[wordSize:])
-}
-
-func nextStep(frame []byte) (step [wordSize]byte, reason string) {
-	hops, _, err := splitHops(frame)
-	switch {
-	case err != nil:
-		return step, noHeader
-	case hops >= maxHops:
-		return step, tooManyHops
-	}
-	step[wordSize-1] = byte(hops + 1)
-	return step, ""
-}
 
 // toOne gives a message that came over from to the next peer that has room. It waits while
 // none has, as long as from lasts.
@@ -262,20 +185,37 @@ func (e *side) toOne(from *link, head, frame []byte) string {
 	case e.out.sendOne(from.ctx.Done(), from.s.draining, head, frame):
 		return ""
 	case from.ctx.Err() != nil:
-		return "its sender has gone, and there was nobody to give it to"
+		return "its sender disconnected while no peer had room"
 	}
 	return ending
 }
 
 // toAll gives a message to all peers that have room.
-func (e *side) toAll(head, frame []byte) (missed string) {
+func (e *side) toAll(_ *link, head, frame []byte) (missed string) {
 	for _, to := range e.out.links() {
 		if to.retired.Load() {
 			continue
 		}
-		if ok, _ := to.out.offer(behind, head, frame); !ok {
+		if ok, _ := to.out.Offer(stream.Streaming, head, frame); !ok {
 			missed = notTaken
 		}
 	}
 	return missed
 }
+
+// toRequester gives an answer to the connection that brought its question.
+func (e *side) toRequester(_ *link, _, frame []byte) string {
+	if len(frame) < 2*wire.WordSize || frame[0]&wire.IDBit != 0 {
+		return noHeader
+	}
+	to, ok := e.byID.Load(binary.BigEndian.Uint32(frame))
+	if !ok {
+		return nobodyWaits
+	}
+	if ok, _ := to.(*link).out.Offer(stream.Streaming, nil, frame[wire.WordSize:]); !ok {
+		return notTaken
+	}
+	return ""
+}
+
+func (*side) toNone(*link, []byte, []byte) string { return "this role receives no messages" }

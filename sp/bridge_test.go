@@ -24,6 +24,7 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol/sub"
 	"go.nanomsg.org/mangos/v3/protocol/surveyor"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -73,8 +74,8 @@ func bridged(t *testing.T, role string, front, back func() (mangos.Socket, error
 	connected(t, b.Back, 1)
 	dialStock(t, client, bind(t, b.Front))
 	connected(t, b.Front, 1)
-	wait(t, "the client is connected", clientIs)
-	wait(t, "the server is connected", serverIs)
+	testwait.Receive(t, "the client is connected", clientIs)
+	testwait.Receive(t, "the server is connected", serverIs)
 	return b, client, server
 }
 
@@ -167,7 +168,7 @@ func TestBridgeByName(t *testing.T) {
 		reply, err := r.Request(within(t, soon), []byte("hello"))
 		got <- fmt.Sprint(string(reply), err)
 	}()
-	eventually(t, "the request is there", func() bool { return b.Front.Stats().MessagesIn > 0 || r.InFlight() > 0 })
+	testwait.For(t, "the request is there", func() bool { return b.Front.Stats().MessagesIn > 0 || r.InFlight() > 0 })
 	one, two := newReplier(t, upper, sp.Config{}), newReplier(t, upper, sp.Config{})
 	dir.set("a", "shout/rep", one.URL())
 	if s := <-got; s != "HELLO<nil>" {
@@ -175,7 +176,7 @@ func TestBridgeByName(t *testing.T) {
 	}
 	dir.kill("a")
 	dir.set("b", "shout/rep", two.URL())
-	eventually(t, "it follows", func() bool {
+	testwait.For(t, "it follows", func() bool {
 		p := b.Back.Peers()
 		return len(p) == 1 && p[0].Node == "b" && p[0].Connected
 	})
@@ -208,10 +209,10 @@ func TestBridgeRing(t *testing.T) {
 			if err := s.Send([]byte("round and round")); err != nil {
 				t.Fatal(err)
 			}
-			eventually(t, "it is dropped", func() bool { return b.Front.Stats().Dropped+b.Back.Stats().Dropped > 0 })
+			testwait.For(t, "it is dropped", func() bool { return b.Front.Stats().Dropped+b.Back.Stats().Dropped > 0 })
 			quietly := func() uint64 { return b.Front.Stats().MessagesIn + b.Back.Stats().MessagesIn }
 			var before uint64
-			eventually(t, "it is quiet", func() bool {
+			testwait.For(t, "it is quiet", func() bool {
 				now := quietly()
 				same := now == before
 				before = now
@@ -243,7 +244,7 @@ func TestBridgeSlowClient(t *testing.T) {
 		deaf.send(frame(request(i, "?")))
 	}
 	good := newRequester(t, front, sp.Config{})
-	eventually(t, "replies are dropped", func() bool {
+	testwait.For(t, "replies are dropped", func() bool {
 		if got, err := good.Request(within(t, soon), []byte("!")); err != nil || len(got) != len(reply) {
 			t.Fatal(len(got), err)
 		}
@@ -259,7 +260,7 @@ func TestBridgeGarbage(t *testing.T) {
 	c.send(frame([]byte{1, 2, 3}))
 	c.send(frame(nil))
 	c.send(frame(slices.Repeat([]byte{0, 0, 0, 1}, 9)))
-	eventually(t, "all is dropped", func() bool { return b.Front.Stats().Dropped == 3 })
+	testwait.For(t, "all is dropped", func() bool { return b.Front.Stats().Dropped == 3 })
 	if _, err := sp.NewBridge("nonsense", sp.Config{}); err == nil {
 		t.Error("a bridge of no role")
 	}
@@ -270,96 +271,98 @@ func TestBridgeGarbage(t *testing.T) {
 
 // Who does not read keeps nothing from the others, and does not hold up the end.
 func TestBridgePassesByWhoDoesNotRead(t *testing.T) {
-	t.Parallel()
-	b, err := sp.NewBridge("pull", quiet(sp.Config{QueueBytes: 32 << 10}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = b.Close() })
-	const size, total = 8 << 10, 4000
-	var stuck, read atomic.Int32
-	end := make(chan struct{})
-	for _, handle := range []func(context.Context, sp.Inbound){
-		func(ctx context.Context, _ sp.Inbound) {
-			stuck.Add(1)
-			<-end
-		},
-		func(context.Context, sp.Inbound) {
-			if read.Add(1)%10 == 0 {
-				time.Sleep(time.Millisecond) // not as fast as they come
-			}
-		},
-	} {
-		pull, err := sp.ListenPuller(anyPort, handle, quiet(sp.Config{}))
+	simulate(t, func(t *testing.T) {
+		b, err := sp.NewBridge("pull", quiet(sp.Config{QueueBytes: 32 << 10}))
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = pull.Close() })
-		if err := b.Back.Dial(pull.URL()); err != nil {
+		t.Cleanup(func() { _ = b.Close() })
+		const size, total = 8 << 10, 600
+		var stuck, read atomic.Int32
+		end := make(chan struct{})
+		for _, handle := range []func(context.Context, sp.Inbound){
+			func(ctx context.Context, _ sp.Inbound) {
+				stuck.Add(1)
+				<-end
+			},
+			func(context.Context, sp.Inbound) {
+				if read.Add(1)%10 == 0 {
+					time.Sleep(time.Millisecond) // not as fast as they come
+				}
+			},
+		} {
+			pull, err := sp.ListenPuller(anyPort, handle, quiet(sp.Config{}))
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { _ = pull.Close() })
+			if err := b.Back.Dial(pull.URL()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		defer close(end)
+		connected(t, b.Back, 2)
+		push, err := sp.DialPushConn(within(t, soon), bind(t, b.Front), quiet(sp.Config{}))
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	defer close(end)
-	connected(t, b.Back, 2)
-	push, err := sp.DialPushConn(within(t, soon), bind(t, b.Front), quiet(sp.Config{}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = push.Close() })
-	for range total {
-		if err := push.Send(within(t, soon), make([]byte, size)); err != nil {
-			t.Fatal(err)
+		t.Cleanup(func() { _ = push.Close() })
+		for range total {
+			if err := push.Send(within(t, soon), make([]byte, size)); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	eventually(t, "the other has what that one could not take", func() bool {
-		return stuck.Load() == 1 && b.Front.Stats().MessagesIn == total && b.Back.Stats().MessagesOut >= total/2 && read.Load() > total/2
+		testwait.For(t, "the other has what that one could not take", func() bool {
+			return stuck.Load() == 1 && b.Front.Stats().MessagesIn == total && b.Back.Stats().MessagesOut >= total/2 && read.Load() > total/2
+		})
 	})
 }
 
 // A server that ends in good order answers what a bridge has passed on to it.
 func TestBridgeGoodbye(t *testing.T) {
-	t.Parallel()
-	dir := newDirectory("here")
-	asked, release := make(chan struct{}), make(chan struct{})
-	r, err := sp.NewReplier(func(ctx context.Context, in sp.Inbound) []byte {
-		close(asked)
-		select {
-		case <-release:
-		case <-ctx.Done():
-			return nil
+	simulate(t, func(t *testing.T) {
+		dir := newDirectory("here")
+		asked, release := make(chan struct{}), make(chan struct{})
+		r, err := sp.NewReplier(func(ctx context.Context, in sp.Inbound) []byte {
+			close(asked)
+			select {
+			case <-release:
+			case <-ctx.Done():
+				return nil
+			}
+			return in.Body
+		}, quiet(sp.Config{}))
+		if err != nil {
+			t.Fatal(err)
 		}
-		return in.Body
-	}, quiet(sp.Config{}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = r.Close() })
-	if _, err := r.Offer(dir, "work"); err != nil {
-		t.Fatal(err)
-	}
-	b := newBridge(t, "rep")
-	if err := b.Back.Follow(dir, "work"); err != nil {
-		t.Fatal(err)
-	}
-	connected(t, b.Back, 1)
-	q := newRequester(t, bind(t, b.Front), sp.Config{})
-	got := make(chan error)
-	go func() {
-		_, err := q.Request(within(t, soon), []byte("?"))
-		got <- err
-	}()
-	<-asked
-	ended := make(chan error)
-	go func() { ended <- r.Shutdown(within(t, soon)) }()
-	eventually(t, "the bridge lets it go", func() bool { return len(b.Back.Peers()) == 0 })
-	time.Sleep(2 * lingering) // a connection that was given up would be gone
-	close(release)
-	if err := <-got; err != nil {
-		t.Error(err)
-	}
-	if err := <-ended; err != nil {
-		t.Error(err)
-	}
+		t.Cleanup(func() { _ = r.Close() })
+		if _, err := r.Offer(dir, "work"); err != nil {
+			t.Fatal(err)
+		}
+		b := newBridge(t, "rep")
+		if err := b.Back.Follow(dir, "work"); err != nil {
+			t.Fatal(err)
+		}
+		connected(t, b.Back, 1)
+		q := newRequester(t, bind(t, b.Front), sp.Config{})
+		got := make(chan error)
+		go func() {
+			_, err := q.Request(within(t, soon), []byte("?"))
+			got <- err
+		}()
+		<-asked
+		ended := make(chan error)
+		go func() { ended <- r.Shutdown(within(t, soon)) }()
+		testwait.For(t, "the bridge lets it go", func() bool { return len(b.Back.Peers()) == 0 })
+		time.Sleep(2 * lingering) // a connection that was given up would be gone
+		close(release)
+		if err := <-got; err != nil {
+			t.Error(err)
+		}
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // lingering is how long an orderly end waits for the peer.

@@ -3,10 +3,15 @@ package sp
 import (
 	"context"
 	"errors"
+	"go/build"
 	"net"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 func TestConfigDefaultsAndChecks(t *testing.T) {
@@ -23,6 +28,7 @@ func TestConfigDefaultsAndChecks(t *testing.T) {
 		"QueueBytes":       {QueueBytes: -1},
 		"TotalBytes":       {TotalBytes: -1},
 		"InFlight":         {InFlight: -1},
+		"Handling":         {Handling: -1},
 		"MaxPipes":         {MaxPipes: -1},
 		"MaxPending":       {MaxPending: -1},
 		"MaxPerPeer":       {MaxPerPeer: -1},
@@ -49,11 +55,42 @@ func TestErrorsMatch(t *testing.T) {
 	why := errors.New("the operator changed her mind")
 	ctx, cancel := context.WithCancelCause(context.Background())
 	cancel(why)
-	if err := contextError(ctx); !errors.Is(err, why) || !errors.Is(err, context.Canceled) {
+	if err := await.Cause(ctx); !errors.Is(err, why) || !errors.Is(err, context.Canceled) {
 		t.Errorf("%v", err)
 	}
-	err := plain(&net.OpError{Op: "dial", Net: "tcp", Err: errors.New("connection refused")})
+	err := wire.NetError(&net.OpError{Op: "dial", Net: "tcp", Err: errors.New("connection refused")})
 	if err.Error() != "connection refused" {
 		t.Errorf("%v", err)
+	}
+}
+
+type identifiedDirectory struct {
+	Directory
+	id *identity.Identity
+}
+
+func (d identifiedDirectory) Identity() *identity.Identity { return d.id }
+
+func TestDirectoryIdentityUsesFullRecords(t *testing.T) {
+	dir := t.TempDir()
+	a, err := identity.NewAuthority("c", identity.AuthorityConfig{})
+	if err == nil {
+		_, err = a.Issue(dir, "a", identity.Leaf{})
+	}
+	id, loadErr := identity.Load(dir)
+	if err != nil || loadErr != nil {
+		t.Fatal(err, loadErr)
+	}
+	if !(Config{}).withIdentityOf(identifiedDirectory{id: id}).TLS.DynamicRecordSizingDisabled {
+		t.Error("TLS records start small")
+	}
+}
+
+func TestInternalPackagesDoNotImportMangos(t *testing.T) {
+	for _, dir := range []string{"queue", "stream", "tcp", "wire"} {
+		p, err := build.ImportDir("internal/"+dir, 0)
+		if err != nil || strings.Contains(strings.Join(p.Imports, " "), "mangos") {
+			t.Errorf("%s imports %v: %v", dir, p.Imports, err)
+		}
 	}
 }

@@ -6,7 +6,12 @@ import (
 	"log/slog"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/conntest"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // Shutdown may be called twice, and a connection may come while it begins: a second
@@ -25,7 +30,7 @@ func TestPullerInterruptedTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	g := greeting(infoPush.Self)
+	g := wire.Header(wire.Push.Self)
 	if _, err := c.Write(g[:]); err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +38,7 @@ func TestPullerInterruptedTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	var l *link
-	Eventually(t, "it is connected", func() bool {
+	testwait.For(t, "it is connected", func() bool {
 		for _, l = range pull.snapshot() {
 		}
 		return l != nil
@@ -43,9 +48,9 @@ func TestPullerInterruptedTwice(t *testing.T) {
 	if _, err := c.Read(g[:]); err != io.EOF { // it was told that we end
 		t.Fatal(err)
 	}
-	l.in.interrupt()
-	Eventually(t, "the reader has seen it", func() bool { return !l.in.kicked.Load() || closed(l.done) })
-	if _, err := c.Write(frameOf([]byte("last"))); err != nil {
+	l.in.Interrupt()
+	testwait.For(t, "the reader has seen it", func() bool { return !private[atomic.Bool](l.in, "interrupted").Load() || closed(l.done) })
+	if _, err := c.Write(conntest.Frame([]byte("last"))); err != nil {
 		t.Error(err)
 	}
 	_ = c.Close()

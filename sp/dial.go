@@ -8,141 +8,98 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"sync"
-	"sync/atomic"
 	"time"
 
-	"go.nanomsg.org/mangos/v3"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/tcp"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// connectTimeout bounds a dial whose context does not; the system's own bound is
-// over two minutes.
-const connectTimeout = 10 * time.Second
-
-// dialSettings go down to a dialer: a dial of one of our roles belongs to one call and
-// its context.
-type dialSettings struct {
-	*settings
-	ctx context.Context
-}
-
-// dialer makes connections. For one of our roles it makes one, once: mangos' core
-// dials again by itself when the connection is lost; it hears ErrClosed then and gives
-// up. For a socket of mangos' own it dials as often as the core wants.
-type dialer struct {
-	options
-	tran     tran
-	sock     mangos.Socket
-	hostport string
-	used     atomic.Bool
-
-	watch    sync.Once
-	watchErr error
-	ctx      context.Context // of our role's call, or for others until the socket closes
-	cancel   context.CancelFunc
-}
-
-func (d *dialer) Dial() (mangos.TranPipe, error) {
-	set, err := d.settings(false)
+// connect makes one connection, with its handshake, within ctx.
+func (set *settings) connect(ctx context.Context, addr address) (_ *pipe, err error) {
+	var conn net.Conn
+	if ctx.Err() != nil {
+		return nil, await.Cause(ctx)
+	}
+	if addr.foreign {
+		conn, err = dialForeign(ctx, addr, set)
+	} else if conn, err = set.socketOptions(addr).Dial(ctx, addr.rest); err != nil {
+		err = explain(ctx, err, fmt.Errorf("no connection within %v", tcp.ConnectTimeout))
+	}
 	if err != nil {
 		return nil, err
 	}
-	if set == d.own {
-		if d.used.Swap(true) {
-			return nil, mangos.ErrClosed
-		}
-		p, err := d.dial(d.ctx, set)
-		if err != nil {
-			return nil, err
-		}
-		return p, nil
-	}
-	ctx, err := d.whileOpen()
-	if err != nil {
-		return nil, err
-	}
-	p, err := d.dial(ctx, set)
-	switch {
-	case ctx.Err() != nil:
-		if err == nil {
-			_ = p.Close()
-		}
-		return nil, mangos.ErrClosed // the core dials no more
-	case err != nil:
-		return nil, err
-	}
-	return p, nil
+	return set.dialedPipe(ctx, conn, addr.rest)
 }
 
-// dial connects and shakes hands, within ctx.
-func (d *dialer) dial(ctx context.Context, set *settings) (*pipe, error) {
-	conn, err := set.dial(ctx, d.hostport)
-	if err != nil {
-		return nil, explain(ctx, err, fmt.Errorf("no connection within %v", connectTimeout))
-	}
-	greeted, peer, err := d.greet(ctx, conn, set)
-	if err != nil {
-		_ = conn.Close()
-		return nil, explain(ctx, err, fmt.Errorf("%w: not complete within %v", ErrHandshake, set.handshakeTimeout))
-	}
-	p := newPipe(greeted, peer, set, nil)
-	p.unwatch = watch(conn, set.vanishTime, func() { p.broken(errVanished) })
-	return p, nil
-}
-
-// greet shakes hands and learns who the peer is, until the context ends or
-// HandshakeTimeout is over.
-func (d *dialer) greet(ctx context.Context, conn net.Conn, set *settings) (greeted net.Conn, peer peerInfo, err error) {
-	deadline := time.Now().Add(set.handshakeTimeout)
-	_ = conn.SetDeadline(deadline)
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	greeted, peer, err = d.shake(ctx, conn, set, deadline)
-	if !stop() && err == nil {
-		err = ctx.Err()
-	}
-	if err == nil {
-		_ = conn.SetDeadline(time.Time{})
-	}
-	return greeted, peer, err
-}
-
-func (d *dialer) shake(ctx context.Context, conn net.Conn, set *settings, deadline time.Time) (net.Conn, peerInfo, error) {
-	info := d.sock.Info()
-	var state *tls.ConnectionState
+// dialedPipe runs the dialer's handshake. It closes conn if that fails.
+func (set *settings) dialedPipe(ctx context.Context, conn net.Conn, hostport string) (*pipe, error) {
 	var own *x509.Certificate
-	if set.identity != nil {
-		own = set.identity.Certificate() // before it is shown: then there may be a newer one
+	if set.Identity != nil {
+		own = set.Identity.Certificate() // first: the handshake may show a newer one, never an older one
 	}
-	if d.secure {
-		c, st, err := startTLS(conn, clientTLS(set.tls, d.hostport), true)
-		if err != nil {
-			return nil, peerInfo{}, err
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	secured, peer, err := set.handshake(ctx, conn, hostport, true)
+	if !stop() || err != nil {
+		_ = conn.Close()
+		return nil, explain(ctx, err, fmt.Errorf("%w: not complete within %v", ErrHandshake, set.HandshakeTimeout))
+	}
+	_ = conn.SetDeadline(time.Time{})
+	if own != nil {
+		peer.renew, peer.renewBy = renewal(own, peer.tls.PeerCertificates[0])
+	}
+	return newPipe(secured, peer, set, nil), nil
+}
+
+// handshake runs TLS, reads the peer's SP header and authenticates the peer. It leaves the
+// deadline of HandshakeTimeout on conn.
+//
+// The dialer sends its header first. The listener sends its own afterwards, once the peer has a
+// slot, so a rejected dial fails instead of yielding a connection that breaks.
+func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport string, dialed bool) (_ net.Conn, peer peerInfo, err error) {
+	deadline := time.Now().Add(set.HandshakeTimeout)
+	if c, ok := conn.(*foreignConn); ok { // its transport has done the rest
+		peer, err = set.authenticate(ctx, conn, c.tls, dialed, deadline)
+		return conn, peer, err
+	}
+	_ = conn.SetDeadline(deadline)
+	var state *tls.ConnectionState
+	var succeeds []byte
+	if set.TLS != nil {
+		if conn, state, err = stream.StartTLS(conn, stream.ClientTLS(set.TLS, hostport), dialed); err != nil {
+			return nil, peer, err
 		}
-		conn, state = c, st
+		if succeeds, err = set.namePredecessor(conn, state.NegotiatedProtocol, dialed); err != nil {
+			return nil, peer, err
+		}
 	}
 	began := time.Now()
-	if err := greet(conn, info); err != nil {
-		return nil, peerInfo{}, err
-	}
-	if err := readGreeting(conn, info); err != nil {
-		if err == errHungUp || errors.Is(err, errTruncated) {
-			err = errNotGreeted
+	if dialed {
+		if err := wire.WriteHeader(conn, set.info); err != nil {
+			return nil, peer, err
 		}
-		return nil, peerInfo{}, err
+	}
+	if err := wire.ReadHeader(conn, set.info); err != nil {
+		if dialed && (err == wire.ErrHungUp || errors.Is(err, stream.ErrTruncated)) {
+			err = errDialRejected
+		} else if !dialed && errors.Is(err, ErrHandshake) {
+			_ = wire.WriteHeader(conn, set.info) // so that the peer can name the mismatch
+		}
+		return nil, peer, err
 	}
 	took := time.Since(began)
-	peer, err := set.name(ctx, conn, state, true, deadline)
-	peer.took = took
-	if err == nil && own != nil {
-		peer.renew = renewal(own, state.PeerCertificates[0])
+	if peer, err = set.authenticate(ctx, conn, state, dialed, deadline); dialed {
+		peer.handshakeRTT = took
 	}
+	peer.succeeds = succeeds
 	return conn, peer, err
 }
 
-// errNotGreeted is a dial to a listener that does not take the connection.
-var errNotGreeted = fmt.Errorf("%w before it greeted: it refuses us, or is closing", errHungUp)
+// errDialRejected is a dial to a listener that does not take the connection.
+var errDialRejected = fmt.Errorf("%w during the handshake: it rejects this connection or is closing; see its log", wire.ErrHungUp)
 
-// explain says whose limit it was when a step of the dial took too long.
+// explain returns the error of a dial, naming the limit that ended it, if any.
 func explain(ctx context.Context, err, timeout error) error {
 	if t, ok := ctx.Deadline(); ok && !time.Now().Before(t) {
 		<-ctx.Done() // package net may notice a moment earlier than the context
@@ -150,41 +107,11 @@ func explain(ctx context.Context, err, timeout error) error {
 	_, refused := errors.AsType[*unidentified](err)
 	switch {
 	case ctx.Err() != nil:
-		return contextError(ctx)
+		return await.Cause(ctx)
 	case refused:
 		return err
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded):
 		return timeout
 	}
-	return plain(err)
-}
-
-func (d *dialer) SetOption(name string, value any) error {
-	if name != optSettings {
-		return d.setOption(name, value)
-	}
-	set, ok := value.(*dialSettings)
-	if !ok {
-		return mangos.ErrBadValue
-	}
-	d.use(set.settings)
-	d.ctx = set.ctx
-	return nil
-}
-
-func (d *dialer) GetOption(name string) (any, error) {
-	if name == OptionStats {
-		return d.stats.snapshot(), nil
-	}
-	return d.getOption(name)
-}
-
-// whileOpen is a context that ends when the socket is closed, which mangos does not
-// tell its dialers. It does tell listeners: so one that never listens watches for us.
-func (d *dialer) whileOpen() (context.Context, error) {
-	d.watch.Do(func() {
-		d.ctx, d.cancel = context.WithCancel(context.Background())
-		_, d.watchErr = d.sock.NewListener(d.tran.scheme+"://"+d.hostport, map[string]any{optOnClose: func() { d.cancel() }})
-	})
-	return d.ctx, d.watchErr
+	return wire.NetError(err)
 }

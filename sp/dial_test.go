@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/netip"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -67,7 +70,7 @@ func TestDialErrors(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, "both repliers counted the strangers", func() bool {
+	testwait.For(t, "both repliers counted the strangers", func() bool {
 		return pull.Stats().HandshakeFailed == 1 && rep.Stats().HandshakeFailed == 1
 	})
 }
@@ -104,20 +107,14 @@ func TestDialMutePeer(t *testing.T) {
 // An address from which nothing comes back at all.
 func TestDialBlackHole(t *testing.T) {
 	for name, dial := range dials {
-		t.Run(name, func(t *testing.T) {
-			ctx := within(t, 100*time.Millisecond)
+		t.Run(name, simulated(func(t *testing.T) {
+			simulation.Load().network.Add(simnet.Fault{Cut: true, Hits: func(_, _ netip.Addr) bool { return true }})
 			began := time.Now()
-			err := dial(ctx, "tcp://192.0.2.1:7950", sp.Config{}) // TEST-NET-1
-			if err == nil {
-				t.Error("connected to TEST-NET-1")
+			err := dial(within(t, time.Second), "tcp://127.0.0.2:1", quiet(sp.Config{}))
+			if !errors.Is(err, context.DeadlineExceeded) || time.Since(began) != time.Second {
+				t.Errorf("after %v: %v", time.Since(began), err)
 			}
-			if ctx.Err() != nil && !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("%v", err)
-			}
-			if d := time.Since(began); d > 5*time.Second {
-				t.Errorf("returned after %v", d)
-			}
-		})
+		}))
 	}
 }
 

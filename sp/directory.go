@@ -6,35 +6,34 @@ import (
 	"fmt"
 	"iter"
 
-	"go.nanomsg.org/mangos/v3"
-
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Directory knows who offers what, and tells others what this node offers;
-// *cluster.Node is one. Its methods must be safe for concurrent use, and none but what
-// Providers returns may wait for the network: sockets call them where no context bounds
-// them, at their end, too.
+// Directory publishes this node's services and finds those of others; *cluster.Node is one.
+//
+// Its methods must be safe for concurrent use. Only the sequence of Providers may wait for the
+// network, because sockets call the other methods without a context.
 type Directory interface {
-	// Advertise tells everybody that this node offers service at endpoint, ":PORT" of
-	// this node's own host or a URL. Withdraw takes it back.
+	// Advertise publishes service at endpoint: a URL, or ":PORT" on this node's host.
 	Advertise(service, endpoint string) error
+	// Withdraw takes an advertised service back.
 	Withdraw(service string) error
 	// BindHost is the IP address, or wildcard, to listen on.
 	BindHost() string
 	// Providers returns all live nodes that offer service with their endpoints: the
 	// whole set now and again after each change, until ctx or the directory ends.
 	Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint]
-	// Lookup says where node offers service, or why not: an error with a method
-	// NodeFailed() bool that returns true, itself or wrapped, says that the node died.
+	// Lookup returns where node offers service. If the node has failed, the error or one that it
+	// wraps has a method NodeFailed() bool that returns true.
 	Lookup(node, service string) (codec.Endpoint, error)
 }
 
-// ServiceName is what a name that sockets of one role offer is called in a [Directory]:
-// NAME/ROLE, such as prices/pub. So several roles may be offered under one name, and
-// nobody connects a subscriber to a puller. role is the name of an SP protocol:
-// req, rep, push, pull, pub, sub, pair, pair1, bus, surveyor, respondent or star. A
-// node's own plain endpoints have the names of their roles: rep/rep, pull/pull.
+// ServiceName returns the service of a name in a [Directory]: NAME/ROLE, such as prices/pub. So
+// several roles can share a name, and a subscriber never connects to a puller.
+//
+// role is req, rep, push, pull, pub, sub, pair, pair1, bus, surveyor, respondent or star. A
+// node's own plain endpoints are rep/rep and pull/pull.
 //
 // Errors: *codec.NameError, an unknown role.
 func ServiceName(name, role string) (string, error) {
@@ -54,9 +53,8 @@ func ServiceName(name, role string) (string, error) {
 	return service, nil
 }
 
-// serviceOf is the service of a name that sockets with this protocol offer, or, when
-// they look for peers, follow.
-func serviceOf(name string, info mangos.ProtocolInfo, follow bool) (string, error) {
+// serviceOf returns the service that a socket of this protocol offers or follows under name.
+func serviceOf(name string, info wire.Protocol, follow bool) (string, error) {
 	role := info.SelfName
 	if follow {
 		role = info.PeerName
@@ -66,4 +64,36 @@ func serviceOf(name string, info mangos.ProtocolInfo, follow bool) (string, erro
 		return "", fmt.Errorf("sp: %w", err)
 	}
 	return service, nil
+}
+
+// The roles, for [NewBridge], [Probe] and [ServiceName].
+const (
+	RoleReq        = "req"
+	RoleRep        = "rep"
+	RolePush       = "push"
+	RolePull       = "pull"
+	RolePub        = "pub"
+	RoleSub        = "sub"
+	RoleSurveyor   = "surveyor"
+	RoleRespondent = "respondent"
+	RolePair       = "pair"
+	RolePair1      = "pair1"
+	RoleBus        = "bus"
+	RoleStar       = "star"
+)
+
+// Node is a [Directory] that knows the name of its own node; *cluster.Node is one.
+type Node interface {
+	Directory
+	Name() string
+}
+
+// join offers and follows name. Of two nodes only the one with the lower name dials, so each pair has
+// one connection.
+func (s *Socket) join(node Node, name string) (bound string, err error) {
+	bound, err = s.Offer(node, name)
+	if err != nil {
+		return "", err
+	}
+	return bound, s.follow(node, "", node.Name(), name)
 }

@@ -1,15 +1,5 @@
-// Package sp is Parley's only door to SP sockets (mangos): one type for each
-// role, context-aware, with limits, over a TCP transport of its own that speaks
-// plain SP on the wire, so that any NNG, nanomsg or mangos program can be the
-// other side.
-//
-// A [Replier] answers the requests of many peers. A [Requester] asks many, one for each
-// request, and a [RequestConn] one peer over one connection. A [Puller] takes one-way
-// messages from many peers; a [Pusher] spreads them over many, and a [PushConn] sends them
-// to one peer over one connection. A [Surveyor] asks all its [Respondent]s at once. A
-// [Publisher] sends each message to all its [Subscriber]s. A [Bus] and a [Star] send to all
-// of their like, a [Pair] to the one other, and a [Peer] to any of them. A [Bridge] joins
-// two sockets of opposite roles.
+// Package sp provides SP sockets: one type for each role, with contexts, limits and names in a
+// cluster. The wire format is plain SP, so any NNG, nanomsg or mangos program can be the peer.
 //
 //	rep, err := sp.ListenReplier("tcp://127.0.0.1:0",
 //		func(ctx context.Context, in sp.Inbound) []byte { return bytes.ToUpper(in.Body) },
@@ -20,114 +10,97 @@
 //	err = req.Dial(rep.URL())
 //	reply, err := req.Request(ctx, []byte("hello"))
 //
+// # Roles
+//
+//   - A [Requester] sends each request to one [Replier].
+//   - A [Pusher] sends each one-way message to one [Puller].
+//   - A [Publisher] sends each message to every [Subscriber].
+//   - A [Surveyor] asks every [Respondent] and names the missing answers.
+//   - A [Bus] and a [Star] send to all their peers, a [Pair] to its only one, a [Peer] to any.
+//   - A [Bridge] forwards between two sockets of opposite roles.
+//
+// Each role embeds a [Socket], which has Listen, Dial, Offer, Follow, Peers and Stats, and
+// redials lost connections. Unlisten, Hangup, Withdraw and Unfollow undo the first four.
+//
+// NewX returns a role without connections. In the first four patterns, the side that serves also
+// has ListenX, and the other side FollowX.
+//
+// [RequestConn] and [PushConn] are single connections instead. Their owner redials, since only the
+// owner knows whether the peer is still at that address.
+//
 // # Names
 //
-// A socket offers a name, and others follow it, in a [Directory], such as a cluster:
+// A socket offers a name in a [Directory], such as a cluster, and other sockets follow it:
 //
 //	_, err = rep.Offer(node, "shout")
 //	req, err := sp.FollowRequester(node, "shout", sp.Config{})
 //
-// The follower connects to all who offer the name to its role, as they come, move, leave and
-// die; see [Socket.Follow] and [ServiceName].
+// The follower connects to all providers of the name as they join, move, leave and fail.
 //
 // # Addresses
 //
-// An address is tcp://host:port, or tls+tcp://host:port with [Config].TLS. The host is
-// an IPv4 address, an IPv6 address in brackets or a host name; a listener also takes *
-// or nothing for all interfaces, and port 0 for any free one. Addresses of the mangos
-// transports that the program has imported work as well (inproc, and with the packages
-// sp/ipc and sp/ws ipc, ws and wss). The limits of messages, queues and connections hold
-// there, too; deadlines and caps for handshakes those transports do not have.
+// An address is tcp://host:port, or tls+tcp://host:port with [Config].TLS. The host is an IPv4
+// address, an IPv6 address in brackets or a host name. A listener also takes * or no host for
+// all interfaces, and port 0 for a free port. tcp4 and tcp6 select one IP version.
 //
-// The other way round, [RegisterTransport] lets mangos sockets of the program use the
-// transport of this package, and [RegisterNames] makes names the URLs of mangos sockets:
-// parley://prices is everybody who offers prices to the socket's role, as they come, move,
-// leave and die, and parley://node7/rep what that node offers. Listening at a name takes a
-// free port and advertises it.
+// Imported mangos transports work too: inproc, ipc (package sp/ipc), ws and wss (package
+// sp/ws). They have the limits on messages, queues and connections, but none on handshakes.
 //
-// # Who the peer is
+// Plain mangos sockets get this package's transport from [RegisterTransport], and names such as
+// parley://prices from [RegisterNames].
 //
-// Config.Identify says who the peer of a connection is, from its certificate, before
-// the connection counts as one, or refuses it. A listener greets a peer last, when it
-// has decided to take it, so a dial to a listener that refuses fails.
+// # Sending
 //
-// # Bodies
+// The caller may reuse a body when Request or Send returns. A message counts as written when
+// the kernel has accepted all of it. That separates [ErrNotSent] from [ErrConnectionLost].
 //
-// Bodies given to Request and Send are the caller's again when the call returns; what
-// Request returned is the caller's own. A handler has the body of its message until it
-// returns, and for good with [Inbound.Take].
+// A Requester or Pusher chooses a connection by [Config].Balance. While there is none, or all
+// are full, callers wait in line until their context ends. An unwritten message moves to
+// another connection, ahead of newer ones. A written request is sent again only if it is
+// [Idempotent]. With [Config].Handling on the Repliers, a request goes to one that is free.
 //
-// # Handlers
+// A send to all peers never waits: it skips the peers whose queue is full, and counts that.
 //
-// A handler runs on the goroutine that reads its connection: a Puller's always, and a
-// Replier's as long as it is quick. So small messages pass without a hand-over and
-// without an allocation, and a slow handler presses back on its own peer only. The peers
-// of a Replier are not held up by a slow handler for longer than some milliseconds.
+// Shutdown writes the queued messages first and reports the rest in a [DrainError]. Close
+// counts them in Stats.SendLost.
 //
-// # One of many
+// # Receiving
 //
-// A Requester or Pusher has any number of connections, dialed, listened for or followed by
-// name, and sends each request or message over one of them: in turn, to the least loaded,
-// or to the nearest with room ([Config].Balance). It may begin before there is anybody: while
-// there is no connection, or all are full, callers wait in turn within their context. What
-// was not sent goes over another connection by itself. Of a request that the system had
-// taken nobody knows whether it was seen, so it is sent again only when it is [Idempotent].
-// A Pusher moves what a broken connection had accepted and not written, before all that is
-// new; Shutdown says what is not known.
+// A handler runs on the goroutine that reads its connection: a Puller's always, a Replier's
+// while it is quick. So small messages cost no hand-over and no allocation, and a slow handler
+// slows only its own peer. The body is valid until the handler returns; [Inbound.Take] keeps
+// it. A handler's panic is recovered, logged and counted.
 //
-// # Surveys
+// The other roles have Recv. Messages wait for it within Config.QueueBytes for each connection
+// and Config.TotalBytes in all. Beyond that the connection is not read.
 //
-// A survey knows who is to answer, so it ends when all have, or cannot any more, and names
-// who is missing and why; see [Surveyor.Survey].
+// # Authentication
 //
-// # One to many, many to many
+// With [Config].Identity every connection uses TLS 1.3 and both nodes prove their names.
+// Sockets that offer or follow a name use the identity of their Directory, unless
+// [Config].Plain is set. A provider must then be the node that offers the name. The node's
+// policy decides which peers may connect; see package identity.
 //
-// These roles receive with Recv: what has come and was not received waits, within
-// Config.QueueBytes for each connection and Config.TotalBytes in all, and a connection that
-// has brought more is not read. Any number may call Recv at once; connections take turns.
-//
-// A Publisher's Send never waits. It queues the message for each subscriber that has room,
-// and counts it as Skipped for each that has not. Who subscribes takes the messages that
-// begin with one of its topics and drops the others: in SP everything is sent to everybody.
-// A subscriber of a name follows all who offer it: [Subscribe].
-//
-// A Pair has one connection at a time, and refuses others meanwhile. Its Send waits for the
-// peer. What the peer had not taken when the connection ended goes to the next one.
-//
-// A Bus sends to all that it is connected with, and passes nothing on; [Bus.Join] connects
-// all who join the same name, each to each. A Star passes on what it receives, so it is
-// enough when all are connected to one, or in a tree. It has no Join: in a circle messages
-// come again until they have gone through eight stars, and each to each is all circles.
-//
-// A Peer is one endpoint for anything: as many connections as Config.MaxPipes, one or
-// thousands, to and from others like it. Send gives a message to one of them, in turn;
-// SendAll to all; SendTo to the one that a message came from, whoever received that and
-// whenever. [Peer.SendOnly] is for who does not receive. On the wire it is PAIR v1, so
-// that NNG's pair1, polyamorous or not, can be the other side.
-//
-// Shutdown of those who send writes what was queued first, and a [DrainError] says what it
-// could not; Close counts that as SendLost.
-//
-// # Who is who
-//
-// With [Config].Identity each connection is one between two nodes of a cluster, over TLS 1.3,
-// that have proven their names. A [Directory] that has an identity, as a *cluster.Node with a
-// certificate, gives it to all that is offered and followed in it, also by mangos' own
-// sockets: each provider is held to be the node that offers the name, or is not connected
-// to. The node's policy says who may connect to what it offers, see package identity. [Config].Plain is
-// for programs that have no certificate.
+// [Config].Identify authenticates peers by rules of your own. A listener completes the
+// handshake only after it has accepted the peer, so a rejected dial fails.
 //
 // # Limits
 //
-// Everything a peer can make this process hold is bounded by [Config]; each limit
-// that was hit is counted in [Stats] and logged, at most once a second per kind.
-// A listener stops reading a connection that has sent more than is handled, so a
-// peer is slowed down to the speed of the handler and disturbs no other peer.
+// [Config] bounds all memory that a peer can make this process hold. Each limit that is hit is
+// counted in [Stats] and logged, at most once a second for each kind. On Linux a host that
+// vanishes is noticed after 30 to 40 seconds. A peer that only stops reading does not count as
+// vanished.
 //
-// # Connections that are lost
+// # Extending
 //
-// All roles but two make the connections that they were asked for again when they are
-// lost; see [Socket]. A RequestConn or PushConn is one connection. When it is lost, Done is
-// closed, every call fails, and the owner dials a new one: only the owner knows whether the
-// peer still lives there.
+// The roles accept every scheme in mangos' registry, so a transport of your own is a
+// mangos.Transport. A pattern of your own is a mangos.ProtocolBase on parley+tcp:// or
+// parley:// addresses. The examples Transport and Pattern implement one of each and list the
+// rules that mangos does not document.
+//
+// # For sibling packages
+//
+// [Advertised], [Socket.LetGo], [Socket.StopListening], [RequestConn.Renew], [PushConn.Renew] and
+// the methods marked as for Parley's own packages are exported for package unicast.
+// Other programs rarely need them.
 package sp

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -91,35 +92,36 @@ func TestTakenInGoexit(t *testing.T) {
 // The second that Shutdown gives the peers ends, also when a handler ends its goroutine
 // in it.
 func TestPullerShutdownAndGoexit(t *testing.T) {
-	t.Parallel()
-	handled := make(chan struct{}, 1)
-	first, release := make(chan struct{}), make(chan struct{})
-	pull := newPuller(t, func(_ context.Context, in sp.Inbound) {
-		if string(in.Body) == "first" {
-			close(first)
-			<-release
-			return
+	simulate(t, func(t *testing.T) {
+		handled := make(chan struct{}, 1)
+		first, release := make(chan struct{}), make(chan struct{})
+		pull := newPuller(t, func(_ context.Context, in sp.Inbound) {
+			if string(in.Body) == "first" {
+				close(first)
+				<-release
+				return
+			}
+			handled <- struct{}{}
+			runtime.Goexit()
+		}, sp.Config{})
+		c := dialRaw(t, pull.URL(), protoPush) // which ignores our end
+		c.send(frame([]byte("first")))
+		testwait.Receive(t, "the first is being handled", first)
+		done := make(chan error, 1)
+		go func() { done <- pull.Shutdown(within(t, soon)) }()
+		close(release)
+		if err := c.SetReadDeadline(time.Now().Add(soon)); err != nil {
+			t.Fatal(err)
 		}
-		handled <- struct{}{}
-		runtime.Goexit()
-	}, sp.Config{})
-	c := dialRaw(t, pull.URL(), protoPush) // which ignores our end
-	c.send(frame([]byte("first")))
-	wait(t, "the first is being handled", first)
-	done := make(chan error, 1)
-	go func() { done <- pull.Shutdown(within(t, soon)) }()
-	close(release)
-	if err := c.SetReadDeadline(time.Now().Add(soon)); err != nil {
-		t.Fatal(err)
-	}
-	if n, err := c.Read(make([]byte, 1)); n != 0 || err == nil {
-		t.Fatalf("%d bytes, %v", n, err)
-	}
-	c.send(frame([]byte("second")))
-	wait(t, "the second is handled", handled)
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
+		if n, err := c.Read(make([]byte, 1)); n != 0 || err == nil {
+			t.Fatalf("%d bytes, %v", n, err)
+		}
+		c.send(frame([]byte("second")))
+		testwait.Receive(t, "the second is handled", handled)
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // anyContext cannot be compared.

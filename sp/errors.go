@@ -4,42 +4,40 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // Conditions that errors of this package match (errors.Is).
 var (
-	// ErrClosed: the object was closed by its owner. It also matches net.ErrClosed.
+	// ErrClosed means that the socket or connection was closed on this side. It matches
+	// net.ErrClosed.
 	ErrClosed error = closedError{}
-	// ErrTooLarge: the message to send is over Config.MaxMessage; the error is a
-	// *LimitError. A connection that a peer's message ended does not match it.
+	// ErrTooLarge means that a message to send exceeds Config.MaxMessage. The error is a
+	// *LimitError.
 	ErrTooLarge = errors.New("message too large")
-	// ErrNotSent: the message was not sent, not as a whole; the peer has not seen it
-	// and will not. The cause is wrapped beside it.
+	// ErrNotSent means that no peer has handled the message, and none will. It is safe to send it
+	// again. The error also wraps the cause.
 	ErrNotSent = errors.New("not sent")
-	// ErrConnectionLost: the connection ended after the system had taken the message;
-	// the peer may or may not have seen it. It never comes together with ErrNotSent.
+	// ErrConnectionLost means that the connection ended after the message was wholly written. The
+	// peer may have handled it. The error never also matches ErrNotSent.
 	ErrConnectionLost = errors.New("connection lost")
-	// ErrHandshake: there is a peer, and it does not speak the SP protocol wanted.
-	ErrHandshake = errors.New("SP handshake failed")
-	// ErrIdentity: the peer is not who it should be, or does not believe who we are: by its
-	// certificate or ours, or because it has none, or by Config.Identify. Nothing was sent to it.
-	ErrIdentity = errors.New("identity not proven")
-	// ErrOversized: the peer sent a message over Config.MaxMessage, which ended the
-	// connection, and what was under way on it.
-	ErrOversized = errors.New("too large a message from the peer")
-	// ErrMalformed: a message without a valid SP header.
-	ErrMalformed = errors.New("malformed SP message")
+	// ErrPanicked means that the Replier's handler panicked on the request. Only a Requester
+	// that is connected to the Replier directly learns this; other peers get no reply.
+	ErrPanicked = errors.New("the provider's handler panicked; its log has the stack")
+	// ErrHandshake means that the peer does not speak the expected SP protocol.
+	ErrHandshake = wire.ErrHandshake
+	// ErrIdentity means that one side failed to authenticate the other, by certificate or by
+	// Config.Identify. After a failed dial nothing was sent.
+	ErrIdentity = wire.ErrIdentity
+	// ErrOversized means that the peer sent a message over Config.MaxMessage, which ended the
+	// connection and its calls.
+	ErrOversized = wire.ErrOversized
+	// ErrMalformed means that a message had no valid SP header.
+	ErrMalformed = wire.ErrMalformed
 )
-
-// errTLS is ErrHandshake where it is the certificates that do not agree, or TLS itself.
-var errTLS error = tlsFailure{}
-
-type tlsFailure struct{}
-
-func (tlsFailure) Error() string        { return ErrHandshake.Error() }
-func (tlsFailure) Is(target error) bool { return target == ErrHandshake || target == ErrIdentity }
 
 type closedError struct{}
 
@@ -61,18 +59,18 @@ func (e *LimitError) Is(target error) bool { return target == ErrTooLarge }
 
 // URLError is an address that cannot be used.
 type URLError struct {
-	URL    string
-	Reason string
+	URL    string // as given, shortened if very long
+	Reason string // why it cannot be used
 }
 
 func (e *URLError) Error() string {
 	return fmt.Sprintf("bad address %q: %s", e.URL, e.Reason)
 }
 
-// DrainError says what was accepted for sending and not written to a connection.
+// DrainError reports messages that were queued and not written.
 type DrainError struct {
-	URL      string
-	Messages uint64
+	URL      string // the socket's address or service
+	Messages uint64 // not written
 	Bytes    uint64 // of their bodies
 	Err      error  // the connection's end, or the context's
 }
@@ -81,9 +79,10 @@ func (e *DrainError) Error() string {
 	return fmt.Sprintf("sp: drain to %s: %d messages (%d bytes) not written: %v", e.URL, e.Messages, e.Bytes, e.Err)
 }
 
+// Unwrap returns Err.
 func (e *DrainError) Unwrap() error { return e.Err }
 
-// callError says what was tried and on whom.
+// callError names the operation and the address of an error.
 type callError struct {
 	op  string // with its preposition
 	url string
@@ -93,40 +92,23 @@ type callError struct {
 func (e *callError) Error() string { return "sp: " + e.op + " " + e.url + ": " + e.err.Error() }
 func (e *callError) Unwrap() error { return e.err }
 
-// Reason is the text for a caller that says the rest itself.
+// Reason returns the text without the operation and the address.
 func (e *callError) Reason() string { return e.err.Error() }
 
-// Ends of a connection that are not an error of the system.
-var (
-	errHungUp  = errors.New("closed by the peer")
-	errCut     = errors.New("closed by the peer in the middle of a message")
-	errStalled = errors.New("stalled")
-)
+var errStalled = errors.New("stalled")
 
-func oversized(size uint64, limit int) error {
-	return fmt.Errorf("%w: %d bytes, the limit is %d bytes", ErrOversized, size, limit)
+// causeOrClosed is the error of a wait that ends with ctx or with the socket.
+func causeOrClosed(ctx context.Context) error {
+	if ctx.Err() != nil {
+		return await.Cause(ctx)
+	}
+	return ErrClosed
 }
 
-// contextError is the cause of ctx's end, and always matches ctx.Err() too.
-func contextError(ctx context.Context) error {
-	err, cause := ctx.Err(), context.Cause(ctx)
-	if errors.Is(cause, err) {
-		return cause
+// wrapCall adds the operation and the socket's label to err, unless that is nil.
+func (s *Socket) wrapCall(op string, err error) error {
+	if err == nil {
+		return nil
 	}
-	return fmt.Errorf("%w: %w", err, cause)
-}
-
-// plain takes off the layers of package net that repeat the addresses our own
-// message already names, and gives the two ends of a stream their names.
-func plain(err error) error {
-	switch {
-	case errors.Is(err, io.ErrUnexpectedEOF):
-		return errCut
-	case errors.Is(err, io.EOF):
-		return errHungUp
-	}
-	if op, ok := errors.AsType[*net.OpError](err); ok && op.Err != nil {
-		return op.Err
-	}
-	return err
+	return &callError{op, s.label(), err}
 }

@@ -171,7 +171,30 @@ func (*latest) OpenContext() (mangos.ProtocolContext, error) { return nil, mango
 func (*latest) SetOption(string, any) error   { return mangos.ErrBadOption }
 func (*latest) GetOption(string) (any, error) { return nil, mangos.ErrBadOption }
 
-// A pattern that mangos does not have, over our transport: by address and by name.
+// A pattern of your own is a mangos.ProtocolBase, which protocol.MakeSocket turns into a
+// socket. This one is a register: its readers get the newest value only, even when they connect
+// later.
+//
+// These rules are not in mangos' documentation:
+//
+//   - Return mangos.ErrProtoOp for a direction that the pattern lacks, and from an unused
+//     OpenContext. Return mangos.ErrBadOption for unknown options.
+//   - A pipe's SendMsg and RecvMsg block, so each needs a goroutine. Always keep one in
+//     RecvMsg: only its nil result reveals the end of the connection.
+//   - AddPipe may reject a pipe with an error. AddPipe and RemovePipe run under the pipe's
+//     lock, so they must not close the pipe or call the socket.
+//   - Close runs before mangos closes the pipes. Close them yourself, fail waiting calls with
+//     mangos.ErrClosed, and wait for your goroutines.
+//   - A pipe's SendMsg owns the message only if it returns nil. To send to several pipes, Clone
+//     the message for each and do not modify it.
+//   - On this package's transport SendMsg returns when the message is queued. To notice slow
+//     peers sooner, set a smaller QueueBytes by sp.OptionConfig.
+//   - Message.Header is sent before the body; the peer receives both as the body.
+//
+// With the numbers and names of an SP protocol in Info, as here, other SP programs understand
+// the pattern and parley:// names work. Numbers of your own (twelve bits of protocol, four of
+// role) make the handshake reject other programs. Then connect by address, using the node's
+// Advertise and Lookup or Providers.
 func Example_pattern() {
 	sp.RegisterTransport()
 	node := newDirectory("node1") // it stands for a *cluster.Node here
@@ -218,7 +241,7 @@ func Example_pattern() {
 		return
 	}
 	defer in.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	m, err := in.Recv(ctx)
 	fmt.Println(string(m.Body), err)

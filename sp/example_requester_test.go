@@ -12,7 +12,7 @@ import (
 // A requester asks several repliers in turn. With a [sp.Directory], such as a cluster's
 // node, FollowRequester(node, "shout", sp.Config{}) finds them by their name.
 func ExampleRequester() {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	req, err := sp.NewRequester(sp.Config{Balance: sp.RoundRobin})
 	if err != nil {
@@ -57,7 +57,7 @@ func ExampleRequester() {
 
 // A pusher may begin before there is a puller, and after Shutdown all has been handled.
 func ExamplePusher() {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	push, err := sp.NewPusher(sp.Config{})
 	if err != nil {

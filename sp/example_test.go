@@ -19,7 +19,7 @@ func ExampleRequestConn() {
 	}
 	defer rep.Close()
 
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	req, err := sp.DialRequestConn(ctx, rep.URL(), sp.Config{})
 	if err != nil {
@@ -44,7 +44,7 @@ func ExamplePushConn() {
 	}
 	defer pull.Close()
 
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	push, err := sp.DialPushConn(ctx, pull.URL(), sp.Config{})
 	if err != nil {
@@ -74,7 +74,9 @@ func ExampleRequestConn_Request() {
 			return "the peer may have handled it"
 		}
 	}
-	deaf := func(ctx context.Context, _ sp.Inbound) []byte { <-ctx.Done(); return nil }
+	ctx, giveUp := context.WithCancel(context.Background())
+	defer giveUp()
+	deaf := func(context.Context, sp.Inbound) []byte { giveUp(); return nil }
 	rep, err := sp.ListenReplier("tcp://127.0.0.1:0", deaf, sp.Config{})
 	if err != nil {
 		fmt.Println(err)
@@ -88,8 +90,6 @@ func ExampleRequestConn_Request() {
 	_, err = req.Request(context.Background(), make([]byte, 2000))
 	fmt.Println(known(err))
 
-	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
-	defer cancel()
 	_, err = req.Request(ctx, []byte("hello"))
 	fmt.Println(known(err))
 

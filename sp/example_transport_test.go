@@ -159,7 +159,32 @@ func (p *roomPipe) Close() error {
 
 func (*roomPipe) GetOption(string) (any, error) { return nil, mangos.ErrBadOption }
 
-// The roles work on any transport that mangos knows.
+// A transport of your own implements four interfaces of mangos:
+//
+//   - Transport has the scheme, and makes listeners and dialers.
+//   - TranListener listens once. Accept returns a pipe each time, and mangos.ErrClosed at the
+//     end. Close leaves the pipes open.
+//   - TranDialer dials once for each connection.
+//   - TranPipe sends and receives whole messages in order.
+//
+// These rules are not in mangos' documentation:
+//
+//   - Check the peer's protocol against sock.Info() before Accept or Dial returns. On a wire it
+//     is in the eight bytes of the SP handshake.
+//   - Send owns the message only if it returns nil. Header and body arrive as one body. Deliver
+//     a copy, because protocols share a message among pipes.
+//   - Send may wait while the peer does not read. After Close on either side, Send and Recv
+//     fail at once, also while they wait.
+//   - Return mangos.ErrBadOption for unknown options. For OptionTLSConfig that makes a role
+//     with Config.TLS reject the URL rather than send in the clear.
+//   - OptionRemoteAddr (net.Addr) and OptionTLSConnState (tls.ConnectionState) are what
+//     Inbound.Remote, Config.Identify and Config.Identity see.
+//   - OptionMaxRecvSize is the limit for reading, including the SP header.
+//   - The registry is global, and the last registration wins silently.
+//
+// The roles limit messages, queues and connections. The transport must bound its handshakes and
+// dials; a pipe that arrives after its dial was given up is closed. Names lead to tcp and
+// tls+tcp endpoints only.
 func Example_transport() {
 	transport.RegisterTransport(&room{hosts: make(map[string]*roomListener)})
 
@@ -171,7 +196,7 @@ func Example_transport() {
 	}
 	defer rep.Close()
 
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	req, err := sp.DialRequestConn(ctx, "room://kitchen", sp.Config{})
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 )
 
 func ExamplePublisher() {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	pub, err := sp.NewPublisher(sp.Config{})
 	if err != nil {
@@ -41,7 +41,7 @@ func ExamplePublisher() {
 }
 
 func ExamplePair() {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	a, err := sp.NewPair(sp.Config{})
 	if err != nil {
@@ -75,7 +75,7 @@ func ExamplePair() {
 // Nodes that join one name hear each other. Here they are told of each other by a
 // directory in memory; *cluster.Node is one.
 func ExampleBus_Join() {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	dir := newDirectory("")
 	buses := make(map[string]*sp.Bus)
@@ -103,7 +103,7 @@ func ExampleBus_Join() {
 
 // A star in the middle passes on what those around it send.
 func ExampleStar() {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	middle, err := sp.NewStar(sp.Config{})
 	if err != nil {
@@ -138,7 +138,7 @@ func ExampleStar() {
 
 // Any number of workers receive, and answer whom they have a message of.
 func ExamplePeer() {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	server, err := sp.NewPeer(sp.Config{})
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -49,16 +50,16 @@ func TestExchangeStorm(t *testing.T) {
 			var storm sync.WaitGroup
 			for range 8 {
 				storm.Go(func() {
-					for range 40 {
+					for range rounds(40) {
 						visit(addr, protos[p.name])
 					}
 				})
 			}
 			storm.Wait()
-			eventually(t, "they are gone", func() bool { return s.Stats().Pipes == 0 })
+			testwait.For(t, "they are gone", func() bool { return s.Stats().Pipes == 0 })
 			cancel()
 			wg.Wait()
-			eventually(t, "their goroutines have ended", func() bool { return runtime.NumGoroutine() <= base })
+			testwait.For(t, "their goroutines have ended", func() bool { return runtime.NumGoroutine() <= base })
 			if grown := heap() - before; grown > 4<<20 {
 				t.Errorf("the heap grew by %d bytes", grown)
 			}
@@ -130,7 +131,7 @@ func TestExchangeLimits(t *testing.T) {
 			recv(t, s, string(body))
 			c.send(binary.BigEndian.AppendUint64(nil, uint64(len(p.head)+limit+1)))
 			_ = c.ended()
-			eventually(t, "it is counted", func() bool { return s.Stats().TooLarge == 1 })
+			testwait.For(t, "it is counted", func() bool { return s.Stats().TooLarge == 1 })
 		})
 	}
 }
@@ -152,7 +153,7 @@ func TestExchangeDeafCrowd(t *testing.T) {
 	if grown := heap() - before; grown > 4*crowd*queue {
 		t.Errorf("the heap grew by %d bytes", grown)
 	}
-	eventually(t, "all are disconnected", func() bool { // when the system takes no more for them
+	testwait.For(t, "all are disconnected", func() bool { // when the system takes no more for them
 		for range 20 {
 			must(t, peer.SendAll(make([]byte, 4000)))
 		}

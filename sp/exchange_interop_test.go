@@ -16,6 +16,7 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol/sub"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -68,6 +69,7 @@ var patterns = []pattern{
 
 // Every role exchanges messages with the cats, whoever listens.
 func TestExchangeWithCats(t *testing.T) {
+	testwait.LongOnly(t) // test/interop has the short form
 	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
 		for _, p := range patterns {
@@ -107,7 +109,7 @@ func TestExchangeWithCats(t *testing.T) {
 						return
 					}
 					must(t, s.WaitConnected(within(t, soon), 1))
-					eventually(t, "it prints what we send", func() bool {
+					testwait.For(t, "it prints what we send", func() bool {
 						must(t, s.send(within(t, soon), []byte("not to them")))
 						must(t, s.send(within(t, soon), []byte("to them")))
 						time.Sleep(5 * time.Millisecond)
@@ -124,6 +126,7 @@ func TestExchangeWithCats(t *testing.T) {
 
 // And with mangos, over mangos' tcp and, with RegisterTransport, over ours.
 func TestExchangeWithMangos(t *testing.T) {
+	testwait.LongOnly(t) // test/interop has the short form
 	t.Parallel()
 	sp.RegisterTransport()
 	for _, p := range patterns {
@@ -170,7 +173,7 @@ func recvFrom(t *testing.T, them mangos.Socket, s side, body []byte) (m sp.Messa
 	t.Helper()
 	for range 100 {
 		must(t, them.Send(body))
-		ctx, cancel := context.WithTimeout(context.Background(), soon/100)
+		ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
 		m, err = s.recv(ctx)
 		for err == nil && len(m.Body) < len(body) { // the one before it had come after all
 			m, err = s.recv(ctx)

@@ -2,6 +2,7 @@ package sp_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 
 	"github.com/parley-mesh/parley/sp"
@@ -61,9 +62,9 @@ func join(t testing.TB, to endpoint, from ...endpoint) (url string) {
 	return url
 }
 
-func must(t testing.TB, err error) {
+func must(t testing.TB, errs ...error) {
 	t.Helper()
-	if err != nil {
+	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
 	}
 }

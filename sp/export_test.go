@@ -1,21 +1,27 @@
 package sp
 
 import (
-	"testing"
-	"time"
+	"os"
+	"reflect"
+	"strconv"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
-// Soon bounds what should take milliseconds, on a machine that is busy.
-const Soon = 20 * time.Second
-
-// Eventually waits until ok returns true, and ends the test when that is not soon.
-func Eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(Soon)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s", Soon, what)
-		}
-		time.Sleep(time.Millisecond)
+// Rounds scales the number of rounds of a stress test: a fifth of n, n in the long form, or n
+// times SP_TEST_ROUNDS.
+func Rounds(n int) int {
+	if k, err := strconv.Atoi(os.Getenv("SP_TEST_ROUNDS")); err == nil && k > 0 {
+		return n * k
 	}
+	return testwait.Size((n+4)/5, n)
+}
+
+// private returns an unexported field of an internal package's struct, for tests that force a rare order of events.
+func private[T any](of any, path ...string) *T {
+	v := reflect.ValueOf(of)
+	for _, name := range path {
+		v = reflect.Indirect(v).FieldByName(name)
+	}
+	return reflect.NewAt(v.Type(), v.Addr().UnsafePointer()).Interface().(*T)
 }

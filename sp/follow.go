@@ -1,10 +1,13 @@
 package sp
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 )
@@ -15,24 +18,25 @@ type following struct {
 	dir     Directory
 	cfg     Config // the socket's, with the identity that dir has
 	service string
-	node    string              // only that one; "" for all
-	after   string              // only those whose names come after it; "" for all
-	byNode  map[string]*dialing // of run's goroutine
-	at      map[string]codec.Endpoint
-	known   bool // the directory has told; under the socket's mu
+	node    string // only that one; "" for all
+	after   string // only nodes with higher names; "" for all
+	ctx     context.Context
+	end     context.CancelCauseFunc
+	warning *time.Timer // runs while the name has no provider
+	listed  bool        // the directory has listed the providers; under the socket's mu
 }
 
-// Follow has the socket connect to everybody who offers name to its role, in the
-// background: to those there are now and to those to come. Who moves is followed, and
-// who dies, leaves or offers it no more is let go; see ServiceName for what is looked
-// up. The connections are made as with Dial. When the directory ends, those that there
-// are stay as they are.
+// Follow connects, in the background, to all present and future providers of name; see
+// [ServiceName]. Connections are made as by Dial.
+//
+// A provider that fails or restarts is disconnected at once. One that leaves, moves or
+// withdraws the name gets no new messages and may finish its work. When the directory ends, the
+// last providers remain. A name that has no provider for ten seconds is logged.
 //
 // Errors: *codec.NameError, ErrClosed.
 func (s *Socket) Follow(dir Directory, name string) error { return s.follow(dir, "", "", name) }
 
-// FollowNode is Follow for what one node offers under name. Nobody else is ever asked,
-// whoever may offer the same.
+// FollowNode is Follow for one node's offer. It never connects to other providers.
 func (s *Socket) FollowNode(dir Directory, node, name string) error {
 	if err := codec.ValidName(node); err != nil {
 		return fmt.Errorf("sp: %w", err)
@@ -50,12 +54,10 @@ func (s *Socket) follow(dir Directory, node, after, name string) error {
 	if s.isDraining() {
 		return &callError{"follow", service, ErrClosed}
 	}
-	cfg := s.cfg.with(dir)
+	cfg := s.cfg.withIdentityOf(dir)
 	cfg.followed = name
-	f := &following{
-		s: s, dir: dir, cfg: cfg, service: service, node: node, after: after,
-		byNode: make(map[string]*dialing), at: make(map[string]codec.Endpoint),
-	}
+	f := &following{s: s, dir: dir, cfg: cfg, service: service, node: node, after: after}
+	f.ctx, f.end = context.WithCancelCause(s.dialCtx)
 	s.mu.Lock()
 	s.followings = append(s.followings, f)
 	s.mu.Unlock()
@@ -65,59 +67,89 @@ func (s *Socket) follow(dir Directory, node, after, name string) error {
 
 // run ends with the socket's work, or with the directory.
 func (f *following) run() {
-	for set := range f.dir.Providers(f.s.work, f.service) {
-		if f.s.work.Err() != nil {
+	defer func() { stop(f.warning) }()
+	known := providers{}
+	for set := range f.dir.Providers(f.ctx, f.service) {
+		if f.ctx.Err() != nil {
 			return
 		}
-		f.settle(set)
+		set = maps.Clone(set)
+		maps.DeleteFunc(set, func(node string, _ codec.Endpoint) bool { return f.node != "" && f.node != node || node <= f.after })
+		known.reconcile(set, f.dial)
+		f.markListed()
+		f.warnWhileUnoffered(len(set))
 	}
-	f.told() // as far as it could
+	f.markListed() // as far as it could
 }
 
-// told says that the directory has told.
-func (f *following) told() {
+// unofferedTime is how long a followed name may lack a provider before that is logged.
+const unofferedTime = 10 * time.Second
+
+// warnWhileUnoffered logs once for each longer time without a provider. A call without a
+// deadline would otherwise wait for a misspelt name in silence.
+func (f *following) warnWhileUnoffered(providers int) {
+	switch {
+	case providers > 0 || f.after != "": // the last node of a Join dials no other
+		stop(f.warning)
+		f.warning = nil
+	case f.warning == nil:
+		f.warning = time.AfterFunc(unofferedTime, func() {
+			f.cfg.Logger.Warn("sp: waiting for a provider; check the name and its role", "err", f.errUnoffered(), "waited", unofferedTime)
+		})
+	}
+}
+
+// markListed records that the directory has listed the providers.
+func (f *following) markListed() {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
-	f.known = true
-	f.s.note()
+	f.listed = true
+	f.s.changed.Ring()
 }
 
-// settle makes the dialings those of set.
-func (f *following) settle(set map[string]codec.Endpoint) {
-	for node, d := range f.byNode {
-		if now, offers := set[node]; offers && now == f.at[node] {
-			continue
-		}
-		d.drop(f.isDead(node))
-		delete(f.byNode, node)
-		delete(f.at, node)
-	}
-	for node, where := range set {
-		if f.byNode[node] != nil || f.node != "" && f.node != node || node <= f.after {
-			continue
-		}
-		addr, err := parseURL(where.URL, false, f.cfg.TLS)
-		if err != nil && f.cfg.Identity != nil && strings.HasPrefix(where.URL, schemeTCP+"://") {
-			err = &URLError{where.URL, "nothing proves who is there, since it is offered without TLS; who wants it all the same can dial the address itself"}
-		}
-		if err != nil { // as long as it says that
-			f.s.log.Warn("sp: cannot connect to a provider", "service", f.service, "node", node, "err", err)
-		}
-		d := &dialing{url: where.URL, addr: addr, cfg: f.cfg, node: node, of: f, err: err}
-		d.cfg.Node = node
-		f.byNode[node], f.at[node] = d, where
-		f.s.startDialing(d)
-	}
-	f.told()
+// providers are the followed providers of a name, by node.
+type providers map[string]provider
+
+type provider struct {
+	at   codec.Endpoint
+	drop func()
 }
 
-// isDead reports whether what d leads to is known to be gone without a word: the node
-// failed, or is another start of the one that there was. Who merely offers the name no
-// more, or leaves, may be answering yet.
-func (f *following) isDead(node string) bool {
+// reconcile drops the providers that are gone or have moved, and dials the new ones.
+func (known providers) reconcile(wanted map[string]codec.Endpoint, dial func(string, codec.Endpoint) (drop func())) {
+	for node, p := range known {
+		if at, ok := wanted[node]; !ok || at != p.at {
+			p.drop()
+			delete(known, node)
+		}
+	}
+	for node, at := range wanted {
+		if _, ok := known[node]; !ok {
+			known[node] = provider{at, dial(node, at)}
+		}
+	}
+}
+
+func (f *following) dial(node string, where codec.Endpoint) (drop func()) {
+	addr, err := parseURL(where.URL, false, f.cfg.TLS)
+	if err != nil && f.cfg.Identity != nil && strings.HasPrefix(where.URL, schemeTCP+"://") {
+		err = &URLError{where.URL, "the provider offers it without TLS and cannot be authenticated; to connect anyway, dial the address itself"}
+	}
+	if err != nil { // until the provider advertises another address
+		f.s.log.Warn("sp: cannot connect to a provider", "service", f.service, "node", node, "err", err)
+	}
+	d := &dialing{url: where.URL, addr: addr, cfg: f.cfg, node: node, of: f, err: err}
+	d.cfg.Node = node
+	f.s.startDialing(f.ctx, d)
+	return func() { d.drop(f.isDead(node, where)) }
+}
+
+// isDead reports whether the provider's node has failed or is a new instance. A node that
+// leaves or withdraws the name may still be replying.
+func (f *following) isDead(node string, was codec.Endpoint) bool {
 	now, err := f.dir.Lookup(node, f.service)
 	if err == nil {
-		return now.Instance != f.at[node].Instance
+		return now.Instance != was.Instance
 	}
 	var failed interface{ NodeFailed() bool }
 	return errors.As(err, &failed) && failed.NodeFailed()
@@ -130,26 +162,21 @@ type offer struct {
 	port    string // where, with a colon
 }
 
-// Offer listens on a free port of the directory's host and advertises that as name, to
-// those whose role looks for this one; see ServiceName. Close and Shutdown withdraw it. A
-// directory has one endpoint for a name and a role: what was offered before under the
-// same is replaced, and who offered it does not withdraw it then, if the directory is a
-// [Node].
+// Offer listens on a free port of the directory's host and advertises it as name; see
+// [ServiceName]. Close and Shutdown withdraw the name.
 //
-// Errors: *codec.NameError, ErrClosed, what the directory says, or what the system says of
-// the address.
+// A node has one endpoint for each name and role, so Offer replaces an earlier offer. If dir is
+// a [Node], closing the earlier socket leaves the new offer alone.
+//
+// Errors: *codec.NameError, ErrClosed, the directory's, the operating system's.
 func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 	service, err := serviceOf(name, s.role.info, false)
 	if err != nil {
 		return "", err
 	}
-	cfg := s.cfg.with(dir)
+	cfg := s.cfg.withIdentityOf(dir)
 	cfg.offered = name
-	scheme := schemeTCP
-	if cfg.TLS != nil {
-		scheme = schemeTLSTCP
-	}
-	url := scheme + "://" + net.JoinHostPort(dir.BindHost(), "0")
+	url := cfg.scheme() + "://" + net.JoinHostPort(dir.BindHost(), "0")
 	addr, err := parseURL(url, true, cfg.TLS)
 	if err != nil {
 		return "", fmt.Errorf("sp: offer %s: %w", service, err)
@@ -160,30 +187,33 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 	if err != nil {
 		return "", &callError{"offer " + service + " at", url, err}
 	}
-	bound = l.Address()
-	port := portOf(bound)
-	if err := dir.Advertise(service, Advertised(dir, bound)); err != nil {
+	if err := dir.Advertise(service, Advertised(dir, l.url)); err != nil {
 		s.removeListener(l)
-		l.stop()
-		return "", &callError{"offer " + service + " at", bound, err}
+		return "", &callError{"offer " + service + " at", l.url, err}
 	}
-	s.offers = append(s.offers, offer{dir, service, port})
-	return bound, nil
+	l.offer = &offer{dir, service, portOf(l.url)}
+	return l.url, nil
 }
 
 func portOf(url string) string { return url[strings.LastIndexByte(url, ':'):] }
 
-// withdraw takes back what was offered. The caller holds endpoints.
-func (s *Socket) withdraw() {
-	for _, o := range s.offers {
-		if o.isReplaced() {
-			continue
+// withdraw takes back the offers of the listeners that which selects, and reports whether there were any.
+func (s *Socket) withdraw(which func() []*listener) (offered bool) {
+	var err error
+	s.endpoints.Lock()
+	for _, l := range which() {
+		if o := l.offer; o != nil && !o.isReplaced() {
+			if failed := o.dir.Withdraw(o.service); failed != nil {
+				err = errors.Join(err, fmt.Errorf("%s: %w", o.service, failed))
+			}
 		}
-		if err := o.dir.Withdraw(o.service); err != nil {
-			s.log.Debug("sp: cannot withdraw a name", "service", o.service, "err", err)
-		}
+		offered, l.offer = offered || l.offer != nil, nil
 	}
-	s.offers = nil
+	s.endpoints.Unlock()
+	if err != nil {
+		s.log.Debug("sp: cannot withdraw a name", "err", err)
+	}
+	return offered
 }
 
 // isReplaced reports whether another socket of this node offers the same now.

@@ -1,352 +1,274 @@
 package sp
 
 import (
+	"cmp"
+	"context"
 	"crypto/tls"
 	"encoding/binary"
+	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"go.nanomsg.org/mangos/v3"
+	"go.nanomsg.org/mangos/v3/protocol"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/tcp"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// foreignConn makes a pipe of another mangos transport (inproc, ipc, ws) look like a
-// connection that carries SP frames, so that the same reader and writer work on it.
-// Messages are all that such a transport knows, and its calls end with the pipe only.
-// So a message that is read is there as a whole; one that is written is handed on when
-// its last byte is, and of one that is cut nothing is. Deadlines for reading are as
-// everywhere; a deadline for writing that passes while a message is being handed on
-// ends the connection. Why a pipe ended the transport does not say: the end reads as
-// io.EOF, after the message that was taken last.
-func foreignConn(pp mangos.ProtocolPipe) net.Conn {
-	c := &foreignStream{
-		pp: pp, messages: make(chan *mangos.Message), ended: make(chan struct{}), closed: make(chan struct{}),
-		readBy: make(chan struct{}),
+// Other mangos transports (inproc, ipc, ws) appear to the roles as a net.Listener and a net.Conn.
+// Only they pass through mangos' core. Their own handshakes have no deadline and no limit, and
+// their dials cannot be canceled.
+
+// socketProtocol is a mangos protocol that only hands over its pipes. mangos' raw protocols would
+// not do: their queues cannot be bounded in bytes, awaited or taken back.
+type socketProtocol struct {
+	info   mangos.ProtocolInfo
+	attach func(mangos.ProtocolPipe) error
+}
+
+func (p *socketProtocol) Info() mangos.ProtocolInfo                  { return p.info }
+func (p *socketProtocol) AddPipe(pp mangos.ProtocolPipe) error       { return p.attach(pp) }
+func (*socketProtocol) OpenContext() (mangos.ProtocolContext, error) { return nil, mangos.ErrProtoOp }
+func (*socketProtocol) SendMsg(*mangos.Message) error                { return mangos.ErrProtoOp }
+func (*socketProtocol) RecvMsg() (*mangos.Message, error)            { return nil, mangos.ErrProtoOp }
+func (*socketProtocol) GetOption(string) (any, error)                { return nil, mangos.ErrBadOption }
+func (*socketProtocol) SetOption(string, any) error                  { return mangos.ErrBadOption }
+func (*socketProtocol) Close() error                                 { return nil }
+func (*socketProtocol) RemovePipe(mangos.ProtocolPipe)               {}
+
+// handOver sends pp to a waiting Accept or dial, unless that has ended.
+func handOver(pp mangos.ProtocolPipe, to chan<- mangos.ProtocolPipe, ended <-chan struct{}) error {
+	select {
+	case to <- pp:
+		return nil
+	case <-ended:
+		return ErrClosed
 	}
-	c.local, c.remote = foreignAddrs(pp)
-	go c.receive()
+}
+
+// foreignSocket holds a Socket's foreign listeners. It is never closed, only they and their pipes
+// are: mangos' core deadlocks when a socket closes while it adds a pipe.
+type foreignSocket struct {
+	mangos.Socket
+	listeners sync.Map                    // *foreignListener by mangos.Listener
+	unbound   map[address]mangos.Listener // failed to listen; used again, because mangos never frees one
+}
+
+func newForeignSocket(info wire.Protocol) *foreignSocket {
+	s := &foreignSocket{unbound: make(map[address]mangos.Listener)}
+	s.Socket = protocol.MakeSocket(&socketProtocol{mangos.ProtocolInfo(info), func(pp mangos.ProtocolPipe) error {
+		if l, ok := s.listeners.Load(pp.(mangos.Pipe).Listener()); ok {
+			return handOver(pp, l.(*foreignListener).pipes, l.(*foreignListener).closed)
+		}
+		return ErrClosed
+	}})
+	return s
+}
+
+func (s *foreignSocket) listen(addr address, set *settings) (_ net.Listener, err error) {
+	ml := s.unbound[addr]
+	if ml == nil {
+		if ml, err = s.NewListener(addr.inner(), foreignOptions(s, set)); err != nil {
+			return nil, foreignError(err, addr, set)
+		}
+	}
+	l := &foreignListener{ml, make(chan mangos.ProtocolPipe), make(chan struct{}), sync.Once{}}
+	s.listeners.Store(ml, l)
+	if err := ml.Listen(); err != nil {
+		s.unbound[addr] = ml
+		return nil, wire.NetError(err)
+	}
+	delete(s.unbound, addr)
+	return l, nil
+}
+
+type foreignListener struct {
+	ml      mangos.Listener
+	pipes   chan mangos.ProtocolPipe
+	closed  chan struct{}
+	closing sync.Once
+}
+
+func (l *foreignListener) Addr() net.Addr { return foreignAddr{l.ml.Address()} }
+
+func (l *foreignListener) Accept() (net.Conn, error) {
+	select {
+	case pp := <-l.pipes:
+		return newForeignConn(pp), nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (l *foreignListener) Close() error {
+	l.closing.Do(func() { close(l.closed) })
+	return l.ml.Close()
+}
+
+// dialForeign dials once. When ctx ends first, the transport's dial goes on and its pipe is rejected.
+func dialForeign(ctx context.Context, addr address, set *settings) (net.Conn, error) {
+	limit := tcp.ConnectTimeout + set.HandshakeTimeout
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no connection within %v", limit))
+	defer cancel()
+	pipes, over := make(chan mangos.ProtocolPipe), make(chan struct{})
+	sock := protocol.MakeSocket(&socketProtocol{mangos.ProtocolInfo(set.info), func(pp mangos.ProtocolPipe) error {
+		return handOver(pp, pipes, ctx.Done())
+	}})
+	d, err := sock.NewDialer(addr.inner(), foreignOptions(sock, set))
+	if err != nil {
+		return nil, foreignError(err, addr, set)
+	}
+	go func() {
+		defer close(over)
+		err = d.Dial()
+		_ = d.Close() // it would dial again
+	}()
+	select {
+	case pp := <-pipes:
+		<-over
+		return newForeignConn(pp), nil
+	case <-over:
+		return nil, cmp.Or(wire.NetError(err), await.Cause(ctx))
+	case <-ctx.Done():
+		return nil, &abandonedDial{await.Cause(ctx), over}
+	}
+}
+
+// foreignOptions returns a listener's or dialer's options. The size limit is set on the socket,
+// which passes it to the transports that have one.
+func foreignOptions(sock mangos.Socket, set *settings) map[string]any {
+	_ = sock.SetOption(mangos.OptionMaxRecvSize, set.maxFrame) // fails for negative sizes only
+	if set.TLS == nil {
+		return nil
+	}
+	return map[string]any{mangos.OptionTLSConfig: set.TLS}
+}
+
+func foreignError(err error, a address, set *settings) error {
+	if set.TLS != nil && errors.Is(err, mangos.ErrBadOption) {
+		return fmt.Errorf("Config.TLS is set and %s has no TLS", a.scheme)
+	}
+	return wire.NetError(err)
+}
+
+// abandonedDial is the error of a dial that goes on.
+type abandonedDial struct {
+	error
+	done <-chan struct{} // closed when it has ended
+}
+
+func (e *abandonedDial) Unwrap() error { return e.error }
+
+// foreignConn presents a pipe of whole messages as a stream of SP frames. One goroutine may read
+// and one may write. The transport does not say why a pipe ended, so every end reads as io.EOF.
+//
+// Reads come through a net.Pipe. Writes do not, because a message must count as written only when
+// the transport has it.
+type foreignConn struct {
+	net.Conn
+	pp            mangos.ProtocolPipe
+	local, remote net.Addr
+	tls           *tls.ConnectionState
+	finished      atomic.Bool // by CloseWrite
+
+	partial []byte // of the frame being written
+	writeBy time.Time
+}
+
+func newForeignConn(pp mangos.ProtocolPipe) *foreignConn {
+	p := pp.(mangos.Pipe)
+	option := func(name string) any { value, _ := p.GetOption(name); return value }
+	here, there := net.Pipe()
+	c := &foreignConn{Conn: here, pp: pp, local: foreignAddr{p.Address()}, remote: foreignAddr{p.Address()}}
+	_ = assign(&c.local, option(mangos.OptionLocalAddr))
+	_ = assign(&c.remote, option(mangos.OptionRemoteAddr))
+	if state, ok := option(mangos.OptionTLSConnState).(tls.ConnectionState); ok {
+		c.tls = &state
+	}
+	go func() { // ends with pp
+		defer there.Close()
+		for m := pp.RecvMsg(); m != nil; m = pp.RecvMsg() {
+			length := binary.BigEndian.AppendUint64(nil, uint64(len(m.Header)+len(m.Body)))
+			_, _ = there.Write(slices.Concat(length, m.Header, m.Body))
+			m.Pipe = nil
+			m.Free()
+		}
+	}()
 	return c
 }
 
-// foreignStream is what foreignConn returns. One goroutine may read, one may write.
-type foreignStream struct {
-	pp            mangos.ProtocolPipe
-	local, remote net.Addr
-	messages      chan *mangos.Message
-	ended         chan struct{} // by receive: there will be no more
-	closed        chan struct{} // by Close
-	closing       sync.Once
-	finished      atomic.Bool // by CloseWrite
-
-	in     *mangos.Message // being read
-	length [lengthSize]byte
-	inAt   int // read of its length, its header and its body
-
-	out     *mangos.Message // being written
-	outLen  [lengthSize]byte
-	outAt   int // written of its length
-	outLeft int // not yet written of it
-
-	mu         sync.Mutex
-	readTimer  *time.Timer
-	readBy     chan struct{} // closed when the deadline for reading has passed
-	writeTimer *time.Timer
-	writeLate  bool // the deadline for writing has passed
-	handing    bool // a message is being handed on
+func (c *foreignConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if err == io.ErrClosedPipe {
+		if err = net.ErrClosed; c.finished.Load() {
+			err = io.EOF
+		}
+	}
+	return n, err
 }
 
-// receive is the goroutine that takes messages from the transport, one ahead of the
-// reader. It ends with the pipe.
-func (c *foreignStream) receive() {
-	defer close(c.ended)
-	for {
-		m := c.pp.RecvMsg()
-		if m == nil {
-			return
-		}
-		select {
-		case c.messages <- m:
-		case <-c.closed:
-			m.Free()
-			return
-		}
-	}
-}
-
-func (c *foreignStream) Read(b []byte) (int, error) {
-	if len(b) == 0 {
-		return 0, nil
-	}
-	if c.in == nil {
-		if err := c.await(); err != nil {
-			return 0, err
-		}
-	}
-	total := 0
-	at := c.inAt
-	for _, part := range [...][]byte{c.length[:], c.in.Header, c.in.Body} {
-		if at >= len(part) {
-			at -= len(part)
-			continue
-		}
-		n := copy(b[total:], part[at:])
-		total += n
-		if at += n; at < len(part) {
+// Write sends the messages that b completes. After an error it counts the bytes of sent messages only.
+func (c *foreignConn) Write(b []byte) (int, error) {
+	for c.partial = append(c.partial, b...); len(c.partial) >= wire.LengthSize; {
+		end := wire.LengthSize + int(binary.BigEndian.Uint64(c.partial))
+		if end > len(c.partial) {
 			break
 		}
-		at = 0
+		if err := c.send(c.partial[wire.LengthSize:end]); err != nil {
+			return max(0, len(b)-len(c.partial)), err
+		}
+		if c.partial = c.partial[end:]; len(c.partial) == 0 {
+			c.partial = nil
+		}
 	}
-	c.inAt += total
-	if c.inAt == lengthSize+len(c.in.Header)+len(c.in.Body) {
-		c.in.Pipe = nil
-		c.in.Free()
-		c.in = nil
-	}
-	return total, nil
+	return len(b), nil
 }
 
-// await waits for the next message.
-func (c *foreignStream) await() error {
-	c.mu.Lock()
-	late := c.readBy
-	c.mu.Unlock()
-	select { // first, lest a message passes
-	case <-c.closed:
-		return c.endedBy()
-	case <-late:
-		return os.ErrDeadlineExceeded
-	default:
+// send passes one message to the transport. Only closing the pipe can enforce the deadline.
+func (c *foreignConn) send(body []byte) (err error) {
+	m := mangos.NewMessage(len(body))
+	m.Body = append(m.Body, body...)
+	if !c.writeBy.IsZero() {
+		late := time.AfterFunc(time.Until(c.writeBy), func() { _ = c.Close() })
+		defer func() {
+			if !late.Stop() && err != nil {
+				err = os.ErrDeadlineExceeded
+			}
+		}()
 	}
-	select {
-	case m := <-c.messages:
-		c.in, c.inAt = m, 0
-		binary.BigEndian.PutUint64(c.length[:], uint64(len(m.Header)+len(m.Body)))
-		return nil
-	case <-c.ended:
-		if c.isClosed() {
-			return c.endedBy()
-		}
+	if err = c.pp.SendMsg(m); err == mangos.ErrClosed {
 		return io.EOF
-	case <-c.closed:
-		return c.endedBy()
-	case <-late:
-		return os.ErrDeadlineExceeded
-	}
-}
-
-// Write cuts the stream back into messages and hands on those that are complete. The
-// bytes of one that cannot be are not counted as written.
-func (c *foreignStream) Write(b []byte) (int, error) {
-	total := 0
-	for total < len(b) {
-		if c.out == nil {
-			n := copy(c.outLen[c.outAt:], b[total:])
-			total += n
-			if c.outAt += n; c.outAt < lengthSize {
-				break
-			}
-			c.outAt = 0
-			size := binary.BigEndian.Uint64(c.outLen[:])
-			if size > HardMaxMessage+maxHops*wordSize { // not by our writer
-				_ = c.Close()
-				return total - n, oversized(size, HardMaxMessage)
-			}
-			c.out, c.outLeft = mangos.NewMessage(int(size)), int(size)
-		}
-		n := min(c.outLeft, len(b)-total)
-		c.out.Body = append(c.out.Body, b[total:total+n]...)
-		if c.outLeft -= n; c.outLeft == 0 {
-			m := c.out
-			c.out = nil
-			if err := c.hand(m); err != nil {
-				m.Free()
-				if n == 0 { // it is all length
-					total--
-				}
-				return total, err
-			}
-		}
-		total += n
-	}
-	return total, nil
-}
-
-// hand hands a message on, until the deadline for writing.
-func (c *foreignStream) hand(m *mangos.Message) error {
-	c.mu.Lock()
-	if c.writeLate {
-		c.mu.Unlock()
-		return os.ErrDeadlineExceeded
-	}
-	c.handing = true
-	c.mu.Unlock()
-	err := c.pp.SendMsg(m)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.handing = false
-	switch {
-	case err != nil && c.writeLate:
-		return os.ErrDeadlineExceeded
-	case err == mangos.ErrClosed:
-		return net.ErrClosed
 	}
 	return err
 }
 
-// Close closes the pipe. It does not wait for mangos' core, which may be what calls us,
-// and would wait for us.
-func (c *foreignStream) Close() error {
-	c.closing.Do(func() {
-		c.mu.Lock()
-		close(c.closed)
-		stop(c.readTimer)
-		stop(c.writeTimer)
-		c.mu.Unlock()
-		go func() { _ = c.pp.Close() }()
-	})
-	return nil
+// Close does not wait for the transport, which may be blocked in a send.
+func (c *foreignConn) Close() error {
+	err := c.Conn.Close()
+	go func() { _ = c.pp.Close() }()
+	return err
 }
 
-// CloseWrite is a Close that the reader takes for the peer's, for such a transport has
-// no half of an end: the peer gets what was written, and nobody hears that it did.
-func (c *foreignStream) CloseWrite() error {
+// CloseWrite closes the pipe, which has no half close. The reader takes that for the peer's end.
+func (c *foreignConn) CloseWrite() error {
 	c.finished.Store(true)
 	return c.Close()
 }
 
-// endedBy is what a closed connection says to its reader.
-func (c *foreignStream) endedBy() error {
-	if c.finished.Load() {
-		return io.EOF
-	}
-	return net.ErrClosed
-}
-
-func (c *foreignStream) isClosed() bool {
-	select {
-	case <-c.closed:
-		return true
-	default:
-		return false
-	}
-}
-
-func stop(t *time.Timer) {
-	if t != nil {
-		t.Stop()
-	}
-}
-
-func (c *foreignStream) LocalAddr() net.Addr  { return c.local }
-func (c *foreignStream) RemoteAddr() net.Addr { return c.remote }
-
-func (c *foreignStream) SetDeadline(t time.Time) error {
-	_ = c.SetReadDeadline(t)
-	return c.SetWriteDeadline(t)
-}
-
-func (c *foreignStream) SetReadDeadline(t time.Time) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	stop(c.readTimer)
-	c.readTimer = nil
-	select {
-	case <-c.readBy:
-		c.readBy = make(chan struct{})
-	default:
-	}
-	switch d := time.Until(t); {
-	case t.IsZero() || c.isClosed():
-	case d <= 0:
-		close(c.readBy)
-	default:
-		var timer *time.Timer
-		timer = time.AfterFunc(d, func() {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if c.readTimer == timer {
-				c.readTimer = nil
-				close(c.readBy)
-			}
-		})
-		c.readTimer = timer
-	}
-	return nil
-}
-
-func (c *foreignStream) SetWriteDeadline(t time.Time) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	stop(c.writeTimer)
-	c.writeTimer, c.writeLate = nil, false
-	if t.IsZero() || c.isClosed() {
-		return nil
-	}
-	d := time.Until(t)
-	if d <= 0 && !c.handing {
-		c.writeLate = true
-		return nil
-	}
-	var timer *time.Timer
-	timer = time.AfterFunc(d, func() {
-		c.mu.Lock()
-		late := c.writeTimer == timer
-		if late {
-			c.writeTimer, c.writeLate = nil, true
-		}
-		late = late && c.handing
-		c.mu.Unlock()
-		if late {
-			_ = c.Close()
-		}
-	})
-	c.writeTimer = timer
-	return nil
-}
+func (c *foreignConn) SetWriteDeadline(t time.Time) error { c.writeBy = t; return nil }
+func (c *foreignConn) LocalAddr() net.Addr                { return c.local }
+func (c *foreignConn) RemoteAddr() net.Addr               { return c.remote }
 
 // foreignAddr is the address of a pipe whose transport gives none.
 type foreignAddr struct{ url string }
 
 func (foreignAddr) Network() string  { return "sp" }
 func (a foreignAddr) String() string { return a.url }
-
-func foreignAddrs(pp mangos.ProtocolPipe) (local, remote net.Addr) {
-	local, remote = foreignAddr{}, foreignAddr{}
-	p, ok := pp.(mangos.Pipe)
-	if !ok {
-		return local, remote
-	}
-	local = foreignAddr{p.Address()}
-	remote = local
-	if v, err := p.GetOption(mangos.OptionLocalAddr); err == nil {
-		if a, ok := v.(net.Addr); ok {
-			local = a
-		}
-	}
-	if v, err := p.GetOption(mangos.OptionRemoteAddr); err == nil {
-		if a, ok := v.(net.Addr); ok {
-			remote = a
-		}
-	}
-	return local, remote
-}
-
-// foreignTLS is the TLS state of a pipe of another transport, if it has one.
-func foreignTLS(pp mangos.ProtocolPipe) *tls.ConnectionState {
-	p, ok := pp.(mangos.Pipe)
-	if !ok {
-		return nil
-	}
-	v, err := p.GetOption(mangos.OptionTLSConnState)
-	if err != nil {
-		return nil
-	}
-	state, ok := v.(tls.ConnectionState)
-	if !ok {
-		return nil
-	}
-	return &state
-}

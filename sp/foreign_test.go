@@ -16,23 +16,26 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/freeport"
-	"github.com/parley-mesh/parley/internal/quiet"
 	"go.nanomsg.org/mangos/v3"
 	"go.nanomsg.org/mangos/v3/protocol/xpull"
 	"go.nanomsg.org/mangos/v3/protocol/xpush"
 	_ "go.nanomsg.org/mangos/v3/transport/inproc"
 	_ "go.nanomsg.org/mangos/v3/transport/ipc"
+
+	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-const patience = 20 * time.Second
+const patience = testwait.Limit
 
-func quietSettings() *settings {
+func quietSettings(info wire.Protocol) *settings {
 	cfg, err := Config{Logger: slog.New(slog.DiscardHandler)}.normalized()
 	if err != nil {
 		panic(err)
 	}
-	return newSettings(cfg, cfg.MaxMessage, &counters{}, quiet.New(cfg.Logger))
+	return newSettings(cfg, info, cfg.MaxMessage, &counters{}, quiet.New(cfg.Logger))
 }
 
 // foreignURL is a free address of each transport that mangos has beside tcp.
@@ -53,58 +56,43 @@ func foreignURL(t *testing.T, scheme string) string {
 }
 
 // foreignPair is a pipe of another transport with our adaptor at both ends.
-func foreignPair(t *testing.T, url string) (here, there *foreignStream) {
+func foreignPair(t *testing.T, url string) (here, there *foreignConn) {
 	t.Helper()
-	a, err := parseURL(url, true, nil)
-	if err != nil || !a.foreign {
-		t.Fatalf("%+v, %v", a, err)
-	}
-	set := quietSettings()
-	accepted := make(chan *pipe, 1)
-	var l *foreignListener
-	server := newMangosSocket(&socketProtocol{
-		info: infoPull,
-		attach: func(pp mangos.ProtocolPipe) error {
-			p, err := l.adopt(pp)
-			if err == nil {
-				pp.SetPrivate(p)
-				accepted <- p
-			}
-			return err
-		},
-		detach: func(pp mangos.ProtocolPipe) { _ = pp.GetPrivate().(*pipe).fail(io.EOF) },
-	})
-	if l, err = listenForeign(server, a, set); err != nil {
+	_, accepted := serveForeign(t, url, quietSettings(wire.Pull))
+	return connectForeign(t, url).conn.(*foreignConn), (<-accepted).conn.(*foreignConn)
+}
+
+func serveForeign(t *testing.T, url string, set *settings) (*listener, <-chan *pipe) {
+	t.Helper()
+	a, _ := parseURL(url, true, nil)
+	ln, err := newForeignSocket(set.info).listen(a, set)
+	if err != nil {
 		t.Fatal(err)
 	}
-	if err := l.Listen(); err != nil {
-		t.Fatal(err)
-	}
-	var dialed *pipe
-	client := newMangosSocket(&socketProtocol{
-		info: infoPush,
-		attach: func(pp mangos.ProtocolPipe) (err error) {
-			dialed, err = foreignPipe(context.Background(), pp, set)
-			pp.SetPrivate(dialed)
-			return err
-		},
-		detach: func(pp mangos.ProtocolPipe) { _ = pp.GetPrivate().(*pipe).fail(io.EOF) },
-	})
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	if err := dialForeign(ctx, client, a, set); err != nil {
-		t.Fatal(err)
-	}
-	p := <-accepted
+	var all []*pipe
+	accepted := make(chan *pipe, 10)
+	l := serve(ln, set, func(p *pipe) { all = append(all, p); accepted <- p })
 	t.Cleanup(func() {
-		_ = dialed.Close()
-		_ = p.Close()
-		l.stop()
-		if pipes, _ := l.counts(); pipes != 0 {
-			t.Errorf("%d places are taken at the end", pipes)
+		l.close()
+		for _, p := range all {
+			_ = p.Close()
+		}
+		if l.isUsed() {
+			t.Error("slots are taken at the end")
 		}
 	})
-	return dialed.conn.(*foreignStream), p.conn.(*foreignStream)
+	return l, accepted
+}
+
+func connectForeign(t *testing.T, url string) *pipe {
+	t.Helper()
+	a, _ := parseURL(url, false, nil)
+	p, err := quietSettings(wire.Push).connect(t.Context(), a)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = p.Close() })
+	return p
 }
 
 // A stream of frames, cut anywhere by the writer and the reader, comes out as it went
@@ -154,7 +142,7 @@ func TestForeignStream(t *testing.T) {
 }
 
 func length(n int) []byte {
-	b := make([]byte, lengthSize)
+	b := make([]byte, wire.LengthSize)
 	for i := range 8 {
 		b[7-i] = byte(n >> (8 * i))
 	}
@@ -208,7 +196,7 @@ func TestForeignDeadlines(t *testing.T) {
 	for err == nil && written < 100 {
 		_ = here.SetWriteDeadline(time.Now().Add(50 * time.Millisecond))
 		n := 0
-		if n, err = here.Write(length(0)); n == lengthSize {
+		if n, err = here.Write(length(0)); n == wire.LengthSize {
 			written++
 		}
 	}
@@ -258,10 +246,6 @@ func TestForeignAndStock(t *testing.T) {
 	for _, scheme := range []string{"inproc", "ipc"} {
 		t.Run(scheme, func(t *testing.T) {
 			url := foreignURL(t, scheme)
-			a, err := parseURL(url, false, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
 			stock, err := xpull.NewSocket()
 			if err != nil {
 				t.Fatal(err)
@@ -271,24 +255,12 @@ func TestForeignAndStock(t *testing.T) {
 			if err := stock.Listen(url); err != nil {
 				t.Fatal(err)
 			}
-			set := quietSettings()
+			set := quietSettings(wire.Pull)
 			set.maxFrame = 1000
-			var p *pipe
-			sock := newMangosSocket(&socketProtocol{
-				info: infoPush,
-				attach: func(pp mangos.ProtocolPipe) (err error) {
-					p, err = foreignPipe(context.Background(), pp, set)
-					pp.SetPrivate(p)
-					return err
-				},
-				detach: func(pp mangos.ProtocolPipe) { _ = pp.GetPrivate().(*pipe).fail(io.EOF) },
-			})
-			if err := dialForeign(context.Background(), sock, a, set); err != nil {
-				t.Fatal(err)
-			}
+			p := connectForeign(t, url)
 			m := mangos.NewMessage(0)
 			m.Body = append(m.Body, "hello"...)
-			if err := p.Send(m); err != nil {
+			if err := (mangosPipe{p}).Send(m); err != nil {
 				t.Fatal(err)
 			}
 			if m, err := stock.RecvMsg(); err != nil || string(m.Body) != "hello" {
@@ -297,63 +269,39 @@ func TestForeignAndStock(t *testing.T) {
 			_ = p.Close()
 
 			// The other way.
-			url = foreignURL(t, scheme) + "2"
-			if a, err = parseURL(url, true, nil); err != nil {
-				t.Fatal(err)
-			}
-			accepted := make(chan *pipe, 1)
-			var l *foreignListener
-			sock = newMangosSocket(&socketProtocol{
-				info: infoPull,
-				attach: func(pp mangos.ProtocolPipe) error {
-					p, err := l.adopt(pp)
-					if err == nil {
-						pp.SetPrivate(p)
-						accepted <- p
-					}
-					return err
-				},
-				detach: func(pp mangos.ProtocolPipe) { _ = pp.GetPrivate().(*pipe).fail(io.EOF) },
-			})
-			if l, err = listenForeign(sock, a, set); err != nil {
-				t.Fatal(err)
-			}
-			if err := l.Listen(); err != nil {
-				t.Fatal(err)
-			}
+			l, accepted := serveForeign(t, foreignURL(t, scheme)+"2", set)
 			push, err := xpush.NewSocket()
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer push.Close()
-			if err := push.Dial(l.Address()); err != nil {
+			if err := push.Dial(l.url); err != nil {
 				t.Fatal(err)
 			}
 			p = <-accepted
 			if err := push.Send(make([]byte, 1000)); err != nil {
 				t.Fatal(err)
 			}
-			if b, _, err := p.in.next(); err != nil || len(b) != 1000 {
+			if b, _, err := p.in.Next(); err != nil || len(b) != 1000 {
 				t.Errorf("%d bytes, %v", len(b), err)
 			}
 			if err := push.Send(make([]byte, 1001)); err != nil {
 				t.Fatal(err)
 			}
-			if _, _, err := p.in.next(); err == nil || scheme == "inproc" && !errors.Is(err, ErrOversized) {
+			if _, _, err := p.in.Next(); err == nil || scheme == "inproc" && !errors.Is(err, ErrOversized) {
 				t.Errorf("over the limit: %v", err)
 			}
 			_ = p.Close()
-			l.stop()
 		})
 	}
 }
 
 // A listener of another transport has the caps on connections, and asks who comes.
 func TestForeignCaps(t *testing.T) {
-	set := quietSettings()
-	set.maxPipes, set.maxPerPeer = 100, 2
+	set := quietSettings(wire.Pull)
+	set.MaxPipes, set.MaxPerPeer = 100, 2
 	name := "node2"
-	set.identify = func(_ context.Context, c ConnInfo) (string, error) {
+	set.Identify = func(_ context.Context, c ConnInfo) (string, error) {
 		if name == "" {
 			return "", errors.New("nobody")
 		}
@@ -362,30 +310,8 @@ func TestForeignCaps(t *testing.T) {
 		}
 		return name, nil
 	}
-	a := address{scheme: "inproc", rest: t.Name(), foreign: true}
-	var pipes []*pipe
-	handled := make(chan struct{}, 10)
-	var l *foreignListener
-	sock := newMangosSocket(&socketProtocol{
-		info: infoPull,
-		attach: func(pp mangos.ProtocolPipe) error {
-			defer func() { handled <- struct{}{} }()
-			p, err := l.adopt(pp)
-			if err == nil {
-				pp.SetPrivate(p)
-				pipes = append(pipes, p)
-			}
-			return err
-		},
-		detach: func(pp mangos.ProtocolPipe) { _ = pp.GetPrivate().(*pipe).fail(io.EOF) },
-	})
-	l, err := listenForeign(sock, a, set)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := l.Listen(); err != nil {
-		t.Fatal(err)
-	}
+	l, accepted := serveForeign(t, "inproc://"+t.Name(), set)
+	dials := uint64(0)
 	push, err := xpush.NewSocket()
 	if err != nil {
 		t.Fatal(err)
@@ -393,10 +319,14 @@ func TestForeignCaps(t *testing.T) {
 	defer push.Close()
 	_ = push.SetOption(mangos.OptionReconnectTime, time.Hour)
 	dial := func() {
-		if err := push.Dial(a.inner()); err != nil {
+		if err := push.Dial(l.url); err != nil {
 			t.Fatal(err)
 		}
-		<-handled
+		dials++
+		testwait.For(t, "the listener decides", func() bool {
+			st := set.stats.snapshot()
+			return st.Accepted+st.Refused+st.Unidentified == dials
+		})
 	}
 	for range 3 {
 		dial()
@@ -404,25 +334,19 @@ func TestForeignCaps(t *testing.T) {
 	name = ""
 	dial()
 	st := set.stats.snapshot()
-	if n, _ := l.counts(); n != 2 || st.Accepted != 2 || st.Refused != 1 || st.OverPerPeer != 1 || st.Unidentified != 1 {
+	if n, _ := l.slots.Count(); n != 2 || st.Accepted != 2 || st.Refused != 1 || st.OverPerPeer != 1 || st.Unidentified != 1 {
 		t.Errorf("%d pipes, %+v", n, st)
 	}
-	if v, err := pipes[0].GetOption(OptionPeerName); v != "node2" || err != nil {
+	if v, err := (mangosPipe{<-accepted}).GetOption(OptionPeerName); v != "node2" || err != nil {
 		t.Errorf("peer %v, %v", v, err)
 	}
-	for _, p := range pipes {
-		_ = p.Close()
-	}
-	l.stop()
 }
 
 // A dial of another transport ends with its context, even when the transport does not
 // come back, and tells when the transport has.
 func TestForeignDialEnds(t *testing.T) {
-	set := quietSettings()
-	sock := newMangosSocket(&socketProtocol{info: infoPush,
-		attach: func(mangos.ProtocolPipe) error { return ErrClosed }, detach: func(mangos.ProtocolPipe) {}})
-	if err := dialForeign(context.Background(), sock, address{scheme: "inproc", rest: "nobody", foreign: true}, set); !errors.Is(err, mangos.ErrConnRefused) {
+	set := quietSettings(wire.Pull)
+	if _, err := dialForeign(context.Background(), address{scheme: "inproc", rest: "nobody", foreign: true}, set); !errors.Is(err, mangos.ErrConnRefused) {
 		t.Errorf("nobody there: %v", err)
 	}
 	mute, err := net.Listen("unix", strings.TrimPrefix(foreignURL(t, "ipc"), "ipc://"))
@@ -441,14 +365,14 @@ func TestForeignDialEnds(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
 	defer cancel()
 	began := time.Now()
-	err = dialForeign(ctx, sock, address{scheme: "ipc", rest: mute.Addr().String(), foreign: true}, set)
-	late, ok := errors.AsType[*givenUp](err)
+	_, err = dialForeign(ctx, address{scheme: "ipc", rest: mute.Addr().String(), foreign: true}, set)
+	late, ok := errors.AsType[*abandonedDial](err)
 	if !ok || !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > patience {
 		t.Fatalf("%v", err)
 	}
-	if closed(late.over) {
+	if closed(late.done) {
 		t.Error("it is said to be over")
 	}
 	close(letGo)
-	<-late.over
+	<-late.done
 }

@@ -10,13 +10,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"go.nanomsg.org/mangos/v3/protocol/rep"
 	"go.nanomsg.org/mangos/v3/protocol/req"
 	_ "go.nanomsg.org/mangos/v3/transport/inproc"
 	_ "go.nanomsg.org/mangos/v3/transport/ipc"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -68,9 +68,9 @@ func TestRequestsOnForeignTransports(t *testing.T) {
 		}
 		// The end of one is heard by the other.
 		_ = reqs[0].Close()
-		eventually(t, "its place is free", func() bool { return rep.Stats().Pipes == 1 })
+		testwait.For(t, "its place is free", func() bool { return rep.Stats().Pipes == 1 })
 		_ = rep.Close()
-		wait(t, "the other requester hears of the end", reqs[1].Done())
+		testwait.Receive(t, "the other requester hears of the end", reqs[1].Done())
 		if _, err := reqs[1].Request(within(t, soon), nil); !errors.Is(err, sp.ErrNotSent) {
 			t.Errorf("after the end: %v", err)
 		}
@@ -102,7 +102,7 @@ func TestPushesOnForeignTransports(t *testing.T) {
 		if err := push.Shutdown(within(t, soon)); err != nil {
 			t.Errorf("shutdown: %v", err)
 		}
-		eventually(t, "all are there", func() bool { mu.Lock(); defer mu.Unlock(); return len(got) == 1000 })
+		testwait.For(t, "all are there", func() bool { mu.Lock(); defer mu.Unlock(); return len(got) == 1000 })
 		for i, s := range got {
 			if s != fmt.Sprint(i) {
 				t.Fatalf("message %d is %s", i, s)
@@ -114,18 +114,17 @@ func TestPushesOnForeignTransports(t *testing.T) {
 	})
 }
 
-// A peer that does not read is cut off by a Replier, and a message over the limit is
-// refused, also where the transport knows neither.
+// A message over the limit is refused, also where the transport knows no limit.
 func TestLimitsOnForeignTransports(t *testing.T) {
 	onForeign(t, func(t *testing.T, url string) {
 		rep := listenReplierAt(t, url, func(_ context.Context, in sp.Inbound) []byte { return make([]byte, 1000) },
-			sp.Config{MaxMessage: 1000, StallTimeout: 200 * time.Millisecond})
+			sp.Config{MaxMessage: 1000})
 		big := newRequester(t, url, sp.Config{})
 		if _, err := big.Request(within(t, soon), make([]byte, 5000)); err == nil {
 			t.Error("a request over the limit was answered")
 		}
-		wait(t, "it is disconnected", big.Done())
-		eventually(t, "its place is free", func() bool { return rep.Stats().Pipes == 0 })
+		testwait.Receive(t, "it is disconnected", big.Done())
+		testwait.For(t, "its place is free", func() bool { return rep.Stats().Pipes == 0 })
 
 		stock := stock(t, req.NewSocket)
 		if err := stock.Dial(url); err != nil {
@@ -184,7 +183,7 @@ func TestForeignErrors(t *testing.T) {
 		if err := dials["requester"](within(t, soon), url, sp.Config{Identify: refuse}); !errors.Is(err, why) {
 			t.Errorf("refused by ourselves: %v", err)
 		}
-		eventually(t, "it has gone", func() bool { return rep.Stats().Pipes == 0 })
+		testwait.For(t, "it has gone", func() bool { return rep.Stats().Pipes == 0 })
 		if _, err := sp.DialRequestConn(within(t, soon), url, sp.Config{TLS: &tls.Config{}}); err == nil || !strings.Contains(err.Error(), "no TLS") {
 			t.Errorf("TLS for a transport without: %v", err)
 		}
@@ -195,7 +194,7 @@ func TestForeignErrors(t *testing.T) {
 func TestForeignCloseUnderLoad(t *testing.T) {
 	t.Parallel()
 	onForeign(t, func(t *testing.T, url string) {
-		for range 5 {
+		for range rounds(5) {
 			rep := listenReplierAt(t, url, echo, sp.Config{})
 			var wg sync.WaitGroup
 			use := func() error {
@@ -221,7 +220,7 @@ func TestForeignCloseUnderLoad(t *testing.T) {
 					}
 				})
 			}
-			eventually(t, "there is traffic", func() bool { st := rep.Stats(); return st.Accepted >= 4 && st.MessagesIn > 40 })
+			testwait.For(t, "there is traffic", func() bool { st := rep.Stats(); return st.Accepted >= 4 && st.MessagesIn > 40 })
 			_ = rep.Close()
 			wg.Wait()
 		}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -62,7 +63,7 @@ func TestGoodbye(t *testing.T) {
 	}
 	for i := range 10 {
 		before := asked.Load()
-		eventually(t, "there is load", func() bool { return asked.Load() > before+20 })
+		testwait.For(t, "there is load", func() bool { return asked.Load() > before+20 })
 		if err := providers[i%2].Shutdown(within(t, soon)); err != nil {
 			t.Fatal(err)
 		}
@@ -76,21 +77,22 @@ func TestGoodbye(t *testing.T) {
 // Those who do not follow the name do not hear of it, and hold up the end for no more
 // than half of the time that there is.
 func TestGoodbyeTakesItsTime(t *testing.T) {
-	t.Parallel()
-	r := openReplier(t, sp.Config{})
-	url, err := r.Offer(newDirectory("here"), "shout")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_ = newRequester(t, url, sp.Config{})
-	connected(t, r.Socket, 1)
-	err = r.Shutdown(within(t, 500*time.Millisecond))
-	if err != nil && !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatal(err)
-	}
-	if _, err := newReplierAt(url); err != nil {
-		t.Errorf("the port is not free: %v", err)
-	}
+	simulate(t, func(t *testing.T) {
+		r := openReplier(t, sp.Config{})
+		url, err := r.Offer(newDirectory("here"), "shout")
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = newRequester(t, url, sp.Config{})
+		connected(t, r.Socket, 1)
+		err = r.Shutdown(within(t, 500*time.Millisecond))
+		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatal(err)
+		}
+		if _, err := newReplierAt(url); err != nil {
+			t.Errorf("the port is not free: %v", err)
+		}
+	})
 }
 
 func newReplierAt(url string) (string, error) {
@@ -105,64 +107,66 @@ func newReplierAt(url string) (string, error) {
 // A requester to whom its repliers have connected gets the replies that it waits for at
 // its end, and a pusher has its messages handled.
 func TestGoodbyeOfTheOtherSide(t *testing.T) {
-	dir := newDirectory("here")
-	asker := openRequester(t, sp.Config{})
-	pusher := openPusher(t, sp.Config{})
-	for _, s := range []*sp.Socket{asker.Socket, pusher.Socket} {
-		if _, err := s.Offer(dir, "work"); err != nil {
+	simulate(t, func(t *testing.T) {
+		dir := newDirectory("here")
+		asker := openRequester(t, sp.Config{})
+		pusher := openPusher(t, sp.Config{})
+		for _, s := range []*sp.Socket{asker.Socket, pusher.Socket} {
+			if _, err := s.Offer(dir, "work"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		begun, goOn := make(chan struct{}, 2), make(chan struct{})
+		var handled atomic.Int64
+		rep, err := sp.NewReplier(func(_ context.Context, in sp.Inbound) []byte {
+			begun <- struct{}{}
+			<-goOn
+			return in.Body
+		}, quiet(sp.Config{}))
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	begun, goOn := make(chan struct{}, 2), make(chan struct{})
-	var handled atomic.Int64
-	rep, err := sp.NewReplier(func(_ context.Context, in sp.Inbound) []byte {
-		begun <- struct{}{}
-		<-goOn
-		return in.Body
-	}, quiet(sp.Config{}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer rep.Close()
-	pull, err := sp.NewPuller(func(context.Context, sp.Inbound) {
-		begun <- struct{}{}
-		<-goOn
-		handled.Add(1)
-	}, quiet(sp.Config{}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer pull.Close()
-	for _, s := range []*sp.Socket{rep.Socket, pull.Socket} {
-		if err := s.Follow(dir, "work"); err != nil {
+		defer rep.Close()
+		pull, err := sp.NewPuller(func(context.Context, sp.Inbound) {
+			begun <- struct{}{}
+			<-goOn
+			handled.Add(1)
+		}, quiet(sp.Config{}))
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		if _, err := asker.Request(within(t, soon), []byte("x")); err != nil {
-			t.Error(err)
+		defer pull.Close()
+		for _, s := range []*sp.Socket{rep.Socket, pull.Socket} {
+			if err := s.Follow(dir, "work"); err != nil {
+				t.Fatal(err)
+			}
 		}
-	})
-	if err := pusher.Send(within(t, soon), []byte("x")); err != nil {
-		t.Fatal(err)
-	}
-	<-begun
-	<-begun
-	for _, shutdown := range []func(context.Context) error{asker.Shutdown, pusher.Shutdown} {
+		var wg sync.WaitGroup
 		wg.Go(func() {
-			if err := shutdown(within(t, soon)); err != nil {
+			if _, err := asker.Request(within(t, soon), []byte("x")); err != nil {
 				t.Error(err)
 			}
 		})
-	}
-	eventually(t, "they are let go", func() bool { return len(rep.Peers())+len(pull.Peers()) == 0 })
-	time.Sleep(20 * time.Millisecond) // too early an end would be heard of now
-	close(goOn)
-	wg.Wait()
-	if handled.Load() != 1 {
-		t.Error("the message was not handled")
-	}
+		if err := pusher.Send(within(t, soon), []byte("x")); err != nil {
+			t.Fatal(err)
+		}
+		<-begun
+		<-begun
+		for _, shutdown := range []func(context.Context) error{asker.Shutdown, pusher.Shutdown} {
+			wg.Go(func() {
+				if err := shutdown(within(t, soon)); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		testwait.For(t, "they are let go", func() bool { return len(rep.Peers())+len(pull.Peers()) == 0 })
+		time.Sleep(20 * time.Millisecond) // too early an end would be heard of now
+		close(goOn)
+		wg.Wait()
+		if handled.Load() != 1 {
+			t.Error("the message was not handled")
+		}
+	})
 }
 
 // comeAndGo has n clients connect, ask once and leave, until nobody lets them in.
@@ -189,14 +193,14 @@ func comeAndGo(t *testing.T, n int, url string) (clients *sync.WaitGroup, asked 
 // Who has just come when an offer ends is answered, too.
 func TestGoodbyeToNewcomers(t *testing.T) {
 	t.Parallel()
-	for range 100 {
+	for range rounds(100) {
 		r := openReplier(t, sp.Config{})
 		url, err := r.Offer(newDirectory("here"), "shout")
 		if err != nil {
 			t.Fatal(err)
 		}
 		clients, asked := comeAndGo(t, 2, url)
-		eventually(t, "they come", func() bool { return asked.Load() > 10 })
+		testwait.For(t, "they come", func() bool { return asked.Load() > 10 })
 		if err := r.Shutdown(within(t, soon)); err != nil {
 			t.Error(err)
 		}
@@ -208,13 +212,13 @@ func TestGoodbyeToNewcomers(t *testing.T) {
 // replier ends as soon as it has none.
 func TestStopListening(t *testing.T) {
 	t.Parallel()
-	for range 20 {
+	for range rounds(20) {
 		r, err := sp.ListenReplier("tcp://127.0.0.1:0", upper, quiet(sp.Config{}))
 		if err != nil {
 			t.Fatal(err)
 		}
 		clients, asked := comeAndGo(t, 8, r.URL())
-		eventually(t, "they come", func() bool { return asked.Load() > 50 })
+		testwait.For(t, "they come", func() bool { return asked.Load() > 50 })
 		first, err := sp.DialRequestConn(within(t, soon), r.URL(), quiet(sp.Config{}))
 		if err != nil {
 			t.Fatal(err)
@@ -228,7 +232,7 @@ func TestStopListening(t *testing.T) {
 			_ = late.Close()
 		}
 		_ = first.Close()
-		eventually(t, "they are gone", func() bool { s := r.Stats(); return s.Pipes+s.Pending == 0 })
+		testwait.For(t, "they are gone", func() bool { s := r.Stats(); return s.Pipes+s.Pending == 0 })
 		_ = r.Close()
 		clients.Wait()
 	}

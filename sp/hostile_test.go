@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -39,7 +40,7 @@ func TestThousandConnectionsLeaveNothing(t *testing.T) {
 	}
 	use()
 	settled := func() bool { return rep.Stats().Pipes == 0 && pull.Stats().Pipes == 0 }
-	eventually(t, "the first has gone", settled)
+	testwait.For(t, "the first has gone", settled)
 	runtime.GC()
 	goroutines, files := runtime.NumGoroutine(), openFiles(t)
 	var wg sync.WaitGroup
@@ -51,9 +52,9 @@ func TestThousandConnectionsLeaveNothing(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "all have gone", settled)
-	eventually(t, "the goroutines end", func() bool { return runtime.NumGoroutine() <= goroutines })
-	eventually(t, "the files are closed", func() bool { return openFiles(t) <= files })
+	testwait.For(t, "all have gone", settled)
+	testwait.For(t, "the goroutines end", func() bool { return runtime.NumGoroutine() <= goroutines })
+	testwait.For(t, "the files are closed", func() bool { return openFiles(t) <= files })
 }
 
 // Bytes of a stranger in the handshake harm nobody and leave nothing.
@@ -78,7 +79,7 @@ func TestHandshakeGarbage(t *testing.T) {
 		}
 		_ = (&rawConn{c, t}).ended() // is cut off
 	}
-	eventually(t, "all are counted", func() bool {
+	testwait.For(t, "all are counted", func() bool {
 		st := rep.Stats()
 		return st.HandshakeFailed == uint64(len(inputs)) && st.Pending == 0 && st.Pipes == 1
 	})
@@ -90,26 +91,28 @@ func TestHandshakeGarbage(t *testing.T) {
 // Mute strangers hold a bounded number of places for a bounded time; those who are
 // connected notice nothing.
 func TestMuteStrangers(t *testing.T) {
-	rep := newReplier(t, echo, sp.Config{MaxPending: 16, HandshakeTimeout: 500 * time.Millisecond})
-	req := newRequester(t, rep.URL(), sp.Config{})
-	base := runtime.NumGoroutine()
-	for range 200 {
-		dialTCP(t, rep.URL())
-		if st := rep.Stats(); st.Pending > 8 { // half, for one network
-			t.Fatalf("%+v", st)
+	simulate(t, func(t *testing.T) {
+		rep := newReplier(t, echo, sp.Config{MaxPending: 16, HandshakeTimeout: 500 * time.Millisecond})
+		req := newRequester(t, rep.URL(), sp.Config{})
+		base := runtime.NumGoroutine()
+		for range 200 {
+			dialTCP(t, rep.URL())
+			if st := rep.Stats(); st.Pending > 8 { // half, for one network
+				t.Fatalf("%+v", st)
+			}
 		}
-	}
-	if n := runtime.NumGoroutine() - base; n > 16 {
-		t.Errorf("%d goroutines for mute strangers", n)
-	}
-	if _, err := req.Request(within(t, soon), nil); err != nil {
-		t.Error(err)
-	}
-	eventually(t, "all are counted and gone", func() bool {
-		st := rep.Stats()
-		return st.Pending == 0 && st.Refused > 0 && st.Refused+st.HandshakeFailed == 200 && st.Stall == st.HandshakeFailed
+		if n := runtime.NumGoroutine() - base; n > 16 {
+			t.Errorf("%d goroutines for mute strangers", n)
+		}
+		if _, err := req.Request(within(t, soon), nil); err != nil {
+			t.Error(err)
+		}
+		testwait.For(t, "all are counted and gone", func() bool {
+			st := rep.Stats()
+			return st.Pending == 0 && st.Refused > 0 && st.Refused+st.HandshakeFailed == 200 && st.Stall == st.HandshakeFailed
+		})
+		newRequester(t, rep.URL(), sp.Config{}) // there is room again
 	})
-	newRequester(t, rep.URL(), sp.Config{}) // there is room again
 }
 
 // A crowd of honest peers behind one address is let in, though more than the sure
@@ -128,7 +131,7 @@ func TestHonestCrowd(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "all were let in", func() bool { return rep.Stats().Accepted == 60 })
+	testwait.For(t, "all were let in", func() bool { return rep.Stats().Accepted == 60 })
 }
 
 func TestMaxPipes(t *testing.T) {
@@ -138,15 +141,15 @@ func TestMaxPipes(t *testing.T) {
 	for range 3 { // half, for one network
 		reqs = append(reqs, newRequester(t, rep.URL(), sp.Config{}))
 	}
-	eventually(t, "three are in", func() bool { return rep.Stats().Pipes == 3 })
+	testwait.For(t, "three are in", func() bool { return rep.Stats().Pipes == 3 })
 	if req, err := sp.DialRequestConn(within(t, soon), rep.URL(), quiet(sp.Config{})); err == nil {
-		wait(t, "the fourth is closed", req.Done())
+		testwait.Receive(t, "the fourth is closed", req.Done())
 		_ = req.Close()
 	}
-	eventually(t, "counted", func() bool { return rep.Stats().Refused == 1 })
-	eventually(t, "logged", func() bool { return strings.Contains(text(), "too many connections from one network") })
+	testwait.For(t, "counted", func() bool { return rep.Stats().Refused == 1 })
+	testwait.For(t, "logged", func() bool { return strings.Contains(text(), "too many connections from one network") })
 	_ = reqs[0].Close()
-	eventually(t, "one left", func() bool { return rep.Stats().Pipes == 2 })
+	testwait.For(t, "one left", func() bool { return rep.Stats().Pipes == 2 })
 	req := newRequester(t, rep.URL(), sp.Config{})
 	if _, err := req.Request(within(t, soon), nil); err != nil {
 		t.Error(err)
@@ -168,9 +171,9 @@ func TestStalledMessage(t *testing.T) {
 			c := dialRaw(t, pull.URL(), protoPush)
 			c.send(begin)
 			_ = c.ended()
-			eventually(t, "counted", func() bool { st := pull.Stats(); return st.Stall == 1 && st.Pipes == 1 })
+			testwait.For(t, "counted", func() bool { st := pull.Stats(); return st.Stall == 1 && st.Pipes == 1 })
 			silent.send(frame([]byte("hello")))
-			eventually(t, "the silent one may speak", func() bool { return pull.Stats().MessagesIn == 1 })
+			testwait.For(t, "the silent one may speak", func() bool { return pull.Stats().MessagesIn == 1 })
 		})
 	}
 }
@@ -183,7 +186,7 @@ func TestReconnectingDoesNotPileUp(t *testing.T) {
 		c := dialRaw(t, pull.URL(), protoPush)
 		in := pull.Stats().MessagesIn
 		c.send(frame(make([]byte, 1000)))
-		eventually(t, "received", func() bool { return pull.Stats().MessagesIn > in })
+		testwait.For(t, "received", func() bool { return pull.Stats().MessagesIn > in })
 		_ = c.Close()
 	}
 	c := dialTCP(t, pull.URL())
@@ -193,7 +196,7 @@ func TestReconnectingDoesNotPileUp(t *testing.T) {
 		t.Errorf("%+v", st)
 	}
 	close(release)
-	eventually(t, "all is over", func() bool { return pull.Stats().Pipes == 0 })
+	testwait.For(t, "all is over", func() bool { return pull.Stats().Pipes == 0 })
 }
 
 // Listeners open and close while strangers of all kinds come; mangos' core must
@@ -223,7 +226,7 @@ func TestCloseDuringArrivals(t *testing.T) {
 				}
 			})
 		}
-		eventually(t, "some arrived", func() bool { return rep.Stats().Accepted > 3 })
+		testwait.For(t, "some arrived", func() bool { return rep.Stats().Accepted > 3 })
 		_ = rep.Close()
 		wg.Wait()
 	}

@@ -3,20 +3,20 @@ package sp
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
-// ConnInfo is a connection whose peer Config.Identify is to name: it shook hands and
-// carries no messages yet.
+// ConnInfo describes a connection to Config.Identify, before its first message.
 type ConnInfo struct {
+	// Remote is the peer's address, and Local this side's.
 	Remote, Local net.Addr
 	// TLS is the state of the connection, with the peer's certificates; nil without
 	// TLS.
@@ -25,50 +25,56 @@ type ConnInfo struct {
 	Dialed bool
 }
 
-// peerInfo is who the other side of a pipe is.
+// peerInfo is the result of a handshake.
 type peerInfo struct {
-	name string               // by Config.Identify, or ""
-	tls  *tls.ConnectionState // nil without TLS
-	took time.Duration        // its greeting, from ours to its; 0: not known
+	name         string               // by Config.Identify, or ""
+	node         string               // see Inbound.Node
+	tls          *tls.ConnectionState // nil without TLS
+	handshakeRTT time.Duration        // between the two SP headers; 0: unknown
 
-	renew time.Time // of a connection that we dialed: when it is to be replaced; zero: never
+	succeeds []byte    // the id of the connection that an accepted one replaces; see succession
+	renew    time.Time // when to replace a dialed connection; zero: never
+	renewBy  time.Time // when it is retired even without a successor
 }
 
-// unidentified is why Config.Identify or Config.Identity refused a peer.
+// unidentified is the reason why Config.Identify or Config.Identity rejected a peer.
 type unidentified struct{ err error }
 
 func (e *unidentified) Error() string   { return "peer refused: " + e.err.Error() }
 func (e *unidentified) Unwrap() []error { return []error{ErrIdentity, e.err} }
 
 // namesPeers reports whether peers have names.
-func (set *settings) namesPeers() bool { return set.identify != nil || set.identity != nil }
+func (set *settings) namesPeers() bool { return set.Identify != nil || set.Identity != nil }
 
-// name asks who the peer is, until deadline.
-func (set *settings) name(ctx context.Context, conn net.Conn, state *tls.ConnectionState, dialed bool, deadline time.Time) (peerInfo, error) {
+// authenticate finds the peer's name before deadline.
+func (set *settings) authenticate(ctx context.Context, conn net.Conn, state *tls.ConnectionState, dialed bool, deadline time.Time) (peerInfo, error) {
 	peer := peerInfo{tls: state}
-	if set.identity != nil {
-		p, err := set.identity.Peer(state)
-		if err == nil && dialed && set.node != "" && p.Name != set.node {
-			err = &identity.PeerError{Name: p.Name, Err: fmt.Errorf("%w: %s was", identity.ErrNotMeant, set.node)}
+	if set.followed != "" {
+		peer.node = set.Node
+	}
+	if set.Identity != nil {
+		p, err := set.Identity.Peer(state)
+		if err == nil && dialed && set.Node != "" && p.Name != set.Node {
+			err = &identity.PeerError{Name: p.Name, Err: fmt.Errorf("%w: %s was", identity.ErrNotMeant, set.Node)}
 		}
 		if err == nil {
-			err = set.admit(p)
+			err = set.checkPolicy(p)
 		}
 		if err != nil {
 			return peer, &unidentified{err}
 		}
-		peer.name = p.String()
+		peer.name, peer.node = p.String(), p.Name
 		return peer, nil
 	}
-	if set.identify == nil {
+	if set.Identify == nil {
 		return peer, nil
 	}
 	ctx, cancel := context.WithDeadlineCause(ctx, deadline,
-		fmt.Errorf("not identified within %v: %w", set.handshakeTimeout, context.DeadlineExceeded))
+		fmt.Errorf("not identified within %v: %w", set.HandshakeTimeout, context.DeadlineExceeded))
 	defer cancel()
-	name, err := set.identify(ctx, ConnInfo{Remote: conn.RemoteAddr(), Local: conn.LocalAddr(), TLS: state, Dialed: dialed})
+	name, err := set.callIdentify(ctx, ConnInfo{Remote: conn.RemoteAddr(), Local: conn.LocalAddr(), TLS: state, Dialed: dialed})
 	if err == nil && ctx.Err() != nil {
-		err = contextError(ctx) // it took too long, and whoever waited has gone
+		err = await.Cause(ctx) // the result came too late
 	}
 	if err != nil {
 		return peer, &unidentified{err}
@@ -77,103 +83,49 @@ func (set *settings) name(ctx context.Context, conn net.Conn, state *tls.Connect
 	return peer, nil
 }
 
+// callIdentify calls Config.Identify. A panic rejects the peer.
+func (set *settings) callIdentify(ctx context.Context, c ConnInfo) (name string, err error) {
+	defer func() {
+		if value := recover(); value != nil {
+			set.reportPanic("Config.Identify", c.Remote, value)
+			err = fmt.Errorf("panic in Config.Identify: %v", value)
+		}
+	}()
+	return set.Identify(ctx, c)
+}
+
 // identified is a Directory of a node that can prove its name; *cluster.Node is one.
 type identified interface{ Identity() *identity.Identity }
 
-// with is cfg for what is offered or followed in dir: with the identity of its node, if
-// it has one and the program wants nothing else.
-func (cfg Config) with(dir Directory) Config {
+// withIdentityOf returns cfg with the identity of dir's node, unless cfg has its own authentication or
+// is Plain.
+func (cfg Config) withIdentityOf(dir Directory) Config {
 	d, ok := dir.(identified)
 	if ok && !cfg.Plain && cfg.TLS == nil && cfg.Identify == nil && d.Identity() != nil {
 		cfg.Identity = d.Identity()
-		cfg.TLS = cfg.Identity.TLS()
+		cfg.TLS = stream.PrepareTLS(cfg.Identity.TLS())
 	}
 	return cfg
-}
-
-// news is closed when a peer may be believed no more; nil: never.
-func (set *settings) news() <-chan struct{} {
-	if set.identity == nil {
-		return nil
-	}
-	return set.identity.Changed()
 }
 
 // errForbidden is why a peer gets no connection to what is offered under a name, or is not believed to
 // offer it.
 var errForbidden = errors.New("the policy does not allow it")
 
-// admit asks the node's policy whether a peer may connect to what is offered here, or may offer
-// what is looked for.
-func (set *settings) admit(p *identity.Peer) error {
+// checkPolicy returns an error unless the peer may use the offered name, or may offer the followed
+// one.
+func (set *settings) checkPolicy(p *identity.Peer) error {
 	switch {
-	case set.offered != "" && !set.identity.Allows(p, "sp", set.offered):
+	case set.offered != "" && !set.Identity.Allows(p, "sp", set.offered):
 		return &identity.PeerError{Name: p.Name, Err: fmt.Errorf("%w: sp %s", errForbidden, set.offered)}
-	case set.followed != "" && !set.identity.MayOffer(p, set.followed):
+	case set.followed != "" && !set.Identity.MayOffer(p, set.followed):
 		return &identity.PeerError{Name: p.Name, Err: fmt.Errorf("%w: offer %s", errForbidden, set.followed)}
 	}
 	return nil
 }
 
-// renewLeast is the least time after which a connection is replaced because certificates end.
-const renewLeast = time.Second
-
-// renewal is when a connection made now is to be replaced by its dialer, since it ends with the first of the two
-// certificates that it rests on: when half of their time is over, or somewhat earlier, lest a whole cluster does so at
-// once. So it happens seldom, as long as they are good for months, and a new certificate is in use long before the old
-// one ends, whichever side has it.
-func renewal(own, peer *x509.Certificate) time.Time {
-	left := min(time.Until(own.NotAfter), time.Until(peer.NotAfter))
-	wait := max(left/2, renewLeast)
-	return time.Now().Add(wait - rand.N(wait/4))
-}
-
-// clockLook is how often the time of a peer's certificate is compared with the clock, which may be set meanwhile.
-const clockLook = time.Minute
-
-// expire ends the connection if the certificate of its peer has expired, and looks again later if not.
-func (p *pipe) expire() {
-	if p.hasEnded() {
-		return
-	}
-	left := time.Until(p.peer.tls.PeerCertificates[0].NotAfter)
-	if left < 0 {
-		p.recheck()
-	}
-	p.expiry.Reset(min(max(left, 0)+time.Millisecond, clockLook))
-}
-
-// recheck ends the connection if its peer was revoked since it began, its certificate has expired, its authority is
-// none any more, or the policy has changed.
-func (p *pipe) recheck() {
-	if p.set.identity == nil {
-		return
-	}
-	peer, err := p.set.identity.Peer(p.peer.tls)
-	if err == nil {
-		err = p.set.admit(peer)
-	}
-	if err != nil {
-		p.broken(&unidentified{err})
-	}
-}
-
-// recheckUntil does so whenever a peer may be believed no more, until done or renew.
-func (p *pipe) recheckUntil(done <-chan struct{}, renew <-chan time.Time) {
-	for !closed(done) {
-		news := p.set.news()
-		p.recheck()
-		select {
-		case <-news:
-		case <-renew:
-			return
-		case <-done:
-		}
-	}
-}
-
-// Advertised is what to tell dir of an address that is listened on. A bare port stands for
-// what is usual among the nodes of dir: TLS when they have identities, and else none.
+// Advertised returns the endpoint to advertise in dir for a bound address. That is a bare port
+// if the address has the cluster's usual scheme: TLS with identities, and plain TCP without.
 func Advertised(dir Directory, bound string) string {
 	scheme, hostport, _ := strings.Cut(bound, "://")
 	host, port, err := net.SplitHostPort(hostport)
@@ -190,4 +142,27 @@ func Advertised(dir Directory, bound string) string {
 		}
 	}
 	return scheme + "://" + net.JoinHostPort(host, port)
+}
+
+// reauthenticate ends the connection when its peer is revoked, expires, loses its authority or
+// is forbidden by the policy. It also checks once a minute, because the clock may be set.
+func (p *pipe) reauthenticate() {
+	for {
+		changed := p.set.Identity.Changed()
+		peer, err := p.set.Identity.Peer(p.peer.tls)
+		if err == nil {
+			err = p.set.checkPolicy(peer)
+		}
+		if err != nil {
+			p.broken(&unidentified{err})
+			return
+		}
+		left := time.Until(p.peer.tls.PeerCertificates[0].NotAfter)
+		select {
+		case <-changed:
+		case <-time.After(min(max(left, 0)+time.Millisecond, time.Minute)):
+		case <-p.closed:
+			return
+		}
+	}
 }

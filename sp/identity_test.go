@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -88,7 +89,7 @@ func TestIdentifyRefuses(t *testing.T) {
 			t.Errorf("%s was let in", name)
 		}
 	}
-	eventually(t, "counted", func() bool {
+	testwait.For(t, "counted", func() bool {
 		st := rep.Stats()
 		return st.Unidentified == 1 && st.HandshakeFailed == 1 && st.Accepted == 0 && st.Pending == 0 // one is no requester
 	})
@@ -105,37 +106,38 @@ func TestIdentifyRefuses(t *testing.T) {
 // Identify is within the handshake's deadline, the dial's context and the listener's
 // life.
 func TestIdentifyIsBounded(t *testing.T) {
-	t.Parallel()
-	var waiting atomic.Int32
-	slow := func(ctx context.Context, _ sp.ConnInfo) (string, error) {
-		waiting.Add(1)
-		<-ctx.Done()
-		return "", context.Cause(ctx)
-	}
-	rep := newReplier(t, echo, sp.Config{Identify: slow, HandshakeTimeout: 100 * time.Millisecond})
-	if err := dials["requester"](within(t, soon), rep.URL(), sp.Config{}); err == nil {
-		t.Error("let in")
-	}
-	eventually(t, "counted", func() bool { st := rep.Stats(); return st.Unidentified == 1 && st.Pending == 0 })
+	simulate(t, func(t *testing.T) {
+		var waiting atomic.Int32
+		slow := func(ctx context.Context, _ sp.ConnInfo) (string, error) {
+			waiting.Add(1)
+			<-ctx.Done()
+			return "", context.Cause(ctx)
+		}
+		rep := newReplier(t, echo, sp.Config{Identify: slow, HandshakeTimeout: 100 * time.Millisecond})
+		if err := dials["requester"](within(t, soon), rep.URL(), sp.Config{}); err == nil {
+			t.Error("let in")
+		}
+		testwait.For(t, "counted", func() bool { st := rep.Stats(); return st.Unidentified == 1 && st.Pending == 0 })
 
-	open := newReplier(t, echo, sp.Config{})
-	err := dials["requester"](within(t, 100*time.Millisecond), open.URL(), sp.Config{Identify: slow, HandshakeTimeout: time.Hour})
-	if !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("the dial's context: %v", err)
-	}
-	err = dials["requester"](within(t, soon), open.URL(), sp.Config{Identify: slow, HandshakeTimeout: 100 * time.Millisecond})
-	if err == nil || !strings.Contains(err.Error(), "not identified within 100ms") {
-		t.Errorf("HandshakeTimeout: %v", err)
-	}
+		open := newReplier(t, echo, sp.Config{})
+		err := dials["requester"](within(t, 100*time.Millisecond), open.URL(), sp.Config{Identify: slow, HandshakeTimeout: time.Hour})
+		if !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("the dial's context: %v", err)
+		}
+		err = dials["requester"](within(t, soon), open.URL(), sp.Config{Identify: slow, HandshakeTimeout: 100 * time.Millisecond})
+		if err == nil || !strings.Contains(err.Error(), "not identified within 100ms") {
+			t.Errorf("HandshakeTimeout: %v", err)
+		}
 
-	waiting.Store(0)
-	rep = newReplier(t, echo, sp.Config{Identify: slow, HandshakeTimeout: time.Hour})
-	c := dialTCP(t, rep.URL())
-	_, _ = c.Write(greeting(protoReq))
-	eventually(t, "it asks", func() bool { return waiting.Load() == 1 })
-	closed := make(chan struct{})
-	go func() { _ = rep.Close(); close(closed) }()
-	wait(t, "closed", closed)
+		waiting.Store(0)
+		rep = newReplier(t, echo, sp.Config{Identify: slow, HandshakeTimeout: time.Hour})
+		c := dialTCP(t, rep.URL())
+		_, _ = c.Write(greeting(protoReq))
+		testwait.For(t, "it asks", func() bool { return waiting.Load() == 1 })
+		closed := make(chan struct{})
+		go func() { _ = rep.Close(); close(closed) }()
+		testwait.Receive(t, "closed", closed)
+	})
 }
 
 func TestMaxPerPeer(t *testing.T) {
@@ -149,11 +151,11 @@ func TestMaxPerPeer(t *testing.T) {
 		t.Error("a third connection")
 	}
 	newRequester(t, rep.URL(), sp.Config{TLS: node3})
-	eventually(t, "counted", func() bool { st := rep.Stats(); return st.OverPerPeer == 1 && st.Refused == 1 && st.Pipes == 3 })
+	testwait.For(t, "counted", func() bool { st := rep.Stats(); return st.OverPerPeer == 1 && st.Refused == 1 && st.Pipes == 3 })
 	if s := text(); !strings.Contains(s, "too many connections of one peer") || !strings.Contains(s, "node2") {
 		t.Errorf("log: %s", s)
 	}
 	_ = first.Close()
-	eventually(t, "one has left", func() bool { return rep.Stats().Pipes == 2 })
+	testwait.For(t, "one has left", func() bool { return rep.Stats().Pipes == 2 })
 	newRequester(t, rep.URL(), sp.Config{TLS: node2})
 }

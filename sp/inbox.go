@@ -2,46 +2,49 @@ package sp
 
 import (
 	"context"
-	"net"
+	"slices"
 	"sync"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/sp/internal/queue"
+	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
-// inbox is what a role has received and nobody has taken yet: a lane for each
-// connection, which take turns.
+// inbox holds the messages that wait for Recv. Each peer has a lane, and the lanes take turns.
 //
-// A connection's reader takes room from the connection's budget and from the socket's
-// before it adds to its lane, and waits for it; a reader that waits does not read. The
-// room is given back by those who receive, a good deal at a time.
+// A reader acquires room from the connection's budget and the socket's before it adds to its lane. It
+// does not read while it waits. Recv releases the room in batches.
 type inbox struct {
-	s     *Socket
-	ready chan struct{} // has one when there is something, and somebody waits for it
+	s        *Socket
+	sendOnly atomic.Bool
+	ready    chan struct{} // wakes one waiting receiver
 
 	mu      sync.Mutex
-	last    *lane                  // those with messages are a ring: after the last comes the first
+	turns   []*lane                // those with messages, as a ring
+	next    int                    // index into turns
 	waiting int                    // receivers
-	deaf    bool                   // all that comes is dropped
-	spare   [][]byte               // empty, larger than what an empty lane keeps, for the next lane
+	spare   []received             // empty, larger than what an empty lane keeps, for the next lane
 	wanted  func(body []byte) bool // nil, or asked again what was accepted a while ago
 }
 
-// lane is what one connection has brought. It may outlive the connection.
+// lane holds the messages of one connection, and of the later ones to the same peer.
 type lane struct {
-	source Source
-	remote net.Addr
-	peer   string
-	credit *budget // the connection's
-
-	bodies [][]byte
-	head   int   // of bodies, the first that was not taken
-	freed  int   // bytes of those taken, of which the room was not given back
-	next   *lane // in the ring; nil: it is not in it
-	after  *lane // that comes first, of an earlier connection to the same peer
-	then   *lane // that comes after this one, when it has messages
+	messages []received
+	head     int // the first that Recv has not returned
 }
 
-// batchBytes is how much a reader gathers before it hands it over, and how much room is
-// given back at once.
-const batchBytes = chunkSize
+type received struct {
+	body []byte
+	from *sender
+}
+
+// sender is what the inbox keeps of a connection. It may outlive the connection.
+type sender struct {
+	Message // without a body
+	lane    *lane
+	credit  *queue.Budget // the connection's
+	freed   int           // bytes that have left the lane and are not yet released
+}
 
 // keptSlots is for how many bodies an empty lane keeps its slice. The inbox keeps one larger
 // slice for all of them, since a stream whose receiver catches up now and then would need a
@@ -50,32 +53,20 @@ const keptSlots = 1024
 
 func newInbox() *inbox { return &inbox{ready: make(chan struct{}, 1)} }
 
-// weigh is what a body counts to the bounds.
+// weigh returns the cost of a body in the budgets.
 func weigh(body []byte) int { return cap(body) + messageCost }
 
-// Recv returns the next message, and waits for it until ctx ends. It may be called
-// concurrently: each message goes to one caller. Messages of one connection come in their
-// order, and connections take turns.
+// Recv waits for the next message until ctx ends. Concurrent callers each get different
+// messages. A connection's messages come in order, and connections take turns.
 //
-// An error matches ctx's cause, or ErrClosed once Close or Shutdown was called; what
-// was not received by then is dropped, and counted as Dropped.
+// An error matches ctx's cause, or ErrClosed after Close or Shutdown. Messages still waiting at
+// that time are counted as Dropped.
 func (in *inbox) Recv(ctx context.Context) (Message, error) {
-	for {
-		if ctx.Err() != nil {
-			in.passOn()
-			return Message{}, &callError{"receive at", in.s.what(), contextError(ctx)}
-		}
-		if in.s.isDraining() {
-			return Message{}, &callError{"receive at", in.s.what(), ErrClosed}
-		}
-		in.mu.Lock()
-		if in.last != nil {
+	in.mu.Lock()
+	for ctx.Err() == nil && !in.s.isDraining() {
+		if len(in.turns) > 0 {
 			m := in.take()
-			more := in.last != nil && in.waiting > 0
-			in.mu.Unlock()
-			if more {
-				in.wake()
-			}
+			in.unlock()
 			return m, nil
 		}
 		in.waiting++
@@ -87,203 +78,118 @@ func (in *inbox) Recv(ctx context.Context) (Message, error) {
 		}
 		in.mu.Lock()
 		in.waiting--
-		in.mu.Unlock()
+	}
+	in.unlock()
+	return Message{}, &callError{"receive at", in.s.label(), causeOrClosed(ctx)}
+}
+
+// unlock unlocks mu, and wakes one receiver if messages remain.
+func (in *inbox) unlock() {
+	wake := len(in.turns) > 0 && in.waiting > 0
+	if in.mu.Unlock(); wake {
+		select {
+		case in.ready <- struct{}{}:
+		default:
+		}
 	}
 }
 
-// wake has one receiver look, which wakes the next one if there is more.
-func (in *inbox) wake() {
-	select {
-	case in.ready <- struct{}{}:
-	default:
-	}
-}
-
-// passOn wakes another receiver, if there is something: the one that was woken for it may
-// be leaving.
-func (in *inbox) passOn() {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	if in.last != nil && in.waiting > 0 {
-		in.wake()
-	}
-}
-
-// take takes the first message of the first lane, which is the last one then. The
-// caller holds mu.
+// take removes the first message of the lane whose turn it is. The caller holds mu.
 func (in *inbox) take() Message {
-	ln := in.last.next
-	body := ln.bodies[ln.head]
-	ln.bodies[ln.head] = nil
+	if in.next >= len(in.turns) {
+		in.next = 0
+	}
+	ln := in.turns[in.next]
+	r := ln.messages[ln.head]
+	ln.messages[ln.head] = received{}
 	ln.head++
-	ln.freed += weigh(body)
-	if ln.isEmpty() {
-		in.unlink(in.last, ln)
-		in.giveBack(ln)
-	} else {
-		in.last = ln
-		if ln.freed >= min(batchBytes, in.s.cfg.QueueBytes/4) {
-			in.giveBack(ln)
-		}
+	empty := ln.head == len(ln.messages)
+	if r.from.freed += weigh(r.body); empty || ln.messages[ln.head].from != r.from || r.from.freed >= in.batchLimit() {
+		in.release(r.from, 0)
 	}
-	return Message{Body: body, Source: ln.source, Remote: ln.remote, Peer: ln.peer}
+	if !empty {
+		in.next++
+	} else if in.turns = slices.Delete(in.turns, in.next, in.next+1); cap(ln.messages) > keptSlots {
+		in.spare, *ln = ln.messages[:0], lane{}
+	}
+	m := r.from.Message
+	m.Body = r.body
+	return m
 }
 
-func (ln *lane) isEmpty() bool { return ln.head == len(ln.bodies) }
+// batchLimit is how many bytes a reader gathers before it hands them over, and Recv releases at once.
+func (in *inbox) batchLimit() int { return min(stream.ChunkSize, in.s.cfg.QueueBytes/4) }
 
-func (in *inbox) giveBack(ln *lane) {
-	n := ln.freed
-	ln.freed = 0
-	in.s.total.release(n)
-	ln.credit.release(n)
+// release returns n bytes, and those freed before, to both budgets. The caller holds mu.
+func (in *inbox) release(from *sender, n int) {
+	in.s.total.Release(n + from.freed)
+	from.credit.Release(n + from.freed)
+	from.freed = 0
 }
 
-// link puts a lane that has messages now at the end of the ring, unless it has to wait
-// for another one. The caller holds mu.
-func (in *inbox) link(ln *lane) {
-	ln.skipEmpty()
-	switch {
-	case ln.after != nil:
-		ln.after.then = ln
-		return
-	case in.last == nil:
-		ln.next = ln
-	default:
-		ln.next, in.last.next = in.last.next, ln
-	}
-	in.last = ln
-}
-
-// skipEmpty forgets lanes that need not be waited for. The caller holds mu.
-func (ln *lane) skipEmpty() {
-	for ln.after != nil && ln.after.isEmpty() {
-		ln.after = ln.after.after
-	}
-}
-
-// unlink takes a lane that is empty now out of the ring; before is the one before it. The
-// caller holds mu.
-func (in *inbox) unlink(before, ln *lane) {
-	if before == ln {
-		in.last = nil
-	} else {
-		before.next = ln.next
-		if in.last == ln {
-			in.last = before
-		}
-	}
-	ln.next, ln.head, ln.bodies = nil, 0, ln.bodies[:0]
-	if cap(ln.bodies) > keptSlots {
-		in.spare, ln.bodies = ln.bodies, nil
-	}
-	if then := ln.then; then != nil {
-		ln.then = nil
-		in.link(then)
-	}
-}
-
-// put hands over what came together, as soon as there is room. When the connection ends
-// meanwhile it may have too much, but not the socket: then it is dropped.
+// put adds a batch as soon as it fits. A connection that ends meanwhile may exceed its own budget,
+// but not the socket's: then the batch is dropped.
 func (in *inbox) put(l *link, bodies [][]byte) {
-	if len(bodies) == 0 {
-		return
-	}
 	n := 0
 	for _, b := range bodies {
 		n += weigh(b)
 	}
-	if !in.admit(l, n) {
-		in.dropped(l, len(bodies))
+	if n == 0 {
 		return
 	}
-	ln := l.lane
-	in.mu.Lock()
-	if in.deaf {
-		in.mu.Unlock()
-		in.s.total.release(n)
-		ln.credit.release(n)
-		in.dropped(l, len(bodies))
-		return
+	if !l.credit.Acquire(n, in.s.draining, l.ctx.Done()) {
+		l.credit.Take(n)
 	}
-	if in.wanted != nil {
-		if bodies = in.stillWanted(ln, bodies); len(bodies) == 0 {
-			in.mu.Unlock()
+	if in.s.total.Acquire(n, in.s.draining, l.ctx.Done()) {
+		if in.add(l.sender, bodies) {
 			return
 		}
+		in.s.total.Release(n)
 	}
-	wasEmpty := ln.isEmpty()
-	if ln.head > len(ln.bodies)/2 {
-		k := copy(ln.bodies, ln.bodies[ln.head:])
-		clear(ln.bodies[k:])
-		ln.bodies, ln.head = ln.bodies[:k], 0
-	}
-	if ln.bodies == nil {
-		ln.bodies, in.spare = in.spare, nil
-	}
-	ln.bodies = append(ln.bodies, bodies...)
-	if wasEmpty {
-		in.link(ln)
-	}
-	wake := in.waiting > 0
-	in.mu.Unlock()
-	if wake {
-		in.wake()
-	}
+	l.credit.Release(n)
+	in.s.stats.dropped.Add(uint64(len(bodies)))
+	in.s.log.Warn("sp: messages dropped, Recv did not take them", "peer", l.remote, "messages", len(bodies))
 }
 
-// stillWanted drops what is not wanted any more, and gives its room back. The caller holds
-// mu.
-func (in *inbox) stillWanted(ln *lane, bodies [][]byte) [][]byte {
-	left := bodies[:0]
-	for _, b := range bodies {
-		if in.wanted(b) {
-			left = append(left, b)
-		} else {
-			ln.freed += weigh(b)
-		}
-	}
-	in.s.stats.filtered.Add(uint64(len(bodies) - len(left)))
-	if ln.freed > 0 && ln.isEmpty() {
-		in.giveBack(ln)
-	}
-	return left
-}
-
-// admit takes room for n bytes. False says that there is none and will be none.
-func (in *inbox) admit(l *link, n int) bool {
-	ended := l.ctx.Done() // of the connection
-	if !l.credit.acquire(n, in.s.draining, ended) {
-		l.credit.take(n)
-	}
-	if !in.s.total.acquire(n, in.s.draining, ended) {
-		l.credit.release(n)
+// add appends bodies to their lane, unless the socket is closing.
+func (in *inbox) add(from *sender, bodies [][]byte) bool {
+	in.mu.Lock()
+	defer in.unlock()
+	if in.s.isDraining() {
 		return false
+	}
+	ln := from.lane
+	if ln.messages == nil {
+		ln.messages, in.spare = in.spare, nil
+	} else if ln.head > len(ln.messages)/2 {
+		*ln = lane{messages: slices.Delete(ln.messages, 0, ln.head)}
+	}
+	for _, b := range bodies {
+		if in.wanted != nil && !in.wanted(b) {
+			in.s.stats.filtered.Add(1)
+			in.release(from, weigh(b))
+		} else if ln.messages = append(ln.messages, received{b, from}); len(ln.messages) == 1 {
+			in.turns, in.next = slices.Insert(in.turns, in.next, ln), in.next+1 // its turn is last
+		}
 	}
 	return true
 }
 
-func (in *inbox) dropped(l *link, messages int) {
-	in.s.stats.dropped.Add(uint64(messages))
-	in.s.log.Warn("sp: messages dropped, nobody receives them", "peer", l.remote, "messages", messages)
-}
-
-// accept says what of a frame is a message for the inbox: its body. nil means that it was
-// dealt with, and an error ends the connection.
+// accept returns the body of a frame, or nil if the frame is not for the inbox. An error ends the
+// connection.
 type accept func(l *link, frame []byte) (body []byte, err error)
 
-// open gives a connection its lane. last is that of the one before it, which led to the same
-// peer and has ended, and becomes that of this one.
-func (in *inbox) open(l *link, last **lane) {
-	l.lane = &lane{source: Source{newOrigin(l)}, remote: l.remote, peer: l.tp.peer.name, credit: l.credit, after: *last}
-	in.mu.Lock()
-	l.lane.skipEmpty()
-	in.mu.Unlock()
-	*last = l.lane
+func acceptAll(_ *link, frame []byte) ([]byte, error) { return frame, nil }
+
+// open directs the messages of l to ln. An earlier connection of that lane must have finished.
+func (in *inbox) open(l *link, ln *lane) {
+	peer := &l.pipe.peer
+	l.sender = &sender{Message{Source: Source{newOrigin(l)}, Remote: l.remote, Peer: peer.name, Node: peer.node}, ln, l.credit, 0}
 }
 
-// read reads messages into the inbox; see link.lead.
+// read reads messages into the inbox; see link.runReader.
 func (in *inbox) read(l *link, accept accept) bool {
-	limit := min(batchBytes, l.s.cfg.QueueBytes/4)
+	limit := in.batchLimit()
 	var batch [][]byte
 	weight := 0
 	for {
@@ -292,22 +198,24 @@ func (in *inbox) read(l *link, accept accept) bool {
 			l.dropReady()
 			return true
 		}
-		frame, own, err := l.in.next()
+		frame, own, err := l.in.Next()
 		var body []byte
 		if err == nil {
 			body, err = accept(l, frame)
 		}
 		if err != nil {
 			in.put(l, batch)
-			l.lost(err)
+			l.readFailed(err)
 			return true
 		}
-		if body != nil {
+		if body != nil && in.sendOnly.Load() {
+			in.s.stats.dropped.Add(1)
+		} else if body != nil {
 			body = l.ownBody(body, own)
 			batch = append(batch, body)
 			weight += weigh(body)
 		}
-		if weight < limit && l.in.ready() {
+		if weight < limit && l.in.Ready() {
 			continue
 		}
 		in.put(l, batch)
@@ -319,8 +227,8 @@ func (in *inbox) read(l *link, accept accept) bool {
 // ownBody is a body that the receiver may keep: what the reader has, when little of its
 // memory would be wasted, or a copy.
 func (l *link) ownBody(body []byte, own bool) []byte {
-	if own && l.in.weight() <= len(body)+len(body)/2 {
-		l.in.keep()
+	if own && l.in.Capacity() <= len(body)+len(body)/2 {
+		l.in.Keep()
 		return body
 	}
 	b := make([]byte, len(body))
@@ -328,51 +236,32 @@ func (l *link) ownBody(body []byte, own bool) []byte {
 	return b
 }
 
-// ended is for role.ended: nobody can send to the source any more.
-func (in *inbox) ended(l *link) { l.lane.source.from.end(l) }
+// ended invalidates the Source of a finished connection.
+func (in *inbox) ended(l *link) { l.sender.Source.from.end(l) }
 
-// close drops what nobody has received and all that comes.
+// close drops the waiting messages and all later ones.
 func (in *inbox) close() {
 	in.mu.Lock()
-	in.deaf = true
 	n := in.drop(func([]byte) bool { return true })
 	in.mu.Unlock()
 	if n > 0 {
 		in.s.stats.dropped.Add(uint64(n))
-		in.s.log.Warn("sp: messages dropped, nobody had received them at the end", "messages", n)
+		in.s.log.Warn("sp: messages dropped, the socket closed before Recv took them", "messages", n)
 	}
 }
 
 // drop drops what is not wanted, and returns how many messages. The caller holds mu.
 func (in *inbox) drop(unwanted func(body []byte) bool) (n int) {
-	var lanes []*lane
-	for ln := in.last; ln != nil; {
-		for chain := ln; chain != nil; chain = chain.then {
-			lanes = append(lanes, chain)
-		}
-		if ln = ln.next; ln == in.last {
-			break
-		}
-	}
-	in.last = nil
-	for _, ln := range lanes {
-		left := ln.bodies[:ln.head]
-		for _, b := range ln.bodies[ln.head:] {
-			if unwanted(b) {
-				n++
-				ln.freed += weigh(b)
-			} else {
-				left = append(left, b)
+	in.next, in.turns = 0, slices.DeleteFunc(in.turns, func(ln *lane) bool {
+		*ln = lane{messages: slices.DeleteFunc(ln.messages[ln.head:], func(r received) bool {
+			if !unwanted(r.body) {
+				return false
 			}
-		}
-		clear(ln.bodies[len(left):])
-		ln.bodies, ln.next, ln.then = left, nil, nil
-		in.giveBack(ln)
-	}
-	for _, ln := range lanes { // in the order of each chain
-		if !ln.isEmpty() {
-			in.link(ln)
-		}
-	}
+			n++
+			in.release(r.from, weigh(r.body))
+			return true
+		})}
+		return len(ln.messages) == 0
+	})
 	return n
 }

@@ -13,6 +13,10 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/sp/internal/queue"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // newTestInbox is an inbox of a socket without connections; bringing is a link of it that
@@ -21,7 +25,7 @@ func newTestInbox(t *testing.T, cfg Config) *inbox {
 	t.Helper()
 	in := newInbox()
 	cfg.Logger = slog.New(slog.DiscardHandler)
-	s, err := newSocket(receiving(infoBus, in, nil), cfg)
+	s, err := newSocket(receiving(wire.Bus, in, nil), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -30,11 +34,11 @@ func newTestInbox(t *testing.T, cfg Config) *inbox {
 	return in
 }
 
-func (in *inbox) bringing(name string, last **lane) *link {
-	l := &link{s: in.s, remote: &net.UnixAddr{Name: name}, tp: &pipe{}, credit: newBudget(in.s.cfg.QueueBytes)}
+func (in *inbox) bringing(name string, last *lane) *link {
+	l := &link{s: in.s, remote: &net.UnixAddr{Name: name}, pipe: &pipe{}, credit: queue.NewBudget(in.s.cfg.QueueBytes)}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	if last == nil {
-		last = new(*lane)
+		last = new(lane)
 	}
 	in.open(l, last)
 	return l
@@ -49,7 +53,7 @@ func numbered(format string, from, to int) (b [][]byte) {
 
 func (in *inbox) takeAll(t *testing.T, n int) (got []string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testwait.Limit)
 	defer cancel()
 	for range n {
 		m, err := in.Recv(ctx)
@@ -58,7 +62,7 @@ func (in *inbox) takeAll(t *testing.T, n int) (got []string) {
 		}
 		got = append(got, string(m.Body))
 	}
-	if in.last != nil {
+	if len(in.turns) > 0 {
 		t.Fatal("there is more")
 	}
 	return got
@@ -77,8 +81,8 @@ func TestInboxTakesTurns(t *testing.T) {
 		t.Errorf("got  %v\nwant %v", got, want)
 	}
 	for _, l := range []*link{a, b, c} {
-		if l.credit.used != 0 || in.s.total.used != 0 {
-			t.Errorf("room not given back: %d, %d", l.credit.used, in.s.total.used)
+		if *private[int](l.credit, "used") != 0 || *private[int](in.s.total, "used") != 0 {
+			t.Errorf("room not given back: %d, %d", *private[int](l.credit, "used"), *private[int](in.s.total, "used"))
 		}
 	}
 }
@@ -87,7 +91,7 @@ func TestInboxTakesTurns(t *testing.T) {
 // their turns meanwhile.
 func TestInboxKeepsOrderOfConnections(t *testing.T) {
 	in := newTestInbox(t, Config{})
-	var last *lane
+	var last lane
 	other := in.bringing("other", nil)
 	n := 0
 	for range 3 {
@@ -101,15 +105,12 @@ func TestInboxKeepsOrderOfConnections(t *testing.T) {
 	if got := in.takeAll(t, 8); !slices.Equal(got, want) {
 		t.Errorf("got  %v\nwant %v", got, want)
 	}
-	if in.bringing("peer", &last); last.after != nil {
-		t.Error("lanes that are empty are kept")
-	}
 }
 
 // What is dropped from the middle leaves the order of the rest.
 func TestInboxDrop(t *testing.T) {
 	in := newTestInbox(t, Config{})
-	var last *lane
+	var last lane
 	for i, keep := range []string{"+", "-", "+"} {
 		in.put(in.bringing("peer", &last), numbered("a"+keep+"%d", 2*i, 2*i+2))
 	}
@@ -122,8 +123,8 @@ func TestInboxDrop(t *testing.T) {
 	}
 	in.put(in.bringing("peer", &last), numbered("a+%d", 6, 7))
 	want := []string{"a+0", "a+1", "a+4", "a+5", "a+6"}
-	if got := in.takeAll(t, 5); !slices.Equal(got, want) || in.s.total.used != 0 {
-		t.Errorf("got  %v\nwant %v; %d bytes", got, want, in.s.total.used)
+	if got := in.takeAll(t, 5); !slices.Equal(got, want) || *private[int](in.s.total, "used") != 0 {
+		t.Errorf("got  %v\nwant %v; %d bytes", got, want, *private[int](in.s.total, "used"))
 	}
 }
 
@@ -134,8 +135,8 @@ func TestInboxAsksAgain(t *testing.T) {
 	in.wanted = func(b []byte) bool { return b[0] == '+' }
 	in.put(l, [][]byte{[]byte("-")})
 	in.put(l, [][]byte{[]byte("+1"), []byte("-"), []byte("+2")})
-	if got := in.takeAll(t, 2); !slices.Equal(got, []string{"+1", "+2"}) || in.s.total.used != 0 || l.credit.used != 0 {
-		t.Errorf("%v; %d and %d bytes", got, in.s.total.used, l.credit.used)
+	if got := in.takeAll(t, 2); !slices.Equal(got, []string{"+1", "+2"}) || *private[int](in.s.total, "used") != 0 || *private[int](l.credit, "used") != 0 {
+		t.Errorf("%v; %d and %d bytes", got, *private[int](in.s.total, "used"), *private[int](l.credit, "used"))
 	}
 	if n := in.s.stats.filtered.Load(); n != 2 {
 		t.Errorf("%d filtered", n)
@@ -159,20 +160,20 @@ func TestInboxPressesBack(t *testing.T) {
 		wg.Go(func() { in.put(a, body()) })
 		wg.Go(func() { in.put(b, body()) })
 	}
-	awaitThat(t, "both wait", func() bool { return waiters(a.credit) == 2 && waiters(in.s.total) == 2 })
-	if in.s.total.used != 6*each {
-		t.Fatal(in.s.total.used)
+	testwait.For(t, "both wait", func() bool { return waiters(a.credit) == 2 && waiters(in.s.total) == 2 })
+	if *private[int](in.s.total, "used") != 6*each {
+		t.Fatal(*private[int](in.s.total, "used"))
 	}
 	in.takeAllConcurrently(t, 10)
 	wg.Wait()
-	if in.s.total.used != 0 {
-		t.Fatal(in.s.total.used)
+	if *private[int](in.s.total, "used") != 0 {
+		t.Fatal(*private[int](in.s.total, "used"))
 	}
 
 	for range 4 {
 		in.put(a, body())
 	}
-	a.cancel(errHungUp)
+	a.cancel(wire.ErrHungUp)
 	in.put(a, body())
 	in.put(a, body())
 	in.put(a, body()) // over the total
@@ -195,19 +196,10 @@ func (in *inbox) takeAllConcurrently(t *testing.T, n int) {
 	wg.Wait()
 }
 
-func waiters(b *budget) int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return len(b.waiting)
-}
-
-func awaitThat(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !ok(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("not in time: " + what)
-		}
-	}
+func waiters(b *queue.Budget) int {
+	private[sync.Mutex](b, "mu").Lock()
+	defer private[sync.Mutex](b, "mu").Unlock()
+	return len(*private[queue.Line[int]](b, "waiting"))
 }
 
 // Many bring, many receive: each message comes once, and those of a connection in order
@@ -255,7 +247,7 @@ func TestInboxManyReceivers(t *testing.T) {
 		})
 	}
 	bring.Wait()
-	awaitThat(t, "all are received", func() bool {
+	testwait.For(t, "all are received", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return len(seen) == connections*messages
@@ -267,8 +259,8 @@ func TestInboxManyReceivers(t *testing.T) {
 			t.Errorf("%s came %d times", m, n)
 		}
 	}
-	if in.s.total.used != 0 || in.waiting != 0 {
-		t.Errorf("%d bytes, %d receivers", in.s.total.used, in.waiting)
+	if *private[int](in.s.total, "used") != 0 || in.waiting != 0 {
+		t.Errorf("%d bytes, %d receivers", *private[int](in.s.total, "used"), in.waiting)
 	}
 }
 
@@ -283,7 +275,7 @@ func TestInboxEnd(t *testing.T) {
 			}
 		})
 	}
-	awaitThat(t, "they wait", func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.waiting == 3 })
+	testwait.For(t, "they wait", func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.waiting == 3 })
 	go func() { _ = in.s.Close() }()
 	wg.Wait()
 	in = newTestInbox(t, Config{})
@@ -291,8 +283,8 @@ func TestInboxEnd(t *testing.T) {
 	in.put(l, numbered("%d", 0, 3))
 	_ = in.s.Close()
 	in.put(l, numbered("%d", 3, 5))
-	if n := in.s.stats.dropped.Load(); n != 5 || in.s.total.used != 0 {
-		t.Errorf("%d dropped, %d bytes", n, in.s.total.used)
+	if n := in.s.stats.dropped.Load(); n != 5 || *private[int](in.s.total, "used") != 0 {
+		t.Errorf("%d dropped, %d bytes", n, *private[int](in.s.total, "used"))
 	}
 	if _, err := in.Recv(context.Background()); !errors.Is(err, ErrClosed) {
 		t.Error(err)
@@ -304,7 +296,7 @@ func TestReceiverGivesUpAtTheSameMoment(t *testing.T) {
 	in := newTestInbox(t, Config{})
 	l := in.bringing("x", nil)
 	for range 2000 {
-		stays, end := context.WithTimeout(context.Background(), 20*time.Second)
+		stays, end := context.WithTimeout(context.Background(), testwait.Limit)
 		goes, goAway := context.WithCancel(stays)
 		var received atomic.Int32
 		var wg sync.WaitGroup

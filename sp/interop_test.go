@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -63,7 +64,7 @@ func TestForeignReqToReplier(t *testing.T) {
 		rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte { return bytes.ToUpper(in.Body) }, sp.Config{})
 		args := []string{"--req", c.dial, rep.URL(), "--data", "hello", "--ascii"}
 		output, _ := c.run(t, args...)
-		eventually(t, "it prints the reply", func() bool { return strings.Contains(output(), "HELLO") })
+		testwait.For(t, "it prints the reply", func() bool { return strings.Contains(output(), "HELLO") })
 	})
 }
 
@@ -92,7 +93,7 @@ func TestRequesterToForeignRep(t *testing.T) {
 		url := "tcp://" + freeport.Addr(t)
 		output, _ := c.run(t, "--rep", c.listen, url, "--data", "world", "--ascii")
 		var req *sp.RequestConn
-		eventually(t, "it listens", func() (ok bool) {
+		testwait.For(t, "it listens", func() (ok bool) {
 			var err error
 			req, err = sp.DialRequestConn(within(t, soon), url, quiet(sp.Config{}))
 			return err == nil
@@ -103,7 +104,7 @@ func TestRequesterToForeignRep(t *testing.T) {
 				t.Errorf("%q, %v", b, err)
 			}
 		}
-		eventually(t, "it prints the requests", func() bool { return strings.Count(output(), "hello") == 3 })
+		testwait.For(t, "it prints the requests", func() bool { return strings.Count(output(), "hello") == 3 })
 	})
 }
 
@@ -112,7 +113,7 @@ func TestPusherToForeignPull(t *testing.T) {
 		url := "tcp://" + freeport.Addr(t)
 		output, _ := c.run(t, "--pull", c.listen, url, "--ascii")
 		var push *sp.PushConn
-		eventually(t, "it listens", func() (ok bool) {
+		testwait.For(t, "it listens", func() (ok bool) {
 			var err error
 			push, err = sp.DialPushConn(within(t, soon), url, quiet(sp.Config{}))
 			return err == nil
@@ -125,6 +126,6 @@ func TestPusherToForeignPull(t *testing.T) {
 		if err := push.Shutdown(within(t, soon)); err != nil {
 			t.Error(err)
 		}
-		eventually(t, "it prints the messages", func() bool { return strings.Count(output(), "hello") == 3 })
+		testwait.For(t, "it prints the messages", func() bool { return strings.Count(output(), "hello") == 3 })
 	})
 }

@@ -13,21 +13,22 @@ import (
 // Each request that expires interrupts whoever reads, many of them at once; none of
 // that may look like a peer that stalls.
 func TestRequesterManyExpireTogether(t *testing.T) {
-	t.Parallel()
-	rep := newReplier(t, func(context.Context, sp.Inbound) []byte { return nil }, sp.Config{})
-	req := newRequester(t, rep.URL(), sp.Config{})
-	var wg sync.WaitGroup
-	for end := time.Now().Add(time.Second); time.Now().Before(end) && !t.Failed(); wg.Wait() {
-		together := time.Now().Add(5 * time.Millisecond)
-		for range 16 {
-			wg.Go(func() {
-				x := sp.Exchange{Body: []byte("x"), Deadline: together}
-				if err := req.Do(context.Background(), &x); !errors.Is(err, context.DeadlineExceeded) {
-					t.Error(err)
-				}
-			})
+	simulate(t, func(t *testing.T) {
+		rep := newReplier(t, func(context.Context, sp.Inbound) []byte { return nil }, sp.Config{})
+		req := newRequester(t, rep.URL(), sp.Config{})
+		var wg sync.WaitGroup
+		for end := time.Now().Add(time.Second); time.Now().Before(end) && !t.Failed(); wg.Wait() {
+			together := time.Now().Add(5 * time.Millisecond)
+			for range 16 {
+				wg.Go(func() {
+					x := sp.Exchange{Body: []byte("x"), Deadline: together}
+					if err := req.Do(context.Background(), &x); !errors.Is(err, context.DeadlineExceeded) {
+						t.Error(err)
+					}
+				})
+			}
 		}
-	}
+	})
 }
 
 // oddContext is a context that cannot be compared.

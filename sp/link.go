@@ -4,121 +4,96 @@ import (
 	"context"
 	"errors"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"go.nanomsg.org/mangos/v3"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/queue"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 const (
-	messageCost = 256      // what a message in a queue weighs beside its body, bytes
-	handlerCost = 16 << 10 // what one in a goroutine of its own does
+	messageCost = 256      // bytes charged for a queued message, beside its body
+	handlerCost = 16 << 10 // bytes charged for a handler's goroutine
 )
 
-// Inbound is a message received by a Replier or Puller. Its memory is used again when
-// the handler has returned.
-type Inbound struct {
-	Body    []byte   // valid until the handler returns, which may change it; Take for longer
-	Scratch []byte   // Replier: empty, mostly with room for a reply of 64 KiB, to append to; valid as Body is
-	Remote  net.Addr // the peer's address
-	Peer    string   // the name that Config.Identify gave the peer; "" without one
-
-	Done <-chan struct{} // Puller: closed when the connection has ended and all that it brought is handled; it stands for the connection
-
-	taken *bool // nil: Body is in memory that others share
-}
-
-// Take returns Body for good: without a copy when it has memory of its own, as a large
-// one has, and else as a copy. Body must not be used afterwards.
-func (in *Inbound) Take() []byte {
-	if in.taken == nil {
-		return slices.Clone(in.Body)
-	}
-	*in.taken = true
-	return in.Body
-}
-
 // link is one connection of a socket.
-//
-// One goroutine at a time reads it and runs the handler in between: there is no queue
-// and nothing to hand over, for as long as the handler is quick. A Replier's handler
-// that is not is left alone with its goroutine, while another one reads on, and while
-// handlers are slow each gets a goroutine of its own.
 type link struct {
 	s      *Socket
 	from   *dialing  // nil: it came to a listener
 	since  time.Time // it is one
-	pp     mangos.ProtocolPipe
-	tp     *pipe
-	in     *reader
-	out    *writer
+	pipe   *pipe
+	in     *stream.Reader
+	out    *stream.Writer
 	remote net.Addr
 	ctx    context.Context // ends when the connection breaks, or with the socket's
 	cancel context.CancelCauseFunc
 	done   chan struct{} // closed when the reader and all handlers have ended
 
-	retired atomic.Bool // not wanted any more: nothing new is sent over it
+	session atomic.Value // see Inbound.Session
+	retired atomic.Bool  // it gets no new messages
 
-	skipped atomic.Uint64 // messages that were not queued for it, there was no room
-	settled atomic.Bool   // what was queued for it and not written is accounted for
-	lane    *lane         // of a role that has an inbox; of the reading goroutine
-	member  *member       // of a Requester or Pusher
+	skipped       atomic.Uint64 // messages that were not queued for it, there was no room
+	unsentCounted atomic.Bool   // its unwritten messages are counted or requeued
+	sender        *sender       // of a role that has an inbox; of the reading goroutine
+	member        *member       // of a Requester or Pusher
+	bridgeID      uint32        // of a Bridge: routes answers back to it
+
+	// Of a Pusher or Puller that renews a connection; see queueBehind.
+	predecessor <-chan struct{} // done of the connection that this one replaces
+	successor   atomic.Pointer[link]
 
 	// Of a Puller.
 	busy     atomic.Bool // the reading goroutine is handling messages
-	linger   *time.Timer // nil: the peer was not yet told that we end
+	lingers  bool        // the peer was told to stop
 	lingered atomic.Bool // it had its time
 
-	// Of a Replier.
-	turn     atomic.Uint64 // odd while the reading goroutine runs the handler
-	size     int           // of that request, bytes
-	taking   sync.Mutex    // held while another goroutine takes over
-	watching atomic.Bool
-	several  atomic.Bool    // requests came together since the watch looked last
-	seen     uint64         // turn, when the watch looked last
-	slow     atomic.Int32   // so many quick handlers in goroutines of their own, and they run here again
-	running  atomic.Int32   // handlers in goroutines of their own
-	handlers sync.WaitGroup // the same
-	credit   *budget        // bytes of their messages
-	slots    chan struct{}  // the same as running, to wait for
-
-	mu    sync.Mutex
-	watch *time.Timer   // nil: not yet needed
-	n     int           // messages in total
-	alone chan struct{} // closed when n is 0 again; nil when nobody waits for it
+	credit *queue.Budget // bytes of received messages
+	inlineHandler
 }
 
-// reading is the state of one reading goroutine.
+// reading is the state of a goroutine that reads a connection or runs a handler.
 type reading struct {
-	turn  uint64 // of the handler that it runs; 0: none, or a Puller's
-	size  int    // of that request, bytes
-	taken bool   // by Inbound.Take
+	link    *link
+	own     bool      // the message has memory of its own
+	turn    uint64    // of the handler that it runs; 0: none, or a Puller's
+	size    int       // of that request, bytes
+	readAt  time.Time // of that request
+	pulling bool      // in a Puller's handler
+	taken   bool      // by Inbound.Take
+	tail    []byte    // by Inbound.Attach
 }
 
-// lead is the reading goroutine. read returns true when there is no more to read, and
+// runReader is the reading goroutine. read returns true when there is no more to read, and
 // false when another goroutine reads on, which then brings the link to its end. A
 // handler may end its goroutine (runtime.Goexit); then another one reads on.
-func (l *link) lead() {
-	g := new(reading)
+func (l *link) runReader() {
+	g := &reading{link: l}
 	returned, last := false, false
 	defer func() {
+		if g.pulling { // recovered here, so that a message costs no defer
+			l.pipe.set.reportPanic("handler", l.remote, recover())
+		}
 		switch {
 		case last:
 			l.end()
 		case returned:
-		case g.turn == 0 || l.readsOn(g):
-			l.out.flush() // replies to what came before it
+		case g.turn == 0 || l.endTurn(g):
+			l.out.Flush() // replies to what came before it
 			if g.taken {
-				l.in.keep()
+				l.in.Keep()
 			}
-			l.s.wg.Go(l.lead)
+			l.s.wg.Go(l.runReader)
 		default: // it was left alone with its handler
-			l.finish(g.size)
+			l.releaseRequest(g.size)
 			l.handlers.Done()
 		}
 	}()
+	if l.predecessor != nil && l.s.role.serves { // its messages are handled first
+		<-l.predecessor
+	}
 	last = l.s.role.read(l, g)
 	returned = true
 }
@@ -126,65 +101,65 @@ func (l *link) lead() {
 // end brings the link to its end, after the last message was read.
 func (l *link) end() {
 	var departed sync.WaitGroup
-	if l.s.isDraining() && !l.s.isClosing() && l.linger == nil {
-		l.in.resume()
+	if (l.s.isDraining() || l.departs.Load()) && !l.s.isClosing() && !l.lingers {
+		l.in.Resume()
 		departed.Go(func() {
-			l.depart()
-			_ = l.tp.conn.Close() // an interrupt does not reach who waits for package tls
+			l.closeGracefully()
+			_ = l.pipe.conn.Close() // an interrupt does not reach a reader that waits inside crypto/tls
 		})
-		l.dropRest()
+		l.dropUntilEnd()
 	}
-	l.tp.closeWith(l.pp) // cancels ctx
+	_ = l.pipe.Close() // cancels ctx
 	departed.Wait()
 	l.handlers.Wait()
-	l.s.role.ended(l)
-	l.stopWatch()
-	stop(l.linger)
+	if l.s.role.onFinished != nil {
+		l.s.role.onFinished(l)
+	}
+	l.stopWatchdog()
 	l.s.mu.Lock()
 	delete(l.s.links, l)
-	l.s.note()
 	l.s.mu.Unlock()
-	l.in.close()
-	l.tp.release()
+	l.in.Close()
+	l.pipe.release()
 	close(l.done)
+	l.s.changed.Ring()
 }
 
-// retireTime bounds what a connection that is not wanted any more has yet to do, but for
-// the replies that a Requester still waits for.
+// retireTime bounds the remaining work of a retired connection, except for a Requester's outstanding
+// requests.
 const retireTime = 10 * time.Second
 
-// retire ends the connection when what was asked and sent over it is done, for nobody
-// wants it any more.
+// retire stops new messages on the connection, and closes it when its work is done.
 func (l *link) retire() {
 	l.retired.Store(true)
 	l.s.wg.Go(func() {
-		ctx, cancel := l.within(retireTime)
+		ctx, cancel := l.retireContext(retireTime)
 		defer cancel()
 		switch {
-		case l.s.role.retire != nil:
-			l.s.role.retire(ctx, l)
+		case l.s.role.beforeRetire != nil:
+			l.s.role.beforeRetire(ctx, l)
 		case l.s.role.serves: // the peer ends it, when it has its replies
+			if l.from.isUndone() { // but the peer cannot know that
+				l.departs.Store(true)
+				l.in.Interrupt()
+			}
 			<-ctx.Done()
 		}
-		l.out.shut()
-		if l.out.drain(ctx) == nil {
-			l.tp.closeWrite()
-			ctx, cancel := l.within(lingerTime)
+		if l.finishWriting(ctx) {
+			ctx, cancel := l.retireContext(lingerTime)
 			defer cancel()
 			<-ctx.Done()
 		}
-		_ = l.tp.fail(l.from.unwanted())
-		l.tp.closeWith(l.pp)
+		l.pipe.abort(l.from.retireCause())
 	})
 }
 
 // isReplaced reports whether a retired connection has a successor, with newer certificates.
 func (l *link) isReplaced() bool { return l.from.ctx.Err() == nil }
 
-// within bounds the end of a connection that nobody wants: limit is counted from then on. One that is only replaced
-// has until its certificates end, since the peer may have much to read yet; so has one whose socket is being shut
-// down, which has a bound of its own.
-func (l *link) within(limit time.Duration) (context.Context, context.CancelFunc) {
+// retireContext ends limit after the address is dropped. A renewed connection has until its
+// certificates expire, because the peer may have a backlog. A Shutdown has its own deadline.
+func (l *link) retireContext(limit time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	stop := context.AfterFunc(l.from.ctx, func() {
 		if !l.s.isDraining() {
@@ -194,42 +169,42 @@ func (l *link) within(limit time.Duration) (context.Context, context.CancelFunc)
 	return ctx, func() { stop(); cancel() }
 }
 
-// depart ends the connection in good order: what is being handled is answered, and
-// what was written arrives. Meanwhile the connection is read: had the peer sent
-// something that we have not read, closing would reset the connection and take the
-// last replies with it.
-func (l *link) depart() {
+// closeGracefully waits for the handlers, writes their replies and half-closes. The caller keeps
+// reading meanwhile: closing with unread bytes would reset the connection and lose the last replies.
+func (l *link) closeGracefully() {
 	l.handlers.Wait()
-	l.out.shut() // or who waits for room has a message accepted that is not written any more
-	if l.out.drain(l.ctx) != nil {
-		return
-	}
-	l.tp.closeWrite()
-	linger := time.NewTimer(lingerTime)
-	defer linger.Stop()
-	select {
-	case <-linger.C:
-	case <-l.ctx.Done():
+	if l.finishWriting(l.ctx) {
+		await.Sleep(l.ctx, lingerTime)
 	}
 }
 
-// dropRest drops what arrives, until the connection ends.
-func (l *link) dropRest() {
+// finishWriting writes the queued messages and half-closes. It returns false if ctx or the
+// connection ends first.
+func (l *link) finishWriting(ctx context.Context) bool {
+	l.out.Shut() // else a waiting sender could queue a message that is never written
+	if l.out.Drain(ctx) != nil {
+		return false
+	}
+	l.pipe.closeWrite()
+	return true
+}
+
+// dropUntilEnd drops what arrives, until the connection ends.
+func (l *link) dropUntilEnd() {
 	for {
-		_, _, err := l.in.next()
+		_, _, err := l.in.Next()
 		switch {
 		case err == nil:
 			l.drop()
-		case errors.Is(err, errInterrupted): // that may have been the one that began all this
-			l.in.resume()
+		case errors.Is(err, stream.ErrInterrupted): // that may have been the one that began all this
+			l.in.Resume()
 		default:
 			return
 		}
 	}
 }
 
-// name is what the connection is called in errors: the node, if it is known, and the
-// address.
+// name returns the node, if known, and the address, for errors.
 func (l *link) name() string {
 	switch {
 	case l.from == nil:
@@ -240,12 +215,27 @@ func (l *link) name() string {
 	return l.from.url
 }
 
-// lost ends the reading: the connection did.
-func (l *link) lost(err error) {
-	if errors.Is(err, errInterrupted) {
-		return
+// eachFrame returns a role's read that calls handle for each message. An error ends the connection.
+func eachFrame(handle func(l *link, frame []byte, own bool) error) func(*link, *reading) bool {
+	return func(l *link, _ *reading) bool {
+		for {
+			frame, own, err := l.in.Next()
+			if err == nil {
+				err = handle(l, frame, own)
+			}
+			if err != nil {
+				l.readFailed(err)
+				return true
+			}
+		}
 	}
-	_ = l.tp.fail(err)
+}
+
+// readFailed ends the reading: the connection did.
+func (l *link) readFailed(err error) {
+	if !errors.Is(err, stream.ErrInterrupted) {
+		_ = l.pipe.fail(err)
+	}
 }
 
 // drop counts a message that was received and will not be handled.
@@ -270,4 +260,20 @@ func closed(ch <-chan struct{}) bool {
 	default:
 		return false
 	}
+}
+
+func stop(t *time.Timer) {
+	if t != nil {
+		t.Stop()
+	}
+}
+
+// cutHops returns the body behind a hop count, or nil if that is over limit.
+func (l *link) cutHops(frame []byte, limit int) ([]byte, error) {
+	if hops, body, err := wire.SplitHops(frame); hops <= limit {
+		return body, err
+	}
+	l.s.stats.expired.Add(1)
+	l.s.log.Warn("sp: message dropped, it has gone through too many sockets", "peer", l.remote)
+	return nil, nil
 }

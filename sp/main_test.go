@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
-	"flag"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -17,15 +17,16 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
 
 func TestMain(m *testing.M) {
-	if os.Getenv("SP_TEST_PANIC") != "" {
-		panicInHandler()
-		return
-	}
-	_ = flag.Set("test.parallel", "8") // those that are parallel mostly wait; the command line wins
+	testwait.Overlap(12)
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.New("tests ask no name server")
+	}}
 	goleak.VerifyTestMain(m)
 }
 
@@ -45,9 +46,7 @@ const (
 
 const anyPort = "tcp://127.0.0.1:0"
 
-const soon = sp.Soon
-
-var eventually = sp.Eventually
+const soon = testwait.Limit
 
 func within(t testing.TB, d time.Duration) context.Context {
 	t.Helper()
@@ -56,19 +55,13 @@ func within(t testing.TB, d time.Duration) context.Context {
 	return ctx
 }
 
-func wait(t *testing.T, what string, ch <-chan struct{}) {
-	t.Helper()
-	select {
-	case <-ch:
-	case <-time.After(soon):
-		t.Fatalf("not within %v: %s", soon, what)
-	}
-}
-
-// quiet is cfg with a logger that says nothing.
+// quiet is cfg with a logger that says nothing, on the simulated network if there is one.
 func quiet(cfg sp.Config) sp.Config {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if host := simulation.Load(); host != nil {
+		underlay.SP(&cfg, host.Process)
 	}
 	return cfg
 }
@@ -146,7 +139,7 @@ type rawListener struct {
 
 func listenRaw(t *testing.T) *rawListener {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := netListen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +168,7 @@ type rawConn struct {
 
 func dialTCP(t *testing.T, url string) net.Conn {
 	t.Helper()
-	c, err := net.Dial("tcp", strings.TrimPrefix(url, "tcp://"))
+	c, err := netDial(strings.TrimPrefix(url, "tcp://"))
 	if err != nil {
 		t.Fatal(err)
 	}

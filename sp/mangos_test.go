@@ -13,6 +13,7 @@ import (
 	"go.nanomsg.org/mangos/v3/transport"
 	"go.nanomsg.org/mangos/v3/transport/tcp"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -143,5 +144,5 @@ func TestStockMangosReconnects(t *testing.T) {
 		_, _ = q.Recv()
 		_ = q.Close()
 	}
-	eventually(t, "all have gone", func() bool { st := r.Stats(); return st.Pipes == 0 && st.Handling == 0 })
+	testwait.For(t, "all have gone", func() bool { st := r.Stats(); return st.Pipes == 0 && st.Handling == 0 })
 }

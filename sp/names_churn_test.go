@@ -11,13 +11,15 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol/rep"
 	"go.nanomsg.org/mangos/v3/protocol/req"
 	"go.nanomsg.org/mangos/v3/protocol/sub"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // A thousand changes later a socket has no more goroutines, files or dialers than its
 // providers need.
 func TestNamesChurn(t *testing.T) {
 	const changes, most = 1000, 4
-	w := newTown(t)
+	w := newFakeCluster(t)
 	var urls []string
 	for i := range most {
 		p := stock(t, pub.NewSocket)
@@ -35,7 +37,7 @@ func TestNamesChurn(t *testing.T) {
 	s := stock(t, sub.NewSocket)
 	leads := watchPipes(s)
 	w.node("here").follow(s, "prices")
-	eventually(t, "it is connected", leads.lead("node0"))
+	testwait.For(t, "it is connected", leads.lead("node0"))
 	goroutines, files := runtime.NumGoroutine(), openFiles(t)
 	for i := range changes {
 		node := 1 + i%(most-1)
@@ -57,7 +59,7 @@ func TestNamesChurn(t *testing.T) {
 	for i := 1; i < most; i++ {
 		w.set(fmt.Sprintf("node%d", i), "prices/pub", "", 0)
 	}
-	eventually(t, "one is left", leads.lead("node0"))
+	testwait.For(t, "one is left", leads.lead("node0"))
 	leads.mu.Lock()
 	dialers, pipes := len(leads.dialers), leads.most
 	leads.mu.Unlock()
@@ -68,14 +70,14 @@ func TestNamesChurn(t *testing.T) {
 		t.Errorf("%d pipes at once to %d providers", pipes, most)
 	}
 	// A dialer that has no pipe waits in a goroutine.
-	eventually(t, "goroutines and files are as at first", func() bool {
+	testwait.For(t, "goroutines and files are as at first", func() bool {
 		return runtime.NumGoroutine() <= goroutines+2*most && openFiles(t) <= files
 	})
 }
 
 // Sockets that come and go leave nothing behind, whatever they were about to do.
 func TestNamesSocketsComeAndGo(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	here := w.node("here")
 	for i := range 3 {
 		c := w.node(fmt.Sprintf("node%d", i))
@@ -97,7 +99,7 @@ func TestNamesSocketsComeAndGo(t *testing.T) {
 		}
 		_ = q.Close()
 	}
-	eventually(t, "goroutines and files are as before", func() bool {
+	testwait.For(t, "goroutines and files are as before", func() bool {
 		return runtime.NumGoroutine() <= goroutines && openFiles(t) <= files
 	})
 }

@@ -1,6 +1,7 @@
 package sp
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -9,73 +10,53 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// namesDialer is one of mangos' dialers at a name. The one that the program made begins
-// the following and is given the first pipe; the others are made by the followedName, for
-// a dialer has one pipe at a time. All of them take what pipe there is.
+// namesDialer is a mangos dialer of a name. The program's dialer starts the following and gets the
+// first pipe. followedName makes the others, because a dialer holds one pipe at a time.
 type namesDialer struct {
 	options
-	names      *names
 	url        string
 	node, name string
-	sock       mangos.Socket
 
-	// Of the program's dialer.
-	own       Directory // under options.mu; see OptionDirectory
-	asked     bool      // Dial was called before
+	asked     bool // Dial was called before
 	following *followedName
 
-	of    *followedName // of one that a followedName made
-	taken *namedPipe    // by the last Dial
+	// Of a dialer that a followedName made.
+	root *namesDialer
+	born *namedPipe // its first pipe, until Dial
 }
 
-// Dial is called by mangos' core, and again when the pipe is closed or, unless the
-// program's Dial waits for it, the dial failed. So whoever is asked a second time is
-// asked in the background, and may wait.
+// Dial is called by mangos' core. Every call after the first runs in the background and may wait.
 func (d *namesDialer) Dial() (mangos.TranPipe, error) {
-	if d.of != nil {
-		return d.of.take(d)
+	p, err := d.born, error(nil)
+	if d.born = nil; d.following == nil {
+		p, err = d.begin()
 	}
+	if err == mangos.ErrClosed { // unwrapped, it stops the core's redialing
+		return nil, err
+	} else if err != nil {
+		return nil, &callError{"dial", d.url, err}
+	}
+	if p == nil {
+		select {
+		case p = <-d.following.idle:
+		case <-d.following.ctx.Done():
+		}
+	}
+	if d.following.ctx.Err() != nil {
+		return nil, mangos.ErrClosed
+	}
+	return p, nil
+}
+
+// begin starts following. The first attempt returns the first pipe, and fails if no provider is reached.
+func (d *namesDialer) begin() (p *namedPipe, err error) {
 	first := !d.asked
 	d.asked = true
-	if d.following != nil {
-		return d.following.take(d)
-	}
-	f, err := d.begin(first)
-	if err != nil {
-		return nil, d.failed(err)
-	}
-	if first {
-		p, err := f.first(d)
-		if err != nil {
-			f.stop()
-			return nil, d.failed(err)
-		}
-		d.following = f
-		return p, nil
-	}
-	d.following = f
-	return f.take(d)
-}
-
-// failed leaves mangos.ErrClosed as it is, which tells the core to dial no more.
-func (d *namesDialer) failed(err error) error {
-	if err == mangos.ErrClosed {
-		return err
-	}
-	return &callError{"dial", d.url, err}
-}
-
-// begin begins to follow, at the first time only if there is anybody to be followed.
-func (d *namesDialer) begin(first bool) (*followedName, error) {
-	d.mu.Lock()
-	own := d.own
-	d.mu.Unlock()
-	dir, err := d.names.directory(own)
+	dir, _, err := d.useDirectory("")
 	if err != nil {
 		return nil, err
 	}
-	d.as(dir)
-	if _, err := d.settings(false); err != nil {
+	if _, err := d.settings(); err != nil {
 		return nil, err
 	}
 	info := d.sock.Info()
@@ -91,10 +72,22 @@ func (d *namesDialer) begin(first bool) (*followedName, error) {
 		}
 		return nil, noProviders(dir, d.name, info.PeerName, d.node)
 	}
-	return f, f.start()
+	watch, err := onSocketClose(d.sock, func() { f.cancel(); f.wg.Wait() })
+	if err != nil {
+		f.cancel()
+		return nil, err
+	}
+	if f.wg.Go(f.run); first {
+		if p, err = f.awaitFirst(); err != nil {
+			_ = watch.Close()
+			return nil, err
+		}
+	}
+	d.following = f
+	return p, nil
 }
 
-// providersNow is what dir says now.
+// providersNow returns the present providers of service.
 func providersNow(dir Directory, service string) map[string]codec.Endpoint {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -105,37 +98,13 @@ func providersNow(dir Directory, service string) map[string]codec.Endpoint {
 }
 
 func (d *namesDialer) SetOption(name string, value any) error {
-	switch {
-	case name == optFollowed:
-		d.of = value.(*followedName)
+	if name == optFollowed {
+		value.(func(*namesDialer))(d)
 		return nil
-	case d.of != nil: // the core tells it what it tells the program's
-		return nil
-	case name != OptionDirectory:
-		return d.setOption(name, value)
 	}
-	dir, ok := value.(Directory)
-	if !ok {
-		return mangos.ErrBadValue
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.own = dir
-	return nil
+	return d.options.SetOption(name, value)
 }
 
 func (d *namesDialer) GetOption(name string) (any, error) {
-	if d.of != nil {
-		return d.of.root.GetOption(name)
-	}
-	switch name {
-	case OptionDirectory:
-		d.mu.Lock()
-		own := d.own
-		d.mu.Unlock()
-		return d.names.directory(own)
-	case OptionStats:
-		return d.stats.snapshot(), nil
-	}
-	return d.getOption(name)
+	return cmp.Or(d.root, d).options.GetOption(name)
 }

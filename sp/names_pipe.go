@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/sp/internal/queue"
 )
 
 // handTime is for what mangos is in the middle of: a message on its way to a pipe that
@@ -14,37 +16,35 @@ const handTime = 100 * time.Millisecond
 
 // namedPipe is a connection to a provider of a name.
 type namedPipe struct {
-	*pipe
-	node string
+	mangosPipe
 
-	dropped chan struct{} // the provider is not one any more
+	dropped chan struct{} // the provider is gone
 	closing sync.Once
 	closed  chan struct{} // by mangos' core
 	adding  sync.Once
 	added   chan struct{} // its protocol has it, or it is closed
-	back    chan struct{} // the dialer that took it has come back for another
 }
 
-func newNamedPipe(p *pipe, node string) *namedPipe {
+func newNamedPipe(p *pipe) *namedPipe {
 	return &namedPipe{
-		pipe: p, node: node,
-		dropped: make(chan struct{}), closed: make(chan struct{}), added: make(chan struct{}), back: make(chan struct{}),
+		mangosPipe: mangosPipe{p},
+		dropped:    make(chan struct{}), closed: make(chan struct{}), added: make(chan struct{}),
 	}
 }
 
 func (p *namedPipe) Recv() (*mangos.Message, error) {
-	p.isAdded()
-	return p.pipe.Recv()
+	p.markAttached()
+	return p.mangosPipe.Recv()
 }
 
-func (p *namedPipe) isAdded() { p.adding.Do(func() { close(p.added) }) }
+func (p *namedPipe) markAttached() { p.adding.Do(func() { close(p.added) }) }
 
-// Close is called by mangos' core, which keeps the pipe among those to send on until it
-// returns. So one that is dropped is left to drop.
+// Close is called by mangos' core, which sends on the pipe until Close returns. So drop does the slow
+// part for a dropped pipe.
 func (p *namedPipe) Close() error {
-	p.isAdded()
+	p.markAttached()
 	if !closed(p.dropped) {
-		_ = p.pipe.Close()
+		_ = p.mangosPipe.Close()
 	}
 	p.closing.Do(func() { close(p.closed) })
 	return nil
@@ -55,33 +55,19 @@ func (p *namedPipe) Close() error {
 func (p *namedPipe) drop(ctx context.Context) {
 	_ = p.fail(errNoProvider)
 	close(p.dropped)
-	p.in.interrupt()
-	waitFor(ctx, p.closed, lingerTime) // longer, and its protocol does not receive now
-	waitFor(ctx, nil, handTime)
-	_ = p.pipe.Close()
+	p.in.Interrupt()
+	queue.Wait(ctx, p.closed, lingerTime) // longer, and its protocol does not receive now
+	queue.Wait(ctx, nil, handTime)
+	_ = p.mangosPipe.Close()
 }
 
-// settle waits until the protocol of a socket that is being closed has the pipe: mangos'
+// awaitAttached waits until the protocol of a socket that is being closed has the pipe: mangos'
 // core deadlocks when it closes one that it is just adding.
-func (p *namedPipe) settle() { waitFor(context.Background(), p.added, handTime) }
-
-// waitFor waits until ctx ends or done is closed, and for d at most.
-func waitFor(ctx context.Context, done <-chan struct{}, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-done:
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-}
+func (p *namedPipe) awaitAttached() { queue.Wait(context.Background(), p.added, handTime) }
 
 func (p *namedPipe) GetOption(name string) (any, error) {
-	switch name {
-	case OptionNode:
-		return p.node, nil
-	case optPipe: // the roles of this package would take it for one of their own
-		return nil, mangos.ErrBadOption
+	if name == OptionNode {
+		return p.peer.node, nil
 	}
-	return p.pipe.GetOption(name)
+	return p.mangosPipe.GetOption(name)
 }

@@ -2,10 +2,10 @@ package sp
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"go.nanomsg.org/mangos/v3"
 	"go.nanomsg.org/mangos/v3/transport"
@@ -26,68 +26,54 @@ const (
 // optFollowed goes down to the dialers that a followedName makes for itself.
 const optFollowed = "PARLEY-FOLLOWED"
 
-// RegisterNames makes names the addresses of a mangos transport, so that a program that
-// uses mangos changes no more than its URLs. scheme is parley in programs with one node;
-// mangos' registry is shared by the whole process, so each further node has a scheme of
-// its own. unregister takes dir back, and scheme may be registered again: sockets that
-// listen and dial by then go on, new ones cannot begin. It may be called more than once.
+// RegisterNames makes names the addresses of a mangos transport, so a mangos program changes
+// only its URLs:
 //
-// What a socket offers and looks for depends on its protocol, see [ServiceName]:
+//	pub.Listen("parley://prices")      // a free port of the node's host, advertised
+//	sub.Dial("parley://prices")        // all providers of prices/pub
+//	req.Dial("parley://node7/resize")  // node7's offer
+//	req.Dial("parley://node7/rep")     // node7's plain endpoint
 //
-//	pub.Listen("parley://prices")      // any free port of the node's host, advertised
-//	sub.Dial("parley://prices")        // everybody who offers prices to subscribers
-//	req.Dial("parley://node7/resize")  // what node7 offers
-//	req.Dial("parley://node7/rep")     // and its own plain endpoint
+// scheme is usually parley. mangos' registry is global, so each further node in a process needs
+// its own scheme. unregister frees the scheme and may be called repeatedly; existing listeners
+// and dialers go on.
 //
-// A dialer follows the name: the socket has a pipe to each provider, one that comes is
-// connected to, and one that leaves, dies, moves or offers the name no more loses its
-// pipe at once. A lost connection is made again as long as the provider is one, after
-// mangos' OptionReconnectTime of the socket at first and OptionMaxReconnectTime (0 means
-// 10 s) at last, each shortened by up to a half at random. A socket of a pattern with one
-// peer (pair) has one connection at a time, and takes another provider when that is lost.
-// A socket that listens under the name that it dials (pair, bus, star) has joined it, as by
-// [Bus.Join]: of two nodes the one whose name comes first connects, so all must listen and
-// dial, with OptionDialAsynch, since nobody comes after the last. The directory must be a
-// [Node] for that.
+// Dialers:
 //
-// Dial returns when the first provider is connected, and fails with a
-// *[NoProvidersError] when there is none and with what happened to each when none can
-// be reached; with OptionDialAsynch it returns at once, and waits for providers in the
-// background. A mangos dialer makes one pipe at a time, so the socket gets as many as it
-// has providers. They end with the socket: closing the dialer alone does not end the
-// following, since mangos does not tell us. When the directory ends, what it said last
-// remains.
+//   - The socket has a pipe to each provider. A provider that leaves, fails, moves or withdraws
+//     the name loses its pipe at once. When the directory ends, the last providers remain.
+//   - Dial returns when the first provider is connected. It fails with a *[NoProvidersError],
+//     or with each provider's error. With OptionDialAsynch it returns at once.
+//   - A lost connection is redialed after the socket's OptionReconnectTime, growing to
+//     OptionMaxReconnectTime (0 means 10 s). Jitter shortens each wait by up to half.
+//   - A pair has one connection at a time, and moves to another provider when that is lost.
+//   - Sockets that listen on and dial one name form a mesh, as by [Bus.Join]. dir must be a
+//     [Node]. All must use OptionDialAsynch, because the node with the last name dials no
+//     other.
+//   - Following ends with the socket. mangos does not report that a dialer alone was closed.
 //
-// A listener is withdrawn from the directory when it is closed. A second one with the
-// same name and protocol on one node is an error that matches mangos.ErrAddrInUse.
+// A listener withdraws its name when it is closed. A second listener for the same name and
+// protocol on one node fails with mangos.ErrAddrInUse.
 //
-// Listeners and dialers take the options that those of [RegisterTransport] take, and
-// OptionDirectory. With OptionTLSConfig they offer, and connect to, tls+tcp endpoints
-// only, and without it tcp only. The pipes of a dialer have OptionNode.
+// Both take the options of [RegisterTransport], and OptionDirectory. With OptionTLSConfig they
+// use tls+tcp endpoints only. Dialed pipes have OptionNode.
 //
-// Errors: *URLError for a scheme that cannot be had, or is registered already.
+// Errors: *URLError for a scheme that is invalid or taken.
 func RegisterNames(scheme string, dir Directory) (unregister func(), err error) {
 	if err := checkNamesScheme(scheme); err != nil {
 		return nil, err
 	}
 	if transport.GetTransport(scheme) == nil {
-		transport.RegisterTransport(&names{scheme: scheme, offers: make(map[namesOffer]*namesListener)})
+		transport.RegisterTransport(&names{scheme: scheme})
 	}
 	t, ok := transport.GetTransport(scheme).(*names)
 	if !ok {
-		return nil, &URLError{URL: scheme + "://", Reason: "the scheme is of another mangos transport"}
+		return nil, &URLError{URL: scheme + "://", Reason: "the scheme belongs to another mangos transport"}
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.dir != nil {
+	if old := t.dir.Load(); old != nil && *old != nil || !t.dir.CompareAndSwap(old, &dir) {
 		return nil, &URLError{URL: scheme + "://", Reason: "the scheme is registered already; another node needs another one"}
 	}
-	t.dir = dir
-	return sync.OnceFunc(func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.dir = nil
-	}), nil
+	return func() { t.dir.CompareAndSwap(&dir, nil) }, nil
 }
 
 func checkNamesScheme(scheme string) error {
@@ -96,12 +82,12 @@ func checkNamesScheme(scheme string) error {
 	case "":
 		reason = "no scheme"
 	case schemeTCP, schemeTLSTCP, Scheme, SchemeTLS:
-		reason = "the scheme is of another transport"
+		reason = "the scheme belongs to another transport"
 	}
 	for i, c := range []byte(scheme) {
 		letter := 'a' <= c && c <= 'z'
 		if !letter && (i == 0 || !('0' <= c && c <= '9' || c == '+' || c == '-' || c == '.')) {
-			reason = "a scheme is of a-z 0-9 + - . and begins with a letter"
+			reason = "a scheme consists of a-z 0-9 + - . and begins with a letter"
 		}
 	}
 	if reason != "" {
@@ -110,17 +96,14 @@ func checkNamesScheme(scheme string) error {
 	return nil
 }
 
-// names is the transport of one scheme whose addresses are names. It stays in mangos'
-// registry, which has no way out.
+// names is the transport of one scheme of names. mangos' registry cannot remove it.
 type names struct {
 	scheme string
-
-	mu     sync.Mutex
-	dir    Directory // nil: not registered now
-	offers map[namesOffer]*namesListener
+	dir    atomic.Pointer[Directory] // nil: not registered now
+	offers sync.Map                  // the listening mangos.Socket by namesOffer
 }
 
-// namesOffer is what one listener at a time can have.
+// namesOffer is a service that one listener at a time can hold.
 type namesOffer struct {
 	dir     Directory
 	service string
@@ -133,9 +116,7 @@ func (t *names) NewDialer(url string, sock mangos.Socket) (mangos.TranDialer, er
 	if err != nil {
 		return nil, err
 	}
-	d := &namesDialer{names: t, url: url, node: node, name: name, sock: sock}
-	d.either = true
-	return d, nil
+	return &namesDialer{options: options{sock: sock, names: t}, url: url, node: node, name: name}, nil
 }
 
 func (t *names) NewListener(url string, sock mangos.Socket) (mangos.TranListener, error) {
@@ -146,19 +127,14 @@ func (t *names) NewListener(url string, sock mangos.Socket) (mangos.TranListener
 	if node != "" {
 		return nil, &URLError{URL: url, Reason: "a node listens for itself only; use " + t.scheme + "://NAME"}
 	}
-	l := &namesListener{listener: newListener("", sock.Info()), names: t, url: url, name: name, sock: sock}
-	l.either = true
+	l := &namesListener{mangosListener: newMangosListener(sock, false, url, ""), name: name}
+	l.names = t
 	return l, nil
 }
 
 // parse takes SCHEME://NAME or SCHEME://NODE/NAME apart.
 func (t *names) parse(url string) (node, name string, err error) {
-	bad := func(reason string) (string, string, error) {
-		if len(url) > maxURL {
-			url = url[:maxURL] + "…"
-		}
-		return "", "", &URLError{URL: url, Reason: reason}
-	}
+	bad := func(reason string) (string, string, error) { return "", "", badURL(url, reason) }
 	if name, err = transport.StripScheme(t, url); err != nil {
 		return "", "", err
 	}
@@ -181,49 +157,11 @@ func wrongName(err error) string {
 	return err.Error()
 }
 
-// directory is the one that the scheme is registered with, unless own is another.
-func (t *names) directory(own Directory) (Directory, error) {
-	if own != nil {
-		return own, nil
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.dir == nil {
-		return nil, fmt.Errorf("%w: scheme %s has no directory now", ErrClosed, t.scheme)
-	}
-	return t.dir, nil
-}
-
-// claim gives an offer to l, or says that another listener has it.
-func (t *names) claim(o namesOffer, l *namesListener) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.offers[o] != nil {
-		return fmt.Errorf("%w: this node offers %s already", mangos.ErrAddrInUse, o.service)
-	}
-	t.offers[o] = l
-	return nil
-}
-
-func (t *names) disclaim(o namesOffer) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.offers, o)
-}
-
-// listens reports whether sock itself is what this node offers as service.
-func (t *names) listens(dir Directory, service string, sock mangos.Socket) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	l := t.offers[namesOffer{dir, service}]
-	return l != nil && l.sock == sock
-}
-
-// NoProvidersError says that nobody offers what was dialed.
+// NoProvidersError reports that a dialed name has no provider.
 type NoProvidersError struct {
-	Name   string
-	Role   string   // in which somebody should offer it, such as pub
-	Node   string   // that should; "" for anybody
+	Name   string   // as dialed
+	Role   string   // the role that a provider must have, such as pub
+	Node   string   // the required node, or "" for any
 	Others []string // the roles in which it is offered
 }
 
@@ -238,15 +176,10 @@ func (e *NoProvidersError) Error() string {
 	return text
 }
 
-// spRoles are what names are offered as by the protocols that mangos has.
-var spRoles = [...]string{
-	"bus", "pair", "pair1", "pub", "pull", "push", "rep", "req", "respondent", "star", "sub", "surveyor",
-}
-
 // noProviders finds out what there is instead.
 func noProviders(dir Directory, name, role, node string) error {
 	e := &NoProvidersError{Name: name, Role: role, Node: node}
-	for _, other := range spRoles {
+	for other := range roles {
 		service, err := ServiceName(name, other)
 		if err != nil || other == role {
 			continue

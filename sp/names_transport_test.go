@@ -19,6 +19,7 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol/sub"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -30,7 +31,7 @@ func TestNamesPatterns(t *testing.T) {
 	for _, r := range roles {
 		t.Run(r.name, func(t *testing.T) {
 			t.Parallel()
-			w := newTown(t)
+			w := newFakeCluster(t)
 			text := []byte(strings.Repeat("named ", 30_000))
 			offers, follows := newEnd(t, r, text, text), newEnd(t, roleNamed(r.peer), text, text)
 			w.node("here").follow(follows.sock, "thing")
@@ -42,7 +43,7 @@ func TestNamesPatterns(t *testing.T) {
 
 // A socket is connected to all who offer the name, whatever becomes of them.
 func TestNamesFollow(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	s := stock(t, sub.NewSocket)
 	_ = s.SetOption(mangos.OptionSubscribe, "")
 	leads := watchPipes(s)
@@ -52,33 +53,33 @@ func TestNamesFollow(t *testing.T) {
 	a, b := w.node("a"), w.node("b")
 	pubA, pubB := stock(t, pub.NewSocket), stock(t, pub.NewSocket)
 	la := a.listen(pubA, "prices")
-	eventually(t, "the first comes", leads.lead("a"))
+	testwait.For(t, "the first comes", leads.lead("a"))
 	b.listen(pubB, "prices")
-	eventually(t, "another comes", leads.lead("a", "b"))
+	testwait.For(t, "another comes", leads.lead("a", "b"))
 	reaches(t, pubA, s, "from a")
 	reaches(t, pubB, s, "from b")
 
 	_ = la.Close()
-	eventually(t, "one withdraws", leads.lead("b"))
+	testwait.For(t, "one withdraws", leads.lead("b"))
 	a.listen(pubA, "prices")
-	eventually(t, "and comes back elsewhere", leads.lead("a", "b"))
+	testwait.For(t, "and comes back elsewhere", leads.lead("a", "b"))
 
 	at, err := here.Lookup("b", "prices/pub")
 	if err != nil {
 		t.Fatal(err)
 	}
 	w.set("b", "prices/pub", "", 0)
-	eventually(t, "one is cut off, and its connection with it", leads.lead("a"))
+	testwait.For(t, "one is cut off, and its connection with it", leads.lead("a"))
 	w.set("b", "prices/pub", at.URL, at.Instance)
-	eventually(t, "and healed", leads.lead("a", "b"))
+	testwait.For(t, "and healed", leads.lead("a", "b"))
 	reaches(t, pubB, s, "from b again")
 
 	_ = pubB.Close()
-	eventually(t, "one ends", leads.lead("a"))
+	testwait.For(t, "one ends", leads.lead("a"))
 	w.set("b", "prices/pub", "tcp://"+freeport.Addr(t), at.Instance)
 	pubC := stock(t, pub.NewSocket)
 	w.node("b").listen(pubC, "prices") // another start of it
-	eventually(t, "and is replaced", leads.lead("a", "b"))
+	testwait.For(t, "and is replaced", leads.lead("a", "b"))
 }
 
 // reaches says text until it is heard: what is said before the other side has the
@@ -112,7 +113,7 @@ func reaches(t *testing.T, from, to mangos.Socket, text string) {
 // A connection that is lost while the directory says that its provider lives is made
 // again.
 func TestNamesReconnect(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	ln := listenRaw(t)
 	w.set("a", "jobs/push", ln.url(), 1)
 	s := stock(t, pull.NewSocket)
@@ -120,7 +121,7 @@ func TestNamesReconnect(t *testing.T) {
 	w.node("here").follow(s, "jobs")
 	for range 5 {
 		c := ln.accept(protoPush)
-		eventually(t, "it is connected", leads.lead("a"))
+		testwait.For(t, "it is connected", leads.lead("a"))
 		c.send(frame([]byte("x")))
 		if m, err := s.Recv(); err != nil || string(m) != "x" {
 			t.Fatalf("%q, %v", m, err)
@@ -131,8 +132,8 @@ func TestNamesReconnect(t *testing.T) {
 
 // What is asked of one node is asked of nobody else.
 func TestNamesOfOneNode(t *testing.T) {
-	w := newTown(t)
-	var nodes []*citizen
+	w := newFakeCluster(t)
+	var nodes []*fakeNode
 	for i := range 3 {
 		c := w.node(fmt.Sprintf("node%d", i))
 		nodes = append(nodes, c)
@@ -189,7 +190,7 @@ func ask(t *testing.T, q mangos.Socket) string {
 
 // A stock PUSH gives its messages to all providers, as evenly as it does.
 func TestNamesPush(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	const n = 4
 	got := make(chan string)
 	for i := range n {
@@ -201,9 +202,9 @@ func TestNamesPush(t *testing.T) {
 	s := stock(t, push.NewSocket)
 	leads := watchPipes(s)
 	w.node("here").dial(s, "jobs")
-	eventually(t, "it has all", leads.lead("node0", "node1", "node2", "node3"))
+	testwait.For(t, "it has all", leads.lead("node0", "node1", "node2", "node3"))
 	shares := make(map[string]int)
-	eventually(t, "all have had some", func() bool {
+	testwait.For(t, "all have had some", func() bool {
 		if err := s.Send([]byte("job")); err != nil {
 			t.Fatal(err)
 		}
@@ -226,11 +227,11 @@ func collectNamed(s mangos.Socket, got func(string)) {
 
 // What was sent to a provider that withdraws, and still reads, arrives.
 func TestNamesPushToOneThatWithdraws(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	var mu sync.Mutex
 	got := make(map[string]int)
 	stays, goes := w.node("stays"), w.node("goes")
-	for _, c := range []*citizen{stays, goes} {
+	for _, c := range []*fakeNode{stays, goes} {
 		p := stock(t, pull.NewSocket)
 		c.listen(p, "jobs")
 		go collectNamed(p, func(m string) {
@@ -248,7 +249,7 @@ func TestNamesPushToOneThatWithdraws(t *testing.T) {
 	w.node("here").follow(s, "jobs")
 	sent := 0
 	for range 20 {
-		eventually(t, "it has both", leads.lead("stays", "goes"))
+		testwait.For(t, "it has both", leads.lead("stays", "goes"))
 		for i := range 100 {
 			if i == 50 {
 				w.set("goes", "jobs/pull", "", 0)
@@ -258,10 +259,10 @@ func TestNamesPushToOneThatWithdraws(t *testing.T) {
 			}
 			sent++
 		}
-		eventually(t, "one is gone", leads.lead("stays"))
+		testwait.For(t, "one is gone", leads.lead("stays"))
 		w.set("goes", "jobs/pull", at.URL, at.Instance)
 	}
-	eventually(t, "all have arrived", func() bool {
+	testwait.For(t, "all have arrived", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return len(got) == sent
@@ -275,7 +276,7 @@ func TestNamesPushToOneThatWithdraws(t *testing.T) {
 
 // A request whose provider dies goes to another one.
 func TestNamesRequestMovesOn(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	mute := listenRaw(t)
 	w.set("mute", "resize/rep", mute.url(), 1)
 	q := stock(t, req.NewSocket)
@@ -284,7 +285,7 @@ func TestNamesRequestMovesOn(t *testing.T) {
 	here := w.node("here")
 	here.follow(q, "resize")
 	c := mute.accept(0x31)
-	eventually(t, "it is connected", leads.lead("mute"))
+	testwait.For(t, "it is connected", leads.lead("mute"))
 	if err := q.Send([]byte("?")); err != nil {
 		t.Fatal(err)
 	}
@@ -294,7 +295,7 @@ func TestNamesRequestMovesOn(t *testing.T) {
 	r := stock(t, rep.NewSocket)
 	w.node("other").listen(r, "resize")
 	go answer(r, "other")
-	eventually(t, "there is another one", leads.lead("mute", "other"))
+	testwait.For(t, "there is another one", leads.lead("mute", "other"))
 	w.set("mute", "resize/rep", "", 0) // gossip declares it dead; the connection still stands
 	if m, err := q.Recv(); err != nil || string(m) != "other" {
 		t.Errorf("%q, %v", m, err)
@@ -303,7 +304,7 @@ func TestNamesRequestMovesOn(t *testing.T) {
 
 // A socket with one peer has one connection, and another one when that is lost.
 func TestNamesPair(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	s := stock(t, pair.NewSocket)
 	leads := watchPipes(s)
 	w.node("here").follow(s, "phone")
@@ -314,7 +315,7 @@ func TestNamesPair(t *testing.T) {
 	}
 	for n := range 3 {
 		var at string
-		eventually(t, "there is one", func() bool {
+		testwait.For(t, "there is one", func() bool {
 			for name := range others {
 				if at = name; leads.lead(at)() {
 					return true
@@ -343,7 +344,7 @@ func TestNamesPair(t *testing.T) {
 // Of sockets that offer and follow one name, each two have one connection, and none has
 // one to itself.
 func TestNamesJoined(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	var socks []mangos.Socket
 	var leads []*pipes
 	for _, name := range []string{"a", "b", "c"} {
@@ -359,9 +360,9 @@ func TestNamesJoined(t *testing.T) {
 		}
 		socks = append(socks, s)
 	}
-	eventually(t, "a connects to all", leads[0].lead("b", "c"))
-	eventually(t, "b to c", leads[1].lead("c"))
-	eventually(t, "and c to nobody", leads[2].lead())
+	testwait.For(t, "a connects to all", leads[0].lead("b", "c"))
+	testwait.For(t, "b to c", leads[1].lead("c"))
+	testwait.For(t, "and c to nobody", leads[2].lead())
 	for i, from := range socks {
 		for j, to := range socks {
 			if i != j {
@@ -400,7 +401,7 @@ func TestNamesJoined(t *testing.T) {
 	others := watchPipes(c)
 	na := w.node("a")
 	na.follow(c, "chat")
-	eventually(t, "it connects to all", others.lead("a", "b", "c"))
+	testwait.For(t, "it connects to all", others.lead("a", "b", "c"))
 
 	d := stock(t, bus.NewSocket)
 	nd := w.node("d")
@@ -416,7 +417,7 @@ func TestNamesJoined(t *testing.T) {
 
 // Dialing waits for the first provider, and says why there is none.
 func TestNamesDial(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	here := w.node("here")
 	q := stock(t, req.NewSocket)
 	dial := func(name string) error {
@@ -464,7 +465,7 @@ func TestNamesDial(t *testing.T) {
 // In the background, a name that nobody offers yet is waited for, and so is one that
 // nobody answers for.
 func TestNamesDialAsynch(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	w.set("dead", "resize/rep", "tcp://"+freeport.Addr(t), 1)
 	here := w.node("here")
 	for _, name := range []string{"nothing", "resize"} {
@@ -482,7 +483,7 @@ func TestNamesDialAsynch(t *testing.T) {
 // Closing the socket ends its dials, though a provider is mute.
 func TestNamesCloseEndsDials(t *testing.T) {
 	for _, asynch := range []bool{false, true} {
-		w := newTown(t)
+		w := newFakeCluster(t)
 		mute := listenRaw(t)
 		w.set("mute", "resize/rep", mute.url(), 1)
 		q := stock(t, req.NewSocket)
@@ -511,7 +512,7 @@ func TestNamesCloseEndsDials(t *testing.T) {
 
 // A directory that ends leaves what it said last.
 func TestNamesDirectoryEnds(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	here, there := w.node("here"), w.node("there")
 	r, q := stock(t, rep.NewSocket), stock(t, req.NewSocket)
 	there.listen(r, "resize")
@@ -528,7 +529,7 @@ func TestNamesDirectoryEnds(t *testing.T) {
 
 // One listener at a time has a name on a node; closing it gives the name back.
 func TestNamesListen(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	c := w.node("here")
 	a, b := stock(t, rep.NewSocket), stock(t, rep.NewSocket)
 	l := c.listen(a, "resize")
@@ -566,7 +567,7 @@ func TestNamesListen(t *testing.T) {
 }
 
 func TestNamesAddresses(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	c := w.node("here")
 	s := stock(t, req.NewSocket)
 	for _, name := range []string{"", "/", "a/", "/a", "a/b/c", "pri ces", ".x", "a?b", strings.Repeat("x", 64), strings.Repeat("x", 9999)} {
@@ -590,7 +591,7 @@ func TestNamesAddresses(t *testing.T) {
 }
 
 func TestRegisterNames(t *testing.T) {
-	w := newTown(t)
+	w := newFakeCluster(t)
 	c := w.node("here")
 	r := stock(t, rep.NewSocket)
 	c.listen(r, "resize")
@@ -623,7 +624,7 @@ func TestRegisterNames(t *testing.T) {
 
 // A socket may use another directory than its scheme's.
 func TestNamesOptions(t *testing.T) {
-	w, other := newTown(t), newTown(t)
+	w, other := newFakeCluster(t), newFakeCluster(t)
 	here, there := w.node("here"), other.node("there")
 	r := stock(t, rep.NewSocket)
 	if err := r.ListenOptions(here.url("resize"), map[string]any{sp.OptionDirectory: there}); err != nil {
@@ -632,7 +633,7 @@ func TestNamesOptions(t *testing.T) {
 	go answer(r, "there")
 	q := stock(t, req.NewSocket)
 	if err := q.Dial(here.url("resize")); err == nil {
-		t.Error("it was offered in the wrong town")
+		t.Error("it was offered in the wrong cluster")
 	}
 	d, err := q.NewDialer(here.url("resize"), map[string]any{sp.OptionDirectory: there, mangos.OptionMaxRecvSize: 1000})
 	if err != nil {
@@ -674,7 +675,7 @@ func TestNamesOverTLS(t *testing.T) {
 	ca := newAuthority(t)
 	client := ca.mutual("node2")
 	client.ServerName = "node1"
-	w := newTown(t)
+	w := newFakeCluster(t)
 	here, there := w.node("here"), w.node("there")
 	r := stock(t, rep.NewSocket)
 	if err := r.ListenOptions(there.url("resize"), map[string]any{

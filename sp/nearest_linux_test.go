@@ -15,6 +15,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -147,7 +148,7 @@ func TestRequesterNearest(t *testing.T) {
 	for _, i := range []int{3, 4, 2} { // the nearest until it is full, and so on
 		for range 4 {
 			asked = append(asked, asking(r, within(t, soon)))
-			wait(t, fmt.Sprintf("%d is asked", i), at[i].began)
+			testwait.Receive(t, fmt.Sprintf("%d is asked", i), at[i].began)
 		}
 	}
 	for i := 2; i < 5; i++ {

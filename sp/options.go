@@ -1,76 +1,88 @@
 package sp
 
 import (
-	"crypto/tls"
+	"cmp"
+	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/quiet"
 	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Options for mangos sockets on our transport, see [RegisterTransport]; our own roles
-// do not need them.
+// Options for mangos sockets; see [RegisterTransport]. The roles do not need them.
 const (
-	// OptionConfig is a [Config], set on a mangos listener or dialer. The message size
-	// is mangos' OptionMaxRecvSize all the same, and what concerns our own roles
-	// only has no effect.
+	// OptionConfig sets a [Config] on a mangos listener or dialer. The message size remains
+	// mangos' OptionMaxRecvSize, and fields for the roles have no effect.
 	OptionConfig = "PARLEY-CONFIG"
 	// OptionStats are the [Stats] of a mangos listener or dialer, read only.
 	OptionStats = "PARLEY-STATS"
-	// OptionPeerName is who Config.Identify says the peer of a mangos pipe is, a
-	// string, read only.
+	// OptionPeerName is the authenticated name of a mangos pipe's peer: a string, read only.
 	OptionPeerName = "PARLEY-PEER-NAME"
 )
 
-// options is what a listener and a dialer are told before they begin: settings by one
-// of our roles, or else mangos' options by anybody.
+// options are those of a mangos listener or dialer.
 type options struct {
-	secure bool // with TLS
-	either bool // with TLS if there is a configuration for it
+	sock    mangos.Socket
+	secure  bool                     // TLS is required
+	names   *names                   // not nil: the address is a name, and TLS is used if it is configured
+	active  atomic.Pointer[listener] // after Listen
+	onClose func()
+	stats   counters
 
 	mu        sync.Mutex
-	own       *settings // of one of our roles
 	cfg       Config
+	dir       Directory // see OptionDirectory
 	maxRecv   int
-	aliveTime time.Duration // until the first probe: 0 is the usual one, negative is no keep-alive
+	aliveTime time.Duration // until the first keep-alive probe; 0: the default; negative: none
 	log       *quiet.Log
-	stats     counters
 }
 
-// use takes the settings of one of our roles.
-func (o *options) use(set *settings) { o.own = set }
+// directory returns the Directory of a name. The caller holds mu.
+func (o *options) directory() (Directory, error) {
+	if dir := cmp.Or(o.dir, *cmp.Or(o.names.dir.Load(), &o.dir)); dir != nil {
+		return dir, nil
+	}
+	return nil, fmt.Errorf("%w: scheme %s has no directory now", ErrClosed, o.names.scheme)
+}
 
-// as has it speak with the identity of dir, see Config.with, and reports whether that is by TLS.
-func (o *options) as(dir Directory) bool {
+// useDirectory returns the Directory of a name and adopts its identity. A dialer offers "".
+func (o *options) useDirectory(offered string) (dir Directory, secure bool, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.cfg = o.cfg.with(dir)
-	return o.cfg.TLS != nil || o.cfg.Identity != nil
+	dir, err = o.directory()
+	o.cfg = o.cfg.withIdentityOf(dir)
+	o.cfg.offered = offered
+	return dir, o.cfg.TLS != nil || o.cfg.Identity != nil, err
+}
+
+// assign stores an option's value if it has the right type.
+func assign[T any](to *T, value any) error {
+	v, ok := value.(T)
+	if !ok {
+		return mangos.ErrBadValue
+	}
+	*to = v
+	return nil
 }
 
 // settings makes settings of the options.
-func (o *options) settings(listen bool) (*settings, error) {
+func (o *options) settings() (*settings, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.own != nil {
-		if listen && o.secure && !hasCertificate(o.own.tls) {
-			return nil, mangos.ErrTLSNoCert
-		}
-		return o.own, nil
-	}
 	cfg, err := o.cfg.normalized()
 	if err != nil {
 		return nil, err
 	}
 	switch {
-	case !o.secure && !o.either:
+	case !o.secure && o.names == nil:
 		cfg.TLS = nil
 	case cfg.TLS == nil && o.secure:
 		return nil, mangos.ErrTLSNoConfig
-	case cfg.TLS != nil && listen && !hasCertificate(cfg.TLS):
-		return nil, mangos.ErrTLSNoCert
 	}
 	if o.log == nil {
 		o.log = quiet.New(cfg.Logger)
@@ -79,8 +91,8 @@ func (o *options) settings(listen bool) (*settings, error) {
 	if max <= 0 || max > HardMaxMessage {
 		max = HardMaxMessage
 	}
-	set := newSettings(cfg, max, &o.stats, o.log)
-	set.patient = true // stock PUSH, say, waits for a peer that presses back
+	set := newSettings(cfg, wire.Protocol(o.sock.Info()), max, &o.stats, o.log)
+	set.backPressure = true // mangos' PUSH, for one, relies on it
 	switch {
 	case o.aliveTime < 0:
 		set.keepAlive = net.KeepAliveConfig{}
@@ -90,72 +102,63 @@ func (o *options) settings(listen bool) (*settings, error) {
 	return set, nil
 }
 
-// setOption sets an option, as mangos' transports do.
-func (o *options) setOption(name string, value any) error {
+// SetOption sets an option, as mangos' transports do.
+func (o *options) SetOption(name string, value any) (err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.own != nil { // mangos' core tries; ours are complete
-		return mangos.ErrBadOption
-	}
-	ok := false
-	switch name {
-	case OptionConfig:
-		var cfg Config
-		if cfg, ok = value.(Config); ok {
-			if cfg.TLS == nil {
-				cfg.TLS = o.cfg.TLS
-			}
-			o.cfg = cfg
-		}
-	case mangos.OptionTLSConfig:
-		if !o.secure && !o.either {
-			return mangos.ErrBadOption
-		}
-		var cfg *tls.Config
-		if cfg, ok = value.(*tls.Config); ok {
-			o.cfg.TLS = cfg
-		}
-	case mangos.OptionMaxRecvSize:
-		var n int
-		if n, ok = value.(int); ok {
-			o.maxRecv = n
-		}
-	case mangos.OptionKeepAlive:
+	switch {
+	case name == OptionConfig:
+		earlier := o.cfg.TLS
+		err = assign(&o.cfg, value)
+		o.cfg.TLS = cmp.Or(o.cfg.TLS, earlier)
+		return err
+	case name == OptionDirectory && o.names != nil:
+		return assign(&o.dir, value)
+	case name == optOnClose:
+		return assign(&o.onClose, value)
+	case name == mangos.OptionTLSConfig && (o.secure || o.names != nil):
+		return assign(&o.cfg.TLS, value)
+	case name == mangos.OptionMaxRecvSize:
+		return assign(&o.maxRecv, value)
+	case name == mangos.OptionKeepAlive:
 		var on bool
-		if on, ok = value.(bool); ok {
+		if err = assign(&on, value); on {
 			o.aliveTime = 0
-			if !on {
-				o.aliveTime = -1
-			}
+		} else if err == nil {
+			o.aliveTime = -1
 		}
-	case mangos.OptionKeepAliveTime:
-		var d time.Duration
-		if d, ok = value.(time.Duration); ok {
-			o.aliveTime = d
-		}
-	case mangos.OptionNoDelay: // as with mangos' own transports, it is always on
-		_, ok = value.(bool)
-	default:
-		return mangos.ErrBadOption
+		return err
+	case name == mangos.OptionKeepAliveTime:
+		return assign(&o.aliveTime, value)
+	case name == mangos.OptionNoDelay: // always on, as with mangos' own transports
+		return assign(new(bool), value)
 	}
-	if !ok {
-		return mangos.ErrBadValue
-	}
-	return nil
+	return mangos.ErrBadOption
 }
 
-// getOption reads an option. What a listener or dialer cannot say the pipe or socket may.
-func (o *options) getOption(name string) (any, error) {
+// GetOption returns an option.
+func (o *options) GetOption(name string) (any, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.own != nil {
-		return nil, mangos.ErrBadOption
-	}
-	switch name {
+	switch active := o.active.Load(); name {
+	case OptionStats:
+		st := o.stats.snapshot()
+		if active != nil {
+			st.Pipes, st.Pending = active.slots.Count()
+		}
+		return st, nil
+	case OptionDirectory:
+		if o.names != nil {
+			return o.directory()
+		}
+	case mangos.OptionLocalAddr:
+		if active != nil {
+			return active.ln.Addr(), nil
+		}
 	case mangos.OptionMaxRecvSize:
 		return o.maxRecv, nil
 	case mangos.OptionTLSConfig:
-		if o.secure || o.either {
+		if o.secure || o.names != nil {
 			return o.cfg.TLS, nil
 		}
 	case mangos.OptionKeepAlive:

@@ -6,15 +6,19 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
 // outlets are the connections over which a role sends.
 type outlets struct {
 	s    *Socket
-	bell bell // rung when there is a connection more, or room after there was none
+	bell await.Bell // rung when there is a connection more, or room after there was none
 
 	mu   sync.Mutex              // held to change the list
 	list atomic.Pointer[[]*link] // never changed, only replaced
+	kept *[][]byte               // nil, or under mu: what a Pair's last connection has not written
 	turn atomic.Uint64           // of sendOne
 }
 
@@ -25,19 +29,19 @@ func (o *outlets) links() []*link {
 	return nil
 }
 
-// add is for role.added: from now on messages go to l, too.
+// add includes l in further sends.
 func (o *outlets) add(l *link) {
-	l.out.roomy = o.bell.ring
+	l.out.OnRoom = o.bell.Ring
 	o.mu.Lock()
 	links := append(slices.Clone(o.links()), l)
 	o.list.Store(&links)
 	o.mu.Unlock()
-	o.bell.ring()
+	o.bell.Ring()
 }
 
-// remove is for role.ended: it counts what was not written.
+// remove excludes a finished connection and counts its unwritten messages.
 func (o *outlets) remove(l *link) {
-	o.settle(l) // first: shutdown reads the sum when all in the list are settled
+	o.countUnsent(l) // first: shutdown counts only the connections still listed
 	o.forget(l)
 }
 
@@ -48,35 +52,46 @@ func (o *outlets) forget(l *link) {
 	o.list.Store(&links)
 }
 
-// settle counts, once, what was queued for a connection and not written. It must have
-// ended.
-func (o *outlets) settle(l *link) {
-	o.mu.Lock() // whoever comes second waits for the sum, too
-	defer o.mu.Unlock()
-	if l.settled.CompareAndSwap(false, true) {
-		o.lost(l.out.pending())
+// countUnsent counts, once, the messages that an ended connection has not written.
+func (o *outlets) countUnsent(l *link) {
+	o.s.countLost(&o.mu, func() (messages, bytes int) {
+		if l.unsentCounted.Swap(true) {
+			return 0, 0
+		}
+		return l.out.Pending()
+	})
+}
+
+// countLost counts and logs the messages that take removes. take runs under mu, so that
+// shutdown sees the sum even when a connection's end has taken the messages first.
+func (s *Socket) countLost(mu *sync.Mutex, take func() (messages, bytes int)) {
+	mu.Lock()
+	messages, bytes := take()
+	s.stats.sendLost.Add(uint64(messages))
+	s.stats.sendLostBytes.Add(uint64(bytes))
+	mu.Unlock()
+	if messages > 0 {
+		s.log.Warn("sp: messages lost, they were queued and not written", "to", s.label(), "messages", messages, "bytes", bytes)
 	}
 }
 
-func (o *outlets) lost(messages, bytes int) {
-	if messages == 0 {
-		return
-	}
-	o.s.stats.sendLost.Add(uint64(messages))
-	o.s.stats.sendLostBytes.Add(uint64(bytes))
-	o.s.log.Warn("sp: messages lost, they were queued and not written", "messages", messages, "bytes", bytes)
+// loseAll is countLost for the messages that were kept for a connection that will not come.
+func (s *Socket) loseAll(mu *sync.Mutex, kept *[][]byte) {
+	s.countLost(mu, func() (messages, bytes int) {
+		messages, bytes, *kept = len(*kept), stream.SizeOf(*kept), nil
+		return messages, bytes
+	})
 }
 
-// shutdown is Socket.Shutdown, and says what was not written. lose, if not nil, counts
-// what no connection has.
-func (o *outlets) shutdown(ctx context.Context, lose func()) error {
+// shutdown is Socket.Shutdown with a report of unwritten messages.
+func (o *outlets) shutdown(ctx context.Context) error {
 	messages, bytes := o.s.stats.sendLost.Load(), o.s.stats.sendLostBytes.Load()
-	err := o.s.Shutdown(ctx)
-	for _, l := range o.links() { // it does not wait for those when ctx has ended
-		o.settle(l)
+	err := o.s.shutdownLinks(ctx)
+	for _, l := range o.links() { // left over when ctx has ended
+		o.countUnsent(l)
 	}
-	if lose != nil {
-		lose()
+	if o.kept != nil {
+		o.s.loseAll(&o.mu, o.kept)
 	}
 	messages, bytes = o.s.stats.sendLost.Load()-messages, o.s.stats.sendLostBytes.Load()-bytes
 	if messages == 0 {
@@ -84,17 +99,26 @@ func (o *outlets) shutdown(ctx context.Context, lose func()) error {
 	}
 	cause := ErrConnectionLost
 	if err != nil {
-		cause = contextError(ctx)
+		cause = await.Cause(ctx)
 	}
-	return &DrainError{URL: o.s.what(), Messages: messages, Bytes: bytes, Err: cause}
+	return &DrainError{URL: o.s.label(), Messages: messages, Bytes: bytes, Err: cause}
+}
+
+// publish is a role's Send to all peers.
+func (o *outlets) publish(op string, head []byte, parts [][]byte) error {
+	err := o.s.checkSend(parts)
+	if err == nil {
+		o.sendAll(nil, head, parts...)
+	}
+	return o.s.wrapCall(op, err)
 }
 
 // sendAll queues a message for all connections that have room, but for one. The parts are
 // the caller's again when it returns.
 func (o *outlets) sendAll(but *link, head []byte, parts ...[]byte) {
-	links, heard, u := o.links(), false, behind
+	links, heard, u := o.links(), false, stream.Streaming
 	if len(links) > 1 {
-		u = apart // lest each system call hold up the others' message, and the next one
+		u = stream.Background // so that one peer's system call does not delay the others
 	}
 	for _, l := range links {
 		if l == but || l.retired.Load() {
@@ -104,7 +128,7 @@ func (o *outlets) sendAll(but *link, head []byte, parts ...[]byte) {
 			heard = true
 			parts = constant(parts)
 		}
-		if ok, err := l.out.offer(u, head, parts...); !ok && err == nil {
+		if ok, err := l.out.Offer(u, head, parts...); !ok && err == nil {
 			o.skip(l)
 		}
 	}
@@ -117,7 +141,7 @@ func (o *outlets) sendAll(but *link, head []byte, parts ...[]byte) {
 // one until either channel is closed; then it returns false. The parts must be constant.
 func (o *outlets) sendOne(gone, over <-chan struct{}, head []byte, parts ...[]byte) bool {
 	for !o.offerOne(head, parts) {
-		heard := o.bell.heard()
+		heard := o.bell.Next()
 		if o.offerOne(head, parts) {
 			return true
 		}
@@ -135,16 +159,13 @@ func (o *outlets) sendOne(gone, over <-chan struct{}, head []byte, parts ...[]by
 // offerOne queues a message for the next connection that has room, if there is one.
 func (o *outlets) offerOne(head []byte, parts [][]byte) bool {
 	links := o.links()
-	if len(links) == 0 {
-		return false
-	}
-	first := int(o.turn.Add(1) % uint64(len(links)))
+	first := int(o.turn.Add(1) % uint64(max(len(links), 1)))
 	for i := range links {
 		l := links[(first+i)%len(links)]
 		if l.retired.Load() {
 			continue
 		}
-		if ok, _ := l.out.offer(behind, head, parts...); ok {
+		if ok, _ := l.out.Offer(stream.Streaming, head, parts...); ok {
 			return true
 		}
 	}
@@ -158,33 +179,22 @@ func (o *outlets) skip(l *link) {
 	o.s.log.Warn("sp: message not sent to a slow peer, its queue is full", "peer", l.remote)
 }
 
-// both is the role of those who receive, too.
-func (o *outlets) both(r role) role {
-	received := r.ended
-	r.added = func(l *link) error { o.add(l); return nil }
-	r.ended = func(l *link) {
+// duplex makes the socket of a role that receives into in and sends over o.
+func (o *outlets) duplex(r role, in *inbox, cfg Config) (_ *Socket, err error) {
+	r.headerRoom, r.shutdown, r.onConnect = roles[r.info.SelfName].headerRoom, o.shutdown, o.add
+	r.onFinished = func(l *link) {
 		o.remove(l)
-		received(l)
+		in.ended(l)
 	}
-	return r
+	o.s, err = newSocket(r, cfg)
+	in.s = o.s
+	return o.s, err
 }
 
-// refuse counts a connection that came at the same time as another one.
-func (s *Socket) refuse(l *link, reason string) error {
-	s.stats.refused.Add(1)
-	s.log.Warn("sp: connection refused", "peer", l.remote, "reason", reason)
-	return errors.New(reason)
-}
-
-// checkSend refuses what cannot be sent.
+// checkSend rejects a message that is too large or too late.
 func (s *Socket) checkSend(parts [][]byte) error {
-	size := 0
-	for _, p := range parts {
-		size += len(p)
-	}
-	if size > s.cfg.MaxMessage {
-		s.stats.tooLarge.Add(1)
-		return notSent(&LimitError{Size: uint64(size), Limit: s.cfg.MaxMessage})
+	if err := s.stats.checkSize(stream.SizeOf(parts), s.cfg.MaxMessage); err != nil {
+		return err
 	}
 	if s.isDraining() {
 		return notSent(ErrClosed)
@@ -207,29 +217,12 @@ func constant(parts [][]byte) [][]byte {
 	return parts
 }
 
-func isLarge(part []byte) bool { return len(part) > inPlace }
+func isLarge(part []byte) bool { return len(part) > stream.InPlace }
 
-// bell tells all who wait for a change.
-type bell struct {
-	mu   sync.Mutex
-	rung chan struct{} // nil: nobody waits
-}
-
-// heard returns a channel that is closed when the bell is rung next.
-func (b *bell) heard() <-chan struct{} {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.rung == nil {
-		b.rung = make(chan struct{})
+// single is role.full of a pair.
+func (o *outlets) single() error {
+	if len(o.links()) > 0 {
+		return errors.New("the pair has a peer")
 	}
-	return b.rung
-}
-
-func (b *bell) ring() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.rung != nil {
-		close(b.rung)
-		b.rung = nil
-	}
+	return nil
 }

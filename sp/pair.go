@@ -3,35 +3,33 @@ package sp
 import (
 	"context"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Pair exchanges messages with one peer (SP PAIR). It has one connection at a time; others
-// that come meanwhile are refused, and counted as Refused.
+// Pair exchanges messages with one peer (SP PAIR). While it has a connection, others are
+// rejected and counted as Refused.
 type Pair struct {
 	*Socket
 	*inbox
-	out  outlets  // one at most
-	left [][]byte // by the last connection, not written; with out.mu
-	lane *lane    // of the last connection
+	out  outlets // one at most
+	lane lane
 }
 
-// NewPair makes a pair without a connection: see Socket's Listen, Dial, Offer and Follow.
-// Errors: a bad Config.
+// NewPair returns a pair without a connection. It fails for an invalid Config.
 func NewPair(cfg Config) (*Pair, error) {
-	p := &Pair{inbox: newInbox()}
-	accept := func(_ *link, frame []byte) ([]byte, error) { return frame, nil }
+	p := &Pair{inbox: newInbox(), out: outlets{kept: new([][]byte)}}
 	s, err := newSocket(role{
-		info: infoPair, queueBytes: queueBytes, patient: true, ordered: true, over: p.inbox.close,
-		added: p.added, full: p.full, maxPipes: 1,
+		info: wire.Pair, backPressure: true, ordered: true, onShutdown: p.inbox.close,
+		onConnect: p.added, full: p.out.single, maxPipes: 1, shutdown: p.Shutdown, close: p.Close,
 		read: func(l *link, _ *reading) bool {
-			l.out.flush() // what the last connection has left
+			l.out.Flush() // the previous connection's unsent messages
 			p.open(l, &p.lane)
-			return p.read(l, accept)
+			return p.read(l, acceptAll)
 		},
-		ended: func(l *link) {
-			p.inbox.ended(l)
-			p.removed(l)
-		},
+		onFinished: p.removed,
 	}, cfg)
 	if err != nil {
 		return nil, err
@@ -40,62 +38,35 @@ func NewPair(cfg Config) (*Pair, error) {
 	return p, nil
 }
 
-// full says that there is a peer.
-func (p *Pair) full() string {
-	if len(p.out.links()) > 0 {
-		return "the pair has a peer"
-	}
-	return ""
-}
-
-func (p *Pair) added(l *link) error {
-	if reason := p.full(); reason != "" {
-		return p.refuse(l, reason)
-	}
+func (p *Pair) added(l *link) {
 	p.out.mu.Lock()
-	l.out.restore(p.left)
-	p.left = nil
+	l.out.Restore(*p.out.kept)
+	*p.out.kept = nil
 	p.out.mu.Unlock()
 	p.out.add(l)
-	return nil
 }
 
 // removed keeps what was not written for the next connection, while there may be one.
 func (p *Pair) removed(l *link) {
+	p.inbox.ended(l)
 	p.out.mu.Lock()
 	if !p.isDraining() {
-		l.settled.Store(true)
-		p.left = l.out.unsent()
+		l.unsentCounted.Store(true)
+		*p.out.kept = l.out.Unsent()
 	}
 	p.out.mu.Unlock()
 	p.out.remove(l)
 }
 
-// loseLeft counts what was kept for a connection that will not come.
-func (p *Pair) loseLeft() {
-	p.out.mu.Lock()
-	left := p.left
-	p.left = nil
-	p.out.mu.Unlock()
-	bytes := 0
-	for _, b := range left {
-		bytes += len(b)
-	}
-	p.out.lost(len(left), bytes)
-}
-
-// Send queues one message, the parts one after the other, which are the caller's again
-// when it returns. It waits within ctx for a connection, and for room while
-// Config.QueueBytes are queued. What was queued, and was not wholly written when the
-// connection ended, goes first on the next one. Messages of one caller keep their order.
+// Send queues the concatenated parts as one message. It waits for a connection, and for room
+// within Config.QueueBytes, until ctx ends.
 //
-// An error means not queued; it matches ErrNotSent, together with the cause: ErrTooLarge,
-// ctx's or ErrClosed.
+// A goroutine's messages keep their order. Messages not wholly written when the connection ends
+// go first on the next one.
+//
+// An error matches ErrNotSent and the cause: ErrTooLarge, ctx's or ErrClosed.
 func (p *Pair) Send(ctx context.Context, parts ...[]byte) error {
-	if err := p.send(ctx, parts); err != nil {
-		return &callError{"send to the peer of", p.what(), err}
-	}
-	return nil
+	return p.wrapCall("send to the peer of", p.send(ctx, parts))
 }
 
 func (p *Pair) send(ctx context.Context, parts [][]byte) error {
@@ -104,10 +75,10 @@ func (p *Pair) send(ctx context.Context, parts [][]byte) error {
 	}
 	var broken *link
 	for ctx.Err() == nil {
-		heard := p.out.bell.heard()
+		heard := p.out.bell.Next()
 		if links := p.out.links(); len(links) > 0 && links[0] != broken && !links[0].retired.Load() {
 			l := links[0]
-			if _, err := l.out.send(ctx, time.Time{}, behind, nil, parts...); err == nil {
+			if _, err := l.out.Send(ctx, time.Time{}, stream.Streaming, nil, parts...); err == nil {
 				return nil
 			}
 			broken = l
@@ -120,18 +91,22 @@ func (p *Pair) send(ctx context.Context, parts [][]byte) error {
 			return notSent(ErrClosed)
 		}
 	}
-	return notSent(contextError(ctx))
+	return notSent(await.Cause(ctx))
 }
 
-// Shutdown ends gracefully: it accepts no more, writes what is queued, and closes. When ctx
-// ends first, Shutdown ends the rest like Close. The error is a *DrainError when something
-// was not written, for want of a connection, too, and otherwise matches ctx's cause.
-func (p *Pair) Shutdown(ctx context.Context) error { return p.out.shutdown(ctx, p.loseLeft) }
+// Shutdown rejects new messages, writes the queued ones and closes. When ctx ends first, it
+// closes at once.
+//
+// The error is a *DrainError if messages were not written, also for lack of a connection.
+// Otherwise it matches ctx's cause.
+func (p *Pair) Shutdown(ctx context.Context) error { return p.out.shutdown(ctx) }
 
-// Close ends all at once: what is queued is lost, and counted as SendLost; what was not
-// received, as Dropped. It returns nil and may be called again.
+// Close closes at once. Queued messages are counted as SendLost, and unreceived ones as
+// Dropped. It returns nil and may be called again.
 func (p *Pair) Close() error {
-	err := p.Socket.Close()
-	p.loseLeft()
-	return err
+	defer p.loseAll(&p.out.mu, p.out.kept)
+	return p.closeLinks()
 }
+
+// SendOnly drops all further incoming messages; see [Peer.SendOnly].
+func (p *Pair) SendOnly() { p.sendOnly.Store(true) }

@@ -1,6 +1,7 @@
 package sp_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -20,7 +22,7 @@ func TestPairRefusesAnother(t *testing.T) {
 	a, b, c := opened(t, sp.NewPair, sp.Config{}), opened(t, sp.NewPair, sp.Config{}), opened(t, sp.NewPair, sp.Config{})
 	url := join(t, a, b)
 	must(t, c.Dial(url))
-	eventually(t, "it is refused", func() bool { return a.Stats().Refused > 0 })
+	testwait.For(t, "it is refused", func() bool { return a.Stats().Refused > 0 })
 	must(t, b.Send(within(t, soon), []byte("from b")))
 	recv(t, a, "from b")
 	_ = b.Close()
@@ -30,203 +32,227 @@ func TestPairRefusesAnother(t *testing.T) {
 
 // Send waits for a peer, as long as its context lasts.
 func TestPairSendWaits(t *testing.T) {
-	a := opened(t, sp.NewPair, sp.Config{MaxMessage: 1000})
-	for what, tt := range map[string]struct {
-		ctx  context.Context
-		size int
-		want error
-	}{
-		"nobody":  {within(t, time.Millisecond), 10, context.DeadlineExceeded},
-		"too big": {within(t, soon), 1001, sp.ErrTooLarge},
-	} {
-		if err := a.Send(tt.ctx, make([]byte, tt.size)); !errors.Is(err, tt.want) || !errors.Is(err, sp.ErrNotSent) {
-			t.Errorf("%s: %v", what, err)
+	simulate(t, func(t *testing.T) {
+		a := opened(t, sp.NewPair, sp.Config{MaxMessage: 1000})
+		for what, tt := range map[string]struct {
+			ctx  context.Context
+			size int
+			want error
+		}{
+			"nobody":  {within(t, time.Millisecond), 10, context.DeadlineExceeded},
+			"too big": {within(t, soon), 1001, sp.ErrTooLarge},
+		} {
+			if err := a.Send(tt.ctx, make([]byte, tt.size)); !errors.Is(err, tt.want) || !errors.Is(err, sp.ErrNotSent) {
+				t.Errorf("%s: %v", what, err)
+			}
 		}
-	}
-	var wg sync.WaitGroup
-	wg.Go(func() { must(t, a.Send(within(t, soon), []byte("first"))) })
-	b := opened(t, sp.NewPair, sp.Config{})
-	join(t, a, b)
-	recv(t, b, "first")
-	wg.Wait()
-	_ = b.Close()
-	eventually(t, "it has gone", func() bool { return len(a.Peers()) == 0 })
-	wg.Go(func() {
-		if err := a.Send(within(t, soon), []byte("never")); !errors.Is(err, sp.ErrClosed) || !errors.Is(err, sp.ErrNotSent) {
-			t.Error(err)
-		}
+		var wg sync.WaitGroup
+		wg.Go(func() { must(t, a.Send(within(t, soon), []byte("first"))) })
+		b := opened(t, sp.NewPair, sp.Config{})
+		join(t, a, b)
+		recv(t, b, "first")
+		wg.Wait()
+		_ = b.Close()
+		testwait.For(t, "it has gone", func() bool { return len(a.Peers()) == 0 })
+		wg.Go(func() {
+			if err := a.Send(within(t, soon), []byte("never")); !errors.Is(err, sp.ErrClosed) || !errors.Is(err, sp.ErrNotSent) {
+				t.Error(err)
+			}
+		})
+		_ = a.Close()
+		wg.Wait()
 	})
-	_ = a.Close()
-	wg.Wait()
 }
 
 // What one peer has not taken goes to the next one, in order and without a gap.
 func TestPairCarriesOver(t *testing.T) {
-	t.Parallel()
-	const size = 100_000
-	a := opened(t, sp.NewPair, sp.Config{QueueBytes: 1 << 20})
-	url := join(t, a)
-	first := dialRaw(t, url, protoPair)
-	must(t, a.WaitConnected(within(t, soon), 1))
-	n := 0
-	send := func(d time.Duration) error {
-		ctx, cancel := context.WithTimeout(context.Background(), d)
-		defer cancel()
-		err := a.Send(ctx, fmt.Appendf(nil, "%6d", n), make([]byte, size-6))
-		if err == nil {
-			n++
+	simulate(t, func(t *testing.T) {
+		const size = 100_000
+		a := opened(t, sp.NewPair, sp.Config{QueueBytes: 1 << 20})
+		url := join(t, a)
+		first := dialRaw(t, url, protoPair)
+		must(t, a.WaitConnected(within(t, soon), 1))
+		n := 0
+		send := func(d time.Duration) error {
+			ctx, cancel := context.WithTimeout(context.Background(), d)
+			defer cancel()
+			err := a.Send(ctx, fmt.Appendf(nil, "%6d", n), make([]byte, size-6))
+			if err == nil {
+				n++
+			}
+			return err
 		}
-		return err
-	}
-	jam(t, a, func() { _ = send(10 * time.Millisecond) })
-	kept := a.Peers()[0].QueuedMessages
-	from := n - kept
-	_ = first.Close()
-	eventually(t, "it has gone", func() bool { return a.Stats().Pipes == 0 })
-	second := dialRaw(t, url, protoPair)
-	var wg sync.WaitGroup
-	to := n + 5 // more wait for it
-	wg.Go(func() {
-		for range 5 {
-			must(t, send(soon))
+		jam(t, a, func() { _ = send(10 * time.Millisecond) })
+		kept := a.Peers()[0].QueuedMessages
+		from := n - kept
+		_ = first.Close()
+		testwait.For(t, "it has gone", func() bool { return a.Stats().Pipes == 0 })
+		second := dialRaw(t, url, protoPair)
+		var wg sync.WaitGroup
+		to := n + 5 // more wait for it
+		wg.Go(func() {
+			for range 5 {
+				must(t, send(soon))
+			}
+		})
+		var got []int
+		for next := -1; next < to; {
+			b, err := second.recv()
+			if err != nil || len(b) != size {
+				t.Fatalf("message %d: %d bytes, %v", next, len(b), err)
+			}
+			i, _ := strconv.Atoi(strings.TrimSpace(string(b[:6])))
+			got = append(got, i)
+			if next >= 0 && i != next || i < from {
+				t.Fatalf("messages %v; %d to %d were left", got, from, n)
+			}
+			next = i + 1
+		}
+		wg.Wait()
+		if st := a.Stats(); st.SendLost != 0 {
+			t.Errorf("stats: %+v", st)
 		}
 	})
-	var got []int
-	for next := -1; next < to; {
-		b, err := second.recv()
-		if err != nil || len(b) != size {
-			t.Fatalf("message %d: %d bytes, %v", next, len(b), err)
-		}
-		i, _ := strconv.Atoi(strings.TrimSpace(string(b[:6])))
-		got = append(got, i)
-		if next >= 0 && i != next || i < from {
-			t.Fatalf("messages %v; %d to %d were left", got, from, n)
-		}
-		next = i + 1
-	}
-	wg.Wait()
-	if st := a.Stats(); st.SendLost != 0 {
-		t.Errorf("stats: %+v", st)
-	}
 }
 
 // What no peer takes before the end is said.
 func TestPairShutdownTellsWhatIsLeft(t *testing.T) {
-	t.Parallel()
-	a := opened(t, sp.NewPair, sp.Config{QueueBytes: 1 << 20})
-	c := dialRaw(t, join(t, a), protoPair)
-	must(t, a.WaitConnected(within(t, soon), 1))
-	jam(t, a, func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond)
-		defer cancel()
-		_ = a.Send(ctx, make([]byte, 100_000))
-	})
-	_ = c.Close()
-	eventually(t, "it has gone", func() bool { return a.Stats().Pipes == 0 })
-	err := a.Shutdown(within(t, soon))
-	if d, ok := errors.AsType[*sp.DrainError](err); !ok || d.Messages == 0 || d.Bytes != d.Messages*100_000 || a.Stats().SendLost != d.Messages {
-		t.Errorf("%v; stats: %+v", err, a.Stats())
-	}
+	simulate(t, func(t *testing.T) {
+		a := opened(t, sp.NewPair, sp.Config{QueueBytes: 1 << 20})
+		c := dialRaw(t, join(t, a), protoPair)
+		must(t, a.WaitConnected(within(t, soon), 1))
+		jam(t, a, func() {
+			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond)
+			defer cancel()
+			_ = a.Send(ctx, make([]byte, 100_000))
+		})
+		_ = c.Close()
+		testwait.For(t, "it has gone", func() bool { return a.Stats().Pipes == 0 })
+		err := a.Shutdown(within(t, soon))
+		if d, ok := errors.AsType[*sp.DrainError](err); !ok || d.Messages == 0 || d.Bytes != d.Messages*100_000 || a.Stats().SendLost != d.Messages {
+			t.Errorf("%v; stats: %+v", err, a.Stats())
+		}
 
-	a, b := opened(t, sp.NewPair, sp.Config{}), opened(t, sp.NewPair, sp.Config{})
-	join(t, a, b)
-	must(t, a.Send(within(t, soon), []byte("last")))
-	must(t, a.Shutdown(within(t, soon)))
-	recv(t, b, "last")
+		a, b := opened(t, sp.NewPair, sp.Config{}), opened(t, sp.NewPair, sp.Config{})
+		join(t, a, b)
+		must(t, a.Send(within(t, soon), []byte("last")))
+		must(t, a.Shutdown(within(t, soon)))
+		recv(t, b, "last")
+	})
 }
 
 // A pair that does not receive presses back on its peer, and does not disconnect it.
 func TestPairPressesBack(t *testing.T) {
-	t.Parallel()
-	cfg := sp.Config{QueueBytes: 100_000, StallTimeout: 100 * time.Millisecond}
-	a, b := opened(t, sp.NewPair, cfg), opened(t, sp.NewPair, cfg)
-	join(t, a, b)
-	body := make([]byte, 50_000)
-	n := 0
-	for ; ; n++ {
-		ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
-		err := a.Send(ctx, body)
-		cancel()
-		if errors.Is(err, context.DeadlineExceeded) {
-			break
+	simulate(t, func(t *testing.T) {
+		cfg := sp.Config{QueueBytes: 100_000, StallTimeout: 100 * time.Millisecond}
+		a, b := opened(t, sp.NewPair, cfg), opened(t, sp.NewPair, cfg)
+		join(t, a, b)
+		body := make([]byte, 50_000)
+		n := 0
+		for ; ; n++ {
+			ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
+			err := a.Send(ctx, body)
+			cancel()
+			if errors.Is(err, context.DeadlineExceeded) {
+				break
+			}
+			must(t, err)
 		}
-		must(t, err)
-	}
-	for range n {
-		recv(t, b, string(body))
-	}
-	must(t, a.Send(within(t, soon), []byte("more")))
-	recv(t, b, "more")
-	if st := a.Stats(); st.Stall != 0 || st.Accepted != 1 {
-		t.Errorf("stats: %+v", st)
-	}
+		for range n {
+			recv(t, b, string(body))
+		}
+		must(t, a.Send(within(t, soon), []byte("more")))
+		recv(t, b, "more")
+		if st := a.Stats(); st.Stall != 0 || st.Accepted != 1 {
+			t.Errorf("stats: %+v", st)
+		}
+	})
 }
 
 // A pair that follows many has one, does not try the others meanwhile, and takes another
 // as soon as that one has gone.
 func TestPairFollowsMany(t *testing.T) {
-	t.Parallel()
-	dir := newDirectory("here")
-	all := make(map[string]*sp.Pair)
-	for _, node := range []string{"a", "b", "c"} {
-		all[node] = opened(t, sp.NewPair, sp.Config{})
-		url, err := all[node].Listen(anyPort)
-		must(t, err)
-		dir.set(node, "talk/pair", url)
-	}
-	p := opened(t, sp.NewPair, sp.Config{})
-	must(t, p.Follow(dir, "talk"))
-	for len(all) > 1 {
-		var connected string
-		eventually(t, "one has it, and the others are told", func() bool {
-			told := 0
-			for _, peer := range p.Peers() {
-				if peer.Connected {
-					connected = peer.Node
-				} else if peer.Err != nil && strings.Contains(peer.Err.Error(), "the pair has a peer") {
-					told++
-				}
-			}
-			return told == len(all)-1
-		})
-		failures := p.Stats().DialFailures
-		time.Sleep(500 * time.Millisecond) // they would try again and again now
-		// One may have been under way when another one won.
-		if n := p.Stats().DialFailures - failures; n > uint64(len(all)-1) {
-			t.Errorf("%d attempts while it had a peer", n)
+	simulate(t, func(t *testing.T) {
+		dir := newDirectory("here")
+		all := make(map[string]*sp.Pair)
+		for _, node := range []string{"a", "b", "c"} {
+			all[node] = opened(t, sp.NewPair, sp.Config{})
+			url, err := all[node].Listen(anyPort)
+			must(t, err)
+			dir.set(node, "talk/pair", url)
 		}
-		dir.kill(connected)
-		delete(all, connected)
-	}
-	must(t, p.WaitConnected(within(t, soon), 1))
+		p := opened(t, sp.NewPair, sp.Config{})
+		must(t, p.Follow(dir, "talk"))
+		for len(all) > 1 {
+			var connected string
+			testwait.For(t, "one has it, and the others are told", func() bool {
+				told := 0
+				for _, peer := range p.Peers() {
+					if peer.Connected {
+						connected = peer.Node
+					} else if peer.Err != nil && strings.Contains(peer.Err.Error(), "the pair has a peer") {
+						told++
+					}
+				}
+				return told == len(all)-1
+			})
+			failures := p.Stats().DialFailures
+			time.Sleep(500 * time.Millisecond) // they would try again and again now
+			// One may have been under way when another one won.
+			if n := p.Stats().DialFailures - failures; n > uint64(len(all)-1) {
+				t.Errorf("%d attempts while it had a peer", n)
+			}
+			dir.kill(connected)
+			delete(all, connected)
+		}
+		must(t, p.WaitConnected(within(t, soon), 1))
+	})
 }
 
 // Who waits for room when the pair ends is told so, or the message arrives: none is accepted and lost.
 func TestPairEndsWhileOthersWait(t *testing.T) {
-	a := opened(t, sp.NewPair, sp.Config{QueueBytes: 256 << 10})
-	peer := dialRaw(t, join(t, a), protoPair)
-	must(t, a.WaitConnected(within(t, soon), 1))
-	body, accepted := make([]byte, 1000), atomic.Int64{}
-	var wg sync.WaitGroup
-	for range 20 {
-		wg.Go(func() {
-			for a.Send(within(t, soon), body) == nil {
-				accepted.Add(1)
-			}
+	simulate(t, func(t *testing.T) {
+		a := opened(t, sp.NewPair, sp.Config{QueueBytes: 256 << 10})
+		peer := dialRaw(t, join(t, a), protoPair)
+		must(t, a.WaitConnected(within(t, soon), 1))
+		body, accepted := make([]byte, 1000), atomic.Int64{}
+		var wg sync.WaitGroup
+		for range 20 {
+			wg.Go(func() {
+				for a.Send(within(t, soon), body) == nil {
+					accepted.Add(1)
+				}
+			})
+		}
+		testwait.For(t, "all wait", func() bool {
+			before := accepted.Load()
+			time.Sleep(20 * time.Millisecond)
+			return before > 0 && accepted.Load() == before
 		})
-	}
-	eventually(t, "all wait", func() bool {
-		before := accepted.Load()
-		time.Sleep(20 * time.Millisecond)
-		return before > 0 && accepted.Load() == before
+		wg.Go(func() { must(t, a.Shutdown(within(t, soon))) })
+		testwait.For(t, "it is about to end", func() bool {
+			return errors.Is(a.Send(within(t, time.Millisecond), body), sp.ErrClosed)
+		})
+		got, err := io.Copy(io.Discard, peer)
+		wg.Wait()
+		if want := accepted.Load() * int64(len(frame(body))); got != want || err != nil {
+			t.Errorf("%d of %d bytes arrived, %v", got, want, err)
+		}
 	})
-	wg.Go(func() { must(t, a.Shutdown(within(t, soon))) })
-	eventually(t, "it is about to end", func() bool {
-		return errors.Is(a.Send(within(t, time.Millisecond), body), sp.ErrClosed)
+}
+
+func TestSendOnlyKeepsReading(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		cfg := quiet(sp.Config{QueueBytes: 1024})
+		for proto, s := range map[uint16]interface {
+			SendOnly()
+			Listen(string) (string, error)
+			Stats() sp.Stats
+		}{protoPair: made(sp.NewPair(cfg))(t), protoBus: made(sp.NewBus(cfg))(t), protoStar: made(sp.NewStar(cfg))(t)} {
+			s.SendOnly()
+			url, _ := s.Listen(anyPort)
+			dialRaw(t, url, proto).send(bytes.Repeat(frame(make([]byte, 100)), 100))
+			testwait.For(t, "all are dropped", func() bool { return s.Stats().Dropped == 100 })
+		}
 	})
-	got, err := io.Copy(io.Discard, peer)
-	wg.Wait()
-	if want := accepted.Load() * int64(len(frame(body))); got != want || err != nil {
-		t.Errorf("%d of %d bytes arrived, %v", got, want, err)
-	}
 }

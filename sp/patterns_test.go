@@ -29,6 +29,7 @@ import (
 	_ "go.nanomsg.org/mangos/v3/transport/tlstcp"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -253,7 +254,7 @@ func (e *end) dial(scheme, addr string, options map[string]any) {
 func (e *end) waitHeard() {
 	e.t.Helper()
 	if e.hears {
-		wait(e.t, e.name+" hears", e.heard)
+		testwait.Receive(e.t, e.name+" hears", e.heard)
 	}
 }
 
@@ -393,7 +394,7 @@ func TestPatternsReconnect(t *testing.T) {
 				}
 				listens.start()
 				if listens.hears {
-					wait(t, fmt.Sprintf("life %d hears", life), listens.heard)
+					testwait.Receive(t, fmt.Sprintf("life %d hears", life), listens.heard)
 				} else {
 					dials.waitHeard()
 				}
@@ -445,6 +446,7 @@ func TestPatternsMaxRecvSize(t *testing.T) {
 // Every pattern that the programs of NNG and nanomsg have, each of our roles and
 // theirs, listening and dialing.
 func TestPatternsWithForeignPrograms(t *testing.T) {
+	testwait.LongOnly(t) // test/interop has the short form
 	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
 		for _, r := range roles {
@@ -497,6 +499,6 @@ func (c cat) meet(t *testing.T, ours *end, flag, how, url string) {
 	output, _ := c.run(t, args...)
 	ours.waitHeard()
 	if roleNamed(ours.peer).hears {
-		eventually(t, "it prints what we say", func() bool { return strings.Contains(output(), "from us") })
+		testwait.For(t, "it prints what we say", func() bool { return strings.Contains(output(), "from us") })
 	}
 }

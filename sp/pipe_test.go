@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"math"
 	"net"
 	"runtime"
@@ -16,9 +15,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
-	"github.com/parley-mesh/parley/internal/quiet"
 	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/internal/conntest"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // memConn is a connection whose peer has said all it will say.
@@ -35,10 +37,11 @@ func (*memConn) SetWriteDeadline(time.Time) error { return nil }
 func (*memConn) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 func (*memConn) Close() error                     { return nil }
 
-func memPipe(in io.Reader, maxFrame int) (*pipe, *memConn) {
+func memPipe(in io.Reader, maxFrame int) (mangosPipe, *memConn) {
 	c := &memConn{in: in}
-	set := &settings{maxFrame: maxFrame, queueBytes: 64 << 20, stallTimeout: time.Minute, stats: &counters{}, log: quiet.New(slog.New(slog.DiscardHandler))}
-	return newPipe(c, peerInfo{}, set, nil), c
+	set := quietSettings(wire.Pair)
+	set.maxFrame, set.QueueBytes, set.StallTimeout = maxFrame, 64<<20, time.Minute
+	return mangosPipe{newPipe(c, peerInfo{}, set, func() {})}, c
 }
 
 // outgoing is a message as a protocol of mangos would send it.
@@ -49,54 +52,42 @@ func outgoing(header, body []byte) *mangos.Message {
 	return m
 }
 
-func frameOf(body []byte) []byte {
-	return append(binary.BigEndian.AppendUint64(nil, uint64(len(body))), body...)
-}
-
-func pattern(n int) []byte {
-	b := make([]byte, n)
-	for i := range b {
-		b[i] = byte(i ^ i>>8 ^ i>>16)
-	}
-	return b
-}
-
 // Sizes around every step of the reader and writer, through bytes on a wire.
 func TestPipeFrames(t *testing.T) {
 	const limit = 1 << 20
 	var sizes []int
-	for _, n := range []int{0, inPlace - lengthSize, inPlace, chunkSize - lengthSize, stallStep, 2 * stallStep, 1 << 18, limit} {
+	for _, n := range []int{0, stream.InPlace - wire.LengthSize, stream.InPlace, stream.ChunkSize - wire.LengthSize, stream.StallStep, 2 * stream.StallStep, 1 << 18, limit} {
 		sizes = append(sizes, max(0, n-1), n)
 		if n < limit {
 			sizes = append(sizes, n+1)
 		}
 	}
-	out, wire := memPipe(nil, limit)
+	out, conn := memPipe(nil, limit)
 	for _, n := range sizes {
-		body := pattern(n)
+		body := conntest.Pattern(n)
 		if err := out.Send(outgoing(body[:min(n, 4)], body[min(n, 4):])); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := out.out.drain(t.Context()); err != nil {
+	if err := out.out.Drain(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	var want []byte
 	for _, n := range sizes {
-		want = append(want, frameOf(pattern(n))...)
+		want = append(want, conntest.Frame(conntest.Pattern(n))...)
 	}
-	if !bytes.Equal(wire.out.Bytes(), want) {
+	if !bytes.Equal(conn.out.Bytes(), want) {
 		t.Fatal("not the bytes of SP on the wire")
 	}
-	in, _ := memPipe(&wire.out, limit)
+	in, _ := memPipe(&conn.out, limit)
 	for _, n := range sizes {
 		m, err := in.Recv()
-		if err != nil || !bytes.Equal(m.Body, pattern(n)) {
+		if err != nil || !bytes.Equal(m.Body, conntest.Pattern(n)) {
 			t.Fatalf("%d bytes: %v", n, err)
 		}
 		m.Free()
 	}
-	if _, err := in.Recv(); !errors.Is(err, errHungUp) {
+	if _, err := in.Recv(); !errors.Is(err, wire.ErrHungUp) {
 		t.Errorf("at the end: %v", err)
 	}
 }
@@ -113,10 +104,10 @@ func TestPipeRefusesLengths(t *testing.T) {
 }
 
 func TestPipeCutInMessage(t *testing.T) {
-	whole := frameOf(pattern(300))
+	whole := conntest.Frame(conntest.Pattern(300))
 	for n := 1; n < len(whole); n++ {
 		p, _ := memPipe(bytes.NewReader(whole[:n]), 1000)
-		if _, err := p.Recv(); !errors.Is(err, errCut) {
+		if _, err := p.Recv(); !errors.Is(err, wire.ErrCut) {
 			t.Fatalf("after %d bytes: %v", n, err)
 		}
 	}
@@ -129,7 +120,7 @@ func TestPipeClaimAllocatesLittle(t *testing.T) {
 	runtime.ReadMemStats(&before)
 	for range claims {
 		p, _ := memPipe(bytes.NewReader(binary.BigEndian.AppendUint64(nil, limit)), limit)
-		if _, err := p.Recv(); !errors.Is(err, errCut) {
+		if _, err := p.Recv(); !errors.Is(err, wire.ErrCut) {
 			t.Fatal(err)
 		}
 	}
@@ -145,25 +136,26 @@ func TestPipeWholeWriteIsBounded(t *testing.T) {
 	for _, dialed := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			here, there := net.Pipe()
-			set := &settings{queueBytes: 64 << 20, stallTimeout: 10 * time.Second, stats: &counters{}, log: quiet.New(slog.New(slog.DiscardHandler))}
+			set := quietSettings(wire.Pair)
+			set.QueueBytes = 64 << 20
 			gone := func() {}
 			if dialed {
 				gone = nil
 			}
-			p := newPipe(here, peerInfo{}, set, gone)
+			p := mangosPipe{newPipe(here, peerInfo{}, set, gone)}
 			var wg sync.WaitGroup
 			wg.Go(func() {
 				for {
 					time.Sleep(3 * time.Second)
-					if _, err := io.CopyN(io.Discard, there, stallStep/2); err != nil {
+					if _, err := io.CopyN(io.Discard, there, stream.StallStep/2); err != nil {
 						return
 					}
 				}
 			})
 			began := time.Now()
-			err := p.Send(outgoing(nil, make([]byte, wholeStep)))
+			err := p.Send(outgoing(nil, make([]byte, stream.WholeStep)))
 			if err == nil {
-				err = p.out.drain(t.Context())
+				err = p.out.Drain(t.Context())
 			}
 			if err != nil {
 				err = p.endedBy()
@@ -194,7 +186,7 @@ func FuzzPipe(f *testing.F) {
 			for m, err := p.Recv(); err == nil; m, err = p.Recv() {
 				m.Free()
 			}
-			p.in.close()
+			p.in.Close()
 		})
 		p, _ := memPipe(bytes.NewReader(b), limit)
 		var again []byte
@@ -206,45 +198,11 @@ func FuzzPipe(f *testing.F) {
 			if len(m.Body) > limit {
 				t.Fatalf("%d bytes", len(m.Body))
 			}
-			again = append(again, frameOf(m.Body)...)
+			again = append(again, conntest.Frame(m.Body)...)
 			m.Free()
 		}
 		if !bytes.HasPrefix(b, again) {
 			t.Fatal("bytes that were not on the wire")
 		}
 	})
-}
-
-func FuzzSplitRequest(f *testing.F) {
-	f.Add([]byte("\x80\x00\x00\x01body"))
-	f.Add([]byte("\x00\x00\x00\x07\x80\x00\x00\x01body"))
-	f.Add([]byte(strings.Repeat("\x00\x00\x00\x01", 9)))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		fuzzing.Allocs(t, len(b), func() { _, _, _ = splitRequest(b) })
-		header, body, err := splitRequest(b)
-		if err != nil || header == nil {
-			return
-		}
-		if !bytes.Equal(append(bytes.Clone(header), body...), b) || len(header)%4 != 0 || len(header) > maxHops*4 || header[len(header)-4] < 0x80 {
-			t.Fatalf("% x: % x and % x", b, header, body)
-		}
-	})
-}
-
-func TestSplitRequestHops(t *testing.T) {
-	for words := 1; words <= maxHops+1; words++ {
-		b := []byte(strings.Repeat("\x00\x00\x00\x01", words-1) + "\x80\x00\x00\x02body")
-		header, body, err := splitRequest(b)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if ok := len(header) == 4*words && string(body) == "body"; ok != (words <= maxHops) {
-			t.Errorf("%d words: % x, %q", words, header, body)
-		}
-	}
-	for _, short := range []string{"", "\x80\x00\x00", "\x00\x00\x00\x01", "\x00\x00\x00\x01\x80"} {
-		if _, _, err := splitRequest([]byte(short)); !errors.Is(err, ErrMalformed) {
-			t.Errorf("% x: %v", short, err)
-		}
-	}
 }

@@ -2,28 +2,32 @@ package sp
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"time"
 
 	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/tcp"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// greetsFirst is how long a probe waits for a listener that greets without waiting, as
-// NNG, nanomsg and mangos do.
-const greetsFirst = 250 * time.Millisecond
+// headerTime is how long a probe waits for a listener that sends its header first, as NNG, nanomsg and
+// mangos do.
+const headerTime = 250 * time.Millisecond
 
-// Probe reports whether a socket of role (rep, pull, pub, …) listens at url, tcp:// or,
-// with Config.TLS, tls+tcp://: nil when it does. It does not become a peer of that socket,
-// which would be the only one of a pair, or get messages that are meant for others: it
-// hears the greeting and leaves. To a listener that waits to be greeted, as ours do, it
-// says the wrong thing, and is told whom it got. It takes HandshakeTimeout at most.
+// Probe returns nil if a socket of role (rep, pull, pub, …) listens at a tcp:// or tls+tcp://
+// url. It takes at most Config.HandshakeTimeout.
 //
-// Errors: *URLError, an unknown role, ErrHandshake when something else listens there,
-// ctx's cause, or what the system says of the address.
+// Probe never becomes the socket's peer, so it neither occupies a pair nor receives messages.
+// It reads the listener's half of the handshake, provoking it with a wrong protocol if
+// necessary.
+//
+// Errors: *URLError, an unknown role, ErrHandshake for another kind of listener, ctx's cause,
+// the operating system's.
 func Probe(ctx context.Context, url, role string, cfg Config) error {
 	cfg, err := cfg.normalized()
 	if err != nil {
@@ -41,56 +45,43 @@ func Probe(ctx context.Context, url, role string, cfg Config) error {
 		return fmt.Errorf("sp: probe: %w", err)
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, cfg.HandshakeTimeout,
-		fmt.Errorf("no greeting within %v: %w", cfg.HandshakeTimeout, context.DeadlineExceeded))
+		fmt.Errorf("no handshake within %v: %w", cfg.HandshakeTimeout, context.DeadlineExceeded))
 	defer cancel()
-	if err := probe(ctx, addr, kind.info, cfg.TLS); err != nil {
+	if err := probe(ctx, addr, kind.info, cfg); err != nil {
 		if ctx.Err() != nil {
-			err = contextError(ctx)
+			err = await.Cause(ctx)
 		}
-		return &callError{"probe", url, plain(err)}
+		return &callError{"probe", url, wire.NetError(err)}
 	}
 	return nil
 }
 
-func probe(ctx context.Context, addr address, info mangos.ProtocolInfo, secure *tls.Config) error {
-	var nd net.Dialer
-	conn, err := nd.DialContext(ctx, "tcp", addr.rest)
+func probe(ctx context.Context, addr address, info wire.Protocol, cfg Config) error {
+	conn, err := tcp.Options{Network: cfg.network, Family: addr.family}.Dial(ctx, addr.rest)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	plain := conn // which TLS goes over
-	defer context.AfterFunc(ctx, func() { _ = plain.SetDeadline(time.Unix(1, 0)) })()
-	if addr.scheme == SchemeTLS {
-		c, _, err := startTLS(conn, clientTLS(secure, addr.rest), true)
-		if err != nil {
+	under := conn
+	defer context.AfterFunc(ctx, func() { _ = under.Close() })()
+	expected := wire.Protocol{Peer: info.Self, PeerName: info.SelfName}
+	if cfg.TLS != nil {
+		if conn, _, err = stream.StartTLS(conn, stream.ClientTLS(cfg.TLS, addr.rest), true); err != nil {
 			return err
 		}
-		conn = c
-	}
-	// What a TLS connection has read of a record is lost with its deadline.
-	if addr.scheme != SchemeTLS {
-		_ = conn.SetReadDeadline(time.Now().Add(greetsFirst))
-		err = hear(conn, info)
-		if !errors.Is(err, os.ErrDeadlineExceeded) || ctx.Err() != nil {
+	} else { // with TLS, a deadline would lose a partly read record
+		_ = conn.SetReadDeadline(time.Now().Add(headerTime))
+		if err := wire.ReadHeader(conn, expected); !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}
 		_ = conn.SetReadDeadline(time.Time{})
-		if ctx.Err() != nil { // it may have set its deadline before
-			return contextError(ctx)
-		}
 	}
-	wrong := mangos.ProtocolInfo{Self: info.Self}
+	wrong := wire.Protocol{Self: info.Self}
 	if info.Self == info.Peer {
 		wrong.Self = mangos.ProtoReq
 	}
-	if err := greet(conn, wrong); err != nil {
+	if err := wire.WriteHeader(conn, wrong); err != nil {
 		return err
 	}
-	return hear(conn, info)
-}
-
-// hear reads the greeting of somebody who should be of info's protocol.
-func hear(conn net.Conn, info mangos.ProtocolInfo) error {
-	return readGreeting(conn, mangos.ProtocolInfo{Peer: info.Self, PeerName: info.SelfName})
+	return wire.ReadHeader(conn, expected)
 }

@@ -2,35 +2,31 @@ package sp_test
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
-	"fmt"
-	"os"
-	"path/filepath"
-	"slices"
-	"strings"
-	"sync"
-	"sync/atomic"
-	"testing"
-	"time"
-
 	"go.nanomsg.org/mangos/v3/protocol/pub"
 	"go.nanomsg.org/mangos/v3/protocol/rep"
 	"go.nanomsg.org/mangos/v3/protocol/req"
 	"go.nanomsg.org/mangos/v3/protocol/sub"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
-// certified are nodes of a town that have certificates of one authority.
-func certified(t *testing.T, names ...string) (w *town, nodes []*citizen) {
+// certified are nodes of a fakeCluster that have certificates of one authority.
+func certified(t *testing.T, names ...string) (w *fakeCluster, nodes []*fakeNode) {
 	t.Helper()
-	a, err := identity.NewAuthority("town", identity.AuthorityConfig{})
+	a, err := identity.NewAuthority("cluster", identity.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	w = newTown(t)
+	w = newFakeCluster(t)
 	for _, name := range names {
 		dir := filepath.Join(t.TempDir(), name)
 		if _, err := a.Issue(dir, name, identity.Leaf{}); err != nil {
@@ -46,13 +42,13 @@ func certified(t *testing.T, names ...string) (w *town, nodes []*citizen) {
 }
 
 // revoke has c believe node no more.
-func (c *citizen) revoke(node string) {
+func (c *fakeNode) revoke(node string) {
 	c.t.Helper()
 	c.write(identity.FileRevoked, []byte("node:"+node))
 }
 
 // write replaces a file of c's identity, which is read again.
-func (c *citizen) write(file string, b []byte) {
+func (c *fakeNode) write(file string, b []byte) {
 	c.t.Helper()
 	if err := os.WriteFile(filepath.Join(c.id.Dir(), file), b, 0o600); err != nil {
 		c.t.Fatal(err)
@@ -123,7 +119,7 @@ func TestNamesAreProven(t *testing.T) {
 	}
 	w.set("c", "wrong/rep", at.URL, 1)
 	wrong := followRequester(t, b, "wrong", sp.Config{})
-	eventually(t, "it is refused", func() bool {
+	testwait.For(t, "it is refused", func() bool {
 		peers := wrong.Peers()
 		return len(peers) == 1 && errors.Is(peers[0].Err, sp.ErrIdentity) && errors.Is(peers[0].Err, identity.ErrNotMeant)
 	})
@@ -133,7 +129,7 @@ func TestNamesAreProven(t *testing.T) {
 		t.Errorf("it is offered at %s", url)
 	}
 	secure := followRequester(t, b, "plain", sp.Config{})
-	eventually(t, "it is not dialed", func() bool {
+	testwait.For(t, "it is not dialed", func() bool {
 		peers := secure.Peers()
 		return len(peers) == 1 && errors.As(peers[0].Err, new(*sp.URLError)) && strings.Contains(peers[0].Err.Error(), "dial the address itself")
 	})
@@ -160,252 +156,13 @@ func TestRevokedPeersEnd(t *testing.T) {
 		}
 	}
 	a.revoke("b")
-	eventually(t, "its connection ends", func() bool { return r.Stats().Pipes == 1 })
-	eventually(t, "it gets no other", func() bool { return errors.Is(fb.Peers()[0].Err, sp.ErrIdentity) })
+	testwait.For(t, "its connection ends", func() bool { return r.Stats().Pipes == 1 })
+	testwait.For(t, "it gets no other", func() bool { return errors.Is(fb.Peers()[0].Err, sp.ErrIdentity) })
 	if _, err := fc.Request(within(t, soon), nil); err != nil {
 		t.Errorf("the other one: %v", err)
 	}
 	c.revoke("a")
-	eventually(t, "who has dialed ends it, too", func() bool { return r.Stats().Pipes == 0 })
-}
-
-// certificates returns what makes certificates of one authority that last so long.
-func certificates(t *testing.T) func(lifetime time.Duration) sp.Config {
-	t.Helper()
-	a, err := identity.NewAuthority("town", identity.AuthorityConfig{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return func(lifetime time.Duration) sp.Config {
-		t.Helper()
-		dir := t.TempDir()
-		if _, err := a.Issue(dir, "a", identity.Leaf{Lifetime: lifetime}); err != nil {
-			t.Fatal(err)
-		}
-		id, err := identity.Load(dir)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return quiet(sp.Config{Identity: id})
-	}
-}
-
-// A connection ends with the certificate of its peer, whichever side made it.
-func TestExpiredPeersEnd(t *testing.T) {
-	t.Parallel()
-	config := certificates(t)
-	lasting, brief := config(time.Hour), config(2*time.Second)
-	for _, side := range []struct{ listens, dials sp.Config }{{lasting, brief}, {brief, lasting}} {
-		r, err := sp.ListenReplier("tls+tcp://127.0.0.1:0", naming(new(atomic.Int32)), side.listens)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer r.Close()
-		conn, err := sp.DialRequestConn(within(t, soon), r.URL(), side.dials)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
-		defer wait(t, "it ends", conn.Done())
-		if _, err := conn.Request(within(t, soon), nil); err != nil {
-			t.Error(err)
-		}
-	}
-}
-
-// Before that its dialer replaces it, and what was begun on it is finished.
-func TestRenewedInTime(t *testing.T) {
-	t.Parallel()
-	config := certificates(t)
-	var r *sp.Replier
-	began := make(chan struct{})
-	r, err := sp.ListenReplier("tls+tcp://127.0.0.1:0", func(_ context.Context, in sp.Inbound) []byte {
-		if len(in.Body) > 0 {
-			close(began)
-			eventually(t, "there is another connection", func() bool { return r.Stats().Accepted == 2 })
-		}
-		return []byte("done")
-	}, config(time.Hour))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer r.Close()
-	q, err := sp.NewRequester(config(10 * time.Second))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer q.Close()
-	if err := q.Dial(r.URL()); err != nil {
-		t.Fatal(err)
-	}
-	slow := make(chan error, 1)
-	go func() {
-		_, err := q.Request(within(t, soon), []byte("slow"))
-		slow <- err
-	}()
-	wait(t, "it is asked", began)
-	for len(slow) == 0 {
-		if _, err := q.Request(within(t, soon), nil); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := <-slow; err != nil {
-		t.Error(err)
-	}
-	eventually(t, "the first connection ends", func() bool { return r.Stats().Pipes == 1 })
-}
-
-// A connection that was replaced ends with the others when its provider is known to be dead: who asked over
-// it need not wait longer.
-func TestReplacedEndWithTheirProvider(t *testing.T) {
-	t.Parallel()
-	config := certificates(t)
-	began, release := make(chan struct{}), make(chan struct{})
-	r, err := sp.ListenReplier("tls+tcp://127.0.0.1:0", func(_ context.Context, in sp.Inbound) []byte {
-		close(began)
-		<-release
-		return nil
-	}, config(time.Hour))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer r.Close()
-	defer close(release)
-	w := newTown(t)
-	follower := w.node("b")
-	w.set("a", "thing/rep", r.URL(), 1)
-	f := followRequester(t, follower, "thing", config(10*time.Second))
-	slow := make(chan error, 1)
-	go func() {
-		_, err := f.Request(within(t, soon), nil)
-		slow <- err
-	}()
-	wait(t, "it is asked", began)
-	eventually(t, "there is another connection", func() bool { return r.Stats().Accepted == 2 })
-	w.set("a", "thing/rep", r.URL(), 2)
-	if err := <-slow; !errors.Is(err, sp.ErrConnectionLost) || !strings.Contains(err.Error(), "started anew") {
-		t.Error(err)
-	}
-}
-
-// Shutdown of a Pusher waits for the peer to read what came over a connection that was replaced, too.
-func TestPusherShutdownWaitsForReplaced(t *testing.T) {
-	t.Parallel()
-	config := certificates(t)
-	release := make(chan struct{})
-	var handled atomic.Int32
-	to, err := sp.ListenPuller("tls+tcp://127.0.0.1:0", func(context.Context, sp.Inbound) {
-		<-release
-		handled.Add(1)
-	}, config(time.Hour))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer to.Close()
-	open := sync.OnceFunc(func() { close(release) })
-	defer open()
-	from, err := sp.NewPusher(config(10 * time.Second))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer from.Close()
-	if err := errors.Join(from.Dial(to.URL()), from.Send(within(t, soon), nil)); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "its connection is to be replaced", func() bool { return !from.Peers()[0].Connected })
-	time.AfterFunc(1500*time.Millisecond, open) // later than the second that one has which is not wanted
-	if err := from.Shutdown(within(t, soon)); err != nil || handled.Load() != 1 {
-		t.Errorf("%v, %d handled", err, handled.Load())
-	}
-}
-
-// What is pushed meanwhile arrives, all of it and in its order, whoever dials, though the receiver is
-// behind.
-func TestPushesWhileReplaced(t *testing.T) {
-	t.Parallel()
-	for _, pullerDials := range []bool{true, false} {
-		t.Run(fmt.Sprintf("puller dials %v", pullerDials), func(t *testing.T) {
-			t.Parallel()
-			config := certificates(t)
-			var next atomic.Int64
-			to, err := sp.NewPuller(func(_ context.Context, in sp.Inbound) {
-				time.Sleep(2 * time.Millisecond)
-				if n := int64(binary.BigEndian.Uint64(in.Body)); !next.CompareAndSwap(n, n+1) {
-					t.Errorf("%d came when %d was next", n, next.Load())
-				}
-			}, config(10*time.Second))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer to.Close()
-			from, err := sp.NewPusher(config(time.Hour))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer from.Close()
-			listener, dialer := from.Socket, to.Socket
-			if !pullerDials {
-				listener, dialer = dialer, listener
-			}
-			url, err := listener.Listen("tls+tcp://127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := dialer.Dial(url); err != nil {
-				t.Fatal(err)
-			}
-			sent := int64(0)
-			for last := int64(-1); sent != last; sent++ {
-				if err := from.Send(within(t, soon), binary.BigEndian.AppendUint64(nil, uint64(sent))); err != nil {
-					t.Fatal(err)
-				}
-				if last < 0 && listener.Stats().Accepted == 2 {
-					last = sent + 100
-				}
-				// Else it may be behind for longer than its certificate lasts.
-				eventually(t, "it is not too far behind", func() bool { return next.Load() > sent-200 })
-			}
-			eventually(t, "all arrive", func() bool { return next.Load() == sent })
-		})
-	}
-}
-
-// Who is surveyed meanwhile is asked once, and answers.
-func TestSurveysWhileReplaced(t *testing.T) {
-	t.Parallel()
-	config := certificates(t)
-	var asked atomic.Int64
-	r, err := sp.NewRespondent(func(context.Context, sp.Inbound) []byte {
-		asked.Add(1)
-		return []byte("yes")
-	}, config(time.Hour))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer r.Close()
-	if _, err := r.Listen("tls+tcp://127.0.0.1:0"); err != nil {
-		t.Fatal(err)
-	}
-	v, err := sp.NewSurveyor(config(10 * time.Second))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer v.Close()
-	if err := v.Dial(r.URL()); err != nil {
-		t.Fatal(err)
-	}
-	surveys := int64(0)
-	for last := int64(-1); surveys != last; surveys++ {
-		if answers, missing := collect(newSurvey(t, v, within(t, soon), "?")); len(answers) != 1 || len(missing) > 0 {
-			t.Fatal(answers, missing)
-		}
-		if last < 0 && r.Stats().Accepted == 2 {
-			last = surveys + 100
-		}
-	}
-	if asked.Load() != surveys {
-		t.Errorf("%d surveys, and it was asked %d times", surveys, asked.Load())
-	}
+	testwait.For(t, "who has dialed ends it, too", func() bool { return r.Stats().Pipes == 0 })
 }
 
 // The policy of the node that offers a name says who may connect to it, for mangos' sockets, too. Who may no more
@@ -424,14 +181,14 @@ func TestPolicyOfNames(t *testing.T) {
 	if _, err := fb.Request(within(t, soon), nil); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "others are refused, and hear so", func() bool {
+	testwait.For(t, "others are refused, and hear so", func() bool {
 		return !slices.ContainsFunc([]*sp.Requester{fc, other}, func(f *sp.Requester) bool {
 			p := f.Peers()
-			return len(p) == 0 || p[0].Err == nil || !strings.Contains(p[0].Err.Error(), "it refuses us")
+			return len(p) == 0 || p[0].Err == nil || !strings.Contains(p[0].Err.Error(), "it rejects this connection")
 		})
 	})
 	a.write(identity.FilePolicy, []byte("node:c sp thing\n"))
-	eventually(t, "it ends", func() bool { return fb.Peers()[0].Err != nil })
+	testwait.For(t, "it ends", func() bool { return fb.Peers()[0].Err != nil })
 	if _, err := fc.Request(within(t, soon), nil); err != nil {
 		t.Error(err)
 	}
@@ -451,7 +208,7 @@ func TestPolicyOfOffers(t *testing.T) {
 	offerReplier(t, c, "payments", &other, sp.Config{})
 	offerReplier(t, c, "rates", &other, sp.Config{})
 	f := followRequester(t, b, "payments", sp.Config{})
-	eventually(t, "both are asked", func() bool {
+	testwait.For(t, "both are asked", func() bool {
 		_, err := f.Request(within(t, soon), nil)
 		return err == nil && honest.Load() > 0 && other.Load() > 0
 	})
@@ -461,7 +218,7 @@ func TestPolicyOfOffers(t *testing.T) {
 			return p.Node == "c" && p.Err != nil && strings.Contains(p.Err.Error(), "the policy does not allow it: offer payments")
 		})
 	}
-	eventually(t, "c is refused", refused)
+	testwait.For(t, "c is refused", refused)
 	before := other.Load()
 	for range 20 {
 		if _, err := f.Request(within(t, soon), nil); err != nil {
@@ -489,7 +246,7 @@ func TestPeersOfAFormerAuthorityEnd(t *testing.T) {
 	_, others := certified(t, "b", "c")
 	a, b, c := former[0], w.node("b"), w.node("c")
 	b.id, c.id = others[0].id, others[1].id
-	authorities := func(c *citizen) []byte {
+	authorities := func(c *fakeNode) []byte {
 		t.Helper()
 		text, err := os.ReadFile(filepath.Join(c.id.Dir(), identity.FileAuthority))
 		if err != nil {
@@ -498,7 +255,7 @@ func TestPeersOfAFormerAuthorityEnd(t *testing.T) {
 		return text
 	}
 	before, after := authorities(a), authorities(b)
-	for _, node := range []*citizen{a, b, c} {
+	for _, node := range []*fakeNode{a, b, c} {
 		node.write(identity.FileAuthority, slices.Concat(before, after))
 	}
 	var asked atomic.Int32
@@ -510,8 +267,8 @@ func TestPeersOfAFormerAuthorityEnd(t *testing.T) {
 		}
 	}
 	b.write(identity.FileAuthority, after)
-	eventually(t, "its connection ends", func() bool { return r.Stats().Pipes == 1 })
-	eventually(t, "it gets no other", func() bool { return errors.Is(fa.Peers()[0].Err, sp.ErrIdentity) })
+	testwait.For(t, "its connection ends", func() bool { return r.Stats().Pipes == 1 })
+	testwait.For(t, "it gets no other", func() bool { return errors.Is(fa.Peers()[0].Err, sp.ErrIdentity) })
 	if accepted := r.Stats().Accepted; accepted != 2 {
 		t.Errorf("%d connections were accepted", accepted)
 	}
@@ -534,8 +291,26 @@ func TestMangosNamesAreProven(t *testing.T) {
 	}
 	w.set("c", "prices/pub", at.URL, 1)
 	b.follow(to, "prices")
-	eventually(t, "it is connected to a, and not to who says that it is c", leads.lead("a"))
+	testwait.For(t, "it is connected to a, and not to who says that it is c", leads.lead("a"))
 	reaches(t, from, to, "secret")
 	b.revoke("a")
-	eventually(t, "a is revoked", leads.lead())
+	testwait.For(t, "a is revoked", leads.lead())
+}
+
+// An accepted connection names its node, and a revocation still ends it after its listener is gone.
+func TestRevocationAfterWithdraw(t *testing.T) {
+	_, nodes := certified(t, "a", "b")
+	rep := made(sp.NewReplier(func(_ context.Context, in sp.Inbound) []byte { return []byte(in.Node) }, quiet(sp.Config{})))(t)
+	url, err := rep.Offer(nodes[0], "x")
+	must(t, err)
+	req := newRequester(t, url, sp.Config{Identity: nodes[1].id})
+	for _, want := range []error{nil, sp.ErrNoEndpoint} {
+		var x sp.Exchange
+		if err := req.Do(within(t, soon), &x); x.Node != "a" || string(x.Reply) != "b" {
+			t.Fatalf("%+v, %v", x, err)
+		}
+		wantErr(t, rep.Withdraw("x"), want)
+	}
+	nodes[0].revoke("b")
+	testwait.For(t, "the connection ends", func() bool { return req.Stats().Pipes == 0 })
 }

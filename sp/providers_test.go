@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -68,7 +69,7 @@ type workshop struct {
 
 func (w *workplace) settled(what string) {
 	w.t.Helper()
-	eventually(w.t, what, func() bool {
+	testwait.For(w.t, what, func() bool {
 		peers := w.follows.Peers()
 		for _, p := range peers {
 			if !p.Connected || w.nodes[p.Node] == nil || w.nodes[p.Node].way.url() != p.URL {
@@ -102,7 +103,7 @@ func (w *workplace) any() string {
 
 // left takes a provider that nobody must come to any more.
 func (w *workplace) left(s *workshop) {
-	eventually(w.t, "what was asked there is done", func() bool { return s.Stats().Pipes == 0 })
+	testwait.For(w.t, "what was asked there is done", func() bool { return s.Stats().Pipes == 0 })
 	s.done = s.Stats().MessagesIn
 	w.former = append(w.former, s)
 }
@@ -150,7 +151,7 @@ func (w *workplace) change(breaks bool) {
 		s.way.holed.Store(true)
 		delete(w.nodes, node)
 		if _, asks := w.follows.(*sp.Requester); asks {
-			eventually(w.t, "somebody waits for a reply", func() bool { return w.follows.Stats().Handling > 0 })
+			testwait.For(w.t, "somebody waits for a reply", func() bool { return w.follows.Stats().Handling > 0 })
 		}
 		w.dir.kill(node)
 		w.settled("a provider vanished")
@@ -160,7 +161,7 @@ func (w *workplace) change(breaks bool) {
 		s := w.nodes[w.any()]
 		before := w.follows.Stats().Dialed
 		s.way.reset()
-		eventually(w.t, "the connection was made again", func() bool { return w.follows.Stats().Dialed > before })
+		testwait.For(w.t, "the connection was made again", func() bool { return w.follows.Stats().Dialed > before })
 		w.settled("a connection broke")
 	}
 }
@@ -216,7 +217,7 @@ func requesterUnderChange(t *testing.T, balance sp.Balance) {
 				idempotent := n%2 == 0
 				var opts []sp.RequestOption
 				if idempotent {
-					opts = append(opts, sp.Idempotent())
+					opts = append(opts, sp.Resend(100))
 				}
 				reply, err := r.Request(within(t, soon), body, opts...)
 				times := handled.of(n)
@@ -245,10 +246,10 @@ func requesterUnderChange(t *testing.T, balance sp.Balance) {
 			}
 		})
 	}
-	for range rounds(12) {
+	for range max(6, rounds(12)) {
 		w.change(true)
 		before := told[0].Load()
-		eventually(t, "requests are answered", func() bool { return told[0].Load() > before+50 })
+		testwait.For(t, "requests are answered", func() bool { return told[0].Load() > before+50 })
 	}
 	close(over)
 	load.Wait()
@@ -303,10 +304,10 @@ func pusherUnderChange(t *testing.T, balance sp.Balance, breaks bool) {
 			}
 		})
 	}
-	for range rounds(12) {
+	for range max(6, rounds(12)) {
 		w.change(breaks)
 		before := id.Load()
-		eventually(t, "messages are sent", func() bool { return id.Load() > before+50 })
+		testwait.For(t, "messages are sent", func() bool { return id.Load() > before+50 })
 	}
 	close(over)
 	load.Wait()

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -43,42 +44,44 @@ func slowSubscriber(t *testing.T, cfg sp.Config) (pub *sp.Publisher, bad net.Con
 // A subscriber that does not read misses messages, which is counted; the publisher does not wait for it, and the
 // others get all.
 func TestSlowSubscriber(t *testing.T) {
-	t.Parallel()
-	const queue = 256 << 10
-	pub, bad, send := slowSubscriber(t, sp.Config{QueueBytes: queue, StallTimeout: time.Hour})
-	eventually(t, "it misses many", func() bool {
-		for range 100 {
-			send()
+	simulate(t, func(t *testing.T) {
+		const queue = 256 << 10
+		pub, bad, send := slowSubscriber(t, sp.Config{QueueBytes: queue, StallTimeout: time.Hour})
+		testwait.For(t, "it misses many", func() bool {
+			for range 100 {
+				send()
+			}
+			return pub.Stats().Skipped > 100
+		})
+		skipped := uint64(0)
+		for _, p := range pub.Peers() {
+			if p.QueuedBytes > queue+slowBody { // one is on its way
+				t.Errorf("%d bytes are queued", p.QueuedBytes)
+			}
+			if p.Remote.String() != bad.LocalAddr().String() && p.Skipped > 0 {
+				t.Error("the good one misses messages")
+			}
+			skipped += p.Skipped
 		}
-		return pub.Stats().Skipped > 100
+		if st := pub.Stats(); st.Skipped != skipped || st.Pipes != 2 {
+			t.Errorf("%d skipped; stats: %+v", skipped, st)
+		}
 	})
-	skipped := uint64(0)
-	for _, p := range pub.Peers() {
-		if p.QueuedBytes > queue+slowBody { // one is on its way
-			t.Errorf("%d bytes are queued", p.QueuedBytes)
-		}
-		if p.Remote.String() != bad.LocalAddr().String() && p.Skipped > 0 {
-			t.Error("the good one misses messages")
-		}
-		skipped += p.Skipped
-	}
-	if st := pub.Stats(); st.Skipped != skipped || st.Pipes != 2 {
-		t.Errorf("%d skipped; stats: %+v", skipped, st)
-	}
 }
 
 // A subscriber that has not read for long is disconnected.
 func TestStalledSubscriber(t *testing.T) {
-	t.Parallel()
-	pub, _, send := slowSubscriber(t, sp.Config{QueueBytes: 256 << 10, StallTimeout: time.Second})
-	// There is always something to be written, or the system might take all that there is.
-	eventually(t, "it is disconnected", func() bool {
-		send()
-		return pub.Stats().SendLost > 0
+	simulate(t, func(t *testing.T) {
+		pub, _, send := slowSubscriber(t, sp.Config{QueueBytes: 256 << 10, StallTimeout: time.Second})
+		// There is always something to be written, or the system might take all that there is.
+		testwait.For(t, "it is disconnected", func() bool {
+			send()
+			return pub.Stats().SendLost > 0
+		})
+		if st := pub.Stats(); st.Stall != 1 || st.Unheard != 0 {
+			t.Errorf("stats: %+v", st)
+		}
 	})
-	if st := pub.Stats(); st.Stall != 1 || st.Unheard != 0 {
-		t.Errorf("stats: %+v", st)
-	}
 }
 
 // Bodies are the caller's again when Send returns, large ones, too.
@@ -122,35 +125,36 @@ func TestPublishErrors(t *testing.T) {
 
 // Shutdown writes what was sent, or says what was not.
 func TestPublisherShutdown(t *testing.T) {
-	t.Parallel()
-	pub := opened(t, sp.NewPublisher, sp.Config{})
-	sub := opened(t, sp.NewSubscriber, sp.Config{})
-	sub.Subscribe("")
-	join(t, pub, sub)
-	const n = 2000
-	for i := range n {
-		must(t, pub.Send(fmt.Appendf(nil, "%d", i)))
-	}
-	must(t, pub.Shutdown(within(t, soon)))
-	for i := range n {
-		recv(t, sub, fmt.Sprint(i))
-	}
+	simulate(t, func(t *testing.T) {
+		pub := opened(t, sp.NewPublisher, sp.Config{})
+		sub := opened(t, sp.NewSubscriber, sp.Config{})
+		sub.Subscribe("")
+		join(t, pub, sub)
+		const n = 2000
+		for i := range n {
+			must(t, pub.Send(fmt.Appendf(nil, "%d", i)))
+		}
+		must(t, pub.Shutdown(within(t, soon)))
+		for i := range n {
+			recv(t, sub, fmt.Sprint(i))
+		}
 
-	pub = opened(t, sp.NewPublisher, sp.Config{QueueBytes: 1 << 20})
-	dialRaw(t, join(t, pub), protoSub)
-	must(t, pub.WaitConnected(within(t, soon), 1))
-	jam(t, pub, func() { must(t, pub.Send(make([]byte, 100_000))) })
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
-	defer cancel()
-	err := pub.Shutdown(ctx)
-	d, ok := errors.AsType[*sp.DrainError](err)
-	if !ok || d.Messages == 0 || d.Bytes != d.Messages*100_000 || !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatal(err)
-	}
-	_ = pub.Close()
-	if st := pub.Stats(); st.SendLost != d.Messages {
-		t.Errorf("%v, stats: %+v", err, st)
-	}
+		pub = opened(t, sp.NewPublisher, sp.Config{QueueBytes: 1 << 20})
+		dialRaw(t, join(t, pub), protoSub)
+		must(t, pub.WaitConnected(within(t, soon), 1))
+		jam(t, pub, func() { must(t, pub.Send(make([]byte, 100_000))) })
+		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
+		defer cancel()
+		err := pub.Shutdown(ctx)
+		d, ok := errors.AsType[*sp.DrainError](err)
+		if !ok || d.Messages == 0 || d.Bytes != d.Messages*100_000 || !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatal(err)
+		}
+		_ = pub.Close()
+		if st := pub.Stats(); st.SendLost != d.Messages {
+			t.Errorf("%v, stats: %+v", err, st)
+		}
+	})
 }
 
 // What was written in time and not acknowledged by the end of the connections is no loss.
@@ -174,7 +178,7 @@ func TestPublisherShutdownIsNotWaitedFor(t *testing.T) {
 func jam(t *testing.T, s interface{ Peers() []sp.PeerInfo }, send func()) {
 	t.Helper()
 	last, same := 0, 0
-	eventually(t, "the system takes no more", func() bool {
+	testwait.For(t, "the system takes no more", func() bool {
 		send()
 		time.Sleep(10 * time.Millisecond)
 		// A writer that has had no time, or for one message each time, shows the same once or twice.
@@ -218,7 +222,7 @@ func TestSubscriptions(t *testing.T) {
 	for _, m := range []string{"gone", "stays"} {
 		must(t, pub.Send([]byte(m)))
 	}
-	eventually(t, "they have come", func() bool { return sub.Stats().MessagesIn == 5*6+2 })
+	testwait.For(t, "they have come", func() bool { return sub.Stats().MessagesIn == 5*6+2 })
 	sub.Subscribe("s")
 	sub.Unsubscribe("")
 	recv(t, sub, "stays")
@@ -233,7 +237,7 @@ func TestSubscribeByName(t *testing.T) {
 		sub, err := sp.Subscribe(dir, "prices", quiet(sp.Config{}), topics...)
 		must(t, err)
 		must(t, sub.WaitConnected(within(t, soon), 1))
-		eventually(t, "the publisher has it", func() bool { return len(pub.Peers()) == 1 })
+		testwait.For(t, "the publisher has it", func() bool { return len(pub.Peers()) == 1 })
 		must(t, pub.Send([]byte("tin 3")))
 		must(t, pub.Send([]byte("gold 12")))
 		if topics == nil {
@@ -241,7 +245,7 @@ func TestSubscribeByName(t *testing.T) {
 		}
 		recv(t, sub, "gold 12")
 		_ = sub.Close()
-		eventually(t, "it is gone", func() bool { return len(pub.Peers()) == 0 })
+		testwait.For(t, "it is gone", func() bool { return len(pub.Peers()) == 0 })
 	}
 	if _, err := sp.Subscribe(dir, "no such/name", quiet(sp.Config{})); err == nil {
 		t.Error("a bad name")
@@ -273,7 +277,7 @@ func TestFloodedSubscriber(t *testing.T) {
 		}()
 	}
 	last := int64(0)
-	eventually(t, "nothing more is read", func() bool {
+	testwait.For(t, "nothing more is read", func() bool {
 		n := written.Load()
 		still := n > 0 && n == last
 		last = n
@@ -285,7 +289,7 @@ func TestFloodedSubscriber(t *testing.T) {
 	}
 	_ = sub.Close()
 	for range 3 {
-		wait(t, "the flood ends", stopped)
+		testwait.Receive(t, "the flood ends", stopped)
 	}
 	if st := sub.Stats(); st.Dropped < 2*queue/300 || st.Dropped != st.MessagesIn {
 		t.Errorf("stats: %+v", st)
@@ -304,7 +308,7 @@ func TestSubscriberKeepsOrderOverReconnects(t *testing.T) {
 		c.send(append(frame(fmt.Append(nil, 2*i)), frame(fmt.Append(nil, 2*i+1))...))
 		_ = c.Close()
 	}
-	eventually(t, "all have come", func() bool { return sub.Stats().MessagesIn == 6 })
+	testwait.For(t, "all have come", func() bool { return sub.Stats().MessagesIn == 6 })
 	for i := range 6 {
 		recv(t, sub, fmt.Sprint(i))
 	}

@@ -2,33 +2,31 @@ package sp
 
 import (
 	"context"
-	"errors"
-	"time"
+
+	"github.com/parley-mesh/parley/sp/internal/queue"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // Puller receives one-way messages (SP PULL).
 type Puller struct{ *Socket }
 
-// NewPuller makes a puller without connections: see Socket's Listen, Dial and Offer. What
-// arrives is given to handle: one message at a time and in order for each connection, on
-// the goroutine that reads it, concurrently across connections. While handle is at
-// work its connection is not read (back-pressure); the others are.
+// NewPuller returns a puller without connections. It fails for an invalid Config.
 //
-// What was received is handled even when its connection breaks meanwhile; ctx ends
-// only when the Puller is closed. A connection whose peer ends it in good order is
-// closed on this side after its last message was handled; see PushConn.Shutdown. A
-// panic of handle is not recovered.
+// handle gets each connection's messages one at a time and in order; connections run
+// concurrently. A connection is not read while its handler runs. A panic is logged and counted,
+// and the next message is handled.
 //
-// Errors: a bad Config.
+// Received messages are handled even if their connection breaks; ctx ends only when the Puller
+// is closed. When a peer shuts down, its connection is closed after its last message is
+// handled.
 func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Puller, error) {
 	s, err := newSocket(role{
-		info: infoPull, serves: true,
-		queueBytes: queueBytes, ordered: true,
-		read:  func(l *link, g *reading) bool { return l.readPushes(g, handle) },
-		ended: func(*link) {},
-		retire: func(ctx context.Context, l *link) { // the Pusher ends it
-			if l.isReplaced() { // and has to be told; it keeps what it has not written
-				l.tp.closeWrite()
+		info: wire.Pull, serves: true, ordered: true,
+		read: func(l *link, g *reading) bool { return l.readPushes(g, handle) },
+		beforeRetire: func(ctx context.Context, l *link) { // the Pusher ends it
+			if l.isReplaced() && l.successor.Load() == nil || l.from.isUndone() { // on a half close; it keeps its unwritten messages
+				l.pipe.closeWrite()
 			}
 			<-ctx.Done()
 		},
@@ -39,72 +37,71 @@ func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Pulle
 	return &Puller{s}, nil
 }
 
-// ListenPuller is NewPuller and Listen. Errors: those of both.
-func ListenPuller(url string, handle func(ctx context.Context, in Inbound), cfg Config) (*Puller, error) {
-	p, err := NewPuller(handle, cfg)
-	if err == nil {
-		err = p.listenFirst(url)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return p, nil
-}
-
-// readPushes reads messages and handles them, until the connection ends. Only then an
-// orderly end of the peer is answered with ours: it may be waiting for that, to go on
-// elsewhere with what must not overtake. When Shutdown interrupts it, the peer is told
-// that we end, and what it has sent until it ends, too, is handled.
+// readPushes handles messages until the connection ends. The peer's half close is answered only after
+// the last message, so the peer's next connection cannot overtake this one.
 func (l *link) readPushes(g *reading, handle func(context.Context, Inbound)) bool {
-	in := Inbound{Remote: l.remote, Peer: l.tp.peer.name, Done: l.done}
+	in := Inbound{Remote: l.remote, Peer: l.pipe.peer.name, Node: l.pipe.peer.node, Done: l.done, run: g}
 	for {
-		if !l.in.ready() {
+		buffered := l.in.Ready()
+		if !buffered {
 			l.busy.Store(false)
 		}
-		body, own, err := l.in.next()
-		if errors.Is(err, errInterrupted) {
-			l.in.resume()
-			if l.linger == nil {
-				l.tp.closeWrite()
-				l.linger = time.AfterFunc(lingerTime, func() {
-					l.lingered.Store(true)
-					_ = l.tp.conn.Close() // an interrupt does not reach who waits for package tls
-				})
+		body, own, err := l.in.Next()
+		if err == stream.ErrInterrupted {
+			l.in.Resume()
+			if !l.lingers {
+				l.lingers = true
+				l.s.wg.Go(l.linger)
 			}
-			if !l.lingered.Load() { // looked at after resume, which may have been too late
-				continue
-			}
+			continue
 		}
 		if err != nil {
-			l.lost(err)
+			l.readFailed(err)
 			return true
 		}
 		if l.s.isClosing() {
 			l.drop()
 			continue
 		}
+		if !buffered && l.lingered.Load() {
+			l.s.cutOff.Add(1)
+			l.drop()
+			l.dropReady()
+			return true
+		}
 		if !l.busy.Load() {
 			l.busy.Store(true)
 		}
-		in.Body, in.taken = body, nil
-		if own {
-			g.taken = false
-			in.taken = &g.taken
-		}
+		in.Body, g.own, g.taken = body, own, false
+		g.pulling = true
 		handle(l.s.ctx, in)
-		if own && g.taken {
-			l.in.keep()
+		g.pulling = false
+		if g.taken {
+			l.in.Keep()
 		}
 	}
 }
 
-// Shutdown ends gracefully: it withdraws what was offered, and serves on as
-// [Replier.Shutdown] does. Then it stops accepting connections, tells the peers that it
-// ends, handles what they have sent until they end their connections, too, for a
-// second at most, and closes. A [PushConn] ends at once and loses nothing: what it has
-// not written is in Unsent. When ctx ends first, Shutdown ends the rest like Close but
-// does not wait for it, and the error says how many handlers were at work. It must not
-// be called from handle.
+// linger tells the peer to stop, and gives it lingerTime. It then closes the connection once the
+// reader is idle, so that the reader can tell a backlog from a silent peer.
+func (l *link) linger() {
+	l.pipe.closeWrite()
+	queue.Wait(l.ctx, nil, lingerTime)
+	l.lingered.Store(true)
+	for idle := false; !idle && l.ctx.Err() == nil; {
+		idle = !l.busy.Load()
+		queue.Wait(l.ctx, nil, lingerTime/10)
+	}
+	_ = l.pipe.conn.Close() // an interrupt does not reach a reader that waits inside crypto/tls
+}
+
+// Shutdown withdraws the offered names and serves on, as [Replier.Shutdown] does. Then it tells
+// the peers to stop, handles their messages for at most one more second, and closes. A
+// [PushConn] stops at once and keeps its unwritten messages in Unsent. If written messages are
+// still unread after that second, they are lost and the error matches ErrConnectionLost.
+//
+// When ctx ends first, Shutdown closes without waiting for the handlers, and the error counts
+// them. A handler must not call it.
 func (p *Puller) Shutdown(ctx context.Context) error { return p.Socket.Shutdown(ctx) }
 
 // Close ends all connections at once, ends the handlers' context and waits for the

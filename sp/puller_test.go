@@ -11,8 +11,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -50,7 +52,7 @@ func TestPullerKeepsOrder(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "all are handled", func() bool {
+	testwait.For(t, "all are handled", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		sum := 0
@@ -86,7 +88,7 @@ func TestPullerBackPressure(t *testing.T) {
 			sent.Add(1)
 		}
 	})
-	eventually(t, "the sender has to wait", func() bool {
+	testwait.For(t, "the sender has to wait", func() bool {
 		before := sent.Load()
 		for range 100 {
 			if _, b := slow.Queued(); b < 1<<20-64<<10-10000 || sent.Load() != before {
@@ -101,7 +103,7 @@ func TestPullerBackPressure(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "the other's are handled", func() bool { return quick.Load() == 1000 })
+	testwait.For(t, "the other's are handled", func() bool { return quick.Load() == 1000 })
 	if grown := heap() - base; grown > 8<<20 {
 		t.Errorf("%d bytes more in memory", grown)
 	}
@@ -111,7 +113,7 @@ func TestPullerBackPressure(t *testing.T) {
 	cancel()
 	wg.Wait()
 	close(release)
-	eventually(t, "all that was sent is handled", func() bool {
+	testwait.For(t, "all that was sent is handled", func() bool {
 		st := pull.Stats()
 		return st.Handling == 0 && st.MessagesIn == uint64(sent.Load())+1000
 	})
@@ -140,9 +142,9 @@ func TestPullerHandsOverAfterTheEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = push.Close()
-	eventually(t, "the first is being handled", func() bool { st := pull.Stats(); return st.Handling == 1 && st.Pipes == 1 })
+	testwait.For(t, "the first is being handled", func() bool { st := pull.Stats(); return st.Handling == 1 && st.Pipes == 1 })
 	close(release)
-	eventually(t, "all are handled", func() bool { return handled.Load() == n && pull.Stats().Pipes == 0 })
+	testwait.For(t, "all are handled", func() bool { return handled.Load() == n && pull.Stats().Pipes == 0 })
 }
 
 // A peer that ends in good order hears our end when its last message is handled.
@@ -164,7 +166,7 @@ func TestPullerEndsAfterTheLastMessage(t *testing.T) {
 	if handled.Load() != n {
 		t.Errorf("ended when %d of %d were handled", handled.Load(), n)
 	}
-	eventually(t, "its place is free", func() bool { return pull.Stats().Pipes == 0 })
+	testwait.For(t, "its place is free", func() bool { return pull.Stats().Pipes == 0 })
 }
 
 // A handler may end its goroutine, as t.FailNow does; the next message has another.
@@ -181,7 +183,7 @@ func TestPullerHandlerEndsItsGoroutine(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "all are handled", func() bool { return handled.Load() == n && pull.Stats().Handling == 0 })
+	testwait.For(t, "all are handled", func() bool { return handled.Load() == n && pull.Stats().Handling == 0 })
 	if err := push.Shutdown(within(t, soon)); err != nil {
 		t.Error(err)
 	}
@@ -219,14 +221,14 @@ func TestPullerShutdownHandlesWhatWasSent(t *testing.T) {
 	}, sp.Config{})
 	c := dialRaw(t, pull.URL(), protoPush)
 	c.send(bytes.Repeat(frame([]byte("x")), n))
-	eventually(t, "the first is being handled", func() bool { return pull.Stats().Handling == 1 })
+	testwait.For(t, "the first is being handled", func() bool { return pull.Stats().Handling == 1 })
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if err := pull.Shutdown(within(t, soon)); err != nil {
 			t.Error(err)
 		}
 	})
-	eventually(t, "nobody is accepted", func() bool {
+	testwait.For(t, "nobody is accepted", func() bool {
 		late, err := net.Dial("tcp", strings.TrimPrefix(pull.URL(), "tcp://"))
 		if err == nil {
 			_ = late.Close()
@@ -250,8 +252,27 @@ func TestPullerTooLarge(t *testing.T) {
 	c.send(frame(make([]byte, 1000)))
 	c.send(frame(make([]byte, 1001)))
 	_ = c.ended()
-	eventually(t, "counted", func() bool { st := pull.Stats(); return st.TooLarge == 1 && st.Pipes == 0 })
+	testwait.For(t, "counted", func() bool { st := pull.Stats(); return st.TooLarge == 1 && st.Pipes == 0 })
 	if handled.Load() != 1 {
 		t.Errorf("%d handled", handled.Load())
+	}
+}
+
+// Shutdown reports a backlog that it cut off, but neither a silent peer nor a slow last handler.
+func TestPullerShutdownReportsBacklog(t *testing.T) {
+	for messages, want := range map[int]error{0: nil, 1: nil, 2: sp.ErrConnectionLost} {
+		simulate(t, func(t *testing.T) {
+			pull := newPuller(t, func(context.Context, sp.Inbound) { time.Sleep(time.Minute) }, sp.Config{})
+			peer := dialRaw(t, pull.URL(), protoPush)
+			done := make(chan error)
+			synctest.Wait()
+			go func() { done <- pull.Shutdown(t.Context()) }()
+			synctest.Wait()
+			for range messages {
+				peer.send(frame([]byte("x")))
+				time.Sleep(time.Second)
+			}
+			wantErr(t, <-done, want)
+		})
 	}
 }

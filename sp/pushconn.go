@@ -4,7 +4,12 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // PushConn sends one-way messages to one peer over one connection (SP PUSH). Its
@@ -14,19 +19,16 @@ import (
 // fails; the owner closes it, dials a new one and sends there what Unsent returns. A
 // [Pusher] does all that.
 type PushConn struct {
-	c *client
+	c          *client
+	lossLogged atomic.Bool
 
-	mu        sync.Mutex
-	told      bool // the loss was logged
-	unsent    [][]byte
-	lost      uint64
-	lostBytes uint64
+	mu     sync.Mutex
+	unsent [][]byte
 }
 
-// DialPushConn connects and shakes hands within ctx, and within 10 s and
-// Config.HandshakeTimeout. Errors are those of DialRequestConn.
+// DialPushConn connects to a puller. Time limits and errors are those of [DialRequestConn].
 func DialPushConn(ctx context.Context, url string, cfg Config) (*PushConn, error) {
-	c, err := dial(ctx, url, infoPush, 0, cfg)
+	c, err := dial(ctx, url, wire.Push, 0, cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -35,14 +37,17 @@ func DialPushConn(ctx context.Context, url string, cfg Config) (*PushConn, error
 	return p, nil
 }
 
-// Send queues one message, the parts one after the other, which are the caller's again
-// when it returns. While Config.QueueBytes are queued, Send waits within ctx. A part of
-// more than 16 KiB is not copied, as long as the peer takes it within milliseconds.
+// Send queues the concatenated parts as one message. It waits for room within Config.QueueBytes
+// until ctx ends. Parts over 16 KiB are not copied if they are written within milliseconds.
 //
-// nil means queued: Drain tells when it was written, Lost and Unsent when it never was.
-// An error means not queued; it matches ErrNotSent, together with the cause:
-// ErrTooLarge, ctx's, ErrClosed, or what ended the connection.
+// nil means queued; see Drain, Lost and Unsent. An error matches ErrNotSent and the cause:
+// ErrTooLarge, ctx's, ErrClosed, or the connection's error.
 func (p *PushConn) Send(ctx context.Context, parts ...[]byte) error {
+	if len(parts) == 1 && ctx.Err() == nil { // the common case, at the least cost
+		if b := parts[0]; len(b) >= 2 && len(b) <= p.c.cfg.MaxMessage && p.c.pipe.out.OfferSmall([2]byte(b), b[2:], false) {
+			return nil
+		}
+	}
 	if err := p.send(ctx, parts...); err != nil {
 		return &callError{"push to", p.c.url, err}
 	}
@@ -50,56 +55,43 @@ func (p *PushConn) Send(ctx context.Context, parts ...[]byte) error {
 }
 
 func (p *PushConn) send(ctx context.Context, parts ...[]byte) error {
-	size := 0
-	for _, b := range parts {
-		size += len(b)
-	}
+	size := stream.SizeOf(parts)
 	if err := p.c.stats.checkSize(size, p.c.cfg.MaxMessage); err != nil {
 		return err
 	}
 	if p.c.ended() || ctx.Err() != nil {
 		return p.c.unsent(ctx)
 	}
-	_, err := p.c.tp.out.send(ctx, time.Time{}, behind, nil, parts...)
+	_, err := p.c.pipe.out.Send(ctx, time.Time{}, stream.Streaming, nil, parts...)
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, errShut):
+	case errors.Is(err, stream.ErrShut):
 		return notSent(ErrClosed)
 	case ctx.Err() == nil && !p.c.ended():
-		return notSent(p.c.tp.fail(err))
+		return notSent(p.c.pipe.fail(err))
 	}
 	return p.c.unsent(ctx)
 }
 
-// read is the goroutine that notices the connection's end, and then settles what was
-// not written. A PULL peer has nothing to say; what it says is ignored.
+// read ignores incoming messages until the connection ends, and then keeps the unwritten ones.
 func (p *PushConn) read() {
 	for {
-		_, _, err := p.c.tp.in.next()
-		if errors.Is(err, errInterrupted) { // by the end of a Socket, which Pusher sees to
-			p.c.tp.in.resume()
+		_, _, err := p.c.pipe.in.Next()
+		if errors.Is(err, stream.ErrInterrupted) { // by the end of a Socket, which Pusher sees to
+			p.c.pipe.in.Resume()
 			continue
 		}
 		if err != nil {
-			_ = p.c.tp.fail(err)
+			_ = p.c.pipe.fail(err)
 			break
 		}
 	}
-	p.c.tp.closeWith(p.c.pp) // waits for the writer
-	p.c.tp.in.close()
-	p.settle()
-}
-
-// settle counts what was not written as lost. The connection must have ended.
-func (p *PushConn) settle() {
+	_ = p.c.pipe.Close() // waits for the writer
+	p.c.pipe.in.Close()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.unsent = p.c.tp.out.unsent()
-	p.lost = uint64(len(p.unsent))
-	for _, b := range p.unsent {
-		p.lostBytes += uint64(len(b))
-	}
+	p.unsent = p.c.pipe.out.Unsent()
 }
 
 // Unsent returns the messages that were accepted and not wholly written when the
@@ -115,7 +107,7 @@ func (p *PushConn) takeUnsent() [][]byte {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	unsent := p.unsent
-	p.unsent, p.lost, p.lostBytes = nil, 0, 0
+	p.unsent = nil
 	return unsent
 }
 
@@ -124,65 +116,62 @@ func (p *PushConn) takeUnsent() [][]byte {
 // why. A PushConn that is closed after a successful Drain loses nothing unless the
 // connection or the peer fails.
 func (p *PushConn) Drain(ctx context.Context) error {
-	err := p.c.tp.out.drain(ctx)
+	err := p.c.pipe.out.Drain(ctx)
 	if err == nil {
 		return nil
 	}
 	messages, bytes := p.Queued()
 	if ctx.Err() == nil || p.c.ended() {
-		err = p.c.tp.endedBy()
-		p.mu.Lock()
-		messages, bytes = max(messages, int(p.lost)), max(bytes, int(p.lostBytes))
-		p.mu.Unlock()
+		err = p.c.pipe.endedBy()
+		lost, lostBytes := p.Lost()
+		messages, bytes = max(messages, int(lost)), max(bytes, int(lostBytes))
 	}
 	return &DrainError{URL: p.c.url, Messages: uint64(messages), Bytes: uint64(bytes), Err: err}
 }
 
-// Queued is what was accepted and is not yet written: messages, and bytes of their
-// bodies.
-func (p *PushConn) Queued() (messages, bytes int) { return p.c.tp.out.pending() }
+// Queued returns the number and body size of the messages that are not yet written.
+func (p *PushConn) Queued() (messages, bytes int) { return p.c.pipe.out.Pending() }
 
-// Lost is what was accepted and never wholly written, because the connection broke or
-// Close came first: messages, and bytes of their bodies. What was written and did not
-// arrive is not known here and not in it.
+// Lost returns the number and body size of the messages that were not wholly written when the
+// connection ended. It cannot count written messages that did not arrive.
 func (p *PushConn) Lost() (messages, bytes uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.lost, p.lostBytes
+	return uint64(len(p.unsent)), uint64(stream.SizeOf(p.unsent))
 }
 
 // Done is closed when the connection is lost, also when nothing is queued, or
 // closed.
 func (p *PushConn) Done() <-chan struct{} { return p.c.done }
 
-// Renew is as that of a RequestConn.
-func (p *PushConn) Renew() time.Time { return p.c.tp.peer.renew }
+// Renew returns when to replace the connection; see [RequestConn.Renew].
+func (p *PushConn) Renew() time.Time { return p.c.pipe.peer.renew }
 
-// Shutdown ends gracefully: it accepts no more, writes what is queued, tells the
-// peer that this was all, waits for the peer to end the connection too, and closes.
-// A Puller does that after it has handled the last message; other SP peers do it
-// when they have read it, or sooner. A peer that is closing does it as well, so nil
-// is not an acknowledgement, but nothing that is sent to the peer from now on will
-// be handled before what was sent here.
+// Shutdown rejects new messages, writes the queued ones, and waits for the peer to close the
+// connection. A Puller closes it after handling the last message, other SP peers after reading
+// it or sooner.
 //
-// When ctx ends first, Shutdown closes at once. The error is a *DrainError when
-// something was not written, and otherwise matches ctx's cause, or what ended the
-// connection, such as ErrClosed; what was written may be handled yet.
+// nil is no acknowledgement, because a closing peer looks the same. It does mean that later
+// messages to that peer cannot overtake these.
+//
+// When ctx ends first, Shutdown closes at once. The error is a *DrainError if messages were not
+// written. Otherwise it matches ctx's cause or the connection's error, and written messages may
+// still be handled.
 func (p *PushConn) Shutdown(ctx context.Context) error {
 	defer p.c.close()
-	p.c.tp.out.shut()
+	p.c.pipe.out.Shut()
 	if err := p.Drain(ctx); err != nil {
 		return err
 	}
-	p.c.tp.closeWrite()
+	p.c.pipe.closeWrite()
 	var err error
 	select {
 	case <-p.c.done:
-		if err = p.c.tp.endedBy(); errors.Is(err, errHungUp) {
+		if err = p.c.pipe.endedBy(); errors.Is(err, wire.ErrHungUp) {
 			return nil
 		}
 	case <-ctx.Done():
-		err = contextError(ctx)
+		err = await.Cause(ctx)
 	}
 	return &callError{"shutdown of push to", p.c.url, err}
 }
@@ -191,13 +180,9 @@ func (p *PushConn) Shutdown(ctx context.Context) error {
 // use Shutdown, or Unsent. It returns nil and may be called again.
 func (p *PushConn) Close() error {
 	p.c.close()
-	p.mu.Lock()
-	messages, bytes, told := p.lost, p.lostBytes, p.told
-	p.told = true
-	p.mu.Unlock()
-	if messages > 0 && !told {
+	if messages, bytes := p.Lost(); messages > 0 && !p.lossLogged.Swap(true) {
 		p.c.log.Warn("sp: messages lost, they were queued and not written",
-			"messages", messages, "bytes", bytes, "err", p.c.tp.endedBy())
+			"messages", messages, "bytes", bytes, "err", p.c.pipe.endedBy())
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -38,7 +39,7 @@ func TestDrainedPusherLosesNothing(t *testing.T) {
 			t.Errorf("%d messages, %d bytes lost", m, b)
 		}
 	}
-	eventually(t, "all arrive", func() bool { return got.Load() == rounds*each })
+	testwait.For(t, "all arrive", func() bool { return got.Load() == rounds*each })
 	if st := pull.Stats(); st.Dropped != 0 || st.Stall != 0 || st.Malformed != 0 {
 		t.Errorf("%+v", st)
 	}
@@ -92,127 +93,136 @@ func full(t *testing.T, cfg sp.Config) (*sp.PushConn, *rawConn) {
 }
 
 func TestPusherQueueIsBounded(t *testing.T) {
-	push, peer := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
-	messages, bytes := push.Queued()
-	if bytes != messages*64<<10 || bytes > 1<<20 || bytes < 1<<20-2*(64<<10+256) {
-		t.Errorf("%d messages, %d bytes queued", messages, bytes)
-	}
-	err := push.Drain(within(t, 20*time.Millisecond))
-	de, ok := errors.AsType[*sp.DrainError](err)
-	if !ok || de.Messages != uint64(messages) || de.Bytes != uint64(bytes) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("%v", err)
-	}
-	// The peer reads again: who waited may go on.
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		for {
-			if _, err := peer.recv(); err != nil {
-				return
+	simulate(t, func(t *testing.T) {
+		push, peer := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
+		messages, bytes := push.Queued()
+		if bytes != messages*64<<10 || bytes > 1<<20 || bytes < 1<<20-2*(64<<10+256) {
+			t.Errorf("%d messages, %d bytes queued", messages, bytes)
+		}
+		err := push.Drain(within(t, 20*time.Millisecond))
+		de, ok := errors.AsType[*sp.DrainError](err)
+		if !ok || de.Messages != uint64(messages) || de.Bytes != uint64(bytes) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("%v", err)
+		}
+		// The peer reads again: who waited may go on.
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			for {
+				if _, err := peer.recv(); err != nil {
+					return
+				}
 			}
+		})
+		if err := push.Send(within(t, soon), []byte("last")); err != nil {
+			t.Error(err)
+		}
+		if err := push.Drain(within(t, soon)); err != nil {
+			t.Error(err)
+		}
+		_ = push.Close()
+		wg.Wait()
+		if m, b := push.Lost(); m != 0 || b != 0 {
+			t.Errorf("%d messages, %d bytes lost", m, b)
 		}
 	})
-	if err := push.Send(within(t, soon), []byte("last")); err != nil {
-		t.Error(err)
-	}
-	if err := push.Drain(within(t, soon)); err != nil {
-		t.Error(err)
-	}
-	_ = push.Close()
-	wg.Wait()
-	if m, b := push.Lost(); m != 0 || b != 0 {
-		t.Errorf("%d messages, %d bytes lost", m, b)
-	}
 }
 
 // Messages count with their length on the wire: a million empty ones are not free.
 func TestPusherQueueBoundsEmptyMessages(t *testing.T) {
-	push, _ := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
-	had, _ := push.Queued()
-	for {
-		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
-		err := push.Send(ctx, nil)
-		cancel()
-		if err != nil {
-			break
+	simulate(t, func(t *testing.T) {
+		push, _ := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
+		had, _ := push.Queued()
+		for {
+			ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
+			err := push.Send(ctx, nil)
+			cancel()
+			if err != nil {
+				break
+			}
 		}
-	}
-	if m, _ := push.Queued(); m-had > 1<<20/8 {
-		t.Errorf("%d empty messages are queued", m-had)
-	}
+		if m, _ := push.Queued(); m-had > 1<<20/8 {
+			t.Errorf("%d empty messages are queued", m-had)
+		}
+	})
 }
 
 func TestPusherCountsLossAtClose(t *testing.T) {
-	log, text := logged()
-	push, _ := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute, Logger: log})
-	messages, bytes := push.Queued()
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		if err := push.Send(within(t, soon), make([]byte, 64<<10)); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, sp.ErrClosed) {
-			t.Errorf("a waiting Send: %v", err)
+	simulate(t, func(t *testing.T) {
+		log, text := logged()
+		push, _ := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute, Logger: log})
+		messages, bytes := push.Queued()
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			if err := push.Send(within(t, soon), make([]byte, 64<<10)); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, sp.ErrClosed) {
+				t.Errorf("a waiting Send: %v", err)
+			}
+		})
+		wg.Go(func() {
+			err := push.Drain(within(t, soon))
+			if _, ok := errors.AsType[*sp.DrainError](err); !ok || !errors.Is(err, sp.ErrClosed) {
+				t.Errorf("a waiting Drain: %v", err)
+			}
+		})
+		for range 3 {
+			wg.Go(func() { _ = push.Close() })
+		}
+		wg.Wait()
+		if m, b := push.Lost(); m != uint64(messages) || b != uint64(bytes) {
+			t.Errorf("lost %d messages, %d bytes; %d, %d were queued", m, b, messages, bytes)
+		}
+		if m, _ := push.Queued(); m != 0 {
+			t.Errorf("%d still queued", m)
+		}
+		if !strings.Contains(text(), "messages lost") {
+			t.Errorf("not in the log:\n%s", text())
+		}
+		if err := push.Send(within(t, soon), nil); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, sp.ErrClosed) {
+			t.Errorf("Send after Close: %v", err)
+		}
+		if err := push.Drain(within(t, soon)); !errors.Is(err, sp.ErrClosed) {
+			t.Errorf("Drain after a loss: %v", err)
 		}
 	})
-	wg.Go(func() {
-		err := push.Drain(within(t, soon))
-		if _, ok := errors.AsType[*sp.DrainError](err); !ok || !errors.Is(err, sp.ErrClosed) {
-			t.Errorf("a waiting Drain: %v", err)
-		}
-	})
-	for range 3 {
-		wg.Go(func() { _ = push.Close() })
-	}
-	wg.Wait()
-	if m, b := push.Lost(); m != uint64(messages) || b != uint64(bytes) {
-		t.Errorf("lost %d messages, %d bytes; %d, %d were queued", m, b, messages, bytes)
-	}
-	if m, _ := push.Queued(); m != 0 {
-		t.Errorf("%d still queued", m)
-	}
-	if !strings.Contains(text(), "messages lost") {
-		t.Errorf("not in the log:\n%s", text())
-	}
-	if err := push.Send(within(t, soon), nil); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, sp.ErrClosed) {
-		t.Errorf("Send after Close: %v", err)
-	}
-	if err := push.Drain(within(t, soon)); !errors.Is(err, sp.ErrClosed) {
-		t.Errorf("Drain after a loss: %v", err)
-	}
 }
 
 func TestPusherCountsLossWhenPeerDies(t *testing.T) {
-	push, peer := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
-	messages, bytes := push.Queued()
-	_ = peer.Close()
-	wait(t, "Done", push.Done())
-	eventually(t, "the loss is counted", func() bool { m, _ := push.Lost(); return m > 0 })
-	if m, b := push.Lost(); m != uint64(messages) || b != uint64(bytes) {
-		t.Errorf("lost %d messages, %d bytes; %d, %d were queued", m, b, messages, bytes)
-	}
-	err := push.Drain(within(t, soon))
-	if de, ok := errors.AsType[*sp.DrainError](err); !ok || de.Messages != uint64(messages) || errors.Is(err, sp.ErrClosed) {
-		t.Errorf("%v", err)
-	}
+	simulate(t, func(t *testing.T) {
+		push, peer := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
+		messages, bytes := push.Queued()
+		_ = peer.Close()
+		testwait.Receive(t, "Done", push.Done())
+		testwait.For(t, "the loss is counted", func() bool { m, _ := push.Lost(); return m > 0 })
+		if m, b := push.Lost(); m != uint64(messages) || b != uint64(bytes) {
+			t.Errorf("lost %d messages, %d bytes; %d, %d were queued", m, b, messages, bytes)
+		}
+		err := push.Drain(within(t, soon))
+		if de, ok := errors.AsType[*sp.DrainError](err); !ok || de.Messages != uint64(messages) || errors.Is(err, sp.ErrClosed) {
+			t.Errorf("%v", err)
+		}
+	})
 }
 
 // A peer may press back for longer than StallTimeout; nothing is lost by it.
 func TestPusherOutlivesBackPressure(t *testing.T) {
-	t.Parallel()
-	const stall = 20 * time.Millisecond
-	push, peer := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: stall})
-	pressed(t, stall, func() uint64 { return push.Stats().MessagesOut }, push.Done())
-	go func() { _, _ = io.Copy(io.Discard, peer) }()
-	if err := push.Drain(within(t, soon)); err != nil {
-		t.Error(err)
-	}
-	if st := push.Stats(); st.Stall != 0 {
-		t.Errorf("%+v", st)
-	}
+	simulate(t, func(t *testing.T) {
+		const stall = 20 * time.Millisecond
+		push, peer := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: stall})
+		pressed(t, stall, func() uint64 { return push.Stats().MessagesOut }, push.Done())
+		go func() { _, _ = io.Copy(io.Discard, peer) }()
+		if err := push.Drain(within(t, soon)); err != nil {
+			t.Error(err)
+		}
+		if st := push.Stats(); st.Stall != 0 {
+			t.Errorf("%+v", st)
+		}
+	})
 }
 
 func TestPusherNoticesLossWhenIdle(t *testing.T) {
 	pull := newPuller(t, func(context.Context, sp.Inbound) {}, sp.Config{})
 	push := newPusher(t, pull.URL(), sp.Config{})
 	_ = pull.Close()
-	wait(t, "Done", push.Done())
+	testwait.Receive(t, "Done", push.Done())
 	if err := push.Send(within(t, soon), nil); !errors.Is(err, sp.ErrNotSent) || errors.Is(err, sp.ErrClosed) {
 		t.Errorf("%v", err)
 	}
@@ -285,19 +295,21 @@ func TestPusherShutdownIsBounded(t *testing.T) {
 	if m, _ := push.Lost(); m != 0 {
 		t.Errorf("%d lost", m)
 	}
-	wait(t, "Done", push.Done())
+	testwait.Receive(t, "Done", push.Done())
 }
 
 func TestPusherShutdownCountsLoss(t *testing.T) {
-	push, _ := full(t, sp.Config{QueueBytes: 1 << 20})
-	messages, _ := push.Queued()
-	err := push.Shutdown(within(t, 20*time.Millisecond))
-	if de, ok := errors.AsType[*sp.DrainError](err); !ok || de.Messages != uint64(messages) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("%v", err)
-	}
-	if m, _ := push.Lost(); m != uint64(messages) {
-		t.Errorf("%d lost, %d were queued", m, messages)
-	}
+	simulate(t, func(t *testing.T) {
+		push, _ := full(t, sp.Config{QueueBytes: 1 << 20})
+		messages, _ := push.Queued()
+		err := push.Shutdown(within(t, 20*time.Millisecond))
+		if de, ok := errors.AsType[*sp.DrainError](err); !ok || de.Messages != uint64(messages) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("%v", err)
+		}
+		if m, _ := push.Lost(); m != uint64(messages) {
+			t.Errorf("%d lost, %d were queued", m, messages)
+		}
+	})
 }
 
 func TestPusherTooLarge(t *testing.T) {
@@ -354,5 +366,5 @@ func TestPusherSharesBodies(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "all arrive", func() bool { return got.Load() == pushers*each })
+	testwait.For(t, "all arrive", func() bool { return got.Load() == pushers*each })
 }

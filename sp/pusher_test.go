@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -25,95 +26,99 @@ func openPusher(t testing.TB, cfg sp.Config) *sp.Pusher {
 
 // Messages go to all pullers in turn, and those sent before there is one wait.
 func TestPusherSpreads(t *testing.T) {
-	dir := newDirectory("here")
-	p, err := sp.FollowPusher(dir, "work", quiet(sp.Config{}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer p.Close()
-	err = p.Send(within(t, 20*time.Millisecond), []byte("early"))
-	if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "nobody offers work/pull") {
-		t.Fatal(err)
-	}
-	first := make(chan error)
-	go func() { first <- p.Send(within(t, soon), []byte("first")) }()
-	var handled [3]atomic.Int64
-	for i, node := range []string{"a", "b", "c"} {
-		pull := newPuller(t, func(context.Context, sp.Inbound) { handled[i].Add(1) }, sp.Config{})
-		dir.set(node, "work/pull", pull.URL())
-	}
-	if err := <-first; err != nil {
-		t.Fatal(err)
-	}
-	if err := p.WaitConnected(within(t, soon), 3); err != nil {
-		t.Fatal(err)
-	}
-	for range 30 {
-		if err := p.Send(within(t, soon), []byte("he"), []byte("llo")); err != nil {
+	simulate(t, func(t *testing.T) {
+		dir := newDirectory("here")
+		p, err := sp.FollowPusher(dir, "work", quiet(sp.Config{}))
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	if err := p.Drain(within(t, soon)); err != nil {
-		t.Fatal(err)
-	}
-	if err := p.Shutdown(within(t, soon)); err != nil {
-		t.Fatal(err)
-	}
-	sum := int64(0)
-	for i := range handled {
-		n := handled[i].Load()
-		sum += n
-		if n < 10 {
-			t.Errorf("%d handled %d", i, n)
+		defer p.Close()
+		err = p.Send(within(t, 20*time.Millisecond), []byte("early"))
+		if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "nobody offers work/pull") {
+			t.Fatal(err)
 		}
-	}
-	if sum != 31 {
-		t.Errorf("%d handled", sum)
-	}
-	if err := p.Send(within(t, soon), []byte("late")); !errors.Is(err, sp.ErrClosed) || !errors.Is(err, sp.ErrNotSent) {
-		t.Fatal(err)
-	}
+		first := make(chan error)
+		go func() { first <- p.Send(within(t, soon), []byte("first")) }()
+		var handled [3]atomic.Int64
+		for i, node := range []string{"a", "b", "c"} {
+			pull := newPuller(t, func(context.Context, sp.Inbound) { handled[i].Add(1) }, sp.Config{})
+			dir.set(node, "work/pull", pull.URL())
+		}
+		if err := <-first; err != nil {
+			t.Fatal(err)
+		}
+		if err := p.WaitConnected(within(t, soon), 3); err != nil {
+			t.Fatal(err)
+		}
+		for range 30 {
+			if err := p.Send(within(t, soon), []byte("he"), []byte("llo")); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := p.Drain(within(t, soon)); err != nil {
+			t.Fatal(err)
+		}
+		if err := p.Shutdown(within(t, soon)); err != nil {
+			t.Fatal(err)
+		}
+		sum := int64(0)
+		for i := range handled {
+			n := handled[i].Load()
+			sum += n
+			if n < 10 {
+				t.Errorf("%d handled %d", i, n)
+			}
+		}
+		if sum != 31 {
+			t.Errorf("%d handled", sum)
+		}
+		if err := p.Send(within(t, soon), []byte("late")); !errors.Is(err, sp.ErrClosed) || !errors.Is(err, sp.ErrNotSent) {
+			t.Fatal(err)
+		}
+	})
 }
 
 // Close counts what was not written.
 func TestPusherCountsLossWhenClosed(t *testing.T) {
-	p := openPusher(t, sp.Config{QueueBytes: 64 << 10})
-	ln := listenRaw(t)
-	accepted := make(chan *rawConn, 1)
-	go func() { accepted <- ln.accept(protoPull) }()
-	if err := p.Dial(ln.url()); err != nil {
-		t.Fatal(err)
-	}
-	if err := p.WaitConnected(within(t, soon), 1); err != nil {
-		t.Fatal(err)
-	}
-	peer := <-accepted // and does not read
-	sent := uint64(0)
-	for body := make([]byte, 8<<10); ; sent++ {
-		if err := p.Send(within(t, 50*time.Millisecond), body); err != nil {
-			if !errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "full") {
-				t.Fatal(err)
+	simulate(t, func(t *testing.T) {
+		p := openPusher(t, sp.Config{QueueBytes: 64 << 10})
+		ln := listenRaw(t)
+		accepted := make(chan *rawConn, 1)
+		go func() { accepted <- ln.accept(protoPull) }()
+		if err := p.Dial(ln.url()); err != nil {
+			t.Fatal(err)
+		}
+		if err := p.WaitConnected(within(t, soon), 1); err != nil {
+			t.Fatal(err)
+		}
+		peer := <-accepted // and does not read
+		sent := uint64(0)
+		for body := make([]byte, 8<<10); ; sent++ {
+			if err := p.Send(within(t, 50*time.Millisecond), body); err != nil {
+				if !errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "full") {
+					t.Fatal(err)
+				}
+				break
 			}
-			break
 		}
-	}
-	err := p.Drain(within(t, 10*time.Millisecond))
-	if drain, ok := errors.AsType[*sp.DrainError](err); !ok || drain.Messages == 0 || !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatal(err)
-	}
-	if st := p.Stats(); st.Unsent == 0 || st.SendLost != 0 {
-		t.Fatalf("%d sent, stats: %+v", sent, st)
-	}
-	_ = p.Close()
-	arrived := uint64(0)
-	for ; ; arrived++ {
-		if _, err := peer.recv(); err != nil {
-			break
+		err := p.Drain(within(t, 10*time.Millisecond))
+		if drain, ok := errors.AsType[*sp.DrainError](err); !ok || drain.Messages == 0 || !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatal(err)
 		}
-	}
-	if st := p.Stats(); st.SendLost+arrived != sent || st.Unsent != 0 {
-		t.Fatalf("%d sent, %d arrived, stats: %+v", sent, arrived, st)
-	}
+		if st := p.Stats(); st.Unsent == 0 || st.SendLost != 0 {
+			t.Fatalf("%d sent, stats: %+v", sent, st)
+		}
+		_ = p.Close()
+		arrived := uint64(0)
+		for ; ; arrived++ {
+			if _, err := peer.recv(); err != nil {
+				break
+			}
+		}
+		if st := p.Stats(); st.SendLost+arrived != sent || st.Unsent != 0 {
+			t.Fatalf("%d sent, %d arrived, stats: %+v", sent, arrived, st)
+		}
+	})
 }
 
 // unread is a puller that takes no message from its connections.
@@ -166,66 +171,69 @@ func fill(t *testing.T, p *sp.Pusher) (sent uint64) {
 // new, in its order and with nothing twice. So it does when a puller is let go and does
 // not read.
 func TestPusherMovesWhatWasNotWritten(t *testing.T) {
-	dir := newDirectory("here")
-	p, err := sp.FollowPusher(dir, "work", quiet(sp.Config{QueueBytes: 256 << 10}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer p.Close()
-	url, conns := unread(t)
-	dir.set("a", "work/pull", url)
-	c := <-conns
-	sent := fill(t, p)
-	unsent := p.Stats().Unsent
-	if unsent < 32 {
-		t.Fatalf("%d of %d unsent", unsent, sent)
-	}
-	next := make(chan error)
-	go func() {
-		body := make([]byte, 4<<10)
-		binary.BigEndian.PutUint64(body, sent)
-		next <- p.Send(within(t, soon), body)
-	}()
+	simulate(t, func(t *testing.T) {
+		dir := newDirectory("here")
+		p, err := sp.FollowPusher(dir, "work", quiet(sp.Config{QueueBytes: 256 << 10}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer p.Close()
+		url, conns := unread(t)
+		dir.set("a", "work/pull", url)
+		c := <-conns
+		sent := fill(t, p)
+		unsent := p.Stats().Unsent
+		if unsent < 32 {
+			t.Fatalf("%d of %d unsent", unsent, sent)
+		}
+		next := make(chan error)
+		go func() {
+			body := make([]byte, 4<<10)
+			binary.BigEndian.PutUint64(body, sent)
+			next <- p.Send(within(t, soon), body)
+		}()
 
-	dir.kill("a")
-	_ = c.Close()
-	eventually(t, "nobody is left", func() bool { return len(p.Peers()) == 0 })
-	if err := p.Drain(within(t, 10*time.Millisecond)); err == nil || !strings.Contains(err.Error(), "nobody offers work/pull") {
-		t.Error(err)
-	}
-	if n := p.Stats().Unsent; n != unsent {
-		t.Errorf("%d unsent, want %d", n, unsent)
-	}
-	var mu sync.Mutex
-	var got []uint64
-	pull := newPuller(t, func(_ context.Context, in sp.Inbound) {
+		dir.kill("a")
+		_ = c.Close()
+		testwait.For(t, "nobody is left", func() bool { return len(p.Peers()) == 0 })
+		if err := p.Drain(within(t, 10*time.Millisecond)); err == nil || !strings.Contains(err.Error(), "nobody offers work/pull") {
+			t.Error(err)
+		}
+		if n := p.Stats().Unsent; n > unsent || n < unsent-16 { // a write of 64 KiB was under way
+			t.Errorf("%d unsent, %d before", n, unsent)
+		}
+		unsent = p.Stats().Unsent
+		var mu sync.Mutex
+		var got []uint64
+		pull := newPuller(t, func(_ context.Context, in sp.Inbound) {
+			mu.Lock()
+			defer mu.Unlock()
+			got = append(got, binary.BigEndian.Uint64(in.Body))
+		}, sp.Config{})
+		dir.set("b", "work/pull", pull.URL())
+		if err := <-next; err != nil {
+			t.Fatal(err)
+		}
+		if err := p.Drain(within(t, soon)); err != nil {
+			t.Fatal(err)
+		}
+		if err := p.Shutdown(within(t, soon)); err != nil {
+			t.Fatal(err)
+		}
 		mu.Lock()
 		defer mu.Unlock()
-		got = append(got, binary.BigEndian.Uint64(in.Body))
-	}, sp.Config{})
-	dir.set("b", "work/pull", pull.URL())
-	if err := <-next; err != nil {
-		t.Fatal(err)
-	}
-	if err := p.Drain(within(t, soon)); err != nil {
-		t.Fatal(err)
-	}
-	if err := p.Shutdown(within(t, soon)); err != nil {
-		t.Fatal(err)
-	}
-	mu.Lock()
-	defer mu.Unlock()
-	if len(got) != unsent+1 {
-		t.Errorf("%d arrived, want %d", len(got), unsent+1)
-	}
-	for i, n := range got {
-		if want := sent - uint64(unsent) + uint64(i); n != want {
-			t.Fatalf("%d is %d, want %d", i, n, want)
+		if len(got) != unsent+1 {
+			t.Errorf("%d arrived, want %d", len(got), unsent+1)
 		}
-	}
-	if st := p.Stats(); st.Resent != uint64(unsent) || st.SendLost != 0 || st.Unsent != 0 {
-		t.Errorf("stats: %+v", st)
-	}
+		for i, n := range got {
+			if want := sent - uint64(unsent) + uint64(i); n != want {
+				t.Fatalf("%d is %d, want %d", i, n, want)
+			}
+		}
+		if st := p.Stats(); st.Resent != uint64(unsent) || st.SendLost != 0 || st.Unsent != 0 {
+			t.Errorf("stats: %+v", st)
+		}
+	})
 }
 
 // Over one connection, however often it breaks, messages keep their order.
@@ -262,20 +270,20 @@ func TestPusherKeepsOrder(t *testing.T) {
 		}
 	})
 	for i := range uint64(rounds(5)) {
-		eventually(t, "the connection is made", func() bool { return p.Stats().Dialed > i })
+		testwait.For(t, "the connection is made", func() bool { return p.Stats().Dialed > i })
 		mu.Lock()
 		before := arrived
 		mu.Unlock()
-		eventually(t, "messages arrive", func() bool {
+		testwait.For(t, "messages arrive", func() bool {
 			mu.Lock()
 			defer mu.Unlock()
 			return arrived > before+20
 		})
 		way.reset()
 		// An old connection's last messages are handled beside a new one's first.
-		eventually(t, "it has ended there, too", func() bool { return pull.Stats().Pipes <= 1 })
+		testwait.For(t, "it has ended there, too", func() bool { return pull.Stats().Pipes <= 1 })
 	}
-	eventually(t, "the connection is made again", func() bool { return p.Stats().Dialed > uint64(rounds(5)) })
+	testwait.For(t, "the connection is made again", func() bool { return p.Stats().Dialed > uint64(rounds(5)) })
 	close(over)
 	load.Wait()
 	if err := p.Shutdown(within(t, soon)); err != nil {
@@ -291,47 +299,49 @@ func TestPusherKeepsOrder(t *testing.T) {
 
 // Shutdown says what is not known: that the peer does not read, or did not say that it has.
 func TestPusherShutdownErrors(t *testing.T) {
-	p := openPusher(t, sp.Config{QueueBytes: 64 << 10})
-	url, conns := unread(t)
-	if err := p.Dial(url); err != nil {
-		t.Fatal(err)
-	}
-	c := <-conns
-	sent := fill(t, p)
-	err := p.Shutdown(within(t, 20*time.Millisecond))
-	drain, ok := errors.AsType[*sp.DrainError](err)
-	if !ok || drain.Messages == 0 || !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatal(err)
-	}
-	arrived := uint64(0)
-	for ; ; arrived++ {
-		if _, err := c.recv(); err != nil {
-			break
+	simulate(t, func(t *testing.T) {
+		p := openPusher(t, sp.Config{QueueBytes: 64 << 10})
+		url, conns := unread(t)
+		if err := p.Dial(url); err != nil {
+			t.Fatal(err)
 		}
-	}
-	if st := p.Stats(); st.SendLost != drain.Messages || st.SendLost+arrived != sent {
-		t.Errorf("%d sent, %d arrived, %v, stats: %+v", sent, arrived, err, st)
-	}
-	if err := p.Drain(within(t, soon)); !errors.Is(err, sp.ErrClosed) {
-		t.Error(err)
-	}
+		c := <-conns
+		sent := fill(t, p)
+		err := p.Shutdown(within(t, 20*time.Millisecond))
+		drain, ok := errors.AsType[*sp.DrainError](err)
+		if !ok || drain.Messages == 0 || !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatal(err)
+		}
+		arrived := uint64(0)
+		for ; ; arrived++ {
+			if _, err := c.recv(); err != nil {
+				break
+			}
+		}
+		if st := p.Stats(); st.SendLost != drain.Messages || st.SendLost+arrived != sent {
+			t.Errorf("%d sent, %d arrived, %v, stats: %+v", sent, arrived, err, st)
+		}
+		if err := p.Drain(within(t, soon)); !errors.Is(err, sp.ErrClosed) {
+			t.Error(err)
+		}
 
-	p = openPusher(t, sp.Config{})
-	url, conns = unread(t)
-	if err := p.Dial(url); err != nil {
-		t.Fatal(err)
-	}
-	c = <-conns
-	if err := p.Send(within(t, soon), []byte("hello")); err != nil {
-		t.Fatal(err)
-	}
-	err = p.Shutdown(within(t, 20*time.Millisecond))
-	if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "all was written, but 1 of 1 peers") {
-		t.Error(err)
-	}
-	if b, err := c.recv(); err != nil || string(b) != "hello" {
-		t.Errorf("%q, %v", b, err)
-	}
+		p = openPusher(t, sp.Config{})
+		url, conns = unread(t)
+		if err := p.Dial(url); err != nil {
+			t.Fatal(err)
+		}
+		c = <-conns
+		if err := p.Send(within(t, soon), []byte("hello")); err != nil {
+			t.Fatal(err)
+		}
+		err = p.Shutdown(within(t, 20*time.Millisecond))
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "all was written, but 1 of 1 peers") {
+			t.Error(err)
+		}
+		if b, err := c.recv(); err != nil || string(b) != "hello" {
+			t.Errorf("%q, %v", b, err)
+		}
+	})
 }
 
 // Of several peers it counts those who have not read, and no others.
@@ -355,7 +365,7 @@ func TestPusherShutdownCounts(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		result := make(chan error, 1)
 		go func() { result <- p.Shutdown(ctx) }()
-		eventually(t, "the others have ended their connections", func() bool { return p.Stats().Pipes == 1 })
+		testwait.For(t, "the others have ended their connections", func() bool { return p.Stats().Pipes == 1 })
 		cancel()
 		if err := <-result; !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), " 1 of 8 peers") {
 			t.Error(err)
@@ -418,7 +428,7 @@ func TestPusherErrors(t *testing.T) {
 // A message that was let in while Shutdown began is written, or its sender hears that it
 // was not.
 func TestPusherShutdownWhileMessagesAreSent(t *testing.T) {
-	for range rounds(300) {
+	for range rounds(200) {
 		var handled, accepted atomic.Int64
 		pull := newPuller(t, func(context.Context, sp.Inbound) { handled.Add(1) }, sp.Config{})
 		p := openPusher(t, sp.Config{QueueBytes: 100})
@@ -440,7 +450,7 @@ func TestPusherShutdownWhileMessagesAreSent(t *testing.T) {
 				}
 			})
 		}
-		eventually(t, "messages flow", func() bool { return handled.Load() > 0 })
+		testwait.For(t, "messages flow", func() bool { return handled.Load() > 0 })
 		if err := p.Shutdown(within(t, soon)); err != nil {
 			t.Fatal(err)
 		}

@@ -1,21 +1,17 @@
 package sp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
-	"go.nanomsg.org/mangos/v3"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Between two attempts to connect; the time doubles from one to the next, and each is
-// shortened by up to a half at random, lest a crowd comes back together.
-const (
-	redialMin = 100 * time.Millisecond
-	redialMax = 10 * time.Second
-)
+// redial spaces the attempts to connect. Each user has a copy.
+var redial = await.Backoff{Min: 100 * time.Millisecond, Max: 10 * time.Second}
 
 // dialing makes the connection to one address, and again when it is lost, for as long as
 // it is wanted.
@@ -26,10 +22,10 @@ type dialing struct {
 	cfg  Config          // the socket's, or that with an identity
 	node string          // that offers what is followed; "" for Dial
 	of   *following      // nil for Dial
-	ctx  context.Context // ends when it is not wanted any more
-	end  context.CancelFunc
+	ctx  context.Context // ends when the address is dropped
+	end  context.CancelCauseFunc
 
-	lane *lane // of the last connection, of a role that has an inbox
+	lane lane // of a role that has an inbox
 
 	// Under the socket's mu.
 	link  *link // nil: no connection at present
@@ -37,9 +33,8 @@ type dialing struct {
 	since time.Time
 }
 
-// Dial has the socket connect to url (tcp://host:port) in the background: now, or as soon
-// as somebody listens there, and again when the connection is lost, after 100 ms at
-// first and 10 s at last. WaitConnected waits for it, and Peers tells how it stands.
+// Dial connects to url in the background. It retries failed attempts and lost connections, with
+// pauses that grow from 100 ms to 10 s. See WaitConnected and Peers for the result.
 //
 // Errors: *URLError, ErrClosed.
 func (s *Socket) Dial(url string) error {
@@ -52,179 +47,141 @@ func (s *Socket) Dial(url string) error {
 	if s.isDraining() {
 		return &callError{"dial", url, ErrClosed}
 	}
-	s.startDialing(&dialing{url: url, addr: addr, cfg: s.cfg})
+	s.startDialing(s.dialCtx, &dialing{url: url, addr: addr, cfg: s.cfg})
 	return nil
 }
 
-// startDialing begins what d says. The caller holds endpoints, or is a following.
-func (s *Socket) startDialing(d *dialing) {
+// startDialing runs d until ctx ends. The caller holds endpoints, or is a following.
+func (s *Socket) startDialing(ctx context.Context, d *dialing) {
 	d.s, d.since = s, time.Now()
-	d.ctx, d.end = context.WithCancel(s.work)
+	d.ctx, d.end = context.WithCancelCause(ctx)
 	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ctx.Err() != nil {
+		return
+	}
 	s.dialings[d] = struct{}{}
-	s.note()
-	s.mu.Unlock()
+	s.changed.Ring()
 	if d.err == nil { // else its address is no good
 		s.wg.Go(d.run)
 	}
 }
 
-// run ends when the connection is not wanted any more and, unless drop closed it, has ended.
+// run dials until the address is dropped and its connection has ended.
 func (d *dialing) run() {
-	defer d.end()
-	wait := redialMin
-	for d.awaitPlace() {
+	defer d.end(nil)
+	retry := redial
+	for d.awaitSlot() {
 		began := time.Now()
-		var ended <-chan struct{}
-		c, err := d.connect()
+		last, err := d.connect(d.ctx, d.s.settings(d.cfg))
 		if err == nil {
-			ended, err = d.watch(c)
-			if time.Since(began) > redialMax {
-				wait = redialMin
+			last, err = d.keepRenewed(last)
+			if time.Since(began) > retry.Max {
+				retry.Reset()
 			}
 		} else if d.ctx.Err() == nil {
 			d.s.stats.dialFailures.Add(1)
-			d.s.log.Warn("sp: cannot connect, will try again", "addr", d.url, "node", d.node, "err", err, "retry_within", wait)
+			d.s.log.Warn("sp: cannot connect, will try again", "addr", d.url, "node", d.node, "err", err, "retry_within", retry.Pause())
 		}
-		if d.ctx.Err() != nil {
+		if d.setUnconnected(err); d.ctx.Err() != nil {
 			return
 		}
-		d.failed(err)
-		if late, ok := errors.AsType[*givenUp](err); ok { // one at a time, lest they pile up
-			select {
-			case <-late.over:
-			case <-d.ctx.Done():
-			}
+		if late, ok := errors.AsType[*abandonedDial](err); ok { // so that abandoned dials do not pile up
+			d.await(late.done)
 		}
-		replaced := err == nil
-		if ended != nil && d.s.role.ordered && !(replaced && d.s.role.asks) { // else what it brought could be overtaken
-			select {
-			case <-ended:
-			case <-d.ctx.Done():
-			}
+		if last != nil && d.s.role.ordered { // else what it brought could be overtaken
+			d.await(last.predecessor)
+			d.await(last.done)
 		}
-		if replaced {
-			continue
-		}
-		timer := time.NewTimer(wait - rand.N(wait/2))
-		select {
-		case <-timer.C:
-		case <-d.ctx.Done():
-			timer.Stop()
+		if err != nil && !retry.Sleep(d.ctx) {
 			return
 		}
-		wait = min(2*wait, redialMax)
 	}
 }
 
-// awaitPlace waits while the role has as many connections as it may. False says that this
-// one is not wanted any more.
-func (d *dialing) awaitPlace() bool {
-	full, noted := d.s.role.full, false
-	if full == nil {
-		return true
+// awaitSlot waits while the role is full. It returns false if the address is dropped first.
+func (d *dialing) awaitSlot() bool {
+	full := d.s.role.full
+	return full == nil || d.s.await(d.ctx, func() bool {
+		err := full()
+		d.err = cmp.Or(err, d.err)
+		return err == nil
+	}) == nil
+}
+
+func (d *dialing) connect(ctx context.Context, set *settings) (*link, error) {
+	p, err := set.connect(ctx, d.addr)
+	if err != nil {
+		return nil, err
 	}
-	for {
-		d.s.mu.Lock()
-		changed := d.s.change()
-		d.s.mu.Unlock()
-		reason := full()
-		switch {
-		case reason == "":
-			return true
-		case !noted:
-			noted = true
-			d.failed(errors.New(reason))
-			continue
+	return d.s.add(p, d)
+}
+
+// keepRenewed renews the connection next and its successors, until one ends or is retired without a
+// successor. It returns that one and the cause of its end, which is nil when it was retired.
+func (d *dialing) keepRenewed(next *link) (l *link, cause error) {
+	for next != nil {
+		if l, next = next, nil; d.awaitRenewal(l) {
+			next = d.dialSuccessor(l)
 		}
+		if next != nil || l.ctx.Err() == nil && d.ctx.Err() == nil {
+			l.retire()
+		} else {
+			<-l.ctx.Done()
+			_ = l.pipe.Close() // waits until the role has heard of the end
+			cause = l.pipe.endedBy()
+		}
+	}
+	return l, cause
+}
+
+// await waits until a non-nil done is closed or the address is dropped.
+func (d *dialing) await(done <-chan struct{}) {
+	if done != nil {
 		select {
-		case <-changed:
+		case <-done:
 		case <-d.ctx.Done():
-			return false
 		}
 	}
 }
 
-func (d *dialing) connect() (*dialed, error) {
-	return connect(d.ctx, d.addr, d.s.role.info, d.s.settings(d.cfg), d.take, detach)
-}
-
-// take gets the connection.
-func (d *dialing) take(pp mangos.ProtocolPipe, tp *pipe) error {
-	_, err := d.s.add(pp, tp, d)
-	return err
-}
-
-// errAged is the end of a connection that was replaced before one of its certificates expires.
-var errAged = errors.New("another connection took its place, with the certificates of now")
-
-// watch waits until the connection has ended, and says what ended it; or until it is to be replaced and finishes what
-// it began, which is no error. ended is closed when its messages were handled, too.
-func (d *dialing) watch(c *dialed) (ended <-chan struct{}, cause error) {
-	l := d.current()
-	var renew time.Time
-	if d.s.role.retire != nil { // else there is nothing that it could finish
-		renew = l.tp.peer.renew
-	}
-	aged, stop := timer(renew)
-	defer stop()
-	l.tp.recheckUntil(l.ctx.Done(), aged)
-	finish := func() {
-		l.tp.recheckUntil(l.ctx.Done(), nil)
-		l.tp.closeWith(l.pp) // when it is the socket that was closed
-		_ = c.sock.Close()
-	}
-	if l.ctx.Err() == nil && d.ctx.Err() == nil {
-		l.retire()
-		d.s.wg.Go(finish)
-	} else {
-		finish()
-		cause = l.tp.endedBy()
-	}
+func (d *dialing) setUnconnected(err error) {
 	d.s.mu.Lock()
 	defer d.s.mu.Unlock()
-	d.link = nil
-	d.since = time.Now()
-	d.s.note()
-	return l.done, cause
+	if d.err = err; d.link != nil {
+		d.link, d.since = nil, time.Now()
+	}
+	d.s.changed.Ring()
 }
 
-func (d *dialing) failed(err error) {
-	d.s.mu.Lock()
-	defer d.s.mu.Unlock()
-	d.err = err
-	d.s.note()
-}
-
-// drop ends the dialing: it is not wanted any more, at once when dead is true, and else
-// when the role has finished with its connection.
+// drop ends the dialing. It closes the connection at once if the peer is dead, and retires it
+// otherwise.
 func (d *dialing) drop(dead bool) {
-	d.end()
+	d.end(nil)
 	d.s.mu.Lock()
 	delete(d.s.dialings, d)
 	l := d.link
-	d.s.note()
+	d.s.changed.Ring()
 	d.s.mu.Unlock()
 	switch {
 	case dead:
 		for _, l := range d.s.snapshot() {
-			if l.from == d { // it, and those that it replaced
-				_ = l.tp.fail(d.unwanted()) // else those who wait for it heard that we are closed
-				l.tp.closeWith(l.pp)
+			if l.from == d { // including predecessors
+				l.pipe.abort(d.retireCause()) // callers must not see ErrClosed
 			}
 		}
 	case l != nil:
 		l.retire()
 	}
-	if d.s.role.dropped != nil {
-		d.s.role.dropped(d)
-	}
 }
 
-// unwanted says why d is not wanted any more.
-func (d *dialing) unwanted() error {
+// retireCause returns the reason why d's connection is retired.
+func (d *dialing) retireCause() error {
 	if d.ctx.Err() == nil {
 		return errAged
+	}
+	if d.isUndone() {
+		return errUndone
 	}
 	if d.of == nil || d.s.isDraining() {
 		return ErrClosed
@@ -232,19 +189,12 @@ func (d *dialing) unwanted() error {
 	if _, err := d.of.dir.Lookup(d.node, d.of.service); err != nil {
 		return err
 	}
-	return errors.New("it has moved or started anew")
+	return errors.New("the provider has moved or restarted")
 }
 
-// current is the connection; nil when there is none at present.
-func (d *dialing) current() *link {
+// current returns the connection, or else the error of the last attempt or connection.
+func (d *dialing) current() (*link, error) {
 	d.s.mu.Lock()
 	defer d.s.mu.Unlock()
-	return d.link
-}
-
-// lastError is what the last attempt to connect met, or what ended the last connection.
-func (d *dialing) lastError() error {
-	d.s.mu.Lock()
-	defer d.s.mu.Unlock()
-	return d.err
+	return d.link, d.err
 }

@@ -2,281 +2,181 @@ package sp
 
 import (
 	"context"
+	"encoding/binary"
 	"slices"
 	"time"
 
-	"go.nanomsg.org/mangos/v3"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // Replier answers requests (SP REP).
 type Replier struct{ *Socket }
 
-// NewReplier makes a replier without connections: see Socket's Listen, Dial and Offer.
+// NewReplier returns a replier without connections. It fails for an invalid Config.
 //
-// handle is called concurrently. While it is quick, it runs on the goroutine that reads
-// the connection, one request after the other. Once it has taken some milliseconds (two
-// when several requests came together, twenty at most) another goroutine reads on, and
-// while handlers are slow each has a goroutine of its own: at most Config.InFlight of
-// them for each connection, and as many as Config.TotalBytes allows in all; beyond that
-// the connection is not read (back-pressure).
+// handle returns the reply, or nil for none. It must not modify the reply afterwards, unless
+// that is part of in.Body or in.Scratch. A reply over Config.MaxMessage is dropped, logged and
+// counted. A panic is recovered, logged and counted; see [ErrPanicked].
 //
-// Its ctx ends when the connection breaks or the Replier is closed; but a connection
-// that is not read breaks unnoticed until a handler ends, so handlers must bound
-// themselves in time. What handle returns is the reply, which must not be changed
-// afterwards, unless it is in.Body or in.Scratch or part of them; nil means no reply.
-// A reply over MaxMessage is not sent, but counted and logged. A panic of handle is
-// not recovered.
+// handle is called concurrently. A quick handler runs on the goroutine that reads the
+// connection. Once a handler has taken 2 to 20 ms, each request gets its own goroutine, within
+// Config.InFlight and Config.TotalBytes. Beyond those limits the connection is not read.
+// Config.Handling limits the handlers of all connections together.
 //
-// A peer that came to a listener and does not read its replies is disconnected after
-// StallTimeout, and no peer holds up another. While a quarter of QueueBytes are replies
-// that it has not read, the handlers that have more wait with them, which count to
-// QueueBytes, and over that no more of its requests are admitted. Those admitted before
-// may each add a reply, so a connection holds at most five quarters of QueueBytes and
-// InFlight times MaxMessage.
+// ctx ends when the connection breaks or the Replier is closed. A connection that is not being
+// read breaks unnoticed, so handlers must bound their own time.
 //
-// Errors: a bad Config.
+// No peer holds up another by leaving replies unread; see Config.StallTimeout. A connection
+// holds at most 1.25 × QueueBytes + InFlight × MaxMessage bytes.
 func NewReplier(handle func(context.Context, Inbound) []byte, cfg Config) (*Replier, error) {
-	s, err := newSocket(answering(infoRep, handle), cfg)
+	s, err := newSocket(answering(wire.Rep, handle), cfg)
 	if err != nil {
 		return nil, err
 	}
 	return &Replier{s}, nil
 }
 
-// ListenReplier is NewReplier and Listen. Errors: those of both.
-func ListenReplier(url string, handle func(context.Context, Inbound) []byte, cfg Config) (*Replier, error) {
-	r, err := NewReplier(handle, cfg)
-	if err == nil {
-		err = r.listenFirst(url)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return r, nil
-}
-
-// answering is the role of those who answer: a reply carries the words that the request
-// began with.
-func answering(info mangos.ProtocolInfo, handle handler) role {
+// answering is the role of a Replier or Respondent. A reply repeats its request's header.
+func answering(info wire.Protocol, handle handler) role {
 	return role{
-		info: info, headerRoom: maxHops * wordSize, serves: true,
-		// What waits for this room counts with what is being handled.
-		queueBytes: func(cfg Config) int { return cfg.QueueBytes / 4 },
-		read:       func(l *link, g *reading) bool { return l.readRequests(g, handle) },
-		ended: func(l *link) {
-			unsent, _ := l.out.pending()
+		info: info, headerRoom: wire.MaxHops * wire.WordSize, serves: true,
+		read: func(l *link, g *reading) bool { return l.readRequests(g, handle) },
+		onFinished: func(l *link) {
+			if l.s.slots != nil {
+				l.s.slots.forget(l)
+			}
+			unsent, _ := l.out.Pending()
 			l.s.stats.repliesLost.Add(uint64(unsent))
 		},
 	}
 }
 
-// Handlers that take longer than one to two periods of the watch do not run on the
-// reading goroutine; quickHandler and slowHandlers say when they do again. The short
-// period is for peers that have several requests outstanding, which wait meanwhile.
-// It would cost others: with a timer that is due soon, a system call that waits for
-// the network takes microseconds longer.
-const (
-	watchPeriod  = time.Millisecond
-	lonePeriod   = 10 * time.Millisecond
-	quickHandler = 100 * time.Microsecond
-	slowHandlers = 64
-)
-
 type handler = func(context.Context, Inbound) []byte
 
-// readRequests reads requests and has them handled, until the connection ends or
-// Shutdown interrupts it. False means that another goroutine reads on.
+// readRequests dispatches requests until the connection ends or is interrupted. It returns false when
+// another goroutine has taken over.
 func (l *link) readRequests(g *reading, handle handler) bool {
 	for {
 		if l.s.isDraining() {
 			l.dropReady()
 			return true
 		}
-		if !l.in.ready() {
-			l.out.flush() // the replies to all requests that came together leave together
+		if !l.in.Ready() {
+			l.out.Flush() // the replies to all requests that came together leave together
 		}
-		frame, own, err := l.in.next()
+		frame, own, err := l.in.Next()
 		if err != nil {
-			l.out.flush()
-			l.lost(err)
+			l.out.Flush()
+			l.readFailed(err)
 			return true
 		}
-		header, body, err := splitRequest(frame)
+		header, body, err := wire.SplitRequest(frame)
 		switch {
 		case err == nil && header == nil:
 			l.s.stats.malformed.Add(1)
 			l.s.log.Warn("sp: request dropped", "peer", l.remote, "reason", "too many hops")
 			continue
 		case err == nil && len(body) > l.s.cfg.MaxMessage:
-			err = oversized(uint64(len(body)), l.s.cfg.MaxMessage)
+			err = wire.Oversized(uint64(len(body)), l.s.cfg.MaxMessage)
+		case err == nil && !l.hadRequest:
+			l.readAnnouncement(header)
 		}
 		switch {
 		case err != nil:
-			l.out.flush()
-			l.lost(err)
+			l.out.Flush()
+			l.readFailed(err)
 			return true
-		case l.slow.Load() > 0 || l.running.Load() > 0:
-			l.out.flush() // we may have to wait now
-			l.handleApart(handle, frame, len(header), own)
-		case !l.handleHere(g, handle, header, body, own):
+		case l.slow.Load() > 0 || l.running.Load() > 0 || l.s.slots != nil:
+			l.out.Flush() // handleAsync may wait
+			l.handleAsync(handle, frame, len(header), own)
+		case !l.handleInline(g, handle, header, body, own):
 			return false
 		}
 	}
 }
 
-// dropReady drops what was read and not handled.
-func (l *link) dropReady() {
-	for l.in.ready() {
-		if _, _, err := l.in.next(); err != nil {
-			return
-		}
-		l.drop()
-	}
-	l.out.flush()
-}
-
-// handleHere runs the handler on the reading goroutine, and leaves the reply for later.
-// False means that the handler took too long and that another goroutine reads on.
-func (l *link) handleHere(g *reading, handle handler, header, body []byte, own bool) bool {
-	if l.in.scratch == nil {
-		l.in.scratch = getChunk()
-	}
-	lent, scratch := l.in.chunk, l.in.scratch
-	if !l.several.Load() && l.in.ready() {
+// handleInline runs the handler on the reading goroutine and defers the reply. It returns false when
+// another goroutine has taken over.
+func (l *link) handleInline(g *reading, handle handler, header, body []byte, own bool) bool {
+	lent, scratch := l.in.Chunks()
+	if !l.several.Load() && l.in.Ready() {
 		l.several.Store(true)
 	}
-	l.size, g.size = len(body), len(body)
+	l.size, g.size, g.readAt = len(body), len(body), l.in.ReadAt
 	g.turn = l.turn.Add(1) // from here on another goroutine may take over the reader
 	if !l.watching.Load() {
-		l.startWatch()
+		l.startWatchdog()
 	}
-	in := Inbound{Body: body, Scratch: scratch[:0], Remote: l.remote, Peer: l.tp.peer.name}
-	if own {
-		g.taken = false
-		in.taken = &g.taken
+	in := Inbound{Body: body, Scratch: scratch[:0], Remote: l.remote, Peer: l.pipe.peer.name, Node: l.pipe.peer.node, run: g}
+	g.own, g.taken = own, false
+	reply, panicked := l.callHandler(handle, &in)
+	tail := g.tail
+	g.tail = nil
+	if panicked && l.takesNotices {
+		l.notify(noticePanicked, header)
 	}
-	reply := handle(l.ctx, in)
-	if !l.readsOn(g) {
+	if !l.endTurn(g) {
 		if reply != nil {
+			reply = append(reply, tail...)
 			l.charge(len(reply))
-			l.reply(together, header, reply)
+			l.reply(stream.Together, header, reply, nil)
 		}
-		l.finish(len(body) + len(reply))
+		l.releaseRequest(len(body) + len(reply))
 		l.handlers.Done()
 		if lent != nil {
-			putChunk(lent)
+			stream.PutChunk(lent)
 		}
-		putChunk(scratch)
+		stream.PutChunk(scratch)
 		return false
 	}
 	if reply != nil {
-		l.reply(later, header, reply)
+		l.reply(stream.Deferred, header, reply, tail)
 	}
-	if own && g.taken {
-		l.in.keep()
+	if g.taken {
+		l.in.Keep()
 	}
 	return true
 }
 
-// readsOn ends a turn. It reports whether the goroutine still is the one that reads. If
-// not, the other has taken over when it returns: what this one lets go of now must not
-// be what takeOver is at yet.
-func (l *link) readsOn(g *reading) bool {
-	turn := g.turn
-	g.turn = 0
-	if l.turn.CompareAndSwap(turn, turn+1) {
-		return true
-	}
-	l.taking.Lock()
-	defer l.taking.Unlock()
-	return false
-}
-
-// startWatch has the reading goroutine looked after.
-func (l *link) startWatch() {
-	if l.watching.CompareAndSwap(false, true) {
-		l.lookSoon()
-	}
-}
-
-func (l *link) lookSoon() {
-	period := lonePeriod
-	if l.several.Swap(false) {
-		period = watchPeriod
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.watch == nil {
-		l.watch = time.AfterFunc(period, l.look)
-	} else {
-		l.watch.Reset(period)
-	}
-}
-
-func (l *link) stopWatch() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.watch != nil {
-		l.watch.Stop()
-	}
-}
-
-// look is the watch: it runs from time to time while there are requests. When it finds
-// the reading goroutine in the same handler as before, it has another one read on.
-func (l *link) look() {
-	turn := l.turn.Load()
-	same := turn == l.seen
-	l.seen = turn
-	switch {
-	case turn%2 == 0 && same:
-		l.watching.Store(false)
-		if l.turn.Load() == turn || !l.watching.CompareAndSwap(false, true) {
-			return
-		}
-	case same:
-		l.takeOver(turn)
-	}
-	l.lookSoon()
-}
-
-// takeOver leaves the reading goroutine alone with the handler of that turn, if it
-// still is at it, and has another one read on. From the moment when it wins the turn
-// it has the reader to itself, until it lets go of taking.
-func (l *link) takeOver(turn uint64) {
-	l.taking.Lock()
-	if !l.turn.CompareAndSwap(turn, turn+1) {
-		l.taking.Unlock()
-		return
-	}
-	l.slow.Store(slowHandlers)
-	l.handlers.Add(1)
-	l.left(l.size)
-	l.in.split()
-	l.s.wg.Go(l.lead) // while the other one cannot end, lest Close finds nobody to wait for
-	l.taking.Unlock()
-	l.out.flush() // replies that are finished
-}
-
-// handleApart has a request handled in a goroutine of its own, as soon as that may be.
-func (l *link) handleApart(handle handler, frame []byte, header int, own bool) {
+// handleAsync waits for the limits and runs the handler in a new goroutine.
+func (l *link) handleAsync(handle handler, frame []byte, header int, own bool) {
 	size := len(frame) - header
 	if own {
-		size = max(size, l.in.weight()) // of which a part may be unused
+		size = max(size, l.in.Capacity()) // of which a part may be unused
+	}
+	slots := l.s.slots
+	declinable := slots != nil && l.takesNotices && binary.BigEndian.Uint32(frame)&declinableBit != 0
+	if declinable && slots.isFull() { // admit might wait
+		slots.decline(l, frame)
+		return
 	}
 	if !l.admit(size) {
 		return
 	}
+	waits := slots != nil && !slots.tryAcquire()
+	if waits && declinable {
+		l.releaseRequest(size)
+		slots.decline(l, frame)
+		return
+	}
+	var loan stream.Loan
 	if own {
-		l.in.keep()
+		loan = l.in.Lend()
 	} else {
 		frame = slices.Clone(frame)
 	}
 	l.handlers.Go(func() {
 		charged := size
-		defer func() { l.finish(charged) }()
-		begun := time.Now()
-		taken := false
-		reply := handle(l.ctx, Inbound{Body: frame[header:], Remote: l.remote, Peer: l.tp.peer.name, taken: &taken})
+		defer func() { l.releaseRequest(charged) }()
+		if waits && !slots.acquire(l) {
+			return
+		}
+		begun, g := time.Now(), &reading{link: l, own: true}
+		reply, panicked := l.callHandler(handle, &Inbound{Body: frame[header:], Remote: l.remote, Peer: l.pipe.peer.name, Node: l.pipe.peer.node, run: g})
+		if panicked && l.takesNotices {
+			l.notify(noticePanicked, frame)
+		}
 		if time.Since(begun) > quickHandler {
 			l.slow.Store(slowHandlers)
 		} else {
@@ -285,34 +185,47 @@ func (l *link) handleApart(handle handler, frame []byte, header int, own bool) {
 		if reply != nil {
 			l.charge(len(reply))
 			charged += len(reply)
-			l.reply(together, frame[:header], reply)
+			l.reply(stream.Together, frame[:header], reply, nil)
+		}
+		if !g.taken {
+			loan.Return()
 		}
 	})
 }
 
 // reply sends a reply. It waits while the queue is full, at most StallTimeout for a
 // peer that does not read.
-func (l *link) reply(u urgency, header, reply []byte) {
-	if len(reply) > l.s.cfg.MaxMessage {
+func (l *link) reply(u stream.Urgency, header, reply, tail []byte) {
+	if size := len(reply) + len(tail); size > l.s.cfg.MaxMessage {
 		l.s.stats.tooLarge.Add(1)
 		l.s.stats.repliesLost.Add(1)
 		l.s.log.Error("sp: reply not sent", "peer", l.remote,
-			"err", &LimitError{Size: uint64(len(reply)), Limit: l.s.cfg.MaxMessage})
+			"err", &LimitError{Size: uint64(size), Limit: l.s.cfg.MaxMessage})
 		return
 	}
-	if _, err := l.out.send(l.ctx, time.Time{}, u, header, reply); err != nil {
+	if _, err := l.out.Send(l.ctx, time.Time{}, u, header, reply, tail); err != nil {
 		l.s.stats.repliesLost.Add(1)
 		l.s.log.Debug("sp: reply lost", "peer", l.remote, "err", err)
 	}
 }
 
-// Shutdown ends gracefully: it withdraws what was offered, and serves on for two seconds at
-// most, or half of the time that ctx has, until those who follow the name have let it go.
-// Then it stops accepting connections and requests, waits for the handlers and until
-// their replies are written, and closes. Requests that arrive meanwhile are dropped and
-// counted. When ctx ends first, Shutdown ends the
-// rest like Close but does not wait for it, and the error says how many requests
-// were still being handled. It must not be called from handle.
+// dropReady drops what was read and not handled.
+func (l *link) dropReady() {
+	for l.in.Ready() {
+		if _, _, err := l.in.Next(); err != nil {
+			return
+		}
+		l.drop()
+	}
+	l.out.Flush()
+}
+
+// Shutdown withdraws the offered names and serves on until their followers have disconnected.
+// That takes at most two seconds, or half of ctx's time. Then it drops and counts new requests,
+// waits for the handlers, writes their replies and closes.
+//
+// When ctx ends first, Shutdown closes without waiting for the handlers, and the error counts
+// them. A handler must not call it.
 func (r *Replier) Shutdown(ctx context.Context) error { return r.Socket.Shutdown(ctx) }
 
 // Close ends all connections at once, ends the handlers' contexts and waits for the

@@ -5,14 +5,13 @@ import (
 	"context"
 	"errors"
 	"net"
-	"os"
-	"os/exec"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -26,7 +25,7 @@ func TestRequestReply(t *testing.T) {
 			t.Errorf("%d bytes: %d back, %v", n, len(reply), err)
 		}
 	}
-	eventually(t, "all is counted", func() bool {
+	testwait.For(t, "all is counted", func() bool {
 		st := rep.Stats()
 		return st.MessagesIn == 7 && st.MessagesOut == 7 && st.Accepted == 1 && st.Pipes == 1 && st.Handling == 0
 	})
@@ -107,7 +106,7 @@ func TestReplierCutsOffGarbage(t *testing.T) {
 		}
 	}
 	for _, want := range []string{"too large", "malformed"} {
-		eventually(t, want+" is in the log", func() bool { return strings.Contains(text(), want) })
+		testwait.For(t, want+" is in the log", func() bool { return strings.Contains(text(), want) })
 	}
 	raw := dialRaw(t, rep.URL(), protoReq)
 	raw.send(request(1, strings.Repeat("x", 1000)))
@@ -131,11 +130,11 @@ func TestReplierInFlightIsBounded(t *testing.T) {
 	for i := range uint32(20) {
 		c.send(request(i, "x"))
 	}
-	eventually(t, "three run", func() bool { return running.Load() == 3 })
+	testwait.For(t, "three run", func() bool { return running.Load() == 3 })
 	// Another connection has its own three.
 	other := dialRaw(t, rep.URL(), protoReq)
 	other.send(request(1, "x"))
-	eventually(t, "another runs, too", func() bool { return running.Load() == 4 })
+	testwait.For(t, "another runs, too", func() bool { return running.Load() == 4 })
 	close(release)
 	for range 20 {
 		if _, err := c.recv(); err != nil {
@@ -164,7 +163,7 @@ func TestReplierTotalIsBoundedAndFair(t *testing.T) {
 	for i := range uint32(20) {
 		hog.send(request(i, "slow"))
 	}
-	eventually(t, "four run", func() bool { return running.Load() == 4 })
+	testwait.For(t, "four run", func() bool { return running.Load() == 4 })
 
 	meek := newRequester(t, rep.URL(), sp.Config{})
 	for range 50 {
@@ -195,49 +194,50 @@ func TestReplierTotalIsBoundedAndFair(t *testing.T) {
 // A client that does not read its replies is cut off; the others notice nothing,
 // and what waits for it in memory is bounded by QueueBytes, replies included.
 func TestReplierSlowReader(t *testing.T) {
-	t.Parallel()
-	const size, queue = 256 << 10, 2 << 20
-	var made atomic.Int64
-	rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
-		if string(in.Body) == "large" {
-			made.Add(1)
-			return make([]byte, size)
-		}
-		return in.Body
-	}, sp.Config{StallTimeout: time.Second, QueueBytes: queue, InFlight: 100})
-	stuck := dialRaw(t, rep.URL(), protoReq)
-	var wg sync.WaitGroup
-	wg.Go(func() { // it asks as long as it is heard
-		for i := int64(0); rep.Stats().Stall == 0 && t.Context().Err() == nil; time.Sleep(100 * time.Microsecond) {
-			if made.Load() < i {
-				continue
+	simulate(t, func(t *testing.T) {
+		const size, queue = 256 << 10, 2 << 20
+		var made atomic.Int64
+		rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
+			if string(in.Body) == "large" {
+				made.Add(1)
+				return make([]byte, size)
 			}
-			i++
-			if _, err := stuck.Write(request(uint32(i), "large")); err != nil {
-				return
+			return in.Body
+		}, sp.Config{StallTimeout: time.Second, QueueBytes: queue, InFlight: 100})
+		stuck := dialRaw(t, rep.URL(), protoReq)
+		var wg sync.WaitGroup
+		wg.Go(func() { // it asks as long as it is heard
+			for i := int64(0); rep.Stats().Stall == 0 && t.Context().Err() == nil; time.Sleep(100 * time.Microsecond) {
+				if made.Load() < i {
+					continue
+				}
+				i++
+				if _, err := stuck.Write(request(uint32(i), "large")); err != nil {
+					return
+				}
 			}
-		}
-	})
-	good := newRequester(t, rep.URL(), sp.Config{})
-	small := uint64(0)
-	eventually(t, "the one that does not read is disconnected", func() bool {
-		if _, err := good.Request(within(t, soon), []byte("small")); err != nil {
-			t.Fatal(err)
-		}
-		small++
-		return rep.Stats().Stall > 0
-	})
-	wg.Wait()
-	eventually(t, "its place is free", func() bool { st := rep.Stats(); return st.Pipes == 1 && st.Handling == 0 })
-	eventually(t, "all replies are accounted for", func() bool {
+		})
+		good := newRequester(t, rep.URL(), sp.Config{})
+		small := uint64(0)
+		testwait.For(t, "the one that does not read is disconnected", func() bool {
+			if _, err := good.Request(within(t, soon), []byte("small")); err != nil {
+				t.Fatal(err)
+			}
+			small++
+			return rep.Stats().Stall > 0
+		})
+		wg.Wait()
+		testwait.For(t, "its place is free", func() bool { st := rep.Stats(); return st.Pipes == 1 && st.Handling == 0 })
+		testwait.For(t, "all replies are accounted for", func() bool {
+			st := rep.Stats()
+			return st.RepliesLost > 0 && st.MessagesOut-small+st.RepliesLost == uint64(made.Load())
+		})
 		st := rep.Stats()
-		return st.RepliesLost > 0 && st.MessagesOut-small+st.RepliesLost == uint64(made.Load())
+		// A few may be under way before the reply of the one before is charged.
+		if st.RepliesLost > queue*5/4/size+4 {
+			t.Errorf("%d replies of %d bytes waited for a client that does not read", st.RepliesLost, size)
+		}
 	})
-	st := rep.Stats()
-	// A few may be under way before the reply of the one before is charged.
-	if st.RepliesLost > queue*5/4/size+4 {
-		t.Errorf("%d replies of %d bytes waited for a client that does not read", st.RepliesLost, size)
-	}
 }
 
 func TestReplierContextEndsWithConnection(t *testing.T) {
@@ -249,16 +249,16 @@ func TestReplierContextEndsWithConnection(t *testing.T) {
 	}, sp.Config{})
 	c := dialRaw(t, rep.URL(), protoReq)
 	c.send(request(1, "x"))
-	eventually(t, "it is being handled", func() bool { return rep.Stats().Handling == 1 })
+	testwait.For(t, "it is being handled", func() bool { return rep.Stats().Handling == 1 })
 	_ = c.Close()
 	if err := <-ended; !errors.Is(err, sp.ErrConnectionLost) {
 		t.Errorf("%v", err)
 	}
-	eventually(t, "the lost reply is counted", func() bool { st := rep.Stats(); return st.RepliesLost == 1 && st.Handling == 0 })
+	testwait.For(t, "the lost reply is counted", func() bool { st := rep.Stats(); return st.RepliesLost == 1 && st.Handling == 0 })
 
 	c = dialRaw(t, rep.URL(), protoReq)
 	c.send(request(1, "x"))
-	eventually(t, "it is being handled", func() bool { return rep.Stats().Handling == 1 })
+	testwait.For(t, "it is being handled", func() bool { return rep.Stats().Handling == 1 })
 	_ = rep.Close()
 	if err := <-ended; !errors.Is(err, sp.ErrClosed) {
 		t.Errorf("%v", err)
@@ -278,8 +278,8 @@ func TestReplierReplyTooLarge(t *testing.T) {
 	if reply, err := c.recv(); err != nil || string(reply) != "\x80\x00\x00\x02small" {
 		t.Errorf("%q, %v", reply, err)
 	}
-	eventually(t, "counted", func() bool { st := rep.Stats(); return st.TooLarge == 1 && st.RepliesLost == 1 })
-	eventually(t, "logged", func() bool { return strings.Contains(text(), "1001 bytes") })
+	testwait.For(t, "counted", func() bool { st := rep.Stats(); return st.TooLarge == 1 && st.RepliesLost == 1 })
+	testwait.For(t, "logged", func() bool { return strings.Contains(text(), "1001 bytes") })
 }
 
 func TestTwoRepliersInOneProcess(t *testing.T) {
@@ -300,26 +300,29 @@ func TestTwoRepliersInOneProcess(t *testing.T) {
 	}
 }
 
-// panicInHandler is the process of TestPanicIsNotHidden.
-func panicInHandler() {
-	rep, err := sp.ListenReplier(anyPort, func(context.Context, sp.Inbound) []byte { panic("the handler's own") }, sp.Config{})
-	if err != nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), soon)
-	defer cancel()
-	req, err := sp.DialRequestConn(ctx, rep.URL(), sp.Config{})
-	if err != nil {
-		return
-	}
-	_, _ = req.Request(ctx, nil)
-}
-
-func TestPanicIsNotHidden(t *testing.T) {
-	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), "SP_TEST_PANIC=1")
-	out, err := cmd.CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "the handler's own") || !strings.Contains(string(out), "panicInHandler") {
-		t.Errorf("%v\n%s", err, out)
-	}
+func TestDetach(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		second, waited := make(chan struct{}), make(chan time.Duration, 1)
+		rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
+			began := time.Now()
+			in.Detach()
+			in.Detach()
+			if string(in.Body) == "first" {
+				<-second
+				waited <- time.Since(began)
+			} else {
+				close(second)
+			}
+			return in.Body
+		}, sp.Config{})
+		peer := dialRaw(t, rep.URL(), protoReq)
+		peer.send(append(request(1, "first"), request(2, "second")...))
+		for range 2 {
+			_, err := peer.recv()
+			must(t, err)
+		}
+		if d := <-waited; d != 0 {
+			t.Errorf("the second request waited %v", d)
+		}
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -37,11 +38,11 @@ func TestManyConcurrentRequests(t *testing.T) {
 	if most.Load() > 256 || req.InFlight() != 0 {
 		t.Errorf("%d were outstanding at once, %d are now", most.Load(), req.InFlight())
 	}
-	eventually(t, "the replier has counted them", func() bool { // it counts what it has written
+	testwait.For(t, "the replier has counted them", func() bool { // it counts what it has written
 		st := rep.Stats()
 		return st.MessagesIn == n && st.MessagesOut == n && st.Handling == 0 && st.Pipes == 1
 	})
-	eventually(t, "the requester, too", func() bool {
+	testwait.For(t, "the requester, too", func() bool {
 		st := req.Stats()
 		return st.MessagesOut == n && st.MessagesIn == n && st.LateReplies == 0
 	})
@@ -70,107 +71,112 @@ func mutePeer(t *testing.T, proto uint16) (url string, received <-chan []byte) {
 }
 
 func TestRequestEndsWithContext(t *testing.T) {
-	url, received := mutePeer(t, protoRep)
-	req := newRequester(t, url, sp.Config{InFlight: 1})
-	why := errors.New("the user pressed ^C")
-	ctx, cancel := context.WithCancelCause(context.Background())
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		_, err := req.Request(ctx, []byte("first"))
-		if !errors.Is(err, why) || errors.Is(err, sp.ErrNotSent) || errors.Is(err, sp.ErrConnectionLost) {
-			t.Errorf("after it was sent: %v", err)
+	simulate(t, func(t *testing.T) {
+		url, received := mutePeer(t, protoRep)
+		req := newRequester(t, url, sp.Config{InFlight: 1})
+		why := errors.New("the user pressed ^C")
+		ctx, cancel := context.WithCancelCause(context.Background())
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			_, err := req.Request(ctx, []byte("first"))
+			if !errors.Is(err, why) || errors.Is(err, sp.ErrNotSent) || errors.Is(err, sp.ErrConnectionLost) {
+				t.Errorf("after it was sent: %v", err)
+			}
+		})
+		if b := <-received; string(b[4:]) != "first" || b[0]&0x80 == 0 {
+			t.Errorf("% x", b)
 		}
+		// The second has no place while the first is outstanding.
+		_, err := req.Request(within(t, 20*time.Millisecond), []byte("second"))
+		if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("before it was sent: %v", err)
+		}
+		if !strings.Contains(err.Error(), url) {
+			t.Errorf("names no peer: %v", err)
+		}
+		cancel(why)
+		wg.Wait()
+		if _, err := req.Request(ctx, nil); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, why) {
+			t.Errorf("with a dead context: %v", err)
+		}
+		// The place is free again, and the connection good.
+		ctx, cancel = context.WithCancelCause(context.Background())
+		wg.Go(func() { _, _ = req.Request(ctx, []byte("third")) })
+		if b := <-received; string(b[4:]) != "third" {
+			t.Errorf("% x", b)
+		}
+		cancel(nil)
+		wg.Wait()
+		_ = req.Close()
 	})
-	if b := <-received; string(b[4:]) != "first" || b[0]&0x80 == 0 {
-		t.Errorf("% x", b)
-	}
-	// The second has no place while the first is outstanding.
-	_, err := req.Request(within(t, 20*time.Millisecond), []byte("second"))
-	if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("before it was sent: %v", err)
-	}
-	if !strings.Contains(err.Error(), url) {
-		t.Errorf("names no peer: %v", err)
-	}
-	cancel(why)
-	wg.Wait()
-	if _, err := req.Request(ctx, nil); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, why) {
-		t.Errorf("with a dead context: %v", err)
-	}
-	// The place is free again, and the connection good.
-	ctx, cancel = context.WithCancelCause(context.Background())
-	wg.Go(func() { _, _ = req.Request(ctx, []byte("third")) })
-	if b := <-received; string(b[4:]) != "third" {
-		t.Errorf("% x", b)
-	}
-	cancel(nil)
-	wg.Wait()
-	_ = req.Close()
 }
 
 // While a peer does not even read, no caller waits longer than its context, and
 // each hears whether its request was handed over.
 func TestRequestToPeerThatDoesNotRead(t *testing.T) {
-	ln := listenRaw(t)
-	accepted := make(chan *rawConn, 1)
-	go func() { accepted <- ln.accept(protoRep) }()
-	req := newRequester(t, ln.url(), sp.Config{StallTimeout: time.Minute})
-	<-accepted
-	large := make([]byte, 1<<20)
-	unknown, notSent := 0, 0
-	for unknown == 0 || notSent < 3 { // until the socket buffers are full
-		_, err := req.Request(within(t, 20*time.Millisecond), large)
-		switch {
-		case errors.Is(err, sp.ErrNotSent) && errors.Is(err, context.DeadlineExceeded):
-			notSent++
-		case errors.Is(err, context.DeadlineExceeded):
-			unknown++
-			notSent = 0
-		default:
-			t.Fatal(err)
+	simulate(t, func(t *testing.T) {
+		ln := listenRaw(t)
+		accepted := make(chan *rawConn, 1)
+		go func() { accepted <- ln.accept(protoRep) }()
+		req := newRequester(t, ln.url(), sp.Config{StallTimeout: time.Minute})
+		<-accepted
+		large := make([]byte, 1<<20)
+		unknown, notSent := 0, 0
+		for unknown == 0 || notSent < 3 { // until the socket buffers are full
+			_, err := req.Request(within(t, 20*time.Millisecond), large)
+			switch {
+			case errors.Is(err, sp.ErrNotSent) && errors.Is(err, context.DeadlineExceeded):
+				notSent++
+			case errors.Is(err, context.DeadlineExceeded):
+				unknown++
+				notSent = 0
+			default:
+				t.Fatal(err)
+			}
 		}
-	}
-	if n := req.InFlight(); n != 0 {
-		t.Errorf("%d are outstanding", n)
-	}
+		if n := req.InFlight(); n != 0 {
+			t.Errorf("%d are outstanding", n)
+		}
+	})
 }
 
 // A peer may press back for longer than StallTimeout; nothing is lost by it.
 func TestRequestsOutliveBackPressure(t *testing.T) {
-	t.Parallel()
-	const stall = 20 * time.Millisecond
-	ln := listenRaw(t)
-	accepted := make(chan *rawConn, 1)
-	go func() { accepted <- ln.accept(protoRep) }()
-	req := newRequester(t, ln.url(), sp.Config{StallTimeout: stall})
-	peer := <-accepted
-	var wg sync.WaitGroup
-	for range 20 {
-		wg.Go(func() {
-			if _, err := req.Request(within(t, soon), make([]byte, 1<<20)); err != nil {
-				t.Errorf("%v", err)
-			}
-		})
-	}
-	pressed(t, stall, func() uint64 { return req.Stats().MessagesOut }, req.Done())
-	for range 20 {
-		b, err := peer.recv()
-		if err != nil {
-			t.Fatal(err)
+	simulate(t, func(t *testing.T) {
+		const stall = 20 * time.Millisecond
+		ln := listenRaw(t)
+		accepted := make(chan *rawConn, 1)
+		go func() { accepted <- ln.accept(protoRep) }()
+		req := newRequester(t, ln.url(), sp.Config{StallTimeout: stall})
+		peer := <-accepted
+		var wg sync.WaitGroup
+		for range 20 {
+			wg.Go(func() {
+				if _, err := req.Request(within(t, soon), make([]byte, 1<<20)); err != nil {
+					t.Errorf("%v", err)
+				}
+			})
 		}
-		peer.send(frame(b[:4]))
-	}
-	wg.Wait()
-	if st := req.Stats(); st.Stall != 0 || st.Pipes != 1 {
-		t.Errorf("%+v", st)
-	}
+		pressed(t, stall, func() uint64 { return req.Stats().MessagesOut }, req.Done())
+		for range 20 {
+			b, err := peer.recv()
+			if err != nil {
+				t.Fatal(err)
+			}
+			peer.send(frame(b[:4]))
+		}
+		wg.Wait()
+		if st := req.Stats(); st.Stall != 0 || st.Pipes != 1 {
+			t.Errorf("%+v", st)
+		}
+	})
 }
 
 // pressed returns when written has not grown for ten times stall.
 func pressed(t *testing.T, stall time.Duration, written func() uint64, done <-chan struct{}) {
 	t.Helper()
 	last, since := written(), time.Now()
-	eventually(t, "the peer presses back", func() bool {
+	testwait.For(t, "the peer presses back", func() bool {
 		if n := written(); n != last {
 			last, since = n, time.Now()
 		}
@@ -199,7 +205,7 @@ func TestPeerClosesMidRequest(t *testing.T) {
 	if !errors.Is(err, sp.ErrConnectionLost) || errors.Is(err, sp.ErrNotSent) || errors.Is(err, sp.ErrClosed) {
 		t.Errorf("%v", err)
 	}
-	wait(t, "Done", req.Done())
+	testwait.Receive(t, "Done", req.Done())
 	_, err = req.Request(within(t, soon), []byte("x"))
 	if !errors.Is(err, sp.ErrNotSent) || errors.Is(err, sp.ErrConnectionLost) {
 		t.Errorf("afterwards: %v", err)
@@ -218,7 +224,7 @@ func TestRequesterNoticesLossWhenIdle(t *testing.T) {
 	default:
 	}
 	_ = rep.Close()
-	wait(t, "Done", req.Done())
+	testwait.Receive(t, "Done", req.Done())
 }
 
 func TestRequesterClose(t *testing.T) {
@@ -242,7 +248,7 @@ func TestRequesterClose(t *testing.T) {
 		wg.Go(func() { _ = req.Close() })
 	}
 	wg.Wait()
-	wait(t, "Done", req.Done())
+	testwait.Receive(t, "Done", req.Done())
 }
 
 func TestRequestTooLarge(t *testing.T) {
@@ -300,7 +306,7 @@ func TestRepliesFindTheirRequests(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "the strays are counted", func() bool { return req.Stats().LateReplies == 4 })
+	testwait.For(t, "the strays are counted", func() bool { return req.Stats().LateReplies == 4 })
 }
 
 func TestMalformedReplyEndsConnection(t *testing.T) {
@@ -312,7 +318,7 @@ func TestMalformedReplyEndsConnection(t *testing.T) {
 			}
 		}()
 		req := newRequester(t, ln.url(), sp.Config{})
-		wait(t, "Done", req.Done())
+		testwait.Receive(t, "Done", req.Done())
 		if st := req.Stats(); st.Malformed != 1 {
 			t.Errorf("%q: %+v", b, st)
 		}
@@ -350,26 +356,28 @@ func TestRequestBodyAfterNotSent(t *testing.T) {
 
 // LastRead moves with every byte that is read, and with nothing else.
 func TestRequesterLastRead(t *testing.T) {
-	ln := listenRaw(t)
-	accepted := make(chan *rawConn, 1)
-	go func() { accepted <- ln.accept(protoRep) }()
-	before := time.Now()
-	req := newRequester(t, ln.url(), sp.Config{})
-	peer := <-accepted
-	made := req.LastRead()
-	if made.Before(before) || made.After(time.Now()) {
-		t.Errorf("at first: %v, dialed at %v", made, before)
-	}
-	_, _ = req.Request(within(t, 20*time.Millisecond), []byte("x"))
-	if _, err := peer.recv(); err != nil {
-		t.Fatal(err)
-	}
-	if last := req.LastRead(); !last.Equal(made) {
-		t.Errorf("nothing was read, and it moved by %v", last.Sub(made))
-	}
-	began := time.Now()
-	peer.send([]byte{0, 0, 0, 0}) // half a length
-	eventually(t, "it is read", func() bool { return req.LastRead().After(began) })
+	simulate(t, func(t *testing.T) {
+		ln := listenRaw(t)
+		accepted := make(chan *rawConn, 1)
+		go func() { accepted <- ln.accept(protoRep) }()
+		before := time.Now()
+		req := newRequester(t, ln.url(), sp.Config{})
+		peer := <-accepted
+		made := req.LastRead()
+		if made.Before(before) || made.After(time.Now()) {
+			t.Errorf("at first: %v, dialed at %v", made, before)
+		}
+		_, _ = req.Request(within(t, 20*time.Millisecond), []byte("x"))
+		if _, err := peer.recv(); err != nil {
+			t.Fatal(err)
+		}
+		if last := req.LastRead(); !last.Equal(made) {
+			t.Errorf("nothing was read, and it moved by %v", last.Sub(made))
+		}
+		began := time.Now()
+		peer.send([]byte{0, 0, 0, 0}) // half a length
+		testwait.For(t, "it is read", func() bool { return req.LastRead().After(began) })
+	})
 }
 
 // A reply over the limit ends the connection. It is the peer's message that was too

@@ -4,45 +4,52 @@ import (
 	"context"
 	"errors"
 	"fmt"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Requester sends requests to whoever answers: each to one of its connections, of which it
-// may have any number (SP REQ, without the protocol's own resending). It chooses by
-// Config.Balance. Its methods may be called concurrently.
+// Requester sends each request over one of its connections, chosen by Config.Balance (SP REQ,
+// without the protocol's timed resending). It is safe for concurrent use.
 type Requester struct {
 	*Socket
 	rotation rotation
 }
 
-// RequestOption says more of one request.
-type RequestOption struct{ idempotent bool }
+// RequestOption modifies one request.
+type RequestOption struct{ resends int }
 
-// Idempotent says that a request may be handled twice. So when the connection is lost
-// over which it was sent, because the peer died, say, it is sent again over another one.
-func Idempotent() RequestOption { return RequestOption{idempotent: true} }
+// Idempotent declares that a request may be handled twice. When its connection is lost, it is
+// sent again over another one, ahead of later requests. That happens once, so a request that
+// crashes its providers cannot end them all.
+func Idempotent() RequestOption { return Resend(1) }
 
-// NewRequester makes a requester without connections: see Socket's Dial, Follow and
-// Listen. Config.InFlight bounds the requests outstanding on each connection.
-//
-// Errors: a bad Config.
+// Resend is [Idempotent] for a request that may be sent again up to n times.
+func Resend(n int) RequestOption { return RequestOption{resends: n} }
+
+// patientRounds is how often a request may be declined for each connection. After that it
+// waits in a provider's line, so that other requesters cannot starve it.
+const patientRounds = 6
+
+// NewRequester returns a requester without connections. It fails for an invalid Config.
 func NewRequester(cfg Config) (*Requester, error) {
 	r := &Requester{}
 	s, err := newSocket(role{
-		info: infoReq, headerRoom: wordSize, patient: true,
-		queueBytes: queueBytes,
-		added: func(l *link) error {
+		info: wire.Req, headerRoom: wire.WordSize, backPressure: true,
+		shutdown: r.Shutdown, onShutdown: r.rotation.close,
+		onConnect: func(l *link) {
 			c := clientOf(l)
 			l.member = &member{l: l, c: c, req: newRequestConn(c)}
+			l.member.req.unannounced = true
+			l.member.req.onCapacity = func(n int) { r.rotation.setLimit(l.member, n) }
 			r.rotation.add(l.member)
-			return nil
 		},
-		read:   func(l *link, _ *reading) bool { l.member.req.read(); return true },
-		retire: r.retire,
-		gone: func(l *link) {
-			l.member.c.end()
+		read:         func(l *link, _ *reading) bool { l.member.req.read(); return true },
+		beforeRetire: r.retire,
+		onDisconnect: func(l *link) {
+			l.member.c.markEnded()
 			r.rotation.remove(l.member)
 		},
-		ended: func(*link) {},
 	}, cfg)
 	if err != nil {
 		return nil, err
@@ -52,44 +59,25 @@ func NewRequester(cfg Config) (*Requester, error) {
 	return r, nil
 }
 
-// FollowRequester is NewRequester and Follow: it asks whoever offers name. Errors: those
-// of both.
-func FollowRequester(dir Directory, name string, cfg Config) (*Requester, error) {
-	r, err := NewRequester(cfg)
-	if err != nil {
-		return nil, err
-	}
-	if err := r.Follow(dir, name); err != nil {
-		_ = r.Close()
-		return nil, err
-	}
-	return r, nil
-}
-
-// retire waits until what is outstanding on a connection that is not wanted any more has
-// been answered, or the connection ends.
+// retire waits until l's outstanding requests are answered or l ends.
 func (r *Requester) retire(_ context.Context, l *link) {
 	m := l.member
 	r.rotation.remove(m)
 	_ = r.rotation.await(l.ctx, func() bool { return m.load == 0 })
 }
 
-// Request sends body over one of the connections and waits for the reply, which belongs
-// to the caller. While there is no connection, or as many requests are outstanding on
-// each as may be, it waits within ctx, in turn. body is the caller's again when Request
-// returns.
+// Request sends body to one provider and returns the reply, which belongs to the caller. It
+// waits in line while there is no provider or all are busy. Only ctx bounds the wait, so give
+// it a deadline.
 //
-// A request that was not sent, since the connection ended before the system had taken it
-// as a whole, is sent over another one. One that may have been seen is not, unless it
-// is Idempotent. Errors match (errors.Is):
+// A request that was declined or not wholly written moves to another connection. One that may
+// have been handled moves only if it is [Idempotent]. An error matches one of:
 //
-//   - ErrNotSent: nobody has seen the request or will; with the cause: ErrTooLarge when
-//     body is over MaxMessage, ctx's, or ErrClosed. It says whom it would have gone to.
-//   - ErrConnectionLost: a connection ended after the system had taken the request. The
-//     peer may or may not have seen it. Of an Idempotent one ctx ended, or Close came,
-//     before it could be sent again; then the error matches that cause as well.
-//   - ctx's cause: ctx ended after the request was handed to a connection. The peer may
-//     still handle it; its reply is dropped.
+//   - ErrNotSent: the request may be sent again. The cause is ErrTooLarge, ctx's or ErrClosed.
+//   - ErrConnectionLost: a provider may have handled the request. If ctx or Close prevented a
+//     resend, the error also matches that cause.
+//   - ErrPanicked: the handler panicked. The request is not resent.
+//   - ctx's cause alone: the provider may still handle the request. Its reply is dropped.
 func (r *Requester) Request(ctx context.Context, body []byte, opts ...RequestOption) ([]byte, error) {
 	x := Exchange{Body: body}
 	err := r.Do(ctx, &x, opts...)
@@ -99,38 +87,47 @@ func (r *Requester) Request(ctx context.Context, body []byte, opts ...RequestOpt
 // Do is Request for an Exchange, whose fields it does not keep. On error Reply is as
 // it was.
 func (r *Requester) Do(ctx context.Context, x *Exchange, opts ...RequestOption) error {
-	idempotent := false
+	resends := 0
 	for _, o := range opts {
-		idempotent = idempotent || o.idempotent
+		resends = max(resends, o.resends)
 	}
 	if err := r.stats.checkSize(len(x.Head)+len(x.Body), r.cfg.MaxMessage); err != nil {
 		return r.failed(nil, err)
 	}
 	if ctx.Err() != nil {
-		return r.failed(nil, notSent(contextError(ctx)))
+		return r.failed(nil, notSent(await.Cause(ctx)))
 	}
 	var lost error // of an attempt that its peer may have seen
+	var ticket uint64
+	declined, losses, counted := 0, 0, 0
 	for {
-		m, err := r.rotation.take(ctx, x.Deadline, 1, false)
+		m, err := r.rotation.take(ctx, x.Deadline, 1, &ticket)
 		if err != nil {
-			return r.failed(nil, r.notTaken(err, lost))
+			return r.failed(nil, r.waitError(err, lost))
 		}
-		if lost != nil {
+		if counted < losses {
+			counted++
 			r.stats.resent.Add(1)
 		}
-		err = m.req.do(ctx, x)
-		r.rotation.give(m, 1)
+		err = m.req.do(ctx, x, declined == 0 || declined < patientRounds*r.rotation.count())
+		r.rotation.unload(m, 1)
 		unsent := errors.Is(err, ErrNotSent)
 		switch {
 		case err == nil:
 			return nil
+		case err == errDeclined:
+			declined++
+			continue
 		case unsent && isLate(ctx, err):
 			if lost != nil {
-				err = notAgain(lost, lateness(ctx))
+				err = notResent(lost, await.Cause(ctx))
 			}
 			return r.failed(m, err)
 		case unsent:
-		case idempotent && errors.Is(err, ErrConnectionLost):
+		case resends > 0 && errors.Is(err, ErrConnectionLost):
+			if losses++; losses > resends {
+				return r.failed(m, fmt.Errorf("%w; not sent again: it was lost %d times and may be crashing its providers", err, losses))
+			}
 			lost = fmt.Errorf("%s: %w", m.c.url, err)
 		default:
 			return r.failed(m, err)
@@ -144,35 +141,29 @@ func isLate(ctx context.Context, err error) bool {
 	return ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded)
 }
 
-// lateness is the cause of a call's end by its context or else its deadline.
-func lateness(ctx context.Context) error {
-	if ctx.Err() != nil {
-		return contextError(ctx)
-	}
-	return context.DeadlineExceeded
-}
-
-// notTaken is the error of a request for which there was no connection with room. lost is
-// what became of it before; nil when it was not sent before.
-func (r *Requester) notTaken(cause, lost error) error {
-	if n := r.rotation.count(); n > 0 && !errors.Is(cause, ErrClosed) {
-		cause = fmt.Errorf("%w: %d requests are outstanding on each of %d connections", cause, r.cfg.InFlight, n)
-	} else {
+// waitError explains why no connection had room. lost is the error of an earlier attempt, or nil.
+func (r *Requester) waitError(cause, lost error) error {
+	switch n := r.rotation.count(); {
+	case n == 0 || errors.Is(cause, ErrClosed):
 		cause = r.unconnected(cause)
+	case r.rotation.isLimited():
+		cause = fmt.Errorf("%w: every provider is busy (%d connected)", cause, n)
+	default:
+		cause = fmt.Errorf("%w: %d requests are outstanding on each of %d connections", cause, r.cfg.InFlight, n)
 	}
 	if lost != nil {
-		return notAgain(lost, cause)
+		return notResent(lost, cause)
 	}
 	return notSent(cause)
 }
 
-// notAgain is the error of a request that was lost and could not be sent again. It does
+// notResent is the error of a request that was lost and could not be sent again. It does
 // not match ErrNotSent.
-func notAgain(lost, cause error) error {
+func notResent(lost, cause error) error {
 	return fmt.Errorf("%w; not sent again: %w", lost, cause)
 }
 
-// unconnected says of an error that it met a socket without connections, and why that is so.
+// unconnected adds to cause why the socket has no connection.
 func (s *Socket) unconnected(cause error) error {
 	if errors.Is(cause, ErrClosed) {
 		return cause
@@ -184,27 +175,25 @@ func (s *Socket) unconnected(cause error) error {
 	return fmt.Errorf("%w%s", cause, why)
 }
 
-// failed says whom a request was to go to.
+// failed adds the request's destination to err.
 func (r *Requester) failed(m *member, err error) error {
-	whom := r.what()
+	whom := r.label()
 	if m != nil {
 		whom = m.c.url
 	}
 	return &callError{"request to", whom, err}
 }
 
-// Shutdown ends gracefully: it accepts no more requests, those that wait for a connection
-// fail with ErrClosed, it waits for the replies to those outstanding, and closes. When ctx
-// ends first it closes at once, and the error matches ctx's cause and says how many were
-// left.
+// Shutdown fails new and waiting requests with ErrClosed, waits for the outstanding replies and
+// closes. When ctx ends first, it closes at once; the error matches ctx's cause and counts the
+// outstanding requests.
 func (r *Requester) Shutdown(ctx context.Context) error {
-	r.rotation.close()
-	r.drain()
+	r.beginShutdown()
 	left := 0
 	err := r.rotation.await(ctx, func() bool { left = r.rotation.total; return left == 0 })
 	_ = r.Close()
 	if err != nil {
-		return &callError{"shutdown of requester of", r.what(), fmt.Errorf("%d requests outstanding: %w", left, err)}
+		return &callError{"shutdown of requester of", r.label(), fmt.Errorf("%d requests outstanding: %w", left, err)}
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -83,32 +84,34 @@ func TestRequesterSpreads(t *testing.T) {
 
 // A requester may begin before there is anybody to ask, and says for whom it waits.
 func TestRequesterWaits(t *testing.T) {
-	dir := newDirectory("here")
-	r, err := sp.FollowRequester(dir, "shout", quiet(sp.Config{}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer r.Close()
-	_, err = r.Request(within(t, 20*time.Millisecond), []byte("hello"))
-	if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "nobody offers shout/rep") {
-		t.Fatal(err)
-	}
-	x := sp.Exchange{Body: []byte("hello"), Deadline: time.Now().Add(20 * time.Millisecond)}
-	if err := r.Do(context.Background(), &x); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatal(err)
-	}
-	done := make(chan error)
-	go func() {
-		got, err := r.Request(within(t, soon), []byte("hello"))
-		if err == nil && !bytes.Equal(got, []byte("HELLO")) {
-			err = errors.New(string(got))
+	simulate(t, func(t *testing.T) {
+		dir := newDirectory("here")
+		r, err := sp.FollowRequester(dir, "shout", quiet(sp.Config{}))
+		if err != nil {
+			t.Fatal(err)
 		}
-		done <- err
-	}()
-	dir.set("a", "shout/rep", newProvider(t, upper).URL())
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+		defer r.Close()
+		_, err = r.Request(within(t, 20*time.Millisecond), []byte("hello"))
+		if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "nobody offers shout/rep") {
+			t.Fatal(err)
+		}
+		x := sp.Exchange{Body: []byte("hello"), Deadline: time.Now().Add(20 * time.Millisecond)}
+		if err := r.Do(context.Background(), &x); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatal(err)
+		}
+		done := make(chan error)
+		go func() {
+			got, err := r.Request(within(t, soon), []byte("hello"))
+			if err == nil && !bytes.Equal(got, []byte("HELLO")) {
+				err = errors.New(string(got))
+			}
+			done <- err
+		}()
+		dir.set("a", "shout/rep", newProvider(t, upper).URL())
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+	})
 }
 
 // A requester may be the one that listens.
@@ -199,33 +202,35 @@ func following(t *testing.T, service string, cfg sp.Config) (*sp.Requester, *dir
 
 // Who withdraws gets nothing new, and finishes what it was asked.
 func TestRequesterLetsFinish(t *testing.T) {
-	r, dir := following(t, "work", sp.Config{})
-	old := newHeld(t)
-	dir.set("a", "work/rep", old.URL())
-	asked := asking(r, within(t, soon))
-	wait(t, "it is being handled", old.began)
-	dir.set("a", "work/rep", "")
-	eventually(t, "it was let go", func() bool { return len(r.Peers()) == 0 })
-	if err := r.WaitConnected(within(t, 10*time.Millisecond), 1); err == nil {
-		t.Error("one who was let go counts as connected")
-	}
-	_, err := r.Request(within(t, 10*time.Millisecond), []byte("hello"))
-	if !errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "nobody offers work/rep") {
-		t.Error(err)
-	}
-	now := newProvider(t, upper)
-	dir.set("b", "work/rep", now.URL())
-	if err := <-asking(r, within(t, soon)); err != nil {
-		t.Error(err)
-	}
-	close(old.let)
-	if err := <-asked; err != nil {
-		t.Error(err)
-	}
-	eventually(t, "the connection to it ends", func() bool { return old.Stats().Pipes == 0 })
-	if old.handled.Load() != 1 || now.handled.Load() != 1 {
-		t.Error(old.handled.Load(), now.handled.Load())
-	}
+	simulate(t, func(t *testing.T) {
+		r, dir := following(t, "work", sp.Config{})
+		old := newHeld(t)
+		dir.set("a", "work/rep", old.URL())
+		asked := asking(r, within(t, soon))
+		testwait.Receive(t, "it is being handled", old.began)
+		dir.set("a", "work/rep", "")
+		testwait.For(t, "it was let go", func() bool { return len(r.Peers()) == 0 })
+		if err := r.WaitConnected(within(t, 10*time.Millisecond), 1); err == nil {
+			t.Error("one who was let go counts as connected")
+		}
+		_, err := r.Request(within(t, 10*time.Millisecond), []byte("hello"))
+		if !errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "nobody offers work/rep") {
+			t.Error(err)
+		}
+		now := newProvider(t, upper)
+		dir.set("b", "work/rep", now.URL())
+		if err := <-asking(r, within(t, soon)); err != nil {
+			t.Error(err)
+		}
+		close(old.let)
+		if err := <-asked; err != nil {
+			t.Error(err)
+		}
+		testwait.For(t, "the connection to it ends", func() bool { return old.Stats().Pipes == 0 })
+		if old.handled.Load() != 1 || now.handled.Load() != 1 {
+			t.Error(old.handled.Load(), now.handled.Load())
+		}
+	})
 }
 
 // What is outstanding at a provider that is declared dead is sent again when it is
@@ -235,11 +240,11 @@ func TestRequesterOfTheDead(t *testing.T) {
 	deaf := newHeld(t)
 	dir.set("a", "work/rep", deaf.URL())
 	again, once := asking(r, within(t, soon), sp.Idempotent()), asking(r, within(t, soon))
-	wait(t, "one is being handled", deaf.began)
-	wait(t, "both are being handled", deaf.began)
+	testwait.Receive(t, "one is being handled", deaf.began)
+	testwait.Receive(t, "both are being handled", deaf.began)
 	late, cancel := context.WithCancel(within(t, soon))
 	lost := asking(r, late, sp.Idempotent())
-	wait(t, "the third, too", deaf.began)
+	testwait.Receive(t, "the third, too", deaf.began)
 	dir.kill("a")
 	if err := <-once; !errors.Is(err, sp.ErrConnectionLost) || errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "a at tcp://") {
 		t.Error(err)
@@ -267,104 +272,110 @@ func TestRequesterOfTheDead(t *testing.T) {
 
 // Callers beyond what may be outstanding wait in turn, and hear what they wait for.
 func TestRequesterInFlight(t *testing.T) {
-	r, dir := following(t, "work", sp.Config{InFlight: 2})
-	a, b := newHeld(t), newHeld(t)
-	dir.set("a", "work/rep", a.URL())
-	dir.set("b", "work/rep", b.URL())
-	if err := r.WaitConnected(within(t, soon), 2); err != nil {
-		t.Fatal(err)
-	}
-	var asked []<-chan error
-	for range 4 {
-		asked = append(asked, asking(r, within(t, soon)))
-	}
-	for range 2 {
-		wait(t, "a has two", a.began)
-		wait(t, "b has two", b.began)
-	}
-	_, err := r.Request(within(t, 10*time.Millisecond), []byte("hello"))
-	if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "2 requests are outstanding on each of 2 connections") {
-		t.Error(err)
-	}
-	asked = append(asked, asking(r, within(t, soon)))
-	if st := r.Stats(); st.Handling != 4 {
-		t.Errorf("stats: %+v", st)
-	}
-	close(a.let)
-	close(b.let)
-	for _, done := range asked {
-		if err := <-done; err != nil {
+	simulate(t, func(t *testing.T) {
+		r, dir := following(t, "work", sp.Config{InFlight: 2})
+		a, b := newHeld(t), newHeld(t)
+		dir.set("a", "work/rep", a.URL())
+		dir.set("b", "work/rep", b.URL())
+		if err := r.WaitConnected(within(t, soon), 2); err != nil {
+			t.Fatal(err)
+		}
+		var asked []<-chan error
+		for range 4 {
+			asked = append(asked, asking(r, within(t, soon)))
+		}
+		for range 2 {
+			testwait.Receive(t, "a has two", a.began)
+			testwait.Receive(t, "b has two", b.began)
+		}
+		_, err := r.Request(within(t, 10*time.Millisecond), []byte("hello"))
+		if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "2 requests are outstanding on each of 2 connections") {
 			t.Error(err)
 		}
-	}
+		asked = append(asked, asking(r, within(t, soon)))
+		if st := r.Stats(); st.Handling != 4 {
+			t.Errorf("stats: %+v", st)
+		}
+		close(a.let)
+		close(b.let)
+		for _, done := range asked {
+			if err := <-done; err != nil {
+				t.Error(err)
+			}
+		}
+	})
 }
 
 // Shutdown waits for the replies, and no longer than its context.
 func TestRequesterShutdown(t *testing.T) {
-	for _, patient := range []bool{true, false} {
-		r, dir := following(t, "work", sp.Config{})
-		h := newHeld(t)
-		early := asking(r, within(t, soon))
-		waits := asking(r, within(t, soon), sp.Idempotent())
-		dir.set("a", "work/rep", h.URL())
-		wait(t, "one is being handled", h.began)
-		wait(t, "both are being handled", h.began)
-		if patient {
-			down := make(chan error)
-			go func() { down <- r.Shutdown(within(t, soon)) }()
-			eventually(t, "no more is accepted", func() bool {
-				_, err := r.Request(within(t, 5*time.Millisecond), nil)
-				return errors.Is(err, sp.ErrClosed) && errors.Is(err, sp.ErrNotSent)
-			})
-			close(h.let)
-			if err := <-down; err != nil {
+	simulate(t, func(t *testing.T) {
+		for _, patient := range []bool{true, false} {
+			r, dir := following(t, "work", sp.Config{})
+			h := newHeld(t)
+			early := asking(r, within(t, soon))
+			waits := asking(r, within(t, soon), sp.Idempotent())
+			dir.set("a", "work/rep", h.URL())
+			testwait.Receive(t, "one is being handled", h.began)
+			testwait.Receive(t, "both are being handled", h.began)
+			if patient {
+				down := make(chan error)
+				go func() { down <- r.Shutdown(within(t, soon)) }()
+				testwait.For(t, "no more is accepted", func() bool {
+					_, err := r.Request(within(t, 5*time.Millisecond), nil)
+					return errors.Is(err, sp.ErrClosed) && errors.Is(err, sp.ErrNotSent)
+				})
+				close(h.let)
+				if err := <-down; err != nil {
+					t.Error(err)
+				}
+				if err := errors.Join(<-early, <-waits); err != nil {
+					t.Error(err)
+				}
+				continue
+			}
+			err := r.Shutdown(within(t, 10*time.Millisecond))
+			if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "2 requests outstanding") {
 				t.Error(err)
 			}
-			if err := errors.Join(<-early, <-waits); err != nil {
-				t.Error(err)
-			}
-			continue
-		}
-		err := r.Shutdown(within(t, 10*time.Millisecond))
-		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "2 requests outstanding") {
-			t.Error(err)
-		}
-		for _, done := range []<-chan error{early, waits} {
-			if err := <-done; !errors.Is(err, sp.ErrConnectionLost) || !errors.Is(err, sp.ErrClosed) || errors.Is(err, sp.ErrNotSent) {
-				t.Error(err)
+			for _, done := range []<-chan error{early, waits} {
+				if err := <-done; !errors.Is(err, sp.ErrConnectionLost) || !errors.Is(err, sp.ErrClosed) || errors.Is(err, sp.ErrNotSent) {
+					t.Error(err)
+				}
 			}
 		}
-	}
+	})
 }
 
 func TestRequesterErrors(t *testing.T) {
-	if _, err := sp.NewRequester(sp.Config{Balance: 3}); err == nil {
-		t.Error("there is no such balance")
-	}
-	if _, err := sp.FollowRequester(newDirectory("here"), "no/name", sp.Config{}); err == nil {
-		t.Error("a bad name was followed")
-	}
-	r := openRequester(t, sp.Config{MaxMessage: 100})
-	if _, err := r.Request(within(t, soon), make([]byte, 101)); !errors.Is(err, sp.ErrTooLarge) || !errors.Is(err, sp.ErrNotSent) {
-		t.Error(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	if _, err := r.Request(ctx, nil); !errors.Is(err, context.Canceled) || !errors.Is(err, sp.ErrNotSent) {
-		t.Error(err)
-	}
-	if err := r.Dial("tcp://127.0.0.1:1"); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "an attempt has failed", func() bool { return r.Stats().DialFailures > 0 })
-	if _, err := r.Request(within(t, 10*time.Millisecond), nil); !errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "refused") {
-		t.Error(err)
-	}
-	waits := asking(r, within(t, soon))
-	_ = r.Close()
-	if err := <-waits; !errors.Is(err, sp.ErrClosed) || !errors.Is(err, sp.ErrNotSent) {
-		t.Error(err)
-	}
+	simulate(t, func(t *testing.T) {
+		if _, err := sp.NewRequester(sp.Config{Balance: 3}); err == nil {
+			t.Error("there is no such balance")
+		}
+		if _, err := sp.FollowRequester(newDirectory("here"), "no/name", sp.Config{}); err == nil {
+			t.Error("a bad name was followed")
+		}
+		r := openRequester(t, sp.Config{MaxMessage: 100})
+		if _, err := r.Request(within(t, soon), make([]byte, 101)); !errors.Is(err, sp.ErrTooLarge) || !errors.Is(err, sp.ErrNotSent) {
+			t.Error(err)
+		}
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel()
+		if _, err := r.Request(ctx, nil); !errors.Is(err, context.Canceled) || !errors.Is(err, sp.ErrNotSent) {
+			t.Error(err)
+		}
+		if err := r.Dial("tcp://127.0.0.1:1"); err != nil {
+			t.Fatal(err)
+		}
+		testwait.For(t, "an attempt has failed", func() bool { return r.Stats().DialFailures > 0 })
+		if _, err := r.Request(within(t, 10*time.Millisecond), nil); !errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "refused") {
+			t.Error(err)
+		}
+		waits := asking(r, within(t, soon))
+		_ = r.Close()
+		if err := <-waits; !errors.Is(err, sp.ErrClosed) || !errors.Is(err, sp.ErrNotSent) {
+			t.Error(err)
+		}
+	})
 }
 
 // A thousand changes of the providers leave nothing behind.
@@ -391,13 +402,13 @@ func TestRequesterLeavesNothing(t *testing.T) {
 			}
 		})
 	}
-	for i := range 1000 {
+	for i := range testwait.Size(64, 1000) {
 		node, url := fmt.Sprint("n", i/4%4), urls[(i/4+i)%4] // comes, moves twice, and goes
 		if i%4 == 3 && node != "n0" {
 			url = ""
 		}
 		dir.set(node, "work/rep", url)
-		eventually(t, "it follows", func() bool { return connectedTo(r, node) == url })
+		testwait.For(t, "it follows", func() bool { return connectedTo(r, node) == url })
 	}
 	close(over)
 	load.Wait()
@@ -405,9 +416,9 @@ func TestRequesterLeavesNothing(t *testing.T) {
 		dir.set(node, "work/rep", "")
 	}
 	dir.set("n0", "work/rep", urls[0])
-	eventually(t, "one connection is left", func() bool { return r.Stats().Pipes == 1 && connectedTo(r, "n0") == urls[0] })
-	eventually(t, "no more files are open", func() bool { return openFiles(t) <= files+2 })
-	eventually(t, "no more goroutines run", func() bool { return runtime.NumGoroutine() <= goroutines+2 })
+	testwait.For(t, "one connection is left", func() bool { return r.Stats().Pipes == 1 && connectedTo(r, "n0") == urls[0] })
+	testwait.For(t, "no more files are open", func() bool { return openFiles(t) <= files+2 })
+	testwait.For(t, "no more goroutines run", func() bool { return runtime.NumGoroutine() <= goroutines+2 })
 	t.Logf("%d connections were made", r.Stats().Dialed)
 }
 
@@ -429,7 +440,7 @@ func TestRequesterSaysWhatBecameOfANode(t *testing.T) {
 		says    string
 	}{
 		"dies": {func(dir *directory, _ string) { dir.kill("a") }, "node has failed"},
-		"anew": {func(dir *directory, url string) { dir.startAnew("a", "shout/rep", url) }, "started anew"},
+		"anew": {func(dir *directory, url string) { dir.startAnew("a", "shout/rep", url) }, "restarted"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			dir := newDirectory("here")
@@ -450,7 +461,7 @@ func TestRequesterSaysWhatBecameOfANode(t *testing.T) {
 				_, err := r.Request(within(t, soon), nil)
 				failed <- err
 			}()
-			wait(t, "it is asked", asked)
+			testwait.Receive(t, "it is asked", asked)
 			tt.happens(dir, p.URL())
 			err = <-failed
 			if !errors.Is(err, sp.ErrConnectionLost) || errors.Is(err, sp.ErrClosed) || !strings.Contains(err.Error(), tt.says) {

@@ -1,17 +1,20 @@
 package sp
 
-import "context"
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/sp/internal/wire"
+)
 
 // Respondent answers surveys (SP RESPONDENT).
 type Respondent struct{ *Socket }
 
-// NewRespondent makes a respondent without connections: see Socket's Listen, Dial and
-// Offer. handle and the limits are as those of [NewReplier]; nil is no answer, which the
-// surveyor waits for in vain.
+// NewRespondent returns a respondent without connections. It fails for an invalid Config.
 //
-// Errors: a bad Config.
+// handle and the limits are as for [NewReplier]. After a nil result or a panic the surveyor
+// waits in vain.
 func NewRespondent(handle func(context.Context, Inbound) []byte, cfg Config) (*Respondent, error) {
-	s, err := newSocket(answering(infoRespondent, handle), cfg)
+	s, err := newSocket(answering(wire.Respondent, handle), cfg)
 	if err != nil {
 		return nil, err
 	}

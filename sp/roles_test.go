@@ -7,25 +7,18 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"runtime"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
-// rounds is n, or a multiple of it for a longer run.
-func rounds(n int) int {
-	if k, err := strconv.Atoi(os.Getenv("SP_TEST_ROUNDS")); err == nil && k > 0 {
-		return n * k
-	}
-	return n
-}
+var rounds = sp.Rounds
 
 // question is a request that its reply can be told by: what it asks for, a number and
 // some bytes that follow from it.
@@ -252,7 +245,7 @@ func requesterUnderStress(t *testing.T, inFlight int, dial func(*testing.T, stri
 			x.Body[i] = 0xAA
 		}
 	}
-	for round := range rounds(8) {
+	for round := 0; round < rounds(8) || round < 100 && (answered.Load() == 0 || ended.Load() == 0); round++ {
 		r := rand.New(rand.NewPCG(uint64(round), 0))
 		for range r.IntN(30) { // alone
 			ask(r)
@@ -288,71 +281,73 @@ func requesterUnderStress(t *testing.T, inFlight int, dial func(*testing.T, stri
 // A caller that has its reply has another goroutine read on for those who wait, and at
 // once: not only when it is noticed that nobody does.
 func TestRequesterPassesReading(t *testing.T) {
-	ln := listenRaw(t)
-	answer := make(chan int)
-	var answered atomic.Int64
-	var peer sync.WaitGroup
-	began := time.Now()
-	peer.Go(func() {
-		c := ln.accept(protoRep)
-		if c == nil {
-			return
-		}
-		requests := make(chan []byte)
+	simulate(t, func(t *testing.T) {
+		ln := listenRaw(t)
+		answer := make(chan int)
+		var answered atomic.Int64
+		var peer sync.WaitGroup
+		began := time.Now()
 		peer.Go(func() {
-			defer close(requests)
-			for {
-				b, err := c.recv()
-				if err != nil {
-					return
+			c := ln.accept(protoRep)
+			if c == nil {
+				return
+			}
+			requests := make(chan []byte)
+			peer.Go(func() {
+				defer close(requests)
+				for {
+					b, err := c.recv()
+					if err != nil {
+						return
+					}
+					requests <- b
 				}
-				requests <- b
+			})
+			var held [][]byte
+			for {
+				select {
+				case b, ok := <-requests:
+					if !ok {
+						return
+					}
+					held = append(held, b)
+					answer <- len(held)
+				case <-answer:
+					answered.Store(int64(time.Since(began)))
+					c.send(frame(held[0]))
+					held = held[1:]
+				}
 			}
 		})
-		var held [][]byte
-		for {
-			select {
-			case b, ok := <-requests:
-				if !ok {
-					return
+		req := newRequester(t, ln.url(), sp.Config{})
+		var took []time.Duration
+		for range 30 {
+			done := make(chan error, 2)
+			for n := range 2 {
+				go func() {
+					_, err := req.Request(within(t, soon), []byte{byte(n)})
+					done <- err
+				}()
+				if held := <-answer; held != n+1 {
+					t.Fatalf("%d requests are there", held)
 				}
-				held = append(held, b)
-				answer <- len(held)
-			case <-answer:
-				answered.Store(int64(time.Since(began)))
-				c.send(frame(held[0]))
-				held = held[1:]
 			}
+			for range 2 {
+				answer <- 1
+				if err := <-done; err != nil {
+					t.Fatal(err)
+				}
+			}
+			took = append(took, time.Since(began)-time.Duration(answered.Load()))
+			time.Sleep(time.Millisecond) // nobody reads by now, mostly, and the first of the next round will
+		}
+		_ = req.Close()
+		peer.Wait()
+		slices.Sort(took)
+		if middle := took[len(took)/2]; middle > 40*time.Millisecond {
+			t.Errorf("it takes %v", middle)
 		}
 	})
-	req := newRequester(t, ln.url(), sp.Config{})
-	var took []time.Duration
-	for range 30 {
-		done := make(chan error, 2)
-		for n := range 2 {
-			go func() {
-				_, err := req.Request(within(t, soon), []byte{byte(n)})
-				done <- err
-			}()
-			if held := <-answer; held != n+1 {
-				t.Fatalf("%d requests are there", held)
-			}
-		}
-		for range 2 {
-			answer <- 1
-			if err := <-done; err != nil {
-				t.Fatal(err)
-			}
-		}
-		took = append(took, time.Since(began)-time.Duration(answered.Load()))
-		time.Sleep(time.Millisecond) // nobody reads by now, mostly, and the first of the next round will
-	}
-	_ = req.Close()
-	peer.Wait()
-	slices.Sort(took)
-	if middle := took[len(took)/2]; middle > 40*time.Millisecond {
-		t.Errorf("it takes %v", middle)
-	}
 }
 
 // The end of a connection is told to every call, with what is true of it, also to those
@@ -535,13 +530,13 @@ func replierUnderStress(t *testing.T, callers int) {
 	}
 	req := newRequester(t, rep.URL(), sp.Config{})
 	var number atomic.Uint64
-	for round := range rounds(6) {
+	for round := range 6 {
 		slowness.Store([]int32{1 << 20, 50, 3, 1, 10, 200}[round%6])
 		var wg sync.WaitGroup
 		for c := range callers {
 			wg.Go(func() {
 				r := rand.New(rand.NewPCG(uint64(round), uint64(c)))
-				for range 60 {
+				for range rounds(60) {
 					kind := byte(r.IntN(handlers))
 					if kind >= byNothing && r.IntN(4) > 0 {
 						kind -= byNothing
@@ -567,7 +562,7 @@ func replierUnderStress(t *testing.T, callers int) {
 		}
 		wg.Wait()
 	}
-	eventually(t, "all is handled", func() bool { return rep.Stats().Handling == 0 })
+	testwait.For(t, "all is handled", func() bool { return rep.Stats().Handling == 0 })
 	_ = req.Close()
 	if err := rep.Shutdown(within(t, soon)); err != nil {
 		t.Error(err)

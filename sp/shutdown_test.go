@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -25,14 +26,14 @@ func TestReplierShutdownFlushes(t *testing.T) {
 	for i := range uint32(asked) {
 		c.send(request(i, "x"))
 	}
-	eventually(t, "all are being handled", func() bool { return rep.Stats().Handling == asked })
+	testwait.For(t, "all are being handled", func() bool { return rep.Stats().Handling == asked })
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if err := rep.Shutdown(within(t, soon)); err != nil {
 			t.Error(err)
 		}
 	})
-	eventually(t, "it accepts no more connections", func() bool {
+	testwait.For(t, "it accepts no more connections", func() bool {
 		c, err := net.Dial("tcp", strings.TrimPrefix(rep.URL(), "tcp://"))
 		if err == nil {
 			_ = c.Close()
@@ -55,7 +56,7 @@ func TestReplierShutdownFlushes(t *testing.T) {
 			}
 		}
 	}()
-	eventually(t, "it takes no more requests", func() bool { return rep.Stats().Dropped > 0 })
+	testwait.For(t, "it takes no more requests", func() bool { return rep.Stats().Dropped > 0 })
 	close(release)
 	for i := range asked {
 		if reply, err := c.recv(); err != nil || len(reply) != 4+1+200<<10 {
@@ -78,26 +79,28 @@ func TestReplierShutdownFlushes(t *testing.T) {
 }
 
 func TestReplierShutdownGivesUp(t *testing.T) {
-	release := make(chan struct{})
-	rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
-		<-release // deaf to its context
-		return in.Body
-	}, sp.Config{})
-	c := dialRaw(t, rep.URL(), protoReq)
-	c.send(append(request(1, "x"), request(2, "x")...))
-	eventually(t, "both are being handled", func() bool { return rep.Stats().Handling == 2 })
-	err := rep.Shutdown(within(t, 30*time.Millisecond))
-	if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "2 messages") {
-		t.Errorf("%v", err)
-	}
-	if _, err := c.recv(); err == nil {
-		t.Error("the connection lives")
-	}
-	close(release)
-	_ = rep.Close()
-	if st := rep.Stats(); st.Handling != 0 || st.RepliesLost != 2 {
-		t.Errorf("%+v", st)
-	}
+	simulate(t, func(t *testing.T) {
+		release := make(chan struct{})
+		rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
+			<-release // deaf to its context
+			return in.Body
+		}, sp.Config{})
+		c := dialRaw(t, rep.URL(), protoReq)
+		c.send(append(request(1, "x"), request(2, "x")...))
+		testwait.For(t, "both are being handled", func() bool { return rep.Stats().Handling == 2 })
+		err := rep.Shutdown(within(t, 30*time.Millisecond))
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "2 messages") {
+			t.Errorf("%v", err)
+		}
+		if _, err := c.recv(); err == nil {
+			t.Error("the connection lives")
+		}
+		close(release)
+		_ = rep.Close()
+		if st := rep.Stats(); st.Handling != 0 || st.RepliesLost != 2 {
+			t.Errorf("%+v", st)
+		}
+	})
 }
 
 func TestReplierCloseTwiceAndAtOnce(t *testing.T) {
@@ -116,7 +119,7 @@ func TestReplierCloseTwiceAndAtOnce(t *testing.T) {
 		})
 	}
 	mute := dialTCP(t, rep.URL()) // in the handshake
-	eventually(t, "all is under way", func() bool { st := rep.Stats(); return st.Handling == 5 && st.Pending == 1 })
+	testwait.For(t, "all is under way", func() bool { st := rep.Stats(); return st.Handling == 5 && st.Pending == 1 })
 	for range 4 {
 		wg.Go(func() {
 			if err := rep.Close(); err != nil {

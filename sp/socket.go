@@ -1,78 +1,86 @@
 package sp
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"io"
+	"maps"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/quiet"
-	"go.nanomsg.org/mangos/v3"
+	"github.com/parley-mesh/parley/sp/internal/queue"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Socket is what the roles have in common: connections that come to its listeners and
-// that it makes itself, to addresses and to whoever offers a name. It may have any number
-// of each, and lives until Close or Shutdown, while connections come and go below it. Its
-// methods may be called concurrently.
+// Socket is the part that all roles share: any number of listeners, dialed addresses, offered
+// names and followed names. It lives until Close or Shutdown, while its connections come and
+// go. It is safe for concurrent use.
 type Socket struct {
-	role  role
-	cfg   Config
-	stats counters
-	log   *quiet.Log
-	total *budget
-	sock  mangos.Socket
+	role    role
+	cfg     Config
+	stats   counters
+	log     *quiet.Log
+	total   *queue.Budget
+	foreign *foreignSocket
+	slots   *handlerSlots // nil without Config.Handling
 
-	ctx       context.Context // the handlers'; ends with Close
-	cancel    context.CancelCauseFunc
-	drainOnce sync.Once
-	draining  chan struct{} // closed by Shutdown and Close
-	drains    atomic.Bool   // it is, or is about to be
-	closeOnce sync.Once
-	closing   chan struct{}  // closed by Close
-	closes    atomic.Bool    // it is, or is about to be
-	wg        sync.WaitGroup // all goroutines of links, dialings and followings
-	work      context.Context
-	rest      context.CancelFunc // ends work: dialings and followings; with draining
+	ctx         context.Context // the handlers'; ends with Close
+	cancel      context.CancelCauseFunc
+	drainOnce   sync.Once
+	draining    chan struct{} // closed by Shutdown and Close
+	drains      atomic.Bool   // it is, or is about to be
+	closeOnce   sync.Once
+	closing     chan struct{}  // closed by Close
+	closes      atomic.Bool    // it is, or is about to be
+	cutOff      atomic.Int32   // Puller: connections that Shutdown closed with messages unread
+	wg          sync.WaitGroup // all goroutines of links, dialings and followings
+	dialCtx     context.Context
+	stopDialing context.CancelFunc // ends work: dialings and followings; with draining
 
-	endpoints sync.Mutex // held by who adds a listener, a dialing or an offer
-	listeners []endpoint
-	offers    []offer
+	endpoints sync.Mutex // held while a listener, dialing or offer is added or removed
 
 	mu         sync.Mutex
+	listeners  []*listener
 	links      map[*link]struct{}
 	dialings   map[*dialing]struct{}
 	followings []*following
-	changed    chan struct{} // closed when links or dialings change; nil when nobody waits
+	changed    await.Bell // rung when links, dialings or followings change
+
+	hooked atomic.Pointer[hookSocket] // nil until Mangos is called
 }
 
-// role is what one SP protocol makes of a socket's connections.
+// role is the behaviour of one SP protocol on a socket's connections.
 type role struct {
-	info       mangos.ProtocolInfo
-	headerRoom int               // bytes that a message may have beside its body
-	queueBytes func(Config) int  // of messages not yet written, of a connection
-	patient    bool              // listeners' peers, too, may leave unread what they like
-	serves     bool              // what peers send is not to be lost for want of a goodbye
-	ordered    bool              // a lost connection is not made again before ended has returned
-	asks       bool              // answers find their question, also when they come over a connection that was replaced
-	added      func(*link) error // nil, or called before a connection counts, with the socket's mu; an error refuses it
-	full       func() string     // nil, or says early why added would refuse; see settings
-	maxPipes   int               // of a listener; 0: Config.MaxPipes
+	info         wire.Protocol
+	headerRoom   int          // bytes that a message may have beside its body
+	backPressure bool         // listeners' peers, too, may leave unread what they like
+	serves       bool         // it runs handlers, and serves on after a withdrawal
+	ordered      bool         // redialing waits for onFinished
+	onConnect    func(*link)  // nil, or called for a new connection, under the socket's mu
+	full         func() error // nil, or says why the role takes no further connection now
+	maxPipes     int          // of a listener; 0: Config.MaxPipes
 
-	// read reads messages; see link.lead.
+	// shutdown and close, if not nil, are the role's own Shutdown and Close.
+	shutdown func(context.Context) error
+	close    func() error
+
+	// read reads messages; see link.runReader.
 	read func(*link, *reading) bool
-	// retire, if not nil, waits until a connection that is not wanted any more may end.
-	retire func(context.Context, *link)
-	// dropped, if not nil, is called when an address is not wanted any more.
-	dropped func(*dialing)
-	// gone, if not nil, is called when a connection has ended.
-	gone func(*link)
-	// over, if not nil, is called once, when Shutdown or Close begins.
-	over func()
-	// ended is called when a connection has ended, its reader and its handlers, too.
-	ended func(*link)
+	// beforeRetire, if not nil, waits until a retired connection may close.
+	beforeRetire func(context.Context, *link)
+	// onSuccessor, if not nil, is called before onConnect for a connection that replaces old.
+	onSuccessor func(old, next *link)
+	// onDisconnect, if not nil, is called when a connection has ended.
+	onDisconnect func(*link)
+	// onShutdown, if not nil, is called once, when Shutdown or Close begins.
+	onShutdown func()
+	// onFinished, if not nil, is called when a connection has ended, its reader and its handlers, too.
+	onFinished func(*link)
 }
 
 func newSocket(r role, cfg Config) (*Socket, error) {
@@ -81,32 +89,36 @@ func newSocket(r role, cfg Config) (*Socket, error) {
 		return nil, err
 	}
 	s := &Socket{
-		role: r, cfg: cfg, log: quiet.New(cfg.Logger), total: newBudget(cfg.TotalBytes),
+		role: r, cfg: cfg, log: quiet.New(cfg.Logger), total: queue.NewBudget(cfg.TotalBytes),
 		draining: make(chan struct{}), closing: make(chan struct{}),
 		links: make(map[*link]struct{}), dialings: make(map[*dialing]struct{}),
+		foreign: newForeignSocket(r.info),
 	}
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
-	s.work, s.rest = context.WithCancel(s.ctx)
-	s.sock = newMangosSocket(&socketProtocol{info: r.info, attach: s.attach, detach: detach})
+	if cfg.Handling > 0 {
+		s.slots = &handlerSlots{used: make(chan struct{}, cfg.Handling)}
+	}
+	s.dialCtx, s.stopDialing = context.WithCancel(s.ctx)
+	register()
 	return s, nil
 }
 
 // settings are for connections of the socket; cfg is its own, or that with an identity.
 func (s *Socket) settings(cfg Config) *settings {
-	set := newSettings(cfg, cfg.MaxMessage+s.role.headerRoom, &s.stats, s.log)
-	set.queueBytes = s.role.queueBytes(cfg)
-	set.patient = s.role.patient
-	set.full = s.role.full
-	if s.role.maxPipes > 0 {
-		set.maxPipes = s.role.maxPipes
+	set := newSettings(cfg, s.role.info, cfg.MaxMessage+s.role.headerRoom, &s.stats, s.log)
+	set.backPressure, set.MaxPipes = s.role.backPressure, cmp.Or(s.role.maxPipes, cfg.MaxPipes)
+	if s.role.serves { // for replies; see Config.QueueBytes
+		set.QueueBytes /= 4
+	}
+	if s.role.full != nil {
+		set.full = s.role.full
 	}
 	return set
 }
 
-// Listen listens at url (tcp://host:port, port 0 for any free one) and returns the
-// address as bound, such as tcp://ip:port.
+// Listen listens at url and returns the bound address. Port 0 selects a free port.
 //
-// Errors: *URLError, ErrClosed, or what the system says of the address.
+// Errors: *URLError, ErrClosed, the operating system's.
 func (s *Socket) Listen(url string) (bound string, err error) {
 	addr, err := parseURL(url, true, s.cfg.TLS)
 	if err != nil {
@@ -118,68 +130,35 @@ func (s *Socket) Listen(url string) (bound string, err error) {
 	if err != nil {
 		return "", &callError{"listen on", url, err}
 	}
-	return l.Address(), nil
+	return l.url, nil
 }
 
-// listenFirst has a new socket listen, or closes it.
-func (s *Socket) listenFirst(url string) error {
-	_, err := s.Listen(url)
-	if err != nil {
-		_ = s.Close()
-	}
-	return err
-}
-
-// listen begins to listen. The caller holds endpoints.
-func (s *Socket) listen(addr address, cfg Config) (endpoint, error) {
-	if s.isDraining() {
-		return nil, ErrClosed
-	}
+// listen adds a listener. The caller holds endpoints.
+func (s *Socket) listen(addr address, cfg Config) (_ *listener, err error) {
+	var ln net.Listener
 	set := s.settings(cfg)
-	if addr.foreign {
-		l, err := listenForeign(s.sock, addr, set)
-		if err != nil {
-			return nil, err
-		}
-		s.addListener(l) // it finds its connections by that
-		if err := l.Listen(); err != nil {
-			s.removeListener(l)
-			l.stop()
-			return nil, plain(err)
-		}
-		return l, nil
+	if s.role.onSuccessor != nil && cfg.Identity != nil && !addr.foreign {
+		set.offerSuccession()
 	}
-	ml, err := s.sock.NewListener(addr.inner(), map[string]any{optSettings: set})
+	switch {
+	case s.isDraining():
+		return nil, ErrClosed
+	case addr.foreign:
+		ln, err = s.foreign.listen(addr, set)
+	default:
+		ln, err = set.listenTCP(addr)
+	}
 	if err != nil {
 		return nil, err
 	}
-	v, err := ml.GetOption(optListener)
-	if err != nil {
-		return nil, err
-	}
-	if err := ml.Listen(); err != nil {
-		return nil, err
-	}
-	l := v.(*listener)
-	s.addListener(l)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l := serve(ln, set, s.accept)
+	s.listeners = append(slices.DeleteFunc(s.listeners, func(old *listener) bool { return old.removed && !old.isUsed() }), l)
 	return l, nil
 }
 
-func (s *Socket) addListener(l endpoint) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.listeners = append(s.listeners, l)
-}
-
-func (s *Socket) removeListener(l endpoint) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if i := slices.Index(s.listeners, l); i >= 0 {
-		s.listeners = slices.Delete(s.listeners, i, i+1)
-	}
-}
-
-func (s *Socket) listening() []endpoint {
+func (s *Socket) listening() []*listener {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.listeners)
@@ -189,115 +168,81 @@ func (s *Socket) listening() []endpoint {
 func (s *Socket) URL() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.listeners) == 0 {
-		return ""
-	}
-	return s.listeners[0].Address()
-}
-
-// Mangos is the mangos socket that the listeners' connections belong to, for its pipe
-// events and options; each connection that was dialed has one of its own. Messages do not
-// pass through it, and it must not be closed. A socket with all that mangos has, on our
-// transport, is one of mangos' own after RegisterTransport.
-func (s *Socket) Mangos() mangos.Socket { return s.sock }
-
-// attach is called by mangos' core with a connection that shook hands.
-func (s *Socket) attach(pp mangos.ProtocolPipe) error {
-	tp, err := transportPipe(pp)
-	if foreign := s.foreignListener(pp); foreign != nil {
-		if !foreign.arrive() {
-			return ErrClosed
-		}
-		defer foreign.arrived()
-		tp, err = foreign.adopt(pp)
-	}
-	if err != nil {
-		return err
-	}
-	_, err = s.add(pp, tp, nil)
-	return err
-}
-
-// foreignListener is the listener that pp came to, if that is of another transport.
-func (s *Socket) foreignListener(pp mangos.ProtocolPipe) *foreignListener {
-	mp, ok := pp.(mangos.Pipe)
-	if !ok {
-		return nil
-	}
-	ml := mp.Listener()
-	for _, l := range s.listening() {
-		if f, ok := l.(*foreignListener); ok && f.ml == ml {
-			return f
+	for _, l := range s.listeners {
+		if !l.removed {
+			return l.url
 		}
 	}
-	return nil
+	return ""
 }
 
 // add makes a link of a connection. from is nil for one that came to a listener.
-func (s *Socket) add(pp mangos.ProtocolPipe, tp *pipe, from *dialing) (*link, error) {
+func (s *Socket) add(tp *pipe, from *dialing) (*link, error) {
 	l := &link{
-		s: s, from: from, since: time.Now(), pp: pp, tp: tp, in: tp.in, out: tp.out, remote: tp.conn.RemoteAddr(),
-		credit: newBudget(s.cfg.QueueBytes), slots: make(chan struct{}, s.cfg.InFlight),
+		s: s, from: from, since: time.Now(), pipe: tp, in: tp.in, out: tp.out, remote: tp.remote,
+		credit: queue.NewBudget(s.cfg.QueueBytes), inlineHandler: inlineHandler{slots: make(chan struct{}, s.cfg.InFlight)},
 		done: make(chan struct{}),
 	}
 	l.ctx, l.cancel = context.WithCancelCause(s.ctx)
-	if err := s.enter(l); err != nil {
+	tp.hold()
+	tp.onClose = func() {
+		l.cancel(fmt.Errorf("%w: %w", ErrConnectionLost, tp.endedBy()))
+		if s.role.onDisconnect != nil {
+			s.role.onDisconnect(l)
+		}
+	}
+	if err := s.register(l); err != nil {
+		if err != ErrClosed {
+			tp.set.reportRejection(l.remote, tp.peer.name, err)
+		}
+		tp.onClose = nil
+		tp.release()
 		l.cancel(err)
 		_ = tp.Close()
 		return nil, err
 	}
-	pp.SetPrivate(l)
-	tp.hold()
 	go func() {
 		defer s.wg.Done()
-		l.lead()
+		l.runReader()
 	}()
 	if s.isDraining() {
-		l.in.interrupt()
+		l.in.Interrupt()
 	}
 	return l, nil
 }
 
-// enter makes l one of the socket's, unless it is not wanted any more, and counts the
-// goroutine that is to read it: a listener of mangos' may bring it while Close waits for
-// those that there are.
-func (s *Socket) enter(l *link) error {
+// register adds l and counts its reading goroutine, unless the socket is closing or full, or l's
+// address was dropped.
+func (s *Socket) register(l *link) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isClosing() || l.from != nil && l.from.ctx.Err() != nil {
 		return ErrClosed
 	}
-	if s.role.added != nil {
-		if err := s.role.added(l); err != nil {
-			return err
+	if err := l.pipe.set.full(); err != nil {
+		return err
+	}
+	if old := s.predecessorOf(l); old != nil {
+		old.retired.Store(true)
+		if s.role.ordered {
+			l.predecessor = old.done
+			old.successor.Store(l)
 		}
+		if s.role.onSuccessor != nil {
+			s.role.onSuccessor(old, l)
+		}
+	}
+	if s.role.onConnect != nil {
+		s.role.onConnect(l)
 	}
 	s.links[l] = struct{}{}
 	s.wg.Add(1)
 	if l.from != nil {
-		s.stats.dialed.Add(1) // before anybody can have used it
+		s.stats.dialed.Add(1) // under mu, so that WaitConnected's caller sees it
 		l.from.link, l.from.err, l.from.since = l, nil, l.since
 	}
-	s.note()
+	s.changed.Ring()
 	return nil
-}
-
-// note tells those who wait for a change of links or dialings. The caller holds mu.
-func (s *Socket) note() {
-	if s.changed != nil {
-		close(s.changed)
-		s.changed = nil
-	}
-}
-
-// detach is called by mangos' core when the connection has ended.
-func detach(pp mangos.ProtocolPipe) {
-	l := pp.GetPrivate().(*link)
-	_ = l.tp.fail(io.EOF) // if nobody knows better: see foreignConn
-	l.cancel(fmt.Errorf("%w: %w", ErrConnectionLost, l.tp.endedBy()))
-	if l.s.role.gone != nil {
-		l.s.role.gone(l)
-	}
 }
 
 func (s *Socket) isDraining() bool { return s.drains.Load() }
@@ -307,7 +252,7 @@ func (s *Socket) isClosing() bool  { return s.closes.Load() }
 func (s *Socket) Stats() Stats {
 	st := s.stats.snapshot()
 	for _, l := range s.listening() {
-		pipes, pending := l.counts()
+		pipes, pending := l.slots.Count()
 		st.Pipes += pipes
 		st.Pending += pending
 	}
@@ -327,19 +272,8 @@ func (s *Socket) Stats() Stats {
 	return st
 }
 
-func (s *Socket) handling() (n int) {
-	for _, l := range s.snapshot() {
-		n += l.handling()
-	}
-	return n
-}
-
 func (s *Socket) snapshot() []*link {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	links := make([]*link, 0, len(s.links))
-	for l := range s.links {
-		links = append(links, l)
-	}
-	return links
+	return slices.Collect(maps.Keys(s.links))
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -75,7 +76,7 @@ func TestDial(t *testing.T) {
 	if err := r.Dial(url); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "an attempt has failed", func() bool { return r.Stats().DialFailures > 0 })
+	testwait.For(t, "an attempt has failed", func() bool { return r.Stats().DialFailures > 0 })
 	if p := r.Peers(); len(p) != 1 || p[0].Connected || p[0].Err == nil || p[0].URL != url {
 		t.Fatalf("peers: %+v", p)
 	}
@@ -92,7 +93,7 @@ func TestDial(t *testing.T) {
 			t.Fatalf("peers: %+v", p)
 		}
 		_ = a.Close()
-		eventually(t, "the connection is lost", func() bool { return r.Stats().Dialing == 1 })
+		testwait.For(t, "the connection is lost", func() bool { return r.Stats().Dialing == 1 })
 	}
 	if st := r.Stats(); st.Dialed != 3 {
 		t.Fatalf("stats: %+v", st)
@@ -146,7 +147,7 @@ func TestFollow(t *testing.T) {
 	}
 	nodes := func(want ...string) {
 		t.Helper()
-		eventually(t, "connected to "+strings.Join(want, " "), func() bool {
+		testwait.For(t, "connected to "+strings.Join(want, " "), func() bool {
 			var have []string
 			for _, p := range r.Peers() {
 				if p.Connected {
@@ -180,7 +181,7 @@ func TestFollow(t *testing.T) {
 	_ = a.Close()     // what it was asked there it might still answer, for a while
 	_ = moved.Close() // it is no peer any more, and need not have noticed
 	dir.set("a", "work/req", "")
-	eventually(t, "nobody is left", func() bool { return len(r.Peers()) == 0 && r.Stats().Pipes == 0 })
+	testwait.For(t, "nobody is left", func() bool { return len(r.Peers()) == 0 && r.Stats().Pipes == 0 })
 }
 
 // Who follows one node's name asks nobody else.

@@ -1,56 +1,41 @@
 package sp
 
-import "context"
+import "github.com/parley-mesh/parley/sp/internal/wire"
 
-// Star sends each message to all its peers, receives theirs, and passes each on to the
-// other peers (mangos' STAR, which NNG and nanomsg have not). So all that are connected
-// hear each other, be it by way of others. The connections must not make a circle:
-// messages would come twice, and more often, until they have gone through 8 sockets.
+// Star sends each message to all its peers and forwards theirs to the others (mangos' STAR; NNG
+// and nanomsg lack it).
+//
+// The connections must form a tree, which is why there is no Join. In a cycle messages repeat
+// until they have passed eight sockets.
 type Star struct {
 	*Socket
 	*inbox
 	out outlets
 }
 
-// NewStar makes a star without connections: see Socket's Listen and Offer, for the one in
-// the middle, and Dial and Follow. Errors: a bad Config.
-func NewStar(cfg Config) (*Star, error) {
+// NewStar returns a star without connections. Usually one star listens and the others dial it.
+// It fails for an invalid Config.
+func NewStar(cfg Config) (_ *Star, err error) {
 	t := &Star{inbox: newInbox()}
-	r := t.out.both(receiving(infoStar, t.inbox, t.pass))
-	r.headerRoom = wordSize
-	s, err := newSocket(r, cfg)
-	if err != nil {
+	if t.Socket, err = t.out.duplex(receiving(wire.Star, t.inbox, t.pass), t.inbox, cfg); err != nil {
 		return nil, err
 	}
-	t.Socket, t.inbox.s, t.out.s = s, s, s
 	return t, nil
 }
 
 // pass passes a message on, and keeps it.
 func (t *Star) pass(l *link, frame []byte) ([]byte, error) {
-	hops, body, err := splitHops(frame)
-	if err != nil {
-		return nil, err
+	body, err := l.cutHops(frame, wire.MaxHops-1)
+	if body != nil && len(t.out.links()) > 1 {
+		t.out.sendAll(l, []byte{0, 0, 0, frame[wire.WordSize-1] + 1}, body)
 	}
-	if hops >= maxHops {
-		l.expire()
-		return nil, nil
-	}
-	if len(t.out.links()) > 1 {
-		t.out.sendAll(l, []byte{0, 0, 0, byte(hops + 1)}, body)
-	}
-	return body, nil
+	return body, err
 }
 
-// Send queues one message, the parts one after the other, for every peer, and never waits,
-// as [Publisher.Send]. The errors are the same, too.
+// Send queues the concatenated parts for every peer. It behaves as [Publisher.Send].
 func (t *Star) Send(parts ...[]byte) error {
-	if err := t.checkSend(parts); err != nil {
-		return &callError{"send to all at", t.what(), err}
-	}
-	t.out.sendAll(nil, make([]byte, wordSize), parts...)
-	return nil
+	return t.out.publish("send to all at", make([]byte, wire.WordSize), parts)
 }
 
-// Shutdown ends gracefully, as [Pair.Shutdown].
-func (t *Star) Shutdown(ctx context.Context) error { return t.out.shutdown(ctx, nil) }
+// SendOnly drops all further incoming messages, after forwarding them; see [Peer.SendOnly].
+func (t *Star) SendOnly() { t.sendOnly.Store(true) }

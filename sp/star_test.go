@@ -6,6 +6,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -32,7 +33,7 @@ func TestStarPassesOn(t *testing.T) {
 			recv(t, s, body)
 		}
 	}
-	eventually(t, "the last one has dropped them", func() bool { return line[9].Stats().Expired == 3 })
+	testwait.For(t, "the last one has dropped them", func() bool { return line[9].Stats().Expired == 3 })
 	for _, s := range line[:9] {
 		if st := s.Stats(); st.Malformed+st.Expired+st.Skipped+st.Unheard > 0 {
 			t.Errorf("stats: %+v", st)
@@ -59,7 +60,7 @@ func TestStarCircle(t *testing.T) {
 	must(t, ring[0].Send([]byte("round")))
 	recv(t, ring[1], "round")
 	recv(t, ring[2], "round")
-	eventually(t, "it has come too far, both ways", func() bool {
+	testwait.For(t, "it has come too far, both ways", func() bool {
 		return ring[0].Stats().Expired+ring[1].Stats().Expired+ring[2].Stats().Expired == 2
 	})
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"math"
 	"net"
 	"os"
 	"runtime"
@@ -16,8 +15,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/conntest"
 	"github.com/parley-mesh/parley/internal/quiet"
-	"go.nanomsg.org/mangos/v3"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // strangerLimit is the largest message of the roles below. It is much more than a
@@ -95,7 +97,7 @@ func (c *strangerConn) tell(b []byte)     { c.change(func() { c.say = append(c.s
 
 // Stall timeouts are no matter here: only an interrupt's deadline passes.
 func (c *strangerConn) SetReadDeadline(t time.Time) error {
-	c.change(func() { c.expired = t.Equal(longAgo) })
+	c.change(func() { c.expired = t.Equal(time.Unix(1, 0)) })
 	return nil
 }
 func (c *strangerConn) SetDeadline(t time.Time) error  { return c.SetReadDeadline(t) }
@@ -107,9 +109,9 @@ func (*strangerConn) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192
 
 // await waits until ok, which may look at all fields, and reports whether it came.
 func (c *strangerConn) await(ok func() bool) bool {
-	late := time.AfterFunc(late, func() { c.change(func() {}) })
-	defer late.Stop()
-	end := time.Now().Add(19 * time.Second)
+	wake := time.AfterFunc(patience, func() { c.change(func() {}) })
+	defer wake.Stop()
+	end := time.Now().Add(patience - time.Second)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for !ok() {
@@ -169,21 +171,21 @@ var strangerConfig = Config{MaxMessage: strangerLimit, Logger: slog.New(slog.Dis
 // meet has the stranger come to the listener with what it says, and checks what comes
 // of it. greets puts a good greeting before it.
 func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool, limit int, judge func(frames [][]byte, broken bool) (handled [][]byte, replies []byte, ends bool)) {
-	info := v.s.sock.Info()
-	ours := greeting(info.Self)
-	theirs := greeting(info.Peer)
+	info := v.s.role.info
+	ours := wire.Header(info.Self)
+	theirs := wire.Header(info.Peer)
 	if greets {
 		say = append(theirs[:], say...)
 	}
 	var handled [][]byte
 	var heard []byte
-	ends := len(say) >= greetingSize
+	ends := len(say) >= wire.HeaderSize
 	if bytes.HasPrefix(say, theirs[:]) {
-		frames, broken := simpleFrames(say[greetingSize:], limit)
+		frames, broken := simpleFrames(say[wire.HeaderSize:], limit)
 		var replies []byte
 		handled, replies, ends = judge(frames, broken)
 		heard = append(ours[:], replies...)
-	} else if ends || isTLS(say) {
+	} else if ends || wire.IsTLS(say) {
 		heard = ours[:] // so that it knows who we are
 	}
 	v.mu.Lock()
@@ -193,13 +195,13 @@ func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool,
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	c := newStranger(bytes.Clone(say), 1+int(piece)*int(piece))
-	v.s.listeners[0].(*listener).greet(c)
+	v.s.listeners[0].accept(c)
 	if ends {
 		if !c.await(func() bool { return c.closed }) {
 			t.Fatal("not cut off")
 		}
 	} else {
-		if !c.await(func() bool { return len(c.say) == 0 && (len(c.heard) >= len(heard) || len(say) < greetingSize) }) {
+		if !c.await(func() bool { return len(c.say) == 0 && (len(c.heard) >= len(heard) || len(say) < wire.HeaderSize) }) {
 			t.Fatalf("%d bytes of %d were answered", len(c.heard), len(heard))
 		}
 		c.hangUp()
@@ -207,15 +209,15 @@ func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool,
 			t.Fatal("it hung up, and is still there")
 		}
 	}
-	until(t, "nothing is left of it", func() bool {
-		pipes, pending := v.s.listeners[0].counts()
+	testwait.For(t, "nothing is left of it", func() bool {
+		pipes, pending := v.s.listeners[0].slots.Count()
 		return pipes == 0 && pending == 0 && len(v.s.snapshot()) == 0
 	})
 	runtime.ReadMemStats(&after)
 	if got := after.TotalAlloc - before.TotalAlloc; !raceEnabled && got > strangerCost(len(say)) {
 		t.Errorf("%d bytes had %d allocated", len(say), got)
 	}
-	until(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutines })
+	testwait.For(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutines })
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if len(v.handled) != len(handled) {
@@ -233,7 +235,7 @@ func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool,
 }
 
 func seedStrangers(f *testing.F, header string) {
-	frame := func(parts ...string) string { return string(frameOf([]byte(strings.Join(parts, "")))) }
+	frame := func(parts ...string) string { return string(conntest.Frame([]byte(strings.Join(parts, "")))) }
 	id := "\x80\x00\x00\x01"
 	for _, s := range []string{
 		"",
@@ -245,7 +247,7 @@ func seedStrangers(f *testing.F, header string) {
 		"\x00\x00\x00\x00\x00\x40\x00\x00", "\x00\x00\x00\x00\x00\x40\x00\x04" + id, "\x00\x00\x00\x00\x00\x40\x00\x21" + id,
 		"\x00\x00\x00\x00\x00\x3f\xff\xff" + strings.Repeat("\x80", 20_000),
 		frame(id, strings.Repeat("large", 3400)) + frame("\x80\x00\x00\x02", "small"),
-		frame(id, strings.Repeat("y", inPlace-4)) + frame(id, "z"),
+		frame(id, strings.Repeat("y", stream.InPlace-4)) + frame(id, "z"),
 		strings.Repeat(frame("\x80\x00\x00\x02", "many"), 300),
 		header + frame(id, "x"), header[:5], "\x16\x03\x01\x02\x00\x01\x00\x01\xfc", "\x15\x03\x03\x00\x02\x01\x00", "GET / HTTP/1.1\r\n\r\n",
 	} {
@@ -285,7 +287,7 @@ func FuzzStrangerReplier(f *testing.F) {
 				case n > 0:
 					handled = append(handled, b[n:])
 					if len(b) > n || len(b[n:])%4 != 3 { // an empty reply is one, too, unless it is nil
-						replies = append(replies, frameOf(b)...)
+						replies = append(replies, conntest.Frame(b)...)
 					}
 				}
 			}
@@ -310,44 +312,25 @@ func FuzzStrangerPuller(f *testing.F) {
 	})
 }
 
-// strangerPeer is mangos' view of a connection that did not come by way of its core.
-type strangerPeer struct {
-	mangos.ProtocolPipe
-	c *client
-	o sync.Once
-}
-
-func (p *strangerPeer) Close() error {
-	p.o.Do(func() { _ = p.c.tp.Close(); close(p.c.done) })
-	return nil
-}
-
 // dialStranger is dial with the stranger at the other end. It returns an error when the
 // greeting is none; said is what is left to say after it.
-func dialStranger(t *testing.T, c *strangerConn, info mangos.ProtocolInfo, room int) (*client, error) {
+func dialStranger(t *testing.T, c *strangerConn, info wire.Protocol, room int) (*client, error) {
 	cfg, err := strangerConfig.normalized()
 	if err != nil {
 		t.Fatal(err)
 	}
 	cl := &client{url: "tcp://stranger", cfg: cfg, stats: new(counters), log: quiet.New(cfg.Logger), done: make(chan struct{})}
-	cl.sock = newMangosSocket(&socketProtocol{info: info})
-	set := newSettings(cfg, cfg.MaxMessage+room, cl.stats, cl.log)
-	d := &dialer{sock: cl.sock}
-	greeted, peer, err := d.greet(t.Context(), c, set)
+	cl.pipe, err = newSettings(cfg, info, cfg.MaxMessage+room, cl.stats, cl.log).dialedPipe(t.Context(), c, "")
 	if err != nil {
-		_ = cl.sock.Close()
-		_ = c.Close()
 		return nil, err
 	}
-	cl.tp = newPipe(greeted, peer, set, nil)
-	cl.tp.ours = true
-	cl.pp = &strangerPeer{c: cl}
+	cl.pipe.onClose = cl.markEnded
 	return cl, nil
 }
 
 // greeted checks the greeting, and returns the client when it was good.
-func greeted(t *testing.T, c *strangerConn, say []byte, greets bool, info mangos.ProtocolInfo, room int) *client {
-	theirs := greeting(info.Peer)
+func greeted(t *testing.T, c *strangerConn, say []byte, greets bool, info wire.Protocol, room int) *client {
+	theirs := wire.Header(info.Peer)
 	if greets {
 		say = theirs[:]
 	}
@@ -365,33 +348,26 @@ func greeted(t *testing.T, c *strangerConn, say []byte, greets bool, info mangos
 
 // requesterOn is the rest of DialRequestConn. Its first request has the id 1.
 func requesterOn(c *client) *RequestConn {
-	r := &RequestConn{
-		c: c, calls: make([]*call, 8), due: math.MaxInt64, began: time.Now(),
-		reading: true, take: make(chan struct{}, 1),
-	}
-	r.idle = time.AfterFunc(time.Hour, r.lookIdle)
-	r.idle.Stop()
-	r.take <- struct{}{}
-	c.tp.in.keepsTime = true
+	r := newRequestConn(c)
+	r.lastID = 0
 	c.wg.Go(r.read)
 	return r
 }
 
 func FuzzStrangerRequester(f *testing.F) {
-	for calls := range byte(4) {
+	for _, calls := range testwait.Size([]byte{3}, []byte{0, 1, 2, 3}) {
 		seedStrangersDialed(f, calls, "\x00SP\x00\x00\x31\x00\x00")
 	}
 	f.Fuzz(func(t *testing.T, say []byte, piece byte, greets bool, calls byte) {
 		goroutines := runtime.NumGoroutine()
 		n := int(calls % 4)
 		c := newStranger(nil, 1+int(piece)*int(piece))
-		cl := greeted(t, c, say, greets, infoReq, wordSize)
+		cl := greeted(t, c, say, greets, wire.Req, wire.WordSize)
 		if cl == nil {
 			return
 		}
-		defer cl.sock.Close()
 		if !greets {
-			say, n = say[greetingSize:], 0 // it has been said
+			say, n = say[wire.HeaderSize:], 0 // it has been said
 		}
 		r := requesterOn(cl)
 		type result struct {
@@ -399,7 +375,7 @@ func FuzzStrangerRequester(f *testing.F) {
 			err   error
 		}
 		results := make([]chan result, n)
-		heard := greetingSize
+		heard := wire.HeaderSize
 		for i := range n {
 			results[i] = make(chan result, 1)
 			body := []byte{'q', byte(i)}
@@ -407,12 +383,12 @@ func FuzzStrangerRequester(f *testing.F) {
 				reply, err := r.Request(t.Context(), body)
 				results[i] <- result{reply, err}
 			}()
-			heard += lengthSize + wordSize + len(body)
+			heard += wire.LengthSize + wire.WordSize + len(body)
 			if !c.await(func() bool { return len(c.heard) >= heard }) {
 				t.Fatal("a request was not sent")
 			}
 		}
-		frames, broken := simpleFrames(say, strangerLimit+wordSize)
+		frames, broken := simpleFrames(say, strangerLimit+wire.WordSize)
 		want := make([][]byte, n)
 		var lateReplies uint64
 		for _, b := range frames {
@@ -435,7 +411,7 @@ func FuzzStrangerRequester(f *testing.F) {
 		if broken {
 			select {
 			case <-r.Done():
-			case <-time.After(late):
+			case <-time.After(patience):
 				t.Fatal("not cut off")
 			}
 		} else {
@@ -453,13 +429,13 @@ func FuzzStrangerRequester(f *testing.F) {
 				if want[i] == nil && !errors.Is(got.err, ErrConnectionLost) {
 					t.Errorf("call %d: % x, %v; want none", i, got.reply, got.err)
 				}
-			case <-time.After(late):
+			case <-time.After(patience):
 				t.Fatalf("call %d hangs", i)
 			}
 		}
 		select {
 		case <-r.Done():
-		case <-time.After(late):
+		case <-time.After(patience):
 			t.Fatal("it hung up, and that was not noticed")
 		}
 		_ = r.Close()
@@ -470,16 +446,16 @@ func FuzzStrangerRequester(f *testing.F) {
 		if st := r.Stats(); st.LateReplies != lateReplies || st.Handling != 0 {
 			t.Errorf("%d late replies, want %d; %d outstanding", st.LateReplies, lateReplies, st.Handling)
 		}
-		until(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutines })
+		testwait.For(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutines })
 	})
 }
 
 func seedStrangersDialed(f *testing.F, calls byte, header string) {
-	frame := func(parts ...string) string { return string(frameOf([]byte(strings.Join(parts, "")))) }
+	frame := func(parts ...string) string { return string(conntest.Frame([]byte(strings.Join(parts, "")))) }
 	one, two, three := "\x80\x00\x00\x01", "\x80\x00\x00\x02", "\x80\x00\x00\x03"
 	for _, s := range []string{
 		"", frame(one, "r"), frame(three, "c") + frame(two, "b") + frame(one, "a"), frame(one) + frame(one, "again"),
-		frame(two, strings.Repeat("large", 3400)) + frame(one, strings.Repeat("z", inPlace-4)) + frame(three, ""),
+		frame(two, strings.Repeat("large", 3400)) + frame(one, strings.Repeat("z", stream.InPlace-4)) + frame(three, ""),
 		frame("\x80\x00\x00\x77", "nobody's") + frame(one, "r"), frame("\x00\x00\x00\x01"), frame(one, "r") + frame("abc"),
 		frame(one, "r") + "\x00\x00\x00\x00\x00\x40\x00\x05", "\x00\x00\x00\x00\x00\x40\x00\x04" + one + "claim",
 		"\x00\x00\x00\x00\x00\x30\x00\x00" + one + strings.Repeat("x", 20_000),
@@ -498,28 +474,27 @@ func FuzzStrangerPusher(f *testing.F) {
 	f.Fuzz(func(t *testing.T, say []byte, piece byte, greets bool, pushes byte) {
 		goroutines := runtime.NumGoroutine()
 		c := newStranger(nil, 1+int(piece)*int(piece))
-		cl := greeted(t, c, say, greets, infoPush, 0)
+		cl := greeted(t, c, say, greets, wire.Push, 0)
 		if cl == nil {
 			return
 		}
-		defer cl.sock.Close()
 		p := &PushConn{c: cl}
 		cl.wg.Go(p.read)
 		if !greets {
-			say = say[greetingSize:] // it has been said
+			say = say[wire.HeaderSize:] // it has been said
 		}
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		if greets {
 			c.tell(say)
 		}
-		ours := greeting(infoPush.Self)
+		ours := wire.Header(wire.Push.Self)
 		stream := bytes.Clone(ours[:])
 		accepted := 0
 		for i := range int(pushes) % 50 {
-			body := pattern(i * 10)
+			body := conntest.Pattern(i * 10)
 			if err := p.Send(t.Context(), body[:i], body[i:]); err == nil {
-				stream = append(stream, frameOf(body)...)
+				stream = append(stream, conntest.Frame(body)...)
 				accepted++
 			} else if !errors.Is(err, ErrNotSent) {
 				t.Error(err)
@@ -533,7 +508,7 @@ func FuzzStrangerPusher(f *testing.F) {
 		}
 		select {
 		case <-p.Done():
-		case <-time.After(late):
+		case <-time.After(patience):
 			t.Fatal("its end is not noticed")
 		}
 		unsent := p.Unsent()
@@ -548,16 +523,16 @@ func FuzzStrangerPusher(f *testing.F) {
 		if !bytes.HasPrefix(stream, heard) {
 			t.Error("it heard what was not sent")
 		}
-		frames, _ := simpleFrames(heard[greetingSize:], strangerLimit)
+		frames, _ := simpleFrames(heard[wire.HeaderSize:], strangerLimit)
 		if len(frames)+len(unsent) != accepted {
 			t.Errorf("%d accepted, %d heard, %d unsent", accepted, len(frames), len(unsent))
 		}
 		for _, b := range unsent {
-			heard = append(heard[:len(heard):len(heard)], frameOf(b)...)
+			heard = append(heard[:len(heard):len(heard)], conntest.Frame(b)...)
 		}
 		if len(frames)+len(unsent) > 0 && len(heard) == len(stream) && !bytes.Equal(heard, stream) {
 			t.Error("unsent has other messages")
 		}
-		until(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutines })
+		testwait.For(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutines })
 	})
 }

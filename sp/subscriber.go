@@ -1,14 +1,16 @@
 package sp
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
 
-	"go.nanomsg.org/mangos/v3"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Subscriber receives what publishers send, as far as it has subscribed to it (SP SUB).
+// Subscriber receives the published messages that match its subscriptions (SP SUB). Publishers
+// send it everything; it drops the rest and counts them as Filtered.
 type Subscriber struct {
 	*Socket
 	*inbox
@@ -17,13 +19,12 @@ type Subscriber struct {
 	topics atomic.Pointer[topics]
 }
 
-// NewSubscriber makes a subscriber without connections and subscriptions: see Subscribe,
-// and Socket's Dial, Follow and Listen. Messages that no subscription matches are counted
-// as Filtered. Errors: a bad Config.
+// NewSubscriber returns a subscriber without connections or subscriptions. It fails for an
+// invalid Config.
 func NewSubscriber(cfg Config) (*Subscriber, error) {
 	b := &Subscriber{inbox: newInbox()}
 	b.topics.Store(&topics{})
-	s, err := newSocket(receiving(infoSub, b.inbox, func(l *link, frame []byte) ([]byte, error) {
+	s, err := newSocket(receiving(wire.Sub, b.inbox, func(l *link, frame []byte) ([]byte, error) {
 		if b.matches(frame) {
 			return frame, nil
 		}
@@ -37,42 +38,20 @@ func NewSubscriber(cfg Config) (*Subscriber, error) {
 	return b, nil
 }
 
-// Subscribe returns a subscriber that follows all who offer name, and has subscribed to
-// the topics, or to everything when there are none.
-//
-// Errors: a bad Config, *codec.NameError.
-func Subscribe(dir Directory, name string, cfg Config, topics ...string) (*Subscriber, error) {
-	b, err := NewSubscriber(cfg)
-	if err != nil {
-		return nil, err
-	}
-	if len(topics) == 0 {
-		topics = []string{""}
-	}
-	for _, topic := range topics {
-		b.Subscribe(topic)
-	}
-	if err := b.Follow(dir, name); err != nil {
-		_ = b.Close()
-		return nil, err
-	}
-	return b, nil
-}
-
-// Subscribe has messages received from now on that begin with prefix; all do with "". To
-// subscribe to the same again changes nothing.
+// Subscribe adds the messages that begin with prefix; "" matches all. Repeating it has no
+// effect.
 func (b *Subscriber) Subscribe(prefix string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.topics.Store(b.topics.Load().with(prefix))
+	b.topics.Store(b.topics.Load().with(prefix, true))
 }
 
-// Unsubscribe takes a subscription back. What has come because of it, and was not
-// received, is dropped, and counted as Filtered.
+// Unsubscribe removes a subscription. Waiting messages that no longer match are dropped and
+// counted as Filtered.
 func (b *Subscriber) Unsubscribe(prefix string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.topics.Store(b.topics.Load().without(prefix))
+	b.topics.Store(b.topics.Load().with(prefix, false))
 	b.inbox.mu.Lock()
 	b.wanted = b.matches // a reader may have looked at the topics before this
 	n := b.drop(func(body []byte) bool { return !b.matches(body) })
@@ -82,19 +61,19 @@ func (b *Subscriber) Unsubscribe(prefix string) {
 
 func (b *Subscriber) matches(body []byte) bool { return b.topics.Load().match(body) }
 
-// receiving is the role of those who receive into an inbox.
-func receiving(info mangos.ProtocolInfo, in *inbox, accept accept) role {
+// receiving is a role with an inbox.
+func receiving(info wire.Protocol, in *inbox, accept accept) role {
 	return role{
-		info: info, queueBytes: queueBytes, ordered: true, over: in.close,
+		info: info, ordered: true, onShutdown: in.close,
 		read: func(l *link, _ *reading) bool {
-			last := new(*lane)
+			ln := new(lane)
 			if l.from != nil {
-				last = &l.from.lane
+				ln = &l.from.lane
 			}
-			in.open(l, last)
+			in.open(l, ln)
 			return in.read(l, accept)
 		},
-		ended: in.ended,
+		onFinished: in.ended,
 	}
 }
 
@@ -116,28 +95,13 @@ func (t *topics) match(message []byte) bool {
 	return false
 }
 
-func (t *topics) with(prefix string) *topics {
-	set := make(map[string]bool, len(t.set)+1)
-	for p := range t.set {
-		set[p] = true
+// with returns a copy of t that has prefix, or lacks it.
+func (t *topics) with(prefix string, has bool) *topics {
+	t = &topics{set: maps.Collect(maps.All(t.set))}
+	if t.set[prefix] = true; !has {
+		delete(t.set, prefix)
 	}
-	set[prefix] = true
-	return newTopics(set)
-}
-
-func (t *topics) without(prefix string) *topics {
-	set := make(map[string]bool, len(t.set))
 	for p := range t.set {
-		if p != prefix {
-			set[p] = true
-		}
-	}
-	return newTopics(set)
-}
-
-func newTopics(set map[string]bool) *topics {
-	t := &topics{set: set}
-	for p := range set {
 		if i, found := slices.BinarySearch(t.lengths, len(p)); !found {
 			t.lengths = slices.Insert(t.lengths, i, len(p))
 		}

@@ -12,6 +12,7 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol/surveyor"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -143,10 +144,10 @@ func TestSurveyMissing(t *testing.T) {
 	for range 4 {
 		<-asked
 	}
-	eventually(t, "absent is known to be absent", func() bool { return v.Stats().DialFailures > 0 })
+	testwait.For(t, "absent is known to be absent", func() bool { return v.Stats().DialFailures > 0 })
 	dir.kill("dead")
 	_ = cut.Close()
-	eventually(t, "dead, cut and coded are missing", func() bool { return len(sv.Missing()) == 3 })
+	testwait.For(t, "dead, cut and coded are missing", func() bool { return len(sv.Missing()) == 3 })
 	for a := range sv.Answers() {
 		if a.Node != "good" || string(a.Body) != "good: ?" {
 			t.Errorf("%s says %s", a.Node, a.Body)
@@ -196,12 +197,12 @@ func TestSurveyOfOneWhoWithdraws(t *testing.T) {
 	sv := newSurvey(t, v, t.Context(), "?")
 	<-asked
 	dir.set("a", "load/respondent", "")
-	eventually(t, "it is let go", func() bool { return len(v.Peers()) == 0 })
+	testwait.For(t, "it is let go", func() bool { return len(v.Peers()) == 0 })
 	close(release)
 	if answers, missing := collect(sv); len(answers) != 1 || answers[0] != "a=after all" || len(missing) > 0 {
 		t.Fatal(answers, missing)
 	}
-	eventually(t, "the connection ends", func() bool { return v.Stats().Pipes == 0 })
+	testwait.For(t, "the connection ends", func() bool { return v.Stats().Pipes == 0 })
 }
 
 // A respondent that is not there yet is asked when it comes; one that came to a listener
@@ -253,7 +254,7 @@ func TestSurveyAnswersPressBack(t *testing.T) {
 		}
 	}
 	sv := newSurvey(t, v, t.Context(), "?")
-	eventually(t, "somebody has answered", func() bool { return v.Stats().MessagesIn > 0 })
+	testwait.For(t, "somebody has answered", func() bool { return v.Stats().MessagesIn > 0 })
 	if answers, missing := collect(sv); len(answers) != n || len(missing) > 0 {
 		t.Fatalf("%d answers, %d missing", len(answers), len(missing))
 	}
@@ -290,7 +291,7 @@ func TestStockSurveyor(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "both answer", func() bool {
+	testwait.For(t, "both answer", func() bool {
 		if err := s.Send([]byte("?")); err != nil {
 			t.Fatal(err)
 		}

@@ -1,12 +1,17 @@
 package sp
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
+	"runtime"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func quietConfig() Config { return Config{Logger: slog.New(slog.DiscardHandler)} }
@@ -22,7 +27,7 @@ func asking(t *testing.T, url string) (*Surveyor, *dialing, *link) {
 	if err := v.Dial(url); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 	defer cancel()
 	if err := v.WaitConnected(ctx, 1); err != nil {
 		t.Fatal(err)
@@ -56,11 +61,11 @@ func TestSurveyBeginsAsAConnectionEnds(t *testing.T) {
 	v, d, l := asking(t, r.URL())
 	_ = r.Close()
 	<-l.done
-	Eventually(t, "its end is seen", func() bool { return d.current() == nil })
+	testwait.For(t, "its end is seen", func() bool { l, _ := d.current(); return l == nil })
 	v.Socket.mu.Lock()
 	d.link = l // as if the dialing had not heard of it yet
 	v.Socket.mu.Unlock()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 	defer cancel()
 	sv, err := v.Survey(ctx, []byte("well?"))
 	if err != nil {
@@ -82,7 +87,7 @@ func TestSurveyEndsWhileItAsks(t *testing.T) {
 	var heard atomic.Int32
 	r := respondAt(t, "tcp://127.0.0.1:0", func() []byte { heard.Add(1); return nil })
 	v, _, l := asking(t, r.URL())
-	l.out.mu.Lock() // the question has to wait here
+	private[sync.Mutex](l.out, "mu").Lock() // the question has to wait here
 	ctx, cancel := context.WithCancel(t.Context())
 	surveys := make(chan *Survey)
 	go func() {
@@ -90,11 +95,11 @@ func TestSurveyEndsWhileItAsks(t *testing.T) {
 		surveys <- sv
 	}()
 	var sv *Survey
-	Eventually(t, "it is under way", func() bool {
+	testwait.For(t, "it is under way", func() bool {
 		v.each(func(under *Survey) {
-			under.mu.Lock()
-			defer under.mu.Unlock()
-			if len(under.asked) == 1 && under.asked[0].l == l {
+			if under.mu.TryLock() {
+				under.mu.Unlock()
+			} else if waitsIn("OfferAt") {
 				sv = under
 			}
 		})
@@ -110,11 +115,17 @@ func TestSurveyEndsWhileItAsks(t *testing.T) {
 	case <-ended:
 	case <-time.After(20 * time.Millisecond): // it may wait
 	}
-	l.out.mu.Unlock()
+	private[sync.Mutex](l.out, "mu").Unlock()
 	<-surveys
 	<-ended
-	Eventually(t, "it was asked", func() bool { return heard.Load() > 0 })
+	testwait.For(t, "it was asked", func() bool { return heard.Load() > 0 })
 	if m := sv.Missing(); len(m) != 1 || !errors.Is(m[0].Err, ErrNoAnswer) || errors.Is(m[0].Err, ErrNotSent) {
 		t.Errorf("missing %v", m)
 	}
+}
+
+// waitsIn reports whether a goroutine is in a method of that name.
+func waitsIn(method string) bool {
+	stacks := make([]byte, 1<<20)
+	return bytes.Contains(stacks[:runtime.Stack(stacks, true)], []byte(")."+method+"("))
 }

@@ -2,44 +2,45 @@ package sp
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Surveyor asks a question of all its peers at once (SP SURVEYOR). Unlike the protocol it
-// knows who is to answer, so a survey ends as soon as it is complete, and says who is
-// missing and why.
+// Surveyor asks all its peers at once (SP SURVEYOR). It knows the expected respondents, so a
+// survey ends as soon as it is complete and names the missing ones.
 type Surveyor struct {
 	*Socket
 
-	mu      sync.Mutex // taken after a survey's
-	lastID  uint32
-	surveys map[uint32]*Survey // under way
+	lastID  atomic.Uint32
+	surveys sync.Map // the running *Survey by id
 }
 
 // ErrNoAnswer says that a respondent was asked and had not answered when the survey
 // ended.
 var ErrNoAnswer = errors.New("no answer")
 
-// NewSurveyor makes a surveyor without connections: see Socket's Dial, Follow and Listen.
-// Config.QueueBytes bounds what waits to be written to one peer, and the answers of one
-// survey that were not taken yet; beyond it the peers are not read.
+// NewSurveyor returns a surveyor without connections. It fails for an invalid Config.
 //
-// Errors: a bad Config.
+// Config.QueueBytes bounds the questions queued for one peer, and the unread answers of one
+// survey. Beyond it the peers are not read.
 func NewSurveyor(cfg Config) (*Surveyor, error) {
-	v := &Surveyor{lastID: rand.Uint32(), surveys: make(map[uint32]*Survey)}
+	v := &Surveyor{}
+	v.lastID.Store(rand.Uint32())
 	s, err := newSocket(role{
-		info: infoSurveyor, headerRoom: wordSize, ordered: true, asks: true,
-		queueBytes: queueBytes,
-		read:       v.read,
-		ended:      func(l *link) { v.each(func(sv *Survey) { sv.lost(l) }) },
-		dropped:    func(d *dialing) { v.each(func(sv *Survey) { sv.dropped(d) }) },
-		retire:     v.awaitAnswers,
+		info: wire.Surveyor, headerRoom: wire.WordSize,
+		read:         eachFrame(v.read),
+		onConnect:    func(l *link) { l.out.OnRoom = l.s.changed.Ring },
+		beforeRetire: v.awaitAnswers,
+		onShutdown:   func() { v.each(func(sv *Survey) { sv.end(ErrClosed) }) },
 	}, cfg)
 	if err != nil {
 		return nil, err
@@ -48,25 +49,18 @@ func NewSurveyor(cfg Config) (*Surveyor, error) {
 	return v, nil
 }
 
-// Survey asks question of everybody who is to answer: who offers what the socket follows,
-// the addresses that it dials, and who has connected to its listeners, as it is now. Who
-// is not connected yet is asked as soon as that is so. Who comes later is not asked, and
-// nobody is asked twice: of a respondent whose connection was lost after the question had
-// been written there will be no answer.
+// Survey sends a copy of question to the present respondents: providers of followed names,
+// dialed addresses and accepted connections. A respondent without a connection is asked when it
+// connects. A wholly written question is never repeated.
 //
-// The survey ends when everybody has answered or cannot any more: because the
-// directory says that the node died, left or offers the name no longer, or because the
-// connection was lost. It ends with ctx, too, and with Close. question is the caller's
-// again when Survey returns.
+// The survey ends when each respondent has answered, lost its connection or stopped being a
+// provider. It also ends with ctx, with Close and with the Surveyor.
 //
-// Errors: ErrTooLarge (a *LimitError), ErrClosed, and ctx's cause when it ends before the
-// directory has told who there is.
+// Errors: ErrTooLarge, ErrClosed, ctx's cause if it ends before the directory has listed the
+// providers.
 func (v *Surveyor) Survey(ctx context.Context, question []byte) (*Survey, error) {
 	sv, err := v.survey(ctx, question)
-	if err != nil {
-		return nil, &callError{"survey of", v.what(), err}
-	}
-	return sv, nil
+	return sv, v.wrapCall("survey of", err)
 }
 
 func (v *Surveyor) survey(ctx context.Context, question []byte) (*Survey, error) {
@@ -77,132 +71,58 @@ func (v *Surveyor) survey(ctx context.Context, question []byte) (*Survey, error)
 	if err := v.awaitDirectories(ctx); err != nil {
 		return nil, err
 	}
-	sv := &Survey{v: v, began: time.Now(), question: bytes.Clone(question), changed: make(chan struct{}, 1)}
-	sv.isGiven.L = &sv.mu
+	sv := &Survey{v: v, id: v.lastID.Add(1) | wire.IDBit<<24, began: time.Now(), question: bytes.Clone(question)}
 	sv.ctx, sv.cancel = context.WithCancelCause(ctx)
-	for _, l := range v.enlist(sv) {
-		sv.ask(l)
-	}
-	if v.isDraining() { // it may have come too late to be ended by that
+	sv.listRespondents(v.Socket)
+	v.surveys.Store(sv.id, sv)
+	if changed := sv.review(); !v.goUnlessDraining(func() { sv.follow(changed) }) {
 		sv.end(ErrClosed)
 	}
 	return sv, nil
 }
 
-// enlist makes sv one of the surveys that are under way, with all who are to answer, and
-// returns those of them who are connected.
-func (v *Surveyor) enlist(sv *Survey) (links []*link) {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	sv.unwatch = context.AfterFunc(sv.ctx, func() { sv.end(nil) })
-	v.mu.Lock()
-	v.lastID++
-	sv.id = v.lastID | finalWord<<24
-	v.surveys[sv.id] = sv // a connection that comes from now on asks for it, and waits for us
-	v.mu.Unlock()
-	s := v.Socket
+// listRespondents fills in the respondents of a new survey.
+func (sv *Survey) listRespondents(s *Socket) {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	for d := range s.dialings {
 		if d.addr == (address{}) {
 			sv.missing = append(sv.missing, Missing{Node: d.node, URL: d.url, Err: notSent(d.err)})
 			continue
 		}
 		sv.asked = append(sv.asked, &asked{d: d, node: d.node, url: d.url})
-		if d.link != nil {
-			links = append(links, d.link)
-		}
 	}
 	for l := range s.links {
 		if l.from == nil && l.ctx.Err() == nil {
 			sv.asked = append(sv.asked, &asked{conn: l, url: l.remote.String()})
-			links = append(links, l)
 		}
 	}
-	s.mu.Unlock()
-	sv.settle()
-	return links
-}
-
-// forget takes an ended survey off the list.
-func (v *Surveyor) forget(sv *Survey) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	delete(v.surveys, sv.id)
 }
 
 // each calls do with each survey that is under way.
 func (v *Surveyor) each(do func(*Survey)) {
-	v.mu.Lock()
-	all := make([]*Survey, 0, len(v.surveys))
-	for _, sv := range v.surveys {
-		all = append(all, sv)
-	}
-	v.mu.Unlock()
-	for _, sv := range all {
-		do(sv)
+	for _, sv := range v.surveys.Range {
+		do(sv.(*Survey))
 	}
 }
 
-// read asks a new peer what it has not been asked yet, and reads answers until the
-// connection ends or Shutdown interrupts it.
-func (v *Surveyor) read(l *link, _ *reading) bool {
-	v.each(func(sv *Survey) { sv.ask(l) })
-	for {
-		frame, _, err := l.in.next()
-		if err != nil {
-			l.lost(err)
-			return true
-		}
-		header, body, err := splitRequest(frame)
-		switch {
-		case err == nil && len(header) == wordSize:
-		case err == nil:
-			err = fmt.Errorf("%w: an answer with words that no question had", ErrMalformed)
-			fallthrough
-		default:
-			l.lost(err)
-			return true
-		}
-		v.mu.Lock()
-		sv := v.surveys[binary.BigEndian.Uint32(header)]
-		v.mu.Unlock()
-		if sv == nil || !sv.answer(l, body) {
-			v.stats.lateReplies.Add(1)
-		}
+// read passes an answer to its survey.
+func (v *Surveyor) read(l *link, frame []byte, _ bool) error {
+	header, body, err := wire.SplitRequest(frame)
+	if len(header) != wire.WordSize {
+		return cmp.Or(err, fmt.Errorf("%w: an answer with hops in its header", ErrMalformed))
 	}
+	if sv, ok := v.surveys.Load(binary.BigEndian.Uint32(header)); !ok || !sv.(*Survey).answer(l, body) {
+		v.stats.lateReplies.Add(1)
+	}
+	return nil
 }
 
-// awaitAnswers waits until nobody waits for an answer over l.
+// awaitAnswers waits until no survey expects an answer over l.
 func (v *Surveyor) awaitAnswers(ctx context.Context, l *link) {
 	v.each(func(sv *Survey) {
 		sv.mu.Lock()
-		var done <-chan struct{}
-		for _, a := range sv.asked {
-			if a.l == l {
-				done = a.awaited()
-			}
-		}
-		sv.mu.Unlock()
-		if done != nil {
-			select {
-			case <-done:
-			case <-ctx.Done():
-			}
-		}
+		defer sv.mu.Unlock()
+		sv.changed.Await(&sv.mu, ctx.Done(), nil, func() bool { return sv.askedOver(l) < 0 })
 	})
-}
-
-// Shutdown ends the surveys that are under way and closes the surveyor; see
-// [Socket.Shutdown].
-func (v *Surveyor) Shutdown(ctx context.Context) error {
-	v.drain()
-	v.each(func(sv *Survey) { sv.end(ErrClosed) })
-	return v.Socket.Shutdown(ctx)
-}
-
-// Close ends the surveys that are under way and closes the surveyor; see [Socket.Close].
-func (v *Surveyor) Close() error {
-	v.drain()
-	v.each(func(sv *Survey) { sv.end(ErrClosed) })
-	return v.Socket.Close()
 }

@@ -3,6 +3,7 @@ package sp
 import (
 	"context"
 	"runtime"
+	"sync"
 	"testing"
 	"time"
 )
@@ -14,7 +15,7 @@ func TestTakeOverIsWaitedFor(t *testing.T) {
 	rep, err := ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in Inbound) []byte {
 		if string(in.Body) == "slow" {
 			l := <-links
-			l.out.mu.Lock() // who takes over stops where it flushes
+			private[sync.Mutex](l.out, "mu").Lock() // who takes over stops where it flushes
 			<-release
 			return nil
 		}
@@ -65,7 +66,7 @@ func TestTakeOverIsWaitedFor(t *testing.T) {
 	close(release)
 	l.handlers.Wait()
 	yield() // it might return
-	l.out.mu.Unlock()
+	private[sync.Mutex](l.out, "mu").Unlock()
 	giveUp()
 	<-asked
 	if _, err := q.Request(ctx, []byte("x")); err != nil {

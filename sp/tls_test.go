@@ -25,6 +25,7 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol/req"
 	_ "go.nanomsg.org/mangos/v3/transport/tlstcp"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -196,7 +197,7 @@ func TestTLSRefuses(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, "all are counted", func() bool {
+	testwait.For(t, "all are counted", func() bool {
 		st := rep.Stats()
 		return st.HandshakeFailed == 6 && st.Pending == 0 && st.Pipes == 0
 	})
@@ -321,10 +322,17 @@ func TestStockProtocolsOnOurTLS(t *testing.T) {
 // Strangers at a TLS listener: nobody holds a place for longer than the deadline,
 // whatever he says or leaves unsaid.
 func TestTLSHostileHandshakes(t *testing.T) {
-	t.Parallel()
-	ca := newAuthority(t)
-	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1"), HandshakeTimeout: 500 * time.Millisecond, MaxPending: 32})
-	honest := newRequester(t, rep.URL(), sp.Config{TLS: ca.mutual("node2")})
+	run := func(name string, hostile func(*testing.T, *sp.Replier)) {
+		t.Run(name, simulated(func(t *testing.T) {
+			ca := newAuthority(t)
+			rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1"), HandshakeTimeout: 500 * time.Millisecond, MaxPending: 32})
+			honest := newRequester(t, rep.URL(), sp.Config{TLS: ca.mutual("node2")})
+			hostile(t, rep)
+			if _, err := honest.Request(within(t, soon), nil); err != nil {
+				t.Error(err)
+			}
+		}))
+	}
 	hello := clientHello(t)
 
 	record := func(kind byte, body []byte) []byte {
@@ -345,36 +353,35 @@ func TestTLSHostileHandshakes(t *testing.T) {
 		"application data":      record(0x17, make([]byte, 100)),
 		"a thousand small ones": []byte(strings.Repeat("\x16\x03\x01\x00\x01\x01", 1000)),
 	} {
-		t.Run(name, func(t *testing.T) {
+		run(name, func(t *testing.T, rep *sp.Replier) {
 			before := rep.Stats()
 			c := dialTCP(t, rep.URL()[len("tls+"):])
 			_, _ = c.Write(in)
 			_ = (&rawConn{c, t}).ended()
-			eventually(t, "counted", func() bool {
+			testwait.For(t, "counted", func() bool {
 				st := rep.Stats()
 				return st.HandshakeFailed == before.HandshakeFailed+1 && st.Pending == 0 && st.Pipes == 1
 			})
 		})
 	}
-	t.Run("hello byte by byte", func(t *testing.T) {
+	run("hello byte by byte", func(t *testing.T, rep *sp.Replier) {
 		c := dialTCP(t, rep.URL()[len("tls+"):])
 		began := time.Now()
-		go func() {
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() {
 			for i := range hello {
 				if _, err := c.Write(hello[i : i+1]); err != nil {
 					return
 				}
 				time.Sleep(50 * time.Millisecond)
 			}
-		}()
+		})
 		_ = (&rawConn{c, t}).ended()
-		if d := time.Since(began); d < 400*time.Millisecond || d > soon {
+		if d := time.Since(began); d < 400*time.Millisecond || d > time.Second {
 			t.Errorf("cut off after %v", d)
 		}
 	})
-	if _, err := honest.Request(within(t, soon), nil); err != nil {
-		t.Error(err)
-	}
 }
 
 // A chain of certificates without end is not read to its end.
@@ -391,7 +398,7 @@ func TestTLSHugeChain(t *testing.T) {
 			t.Fatal("let in")
 		}
 	}
-	eventually(t, "all are counted", func() bool { st := rep.Stats(); return st.HandshakeFailed == 10 && st.Pending == 0 })
+	testwait.For(t, "all are counted", func() bool { st := rep.Stats(); return st.HandshakeFailed == 10 && st.Pending == 0 })
 	if n := heap() - base; n > 4<<20 {
 		t.Errorf("%d bytes are left of it", n)
 	}
@@ -407,10 +414,10 @@ func TestTLSCloseEndsHandshakes(t *testing.T) {
 		c := dialTCP(t, rep.URL()[len("tls+"):])
 		_, _ = c.Write(hello)
 	}
-	eventually(t, "all have come", func() bool { st := rep.Stats(); return st.Pending == 8 && st.Refused == 42 && st.OverPending == 42 })
+	testwait.For(t, "all have come", func() bool { st := rep.Stats(); return st.Pending == 8 && st.Refused == 42 && st.OverPending == 42 })
 	closed := make(chan struct{})
 	go func() { _ = rep.Close(); close(closed) }()
-	wait(t, "closed", closed)
+	testwait.Receive(t, "closed", closed)
 }
 
 // clientHello is what a TLS client says first.
@@ -480,7 +487,7 @@ func TestTLSCloseWithStalledPeer(t *testing.T) {
 	}
 	began := time.Now()
 	_ = push.Close()
-	if d := time.Since(began); d > 2*time.Second {
+	if d := time.Since(began); testwait.Timed() && d > 2*time.Second {
 		t.Errorf("closed after %v", d)
 	}
 	// The same with an end in good order, which the peer does not take note of.
@@ -492,7 +499,7 @@ func TestTLSCloseWithStalledPeer(t *testing.T) {
 	if err := push.Shutdown(within(t, 50*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("shutdown: %v", err)
 	}
-	if d := time.Since(began); d > 2*time.Second {
+	if d := time.Since(began); testwait.Timed() && d > 2*time.Second {
 		t.Errorf("shut down after %v", d)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -44,7 +45,7 @@ func TestTLSWithNNG(t *testing.T) {
 	rep := newTLSReplier(t, echo, cfg)
 	out, exited := c.run(t, "--req", "--dial", "tls+tcp://localhost"+rep.URL()[strings.LastIndex(rep.URL(), ":"):],
 		"--cacert", caFile, "--data", "hello from nng", "--ascii")
-	wait(t, "nngcat ends", exited)
+	testwait.Receive(t, "nngcat ends", exited)
 	if !strings.Contains(out(), "hello from nng") {
 		if strings.Contains(out(), "Not supported") {
 			t.Skip("this nngcat has no TLS")
@@ -55,7 +56,7 @@ func TestTLSWithNNG(t *testing.T) {
 	url := "tls+tcp://" + freeport.Addr(t)
 	c.run(t, "--rep", "--listen", url, "--cert", certFile, "--key", keyFile, "--data", "hello to nng")
 	var req *sp.RequestConn
-	eventually(t, "nngcat listens", func() bool {
+	testwait.For(t, "nngcat listens", func() bool {
 		req, err = sp.DialRequestConn(within(t, soon), url, quiet(cfg))
 		return err == nil
 	})

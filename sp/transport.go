@@ -2,35 +2,22 @@ package sp
 
 import (
 	"context"
-	"crypto/tls"
-	"net"
+	"strings"
 	"sync"
 	"time"
 
 	"go.nanomsg.org/mangos/v3"
 	"go.nanomsg.org/mangos/v3/transport"
 
-	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/quiet"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
-// What our transport is called in mangos' registry: SP over TCP, and over TLS over
-// TCP. The registry is shared by the whole process and the last registration wins, so
-// we stay out of the way of mangos' own tcp and tls+tcp, which a program that embeds
-// us may use. Our own roles show and take tcp:// and tls+tcp://.
+// Scheme and SchemeTLS name this package's transport in mangos' registry. The registry is
+// global, so they differ from mangos' own schemes, which the program may use too. The roles
+// take and show tcp:// and tls+tcp://.
 const (
 	Scheme    = "parley+tcp"
 	SchemeTLS = "parley+tls+tcp"
-)
-
-// Private options: settings on the way down to a dialer or listener; the listener
-// and the transport's pipes on the way up; and what is to happen when a socket closes.
-const (
-	optSettings = "PARLEY-SETTINGS"
-	optListener = "PARLEY-LISTENER"
-	optPipe     = "PARLEY-PIPE"
-	optOnClose  = "PARLEY-ON-CLOSE"
 )
 
 // RegisterTransport makes [Scheme] and [SchemeTLS] known to mangos, so that any
@@ -56,63 +43,6 @@ var register = sync.OnceFunc(func() {
 	transport.RegisterTransport(tran{SchemeTLS, true})
 })
 
-// settings are what the connections of one socket share.
-type settings struct {
-	maxFrame         int // bytes of an SP message: its header and its body
-	maxPipes         int
-	full             func() string // nil, or says why no more connections are wanted at present; "" when they are
-	maxPending       int
-	maxPerPeer       int
-	handshakeTimeout time.Duration
-	stallTimeout     time.Duration
-	queueBytes       int           // not yet written, of a connection
-	poll             time.Duration // before a reader parks; see Config.Poll
-	vanishTime       time.Duration // see watch
-	patient          bool          // a listener's peers, too, may leave unread what they like
-	keepAlive        net.KeepAliveConfig
-	tls              *tls.Config
-	identify         func(context.Context, ConnInfo) (string, error)
-	identity         *identity.Identity // nil: names are not proven
-	node             string             // see Config.Node
-	offered          string             // see Config.offered
-	followed         string             // see Config.followed
-	network          underlay.Network   // nil: the system's
-	stats            *counters
-	log              *quiet.Log
-}
-
-func newSettings(cfg Config, maxFrame int, stats *counters, log *quiet.Log) *settings {
-	return &settings{
-		maxFrame: maxFrame, maxPipes: cfg.MaxPipes, maxPending: cfg.MaxPending, maxPerPeer: cfg.MaxPerPeer,
-		handshakeTimeout: cfg.HandshakeTimeout, stallTimeout: cfg.StallTimeout,
-		queueBytes: cfg.QueueBytes, poll: cfg.Poll,
-		keepAlive: keepAlive, vanishTime: vanishTime, tls: cfg.TLS, identify: cfg.Identify, network: cfg.network,
-		identity: cfg.Identity, node: cfg.Node, offered: cfg.offered, followed: cfg.followed,
-		stats: stats, log: log,
-	}
-}
-
-// listen opens a listener's address.
-func (set *settings) listen(hostport string) (net.Listener, error) {
-	if set.network != nil {
-		return set.network.Listen(hostport)
-	}
-	lc := net.ListenConfig{KeepAliveConfig: set.keepAlive, Control: socketOptions(set.userTimeout())}
-	lc.SetMultipathTCP(false) // else the socket's options are not inherited
-	return lc.Listen(context.Background(), "tcp", hostport)
-}
-
-// dial connects to a listener's, within ctx and connectTimeout.
-func (set *settings) dial(ctx context.Context, hostport string) (net.Conn, error) {
-	if set.network != nil {
-		ctx, cancel := context.WithTimeout(ctx, connectTimeout)
-		defer cancel()
-		return set.network.DialContext(ctx, hostport)
-	}
-	nd := net.Dialer{Timeout: connectTimeout, KeepAliveConfig: set.keepAlive, Control: socketOptions(0)}
-	return nd.DialContext(ctx, "tcp", hostport)
-}
-
 // tran is mangos' view of this package: TCP with the deadlines, caps and counts that
 // its stock transports lack, and the same bytes on the wire.
 type tran struct {
@@ -127,9 +57,7 @@ func (t tran) NewDialer(addr string, sock mangos.Socket) (mangos.TranDialer, err
 	if err != nil {
 		return nil, err
 	}
-	d := &dialer{tran: t, sock: sock, hostport: hostport}
-	d.secure = t.secure
-	return d, nil
+	return &mangosDialer{options: options{sock: sock, secure: t.secure}, hostport: hostport}, nil
 }
 
 func (t tran) NewListener(addr string, sock mangos.Socket) (mangos.TranListener, error) {
@@ -137,15 +65,165 @@ func (t tran) NewListener(addr string, sock mangos.Socket) (mangos.TranListener,
 	if err != nil {
 		return nil, err
 	}
-	l := newListener(hostport, sock.Info())
-	l.tran, l.secure = t, t.secure
-	return l, nil
+	return newMangosListener(sock, t.secure, addr, hostport), nil
 }
 
-// userScheme is what users of our roles know a scheme of ours as.
-func (t tran) userScheme() string {
-	if t.secure {
-		return schemeTLSTCP
+// mangosPipe is a pipe for mangos' protocols.
+type mangosPipe struct{ *pipe }
+
+// Recv returns the next message, for a protocol of mangos, which closes the pipe at
+// the first error.
+func (p mangosPipe) Recv() (*mangos.Message, error) {
+	b, _, err := p.in.Next()
+	if err != nil {
+		return nil, p.fail(err)
 	}
-	return schemeTCP
+	m := mangos.NewMessage(len(b))
+	m.Body = append(m.Body, b...)
+	return m, nil
+}
+
+// Send queues a message, waiting only while the queue is full, so that several leave in one write.
+func (p mangosPipe) Send(m *mangos.Message) error {
+	if _, err := p.out.Send(context.Background(), time.Time{}, stream.Streaming, m.Header, m.Body); err != nil {
+		return p.fail(err)
+	}
+	m.Free() // and no more: stock protocols share a message among pipes
+	return nil
+}
+
+func (p mangosPipe) GetOption(name string) (any, error) {
+	switch name {
+	case mangos.OptionRemoteAddr:
+		return p.conn.RemoteAddr(), nil
+	case mangos.OptionLocalAddr:
+		return p.conn.LocalAddr(), nil
+	case mangos.OptionMaxRecvSize:
+		return p.set.maxFrame, nil
+	case mangos.OptionTLSConnState:
+		if p.peer.tls != nil {
+			return *p.peer.tls, nil
+		}
+	case OptionPeerName:
+		return p.peer.name, nil
+	}
+	return nil, mangos.ErrBadProperty
+}
+
+// Close writes the queued messages first, which the protocol regards as sent.
+func (p mangosPipe) Close() error {
+	ctx, cancel := context.WithTimeout(context.Background(), lingerTime)
+	defer cancel()
+	_ = p.out.Drain(ctx)
+	return p.pipe.Close()
+}
+
+// optOnClose is a listener's private option: a function for Close to call.
+const optOnClose = "PARLEY-ON-CLOSE"
+
+// onSocketClose calls f when sock or the result is closed. mangos reports a socket's end to
+// listeners only, so the result is one that never listens.
+func onSocketClose(sock mangos.Socket, f func()) (mangos.Listener, error) {
+	register()
+	return sock.NewListener(Scheme+"://", map[string]any{optOnClose: f})
+}
+
+type mangosDialer struct {
+	options
+	hostport string
+	watch    sync.Once
+	ctx      context.Context // ends with the socket
+}
+
+func (d *mangosDialer) Dial() (mangos.TranPipe, error) {
+	set, err := d.settings()
+	if err != nil {
+		return nil, err
+	}
+	d.watch.Do(func() {
+		var cancel func()
+		d.ctx, cancel = context.WithCancel(context.Background())
+		if _, err := onSocketClose(d.sock, cancel); err != nil {
+			cancel()
+		}
+	})
+	p, err := set.connect(d.ctx, address{rest: d.hostport})
+	switch {
+	case d.ctx.Err() != nil:
+		if err == nil {
+			_ = p.Close()
+		}
+		return nil, mangos.ErrClosed // the core dials no more
+	case err != nil:
+		return nil, err
+	}
+	return mangosPipe{p}, nil
+}
+
+type mangosListener struct {
+	options
+	url, hostport string
+	ready         chan *pipe
+	closed        chan struct{}
+}
+
+func newMangosListener(sock mangos.Socket, secure bool, url, hostport string) *mangosListener {
+	return &mangosListener{options{sock: sock, secure: secure}, url, hostport, make(chan *pipe), make(chan struct{})}
+}
+
+func (l *mangosListener) Listen() error {
+	set, err := l.settings()
+	if err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if closed(l.closed) {
+		return mangos.ErrClosed
+	}
+	ln, err := set.listenTCP(address{rest: strings.TrimPrefix(l.hostport, "*")})
+	if err != nil {
+		return err
+	}
+	l.active.Store(serve(ln, set, func(p *pipe) {
+		select {
+		case l.ready <- p:
+		case <-l.closed:
+			_ = p.Close()
+		}
+	}))
+	return nil
+}
+
+func (l *mangosListener) Accept() (mangos.TranPipe, error) {
+	if l.active.Load() != nil && !closed(l.closed) {
+		select {
+		case p := <-l.ready:
+			return mangosPipe{p}, nil
+		case <-l.closed:
+		}
+	}
+	return nil, mangos.ErrClosed
+}
+
+func (l *mangosListener) Close() error {
+	l.mu.Lock()
+	if !closed(l.closed) {
+		close(l.closed)
+	}
+	l.mu.Unlock()
+	if l.onClose != nil {
+		l.onClose()
+	}
+	if active := l.active.Load(); active != nil {
+		active.close()
+	}
+	return nil
+}
+
+func (l *mangosListener) Address() string {
+	if active := l.active.Load(); active != nil && l.names == nil {
+		return "parley+" + active.url
+	}
+	return l.url
 }

@@ -19,6 +19,7 @@ import (
 	"go.nanomsg.org/mangos/v3/transport"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -97,7 +98,7 @@ func TestStockProtocolsOnOurTransport(t *testing.T) {
 		}
 		subs = append(subs, s)
 	}
-	eventually(t, "all are subscribed", func() bool {
+	testwait.For(t, "all are subscribed", func() bool {
 		if err := p.Send(nil); err != nil {
 			t.Fatal(err)
 		}
@@ -143,7 +144,7 @@ func TestStockRedials(t *testing.T) {
 		t.Fatal(err)
 	}
 	url := pull1.URL()
-	eventually(t, "connected", func() bool { return pull1.Stats().Pipes == 1 })
+	testwait.For(t, "connected", func() bool { return pull1.Stats().Pipes == 1 })
 	_ = pull1.Close()
 	got := make(chan string, 100)
 	pull2, err := sp.ListenPuller(url, func(_ context.Context, in sp.Inbound) { got <- string(in.Body) }, quiet(sp.Config{}))
@@ -151,7 +152,7 @@ func TestStockRedials(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer pull2.Close()
-	eventually(t, "connected again", func() bool { return pull2.Stats().Pipes == 1 })
+	testwait.For(t, "connected again", func() bool { return pull2.Stats().Pipes == 1 })
 	if err := q.Send([]byte("still here")); err != nil {
 		t.Fatal(err)
 	}
@@ -194,7 +195,7 @@ func TestStockCloseEndsDialsAndHandshakes(t *testing.T) {
 	p := stock(t, rep.NewSocket)
 	l := listenOurs(t, p, sp.Scheme, map[string]any{sp.OptionConfig: quiet(sp.Config{HandshakeTimeout: time.Hour})})
 	stranger := dialTCP(t, strings.TrimPrefix(l.Address(), "parley+"))
-	eventually(t, "a stranger is in the handshake", func() bool { return statsOf(t, l).Pending == 1 })
+	testwait.For(t, "a stranger is in the handshake", func() bool { return statsOf(t, l).Pending == 1 })
 	_ = p.Close()
 	_ = (&rawConn{stranger, t}).ended()
 }
@@ -213,14 +214,14 @@ func TestStockCaps(t *testing.T) {
 	c := dialTCP(t, url)
 	_, _ = c.Write(greeting(protoPush))
 	_ = (&rawConn{c, t}).ended()
-	eventually(t, "the third is refused", func() bool { st := statsOf(t, l); return st.Accepted == 2 && st.Refused == 1 })
+	testwait.For(t, "the third is refused", func() bool { st := statsOf(t, l); return st.Accepted == 2 && st.Refused == 1 })
 
 	p2 := stock(t, pull.NewSocket)
 	l2 := listenOurs(t, p2, sp.Scheme, map[string]any{mangos.OptionMaxRecvSize: 1000})
 	big := dialRaw(t, strings.TrimPrefix(l2.Address(), "parley+"), protoPush)
 	big.send([]byte{0, 0, 0, 0, 0, 0, 4, 0})
 	_ = big.ended()
-	eventually(t, "too large is counted", func() bool { return statsOf(t, l2).TooLarge == 1 })
+	testwait.For(t, "too large is counted", func() bool { return statsOf(t, l2).TooLarge == 1 })
 	for i := range 20 {
 		dialTCP(t, strings.TrimPrefix(l2.Address(), "parley+"))
 		if st := statsOf(t, l2); st.Pending > 64 {
@@ -247,7 +248,7 @@ func TestStockBackPressure(t *testing.T) {
 		}
 	}()
 	var before uint64
-	eventually(t, "it presses back", func() bool { // nothing moves for five StallTimeouts
+	testwait.For(t, "it presses back", func() bool { // nothing moves for five StallTimeouts
 		before = statsOf(t, l).MessagesOut
 		time.Sleep(500 * time.Millisecond)
 		return statsOf(t, l).MessagesOut == before

@@ -1,16 +1,20 @@
 package sp
 
 import (
+	"cmp"
 	"crypto/tls"
+	"fmt"
 	"net"
 	"net/netip"
+	"runtime"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"go.nanomsg.org/mangos/v3/transport"
 )
 
-// The schemes of our own transport as users write them.
+// The schemes of TCP addresses as users write them.
 const (
 	schemeTCP    = "tcp"
 	schemeTLSTCP = "tls+tcp"
@@ -23,33 +27,30 @@ const maxURL = 300
 type address struct {
 	scheme  string // in mangos' registry
 	rest    string // host:port as package net wants it; with foreign, what came after ://
-	foreign bool   // another transport than ours
+	family  string // "4" or "6" for one IP version only
+	foreign bool   // of another mangos transport
 }
 
 // inner is the address as mangos knows it.
 func (a address) inner() string { return a.scheme + "://" + a.rest }
 
-// parseURL takes tcp://host:port or tls+tcp://host:port apart. A listener may leave
-// the host out (or write *) and give port 0. Addresses arrive by gossip, from
-// strangers, so nothing is taken on trust: with a TLS configuration, an address
-// cannot talk us into plain TCP.
-//
-// Other schemes are those of the mangos transports that the program has imported.
+// parseURL checks an address. A listener may omit the host, or write *, and give port 0. Addresses
+// also arrive by gossip, so with a TLS configuration none may lead to plain TCP. Other schemes belong
+// to imported mangos transports.
 func parseURL(url string, listen bool, tlsConfig *tls.Config) (address, error) {
-	bad := func(reason string) (address, error) {
-		if len(url) > maxURL {
-			url = url[:maxURL] + "…"
-		}
-		return address{}, &URLError{URL: url, Reason: reason}
+	bad := func(reason string) (address, error) { return address{}, badURL(url, reason) }
+	scheme, rest, ok := strings.Cut(url, "://")
+	scheme, family := resolveAlias(scheme)
+	if scheme == "ipc" && runtime.GOOS != "windows" && len(strings.TrimPrefix(rest, "@")) > maxIPCPath {
+		return bad(fmt.Sprintf("the path has %d bytes, and a unix socket's can have %d; choose a shorter one", len(rest), maxIPCPath))
 	}
 	if len(url) > maxURL {
 		return bad("too long")
 	}
-	scheme, rest, ok := strings.Cut(url, "://")
 	if !ok {
 		return bad("no scheme")
 	}
-	a := address{scheme: Scheme, rest: rest}
+	a := address{scheme: Scheme, rest: rest, family: family}
 	switch scheme {
 	case schemeTCP:
 		if tlsConfig != nil {
@@ -74,25 +75,37 @@ func parseURL(url string, listen bool, tlsConfig *tls.Config) (address, error) {
 		}
 		return address{scheme: scheme, rest: rest, foreign: true}, nil
 	}
-	host, port, err := net.SplitHostPort(rest)
+	host, port, err := net.SplitHostPort(strings.TrimSuffix(rest, "/"))
 	if err != nil {
 		return bad(reasonOf(err))
-	}
-	if reason := checkPort(port, listen); reason != "" {
-		return bad(reason)
 	}
 	if listen && host == "*" {
 		host = ""
 	}
-	if reason := checkHost(host, listen); reason != "" {
+	if reason := cmp.Or(checkPort(port, listen), checkHost(host, listen)); reason != "" {
 		return bad(reason)
 	}
 	a.rest = net.JoinHostPort(host, port)
 	return a, nil
 }
 
-// knownSchemes lists ours and those of mangos' transports that were imported; a
-// transport of somebody else's works too, but mangos cannot list them.
+// maxIPCPath is the longest path of a unix socket, in bytes.
+const maxIPCPath = len(syscall.RawSockaddrUnix{}.Path) - 1
+
+// resolveAlias translates NNG's other names of a scheme, unless the program has registered one itself.
+func resolveAlias(alias string) (scheme, family string) {
+	if transport.GetTransport(alias) == nil {
+		switch alias {
+		case "tcp4", "tcp6", "tls+tcp4", "tls+tcp6":
+			return alias[:len(alias)-1], alias[len(alias)-1:]
+		case "unix":
+			return "ipc", ""
+		}
+	}
+	return alias, ""
+}
+
+// knownSchemes lists the usual schemes that are available. mangos cannot list its registry.
 func knownSchemes() string {
 	known := []string{schemeTCP, schemeTLSTCP}
 	for _, s := range []string{"inproc", "ipc", "ws", "wss"} {
@@ -124,10 +137,7 @@ func checkPort(port string, listen bool) string {
 }
 
 func checkHost(host string, listen bool) string {
-	if host == "" {
-		if listen {
-			return ""
-		}
+	if host == "" && !listen {
 		return "missing host"
 	}
 	if strings.Contains(host, ":") {
@@ -145,4 +155,19 @@ func checkHost(host string, listen bool) string {
 		}
 	}
 	return ""
+}
+
+// scheme returns the scheme of TCP addresses under cfg.
+func (cfg Config) scheme() string {
+	if cfg.TLS != nil {
+		return schemeTLSTCP
+	}
+	return schemeTCP
+}
+
+func badURL(url, reason string) error {
+	if len(url) > maxURL {
+		url = url[:maxURL] + "…"
+	}
+	return &URLError{URL: url, Reason: reason}
 }

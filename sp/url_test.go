@@ -78,6 +78,7 @@ func FuzzParseURL(f *testing.F) {
 	f.Add("tcp://127.0.0.1:7950", true)
 	f.Add("tcp://[::1]:0", false)
 	f.Add("tcp://*:1", true)
+	f.Add("tcp4://*:1/", true)
 	f.Add("tls+tcp://host:1", false)
 	f.Fuzz(func(t *testing.T, url string, listen bool) {
 		var cfg *tls.Config
@@ -91,7 +92,7 @@ func FuzzParseURL(f *testing.F) {
 		}
 		if err == nil && !a.foreign {
 			again, err := parseURL(strings.TrimPrefix(a.inner(), "parley+"), listen, cfg)
-			if err != nil || again != a {
+			if again.family = a.family; err != nil || again != a {
 				t.Fatalf("%+v became %+v, %v", a, again, err)
 			}
 		}

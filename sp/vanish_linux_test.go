@@ -3,7 +3,6 @@
 package sp
 
 import (
-	"context"
 	"errors"
 	"net"
 	"strings"
@@ -13,6 +12,12 @@ import (
 	"unsafe"
 
 	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/internal/conntest"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/tcp"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // blackHole makes the system drop whatever arrives for conn from now on.
@@ -50,15 +55,12 @@ func socketOption(t *testing.T, conn net.Conn, option int) int {
 // tcpPair is a connection as our dialers and listeners make them.
 func tcpPair(t *testing.T, set *settings) (dialed, accepted net.Conn) {
 	t.Helper()
-	lc := net.ListenConfig{KeepAliveConfig: set.keepAlive, Control: socketOptions(set.userTimeout())}
-	lc.SetMultipathTCP(false)
-	ln, err := lc.Listen(context.Background(), "tcp", "127.0.0.1:0")
+	ln, err := set.socketOptions(address{}).Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	d := net.Dialer{KeepAliveConfig: set.keepAlive, Control: socketOptions(0)}
-	if dialed, err = d.Dial("tcp", ln.Addr().String()); err == nil {
+	if dialed, err = set.socketOptions(address{}).Dial(t.Context(), ln.Addr().String()); err == nil {
 		accepted, err = ln.Accept()
 	}
 	if err != nil {
@@ -69,14 +71,15 @@ func tcpPair(t *testing.T, set *settings) (dialed, accepted net.Conn) {
 }
 
 func TestSocketOptions(t *testing.T) {
-	set := quietSettings()
+	const userTimeout, notSentLowat = 18, 25
+	set := quietSettings(wire.Push)
 	dialed, accepted := tcpPair(t, set)
 	for _, c := range []struct {
 		conn         net.Conn
 		option, want int
 	}{
-		{dialed, tcpUserTimeout, 0}, {accepted, tcpUserTimeout, 30000},
-		{dialed, tcpNotSentLowat, unsentLimit}, {accepted, tcpNotSentLowat, unsentLimit},
+		{dialed, userTimeout, 0}, {accepted, userTimeout, 30000},
+		{dialed, notSentLowat, 512 << 10}, {accepted, notSentLowat, 512 << 10},
 		{dialed, syscall.TCP_KEEPIDLE, 15}, {accepted, syscall.TCP_KEEPIDLE, 15},
 		{dialed, syscall.TCP_KEEPINTVL, 5}, {accepted, syscall.TCP_KEEPCNT, 3},
 	} {
@@ -84,55 +87,45 @@ func TestSocketOptions(t *testing.T) {
 			t.Errorf("option %d is %d, want %d", c.option, v, c.want)
 		}
 	}
-	set.stallTimeout = time.Minute
-	if d := set.userTimeout(); d != 3*time.Minute {
+	set.StallTimeout = time.Minute
+	if d := set.socketOptions(address{}).UserTimeout; d != 3*time.Minute {
 		t.Errorf("with a long StallTimeout: %v", d)
 	}
-	if set.patient = true; set.userTimeout() != 0 {
+	if set.backPressure = true; set.socketOptions(address{}).UserTimeout != 0 {
 		t.Error("where peers may press back for ever")
 	}
-}
-
-// fill writes until the system takes no more, not even a byte.
-func fill(t *testing.T, conn net.Conn) {
-	t.Helper()
-	for _, size := range []int{64 << 10, 1} {
-		b := make([]byte, size)
-		for err := error(nil); err == nil; {
-			_ = conn.SetWriteDeadline(time.Now().Add(300 * time.Millisecond))
-			_, err = conn.Write(b)
-		}
-	}
-	_ = conn.SetWriteDeadline(time.Time{})
 }
 
 // A peer that does not read is there, and one that vanished is not.
 func TestWatchTellsBackPressureFromBlackHole(t *testing.T) {
 	t.Parallel()
 	const limit = time.Second
-	set := quietSettings()
+	set := quietSettings(wire.Push)
 	for _, c := range []struct {
 		name     string
 		prepare  func(dialed, accepted net.Conn)
 		vanished bool
 	}{
 		{"idle", func(_, _ net.Conn) {}, false},
-		{"does not read", func(dialed, _ net.Conn) { fill(t, dialed) }, false},
+		{"does not read", func(dialed, _ net.Conn) { conntest.Fill(t, dialed) }, false},
 		{"vanished with something on its way", func(dialed, accepted net.Conn) {
 			blackHole(t, accepted)
 			_, _ = dialed.Write([]byte("hello"))
 		}, true},
 		{"does not read, and vanished", func(dialed, accepted net.Conn) {
-			fill(t, dialed)
+			conntest.Fill(t, dialed)
 			blackHole(t, accepted)
 		}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if c.name == "does not read, and vanished" {
+				testwait.LongOnly(t) // the kernel's window probes back off
+			}
 			t.Parallel()
 			dialed, accepted := tcpPair(t, set)
 			c.prepare(dialed, accepted)
 			vanished := make(chan struct{})
-			stop := watch(dialed, limit, func() { close(vanished) })
+			stop := tcp.Watch(dialed, limit, func() { close(vanished) })
 			defer stop()
 			wait := 3 * limit
 			if c.vanished {
@@ -166,15 +159,13 @@ func TestPipeToVanishedHost(t *testing.T) {
 		if err != nil {
 			return
 		}
-		_ = readGreeting(c, infoPull)
-		_ = greet(c, infoPull)
+		_ = wire.ReadHeader(c, wire.Pull)
+		_ = wire.WriteHeader(c, wire.Pull)
 		accepted <- c
 	}()
-	set := quietSettings()
+	set := quietSettings(wire.Push)
 	set.vanishTime = time.Second
-	sock := newMangosSocket(&socketProtocol{info: infoPush})
-	d := &dialer{sock: sock, hostport: ln.Addr().String()}
-	p, err := d.dial(context.Background(), set)
+	p, err := set.connect(t.Context(), address{rest: ln.Addr().String()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,14 +174,52 @@ func TestPipeToVanishedHost(t *testing.T) {
 	blackHole(t, c)
 	m := mangos.NewMessage(5)
 	m.Body = append(m.Body, "hello"...)
-	if err := p.Send(m); err != nil {
+	if err := (mangosPipe{p}).Send(m); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := p.Recv(); !errors.Is(err, errVanished) {
+	if _, err := (mangosPipe{p}).Recv(); !errors.Is(err, tcp.ErrVanished) {
 		t.Errorf("%v", err)
 	}
 	_ = p.Close()
 	if !strings.Contains(p.endedBy().Error(), "vanished") {
 		t.Errorf("%v", p.endedBy())
+	}
+}
+
+// A listening role whose peers may stop reading notices a vanished host, too.
+func TestAcceptedPipeToVanishedHost(t *testing.T) {
+	t.Parallel()
+	set := quietSettings(wire.Push)
+	set.vanishTime, set.backPressure = 300*time.Millisecond, true
+	dialed, accepted := tcpPair(t, set)
+	l := testListener(nil, 1, 1)
+	l.set = set
+	_ = wire.WriteHeader(dialed, wire.Pull)
+	p, err := l.handshake(accepted)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	blackHole(t, dialed)
+	if err := (mangosPipe{p}).Send(mangos.NewMessage(0)); err != nil {
+		t.Fatal(err)
+	}
+	testwait.For(t, "the connection ends", p.hasEnded)
+	if !errors.Is(p.endedBy(), tcp.ErrVanished) {
+		t.Error(p.endedBy())
+	}
+}
+
+func TestKeepAliveOff(t *testing.T) {
+	o := options{sock: newForeignSocket(wire.Pair)}
+	_ = o.SetOption(mangos.OptionKeepAlive, false)
+	set, _ := o.settings()
+	dialed, accepted := tcpPair(t, set)
+	for _, conn := range []net.Conn{dialed, accepted} {
+		_ = stream.RawConn(conn).Control(func(fd uintptr) {
+			if on, err := syscall.GetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_KEEPALIVE); on != 0 || err != nil {
+				t.Errorf("SO_KEEPALIVE is %d, %v", on, err)
+			}
+		})
 	}
 }

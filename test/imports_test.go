@@ -18,14 +18,19 @@ const module = "github.com/parley-mesh/parley"
 // Every foreign library has one door, and its manners stop there. A library that
 // is not listed has none.
 var doors = map[string][]string{
-	"github.com/hashicorp/memberlist": {"cluster"},
-	"go.nanomsg.org/mangos/v3":        {"sp"},
-	"github.com/hashicorp/go-msgpack": {"codec"},
-	"github.com/urfave/cli/v2":        {"cmd"},
-	"github.com/BurntSushi/toml":      {"cmd"},
-	"github.com/coder/websocket":      {"cmd"},
-	"go.etcd.io/bbolt":                {"outbox"},
-	"golang.org/x/sys/unix":           {"cmd"},
+	"github.com/hashicorp/memberlist":     {"cluster"},
+	"github.com/google/btree":             {"cluster"},
+	"go.nanomsg.org/mangos/v3":            {"sp"},
+	"github.com/hashicorp/go-msgpack":     {"codec"},
+	"github.com/urfave/cli/v2":            {"cmd"},
+	"github.com/BurntSushi/toml":          {"cmd"},
+	"github.com/coder/websocket":          {"cmd"},
+	"go.etcd.io/bbolt":                    {"outbox"},
+	"github.com/prometheus/client_golang": {"metrics", "internal", "cmd"},
+	"github.com/miekg/dns":                {"internal"},
+	"golang.org/x/net/ipv4":               {"internal"},
+	"golang.org/x/term":                   {"cmd"},
+	"golang.org/x/sys/unix":               {"cmd"},
 }
 
 // Our own packages import in one direction. What is not listed composes the house
@@ -33,22 +38,24 @@ var doors = map[string][]string{
 var layers = map[string][]string{
 	"internal":  {},
 	"codec":     {},
-	"identity":  {"codec"},
+	"identity":  {"codec", "internal"},
 	"sp":        {"identity", "codec", "internal"},
 	"cluster":   {"identity", "codec", "internal"},
 	"unicast":   {"identity", "sp", "codec", "internal"},
 	"broadcast": {"identity", "codec", "internal"},
-	"outbox":    {"codec", "internal"},
+	"outbox":    {"unicast", "codec", "internal"},
+	"status":    {"cluster", "unicast", "broadcast", "outbox"},
+	"pubsub":    {"cluster", "unicast", "identity", "codec", "internal"},
 	"rekey":     {"codec", "internal"},
 }
 
 // In test files goleak, rapid and what fuzz targets share are welcome everywhere, and
 //   - an external test (package x_test, most of all examples) of a layer shows it
 //     as its users see it, and may import all of ours;
-//   - test/ may speak to our endpoints with mangos itself, to prove that it can.
+//   - test/ may speak to our endpoints with mangos itself, to prove that it can, and measure bare memberlist.
 var (
-	testOnly  = []string{"go.uber.org/goleak", "pgregory.net/rapid", module + "/internal/fuzzing"}
-	testDoors = map[string][]string{"go.nanomsg.org/mangos/v3": {"test"}}
+	testOnly  = []string{"go.uber.org/goleak", "pgregory.net/rapid", module + "/internal/fuzzing", module + "/internal/testwait"}
+	testDoors = map[string][]string{"go.nanomsg.org/mangos/v3": {"test"}, "github.com/miekg/dns": {"test"}, "github.com/hashicorp/memberlist": {"test"}}
 )
 
 // goFile is what the rules look at.
@@ -68,11 +75,11 @@ func violations(f goFile) (bad []string) {
 		if f.testFile && slices.Contains(testOnly, imp) {
 			continue
 		}
-		if own, ok := strings.CutPrefix(imp, module+"/"); ok {
+		if own, ok := strings.CutPrefix(imp+"/", module+"/"); ok {
 			allowed, layered := layers[f.layer()]
 			target := strings.Split(own, "/")[0]
 			if layered && !external && target != f.layer() && !slices.Contains(allowed, target) {
-				bad = append(bad, f.path+" imports "+own+"; "+f.layer()+" may import of ours: "+strings.Join(allowed, ", "))
+				bad = append(bad, f.path+" imports "+imp+"; "+f.layer()+" may import of ours: "+strings.Join(allowed, ", "))
 			}
 			continue
 		}
@@ -184,7 +191,7 @@ func TestImportRules(t *testing.T) {
 		{"cluster/node.go", "cluster", "github.com/hashicorp/memberlist", true},
 		{"unicast/send.go", "unicast", "github.com/hashicorp/memberlist", false},
 		{"cluster/node_test.go", "cluster_test", "github.com/hashicorp/memberlist", true},
-		{"test/x_test.go", "test", "github.com/hashicorp/memberlist", false},
+		{"unicast/x_test.go", "unicast", "github.com/hashicorp/memberlist", false},
 		{"sp/dial.go", "sp", "go.nanomsg.org/mangos/v3/protocol/req", true},
 		{"unicast/send.go", "unicast", "go.nanomsg.org/mangos/v3", false},
 		{"unicast/send_test.go", "unicast", "go.nanomsg.org/mangos/v3", false},
@@ -192,7 +199,7 @@ func TestImportRules(t *testing.T) {
 		{"test/harness/x.go", "harness", "go.nanomsg.org/mangos/v3", false},
 		{"codec/msgpack.go", "codec", "github.com/hashicorp/go-msgpack/v2/codec", true},
 		{"cluster/meta.go", "cluster", "github.com/hashicorp/go-msgpack/v2/codec", false},
-		{"cmd/node/main.go", "main", "github.com/urfave/cli/v2", true},
+		{"cmd/parley/main.go", "main", "github.com/urfave/cli/v2", true},
 		{"examples/pingpong/main.go", "main", "github.com/urfave/cli/v2", false},
 		{"cluster/config.go", "cluster", "github.com/BurntSushi/toml", false},
 		{"sp/ws.go", "sp", "github.com/coder/websocket", false},
@@ -203,6 +210,8 @@ func TestImportRules(t *testing.T) {
 		{"unicast/stream_in.go", "unicast", "pgregory.net/rapid", false},
 		{"codec/x.go", "codec", module + "/cluster", false},
 		{"sp/x.go", "sp", module + "/codec", true},
+		{"sp/x.go", "sp", module, false},
+		{"cmd/x.go", "main", module, true},
 		{"sp/x.go", "sp", module + "/internal/underlay", true},
 		{"internal/x/x.go", "x", module + "/codec", false},
 		{"sp/x.go", "sp", module + "/cluster", false},
@@ -214,11 +223,11 @@ func TestImportRules(t *testing.T) {
 		{"unicast/example_test.go", "unicast_test", module + "/cluster", true},
 		{"broadcast/x.go", "broadcast", module + "/unicast", false},
 		{"broadcast/x.go", "broadcast", module + "/sp", false},
-		{"cmd/node/x.go", "main", module + "/broadcast", true},
+		{"cmd/parley/x.go", "main", module + "/broadcast", true},
 		{"broadcast/x.go", "broadcast", "encoding/json", true},
 		{"outbox/store.go", "outbox", "go.etcd.io/bbolt", true},
 		{"unicast/x.go", "unicast", "go.etcd.io/bbolt", false},
-		{"outbox/x.go", "outbox", module + "/unicast", false},
+		{"outbox/x.go", "outbox", module + "/cluster", false},
 		{"outbox/x_test.go", "outbox", "pgregory.net/rapid", true},
 		{"outbox/x.go", "outbox", "pgregory.net/rapid", false},
 	}

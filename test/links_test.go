@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-var link = regexp.MustCompile(`\]\(([^)\s]+)`)
+var link = regexp.MustCompile(`\]\(([^)\s]+)[)]`)
 
 // Every link to a file, in every page, leads to one.
 func TestLinksLeadSomewhere(t *testing.T) {

@@ -16,12 +16,13 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol/sub"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/test/harness"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-const patience = 30 * time.Second
+const patience = testwait.Limit
 
 var registrations atomic.Int64
 
@@ -112,7 +113,7 @@ func TestMangosFollowsNames(t *testing.T) {
 	}
 	offer(nodes[1])
 	p2 := offer(nodes[2])
-	harness.Eventually(t, patience, leads("node2", "node3"), "it follows both")
+	testwait.For(t, "it follows both", leads("node2", "node3"))
 	saying, said := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(said)
@@ -133,15 +134,15 @@ func TestMangosFollowsNames(t *testing.T) {
 	<-said
 
 	nodes[2].Kill() // its publisher lives, and nobody vouches for it
-	harness.Eventually(t, patience, leads("node2"), "the dead one is let go")
+	testwait.For(t, "the dead one is let go", leads("node2"))
 	again := nodes[2].Restart()
-	harness.Eventually(t, patience, func() bool { return len(again.Cluster.Members()) == 3 }, "it is back")
+	testwait.For(t, "it is back", func() bool { return len(again.Cluster.Members()) == 3 })
 	offer(again)
-	harness.Eventually(t, patience, leads("node2", "node3"), "it is followed again")
+	testwait.For(t, "it is followed again", leads("node2", "node3"))
 	nodes[1].Leave()
-	harness.Eventually(t, patience, leads("node3"), "one that leaves is let go")
+	testwait.For(t, "one that leaves is let go", leads("node3"))
 	offer(nodes[0])
-	harness.Eventually(t, patience, leads("node1", "node3"), "a node is its own provider")
+	testwait.For(t, "a node is its own provider", leads("node1", "node3"))
 }
 
 // A stock REQ gets an answer to everything it asks while its providers are killed.
@@ -171,7 +172,7 @@ func TestMangosRequestsByName(t *testing.T) {
 	if err := q.DialOptions(registered(t, nodes[0])+"resize", map[string]any{mangos.OptionDialAsynch: true}); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, patience, leads("node2", "node3", "node4"), "it follows all")
+	testwait.For(t, "it follows all", leads("node2", "node3", "node4"))
 	for i := range 300 {
 		switch i {
 		case 100: // the process is gone
@@ -189,11 +190,12 @@ func TestMangosRequestsByName(t *testing.T) {
 			t.Fatalf("%q, %v", m, err)
 		}
 	}
-	harness.Eventually(t, patience, leads("node4"), "one is left")
+	testwait.For(t, "one is left", leads("node4"))
 }
 
 // The plain endpoint of a node is one of its names.
 func TestMangosPlainEndpoints(t *testing.T) {
+	t.Parallel()
 	nodes := harness.Start(t, 2, harness.Options{Unicast: unicast.Config{Plain: unicast.PlainOn}})
 	here := registered(t, nodes[0])
 	q := stock(t, req.NewSocket)
@@ -213,6 +215,7 @@ func TestMangosPlainEndpoints(t *testing.T) {
 
 // A node with a port on all interfaces advertises it by its own address.
 func TestMangosNamesOnAllInterfaces(t *testing.T) {
+	t.Parallel()
 	nodes := harness.Start(t, 1, harness.Options{Cluster: func(c *cluster.Config) {
 		c.Bind, c.Advertise = "0.0.0.0:0", "127.0.0.1"
 	}})

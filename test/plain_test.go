@@ -5,14 +5,15 @@ import (
 	"fmt"
 	"sync"
 	"testing"
-	"time"
 
 	"go.nanomsg.org/mangos/v3"
 	"go.nanomsg.org/mangos/v3/protocol/push"
 	"go.nanomsg.org/mangos/v3/protocol/req"
 	_ "go.nanomsg.org/mangos/v3/transport/tcp"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/harness"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -20,12 +21,15 @@ import (
 // plainNodes is a cluster whose nodes take messages of programs that are no nodes.
 func plainNodes(t *testing.T, n int) []*harness.Node {
 	t.Helper()
-	return harness.Start(t, n, harness.Options{Unicast: unicast.Config{Plain: unicast.PlainOn}})
+	return harness.Start(t, n, harness.Options{Profile: cluster.WAN, Unicast: unicast.Config{Plain: unicast.PlainOn}})
 }
 
 // plainURL is where from has heard that node offers service.
 func plainURL(t *testing.T, from *harness.Node, node, service string) string {
 	t.Helper()
+	if err := from.Cluster.WaitForNode(within(t), node, service); err != nil {
+		t.Fatal(err)
+	}
 	e, err := from.Cluster.Lookup(node, service)
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +47,7 @@ func dialed(t *testing.T, sock mangos.Socket, err error, url string) mangos.Sock
 	if err := sock.SetOption(mangos.OptionMaxRecvSize, 2<<20); err != nil { // 1 MiB with the SP header by default
 		t.Fatal(err)
 	}
-	if err := sock.SetOption(mangos.OptionSendDeadline, 30*time.Second); err != nil {
+	if err := sock.SetOption(mangos.OptionSendDeadline, testwait.Limit); err != nil {
 		t.Fatal(err)
 	}
 	if err := sock.Dial(url); err != nil {
@@ -56,7 +60,7 @@ func mangosReq(t *testing.T, url string) mangos.Socket {
 	t.Helper()
 	sock, err := req.NewSocket()
 	sock = dialed(t, sock, err, url)
-	if err := sock.SetOption(mangos.OptionRecvDeadline, 30*time.Second); err != nil {
+	if err := sock.SetOption(mangos.OptionRecvDeadline, testwait.Limit); err != nil {
 		t.Fatal(err)
 	}
 	return sock
@@ -90,7 +94,7 @@ func TestPlainMangos(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	harness.Eventually(t, 30*time.Second, func() bool { return len(node2.Mails()) == len(sizes)+10 }, "node2 has got all messages")
+	testwait.For(t, "node2 has got all messages", func() bool { return len(node2.Mails()) == len(sizes)+10 })
 	for i, m := range node2.Mails() {
 		if !m.Plain || m.From != "" || m.Topic != "" || m.Remote == nil || (m.Kind == codec.KindRequest) != (i < len(sizes)) {
 			t.Errorf("message %d is %+v", i, m)

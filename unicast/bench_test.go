@@ -3,12 +3,13 @@ package unicast_test
 import (
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // worlds are one in which names are claims and one in which they are proven, over TLS.
 func worlds(b *testing.B) map[string]func(name string) *directory {
-	w := newTown(b)
+	w := newSecured(b)
 	return map[string]func(string) *directory{
 		"open": newWorld().node,
 		"TLS":  func(name string) *directory { return w.node(b, name) },
@@ -65,7 +66,7 @@ func BenchmarkPush(b *testing.B) {
 			if err := m.Shutdown(ctx); err != nil {
 				b.Fatal(err)
 			}
-			eventually(b, "all arrive", func() bool { return there.Stats().Push.Handled >= uint64(b.N) })
+			testwait.For(b, "all arrive", func() bool { return there.Stats().Push.Handled >= uint64(b.N) })
 		})
 	}
 }

@@ -2,37 +2,24 @@ package unicast
 
 import "github.com/parley-mesh/parley/sp"
 
-// Borrow returns a Handler that hands messages to h whose Body is lent: it is valid
-// until h returns, and h may change it and reply with it, but neither h nor what it
-// started may use it later. Without it each body is a copy, or memory of its own,
-// which costs most of what it takes to receive messages of some KiB and more.
+// Borrow returns a Handler that lends each Body to h instead of copying it. The copy is most of
+// the cost of receiving a message of several KiB.
 //
-// It has that effect as the Handler of a Messenger and as that of a route of a Mux
-// that is. Elsewhere, as inside a Handler that wraps it, bodies are the handler's own
-// as usual. Those of messages that a node sends to itself are copies in any case.
+// The Body is valid until h returns. h may change it and reply with it, but must not keep it.
+//
+// Borrow takes effect on a Messenger's Handler, and on the routes of its Mux if that has no
+// middleware. Inside any other wrapper, and for a node's messages to itself, h owns the Body as usual.
 func Borrow(h Handler) Handler { return borrowed{h} }
 
 type borrowed struct{ Handler }
 
-// find returns who handles topic, past all Muxes, and whether it borrows bodies.
-func find(h Handler, topic string) (found Handler, borrows bool) {
-	for {
-		switch x := h.(type) {
-		case *Mux:
-			h = x.find(topic)
-		case borrowed:
-			h, borrows = x.Handler, true
-		default:
-			return h, borrows
-		}
-	}
-}
+func (b borrowed) Unwrap() Handler { return b.Handler }
 
 // takeFrom is the size of bodies that came in a buffer of their own, which is then
 // taken, with the envelope before them. Smaller ones are copied.
 const takeFrom = 16 << 10
 
-// taken is the body of in as its receiver's own, which it is when there is nothing in in.
+// taken returns body in memory that the handler may keep. Without a frame in in, it is there already.
 func taken(in *sp.Inbound, body []byte) []byte {
 	if in == nil || in.Body == nil {
 		return body
@@ -42,4 +29,25 @@ func taken(in *sp.Inbound, body []byte) []byte {
 	}
 	frame := in.Take()
 	return frame[len(frame)-len(body) : len(frame) : len(frame)]
+}
+
+// Small bodies of short frames share blocks of memory, since an allocation would cost as much as all the
+// rest. A handler that keeps such a body keeps its block.
+const (
+	smallBody = 256
+	bodyBlock = 4 << 10
+)
+
+// own returns body as the handler's own.
+func (s *session) own(in *sp.Inbound, body []byte) []byte {
+	n := len(body)
+	if n == 0 || n > smallBody {
+		return taken(in, body)
+	}
+	if len(s.block) < n {
+		s.block = make([]byte, bodyBlock)
+	}
+	owned := s.block[:n:n]
+	s.block = s.block[copy(owned, body):]
+	return owned
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -83,7 +84,7 @@ func TestWhoBorrows(t *testing.T) {
 	}
 	for _, topic := range []string{"all", "nothing"} {
 		m.handler = outer
-		if h, _ := find(m.handler, topic); h != nil {
+		if h, _ := destination(m.handler, "", topic); h != nil {
 			t.Errorf("%s is handled by %v", topic, h)
 		}
 	}
@@ -107,7 +108,7 @@ func TestBodiesAreTheHandlers(t *testing.T) {
 		if borrow {
 			h = Borrow(h)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 		defer cancel()
 		cluster := newStill()
 		there, err := Listen(cluster.node("node2"), h, Config{})
@@ -138,7 +139,7 @@ func TestBodiesAreTheHandlers(t *testing.T) {
 			select {
 			case b := <-kept:
 				bodies = append(bodies, b)
-			case <-time.After(20 * time.Second):
+			case <-time.After(testwait.Limit):
 				t.Fatalf("%d of %d came", len(bodies), 2*n)
 			}
 		}

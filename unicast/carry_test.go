@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -51,10 +52,9 @@ func cutOff(t *testing.T, w *world, topic func(i int) string) (m *unicast.Messen
 	}
 }
 
-// TestPushesGoOnOnTheNextConnection: when theirs breaks, those that were not written
+// TestPushesGoOnOnTheNextConnection: when twaiters breaks, those that were not written
 // are sent on, in their order, before later ones, and without waiting for these.
 func TestPushesGoOnOnTheNextConnection(t *testing.T) {
-	t.Parallel()
 	for name, finish := range map[string]func(*testing.T, *unicast.Messenger){
 		"by itself":     func(*testing.T, *unicast.Messenger) {},
 		"before others": func(t *testing.T, m *unicast.Messenger) { mustPush(t, m, "last") },
@@ -64,7 +64,7 @@ func TestPushesGoOnOnTheNextConnection(t *testing.T) {
 			}
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
+		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			h, came := topics()
 			there := w.listen(t, "node2", h, unicast.Config{})
@@ -75,17 +75,17 @@ func TestPushesGoOnOnTheNextConnection(t *testing.T) {
 			p.kill()
 			finish(t, m)
 			// What was written when the connection broke, nobody got.
-			first, _ := strconv.Atoi(await(t, "a push", came))
+			first, _ := strconv.Atoi(testwait.Receive(t, "a push", came))
 			if n := accepted - first; n < queued-1 || n > queued+1 {
 				t.Errorf("the first that came was %d of %d, %d had not been written", first, accepted, queued)
 			}
 			for i := first + 1; i < accepted; i++ {
-				if topic := await(t, "another push", came); topic != strconv.Itoa(i) {
+				if topic := testwait.Receive(t, "another push", came); topic != strconv.Itoa(i) {
 					t.Fatalf("push %d came as %s", i, topic)
 				}
 			}
 			if name == "before others" {
-				if topic := await(t, "the last push", came); topic != "last" {
+				if topic := testwait.Receive(t, "the last push", came); topic != "last" {
 					t.Errorf("%s came last", topic)
 				}
 			}
@@ -96,7 +96,7 @@ func TestPushesGoOnOnTheNextConnection(t *testing.T) {
 			if there.Stats().Push.Duplicates != 0 || len(came) != 0 {
 				t.Errorf("%d more came", len(came))
 			}
-			eventually(t, "none is queued any more", func() bool { return m.Stats().PushesQueued == 0 })
+			testwait.For(t, "none is queued any more", func() bool { return m.Stats().PushesQueued == 0 })
 		})
 	}
 }
@@ -109,9 +109,8 @@ func mustPush(t *testing.T, m *unicast.Messenger, topic string) {
 }
 
 // TestPushesThatCannotGoOn are given up, counted and said to be lost: when there is
-// no other connection, when the node is gone, and when it was started anew.
+// no other connection, when the node is gone, and when it has restarted.
 func TestPushesThatCannotGoOn(t *testing.T) {
-	t.Parallel()
 	for name, row := range map[string]struct {
 		during func(w *world)
 		gone   bool
@@ -122,7 +121,7 @@ func TestPushesThatCannotGoOn(t *testing.T) {
 			w.change("node2", func(p *place) { p.instance += 100 })
 		}, true},
 	} {
-		t.Run(name, func(t *testing.T) {
+		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			w.node("node2")
 			m, p, _ := cutOff(t, w, func(int) string { return "" })
@@ -132,7 +131,7 @@ func TestPushesThatCannotGoOn(t *testing.T) {
 				at.services[unicast.ServicePull] = "tcp://" + refusing
 			})
 			p.kill()
-			eventually(t, "the break is noticed", func() bool { return m.Stats().Lost == 1 })
+			testwait.For(t, "the break is noticed", func() bool { return m.Stats().Lost == 1 })
 			if !row.gone {
 				ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 				defer cancel()
@@ -142,7 +141,7 @@ func TestPushesThatCannotGoOn(t *testing.T) {
 				}
 			}
 			row.during(w)
-			eventually(t, "they are lost", func() bool { return m.Stats().PushesLost.Bytes > 0 })
+			testwait.For(t, "they are lost", func() bool { return m.Stats().PushesLost.Bytes > 0 })
 			s := m.Stats()
 			lost := s.PushesLost.ConnectionLost
 			if row.gone {
@@ -210,7 +209,7 @@ func TestPushesSurviveBreaks(t *testing.T) {
 	if err := m.Shutdown(within(t)); err != nil && !errors.Is(err, unicast.ErrPushesLost) {
 		t.Error(err)
 	}
-	eventually(t, "the last comes", func() bool {
+	testwait.For(t, "the last comes", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return times[n] == 1
@@ -244,7 +243,7 @@ func TestConnectionsLostInTheHandler(t *testing.T) {
 		{name: "idempotent", options: []unicast.CallOption{unicast.Idempotent}},
 		{name: "refused", then: unicast.ErrNoListener},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		runSimulated(t, row.name, func(t *testing.T) {
 			w := newWorld()
 			var p *proxy
 			var calls atomic.Int32

@@ -8,54 +8,72 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// Shutdown ends the Messenger gracefully: it withdraws the endpoints, refuses new
-// calls (ErrClosed) and new messages (ErrClosing at their senders), lets the
-// calls in flight and the handlers at work finish, writes out the pushes that
-// are queued, has those handled that arrived, and then closes. Before that it waits up
-// to two seconds, or half of the time that ctx has, until the other nodes have heard of it
-// and closed their connections, lest a call be cut off that could have been refused.
+// Shutdown ends the Messenger gracefully:
 //
-// Shut down first, and have the node leave the cluster after that. As long as it is a
-// member, the others find it, and it finds them: streams come to their end, and handlers at
-// work can still ask other nodes. Who sends something new meanwhile waits for the next start
-// of this node, as after a goodbye. Streams that do not end take all the time of ctx; for a
-// goodbye behind them that everybody hears, give Shutdown a part of the time only.
+//  1. It rejects new streams, sends and requests. Their senders get [ErrClosing], on which
+//     they wait up to Config.RestartWait for this node's next instance.
+//  2. It waits for open streams, for up to half of ctx's time, and withdraws the endpoints.
+//  3. It waits for calls in flight and for running handlers.
+//  4. It waits for peers to disconnect, for up to two seconds or half of the remaining time.
+//     A call that is cut off would be Unknown, while a rejected one can be retried.
+//  5. It handles the received pushes, writes the queued ones, and closes.
 //
-// When ctx ends before all of that is done, what is left is cut off as by Close,
-// and the error says how much it was, beside the cause of ctx; bytes are those of
-// pushes with their envelopes. Pushes that were
-// lost meanwhile, with their connection or their node, are an error too, which
-// matches ErrPushesLost. nil says that nothing was left or lost. Shutdown of a
-// closed Messenger returns nil.
+// While any handler runs, this node can still call and open streams, so that handlers can finish.
+// Otherwise those fail with [ErrClosed]. So does, at the end of step 5, a push to this node itself.
+// Such a stream receives 64 KiB per round trip, and needs a peer newer than the first release.
+//
+// Call Shutdown before the node leaves the cluster, since streams and handlers need their peers.
+// Keep part of the time for leaving: Shutdown may use all of ctx.
+//
+// When ctx ends, the rest is cut off as by Close; the error counts it and wraps the cause of ctx.
+// Pushes lost with their connection or node give [ErrPushesLost]; their bytes include envelopes.
+// So do incoming pushes that a slow handler leaves unread for a second of step 5.
+// nil means that nothing was left or lost, or that the Messenger was already closed.
 func (m *Messenger) Shutdown(ctx context.Context) error {
 	var left leftover
 	before := m.counters.losses.sum()
-	m.pool.draining.Store(true)
-	m.calls.shut()
-	m.handlers.shut()
-	m.own.pushes.close()
-	left.streams = m.streams.shutdown(ctx) // first, since others must find us for that
+	m.pool.BeginShutdown()
+	m.calls.Shut()
+	m.handlers.Shut()
+	m.groups.stopServing()
+	left.streams = m.streams.drain(ctx, false) // first, since peers must find this node for that
 	m.withdraw()
 
-	left.calls = m.calls.wait(ctx)
-	left.handlers = m.handlers.wait(ctx)
-	select {
-	case <-m.own.worked: // what it could not do is among the lost
-	case <-ctx.Done():
-		left.pushes, left.bytes = m.own.pushes.queued()
+	left.calls = m.calls.Wait(ctx)
+	left.handlers = m.handlers.Wait(ctx)
+	m.pool.RetireAll(peer.Calls) // a peer that also shuts down waits for that
+	if rep := m.listeners[ServiceRep]; rep != nil {
+		rep.LetGo(ctx)
 	}
-	m.pool.drain(ctx)
-	m.pool.close()
+	m.pool.CloseSplices()
+	// Replies may not have been written yet, and received pushes are still being handled.
+	m.shutdownListeners(ctx, &left)
+
+	// Only the work that handlers have made remains.
+	m.own.pushing.Shut()
+	if n := m.own.pushing.Wait(ctx); n > 0 {
+		left.pushes, left.bytes = m.own.pushes.queued()
+		left.handlers += min(max(n-left.pushes, 0), 1) // one at a time
+	}
+	m.lateHandlers.Shut()
+	left.handlers += m.lateHandlers.Wait(ctx)
+	left.streams += m.streams.drain(ctx, true)
+	m.lateCalls.Shut()
+	left.calls += m.lateCalls.Wait(ctx)
+	m.pool.Drain(ctx)
+	m.pool.Close()
 	lost := m.counters.losses.sum()
 	left.pushes += int(lost.messages() - before.messages())
 	left.bytes += int(lost.Bytes - before.Bytes)
-	m.refuseOn(ctx) // last: what we have to send does not wait for others
-	// Handlers are done, and their replies may not have been written yet.
-	received, requests := m.shutdownListeners(ctx)
-	left.received = received
-	left.replies = max(0, requests-left.handlers)
 
 	m.startClose()
 	select {
@@ -65,11 +83,37 @@ func (m *Messenger) Shutdown(ctx context.Context) error {
 	return left.err(ctx)
 }
 
+// enterCall admits a call and returns the gate to leave, or nil.
+// During Shutdown it admits calls as long as a handler runs. Their contexts cannot tell
+// whether they are that handler's, since it may use any context.
+func (m *Messenger) enterCall() *wait.Gate {
+	switch {
+	case m.calls.Enter():
+		return &m.calls
+	case m.handlerRuns() && m.lateCalls.Enter():
+		return &m.lateCalls
+	}
+	return nil
+}
+
+// enterHandler admits a message and returns the gate to leave, or nil. During Shutdown it
+// admits only messages of this node itself (in is nil), whose calls were admitted before.
+func (m *Messenger) enterHandler(in *sp.Inbound) *wait.Gate {
+	switch {
+	case m.handlers.Enter():
+		return &m.handlers
+	case in == nil && m.lateHandlers.Enter():
+		return &m.lateHandlers
+	}
+	return nil
+}
+
 // leftover is what a Shutdown could not finish.
 type leftover struct {
 	calls, handlers, received, replies int
 	streams                            int
 	pushes, bytes                      int // not written
+	unread                             int // endpoints that closed before their pushes were read
 }
 
 func (l *leftover) err(ctx context.Context) error {
@@ -79,9 +123,10 @@ func (l *leftover) err(ctx context.Context) error {
 		text string
 	}{
 		{l.calls, fmt.Sprintf("%d calls in flight", l.calls)},
-		{l.handlers, fmt.Sprintf("%d handlers at work", l.handlers)},
-		{l.streams, fmt.Sprintf("%d streams not at their end", l.streams)},
+		{l.handlers, fmt.Sprintf("%d handlers running", l.handlers)},
+		{l.streams, fmt.Sprintf("%d streams unfinished", l.streams)},
 		{l.received, fmt.Sprintf("%d received pushes not handled", l.received)},
+		{l.unread, "incoming pushes left unread"},
 		{l.replies, fmt.Sprintf("%d replies not written", l.replies)},
 		{l.pushes, fmt.Sprintf("%d pushes (%d bytes) not written", l.pushes, l.bytes)},
 	} {
@@ -94,98 +139,94 @@ func (l *leftover) err(ctx context.Context) error {
 	case len(parts) == 0:
 		return nil
 	case ctx.Err() != nil:
-		cause = ended(ctx)
-	case l.pushes == 0:
+		cause = await.Cause(ctx)
+	case l.pushes+l.unread == 0:
 		cause = ErrClosed // Close was quicker
 	}
 	return fmt.Errorf("unicast: shutdown: %s: %w", strings.Join(parts, ", "), cause)
 }
 
-// refuseOn goes on to refuse messages until those that may send some have heard that
-// the endpoint is withdrawn, and closed their connections: what is cut off instead has
-// an unknown outcome over there, and what is refused goes to our successor. It takes
-// two seconds at most, or half of the time that ctx has.
-func (m *Messenger) refuseOn(ctx context.Context) {
-	for _, e := range m.ends {
-		if e.service == ServiceRep { // there is one
-			e.LetGo(ctx)
-		}
-	}
-}
-
-// shutdownListeners ends the endpoints within ctx, and returns how many pushes
-// and requests they had received by then and not finished.
-func (m *Messenger) shutdownListeners(ctx context.Context) (pushes, requests int) {
-	cut, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	finished := make(chan struct{})
+// shutdownListeners ends the endpoints within ctx, and adds their unfinished work to left.
+func (m *Messenger) shutdownListeners(ctx context.Context, left *leftover) {
+	var mu sync.Mutex
 	var wg sync.WaitGroup
-	for _, e := range m.ends {
-		wg.Go(func() { e.Shutdown(cut) })
-	}
-	go func() {
-		wg.Wait()
-		close(finished)
-	}()
-	select {
-	case <-finished:
-	case <-ctx.Done():
-		// Before cut: then they drop what is left.
-		for _, e := range m.ends {
-			n := e.Stats().Handling
-			if e.oneWay {
-				pushes += n
-			} else {
-				requests += n
+	for service, e := range m.listeners {
+		wg.Go(func() {
+			var handling atomic.Int64 // when ctx ends, before the endpoint drops what is left
+			cut, cancel := context.WithCancel(context.Background())
+			defer context.AfterFunc(ctx, func() { handling.Store(int64(e.Stats().Handling)); cancel() })()
+			err := e.Shutdown(cut)
+			mu.Lock()
+			defer mu.Unlock()
+			if service == ServiceRep || service == ServicePlainRep {
+				left.replies += int(handling.Load())
+			} else if left.received += int(handling.Load()); errors.Is(err, sp.ErrConnectionLost) {
+				left.unread++
 			}
-		}
+		})
 	}
-	cancel()
-	<-finished
-	return pushes, requests
+	wg.Wait()
+	left.replies -= left.handlers
 }
 
-// Close ends the Messenger at once: it withdraws the endpoints, closes all
-// connections and cancels the contexts of handlers, whose senders do not hear of it when
-// these fail then. Calls in flight return
-// ErrClosed with their true Outcome; pushes not yet written are lost, counted and
-// logged. Close waits until handlers and goroutines have ended; it may be called
-// more than once, and always returns nil.
+// Close ends the Messenger at once. It withdraws the endpoints, closes all connections, cancels
+// the handlers' contexts and waits for the handlers.
+//
+// Calls in flight return [ErrClosed] with their true Outcome. Unwritten pushes are lost, counted
+// and logged. The error of a cancelled handler is not reported to its sender.
+// Close may be called more than once and always returns nil.
 func (m *Messenger) Close() error {
 	m.startClose()
-	<-m.done
+	select {
+	case <-m.done:
+	case <-time.After(slowClose):
+		m.log.Warn("mailbox still waits for its handlers; a handler must end with its context and must not call Close")
+		<-m.done
+	}
 	return nil
 }
+
+// slowClose is the time after which Close logs why it has not returned.
+const slowClose = 5 * time.Second
 
 // startClose closes in a goroutine of its own, so that Shutdown need not wait
 // for handlers that do not heed their context. It ends with done.
 func (m *Messenger) startClose() {
 	m.closing.Do(func() {
-		m.calls.shut()
-		m.handlers.shut()
-		m.own.pushes.close()
+		m.calls.Shut()
+		m.handlers.Shut()
+		m.lateCalls.Shut()
+		m.lateHandlers.Shut()
+		m.own.pushing.Shut()
 		m.cancel(ErrClosed)
-		m.crew.dismiss()
+		m.crew.Dismiss()
 		go func() {
 			defer close(m.done)
 			var wg sync.WaitGroup
 			wg.Go(m.withdraw)
-			wg.Go(m.pool.close)
-			for _, e := range m.ends {
+			wg.Go(m.pool.Close)
+			for _, e := range m.listeners {
 				wg.Go(func() { e.Close() })
 			}
 			wg.Wait()
-			m.crew.wait()
+			m.crew.Wait()
+			m.pool.FlushLog()
 		}()
 	})
 }
 
 // withdraw takes the endpoints out of the Directory.
 func (m *Messenger) withdraw() {
+	var failed error
 	m.withdrawn.Do(func() {
 		for _, service := range m.advertised {
 			if err := m.dir.Withdraw(service); err != nil && !errors.Is(err, net.ErrClosed) {
-				m.log.Warn("endpoint was not withdrawn", slog.String("service", service), slog.Any("err", err))
+				failed = errors.Join(failed, fmt.Errorf("%s: %w", service, err))
 			}
 		}
+		m.releaseEndpoints()
 	})
+	if failed != nil {
+		m.log.Warn("endpoint was not withdrawn", slog.Any("err", failed))
+	}
 }

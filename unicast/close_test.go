@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -38,9 +39,9 @@ func TestShutdownFinishesWhatWasBegun(t *testing.T) {
 	go func() { results <- m.Send(within(t), "node2", "out", nil) }()
 	go func() { results <- caller.Send(within(t), "node1", "in", nil) }()
 	go func() { results <- m.Send(within(t), "node1", "own", nil) }()
-	await(t, "call out", there.arrived)
-	await(t, "call in", here.arrived)
-	await(t, "call to itself", here.arrived)
+	testwait.Receive(t, "call out", there.arrived)
+	testwait.Receive(t, "call in", here.arrived)
+	testwait.Receive(t, "call to itself", here.arrived)
 	for range 1000 {
 		if err := errors.Join(m.Push(within(t), "node2", "push", nil), m.Push(within(t), "node1", "push", nil)); err != nil {
 			t.Fatal(err)
@@ -49,15 +50,11 @@ func TestShutdownFinishesWhatWasBegun(t *testing.T) {
 	rep := w.nodes["node1"].services[unicast.ServiceRep]
 	down := make(chan error, 1)
 	go func() { down <- m.Shutdown(within(t)) }()
-	eventually(t, "it is not advertised", func() bool {
+	testwait.For(t, "it is not advertised", func() bool {
 		_, err := caller.Ping(within(t), "node1")
 		return errors.Is(err, errNoService)
 	})
-	// New calls are refused, here and from those who have not heard of it.
-	for _, node := range []string{"node1", "node2"} {
-		err := m.Send(within(t), node, "", nil)
-		wantFailure(t, err, unicast.NotDelivered, unicast.ErrClosed, net.ErrClosed)
-	}
+	// Peers that have not heard of it are rejected.
 	w.change("node1", func(p *place) { p.services[unicast.ServiceRep] = rep })
 	wantFailure(t, caller.Send(within(t), "node1", "in", nil), unicast.NotDelivered, unicast.ErrClosing)
 	w.change("node1", func(p *place) { delete(p.services, unicast.ServiceRep) }) // now they have
@@ -67,13 +64,21 @@ func TestShutdownFinishesWhatWasBegun(t *testing.T) {
 	default:
 	}
 	close(here.let)
+	// Once no handler runs, so are new calls.
+	testwait.For(t, "the handlers end", func() bool {
+		s := m.Stats()
+		return s.Push.Handled == 1000 && s.Send.Handled == 2 && m.Stats().Handling == 0
+	})
+	for _, node := range []string{"node1", "node2"} {
+		wantFailure(t, m.Send(within(t), node, "", nil), unicast.NotDelivered, unicast.ErrClosed, net.ErrClosed)
+	}
 	close(there.let)
 	for range 3 {
-		if err := await(t, "call", results); err != nil {
+		if err := testwait.Receive(t, "call", results); err != nil {
 			t.Errorf("a call that had begun: %v", err)
 		}
 	}
-	if err := await(t, "Shutdown", down); err != nil {
+	if err := testwait.Receive(t, "Shutdown", down); err != nil {
 		t.Error(err)
 	}
 	if ownPushes != 1000 {
@@ -100,44 +105,46 @@ func TestShutdownDrainsPushes(t *testing.T) {
 	if err := m.Shutdown(within(t)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "all arrive", func() bool { return there.Stats().Push.Handled == n })
+	testwait.For(t, "all arrive", func() bool { return there.Stats().Push.Handled == n })
 }
 
 func TestShutdownSaysWhatIsLeft(t *testing.T) {
-	w := newWorld()
-	stubborn := make(chan struct{})
-	arrived := make(chan struct{}, 10)
-	h := on(func(_ context.Context, m unicast.Message) ([]byte, error) {
-		arrived <- struct{}{}
-		<-stubborn // does not heed its context
-		return nil, nil
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		stubborn := make(chan struct{})
+		arrived := make(chan struct{}, 10)
+		h := on(func(_ context.Context, m unicast.Message) ([]byte, error) {
+			arrived <- struct{}{}
+			<-stubborn // does not heed its context
+			return nil, nil
+		})
+		w.listen(t, "node2", h, unicast.Config{QueueBytes: 1})
+		m := w.listen(t, "node1", h, unicast.Config{})
+		caller := w.listen(t, "node3", nil, unicast.Config{})
+		results := make(chan error, 2)
+		go func() { results <- m.Send(within(t), "node2", "", nil) }()
+		go func() { results <- caller.Send(within(t), "node1", "", nil) }()
+		testwait.Receive(t, "call out", arrived)
+		testwait.Receive(t, "call in", arrived)
+		fill(t, m, "node2", 1<<20)
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		down := make(chan error, 1)
+		go func() { down <- m.Shutdown(ctx) }()
+		err := testwait.Receive(t, "Shutdown ends with its context, whatever handlers do", down)
+		if !errors.Is(err, context.DeadlineExceeded) ||
+			!strings.HasPrefix(err.Error(), "unicast: shutdown: 1 calls in flight, 1 handlers running, ") ||
+			!strings.Contains(err.Error(), " bytes) not written: ") {
+			t.Errorf("Shutdown: %v", err)
+		}
+		wantFailure(t, testwait.Receive(t, "call", results), unicast.Unknown)
+		wantFailure(t, testwait.Receive(t, "call", results), unicast.Unknown)
+		close(stubborn)
+		m.Close() // waits for them
+		if s := m.Stats(); s.Handling != 0 || s.InFlight != 0 || s.Connections != 0 || s.PushesLost.Closed == 0 {
+			t.Errorf("stats: %+v", s)
+		}
 	})
-	w.listen(t, "node2", h, unicast.Config{QueueBytes: 1})
-	m := w.listen(t, "node1", h, unicast.Config{})
-	caller := w.listen(t, "node3", nil, unicast.Config{})
-	results := make(chan error, 2)
-	go func() { results <- m.Send(within(t), "node2", "", nil) }()
-	go func() { results <- caller.Send(within(t), "node1", "", nil) }()
-	await(t, "call out", arrived)
-	await(t, "call in", arrived)
-	fill(t, m, "node2", 1<<20)
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	down := make(chan error, 1)
-	go func() { down <- m.Shutdown(ctx) }()
-	err := await(t, "Shutdown ends with its context, whatever handlers do", down)
-	if !errors.Is(err, context.DeadlineExceeded) ||
-		!strings.HasPrefix(err.Error(), "unicast: shutdown: 1 calls in flight, 1 handlers at work, ") ||
-		!strings.Contains(err.Error(), " bytes) not written: ") {
-		t.Errorf("Shutdown: %v", err)
-	}
-	wantFailure(t, await(t, "call", results), unicast.Unknown)
-	wantFailure(t, await(t, "call", results), unicast.Unknown)
-	close(stubborn)
-	m.Close() // waits for them
-	if s := m.Stats(); s.Handling != 0 || s.InFlight != 0 || s.Connections != 0 || s.PushesLost.Closed == 0 {
-		t.Errorf("stats: %+v", s)
-	}
 }
 
 func TestCloseEndsEverythingAtOnce(t *testing.T) {
@@ -158,25 +165,25 @@ func TestCloseEndsEverythingAtOnce(t *testing.T) {
 	send := func(node string) func() error { return func() error { return m.Send(ctx, node, "", nil) } }
 	push := func(node string) func() error { return func() error { return m.Push(ctx, node, "", nil) } }
 	call(unicast.Unknown, send("node2")) // being handled over there
-	await(t, "request", there.arrived)
+	testwait.Receive(t, "request", there.arrived)
 	call(unicast.Unknown, send("node1")) // being handled here
-	await(t, "request", here.arrived)
+	testwait.Receive(t, "request", here.arrived)
 	m.Push(ctx, "node1", "", nil) // being handled here
-	await(t, "push", here.arrived)
+	testwait.Receive(t, "push", here.arrived)
 	m.Push(ctx, "node1", "", nil)             // queued
 	call(unicast.NotDelivered, send("node2")) // waiting for its turn
 	call(unicast.NotDelivered, send("node1")) // waiting for its turn
 	call(unicast.NotDelivered, push("node1")) // waiting for room
 	call(unicast.NotDelivered, send("mute"))  // connecting
 	call(unicast.NotDelivered, push("mute"))  // connecting
-	eventually(t, "all are under way", func() bool { return m.Stats().InFlight == 7 && m.Stats().Dials == 3 })
+	testwait.For(t, "all are under way", func() bool { return m.Stats().InFlight == 7 && m.Stats().Dials == 3 })
 
 	var wg sync.WaitGroup
 	for range 3 {
 		wg.Go(func() { m.Close() })
 	}
 	for range 7 {
-		r := await(t, "call ends", results)
+		r := testwait.Receive(t, "call ends", results)
 		wantFailure(t, r.err, r.outcome, unicast.ErrClosed, net.ErrClosed)
 	}
 	wg.Wait()
@@ -209,7 +216,7 @@ func TestManyConcurrentRequests(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "goroutines and descriptors are what they were", func() bool {
+	testwait.For(t, "goroutines and descriptors are what they were", func() bool {
 		g, f := resources()
 		return g <= goroutines+2 && f <= fds
 	})
@@ -230,12 +237,12 @@ func TestShutdownHandlesItsOwnPushes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	await(t, "the first is being handled", h.arrived)
+	testwait.Receive(t, "the first is being handled", h.arrived)
 	down := make(chan error, 1)
 	go func() { down <- m.Shutdown(within(t)) }()
-	eventually(t, "it refuses more", func() bool { return errors.Is(m.Push(within(t), "node1", "", nil), unicast.ErrClosed) })
+	testwait.For(t, "it refuses more", func() bool { return errors.Is(m.Push(within(t), "node1", "", nil), unicast.ErrClosed) })
 	close(h.let)
-	if err := await(t, "Shutdown", down); err != nil {
+	if err := testwait.Receive(t, "Shutdown", down); err != nil {
 		t.Error(err)
 	}
 	if s := m.Stats(); s.Push.Handled < 3 || s.Push.Handled != s.Push.OK || s.PushesLost != (unicast.LostPushes{}) {
@@ -257,14 +264,14 @@ func TestShutdownWritesTheLastReplies(t *testing.T) {
 				_, err := caller.Request(within(t), "node2", "", make([]byte, 1<<20))
 				results <- err
 			}()
-			await(t, "request arrives", h.arrived)
+			testwait.Receive(t, "request arrives", h.arrived)
 		}
 		close(h.let)
 		if err := m.Shutdown(within(t)); err != nil {
 			t.Error(err)
 		}
 		for range cap(results) {
-			if err := await(t, "reply", results); err != nil {
+			if err := testwait.Receive(t, "reply", results); err != nil {
 				t.Error(err)
 			}
 		}
@@ -303,20 +310,20 @@ func TestShutdownHandlesThePushesItReceived(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		eventually(t, "the first is being handled", func() bool { return there.Stats().PullListener.Handling == 1 })
+		testwait.For(t, "the first is being handled", func() bool { return there.Stats().PullListener.Handling == 1 })
 		ctx, cancel := context.WithCancel(within(t))
 		defer cancel()
 		down := make(chan error, 1)
 		go func() { down <- there.Shutdown(ctx) }()
-		eventually(t, "it is closing", func() bool {
-			return errors.Is(there.Push(within(t), "node1", "", nil), unicast.ErrClosed)
+		testwait.For(t, "it is closing", func() bool {
+			return w.url("node2", unicast.ServicePull) == ""
 		})
 		if inTime {
 			close(h.let)
 		} else {
 			cancel()
 		}
-		err := await(t, "Shutdown", down)
+		err := testwait.Receive(t, "Shutdown", down)
 		s := there.Stats().Push
 		if inTime && (err != nil || s.Handled != n) {
 			t.Errorf("%d of %d were handled; Shutdown: %v", s.Handled, n, err)
@@ -329,7 +336,6 @@ func TestShutdownHandlesThePushesItReceived(t *testing.T) {
 
 // TestShutdownTellsOfLostPushes: also when it was not its context that ended them.
 func TestShutdownTellsOfLostPushes(t *testing.T) {
-	t.Parallel()
 	for name, row := range map[string]struct {
 		before func(w *world)
 		during func(w *world, kill func())
@@ -343,7 +349,7 @@ func TestShutdownTellsOfLostPushes(t *testing.T) {
 			during: func(_ *world, kill func()) { kill() },
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
+		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			peer := newRawPeer(t, greetPull, false)
 			w.place("full", peer.url)
@@ -354,9 +360,9 @@ func TestShutdownTellsOfLostPushes(t *testing.T) {
 			}
 			down := make(chan error, 1)
 			go func() { down <- m.Shutdown(within(t)) }()
-			eventually(t, "it is closing", func() bool { return errors.Is(m.Push(within(t), "full", "", nil), unicast.ErrClosed) })
+			testwait.For(t, "it is closing", func() bool { return errors.Is(m.Push(within(t), "full", "", nil), unicast.ErrClosed) })
 			row.during(w, peer.kill)
-			err := await(t, "Shutdown", down)
+			err := testwait.Receive(t, "Shutdown", down)
 			l := m.Stats().PushesLost
 			lost := l.ConnectionLost + l.NodeGone + l.Closed
 			want := fmt.Sprintf("unicast: shutdown: %d pushes (%d bytes) not written: pushes lost", lost, l.Bytes)

@@ -1,8 +1,10 @@
 package unicast
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
+	"math"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -11,37 +13,73 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Config of a Messenger. The zero value is good. The nodes of a cluster should
-// agree on MaxMessage: a node drops the connection on which it is sent more.
+// Config configures a Messenger. The zero value works. All nodes of a cluster should have the
+// same MaxMessage, because a node closes a connection that brings a larger message.
 type Config struct {
 	RepPort  int // TCP port of the endpoint for Send, Request and Ping; default 0: any free one
 	PullPort int // TCP port of the endpoint for Push; default 0: any free one
 
-	Plain         Plain // whether to take messages of programs that are no nodes, see the package comment; default PlainOff
+	Plain         Plain // whether programs that are not nodes may send; default PlainOff
 	PlainRepPort  int   // TCP port of the plain endpoint for requests; default 0: any free one
 	PlainPullPort int   // TCP port of the plain endpoint for pushes; default 0: any free one
 
-	MaxMessage     int           // largest body of a message or reply, bytes; default 1 MiB, at most 16 MiB
-	Timeout        time.Duration // for calls whose context has no deadline; default 10 s
-	RestartWait    time.Duration // how long a Send or Request waits for a node that left, failed, withdrew or turns it away, from then on; default 5 s; negative: not at all
-	InFlight       int           // requests outstanding per node, and being handled per connection; default 256
-	MaxConnections int           // connections made to others, in all; default 1024
-	IdleTimeout    time.Duration // an unused connection is closed after it, and a quarter of it later at most; pushes that no connection could be made for are lost after it; default 1 min
-	Heartbeat      time.Duration // a peer that is connected and silent is asked after it; after three it is unresponsive; default 2 s
-	QueueBytes     int           // per connection, with envelopes; default 8 MiB. Made by us: pushes accepted and not yet written. Made to us: requests being handled with their replies, of which a quarter may be replies not yet read; beyond it, it is not read
+	// MaxMessage is the largest body of a message or reply, in bytes. Default 1 MiB, at most 16 MiB.
+	MaxMessage int
 
-	Relay         Relay         // whether messages go through a third node that cannot go directly; default RelayOn
-	StreamTimeout time.Duration // a Stream ends when its other side was silent for so long; default 30 s
-	StreamWindow  int           // per Stream: bytes sent and not known to have arrived, and bytes arrived and not taken, each; one message more where that is larger; default 1 MiB
-	StreamBytes   int           // of all Streams: three quarters for windows, and when most of that is granted new ones get smaller windows, then ErrBusy; one quarter for messages that are larger than a quarter of their window, while they arrive, which take turns; default 256 MiB
-	MaxStreams    int           // open at once, made by us or to us; an eighth of them with one node, and when half are taken a sixteenth opened from one address; default 1024
+	// Timeout bounds calls whose context has no deadline. Default 10 s.
+	Timeout time.Duration
 
-	Poll time.Duration // processor time for latency, see sp.Config.Poll; default 0: none
+	// RestartWait is how long after a node left, failed, withdrew or began to shut down a Send or Request
+	// waits for its return. The same wait applies to a new node that has sent a message and is not yet in
+	// the Directory. Default 5 s; negative: no wait.
+	RestartWait time.Duration
+
+	// InFlight limits the calls outstanding per peer, and the handlers running per connection. Default
+	// 256.
+	InFlight int
+
+	// MaxConnections limits the outgoing connections. Default 4096.
+	MaxConnections int
+
+	// IdleTimeout is the time after which an unused connection is closed, up to a quarter later. Pushes
+	// that find no connection for this long are lost. Default 1 min.
+	IdleTimeout time.Duration
+
+	// Heartbeat is the silence after which a connected peer gets a liveness check. After three heartbeats
+	// it counts as unresponsive. Default 2 s.
+	Heartbeat time.Duration
+
+	// QueueBytes limits the memory of one connection, envelopes included. Outgoing, it bounds the
+	// unwritten pushes. Incoming, it bounds the requests being handled and their replies, with a quarter
+	// for unread replies; at the limit reading pauses. Default 8 MiB.
+	QueueBytes int
+
+	// Relay says whether this node uses relays and serves as one. Default RelayOn.
+	Relay Relay
+
+	// StreamTimeout ends a stream whose peer is silent for this long. Default 30 s.
+	StreamTimeout time.Duration
+
+	// StreamWindow is the size of each stream's send buffer and of its receive buffer, in bytes. One
+	// larger message may exceed it. Default 1 MiB.
+	StreamWindow int
+
+	// StreamBytes is the memory for all streams together. When it runs out, new streams get smaller
+	// windows, then ErrBusy. A quarter is reserved for receiving messages larger than a quarter of their
+	// window. Default 256 MiB.
+	StreamBytes int
+
+	// MaxStreams limits the open streams, outgoing and incoming. One peer may have an eighth. Once half
+	// are in use, one unauthenticated address may open a sixteenth. Default 1024.
+	MaxStreams int
+
+	Poll time.Duration // trades processor time for latency, see sp.Config.Poll; default 0: off
 
 	Logger *slog.Logger // nil: slog.Default()
 
 	identity *identity.Identity // the Directory's; nil: names are claims
 	network  underlay.Network   // nil: the system's
+	level1   bool               // answer as a release of protocol level 1, for tests
 }
 
 // A simulation is outside of this package.
@@ -52,7 +90,7 @@ func init() {
 // reservedOverhead is how much more than MaxMessage the body of a message to a
 // reserved topic may have, so that what frames a user's message of full size
 // (a broadcast, say) fits.
-const reservedOverhead = 1 << 10
+const reservedOverhead = 1<<10 + codec.HeadersOverhead
 
 // withDefaults returns c with its defaults filled in, or what is wrong with it.
 func (c Config) withDefaults() (Config, error) {
@@ -68,18 +106,16 @@ func (c Config) withDefaults() (Config, error) {
 		{"PlainPullPort", &c.PlainPullPort, 0, 65535},
 		{"MaxMessage", &c.MaxMessage, 1 << 20, codec.MaxBody},
 		{"InFlight", &c.InFlight, 256, 1 << 16},
-		{"MaxConnections", &c.MaxConnections, 1024, 1 << 20},
+		{"MaxConnections", &c.MaxConnections, 4096, 1 << 20},
 		{"QueueBytes", &c.QueueBytes, 8 << 20, 1 << 30},
 		{"StreamWindow", &c.StreamWindow, 1 << 20, 1 << 30},
-		{"StreamBytes", &c.StreamBytes, 256 << 20, 1 << 40},
+		{"StreamBytes", &c.StreamBytes, 256 << 20, min(1<<40, math.MaxInt)},
 		{"MaxStreams", &c.MaxStreams, 1024, 1 << 20},
 	} {
 		if *f.value < 0 || *f.value > f.max {
 			return c, fmt.Errorf("unicast: config: %s is %d, allowed are 0 (default %d) to %d", f.name, *f.value, f.def, f.max)
 		}
-		if *f.value == 0 {
-			*f.value = f.def
-		}
+		*f.value = cmp.Or(*f.value, f.def)
 	}
 	for _, f := range []struct {
 		name  string
@@ -95,23 +131,16 @@ func (c Config) withDefaults() (Config, error) {
 		if *f.value < 0 {
 			return c, fmt.Errorf("unicast: config: %s is %v, it cannot be negative", f.name, *f.value)
 		}
-		if *f.value == 0 {
-			*f.value = f.def
-		}
+		*f.value = cmp.Or(*f.value, f.def)
 	}
-	if c.RestartWait == 0 {
-		c.RestartWait = 5 * time.Second
-	}
-	c.RestartWait = max(c.RestartWait, 0)
+	c.RestartWait = max(cmp.Or(c.RestartWait, 5*time.Second), 0)
 	if c.Plain > PlainOn {
 		return c, fmt.Errorf("unicast: config: Plain is %d, allowed are PlainOff and PlainOn", c.Plain)
 	}
 	if c.Relay > RelayOff {
 		return c, fmt.Errorf("unicast: config: Relay is %d, allowed are RelayOn and RelayOff", c.Relay)
 	}
-	if c.Logger == nil {
-		c.Logger = slog.Default()
-	}
+	c.Logger = cmp.Or(c.Logger, slog.Default())
 	return c, nil
 }
 
@@ -129,9 +158,11 @@ func (c *Config) maxReply(topic string) int {
 // sp is the configuration of every socket.
 func (c *Config) sp() sp.Config {
 	cfg := sp.Config{
-		MaxMessage: max(c.maxReserved()+codec.EnvelopeOverhead, codec.ReplyOverhead),
+		MaxMessage: max(c.maxReserved()+codec.EnvelopeOverhead+codec.HeadersOverhead+codec.DefinitionOverhead, codec.ReplyOverhead),
 		QueueBytes: c.QueueBytes,
 		InFlight:   c.InFlight + 2, // a ping and a heartbeat go past those of users
+		MaxPipes:   maxIncoming,
+		MaxPending: maxHandshakes,
 		Poll:       c.Poll,
 		Identity:   c.identity,
 		Logger:     c.Logger,
@@ -139,3 +170,11 @@ func (c *Config) sp() sp.Config {
 	underlay.SP(&cfg, c.network)
 	return cfg
 }
+
+// Relay says whether a Messenger takes part in relaying.
+type Relay uint8
+
+const (
+	RelayOn  Relay = iota // use relays for unreachable peers, and forward for other nodes
+	RelayOff              // do neither, but still accept relayed messages
+)

@@ -1,35 +1,71 @@
-// Package unicast carries one message to one named node and says truly what
-// became of it. Its core type is [Messenger].
+// Package unicast sends a message to one named node and reports what became of it.
+// Its core type is [Messenger].
 //
 //	mux := unicast.NewMux()
-//	mux.Route("orders.*", unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+//	mux.Func("orders.*", func(ctx context.Context, m unicast.Message) ([]byte, error) {
 //		return process(ctx, m.Body)
-//	}))
+//	})
 //	mail, err := unicast.Listen(node, mux, unicast.Config{}) // node is a *cluster.Node
 //	…
 //	defer mail.Close()
 //	reply, err := mail.Request(ctx, "node2", "orders.create", body)
 //
+// Package parley starts a node with its Messenger in one call. Package broadcast sends to all
+// nodes, and outbox keeps messages on disk.
+//
 // # Three ways to send
 //
-// [Messenger.Request] returns the reply of the other node's handler.
-// [Messenger.Send] returns nil when that handler returned nil, and before that
-// nil. [Messenger.Push] returns as soon as the message is queued on the
-// connection to that node: it is faster, and what is lost later is counted, not
-// reported. A handler sees a message at most once.
+//   - [Messenger.Request] returns the reply of the peer's handler.
+//   - [Messenger.Send] returns nil after that handler has returned nil.
+//   - [Messenger.Push] returns when the message is queued. It is the fastest; later losses are
+//     counted, not reported.
 //
-// Send and Request do not end with a connection. They are tried until they are answered,
-// as long as their context lasts and there is sense in it: under one id, by which the
-// receiver, as long as it runs, knows a message that it has had and what became of it.
-// Options of a call are [Idempotent], [Accepted], [Key] and [TTL]. A push that was
-// never wholly written, which no receiver can have seen, is sent again by itself.
+// A handler sees a message at most once. Send and Request are retried over new connections
+// within their context, and the receiving instance (one run of a node) recognizes copies by their
+// id. A push is sent again only if it was never wholly written. The options of a call are
+// [Idempotent], [Accepted], [Key], [TTL] and [ReportVia].
+//
+// [WithHeaders] adds headers, such as a W3C traceparent, to messages of every kind.
+//
+// # Errors
+//
+// Every error of a call is an [*Error] with an [Outcome]:
+//
+//   - [NotDelivered]: the handler has not seen the message and never will. Sending it again is safe.
+//   - [Handled]: the handler saw the message and failed. A [Failure] gives that error a code.
+//   - [Unknown]: the message may have been handled, as after a deadline or the receiver's crash.
+//
+// A call to an unknown node fails at once with the error of the [Directory]. So does a call to a
+// node that left, failed or withdrew its endpoints more than Config.RestartWait ago. Two exceptions
+// cover joins. Calls wait for an unknown node that has just sent a message. And for two seconds
+// after a Messenger's first message, its handlers' calls wait for any unknown node.
+//
+// # Groups
+//
+// A group stands wherever a node's name stands. "@workers" are the nodes that have entered it, and
+// "@role=web" those with that tag. One member gets the message: one with a free slot, see [Limit].
+// While all are busy, the message waits at its sender, and members serve the senders in turn.
+// [ReportNode] names the member, and [Owner] chooses it by a key.
+//
+//   - After NotDelivered the next member is tried at once. The call fails when its context ends, or
+//     when all members lack a listener or forbid the message.
+//   - After Unknown only an [Idempotent] message goes on, and to one more member at most.
+//   - After Handled it goes to no other member. A member that fails five times in a row, while another
+//     does well, gets nothing for 1 to 30 seconds. A [Failure] does not count for that.
+//   - A call to an empty group fails at once with the Directory's error. Calls that are already waiting
+//     wait up to Config.RestartWait for a new member.
+//
+// Messages to a group have no order. Push and [Accepted] return when a member has begun to handle the
+// message, so such a Push takes a round trip and can be Unknown. Ping takes any member that answers,
+// and Stream the one with which this node has the fewest streams.
+//
+// A tagged node whose release predates groups counts as free while it owes the sender fewer than 64 answers.
 //
 // # Streams
 //
-// [Messenger.Stream] opens a [Stream] to a [StreamHandler] of another node: any number of
-// messages, or a body of any size, in order, each once, both ways, over whatever
-// becomes of the connections under it. The sender learns how much was taken, and is held
-// back by a receiver that is slower.
+// [Messenger.Stream] opens a [Stream] to a [StreamHandler] of another node. A stream carries any
+// number of messages, or a body of any size, in both directions, in order and exactly once.
+// It survives broken connections. The sender learns how much was read, and a slow receiver holds it back.
 //
 //	mux.RouteStream("logs", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
 //		_, err := io.Copy(os.Stdout, s.Reader(ctx))
@@ -40,70 +76,59 @@
 //	…
 //	defer s.Close()
 //	if _, err := io.Copy(s.Writer(ctx), file); err != nil { … }
-//	err = s.CloseWrite(ctx) // nil: node2 has taken everything
+//	err = s.CloseWrite(ctx) // nil: node2 has read everything
 //
-// # What an error says
+// # Authentication
 //
-// Every error of a call is an [*Error], and its [Outcome] is the truth about the
-// message: [NotDelivered] means that the handler has not seen it and will not,
-// so it is safe to send it again; [Handled] means that the handler saw it and
-// failed; [Unknown] means that it may or may not have been handled, as after a
-// deadline, or when the node died that had got it. An unknown node is reported at
-// once, without the network, with the error of the [Directory]; so is one that left,
-// failed or withdrew longer than Config.RestartWait ago.
+// Nodes authenticate each other when the Directory has an Identity, as a *cluster.Node with a
+// certificate does. Connections then use mutual TLS 1.3, and [Message].Proven is true. A message
+// whose sender differs from the connection's certificate is rejected. Without an Identity,
+// Message.From is only a claim.
 //
-// # Who is who
+// Nothing is sent to a peer that fails to authenticate, not even through a relay: the error is
+// [ErrIdentity]. If another node answers at the address, the call waits up to Config.RestartWait
+// for the new address.
 //
-// When the Directory has an Identity (that of package identity, as a *cluster.Node with a
-// certificate has), names are proven: connections are TLS 1.3, both sides show who they are, and
-// a message whose envelope has another name than its connection is refused. [Message].Proven
-// is true then, and From a fact; without it From is a claim. Before anything is sent to a node
-// it must have proven to be it; else the error is [ErrIdentity], the Outcome NotDelivered, and no
-// relay is asked. A node that has merely moved is waited for, up to Config.RestartWait.
+// The receiver's policy decides what each node may send. Other calls fail with [ErrForbidden];
+// other pushes are dropped and counted. A node may always send to itself. Reloading certificates
+// closes only the connections of peers that are revoked or whose authority is no longer trusted.
 //
-// The policy of the receiver says who may send what to it. What it does not allow is
-// [ErrForbidden], and NotDelivered; pushes are dropped and counted. A node may always send to
-// itself. When certificates are read again connections stay, but for those of peers that are revoked,
-// or whose authority does not count any more.
+// # Programs that are not nodes
 //
-// # Programs that are no nodes
+// [PlainOn] adds two endpoints for any program that speaks SP: [ServicePlainRep] (REP) and
+// [ServicePlainPull] (PULL). They carry bare bodies of up to Config.MaxMessage. They have neither
+// TLS nor authentication, even on a node with a certificate. Their messages have [Message].Plain
+// and Remote set, and neither sender nor topic, so they cannot reach reserved topics.
+// A [Mux] routes them by the pattern "" or "*".
 //
-// With [PlainOn] a Messenger has two more endpoints, for programs that speak SP, in any
-// language, and know nothing of us: a REP endpoint, [ServicePlainRep], and a PULL
-// endpoint, [ServicePlainPull]. They carry bodies without envelopes, of up to
-// Config.MaxMessage, and are without TLS also where nodes have certificates. What arrives there goes to the Handler with an empty sender and an
-// empty topic, marked [Message].Plain, and with the address that it came from: a [Mux]
-// routes it by the pattern "" or "*". Whoever reaches these endpoints can use them, as
-// they are not authenticated; topics, reserved ones above all, are out of reach.
+// # Connections
 //
-// # Where nodes are found
+// A Messenger advertises [ServiceRep] and [ServicePull] in its Directory and finds its peers there.
+// It keeps at most one connection of each kind per peer, dialed at first use. The connection is
+// closed when it is idle, or when the peer is gone or has moved.
 //
-// A Messenger offers its endpoints through its Directory, under [ServiceRep] and
-// [ServicePull], and finds those of others there, at each call and by watching
-// it. It keeps at most one connection of each kind per node, makes it at the
-// first use, and closes it when it has been idle, when the node is gone, or when
-// the node is found somewhere else.
+// A failed dial is retried after 100 ms, doubling up to 2 s, while a Send or Request waits and the
+// Directory lists the peer. Push and Ping end when one dial and the relays have failed.
 //
-// A dial that fails is repeated, with pauses of 100 ms doubling to 2 s, for as long as a
-// [Messenger.Send] or [Messenger.Request] waits for the connection and the Directory says
-// where the node is; [Messenger.Push] and [Messenger.Ping] end with the first that fails. A connected peer
-// that falls silent is asked after [Config].Heartbeat,
-// and after three of them its connections are given up, since a system may take minutes
-// to notice that a host or a way has vanished. Calls that were written are lost with them,
-// and sent again as after any lost connection.
+// A silent peer gets a liveness check after [Config].Heartbeat. After three heartbeats its connections
+// are closed and their calls retried, because TCP can take minutes to notice a vanished host.
 //
-// # When there is no way
+// # Relays
 //
-// A Send, Request or Ping to a node that cannot be reached from here, though the Directory has
-// it alive, goes through a third node: one firewall rule or one broken route does not
-// stop messages then. The relay passes the envelope on as it is, once, and vouches for its
-// sender. What it answers is what is known, so outcomes stay true: when it is lost after it
-// passed a message on, the message is sent again by another way, and handled once.
-// [ReportVia] and [Message].Via name the relay. Pushes are not relayed. The caller's cancel does
-// not reach a handler through a relay; its deadline does. A node that has RelayOff as its
-// [Config].Relay neither asks others nor passes on.
+// A live node that cannot be reached directly is reached through a third node, so one firewall
+// rule or broken route does not stop messages. The relay splices a connection, which carries calls,
+// pushes, streams and cancellations like any other. The direct path is dialed meanwhile, and takes
+// over when it works. [ReportVia] and [Message].Via name the relay, and [RelayOff] turns relaying off.
 //
-// Where names are proven the sender signs the message and the receiver its answer. A relay can
-// read both, and refuse to pass them on, and nothing else: it cannot invent, change, readdress,
-// answer or repeat a message.
+// With certificates, TLS runs from end to end, so the relay can only delay or cut the connection.
+//
+// If no relay splices, a relay of the first release forwards single calls and frames of streams. With
+// certificates they are signed: that relay can read or drop them, but not forge, change or replay them.
+//
+// # For Parley's own packages
+//
+// Packages broadcast, outbox and rekey use topics that begin with '$'. These names are exported
+// for them: [ReservedFunc], [Messenger.Reserve], [Messenger.SendReserved], [Messenger.RequestReserved],
+// [Messenger.MaxReserved], [Messenger.ReadsHeaders], [Messenger.Allows] and [Messenger.AllowsSome].
+// For groups there are [Job], [GroupOf], [Messenger.Dispatch], [Messenger.Slots] and [Messenger.ReserveSlots].
 package unicast

@@ -1,25 +1,21 @@
 package unicast
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"net"
-	"os"
 	"strconv"
-	"strings"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 // Outcome is what is known about a message whose call returned an error.
 type Outcome uint8
 
 const (
-	NotDelivered Outcome = iota // the handler has not seen it and will not
-	Unknown                     // it may or may not have been handled, or may be yet
-	Handled                     // the handler saw it and failed
+	NotDelivered Outcome = iota // the handler has not seen the message and never will
+	Unknown                     // the message may have been handled, or may still be
+	Handled                     // the handler saw the message and failed
 )
 
 // String returns "NOT DELIVERED", "UNKNOWN" or "HANDLER FAILED".
@@ -33,22 +29,29 @@ func (o Outcome) String() string {
 	return "UNKNOWN"
 }
 
-// Error is what Push, Send, SendReserved, Request and Ping return: what was
-// tried, on whom, where, why it failed, and what became of the message.
+// Error is the error of every call of a Messenger. It says what was tried, on which node,
+// why it failed and what became of the message.
 type Error struct {
-	Op      string  // push, send, request or ping
-	Node    string  // the node that was meant
-	URL     string  // where it is, when that was known
+	Op      string  // push, send, request, ping or stream
+	Node    string  // the receiver's name; for a group the member concerned, or the group if there is none
+	Group   string  // the group that was addressed, if any
+	URL     string  // its endpoint, if known
 	Outcome Outcome // what became of the message
-	Err     error   // the cause: an error of Directory.Lookup, a sentinel of this package, *RemoteError, *codec.LimitError, *codec.NameError, a context's or the network's error
+
+	// Err is the cause: an error of Directory.Lookup, a sentinel of this package, *RemoteError,
+	// *codec.LimitError, *codec.NameError, or an error of the context or the network.
+	Err error
 }
 
 func (e *Error) Error() string {
 	node := e.Node
-	if codec.ValidName(node) != nil {
+	if codec.ValidTarget(node) != nil {
 		node = strconv.QuoteToASCII(node)
 	}
 	s := "unicast: " + e.Op + " to " + node
+	if e.Group != "" && e.Group != e.Node {
+		s += " of " + e.Group
+	}
 	if e.URL != "" {
 		s += " at " + e.URL
 	}
@@ -61,14 +64,13 @@ func (e *Error) Error() string {
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// RemoteError is the failure of the other node's handler. It matches
-// context.DeadlineExceeded when the handler failed because the deadline that
-// came with the message had passed.
+// RemoteError is the failure of the peer's handler. It wraps the handler's [*Failure], if any.
+// It matches context.DeadlineExceeded if the handler failed because the message's deadline passed.
 type RemoteError struct {
-	Node, Topic string
-	Text        string // what the handler said, at most 4 KiB, or what it panicked with
+	Node, Topic string // of the message
+	Text        string // the handler's error or panic value, at most 4 KiB
 	Panic       bool   // the handler panicked; its node logged the stack
-	timeout     error
+	cause       error
 }
 
 func (e *RemoteError) Error() string {
@@ -79,64 +81,35 @@ func (e *RemoteError) Error() string {
 	return s + e.Text
 }
 
-func (e *RemoteError) Unwrap() error { return e.timeout }
+func (e *RemoteError) Unwrap() error { return e.cause }
 
 // Causes, for errors.Is.
 var (
-	ErrNoListener    = errors.New("no listener")                                   // nobody handles the topic over there
-	ErrBusy          = errors.New("busy")                                          // a limit was reached, here or there
-	ErrWrongNode     = errors.New("another node answered")                         // at the address of the node, not it or not this start of it
-	ErrClosing       = errors.New("the node is shutting down its mailbox")         // over there
-	ErrNotUnderstood = errors.New("the node could not read the message")           // a different format or a smaller limit
-	ErrPushesLost    = errors.New("pushes lost")                                   // of Shutdown: with their connection or their node
-	ErrForgotten     = errors.New("what became of it is not known there any more") // it was sent again after a connection broke
-	ErrExpired       = errors.New("its time to live is over")                      // see TTL
-	ErrForbidden     = errors.New("its policy does not allow this node to send that")
+	ErrNoListener    = errors.New("no listener")                                      // the peer has no handler for the topic
+	ErrBusy          = peer.ErrBusy                                                   // this node or the peer is at a limit
+	ErrWrongNode     = errors.New("another node answered")                            // another node or instance has the address
+	ErrClosing       = errors.New("the node is shutting down its mailbox")            // the peer is in Shutdown or Close
+	ErrNotUnderstood = errors.New("the node could not read the message")              // the peer has another format or a smaller limit
+	ErrPushesLost    = errors.New("pushes lost")                                      // from Shutdown: their connection or node was lost
+	ErrForgotten     = errors.New("the node no longer remembers the outcome")         // a retry came after the peer's record of the message was evicted
+	ErrExpired       = errors.New("its time to live has expired")                     // see TTL
+	ErrForbidden     = errors.New("its policy does not allow this node to send that") // by the peer's policy
 	ErrReservedTopic = errors.New("topics that begin with '$' are reserved")
 
-	// ErrIdentity says that who answers at the address of the node cannot prove to be it,
-	// or does not believe who this node is. Nothing was sent. The cause may be an
-	// *identity.PeerError.
+	// ErrIdentity means that the peer failed to authenticate as the node, or rejected this
+	// node's certificate. Nothing was sent. The cause may be an *identity.PeerError.
 	ErrIdentity = sp.ErrIdentity
 
 	// ErrClosed says that this Messenger (or Inbox) is closed, or being closed.
 	// It also matches net.ErrClosed.
-	ErrClosed error = closedError{}
+	ErrClosed error = peer.ErrClosed
 )
 
-type closedError struct{}
-
-func (closedError) Error() string        { return "mailbox closed" }
-func (closedError) Is(target error) bool { return target == net.ErrClosed }
-
-var (
-	errWrongReply = errors.New("the reply belongs to another message")
-	errNodeDead   = errors.New("the node has failed")
-	errMoved      = errors.New("the node has moved or left")
-	errReplaced   = errors.New("the node was started anew")
-)
-
-// ended is the cause of ctx's end, and always matches ctx.Err() too.
-func ended(ctx context.Context) error {
-	err, cause := ctx.Err(), context.Cause(ctx)
-	if errors.Is(cause, err) {
-		return cause
-	}
-	return fmt.Errorf("%w: %w", err, cause)
-}
-
-// plain takes off what package sp says it tried, and where: our own error says it.
-func plain(err error) error {
-	if err == nil {
-		return nil
-	}
-	if inner := errors.Unwrap(err); inner != nil && strings.HasPrefix(err.Error(), "sp: ") {
-		err = inner
-	}
-	if call, ok := err.(*os.SyscallError); ok {
-		err = call.Err // not "connect: connection refused"
-	}
-	return err
+// IsRejection reports whether a [Handler] that returns err has rejected its message, rather than
+// failed on it. A rejection of the handler's own call is a failure: it did see the message.
+func IsRejection(err error) bool {
+	ran := errors.As(err, new(*Error)) || errors.As(err, new(*StreamError)) || errors.As(err, new(*Failure))
+	return !ran && (errors.Is(err, ErrNoListener) || errors.Is(err, ErrBusy))
 }
 
 // reason is the text of a cause, without what the error around it says already,

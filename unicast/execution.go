@@ -2,112 +2,92 @@ package unicast
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/once"
+	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// execution is a Send or Request at the handler, and the handler's context. That ends
-// with the deadline that came with the message, when the caller gives up, when the
-// Directory says that the sender is dead, and when the Messenger is closed; not when a
-// connection breaks, over which nobody may be asking any more.
+// execution is a Send or Request at the handler, and the handler's context; see Handler.
 type execution struct {
-	lazyContext
-	seq   uint64
-	w     *window    // of its sender, that it is in; nil: in none
-	next  *execution // in the window
-	lent  bool       // the handler was lent the body, and may have replied with it
-	heirs *heirs     // the window's mu guards it
+	wait.Lazy
+	run  once.Run
+	lent bool        // the handler borrowed the body, and may have replied with it
+	job  *runningJob // nil: the sender named this node
 }
 
-// heirs are the further copies of a message that wait for its answer.
-type heirs struct {
-	done   chan struct{} // closed when answer is set
-	answer answer
-}
-
-// take has a Send or Request handled, unless a copy of it came before: then it is
-// answered as that.
-func (m *Messenger) take(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
-	e := &execution{lazyContext: lazyContext{parent: m.ctx}}
-	for {
-		progress, running, a := m.seen.begin(e, env)
-		if progress == isNew {
-			s, text, body := m.perform(e, env, in)
-			if s == codec.StatusHandlerError && m.ctx.Err() != nil {
-				// Close cut it off. To its sender that is as if we had died: it may go on
-				// to our successor, if it is said to be harmless.
-				return noReply, "", nil
-			}
-			return s, text, body
-		}
-		if progress == isRunning {
-			heirs := running.w.wait(running)
-			if heirs == nil {
-				continue // it has just been finished
-			}
-			if !m.await(ctx, env, heirs) {
-				m.counters.kinds[env.Kind].duplicates.Add(1)
-				return noReply, "", nil
-			}
-			a = heirs.answer
-		}
-		c := &m.counters.kinds[env.Kind]
-		if progress == isForgotten {
-			c.forgotten.Add(1)
-			return codec.StatusForgotten, "", nil
-		}
+// handleOnce handles a Send or Request. A copy of an earlier message gets that message's answer.
+func (m *Messenger) handleOnce(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
+	e, c := m.newExecution(), &m.counters.kinds[env.Kind]
+	progress, waiters, a := m.seen.Begin(&e.run, env)
+	switch progress {
+	case once.IsNew:
+		a.Status, a.Text, a.Body = m.perform(e, env, in)
+	case once.IsForgotten:
+		c.forgotten.Add(1)
+		a.Status = codec.StatusForgotten
+	case once.IsRunning:
+		a = m.awaitAnswer(ctx, env, waiters)
+		fallthrough
+	case once.IsAnswered:
 		c.duplicates.Add(1)
-		return a.status, a.text, a.body
 	}
+	if m.wasCutOff(a.Status) {
+		return noReply, "", nil
+	}
+	return a.Status, a.Text, a.Body
 }
 
-// await waits for the answer to another copy of env, as long as somebody listens.
-func (m *Messenger) await(ctx context.Context, env *codec.Envelope, h *heirs) bool {
-	patience := time.NewTimer(m.handlingTime(env))
+// wasCutOff reports whether Close made a handler fail. That gets no reply, so that an Idempotent
+// call can go to the next instance.
+func (m *Messenger) wasCutOff(s codec.Status) bool {
+	return s == codec.StatusHandlerError && m.ctx.Err() != nil
+}
+
+// awaitAnswer waits for the answer to an earlier copy of env, within its time and its connection.
+func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *once.Waiters) once.Answer {
+	patience := time.NewTimer(m.handlingTime(env.Timeout))
 	defer patience.Stop()
 	select {
-	case <-h.done:
-		return true
+	case <-h.Done:
+		return h.Answer
 	case <-patience.C:
 	case <-ctx.Done():
 	case <-m.ctx.Done():
 	}
-	return false
+	return once.Answer{Status: noReply}
 }
 
-// handlingTime is how long the handler of env may take.
-func (m *Messenger) handlingTime(env *codec.Envelope) time.Duration {
-	timeout := env.Timeout
+// handlingTime returns how long a handler may take whose sender waits for timeout.
+func (m *Messenger) handlingTime(timeout time.Duration) time.Duration {
 	if timeout <= 0 { // our own senders always say one
 		timeout = m.cfg.Timeout
 	}
 	return min(timeout, maxHandling)
 }
 
-// perform has the message of e handled, unless the Messenger is closing, and
-// remembers what became of it.
+// perform handles the message of e, unless the Messenger is closing, and records the answer.
 func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
-	s, text = codec.StatusHandlerPanic, endedGoroutine // as long as nothing else is said
-	if e.w != nil {
-		defer func() { m.seen.finish(e, answer{s, text, body}, e.lent) }()
+	s, text = codec.StatusHandlerPanic, endedGoroutine // stays if the handler never returns
+	if in != nil {                                     // a message of this node itself has no copies
+		defer func() { m.seen.Finish(&e.run, once.Answer{Status: s, Text: text, Body: body}, e.lent) }()
 	}
-	if !m.handlers.enter() {
-		s, text = m.became(env, codec.StatusClosing), ""
-		return s, text, nil
+	g := m.enterHandler(in)
+	if g == nil {
+		return m.countResult(env, codec.StatusClosing), "", nil
 	}
-	defer m.handlers.leave()
+	defer g.Leave()
 	if m.ctx.Err() != nil {
-		s, text = m.became(env, codec.StatusBusy), "not begun in time"
-		return s, text, nil
+		return m.countResult(env, codec.StatusBusy), "not begun in time", nil
 	}
 	m.watchSenders()
-	e.timeout = m.handlingTime(env)
-	e.start(time.Now())
-	defer e.stop()
-	if env.Extras.Key != "" && !reservedTopic(env.Topic) { // there nobody needs one, and no policy holds
-		return m.once(e, env, in)
+	e.Until = time.Now().Add(m.handlingTime(env.Timeout))
+	defer e.Stop()
+	if env.Extras.Key != "" && !reservedTopic(env.Topic) { // no policy limits reserved topics, so they get no keys
+		return m.handleKeyed(e, env, in)
 	}
 	return m.handleOrAccept(e, env, in)
 }
@@ -116,10 +96,48 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 const endedGoroutine = "it ended its goroutine"
 
 func (m *Messenger) handleOrAccept(e *execution, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
+	if isJob(env) {
+		return m.groups.handle(e, env, in)
+	}
 	if env.Extras.Accept {
 		if s, text, done := m.accept(env, in); done {
 			return s, text, nil
 		}
 	}
 	return m.handle(e, env, in)
+}
+
+var errKeyRunning = errors.New("another message with its key is still being handled")
+
+// handleKeyed handles the first message with a key, and gives later ones its answer.
+func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
+	first, isFirst := m.keys.Begin(env.From, env.Extras.Key)
+	if isFirst {
+		s, text = codec.StatusHandlerPanic, endedGoroutine
+		defer func() {
+			a := once.Answer{Status: s, Text: text, Body: body}
+			if e.lent {
+				a.Body = copied(body)
+			}
+			m.keys.Finish(first, a)
+		}()
+		return m.handleOrAccept(e, env, in)
+	}
+	m.counters.of(env).duplicates.Add(1)
+	select {
+	case <-first.Done:
+		return first.Answer.Status, first.Answer.Text, first.Answer.Body
+	case <-e.Done():
+		return noReply, "", nil // the first may still succeed, and no status says so
+	}
+}
+
+// maxHandling bounds a handler, whatever its sender asks for. A connection that is not being read
+// breaks unnoticed, so a peer could otherwise hold handlers and slots for ever.
+const maxHandling = time.Hour
+
+func (m *Messenger) newExecution() *execution {
+	e := new(execution)
+	e.Parent, e.run.Context = m.ctx, &e.Lazy
+	return e
 }

@@ -11,10 +11,13 @@ import (
 	"net"
 	"reflect"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/fuzzing"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/once"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 // nowhere is a Directory of one node, that cannot be reached.
@@ -60,7 +63,6 @@ func FuzzReceive(f *testing.F) {
 	}
 	f.Cleanup(func() { m.Close() })
 	var handled *Message
-	known := make(map[codec.ID]bool)
 	instance := uint64(1 << 32)
 	m.handler = HandlerFunc(func(_ context.Context, msg Message) ([]byte, error) {
 		handled = &msg
@@ -73,8 +75,13 @@ func FuzzReceive(f *testing.F) {
 		return msg.Body, nil
 	})
 	f.Fuzz(func(t *testing.T, b []byte) {
+		m.seen, m.keys = once.Seen{}, once.Keys{} // an earlier input may have had this id or key
+		m.seen.Start(time.Now())
 		in := sp.Inbound{Body: b, Remote: &net.TCPAddr{}}
 		env, parseErr := codec.ParseEnvelope(b, m.cfg.maxReserved())
+		if env.Extras.Accept || isJob(&env) && env.Kind == codec.KindPush {
+			return // answered before it is handled, in another goroutine
+		}
 		check := func(endpoint string, kinds ...codec.Kind) {
 			if handled == nil {
 				return
@@ -113,10 +120,9 @@ func FuzzReceive(f *testing.F) {
 			}
 			first = &reply
 			if (reply.Status == codec.StatusOK || reply.Status == codec.StatusHandlerError) && handled == nil && again == 0 &&
-				env.Kind != codec.KindPing && env.Topic != cancelTopic && env.Topic != streamTopic && !known[env.ID] {
+				env.Kind != codec.KindPing && env.Topic != peer.CancelTopic && env.Topic != streamTopic {
 				t.Errorf("reply %+v, and nobody handled it", reply)
 			}
-			known[env.ID] = true
 		}
 		handled = nil
 		m.onPush(context.Background(), in)

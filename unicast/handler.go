@@ -8,67 +8,77 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Message is what a Handler gets.
+// Message is a received message.
 type Message struct {
-	ID    codec.ID
+	ID    codec.ID   // the sender's instance and its number for the message
 	Kind  codec.Kind // KindPush, KindSend or KindRequest
 	From  string     // sender's node name; empty when Plain
-	Plain bool       // it came to a plain endpoint, from a program that is no node
+	Plain bool       // it arrived at a plain endpoint, from a program that is not a node
 	Topic string     // empty when Plain
 	Body  []byte     // owned by the handler, see Borrow; nil when empty
 
-	// Proven says that From is a fact: its certificate has proven it, or it is this node
-	// itself. Else From is a claim, which whoever reaches this node could have made.
+	Headers codec.Headers // see WithHeaders
+
+	// Proven reports that From is authenticated: by its certificate, or because it is this node.
+	// Otherwise any program that reaches this node could have claimed the name.
 	Proven bool
 
-	Via string // the node that passed it on, since the sender could not reach this one; mostly empty
+	Group string // the group that it was sent to, such as "@workers"; empty if the sender named this node
 
-	Expires time.Time // when it is too late to begin with it, by the local clock; zero: never. See TTL
+	Via string // the relay that forwarded it, as its sender says; empty if it came directly
 
-	Remote net.Addr // where it came from; nil when from this node itself
+	Expires time.Time // the end of its TTL by the local clock; zero: none
+
+	Remote net.Addr // the peer's address; nil if this node sent it
 }
 
-// Handler takes the messages that arrive.
+// Handler handles the messages that arrive at a Messenger. It must not call Close or Shutdown
+// of that Messenger, because both wait for it.
 //
-// It is called concurrently: for messages of KindSend and KindRequest up to
-// Config.InFlight at once per connection, of which a node keeps one, and for those
-// of KindPush one after the other per connection, in their order. Of the pushes of
-// one sender, those that were received on a connection that broke are handled before
-// what comes on the next, and those that come too late for that are dropped and counted.
-// Requests that were received on it are still handled, beside what comes on the next.
+// A Handler that wraps another one should have a method Unwrap() Handler. The Messenger then
+// finds the streams, routes and [Inbox] behind it. Middleware added by [Mux.Use] needs none.
 //
-// For KindSend and KindRequest ctx ends when the sender's deadline has passed, after
-// an hour at the latest, when the sender's caller gave up and the news of that arrives,
-// and when the Directory says that the sender's start does not run any more. It does not
-// end with the connection: the message may be on its way again over another one, and is
-// then answered with what this handler returns. What was sent as Accepted is handled as a
-// push is, one after the other per sender. A sender that says no deadline, as none of ours, gets Config.Timeout. A push has
-// no deadline, and is handled even when its connection is lost. For all, ctx ends
-// when the Messenger is closed.
+// # Concurrency and order
 //
-// For KindRequest, reply is the answer; it must not be changed afterwards, and is kept
-// for a while, in case it is asked for again: the latest 8 MiB of each sender. For
-// the others it is ignored. An error is reported to the sender with its text
-// (at most 4 KiB), and says that the handler saw the message and failed. Two
-// errors say instead that the message was refused, so that the sender knows it
-// was not delivered: those that match ErrNoListener or ErrBusy and do not come
-// from a call of a Messenger. Errors of pushes are counted and logged.
+//   - Sends and requests run concurrently, up to Config.InFlight per connection. A peer keeps one
+//     connection; messages received on a broken one run beside those of the next.
+//   - One sender's pushes run one at a time, in order, also across connections. A push that arrives
+//     too late for that is dropped and counted.
+//   - One sender's [Accepted] messages run one at a time, in order.
 //
-// Plain messages, which only come with PlainOn, are of KindRequest and KindPush and have
-// no sender and no topic. Of each of the two kinds up to Config.InFlight are handled at
-// once, over all connections; others wait. For a plain request ctx ends a minute after
-// it arrived. Its reply goes out as it is; after an error there is none, since SP
-// cannot say what failed, and its sender waits until it gives up or asks again, which
-// REQ sockets do by themselves: a plain request may be handled more than once.
+// # Context
 //
-// A panic is recovered, logged with its stack and reported to the sender.
+// ctx ends when the Messenger is closed. For pushes and Accepted messages it has no other end.
+// For a Send or Request it also ends:
 //
-// A handler must not call Close or Shutdown of its own Messenger, which wait for it.
+//   - at the sender's deadline (Config.Timeout if the message has none), and after an hour at the latest;
+//   - when the caller's cancellation arrives;
+//   - when the Directory reports that the sender's instance has ended.
+//
+// It does not end with the connection, since a retry may collect the result over another one.
+//
+// # Results
+//
+// reply answers a Request and is ignored otherwise. It must not be changed afterwards: it is kept
+// for retries, up to 8 MiB for each sender, or 64 KiB while all senders together use 64 MiB.
+//
+// The sender gets an error's text, up to 4 KiB, with the Outcome [Handled]; a [Failure] adds a code.
+// An error that matches [ErrNoListener] or [ErrBusy] rejects the message instead, with the Outcome
+// [NotDelivered]. That excludes errors of the handler's own calls and streams.
+// Errors of pushes are counted and logged. A panic is recovered, logged with its stack and
+// reported to the sender.
+//
+// # Plain messages
+//
+// With [PlainOn], up to Config.InFlight plain requests and as many plain pushes run at once, over
+// all connections. The ctx of a plain request ends after a minute. Its reply is sent as it is.
+// After an error there is no reply, since SP cannot express one. REQ sockets then repeat the request,
+// so it may be handled more than once.
 type Handler interface {
 	Handle(ctx context.Context, m Message) (reply []byte, err error)
 }
 
-// HandlerFunc is a function as a Handler.
+// HandlerFunc adapts a function to a Handler.
 type HandlerFunc func(ctx context.Context, m Message) ([]byte, error)
 
 // Handle calls f.

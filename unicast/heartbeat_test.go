@@ -6,25 +6,19 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/freeport"
-	"github.com/parley-mesh/parley/test/chaos"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// beat is the heartbeat of these tests, long enough that a machine which is busy
-// with others is not taken for a peer that does not answer.
+// beat is the heartbeat of these tests.
 const beat = 300 * time.Millisecond
 
 // behind puts a proxy before an endpoint of node, or the same one before several.
-func (w *world) behind(t *testing.T, node string, services ...string) *chaos.Proxy {
+func (w *world) behind(t *testing.T, node string, services ...string) *proxy {
 	t.Helper()
-	p, err := chaos.Listen(chaos.Config{Target: tcp(w.url(node, services[0]))})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(p.Close)
+	p := newProxy(t, tcp(w.url(node, services[0])))
 	for _, service := range services {
-		w.change(node, func(at *place) { at.services[service] = "tcp://" + p.Addr() })
+		w.change(node, func(at *place) { at.services[service] = "tcp://" + p.addr })
 	}
 	return p
 }
@@ -41,133 +35,135 @@ func peerOf(m *unicast.Messenger, node string) (s unicast.PeerStats) {
 // TestUnresponsivePeer: a peer that is cut off without a word is found out, and when it
 // is back the calls that waited go on by themselves, what was written to it included.
 func TestUnresponsivePeer(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	h := newBlock()
-	w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
-		if m.Topic == "hold" {
-			return h.Handle(ctx, m)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			if m.Topic == "hold" {
+				return h.Handle(ctx, m)
+			}
+			return nil, nil
+		}), unicast.Config{})
+		rep := w.behind(t, "node2", unicast.ServiceRep)
+		pull := w.behind(t, "node2", unicast.ServicePull)
+		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat})
+		held := make(chan error, 1)
+		go func() { held <- m.Send(within(t), "node2", "hold", nil) }()
+		testwait.Receive(t, "it arrives", h.arrived)
+		if err := m.Push(within(t), "node2", "", nil); err != nil {
+			t.Fatal(err)
 		}
-		return nil, nil
-	}), unicast.Config{})
-	rep := w.behind(t, "node2", unicast.ServiceRep)
-	pull := w.behind(t, "node2", unicast.ServicePull)
-	m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat})
-	held := make(chan error, 1)
-	go func() { held <- m.Send(within(t), "node2", "hold", nil) }()
-	await(t, "it arrives", h.arrived)
-	if err := m.Push(within(t), "node2", "", nil); err != nil {
-		t.Fatal(err)
-	}
-	if s := peerOf(m, "node2"); s.Connections != 2 || !s.Unresponsive.IsZero() {
-		t.Errorf("before: %+v", s)
-	}
-	rep.Pause()
-	pull.Pause()
-	eventually(t, "its connections are given up", func() bool { return m.Stats().Connections == 0 })
-	if s := m.Stats(); s.Unresponsive != 1 || s.Heartbeats == 0 || peerOf(m, "node2").Unresponsive.IsZero() {
-		t.Errorf("stats: %+v", s)
-	}
+		if s := peerOf(m, "node2"); s.Connections != 2 || !s.Unresponsive.IsZero() {
+			t.Errorf("before: %+v", s)
+		}
+		rep.pause()
+		pull.pause()
+		testwait.For(t, "its connections are given up", func() bool { return m.Stats().Connections == 0 })
+		if s := m.Stats(); s.Unresponsive != 1 || s.Heartbeats == 0 || peerOf(m, "node2").Unresponsive.IsZero() {
+			t.Errorf("stats: %+v", s)
+		}
 
-	waiting := make(chan error, 1)
-	go func() { waiting <- m.Send(within(t), "node2", "", nil) }()
-	eventually(t, "both wait", func() bool { return m.Stats().InFlight == 2 })
-	close(h.let)
-	rep.Resume()
-	pull.Resume()
-	if err := await(t, "what was written is answered", held); err != nil || len(h.arrived) > 0 {
-		t.Errorf("%v, and it was handled %d times more", err, len(h.arrived))
-	}
-	if err := await(t, "the call goes on", waiting); err != nil {
-		t.Error(err)
-	}
-	if err := m.Push(within(t), "node2", "", nil); err != nil {
-		t.Error(err)
-	}
-	if s := peerOf(m, "node2"); s.Connections != 2 || !s.Unresponsive.IsZero() {
-		t.Errorf("afterwards: %+v", s)
-	}
+		waiting := make(chan error, 1)
+		go func() { waiting <- m.Send(within(t), "node2", "", nil) }()
+		testwait.For(t, "both wait", func() bool { return m.Stats().InFlight == 2 })
+		close(h.let)
+		rep.resume()
+		pull.resume()
+		if err := testwait.Receive(t, "what was written is answered", held); err != nil || len(h.arrived) > 0 {
+			t.Errorf("%v, and it was handled %d times more", err, len(h.arrived))
+		}
+		if err := testwait.Receive(t, "the call goes on", waiting); err != nil {
+			t.Error(err)
+		}
+		if err := m.Push(within(t), "node2", "", nil); err != nil {
+			t.Error(err)
+		}
+		if s := peerOf(m, "node2"); s.Connections != 2 || !s.Unresponsive.IsZero() {
+			t.Errorf("afterwards: %+v", s)
+		}
+	})
 }
 
 // TestUnresponsivePeerOfPushes: nothing is ever read from a connection for pushes, so
 // it has another beside it that tells. What was not written goes on afterwards.
 func TestUnresponsivePeerOfPushes(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	h, came := topics()
-	w.listen(t, "node2", h, unicast.Config{})
-	rep := w.behind(t, "node2", unicast.ServiceRep)
-	pull := w.behind(t, "node2", unicast.ServicePull)
-	m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat, QueueBytes: 1 << 20})
-	if err := m.Push(within(t), "node2", "first", nil); err != nil {
-		t.Fatal(err)
-	}
-	await(t, "it comes", came)
-	eventually(t, "it is asked", func() bool { return m.Stats().Heartbeats > 0 })
-	rep.Pause()
-	pull.Pause()
-	eventually(t, "its connections are given up", func() bool { return m.Stats().Unresponsive > 0 })
-	const n = 3
-	pushed := make(chan error, 1)
-	go func() {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h, came := topics()
+		w.listen(t, "node2", h, unicast.Config{})
+		rep := w.behind(t, "node2", unicast.ServiceRep)
+		pull := w.behind(t, "node2", unicast.ServicePull)
+		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat, QueueBytes: 1 << 20})
+		if err := m.Push(within(t), "node2", "first", nil); err != nil {
+			t.Fatal(err)
+		}
+		testwait.Receive(t, "it comes", came)
+		testwait.For(t, "it is asked", func() bool { return m.Stats().Heartbeats > 0 })
+		rep.pause()
+		pull.pause()
+		testwait.For(t, "its connections are given up", func() bool { return m.Stats().Unresponsive > 0 })
+		const n = 3
+		pushed := make(chan error, 1)
+		go func() {
+			for i := range n {
+				if err := m.Push(within(t), "node2", strconv.Itoa(i), nil); err != nil {
+					pushed <- err
+					return
+				}
+			}
+			pushed <- nil
+		}()
+		testwait.For(t, "it dials", func() bool { return m.Stats().InFlight > 0 })
+		rep.resume()
+		pull.resume()
 		for i := range n {
-			if err := m.Push(within(t), "node2", strconv.Itoa(i), nil); err != nil {
-				pushed <- err
-				return
+			if topic := testwait.Receive(t, "a push", came); topic != strconv.Itoa(i) {
+				t.Errorf("push %d came as %q", i, topic)
 			}
 		}
-		pushed <- nil
-	}()
-	eventually(t, "it dials", func() bool { return m.Stats().InFlight > 0 })
-	rep.Resume()
-	pull.Resume()
-	for i := range n {
-		if topic := await(t, "a push", came); topic != strconv.Itoa(i) {
-			t.Errorf("push %d came as %q", i, topic)
+		if err := testwait.Receive(t, "all were accepted", pushed); err != nil {
+			t.Error(err)
 		}
-	}
-	if err := await(t, "all were accepted", pushed); err != nil {
-		t.Error(err)
-	}
-	if l := m.Stats().PushesLost; l != (unicast.LostPushes{}) {
-		t.Errorf("lost: %+v", l)
-	}
+		if l := m.Stats().PushesLost; l != (unicast.LostPushes{}) {
+			t.Errorf("lost: %+v", l)
+		}
+	})
 }
 
 // TestBusyPeerIsNotUnresponsive: who reads no more because there is enough to do is
 // there, and its calls are answered in the end.
 func TestBusyPeerIsNotUnresponsive(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	h := newBlock()
-	w.listen(t, "node2", h, unicast.Config{InFlight: 1})
-	m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat})
-	const n = 10
-	results := make(chan error, n)
-	for range n {
-		go func() { results <- m.Send(within(t), "node2", "", nil) }()
-	}
-	await(t, "the first arrives", h.arrived)
-	eventually(t, "it is asked and does not answer", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
-	asked := m.Stats().Heartbeats
-	eventually(t, "it is asked again", func() bool { return m.Stats().Heartbeats > asked+2 })
-	if s := m.Stats(); s.Unresponsive == 0 && (s.SilentLinks != 1 || s.Lost != 0) { // else this machine is too busy
-		t.Errorf("%d silent, %d lost", s.SilentLinks, s.Lost)
-	}
-	close(h.let)
-	for range n {
-		if err := await(t, "a call is answered", results); err != nil {
-			t.Error(err)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		w.listen(t, "node2", h, unicast.Config{InFlight: 1})
+		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat})
+		const n = 10
+		results := make(chan error, n)
+		for range n {
+			go func() { results <- m.Send(within(t), "node2", "", nil) }()
 		}
-	}
+		testwait.Receive(t, "the first arrives", h.arrived)
+		testwait.For(t, "it is asked and does not answer", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
+		asked := m.Stats().Heartbeats
+		testwait.For(t, "it is asked again", func() bool { return m.Stats().Heartbeats > asked+2 })
+		if s := m.Stats(); s.Unresponsive != 0 || s.SilentLinks != 1 || s.Lost != 0 {
+			t.Errorf("%d silent, %d lost", s.SilentLinks, s.Lost)
+		}
+		close(h.let)
+		for range n {
+			if err := testwait.Receive(t, "a call is answered", results); err != nil {
+				t.Error(err)
+			}
+		}
+	})
 }
 
 // TestSilentConnection: one whose way was lost is replaced although its peer is there.
 // What is in flight on it is sent again, and handled once.
 func TestSilentConnection(t *testing.T) {
-	t.Parallel()
 	for _, inUse := range []bool{false, true} {
-		t.Run("in use: "+strconv.FormatBool(inUse), func(t *testing.T) {
+		runSimulated(t, "in use: "+strconv.FormatBool(inUse), func(t *testing.T) {
 			w := newWorld()
 			h := newBlock()
 			w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
@@ -178,22 +174,19 @@ func TestSilentConnection(t *testing.T) {
 			}), unicast.Config{})
 			direct := tcp(w.url("node2", unicast.ServiceRep))
 			hole := w.behind(t, "node2", unicast.ServiceRep)
-			p := newProxy(t, hole.Addr())
+			p := newProxy(t, hole.addr)
 			w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 			m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat})
 			held := make(chan error, 1)
 			if inUse {
 				go func() { held <- m.Send(within(t), "node2", "hold", nil) }()
-				await(t, "it arrives", h.arrived)
+				testwait.Receive(t, "it arrives", h.arrived)
 			} else if err := m.Send(within(t), "node2", "", nil); err != nil {
 				t.Fatal(err)
 			}
 			p.lead(direct)
-			hole.Pause() // for the first connection
-			eventually(t, "its connection is given up", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
-			if m.Stats().Unresponsive > 0 {
-				t.Skip("this machine is too busy: the peer did not answer in time")
-			}
+			hole.pause() // for the first connection
+			testwait.For(t, "its connection is given up", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
 			if err := m.Send(within(t), "node2", "", nil); err != nil {
 				t.Error(err)
 			}
@@ -202,7 +195,7 @@ func TestSilentConnection(t *testing.T) {
 			}
 			if inUse {
 				close(h.let)
-				if err := await(t, "the first call", held); err != nil || len(h.arrived) > 0 {
+				if err := testwait.Receive(t, "the first call", held); err != nil || len(h.arrived) > 0 {
 					t.Errorf("%v, and it was handled %d times more", err, len(h.arrived))
 				}
 			}
@@ -212,26 +205,26 @@ func TestSilentConnection(t *testing.T) {
 
 // TestHeartbeatsOfIdleConnections: they find all well, and do not keep a connection.
 func TestHeartbeatsOfIdleConnections(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	w.listen(t, "node2", echo, unicast.Config{})
-	m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat, IdleTimeout: 1000 * time.Millisecond})
-	if err := m.Send(within(t), "node2", "", nil); err != nil {
-		t.Fatal(err)
-	}
-	if err := m.Push(within(t), "node2", "", nil); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "heartbeats", func() bool { return m.Stats().Heartbeats > 1 })
-	eventually(t, "both are closed", func() bool { return m.Stats().Connections == 0 })
-	if s := m.Stats(); s.Lost != 0 || s.IdleClosed+s.SilentLinks+s.Unresponsive < 2 || len(s.Peers) != 0 {
-		t.Errorf("%d closed, %d lost, %v", s.IdleClosed, s.Lost, s.Peers)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", echo, unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat, IdleTimeout: 1000 * time.Millisecond})
+		if err := m.Send(within(t), "node2", "", nil); err != nil {
+			t.Fatal(err)
+		}
+		if err := m.Push(within(t), "node2", "", nil); err != nil {
+			t.Fatal(err)
+		}
+		testwait.For(t, "heartbeats", func() bool { return m.Stats().Heartbeats > 1 })
+		testwait.For(t, "both are closed", func() bool { return m.Stats().Connections == 0 })
+		if s := m.Stats(); s.Lost != 0 || s.IdleClosed+s.SilentLinks+s.Unresponsive < 2 || len(s.Peers) != 0 {
+			t.Errorf("%d closed, %d lost, %v", s.IdleClosed, s.Lost, s.Peers)
+		}
+	})
 }
 
 // TestDialsAreRepeated as long as somebody waits, and follow a node that moves.
 func TestDialsAreRepeated(t *testing.T) {
-	t.Parallel()
 	for name, arrive := range map[string]func(t *testing.T, w *world, port int){
 		"it comes": func(t *testing.T, w *world, port int) {
 			listen(t, &directory{w: w, name: "node2", instance: w.nodes["node2"].instance}, echo, unicast.Config{RepPort: port})
@@ -241,9 +234,9 @@ func TestDialsAreRepeated(t *testing.T) {
 			w.move("node2", "twin")
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
+		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
-			addr := freeport.Addr(t)
+			addr := "127.0.0.1:4000"
 			w.place("node2", "tcp://"+addr)
 			m := w.listen(t, "node1", nil, unicast.Config{})
 			const n = 8
@@ -251,13 +244,13 @@ func TestDialsAreRepeated(t *testing.T) {
 			for range n {
 				go func() { results <- m.Send(within(t), "node2", "", nil) }()
 			}
-			eventually(t, "dials fail", func() bool { return m.Stats().DialFailures > 2 })
+			testwait.For(t, "dials fail", func() bool { return m.Stats().DialFailures > 2 })
 			if s := m.Stats(); s.Dials > 5 {
 				t.Errorf("%d callers dial on their own: %d dials", n, s.Dials)
 			}
 			arrive(t, w, portOf(addr))
 			for range n {
-				if err := await(t, "a call", results); err != nil {
+				if err := testwait.Receive(t, "a call", results); err != nil {
 					t.Error(err)
 				}
 			}
@@ -268,17 +261,18 @@ func TestDialsAreRepeated(t *testing.T) {
 // TestDialsEndWithTheirCallers: nobody dials for nobody, and the error of who gave up
 // says what came of it.
 func TestDialsEndWithTheirCallers(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	w.place("node2", "tcp://"+refusing)
-	m := w.listen(t, "node1", nil, unicast.Config{Relay: unicast.RelayOff}) // else it goes on for a while
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	err := m.Send(ctx, "node2", "", nil)
-	wantFailure(t, err, unicast.NotDelivered, context.DeadlineExceeded)
-	eventually(t, "the dialing ends", func() bool {
-		before := m.Stats().Dials
-		time.Sleep(2 * beat) // more than a pause between dials that ended by now
-		return m.Stats().Dials == before
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.place("node2", "tcp://"+refusing)
+		m := w.listen(t, "node1", nil, unicast.Config{Relay: unicast.RelayOff}) // else it goes on for a while
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		err := m.Send(ctx, "node2", "", nil)
+		wantFailure(t, err, unicast.NotDelivered, context.DeadlineExceeded)
+		testwait.For(t, "the dialing ends", func() bool {
+			before := m.Stats().Dials
+			time.Sleep(2 * beat) // more than a pause between dials that ended by now
+			return m.Stats().Dials == before
+		})
 	})
 }

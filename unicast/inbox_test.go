@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -80,18 +81,18 @@ func TestInboxRecvWaits(t *testing.T) {
 	}
 	go recv(t.Context())
 	b.Handle(t.Context(), unicast.Message{})
-	if err := await(t, "Recv of what came later", got); err != nil {
+	if err := testwait.Receive(t, "Recv of what came later", got); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	go recv(ctx)
 	cancel()
-	if err := await(t, "Recv that was cancelled", got); !errors.Is(err, context.Canceled) {
+	if err := testwait.Receive(t, "Recv that was cancelled", got); !errors.Is(err, context.Canceled) {
 		t.Errorf("Recv: %v, want that of its context", err)
 	}
 	go recv(t.Context())
 	b.Close()
-	if err := await(t, "Recv unblocked by Close", got); !errors.Is(err, unicast.ErrClosed) {
+	if err := testwait.Receive(t, "Recv unblocked by Close", got); !errors.Is(err, unicast.ErrClosed) {
 		t.Errorf("Recv: %v, want ErrClosed", err)
 	}
 }

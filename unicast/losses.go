@@ -5,35 +5,32 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/recent"
 )
 
 // lossyPeers is of how many nodes at least it is known what was lost for them, and of as
 // many what they sent in vain.
 const lossyPeers = 512
 
-// losses are the pushes that came to nothing, of which nobody is told: those lost on their
-// way out, by node, and those that arrived and were dropped, by sender. It costs nothing
-// as long as nothing is lost. Names of senders are claims, so they have a place of
-// their own, lest who invents some have the others forgotten.
+// losses counts the pushes that were lost or dropped without an error to their sender. Senders have a
+// map of their own, so that invented names cannot evict the counts of receivers.
 type losses struct {
 	mu   sync.Mutex
-	all  LostPushes // to whomever
-	to   recent[string, *LostPushes]
-	from recent[string, *DroppedPushes]
+	all  LostPushes // for all receivers
+	to   recent.Map[string, *LostPushes]
+	from recent.Map[string, *DroppedPushes]
 }
 
 // lost counts pushes that were accepted for node and will not get out, because of cause.
 func (l *losses) lost(node string, cause error, messages, bytes int) {
-	if messages == 0 {
-		return
-	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, sum := range []*LostPushes{&l.all, ofPeer(&l.to, node)} {
 		switch {
 		case errors.Is(cause, ErrClosed):
 			sum.Closed += uint64(messages)
-		case errors.Is(cause, errReplaced), isGone(cause):
+		case peer.IsGone(cause):
 			sum.NodeGone += uint64(messages)
 		default:
 			sum.ConnectionLost += uint64(messages)
@@ -68,11 +65,11 @@ func (d *DroppedPushes) became(s codec.Status) {
 }
 
 // ofPeer returns what is counted for node.
-func ofPeer[V any](peers *recent[string, *V], node string) *V {
-	v, known := peers.get(node, lossyPeers)
+func ofPeer[V any](peers *recent.Map[string, *V], node string) *V {
+	v, known := peers.Get(node, lossyPeers)
 	if !known {
 		v = new(V)
-		peers.put(node, v, lossyPeers)
+		peers.Put(node, v, lossyPeers)
 	}
 	return v
 }
@@ -88,12 +85,12 @@ func (l *losses) sum() LostPushes {
 func (l *losses) addTo(peers map[string]PeerStats) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for node, lost := range l.to.all() {
+	for node, lost := range l.to.All() {
 		s := peers[node]
 		s.Node, s.PushesLost = node, *lost
 		peers[node] = s
 	}
-	for node, dropped := range l.from.all() {
+	for node, dropped := range l.from.All() {
 		s := peers[node]
 		s.Node, s.PushesDropped = node, *dropped
 		peers[node] = s

@@ -3,6 +3,8 @@ package unicast
 import (
 	"fmt"
 	"testing"
+
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 // TestLossesAreBounded: of many nodes the last ones are known, and the sum is that of all.
@@ -10,7 +12,7 @@ func TestLossesAreBounded(t *testing.T) {
 	var l losses
 	const n = 5 * lossyPeers
 	for i := range n {
-		l.lost(fmt.Sprint("gone", i), errReplaced, 2, 30)
+		l.lost(fmt.Sprint("gone", i), peer.ErrReplaced, 2, 30)
 		l.lost("always", ErrClosed, 1, 10)
 		l.dropped(fmt.Sprint("invented", i), func(d *DroppedPushes) { d.Busy++ })
 	}

@@ -1,13 +1,13 @@
 package unicast_test
 
 import (
-	"flag"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"go.uber.org/goleak"
 )
 
 func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "8") // those that are parallel mostly wait; the command line wins
+	testwait.Overlap(8)
 	goleak.VerifyTestMain(m)
 }

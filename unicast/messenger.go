@@ -1,6 +1,7 @@
 package unicast
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -13,81 +14,78 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/once"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// Messenger sends messages to other nodes by name, and hands those that arrive
-// to its Handler. Listen makes one; a node has one.
+// Messenger sends messages to nodes by name and passes received messages to its Handler.
+// [Listen] creates one.
 //
-// All methods may be called concurrently. Every call returns within its context,
-// or within Config.Timeout when that has no deadline; its error is an *Error.
-// After Close or Shutdown began, calls fail with ErrClosed.
+// All methods may be called concurrently. A call returns within its context, or within
+// Config.Timeout if that has no deadline. Its error is an [*Error].
 type Messenger struct {
 	dir      Directory
 	name     string
 	instance uint64
+	started  time.Time
 	cfg      Config
 	handler  Handler // nil: sends only
 	log      *slog.Logger
 	quiet    *quiet.Log // for what others cause
 
-	seq      atomic.Uint64 // of the last call
-	pushSeq  atomic.Uint64 // of the last push
-	parser   *codec.Parser
-	counters counters
-	pool     *pool
-	ends     []end // none: sends only
-	own      own
-	seen     seen
-	streams  streams
-	handling atomic.Int64
-	cancels  cancels
-	keys     keys
-	accepted accepted
-	relay    relay
-	order    order
-	watching atomic.Bool   // somebody looks after the senders of what is being handled
-	watch    chan struct{} // holds one when that is to begin
+	shared    *instanceState
+	seq       atomic.Uint64 // of the last message that no receiver keeps in its window
+	pushSeq   atomic.Uint64 // of the last push
+	parser    *codec.Parser
+	counters  counters
+	timings   timings
+	pool      *peer.Pool
+	listeners map[string]*sp.Socket // by service; none: sends only
+	own       own
+	seen      once.Seen
+	streams   streams
+	handling  atomic.Int64
+	keys      once.Keys
+	accepted  backlogs
+	relay     relay
+	order     order
+	groups    groups
+	watching  atomic.Bool   // cancelOrphans is awake
+	watch     chan struct{} // holds one when that is to begin
+
+	firstHandled atomic.Pointer[time.Time] // see noteHandler
 
 	plainRequests chan struct{} // a token for each that is at the Handler
 	plainPushes   chan struct{}
 
 	idleCalls sync.Pool // of *call
 
-	reservedMu sync.RWMutex
-	reserved   map[string]ReservedFunc
+	onNoListener atomic.Pointer[func(from, topic string)]
 
-	ctx        context.Context // ends with Close, with cause ErrClosed
-	cancel     context.CancelCauseFunc
-	calls      gate // calls of Push, Send, Request, Ping in progress
-	handlers   gate // messages that arrived and are being handled
-	crew       crew // goroutines of its own, but for the pool's
-	closing    sync.Once
-	withdrawn  sync.Once
-	advertised []string      // services, that withdraw takes back
-	done       chan struct{} // closed when Close has finished
+	reserved sync.Map // reservation by topic
+
+	ctx          context.Context // ends with Close, with cause ErrClosed
+	cancel       context.CancelCauseFunc
+	calls        wait.Gate // calls of Push, Send, Request, Ping in progress
+	handlers     wait.Gate // messages that arrived and are being handled
+	lateCalls    wait.Gate // calls that began during Shutdown
+	lateHandlers wait.Gate // messages of this node to itself that are handled during Shutdown
+	crew         wait.Crew // goroutines of its own, but for the pool's
+	closing      sync.Once
+	withdrawn    sync.Once
+	advertised   []string      // services, that withdraw takes back
+	done         chan struct{} // closed when Close has finished
 }
 
-// end is an endpoint that a Messenger listens with.
-type end struct {
-	service string
-	oneWay  bool
-	socket
-}
-
-type socket interface {
-	URL() string
-	LetGo(context.Context)
-	Shutdown(context.Context) error
-	Close() error
-	Stats() sp.Stats
-}
-
-// Listen opens the endpoints on the Directory's BindHost, advertises them, and
-// hands what arrives to h. With a nil Handler the Messenger only sends: it opens
-// no endpoint and advertises nothing.
+// Listen opens the endpoints on the Directory's BindHost, advertises them, and passes received
+// messages to h. With a nil Handler the Messenger only sends and opens no endpoint.
 //
-// Errors: a Config out of its bounds, an address in use, and those of
-// Directory.Advertise; then nothing is left open.
+// A node has one Messenger with a Handler at a time. Others may call beside it, but only one
+// may push to a given peer, which accepts one push connection per sender.
+//
+// Listen fails, leaving nothing open, if the node already has a Messenger with a Handler, the
+// Config is out of bounds, an address is in use, or Directory.Advertise fails.
 func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -95,88 +93,93 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	}
 	cfg.identity = identityOf(dir)
 	m := &Messenger{
-		dir:      dir,
-		name:     dir.Name(),
-		instance: dir.Instance(),
-		handler:  h,
-		parser:   codec.NewParser(),
-		reserved: make(map[string]ReservedFunc),
-		done:     make(chan struct{}),
-		watch:    make(chan struct{}, 1),
+		dir:       dir,
+		name:      dir.Name(),
+		instance:  dir.Instance(),
+		started:   time.Now(),
+		handler:   h,
+		parser:    codec.NewParser(),
+		listeners: make(map[string]*sp.Socket),
+		done:      make(chan struct{}),
+		watch:     make(chan struct{}, 1),
 
 		plainRequests: make(chan struct{}, cfg.InFlight),
 		plainPushes:   make(chan struct{}, cfg.InFlight),
 	}
 	cfg.Logger = cfg.Logger.With(slog.String("node", m.name))
 	m.cfg = cfg
+	m.idleCalls.New = func() any { return new(call) }
+	m.shared = stateOf(instanceKey{m.name, m.instance})
 	m.log = cfg.Logger
 	m.quiet = quiet.New(cfg.Logger)
-	m.pool = newPool(dir, &m.cfg, &m.counters, m.probe)
+	m.pool = peer.NewPool(peer.Config{
+		Directory: dir, SP: cfg.sp(), Network: cfg.network, Relay: cfg.Relay == RelayOn,
+		MaxMessage: cfg.MaxMessage, InFlight: cfg.InFlight, MaxConnections: cfg.MaxConnections,
+		IdleTimeout: cfg.IdleTimeout, Heartbeat: cfg.Heartbeat, RestartWait: cfg.RestartWait,
+		NextID: m.nextID, NextPushID: m.nextPushID, CallNumbers: m.shared.callNumbers, Lost: m.counters.losses.lost,
+	})
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	// The clock keeps ids unique when a node closes a Messenger and opens another.
 	m.seq.Store(uint64(time.Now().UnixNano()))
-	m.pushSeq.Store(m.seq.Load() | pushSeq)
-	m.seen.start(time.Now())
-	m.own.init(&m.cfg)
-	m.relay.init(m)
+	m.pushSeq.Store(m.seq.Load() | once.PushSeq)
+	m.seen.Start(time.Now())
+	m.own.slots = make(chan struct{}, cfg.InFlight)
+	m.own.pushes = backlogs{m: m, handle: m.handleOwnPush, lose: m.loseOwnPushes, senders: make(map[string]*backlog)}
+	m.accepted = backlogs{m: m, handle: m.handleAccepted, lose: m.loseAccepted, senders: make(map[string]*backlog)}
+	m.relay.m = m
 	m.streams.init(m)
+	m.groups.init(m)
 
 	if h != nil {
 		if err := m.listen(); err != nil {
 			m.Close()
 			return nil, err
 		}
-		m.crew.start(func() { m.own.work(m) })
-		m.crew.start(m.keepWatch)
-	} else {
-		close(m.own.worked)
+		m.crew.Start(m.cancelOrphans)
 	}
-	for _, service := range []string{ServiceRep, ServicePull} {
-		m.crew.start(func() { m.pool.follow(m.ctx, service) })
+	for _, kind := range []peer.Kind{peer.Calls, peer.Pushes} {
+		m.crew.Start(func() { m.pool.Follow(m.ctx, kind) })
 	}
 	return m, nil
 }
 
 // listen opens the endpoints, and then advertises them.
 func (m *Messenger) listen() error {
-	replier := func(handle func(context.Context, sp.Inbound) []byte, cfg sp.Config) func(string) (socket, error) {
-		return func(url string) (socket, error) { return sp.ListenReplier(url, handle, cfg) }
+	if err := m.claimEndpoints(); err != nil {
+		return err
 	}
-	puller := func(handle func(context.Context, sp.Inbound), cfg sp.Config) func(string) (socket, error) {
-		return func(url string) (socket, error) { return sp.ListenPuller(url, handle, cfg) }
+	if x, ok := m.handler.(*Mux); ok {
+		m.warnOfForeignWildcards(x)
 	}
-	for _, e := range []struct {
-		service string
-		what    string
-		oneWay  bool
-		plain   bool
-		port    int
-		open    func(url string) (socket, error)
-	}{
-		{ServiceRep, "requests", false, false, m.cfg.RepPort, replier(m.onRequest, m.cfg.sp())},
-		{ServicePull, "pushes", true, false, m.cfg.PullPort, puller(m.onPush, m.cfg.sp())},
-		{ServicePlainRep, "plain requests", false, true, m.cfg.PlainRepPort, replier(m.onPlainRequest, m.cfg.plainSP())},
-		{ServicePlainPull, "plain pushes", true, true, m.cfg.PlainPullPort, puller(m.onPlainPush, m.cfg.plainSP())},
-	} {
-		if e.plain && m.cfg.Plain == PlainOff {
-			continue
-		}
-		scheme := "tcp://"
-		if m.cfg.identity != nil && !e.plain {
-			scheme = "tls+tcp://"
-		}
-		at := scheme + net.JoinHostPort(m.dir.BindHost(), strconv.Itoa(e.port))
-		s, err := e.open(at)
-		if err != nil {
-			return fmt.Errorf("unicast: listen for %s at %s: %w", e.what, at, err)
-		}
-		m.ends = append(m.ends, end{service: e.service, oneWay: e.oneWay, socket: s})
+	cfg := m.cfg.sp()
+	rep, _ := sp.NewReplier(m.onRequest, cfg) // cfg has been checked
+	pull, _ := sp.NewPuller(m.onPush, cfg)
+	err := cmp.Or(m.listenAt(ServiceRep, "requests", rep.Socket, m.cfg.RepPort), m.listenAt(ServicePull, "pushes", pull.Socket, m.cfg.PullPort))
+	if err == nil && m.cfg.Plain == PlainOn {
+		err = m.listenPlain()
 	}
-	for _, e := range m.ends {
-		if err := m.dir.Advertise(e.service, sp.Advertised(m.dir, e.URL())); err != nil {
-			return fmt.Errorf("unicast: advertise %s at %s: %w", e.service, e.URL(), err)
+	if err != nil {
+		return err
+	}
+	for _, service := range []string{ServiceRep, ServicePull, ServicePlainRep, ServicePlainPull}[:len(m.listeners)] {
+		url := m.listeners[service].URL()
+		if err := m.dir.Advertise(service, sp.Advertised(m.dir, url)); err != nil {
+			return fmt.Errorf("unicast: advertise %s at %s: %w", service, url, err)
 		}
-		m.advertised = append(m.advertised, e.service)
+		m.advertised = append(m.advertised, service)
+	}
+	return nil
+}
+
+// listenAt makes s the endpoint of a service. Close closes s, also after an error.
+func (m *Messenger) listenAt(service, what string, s *sp.Socket, port int) error {
+	m.listeners[service] = s
+	at := "tcp://" + net.JoinHostPort(m.dir.BindHost(), strconv.Itoa(port))
+	if m.cfg.identity != nil && (service == ServiceRep || service == ServicePull) {
+		at = "tls+" + at
+	}
+	if _, err := s.Listen(at); err != nil {
+		return fmt.Errorf("unicast: listen for %s at %s: %w", what, at, err)
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -28,7 +29,7 @@ func TestSendRequestPushPing(t *testing.T) {
 
 	check := func(kind codec.Kind, body string) {
 		t.Helper()
-		msg := await(t, "message", got)
+		msg := testwait.Receive(t, "message", got)
 		if msg.Kind != kind || msg.From != "node1" || msg.Topic != "greet" || string(msg.Body) != body {
 			t.Errorf("the handler got %v %q from %q on %q", msg.Kind, msg.Body, msg.From, msg.Topic)
 		}
@@ -92,11 +93,11 @@ func TestDeadlineTravels(t *testing.T) {
 		for topic, err := range map[string]error{
 			"request": m.Send(context.Background(), node, "request", nil), // Config.Timeout is its deadline
 		} {
-			if err != nil || !await(t, "deadline", deadlines) {
+			if err != nil || !testwait.Receive(t, "deadline", deadlines) {
 				t.Errorf("%s to %s came without a deadline, or failed: %v", topic, node, err)
 			}
 		}
-		if err := m.Push(within(t), node, "push", nil); err != nil || await(t, "deadline", deadlines) {
+		if err := m.Push(within(t), node, "push", nil); err != nil || testwait.Receive(t, "deadline", deadlines) {
 			t.Errorf("a push to %s has a deadline, or failed: %v", node, err)
 		}
 	}
@@ -108,9 +109,9 @@ func TestDeadlineTravels(t *testing.T) {
 		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("send past the deadline: %v", err)
 		}
-		await(t, "deadline", deadlines)
+		testwait.Receive(t, "deadline", deadlines)
 	}
-	eventually(t, "handlers end with the deadline", func() bool { return m.Stats().Handling == 0 })
+	testwait.For(t, "handlers end with the deadline", func() bool { return m.Stats().Handling == 0 })
 }
 
 func TestPushesKeepTheirOrder(t *testing.T) {
@@ -134,34 +135,36 @@ func TestPushesKeepTheirOrder(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	await(t, "the last push", done)
+	testwait.Receive(t, "the last push", done)
 }
 
 func TestPushesToASlowNodeAreBoundedAndDisturbNobody(t *testing.T) {
-	w := newWorld()
-	slow := newBlock()
-	w.listen(t, "slow", slow, unicast.Config{QueueBytes: 64 << 10})
-	w.listen(t, "other", echo, unicast.Config{})
-	m := w.listen(t, "node1", nil, unicast.Config{QueueBytes: 64 << 10})
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		slow := newBlock()
+		w.listen(t, "slow", slow, unicast.Config{QueueBytes: 64 << 10})
+		w.listen(t, "other", echo, unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{QueueBytes: 64 << 10})
 
-	body := make([]byte, 16<<10)
-	fill(t, m, "slow", len(body))
-	if s := m.Stats(); s.PushesQueuedBytes > 128<<10 {
-		t.Errorf("%d bytes are queued, over the bound", s.PushesQueuedBytes)
-	}
-	if err := m.Push(within(t), "other", "x", body); err != nil {
-		t.Errorf("push to another node: %v", err)
-	}
-	// Requests go their own way; that this handler is slow for them too is another matter.
-	request := make(chan error, 1)
-	go func() { request <- m.Send(within(t), "slow", "mine", nil) }()
-	for await(t, "the request gets past the pushes", slow.arrived).Topic != "mine" {
-	}
-	close(slow.let)
-	if err := await(t, "reply", request); err != nil {
-		t.Error(err)
-	}
-	eventually(t, "the queue drains", func() bool { return m.Stats().PushesQueued == 0 })
+		body := make([]byte, 16<<10)
+		fill(t, m, "slow", len(body))
+		if s := m.Stats(); s.PushesQueuedBytes > 128<<10 {
+			t.Errorf("%d bytes are queued, over the bound", s.PushesQueuedBytes)
+		}
+		if err := m.Push(within(t), "other", "x", body); err != nil {
+			t.Errorf("push to another node: %v", err)
+		}
+		// Requests go their own way; that this handler is slow for them too is another matter.
+		request := make(chan error, 1)
+		go func() { request <- m.Send(within(t), "slow", "mine", nil) }()
+		for testwait.Receive(t, "the request gets past the pushes", slow.arrived).Topic != "mine" {
+		}
+		close(slow.let)
+		if err := testwait.Receive(t, "reply", request); err != nil {
+			t.Error(err)
+		}
+		testwait.For(t, "the queue drains", func() bool { return m.Stats().PushesQueued == 0 })
+	})
 }
 
 func TestReservedTopics(t *testing.T) {
@@ -195,7 +198,7 @@ func TestReservedTopics(t *testing.T) {
 		}
 	}
 	for _, node := range []string{"node2", "node1"} {
-		most := 1<<20 + 1<<10
+		most := 1<<20 + 1<<10 + codec.HeadersOverhead
 		if err := m.SendReserved(ctx, node, "$sys", make([]byte, most)); err != nil || size.Load() != int64(most) {
 			t.Errorf("to %s: %v, %d bytes arrived", node, err, size.Load())
 		}

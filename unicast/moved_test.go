@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -33,9 +34,9 @@ func TestMovedWhileConnecting(t *testing.T) {
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	result := make(chan error, 1)
 	go func() { result <- m.Send(within(t), "node2", "", nil) }()
-	eventually(t, "it connects", func() bool { return peer.accepted.Load() == 1 })
+	testwait.For(t, "it connects", func() bool { return peer.accepted.Load() == 1 })
 	w.move("node2", "twin")
-	if err := await(t, "the call goes to the new address", result); err != nil {
+	if err := testwait.Receive(t, "the call goes to the new address", result); err != nil {
 		t.Error(err)
 	}
 }
@@ -48,15 +49,15 @@ func TestMovedWhileWaitingForATurn(t *testing.T) {
 	m := w.listen(t, "node1", nil, unicast.Config{InFlight: 1})
 	first, second := make(chan error, 1), make(chan error, 1)
 	go func() { first <- m.Send(within(t), "node2", "", nil) }()
-	await(t, "request arrives", h.arrived)
+	testwait.Receive(t, "request arrives", h.arrived)
 	go func() { second <- m.Send(within(t), "node2", "", nil) }()
-	eventually(t, "the second waits", func() bool { return m.Stats().InFlight == 2 })
+	testwait.For(t, "the second waits", func() bool { return m.Stats().InFlight == 2 })
 	w.move("node2", "twin")
-	if err := await(t, "the second goes to the new address", second); err != nil {
+	if err := testwait.Receive(t, "the second goes to the new address", second); err != nil {
 		t.Error(err)
 	}
 	close(h.let)
-	if err := await(t, "the first is answered", first); err != nil {
+	if err := testwait.Receive(t, "the first is answered", first); err != nil {
 		t.Error(err)
 	}
 }
@@ -64,42 +65,46 @@ func TestMovedWhileWaitingForATurn(t *testing.T) {
 // TestPushesDoNotOvertake: what is queued for the old address comes before what
 // goes to the new one.
 func TestPushesDoNotOvertake(t *testing.T) {
-	w := newWorld()
-	peer := newRawPeer(t, greetPull, false)
-	w.place("node2", peer.url)
-	w.twin(t, echo)
-	m := w.listen(t, "node1", nil, unicast.Config{})
-	fill(t, m, "node2", 1<<20)
-	w.move("node2", "twin")
-	result := make(chan error, 1)
-	go func() { result <- m.Push(within(t), "node2", "", nil) }()
-	eventually(t, "it is under way", func() bool { return m.Stats().InFlight == 1 })
-	if err := m.Send(within(t), "node2", "", nil); err != nil {
-		t.Error(err)
-	}
-	if s := m.Stats(); s.Dials != 2 {
-		t.Errorf("%d dials, want one for the old pushes and one for the request", s.Dials)
-	}
-	peer.kill()
-	if err := await(t, "push", result); err != nil {
-		t.Error(err)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		peer := newRawPeer(t, greetPull, false)
+		w.place("node2", peer.url)
+		w.twin(t, echo)
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		fill(t, m, "node2", 1<<20)
+		w.move("node2", "twin")
+		result := make(chan error, 1)
+		go func() { result <- m.Push(within(t), "node2", "", nil) }()
+		testwait.For(t, "it is under way", func() bool { return m.Stats().InFlight == 1 })
+		if err := m.Send(within(t), "node2", "", nil); err != nil {
+			t.Error(err)
+		}
+		if s := m.Stats(); s.Dials != 2 {
+			t.Errorf("%d dials, want one for the old pushes and one for the request", s.Dials)
+		}
+		peer.kill()
+		if err := testwait.Receive(t, "push", result); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // TestPushesReachANodeThatLeaves: it may still read what was accepted before.
 func TestPushesReachANodeThatLeaves(t *testing.T) {
-	w := newWorld()
-	h := newBlock()
-	there := w.listen(t, "node2", h, unicast.Config{QueueBytes: 1 << 20})
-	m := w.listen(t, "node1", nil, unicast.Config{QueueBytes: 1 << 20})
-	accepted := fill(t, m, "node2", 256<<10)
-	w.change("node2", func(p *place) { p.err = errLeft })
-	close(h.let)
-	eventually(t, "all are handled", func() bool { return there.Stats().Push.Handled == accepted })
-	eventually(t, "the connection is closed", func() bool { return m.Stats().Connections == 0 })
-	if s := m.Stats(); s.PushesLost != (unicast.LostPushes{}) {
-		t.Errorf("lost: %+v", s.PushesLost)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		there := w.listen(t, "node2", h, unicast.Config{QueueBytes: 1 << 20})
+		m := w.listen(t, "node1", nil, unicast.Config{QueueBytes: 1 << 20})
+		accepted := fill(t, m, "node2", 256<<10)
+		w.change("node2", func(p *place) { p.err = errLeft })
+		close(h.let)
+		testwait.For(t, "all are handled", func() bool { return there.Stats().Push.Handled == accepted })
+		testwait.For(t, "the connection is closed", func() bool { return m.Stats().Connections == 0 })
+		if s := m.Stats(); s.PushesLost != (unicast.LostPushes{}) {
+			t.Errorf("lost: %+v", s.PushesLost)
+		}
+	})
 }
 
 // forgetful gives, once, an old answer.
@@ -136,76 +141,79 @@ func TestOldLook(t *testing.T) {
 
 // TestNodeFailsAfterItWithdrew: the calls that it was about to answer end.
 func TestNodeFailsAfterItWithdrew(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	h := newBlock()
-	w.listen(t, "node2", h, unicast.Config{})
-	m := w.listen(t, "node1", nil, unicast.Config{InFlight: 1, RestartWait: -1})
-	first, second := make(chan error, 1), make(chan error, 1)
-	go func() { first <- m.Send(within(t), "node2", "", nil) }()
-	await(t, "request arrives", h.arrived)
-	go func() { second <- m.Send(within(t), "node2", "", nil) }()
-	eventually(t, "the second waits for its turn", func() bool { return m.Stats().InFlight == 2 })
-	w.change("node2", func(p *place) { clear(p.services) })
-	err := await(t, "the second notices that node2 withdrew", second)
-	wantFailure(t, err, unicast.NotDelivered, errNoService)
-	if len(first) > 0 {
-		t.Errorf("the first ended, too: %v", <-first)
-	}
-	w.change("node2", func(p *place) { p.err = errFailed })
-	err = await(t, "the first ends", first)
-	if wantFailure(t, err, unicast.Unknown); errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("only its deadline ended it: %v", err)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		w.listen(t, "node2", h, unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{InFlight: 1, RestartWait: -1})
+		first, second := make(chan error, 1), make(chan error, 1)
+		go func() { first <- m.Send(within(t), "node2", "", nil) }()
+		testwait.Receive(t, "request arrives", h.arrived)
+		go func() { second <- m.Send(within(t), "node2", "", nil) }()
+		testwait.For(t, "the second waits for its turn", func() bool { return m.Stats().InFlight == 2 })
+		w.change("node2", func(p *place) { clear(p.services) })
+		err := testwait.Receive(t, "the second notices that node2 withdrew", second)
+		wantFailure(t, err, unicast.NotDelivered, errNoService)
+		if len(first) > 0 {
+			t.Errorf("the first ended, too: %v", <-first)
+		}
+		w.change("node2", func(p *place) { p.err = errFailed })
+		err = testwait.Receive(t, "the first ends", first)
+		if wantFailure(t, err, unicast.Unknown); errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("only its deadline ended it: %v", err)
+		}
+	})
 }
 
 // TestPushesKeepTheirOrderOnTheNextConnection: when a connection was given up
 // for another node's, while its pushes were still being handled.
 func TestPushesKeepTheirOrderOnTheNextConnection(t *testing.T) {
-	const n = 10
-	w := newWorld()
-	h := newBlock()
-	w.listen(t, "node2", h, unicast.Config{})
-	w.listen(t, "node3", echo, unicast.Config{})
-	m := w.listen(t, "node1", nil, unicast.Config{MaxConnections: 1})
-	push := func(topic string) {
-		if err := m.Push(within(t), "node2", topic, nil); err != nil {
-			t.Error(err)
+	simulated(t, func(t *testing.T) {
+		const n = 10
+		w := newWorld()
+		h := newBlock()
+		w.listen(t, "node2", h, unicast.Config{})
+		w.listen(t, "node3", echo, unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{MaxConnections: 1})
+		push := func(topic string) {
+			if err := m.Push(within(t), "node2", topic, nil); err != nil {
+				t.Error(err)
+			}
 		}
-	}
-	for i := range n {
-		push(strconv.Itoa(i))
-	}
-	eventually(t, "they are written", func() bool { return m.Stats().PushesQueued == 0 })
-	if first := await(t, "the first push", h.arrived); first.Topic != "0" {
-		t.Fatalf("it is %s", first.Topic)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	_ = m.Send(ctx, "node3", "", nil) // takes the place, be it in time or not
-	if n := m.Stats().Evictions; n != 1 {
-		t.Fatalf("%d evictions", n)
-	}
-	last := make(chan struct{})
-	go func() {
-		defer close(last)
-		for errors.Is(m.Push(within(t), "node2", strconv.Itoa(n), nil), unicast.ErrBusy) {
-			runtime.Gosched()
+		for i := range n {
+			push(strconv.Itoa(i))
 		}
-	}()
-	select {
-	case m := <-h.arrived:
-		t.Fatalf("push %s overtook the first", m.Topic)
-	case <-time.After(100 * time.Millisecond): // time enough to do so
-	}
-	close(h.let)
-	await(t, "the last push is accepted", last)
-	for i := 1; i <= n; i++ {
-		if m := await(t, "push", h.arrived); m.Topic != strconv.Itoa(i) {
-			t.Fatalf("push %d came as %s", i, m.Topic)
+		testwait.For(t, "they are written", func() bool { return m.Stats().PushesQueued == 0 })
+		if first := testwait.Receive(t, "the first push", h.arrived); first.Topic != "0" {
+			t.Fatalf("it is %s", first.Topic)
 		}
-	}
-	if s := m.Stats(); s.Lost != 0 || s.PushesLost != (unicast.LostPushes{}) {
-		t.Errorf("stats: %+v", s)
-	}
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		_ = m.Send(ctx, "node3", "", nil) // takes the place, be it in time or not
+		if n := m.Stats().Evictions; n != 1 {
+			t.Fatalf("%d evictions", n)
+		}
+		last := make(chan struct{})
+		go func() {
+			defer close(last)
+			for errors.Is(m.Push(within(t), "node2", strconv.Itoa(n), nil), unicast.ErrBusy) {
+				runtime.Gosched()
+			}
+		}()
+		select {
+		case m := <-h.arrived:
+			t.Fatalf("push %s overtook the first", m.Topic)
+		case <-time.After(100 * time.Millisecond): // time enough to do so
+		}
+		close(h.let)
+		testwait.Receive(t, "the last push is accepted", last)
+		for i := 1; i <= n; i++ {
+			if m := testwait.Receive(t, "push", h.arrived); m.Topic != strconv.Itoa(i) {
+				t.Fatalf("push %d came as %s", i, m.Topic)
+			}
+		}
+		if s := m.Stats(); s.Lost != 0 || s.PushesLost != (unicast.LostPushes{}) {
+			t.Errorf("stats: %+v", s)
+		}
+	})
 }

@@ -1,19 +1,25 @@
 package unicast
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
+	grammar "github.com/parley-mesh/parley/internal/pattern"
 )
 
-// Mux is a Handler and a StreamHandler that routes by topic. A pattern is a whole topic, such as
-// "orders.create", or a prefix with a star at its end, such as "orders.*", or
-// "*" for everything. Plain messages have the empty topic. The whole topic wins, then the longest prefix. With no
-// match the answer is ErrNoListener.
+// Mux is a Handler and a StreamHandler that routes by topic.
+//
+// A pattern is a whole topic ("orders.create"), a prefix with a final star ("orders.*"), or "*".
+// A star before the end stands for one token between dots ("orders.*.new").
+// A whole topic wins over stars, and of two patterns the one whose star comes later. Plain messages have
+// the empty topic. Without a match the caller gets [ErrNoListener], whose text names near routes.
 //
 // Methods may be called concurrently, also while messages arrive.
 type Mux struct {
@@ -21,50 +27,79 @@ type Mux struct {
 	streams  routes[StreamHandler]
 }
 
+// routeChanges grows when any Mux changes, which invalidates every knownRoute.
+var routeChanges atomic.Uint64
+
 // routes are the handlers of one kind by topic.
 type routes[H any] struct {
-	mu       sync.RWMutex
-	exact    map[string]H
-	prefixes map[string]H // by pattern without its star
+	middleware atomic.Pointer[layer[H]]
+
+	mu      sync.RWMutex
+	exact   map[string]H
+	starred map[string]H
 }
 
 // NewMux returns a Mux without routes.
 func NewMux() *Mux {
 	return &Mux{
-		handlers: routes[Handler]{exact: make(map[string]Handler), prefixes: make(map[string]Handler)},
-		streams:  routes[StreamHandler]{exact: make(map[string]StreamHandler), prefixes: make(map[string]StreamHandler)},
+		handlers: routes[Handler]{exact: make(map[string]Handler), starred: make(map[string]Handler)},
+		streams:  routes[StreamHandler]{exact: make(map[string]StreamHandler), starred: make(map[string]StreamHandler)},
 	}
 }
 
-// Handle hands m to the handler of its topic. A handler that is being removed
-// may still be at work when Unroute returns.
+// Handle passes m through the middleware to the handler of its topic.
 func (x *Mux) Handle(ctx context.Context, m Message) ([]byte, error) {
-	h := x.find(m.Topic)
+	return x.handle(ctx, x.handlers.middleware.Load(), m)
+}
+
+func (x *Mux) handle(ctx context.Context, next *layer[Handler], m Message) ([]byte, error) {
+	if next != nil {
+		return next.handler.Handle(ctx, m)
+	}
+	h := x.handlers.find(m.Topic)
 	if h == nil {
-		return nil, noListener(m.Topic)
+		return nil, x.handlers.noRoute(m.Topic)
 	}
 	return h.Handle(ctx, m)
 }
 
-func noListener(topic string) error { return fmt.Errorf("%w on topic %q", ErrNoListener, topic) }
-
-// HandleStream hands s to the StreamHandler of its topic. With no match it returns
-// ErrNoListener; a Messenger looks for the handler itself, and refuses such a Stream.
+// HandleStream passes s through the middleware to the StreamHandler of its topic. Without a
+// route it returns ErrNoListener; a Messenger rejects such a stream before it is open.
 func (x *Mux) HandleStream(ctx context.Context, s *Stream) error {
+	return x.handleStream(ctx, x.streams.middleware.Load(), s)
+}
+
+func (x *Mux) handleStream(ctx context.Context, next *layer[StreamHandler], s *Stream) error {
+	if next != nil {
+		return next.handler.HandleStream(ctx, s)
+	}
 	h := x.streams.find(s.Topic())
 	if h == nil {
-		return noListener(s.Topic())
+		return x.streams.noRoute(s.Topic())
 	}
 	return h.HandleStream(ctx, s)
 }
 
-// Route registers h for pattern. Errors: the pattern is not valid, begins with
-// '$' (ErrReservedTopic), has a star before its end, or is registered already.
+// Func registers the function f for pattern. It has the errors of [Mux.Route], and also
+// rejects the wildcards of other systems, such as "orders.>", "orders/#" and "orders/+".
+func (x *Mux) Func(pattern string, f func(ctx context.Context, m Message) ([]byte, error)) error {
+	if prefix, found := cutForeignWildcard(pattern); found {
+		return fmt.Errorf("unicast: route %q: the only wildcard is a star: write %q", pattern, prefix+"*")
+	}
+	return x.handlers.add(pattern, HandlerFunc(f), f != nil)
+}
+
+// Route registers h for pattern. It fails if the pattern is not a valid topic, begins with '$'
+// ([ErrReservedTopic]), has a star inside a token, or is registered already.
+//
+// The characters '>', '#' and '+' match only themselves. [Listen] logs a warning for routes that
+// use them like wildcards, and [Mux.Func] rejects those.
 func (x *Mux) Route(pattern string, h Handler) error {
 	return x.handlers.add(pattern, h, h != nil)
 }
 
-// Unroute removes what Route registered for pattern, and reports whether it was.
+// Unroute removes the handler of pattern and reports whether there was one.
+// That handler may still be running when Unroute returns.
 func (x *Mux) Unroute(pattern string) bool { return x.handlers.remove(pattern) }
 
 // RouteStream registers h for the Streams of pattern, as Route does for messages: a
@@ -73,15 +108,26 @@ func (x *Mux) RouteStream(pattern string, h StreamHandler) error {
 	return x.streams.add(pattern, h, h != nil)
 }
 
-// UnrouteStream removes what RouteStream registered for pattern, and reports whether it
-// was. Streams that are open stay.
+// UnrouteStream removes the stream handler of pattern and reports whether there was one.
+// Open streams continue.
 func (x *Mux) UnrouteStream(pattern string) bool { return x.streams.remove(pattern) }
 
-func (x *Mux) find(topic string) Handler { return x.handlers.find(topic) }
+func (r *routes[H]) noRoute(topic string) error {
+	return &noRouteError{noListener(topic), topic, r.patterns}
+}
+
+// patterns returns the registered patterns, sorted.
+func (r *routes[H]) patterns() []string {
+	r.mu.RLock()
+	all := slices.Collect(maps.Keys(r.exact))
+	all = slices.AppendSeq(all, maps.Keys(r.starred))
+	r.mu.RUnlock()
+	slices.Sort(all)
+	return all
+}
 
 func (r *routes[H]) add(pattern string, h H, given bool) error {
-	prefix, isPrefix, err := parsePattern(pattern)
-	if err != nil {
+	if err := cmp.Or(userTopic(pattern), grammar.Check(pattern)); err != nil {
 		return fmt.Errorf("unicast: route %q: %w", pattern, err)
 	}
 	if !given {
@@ -89,30 +135,22 @@ func (r *routes[H]) add(pattern string, h H, given bool) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	table := r.exact
-	if isPrefix {
-		table = r.prefixes
-	}
-	if _, taken := table[prefix]; taken {
+	table := r.table(pattern)
+	if _, taken := table[pattern]; taken {
 		return fmt.Errorf("unicast: route %q: registered already", pattern)
 	}
-	table[prefix] = h
+	table[pattern] = h
+	routeChanges.Add(1)
 	return nil
 }
 
 func (r *routes[H]) remove(pattern string) bool {
-	prefix, isPrefix, err := parsePattern(pattern)
-	if err != nil {
-		return false
-	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	table := r.exact
-	if isPrefix {
-		table = r.prefixes
-	}
-	_, found := table[prefix]
-	delete(table, prefix)
+	table := r.table(pattern)
+	_, found := table[pattern]
+	delete(table, pattern)
+	routeChanges.Add(1)
 	return found
 }
 
@@ -124,24 +162,20 @@ func (r *routes[H]) find(topic string) H {
 		return h
 	}
 	var best H
-	longest := -1
-	for prefix, h := range r.prefixes {
-		if len(prefix) > longest && strings.HasPrefix(topic, prefix) {
-			best, longest = h, len(prefix)
+	chosen := ""
+	for pattern, h := range r.starred {
+		if grammar.Match(pattern, topic) && (chosen == "" || grammar.Compare(pattern, chosen) < 0) {
+			best, chosen = h, pattern
 		}
 	}
 	return best
 }
 
-func parsePattern(pattern string) (prefix string, isPrefix bool, err error) {
-	if err := userTopic(pattern); err != nil {
-		return "", false, err
+func (r *routes[H]) table(pattern string) map[string]H {
+	if strings.Contains(pattern, "*") {
+		return r.starred
 	}
-	prefix, isPrefix = strings.CutSuffix(pattern, "*")
-	if strings.Contains(prefix, "*") {
-		return "", false, errors.New("a star may stand at the end only")
-	}
-	return prefix, isPrefix, nil
+	return r.exact
 }
 
 // userTopic checks a topic that a user gave.

@@ -3,6 +3,9 @@ package unicast_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
+	"strings"
 	"sync"
 	"testing"
 
@@ -81,4 +84,113 @@ func TestMuxChangesWhileInUse(t *testing.T) {
 		})
 	}
 	wg.Wait()
+}
+
+// prefixing is middleware that puts s before the reply.
+func prefixing(s string) func(unicast.Handler) unicast.Handler {
+	return func(next unicast.Handler) unicast.Handler {
+		return on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			reply, err := next.Handle(ctx, m)
+			return append([]byte(s), reply...), err
+		})
+	}
+}
+
+type wrapping struct{ unicast.Handler }
+
+func (w wrapping) Unwrap() unicast.Handler { return w.Handler }
+
+func TestMiddleware(t *testing.T) {
+	mux := unicast.NewMux()
+	mux.Route("early", named("!"))
+	mux.Use(prefixing("a"), prefixing("b"))
+	mux.Route("late", unicast.Borrow(named("!")))
+	mux.Use(prefixing("c"))
+	mux.RouteStream("logs", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
+		return s.Send(ctx, []byte("!"))
+	}))
+	mux.UseStream(func(next unicast.StreamHandler) unicast.StreamHandler {
+		return unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
+			return errors.Join(s.Send(ctx, []byte("s")), next.HandleStream(ctx, s))
+		})
+	})
+	for _, h := range []unicast.Handler{mux, wrapping{mux}} {
+		w := newWorld()
+		w.listen(t, "node2", h, unicast.Config{})
+		m := w.listen(t, "node1", echo, unicast.Config{})
+		for _, topic := range []string{"early", "late"} {
+			if reply, err := m.Request(within(t), "node2", topic, nil); string(reply) != "abc!" {
+				t.Errorf("%T, %s: %q, %v", h, topic, reply, err)
+			}
+		}
+		s, err := m.Stream(within(t), "node2", "logs")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := io.ReadAll(s.Reader(within(t))); string(got) != "s!" {
+			t.Errorf("%T, stream: %q, %v", h, got, err)
+		}
+		// A full Inbox still rejects what it could only drop later.
+		mux.Route("inbox", unicast.NewInbox(1, 0))
+		if err := m.Send(within(t), "node2", "inbox", nil, unicast.Accepted); err != nil {
+			t.Error(err)
+		}
+		wantFailure(t, m.Send(within(t), "node2", "inbox", nil, unicast.Accepted), unicast.NotDelivered, unicast.ErrBusy)
+		mux.Unroute("inbox")
+		wantFailure(t, m.Send(within(t), "node2", "inbox", nil), unicast.NotDelivered, unicast.ErrNoListener)
+	}
+}
+
+// vacant is a handler that knows that it has no listener.
+type vacant struct{}
+
+func (vacant) CheckTopic(string) error { return fmt.Errorf("%w today", unicast.ErrNoListener) }
+
+func (v vacant) Handle(_ context.Context, m unicast.Message) ([]byte, error) {
+	return nil, v.CheckTopic(m.Topic)
+}
+
+func TestNoListenerNamesNearTopics(t *testing.T) {
+	mux := unicast.NewMux()
+	for _, pattern := range []string{"orders.new", "invoices.*", "stock.>"} {
+		mux.Route(pattern, echo)
+	}
+	mux.Route("vacant", vacant{})
+	mux.RouteStream("logs", unicast.NewMux())
+	w := newWorld()
+	w.listen(t, "node2", mux, unicast.Config{})
+	m := w.listen(t, "node1", echo, unicast.Config{})
+	check := func(err error, want string) {
+		t.Helper()
+		if e := wantFailure(t, err, unicast.NotDelivered, unicast.ErrNoListener); !strings.HasSuffix(e.Err.Error(), want) {
+			t.Errorf("%q does not end with %q", e.Err, want)
+		}
+	}
+	for topic, want := range map[string]string{
+		"oders.new":       `no listener on topic "oders.new"; did you mean "orders.new"?`,
+		"invoice.eu.paid": `did you mean "invoices.*"?`,
+		"stock.low":       `the receiver needs "stock.*"`,
+		"weather":         `no listener on topic "weather"`,
+		"vacant":          "no listener today",
+	} {
+		check(m.Send(within(t), "node2", topic, nil), want)
+		check(m.Send(within(t), "node2", topic, nil, unicast.Accepted), want)
+	}
+	_, err := m.Stream(within(t), "node2", "log")
+	check(err, `did you mean "logs"?`)
+}
+
+func TestFuncRejectsForeignWildcards(t *testing.T) {
+	mux := unicast.NewMux()
+	for pattern, want := range map[string]string{"orders.>": `"orders.*"`, "orders/#": `"orders/*"`, "a/+/b": `"a/*"`, ">": `"*"`} {
+		if err := mux.Func(pattern, echo.Handle); err == nil || !strings.HasSuffix(err.Error(), want) {
+			t.Errorf("%s: %v", pattern, err)
+		}
+	}
+	if err := errors.Join(mux.Func("lang.c++", echo.Handle), mux.Func("#general", echo.Handle)); err != nil {
+		t.Error(err)
+	}
+	if mux.Func("nil", nil) == nil {
+		t.Error("a nil function was registered")
+	}
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// CallOption is an extra of one Send or Request: Idempotent, Accepted, Key, TTL. A
-// receiver of an older release refuses messages with any but Idempotent, with
-// ErrNotUnderstood.
+// CallOption changes one Send or Request: [Idempotent], [Accepted], [Key], [TTL], [Owner],
+// [Trace], [ReportNode] or [ReportVia].
+// A receiver whose release predates Accepted, Key and TTL rejects them with [ErrNotUnderstood].
 type CallOption interface{ setIn(*callOptions) }
 
 // callOptions are those of one call.
@@ -19,25 +19,30 @@ type callOptions struct {
 	restartWait time.Duration
 	ttl         time.Duration
 	hasTTL      bool
-	via         *string   // where to store who passed the message on; nil: nowhere
+	via         *string   // of ReportVia, or nil
 	expires     time.Time // the end of ttl
 	extras      codec.Extras
+	group       groupOptions
+	trace       Trace
 }
 
 type callFlag uint8
 
-// Idempotent says that the handler may see the message more than once. Without it a
-// call whose message may have been handled by a start of the node that does not run any
-// more ends with Outcome Unknown; with it the message goes on to the next start of the
-// node, as a new one. So it does when the node does not remember what became of it.
+// Idempotent is a [CallOption] that allows the handler to see the message more than once.
+//
+// If the receiver restarts or forgets the message after it may have handled it, the message is
+// sent as a new one. Without Idempotent such a call ends with the Outcome Unknown.
 const Idempotent callFlag = 1
 
-// Accepted makes nil from Send mean that the message is in a queue of the other node,
-// which has room for it, and not yet that it was handled: in the Inbox that handles its
-// topic, or else in a queue of Config.QueueBytes for each sender, four times that for
-// all. It is handled once and in the order in which it was accepted, one after the other
-// for each sender, without a deadline; what fails then is counted and logged over there.
-// A full queue is ErrBusy. It is not for Request.
+// Accepted is a [CallOption] that makes Send return when the peer has queued the message,
+// before it is handled. It is not for Request.
+//
+// The queue is the topic's [Inbox], if there is one. Otherwise it holds Config.QueueBytes for each
+// sender and four times that in all. A full queue gives [ErrBusy]. A topic without a route, or
+// one that a [TopicChecker] rejects, gives [ErrNoListener].
+//
+// One sender's messages are handled once, one at a time, in order and without a deadline.
+// The peer counts and logs their failures.
 const Accepted callFlag = 2
 
 func (f callFlag) setIn(o *callOptions) {
@@ -51,23 +56,25 @@ func (f callFlag) setIn(o *callOptions) {
 
 type keyOption string
 
-// Key names what a message is to do, in up to 64 bytes of UTF-8 without control
-// characters: of all messages with one key that one node name sends, whatever their
-// topic, in one call or in many, a start of the receiver handles one and answers the
-// others as that. It remembers thousands of keys, with 32 MiB of answers; when there are
-// more, the oldest are forgotten of those names that have most. Of messages that it refused
-// it remembers none.
+// Key sets an idempotency key: up to 64 bytes of UTF-8 without control characters.
+//
+// Of all messages with one key from one node name, whatever their topic, the receiving instance
+// handles the first. The others get its result. That includes a failure or a timeout, since the
+// handler may have acted. A rejected message does not use up its key.
+//
+// The receiver keeps the keys of running handlers, and 32 MiB of results (thousands of keys).
+// Beyond that it evicts the oldest keys of the senders that have most.
 func Key(k string) CallOption { return keyOption(k) }
 
 func (k keyOption) setIn(o *callOptions) { o.extras.Key = string(k) }
 
 type ttlOption time.Duration
 
-// TTL says that the handler is not to begin with the message later than d after the
-// call. What waits for longer, for a connection, for the node's return or in an Inbox,
-// is given up with ErrExpired, or dropped and counted over there. The receiver does not
-// share a clock with us: the time between the moment when the message was written and
-// the moment when it was read, which may have to wait for slow handlers, does not count.
+// TTL forbids the handler to begin later than d after the call.
+//
+// A message that expires at the sender fails with [ErrExpired]. One that expires in a queue of the
+// receiver is dropped and counted there. The time between writing and reading the message does not
+// count, even behind slow handlers, because the nodes share no clock.
 func TTL(d time.Duration) CallOption { return ttlOption(d) }
 
 func (d ttlOption) setIn(o *callOptions) { o.ttl, o.hasTTL = time.Duration(d), true }
@@ -75,7 +82,10 @@ func (d ttlOption) setIn(o *callOptions) { o.ttl, o.hasTTL = time.Duration(d), t
 var errAcceptedRequest = errors.New("option Accepted is for Send: a Request waits for a reply")
 
 // begin checks the options of a call that begins now.
-func (o *callOptions) begin(kind codec.Kind) error {
+func (o *callOptions) begin(kind codec.Kind, node string) error {
+	if err := o.group.begin(node); err != nil {
+		return err
+	}
 	if o.extras.Accept && kind != codec.KindSend {
 		return errAcceptedRequest
 	}
@@ -113,6 +123,5 @@ type reportVia struct{ to *string }
 
 func (v reportVia) setIn(o *callOptions) { o.via = v.to }
 
-// ReportVia has the name of the node stored in to through which the message of a call
-// went that returned nil; "" when it went directly. Also of Ping.
+// ReportVia stores the relay of a successful Send, Request or Ping in to, or "" if it went directly.
 func ReportVia(to *string) CallOption { return reportVia{to} }

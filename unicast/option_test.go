@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -47,11 +48,11 @@ func TestKey(t *testing.T) {
 				replies <- string(reply)
 			}()
 		}
-		first := await(t, "one arrives", h.arrived)
+		first := testwait.Receive(t, "one arrives", h.arrived)
 		want := string(first.Body)
 		h.let <- struct{}{}
 		for range n {
-			if reply := await(t, "reply", replies); reply != want {
+			if reply := testwait.Receive(t, "reply", replies); reply != want {
 				t.Errorf("%s: reply %q, want %q", node, reply, want)
 			}
 		}
@@ -65,7 +66,7 @@ func TestKey(t *testing.T) {
 		for range 2 {
 			wantFailure(t, m.Send(within(t), node, "fail", nil, unicast.Key("b")), unicast.Handled)
 		}
-		await(t, "it failed", h.arrived)
+		testwait.Receive(t, "it failed", h.arrived)
 		if len(h.arrived) > 0 {
 			t.Errorf("%s: it failed twice", node)
 		}
@@ -75,17 +76,17 @@ func TestKey(t *testing.T) {
 		fail.Store(false)
 		result := make(chan error, 1)
 		go func() { result <- m.Send(within(t), node, "refuse", nil, unicast.Key("c")) }()
-		await(t, "now it is handled", h.arrived)
+		testwait.Receive(t, "now it is handled", h.arrived)
 		h.let <- struct{}{}
-		if err := await(t, "answer", result); err != nil {
+		if err := testwait.Receive(t, "answer", result); err != nil {
 			t.Error(err)
 		}
 	}
 	result := make(chan error, 1)
 	go func() { result <- other.Send(within(t), "node2", "", nil, unicast.Key("a")) }()
-	await(t, "another sender's key is another key", h.arrived)
+	testwait.Receive(t, "another sender's key is another key", h.arrived)
 	h.let <- struct{}{}
-	if err := await(t, "answer", result); err != nil {
+	if err := testwait.Receive(t, "answer", result); err != nil {
 		t.Error(err)
 	}
 	for _, key := range []string{strings.Repeat("k", 65), "a\n"} {
@@ -109,7 +110,7 @@ func TestNoKeysOnReservedTopics(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	conn, err := sp.DialRequestConn(within(t), w.url("node2", unicast.ServiceRep), sp.Config{Logger: silent})
+	conn, err := sp.DialRequestConn(within(t), w.url("node2", unicast.ServiceRep), spConfig(t, sp.Config{}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,130 +133,132 @@ const soon = time.Second
 
 // TestTTL: what waits too long is given up, wherever it waits.
 func TestTTL(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	inbox := unicast.NewInbox(0, 0)
-	there := w.listen(t, "node2", inbox, unicast.Config{})
-	m := w.listen(t, "node1", unicast.NewInbox(0, 0), unicast.Config{})
-	send := func(node string, d time.Duration) error {
-		return m.Send(within(t), node, "", nil, unicast.TTL(d))
-	}
-	for _, node := range []string{"node2", "node1"} {
-		for _, d := range []time.Duration{0, -time.Second} {
-			wantFailure(t, send(node, d), unicast.NotDelivered, unicast.ErrExpired)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		inbox := unicast.NewInbox(0, 0)
+		there := w.listen(t, "node2", inbox, unicast.Config{})
+		m := w.listen(t, "node1", unicast.NewInbox(0, 0), unicast.Config{})
+		send := func(node string, d time.Duration) error {
+			return m.Send(within(t), node, "", nil, unicast.TTL(d))
 		}
-	}
-	if _, err := m.Ping(within(t), "node2"); err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(send("node2", soon), send("node2", time.Hour)); err != nil {
-		t.Fatal(err)
-	}
-	time.Sleep(soon)
-	got, err := inbox.Recv(within(t))
-	if left := time.Until(got.Expires); err != nil || left < 50*time.Minute || left > time.Hour || inbox.Expired() != 1 || inbox.Len() != 0 {
-		t.Errorf("%+v, %v; %d have expired, %d are left", got, err, inbox.Expired(), inbox.Len())
-	}
-	there.Close()
-	for name, goes := range map[string]func(*place){
-		"gone":       func(p *place) { p.err = goneError{errLeft, time.Now()} },
-		"turns away": func(p *place) { p.err = nil },
-	} {
-		w.change("node2", func(p *place) {
-			p.services[unicast.ServiceRep] = w.nodes["node1"].services[unicast.ServiceRep]
-			goes(p)
-		})
-		start := time.Now()
-		wantFailure(t, send("node2", 30*time.Millisecond), unicast.NotDelivered, unicast.ErrExpired)
-		if d := time.Since(start); d < 30*time.Millisecond {
-			t.Errorf("%s: given up after %v", name, d)
+		for _, node := range []string{"node2", "node1"} {
+			for _, d := range []time.Duration{0, -time.Second} {
+				wantFailure(t, send(node, d), unicast.NotDelivered, unicast.ErrExpired)
+			}
 		}
-	}
+		if _, err := m.Ping(within(t), "node2"); err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(send("node2", soon), send("node2", time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(soon)
+		got, err := inbox.Recv(within(t))
+		if left := time.Until(got.Expires); err != nil || left < 50*time.Minute || left > time.Hour || inbox.Expired() != 1 || inbox.Len() != 0 {
+			t.Errorf("%+v, %v; %d have expired, %d are left", got, err, inbox.Expired(), inbox.Len())
+		}
+		there.Close()
+		for name, goes := range map[string]func(*place){
+			"gone":       func(p *place) { p.err = goneError{errLeft, time.Now()} },
+			"turns away": func(p *place) { p.err = nil },
+		} {
+			w.change("node2", func(p *place) {
+				p.services[unicast.ServiceRep] = w.nodes["node1"].services[unicast.ServiceRep]
+				goes(p)
+			})
+			start := time.Now()
+			wantFailure(t, send("node2", 30*time.Millisecond), unicast.NotDelivered, unicast.ErrExpired)
+			if d := time.Since(start); d < 30*time.Millisecond {
+				t.Errorf("%s: given up after %v", name, d)
+			}
+		}
+	})
 }
 
 // TestAccepted: nil comes before the handler, and nothing is lost on the way to it.
 func TestAccepted(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	h := newBlock()
-	cfg := unicast.Config{QueueBytes: 16 << 10}
-	mux := unicast.NewMux()
-	inbox := unicast.NewInbox(1, 0)
-	if err := errors.Join(mux.Route("order", h), mux.Route("inbox", inbox), mux.Route("exit", on(func(context.Context, unicast.Message) ([]byte, error) {
-		runtime.Goexit()
-		return nil, nil
-	}))); err != nil {
-		t.Fatal(err)
-	}
-	there := w.listen(t, "node2", mux, cfg)
-	m := w.listen(t, "node1", mux, cfg)
-	send := func(node, topic string, size int) error {
-		return m.Send(within(t), node, topic, make([]byte, size), unicast.Accepted)
-	}
-	for _, node := range []string{"node2", "node1"} {
-		for _, topic := range []string{"exit", "order"} { // one ends its goroutine
-			if err := send(node, topic, 0); err != nil {
-				t.Fatal(err)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		cfg := unicast.Config{QueueBytes: 16 << 10}
+		mux := unicast.NewMux()
+		inbox := unicast.NewInbox(1, 0)
+		if err := errors.Join(mux.Route("order", h), mux.Route("inbox", inbox), mux.Route("exit", on(func(context.Context, unicast.Message) ([]byte, error) {
+			runtime.Goexit()
+			return nil, nil
+		}))); err != nil {
+			t.Fatal(err)
+		}
+		there := w.listen(t, "node2", mux, cfg)
+		m := w.listen(t, "node1", mux, cfg)
+		send := func(node, topic string, size int) error {
+			return m.Send(within(t), node, topic, make([]byte, size), unicast.Accepted)
+		}
+		for _, node := range []string{"node2", "node1"} {
+			for _, topic := range []string{"exit", "order"} { // one ends its goroutine
+				if err := send(node, topic, 0); err != nil {
+					t.Fatal(err)
+				}
 			}
-		}
-		await(t, "the first is at the handler", h.arrived)
-		n := 0
-		for err := error(nil); err == nil; n++ {
-			if err = send(node, "order", 1000+n); err != nil {
-				wantFailure(t, err, unicast.NotDelivered, unicast.ErrBusy)
+			testwait.Receive(t, "the first is at the handler", h.arrived)
+			n := 0
+			for err := error(nil); err == nil; n++ {
+				if err = send(node, "order", 1000+n); err != nil {
+					wantFailure(t, err, unicast.NotDelivered, unicast.ErrBusy)
+				}
 			}
-		}
-		if n < 5 || n > 16 {
-			t.Errorf("%s: %d were accepted", node, n)
-		}
-		for i := range n - 1 {
+			if n < 5 || n > 16 {
+				t.Errorf("%s: %d were accepted", node, n)
+			}
+			for i := range n - 1 {
+				h.let <- struct{}{}
+				if msg := testwait.Receive(t, "the next one", h.arrived); len(msg.Body) != 1000+i {
+					t.Errorf("%s: message %d came instead of %d", node, len(msg.Body)-1000, i)
+				}
+			}
 			h.let <- struct{}{}
-			if msg := await(t, "the next one", h.arrived); len(msg.Body) != 1000+i {
-				t.Errorf("%s: message %d came instead of %d", node, len(msg.Body)-1000, i)
+			wantFailure(t, send(node, "nobody", 0), unicast.NotDelivered, unicast.ErrNoListener)
+			_, err := m.Request(within(t), node, "order", nil, unicast.Accepted)
+			wantFailure(t, err, unicast.NotDelivered)
+			// An Inbox is a queue already.
+			if err := send(node, "inbox", 1); err != nil {
+				t.Error(err)
+			}
+			wantFailure(t, send(node, "inbox", 2), unicast.NotDelivered, unicast.ErrBusy)
+			if msg, err := inbox.Recv(within(t)); err != nil || len(msg.Body) != 1 {
+				t.Errorf("%+v, %v", msg, err)
 			}
 		}
+		// A time to live counts in the queue.
+		for _, ttl := range []time.Duration{time.Hour, soon, time.Hour} {
+			if err := m.Send(within(t), "node2", "order", nil, unicast.Accepted, unicast.TTL(ttl)); err != nil {
+				t.Error(err)
+			}
+		}
+		testwait.Receive(t, "the first is at the handler", h.arrived)
+		time.Sleep(soon)
 		h.let <- struct{}{}
-		wantFailure(t, send(node, "nobody", 0), unicast.NotDelivered, unicast.ErrNoListener)
-		_, err := m.Request(within(t), node, "order", nil, unicast.Accepted)
-		wantFailure(t, err, unicast.NotDelivered)
-		// An Inbox is a queue already.
-		if err := send(node, "inbox", 1); err != nil {
+		testwait.Receive(t, "the third is at the handler", h.arrived)
+		if n := there.Stats().Send.Expired; n != 1 {
+			t.Errorf("%d have expired", n)
+		}
+		// Shutdown waits for what is accepted.
+		if err := send("node2", "order", 0); err != nil {
 			t.Error(err)
 		}
-		wantFailure(t, send(node, "inbox", 2), unicast.NotDelivered, unicast.ErrBusy)
-		if msg, err := inbox.Recv(within(t)); err != nil || len(msg.Body) != 1 {
-			t.Errorf("%+v, %v", msg, err)
-		}
-	}
-	// A time to live counts in the queue.
-	for _, ttl := range []time.Duration{time.Hour, soon, time.Hour} {
-		if err := m.Send(within(t), "node2", "order", nil, unicast.Accepted, unicast.TTL(ttl)); err != nil {
-			t.Error(err)
-		}
-	}
-	await(t, "the first is at the handler", h.arrived)
-	time.Sleep(soon)
-	h.let <- struct{}{}
-	await(t, "the third is at the handler", h.arrived)
-	if n := there.Stats().Send.Expired; n != 1 {
-		t.Errorf("%d have expired", n)
-	}
-	// Shutdown waits for what is accepted.
-	if err := send("node2", "order", 0); err != nil {
-		t.Error(err)
-	}
-	var down sync.WaitGroup
-	down.Go(func() {
-		if err := there.Shutdown(within(t)); err != nil {
-			t.Error(err)
+		var down sync.WaitGroup
+		down.Go(func() {
+			if err := there.Shutdown(within(t)); err != nil {
+				t.Error(err)
+			}
+		})
+		close(h.let)
+		testwait.Receive(t, "the last is at the handler", h.arrived)
+		down.Wait()
+		if s := there.Stats(); s.AcceptedLost != 0 || s.Handling != 0 {
+			t.Errorf("stats: %+v", s)
 		}
 	})
-	close(h.let)
-	await(t, "the last is at the handler", h.arrived)
-	down.Wait()
-	if s := there.Stats(); s.AcceptedLost != 0 || s.Handling != 0 {
-		t.Errorf("stats: %+v", s)
-	}
 }
 
 // TestAcceptedAndClosed: what Close cuts off is counted.
@@ -269,7 +272,7 @@ func TestAcceptedAndClosed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	await(t, "the first is at the handler", h.arrived)
+	testwait.Receive(t, "the first is at the handler", h.arrived)
 	there.Close()
 	if s := there.Stats(); s.AcceptedLost != 9 || s.Send.HandlerErrors != 1 {
 		t.Errorf("stats: %+v", s)
@@ -279,48 +282,50 @@ func TestAcceptedAndClosed(t *testing.T) {
 // TestTTLWhileWaiting: what waits for a connection or for its turn is given up as soon as
 // its time is over.
 func TestTTLWhileWaiting(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	w.place("node2", "tcp://"+refusing)
-	h := newBlock()
-	w.listen(t, "node3", h, unicast.Config{})
-	for _, relay := range []unicast.Relay{unicast.RelayOn, unicast.RelayOff} {
-		m := w.listen(t, fmt.Sprint("from", relay), h, unicast.Config{Relay: relay, InFlight: 1})
-		for _, node := range []string{"node3", fmt.Sprint("from", relay)} {
-			go m.Send(within(t), node, "", nil)
-			await(t, "the first is at the handler", h.arrived)
-		}
-		for _, node := range []string{"node2", "node3", fmt.Sprint("from", relay)} {
-			ctx := within(t)
-			err := m.Send(ctx, node, "", nil, unicast.TTL(soon))
-			wantFailure(t, err, unicast.NotDelivered, unicast.ErrExpired)
-			if ctx.Err() != nil {
-				t.Errorf("relay %v: to %s it waited until its context ended", relay, node)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.place("node2", "tcp://"+refusing)
+		h := newBlock()
+		w.listen(t, "node3", h, unicast.Config{})
+		for _, relay := range []unicast.Relay{unicast.RelayOn, unicast.RelayOff} {
+			m := w.listen(t, fmt.Sprint("from", relay), h, unicast.Config{Relay: relay, InFlight: 1})
+			for _, node := range []string{"node3", fmt.Sprint("from", relay)} {
+				go m.Send(within(t), node, "", nil)
+				testwait.Receive(t, "the first is at the handler", h.arrived)
 			}
+			for _, node := range []string{"node2", "node3", fmt.Sprint("from", relay)} {
+				ctx := within(t)
+				err := m.Send(ctx, node, "", nil, unicast.TTL(soon))
+				wantFailure(t, err, unicast.NotDelivered, unicast.ErrExpired)
+				if ctx.Err() != nil {
+					t.Errorf("relay %v: to %s it waited until its context ended", relay, node)
+				}
+			}
+			h.let <- struct{}{}
+			h.let <- struct{}{}
 		}
-		h.let <- struct{}{}
-		h.let <- struct{}{}
-	}
+	})
 }
 
 // TestTTLOfAccepted: the time that an accepted message waits is of its time to live.
 func TestTTLOfAccepted(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	h := newBlock()
-	w.listen(t, "node2", h, unicast.Config{})
-	m := w.listen(t, "node1", nil, unicast.Config{})
-	for range 2 {
-		if err := m.Send(within(t), "node2", "", nil, unicast.Accepted, unicast.TTL(time.Hour)); err != nil {
-			t.Fatal(err)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		w.listen(t, "node2", h, unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		for range 2 {
+			if err := m.Send(within(t), "node2", "", nil, unicast.Accepted, unicast.TTL(time.Hour)); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	latest := time.Now().Add(time.Hour)
-	await(t, "the first", h.arrived)
-	time.Sleep(soon)
-	h.let <- struct{}{}
-	if msg := await(t, "the second", h.arrived); msg.Expires.After(latest.Add(soon / 2)) {
-		t.Errorf("it expires %v too late", msg.Expires.Sub(latest))
-	}
-	h.let <- struct{}{}
+		latest := time.Now().Add(time.Hour)
+		testwait.Receive(t, "the first", h.arrived)
+		time.Sleep(soon)
+		h.let <- struct{}{}
+		if msg := testwait.Receive(t, "the second", h.arrived); msg.Expires.After(latest.Add(soon / 2)) {
+			t.Errorf("it expires %v too late", msg.Expires.Sub(latest))
+		}
+		h.let <- struct{}{}
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -19,7 +20,7 @@ type rawPusher struct {
 
 func newRawPusher(t *testing.T, url string) *rawPusher {
 	t.Helper()
-	conn, err := sp.DialPushConn(within(t), url, sp.Config{Logger: silent})
+	conn, err := sp.DialPushConn(within(t), url, spConfig(t, sp.Config{}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,7 +48,7 @@ func (p *rawPusher) push(seqs ...uint64) {
 func wantTopics(t *testing.T, came <-chan string, seqs ...int) {
 	t.Helper()
 	for _, seq := range seqs {
-		if topic := await(t, "a push", came); topic != strconv.Itoa(seq) {
+		if topic := testwait.Receive(t, "a push", came); topic != strconv.Itoa(seq) {
 			t.Fatalf("push %s came, want %d", topic, seq)
 		}
 	}
@@ -56,48 +57,50 @@ func wantTopics(t *testing.T, came <-chan string, seqs ...int) {
 // TestPushesOfAConnectionThatWasGivenUp are handled before those of the next one, as
 // long as that can be waited for, and never after them.
 func TestPushesOfAConnectionThatWasGivenUp(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	h, came := topics()
-	m := w.listen(t, "node2", h, unicast.Config{})
-	url := w.url("node2", unicast.ServicePull)
-	one, two := newRawPusher(t, url), newRawPusher(t, url)
-	one.push(1, 2, 3)
-	wantTopics(t, came, 1, 2, 3)
-	two.push(11, 12) // the first one does not end, as if its way were cut
-	wantTopics(t, came, 11, 12)
-	one.push(4, 5) // which nobody can have pushed after those
-	eventually(t, "they are dropped", func() bool { return m.Stats().Push.Overtaken == 2 })
-	two.push(13)
-	wantTopics(t, came, 13)
-	// One that nothing came over before is no later one for that.
-	newRawPusher(t, url).push(6)
-	eventually(t, "it is dropped", func() bool { return m.Stats().Push.Overtaken == 3 })
-	if s := m.Stats().Push; s.Handled != 6 || s.Received != 9 {
-		t.Errorf("stats: %+v", s)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h, came := topics()
+		m := w.listen(t, "node2", h, unicast.Config{})
+		url := w.url("node2", unicast.ServicePull)
+		one, two := newRawPusher(t, url), newRawPusher(t, url)
+		one.push(1, 2, 3)
+		wantTopics(t, came, 1, 2, 3)
+		two.push(11, 12) // the first one does not end, as if its way were cut
+		wantTopics(t, came, 11, 12)
+		one.push(4, 5) // which nobody can have pushed after those
+		testwait.For(t, "they are dropped", func() bool { return m.Stats().Push.Overtaken == 2 })
+		two.push(13)
+		wantTopics(t, came, 13)
+		// One that nothing came over before is no later one for that.
+		newRawPusher(t, url).push(6)
+		testwait.For(t, "it is dropped", func() bool { return m.Stats().Push.Overtaken == 3 })
+		if s := m.Stats().Push; s.Handled != 6 || s.Received != 9 {
+			t.Errorf("stats: %+v", s)
+		}
+	})
 }
 
 // TestPushesThatWaitToBeRead: a connection that ended is handled to its end before the
 // next one begins.
 func TestPushesThatWaitToBeRead(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	came := make(chan string, 100)
-	let := make(chan struct{})
-	w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
-		came <- m.Topic
-		<-let
-		return nil, nil
-	}), unicast.Config{})
-	url := w.url("node2", unicast.ServicePull)
-	one := newRawPusher(t, url)
-	one.push(1, 2, 3, 4, 5)
-	wantTopics(t, came, 1)
-	one.conn.Close()
-	two := newRawPusher(t, url)
-	two.push(6, 7)
-	time.Sleep(1500 * time.Millisecond) // long enough for two to give up waiting
-	close(let)
-	wantTopics(t, came, 2, 3, 4, 5, 6, 7)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		came := make(chan string, 100)
+		let := make(chan struct{})
+		w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			came <- m.Topic
+			<-let
+			return nil, nil
+		}), unicast.Config{})
+		url := w.url("node2", unicast.ServicePull)
+		one := newRawPusher(t, url)
+		one.push(1, 2, 3, 4, 5)
+		wantTopics(t, came, 1)
+		one.conn.Close()
+		two := newRawPusher(t, url)
+		two.push(6, 7)
+		time.Sleep(1500 * time.Millisecond) // long enough for two to give up waiting
+		close(let)
+		wantTopics(t, came, 2, 3, 4, 5, 6, 7)
+	})
 }

@@ -15,52 +15,54 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // TestRefusals goes through the errors that are known without the network.
 func TestRefusals(t *testing.T) {
-	w := newWorld()
-	w.listen(t, "node2", echo, unicast.Config{})
-	w.node("mute") // offers nothing
-	for name, err := range map[string]error{"left": errLeft, "failed": errFailed} {
-		w.node(name)
-		w.change(name, func(p *place) { p.err = err })
-	}
-	w.place("down", "tcp://"+refusing)
-	m := w.listen(t, "node1", echo, unicast.Config{})
-	cancelled, cancel := context.WithCancel(t.Context())
-	cancel()
-	soon, cancelSoon := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancelSoon()
-	refused := "connection refused"
-	if runtime.GOOS == "windows" {
-		refused = "" // in its own words
-	}
-	for _, row := range []struct {
-		name, node, topic string
-		size              int
-		ctx               context.Context
-		cause             error
-		text              string
-	}{
-		{name: "unknown node", node: "nobody", cause: errUnknown, text: "to nobody: unknown node (NOT DELIVERED)"},
-		{name: "bad name", node: "no\nbody", cause: errUnknown, text: `to "no\nbody": unknown node (NOT DELIVERED)`},
-		{name: "left", node: "left", cause: errLeft, text: "to left: node has left (NOT DELIVERED)"},
-		{name: "failed", node: "failed", cause: errFailed, text: "to failed: node has failed (NOT DELIVERED)"},
-		{name: "no service", node: "mute", cause: errNoService, text: "to mute: no such service: unicast-"},
-		{name: "too large", node: "node2", size: 1<<20 + 1,
-			text: "to node2: body is 1048577 bytes, the limit is 1048576 bytes (NOT DELIVERED)"},
-		{name: "bad topic", node: "node2", topic: "a\nb", text: `to node2: topic "a\nb" has`},
-		{name: "reserved topic", node: "node2", topic: "$a", cause: unicast.ErrReservedTopic,
-			text: "to node2: topics that begin with '$' are reserved (NOT DELIVERED)"},
-		{name: "too late", node: "node2", ctx: cancelled, cause: context.Canceled,
-			text: "to node2: context canceled (NOT DELIVERED)"},
-		{name: "connection refused", node: "down", ctx: soon, // until then it is tried again
-			text: "to down at tcp://" + refusing + ": " + refused},
-	} {
-		t.Run(row.name, func(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", echo, unicast.Config{})
+		w.node("mute") // offers nothing
+		for name, err := range map[string]error{"left": errLeft, "failed": errFailed} {
+			w.node(name)
+			w.change(name, func(p *place) { p.err = err })
+		}
+		w.place("down", "tcp://"+refusing)
+		m := w.listen(t, "node1", echo, unicast.Config{})
+		cancelled, cancel := context.WithCancel(t.Context())
+		cancel()
+		soon, cancelSoon := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancelSoon()
+		refused := "connection refused"
+		if runtime.GOOS == "windows" {
+			refused = "" // in its own words
+		}
+		for _, row := range []struct {
+			name, node, topic string
+			size              int
+			ctx               context.Context
+			cause             error
+			text              string
+		}{
+			{name: "unknown node", node: "nobody", cause: errUnknown, text: "to nobody: unknown node (NOT DELIVERED)"},
+			{name: "bad name", node: "no\nbody", cause: errUnknown, text: `to "no\nbody": unknown node (NOT DELIVERED)`},
+			{name: "left", node: "left", cause: errLeft, text: "to left: node has left (NOT DELIVERED)"},
+			{name: "failed", node: "failed", cause: errFailed, text: "to failed: node has failed (NOT DELIVERED)"},
+			{name: "no service", node: "mute", cause: errNoService, text: "to mute: no such service: unicast-"},
+			{name: "too large", node: "node2", size: 1<<20 + 1,
+				text: "to node2: body is 1048577 bytes, the limit is 1048576 bytes (NOT DELIVERED)"},
+			{name: "bad topic", node: "node2", topic: "a\nb", text: `to node2: topic "a\nb" has`},
+			{name: "reserved topic", node: "node2", topic: "$a", cause: unicast.ErrReservedTopic,
+				text: "to node2: topics that begin with '$' are reserved (NOT DELIVERED)"},
+			{name: "too late", node: "node2", ctx: cancelled, cause: context.Canceled,
+				text: "to node2: context canceled (NOT DELIVERED)"},
+			{name: "connection refused", node: "down", ctx: soon, // until then it is tried again
+				text: "to down at tcp://" + refusing + ": " + refused},
+		} {
+			t.Log(row.name)
 			ctx := row.ctx
 			if ctx == nil {
 				ctx = within(t)
@@ -92,11 +94,11 @@ func TestRefusals(t *testing.T) {
 			if err := m.Send(ctx, "node1", row.topic, body); row.size > 0 || row.topic != "" || row.ctx != nil {
 				wantFailure(t, err, unicast.NotDelivered)
 			}
-		})
-	}
-	if s := m.Stats(); s.Send.NotDelivered == 0 || s.Send.Unknown+s.Send.HandlerFailed > 0 || s.DialFailures < 4 {
-		t.Errorf("stats: %+v", s)
-	}
+		}
+		if s := m.Stats(); s.Send.NotDelivered == 0 || s.Send.Unknown+s.Send.HandlerFailed > 0 || s.DialFailures < 4 {
+			t.Errorf("stats: %+v", s)
+		}
+	})
 }
 
 // TestHandlerOutcomes goes through what a handler can do, here and over there.
@@ -199,28 +201,30 @@ func (l *lines) String() string {
 // TestHandlerTimeout: the deadline that travelled ends before the sender's own
 // when the message says so.
 func TestHandlerTimeout(t *testing.T) {
-	w := newWorld()
-	late := on(func(ctx context.Context, _ unicast.Message) ([]byte, error) {
-		<-ctx.Done()
-		return nil, ctx.Err()
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		late := on(func(ctx context.Context, _ unicast.Message) ([]byte, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		w.listen(t, "node2", late, unicast.Config{})
+		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 7), From: "x", To: "node2", Timeout: time.Millisecond}
+		reply := rawRequest(t, w.url("node2", unicast.ServiceRep), &env)
+		if reply.Status != codec.StatusTimeout || reply.ID != env.ID {
+			t.Fatalf("reply: %+v", reply)
+		}
+		// And this is how a sender that still listens understands it.
+		fake := w.fakeReplier(t, "fake", func(env codec.Envelope) []byte {
+			return encoded(&codec.Reply{ID: env.ID, Status: codec.StatusTimeout, Text: "too late"})
+		})
+		defer fake.Close()
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		err := m.Send(within(t), "fake", "", nil)
+		wantFailure(t, err, unicast.Handled, context.DeadlineExceeded)
+		if _, ok := errors.AsType[*unicast.RemoteError](err); !ok {
+			t.Errorf("%v is no *RemoteError", err)
+		}
 	})
-	w.listen(t, "node2", late, unicast.Config{})
-	env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 7), From: "x", To: "node2", Timeout: time.Millisecond}
-	reply := rawRequest(t, w.url("node2", unicast.ServiceRep), &env)
-	if reply.Status != codec.StatusTimeout || reply.ID != env.ID {
-		t.Fatalf("reply: %+v", reply)
-	}
-	// And this is how a sender that still listens understands it.
-	fake := w.fakeReplier(t, "fake", func(env codec.Envelope) []byte {
-		return encoded(&codec.Reply{ID: env.ID, Status: codec.StatusTimeout, Text: "too late"})
-	})
-	defer fake.Close()
-	m := w.listen(t, "node1", nil, unicast.Config{})
-	err := m.Send(within(t), "fake", "", nil)
-	wantFailure(t, err, unicast.Handled, context.DeadlineExceeded)
-	if _, ok := errors.AsType[*unicast.RemoteError](err); !ok {
-		t.Errorf("%v is no *RemoteError", err)
-	}
 }
 
 // TestOutcomesAreTrue kills connections at random moments while messages are
@@ -311,15 +315,15 @@ func TestConnectionLostMidRequest(t *testing.T) {
 		}
 		asked <- err
 	}()
-	await(t, "the handler has one", h.arrived)
-	await(t, "and the other", h.arrived)
+	testwait.Receive(t, "the handler has one", h.arrived)
+	testwait.Receive(t, "and the other", h.arrived)
 	p.kill()
-	eventually(t, "both come again", func() bool { return there.Stats().RepListener.Handling == 4 })
+	testwait.For(t, "both come again", func() bool { return there.Stats().RepListener.Handling == 4 })
 	close(h.let)
-	if err := errors.Join(await(t, "send", sent), await(t, "request", asked)); err != nil {
+	if err := errors.Join(testwait.Receive(t, "send", sent), testwait.Receive(t, "request", asked)); err != nil {
 		t.Error(err)
 	}
-	eventually(t, "the loss is counted", func() bool { return m.Stats().Lost == 1 })
+	testwait.For(t, "the loss is counted", func() bool { return m.Stats().Lost == 1 })
 	if s := m.Stats(); s.Dials != 2 || s.Send.Resent != 1 || s.Request.Resent != 1 {
 		t.Errorf("stats: %+v", s)
 	}
@@ -342,32 +346,34 @@ func TestReplyOverTheLimit(t *testing.T) {
 	m := w.listen(t, "node1", nil, unicast.Config{MaxMessage: 1 << 10})
 	bystander := make(chan error, 1)
 	go func() { bystander <- m.Send(within(t), "node2", "", nil) }()
-	await(t, "another message arrives", h.arrived)
+	testwait.Receive(t, "another message arrives", h.arrived)
 	_, err := m.Request(within(t), "node2", "large", nil)
 	wantFailure(t, err, unicast.Unknown, sp.ErrConnectionLost)
-	wantFailure(t, await(t, "the other one notices", bystander), unicast.Unknown, sp.ErrConnectionLost)
+	wantFailure(t, testwait.Receive(t, "the other one notices", bystander), unicast.Unknown, sp.ErrConnectionLost)
 }
 
 // TestHandlersOfStrangersEnd: whatever deadline a message claims.
 func TestHandlersOfStrangersEnd(t *testing.T) {
-	w := newWorld()
-	deadlines := make(chan time.Time, 1)
-	w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
-		deadline, _ := ctx.Deadline()
-		deadlines <- deadline
-		return nil, nil
-	}), unicast.Config{Timeout: time.Minute})
-	for i, row := range []struct{ claimed, most time.Duration }{
-		{0, time.Minute}, {time.Second, time.Second}, {49 * 24 * time.Hour, time.Hour},
-	} {
-		rawRequest(t, w.url("node2", unicast.ServiceRep), &codec.Envelope{
-			Kind: codec.KindSend, ID: codec.NewID(7, uint64(i)), From: "x", To: "node2", Timeout: row.claimed,
-		})
-		deadline := await(t, "deadline", deadlines)
-		if deadline.IsZero() || time.Until(deadline) > row.most {
-			t.Errorf("timeout %v: the handler's deadline is %v, want at most %v from now", row.claimed, deadline, row.most)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		deadlines := make(chan time.Time, 1)
+		w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			deadline, _ := ctx.Deadline()
+			deadlines <- deadline
+			return nil, nil
+		}), unicast.Config{Timeout: time.Minute})
+		for i, row := range []struct{ claimed, most time.Duration }{
+			{0, time.Minute}, {time.Second, time.Second}, {49 * 24 * time.Hour, time.Hour},
+		} {
+			rawRequest(t, w.url("node2", unicast.ServiceRep), &codec.Envelope{
+				Kind: codec.KindSend, ID: codec.NewID(7, uint64(i)), From: "x", To: "node2", Timeout: row.claimed,
+			})
+			deadline := testwait.Receive(t, "deadline", deadlines)
+			if deadline.IsZero() || time.Until(deadline) > row.most {
+				t.Errorf("timeout %v: the handler's deadline is %v, want at most %v from now", row.claimed, deadline, row.most)
+			}
 		}
-	}
+	})
 }
 
 // TestCausesMayBeShort: a Directory's error need not repeat who was looked for.
@@ -387,3 +393,16 @@ type shortError struct{}
 
 func (shortError) Error() string  { return "directory: lookup node2: gone fishing" }
 func (shortError) Reason() string { return "gone fishing" }
+
+// A handler that passes on the refusal of its own call or stream did see the message.
+func TestNestedRefusalsAreFailures(t *testing.T) {
+	for _, nested := range []error{
+		&unicast.Error{Outcome: unicast.NotDelivered, Err: unicast.ErrNoListener},
+		&unicast.StreamError{Op: "receive", Err: unicast.ErrBusy},
+	} {
+		m := newWorld().listen(t, "node1", on(func(context.Context, unicast.Message) ([]byte, error) {
+			return nil, errors.Join(errors.New("billing"), nested)
+		}), unicast.Config{})
+		wantFailure(t, m.Send(within(t), "node1", "", nil), unicast.Handled)
+	}
+}

@@ -5,9 +5,11 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -31,7 +33,7 @@ func TestSendingToOneselfNeedsNoNetwork(t *testing.T) {
 	if err := m.Push(within(t), "node1", "", body); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "push is handled", func() bool { return m.Stats().Push.Handled == 1 })
+	testwait.For(t, "push is handled", func() bool { return m.Stats().Push.Handled == 1 })
 	if !bytes.Equal(body, []byte("mine")) {
 		t.Errorf("the body of a push is shared: %q", body)
 	}
@@ -44,58 +46,62 @@ func TestSendingToOneselfNeedsNoNetwork(t *testing.T) {
 }
 
 func TestOwnPushesAreOrderedAndBounded(t *testing.T) {
-	w := newWorld()
-	h := newBlock()
-	m := w.listen(t, "node1", h, unicast.Config{QueueBytes: 10 << 10})
-	m.Push(within(t), "node1", "first", nil)
-	await(t, "the worker is at it", h.arrived)
-	n := 0
-	for ; ; n++ {
-		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-		err := m.Push(ctx, "node1", "", append(make([]byte, 1<<10), byte(n)))
-		cancel()
-		if err != nil {
-			wantFailure(t, err, unicast.NotDelivered, unicast.ErrBusy, context.DeadlineExceeded)
-			break
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		m := w.listen(t, "node1", h, unicast.Config{QueueBytes: 10 << 10})
+		m.Push(within(t), "node1", "first", nil)
+		testwait.Receive(t, "the worker is at it", h.arrived)
+		n := 0
+		for ; ; n++ {
+			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+			err := m.Push(ctx, "node1", "", append(make([]byte, 1<<10), byte(n)))
+			cancel()
+			if err != nil {
+				wantFailure(t, err, unicast.NotDelivered, unicast.ErrBusy, context.DeadlineExceeded)
+				break
+			}
 		}
-	}
-	if s := m.Stats(); n == 0 || n > 10 || s.PushesQueued != n || s.PushesQueuedBytes > 10<<10 {
-		t.Errorf("%d were taken; stats: %+v", n, s)
-	}
-	close(h.let)
-	for i := range n {
-		if m := await(t, "push", h.arrived); m.Body[1<<10] != byte(i) {
-			t.Errorf("push %d came as %d", m.Body[1<<10], i)
+		if s := m.Stats(); n == 0 || n > 10 || s.PushesQueued != n || s.PushesQueuedBytes > 10<<10 {
+			t.Errorf("%d were taken; stats: %+v", n, s)
 		}
-	}
+		close(h.let)
+		for i := range n {
+			if m := testwait.Receive(t, "push", h.arrived); m.Body[1<<10] != byte(i) {
+				t.Errorf("push %d came as %d", m.Body[1<<10], i)
+			}
+		}
+	})
 }
 
 func TestOwnHandlerMayOutliveTheCall(t *testing.T) {
-	w := newWorld()
-	let := make(chan struct{})
-	m := w.listen(t, "node1", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
-		if m.Topic == "exit" {
-			runtime.Goexit() // as t.FailNow would
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		let := make(chan struct{})
+		m := w.listen(t, "node1", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			if m.Topic == "exit" {
+				runtime.Goexit() // as t.FailNow would
+			}
+			<-let // whatever ctx says
+			return nil, nil
+		}), unicast.Config{InFlight: 1})
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+		defer cancel()
+		wantFailure(t, m.Send(ctx, "node1", "", nil), unicast.Unknown, context.DeadlineExceeded)
+		// It still counts, so that such handlers cannot pile up.
+		ctx, cancel = context.WithTimeout(t.Context(), 20*time.Millisecond)
+		defer cancel()
+		wantFailure(t, m.Send(ctx, "node1", "", nil), unicast.NotDelivered, unicast.ErrBusy)
+		close(let)
+		err := m.Send(within(t), "node1", "exit", nil)
+		wantFailure(t, err, unicast.Handled)
+		if remote, ok := errors.AsType[*unicast.RemoteError](err); !ok || !remote.Panic {
+			t.Errorf("a handler that ended its goroutine: %v", err)
 		}
-		<-let // whatever ctx says
-		return nil, nil
-	}), unicast.Config{InFlight: 1})
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
-	defer cancel()
-	wantFailure(t, m.Send(ctx, "node1", "", nil), unicast.Unknown, context.DeadlineExceeded)
-	// It still counts, so that such handlers cannot pile up.
-	ctx, cancel = context.WithTimeout(t.Context(), 20*time.Millisecond)
-	defer cancel()
-	wantFailure(t, m.Send(ctx, "node1", "", nil), unicast.NotDelivered, unicast.ErrBusy)
-	close(let)
-	err := m.Send(within(t), "node1", "exit", nil)
-	wantFailure(t, err, unicast.Handled)
-	if remote, ok := errors.AsType[*unicast.RemoteError](err); !ok || !remote.Panic {
-		t.Errorf("a handler that ended its goroutine: %v", err)
-	}
-	if s := m.Stats(); s.Handling != 0 || s.Send.HandlerPanics != 1 {
-		t.Errorf("stats: %+v", s)
-	}
+		if s := m.Stats(); s.Handling != 0 || s.Send.HandlerPanics != 1 {
+			t.Errorf("stats: %+v", s)
+		}
+	})
 }
 
 // TestHandlerOfAPushEndsItsGoroutine: the next push is handled all the same.
@@ -112,7 +118,7 @@ func TestHandlerOfAPushEndsItsGoroutine(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "the others are handled", func() bool { return m.Stats().Push.Handled == 2 })
+	testwait.For(t, "the others are handled", func() bool { return m.Stats().Push.Handled == 2 })
 	if err := m.Shutdown(within(t)); err != nil {
 		t.Error(err)
 	}
@@ -133,14 +139,24 @@ func TestEmptyBodiesAreNil(t *testing.T) {
 	m := w.listen(t, "node1", h, unicast.Config{})
 	for _, node := range []string{"node2", "node1"} {
 		reply, err := m.Request(within(t), node, "", []byte{})
-		if body := await(t, "request", got); err != nil || body != nil || reply != nil {
+		if body := testwait.Receive(t, "request", got); err != nil || body != nil || reply != nil {
 			t.Errorf("%s: body %#v, reply %#v, %v; want nil", node, body, reply, err)
 		}
 		if err := m.Push(within(t), node, "", []byte{}); err != nil {
 			t.Fatal(err)
 		}
-		if body := await(t, "push", got); body != nil {
+		if body := testwait.Receive(t, "push", got); body != nil {
 			t.Errorf("%s: body of a push %#v, want nil", node, body)
 		}
 	}
+}
+
+func TestShutdownReportsTheHandlerOfAnOwnPush(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		m := newWorld().listen(t, "node1", newBlock(), unicast.Config{})
+		m.Push(within(t), "node1", "", nil)
+		if err := m.Shutdown(within(t)); err == nil || !strings.Contains(err.Error(), "1 handlers running") {
+			t.Errorf("Shutdown says %v", err)
+		}
+	})
 }

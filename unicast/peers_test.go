@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -22,7 +23,7 @@ const (
 // TestMutePeers: whoever does not answer cannot hold a call past its context.
 func TestMutePeers(t *testing.T) {
 	for name, greeting := range map[string]string{"no greeting": "", "no reply": greetRep} {
-		t.Run(name, func(t *testing.T) {
+		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			peer := newRawPeer(t, greeting, true)
 			w.place("mute", peer.url)
@@ -49,7 +50,7 @@ func TestMutePeers(t *testing.T) {
 			}
 			finished := make(chan struct{})
 			go func() { wg.Wait(); close(finished) }()
-			await(t, "the calls end with their contexts", finished)
+			testwait.Receive(t, "the calls end with their contexts", finished)
 		})
 	}
 }
@@ -63,9 +64,9 @@ func TestGivenUpOnTheWay(t *testing.T) {
 	ctx, cancel := context.WithCancel(within(t))
 	result := make(chan error, 1)
 	go func() { result <- m.Send(ctx, "mute", "", make([]byte, 1000)) }()
-	eventually(t, "it is there", func() bool { return peer.received.Load() > 1000 })
+	testwait.For(t, "it is there", func() bool { return peer.received.Load() > 1000 })
 	cancel()
-	wantFailure(t, await(t, "the call ends", result), unicast.Unknown, context.Canceled)
+	wantFailure(t, testwait.Receive(t, "the call ends", result), unicast.Unknown, context.Canceled)
 }
 
 // place puts a node into the world that is only an address.
@@ -86,7 +87,7 @@ type rawPeer struct {
 }
 
 func newRawPeer(t *testing.T, greeting string, reads bool) *rawPeer {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := listenTCP(t)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -107,8 +108,7 @@ func newRawPeer(t *testing.T, greeting string, reads bool) *rawPeer {
 				} else {
 					<-killed.Done()
 				}
-				conn.(*net.TCPConn).SetLinger(0)
-				conn.Close()
+				reset(conn)
 			})
 		}
 	})
@@ -146,15 +146,43 @@ type proxy struct {
 	killed   atomic.Int32
 	target   atomic.Pointer[string]
 
-	mu    sync.Mutex
-	conns []net.Conn
+	mu     sync.Mutex
+	conns  []net.Conn
+	paused chan struct{} // closed at resume; nil: not paused
+}
+
+// pause holds back everything until resume, as a cut does.
+func (p *proxy) pause() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.paused = make(chan struct{})
+}
+
+func (p *proxy) resume() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.paused != nil {
+		close(p.paused)
+		p.paused = nil
+	}
+}
+
+// Write waits while the proxy is paused.
+func (p *proxy) Write(b []byte) (int, error) {
+	p.mu.Lock()
+	paused := p.paused
+	p.mu.Unlock()
+	if paused != nil {
+		<-paused
+	}
+	return len(b), nil
 }
 
 // lead makes new connections end at target.
 func (p *proxy) lead(target string) { p.target.Store(&target) }
 
 func newProxy(t *testing.T, target string) *proxy {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := listenTCP(t)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -167,7 +195,7 @@ func newProxy(t *testing.T, target string) *proxy {
 			if err != nil {
 				return
 			}
-			out, err := net.Dial("tcp", *p.target.Load())
+			out, err := dialTCP(t, *p.target.Load())
 			if err != nil {
 				in.Close()
 				continue
@@ -178,13 +206,13 @@ func newProxy(t *testing.T, target string) *proxy {
 			p.accepted.Add(1)
 			pipe := func(to, from net.Conn) {
 				defer to.Close()
-				io.Copy(to, from)
+				io.Copy(io.MultiWriter(p, to), from)
 			}
 			wg.Go(func() { pipe(out, in) })
 			wg.Go(func() { pipe(in, out) })
 		}
 	})
-	t.Cleanup(func() { l.Close(); p.kill(); wg.Wait() })
+	t.Cleanup(func() { l.Close(); p.resume(); p.kill(); wg.Wait() })
 	return p
 }
 
@@ -193,8 +221,7 @@ func (p *proxy) kill() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, c := range p.conns {
-		c.(*net.TCPConn).SetLinger(0)
-		c.Close()
+		reset(c)
 	}
 	p.killed.Add(int32(len(p.conns) / 2))
 	p.conns = nil
@@ -203,63 +230,67 @@ func (p *proxy) kill() {
 // TestSilentConnectionIsNotUsedAgain: after a call that nothing at all was heard
 // of, the next one does not trust the same connection.
 func TestSilentConnectionIsNotUsedAgain(t *testing.T) {
-	w := newWorld()
-	peer := newRawPeer(t, greetRep, true)
-	w.place("silent", peer.url)
-	m := w.listen(t, "node1", nil, unicast.Config{})
-	for i := range int64(3) {
-		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-		err := m.Send(ctx, "silent", "", nil)
-		cancel()
-		wantFailure(t, err, unicast.Unknown, context.DeadlineExceeded)
-		if n := peer.accepted.Load(); n != i+1 {
-			t.Fatalf("call %d: %d connections were made", i, n)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		peer := newRawPeer(t, greetRep, true)
+		w.place("silent", peer.url)
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		for i := range int64(3) {
+			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+			err := m.Send(ctx, "silent", "", nil)
+			cancel()
+			wantFailure(t, err, unicast.Unknown, context.DeadlineExceeded)
+			if n := peer.accepted.Load(); n != i+1 {
+				t.Fatalf("call %d: %d connections were made", i, n)
+			}
 		}
-	}
-	eventually(t, "the silent ones are closed", func() bool { return m.Stats().Connections == 0 })
+		testwait.For(t, "the silent ones are closed", func() bool { return m.Stats().Connections == 0 })
+	})
 }
 
 // TestSlowCallsDoNotCostTheOthers: a deadline alone does not speak against a
 // connection, and what is in flight on one that is not used again is answered.
 func TestSlowCallsDoNotCostTheOthers(t *testing.T) {
-	w := newWorld()
-	h := newBlock()
-	w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
-		if m.Topic == "quick" {
-			return nil, nil
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			if m.Topic == "quick" {
+				return nil, nil
+			}
+			return h.Handle(ctx, m)
+		}), unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		patient := make(chan error, 1)
+		go func() { patient <- m.Send(within(t), "node2", "", nil) }()
+		testwait.Receive(t, "the patient one arrives", h.arrived)
+
+		slow := make(chan error, 1)
+		go func() {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // the quick one is quicker
+			defer cancel()
+			slow <- m.Send(ctx, "node2", "", nil)
+		}()
+		testwait.Receive(t, "a slow one arrives", h.arrived)
+		if err := m.Send(within(t), "node2", "quick", nil); err != nil {
+			t.Fatal(err)
 		}
-		return h.Handle(ctx, m)
-	}), unicast.Config{})
-	m := w.listen(t, "node1", nil, unicast.Config{})
-	patient := make(chan error, 1)
-	go func() { patient <- m.Send(within(t), "node2", "", nil) }()
-	await(t, "the patient one arrives", h.arrived)
+		testwait.Receive(t, "the slow one ends", slow)
+		if err := m.Send(within(t), "node2", "quick", nil); err != nil || m.Stats().Dials != 1 {
+			t.Errorf("%v, %d dials; the connection was answering", err, m.Stats().Dials)
+		}
 
-	slow := make(chan error, 1)
-	go func() {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second) // the quick one is quicker
+		// Nothing is heard from now on until the patient one is answered.
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
-		slow <- m.Send(ctx, "node2", "", nil)
-	}()
-	await(t, "a slow one arrives", h.arrived)
-	if err := m.Send(within(t), "node2", "quick", nil); err != nil {
-		t.Fatal(err)
-	}
-	await(t, "the slow one ends", slow)
-	if err := m.Send(within(t), "node2", "quick", nil); err != nil || m.Stats().Dials != 1 {
-		t.Errorf("%v, %d dials; the connection was answering", err, m.Stats().Dials)
-	}
-
-	// Nothing is heard from now on until the patient one is answered.
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if err := m.Send(ctx, "node2", "", nil); err == nil {
-		t.Error("who let it go?")
-	}
-	close(h.let)
-	if err := await(t, "reply", patient); err != nil {
-		t.Error(err)
-	}
+		if err := m.Send(ctx, "node2", "", nil); err == nil {
+			t.Error("who let it go?")
+		}
+		close(h.let)
+		if err := testwait.Receive(t, "reply", patient); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // TestPingGoesPastUsersRequests: it tells whether the node is there.
@@ -272,16 +303,37 @@ func TestPingGoesPastUsersRequests(t *testing.T) {
 		results := make(chan error, 2)
 		for range cap(results) {
 			go func() { results <- m.Send(within(t), node, "", nil) }()
-			await(t, "request arrives", h.arrived)
+			testwait.Receive(t, "request arrives", h.arrived)
 		}
 		if _, err := m.Ping(within(t), node); err != nil {
 			t.Errorf("%s: %v", node, err)
 		}
 		for range cap(results) {
 			h.let <- struct{}{}
-			if err := await(t, "reply", results); err != nil {
+			if err := testwait.Receive(t, "reply", results); err != nil {
 				t.Error(err)
 			}
 		}
 	}
+}
+
+// A short deadline says little about a connection: a heartbeat decides.
+func TestShortDeadlinesKeepTheConnection(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "slow", on(func(context.Context, unicast.Message) ([]byte, error) {
+			time.Sleep(10 * time.Second)
+			return nil, nil
+		}), unicast.Config{})
+		w.place("silent", newRawPeer(t, greetRep, true).url)
+		for node, keeps := range map[string]bool{"slow": true, "silent": false} {
+			m := w.listen(t, "to-"+node, nil, unicast.Config{Timeout: 50 * time.Millisecond})
+			for range 10 {
+				wantFailure(t, m.Send(t.Context(), node, "", nil), unicast.Unknown, context.DeadlineExceeded)
+			}
+			if dials := m.Stats().Dials; (dials == 1) != keeps {
+				t.Errorf("%s: %d dials", node, dials)
+			}
+		}
+	})
 }

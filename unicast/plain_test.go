@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -24,7 +25,7 @@ var plainOn = unicast.Config{Plain: unicast.PlainOn}
 // that knows nothing of us.
 func (w *world) plainReq(t *testing.T, name string) *sp.RequestConn {
 	t.Helper()
-	req, err := sp.DialRequestConn(within(t), w.url(name, unicast.ServicePlainRep), sp.Config{Logger: silent, MaxMessage: 16 << 20})
+	req, err := sp.DialRequestConn(within(t), w.url(name, unicast.ServicePlainRep), spConfig(t, sp.Config{MaxMessage: 16 << 20}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +35,7 @@ func (w *world) plainReq(t *testing.T, name string) *sp.RequestConn {
 
 func (w *world) plainPush(t *testing.T, name string) *sp.PushConn {
 	t.Helper()
-	push, err := sp.DialPushConn(within(t), w.url(name, unicast.ServicePlainPull), sp.Config{Logger: silent, MaxMessage: 16 << 20})
+	push, err := sp.DialPushConn(within(t), w.url(name, unicast.ServicePlainPull), spConfig(t, sp.Config{MaxMessage: 16 << 20}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,9 +56,9 @@ func unanswered(t *testing.T, req *sp.RequestConn, body string, done func() bool
 		}
 		replied <- err
 	}()
-	eventually(t, body+" was dealt with", done)
+	testwait.For(t, body+" was dealt with", done)
 	cancel()
-	if err := await(t, "the end of the request", replied); !errors.Is(err, context.Canceled) {
+	if err := testwait.Receive(t, "the end of the request", replied); !errors.Is(err, context.Canceled) {
 		t.Errorf("%q: %v", body, err)
 	}
 }
@@ -109,7 +110,7 @@ func TestPlainRequest(t *testing.T) {
 		if err != nil || !bytes.Equal(reply, body) {
 			t.Errorf("%s: reply of %d bytes, %v", what, len(reply), err)
 		}
-		msg := await(t, what, got)
+		msg := testwait.Receive(t, what, got)
 		if !msg.Plain || msg.From != "" || msg.Topic != "" || msg.Kind != codec.KindRequest || !bytes.Equal(msg.Body, body) {
 			t.Errorf("%s: the handler got %+v", what, msg)
 		}
@@ -157,7 +158,7 @@ func TestPlainPush(t *testing.T) {
 	if err := push.Send(within(t), make([]byte, cfg.MaxMessage+1)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "what is over the limit was refused", func() bool { return m.Stats().PlainPullListener.TooLarge == 1 })
+	testwait.For(t, "what is over the limit was refused", func() bool { return m.Stats().PlainPullListener.TooLarge == 1 })
 	if s := m.Stats(); s.PlainPush.Received != 3 || s.PlainPush.Handled != 3 || s.Push.Received != 0 {
 		t.Errorf("counted: %+v", s)
 	}
@@ -231,14 +232,14 @@ func TestPlainFailures(t *testing.T) {
 		if err := push.Send(within(t), []byte(body)); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "it was counted", func() bool { return count(m.Stats().PlainPush) == 1 })
+		testwait.For(t, "it was counted", func() bool { return count(m.Stats().PlainPush) == 1 })
 	}
 	unanswered(t, req, "large", func() bool { return m.Stats().PlainRequest.RepliesTooLarge == 1 })
 	unanswered(t, req, "goexit", func() bool { return m.Stats().PlainRequest.HandlerPanics == 2 })
 	if reply, err := req.Request(within(t), []byte("fine")); err != nil || len(reply) != 0 {
 		t.Errorf("after them: %q, %v", reply, err)
 	}
-	eventually(t, "nothing is being handled", func() bool { return m.Stats().Handling == 0 })
+	testwait.For(t, "nothing is being handled", func() bool { return m.Stats().Handling == 0 })
 }
 
 // TestPlainPlaces: of what strangers ask, only so much is at the handler at a time,
@@ -279,7 +280,7 @@ func TestPlainPlaces(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, "all have asked", func() bool {
+	testwait.For(t, "all have asked", func() bool {
 		s := m.Stats()
 		return s.PlainRequest.Received == strangers && s.PlainPush.Received == strangers && now.Load() == 8
 	})
@@ -289,7 +290,7 @@ func TestPlainPlaces(t *testing.T) {
 	}
 	close(let)
 	wg.Wait()
-	eventually(t, "all was handled", func() bool {
+	testwait.For(t, "all was handled", func() bool {
 		s := m.Stats()
 		return s.PlainRequest.Handled == strangers && s.PlainPush.Handled == strangers
 	})
@@ -309,10 +310,10 @@ func TestPlainClientVanishes(t *testing.T) {
 		_, err := req.Request(within(t), []byte("x"))
 		asked <- err
 	}()
-	await(t, "the request", b.arrived)
+	testwait.Receive(t, "the request", b.arrived)
 	req.Close()
-	await(t, "the end of the request", asked)
-	eventually(t, "the handler has ended", func() bool { return m.Stats().PlainRequest.HandlerErrors == 1 && m.Stats().Handling == 0 })
+	testwait.Receive(t, "the end of the request", asked)
+	testwait.For(t, "the handler has ended", func() bool { return m.Stats().PlainRequest.HandlerErrors == 1 && m.Stats().Handling == 0 })
 }
 
 func TestPlainShutdown(t *testing.T) {
@@ -331,18 +332,18 @@ func TestPlainShutdown(t *testing.T) {
 	if err := push.Send(within(t), []byte("y")); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "one", b.arrived)
-	await(t, "the other", b.arrived)
+	testwait.Receive(t, "one", b.arrived)
+	testwait.Receive(t, "the other", b.arrived)
 	down := make(chan error, 1)
 	go func() { down <- m.Shutdown(within(t)) }()
-	eventually(t, "it is not advertised", func() bool {
+	testwait.For(t, "it is not advertised", func() bool {
 		return w.url("node1", unicast.ServicePlainRep)+w.url("node1", unicast.ServicePlainPull) == ""
 	})
 	close(b.let)
-	if err := await(t, "shutdown", down); err != nil {
+	if err := testwait.Receive(t, "shutdown", down); err != nil {
 		t.Errorf("shutdown: %v", err)
 	}
-	if reply := await(t, "the reply", asked); reply != "x" {
+	if reply := testwait.Receive(t, "the reply", asked); reply != "x" {
 		t.Errorf("reply %q", reply)
 	}
 	if s := m.Stats(); s.PlainPush.Handled != 1 || s.PlainRequest.Handled != 1 {
@@ -362,65 +363,66 @@ func TestPlainShutdown(t *testing.T) {
 	if err := push.Send(within(t), []byte("y")); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "one", b.arrived)
-	await(t, "the other", b.arrived)
+	testwait.Receive(t, "one", b.arrived)
+	testwait.Receive(t, "the other", b.arrived)
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := m.Shutdown(over); err == nil || !strings.Contains(err.Error(), "1 handlers at work, 1 received pushes not handled") {
+	if err := m.Shutdown(over); err == nil || !strings.Contains(err.Error(), "1 handlers running, 1 received pushes not handled") {
 		t.Errorf("shutdown without time: %v", err)
 	}
-	await(t, "the end of the request", asked)
+	testwait.Receive(t, "the end of the request", asked)
 }
 
 // TestPlainStrangers: those who flood the plain endpoints, or never read a reply, are
 // bounded, and hold up neither nodes nor strangers with manners.
 func TestPlainStrangers(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	cfg := plainOn
-	cfg.InFlight = 8
-	var now atomic.Int32
-	m := w.listen(t, "node1", on(func(_ context.Context, m unicast.Message) ([]byte, error) {
-		if m.Plain {
-			if n := now.Add(1); n > 2*int32(cfg.InFlight) {
-				t.Errorf("%d plain messages are at the handler", n)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		cfg := plainOn
+		cfg.InFlight = 8
+		var now atomic.Int32
+		m := w.listen(t, "node1", on(func(_ context.Context, m unicast.Message) ([]byte, error) {
+			if m.Plain {
+				if n := now.Add(1); n > 2*int32(cfg.InFlight) {
+					t.Errorf("%d plain messages are at the handler", n)
+				}
+				defer now.Add(-1)
 			}
-			defer now.Add(-1)
+			return m.Body, nil
+		}), cfg)
+		const strangers = 4
+		for i := range strangers {
+			// What REQ and PUSH sockets would send.
+			w.flood(t, unicast.ServicePlainRep, 0x30, append([]byte{0x80, 0, 0, 1}, make([]byte, 1+i%2*100_000)...))
+			w.flood(t, unicast.ServicePlainPull, 0x50, make([]byte, 1+i%2*100_000))
 		}
-		return m.Body, nil
-	}), cfg)
-	const strangers = 4
-	for i := range strangers {
-		// What REQ and PUSH sockets would send.
-		w.flood(t, unicast.ServicePlainRep, 0x30, append([]byte{0x80, 0, 0, 1}, make([]byte, 1+i%2*100_000)...))
-		w.flood(t, unicast.ServicePlainPull, 0x50, make([]byte, 1+i%2*100_000))
-	}
-	eventually(t, "the strangers are busy", func() bool {
-		s := m.Stats()
-		return s.PlainRequest.Handled > 100 && s.PlainPush.Handled > 100 &&
-			s.PlainRepListener.Pipes+s.PlainPullListener.Pipes == 2*strangers
+		testwait.For(t, "the strangers are busy", func() bool {
+			s := m.Stats()
+			return s.PlainRequest.Handled > 100 && s.PlainPush.Handled > 100 &&
+				s.PlainRepListener.Pipes+s.PlainPullListener.Pipes == 2*strangers
+		})
+		node2 := w.listen(t, "node2", nil, unicast.Config{})
+		req := w.plainReq(t, "node1")
+		for range 5 {
+			if reply, err := node2.Request(within(t), "node1", "", []byte("node")); err != nil || string(reply) != "node" {
+				t.Fatalf("a node asks, and gets %q, %v", reply, err)
+			}
+			if err := node2.Push(within(t), "node1", "", nil); err != nil {
+				t.Fatal(err)
+			}
+			if reply, err := req.Request(within(t), []byte("polite")); err != nil || string(reply) != "polite" {
+				t.Fatalf("a stranger with manners asks, and gets %q, %v", reply, err)
+			}
+		}
+		testwait.For(t, "the pushes of the node are handled", func() bool { return m.Stats().Push.Handled == 5 })
 	})
-	node2 := w.listen(t, "node2", nil, unicast.Config{})
-	req := w.plainReq(t, "node1")
-	for range 5 {
-		if reply, err := node2.Request(within(t), "node1", "", []byte("node")); err != nil || string(reply) != "node" {
-			t.Fatalf("a node asks, and gets %q, %v", reply, err)
-		}
-		if err := node2.Push(within(t), "node1", "", nil); err != nil {
-			t.Fatal(err)
-		}
-		if reply, err := req.Request(within(t), []byte("polite")); err != nil || string(reply) != "polite" {
-			t.Fatalf("a stranger with manners asks, and gets %q, %v", reply, err)
-		}
-	}
-	eventually(t, "the pushes of the node are handled", func() bool { return m.Stats().Push.Handled == 5 })
 }
 
 // flood connects to a service of node1 with the greeting of a role, and sends a message
 // again and again, without ever reading, until the connection ends.
 func (w *world) flood(t *testing.T, service string, role byte, message []byte) {
 	t.Helper()
-	conn, err := net.Dial("tcp", strings.TrimPrefix(w.url("node1", service), "tcp://"))
+	conn, err := dialTCP(t, strings.TrimPrefix(w.url("node1", service), "tcp://"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -432,6 +434,7 @@ func (w *world) flood(t *testing.T, service string, role byte, message []byte) {
 			if _, err := conn.Write(frame[from:]); err != nil {
 				return
 			}
+			time.Sleep(50 * time.Microsecond) // lets simulated time advance
 		}
 	})
 	t.Cleanup(func() {

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -30,7 +30,7 @@ func TestCallersShareOneConnection(t *testing.T) {
 	if s := m.Stats(); s.Dials != 2 || s.Connections != 2 {
 		t.Errorf("%d dials, %d connections; want one for requests and one for pushes", s.Dials, s.Connections)
 	}
-	eventually(t, "the pushes arrive", func() bool { return there.Stats().Push.Handled == 50 })
+	testwait.For(t, "the pushes arrive", func() bool { return there.Stats().Push.Handled == 50 })
 	if s := there.Stats(); s.RepListener.Accepted != 1 || s.PullListener.Accepted != 1 {
 		t.Errorf("%d and %d connections came in", s.RepListener.Accepted, s.PullListener.Accepted)
 	}
@@ -39,50 +39,52 @@ func TestCallersShareOneConnection(t *testing.T) {
 // TestDialIsShared: who gives up does not end the dial for those who wait, and
 // the last to give up does.
 func TestDialIsShared(t *testing.T) {
-	w := newWorld()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	w.node("mute")
-	w.change("mute", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + l.Addr().String() })
-	m := w.listen(t, "node1", nil, unicast.Config{})
-
-	first, giveUp1 := context.WithCancel(t.Context())
-	second, giveUp2 := context.WithCancel(t.Context())
-	defer giveUp1()
-	defer giveUp2()
-	results := make(chan error, 2)
-	go func() { results <- m.Send(first, "mute", "", nil) }()
-	conn, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	go func() { results <- m.Send(second, "mute", "", nil) }()
-	eventually(t, "both wait", func() bool { return m.Stats().InFlight == 2 })
-	giveUp1()
-	wantFailure(t, await(t, "the first gives up", results), unicast.NotDelivered, context.Canceled)
-	if s := m.Stats(); s.Dials != 1 || s.DialFailures != 0 {
-		t.Errorf("the dial ended with the first caller, or there were two: %+v", s)
-	}
-	giveUp2()
-	wantFailure(t, await(t, "the second gives up", results), unicast.NotDelivered, context.Canceled)
-	conn.SetReadDeadline(time.Now().Add(4 * time.Second)) // the handshake itself may take 5 s
-	for buf := make([]byte, 100); ; {
-		if _, err := conn.Read(buf); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatal("the connection is still there")
-		} else if err != nil {
-			break
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		l, err := listenTCP(t)
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	eventually(t, "nobody wants it, and it ends", func() bool { return m.Stats().DialFailures == 1 })
+		defer l.Close()
+		w.node("mute")
+		w.change("mute", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + l.Addr().String() })
+		m := w.listen(t, "node1", nil, unicast.Config{})
+
+		first, giveUp1 := context.WithCancel(t.Context())
+		second, giveUp2 := context.WithCancel(t.Context())
+		defer giveUp1()
+		defer giveUp2()
+		results := make(chan error, 2)
+		go func() { results <- m.Send(first, "mute", "", nil) }()
+		conn, err := l.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		go func() { results <- m.Send(second, "mute", "", nil) }()
+		testwait.For(t, "both wait", func() bool { return m.Stats().InFlight == 2 })
+		giveUp1()
+		wantFailure(t, testwait.Receive(t, "the first gives up", results), unicast.NotDelivered, context.Canceled)
+		if s := m.Stats(); s.Dials != 1 || s.DialFailures != 0 {
+			t.Errorf("the dial ended with the first caller, or there were two: %+v", s)
+		}
+		giveUp2()
+		wantFailure(t, testwait.Receive(t, "the second gives up", results), unicast.NotDelivered, context.Canceled)
+		conn.SetReadDeadline(time.Now().Add(4 * time.Second)) // the handshake itself may take 5 s
+		for buf := make([]byte, 100); ; {
+			if _, err := conn.Read(buf); errors.Is(err, os.ErrDeadlineExceeded) {
+				t.Fatal("the connection is still there")
+			} else if err != nil {
+				break
+			}
+		}
+		testwait.For(t, "nobody wants it, and it ends", func() bool { return m.Stats().DialFailures == 1 })
+	})
 }
 
 func TestNodeThatComesBackIsFound(t *testing.T) {
 	for _, same := range []string{"same port", "another port"} {
-		t.Run(same, func(t *testing.T) {
+		runSimulated(t, same, func(t *testing.T) {
 			w := newWorld()
 			m := w.listen(t, "node1", nil, unicast.Config{})
 			ports := unicast.Config{}
@@ -97,13 +99,13 @@ func TestNodeThatComesBackIsFound(t *testing.T) {
 				if err := m.Push(within(t), "node2", "", nil); err != nil {
 					t.Fatal(err)
 				}
-				eventually(t, "push arrives", func() bool { return there.Stats().Push.Handled == 1 })
+				testwait.For(t, "push arrives", func() bool { return there.Stats().Push.Handled == 1 })
 				if same == "same port" {
 					ports = unicast.Config{RepPort: portOf(w.url("node2", unicast.ServiceRep)), PullPort: portOf(w.url("node2", unicast.ServicePull))}
 				}
 				there.Close()
 			}
-			eventually(t, "old connections are closed", func() bool { return m.Stats().Connections == 0 })
+			testwait.For(t, "old connections are closed", func() bool { return m.Stats().Connections == 0 })
 		})
 	}
 }
@@ -129,7 +131,7 @@ func TestNodeMoves(t *testing.T) {
 		}, true, nil},
 		{"changes its address", func(w *world, p *place) { p.services = w.nodes["other"].services }, false, nil},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		runSimulated(t, row.name, func(t *testing.T) {
 			w := newWorld()
 			h := newBlock()
 			dir := w.node("node2")
@@ -145,10 +147,10 @@ func TestNodeMoves(t *testing.T) {
 
 			result := make(chan error, 1)
 			go func() { result <- m.Send(within(t), "node2", "", nil) }()
-			await(t, "request arrives", h.arrived)
+			testwait.Receive(t, "request arrives", h.arrived)
 			w.change("node2", func(p *place) { row.edit(w, p) })
 			if row.ends {
-				wantFailure(t, await(t, "the call ends", result), unicast.Unknown)
+				wantFailure(t, testwait.Receive(t, "the call ends", result), unicast.Unknown)
 			}
 			err := m.Send(within(t), "node2", "", nil)
 			if row.next != nil {
@@ -158,11 +160,11 @@ func TestNodeMoves(t *testing.T) {
 			}
 			if !row.ends {
 				close(h.let)
-				if err := await(t, "the call is answered", result); err != nil {
+				if err := testwait.Receive(t, "the call is answered", result); err != nil {
 					t.Errorf("the call in flight: %v", err)
 				}
 			}
-			eventually(t, "the connection is closed", func() bool {
+			testwait.For(t, "the connection is closed", func() bool {
 				s := m.Stats()
 				return s.Connections == int(s.Dials)-1 || s.Connections == 0
 			})
@@ -176,28 +178,30 @@ type renamed struct{ *directory }
 func (renamed) Name() string { return "node2" }
 
 func TestIdleConnectionsAreClosed(t *testing.T) {
-	w := newWorld()
-	h := newBlock()
-	w.listen(t, "node2", h, unicast.Config{})
-	m := w.listen(t, "node1", nil, unicast.Config{IdleTimeout: 20 * time.Millisecond})
-	result := make(chan error, 1)
-	go func() { result <- m.Send(within(t), "node2", "", nil) }()
-	await(t, "request arrives", h.arrived)
-	if err := m.Push(within(t), "node2", "", nil); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "the idle one is closed", func() bool { return m.Stats().IdleClosed == 1 })
-	close(h.let)
-	if err := await(t, "reply", result); err != nil {
-		t.Errorf("the one in use was closed: %v", err)
-	}
-	eventually(t, "now it is idle, too", func() bool { return m.Stats().IdleClosed == 2 && m.Stats().Connections == 0 })
-	if err := m.Send(within(t), "node2", "", nil); err != nil {
-		t.Errorf("and again: %v", err)
-	}
-	if s := m.Stats(); s.PushesLost != (unicast.LostPushes{}) || s.Lost != 0 {
-		t.Errorf("stats: %+v", s)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		w.listen(t, "node2", h, unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{IdleTimeout: 20 * time.Millisecond})
+		result := make(chan error, 1)
+		go func() { result <- m.Send(within(t), "node2", "", nil) }()
+		testwait.Receive(t, "request arrives", h.arrived)
+		if err := m.Push(within(t), "node2", "", nil); err != nil {
+			t.Fatal(err)
+		}
+		testwait.For(t, "the idle one is closed", func() bool { return m.Stats().IdleClosed == 1 })
+		close(h.let)
+		if err := testwait.Receive(t, "reply", result); err != nil {
+			t.Errorf("the one in use was closed: %v", err)
+		}
+		testwait.For(t, "now it is idle, too", func() bool { return m.Stats().IdleClosed == 2 && m.Stats().Connections == 0 })
+		if err := m.Send(within(t), "node2", "", nil); err != nil {
+			t.Errorf("and again: %v", err)
+		}
+		if s := m.Stats(); s.PushesLost != (unicast.LostPushes{}) || s.Lost != 0 {
+			t.Errorf("stats: %+v", s)
+		}
+	})
 }
 
 func TestConnectionsAreBounded(t *testing.T) {
@@ -228,11 +232,11 @@ func TestConnectionsAreBounded(t *testing.T) {
 	results := make(chan error, 2)
 	for _, name := range nodes[1:] {
 		go func() { results <- m.Send(within(t), name, "hold", nil) }()
-		await(t, "request arrives", h.arrived)
+		testwait.Receive(t, "request arrives", h.arrived)
 	}
 	wantFailure(t, m.Send(within(t), "a", "", nil), unicast.NotDelivered, unicast.ErrBusy)
 	close(h.let)
-	if err := errors.Join(await(t, "reply", results), await(t, "reply", results)); err != nil {
+	if err := errors.Join(testwait.Receive(t, "reply", results), testwait.Receive(t, "reply", results)); err != nil {
 		t.Error(err)
 	}
 	if err := m.Send(within(t), "a", "", nil); err != nil {
@@ -241,33 +245,35 @@ func TestConnectionsAreBounded(t *testing.T) {
 }
 
 func TestRequestsInFlightAreBounded(t *testing.T) {
-	w := newWorld()
-	h := newBlock()
-	w.listen(t, "node2", h, unicast.Config{})
-	m := w.listen(t, "node1", h, unicast.Config{InFlight: 2})
-	for _, node := range []string{"node2", "node1"} {
-		results := make(chan error, 2)
-		for range 2 {
-			go func() { results <- m.Send(within(t), node, "", nil) }()
-			await(t, "request arrives", h.arrived)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		w.listen(t, "node2", h, unicast.Config{})
+		m := w.listen(t, "node1", h, unicast.Config{InFlight: 2})
+		for _, node := range []string{"node2", "node1"} {
+			results := make(chan error, 2)
+			for range 2 {
+				go func() { results <- m.Send(within(t), node, "", nil) }()
+				testwait.Receive(t, "request arrives", h.arrived)
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
+			defer cancel()
+			wantFailure(t, m.Send(ctx, node, "", nil), unicast.NotDelivered, unicast.ErrBusy, context.DeadlineExceeded)
+			if len(h.arrived) != 0 {
+				t.Error("a third was under way")
+			}
+			waiting := make(chan error, 1)
+			go func() { waiting <- m.Send(within(t), node, "", nil) }()
+			testwait.For(t, "it waits", func() bool { return m.Stats().InFlight == 3 })
+			h.let <- struct{}{}
+			h.let <- struct{}{}
+			testwait.Receive(t, "there is room, and it goes", h.arrived)
+			h.let <- struct{}{}
+			if err := errors.Join(testwait.Receive(t, "reply", results), testwait.Receive(t, "reply", results), testwait.Receive(t, "reply", waiting)); err != nil {
+				t.Error(err)
+			}
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
-		defer cancel()
-		wantFailure(t, m.Send(ctx, node, "", nil), unicast.NotDelivered, unicast.ErrBusy, context.DeadlineExceeded)
-		if len(h.arrived) != 0 {
-			t.Error("a third was under way")
-		}
-		waiting := make(chan error, 1)
-		go func() { waiting <- m.Send(within(t), node, "", nil) }()
-		eventually(t, "it waits", func() bool { return m.Stats().InFlight == 3 })
-		h.let <- struct{}{}
-		h.let <- struct{}{}
-		await(t, "there is room, and it goes", h.arrived)
-		h.let <- struct{}{}
-		if err := errors.Join(await(t, "reply", results), await(t, "reply", results), await(t, "reply", waiting)); err != nil {
-			t.Error(err)
-		}
-	}
+	})
 }
 
 // TestPushesDroppedAreCounted: what arrived and came to nothing, by who sent it.
@@ -296,19 +302,18 @@ func TestPushesDroppedAreCounted(t *testing.T) {
 			mustPush(t, m, topic)
 		}
 	}
-	eventually(t, "all were handled", func() bool { return there.Stats().Push.Received == 9 && there.Stats().Handling == 0 })
+	testwait.For(t, "all were handled", func() bool { return there.Stats().Push.Received == 9 && there.Stats().Handling == 0 })
 	for name, want := range map[string]unicast.DroppedPushes{
 		"node1": {Busy: 1, NoListener: 1},
 		"node3": {HandlerFailed: 2},
 		"node4": {},
 	} {
-		eventually(t, "those of "+name+" are counted", func() bool { return peerOf(there, name).PushesDropped == want })
+		testwait.For(t, "those of "+name+" are counted", func() bool { return peerOf(there, name).PushesDropped == want })
 	}
 }
 
 // TestPushesLostAreCounted: what was accepted and never written.
 func TestPushesLostAreCounted(t *testing.T) {
-	t.Parallel()
 	for name, end := range map[string]func(w *world, m *unicast.Messenger, kill func()){
 		"connection lost": func(_ *world, _ *unicast.Messenger, kill func()) { kill() },
 		"node gone": func(w *world, _ *unicast.Messenger, _ func()) {
@@ -316,14 +321,14 @@ func TestPushesLostAreCounted(t *testing.T) {
 		},
 		"closed": func(_ *world, m *unicast.Messenger, _ func()) { m.Close() },
 	} {
-		t.Run(name, func(t *testing.T) {
+		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			peer := newRawPeer(t, greetPull, false)
 			w.place("full", peer.url)
 			m := w.listen(t, "node1", nil, unicast.Config{IdleTimeout: time.Second})
 			accepted := fill(t, m, "full", 1<<20)
 			end(w, m, peer.kill)
-			eventually(t, "the loss is counted", func() bool {
+			testwait.For(t, "the loss is counted", func() bool {
 				l := m.Stats().PushesLost
 				return l.Bytes > 0 && l.ConnectionLost+l.NodeGone+l.Closed >= 1
 			})

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
@@ -24,9 +23,8 @@ func identityOf(dir Directory) *identity.Identity {
 	return nil
 }
 
-// prove holds an envelope to what is proven of its sender, and to the policy. Whatever is
-// told apart by sender (ids, keys, shares, cancels) rests on it. It returns StatusOK, or
-// what is to be answered; From is then who it was in truth, as far as that is known.
+// prove checks env against the connection's certificate and the policy. All state that is kept by
+// sender relies on it. After a rejection From is the authenticated name, if there is one.
 func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
 	id := m.cfg.identity
 	if id == nil {
@@ -38,17 +36,17 @@ func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, st
 		env.From = p.Name
 	}
 	if err != nil {
-		m.arrived(env)
-		m.quiet.Warn("message in a wrong name refused", slog.String("peer", env.From), slog.Any("err", err))
-		return m.became(env, codec.StatusUnproven), err.Error()
+		m.countArrival(env)
+		m.quiet.Warn("message rejected: sender not authenticated", slog.String("peer", env.From), slog.Any("err", err))
+		return m.countResult(env, codec.StatusUnproven), err.Error()
 	}
 	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || id.Allows(p, env.Kind.String(), env.Topic) {
 		return codec.StatusOK, ""
 	}
-	m.arrived(env)
-	m.quiet.Warn("message refused by the policy", slog.String("peer", env.From),
+	m.countArrival(env)
+	m.quiet.Warn("message rejected by the policy", slog.String("peer", env.From),
 		slog.String("kind", env.Kind.String()), slog.String("topic", env.Topic))
-	return m.became(env, codec.StatusForbidden), ""
+	return m.countResult(env, codec.StatusForbidden), ""
 }
 
 // allows reports whether the policy lets peer, named as a connection is, send such a thing. "" is this node itself.
@@ -63,16 +61,16 @@ func (m *Messenger) allows(peer, kind, topic string) bool {
 // peerKey is where the context of a ReservedFunc has the name of the connection.
 type peerKey struct{}
 
-// Allows reports whether this node's policy lets the sender of a message to a reserved
-// topic send what is in it: kind is broadcast or outbox, say. ctx is that of the
-// ReservedFunc. Without a policy everybody may send everything.
+// Allows reports whether this node's policy lets a sender use topic for a kind of message, such as
+// "broadcast" or "outbox". ctx is that of the ReservedFunc. Without a policy everything is allowed.
+// It is for Parley's own packages.
 func (m *Messenger) Allows(ctx context.Context, kind, topic string) bool {
 	peer, _ := ctx.Value(peerKey{}).(string)
 	return m.allows(peer, kind, topic)
 }
 
-// AllowsSome is as Allows, and reports whether there is any topic to which that sender may
-// send a message of that kind.
+// AllowsSome reports whether Allows is true for any topic.
+// It is for Parley's own packages.
 func (m *Messenger) AllowsSome(ctx context.Context, kind string) bool {
 	peer, _ := ctx.Value(peerKey{}).(string)
 	if m.cfg.identity == nil || peer == "" {
@@ -82,28 +80,8 @@ func (m *Messenger) AllowsSome(ctx context.Context, kind string) bool {
 	return err == nil && m.cfg.identity.AllowsSome(p, kind)
 }
 
-// checkProof says why an endpoint cannot be dialed for a node: both sides have
-// certificates, or none has.
-func (p *pool) checkProof(ep codec.Endpoint) error {
-	switch secure := strings.HasPrefix(ep.URL, "tls+tcp://"); {
-	case secure && p.sp.Identity == nil:
-		return fmt.Errorf("%w: it wants to see a certificate, and this node has none", ErrIdentity)
-	case !secure && p.sp.Identity != nil:
-		return fmt.Errorf("%w: its endpoint is without TLS", ErrIdentity)
-	}
-	return nil
-}
-
-// config is that of a connection to node, and to nobody else.
-func (p *pool) config(node string) sp.Config {
-	cfg := p.sp
-	cfg.Node = node
-	return cfg
-}
-
-// isDistrust reports whether node itself is not believed, or does not believe us, which no
-// second attempt will change. ErrIdentity for another reason means that somebody else
-// answers at its address: as a rule it has moved, and the Directory will soon know.
+// isDistrust reports whether node itself failed to authenticate, or rejected this node. No retry
+// changes that. Any other ErrIdentity means that another node has its address.
 func isDistrust(err error, node string) bool {
 	if !errors.Is(err, ErrIdentity) {
 		return false

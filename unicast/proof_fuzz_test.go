@@ -45,7 +45,7 @@ func FuzzProven(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Cleanup(func() { m.Close() })
-	m.seen.salt = 1 // in all processes
+	m.seen.Salt = 1 // in all processes
 	_, peer, err := identity.PeerOf(ids["x"].Certificate())
 	if err != nil {
 		f.Fatal(err)
@@ -62,7 +62,7 @@ func FuzzProven(f *testing.F) {
 	for i, name := range []string{"x", "y"} {
 		e := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, uint64(i)), From: name, To: "node1", ToInstance: 42, Topic: "a", Body: []byte(signed)}
 		f.Add(encode(e))
-		word := append(binary.BigEndian.AppendUint64(nil, m.seen.word()), encode(e)...)
+		word := append(binary.BigEndian.AppendUint64(nil, m.seen.Token()), encode(e)...)
 		seal, err := ids[name].Seal(relayedMessage, word)
 		if err != nil {
 			f.Fatal(err)

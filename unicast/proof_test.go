@@ -15,28 +15,29 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// town is a world whose nodes have certificates.
-type town struct {
+// secured is a world whose nodes have certificates.
+type secured struct {
 	*world
 	authority *identity.Authority
 	dir       string
 }
 
-func newTown(t testing.TB) *town {
+func newSecured(t testing.TB) *secured {
 	t.Helper()
-	a, err := identity.NewAuthority("town", identity.AuthorityConfig{})
+	a, err := identity.NewAuthority("secured", identity.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &town{newWorld(), a, t.TempDir()}
+	return &secured{newWorld(), a, t.TempDir()}
 }
 
 // identity issues a certificate for name and loads it, with other files beside it.
-func (w *town) identity(t testing.TB, name string, leaf identity.Leaf, files ...string) *identity.Identity {
+func (w *secured) identity(t testing.TB, name string, leaf identity.Leaf, files ...string) *identity.Identity {
 	t.Helper()
 	dir, err := os.MkdirTemp(w.dir, name)
 	if err != nil {
@@ -72,14 +73,14 @@ func revoke(t testing.TB, id *identity.Identity, node string) {
 }
 
 // node starts a node with a certificate.
-func (w *town) node(t testing.TB, name string, files ...string) *directory {
+func (w *secured) node(t testing.TB, name string, files ...string) *directory {
 	t.Helper()
 	d := w.world.node(name)
 	d.id = w.identity(t, name, identity.Leaf{}, files...)
 	return d
 }
 
-func (w *town) listen(t testing.TB, name string, h unicast.Handler, cfg unicast.Config) *unicast.Messenger {
+func (w *secured) listen(t testing.TB, name string, h unicast.Handler, cfg unicast.Config) *unicast.Messenger {
 	t.Helper()
 	return listen(t, w.node(t, name), h, cfg)
 }
@@ -95,46 +96,47 @@ var whoami = on(func(_ context.Context, m unicast.Message) ([]byte, error) {
 // TestNamesAreProven: with certificates the sender's name is a fact, however a message
 // comes, and without it is a claim, but for messages to oneself.
 func TestNamesAreProven(t *testing.T) {
-	t.Parallel()
-	open, town := newWorld(), newTown(t)
-	for want, m := range map[string]*unicast.Messenger{
-		"perhaps node1": open.listen(t, "node1", whoami, unicast.Config{}),
-		"node1":         town.listen(t, "node1", whoami, unicast.Config{}),
-	} {
-		arrived := make(chan unicast.Message, 10)
-		there := on(func(ctx context.Context, msg unicast.Message) ([]byte, error) {
-			arrived <- msg
-			return whoami.Handle(ctx, msg)
-		})
-		if want == "node1" {
-			town.listen(t, "node2", there, unicast.Config{})
-		} else {
-			open.listen(t, "node2", there, unicast.Config{})
-		}
-		proven := want == "node1"
-		ctx := within(t)
-		reply, err := m.Request(ctx, "node2", "x", nil)
-		if err != nil || string(reply) != want {
-			t.Errorf("node2 says %q, %v; want %q", reply, err, want)
-		}
-		if reply, err := m.Request(ctx, "node1", "x", nil); err != nil || string(reply) != "node1" {
-			t.Errorf("it says of itself %q, %v", reply, err)
-		}
-		if err := errors.Join(m.Send(ctx, "node2", "x", nil, unicast.Accepted), m.Push(ctx, "node2", "x", nil)); err != nil {
-			t.Error(err)
-		}
-		for range 3 {
-			if msg := await(t, "a message", arrived); msg.Proven != proven || msg.From != "node1" || msg.Remote == nil {
-				t.Errorf("%+v", msg)
+	simulated(t, func(t *testing.T) {
+		open, secured := newWorld(), newSecured(t)
+		for want, m := range map[string]*unicast.Messenger{
+			"perhaps node1": open.listen(t, "node1", whoami, unicast.Config{}),
+			"node1":         secured.listen(t, "node1", whoami, unicast.Config{}),
+		} {
+			arrived := make(chan unicast.Message, 10)
+			there := on(func(ctx context.Context, msg unicast.Message) ([]byte, error) {
+				arrived <- msg
+				return whoami.Handle(ctx, msg)
+			})
+			if want == "node1" {
+				secured.listen(t, "node2", there, unicast.Config{})
+			} else {
+				open.listen(t, "node2", there, unicast.Config{})
+			}
+			proven := want == "node1"
+			ctx := within(t)
+			reply, err := m.Request(ctx, "node2", "x", nil)
+			if err != nil || string(reply) != want {
+				t.Errorf("node2 says %q, %v; want %q", reply, err, want)
+			}
+			if reply, err := m.Request(ctx, "node1", "x", nil); err != nil || string(reply) != "node1" {
+				t.Errorf("it says of itself %q, %v", reply, err)
+			}
+			if err := errors.Join(m.Send(ctx, "node2", "x", nil, unicast.Accepted), m.Push(ctx, "node2", "x", nil)); err != nil {
+				t.Error(err)
+			}
+			for range 3 {
+				if msg := testwait.Receive(t, "a message", arrived); msg.Proven != proven || msg.From != "node1" || msg.Remote == nil {
+					t.Errorf("%+v", msg)
+				}
 			}
 		}
-	}
+	})
 }
 
 // TestClaimedName: a node with a good certificate says in the envelope that it is another.
 func TestClaimedName(t *testing.T) {
 	t.Parallel()
-	w := newTown(t)
+	w := newSecured(t)
 	var handled atomic.Int32
 	there := w.listen(t, "node2", on(func(_ context.Context, m unicast.Message) ([]byte, error) {
 		handled.Add(1)
@@ -174,7 +176,7 @@ func TestClaimedName(t *testing.T) {
 	if err := pull.Send(within(t), envelope(codec.KindPush, "node1", "x")); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the push is refused", func() bool { return there.Stats().Push.Unproven == 1 })
+	testwait.For(t, "the push is refused", func() bool { return there.Stats().Push.Unproven == 1 })
 	if s := there.Stats(); s.Request.Unproven != 6 || handled.Load() != 0 {
 		t.Errorf("%+v, %d handled", s.Request, handled.Load())
 	}
@@ -196,7 +198,7 @@ func TestClaimedName(t *testing.T) {
 // place, nor get its answer, nor have its handler ended.
 func TestNumbersOfOthers(t *testing.T) {
 	t.Parallel()
-	w := newTown(t)
+	w := newSecured(t)
 	b := newBlock()
 	w.listen(t, "node2", b, unicast.Config{})
 	m := w.listen(t, "node1", nil, unicast.Config{})
@@ -208,7 +210,7 @@ func TestNumbersOfOthers(t *testing.T) {
 		}
 		answered <- err
 	}()
-	id := await(t, "the message", b.arrived).ID
+	id := testwait.Receive(t, "the message", b.arrived).ID
 	cfg := sp.Config{Identity: w.identity(t, "mallory", identity.Leaf{}), Node: "node2", Logger: silent}
 	rep, err := sp.DialRequestConn(within(t), w.url("node2", unicast.ServiceRep), cfg)
 	if err != nil {
@@ -240,7 +242,7 @@ func TestNumbersOfOthers(t *testing.T) {
 	}
 	ask("$cancel", codec.NewID(id.Instance(), 5), number)
 	close(b.let)
-	if err := await(t, "the answer", answered); err != nil {
+	if err := testwait.Receive(t, "the answer", answered); err != nil {
 		t.Errorf("its handler was ended: %v", err)
 	}
 	if reply := ask("x", id, []byte("mine")); string(reply.Body) == "secret" {
@@ -250,60 +252,61 @@ func TestNumbersOfOthers(t *testing.T) {
 
 // TestWrongNode: whoever answers at a node's address without being it gets nothing.
 func TestWrongNode(t *testing.T) {
-	t.Parallel()
-	w := newTown(t)
-	foreign := newTown(t) // another authority of the same cluster's name
-	var got atomic.Int32
-	count := func(ctx context.Context, in sp.Inbound) []byte { got.Add(1); return nil }
-	listener := func(cfg sp.Config, scheme string) string {
-		cfg.Logger = silent
-		s, err := sp.ListenReplier(scheme+"127.0.0.1:0", count, cfg)
-		if err != nil {
-			t.Fatal(err)
+	simulated(t, func(t *testing.T) {
+		w := newSecured(t)
+		foreign := newSecured(t) // another authority of the same cluster's name
+		var got atomic.Int32
+		count := func(ctx context.Context, in sp.Inbound) []byte { got.Add(1); return nil }
+		listener := func(cfg sp.Config, scheme string) string {
+			s, err := sp.ListenReplier(scheme+"127.0.0.1:0", count, spConfig(t, cfg))
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { s.Close() })
+			return s.URL()
 		}
-		t.Cleanup(func() { s.Close() })
-		return s.URL()
-	}
-	m := w.listen(t, "node1", nil, unicast.Config{RestartWait: 100 * time.Millisecond})
-	w.listen(t, "node3", counting(&got), unicast.Config{}) // it would pass on
-	for name, row := range map[string]struct {
-		url  string
-		want error
-	}{
-		"another node":    {listener(sp.Config{Identity: w.identity(t, "node4", identity.Leaf{})}, "tls+tcp://"), identity.ErrNotMeant},
-		"a stranger":      {listener(sp.Config{Identity: foreign.identity(t, "node2", identity.Leaf{})}, "tls+tcp://"), nil},
-		"no TLS there":    {strings.Replace(listener(sp.Config{}, "tcp://"), "tcp", "tls+tcp", 1), nil},
-		"plain, as it is": {listener(sp.Config{}, "tcp://"), nil},
-	} {
-		w.world.node("node2")
-		w.change("node2", func(p *place) {
-			p.services[unicast.ServiceRep], p.services[unicast.ServicePull] = row.url, row.url
-		})
-		err := m.Send(within(t), "node2", "x", []byte("secret"))
-		wantFailure(t, err, unicast.NotDelivered, unicast.ErrIdentity)
-		if row.want != nil && !errors.Is(err, row.want) {
-			t.Errorf("%s: %v", name, err)
+		m := w.listen(t, "node1", nil, unicast.Config{RestartWait: 100 * time.Millisecond})
+		w.listen(t, "node3", counting(&got), unicast.Config{}) // it would pass on
+		for name, row := range map[string]struct {
+			url  string
+			want error
+		}{
+			"another node":    {listener(sp.Config{Identity: w.identity(t, "node4", identity.Leaf{})}, "tls+tcp://"), identity.ErrNotMeant},
+			"a stranger":      {listener(sp.Config{Identity: foreign.identity(t, "node2", identity.Leaf{})}, "tls+tcp://"), nil},
+			"no TLS there":    {"tls+" + newRawPeer(t, greetRep, true).url, nil},
+			"plain, as it is": {listener(sp.Config{}, "tcp://"), nil},
+		} {
+			w.world.node("node2")
+			w.change("node2", func(p *place) {
+				p.services[unicast.ServiceRep], p.services[unicast.ServicePull] = row.url, row.url
+			})
+			err := m.Send(within(t), "node2", "x", []byte("secret"))
+			wantFailure(t, err, unicast.NotDelivered, unicast.ErrIdentity)
+			if row.want != nil && !errors.Is(err, row.want) {
+				t.Errorf("%s: %v", name, err)
+			}
+			if err := m.Push(within(t), "node2", "x", []byte("secret")); !errors.Is(err, unicast.ErrIdentity) && name != "another node" {
+				t.Errorf("%s: push: %v", name, err)
+			}
+			if got.Load() != 0 {
+				t.Fatalf("%s: it got a message", name)
+			}
 		}
-		if err := m.Push(within(t), "node2", "x", []byte("secret")); !errors.Is(err, unicast.ErrIdentity) && name != "another node" {
-			t.Errorf("%s: push: %v", name, err)
-		}
-		if got.Load() != 0 {
-			t.Fatalf("%s: it got a message", name)
-		}
-	}
+	})
 }
 
 // TestWithAndWithout: a node without a certificate and those with one do not speak, and
 // say why.
 func TestWithAndWithout(t *testing.T) {
-	t.Parallel()
-	w := newTown(t)
-	w.listen(t, "node1", echo, unicast.Config{})
-	m := w.world.listen(t, "node2", echo, unicast.Config{})
-	e := wantFailure(t, m.Send(within(t), "node1", "x", nil), unicast.NotDelivered, unicast.ErrIdentity)
-	if !strings.Contains(e.Error(), "this node has none") {
-		t.Error(e)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newSecured(t)
+		w.listen(t, "node1", echo, unicast.Config{})
+		m := w.world.listen(t, "node2", echo, unicast.Config{})
+		e := wantFailure(t, m.Send(within(t), "node1", "x", nil), unicast.NotDelivered, unicast.ErrIdentity)
+		if !strings.Contains(e.Error(), "this node has none") {
+			t.Error(e)
+		}
+	})
 }
 
 func counting(n *atomic.Int32) unicast.Handler {
@@ -312,167 +315,171 @@ func counting(n *atomic.Int32) unicast.Handler {
 
 // TestExpired: certificates end while nodes run, and what begins after that is refused.
 func TestExpired(t *testing.T) {
-	t.Parallel()
-	w := newTown(t)
-	d := w.world.node("node2")
-	d.id = w.identity(t, "node2", identity.Leaf{Lifetime: time.Second})
-	there := listen(t, d, echo, unicast.Config{})
-	m := w.listen(t, "node1", echo, unicast.Config{})
-	eventually(t, "its certificate ends", func() bool { return time.Now().After(d.id.Certificate().NotAfter) })
-	wantFailure(t, m.Send(within(t), "node2", "x", nil), unicast.NotDelivered, unicast.ErrIdentity, identity.ErrExpired)
-	if err := there.Send(within(t), "node1", "x", nil); !errors.Is(err, unicast.ErrIdentity) {
-		t.Errorf("it is believed: %v", err)
-	}
-	// A new certificate is all it takes.
-	if _, err := w.authority.Issue(d.id.Dir(), "node2", identity.Leaf{}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := d.id.Reload(); err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(m.Send(within(t), "node2", "x", nil), there.Send(within(t), "node1", "x", nil)); err != nil {
-		t.Error(err)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newSecured(t)
+		d := w.world.node("node2")
+		d.id = w.identity(t, "node2", identity.Leaf{Lifetime: time.Second})
+		there := listen(t, d, echo, unicast.Config{})
+		m := w.listen(t, "node1", echo, unicast.Config{})
+		testwait.For(t, "its certificate ends", func() bool { return time.Now().After(d.id.Certificate().NotAfter) })
+		wantFailure(t, m.Send(within(t), "node2", "x", nil), unicast.NotDelivered, unicast.ErrIdentity, identity.ErrExpired)
+		if err := there.Send(within(t), "node1", "x", nil); !errors.Is(err, unicast.ErrIdentity) {
+			t.Errorf("it is believed: %v", err)
+		}
+		// A new certificate is all it takes.
+		if _, err := w.authority.Issue(d.id.Dir(), "node2", identity.Leaf{}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := d.id.Reload(); err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(m.Send(within(t), "node2", "x", nil), there.Send(within(t), "node1", "x", nil)); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // TestRenewedInTime: certificates end under load, long after there are new ones. Nothing fails, is lost or is handled
 // twice, not even what takes longer than the connection that it came over.
 func TestRenewedInTime(t *testing.T) {
-	t.Parallel()
-	w := newTown(t)
-	var ends time.Time // of the first certificates
-	brief := func(name string) *directory {
-		d := w.world.node(name)
-		d.id = w.identity(t, name, identity.Leaf{Lifetime: 8 * time.Second})
-		ends = d.id.Certificate().NotAfter
-		return d
-	}
-	here, there := brief("node1"), brief("node2")
-	over := func() bool { return time.Now().After(ends) }
-	var handled, pushed, long atomic.Int32
-	listen(t, there, on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
-		switch m.Topic {
-		case "long":
-			long.Add(1)
-			eventually(t, "the first certificates are over", over)
-		case "push":
-			pushed.Add(1)
-		default:
-			handled.Add(1)
+	simulated(t, func(t *testing.T) {
+		w := newSecured(t)
+		var ends time.Time // of the first certificates
+		brief := func(name string) *directory {
+			d := w.world.node(name)
+			d.id = w.identity(t, name, identity.Leaf{Lifetime: 8 * time.Second})
+			ends = d.id.Certificate().NotAfter
+			return d
 		}
-		return nil, nil
-	}), unicast.Config{})
-	m := listen(t, here, nil, unicast.Config{})
-	sent, ctx := int32(0), within(t)
-	slow := make(chan error, 1)
-	go func() { slow <- m.Send(ctx, "node2", "long", nil) }()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for renewed := false; !over() || len(slow) == 0 || m.Stats().Dials < 4; <-tick.C {
-		if err := errors.Join(m.Send(ctx, "node2", "x", nil), m.Push(ctx, "node2", "push", nil)); err != nil {
-			t.Fatal(err)
-		}
-		sent++
-		if renewed {
-			continue
-		}
-		renewed = true
-		for _, d := range []*directory{here, there} {
-			if _, err := w.authority.Issue(d.id.Dir(), d.name, identity.Leaf{}); err != nil {
+		here, there := brief("node1"), brief("node2")
+		over := func() bool { return time.Now().After(ends) }
+		var handled, pushed, long atomic.Int32
+		listen(t, there, on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			switch m.Topic {
+			case "long":
+				long.Add(1)
+				testwait.For(t, "the first certificates are over", over)
+			case "push":
+				pushed.Add(1)
+			default:
+				handled.Add(1)
+			}
+			return nil, nil
+		}), unicast.Config{})
+		m := listen(t, here, nil, unicast.Config{})
+		sent, ctx := int32(0), within(t)
+		slow := make(chan error, 1)
+		go func() { slow <- m.Send(ctx, "node2", "long", nil) }()
+		tick := time.NewTicker(time.Millisecond)
+		defer tick.Stop()
+		for renewed := false; !over() || len(slow) == 0 || m.Stats().Dials < 4; <-tick.C {
+			if err := errors.Join(m.Send(ctx, "node2", "x", nil), m.Push(ctx, "node2", "push", nil)); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := d.id.Reload(); err != nil {
-				t.Fatal(err)
+			sent++
+			if renewed {
+				continue
+			}
+			renewed = true
+			for _, d := range []*directory{here, there} {
+				if _, err := w.authority.Issue(d.id.Dir(), d.name, identity.Leaf{}); err != nil {
+					t.Fatal(err)
+				}
+				if _, err := d.id.Reload(); err != nil {
+					t.Fatal(err)
+				}
 			}
 		}
-	}
-	if err := errors.Join(<-slow, m.Shutdown(ctx)); err != nil {
-		t.Error(err)
-	}
-	eventually(t, "all pushes arrive", func() bool { return pushed.Load() == sent })
-	if handled.Load() != sent || long.Load() != 1 {
-		t.Errorf("%d messages were sent and %d handled, and the long one %d times", sent, handled.Load(), long.Load())
-	}
-	if lost := m.Stats().Lost; lost > 1 { // that of the long one
-		t.Errorf("%d connections were cut, and not replaced in good order", lost)
-	}
+		if err := errors.Join(<-slow, m.Shutdown(ctx)); err != nil {
+			t.Error(err)
+		}
+		testwait.For(t, "all pushes arrive", func() bool { return pushed.Load() == sent })
+		if handled.Load() != sent || long.Load() != 1 {
+			t.Errorf("%d messages were sent and %d handled, and the long one %d times", sent, handled.Load(), long.Load())
+		}
+		if lost := m.Stats().Lost; lost > 1 { // that of the long one
+			t.Errorf("%d connections were cut, and not replaced in good order", lost)
+		}
+	})
 }
 
 // TestRevoked: who is revoked loses its connections, both ways, and gets no new ones, nor a relay.
 func TestRevoked(t *testing.T) {
-	t.Parallel()
-	w := newTown(t)
-	there := w.listen(t, "node2", echo, unicast.Config{})
-	w.listen(t, "node3", echo, unicast.Config{})
-	d := w.node(t, "node1")
-	m := listen(t, d, echo, unicast.Config{})
-	ctx := within(t)
-	if err := errors.Join(m.Send(ctx, "node2", "x", nil), there.Send(ctx, "node1", "x", nil), m.Send(ctx, "node3", "x", nil)); err != nil {
-		t.Fatal(err)
-	}
-	revoke(t, d.id, "node2")
-	eventually(t, "the connections end, on both sides", func() bool {
-		return m.Stats().Connections == 1 && m.Stats().RepListener.Pipes == 0 && there.Stats().Connections == 0
+	simulated(t, func(t *testing.T) {
+		w := newSecured(t)
+		there := w.listen(t, "node2", echo, unicast.Config{})
+		w.listen(t, "node3", echo, unicast.Config{})
+		d := w.node(t, "node1")
+		m := listen(t, d, echo, unicast.Config{})
+		ctx := within(t)
+		if err := errors.Join(m.Send(ctx, "node2", "x", nil), there.Send(ctx, "node1", "x", nil), m.Send(ctx, "node3", "x", nil)); err != nil {
+			t.Fatal(err)
+		}
+		revoke(t, d.id, "node2")
+		testwait.For(t, "the connections end, on both sides", func() bool {
+			return m.Stats().Connections == 1 && m.Stats().RepListener.Pipes == 0 && there.Stats().Connections == 0
+		})
+		wantFailure(t, m.Send(ctx, "node2", "x", nil), unicast.NotDelivered, unicast.ErrIdentity, identity.ErrRevoked)
+		wantFailure(t, there.Send(ctx, "node1", "x", nil), unicast.NotDelivered, unicast.ErrIdentity)
+		if err := m.Send(ctx, "node3", "x", nil); err != nil {
+			t.Errorf("others: %v", err)
+		}
+		if s := m.Stats(); s.Lost > 1 || s.Relay.Sent > 0 {
+			t.Errorf("%+v", s)
+		}
 	})
-	wantFailure(t, m.Send(ctx, "node2", "x", nil), unicast.NotDelivered, unicast.ErrIdentity, identity.ErrRevoked)
-	wantFailure(t, there.Send(ctx, "node1", "x", nil), unicast.NotDelivered, unicast.ErrIdentity)
-	if err := m.Send(ctx, "node3", "x", nil); err != nil {
-		t.Errorf("others: %v", err)
-	}
-	if s := m.Stats(); s.Lost > 1 || s.Relay.Sent > 0 {
-		t.Errorf("%+v", s)
-	}
 }
 
 // TestPolicy: what a policy does not allow is refused, typed and counted, and what nodes need among themselves is not.
 func TestPolicy(t *testing.T) {
-	t.Parallel()
-	w := newTown(t)
-	mux := unicast.NewMux()
-	mux.Route("*", echo)
-	mux.RouteStream("*", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error { return nil }))
-	there := listen(t, w.node(t, "node2", identity.FilePolicy, "node:node1 send,stream orders.*\ntag:role=admin push,request *\n"), mux, unicast.Config{})
-	m := w.listen(t, "node1", echo, unicast.Config{})
-	d := w.world.node("boss")
-	d.id = w.identity(t, "boss", identity.Leaf{Tags: map[string]string{"role": "admin"}})
-	boss := listen(t, d, echo, unicast.Config{})
-	ctx := within(t)
-	request := func(m *unicast.Messenger, topic string) error {
-		_, err := m.Request(ctx, "node2", topic, nil)
-		return err
-	}
-	stream := func(m *unicast.Messenger, topic string) error {
-		s, err := m.Stream(ctx, "node2", topic)
-		if err != nil {
+	simulated(t, func(t *testing.T) {
+		w := newSecured(t)
+		mux := unicast.NewMux()
+		mux.Route("*", echo)
+		mux.RouteStream("*", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error { return nil }))
+		there := listen(t, w.node(t, "node2", identity.FilePolicy, "node:node1 send,stream orders.*\ntag:role=admin push,request *\n"), mux, unicast.Config{})
+		m := w.listen(t, "node1", echo, unicast.Config{})
+		d := w.world.node("boss")
+		d.id = w.identity(t, "boss", identity.Leaf{Tags: map[string]string{"role": "admin"}})
+		boss := listen(t, d, echo, unicast.Config{})
+		ctx := within(t)
+		request := func(m *unicast.Messenger, topic string) error {
+			_, err := m.Request(ctx, "node2", topic, nil)
 			return err
 		}
-		return s.Close()
-	}
-	if err := errors.Join(m.Send(ctx, "node2", "orders.new", nil), stream(m, "orders.new"), request(boss, "x")); err != nil {
-		t.Errorf("allowed: %v", err)
-	}
-	for _, err := range []error{m.Send(ctx, "node2", "x", nil), request(m, "orders.new"), stream(m, "x"), boss.Send(ctx, "node2", "x", nil), stream(boss, "x")} {
-		wantFailure(t, err, unicast.NotDelivered, unicast.ErrForbidden)
-	}
-	if _, err := m.Ping(ctx, "node2"); err != nil {
-		t.Errorf("ping: %v", err)
-	}
-	if err := errors.Join(m.Push(ctx, "node2", "x", nil), boss.Push(ctx, "node2", "x", nil)); err != nil {
-		t.Error(err)
-	}
-	eventually(t, "one push is refused", func() bool { return there.Stats().Push.Forbidden == 1 && there.Stats().Push.Handled == 1 })
-	if s := there.Stats(); s.Send.Forbidden != 2 || s.Request.Forbidden != 1 {
-		t.Errorf("%+v %+v", s.Send, s.Request)
-	}
-	if err := there.Send(ctx, "node2", "anything", nil); err != nil {
-		t.Errorf("to itself: %v", err)
-	}
+		stream := func(m *unicast.Messenger, topic string) error {
+			s, err := m.Stream(ctx, "node2", topic)
+			if err != nil {
+				return err
+			}
+			return s.Close()
+		}
+		if err := errors.Join(m.Send(ctx, "node2", "orders.new", nil), stream(m, "orders.new"), request(boss, "x")); err != nil {
+			t.Errorf("allowed: %v", err)
+		}
+		for _, err := range []error{m.Send(ctx, "node2", "x", nil), request(m, "orders.new"), stream(m, "x"), boss.Send(ctx, "node2", "x", nil), stream(boss, "x")} {
+			wantFailure(t, err, unicast.NotDelivered, unicast.ErrForbidden)
+		}
+		if _, err := m.Ping(ctx, "node2"); err != nil {
+			t.Errorf("ping: %v", err)
+		}
+		if err := errors.Join(m.Push(ctx, "node2", "x", nil), boss.Push(ctx, "node2", "x", nil)); err != nil {
+			t.Error(err)
+		}
+		testwait.For(t, "one push is refused", func() bool { return there.Stats().Push.Forbidden == 1 && there.Stats().Push.Handled == 1 })
+		if s := there.Stats(); s.Send.Forbidden != 2 || s.Request.Forbidden != 1 {
+			t.Errorf("%+v %+v", s.Send, s.Request)
+		}
+		if err := there.Send(ctx, "node2", "anything", nil); err != nil {
+			t.Errorf("to itself: %v", err)
+		}
+	})
 }
 
 // TestCallsOfOneName: commands that show the same certificate, many at once, do not shut each other out.
 func TestCallsOfOneName(t *testing.T) {
 	t.Parallel()
-	w := newTown(t)
+	w := newSecured(t)
 	w.listen(t, "node2", echo, unicast.Config{})
 	cfg := sp.Config{Identity: w.identity(t, "alice", identity.Leaf{}), Node: "node2", Logger: silent}
 	for range 32 {
@@ -487,34 +494,35 @@ func TestCallsOfOneName(t *testing.T) {
 // TestForbiddenMeanwhile: a message that was handled before its connection broke, and is not allowed any more
 // when it comes again, is not said to be undelivered.
 func TestForbiddenMeanwhile(t *testing.T) {
-	t.Parallel()
-	w := newTown(t)
-	d := w.node(t, "node2")
-	var p *proxy
-	listen(t, d, on(func(context.Context, unicast.Message) ([]byte, error) {
-		write(t, filepath.Join(d.id.Dir(), identity.FilePolicy), "node:* send y\n")
-		_, err := d.id.Reload()
-		p.kill()
-		return nil, err
-	}), unicast.Config{})
-	p = newProxy(t, strings.TrimPrefix(w.url("node2", unicast.ServiceRep), "tls+tcp://"))
-	w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tls+tcp://" + p.addr })
-	m := w.listen(t, "node1", nil, unicast.Config{})
-	wantFailure(t, m.Send(within(t), "node2", "x", nil), unicast.Unknown, unicast.ErrForbidden)
-	wantFailure(t, m.Send(within(t), "node2", "x", nil), unicast.NotDelivered, unicast.ErrForbidden)
+	simulated(t, func(t *testing.T) {
+		w := newSecured(t)
+		d := w.node(t, "node2")
+		var p *proxy
+		listen(t, d, on(func(context.Context, unicast.Message) ([]byte, error) {
+			write(t, filepath.Join(d.id.Dir(), identity.FilePolicy), "node:* send y\n")
+			_, err := d.id.Reload()
+			p.kill()
+			return nil, err
+		}), unicast.Config{})
+		p = newProxy(t, strings.TrimPrefix(w.url("node2", unicast.ServiceRep), "tls+tcp://"))
+		w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tls+tcp://" + p.addr })
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		wantFailure(t, m.Send(within(t), "node2", "x", nil), unicast.Unknown, unicast.ErrForbidden)
+		wantFailure(t, m.Send(within(t), "node2", "x", nil), unicast.NotDelivered, unicast.ErrForbidden)
+	})
 }
 
-// TestPlainIsOnPurpose: programs that are no nodes need a plain endpoint, and are nobody.
+// TestPlainIsOnPurpose: programs that are not nodes need a plain endpoint, and are nobody.
 func TestPlainIsOnPurpose(t *testing.T) {
 	t.Parallel()
-	w := newTown(t)
+	w := newSecured(t)
 	w.listen(t, "node1", whoami, unicast.Config{})
 	w.listen(t, "node2", whoami, unicast.Config{Plain: unicast.PlainOn})
 	if url := w.url("node1", unicast.ServicePlainRep); url != "" {
 		t.Errorf("node1 offers %s", url)
 	}
 	url := w.url("node2", unicast.ServicePlainRep)
-	conn, err := sp.DialRequestConn(within(t), url, sp.Config{Logger: silent})
+	conn, err := sp.DialRequestConn(within(t), url, spConfig(t, sp.Config{}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -522,79 +530,92 @@ func TestPlainIsOnPurpose(t *testing.T) {
 	if reply, err := conn.Request(within(t), []byte("hello")); err != nil || string(reply) != "perhaps " {
 		t.Errorf("%q, %v", reply, err)
 	}
-	if _, err := sp.DialRequestConn(within(t), strings.Replace(w.url("node2", unicast.ServiceRep), "tls+", "", 1), sp.Config{Logger: silent}); err == nil {
+	if _, err := sp.DialRequestConn(within(t), strings.Replace(w.url("node2", unicast.ServiceRep), "tls+", "", 1), spConfig(t, sp.Config{})); err == nil {
 		t.Error("nodes' endpoint speaks without TLS")
 	}
 }
 
 // TestReloads: certificates change under load, and nothing that was acknowledged is lost.
 func TestReloads(t *testing.T) {
-	t.Parallel()
-	reloads := 10
-	if n, err := strconv.Atoi(os.Getenv("PARLEY_TEST_RELOADS")); err == nil {
-		reloads = n
-	}
-	const senders = 10
-	w := newTown(t)
-	var mu sync.Mutex
-	handled := make(map[string]int)
-	there, here := w.node(t, "node2"), w.node(t, "node1")
-	listen(t, there, on(func(_ context.Context, m unicast.Message) ([]byte, error) {
-		mu.Lock()
-		defer mu.Unlock()
-		handled[string(m.Body)]++
-		return nil, nil
-	}), unicast.Config{})
-	m := listen(t, here, nil, unicast.Config{})
-	over := make(chan struct{})
-	var acknowledged [senders]atomic.Int64
-	sum := func() (n int64) {
+	simulated(t, func(t *testing.T) {
+		reloads := 10
+		if n, err := strconv.Atoi(os.Getenv("PARLEY_TEST_RELOADS")); err == nil {
+			reloads = n
+		}
+		const senders = 10
+		w := newSecured(t)
+		var mu sync.Mutex
+		handled := make(map[string]int)
+		there, here := w.node(t, "node2"), w.node(t, "node1")
+		listen(t, there, on(func(_ context.Context, m unicast.Message) ([]byte, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			handled[string(m.Body)]++
+			return nil, nil
+		}), unicast.Config{})
+		m := listen(t, here, nil, unicast.Config{})
+		over := make(chan struct{})
+		var acknowledged [senders]atomic.Int64
+		sum := func() (n int64) {
+			for i := range acknowledged {
+				n += acknowledged[i].Load()
+			}
+			return n
+		}
+		var sending sync.WaitGroup
+		for i := range senders {
+			sending.Go(func() {
+				tick := time.NewTicker(senders * time.Millisecond) // 1,000 a second in all
+				defer tick.Stop()
+				for {
+					select {
+					case <-tick.C:
+					case <-over:
+						return
+					}
+					if err := m.Send(within(t), "node2", "x", fmt.Append(nil, i, acknowledged[i].Load())); err != nil {
+						t.Error(err)
+						return
+					}
+					acknowledged[i].Add(1)
+				}
+			})
+		}
+		for range reloads {
+			for _, d := range []*directory{here, there} {
+				if _, err := w.authority.Issue(d.id.Dir(), d.name, identity.Leaf{}); err != nil {
+					t.Fatal(err)
+				}
+				if changed, err := d.id.Reload(); !changed || err != nil {
+					t.Fatal(changed, err)
+				}
+			}
+			before := sum()
+			testwait.For(t, "messages go on", func() bool { return sum() >= before+20 })
+		}
+		close(over)
+		sending.Wait()
 		for i := range acknowledged {
-			n += acknowledged[i].Load()
-		}
-		return n
-	}
-	var sending sync.WaitGroup
-	for i := range senders {
-		sending.Go(func() {
-			tick := time.NewTicker(senders * time.Millisecond) // 1,000 a second in all
-			defer tick.Stop()
-			for {
-				select {
-				case <-tick.C:
-				case <-over:
-					return
+			for n := range acknowledged[i].Load() {
+				if times := handled[fmt.Sprint(i, n)]; times != 1 {
+					t.Errorf("message %d of %d was acknowledged, and handled %d times", n, i, times)
 				}
-				if err := m.Send(within(t), "node2", "x", fmt.Append(nil, i, acknowledged[i].Load())); err != nil {
-					t.Error(err)
-					return
-				}
-				acknowledged[i].Add(1)
-			}
-		})
-	}
-	for range reloads {
-		for _, d := range []*directory{here, there} {
-			if _, err := w.authority.Issue(d.id.Dir(), d.name, identity.Leaf{}); err != nil {
-				t.Fatal(err)
-			}
-			if changed, err := d.id.Reload(); !changed || err != nil {
-				t.Fatal(changed, err)
 			}
 		}
-		before := sum()
-		eventually(t, "messages go on", func() bool { return sum() >= before+20 })
-	}
-	close(over)
-	sending.Wait()
-	for i := range acknowledged {
-		for n := range acknowledged[i].Load() {
-			if times := handled[fmt.Sprint(i, n)]; times != 1 {
-				t.Errorf("message %d of %d was acknowledged, and handled %d times", n, i, times)
-			}
+		if s := m.Stats(); s.Dials != 1 || s.Lost > 0 {
+			t.Errorf("the connection did not stay: %d dials, %d lost", s.Dials, s.Lost)
 		}
-	}
-	if s := m.Stats(); s.Dials != 1 || s.Lost > 0 {
-		t.Errorf("the connection did not stay: %d dials, %d lost", s.Dials, s.Lost)
+	})
+}
+
+func TestNearTopicsRespectThePolicy(t *testing.T) {
+	w := newSecured(t)
+	mux := unicast.NewMux()
+	mux.Route("orders.new", echo)
+	mux.Route("borders.new", echo)
+	listen(t, w.node(t, "node2", identity.FilePolicy, "node:node1 send orders.*\n"), mux, unicast.Config{})
+	err := w.listen(t, "node1", nil, unicast.Config{}).Send(within(t), "node2", "orders.now", nil)
+	if e := wantFailure(t, err, unicast.NotDelivered); !strings.HasSuffix(e.Err.Error(), `did you mean "orders.new"?`) {
+		t.Error(err)
 	}
 }

@@ -8,21 +8,20 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/once"
 )
 
-// Where names are proven, a relay is not trusted with anything but to read: the sender
-// signs the message, with all that is in its envelope, and the receiver signs its answer
-// together with what it answers. So a relay cannot invent, change or readdress a message, nor answer one.
+// With certificates a relay is trusted only to read. The sender signs the whole envelope, and the
+// receiver signs its answer together with the message. Two more lies are prevented:
 //
-// Two things are left to a relay that lies. It could say that it did not pass on what it did:
-// so before it gets the first message it has to bring the receiver's signed answer to a ping,
-// and what it says of a message afterwards is no proof that it was not delivered. And it could
-// keep a message and send it much later, or again, when the receiver does not remember it any
-// more: so there is a word in each message that the receiver gives out with each answer, and
-// takes for two minutes, and no longer than it remembers what came since (seen.word). Who has
-// one that is about to be too old pings first; who uses an older one all the same is told so, gets
-// a new one with that, and sends the message again.
+//   - A relay could deny having forwarded a message. So it must first bring the receiver's signed
+//     answer to a ping, and its later rejections never count as NotDelivered.
+//   - A relay could replay a message that the receiver has forgotten. So each message carries a
+//     freshness token from the receiver's last answer. The receiver accepts a token for two minutes,
+//     unless it has forgotten that sender since. A sender renews an ageing token by a ping;
+//     the rejection of an expired one also brings a new one.
 
 // What is signed, see package identity.
 const (
@@ -33,26 +32,26 @@ const (
 // relayPing is how long a relay may take to show that it reaches a node.
 const relayPing = 4 * time.Second
 
-var errNotSigned = errors.New("what is relayed is signed where names are proven, and only there")
+var errNotSigned = errors.New("relayed messages must be signed if, and only if, nodes have certificates")
 
-// word is that of one start of a node.
-type word struct {
+// freshness is the token of one instance of a node.
+type freshness struct {
 	instance uint64
-	word     uint64
+	token    uint64
 	came     time.Time
 }
 
-const wordSize = 8
+const tokenSize = 8
 
-// word returns the word of the node that env is for. Without one it asks for it, by way of
+// token returns the token of the node that env is for. Without one it asks for it, by way of
 // the relay called name. Where names are claims there is none.
-func (r *relay) word(ctx context.Context, name string, env *codec.Envelope) (uint64, *Error, fate) {
+func (r *relay) token(ctx context.Context, name string, env *codec.Envelope) (uint64, *Error, retryClass) {
 	m := r.m
 	if m.cfg.identity == nil || env.Kind == codec.KindPing {
-		return 0, nil, settled
+		return 0, nil, final
 	}
 	if w, ok := r.known(name, env); ok {
-		return w, nil, settled
+		return w, nil, final
 	}
 	ctx, cancel := context.WithTimeout(ctx, relayPing)
 	defer cancel()
@@ -63,36 +62,36 @@ func (r *relay) word(ctx context.Context, name string, env *codec.Envelope) (uin
 	}
 	if _, refusal := outcome(&ping, &reply); refusal != nil {
 		if errors.Is(refusal, ErrIdentity) {
-			return 0, refusal, settled
+			return 0, refusal, final
 		}
-		return 0, refusal, turnedAway
+		return 0, refusal, rejected
 	}
 	w, _ := r.known(name, env)
-	return w, nil, settled
+	return w, nil, final
 }
 
-// known returns the word that there is for env, if the receiver still takes it.
+// known returns the token that there is for env, if the receiver still takes it.
 func (r *relay) known(name string, env *codec.Envelope) (uint64, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	w, ok := r.words[relayWay{name, env.To}]
-	return w.word, ok && w.instance == env.ToInstance && time.Since(w.came) < wordAge/4*3
+	w, ok := r.tokens.Get(relayWay{name, env.To}, maxTokens)
+	return w.token, ok && w.instance == env.ToInstance && time.Since(w.came) < once.TokenAge/4*3
 }
 
-func (r *relay) forgetWord(name, to string) {
+func (r *relay) setToken(name, to string, t freshness) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.words, relayWay{name, to})
+	r.tokens.Put(relayWay{name, to}, t, maxTokens)
 }
 
 // wrap makes the frame that a relay gets, and returns what is signed in it; nil where names are claims.
-func (r *relay) wrap(env *codec.Envelope, word uint64) (frame []byte, own *signature, err error) {
+func (r *relay) wrap(env *codec.Envelope, token uint64) (frame []byte, own *signature, err error) {
 	id := r.m.cfg.identity
 	if id == nil {
 		frame, err = env.Append(append(make([]byte, 0, 1+env.Size()), byte(codec.HopToRelay)))
 		return frame, nil, err
 	}
-	signed, err := env.Append(binary.BigEndian.AppendUint64(make([]byte, 0, wordSize+env.Size()), word))
+	signed, err := env.Append(binary.BigEndian.AppendUint64(make([]byte, 0, tokenSize+env.Size()), token))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -107,35 +106,41 @@ func (r *relay) wrap(env *codec.Envelope, word uint64) (frame []byte, own *signa
 	return codec.AppendSealed(append(make([]byte, 0, size), byte(codec.HopSignedToRelay)), seal, signed), &signature{seal: seal, signed: signed}, nil
 }
 
-// unwrap takes the receiver's signature off the answer to own, and remembers its word.
-// What is not signed comes from the relay called name, and is returned as it is.
-func (r *relay) unwrap(name string, env *codec.Envelope, own *signature, body []byte) (answer []byte, signed bool, err error) {
-	result, b, err := codec.ParseRelayAnswer(body)
-	if err != nil || result != codec.RelaySigned {
-		return body, false, err
+// unwrap parses the answer to a frame of wrap. A signed one is verified, and its token kept. Any
+// other comes from the relay called name, which must not answer in the receiver's place.
+func (r *relay) unwrap(name string, env *codec.Envelope, own *signature, body []byte) (result codec.RelayResult, rest []byte, signed bool, err error) {
+	result, rest, err = codec.ParseRelayAnswer(body)
+	if signed = own != nil && result == codec.RelaySigned; signed {
+		var s signature
+		if body, err = s.parse(rest); err == nil {
+			_, err = r.verify(env.To, s.seal, relayedAnswer, own.seal, own.signed, s.signed)
+		}
+		if err != nil {
+			return 0, nil, false, err
+		}
+		r.setToken(name, env.To, freshness{env.ToInstance, s.token, time.Now()})
+		result, rest, err = codec.ParseRelayAnswer(body)
 	}
-	var s signature
-	if answer, err = s.parse(b); err != nil {
-		return nil, false, err
+	if result == codec.RelaySigned || result == codec.RelayAnswered && own != nil && !signed {
+		err = errNotSigned
 	}
-	p, err := r.m.cfg.identity.Open(s.seal, relayedAnswer, own.seal, own.signed, s.signed)
-	if err == nil && p.Name != env.To {
-		err = fmt.Errorf("%s has signed the answer of %s", p.Name, env.To)
+	return result, rest, signed, err
+}
+
+// verify checks that author has sealed parts.
+func (r *relay) verify(author string, seal []byte, what string, parts ...[]byte) (*identity.Peer, error) {
+	p, err := r.m.cfg.identity.Open(seal, what, parts...)
+	if err == nil && p.Name != author {
+		err = fmt.Errorf("%s has signed a %s of %s", p.Name, what, author)
 	}
-	if err != nil {
-		return nil, false, err
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.words[relayWay{name, env.To}] = word{env.ToInstance, s.word, time.Now()}
-	return answer, true, nil
+	return p, err
 }
 
 // signature is what is in front of a message or answer that is signed.
 type signature struct {
 	seal   []byte
-	signed []byte // the word, and what follows
-	word   uint64
+	signed []byte // the token, and what follows
+	token  uint64
 }
 
 // parse returns what follows.
@@ -144,11 +149,11 @@ func (s *signature) parse(b []byte) ([]byte, error) {
 	if s.seal, s.signed, err = codec.ParseSealed(b); err != nil {
 		return nil, err
 	}
-	if len(s.signed) < wordSize {
+	if len(s.signed) < tokenSize {
 		return nil, &codec.FormatError{What: "relayed message", Err: codec.ErrTruncated}
 	}
-	s.word = binary.BigEndian.Uint64(s.signed)
-	return s.signed[wordSize:], nil
+	s.token = binary.BigEndian.Uint64(s.signed)
+	return s.signed[tokenSize:], nil
 }
 
 // deliverSigned is deliver for a message with a signature, and signs the answer.
@@ -156,35 +161,25 @@ func (r *relay) deliverSigned(ctx context.Context, env, inner *codec.Envelope, i
 	m := r.m
 	id := m.cfg.identity
 	var answer []byte
-	p, err := id.Open(s.seal, relayedMessage, s.signed)
-	if err == nil && p.Name != inner.From {
-		err = fmt.Errorf("%s has signed a message of %s", p.Name, inner.From)
-	}
+	p, err := r.verify(inner.From, s.seal, relayedMessage, s.signed)
 	switch {
 	case err != nil:
 		m.counters.relayRefused.Add(1)
-		m.arrived(inner)
-		answer = r.answer(&codec.Reply{ID: inner.ID, Status: m.became(inner, codec.StatusUnproven), Text: err.Error()})
+		m.countArrival(inner)
+		answer = r.answer(&codec.Reply{ID: inner.ID, Status: m.countResult(inner, codec.StatusUnproven), Text: err.Error()})
 	case inner.ToInstance == 0:
-		answer = relayAnswer(codec.RelayNotDelivered, "it does not say for which start of this node it is")
-	case inner.Kind != codec.KindPing && !m.seen.isWord(inner.From, s.word):
-		answer = relayAnswer(codec.RelayNotDelivered, "its word is old")
-	case inner.Topic == streamTopic && !m.seen.firstFrame(inner.From, inner.ID):
-		answer = relayAnswer(codec.RelayUnknown, "it came before")
+		answer = relayAnswer(codec.RelayNotDelivered, "the message names no instance of this node")
+	case inner.Kind != codec.KindPing && !m.seen.IsFreshToken(inner.From, s.token):
+		answer = relayAnswer(codec.RelayNotDelivered, "the freshness token has expired")
+	case inner.Topic == streamTopic && !m.seen.FirstFrame(inner.From, inner.ID):
+		answer = relayAnswer(codec.RelayUnknown, "the message is a duplicate")
 	default:
 		answer = r.deliver(ctx, env, inner, in, p.String())
 	}
-	signed := append(binary.BigEndian.AppendUint64(make([]byte, 0, wordSize+len(answer)), m.seen.word()), answer...)
+	signed := append(binary.BigEndian.AppendUint64(make([]byte, 0, tokenSize+len(answer)), m.seen.Token()), answer...)
 	seal, err := id.Seal(relayedAnswer, s.seal, s.signed, signed)
 	if err != nil {
 		return relayAnswer(codec.RelayUnknown, err.Error())
 	}
 	return codec.AppendSealed([]byte{byte(codec.RelaySigned)}, seal, signed)
-}
-
-// firstFrame reports whether the frame of a stream, which another node passed on, did
-// not come before. A stream that is over may not be remembered as long as its frames.
-func (s *seen) firstFrame(from string, id codec.ID) bool {
-	first, late := s.of(windowKey{from, id.Instance(), ofFrames}).first(id.Seq())
-	return first && !late
 }

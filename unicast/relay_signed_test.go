@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -18,7 +19,7 @@ import (
 // liar is node3, a relay that does with messages what it likes.
 type liar struct {
 	t       *testing.T
-	w       *town
+	w       *secured
 	cfg     sp.Config
 	asked   atomic.Uint64
 	mu      sync.Mutex
@@ -27,10 +28,10 @@ type liar struct {
 	conduct func(l *liar, frame []byte) (answer []byte)
 }
 
-func newLiar(t *testing.T, w *town, conduct func(l *liar, frame []byte) []byte) *liar {
+func newLiar(t *testing.T, w *secured, conduct func(l *liar, frame []byte) []byte) *liar {
 	d := w.node(t, "node3")
-	l := &liar{t: t, w: w, conduct: conduct, conns: make(map[string]*sp.RequestConn), cfg: sp.Config{Identity: d.id, Node: "node2", Logger: silent}}
-	s, err := sp.ListenReplier("tls+tcp://127.0.0.1:0", l.handle, sp.Config{Identity: d.id, Logger: silent})
+	l := &liar{t: t, w: w, conduct: conduct, conns: make(map[string]*sp.RequestConn), cfg: spConfig(t, sp.Config{Identity: d.id, Node: "node2"})}
+	s, err := sp.ListenReplier("tls+tcp://127.0.0.1:0", l.handle, spConfig(t, sp.Config{Identity: d.id}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,7 +127,6 @@ func forged(t *testing.T, frame []byte) []byte {
 
 // TestLyingRelay: a relay can keep a message, and that is all.
 func TestLyingRelay(t *testing.T) {
-	t.Parallel()
 	denial := append([]byte{byte(codec.RelayNotDelivered)}, "nobody there"...)
 	for name, row := range map[string]struct {
 		conduct func(l *liar, frame []byte) []byte
@@ -171,9 +171,8 @@ func TestLyingRelay(t *testing.T) {
 			return l.pass("node2", codec.AppendSealed(frame[:1:1], seal, text))
 		}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			w := newTown(t)
+		runSimulated(t, name, func(t *testing.T) {
+			w := newSecured(t)
 			came := make(chan unicast.Message, 100)
 			w.listen(t, "node2", noted(came), unicast.Config{})
 			newLiar(t, w, row.conduct)
@@ -200,77 +199,78 @@ func TestLyingRelay(t *testing.T) {
 // TestKeptByRelay: what a relay has kept and sends again later does nothing, also when the
 // receiver has forgotten the sender.
 func TestKeptByRelay(t *testing.T) {
-	t.Parallel()
-	w := newTown(t)
-	came := make(chan unicast.Message, 10000)
-	mux := unicast.NewMux()
-	mux.Route("*", noted(came))
-	mux.RouteStream("*", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
-		msg, err := s.Recv(ctx)
-		came <- unicast.Message{Body: msg}
-		return err
-	}))
-	there := w.listen(t, "node2", mux, unicast.Config{StreamTimeout: time.Second})
-	l := newLiar(t, w, func(l *liar, frame []byte) []byte { return l.pass("node2", frame) })
-	node1 := w.node(t, "node1")
-	m := listen(t, &detour{directory: node1, way: refusing}, deaf, unicast.Config{})
-	if err := m.Send(within(t), "node2", "x", []byte("once")); err != nil {
-		t.Fatal(err)
-	}
-	stream := func() {
-		t.Helper()
-		s, err := m.Stream(within(t), "node2", "x")
-		if err == nil {
-			err = errors.Join(s.Send(within(t), []byte("streamed")), s.CloseWrite(within(t)))
-		}
-		if err != nil {
+	simulated(t, func(t *testing.T) {
+		w := newSecured(t)
+		came := make(chan unicast.Message, 10000)
+		mux := unicast.NewMux()
+		mux.Route("*", noted(came))
+		mux.RouteStream("*", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
+			msg, err := s.Recv(ctx)
+			came <- unicast.Message{Body: msg}
+			return err
+		}))
+		there := w.listen(t, "node2", mux, unicast.Config{StreamTimeout: time.Second})
+		l := newLiar(t, w, func(l *liar, frame []byte) []byte { return l.pass("node2", frame) })
+		node1 := w.node(t, "node1")
+		m := listen(t, &detour{directory: node1, way: refusing}, deaf, unicast.Config{})
+		if err := m.Send(within(t), "node2", "x", []byte("once")); err != nil {
 			t.Fatal(err)
 		}
-		await(t, "what was streamed", came)
-		eventually(t, "the stream is over", func() bool { return there.Stats().Streams.Open == 0 })
-	}
-	await(t, "the message", came)
-	stream()
-	again := func(when string) {
-		t.Helper()
-		l.mu.Lock()
-		frames := l.frames
-		l.mu.Unlock()
-		for _, frame := range frames {
-			l.pass("node2", frame)
+		stream := func() {
+			t.Helper()
+			s, err := m.Stream(within(t), "node2", "x")
+			if err == nil {
+				err = errors.Join(s.Send(within(t), []byte("streamed")), s.CloseWrite(within(t)))
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			testwait.Receive(t, "what was streamed", came)
+			testwait.For(t, "the stream is over", func() bool { return there.Stats().Streams.Open == 0 })
 		}
-		if len(came) > 0 {
-			t.Errorf("%s: %d messages were handled again", when, len(came))
+		testwait.Receive(t, "the message", came)
+		stream()
+		again := func(when string) {
+			t.Helper()
+			l.mu.Lock()
+			frames := l.frames
+			l.mu.Unlock()
+			for _, frame := range frames {
+				l.pass("node2", frame)
+			}
+			if len(came) > 0 {
+				t.Errorf("%s: %d messages were handled again", when, len(came))
+			}
 		}
-	}
-	again("at once")
-	time.Sleep(2100 * time.Millisecond) // a stream is remembered for 2 s, until another one ends
-	stream()
-	again("when the stream is forgotten")
+		again("at once")
+		time.Sleep(2100 * time.Millisecond) // a stream is remembered for 2 s, until another one ends
+		stream()
+		again("when the stream is forgotten")
 
-	// Its sender starts anew, many times.
-	conn, err := sp.DialRequestConn(within(t), w.url("node2", unicast.ServiceRep), sp.Config{Identity: node1.id, Node: "node2", Logger: silent})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	for instance := range uint64(2000) {
-		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(1000+instance, 1), From: "node1", To: "node2", Topic: "x", Timeout: time.Second}
-		b, err := env.Append(nil)
-		if err == nil {
-			_, err = conn.Request(within(t), b)
-		}
+		// Its sender starts anew, many times.
+		conn, err := sp.DialRequestConn(within(t), w.url("node2", unicast.ServiceRep), spConfig(t, sp.Config{Identity: node1.id, Node: "node2"}))
 		if err != nil {
 			t.Fatal(err)
 		}
-		<-came
-	}
-	again("when it is forgotten")
-	// A sender cannot know that either. It is told, and may send what is harmless again.
-	if err := m.Send(within(t), "node2", "x", []byte("new"), unicast.Idempotent); err != nil {
-		t.Errorf("the next message: %v", err)
-	}
-	if got := await(t, "the next message", came); string(got.Body) != "new" || !got.Proven || got.Via != "node3" {
-		t.Errorf("%+v", got)
-	}
+		defer conn.Close()
+		for instance := range uint64(2000) {
+			env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(1000+instance, 1), From: "node1", To: "node2", Topic: "x", Timeout: time.Second}
+			b, err := env.Append(nil)
+			if err == nil {
+				_, err = conn.Request(within(t), b)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			<-came
+		}
+		again("when it is forgotten")
+		// A sender cannot know that either. It is told, and may send what is harmless again.
+		if err := m.Send(within(t), "node2", "x", []byte("new"), unicast.Idempotent); err != nil {
+			t.Errorf("the next message: %v", err)
+		}
+		if got := testwait.Receive(t, "the next message", came); string(got.Body) != "new" || !got.Proven || got.Via != "node3" {
+			t.Errorf("%+v", got)
+		}
+	})
 }

@@ -4,57 +4,70 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
 )
 
-// ReservedFunc handles messages to a reserved topic, as a Handler does others.
-// body is its own. An error with a method ReplyStatus() codec.Status is answered
-// with that status, if it is a failure that package codec knows.
+// ReservedFunc handles messages to a reserved topic and owns body. If its error has a method
+// ReplyStatus() codec.Status that returns a known failure, that status is the answer.
+// It is for Parley's own packages.
 type ReservedFunc = func(ctx context.Context, from string, body []byte) ([]byte, error)
 
-// Reserve routes topic, which must begin with '$', past the Handler to fn. A nil
-// fn ends the reservation; one that is at work is not waited for. Errors: an
-// invalid topic, or one that is reserved already.
+// Reserve routes topic, which must begin with '$', to fn instead of the Handler. A nil fn ends the
+// reservation without waiting for running calls. An invalid or already reserved topic is an error.
+// It is for Parley's own packages.
 func (m *Messenger) Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error {
+	return m.reserve(topic, reservation{fn: fn})
+}
+
+// ReserveBorrowing is Reserve for an fn that does not use body after it returns, nor replies with it.
+// It is for Parley's own packages.
+func (m *Messenger) ReserveBorrowing(topic string, fn ReservedFunc) error {
+	return m.reserve(topic, reservation{fn: fn, borrows: true})
+}
+
+type reservation struct {
+	fn      ReservedFunc
+	borrows bool
+}
+
+func (m *Messenger) reserve(topic string, r reservation) error {
 	if err := checkReserved(topic); err != nil {
 		return fmt.Errorf("unicast: reserve %q: %w", topic, err)
 	}
-	m.reservedMu.Lock()
-	defer m.reservedMu.Unlock()
-	if fn == nil {
-		delete(m.reserved, topic)
-		return nil
-	}
-	if m.reserved[topic] != nil {
+	if r.fn == nil {
+		m.reserved.Delete(topic)
+	} else if _, taken := m.reserved.LoadOrStore(topic, r); taken {
 		return fmt.Errorf("unicast: reserve %q: reserved already", topic)
 	}
-	m.reserved[topic] = fn
 	return nil
 }
 
-// SendReserved is Send to a reserved topic, but it does not wait for a node that is gone.
-// Its body may be 1 KiB larger than Config.MaxMessage, up to 16 MiB in all.
+// SendReserved is Send to a reserved topic. It does not wait for a node that is gone, and its
+// body is limited by MaxReserved.
+// It is for Parley's own packages.
 func (m *Messenger) SendReserved(ctx context.Context, node, topic string, body []byte) error {
 	if err := checkReserved(topic); err != nil {
 		_, err := m.account(codec.KindSend, node, body, nil, notDelivered("", err))
 		return err
 	}
-	_, err := m.callUnchecked(ctx, codec.KindSend, node, topic, body, m.cfg.maxReserved(), 0, nil)
+	_, err := m.callUnchecked(ctx, codec.KindSend, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
 	return err
 }
 
-// RequestReserved is Request to a reserved topic, as SendReserved is Send. What the
-// ReservedFunc returns there is the reply.
+// RequestReserved is SendReserved, and returns the reply of the peer's ReservedFunc.
+// It is for Parley's own packages.
 func (m *Messenger) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
 	if err := checkReserved(topic); err != nil {
 		return m.account(codec.KindRequest, node, body, nil, notDelivered("", err))
 	}
-	return m.callUnchecked(ctx, codec.KindRequest, node, topic, body, m.cfg.maxReserved(), 0, nil)
+	return m.callUnchecked(ctx, codec.KindRequest, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
 }
 
-// MaxReserved is the largest body that is taken for a reserved topic, and sent to one: 1 KiB more
-// than Config.MaxMessage, up to 16 MiB in all.
+// MaxReserved returns the largest body for a reserved topic: Config.MaxMessage plus about 2 KiB, at most 16 MiB.
+// It is for Parley's own packages.
 func (m *Messenger) MaxReserved() int { return m.cfg.maxReserved() }
 
 func checkReserved(topic string) error {
@@ -63,3 +76,23 @@ func checkReserved(topic string) error {
 	}
 	return codec.ValidTopic(topic)
 }
+
+func (m *Messenger) routeReserved(ctx context.Context, env *codec.Envelope, in *sp.Inbound) ([]byte, error) {
+	if env.Topic == relayTopic {
+		return m.relay.handle(ctx, env, in)
+	}
+	found, _ := m.reserved.Load(env.Topic)
+	r, ok := found.(reservation)
+	if !ok {
+		return nil, noListener(env.Topic)
+	}
+	if in != nil && in.Peer != "" {
+		ctx = context.WithValue(ctx, peerKey{}, in.Peer)
+	}
+	if r.borrows {
+		return r.fn(ctx, env.From, env.Body)
+	}
+	return r.fn(ctx, env.From, taken(in, env.Body))
+}
+
+func reservedTopic(topic string) bool { return strings.HasPrefix(topic, "$") }

@@ -5,66 +5,72 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// Between two attempts of a call. The first one after a connection broke is made at
-// once.
+// Pauses between the attempts of a call. The first retry after a broken connection has none.
 const (
 	retryWait = 20 * time.Millisecond // doubles
 	retryMost = time.Second
 )
 
-// pingAttempts is how often a ping is tried that was not sent, because its connection
-// turned out to be dead.
+// pingAttempts bounds the attempts of a ping whose connections break before it is written.
 const pingAttempts = 3
 
-// fate is what became of an attempt to send a message.
-type fate uint8
+// retryClass says how an attempt failed, and so whether a retry can help.
+type retryClass uint8
 
 const (
-	settled    fate = iota // there is nothing more to be done
-	notSent                // the connection had ended before the message was wholly written
-	lost                   // the connection ended after that
-	absent                 // the Directory knows no place for the node
-	noLink                 // no connection could be made
-	turnedAway             // the node closes its mailbox, or another one, or another start of it, answered
+	final    retryClass = iota // no retry can help
+	notSent                    // the connection had ended before the message was wholly written
+	lost                       // the connection ended after that
+	absent                     // the Directory has no endpoint for the node
+	noLink                     // no connection could be made
+	rejected                   // the node closes its mailbox, or another one, or another instance of it, answered
 )
 
-// retry is a call on its way through its attempts.
+// retry is the state of a call between its attempts.
 type retry struct {
-	attempts  int
-	wait      time.Duration // before the next attempt
-	addressed bool          // the message has an id
-	instance  uint64        // of the node that it has it for
-	first     time.Time     // when it was first written there, or about to be
-	maybe     bool          // that instance may have handled it
-	earlier   bool          // an earlier one may have
-	lost      *Error        // why that is not known
-	away      time.Time     // since when that instance turns us away
+	attempts            int
+	wait                time.Duration // before the next attempt
+	addressed           bool          // the message has an id
+	instance            uint64        // the receiver for which the id is valid
+	first               time.Time     // when it was first written there, or about to be
+	mayBeHandled        bool          // that instance may have handled it
+	mayBeHandledEarlier bool          // an earlier one may have
+	lostBecause         *Error        // the failure that left the outcome unknown
+	rejectedSince       time.Time     // when that instance first rejected the call
 }
 
-// address gives the message its id: one for all attempts at one instance of the node,
-// which handles one of them. False says that it must not go there, because an earlier
-// instance may have handled it.
-func (r *retry) address(m *Messenger, env *codec.Envelope, instance uint64, o *callOptions, now time.Time) bool {
+// address gives the message its id for the next attempt. Once the instance may have handled the
+// message, the id stays, so that it recognizes copies. Until then each attempt takes a new number,
+// since an old one may have left the receiver's window.
+//
+// False means that the message must not be sent, because an earlier instance may have handled it.
+func (r *retry) address(m *Messenger, env *codec.Envelope, numbers *atomic.Uint64, instance uint64, o *callOptions, now time.Time) bool {
 	if !r.addressed || r.instance != instance {
-		if r.maybe && !o.idempotent {
+		if r.mayBeHandled && !o.idempotent {
 			return false
 		}
-		r.addressed, r.instance, r.first = true, instance, now
-		env.ID = m.nextID()
+		r.addressed, r.instance = true, instance
 		if r.attempts > 0 {
-			r.earlier = r.earlier || r.maybe
-			r.maybe, r.away = false, time.Time{}
+			r.mayBeHandledEarlier = r.mayBeHandledEarlier || r.mayBeHandled
+			r.mayBeHandled, r.rejectedSince = false, time.Time{}
 		}
 	}
+	if !r.mayBeHandled && env.Topic != streamTopic { // frames have their own numbers
+		env.ID, r.first = codec.NewID(m.instance, numbers.Add(1)), now
+	}
 	if r.attempts > 0 {
-		env.Extras.Resent, env.Extras.Age = r.maybe, 0
-		if r.maybe {
+		env.Extras.Resent, env.Extras.Age = r.mayBeHandled, 0
+		if r.mayBeHandled {
 			m.counters.kinds[env.Kind].resent.Add(1)
 			env.Extras.Age = now.Sub(r.first)
 		}
@@ -72,24 +78,28 @@ func (r *retry) address(m *Messenger, env *codec.Envelope, instance uint64, o *c
 	return true
 }
 
-// answered notes that the instance has answered: it has not handled what it refuses.
-func (r *retry) answered() {
-	if r.maybe {
-		r.maybe = false
+// retryAfter makes further attempts after one has failed.
+func (m *Messenger) retryAfter(c *call, env *codec.Envelope, class retryClass, failure *Error) (reply []byte, _ *Error) {
+	for failure != nil {
+		if last := m.awaitRetry(c, env, class, failure); last != nil {
+			if last.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
+				m.pool.Cancel(env.To, env.ID)
+			}
+			return nil, last
+		}
+		c.step("retry", "", failure)
+		reply, failure, class = m.attempt(c, env)
 	}
+	return reply, nil
 }
 
-// forget has the message sent as a new one: what became of it is not known.
-func (r *retry) forget() { r.earlier, r.maybe, r.addressed = true, false, false }
-
-// again waits until a call that failed is to be tried again, and returns nil; or what
-// its caller is told.
-func (m *Messenger) again(c *call, env *codec.Envelope, f fate, failure *Error) *Error {
+// awaitRetry waits until a failed call is due for its next attempt. Otherwise it returns the final error.
+func (m *Messenger) awaitRetry(c *call, env *codec.Envelope, f retryClass, failure *Error) *Error {
 	r := &c.retry
 	r.attempts++
 	c.used = true
 	if f == lost {
-		r.maybe, r.lost = true, failure
+		r.mayBeHandled, r.lostBecause = true, failure
 	}
 	if env.Kind == codec.KindPing {
 		if f == notSent && r.attempts < pingAttempts && c.ctx.Err() == nil {
@@ -97,86 +107,118 @@ func (m *Messenger) again(c *call, env *codec.Envelope, f fate, failure *Error) 
 		}
 		return failure
 	}
-	if m.pool.isClosing() && !errors.Is(failure, ErrClosed) {
+	if m.pool.IsClosing() && !errors.Is(failure, ErrClosed) {
 		failure.Err = fmt.Errorf("%w: %w", ErrClosed, failure.Err)
 	}
-	// A reply that is too large for us ends the connection, and would again.
-	if f == settled || c.ctx.Err() != nil || m.pool.isClosing() || errors.Is(failure, sp.ErrOversized) {
-		return r.verdict(c.ctx, failure)
-	}
-	if errors.Is(failure, ErrExpired) {
-		return r.verdict(c.ctx, failure)
+	// An oversized reply ends the connection, and would again.
+	if f == final || c.ctx.Err() != nil || m.pool.IsClosing() || errors.Is(failure, sp.ErrOversized) || errors.Is(failure, ErrExpired) {
+		return r.finalError(c.ctx, failure)
 	}
 	if c.options.expired(time.Now(), env) {
 		failure.Err = fmt.Errorf("%w: %w", failure.Err, ErrExpired)
-		return r.verdict(c.ctx, failure)
+		return r.finalError(c.ctx, failure)
 	}
-	until, patient := m.patience(c, env, f, failure)
+	until, patient := m.retryUntil(c, env, f, failure)
 	if !patient {
-		return r.verdict(c.ctx, failure)
+		return r.finalError(c.ctx, failure)
 	}
 	m.counters.kinds[env.Kind].retried.Add(1)
 	if err := m.pause(c, env.To, f, until); err != nil {
 		if err == ErrClosed {
 			failure.Err = fmt.Errorf("%w: %w", err, failure.Err)
 		}
-		return r.verdict(c.ctx, failure)
+		return r.finalError(c.ctx, failure)
 	}
 	return nil
 }
 
-// patience says whether a call is to be tried again, and until when what it misses is
-// waited for; zero: as long as it likes.
-func (m *Messenger) patience(c *call, env *codec.Envelope, f fate, failure *Error) (until time.Time, ok bool) {
+// retryUntil reports whether a call may be retried, and until when. Zero leaves that to its context.
+func (m *Messenger) retryUntil(c *call, env *codec.Envelope, f retryClass, failure *Error) (until time.Time, ok bool) {
 	r := &c.retry
 	switch f {
 	case absent:
-		if (r.maybe || r.earlier) && !c.options.idempotent {
-			return until, false // who could have said more is gone
+		if (r.mayBeHandled || r.mayBeHandledEarlier) && !c.options.idempotent {
+			return until, false // the instance that knew the outcome is gone
 		}
-		since, gone := m.pool.presence.goneSince(env.To, failure.Err)
-		until = since.Add(c.options.restartWait)
-		return until, gone && time.Now().Before(until)
+		until = m.expectedUntil(env.To, failure.Err, c.options.restartWait)
+		return until, time.Now().Before(until)
 	case noLink:
-		return until, !errors.Is(failure, ErrBusy) && !errors.Is(failure, ErrClosed) && !isBadURL(failure)
-	case turnedAway:
-		if r.away.IsZero() {
-			r.away = time.Now()
+		return until, !peer.IsLocal(failure)
+	case rejected:
+		if r.rejectedSince.IsZero() {
+			r.rejectedSince = time.Now()
 		}
-		until = r.away.Add(c.options.restartWait)
+		until = r.rejectedSince.Add(c.options.restartWait)
 		return until, time.Now().Before(until)
 	}
 	return until, true
 }
 
-// pause waits before the next attempt; for a node that is absent until there is news
-// of it. An error says that the call is over.
-func (m *Messenger) pause(c *call, node string, f fate, until time.Time) error {
+// expectedUntil returns until when a call waits for a node that Lookup fails for with err.
+// That is a node that was there lately, or a new one that gossip is about to announce.
+func (m *Messenger) expectedUntil(node string, err error, delay time.Duration) (until time.Time) {
+	if delay == 0 {
+		return until
+	}
+	if since, gone := m.pool.GoneSince(node, err); gone {
+		until = since.Add(delay)
+	}
+	var listed uint64 // the instance that the Directory knows
+	if about := interface{ NodeInstance() uint64 }(nil); errors.As(err, &about) {
+		listed = about.NodeInstance()
+	}
+	if first, ok := m.seen.FirstContact(node); ok && first.Instance != listed {
+		until = slices.MaxFunc([]time.Time{until, first.At.Add(delay)}, time.Time.Compare)
+	}
+	// A seed can learn of this node, and call it, before this node has merged the seed's members.
+	if first := m.firstHandled.Load(); first != nil && listed == 0 && m.handlerRuns() {
+		until = slices.MaxFunc([]time.Time{until, first.Add(min(delay, joinWait))}, time.Time.Compare)
+	}
+	return until
+}
+
+// joinWait is how long after a Messenger's first message its handlers wait for unknown nodes.
+const joinWait = 2 * time.Second
+
+// noteHandler records when the first handler ran.
+func (m *Messenger) noteHandler() {
+	if m.firstHandled.Load() == nil {
+		m.firstHandled.CompareAndSwap(nil, new(time.Now()))
+	}
+}
+
+func (m *Messenger) handlerRuns() bool {
+	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0
+}
+
+// pause waits before the next attempt, or until the Directory's entry for node changes. An error ends
+// the call.
+func (m *Messenger) pause(c *call, node string, f retryClass, until time.Time) error {
 	r := &c.retry
 	before, beforeErr := m.dir.Lookup(node, ServiceRep)
-	wait := r.wait
+	delay := r.wait
 	switch {
 	case f == absent:
 		if beforeErr == nil {
 			return nil // it has come back meanwhile
 		}
-		wait = time.Until(until)
-	case wait == 0 && (f == notSent || f == lost):
+		delay = time.Until(until)
+	case delay == 0 && (f == notSent || f == lost):
 		r.wait = retryWait
 		return nil
 	default:
-		wait = max(wait, retryWait)
-		r.wait = min(2*wait, retryMost)
-		wait = wait/2 + rand.N(wait)
+		delay = max(delay, retryWait)
+		r.wait = min(2*delay, retryMost)
+		delay = delay/2 + rand.N(delay)
 	}
 	if c.options.hasTTL {
-		wait = min(wait, time.Until(c.options.expires)+time.Millisecond)
+		delay = min(delay, time.Until(c.options.expires)+time.Millisecond)
 	}
-	timer := time.NewTimer(wait)
+	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	for {
-		news := m.pool.presence.next()
-		if at, err := m.dir.Lookup(node, ServiceRep); at != before || (err == nil) != (beforeErr == nil) || nodeFailed(err) != nodeFailed(beforeErr) {
+		news := m.pool.Changed()
+		if at, err := m.dir.Lookup(node, ServiceRep); at != before || (err == nil) != (beforeErr == nil) || peer.NodeFailed(err) != peer.NodeFailed(beforeErr) {
 			return nil
 		}
 		select {
@@ -185,35 +227,41 @@ func (m *Messenger) pause(c *call, node string, f fate, until time.Time) error {
 		case <-news:
 		case <-c.ctx.Done():
 			return c.ctx.Err()
-		case <-m.pool.closing:
+		case <-m.pool.Closing():
 			return ErrClosed
 		}
 	}
 }
 
-// verdict is what the caller is told at last.
-func (r *retry) verdict(ctx context.Context, failure *Error) *Error {
-	if (r.maybe || r.earlier) && failure.Outcome == NotDelivered {
+// finalError gives the last failure the outcome of all attempts.
+func (r *retry) finalError(ctx context.Context, failure *Error) *Error {
+	if (r.mayBeHandled || r.mayBeHandledEarlier) && failure.Outcome == NotDelivered {
 		failure.Outcome = Unknown
-		if r.lost != nil {
-			failure.URL, failure.Err = r.lost.URL, fmt.Errorf("%w; then: %w", r.lost.Err, failure.Err)
+		if r.lostBecause != nil {
+			failure.URL, failure.Err = r.lostBecause.URL, fmt.Errorf("%w; then: %w", r.lostBecause.Err, failure.Err)
 		}
 	}
 	if ctx.Err() != nil && !errors.Is(failure.Err, ctx.Err()) {
-		failure.Err = r.late(failure.Err, ended(ctx))
+		if r.attempts > 1 {
+			failure.Err = fmt.Errorf("%w, in the last of %d attempts", failure.Err, r.attempts)
+		}
+		failure.Err = fmt.Errorf("%w: %w", failure.Err, await.Cause(ctx))
 	}
 	return failure
 }
 
-// late adds to a cause that there was no more time.
-func (r *retry) late(cause, end error) error {
-	if r.attempts > 1 {
-		return fmt.Errorf("%w, in the last of %d attempts: %w", cause, r.attempts, end)
+// classOf classifies a failure to connect.
+func classOf(failure *Error, node string) retryClass {
+	switch {
+	case failure == nil:
+		return final
+	case failure.URL == "": // the Directory knows none
+		return absent
+	case errors.Is(failure, ErrIdentity):
+		if isDistrust(failure, node) {
+			return final
+		}
+		return rejected
 	}
-	return fmt.Errorf("%w: %w", cause, end)
-}
-
-func isBadURL(err error) bool {
-	_, bad := errors.AsType[*sp.URLError](err)
-	return bad
+	return noLink
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -48,21 +48,23 @@ func (h *tally) of(body string) int {
 
 // TestRefusedDialIsTriedAgain: until somebody listens.
 func TestRefusedDialIsTriedAgain(t *testing.T) {
-	w := newWorld()
-	addr := freeport.Addr(t)
-	dir := w.node("node2")
-	w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + addr })
-	m := w.listen(t, "node1", nil, unicast.Config{})
-	result := make(chan error, 1)
-	go func() { result <- m.Send(within(t), "node2", "", nil) }()
-	eventually(t, "it was tried in vain", func() bool { return m.Stats().DialFailures > 1 })
-	listen(t, dir, echo, unicast.Config{RepPort: portOf(addr)})
-	if err := await(t, "it arrives", result); err != nil {
-		t.Error(err)
-	}
-	if s := m.Stats().Send; s.Resent != 0 {
-		t.Errorf("stats: %+v", s)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		addr := "127.0.0.1:4000"
+		dir := w.node("node2")
+		w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + addr })
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		result := make(chan error, 1)
+		go func() { result <- m.Send(within(t), "node2", "", nil) }()
+		testwait.For(t, "it was tried in vain", func() bool { return m.Stats().DialFailures > 1 })
+		listen(t, dir, echo, unicast.Config{RepPort: portOf(addr)})
+		if err := testwait.Receive(t, "it arrives", result); err != nil {
+			t.Error(err)
+		}
+		if s := m.Stats().Send; s.Resent != 0 {
+			t.Errorf("stats: %+v", s)
+		}
+	})
 }
 
 // TestNodeIsAwaited: one that is gone for a moment, in every way.
@@ -79,7 +81,7 @@ func TestNodeIsAwaited(t *testing.T) {
 		{"failed", gone(errFailed), errFailed},
 		{"withdrew", func(p *place) { clear(p.services) }, errNoService},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		runSimulated(t, row.name, func(t *testing.T) {
 			w := newWorld()
 			w.listen(t, "node2", echo, unicast.Config{})
 			m := w.listen(t, "node1", nil, unicast.Config{})
@@ -97,9 +99,9 @@ func TestNodeIsAwaited(t *testing.T) {
 			wantFailure(t, m.Send(ctx, "node2", "", nil), unicast.NotDelivered, row.err, context.DeadlineExceeded)
 			result := make(chan error, 1)
 			go func() { result <- m.Send(within(t), "node2", "", nil) }()
-			eventually(t, "it waits", func() bool { return m.Stats().InFlight == 1 && m.Stats().Send.Retried > 1 })
+			testwait.For(t, "it waits", func() bool { return m.Stats().InFlight == 1 && m.Stats().Send.Retried > 1 })
 			w.listen(t, "node2", echo, unicast.Config{})
-			if err := await(t, "it arrives", result); err != nil {
+			if err := testwait.Receive(t, "it arrives", result); err != nil {
 				t.Error(err)
 			}
 		})
@@ -116,18 +118,18 @@ func TestEarlierStartMayHaveHandledIt(t *testing.T) {
 	plain, idempotent := make(chan error, 1), make(chan error, 1)
 	go func() { plain <- m.Send(within(t), "node2", "", []byte("plain")) }()
 	go func() { idempotent <- m.Send(within(t), "node2", "", []byte("idempotent"), unicast.Idempotent) }()
-	first := []unicast.Message{await(t, "one arrives", h.arrived), await(t, "two arrive", h.arrived)}
+	first := []unicast.Message{testwait.Receive(t, "one arrives", h.arrived), testwait.Receive(t, "two arrive", h.arrived)}
 	w.change("node2", func(p *place) { p.err = goneError{errLeft, time.Now()} })
 	there.Close() // as a kill would
-	wantFailure(t, await(t, "the call ends", plain), unicast.Unknown)
+	wantFailure(t, testwait.Receive(t, "the call ends", plain), unicast.Unknown)
 	next := newBlock()
 	w.listen(t, "node2", next, unicast.Config{})
-	msg := await(t, "it arrives at the next start", next.arrived)
+	msg := testwait.Receive(t, "it arrives at the next start", next.arrived)
 	if string(msg.Body) != "idempotent" || msg.ID == first[0].ID || msg.ID == first[1].ID {
 		t.Errorf("%q came with the id %v", msg.Body, msg.ID)
 	}
 	close(next.let)
-	if err := await(t, "it is answered", idempotent); err != nil {
+	if err := testwait.Receive(t, "it is answered", idempotent); err != nil {
 		t.Error(err)
 	}
 }
@@ -170,7 +172,7 @@ func TestGracefulRestartsCostNothing(t *testing.T) {
 	for range 5 {
 		for node := range sent {
 			before := sent[node].Load()
-			eventually(t, "messages flow", func() bool { return sent[node].Load() > before+50 || t.Failed() })
+			testwait.For(t, "messages flow", func() bool { return sent[node].Load() > before+50 || t.Failed() })
 		}
 		if err := there.Shutdown(within(t)); err != nil {
 			t.Error(err)
@@ -191,9 +193,9 @@ func TestTurnedAway(t *testing.T) {
 	w.change("node2", func(p *place) { p.instance = 99 })
 	result := make(chan error, 1)
 	go func() { result <- m.Send(within(t), "node2", "", nil) }()
-	eventually(t, "it was turned away", func() bool { return m.Stats().Send.Retried > 1 })
+	testwait.For(t, "it was turned away", func() bool { return m.Stats().Send.Retried > 1 })
 	w.change("node2", func(p *place) { p.instance = right })
-	if err := await(t, "it arrives", result); err != nil {
+	if err := testwait.Receive(t, "it arrives", result); err != nil {
 		t.Error(err)
 	}
 }
@@ -201,61 +203,63 @@ func TestTurnedAway(t *testing.T) {
 // TestForgotten: what the receiver may have handled and does not remember it does not
 // handle again.
 func TestForgotten(t *testing.T) {
-	const window = 1 << 15
-	w := newWorld()
-	var calls atomic.Int32
-	there := w.listen(t, "node2", on(func(context.Context, unicast.Message) ([]byte, error) {
-		calls.Add(1)
-		return nil, nil
-	}), unicast.Config{})
-	at := w.url("node2", unicast.ServiceRep)
-	ask := func(instance, seq uint64, extras codec.Extras) codec.Status {
-		return rawRequest(t, at, &codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(instance, seq),
-			From: "x", To: "node2", Timeout: time.Minute, Extras: extras}).Status
-	}
-	again := codec.Extras{Resent: true, Age: time.Millisecond}
-	for i, row := range []struct {
-		seq    uint64
-		extras codec.Extras
-		want   codec.Status
-		calls  int32
-	}{
-		{seq: 10, want: codec.StatusOK, calls: 1},
-		{seq: 10, want: codec.StatusOK, calls: 1},
-		{seq: 10, extras: again, want: codec.StatusOK, calls: 1},
-		{seq: 11, extras: again, want: codec.StatusOK, calls: 2}, // the first copy has not come
-		{seq: 12, extras: codec.Extras{Resent: true, Age: time.Hour}, want: codec.StatusForgotten, calls: 2},
-		{seq: 12, want: codec.StatusForgotten, calls: 2},
-		{seq: 10 + 2*window, want: codec.StatusOK, calls: 3},
-		{seq: 10, extras: again, want: codec.StatusForgotten, calls: 3},
-		{seq: 13, want: codec.StatusForgotten, calls: 3}, // as late as that it may be a copy
-	} {
-		if got := ask(7, row.seq, row.extras); got != row.want || calls.Load() != row.calls {
-			t.Errorf("row %d: %v after %d calls, want %v after %d", i, got, calls.Load(), row.want, row.calls)
+	simulated(t, func(t *testing.T) {
+		const window = 1 << 15
+		w := newWorld()
+		var calls atomic.Int32
+		there := w.listen(t, "node2", on(func(context.Context, unicast.Message) ([]byte, error) {
+			calls.Add(1)
+			return nil, nil
+		}), unicast.Config{})
+		at := w.url("node2", unicast.ServiceRep)
+		ask := func(instance, seq uint64, extras codec.Extras) codec.Status {
+			return rawRequest(t, at, &codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(instance, seq),
+				From: "x", To: "node2", Timeout: time.Minute, Extras: extras}).Status
 		}
-	}
-	if s := there.Stats().Send; s.Forgotten != 4 || s.Duplicates != 2 {
-		t.Errorf("stats: %+v", s)
-	}
-	// A sender that is told so says what it knows: nothing. Or it does it again.
-	var p *proxy
-	fake := w.fakeReplier(t, "fake", func(env codec.Envelope) []byte {
-		if env.Extras.Resent {
-			return encoded(&codec.Reply{ID: env.ID, Status: codec.StatusForgotten})
+		again := codec.Extras{Resent: true, Age: time.Millisecond}
+		for i, row := range []struct {
+			seq    uint64
+			extras codec.Extras
+			want   codec.Status
+			calls  int32
+		}{
+			{seq: 10, want: codec.StatusOK, calls: 1},
+			{seq: 10, want: codec.StatusOK, calls: 1},
+			{seq: 10, extras: again, want: codec.StatusOK, calls: 1},
+			{seq: 11, extras: again, want: codec.StatusOK, calls: 2}, // the first copy has not come
+			{seq: 12, extras: codec.Extras{Resent: true, Age: time.Hour}, want: codec.StatusForgotten, calls: 2},
+			{seq: 12, want: codec.StatusForgotten, calls: 2},
+			{seq: 10 + 2*window, want: codec.StatusOK, calls: 3},
+			{seq: 10, extras: again, want: codec.StatusForgotten, calls: 3},
+			{seq: 13, want: codec.StatusForgotten, calls: 3}, // as late as that it may be a copy
+		} {
+			if got := ask(7, row.seq, row.extras); got != row.want || calls.Load() != row.calls {
+				t.Errorf("row %d: %v after %d calls, want %v after %d", i, got, calls.Load(), row.want, row.calls)
+			}
 		}
-		if env.Topic == "first" || env.Topic == "twice" && calls.Add(1) == 4 {
-			p.kill()
+		if s := there.Stats().Send; s.Forgotten != 4 || s.Duplicates != 2 {
+			t.Errorf("stats: %+v", s)
 		}
-		return encoded(&codec.Reply{ID: env.ID})
+		// A sender that is told so says what it knows: nothing. Or it does it again.
+		var p *proxy
+		fake := w.fakeReplier(t, "fake", func(env codec.Envelope) []byte {
+			if env.Extras.Resent {
+				return encoded(&codec.Reply{ID: env.ID, Status: codec.StatusForgotten})
+			}
+			if env.Topic == "first" || env.Topic == "twice" && calls.Add(1) == 4 {
+				p.kill()
+			}
+			return encoded(&codec.Reply{ID: env.ID})
+		})
+		defer fake.Close()
+		p = newProxy(t, tcp(fake.URL()))
+		w.change("fake", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		wantFailure(t, m.Send(within(t), "fake", "first", nil), unicast.Unknown, unicast.ErrForgotten)
+		if err := m.Send(within(t), "fake", "twice", nil, unicast.Idempotent); err != nil {
+			t.Error(err)
+		}
 	})
-	defer fake.Close()
-	p = newProxy(t, tcp(fake.URL()))
-	w.change("fake", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
-	m := w.listen(t, "node1", nil, unicast.Config{})
-	wantFailure(t, m.Send(within(t), "fake", "first", nil), unicast.Unknown, unicast.ErrForgotten)
-	if err := m.Send(within(t), "fake", "twice", nil, unicast.Idempotent); err != nil {
-		t.Error(err)
-	}
 }
 
 // TestOlderRelease: a receiver that cannot read what comes again may have handled it
@@ -301,21 +305,21 @@ func TestCancelReachesTheHandler(t *testing.T) {
 		ctx, cancel := context.WithCancel(within(t))
 		result := make(chan error, 1)
 		go func() { result <- m.Send(ctx, row.node, "", nil) }()
-		await(t, "the handler has it", arrived)
+		testwait.Receive(t, "the handler has it", arrived)
 		if row.breaks {
 			p.kill()
-			eventually(t, "it comes again", func() bool { return m.Stats().Send.Resent == 1 })
+			testwait.For(t, "it comes again", func() bool { return m.Stats().Send.Resent == 1 })
 			if len(ended) > 0 {
 				t.Error("the handler ended with the connection")
 			}
 		}
 		cancel()
-		wantFailure(t, await(t, "the call ends", result), unicast.Unknown, context.Canceled)
-		if err := await(t, "the handler ends", ended); err != context.Canceled {
+		wantFailure(t, testwait.Receive(t, "the call ends", result), unicast.Unknown, context.Canceled)
+		if err := testwait.Receive(t, "the handler ends", ended); err != context.Canceled {
 			t.Errorf("%s: %v", row.node, err)
 		}
 	}
-	eventually(t, "it is counted", func() bool { return there.Stats().Canceled >= 2 })
+	testwait.For(t, "it is counted", func() bool { return there.Stats().Canceled >= 2 })
 }
 
 // TestCancelBeforeTheMessage: what nobody waits for any more is not begun.
@@ -346,8 +350,7 @@ func TestHandlersOfTheDeadEnd(t *testing.T) {
 		"started anew":  func(p *place) { p.instance += 100 },
 		"not yet known": nil,
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			arrived, ended := make(chan struct{}, 1), make(chan struct{})
 			there := w.listen(t, "node2", on(func(ctx context.Context, _ unicast.Message) ([]byte, error) {
@@ -361,7 +364,7 @@ func TestHandlersOfTheDeadEnd(t *testing.T) {
 			if dies == nil {
 				instance += 100
 			}
-			req, err := sp.DialRequestConn(within(t), w.url("node2", unicast.ServiceRep), sp.Config{Logger: silent})
+			req, err := sp.DialRequestConn(within(t), w.url("node2", unicast.ServiceRep), spConfig(t, sp.Config{}))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -374,11 +377,11 @@ func TestHandlersOfTheDeadEnd(t *testing.T) {
 				_, _ = req.Request(asking, frame(&codec.Envelope{Kind: codec.KindSend,
 					ID: codec.NewID(instance, 1), From: "node1", To: "node2", Timeout: time.Minute}))
 			})
-			await(t, "the handler has it", arrived)
+			testwait.Receive(t, "the handler has it", arrived)
 			time.Sleep(50 * time.Millisecond) // the Directory is asked at once, and then each second
 			if dies != nil {
 				w.change("node1", dies)
-				await(t, "the handler ends", ended)
+				testwait.Receive(t, "the handler ends", ended)
 				return
 			}
 			time.Sleep(1200 * time.Millisecond)

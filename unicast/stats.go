@@ -1,52 +1,58 @@
 package unicast
 
 import (
+	"maps"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// Stats are the counters of a Messenger since Listen, and its state now. Sizes
-// are in bytes of bodies, where nothing else is said.
+// Stats are a Messenger's counters since Listen, and its current state.
+// Sizes are body bytes unless stated otherwise.
 type Stats struct {
-	Push, Send, Request, Ping KindStats // SendReserved counts as Send, what tells a node of callers that gave up as nothing
+	Push, Send, Request, Ping KindStats // reserved topics count too, status queries as pings; cancellations do not
 
 	Streams StreamStats // their frames are not counted as requests
 
-	PlainRequest, PlainPush KindStats // received at the plain endpoints, where nothing is sent from
+	PlainRequest, PlainPush KindStats // received at the plain endpoints
 
 	NotUnderstood uint64 // received envelopes that were malformed, of another version, too large, or at the wrong endpoint
-	Foreign       uint64 // received messages that are not envelopes at all: another program speaks SP to us, and not to a plain endpoint
+	Foreign       uint64 // received messages that are not envelopes: an SP program uses the wrong endpoint
 
-	Canceled      uint64 // messages at the handler, or about to arrive, whose caller over there gave up
-	AcceptedLost  uint64 // messages answered as accepted and not handled when this Messenger was closed
-	CancelsUnsent uint64 // callers here that gave up, of which the other node was not told
+	Canceled      uint64 // cancellations received
+	AcceptedLost  uint64 // Accepted messages still queued at Close
+	CancelsUnsent uint64 // cancellations that did not reach the peer
+
+	HeadersDropped uint64 // attempts sent without their headers, because the release of the receiver or relay has none
 
 	InFlight int // calls in progress here
-	Handling int // handlers at work
+	Handling int // running handlers
 
 	PushesQueued      int        // pushes accepted and not yet written, or waiting for this node's own handler
 	PushesQueuedBytes int        // with their envelopes; one that is half written counts whole
 	PushesLost        LostPushes // Peers has them by node
 
-	Connections  int    // open, made by us
+	Connections  int    // open and outgoing
 	Dials        uint64 // attempts to connect
-	DialFailures uint64
+	DialFailures uint64 // failed attempts
 	Evictions    uint64 // idle connections closed because MaxConnections was reached
 	IdleClosed   uint64 // connections closed after IdleTimeout
-	Lost         uint64 // connections that broke or that the other side closed
-	Heartbeats   uint64 // questions whether a silent peer is there
-	Unresponsive uint64 // times that one was not, and its connections were given up
-	SilentLinks  uint64 // connections given up because only they were silent, see Config.Heartbeat
+	Lost         uint64 // connections that broke or that the peer closed
+	Heartbeats   uint64 // liveness checks of silent peers
+	Unresponsive uint64 // times that a peer failed them and its connections were closed
+	SilentLinks  uint64 // silent connections to live peers that were replaced
 
 	Relay RelayStats
 
-	Peers []PeerStats // by name: those with a connection that we made, that do not answer, or with pushes that were lost
+	Peers []PeerStats // sorted by name: connected or unresponsive peers, and those with lost or dropped pushes
 
-	RepListener  sp.Stats // connections made to us
-	PullListener sp.Stats
+	RepListener  sp.Stats // incoming connections for calls
+	PullListener sp.Stats // incoming connections for pushes
 
 	PlainRepListener  sp.Stats // connections made to the plain endpoints
 	PlainPullListener sp.Stats
@@ -61,8 +67,8 @@ type KindStats struct {
 	Unknown       uint64
 	HandlerFailed uint64
 	BytesSent     uint64 // of calls that were not NotDelivered
-	Retried       uint64 // further attempts of calls whose earlier ones had failed; dials are in Stats.Dials
-	Resent        uint64 // of these, of messages that may have arrived before
+	Retried       uint64 // attempts after the first; dials are in Stats.Dials
+	Resent        uint64 // retries of messages that may have arrived before
 
 	// What this node received. Those after Received tell what became of it.
 	Received        uint64
@@ -72,22 +78,22 @@ type KindStats struct {
 	HandlerPanics   uint64
 	Timeouts        uint64 // the handler failed because the deadline had passed
 	RepliesTooLarge uint64
-	NoListener      uint64 // not handled, as all that follow
+	NoListener      uint64 // this and the following were not handled
 	Busy            uint64
 	WrongNode       uint64
 	Closing         uint64
-	Unproven        uint64 // in another's name, or of a node that is revoked
+	Unproven        uint64 // the sender used another node's name, or is revoked
 	Forbidden       uint64 // by this node's policy
-	Duplicates      uint64 // further copies: of pushes dropped, else answered as the first was
-	Expired         uint64 // accepted, and not handled since their time to live was over
-	Overtaken       uint64 // pushes dropped that came over a connection which was given up, after later ones over the next
-	Forgotten       uint64 // copies of which it is not known any more what became of the first
+	Duplicates      uint64 // copies: dropped if pushes, otherwise answered with the first result
+	Expired         uint64 // Accepted messages whose TTL passed in the queue
+	Overtaken       uint64 // pushes that arrived on an old connection after later ones on the next
+	Forgotten       uint64 // copies whose first result was no longer known
 }
 
-// LostPushes tells why pushes that had been accepted here were not written.
+// LostPushes counts queued pushes that were never written, by cause.
 type LostPushes struct {
 	ConnectionLost uint64 // the connection broke, and no other could be made
-	NodeGone       uint64 // the node failed, left or was started anew
+	NodeGone       uint64 // the node failed, left or restarted
 	Closed         uint64 // this Messenger was closed before they were written
 	Bytes          uint64 // of all of these, with their envelopes
 }
@@ -95,7 +101,7 @@ type LostPushes struct {
 // messages is how many they are.
 func (l *LostPushes) messages() uint64 { return l.ConnectionLost + l.NodeGone + l.Closed }
 
-// DroppedPushes tells why pushes that arrived here came to nothing; see KindStats.
+// DroppedPushes counts received pushes that were not handled, by the causes of [KindStats].
 type DroppedPushes struct {
 	Duplicates    uint64
 	Overtaken     uint64
@@ -109,24 +115,22 @@ type DroppedPushes struct {
 
 // RelayStats count messages that went through a third node.
 type RelayStats struct {
-	Sent     uint64 // by this node, and answered
-	PassedOn uint64 // for others, whatever became of them
-	Refused  uint64 // that others asked this node to pass on, and that it did not, or could not
-	Arrived  uint64 // here
+	Sent     uint64 // by this node: answered calls, and queued pushes
+	PassedOn uint64 // for other nodes: spliced connections, and single messages of older releases
+	Refused  uint64 // not forwarded: rejected, or the receiver was unreachable
+	Arrived  uint64 // received through a relay
 }
 
-// PeerStats is what a Messenger knows of a peer. Of pushes it has those that came to
-// nothing since Listen, also when the peer is gone. Of at least the last 512 nodes for which
-// some were lost, and as many from which some were dropped, this is remembered; the sums in
-// Stats have those of all.
+// PeerStats describes one peer. Its push counters run since Listen and outlive the peer.
+// They are kept for at least the last 512 peers in each direction; the sums in [Stats] cover all.
 type PeerStats struct {
 	Node         string
 	Connections  int       // open
-	Heard        time.Time // when something was last read from them; zero: nothing was yet, or there is none for requests
-	Unresponsive time.Time // when it did not answer any more; zero: it does. The next connection to it ends that
+	Heard        time.Time // the last read from it; zero: none yet, or no connection for calls
+	Unresponsive time.Time // when it stopped answering; zero again with the next connection
 
-	PushesLost    LostPushes    // accepted here for it
-	PushesDropped DroppedPushes // that it sent, or somebody by its name
+	PushesLost    LostPushes    // queued here for it
+	PushesDropped DroppedPushes // received under its name
 }
 
 // counters is where Stats come from.
@@ -134,15 +138,11 @@ type counters struct {
 	kinds [codec.KindPing + 1]kindCounters    // by codec.Kind
 	plain [codec.KindRequest + 1]kindCounters // the same of plain messages
 
-	notUnderstood, foreign         atomic.Uint64
-	canceled, cancelsUnsent        atomic.Uint64
-	acceptedLost                   atomic.Uint64
-	dials, dialFailures, evictions atomic.Uint64
-	idleClosed, connectionsLost    atomic.Uint64
-	heartbeats                     atomic.Uint64
-	relayed, relayPassedOn         atomic.Uint64
-	relayRefused, relayArrived     atomic.Uint64
-	unresponsive, silentLinks      atomic.Uint64
+	notUnderstood, foreign     atomic.Uint64
+	canceled, headersDropped   atomic.Uint64
+	acceptedLost               atomic.Uint64
+	relayed, relayPassedOn     atomic.Uint64
+	relayRefused, relayArrived atomic.Uint64
 
 	losses losses
 }
@@ -162,6 +162,9 @@ type kindCounters struct {
 func (c *counters) of(env *codec.Envelope) *kindCounters {
 	if env.From == "" {
 		return &c.plain[env.Kind]
+	}
+	if env.Topic == statusTopic {
+		return &c.kinds[codec.KindPing]
 	}
 	return &c.kinds[env.Kind]
 }
@@ -198,35 +201,36 @@ func (c *kindCounters) stats() KindStats {
 	return s
 }
 
-// Stats returns a copy of the counters. They are read one after the other, so
-// that sums may be off by what happens meanwhile.
+// Stats returns a copy of the counters. It is not an atomic snapshot, so sums may be slightly off.
+// The counts of received pushes may lag by 64 for each sender.
 func (m *Messenger) Stats() Stats {
-	c := &m.counters
+	c, pool, u := &m.counters, &m.pool.Counters, m.pool.Usage()
 	s := Stats{
-		Push:          c.kinds[codec.KindPush].stats(),
-		Send:          c.kinds[codec.KindSend].stats(),
-		Request:       c.kinds[codec.KindRequest].stats(),
-		Ping:          c.kinds[codec.KindPing].stats(),
-		PlainRequest:  c.plain[codec.KindRequest].stats(),
-		PlainPush:     c.plain[codec.KindPush].stats(),
-		Streams:       m.streams.stats(),
-		NotUnderstood: c.notUnderstood.Load(),
-		Foreign:       c.foreign.Load(),
-		Canceled:      c.canceled.Load(),
-		AcceptedLost:  c.acceptedLost.Load(),
-		CancelsUnsent: c.cancelsUnsent.Load(),
-		InFlight:      m.calls.count(),
-		Handling:      int(m.handling.Load()),
-		PushesLost:    c.losses.sum(),
-		Dials:         c.dials.Load(),
-		DialFailures:  c.dialFailures.Load(),
-		Evictions:     c.evictions.Load(),
-		IdleClosed:    c.idleClosed.Load(),
-		Lost:          c.connectionsLost.Load(),
-		Heartbeats:    c.heartbeats.Load(),
-		Unresponsive:  c.unresponsive.Load(),
-		SilentLinks:   c.silentLinks.Load(),
-		Peers:         m.pool.peers(),
+		Push:           c.kinds[codec.KindPush].stats(),
+		Send:           c.kinds[codec.KindSend].stats(),
+		Request:        c.kinds[codec.KindRequest].stats(),
+		Ping:           c.kinds[codec.KindPing].stats(),
+		PlainRequest:   c.plain[codec.KindRequest].stats(),
+		PlainPush:      c.plain[codec.KindPush].stats(),
+		Streams:        m.streams.stats(),
+		NotUnderstood:  c.notUnderstood.Load(),
+		Foreign:        c.foreign.Load(),
+		Canceled:       c.canceled.Load(),
+		AcceptedLost:   c.acceptedLost.Load(),
+		CancelsUnsent:  pool.CancelsUnsent.Load(),
+		InFlight:       m.calls.Count() + m.lateCalls.Count(),
+		Handling:       int(m.handling.Load()),
+		PushesLost:     c.losses.sum(),
+		Dials:          pool.Dials.Load(),
+		DialFailures:   pool.DialFailures.Load(),
+		Evictions:      pool.Evictions.Load(),
+		IdleClosed:     pool.IdleClosed.Load(),
+		Lost:           pool.Lost.Load(),
+		Heartbeats:     pool.Heartbeats.Load(),
+		Unresponsive:   pool.Unresponsive.Load(),
+		SilentLinks:    pool.SilentLinks.Load(),
+		Peers:          m.peerStats(u.Peers),
+		HeadersDropped: c.headersDropped.Load(),
 		Relay: RelayStats{
 			Sent:     c.relayed.Load(),
 			PassedOn: c.relayPassedOn.Load(),
@@ -234,21 +238,31 @@ func (m *Messenger) Stats() Stats {
 			Arrived:  c.relayArrived.Load(),
 		},
 	}
-	s.Connections, s.PushesQueued, s.PushesQueuedBytes = m.pool.size()
+	s.Connections, s.PushesQueued, s.PushesQueuedBytes = u.Connections, u.Queued, u.QueuedBytes
+	tally := m.seen.Tally()
+	for kind, k := range map[codec.Kind]*KindStats{codec.KindSend: &s.Send, codec.KindRequest: &s.Request} {
+		t := tally[kind]
+		k.Received, k.BytesReceived, k.Handled = k.Received+t.Received, k.BytesReceived+t.Bytes, k.Handled+t.Handled
+		s.Handling += int(t.Running)
+	}
+	s.Push.Sent += u.Pushed
+	s.Push.OK += u.Pushed
+	s.Push.BytesSent += u.PushedBytes
 	messages, bytes := m.own.pushes.queued()
 	s.PushesQueued += messages
 	s.PushesQueuedBytes += bytes
-	for _, e := range m.ends {
-		switch e.service {
-		case ServiceRep:
-			s.RepListener = e.Stats()
-		case ServicePull:
-			s.PullListener = e.Stats()
-		case ServicePlainRep:
-			s.PlainRepListener = e.Stats()
-		case ServicePlainPull:
-			s.PlainPullListener = e.Stats()
-		}
+	fields := map[string]*sp.Stats{ServiceRep: &s.RepListener, ServicePull: &s.PullListener, ServicePlainRep: &s.PlainRepListener, ServicePlainPull: &s.PlainPullListener}
+	for service, e := range m.listeners {
+		*fields[service] = e.Stats()
 	}
 	return s
+}
+
+func (m *Messenger) peerStats(states []peer.State) []PeerStats {
+	all := make(map[string]PeerStats, len(states))
+	for _, s := range states {
+		all[s.Node] = PeerStats{Node: s.Node, Connections: s.Connections, Heard: s.Heard, Unresponsive: s.Unresponsive}
+	}
+	m.counters.losses.addTo(all)
+	return slices.SortedFunc(maps.Values(all), func(a, b PeerStats) int { return strings.Compare(a.Node, b.Node) })
 }

@@ -12,10 +12,10 @@ import (
 // still is a cluster in which nobody moves or fails.
 type still struct {
 	mu sync.RWMutex
-	at map[linkKey]codec.Endpoint
+	at map[[2]string]codec.Endpoint
 }
 
-func newStill() *still { return &still{at: make(map[linkKey]codec.Endpoint)} }
+func newStill() *still { return &still{at: make(map[[2]string]codec.Endpoint)} }
 
 // stillNode is what one of its nodes sees.
 type stillNode struct {
@@ -32,7 +32,7 @@ func (n stillNode) BindHost() string { return "127.0.0.1" }
 func (n stillNode) Lookup(node, service string) (codec.Endpoint, error) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	if ep, ok := n.at[linkKey{node, service}]; ok {
+	if ep, ok := n.at[[2]string{node, service}]; ok {
 		return ep, nil
 	}
 	return codec.Endpoint{}, errors.New("unknown node")
@@ -41,7 +41,7 @@ func (n stillNode) Lookup(node, service string) (codec.Endpoint, error) {
 func (n stillNode) Advertise(service, endpoint string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.at[linkKey{n.name, service}] = codec.Endpoint{URL: "tcp://127.0.0.1" + endpoint, Instance: n.Instance()}
+	n.at[[2]string{n.name, service}] = codec.Endpoint{URL: "tcp://127.0.0.1" + endpoint, Instance: n.Instance()}
 	return nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -21,7 +22,7 @@ func (w *world) fakeReplier(t *testing.T, name string, answer func(codec.Envelop
 			t.Error(err)
 		}
 		return answer(env)
-	}, sp.Config{Logger: silent})
+	}, spConfig(t, sp.Config{}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +60,7 @@ func rawRequest(t *testing.T, url string, env *codec.Envelope) codec.Reply {
 
 func rawBytes(t *testing.T, ctx context.Context, url string, b []byte) ([]byte, error) {
 	t.Helper()
-	req, err := sp.DialRequestConn(within(t), url, sp.Config{Logger: silent})
+	req, err := sp.DialRequestConn(within(t), url, spConfig(t, sp.Config{}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,63 +91,65 @@ func TestStrangeReplies(t *testing.T) {
 
 // TestStrangeMessages: what a receiver refuses, how, and that it counts it.
 func TestStrangeMessages(t *testing.T) {
-	w := newWorld()
-	handled := make(chan unicast.Message, 10)
-	there := w.listen(t, "node2", on(func(_ context.Context, m unicast.Message) ([]byte, error) {
-		handled <- m
-		return nil, nil
-	}), unicast.Config{MaxMessage: 1000})
-	rep, pull := w.url("node2", unicast.ServiceRep), w.url("node2", unicast.ServicePull)
-	send := func(edit func(*codec.Envelope)) *codec.Envelope {
-		env := &codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(9, 1), From: "x", To: "node2"}
-		edit(env)
-		return env
-	}
-	for _, row := range []struct {
-		name string
-		env  *codec.Envelope
-		want codec.Status
-	}{
-		{"kind push", send(func(e *codec.Envelope) { e.Kind = codec.KindPush }), codec.StatusMalformed},
-		{"kind gossip", send(func(e *codec.Envelope) { e.Kind = codec.KindGossip }), codec.StatusMalformed},
-		{"too large", send(func(e *codec.Envelope) { e.Body = make([]byte, 1001) }), codec.StatusMalformed},
-		{"wrong name", send(func(e *codec.Envelope) { e.To = "node3" }), codec.StatusWrongNode},
-		{"wrong instance", send(func(e *codec.Envelope) { e.ToInstance = 99 }), codec.StatusWrongNode},
-		{"reserved topic", send(func(e *codec.Envelope) { e.Topic = "$x" }), codec.StatusNoHandler},
-	} {
-		if got := rawRequest(t, rep, row.env); got.Status != row.want || got.ID != row.env.ID {
-			t.Errorf("%s: reply %+v, want %v", row.name, got, row.want)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		handled := make(chan unicast.Message, 10)
+		there := w.listen(t, "node2", on(func(_ context.Context, m unicast.Message) ([]byte, error) {
+			handled <- m
+			return nil, nil
+		}), unicast.Config{MaxMessage: 1000})
+		rep, pull := w.url("node2", unicast.ServiceRep), w.url("node2", unicast.ServicePull)
+		send := func(edit func(*codec.Envelope)) *codec.Envelope {
+			env := &codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(9, 1), From: "x", To: "node2"}
+			edit(env)
+			return env
 		}
-	}
-	// Not ours at all: no answer, since it could be taken for data.
-	ctx, cancel := context.WithCancel(t.Context())
-	time.AfterFunc(100*time.Millisecond, cancel)
-	if raw, err := rawBytes(t, ctx, rep, []byte("hello")); !errors.Is(err, context.Canceled) {
-		t.Errorf("a foreign message was answered with %q, %v", raw, err)
-	}
-	push, err := sp.DialPushConn(within(t), pull, sp.Config{Logger: silent})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer push.Close()
-	again := send(func(e *codec.Envelope) { e.ID, e.Kind, e.Topic = codec.NewID(9, 2), codec.KindPush, "twice" })
-	for _, env := range []*codec.Envelope{
-		send(func(*codec.Envelope) {}), again, again,
-		send(func(e *codec.Envelope) { e.Kind, e.To = codec.KindPush, "node3" }),
-	} {
-		b, _ := env.Append(nil)
-		push.Send(within(t), b)
-	}
-	push.Send(within(t), []byte("hello"))
-	eventually(t, "everything was counted", func() bool {
-		s := there.Stats()
-		return s.Foreign == 2 && s.NotUnderstood == 4 && s.Send.WrongNode == 2 && s.Push.WrongNode == 1 &&
-			s.Push.Duplicates == 1 && s.Push.Handled == 1 &&
-			peerOf(there, "x").PushesDropped == unicast.DroppedPushes{Duplicates: 1, WrongNode: 1}
+		for _, row := range []struct {
+			name string
+			env  *codec.Envelope
+			want codec.Status
+		}{
+			{"kind push", send(func(e *codec.Envelope) { e.Kind = codec.KindPush }), codec.StatusMalformed},
+			{"kind gossip", send(func(e *codec.Envelope) { e.Kind = codec.KindGossip }), codec.StatusMalformed},
+			{"too large", send(func(e *codec.Envelope) { e.Body = make([]byte, 1001) }), codec.StatusMalformed},
+			{"wrong name", send(func(e *codec.Envelope) { e.To = "node3" }), codec.StatusWrongNode},
+			{"wrong instance", send(func(e *codec.Envelope) { e.ToInstance = 99 }), codec.StatusWrongNode},
+			{"reserved topic", send(func(e *codec.Envelope) { e.Topic = "$x" }), codec.StatusNoHandler},
+		} {
+			if got := rawRequest(t, rep, row.env); got.Status != row.want || got.ID != row.env.ID {
+				t.Errorf("%s: reply %+v, want %v", row.name, got, row.want)
+			}
+		}
+		// Not ours at all: no answer, since it could be taken for data.
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(100*time.Millisecond, cancel)
+		if raw, err := rawBytes(t, ctx, rep, []byte("hello")); !errors.Is(err, context.Canceled) {
+			t.Errorf("a foreign message was answered with %q, %v", raw, err)
+		}
+		push, err := sp.DialPushConn(within(t), pull, spConfig(t, sp.Config{}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer push.Close()
+		again := send(func(e *codec.Envelope) { e.ID, e.Kind, e.Topic = codec.NewID(9, 2), codec.KindPush, "twice" })
+		for _, env := range []*codec.Envelope{
+			send(func(*codec.Envelope) {}), again, again,
+			send(func(e *codec.Envelope) { e.Kind, e.To = codec.KindPush, "node3" }),
+		} {
+			b, _ := env.Append(nil)
+			push.Send(within(t), b)
+		}
+		push.Send(within(t), []byte("hello"))
+		testwait.For(t, "everything was counted", func() bool {
+			s := there.Stats()
+			return s.Foreign == 2 && s.NotUnderstood == 4 && s.Send.WrongNode == 2 && s.Push.WrongNode == 1 &&
+				s.Push.Duplicates == 1 && s.Push.Handled == 1 &&
+				peerOf(there, "x").PushesDropped == unicast.DroppedPushes{Duplicates: 1, WrongNode: 1}
+		})
+		if m := testwait.Receive(t, "message", handled); m.Topic != "twice" || len(handled) != 0 {
+			t.Errorf("the handler saw %+v, and %d more", m, len(handled))
+		}
 	})
-	if m := await(t, "message", handled); m.Topic != "twice" || len(handled) != 0 {
-		t.Errorf("the handler saw %+v, and %d more", m, len(handled))
-	}
 }
 
 // TestNodeAtAReusedPort: at the address of node2 another node listens now.
@@ -161,7 +164,7 @@ func TestNodeAtAReusedPort(t *testing.T) {
 	if !strings.HasSuffix(err.Error(), ": another node answered: it is node3 (NOT DELIVERED)") {
 		t.Error(err)
 	}
-	eventually(t, "the connection to the wrong node is closed", func() bool { return m.Stats().Connections == 0 })
+	testwait.For(t, "the connection to the wrong node is closed", func() bool { return m.Stats().Connections == 0 })
 	// The same node, started anew, and we have not heard of it yet.
 	w.change("node3", func(p *place) { p.instance += 100 })
 	wantFailure(t, m.Send(within(t), "node3", "", nil), unicast.NotDelivered, unicast.ErrWrongNode)

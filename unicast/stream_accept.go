@@ -1,229 +1,182 @@
 package unicast
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"runtime/debug"
-	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 )
 
-// StreamHandler takes the Streams that others open. A Handler that is one, too, gets
-// the Streams of its Messenger; a [Mux] is, and routes them by topic.
+// StreamHandler handles the streams that peers open. A Messenger passes streams to its Handler if
+// that is also a StreamHandler, as a [Mux] is.
 //
-// HandleStream is called in a goroutine for each Stream. When it returns nil, what it
-// has sent is delivered, the other side then reads io.EOF, and what it did not take is
-// dropped, which the other side is told. When it returns an error, or panics, both ways
-// end at once and the other side gets a *RemoteError with the text. ctx ends when the
-// Stream fails, and with the Messenger.
+// HandleStream runs in a goroutine for each stream. ctx ends when the stream fails or the Messenger closes.
+//
+// After a nil return the peer receives everything sent, then io.EOF. Unread data is dropped, and the
+// peer is told. An error or a panic aborts both directions: the peer gets a [*RemoteError] with
+// the text and any [Failure].
 type StreamHandler interface {
 	HandleStream(ctx context.Context, s *Stream) error
 }
 
-// StreamHandlerFunc is a function as a StreamHandler.
+// StreamHandlerFunc adapts a function to a StreamHandler.
 type StreamHandlerFunc func(ctx context.Context, s *Stream) error
 
 // HandleStream calls f.
 func (f StreamHandlerFunc) HandleStream(ctx context.Context, s *Stream) error { return f(ctx, s) }
 
-// findStream returns who takes Streams on topic, or nil.
-func findStream(h Handler, topic string) StreamHandler {
-	for {
-		switch x := h.(type) {
-		case *Mux:
-			return x.streams.find(topic)
-		case borrowed:
-			h = x.Handler
-		case StreamHandler:
-			return x
-		default:
-			return nil
+// findStream returns the handler for streams on topic, or an error that matches ErrNoListener.
+func findStream(h any, topic string) (StreamHandler, error) {
+	switch x := h.(type) {
+	case *Mux:
+		next := x.streams.find(topic)
+		if next == nil {
+			return nil, x.streams.noRoute(topic)
 		}
+		next, err := findStream(next, topic)
+		if err == nil && x.streams.middleware.Load() != nil {
+			next = x
+		}
+		return next, err
+	case StreamHandler:
+		return x, nil
+	case wrapper:
+		return findStream(x.Unwrap(), topic)
 	}
+	return nil, noListener(topic)
 }
 
-// receive takes a frame, from the network when in is not nil, and returns what is to be
-// answered. Frames have numbers of their own, so one that comes twice is no duplicate
-// message; and they are taken until the Messenger is closed, or has shut its streams down.
+// receive answers a frame; in is nil for one of this node itself. Frames pass until the Messenger is closed.
 func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Status, text string, body []byte) {
 	m := x.m
-	x.counts.framesReceived.Add(1)
+	x.count(func(n *StreamStats) { n.FramesReceived++ })
 	f, err := codec.ParseStreamFrame(env.Body)
 	if err == nil && env.Kind != codec.KindRequest {
-		err = fmt.Errorf("no %v is taken on %s", env.Kind, streamTopic)
+		err = fmt.Errorf("a %v is not accepted on %s", env.Kind, streamTopic)
 	}
+	key := streamKey{env.From, f.ID, !f.Opener}
 	switch {
-	case env.To != m.name || env.ToInstance != 0 && env.ToInstance != m.instance:
+	case !m.isReceiver(env):
 		return codec.StatusWrongNode, "it is " + m.name, nil
 	case err != nil:
-		x.counts.framesRefused.Add(1)
-		m.quiet.Warn("stream frame refused", slog.String("peer", env.From), slog.Any("err", err))
+		x.count(func(n *StreamStats) { n.FramesRefused++ })
+		m.quiet.Warn("stream frame rejected", slog.String("peer", env.From), slog.Any("err", err))
 		return codec.StatusMalformed, err.Error(), nil
 	case m.ctx.Err() != nil:
 		return codec.StatusClosing, "", nil
-	}
-	ack, refused := x.take(env, &f, in)
-	if refused != nil {
-		x.counts.refused.Add(1)
-		status = codec.StatusBusy
-		switch {
-		case errors.Is(refused, ErrNoListener):
-			status = codec.StatusNoHandler
-		case errors.Is(refused, ErrForbidden):
-			status = codec.StatusForbidden
-		case errors.Is(refused, ErrClosed):
-			status = codec.StatusClosing
+	case f.Open && f.ToInstance == m.instance:
+		if status, err = x.accept(key, &f, env.Headers, in); err != nil {
+			x.count(func(n *StreamStats) { n.Refused++ })
+			if status == codec.StatusForbidden {
+				m.quiet.Warn("stream rejected by the policy", slog.String("peer", env.From), slog.String("topic", f.Text))
+			}
+			return status, err.Error() + m.topicHint(err, "stream", in), nil
 		}
-		return status, refused.Error(), nil
 	}
-	if body, err = ack.Append(nil); err != nil {
-		return codec.StatusHandlerError, err.Error(), nil // cannot be
+	s, ack := x.find(key)
+	switch {
+	case f.Fetch && !f.Open:
+		return s.serveFetch(&f, in)
+	case f.ToInstance != m.instance || s == nil && ack == nil:
+		x.count(func(n *StreamStats) { n.FramesUnknown++ })
+		ack = &codec.StreamAck{State: codec.StreamUnknown}
+	case s != nil:
+		owned := in == nil || len(f.Data) >= takeFrom
+		if owned {
+			f.Data = taken(in, f.Data)
+		}
+		ack = new(s.receive(&f, owned))
 	}
+	body, _ = ack.Append(nil) // this node's own state is valid
 	return codec.StatusOK, "", body
 }
 
-// take finds the Stream of a frame, or makes it. Its error refuses to.
-func (x *streams) take(env *codec.Envelope, f *codec.StreamFrame, in *sp.Inbound) (codec.StreamAck, error) {
-	unknown := codec.StreamAck{State: codec.StreamUnknown}
-	if f.ToInstance != x.m.instance {
-		return unknown, nil
-	}
-	key := streamKey{env.From, f.ID, !f.Opener}
-	s, last := x.find(key)
-	switch {
-	case last != nil:
-		return *last, nil
-	case s == nil && !f.Open:
-		x.counts.framesUnknown.Add(1)
-		return unknown, nil
-	case s == nil:
-		var err error
-		if s, last, err = x.accept(key, f, in); s == nil {
-			return *last, err
-		}
-	}
-	owned := in == nil
-	if len(f.Data) >= takeFrom && in != nil {
-		whole := taken(in, env.Body)
-		f.Data, owned = whole[len(whole)-len(f.Data):], true
-	}
-	return s.receive(f, owned), nil
-}
-
-// accept makes the Stream that an open frame asks for, and has it handled.
-func (x *streams) accept(key streamKey, f *codec.StreamFrame, in *sp.Inbound) (*Stream, *codec.StreamAck, error) {
-	m := x.m
-	h := findStream(m.handler, f.Text)
-	if h == nil || reservedTopic(f.Text) {
-		return nil, &codec.StreamAck{}, noListener(f.Text)
-	}
-	if in != nil && !m.allows(in.Peer, "stream", f.Text) {
-		m.quiet.Warn("stream refused by the policy", slog.String("peer", key.node), slog.String("topic", f.Text))
-		return nil, &codec.StreamAck{}, ErrForbidden
-	}
-	x.accepting.Lock() // of copies of the frame that come together, one opens the Stream
+// accept makes the Stream that an open frame asks for and starts its handler, unless a copy of the
+// frame has done so. An error comes with the status that rejects the frame.
+func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Headers, in *sp.Inbound) (codec.Status, error) {
+	h, err := findStream(x.m.handler, f.Text)
+	x.accepting.Lock()
 	defer x.accepting.Unlock()
-	if s, last := x.find(key); s != nil || last != nil {
-		return s, last, nil
+	switch s, last := x.find(key); {
+	case s != nil || last != nil:
+		return codec.StatusOK, nil
+	case err != nil || reservedTopic(f.Text):
+		return codec.StatusNoHandler, cmp.Or(err, noListener(f.Text))
+	case in != nil && !x.m.allows(in.Peer, "stream", f.Text):
+		return codec.StatusForbidden, ErrForbidden
+	case f.ID.Instance() == 0:
+		return codec.StatusMalformed, errors.New("the stream's id names no instance")
 	}
-	var remote net.Addr
+	s := &Stream{streamKey: key, instance: f.ID.Instance(), topic: f.Text, headers: headers, handling: true}
 	if in != nil && in.Peer == "" {
-		remote = in.Remote
+		s.from = in.Remote
 	}
-	s, err := x.add(key, f.ID.Instance(), f.Text, remote)
-	if err != nil {
-		return nil, &codec.StreamAck{}, err
+	if f.Fetch {
+		s.pickup, s.slots = &pickup{parcels: make(chan parcel)}, make(chan struct{}, 1)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.known = true
-	if err := s.setFrame(f.Credit); err != nil {
-		s.left = true
-		s.reset, s.text = codec.StreamResetProtocol, err.Error()
-		last := s.lastWord()
-		s.end(&damage{err})
-		return nil, &last, nil
+	if err := x.add(s, in == nil); err == ErrClosed {
+		return codec.StatusClosing, err
+	} else if err != nil {
+		return codec.StatusBusy, err
 	}
-	s.learn(f.Credit)
-	if !m.crew.start(func() { s.handle(h) }) {
-		s.left = true
-		s.end(ErrClosed)
-		return nil, &codec.StreamAck{}, ErrClosed
+	if s.begin(codec.StreamAck{Credit: f.Credit}) {
+		x.count(func(n *StreamStats) { n.Accepted++ })
+		s.hold(func() { s.handle(h) })
 	}
-	x.counts.accepted.Add(1)
-	return s, nil, nil
+	return codec.StatusOK, nil
 }
 
-// receive takes in a frame of this Stream.
+// receive applies a frame of this Stream and returns its acknowledgement.
 func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.failureLocked() != nil {
-		return s.lastWord()
+	if !s.applyAck(codec.StreamAck{Credit: f.Credit, Reset: f.Reset, Text: f.Text}) {
+		return s.finalAck()
 	}
-	s.heard = time.Now()
-	if f.Reset != codec.StreamResetNone {
-		s.end(resetError(s.node, s.topic, f.Reset, f.Text))
-		return codec.StreamAck{}
+	state, err := s.in.Accept(f, owned)
+	switch {
+	case err != nil:
+		s.damaged(err)
+		return s.finalAck()
+	case s.in.Fresh:
+		s.arrived.Ring()
+	case state == codec.StreamTaken && f.Data != nil && !s.in.Stopped:
+		s.set.count(func(n *StreamStats) { n.FramesAgain++ })
 	}
-	state := codec.StreamTaken
-	if !f.Open {
-		var err error
-		before := s.in.duplicates
-		if state, err = s.in.accept(f, owned); err != nil {
-			s.damaged(err)
-			return s.lastWord()
-		}
-		s.set.counts.framesAgain.Add(s.in.duplicates - before)
-		s.learn(f.Credit)
-		if s.err != nil {
-			return s.lastWord()
-		}
-		if s.in.fresh {
-			s.arrived.fire()
-		}
-		s.push()
-	}
-	ack := codec.StreamAck{State: state, Credit: s.in.answer()}
-	s.settle()
-	return ack
+	defer s.advance() // after the acknowledgement has taken the window update
+	return codec.StreamAck{State: state, Credit: s.in.AckCredit()}
 }
 
-// handle runs the handler, in a goroutine of the Messenger's crew.
+// handle runs the handler, and ends the Stream with its result.
 func (s *Stream) handle(h StreamHandler) {
-	returned := false
+	s.set.m.noteHandler()
+	s.set.handling.Add(1)
+	defer s.set.handling.Add(-1)
+	reset, text := codec.StreamResetPanic, ""
 	defer func() {
-		if v := recover(); v != nil || !returned {
-			text := "it ended its goroutine"
-			if v != nil {
-				text = fmt.Sprint(v)
-			}
+		if reset == codec.StreamResetPanic {
+			text = fmt.Sprint(cmp.Or(recover(), any(endedGoroutine)))
 			s.set.m.quiet.Error("stream handler panicked", slog.String("peer", s.node),
 				slog.String("topic", s.topic), slog.String("err", text), slog.String("stack", string(debug.Stack())))
-			s.handled(errors.New(text), codec.StreamResetPanic)
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.handling = false; reset == codec.StreamResetNone {
+			s.finish()
+		} else {
+			s.abort(ErrStreamClosed, reset, text)
 		}
 	}()
-	err := h.HandleStream(s.ctx, s)
-	returned = true
-	s.handled(err, codec.StreamResetHandler)
-}
-
-// handled ends the Stream as its handler did.
-func (s *Stream) handled(err error, reset codec.StreamReset) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.left = true
-	switch {
-	case s.failureLocked() != nil:
-		s.release()
-	case err != nil:
-		s.giveUp(ErrStreamClosed, reset, err.Error())
-	default:
-		s.finish()
+	if err := h.HandleStream(s.ctx, s); err != nil {
+		reset, text = codec.StreamResetHandler, errorText(err)
+	} else {
+		reset = codec.StreamResetNone
 	}
 }

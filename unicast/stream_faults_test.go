@@ -11,250 +11,260 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // A node that is started anew does not know the streams of its last start, and they end
 // as soon as something is sent; idle ones when they are asked.
 func TestStreamsOfARestartedNodeAreLost(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	mux := streaming("echo", echoStream)
-	there := w.listen(t, "node2", mux, unicast.Config{})
-	m := w.listen(t, "node1", mux, unicast.Config{StreamTimeout: 2 * time.Second})
-	busy, idle := openStream(t, m, "node2", "echo"), openStream(t, m, "node2", "echo")
-	if err := busy.Send(within(t), []byte("hello")); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := busy.Recv(within(t)); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "what was taken is acknowledged", func() bool { _, n := busy.Acked(); return n == 5 })
-	there.Close()
-	w.listen(t, "node2", mux, unicast.Config{})
-	if err := busy.Send(within(t), []byte("who are you?")); err != nil && !errors.Is(err, unicast.ErrStreamLost) {
-		t.Error(err)
-	}
-	_, err := busy.Recv(within(t))
-	if e := wantStreamFailure(t, err, unicast.ErrStreamLost); e.Messages != 1 || e.Bytes != 5 {
-		t.Errorf("%+v", e)
-	}
-	_, err = idle.Recv(within(t))
-	wantStreamFailure(t, err, unicast.ErrStreamLost)
-	if s := openStream(t, m, "node2", "echo"); s.CloseWrite(within(t)) != nil {
-		t.Error("a new stream does not work")
-	}
-	if s := m.Stats().Streams; s.Lost != 2 {
-		t.Errorf("stats: %+v", s)
-	}
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		mux := streaming("echo", echoStream)
+		there := w.listen(t, "node2", mux, unicast.Config{})
+		m := w.listen(t, "node1", mux, unicast.Config{StreamTimeout: 2 * time.Second})
+		busy, idle := openStream(t, m, "node2", "echo"), openStream(t, m, "node2", "echo")
+		if err := busy.Send(within(t), []byte("hello")); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := busy.Recv(within(t)); err != nil {
+			t.Fatal(err)
+		}
+		testwait.For(t, "what was taken is acknowledged", func() bool { _, n := busy.Acked(); return n == 5 })
+		there.Close()
+		w.listen(t, "node2", mux, unicast.Config{})
+		if err := busy.Send(within(t), []byte("who are you?")); err != nil && !errors.Is(err, unicast.ErrStreamLost) {
+			t.Error(err)
+		}
+		_, err := busy.Recv(within(t))
+		if e := wantStreamFailure(t, err, unicast.ErrStreamLost); e.Messages != 1 || e.Bytes != 5 {
+			t.Errorf("%+v", e)
+		}
+		_, err = idle.Recv(within(t))
+		wantStreamFailure(t, err, unicast.ErrStreamLost)
+		if s := openStream(t, m, "node2", "echo"); s.CloseWrite(within(t)) != nil {
+			t.Error("a new stream does not work")
+		}
+		if s := m.Stats().Streams; s.Lost != 2 {
+			t.Errorf("stats: %+v", s)
+		}
+	})
 }
 
 // A side that is silent is given up after the StreamTimeout, on both sides, whether
 // anything was to be sent or not.
 func TestStreamTimeout(t *testing.T) {
-	t.Parallel()
-	const timeout = 2 * time.Second // a busy machine may stand still for a while
-	w := newWorld()
-	ends := make(chan error, 2)
-	there := w.listen(t, "node2", streaming("wait", func(ctx context.Context, s *unicast.Stream) error {
-		_, err := s.Recv(ctx)
-		if err == nil {
-			_, err = s.Recv(ctx)
+	simulated(t, func(t *testing.T) {
+		const timeout = 2 * time.Second
+		w := newWorld()
+		ends := make(chan error, 2)
+		there := w.listen(t, "node2", streaming("wait", func(ctx context.Context, s *unicast.Stream) error {
+			_, err := s.Recv(ctx)
+			if err == nil {
+				_, err = s.Recv(ctx)
+			}
+			ends <- err
+			return err
+		}), unicast.Config{StreamTimeout: timeout})
+		m := w.listen(t, "node1", echo, unicast.Config{StreamTimeout: timeout})
+		busy, idle := openStream(t, m, "node2", "wait"), openStream(t, m, "node2", "wait")
+		if err := busy.Send(within(t), []byte("one")); err != nil {
+			t.Fatal(err)
 		}
-		ends <- err
-		return err
-	}), unicast.Config{StreamTimeout: timeout})
-	m := w.listen(t, "node1", echo, unicast.Config{StreamTimeout: timeout})
-	busy, idle := openStream(t, m, "node2", "wait"), openStream(t, m, "node2", "wait")
-	if err := busy.Send(within(t), []byte("one")); err != nil {
-		t.Fatal(err)
-	}
-	// They are asked, and live on, though nobody sends.
-	frames := func() uint64 { s := m.Stats().Streams; return s.FramesSent + s.FramesReceived }
-	asked := frames() + 20 // each of them is every third of the timeout at most, by either side
-	eventually(t, "they are asked", func() bool { return frames() >= asked })
-	if s := m.Stats().Streams; s.Open != 2 || s.TimedOut != 0 {
-		t.Fatalf("idle streams were given up: %+v", s)
-	}
-	// Nobody finds the other any more, and what they have is cut.
-	for _, name := range []string{"node1", "node2"} {
-		w.change(name, func(p *place) { p.err = errFailed })
-	}
-	if err := busy.Send(within(t), []byte("two")); err != nil {
-		t.Error(err)
-	}
-	_, err := busy.Recv(within(t))
-	wantStreamFailure(t, err, unicast.ErrStreamTimeout)
-	wantStreamFailure(t, idle.CloseWrite(within(t)), unicast.ErrStreamTimeout)
-	for range 2 {
-		wantStreamFailure(t, await(t, "end over there", ends), unicast.ErrStreamTimeout)
-	}
-	noStreams(t, m, there)
+		// They are asked, and live on, though nobody sends.
+		frames := func() uint64 { s := m.Stats().Streams; return s.FramesSent + s.FramesReceived }
+		asked := frames() + 20 // each of them is every third of the timeout at most, by either side
+		testwait.For(t, "they are asked", func() bool { return frames() >= asked })
+		if s := m.Stats().Streams; s.Open != 2 || s.TimedOut != 0 {
+			t.Fatalf("idle streams were given up: %+v", s)
+		}
+		// Nobody finds the other any more, and what they have is cut.
+		for _, name := range []string{"node1", "node2"} {
+			w.change(name, func(p *place) { p.err = errFailed })
+		}
+		if err := busy.Send(within(t), []byte("two")); err != nil {
+			t.Error(err)
+		}
+		_, err := busy.Recv(within(t))
+		wantStreamFailure(t, err, unicast.ErrStreamTimeout)
+		wantStreamFailure(t, idle.CloseWrite(within(t)), unicast.ErrStreamTimeout)
+		for range 2 {
+			wantStreamFailure(t, testwait.Receive(t, "end over there", ends), unicast.ErrStreamTimeout)
+		}
+		noStreams(t, m, there)
+	})
 }
 
 // A partition that is shorter than the timeout is not noticed but for the time it takes.
 func TestStreamOutlivesItsConnections(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	mux := streaming("echo", echoStream)
-	w.listen(t, "node2", mux, unicast.Config{})
-	m := w.listen(t, "node1", mux, unicast.Config{})
-	s := openStream(t, m, "node2", "echo")
-	for range 3 {
-		for _, name := range []string{"node1", "node2"} {
-			w.change(name, func(p *place) { p.err = errFailed }) // which cuts what there is
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		mux := streaming("echo", echoStream)
+		w.listen(t, "node2", mux, unicast.Config{})
+		m := w.listen(t, "node1", mux, unicast.Config{})
+		s := openStream(t, m, "node2", "echo")
+		for range 3 {
+			for _, name := range []string{"node1", "node2"} {
+				w.change(name, func(p *place) { p.err = errFailed }) // which cuts what there is
+			}
+			if err := s.Send(within(t), []byte("hello")); err != nil {
+				t.Fatal(err)
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+			if _, err := s.Recv(ctx); !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("across a cut: %v", err)
+			}
+			cancel()
+			for _, name := range []string{"node1", "node2"} {
+				w.change(name, func(p *place) { p.err = nil })
+			}
+			if msg, err := s.Recv(within(t)); err != nil || string(msg) != "hello" {
+				t.Fatalf("%q, %v", msg, err)
+			}
 		}
-		if err := s.Send(within(t), []byte("hello")); err != nil {
-			t.Fatal(err)
+		if err := s.CloseWrite(within(t)); err != nil {
+			t.Error(err)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-		if _, err := s.Recv(ctx); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("across a cut: %v", err)
+		if _, err := s.Recv(within(t)); err != io.EOF {
+			t.Error(err)
 		}
-		cancel()
-		for _, name := range []string{"node1", "node2"} {
-			w.change(name, func(p *place) { p.err = nil })
-		}
-		if msg, err := s.Recv(within(t)); err != nil || string(msg) != "hello" {
-			t.Fatalf("%q, %v", msg, err)
-		}
-	}
-	if err := s.CloseWrite(within(t)); err != nil {
-		t.Error(err)
-	}
-	if _, err := s.Recv(within(t)); err != io.EOF {
-		t.Error(err)
-	}
+	})
 }
 
 func TestStreamsAndShutdown(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	ends := make(chan error, 10)
-	mux := streaming("take", func(ctx context.Context, s *unicast.Stream) error {
-		_, err := io.Copy(io.Discard, s.Reader(ctx))
-		ends <- err
-		return err
-	})
-	there := w.listen(t, "node2", mux, unicast.Config{})
-	m := w.listen(t, "node1", mux, unicast.Config{})
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		ends := make(chan error, 10)
+		mux := streaming("take", func(ctx context.Context, s *unicast.Stream) error {
+			_, err := io.Copy(io.Discard, s.Reader(ctx))
+			ends <- err
+			return err
+		})
+		there := w.listen(t, "node2", mux, unicast.Config{})
+		m := w.listen(t, "node1", mux, unicast.Config{RestartWait: -1})
 
-	// A stream that comes to its end is waited for, also over there.
-	s := openStream(t, m, "node2", "take")
-	if err := s.Send(within(t), []byte("hello")); err != nil {
-		t.Fatal(err)
-	}
-	down := make(chan error, 1)
-	go func() { down <- there.Shutdown(within(t)) }()
-	eventually(t, "no new one is taken", func() bool {
-		late, err := m.Stream(within(t), "node2", "take")
-		if late != nil {
-			late.Reset("")
-			<-ends
+		// A stream that comes to its end is waited for, also over there.
+		s := openStream(t, m, "node2", "take")
+		if err := s.Send(within(t), []byte("hello")); err != nil {
+			t.Fatal(err)
 		}
-		return errors.Is(err, unicast.ErrClosing) || errors.Is(err, errNoService)
+		down := make(chan error, 1)
+		go func() { down <- there.Shutdown(within(t)) }()
+		testwait.For(t, "no new one is taken", func() bool {
+			late, err := m.Stream(within(t), "node2", "take")
+			if late != nil {
+				late.Reset("")
+				<-ends
+			}
+			return errors.Is(err, unicast.ErrClosing) || errors.Is(err, errNoService)
+		})
+		if err := s.Send(within(t), []byte("still there?")); err != nil {
+			t.Error(err)
+		}
+		if err := s.CloseWrite(within(t)); err != nil {
+			t.Error(err)
+		}
+		if err := testwait.Receive(t, "Shutdown", down); err != nil {
+			t.Error(err)
+		}
+		if err := testwait.Receive(t, "the handler", ends); err != nil {
+			t.Error(err)
+		}
+
+		// One that does not is cut off, and Shutdown says so.
+		there = w.listen(t, "node2", mux, unicast.Config{})
+		s = openStream(t, m, "node2", "take")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		err := there.Shutdown(ctx)
+		if err == nil || !strings.Contains(err.Error(), "1 streams unfinished") {
+			t.Errorf("Shutdown says %v", err)
+		}
+		if err := testwait.Receive(t, "the handler", ends); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("the handler saw %v", err)
+		}
+		_, err = s.Recv(within(t))
+		wantStreamFailure(t, err, unicast.ErrClosing)
+
+		// Close does not wait.
+		there = w.listen(t, "node2", mux, unicast.Config{})
+		s = openStream(t, m, "node2", "take")
+		m.Close()
+		_, err = s.Recv(within(t))
+		wantStreamFailure(t, err, unicast.ErrClosed)
+		wantStreamFailure(t, s.Send(within(t), nil), unicast.ErrClosed)
+		_, err = m.Stream(within(t), "node2", "take")
+		wantFailure(t, err, unicast.NotDelivered, unicast.ErrClosed)
+		there.Close()
+		if err := testwait.Receive(t, "the handler", ends); !errors.Is(err, unicast.ErrClosed) && !errors.Is(err, unicast.ErrClosing) { // whichever it heard of first
+			t.Errorf("the handler saw %v", err)
+		}
 	})
-	if err := s.Send(within(t), []byte("still there?")); err != nil {
-		t.Error(err)
-	}
-	if err := s.CloseWrite(within(t)); err != nil {
-		t.Error(err)
-	}
-	if err := await(t, "Shutdown", down); err != nil {
-		t.Error(err)
-	}
-	if err := await(t, "the handler", ends); err != nil {
-		t.Error(err)
-	}
-
-	// One that does not is cut off, and Shutdown says so.
-	there = w.listen(t, "node2", mux, unicast.Config{})
-	s = openStream(t, m, "node2", "take")
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	err := there.Shutdown(ctx)
-	if err == nil || !strings.Contains(err.Error(), "1 streams not at their end") {
-		t.Errorf("Shutdown says %v", err)
-	}
-	if err := await(t, "the handler", ends); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("the handler saw %v", err)
-	}
-	_, err = s.Recv(within(t))
-	wantStreamFailure(t, err, unicast.ErrClosing)
-
-	// Close does not wait.
-	there = w.listen(t, "node2", mux, unicast.Config{})
-	s = openStream(t, m, "node2", "take")
-	m.Close()
-	_, err = s.Recv(within(t))
-	wantStreamFailure(t, err, unicast.ErrClosed)
-	wantStreamFailure(t, s.Send(within(t), nil), unicast.ErrClosed)
-	_, err = m.Stream(within(t), "node2", "take")
-	wantFailure(t, err, unicast.NotDelivered, unicast.ErrClosed)
-	there.Close()
-	if err := await(t, "the handler", ends); !errors.Is(err, unicast.ErrClosed) && !errors.Is(err, unicast.ErrClosing) { // whichever it heard of first
-		t.Errorf("the handler saw %v", err)
-	}
 }
 
 // A stream that could not be opened in time is not one over there for long.
 func TestStreamIsNotOpened(t *testing.T) {
-	w := newWorld()
-	there := w.listen(t, "node2", streaming("x", echoStream), unicast.Config{})
-	m := w.listen(t, "node1", echo, unicast.Config{})
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + ln.Addr().String() })
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	_, err = m.Stream(ctx, "node2", "x")
-	wantFailure(t, err, unicast.NotDelivered, context.DeadlineExceeded)
-	noStreams(t, m, there)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		there := w.listen(t, "node2", streaming("x", echoStream), unicast.Config{})
+		m := w.listen(t, "node1", echo, unicast.Config{})
+		ln, err := listenTCP(t)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer ln.Close()
+		w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + ln.Addr().String() })
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		_, err = m.Stream(ctx, "node2", "x")
+		wantFailure(t, err, unicast.NotDelivered, context.DeadlineExceeded)
+		noStreams(t, m, there)
+	})
 }
 
 // A stream, too, goes through a third node where it cannot go directly.
 func TestStreamThroughRelay(t *testing.T) {
-	w := newWorld()
-	w.listen(t, "node2", streaming("echo", echoStream), unicast.Config{})
-	w.listen(t, "node3", echo, unicast.Config{})
-	m := listen(t, &detour{directory: w.node("node1"), way: refusing}, echo, unicast.Config{})
-	s := openStream(t, m, "node2", "echo")
-	body := make([]byte, 300<<10)
-	for i := range 5 {
-		body[i] = byte(i)
-		if err := s.Send(within(t), body); err != nil {
-			t.Fatal(err)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", streaming("echo", echoStream), unicast.Config{})
+		w.listen(t, "node3", echo, unicast.Config{})
+		m := listen(t, &detour{directory: w.node("node1"), way: refusing}, echo, unicast.Config{})
+		s := openStream(t, m, "node2", "echo")
+		body := make([]byte, 300<<10)
+		for i := range 5 {
+			body[i] = byte(i)
+			if err := s.Send(within(t), body); err != nil {
+				t.Fatal(err)
+			}
+			if got, err := s.Recv(within(t)); err != nil || !bytes.Equal(got, body) {
+				t.Fatalf("%d bytes came back, %v", len(got), err)
+			}
 		}
-		if got, err := s.Recv(within(t)); err != nil || !bytes.Equal(got, body) {
-			t.Fatalf("%d bytes came back, %v", len(got), err)
+		if err := s.CloseWrite(within(t)); err != nil {
+			t.Error(err)
 		}
-	}
-	if err := s.CloseWrite(within(t)); err != nil {
-		t.Error(err)
-	}
-	if m.Stats().Relay.Sent == 0 {
-		t.Error("nothing went through another node")
-	}
+		if m.Stats().Relay.Sent == 0 {
+			t.Error("nothing went through another node")
+		}
+	})
 }
 
 // TestEarlierStartMayHaveTheStream: one that an earlier start of the node may have begun
 // to handle is not NOT DELIVERED because the next one refuses it.
 func TestEarlierStartMayHaveTheStream(t *testing.T) {
-	t.Parallel()
-	w := newWorld()
-	w.listen(t, "node3", echo, unicast.Config{}) // it has no streams
-	url := w.url("node3", unicast.ServiceRep)
-	w.fakeReplier(t, "node2", func(codec.Envelope) []byte {
-		w.node("node2")
-		w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = url })
-		return nil
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node3", echo, unicast.Config{}) // it has no streams
+		url := w.url("node3", unicast.ServiceRep)
+		w.fakeReplier(t, "node2", func(codec.Envelope) []byte {
+			w.node("node2")
+			w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = url })
+			return nil
+		})
+		m := w.listen(t, "node1", echo, unicast.Config{})
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		_, err := m.Stream(ctx, "node2", "x")
+		wantFailure(t, err, unicast.Unknown)
 	})
-	m := w.listen(t, "node1", echo, unicast.Config{})
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-	defer cancel()
-	_, err := m.Stream(ctx, "node2", "x")
-	wantFailure(t, err, unicast.Unknown)
 }

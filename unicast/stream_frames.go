@@ -3,325 +3,181 @@ package unicast
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
 const (
 	streamTopic = "$stream"
 
-	// streamFrame is the data of a frame at most, in bytes: large enough that a frame is
-	// read into memory of its own, small enough that a message of somebody else's on
-	// the same connection does not wait long behind it.
-	streamFrame = 64 << 10
-
-	// minStreamFrame is the least that the other side must have room for four times, where
-	// we have. A frame that waits takes some 150 bytes beside its data.
+	// minStreamFrame is the smallest frame size that a peer's window may impose. A waiting frame takes
+	// about 150 bytes beside its data.
 	minStreamFrame = 256
 
-	// smallFlying is how many frames may be under way while one that is not full goes
-	// out, too. What is written meanwhile is gathered in the next one, much as Nagle
-	// has it (RFC 896), but with one more under way, so that the other side has
-	// something to do while the acknowledgement of the first travels.
-	smallFlying = 2
-
-	streamTry        = 5 * time.Second       // for the answer to a frame, at first; then it is sent again
-	streamBackoff    = 10 * time.Millisecond // before a frame is sent again; doubles up to
-	streamMaxBackoff = time.Second
+	streamTry = 5 * time.Second // for the answer to a frame, at first; then it is sent again
 )
 
-// push has frames carried for as long as there are some. The caller holds mu.
-func (s *Stream) push() {
-	if s.err != nil || s.removed {
-		return
+// streamBackoff spaces the attempts for one frame. Each user has a copy.
+var streamBackoff = await.Backoff{Min: 10 * time.Millisecond, Max: time.Second}
+
+// advance follows each change of the Stream's state. It starts the frames that are due, and ends
+// a Stream whose directions are both over. The caller holds mu.
+func (s *Stream) advance() {
+	for c := s.nextFrame(); c != nil; c = s.nextFrame() {
+		frame := c
+		s.set.m.crew.Start(func() { s.carry(frame) })
 	}
-	for {
-		c := s.out.next(maxFlying, smallFlying)
-		if c == nil {
-			return
-		}
-		if !s.set.m.crew.start(func() { s.carry(c) }) {
-			return // the Messenger is closing, and its context ends this
-		}
+	if !s.handling && s.update == nil && len(s.out.Flying) == 0 && s.out.Over() && s.in.Over() {
+		s.end(errStreamOver)
 	}
 }
 
-// carry sends a frame until it has arrived, and then others. It runs in a goroutine of
-// the Messenger's crew, and ends with the Stream at the latest.
-func (s *Stream) carry(c *chunk) {
-	for c != nil {
-		ack, err := s.sendFrame(c)
-		s.mu.Lock()
-		if err != nil || s.err != nil {
-			s.mu.Unlock()
-			return
+// nextFrame returns a frame that is due, or nil. The caller holds mu.
+func (s *Stream) nextFrame() *flow.Chunk {
+	if s.ctx.Err() != nil {
+		return nil
+	}
+	if s.update == nil && (s.checkDue || s.in.NeedsWindowUpdate()) {
+		s.update, s.checkDue = &flow.Chunk{Buf: make([]byte, codec.StreamOverhead)}, false
+		return s.update
+	}
+	return s.out.Next(flow.MaxFlying, flow.SmallFlying)
+}
+
+// carry delivers c, and then further frames while any is due.
+func (s *Stream) carry(c *flow.Chunk) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c != nil && s.deliver(c) {
+		if c == s.update {
+			s.update = nil
+		} else {
+			s.out.Arrived(c)
 		}
-		s.out.arrived(c)
-		s.set.keep(c.buf)
-		s.learn(ack.Credit)
-		c = nil
-		if s.err == nil {
-			c = s.out.next(maxFlying, smallFlying)
-			s.push() // what else there is credit for now
-			s.settle()
+		s.progress.Ring()
+		c = s.nextFrame()
+		s.advance()
+	}
+}
+
+// deliver sends c until the peer has accepted it. It returns false if the Stream ends first.
+// The caller holds mu, which is unlocked meanwhile.
+func (s *Stream) deliver(c *flow.Chunk) bool {
+	timeout := s.set.frameTimeout()
+	for pause := streamBackoff; s.ctx.Err() == nil; {
+		if c.Size() > 0 && !c.Fin && c.Offset+uint64(c.Size()) <= s.out.Credit.Consumed {
+			return true // only the acknowledgement was lost
 		}
+		s.encode(c.Buf[:0], codec.StreamFrame{Offset: c.Offset, Sum: c.Sum, Fin: c.Fin, Credit: s.in.TakeWindowUpdate()})
 		s.mu.Unlock()
-	}
-}
-
-// tellNews has the other side told what it should know, unless somebody is at it. The
-// caller holds mu.
-func (s *Stream) tellNews() {
-	if s.telling || s.err != nil || s.removed || !s.in.news() && !s.ask {
-		return
-	}
-	s.telling = s.set.m.crew.start(s.tell)
-}
-
-// tell sends frames without data until there is no news any more, in a goroutine as
-// carry does.
-func (s *Stream) tell() {
-	for {
-		s.mu.Lock()
-		if s.err != nil || s.removed || !s.in.news() && !s.ask {
-			s.telling = false
-			s.settle()
-			s.mu.Unlock()
-			return
-		}
-		s.ask = false
-		s.mu.Unlock()
-		ack, err := s.sendFrame(&chunk{buf: make([]byte, codec.StreamOverhead)})
-		s.mu.Lock()
-		if err == nil && s.err == nil {
-			s.learn(ack.Credit)
-			if s.err == nil {
-				s.push()
-				s.settle()
-			}
-		}
-		s.mu.Unlock()
-	}
-}
-
-// learn takes in what the other side says of what it has received. The caller holds mu.
-func (s *Stream) learn(c codec.StreamCredit) {
-	if err := s.out.learn(c); err != nil {
-		s.damaged(err)
-		return
-	}
-	s.progress.fire()
-}
-
-// sendFrame says c to the other side, again and again until it is taken or the Stream
-// is over, which is the error.
-func (s *Stream) sendFrame(c *chunk) (codec.StreamAck, error) {
-	try := min(streamTry, s.set.m.cfg.StreamTimeout/4)
-	for pause := newPause(); ; {
-		s.mu.Lock()
-		f := codec.StreamFrame{
-			ID: s.id, Opener: s.opener, ToInstance: s.instance,
-			Offset: c.offset, Sum: c.sum, Fin: c.fin, Credit: s.in.tell(),
-		}
-		err := s.failureLocked()
-		known := s.out.credit
-		s.mu.Unlock()
-		if err != nil {
-			return codec.StreamAck{}, err
-		}
-		if c.size() > 0 && !c.fin && c.offset+uint64(c.size()) <= known.Consumed {
-			return codec.StreamAck{Credit: known}, nil // only the answer was lost
-		}
-		if _, err := f.AppendHead(c.buf[:0]); err != nil {
-			s.fail(err)
-			return codec.StreamAck{}, err
-		}
-		ack, failure := s.exchange(s.ctx, c.buf, try)
-		if failure == nil {
-			if err := s.answered(&ack); err != nil {
-				return ack, err
-			}
-			if ack.State == codec.StreamTaken {
-				return ack, nil
-			}
-		} else if err := s.notAnswered(failure); err != nil {
-			return ack, err
-		}
+		ack, failure := s.exchange(s.ctx, c.Buf, codec.Headers{}, timeout)
 		if failure != nil && errors.Is(failure, context.DeadlineExceeded) {
-			try = min(2*try, s.set.m.cfg.StreamTimeout) // it may be slow, rather than gone
+			timeout = min(2*timeout, s.set.m.cfg.StreamTimeout) // it may be slow, rather than gone
 		}
-		if !pause.wait(s.ctx) {
-			return ack, s.failure()
+		fatal := s.fatalError(failure)
+		if fatal == nil && (failure != nil || ack.State == codec.StreamFull) && pause.Sleep(s.ctx) {
+			s.set.count(func(n *StreamStats) { n.FramesResent++ })
 		}
-		s.set.counts.resent.Add(1)
-	}
-}
-
-// answered takes an answer in. Its error is that the Stream is over.
-func (s *Stream) answered(ack *codec.StreamAck) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.heard = time.Now()
-	switch ack.State {
-	case codec.StreamUnknown:
-		s.end(ErrStreamLost)
-	case codec.StreamEnded:
-		s.end(resetError(s.node, s.topic, ack.Reset, ack.Text))
-	}
-	return s.failureLocked()
-}
-
-// notAnswered decides whether a frame may be sent again. Its error is that the Stream
-// is over.
-func (s *Stream) notAnswered(failure error) error {
-	switch {
-	case s.ctx.Err() != nil:
-	case isDistrust(failure, s.node):
-		s.fail(failure) // one of the two was revoked
-	case errors.Is(failure, ErrClosed):
-		s.fail(ErrClosed)
-	case errors.Is(failure, ErrClosing):
-		s.fail(ErrClosing) // it has closed all its streams
-	case errors.Is(failure, ErrNoListener), errors.Is(failure, ErrNotUnderstood), errors.As(failure, new(*codec.LimitError)),
-		errors.As(failure, new(*codec.FormatError)), errors.As(failure, new(*codec.VersionError)), errors.As(failure, new(*RemoteError)):
-		s.fail(failure) // it will not be better the next time
-	default:
-		if s.set.startedAnew(s.node, s.instance) {
-			s.fail(ErrStreamLost)
-		}
-	}
-	return s.failure()
-}
-
-// fail ends the Stream, of which the other side need not be told.
-func (s *Stream) fail(err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.end(err)
-}
-
-// damaged ends the Stream because of what the other side has sent. The caller holds mu.
-func (s *Stream) damaged(err error) error {
-	err = &damage{err}
-	if s.failureLocked() == nil {
-		s.giveUp(err, codec.StreamResetProtocol, err.Error())
-	}
-	return err
-}
-
-// damage is ErrStreamDamaged with its reason.
-type damage struct{ err error }
-
-func (d *damage) Error() string   { return ErrStreamDamaged.Error() + ": " + d.err.Error() }
-func (d *damage) Unwrap() []error { return []error{ErrStreamDamaged, d.err} }
-
-// end is the failure of the Stream. Whoever waits gets err, and what is kept is
-// dropped. The caller holds mu.
-func (s *Stream) end(err error) {
-	if s.failureLocked() != nil || s.removed {
-		return
-	}
-	s.err = err
-	s.cancel(err)
-	s.in.stop()
-	s.claimRoom(false)
-	s.out.chunks = nil
-	s.progress.fire()
-	s.arrived.fire()
-	s.set.counts.ended(err)
-	s.release()
-}
-
-// release gives up the place of a Stream that has failed, when nobody is at work for it
-// any more. The caller holds mu.
-func (s *Stream) release() {
-	if s.err != nil && s.left && !s.resetting {
-		s.remove()
-	}
-}
-
-// giveUp is end, and the other side is told, for as long as that takes and StreamTimeout
-// at most; so long the Stream has its place. The caller holds mu.
-func (s *Stream) giveUp(err error, reset codec.StreamReset, text string) {
-	s.reset, s.text = reset, text
-	s.resetting = s.set.m.crew.start(s.sendReset) // which waits for mu
-	s.end(err)
-}
-
-// sendReset tells the other side that the Stream is over, in a goroutine as carry does.
-func (s *Stream) sendReset() {
-	defer func() {
 		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.resetting = false
-		s.release()
-	}()
-	m := s.set.m
-	until := time.Now().Add(m.cfg.StreamTimeout)
-	s.mu.Lock()
-	f := codec.StreamFrame{ID: s.id, Opener: s.opener, ToInstance: s.instance, Reset: s.reset, Text: s.text}
-	s.mu.Unlock()
-	frame, err := f.Append(nil)
-	if err != nil {
-		return // cannot be
-	}
-	for pause := newPause(); time.Now().Before(until); {
-		_, failure := s.exchange(m.ctx, frame, min(streamTry, m.cfg.StreamTimeout/4))
-		if failure == nil || s.set.startedAnew(s.node, s.instance) || !pause.wait(m.ctx) {
-			return
+		if fatal != nil {
+			s.end(fatal)
+		} else if failure == nil && s.applyAck(ack) && ack.State == codec.StreamTaken {
+			return true
 		}
 	}
+	return false
 }
 
-// settle lets go of a Stream that has come to its end both ways. The caller holds mu.
-func (s *Stream) settle() {
-	if s.err != nil || s.removed || !s.left || s.telling || s.in.news() || len(s.out.flying) > 0 || !s.out.over() || !s.in.over() {
-		return
+// encode appends f as a frame of s. Its topic has been checked, so that cannot fail.
+func (s *Stream) encode(dst []byte, f codec.StreamFrame) []byte {
+	f.ID, f.Opener, f.ToInstance = s.id, s.opener, s.instance
+	dst, _ = f.Append(dst)
+	return dst
+}
+
+// applyAck applies the peer's state, and reports whether the Stream goes on. The caller holds mu.
+func (s *Stream) applyAck(ack codec.StreamAck) bool {
+	s.heard = time.Now()
+	if ack.State == codec.StreamUnknown {
+		s.end(ErrStreamLost)
+	} else if ack.Reset != codec.StreamResetNone {
+		s.end(resetError(s.node, s.topic, ack.Reset, ack.Text))
+	} else if err := s.out.Learn(ack.Credit); err != nil {
+		s.damaged(err)
 	}
-	s.set.counts.finished.Add(1)
-	s.remove()
-	s.cancel(errStreamOver)
-	s.progress.fire()
-	s.arrived.fire()
+	s.progress.Ring()
+	return s.ctx.Err() == nil
 }
 
-// remove gives up the Stream's place; what comes for it later is answered as now. The
-// caller holds mu.
-func (s *Stream) remove() {
-	if s.removed {
-		return
-	}
-	s.removed = true
-	s.set.remove(s, s.lastWord())
-}
-
-// lastWord is the answer to what comes when all is over. The caller holds mu.
-func (s *Stream) lastWord() codec.StreamAck {
+// fatalError returns the error with which failure ends the Stream, or nil if a retry may help.
+func (s *Stream) fatalError(failure *Error) error {
 	switch {
-	case s.reset != codec.StreamResetNone:
-		return codec.StreamAck{State: codec.StreamEnded, Reset: s.reset, Text: s.text}
-	case s.err != nil:
-		return codec.StreamAck{State: codec.StreamUnknown}
+	case failure == nil:
+	case errors.Is(failure, ErrClosed):
+		return ErrClosed
+	case errors.Is(failure, ErrClosing):
+		return ErrClosing // it has closed all its streams
+	case isDistrust(failure, s.node), errors.Is(failure, ErrNoListener), errors.Is(failure, ErrNotUnderstood), failure.Outcome == Handled,
+		errors.As(failure, new(*codec.LimitError)), errors.As(failure, new(*codec.FormatError)), errors.As(failure, new(*codec.VersionError)):
+		return failure
+	case s.peerRestarted():
+		return ErrStreamLost
 	}
-	return codec.StreamAck{Credit: s.in.credit()}
+	return nil
 }
 
-// pause is the time between two attempts: it doubles, with jitter.
-type pause struct{ next time.Duration }
+func (s *Stream) peerRestarted() bool {
+	instance, err := s.set.instanceOf(s.node)
+	return err == nil && instance != s.instance
+}
 
-func newPause() *pause { return &pause{streamBackoff} }
-
-// wait returns false when ctx has ended.
-func (p *pause) wait(ctx context.Context) bool {
-	t := time.NewTimer(p.next/2 + rand.N(p.next/2))
-	defer t.Stop()
-	p.next = min(2*p.next, streamMaxBackoff)
+// exchange sends one frame once and returns its acknowledgement. It ends after timeout, since the
+// connection may be dead unnoticed.
+func (s *Stream) exchange(ctx context.Context, frame []byte, headers codec.Headers, timeout time.Duration) (ack codec.StreamAck, _ *Error) {
+	s.set.count(func(n *StreamStats) { n.FramesSent++ })
 	select {
-	case <-t.C:
-		return true
+	case s.slots <- struct{}{}:
+		defer func() { <-s.slots }()
 	case <-ctx.Done():
-		return false
+		return ack, notDelivered("", await.Cause(ctx))
 	}
+	reply, failure := s.request(ctx, frame, headers, timeout)
+	if failure != nil {
+		return ack, failure
+	}
+	ack, err := codec.ParseStreamAck(reply)
+	if err != nil {
+		return ack, &Error{Outcome: Unknown, Err: err}
+	}
+	return ack, nil
+}
+
+// request is one attempt to bring frame to the peer. It returns the reply.
+func (s *Stream) request(ctx context.Context, frame []byte, headers codec.Headers, timeout time.Duration) ([]byte, *Error) {
+	x, m := s.set, s.set.m
+	env := codec.Envelope{Kind: codec.KindRequest, From: m.name, To: s.node, Topic: streamTopic, Body: frame, Headers: headers}
+	if s.node == m.name {
+		env.Body = copied(frame)
+		status, text, reply := x.receive(&env, nil)
+		return outcome(&env, &codec.Reply{Status: status, Text: text, Body: reply})
+	}
+	if _, bounded := ctx.Deadline(); bounded || s.pickup != nil {
+		var cancel func()
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	if s.pickup != nil {
+		return s.pickup.offer(ctx, frame)
+	}
+	c := m.begin(ctx)
+	defer m.end(c)
+	c.lazy.Until = time.Now().Add(timeout) // for any other ctx, without a timer
+	// The receiver keeps no account of frames, so the ids of messages are not for them.
+	env.ID = codec.NewID(m.instance, x.frames.Add(1))
+	c.retry = retry{addressed: true, instance: s.instance}
+	reply, failure, _ := m.attempt(c, &env)
+	return reply, failure
 }

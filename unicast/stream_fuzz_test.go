@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/fuzzing"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
 // FuzzStream has a stranger say what he likes to a Messenger's streams: frames as they
@@ -20,7 +21,7 @@ func FuzzStream(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte{0, 1, 0, 5, 1, 1, 2, 3, 4, 5})                   // open, data
 	f.Add([]byte{0, 3, 0, 9, 1, 1, 0, 5, 1, 2, 0, 0, 4, 5, 6, 7}) // early, end, reset
-	frame := codec.StreamFrame{ID: codec.NewID(7, 1), Opener: true, Open: true, ToInstance: 42, Text: "take", Credit: codec.StreamCredit{Limit: 100}}
+	frame := codec.StreamFrame{ID: codec.NewID(7, 1), Opener: true, Open: true, ToInstance: 42, Text: "take", Credit: codec.StreamCredit{Limit: minStreamWindow}}
 	raw, err := frame.Append([]byte{255})
 	if err != nil {
 		f.Fatal(err)
@@ -43,16 +44,7 @@ func FuzzStream(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	m, err := Listen(nowhere{}, mux, Config{
-		MaxMessage: 100, StreamWindow: window, MaxStreams: most, StreamTimeout: 20 * time.Millisecond,
-		Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
-	})
-	if err != nil {
-		f.Fatal(err)
-	}
-	f.Cleanup(func() { m.Close() })
-
-	say := func(t *testing.T, body []byte) {
+	say := func(t *testing.T, m *Messenger, body []byte) {
 		env := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, 1), From: "x", To: "node1", Topic: streamTopic, Body: body}
 		raw, err := env.Append(nil)
 		if err != nil {
@@ -66,7 +58,11 @@ func FuzzStream(f *testing.F) {
 		if err != nil {
 			t.Fatalf("our own reply: %v", err)
 		}
-		if reply.Status == codec.StatusOK {
+		if f, _ := codec.ParseStreamFrame(body); f.Fetch && !f.Open {
+			if _, err := codec.ParseStreamFrame(reply.Body); err != nil && reply.Body != nil {
+				t.Fatalf("our own frame: %v", err)
+			}
+		} else if reply.Status == codec.StatusOK {
 			if _, err := codec.ParseStreamAck(reply.Body); err != nil {
 				t.Fatalf("our own ack: %v", err)
 			}
@@ -76,6 +72,14 @@ func FuzzStream(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
+		m, err := Listen(nowhere{}, mux, Config{ // a new one, since the ids of ended streams are remembered
+			MaxMessage: 100, StreamWindow: window, MaxStreams: most, StreamTimeout: 20 * time.Millisecond,
+			Logger: slog.New(slog.DiscardHandler),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer m.Close()
 		next := func() byte {
 			if len(b) == 0 {
 				return 0
@@ -85,7 +89,7 @@ func FuzzStream(f *testing.F) {
 			return x
 		}
 		if len(b) > 0 && b[0] == 255 {
-			say(t, b[1:])
+			say(t, m, b[1:])
 			return
 		}
 		whole := make([]byte, 2*window) // of small messages
@@ -93,7 +97,7 @@ func FuzzStream(f *testing.F) {
 			whole[i] = byte(i % 7)
 		}
 		for i := uint64(0); i < 3; i++ {
-			open := codec.StreamFrame{ID: codec.NewID(7, i), Opener: true, Open: true, ToInstance: 42, Text: "take", Credit: codec.StreamCredit{Limit: 100}}
+			open := codec.StreamFrame{ID: codec.NewID(7, i), Opener: true, Open: true, ToInstance: 42, Text: "take", Credit: codec.StreamCredit{Limit: minStreamWindow}}
 			if i == 2 {
 				open.Text = "hold"
 			}
@@ -101,7 +105,10 @@ func FuzzStream(f *testing.F) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			say(t, body)
+			say(t, m, body)
+		}
+		if m.Stats().Streams.Accepted == 0 {
+			t.Fatal("no stream was opened, so the frames would test nothing")
 		}
 		for len(b) > 0 {
 			f := codec.StreamFrame{ID: codec.NewID(7, uint64(next()%4)), Opener: true, ToInstance: 42}
@@ -111,7 +118,7 @@ func FuzzStream(f *testing.F) {
 				end := min(f.Offset+uint64(next()), uint64(len(whole)))
 				f.Offset = min(f.Offset, end)
 				f.Data = whole[f.Offset:end]
-				f.Sum = crc32.Checksum(whole[:end], castagnoli)
+				f.Sum = crc32.Checksum(whole[:end], flow.Castagnoli)
 			}
 			f.Fin = kind&2 != 0
 			if kind&4 != 0 {
@@ -130,7 +137,7 @@ func FuzzStream(f *testing.F) {
 			if err != nil {
 				continue
 			}
-			say(t, body)
+			say(t, m, body)
 		}
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -104,7 +105,7 @@ func TestStreamsOfInventedNames(t *testing.T) {
 	for i := range x.n {
 		x.say(nil, fmt.Sprint("invented", i+1), &codec.StreamFrame{ID: codec.NewID(7, i+1), Reset: codec.StreamResetProgram})
 	}
-	for end := time.Now().Add(20 * time.Second); ; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(testwait.Limit); ; time.Sleep(time.Millisecond) {
 		m.streams.mu.Lock()
 		live, owners := len(m.streams.live), len(m.streams.owners)
 		m.streams.mu.Unlock()

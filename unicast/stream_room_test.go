@@ -6,46 +6,21 @@ import (
 	"errors"
 	"hash/crc32"
 	"log/slog"
+	"net/netip"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
-
-// TestRoom: all or nothing, in turn, and one that is larger than all there is when it is alone.
-func TestRoom(t *testing.T) {
-	r := room{max: 100}
-	want := func(claims []*claim, has ...bool) {
-		t.Helper()
-		for i, c := range claims {
-			if c.has() != has[i] {
-				t.Errorf("claim %d of %d bytes has room: %v", i, c.size, c.has())
-			}
-		}
-	}
-	var c []*claim
-	for _, size := range []int{60, 40, 1000, 1, 50, 51} {
-		c = append(c, r.claim(size))
-	}
-	want(c, true, true, false, false, false, false)
-	r.leave(c[0])
-	want(c[2:], false, false, false, false) // the small ones do not pass the large one
-	r.leave(c[1])
-	want(c[2:], true, false, false, false)
-	r.leave(c[2])
-	want(c[3:], true, true, false)
-	r.leave(c[5]) // it does not wait any more
-	r.leave(c[3])
-	r.leave(c[4])
-	if r.taken != 0 || len(r.queue) != 0 {
-		t.Errorf("%d bytes are left, and %d wait", r.taken, len(r.queue))
-	}
-}
 
 // TestLargeMessageHoldsUpOthers: somebody announces a large message and says no more than that he is
 // there. Another one waits for its room, and gets it.
-func TestLargeMessageHoldsUpOthers(t *testing.T) {
-	t.Parallel()
+func TestLargeMessageHoldsUpOthers(t *testing.T) { synctest.Test(t, largeMessageHoldsUpOthers) }
+
+func largeMessageHoldsUpOthers(t *testing.T) {
 	type result struct {
 		node string
 		size int
@@ -64,6 +39,7 @@ func TestLargeMessageHoldsUpOthers(t *testing.T) {
 	m, err := Listen(nowhere{}, mux, Config{
 		StreamWindow: minStreamWindow, StreamBytes: size * roomShare, MaxStreams: 2 * streamsOfPeer,
 		StreamTimeout: 4 * time.Second, Logger: slog.New(slog.DiscardHandler),
+		network: simnet.New(1).Start(netip.MustParseAddr("127.0.0.1")),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -75,7 +51,7 @@ func TestLargeMessageHoldsUpOthers(t *testing.T) {
 	say := func(node string, from, to int) codec.StreamAck {
 		t.Helper()
 		_, ack := x.say(at("192.0.2.1"), node, &codec.StreamFrame{
-			ID: ids[node], Offset: uint64(from), Data: whole[from:to], Sum: crc32.Checksum(whole[:to], castagnoli),
+			ID: ids[node], Offset: uint64(from), Data: whole[from:to], Sum: crc32.Checksum(whole[:to], flow.Castagnoli),
 		})
 		return ack
 	}
@@ -97,17 +73,22 @@ func TestLargeMessageHoldsUpOthers(t *testing.T) {
 		} else if ack.State != codec.StreamFull {
 			t.Fatalf("after %d bytes: %+v", sent, ack)
 		} else {
-			time.Sleep(time.Millisecond)
+			time.Sleep(50 * time.Millisecond)
 		}
 	}
-	if r := <-results; r.node != "slow" || !errors.Is(r.err, ErrBusy) {
-		t.Errorf("the first end is %+v", r)
+	ends := make(map[string]result) // the handlers return in any order
+	for range 2 {
+		r := <-results
+		ends[r.node] = r
 	}
-	if r := <-results; r.node != "good" || r.size != size || r.err != nil {
-		t.Errorf("the second end is %+v", r)
+	if r := ends["slow"]; !errors.Is(r.err, ErrBusy) {
+		t.Errorf("the slow end is %+v", r)
+	}
+	if r := ends["good"]; r.size != size || r.err != nil {
+		t.Errorf("the good end is %+v", r)
 	}
 	m.Close()
-	if r := &m.streams.room; r.taken != 0 || len(r.queue) != 0 {
-		t.Errorf("%d bytes are left, and %d wait", r.taken, len(r.queue))
+	if r := &m.streams.room; !r.Claim(r.Max).IsGranted() {
+		t.Error("memory is still claimed")
 	}
 }

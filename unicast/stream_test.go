@@ -9,8 +9,10 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -53,7 +55,7 @@ func openStream(t testing.TB, m *unicast.Messenger, node, topic string) *unicast
 func noStreams(t testing.TB, all ...*unicast.Messenger) {
 	t.Helper()
 	for _, m := range all {
-		eventually(t, "no stream is open", func() bool { return m.Stats().Streams.Open == 0 })
+		testwait.For(t, "no stream is open", func() bool { return m.Stats().Streams.Open == 0 })
 		if s := m.Stats().Streams; s.Waiting != 0 || s.Queued != 0 {
 			t.Errorf("without a stream, something is queued: %+v", s)
 		}
@@ -120,7 +122,7 @@ func TestStream(t *testing.T) {
 			if _, err := s.Recv(within(t)); err != io.EOF {
 				t.Errorf("at the end: %v", err)
 			}
-			if err := await(t, "the end", done); err != nil {
+			if err := testwait.Receive(t, "the end", done); err != nil {
 				t.Fatal(err)
 			}
 			if messages, n := s.Acked(); int(n) != total || int(messages) != len(sent) {
@@ -165,7 +167,7 @@ func TestStreamReaderWriter(t *testing.T) {
 	if err != nil || !bytes.Equal(got, body) {
 		t.Errorf("%d bytes of %d came back, %v", len(got), len(body), err)
 	}
-	if err := await(t, "the end", done); err != nil {
+	if err := testwait.Receive(t, "the end", done); err != nil {
 		t.Error(err)
 	}
 }
@@ -211,7 +213,7 @@ func TestStreamsAreRefused(t *testing.T) {
 	close(let)
 	first.Close()
 	second.Close()
-	eventually(t, "there is room again", func() bool {
+	testwait.For(t, "there is room again", func() bool {
 		s, err := m.Stream(ctx, "node2", "hold")
 		if err == nil {
 			s.Close()
@@ -256,7 +258,7 @@ func TestStreamHandlerEnds(t *testing.T) {
 	if _, err := s.Recv(ctx); err != io.EOF {
 		t.Errorf("the handler has returned nil: %v", err)
 	}
-	eventually(t, "the other side takes no more", func() bool { return errors.Is(s.Send(ctx, []byte("x")), unicast.ErrStreamClosed) })
+	testwait.For(t, "the peer has stopped reading", func() bool { return errors.Is(s.Send(ctx, []byte("x")), unicast.ErrStreamClosed) })
 	s.Close()
 
 	for _, topic := range []string{"fails", "panics", "resets"} {
@@ -326,7 +328,7 @@ func TestStreamOpenerEnds(t *testing.T) {
 		t.Error(err)
 	}
 	s.Close()
-	if err := await(t, "end", ends); err != io.EOF {
+	if err := testwait.Receive(t, "end", ends); err != io.EOF {
 		t.Errorf("after CloseWrite and Close: %v", err)
 	}
 	_, err := s.Recv(ctx)
@@ -337,8 +339,8 @@ func TestStreamOpenerEnds(t *testing.T) {
 	s = openStream(t, m, "node2", "x")
 	s.Send(ctx, []byte("hello"))
 	s.Close()
-	wantStreamFailure(t, await(t, "end", ends), unicast.ErrStreamReset)
-	if cause := await(t, "context", ctxs); !errors.Is(cause, unicast.ErrStreamReset) {
+	wantStreamFailure(t, testwait.Receive(t, "end", ends), unicast.ErrStreamReset)
+	if cause := testwait.Receive(t, "context", ctxs); !errors.Is(cause, unicast.ErrStreamReset) {
 		t.Errorf("the handler's context: %v", cause)
 	}
 	wantStreamFailure(t, s.Send(ctx, nil), unicast.ErrStreamClosed)
@@ -348,11 +350,11 @@ func TestStreamOpenerEnds(t *testing.T) {
 
 	s = openStream(t, m, "node2", "x")
 	s.Reset("tired \x1b[2J")
-	err = await(t, "end", ends)
+	err = testwait.Receive(t, "end", ends)
 	if wantStreamFailure(t, err, unicast.ErrStreamReset); !strings.Contains(err.Error(), "tired \ufffd[2J") {
 		t.Errorf("%q", err)
 	}
-	await(t, "context", ctxs)
+	testwait.Receive(t, "context", ctxs)
 	noStreams(t, m, there)
 }
 
@@ -452,7 +454,7 @@ func TestManyStreams(t *testing.T) {
 		}()
 	}
 	for range n {
-		if err := await(t, "stream", errs); err != nil {
+		if err := testwait.Receive(t, "stream", errs); err != nil {
 			t.Error(err)
 		}
 	}
@@ -500,7 +502,7 @@ func TestManyLargeMessages(t *testing.T) {
 		}()
 	}
 	for range n {
-		if err := await(t, "stream", errs); err != nil {
+		if err := testwait.Receive(t, "stream", errs); err != nil {
 			t.Error(err)
 		}
 	}
@@ -529,4 +531,21 @@ func TestStreamWithoutRoomOverThere(t *testing.T) {
 	if msg, err := s.Recv(within(t)); err != nil || string(msg) != "hello" {
 		t.Errorf("%q, %v", msg, err)
 	}
+}
+
+// A handler that has closed its stream keeps its context, and Shutdown waits for it.
+func TestHandlerOutlivesItsStream(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w, ended := newWorld(), make(chan error, 1)
+		there := w.listen(t, "node2", streaming("s", func(ctx context.Context, s *unicast.Stream) error {
+			err := errors.Join(s.CloseWrite(ctx), s.Close())
+			time.Sleep(3 * time.Second)
+			ended <- errors.Join(err, ctx.Err())
+			return nil
+		}), unicast.Config{})
+		s := openStream(t, w.listen(t, "node1", echo, unicast.Config{}), "node2", "s")
+		if err := errors.Join(s.CloseWrite(within(t)), there.Shutdown(within(t)), <-ended); err != nil {
+			t.Error(err)
+		}
+	})
 }

@@ -11,11 +11,13 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -25,6 +27,8 @@ type world struct {
 	nodes   map[string]*place
 	changed chan struct{}
 	last    uint64
+
+	generation atomic.Uint64
 }
 
 type place struct {
@@ -57,6 +61,7 @@ func (w *world) node(name string) *directory {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.last++
+	w.generation.Add(1)
 	w.nodes[name] = &place{instance: w.last, services: make(map[string]string)}
 	return &directory{w: w, name: name, instance: w.last}
 }
@@ -66,6 +71,7 @@ func (w *world) change(name string, edit func(*place)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	edit(w.nodes[name])
+	w.generation.Add(1)
 	close(w.changed)
 	w.changed = make(chan struct{})
 }
@@ -85,6 +91,13 @@ type directory struct {
 }
 
 func (d *directory) Identity() *identity.Identity { return d.id }
+
+func (d *directory) Generation(self any) *atomic.Uint64 {
+	if self != any(d) {
+		return nil
+	}
+	return &d.w.generation
+}
 
 func (d *directory) Name() string     { return d.name }
 func (d *directory) Instance() uint64 { return d.instance }
@@ -162,6 +175,7 @@ func listen(t testing.TB, dir unicast.Directory, h unicast.Handler, cfg unicast.
 	if cfg.Logger == nil {
 		cfg.Logger = silent
 	}
+	underlay.Unicast(&cfg, networkOf(t))
 	m, err := unicast.Listen(dir, h, cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -181,34 +195,12 @@ func on(f func(ctx context.Context, m unicast.Message) ([]byte, error)) unicast.
 var echo = on(func(_ context.Context, m unicast.Message) ([]byte, error) { return m.Body, nil })
 
 // patience bounds what must happen; nothing is asserted about how fast it does.
-const patience = 20 * time.Second
+const patience = testwait.Limit
 
 func within(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	t.Cleanup(cancel)
 	return ctx
-}
-
-// eventually waits for a condition.
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(patience); !ok(); time.Sleep(2 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not in %v: %s", patience, what)
-		}
-	}
-}
-
-// await receives from ch.
-func await[T any](t testing.TB, what string, ch <-chan T) T {
-	t.Helper()
-	select {
-	case v := <-ch:
-		return v
-	case <-time.After(patience):
-		t.Fatalf("not in %v: %s", patience, what)
-		panic("not reached")
-	}
 }
 
 // wantFailure checks an error of a call.

@@ -23,7 +23,6 @@ import (
 const (
 	turn  = time.Minute
 	first = 10_000 // executions in the first turn, from which the next ones are reckoned
-	tries = 2      // for the fuzzer itself, which may be late on a loaded machine
 )
 
 type target struct {
@@ -35,7 +34,6 @@ type target struct {
 	next        int // executions in the next turn
 	execs       int
 	interesting int // inputs that reached something new
-	failures    int // in a row
 	failed      bool
 }
 
@@ -74,9 +72,6 @@ func run(ctx context.Context, execs int, each time.Duration) error {
 			}
 			before := t.execs
 			t.fuzz(ctx, long)
-			for t.failures > 0 && !t.failed && ctx.Err() == nil {
-				t.fuzz(ctx, long)
-			}
 			if t.failed {
 				failed++
 			}
@@ -150,7 +145,7 @@ func build(ctx context.Context, dir string) (all []*target, err error) {
 
 var progress = regexp.MustCompile(`execs: (\d+) .*new interesting: (\d+)`)
 
-// late is all that a fuzzer says that did not end in time, and found nothing.
+// late matches the report of a fuzzer that mistook the end of its own time for a failure.
 var late = regexp.MustCompile(`(?m)^--- FAIL: Fuzz\w+ \(.*\)\n    context deadline exceeded\n`)
 
 // fuzz runs the target for that long, which is as go test -fuzztime takes it.
@@ -170,17 +165,10 @@ func (t *target) fuzz(ctx context.Context, long string) {
 		t.interesting += interesting
 	}
 	switch {
-	case err == nil:
-		t.failures = 0
+	case err == nil, late.MatchString(out.String()) && !strings.Contains(out.String(), "Failing input written"):
 		t.next = cmp.Or(int(float64(execs)*turn.Seconds()/time.Since(begin).Seconds()), first)
 	case ctx.Err() == nil:
-		t.failures++
-		late := late.MatchString(out.String()) && !strings.Contains(out.String(), "Failing input written")
-		t.failed = !late || t.failures == tries
-		if t.failed {
-			fmt.Print(out.String())
-		} else {
-			fmt.Printf("%s: the fuzzer was late, and has one more try\n", t.name)
-		}
+		t.failed = true
+		fmt.Print(out.String())
 	}
 }

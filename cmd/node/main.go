@@ -1,14 +1,7 @@
-// Parley is a node of a gossip cluster, and the command line to it; see
-// "parley help".
+// Node is the program parley under its first name. Install cmd/parley instead:
+// a program called "node" hides Node.js.
 package main
 
-import (
-	"context"
-	"os"
+import "github.com/parley-mesh/parley/cmd/internal/cli"
 
-	"github.com/parley-mesh/parley/cmd/node/internal/cli"
-)
-
-func main() {
-	os.Exit(cli.Run(context.Background(), os.Args, cli.Streams{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}))
-}
+func main() { cli.Main() }

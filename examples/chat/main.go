@@ -1,5 +1,5 @@
-// Command chat is a room where everybody hears everybody (SP BUS): what you type goes to
-// all who have joined it. There is no server; each member is connected with each other.
+// Command chat is a chat room without a server (SP BUS). Each member is connected to
+// every other member, and each line that you type goes to all of them.
 //
 //	go run ./examples/chat ann
 //	go run ./examples/chat bob --join 127.0.0.1:7946
@@ -20,21 +20,21 @@ import (
 	"log/slog"
 	"maps"
 	"os"
-	"os/signal"
 	"slices"
 	"strings"
-	"syscall"
+	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/sp"
 )
 
 var (
-	flags = flag.NewFlagSet("chat NAME", flag.ExitOnError)
-	join  = flags.String("join", "", "`address` of a node to join")
-	bind  = flags.String("bind", "", "`address` for gossip (default 127.0.0.1:7946, with --join a free port)")
-	town  = flags.String("cluster", os.Getenv("PARLEY_CLUSTER"), "`name` of the cluster; nodes of others are ignored")
+	flags       = flag.NewFlagSet("chat NAME", flag.ExitOnError)
+	join        = flags.String("join", "", "`address` of a node to join")
+	bind        = flags.String("bind", "", "`address` for gossip (default 127.0.0.1:7946, with --join a free port)")
+	clusterName = flags.String("cluster", os.Getenv("PARLEY_CLUSTER"), "`name` of the cluster; nodes of other clusters are ignored")
 )
 
 func main() {
@@ -43,24 +43,23 @@ func main() {
 		os.Exit(2)
 	}
 	flags.Parse(os.Args[2:])
-	slog.SetLogLoggerLevel(slog.LevelWarn) // what nodes log of their comings and goings is not for the screen
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second Ctrl-C ends it at once
-	if err := chat(ctx, os.Args[1]); err != nil {
+	slog.SetLogLoggerLevel(slog.LevelWarn) // hide joins and leaves
+	if err := chat(os.Args[1]); err != nil {
 		fmt.Fprintln(os.Stderr, "chat:", err)
 		os.Exit(1)
 	}
 }
 
-func chat(ctx context.Context, name string) error {
-	address := "127.0.0.1:7946"
-	if *join != "" {
-		address = "127.0.0.1:0"
+func chat(name string) error {
+	cfg := parley.Config{
+		Name: name, Bind: *bind,
+		// Local is the timing for one machine; leave it out in a network.
+		Cluster: cluster.Config{Cluster: *clusterName, Profile: cluster.Local},
 	}
-	node, err := cluster.Start(cluster.Config{
-		Name: name, Cluster: *town, Bind: cmp.Or(*bind, address),
-		Profile: cluster.Local, // the timing of one machine; leave it out in a network
-	})
+	if *join != "" {
+		cfg.Seeds, cfg.Bind = []string{*join}, cmp.Or(*bind, "127.0.0.1:0")
+	}
+	node, err := parley.Start(cfg)
 	if err != nil {
 		return err
 	}
@@ -70,69 +69,46 @@ func chat(ctx context.Context, name string) error {
 		return err
 	}
 	defer room.Close()
-	if _, err := room.Join(node, "room"); err != nil { // offers the name, and follows it
+	if _, err := room.Join(node.Cluster, "room"); err != nil { // offers the name and follows it
 		return err
 	}
-	if *join != "" {
-		if _, err := node.Join(ctx, *join); err != nil {
-			return err
-		}
-	}
-	fmt.Println("*", name, "is at", node.Addr()+"; Ctrl-D ends it")
 
-	// Three goroutines print; the fourth reads what is typed. It ends with the process,
-	// since nothing but more input ends a read from a terminal.
-	hearing, quit := context.WithCancel(ctx)
-	heard := make(chan error, 1)
-	go func() { heard <- hear(hearing, room) }()
-	there := make(chan struct{})
-	go func() {
-		defer close(there)
-		watch(hearing, node, room)
-	}()
-	typed := make(chan string)
-	go func() {
-		defer close(typed)
-		in := bufio.NewScanner(os.Stdin)
-		for in.Scan() {
-			typed <- in.Text()
-		}
-		if err := in.Err(); err != nil {
-			fmt.Fprintln(os.Stderr, "chat: read what is typed:", err)
-		}
-	}()
-	err = talk(ctx, node, room, name, typed)
-	quit()
-	err = errors.Join(err, <-heard)
-	<-there
-
-	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
-	defer cancel()
-	return errors.Join(err, room.Shutdown(ending), node.Leave(ending))
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	// Run joins the cluster. It ends ctx on SIGTERM, on Ctrl-C and when the name is taken.
+	return node.Run(ctx, func(ctx context.Context) error {
+		fmt.Println("*", name, "is at", node.Addr()+"; Ctrl-D ends it")
+		go func() { // ends with the process, since a read from a terminal cannot be canceled
+			sendLines(room, name)
+			stop()
+		}()
+		var wg sync.WaitGroup
+		wg.Go(func() { printMembers(ctx, node.Cluster, room) })
+		err := printMessages(ctx, room)
+		stop()
+		wg.Wait()
+		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
+		defer cancel()
+		return errors.Join(err, room.Shutdown(ending))
+	})
 }
 
-// talk sends each line to the room, until there are no more.
-func talk(ctx context.Context, node *cluster.Node, room *sp.Bus, name string, typed <-chan string) error {
-	for {
-		select {
-		case line, more := <-typed:
-			if !more {
-				return nil
-			}
-			// It does not wait: who is not there, or too slow, misses it.
-			if err := room.Send([]byte(name + ": " + line)); err != nil {
-				fmt.Fprintln(os.Stderr, "chat:", err) // too long, say
-			}
-		case <-node.Done(): // a newer node has taken the name
-			return node.Err()
-		case <-ctx.Done():
-			return nil
+// sendLines sends each line of standard input to the room.
+func sendLines(room *sp.Bus, name string) {
+	in := bufio.NewScanner(os.Stdin)
+	for in.Scan() {
+		// Send does not wait: a member that is absent or too slow misses the line.
+		if err := room.Send([]byte(name + ": " + in.Text())); err != nil {
+			fmt.Fprintln(os.Stderr, "chat:", err)
 		}
+	}
+	if err := in.Err(); err != nil {
+		fmt.Fprintln(os.Stderr, "chat: read standard input:", err)
 	}
 }
 
-// hear prints what the others say.
-func hear(ctx context.Context, room *sp.Bus) error {
+// printMessages prints the lines of the other members.
+func printMessages(ctx context.Context, room *sp.Bus) error {
 	for {
 		m, err := room.Recv(ctx)
 		switch {
@@ -145,15 +121,15 @@ func hear(ctx context.Context, room *sp.Bus) error {
 	}
 }
 
-// watch prints who is in the room, whenever that changes.
-func watch(ctx context.Context, node *cluster.Node, room *sp.Bus) {
+// printMembers prints the members of the room whenever they change.
+func printMembers(ctx context.Context, node *cluster.Node, room *sp.Bus) {
 	service, err := sp.ServiceName("room", "bus")
 	if err != nil {
-		panic(err) // it is a good name
+		panic(err) // the name is valid
 	}
 	for members := range node.Providers(ctx, service) {
-		// Who is told of them should be heard by them, if they can be reached.
-		connecting, cancel := context.WithTimeout(ctx, time.Second)
+		// Connect first, so that the listed members receive the next line.
+		connecting, cancel := context.WithTimeout(ctx, 10*time.Second)
 		_ = room.WaitConnected(connecting, len(members)-1)
 		cancel()
 		fmt.Println("* here:", strings.Join(slices.Sorted(maps.Keys(members)), ", "))

@@ -1,11 +1,11 @@
-// Command outbox pays into an account on another node, such that each deposit is there once,
-// whoever is killed when: the sender has an Outbox, the receiver an Inbox, and the balance
-// is in the same transaction as the mark that the deposit was handled.
+// Command outbox pays into an account on another node. Each deposit counts exactly once,
+// even if either program is killed. The sender has an Outbox and the receiver an Inbox.
+// One transaction writes the balance and marks the deposit as handled.
 //
 //	go run ./examples/outbox send node1 --to node2 --dir /var/tmp/outbox1
 //	go run ./examples/outbox receive node2 --join 127.0.0.1:7946 --dir /var/tmp/outbox2
 //
-// The receiver may come later, for the first time even. Kill either with kill -9, as often as
+// The receiver may start after the sender. Kill either program with kill -9, as often as
 // you like, and start it again with the same line: the balance ends at 1000.
 package main
 
@@ -17,25 +17,23 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"os/signal"
 	"strconv"
-	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 var (
-	flags    = flag.NewFlagSet("outbox send|receive NAME", flag.ExitOnError)
-	join     = flags.String("join", "", "`address` of a node to join")
-	bind     = flags.String("bind", "", "`address` for gossip (default 127.0.0.1:7946, with --join a free port)")
-	town     = flags.String("cluster", os.Getenv("PARLEY_CLUSTER"), "`name` of the cluster; nodes of others are ignored")
-	dir      = flags.String("dir", "", "`directory` of the outbox or inbox (default NAME.data)")
-	to       = flags.String("to", "node2", "send: `name` of the receiver")
-	count    = flags.Int("count", 1000, "send: how many deposits")
-	interval = flags.Duration("interval", 20*time.Millisecond, "send: `time` between two deposits")
+	flags       = flag.NewFlagSet("outbox send|receive NAME", flag.ExitOnError)
+	join        = flags.String("join", "", "`address` of a node to join")
+	bind        = flags.String("bind", "", "`address` for gossip (default 127.0.0.1:7946, with --join a free port)")
+	clusterName = flags.String("cluster", os.Getenv("PARLEY_CLUSTER"), "`name` of the cluster; nodes of other clusters are ignored")
+	dir         = flags.String("dir", "", "`directory` of the outbox or inbox (default NAME.data)")
+	to          = flags.String("to", "node2", "send: `name` of the receiver")
+	count       = flags.Int("count", 1000, "send: how many deposits")
+	interval    = flags.Duration("interval", 20*time.Millisecond, "send: `time` between two deposits")
 )
 
 func main() {
@@ -44,91 +42,78 @@ func main() {
 		os.Exit(2)
 	}
 	flags.Parse(os.Args[3:])
-	slog.SetLogLoggerLevel(slog.LevelWarn) // what nodes log of their comings and goings is not for the screen
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second Ctrl-C ends it at once
-	if err := run(ctx, os.Args[1], os.Args[2]); err != nil {
+	slog.SetLogLoggerLevel(slog.LevelWarn) // hide joins and leaves
+	if err := run(os.Args[1], os.Args[2]); err != nil {
 		fmt.Fprintln(os.Stderr, "outbox:", err)
 		os.Exit(1)
 	}
 }
 
-func run(ctx context.Context, role, name string) error {
-	address := "127.0.0.1:7946"
-	if *join != "" {
-		address = "127.0.0.1:0"
+func run(role, name string) error {
+	cfg := parley.Config{
+		Name: name, Bind: *bind,
+		// Local is the timing for one machine; leave it out in a network.
+		Cluster: cluster.Config{Cluster: *clusterName, Profile: cluster.Local},
 	}
-	node, err := cluster.Start(cluster.Config{
-		Name: name, Cluster: *town, Bind: cmp.Or(*bind, address),
-		Profile: cluster.Local, // the timing of one machine; leave it out in a network
-	})
+	if *join != "" {
+		cfg.Seeds, cfg.Bind = []string{*join}, cmp.Or(*bind, "127.0.0.1:0")
+	}
+	node, err := parley.Start(cfg)
 	if err != nil {
 		return err
 	}
 	defer node.Close()
-	mail, err := unicast.Listen(node, unicast.NewMux(), unicast.Config{})
-	if err != nil {
-		return err
-	}
-	defer mail.Close()
+	// Each role opens the one part that it needs. Config.DataDir would open both.
 	data := cmp.Or(*dir, name+".data")
 	if role == "send" {
-		err = send(ctx, node, mail, data)
-	} else {
-		err = receive(ctx, node, mail, data)
+		return send(node, data)
 	}
-	goodbye, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
-	defer cancel()
-	return errors.Join(err, mail.Shutdown(goodbye), node.Leave(goodbye))
+	return receive(node, data)
 }
 
-// enter joins the others, if there are any.
-func enter(ctx context.Context, node *cluster.Node) error {
-	if *join == "" {
-		fmt.Println(node.Name(), "listens on", node.Addr())
-		return nil
-	}
-	_, err := node.Join(ctx, *join)
-	return err
-}
-
-func send(ctx context.Context, node *cluster.Node, mail *unicast.Messenger, data string) error {
-	out, err := outbox.Open(data, mail, node, outbox.Config{})
+func send(node *parley.Node, data string) error {
+	out, err := outbox.Open(data, node.Mail, node.Cluster, outbox.Config{})
 	if err != nil {
 		return err
 	}
 	defer out.Close()
-	if err := enter(ctx, node); err != nil {
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	// Run joins the cluster. It ends ctx on SIGTERM, on Ctrl-C and when the name is taken.
+	return node.Run(ctx, func(ctx context.Context) error {
+		defer stop() // the node leaves when the work is done
+		if *join == "" {
+			fmt.Println(node.Name(), "listens on", node.Addr())
+		}
+		for n := 1; n <= *count && ctx.Err() == nil; n++ {
+			// After a crash the program does not know how far it had come, and begins anew.
+			// The key keeps a repeated deposit from being stored twice.
+			id, err := out.Put(ctx, *to, "deposit", []byte("1"), outbox.Options{Key: fmt.Sprint("deposit-", n)})
+			if err != nil {
+				return err
+			}
+			if id.Seq == uint64(n) {
+				fmt.Println("deposit", n, "is on disk")
+			}
+			select {
+			case <-time.After(*interval):
+			case <-ctx.Done():
+			}
+		}
+		err = out.Flush(ctx) // waits for the receiver, which may not have started yet
+		if errors.Is(err, context.Canceled) {
+			fmt.Println(out.Stats().Pending, "deposits wait on disk for the next run")
+			return nil
+		}
+		if err == nil {
+			fmt.Println(*to, "has all", *count)
+		}
 		return err
-	}
-	for n := 1; n <= *count && ctx.Err() == nil; n++ {
-		// After a crash the program does not know how far it had come, and begins anew.
-		// The key makes each deposit one message all the same.
-		id, err := out.Put(ctx, *to, "deposit", []byte("1"), outbox.Options{Key: fmt.Sprint("deposit-", n)})
-		if err != nil {
-			return err
-		}
-		if id.Seq == uint64(n) {
-			fmt.Println("deposit", n, "is on disk")
-		}
-		select {
-		case <-time.After(*interval):
-		case <-ctx.Done():
-		}
-	}
-	err = out.Flush(ctx) // which waits for the receiver, who may not have come yet
-	if errors.Is(err, context.Canceled) {
-		fmt.Println(out.Stats().Pending, "deposits wait on disk for the next start")
-		return nil
-	}
-	if err == nil {
-		fmt.Println(*to, "has all", *count)
-	}
-	return err
+	})
 }
 
-func receive(ctx context.Context, node *cluster.Node, mail *unicast.Messenger, data string) error {
-	in, err := outbox.OpenInbox(data, mail, node, outbox.HandlerFunc(deposit), outbox.InboxConfig{})
+func receive(node *parley.Node, data string) error {
+	in, err := outbox.OpenInbox(data, node.Mail, node.Cluster, outbox.HandlerFunc(deposit), outbox.InboxConfig{})
 	if err != nil {
 		return err
 	}
@@ -139,13 +124,13 @@ func receive(ctx context.Context, node *cluster.Node, mail *unicast.Messenger, d
 	}); err != nil {
 		return err
 	}
-	if err := enter(ctx, node); err != nil {
+	if err := node.Run(context.Background(), func(context.Context) error {
+		if *join == "" {
+			fmt.Println(node.Name(), "listens on", node.Addr())
+		}
+		return nil
+	}); err != nil {
 		return err
-	}
-	select {
-	case <-ctx.Done():
-	case <-node.Done(): // a newer node has taken the name
-		return node.Err()
 	}
 	return in.View(func(tx *outbox.Tx) error {
 		_, err := fmt.Println(node.Name(), "closes with a balance of", balance(tx))
@@ -160,8 +145,8 @@ func balance(tx *outbox.Tx) int {
 	return n
 }
 
-// deposit is the effect: a balance that is read, added to, and written. What it prints it
-// may print twice, after a crash; what it writes by tx is there once.
+// deposit adds to the balance. After a crash it may print a line twice, but its
+// write to tx takes effect once.
 func deposit(_ context.Context, tx *outbox.Tx, m outbox.Message) error {
 	amount, err := strconv.Atoi(string(m.Body))
 	if err != nil {

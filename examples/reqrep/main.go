@@ -1,5 +1,5 @@
-// Command reqrep asks by name: a server offers "shout", a client asks whoever does (SP REQ
-// and REP). The client may start first; it waits.
+// Command reqrep sends requests by name (SP REQ and REP). A server offers "shout", and
+// a client asks any such server. The client may start first; it waits.
 //
 //	go run ./examples/reqrep send "first" "second" "third"
 //	go run ./examples/reqrep serve node1
@@ -14,7 +14,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"log/slog"
@@ -23,22 +22,23 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/sp"
 )
 
 var (
-	flags   = flag.NewFlagSet("reqrep serve NAME | reqrep send [flags] REQUEST...", flag.ExitOnError)
-	join    = flags.String("join", "", "`address` of a node to join (send: default 127.0.0.1:7946, and it may come later)")
-	bind    = flags.String("bind", "", "serve: `address` for gossip (default 127.0.0.1:7946, with --join a free port)")
-	town    = flags.String("cluster", os.Getenv("PARLEY_CLUSTER"), "`name` of the cluster; nodes of others are ignored")
-	timeout = flags.Duration("timeout", time.Minute, "send: `time` for each reply, and for a server to come")
+	flags       = flag.NewFlagSet("reqrep serve NAME | reqrep send [flags] REQUEST...", flag.ExitOnError)
+	join        = flags.String("join", "", "`address` of a node to join (send: default 127.0.0.1:7946, and it may come later)")
+	bind        = flags.String("bind", "", "serve: `address` for gossip (default 127.0.0.1:7946, with --join a free port)")
+	clusterName = flags.String("cluster", os.Getenv("PARLEY_CLUSTER"), "`name` of the cluster; nodes of other clusters are ignored")
+	timeout     = flags.Duration("timeout", time.Minute, "send: `time` for each reply, and for a server to come")
 )
 
 func main() {
-	slog.SetLogLoggerLevel(slog.LevelWarn) // what nodes log of their comings and goings is not for the screen
+	slog.SetLogLoggerLevel(slog.LevelWarn) // hide joins and leaves
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second Ctrl-C ends it at once
+	defer stop()
 	var err error
 	switch args := os.Args[1:]; {
 	case len(args) > 1 && args[0] == "serve":
@@ -58,14 +58,15 @@ func main() {
 }
 
 func serve(ctx context.Context, name string) error {
-	cfg := cluster.Config{
-		Name: name, Cluster: *town, Bind: cmp.Or(*bind, "127.0.0.1:7946"),
-		Profile: cluster.Local, // the timing of one machine; leave it out in a network
+	cfg := parley.Config{
+		Name: name, Bind: *bind,
+		// Local is the timing for one machine; leave it out in a network.
+		Cluster: cluster.Config{Cluster: *clusterName, Profile: cluster.Local},
 	}
 	if *join != "" {
-		cfg.Bind = cmp.Or(*bind, "127.0.0.1:0")
+		cfg.Seeds, cfg.Bind = []string{*join}, cmp.Or(*bind, "127.0.0.1:0")
 	}
-	node, err := cluster.Start(cfg)
+	node, err := parley.Start(cfg)
 	if err != nil {
 		return err
 	}
@@ -79,33 +80,25 @@ func serve(ctx context.Context, name string) error {
 		return err
 	}
 	defer shout.Close()
-	if _, err := shout.Offer(node, "shout"); err != nil {
+	if _, err := shout.Offer(node.Cluster, "shout"); err != nil {
 		return err
 	}
-	// Offered, then joined: nobody finds the node without what it offers.
-	if *join != "" {
-		if _, err := node.Join(ctx, *join); err != nil {
-			return err
-		}
-	}
-	fmt.Println(name, "answers on", node.Addr())
-	select {
-	case <-ctx.Done():
-	case <-node.Done(): // a newer node has taken the name
-		return node.Err()
-	}
-
-	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
-	defer cancel()
-	return errors.Join(shout.Shutdown(ending), node.Leave(ending))
+	// Run joins the cluster. It ends ctx on SIGTERM, on Ctrl-C and when the name is taken.
+	return node.Run(ctx, func(ctx context.Context) error {
+		fmt.Println(name, "answers on", node.Addr())
+		<-ctx.Done()
+		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
+		defer cancel()
+		return shout.Shutdown(ending)
+	})
 }
 
 func send(ctx context.Context, requests []string) error {
-	// An observer looks on: it is on nobody's list, and needs a name all the same.
+	// An observer sees the members without being listed as one. It still needs a name.
 	node, err := cluster.Start(cluster.Config{
-		Name: fmt.Sprint("client-", os.Getpid()), Observer: true, Cluster: *town,
+		Name: fmt.Sprint("client-", os.Getpid()), Observer: true, Cluster: *clusterName,
 		Bind: "127.0.0.1:0", Profile: cluster.Local,
-		RetryJoin: []string{cmp.Or(*join, "127.0.0.1:7946")}, // tried until somebody is there
+		RetryJoin: []string{cmp.Or(*join, "127.0.0.1:7946")}, // retried until the seed answers
 	})
 	if err != nil {
 		return err
@@ -116,10 +109,10 @@ func send(ctx context.Context, requests []string) error {
 		return err
 	}
 	defer shout.Close()
-	notice := time.AfterFunc(time.Second, func() { fmt.Fprintln(os.Stderr, "reqrep: waiting for somebody who answers") })
+	notice := time.AfterFunc(time.Second, func() { fmt.Fprintln(os.Stderr, "reqrep: waiting for a server") })
 	defer notice.Stop()
 	for _, request := range requests {
-		// To shout twice does no harm, so when a server dies another one is asked.
+		// A repeat does no harm, so the request goes to another server if the first one dies.
 		asking, cancel := context.WithTimeout(ctx, *timeout)
 		reply, err := shout.Request(asking, []byte(request), sp.Idempotent())
 		cancel()

@@ -1,6 +1,6 @@
-// Command survey asks everybody at once, and names who did not answer (SP SURVEYOR and
-// RESPONDENT). The cluster knows who is to answer, so a survey is over as soon as all
-// have, and nobody waits for the dead.
+// Command survey asks all respondents at once and names those that did not answer (SP
+// SURVEYOR and RESPONDENT). The cluster knows the respondents, so a survey ends as soon
+// as each has answered or failed.
 //
 //	go run ./examples/survey answer node1
 //	go run ./examples/survey answer node2 --join 127.0.0.1:7946
@@ -25,23 +25,24 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/sp"
 )
 
 var (
-	flags   = flag.NewFlagSet("survey answer NAME [flags] | survey ask QUESTION [flags]", flag.ExitOnError)
-	join    = flags.String("join", "", "`address` of a node to join (ask: default 127.0.0.1:7946)")
-	bind    = flags.String("bind", "", "answer: `address` for gossip (default 127.0.0.1:7946, with --join a free port)")
-	town    = flags.String("cluster", os.Getenv("PARLEY_CLUSTER"), "`name` of the cluster; nodes of others are ignored")
-	think   = flags.Duration("think", 0, "answer: `time` that an answer takes")
-	timeout = flags.Duration("timeout", 2*time.Second, "ask: `time` for answers; who has not answered by then is missing")
+	flags       = flag.NewFlagSet("survey answer NAME [flags] | survey ask QUESTION [flags]", flag.ExitOnError)
+	join        = flags.String("join", "", "`address` of a node to join (ask: default 127.0.0.1:7946)")
+	bind        = flags.String("bind", "", "answer: `address` for gossip (default 127.0.0.1:7946, with --join a free port)")
+	clusterName = flags.String("cluster", os.Getenv("PARLEY_CLUSTER"), "`name` of the cluster; nodes of other clusters are ignored")
+	think       = flags.Duration("think", 0, "answer: `time` that an answer takes")
+	timeout     = flags.Duration("timeout", 2*time.Second, "ask: `time` for answers; a node that takes longer is missing")
 )
 
 func main() {
-	slog.SetLogLoggerLevel(slog.LevelWarn) // what nodes log of their comings and goings is not for the screen
+	slog.SetLogLoggerLevel(slog.LevelWarn) // hide joins and leaves
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second Ctrl-C ends it at once
+	defer stop()
 	if len(os.Args) < 3 || os.Args[1] != "answer" && os.Args[1] != "ask" {
 		flags.Usage()
 		os.Exit(2)
@@ -58,14 +59,15 @@ func main() {
 }
 
 func answer(ctx context.Context, name string) error {
-	cfg := cluster.Config{
-		Name: name, Cluster: *town, Bind: cmp.Or(*bind, "127.0.0.1:7946"),
-		Profile: cluster.Local, // the timing of one machine; leave it out in a network
+	cfg := parley.Config{
+		Name: name, Bind: *bind,
+		// Local is the timing for one machine; leave it out in a network.
+		Cluster: cluster.Config{Cluster: *clusterName, Profile: cluster.Local},
 	}
 	if *join != "" {
-		cfg.Bind = cmp.Or(*bind, "127.0.0.1:0")
+		cfg.Seeds, cfg.Bind = []string{*join}, cmp.Or(*bind, "127.0.0.1:0")
 	}
-	node, err := cluster.Start(cfg)
+	node, err := parley.Start(cfg)
 	if err != nil {
 		return err
 	}
@@ -75,7 +77,7 @@ func answer(ctx context.Context, name string) error {
 		fmt.Printf("asked %q\n", in.Body)
 		select {
 		case <-time.After(*think):
-		case <-ctx.Done(): // nobody waits for the answer any more
+		case <-ctx.Done(): // the survey has ended
 			return nil
 		}
 		return fmt.Appendf(nil, "%d goroutines", runtime.NumGoroutine())
@@ -84,31 +86,23 @@ func answer(ctx context.Context, name string) error {
 		return err
 	}
 	defer load.Close()
-	if _, err := load.Offer(node, "load"); err != nil {
+	if _, err := load.Offer(node.Cluster, "load"); err != nil {
 		return err
 	}
-	// Offered, then joined: nobody finds the node without what it offers.
-	if *join != "" {
-		if _, err := node.Join(ctx, *join); err != nil {
-			return err
-		}
-	}
-	fmt.Println(name, "answers on", node.Addr())
-	select {
-	case <-ctx.Done():
-	case <-node.Done(): // a newer node has taken the name
-		return node.Err()
-	}
-
-	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
-	defer cancel()
-	return errors.Join(load.Shutdown(ending), node.Leave(ending))
+	// Run joins the cluster. It ends ctx on SIGTERM, on Ctrl-C and when the name is taken.
+	return node.Run(ctx, func(ctx context.Context) error {
+		fmt.Println(name, "answers on", node.Addr())
+		<-ctx.Done()
+		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
+		defer cancel()
+		return load.Shutdown(ending)
+	})
 }
 
 func ask(ctx context.Context, question string) error {
-	// An observer looks on: it is on nobody's list, and needs a name all the same.
+	// An observer sees the members without being listed as one. It still needs a name.
 	node, err := cluster.Start(cluster.Config{
-		Name: fmt.Sprint("client-", os.Getpid()), Observer: true, Cluster: *town,
+		Name: fmt.Sprint("client-", os.Getpid()), Observer: true, Cluster: *clusterName,
 		Bind: "127.0.0.1:0", Profile: cluster.Local,
 	})
 	if err != nil {
@@ -118,24 +112,24 @@ func ask(ctx context.Context, question string) error {
 	if _, err := node.Join(ctx, cmp.Or(*join, "127.0.0.1:7946")); err != nil {
 		return err
 	}
-	everybody, err := sp.NewSurveyor(sp.Config{})
+	surveyor, err := sp.NewSurveyor(sp.Config{})
 	if err != nil {
 		return err
 	}
-	defer everybody.Close()
-	if err := everybody.Follow(node, "load"); err != nil {
+	defer surveyor.Close()
+	if err := surveyor.Follow(node, "load"); err != nil {
 		return err
 	}
 
 	asking, cancel := context.WithTimeout(ctx, *timeout)
 	defer cancel()
-	survey, err := everybody.Survey(asking, []byte(question))
+	survey, err := surveyor.Survey(asking, []byte(question))
 	if err != nil {
 		return err
 	}
 	defer survey.Close()
 	answers := 0
-	for a := range survey.Answers() { // until everybody has answered, or cannot any more
+	for a := range survey.Answers() { // until each node has answered or is missing
 		fmt.Printf("%s, after %v: %s\n", a.Node, a.After.Round(time.Millisecond), a.Body)
 		answers++
 	}
@@ -145,7 +139,7 @@ func ask(ctx context.Context, question string) error {
 	}
 	switch {
 	case answers == 0 && len(missing) == 0:
-		return errors.New("nobody offers load to surveyors")
+		return errors.New("no node offers load to surveyors")
 	case len(missing) > 0:
 		return fmt.Errorf("%d of %d did not answer", len(missing), answers+len(missing))
 	}

@@ -1,6 +1,5 @@
-// Package durable makes directories that outlive the machine's death. What is in a file is on
-// disk when the file was synced, but its name is in its directory, and the directory's name in
-// the one above.
+// Package durable makes directory entries survive a crash. Syncing a file saves its contents,
+// but its name is saved only by syncing its directory.
 package durable
 
 import (
@@ -11,8 +10,8 @@ import (
 	"runtime"
 )
 
-// MkdirAll is os.MkdirAll, and syncs the directories that have a new one in them, as far as the
-// system lets it: they may be writable and not readable.
+// MkdirAll is os.MkdirAll that also syncs the parent of each new directory. It ignores sync
+// errors, since a parent may be writable but not readable.
 func MkdirAll(dir string, perm os.FileMode) error { return mkdirAll(dir, perm, SyncDir) }
 
 func mkdirAll(dir string, perm os.FileMode, sync func(string) error) error {
@@ -32,7 +31,7 @@ func mkdirAll(dir string, perm os.FileMode, sync func(string) error) error {
 	return nil
 }
 
-// SyncDir brings to disk which names are in dir.
+// SyncDir makes the entries of dir durable.
 func SyncDir(dir string) error {
 	if runtime.GOOS == "windows" {
 		return nil // a directory cannot be synced there, and need not be

@@ -1,4 +1,4 @@
-// Package freeport finds a test an address for later: where nobody listens yet.
+// Package freeport finds a loopback address that a test can listen on later.
 package freeport
 
 import (
@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// Linux, macOS and Windows, as they come, give none of these ports to those who ask for any, as other
-// tests do all the time: one that was listened on and closed may be the next one's.
+// These ports are below the default ephemeral ranges of Linux, macOS and Windows, so a
+// test that listens on port 0 meanwhile cannot get one of them.
 const (
 	first = 20_000
 	count = 10_000

@@ -3,6 +3,7 @@
 package fuzzing
 
 import (
+	"flag"
 	"math"
 	"runtime"
 	"runtime/metrics"
@@ -19,6 +20,17 @@ const tries = 20
 func Allocs(t testing.TB, input int, f func()) {
 	t.Helper()
 	AllocsWithin(t, 2*input+64<<10, f)
+}
+
+// LibraryAllocs is Allocs for code on top of net/url, encoding/json or crypto/x509. They make
+// a structure of each two bytes at worst, so generated inputs may cost 128 times their size.
+// That still finds a believed length. Seeds keep the limit of Allocs.
+func LibraryAllocs(t testing.TB, input int, f func()) {
+	t.Helper()
+	if flag.Lookup("test.fuzzworker").Value.String() == "true" {
+		input *= 64
+	}
+	Allocs(t, input, f)
 }
 
 // AllocsWithin is Allocs for a limit of another kind, in bytes.

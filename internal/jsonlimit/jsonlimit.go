@@ -1,68 +1,63 @@
-// Package jsonlimit refuses JSON for which package encoding/json would take many times its size: that
-// remembers every array and object that is open, and makes room for members which are three bytes of text.
+// Package jsonlimit rejects JSON that encoding/json would need many times its size to decode:
+// deep nesting, many tiny members, long keys, or invalid UTF-8.
 package jsonlimit
 
 import (
+	"errors"
 	"fmt"
-	"io"
+	"unicode/utf8"
 )
 
-// What a value of ours may have, and none comes near.
+// The limits are far above what Parley writes.
 const (
 	maxDepth   = 32
-	maxMembers = 512 // of all its arrays and objects
+	maxMembers = 512  // of all arrays and objects together
+	maxKey     = 1024 // bytes
 )
 
 var (
+	errUTF8    = errors.New("the text is not UTF-8")
 	errDepth   = fmt.Errorf("arrays and objects are nested more than %d deep", maxDepth)
 	errMembers = fmt.Errorf("arrays and objects have more than %d members", maxMembers)
+	errKey     = fmt.Errorf("a key has more than %d bytes", maxKey)
 )
 
-// Check returns an error when data is nested too deep or has too many members. Whether it is JSON
-// is for package encoding/json to say.
-func Check(data []byte) error { return new(counter).add(data) }
-
-// Reader returns a reader of what r has, which ends with such an error where Check would return it.
-func Reader(r io.Reader) io.Reader { return &reader{r: r} }
-
-type reader struct {
-	r io.Reader
-	c counter
-}
-
-func (r *reader) Read(b []byte) (int, error) {
-	n, err := r.r.Read(b)
-	if over := r.c.add(b[:n]); over != nil {
-		return 0, over
+// Check returns an error if data exceeds a limit or is not UTF-8. It does not validate the syntax.
+func Check(data []byte) error {
+	if !utf8.Valid(data) {
+		return errUTF8
 	}
-	return n, err
-}
-
-type counter struct {
-	depth, members   int
-	inString, escape bool
-}
-
-func (c *counter) add(data []byte) error {
-	for _, b := range data {
-		switch {
-		case c.escape:
-			c.escape = false
-		case c.inString:
-			c.escape, c.inString = b == '\\', b != '"'
-		case b == '"':
-			c.inString = true
-		case b == '[' || b == '{':
-			if c.depth++; c.depth > maxDepth {
+	var depth, members, lastString int
+	for i := 0; i < len(data); i++ {
+		switch data[i] {
+		case '"':
+			lastString = stringLength(data[i+1:])
+			i += lastString + 1
+		case ':':
+			if lastString > maxKey {
+				return errKey
+			}
+		case '[', '{':
+			if depth++; depth > maxDepth {
 				return errDepth
 			}
-		case b == ']' || b == '}':
-			c.depth--
-		case b == ',':
-			if c.members++; c.members >= maxMembers {
+		case ']', '}':
+			depth--
+		case ',':
+			if members++; members >= maxMembers {
 				return errMembers
 			}
 		}
 	}
 	return nil
+}
+
+// stringLength returns the number of bytes before the closing quote.
+func stringLength(data []byte) (n int) {
+	for ; n < len(data) && data[n] != '"'; n++ {
+		if data[n] == '\\' {
+			n++
+		}
+	}
+	return n
 }

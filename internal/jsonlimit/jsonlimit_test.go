@@ -1,11 +1,8 @@
 package jsonlimit
 
 import (
-	"encoding/json"
-	"errors"
 	"strings"
 	"testing"
-	"testing/iotest"
 )
 
 func TestLimits(t *testing.T) {
@@ -24,14 +21,13 @@ func TestLimits(t *testing.T) {
 		{`"` + strings.Repeat("[,", 1000) + `"`, nil},
 		{`"\"` + strings.Repeat("[,", 1000) + `\\"`, nil},
 		{`["\\",` + strings.Repeat("[", 1000), errDepth},
+		{`{"` + strings.Repeat("k", maxKey) + `":"` + strings.Repeat(":", 2*maxKey) + `"}`, nil},
+		{`{"` + strings.Repeat("k", maxKey+1) + `" :1}`, errKey},
+		{"\"\xff\"", errUTF8},
+		{`"\`, nil},
 	} {
 		if err := Check([]byte(c.text)); err != c.want {
 			t.Errorf("%.40s: %v, want %v", c.text, err, c.want)
-		}
-		var v any
-		err := json.NewDecoder(Reader(iotest.OneByteReader(strings.NewReader(c.text)))).Decode(&v)
-		if c.want != nil && !errors.Is(err, c.want) || c.want == nil && c.text != "" && err != nil {
-			t.Errorf("%.40s: read with %v, want %v", c.text, err, c.want)
 		}
 	}
 }

@@ -1,7 +1,6 @@
-// Package places is how strangers share what there is a limited number of. While half of
-// it is free everyone gets some: many nodes behind one address are usual, and a crowd is
-// not an attack. The other half is for owners of addresses that have less than a sixteenth
-// of all.
+// Package places shares a limited number of slots among unauthenticated peers. Any peer gets
+// slots while half are free, since many nodes behind one address are normal. The other half
+// is reserved for addresses that hold less than a sixteenth of all.
 package places
 
 import (
@@ -9,35 +8,37 @@ import (
 	"net/netip"
 )
 
-// Places is a number of places, or of bytes. Its methods are called under the lock of
-// whoever has it.
+// Places counts slots, or bytes, by owner. It is not safe for concurrent use.
 type Places struct {
 	max   int
 	taken int
 	by    map[netip.Prefix]int
 }
 
-// New makes max places.
+// New returns max free slots.
 func New(max int) Places { return Places{max: max, by: make(map[netip.Prefix]int)} }
 
-// Full reports whether all are taken.
+// Full reports whether all slots are taken.
 func (p *Places) Full() bool { return p.taken >= p.max }
 
-// Taken is how many are, and Owners by how many.
-func (p *Places) Taken() int  { return p.taken }
+// Taken returns the number of slots in use.
+func (p *Places) Taken() int { return p.taken }
+
+// Owners returns the number of owners that hold slots.
 func (p *Places) Owners() int { return len(p.by) }
 
-// Fits reports whether that owner gets n more.
+// Fits reports whether owner may take n more slots.
 func (p *Places) Fits(owner netip.Prefix, n int) bool {
 	return p.taken+n <= p.max && (p.taken+n <= (p.max+1)/2 || p.by[owner] < max(1, p.max/16))
 }
 
-// Take takes n, whether they fit or not, and Give gives them back.
+// Take takes n slots, whether they fit or not.
 func (p *Places) Take(owner netip.Prefix, n int) {
 	p.taken += n
 	p.by[owner] += n
 }
 
+// Give releases n slots.
 func (p *Places) Give(owner netip.Prefix, n int) {
 	p.taken -= n
 	if p.by[owner] -= n; p.by[owner] == 0 {
@@ -45,8 +46,8 @@ func (p *Places) Give(owner netip.Prefix, n int) {
 	}
 }
 
-// Owner is what one owner of addresses usually has: an IPv4 address or an IPv6 /64. Other
-// kinds of address share one.
+// Owner returns the prefix that one party usually controls: an IPv4 address or an IPv6 /64. All
+// other kinds of address share the zero prefix.
 func Owner(addr net.Addr) netip.Prefix {
 	var from netip.AddrPort
 	switch addr := addr.(type) {

@@ -1,5 +1,4 @@
-// Package quiet is for lines of a log that others decide the number of: a member that was taken
-// over, say, or a stranger. They must not be able to fill the disk.
+// Package quiet rate-limits log lines that peers can cause, so that no peer can fill the disk.
 package quiet
 
 import (
@@ -10,8 +9,8 @@ import (
 	"time"
 )
 
-// Log writes so many lines of a kind per interval at most, and says in the next one how many it held
-// back. Its methods may be called concurrently.
+// Log limits the lines of each kind per interval. The next line that passes reports how many
+// were suppressed. It is safe for concurrent use.
 type Log struct {
 	to       *slog.Logger
 	most     int
@@ -33,7 +32,7 @@ const maxKinds = 64
 // New makes a Log that writes one line of a kind per second to another log.
 func New(to *slog.Logger) *Log { return NewLimited(to, 1, time.Second) }
 
-// NewLimited makes a Log that writes so many lines of a kind per interval.
+// NewLimited returns a Log that writes at most that many lines of a kind per interval.
 func NewLimited(to *slog.Logger, most int, interval time.Duration) *Log {
 	return &Log{to: to, most: most, interval: interval, kinds: make(map[string]*kind)}
 }

@@ -29,7 +29,7 @@ func newListener(p *Process, at netip.AddrPort) *listener {
 func (l *listener) Accept() (net.Conn, error) {
 	l.p.n.mu.Lock()
 	defer l.p.n.mu.Unlock()
-	for !l.closed && len(l.queue) == 0 {
+	for !l.closed && (len(l.queue) == 0 || l.p.stalled) {
 		l.came.Wait()
 	}
 	if l.closed {
@@ -49,6 +49,8 @@ func (l *listener) Close() error {
 	l.shut()
 	return nil
 }
+
+func (l *listener) wake() { l.came.Broadcast() }
 
 // shut implements socket. What was not accepted is reset.
 func (l *listener) shut() {

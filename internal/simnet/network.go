@@ -1,21 +1,15 @@
-// Package simnet is a network in memory whose time may be that of a testing/synctest
-// bubble: hosts with addresses, processes on them with streams and datagrams, and
-// faults that come and go. [Network] is the core type; a [Process] is what a node is
-// put on (see package underlay).
+// Package simnet is a network in memory that also runs in the simulated time of testing/synctest. A [Network]
+// has hosts and faults. A [Process] on a host provides the sockets of one node (see package underlay).
 //
-// What happens to a packet is what would on a network of hosts with TCP: a lost
-// segment comes late and what follows it waits, a stream through a cut is silent until
-// it is repeated or given up after half a minute, the kernel of a host says that a process
-// is gone and a host that has lost its power says nothing.
+// Streams behave like TCP. A lost segment arrives late and delays those behind it. A stream across a partition
+// is silent until a retransmission gets through, or fails after half a minute. A host closes the streams of a
+// dead process; a host without power sends nothing.
 //
-// All chance comes from the seed: the fate of the n-th packet and of the n-th segment
-// between two hosts does not depend on what others send. Which of two goroutines sends
-// first is Go's to decide, so two runs of one seed are alike and not the same.
+// All randomness comes from the seed. The fate of the n-th packet or segment between two hosts does not depend
+// on other traffic. Goroutine scheduling still varies, so two runs with one seed are similar but not identical.
 package simnet
 
 import (
-	"encoding/binary"
-	"fmt"
 	"hash/fnv"
 	"math/rand/v2"
 	"net"
@@ -34,8 +28,7 @@ const (
 	giveUp = 30 * time.Second
 )
 
-// Fault makes a network worse for some of its ordered pairs of hosts. Those that hold at
-// once add up.
+// Fault degrades the traffic between the ordered pairs of hosts that Hits selects. Concurrent faults add up.
 type Fault struct {
 	Hits func(from, to netip.Addr) bool
 
@@ -57,10 +50,11 @@ type Network struct {
 	counts  Counts
 }
 
-// Counts are of what has happened in a network.
+// Counts holds the traffic counters of a Network.
 type Counts struct {
 	Packets, PacketsLost   int // datagrams
 	Segments, Repeated     int // of streams; with those that a cut stopped
+	Bytes                  int // in datagrams and segments, without headers
 	Dials, Refused, Resets int
 	GivenUp                int // streams between hosts that could not reach each other
 }
@@ -71,8 +65,8 @@ type pair struct{ from, to netip.Addr }
 type path struct {
 	now      Fault     // the sum of the faults
 	broken   time.Time // since when one of the hosts does not hear the other; zero: both do
-	packets  *rand.Rand
-	segments *rand.Rand
+	packets  rand.PCG
+	segments rand.PCG
 }
 
 // host is a machine, or where none is yet.
@@ -96,7 +90,7 @@ func (n *Network) Counts() Counts {
 	return n.counts
 }
 
-// Add lets a fault begin; end ends it.
+// Add applies a fault until end is called.
 func (n *Network) Add(f Fault) (end func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -113,8 +107,8 @@ func (n *Network) Add(f Fault) (end func()) {
 	}
 }
 
-// Power takes a host's power or gives it back. Without it, the host does not answer, and
-// nobody hears that its streams are gone. Its processes are to be killed then.
+// Power switches a host on or off. A host that is off sends nothing, not even resets. The caller kills its
+// processes.
 func (n *Network) Power(ip netip.Addr, on bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -122,8 +116,8 @@ func (n *Network) Power(ip netip.Addr, on bool) {
 	n.recompute()
 }
 
-// Reset breaks one stream, chosen by rnd, at both ends and in the middle of what is on its
-// way. It reports whether there was one.
+// Reset breaks a random stream at both ends, after delivering part of the data in flight. It reports whether
+// there was a stream.
 func (n *Network) Reset(rnd *rand.Rand) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -163,10 +157,11 @@ func (n *Network) path(from, to netip.Addr) *path {
 	return p
 }
 
-func (n *Network) chance(what string, key pair) *rand.Rand {
+func (n *Network) chance(what string, key pair) rand.PCG {
+	var buf [96]byte
 	h := fnv.New64a()
-	fmt.Fprint(h, what, key.from, key.to)
-	return rand.New(rand.NewPCG(n.seed, binary.BigEndian.Uint64(h.Sum(nil))))
+	h.Write(key.to.AppendTo(append(key.from.AppendTo(append(buf[:0], what...)), ' ')))
+	return *rand.NewPCG(n.seed, h.Sum64())
 }
 
 // recompute has all paths know of a change. The caller holds mu.
@@ -175,6 +170,7 @@ func (n *Network) recompute() {
 	for key, p := range n.paths {
 		n.refresh(key, p, now)
 	}
+	time.AfterFunc(giveUp, func() { n.giveUp(now) })
 }
 
 func (n *Network) refresh(key pair, p *path, now time.Time) {
@@ -183,7 +179,6 @@ func (n *Network) refresh(key pair, p *path, now time.Time) {
 		p.broken = time.Time{}
 	} else if p.broken.IsZero() {
 		p.broken = now
-		time.AfterFunc(giveUp, func() { n.giveUp(key, p, now) })
 	}
 }
 
@@ -203,14 +198,11 @@ func (n *Network) sum(key pair) Fault {
 }
 
 // giveUp ends the streams between two hosts that have not heard each other since then.
-func (n *Network) giveUp(key pair, p *path, since time.Time) {
+func (n *Network) giveUp(since time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if p.broken != since {
-		return
-	}
 	for _, s := range slices.Clone(n.streams) {
-		if s.local.Addr() == key.from && s.remote.Addr() == key.to {
+		if n.path(s.local.Addr(), s.remote.Addr()).broken.Equal(since) {
 			n.counts.GivenUp++
 			s.fail(errTimedOut)
 			s.peer.fail(errTimedOut)
@@ -219,7 +211,8 @@ func (n *Network) giveUp(key pair, p *path, since time.Time) {
 }
 
 // delay draws how long a packet takes and whether it is lost.
-func (p *path) delay(rnd *rand.Rand) (d time.Duration, lost bool) {
+func (p *path) delay(source *rand.PCG) (d time.Duration, lost bool) {
+	rnd := rand.New(source)
 	d = latency + p.now.Latency + time.Duration(rnd.Float64()*float64(jitter+p.now.Jitter))
 	return d, rnd.Float64() < p.now.Loss
 }

@@ -37,7 +37,7 @@ func newPacketConn(p *Process, at netip.AddrPort) *packetConn {
 func (c *packetConn) ReadFromUDPAddrPort(b []byte) (int, netip.AddrPort, error) {
 	c.p.n.mu.Lock()
 	defer c.p.n.mu.Unlock()
-	for !c.closed && len(c.queue) == 0 {
+	for !c.closed && (len(c.queue) == 0 || c.p.stalled) {
 		c.came.Wait()
 	}
 	if c.closed {
@@ -57,8 +57,9 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 		return 0, net.ErrClosed
 	}
 	n.counts.Packets++
+	n.counts.Bytes += len(b)
 	way := n.path(c.at.Addr(), to.Addr())
-	d, lost := way.delay(way.packets)
+	d, lost := way.delay(&way.packets)
 	if lost || way.now.Cut {
 		n.counts.PacketsLost++
 		return len(b), nil
@@ -92,6 +93,8 @@ func (c *packetConn) Close() error {
 	c.shut()
 	return nil
 }
+
+func (c *packetConn) wake() { c.came.Broadcast() }
 
 // shut implements socket.
 func (c *packetConn) shut() {

@@ -18,13 +18,17 @@ type Process struct {
 
 	// Guarded by n.mu.
 	killed  bool
+	stalled bool
 	sockets map[socket]struct{}
 }
 
 var _ underlay.Network = (*Process)(nil)
 
 // socket is what the kernel closes when a process dies. The caller holds the network's mu.
-type socket interface{ shut() }
+type socket interface {
+	shut()
+	wake() // its readers, after a stall
+}
 
 // Start starts a process on the host at ip.
 func (n *Network) Start(ip netip.Addr) *Process {
@@ -41,6 +45,21 @@ func (p *Process) Kill() {
 	p.killed = true
 	for s := range p.sockets {
 		s.shut()
+	}
+}
+
+// Stall makes the process read and accept nothing for d, as if it had no CPU, and returns after that time.
+// Its host still queues packets and connections. Its timers run on, so its own timeouts expire meanwhile.
+func (p *Process) Stall(d time.Duration) {
+	p.n.mu.Lock()
+	p.stalled = true
+	p.n.mu.Unlock()
+	time.Sleep(d)
+	p.n.mu.Lock()
+	defer p.n.mu.Unlock()
+	p.stalled = false
+	for s := range p.sockets {
+		s.wake()
 	}
 }
 
@@ -161,8 +180,8 @@ func (p *Process) handshake(to netip.AddrPort) (there, back time.Duration, arriv
 	}
 	p.n.counts.Dials++
 	out, in := p.n.path(p.host.ip, to.Addr()), p.n.path(to.Addr(), p.host.ip)
-	there, lostOut := out.delay(out.segments)
-	back, lostIn := in.delay(in.segments)
+	there, lostOut := out.delay(&out.segments)
+	back, lostIn := in.delay(&in.segments)
 	_, known := p.n.hosts[to.Addr()]
 	arrives = known && !lostOut && !lostIn && !out.now.Cut && !in.now.Cut
 	return there, back, arrives, nil

@@ -26,17 +26,17 @@ func only(from, to netip.Addr) func(netip.Addr, netip.Addr) bool {
 	return func(a, b netip.Addr) bool { return a == from && b == to }
 }
 
-// town is two processes with a stream between them.
-type town struct {
+// fixture is two processes with a stream between them.
+type fixture struct {
 	n    *Network
 	a, b *Process
 	x, y net.Conn // x dialed
 }
 
-// inTown runs f in a bubble.
-func inTown(t *testing.T, f func(t *testing.T, w *town)) {
+// inFixture runs f in a bubble.
+func inFixture(t *testing.T, f func(t *testing.T, w *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &town{n: New(1)}
+		w := &fixture{n: New(1)}
 		w.a, w.b = w.n.Start(left), w.n.Start(right)
 		l, err := w.b.Listen("10.0.0.2:80")
 		if err != nil {
@@ -79,7 +79,7 @@ func readError(t *testing.T, c net.Conn, want error) {
 }
 
 func TestStreamCarries(t *testing.T) {
-	inTown(t, func(t *testing.T, w *town) {
+	inFixture(t, func(t *testing.T, w *fixture) {
 		w.n.Add(Fault{Hits: everywhere, Loss: 0.3, Jitter: 10 * time.Millisecond})
 		all := make([]byte, 3<<20)
 		for i := range all {
@@ -110,7 +110,7 @@ func TestStreamCarries(t *testing.T) {
 
 // A writer waits for a reader, and its deadline ends that.
 func TestStreamPressesBack(t *testing.T) {
-	inTown(t, func(t *testing.T, w *town) {
+	inFixture(t, func(t *testing.T, w *fixture) {
 		begun := time.Now()
 		_ = w.x.SetWriteDeadline(begun.Add(time.Minute))
 		n, err := w.x.Write(make([]byte, 10*window))
@@ -127,7 +127,7 @@ func TestStreamPressesBack(t *testing.T) {
 }
 
 func TestReadDeadline(t *testing.T) {
-	inTown(t, func(t *testing.T, w *town) {
+	inFixture(t, func(t *testing.T, w *fixture) {
 		_ = w.x.SetReadDeadline(time.Now().Add(time.Second))
 		readError(t, w.x, os.ErrDeadlineExceeded)
 		_ = w.x.SetReadDeadline(time.Time{})
@@ -139,7 +139,7 @@ func TestReadDeadline(t *testing.T) {
 // A stream through a cut is silent, and goes on after it as TCP does; what waits longest
 // waits longest for the next attempt.
 func TestCut(t *testing.T) {
-	inTown(t, func(t *testing.T, w *town) {
+	inFixture(t, func(t *testing.T, w *fixture) {
 		heal := w.n.Add(Fault{Hits: only(left, right), Cut: true})
 		write(t, w.x, "late")
 		write(t, w.y, "other way")
@@ -158,7 +158,7 @@ func TestCut(t *testing.T) {
 
 // Hosts that do not hear each other for long give up their streams.
 func TestGiveUp(t *testing.T) {
-	inTown(t, func(t *testing.T, w *town) {
+	inFixture(t, func(t *testing.T, w *fixture) {
 		heal := w.n.Add(Fault{Hits: only(right, left), Cut: true})
 		time.Sleep(giveUp - time.Second)
 		heal()
@@ -176,21 +176,21 @@ func TestGiveUp(t *testing.T) {
 func TestEnds(t *testing.T) {
 	for _, tt := range []struct {
 		name string
-		end  func(w *town)
+		end  func(w *fixture)
 		want error
 		left string // what is read before it
 	}{
-		{"close", func(w *town) { _ = w.x.Close() }, io.EOF, "left"},
-		{"kill", func(w *town) { w.a.Kill() }, io.EOF, "left"},
-		{"close with something unread", func(w *town) {
+		{"close", func(w *fixture) { _ = w.x.Close() }, io.EOF, "left"},
+		{"kill", func(w *fixture) { w.a.Kill() }, io.EOF, "left"},
+		{"close with something unread", func(w *fixture) {
 			_, _ = w.y.Write([]byte("unread"))
 			time.Sleep(time.Second)
 			_ = w.x.Close()
 		}, syscall.ECONNRESET, "left"},
-		{"reset", func(w *town) { time.Sleep(time.Second); w.n.Reset(rand.New(rand.NewPCG(1, 1))) }, syscall.ECONNRESET, "left"},
+		{"reset", func(w *fixture) { time.Sleep(time.Second); w.n.Reset(rand.New(rand.NewPCG(1, 1))) }, syscall.ECONNRESET, "left"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			inTown(t, func(t *testing.T, w *town) {
+			inFixture(t, func(t *testing.T, w *fixture) {
 				write(t, w.x, tt.left)
 				tt.end(w)
 				read(t, w.y, tt.left)
@@ -205,7 +205,7 @@ func TestEnds(t *testing.T) {
 
 // Who writes to an end that is closed hears of it.
 func TestWriteToNobody(t *testing.T) {
-	inTown(t, func(t *testing.T, w *town) {
+	inFixture(t, func(t *testing.T, w *fixture) {
 		w.b.Kill()
 		read(t, w.x, "")
 		readError(t, w.x, io.EOF)
@@ -222,7 +222,7 @@ func TestWriteToNobody(t *testing.T) {
 
 // A host without power says nothing, and when it is back it does not know what was.
 func TestPower(t *testing.T) {
-	inTown(t, func(t *testing.T, w *town) {
+	inFixture(t, func(t *testing.T, w *fixture) {
 		w.n.Power(right, false)
 		w.b.Kill()
 		_ = w.x.SetReadDeadline(time.Now().Add(10 * time.Second))
@@ -243,7 +243,7 @@ func TestPower(t *testing.T) {
 }
 
 func TestKilledProcessHasNothing(t *testing.T) {
-	inTown(t, func(t *testing.T, w *town) {
+	inFixture(t, func(t *testing.T, w *fixture) {
 		w.a.Kill()
 		if _, err := w.a.Listen("10.0.0.1:81"); !errors.Is(err, net.ErrClosed) {
 			t.Error(err)
@@ -261,7 +261,7 @@ func TestKilledProcessHasNothing(t *testing.T) {
 }
 
 func TestListenErrors(t *testing.T) {
-	inTown(t, func(t *testing.T, w *town) {
+	inFixture(t, func(t *testing.T, w *fixture) {
 		if _, err := w.b.Listen("10.0.0.2:80"); !errors.Is(err, syscall.EADDRINUSE) {
 			t.Error(err)
 		}
@@ -325,11 +325,11 @@ func TestSeed(t *testing.T) {
 		n.Add(Fault{Hits: everywhere, Loss: 0.5})
 		p, q := n.path(left, right), n.path(right, left)
 		for range 64 {
-			_, l := p.delay(p.packets)
+			_, l := p.delay(&p.packets)
 			lost = append(lost, l)
 			if others {
-				q.delay(q.packets)
-				p.delay(p.segments)
+				q.delay(&q.packets)
+				p.delay(&p.segments)
 			}
 		}
 		return lost

@@ -75,6 +75,7 @@ func (s *stream) Read(b []byte) (int, error) {
 			return 0, s.opError("read", net.ErrClosed)
 		case s.reading.passed():
 			return 0, s.opError("read", os.ErrDeadlineExceeded)
+		case s.p.stalled:
 		case len(s.buf) > 0:
 			n := copy(b, s.buf)
 			if s.buf = s.buf[n:]; len(s.buf) == 0 {
@@ -124,8 +125,9 @@ func (s *stream) Write(b []byte) (written int, err error) {
 // push puts a segment on its way. Those before it arrive before it.
 func (s *stream) push(g segment) {
 	s.n.counts.Segments++
+	s.n.counts.Bytes += len(g.data)
 	way := s.n.path(s.local.Addr(), s.remote.Addr())
-	took, lost := way.delay(way.segments)
+	took, lost := way.delay(&way.segments)
 	if lost {
 		took, g.again = repeatMin, 2*repeatMin
 	}
@@ -191,7 +193,7 @@ func (s *stream) deliver() {
 func (s *stream) resend(g *segment, now time.Time) {
 	s.n.counts.Repeated++
 	way := s.n.path(s.local.Addr(), s.remote.Addr())
-	took, lost := way.delay(way.segments)
+	took, lost := way.delay(&way.segments)
 	if lost {
 		took, g.again = g.again, min(2*g.again, repeatMax)
 	} else {
@@ -250,6 +252,8 @@ func (s *stream) Close() error {
 	return nil
 }
 
+func (s *stream) wake() { s.readable.Broadcast() }
+
 // shut implements socket.
 func (s *stream) shut() {
 	if s.closed {
@@ -271,7 +275,7 @@ func (s *stream) shut() {
 // abort ends the stream with a reset, which may get lost.
 func (s *stream) abort() {
 	way := s.n.path(s.local.Addr(), s.remote.Addr())
-	took, lost := way.delay(way.segments)
+	took, lost := way.delay(&way.segments)
 	if s.err == nil && !lost && !way.now.Cut {
 		time.AfterFunc(took, func() {
 			s.n.mu.Lock()

@@ -1,12 +1,11 @@
-// Package ws gives the sockets of this program SP over websockets: ws://HOST:PORT/PATH,
-// and wss:// over TLS. A program that wants it imports this package for its effect:
+// Package ws adds SP over websockets: ws://HOST:PORT/PATH, and wss:// over TLS. Import it for
+// its effect:
 //
 //	import _ "github.com/parley-mesh/parley/sp/ws"
 //
-// It is mangos' transport. Package sp's limits of messages, queues and connections hold on
-// it; deadlines and caps for handshakes, which it has not, do not. A connection that shakes
-// hands in the moment in which its listener closes may be kept, with a goroutine, until the
-// program ends: mangos' listener forgets it.
+// The transport is mangos'. Package sp limits its messages, queues and connections, but not its
+// handshakes. mangos may leak a connection and its goroutine when the listener closes during
+// their handshake.
 package ws
 
 import (

@@ -120,16 +120,13 @@ func (c *stranger) send(b []byte) {
 	}
 }
 
-// disconnected waits until the target has ended the connection, and returns how
-// long that took.
-func (c *stranger) disconnected() time.Duration {
+// disconnected waits until the target has ended the connection.
+func (c *stranger) disconnected() {
 	c.t.Helper()
-	began := time.Now()
-	_ = c.SetReadDeadline(began.Add(soon))
+	_ = c.SetReadDeadline(time.Now().Add(soon))
 	if _, err := io.Copy(io.Discard, c); errors.Is(err, os.ErrDeadlineExceeded) {
 		c.t.Fatalf("not disconnected within %v", soon)
 	}
-	return time.Since(began)
 }
 
 // trickle sends the bytes one by one until the target ends the connection, which it

@@ -4,11 +4,14 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A thousand come and go, each in its own way; nothing of them stays.
+// Strangers come and go, each in its own way; nothing of them stays.
 func TestComeAndGo(t *testing.T) {
+	testwait.LongOnly(t)
+	t.Parallel()
 	for _, tt := range []struct {
 		name      string
 		tls       bool
@@ -68,7 +71,7 @@ func comeAndGo(t *testing.T, tls bool, strangers int) {
 			c.reset()
 		},
 	}
-	to := newTarget(t, targetSpec{TLS: tls})
+	to := newTarget(t, targetSpec{TLS: tls, MaxPending: 4 * strangers, MaxPipes: 4 * strangers})
 	honest := newAsker(t, to)
 	for _, way := range ways {
 		way(t, to)

@@ -5,11 +5,15 @@ package attack
 import (
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // The target has no descriptors left. It serves those it has, waits for better
 // times without turning in circles, and takes the next when they come.
 func TestNoDescriptorsLeft(t *testing.T) {
+	testwait.LongOnly(t)
+	t.Parallel()
 	const free, strangers = 64, 120
 	to := newTarget(t, targetSpec{FreeFiles: free})
 	honest := newAsker(t, to)

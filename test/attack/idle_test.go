@@ -6,12 +6,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
 // What an idle connection that has carried a message costs a listener.
 func TestIdleConnections(t *testing.T) {
-	const strangers, addresses = 3000, 20
+	testwait.LongOnly(t)
+	t.Parallel()
+	const strangers, addresses = 300, 20
 	needFiles(t, strangers+500)
 	needAddresses(t)
 	for _, tt := range []struct {

@@ -3,6 +3,7 @@ package attack
 import (
 	"crypto/cipher"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -13,14 +14,13 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
-
-// elsewhere is where an attacker would like to have messages sent.
-var elsewhere = netip.MustParseAddrPort("127.0.0.1:9")
 
 // keyHolder has the key of gossip, and no certificate.
 type keyHolder struct {
-	*town
+	*securedCluster
 	aead cipher.AEAD
 }
 
@@ -36,9 +36,10 @@ func (k *keyHolder) say(to *node, messages ...[]byte) func(testing.TB) {
 // looked at.
 var goodbye = ours(frameGoodbye, []byte{0, 0, 0, 0, 0, 0, 0, 1}, []byte("honest"))
 
-// Whoever has the key of gossip, and no certificate, may say anything, and is not believed.
+// An attacker that has the key of gossip, and no certificate, may say anything, and is not believed.
 func TestKeyHolder(t *testing.T) {
-	w := newTown(t)
+	t.Parallel()
+	w := newCluster(t)
 	victim, _ := w.pair()
 	honest := w.overhear(victim, w.identity("spy", identity.Leaf{}))["honest"]
 	k := &keyHolder{w, sealer(t, w.key)}
@@ -51,18 +52,20 @@ func TestKeyHolder(t *testing.T) {
 		return b
 	}
 	moved := honest.meta
-	moved.Services = map[string]string{"unicast-rep": ":9", "unicast-pull": ":9"}
+	port := fmt.Sprint(":", w.elsewhere.Port())
+	moved.Services = map[string]string{"unicast-rep": port, "unicast-pull": port}
 	squeezed := []byte{kindCompress, 0x82}
 	var (
 		unsigned = func(s *nodeStats) *uint64 { return &s.Gossip.Rejected.Unsigned }
 		refused  = func(s *nodeStats) *uint64 { return &s.Gossip.PacketsRefused }
 	)
 	for _, a := range []attack{
-		{"a node is elsewhere, by its own record", say(alive(honest.key(), elsewhere, honest.raw, versions)),
+		{"a node is elsewhere, by its own record", say(alive(honest.key(), w.elsewhere, honest.raw, versions)),
 			func(s *nodeStats) *uint64 { return &s.Gossip.Rejected.Address }, nil},
 		{"a node offers its services elsewhere", say(alive(honest.key(), honest.addr, plain(moved), versions)), unsigned, nil},
-		{"a node that is not there", say(alive("ghost~0000000000000001", elsewhere, plain(codec.Metadata{Name: "ghost", Instance: 1, Epoch: 1}), versions)), unsigned, nil},
-		{"metadata of 50 KiB", say(alive("ghost~0000000000000001", elsewhere, make([]byte, 50<<10), versions)),
+		{"a node that is not there", say(alive("ghost~0000000000000001", w.elsewhere, plain(codec.Metadata{Name: "ghost", Instance: 1, Epoch: 1}), versions)), unsigned, nil},
+		{"metadata of 50 KiB", say(alive("ghost~0000000000000001", w.elsewhere, make([]byte, 50<<10), versions)), refused, nil},
+		{"metadata of 5 KiB", say(alive("ghost~0000000000000001", w.elsewhere, make([]byte, 5<<10), versions)),
 			func(s *nodeStats) *uint64 { return &s.Gossip.Rejected.Metadata }, nil},
 		{"versions that nobody speaks", say(alive(honest.key(), honest.addr, honest.raw, []byte{9, 9, 9, 9, 9, 9})),
 			func(s *nodeStats) *uint64 { return &s.Gossip.Rejected.Protocol }, nil},
@@ -72,7 +75,7 @@ func TestKeyHolder(t *testing.T) {
 		{"nothing at all", func(t testing.TB) { throw(t, victim.addr(), sealed(k.aead, nil)) }, refused, nil},
 		{"padding of memberlist's first encryption", say(make([]byte, 45), append([]byte{kindEncrypt}, make([]byte, 45)...), goodbye), unsigned, nil},
 		{"another cluster's label, and two of them", func(t testing.TB) {
-			believed := alive(honest.key(), elsewhere, honest.raw, versions)
+			believed := alive(honest.key(), w.elsewhere, honest.raw, versions)
 			throw(t, victim.addr(), sealed(k.aead, labeled("other", believed)), sealed(k.aead, labeled(w.name, labeled(w.name, believed))))
 			say(goodbye)(t)
 		}, unsigned, nil},
@@ -93,36 +96,41 @@ func TestKeyHolder(t *testing.T) {
 	}
 }
 
-// Whoever has the key says that a node is dead or has left, and can never be contradicted in
+// An attacker that has the key says that a node is dead or has left, and can never be contradicted in
 // memberlist. The node is asked, and stays where it is.
 func TestForgedDeath(t *testing.T) {
-	t.Parallel() // it mostly waits
+	t.Parallel()
 	for _, tt := range []struct {
 		name string
-		does func(honest record) [][]byte
+		does func(w *securedCluster, honest record) [][]byte
 	}{
-		{"suspected", func(honest record) [][]byte {
+		{"suspected", func(w *securedCluster, honest record) [][]byte {
 			return [][]byte{gone(kindSuspect, honest.key(), "ghost~0000000000000001")}
 		}},
-		{"dead", func(honest record) [][]byte { return [][]byte{gone(kindDead, honest.key(), "ghost~0000000000000001")} }},
-		{"left, then alive elsewhere", func(honest record) [][]byte {
-			return [][]byte{gone(kindDead, honest.key(), honest.key()), alive(honest.key(), elsewhere, honest.raw, versions)}
+		{"dead", func(w *securedCluster, honest record) [][]byte {
+			return [][]byte{gone(kindDead, honest.key(), "ghost~0000000000000001")}
+		}},
+		{"left, then alive elsewhere", func(w *securedCluster, honest record) [][]byte {
+			return [][]byte{gone(kindDead, honest.key(), honest.key()), alive(honest.key(), w.elsewhere, honest.raw, versions)}
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel() // they mostly wait
-			w := newTown(t)
+			t.Parallel()
+			w := newCluster(t)
 			victim, honest := w.pair()
 			known := w.overhear(victim, w.identity("spy", identity.Leaf{}))["honest"]
 			k := &keyHolder{w, sealer(t, w.key)}
 			before := victim.look().Members
-			victim.bear(t, attack{"at first", k.say(victim, tt.does(known)...), func(s *nodeStats) *uint64 { return &s.Gossip.Asked },
-				func(s *nodeStats) { s.Gossip.Rejected.Address = 0 }})
+			victim.bear(t, attack{"at first", k.say(victim, tt.does(w, known)...), func(s *nodeStats) *uint64 { return &s.Gossip.Asked },
+				func(s *nodeStats) { // a state exchange follows a passed check
+					g := &s.Gossip
+					g.Rejected.Address, g.Repairs, g.RejoinAttempts, g.RejoinSuccesses, g.Strangers.Pending = 0, 0, 0, 0, 0
+				}})
 			r := victim.wait("it asks again", func(r nodeReport) bool { return r.Stats.Gossip.Asked > 1 })
 			if !reflect.DeepEqual(r.Members, before) {
 				t.Errorf("%+v became\n%+v", before, r.Members)
 			}
-			if s := victim.do(cmdSend, "honest"); s.Error != "" {
+			if s := victim.do(cmdSend, "honest", soon); s.Error != "" {
 				t.Error(s.Error)
 			}
 			if got := honest.look().Heard; len(got) != 1 {
@@ -132,9 +140,11 @@ func TestForgedDeath(t *testing.T) {
 	}
 }
 
-// Whoever has the key asks in somebody's name, who gets none of the answers. They are several times as long.
+// An attacker that has the key asks in somebody's name, who gets none of the answers. They are several times as long.
 func TestReflection(t *testing.T) {
-	w := newTown(t)
+	testwait.LongOnly(t)
+	t.Parallel()
+	w := newCluster(t)
 	victim, _ := w.pair()
 	k := &keyHolder{w, sealer(t, w.key)}
 	bystander, at := listenAside(t)
@@ -157,10 +167,11 @@ func TestReflection(t *testing.T) {
 // listenAside is a bystander: a socket that has nothing to do with any of it.
 func listenAside(t testing.TB) (*net.UDPConn, netip.AddrPort) {
 	t.Helper()
-	c, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	addr := netip.MustParseAddrPort(freeport.Addr(t)) // no ended node had it, so no stray gossip comes
+	c, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(addr))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	return c, c.LocalAddr().(*net.UDPAddr).AddrPort()
+	return c, addr
 }

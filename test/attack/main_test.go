@@ -9,48 +9,17 @@
 package attack
 
 import (
-	"encoding/json"
-	"flag"
-	"fmt"
 	"os"
 	"testing"
 
 	"go.uber.org/goleak"
-)
 
-// Environment variables that make this binary one of the other two processes.
-const (
-	envTarget = "PARLEY_ATTACK_TARGET" // a targetSpec
-	envAsker  = "PARLEY_ATTACK_ASKER"  // the hello of the target to ask
-	envNode   = "PARLEY_ATTACK_NODE"   // a nodeSpec
+	"github.com/parley-mesh/parley/test/harness"
 )
 
 func TestMain(m *testing.M) {
-	if v := os.Getenv(envTarget); v != "" {
-		var spec targetSpec
-		exitIf(json.Unmarshal([]byte(v), &spec))
-		exitIf(runTarget(spec))
-		return
-	}
-	if v := os.Getenv(envAsker); v != "" {
-		var of hello
-		exitIf(json.Unmarshal([]byte(v), &of))
-		exitIf(runAsker(of))
-		return
-	}
-	if v := os.Getenv(envNode); v != "" {
-		var spec nodeSpec
-		exitIf(json.Unmarshal([]byte(v), &spec))
-		exitIf(runNode(spec))
-		return
-	}
-	exitIf(flag.Set("test.parallel", "8")) // those that are parallel mostly wait; the command line wins
-	goleak.VerifyTestMain(m)
-}
-
-func exitIf(err error) {
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
+	harness.Role("target", runTarget)
+	harness.Role("asker", runAsker)
+	harness.Role("node", runNode)
+	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -12,11 +13,13 @@ import (
 	"net/netip"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -27,7 +30,7 @@ type member struct {
 	id *identity.Identity
 }
 
-func newMember(w *town) *member {
+func newMember(w *securedCluster) *member {
 	w.t.Helper()
 	return &member{keyHolder{w, sealer(w.t, w.key)}, w.identity("mallory", identity.Leaf{})}
 }
@@ -54,7 +57,7 @@ func (m *member) record(addr netip.AddrPort, stamp uint64, meta any) []byte {
 
 func (m *member) speak(to *node, name string, meta any) func(testing.TB) {
 	m.t.Helper()
-	return m.say(to, alive(name+"~0000000000000001", elsewhere, m.record(elsewhere, 1, meta), versions))
+	return m.say(to, alive(name+"~0000000000000001", m.elsewhere, m.record(m.elsewhere, 1, meta), versions))
 }
 
 // stream says something over a stream of gossip, and waits until the node ends it.
@@ -68,9 +71,10 @@ func (m *member) stream(to *node, said ...[]byte) func(testing.TB) {
 	}
 }
 
-// Whoever has a certificate is a member, and only itself.
+// An attacker that has a certificate is a member, and only itself.
 func TestMember(t *testing.T) {
-	w := newTown(t)
+	t.Parallel()
+	w := newCluster(t)
 	victim, _ := w.pair()
 	m := newMember(w)
 	honest := w.overhear(victim, m.id)["honest"]
@@ -89,7 +93,7 @@ func TestMember(t *testing.T) {
 		{"metadata of 2 KiB", m.speak(victim, "mallory", append(mallory, make([]byte, 2<<10)...)), metadata, nil},
 		{"versions that nobody speaks, in a state", func(t testing.TB) {
 			m.stream(victim, message(kindPushPull, field{"Nodes", 1}, field{"UserStateLen", 0}), message(0, field{"Name", honest.key()},
-				field{"Addr", elsewhere.Addr().AsSlice()}, field{"Port", 9}, field{"Meta", honest.raw}, field{"Incarnation", lastIncarnation}, field{"State", 0},
+				field{"Addr", m.elsewhere.Addr().AsSlice()}, field{"Port", int(m.elsewhere.Port())}, field{"Meta", honest.raw}, field{"Incarnation", lastIncarnation}, field{"State", 0},
 				field{"Vsn", []byte{9, 9, 9, 9, 9, 9}})[1:])(t)
 			m.say(victim, goodbye)(t)
 		}, func(s *nodeStats) *uint64 { return &s.Gossip.Rejected.Unsigned }, nil},
@@ -114,17 +118,16 @@ func (m *member) question(kind byte, number uint64, text []byte) []byte {
 	return slices.Concat(signed[1:], binary.BigEndian.AppendUint16(nil, uint16(len(seal))), seal, text)
 }
 
-// A member says of a thousand of its own starts that they are at a bystander's address. A few at a time are asked there
-// whether they live, and all together have the answers of one.
+// A member announces many instances at a bystander's address. All together get the packets of one. Liveness checks
+// use TCP; cluster.TestChecksOfOneNameAreLimited counts those.
 func TestMemberAtABystander(t *testing.T) {
-	t.Parallel() // it mostly waits
+	testwait.LongOnly(t)
+	t.Parallel()
 	const (
-		starts  = 1000
-		asked   = 20 << 10     // bytes a second: three starts, four questions of 800 to each in half a second
 		answers = 25 * 1 << 10 // one each 40 ms
 		burst   = 8 << 10      // eight of them at once
 	)
-	w := newTown(t)
+	w := newCluster(t)
 	victim, _ := w.pair()
 	for i := range 20 { // more than there is room for in its metadata
 		if s := victim.do(cmdAdvertise, fmt.Sprint("service-", i), ":1"); s.Error != "" {
@@ -136,11 +139,11 @@ func TestMemberAtABystander(t *testing.T) {
 	latest := codec.Metadata{Name: "mallory", Instance: 1, Epoch: 2}
 	for _, tt := range []struct {
 		name string
-		most int // bytes a second; 0: no node asks so
+		most int // bytes a second; 0: no packet is expected
 		says func(start uint64, record []byte, at netip.AddrPort) []byte
 	}{
-		{"records", asked, func(_ uint64, record []byte, _ netip.AddrPort) []byte { return ours(frameRecord, record) }},
-		{"questions whether a node lives", asked + answers, func(start uint64, record []byte, _ netip.AddrPort) []byte {
+		{"records", 0, func(_ uint64, record []byte, _ netip.AddrPort) []byte { return ours(frameRecord, record) }},
+		{"questions whether a node lives", answers, func(start uint64, record []byte, _ netip.AddrPort) []byte {
 			text := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, start), instance)
 			return ours(frameAsk, m.question(frameAsk, 1, append(text, record...)))
 		}},
@@ -152,13 +155,13 @@ func TestMemberAtABystander(t *testing.T) {
 			}
 			return ours(frameGuestQuery, binary.BigEndian.AppendUint16(nil, uint16(len(record))), record, m.question(frameQuery, 1, text))
 		}},
-		{"earlier starts", asked + answers, func(start uint64, record []byte, at netip.AddrPort) []byte {
+		{"earlier starts", answers, func(start uint64, record []byte, at netip.AddrPort) []byte {
 			return alive(fmt.Sprintf("mallory~%016x", start), at, record, versions)
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if tt.name == "earlier starts" {
-				m.say(victim, alive("mallory~0000000000000001", elsewhere, m.record(elsewhere, 1, latest), versions))(t)
+				m.say(victim, alive("mallory~0000000000000001", m.elsewhere, m.record(m.elsewhere, 1, latest), versions))(t)
 				victim.wait("the latest start is listed", func(r nodeReport) bool { return len(r.Members) == 3 })
 			}
 			bystander, at := listenAside(t)
@@ -166,7 +169,11 @@ func TestMemberAtABystander(t *testing.T) {
 			go func() {
 				sum, b := 0, make([]byte, 2000)
 				for {
-					_ = bystander.SetReadDeadline(time.Now().Add(time.Second)) // more than there is between two questions
+					silence := time.Second // more than there is between two questions
+					if sum == 0 && tt.most > 0 {
+						silence = soon
+					}
+					_ = bystander.SetReadDeadline(time.Now().Add(silence))
 					n, _, err := bystander.ReadFrom(b)
 					if err != nil {
 						got <- sum
@@ -175,7 +182,7 @@ func TestMemberAtABystander(t *testing.T) {
 					sum += n
 				}
 			}()
-			for i := range uint64(starts) {
+			for i := range testwait.Size[uint64](100, 1000) {
 				record := m.record(at, i+1, codec.Metadata{Name: "mallory", Instance: i + 2, Epoch: 1})
 				m.say(victim, tt.says(i+2, record, at))(t)
 			}
@@ -190,11 +197,18 @@ func TestMemberAtABystander(t *testing.T) {
 
 // A member that offers its services at a third party's address has nobody sent there.
 func TestEndpointOfAThirdParty(t *testing.T) {
-	w := newTown(t)
+	t.Parallel()
+	w := newCluster(t)
 	victim, _ := w.pair()
+	needAddresses(t)
+	third, err := net.Listen("tcp", address(1)+":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer third.Close()
 	mallory := w.start("mallory", nodeSpec{})
 	victim.bear(t, attack{"advertise", func(t testing.TB) {
-		if s := mallory.do(cmdAdvertise, "mail", "tls+tcp://192.0.2.7:25"); s.Error != "" {
+		if s := mallory.do(cmdAdvertise, "mail", "tls+tcp://"+third.Addr().String()); s.Error != "" {
 			t.Error(s.Error)
 		}
 	}, func(s *nodeStats) *uint64 { return &s.Gossip.Services.Elsewhere }, nil})
@@ -202,7 +216,8 @@ func TestEndpointOfAThirdParty(t *testing.T) {
 
 // A member speaks to another one in the name of a third.
 func TestAnothersName(t *testing.T) {
-	w := newTown(t)
+	t.Parallel()
+	w := newCluster(t)
 	victim, _ := w.pair()
 	m := newMember(w)
 	envelope := func(kind codec.Kind, to string) []byte {
@@ -265,11 +280,14 @@ func TestAnothersName(t *testing.T) {
 
 // Somebody takes the address of a node that has just died. It is asked, told nothing, and holds up nobody.
 func TestWrongNodeAtTheAddress(t *testing.T) {
-	t.Parallel() // it mostly waits
-	for name, listen := range map[string]func(t *testing.T, w *town, at string) (asked func() bool){
-		"a member": func(t *testing.T, w *town, at string) func() bool {
+	t.Parallel()
+	for name, listen := range map[string]func(t *testing.T, w *securedCluster, at string) (asked func() bool){
+		"a member": func(t *testing.T, w *securedCluster, at string) func() bool {
 			there, err := sp.ListenReplier("tls+tcp://"+at, func(context.Context, sp.Inbound) []byte { return nil },
 				sp.Config{Identity: newMember(w).id, Logger: slog.New(slog.DiscardHandler)})
+			if errors.Is(err, syscall.EADDRINUSE) {
+				t.Skip("another process has got the port")
+			}
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -281,8 +299,11 @@ func TestWrongNodeAtTheAddress(t *testing.T) {
 			})
 			return func() bool { s := there.Stats(); return s.Accepted+s.HandshakeFailed > 0 }
 		},
-		"somebody who says nothing": func(t *testing.T, _ *town, at string) func() bool {
+		"somebody who says nothing": func(t *testing.T, _ *securedCluster, at string) func() bool {
 			there, err := net.Listen("tcp", at)
+			if errors.Is(err, syscall.EADDRINUSE) {
+				t.Skip("another process has got the port")
+			}
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -299,12 +320,12 @@ func TestWrongNodeAtTheAddress(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newTown(t)
+			w := newCluster(t)
 			victim, honest := w.pair()
 			at := honest.service(unicast.ServiceRep)
 			honest.kill()
 			asked := listen(t, w, at)
-			s := victim.do(cmdSend, "honest")
+			s := victim.do(cmdSend, "honest", 2*time.Second)
 			t.Log(s.Error)
 			if s.Outcome != unicast.NotDelivered.String() {
 				t.Errorf("%+v", s)
@@ -316,8 +337,8 @@ func TestWrongNodeAtTheAddress(t *testing.T) {
 
 // Certificates that do not count are good for neither door of a node.
 func TestCertificates(t *testing.T) {
-	t.Parallel() // it mostly waits
-	w, foreign := newTown(t), newTown(t)
+	t.Parallel()
+	w, foreign := newCluster(t), newCluster(t)
 	brief := w.issue("late", identity.Leaf{Lifetime: time.Second})
 	late, err := tls.LoadX509KeyPair(filepath.Join(brief, identity.FileCertificate), filepath.Join(brief, identity.FileKey))
 	if err != nil {

@@ -138,8 +138,10 @@ func runNode(spec nodeSpec) error {
 		case cmdBroadcast:
 			answer = said(all.BestEffort("news", []byte(rest)))
 		case cmdSend:
-			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-			answer = said(mail.Send(ctx, rest, "secret", []byte("for "+rest+" only")))
+			to, within, _ := strings.Cut(rest, " ")
+			timeout, _ := time.ParseDuration(within)
+			ctx, cancel := context.WithTimeout(context.Background(), timeout)
+			answer = said(mail.Send(ctx, to, "secret", []byte("for "+to+" only")))
 			cancel()
 		case cmdLeave:
 			answer = said(node.Leave(context.Background()))

@@ -1,70 +1,40 @@
 package attack
 
 import (
-	"bytes"
+	"cmp"
 	"encoding/json"
-	"io"
-	"os"
-	"os/exec"
 	"slices"
 	"strings"
-	"sync"
-	"syscall"
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/test/harness"
 )
 
 // soon bounds what should take milliseconds, on a machine that is busy.
-const soon = 30 * time.Second
+const soon = testwait.Limit
 
-// process is a target or an asker. Its methods end the test when it does not
-// answer.
+// never is a timeout that outlasts every wait of a test.
+const never = 5 * soon
+
+// process is a target, an asker or a node. It answers each command with a line of JSON.
 type process struct {
+	*harness.Process
 	t       testing.TB
-	cmd     *exec.Cmd
-	in      io.WriteCloser
-	answers *json.Decoder
+	answers chan string
 	hello   hello
-	quit    func() // ends it, as the end of the test does
 	killed  bool
 }
 
-// spawn starts this binary again with an environment variable, and sees to it that
-// it has ended, in good order, when the test does.
-func spawn(t testing.TB, env, value string) *process {
+// spawn starts this binary in a role. The process must end well when the test does.
+func spawn(t testing.TB, role string, config any) *process {
 	t.Helper()
-	cmd := exec.Command(os.Args[0])
-	// A process under the race detector would otherwise end a second late.
-	cmd.Env = append(os.Environ(), env+"="+value, "GORACE="+os.Getenv("GORACE")+" atexit_sleep_ms=0")
-	var said bytes.Buffer
-	cmd.Stderr = &said
-	in, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	p := &process{t: t, cmd: cmd, in: in, answers: json.NewDecoder(out)}
-	p.quit = sync.OnceFunc(func() {
-		_ = in.Close()
-		// One that does not end tells where it hangs.
-		hung := time.AfterFunc(soon, func() { _ = cmd.Process.Signal(syscall.SIGQUIT) })
-		kill := time.AfterFunc(2*soon, func() { _ = cmd.Process.Kill() })
-		_, _ = io.Copy(io.Discard, out)
-		err := cmd.Wait()
-		hung.Stop()
-		kill.Stop()
-		if err != nil && !p.killed {
-			t.Errorf("the other process ended with %v and said:\n%s", err, &said)
-		}
-	})
+	p := &process{t: t, answers: make(chan string, 1)}
+	cmd := harness.Self(t, nil, role, config)
+	cmd.Stdout = harness.Lines(func(line string) { p.answers <- line })
+	p.Process = harness.Launch(t, cmd)
 	t.Cleanup(p.quit)
 	p.answer(&p.hello)
 	if p.hello.Error != "" {
@@ -73,34 +43,36 @@ func spawn(t testing.TB, env, value string) *process {
 	return p
 }
 
-// kill ends it as a crash would.
+func (p *process) quit() {
+	if p.EndOfInput(); !p.killed {
+		p.End(0)
+	}
+}
+
 func (p *process) kill() {
 	p.killed = true
-	_ = p.cmd.Process.Kill()
-	p.quit()
+	p.Kill()
 }
 
 func (p *process) answer(to any) {
 	p.t.Helper()
-	done := make(chan error, 1)
-	go func() { done <- p.answers.Decode(to) }()
+	var line string
 	select {
-	case err := <-done:
-		if err != nil {
-			p.t.Fatalf("no answer from the other process: %v", err)
+	case line = <-p.answers:
+	case <-p.Done():
+		if len(p.answers) > 0 {
+			line = <-p.answers
 		}
-	case <-time.After(2 * soon):
-		_ = p.cmd.Process.Kill()
-		<-done
-		p.t.Fatalf("no answer from the other process within %v", 2*soon)
+	case <-time.After(soon):
+	}
+	if err := json.Unmarshal([]byte(line), to); err != nil {
+		p.t.Fatalf("no answer from %s: %v", p, err)
 	}
 }
 
 func (p *process) call(cmd string, to any) {
 	p.t.Helper()
-	if _, err := io.WriteString(p.in, cmd+"\n"); err != nil {
-		p.t.Fatal(err)
-	}
+	p.Type(strings.TrimSpace(cmd) + "\n")
 	p.answer(to)
 }
 
@@ -112,11 +84,8 @@ type target struct {
 
 func newTarget(t testing.TB, spec targetSpec) *target {
 	t.Helper()
-	v, err := json.Marshal(spec)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return &target{spawn(t, envTarget, string(v)), spec.Puller}
+	spec.HandshakeTimeout, spec.StallTimeout = cmp.Or(spec.HandshakeTimeout, never), cmp.Or(spec.StallTimeout, never)
+	return &target{spawn(t, "target", spec), spec.Puller}
 }
 
 func (p *target) url() string { return p.hello.URL }
@@ -146,13 +115,14 @@ func (p *target) waitFor(what string, ok func(sp.Stats) bool) report {
 
 func (p *process) eventually(what string, ok func() bool, seen func() any) {
 	p.t.Helper()
-	deadline := time.Now().Add(soon)
-	for !ok() {
-		if time.Now().After(deadline) {
-			p.t.Fatalf("not within %v: %s; last seen: %+v", soon, what, seen())
+	met := false
+	defer func() {
+		if !met {
+			p.t.Logf("last seen: %+v", seen())
 		}
-		time.Sleep(5 * time.Millisecond)
-	}
+	}()
+	testwait.For(p.t, what, harness.Paced(ok))
+	met = true
 }
 
 // backTo waits until nothing is left of what came after base but a little memory.
@@ -188,11 +158,7 @@ type asker struct{ *process }
 
 func newAsker(t testing.TB, of *target) *asker {
 	t.Helper()
-	v, err := json.Marshal(of.hello)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return &asker{spawn(t, envAsker, string(v))}
+	return &asker{spawn(t, "asker", of.hello)}
 }
 
 // tell returns what the asker has seen since it was last asked. What it sees must
@@ -200,12 +166,12 @@ func newAsker(t testing.TB, of *target) *asker {
 func (p *asker) tell(when string) latencies {
 	p.t.Helper()
 	var l latencies
-	p.call(cmdTell, &l)
+	p.Until("an honest request", func() bool { p.call(cmdTell, &l); return l.Requests > 0 })
 	p.t.Logf("%s: %v", when, l)
-	if l.Requests == 0 || l.Failed > 0 {
+	if l.Failed > 0 {
 		p.t.Errorf("%s: %d of %d honest requests failed: %s", when, l.Failed, l.Requests, l.Error)
 	}
-	if l.P99 > 5*time.Second { // it is milliseconds where nothing else runs
+	if testwait.Timed() && l.P99 > time.Second {
 		p.t.Errorf("%s: honest requests waited %v (p99)", when, l.P99)
 	}
 	return l
@@ -216,7 +182,7 @@ func (p *asker) calm() latencies {
 	p.t.Helper()
 	var l latencies
 	p.call(cmdTell, &l)
-	time.Sleep(300 * time.Millisecond) // the measurement's length
+	time.Sleep(testwait.Size(0, 300*time.Millisecond)) // the measurement's length
 	return p.tell("before")
 }
 

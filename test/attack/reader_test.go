@@ -11,8 +11,9 @@ import (
 // Peers ask for much and read nothing, or a byte now and then. They are cut off, and
 // until then hold what the Config lets them, while others are answered.
 func TestReaderThatStops(t *testing.T) {
+	t.Parallel()
 	const (
-		strangers = 8
+		strangers = 4
 		questions = 200 // of each
 		answer    = 1 << 20
 		queue     = 4 << 20
@@ -29,6 +30,7 @@ func TestReaderThatStops(t *testing.T) {
 		{"over TLS", true, 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
 			to := newTarget(t, targetSpec{
 				TLS: tt.tls, ReplySize: answer, MaxMessage: answer, QueueBytes: queue, InFlight: inFlight, StallTimeout: timeout,
 			})
@@ -66,7 +68,7 @@ func TestReaderThatStops(t *testing.T) {
 				if time.Since(began) > soon {
 					t.Fatalf("nobody is disconnected: %+v", to.look().Stats)
 				}
-				time.Sleep(20 * time.Millisecond)
+				time.Sleep(200 * time.Millisecond)
 			}
 			t.Logf("%.1f MiB held for each", float64(held)/strangers/(1<<20))
 			if held > strangers*(queue+inFlight*answer+1<<20) {

@@ -10,10 +10,12 @@ import (
 
 // The table in README.md names tests that exist, and all tests that there are here.
 func TestReadme(t *testing.T) {
+	t.Parallel()
 	readme, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+	tests := make(map[string]map[string]bool) // by directory
 	named := map[string]bool{"TestMain": true, "TestReadme": true}
 	for line := range strings.Lines(string(readme)) {
 		if !strings.HasPrefix(line, "|") {
@@ -26,7 +28,10 @@ func TestReadme(t *testing.T) {
 				dir = filepath.Join("..", "..", name) // of the tests after it
 				continue
 			}
-			if !testsIn(t, dir)[name] {
+			if tests[dir] == nil {
+				tests[dir] = testsIn(t, dir)
+			}
+			if !tests[dir][name] {
 				t.Errorf("there is no %s in %s", name, dir)
 			}
 			named[name] = true

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // road is an attacker on the way to a node. It passes everything on, and keeps a copy.
@@ -107,15 +108,16 @@ func (r *road) close() {
 
 // Whoever can read and write on the way to a node repeats all that it has ever got.
 func TestReplay(t *testing.T) {
-	t.Parallel() // it mostly waits
+	testwait.LongOnly(t)
+	t.Parallel()
 	needAddresses(t)
 	var (
-		w      *town
+		w      *securedCluster
 		victim *node
 		r      *road
 	)
 	for try := 0; r == nil; try++ { // the port may be somebody else's at the other address
-		w = newTown(t)
+		w = newCluster(t)
 		victim = w.start("victim", nodeSpec{Advertise: address(1)})
 		at := netip.MustParseAddrPort(victim.addr())
 		var err error

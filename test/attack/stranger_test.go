@@ -11,17 +11,19 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Whoever has neither key nor certificate gets nothing but a place in a counter.
+// An attacker that has neither key nor certificate gets nothing but a place in a counter.
 func TestStranger(t *testing.T) {
-	w := newTown(t)
+	t.Parallel()
+	w := newCluster(t)
 	victim, _ := w.pair()
 	honest := w.overhear(victim, w.identity("spy", identity.Leaf{}))["honest"]
 	other := make([]byte, 32)
 	_, _ = rand.Read(other)
-	believed := labeled(w.name, alive(honest.key(), elsewhere, honest.raw, versions))
+	believed := labeled(w.name, alive(honest.key(), w.elsewhere, honest.raw, versions))
 	packet := func(b []byte) func(testing.TB) {
 		return func(t testing.TB) { throw(t, victim.addr(), b) }
 	}
@@ -60,8 +62,10 @@ func TestStranger(t *testing.T) {
 
 // Strangers announce what they like, and send as much as they can. They get no memory.
 func TestStrangersSendMuch(t *testing.T) {
+	testwait.LongOnly(t)
+	t.Parallel()
 	const strangers = 20
-	w := newTown(t)
+	w := newCluster(t)
 	victim := w.start("victim", nodeSpec{})
 	base := victim.settle()
 	var wg sync.WaitGroup
@@ -98,19 +102,21 @@ func TestStrangersSendMuch(t *testing.T) {
 	}
 }
 
-// Six thousand come to both doors of a node, half of them say nothing, and half the beginning of
-// a greeting. They have the places that there are for strangers, for as long as it takes, and those who belong here
+// Strangers come to both doors of a node, half of them say nothing, and half the beginning of
+// a greeting. They have the slots that there are for strangers, for as long as it takes, and those who belong here
 // notice little.
 func TestCrowd(t *testing.T) {
+	testwait.LongOnly(t)
+	t.Parallel()
+	strangers := uint64(3000) // at each door
 	const (
-		strangers = 3000 // at each door
-		gossip    = 256 / 2
-		messages  = 128 / 2 // the other half is for other addresses
+		gossip   = 256 / 2
+		messages = 128 / 2 // the other half is for other addresses
 	)
 	needFiles(t, 2*strangers+500)
 	needAddresses(t) // who belongs here has another one
 	from := net.Dialer{Timeout: soon, LocalAddr: &net.TCPAddr{IP: net.ParseIP(address(1))}}
-	w := newTown(t)
+	w := newCluster(t)
 	victim := w.start("victim", nodeSpec{})
 	honest := &asker{w.start("honest", nodeSpec{Asks: "victim"}).process}
 	before := honest.calm()
@@ -119,7 +125,7 @@ func TestCrowd(t *testing.T) {
 	var (
 		mu    sync.Mutex
 		conns []net.Conn
-		next  atomic.Int64
+		next  atomic.Uint64
 		wg    sync.WaitGroup
 	)
 	doors := []string{victim.addr(), victim.service(unicast.ServiceRep)}

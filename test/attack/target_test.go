@@ -213,7 +213,7 @@ func (l latencies) String() string {
 // Commands to an asker, which answers each with what it saw since the last.
 const cmdTell = "tell"
 
-// runAsker asks a target about a thousand times a second, and tells how long it took.
+// runAsker asks a target about a hundred times a second, and tells how long it took.
 func runAsker(of hello) error {
 	var cfg sp.Config
 	if of.Cert != nil {
@@ -249,7 +249,7 @@ func runAsker(of hello) error {
 	return nil
 }
 
-// diary is of somebody who asks about a thousand times a second.
+// diary is of somebody who asks about a hundred times a second.
 type diary struct {
 	mu   sync.Mutex
 	took []time.Duration
@@ -274,7 +274,7 @@ func newDiary(ask func(context.Context) error) *diary {
 				d.seen.Error = err.Error()
 			}
 			d.mu.Unlock()
-			time.Sleep(time.Millisecond) // it is its pace
+			time.Sleep(10 * time.Millisecond) // it is its pace
 		}
 	})
 	return d

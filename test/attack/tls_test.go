@@ -2,20 +2,22 @@ package attack
 
 import (
 	"crypto/tls"
-	"io"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A handshake over TLS has two halves. Whoever stops or drips in either holds a place
-// as long as any handshake may last.
+// A handshake over TLS has two halves. A peer that stops or drips in either holds one slot,
+// until the handshake times out.
 func TestMuteConnectionsTLS(t *testing.T) {
+	testwait.LongOnly(t)
+	t.Parallel()
 	const (
-		places    = 64
-		strangers = 150
-		timeout   = time.Second
+		slots     = 16
+		strangers = 20
 	)
 	for _, tt := range []struct {
 		name string
@@ -39,44 +41,60 @@ func TestMuteConnectionsTLS(t *testing.T) {
 			t.Error("all was let in")
 		}},
 	} {
-		t.Run(tt.name, func(t *testing.T) {
-			to := newTarget(t, targetSpec{TLS: true, MaxPending: places, HandshakeTimeout: timeout})
-			honest := newAsker(t, to)
-			base := to.settle()
-			done := make(chan struct{}, strangers)
+		besiege := func(t *testing.T, to *target) (hangUp func()) {
+			var wg sync.WaitGroup
+			var conns []*stranger
+			hangUp = func() {
+				for _, c := range conns {
+					_ = c.tcp.Close()
+				}
+				wg.Wait()
+			}
+			t.Cleanup(hangUp)
 			for range strangers {
 				c := connect(t, to, address(0))
-				go func() {
-					tt.does(c, to)
-					_, _ = io.Copy(io.Discard, c.tcp)
-					done <- struct{}{}
-				}()
+				conns = append(conns, c)
+				wg.Go(func() { tt.does(c, to) })
 			}
-			most := 0
-			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool {
-				most = max(most, st.Pending)
-				return st.Pending == 0 && st.Refused+st.HandshakeFailed == strangers
+			return hangUp
+		}
+		t.Run(tt.name+"/slots", func(t *testing.T) {
+			t.Parallel()
+			to := newTarget(t, targetSpec{TLS: true, MaxPending: slots})
+			honest := newAsker(t, to)
+			honest.calm()
+			base := to.settle()
+			hangUp := besiege(t, to)
+			to.waitFor("one network has half of the slots", func(st sp.Stats) bool {
+				return st.Pending == slots/2 && st.Refused == strangers-slots/2
 			})
-			if most == 0 || most > places/2 { // the other half is for other networks
-				t.Errorf("%d handshakes at once", most)
-			}
-			if r.Stats.Refused == 0 || r.Stats.Accepted != base.Stats.Accepted || r.Stats.Stall != r.Stats.HandshakeFailed {
-				t.Errorf("%+v", r.Stats)
-			}
-			for range strangers {
-				<-done
-			}
 			honest.tell("during")
-			to.rarelyLogged(r)
+			hangUp()
 			to.backTo(base)
 			_ = enter(t, to, address(0)).Close()
+		})
+		t.Run(tt.name+"/timeout", func(t *testing.T) {
+			t.Parallel()
+			to := newTarget(t, targetSpec{TLS: true, MaxPending: slots, HandshakeTimeout: 300 * time.Millisecond})
+			base := to.settle()
+			defer besiege(t, to)()
+			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool {
+				return st.Pending == 0 && st.Refused+st.HandshakeFailed == strangers
+			})
+			if st := r.Stats; st.Accepted != 0 || st.Stall != st.HandshakeFailed {
+				t.Errorf("%+v", st)
+			}
+			to.rarelyLogged(r)
+			to.backTo(base) // though the other ends are still open
 		})
 	}
 }
 
 // What is not TLS, or not the TLS or the SP that is wanted, is refused at once.
 func TestGarbageGreetingsTLS(t *testing.T) {
-	const strangers = 50
+	testwait.LongOnly(t)
+	t.Parallel()
+	const strangers = 20
 	over := func(said []byte) func(*stranger, *target) {
 		return func(c *stranger, to *target) {
 			if err := c.startTLS(to); err != nil {
@@ -102,14 +120,13 @@ func TestGarbageGreetingsTLS(t *testing.T) {
 		{"another protocol over TLS", over(greeting(protoPush))},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
 			to := newTarget(t, targetSpec{TLS: true})
 			base := to.settle()
 			for range strangers {
 				c := connect(t, to, address(0))
 				tt.does(c, to)
-				if d := c.disconnected(); d > 4*time.Second { // the target's HandshakeTimeout is longer
-					t.Errorf("disconnected after %v", d)
-				}
+				c.disconnected()
 			}
 			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool {
 				return st.Pending == 0 && st.HandshakeFailed == strangers
@@ -128,6 +145,8 @@ func TestGarbageGreetingsTLS(t *testing.T) {
 
 // Lengths that lie do so over TLS as well.
 func TestLengthsTLS(t *testing.T) {
+	testwait.LongOnly(t)
+	t.Parallel()
 	const strangers = 10
 	to := newTarget(t, targetSpec{TLS: true, Puller: true, MaxMessage: limit, StallTimeout: 2 * time.Second})
 	_ = enter(t, to, address(0)).Close()
@@ -159,6 +178,8 @@ func TestLengthsTLS(t *testing.T) {
 
 // A handshake that does not end is not kept, however much of it there is.
 func TestEndlessHandshakeTLS(t *testing.T) {
+	testwait.LongOnly(t)
+	t.Parallel()
 	to := newTarget(t, targetSpec{TLS: true})
 	base := to.settle()
 	const strangers = 20

@@ -187,7 +187,7 @@ func sendRequests(to sender, t task, d time.Duration) error {
 	start := time.Now()
 	work := func(i int) {
 		body := make([]byte, t.size)
-		mine := make([]uint32, 0, 1<<14)
+		mine := make([]uint32, 0, min(1<<14, 1<<20/t.outstanding))
 		n := 0
 		for !stop.Load() {
 			var begin time.Time

@@ -5,6 +5,7 @@ import (
 	"io"
 	"math"
 	"slices"
+	"strings"
 )
 
 // goal is a figure to reach, as a ratio of two peers in the same rounds or as a
@@ -21,37 +22,44 @@ type goal struct {
 }
 
 var goals = []goal{
-	{"sp", "oneway", 64, rate, "mangos", 30, false, ""},
-	{"sp", "oneway", 64, rate, "nats", 5, false, ""},
-	{"sp", "oneway", 64, rate, "zmq", 2, false, ""},
-	{"sp", "oneway", 64, rate, "raw", 0.5, false, ""},
-	{"sp", "oneway", 1 << 10, rate, "mangos", 6, false, ""},
-	{"sp", "oneway", 1 << 10, rate, "nats", 3, false, ""},
-	{"sp", "oneway", 1 << 10, rate, "zmq", 2, false, ""},
-	{"sp", "oneway", 64 << 10, rate, "mangos", 2, false, ""},
-	{"sp", "oneway", 64 << 10, rate, "nats", 4, false, ""},
-	{"sp", "oneway", 64 << 10, rate, "raw", 0.9, false, ""},
-	{"sp", "many", 64, rate, "mangos", 8, false, ""},
-	{"sp", "many", 64, rate, "nats", 6, false, ""},
-	{"sp", "many", 64, rate, "zmq", 1.2, false, ""},
-	{"sp", "many", 64, rate, "raw", 0.8, false, ""},
-	{"sp", "rtt-pinned", 64, p50, "raw", 1, true, ""},
-	{"sp", "rtt-pinned", 64, p50, "nats", 0.5, true, ""},
-	{"sp", "rtt", 64, p50, "raw", 1, true, ""},
-	{"sp", "rtt", 64, p50, "nats", 0.5, true, ""},
-	{"sp", "oneway", 64, allocs, "", 0, true, perMessage},
+	{"sp", "rtt-pinned", 64, p50, "raw", 0.8, true, ""},
+	{"sp", "rtt-pinned", 1 << 10, p50, "raw", 0.8, true, ""},
+	{"sp", "many", 64, rate, "raw", 1.1, false, ""},
+	{"sp", "many", 1 << 10, rate, "raw", 1.1, false, ""},
+	{"sp", "many", 64 << 10, rate, "raw", 0.9, false, ""},
+	{"sp", "oneway", 64, rate, "raw", 0.7, false, ""},
+	{"sp", "oneway", 1 << 10, rate, "raw", 0.8, false, ""},
+	{"sp", "oneway", 64 << 10, rate, "raw", 1, false, ""},
 	{"sp", "many", 64, allocs, "", 0, true, perMessage},
-	{"sp", "rtt", 64, allocs, "", 0, true, perMessage},
-	{"unicast", "oneway", 64, rate, "", 5e6, false, "/s"},
-	{"unicast", "oneway", 64, rate, "sp", 0.4, false, ""},
-	{"unicast", "oneway", 1 << 10, rate, "sp", 0.7, false, ""},
+	{"sp", "first", 64, p50, "raw", 1.1, true, ""},
+	{"unicast", "rtt-pinned", 64, p50, "sp", 1 / 0.95, true, ""},
+	{"unicast", "rtt-pinned", 1 << 10, p50, "sp", 1 / 0.95, true, ""},
+	{"unicast", "many", 64, rate, "sp", 0.8, false, ""},
+	{"unicast", "many", 1 << 10, rate, "sp", 0.8, false, ""},
+	{"unicast", "many", 64 << 10, rate, "sp", 0.9, false, ""},
+	{"unicast", "oneway", 64, rate, "sp", 0.8, false, ""},
+	{"unicast", "oneway", 1 << 10, rate, "sp", 0.9, false, ""},
 	{"unicast", "oneway", 64 << 10, rate, "sp", 0.9, false, ""},
-	{"unicast", "many", 64, rate, "sp", 0.6, false, ""},
-	{"unicast", "many", 64, rate, "nats", 4, false, ""},
-	{"unicast", "rtt-pinned", 64, p50, "sp", 1.15, true, ""},
-	{"unicast", "rtt", 64, p50, "sp", 1.15, true, ""},
-	{"unicast", "oneway", 64, allocs, "", 2, true, perMessage},
-	{"unicast", "many", 64, allocs, "", 2, true, perMessage},
+	{"unicast", "many", 64, allocs, "", 1, true, perMessage},
+	{"unicast", "first", 64, p50, "sp", 1.5, true, ""},
+	{"unicast-tls", "many", 64, rate, "unicast", 0.6, false, ""},
+	{"unicast-tls", "oneway", 64, rate, "unicast", 0.6, false, ""},
+	{"unicast-20to1", "many", 64, rate, "unicast", 0.8, false, ""},
+	{"unicast-20to1", "oneway", 64, rate, "unicast", 0.8, false, ""},
+	{"unicast-1to20", "many", 64, rate, "unicast", 0.8, false, ""},
+	{"unicast-1to20", "oneway", 64, rate, "unicast", 0.8, false, ""},
+	{"unicast-own", "many", 64, rate, "unicast", 2.0 / 3, false, ""},
+	{"unicast-own", "many", 1 << 10, rate, "unicast", 2.0 / 3, false, ""},
+	{"unicast-own", "many", 64 << 10, rate, "unicast", 2.0 / 3, false, ""},
+	{"unicast-own", "oneway", 64, rate, "unicast", 2.0 / 3, false, ""},
+	{"unicast-own", "oneway", 1 << 10, rate, "unicast", 2.0 / 3, false, ""},
+	{"unicast-own", "oneway", 64 << 10, rate, "unicast", 2.0 / 3, false, ""},
+
+	// No goals: what allocation alone costs.
+	{"raw-own", "many", 64 << 10, rate, "raw", 0, false, ""},
+	{"raw-own", "oneway", 64, rate, "raw", 0, false, ""},
+	{"raw-own", "oneway", 1 << 10, rate, "raw", 0, false, ""},
+	{"raw-own", "oneway", 64 << 10, rate, "raw", 0, false, ""},
 }
 
 // perMessage is the unit of allocations here.
@@ -80,7 +88,7 @@ func (b *bench) goals(w io.Writer) {
 	if len(tested) == 0 {
 		return
 	}
-	fmt.Fprint(w, "\n## Goals\n\nOf the first two for unicast one is enough. × of a round trip is of its p50.\n")
+	fmt.Fprint(w, "\n## Goals\n\n× of a round trip or a first message is of its time (p50), and else of the rate.\n")
 	fmt.Fprint(w, "\n| | test | goal | measured | |\n|---|---|---:|---:|---|\n")
 	for _, g := range tested {
 		xs := b.measured(g)
@@ -95,12 +103,26 @@ func (b *bench) goals(w io.Writer) {
 		if g.unit == perMessage {
 			met = x <= g.limit+noise
 		}
-		fmt.Fprintf(w, "| %s | %s, %s | %s %s %s | %s | %s |\n", titles[g.peer], g.test, bytesOf(g.size),
-			sign, short(g.limit), unit, spread(xs), mark(x, met))
+		want, verdict := sign+" "+short(g.limit), mark(x, met)
+		if g.limit == 0 && !g.most {
+			want, verdict = "none,", ""
+		}
+		fmt.Fprintf(w, "| %s | %s, %s | %s %s | %s | %s |\n", titles[g.peer], g.test, bytesOf(g.size),
+			want, unit, spread(xs), verdict)
 	}
 }
 
-func (g goal) key(peer string) key { return key{g.test, g.size, peer, 2} }
+func (g goal) key(peer string) key {
+	if g.test == "first" && strings.HasPrefix(peer, "unicast") {
+		return key{g.test, g.size, peer, firstCluster}
+	}
+	return key{g.test, g.size, peer, 2}
+}
+
+// hasGoal reports whether a goal needs the measurement k.
+func hasGoal(k key) bool {
+	return slices.ContainsFunc(goals, func(g goal) bool { return g.key(g.peer) == k || g.key(g.to) == k })
+}
 
 // mark tells whether a goal is met, and of what was not measured nothing.
 func mark(x float64, met bool) string {

@@ -89,28 +89,31 @@ type pipeliner interface {
 // when its peer is a secured one. Those in C are in native.go.
 func ours(id *identity.Identity) map[string]peer {
 	return map[string]peer{
-		"raw":         raw{},
-		"raw-1":       rawPipeline{},
-		"mangos":      mangosPeer{scheme: "tcp"},
-		"mangos-sp":   mangosPeer{scheme: sp.Scheme},
-		"mangos-tls":  mangosPeer{scheme: "tls+tcp", identity: id},
-		"nats":        natsPeer{},
-		"nats-tls":    natsPeer{id},
-		"jetstream":   jetstreamPeer{},
-		"grpc":        grpcPeer{},
-		"memberlist":  memberlistPeer{},
-		"sp":          spPeer{},
-		"sp-tls":      spPeer{identity: id},
-		"sp-poll":     spPeer{poll: 50 * time.Microsecond},
-		"sp-roles":    spRoles{},
-		"sp-name":     spName{},
-		"sp-least":    spName{balance: sp.LeastInFlight},
-		"sp-near":     spName{balance: sp.Nearest},
-		"sp-moves":    spName{moves: true},
-		"unicast":     unicastPeer{},
-		"unicast-tls": unicastPeer{secured: true},
-		"unicast-own": unicastPeer{own: true},
-		"outbox":      outboxPeer{},
+		"raw":           raw{},
+		"raw-own":       raw{own: true},
+		"raw-1":         rawPipeline{},
+		"mangos":        mangosPeer{scheme: "tcp"},
+		"mangos-sp":     mangosPeer{scheme: sp.Scheme},
+		"mangos-tls":    mangosPeer{scheme: "tls+tcp", identity: id},
+		"nats":          natsPeer{},
+		"nats-tls":      natsPeer{id},
+		"jetstream":     jetstreamPeer{},
+		"grpc":          grpcPeer{},
+		"memberlist":    memberlistPeer{},
+		"sp":            spPeer{},
+		"sp-tls":        spPeer{identity: id},
+		"sp-poll":       spPeer{poll: 50 * time.Microsecond},
+		"sp-roles":      spRoles{},
+		"sp-name":       spName{},
+		"sp-least":      spName{balance: sp.LeastInFlight},
+		"sp-near":       spName{balance: sp.Nearest},
+		"sp-moves":      spName{moves: true},
+		"unicast":       unicastPeer{},
+		"unicast-tls":   unicastPeer{secured: true},
+		"unicast-own":   unicastPeer{own: true},
+		"unicast-20to1": crowdPeer{senders: crowd, receivers: 1},
+		"unicast-1to20": crowdPeer{senders: 1, receivers: crowd},
+		"outbox":        outboxPeer{},
 	}
 }
 
@@ -129,6 +132,7 @@ func lastBody(size int, count uint64) []byte {
 type sink struct {
 	count, want uint64
 	done        func(count uint64)
+	_           [40]byte // fills the cache line
 }
 
 func (s *sink) take(body []byte) {

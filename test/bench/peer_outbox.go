@@ -33,7 +33,7 @@ func (s outboxSender) caller() (roundTrip, error) {
 }
 
 func (s outboxSender) push(body []byte) error {
-	_, err := s.Put(context.Background(), "receiver", unicastTopic, body, outbox.Options{})
+	_, err := s.Put(context.Background(), "receiver", "bench", body, outbox.Options{})
 	return err
 }
 

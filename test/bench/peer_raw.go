@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -18,14 +19,19 @@ import (
 // Requests with one outstanding are a ping-pong of one write and one read each. With
 // many outstanding, callers queue their requests, and what is queued leaves in one
 // write (rawQueue). One-way messages go through a buffer of 64 KiB.
-type raw struct{}
+//
+// With own, the receiver copies each body into new memory. That shows what allocation alone costs.
+type raw struct{ own bool }
+
+// rawOwned keeps the last copy, so that it is allocated.
+var rawOwned []byte
 
 // rawLarge is from which size a body is not copied to join others.
 const rawLarge = 16 << 10
 
 const rawBuffer = 64 << 10
 
-func (raw) receive(t task, s *sink) (string, error) {
+func (p raw) receive(t task, s *sink) (string, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return "", err
@@ -39,9 +45,9 @@ func (raw) receive(t task, s *sink) (string, error) {
 			go func() {
 				defer conn.Close()
 				if t.kind == oneWay {
-					rawCount(conn, s)
+					rawCount(conn, s, p.own)
 				} else {
-					rawEcho(conn)
+					rawEcho(conn, p.own)
 				}
 			}()
 		}
@@ -87,24 +93,30 @@ func (f *rawFrames) next() (frame []byte, err error) {
 // more tells whether another small frame can be read without waiting.
 func (f *rawFrames) more() bool { return f.r.Buffered() > f.used+8 }
 
-func rawCount(conn net.Conn, s *sink) {
+func rawCount(conn net.Conn, s *sink, own bool) {
 	in := newRawFrames(conn)
 	for {
 		frame, err := in.next()
 		if err != nil {
 			return
 		}
+		if own {
+			rawOwned = bytes.Clone(frame[8:])
+		}
 		s.take(frame[8:])
 	}
 }
 
-func rawEcho(conn net.Conn) {
+func rawEcho(conn net.Conn, own bool) {
 	in := newRawFrames(conn)
 	out := make([]byte, 0, rawBuffer)
 	for {
 		frame, err := in.next()
 		if err != nil {
 			return
+		}
+		if own {
+			rawOwned = bytes.Clone(frame[8:])
 		}
 		if len(frame) > rawLarge {
 			if _, err := conn.Write(frame); err != nil {

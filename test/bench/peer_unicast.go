@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -17,15 +18,20 @@ import (
 // borrows bodies, or owns them as handlers do that say nothing.
 type unicastPeer struct{ own, secured bool }
 
-const unicastTopic = "bench"
+// pairTopic is the topic of one pair of a sender and a receiver.
+func pairTopic(i int) string { return fmt.Sprint("bench", i) }
+
+// joinGossip is the time for each further node until the gossip about the joins has ebbed.
+// All nodes share this machine's CPUs.
+const joinGossip = 60 * time.Millisecond
 
 type unicastNode struct {
 	cluster *cluster.Node
 	mail    *unicast.Messenger
 }
 
-// start starts a node that answers requests and gives s what is pushed.
-func (p unicastPeer) start(name, seed string, s *sink) (n unicastNode, err error) {
+// start starts a node that answers requests and counts pushes in the sink of their topic.
+func (p unicastPeer) start(name, seed string, sinks ...*sink) (n unicastNode, err error) {
 	cfg := cluster.Config{Name: name, Bind: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)}
 	if p.secured {
 		if cfg.Security, err = cluster.LoadSecurity(identityDir(name)); err != nil {
@@ -36,16 +42,15 @@ func (p unicastPeer) start(name, seed string, s *sink) (n unicastNode, err error
 	if err != nil {
 		return n, err
 	}
-	var handler unicast.Handler = streamToo{unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
-		if m.Kind == codec.KindPush {
-			s.take(m.Body)
-		}
-		return m.Body, nil
-	})}
-	if !p.own {
-		handler = unicast.Borrow(handler)
+	mux := unicast.NewMux()
+	err = mux.RouteStream(pairTopic(0), streamSink{})
+	for i, s := range sinks {
+		err = errors.Join(err, mux.Route(pairTopic(i), p.handler(s)))
 	}
-	n.mail, err = unicast.Listen(n.cluster, handler, unicast.Config{Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return n, err
+	}
+	n.mail, err = unicast.Listen(n.cluster, mux, unicast.Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil || seed == "" {
 		return n, err
 	}
@@ -59,10 +64,23 @@ func (p unicastPeer) start(name, seed string, s *sink) (n unicastNode, err error
 	}
 }
 
-// streamToo takes streams besides messages, and reads them to their end.
-type streamToo struct{ unicast.Handler }
+func (p unicastPeer) handler(s *sink) unicast.Handler {
+	h := unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
+		if m.Kind == codec.KindPush {
+			s.take(m.Body)
+		}
+		return m.Body, nil
+	})
+	if p.own {
+		return h
+	}
+	return unicast.Borrow(h)
+}
 
-func (streamToo) HandleStream(ctx context.Context, s *unicast.Stream) error {
+// streamSink reads streams to their end.
+type streamSink struct{}
+
+func (streamSink) HandleStream(ctx context.Context, s *unicast.Stream) error {
 	for {
 		if _, err := s.Recv(ctx); err == io.EOF {
 			return nil
@@ -77,7 +95,7 @@ func furtherNode(i int) string { return fmt.Sprintf("node-%d", i) }
 func (p unicastPeer) help(t task) (string, error) {
 	seed := ""
 	for i := range t.nodes - 2 {
-		n, err := p.start(furtherNode(i), seed, nil)
+		n, err := p.start(furtherNode(i), seed, new(sink))
 		if err != nil {
 			return "", err
 		}
@@ -97,7 +115,7 @@ func (p unicastPeer) receive(t task, s *sink) (string, error) {
 }
 
 func (p unicastPeer) connect(t task) (sender, error) {
-	n, err := p.start("sender", t.receiver, nil)
+	n, err := p.start("sender", t.receiver)
 	if err != nil {
 		return nil, err
 	}
@@ -105,7 +123,8 @@ func (p unicastPeer) connect(t task) (sender, error) {
 	defer cancel()
 	for nodes := range n.cluster.Providers(ctx, unicast.ServicePull) {
 		if len(nodes) == t.nodes {
-			return &unicastSender{unicastNode: n, kind: t.kind, others: t.nodes - 2}, nil
+			time.Sleep(time.Duration(t.nodes-2) * joinGossip)
+			return &unicastSender{unicastNode: n, to: "receiver", topic: pairTopic(0), kind: t.kind, others: t.nodes - 2}, nil
 		}
 	}
 	return nil, fmt.Errorf("the %d nodes do not find each other", t.nodes)
@@ -113,6 +132,7 @@ func (p unicastPeer) connect(t task) (sender, error) {
 
 type unicastSender struct {
 	unicastNode
+	to, topic   string
 	kind        kind
 	others, met int
 	stream      *unicast.Stream // while there are streamed messages
@@ -121,11 +141,13 @@ type unicastSender struct {
 func (s *unicastSender) caller() (roundTrip, error) {
 	if s.kind == acked {
 		return func(body []byte) ([]byte, error) {
-			return body, s.mail.Send(context.Background(), "receiver", unicastTopic, body)
+			return body, s.mail.Send(context.Background(), s.to, s.topic, body)
 		}, nil
 	}
-	return func(body []byte) ([]byte, error) {
-		return s.mail.Request(context.Background(), "receiver", unicastTopic, body)
+	var reply []byte
+	return func(body []byte) (_ []byte, err error) {
+		reply, err = s.mail.RequestInto(context.Background(), s.to, s.topic, body, reply[:0])
+		return reply, err
 	}, nil
 }
 
@@ -135,25 +157,28 @@ func (s *unicastSender) meet(body []byte) ([]byte, bool, error) {
 		return nil, false, nil
 	}
 	s.met++
-	reply, err := s.mail.Request(context.Background(), furtherNode(s.met-1), unicastTopic, body)
+	reply, err := s.mail.Request(context.Background(), furtherNode(s.met-1), s.topic, body)
 	return reply, true, err
 }
 
 func (s *unicastSender) push(body []byte) (err error) {
 	if s.kind == streamed {
 		if s.stream == nil {
-			if s.stream, err = s.mail.Stream(context.Background(), "receiver", unicastTopic); err != nil {
+			if s.stream, err = s.mail.Stream(context.Background(), s.to, s.topic); err != nil {
 				return err
 			}
 		}
 		return s.stream.Send(context.Background(), body)
 	}
-	return s.mail.Push(context.Background(), "receiver", unicastTopic, body)
+	return s.mail.Push(context.Background(), s.to, s.topic, body)
 }
 
-// flush waits for the end of a stream. What was pushed is written without it.
+// flush waits for the end of a stream, or until the pushes are written.
 func (s *unicastSender) flush() error {
 	if s.stream == nil {
+		for s.mail.Stats().PushesQueued > 0 {
+			time.Sleep(time.Millisecond)
+		}
 		return nil
 	}
 	defer func() { s.stream = nil }()

@@ -16,8 +16,8 @@ import (
 
 // titles are the peers' names in the tables.
 var titles = map[string]string{
-	"raw": "raw TCP", "raw-1": "raw TCP, one goroutine", "zmq": "libzmq", "nats": "NATS core", "nats-tls": "NATS core, mutual TLS", "jetstream": "NATS JetStream, synced", "outbox": "**outbox**", "grpc": "gRPC",
-	"nng": "NNG", "mangos": "mangos, stock", "mangos-tls": "mangos, stock, mutual TLS", "mangos-sp": "mangos on sp's transport", "memberlist": "memberlist SendReliable", "sp": "**sp**", "sp-tls": "**sp**, Identity", "sp-poll": "**sp**, Poll 50 µs", "sp-roles": "**sp**, Requester and Pusher", "sp-before": "**sp**, before", "sp-tls-before": "**sp**, Identity, before", "sp-name": "**sp** by name", "sp-least": "**sp** by name, LeastInFlight", "sp-near": "**sp** by name, Nearest", "sp-moves": "**sp** by name, providers move", "unicast-before": "**unicast**, before", "unicast-tls-before": "**unicast**, Identity, before", "unicast": "**unicast**", "unicast-tls": "**unicast**, Identity", "unicast-own": "**unicast**, bodies owned",
+	"raw": "raw TCP", "raw-own": "raw TCP, bodies owned", "raw-1": "raw TCP, one goroutine", "zmq": "libzmq", "nats": "NATS core", "nats-tls": "NATS core, mutual TLS", "jetstream": "NATS JetStream, synced", "outbox": "**outbox**", "grpc": "gRPC",
+	"nng": "NNG", "mangos": "mangos, stock", "mangos-tls": "mangos, stock, mutual TLS", "mangos-sp": "mangos on sp's transport", "memberlist": "memberlist SendReliable", "sp": "**sp**", "sp-tls": "**sp**, Identity", "sp-poll": "**sp**, Poll 50 µs", "sp-roles": "**sp**, Requester and Pusher", "sp-before": "**sp**, before", "sp-tls-before": "**sp**, Identity, before", "sp-name": "**sp** by name", "sp-least": "**sp** by name, LeastInFlight", "sp-near": "**sp** by name, Nearest", "sp-moves": "**sp** by name, providers move", "unicast-before": "**unicast**, before", "unicast-tls-before": "**unicast**, Identity, before", "unicast": "**unicast**", "unicast-tls": "**unicast**, Identity", "unicast-20to1": "**unicast**, twenty to one", "unicast-1to20": "**unicast**, one to twenty", "unicast-own": "**unicast**, bodies owned",
 }
 
 // values are what f finds in the samples of k, round by round.
@@ -124,7 +124,9 @@ func peerOf(name string) func(key) key {
 func (b *bench) report(w io.Writer) {
 	b.head(w)
 	for _, t := range tests {
-		if !slices.Contains(b.tests, t.name) {
+		if !slices.ContainsFunc(b.plan(), func(k key) bool {
+			return k.test == t.name || t.name == "cluster" && strings.HasPrefix(k.test, "cluster-")
+		}) {
 			continue
 		}
 		fmt.Fprintf(w, "\n## %s\n", t.title)
@@ -164,13 +166,16 @@ func (b *bench) report(w io.Writer) {
 			sizes = []int{64}
 		}
 		for _, size := range sizes {
-			fmt.Fprintf(w, "\n### %s\n", bytesOf(size))
 			var keys []key
 			for _, k := range b.plan() {
 				if k.test == t.name && k.size == size {
 					keys = append(keys, k)
 				}
 			}
+			if len(keys) == 0 {
+				continue
+			}
+			fmt.Fprintf(w, "\n### %s\n", bytesOf(size))
 			slices.SortStableFunc(keys, func(x, y key) int {
 				return slices.Index(allPeers, x.peer) - slices.Index(allPeers, y.peer)
 			})

@@ -125,6 +125,8 @@ type bench struct {
 	warmUp   time.Duration
 	before   string // a build of this program that another version of Parley is in
 
+	goalsOnly bool
+
 	dir      string              // for what is built
 	commands map[string][]string // to start a process of each peer
 	missing  map[string]error    // peers that could not be built
@@ -173,7 +175,7 @@ func (b *bench) plan() (keys []key) {
 			}
 		}
 	}
-	return slices.DeleteFunc(keys, func(k key) bool { return b.missing[k.peer] != nil })
+	return slices.DeleteFunc(keys, func(k key) bool { return b.missing[k.peer] != nil || b.goalsOnly && !hasGoal(k) })
 }
 
 // wide are the measurements of a test that has widths.
@@ -200,10 +202,12 @@ func worth(peer string, t test, size int) bool {
 	switch strings.TrimSuffix(peer, before) {
 	case "raw-1": // as raw, and it cannot read while it writes much
 		return many && size <= rawLarge
-	case "mangos-sp", "unicast-own": // as mangos, as unicast
+	case "raw-own", "mangos-sp", "unicast-own": // as raw, as mangos, as unicast
 		return many || t.kind == oneWay
 	case "sp-name", "sp-least", "sp-near", "sp-moves", "jetstream", "outbox":
 		return false
+	case "unicast-20to1", "unicast-1to20":
+		return (many || t.kind == oneWay) && size == 64
 	case "sp-roles": // as sp
 		return (many || t.kind == oneWay || t.name == "rtt-pinned") && size == 64
 	case "sp-poll": // as sp
@@ -250,6 +254,9 @@ func (b *bench) measure(k key) sample {
 	t, nodes := tests[i], k.nodes
 	if t.kind == acked {
 		t.outstanding, nodes = k.nodes, 2
+	}
+	if _, ok := ours(nil)[k.peer].(crowdPeer); ok {
+		t.outstanding *= crowd
 	}
 	_, helped := ours(nil)[k.peer].(helper)
 	helped = helped && (!strings.HasPrefix(k.peer, "unicast") || nodes > 2)

@@ -12,8 +12,9 @@ import (
 // Two nodes whose connections break in every way, all the time, and whose callers have
 // time: every call is answered, and every message handled, once.
 func TestUnicastIsAnswered(t *testing.T) {
+	t.Parallel()
 	r := newRun(t)
-	w := newTown(func(node, service, hostport string) string {
+	w := newRegistry(func(node, service, hostport string) string {
 		return r.listen(node+" "+service, chaos.Config{Target: hostport, Plan: chaos.Rough(), Buffer: socketBuffer}).Addr()
 	})
 	a := newMail(r, w, "a", "b", history.AnyOrder, 8, 0, unicast.Config{})
@@ -22,7 +23,8 @@ func TestUnicastIsAnswered(t *testing.T) {
 	var wg sync.WaitGroup
 	a.work(&wg, "b", r.over)
 	b.work(&wg, "a", r.over)
-	r.watch(floor{cuts: 5, resets: 5, halfCloses: 5, blackHoles: 2, handled: 200})
+	resent := func() bool { return a.m.Stats().Send.Resent > 0 }
+	r.watch(floor{cuts: 5, resets: 5, halfCloses: 5, blackHoles: 2, handled: 200, also: resent})
 	wg.Wait()
 	r.h.Settle()
 	tally := a.callTally().Add(b.callTally())
@@ -36,9 +38,6 @@ func TestUnicastIsAnswered(t *testing.T) {
 		if st.Send.Forgotten+st.Request.Forgotten > 0 {
 			t.Errorf("%s has forgotten what became of messages: %+v", n.name, st)
 		}
-	}
-	if again == 0 {
-		t.Error("nothing was sent again")
 	}
 	t.Logf("%d messages were sent again", again)
 	r.report()

@@ -16,6 +16,7 @@ import (
 // and have another goroutine read on. Many requests come at once, so that there is
 // something to read, and connections come and go, so that memory changes hands.
 func TestHandlersAtTheEdge(t *testing.T) {
+	t.Parallel()
 	r := newRun(t)
 	replier, err := sp.ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in sp.Inbound) []byte {
 		m, ok := r.node.Handled(in.Body)
@@ -98,6 +99,7 @@ func TestHandlersAtTheEdge(t *testing.T) {
 // Contexts and deadlines that end when the reply comes: whoever reads is interrupted again
 // and again, by two at a time, and the connection lasts.
 func TestContextsAtTheEdge(t *testing.T) {
+	t.Parallel()
 	r := newRun(t)
 	replier, err := sp.ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in sp.Inbound) []byte {
 		m, ok := r.node.Handled(in.Body)

@@ -8,41 +8,24 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/chaos"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testwait.Overlap(4)
+	goleak.VerifyTestMain(m)
+}
 
 // patience bounds what must happen; nothing is asserted about how fast it does.
-const patience = 30 * time.Second
+const patience = testwait.Limit / 2
 
 var silent = slog.New(slog.DiscardHandler)
-
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(patience); !ok(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not within %v: %s", patience, what)
-		}
-	}
-}
 
 func within(t testing.TB, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
-}
-
-// await receives from ch.
-func await[T any](t testing.TB, what string, ch <-chan T) T {
-	t.Helper()
-	select {
-	case v := <-ch:
-		return v
-	case <-time.After(patience):
-		t.Fatalf("not within %v: %s", patience, what)
-		panic("not reached")
-	}
 }
 
 // listen starts a Proxy that is closed with the test, and shows its last faults

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/chaos"
 )
 
@@ -58,10 +59,13 @@ func through(t *testing.T, cfg chaos.Config) (p *chaos.Proxy, near, far *net.TCP
 	cfg.Ended = func(r chaos.Record) { records <- r }
 	p = listen(t, cfg)
 	c, err := net.Dial("tcp", p.Addr())
+	if isReset(err) && cfg.Plan.Reset > 0 {
+		t.Skip("the planned reset came before the dial had returned")
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	near, far = c.(*net.TCPConn), await(t, "the connection arrives", accepted)
+	near, far = c.(*net.TCPConn), testwait.Receive(t, "the connection arrives", accepted)
 	for _, c := range []*net.TCPConn{near, far} {
 		_ = c.SetDeadline(time.Now().Add(patience))
 		t.Cleanup(func() { _ = c.Close() })
@@ -79,6 +83,7 @@ func noise(n int) []byte {
 // However it delays, stalls and splits, a proxy delivers all bytes, in both directions,
 // and the end after them.
 func TestProxyIsFaithful(t *testing.T) {
+	t.Parallel()
 	for name, plan := range map[string]chaos.Plan{"plain": {}, "slow": {
 		Split: 1, Delay: 0.3, Stall: 0.3, MaxDelay: time.Millisecond, MaxStall: time.Millisecond,
 	}} {
@@ -103,7 +108,7 @@ func TestProxyIsFaithful(t *testing.T) {
 			wg.Go(func() { hear(near, down) })
 			wg.Wait()
 			want := chaos.Record{Number: 1, Up: chaos.Flow{Read: 1 << 20, Written: 1 << 20}, Down: chaos.Flow{Read: 700_000, Written: 700_000}}
-			if got := await(t, "the end", ended); got != want {
+			if got := testwait.Receive(t, "the end", ended); got != want {
 				t.Errorf("%+v, want %+v", got, want)
 			}
 			c := p.Counts()
@@ -124,6 +129,7 @@ func isReset(err error) bool {
 // Each fault at a random byte: what arrives is a beginning of what was sent, both ends
 // see an end, and all is counted.
 func TestProxyFaults(t *testing.T) {
+	t.Parallel()
 	const size = 1 << 20
 	seed := chaos.Seed(t)
 	tests := []struct {
@@ -163,7 +169,7 @@ func TestProxyFaults(t *testing.T) {
 					})
 				}
 				wg.Wait()
-				r := await(t, "the end", ended)
+				r := testwait.Receive(t, "the end", ended)
 				if r.Ended != tt.fault || tt.count(p.Counts()) != 1 || p.Counts().Broken() != 1 {
 					t.Errorf("%+v and %v, want one %v", r, p.Counts(), tt.fault)
 				}
@@ -181,15 +187,16 @@ func TestProxyFaults(t *testing.T) {
 
 // The clock strikes where nothing is said.
 func TestProxyFaultByTheClock(t *testing.T) {
+	t.Parallel()
 	for fault, plan := range map[chaos.Fault]chaos.Plan{chaos.Cut: {Cut: 1}, chaos.BlackHole: {BlackHole: 1}, chaos.Reset: {Reset: 1}} {
-		plan.MaxBytes, plan.MaxLife, plan.MaxHole = 1<<40, time.Second, 20*time.Millisecond // who is reset too early cannot dial
+		plan.MaxBytes, plan.MaxLife, plan.MaxHole = 1<<40, time.Second, 20*time.Millisecond
 		_, near, far, ended := through(t, chaos.Config{Seed: chaos.Seed(t), Plan: plan})
 		for _, c := range []*net.TCPConn{near, far} {
 			if _, err := c.Read(make([]byte, 1)); isReset(err) != (fault == chaos.Reset) || err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Errorf("%v: the end was %v", fault, err)
 			}
 		}
-		if r := await(t, "the end", ended); r.Ended != fault {
+		if r := testwait.Receive(t, "the end", ended); r.Ended != fault {
 			t.Errorf("%+v, want %v", r, fault)
 		}
 	}
@@ -197,6 +204,7 @@ func TestProxyFaultByTheClock(t *testing.T) {
 
 // The same seed brings the same fate to the same connection.
 func TestProxySeed(t *testing.T) {
+	t.Parallel()
 	const size = 1 << 20
 	written := func(seed uint64) (all []int64) {
 		addr, accepted := destination(t)
@@ -208,13 +216,13 @@ func TestProxySeed(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			far := await(t, "the connection arrives", accepted)
+			far := testwait.Receive(t, "the connection arrives", accepted)
 			var wg sync.WaitGroup
 			wg.Go(func() { _, _ = near.Write(noise(2 * size)) })
 			wg.Go(func() { _, _ = far.Write(noise(2 * size)) })
 			wg.Go(func() { _, _ = io.Copy(io.Discard, near) })
 			wg.Go(func() { _, _ = io.Copy(io.Discard, far) })
-			r := await(t, "the end", records)
+			r := testwait.Receive(t, "the end", records)
 			wg.Wait()
 			_, _ = near.Close(), far.Close()
 			all = append(all, r.Up.Written, r.Down.Written)
@@ -235,6 +243,7 @@ func TestProxySeed(t *testing.T) {
 }
 
 func TestProxyPause(t *testing.T) {
+	t.Parallel()
 	p, near, far, _ := through(t, chaos.Config{})
 	p.Pause()
 	p.Pause()
@@ -251,48 +260,51 @@ func TestProxyPause(t *testing.T) {
 	if n, err := far.Read(make([]byte, 1)); n != 1 {
 		t.Errorf("nothing came through: %v", err)
 	}
-	eventually(t, "all is counted", func() bool { c := p.Counts(); return c.Pauses == 1 && c.Up == 1 })
+	testwait.For(t, "all is counted", func() bool { c := p.Counts(); return c.Pauses == 1 && c.Up == 1 })
 	p.Pause()
 	p.Close() // waits for goroutines that wait for Resume
 }
 
 func TestProxyEndAll(t *testing.T) {
+	t.Parallel()
 	p, near, far, ended := through(t, chaos.Config{})
-	eventually(t, "the connection is cut", func() bool { return p.CutAll() == 1 })
+	testwait.For(t, "the connection is cut", func() bool { return p.CutAll() == 1 })
 	for _, c := range []*net.TCPConn{near, far} {
 		if _, err := io.ReadAll(c); err != nil {
 			t.Errorf("cut: %v", err)
 		}
 	}
-	if r := await(t, "the end", ended); r.Ended != chaos.Cut || p.CutAll() != 0 {
+	if r := testwait.Receive(t, "the end", ended); r.Ended != chaos.Cut || p.CutAll() != 0 {
 		t.Errorf("%+v", r)
 	}
 	p, near, far, ended = through(t, chaos.Config{})
-	eventually(t, "the connection is reset", func() bool { return p.ResetAll() == 1 })
+	testwait.For(t, "the connection is reset", func() bool { return p.ResetAll() == 1 })
 	for _, c := range []*net.TCPConn{near, far} {
 		if _, err := io.ReadAll(c); !isReset(err) {
 			t.Errorf("reset: %v", err)
 		}
 	}
-	if r := await(t, "the end", ended); r.Ended != chaos.Reset || p.Counts().Resets != 1 {
+	if r := testwait.Receive(t, "the end", ended); r.Ended != chaos.Reset || p.Counts().Resets != 1 {
 		t.Errorf("%+v", r)
 	}
 }
 
 // A reset by one end is one for the other end.
 func TestProxyPassesResets(t *testing.T) {
+	t.Parallel()
 	_, near, far, ended := through(t, chaos.Config{})
 	_ = near.SetLinger(0)
 	_ = near.Close()
 	if _, err := io.ReadAll(far); !isReset(err) {
 		t.Errorf("the end was %v", err)
 	}
-	if r := await(t, "the end", ended); r.Ended != chaos.Broken {
+	if r := testwait.Receive(t, "the end", ended); r.Ended != chaos.Broken {
 		t.Errorf("%+v", r)
 	}
 }
 
 func TestProxyWithoutTarget(t *testing.T) {
+	t.Parallel()
 	records := make(chan chaos.Record, 1)
 	p := listen(t, chaos.Config{Target: freeport.Addr(t), Ended: func(r chaos.Record) { records <- r }})
 	c, err := net.Dial("tcp", p.Addr())
@@ -304,7 +316,7 @@ func TestProxyWithoutTarget(t *testing.T) {
 	if _, err := c.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("the end was %v", err)
 	}
-	if r := await(t, "the end", records); r.Ended != chaos.Unreachable || p.Counts().Unreachable != 1 {
+	if r := testwait.Receive(t, "the end", records); r.Ended != chaos.Unreachable || p.Counts().Unreachable != 1 {
 		t.Errorf("%+v", r)
 	}
 }

@@ -288,6 +288,7 @@ func brisk() chaos.Plan {
 // the sockets held; what is reported as never written, is not handled; and when
 // nobody cuts, nothing is missing.
 func TestPush(t *testing.T) {
+	t.Parallel()
 	r := newRun(t)
 	lanes := []*pushLane{
 		newPushLane(r, "push", 3, chaos.Rough(), sp.Config{}),

@@ -224,6 +224,7 @@ func (l *requestLane) settle() {
 // is not handled, also not later, and is safe to send again; every call returns soon
 // after its context or its connection has ended.
 func TestRequest(t *testing.T) {
+	t.Parallel()
 	r := newRun(t)
 	lanes := []*requestLane{
 		newRequestLane(r, "request", 8, chaos.Rough(), sp.Config{}),

@@ -23,8 +23,8 @@ import (
 	"github.com/parley-mesh/parley/test/history"
 )
 
-// short is how long a run takes in "go test ./...".
-const short = time.Second
+// short is the least time of a run in "go test ./...". A run goes on until its floor is reached.
+const short = 200 * time.Millisecond
 
 // socketBuffer is the Proxy's, each way, on each of its sockets. The system takes
 // twice as much.
@@ -86,14 +86,16 @@ func (r *run) counts() (sum chaos.Counts) {
 type floor struct {
 	cuts, resets, halfCloses, blackHoles int64 // of each
 	splits, delays, stalls               int64
-	orderly                              int64 // connections that nobody cut
-	handled                              int   // messages
+	orderly                              int64       // connections that nobody cut
+	handled                              int         // messages
+	also                                 func() bool // anything else; may be nil
 }
 
 func (r *run) reached(f floor) bool {
 	c, t := r.counts(), r.h.Tally()
 	return r.orderly.Load() >= f.orderly && c.Cuts >= f.cuts && c.Resets >= f.resets && c.HalfCloses >= f.halfCloses && c.BlackHoles >= f.blackHoles &&
-		c.Splits >= f.splits && c.Delays >= f.delays && c.Stalls >= f.stalls && t.Handled >= f.handled
+		c.Splits >= f.splits && c.Delays >= f.delays && c.Stalls >= f.stalls && t.Handled >= f.handled &&
+		(f.also == nil || f.also())
 }
 
 // watch ends the run when its time is over and the floor is reached, or when
@@ -125,7 +127,7 @@ func (r *run) abort(format string, args ...any) {
 	r.aborted.Store(true)
 }
 
-// eventually is the other one, for goroutines that are not the test's.
+// eventually is testwait.For for goroutines that are not the test's.
 func (r *run) eventually(what string, ok func() bool) bool {
 	for end := time.Now().Add(patience); !ok(); time.Sleep(200 * time.Microsecond) {
 		if time.Now().After(end) {
@@ -212,7 +214,7 @@ func (k *kept) swap(body []byte, m history.Message) {
 }
 
 // maxLate bounds how late a call may return on a machine that is busy with other things.
-const maxLate = 10 * time.Second
+const maxLate = patience
 
 // report checks what a run has found, and says how it went.
 func (r *run) report() {

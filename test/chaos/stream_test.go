@@ -18,10 +18,10 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// streamTown is two nodes that take streams to topic, and reach each other through
+// streamPair is two nodes that take streams to topic, and reach each other through
 // proxies. handle is told which of them it is at.
-func streamTown(r *run, topic string, handle func(context.Context, *history.Node, *unicast.Stream) error, cfg unicast.Config) (a, b *unicast.Messenger) {
-	w := newTown(func(node, service, hostport string) string {
+func streamPair(r *run, topic string, handle func(context.Context, *history.Node, *unicast.Stream) error, cfg unicast.Config) (a, b *unicast.Messenger) {
+	w := newRegistry(func(node, service, hostport string) string {
 		return r.listen(node+" "+service, chaos.Config{Target: hostport, Plan: chaos.Rough(), Buffer: socketBuffer}).Addr()
 	})
 	listen := func(name string) *unicast.Messenger {
@@ -47,6 +47,7 @@ func streamTown(r *run, topic string, handle func(context.Context, *history.Node
 // nothing and reorder nothing, both ways; and none of them fails, since the other side
 // is there.
 func TestStreams(t *testing.T) {
+	t.Parallel()
 	r := newRun(t)
 	var took [2]atomic.Int64 // messages, by handlers and openers
 	streams := int64(0)      // that came to their end
@@ -70,7 +71,7 @@ func TestStreams(t *testing.T) {
 			}
 		}
 	}
-	a, b := streamTown(r, "echo", echo, unicast.Config{StreamWindow: 128 << 10, StreamTimeout: patience})
+	a, b := streamPair(r, "echo", echo, unicast.Config{StreamWindow: 128 << 10, StreamTimeout: patience})
 	var wg sync.WaitGroup
 	var ended atomic.Int64
 	for i := range 6 {
@@ -187,6 +188,7 @@ func (r *run) echoStream(from *unicast.Messenger, at, to string, path uint32, to
 
 // A body of some megabytes arrives whole, whatever breaks meanwhile.
 func TestStreamBodies(t *testing.T) {
+	t.Parallel()
 	r := newRun(t)
 	sum := func(ctx context.Context, _ *history.Node, s *unicast.Stream) error {
 		sum := crc32.NewIEEE()
@@ -196,7 +198,7 @@ func TestStreamBodies(t *testing.T) {
 		}
 		return s.Send(ctx, fmt.Appendf(nil, "%d %08x", n, sum.Sum32()))
 	}
-	a, _ := streamTown(r, "sum", sum, unicast.Config{StreamTimeout: patience})
+	a, _ := streamPair(r, "sum", sum, unicast.Config{StreamTimeout: patience})
 	end := time.Now().Add(chaos.Time(t, short/2))
 	bodies := 0
 	for ; bodies == 0 || time.Now().Before(end) || r.counts().Broken() < 5; bodies++ {

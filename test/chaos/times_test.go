@@ -8,6 +8,7 @@ import (
 )
 
 func TestTimes(t *testing.T) {
+	t.Parallel()
 	var ts chaos.Times
 	if d, n := ts.Quantile(0.5); d != 0 || n != 0 {
 		t.Errorf("of nothing: %v, %d", d, n)

@@ -35,7 +35,7 @@ const topic = "chaos"
 
 // newMail starts the node name, which sends to the node to: its pushes are to come in
 // that sequence.
-func newMail(r *run, w *town, name, to string, sequence history.Sequence, callers, pushers int, cfg unicast.Config) *mail {
+func newMail(r *run, w *registry, name, to string, sequence history.Sequence, callers, pushers int, cfg unicast.Config) *mail {
 	n := &mail{run: r, name: name, node: r.h.Node(name, 1), soon: [2]int{20, 200}}
 	sender := func(kind history.Kind, number int, more history.SenderConfig) *history.Sender {
 		more.Name, more.From, more.To, more.Kind = fmt.Sprintf("%s of %s, %d", kind, name, number), name, to, kind
@@ -211,8 +211,9 @@ func (n *mail) callTally() (sum history.Tally) {
 // all the time: what a call says of its message is true, and nothing is handled twice
 // that was not said to be harmless then.
 func TestUnicast(t *testing.T) {
+	t.Parallel()
 	r := newRun(t)
-	w := newTown(func(node, service, hostport string) string {
+	w := newRegistry(func(node, service, hostport string) string {
 		return r.listen(node+" "+service, chaos.Config{Target: hostport, Plan: chaos.Rough(), Buffer: socketBuffer}).Addr()
 	})
 	a := newMail(r, w, "a", "b", history.AnyOrder, 8, 1, unicast.Config{QueueBytes: 256 << 10})
@@ -220,7 +221,8 @@ func TestUnicast(t *testing.T) {
 	var wg sync.WaitGroup
 	a.work(&wg, "b", r.over)
 	b.work(&wg, "a", r.over)
-	r.watch(floor{cuts: 10, resets: 5, halfCloses: 5, blackHoles: 2, splits: 50, delays: 20, stalls: 10, handled: 500})
+	pushed := func() bool { return a.pushTally().Add(b.pushTally()).Handled >= 200 }
+	r.watch(floor{cuts: 10, resets: 5, halfCloses: 5, blackHoles: 2, splits: 50, delays: 20, stalls: 10, handled: 500, also: pushed})
 	wg.Wait()
 	for _, n := range []*mail{a, b} {
 		if err := n.m.Shutdown(within(t, patience)); err != nil && !errors.Is(err, unicast.ErrPushesLost) {
@@ -244,9 +246,6 @@ func TestUnicast(t *testing.T) {
 		}
 	}
 	tally := a.pushTally().Add(b.pushTally())
-	if tally.Handled < 200 {
-		t.Errorf("too few pushes were handled: %v", tally)
-	}
 	t.Logf("pushes: %v", tally)
 	r.report()
 }

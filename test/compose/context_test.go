@@ -18,7 +18,7 @@ func TestBuildContext(t *testing.T) {
 		t.Fatal(err)
 	}
 	sent := strings.Fields(string(ignore))
-	list := exec.Command("go", "list", "-deps", "./cmd/node")
+	list := exec.Command("go", "list", "-deps", "./cmd/parley")
 	list.Dir = filepath.Join("..", "..")
 	packages, err := list.Output()
 	if err != nil {

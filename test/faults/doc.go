@@ -3,9 +3,8 @@
 // ten times a second, while each of them sends to all others. Every process records
 // what it does, and package history checks all promises over the records together.
 //
-// They are short in "go test ./...". PARLEY_TEST_CYCLES=200 has that many restarts,
-// suspensions or partitions, and PARLEY_TEST_CHAOS=10m resets connections for so long;
-// then what the promises say of time is held to the letter, which needs a machine with
-// nothing else to do. Partitions need Linux, root, iproute2 and iptables, and skip with
-// the reason where one is missing.
+// They are short in "go test ./...". PARLEY_TEST_CYCLES=200 sets the number of restarts,
+// suspensions or partitions, and PARLEY_TEST_CHAOS=10m the time of resets and loss.
+// PARLEY_TEST_TIMED=1 also checks the promised times, which needs an idle machine.
+// Partitions need Linux, root, iproute2 and iptables, and skip where one is missing.
 package faults

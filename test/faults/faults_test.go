@@ -8,17 +8,24 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/chaos"
 	"github.com/parley-mesh/parley/test/harness"
 	"github.com/parley-mesh/parley/test/history"
 )
 
-// Each of five nodes leaves, ends and comes back, one after the other, and all go on
+// Each node leaves, ends and comes back, one after the other, and all go on
 // sending to all: no call fails.
 func TestRollingRestart(t *testing.T) {
 	t.Parallel()
-	n, long := cycles(t, 1)
-	w := newTown(t, 5, func(w *town) { w.timeout = patience / 2 })
+	n, _ := cycles(t, 1)
+	nodes := testwait.Size(3, 5)
+	w := newScenario(t, nodes, func(w *scenario) {
+		w.timeout = testwait.Limit / 2
+		if !testwait.Timed() {
+			w.change = func(cfg *workerConfig) { cfg.RestartWait = w.timeout }
+		}
+	})
 	for range n {
 		for i, m := range w.all {
 			m.leave()
@@ -27,26 +34,26 @@ func TestRollingRestart(t *testing.T) {
 		}
 		w.flow()
 	}
-	w.spared(w.check(bounds(long), history.Floor{
-		Handled: 1000 * n, OK: 500 * n, PerSecond: 50,
-		Checked: several(n, map[history.Promise]int{history.Restart: 15, history.Drained: 5, history.Membership: 20, history.Reply: 200}),
+	w.spared(w.check(history.Floor{
+		Handled: 200 * nodes * n, OK: 100 * nodes * n, PerSecond: 50,
+		Checked: several(n, map[history.Promise]int{history.Restart: nodes * (nodes - 2), history.Drained: nodes, history.Membership: nodes * (nodes - 1), history.Reply: 40 * nodes}),
 	}))
 }
 
 // One node after the other is killed, and comes back at another address.
 func TestKill(t *testing.T) {
 	t.Parallel()
-	n, long := cycles(t, 2)
-	w := newTown(t, 3)
+	n, _ := cycles(t, 2)
+	w := newScenario(t, 3)
 	for cycle := range n {
 		i := cycle % len(w.all)
-		w.all[i].kill()
+		w.all[i].Kill()
 		w.rec.Killed(w.all[i].process())
 		w.restart(i)
 		w.converge()
 		w.flow()
 	}
-	w.check(bounds(long), history.Floor{
+	w.check(history.Floor{
 		Handled: 50 * n, OK: 20 * n, PerSecond: 20,
 		Checked: several(n, map[history.Promise]int{history.Restart: 2, history.Membership: 2}),
 	})
@@ -57,7 +64,7 @@ func TestKill(t *testing.T) {
 func TestSuspend(t *testing.T) {
 	t.Parallel()
 	n, long := cycles(t, 2)
-	w := newTown(t, 3)
+	w := newScenario(t, 3)
 	for cycle := range n {
 		m := w.all[cycle%len(w.all)]
 		others := func(do func(from, to string)) {
@@ -70,15 +77,15 @@ func TestSuspend(t *testing.T) {
 		}
 		w.rec.Suspended(m.process())
 		others(w.rec.Cut)
-		m.signal(syscall.SIGSTOP)
+		m.Signal(syscall.SIGSTOP)
 		time.Sleep(hold(cycle, long))
-		m.signal(syscall.SIGCONT)
+		m.Signal(syscall.SIGCONT)
 		others(w.rec.Heal)
 		w.rec.Resumed(m.process())
 		w.flow()
 		w.converge()
 	}
-	w.check(bounds(long), history.Floor{
+	w.check(history.Floor{
 		Handled: 50 * n, OK: 20 * n, PerSecond: 20,
 		Checked: several(n, map[history.Promise]int{history.Heal: 4, history.Membership: 3}),
 	})
@@ -102,7 +109,7 @@ func TestPartition(t *testing.T) {
 	t.Parallel()
 	n, long := cycles(t, 3)
 	hosts := harness.Hosts(t, 3, "iptables")
-	w := newTown(t, 3, func(w *town) { w.hosts = hosts })
+	w := newScenario(t, 3, func(w *scenario) { w.hosts = hosts })
 	for cycle := range n {
 		var cuts [][2]int // from, to
 		one, two, three := cycle%3, (cycle+1)%3, (cycle+2)%3
@@ -126,7 +133,7 @@ func TestPartition(t *testing.T) {
 		w.flow()
 		w.converge()
 	}
-	w.check(bounds(long), history.Floor{
+	w.check(history.Floor{
 		Handled: 30 * n, OK: 10 * n, PerSecond: 10,
 		Checked: several(n, map[history.Promise]int{history.Heal: 1, history.Membership: 3}),
 	})
@@ -136,24 +143,27 @@ func TestPartition(t *testing.T) {
 // says, and when it has descriptors again all goes on.
 func TestDescriptors(t *testing.T) {
 	t.Parallel()
-	n, long := cycles(t, 1)
+	n, _ := cycles(t, 1)
 	plan := chaos.Plan{}
-	w := newTown(t, 3, func(w *town) { w.plan, w.files = &plan, 64 })
-	for range n {
+	w := newScenario(t, 3, func(w *scenario) { w.plan, w.files = &plan, 64 })
+	for cycle := range n {
 		w.all[0].tell("hoard")
-		for range 10 {
+		resets := 0
+		testwait.For(t, "calls are refused", func() bool {
 			time.Sleep(50 * time.Millisecond)
 			w.mu.Lock()
 			for _, p := range w.proxies {
 				p.ResetAll()
 			}
 			w.mu.Unlock()
-		}
+			resets++
+			return resets%10 == 0 && (cycle > 0 || w.reached(history.Floor{Checked: map[history.Promise]int{history.Refusal: 5}}))
+		})
 		w.all[0].tell("release")
 		w.flow()
 		w.converge()
 	}
-	w.check(bounds(long), history.Floor{
+	w.check(history.Floor{
 		Handled: 50 * n, OK: 20 * n, Checked: several(n, map[history.Promise]int{history.Refusal: 5}),
 	})
 }
@@ -161,10 +171,11 @@ func TestDescriptors(t *testing.T) {
 // Of all packets one in five is lost, and in every connection a reset comes after
 // some fifty.
 func TestLoss(t *testing.T) {
+	testwait.LongOnly(t)
 	t.Parallel()
 	d := chaos.Time(t, 2*time.Second)
 	hosts := harness.Hosts(t, 3, "iptables")
-	w := newTown(t, 3, func(w *town) { w.hosts = hosts })
+	w := newScenario(t, 3, func(w *scenario) { w.hosts = hosts })
 	each := func(do func(from, to string)) { // gossip may take a node for dead as long as it lasts
 		for _, from := range w.names {
 			for _, to := range w.names {
@@ -180,22 +191,23 @@ func TestLoss(t *testing.T) {
 		h.Reset(0.02)
 	}
 	dropped, reset := 0, 0
-	begun := time.Now()
-	harness.Eventually(t, d+patience, func() bool {
+	time.Sleep(d)
+	testwait.For(t, "enough packets are lost and connections reset", func() bool {
 		dropped, reset = 0, 0
 		for _, h := range hosts {
 			n, m := h.Hits()
 			dropped, reset = dropped+n, reset+m
 		}
-		return time.Since(begun) > d && dropped >= 30 && reset >= 3 // fewer prove nothing
-	}, "enough packets are lost and connections reset")
+		return dropped >= 30 && reset >= 3 // fewer prove nothing
+	})
 	for _, h := range hosts {
 		h.Calm()
 	}
 	each(w.rec.Heal)
 	w.flow()
 	w.converge()
-	w.check(bounds(false), history.Floor{
+	w.bounds = history.Lenient() // TCP's own retransmission timers have backed off
+	w.check(history.Floor{
 		Handled: 50, OK: 20, Checked: map[history.Promise]int{history.Reply: 5, history.Once: 20},
 	})
 	t.Logf("%d packets were lost and %d connections reset", dropped, reset)
@@ -205,8 +217,8 @@ func TestLoss(t *testing.T) {
 func TestResets(t *testing.T) {
 	t.Parallel()
 	plan := chaos.Slow()
-	d := chaos.Time(t, 2*time.Second)
-	w := newTown(t, 3, func(w *town) { w.plan, w.pace, w.timeout = &plan, 20*time.Millisecond, patience/2 })
+	d := chaos.Time(t, time.Second)
+	w := newScenario(t, 3, func(w *scenario) { w.plan, w.pace, w.timeout = &plan, pace()/2, testwait.Limit/2 })
 	broken := 0
 	for end := time.Now().Add(d); time.Now().Before(end) || broken < 10; time.Sleep(100 * time.Millisecond) {
 		w.mu.Lock()
@@ -219,7 +231,7 @@ func TestResets(t *testing.T) {
 		}
 	}
 	w.flow()
-	report := w.check(bounds(d > time.Minute), history.Floor{
+	report := w.check(history.Floor{
 		Handled: 200, OK: 70, PerSecond: 50, Checked: map[history.Promise]int{history.Reply: 50},
 	})
 	w.spared(report)

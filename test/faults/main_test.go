@@ -3,20 +3,19 @@
 package faults
 
 import (
-	"fmt"
 	"os"
 	"testing"
 
 	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/harness"
 )
 
 func TestMain(m *testing.M) {
-	if cfg := os.Getenv(envWorker); cfg != "" {
-		if err := work(cfg); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-		return
-	}
-	goleak.VerifyTestMain(m)
+	harness.Role("worker", work)
+	harness.Role("provider", provide)
+	harness.Role("pool", servePool)
+	testwait.Overlap(4) // each scenario keeps several processes busy
+	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
 }

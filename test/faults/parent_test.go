@@ -3,32 +3,30 @@
 package faults
 
 import (
-	"bufio"
 	"crypto/rand"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/chaos"
 	"github.com/parley-mesh/parley/test/harness"
 	"github.com/parley-mesh/parley/test/history"
 )
 
-// patience bounds what must happen; nothing is asserted about how fast it does.
-const patience = 90 * time.Second
-
 // envCycles is how many cycles the scenarios have that have any.
 const envCycles = "PARLEY_TEST_CYCLES"
+
+// envReleased names this package's test binary of the last release. Every second worker
+// then runs that, and each restart changes a worker's version.
+const envReleased = "PARLEY_TEST_RELEASED_WORKER"
 
 // cycles is what the environment says, or short, and whether it says so.
 func cycles(t *testing.T, short int) (n int, long bool) {
@@ -44,8 +42,16 @@ func cycles(t *testing.T, short int) (n int, long bool) {
 	return n, true
 }
 
-// town is a cluster of workers, and what has happened to them.
-type town struct {
+// pace is the time between two calls of a sender. It is long where scenarios share the machine.
+func pace() time.Duration {
+	if testwait.Timed() {
+		return 40 * time.Millisecond
+	}
+	return 200 * time.Millisecond
+}
+
+// scenario is a cluster of workers, and what has happened to them.
+type scenario struct {
 	t       *testing.T
 	dir     string
 	cluster string
@@ -59,6 +65,7 @@ type town struct {
 	change  func(*workerConfig) // what is different for some of them
 	pipes   []io.Reader         // of a soak: what the workers record
 	spawned func()              // called when they are, before anyone sends
+	bounds  history.Bounds
 	rec     *history.Log
 	logs    []string
 	all     []*member // by name, the latest life of each
@@ -70,14 +77,10 @@ type town struct {
 
 // member is one life of a worker.
 type member struct {
-	w     *town
-	name  string
-	life  uint64
-	cmd   *exec.Cmd
-	stdin io.WriteCloser
-	out   *harness.Log
-	ended chan struct{}
-	code  int // read after ended
+	*harness.Process
+	w    *scenario
+	name string
+	life uint64
 
 	mu      sync.Mutex
 	addr    string
@@ -94,11 +97,11 @@ type usage struct {
 	p50, p99        time.Duration
 }
 
-// newTown starts n workers, as the options change it, and has them send when they all
+// newScenario starts n workers, as the options change it, and has them send when they all
 // see each other.
-func newTown(t *testing.T, n int, options ...func(*town)) *town {
+func newScenario(t *testing.T, n int, options ...func(*scenario)) *scenario {
 	t.Helper()
-	w := &town{t: t, dir: t.TempDir(), cluster: rand.Text()[:8], pace: 40 * time.Millisecond, timeout: 3 * time.Second}
+	w := &scenario{t: t, bounds: history.RealTime(), dir: t.TempDir(), cluster: rand.Text()[:8], pace: pace(), timeout: 3 * time.Second}
 	for i := range n {
 		w.names = append(w.names, fmt.Sprintf("node%d", i+1))
 	}
@@ -130,10 +133,9 @@ func newTown(t *testing.T, n int, options ...func(*town)) *town {
 }
 
 // spawn starts a life of a worker, and waits until it is ready.
-func (w *town) spawn(i int, life uint64, busy bool) *member {
+func (w *scenario) spawn(i int, life uint64, busy bool) *member {
 	w.t.Helper()
-	m := &member{w: w, name: w.names[i], life: life, ended: make(chan struct{}), reached: make(map[string]int)}
-	m.out = harness.NewLog(w.t, m.process())
+	m := &member{w: w, name: w.names[i], life: life, reached: make(map[string]int)}
 	cfg := workerConfig{
 		Name: m.name, Life: life, Cluster: w.cluster, Bind: "127.0.0.1:0", Log: filepath.Join(w.dir, m.process()),
 		Reroute: w.plan != nil, Files: w.files, Pace: w.pace, Timeout: w.timeout, Busy: busy, Soak: w.soak,
@@ -150,11 +152,12 @@ func (w *town) spawn(i int, life uint64, busy bool) *member {
 	if w.change != nil {
 		w.change(&cfg)
 	}
-	m.cmd = exec.Command(os.Args[0])
+	var host *harness.Host
 	if w.hosts != nil {
-		cfg.Bind = w.hosts[i].IP + ":7946"
-		m.cmd = w.hosts[i].Command(os.Args[0])
+		host = w.hosts[i]
+		cfg.Bind = host.IP + ":7946"
 	}
+	var files []*os.File
 	if w.soak > 0 {
 		cfg.Log = ""
 		r, end, err := os.Pipe()
@@ -164,76 +167,62 @@ func (w *town) spawn(i int, life uint64, busy bool) *member {
 		w.t.Cleanup(func() { _ = r.Close() })
 		defer end.Close()
 		w.pipes = append(w.pipes, r)
-		m.cmd.ExtraFiles = []*os.File{end}
+		files = []*os.File{end}
 	}
-	text, err := json.Marshal(cfg)
-	if err != nil {
-		w.t.Fatal(err)
+	cmd := harness.Self(w.t, host, "worker", cfg)
+	if path := os.Getenv(envReleased); path != "" && (uint64(i)+life)%2 == 0 {
+		env := append(cmd.Env, "PARLEY_TEST_FAULTS_WORKER="+cmd.Args[len(cmd.Args)-1])
+		cmd = host.Command(path)
+		cmd.Env = env
+		w.t.Logf("%s runs the release", m.process())
 	}
-	m.cmd.Env = append(os.Environ(), envWorker+"="+string(text))
-	m.cmd.Stderr = m.out
-	out, err := m.cmd.StdoutPipe()
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	if m.stdin, err = m.cmd.StdinPipe(); err != nil {
-		w.t.Fatal(err)
-	}
-	if err := m.cmd.Start(); err != nil {
-		w.t.Fatal(err)
-	}
+	cmd.ExtraFiles, cmd.Stdout = files, harness.Lines(m.handleLine)
+	m.mu.Lock() // handleLine answers through m.Process
+	m.Process = harness.Launch(w.t, cmd)
+	m.mu.Unlock()
 	if cfg.Log != "" {
 		w.logs = append(w.logs, cfg.Log)
 	}
-	go func() { // ends with the process, which the cleanup ends
-		defer close(m.ended)
-		m.listen(bufio.NewScanner(out))
-		_ = m.cmd.Wait()
-		m.code = m.cmd.ProcessState.ExitCode()
-	}()
-	w.t.Cleanup(m.kill)
-	m.eventually("it is ready", func() bool { return m.address() != "" })
+	m.Until("it is ready", func() bool { return m.address() != "" })
 	return m
 }
 
 func (m *member) process() string { return processName(m.name, m.life) }
 
-// listen takes what the worker says, until it ends.
-func (m *member) listen(out *bufio.Scanner) {
-	for out.Scan() {
-		what, rest, _ := strings.Cut(out.Text(), " ")
-		m.mu.Lock()
-		switch what {
-		case "ready":
-			m.addr = rest
-		case "sees":
-			m.sees = rest
-		case "stopped":
-			m.stopped = true
-		case "usage":
-			var u usage
-			if _, err := fmt.Sscan(rest, &u.resident, (*int64)(&u.p50), (*int64)(&u.p99), &u.calls); err != nil {
-				m.w.rec.Wrong("%s said %q", m.process(), out.Text())
-			}
-			m.usage = append(m.usage, u)
-		case "queued":
-			m.queued++
-		case "reached":
-			mark, name, _ := strings.Cut(rest, " ")
-			n, _ := strconv.Atoi(mark)
-			m.reached[name] = max(m.reached[name], n)
-		case "advertise":
-			_, port, _ := strings.Cut(rest, " ")
-			m.tell("at " + m.w.proxy("127.0.0.1:"+port))
-		default:
-			m.w.rec.Wrong("%s said %q", m.process(), out.Text())
+// handleLine records a line of the worker's output.
+func (m *member) handleLine(line string) {
+	what, rest, _ := strings.Cut(line, " ")
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch what {
+	case "ready":
+		m.addr = rest
+	case "sees":
+		m.sees = rest
+	case "stopped":
+		m.stopped = true
+	case "usage":
+		var u usage
+		if _, err := fmt.Sscan(rest, &u.resident, (*int64)(&u.p50), (*int64)(&u.p99), &u.calls); err != nil {
+			m.w.rec.Wrong("%s said %q", m.process(), line)
 		}
-		m.mu.Unlock()
+		m.usage = append(m.usage, u)
+	case "queued":
+		m.queued++
+	case "reached":
+		mark, name, _ := strings.Cut(rest, " ")
+		n, _ := strconv.Atoi(mark)
+		m.reached[name] = max(m.reached[name], n)
+	case "advertise":
+		_, port, _ := strings.Cut(rest, " ")
+		m.tell("at " + m.w.proxy("127.0.0.1:"+port))
+	default:
+		m.w.rec.Wrong("%s said %q", m.process(), line)
 	}
 }
 
 // proxy starts one, and returns its address.
-func (w *town) proxy(target string) string {
+func (w *scenario) proxy(target string) string {
 	p, err := chaos.Listen(chaos.Config{Target: target, Plan: *w.plan, Seed: uint64(len(target))})
 	if err != nil {
 		w.rec.Wrong("%v", err)
@@ -248,7 +237,7 @@ func (w *town) proxy(target string) string {
 // waitUsage waits until the worker has said that much of itself, and returns the latest.
 func (m *member) waitUsage(n int) (u usage) {
 	m.w.t.Helper()
-	m.eventually("it says what it uses", func() bool {
+	m.Until("it says what it uses", func() bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		if len(m.usage) >= n {
@@ -265,45 +254,15 @@ func (m *member) address() string {
 	return m.addr
 }
 
-// tell says a line to the worker. One that is no more does not hear it, and whoever
-// waits for what it does finds out.
-func (m *member) tell(line string) { _, _ = io.WriteString(m.stdin, line+"\n") }
-
-// eventually waits for something that the worker does.
-func (m *member) eventually(what string, ok func() bool) {
-	m.w.t.Helper()
-	harness.Eventually(m.w.t, patience, func() bool {
-		select {
-		case <-m.ended:
-			if !ok() {
-				m.w.t.Fatalf("%s: it has ended with exit code %d, and not: %s", m.process(), m.code, what)
-			}
-		default:
-		}
-		return ok()
-	}, "%s: %s", m.process(), what)
-}
-
-// kill ends the process as a crash would. Again it does nothing.
-func (m *member) kill() {
-	_ = m.cmd.Process.Kill()
-	<-m.ended
-	_ = m.stdin.Close()
-}
-
-func (m *member) signal(s syscall.Signal) {
-	m.w.t.Helper()
-	if err := m.cmd.Process.Signal(s); err != nil {
-		m.w.t.Fatalf("%s: %v: %v", m.process(), s, err)
-	}
-}
+// tell sends a command to the worker.
+func (m *member) tell(line string) { m.Type(line + "\n") }
 
 // converge waits until everybody sees all.
-func (w *town) converge() {
+func (w *scenario) converge() {
 	w.t.Helper()
 	all := slices.Sorted(slices.Values(w.names))
 	for _, m := range w.all {
-		m.eventually("it sees all", func() bool {
+		m.Until("it sees all", func() bool {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			return m.sees == strings.Join(all, " ")
@@ -312,7 +271,7 @@ func (w *town) converge() {
 }
 
 // flow waits until everybody has reached all others by a call that begins now.
-func (w *town) flow() {
+func (w *scenario) flow() {
 	w.t.Helper()
 	w.marks++
 	for _, m := range w.all {
@@ -320,7 +279,7 @@ func (w *town) flow() {
 	}
 	for _, m := range w.all {
 		for _, to := range w.names {
-			m.eventually("it reaches "+to, func() bool {
+			m.Until("it reaches "+to, func() bool {
 				m.mu.Lock()
 				defer m.mu.Unlock()
 				return to == m.name || m.reached[to] == w.marks
@@ -330,39 +289,49 @@ func (w *town) flow() {
 }
 
 // restart replaces a worker, which has ended, by its next life, which sends at once.
-func (w *town) restart(i int) { w.all[i] = w.spawn(i, w.all[i].life+1, true) }
+func (w *scenario) restart(i int) { w.all[i] = w.spawn(i, w.all[i].life+1, true) }
 
 // leave has a worker leave, and waits for its end, which must be a good one.
 func (m *member) leave() {
 	m.w.t.Helper()
 	m.tell("leave")
-	m.eventually("it ends", func() bool {
-		select {
-		case <-m.ended:
-			return true
-		default:
-			return false
-		}
-	})
-	if m.code != 0 {
-		m.w.t.Errorf("%s left with exit code %d", m.process(), m.code)
-	}
+	m.End(0)
 }
 
-// check stops everybody and checks all promises.
-func (w *town) check(b history.Bounds, floor history.Floor) history.Report {
+// check lets the workers send until the floor is reached, stops them and checks all promises.
+func (w *scenario) check(floor history.Floor) history.Report {
 	w.t.Helper()
+	if !testwait.Timed() {
+		floor.PerSecond = 0
+		// The validators skip a fault if the next one follows before its effect is recorded.
+		for _, p := range []history.Promise{history.Heal, history.Restart, history.Membership} {
+			if floor.Checked[p] > 1 {
+				floor.Checked[p] = 1
+			}
+		}
+		for end := time.Now().Add(testwait.Limit); !w.reached(floor) && time.Now().Before(end); {
+			time.Sleep(250 * time.Millisecond)
+		}
+	}
 	w.finish()
-	h, err := history.Load(b, w.logs...)
+	return w.load().Verify(w.t, floor)
+}
+
+func (w *scenario) reached(floor history.Floor) bool { return w.load().Check().Short(floor) == nil }
+
+// load reads what has been recorded so far.
+func (w *scenario) load() *history.History {
+	w.t.Helper()
+	h, err := history.Load(w.bounds, w.logs...)
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return h.Verify(w.t, floor)
+	return h
 }
 
 // spared fails the test for calls that failed although a retry within their context would
 // have helped: all of them, as whatever happened was over long before their deadlines.
-func (w *town) spared(r history.Report) {
+func (w *scenario) spared(r history.Report) {
 	w.t.Helper()
 	for _, kind := range []history.Kind{history.Send, history.Request} {
 		if t := r.Kinds[kind]; t.OK+t.Failed != t.Sent {
@@ -372,13 +341,13 @@ func (w *town) spared(r history.Report) {
 }
 
 // finish stops everybody and ends the records.
-func (w *town) finish() {
+func (w *scenario) finish() {
 	w.t.Helper()
 	for _, m := range w.all {
 		m.tell("stop")
 	}
 	for _, m := range w.all {
-		m.eventually("it stops", func() bool {
+		m.Until("it stops", func() bool {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			return m.stopped
@@ -389,17 +358,8 @@ func (w *town) finish() {
 		w.t.Error(err)
 	}
 	for _, m := range w.all {
-		m.kill()
+		m.Kill()
 	}
-}
-
-// bounds are those of the promises, in a long run, and else what a machine needs that
-// is busy with other tests.
-func bounds(long bool) history.Bounds {
-	if long {
-		return history.Bounds{}
-	}
-	return history.Bounds{Late: 10 * time.Second, Heal: 20 * time.Second, Restart: 20 * time.Second, Members: time.Minute}
 }
 
 // several multiplies how often promises must have been put to the test.

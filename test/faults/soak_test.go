@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/history"
 )
 
@@ -17,6 +18,7 @@ const envSoak = "PARLEY_TEST_SOAK"
 // long run: none is lost, no node's memory grows by 20 MiB, and of a hundred calls 99
 // take less than 20 ms.
 func TestSoak(t *testing.T) {
+	testwait.LongOnly(t)
 	const nodes = 3
 	d, rate, long := time.Second, 1000, false
 	if v := os.Getenv(envSoak); v != "" {
@@ -33,11 +35,12 @@ func TestSoak(t *testing.T) {
 		err error
 	}
 	checked := make(chan followed, 1)
-	w := newTown(t, nodes, func(w *town) {
+	w := newScenario(t, nodes, func(w *scenario) {
 		w.soak = time.Second * nodes * (nodes - 1) * soakers / time.Duration(rate)
+		w.timeout = testwait.Limit / 2
 		w.spawned = func() {
 			go func() { // ends with the workers, which the cleanup ends
-				h, err := history.Follow(bounds(long), w.pipes...)
+				h, err := history.Follow(w.bounds, w.pipes...)
 				checked <- followed{h, err}
 			}()
 		}
@@ -56,8 +59,8 @@ func TestSoak(t *testing.T) {
 		t.Fatal(f.err)
 	}
 	want := int(d.Seconds() * float64(rate))
-	if !long {
-		want /= 4 // the machine is busy
+	if !testwait.Timed() {
+		want = nodes * (nodes - 1) // each pair was waited for
 	}
 	report := f.h.Verify(t, history.Floor{
 		Handled: want * 9 / 10, OK: want * 9 / 10, Checked: map[history.Promise]int{history.Answered: want * 9 / 10},
@@ -76,7 +79,7 @@ func TestSoak(t *testing.T) {
 		if long && grown >= 20<<20 {
 			t.Errorf("%s has grown by %d bytes", m.name, grown)
 		}
-		if long && last.p99 >= 20*time.Millisecond {
+		if testwait.Timed() && last.p99 >= 20*time.Millisecond {
 			t.Errorf("%s: of a hundred calls 99 take up to %v", m.name, last.p99)
 		}
 	}

@@ -1,20 +1,21 @@
 // Package harness starts clusters for tests. Each [Node] is a whole node inside the
 // test: the cluster member, its mailbox and its broadcaster on loopback, put together
-// as a program would.
+// as a program would. Inside [Simulate], time and network are simulated.
 //
 //	nodes := harness.Start(t, 3, harness.Options{})
 //	err := nodes[0].Mail.Send(t.Context(), "node2", "topic", []byte("hello"))
 //	nodes[1].Kill()
 //	harness.WaitConverged(t, nodes[0], nodes[2])
 //
-// Each [Process] is a node that runs as a process of its own:
+// Each [Process] is a program: the parley command on a [Machine], the test binary
+// itself in a [Role], or any other. A [Host] gives it a network namespace.
 //
-//	node1 := harness.Spawn(t, "node1")
-//	node2 := harness.Spawn(t, "node2", "--join", node1.Addr())
-//	harness.WaitProcesses(t, node1, node2)
-//	node1.Must("send", "node2", "hello")
+//	m := harness.NewMachine(t)
+//	node1 := m.Agent("node1")
+//	node2 := m.Agent("node2", "--join", node1.Addr)
+//	node1.Parley("ping", "node2", "-c", "1").End(0)
 //	node2.Kill()
-//	node1.WaitStatus("node2", "failed")
+//	node1.WaitStatus("failed", "node2")
 //
 // Everything is closed when the test ends, and what the nodes logged is shown
 // if it failed. Clusters have names of their own, so that tests do not meet which
@@ -33,6 +34,8 @@ import (
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -65,10 +68,11 @@ type Node struct {
 	Mail    *unicast.Messenger
 	Cast    *broadcast.Broadcaster
 
-	t    testing.TB
-	opts Options
-	kin  *kin
-	log  *Log
+	t       testing.TB
+	opts    Options
+	kin     *kin
+	log     *Log
+	network underlay.Network // nil outside Simulate
 
 	mu    sync.Mutex
 	mails []unicast.Message
@@ -150,6 +154,7 @@ func start(t testing.TB, name string, k *kin, opts Options) *Node {
 	if opts.Cluster != nil {
 		opts.Cluster(&cfg)
 	}
+	n.simulate(&cfg, &opts.Unicast)
 	var err error
 	if n.Cluster, err = cluster.Start(cfg); err != nil {
 		t.Fatalf("start %s: %v", name, err)
@@ -171,7 +176,7 @@ func start(t testing.TB, name string, k *kin, opts Options) *Node {
 }
 
 func (n *Node) tryJoin(seeds ...string) error {
-	ctx, cancel := context.WithTimeout(n.t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(n.t.Context(), testwait.Limit)
 	defer cancel()
 	_, err := n.Cluster.Join(ctx, seeds...)
 	return err
@@ -279,7 +284,7 @@ func (n *Node) Leave() {
 	if !n.leave() {
 		n.t.Fatalf("%s is gone already", n.Name)
 	}
-	ctx, cancel := context.WithTimeout(n.t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(n.t.Context(), testwait.Limit)
 	defer cancel()
 	n.stop(n.Mail.Shutdown(ctx), n.Cluster.Leave(ctx), n.Cluster.Close())
 }

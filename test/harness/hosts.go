@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // decoy is an address that every host has on an interface that leads nowhere, as
@@ -34,6 +36,7 @@ var networks atomic.Int32
 // the tools of iproute2 besides those that are named. All is gone when the test ends.
 func Hosts(t testing.TB, n int, tools ...string) []*Host {
 	t.Helper()
+	testwait.LongOnly(t) // real cuts take real time
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root, and Linux")
 	}
@@ -78,8 +81,12 @@ func (h *Host) configure(args string) {
 	tool(h.t, "ip", append([]string{"-n", h.ns}, strings.Fields(args)...)...)
 }
 
-// Command is a command that runs on the host. The process is the command's own.
+// Command returns a command that runs on the host, or beside the test if h is nil.
+// Signals reach the program itself.
 func (h *Host) Command(name string, args ...string) *exec.Cmd {
+	if h == nil {
+		return exec.Command(name, args...)
+	}
 	return exec.Command("ip", append([]string{"netns", "exec", h.ns, name}, args...)...)
 }
 
@@ -92,7 +99,7 @@ func (h *Host) Move(ip string) {
 	h.configure("route add default via 10.77.0.254")
 }
 
-// Isolate makes the bridge drop, without a word, what isolated hosts send each other.
+// Isolate makes the bridge drop silently what isolated hosts send each other.
 // A host that is not isolated reaches all of them.
 func (h *Host) Isolate(isolated bool) {
 	h.t.Helper()
@@ -113,7 +120,7 @@ func (h *Host) Unplug(out bool) {
 	tool(h.t, "ip", "-n", h.bridge, "link", "set", h.Name, state)
 }
 
-// Drop makes the host's firewall drop, without a word, what comes from another one, or
+// Drop makes the host's firewall drop silently what comes from another one, or
 // ends that. It takes iptables, see Hosts.
 func (h *Host) Drop(from *Host, drop bool) {
 	h.t.Helper()

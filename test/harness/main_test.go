@@ -8,5 +8,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	Role("echo", echo)
 	os.Exit(Main(m, func() error { return goleak.Find() }))
 }

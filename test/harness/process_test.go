@@ -1,77 +1,62 @@
-//go:build unix
-
 package harness
 
 import (
+	"errors"
+	"io"
 	"os"
-	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
 
-// A process runs, answers, hangs, wakes up and stops, and its traces are gone.
-func TestProcess(t *testing.T) {
-	if bin := Build(t); bin != Build(t) {
-		t.Error("built twice")
-	}
-	var dir string
-	t.Run("life", func(t *testing.T) {
-		p := Spawn(t, "node1", "--tag", "role=test")
-		dir = p.dir
-		if out := p.Must("addr", "node1"); !strings.Contains(out, "tcp://127.0.0.1:") {
-			t.Errorf("addr says %q", out)
-		}
-		if !strings.Contains(p.Must("members"), "role=test") {
-			t.Error("the flag got lost")
-		}
-		out, errs, code := p.Run("send", "node9", "hello")
-		if code != 3 || out != "" || !strings.Contains(errs, "node9") {
-			t.Errorf("exit code %d, stdout %q, stderr %q", code, out, errs)
-		}
-		if one, nine := p.Status("node1"), p.Status("node9"); one != "alive" || nine != "unknown" {
-			t.Errorf("status %q and %q", one, nine)
-		}
-		p.Suspend()
-		if _, _, code := p.Run("info", "--timeout", "200ms"); code == 0 {
-			t.Error("it answers while it is suspended")
-		}
-		p.Resume()
-		p.Must("info")
-		if code := p.Stop(); code != 0 {
-			t.Errorf("exit code %d", code)
-		}
-		p.Kill()
-		p.Kill()
-		if !strings.Contains(p.Output(), p.Addr()) {
-			t.Errorf("%s is not in its output\n%s", p.Addr(), p.Output())
-		}
-	})
-	if left, _ := filepath.Glob(filepath.Join(dir, "*")); len(left) > 0 {
-		t.Errorf("left behind: %v", left)
-	}
-	if _, err := os.Stat(dir); err == nil {
-		t.Errorf("%s is left behind", dir)
-	}
-	t.Run("killed", func(t *testing.T) { // by the cleanup
-		p := Spawn(t, "node1")
-		t.Cleanup(func() { // before that of Spawn
-			select {
-			case <-p.ended:
-				t.Errorf("it has ended by itself\n%s", p.Output())
-			default:
-			}
-		})
-	})
+// echo copies standard input to standard output, then fails with the given text.
+func echo(failure string) error {
+	_, _ = io.Copy(os.Stdout, os.Stdin)
+	return errors.New(failure)
 }
 
-// An agent that does not come up fails the test at once, and says how it ended.
-func TestSpawnFails(t *testing.T) {
+func TestProcess(t *testing.T) {
 	failed := &recorder{TB: t}
-	func() {
-		defer func() { _ = recover() }()
-		Spawn(failed, "node1", "--profile", "leisurely")
+	p := Launch(failed, Self(t, nil, "echo", "no more input"))
+	p.Type("one\ntwo 2\n")
+	if got := p.Await(`^two (\d)$`)[1]; got != "2" || p.Ended() {
+		t.Errorf("matched %q, ended: %v", got, p.Ended())
+	}
+	p.EndOfInput()
+	if out := p.End(1); out != "one\ntwo 2\n" || p.Err() != "echo: no more input\n" {
+		t.Errorf("stdout %q, stderr %q", out, p.Err())
+	}
+	defer func() {
+		if recover() == nil || !strings.Contains(failed.text, "exit status 1 while the test waited for: three") {
+			t.Errorf("waiting for a process that has ended: %q", failed.text)
+		}
 	}()
-	if failed.text != "node1 has ended with exit code 1" {
-		t.Errorf("said %q", failed.text)
+	p.Await("three")
+}
+
+func TestNothingOutlivesTheTest(t *testing.T) {
+	var p *Process
+	var m *Machine
+	t.Run("owner", func(t *testing.T) { m, p = NewMachine(t), Launch(t, Self(t, nil, "echo", "")) })
+	if _, err := os.Stat(m.Dir); err == nil || !p.Ended() {
+		t.Errorf("directory: %v, process ended: %v", err, p.Ended())
+	}
+}
+
+func TestMachineHidesSettings(t *testing.T) {
+	t.Setenv("PARLEY_AGENT", "production")
+	if slices.Contains(NewMachine(t).Env, "PARLEY_AGENT=production") {
+		t.Error("the user's variable is passed on")
+	}
+}
+
+func TestLines(t *testing.T) {
+	var got []string
+	w := Lines(func(line string) { got = append(got, line) })
+	for _, piece := range []string{"o", "ne\n\ntw", "o\nthr"} {
+		_, _ = io.WriteString(w, piece)
+	}
+	if !slices.Equal(got, []string{"one", "", "two"}) {
+		t.Errorf("lines %q", got)
 	}
 }

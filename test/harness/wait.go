@@ -8,21 +8,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
-
-// Eventually waits until cond holds. It fails the test when that takes longer than
-// timeout, which should be generous: a test that passes does not wait for it.
-func Eventually(t testing.TB, timeout time.Duration, cond func() bool, msg string, args ...any) {
-	t.Helper()
-	deadline := time.Now().Add(timeout)
-	for pause := time.Millisecond; !cond(); pause = min(2*pause, 100*time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s", timeout, fmt.Sprintf(msg, args...))
-		}
-		time.Sleep(pause)
-	}
-}
 
 // WaitConverged waits until every one of the nodes lists exactly these as alive,
 // and finds the services of their present lives. It names what is missing when
@@ -90,16 +78,8 @@ func seesAll(n *Node, nodes []*Node) (wrong []string) {
 // WaitStatus waits until n sees the node named name in a status.
 func WaitStatus(t testing.TB, n *Node, name string, want cluster.Status) {
 	t.Helper()
-	var m cluster.Member
-	var known bool
-	deadline := time.Now().Add(time.Minute)
-	for {
-		if m, known = n.Cluster.Member(name); known && m.Status == want {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%s sees %s as %q (known: %v) for a minute, not %q", n.Name, name, m.Status, known, want)
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
+	testwait.For(t, fmt.Sprintf("%s lists %s as %s", n.Name, name, want), func() bool {
+		m, known := n.Cluster.Member(name)
+		return known && m.Status == want
+	})
 }

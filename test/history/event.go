@@ -22,6 +22,8 @@ const (
 	evHeal     What = "heal"     // it does again
 	evQueue    What = "queue"    // the state of a queue
 	evShutdown What = "shutdown" // a shutdown has returned
+	evEnter    What = "enter"    // an instance is a member of a group from now on
+	evExit     What = "exit"     // it is none any more
 	evWrong    What = "wrong"    // the run itself found something wrong
 )
 

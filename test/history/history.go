@@ -3,6 +3,8 @@ package history
 import (
 	"fmt"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // Bounds of the promises that speak of time. Zero values mean what the promises say;
@@ -12,6 +14,20 @@ type Bounds struct {
 	Heal    time.Duration // of P6; default 3 s
 	Restart time.Duration // of P10; default 5 s
 	Members time.Duration // of P14; default 15 s
+}
+
+// RealTime returns the bounds for a run on the real clock. They are the promised ones
+// if [testwait.Timed] is true. Otherwise the machine may be busy, and they are [Lenient].
+func RealTime() Bounds {
+	if testwait.Timed() {
+		return Bounds{}
+	}
+	return Lenient()
+}
+
+// Lenient returns bounds that only a hang exceeds.
+func Lenient() Bounds {
+	return Bounds{Late: testwait.Limit, Heal: testwait.Limit, Restart: testwait.Limit, Members: testwait.Limit}
 }
 
 func (b Bounds) withDefaults() Bounds {
@@ -99,6 +115,7 @@ type instance struct {
 	process  string
 	up, down int64 // 0: not yet
 	views    []view
+	groups   []membership
 	ends     []shutdown
 }
 
@@ -188,6 +205,8 @@ func (h *History) apply(e Event) {
 				s.ended = e.At
 			}
 		}
+	case evEnter, evExit:
+		h.instance(&e).changeGroups(&e)
 	case evSees:
 		i := h.instance(&e)
 		i.views = append(i.views, view{e.At, e.Names})
@@ -195,7 +214,7 @@ func (h *History) apply(e Event) {
 		h.cuts = append(h.cuts, &cut{from: e.From, to: e.To, begun: e.At})
 	case evHeal:
 		for _, c := range h.cuts {
-			if c.from == e.From && c.to == e.To && c.ended == 0 {
+			if c.ended == 0 && c.from == e.From && c.to == e.To {
 				c.ended = e.At
 			}
 		}

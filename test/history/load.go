@@ -23,11 +23,15 @@ const skewOfProcesses = 5 * time.Millisecond
 //
 // Events are merged by time, and read as they are needed. The last line of a process
 // that was killed may be cut off; anything else that is no event is an error, as are
-// lines that are missing.
+// lines that are missing. Events written after the call began are left out.
 func Load(b Bounds, paths ...string) (*History, error) {
 	var sources []*source
 	for _, path := range paths {
-		sources = append(sources, &source{name: path, open: func() (io.ReadCloser, error) { return os.Open(path) }})
+		info, err := os.Stat(path)
+		if err != nil {
+			return nil, fmt.Errorf("history: %w", err)
+		}
+		sources = append(sources, &source{name: path, size: info.Size(), open: func() (io.ReadCloser, error) { return os.Open(path) }})
 	}
 	return merge(b, sources, false)
 }
@@ -123,6 +127,7 @@ func (w *waiting) apply(h *History, before int64) {
 // source is where the events of one process come from.
 type source struct {
 	name  string
+	size  int64                         // of the file when Load began
 	open  func() (io.ReadCloser, error) // nil: lines is open
 	file  io.Closer                     // what is open
 	lines *bufio.Reader                 // nil: not open; there are as many files as lives of nodes
@@ -160,7 +165,7 @@ func (s *source) read() error {
 		if err != nil {
 			return err
 		}
-		s.file, s.lines = file, bufio.NewReader(file)
+		s.file, s.lines = file, bufio.NewReader(io.LimitReader(file, s.size))
 		for range s.line { // at most the first
 			if _, err := s.lines.ReadBytes('\n'); err != nil {
 				return fmt.Errorf("%s: %w", s.name, err)

@@ -7,7 +7,7 @@ func sentSo(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		seq := f.settled + uint64(i) + 1
 		for run := range f.runs(seq) {
-			if by := h.instances[run.by]; by.node != f.cfg.To {
+			if by := h.instances[run.by]; by.node != f.cfg.To && !by.inGroup(f.cfg.To, run.begun, run.begun) {
 				r.wrong("%s was handled by %v", h.story(f, seq), by)
 			}
 		}

@@ -139,7 +139,7 @@ func flowsAfterCuts(h *History, r *Row) {
 		first := flowed(traffic[p], c.ended, -1)
 		if first != 0 && first <= until {
 			r.took(max(0, first-since))
-		} else if ok && h.there(c.to, c.begun, until) && !h.disturbed(p, c.ended+1, until) && wanted(traffic[p], since, until) {
+		} else if ok && wanted(traffic[p], since, until) && h.there(c.to, c.begun, until) && !h.disturbed(p, c.ended+1, until) {
 			r.Checked++
 			r.wrong("from %s to %s: cut at %s, healed at %s, listed as alive at %s, and %s", c.from, c.to,
 				h.when(c.begun), h.when(c.ended), h.when(since), h.flowedAt(first, since))

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"fmt"
 	"hash/fnv"
 	"sync"
@@ -41,7 +42,7 @@ func (r *Recorder) record(e Event) {
 type SenderConfig struct {
 	Name     string   `json:"name"` // its own, among all of a run
 	From     string   `json:"from"` // node
-	To       string   `json:"to"`   // node
+	To       string   `json:"to"`   // node, or group
 	Kind     Kind     `json:"kind"`
 	Sequence Sequence `json:"sequence,omitempty"`
 	Repeats  bool     `json:"repeats,omitempty"` // its messages are harmless when they are handled more than once
@@ -125,6 +126,7 @@ type Return struct {
 	Outcome Outcome
 	Ended   time.Time // when its context had ended; zero: it had not
 	Reply   []byte    // of a Request that is OK: a reply made by Message.Reply
+	By      string    // of a call to a group: the member that it reported
 	Err     error     // for the reader of a violation
 }
 
@@ -145,8 +147,8 @@ func (s *Sender) Return(m *Message, ret Return) {
 			e.Text = fmt.Sprintf("its reply is %v", err)
 		case !reply.Answers(m):
 			e.Text = fmt.Sprintf("its reply is to number %d, path %d, of sender %d (a reply: %v)", reply.Seq, reply.Path, reply.Sender, reply.Echo != 0)
-		case reply.By != uint32(number(s.cfg.To)):
-			e.Text = fmt.Sprintf("its reply was not made by %s", s.cfg.To)
+		case reply.By != uint32(number(cmp.Or(ret.By, s.cfg.To))):
+			e.Text = fmt.Sprintf("its reply was not made by %s", cmp.Or(ret.By, s.cfg.To))
 		}
 	}
 	s.r.record(e)

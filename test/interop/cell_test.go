@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -32,11 +33,14 @@ func (c cell) String() string {
 var sizes = []int{0, 1, 1 << 20, limit, limit + 1}
 
 // patience is what a conversation may take, on a machine that has other things to do.
-const patience = 30 * time.Second
+const patience = testwait.Limit
 
-// run has all conversations of a cell. partly says what could not be tried.
-func (c cell) run(ctx context.Context, where *addresses, tls *credentials) (partly string, err error) {
+// run has all conversations of a cell. The short form tries all sizes with a Requester only.
+func (c cell) run(ctx context.Context, where *addresses, tls *credentials) error {
 	for _, size := range sizes {
+		if size != 1 && !testwait.Long() && (c.row.ours != "req" || !c.side.limits) {
+			continue
+		}
 		if size > limit && !c.side.limits {
 			continue
 		}
@@ -47,18 +51,17 @@ func (c cell) run(ctx context.Context, where *addresses, tls *credentials) (part
 			if c.row.data&begins == 0 {
 				continue
 			}
-			if why := c.tooLarge(begins, size); why != "" && size <= limit {
-				partly = why
+			if c.tooLarge(begins, size) != "" && size <= limit {
 				continue
 			}
 			for _, t := range c.talks(begins, size) {
 				if err := t.hold(ctx, where, tls); err != nil {
-					return "", fmt.Errorf("%s: %w", t, err)
+					return fmt.Errorf("%s: %w", t, err)
 				}
 			}
 		}
 	}
-	return partly, nil
+	return nil
 }
 
 // talk is one conversation: a message, and its answer if there is to be one.

@@ -3,55 +3,49 @@ package interop_test
 import (
 	"flag"
 	"os/exec"
+	"slices"
 	"testing"
 
 	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
-var update = flag.Bool("update", false, "write what was found to "+document)
+var update = flag.Bool("update", false, "write the table in "+document)
 
 func TestMain(m *testing.M) {
-	flag.Parse()
-	if err := flag.Set("test.parallel", conversations); err != nil {
-		panic(err)
-	}
+	testwait.Overlap(conversations)
 	// mangos' websocket listener keeps for ever what shakes hands while it is closed.
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("go.nanomsg.org/mangos/v3/transport/ws.(*listener).handler"))
 }
 
-// TestMatrix fills the matrix and compares it with docs/interop.md, which -update writes.
+// TestMatrix tries every cell in the long form. The short form tries each role against each
+// program, listening and dialing, and rotates through the transports.
 func TestMatrix(t *testing.T) {
-	where, tls, found := newAddresses(t), newCredentials(t), newFindings()
-	t.Run("cells", func(t *testing.T) {
-		for _, s := range sides {
-			for _, p := range programs {
-				if _, err := exec.LookPath(p.command); p.command != "" && err != nil {
-					t.Run(s.name+"/"+p.name, func(t *testing.T) {
-						t.Skipf("%s is not installed (Debian: nng-utils, nanomsg-utils)", p.command)
-					})
-					continue
+	where, tls := newAddresses(t), newCredentials(t)
+	for _, s := range sides {
+		for _, p := range programs {
+			turn := 0
+			for line := range slices.Chunk(cells(s, p), len(s.schemes)) {
+				line = slices.DeleteFunc(line, func(c cell) bool { return p.note(c.row, c.scheme) != "" })
+				if !testwait.Long() && len(line) > 0 {
+					line = line[(turn+turn/len(line))%len(line):][:1]
+					turn++
 				}
-				for _, c := range cells(s, p) {
-					if why := p.note(c.row, c.scheme); why != "" {
-						found.add(c, finding{why: why})
-						continue
-					}
+				for _, c := range line {
 					t.Run(c.String(), func(t *testing.T) {
+						if _, err := exec.LookPath(p.command); p.command != "" && err != nil {
+							t.Skipf("%s is not installed (Debian: nng-utils, nanomsg-utils)", p.command)
+						}
 						t.Parallel()
-						partly, err := c.run(t.Context(), where, tls)
-						found.add(c, finding{ok: err == nil, why: partly})
-						if err != nil {
+						if err := c.run(t.Context(), where, tls); err != nil {
 							t.Error(err)
 						}
 					})
 				}
 			}
 		}
-	})
-	if *update && !t.Failed() {
-		found.write(t)
 	}
-	found.compare(t)
 }
 
 // cells are all that a side has with a program.

@@ -1,6 +1,6 @@
 // Package interop_test holds every role against the SP programs of others: stock mangos,
 // nngcat of NNG and nanocat of nanomsg, over every transport, listening and dialing, with
-// messages of all sizes that matter. What it finds is docs/interop.md.
+// messages of all sizes that matter. docs/interop.md shows the result.
 package interop_test
 
 import "slices"
@@ -39,7 +39,6 @@ var schemes = []string{"tcp", "tls+tcp", "ipc", "inproc", "ws", "wss"}
 // side is our end.
 type side struct {
 	name    string
-	about   string
 	schemes []string
 	open    func(setup) (end, error)
 	limits  bool // refuses what is over MaxMessage
@@ -47,12 +46,11 @@ type side struct {
 
 var sides = []side{
 	{
-		name: "roles", about: "The roles of package sp.",
+		name:    "roles",
 		schemes: schemes, open: openRole, limits: true,
 	},
 	{
 		name:    "mangos on Parley's transport",
-		about:   "Sockets of mangos that listen on and dial parley+tcp and parley+tls+tcp (`sp.RegisterTransport`).",
 		schemes: []string{"tcp", "tls+tcp"}, open: openMangosOnOurs,
 	},
 }
@@ -84,25 +82,25 @@ var programs = []program{
 	{
 		name: "nngcat 1.5", command: "nngcat", open: openNngcat,
 		notes: []note{
-			{hasRole("star"), "SP's star is mangos' own"},
-			{hasScheme("inproc"), "another process"},
+			{hasRole("star"), "Only mangos has STAR"},
+			{hasScheme("inproc"), "inproc does not leave a process"},
 		},
 		takes: []capacity{{
 			func(c cell) bool { return c.listens && (c.scheme == "ws" || c.scheme == "wss") }, 1 << 20,
-			"nngcat that dials takes websocket frames of 1 MiB at most, and a message with its SP header is one; it is sent no more",
+			"An nngcat that dials ws or wss receives at most 1 MiB, including the SP header",
 		}},
 	},
 	{
 		name: "nanocat 1.1", command: "nanocat", open: openNanocat,
 		notes: []note{
-			{hasRole("star"), "SP's star is mangos' own"},
+			{hasRole("star"), "Only mangos has STAR"},
 			{hasRole("pair1"), "nanomsg has no PAIR v1"},
 			{hasScheme("tls+tcp", "wss"), "nanomsg has no TLS"},
-			{hasScheme("inproc"), "another process"},
+			{hasScheme("inproc"), "inproc does not leave a process"},
 		},
 		takes: []capacity{{
 			func(cell) bool { return true }, 1 << 20,
-			"nanocat takes 1 MiB at most with the SP header; it is sent no more",
+			"nanocat receives at most 1 MiB, including the SP header",
 		}},
 	},
 }

@@ -5,4 +5,4 @@ package interop_test
 const raceEnabled = false
 
 // conversations is how many are held at a time: most of them wait for a cat.
-const conversations = "16"
+const conversations = 16

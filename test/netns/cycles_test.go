@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // Links are cut, or the other node is stopped, again and again, for times that gossip
@@ -37,15 +39,15 @@ func TestLinkCycles(t *testing.T) {
 			func() { one.drop(t, two.host, false) },
 			func() { one.heal(t) }},
 		{"stopped", time.Second,
-			func() { two.cmd.Process.Signal(syscall.SIGSTOP) },
-			func() { two.cmd.Process.Signal(syscall.SIGCONT) }},
+			func() { two.Signal(syscall.SIGSTOP) },
+			func() { two.Signal(syscall.SIGCONT) }},
 	}
 	took := make(map[string][]time.Duration)
 	sent, pushed := 0, 0
 	push := func() {
 		t.Helper()
 		pushed++
-		if _, _, code := one.parley(t, "push", "node2", fmt.Sprintf("push-%d;", pushed), "--timeout", "1s"); code != 0 {
+		if _, _, code := one.Run("push", "node2", fmt.Sprintf("push-%d;", pushed), "--timeout", "1s"); code != 0 {
 			pushed-- // it was not accepted
 		}
 	}
@@ -58,7 +60,7 @@ func TestLinkCycles(t *testing.T) {
 		begun := time.Now()
 		answered := make(chan int, 1)
 		go func() {
-			_, _, code := one.parley(t, "send", "node2", fmt.Sprintf("rough-%d;", sent), "--timeout", "50s")
+			_, _, code := one.Run("send", "node2", fmt.Sprintf("rough-%d;", sent), "--timeout", "50s")
 			answered <- code
 		}()
 		time.Sleep(time.Second/2 + rand.N(f.most))
@@ -73,20 +75,20 @@ func TestLinkCycles(t *testing.T) {
 		took[f.name] = append(took[f.name], after)
 		push()
 		t.Logf("%d: %s for %v, answered %v later", i+1, f.name, lasted.Round(time.Millisecond), after.Round(time.Millisecond))
-		if n := strings.Count(two.out.String(), fmt.Sprintf("rough-%d;", sent)); n != 1 {
+		if n := strings.Count(two.inbox.Out(), fmt.Sprintf("rough-%d;", sent)); n != 1 {
 			t.Errorf("%s: the message came %d times", f.name, n)
 		}
 	}
 	for name, all := range took {
 		slices.Sort(all)
 		t.Logf("%-12s %3d cycles, answered after %v (median), %v (longest)", name, len(all), all[len(all)/2].Round(time.Millisecond), all[len(all)-1].Round(time.Millisecond))
-		if longest := all[len(all)-1]; longest > 3*time.Second {
+		if longest := all[len(all)-1]; testwait.Timed() && longest > 3*time.Second {
 			t.Errorf("%s: %v until a message was answered, want 3s at most", name, longest)
 		}
 	}
-	eventually(t, func() bool { return strings.Contains(two.out.String(), fmt.Sprintf("push-%d;", pushed)) }, "the last push arrives")
+	testwait.For(t, "the last push arrives", func() bool { return strings.Contains(two.inbox.Out(), fmt.Sprintf("push-%d;", pushed)) })
 	last, got := 0, 0
-	for line := range strings.Lines(two.out.String()) {
+	for line := range strings.Lines(two.inbox.Out()) {
 		_, rest, ok := strings.Cut(line, "push-")
 		if !ok {
 			continue

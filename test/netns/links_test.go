@@ -5,10 +5,14 @@ package netns
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"os/exec"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/harness"
 )
 
 // drop has host h drop, without a word, what it sends to other over TCP, gossip
@@ -48,7 +52,7 @@ func (h *host) iptables(t *testing.T, args ...string) {
 // pings returns through which node a ping goes to another one; false: it does not.
 func (a *agent) pings(t *testing.T, to *agent) (via string, ok bool) {
 	t.Helper()
-	out, _, code := a.parley(t, "ping", to.name, "-c", "1", "--json")
+	out, _, code := a.Run("ping", to.Name, "-c", "1", "--timeout", "30s", "--json")
 	if code != 0 {
 		return "", false
 	}
@@ -74,10 +78,10 @@ func TestOneWayFirewall(t *testing.T) {
 		t.Errorf("the other way: %v, via %q", ok, via)
 	}
 	one.heal(t)
-	eventually(t, func() bool {
+	testwait.For(t, "node1 reaches node2 directly", harness.Paced(func() bool {
 		via, ok := one.pings(t, two)
 		return ok && via == ""
-	}, "node1 reaches node2 directly")
+	}))
 	one.sends(t, two, "directly")
 }
 
@@ -86,9 +90,7 @@ func TestOneWayFirewall(t *testing.T) {
 // the cut ends directly again.
 func TestLinksAreCut(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("takes a quarter of a minute")
-	}
+	testwait.LongOnly(t)
 	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
 	one, two := agents[0], agents[1]
 	one.sends(t, two, "before")
@@ -96,11 +98,11 @@ func TestLinksAreCut(t *testing.T) {
 	one.drop(t, two.host, false)
 	two.drop(t, one.host, false)
 	began := time.Now()
-	if _, errs, code := one.parley(t, "send", "node2", "around", "--timeout", "30s"); code != 0 {
+	if _, errs, code := one.Run("send", "node2", "around", "--timeout", "90s"); code != 0 {
 		t.Errorf("exit %d: %s", code, errs)
 	}
 	t.Logf("the first message got through %v after the cut", time.Since(began).Round(time.Millisecond))
-	if _, errs, code := two.parley(t, "send", "node1", "around-too", "--timeout", "30s"); code != 0 {
+	if _, errs, code := two.Run("send", "node1", "around-too", "--timeout", "90s"); code != 0 {
 		t.Errorf("exit %d: %s", code, errs)
 	}
 	for _, a := range agents {
@@ -110,20 +112,18 @@ func TestLinksAreCut(t *testing.T) {
 	two.heal(t)
 	healed := time.Now()
 	for _, pair := range [][2]*agent{{one, two}, {two, one}} {
-		eventually(t, func() bool {
+		testwait.For(t, fmt.Sprintf("%s reaches %s directly", pair[0].Name, pair[1].Name), harness.Paced(func() bool {
 			via, ok := pair[0].pings(t, pair[1])
 			return ok && via == ""
-		}, "%s reaches %s directly", pair[0].name, pair[1].name)
-		t.Logf("%s reaches %s directly %v after the cut", pair[0].name, pair[1].name, time.Since(healed).Round(time.Millisecond))
+		}))
+		t.Logf("%s reaches %s directly %v after the cut", pair[0].Name, pair[1].Name, time.Since(healed).Round(time.Millisecond))
 	}
 }
 
 // Two nodes and nobody else: what is sent during a cut arrives when it ends.
 func TestLinkHeals(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("takes a quarter of a minute")
-	}
+	testwait.LongOnly(t)
 	agents := cluster(t, newNetwork(t, 2), "0.0.0.0:7946")
 	one, two := agents[0], agents[1]
 	one.sends(t, two, "before")
@@ -131,7 +131,7 @@ func TestLinkHeals(t *testing.T) {
 	two.drop(t, one.host, false)
 	sent := make(chan int, 1)
 	go func() {
-		_, _, code := one.parley(t, "send", "node2", "queued", "--timeout", "40s")
+		_, _, code := one.Run("send", "node2", "queued", "--timeout", "90s")
 		sent <- code
 	}()
 	time.Sleep(10 * time.Second) // past the heartbeats, and some dials
@@ -147,7 +147,8 @@ func TestLinkHeals(t *testing.T) {
 		t.Fatalf("send: exit %d", code)
 	}
 	t.Logf("answered %v after the cut", time.Since(healed).Round(time.Millisecond))
-	if n := strings.Count(two.out.String(), "queued"); n != 1 {
+	two.inbox.Await("queued")
+	if n := strings.Count(two.inbox.Out(), "queued"); n != 1 {
 		t.Errorf("it arrived %d times", n)
 	}
 }

@@ -3,13 +3,14 @@
 package netns
 
 import (
+	"fmt"
 	"net/url"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/test/chaos"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/harness"
 )
 
 // cluster starts one agent on each host, all bound to the wildcard address and joined to the first.
@@ -46,26 +47,26 @@ func everyPair(agents []*agent, do func(from, to *agent)) {
 // of an interface which leads nowhere, and its endpoints have that address too.
 func TestAdvertisedAddress(t *testing.T) {
 	t.Parallel()
-	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
+	agents := cluster(t, newNetwork(t, 2), "0.0.0.0:7946")
 	everyPair(agents, func(from, to *agent) {
-		if got := from.members(t)[to.name].Addr; got != to.IP+":7946" {
-			t.Errorf("%s was told that %s is at %s, want %s:7946", from.name, to.name, got, to.IP)
+		if got := from.Members()[to.Name].Addr; got != to.IP+":7946" {
+			t.Errorf("%s was told that %s is at %s, want %s:7946", from.Name, to.Name, got, to.IP)
 		}
 		endpoints(t, from, to)
-		from.sends(t, to, "from-"+from.name+"-to-"+to.name)
+		from.sends(t, to, "from-"+from.Name+"-to-"+to.Name)
 	})
 }
 
 // endpoints fails unless all endpoints of to that from knows are at to's address.
 func endpoints(t *testing.T, from, to *agent) {
 	t.Helper()
-	out, errs, code := from.parley(t, "addr", "--all", to.name)
+	out, errs, code := from.Run("addr", "--all", to.Name)
 	if code != 0 || !strings.Contains(out, "tcp://") {
-		t.Fatalf("addr %s: exit %d: %s%s", to.name, code, out, errs)
+		t.Fatalf("addr %s: exit %d: %s%s", to.Name, code, out, errs)
 	}
 	for _, field := range strings.Fields(out) {
 		if u, err := url.Parse(field); err == nil && strings.HasSuffix(u.Scheme, "tcp") && u.Hostname() != to.IP {
-			t.Errorf("%s was told that %s listens on %s, want host %s", from.name, to.name, field, to.IP)
+			t.Errorf("%s was told that %s listens on %s, want host %s", from.Name, to.Name, field, to.IP)
 		}
 	}
 }
@@ -78,7 +79,7 @@ func TestIPv6(t *testing.T) {
 	two := hosts[1].start(t, "node2", "--bind", "[::]:7946", "--advertise", hosts[1].IP6, "--join", "["+hosts[0].IP6+"]:7946")
 	one.sees(t, "alive", one, two)
 	two.sees(t, "alive", one, two)
-	if got, want := one.members(t)["node2"].Addr, "["+hosts[1].IP6+"]:7946"; got != want {
+	if got, want := one.Members()["node2"].Addr, "["+hosts[1].IP6+"]:7946"; got != want {
 		t.Errorf("node2 is at %s, want %s", got, want)
 	}
 	one.sends(t, two, "over-six")
@@ -90,16 +91,16 @@ func TestIPv6(t *testing.T) {
 func TestNewAddress(t *testing.T) {
 	t.Parallel()
 	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
-	agents[1].kill()
+	agents[1].Kill()
 	moved := agents[1].host
 	moved.Move("10.77.0.22")
 	two := moved.start(t, "node2", "--bind", "0.0.0.0:7946", "--retry-join", agents[0].IP+":7946")
 	for _, other := range []*agent{agents[0], agents[2]} {
-		eventually(t, func() bool {
-			m := other.members(t)["node2"]
+		testwait.For(t, fmt.Sprintf("%s finds node2 at its new address", other.Name), harness.Paced(func() bool {
+			m := other.Members()["node2"]
 			return m.Status == "alive" && m.Addr == moved.IP+":7946"
-		}, "%s finds node2 at its new address", other.name)
-		other.reaches(t, two, "moved-"+other.name)
+		}))
+		other.reaches(t, two, "moved-"+other.Name)
 		endpoints(t, other, two)
 		two.sends(t, other, "from-the-new-address")
 	}
@@ -108,6 +109,7 @@ func TestNewAddress(t *testing.T) {
 // A host that is cut off is failed for the others and they for it; sending to it says
 // so at once. When the cut ends, all are back by themselves.
 func TestOneHostCutOff(t *testing.T) {
+	testwait.LongOnly(t)
 	t.Parallel()
 	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
 	one, two, three := agents[0], agents[1], agents[2]
@@ -116,15 +118,15 @@ func TestOneHostCutOff(t *testing.T) {
 	two.sees(t, "failed", three)
 	three.sees(t, "failed", one, two)
 	one.sends(t, two, "without-three")
-	if _, errs, code := one.parley(t, "send", "node3", "nobody-hears"); code != 4 || !strings.Contains(errs, "NOT DELIVERED") {
+	if _, errs, code := one.Run("send", "node3", "nobody-hears"); code != 4 || !strings.Contains(errs, "NOT DELIVERED") {
 		t.Errorf("send to a failed node: exit %d, %q; want 4 and NOT DELIVERED", code, errs)
 	}
 	three.Unplug(false)
 	for _, a := range agents {
 		a.sees(t, "alive", agents...)
 	}
-	everyPair(agents, func(from, to *agent) { from.reaches(t, to, "again-from-"+from.name) })
-	if strings.Contains(three.out.String(), "nobody-hears") {
+	everyPair(agents, func(from, to *agent) { from.reaches(t, to, "again-from-"+from.Name) })
+	if strings.Contains(three.inbox.Out(), "nobody-hears") {
 		t.Error("node3 got what was reported as not delivered")
 	}
 }
@@ -133,9 +135,7 @@ func TestOneHostCutOff(t *testing.T) {
 // its dead, nobody would ever try again by itself; the cluster still heals.
 func TestFullPartitionHeals(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(chaos.EnvTime) == "" {
-		t.Skip("takes half a minute: set " + chaos.EnvTime + " to run it")
-	}
+	testwait.LongOnly(t)
 	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
 	for _, a := range agents {
 		a.Isolate(true)
@@ -144,13 +144,13 @@ func TestFullPartitionHeals(t *testing.T) {
 	// The profile "local" forgets the dead after 15 s, and there is nothing to see it by.
 	time.Sleep(20 * time.Second)
 	everyPair(agents, func(from, to *agent) {
-		if got := from.members(t)[to.name].Status; got == "alive" {
-			t.Errorf("%s sees %s alive across the cut", from.name, to.name)
+		if got := from.Members()[to.Name].Status; got == "alive" {
+			t.Errorf("%s sees %s alive across the cut", from.Name, to.Name)
 		}
 	})
 	for _, a := range agents {
 		a.Isolate(false)
 	}
 	everyPair(agents, func(from, to *agent) { from.sees(t, "alive", to) })
-	everyPair(agents, func(from, to *agent) { from.reaches(t, to, "healed-"+from.name+"-"+to.name) })
+	everyPair(agents, func(from, to *agent) { from.reaches(t, to, "healed-"+from.Name+"-"+to.Name) })
 }

@@ -6,6 +6,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/harness"
 )
 
 // What an outbox cannot bring to its receiver itself goes through a third node, in order;
@@ -23,7 +26,7 @@ func TestOutboxThroughAThirdNode(t *testing.T) {
 	one.drop(t, two.host, true)
 	bodies := []string{"first", "second", "third"}
 	for _, body := range bodies {
-		if _, errs, code := one.parley(t, "send", "--outbox", "node2", body); code != 0 || !strings.HasPrefix(errs, "stored as node2/") {
+		if _, errs, code := one.Run("send", "--outbox", "node2", body); code != 0 || !strings.HasPrefix(errs, "stored as node2/") {
 			t.Fatalf("exit %d: %s", code, errs)
 		}
 	}
@@ -31,14 +34,15 @@ func TestOutboxThroughAThirdNode(t *testing.T) {
 		t.Errorf("ping: %v, via %q", ok, via)
 	}
 	delivered := func() bool {
-		out, _, code := one.parley(t, "outbox", "ls", "--json")
+		out, _, code := one.Run("outbox", "ls", "--json")
 		return code == 0 && out == ""
 	}
-	eventually(t, delivered, "the outbox is empty")
+	testwait.For(t, "the outbox is empty", harness.Paced(delivered))
+	two.inbox.Await("third")
 	at := -1
 	for _, body := range bodies {
-		now := strings.Index(two.out.String(), `"`+body+`"`)
-		if now <= at || strings.Count(two.out.String(), `"`+body+`"`) != 1 {
+		now := strings.Index(two.inbox.Out(), `"`+body+`"`)
+		if now <= at || strings.Count(two.inbox.Out(), `"`+body+`"`) != 1 {
 			t.Errorf("%s is not where it should be", body)
 		}
 		at = now
@@ -47,8 +51,8 @@ func TestOutboxThroughAThirdNode(t *testing.T) {
 		t.Errorf("ping afterwards: %v, via %q", ok, via)
 	}
 	one.heal(t)
-	if _, errs, code := one.parley(t, "send", "--outbox", "node2", "directly"); code != 0 {
+	if _, errs, code := one.Run("send", "--outbox", "node2", "directly"); code != 0 {
 		t.Fatalf("exit %d: %s", code, errs)
 	}
-	eventually(t, delivered, "the outbox is empty again")
+	testwait.For(t, "the outbox is empty again", harness.Paced(delivered))
 }

@@ -19,6 +19,8 @@
 //
 //	PARLEY_TEST_SIM_SEED=17 go test ./test/sim -run TestSeeds -v
 //
+// The flags -nodes and -rounds change the size of the cluster and the length of those runs.
+//
 // The seed gives the plan, the load, and the fate of what each host sends to each other.
 // It does not give which of two goroutines runs first, which peer memberlist picks, and in
 // which order a map is ranged over: Go has no seed for those. So a failure may take some

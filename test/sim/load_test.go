@@ -36,12 +36,17 @@ func (n *node) sender(who, to string, kind history.Kind, seq history.Sequence, r
 	})
 }
 
-// one chooses whom to send to.
+// one chooses a receiver: any of eight nodes, which are spread over a larger cluster.
 func (n *node) one(rnd *rand.Rand) string {
 	if rnd.IntN(200) == 0 {
 		return nobody
 	}
-	return n.w.town[rnd.IntN(nodes)].name
+	return n.w.slots[(n.slot+rnd.IntN(8)*nodes/8)%nodes].name
+}
+
+// pause draws the time to the next message. A large cluster sends as much as sixteen nodes do.
+func pause(rnd *rand.Rand, mean time.Duration) time.Duration {
+	return time.Duration(rnd.ExpFloat64() * float64(mean) * max(1, float64(nodes)/16))
 }
 
 func size(rnd *rand.Rand) int {
@@ -75,14 +80,14 @@ func deadline(ctx context.Context, rnd *rand.Rand) (_ context.Context, end time.
 
 // call sends and asks, one after the other, until the node is ended.
 func (n *node) call(number int) {
-	rnd := n.w.chance("caller %s %d %d", n.name, n.w.town[n.place].moves, number)
+	rnd := n.w.chance("caller %s %d %d", n.name, n.w.slots[n.slot].moves, number)
 	type source struct {
 		to      string
 		kind    history.Kind
 		repeats bool
 	}
 	senders := make(map[source]*history.Sender)
-	for rest(n.ctx, time.Duration(rnd.ExpFloat64()*float64(callEvery))) == nil {
+	for rest(n.ctx, pause(rnd, callEvery)) == nil {
 		s := source{n.one(rnd), history.Send, rnd.IntN(4) == 0}
 		if rnd.IntN(2) == 0 {
 			s.kind = history.Request
@@ -148,9 +153,9 @@ func (n *node) returned(s *history.Sender, m *history.Message, end time.Time, re
 
 // push sends one way, until the node is ended.
 func (n *node) push() {
-	rnd := n.w.chance("pusher %s %d", n.name, n.w.town[n.place].moves)
+	rnd := n.w.chance("pusher %s %d", n.name, n.w.slots[n.slot].moves)
 	senders := make(map[string]*history.Sender)
-	for rest(n.ctx, time.Duration(rnd.ExpFloat64()*float64(pushEvery))) == nil {
+	for rest(n.ctx, pause(rnd, pushEvery)) == nil {
 		to := n.one(rnd)
 		if senders[to] == nil {
 			senders[to] = n.sender("pusher", to, history.Push, history.Increasing, false)

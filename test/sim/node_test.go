@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -22,7 +23,7 @@ const serviceRep = unicast.ServiceRep
 // from it.
 type node struct {
 	w       *world
-	place   int
+	slot    int
 	name    string
 	process *simnet.Process
 	gossip  *cluster.Node
@@ -38,11 +39,11 @@ func (n *node) instance() uint64 { return n.gossip.Instance() }
 
 // startNode starts a node as a program does: gossip, mailbox, and then the others are
 // looked for.
-func startNode(w *world, place int) (*node, error) {
-	n := &node{w: w, place: place, name: w.town[place].name, process: w.net.Start(w.address(place))}
-	log := w.log.With("life", w.town[place].moves)
+func startNode(w *world, slot int) (*node, error) {
+	n := &node{w: w, slot: slot, name: w.slots[slot].name, process: w.net.Start(w.address(slot))}
+	log := w.log.With("life", w.slots[slot].moves)
 	cfg := cluster.Config{
-		Name: n.name, Bind: fmt.Sprintf("%v:%d", w.address(place), gossipPort), RetryJoin: w.seeds(), Logger: log,
+		Name: n.name, Bind: fmt.Sprintf("%v:%d", w.address(slot), gossipPort), RetryJoin: w.seeds(), Logger: log,
 	}
 	if w.seed%2 == 1 {
 		cfg.Key = []byte("0123456789abcdef")
@@ -81,18 +82,15 @@ func (n *node) look() {
 	now := time.NewTicker(time.Second)
 	defer now.Stop()
 	for last := []string(nil); ; {
-		names := make([]string, 0, nodes)
-		for _, m := range n.gossip.Members() {
-			if m.Status == cluster.Alive {
-				names = append(names, m.Name)
-			}
-		}
+		names := slices.AppendSeq([]string{n.name}, maps.Keys(n.gossip.Recipients("")))
+		slices.Sort(names)
 		if !slices.Equal(names, last) && !n.process.Killed() {
 			n.record.Sees(names...)
 			last = names
 		}
 		select {
 		case <-news:
+			_ = rest(n.ctx, time.Duration(nodes/16)*20*time.Millisecond) // in a large cluster, many events come together
 		case <-now.C:
 		case <-n.ctx.Done():
 			return

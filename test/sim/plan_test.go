@@ -96,7 +96,7 @@ func (w *world) round(number int) {
 	time.Sleep(calm - time.Since(begun))
 	rnd := w.chance("return %d", number)
 	begun = time.Now()
-	for i := range w.town {
+	for i := range w.slots {
 		if rnd.IntN(4) > 0 && w.comeBack(i, rnd.IntN(2) == 0) {
 			w.probeAt(i, rnd)
 		}
@@ -119,7 +119,7 @@ func length(rnd *rand.Rand) time.Duration {
 	return storm
 }
 
-// onLinks is a fault of ways between places. When it ends, some of those are probed.
+// onLinks is a fault of ways between slots. When it ends, some of those are probed.
 func (w *world) onLinks(rnd *rand.Rand, what string, f simnet.Fault, hits func(from, to int) bool) (string, time.Duration, func()) {
 	lasts := length(rnd)
 	w.note("%s for %v", what, lasts)
@@ -130,14 +130,14 @@ func (w *world) onLinks(rnd *rand.Rand, what string, f simnet.Fault, hits func(f
 		ways := make([]way, 0, nodes*nodes)
 		for from := range nodes {
 			for to := range nodes {
-				if from != to && hits(from, to) && w.town[from].there() {
+				if from != to && hits(from, to) && w.slots[from].there() {
 					ways = append(ways, way{from, to})
 				}
 			}
 		}
 		rnd.Shuffle(len(ways), func(i, j int) { ways[i], ways[j] = ways[j], ways[i] })
 		for _, p := range ways[:min(len(ways), probed)] {
-			w.town[p.from].node.probe(w.town[p.to].name)
+			w.slots[p.from].node.probe(w.slots[p.to].name)
 		}
 	}
 }
@@ -159,32 +159,32 @@ func two(rnd *rand.Rand) (a, b int) {
 
 func cutPair(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	a, b := two(rnd)
-	return w.onLinks(rnd, fmt.Sprintf("cut between %s and %s", w.town[a].name, w.town[b].name), simnet.Fault{Cut: true},
+	return w.onLinks(rnd, fmt.Sprintf("cut between %s and %s", w.slots[a].name, w.slots[b].name), simnet.Fault{Cut: true},
 		func(from, to int) bool { return from == a && to == b || from == b && to == a })
 }
 
 func cutOneWay(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	a, b := two(rnd)
-	return w.onLinks(rnd, fmt.Sprintf("one-way cut from %s to %s", w.town[a].name, w.town[b].name), simnet.Fault{Cut: true},
+	return w.onLinks(rnd, fmt.Sprintf("one-way cut from %s to %s", w.slots[a].name, w.slots[b].name), simnet.Fault{Cut: true},
 		func(from, to int) bool { return from == a && to == b })
 }
 
 func isolate(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	a := rnd.IntN(nodes)
-	return w.onLinks(rnd, fmt.Sprintf("isolated is %s", w.town[a].name), simnet.Fault{Cut: true},
+	return w.onLinks(rnd, fmt.Sprintf("isolated is %s", w.slots[a].name), simnet.Fault{Cut: true},
 		func(from, to int) bool { return (from == a) != (to == a) })
 }
 
 func split(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
-	side := 1 + rnd.IntN(1<<nodes-2)
-	return w.onLinks(rnd, fmt.Sprintf("split %0*b from the others", nodes, side), simnet.Fault{Cut: true},
-		func(from, to int) bool { return side>>from&1 != side>>to&1 })
+	side := rnd.Perm(nodes)[:1+rnd.IntN(nodes-1)]
+	return w.onLinks(rnd, fmt.Sprintf("split slots %v from the others", side), simnet.Fault{Cut: true},
+		func(from, to int) bool { return slices.Contains(side, from) != slices.Contains(side, to) })
 }
 
 func lossy(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	f := simnet.Fault{Loss: 0.05 + 0.3*rnd.Float64()}
 	if a := rnd.IntN(2 * nodes); a < nodes {
-		return w.onLinks(rnd, fmt.Sprintf("lossy is %s, %.0f %%", w.town[a].name, 100*f.Loss), f,
+		return w.onLinks(rnd, fmt.Sprintf("lossy is %s, %.0f %%", w.slots[a].name, 100*f.Loss), f,
 			func(from, to int) bool { return from == a || to == a })
 	}
 	return w.onLinks(rnd, fmt.Sprintf("lossy is all, %.0f %%", 100*f.Loss), f, func(int, int) bool { return true })
@@ -193,7 +193,7 @@ func lossy(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 func slow(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	a := rnd.IntN(nodes)
 	f := simnet.Fault{Latency: upTo(rnd, 400*time.Millisecond), Jitter: upTo(rnd, 200*time.Millisecond)}
-	return w.onLinks(rnd, fmt.Sprintf("slow is %s, by %v to %v", w.town[a].name, f.Latency, f.Latency+f.Jitter), f,
+	return w.onLinks(rnd, fmt.Sprintf("slow is %s, by %v to %v", w.slots[a].name, f.Latency, f.Latency+f.Jitter), f,
 		func(from, to int) bool { return from == a || to == a })
 }
 
@@ -257,25 +257,25 @@ func (w *world) comeBackMaybe(rnd *rand.Rand, i int, moves bool) {
 	}
 }
 
-// comeBack starts the node of place i again, at another address if it moves, unless it is
+// comeBack starts the node of slot i again, at another address if it moves, unless it is
 // there.
 func (w *world) comeBack(i int, moves bool) bool {
-	if w.town[i].node != nil {
+	if w.slots[i].node != nil {
 		return false
 	}
 	if moves {
-		w.town[i].moves++
+		w.slots[i].moves++
 	}
 	w.start(i)
 	w.done.restarts++
-	return w.town[i].there()
+	return w.slots[i].there()
 }
 
-// probeAt has some others send to the node of place i.
+// probeAt has some others send to the node of slot i.
 func (w *world) probeAt(i int, rnd *rand.Rand) {
-	others := slices.DeleteFunc(w.live(), func(o *node) bool { return o.place == i })
+	others := slices.DeleteFunc(w.live(), func(o *node) bool { return o.slot == i })
 	rnd.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
 	for _, o := range others[:min(len(others), probed)] {
-		o.probe(w.town[i].name)
+		o.probe(w.slots[i].name)
 	}
 }

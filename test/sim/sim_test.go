@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"flag"
 	"fmt"
 	"log/slog"
 	"os"
@@ -16,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/history"
 )
 
@@ -30,13 +32,15 @@ const (
 	envSeed  = "PARLEY_TEST_SIM_SEED"
 )
 
+var seedRounds = flag.Int("rounds", longRounds, "rounds of 100 s for each seed, with "+envSeeds+" or "+envSeed)
+
 // outcome is what came of a seed.
 type outcome struct {
 	seed    uint64
 	took    time.Duration // of real time
 	virtual time.Duration
 	report  history.Report
-	wrong   []string // gaps left out
+	wrong   []string
 	trace   []string
 	counts  counts
 	net     simnet.Counts
@@ -51,7 +55,7 @@ func simulate(t *testing.T, seed uint64, rounds int, log *slog.Logger) (out outc
 		w.run(rounds)
 		out.virtual = time.Since(w.began)
 		out.report = w.h.Check()
-		out.wrong = violations(out.report)
+		out.wrong = out.report.Violations()
 		out.counts, out.net, out.trace = w.done, w.net.Counts(), w.trace
 		time.Sleep(2 * time.Minute) // memberlist's goroutines go by themselves
 	})
@@ -63,18 +67,21 @@ func simulate(t *testing.T, seed uint64, rounds int, log *slog.Logger) (out outc
 func (w *world) run(rounds int) {
 	for i := range nodes {
 		w.start(i)
-		time.Sleep(upTo(w.chance("start %d", i), 500*time.Millisecond))
+		time.Sleep(upTo(w.chance("start %d", i), 4*time.Second/time.Duration(nodes)))
 	}
 	w.agree()
 	for round := range rounds {
 		w.round(round)
 	}
 	for i := range nodes {
-		if w.town[i].there() {
+		if w.slots[i].there() {
 			w.end(i, "leaves", (*node).leave)
+		}
+		if i < 8 { // the others of a large cluster leave together
 			w.settle()
 		}
 	}
+	w.settle()
 	w.later.Wait()
 }
 
@@ -90,18 +97,18 @@ func TestSeeds(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", envSeed, err)
 		}
-		out := simulate(t, seed, longRounds, slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug})))
+		out := simulate(t, seed, *seedRounds, slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug})))
 		out.judge(t)
 		t.Logf("%v\n%s", out.report, table([]outcome{out}))
 		return
 	}
-	seeds, rounds := shortSeeds, shortRounds
+	seeds, rounds := testwait.Size(6, 40), shortRounds
 	if s := os.Getenv(envSeeds); s != "" {
 		n, err := strconv.Atoi(s)
 		if err != nil {
 			t.Fatalf("%s: %v", envSeeds, err)
 		}
-		seeds, rounds = n, longRounds
+		seeds, rounds = n, *seedRounds
 	} else {
 		t.Logf("%d seeds of %d round; %s=1000 does a thousand of ten minutes each", seeds, rounds, envSeeds)
 	}
@@ -124,12 +131,6 @@ func TestSeeds(t *testing.T) {
 		}
 	})
 	t.Log("\n" + table(all))
-}
-
-// violations are those of a report that are no gaps.
-func violations(r history.Report) []string {
-	r.Rows = slices.DeleteFunc(slices.Clone(r.Rows), func(row history.Row) bool { return gaps[row.Promise] != "" })
-	return r.Violations()
 }
 
 // judge fails the test for what is wrong with a seed, and when too little has happened.
@@ -188,11 +189,7 @@ func table(all []outcome) string {
 	fmt.Fprintf(&b, "faults: %v, %d restarts; network: %+v\n", faults, restarts, net)
 	fmt.Fprintf(&b, "P14: %d times all agreed, after %v at most\n", rounds, converge)
 	for p := history.Promise(0); int(p) < len(rows); p++ {
-		gap := ""
-		if why := gaps[p]; why != "" {
-			gap = " (known: " + why + ")"
-		}
-		fmt.Fprintf(&b, "%-4v %-34s %10d checked %6d broken%s\n", p, p.Text(), rows[p].Checked, rows[p].More, gap)
+		fmt.Fprintf(&b, "%-4v %-34s %10d checked %6d broken\n", p, p.Text(), rows[p].Checked, rows[p].More)
 	}
 	return b.String()
 }

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -16,8 +17,13 @@ import (
 	"github.com/parley-mesh/parley/test/history"
 )
 
+// nodes is the size of the cluster, at most 254.
+var nodes int
+
+func init() { flag.IntVar(&nodes, "nodes", 8, "nodes of each cluster") }
+
 const (
-	nodes      = 8
+	maxSeeds   = 8
 	gossipPort = 7946
 
 	membership = 15 * time.Second // P14
@@ -33,7 +39,7 @@ type world struct {
 	log   *slog.Logger
 	wg    sync.WaitGroup // what goes on beside the driver, in a round
 	later sync.WaitGroup // and beyond
-	town  [nodes]place
+	slots []slot
 	steps []step // of the round that is going on, to come
 	done  counts
 
@@ -44,8 +50,8 @@ type world struct {
 	began  time.Time
 }
 
-// place is where a node is, or was, or will be.
-type place struct {
+// slot is where a node is, or was, or will be.
+type slot struct {
 	name  string
 	moves int           // how often it came back at another address
 	node  *node         // nil: nobody is there
@@ -53,7 +59,7 @@ type place struct {
 }
 
 // there reports whether a node is there that is not being ended.
-func (p *place) there() bool { return p.node != nil && p.gone == nil }
+func (p *slot) there() bool { return p.node != nil && p.gone == nil }
 
 type way struct{ from, to int }
 
@@ -67,11 +73,11 @@ type counts struct {
 
 func newWorld(seed uint64, log *slog.Logger) *world {
 	w := &world{
-		seed: seed, net: simnet.New(seed), h: history.New(history.Bounds{}), log: log,
+		seed: seed, net: simnet.New(seed), h: history.New(history.Bounds{}), log: log, slots: make([]slot, nodes),
 		cuts: make(map[way]int), began: time.Now(), done: counts{faults: make(map[string]int)},
 	}
-	for i := range w.town {
-		w.town[i].name = fmt.Sprintf("node%d", i+1)
+	for i := range w.slots {
+		w.slots[i].name = fmt.Sprintf("node%d", i+1)
 	}
 	return w
 }
@@ -100,18 +106,18 @@ func (w *world) wrong(format string, args ...any) {
 	w.h.Wrong(format, args...)
 }
 
-// address is where place i is in its present or next life. Its last part tells the place,
-// so that a fault of a place follows it.
+// address is where slot i is in its present or next life. Its last part tells the slot,
+// so that a fault of a slot follows it.
 func (w *world) address(i int) netip.Addr {
-	return netip.AddrFrom4([4]byte{10, 0, byte(w.town[i].moves), byte(i + 1)})
+	return netip.AddrFrom4([4]byte{10, 0, byte(w.slots[i].moves), byte(i + 1)})
 }
 
-func placeOf(ip netip.Addr) int { return int(ip.As4()[3]) - 1 }
+func slotOf(ip netip.Addr) int { return int(ip.As4()[3]) - 1 }
 
-// seeds are where all are, or were last, as somebody has it who looks after the cluster. With
+// seeds are where the first nodes are, or were last, as somebody has it who looks after the cluster. With
 // the addresses that they had at first, a node would find nobody when all had moved.
 func (w *world) seeds() (all []string) {
-	for i := range nodes {
+	for i := range min(nodes, maxSeeds) {
 		all = append(all, fmt.Sprintf("%v:%d", w.address(i), gossipPort))
 	}
 	return all
@@ -119,23 +125,23 @@ func (w *world) seeds() (all []string) {
 
 // live is the nodes that are there and not about to end.
 func (w *world) live() (all []*node) {
-	for i := range w.town {
-		if p := &w.town[i]; p.there() {
+	for i := range w.slots {
+		if p := &w.slots[i]; p.there() {
 			all = append(all, p.node)
 		}
 	}
 	return all
 }
 
-// free reports whether something may be done to the node at place i, and there are
+// free reports whether something may be done to the node at slot i, and there are
 // enough others.
 func (w *world) free(i int) bool {
-	return w.town[i].there() && len(w.live()) > nodes/2
+	return w.slots[i].there() && len(w.live()) > nodes/2
 }
 
-// start starts the node of place i.
+// start starts the node of slot i.
 func (w *world) start(i int) {
-	p := &w.town[i]
+	p := &w.slots[i]
 	if p.node != nil {
 		return
 	}
@@ -148,9 +154,9 @@ func (w *world) start(i int) {
 	w.note("%s starts at %v as %016x", p.name, w.address(i), n.instance())
 }
 
-// end ends the node of place i, in the background, by how, which returns when it is over.
+// end ends the node of slot i, in the background, by how, which returns when it is over.
 func (w *world) end(i int, what string, how func(*node)) {
-	p := &w.town[i]
+	p := &w.slots[i]
 	n, gone := p.node, make(chan struct{})
 	p.gone = gone
 	w.note("%s %s", p.name, what)
@@ -162,20 +168,20 @@ func (w *world) end(i int, what string, how func(*node)) {
 
 // reap forgets the nodes that have ended.
 func (w *world) reap() {
-	for i := range w.town {
+	for i := range w.slots {
 		select {
-		case <-w.town[i].gone:
-			w.town[i].node, w.town[i].gone = nil, nil
+		case <-w.slots[i].gone:
+			w.slots[i].node, w.slots[i].gone = nil, nil
 		default:
 		}
 	}
 }
 
-// fault makes some ways between places worse, and tells the history, which takes all of
+// fault makes some ways between slots worse, and tells the history, which takes all of
 // them for cuts: nothing has to flow in time through a bad link. One that was bad and not
 // cut has some time more, until what was lost is repeated.
 func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func()) {
-	f.Hits = func(from, to netip.Addr) bool { return hits(placeOf(from), placeOf(to)) }
+	f.Hits = func(from, to netip.Addr) bool { return hits(slotOf(from), slotOf(to)) }
 	heal := w.net.Add(f)
 	w.each(hits, func(by way, from, to string) {
 		if w.cuts[by]++; w.cuts[by] == 1 {
@@ -211,7 +217,7 @@ func (w *world) each(hits func(from, to int) bool, f func(by way, from, to strin
 	for from := range nodes {
 		for to := range nodes {
 			if from != to && hits(from, to) {
-				f(way{from, to}, w.town[from].name, w.town[to].name)
+				f(way{from, to}, w.slots[from].name, w.slots[to].name)
 			}
 		}
 	}
@@ -245,6 +251,9 @@ func differences(live []*node) (all []string) {
 		want := make(map[string]uint64)
 		for _, m := range live {
 			want[m.name] = m.instance()
+		}
+		if len(all) > 8 {
+			break // enough for a report
 		}
 		for _, m := range n.gossip.Members() {
 			if m.Status != cluster.Alive {

@@ -1,5 +1,5 @@
 // Command client sends its name and a number once a second and prints what comes back.
-// Sending and receiving have nothing to do with each other. It may start before the
+// Sending and receiving are independent. The client may start before the
 // server.
 //
 //	go run ./examples/peer/client tcp://127.0.0.1:30001 Ada
@@ -56,7 +56,7 @@ func run(ctx context.Context, url, name string) error {
 func send(ctx context.Context, sock *sp.Peer, name string) {
 	for n := 0; ; n++ {
 		if err := sock.Send(ctx, fmt.Appendf(nil, "%s#%d", name, n)); err != nil {
-			return // the end
+			return // ctx has ended
 		}
 		select {
 		case <-time.After(time.Second):

@@ -1,5 +1,5 @@
-// Command server answers whoever sends it something. Two workers receive from one
-// socket, and each answers the source of the message that it has got.
+// Command server answers every message. Two workers receive from one
+// socket, and each answers the source of the message that it received.
 //
 //	go run ./examples/peer/server tcp://127.0.0.1:30001
 package main
@@ -56,11 +56,11 @@ func work(ctx context.Context, sock *sp.Peer, n int) {
 	for {
 		msg, err := sock.Recv(ctx)
 		if err != nil {
-			return // the end
+			return // ctx has ended
 		}
 		answer := fmt.Sprintf("[#%d]Hello, %s", n, msg.Body)
 		if err := sock.SendTo(ctx, msg.Source, []byte(answer)); err != nil && !errors.Is(err, context.Canceled) {
-			fmt.Fprintln(os.Stderr, "server:", err) // it has gone; the others have not
+			fmt.Fprintln(os.Stderr, "server:", err) // that client is gone; serve the others
 		}
 	}
 }

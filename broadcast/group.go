@@ -1,0 +1,55 @@
+package broadcast
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// groupRoster is a Gossip that knows groups; *cluster.Node is one.
+type groupRoster interface {
+	GroupMembers(group string) ([]string, error)
+	ExpectedIn(group string, leftWithin time.Duration) map[string]error
+}
+
+// To is [Broadcaster.Reliable] for all members of a group, such as "@web" or "@role=web".
+// That includes this node if it is a member. Receipt.Unreached has the nodes that were members
+// when they went down.
+//
+// Further errors, after which nothing was sent: *codec.NameError, and cluster.ErrEmptyGroup
+// if no member is alive.
+func (b *Broadcaster) To(ctx context.Context, group, topic string, body []byte) (Receipt, error) {
+	live, unreached, err := b.Members(group)
+	if err != nil {
+		b.count(&b.stats.ReliableRefused, 1)
+		return Receipt{}, fmt.Errorf("broadcast: to %q: %w", group, err)
+	}
+	return b.reliable(ctx, audience{group, live, unreached}, topic, body)
+}
+
+// Members returns the recipients that [Broadcaster.To] would have now, each with whether it has a
+// mailbox, and the members that it would report as unreached.
+func (b *Broadcaster) Members(group string) (live map[string]bool, unreached map[string]error, err error) {
+	r, ok := b.gossip.(groupRoster)
+	if !ok {
+		return nil, nil, errors.New("its Gossip does not support groups")
+	}
+	if err := codec.ValidGroup(group); err != nil {
+		return nil, nil, err
+	}
+	expected := r.ExpectedIn(group, RestartWindow)
+	mailboxes := b.gossip.Recipients(mailboxService)
+	names, err := r.GroupMembers(group)
+	if err != nil {
+		return nil, nil, err
+	}
+	live = make(map[string]bool, len(names))
+	for _, name := range names {
+		has, listed := mailboxes[name]
+		live[name] = has || !listed // this node, or one that has just joined
+	}
+	return live, notAmong(live, expected), nil
+}

@@ -1,0 +1,92 @@
+package broadcast
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+const (
+	downTopic   = "$broadcast.down" // request for the members that are down; the reply has a name a line
+	maxDown     = 1024              // names in a reply
+	downQueries = 3                 // members that an observer tries
+)
+
+// requester is a Sender that also returns replies; *unicast.Messenger is one.
+type requester interface {
+	RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error)
+}
+
+// roster is a Gossip that also knows the members that are down; *cluster.Node is one.
+type roster interface {
+	Expected(leftWithin time.Duration) map[string]error
+	IsObserver() bool
+}
+
+// members returns the recipients, and the expected members that are not among them.
+func (b *Broadcaster) members() (live map[string]bool, unreached map[string]error) {
+	if r, ok := b.gossip.(roster); ok {
+		unreached = r.Expected(RestartWindow)
+	}
+	live = b.gossip.Recipients(mailboxService)
+	return live, notAmong(live, unreached)
+}
+
+// notAmong removes the live members from unreached. It returns nil if none is left.
+func notAmong(live map[string]bool, unreached map[string]error) map[string]error {
+	for name, err := range unreached {
+		if _, ok := live[name]; ok {
+			delete(unreached, name)
+		} else if err == nil { // alive in the first list only
+			unreached[name] = fmt.Errorf("%s has just left or failed", name)
+		}
+	}
+	if len(unreached) == 0 {
+		return nil
+	}
+	return unreached
+}
+
+// answerDown answers a request on downTopic. Its body is a group, or empty for the whole cluster.
+func (b *Broadcaster) answerDown(_ context.Context, _ string, group []byte) ([]byte, error) {
+	_, unreached := b.members()
+	if len(group) > 0 {
+		var err error
+		if _, unreached, err = b.Members(string(group)); err != nil {
+			return nil, err
+		}
+	}
+	names := slices.Sorted(maps.Keys(unreached))
+	return []byte(strings.Join(names[:min(len(names), maxDown)], "\n")), nil
+}
+
+// queryDown completes r.Unreached on an observer. An observer has usually just joined, and
+// gossip does not tell it of members that went down before.
+func (b *Broadcaster) queryDown(ctx context.Context, r *Receipt, to audience) {
+	sender, canRequest := b.sender.(requester)
+	if g, ok := b.gossip.(roster); !ok || !g.IsObserver() || !canRequest {
+		return
+	}
+	for _, member := range r.Handled[:min(len(r.Handled), downQueries)] {
+		reply, err := sender.RequestReserved(ctx, member, downTopic, []byte(to.group))
+		if err != nil {
+			b.log.Debug("no list of the members that are down", "peer", member, "err", err)
+			continue
+		}
+		for _, name := range strings.SplitN(string(reply), "\n", maxDown) {
+			if _, sent := to.live[name]; sent || r.Unreached[name] != nil || codec.ValidName(name) != nil {
+				continue
+			}
+			if r.Unreached == nil {
+				r.Unreached = make(map[string]error)
+			}
+			r.Unreached[name] = fmt.Errorf("%s %w", member, ErrListedDown)
+		}
+		return
+	}
+}

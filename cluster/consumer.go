@@ -1,0 +1,138 @@
+package cluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// Limits of the consumer's queue. An empty queue accepts a payload of any size.
+const (
+	inboxMessages = 4096
+	inboxBytes    = 4 << 20
+)
+
+// AttachGossip sets the node's only gossip consumer.
+//
+//   - receive gets each payload of a peer's Gossip or SendReliable, on one goroutine, and owns the slice.
+//     There is no order: memberlist delivers a backlog of packets newest first. Up to 4,096 messages or 4 MiB
+//     wait for receive; more are dropped and counted.
+//   - state returns up to [MaxGossipState] bytes for the peer of each state exchange.
+//   - merge gets the peer's state unless it is empty, and owns the slice. fresh marks this instance's first exchange.
+//
+// state and merge may be nil. The three callbacks may run concurrently. They must not block, or call Close,
+// Leave or detach. No callback runs after detach has returned or the node has closed.
+//
+// Errors: [ErrAttached], [ErrClosed].
+func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, merge func(state []byte, fresh bool)) (detach func(), err error) {
+	ctx, stop := context.WithCancel(context.Background())
+	var receiving sync.WaitGroup
+	c := &consumer{state: state, merge: merge}
+	c.detach = func() {
+		stop()
+		receiving.Wait()
+		c.calling.Lock()
+		defer c.calling.Unlock()
+		c.state, c.merge = nil, nil
+		n.consumer.CompareAndSwap(c, nil)
+	}
+	n.mu.Lock() // against stop, so that tearDown finds the consumer
+	defer n.mu.Unlock()
+	if n.stopping() {
+		return nil, n.closedError("attach")
+	}
+	if !n.consumer.CompareAndSwap(nil, c) {
+		return nil, fmt.Errorf("cluster: attach: %w", ErrAttached)
+	}
+	receiving.Go(func() {
+		for payload := c.next(ctx); payload != nil; payload = c.next(ctx) {
+			n.count(&n.stats.GossipReceived)
+			receive(payload)
+		}
+	})
+	return c.detach, nil
+}
+
+// consumer holds the callbacks of AttachGossip and the payloads that wait for them.
+type consumer struct {
+	detach func()
+
+	calling sync.RWMutex // held for reading while state or merge runs
+	state   func() []byte
+	merge   func([]byte, bool)
+
+	mu     sync.Mutex
+	queued await.Bell
+	queue  [][]byte
+	bytes  int
+}
+
+// deliver queues a copy of payload for the consumer.
+func (n *Node) deliver(payload []byte) {
+	c := n.consumer.Load()
+	if c == nil {
+		n.count(&n.stats.InboundIgnored)
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.queue) > 0 && (len(c.queue) >= inboxMessages || c.bytes+len(payload) > inboxBytes) {
+		n.count(&n.stats.InboundDropped)
+		n.warn("gossip dropped: the consumer is too slow", "messages", inboxMessages, "bytes", inboxBytes)
+		return
+	}
+	c.queue, c.bytes = append(c.queue, bytes.Clone(payload)), c.bytes+len(payload)
+	c.queued.Ring()
+}
+
+// next waits for the oldest payload. It returns nil once ctx has ended.
+func (c *consumer) next(ctx context.Context) []byte {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.queued.Await(&c.mu, ctx.Done(), nil, func() bool { return len(c.queue) > 0 }); ctx.Err() != nil {
+		return nil
+	}
+	payload := c.queue[0]
+	c.queue[0], c.queue, c.bytes = nil, c.queue[1:], c.bytes-len(payload)
+	return payload
+}
+
+func (n *Node) inboundQueued() int {
+	c := cmp.Or(n.consumer.Load(), new(consumer))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.queue)
+}
+
+// consumerState returns the consumer's part of a state exchange.
+func (n *Node) consumerState() (state []byte) {
+	c := cmp.Or(n.consumer.Load(), new(consumer))
+	c.calling.RLock()
+	defer c.calling.RUnlock()
+	if c.state != nil {
+		state = c.state()
+	}
+	if len(state) > MaxGossipState {
+		n.count(&n.stats.StateTooLarge)
+		n.warn("gossip state not sent: it is too large", "size", len(state), "limit", MaxGossipState)
+		return nil
+	}
+	return state
+}
+
+// mergeConsumerState passes a peer's part to the consumer. The first exchange is merged before any other.
+func (n *Node) mergeConsumerState(state []byte) {
+	n.merging.Lock()
+	defer n.merging.Unlock()
+	c := cmp.Or(n.consumer.Load(), new(consumer))
+	c.calling.RLock()
+	defer c.calling.RUnlock()
+	if c.merge != nil && len(state) > 0 {
+		c.merge(bytes.Clone(state), !n.merged)
+	}
+	n.merged = true
+}

@@ -1,0 +1,112 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// Four nodes start at once, and for 30 s a DNS cache shows each only its own pair.
+func TestPairsMeetWhenTheNameIsComplete(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		var ips []netip.Addr
+		for i := range byte(4) {
+			ips = append(ips, netip.AddrFrom4([4]byte{127, 0, 1, i + 1}))
+		}
+		var nodes []*Node
+		var lookups atomic.Int32
+		complete := time.Now().Add(30 * time.Second)
+		for i, ip := range ips {
+			nodes = append(nodes, start(t, fmt.Sprint("pod", i), onLAN, withBind(ip.String()+":7946"), func(c *Config) {
+				c.hooks.lookup = func(context.Context, string) ([]netip.Addr, error) {
+					if lookups.Add(1); time.Now().Before(complete) {
+						return ips[i&2:][:2], nil
+					}
+					return ips, nil
+				}
+			}))
+		}
+		for _, n := range nodes {
+			_, err := n.Bootstrap(t.Context(), "pods.test")
+			must(t, err)
+		}
+		for _, want := range []int{2, 4} {
+			time.Sleep(29 * time.Second)
+			for _, n := range nodes {
+				if got := n.Stats().Alive; got != want {
+					t.Errorf("%s lists %d members, want %d", n.Name(), got, want)
+				}
+			}
+		}
+		if n := lookups.Load(); n > 60 {
+			t.Errorf("%d lookups in a minute", n)
+		}
+	})
+}
+
+func TestSeedCommand(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a := start(t, "a")
+		if _, err := a.Join(t.Context(), "exec:list"); !errors.As(err, new(*AddressError)) {
+			t.Errorf("a command without Config.SeedCommand: %v", err)
+		}
+		if _, err := tryStart(t, "c", func(c *Config) { c.RetryJoin = []string{"exec:list"} }); !errors.As(err, new(*ConfigError)) {
+			t.Errorf("a command without Config.SeedCommand: %v", err)
+		}
+		outputs := map[string]string{"list": "\ufeff# nodes\r\ngone.test\t\"" + a.Addr() + "\",\r\n", "json": "{}", "nested": "exec:list"}
+		b := start(t, "b", func(c *Config) {
+			c.hooks.lookup = lookupNothing
+			c.SeedCommand = func(ctx context.Context, command string) ([]byte, error) {
+				if await.Sleep(ctx, 7*time.Second); command == "hang" { // longer than a seed has to answer
+					<-ctx.Done()
+				}
+				return []byte(outputs[command]), ctx.Err()
+			}
+		})
+		for command, want := range map[string]string{"list": "<nil>", "empty": "printed no address", "json": "malformed", "nested": "malformed", "hang": "within 10s"} {
+			if _, err := b.Join(t.Context(), "exec:"+command); !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("%s: %v, want %s", command, err, want)
+			}
+		}
+	})
+}
+
+func TestFormsOfSeeds(t *testing.T) {
+	for text, valid := range map[string]bool{
+		"dns+srv://_gossip._tcp.a.test": true, "mdns://shop": true, `exec:list --tag "a,b"`: true,
+		"dns+srv://": false, "dns+srv://a.test:1": false, "mdns://": false, "mdns://a b": false, "exec: ": false, "exec://list": false, "srv://a.test": false,
+	} {
+		if err := CheckSeed(text); (err == nil) != valid {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+	if s, err := seeds.Parse("exec:7000"); err != nil || s.Host != "exec" {
+		t.Errorf("a host named exec: %+v, %v", s, err)
+	}
+}
+
+func TestAddressSlips(t *testing.T) {
+	for addr, want := range map[string]string{
+		"tcp://127.0.0.1:1": "scheme", `"127.0.0.1:1"`: "quotes", "127.0.0.1:1,127.0.0.1:2": "list", "30110": "host:30110",
+		"127.0.0.0/8": "slash", "127.0.0.1::1": "more than one colon", "--join": "flag", "127.0.0.1:1\r": "white space",
+	} {
+		for _, check := range []func(string) error{CheckBind, CheckAdvertise, CheckSeed} {
+			if fault, ok := errors.AsType[*AddressError](check(addr)); !ok || !strings.Contains(fault.Reason, want) {
+				t.Errorf("%q: %v", addr, fault)
+			}
+		}
+	}
+	must(t, errors.Join(CheckBind(""), CheckBind(":0"), CheckAdvertise(""), CheckSeed("seed.test")))
+	if err := CheckBind("lo:7946"); runtime.GOOS == "linux" && !strings.Contains(fmt.Sprint(err), "network interface") {
+		t.Errorf("an interface: %v", err)
+	}
+}

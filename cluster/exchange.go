@@ -1,0 +1,114 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// exchange swaps states with the node at addr, which memberlist calls both a join and a push/pull.
+// After a nil error this node has the peer's list, and the peer lists this node unless it is very slow.
+func (n *Node) exchange(ctx context.Context, addr netip.AddrPort) error {
+	began := time.Now()
+	err := n.pushPull(ctx, addr)
+	if err == nil && n.fetchCertificates(ctx, addr, n.missing.since(began)) {
+		err = n.pushPull(ctx, addr) // memberlist has dropped the records that could not be verified
+	}
+	return err
+}
+
+func (n *Node) pushPull(ctx context.Context, addr netip.AddrPort) error {
+	n.flush()
+	c, end := n.transport.Begin(ctx)
+	defer end()
+	certificate, withSelf := n.certificate(), n.selfExchanges.Load()
+	_, err := n.ml.Join([]string{c.Name + "/" + addr.String()})
+	if err == nil {
+		// memberlist replies first, then merges, then closes the connection.
+		c.AwaitClose(n.settings.profile.retryDial)
+		if n.selfExchanges.Load() != withSelf && n.members.Load() < 2 {
+			return ErrSelf // addr is an alias, such as a forwarded port
+		}
+		return nil
+	}
+	if cause := ended(ctx); cause != nil {
+		return cause
+	}
+	err = explainExchange(n.explainHandshake(c.DialErr), err)
+	if rejected, ok := errors.AsType[*CertificateError](err); ok && c.DialErr == nil && certificate != nil {
+		n.noteRefusal(addr, certificate, rejected) // with a DialErr it is this node that rejects the peer
+	}
+	return err
+}
+
+// ended returns the cause of ctx, also when its deadline has just passed and
+// the network has noticed first.
+func ended(ctx context.Context) error {
+	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
+		<-ctx.Done()
+	}
+	return context.Cause(ctx)
+}
+
+// MaxGossipState limits the gossip consumer's part of a state exchange, in bytes. A larger part is left out and
+// counted.
+const MaxGossipState = 192 << 10
+
+// localState returns this node's part of a state exchange.
+func (n *Node) localState() []byte {
+	s := wire.State{From: wire.Instance{Name: n.name, ID: n.instance}, Signed: n.identity != nil, Consumer: n.consumerState()}
+	var left []*roster.Record
+	n.mu.RLock()
+	records := []*roster.Record{n.table.Get(n.key)}
+	for r := range n.table.Listed() {
+		if r.Status == roster.Left {
+			left = append(left, r)
+		} else if s.Signed && r.Alive() && r.Key != n.key && r.Stamp > n.table.InMemberlist[r.Key] {
+			records = append(records, r) // memberlist has an older record, or none
+		}
+	}
+	n.mu.RUnlock()
+	slices.SortFunc(left, func(a, b *roster.Record) int { return b.Since.Compare(a.Since) })
+	if records = append(records, left...); s.Signed {
+		for _, r := range records[:min(len(records), wire.MaxRecords)] {
+			s.Records = append(s.Records, r.Raw)
+		}
+	} else {
+		for _, r := range left[:min(len(left), wire.MaxDeparted)] {
+			s.Departed = append(s.Departed, wire.Instance{Name: r.Name, ID: r.Instance})
+		}
+	}
+	return s.Append(nil)
+}
+
+// mergeState applies a peer's part of a state exchange.
+func (n *Node) mergeState(b []byte) {
+	s, err := wire.ParseState(b)
+	if err == nil && s.Signed != (n.identity != nil) {
+		if err = errUnsigned; s.Signed {
+			err = errSigned
+		}
+	}
+	if err != nil {
+		n.count(&n.stats.Malformed)
+		n.warn("rejected a peer's state", "err", err)
+		return
+	}
+	if s.From.ID == n.instance {
+		n.selfExchanges.Add(1)
+		return
+	}
+	n.lastRefusal.Store(nil) // the peer has accepted this node's certificate
+	for _, id := range s.Departed {
+		n.applyGoodbye(roster.Key(id.Name, id.ID))
+	}
+	for _, r := range s.Records {
+		n.mergeRecord(r)
+	}
+	n.mergeConsumerState(s.Consumer)
+}

@@ -1,0 +1,102 @@
+package cluster
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+)
+
+const issue = `"parley ca issue NAME"`
+
+// explainExchange says in an operator's words why an exchange failed.
+func explainExchange(dialErr, err error) error {
+	if dialErr != nil {
+		return mlnet.Cause(dialErr)
+	}
+	text := err.Error()
+	if _, after, found := strings.Cut(text, "failed to join "); found {
+		if _, reason, found := strings.Cut(after, ": "); found {
+			text = strings.TrimSpace(reason)
+		}
+	}
+	if reason, found := strings.CutPrefix(text, "remote error: "); found {
+		return explainRejection(reason)
+	}
+	if strings.HasSuffix(text, "EOF") || strings.Contains(text, "connection reset by peer") || strings.Contains(text, "broken pipe") {
+		return ErrHungUp
+	}
+	return fmt.Errorf("answered, but not as a node: %s", text)
+}
+
+// explainRejection turns the reason that a peer sent into an error.
+func explainRejection(text string) error {
+	switch {
+	case strings.Contains(text, mlnet.TextKeyed):
+		return fmt.Errorf("answered but %w: it has one, and this node has none", ErrKeyMismatch)
+	case strings.Contains(text, mlnet.TextCertified):
+		return &CertificateError{Reason: "answered but wants a certificate, and this node has none", Remedy: issue + " makes one"}
+	case strings.Contains(text, mlnet.TextRejected):
+		_, why, _ := strings.Cut(text, mlnet.TextRejected)
+		var reason error
+		for _, known := range identityErrors {
+			if strings.HasPrefix(why, known.Error()) {
+				reason = known
+			}
+		}
+		return &CertificateError{Reason: fmt.Sprintf("refuses this node's certificate and says %.500q", why), Remedy: remedy(reason), Err: reason}
+	}
+	return fmt.Errorf("answered, but refuses to talk: %.200q", text)
+}
+
+var identityErrors = []error{identity.ErrNoCertificate, identity.ErrStranger, identity.ErrOtherCluster,
+	identity.ErrExpired, identity.ErrNotYetValid, identity.ErrRevoked, identity.ErrNotANode}
+
+// remedy says what to do about a rejected certificate.
+func remedy(err error) string {
+	switch {
+	case errors.Is(err, identity.ErrStranger):
+		return issue + " makes certificates for both with the same authority"
+	case errors.Is(err, identity.ErrOtherCluster):
+		return "name a node of the same cluster"
+	case errors.Is(err, identity.ErrRevoked):
+		return issue + ` makes a new one; it needs another name if this one is in the file "revoked" there`
+	case errors.Is(err, identity.ErrNotYetValid):
+		return "set the clocks of both nodes"
+	case errors.Is(err, identity.ErrExpired):
+		return "check the clocks of both nodes, then " + issue + " makes a new one"
+	}
+	return issue + " makes a new one"
+}
+
+// explainHandshake puts a *mlnet.HandshakeError into an operator's words. Other errors pass unchanged.
+func (n *Node) explainHandshake(err error) error {
+	handshake, ok := err.(*mlnet.HandshakeError)
+	if !ok {
+		return err
+	}
+	err = handshake.Err
+	peer, rejected := errors.AsType[*identity.PeerError](err)
+	header, _ := errors.AsType[tls.RecordHeaderError](err)
+	switch {
+	case rejected:
+		return &CertificateError{Reason: "answered, but " + peer.Error(), Remedy: remedy(err), Err: err}
+	case header.RecordHeader[0] == wire.KindError && n.identity != nil:
+		return &CertificateError{Reason: "answered, but its gossip is not encrypted, and this node's is", Remedy: issue + " makes a certificate for it"}
+	case header.RecordHeader[0] == wire.KindError:
+		return fmt.Errorf("answered but %w: it has none", ErrKeyMismatch)
+	case mlnet.IsAlert(err, mlnet.AlertOtherKind) && n.identity != nil:
+		return &CertificateError{Reason: "answered, but has a gossip key and no certificate", Remedy: issue + " makes one for it"}
+	case mlnet.IsAlert(err, mlnet.AlertOtherKind):
+		return &CertificateError{Reason: "answered but wants a certificate, and this node has only a gossip key", Remedy: issue + " makes one"}
+	case mlnet.IsAlert(err, mlnet.AlertNoProtocol), errors.Is(err, mlnet.ErrForeignKey):
+		return fmt.Errorf("answered but %w: it has another one", ErrKeyMismatch)
+	case mlnet.HungUp(err):
+		return ErrHungUp
+	}
+	return fmt.Errorf("answered, but not as a node: %w", err)
+}

@@ -1,0 +1,66 @@
+package cluster
+
+import (
+	"context"
+	"encoding/binary"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+)
+
+// handleFrame dispatches a frame from a peer.
+func (n *Node) handleFrame(frame []byte) {
+	if len(frame) <= wire.FrameHeader || frame[0] != wire.FrameVersion {
+		n.count(&n.stats.Malformed)
+		return
+	}
+	switch payload := frame[wire.FrameHeader:]; frame[1] {
+	case wire.FrameGossip, wire.FrameDirect:
+		n.deliver(payload)
+	case wire.FrameGoodbye:
+		if len(payload) < 8 || len(payload) > 8+codec.MaxName {
+			n.count(&n.stats.Malformed)
+			return
+		}
+		n.applyGoodbye(roster.Key(string(payload[8:]), binary.BigEndian.Uint64(payload)))
+	case wire.FrameRecord:
+		n.mergeRecord(payload)
+	case wire.FrameCertificate:
+		n.handleCertificate(payload)
+	case wire.FrameCheck:
+		n.handleCheck(payload)
+	case wire.FrameFull:
+		err := errFull
+		if payload[0] == wire.FullName {
+			err = errInstances
+		}
+		if !n.settings.Observer { // an observer works without being listed
+			n.warn("another node does not list this one; retrying with the next state exchange", "err", err)
+		}
+	case wire.FrameQuery:
+		n.handleQuery(nil, payload)
+	case wire.FrameGuestQuery:
+		n.handleQuery(wire.CutSized(payload))
+	case wire.FrameAnswer:
+		n.handleAnswer(payload)
+	default:
+		n.count(&n.stats.Malformed)
+	}
+}
+
+// sendPacket sends a frame in one packet, which may get lost. It does not wait.
+func (n *Node) sendPacket(r *roster.Record, frame []byte) error {
+	to := &memberlist.Node{Name: r.Key, Addr: r.Addr.Addr().AsSlice(), Port: r.Addr.Port()}
+	return n.ml.SendBestEffort(to, frame)
+}
+
+// sendStream writes a frame over a new connection, which ends with ctx.
+func (n *Node) sendStream(ctx context.Context, r *roster.Record, frame []byte) error {
+	c, end := n.transport.Begin(ctx)
+	defer end()
+	to := &memberlist.Node{Name: c.Name, Addr: r.Addr.Addr().AsSlice(), Port: r.Addr.Port()}
+	return n.explainHandshake(n.ml.SendReliable(to, frame))
+}

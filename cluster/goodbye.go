@@ -1,0 +1,129 @@
+package cluster
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// memberlist reports a leave like a crash, so a node announces its goodbye itself. It does so in three ways, since each
+// may get lost: a packet to each member, gossiped metadata, and the list of the departed in every state exchange.
+
+// The time that a goodbye gets to spread, in gossip intervals. The metadata goes first, because memberlist's own leave
+// message replaces it in the queue.
+const (
+	metadataIntervals = 2
+	leaveIntervals    = 3
+	spreadIntervals   = metadataIntervals + leaveIntervals
+)
+
+// hastyGoodbyes is how many members get a packet even when there is no time left. They tell the others.
+const hastyGoodbyes = 64
+
+// sayGoodbye announces that this node leaves. It reports false if ctx cut that short.
+func (n *Node) sayGoodbye(ctx context.Context) bool {
+	n.mu.Lock()
+	if err := n.setSelf(n.own, func(md *codec.Metadata) { md.Leaving = true }); err != nil {
+		n.log.Error("cannot sign the goodbye; the members will list this node as failed", "err", err)
+	}
+	n.mu.Unlock()
+	goodbye := wire.Goodbye(n.name, n.instance)
+	if n.identity != nil {
+		goodbye = wire.Frame(wire.FrameRecord, n.record(n.key).Raw)
+	}
+	peers := n.livePeers()
+	if len(peers) == 0 {
+		return true
+	}
+	for i, r := range peers {
+		if i < hastyGoodbyes || ctx.Err() == nil {
+			_ = n.sendPacket(r, goodbye)
+		}
+	}
+	if !n.settings.Observer { // no member lists an observer, so its end is enough
+		n.flush()
+		await.Sleep(ctx, metadataIntervals*n.config.GossipInterval)
+	}
+	_ = n.ml.Leave(time.Nanosecond) // only queues the message; its own wait cannot be interrupted
+	return await.Sleep(ctx, leaveIntervals*n.config.GossipInterval)
+}
+
+// livePeers returns the other live instances, observers included.
+func (n *Node) livePeers() (peers []*roster.Record) {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for r := range n.table.All() {
+		if r.Alive() && r.Key != n.key {
+			peers = append(peers, r)
+		}
+	}
+	return peers
+}
+
+// retireEarlierInstances precedes a goodbye. An earlier instance that is still listed as alive would otherwise
+// stand for the name again, until its failure is detected.
+func (n *Node) retireEarlierInstances(ctx context.Context) {
+	if earlier := n.otherInstances(); len(earlier) > 0 && !n.outranked() {
+		for _, r := range earlier {
+			n.declareLeft(r.Key)
+		}
+		await.Sleep(ctx, spreadIntervals*n.config.GossipInterval)
+	}
+}
+
+// applyGoodbye applies a peer's unsigned goodbye. It may correct Failed to Left.
+func (n *Node) applyGoodbye(key string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch r := n.table.Get(key); {
+	case key == n.key:
+	case n.identity != nil: // only the instance's signed record counts
+		n.count(&n.stats.Rejected.Unsigned)
+	case r == nil:
+		n.noteGoodbye(key)
+	case r.Status != roster.Left:
+		n.noteGoodbye(key)
+		n.store(r.With(roster.Left))
+	}
+}
+
+// noteGoodbye is called when an instance leaves, before its record changes. n.mu is held.
+func (n *Node) noteGoodbye(key string) {
+	if !n.table.NoteGoodbye(key) {
+		return
+	}
+	r := n.table.Get(key)
+	n.stopChecks(r)
+	if winner := n.table.Current(r.Name); !r.Observer && r.Name != n.name && winner.Addr != r.Addr {
+		n.quiet.Line("conflict "+r.Name, slog.LevelWarn, "two nodes ran under the same name, and the older one has stopped; give each node its own name",
+			"peer", r.Name, "addr", winner.Addr.String(), "stopped", r.Addr.String())
+	}
+	// memberlist's own leave message gets lost when many leave at once. It would then probe the departed,
+	// take their silence for this node's bad health, and probe up to eight times more slowly.
+	if r.Observer {
+		n.declareLeftAfter(key, 0)
+	} else {
+		n.declareLeftAfter(key, spreadIntervals)
+	}
+}
+
+// declareLeftAfter calls declareLeft after some gossip intervals.
+func (n *Node) declareLeftAfter(key string, intervals time.Duration) {
+	n.spawn(func() {
+		if await.Sleep(n.ctx, intervals*n.config.GossipInterval) {
+			n.declareLeft(key)
+		}
+	})
+}
+
+// declareLeft hands memberlist a leave message for the instance, which memberlist gossips. Its incarnation is higher
+// than any real one, and low enough for a running instance to refute.
+func (n *Node) declareLeft(key string) {
+	// From = Node means "left", which gets no more gossip.
+	n.transport.Inject(wire.Message(wire.KindDead, "Incarnation", uint32(1<<30), "Node", key, "From", key))
+}

@@ -1,0 +1,199 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/nearest"
+)
+
+var (
+	// ErrEmptyGroup means that no live node is a member of the group.
+	ErrEmptyGroup = errors.New("the group has no members")
+
+	// ErrMayNotEnter means that this node's policy reserves the group for other nodes.
+	ErrMayNotEnter = errors.New(`the policy reserves the group for other nodes; add an "enter" line for this one`)
+)
+
+// GroupService followed by a group's name is the service that its members offer.
+// Its endpoint is the member's gossip port and is never dialled.
+const GroupService = "group/"
+
+// Enter makes this node a member of group, given as "workers" or "@workers". Peers see that within about a
+// second. Entering twice has no further effect.
+//
+// Errors: [*codec.NameError], [ErrMayNotEnter], and those of [Node.Advertise]. A group such as "@role=web"
+// cannot be entered: its members are the nodes with that tag.
+func (n *Node) Enter(group string) error {
+	name, err := groupName(group)
+	switch {
+	case err != nil:
+	case n.settings.Observer:
+		err = errors.New("an observer cannot be a member")
+	case !n.MayEnter(n.name, name):
+		err = ErrMayNotEnter
+	default:
+		err = n.updateSelf(func() error { return n.offer(GroupService+name, fmt.Sprint(":", n.transport.Advertise.Port())) })
+	}
+	if err != nil {
+		return fmt.Errorf("cluster: enter %q: %w", group, err)
+	}
+	return nil
+}
+
+// Exit ends this node's membership of group, if it has one. From then on its mailbox rejects the group's
+// messages, and their senders choose other members. Errors: [*codec.NameError], [ErrClosed].
+func (n *Node) Exit(group string) error {
+	name, err := groupName(group)
+	if err == nil {
+		err = n.updateSelf(func() error { return n.retract(GroupService + name) })
+	}
+	if err != nil {
+		return fmt.Errorf("cluster: exit %q: %w", group, err)
+	}
+	return nil
+}
+
+// groupName returns the name, without '@', of a group that can be entered.
+func groupName(group string) (string, error) {
+	name := strings.TrimPrefix(group, "@")
+	if strings.Contains(name, "=") {
+		return "", errors.New("its members are the nodes with that tag; change the node's tags instead")
+	}
+	return name, codec.ValidGroup("@" + name)
+}
+
+// InGroup reports whether this node has entered group, or has the tag that it stands for.
+func (n *Node) InGroup(group string) bool {
+	return claimsGroup(n.record(n.key), group)
+}
+
+// MayEnter reports whether this node's policy accepts node as a member of group.
+func (n *Node) MayEnter(node, group string) bool {
+	n.mu.RLock()
+	r := n.find(node)
+	n.mu.RUnlock()
+	return r != nil && n.mayEnter(r, group)
+}
+
+// mayEnter may verify a certificate, so n.mu is not held.
+func (n *Node) mayEnter(r *roster.Record, group string) bool {
+	if n.identity == nil {
+		return true
+	}
+	p, err := n.identity.Sealer(r.Seal)
+	return err == nil && n.identity.MayEnter(p, group)
+}
+
+// claimsGroup reports whether r says that it is a member of group.
+func claimsGroup(r *roster.Record, group string) bool {
+	name := strings.TrimPrefix(group, "@")
+	if key, value, isTag := strings.Cut(name, "="); isTag {
+		has, ok := r.Tags[key]
+		return ok && has == value
+	}
+	return r.Offer(GroupService+name) != ""
+}
+
+// GroupMembers returns the sorted names of the live members of "@workers" or "@role=web", which may include this
+// node. It omits nodes that this node's policy does not accept as members.
+//
+// Errors: a [*LookupError] that wraps [ErrEmptyGroup] and names similar groups, [*codec.NameError], [ErrClosed].
+func (n *Node) GroupMembers(group string) ([]string, error) {
+	group = "@" + strings.TrimPrefix(group, "@")
+	if err := codec.ValidGroup(group); err != nil {
+		return nil, err
+	}
+	n.mu.RLock()
+	ended := n.ended
+	var claiming []*roster.Record
+	for r := range n.table.Listed() {
+		if r.Alive() && claimsGroup(r, group) {
+			claiming = append(claiming, r)
+		}
+	}
+	n.mu.RUnlock()
+	var names []string
+	for _, r := range claiming {
+		if n.mayEnter(r, group) {
+			names = append(names, r.Name)
+		}
+	}
+	switch {
+	case ended:
+		return nil, n.closedError("lookup " + group)
+	case len(claiming) == 0:
+		return nil, &LookupError{Node: group, Similar: n.similarTargets(group), Err: ErrEmptyGroup}
+	case len(names) == 0:
+		return nil, &LookupError{Node: group, Err: fmt.Errorf("%w: this node's policy does not let %s enter it", ErrEmptyGroup, claiming[0].Name)}
+	}
+	slices.Sort(names)
+	return names, nil
+}
+
+// similarTargets returns the groups, tags and nodes that a typist could have meant by group.
+func (n *Node) similarTargets(group string) []string {
+	targets := slices.Collect(maps.Keys(n.Groups()))
+	var exact []string // "@role=web" or the node "web" for "@web"
+	for _, r := range n.records() {
+		if !r.Alive() {
+			continue
+		}
+		if r.Name == group[1:] {
+			exact = append(exact, r.Name)
+		}
+		for key, value := range r.Tags {
+			if tag := "@" + key + "=" + value; value == group[1:] {
+				exact = append(exact, tag)
+			} else {
+				targets = append(targets, tag)
+			}
+		}
+	}
+	slices.Sort(exact)
+	slices.Sort(targets)
+	near := append(slices.Compact(exact), nearest.Words(group, slices.Compact(targets))...)
+	return near[:min(len(near), 3)]
+}
+
+// Groups returns the result of [Node.GroupMembers] for each group that a live node has entered, by "@NAME".
+func (n *Node) Groups() map[string][]string {
+	groups := make(map[string][]string)
+	for _, r := range n.records() {
+		if !r.Alive() {
+			continue
+		}
+		for service := range r.ServiceNames {
+			name, ok := strings.CutPrefix(service, GroupService)
+			if ok && codec.ValidName(name) == nil && n.mayEnter(r, name) {
+				groups["@"+name] = append(groups["@"+name], r.Name)
+			}
+		}
+	}
+	return groups
+}
+
+// ExpectedIn is [Node.Expected] for the nodes that are in group, or were when they left or failed.
+//
+// It is exported for package broadcast.
+func (n *Node) ExpectedIn(group string, leftWithin time.Duration) map[string]error {
+	all, expected := n.Expected(leftWithin), make(map[string]error)
+	for _, r := range n.records() {
+		if err, ok := all[r.Name]; ok && claimsGroup(r, group) && n.mayEnter(r, group) {
+			expected[r.Name] = err
+		}
+	}
+	return expected
+}
+
+// GroupsChanged returns a channel that is closed at the next change of any member or of the policy, and when the
+// node stops. Call it before [Node.GroupMembers].
+//
+// It is exported for package unicast.
+func (n *Node) GroupsChanged() <-chan struct{} { return n.groupsChanged.Next() }

@@ -1,0 +1,98 @@
+package mlnet
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// protocolCertificates marks a TLS stream that fetches certificates. The request is a count, then the fingerprints.
+// The reply has a length and a certificate in DER for each, with length 0 if it is unknown. Numbers are 2 bytes.
+const protocolCertificates = "parley/certificates"
+
+// MaxFingerprints limits one request.
+const MaxFingerprints = 4096
+
+// FetchCertificates makes the identity remember those of the wanted certificates that the node at addr has.
+func (t *Transport) FetchCertificates(ctx context.Context, addr netip.AddrPort, wanted []identity.Fingerprint) error {
+	s, err := t.open(ctx, addr.String(), t.StreamTimeout, protocolCertificates)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	if !isCertificateStream(s.Conn) {
+		return errors.New("the peer's version does not support large certificates; upgrade it")
+	}
+	request := binary.BigEndian.AppendUint16(nil, uint16(len(wanted)))
+	for _, f := range wanted {
+		request = append(request, f[:]...)
+	}
+	if _, err := s.Write(request); err != nil {
+		return err
+	}
+	return readCertificates(s.Conn, t.Identity, len(wanted))
+}
+
+func isCertificateStream(conn net.Conn) bool {
+	c, ok := conn.(*tls.Conn)
+	return ok && c.ConnectionState().NegotiatedProtocol == protocolCertificates
+}
+
+// readCertificates reads a reply of count entries. An invalid certificate does not keep id from remembering the rest.
+func readCertificates(r io.Reader, id *identity.Identity, count int) (invalid error) {
+	for range count {
+		der, err := readCounted(r, 1, math.MaxUint16)
+		if err != nil {
+			return err
+		}
+		if len(der) == 0 {
+			continue
+		}
+		if err := id.Remember(der); err != nil {
+			invalid = err
+		}
+	}
+	return invalid
+}
+
+// serveCertificates answers one request of an authenticated peer.
+func serveCertificates(conn io.ReadWriter, id *identity.Identity) error {
+	const size = len(identity.Fingerprint{})
+	request, err := readCounted(conn, size, MaxFingerprints)
+	if err != nil {
+		return err
+	}
+	w := bufio.NewWriter(conn)
+	for f := range slices.Chunk(request, size) {
+		der := id.Remembered(identity.Fingerprint(f))
+		if _, err := w.Write(wire.Sized(der)); err != nil {
+			return err
+		}
+	}
+	return w.Flush()
+}
+
+// readCounted reads a count of at most limit, then that many items of size bytes.
+func readCounted(r io.Reader, size, limit int) ([]byte, error) {
+	var count uint16
+	if err := binary.Read(r, binary.BigEndian, &count); err != nil {
+		return nil, err
+	}
+	if int(count) > limit {
+		return nil, fmt.Errorf("%d entries are too many", count)
+	}
+	b := make([]byte, int(count)*size)
+	_, err := io.ReadFull(r, b)
+	return b, err
+}

@@ -1,0 +1,81 @@
+package mlnet
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+)
+
+// Call gives a context to one stream that memberlist dials. memberlist takes no context, but it passes the peer's
+// node name to its transport; the caller puts the call's Name there.
+type Call struct {
+	Name    string
+	DialErr error // before memberlist turned it into text
+	ctx     context.Context
+	stream  *stream
+}
+
+// Begin registers a call. The caller must call end, which closes the stream.
+func (t *Transport) Begin(ctx context.Context) (c *Call, end func()) {
+	c = &Call{ctx: ctx, Name: fmt.Sprint("call-", t.Calls.Add(1))}
+	t.calls.Store(c.Name, c)
+	return c, func() {
+		t.calls.Delete(c.Name)
+		if c.stream != nil {
+			_ = c.stream.Close()
+		}
+	}
+}
+
+// AwaitClose waits until the peer closes the stream, the call's context ends or limit has passed.
+func (c *Call) AwaitClose(limit time.Duration) {
+	_ = c.stream.SetReadDeadline(time.Now().Add(limit))
+	_, _ = c.stream.Conn.Read(make([]byte, 1))
+}
+
+// callConn keeps memberlist from closing the stream of a call.
+type callConn struct{ *stream }
+
+func (callConn) Close() error { return nil }
+
+// DialTimeout is DialAddressTimeout without a node name.
+func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+	return t.open(t.ctx, addr, timeout)
+}
+
+// DialAddressTimeout opens an authenticated stream for memberlist.
+func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
+	call, ok := t.calls.Load(a.Name)
+	if !ok && timeout != t.StreamTimeout { // a probe, with the rest of its interval
+		s, err := t.openProbe(t.ctx, a.Addr, timeout)
+		return probeConn{s}, err
+	}
+	if !ok {
+		return t.DialTimeout(a.Addr, timeout)
+	}
+	c := call.(*Call)
+	c.stream, c.DialErr = t.open(c.ctx, a.Addr, timeout)
+	return callConn{c.stream}, c.DialErr
+}
+
+// open dials and authenticates within timeout. The stream ends with ctx.
+func (t *Transport) open(ctx context.Context, addr string, timeout time.Duration, protocols ...string) (*stream, error) {
+	dialing, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	defer context.AfterFunc(t.ctx, cancel)()
+	raw, err := t.Network.DialContext(dialing, addr)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := t.Client(dialing, raw, protocols...)
+	if err != nil {
+		return nil, err
+	}
+	s := t.newStream(ctx, conn, raw)
+	s.dialed, _ = netip.ParseAddrPort(addr)
+	return s, nil
+}

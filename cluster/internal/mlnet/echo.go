@@ -1,0 +1,45 @@
+package mlnet
+
+import (
+	"hash/maphash"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// echoSeconds is how long a message is remembered at most. memberlist remembers a dead node longer. After
+// that, an old message about the node is news again.
+const echoSeconds = 15
+
+// echoes recognises gossip about members that this node has sent itself.
+//
+// memberlist passes on exactly the messages that it accepts, so such a copy would change nothing. A node receives
+// each message about a dozen times, and decoding the copies would be most of the work of a mass start.
+type echoes struct {
+	seed maphash.Seed
+	sent [8192]atomic.Uint32 // hashes; a collision costs a decoding
+}
+
+func (e *echoes) slot(message []byte, now time.Time) (*atomic.Uint32, uint32) {
+	sum := maphash.Bytes(e.seed, message)
+	return &e.sent[sum%uint64(len(e.sent))], uint32(sum>>32) + uint32(now.Unix()/echoSeconds)
+}
+
+// note remembers the gossip in an outbound packet.
+func (e *echoes) note(packet []byte, now time.Time) {
+	for m := range wire.Messages(packet) {
+		if m[0] == wire.KindAlive || m[0] == wire.KindSuspect || m[0] == wire.KindDead {
+			slot, sum := e.slot(m, now)
+			slot.Store(sum)
+		}
+	}
+}
+
+// strip returns an inbound packet without echoes, or nil if nothing is left.
+func (e *echoes) strip(packet []byte, now time.Time) []byte {
+	return wire.Without(packet, func(m []byte) bool {
+		slot, sum := e.slot(m, now)
+		return slot.Load() == sum
+	})
+}

@@ -1,0 +1,241 @@
+package mlnet
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"math"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// Security authenticates peers. Without keys, every peer is accepted.
+type Security struct {
+	Identity *identity.Identity // nil: the gossip key authenticates streams too
+	Keys     func() Ring
+}
+
+// handshakeBytes limits what a peer may send before it is authenticated; a chain of certificates fits.
+const handshakeBytes = 32 << 10
+
+// protocolCertified is the ALPN protocol of nodes with certificates. Other nodes offer one protocol for each gossip
+// key, which finds a shared key during a rotation.
+const protocolCertified = "parley/certified"
+
+// The reasons that a rejected peer is sent.
+const (
+	textPlain     = "gossip is not encrypted here"
+	TextKeyed     = "a gossip key is needed here"
+	TextCertified = "a certificate is needed here"
+	TextRejected  = "certificate refused: "
+)
+
+// The errors of Server.
+var (
+	ErrPlainStream    = errors.New("the peer does not encrypt: give it this node's gossip key, or a certificate")
+	ErrTLSStream      = errors.New("the peer encrypts and this node does not: give this node the peer's gossip key, or a certificate")
+	ErrOtherKind      = errors.New("one of the two nodes has a certificate, and the other one only a gossip key")
+	ErrOwnCertificate = errors.New("the peer rejects this node's certificate; the peer's log has the reason")
+	errHandshakeBytes = errors.New("the handshake is too large")
+	ErrForeignKey     = errors.New(`the peer has another gossip key: give both nodes the same key ("parley keys list" shows the key ids)`)
+)
+
+// config returns the configuration of one handshake, for either side.
+func (s Security) config() *tls.Config {
+	var c *tls.Config
+	if s.Identity != nil {
+		c = s.Identity.TLS()
+		c.NextProtos = []string{protocolCertified}
+	} else {
+		c = configOfKeys(s.Keys())
+	}
+	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if slices.Contains(hello.SupportedProtos, protocolCertified) != (s.Identity != nil) {
+			return nil, ErrOtherKind
+		}
+		return nil, nil
+	}
+	return c
+}
+
+// configOfKeys makes both sides prove a gossip key that they share.
+func configOfKeys(keys []*Key) *tls.Config {
+	var protocols []string
+	for _, k := range keys {
+		protocols = append(protocols, k.protocol())
+	}
+	var shared *Key // as the server chose it
+	return &tls.Config{
+		MinVersion:             tls.VersionTLS13,
+		NextProtos:             protocols,
+		ClientAuth:             tls.RequireAnyClientCert,
+		SessionTicketsDisabled: true, // so that no session outlives its key
+		InsecureSkipVerify:     true, // VerifyConnection does it
+		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+			for _, k := range keys { // package tls chooses the protocol in the same way
+				if slices.Contains(hello.SupportedProtos, k.protocol()) {
+					return &k.proof, nil
+				}
+			}
+			return nil, ErrForeignKey
+		},
+		VerifyConnection: func(cs tls.ConnectionState) error {
+			for _, k := range keys {
+				if k.protocol() == cs.NegotiatedProtocol && k.provenBy(cs.PeerCertificates) {
+					shared = k
+					return nil
+				}
+			}
+			return ErrForeignKey
+		},
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &shared.proof, nil },
+	}
+}
+
+// HandshakeError is a failure of Client other than the end of its context.
+type HandshakeError struct{ Err error }
+
+func (e *HandshakeError) Error() string { return "handshake: " + e.Err.Error() }
+func (e *HandshakeError) Unwrap() error { return e.Err }
+
+// Client authenticates an outbound connection, and offers the protocols first. It closes conn after an error.
+func (s Security) Client(ctx context.Context, conn net.Conn, protocols ...string) (net.Conn, error) {
+	if s.Keys() == nil {
+		return conn, nil
+	}
+	config := s.config()
+	config.NextProtos = append(protocols, config.NextProtos...)
+	c := tls.Client(conn, config)
+	if err := c.HandshakeContext(ctx); err != nil {
+		defer conn.Close()
+		if cause := context.Cause(ctx); cause != nil {
+			return nil, cause
+		}
+		if _, rejected := errors.AsType[*identity.PeerError](err); rejected {
+			awaitHangUp(ctx, conn)
+		}
+		return nil, &HandshakeError{err}
+	}
+	s.rememberPeer(c)
+	return c, nil
+}
+
+// awaitHangUp reads briefly until the peer closes conn. Closing with unread bytes would reset the
+// connection, and the peer could miss the alert that tells it of its rejection.
+func awaitHangUp(ctx context.Context, conn net.Conn) {
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	_ = conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
+	_, _ = io.CopyN(io.Discard, conn, handshakeBytes)
+}
+
+// rememberPeer keeps the certificate of an authenticated peer for opening its short seals.
+func (s Security) rememberPeer(c *tls.Conn) {
+	if s.Identity != nil {
+		_ = s.Identity.Remember(c.ConnectionState().PeerCertificates[0].Raw)
+	}
+}
+
+// Server authenticates an inbound connection. A rejected peer is told the reason where possible.
+func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
+	limited := &limitedConn{Conn: conn, r: bufio.NewReaderSize(conn, 512), left: handshakeBytes}
+	first, err := limited.r.Peek(1)
+	if err != nil {
+		return nil, err
+	}
+	switch encrypted := first[0] == wire.KindTLS; {
+	case s.Keys() == nil && encrypted:
+		sendRejection(conn, textPlain)
+		return nil, ErrTLSStream
+	case s.Keys() == nil:
+		limited.left = math.MaxInt
+		return limited, nil
+	case !encrypted && s.Identity != nil:
+		sendRejection(conn, TextCertified)
+		return nil, ErrPlainStream
+	case !encrypted:
+		sendRejection(conn, TextKeyed)
+		return nil, ErrPlainStream
+	}
+	config := s.config()
+	if s.Identity != nil {
+		config.NextProtos = []string{protocolCertificates, protocolCertified}
+		config.VerifyConnection = nil // verified below, where the peer can be sent the reason
+	}
+	c := tls.Server(limited, config)
+	switch err := c.HandshakeContext(ctx); {
+	case IsAlert(err, alertBadCertificate):
+		return nil, ErrOwnCertificate
+	case err != nil && strings.Contains(err.Error(), "unsupported application protocols"): // package tls has no value for it
+		return nil, ErrForeignKey
+	case err != nil:
+		return nil, err
+	}
+	limited.left = math.MaxInt
+	if s.Identity != nil {
+		cs := c.ConnectionState()
+		if _, err := s.Identity.Peer(&cs); err != nil {
+			sendRejection(c, TextRejected+ReasonOf(err))
+			return nil, err
+		}
+	}
+	s.rememberPeer(c)
+	return c, nil
+}
+
+// Alerts of TLS that nodes send for one reason only.
+const (
+	alertBadCertificate = 42  // VerifyConnection failed
+	AlertOtherKind      = 80  // "internal error", from GetConfigForClient
+	AlertNoProtocol     = 120 // the nodes share no key
+)
+
+// IsAlert reports whether the peer ended the handshake with that alert.
+func IsAlert(err error, alert tls.AlertError) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "remote error" && op.Err.Error() == alert.Error()
+}
+
+// ReasonOf returns the text of an error of package identity, without the peer's name.
+func ReasonOf(err error) string {
+	if p, ok := errors.AsType[*identity.PeerError](err); ok {
+		return p.Err.Error()
+	}
+	return err.Error()
+}
+
+// HungUp reports whether the peer closed the connection without giving a reason.
+func HungUp(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && (op.Op == "read" || op.Op == "write") || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
+// limitedConn fails reads beyond a number of bytes.
+type limitedConn struct {
+	net.Conn
+	r    *bufio.Reader
+	left int
+}
+
+func (c *limitedConn) Read(b []byte) (int, error) {
+	if c.left == 0 {
+		return 0, errHandshakeBytes
+	}
+	n, err := c.r.Read(b[:min(len(b), c.left)])
+	c.left -= n
+	return n, err
+}
+
+// sendRejection sends memberlist's error message and discards input until the peer hangs up. A peer writes its
+// whole state before it reads, and closing with unread bytes would lose the message.
+func sendRejection(conn net.Conn, text string) {
+	if _, err := conn.Write(wire.Message(wire.KindError, "Error", text[:min(len(text), 1<<10)])); err == nil {
+		_, _ = io.CopyN(io.Discard, conn, wire.MaxStream)
+	}
+}

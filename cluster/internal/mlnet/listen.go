@@ -1,0 +1,80 @@
+package mlnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"syscall"
+
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+const (
+	udpReceiveBuffer = 2 << 20 // bytes, requested from the kernel
+	portAttempts     = 16      // to find one port that is free for both TCP and UDP
+)
+
+// system is the operating system's network.
+type system struct{}
+
+func (system) Listen(addr string) (net.Listener, error) { return net.Listen("tcp", addr) }
+
+func (system) DialContext(ctx context.Context, addr string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", addr)
+}
+
+func (system) ListenPacket(addr netip.AddrPort) (underlay.PacketConn, error) {
+	udp, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(addr))
+	if err != nil {
+		return nil, err
+	}
+	_ = udp.SetReadBuffer(udpReceiveBuffer) // less is only slower
+	return udp, nil
+}
+
+func listenBoth(bind netip.AddrPort, network underlay.Network) (net.Listener, underlay.PacketConn, error) {
+	for attempt := 1; ; attempt++ {
+		tcp, err := network.Listen(bind.String())
+		if err != nil {
+			return nil, nil, err
+		}
+		port := uint16(tcp.Addr().(*net.TCPAddr).Port)
+		udp, err := network.ListenPacket(netip.AddrPortFrom(bind.Addr(), port))
+		if err == nil {
+			return tcp, udp, nil
+		}
+		_ = tcp.Close()
+		if attempt == portAttempts || bind.Port() != 0 || !errors.Is(err, syscall.EADDRINUSE) {
+			return nil, nil, err
+		}
+	}
+}
+
+// explainListen adds the remedy to an error of listenBoth.
+func explainListen(bind netip.AddrPort, err error) error {
+	network := "TCP"
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Net == "udp" {
+		network = "UDP"
+	}
+	switch err = Cause(err); {
+	case errors.Is(err, syscall.EADDRINUSE):
+		return fmt.Errorf("%w: %s port %d belongs to another process; stop it, or choose another port or port 0", err, network, bind.Port())
+	case errors.Is(err, syscall.EADDRNOTAVAIL):
+		return fmt.Errorf("%w: %v is not an address of this machine; listen on one, or on 0.0.0.0 and advertise it", err, bind.Addr())
+	case errors.Is(err, syscall.EACCES):
+		return fmt.Errorf("%w: ports below 1024 need privileges", err)
+	}
+	return fmt.Errorf("%s: %w", network, err)
+}
+
+// Cause strips the operation and the addresses from an error of package net.
+func Cause(err error) error {
+	switch err.(type) {
+	case *net.OpError, *os.SyscallError:
+		return Cause(errors.Unwrap(err))
+	}
+	return err
+}

@@ -1,0 +1,121 @@
+package mlnet
+
+import (
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+const maxDatagram = 64 << 10
+
+// Reasons for not sending a packet.
+var (
+	ErrThirdParty = errors.New("a probe asks for a reply to this address, which is neither its source nor a member")
+
+	// ErrNoMember is ordinary: members learn of joins and departures at different times.
+	ErrNoMember = errors.New("an indirect probe names an instance that is not a member")
+)
+
+// readPackets decrypts and checks packets. Each goes to memberlist in a slice of its own size, since memberlist may
+// queue thousands.
+func (t *Transport) readPackets() {
+	buf := make([]byte, maxDatagram)
+	for pause := time.Duration(0); ; {
+		size, from, err := t.udp.ReadFromUDPAddrPort(buf)
+		if err != nil {
+			if pause = min(max(2*pause, time.Millisecond), time.Second); !await.Sleep(t.ctx, pause) {
+				return
+			}
+			continue // some systems report here that an earlier packet was refused
+		}
+		pause = 0
+		if size == 0 || t.Hidden.Load() {
+			continue
+		}
+		from = netip.AddrPortFrom(from.Addr().Unmap(), from.Port())
+		packet, err := t.Keys().Decrypt(buf[:size])
+		if err == nil {
+			err = wire.CheckPacket(packet)
+		}
+		if err != nil {
+			t.OnReject(packetClass(err), net.UDPAddrFromAddrPort(from), err)
+			continue
+		}
+		if packet = t.echoes.strip(packet, time.Now()); packet == nil {
+			continue
+		}
+		t.sources.Store(&[2]netip.AddrPort{t.sources.Load()[1], from}) // for checkProbe
+		t.deliver(packet, from)
+	}
+}
+
+func packetClass(err error) Class {
+	switch err {
+	case ErrPlainPacket:
+		return PlainPacket
+	case ErrSealedPacket:
+		return SealedPacket
+	case ErrForeignPacket:
+		return ForeignPacket
+	}
+	return BadPacket
+}
+
+// Inject hands memberlist a message as if it had arrived.
+func (t *Transport) Inject(message []byte) { t.deliver(wire.Labeled(t.Label, message), t.Bound) }
+
+func (t *Transport) deliver(packet []byte, from netip.AddrPort) {
+	select {
+	case t.packets <- &memberlist.Packet{Buf: packet, From: net.UDPAddrFromAddrPort(from), Timestamp: time.Now()}:
+	case <-t.ctx.Done():
+	}
+}
+
+// WriteTo is WriteToAddress without a node name.
+func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
+	return t.WriteToAddress(packet, memberlist.Address{Addr: addr})
+}
+
+// WriteToAddress encrypts and sends a packet.
+func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Time, error) {
+	to, err := netip.ParseAddrPort(a.Addr)
+	if err != nil {
+		return time.Now(), err
+	}
+	if err := t.checkProbe(packet, a.Name, to); err != nil {
+		t.OnReject(BadPacket, net.UDPAddrFromAddrPort(to), err)
+		return time.Now(), nil
+	}
+	t.echoes.note(packet, time.Now())
+	_, err = t.udp.WriteToUDPAddrPort(t.Keys().Encrypt(packet), to)
+	if t.skipsProbe(packet) {
+		err = errOverloaded
+	}
+	return time.Now(), err
+}
+
+// checkProbe lets probes and their replies go only to members and to the source of the probe.
+//
+// A probe names the address for its reply, or another node to probe. memberlist fills those packets with gossip, so
+// a forged probe could amplify traffic towards a third party.
+func (t *Transport) checkProbe(packet []byte, key string, to netip.AddrPort) (err error) {
+	for m := range wire.Messages(packet) {
+		switch m[0] {
+		case wire.KindAck:
+			err = ErrThirdParty
+		case wire.KindPing, wire.KindNack:
+			err = ErrNoMember
+		}
+	}
+	if err == nil || slices.Contains(t.sources.Load()[:], to) || t.IsMember(key, to) {
+		return nil
+	}
+	return err
+}

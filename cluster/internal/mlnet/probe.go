@@ -1,0 +1,102 @@
+package mlnet
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"net/netip"
+	"runtime"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+var errOverloaded = errors.New("this process is short of CPU and could miss the answer")
+
+// skipsProbe reports whether packet is a probe whose result a late node ignores. memberlist suspects nobody after
+// a local error. One probe in eight counts, so that a crash is found even while all members are late.
+func (t *Transport) skipsProbe(packet []byte) bool {
+	if t.Late.Load() {
+		for m := range wire.Messages(packet) {
+			if m[0] == wire.KindPing {
+				return rand.IntN(8) > 0
+			}
+		}
+	}
+	return false
+}
+
+// openProbe opens a stream for a probe. memberlist suspects a node only after this stream has failed, however
+// long that takes, and the node answers on it without memberlist's locks. So its time limit decides who is accused:
+//   - A refused connection fails at once: the process is gone.
+//   - A host that does not answer has timeout.
+//   - An accepted connection has Config.Patience more: the process exists, and may be short of CPU.
+func (t *Transport) openProbe(ctx context.Context, addr string, timeout time.Duration) (*stream, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	var accepted atomic.Bool
+	go func() { // ends with the stream
+		defer cancel()
+		defer context.AfterFunc(t.ctx, cancel)()
+		if sleepAwake(ctx, max(timeout, t.ProbeTimeout)); accepted.Load() {
+			sleepAwake(ctx, t.Patience())
+		}
+	}()
+	raw, err := t.Network.DialContext(ctx, addr)
+	conn := raw
+	if err == nil {
+		accepted.Store(true)
+		conn, err = t.Client(ctx, raw)
+	}
+	if err != nil {
+		cancel()
+		return nil, err
+	}
+	s := t.newStream(ctx, conn, raw)
+	context.AfterFunc(s.ctx, cancel)
+	return s, nil
+}
+
+// sleepAwake sleeps for d of the time in which this process runs. It takes short steps: a stall uses up only one,
+// and in an overloaded process each is late. So a node does not blame a peer for its own delays.
+func sleepAwake(ctx context.Context, d time.Duration) {
+	const steps = 8
+	for i := 0; i < steps && await.Sleep(ctx, d/steps); i++ {
+		runtime.Gosched() // a timer skips the run queue, in which the reader of the answer waits
+	}
+}
+
+// probeConn ignores memberlist's deadline, which passes also while this process is stalled.
+type probeConn struct{ *stream }
+
+func (probeConn) SetDeadline(time.Time) error { return nil }
+
+// ErrOtherInstance means that the node at an address does not answer for the instance that Ping named.
+var ErrOtherInstance = errors.New("another node or instance has the address")
+
+// Ping sends memberlist's own probe over a stream, and returns nil if the instance key acknowledges it. memberlist
+// hangs up on a probe for another instance. With certificates, the peer must also prove the name.
+func (t *Transport) Ping(ctx context.Context, addr netip.AddrPort, name, key string, timeout time.Duration) error {
+	s, err := t.openProbe(ctx, addr.String(), timeout)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	if t.Identity != nil {
+		state := s.Conn.(*tls.Conn).ConnectionState()
+		if peer, err := t.Identity.Peer(&state); err != nil || peer.Name != name {
+			return ErrOtherInstance
+		}
+	}
+	if _, err := s.Write(wire.Labeled(t.Label, wire.Message(wire.KindPing, "Node", key))); err != nil {
+		return err
+	}
+	var kind [1]byte
+	if _, err = io.ReadFull(s, kind[:]); err == nil && kind[0] != wire.KindAck {
+		return ErrOtherInstance
+	}
+	return err
+}

@@ -1,0 +1,249 @@
+package mlnet
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/places"
+)
+
+// Limits of inbound connections. Source addresses share the slots; see package places.
+const (
+	MaxHandshakes = 256
+	HandshakeTime = 5 * time.Second
+	MaxStreams    = 512
+)
+
+const (
+	// maxMemory limits the bytes that all open streams have announced, which memberlist allocates at once.
+	maxMemory = 64 << 20
+
+	// smallStream is the size up to which a stream is not counted, so that probes pass while maxMemory is used up.
+	smallStream = 64 << 10
+
+	// memoryWait is how long a stream waits for memory. memberlist allows ten seconds for the whole stream.
+	memoryWait = 5 * time.Second
+
+	// renewAfter is how many bytes earn a stream a new deadline. memberlist sets one deadline for a
+	// whole message, which a large message on a slow link would miss.
+	renewAfter = 1 << 20
+)
+
+var (
+	errHandshakes = errors.New("too many handshakes at once")
+	errMute       = fmt.Errorf("the peer did not complete the handshake within %v", HandshakeTime)
+	errStreams    = errors.New("too many streams")
+	errMemory     = errors.New("the open streams together announce too many bytes")
+	errLonger     = errors.New("the stream is longer than announced")
+)
+
+// Slots is a limit that source addresses share.
+type Slots struct {
+	mu     sync.Mutex
+	shares places.Places
+}
+
+// Acquire takes n slots for peer until ctx ends, if they are free.
+func (s *Slots) Acquire(ctx context.Context, peer net.Addr, n int) bool {
+	owner := places.Owner(peer)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.shares.Fits(owner, n) {
+		return false
+	}
+	s.shares.Take(owner, n)
+	context.AfterFunc(ctx, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.shares.Give(owner, n)
+	})
+	return true
+}
+
+// Used returns the number of slots in use.
+func (s *Slots) Used() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.shares.Taken()
+}
+
+// acceptStreams runs the handshake of each connection on its own goroutine.
+func (t *Transport) acceptStreams() {
+	for pause := time.Duration(0); ; {
+		conn, err := t.tcp.Accept()
+		if err != nil {
+			if pause = min(max(2*pause, 5*time.Millisecond), time.Second); !await.Sleep(t.ctx, pause) {
+				return
+			}
+			t.Log.Warn("cannot accept gossip streams", "err", err)
+			continue
+		}
+		pause = 0
+		ctx, cancel := context.WithTimeout(t.ctx, HandshakeTime)
+		switch {
+		case t.Hidden.Load():
+		case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
+			t.wg.Go(func() {
+				s := t.authenticate(ctx, conn)
+				if cancel(); s != nil {
+					t.serve(s)
+				}
+			})
+			continue
+		default:
+			t.OnReject(SurplusStream, conn.RemoteAddr(), errHandshakes)
+		}
+		cancel()
+		_ = conn.Close()
+	}
+}
+
+// authenticate runs the handshake of an inbound connection. After a failure it closes raw and returns nil.
+func (t *Transport) authenticate(ctx context.Context, raw net.Conn) *stream {
+	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
+	conn, err := t.Server(ctx, raw)
+	late := !stop() || ctx.Err() != nil
+	switch peer := raw.RemoteAddr(); {
+	case t.ctx.Err() != nil:
+	case late && (err == nil || HungUp(err) || errors.Is(err, ctx.Err())): // a rejected peer keeps its reason
+		t.OnReject(MuteStream, peer, errMute)
+	case err == nil:
+		return t.newStream(t.ctx, conn, raw)
+	case HungUp(err):
+		t.OnReject(MuteStream, peer, err)
+	case err == ErrPlainStream, err == ErrTLSStream:
+		t.OnReject(PlainStream, peer, err)
+	default:
+		t.OnReject(ForeignStream, peer, err)
+	}
+	_ = raw.Close()
+	return nil
+}
+
+// serve hands an authenticated stream to memberlist, or answers its request for certificates.
+func (t *Transport) serve(s *stream) {
+	switch {
+	case !t.Streams.Acquire(s.ctx, s.RemoteAddr(), 1):
+		t.OnReject(BadStream, s.RemoteAddr(), errStreams)
+	case isCertificateStream(s.Conn):
+		_ = s.SetDeadline(time.Now().Add(t.StreamTimeout))
+		if err := serveCertificates(s.Conn, t.Identity); err != nil {
+			t.Log.Debug("certificates not sent", "to", s.RemoteAddr().String(), "err", err)
+		}
+	default:
+		select {
+		case t.streams <- s:
+			return
+		case <-t.ctx.Done():
+		}
+	}
+	_ = s.Close()
+}
+
+// stream is an authenticated connection that lets memberlist read no more than its header announces.
+type stream struct {
+	net.Conn
+	t      *Transport
+	ctx    context.Context // its end closes the connection and releases the slots
+	cancel context.CancelFunc
+
+	dialed netip.AddrPort // zero for an inbound stream and for a probe
+	head   []byte         // the first bytes read
+
+	in       *bufio.Reader // from the first Read on
+	left     int           // bytes that the message may still have
+	progress int           // bytes read since the deadline was set
+	err      error         // why the stream was rejected
+}
+
+// newStream returns a stream that ends with ctx or Shutdown. raw is the connection under conn's TLS.
+func (t *Transport) newStream(ctx context.Context, conn, raw net.Conn) *stream {
+	s := &stream{Conn: conn, t: t}
+	s.ctx, s.cancel = context.WithCancel(ctx)
+	stop := context.AfterFunc(t.ctx, s.cancel)
+	context.AfterFunc(s.ctx, func() {
+		stop()
+		_ = raw.Close() // closing conn could wait for a peer that does not read
+	})
+	return s
+}
+
+// Read is not safe for concurrent use; memberlist reads with one goroutine.
+func (s *stream) Read(b []byte) (int, error) {
+	if s.in == nil {
+		s.in = bufio.NewReaderSize(s.Conn, 1024) // the longest label and header fit
+		s.reject(s.checkHeader())
+	}
+	if s.left == 0 {
+		s.reject(errLonger)
+	}
+	if s.err != nil {
+		return 0, s.err
+	}
+	n, err := s.in.Read(b[:min(len(b), s.left)])
+	s.left -= n
+	s.head = append(s.head, b[:min(n, wire.RequestHead-len(s.head))]...)
+	if s.progress += n; s.progress >= renewAfter {
+		s.progress = 0
+		_ = s.SetDeadline(time.Now().Add(s.t.StreamTimeout))
+	}
+	return n, err
+}
+
+// checkHeader peeks at the header, limits the stream to the announced size, and waits for that much memory.
+func (s *stream) checkHeader() error {
+	memory, size, err := wire.StreamSize(nil)
+	for n := 1; err == io.ErrUnexpectedEOF; n++ { // byte by byte: the peer may be waiting for a reply
+		header, broken := s.in.Peek(n)
+		if broken != nil {
+			s.err = broken
+			return nil
+		}
+		memory, size, err = wire.StreamSize(header)
+	}
+	s.left = size + smallStream
+	for began := time.Now(); memory > smallStream && !s.t.Memory.Acquire(s.ctx, s.RemoteAddr(), memory); {
+		if time.Since(began) > memoryWait || !await.Sleep(s.ctx, pace.Jitter(20*time.Millisecond)) {
+			return errMemory
+		}
+	}
+	return err
+}
+
+// reject fails all further reads, unless err is nil.
+func (s *stream) reject(err error) {
+	if err != nil && s.err == nil {
+		s.err = fmt.Errorf("refused: %w", err)
+		s.t.OnReject(BadStream, s.RemoteAddr(), err)
+	}
+}
+
+// Write shortens a state exchange, which memberlist writes in one piece.
+func (s *stream) Write(b []byte) (int, error) {
+	size := len(b)
+	if s.dialed.IsValid() {
+		b = wire.ShortenRequest(b, s.t.Name, s.dialed)
+	} else {
+		b = wire.ShortenReply(b, s.head)
+	}
+	if _, err := s.Conn.Write(b); err != nil {
+		_ = s.Close() // memberlist does not when writing the label fails
+		return 0, err
+	}
+	return size, nil
+}
+
+func (s *stream) Close() error {
+	defer s.cancel()
+	return s.Conn.Close()
+}

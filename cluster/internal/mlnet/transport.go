@@ -1,0 +1,141 @@
+// Package mlnet is memberlist's transport. It authenticates and limits traffic before memberlist sees it.
+//
+// memberlist's own NetTransport allocates 64 KiB for each packet, turns listen errors into text, and cannot end a
+// stream. Here every stream ends with Shutdown, or with the context of its [Call].
+package mlnet
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"hash/maphash"
+	"log/slog"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/internal/places"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// Config configures a Transport.
+type Config struct {
+	Security
+	Advertise     netip.AddrPort // port 0 becomes the bound port
+	Name          string         // memberlist's Name
+	Label         string         // memberlist's Label
+	StreamTimeout time.Duration  // memberlist's TCPTimeout
+	ProbeTimeout  time.Duration  // the least time for a probe over TCP
+	Log           *slog.Logger
+
+	// IsMember reports whether memberlist's node of that name is a member at addr.
+	IsMember func(key string, addr netip.AddrPort) bool
+
+	// Patience returns the extra time for a probe whose connection was accepted.
+	Patience func() time.Duration
+
+	// OnReject is told of each packet or stream that is dropped. It must not block.
+	OnReject func(class Class, peer net.Addr, err error)
+
+	Network underlay.Network // nil: the system's
+}
+
+// Class says what was rejected, in the words of the log.
+type Class string
+
+// The classes match the fields of cluster.Strangers. BadPacket and BadStream come from authenticated peers.
+const (
+	BadPacket     Class = "packet"
+	PlainPacket   Class = "plain packet"
+	SealedPacket  Class = "sealed packet"
+	ForeignPacket Class = "foreign packet"
+	BadStream     Class = "stream"
+	PlainStream   Class = "plain stream"
+	ForeignStream Class = "foreign stream"
+	MuteStream    Class = "mute stream"
+	SurplusStream Class = "surplus stream"
+)
+
+// Transport is the gossip port, TCP and UDP. It implements memberlist.NodeAwareTransport.
+type Transport struct {
+	Config
+	Bound  netip.AddrPort
+	Hidden atomic.Bool // while set, inbound packets and streams are dropped
+	Late   atomic.Bool // while set, most probes are skipped
+
+	Handshakes Slots // inbound, not yet authenticated
+	Streams    Slots // inbound, authenticated
+	Memory     Slots // bytes that large streams have announced
+
+	tcp     net.Listener
+	udp     underlay.PacketConn
+	packets chan *memberlist.Packet
+	streams chan net.Conn
+	echoes  echoes
+
+	// sources are those of the packet that memberlist handles and of the next one. memberlist answers a
+	// probe before it takes another packet.
+	sources atomic.Pointer[[2]netip.AddrPort]
+
+	calls sync.Map      // *Call by name
+	Calls atomic.Uint64 // begun so far
+
+	ctx    context.Context // ends with Shutdown
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+}
+
+var _ memberlist.NodeAwareTransport = (*Transport)(nil)
+
+// Listen opens the ports. Nothing is delivered before Start.
+func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
+	if cfg.Network == nil {
+		cfg.Network = system{}
+	}
+	tcp, udp, err := listenBoth(bind, cfg.Network)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: listen on %v: %w", bind, explainListen(bind, err))
+	}
+	port := uint16(tcp.Addr().(*net.TCPAddr).Port)
+	cfg.Advertise = netip.AddrPortFrom(cfg.Advertise.Addr(), cmp.Or(cfg.Advertise.Port(), port))
+	t := &Transport{
+		Config: cfg, tcp: tcp, udp: udp,
+		Bound:      netip.AddrPortFrom(bind.Addr(), port),
+		Handshakes: Slots{shares: places.New(MaxHandshakes)},
+		Streams:    Slots{shares: places.New(MaxStreams)},
+		Memory:     Slots{shares: places.New(maxMemory)},
+		packets:    make(chan *memberlist.Packet),
+		streams:    make(chan net.Conn),
+	}
+	t.echoes.seed = maphash.MakeSeed()
+	t.sources.Store(new([2]netip.AddrPort))
+	t.ctx, t.cancel = context.WithCancel(context.Background())
+	return t, nil
+}
+
+// Start begins to deliver packets and streams.
+func (t *Transport) Start() {
+	t.wg.Go(t.acceptStreams)
+	t.wg.Go(t.readPackets)
+}
+
+// Shutdown closes the ports, ends all streams and waits for the goroutines. It may be called twice.
+func (t *Transport) Shutdown() error {
+	t.cancel()
+	_ = t.tcp.Close()
+	_ = t.udp.Close()
+	t.wg.Wait()
+	return nil
+}
+
+// FinalAdvertiseAddr ignores the addresses in memberlist's configuration.
+func (t *Transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
+	return t.Advertise.Addr().AsSlice(), int(t.Advertise.Port()), nil
+}
+
+func (t *Transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
+func (t *Transport) StreamCh() <-chan net.Conn           { return t.streams }

@@ -1,0 +1,49 @@
+// Package pace has the rate limiter and the jitter of package cluster.
+package pace
+
+import (
+	"maps"
+	"math/rand/v2"
+	"sync"
+	"time"
+)
+
+// Jitter spreads d by a quarter both ways.
+func Jitter(d time.Duration) time.Duration { return d*3/4 + rand.N(d/2+1) }
+
+// Rate allows Burst events at once, then one per Every.
+type Rate struct {
+	Every time.Duration
+	Burst int
+}
+
+// maxKeys bounds a Limiter. Beyond it, new keys wait until others have recovered.
+const maxKeys = 16384
+
+// Limiter limits events by key, with the generic cell rate algorithm. The zero value is ready for concurrent use.
+type Limiter struct {
+	mu        sync.Mutex
+	recovered map[string]time.Time // when the key has its whole burst again
+	swept     time.Time
+}
+
+// Allow counts an event and reports true, unless the event would exceed the rate.
+func (l *Limiter) Allow(key string, r Rate) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.recovered == nil {
+		l.recovered = make(map[string]time.Time)
+	}
+	now := time.Now()
+	if now.Sub(l.swept) > time.Second {
+		maps.DeleteFunc(l.recovered, func(_ string, t time.Time) bool { return !t.After(now) })
+		l.swept = now
+	}
+	recovered, known := l.recovered[key]
+	debt := max(0, recovered.Sub(now)) + r.Every
+	ok := debt <= time.Duration(r.Burst)*r.Every && (known || len(l.recovered) < maxKeys)
+	if ok {
+		l.recovered[key] = now.Add(debt)
+	}
+	return ok
+}

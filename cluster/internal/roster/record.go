@@ -1,0 +1,186 @@
+// Package roster holds what a node knows about the instances of a cluster. It has no locks and no goroutines.
+//
+// These numbers tell what is newer:
+//
+//	Instance     random; tells the runs of a node apart
+//	Epoch        orders the instances of a name
+//	incarnation  memberlist's own and unsigned; orders its messages about one instance
+//	Stamp        orders the signed records of one instance
+//	Revision     orders the sets of services of one instance
+package roster
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Status has the values of cluster.Status.
+type Status string
+
+const (
+	Alive  Status = "alive"
+	Left   Status = "left"
+	Failed Status = "failed"
+)
+
+// Key returns memberlist's name for an instance; no node name contains '~'. Each instance is a node of its own
+// there, so memberlist never has to decide whether a restarted node may have its old name.
+func Key(name string, instance uint64) string { return fmt.Sprintf("%s~%016x", name, instance) }
+
+// NameOf returns the node name in a key.
+func NameOf(key string) string {
+	name, _, _ := strings.Cut(key, "~")
+	return name
+}
+
+// Record describes one instance. A record in a Table is replaced, never changed, so reading it needs no lock.
+type Record struct {
+	// What the instance says about itself.
+	codec.Metadata // its Services have full URLs here, and exclude Disallowed
+	Key            string
+	Addr           netip.AddrPort
+	Raw            []byte            // as gossiped: the encoded Metadata, or a signed codec.Record around it
+	Stamp          uint64            // when it was signed, in Unix milliseconds; 0 if unsigned
+	Seal           []byte            // the end of Raw; nil if unsigned
+	Disallowed     map[string]string // services in the metadata whose host is not allowed
+
+	// What this node has found out. Inherit carries it over to the next record of the instance.
+	Status         Status
+	Since          time.Time // when Status began
+	Fetched        Services  // those outside the metadata; out of date while its Revision is below the record's
+	CertificateErr error     // set if the Status is Failed because the certificate is no longer valid
+	Forgotten      bool      // see cluster.Node.Forget
+
+	networks []netip.Prefix // the allowed hosts of services, beside Addr
+}
+
+// New returns the record of an instance that is alive, or is leaving. md is the parsed form of raw.
+func New(addr netip.AddrPort, raw []byte, md codec.Metadata, networks []netip.Prefix) *Record {
+	r := &Record{Metadata: md, Key: Key(md.Name, md.Instance), Addr: addr, Raw: raw, Status: Alive, Since: time.Now(), networks: networks}
+	if codec.IsRecord(raw) {
+		signed, _ := codec.ParseRecord(raw)
+		r.Stamp, r.Seal = signed.Stamp, signed.Seal
+	}
+	if md.Leaving {
+		r.Status = Left
+	}
+	r.Services = maps.Clone(md.Services)
+	for service, endpoint := range md.Services {
+		if r.Services[service] = r.url(endpoint); !r.Allows(endpoint) {
+			if r.Disallowed == nil {
+				r.Disallowed = make(map[string]string)
+			}
+			r.Disallowed[service] = endpoint
+			delete(r.Services, service)
+		}
+	}
+	return r
+}
+
+// Alive reports whether r is not nil and has the status Alive.
+func (r *Record) Alive() bool { return r != nil && r.Status == Alive }
+
+// Signed reports whether the record has a seal, which is a signature together with its certificate.
+func (r *Record) Signed() bool { return r.Seal != nil }
+
+// Outranks reports whether r is the newer of two instances of one name.
+func (r *Record) Outranks(other *Record) bool {
+	return r.Epoch > other.Epoch || r.Epoch == other.Epoch && r.Instance > other.Instance
+}
+
+// Contradicts reports whether a signed record changes what is fixed for the life of an instance. known may be nil.
+func (r *Record) Contradicts(known *Record) bool {
+	return r.Signed() && known != nil && (r.Addr != known.Addr || r.Observer != known.Observer)
+}
+
+// With returns a copy of r that has the status from now on.
+func (r Record) With(status Status) *Record {
+	r.Status, r.Since, r.CertificateErr = status, time.Now(), nil
+	r.Forgotten = r.Forgotten && status != Alive
+	return &r
+}
+
+// Inherit returns a copy of r with the local knowledge of the instance's previous record.
+func (r Record) Inherit(previous *Record) *Record {
+	if r.Status == previous.Status {
+		r.Since = previous.Since
+	}
+	r.Forgotten = previous.Forgotten && r.Status != Alive
+	if r.Revision != 0 {
+		r.Fetched = previous.Fetched
+	}
+	return &r
+}
+
+// Digest is the record's part of Table.Digest. It excludes the seal, which has several valid encodings.
+func (r *Record) Digest() uint64 {
+	b := append(append(make([]byte, 0, 1024), r.Key...), 0)
+	b = append(r.Addr.AppendTo(b), 0)
+	sum := sha256.Sum256(append(b, r.Raw[:len(r.Raw)-len(r.Seal)]...))
+	return binary.BigEndian.Uint64(sum[:])
+}
+
+// Endpoint returns where r offers service.
+func (r *Record) Endpoint(service string) (codec.Endpoint, bool) {
+	if offer := r.Offer(service); offer != "" {
+		return codec.Endpoint{URL: r.url(offer), Instance: r.Instance}, true
+	}
+	return codec.Endpoint{}, false
+}
+
+// Offer returns the URL or ":PORT" of a service, or "" if r does not offer it at an allowed host.
+func (r *Record) Offer(service string) string {
+	if url, ok := r.Services[service]; ok {
+		return url
+	}
+	if endpoint := r.Fetched.Get(service); endpoint != "" && r.Allows(endpoint) {
+		return endpoint
+	}
+	return ""
+}
+
+// ServiceNames yields the services that r offers at allowed hosts: those in the metadata, then the others sorted.
+func (r *Record) ServiceNames(yield func(string) bool) {
+	for name := range r.Services {
+		if !yield(name) {
+			return
+		}
+	}
+	for s := range r.Fetched.All {
+		if r.Services[s.Name] == "" && r.Allows(s.Endpoint) && !yield(s.Name) {
+			return
+		}
+	}
+}
+
+// Allows reports whether the host of endpoint is the instance's own, or lies in one of the allowed networks.
+func (r *Record) Allows(endpoint string) bool {
+	_, hostport, isURL := strings.Cut(endpoint, "://")
+	if !isURL {
+		return true
+	}
+	at, _ := netip.ParseAddrPort(hostport)
+	host := at.Addr().Unmap()
+	return host == r.Addr.Addr() || slices.ContainsFunc(r.networks, func(p netip.Prefix) bool { return p.Contains(host) })
+}
+
+// url completes ":PORT" with the instance's host. An instance that signs its record listens with TLS.
+func (r *Record) url(endpoint string) string {
+	port, own := strings.CutPrefix(endpoint, ":")
+	switch {
+	case !own:
+		return endpoint
+	case r.Signed():
+		return "tls+tcp://" + net.JoinHostPort(r.Addr.Addr().String(), port)
+	}
+	return "tcp://" + net.JoinHostPort(r.Addr.Addr().String(), port)
+}

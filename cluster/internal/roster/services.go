@@ -1,0 +1,70 @@
+package roster
+
+import (
+	"github.com/google/btree"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Services is an immutable set of the services that do not fit a node's metadata. The zero value is empty.
+//
+// A change shares most of its tree with the previous set, so queued events can hold many versions cheaply.
+type Services struct {
+	Revision uint64 // the number of changes that the owner has made
+	Bytes    int    // as codec.ServiceSize counts
+	tree     *btree.BTreeG[codec.Service]
+}
+
+// With returns the set after the changes. A change without an endpoint removes the service.
+// The error is a *codec.LimitError.
+func (s Services) With(revision uint64, changes ...codec.Service) (Services, error) {
+	if s.Revision = revision; s.tree == nil {
+		s.tree = btree.NewG(16, func(a, b codec.Service) bool { return a.Name < b.Name })
+	} else {
+		s.tree = new(*s.tree).Clone() // of a copy, because Clone writes to its receiver
+	}
+	for _, c := range changes {
+		apply := s.tree.Delete
+		if c.Endpoint != "" {
+			apply = s.tree.ReplaceOrInsert
+			s.Bytes += codec.ServiceSize(c.Name, c.Endpoint)
+		}
+		if old, ok := apply(c); ok {
+			s.Bytes -= codec.ServiceSize(old.Name, old.Endpoint)
+		}
+	}
+	switch {
+	case s.Len() > codec.MaxServices:
+		return s, &codec.LimitError{What: "set of services", Unit: "services", Size: s.Len(), Limit: codec.MaxServices}
+	case s.Bytes > codec.MaxServiceSet:
+		return s, &codec.LimitError{What: "set of services", Size: s.Bytes, Limit: codec.MaxServiceSet}
+	}
+	return s, nil
+}
+
+// Len returns the number of services.
+func (s Services) Len() int {
+	if s.tree == nil {
+		return 0
+	}
+	return s.tree.Len()
+}
+
+// Get returns the endpoint of a service as it was advertised, or "".
+func (s Services) Get(name string) string {
+	if s.tree == nil {
+		return ""
+	}
+	service, _ := s.tree.Get(codec.Service{Name: name})
+	return service.Endpoint
+}
+
+// All yields the services, sorted by name.
+func (s Services) All(yield func(codec.Service) bool) {
+	if s.tree != nil {
+		s.tree.Ascend(yield)
+	}
+}
+
+// Weight estimates the memory of the set in bytes.
+func (s Services) Weight() int { return s.Bytes + 64*s.Len() }

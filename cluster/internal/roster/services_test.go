@@ -1,0 +1,52 @@
+package roster
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+// A set follows a map through random changes, and its earlier versions stay as they were.
+func TestServices(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 1))
+	sets, models := []Services{{}}, []map[string]string{{}}
+	for range 200 {
+		from := max(0, len(sets)-1-r.IntN(3))
+		model := maps.Clone(models[from])
+		var changes []codec.Service
+		for range r.IntN(40) {
+			c := codec.Service{Name: fmt.Sprint("s", r.IntN(400)), Endpoint: []string{"", ":1", "tcp://127.0.0.1:1"}[r.IntN(3)]}
+			if changes, model[c.Name] = append(changes, c), c.Endpoint; c.Endpoint == "" {
+				delete(model, c.Name)
+			}
+		}
+		set, err := sets[from].With(1, changes...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		sets, models = append(sets, set), append(models, model)
+	}
+	for i, set := range sets {
+		var want []codec.Service
+		size := 0
+		for _, name := range slices.Sorted(maps.Keys(models[i])) {
+			want, size = append(want, codec.Service{Name: name, Endpoint: models[i][name]}), size+codec.ServiceSize(name, set.Get(name))
+		}
+		if !slices.Equal(slices.Collect(set.All), want) || set.Len() != len(want) || set.Bytes != size || set.Get("s") != "" {
+			t.Fatalf("version %d has %d services of %d bytes, want %d of %d", i, set.Len(), set.Bytes, len(want), size)
+		}
+	}
+}
+
+func TestChangeCopiesLittle(t *testing.T) {
+	var set Services
+	for i := range codec.MaxServices {
+		set, _ = set.With(1, codec.Service{Name: fmt.Sprint("s", i), Endpoint: ":1"})
+	}
+	fuzzing.AllocsWithin(t, 8<<10, func() { _, _ = set.With(2, codec.Service{Name: "s500", Endpoint: ":2"}) })
+}

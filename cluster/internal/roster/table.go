@@ -1,0 +1,241 @@
+package roster
+
+import (
+	"iter"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// How long departed instances are remembered.
+const (
+	LeftRetention    = time.Hour
+	FailedRetention  = 24 * time.Hour
+	goodbyeRetention = time.Minute // outlasts the gossip about the instance
+)
+
+// MaxWeight limits Table.Weight.
+const MaxWeight = 64 << 20
+
+// Table holds the records of a cluster. Of each name it keeps the live instances and the current one, which the name
+// stands for: the live instance of the highest rank, or else the departed one of the highest rank.
+type Table struct {
+	// Sums over the records; read only.
+	Live      int    // live instances, observers included
+	Observers int    // live observers
+	Digest    uint64 // exclusive or of the live instances' digests, so their order does not matter
+	Weight    int    // of the peers' fetched services
+
+	// InMemberlist has the keys of the peers that memberlist holds alive, with the Stamp of its copy. The table
+	// differs from it after a goodbye, and while an instance passes liveness checks.
+	InMemberlist map[string]uint64
+
+	own       string // key of this node's instance, which is never dropped
+	max       int    // of live instances, and of names
+	instances map[string]*Record
+	names     map[string][]*Record // the current instance first; no observers
+	goodbyes  map[string]goodbye
+}
+
+// goodbye outlives the record of an observer or a replaced instance, which late gossip would otherwise bring back.
+type goodbye struct {
+	time time.Time
+	addr netip.AddrPort
+}
+
+// NewTable returns an empty table for the instance own.
+func NewTable(own string, maxMembers int) *Table {
+	return &Table{own: own, max: maxMembers, InMemberlist: make(map[string]uint64),
+		instances: make(map[string]*Record), names: make(map[string][]*Record), goodbyes: make(map[string]goodbye)}
+}
+
+// Get returns the record of an instance, or nil.
+func (t *Table) Get(key string) *Record { return t.instances[key] }
+
+// Len returns the number of records.
+func (t *Table) Len() int { return len(t.instances) }
+
+// Current returns the record that name stands for, or nil.
+func (t *Table) Current(name string) *Record {
+	if records := t.names[name]; len(records) > 0 {
+		return records[0]
+	}
+	return nil
+}
+
+// Instances returns the records of name, without observers.
+func (t *Table) Instances(name string) []*Record { return slices.Clone(t.names[name]) }
+
+// All yields every record.
+func (t *Table) All() iter.Seq[*Record] { return maps.Values(t.instances) }
+
+// Listed yields the member list: the current record of each name, unless it is Forgotten.
+func (t *Table) Listed() iter.Seq[*Record] {
+	return func(yield func(*Record) bool) {
+		for _, records := range t.names {
+			if !records[0].Forgotten && !yield(records[0]) {
+				return
+			}
+		}
+	}
+}
+
+// Sorted returns the member list, sorted by name.
+func (t *Table) Sorted() []*Record {
+	return slices.SortedFunc(t.Listed(), func(a, b *Record) int { return strings.Compare(a.Name, b.Name) })
+}
+
+// MemberlistHolds reports whether memberlist holds the instance alive.
+func (t *Table) MemberlistHolds(key string) bool {
+	_, held := t.InMemberlist[key]
+	return held
+}
+
+// Used returns the number of instances that count against the member limit.
+func (t *Table) Used() int { return max(t.Live, len(t.InMemberlist)+1) }
+
+// MayHold reports whether the member limit lets memberlist hold the instance.
+func (t *Table) MayHold(key string) bool {
+	return t.MemberlistHolds(key) || t.Used() < t.max || t.Get(key).Alive() && len(t.InMemberlist)+1 < t.max
+}
+
+// MayList reports whether the member limit allows an instance that memberlist does not hold. A listed name may always
+// have one, so that replayed records cannot block a restart by filling the table.
+func (t *Table) MayList(name string) bool { return t.Used() < t.max || t.Current(name) != nil }
+
+// Put inserts or replaces a record. It returns the name's current record before and after; either may be nil.
+func (t *Table) Put(r *Record) (before, after *Record) {
+	before = t.Current(r.Name)
+	t.Remove(r.Key)
+	t.instances[r.Key] = r
+	t.sum(r, +1)
+	if !r.Observer {
+		t.names[r.Name] = append(t.names[r.Name], r)
+		t.rank(r.Name)
+	}
+	if len(t.names) > t.max {
+		t.evict()
+	}
+	return before, t.Current(r.Name)
+}
+
+// Remove drops the record of an instance, if there is one.
+func (t *Table) Remove(key string) {
+	r := t.instances[key]
+	if r == nil {
+		return
+	}
+	delete(t.instances, key)
+	t.sum(r, -1)
+	if t.names[r.Name] = slices.DeleteFunc(t.names[r.Name], func(o *Record) bool { return o == r }); len(t.names[r.Name]) == 0 {
+		delete(t.names, r.Name)
+	}
+}
+
+// sum adds r to the sums, or subtracts it.
+func (t *Table) sum(r *Record, sign int) {
+	if r.Alive() {
+		t.Live += sign
+		t.Digest ^= r.Digest()
+	}
+	if r.Observer {
+		t.Observers += sign
+	}
+	if r.Key != t.own {
+		t.Weight += sign * r.Fetched.Weight()
+	}
+}
+
+// rank puts the current instance of name first, and drops those that can never become current.
+func (t *Table) rank(name string) {
+	records := t.names[name]
+	slices.SortFunc(records, func(a, b *Record) int {
+		if a.Alive() && !b.Alive() || a.Alive() == b.Alive() && a.Outranks(b) {
+			return -1
+		}
+		return 1
+	})
+	last := records[0]
+	for _, r := range slices.Clone(records[1:]) {
+		// The latest goodbye waits behind an older instance that may have crashed unnoticed.
+		if r.Alive() || r.Key == t.own || r.Status == Left && r.Outranks(records[0]) && last.Alive() {
+			last = r
+		} else {
+			t.Remove(r.Key)
+		}
+	}
+}
+
+// evict drops the member that left longest ago, or else the one that failed longest ago.
+func (t *Table) evict() {
+	var oldest *Record
+	for _, records := range t.names {
+		switch r := records[0]; {
+		case r.Alive(), r.Key == t.own:
+		case oldest == nil, r.Status == Left && oldest.Status == Failed, r.Status == oldest.Status && r.Since.Before(oldest.Since):
+			oldest = r
+		}
+	}
+	if oldest != nil {
+		t.Remove(oldest.Key)
+	}
+}
+
+// Expire drops the departed instances and goodbyes whose retention is over.
+func (t *Table) Expire(now time.Time) {
+	maps.DeleteFunc(t.goodbyes, func(_ string, g goodbye) bool { return now.Sub(g.time) > goodbyeRetention })
+	for key, r := range t.instances {
+		if age := now.Sub(r.Since); key != t.own && (r.Status == Left && age > LeftRetention || r.Status == Failed && age > FailedRetention) {
+			t.Remove(key)
+		}
+	}
+}
+
+// NoteGoodbye remembers a goodbye, and reports whether it is the first of a live instance.
+func (t *Table) NoteGoodbye(key string) bool {
+	r := t.instances[key]
+	switch _, noted := t.goodbyes[key]; {
+	case noted:
+		return false
+	case r == nil && len(t.goodbyes) < t.max/2: // the other half is for members
+		t.goodbyes[key] = goodbye{time: time.Now()}
+	case r.Alive() && len(t.goodbyes) < t.max:
+		t.goodbyes[key] = goodbye{time.Now(), r.Addr}
+	}
+	return r.Alive()
+}
+
+// HasLeft reports whether the instance is known to have said goodbye.
+func (t *Table) HasLeft(key string) bool {
+	_, noted := t.goodbyes[key]
+	return noted || t.instances[key] != nil && t.instances[key].Status == Left
+}
+
+// HasAddress reports whether the instance is at addr, or was until a recent goodbye.
+func (t *Table) HasAddress(key string, addr netip.AddrPort) bool {
+	r := t.instances[key]
+	return r != nil && r.Addr == addr || t.goodbyes[key].addr == addr
+}
+
+// Reserve returns an error unless Weight may grow by more. If needed, it first drops the fetched services of departed
+// and replaced instances.
+func (t *Table) Reserve(more int) error {
+	for r := range t.All() {
+		if t.Weight+more <= MaxWeight {
+			break
+		}
+		if r.Fetched.Bytes > 0 && r.Key != t.own && (!r.Alive() || t.Current(r.Name) != r) {
+			without := *r
+			without.Fetched = Services{}
+			t.Put(&without)
+		}
+	}
+	if t.Weight+more > MaxWeight {
+		return &codec.LimitError{What: "sum of all members' services", Size: t.Weight + more, Limit: MaxWeight}
+	}
+	return nil
+}

@@ -1,0 +1,181 @@
+// Package seeds parses and resolves addresses as people write them, and remembers how a node's seeds have answered.
+package seeds
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// DefaultPort is the port of a seed without one.
+const DefaultPort = 7946
+
+// AddressError has the fields of cluster.AddressError.
+type AddressError struct{ Addr, Reason string }
+
+func (e *AddressError) Error() string { return fmt.Sprintf("address %q %s", e.Addr, e.Reason) }
+
+// resolveTimeout bounds one DNS lookup, beside the caller's context.
+const resolveTimeout = 5 * time.Second
+
+var broadcast4 = netip.AddrFrom4([4]byte{255, 255, 255, 255})
+
+// Lookup resolves a host name; tests replace it.
+type Lookup func(ctx context.Context, host string) ([]netip.Addr, error)
+
+// LookupHost is the system's resolver.
+func LookupHost(ctx context.Context, host string) ([]netip.Addr, error) {
+	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+}
+
+// HostPort is an address as a person writes it.
+type HostPort struct {
+	Host string     // may be empty; without brackets
+	ip   netip.Addr // valid when host is a literal address
+	Port int        // -1: none was given
+}
+
+// ParseRemote is ParseHostPort for an address that is to be dialled.
+func ParseRemote(text string) (HostPort, error) {
+	h, err := ParseHostPort(text)
+	reason := ""
+	switch {
+	case err != nil:
+		return h, err
+	case h.Host == "":
+		reason = "has no host"
+	case h.Port == 0:
+		reason = "has port 0, which cannot be dialled"
+	case h.ip.IsValid():
+		reason = HostFault(h.ip)
+	}
+	if reason != "" {
+		return HostPort{}, &AddressError{Addr: text, Reason: reason}
+	}
+	return h, nil
+}
+
+// ParseHostPort takes host:port, host, :port, and IPv6 addresses with and
+// without brackets. Errors are *AddressError.
+func ParseHostPort(s string) (HostPort, error) {
+	fault := func(format string, args ...any) (HostPort, error) {
+		return HostPort{}, &AddressError{Addr: s, Reason: fmt.Sprintf(format, args...)}
+	}
+	host, port := s, ""
+	switch colons := strings.Count(s, ":"); {
+	case strings.Contains(s, "://"):
+		return fault("has a scheme; write host:port")
+	case strings.ContainsAny(s, `"'`):
+		return fault("has quotes; remove them")
+	case s != strings.TrimSpace(s):
+		return fault("begins or ends with white space; remove it")
+	case strings.ContainsAny(s, ",; "):
+		return fault("is a list; give each address separately")
+	case strings.Contains(s, "/"):
+		return fault("has a slash; write host:port, without a prefix length or path")
+	case strings.HasPrefix(s, "-"):
+		return fault("looks like a flag; the address before it is missing")
+	case s != "" && len(s) <= 5 && strings.Trim(s, "0123456789") == "":
+		return fault("is a port without a host; write host:%s", s)
+	case strings.HasPrefix(s, "["):
+		var closed bool
+		if host, port, closed = strings.Cut(s[1:], "]"); !closed {
+			return fault("has no closing bracket")
+		}
+		if port != "" && port[0] != ':' {
+			return fault("has %.40q after the bracket", port)
+		}
+		if ip, err := netip.ParseAddr(host); err != nil || !ip.Is6() {
+			return fault("has no IPv6 address in its brackets")
+		}
+	case colons == 1:
+		i := strings.IndexByte(s, ':')
+		host, port = s[:i], s[i:]
+	case colons > 1:
+		if _, err := netip.ParseAddr(s); err != nil {
+			if first, _, _ := strings.Cut(s, ":"); strings.Contains(first, ".") {
+				return fault("has more than one colon; write host:port")
+			}
+			return fault("is no IPv6 address; with a port, write [address]:port")
+		}
+	}
+	out := HostPort{Host: host, Port: -1}
+	if port != "" {
+		n, err := strconv.ParseUint(port[1:], 10, 16)
+		if err != nil {
+			return fault("has no port number from 0 to 65535 after the colon")
+		}
+		out.Port = int(n)
+	}
+	if ip, err := netip.ParseAddr(host); err == nil {
+		if ip.Zone() != "" {
+			return fault("has a zone, which gossip cannot carry")
+		}
+		out.ip = ip.Unmap()
+		return out, nil
+	}
+	if reason := hostNameFault(host); reason != "" {
+		return fault("%s", reason)
+	}
+	return out, nil
+}
+
+// hostNameFault returns what is wrong with a host name, or "". The empty one is fine here.
+func hostNameFault(host string) string {
+	const numeric = "0123456789."
+	switch invalid := strings.TrimLeft(host, numeric+"-_abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"); {
+	case len(host) > 253:
+		return "has a host name of more than 253 bytes"
+	case invalid != "":
+		return fmt.Sprintf("has %q in its host name", invalid[0])
+	case host != "" && strings.Trim(host, numeric) == "":
+		return "is neither an IP address nor a host name"
+	}
+	return ""
+}
+
+// Resolve returns the addresses of h, IPv4 before IPv6, without duplicates.
+func (h HostPort) Resolve(ctx context.Context, lookup Lookup) ([]netip.Addr, error) {
+	if h.ip.IsValid() {
+		return []netip.Addr{h.ip}, nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, resolveTimeout,
+		fmt.Errorf("the name server did not answer within %v", resolveTimeout))
+	defer cancel()
+	found, err := lookup(ctx, h.Host)
+	if err != nil {
+		if cause := context.Cause(ctx); cause != nil {
+			return nil, fmt.Errorf("resolve %s: %w", h.Host, cause)
+		}
+		return nil, err
+	}
+	var ips []netip.Addr
+	for _, ip := range found {
+		if ip = ip.Unmap(); ip.Zone() == "" && !slices.Contains(ips, ip) {
+			ips = append(ips, ip)
+		}
+	}
+	if len(ips) == 0 {
+		return nil, fmt.Errorf("host %s has no usable address", h.Host)
+	}
+	slices.SortStableFunc(ips, func(a, b netip.Addr) int { return a.BitLen() - b.BitLen() })
+	return ips, nil
+}
+
+// HostFault returns why ip is not the address of a single host, or "".
+func HostFault(ip netip.Addr) string {
+	switch {
+	case !ip.IsValid():
+		return "is no IP address"
+	case ip.IsUnspecified():
+		return "is the wildcard, which means nothing to another host"
+	case ip.IsMulticast(), ip == broadcast4:
+		return "is an address of many hosts"
+	}
+	return ""
+}

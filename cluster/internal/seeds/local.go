@@ -1,0 +1,89 @@
+package seeds
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"strings"
+)
+
+// CheckNotInterface returns an *AddressError if the host of h, which was written as text, names a network interface.
+func (h HostPort) CheckNotInterface(text string) error {
+	if h.Host == "" || h.ip.IsValid() {
+		return nil
+	}
+	iface, err := net.InterfaceByName(h.Host)
+	if err != nil {
+		return nil
+	}
+	reason := "names a network interface; write its IP address"
+	if addrs, _ := iface.Addrs(); len(addrs) > 0 {
+		ip, _, _ := strings.Cut(addrs[0].String(), "/")
+		reason += ", " + ip
+	}
+	return &AddressError{Addr: text, Reason: reason}
+}
+
+// BindAddr returns the address to listen on. The empty host is the IPv4 wildcard.
+func BindAddr(ctx context.Context, h HostPort, lookup Lookup) (netip.Addr, error) {
+	if h.Host == "" {
+		return netip.IPv4Unspecified(), nil
+	}
+	ips, err := h.Resolve(ctx, lookup)
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	if ips[0].IsMulticast() || ips[0] == broadcast4 {
+		return netip.Addr{}, &AddressError{Addr: h.Host, Reason: "is an address of many hosts"}
+	}
+	return ips[0], nil
+}
+
+// AdvertiseAddr returns the default address to advertise for bind. For a wildcard, guess says how it was chosen.
+func AdvertiseAddr(bind netip.Addr) (ip netip.Addr, guess string) {
+	if !bind.IsUnspecified() {
+		return bind, ""
+	}
+	// The route to a documentation address (RFC 5737, RFC 3849) is the default
+	// route. Connecting a UDP socket chooses the source address and sends nothing.
+	for _, probe := range []string{"192.0.2.1:9", "[2001:db8::1]:9"} {
+		conn, err := net.Dial("udp", probe)
+		if err != nil {
+			continue
+		}
+		local := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().WithZone("")
+		_ = conn.Close()
+		if local.IsGlobalUnicast() {
+			return local, "the address of the default route"
+		}
+	}
+	if best := firstAddress(LocalAddrs()); best.IsValid() {
+		return best, "the first address of an interface that is up"
+	}
+	return netip.AddrFrom4([4]byte{127, 0, 0, 1}), "no address but loopback was found"
+}
+
+// firstAddress prefers private to public and IPv4 to IPv6. It skips loopback and link-local addresses.
+func firstAddress(addrs []netip.Addr) (best netip.Addr) {
+	for _, ip := range addrs {
+		better := ip.IsPrivate() && !best.IsPrivate() || ip.IsPrivate() == best.IsPrivate() && ip.BitLen() < best.BitLen()
+		if ip.IsGlobalUnicast() && (better || !best.IsValid()) {
+			best = ip
+		}
+	}
+	return best
+}
+
+// LocalAddrs returns the addresses of the interfaces that are up, without zones.
+func LocalAddrs() (ips []netip.Addr) {
+	interfaces, _ := net.Interfaces() // none after an error
+	for _, i := range interfaces {
+		addrs, _ := i.Addrs()
+		for _, a := range addrs {
+			if prefix, err := netip.ParsePrefix(a.String()); err == nil && i.Flags&net.FlagUp != 0 {
+				ips = append(ips, prefix.Addr().Unmap())
+			}
+		}
+	}
+	return ips
+}

@@ -1,0 +1,104 @@
+package sync
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"testing"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+func TestChangeLog(t *testing.T) {
+	var own Own
+	for i := range 3 * MaxChanges {
+		own, _ = own.Change(codec.Service{Name: fmt.Sprint("s", min(i, 100+i%10)), Endpoint: fmt.Sprint(":", 1+i)})
+	}
+	for back, want := range map[uint64]int{0: 0, 5: 5, MaxChanges: 10, MaxChanges + 1: own.Len()} {
+		b, _ := own.Answer(codec.ServiceQuery{Token: 1, Owner: 1, Since: own.Revision - back})
+		if a, err := codec.ParseServiceAnswer(b); err != nil || len(a.Services) != want || (a.Base == 0) != (back > MaxChanges) {
+			t.Errorf("%d revisions behind: %d services upon revision %d, %v", back, len(a.Services), a.Base, err)
+		}
+	}
+}
+
+func TestStreams(t *testing.T) {
+	var started []func()
+	var written []int
+	s := Streams{Spawn: func(f func()) bool { started = append(started, f); return true }}
+	add := func(name string, i int) bool { // four instances a host
+		to := &roster.Record{Key: fmt.Sprint(i), Addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, byte(i / 4)}), 1)}
+		to.Name = name
+		return s.Add(to, func() { written = append(written, i) })
+	}
+	const most = maxStreams + maxWaiting
+	for i := range most + 1 {
+		if add(fmt.Sprint(i), i) != (i < most) {
+			t.Fatalf("answer %d", i)
+		}
+	}
+	if !add("5", 5) || len(started) != maxStreams {
+		t.Fatalf("%d streams, or a repeated query was rejected", len(started))
+	}
+	for i := 0; i < len(started); i++ {
+		started[i]()
+	}
+	if len(written) != most || !slices.Equal(written[:10], []int{0, 4, 8, 12, 16, 20, 24, 28, 1, 5}) {
+		t.Errorf("%d written, first %v", len(written), written[:10])
+	}
+	for i := range 100 {
+		add("one", i)
+	}
+	if len(s.waiting) != maxWaitingPerName {
+		t.Errorf("%d answers wait for one name", len(s.waiting))
+	}
+}
+
+type storingNode struct {
+	Node
+	set roster.Services
+}
+
+func (*storingNode) Verify(*roster.Record, []byte, []byte) error { return nil }
+
+func (n *storingNode) Store(_ *roster.Record, set roster.Services, _ []codec.Service) error {
+	n.set = set
+	return nil
+}
+
+func FuzzAnswer(f *testing.F) {
+	var all []codec.Service
+	for i := range codec.MaxServices {
+		all = append(all, codec.Service{Name: fmt.Sprintf("%03x", i), Endpoint: ":1"})
+	}
+	for _, a := range []codec.ServiceAnswer{
+		{Total: 1, Services: all[:1]},
+		{Base: 5, Total: 99, Services: []codec.Service{{Name: "005"}}},
+		{Base: 5, Total: len(all), Services: all[100:]},
+	} {
+		a.Token, a.Owner, a.Revision = 1, 7, 9
+		b, err := a.Append(nil)
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(b)
+	}
+	owner := &roster.Record{Metadata: codec.Metadata{Instance: 7, Revision: 9}}
+	owner.Fetched, _ = owner.Fetched.With(5, all[:100]...)
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var node storingNode
+		var err error
+		// A service takes 32 bytes as it is parsed. The tree's nodes are half full, and grow by copying.
+		fuzzing.AllocsWithin(t, 8*32*codec.MaxServices+2*len(b), func() { err = (&Fetcher{node: &node}).apply(owner, answer{body: b}) })
+		if (err == nil) != (node.set.Revision >= 9) || owner.Fetched.Len() != 100 {
+			t.Fatalf("stored revision %d: %v", node.set.Revision, err)
+		}
+		for s := range node.set.All {
+			if codec.ValidService(s.Name) != nil || codec.ValidEndpoint(s.Endpoint) != nil {
+				t.Fatalf("stored %q at %q", s.Name, s.Endpoint)
+			}
+		}
+	})
+}

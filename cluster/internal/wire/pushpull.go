@@ -1,0 +1,145 @@
+package wire
+
+import (
+	"encoding/binary"
+	"hash/crc32"
+	"net/netip"
+	"slices"
+)
+
+// memberlist's state exchange carries the whole member list both ways. Between members of a large cluster the
+// request carries only the sender's entry, with one more field, "Digests". That field divides the live members
+// into buckets by the CRC-32 of their names, and has the sum of the CRC-32s of each bucket's entries (4 bytes, big
+// endian). The reply has the entries of the buckets that differ.
+//
+// A node of the first release ignores the field and replies with its whole list.
+const (
+	minDigested = 32 // entries; a shorter list is sent whole
+	bucketSize  = 4  // entries, on average
+	maxBuckets  = 1024
+
+	// RequestHead is how much of a request [ShortenReply] needs, in bytes.
+	RequestHead = 4*maxBuckets + 2*nodeSize
+)
+
+// ShortenRequest replaces the member list in a request of the instance self by digests. It returns any other
+// message unchanged. So it does if no live member is at peer, since that node may lack the whole list.
+func ShortenRequest(request []byte, self string, peer netip.AddrPort) []byte {
+	entries, state := parseExchange(request)
+	own := slices.IndexFunc(entries, func(e entry) bool { return string(e.name) == self })
+	if len(entries) < minDigested || own < 0 || !slices.ContainsFunc(entries, func(e entry) bool { return e.state == 0 && e.addr == peer }) {
+		return request
+	}
+	field := Message(0, "Digests", string(digests(entries, min(len(entries)/bucketSize, maxBuckets))))[2:]
+	extended := slices.Concat(entries[own].raw, field)
+	extended[0]++ // the number of fields
+	return encodeExchange([]entry{{raw: extended}}, state)
+}
+
+// ShortenReply removes the entries that the request's digests show to be known. It returns the reply to any
+// other request unchanged.
+func ShortenReply(reply, requestHead []byte) []byte {
+	sender, _ := parseExchange(requestHead)
+	if len(sender) != 1 || len(sender[0].digests) < 4 {
+		return reply
+	}
+	entries, state := parseExchange(reply)
+	if entries == nil {
+		return reply
+	}
+	theirs, buckets := sender[0].digests, len(sender[0].digests)/4
+	ours := digests(entries, buckets)
+	return encodeExchange(slices.DeleteFunc(entries, func(e entry) bool {
+		at := e.offset(buckets)
+		return [4]byte(ours[at:]) == [4]byte(theirs[at:])
+	}), state)
+}
+
+// digests leaves out the dead, which nodes forget at different times.
+func digests(entries []entry, buckets int) []byte {
+	sums := make([]byte, 4*buckets)
+	for _, e := range entries {
+		if sum := sums[e.offset(buckets):]; e.state == 0 {
+			binary.BigEndian.PutUint32(sum, binary.BigEndian.Uint32(sum)+crc32.ChecksumIEEE(e.raw))
+		}
+	}
+	return sums
+}
+
+// entry is one node of a state exchange. Its slices alias the message.
+type entry struct {
+	raw, name, digests []byte
+	addr               netip.AddrPort
+	state              uint64 // 0: alive
+}
+
+// offset returns where the entry's bucket is in the digests.
+func (e *entry) offset(buckets int) uint32 { return 4 * (crc32.ChecksumIEEE(e.name) % uint32(buckets)) }
+
+func encodeExchange(entries []entry, state []byte) []byte {
+	b := Message(KindPushPull, "Nodes", uint32(len(entries)), "UserStateLen", uint32(len(state)))
+	for _, e := range entries {
+		b = append(b, e.raw...)
+	}
+	return append(b, state...)
+}
+
+// parseExchange returns the entries of a state exchange and the bytes behind them, or nil for anything else.
+func parseExchange(b []byte) (entries []entry, state []byte) {
+	const minEntry = 56 // bytes; no entry is shorter
+	r := afterLabel(b)
+	if !r.skip(KindPushPull) {
+		return nil, nil
+	}
+	count, _, err := r.header()
+	if err != nil || count > uint64(len(r.b)/minEntry) {
+		return nil, nil
+	}
+	entries = make([]entry, count)
+	for i := range entries {
+		entries[i] = r.entry()
+	}
+	if r.truncated {
+		return nil, nil
+	}
+	return entries, r.b
+}
+
+func (r *reader) entry() (e entry) {
+	start := r.b
+	for range r.number(1) & 15 {
+		field, _ := r.value()
+		switch text, number := r.value(); string(field) {
+		case "Name":
+			e.name = text
+		case "Digests":
+			e.digests = text
+		case "State":
+			e.state = number
+		case "Addr":
+			ip, _ := netip.AddrFromSlice(text)
+			e.addr = netip.AddrPortFrom(ip.Unmap(), e.addr.Port())
+		case "Port":
+			e.addr = netip.AddrPortFrom(e.addr.Addr(), uint16(number))
+		}
+	}
+	e.raw = start[:len(start)-len(r.b)]
+	return e
+}
+
+// value reads a string, a number or nil in the forms of msgpack that memberlist writes.
+func (r *reader) value() (text []byte, number uint64) {
+	switch c := r.number(1); {
+	case c < 0x80:
+		return nil, c
+	case c >= 0xcc && c <= 0xd3:
+		return nil, r.number(1 << (c & 3))
+	case c&0xe0 == 0xa0:
+		return r.bytes(c & 31), 0
+	case c == 0xda:
+		return r.sized(2), 0
+	case c != 0xc0:
+		r.truncated = true
+	}
+	return nil, 0
+}

@@ -1,0 +1,104 @@
+package wire
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Limits of a State.
+const (
+	MaxRecords  = 64
+	MaxDeparted = 512
+	MaxConsumer = 192 << 10 // bytes
+	maxState    = 256 << 10 // bytes
+)
+
+const (
+	statePlain  = 1
+	stateSigned = 2
+)
+
+// State is Parley's part of a state exchange:
+//
+//	version   1 byte: 1, or 2 with certificates
+//	sender    an Instance
+//	entries   2 bytes count, then Departed (version 1) or the sized Records (version 2)
+//	consumer  4 bytes length, then the state of the gossip consumer
+type State struct {
+	From     Instance
+	Signed   bool
+	Departed []Instance // the latest that said goodbye
+	Records  [][]byte   // the sender's, those that memberlist lacks, and the latest goodbyes
+	Consumer []byte
+}
+
+// Instance is one run of a node: 8 bytes of ID, 1 byte length, name.
+type Instance struct {
+	Name string
+	ID   uint64
+}
+
+func (i Instance) append(b []byte) []byte {
+	return append(append(binary.BigEndian.AppendUint64(b, i.ID), byte(len(i.Name))), i.Name...)
+}
+
+func (i Instance) invalid() bool { return i.ID == 0 || codec.ValidName(i.Name) != nil }
+
+func (r *reader) instance() Instance { return Instance{ID: r.number(8), Name: string(r.sized(1))} }
+
+// Append appends the encoding of s.
+func (s *State) Append(b []byte) []byte {
+	version := byte(statePlain)
+	if s.Signed {
+		version = stateSigned
+	}
+	b = s.From.append(append(b, version))
+	b = binary.BigEndian.AppendUint16(b, uint16(len(s.Departed)+len(s.Records)))
+	for _, i := range s.Departed {
+		b = i.append(b)
+	}
+	for _, r := range s.Records {
+		b = append(b, Sized(r)...)
+	}
+	return append(binary.BigEndian.AppendUint32(b, uint32(len(s.Consumer))), s.Consumer...)
+}
+
+var errState = errors.New("malformed state")
+
+// ParseState accepts only what Append could have written. The result aliases b.
+func ParseState(b []byte) (*State, error) {
+	if len(b) > maxState {
+		return nil, &codec.LimitError{What: "state", Size: len(b), Limit: maxState}
+	}
+	r := reader{b: b}
+	version := r.number(1)
+	if version != statePlain && version != stateSigned {
+		return nil, &codec.VersionError{What: "state", Version: version}
+	}
+	s := &State{Signed: version == stateSigned, From: r.instance()}
+	count := r.number(2)
+	if count > MaxDeparted || s.Signed && count > MaxRecords {
+		return nil, fmt.Errorf("%w: %d entries are too many", errState, count)
+	}
+	for ; count > 0 && !r.truncated; count-- {
+		if s.Signed {
+			s.Records = append(s.Records, r.sized(2))
+		} else {
+			s.Departed = append(s.Departed, r.instance())
+		}
+	}
+	s.Consumer = r.sized(4)
+	switch {
+	case r.truncated || len(r.b) > 0:
+		return nil, fmt.Errorf("%w: its lengths do not add up to %d bytes", errState, len(b))
+	case s.From.invalid() || slices.ContainsFunc(s.Departed, Instance.invalid):
+		return nil, fmt.Errorf("%w: invalid name or instance", errState)
+	case len(s.Consumer) > MaxConsumer:
+		return nil, &codec.LimitError{What: "gossip state", Size: len(s.Consumer), Limit: MaxConsumer}
+	}
+	return s, nil
+}

@@ -1,0 +1,76 @@
+package wire
+
+import (
+	"bytes"
+	"errors"
+	"reflect"
+	"slices"
+	"testing"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+func TestPeerState(t *testing.T) {
+	for _, s := range []State{
+		{From: Instance{"a", 1}, Consumer: []byte{}},
+		{From: Instance{"node1", 1 << 63}, Departed: []Instance{{"b", 2}, {"c-3", 3}}, Consumer: []byte("state")},
+		{From: Instance{"node1", 1 << 63}, Signed: true, Records: [][]byte{[]byte("record")}, Consumer: []byte("state")},
+	} {
+		b := s.Append(nil)
+		got, err := ParseState(b)
+		if err != nil || !reflect.DeepEqual(*got, s) {
+			t.Errorf("%+v became %+v, %v", s, got, err)
+		}
+		for cut := range b {
+			if _, err := ParseState(b[:cut]); err == nil {
+				t.Errorf("%d of %d bytes were accepted", cut, len(b))
+			}
+		}
+		if _, err := ParseState(append(b, 0)); !errors.Is(err, errState) {
+			t.Errorf("a trailing byte: %v", err)
+		}
+	}
+	var version *codec.VersionError
+	if _, err := ParseState([]byte{3}); !errors.As(err, &version) {
+		t.Errorf("another version: %v", err)
+	}
+	var limit *codec.LimitError
+	for _, s := range []State{
+		{From: Instance{"a", 1}, Consumer: make([]byte, MaxConsumer+1)},
+		{From: Instance{"a", 1}, Consumer: make([]byte, maxState)},
+	} {
+		if _, err := ParseState(s.Append(nil)); !errors.As(err, &limit) {
+			t.Errorf("too large: %v", err)
+		}
+	}
+	many := State{From: Instance{"a", 1}, Departed: slices.Repeat([]Instance{{"b", 2}}, MaxDeparted+1)}
+	if _, err := ParseState(many.Append(nil)); !errors.Is(err, errState) {
+		t.Errorf("too many Departed: %v", err)
+	}
+	for _, id := range []Instance{{"", 1}, {"a\n", 1}, {"a", 0}} {
+		s := State{From: id}
+		if _, err := ParseState(s.Append(nil)); !errors.Is(err, errState) {
+			t.Errorf("%+v: %v", id, err)
+		}
+	}
+}
+
+func FuzzParseState(f *testing.F) {
+	for _, s := range []State{
+		{From: Instance{"a", 1}},
+		{From: Instance{"node1", 1 << 63}, Departed: []Instance{{"b", 2}, {"c-3", 3}}, Consumer: []byte("state")},
+		{From: Instance{"a", 1}, Signed: true, Records: [][]byte{[]byte("record"), nil}, Consumer: []byte("state")},
+	} {
+		f.Add(s.Append(nil))
+	}
+	f.Add([]byte{})
+	f.Add([]byte{1, 0, 0, 0, 0, 0, 0, 0, 1, 255})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		fuzzing.Allocs(t, len(b), func() { _, _ = ParseState(b) })
+		s, err := ParseState(b)
+		if err == nil && !bytes.Equal(s.Append(nil), b) {
+			t.Errorf("%x was accepted and is written otherwise", b)
+		}
+	})
+}

@@ -1,0 +1,211 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"math/rand/v2"
+	"net/netip"
+	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// memberlist's verdict that an instance is dead may come from a peer that was cut off or stalled, or follow a lost
+// refutation. A holder of the gossip key can also forge one. A verdict therefore only starts liveness checks: probes
+// over a stream, whose handshake proves the peer's name if there are certificates. An instance that memberlist does
+// not hold is a member for as long as it passes them.
+//
+//	memberlist gives up a live instance (NotifyLeave)        checks start; no event unless one fails
+//	a signed record of a failed or unknown one (mergeRecord) checks start; EventJoined when the first passes
+//	a check passes                                           a few members exchange states with it, so it refutes
+//	a check fails                                            checks end; EventFailed if it was alive; rejoin dials it
+//	memberlist holds the instance alive again (NotifyJoin)   checks end; EventJoined if it had failed
+
+const (
+	// maxChecks limits the concurrent checks. Further instances wait, and stay listed as alive.
+	maxChecks = 128
+
+	// All members check an instance at about the same time. These pauses, per member, spread their handshakes.
+	firstCheckSpread = time.Millisecond
+	checkPause       = 10 * time.Millisecond
+)
+
+// checked is an instance that gets liveness checks.
+type checked struct {
+	*roster.Record
+	stop context.CancelFunc
+}
+
+// checkKey gives a name two checks: for its live instance, and for a candidate whose record may be a replay.
+type checkKey struct {
+	name  string
+	alive bool
+}
+
+// startChecks reports whether the instance gets liveness checks from now on. Only the newest instance of a name does,
+// so a restart causes none. n.mu is held.
+func (n *Node) startChecks(r *roster.Record) bool {
+	if r.Observer || n.isReplaced(r) {
+		return false
+	}
+	key := checkKey{r.Name, n.table.Get(r.Key).Alive()}
+	switch other, busy := n.checks[key]; {
+	case !busy:
+	case !r.Outranks(other.Record):
+		return other.Key == r.Key
+	default:
+		if other.stop(); other.Key != r.Key {
+			n.markFailed(other.Key)
+		}
+	}
+	ctx, stop := context.WithCancel(n.ctx)
+	n.checks[key] = checked{r, stop}
+	return n.spawn(func() { n.runChecks(ctx, r) })
+}
+
+// isReplaced reports whether a newer instance of the name is alive. n.mu is held.
+func (n *Node) isReplaced(r *roster.Record) bool {
+	current := n.table.Current(r.Name)
+	return current.Alive() && current.Key != r.Key && current.Outranks(r)
+}
+
+// stopChecks ends the liveness checks of an instance, if it gets any. n.mu is held.
+func (n *Node) stopChecks(r *roster.Record) {
+	for _, key := range []checkKey{{r.Name, true}, {r.Name, false}} {
+		if c, ok := n.checks[key]; ok && c.Key == r.Key {
+			c.stop()
+			delete(n.checks, key)
+		}
+	}
+}
+
+// runChecks checks an instance until stopChecks ends ctx.
+func (n *Node) runChecks(ctx context.Context, r *roster.Record) {
+	pause := rand.N(time.Duration(n.members.Load()+1) * firstCheckSpread)
+	if n.overloaded.Load() {
+		pause += n.patience() // the refutation may be waiting in this node's queues
+	}
+	for await.Sleep(ctx, pause) {
+		select {
+		case n.checkSlots <- struct{}{}:
+		case <-ctx.Done():
+			return
+		}
+		running := n.isRunning(ctx, r, n.checkTimeout())
+		<-n.checkSlots
+		n.applyCheck(ctx, r, running)
+		if running && rand.Int64N(n.members.Load()+1) < rejoinDiallers {
+			n.requestExchange(r.Addr) // the exchange makes the instance refute the verdict
+		}
+		pause = pace.Jitter(max(2*n.config.ProbeInterval, time.Duration(n.members.Load())*checkPause))
+	}
+}
+
+func (n *Node) checkTimeout() time.Duration {
+	switch p := n.settings.profile; {
+	case n.overloaded.Load():
+		return p.retryDial + 4*n.patience()
+	case n.identity != nil:
+		return p.retryDial // against a forged verdict, the check is the only evidence
+	default:
+		return p.answer
+	}
+}
+
+// isRunning is one liveness check. It probes until the result is certain or the timeout has passed.
+//
+// An instance chooses the address it announces, which could be a third party's. So unlisted instances have a rate limit.
+func (n *Node) isRunning(ctx context.Context, r *roster.Record, timeout time.Duration) bool {
+	rate := pace.Rate{Every: n.settings.profile.answer / 4, Burst: 8}
+	for deadline := time.Now().Add(timeout); ; {
+		if n.record(r.Key).Alive() || n.limiter.Allow("check "+r.Name, rate) {
+			n.count(&n.stats.Asked)
+			err := n.transport.Ping(ctx, r.Addr, r.Name, r.Key, time.Until(deadline))
+			if err == nil || err == mlnet.ErrOtherInstance || errors.Is(err, syscall.ECONNREFUSED) {
+				return err == nil
+			}
+		}
+		if time.Until(deadline) < rate.Every || !await.Sleep(ctx, rate.Every) {
+			return false
+		}
+	}
+}
+
+// applyCheck applies the result of a check. The checks go on only while they keep the instance a member.
+func (n *Node) applyCheck(ctx context.Context, r *roster.Record, running bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch {
+	case ctx.Err() != nil:
+		return // stopped meanwhile
+	case !running || n.isReplaced(r):
+		n.markFailed(r.Key)
+	case !n.table.Get(r.Key).Alive() && !n.table.HasLeft(r.Key) && n.table.MayList(r.Name):
+		n.stopChecks(r) // as a candidate
+		n.apply(r.With(roster.Alive))
+		n.checkOrFail(r.Key)
+	}
+	if !n.table.Get(r.Key).Alive() || n.table.MemberlistHolds(r.Key) {
+		n.stopChecks(r)
+	}
+}
+
+// mergeRecord takes a signed record from an ack, a state exchange or a frame. These ways bypass memberlist, whose
+// alive messages a forged incarnation can block. It returns the record, or nil if it is invalid or this node's own.
+func (n *Node) mergeRecord(raw []byte) *roster.Record {
+	if n.identity == nil {
+		n.count(&n.stats.Rejected.Unsigned)
+		return nil
+	}
+	r, err := n.parseRecord(raw, netip.AddrPort{})
+	if err != nil && !isUnknownCertificate(err) {
+		n.warn("rejected a record", "err", err)
+	}
+	if err != nil || r.Key == n.key {
+		return nil
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
+	if ownName && r.Outranks(cmp.Or(n.conflicts.highest, n.table.Get(n.key))) {
+		n.conflicts.highest = r
+		n.conflicts.seen.Ring()
+	}
+	switch known := n.table.Get(r.Key); {
+	case known.Alive(), known != nil && r.Leaving:
+		n.apply(r)
+	case r.Leaving:
+		n.noteGoodbye(r.Key)
+	case n.table.HasLeft(r.Key), ownName:
+	case n.isStale(r):
+		n.count(&n.stats.Rejected.Stale)
+	case n.table.MayList(r.Name) && len(n.checks) < n.settings.MaxMembers:
+		n.startChecks(r) // the record alone could be a replay
+	}
+	return r
+}
+
+// handleCheck answers the signed packet that nodes of the first release send as their liveness check.
+func (n *Node) handleCheck(payload []byte) {
+	q := n.parseRequest(wire.FrameCheck, payload)
+	if n.identity == nil || len(q.Body) < 16 {
+		n.count(&n.stats.Malformed)
+		return
+	}
+	token, target, own := q.Body[:8], binary.BigEndian.Uint64(q.Body[8:]), n.record(n.key).Raw
+	if target != n.instance {
+		return // for an earlier instance at this address
+	}
+	if from := n.mergeRecord(q.Body[16:]); from != nil && n.acceptRequest(q, from) {
+		if seal, err := n.newSeal(purposeAlive, token, own); err == nil {
+			_ = n.sendPacket(from, wire.Frame(wire.FrameCheckReply, token, wire.Sized(seal), own))
+		}
+	}
+}

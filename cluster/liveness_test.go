@@ -1,0 +1,196 @@
+package cluster
+
+import (
+	"bytes"
+	"encoding/binary"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+// No frame from a holder of the gossip key changes the members of a cluster with certificates.
+func FuzzSignedFrames(f *testing.F) {
+	w := newPKI(f)
+	quiet := func(c *Config) { c.Logger = slog.New(slog.DiscardHandler) }
+	n, other := w.start(f, "a", quiet), w.start(f, "b", quiet)
+	join(f, other, n)
+	converge(f, n, other)
+	record := recordOf(other)
+	check := binary.BigEndian.AppendUint64(nil, 1)
+	check = append(binary.BigEndian.AppendUint64(check, n.Instance()), record...)
+	seal, err := other.identity.Seal(purposeAlive, check[:8], record)
+	if err != nil {
+		f.Fatal(err)
+	}
+	alive := binary.BigEndian.AppendUint16(check[:8:8], uint16(len(seal)))
+	request, err := other.signRequest(wire.FrameCheck, check)
+	if err != nil {
+		f.Fatal(err)
+	}
+	for kind, payload := range map[byte][]byte{
+		wire.FrameRecord: record, wire.FrameCheck: request, wire.FrameCheckReply: append(append(alive, seal...), record...), wire.FrameAnswer: append([]byte{0, 1}, record...),
+	} {
+		f.Add(wire.Frame(kind, payload))
+	}
+	f.Add(wire.Frame(wire.FrameRecord, recordOf(newPKI(f).start(f, "c", quiet)))) // of another authority
+	f.Fuzz(func(t *testing.T, b []byte) {
+		fuzzing.Allocs(t, len(b), func() { n.handleFrame(b) })
+		if m := n.Members(); len(m) != 2 || m[1].Instance != other.Instance() || m[1].Status == Left {
+			t.Errorf("%x made the members %+v", b, m)
+		}
+	})
+}
+
+// The bytes are spelled out, since they must stay those of the first release.
+func TestCheckOfTheFirstRelease(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w, at := newPKI(t), netip.AddrPortFrom(loopback, 9)
+		n, old := w.start(t, "a"), w.security(t, "old", identity.Leaf{})
+		conn, err := process(t, at.String()).ListenPacket(at)
+		must(t, err)
+		token := []byte("12345678")
+		body := slices.Concat(token, binary.BigEndian.AppendUint64(nil, n.instance), signed(t, old, codec.Metadata{Instance: 1}, at))
+		check := func(number byte, signer *identity.Identity) {
+			head := []byte{1, 7, 0, 0, 0, 0, 0, 0, 0, number}
+			seal, err := signer.Seal("question", head[1:], body)
+			must(t, err)
+			n.handleFrame(slices.Concat(head, wire.Sized(seal), body))
+			time.Sleep(time.Second)
+		}
+		check(1, old.Identity)
+		check(1, old.Identity) // a replay
+		check(9, n.identity)   // a forgery
+		check(2, old.Identity)
+		time.AfterFunc(time.Second, func() { _ = conn.Close() })
+		replies := 0
+		for buf := make([]byte, 2000); ; replies++ {
+			size, _, err := conn.ReadFromUDPAddrPort(buf)
+			if err != nil {
+				break
+			}
+			packet, err := w.keys.all().Decrypt(buf[:size])
+			must(t, err)
+			_, reply, _ := bytes.Cut(packet, append([]byte{wire.KindUser, 1, 8}, token...))
+			seal, record := wire.CutSized(reply)
+			if peer, err := old.Identity.Open(seal, "alive", token, record); err != nil || peer.Name != "a" || !bytes.Equal(record, recordOf(n)) {
+				t.Errorf("the reply is %x: %v", packet, err)
+			}
+		}
+		if replies != 2 {
+			t.Errorf("%d replies, want 2", replies)
+		}
+	})
+}
+
+func TestCheckProvesNameAndInstance(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newPKI(t)
+		a, b := w.start(t, "a"), w.start(t, "b")
+		for _, c := range []struct {
+			name, key string
+			want      bool
+		}{{"b", b.key, true}, {"b", roster.Key("b", 1), false}, {"c", b.key, false}} {
+			r := *b.record(b.key)
+			if r.Name, r.Key = c.name, c.key; a.isRunning(t.Context(), &r, time.Second) != c.want {
+				t.Errorf("%+v", c)
+			}
+		}
+	})
+}
+
+func TestRestartCausesNoChecks(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newPKI(t)
+		a, b := w.start(t, "a"), w.start(t, "b")
+		join(t, b, a)
+		must(t, b.Close())
+		join(t, w.start(t, "b", withBind(b.Addr())), a)
+		time.Sleep(time.Minute)
+		if checks := a.Stats().Asked; checks != 0 || a.liveInstances("b") != 1 {
+			t.Errorf("%d checks, %d instances", checks, a.liveInstances("b"))
+		}
+	})
+}
+
+// A member that announces many instances at a third party's address causes few connections there.
+func TestChecksOfOneNameAreLimited(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newPKI(t)
+		a, mallory := w.start(t, "a"), w.security(t, "mallory", identity.Leaf{})
+		for i := range uint64(100) {
+			a.mergeRecord(signed(t, mallory, codec.Metadata{Instance: i + 1}, netip.AddrPortFrom(loopback, 9)))
+			time.Sleep(10 * time.Millisecond)
+		}
+		if checks := a.Stats().Asked; checks == 0 || checks > 16 || len(a.Members()) != 1 {
+			t.Errorf("%d checks in a second; members: %v", checks, a.Members())
+		}
+	})
+}
+
+func TestRestartInFullCluster(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newPKI(t)
+		a, b := w.start(t, "a", func(c *Config) { c.MaxMembers = 4 }), w.start(t, "b")
+		join(t, b, a)
+		must(t, b.Close())
+		waitStatus(t, a, "b", Failed)
+		operator := w.security(t, "operator", identity.Leaf{})
+		for i := range uint64(4) { // replayed observers
+			if err := say(t, a, operator, codec.Metadata{Instance: i + 1, Observer: true}, netip.AddrPortFrom(loopback, 9)); (err == errFull) != (i == 3) {
+				t.Fatalf("observer %d: %v", i, err)
+			}
+		}
+		join(t, w.start(t, "b"), a)
+		join(t, w.start(t, "new"), a)
+		time.Sleep(20 * time.Second)
+		if status(a, "b") != Alive || status(a, "new") != "" {
+			t.Errorf("the members are %v", a.Members())
+		}
+	})
+}
+
+// memberlist contacts no node that it holds dead, so only the checks can bring these two together again.
+func TestMutualVerdictsHeal(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newPKI(t)
+		a, b := w.start(t, "a"), w.start(t, "b")
+		join(t, b, a)
+		time.Sleep(5 * time.Second)
+		events := watch(t, a)
+		a.declareLeft(b.key)
+		b.declareLeft(a.key)
+		time.Sleep(time.Millisecond)
+		must(t, b.SetTags(map[string]string{"new": "tag"}))
+		time.Sleep(time.Minute)
+		if events.of("b") != "updated" || a.ml.NumMembers() != 2 || b.ml.NumMembers() != 2 {
+			t.Errorf("events %q; memberlist has %d and %d nodes", events.of("b"), a.ml.NumMembers(), b.ml.NumMembers())
+		}
+	})
+}
+
+// The replayed record of a dead instance with a higher epoch does not end the checks of the listed one.
+func TestReplayDoesNotDisplaceChecks(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newPKI(t)
+		a, b, dead := w.start(t, "a"), w.start(t, "b"), w.start(t, "b", withEpoch(1<<50))
+		must(t, dead.Close())
+		join(t, b, a)
+		events := watch(t, a)
+		for range 2 { // before the verdict, and after it
+			a.mergeRecord(recordOf(dead))
+			a.transport.Inject(verdict(wire.KindDead, b.key, b.key, lastIncarnation))
+			time.Sleep(3 * time.Second)
+		}
+		if got := events.of("b"); got != "" {
+			t.Errorf("events: %s", got)
+		}
+	})
+}

@@ -1,0 +1,287 @@
+package cluster
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"log"
+	"net/netip"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// delegate has all of memberlist's callbacks. This file follows an alive message from memberlist to the event.
+// Before that, mlnet's readPackets has decrypted the packet and dropped the messages that this node gossips itself.
+// memberlist's Node.Name is the key of an instance, "name~instance". memberlist_test.go tests each rule below.
+//
+// Locks are taken in this order: memberlist's node lock, Node.mu, then any other lock of this package.
+// The exceptions come before all of these: the locks of resolveConflicts, flush and the gossip consumer's callbacks.
+//
+//   - NotifyAlive, NotifyJoin, NotifyUpdate and NotifyLeave run under the node lock, so one at a time. Their only
+//     call into memberlist is sendPacket, which does not take that lock.
+//   - NotifyAlive sees every alive message, from gossip and from state exchanges. If it returns nil and the message
+//     is news, NotifyJoin or NotifyUpdate follows before the lock is released.
+//   - The other callbacks run concurrently, without the node lock. None of them may wait for the network.
+//   - Nothing calls memberlist while Node.mu is held. Node.log never blocks, so it may be used under any lock.
+//   - Callbacks about peers begin with Transport.Start, after Node.ml is set.
+type delegate struct {
+	n        *Node
+	admitted *roster.Record // from NotifyAlive to the NotifyJoin or NotifyUpdate of the same message
+}
+
+// NotifyAlive parses and admits an alive message. After an error memberlist neither applies nor gossips it.
+func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
+	n := d.n
+	if peer.Name == n.key {
+		return nil // memberlist itself refutes what peers say about this node
+	}
+	if d.admitted, err = n.parseAlive(peer); err == nil {
+		err = n.admit(d.admitted)
+		n.tellRejected(d.admitted, err)
+	}
+	if err != nil && err != errDeparted && !isUnknownCertificate(err) {
+		n.warn("rejected a member", "peer", fmt.Sprintf("%.80q", peer.Name), "addr", peerAddr(peer).String(), "err", err)
+	}
+	return err
+}
+
+// parseAlive returns the record in an alive message, if it agrees with memberlist's unsigned fields around it.
+func (n *Node) parseAlive(peer *memberlist.Node) (*roster.Record, error) {
+	addr, rejected := peerAddr(peer), &n.stats.Rejected
+	r, err := n.record(peer.Name), error(nil)
+	if !r.Alive() || r.Addr != addr || !bytes.Equal(r.Raw, peer.Meta) { // else it is the stored record, as in most messages
+		r, err = n.parseRecord(peer.Meta, addr)
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case r.Key != peer.Name:
+		return nil, n.counted(&rejected.Name, fmt.Errorf("metadata is that of %s", r.Key))
+	case r.Addr != addr:
+		return nil, n.counted(&rejected.Address, fmt.Errorf("the gossiped address %v differs from the signed one, %v", addr, r.Addr))
+	case peer.PCur != memberlistProtocol || peer.PMin > peer.PCur || peer.PMax < peer.PCur || peer.DMin != 0 || peer.DCur != 0:
+		return nil, n.counted(&rejected.Protocol, fmt.Errorf("memberlist protocol %d (%d to %d), delegate protocol %d (%d to %d)",
+			peer.PCur, peer.PMin, peer.PMax, peer.DCur, peer.DMin, peer.DMax))
+	}
+	return r, nil
+}
+
+func peerAddr(peer *memberlist.Node) netip.AddrPort {
+	ip, _ := netip.AddrFromSlice(peer.Addr)
+	return netip.AddrPortFrom(ip.Unmap(), peer.Port)
+}
+
+// memberlistProtocol is the protocol version of every node, whatever memberlist's default is. A member with
+// another version would make every state exchange of the cluster fail.
+const memberlistProtocol = memberlist.ProtocolVersion2Compatible
+
+// admit returns why memberlist may not accept the record, or nil. A goodbye is applied here already, because
+// memberlist ignores that of an instance which it holds dead.
+func (n *Node) admit(r *roster.Record) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.tune() // a change of n.overloaded can be applied only under the node lock
+	known, rejected := n.table.Get(r.Key), &n.stats.Rejected
+	if known != nil && r.Leaving {
+		n.apply(r)
+	}
+	switch stale := known == nil && n.isStale(r); {
+	case n.table.HasLeft(r.Key) && (!r.Leaving || stale): // the goodbye itself passes, for memberlist to gossip it
+		return n.counted(&rejected.Departed, errDeparted)
+	case r.Contradicts(known):
+		return n.counted(&rejected.Address, errors.New("the instance has signed another address or role before"))
+	case stale:
+		return n.counted(&rejected.Stale, errStale)
+	case !n.table.MayHold(r.Key):
+		return n.counted(&rejected.Members, errFull)
+	case known == nil && !n.table.MemberlistHolds(r.Key) && !n.limiter.Allow(fmt.Sprint("instance ", r.Observer, " ", r.Name), instanceRate):
+		return n.counted(&rejected.Members, errInstances)
+	}
+	return nil
+}
+
+var (
+	errDeparted  = errors.New("the instance has left")
+	errStale     = errors.New("a newer instance of the node is known")
+	errFull      = errors.New("the member limit is reached")
+	errInstances = errors.New("the name has too many live or recent instances")
+)
+
+// instanceRate limits the new instances of one name, and separately its new observers. memberlist keeps a dead
+// instance in every state exchange for half a minute, and then until its round of probes is complete.
+var instanceRate = pace.Rate{Every: 500 * time.Millisecond, Burst: 64}
+
+// isStale reports whether a signed record is older than the current instance of its name, as a replay is. An
+// instance with a revoked certificate does not count: a thief could have given it the highest epoch. Instances of
+// this node's own name are left to conflict.go. n.mu is held.
+func (n *Node) isStale(r *roster.Record) bool {
+	current := n.table.Current(r.Name)
+	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && n.certificateError(current) == nil
+}
+
+// tellRejected sends an instance the reason why admit rejected it, where that helps.
+func (n *Node) tellRejected(r *roster.Record, err error) {
+	if err == nil || err == errDeparted || !n.limiter.Allow("rejected "+r.Name, replyRate) {
+		return
+	}
+	switch current := n.current(r.Name); {
+	case err == errStale && current != nil: // if its clock went back, it raises its epoch
+		_ = n.sendPacket(r, wire.Frame(wire.FrameRecord, current.Raw))
+	case err == errFull: // for its log
+		_ = n.sendPacket(r, wire.Frame(wire.FrameFull, []byte{wire.FullCluster}))
+	case err == errInstances:
+		_ = n.sendPacket(r, wire.Frame(wire.FrameFull, []byte{wire.FullName}))
+	}
+}
+
+// NotifyJoin applies the admitted record of an instance that was unknown to memberlist, or dead.
+func (d *delegate) NotifyJoin(peer *memberlist.Node) {
+	d.NotifyUpdate(peer)
+	if peer.Name != d.n.key {
+		d.n.sendCertificate(d.admitted)
+	}
+}
+
+// NotifyUpdate applies the admitted record of an instance whose metadata has changed.
+func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
+	n, r := d.n, d.admitted
+	if peer.Name == n.key {
+		n.published.Store(new(peer.Meta)) // for flush; setSelf has already stored the record
+		return
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.table.InMemberlist[r.Key] = r.Stamp
+	n.stopChecks(r)
+	n.apply(r)
+	n.tune()
+}
+
+// apply combines a peer's valid record with what is known about the instance, and stores the result. n.mu is held.
+func (n *Node) apply(r *roster.Record) {
+	switch known := n.table.Get(r.Key); {
+	case known == nil: // its first record
+	case known.Status == roster.Left, r.Contradicts(known):
+		return // only a new instance can come back or move
+	case known.Alive() && known.Addr == r.Addr && bytes.Equal(known.Raw, r.Raw):
+		return // nothing has changed, as after a refuted verdict
+	case !r.Signed() || r.Stamp > known.Stamp || r.Leaving: // newer; memberlist has ordered the unsigned ones
+		if known.Alive() && r.Stamp > known.Stamp {
+			n.gossipAges.Observe(time.Since(time.UnixMilli(int64(r.Stamp))))
+		}
+		r = r.Inherit(known)
+	case known.Alive():
+		return // an older record, or a replay
+	default:
+		r = known.With(roster.Alive) // a failed instance is back, with nothing new to say
+	}
+	for service, endpoint := range r.Disallowed {
+		n.noteDisallowedService(r, service, endpoint)
+	}
+	if r.Leaving {
+		n.noteGoodbye(r.Key)
+	} else if err := n.certificateError(r); err != nil { // revoked or expired since it was parsed
+		r = n.withInvalidCertificate(r, err)
+	}
+	n.store(r)
+	if r.Alive() && r.Name == n.name {
+		n.conflicts.seen.Ring()
+	}
+}
+
+// store puts a record into the table. If its name then stands for another record, store emits the event and wakes
+// the watchers. Every change of the member list, expiry aside, passes through here. n.mu is held.
+func (n *Node) store(r *roster.Record) {
+	before, after := n.table.Put(r)
+	if r.Observer && !r.Alive() && r.Key != n.key {
+		n.table.Remove(r.Key)
+	}
+	n.members.Store(int64(n.table.Live))
+	n.generation.Add(1)
+	if before == after {
+		return
+	}
+	switch {
+	case after.Alive() && before.Alive() && before.Key == after.Key:
+		n.emit(EventUpdated, after)
+	case after.Alive():
+		n.emit(EventJoined, after)
+	case before == nil, after == nil: // never seen alive, or no longer listed
+	case before.Key == after.Key && before.Status == after.Status:
+	case after.Status == roster.Left:
+		n.emit(EventLeft, after)
+	default:
+		n.emit(EventFailed, after)
+	}
+	n.fetcher.Update(n.ctx, r.Name, after, n.table.Live)
+	n.wakeWatchers(r.Name, after)
+}
+
+// NotifyLeave is memberlist's verdict that an instance is gone, after a goodbye and after a crash alike. A goodbye
+// has already changed the record, or will correct it. So a live instance has failed, unless it passes liveness checks.
+func (d *delegate) NotifyLeave(peer *memberlist.Node) {
+	n := d.n
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	delete(n.table.InMemberlist, peer.Name)
+	n.checkOrFail(peer.Name)
+	n.tune()
+}
+
+// checkOrFail starts the liveness checks of a live peer that memberlist does not hold, or else fails it. n.mu is held.
+func (n *Node) checkOrFail(key string) {
+	if r := n.table.Get(key); r.Alive() && key != n.key && !n.table.MemberlistHolds(key) && !n.startChecks(r) {
+		n.markFailed(key)
+	}
+}
+
+// markFailed lists a live instance as failed, unless memberlist holds it alive. n.mu is held.
+func (n *Node) markFailed(key string) {
+	if r := n.table.Get(key); r.Alive() && !n.table.MemberlistHolds(key) {
+		n.store(r.With(roster.Failed))
+		n.wakeRejoin()
+	}
+}
+
+// NodeMeta returns this node's record, for memberlist.Create and UpdateNode.
+func (d *delegate) NodeMeta(int) []byte { return d.n.record(d.n.key).Raw }
+
+// NotifyMsg takes a frame, from a packet or a stream.
+func (d *delegate) NotifyMsg(frame []byte) { d.n.handleFrame(frame) }
+
+// GetBroadcasts fills a packet with frames of Node.Gossip.
+func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
+	return d.n.gossip.queue.GetBroadcasts(overhead, limit)
+}
+
+// LocalState and MergeRemoteState carry a wire.State. memberlist merges its own list of nodes first.
+func (d *delegate) LocalState(bool) []byte            { return d.n.localState() }
+func (d *delegate) MergeRemoteState(b []byte, _ bool) { d.n.mergeState(b) }
+
+// AckPayload and NotifyPingComplete carry the digest of the member list in the acks of probes.
+func (d *delegate) AckPayload() []byte { return d.n.ackPayload() }
+func (d *delegate) NotifyPingComplete(peer *memberlist.Node, took time.Duration, payload []byte) {
+	d.n.handleAck(peer, took, payload)
+}
+
+// memberlistConfig returns the configuration, without the transport.
+func (n *Node) memberlistConfig() *memberlist.Config {
+	c := new(n.settings.profile.memberlist)
+	if n.settings.hooks.memberlist != nil {
+		n.settings.hooks.memberlist(c)
+	}
+	c.Name, c.Label, c.ProtocolVersion = n.key, n.settings.Cluster, memberlistProtocol
+	if n.Keys() != nil {
+		c.UDPBufferSize -= mlnet.EncryptionOverhead
+	}
+	c.Logger = log.New(n.adapter, "", 0)
+	d := &delegate{n: n}
+	c.Delegate, c.Events, c.Alive, c.Ping = d, d, d, d
+	return c
+}

@@ -1,0 +1,110 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// RoundTrip summarizes the latest UDP probes of a member.
+type RoundTrip struct {
+	Last    time.Duration // of the latest probe
+	Median  time.Duration // of up to 15 probes
+	Samples int           // probes in Median
+	Time    time.Time     // when the latest probe was answered
+}
+
+// tripSamples are the round trips to one instance, the latest last.
+type tripSamples struct {
+	took []time.Duration
+	time time.Time
+}
+
+// noteRoundTrip records an answered probe of the instance key.
+func (n *Node) noteRoundTrip(key string, took time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if len(n.trips) > 2*n.table.Len() {
+		maps.DeleteFunc(n.trips, func(key string, _ tripSamples) bool { return n.table.Get(key) == nil })
+	}
+	// memberlist reads its clock after sending, so a fast answer can seem to precede the probe.
+	all := append(n.trips[key].took, max(took, time.Microsecond))
+	n.trips[key] = tripSamples{slices.Delete(all, 0, max(0, len(all)-15)), time.Now()}
+}
+
+// RoundTrips returns the round trips to live members, by name. They come from the probes of failure
+// detection and cost no traffic. A node probes about one member a second, so a new member may be missing.
+func (n *Node) RoundTrips() map[string]RoundTrip {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	all := make(map[string]RoundTrip, len(n.trips))
+	for r := range n.table.Listed() {
+		if s, ok := n.trips[r.Key]; ok && r.Alive() {
+			count := len(s.took)
+			all[r.Name] = RoundTrip{Last: s.took[count-1], Median: slices.Sorted(slices.Values(s.took))[count/2], Samples: count, Time: s.time}
+		}
+	}
+	return all
+}
+
+// probePause is the pause between two packets of ProbeUDP.
+const probePause = 50 * time.Millisecond
+
+// ProbeUDP probes a live member until it answers, and adds the result to [Node.RoundTrips].
+//
+// Errors: [*LookupError], [ErrClosed], the cause of ctx.
+func (n *Node) ProbeUDP(ctx context.Context, name string) error {
+	for !n.stopping() {
+		r, err := n.liveMember(name)
+		if err != nil {
+			return err
+		}
+		result := make(chan error, 1)
+		go func() { // memberlist takes no context; its probe timeout ends this
+			took, err := n.ml.Ping(r.Key, net.UDPAddrFromAddrPort(r.Addr))
+			if err == nil {
+				n.noteRoundTrip(r.Key, took)
+			}
+			result <- err
+		}()
+		select {
+		case err := <-result:
+			if err == nil {
+				return nil
+			}
+		case <-ctx.Done():
+		}
+		if !await.Sleep(ctx, probePause) {
+			return fmt.Errorf("cluster: probe %s at UDP %v: %w", name, r.Addr, context.Cause(ctx))
+		}
+	}
+	return n.closedError("probe " + name)
+}
+
+// ProbeTCP connects to a service of a member and hangs up, as a health check does. The empty service is
+// the gossip port, which can also be tried for a member that has failed.
+//
+// Errors: [*LookupError], network errors.
+func (n *Node) ProbeTCP(ctx context.Context, name, service string) error {
+	m, listed := n.Member(name)
+	addr := m.Addr
+	if service != "" || !listed {
+		e, err := n.Lookup(name, service)
+		if err != nil {
+			return err
+		}
+		_, addr, _ = strings.Cut(e.URL, "://")
+	}
+	conn, err := n.transport.Network.DialContext(ctx, addr)
+	if err != nil {
+		return fmt.Errorf("cluster: probe %s: %w", name, err)
+	}
+	_ = conn.Close()
+	return nil
+}

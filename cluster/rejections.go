@@ -1,0 +1,133 @@
+package cluster
+
+import (
+	"bytes"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// RejectionCause says why a peer failed authentication.
+type RejectionCause string
+
+// The causes of a [Rejection].
+const (
+	CauseOtherKey       RejectionCause = "other_key"       // the peer has a gossip key that this node lacks
+	CauseNoKey          RejectionCause = "no_key"          // the peer does not encrypt, or is no node
+	CauseCertificate    RejectionCause = "certificate"     // this node rejects the peer's certificate
+	CauseOwnCertificate RejectionCause = "own_certificate" // the peer rejects this node's certificate
+)
+
+// Rejection describes a peer that failed authentication. Addr and Name are the peer's claims.
+type Rejection struct {
+	Addr        string         // the gossip address, or only the host if the port is unknown
+	Name        string         // from the peer's certificate, if it showed one
+	Cause       RejectionCause // the kind of failure
+	Reason      string         // with CauseCertificate: such as "it is revoked"
+	First, Last time.Time      // of the failures
+}
+
+const maxRejections = 32
+
+// noteRejection counts and logs a packet or stream that the transport has dropped.
+func (n *Node) noteRejection(class mlnet.Class, peer net.Addr, err error) {
+	s := &n.stats.Strangers
+	n.count(map[mlnet.Class]*uint64{
+		mlnet.BadPacket: &n.stats.PacketsRefused, mlnet.BadStream: &n.stats.StreamsRefused,
+		mlnet.PlainPacket: &s.PlainPackets, mlnet.PlainStream: &s.PlainStreams,
+		mlnet.ForeignPacket: &s.ForeignPackets, mlnet.ForeignStream: &s.ForeignStreams,
+		mlnet.SealedPacket: &s.SealedPackets, mlnet.MuteStream: &s.MuteStreams, mlnet.SurplusStream: &s.SurplusStreams,
+	}[class])
+	if err == mlnet.ErrNoMember || mlnet.HungUp(err) { // as a port scanner or a health check does
+		n.quiet.Debug("dropped a "+string(class)+" at the gossip port", "peer", peer.String(), "err", err)
+		return
+	}
+	n.listRejection(peer, err)
+	n.warn("rejected a "+string(class)+" at the gossip port", "from", peer.String(), "err", err)
+}
+
+// listRejection adds err to Rejections if it is a failure of authentication.
+func (n *Node) listRejection(from net.Addr, err error) {
+	var r Rejection
+	switch peer, certified := errors.AsType[*identity.PeerError](err); {
+	case certified:
+		r.Cause, r.Name, r.Reason = CauseCertificate, peer.Name, peer.Err.Error()
+	case errors.Is(err, mlnet.ErrOtherKind):
+		r.Cause, r.Reason = CauseCertificate, mlnet.ErrOtherKind.Error()
+	case err == mlnet.ErrOwnCertificate:
+		r.Cause = CauseOwnCertificate
+	case errors.Is(err, mlnet.ErrForeignKey), err == mlnet.ErrForeignPacket, err == mlnet.ErrSealedPacket, err == mlnet.ErrTLSStream:
+		r.Cause = CauseOtherKey
+	case err == mlnet.ErrPlainPacket, err == mlnet.ErrPlainStream:
+		r.Cause = CauseNoKey
+	default:
+		return
+	}
+	r.Addr, r.Last = from.String(), time.Now()
+	if tcp, ok := from.(*net.TCPAddr); ok {
+		r.Addr = tcp.IP.String() // the source port of a stream says nothing
+	}
+	r.First = r.Last
+	n.statsMu.Lock()
+	defer n.statsMu.Unlock()
+	if i := slices.IndexFunc(n.rejections, func(o Rejection) bool { return o.Addr == r.Addr && o.Name == r.Name && o.Cause == r.Cause }); i >= 0 {
+		r.First = n.rejections[i].First
+		n.rejections = slices.Delete(n.rejections, i, i+1)
+	} else if len(n.rejections) == maxRejections {
+		n.rejections = slices.Delete(n.rejections, 0, 1)
+	}
+	n.rejections = append(n.rejections, r)
+}
+
+// Rejections returns the members whose certificates are no longer valid, and then the latest 32 peers
+// that failed authentication at the gossip port.
+func (n *Node) Rejections() (all []Rejection) {
+	for _, r := range n.records() {
+		if r.CertificateErr != nil {
+			all = append(all, Rejection{Addr: r.Addr.String(), Name: r.Name, Cause: CauseCertificate, Reason: mlnet.ReasonOf(r.CertificateErr), First: r.Since, Last: time.Now()})
+		}
+	}
+	n.statsMu.Lock()
+	defer n.statsMu.Unlock()
+	return append(all, n.rejections...)
+}
+
+// Refusal reports that a peer rejects this node's certificate. Such peers stop answering, so this node lists
+// them as failed.
+type Refusal struct {
+	Node   string    // name or address of the latest such peer; empty if there is none
+	Time   time.Time // when
+	Reason string    // such as `refuses this node's certificate and says "it is revoked"`
+	Remedy string    // such as `"parley ca issue NAME" makes a new one`
+}
+
+// certificateRefusal is a Refusal with the certificate that it concerns.
+type certificateRefusal struct {
+	Refusal
+	certificate []byte
+}
+
+// noteRefusal records that the peer at addr rejects this node's certificate.
+func (n *Node) noteRefusal(addr netip.AddrPort, certificate []byte, err *CertificateError) {
+	r := &certificateRefusal{Refusal{Node: addr.String(), Time: time.Now(), Reason: err.Reason, Remedy: err.Remedy}, certificate}
+	for _, other := range n.records() {
+		if other.Addr == addr {
+			r.Node = other.Name
+		}
+	}
+	n.lastRefusal.Store(r)
+}
+
+// refusal returns the latest Refusal, unless the certificate has since been accepted or renewed.
+func (n *Node) refusal() Refusal {
+	r := n.lastRefusal.Load()
+	if r == nil || !bytes.Equal(r.certificate, n.certificate()) {
+		return Refusal{}
+	}
+	return r.Refusal
+}

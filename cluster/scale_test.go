@@ -1,0 +1,147 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/simnet"
+)
+
+func TestDepartedDoNotDelayDetection(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name     string
+		visitors int
+		observer bool
+		within   time.Duration
+	}{
+		{"none", 0, false, 8 * time.Second},
+		{"two nodes", 2, false, 8 * time.Second},
+		{"two observers", 2, true, 8 * time.Second},
+		{"forty observers", 40, true, 11 * time.Second},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			simulated(t, func(t *testing.T) {
+				a, b := start(t, "a", onLAN), start(t, "b", onLAN)
+				join(t, b, a)
+				var wg sync.WaitGroup
+				for i := range c.visitors {
+					n := start(t, fmt.Sprint("visitor", i), onLAN, withLog(&recorder{}), func(cfg *Config) { cfg.Observer = c.observer })
+					join(t, n, a)
+					wg.Go(func() { time.Sleep(200 * time.Millisecond); _ = n.Leave(t.Context()) })
+				}
+				wg.Wait()
+				time.Sleep(time.Second)
+				must(t, b.Close())
+				began := time.Now()
+				waitStatus(t, a, "b", Failed)
+				if took := time.Since(began); took > c.within {
+					t.Errorf("detected after %v, want %v at most", took, c.within)
+				}
+			})
+		})
+	}
+}
+
+func TestSuspicionFollowsClusterSize(t *testing.T) {
+	p, _ := profiles(LAN)
+	for nodes, want := range map[int][3]int{2: {4, 1, 3}, 3: {4, 1, 3}, 4: {4, 3, 3}, 32: {4, 3, 3}, 100: {3, 2, 3}, 999: {3, 2, 4}} {
+		n := &Node{config: new(p.memberlist), untuned: p.memberlist, table: roster.NewTable("", DefaultMaxMembers)}
+		for i := range nodes {
+			r := testRecord(fmt.Sprint("node", i), 1, 1, Alive)
+			n.table.Put(r)
+			if i > 0 {
+				n.table.InMemberlist[r.Key] = 0
+			}
+		}
+		for _, overloaded := range []bool{false, true} {
+			if n.overloaded.Store(overloaded); overloaded {
+				want = [3]int{8, 3, 1}
+			}
+			n.tune()
+			if got := [3]int{n.config.SuspicionMult, n.config.SuspicionMaxTimeoutMult, n.config.GossipNodes}; got != want {
+				t.Errorf("%d nodes, overloaded %v: %v, want %v", nodes, overloaded, got, want)
+			}
+		}
+	}
+}
+
+// A peer that was cut off spreads its verdicts when the cut heals.
+func TestWrongVerdictIsChecked(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		nodes := startCluster(t, "a", "b")
+		a, b := nodes[0], nodes[1]
+		events := watch(t, a)
+		for i, n := range nodes {
+			n.transport.Inject(wire.Message(wire.KindDead, "Incarnation", uint32(100), "Node", nodes[1-i].key, "From", "c"))
+		}
+		time.Sleep(time.Minute)
+		if got := events.of("b"); got != "" || a.ml.NumMembers() != 2 || b.ml.NumMembers() != 2 {
+			t.Errorf("events %q; memberlist holds %d and %d", got, a.ml.NumMembers(), b.ml.NumMembers())
+		}
+	})
+}
+
+// This rests on memberlist waiting for its TCP probe beyond the probe interval.
+func TestStarvedNodeIsNotSuspected(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a, b := start(t, "a", onLAN), start(t, "b", onLAN)
+		join(t, b, a)
+		a.members.Store(1000)
+		b.members.Store(1000)
+		starved := b.settings.hooks.network.(*simnet.Process)
+		starved.Stall(8 * time.Second)
+		time.Sleep(time.Minute)
+		if a.Stats().Asked+b.Stats().Asked > 0 {
+			t.Error("there was a verdict")
+		}
+		if starved.Stall(30 * time.Second); status(a, "b") != Failed {
+			t.Error("a process that stays stopped is not found")
+		}
+	})
+}
+
+// mlnet.Transport.Late rests on this.
+func TestMemberlistSuspectsNobodyAfterALocalError(t *testing.T) {
+	withRig(t, func(r *rig) {
+		r.on("Write", func() error { return errors.New("skipped") })
+		alive := wire.Message(wire.KindAlive, "Node", "peer", "Addr", "\x7f\x00\x00\x01", "Port", uint32(1), "Incarnation", uint32(1), "Vsn", "\x01\x05\x02\x00\x00\x00")
+		r.packets <- &memberlist.Packet{Buf: alive}
+		if time.Sleep(time.Minute); r.NumMembers() != 2 || r.GetHealthScore() != 0 {
+			r.t.Errorf("%d members, health score %d", r.NumMembers(), r.GetHealthScore())
+		}
+	}, probing)
+}
+
+func TestManySeedsSendFewLists(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		var nodes []*Node
+		cost := func(seeds ...*Node) int {
+			before := network(t).Counts().Bytes
+			n := start(t, fmt.Sprint("node", len(nodes)), withLog(&recorder{}), func(c *Config) {
+				c.hooks.memberlist = func(m *memberlist.Config) { m.RetransmitMult, m.PushPullInterval = 0, 0 }
+			})
+			if nodes = append(nodes, n); len(seeds) > 0 {
+				join(t, n, seeds...)
+			}
+			return network(t).Counts().Bytes - before
+		}
+		cost()
+		for range 59 {
+			cost(nodes[0])
+		}
+		for _, n := range nodes[1:30] {
+			join(t, n, nodes[0])
+		}
+		if thirty, one := cost(nodes[:30]...), cost(nodes[0]); thirty > 15*one {
+			t.Errorf("a join costs %d bytes with one seed and %d with thirty", one, thirty)
+		}
+	})
+}

@@ -1,0 +1,785 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	servicesync "github.com/parley-mesh/parley/cluster/internal/sync"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// offers returns what n knows that the node called name offers.
+func offers(n *Node, name string) map[string]string {
+	m, _ := n.Member(name)
+	out := make(map[string]string, len(m.Services))
+	for service, e := range m.Services {
+		if e.Instance != m.Instance {
+			out[service] = "of another instance"
+			continue
+		}
+		out[service] = e.URL
+	}
+	return out
+}
+
+// agree waits until all nodes know of owner what owner itself knows.
+func agree(t testing.TB, owner *Node, nodes ...*Node) {
+	t.Helper()
+	for _, n := range nodes {
+		testwait.For(t, fmt.Sprintf("%s knows all that %s offers", n.Name(), owner.Name()), func() bool {
+			return maps.Equal(offers(n, owner.Name()), offers(owner, owner.Name()))
+		})
+	}
+}
+
+func advertise(t testing.TB, n *Node, service, endpoint string) {
+	t.Helper()
+	if err := n.Advertise(service, endpoint); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// advertiseMany offers more than the metadata takes.
+func advertiseMany(t testing.TB, n *Node, count int) {
+	t.Helper()
+	for i := range count {
+		advertise(t, n, fmt.Sprintf("name-%04d/pub", i), fmt.Sprintf(":%d", 20000+i))
+	}
+}
+
+func TestManyServices(t *testing.T) {
+	t.Parallel()
+	for name, with := range map[string]option{
+		"plain": withConfig(func(*Config) {}),
+		"key":   withKey("0123456789abcdef"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulated(t, func(t *testing.T) {
+				a, b := start(t, "node1", with), start(t, "node2", with, anywhere)
+				advertise(t, a, "unicast-rep", ":4000")
+				advertiseMany(t, a, 1000)
+				advertise(t, a, "unicast-pull", ":4001") // late, and still in the metadata
+				if _, ok := a.self.Services["unicast-pull"]; !ok || len(a.self.Services) > 12 || a.Stats().MetadataBytes > 200 {
+					t.Errorf("the metadata of %d bytes has %v", a.Stats().MetadataBytes, a.self.Services)
+				}
+				events := watch(t, b)
+				join(t, b, a)
+				if _, err := b.Lookup("node1", "unicast-pull"); err != nil {
+					t.Errorf("after the join: %v", err)
+				}
+				if err := b.WaitForNode(testContext(t), "node1", "name-0999/pub", "name-0000/pub"); err != nil {
+					t.Fatal(err)
+				}
+				if e, err := b.Lookup("node1", "name-0500/pub"); err != nil || e != (Endpoint{URL: "tcp://127.0.0.1:20500", Instance: a.Instance()}) {
+					t.Errorf("%v, %v", e, err)
+				}
+				agree(t, a, b)
+				if len(offers(b, "node1")) != 1002 {
+					t.Errorf("%d services", len(offers(b, "node1")))
+				}
+				if m, _ := b.Member("node1"); len(m.Tags) != 0 {
+					t.Errorf("the tags are %v", m.Tags)
+				}
+				if !b.Recipients("name-0999/pub")["node1"] || b.Recipients("other/pub")["node1"] {
+					t.Error("recipients")
+				}
+				testwait.For(t, "the event", func() bool { return strings.HasPrefix(events.of("node1"), "joined updated") })
+				var lookup *LookupError
+				if _, err := b.Lookup("node1", "other"); !errors.As(err, &lookup) || len(lookup.Offers) != maxOffers || lookup.More != 1002-maxOffers ||
+					!strings.HasSuffix(err.Error(), "name-0000/pub, name-0001/pub, name-0002/pub, name-0003/pub, name-0004/pub, name-0005/pub, name-0006/pub, "+
+						"name-0007/pub, name-0008/pub, name-0009/pub, name-0010/pub, name-0011/pub, name-0012/pub, name-0013/pub, name-0014/pub, name-0015/pub and 986 more)") {
+					t.Errorf("error is %v", err)
+				}
+				// A change, and all gone but what is in the metadata.
+				advertise(t, a, "name-0700/pub", "tls+tcp://10.9.8.7:443")
+				testwait.For(t, "a change", func() bool { e, _ := b.Lookup("node1", "name-0700/pub"); return e.URL == "tls+tcp://10.9.8.7:443" })
+				for i := range 1000 {
+					if err := a.Withdraw(fmt.Sprintf("name-%04d/pub", i)); err != nil {
+						t.Fatal(err)
+					}
+				}
+				agree(t, a, b)
+				if got := offers(b, "node1"); len(got) != 2 || a.self.Revision != 0 {
+					t.Errorf("left are %v, the revision is %d", got, a.self.Revision)
+				}
+				// And again: revisions go on.
+				advertiseMany(t, a, 40)
+				agree(t, a, b)
+				s, own := b.Stats().Services, a.Stats().Services
+				if s.Known == 0 || s.Bytes == 0 || s.Learned == 0 || s.Rejected != 0 || own.Own != 42 || own.Served < s.Learned || own.ServedBytes < s.LearnedBytes {
+					t.Errorf("stats are %+v and %+v", s, own)
+				}
+			})
+		})
+	}
+}
+
+// TestManyServicesAreFound: one reader follows each of the names.
+func TestManyServicesAreFound(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		nodes := startCluster(t, "node1", "node2")
+		const names = 200
+		var wg sync.WaitGroup
+		ctx, cancel := context.WithCancel(testContext(t))
+		defer wg.Wait()
+		defer cancel()
+		found := make(chan error, names)
+		for i := range names {
+			wg.Go(func() {
+				for set := range nodes[1].Providers(ctx, fmt.Sprintf("name-%04d/pub", i)) {
+					if e := set["node1"]; e.URL == fmt.Sprintf("tcp://127.0.0.1:%d", 20000+i) {
+						found <- nil
+						return
+					}
+				}
+				found <- fmt.Errorf("name %d was not found", i)
+			})
+		}
+		advertiseMany(t, nodes[0], names)
+		for range names {
+			if err := <-found; err != nil {
+				t.Error(err)
+			}
+		}
+		testwait.For(t, "nobody is watching any more", func() bool {
+			nodes[1].mu.RLock()
+			defer nodes[1].mu.RUnlock()
+			return len(nodes[1].watchers) == 0
+		})
+	})
+}
+
+// A change of one service does not wake the watchers of others.
+func TestOnlyFollowersAreWoken(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		nodes := startCluster(t, "node1", "node2")
+		a, b := nodes[0], nodes[1]
+		advertiseMany(t, a, 1000)
+		agree(t, a, b)
+		watched := make(map[string]<-chan struct{})
+		for i := range 1000 {
+			name := fmt.Sprintf("name-%04d/pub", i)
+			w := &watcher{service: name}
+			defer b.watch(w)()
+			watched[name] = w.Next()
+		}
+		if err := a.SetTags(map[string]string{"no": "news"}); err != nil {
+			t.Fatal(err)
+		}
+		for i := range 20 {
+			advertise(t, a, "name-0123/pub", fmt.Sprintf(":%d", 30000+i))
+			advertise(t, a, "name-0000/pub", fmt.Sprintf(":%d", 30000+i)) // in the metadata
+		}
+		agree(t, a, b)
+		for name, news := range watched {
+			woken := false
+			select {
+			case <-news:
+				woken = true
+			default:
+			}
+			if want := name == "name-0123/pub" || name == "name-0000/pub"; woken != want {
+				t.Errorf("%s was woken: %v", name, woken)
+			}
+		}
+		must(t, a.Close()) // concerns all
+		for name, changed := range watched {
+			testwait.Receive(t, name, changed)
+		}
+	})
+}
+
+// TestRapidChanges: all nodes change what they offer, all the time, and in the
+// end all agree.
+func TestRapidChanges(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		nodes := startCluster(t, "node1", "node2", "node3", "node4", "node5")
+		var wg sync.WaitGroup
+		for i, n := range nodes {
+			wg.Go(func() {
+				r := rand.New(rand.NewPCG(uint64(i), 1))
+				for range 60 {
+					for range r.IntN(30) {
+						name := fmt.Sprintf("name-%02d/rep", r.IntN(80))
+						var err error
+						if r.IntN(4) == 0 {
+							err = n.Withdraw(name)
+						} else {
+							err = n.Advertise(name, fmt.Sprintf(":%d", 1+r.IntN(60000)))
+						}
+						if err != nil {
+							t.Error(err)
+						}
+					}
+					time.Sleep(time.Duration(r.IntN(20)) * time.Millisecond) // spreads the changes, nothing more
+				}
+				if err := n.Advertise("last/rep", fmt.Sprintf(":%d", 1000+i)); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		wg.Wait()
+		for _, owner := range nodes {
+			agree(t, owner, nodes...)
+			if len(offers(owner, owner.Name())) < 20 {
+				t.Errorf("%s offers %v", owner.Name(), offers(owner, owner.Name()))
+			}
+		}
+		for set := range nodes[0].Providers(testContext(t), "last/rep") {
+			if len(set) != len(nodes) || set["node5"].URL != "tcp://127.0.0.1:1004" {
+				t.Errorf("providers are %v", set)
+			}
+			break
+		}
+		for _, n := range nodes {
+			if s := n.Stats(); s.Services.Rejected != 0 || s.Malformed != 0 || s.Services.FromStrangers != 0 {
+				t.Errorf("%s: %+v", n.Name(), s)
+			}
+		}
+	})
+}
+
+// TestOwnerRestarts: what an instance offered is gone with it, whatever its
+// successor's revision.
+func TestOwnerRestarts(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		nodes := startCluster(t, "node1", "node2", "node3")
+		advertiseMany(t, nodes[0], 300)
+		agree(t, nodes[0], nodes[1:]...)
+		var killed []string
+		for i := range 3 {
+			_ = nodes[0].Close()
+			killed = append(killed, nodes[0].key)
+			nodes[0] = start(t, "node1")
+			for k := range 100 { // fewer changes than the one before, and other names in part
+				advertise(t, nodes[0], fmt.Sprintf("name-%04d/pub", 200*i+k), fmt.Sprintf(":%d", 30000+100*i+k))
+			}
+			join(t, nodes[0], nodes[2])
+			agree(t, nodes[0], nodes[1:]...)
+			if len(offers(nodes[1], "node1")) != 100 {
+				t.Errorf("%d services", len(offers(nodes[1], "node1")))
+			}
+		}
+		for _, key := range killed { // or one of them would stand for the name again
+			testwait.For(t, "a start that was killed is given up", func() bool { return nodes[1].instanceStatus(key) == "" })
+		}
+		if err := nodes[0].Leave(testContext(t)); err != nil {
+			t.Fatal(err)
+		}
+		waitStatus(t, nodes[1], "node1", Left)
+		if got := offers(nodes[1], "node1"); len(got) != 100 || got["name-0450/pub"] != "tcp://127.0.0.1:30250" {
+			t.Errorf("the node that left offered %d services", len(got))
+		}
+		for set := range nodes[1].Providers(testContext(t), "name-0450/pub") {
+			if len(set) != 0 {
+				t.Errorf("providers after Leave are %v", set)
+			}
+			break
+		}
+		expectNoQueries(t, nodes[1])
+	})
+}
+
+// expectNoQueries fails if n still sends service queries.
+func expectNoQueries(t *testing.T, n *Node) {
+	t.Helper()
+	synctest.Wait()
+	before := n.Stats().Services.Asked
+	if time.Sleep(time.Minute); n.Stats().Services.Asked != before {
+		t.Error("the queries go on")
+	}
+}
+
+// TestServicesAfterPartition: both sides change while they are cut, one by few
+// names, one by more than the log of changes holds.
+func TestServicesAfterPartition(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWall()
+		a, b, c := w.start(t, "node1", 0), w.start(t, "node2", 1), w.start(t, "node3", 1)
+		join(t, b, a)
+		join(t, c, a)
+		converge(t, a, b, c)
+		advertiseMany(t, a, 100)
+		advertiseMany(t, b, 100)
+		agree(t, a, b, c)
+		agree(t, b, a, c)
+		w.set(true)
+		waitStatus(t, a, "node2", Failed)
+		waitStatus(t, b, "node1", Failed)
+		if len(offers(a, "node2")) != 100 {
+			t.Errorf("of a node that failed %d services are known", len(offers(a, "node2")))
+		}
+		for i := range 3 {
+			advertise(t, a, "name-0050/pub", fmt.Sprintf(":%d", 1+i))
+		}
+		for i := range servicesync.MaxChanges + 10 {
+			advertise(t, b, fmt.Sprintf("name-%04d/pub", 90+i%20), fmt.Sprintf(":%d", 1+i))
+		}
+		agree(t, b, c)
+		w.set(false)
+		converge(t, a, b, c)
+		agree(t, a, b, c)
+		agree(t, b, a, c)
+	})
+}
+
+// TestOwnerDiesDuringQuery: the owner never answers, and then it is gone.
+func TestOwnerDiesDuringQuery(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		h, err := seeds.ParseHostPort(muteListener(t))
+		if err != nil {
+			t.Fatal(err)
+		}
+		md := codec.Metadata{Name: "mute", Instance: 7, Epoch: 1, Services: map[string]string{"inline": ":1"}, Revision: 3}
+		peer := aliveOf(t, &md)
+		peer.Port = uint16(h.Port)
+		d := callbacks(n)
+		must(t, hear(n, peer))
+		testwait.For(t, "it is queried again and again", func() bool { s := n.Stats().Services; return s.Asked >= 3 && s.Lost >= 2 })
+		if got := offers(n, "mute"); len(got) != 1 {
+			t.Errorf("meanwhile it offers %v", got)
+		}
+		d.NotifyLeave(peer)
+		expectNoQueries(t, n)
+		if status(n, "mute") != Failed {
+			t.Errorf("status is %s", status(n, "mute"))
+		}
+	})
+}
+
+// TestQueriesGetLost: nothing gets through for a while.
+func TestQueriesGetLost(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWall()
+		owner, n := w.start(t, "node1", 0), w.start(t, "node2", 1)
+		join(t, n, owner)
+		converge(t, n, owner)
+		advertiseMany(t, owner, 50)
+		agree(t, owner, n)
+		gossip := recordOf(owner)
+		testwait.For(t, "gossip of them has arrived", func() bool { // later it would take back what comes below
+			n.mu.RLock()
+			defer n.mu.RUnlock()
+			return bytes.Equal(n.table.Get(owner.key).Raw, gossip)
+		})
+		before := offers(n, "node1")
+		w.set(true)
+		advertise(t, owner, "name-0040/pub", ":1")
+		owner.mu.RLock()
+		md := owner.self
+		owner.mu.RUnlock()
+		peer := aliveOf(t, &md) // gossip comes by another way
+		peer.Port = owner.transport.Advertise.Port()
+		must(t, hear(n, peer))
+		lost := n.Stats().Services.Lost
+		testwait.For(t, "a query gets lost", func() bool { return n.Stats().Services.Lost > lost })
+		if !maps.Equal(offers(n, "node1"), before) {
+			t.Error("what was known before is gone")
+		}
+		w.set(false)
+		agree(t, owner, n)
+	})
+}
+
+// tappedNode sends its service queries to a channel.
+type tappedNode struct {
+	fetchingNode
+	queries chan codec.ServiceQuery
+}
+
+func (n tappedNode) SendQuery(ctx context.Context, _ *roster.Record, q codec.ServiceQuery) {
+	select {
+	case n.queries <- q:
+	case <-ctx.Done():
+	}
+}
+
+func tapQueries(n *Node) <-chan codec.ServiceQuery {
+	tap := tappedNode{fetchingNode{n}, make(chan codec.ServiceQuery)}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.fetcher = servicesync.NewFetcher(tap, n.spawn, n.settings.profile.answer)
+	return tap.queries
+}
+
+// peerOf gives n a member with a revision. answer waits for a query, replies with a changed answer and returns the query.
+func peerOf(t testing.TB, n *Node, md *codec.Metadata) (answer func(change func(*codec.ServiceAnswer)) codec.ServiceQuery) {
+	queries := tapQueries(n)
+	must(t, hear(n, aliveOf(t, md)))
+	return func(change func(*codec.ServiceAnswer)) codec.ServiceQuery {
+		t.Helper()
+		q := testwait.Receive(t, "a query", queries)
+		a := codec.ServiceAnswer{Token: q.Token, Owner: md.Instance, Revision: md.Revision, Total: 1, Services: []codec.Service{{Name: "a", Endpoint: ":1"}}}
+		change(&a)
+		frame, err := a.Append(wire.Frame(wire.FrameAnswer))
+		must(t, err)
+		n.handleFrame(frame)
+		synctest.Wait()
+		return q
+	}
+}
+
+func TestBrokenAnswers(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		md := &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1, Revision: 5}
+		answer := peerOf(t, n, md)
+		for what, change := range map[string]func(*codec.ServiceAnswer){
+			"another instance": func(a *codec.ServiceAnswer) { a.Owner = 8 },
+			"an old revision":  func(a *codec.ServiceAnswer) { a.Revision = 4 },
+			"another base":     func(a *codec.ServiceAnswer) { a.Base, a.Revision = 3, 6 },
+		} {
+			rejected := n.Stats().Services.Rejected
+			answer(change)
+			if n.Stats().Services.Rejected != rejected+1 || len(offers(n, "node2")) != 0 {
+				t.Errorf("%s was taken: %v", what, offers(n, "node2"))
+			}
+		}
+		unasked := n.Stats().Services.Unasked
+		answer(func(a *codec.ServiceAnswer) { a.Token++ })
+		if n.Stats().Services.Unasked != unasked+1 {
+			t.Error("an answer that nobody requested was not counted")
+		}
+		answer(func(*codec.ServiceAnswer) {})
+		if got := offers(n, "node2"); len(got) != 1 || got["a"] != "tcp://127.0.0.1:1" {
+			t.Errorf("the right answer gave %v", got)
+		}
+		// Changes that do not add up: what was known stays, and all is requested.
+		md.Revision = 6
+		must(t, hear(n, aliveOf(t, md)))
+		answer(func(a *codec.ServiceAnswer) { a.Base, a.Total, a.Services[0].Name = 5, 3, "b" })
+		if got := offers(n, "node2"); len(got) != 1 {
+			t.Errorf("after a wrong total: %v", got)
+		}
+		if q := answer(func(a *codec.ServiceAnswer) { a.Services[0].Name = "c" }); q.Since != 0 {
+			t.Error("the query is not for the whole set")
+		}
+		if got := offers(n, "node2"); len(got) != 1 || got["c"] == "" {
+			t.Errorf("in the end: %v", got)
+		}
+		// One that is no answer at all, under the right token.
+		md.Revision = 7
+		must(t, hear(n, aliveOf(t, md)))
+		rejected := n.Stats().Services.Rejected
+		answer(func(a *codec.ServiceAnswer) {
+			b, err := a.Append([]byte{wire.FrameVersion, wire.FrameAnswer})
+			if err != nil {
+				t.Fatal(err)
+			}
+			n.handleFrame(append(b, "more"...))
+			a.Token++ // this one is not the answer
+		})
+		if n.Stats().Services.Rejected != rejected+1 {
+			t.Error("a malformed answer was not refused")
+		}
+		malformed := n.Stats().Malformed
+		n.handleFrame([]byte{wire.FrameVersion, wire.FrameAnswer, 2})
+		n.handleFrame([]byte{wire.FrameVersion, wire.FrameQuery, 2})
+		if n.Stats().Malformed != malformed+2 {
+			t.Error("another version was not counted")
+		}
+		// Nothing of it is wanted any more.
+		md.Revision = 0
+		must(t, hear(n, aliveOf(t, md)))
+		if got := offers(n, "node2"); len(got) != 0 {
+			t.Errorf("without a revision there are %v", got)
+		}
+	})
+}
+
+// At the limit, the services of departed members go first. Then answers are rejected.
+func TestSetsAreBounded(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		heavy := func(name string, instance uint64, status Status) *roster.Record {
+			r := testRecord(name, instance, 1, status)
+			r.Fetched = roster.Services{Bytes: roster.MaxWeight/2 - 1000}
+			return r
+		}
+		gone := heavy("gone", 100, Failed)
+		n.mu.Lock()
+		n.table.Put(heavy("live", 101, Alive))
+		n.table.Put(gone)
+		n.mu.Unlock()
+		services := manyNames(100)
+		fill := func(a *codec.ServiceAnswer) { a.Services, a.Total = services, len(services) }
+		answer := peerOf(t, n, &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1, Revision: 5})
+		answer(fill)
+		if len(offers(n, "node2")) != 100 || n.instance == 0 || n.table.Get(gone.Key).Fetched.Bytes != 0 {
+			t.Errorf("the departed did not give way: %d services", len(offers(n, "node2")))
+		}
+		n.mu.Lock()
+		n.table.Put(heavy("second", 102, Alive))
+		n.mu.Unlock()
+		answer = peerOf(t, n, &codec.Metadata{Name: "node3", Instance: 8, Epoch: 1, Revision: 5})
+		answer(fill)
+		if len(offers(n, "node3")) != 0 || n.Stats().Services.Rejected != 1 {
+			t.Errorf("more was taken than there is room for: %+v", n.Stats().Services)
+		}
+	})
+}
+
+// TestServicesLimit: at the cap the error is typed, and what was there stays.
+func TestServicesLimit(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		var limit *codec.LimitError
+		count := 0
+		for {
+			err := n.Advertise(fmt.Sprintf("name-%04d/pub", count), ":1")
+			if err == nil {
+				count++
+				continue
+			}
+			if !errors.As(err, &limit) || limit.Limit != codec.MaxServices || !strings.HasSuffix(err.Error(), "set of services is 4097 services, the limit is 4096 services") {
+				t.Fatalf("error is %v", err)
+			}
+			break
+		}
+		if s := n.Stats().Services; s.Own != count || count < codec.MaxServices {
+			t.Errorf("%d of %d services are there", s.Own, count)
+		}
+		revision := n.own.Revision
+		advertise(t, n, "name-4000/pub", ":2") // no new one
+		for i := 0; ; i++ {
+			err := n.Advertise(fmt.Sprintf("name-%04d/pub", 3999-i), "tls+tcp://[2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff]:12345")
+			if err == nil {
+				continue
+			}
+			if !errors.As(err, &limit) || limit.Limit != codec.MaxServiceSet || limit.Size <= limit.Limit {
+				t.Fatalf("error is %v", err)
+			}
+			if e, _ := n.Lookup("node1", fmt.Sprintf("name-%04d/pub", 3999-i)); e.URL != "tcp://127.0.0.1:1" || i < 1000 || n.own.Revision != revision+uint64(i)+1 {
+				t.Errorf("what was there is %v, the revision went from %d to %d", e, revision, n.own.Revision)
+			}
+			break
+		}
+		// All of it gets across.
+		b := start(t, "node2", anywhere)
+		join(t, b, n)
+		agree(t, n, b)
+		if err := n.Withdraw("name-0000/pub"); err != nil {
+			t.Fatal(err)
+		}
+		agree(t, n, b)
+	})
+}
+
+// Only the current instance of a name gets service queries, and the others share one rate of answers.
+func TestInstancesShareLimits(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		const instances = 8
+		queries := tapQueries(n)
+		d, peers := callbacks(n), make([]*memberlist.Node, instances)
+		for i := range peers {
+			peers[i] = aliveOf(t, &codec.Metadata{Name: "node2", Instance: uint64(i + 1), Epoch: uint64(i + 1), Revision: 1})
+			must(t, hear(n, peers[i]))
+		}
+		began, answers := time.Now(), 0
+		for range 20 {
+			for _, peer := range peers {
+				if n.acceptRequest(wire.Request{}, n.record(peer.Name)) {
+					answers++
+				}
+			}
+		}
+		// The latest instance, and all others, of whom each may have the first one at once.
+		if most := instances + 2*int(time.Since(began)/replyRate.Every+1); answers < instances || answers > most {
+			t.Errorf("%d answers, not %d to %d", answers, instances, most)
+		}
+		for i := instances - 1; i > 0; i-- {
+			if key := roster.Key("node2", testwait.Receive(t, "a query", queries).Owner); key != peers[i].Name {
+				t.Fatalf("queried is %s, not %s", key, peers[i].Name)
+			}
+			d.NotifyLeave(peers[i])
+		}
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		older := testRecord("node3", 1, 1, Alive)
+		older.Fetched = roster.Services{Bytes: roster.MaxWeight}
+		n.table.Put(older)
+		n.table.Put(testRecord("node3", 2, 2, Alive))
+		if err := n.table.Reserve(1000); err != nil {
+			t.Errorf("the services of an earlier instance do not give way: %v", err)
+		}
+	})
+}
+
+func TestObserverIsNotQueried(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		client := start(t, "client", asObserver)
+		advertiseMany(t, n, 50)
+		advertiseMany(t, client, 50)
+		join(t, client, n)
+		agree(t, n, client)
+		if s := n.Stats().Services; s.Asked != 0 {
+			t.Errorf("an observer was queried: %+v", s)
+		}
+	})
+}
+
+// Only members get answers, at a limited rate.
+func TestServing(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		advertiseMany(t, n, 1000)
+		peer := aliveOf(t, &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1})
+		must(t, hear(n, peer))
+		query := func(q codec.ServiceQuery) {
+			t.Helper()
+			frame, err := q.Append([]byte{wire.FrameVersion, wire.FrameQuery})
+			if err != nil {
+				t.Fatal(err)
+			}
+			n.handleFrame(frame)
+		}
+		good := codec.ServiceQuery{Token: 1, Owner: n.Instance(), From: "node2", FromInstance: 7, Since: n.own.Revision}
+		for _, change := range []func(*codec.ServiceQuery){
+			func(q *codec.ServiceQuery) { q.Owner++ },
+			func(q *codec.ServiceQuery) { q.From = "node3" },
+			func(q *codec.ServiceQuery) { q.FromInstance++ },
+			func(q *codec.ServiceQuery) { q.From, q.FromInstance = "node1", n.Instance() },
+		} {
+			q := good
+			change(&q)
+			query(q)
+		}
+		if s := n.Stats().Services; s.FromStrangers != 4 || s.Served != 0 {
+			t.Errorf("strangers: %+v", s)
+		}
+		testwait.For(t, "an answer", func() bool { query(good); return n.Stats().Services.Served == 1 })
+		good.Since = 0
+		for range 100 {
+			query(good)
+		}
+		if s := n.Stats().Services; s.Busy < 90 {
+			t.Errorf("too many queries: %+v", s)
+		}
+	})
+}
+
+// An unreachable host delays no other, under however many names it queries.
+func TestSlowReaders(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		slow := netip.MustParseAddr("127.0.0.9")
+		a := start(t, "node1", func(c *Config) {
+			c.hooks.network = &cutNetwork{cut: func(to netip.AddrPort) bool { return to.Addr() == slow }}
+		})
+		advertiseMany(t, a, 1000)
+		const names = 32
+		for i := range names {
+			q := codec.ServiceQuery{Token: 1, Owner: a.Instance(), From: fmt.Sprint("slow", i), FromInstance: 7, Stream: true}
+			peer := aliveOf(t, &codec.Metadata{Name: q.From, Instance: 7, Epoch: 1})
+			peer.Addr = slow.AsSlice()
+			must(t, hear(a, peer))
+			frame, err := q.Append([]byte{wire.FrameVersion, wire.FrameQuery})
+			if err != nil {
+				t.Fatal(err)
+			}
+			a.handleFrame(frame)
+		}
+		b := start(t, "node2")
+		join(t, b, a)
+		agree(t, a, b)
+		if a.Stats().Services.Unsent > 1 {
+			t.Error("node2 had its answer after all others")
+		}
+	})
+}
+
+// Queries without the name and the key of the cluster never arrive.
+func TestServicesNeedNameAndKey(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		key := withKey("0123456789abcdef")
+		owner := start(t, "owner", key)
+		advertiseMany(t, owner, 50)
+		q := codec.ServiceQuery{Token: 1, Owner: owner.Instance(), From: "nobody", FromInstance: 1}
+		frame, err := q.Append([]byte{wire.FrameVersion, wire.FrameQuery})
+		if err != nil {
+			t.Fatal(err)
+		}
+		to := testRecord("owner", 1, 1, Alive)
+		to.Addr = owner.transport.Advertise
+		for i, sender := range []*Node{
+			start(t, "no-key"),
+			start(t, "other-key", withKey("fedcba9876543210")),
+			start(t, "other-name", key, func(c *Config) { c.Cluster = "other" }),
+			start(t, "member", key), // the last one
+		} {
+			if owner.Stats().Services.FromStrangers != 0 {
+				t.Errorf("%d could query", i)
+			}
+			_ = sender.sendPacket(to, frame)
+			_ = sender.sendStream(testContext(t), to, frame)
+		}
+		testwait.For(t, "the one that may query is heard", func() bool { return owner.Stats().Services.FromStrangers >= 2 })
+		if got := owner.Stats().Services.FromStrangers; got != 2 {
+			t.Errorf("%d queries were heard, want 2", got)
+		}
+	})
+}
+
+// A peer with a recent revision gets the changes, any other the whole set.
+func TestChangesAreShort(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		advertiseMany(t, n, 1000)
+		parse := func(since uint64) codec.ServiceAnswer {
+			t.Helper()
+			b, _ := n.own.Answer(codec.ServiceQuery{Token: 1, Owner: 1, Since: since})
+			a, err := codec.ParseServiceAnswer(b)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return a
+		}
+		revision := n.own.Revision
+		if a := parse(0); a.Base != 0 || len(a.Services) != n.own.Len() || a.Revision != revision {
+			t.Errorf("all is %d services upon %d", len(a.Services), a.Base)
+		}
+		for i := range 10 {
+			advertise(t, n, "name-0500/pub", fmt.Sprintf(":%d", 1+i))
+		}
+		if err := n.Withdraw("name-0501/pub"); err != nil {
+			t.Fatal(err)
+		}
+		want := []codec.Service{{Name: "name-0500/pub", Endpoint: ":10"}, {Name: "name-0501/pub"}}
+		if a := parse(revision); a.Base != revision || !slices.Equal(a.Services, want) || a.Total != n.own.Len() || a.Revision != revision+11 {
+			t.Errorf("the changes are %+v", a)
+		}
+		if a := parse(revision + 11); a.Base != revision+11 || len(a.Services) != 0 {
+			t.Errorf("nothing new is %+v", a)
+		}
+		if a := parse(revision + 12); a.Base != 0 {
+			t.Errorf("the future is %+v", a)
+		}
+	})
+}
+
+func manyNames(count int) []codec.Service {
+	services := make([]codec.Service, count)
+	for i := range services {
+		services[i] = codec.Service{Name: fmt.Sprintf("name-%06d", i), Endpoint: fmt.Sprintf(":%d", 1+i)}
+	}
+	return services
+}

@@ -1,0 +1,136 @@
+package cluster
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// labeled puts a cluster's name before what a stream or a packet begins with.
+func labeled(n *Node, b []byte) []byte { return wire.Labeled(n.settings.Cluster, b) }
+
+// Announced sizes are checked for authenticated peers too.
+func TestAnnouncedSizes(t *testing.T) {
+	t.Parallel()
+	state := func(nodes byte) []byte { // so many times 2^24
+		return slices.Concat([]byte{wire.KindPushPull, 0x83, 0xa5}, []byte("Nodes"), []byte{0xce, nodes, 0, 0, 0, 0xac},
+			[]byte("UserStateLen"), []byte{0}, []byte{0xa4}, []byte("Join"), []byte{0xc2})
+	}
+	for name, with := range map[string]option{"open": func(*Config) {}, "keyed": withKey(testKey)} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := start(t, "node1", with)
+			for i, message := range [][]byte{
+				state(1),
+				state(0x7f),
+				slices.Concat([]byte{wire.KindUser, 0x81, 0xaa}, []byte("UserMsgLen"), []byte{0xd3, 0, 0, 0, 0, 0x7f, 0, 0, 0}),
+				{wire.KindCompress, 0x82},
+				{wire.KindPushPull, 0xde, 0, 1},                    // a map of another form
+				{wire.KindPushPull, 0x81, 0xa1, 'x', 0xdd, 1},      // a value that is no number
+				{wire.KindUser, 0x81, 0xd9, 200, 1, 2, 3, 4, 5, 6}, // a long name
+			} {
+				hungUpOn(t, n, labeled(n, message))
+				if got := n.Stats().StreamsRefused; got != uint64(i+1) {
+					t.Errorf("%d streams are refused after %d", got, i+1)
+				}
+			}
+			// Each of these ended the process when memberlist opened what was sealed.
+			hungUpOn(t, n, labeled(n, []byte{10, 0, 0, 0, 29, 1}))
+			hungUpOn(t, n, labeled(n, append([]byte{10, 0, 0, 0, 0}, make([]byte, 64)...)))
+			for i, message := range [][]byte{{}, labeled(n, []byte{wire.KindCompress, 1}), {wire.KindCompound, 1, 0, 2, wire.KindCompound, 0}} {
+				if len(message) == 0 && n.Keys() == nil {
+					message = []byte{wire.KindCompress} // an empty datagram is none
+				}
+				testwait.For(t, "a packet is refused", func() bool {
+					if _, err := n.transport.WriteTo(message, n.Addr()); err != nil { // sealed, as a member does it
+						t.Fatal(err)
+					}
+					return n.Stats().PacketsRefused > uint64(i)
+				})
+			}
+			join(t, start(t, "node2", with), n)
+		})
+	}
+}
+
+// hungUpOn sends message, as a member does, and waits until the node ends the stream.
+func hungUpOn(t *testing.T, n *Node, message []byte) {
+	t.Helper()
+	conn, err := net.Dial("tcp", n.Addr())
+	if err == nil {
+		conn, err = n.transport.Client(testContext(t), conn)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(testwait.Limit))
+	if _, err := conn.Write(message); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.Copy(io.Discard, conn); errors.Is(err, net.ErrClosed) || err != nil && strings.Contains(err.Error(), "timeout") {
+		t.Fatalf("it does not hang up: %v", err)
+	}
+}
+
+func TestLargeMessageOnSlowLink(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "a")
+		bag := attach(t, n, nil)
+		conn, err := n.transport.Network.DialContext(t.Context(), n.Addr())
+		must(t, err)
+		defer conn.Close()
+		frame := wire.Frame(wire.FrameDirect, make([]byte, 3<<20))
+		head := binary.BigEndian.AppendUint32(append([]byte{wire.KindUser, 0x81, 0xaa}, "UserMsgLen\xce"...), uint32(len(frame)))
+		for chunk := range slices.Chunk(append(labeled(n, head), frame...), 128<<10) {
+			_, err := conn.Write(chunk)
+			must(t, err)
+			time.Sleep(time.Second)
+		}
+		testwait.For(t, "the message", func() bool { return len(bag.got()) == 1 })
+	})
+}
+
+func TestOpenPlainStreamIsNotMute(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "a", withKey(testKey))
+		conn, err := n.transport.Network.DialContext(t.Context(), n.Addr())
+		must(t, err)
+		defer conn.Close()
+		_, err = conn.Write([]byte{wire.KindPushPull})
+		must(t, err)
+		time.Sleep(2 * mlnet.HandshakeTime)
+		if s := n.Stats().Strangers; s != (Strangers{PlainStreams: 1}) {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestTransportLimitsStreams(t *testing.T) {
+	t.Parallel()
+	n := start(t, "a")
+	n.transport.Streams.Acquire(t.Context(), nil, mlnet.MaxStreams)
+	conn, err := net.Dial("tcp", n.Addr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if _, err := conn.Write([]byte("x")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := conn.Read(make([]byte, 1)); err == nil {
+		t.Error("a stream over the limit stayed open")
+	}
+	if n := n.Stats().StreamsRefused; n != 1 {
+		t.Errorf("%d refused streams were counted", n)
+	}
+}

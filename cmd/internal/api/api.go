@@ -1,0 +1,101 @@
+// Package api is the agent's HTTP API and the client that the verbs use.
+//
+// The API has two doors:
+//
+//   - The control socket ([Listen], [Serve]) is a unix socket for the agent's user and root.
+//     [Choose] finds it, and [Client] implements [Agent] over it. Streams are lines of JSON.
+//   - The gateway ([ListenHTTP], [ServeHTTP]) is a TCP port for holders of a token. It serves
+//     only the routes with a public path. Streams are server-sent events or a websocket.
+//
+// Both share the routes (routes.go), their parameters (params.go), the handlers (handlers.go)
+// and the codes of a [Fault] (fault.go). Message bodies travel raw; all other bodies are JSON.
+//
+// At the gateway a request first passes the connection limit (conns.go) and the checks of host
+// name, origin and token (guard.go). Memory, streams and times are bounded (limits.go), and
+// [HTTPStats] counts the rejections. Tests compare openapi.json with every response of the gateway.
+package api
+
+import (
+	"context"
+	"io"
+	"iter"
+	"time"
+)
+
+// MaxMessage is the largest body of a message, in bytes.
+const MaxMessage = 1 << 20
+
+// Mail has the calls that any member can serve, with or without an agent.
+// Each call ends with its context. Every error is a *Fault.
+type Mail interface {
+	Diagnostics
+
+	// Members lists the known nodes, sorted by name.
+	Members(ctx context.Context) ([]Member, error)
+	// Groups lists the members of one group, or of all if group is empty.
+	Groups(ctx context.Context, group string) ([]GroupMember, error)
+	// Send returns nil when the receiver has handled the message.
+	Send(ctx context.Context, to Target, body []byte) error
+	// Request returns the receiver's reply.
+	Request(ctx context.Context, to Target, body []byte) ([]byte, error)
+	// Push returns nil when the message is queued for the receiver.
+	Push(ctx context.Context, to Target, body []byte) error
+	// Ping measures a round trip to a node.
+	Ping(ctx context.Context, to Target) (Pong, error)
+	// Publish sends to the subscribers of topic. An error means that there is no receipt.
+	// [Published.Check] judges the receipt.
+	Publish(ctx context.Context, topic string, o PublishOptions, body []byte) (Published, error)
+	// Broadcast sends to all other nodes. An error means that nothing was sent.
+	// The Receipt names the members that missed a reliable broadcast.
+	Broadcast(ctx context.Context, topic string, reliable bool, body []byte) (Receipt, error)
+	// BroadcastTo is a reliable Broadcast to the members of a group, which may include this node.
+	BroadcastTo(ctx context.Context, group, topic string, body []byte) (Receipt, error)
+}
+
+// Agent is a running node. Its sequences end without an error when ctx ends,
+// and with one when the agent stops. The caller must end ctx.
+type Agent interface {
+	Mail
+	Outbox
+
+	// Info describes the agent.
+	Info(ctx context.Context) (Info, error)
+	// Recipients lists the members of the group to.Node.
+	Recipients(ctx context.Context, to Target) (Recipients, error)
+	// Join contacts seeds and returns how many answered.
+	Join(ctx context.Context, seeds []string) (int, error)
+	// Forget removes members that left or failed from the list and returns their names.
+	Forget(ctx context.Context, names []string) ([]string, error)
+	// Leave leaves the cluster and stops the agent.
+	Leave(ctx context.Context) error
+	// Tags changes the node's tags and returns all of them.
+	Tags(ctx context.Context, change TagChange) (map[string]string, error)
+	// Keys changes or lists the gossip keys of all nodes.
+	Keys(ctx context.Context, change KeyChange) (KeyReport, error)
+
+	// Events yields the cluster's changes. It subscribes when called, before the loop begins.
+	Events(ctx context.Context) iter.Seq2[Event, error]
+	// Listen yields a listener's records. It attaches when called, before the loop begins.
+	Listen(ctx context.Context, opts ListenOptions) iter.Seq2[Record, error]
+	// Subscribe is Listen for published messages, with one pattern and at most one group.
+	// Its first record follows when all publishers know of it.
+	Subscribe(ctx context.Context, opts ListenOptions) iter.Seq2[Record, error]
+	// Answer acknowledges or fails message seq of a listener.
+	Answer(ctx context.Context, session string, seq uint64, a Answer) error
+
+	// Providers yields all nodes that offer service, this one included, now and after each change.
+	Providers(ctx context.Context, service string) iter.Seq2[Providers, error]
+	// Lookup returns where node offers service.
+	Lookup(ctx context.Context, node, service string) (Provider, error)
+	// Offer advertises a local process's service until ctx or the loop ends, and yields once when
+	// it is advertised. A service of another session fails with CodeTaken. An earlier offer of
+	// the same session is replaced and ends with CodeCanceled.
+	Offer(ctx context.Context, o Offer) iter.Seq2[Provider, error]
+
+	// Pipe connects in and out to a stream, which it opens to to.Node within the given time.
+	// Without a node it accepts the next stream on to.Topic. It calls begun once, with the peer.
+	//
+	// Pipe returns when ctx ends, or when both directions have ended and the peer has received
+	// all that was read from in. It closes in when the peer accepts no more.
+	Pipe(ctx context.Context, to Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error
+}

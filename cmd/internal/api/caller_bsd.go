@@ -1,0 +1,14 @@
+//go:build darwin || freebsd
+
+package api
+
+import "golang.org/x/sys/unix"
+
+// callerID is the user at the other end of a unix socket.
+func callerID(fd uintptr) (int, error) {
+	cred, err := unix.GetsockoptXucred(int(fd), unix.SOL_LOCAL, unix.LOCAL_PEERCRED)
+	if err != nil {
+		return 0, err
+	}
+	return int(cred.Uid), nil
+}

@@ -1,0 +1,12 @@
+package api
+
+import "syscall"
+
+// callerID is the user at the other end of a unix socket.
+func callerID(fd uintptr) (int, error) {
+	cred, err := syscall.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, syscall.SO_PEERCRED)
+	if err != nil {
+		return 0, err
+	}
+	return int(cred.Uid), nil
+}

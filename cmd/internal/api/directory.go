@@ -1,0 +1,347 @@
+package api
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"iter"
+	"maps"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+)
+
+const (
+	offerTime  = 5 * time.Second        // that Advertise gives the agent
+	lookupTime = 1 * time.Second        // that Lookup gives it
+	retryFirst = 100 * time.Millisecond // to ask an agent again that went away; doubles
+	retryMost  = 2 * time.Second
+	rejoinTime = 10 * time.Second // that an agent which came back has to find its cluster again
+)
+
+// Directory is the sp.Node of a process that is not a node: it looks up and advertises
+// services through an agent. Its methods may be called concurrently.
+//
+// A Directory survives a restart of the agent and then advertises its services again. It keeps
+// the known providers meanwhile, and for ten more seconds while the new instance rejoins.
+type Directory struct {
+	client   *Client
+	name     string
+	bindHost string
+	identity *identity.Identity // the agent's; nil when it has none
+	session  string
+	say      func(string)
+	rejoin   time.Duration // rejoinTime, shorter in tests
+
+	ctx     context.Context // ends with Close
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	mu     sync.Mutex
+	offers map[string]*offering
+	away   bool // the agent, as far as was said
+}
+
+// offering is a service that is advertised.
+type offering struct {
+	cancel context.CancelFunc
+	done   chan struct{}
+}
+
+// OpenDirectory returns the Directory of the agent behind c, or a *Fault. c must outlive it.
+//
+// say receives a sentence when the agent is lost, is back, or rejects a service that it
+// accepted before. say must not block.
+func OpenDirectory(ctx context.Context, c *Client, say func(string)) (*Directory, error) {
+	info, err := c.Info(ctx)
+	if err != nil {
+		return nil, err
+	}
+	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), say: say, rejoin: rejoinTime, offers: make(map[string]*offering)}
+	if info.Identity != nil {
+		if d.identity, err = identity.Load(info.Identity.Dir); err != nil {
+			return nil, NewFault(CodeRefused, "", "the identity of "+info.Name+" cannot be read: "+err.Error()+"; run this command as the agent's user", err)
+		}
+	}
+	d.ctx, d.cancel = context.WithCancel(context.Background())
+	if d.identity != nil {
+		d.running.Go(d.keepIdentity)
+	}
+	return d, nil
+}
+
+// identityEvery is how often the files of the identity are looked at.
+const identityEvery = 10 * time.Second
+
+// keepIdentity reloads the identity until Close. The agent reads the same files and logs their errors.
+func (d *Directory) keepIdentity() {
+	tick := time.NewTicker(identityEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			_, _ = d.identity.Reload()
+		case <-d.ctx.Done():
+			return
+		}
+	}
+}
+
+// Identity returns the identity of the agent's node, or nil if it has none.
+func (d *Directory) Identity() *identity.Identity { return d.identity }
+
+// Close withdraws all services and ends the sequences of Providers. It returns nil and
+// may be called again.
+func (d *Directory) Close() error {
+	d.cancel()
+	d.running.Wait()
+	return nil
+}
+
+// Name is the name of the agent's node.
+func (d *Directory) Name() string { return d.name }
+
+// BindHost is the IP address, or wildcard, that services of the agent's node listen on.
+func (d *Directory) BindHost() string { return d.bindHost }
+
+// Advertise offers service until Withdraw, Close or the end of this process. endpoint is a URL,
+// or ":PORT" on the agent's host. It replaces this Directory's earlier offer of service.
+//
+// The error is a *Fault: CodeTaken if another process offers service on this node,
+// CodeUnreachable without an agent.
+func (d *Directory) Advertise(service, endpoint string) error {
+	_ = d.Withdraw(service)
+	ctx, cancel := context.WithCancel(d.ctx)
+	o := &offering{cancel: cancel, done: make(chan struct{})}
+	d.mu.Lock()
+	if d.ctx.Err() != nil || d.offers[service] != nil {
+		d.mu.Unlock()
+		cancel()
+		return withdrawn(service)
+	}
+	d.offers[service] = o
+	first := make(chan error, 1)
+	d.running.Add(1)
+	d.mu.Unlock()
+	go func() { // ended by Withdraw and Close
+		defer d.running.Done()
+		defer close(o.done)
+		d.hold(ctx, Offer{Session: d.session, Service: service, Endpoint: endpoint}, first)
+		select {
+		case first <- withdrawn(service): // before the agent had answered
+		default:
+		}
+	}()
+	timer := time.NewTimer(offerTime)
+	defer timer.Stop()
+	var err error
+	select {
+	case err = <-first:
+		if err == nil {
+			return nil
+		}
+	case <-timer.C:
+		err = NewFault(CodeUnreachable, "", "offering "+strconv.Quote(service)+" failed: the agent at "+d.client.Path()+" does not answer; it may be stopped or overloaded", nil)
+	}
+	d.forget(service, o)
+	return err
+}
+
+func withdrawn(service string) *Fault {
+	return NewFault(CodeCanceled, "", "offering "+strconv.Quote(service)+" failed: it was withdrawn, or offered once more, at the same time", nil)
+}
+
+// Withdraw ends the offer of service, if there is one. It does not wait for the agent.
+func (d *Directory) Withdraw(service string) error {
+	d.mu.Lock()
+	o := d.offers[service]
+	d.mu.Unlock()
+	if o != nil {
+		d.forget(service, o)
+	}
+	return nil
+}
+
+func (d *Directory) forget(service string, o *offering) {
+	o.cancel()
+	<-o.done
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.offers[service] == o {
+		delete(d.offers, service)
+	}
+}
+
+// hold keeps o advertised until ctx ends. first receives the result of the first attempt;
+// if that fails, hold returns.
+func (d *Directory) hold(ctx context.Context, o Offer, first chan<- error) {
+	told := false
+	d.persist(ctx, func(begun func()) (bool, error) {
+		for _, err := range d.client.Offer(ctx, o) {
+			if err != nil {
+				if !told {
+					first <- err
+				}
+				return told, err
+			}
+			begun()
+			if !told {
+				told = true
+				first <- nil
+			}
+		}
+		return true, nil
+	})
+}
+
+// Providers yields all nodes that offer service, now and after each change, until ctx or
+// the Directory ends. The last set stays valid while the agent is away.
+func (d *Directory) Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint] {
+	return func(yield func(map[string]codec.Endpoint) bool) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer context.AfterFunc(d.ctx, cancel)()
+		sets := make(chan view)
+		done := make(chan struct{})
+		go func() { // ended by the cancel below, and waited for
+			defer close(done)
+			d.follow(ctx, service, sets)
+		}()
+		defer func() { cancel(); <-done }()
+		var shown, known, kept map[string]codec.Endpoint
+		var rejoined <-chan time.Time
+		for {
+			select {
+			case v := <-sets:
+				if v.first && shown != nil {
+					kept, rejoined = shown, time.After(d.rejoin)
+				}
+				known = v.set
+			case <-rejoined:
+				kept, rejoined = nil, nil
+			case <-ctx.Done():
+				return
+			}
+			next := make(map[string]codec.Endpoint, len(known)+len(kept))
+			maps.Copy(next, kept)
+			maps.Copy(next, known)
+			if shown != nil && maps.Equal(shown, next) {
+				continue
+			}
+			shown = next
+			if !yield(maps.Clone(next)) {
+				return
+			}
+		}
+	}
+}
+
+// Lookup says where node offers service. The error is a *Fault; its method NodeFailed
+// reports whether the node died. An agent that does not answer within a second is
+// CodeUnreachable.
+func (d *Directory) Lookup(node, service string) (codec.Endpoint, error) {
+	ctx, cancel := context.WithTimeout(d.ctx, lookupTime)
+	defer cancel()
+	at, err := d.client.Lookup(ctx, node, service)
+	if err != nil {
+		return codec.Endpoint{}, err
+	}
+	return at.endpoint()
+}
+
+// view is an agent's set of providers. first marks the first set of a connection.
+type view struct {
+	set   map[string]codec.Endpoint
+	first bool
+}
+
+func (p Provider) endpoint() (codec.Endpoint, error) {
+	instance, err := strconv.ParseUint(p.Instance, 16, 64)
+	if err != nil {
+		return codec.Endpoint{}, NewFault(CodeInternal, "", "the agent names an instance "+strconv.Quote(p.Instance)+"; \"parley info\" tells its version", err)
+	}
+	return codec.Endpoint{URL: p.URL, Instance: instance}, nil
+}
+
+// follow reads the sets of one agent after the other.
+func (d *Directory) follow(ctx context.Context, service string, sets chan<- view) {
+	d.persist(ctx, func(begun func()) (bool, error) {
+		first := true
+		for p, err := range d.client.Providers(ctx, service) {
+			if err != nil {
+				return true, err
+			}
+			begun()
+			v := view{first: first, set: make(map[string]codec.Endpoint, len(p.Providers))}
+			for node, at := range p.Providers {
+				e, err := at.endpoint()
+				if err != nil {
+					return true, err
+				}
+				v.set[node] = e
+			}
+			first = false
+			select {
+			case sets <- v:
+			case <-ctx.Done():
+				return false, nil
+			}
+		}
+		return true, nil
+	})
+}
+
+// persist repeats do with a growing pause, until ctx ends or do returns false.
+// do calls begun once the agent has accepted it.
+func (d *Directory) persist(ctx context.Context, do func(begun func()) (again bool, err error)) {
+	wait, refused := retryFirst, false
+	for {
+		again, err := do(func() {
+			wait, refused = retryFirst, false
+			d.isBack()
+		})
+		if !again || ctx.Err() != nil {
+			return
+		}
+		var f *Fault
+		switch {
+		case errors.As(err, &f) && f.Code == CodeUnreachable:
+			d.isAway(f)
+		case err != nil && !refused:
+			refused = true
+			d.isBack()
+			d.say(err.Error() + "; trying again")
+		}
+		timer := time.NewTimer(wait)
+		select {
+		case <-timer.C:
+		case <-ctx.Done():
+			timer.Stop()
+			return
+		}
+		wait = min(2*wait, retryMost)
+	}
+}
+
+// isAway says once that the agent is away, and isBack that it is there again.
+func (d *Directory) isAway(f *Fault) {
+	d.mu.Lock()
+	said := d.away
+	d.away = true
+	d.mu.Unlock()
+	if !said {
+		d.say(f.Message + "; trying again")
+	}
+}
+
+func (d *Directory) isBack() {
+	d.mu.Lock()
+	away := d.away
+	d.away = false
+	d.mu.Unlock()
+	if away {
+		d.say("the agent is back")
+	}
+}

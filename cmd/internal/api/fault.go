@@ -1,0 +1,174 @@
+package api
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+)
+
+// Code is the stable name of a way to fail. Scripts may rely on it.
+type Code string
+
+// The ways to fail. The table below gives each its exit code.
+const (
+	CodeInternal      Code = "internal"          // an unexpected error
+	CodeUsage         Code = "usage"             // the call itself is wrong
+	CodeCanceled      Code = "canceled"          // the caller gave up
+	CodeUnreachable   Code = "agent_unreachable" // no agent, or it does not answer
+	CodeAmbiguous     Code = "agent_ambiguous"   // several agents, and none was selected
+	CodeUnknownNode   Code = "unknown_node"      // no member has the name
+	CodeEmptyGroup    Code = "empty_group"       // the group has no live member
+	CodeNodeLeft      Code = "node_left"         // the node has left the cluster
+	CodeNodeFailed    Code = "node_failed"       // the node stopped answering probes
+	CodeTimeout       Code = "timeout"           // the deadline or the time to live has passed
+	CodeNoReply       Code = "no_reply"          // the connection to the node could not be made, or broke
+	CodePartial       Code = "partial"           // some of many failed
+	CodeHandlerFailed Code = "handler_failed"    // the handler returned an error
+	CodeNoListener    Code = "no_listener"       // the receiver has no listener for the topic
+	CodeNoService     Code = "no_service"        // the node has no mailbox
+	CodeRefused       Code = "refused"           // another node answered, or the keys differ
+	CodeBusy          Code = "busy"              // a limit was reached
+	CodeTaken         Code = "name_taken"        // another process on this node offers the service
+	CodeNameConflict  Code = "name_conflict"     // another node has taken the name of the agent
+	CodeTooLarge      Code = "too_large"         // over a size limit
+	CodeNoOutbox      Code = "no_outbox"         // the agent has no data directory
+	CodeNoMessage     Code = "no_such_message"   // in the outbox
+	CodeDiskFull      Code = "disk_full"         // no space for the message
+	CodeStorage       Code = "storage"           // what is on disk cannot be read or written, or is damaged
+
+	codeUnauthorized Code = "unauthorized"       // gateway: no token, or a wrong one
+	codeForbidden    Code = "forbidden"          // gateway: the host name or the origin is not allowed
+	codeNoPath       Code = "no_such_path"       // gateway: no public route has the path
+	codeMethod       Code = "method_not_allowed" // gateway: the path has another method
+)
+
+// table gives each code its exit code and its HTTP status; but see statusNoRetry.
+var table = map[Code]struct{ exit, http int }{
+	CodeInternal:      {1, http.StatusInternalServerError},
+	CodeUsage:         {1, http.StatusBadRequest},
+	CodeCanceled:      {1, 499},
+	CodeUnreachable:   {2, http.StatusServiceUnavailable},
+	CodeAmbiguous:     {2, http.StatusServiceUnavailable},
+	CodeUnknownNode:   {3, http.StatusNotFound},
+	CodeEmptyGroup:    {3, http.StatusNotFound},
+	CodeNodeLeft:      {4, http.StatusGone},
+	CodeNodeFailed:    {4, http.StatusBadGateway},
+	CodeTimeout:       {5, http.StatusGatewayTimeout},
+	CodeNoReply:       {5, http.StatusBadGateway},
+	CodePartial:       {6, statusNoRetry},
+	CodeHandlerFailed: {7, statusNoRetry},
+	CodeNoListener:    {7, http.StatusBadGateway},
+	CodeNoService:     {7, http.StatusBadGateway},
+	CodeRefused:       {8, http.StatusBadGateway},
+	CodeBusy:          {8, http.StatusTooManyRequests},
+	CodeTaken:         {8, http.StatusConflict},
+	CodeTooLarge:      {9, http.StatusRequestEntityTooLarge},
+	CodeNameConflict:  {10, http.StatusConflict},
+	CodeNoOutbox:      {1, http.StatusBadRequest},
+	CodeNoMessage:     {1, http.StatusNotFound},
+	CodeDiskFull:      {8, http.StatusInsufficientStorage},
+	CodeStorage:       {1, http.StatusInternalServerError},
+	codeUnauthorized:  {8, http.StatusUnauthorized},
+	codeForbidden:     {8, http.StatusForbidden},
+	codeNoPath:        {1, http.StatusNotFound},
+	codeMethod:        {1, http.StatusMethodNotAllowed},
+}
+
+// Outcomes of a message, as an error reports them.
+const (
+	NotDelivered  = "NOT DELIVERED"  // not handled, and never will be
+	Unknown       = "UNKNOWN"        // it may or may not have been handled
+	HandlerFailed = "HANDLER FAILED" // the handler ran and failed
+)
+
+// Fault is the error of a call, for people and for scripts. Both doors send it as JSON.
+type Fault struct {
+	Code    Code     `json:"code"`              // stable
+	Exit    int      `json:"exit,omitempty"`    // exit code of a verb; the gateway omits it
+	Message string   `json:"message"`           // one sentence: what was tried, on whom, what to do next
+	Outcome string   `json:"outcome,omitempty"` // of the message, if there was one
+	Receipt *Receipt `json:"receipt,omitempty"` // of a partial broadcast at the gateway
+
+	Published *Published `json:"published,omitempty"` // the receipt of a publish
+
+	cause    error
+	status   int  // overrides the HTTP status of Code
+	rejected bool // by the API itself, before the agent was called
+}
+
+// NewFault makes a Fault with the exit code that belongs to code. outcome may be
+// empty, and so may cause, which does not cross the socket.
+func NewFault(code Code, outcome, message string, cause error) *Fault {
+	return &Fault{Code: code, Exit: ExitCode(code), Message: message, Outcome: outcome, cause: cause}
+}
+
+func (f *Fault) Error() string { return f.Message }
+
+// Unwrap returns the cause, nil for a fault that crossed the socket.
+func (f *Fault) Unwrap() error { return f.cause }
+
+// NodeFailed reports whether the node that the call was about has died.
+func (f *Fault) NodeFailed() bool { return f.Code == CodeNodeFailed }
+
+// Codes returns all codes, sorted.
+func Codes() []Code { return slices.Sorted(maps.Keys(table)) }
+
+// ExitCode is the exit code for c; 1 for a code that is not known here.
+func ExitCode(c Code) int {
+	if row, ok := table[c]; ok {
+		return row.exit
+	}
+	return 1
+}
+
+// statusNoRetry answers a call whose message was or may have been handled. curl --retry,
+// proxies and client libraries repeat 408, 429 and most of 5xx by themselves, but not this.
+const statusNoRetry = http.StatusFailedDependency
+
+func (f *Fault) httpStatus() int {
+	if f.Outcome == Unknown || f.Outcome == HandlerFailed {
+		return statusNoRetry
+	}
+	return cmp.Or(f.status, table[f.Code].http, http.StatusInternalServerError)
+}
+
+func (f *Fault) withStatus(status int) *Fault {
+	f.status = status
+	return f
+}
+
+// reject returns the fault for a call that does not reach the agent.
+func reject(code Code, format string, args ...any) *Fault {
+	f := NewFault(code, "", fmt.Sprintf(format, args...), nil)
+	f.rejected = true
+	return f
+}
+
+func usage(format string, args ...any) *Fault { return reject(CodeUsage, format, args...) }
+
+// TooLarge returns the Fault for a body over MaxMessage. size is text, such as "2000000 bytes".
+func TooLarge(what, size string) *Fault {
+	return NewFault(CodeTooLarge, NotDelivered, fmt.Sprintf(
+		"%s is too large (%s): %s, and the limit is %d bytes; send it in parts, or send where to fetch it",
+		what, NotDelivered, size, MaxMessage), nil)
+}
+
+// asFault returns a new Fault that reports err. If the call carried a message, a
+// rejection is NOT DELIVERED and an unexpected error is UNKNOWN.
+func asFault(err error, message bool) *Fault {
+	f := NewFault(CodeInternal, "", err.Error(), err)
+	if known, ok := errors.AsType[*Fault](err); ok {
+		*f = *known
+	} else if message {
+		f.Outcome = Unknown
+	}
+	if message && f.rejected {
+		f.Outcome = NotDelivered
+	}
+	f.Message = strings.ToValidUTF8(f.Message, "\uFFFD")
+	return f
+}

@@ -1,0 +1,64 @@
+package api
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"time"
+)
+
+// What a stranger calls a file stays in the directory, and is seen there.
+func TestFileCheck(t *testing.T) {
+	for name, ok := range map[string]bool{
+		"a": true, "report 2.tar.gz": true, "ünïcode": true, strings.Repeat("x", 180): true,
+		"": false, ".": false, "..": false, ".hidden": false, "a/b": false, "/a": false, "../a": false, `a\b`: false,
+		"c:x": false, "a\nb": false, "a\x1b": false, "a\x00": false, strings.Repeat("x", 181): false,
+	} {
+		f := File{Name: name, Size: 1}
+		if err := f.Check(); (err == nil) != ok {
+			t.Errorf("%q: %v", name, err)
+		}
+	}
+	if f := (File{Name: "a", Size: -1}); f.Check() == nil {
+		t.Error("a file of less than nothing")
+	}
+}
+
+func TestLines(t *testing.T) {
+	var b bytes.Buffer
+	want := File{Name: "a\nb", Size: 7, Modified: time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)}
+	if err := WriteLine(&b, want); err != nil {
+		t.Fatal(err)
+	}
+	b.WriteString("the bytes")
+	r := bufio.NewReader(&b)
+	var got File
+	if err := ReadLine(r, &got); err != nil || got != want {
+		t.Errorf("%+v, %v", got, err)
+	}
+	if rest, _ := r.ReadString(0); rest != "the bytes" {
+		t.Errorf("%q is left", rest)
+	}
+	for _, bad := range []string{"", `{"name":"a"`, "{}x\n", strings.Repeat("x", 5000) + "\n"} {
+		if err := ReadLine(bufio.NewReader(strings.NewReader(bad)), &got); err == nil {
+			t.Errorf("%.20q is a line", bad)
+		}
+	}
+}
+
+func TestUntil(t *testing.T) {
+	over := errors.New("over")
+	ctx, cancel := context.WithCancelCause(t.Context())
+	r := Until(ctx, strings.NewReader("ab"))
+	if _, err := io.ReadFull(r, make([]byte, 1)); err != nil {
+		t.Error(err)
+	}
+	cancel(over)
+	if n, err := r.Read(make([]byte, 1)); n != 0 || err != over {
+		t.Errorf("%d bytes, %v", n, err)
+	}
+}

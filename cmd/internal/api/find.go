@@ -1,0 +1,197 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+)
+
+// EnvSocketDir is the variable that names the only directory for control sockets.
+// Agents create theirs in it, and verbs search no other.
+const EnvSocketDir = "PARLEY_SOCKET_DIR"
+
+const suffix = ".sock"
+
+// systemRoot precedes the well-known directories. Tests replace it.
+var systemRoot = "/"
+
+// Dir returns the directory in which an agent creates its socket by default: $PARLEY_SOCKET_DIR,
+// else "parley" in $XDG_RUNTIME_DIR, else "parley-UID" in the directory for temporary files.
+func Dir() string {
+	if dir := os.Getenv(EnvSocketDir); dir != "" {
+		if abs, err := filepath.Abs(dir); err == nil {
+			return abs
+		}
+		return dir
+	}
+	if dir := os.Getenv("XDG_RUNTIME_DIR"); filepath.IsAbs(dir) {
+		if info, err := os.Stat(dir); err == nil && info.IsDir() {
+			return filepath.Join(dir, "parley")
+		}
+	}
+	return tempDir()
+}
+
+func tempDir() string { return filepath.Join(os.TempDir(), "parley-"+userID()) }
+
+func loginDir(uid string) string { return filepath.Join(systemRoot, "run/user", uid, "parley") }
+
+func serviceDir() string { return filepath.Join(systemRoot, "run/parley") }
+
+// PathIn returns the path of the socket of the agent name in dir.
+func PathIn(dir, name string) string { return filepath.Join(dir, name+suffix) }
+
+// sparePath returns where the socket at path moves when the user's last logout removes its
+// directory. It is empty for a socket outside the login's runtime directory.
+func sparePath(path string) string {
+	dir := filepath.Dir(path)
+	if os.Getenv(EnvSocketDir) != "" || dir == tempDir() || dir != Dir() && dir != loginDir(userID()) {
+		return ""
+	}
+	return filepath.Join(tempDir(), filepath.Base(path))
+}
+
+// userDirs returns the existing directories that Dir yields for uid, which may be "*": in a
+// login, under cron or a service manager, and on macOS.
+func userDirs(uid string) (dirs []string) {
+	for _, pattern := range []string{
+		loginDir(uid), filepath.Join(systemRoot, "tmp", "parley-"+uid), filepath.Join(systemRoot, "var/folders/*/*/T", "parley-"+uid),
+	} {
+		matches, _ := filepath.Glob(pattern) // a bad pattern matches nothing
+		dirs = append(dirs, matches...)
+	}
+	return dirs
+}
+
+// trustedUsers returns the users whose agents a verb selects by itself: this one and the
+// caller of sudo. Any other user could pose as an agent to read root's messages.
+func trustedUsers() []string {
+	if uid := os.Getenv("SUDO_UID"); os.Geteuid() == 0 && digits(uid) {
+		return []string{userID(), uid}
+	}
+	return []string{userID()}
+}
+
+// searchDirs returns the directories that verbs search, Dir first.
+func searchDirs() []string {
+	dirs := []string{Dir()}
+	if os.Getenv(EnvSocketDir) != "" || runtime.GOOS == "windows" {
+		return dirs
+	}
+	others := []string{tempDir()}
+	for _, uid := range trustedUsers() {
+		others = append(others, userDirs(uid)...)
+	}
+	for _, dir := range append(others, serviceDir()) {
+		if !slices.Contains(dirs, dir) {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
+}
+
+// checkDir verifies that dir, if it exists, is a directory that only its owner can write.
+// The owner must be one of owners, if any are given.
+func checkDir(dir string, owners ...string) error {
+	info, err := os.Lstat(dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return fmt.Errorf("control directory: %w", err)
+	case !info.IsDir():
+		return fmt.Errorf("control directory %s is not a directory; remove it, or choose a socket with --socket", dir)
+	}
+	if err := checkOwner(info, owners); err != nil {
+		return fmt.Errorf("control directory %s %w; choose a socket elsewhere with --socket", dir, err)
+	}
+	return nil
+}
+
+// Found is the name and the socket of a running agent.
+type Found struct{ Name, Path string }
+
+// Agents lists the running agents that Choose can select, those in Dir first. A name is listed
+// once. If Dir is unsafe or unreadable that is an error; other such directories are skipped.
+func Agents() (found []Found, err error) {
+	for i, dir := range searchDirs() {
+		owners := trustedUsers()
+		if dir == serviceDir() {
+			owners = nil // only root can create it and give it to a service
+		}
+		var entries []fs.DirEntry
+		if err = checkDir(dir, owners...); err == nil {
+			entries, err = os.ReadDir(dir)
+		}
+		if i == 0 && err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		for _, e := range entries {
+			name, ok := strings.CutSuffix(e.Name(), suffix)
+			if ok && !slices.ContainsFunc(found, func(f Found) bool { return f.Name == name }) && Live(PathIn(dir, name)) {
+				found = append(found, Found{Name: name, Path: PathIn(dir, name)})
+			}
+		}
+	}
+	return found, nil
+}
+
+// Choose returns the socket that a verb uses: path, else that of the agent with the given name,
+// else that of the only agent. Agents in Dir take precedence. Every error is a *Fault.
+func Choose(path, agent string) (string, error) {
+	if path != "" {
+		if err := checkLength(path); err != nil {
+			return "", NewFault(CodeUsage, "", err.Error(), err)
+		}
+		return path, nil
+	}
+	found, err := Agents()
+	if err != nil {
+		return "", NewFault(CodeUnreachable, "", err.Error(), err)
+	}
+	var names []string
+	own := 0
+	for _, f := range found {
+		if agent != "" && f.Name == agent {
+			return f.Path, nil
+		}
+		if filepath.Dir(f.Path) == Dir() {
+			own++
+		}
+		names = append(names, f.Name)
+	}
+	list := strings.Join(names, ", ")
+	switch {
+	case agent != "" && len(found) > 0:
+		return "", notFound(fmt.Sprintf("no agent called %q", agent), "running here: "+list)
+	case agent != "":
+		return "", notFound(fmt.Sprintf("no agent called %q", agent), `start it with "parley agent --name NAME"`)
+	case len(found) == 0:
+		return "", notFound("no agent", `start one with "parley agent", or reach the cluster without an agent with --join HOST:PORT`)
+	case len(found) == 1 || own == 1:
+		return found[0].Path, nil
+	}
+	return "", NewFault(CodeAmbiguous, "", fmt.Sprintf(
+		"%d agents run here: %s; say which one with --agent NAME (or PARLEY_AGENT)", len(found), list), nil)
+}
+
+// notFound reports a failed search. It names a socket of another user, if this one can see any.
+func notFound(what, next string) *Fault {
+	searched := searchDirs()
+	text := fmt.Sprintf("%s runs here (looked in %s); %s; for an agent of another user or directory, set --socket or PARLEY_SOCKET",
+		what, strings.Join(searched, ", "), next)
+	if len(searched) > 1 {
+		for _, dir := range userDirs("*") {
+			if sockets, _ := filepath.Glob(PathIn(dir, "*")); len(sockets) > 0 && !slices.Contains(searched, dir) {
+				text += fmt.Sprintf(" (another user has %q)", sockets[0])
+				break
+			}
+		}
+	}
+	return NewFault(CodeUnreachable, "", text, nil)
+}

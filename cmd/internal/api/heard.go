@@ -1,0 +1,95 @@
+package api
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"io"
+	"time"
+	"unicode/utf8"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Heard is the JSON form of a Message for users, with the same fields.
+// Exactly one of Body and Base64 is set.
+type Heard struct {
+	Time   time.Time `json:"time"`
+	Kind   string    `json:"kind"`
+	ID     string    `json:"id"`
+	From   string    `json:"from"` // empty when Plain
+	Proven bool      `json:"proven,omitempty"`
+	Plain  bool      `json:"plain,omitempty"`
+	Remote string    `json:"remote,omitempty"`
+	Group  string    `json:"group,omitempty"`
+	Topic  string    `json:"topic"`
+	Size   int       `json:"size"` // of the body, in bytes
+
+	Headers codec.Headers `json:"headers,omitzero"`
+
+	Body   *string `json:"body,omitempty"`
+	Base64 *string `json:"body_base64,omitempty"`
+}
+
+// Heard returns m for JSON.
+func (m Message) Heard() Heard {
+	h := m.head()
+	h.Body, h.Base64 = BodyText(m.Body)
+	return h
+}
+
+// head is m for JSON without its body.
+func (m Message) head() Heard {
+	return Heard{Time: m.Time, Kind: m.Kind, ID: m.ID, From: m.From, Proven: m.Proven, Plain: m.Plain, Remote: m.Remote, Group: m.Group, Topic: m.Topic, Size: len(m.Body), Headers: m.Headers}
+}
+
+// piece is how much of a body WriteJSON encodes at a time, in bytes; a multiple of three,
+// so that base64 has no padding in the middle.
+const piece = 24 << 10
+
+// WriteJSON writes m.Heard() as JSON. It encodes the body in pieces, so a slow reader holds
+// no copy of a body that all listeners share.
+func (m Message) WriteJSON(w io.Writer) error {
+	start, err := json.Marshal(m.head())
+	if err != nil {
+		return err
+	}
+	text, field := utf8.Valid(m.Body), `,"body_base64":"`
+	if text {
+		field = `,"body":"`
+	}
+	if _, err := w.Write(append(start[:len(start)-1], field...)); err != nil {
+		return err
+	}
+	for rest := m.Body; len(rest) > 0; {
+		n := min(len(rest), piece)
+		var encoded []byte
+		if text {
+			for n < len(rest) && !utf8.RuneStart(rest[n]) {
+				n--
+			}
+			quoted, err := json.Marshal(string(rest[:n]))
+			if err != nil {
+				return err
+			}
+			encoded = quoted[1 : len(quoted)-1]
+		} else {
+			encoded = base64.StdEncoding.AppendEncode(nil, rest[:n])
+		}
+		if _, err := w.Write(encoded); err != nil {
+			return err
+		}
+		rest = rest[n:]
+	}
+	_, err = io.WriteString(w, `"}`)
+	return err
+}
+
+// BodyText returns body as text if it is UTF-8, and in base64 otherwise. The other result is nil.
+func BodyText(body []byte) (text, encoded *string) {
+	if utf8.Valid(body) {
+		s := string(body)
+		return &s, nil
+	}
+	s := base64.StdEncoding.EncodeToString(body)
+	return nil, &s
+}

@@ -1,0 +1,48 @@
+package api
+
+import (
+	"bytes"
+	"encoding/json"
+	"strings"
+	"testing"
+)
+
+func TestHeard(t *testing.T) {
+	for body, want := range map[string]string{
+		"":          `{"time":"0001-01-01T00:00:00Z","kind":"send","id":"","from":"n1","topic":"t","size":0,"body":""}`,
+		"h\u00e9\n": `{"time":"0001-01-01T00:00:00Z","kind":"send","id":"","from":"n1","topic":"t","size":4,"body":"hé\n"}`,
+		"\xff\x00":  `{"time":"0001-01-01T00:00:00Z","kind":"send","id":"","from":"n1","topic":"t","size":2,"body_base64":"/wA="}`,
+	} {
+		got, err := json.Marshal(Message{Kind: "send", From: "n1", Topic: "t", Body: []byte(body)}.Heard())
+		if err != nil || string(got) != want {
+			t.Errorf("%q: got %s (%v), want %s", body, got, err, want)
+		}
+	}
+}
+
+// Piece by piece it is the same.
+func TestWriteJSON(t *testing.T) {
+	for _, body := range []string{
+		"", "h\u00e9\n<\"", "\xff\x00", strings.Repeat("\u00e9", piece), "x" + strings.Repeat("\U0001f600", piece),
+		strings.Repeat("x", piece), strings.Repeat("\xff", piece), strings.Repeat("\xff", 2*piece+1), strings.Repeat("\u2028", piece) + "\xff",
+	} {
+		m := Message{Kind: "send", From: "n1", Topic: "t", Body: []byte(body)}
+		want, err := json.Marshal(m.Heard())
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got bytes.Buffer
+		if err := m.WriteJSON(&got); err != nil || !bytes.Equal(got.Bytes(), want) {
+			t.Errorf("%d bytes, %.10q: got %.200s (%v), want %.200s", len(body), body, got.Bytes(), err, want)
+		}
+	}
+}
+
+// One that no node has sent says so, and where it came from.
+func TestHeardPlain(t *testing.T) {
+	got, err := json.Marshal(Message{Kind: "push", Plain: true, Remote: "192.0.2.1:4000"}.Heard())
+	want := `{"time":"0001-01-01T00:00:00Z","kind":"push","id":"","from":"","plain":true,"remote":"192.0.2.1:4000","topic":"","size":0,"body":""}`
+	if err != nil || string(got) != want {
+		t.Errorf("got %s (%v), want %s", got, err, want)
+	}
+}

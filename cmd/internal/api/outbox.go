@@ -1,0 +1,127 @@
+package api
+
+import (
+	"context"
+	"iter"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Outbox has the calls on an agent's outbox. Without a data directory they fail with
+// CodeNoOutbox. A message's ID has the form "node2/17". Every error is a *Fault.
+type Outbox interface {
+	// OutboxPut stores a message for a node that need not be there. nil means that it is
+	// on disk, and will be delivered.
+	OutboxPut(ctx context.Context, to Target, body []byte) (Stored, error)
+
+	// OutboxList yields the messages without bodies, sorted by receiver and number.
+	// node selects one receiver, and dead the messages that were set aside.
+	OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[OutboxEntry, error]
+
+	// OutboxShow returns a message with its body.
+	OutboxShow(ctx context.Context, id string) (OutboxEntry, error)
+
+	// OutboxRemove deletes a message and returns it without the body.
+	OutboxRemove(ctx context.Context, id string) (OutboxEntry, error)
+
+	// OutboxRetry requeues a message that was set aside and returns its new ID.
+	// A waiting message is tried at once.
+	OutboxRetry(ctx context.Context, id string) (string, error)
+}
+
+// OutboxInfo summarizes an agent's outbox.
+type OutboxInfo struct {
+	Waiting   uint64 `json:"waiting"`     // messages
+	Receivers uint64 `json:"receivers"`   // nodes with waiting messages
+	Bytes     uint64 `json:"bytes"`       // in use
+	Limit     uint64 `json:"limit_bytes"` // for Bytes
+	SetAside  uint64 `json:"set_aside"`   // messages
+}
+
+// Stored is the result of OutboxPut.
+type Stored struct {
+	ID       string   `json:"id"`                // such as "node2/17"
+	Receiver string   `json:"receiver"`          // alive, left, failed, unknown, or starting: alive without a mailbox
+	Similar  []string `json:"similar,omitempty"` // unknown: names that were perhaps meant
+	Warning  string   `json:"warning,omitempty"` // why the message may wait for long
+}
+
+// States of a receiver that are not those of a Member.
+const (
+	ReceiverUnknown  = "unknown"
+	ReceiverStarting = "starting"
+)
+
+// OutboxEntry is a message in an outbox.
+type OutboxEntry struct {
+	ID           string     `json:"id"`                  // such as "node2/17"
+	Node         string     `json:"node"`                // the receiver: a node or a group
+	Member       string     `json:"member,omitempty"`    // of that group, while it has the message
+	State        string     `json:"state"`               // waiting, or why it was set aside: expired, failed, damaged, unknown
+	Topic        string     `json:"topic"`               // as sent
+	Key          string     `json:"key,omitempty"`       // idempotency key
+	Size         int        `json:"size"`                // of the body, in bytes
+	Put          time.Time  `json:"put"`                 // when it was stored
+	TTL          int64      `json:"ttl_ms,omitempty"`    // milliseconds; 0: no limit
+	Expires      *time.Time `json:"expires,omitempty"`   // while it waits
+	SetAside     *time.Time `json:"set_aside,omitempty"` // when delivery was given up
+	Attempts     int        `json:"attempts"`            // failures of its handler
+	MaybeHandled bool       `json:"maybe_handled"`       // its receiver may have seen it
+	Why          string     `json:"why,omitempty"`       // the reason for State
+	Content      []byte     `json:"content,omitempty"`   // the body; OutboxShow only
+}
+
+// StateWaiting is the State of an OutboxEntry that was not set aside.
+const StateWaiting = "waiting"
+
+// OutboxPut stores a message in the agent's outbox.
+func (c *Client) OutboxPut(ctx context.Context, to Target, body []byte) (s Stored, err error) {
+	q := to.query()
+	q.Set(paramOnce, strconv.FormatBool(to.Once))
+	err = c.call(ctx, Unknown, http.MethodPost, pathOutbox, q, body, &s)
+	return s, err
+}
+
+// OutboxList yields what is in the agent's outbox.
+func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[OutboxEntry, error] {
+	entries := streamOf[OutboxEntry](ctx, c, http.MethodGet, pathOutbox, url.Values{
+		paramNode: {node}, paramDead: {strconv.FormatBool(dead)},
+	})
+	return func(yield func(OutboxEntry, error) bool) {
+		for e, err := range entries {
+			if err == nil && e.ID == "" || !yield(e, err) {
+				return
+			}
+		}
+		if ctx.Err() != nil { // which other streams may end with
+			yield(OutboxEntry{}, NewFault(CodeTimeout, "", "the list is not complete: there was no time for the rest; give it more with --timeout", ctx.Err()))
+		}
+	}
+}
+
+// messagePath returns the path of a message. The tag of a group may have any character.
+func messagePath(id string) string {
+	slash := max(strings.LastIndexByte(id, '/'), 0)
+	return pathOutbox + "/" + url.PathEscape(id[:slash]) + id[slash:]
+}
+
+// OutboxShow returns a message of the agent's outbox.
+func (c *Client) OutboxShow(ctx context.Context, id string) (e OutboxEntry, err error) {
+	err = c.call(ctx, "", http.MethodGet, messagePath(id), nil, nil, &e)
+	return e, err
+}
+
+// OutboxRemove takes a message out of the agent's outbox.
+func (c *Client) OutboxRemove(ctx context.Context, id string) (e OutboxEntry, err error) {
+	err = c.call(ctx, "", http.MethodDelete, messagePath(id), nil, nil, &e)
+	return e, err
+}
+
+// OutboxRetry has the agent try a message again.
+func (c *Client) OutboxRetry(ctx context.Context, id string) (now string, err error) {
+	err = c.call(ctx, "", http.MethodPost, messagePath(id), nil, nil, &now)
+	return now, err
+}

@@ -1,0 +1,36 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/pattern"
+)
+
+// CheckPattern returns an error if a listener's pattern would not match what its author means.
+// The grammar is that of unicast.Mux. For a wildcard of NATS, MQTT or AMQP the error names the form that works.
+func CheckPattern(p string) error {
+	if err := codec.ValidTopic(p); err != nil {
+		return err
+	}
+	var cure string
+	switch err, ours := pattern.Check(p), pattern.Translate(p); {
+	case strings.HasPrefix(p, "$"):
+		cure = "topics that begin with '$' are reserved"
+	case strings.TrimSpace(p) != p:
+		cure = "remove the blanks around it"
+	case err != nil:
+		cure = err.Error()
+	case ours != p:
+		cure = fmt.Sprintf("the only wildcard is a star, as in %q", ours)
+	default:
+		return nil
+	}
+	return fmt.Errorf("%q matches nothing; %s", p, cure)
+}
+
+// isLaterPattern reports whether p is beyond the agents of the first release, which know only "*" and a final ".*".
+func isLaterPattern(p string) bool {
+	return p != "*" && strings.Contains(strings.TrimSuffix(p, ".*"), "*")
+}

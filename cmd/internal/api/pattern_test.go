@@ -1,0 +1,29 @@
+package api
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestForeignWildcards(t *testing.T) {
+	for _, pattern := range []string{"", "*", "orders.*", "orders", "orders*", "orders/*", "orders.*.eu", "*.new", "orders/new", "lang.c++", "#general", "a->b", "two words"} {
+		if err := CheckPattern(pattern); err != nil {
+			t.Errorf("%q: %v", pattern, err)
+		}
+	}
+	for cure, patterns := range map[string][]string{
+		`as in "orders.*"`: {"orders.>", "orders.#"},
+		`as in "orders/*"`: {"orders/#", "orders/+", "orders/+/eu"},
+		`as in "*"`:        {"#", ">", "+/new"},
+		"one whole token":  {"orders.**", "or*ders", "**"},
+		"reserved":         {"$SYS.>", "$outbox"},
+		"blanks":           {"orders.new ", " orders"},
+		"control":          {"orders\r"},
+	} {
+		for _, pattern := range patterns {
+			if err := CheckPattern(pattern); err == nil || !strings.Contains(err.Error(), cure) {
+				t.Errorf("%q: %v, want %s", pattern, err, cure)
+			}
+		}
+	}
+}

@@ -1,0 +1,118 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+)
+
+// door is what the servers of the control socket and of the gateway have in common.
+type door struct {
+	agent   Agent
+	log     *slog.Logger
+	limits  limits
+	stats   counters
+	http    *http.Server
+	ctx     context.Context    // parent of every call
+	stop    context.CancelFunc // cancels the calls in progress
+	closing chan struct{}      // closed when Close begins
+	serving sync.WaitGroup
+}
+
+func newDoor(h http.Handler, a Agent, log *slog.Logger, lim limits, headerBytes int) *door {
+	ctx, cancel := context.WithCancel(context.Background())
+	return &door{agent: a, log: log, limits: lim, ctx: ctx, stop: cancel, closing: make(chan struct{}), http: &http.Server{
+		Handler:                      h,
+		DisableGeneralOptionsHandler: true,
+		ReadHeaderTimeout:            lim.header, // streams have no end, so each call sets the other deadlines
+		IdleTimeout:                  lim.idle,
+		MaxHeaderBytes:               headerBytes,
+		BaseContext:                  func(net.Listener) context.Context { return ctx },
+		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+	}}
+}
+
+// accept serves l until l or the door is closed.
+func (d *door) accept(l net.Listener) {
+	d.serving.Go(func() {
+		if err := d.http.Serve(l); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
+			d.log.Error("the API no longer accepts connections", "addr", l.Addr().String(), "err", err)
+		}
+	})
+}
+
+// Server serves an Agent on its control socket.
+type Server struct {
+	*door
+	socket *Socket
+	once   sync.Once
+}
+
+// Serve starts serving a on s. The Server owns s, and restores its files if they are removed.
+func Serve(s *Socket, a Agent, log *slog.Logger) *Server {
+	return serveSocket(s, a, log, defaultLimits())
+}
+
+func serveSocket(s *Socket, a Agent, log *slog.Logger, lim limits) *Server {
+	srv := &Server{socket: s}
+	srv.door = newDoor(srv, a, log, lim, maxLocalHeader)
+	srv.accept(ownListener{s.home.listener, log})
+	srv.serving.Go(srv.keepSocket)
+	return srv
+}
+
+// keepSocket restores the socket until Close. A logout or a cleaner of /tmp may remove it.
+func (s *Server) keepSocket() {
+	tick := time.NewTicker(s.limits.restore)
+	defer tick.Stop()
+	for failing := false; ; {
+		select {
+		case <-tick.C:
+		case <-s.closing:
+			return
+		}
+		l, err := s.socket.restore()
+		if l != nil {
+			s.log.Warn("the control socket was removed; created it again", "socket", l.Addr().String())
+			s.accept(ownListener{l, s.log})
+		}
+		if err != nil && !failing {
+			s.log.Error("the control socket was removed and cannot be restored; retrying", "socket", s.socket.Path, "err", err)
+		}
+		failing = err != nil
+	}
+}
+
+// ServeHTTP answers one request of a caller that the listener has authenticated.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	c := &call{door: s.door, w: w, r: r}
+	var err error
+	if c.findRoute(); c.route.handle != nil {
+		err = c.run()
+	} else {
+		err = usage("the agent has no %.20s %.80s and may be of another version; compare \"parley version\" with \"parley info\"", r.Method, r.URL.Path)
+	}
+	if err != nil {
+		f := asFault(err, c.route.message)
+		_ = c.respond(f.httpStatus(), f)
+	}
+}
+
+// Close gives calls in progress a second to finish, ends the streams and removes the socket.
+func (s *Server) Close() error {
+	s.once.Do(func() { close(s.closing) })
+	defer time.AfterFunc(s.limits.drain, s.stop).Stop()
+	ctx, cancel := context.WithTimeout(context.Background(), s.limits.drain+s.limits.closeGrace)
+	defer cancel()
+	err := s.http.Shutdown(ctx)
+	if err != nil {
+		err = s.http.Close()
+	}
+	s.stop()
+	s.serving.Wait()
+	return errors.Join(err, s.socket.Close())
+}

@@ -1,0 +1,246 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// probeTime bounds the check whether a process listens on a socket.
+const probeTime = time.Second
+
+// Socket is an agent's control socket, with its lock and the gateway's token file beside it.
+type Socket struct {
+	Path string // where Listen created it; see Current
+
+	mu    sync.Mutex
+	home  binding
+	spare binding // bound once home cannot be restored; see sparePath
+	token string  // empty: no token file
+}
+
+// binding is a socket at one path. The lock gives the right to create and remove its files.
+type binding struct {
+	path     string
+	private  bool  // the directory must belong to this user alone
+	lock     *lock // nil while unbound
+	listener net.Listener
+}
+
+// LiveError reports that an agent already listens on the socket at Path.
+type LiveError struct{ Path, Detail string }
+
+func (e *LiveError) Error() string {
+	return fmt.Sprintf("an agent already runs with the control socket %s%s", e.Path, e.Detail)
+}
+
+// Listen creates the socket at path with mode 0600, and a missing directory with mode 0700.
+// It replaces a stale socket and returns a *LiveError for one in use.
+//
+// Of concurrent callers one wins: the one that locks the file beside the socket.
+// The kernel releases that lock when the process ends.
+func Listen(path string) (*Socket, error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return nil, fmt.Errorf("control socket: %w", err)
+	}
+	if err := checkLength(path); err != nil {
+		return nil, err
+	}
+	dir := filepath.Dir(path)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("control directory: %w", err)
+	}
+	s := &Socket{Path: path, home: binding{path: path, private: dir == Dir()}, spare: binding{path: sparePath(path), private: true}}
+	if err := s.home.bind(); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// Current returns the path at which the socket is reachable now. It differs from Path
+// while a logout has removed the runtime directory.
+func (s *Socket) Current() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.home.lock == nil && s.spare.lock != nil {
+		return s.spare.path
+	}
+	return s.Path
+}
+
+// keepToken writes the token file, which then lives as long as the socket.
+func (s *Socket) keepToken(token string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.token = token
+	return writeToken(tokenPath(s.Path), token)
+}
+
+func tokenPath(socket string) string { return strings.TrimSuffix(socket, suffix) + ".token" }
+
+func lockPath(socket string) string { return socket + ".lock" }
+
+// restore creates missing files again and returns the listener if it is a new one.
+// A spare stays bound after home is back, because clients may have its path.
+func (s *Socket) restore() (net.Listener, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l, err := s.home.restore(s.token)
+	if s.home.lock == nil && s.spare.path != "" {
+		return s.spare.restore(s.token)
+	}
+	return l, err
+}
+
+// Close stops listening and removes the files, unless another agent has the path by now.
+// It may be called again.
+func (s *Socket) Close() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return errors.Join(s.spare.unbind(s.token), s.home.unbind(s.token))
+}
+
+func (b *binding) restore(token string) (l net.Listener, err error) {
+	if b.lock == nil || !b.lock.held() || missing(b.path) {
+		_ = b.unbind(token) // bind reports what is still in the way
+		if err := b.bind(); err != nil {
+			return nil, err
+		}
+		l = b.listener
+	}
+	if token != "" && (l != nil || missing(tokenPath(b.path))) {
+		err = writeToken(tokenPath(b.path), token)
+	}
+	return l, err
+}
+
+func (b *binding) bind() error {
+	dir := filepath.Dir(b.path)
+	// The parent is not created: a login's runtime directory is the system's to make.
+	if err := os.Mkdir(dir, 0o700); err != nil && missing(dir) {
+		return fmt.Errorf("control directory: %w", err)
+	}
+	if b.private {
+		if err := checkDir(dir, userID()); err != nil {
+			return err
+		}
+		if os.Getenv(EnvSocketDir) == "" { // a directory that the user chose keeps its mode
+			if err := os.Chmod(dir, 0o700); err != nil {
+				return fmt.Errorf("control directory: %w", err)
+			}
+		}
+	}
+	lock, err := acquire(lockPath(b.path))
+	if errors.Is(err, errLocked) {
+		return &LiveError{Path: b.path}
+	}
+	if err != nil {
+		return fmt.Errorf("control socket %s: %w", b.path, err)
+	}
+	if b.listener, err = listenUnix(b.path); err != nil {
+		lock.release()
+		return err
+	}
+	b.lock = lock
+	return nil
+}
+
+// unbind releases the lock last, so that it never removes a file of the next agent.
+func (b *binding) unbind(token string) (err error) {
+	if b.lock == nil {
+		return nil
+	}
+	_ = b.listener.Close() // the server may have closed it
+	if b.lock.held() {
+		if token != "" {
+			err = removeFile(tokenPath(b.path))
+		}
+		err = errors.Join(err, removeFile(b.path))
+	}
+	b.lock.release()
+	b.lock = nil
+	return err
+}
+
+func listenUnix(path string) (net.Listener, error) {
+	info, err := os.Lstat(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil:
+		return nil, fmt.Errorf("control socket: %w", err)
+	case !isSocket(info):
+		return nil, fmt.Errorf("control socket: %s exists and is not a socket; remove it, or choose another --socket", path)
+	case Live(path):
+		return nil, &LiveError{Path: path, Detail: " (of another program, or of an older version)"}
+	default:
+		if err := os.Remove(path); err != nil {
+			return nil, fmt.Errorf("stale control socket: %w", err)
+		}
+	}
+	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error { return c.Control(restrict) }}
+	l, err := lc.Listen(context.Background(), "unix", path)
+	if err != nil {
+		return nil, fmt.Errorf("control socket: %w", err)
+	}
+	if err := os.Chmod(path, 0o600); err != nil {
+		_ = l.Close()
+		return nil, fmt.Errorf("control socket: %w", err)
+	}
+	l.(*net.UnixListener).SetUnlinkOnClose(false) // see unbind
+	return l, nil
+}
+
+func missing(path string) bool {
+	_, err := os.Lstat(path)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+func removeFile(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// isSocket allows for Windows, which reports a socket as an irregular file.
+func isSocket(info fs.FileInfo) bool {
+	return info.Mode()&fs.ModeSocket != 0 || runtime.GOOS == "windows" && info.Mode()&fs.ModeIrregular != 0
+}
+
+// checkLength refuses a path that the kernel would cut.
+func checkLength(path string) error {
+	limit := 107
+	if runtime.GOOS != "linux" && runtime.GOOS != "windows" {
+		limit = 103
+	}
+	if len(path) > limit {
+		return fmt.Errorf("control socket: the path %s has %d bytes, and a unix socket's can have %d; choose a shorter one with --socket", path, len(path), limit)
+	}
+	return nil
+}
+
+// Live reports whether a process listens on the socket at path.
+func Live(path string) bool {
+	c, err := net.DialTimeout("unix", path, probeTime)
+	if err != nil {
+		// A full backlog belongs to a process that lives, but may be suspended.
+		return errors.Is(err, syscall.EAGAIN) || isTimeout(err)
+	}
+	_ = c.Close()
+	return true
+}
+
+func isTimeout(err error) bool {
+	var t net.Error
+	return errors.As(err, &t) && t.Timeout()
+}

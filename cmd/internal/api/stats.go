@@ -1,0 +1,55 @@
+package api
+
+import (
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/status"
+)
+
+// HTTPStats are a gateway's counters since it started.
+type HTTPStats struct {
+	Connections        int    // open now
+	ConnectionsRefused uint64 // over the limit for all, or for one network
+	Requests           uint64 // including rejected ones
+	HostRefused        uint64 // a host name that is not the gateway's
+	OriginRefused      uint64 // a web page that is not allowed
+	Unauthorized       uint64 // no token or ticket, or a wrong one
+	TooLarge           uint64 // bodies over the limit
+	TooSlow            uint64 // bodies that did not arrive in time
+	Busy               uint64 // calls refused because a limit was reached
+	Streams            int    // event streams and websockets, open now
+	StreamsRefused     uint64 // over the limit
+	StreamsCutOff      uint64 // ended because the client did not read, or did not answer a ping
+	StreamsLost        uint64 // events and messages that slow streams missed
+	Panics             uint64 // recovered in handlers
+}
+
+type counters struct {
+	connectionsRefused, requests, hostRefused, originRefused, unauthorized      atomic.Uint64
+	tooLarge, tooSlow, busy, streamsRefused, streamsCutOff, streamsLost, panics atomic.Uint64
+	streams                                                                     atomic.Int64
+}
+
+// Usage returns the gateway's limits and their use.
+func (g *HTTPServer) Usage() []status.Limit {
+	g.bodies.mu.Lock()
+	bodies := g.limits.bodies - g.bodies.left
+	g.bodies.mu.Unlock()
+	return []status.Limit{
+		{Name: "http_connections", Used: int64(g.conns.count()), Max: int64(g.limits.conns)},
+		{Name: "http_streams", Used: g.stats.streams.Load(), Max: int64(g.limits.streams)},
+		{Name: "http_body_bytes", Unit: "bytes", Used: int64(bodies), Max: int64(g.limits.bodies)},
+	}
+}
+
+// Stats returns what the gateway has counted.
+func (g *HTTPServer) Stats() HTTPStats {
+	c := &g.stats
+	return HTTPStats{
+		Connections: g.conns.count(), ConnectionsRefused: c.connectionsRefused.Load(), Requests: c.requests.Load(),
+		HostRefused: c.hostRefused.Load(), OriginRefused: c.originRefused.Load(), Unauthorized: c.unauthorized.Load(),
+		TooLarge: c.tooLarge.Load(), TooSlow: c.tooSlow.Load(), Busy: c.busy.Load(),
+		Streams: int(c.streams.Load()), StreamsRefused: c.streamsRefused.Load(), StreamsCutOff: c.streamsCutOff.Load(),
+		StreamsLost: c.streamsLost.Load(), Panics: c.panics.Load(),
+	}
+}

@@ -1,0 +1,99 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+)
+
+const (
+	pathPublish   = "/v1/publish"
+	pathSubscribe = "/v1/subscribe"
+	pathTopic     = "/v1/topics/{topic}"
+
+	paramAcked   = "acked"
+	paramKeep    = "keep"
+	paramRequire = "require"
+)
+
+// PublishOptions are the options of pubsub.Topics.Publish.
+type PublishOptions struct {
+	Acked, Keep, Require bool
+}
+
+// Published is a pubsub.Receipt.
+type Published struct {
+	Topic    string             `json:"topic"`
+	Nodes    int                `json:"nodes"`
+	Groups   int                `json:"groups"`
+	Complete bool               `json:"complete"`
+	Handled  []string           `json:"handled,omitempty"`
+	Failed   map[string]Failure `json:"failed,omitempty"`
+	Lacking  []string           `json:"lacking,omitempty"`
+	Down     []string           `json:"down,omitempty"`
+	Denied   []string           `json:"denied,omitempty"`
+	Similar  string             `json:"similar,omitempty"` // without subscribers: a near topic that has some, or else a near pattern
+}
+
+// Hint names Similar at the end of a sentence, or is empty.
+func (p Published) Hint() string {
+	if p.Similar == "" {
+		return ""
+	}
+	if strings.Contains(p.Similar, "*") {
+		return fmt.Sprintf("; it does not match %q, which has subscribers", p.Similar)
+	}
+	return fmt.Sprintf("; did you mean %q?", p.Similar)
+}
+
+// Check returns the fault that the receipt amounts to, or nil.
+func (p Published) Check(o PublishOptions) error {
+	var f *Fault
+	switch {
+	case o.Acked && len(p.Failed) > 0:
+		f = NewFault(CodePartial, "", fmt.Sprintf("publish to %q failed for %d of %d receivers; the receipt says why", p.Topic, len(p.Failed), p.Nodes+p.Groups), nil)
+	case o.Acked && !p.Complete:
+		f = NewFault(CodePartial, "", fmt.Sprintf(`publish to %q may have missed subscribers at %s, which did not answer; run "parley doctor"`, p.Topic, strings.Join(p.Lacking, ", ")), nil)
+	case o.Require && p.Nodes+p.Groups == 0:
+		hint := p.Hint()
+		if hint == "" {
+			hint = `; run "parley subscribe" on any node`
+		}
+		f = NewFault(CodeNoListener, NotDelivered, fmt.Sprintf("publish to %q failed (%s): it has no subscribers%s", p.Topic, NotDelivered, hint), nil)
+	default:
+		return nil
+	}
+	f.Published = &p
+	return f
+}
+
+// Publish sends to the subscribers of topic.
+func (c *Client) Publish(ctx context.Context, topic string, o PublishOptions, body []byte) (p Published, err error) {
+	q := url.Values{paramTopic: {topic}, paramAcked: {strconv.FormatBool(o.Acked)}, paramKeep: {strconv.FormatBool(o.Keep)}}
+	err = c.call(ctx, Unknown, http.MethodPost, pathPublish, q, body, &p)
+	return p, err
+}
+
+// Subscribe yields the records of a subscription until ctx ends.
+func (c *Client) Subscribe(ctx context.Context, opts ListenOptions) iter.Seq2[Record, error] {
+	return c.records(ctx, pathSubscribe, opts)
+}
+
+func (c *call) publish(ctx context.Context) (any, error) {
+	p, err := c.agent.Publish(ctx, c.to.Topic, c.publishing, c.body)
+	if err != nil || c.gateway == nil { // the command line judges a receipt itself
+		return p, err
+	}
+	if !c.publishing.Acked {
+		c.status = http.StatusAccepted
+	}
+	return p, p.Check(c.publishing)
+}
+
+func (c *call) subscribe(ctx context.Context) (any, error) {
+	return streamLines(c, c.agent.Subscribe(ctx, c.listener))
+}

@@ -1,0 +1,194 @@
+package api
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Identity describes a node's certificate and gossip keys.
+type Identity struct {
+	Dir    string            `json:"dir"`            // of the identity's files
+	Serial string            `json:"serial"`         // of the certificate
+	From   time.Time         `json:"from"`           // start of validity
+	Until  time.Time         `json:"until"`          // end of validity
+	Tags   map[string]string `json:"tags,omitempty"` // certified tags
+	Keys   []string          `json:"keys"`           // IDs of the gossip keys, the active one first
+
+	Refusal *Refusal `json:"refusal,omitempty"` // the latest, until a peer accepts the certificate
+}
+
+// Refusal reports that a peer has rejected this node's certificate.
+type Refusal struct {
+	Node   string    `json:"node"`   // the peer
+	Time   time.Time `json:"time"`   // of the rejection
+	Reason string    `json:"reason"` // the cause, for people
+	Remedy string    `json:"remedy"` // what to do next
+}
+
+// Gateway describes an agent's HTTP gateway.
+type Gateway struct {
+	URL       string `json:"url"`                  // for clients on this machine
+	Addr      string `json:"addr"`                 // the bound address
+	TokenFile string `json:"token_file,omitempty"` // empty unless the agent generated the token
+}
+
+// Limits are the largest bodies that an agent sends, in bytes.
+type Limits struct {
+	Message int `json:"message_bytes"`               // of any message
+	Gossip  int `json:"best_effort_broadcast_bytes"` // of a broadcast by gossip
+}
+
+// Member is one node of the cluster.
+type Member struct {
+	Name     string            `json:"name"`           // unique in the cluster
+	Addr     string            `json:"addr"`           // gossip address
+	Status   string            `json:"status"`         // alive, left, failed
+	Tags     map[string]string `json:"tags"`           // never nil
+	Services map[string]string `json:"services"`       // name to URL
+	Instance string            `json:"instance"`       // hexadecimal
+	Epoch    uint64            `json:"epoch"`          // orders the instances of one name
+	Since    time.Time         `json:"since"`          // when Status began, as this node saw it
+	Self     bool              `json:"self,omitempty"` // the node that answered the call
+}
+
+// Target is the receiver of a message, with the options for sending it.
+type Target struct {
+	Node  string // the receiver's name, or a group: "@workers", "@role=web"
+	Topic string // selects the handler
+	Wait  bool   // wait for the node to join, until the context ends
+
+	// TTL and Key apply to Send, Request and OutboxPut.
+	TTL time.Duration // the message is not handled later than this; 0: no limit
+	Key string        // idempotency key: one message per key and receiver is handled, or stored
+
+	Force bool // OutboxPut stores the message even if the agent would advise against it
+	Once  bool // OutboxPut gives a message for a group to at most one handler
+
+	Idempotent bool    // Send and Request may repeat the message after an UNKNOWN outcome
+	Owner      string  // with a group: the member that owns this key is the receiver
+	Member     *string // with a group: if not nil, Send, Request and Ping store the member's name here
+}
+
+// SeqDrain is the seq of an Answer with which a listener asks for no further messages.
+const SeqDrain = 0
+
+// MaxSlots bounds how many messages one listener answers at a time.
+const MaxSlots = 1024
+
+// Pong is the answer to a ping.
+type Pong struct {
+	Took time.Duration `json:"took"`          // nanoseconds
+	Via  string        `json:"via,omitempty"` // the relay, if there was one
+}
+
+// TagChange sets and deletes tags of the agent's node.
+type TagChange struct {
+	Set    map[string]string `json:"set,omitempty"`    // tags to add or replace
+	Delete []string          `json:"delete,omitempty"` // keys to remove
+}
+
+// Values of KeyChange.Do.
+const (
+	KeysList   = "list"
+	KeysAdd    = "add" // a new key, without using it yet
+	KeysUse    = "use"
+	KeysRemove = "remove"
+	KeysRotate = "rotate" // add, use, and remove the old keys
+)
+
+// KeyChange changes the gossip keys of all nodes.
+type KeyChange struct {
+	Do string `json:"do"`           // one of the Keys constants
+	ID string `json:"id,omitempty"` // of the key to use or to remove
+}
+
+// KeyReport lists each node's gossip keys and whether a KeyChange failed there.
+type KeyReport struct {
+	ID    string     `json:"id,omitempty"` // of the new key
+	Nodes []NodeKeys `json:"nodes"`        // by name
+}
+
+// NodeKeys is one node in a KeyReport.
+type NodeKeys struct {
+	Node   string   `json:"node"`            // its name
+	Status string   `json:"status"`          // alive, left, failed
+	Keys   []string `json:"keys,omitempty"`  // IDs, the active one first
+	Error  string   `json:"error,omitempty"` // why the change failed on this node
+}
+
+// ListenOptions configures a listener.
+type ListenOptions struct {
+	Topics []string // patterns of unicast.Mux; none means all
+	Answer bool     // the listener answers messages; such listeners share them
+	Slots  int      // answering: messages at a time; at least 1
+	Limit  int      // messages in all; 0: no limit
+	Watch  bool     // the listener gets copies, which never count as handled
+	Groups []string // as "@workers"; the node is a member while the listener is attached
+}
+
+// Record is one line of a listener's stream.
+type Record struct {
+	Type    string   `json:"type"`              // attached, message, cancel, lagged, end
+	Session string   `json:"session,omitempty"` // attached: identifies the listener in Answer
+	Agent   string   `json:"agent,omitempty"`   // attached: the node's name
+	Warning string   `json:"warning,omitempty"` // attached: a publisher has not confirmed the subscription
+	Seq     uint64   `json:"seq,omitempty"`     // of the message, for Answer
+	Message *Message `json:"message,omitempty"` // set for RecordMessage
+	Lost    int      `json:"lost,omitempty"`    // lagged: messages this listener missed
+}
+
+// Types of Record.
+const (
+	RecordAttached = "attached" // first; has Session and Agent
+	RecordMessage  = "message"  // to be answered with Seq
+	RecordCancel   = "cancel"   // the sender no longer waits for the answer to Seq
+	RecordLagged   = "lagged"   // messages were missed because the listener was slow
+	RecordEnd      = "end"      // the limit was reached; nothing follows
+)
+
+// Message is a message that has arrived at the agent.
+type Message struct {
+	Time  time.Time `json:"time"`  // of arrival
+	Kind  string    `json:"kind"`  // push, send, request, broadcast, outbox, publish, kept
+	ID    string    `json:"id"`    // identifies the message
+	From  string    `json:"from"`  // empty when Plain
+	Topic string    `json:"topic"` // as sent
+	Body  []byte    `json:"body"`  // shared by all listeners: read only
+
+	Group  string `json:"group,omitempty"`  // the group that it was sent to
+	Proven bool   `json:"proven,omitempty"` // a certificate authenticates From
+	Plain  bool   `json:"plain,omitempty"`  // the sender is an SP program, not a node
+	Remote string `json:"remote,omitempty"` // the sender's address; empty for local messages and broadcasts
+
+	Headers codec.Headers `json:"headers,omitzero"` // as sent
+}
+
+// Answer is a listener's result for a message. An empty Err means that it was handled.
+type Answer struct {
+	Reply []byte // to a request
+	Err   string // why handling failed
+
+	// Declined, with Err, says that no command has seen the message. The message goes
+	// to another listener, and this one gets no further messages.
+	// A subscriber without a command may decline one message and go on.
+	Declined bool
+}
+
+// Providers are the live nodes that offer a service, by name.
+type Providers struct {
+	Providers map[string]Provider `json:"providers"`
+}
+
+// Provider is where a node offers a service.
+type Provider struct {
+	URL      string `json:"url"`      // to dial
+	Instance string `json:"instance"` // of the node, hexadecimal
+}
+
+// Offer is a service that a process beside the agent offers.
+type Offer struct {
+	Session  string // identifies the process, which may replace its own offers
+	Service  string // the service's name
+	Endpoint string // ":PORT" of the agent's host, or a URL
+}

@@ -1,0 +1,179 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/urfave/cli/v2"
+)
+
+func (p *program) addrCommand() *cli.Command {
+	return &cli.Command{
+		Name: "addr", Category: "Cluster", ArgsUsage: "NODE [NAME]",
+		Usage: "print the URLs of a node's SP endpoints",
+		Description: `Each line has a name and a URL for any SP program, such as nngcat, nanocat, pynng or
+mangos. With NAME, only its URL is printed.
+
+A node's plain endpoints are named by role: rep answers requests and pull receives
+messages. Listeners get these bodies with an empty sender and topic. In a cluster with
+identities or a key the endpoints are off, unless the agent has --plain on.
+
+Other services are named NAME/ROLE: a subscriber connects to prices/pub. NAME alone is
+enough if the node offers it in one role.
+
+--all adds the endpoints between nodes, which need Parley's envelope, and services that
+do not speak SP.`,
+		CustomHelpTemplate: `
+$ parley addr node2
+$ nngcat --req --dial $(parley addr node2 rep) --data hello --ascii
+$ nngcat --push --dial $(parley addr node2 pull) --data hello
+$ nanocat --req --connect $(parley addr node2 rep) --data hello --ascii
+$ parley sp pub --listen prices --data "gold 2412.5" --interval 200ms &
+$ nngcat --sub --dial $(parley addr node1 prices) --ascii --count 1
+$ parley addr node2 --json`,
+		Flags:        mailFlags(boolean("all", "", "also show the endpoints that other programs cannot use"), jsonFlag()),
+		BashComplete: p.completeNodes,
+		Action:       p.verb("addr", 1, 2, (*call).addr),
+	}
+}
+
+func (c *call) addr() error {
+	node, name := c.Args().Get(0), c.Args().Get(1)
+	return c.timed(func(ctx context.Context) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+			node, err := c.oneNode(ctx, m, node)
+			if err != nil {
+				return err
+			}
+			member, err := findMember(ctx, m, node)
+			if err != nil {
+				return err
+			}
+			if member.Status != "alive" {
+				code := api.CodeNodeFailed
+				if member.Status == "left" {
+					code = api.CodeNodeLeft
+				}
+				return api.NewFault(code, "", sprintf("%s has no address now: it has %s; \"parley members\" shows since when", node, member.Status), nil)
+			}
+			if name == "" {
+				return c.printEndpoints(member)
+			}
+			e, err := findEndpoint(member, name)
+			if err != nil {
+				return err
+			}
+			if c.Bool("json") {
+				return c.line(e)
+			}
+			_, err = c.Stdout.Write([]byte(display.Line(e.URL) + "\n"))
+			return err
+		})
+	})
+}
+
+func (c *call) printEndpoints(member api.Member) error {
+	var rows [][]cell
+	for _, e := range endpoints(member) {
+		if e.Role == "" && !c.Bool("all") {
+			continue
+		}
+		if c.Bool("json") {
+			if err := c.line(e); err != nil {
+				return err
+			}
+		}
+		rows = append(rows, []cell{{e.Name, plain}, {e.URL, plain}})
+	}
+	switch {
+	case len(rows) == 0:
+		c.say("%s offers nothing to plain SP programs (it has --plain off, the default with an identity or a key); --all shows its other endpoints", member.Name)
+	case !c.Bool("json"):
+		c.table(rows)
+	}
+	return nil
+}
+
+// endpoint is where a node offers a service, in JSON.
+type endpoint struct {
+	Node    string `json:"node"`
+	Name    string `json:"name"`           // as addr takes it
+	Role    string `json:"role,omitempty"` // SP role; empty if plain SP programs cannot use it
+	Service string `json:"service"`        // in the directory
+	URL     string `json:"url"`
+}
+
+// endpoints lists a node's plain endpoints, then its offered names, then the rest.
+func endpoints(m api.Member) []endpoint {
+	var own, named, rest []endpoint
+	for _, service := range slices.Sorted(maps.Keys(m.Services)) {
+		e := endpoint{Node: m.Name, Name: service, Service: service, URL: m.Services[service]}
+		offered, role, _ := strings.Cut(service, "/")
+		switch {
+		case strings.HasPrefix(service, cluster.GroupService) && !slices.Contains(spRoles, role): // has no endpoint
+		case !slices.Contains(spRoles, role):
+			rest = append(rest, e)
+		case offered == role:
+			e.Name, e.Role = role, role
+			own = append(own, e)
+		default:
+			e.Role = role
+			named = append(named, e)
+		}
+	}
+	return slices.Concat(own, named, rest)
+}
+
+// spRoles are the roles that occur in service names, see sp.ServiceName.
+var spRoles = []string{"bus", "pair", "pair1", "pub", "pull", "push", "rep", "req", "respondent", "star", "sub", "surveyor"}
+
+// findEndpoint returns the endpoint called name. The role may be left out if there is only one.
+func findEndpoint(m api.Member, name string) (endpoint, error) {
+	var found []endpoint
+	var names []string
+	for _, e := range endpoints(m) {
+		if e.Name == name || e.Service == name {
+			return e, nil
+		}
+		if e.Role != "" && strings.TrimSuffix(e.Service, "/"+e.Role) == name {
+			found = append(found, e)
+		}
+		names = append(names, e.Name)
+	}
+	switch len(found) {
+	case 1:
+		return found[0], nil
+	case 0:
+		return endpoint{}, api.NewFault(api.CodeNoService, "", sprintf("%s does not offer %s%s", m.Name, quote(name),
+			nearest.Hint(name, names, sprintf("\"parley addr %s\" lists its services", m.Name))), nil)
+	}
+	var which []string
+	for _, e := range found {
+		which = append(which, e.Name)
+	}
+	return endpoint{}, usage("%s offers %s in several roles; say which: %s", m.Name, name, strings.Join(which, ", "))
+}
+
+// findMember returns the member of that name.
+func findMember(ctx context.Context, m api.Mail, name string) (api.Member, error) {
+	all, err := m.Members(ctx)
+	if err != nil {
+		return api.Member{}, err
+	}
+	var names []string
+	for _, member := range all {
+		if member.Name == name {
+			return member, nil
+		}
+		names = append(names, member.Name)
+	}
+	return api.Member{}, api.NewFault(api.CodeUnknownNode, "", sprintf("no node called %s is known here%s",
+		quote(name), nearest.Hint(name, names, "\"parley members\" lists the nodes")), errors.New("unknown node"))
+}

@@ -1,0 +1,37 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+func TestFindEndpoint(t *testing.T) {
+	m := api.Member{Name: "node1", Services: map[string]string{
+		"rep/rep": "tcp://a:1", "pull/pull": "tcp://a:2", "unicast-rep": "tcp://a:3",
+		"prices/pub": "tcp://a:4", "jobs/rep": "tcp://a:5", "jobs/pull": "tcp://a:6", "http/admin": "tcp://a:7", "pub/rep": "tcp://a:8",
+	}}
+	var order []string
+	for _, e := range endpoints(m) {
+		order = append(order, e.Name)
+	}
+	if got, want := strings.Join(order, " "), "pull rep jobs/pull jobs/rep prices/pub pub/rep http/admin unicast-rep"; got != want {
+		t.Errorf("the order is %s, want %s", got, want)
+	}
+	for name, want := range map[string]string{
+		"rep": "tcp://a:1", "rep/rep": "tcp://a:1", "pull": "tcp://a:2", "prices": "tcp://a:4", "prices/pub": "tcp://a:4",
+		"jobs/rep": "tcp://a:5", "jobs/pull": "tcp://a:6", "unicast-rep": "tcp://a:3", "http/admin": "tcp://a:7", "pub": "tcp://a:8",
+	} {
+		if e, err := findEndpoint(m, name); err != nil || e.URL != want {
+			t.Errorf("%s is at %s, %v; want %s", name, e.URL, err, want)
+		}
+	}
+	for name, word := range map[string]string{
+		"jobs": "jobs/pull, jobs/rep", "price/pub": "did you mean prices/pub", "http": "does not offer", "": "does not offer", "prices/sub": "prices/pub",
+	} {
+		if e, err := findEndpoint(m, name); err == nil || !strings.Contains(err.Error(), word) {
+			t.Errorf("%s is at %s, %v; want an error with %q", name, e.URL, err, word)
+		}
+	}
+}

@@ -1,0 +1,51 @@
+package cli
+
+import (
+	"cmp"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/daemon"
+)
+
+// checkAgent checks what reading cfg has not: the tables of other verbs, the node's settings and
+// the commands of handlers. It binds and writes nothing, so it works beside the running agent.
+func (c *call) checkAgent(cfg daemon.Config, file configFile, handlers []handlerSpec) error {
+	path := c.String("config")
+	for _, verb := range withSubverbs(c.build().Commands...) {
+		if _, err := file.parse(verbOf(verb), verb.Flags); err != nil {
+			return usage("configuration file %s: %v", path, err)
+		}
+	}
+	if err := cfg.Check(); err != nil {
+		return daemon.StartFault(cfg.Cluster, err)
+	}
+	if err := c.checkHTTP(); err != nil {
+		return err
+	}
+	if addr := c.String("monitor"); addr != "" && addr != "off" {
+		if err := api.CheckMonitor(addr, c.StringSlice("monitor-host")); err != nil {
+			return usage("--monitor: %v", err)
+		}
+	}
+	for i, h := range handlers {
+		if err := checkCommand(c.Context.Context, h.command); err != nil {
+			return usage("configuration file %s: %s cannot run: %v", path, handlerTable(i), err)
+		}
+	}
+	c.say("%s is valid: node %s with %s", cmp.Or(path, "the configuration"), cfg.Cluster.Name, counted(len(handlers), "handler"))
+	return nil
+}
+
+func (c *call) checkHTTP() (err error) {
+	cfg := api.HTTPConfig{Addr: c.String("http"), Hosts: c.StringSlice("http-host"), Origins: c.StringSlice("http-origin")}
+	if cfg.Addr == "" {
+		return nil
+	}
+	if cfg.Token, err = c.httpToken(); err != nil {
+		return err
+	}
+	if err := cfg.Check(); err != nil {
+		return usage("--http: %v", err)
+	}
+	return nil
+}

@@ -1,0 +1,175 @@
+package cli
+
+import (
+	"log/slog"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/daemon"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// agentConfig reads the flags.
+func (c *call) agentConfig(log *slog.Logger) (daemon.Config, error) {
+	var cfg daemon.Config
+	member, err := c.member()
+	if err != nil {
+		return cfg, err
+	}
+	name := c.String("name")
+	switch {
+	case member.security == nil:
+	case name != "" && name != member.name:
+		return cfg, refused(nil, "--name is %s, and the identity in %s is for %s; omit --name, or give it an identity of its own: \"parley ca issue %s\"",
+			quote(name), c.String("identity"), member.name, name)
+	default:
+		name = member.name
+	}
+	if name == "" {
+		host, err := os.Hostname()
+		if err != nil {
+			return cfg, usage("the host's name could not be read: %v; give one with --name", err)
+		}
+		if name = cleanName(host); name == "" {
+			return cfg, usage("the host's name %s cannot name a node; give one with --name", quote(host))
+		}
+	}
+	if err := codec.ValidName(name); err != nil {
+		return cfg, usage("--name: %v", err)
+	}
+	tags, err := parseTags(c.StringSlice("tag"))
+	if err != nil {
+		return cfg, err
+	}
+	mode, err := printMode(c.String("print"), display.IsTerminal(c.Stdout))
+	if err != nil {
+		return cfg, err
+	}
+	plain, err := plainMessages(c.String("plain"), member.key != nil || member.security != nil)
+	if err != nil {
+		return cfg, err
+	}
+	relay := unicast.RelayOn
+	if on, ok := parseSwitch(c.String("relay")); !ok {
+		return cfg, usage("--relay is %s; it can be on or off", quote(c.String("relay")))
+	} else if !on {
+		relay = unicast.RelayOff
+	}
+	for _, port := range []string{"rep-port", "pull-port", "plain-rep-port", "plain-pull-port"} {
+		if n := c.Int(port); n < 0 || n > 65535 {
+			return cfg, usage("--%s is %d; a port is between 1 and 65535, and 0 means any free one", port, n)
+		}
+	}
+	cfg = daemon.Config{
+		Cluster: cluster.Config{
+			Name: name, Cluster: member.cluster, Bind: c.String("bind"), Advertise: c.String("advertise"),
+			Profile: cluster.Profile(c.String("profile")), Key: member.key, Security: member.security, Tags: tags,
+			RetryJoin: c.StringSlice("retry-join"), DataDir: c.String("data-dir"), Logger: log,
+			SeedCommand: seedCommands(slices.Concat(c.StringSlice("join"), c.StringSlice("retry-join"))),
+		},
+		Mail: unicast.Config{
+			RepPort: c.Int("rep-port"), PullPort: c.Int("pull-port"),
+			Plain: plain, PlainRepPort: c.Int("plain-rep-port"), PlainPullPort: c.Int("plain-pull-port"),
+			Relay: relay,
+		},
+		Insecure: member.insecure, Files: c.String("files"),
+		Print: mode, Output: c.messagePrinter(c.logsJSON()), Version: version().String(),
+	}
+	if cfg.Groups, err = parseGroups(c.StringSlice("group")); err != nil {
+		return cfg, usage("--%v", err)
+	}
+	for _, network := range c.StringSlice("endpoints") {
+		prefix, err := netip.ParsePrefix(network)
+		if err != nil {
+			return cfg, usage("--endpoints %s: it is written ADDRESS/BITS, such as 10.1.0.0/16", quote(network))
+		}
+		cfg.Cluster.Endpoints = append(cfg.Cluster.Endpoints, prefix)
+	}
+	return cfg, nil
+}
+
+// cleanName turns a host's name into a valid node name. The domain stays:
+// web.fra.example.com and web.nyc.example.com are two nodes.
+func cleanName(host string) string {
+	host = strings.TrimSuffix(host, ".")
+	name := strings.TrimLeft(strings.Map(func(r rune) rune {
+		switch {
+		case 'a' <= r && r <= 'z', 'A' <= r && r <= 'Z', '0' <= r && r <= '9', r == '_', r == '-', r == '.':
+			return r
+		}
+		return '-'
+	}, host), "-_.")
+	return name[:min(len(name), codec.MaxName)]
+}
+
+// reload reads the configuration again: the handlers, and the log level and the tags unless flags
+// or the environment set them.
+func (c *call) reload(a *daemon.Agent, handlers *handlerSet, level *slog.LevelVar, log *slog.Logger) {
+	if a.HasIdentity() {
+		a.ReloadIdentity()
+	}
+	path := c.String("config")
+	if path == "" {
+		if !a.HasIdentity() {
+			log.Warn("nothing to read again: there is neither --config nor --identity")
+		}
+		return
+	}
+	file, specs, err := c.configuredHandlers()
+	if err != nil {
+		log.Error("configuration not read again, the old one stays", "err", err)
+		return
+	}
+	if c.from["log-level"] <= fromFile {
+		value := "info"
+		if v, ok := file.values("agent", "log-level"); ok {
+			value = strings.Join(v, ",")
+		}
+		if err := level.UnmarshalText([]byte(value)); err != nil {
+			log.Error("log level not changed", "err", err)
+		}
+	}
+	if c.from["tag"] <= fromFile {
+		values, _ := file.values("agent", "tag")
+		tags, err := parseTags(values)
+		if err == nil {
+			err = a.ReplaceTags(tags)
+		}
+		if err != nil {
+			log.Error("tags not changed", "err", err)
+		}
+	}
+	handlers.apply(specs)
+	log.Info("configuration read again: handler, log-level and tag apply now, other keys after a restart", "config", path, "log-level", level.Level().String())
+}
+
+// plainMessages reads --plain. Plain messages are not authenticated, so a cluster with a key rejects them by default.
+func plainMessages(flag string, keyed bool) (unicast.Plain, error) {
+	switch on, ok := parseSwitch(flag); {
+	case on, flag == "" && !keyed:
+		return unicast.PlainOn, nil
+	case ok, flag == "":
+		return unicast.PlainOff, nil
+	}
+	return unicast.PlainOff, usage("--plain is %s; it can be on or off", quote(flag))
+}
+
+// printMode reads --print.
+func printMode(flag string, terminal bool) (daemon.Print, error) {
+	switch on, ok := parseSwitch(flag); {
+	case on:
+		return daemon.PrintOn, nil
+	case ok:
+		return daemon.PrintOff, nil
+	case flag != "auto":
+		return 0, usage("--print is %s; it can be auto, on or off", quote(flag))
+	case terminal:
+		return daemon.PrintTerminal, nil
+	}
+	return daemon.PrintLog, nil
+}

@@ -1,0 +1,122 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/daemon"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+const insecureText = "any host that reaches this node can read its messages and claim any name"
+
+func (c *call) logsJSON() bool { return c.String("log-format") == "json" }
+
+// agentLog returns the agent's logger. With --log-format json, all further
+// lines on standard error become log records, whatever the log level.
+func (c *call) agentLog(level *slog.LevelVar) (log *slog.Logger, err error) {
+	opts := &slog.HandlerOptions{Level: level}
+	switch format := c.String("log-format"); format {
+	case "text":
+		log = slog.New(slog.NewTextHandler(c.Stderr, opts))
+	case "json":
+		log = slog.New(slog.NewJSONHandler(c.Stderr, opts))
+		c.Stderr = recordWriter{log.Handler()}
+	default:
+		return nil, usage("--log-format is %s; it can be text or json", quote(format))
+	}
+	if err := level.UnmarshalText([]byte(c.String("log-level"))); err != nil {
+		return nil, usage("--log-level is %s; it can be debug, info, warn or error", quote(c.String("log-level")))
+	}
+	return log, nil
+}
+
+// recordWriter turns each write into a log record. The program's final error gets the level ERROR.
+type recordWriter struct{ handler slog.Handler }
+
+func (w recordWriter) Write(p []byte) (int, error) {
+	text, failed := strings.CutPrefix(strings.TrimSpace(string(p)), "parley: ")
+	level := slog.LevelInfo
+	if failed {
+		level = slog.LevelError
+	}
+	return len(p), w.handler.Handle(context.Background(), slog.NewRecord(time.Now(), level, text, 0))
+}
+
+// banner shows the node's name and addresses, and how another node joins it.
+func (c *call) banner(a *daemon.Agent, log *slog.Logger) {
+	info, err := a.Info(c.Context.Context)
+	if err != nil {
+		return
+	}
+	if c.logsJSON() {
+		info.Stats = nil
+		log.Info("agent started", "node", info.Name, "agent", info)
+		return
+	}
+	naming, flag := "--name NAME", ""
+	switch {
+	case info.Identity != nil:
+		naming = "--identity DIRECTORY"
+	case info.Encrypted:
+		naming += " --key-file FILE"
+	}
+	var b strings.Builder
+	fmt.Fprintf(&b, "parley agent %s\n", info.Name)
+	if info.Cluster != "" {
+		fmt.Fprintf(&b, "  %-13s %s\n", "cluster", info.Cluster)
+		if info.Identity == nil {
+			flag += " --cluster " + info.Cluster
+		}
+	}
+	for _, kv := range [][2]string{
+		{"gossip", fmt.Sprintf("%s (profile %s)", info.Addr, info.Profile)},
+		{"encrypted", encryptedText(info)},
+	} {
+		fmt.Fprintf(&b, "  %-13s %s\n", kv[0], kv[1])
+	}
+	for _, s := range slices.Sorted(maps.Keys(info.Services)) {
+		label, value := serviceText(s, info.Services[s])
+		fmt.Fprintf(&b, "  %-13s %s\n", label, value)
+	}
+	fmt.Fprintf(&b, "  %-13s %s\n", "socket", info.Socket)
+	if info.HTTP != nil {
+		fmt.Fprintf(&b, "  %-13s %s\n", "http", httpText(*info.HTTP))
+	}
+	if info.Monitor != "" {
+		fmt.Fprintf(&b, "  %-13s %s\n", "monitor", info.Monitor)
+	}
+	if info.Outbox != nil {
+		fmt.Fprintf(&b, "  %-13s %s\n", "data-dir", display.Line(info.DataDir))
+		fmt.Fprintf(&b, "  %-13s %s\n", "outbox", outboxText(*info.Outbox))
+	}
+	if info.Identity != nil {
+		fmt.Fprintf(&b, "  %-13s %s, certificate until %s\n", "identity", display.Line(info.Identity.Dir), info.Identity.Until.Format(time.DateOnly))
+	}
+	if info.Insecure {
+		fmt.Fprintf(&b, "  %-13s %s\n", "INSECURE", insecureText)
+	}
+	join := info.Addr
+	if info.Profile != string(cluster.LAN) {
+		flag += " --profile " + info.Profile
+	}
+	local := net.ParseIP(info.BindHost).IsLoopback()
+	if !local { // it has to be reached, too
+		flag += " --bind 0.0.0.0:7946"
+	}
+	if info.Insecure {
+		flag += " --insecure"
+	}
+	fmt.Fprintf(&b, "Another node joins with:\n  parley agent %s --join %s%s\n", naming, join, flag)
+	if local {
+		b.WriteString("Only this machine can reach it; --bind 0.0.0.0:7946 opens it to others, with an --identity.\n")
+	}
+	fmt.Fprint(c.Stderr, b.String())
+}

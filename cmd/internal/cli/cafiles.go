@@ -1,0 +1,76 @@
+package cli
+
+import (
+	"bytes"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/parley-mesh/parley/identity"
+)
+
+// copyClusterFiles copies gossip keys, revocations and policy from the authority to a
+// node's directory. It keeps what the node has: rotated keys, its own policy, its revocations.
+func (c *call) copyClusterFiles(ca, dir string) error {
+	for _, f := range []struct {
+		name string
+		mode fs.FileMode
+	}{{identity.FileGossipKeys, 0o600}, {identity.FileRevoked, 0o644}, {identity.FilePolicy, 0o644}} {
+		from, to := filepath.Join(ca, f.name), filepath.Join(dir, f.name)
+		b, err := os.ReadFile(from)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		own, err := os.ReadFile(to)
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+		case err != nil:
+			return err
+		case f.name == identity.FileRevoked && len(own) > 0: // an empty file counts as damaged and must stay so
+			b = withRevoked(own, b)
+		default:
+			if f.name == identity.FilePolicy && !bytes.Equal(own, b) {
+				c.say("kept %s, which differs from %s; to replace it, run: cp %[2]s %[1]s", to, from)
+			}
+			continue
+		}
+		if err := identity.Replace(to, f.mode, b); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// withRevoked returns b, a file "revoked", with the entries of more that it lacks.
+func withRevoked(b, more []byte) []byte {
+	known := revokedIn(b)
+	for line := range bytes.Lines(more) {
+		if subject := revokedBy(line); subject == "" || known[subject] {
+			continue
+		}
+		if len(b) > 0 && !bytes.HasSuffix(b, []byte("\n")) {
+			b = append(b, '\n')
+		}
+		b = append(append(b, bytes.Trim(line, "\ufeff \t\r\n")...), '\n')
+	}
+	return b
+}
+
+// revokedIn returns the entries of a file "revoked", in the form of identity.RevokedLine.
+func revokedIn(b []byte) map[string]bool {
+	all := make(map[string]bool)
+	for line := range bytes.Lines(b) {
+		all[revokedBy(line)] = true
+	}
+	return all
+}
+
+// revokedBy returns a line without its comment and byte order mark.
+func revokedBy(line []byte) string {
+	subject, _, _ := bytes.Cut(bytes.TrimPrefix(line, []byte("\ufeff")), []byte("#"))
+	return string(bytes.TrimSpace(subject))
+}

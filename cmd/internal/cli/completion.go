@@ -1,0 +1,78 @@
+package cli
+
+import (
+	"io"
+
+	"github.com/urfave/cli/v2"
+)
+
+func (p *program) completionCommand() *cli.Command {
+	return &cli.Command{
+		Name: "completion", Category: "Program", ArgsUsage: "bash|zsh|fish|powershell",
+		Usage: "print a shell's completion script",
+		Description: `The script completes verbs, flags, agents, contexts, nodes, groups, offered names, gossip keys
+and outbox messages. Load it in your shell's startup file:
+
+   bash        eval "$(parley completion bash)"
+   zsh         source <(parley completion zsh)
+   fish        parley completion fish | source
+   PowerShell  parley completion powershell | Out-String | Invoke-Expression`,
+		CustomHelpTemplate: `
+$ parley completion bash > parley.bash  # for /etc/bash_completion.d
+$ parley completion fish > parley.fish  # for ~/.config/fish/completions`,
+		Action: p.verb("completion", 1, 1, func(c *call) error {
+			script, ok := completionScripts[c.Args().First()]
+			if !ok {
+				return usage("there is no completion for %s; choose bash, zsh, fish or powershell", quote(c.Args().First()))
+			}
+			_, err := io.WriteString(c.Stdout, script)
+			return err
+		}),
+	}
+}
+
+// completionScripts ask the program for candidates (complete.go), and fall back
+// to file names when it has none.
+var completionScripts = map[string]string{
+	"bash": `# parley completion for bash
+_parley_complete() {
+  local line="${COMP_LINE:0:COMP_POINT}" words candidate
+  local cur="${line##*[[:space:]]}"
+  local kept="${cur%"${cur##*[=:]}"}" # bash replaces only what follows = or :
+  read -ra words <<< "${line%"$cur"}"
+  words=("${words[@]/#\~\//$HOME/}")
+  COMPREPLY=()
+  while IFS= read -r candidate; do
+    COMPREPLY+=("${candidate#"$kept"}")
+  done < <("${words[0]}" "__complete=$cur" "${words[@]:1}" 2>/dev/null)
+}
+complete -o bashdefault -o default -F _parley_complete parley
+`,
+	"zsh": `#compdef parley
+_parley() {
+  local -a candidates
+  candidates=(${(f)"$("${words[1]}" "__complete=$PREFIX" "${(@Q)words[2,CURRENT-1]}" 2>/dev/null)"})
+  compadd -a candidates || _files
+}
+compdef _parley parley
+`,
+	"fish": `# parley completion for fish
+function __parley_candidates
+  set -l words (commandline -opc)
+  set -l cur (commandline -ct)
+  set -g __parley_found ($words[1] "__complete=$cur" $words[2..] 2>/dev/null)
+  set -q __parley_found[1]
+end
+complete -c parley -f -n __parley_candidates -a '$__parley_found'
+`,
+	"powershell": `# parley completion for PowerShell
+Register-ArgumentCompleter -Native -CommandName parley -ScriptBlock {
+  param($wordToComplete, $commandAst, $cursorPosition)
+  $words = @($commandAst.CommandElements | Where-Object { $_.Extent.EndOffset -lt $cursorPosition } | ForEach-Object { $_.ToString() })
+  $rest = @($words | Select-Object -Skip 1)
+  & $words[0] "__complete=$wordToComplete" @rest 2>$null | ForEach-Object {
+    [System.Management.Automation.CompletionResult]::new($_, $_, 'ParameterValue', $_)
+  }
+}
+`,
+}

@@ -1,0 +1,140 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/urfave/cli/v2"
+)
+
+func (p *program) doctorCommand() *cli.Command {
+	return &cli.Command{
+		Name: "doctor", Category: "Cluster", ArgsUsage: "[NODE]",
+		Usage: "find what is wrong in the cluster, and how to mend it",
+		Description: `Every node reports on itself and checks the ports of its peers. Each row has a result (FAIL,
+WARN, PASS or SKIP) and a stable code. A finding also has its evidence and a command. With NODE,
+only findings that involve that node count. The exit code is 6 with findings.
+
+--gather writes all reports and the agent's counters to a file. It has names, addresses and
+topics, but no keys, tokens, tag values or message bodies.`,
+		CustomHelpTemplate: `
+$ parley doctor
+$ parley doctor node2 --json --gather report.json`,
+		Flags: slices.Concat([]cli.Flag{
+			text("gather", "", "also write the evidence to `FILE`, for a bug report", ""), jsonFlag(),
+			period("timeout", "T", "wait this `TIME` for the reports", 30*time.Second),
+		}, agentAddressFlags(), joinFlags()),
+		BashComplete: p.completeNodes,
+		Action:       p.verb("doctor", 0, 1, (*call).doctor),
+	}
+}
+
+func (c *call) doctor() error {
+	return c.timed(func(ctx context.Context) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+			report := bugReport{Program: version()}
+			path := c.String("gather")
+			if agent, ok := m.(api.Agent); ok && path != "" {
+				info, err := agent.Info(ctx)
+				if err != nil {
+					return err
+				}
+				report.Profile, report.Started, report.Stats = info.Profile, info.Started, info.Stats
+			}
+			node, err := c.oneNode(ctx, m, c.Args().First())
+			if err != nil {
+				return err
+			}
+			view, err := m.Examine(ctx, doctor.Query{Node: node, Gather: path != ""})
+			if err != nil {
+				return err
+			}
+			if err := c.printDiagnosis(view); err != nil {
+				return err
+			}
+			if report.View = view; path != "" {
+				if err := report.write(path); err != nil {
+					return usage("--gather: %v; name a file that can be written", err)
+				}
+				c.say("wrote %s", path)
+			}
+			switch {
+			case len(view.Findings) > 0:
+				return api.NewFault(api.CodePartial, "", counted(len(view.Findings), "finding")+". "+view.Summary, nil)
+			case view.Pending > 0:
+				return api.NewFault(api.CodeTimeout, "", counted(view.Pending, "node")+" did not report in time; give --timeout more time", nil)
+			}
+			c.say("%s. %s", doctor.Plain(view.Verdict), view.Summary)
+			return nil
+		})
+	})
+}
+
+var resultColours = map[doctor.Result]string{doctor.Fail: red, doctor.Warn: yellow, doctor.Pass: green, doctor.Skip: faint}
+
+// printDiagnosis puts the findings last, where a terminal keeps them in sight.
+func (c *call) printDiagnosis(view doctor.View) error {
+	if c.Bool("json") {
+		for _, f := range slices.Concat(view.Findings, view.Passed) {
+			f.Title, f.Why, f.Do = doctor.Plain(f.Title), doctor.Plain(f.Why), doctor.Plain(f.Do)
+			if err := c.line(f); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	const indent = 27 // of the third column
+	width := max(40, min(cmp.Or(display.Columns(c.Stdout), 100), 120)-indent)
+	var rows [][]cell
+	for _, f := range view.Passed {
+		rows = append(rows, findingRow(f, faint))
+	}
+	for _, f := range view.Findings {
+		rows = append(rows, nil, findingRow(f, bold))
+		if !f.Since.IsZero() {
+			f.Why += " First seen " + age(f.Since) + " ago."
+		}
+		for _, line := range slices.Concat(display.Wrap(doctor.Plain(f.Why), width), display.Wrap(doctor.Plain(f.Do), width)) {
+			rows = append(rows, []cell{2: {line, plain}})
+		}
+		if f.Command != "" {
+			rows = append(rows, []cell{2: {"$ " + f.Command, plain}})
+		}
+	}
+	c.table(append(rows, nil))
+	return nil
+}
+
+func findingRow(f doctor.Finding, colour string) []cell {
+	return []cell{{string(f.Result), resultColours[f.Result]}, {f.Code, colour}, {doctor.Plain(f.Title), colour}}
+}
+
+// bugReport is the file of --gather. It takes single fields of api.Info, since others may hold secrets.
+type bugReport struct {
+	Program build     `json:"program"`
+	Profile string    `json:"profile,omitempty"`
+	Started time.Time `json:"started,omitzero"`
+	doctor.View
+	Stats any `json:"stats,omitempty"`
+}
+
+func (r bugReport) write(path string) error {
+	b, err := json.MarshalIndent(r, "", "  ")
+	if err != nil {
+		return err
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(append(b, '\n'))
+	return errors.Join(err, f.Close())
+}

@@ -1,0 +1,49 @@
+package cli
+
+import (
+	"context"
+	"errors"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// usage returns the fault for a wrong command line or setting: exit code 1.
+func usage(format string, args ...any) *api.Fault {
+	return api.NewFault(api.CodeUsage, "", sprintf(format, args...), nil)
+}
+
+// refused returns the fault for a missing or invalid identity: exit code 8.
+func refused(cause error, format string, args ...any) *api.Fault {
+	return api.NewFault(api.CodeRefused, "", sprintf(format, args...), cause)
+}
+
+// reportJSON writes err to standard output as {"error": FAULT} if the call has
+// --json and has written no record. Records that were written tell the result
+// themselves, and their reader expects no line of another shape after them.
+func (p *program) reportJSON(err error, exit int) {
+	if err == nil || !p.json || p.wroteJSON.Load() {
+		return
+	}
+	out := api.Fault{Code: api.CodeInternal, Exit: exit, Message: err.Error()}
+	if f, ok := errors.AsType[*api.Fault](err); ok {
+		out.Code, out.Outcome = f.Code, f.Outcome
+	} else if errors.Is(err, context.Canceled) {
+		out.Code = api.CodeCanceled
+	}
+	_ = p.line(map[string]api.Fault{"error": out}) // standard error has it too
+}
+
+// exitCodes explains the exit codes, by index.
+var exitCodes = []string{
+	0:  "success",
+	1:  "wrong usage, or an internal error",
+	2:  "no local agent, or it does not answer",
+	3:  "unknown node, or empty group",
+	4:  "the node has left or failed",
+	5:  "timeout, or no reply",
+	6:  "some of several operations failed",
+	7:  "the handler failed, or the topic has no listener",
+	8:  "rejected: identity, key, policy or a limit",
+	9:  "too large",
+	10: "another node took the agent's name",
+}

@@ -1,0 +1,168 @@
+package cli
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+)
+
+// globalFlags mean the same for every verb that has them.
+var globalFlags = []string{
+	"config", "context", "agent", "socket", "timeout", "json", "identity", "cluster", "key", "key-file", "profile", "log-level", "log-format",
+}
+
+// configKey returns a flag's key in the configuration file: "flag" for a global
+// flag or one of the agent, and "verb.flag" otherwise. So the join of a container's
+// agent does not make the verbs that run beside it join on their own.
+func configKey(verb, flag string) string {
+	if verb == "agent" || slices.Contains(globalFlags, flag) {
+		return flag
+	}
+	return verb + "." + flag
+}
+
+var underscores = strings.NewReplacer("-", "_", ".", "_")
+
+// envName returns a flag's environment variable.
+func envName(verb, flag string) string {
+	return "PARLEY_" + strings.ToUpper(underscores.Replace(configKey(verb, flag)))
+}
+
+// configurable reports whether a flag has a variable and a key. Those of "context
+// add" have none, so that a context holds only what was typed. Nor has "agent --check".
+func configurable(verb, flag string) bool {
+	if verb == "agent" {
+		return flag != "check"
+	}
+	return verb != "context" || flag == "json" || flag == "config"
+}
+
+func takesValue(f cli.Flag) bool {
+	d, ok := f.(cli.DocGenerationFlag)
+	return ok && d.TakesValue()
+}
+
+func isList(f cli.Flag) bool {
+	_, ok := f.(*cli.StringSliceFlag)
+	return ok
+}
+
+// Constructors of flags. The word in backquotes of a usage names the value.
+
+func text(name, letter, usage, value string) cli.Flag {
+	return &cli.StringFlag{Name: name, Aliases: alias(letter), Usage: usage, Value: value}
+}
+
+func list(name, letter, usage string) cli.Flag {
+	return &cli.StringSliceFlag{Name: name, Aliases: alias(letter), Usage: usage}
+}
+
+func boolean(name, letter, usage string) cli.Flag {
+	return &cli.BoolFlag{Name: name, Aliases: alias(letter), Usage: usage}
+}
+
+func integer(name, letter, usage string, value int) cli.Flag {
+	return &cli.IntFlag{Name: name, Aliases: alias(letter), Usage: usage, Value: value}
+}
+
+func period(name, letter, usage string, value time.Duration) cli.Flag {
+	return &cli.DurationFlag{Name: name, Aliases: alias(letter), Usage: usage, Value: value}
+}
+
+func alias(letter string) []string {
+	if letter == "" {
+		return nil
+	}
+	return []string{letter}
+}
+
+// Sets of flags that several verbs have.
+
+func configFlags() []cli.Flag {
+	return []cli.Flag{text("config", "", "TOML `FILE` with values for flags", "")}
+}
+
+func agentAddressFlags() []cli.Flag {
+	return append(configFlags(),
+		text("agent", "a", "`NAME` of the local agent to use when several run", ""),
+		text("socket", "s", "`PATH` of the local agent's control socket", ""),
+		text("context", "", "use the settings that \"parley context add\" saved as `NAME`", ""),
+	)
+}
+
+func timeoutFlag() cli.Flag {
+	return period("timeout", "T", "give up after this `TIME`", 5*time.Second)
+}
+
+func jsonFlag() cli.Flag { return boolean("json", "j", "write JSON, one object a line") }
+
+func topicFlag() cli.Flag { return text("topic", "t", "`TOPIC` of the message", "default") }
+
+// gossipFlags must agree on all nodes of a cluster.
+func gossipFlags() []cli.Flag {
+	return []cli.Flag{
+		identityFlag(),
+		text("cluster", "", "`NAME` of the cluster, the same on all nodes; nodes of other clusters are ignored (default: that of --identity, or none)", ""),
+		text("key-file", "k", "`FILE` with the gossip key in base64, from \"parley keygen\", for a cluster without identities", ""),
+		text("key", "", "the gossip `KEY` itself; it shows in the process list, so prefer --key-file or PARLEY_KEY", ""),
+		text("profile", "", "`NAME` of the gossip timing, the same on all nodes: lan, wan or local", "lan"),
+	}
+}
+
+// joinFlags are those of verbs that work without a local agent.
+func joinFlags() []cli.Flag {
+	return append([]cli.Flag{
+		list("join", "", "join at `HOST:PORT` as a temporary node, for one call; repeatable"),
+		boolean("verbose", "", "with --join: show the log of the temporary node"),
+		insecureFlag("join other machines without an --identity: peers are not authenticated, messages not encrypted"),
+	}, gossipFlags()...)
+}
+
+func mailFlags(extra ...cli.Flag) []cli.Flag {
+	flags := append(extra, timeoutFlag())
+	flags = append(flags, agentAddressFlags()...)
+	return append(flags, joinFlags()...)
+}
+
+func bodyFlags() []cli.Flag {
+	return []cli.Flag{
+		topicFlag(),
+		text("file", "f", "read the body from `FILE`, or from standard input for -", ""),
+	}
+}
+
+func waitFlag() cli.Flag {
+	return boolean("wait", "w", "wait up to --timeout for the local agent, the node or a member of the group and, for a message, its listener")
+}
+
+func withAliases(f cli.Flag, aliases ...string) cli.Flag {
+	switch f := f.(type) {
+	case *cli.StringFlag:
+		f.Aliases = append(f.Aliases, aliases...)
+	case *cli.StringSliceFlag:
+		f.Aliases = append(f.Aliases, aliases...)
+	case *cli.BoolFlag:
+		f.Aliases = append(f.Aliases, aliases...)
+	case *cli.IntFlag:
+		f.Aliases = append(f.Aliases, aliases...)
+	}
+	return f
+}
+
+func hidden(flags []cli.Flag) []cli.Flag {
+	for _, f := range flags {
+		switch f := f.(type) {
+		case *cli.StringFlag:
+			f.Hidden = true
+		case *cli.StringSliceFlag:
+			f.Hidden = true
+		case *cli.BoolFlag:
+			f.Hidden = true
+		case *cli.IntFlag:
+			f.Hidden = true
+		}
+	}
+	return flags
+}

@@ -1,0 +1,68 @@
+package cli
+
+import (
+	"os"
+	"regexp"
+	"strings"
+)
+
+// This file has what to type in place of the commands of Serf, Consul, NATS and mosquitto.
+
+// foreignVerbs maps their verbs to the closest command here.
+var foreignVerbs = map[string]string{
+	"reply": "listen --exec COMMAND --topic SUBJECT --group GROUP", "req": "request --topic SUBJECT @GROUP BODY",
+	"stream": "outbox", "consumer": "outbox", "kv": "publish --keep KEY VALUE", "object": "cp",
+	"account": "ca", "latency": "ping", "micro": "groups", "service": "groups",
+	"query": "survey", "check": "doctor", "reachability": "doctor",
+	"status": "info", "monitor": "events", "force-leave": "members --forget", "keyring": "keys",
+	"nodes": "members", "server": "agent", "start": "agent", "stop": "leave",
+}
+
+const noServer = "there is no server: choose a local agent with --agent, or reach any node with --join ADDRESS"
+
+// foreignFlags has advice for flags that a verb lacks. The first match counts, and no verbs mean all.
+var foreignFlags = []struct{ verbs, flags, advice string }{
+	{"subscribe listen", "server", `there is no server: start a local agent with "parley agent --join ADDRESS"`},
+	{"agent context", "server", "there is no server: --join takes the address of any node"},
+	{"", "server", noServer},
+	{"", "creds user password nkey tlscert tlskey tlsca", `nodes authenticate by certificates; see "parley help ca"`},
+	{"publish subscribe", "t topic m message", `write "parley publish TOPIC BODY" or "parley subscribe PATTERN"`},
+	{"publish", "count sleep", "repeat it in the shell: for i in $(seq 10); do parley publish TOPIC $i; done"},
+	{"request", "count", "repeat it in the shell: for i in $(seq 10); do parley request NODE $i; done"},
+	{"publish request", "force-stdin", `give "-" as the BODY`},
+	{"publish subscribe", "reply match-replies inbox", `for a reply use "parley request --topic TOPIC @GROUP" and "parley listen --group GROUP --exec COMMAND"`},
+	{"publish subscribe", "retain last last-per-subject", `subscribers get the last message of "parley publish --keep"`},
+	{"publish subscribe", "J jetstream durable stream all new since start-sequence", `topics have no history; "parley send --outbox" keeps messages on disk`},
+	{"subscribe", "ack", `each message is acknowledged, and "parley publish --acked" waits for that`},
+	{"subscribe", "headers-only subjects-only", "--json prints the topic and the headers as fields"},
+	{"subscribe", "translate dump", "pipe --raw or --json into a command, or run one for each message with --exec"},
+	{"request", "replies reply-timeout", `a request has one reply; "parley survey" collects many`},
+	{"request", "r raw translate", "the output is the bare reply, which you can pipe into a command"},
+	{"listen", "queue", "write --group"},
+	{"listen", "command echo", "write --exec COMMAND, such as --exec cat"},
+}
+
+// foreignFlagAdvice says what replaces a flag of another system, or returns "".
+func foreignFlagAdvice(verb, flag string) string {
+	has := func(words, word string) bool { return strings.Contains(" "+words+" ", " "+word+" ") }
+	for _, f := range foreignFlags {
+		if (f.verbs == "" || has(f.verbs, verb)) && has(f.flags, flag) {
+			return f.advice
+		}
+	}
+	return ""
+}
+
+var serverAddress = regexp.MustCompile(`://|^[^/\\]*:[0-9]+$`)
+
+// withoutServer rejects the "-s SERVER" of NATS, which would be taken for --socket.
+func withoutServer(do func(*call) error) func(*call) error {
+	return func(c *call) error {
+		if socket := c.String("socket"); serverAddress.MatchString(socket) {
+			if _, err := os.Stat(socket); err != nil {
+				return usage("-s is the path of an agent's socket; %s", foreignFlagAdvice(verbOf(c.Command), "server"))
+			}
+		}
+		return do(c)
+	}
+}

@@ -1,0 +1,33 @@
+package cli
+
+import (
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/urfave/cli/v2"
+)
+
+func headerFlag() cli.Flag {
+	return list("header", "H", "add the header `NAME=VALUE`, such as a traceparent; up to 16, with 1 KiB in all")
+}
+
+// withHeaders makes the messages of a verb carry its --header flags.
+func withHeaders(do func(*call) error) func(*call) error {
+	return func(c *call) error {
+		h, err := api.ParseHeaders(c.StringSlice("header"))
+		if err != nil {
+			return usage("--header: %v", err)
+		}
+		c.Context.Context = codec.WithHeaders(c.Context.Context, h)
+		return do(c)
+	}
+}
+
+// headerVariables returns h as the environment of a command.
+func headerVariables(h codec.Headers) (env []string) {
+	for name, value := range h.All() {
+		env = append(env, "PARLEY_HEADER_"+strings.NewReplacer("-", "_", ".", "_").Replace(strings.ToUpper(name))+"="+value)
+	}
+	return env
+}

@@ -1,0 +1,82 @@
+package cli
+
+import (
+	"os/exec"
+	"runtime/debug"
+	"strings"
+	"testing"
+	"unicode/utf8"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+func TestHelpFitsTheTerminal(t *testing.T) {
+	for _, c := range withSubverbs(testProgram().app.Commands...) {
+		for _, width := range []int{60, 80} {
+			help := renderHelp(c.Usage, verbPage(c), width)
+			for line := range strings.SplitSeq(help, "\n") {
+				fixed := strings.HasPrefix(line, "   $ ") || strings.Contains(line, synopsis(c)) || width < 80 && verbatim(line) && strings.Contains(c.Description, line)
+				if utf8.RuneCountInString(line) > width && len(strings.Fields(line)) > 1 && !fixed {
+					t.Errorf("%s has a line of more than %d columns: %s", c.HelpName, width, line)
+				}
+			}
+			flags, variables, _ := strings.Cut(help, "\nENVIRONMENT:\n")
+			for _, f := range c.VisibleFlags() {
+				name := f.Names()[0]
+				if !strings.Contains(flags, flagSynopsis(f)) || configurable(verbOf(c), name) && !strings.Contains(variables, envName(verbOf(c), name)) {
+					t.Errorf("the help of %s lacks --%s or its variable", c.HelpName, name)
+				}
+			}
+		}
+	}
+}
+
+func TestHelpExplainsEveryExitCode(t *testing.T) {
+	for _, code := range api.Codes() {
+		if api.ExitCode(code) >= len(exitCodes) {
+			t.Errorf("the help lacks the exit code of %s", code)
+		}
+	}
+}
+
+func TestManual(t *testing.T) {
+	if got, want := roff(".a\n'b\\ --c é"), "\\&.a\n"+`\(aqb\e \-\-c \[u00E9]`; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	page, _, _ := runMain(t, "man")
+	for _, c := range withSubverbs(testProgram().app.Commands...) {
+		if !strings.Contains(page, ".SH "+strings.ToUpper(c.HelpName)+"\n") {
+			t.Errorf("the manual lacks %s", c.HelpName)
+		}
+	}
+	if _, err := exec.LookPath("groff"); err != nil {
+		t.Skip("groff is not installed")
+	}
+	check := exec.Command("groff", "-man", "-Tutf8", "-ww", "-z")
+	check.Stdin = strings.NewReader(strings.Replace(page, `1 ""`, `1 "2000-01-01"`, 1)) // a test binary has no date
+	if out, err := check.CombinedOutput(); err != nil || len(out) > 0 {
+		t.Errorf("groff: %v\n%s", err, out)
+	}
+}
+
+func TestVersionNamesItsSource(t *testing.T) {
+	const pseudo = "v0.1.1-0.20260102030405-0123456789ab"
+	checkout := []debug.BuildSetting{
+		{Key: "vcs.revision", Value: "0123456789abcdef"}, {Key: "vcs.time", Value: "2026-01-02T03:04:05Z"}, {Key: "vcs.modified", Value: "true"},
+	}
+	for _, c := range []struct {
+		version  string
+		settings []debug.BuildSetting
+		want     string
+	}{
+		{"v0.2.0", nil, "v0.2.0 (release)"},
+		{pseudo, nil, "(untagged commit 0123456789ab of 2026-01-02)"},
+		{pseudo + "+dirty", checkout, "(checkout at commit 0123456789ab of 2026-01-02, modified)"},
+		{"(devel)", nil, "devel (built from source, commit unknown)"},
+	} {
+		got := describeBuild(&debug.BuildInfo{Main: debug.Module{Version: c.version}, Settings: c.settings}).String()
+		if !strings.Contains(got, c.want) {
+			t.Errorf("got %s, want %s", got, c.want)
+		}
+	}
+}

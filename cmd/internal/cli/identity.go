@@ -1,0 +1,171 @@
+package cli
+
+import (
+	"encoding/base64"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/urfave/cli/v2"
+)
+
+func identityFlag() cli.Flag {
+	return text("identity", "", "`DIRECTORY` from \"parley ca issue\", whose certificate proves the node's name and cluster", "")
+}
+
+func insecureFlag(usage string) cli.Flag { return boolean("insecure", "", usage) }
+
+// membership holds the cluster and the credentials that the flags name.
+type membership struct {
+	name     string // proven; "" without an identity
+	cluster  string
+	key      []byte            // of gossip, without an identity
+	security *cluster.Security // nil: names are claims
+	insecure bool
+}
+
+// member reads the membership from the flags.
+func (c *call) member() (membership, error) { return c.membership(c.String("key"), c.from["key"]) }
+
+// membership is member for a verb whose inline gossip key does not come from --key.
+func (c *call) membership(inline string, from source) (membership, error) {
+	m := membership{cluster: c.String("cluster"), insecure: c.Bool("insecure") || c.selected.Insecure}
+	dir := c.String("identity")
+	if dir == "" {
+		var err error
+		m.key, err = c.gossipKey(inline, from)
+		return m, err
+	}
+	if file := c.from["key-file"] > fromDefault && c.from["key-file"] >= c.from["identity"]; file || inline != "" && from >= c.from["identity"] {
+		return m, usage("there is both an --identity and a gossip key; an identity has its keys in %s, so omit the key", filepath.Join(dir, identity.FileGossipKeys))
+	}
+	var err error
+	if m.security, err = cluster.LoadSecurity(dir); err != nil {
+		return m, identityFault(dir, err)
+	}
+	id := m.security.Identity
+	if m.cluster != "" && m.cluster != id.Cluster() {
+		return m, refused(nil, "--cluster is %s, and the identity in %s is for %s; omit --cluster, or use an identity of that cluster", quote(m.cluster), dir, id.Cluster())
+	}
+	m.name, m.cluster = id.Name(), id.Cluster()
+	return m, nil
+}
+
+// identityFault says what is wrong with an identity, and what to run.
+func identityFault(dir string, err error) error {
+	issue := issueAgain(dir)
+	next := sprintf("\"%s\" makes a new one", issue)
+	in := func(file string) bool { return strings.Contains(err.Error(), filepath.Join(dir, file)) }
+	_, noCertificate := os.Stat(filepath.Join(dir, identity.FileCertificate))
+	switch {
+	case errors.Is(err, fs.ErrPermission):
+		next = "run the agent as the user that owns the files"
+	case strings.Contains(err.Error(), "chmod 600"), strings.Contains(err.Error(), "append it to ca.crt"):
+		return refused(err, "the identity in %s cannot be used: %v", dir, err) // it names the cure
+	case errors.Is(err, identity.ErrStranger):
+		next = sprintf("ca.crt must hold the certificate that signed node.crt, also if that is an intermediate; \"parley ca issue %s\" writes both", nodeOf(dir))
+	case in(identity.FileGossipKeys), in(identity.FileAuthority) && noCertificate == nil: // "parley ca issue" leaves them as they are
+		next = "the file is the same on all nodes, so copy it from another node"
+	case errors.Is(err, fs.ErrNotExist):
+		next = sprintf("\"%s\" makes it, after \"parley ca init\" has made an authority", issue)
+	case errors.Is(err, identity.ErrExpired):
+		next = sprintf("renew it with \"%s\", or correct the clock", issue)
+	case errors.Is(err, identity.ErrNotYetValid):
+		next = "correct the clock: \"date -u\" shows it"
+	case errors.Is(err, identity.ErrRevoked):
+		next = sprintf("its name or its serial is in the file \"revoked\"; if it is the serial, \"%s\" makes a new one", issue)
+	case in(identity.FileRevoked), in(identity.FilePolicy):
+		next = "correct that file; a new certificate does not replace it"
+	}
+	return refused(err, "the identity in %s cannot be used: %v; %s", dir, err, next)
+}
+
+// issueAgain returns the command that renews the identity in dir. "parley ca issue"
+// writes to a directory of the node's name, so any other directory needs a copy.
+func issueAgain(dir string) string {
+	name, parent := nodeOf(dir), filepath.Join(dir, "..")
+	switch {
+	case name != baseOf(dir):
+		return sprintf("parley ca issue %s && cp %s/node.* %s", name, name, dir)
+	case parent != ".":
+		return sprintf("parley ca issue --out %s %s", parent, name)
+	}
+	return "parley ca issue " + name
+}
+
+// nodeOf returns the node name in dir's certificate, or else the name of dir.
+func nodeOf(dir string) string {
+	certs, err := readCertificates(filepath.Join(dir, identity.FileCertificate))
+	if err != nil || certs[0].Kind != "node" {
+		return baseOf(dir)
+	}
+	return certs[0].Name
+}
+
+// baseOf returns the name of a directory, also of ".".
+func baseOf(dir string) string {
+	if abs, err := filepath.Abs(dir); err == nil {
+		dir = abs
+	}
+	return filepath.Base(dir)
+}
+
+// gossipKey returns the key of --key-file or inline, whichever has the stronger
+// source, or nil if there is neither. from is the source of inline.
+func (c *call) gossipKey(inline string, from source) ([]byte, error) {
+	switch file := c.String("key-file"); {
+	case file != "" && (inline == "" || c.from["key-file"] > from):
+		return readKeyFile(file)
+	case file != "" && c.from["key-file"] == from:
+		return nil, usage("there is both a --key-file and a --key; give one of them")
+	case strings.TrimSpace(inline) == "":
+		return nil, nil
+	case from == fromFlag:
+		c.say("other users can see --key in the list of processes; prefer --key-file or PARLEY_KEY")
+	case from == fromFile:
+		if _, err := identity.ReadSecret(c.String("config")); err != nil {
+			return nil, usage("the configuration file holds a gossip key: %v", err)
+		}
+	}
+	return decodeKey("the gossip key", inline)
+}
+
+// readKeyFile reads a file with one gossip key. Comments begin with #.
+func readKeyFile(path string) ([]byte, error) {
+	b, err := identity.ReadSecret(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, usage("the gossip key could not be read: %v; \"parley keygen --out %s\" makes one", err, path)
+	}
+	if err != nil {
+		return nil, usage("the gossip key could not be read: %v", err)
+	}
+	content, err := decodeText(b)
+	if err != nil {
+		return nil, usage("the gossip key in %s is not base64: %v", path, err)
+	}
+	var encoded strings.Builder
+	for line := range strings.Lines(content) {
+		line, _, _ = strings.Cut(line, "#")
+		encoded.WriteString(strings.TrimSpace(line))
+	}
+	return decodeKey("the gossip key in "+path, encoded.String())
+}
+
+// decodeKey decodes a gossip key. Its errors begin with what and never show the key.
+func decodeKey(what, encoded string) ([]byte, error) {
+	const cure = `"parley keygen" makes a valid one`
+	key, err := base64.StdEncoding.DecodeString(unquote(encoded))
+	switch n := len(key); {
+	case err != nil:
+		return nil, usage("%s is not base64; %s", what, cure)
+	case n == 0:
+		return nil, usage("%s is empty; %s", what, cure)
+	case n != 16 && n != 24 && n != 32:
+		return nil, usage("%s has %d bytes and must have 16, 24 or 32; %s", what, n, cure)
+	}
+	return key, nil
+}

@@ -1,0 +1,171 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/urfave/cli/v2"
+)
+
+func (p *program) infoCommand() *cli.Command {
+	return &cli.Command{
+		Name: "info", Category: "Cluster",
+		Usage:       "show the local agent: name, addresses, seeds, handlers, listeners, limits",
+		Description: `Each seed is shown with the result of the last attempt. --json adds the counters of all parts.`,
+		CustomHelpTemplate: `
+$ parley info
+$ parley info --ready
+$ parley info --json | jq .stats.unicast
+$ parley info --json | jq '.stats.unicast.peers[]? | {node, pushes_lost, pushes_dropped}'`,
+		Flags: append(agentAddressFlags(), timeoutFlag(), jsonFlag(),
+			boolean("ready", "", "health check: exit code 0 if the agent is ready, and 1 in every other case")),
+		Action: p.verb("info", 0, 0, (*call).info),
+	}
+}
+
+// checkReady fails only with exit code 1, since Docker reserves 2 in a health check.
+func (c *call) checkReady() error {
+	err := c.withAgent(func(ctx context.Context, a *api.Client) error {
+		info, err := a.Info(ctx)
+		switch {
+		case err != nil:
+			return err
+		case info.NotReady:
+			return api.NewFault(api.CodeUnreachable, "", info.Name+" is not ready: it is joining or stopping; \"parley info\" shows its seeds", nil)
+		case c.Bool("json"):
+			return c.line(info)
+		}
+		c.say("%s is ready", info.Name)
+		return nil
+	})
+	if fault, ok := errors.AsType[*api.Fault](err); ok {
+		fault.Exit = 1
+	}
+	return err
+}
+
+func (c *call) info() error {
+	if c.Bool("ready") {
+		return c.checkReady()
+	}
+	return c.withAgent(func(ctx context.Context, a *api.Client) error {
+		info, err := a.Info(ctx)
+		if err != nil {
+			return err
+		}
+		if c.Bool("json") {
+			return c.line(info)
+		}
+		members, err := a.Members(ctx)
+		if err != nil {
+			return err
+		}
+		c.table(infoRows(info, members))
+		return nil
+	})
+}
+
+// encryptedText says what is encrypted. A gossip key does not cover messages.
+func encryptedText(info api.Info) string {
+	switch {
+	case info.Identity != nil:
+		return "yes"
+	case info.Encrypted:
+		return "the list of members, messages not"
+	}
+	return "no"
+}
+
+func infoRows(info api.Info, members []api.Member) [][]cell {
+	count := map[string]int{}
+	for _, m := range members {
+		count[m.Status]++
+	}
+	rows := [][]cell{
+		{{"name", faint}, {info.Name, bold}},
+		{{"gossip", faint}, {info.Addr, plain}},
+	}
+	if info.Cluster != "" {
+		rows = append(rows, []cell{{"cluster", faint}, {info.Cluster, plain}})
+	}
+	for _, s := range slices.Sorted(maps.Keys(info.Services)) {
+		label, value := serviceText(s, info.Services[s])
+		rows = append(rows, []cell{{label, faint}, {value, plain}})
+	}
+	if info.Monitor != "" {
+		rows = append(rows, []cell{{"monitor", faint}, {info.Monitor, plain}})
+	}
+	if info.HTTP != nil {
+		rows = append(rows, []cell{{"http", faint}, {httpText(*info.HTTP), plain}})
+	}
+	if info.DataDir != "" {
+		rows = append(rows, []cell{{"data-dir", faint}, {display.Line(info.DataDir), plain}})
+	}
+	if info.Outbox != nil {
+		rows = append(rows, []cell{{"outbox", faint}, {outboxText(*info.Outbox), plain}})
+	}
+	if info.Identity != nil {
+		left, colour := lifeLeft(info.Identity.Until)
+		rows = append(rows, []cell{{"identity", faint}, {sprintf("%s, certificate %s until %s (%s)", display.Line(info.Identity.Dir), info.Identity.Serial,
+			info.Identity.Until.Format(time.DateOnly), left), colour}})
+		if r := info.Identity.Refusal; r != nil {
+			rows = append(rows, []cell{{"REFUSED", red}, {sprintf("%s %s (%s ago); %s", r.Node, r.Reason, age(r.Time), r.Remedy), red}})
+		}
+	}
+	if info.Insecure {
+		rows = append(rows, []cell{{"INSECURE", red}, {insecureText + "; give it an --identity", red}})
+	}
+	for _, h := range info.Handlers {
+		rows = append(rows, []cell{{"handler", faint}, handlerCell(h)})
+	}
+	for _, s := range info.Seeds {
+		rows = append(rows, []cell{{"seed", faint}, seedCell(s)})
+	}
+	for _, kv := range [][2]string{
+		{"members", sprintf("%d alive, %d left, %d failed", count["alive"], count["left"], count["failed"])},
+		{"tags", tagText(info.Tags)},
+		{"encrypted", encryptedText(info)},
+		{"profile", info.Profile},
+		{"listeners", listenersText(info)},
+		{"print", cmp.Or(info.Print, "on")}, // an agent without the flag prints everything
+		{"limits", sprintf("message %d bytes, best-effort broadcast %d bytes", info.Limits.Message, info.Limits.Gossip)},
+		{"instance", info.Instance},
+		{"socket", info.Socket},
+		{"pid", sprintf("%d", info.PID)},
+		{"up", age(info.Started)},
+		{"version", info.Version},
+	} {
+		rows = append(rows, []cell{{kv[0], faint}, {kv[1], plain}})
+	}
+	return rows
+}
+
+func seedCell(s api.Seed) cell {
+	switch {
+	case s.Self:
+		return cell{s.Addr + " is this node", plain}
+	case s.Error != "":
+		return cell{sprintf("%s failed %s ago: %s", s.Addr, age(s.Tried), s.Error), red}
+	case s.Tried.IsZero():
+		return cell{s.Addr + " has not answered yet", plain}
+	}
+	return cell{sprintf("%s answered %s ago", s.Addr, age(s.Tried)), plain}
+}
+
+func listenersText(info api.Info) string {
+	text := strconv.Itoa(info.Listeners)
+	if len(info.Topics) > 0 {
+		text += ", for"
+	}
+	for _, topic := range info.Topics {
+		text += " " + display.Word(topic)
+	}
+	return text
+}

@@ -1,0 +1,42 @@
+package cli
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestNngcatForms(t *testing.T) {
+	known := flagsOf(new(program).spCommand())
+	for given, want := range map[string]string{ // "": unchanged
+		"rep -Dpong -F- -Da=b":            "rep -D=pong -F=- -D=a=b",
+		"-vQ -qDx -AD -Dx":                "-v -Q -q -D=x -A -D -Dx",
+		"--data:a=b --dial:ipc://x --da:": "--data=a=b --dial=ipc://x --data=",
+		"--recv-t 1 --quot --surv":        "--recv-timeout 1 --quoted --surveyor",
+		"--dat --quot --dat=a:b":          "--data --quot --data=a:b",
+		"-D -- --quot -- --quot":          "-D -- --quoted -- --quot",
+		"--recv --date --parall -vW -h -": "",
+		"-data -Dx -D=x --socket s --sub": "",
+	} {
+		if got := strings.Join(nngcatForms(strings.Fields(given), known), " "); got != cmp.Or(want, given) {
+			t.Errorf("%s became %s", given, got)
+		}
+	}
+	for _, name := range catNames {
+		if known[name] == nil && name != "help" {
+			t.Errorf("sp has no --%s", name)
+		}
+	}
+}
+
+func FuzzNngcatForms(f *testing.F) {
+	f.Add("-vDx --dat:y --recv-t -Q --- -- -F-")
+	known := flagsOf(new(program).spCommand())
+	f.Fuzz(func(t *testing.T, line string) {
+		once := nngcatForms(strings.Split(line, " "), known)
+		if twice := nngcatForms(once, known); !slices.Equal(once, twice) {
+			t.Errorf("%q became %q", once, twice)
+		}
+	})
+}

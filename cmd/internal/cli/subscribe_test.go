@@ -1,0 +1,42 @@
+package cli
+
+import (
+	"io"
+	"strings"
+	"testing"
+)
+
+func TestCommandsOfNATSGetAdvice(t *testing.T) {
+	for command, advice := range map[string]string{
+		"sub orders.>":                    `write "orders.*"`,
+		"sub >":                           `write "*"`,
+		"sub a b":                         "one subscribe for each",
+		"sub a --last":                    "publish --keep",
+		"sub a --durable d":               "send --outbox",
+		"sub a --parallel 2":              "needs a group",
+		"sub a --queue x --queue y":       "one group",
+		"pub a.* x":                       "one whole topic",
+		"pub a x --count 3":               "seq 10",
+		"pub a x --reply b":               "parley request",
+		"pub a x --server localhost":      "--join",
+		"pub -s nats://localhost a x":     "--join",
+		"pub -s localhost:4222 a x":       "--join",
+		"--server localhost pub a x":      "--join",
+		"sub a --server localhost":        "parley agent --join",
+		"sub a --wait 5s":                 "timeout 5s",
+		"sub a --headers-only":            "--json",
+		"pub a --force-stdin":             `"-"`,
+		"req a x":                         "request --topic SUBJECT",
+		"request a x --replies 3":         "parley survey",
+		"request -s nats://localhost a x": "--join",
+		"listen --queue q":                "--group",
+		"kv put a x":                      "publish --keep",
+		"reply a x":                       "listen --exec",
+	} {
+		var out strings.Builder
+		code := Run(t.Context(), strings.Fields("parley "+command), Streams{Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: &out})
+		if code != 1 || !strings.Contains(out.String(), advice) {
+			t.Errorf("%s: exit %d, %s; want %s", command, code, &out, advice)
+		}
+	}
+}

@@ -1,0 +1,92 @@
+package cli
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"os"
+	"strconv"
+	"sync"
+	"time"
+)
+
+// supervisor reports an agent's state to systemd, as sd_notify(3) describes. Without
+// NOTIFY_SOCKET its methods do nothing.
+type supervisor struct {
+	socket   string
+	watchdog time.Duration // 0: none
+	log      *slog.Logger
+
+	mu    sync.Mutex
+	state string // the latest one reported
+}
+
+const (
+	stateReady     = "READY=1"
+	stateReloading = "RELOADING=1"
+	stateStopping  = "STOPPING=1"
+)
+
+func newSupervisor(env func(string) (string, bool), log *slog.Logger) *supervisor {
+	s := &supervisor{log: log}
+	s.socket, _ = env("NOTIFY_SOCKET")
+	usec, _ := env("WATCHDOG_USEC")
+	pid, _ := env("WATCHDOG_PID")
+	if n, err := strconv.ParseUint(usec, 10, 48); err == nil && s.socket != "" && (pid == "" || pid == strconv.Itoa(os.Getpid())) {
+		s.watchdog = time.Duration(n) * time.Microsecond
+	}
+	return s
+}
+
+// report reports a state and returns true, unless it cannot follow the present one.
+func (s *supervisor) report(state string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.state == stateStopping || state == stateReloading && s.state != stateReady {
+		return false
+	}
+	s.state = state
+	s.send(state)
+	return true
+}
+
+// reloading runs reload. An agent that is still joining does not become ready by it.
+func (s *supervisor) reloading(reload func()) {
+	if s.report(stateReloading) {
+		defer s.report(stateReady)
+	}
+	reload()
+}
+
+// feedWatchdog runs check three times in each period of the watchdog, and reports each success, until ctx ends.
+func (s *supervisor) feedWatchdog(ctx context.Context, check func(context.Context) error) {
+	if s.watchdog == 0 {
+		return
+	}
+	for tick := time.Tick(s.watchdog / 3); ctx.Err() == nil; {
+		if err := check(ctx); err == nil {
+			s.send("WATCHDOG=1")
+		} else if ctx.Err() == nil {
+			s.log.Error("the watchdog was not fed; systemd restarts the agent if that lasts", "err", err)
+		}
+		select {
+		case <-tick:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (s *supervisor) send(text string) {
+	if s.socket == "" {
+		return
+	}
+	conn, err := net.Dial("unixgram", s.socket)
+	if err == nil {
+		defer conn.Close()
+		_ = conn.SetWriteDeadline(time.Now().Add(5 * time.Second))
+		_, err = conn.Write([]byte(text))
+	}
+	if err != nil {
+		s.log.Warn("systemd was not notified", "state", text, "err", err)
+	}
+}

@@ -1,0 +1,114 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/urfave/cli/v2"
+)
+
+func (p *program) topCommand() *cli.Command {
+	return &cli.Command{
+		Name: "top", Category: "Cluster",
+		Usage: "watch findings, round trips and traffic of all nodes",
+		Description: `The findings are those of "parley doctor". Nodes with a finding come first, then the busiest.
+RTT is the median round trip of the local node's probes. Rates cover the last five to ten seconds.
+LIMIT is the limit that a node is closest to. Below an --interval of 10s each update asks 16
+nodes, so in a large cluster some rows are older.
+A terminal is redrawn; a file or pipe gets one table after another.`,
+		CustomHelpTemplate: `
+$ parley top --count 1
+$ parley top --interval 5s  # until Ctrl-C`,
+		Flags: mailFlags(
+			integer("count", "c", "stop after `N` updates; 0: never; 1: ask all nodes once", 0),
+			period("interval", "i", "`TIME` between updates", 2*time.Second), jsonFlag()),
+		Action: p.verb("top", 0, 0, (*call).top),
+	}
+}
+
+func (c *call) top() error {
+	count, interval := c.Int("count"), c.Duration("interval")
+	if count < 0 || interval <= 0 {
+		return usage("--count must be at least 0, and --interval greater than 0")
+	}
+	return c.repeat(count, interval, func(ctx context.Context, m api.Mail) error {
+		view, err := m.Examine(ctx, doctor.Query{Live: count != 1 && interval < 10*time.Second})
+		switch {
+		case err != nil:
+			return err
+		case c.Bool("json"):
+			return c.line(view)
+		case count == 1:
+			c.write(c.topText(view))
+			return nil
+		}
+		return c.redraw(c.topText(view))
+	})
+}
+
+func (c *call) topText(view doctor.View) string {
+	const maxFindings = 5
+	head := [][]cell{{{view.Now.Local().Format(time.TimeOnly), faint}, {"seen from " + view.Node + ": " + view.Summary, plain}}}
+	var findings [][]cell
+	for _, f := range view.Findings[:min(len(view.Findings), maxFindings)] {
+		findings = append(findings, findingRow(f, bold))
+	}
+	last := cell{doctor.Plain(view.Verdict), green}
+	if len(findings) > 0 {
+		last = cell{counted(len(view.Findings), "finding") + `; "parley doctor" says what to do`, faint}
+	}
+
+	rank := func(m doctor.Member) int {
+		return slices.Index([]doctor.Result{doctor.Fail, doctor.Warn, ""}, m.Result)
+	}
+	load := func(m doctor.Member) int {
+		if m.Rates == nil {
+			return -1
+		}
+		return int(m.Rates.Sent + m.Rates.Received + m.Rates.Failed)
+	}
+	slices.SortStableFunc(view.Members, func(a, b doctor.Member) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(load(b), load(a))) })
+	rows := [][]cell{nil}
+	for _, title := range []string{"NAME", "STATUS", "RTT", "OUT/S", "IN/S", "FAIL/S", "OUTBOX", "LIMIT", "VERSION"} {
+		rows[0] = append(rows[0], cell{title, faint})
+	}
+	for _, m := range view.Members {
+		rows = append(rows, topRow(m))
+	}
+	return c.tableText(head) + c.tableText(findings) + c.tableText([][]cell{{last}, nil}) + c.tableText(rows)
+}
+
+func topRow(m doctor.Member) []cell {
+	state, rtt, figures := string(m.Status), "-", slices.Repeat([]cell{{"-", plain}}, 5)
+	if m.Via != "" {
+		state = "via " + m.Via
+	}
+	if m.Median > 0 {
+		rtt = short(time.Duration(m.Median * float64(time.Millisecond)))
+	}
+	if r := m.Rates; r != nil {
+		figures = []cell{
+			rateCell(r.Sent, plain), rateCell(r.Received, plain), rateCell(r.Failed, red),
+			{strconv.FormatUint(m.Waiting, 10), plain}, {"<1%", faint},
+		}
+		if used := doctor.Percent(m.Fullest); used >= 1 {
+			figures[4] = cell{sprintf("%.0f%% %.24s", used, m.Fullest.Name), plain}
+		}
+	}
+	return slices.Concat([]cell{{m.Name, bold + resultColours[m.Result]}, {state, statusColour(state)}, {rtt, plain}}, figures, []cell{{cmp.Or(m.Version, "-"), plain}})
+}
+
+func rateCell(rate float64, colour string) cell {
+	switch {
+	case rate <= 0:
+		return cell{"0", faint}
+	case rate < 10:
+		return cell{sprintf("%.1f", rate), colour}
+	}
+	return cell{sprintf("%.0f", rate), colour}
+}

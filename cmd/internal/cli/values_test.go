@@ -1,0 +1,168 @@
+package cli
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// environment parses NAME=VALUE pairs that are separated by semicolons.
+func environment(pairs string) map[string]string {
+	env := make(map[string]string)
+	for pair := range strings.SplitSeq(pairs, ";") {
+		name, value, _ := strings.Cut(pair, "=")
+		env[name] = value
+	}
+	return env
+}
+
+// valueOf formats the value of a flag of any type.
+func valueOf(c *call, flag string) string {
+	if list := c.StringSlice(flag); list != nil {
+		return strings.Join(list, "|")
+	}
+	return c.String(flag)
+}
+
+// runMain runs the program in this process.
+func runMain(t *testing.T, args ...string) (stdout, stderr string, code int) {
+	var out, errOut bytes.Buffer
+	code = Run(t.Context(), append([]string{"parley"}, args...), Streams{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &errOut})
+	return out.String(), errOut.String(), code
+}
+
+func TestValuesAsPeopleTypeThem(t *testing.T) {
+	for _, c := range []struct{ args, env, file, flag, want string }{
+		{args: "send --timeout 5", flag: "timeout", want: "5s"},
+		{args: "ping -i0.2", flag: "interval", want: "200ms"},
+		{args: "send --ttl 7d", flag: "ttl", want: "168h0m0s"},
+		{args: "send", env: "PARLEY_TIMEOUT=7", flag: "timeout", want: "7s"},
+		{args: "send", file: "timeout = 1.50", flag: "timeout", want: "1.5s"},
+		{args: "ping --count 010", flag: "count", want: "10"},
+		{args: "agent", env: "PARLEY_INSECURE=yes", flag: "insecure", want: "true"},
+		{args: "agent --insecure=Off", flag: "insecure", want: "false"},
+		{args: "agent", file: "plain = false", flag: "plain", want: "off"},
+		{args: "agent --join a:1,b:2", flag: "join", want: "a:1|b:2"},
+		{args: "agent", file: `retry_join = "a:1 b:2, c"`, flag: "retry-join", want: "a:1|b:2|c"},
+		{args: "agent --tag a=1,2", flag: "tag", want: "a=1,2"},
+		{args: "agent", env: `PARLEY_CLUSTER="prod"`, flag: "cluster", want: "prod"},
+		{args: "agent", env: "PARLEY_BIND='127.0.0.1:1'\r\n", flag: "bind", want: "127.0.0.1:1"},
+		{args: "sp", env: "PARLEY_SP_DATA=\"text\"\n", flag: "data", want: "\"text\"\n"},
+		{args: "agent", file: "\ufeff[agent]\r\nname = 'a'\r\n", flag: "name", want: "a"},
+		{args: "agent", file: "name = 17 # 17.0", flag: "name", want: "17"},
+		{args: "agent", file: "name = 1.5\ncluster = '1.50'", flag: "name", want: "1.5"},
+		{args: "agent", file: "rep-port = 7_000", flag: "rep-port", want: "7000"},
+		{args: "sp", file: "[sp]\ninterval = 0.50", flag: "interval", want: "0.5"},
+	} {
+		var got string
+		err := setting(t, environment(c.env), func(call *call) { got = valueOf(call, c.flag) }, append(strings.Fields(c.args), "--config", write(t, c.file))...)
+		if err != nil || got != c.want {
+			t.Errorf("%+v: got %q, %v", c, got, err)
+		}
+	}
+}
+
+func TestRejectedValuesNameTheCure(t *testing.T) {
+	for _, c := range []struct{ args, env, file, want string }{
+		{args: "agent", file: "name = 1.10", want: "in quotes"},
+		{args: "agent", file: "name = 4e2", want: "in quotes"},
+		{args: "agent", file: "name = 0x10", want: "in quotes"},
+		{args: "agent", file: "name = 1_000", want: "in quotes"},
+		{args: "agent", file: "name = 2026-01-01", want: "in quotes"},
+		{args: "agent", file: "name = node1", want: "in quotes"},
+		{args: "agent", file: "key = secretsecret=", want: "in quotes"},
+		{args: "send", file: "cluster = 1.0", want: "in quotes"},
+		{args: "listen", file: "[listen]\ntopic = [1.1, 1.10]", want: "in quotes"},
+		{args: "agent", file: "name = 'a'\n[agent]\nname = 'b'", want: "twice"},
+		{args: "agent", file: "[ping]\nname = 'a'", want: "before the first table"},
+		{args: "agent", env: "PARLEY_INSECURE=maybe", want: "true or false"},
+		{args: "agent", env: "PARLEY_REP_PORT=http", want: "whole number"},
+		{args: "agent", file: "name =\u00a0'a'", want: "no-break space"},
+		{args: "agent", file: `data-dir = "C:\Users"`, want: "single quotes"},
+		{args: "agent", file: "join = 'a'\njoin = 'b'", want: "a list"},
+		{args: "agent --cluster büro", want: `"büro" for --cluster`},
+		{args: "send --timeout soon", want: "write 5s"},
+		{args: "cp -r dir node2:", want: "-r is short for --retry"},
+		{args: "members --join tcp://127.0.0.1:1", want: "scheme"},
+		{args: "agent --join ,", want: "--join"},
+		{args: "agent --advertise --join 127.0.0.1", want: "--advertise needs a value"},
+		{args: "ca init --out x", want: `"parley ca issue" has it`},
+		{args: "reply orders", want: "parley listen"},
+	} {
+		err := setting(t, environment(c.env), func(*call) {}, append(strings.Fields(c.args), "--config", write(t, c.file))...)
+		if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+	for verb, want := range map[string]string{"agent": "--name node9", "leave": "--agent node9", "listen": "--topic node9"} {
+		if _, said, code := runMain(t, verb, "node9"); code != 1 || !strings.Contains(said, want) {
+			t.Errorf("%s node9: exit code %d, %s", verb, code, said)
+		}
+	}
+}
+
+func TestKubernetesServiceLinksAreIgnored(t *testing.T) {
+	for _, flag := range []string{"rep-port", "pull-port", "plain-rep-port", "plain-pull-port"} {
+		variable := envName("agent", flag)
+		err := setting(t, environment(variable+"=tcp://127.0.0.1:5555"), func(c *call) {
+			if said := fmt.Sprint(c.Stderr); c.Int(flag) != 7000 || !strings.Contains(said, variable) || !json.Valid([]byte(said)) {
+				t.Errorf("--%s is %d, and the log has %q", flag, c.Int(flag), said)
+			}
+		}, "agent", "--log-format", "json", "--config", write(t, flag+" = 7000"))
+		if err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestFileDashIsStandardInput(t *testing.T) {
+	err := setting(t, nil, func(c *call) {
+		c.Stdin = strings.NewReader("piped")
+		if body, err := c.body(1); err != nil || string(body) != "piped" {
+			t.Errorf("got %q, %v", body, err)
+		}
+	}, "send", "node2", "--file", "-")
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+func TestVersionIgnoresBadConfiguration(t *testing.T) {
+	if _, said, code := runMain(t, "version", "--config", write(t, "future = 1")); code != 0 {
+		t.Error(said)
+	}
+}
+
+func TestFailureAsJSON(t *testing.T) {
+	socket := filepath.Join("nowhere", "agent.sock")
+	for args, want := range map[string]api.Code{
+		"send --json node2 x --socket " + socket: api.CodeUnreachable,
+		"members -j --socket " + socket:          api.CodeUnreachable,
+		"send --json":                            api.CodeUsage,
+		"send --nonsense --json":                 api.CodeUsage,
+	} {
+		out, said, code := runMain(t, strings.Fields(args)...)
+		var f api.Fault
+		if err := json.Unmarshal([]byte(out), &struct{ Error *api.Fault }{&f}); err != nil || f.Code != want || f.Exit != code || !strings.Contains(said, f.Message) {
+			t.Errorf("%s: exit code %d, output %q, error %q", args, code, out, said)
+		}
+	}
+}
+
+func TestOutputEscapesEverything(t *testing.T) {
+	p := testProgram()
+	p.table([][]cell{{{"\x1b[2J", bold}, {"a\nb", plain}, {"c", plain}}, {{"d", bold}, {"", plain}, {"e", plain}}})
+	p.say("from %s", "\x1b[2J")
+	want := `\x1b[2J  a\nb  c
+d              e
+from \x1b[2J
+`
+	if got := fmt.Sprint(p.Stdout) + fmt.Sprint(p.Stderr); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -1,0 +1,90 @@
+package cli
+
+import (
+	"cmp"
+	"regexp"
+	"runtime"
+	"runtime/debug"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+)
+
+func (p *program) versionCommand() *cli.Command {
+	return &cli.Command{
+		Name: "version", Category: "Program",
+		Usage:              "print the version of this program",
+		CustomHelpTemplate: "\n$ parley version\n$ parley version --json",
+		Flags:              append(configFlags(), jsonFlag()),
+		Action: p.verb("version", 0, 0, func(c *call) error {
+			v := version()
+			if c.Bool("json") {
+				return c.line(v)
+			}
+			_, err := c.Stdout.Write([]byte("parley " + v.String() + "\n"))
+			return err
+		}),
+	}
+}
+
+// build describes the sources and the toolchain of this program.
+type build struct {
+	Version  string `json:"version"`
+	Source   string `json:"source"` // release, commit, checkout or unknown
+	Commit   string `json:"commit,omitempty"`
+	Time     string `json:"commit_time,omitempty"`
+	Modified bool   `json:"modified,omitempty"` // the sources differed from the commit
+	Go       string `json:"go"`
+	Platform string `json:"platform"`
+}
+
+func version() build {
+	info, _ := debug.ReadBuildInfo()
+	return describeBuild(cmp.Or(info, &debug.BuildInfo{}))
+}
+
+// pseudoVersion matches the time and commit in the version that Go gives an untagged commit.
+var pseudoVersion = regexp.MustCompile(`[-.](\d{14})-([0-9a-f]{12})(\+.*)?$`)
+
+func describeBuild(info *debug.BuildInfo) build {
+	b := build{
+		Version: cmp.Or(strings.Trim(info.Main.Version, "()"), "devel"), Source: "unknown",
+		Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH,
+	}
+	if m := pseudoVersion.FindStringSubmatch(b.Version); m != nil {
+		b.Source, b.Commit = "commit", m[2]
+		if at, err := time.Parse("20060102150405", m[1]); err == nil {
+			b.Time = at.Format(time.RFC3339)
+		}
+	} else if b.Version != "devel" {
+		b.Source = "release"
+	}
+	for _, s := range info.Settings {
+		switch s.Key {
+		case "vcs.revision":
+			b.Source, b.Commit = "checkout", s.Value
+		case "vcs.time":
+			b.Time = s.Value
+		case "vcs.modified":
+			b.Modified = s.Value == "true"
+		}
+	}
+	return b
+}
+
+func (b build) String() string {
+	origin := "built from source, commit unknown"
+	switch b.Source {
+	case "release":
+		origin = "release"
+	case "commit":
+		origin = sprintf("untagged commit %.12s of %.10s", b.Commit, b.Time)
+	case "checkout":
+		origin = sprintf("checkout at commit %.12s of %.10s", b.Commit, b.Time)
+	}
+	if b.Modified {
+		origin += ", modified"
+	}
+	return sprintf("%s (%s) %s %s", b.Version, origin, b.Go, b.Platform)
+}

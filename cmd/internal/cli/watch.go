@@ -1,0 +1,100 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+// repeat calls update count times, or with 0 until an interrupt. Each call has --timeout.
+func (c *call) repeat(count int, interval time.Duration, update func(context.Context, api.Mail) error) error {
+	timeout := c.Duration("timeout")
+	if timeout <= 0 {
+		return usage("--timeout is %v; it must be greater than 0", timeout)
+	}
+	return c.interruptible(func(ctx context.Context) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+			tick := time.NewTicker(interval)
+			defer tick.Stop()
+			for n := 1; ctx.Err() == nil; n++ {
+				one, cancel := context.WithTimeout(ctx, timeout)
+				err := update(one, m)
+				cancel()
+				if ctx.Err() == nil && (err != nil || n == count) {
+					return err
+				}
+				select {
+				case <-tick.C:
+				case <-ctx.Done():
+				}
+			}
+			return nil
+		})
+	})
+}
+
+// onScreen reports whether standard output is a terminal that can be redrawn.
+func (c *call) onScreen() bool {
+	term, _ := c.env("TERM")
+	return display.IsTerminal(c.Stdout) && term != "dumb"
+}
+
+// redraw replaces the screen's content by text. Other outputs get text and an empty line.
+func (c *call) redraw(text string) error {
+	if c.onScreen() {
+		text = screenFrame(text, display.Rows(c.Stdout))
+	}
+	_, err := io.WriteString(c.Stdout, text+"\n")
+	return err
+}
+
+// screenFrame cuts text to a screen's height, 0 if unknown, and adds the codes that draw it over the last frame.
+// It leaves no mode set, so a terminal is usable however the program ends.
+func screenFrame(text string, height int) string {
+	const home, eraseLine, eraseBelow, wrapOff, wrapOn = "\x1b[H", "\x1b[K", "\x1b[J", "\x1b[?7l", "\x1b[?7h"
+	lines, foot := strings.Split(text, "\n"), "Ctrl-C ends."
+	if room := height - 2; room > 0 && len(lines) > room {
+		if cut := len(lines) - 1 - room; cut > 0 {
+			foot = counted(cut, "more line") + ". " + foot
+		}
+		lines = lines[:room]
+	}
+	return home + wrapOff + strings.Join(append(lines, foot), eraseLine+"\n") + eraseBelow + wrapOn
+}
+
+// watchMembers redraws the table on a terminal. Elsewhere it repeats the table after
+// each change, and with --json the members that changed.
+func (c *call) watchMembers(keep func(api.Member) bool) error {
+	var shown map[string]api.Member
+	return c.repeat(0, 500*time.Millisecond, func(ctx context.Context, m api.Mail) error {
+		all, err := m.Members(ctx)
+		if err != nil {
+			return err
+		}
+		before := shown
+		shown = make(map[string]api.Member)
+		var changed []api.Member // also those that have just ceased to match
+		for _, m := range all {
+			old, was := before[m.Name]
+			if keep(m) {
+				shown[m.Name] = m
+			}
+			if (was || keep(m)) && !reflect.DeepEqual(old, m) {
+				changed = append(changed, m)
+			}
+		}
+		switch {
+		case c.Bool("json"):
+			return c.printMembers(changed)
+		case c.onScreen() || !reflect.DeepEqual(before, shown):
+			return c.redraw(c.tableText(c.memberRows(slices.DeleteFunc(all, func(m api.Member) bool { return !keep(m) }))))
+		}
+		return nil
+	})
+}

@@ -1,0 +1,67 @@
+// Package display prepares text for people: it escapes what other nodes sent,
+// formats durations and counts, and wraps lines to the terminal.
+//
+// All escaping follows one rule. A character is written as it is when Unicode
+// calls it printable; control characters, direction marks and invalid UTF-8
+// become escapes in Go's syntax. Text from the network therefore cannot move the
+// cursor or hide other text.
+package display
+
+import (
+	"bytes"
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf16"
+	"unicode/utf8"
+)
+
+// Line escapes s so that it stays on one line. Quotes and backslashes are kept,
+// so escaping twice changes nothing.
+func Line(s string) string { return string(appendEscaped(nil, []byte(s), "")) }
+
+// AppendText appends text to dst, escaped as by [Line] except for newlines and tabs.
+func AppendText(dst, text []byte) []byte { return appendEscaped(dst, text, "\n\t") }
+
+// Word returns s if it is one printable word, and s in quotes otherwise.
+func Word(s string) string {
+	if s == "" || strings.Contains(s, " ") || Line(s) != s {
+		return strconv.Quote(s)
+	}
+	return s
+}
+
+func appendEscaped(dst, text []byte, keep string) []byte {
+	for len(text) > 0 {
+		r, n := utf8.DecodeRune(text)
+		if valid := r != utf8.RuneError || n > 1; valid && (unicode.IsPrint(r) || strings.ContainsRune(keep, r)) {
+			dst = append(dst, text[:n]...)
+		} else {
+			quoted := strconv.Quote(string(text[:n]))
+			dst = append(dst, quoted[1:len(quoted)-1]...)
+		}
+		text = text[n:]
+	}
+	return dst
+}
+
+// JSON escapes the unprintable characters that encoding/json leaves in its
+// compact output. The result decodes to the same value.
+func JSON(encoded []byte) []byte {
+	unprintable := func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }
+	if !bytes.ContainsFunc(encoded, unprintable) {
+		return encoded
+	}
+	var out []byte
+	for _, r := range string(encoded) {
+		if !unprintable(r) {
+			out = utf8.AppendRune(out, r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			out = fmt.Appendf(out, `\u%04x`, unit)
+		}
+	}
+	return out
+}

@@ -1,0 +1,130 @@
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+)
+
+// Result is the outcome of a check.
+type Result string
+
+// The results.
+const (
+	Fail Result = "FAIL" // messages or nodes are affected now
+	Warn Result = "WARN" // needs attention soon
+	Pass Result = "PASS" // nothing was found
+	Skip Result = "SKIP" // the check had nothing to look at
+)
+
+// Finding is one row of a diagnosis. A check that passed or was skipped has only the first three fields.
+type Finding struct {
+	Code    string    `json:"code"` // stable; scripts may rely on it
+	Result  Result    `json:"result"`
+	Title   string    `json:"title"`             // what is wrong
+	Why     string    `json:"why,omitempty"`     // the evidence and the consequence
+	Do      string    `json:"do,omitempty"`      // the remedy
+	Command string    `json:"command,omitempty"` // for a shell
+	Nodes   []string  `json:"nodes,omitempty"`   // where the fault is; an address for a peer without a name
+	Peers   []string  `json:"peers,omitempty"`   // other nodes that it involves
+	Since   time.Time `json:"since,omitzero"`
+}
+
+// check is a row of the doctor's table.
+type check struct {
+	code    string
+	passed  string
+	find    func(*evidence) []Finding
+	applies func(*evidence) bool // nil: always
+}
+
+// checks run in this order, causes before their symptoms. docs/troubleshooting.md lists the codes.
+var checks = []check{
+	{"certificate_refused", "No certificate was rejected", refusedCertificates, nil},
+	{"gossip_key", "No peer came with another gossip key", otherKeys, nil},
+	{"name_twice", "No two nodes had one name", namesTwice, nil},
+	{"node_failed", "No node has crashed or gone silent", failedNodes, nil},
+	{"cut_off", "No nodes are cut off from each other", cutLinks, hasLinks},
+	{"data_port", "The data ports are open", closedDataPorts, hasLinks},
+	{"gossip_udp", "UDP gets through", closedUDP, hasLinks},
+	{"gossip_tcp", "The gossip ports accept TCP", closedGossipPorts, hasLinks},
+	{"no_report", "No report is missing without a known cause", missingReports, nil},
+	{"no_listener", "Every recent message found a listener", unheardTopics, nil},
+	{"outbox_stuck", "No outbox is stuck", stuckOutboxes, nil},
+	{"certificate_expiry", "No certificate ends within 30 days", endingCertificates, hasCertificates},
+	{"clock", "The clocks agree within 5 seconds", clocksApart, hasLinks},
+	{"seed", "No seed fails to answer", silentSeeds, nil},
+	{"limit", "No limit is over 80 %", fullLimits, nil},
+	{"file_descriptors", "File descriptors suffice", fewFiles, nil},
+	{"versions", "The nodes run one version", mixedVersions, nil},
+}
+
+func hasLinks(e *evidence) bool { return len(e.links) > 0 }
+
+func hasCertificates(e *evidence) bool {
+	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Report != nil && !n.Expires.IsZero() })
+}
+
+// maxFindings bounds the rows of one check.
+const maxFindings = 8
+
+// diagnose runs all checks. If only is a name, it keeps the findings that involve that node.
+func (e *evidence) diagnose(only string) (findings, passed []Finding) {
+	for _, c := range checks {
+		if c.applies != nil && !c.applies(e) {
+			passed = append(passed, Finding{Code: c.code, Result: Skip, Title: "Nothing to check"})
+			continue
+		}
+		found := slices.DeleteFunc(c.find(e), func(f Finding) bool {
+			return only != "" && !slices.Contains(f.Nodes, only) && !slices.Contains(f.Peers, only)
+		})
+		if len(found) == 0 {
+			passed = append(passed, Finding{Code: c.code, Result: Pass, Title: c.passed})
+		}
+		for _, f := range bounded(found) {
+			f.Code, f.Nodes, f.Peers = c.code, distinct(f.Nodes), distinct(f.Peers)
+			findings = append(findings, f)
+		}
+	}
+	slices.SortStableFunc(findings, bySeverity)
+	return findings, passed
+}
+
+// bySeverity puts FAIL before WARN, as the alphabet does.
+func bySeverity(a, b Finding) int { return cmp.Compare(a.Result, b.Result) }
+
+// bounded replaces the findings beyond maxFindings by one that counts them.
+func bounded(found []Finding) []Finding {
+	if len(found) <= maxFindings {
+		return found
+	}
+	slices.SortStableFunc(found, bySeverity)
+	found, others := found[:maxFindings-1], found[maxFindings-1:]
+	rest := Finding{Result: others[0].Result, Title: fmt.Sprintf("%d more findings of this kind", len(others))}
+	for _, f := range others {
+		rest.Nodes = append(rest.Nodes, f.Nodes...)
+	}
+	rest.Why, rest.Do, rest.Command = "They concern "+names(rest.Nodes)+".", "Mend those above, or examine one node:", command("parley doctor %s", rest.Nodes[0])
+	return append(found, rest)
+}
+
+// sorted yields the entries of m in the order of their keys, so that rows keep their places.
+func sorted[K cmp.Ordered, V any](m map[K]V) iter.Seq2[K, V] {
+	return func(yield func(K, V) bool) {
+		for _, k := range slices.Sorted(maps.Keys(m)) {
+			if !yield(k, m[k]) {
+				return
+			}
+		}
+	}
+}
+
+func earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
+}

@@ -1,0 +1,260 @@
+package doctor
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func (l link) dataClosed() bool { return l.Rep.Closed() || l.Pull.Closed() }
+
+// cut reports whether no port answers.
+func (l link) cut() bool {
+	return l.Gossip.Closed() && l.UDP != status.Open && l.Rep != status.Open && l.Pull != status.Open
+}
+
+// down reports whether n has failed, or answers no node and is about to be listed as failed.
+func (n *node) down() bool {
+	unanswered := n.Report == nil && len(n.seen) > 0 && !slices.ContainsFunc(n.seen, func(l link) bool { return !l.cut() })
+	return n.Status == cluster.Failed || n.alive() && unanswered
+}
+
+// gossipPort returns the best result of connecting to a node that is down.
+func (n *node) gossipPort() status.Port {
+	for _, p := range []status.Port{status.Open, status.Refused, status.Silent} {
+		// A link from before the failure says nothing about it.
+		if slices.ContainsFunc(n.seen, func(l link) bool { return l.Gossip == p && l.UDP != status.Open }) {
+			return p
+		}
+	}
+	return ""
+}
+
+// failedNodes tells dead processes from silent hosts by what their gossip ports answer.
+func failedNodes(e *evidence) (found []Finding) {
+	groups, up := make(map[status.Port][]*node), 0
+	for _, n := range e.nodes {
+		if n.down() && !e.explained[n.Name] {
+			groups[n.gossipPort()] = append(groups[n.gossipPort()], n)
+		} else if n.alive() {
+			up++
+		}
+	}
+	for port, group := range sorted(groups) {
+		f := Finding{Result: Fail}
+		var addrs []string
+		for _, n := range group {
+			f.Nodes, addrs, e.explained[n.Name] = append(f.Nodes, n.Name), append(addrs, n.Addr), true
+			if !n.alive() {
+				f.Since = earlier(f.Since, n.Since)
+			}
+		}
+		f.Title, f.Why = subject(f.Nodes, "has", "have")+" failed", "Probes of "+names(addrs)+" get no answer."
+		f.Do, f.Command = "Read the log there and start the node again. If it is gone for good:", command("parley members --forget --name %s", f.Nodes[0])
+		switch port {
+		case status.Refused:
+			f.Why = "Connections to " + names(addrs) + " are refused: the machine runs, and the process has ended without a goodbye."
+		case status.Open:
+			f.Why += " TCP connects, so the process is suspended or overloaded, or another one has the port."
+		case status.Silent:
+			f.Title = subject(f.Nodes, "is", "are") + " cut off or powered down"
+			if up == 1 && len(group) > 1 {
+				f.Title, f.Peers = name(e.self)+" is cut off from "+names(f.Nodes), []string{e.self}
+			}
+			f.Why = "Neither UDP nor TCP gets any answer from " + names(addrs) + ". The other side may still be running." + e.sharedTag(group)
+			f.Do, f.Command = "Check power, routes and firewalls. The nodes rejoin by themselves.", command("traceroute %s", hostOf(addrs[0]))
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// sharedTag returns a sentence about a tag that exactly the nodes of group have, or "".
+func (e *evidence) sharedTag(group []*node) string {
+	for key, value := range sorted(group[0].Tags) {
+		tagged := slices.DeleteFunc(slices.Clone(e.nodes), func(n *node) bool { return n.Tags[key] != value || n.Status == cluster.Left })
+		if len(group) > 1 && slices.Equal(tagged, group) {
+			return " These are all nodes with the tag " + name(key+"="+value) + "."
+		}
+	}
+	return ""
+}
+
+// blockage is a node with the broken links that lead to it and from it.
+type blockage struct {
+	*node
+	in, out []link
+}
+
+// blame covers the broken links with few nodes: again and again it takes the node that has most of them.
+// So one firewall is one finding, however many peers it affects.
+func (e *evidence) blame(broken func(link) bool) (all []blockage) {
+	links := slices.DeleteFunc(slices.Clone(e.links), func(l link) bool {
+		return !broken(l) || !l.to.alive() || e.explained[l.to.Name] || e.explained[l.from.Name]
+	})
+	score := make(map[*node]int)
+	for _, l := range links {
+		score[l.to] += 3 // more than the source: firewalls mostly filter what arrives
+		score[l.from] += 2
+	}
+	for len(links) > 0 {
+		b := blockage{node: slices.MaxFunc(e.nodes, func(a, b *node) int { return score[a] - score[b] })}
+		links = slices.DeleteFunc(links, func(l link) bool {
+			switch b.node {
+			case l.to:
+				b.in = append(b.in, l)
+			case l.from:
+				b.out = append(b.out, l)
+			default:
+				return false
+			}
+			score[l.to] -= 3
+			score[l.from] -= 2
+			return true
+		})
+		all = append(all, b)
+	}
+	return all
+}
+
+// finding says that what is blocked, and in which direction. ports returns the closed ports of a link.
+func (b blockage) finding(result Result, what, protocol string, ports func(link) []string) Finding {
+	f := Finding{Result: result, Nodes: []string{b.Name}}
+	var in, out, hosts []string
+	for _, l := range b.in {
+		f.Peers, in, hosts = append(f.Peers, l.from.Name), append(in, ports(l)...), append(hosts, hostOf(l.from.Addr))
+	}
+	for _, l := range b.out {
+		f.Peers, out, hosts = append(f.Peers, l.to.Name), append(out, ports(l)...), append(hosts, hostOf(l.to.Addr))
+	}
+	chain, open := "INPUT -s", distinct(in)
+	f.Do = fmt.Sprintf("Open %s %s at %s", strings.ToUpper(protocol), names(open), name(hostOf(b.Addr)))
+	switch {
+	case len(out) == 0:
+		f.Title = what + " blocked from " + names(f.Peers) + " to " + name(b.Name)
+	case len(in) == 0:
+		chain, open = "OUTPUT -d", distinct(out)
+		f.Title = what + " blocked from " + name(b.Name) + " to " + names(f.Peers)
+		f.Do = fmt.Sprintf("Let %s connect to %s %s of its peers", name(hostOf(b.Addr)), strings.ToUpper(protocol), names(open))
+	default:
+		f.Title = what + " blocked between " + name(b.Name) + " and " + names(f.Peers)
+		f.Do += ", and " + names(out) + " at " + names(hosts)
+	}
+	f.Do += ". With iptables, on " + name(b.Name) + ":"
+	const maxHosts, maxMultiport = 4, 15
+	if hosts = distinct(hosts); len(hosts) > maxHosts {
+		hosts = []string{"CLUSTER-NETWORK"}
+	}
+	program := "iptables"
+	if strings.HasPrefix(b.Addr, "[") {
+		program = "ip6tables"
+	}
+	f.Command = command(program+" -I "+chain+" %s -p %s -m multiport --dports %s -j ACCEPT",
+		strings.Join(hosts, ","), protocol, strings.Join(open[:min(len(open), maxMultiport)], ","))
+	return f
+}
+
+func hostOf(addr string) string {
+	return strings.Trim(strings.TrimSuffix(addr, ":"+portOf(addr)), "[]")
+}
+func portOf(addr string) string { return addr[strings.LastIndex(addr, ":")+1:] }
+
+func gossipPorts(l link) []string { return []string{portOf(l.to.Addr)} }
+
+func dataPorts(l link) (ports []string) {
+	for service, p := range map[string]status.Port{unicast.ServiceRep: l.Rep, unicast.ServicePull: l.Pull} {
+		if p.Closed() {
+			ports = append(ports, portOf(l.to.Services[service].URL))
+		}
+	}
+	return ports
+}
+
+func cutLinks(e *evidence) (found []Finding) {
+	for _, b := range e.blame(link.cut) {
+		f := b.finding(Fail, "All traffic is", "tcp", gossipPorts)
+		f.Why = "No port answers. Other nodes can relay gossip, sends and requests, but no pushes."
+		f.Do = "Check routes and firewalls, and that " + name(b.Addr) + " is the right address to --advertise. On " + name(f.Peers[0]) + ":"
+		f.Command = command("traceroute %s", hostOf(b.Addr))
+		found = append(found, f)
+	}
+	return found
+}
+
+func closedDataPorts(e *evidence) (found []Finding) {
+	for _, b := range e.blame(func(l link) bool { return l.dataClosed() && !l.cut() }) {
+		f := b.finding(Fail, "Data ports are", "tcp", dataPorts)
+		f.Why = "Gossip gets through, so the nodes are listed as alive. Their messages need a third node as a relay. " +
+			"The ports change with each restart unless --rep-port and --pull-port fix them."
+		found = append(found, f)
+	}
+	return found
+}
+
+func closedUDP(e *evidence) (found []Finding) {
+	for _, b := range e.blame(func(l link) bool { return l.UDP.Closed() && !l.cut() }) {
+		f := b.finding(Fail, "UDP is", "udp", gossipPorts)
+		f.Why = "TCP connects, but UDP probes or their answers are lost. Changes and best-effort broadcasts arrive late, and nodes can be taken for failed."
+		if b.Report == nil && b.version() == "" {
+			f.Why += " The node has not reported either, so its process may be suspended."
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+func closedGossipPorts(e *evidence) (found []Finding) {
+	for _, b := range e.blame(func(l link) bool { return l.Gossip.Closed() && !l.cut() }) {
+		f := b.finding(Warn, "Gossip by TCP is", "tcp", gossipPorts)
+		f.Why = "Joins and repairs of the member list need TCP on the gossip port."
+		found = append(found, f)
+	}
+	return found
+}
+
+// missingReports finds the failed queries that no closed port explains.
+func missingReports(e *evidence) (found []Finding) {
+	for _, n := range e.nodes {
+		blocked := slices.ContainsFunc(n.seen, func(l link) bool { return l.Rep.Closed() || l.cut() })
+		noMailbox := errors.Is(n.err, cluster.ErrNoService) || errors.Is(n.err, unicast.ErrClosing)
+		if n.err == nil || errors.Is(n.err, status.ErrUnsupported) || noMailbox || blocked || e.explained[n.Name] || e.explained[e.self] {
+			continue
+		}
+		found = append(found, Finding{
+			Result: Warn, Nodes: []string{n.Name}, Title: name(n.Name) + " did not answer the status query",
+			Why: "So it was checked only from outside. The error: " + text(n.err.Error()) + ".",
+			Do:  "See which step fails:", Command: command("parley trace --dry-run %s", n.Name),
+		})
+	}
+	return found
+}
+
+func silentSeeds(e *evidence) (found []Finding) {
+	seeds := make(map[string]dispute)
+	for n := range e.reporters {
+		for _, s := range n.Seeds {
+			// A seed that is a live member now is retried within a minute, or has a finding about its ports.
+			member := slices.ContainsFunc(e.byAddr[s.Addr], func(m *node) bool { return m.Addr == s.Addr && m.alive() })
+			if s.Cause == "" && !member && !e.explainedAt(s.Addr) {
+				seeds[s.Addr] = dispute{by: append(seeds[s.Addr].by, n.Name), reason: s.Error}
+			}
+		}
+	}
+	for addr, d := range sorted(seeds) {
+		f := Finding{
+			Result: Warn, Nodes: d.by, Title: "The seed " + name(addr) + " of " + names(d.by) + " does not answer",
+			Why: "The last attempt: " + text(d.reason) + ". A node whose seeds are all silent stays alone after a restart.",
+			Do:  "Start a node there, or correct --join and --retry-join. To try it again now, on " + name(d.by[0]) + ":", Command: command("parley join %s", addr),
+		}
+		if len(e.nodes) == 1 {
+			f.Result = Fail
+		}
+		found = append(found, f)
+	}
+	return found
+}

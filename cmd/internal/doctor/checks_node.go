@@ -1,0 +1,179 @@
+package doctor
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+func unheardTopics(e *evidence) (found []Finding) {
+	topics := make(map[string]Finding)
+	messages, last := make(map[string]uint64), make(map[string]time.Time)
+	for n := range e.reporters {
+		for _, u := range n.Unheard {
+			f := topics[u.Topic]
+			f.Nodes, f.Peers, f.Since = append(f.Nodes, n.Name), append(f.Peers, u.From), earlier(f.Since, e.local(n, u.First))
+			if u.Near != "" {
+				f.Do = "Did the sender mean " + name(u.Near) + "? "
+			}
+			topics[u.Topic] = f
+			messages[u.Topic] += u.Messages
+			if t := e.local(n, u.Last); t.After(last[u.Topic]) {
+				last[u.Topic] = t
+			}
+		}
+	}
+	for topic, f := range sorted(topics) {
+		f.Result, f.Title = Fail, "The topic "+name(topic)+" has no listener on "+names(f.Nodes)
+		f.Why = fmt.Sprintf("%d attempts to send were rejected, the last from %s, %s ago.", messages[topic], names(f.Peers), span(max(e.now.Sub(last[topic]), time.Second)))
+		if messages[topic] == 1 {
+			f.Result, f.Why = Warn, "One message from "+names(f.Peers)+" was rejected."
+		}
+		f.Do += "Correct the topic at the sender, or start a listener on " + name(f.Nodes[0]) + ":"
+		f.Command = command("parley listen --agent %s --topic %s --exec COMMAND", f.Nodes[0], topic)
+		found = append(found, f)
+	}
+	return found
+}
+
+// stuckTime is how long an outbox may wait before that is a finding.
+const stuckTime = time.Minute
+
+func stuckOutboxes(e *evidence) (found []Finding) {
+	for n := range e.reporters {
+		for _, w := range n.Waiting {
+			if w.Stuck && n.Finished.Sub(w.Oldest) > stuckTime {
+				found = append(found, Finding{
+					Result: Warn, Nodes: []string{n.Name}, Peers: []string{w.Node}, Since: e.local(n, w.Oldest),
+					Title: "The outbox of " + name(n.Name) + " cannot deliver to " + name(w.Node),
+					Why:   fmt.Sprintf("The reason: %s. Messages kept on disk: %d.", text(w.Why), w.Messages),
+					Do:    "List them with their errors, on " + name(n.Name) + ":", Command: command("parley outbox ls --agent %s --node %s", n.Name, w.Node),
+				})
+			}
+		}
+	}
+	return found
+}
+
+const clockTolerance = 5 * time.Second
+
+// clocksApart compares each clock with the median, since the examining node's own may be the wrong one.
+func clocksApart(e *evidence) (found []Finding) {
+	nodes := slices.SortedStableFunc(e.reporters, func(a, b *node) int { return e.now.Add(a.Ahead).Compare(e.now.Add(b.Ahead)) })
+	median := nodes[len(nodes)/2]
+	if lower := nodes[(len(nodes)-1)/2]; lower.Ahead.Abs() < median.Ahead.Abs() {
+		median = lower
+	}
+	for n := range e.reporters {
+		apart, way := n.Ahead-median.Ahead, "ahead"
+		if apart.Abs()-n.Margin-median.Margin <= clockTolerance {
+			continue
+		}
+		if apart < 0 {
+			way = "behind"
+		}
+		found = append(found, Finding{
+			Result: Warn, Nodes: []string{n.Name}, Title: fmt.Sprintf("The clock of %s is %s %s", name(n.Name), span(apart), way),
+			Why: "It was compared with the median of all nodes. Certificates, signed broadcasts and the order of restarts depend on clocks.",
+			Do:  "Synchronize it. With systemd, on " + name(n.Name) + ":", Command: "timedatectl set-ntp true",
+		})
+	}
+	return found
+}
+
+// fullPercent is the use of a limit above which it is a finding.
+const fullPercent = 80
+
+func fullLimits(e *evidence) (found []Finding) {
+	for n := range e.reporters {
+		for _, l := range n.Limits {
+			// Asking all nodes takes a connection to each.
+			ownDoing := n.self && l.Name == "outgoing_connections" && l.Used <= int64(len(e.nodes))
+			if Percent(l) <= fullPercent || ownDoing {
+				continue
+			}
+			f := Finding{
+				Result: Warn, Nodes: []string{n.Name}, Title: fmt.Sprintf("%s is at %.0f %% of its limit %s", name(n.Name), Percent(l), name(l.Name)),
+				Why: strings.TrimSpace(fmt.Sprintf("It uses %d of %d %s", l.Used, l.Max, text(l.Unit))) + ". docs/limits.md says what happens at the limit.",
+			}
+			do, show := "Lower the load", "info"
+			switch {
+			case strings.HasPrefix(l.Name, "outbox"):
+				do, show = "Bring the receivers back or remove messages", "outbox ls"
+			case strings.HasPrefix(l.Name, "dead_letter"):
+				do, show = "Retry or remove dead letters", "outbox ls --dead"
+			}
+			if l.Setting != "" {
+				do += "; a Go program can raise " + name(l.Setting)
+			}
+			f.Do, f.Command = do+". To see the use, on "+name(n.Name)+":", command("parley "+show+" --agent %s", n.Name)
+			if l.Used >= l.Max {
+				f.Result = Fail
+			}
+			found = append(found, f)
+		}
+	}
+	return found
+}
+
+// A node needs filesPerPeer descriptors for calls and pushes in both directions,
+// and filesBase for gossip, its files and its clients.
+const (
+	filesPerPeer = 4
+	filesBase    = 256
+)
+
+func fewFiles(e *evidence) (found []Finding) {
+	needed := filesBase
+	for _, n := range e.nodes {
+		if n.alive() {
+			needed += filesPerPeer
+		}
+	}
+	for n := range e.reporters {
+		full := 100*float64(n.Files.Open) > fullPercent*float64(n.Files.Max)
+		if n.Files.Max == 0 || n.Files.Max >= needed && !full {
+			continue
+		}
+		f := Finding{
+			Result: Warn, Nodes: []string{n.Name}, Title: name(n.Name) + " has too few file descriptors",
+			Why:     fmt.Sprintf("It uses %d of %d, and a node in a cluster of this size should have at least %d. At the limit, new connections fail.", n.Files.Open, n.Files.Max, needed),
+			Do:      "Raise LimitNOFILE in its systemd unit, or ulimit -n. For the running process:",
+			Command: fmt.Sprintf("prlimit --nofile=%d --pid PID", max(65536, 2*int64(n.Files.Max))),
+		}
+		if full {
+			f.Result = Fail
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+func mixedVersions(e *evidence) []Finding {
+	versions, usual := make(map[string][]string), ""
+	for _, n := range e.nodes {
+		if v := n.version(); v != "" {
+			if versions[v] = append(versions[v], n.Name); v != earlierRelease && len(versions[v]) > len(versions[usual]) {
+				usual = v
+			}
+		}
+	}
+	if len(versions) < 2 && versions[earlierRelease] == nil {
+		return nil
+	}
+	f := Finding{Result: Warn, Do: "Finish the upgrade, one node at a time. To see the version of every node:", Command: "parley top --count 1"}
+	var sentences []string
+	for v, nodes := range sorted(versions) {
+		described := name(v)
+		if v == earlierRelease {
+			described = "an earlier release, which sends no reports"
+		}
+		sentences = append(sentences, subject(nodes, "runs ", "run ")+described+".")
+		if v != usual {
+			f.Nodes = append(f.Nodes, nodes...)
+		}
+	}
+	f.Title, f.Why = subject(f.Nodes, "runs", "run")+" another version", strings.Join(sentences[:min(len(sentences), maxFindings)], " ")
+	return []Finding{f}
+}

@@ -1,0 +1,327 @@
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func firewall(r rule) func(*site) {
+	return func(s *site) {
+		s.up(5)
+		s.drop(r)
+	}
+}
+
+func altered(change func(*status.Report)) func(*site) {
+	return func(s *site) {
+		s.up(5)
+		s.alter(3, change)
+	}
+}
+
+func otherKey(s *site) { s.up(3, keyed, on(3, func(c *parley.Config) { c.Cluster.Key = key(2) })) }
+
+func otherAuthority(s *site) {
+	s.up(3, on(3, func(*parley.Config) { s.authority = nil }), s.secured)
+}
+
+func revoked(s *site) {
+	s.up(3, s.secured)
+	s.identityFile(1, "revoked", "node:node3")
+	s.identityFile(2, "revoked", "node:node3")
+}
+
+func fillOutbox(s *site, messages int) {
+	s.up(3, on(3, func(c *parley.Config) {
+		c.DataDir, c.Outbox.MaxBytes, c.Outbox.MaxMessage = s.TempDir(), 100_000, 50_000
+	}))
+	for range messages {
+		_, err := s.nodes[3].Outbox.Put(s.Context(), "archive", "logs", make([]byte, 44_000), outbox.Options{})
+		s.check(err)
+	}
+}
+
+var namedNode3 = on(5, func(c *parley.Config) { c.Name = "node3" })
+
+// faults are planted one at a time. want matches the only finding, as rows writes it.
+var faults = []struct {
+	name  string
+	from  int // the examining node; default 1
+	plant func(*site)
+	want  string
+}{
+	{"data port, one way", 0, firewall(func(from, to int, port string) bool { return from == 2 && to == 4 && port == "data" }),
+		`FAIL data_port .* from node2 to node4 .* INPUT -s 127.1.0.2 -p tcp .* 7947,7948`},
+	{"data port, both ways", 0, firewall(func(from, to int, port string) bool { return from*to == 3 && port == "data" }),
+		`FAIL data_port .* between node1 and node3 `},
+	{"data port, from all", 0, firewall(func(_, to int, port string) bool { return to == 4 && port == "data" }),
+		`FAIL data_port .* from node1, node2, node3 and node5 to node4 `},
+	{"data port, to all", 0, firewall(func(from, _ int, port string) bool { return from == 1 && port == "data" }),
+		`FAIL data_port .* from node1 to node2, node3, node4 and node5 .* OUTPUT`},
+	{"UDP", 0, firewall(func(_, to int, port string) bool { return to == 4 && port == "udp" }),
+		`FAIL gossip_udp .* between node4 and node1, node2, node3 and node5 .* -p udp .* 7946`},
+	{"gossip by TCP", 0, firewall(func(_, to int, port string) bool { return to == 4 && port == "gossip" }), `WARN gossip_tcp .* to node4 `},
+	{"one link", 0, firewall(func(from, to int, _ string) bool { return from*to == 10 }), `FAIL cut_off .* between node2 and node5 `},
+	{"just killed", 0, func(s *site) { s.up(5); s.kill(4) }, `FAIL node_failed node4 has failed .* the process has ended`},
+	{"killed, seen by a temporary node", 6, func(s *site) {
+		s.up(5)
+		s.kill(4)
+		time.Sleep(time.Minute)
+		s.start(6, on(6, func(c *parley.Config) { c.Cluster.Observer = true }))
+	}, `FAIL node_failed node4 has failed .* the process has ended`},
+	{"partition", 0, func(s *site) {
+		s.up(5, func(i int, c *parley.Config) { c.Cluster.Tags = map[string]string{"rack": fmt.Sprint(i / 4)} })
+		s.cut(4)
+	}, `FAIL node_failed node4 and node5 are cut off .* rack=1`},
+	{"partition, from inside", 3, func(s *site) { s.up(3); s.cut(3) }, `FAIL node_failed node3 is cut off from node1 and node2 `},
+	{"another key", 2, otherKey, `FAIL gossip_key A node at 127.1.0.3 has another gossip key . node1 `},
+	{"another key, from inside", 3, otherKey, `FAIL gossip_key node3 and its seed 127.1.0.1:7946 have different`},
+	{"another key, with identities", 0, func(s *site) {
+		s.up(3, s.secured)
+		for _, n := range s.nodes {
+			s.check(n.Keys.Close()) // or they would agree on a key by themselves
+		}
+		s.check(s.nodes[3].Cluster.Keys().Replace(time.Now(), key(2)))
+	}, `FAIL gossip_key node3 has another gossip key .* parley keys list`},
+	{"no key", 0, func(s *site) { s.up(2, keyed); s.start(3) }, `WARN gossip_key A node at 127.1.0.3 has no gossip key`},
+	{"revoked", 0, revoked, `FAIL certificate_refused The certificate of node3 is rejected by node1 and node2 .* revoked.* parley ca issue node3`},
+	{"just revoked, from inside", 3, revoked, `FAIL certificate_refused The certificate of node3 is rejected by node[12] `},
+	{"revoked, from inside", 3, func(s *site) { revoked(s); time.Sleep(time.Minute) }, `FAIL certificate_refused The certificate of node3 is rejected by node[12] `},
+	{"another authority", 0, otherAuthority, `FAIL certificate_refused A node at 127.1.0.3 rejects the certificate of node1 `},
+	{"another authority, from inside", 3, otherAuthority, `FAIL certificate_refused node3 and its seed`},
+	{"certificate ends", 0, func(s *site) {
+		s.up(2, s.secured, on(2, func(c *parley.Config) { s.issue(c, 72*time.Hour) }))
+	}, `WARN certificate_expiry The certificate of node2 ends in 3 days .* parley ca issue node2`},
+	{"clock", 0, altered(shift(-time.Minute)), `WARN clock The clock of node3 is 60 seconds behind`},
+	{"own clock", 0, func(s *site) {
+		s.up(3)
+		s.alter(2, shift(-time.Hour))
+		s.alter(3, shift(-time.Hour))
+	}, `WARN clock The clock of node1 is 60 minutes ahead`},
+	{"seed", 0, func(s *site) {
+		s.up(5, on(3, func(c *parley.Config) { c.Seeds = append(c.Seeds, "127.1.0.1:7964") }))
+	}, `WARN seed The seed 127.1.0.1:7964 of node3 does not answer .* refused`},
+	{"silent seed", 0, func(s *site) {
+		s.up(5, on(3, func(c *parley.Config) { c.Seeds = append(c.Seeds, "127.1.0.99") }))
+		time.Sleep(10 * time.Second)
+	}, `WARN seed The seed 127.1.0.99 of node3 does not answer`},
+	{"one name twice", 0, func(s *site) { s.up(5, namedNode3) }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946`},
+	{"one identity twice", 0, func(s *site) { s.up(5, namedNode3, s.secured) }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946`},
+	{"no listener", 0, func(s *site) {
+		s.up(5)
+		_ = s.nodes[2].Mail.Send(s.Context(), "node4", "oders", nil)
+		s.check(s.nodes[2].Mail.Push(s.Context(), "node4", "oders", nil))
+	}, `FAIL no_listener The topic oders has no listener on node4 . 2 .* from node2.* --topic oders`},
+	{"limit", 0, func(s *site) { fillOutbox(s, 2) }, `WARN limit node3 is at 8\d % of its limit outbox_bytes .* parley outbox ls`},
+	{"outbox", 0, func(s *site) { fillOutbox(s, 1); time.Sleep(stuckTime) }, `WARN outbox_stuck .* node3 cannot deliver to archive`},
+	{"descriptors", 0, altered(func(r *status.Report) { r.Files = status.Files{Open: 900, Max: 1024} }), `FAIL file_descriptors node3 .* 900 of 1024`},
+	{"versions", 0, altered(func(r *status.Report) { r.Version = "v9.0.0" }), `WARN versions node3 runs another version .* node3 runs v9.0.0`},
+	{"earlier release", 0, func(s *site) { s.up(5); s.check(s.nodes[3].Mail.Reserve("$status", nil)) }, `WARN versions .* node3 runs an earlier release`},
+	{"oversized report", 0, altered(func(r *status.Report) { r.Seeds = make([]status.Seed, 100) }), `WARN no_report node3 .* 100 entries`},
+}
+
+func shift(d time.Duration) func(*status.Report) {
+	return func(r *status.Report) { r.Begun, r.Finished = r.Begun.Add(d), r.Finished.Add(d) }
+}
+
+func rows(v View) (all string) {
+	for _, f := range v.Findings {
+		all += Plain(fmt.Sprintln(f.Result, f.Code, f.Title, "|", f.Why, "|", f.Do, "|", f.Command))
+	}
+	return all
+}
+
+func TestPlantedFaults(t *testing.T) {
+	for _, fault := range faults {
+		t.Run(fault.name, func(t *testing.T) {
+			t.Parallel()
+			simulate(t, func(s *site) {
+				fault.plant(s)
+				time.Sleep(2 * time.Second)
+				v := s.examine(cmp.Or(fault.from, 1), Query{})
+				if len(v.Findings) != 1 || v.Findings[0].Command == "" || !regexp.MustCompile("^"+fault.want).MatchString(rows(v)) {
+					s.Errorf("got\n%swant only %s", rows(v), fault.want)
+				}
+			})
+		})
+	}
+}
+
+func TestEveryCheckIsPlantedAndDocumented(t *testing.T) {
+	manual, err := os.ReadFile("../../../docs/troubleshooting.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	planted := make(map[string]bool)
+	for _, fault := range faults {
+		planted[strings.Fields(fault.want)[1]] = true
+	}
+	for _, c := range checks {
+		if documented := strings.Contains(string(manual), name(c.code)); !documented || !planted[c.code] {
+			t.Errorf("%s: documented %v, planted %v", c.code, documented, planted[c.code])
+		}
+	}
+}
+
+func (s *site) wantWell(when string) View {
+	s.Helper()
+	v := s.examine(1, Query{})
+	if len(v.Findings) > 0 || v.Reach != nil || v.Pending > 0 || len(v.Passed) != len(checks) {
+		s.Fatalf("%s: %s %+v\n%s", when, v.Summary, v.Reach, rows(v))
+	}
+	return v
+}
+
+func TestNoFalseFindings(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(5)
+		for _, m := range s.wantWell("at first").Members {
+			if m.Version == "" || !m.Self && (m.Median < 1 || m.Median > 2) { // the simulated network's
+				s.Errorf("%+v", m)
+			}
+		}
+		s.check(s.nodes[4].Shutdown(s.Context()))
+		s.kill(3)
+		s.start(6, on(6, func(c *parley.Config) { c.Name = "node3" }))
+		time.Sleep(20 * time.Second)
+		if v := s.wantWell("after a leave and a move"); len(v.Flows) > 0 {
+			s.Errorf("status queries show as traffic: %v", v.Flows)
+		}
+	})
+}
+
+func TestMendedKey(t *testing.T) {
+	simulate(t, func(s *site) {
+		otherKey(s)
+		s.kill(3)
+		time.Sleep(time.Second)
+		s.start(3, keyed)
+		s.wantWell("with the right key")
+	})
+}
+
+func TestForgottenAfterRevocation(t *testing.T) {
+	simulate(t, func(s *site) {
+		revoked(s)
+		s.kill(3)
+		time.Sleep(time.Second)
+		_, err := s.nodes[1].Cluster.Forget("node3")
+		s.check(err)
+		s.wantWell("after the remedy")
+	})
+}
+
+func TestReachAndFocus(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(5)
+		s.drop(func(from, to int, port string) bool { return from == 1 && to == 5 && port == "data" })
+		v := s.examine(1, Query{Node: "node5"})
+		const want = "&{[[node1] [node2 node3 node4] [node5]] [[unknown direct no_data] [direct direct direct] [direct direct unknown]]}"
+		if fmt.Sprint(v.Reach) != want || len(v.Findings) != 1 || v.Members[4].Via == "" {
+			s.Errorf("%v %+v\n%s", v.Reach, v.Members[4], rows(v))
+		}
+		if v := s.examine(1, Query{Node: "node2"}); len(v.Findings) > 0 {
+			s.Errorf("about node2: %s", rows(v))
+		}
+		var steps []string
+		_, err := s.nodes[1].Mail.Ping(s.Context(), "node5", unicast.Trace(func(step, _ string, err error) { steps = append(steps, fmt.Sprint(step, " ", err == nil)) }))
+		if err != nil || !slices.Contains(steps, "relay true") {
+			s.Errorf("trace: %q, %v", steps, err)
+		}
+		s.firewall.Store(nil)
+		time.Sleep(2 * time.Second)
+		s.wantWell("with the port open")
+	})
+}
+
+func TestHistory(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(1)
+		node := s.nodes[1]
+		for range 3 {
+			_ = node.Mail.Send(s.Context(), "node1", "oders", nil)
+		}
+		time.Sleep(3 * time.Second)
+		if flows := node.Status.Flows(); len(flows) != 2 || flows[1].Outcome != "no_listener" || flows[1].Counts[status.Steps-1] != 3 || flows[1].Rate != 1 {
+			s.Fatalf("at first: %v", flows)
+		}
+		time.Sleep(15*time.Minute - status.Step)
+		if flows := s.wantWell("much later").Flows; len(flows) != 2 || flows[0].Counts != [status.Steps]uint64{3} || flows[0].Rate != 0 {
+			s.Fatalf("in the last step: %v", flows)
+		}
+		time.Sleep(status.Step)
+		if flows := node.Status.Flows(); flows != nil {
+			s.Fatalf("after 15 minutes: %v", flows)
+		}
+	})
+}
+
+func TestReportsRespectThePolicy(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(2, s.secured)
+		s.identityFile(2, "policy", "node:node1 send public")
+		s.nodes[2].Status.NoListener("node9", "public")
+		s.nodes[2].Status.NoListener("node9", "payroll")
+		if unheard := s.examine(1, Query{Gather: true}).Reports["node2"].Unheard; len(unheard) != 1 || unheard[0].Topic != "public" {
+			s.Errorf("node1 learns of %v", unheard)
+		}
+	})
+}
+
+// Viewers share their queries, and a sample of links still finds a closed port.
+func TestLargeCluster(t *testing.T) {
+	simulate(t, func(s *site) {
+		size := testwait.Size(20, 60)
+		s.up(size)
+		s.drop(func(_, to int, port string) bool { return to == 7 && port == "udp" })
+		x := NewExaminer(s.nodes[1], "")
+		defer x.Close()
+		for range 50 {
+			x.Examine(s.Context(), Query{Live: true})
+		}
+		if dials := s.nodes[1].Mail.Stats().Dials; dials > liveBatch {
+			s.Errorf("50 views dialed %d nodes", dials)
+		}
+		v := x.Examine(s.Context(), Query{Gather: true})
+		if len(v.Reports) != size || len(v.Reports["node2"].Links) != 16 || len(v.Findings) != 1 || v.Findings[0].Nodes[0] != "node7" {
+			s.Errorf("%s\n%s", v.Summary, rows(v))
+		}
+	})
+}
+
+// hostile is text that means something to HTML, a shell, a terminal and the sentences of a View.
+const hostile = "<img src=x onerror=alert(1)>`$(id)\x1b[2J\u202e"
+
+func hostileReport(r *status.Report) {
+	r.Version = hostile
+	r.Unheard = []status.Unheard{{Topic: hostile, From: hostile, Messages: 2, Last: r.Begun}}
+	r.Seeds = []status.Seed{{Addr: hostile, Error: hostile}, {Addr: "exec:reboot"}}
+	r.Rejections = []status.Rejection{{Name: hostile, Cause: "certificate", Reason: hostile}}
+}
+
+func TestTextOfOthersStaysText(t *testing.T) {
+	simulate(t, func(s *site) {
+		altered(hostileReport)(s)
+		v := s.examine(1, Query{})
+		for _, f := range v.Findings {
+			if strings.ContainsAny(f.Command, "<`$\x1b") || strings.Contains(f.Command, "exec:") || strings.Contains(f.Title+f.Why+f.Do, ">`$") {
+				s.Errorf("%+q", f)
+			}
+		}
+		if len(v.Findings) != 5 {
+			s.Errorf("%q", rows(v))
+		}
+	})
+}

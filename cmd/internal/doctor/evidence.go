@@ -1,0 +1,111 @@
+package doctor
+
+import (
+	"cmp"
+	"errors"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/status"
+)
+
+// evidence is all that the checks look at.
+type evidence struct {
+	now    time.Time
+	self   string
+	nodes  []*node // sorted by name
+	events []status.Event
+
+	// Set by index.
+	byName map[string]*node
+	byAddr map[string][]*node // by gossip address, and by its host
+	links  []link
+
+	// explained has the nodes whose silence a check has found the cause of. Later checks
+	// leave out the symptoms, so that one fault is one finding.
+	explained map[string]bool
+}
+
+// node is a member with its report, which is nil if there is none.
+type node struct {
+	cluster.Member
+	result
+	self bool
+	trip cluster.RoundTrip
+	seen []link // the links that lead to it
+}
+
+// link is what one node reports about the present instance of another.
+type link struct {
+	from, to *node
+	*status.Link
+}
+
+// earlierRelease is the version of a node that does not know the status query.
+const earlierRelease = "earlier release"
+
+func (n *node) alive() bool { return n.Status == cluster.Alive }
+
+func (n *node) version() string {
+	switch {
+	case n.Report != nil:
+		return text(n.Version)
+	case errors.Is(n.err, status.ErrUnsupported):
+		return earlierRelease
+	}
+	return ""
+}
+
+// local converts a time in n's report to the local clock. It is zero if the time is implausible.
+func (e *evidence) local(n *node, t time.Time) time.Time {
+	if t = t.Add(-n.Ahead); t.Year() < 1990 || t.After(e.now.Add(time.Minute)) {
+		return time.Time{}
+	}
+	return t.Local()
+}
+
+// reporters yields the nodes that have a report.
+func (e *evidence) reporters(yield func(*node) bool) {
+	for _, n := range e.nodes {
+		if n.Report != nil && !yield(n) {
+			return
+		}
+	}
+}
+
+func (e *evidence) index() {
+	e.byName, e.byAddr, e.explained = make(map[string]*node), make(map[string][]*node), make(map[string]bool)
+	observer := true
+	for _, n := range e.nodes {
+		e.byName[n.Name], observer = n, observer && !n.self
+	}
+	for from := range e.reporters {
+		for i := range from.Links {
+			l := &from.Links[i]
+			to := e.byName[l.Peer]
+			if to == nil && observer && !l.Failed.IsZero() { // a temporary node has not seen the failure itself
+				to = &node{Member: cluster.Member{Name: l.Peer, Addr: l.Addr, Instance: l.Instance, Status: cluster.Failed, Since: e.local(from, l.Failed)}}
+				e.byName[to.Name], e.nodes = to, append(e.nodes, to)
+			}
+			if to != nil && to != from && to.Instance == l.Instance && to.Status != cluster.Left {
+				e.links, to.seen = append(e.links, link{from, to, l}), append(to.seen, link{from, to, l})
+			}
+		}
+	}
+	slices.SortFunc(e.nodes, func(a, b *node) int { return cmp.Compare(a.Name, b.Name) })
+	for _, n := range e.nodes {
+		host, _, _ := net.SplitHostPort(n.Addr)
+		e.byAddr[n.Addr], e.byAddr[host] = append(e.byAddr[n.Addr], n), append(e.byAddr[host], n)
+	}
+}
+
+// peerOf returns the name of a rejected peer, or else its address.
+func (e *evidence) peerOf(r status.Rejection) string {
+	// A host alone does not identify a live member: another process there may be the peer.
+	if at := e.byAddr[r.Addr]; r.Name == "" && len(at) == 1 && (at[0].Addr == r.Addr || !at[0].alive()) {
+		return at[0].Name
+	}
+	return cmp.Or(r.Name, r.Addr)
+}

@@ -1,0 +1,169 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Query says how to examine a cluster.
+type Query struct {
+	// Live is for a view that is redrawn. It renews some of the oldest reports and waits only
+	// briefly. Otherwise all nodes check their ports anew, and are waited for.
+	Live bool `json:"live,omitempty"`
+
+	Node   string `json:"node,omitempty"`   // only findings that involve this node
+	Gather bool   `json:"gather,omitempty"` // for a bug report: with the reports themselves, and without tags
+}
+
+const (
+	askTimeout = 7 * time.Second // a dial that times out, a relay, and the peer's check of silent ports
+	maxAsking  = 64              // queries under way
+
+	// However many viewers there are, live views ask liveBatch nodes per liveInterval.
+	liveBatch    = 16
+	liveInterval = 1500 * time.Millisecond
+	liveWait     = 500 * time.Millisecond
+	liveGap      = 30 * time.Second // after this time without a live view, kept reports are outdated
+)
+
+// Examiner collects reports through one node. It asks only during calls of Examine,
+// which may be concurrent.
+type Examiner struct {
+	node    *parley.Node
+	cluster string
+	slots   chan struct{}   // of the queries under way
+	ctx     context.Context // ends with Close
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup
+
+	mu      sync.Mutex
+	entries map[string]*entry // of live members
+	renewed time.Time         // when queries were last started
+}
+
+// entry is the state of the queries to one instance.
+type entry struct {
+	instance uint64
+	ended    time.Time     // of the latest query
+	done     chan struct{} // of the query under way; nil if there is none
+	result
+}
+
+// result is the outcome of a query. It is zero before the first one ends.
+type result struct {
+	status.Answer
+	err error
+	via string
+}
+
+// NewExaminer returns an Examiner that asks through node, a member of the named cluster.
+func NewExaminer(node *parley.Node, cluster string) *Examiner {
+	x := &Examiner{node: node, cluster: cluster, slots: make(chan struct{}, maxAsking)}
+	x.ctx, x.cancel = context.WithCancel(context.Background())
+	return x
+}
+
+// Close ends the queries under way and waits for them.
+func (x *Examiner) Close() {
+	x.mu.Lock()
+	x.cancel() // under the lock, so that no query starts during Wait
+	x.mu.Unlock()
+	x.wg.Wait()
+}
+
+// Examine asks the nodes and returns the diagnosis. When ctx ends first, it
+// diagnoses the reports that it has, and View.Pending counts the others.
+func (x *Examiner) Examine(ctx context.Context, q Query) View {
+	if q.Live {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, liveWait)
+		defer cancel()
+	}
+	begun := time.Now()
+	for _, done := range x.renew(q.Live) {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		}
+	}
+	e := &evidence{now: time.Now(), self: x.node.Name(), events: x.node.Status.Events()}
+	members, trips := x.node.Cluster.Members(), x.node.Cluster.RoundTrips()
+	x.mu.Lock()
+	for _, m := range members {
+		n := &node{Member: m, trip: trips[m.Name], self: m.Instance == x.node.Cluster.Instance()}
+		if known := x.entries[m.Name]; known != nil && known.instance == m.Instance && n.alive() && (q.Live || !known.ended.Before(begun)) {
+			n.result = known.result
+		}
+		if q.Gather {
+			n.Tags = nil
+		}
+		e.nodes = append(e.nodes, n)
+	}
+	x.mu.Unlock()
+	e.index()
+	v := e.view(q)
+	v.Cluster, v.Flows = x.cluster, x.node.Status.Flows()
+	return v
+}
+
+// renew starts the queries that are due, and returns channels that are closed as they end.
+func (x *Examiner) renew(live bool) (waits []chan struct{}) {
+	members := slices.DeleteFunc(x.node.Cluster.Members(), func(m cluster.Member) bool { return m.Status != cluster.Alive })
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	idle := time.Since(x.renewed)
+	if x.ctx.Err() != nil || live && idle < liveInterval {
+		return nil
+	}
+	kept := x.entries
+	x.entries, x.renewed = make(map[string]*entry, len(members)), time.Now()
+	for _, m := range members {
+		e := kept[m.Name]
+		if e == nil || e.instance != m.Instance || idle > liveGap && e.done == nil {
+			e = &entry{instance: m.Instance}
+		}
+		x.entries[m.Name] = e
+	}
+	slices.SortStableFunc(members, func(a, b cluster.Member) int { return x.entries[a.Name].ended.Compare(x.entries[b.Name].ended) })
+	for _, m := range members {
+		e := x.entries[m.Name]
+		if errors.Is(e.err, status.ErrUnsupported) {
+			e.ended = time.Now() // the instance would only count and log another rejection
+			continue
+		}
+		if live && (e.done != nil || len(waits) >= liveBatch && m.Name != x.node.Name()) {
+			continue
+		}
+		if e.done == nil {
+			e.done = make(chan struct{})
+			x.wg.Go(func() {
+				r := x.ask(m.Name, status.Query{Fresh: !live})
+				x.mu.Lock()
+				defer x.mu.Unlock()
+				close(e.done)
+				e.result, e.ended, e.done = r, time.Now(), nil
+			})
+		}
+		waits = append(waits, e.done)
+	}
+	return waits
+}
+
+func (x *Examiner) ask(name string, q status.Query) (r result) {
+	x.slots <- struct{}{}
+	defer func() { <-x.slots }()
+	ctx, cancel := context.WithTimeout(x.ctx, askTimeout)
+	defer cancel()
+	if r.Answer, r.err = x.node.Status.Ask(ctx, name, q); r.err == nil {
+		_, _ = x.node.Mail.Ping(ctx, name, unicast.ReportVia(&r.via))
+	}
+	return r
+}

@@ -1,0 +1,55 @@
+package doctor
+
+import (
+	"compress/gzip"
+	"context"
+	"embed"
+	"encoding/json"
+	"io"
+	"net/http"
+	"strings"
+)
+
+//go:embed page
+var pageFiles embed.FS
+
+const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; connect-src 'self'; " +
+	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+
+// Page serves the live page at "/" and its View at "/status.json". It has no
+// authentication, so the server must check the Host header.
+func Page(examine func(context.Context, Query) View) http.Handler {
+	mux := http.NewServeMux()
+	for path, file := range map[string]struct{ name, mediaType string }{
+		"/{$}":        {"index.html", "text/html"},
+		"/page.css":   {"page.css", "text/css"},
+		"/page.js":    {"page.js", "text/javascript"},
+		"/dom.js":     {"dom.js", "text/javascript"},
+		"/picture.js": {"picture.js", "text/javascript"},
+	} {
+		mux.HandleFunc("GET "+path, func(w http.ResponseWriter, _ *http.Request) {
+			content, _ := pageFiles.ReadFile("page/" + file.name) // embedded
+			w.Header().Set("Content-Type", file.mediaType+"; charset=utf-8")
+			_, _ = w.Write(content)
+		})
+	}
+	mux.HandleFunc("GET /status.json", func(w http.ResponseWriter, r *http.Request) {
+		view := examine(r.Context(), Query{Live: true})
+		w.Header().Set("Content-Type", "application/json")
+		out := io.Writer(w)
+		if len(view.Members) > 32 && strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+			w.Header().Set("Content-Encoding", "gzip")
+			zipped := gzip.NewWriter(w)
+			defer zipped.Close()
+			out = zipped
+		}
+		_ = json.NewEncoder(out).Encode(view) // the viewer has gone
+	})
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Security-Policy", contentPolicy)
+		w.Header().Set("Cross-Origin-Resource-Policy", "same-origin")
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		w.Header().Set("Cache-Control", "no-store")
+		mux.ServeHTTP(w, r)
+	})
+}

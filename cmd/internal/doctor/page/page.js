@@ -1,0 +1,191 @@
+// The page draws the View in status.json: the verdict, then what to do, then the evidence.
+
+import {$, ago, byUrgency, bytes, clean, clock, count, html, kindOf, kinds, mark, millis, name, number, put, sentence, setNow, svg, words} from './dom.js';
+import {drawPicture} from './picture.js';
+
+const interval = 2000, timeout = 8000, shortList = 12;
+
+let view;
+let lost = false;    // the agent did not answer the last request
+let only = '';       // the kind of node that the viewer chose
+let showAll = false; // of the list of nodes
+
+const heading = (title, note) => html('h2', {}, title, ' ', html('small', {}, note));
+const dim = (...text) => html('p', {class: 'dim'}, text);
+const sum = values => values.reduce((a, b) => a + b, 0);
+
+function draw() {
+  $('main').hidden = false;
+  $('main').classList.toggle('old', lost);
+  drawVerdict();
+  drawNodes();
+  drawReach();
+  drawFlows();
+  drawOutbox();
+  drawLimits();
+  const passed = view.passed.filter(c => c.result === 'PASS');
+  put('checks', `${count(passed.length, 'check')} passed${view.pending ? ' so far' : ''}`);
+  put('passed', passed.map(c => html('li', {}, mark('well'), ' ', c.title)));
+  put('log', heading('Events'), !view.events.length && dim('None yet.'), html('ul', {class: 'log'}, view.events.map(e =>
+    html('li', {}, html('time', {class: 'dim', datetime: e.time}, clock(e.time)), html('span', {}, sentence(e.text))))));
+}
+
+function drawVerdict() {
+  const level = lost ? 'lost' : view.findings[0]?.result ?? (view.pending ? 'pending' : 'well');
+  $('top').className = level;
+  put('where', html('b', {}, 'Parley'), view.cluster && [' ', name(view.cluster)], ', seen from ', name(view.node));
+  put('when', lost ? `Last heard ${clock(view.now)}, trying again` : `Live, ${clock(view.now)}`);
+  put('head', mark(kinds[level] ? level : 'lost', ''), html('span', {}, lost ? [name(view.node), ' does not answer'] : sentence(view.verdict)));
+  put('sub', lost ? 'This is its last view. The other nodes may be well: open the page of another one.' : sentence(view.summary));
+  document.title = $('head').textContent + ' · Parley';
+
+  let rows = view.findings;
+  if (lost) {
+    rows = [{since: view.now, why: 'The agent has ended, is suspended, or cannot be reached from here.', do: 'See on its machine whether it runs:', command: 'parley info'}];
+  } else if (!rows.length && view.members.length === 1) {
+    rows = [{why: 'It has met no other node yet.', do: 'Start a second one:', command: `parley agent --name NAME --join '${view.members[0].addr}'`}];
+  }
+  put('todo', rows.map((f, i) => html('li', {},
+    html('div', {}, i > 0 && html('h3', {}, mark(f.result), ' ', sentence(f.title)), html('p', {}, sentence(f.why)),
+      dim(f.code && html('code', {}, f.code), f.code && f.since && ' · ', f.since && `since ${clock(f.since)}, ${ago(f.since)} ago`)),
+    html('div', {}, html('p', {}, sentence(f.do)),
+      f.command && html('div', {class: 'cmd'}, html('code', {}, f.command.split(' ').map((word, i) => [i > 0 && ' ', html('span', {}, word)])), html('button', {onclick: copy}, 'Copy'))))));
+}
+
+// copy selects the command, too: plain HTTP to another host has no clipboard.
+async function copy({target}) {
+  getSelection().selectAllChildren(target.previousSibling);
+  try {
+    await navigator.clipboard.writeText(target.previousSibling.textContent);
+    target.textContent = 'Copied';
+  } catch {
+    target.textContent = 'Selected';
+  }
+}
+
+function drawNodes() {
+  const tally = {};
+  for (const m of view.members) tally[kindOf(m)] = (tally[kindOf(m)] ?? 0) + 1;
+  const present = Object.keys(kinds).filter(kind => tally[kind]);
+  if (!tally[only] || present.length < 2) only = '';
+  const choose = kind => () => { only = only === kind ? '' : kind; drawNodes() };
+  put('keys', present.length > 1 && present.map(kind =>
+    html('button', {value: kind, 'aria-pressed': only === kind, onclick: choose(kind)}, mark(kind), `${tally[kind]} ${kinds[kind].label}`)));
+  put('nearby', 'from ', name(view.node));
+  $('near').hidden = view.members.length < 2 || !view.members.some(m => m.self);
+  if (!$('near').hidden) drawPicture(view.members, tally, only);
+
+  const search = $('find').value.toLowerCase();
+  $('find').hidden = view.members.length <= shortList && !search;
+  const found = view.members.filter(m => (!only || kindOf(m) === only) && [m.name, m.version, tagsOf(m)].join(' ').toLowerCase().includes(search)).sort(byUrgency);
+  const columns = {Name: 'n', 'Round trip': 'r', State: 's', Version: 'wide', Tags: 'wide n'};
+  put('list',
+    html('table', {}, html('tr', {}, Object.entries(columns).map(([title, className]) => html('th', {class: className, scope: 'col'}, title))),
+      (showAll ? found : found.slice(0, shortList)).map(nodeRow)),
+    !found.length && dim('No node matches.'),
+    found.length > shortList && html('button', {class: 'more', onclick: () => { showAll = !showAll; drawNodes() }},
+      showAll ? `Show ${shortList}` : `Show all ${found.length}`));
+}
+
+const tagsOf = m => clean(Object.entries(m.tags ?? {}).map(tag => tag.join('=')).join(' '));
+
+function nodeRow(m) {
+  const kind = kindOf(m), version = clean(m.version ?? '–');
+  const state = kind === m.result ? words(m.finding) : kind === 'relay' ? ['via ', name(m.via)] :
+    kind === 'slow' ? `last ${millis(m.rtt_ms)}` : `${m.status} ${ago(m.since)}`;
+  return html('tr', {},
+    html('td', {}, mark(kind), ' ', name(m.name)),
+    html('td', {class: 'r'}, m.self ? 'this node' : m.rtt_median_ms ? millis(m.rtt_median_ms) : '–'),
+    html('td', {}, state),
+    html('td', {class: 'wide', title: version}, version.replace(/^v.*\d{14}-(\w{7})\w{5}/, '$1')), // of an untagged build, the commit
+    html('td', {class: 'wide dim', title: tagsOf(m)}, tagsOf(m)));
+}
+
+const linkStates = {
+  direct: ['well', 'reach'], unknown: ['lost', 'not known'], none: ['failed', 'no contact'],
+  no_data: ['FAIL', 'data port closed'], no_udp: ['FAIL', 'no UDP'], no_tcp: ['WARN', 'no gossip by TCP'],
+};
+
+function drawReach() {
+  $('reach').hidden = !view.reach;
+  if (!view.reach) return;
+  const {groups, cells} = view.reach;
+  const label = (group, scope) => html('th', {scope, title: clean(group.slice(0, 50).join(' '))}, name(group[0]), group.length > 1 && ` +${group.length - 1}`);
+  const cell = ([kind, text]) => html('td', {class: kind === 'well' || kind === 'lost' ? 'dim' : 'broken'}, mark(kind), ' ', text);
+  put('reach', heading('Who reaches whom', 'rows connect to columns'), html('div', {class: 'scroll'}, html('table', {},
+    html('tr', {}, html('td', {class: 'blank'}), groups.map(group => label(group, 'col'))),
+    groups.map((group, i) => html('tr', {}, label(group, 'row'),
+      cells[i].map((state, j) => i === j && group.length === 1 ? html('td') : cell(linkStates[state])))))));
+}
+
+// chart draws successes above the line and failures below it, each to a scale of its own.
+function chart(flows) {
+  if (!flows.length) return html('span', {class: 'dim none'}, 'none');
+  const good = flows.filter(f => f.outcome === 'ok'), bad = flows.filter(f => f.outcome !== 'ok'), steps = flows[0].counts;
+  const bars = (some, y, height, colour) => {
+    const values = steps.map((_, i) => sum(some.map(f => f.counts[i]))), top = Math.max(...values);
+    return svg('path', {fill: `var(--${colour})`, d: values.map((v, i) => v ? `M${i * 4} ${y}h3v${height * Math.max(v / top, .1)}h-3z` : '').join('')});
+  };
+  return html('div', {class: 'c'},
+    svg('svg', {viewBox: `0 0 ${steps.length * 4} 40`, preserveAspectRatio: 'none', height: 40, 'aria-hidden': true},
+      svg('path', {d: `M0 29H${steps.length * 4}`, stroke: 'var(--line)'}), bars(good, 28, -27, 'well'), bars(bad, 30, 10, 'bad')),
+    html('span', {class: 'v'}, `${number(good[0]?.rate ?? 0)}/s`),
+    html('span', {class: 'why FAIL'}, bad.map(f => `${number(sum(f.counts))} ${words(f.outcome)}`).join(', ')));
+}
+
+function drawFlows() {
+  const rows = [...Map.groupBy(view.flows, f => f.kind)].map(([kind, flows]) =>
+    [html('span', {class: 'k'}, kind), chart(flows.filter(f => !f.received)), chart(flows.filter(f => f.received))]);
+  put('flows', heading('Messages', '15 min; failures below the line'), !rows.length ? dim('None.') :
+    html('div', {class: 'flow'}, html('span', {class: 'k'}), dim('Sent by this node'), dim('Received by it'), rows));
+}
+
+// gauge is a bar between two lines, each with a text on the left and one on the right.
+function gauge(above, kind, part, below) {
+  const bar = html('i'), spans = texts => texts.map(text => html('span', {}, text));
+  bar.style.width = Math.max(1, part * 100) + '%';
+  return html('div', {class: 'row'}, html('p', {}, spans(above)), html('div', {class: 'meter ' + kind}, bar), dim(spans(below)));
+}
+
+function drawOutbox() {
+  const most = Math.max(...view.waiting.map(w => w.messages));
+  put('waits', heading('Outbox'), !view.waiting.length && dim('No message waits.'), view.waiting.map(w =>
+    gauge([['for ', name(w.node)], count(w.messages, 'message')], w.stuck ? 'FAIL' : 'well', w.messages / most, [w.why, w.oldest && `oldest ${ago(w.oldest)}`])));
+}
+
+function drawLimits() {
+  const near = view.limits.filter(l => l.max > 0 && l.used >= l.max / 2), others = view.limits.length - near.length;
+  $('limits').hidden = !view.limits.length;
+  put('limits', heading('Limits'), near.map(l => {
+    const part = l.used / l.max, format = l.unit === 'bytes' ? bytes : number;
+    return gauge([words(l.name), `${Math.round(part * 100)} %`], part > .8 ? 'WARN' : 'well', part, [`${format(l.used)} of ${format(l.max)}`]);
+  }), others > 0 && dim(`${near.length ? 'The other' : 'All'} ${others} are below half.`));
+}
+
+let timer, fetching = false;
+
+// refresh repeats itself while the tab is visible. A hidden tab costs the cluster nothing.
+async function refresh() {
+  clearTimeout(timer);
+  if (fetching || document.hidden) return;
+  fetching = true;
+  try {
+    const response = await fetch('status.json', {signal: AbortSignal.timeout(timeout)});
+    if (!response.ok) throw new Error(response.statusText);
+    view = await response.json();
+    for (const list of ['findings', 'passed', 'members', 'flows', 'waiting', 'limits', 'events']) view[list] ??= [];
+    setNow(view.now);
+    lost = false;
+  } catch {
+    lost = true;
+  }
+  fetching = false;
+  timer = setTimeout(refresh, interval);
+  if (view) draw();
+  else put('head', 'The agent does not answer');
+}
+
+$('find').oninput = drawNodes;
+addEventListener('resize', () => view && drawNodes());
+document.addEventListener('visibilitychange', refresh);
+refresh();

@@ -1,0 +1,129 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"net/http/httptest"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// story returns the views of one cluster as things go wrong in it.
+func story(t *testing.T) map[string]View {
+	views := make(map[string]View)
+	simulate(t, func(s *site) {
+		configure := func(i int, c *parley.Config) {
+			c.Cluster.Tags = map[string]string{"zone": []string{"fra", "nyc"}[i/5]}
+			c.Handler = unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, nil })
+		}
+		s.net.Add(simnet.Fault{Latency: 40 * time.Millisecond, Hits: func(a, b netip.Addr) bool { return a.As4()[3]/5 != b.As4()[3]/5 }})
+		s.start(1, configure, on(1, func(c *parley.Config) {
+			c.DataDir, c.Outbox.MaxBytes, c.Outbox.MaxMessage = s.TempDir(), 100_000, 70_000
+		}))
+		views["alone"] = s.examine(1, Query{})
+		for i := 2; i <= 6; i++ {
+			s.start(i, configure)
+		}
+		work := func(seconds int) {
+			for i := range seconds {
+				for range 1 + i/15%4 {
+					_ = s.nodes[1].Mail.Push(s.Context(), "node4", "metrics", nil)
+					_ = s.nodes[2].Mail.Send(s.Context(), "node1", "orders", nil)
+				}
+				time.Sleep(time.Second)
+			}
+		}
+		work(300)
+		views["well"] = s.examine(1, Query{})
+
+		s.kill(4)
+		s.drop(func(from, to int, port string) bool { return from == 2 && to == 3 && port == "data" })
+		_, err := s.nodes[1].Outbox.Put(s.Context(), "node4", "logs", make([]byte, 60_000), outbox.Options{})
+		s.check(err)
+		work(45)
+		views["died"] = s.examine(1, Query{})
+
+		s.firewall.Store(nil)
+		s.start(4, configure)
+		s.cut(5)
+		views["cut"] = s.examine(1, Query{})
+
+		s.alter(3, hostileReport)
+		v := s.examine(1, Query{})
+		v.Members[1].Name, v.Members[1].Tags = hostile, map[string]string{"note": hostile} // gossip would reject the name
+		views["hostile"] = v
+	})
+	e := &evidence{now: time.Now(), self: "node0"}
+	for i := range 600 {
+		rtt := time.Duration(300+i%17*i%23*20) * time.Microsecond << (i % 3 * 4)
+		n := &node{Member: cluster.Member{Name: fmt.Sprint("node", i), Addr: "127.1.0.1:7946", Status: cluster.Failed, Since: e.now}, self: i == 0}
+		if i != 77 {
+			n.Status, n.Report, n.trip = cluster.Alive, &status.Report{Version: "v1.4.0"}, cluster.RoundTrip{Last: rtt, Median: rtt}
+		}
+		e.nodes = append(e.nodes, n)
+	}
+	e.index()
+	views["large"] = e.view(Query{})
+	return views
+}
+
+func TestPageInChromium(t *testing.T) {
+	testwait.LongOnly(t)
+	b, views := newBrowser(t), story(t)
+	var state atomic.Value
+	state.Store("alone")
+	server := httptest.NewServer(Page(func(context.Context, Query) View { return views[state.Load().(string)] }))
+	defer server.Close()
+	b.call("Page.navigate", object{"url": server.URL})
+	becomes := func(next, headline string) { // by the page's own timer
+		t.Helper()
+		state.Store(next)
+		b.shows("h1", headline)
+		b.look(next)
+	}
+	becomes("alone", "One node runs")
+	becomes("well", "All 6 nodes are well")
+	b.shows("#flows", "push")
+	b.press("Tab", 9, "")
+	b.press("ArrowLeft", 37, "")
+	b.shows("#say", "usually in 81 ms")
+
+	becomes("died", "node4 has failed")
+	b.shows("#todo", "parley members --forget --name node4")
+	b.shows("#reach", "data port closed")
+	b.shows("#waits", "the receiver is away")
+	b.shows("#limits", "outbox bytes")
+	if focus := b.eval("document.activeElement.id"); focus != "pic" {
+		t.Errorf("an update moved the focus to %q", focus)
+	}
+	b.eval("document.querySelector('#keys button').focus()")
+	for _, want := range []float64{1, 6} {
+		b.press("Enter", 13, "\r")
+		if got := b.eval("document.querySelectorAll('#list tr').length - 1"); got != want {
+			t.Errorf("the filter leaves %v nodes, want %v", got, want)
+		}
+	}
+
+	becomes("cut", "node5 and node6 are cut off")
+	b.shows("#todo", "zone=nyc")
+	becomes("hostile", "The certificate of <img src=x")
+	b.shows("#list", `\u001b[2J\u202e`)
+	if b.eval(`document.images.length > 0 || /[\x1b\u202e]/.test(document.documentElement.textContent)`) != false {
+		t.Error("text of another node became markup or control characters")
+	}
+	becomes("large", "node77 has failed")
+	b.shows("#list", "Show all 600")
+
+	server.Close()
+	becomes("lost", "node0 does not answer")
+}

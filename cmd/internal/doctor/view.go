@@ -1,0 +1,177 @@
+// Package doctor compares the status reports of a cluster's nodes and says what is wrong.
+//
+// An [Examiner] collects the reports (examiner.go) as evidence, a table of checks turns the
+// evidence into findings (checks.go), and a [View] holds both. "parley doctor", "parley top"
+// and the [Page] show the same View, so they cannot disagree.
+//
+// In sentences, names stand between backquotes. Text of other nodes never contains one, but is
+// otherwise unescaped: the terminal and the page each escape it in their own way.
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/status"
+)
+
+// View is a cluster as one node sees it. Times are by that node's clock, except in Reports.
+type View struct {
+	Now      time.Time `json:"now"`
+	Node     string    `json:"node"`
+	Cluster  string    `json:"cluster,omitempty"`
+	Verdict  string    `json:"verdict"`  // the title of the first finding, if there is one
+	Summary  string    `json:"summary"`  // how many nodes were examined
+	Pending  int       `json:"pending"`  // live members whose answer is still to come
+	Findings []Finding `json:"findings"` // the most severe first
+	Passed   []Finding `json:"passed"`   // a row for each check without a finding
+	Members  []Member  `json:"members"`
+	Reach    *Reach    `json:"reach"` // nil if every node reaches every other
+
+	// Of Node itself.
+	Flows   []status.Flow    `json:"flows"`
+	Waiting []status.Waiting `json:"waiting"`
+	Limits  []status.Limit   `json:"limits"`
+	Events  []Event          `json:"events"` // the latest first
+
+	Reports map[string]status.Answer `json:"reports,omitempty"` // with Query.Gather
+}
+
+// Member is one node in a View.
+type Member struct {
+	Name    string            `json:"name"`
+	Addr    string            `json:"addr"`
+	Status  cluster.Status    `json:"status"`
+	Since   time.Time         `json:"since"`
+	Tags    map[string]string `json:"tags,omitempty"`
+	Self    bool              `json:"self,omitempty"`
+	Finding string            `json:"finding,omitempty"` // the code of the worst finding that the node is the subject of
+	Result  Result            `json:"result,omitempty"`  // of that finding
+
+	RTT    float64 `json:"rtt_ms,omitempty"`
+	Median float64 `json:"rtt_median_ms,omitempty"`
+	Via    string  `json:"via,omitempty"` // the relay that reaches it
+
+	// From its report.
+	Version string        `json:"version,omitempty"`
+	Rates   *status.Rates `json:"rates,omitempty"`
+	Waiting uint64        `json:"waiting,omitempty"` // messages in its outbox
+	Fullest status.Limit  `json:"fullest,omitzero"`  // the limit that it is closest to
+}
+
+// Event is a line of the history.
+type Event struct {
+	Time time.Time `json:"time"`
+	Text string    `json:"text"`
+}
+
+// view diagnoses the evidence. With q.Node, only findings that involve that node count.
+func (e *evidence) view(q Query) View {
+	v := View{Now: e.now, Node: e.self, Reach: e.reach(), Events: e.history()}
+	v.Findings, v.Passed = e.diagnose(q.Node)
+	worst := make(map[string]Finding)
+	for _, f := range slices.Backward(v.Findings) {
+		for _, name := range f.Nodes {
+			worst[name] = f
+		}
+	}
+	states, reported := make(map[cluster.Status]int), 0
+	for _, n := range e.nodes {
+		m := e.member(n)
+		m.Finding, m.Result = worst[n.Name].Code, worst[n.Name].Result
+		v.Members = append(v.Members, m)
+		states[n.Status]++
+		switch {
+		case n.Report != nil:
+			reported++
+			if m.Self {
+				v.Waiting, v.Limits = n.Waiting, n.Limits
+			}
+		case n.alive() && n.err == nil:
+			v.Pending++
+		}
+	}
+	if q.Gather {
+		v.Reports = make(map[string]status.Answer)
+		for n := range e.reporters {
+			v.Reports[n.Name] = n.Answer
+		}
+	}
+	v.Summary = display.Count(states[cluster.Alive], "node") + " alive"
+	for _, state := range []cluster.Status{cluster.Failed, cluster.Left} {
+		if states[state] > 0 {
+			v.Summary += fmt.Sprintf(", %d %s", states[state], state)
+		}
+	}
+	v.Summary += fmt.Sprintf("; %d reported", reported)
+	if v.Pending > 0 {
+		v.Summary += fmt.Sprintf(", %d to come", v.Pending)
+	}
+	v.Summary += "."
+	switch {
+	case len(v.Findings) > 0:
+		v.Verdict = v.Findings[0].Title
+	case v.Pending > 0:
+		v.Verdict = "Nothing found so far"
+	case q.Node != "":
+		v.Verdict = "Nothing found about " + name(q.Node)
+	case states[cluster.Alive] == 1:
+		v.Verdict = "One node runs, and is well"
+	default:
+		v.Verdict = fmt.Sprintf("All %d nodes are well", states[cluster.Alive])
+	}
+	return v
+}
+
+func (e *evidence) member(n *node) Member {
+	m := Member{
+		Name: n.Name, Addr: n.Addr, Status: n.Status, Since: n.Since, Tags: n.Tags, Self: n.self, Via: n.via, Version: n.version(),
+		RTT: float64(n.trip.Last.Microseconds()) / 1000, Median: float64(n.trip.Median.Microseconds()) / 1000,
+	}
+	if n.Report == nil {
+		return m
+	}
+	m.Rates = &n.Rates
+	for _, w := range n.Waiting {
+		m.Waiting += w.Messages
+	}
+	if len(n.Limits) > 0 {
+		m.Fullest = slices.MaxFunc(n.Limits, func(a, b status.Limit) int { return cmp.Compare(Percent(a), Percent(b)) })
+	}
+	return m
+}
+
+// Percent returns how much of a limit is used.
+func Percent(l status.Limit) float64 {
+	if l.Max <= 0 {
+		return 0
+	}
+	return 100 * float64(l.Used) / float64(l.Max)
+}
+
+const maxHistory = 10
+
+// history merges this node's member events with the peers and messages that it rejected.
+func (e *evidence) history() (all []Event) {
+	for _, event := range e.events {
+		text := fmt.Sprintf("%s %s.", name(event.Node), event.Type)
+		if event.Type == cluster.EventConflict {
+			text = "The node at " + name(event.Addr) + " had this node's name."
+		}
+		all = append(all, Event{event.Time, text})
+	}
+	if n := e.byName[e.self]; n != nil && n.Report != nil {
+		for _, r := range n.Rejections {
+			all = append(all, Event{r.First, "Authentication with " + name(e.peerOf(r)) + " failed: " + words(string(r.Cause)) + "."})
+		}
+		for _, u := range n.Unheard {
+			all = append(all, Event{u.First, "A message on " + name(u.Topic) + " found no listener."})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Event) int { return b.Time.Compare(a.Time) })
+	return all[:min(len(all), maxHistory)]
+}

@@ -1,0 +1,77 @@
+package doctor
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+// text bounds text of another node and removes the backquotes that mark names.
+func text(s string) string { return strings.ReplaceAll(fmt.Sprintf("%.300s", s), "`", "'") }
+
+// name marks a name, address or topic in a sentence.
+func name(s string) string { return "`" + text(s) + "`" }
+
+// words turns a snake_case identifier into words.
+func words(s string) string { return strings.ReplaceAll(text(s), "_", " ") }
+
+// Plain returns a sentence without the marks around its names.
+func Plain(sentence string) string { return strings.ReplaceAll(sentence, "`", "") }
+
+// names lists up to four distinct names, or three and the number of the others.
+func names(all []string) string {
+	all = distinct(all)
+	for i, s := range all {
+		all[i] = name(s)
+	}
+	if len(all) > 4 {
+		all = append(all[:3], fmt.Sprintf("%d more", len(all)-3))
+	}
+	if last := len(all) - 1; last > 0 {
+		return strings.Join(all[:last], ", ") + " and " + all[last]
+	}
+	return strings.Join(all, "")
+}
+
+// subject returns the names and the form of a verb that agrees with them.
+func subject(all []string, singular, plural string) string {
+	if len(distinct(all)) == 1 {
+		return names(all) + " " + singular
+	}
+	return names(all) + " " + plural
+}
+
+func distinct(all []string) []string { return slices.Compact(slices.Sorted(slices.Values(all))) }
+
+var plainWord = regexp.MustCompile(`^\w[\w.:,/-]*$`)
+
+// command fills arguments into a command line. An argument that a shell or a
+// program could read as more than a plain word becomes the placeholder VALUE.
+func command(format string, args ...string) string {
+	safe := make([]any, len(args))
+	for i, arg := range args {
+		if safe[i] = arg; !plainWord.MatchString(arg) || strings.HasPrefix(arg, "exec:") {
+			safe[i] = "VALUE"
+		}
+	}
+	return fmt.Sprintf(format, safe...)
+}
+
+// span returns the length of d in its largest useful unit.
+func span(d time.Duration) string {
+	const day = 24 * time.Hour
+	unit, noun := time.Second, "second"
+	switch d = d.Abs(); {
+	case d >= 2*day:
+		unit, noun = day, "day"
+	case d >= 2*time.Hour:
+		unit, noun = time.Hour, "hour"
+	case d >= 2*time.Minute:
+		unit, noun = time.Minute, "minute"
+	}
+	return display.Count(int(d.Round(unit)/unit), noun)
+}

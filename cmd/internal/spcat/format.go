@@ -1,0 +1,116 @@
+package spcat
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"fmt"
+	"time"
+	"unicode/utf8"
+)
+
+// Format is how a body is printed.
+type Format string
+
+// The formats. All but Line and JSON are nngcat's, byte for byte; ASCII and Raw add
+// nothing to a body, so that those of several messages run into each other.
+const (
+	Line    Format = "line"    // as it is, and the end of a line
+	No      Format = "no"      // not at all
+	Raw     Format = "raw"     // as it is
+	ASCII   Format = "ascii"   // bytes that are not printable ASCII as dots
+	Quoted  Format = "quoted"  // in quotes, with escapes as in C, one line each
+	Hex     Format = "hex"     // in quotes, each byte as \xhh, one line each
+	Msgpack Format = "msgpack" // as MessagePack's bin: a length, then the bytes
+	JSON    Format = "json"    // an object with what is known of the message, one line each
+)
+
+// ParseFormat takes what a user writes after --format.
+func ParseFormat(s string) (Format, error) {
+	switch f := Format(s); f {
+	case Line, No, Raw, ASCII, Quoted, Hex, Msgpack, JSON:
+		return f, nil
+	}
+	return "", fmt.Errorf("%q is not a format; there are line, no, raw, ascii, quoted, hex, msgpack and json", s)
+}
+
+const hexDigits = "0123456789abcdef"
+
+func printable(c byte) bool { return ' ' <= c && c <= '~' }
+
+// Append appends body to dst. JSON is not of a body alone: see Printer.
+func (f Format) Append(dst, body []byte) []byte {
+	switch f {
+	case Line:
+		return append(append(dst, body...), '\n')
+	case Raw:
+		return append(dst, body...)
+	case ASCII:
+		for _, c := range body {
+			if !printable(c) {
+				c = '.'
+			}
+			dst = append(dst, c)
+		}
+	case Quoted:
+		dst = append(dst, '"')
+		for _, c := range body {
+			switch {
+			case c == '\n':
+				dst = append(dst, '\\', 'n')
+			case c == '\r':
+				dst = append(dst, '\\', 'r')
+			case c == '\t':
+				dst = append(dst, '\\', 't')
+			case c == '"', c == '\\':
+				dst = append(dst, '\\', c)
+			case printable(c):
+				dst = append(dst, c)
+			default:
+				dst = append(dst, '\\', 'x', hexDigits[c>>4], hexDigits[c&15])
+			}
+		}
+		dst = append(dst, '"', '\n')
+	case Hex:
+		dst = append(dst, '"')
+		for _, c := range body {
+			dst = append(dst, '\\', 'x', hexDigits[c>>4], hexDigits[c&15])
+		}
+		dst = append(dst, '"', '\n')
+	case Msgpack:
+		switch n := len(body); {
+		case n < 1<<8:
+			dst = append(dst, 0xc4, byte(n))
+		case n < 1<<16:
+			dst = binary.BigEndian.AppendUint16(append(dst, 0xc5), uint16(n))
+		default:
+			dst = binary.BigEndian.AppendUint32(append(dst, 0xc6), uint32(n))
+		}
+		dst = append(dst, body...)
+	}
+	return dst
+}
+
+// Record is a message in JSON.
+type Record struct {
+	Time   time.Time `json:"time"`
+	Kind   string    `json:"kind"`           // the role that got it
+	From   string    `json:"from"`           // the peer's address
+	Node   string    `json:"node,omitempty"` // that offers the name which was followed
+	Peer   string    `json:"peer,omitempty"` // the name that it has proved to have
+	Size   int       `json:"size"`
+	Body   *string   `json:"body,omitempty"`
+	Base64 *string   `json:"body_base64,omitempty"` // of a body that is not text
+}
+
+func newRecord(kind string, m Message) Record {
+	r := Record{Time: m.Time, Kind: kind, From: m.From, Node: m.Node, Peer: m.Peer, Size: len(m.Body)}
+	var text string
+	if utf8.Valid(m.Body) {
+		text = string(m.Body)
+		r.Body = &text
+	} else {
+		text = base64.StdEncoding.EncodeToString(m.Body)
+		r.Base64 = &text
+	}
+	return r
+}

@@ -1,0 +1,121 @@
+package spcat
+
+import (
+	"context"
+	"errors"
+	"io"
+	"strconv"
+	"time"
+)
+
+// Times are the timeouts of the loops; 0 means none.
+type Times struct {
+	Send    time.Duration // until a message is taken by the socket, a peer waited for included
+	Receive time.Duration // until an answer, or the next message, comes
+}
+
+// Sent counts the messages that the socket has queued.
+type Sent struct {
+	Messages int
+	Bytes    int64
+	Complete bool // all that there was to send
+}
+
+// Send sends all bodies of in. The count is valid with an error, too.
+func Send(ctx context.Context, in Input, send Sender, t Times) (s Sent, err error) {
+	for {
+		body, err := in.Next(ctx)
+		if errors.Is(err, io.EOF) {
+			s.Complete = true
+			return s, nil
+		}
+		if err != nil {
+			return s, err
+		}
+		if err := sendOne(ctx, send, body, t.Send); err != nil {
+			return s, err
+		}
+		s.Messages++
+		s.Bytes += int64(len(body))
+	}
+}
+
+func sendOne(ctx context.Context, send Sender, body []byte, patience time.Duration) error {
+	one, cancel := bounded(ctx, patience)
+	defer cancel()
+	err := send(one, body)
+	if err != nil && ctx.Err() == nil && errors.Is(one.Err(), context.DeadlineExceeded) {
+		return &TimeoutError{What: "a message was not taken", Time: patience, Err: err}
+	}
+	return err
+}
+
+// Ask sends the questions of in one at a time and prints the answers. A question without any
+// answer in time ends it with a *TimeoutError.
+func Ask(ctx context.Context, in Input, ask Asker, p *Printer, t Times) (asked, answers int, err error) {
+	for {
+		question, err := in.Next(ctx)
+		if errors.Is(err, io.EOF) {
+			return asked, answers, nil
+		}
+		if err != nil {
+			return asked, answers, err
+		}
+		before := answers
+		one, cancel := bounded(ctx, t.Receive)
+		err = ask(one, question, func(m Message) error {
+			if err := p.Print(m); err != nil {
+				return err
+			}
+			answers++
+			return nil
+		})
+		timedOut := errors.Is(one.Err(), context.DeadlineExceeded) && ctx.Err() == nil
+		cancel()
+		switch {
+		case err == nil:
+		case timedOut && answers == before:
+			return asked, answers, &TimeoutError{What: "no answer came", Time: t.Receive, Err: err}
+		default:
+			return asked, answers, err
+		}
+		asked++
+	}
+}
+
+// Talk sends the bodies of in, which may be nil, while it receives. It ends as take.Receive
+// does or, if linger is not 0, that long after the last body.
+func Talk(ctx context.Context, in Input, send Sender, receive Receiver, take *Intake, t Times, linger time.Duration) (s Sent, err error) {
+	if in == nil {
+		return Sent{Complete: true}, take.Receive(ctx, receive)
+	}
+	talking, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	done := make(chan struct{})
+	go func() { // ended by the cancel below, and waited for
+		defer close(done)
+		var err error
+		if s, err = Send(talking, in, send, t); err != nil {
+			cancel(err)
+		} else if linger > 0 && sleep(talking, linger) {
+			cancel(errEnough)
+		}
+	}()
+	err = take.Receive(talking, receive)
+	cancel(errEnough)
+	<-done
+	if errors.Is(err, errEnough) {
+		err = nil
+	}
+	return s, err
+}
+
+func number(n int) string { return strconv.Itoa(n) }
+
+// count is "1 message" or "2 messages".
+func count(n int, what string) string {
+	if n == 1 {
+		return "1 " + what
+	}
+	return number(n) + " " + what + "s"
+}

@@ -1,9 +1,0 @@
-//go:build !linux && !darwin && !freebsd
-
-package control
-
-import "os"
-
-// callerID trusts the modes of the socket and its directory: this system does not tell
-// who is at the other end.
-func callerID(uintptr) (int, error) { return os.Geteuid(), nil }

@@ -1,0 +1,361 @@
+//go:build unix
+
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/freeport"
+)
+
+func atoi(t *testing.T, s string) int {
+	t.Helper()
+	n, err := strconv.Atoi(strings.TrimSpace(s))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+func gone(path string) bool {
+	_, err := os.Lstat(path)
+	return errors.Is(err, os.ErrNotExist)
+}
+
+func TestAgentLeaves(t *testing.T) {
+	for name, end := range map[string]func(*host, *node){
+		"interrupt": func(_ *host, n *node) { n.signal(syscall.SIGINT) },
+		"SIGTERM":   func(_ *host, n *node) { n.signal(syscall.SIGTERM) },
+		"SIGTERM, as timeout(1) sends it": func(_ *host, n *node) {
+			n.signal(syscall.SIGTERM)
+			_ = n.cmd.Process.Signal(syscall.SIGTERM)
+		},
+		"parley leave": func(h *host, n *node) { h.must("leave", "--agent", n.name) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHost(t)
+			one, two := h.pair()
+			socket := filepath.Join(h.dir, "parley", "node2.sock")
+			if gone(socket) {
+				t.Fatal("there is no control socket at", socket)
+			}
+			listener := h.listen("node2")
+			end(h, two)
+			if code := two.wait(); code != 0 {
+				t.Errorf("the exit code is %d", code)
+			}
+			if !gone(two.ready) || !gone(socket) || !gone(socket+".lock") {
+				t.Error("files were left behind")
+			}
+			listener.says("waiting for it to start again")
+			h.becomes("node1", "node2", "left")
+			h.fails(4, []string{"NOT DELIVERED", "left"}, "send", "node2", "x")
+			one.says("member left")
+		})
+	}
+}
+
+func TestSecondSignalEndsAtOnce(t *testing.T) {
+	for sig, code := range map[syscall.Signal]int{syscall.SIGINT: 130, syscall.SIGTERM: 143} {
+		t.Run(sig.String(), func(t *testing.T) {
+			h := newHost(t)
+			one := h.agent("node1")
+			// A message that takes long keeps it from leaving.
+			busy := filepath.Join(h.dir, "busy")
+			h.listen("node1", "--exec", "touch "+busy+"; sleep 1000")
+			h.start("", "request", "node1", "x", "--timeout", "50s")
+			eventually(t, "the command runs", func() bool { return !gone(busy) })
+			one.signal(sig)
+			one.says("leaving")
+			one.insist(sig)
+			if got := one.wait(); got != code {
+				t.Errorf("the exit code is %d, want %d", got, code)
+			}
+		})
+	}
+}
+
+func TestAgentIsKilled(t *testing.T) {
+	h := newHost(t)
+	one, two := h.pair()
+	two.dies()
+	h.becomes("node1", "node2", "failed")
+	h.fails(4, []string{"NOT DELIVERED", "failed"}, "send", "--agent", "node1", "node2", "x")
+	// It left its socket behind, which is no agent, and no obstacle.
+	if got := h.must("info"); !strings.Contains(got, "node1") {
+		t.Errorf("the dead agent's socket counts: %s", got)
+	}
+	two = h.agent("node2", "--join", one.addr)
+	h.becomes("node1", "node2", "alive")
+	h.must("send", "--agent", "node1", "node2", "again", "--wait")
+	two.prints(`"again"`)
+}
+
+func TestAgentIsStopped(t *testing.T) {
+	h := newHost(t)
+	one, two := h.pair()
+	one.signal(syscall.SIGSTOP)
+	h.fails(2, []string{"does not answer", "UNKNOWN"}, "send", "--agent", "node1", "node2", "x", "--timeout", "100ms")
+	// It is there all the same: its name and its socket are taken.
+	second := h.agentNotReady("node1")
+	if code := second.wait(); code != 1 || !strings.Contains(second.errOut.String(), "already runs") {
+		t.Errorf("a second one of that name: exit code %d, %s", code, second.errOut.String())
+	}
+	h.becomes("node2", "node1", "failed")
+	one.signal(syscall.SIGCONT)
+	h.becomes("node2", "node1", "alive")
+	h.becomes("node1", "node2", "alive")
+	h.must("send", "--agent", "node1", "node2", "awake", "--wait")
+	two.prints(`"awake"`)
+}
+
+func TestHangup(t *testing.T) {
+	h := newHost(t)
+	config := filepath.Join(h.dir, "parley.toml")
+	set := func(text string) {
+		t.Helper()
+		if err := os.WriteFile(config, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	set("name = \"node1\"\ntag = [\"role=web\"]\nbind = \"127.0.0.1:0\"\n")
+	ready := filepath.Join(h.dir, "node1.ready")
+	one := &node{process: h.start("", "agent", "--config", config, "--ready-file", ready), name: "node1", ready: ready}
+	one.isReady()
+	if got := h.must("tags"); got != "role=web\n" {
+		t.Errorf("tags at the start: %q", got)
+	}
+	set("name = \"node1\"\ntag = [\"role=db\"]\nlog-level = \"debug\"\n")
+	one.signal(syscall.SIGHUP)
+	eventually(t, "the new tags are there", func() bool { return h.must("tags") == "role=db\n" })
+	one.says("log-level=DEBUG")
+
+	set("nmae = \"node1\"\n")
+	one.signal(syscall.SIGHUP)
+	one.says("not read again")
+	if got := h.must("tags"); got != "role=db\n" {
+		t.Errorf("a bad file changed the tags to %q", got)
+	}
+	one.signal(syscall.SIGTERM)
+	if code := one.wait(); code != 0 {
+		t.Errorf("the exit code is %d", code)
+	}
+}
+
+func TestSeeds(t *testing.T) {
+	h := newHost(t)
+	dead := h.agentNotReady("node1", "--join", "127.0.0.1:9")
+	if code := dead.wait(); code != 5 || !strings.Contains(dead.errOut.String(), "join via 127.0.0.1:9 failed") {
+		t.Errorf("a dead seed: exit code %d, %s", code, dead.errOut.String())
+	}
+	if !gone(dead.ready) || !gone(filepath.Join(h.dir, "parley", "node1.sock")) {
+		t.Error("files were left behind")
+	}
+
+	// A seed that is not there yet.
+	addr := freeport.Addr(t)
+	h.agent("node2", "--retry-join", addr).says("alone so far")
+	if got := h.must("info"); !strings.Contains(got, addr+" failed") || !strings.Contains(got, "refused") {
+		t.Errorf("info does not say why it is alone:\n%s", got)
+	}
+	h.agent("node3", "--bind", addr)
+	h.becomes("node2", "node3", "alive")
+
+	// A node that is its own seed has nobody to wait for.
+	addr = freeport.Addr(t)
+	h.agent("node4", "--bind", addr, "--retry-join", addr)
+	addr = freeport.Addr(t)
+	h.agent("node5", "--bind", addr, "--join", addr)
+}
+
+func TestKeys(t *testing.T) {
+	h := newHost(t)
+	for _, key := range []string{"a", "b"} {
+		h.must("keygen", "--out", filepath.Join(h.dir, key))
+	}
+	a, b := filepath.Join(h.dir, "a"), filepath.Join(h.dir, "b")
+	one := h.agent("node1", "--key-file", a)
+	if !strings.Contains(one.errOut.String(), "encrypted     the list of members") {
+		t.Errorf("the banner does not say what is encrypted:\n%s", one.errOut.String())
+	}
+	h.agent("node2", "--key-file", a, "--join", one.addr)
+	for _, args := range [][]string{nil, {"--key-file", b}} {
+		other := h.agentNotReady("node3", append(args, "--join", one.addr)...)
+		if code := other.wait(); code != 8 || !strings.Contains(other.errOut.String(), "--key-file") {
+			t.Errorf("another key %q: exit code %d, %s", args, code, other.errOut.String())
+		}
+		h.fails(8, []string{"key"}, append([]string{"send", "node2", "x", "--join", one.addr}, args...)...)
+	}
+	h.must("send", "node2", "x", "--join", one.addr, "--key-file", a)
+	// A rejected node is not ready, whatever a killed agent left behind.
+	h.touch("node4.ready")
+	rejected := h.agentNotReady("node4", "--key-file", b, "--retry-join", one.addr)
+	rejected.says("not ready")
+	if !gone(rejected.ready) {
+		t.Error("a rejected node is ready")
+	}
+	h.must("info", "--ready", "--agent", "node1")
+	h.fails(1, []string{"not ready"}, "info", "--ready", "--agent", "node4")
+	h.fails(1, []string{"node5"}, "info", "--ready", "--agent", "node5")
+	rejected.signal(syscall.SIGTERM)
+	rejected.ends(0)
+	h.fails(1, []string{"not base64"}, "agent", "--key", "secret!")
+}
+
+func TestPorts(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1")
+	h.fails(1, []string{one.addr, "in use", "--bind"}, "agent", "--name", "node2", "--bind", one.addr)
+
+	h.fails(1, []string{"in use", "--rep-port"}, "agent", "--name", "node5", "--bind", "127.0.0.1:0", "--rep-port", one.addr[strings.LastIndex(one.addr, ":")+1:])
+
+	// Ports for the overlay that somebody wants to know before.
+	var flags []string
+	ports := map[string]string{"unicast-rep": "--rep-port", "unicast-pull": "--pull-port", "rep": "--plain-rep-port", "pull": "--plain-pull-port"}
+	for name, flag := range ports {
+		ports[name] = freeport.Port(t)
+		flags = append(flags, flag, ports[name])
+	}
+	h.agent("node4", flags...)
+	for name, port := range ports {
+		if got := h.must("addr", "--agent", "node4", "node4", name); got != "tcp://127.0.0.1:"+port+"\n" {
+			t.Errorf("%s is at %s, want port %s", name, got, port)
+		}
+	}
+}
+
+// Without --bind another port will do.
+func TestDefaultPortInUse(t *testing.T) {
+	h := newHost(t)
+	l, err := net.Listen("tcp", "127.0.0.1:7946")
+	if err != nil {
+		t.Skipf("another program has the port, and may release it at any time: %v", err)
+	}
+	defer l.Close()
+	ready := filepath.Join(h.dir, "node3.ready")
+	three := &node{process: h.start("", "agent", "--name", "node3", "--ready-file", ready), name: "node3", ready: ready}
+	three.isReady()
+	three.says("port 7946 is taken")
+	if strings.HasSuffix(three.addr, ":7946") || !strings.HasPrefix(three.addr, "127.0.0.1:") {
+		t.Errorf("it is at %s", three.addr)
+	}
+}
+
+func TestNameTaken(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1")
+	older := h.agent("twin", "--join", one.addr, "--socket", filepath.Join(h.dir, "older.sock"))
+	h.becomes("node1", "twin", "alive")
+	if err := os.Remove(older.ready); err != nil {
+		t.Fatal(err)
+	}
+	newer := h.agent("twin", "--join", one.addr, "--socket", filepath.Join(h.dir, "newer.sock"))
+	if code := older.wait(); code != 10 || !strings.Contains(older.errOut.String(), "give one of them another name") {
+		t.Errorf("the older one: exit code %d, %s", code, older.errOut.String())
+	}
+	if gone(newer.ready) {
+		t.Error("the older one removed the newer one's ready file")
+	}
+	h.must("send", "--agent", "node1", "twin", "which one?", "--wait")
+	newer.prints("which one?")
+}
+
+func TestSocketFlag(t *testing.T) {
+	h := newHost(t)
+	socket := filepath.Join(h.dir, "sub", "ctl")
+	h.agent("node1", "--socket", socket)
+	if got := h.must("info", "--socket", socket); !strings.Contains(got, socket) {
+		t.Errorf("info prints\n%s", got)
+	}
+	h.fails(1, []string{"shorter"}, "agent", "--name", "node2", "--bind", "127.0.0.1:0", "--socket", filepath.Join(h.dir, strings.Repeat("x", 120)))
+	// Nor does a second one take anything from the first.
+	second := h.start("", "agent", "--name", "node2", "--bind", "127.0.0.1:0", "--socket", socket, "--ready-file", filepath.Join(h.dir, "node1.ready"))
+	if code := second.wait(); code != 1 || !strings.Contains(second.errOut.String(), "already runs") {
+		t.Errorf("a second one on that socket: exit code %d, %s", code, second.errOut.String())
+	}
+	if gone(filepath.Join(h.dir, "node1.ready")) {
+		t.Error("the second one removed the first one's ready file")
+	}
+}
+
+// The reader of an agent's output may go away; the agent stays.
+func TestOutputIsClosed(t *testing.T) {
+	h := newHost(t)
+	ready := filepath.Join(h.dir, "node1.ready")
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	one := h.startWithOutput(w, "agent", "--name", "node1", "--bind", "127.0.0.1:0", "--ready-file", ready)
+	w.Close()
+	eventually(t, "it is ready", func() bool { return !gone(ready) })
+	r.Close()
+	h.fails(7, []string{"HANDLER FAILED", "could not print"}, "send", "node1", "x")
+	h.must("ping", "node1", "-c", "1")
+	one.signal(syscall.SIGTERM)
+	if code := one.wait(); code != 0 {
+		t.Errorf("the exit code is %d", code)
+	}
+}
+
+// TestStartAgainAfterLeave: when "parley leave" has ended, the socket is free,
+// also when somebody had a connection to it.
+func TestStartAgainAfterLeave(t *testing.T) {
+	h := newHost(t)
+	h.agent("node1")
+	idle, err := net.Dial("unix", filepath.Join(h.dir, "parley", "node1.sock"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer idle.Close()
+	h.must("leave", "--agent", "node1")
+	h.agent("node1")
+}
+
+func TestReadyMeansJoined(t *testing.T) {
+	h := newHost(t)
+	a, b := freeport.Addr(t), freeport.Addr(t)
+	h.agent("a", "--bind", a, "--retry-join", a, "--retry-join", b)
+	second := h.agent("b", "--bind", b, "--retry-join", a, "--retry-join", b)
+	h.must("send", "--agent", "b", "a", "first words")
+	second.says("joined: 2 nodes alive")
+}
+
+func TestLogIsAllJSON(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--log-format", "json", "--print", "yes", "--plain", "false", "--relay", "no")
+	h.must("send", "node1", "hello")
+	failed := h.do("agent", "--log-format", "json", "--print", "maybe")
+	if !strings.Contains(failed.err, `"level":"ERROR"`) || !strings.Contains(failed.err, "auto, on or off") {
+		t.Errorf("a wrong flag: %+v", failed)
+	}
+	one.signal(syscall.SIGTERM)
+	one.ends(0)
+	for line := range strings.Lines(one.out.String() + one.errOut.String() + failed.err) {
+		if !json.Valid([]byte(line)) {
+			t.Errorf("not JSON: %s", line)
+		}
+	}
+	one.says(one.addr)
+}
+
+func TestForgetMembers(t *testing.T) {
+	h := newHost(t)
+	h.pair()
+	h.must("leave", "--agent", "node2")
+	h.becomes("node1", "node2", "left")
+	if got := h.must("members", "--forget", "--name", "node1"); got != "" || h.status("node1", "node2") != "left" {
+		t.Errorf("a filter that matches only a live node forgot %q", got)
+	}
+	if got := h.must("members", "--forget"); !strings.Contains(got, "node2") || h.status("node1", "node2") != "" {
+		t.Errorf("--forget prints %q", got)
+	}
+}

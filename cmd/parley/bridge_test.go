@@ -1,0 +1,60 @@
+//go:build unix
+
+package main
+
+import (
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/freeport"
+)
+
+// A foreign client reaches whoever offers a name through one fixed address.
+func TestBridge(t *testing.T) {
+	h := newHost(t)
+	h.pair()
+	b := h.start("", "bridge", "--agent", "node1", "--pattern", "rep", "--listen", "tcp://127.0.0.1:0", "--to", "answers")
+	b.prints("tcp://")
+	front := strings.TrimSpace(b.out.String())
+	url := "tcp://" + freeport.Addr(t)
+	cat := program(t, "nngcat", "--rep", "--listen", url, "--data", "one", "--raw")
+	first := h.start("", "expose", "answers", "--agent", "node2", "--pattern", "rep", "--listen", url, "--interval", "100ms")
+	if got := answerOf(t, front); got != "one" {
+		t.Errorf("%q", got)
+	}
+	elsewhere := "tcp://" + freeport.Addr(t)
+	program(t, "nngcat", "--rep", "--listen", elsewhere, "--data", "two", "--raw")
+	h.start("", "expose", "answers", "--agent", "node1", "--pattern", "rep", "--listen", elsewhere, "--interval", "100ms").says("offering")
+	_ = cat.Process.Kill()
+	_ = cat.Wait()
+	first.says("withdrew")
+	if got := answerOf(t, front); got != "two" {
+		t.Errorf("%q", got)
+	}
+	b.signal(syscall.SIGINT)
+	if code := b.wait(); code != 0 {
+		t.Errorf("exit code %d", code)
+	}
+}
+
+// What one node offers is offered by another under the same name, too.
+func TestBridgeToTheSameNameElsewhere(t *testing.T) {
+	h := newHost(t)
+	h.pair()
+	h.start("", "sp", "rep", "--agent", "node2", "--listen", "answers", "-D", "of node2").says("offering")
+	h.fails(1, []string{"would come back"}, "bridge", "--agent", "node2", "--pattern", "rep", "--listen", "answers", "--to", "parley://node2/answers")
+	h.start("", "bridge", "--agent", "node1", "--pattern", "rep", "--listen", "answers", "--to", "parley://node2/answers").prints("tcp://")
+	if got := h.must("sp", "req", "--agent", "node1", "--dial", "parley://node1/answers", "-D", "x"); got != "of node2\n" {
+		t.Errorf("%q", got)
+	}
+}
+
+func TestBridgeErrors(t *testing.T) {
+	h := newHost(t)
+	h.fails(1, []string{"--to"}, "bridge", "--pattern", "rep", "--listen", "tcp://127.0.0.1:0")
+	h.fails(1, []string{"is not a role"}, "bridge", "--pattern", "boss", "--listen", "tcp://127.0.0.1:0", "--to", "tcp://127.0.0.1:1")
+	h.fails(1, []string{"would come back"}, "bridge", "--pattern", "rep", "--listen", "x", "--to", "x")
+	h.fails(1, []string{"missing port"}, "bridge", "--pattern", "rep", "--listen", "tcp://127.0.0.1:0", "--to", "tcp://127.0.0.1")
+	h.fails(2, nil, "bridge", "--pattern", "rep", "--listen", "tcp://127.0.0.1:0", "--to", "x")
+}

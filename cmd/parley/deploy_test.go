@@ -1,0 +1,97 @@
+//go:build linux
+
+package main
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+func repositoryFile(t *testing.T, name string) string {
+	t.Helper()
+	b, err := os.ReadFile(filepath.Join("../..", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(b)
+}
+
+// checkWith runs a tool in deploy/ as a subtest, which skips if the tool is missing.
+func checkWith(t *testing.T, input string, command ...string) {
+	t.Run(command[0], func(t *testing.T) {
+		testwait.LongOnly(t)
+		if _, err := exec.LookPath(command[0]); err != nil {
+			t.Skip(err)
+		}
+		cmd := exec.Command(command[0], command[1:]...)
+		cmd.Dir, cmd.Stdin = "../../deploy", strings.NewReader(input)
+		if out, err := cmd.CombinedOutput(); strings.Contains(string(out), "unrecognized option") {
+			t.Skipf("the tool is too old: %s", out)
+		} else if err != nil {
+			t.Errorf("%s: %v\n%s", command, err, out)
+		}
+	})
+}
+
+// Every metric and label value in dashboards, rules and manual is one that an agent exports.
+func TestDeployedNamesAreExported(t *testing.T) {
+	h := newHost(t)
+	h.env = append(h.env, "PARLEY_CLUSTER=")
+	h.must("ca", "issue", "--init", "--ca", h.dir+"/ca", "--out", h.dir, "node1")
+	config := filepath.Join(h.dir, "agent.toml") // the sample without its hosts; flags replace its paths and ports
+	sample := regexp.MustCompile(`\[.*\]`).ReplaceAllString(repositoryFile(t, "deploy/systemd/agent.toml"), `["exec:true"]`)
+	if err := os.WriteFile(config, []byte(sample), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n := h.agent("node1", "--config", config, "--identity", h.dir+"/node1", "--data-dir", h.dir+"/data",
+		"--rep-port", "0", "--pull-port", "0", "--monitor", "0", "--http", "127.0.0.1:0")
+	scrape := n.monitored("GET /metrics", 200, `parley_limit{limit="http_streams"} 64`)
+	checkWith(t, scrape, "promtool", "check", "metrics")
+
+	selector := regexp.MustCompile(`\b((?:parley|process)_\w+)(\{[^}]*\})?`)
+	matcher := regexp.MustCompile(`(\w+)[!=~]+\\?"([\w|]+)\\?"`)
+	for _, file := range []string{"deploy/grafana/cluster.json", "deploy/grafana/node.json", "deploy/prometheus/alerts.yml", "docs/monitoring.md"} {
+		text := repositoryFile(t, file)
+		if strings.HasSuffix(file, ".json") && !json.Valid([]byte(text)) {
+			t.Errorf("%s is not JSON", file)
+		}
+		for _, m := range selector.FindAllStringSubmatch(text, -1) {
+			_, series, ok := strings.Cut(scrape, "# TYPE "+strings.TrimSuffix(m[1], "_bucket")+" ")
+			if !ok {
+				t.Errorf("%s: %s is not exported", file, m[1])
+			}
+			series, _, _ = strings.Cut(series, "# HELP")
+			for _, label := range matcher.FindAllStringSubmatch(m[2], -1) {
+				for value := range strings.SplitSeq(label[2], "|") {
+					if !strings.Contains(series, label[1]+`="`+value+`"`) {
+						t.Errorf("%s: %s has no series with %s=%q", file, m[1], label[1], value)
+					}
+				}
+			}
+		}
+	}
+}
+
+func TestAlertRules(t *testing.T) {
+	t.Parallel()
+	manual, tests := repositoryFile(t, "docs/monitoring.md"), repositoryFile(t, "deploy/prometheus/alerts_test.yml")
+	for _, m := range regexp.MustCompile(`alert: (\w+\n)`).FindAllStringSubmatch(repositoryFile(t, "deploy/prometheus/alerts.yml"), -1) {
+		if !strings.Contains(manual, "### "+m[1]) || !strings.Contains(tests, "alertname: "+m[1]) {
+			t.Errorf("no section in the manual, or no test, for %s", m[1])
+		}
+	}
+	checkWith(t, "", "promtool", "test", "rules", "prometheus/alerts_test.yml")
+	checkWith(t, "", "promtool", "check", "config", "prometheus/prometheus.yml")
+}
+
+func TestUnitIsHardened(t *testing.T) {
+	t.Parallel()
+	checkWith(t, "", "systemd-analyze", "security", "--offline=true", "--threshold=19", "systemd/parley.service")
+}

@@ -1,0 +1,141 @@
+//go:build unix
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/daemon"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
+)
+
+var (
+	_ sp.Node = (*api.Directory)(nil)
+	_ sp.Node = (*daemon.ObserverDirectory)(nil)
+	_ sp.Node = (*cluster.Node)(nil)
+)
+
+// names are the names of a cluster, as the agent of this host sees them.
+func (h *host) names(agent string) *api.Directory {
+	h.t.Helper()
+	c := api.NewClient(filepath.Join(h.dir, "parley", agent+".sock"))
+	d, err := api.OpenDirectory(h.t.Context(), c, func(s string) { h.t.Logf("directory of %s: %s", agent, s) })
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	h.t.Cleanup(func() { _ = d.Close(); c.Close() })
+	return d
+}
+
+// followed is what a follower sees at last.
+type followed struct {
+	t    *testing.T
+	mu   sync.Mutex
+	last map[string]codec.Endpoint
+}
+
+func (h *host) follow(d sp.Directory, service string) *followed {
+	f := &followed{t: h.t}
+	ctx, cancel := context.WithCancel(h.t.Context())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for set := range d.Providers(ctx, service) {
+			f.mu.Lock()
+			f.last = set
+			f.mu.Unlock()
+		}
+	}()
+	h.t.Cleanup(func() { cancel(); <-done })
+	return f
+}
+
+// sees waits until exactly these nodes offer it, each as NODE=URL.
+func (f *followed) sees(want ...string) {
+	f.t.Helper()
+	eventually(f.t, fmt.Sprintf("the providers are %q", want), func() bool {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		for _, w := range want {
+			node, url, _ := strings.Cut(w, "=")
+			if f.last[node].URL != url {
+				return false
+			}
+		}
+		return f.last != nil && len(f.last) == len(want)
+	})
+}
+
+func TestNamesThroughAnAgent(t *testing.T) {
+	h := newHost(t)
+	one, two := h.pair()
+	d1, d2 := h.names("node1"), h.names("node2")
+	if d1.BindHost() != "127.0.0.1" {
+		t.Errorf("services are to listen on %q", d1.BindHost())
+	}
+	seen := h.follow(d1, "prices/pub")
+	seen.sees()
+	if err := d2.Advertise("prices/pub", ":5001"); err != nil {
+		t.Fatal(err)
+	}
+	seen.sees("node2=tcp://127.0.0.1:5001")
+	if err := d1.Advertise("prices/pub", "tls+tcp://10.1.2.3:5002"); err != nil {
+		t.Fatal(err)
+	}
+	seen.sees("node1=tls+tcp://10.1.2.3:5002", "node2=tcp://127.0.0.1:5001")
+	if got := h.must("addr", "--agent", "node1", "node2", "prices/pub"); got != "tcp://127.0.0.1:5001\n" {
+		t.Errorf("parley addr says %q", got)
+	}
+	if e, err := d1.Lookup("node2", "prices/pub"); err != nil || e.URL != "tcp://127.0.0.1:5001" || e.Instance == 0 {
+		t.Errorf("looked up: %+v, %v", e, err)
+	}
+	if _, err := d1.Lookup("node2", "prices/rep"); !errors.As(err, new(*api.Fault)) || !strings.Contains(err.Error(), "does not offer that") {
+		t.Errorf("looked up: %v", err)
+	}
+	if err := d1.Withdraw("prices/pub"); err != nil {
+		t.Fatal(err)
+	}
+	seen.sees("node2=tcp://127.0.0.1:5001")
+
+	// What somebody else on the node has is not to be had.
+	for _, service := range []string{"prices/pub", "unicast-rep"} {
+		err := h.names("node2").Advertise(service, ":5003")
+		var f *api.Fault
+		if !errors.As(err, &f) || f.Code != api.CodeTaken || !strings.Contains(f.Message, "node2 offers it already, at tcp://127.0.0.1:") {
+			t.Errorf("%s once more: %v", service, err)
+		}
+	}
+	var f *api.Fault
+	if err := d1.Advertise("no name", ":1"); !errors.As(err, &f) || f.Code != api.CodeUsage {
+		t.Errorf("no name: %v", err)
+	}
+	if err := d1.Advertise("x/rep", "http://10.1.2.3:1"); !errors.As(err, &f) || f.Code != api.CodeUsage {
+		t.Errorf("no endpoint: %v", err)
+	}
+
+	// The agent dies, and followers keep what they had until it is back.
+	two.kill()
+	h.becomes("node1", "node2", "failed")
+	seen.sees()
+	if _, err := d1.Lookup("node2", "prices/pub"); !errors.As(err, &f) || !f.NodeFailed() {
+		t.Errorf("of a node that died: %v", err)
+	}
+	two = h.agent("node2", "--join", one.addr)
+	seen.sees("node2=tcp://127.0.0.1:5001")
+	also := h.follow(d2, "prices/pub")
+	also.sees("node2=tcp://127.0.0.1:5001")
+
+	// A goodbye takes everything with it.
+	h.must("leave", "--agent", "node2")
+	two.wait()
+	seen.sees()
+}

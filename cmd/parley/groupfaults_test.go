@@ -1,0 +1,146 @@
+//go:build unix
+
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/history"
+)
+
+// playWorker makes the test binary the long-lived worker of the node that it names.
+const playWorker = "PARLEY_TEST_PLAY_WORKER"
+
+// recordingWorker answers the messages on standard input, and records them in a file of its own.
+func recordingWorker(node string) (exitCode int) {
+	process := fmt.Sprint(node, "-", os.Getpid())
+	log, err := history.OpenLog(process+".history", process)
+	if err != nil {
+		panic(err)
+	}
+	self := log.Node(node, uint64(os.Getpid()))
+	self.Enter("@workers")
+	for in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout); ; {
+		var line struct {
+			ID     string `json:"id"`
+			Text   string `json:"body,omitempty"`
+			Binary []byte `json:"body_base64"`
+		}
+		if in.Decode(&line) != nil {
+			return 0
+		}
+		m, handling, ok := self.Handle(append(line.Binary, line.Text...))
+		if !ok {
+			return 1
+		}
+		time.Sleep(20 * time.Millisecond)
+		handling.Done(nil)
+		line.Text, line.Binary = "", m.Reply(node, history.MinSize).Append(nil)
+		_ = out.Encode(line) // if the agent is gone, so is the next line
+	}
+}
+
+// requestUntil makes one request after the other through an agent, and records them.
+func requestUntil(stop context.Context, agent *api.Client, s *history.Sender) {
+	defer agent.Close()
+	outcomes := map[string]history.Outcome{api.NotDelivered: history.Refused, api.Unknown: history.Unknown, api.HandlerFailed: history.Failed}
+	for stop.Err() == nil {
+		to := api.Target{Node: "@workers", Topic: "job", Idempotent: s.Config().Repeats}.Tracked()
+		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		m := s.Next(0, 100)
+		reply, err := agent.Request(ctx, to, m.Append(nil))
+		cancel()
+		ret := history.Return{Outcome: history.OK, Reply: reply, By: to.Receiver(), Err: err}
+		if f, ok := errors.AsType[*api.Fault](err); ok {
+			ret.Outcome = outcomes[f.Outcome]
+			time.Sleep(10 * time.Millisecond)
+		}
+		s.Return(m, ret)
+	}
+}
+
+// Two front ends keep all members busy while these are killed, restarted, stopped, added and
+// ended. One member stays untouched, so no request may end as NOT DELIVERED.
+func TestGroupOfProcessesUnderFaults(t *testing.T) {
+	testwait.LongOnly(t)
+	h := newHost(t)
+	h.installProgram()
+	h.env = append(h.env, "PARLEY_PROFILE=lan")
+	log, err := history.OpenLog(filepath.Join(h.dir, "test.history"), "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	seed := h.agent("front0").addr
+	h.agent("front1", "--join", seed)
+	start := func(name string) *node {
+		h.script(name+".toml", fmt.Sprintf("[[handler]]\ngroup = 'workers'\nworker = '%s=%s exec parley'", playWorker, name))
+		_ = os.Remove(filepath.Join(h.dir, name+".ready"))
+		return h.agent(name, "--join", seed, "--config", name+".toml")
+	}
+	works := func(name string) { // waits until it has handled twenty more jobs
+		handled := func() uint64 {
+			agent := api.NewClient(api.PathIn(filepath.Join(h.dir, "parley"), name))
+			defer agent.Close()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // a stopped member does not report
+			defer cancel()
+			members, _ := agent.Groups(ctx, "")
+			for _, m := range members {
+				if m.Node == name {
+					return m.Handled
+				}
+			}
+			return 0
+		}
+		goal := handled() + 20
+		eventually(t, name+" handles jobs", func() bool { return handled() >= goal })
+	}
+	start("steady")
+	w1, w2 := start("w1"), start("w2")
+	h.comesToShow("steady", "groups", "-a", "front0")
+	h.comesToShow("steady", "groups", "-a", "front1")
+
+	var senders sync.WaitGroup
+	defer senders.Wait()
+	load, stop := context.WithCancel(t.Context())
+	defer stop()
+	for i := range 12 {
+		front := fmt.Sprint("front", i%2)
+		s := log.Sender(history.SenderConfig{Name: fmt.Sprint(i), From: front, To: "@workers", Kind: history.Request, Repeats: i%3 == 0})
+		senders.Go(func() { requestUntil(load, api.NewClient(api.PathIn(filepath.Join(h.dir, "parley"), front)), s) })
+	}
+	for range 3 {
+		works("w1")
+		w1.kill()
+		works("steady")
+		w1 = start("w1")
+	}
+	w2.signal(syscall.SIGSTOP)
+	w3 := start("w3")
+	works("w3")
+	h.becomes("front0", "w2", "failed")
+	w2.signal(syscall.SIGCONT)
+	works("w2")
+	w3.signal(syscall.SIGTERM)
+	w3.wait()
+	works("w1")
+	stop()
+	senders.Wait()
+
+	files, _ := filepath.Glob(filepath.Join(h.dir, "*.history"))
+	all, err := history.Load(history.Lenient(), files...)
+	if err = errors.Join(err, log.Close()); err != nil {
+		t.Fatal(err)
+	}
+	all.Verify(t, history.Floor{OK: 100})
+}

@@ -1,0 +1,169 @@
+//go:build unix
+
+package main
+
+import (
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/freeport"
+)
+
+// newWorkerHost is newHost with agents that print only what they print by default.
+func newWorkerHost(t *testing.T) *host {
+	t.Helper()
+	h := newHost(t)
+	h.env = slices.DeleteFunc(h.env, func(kv string) bool { return strings.HasPrefix(kv, "PARLEY_PRINT=") })
+	return h
+}
+
+// touch creates a file in the host's directory, where commands of listeners run.
+func (h *host) touch(name string) {
+	h.t.Helper()
+	if err := os.WriteFile(filepath.Join(h.dir, name), nil, 0o600); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+func TestMisspeltTopic(t *testing.T) {
+	h := newWorkerHost(t)
+	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
+	two := h.agent("node2", "--join", one.addr)
+	worker := h.listen("node2", "--topic", "orders.new", "--exec", "cat")
+	h.must("send", "-a", "node1", "--wait", "node2", "hello")
+	for _, verb := range []string{"send node2", "request node2", "push node2", "send --outbox node2", "broadcast --reliable"} {
+		r := h.do(append(strings.Fields(verb), "-a", "node1", "--topic", "oders.new", "typo")...)
+		if said := r.out + r.err; r.code != 7 || !strings.Contains(said, "NOT DELIVERED") || !strings.Contains(said, "did you mean orders.new?") {
+			t.Errorf("%s: %+v", verb, r)
+		}
+	}
+	h.fails(7, []string{"did you mean orders.new?"}, "push", "--join", one.addr, "node2", "--topic", "oders.new", "typo")
+	h.fails(1, []string{`"orders.*"`}, "listen", "-a", "none", "--topic", "orders.>")
+	two.prints(` send from node1 default 5B "hello"`)
+	if printed := two.out.String() + worker.out.String(); strings.Contains(printed, "typo") || len(h.waiting("node1")) > 0 {
+		t.Errorf("a rejected message was printed or stored:\n%s", printed)
+	}
+	h.stores("-a", "node1", "node2", "--topic", "oders.new", "--force", "meant")
+	h.listen("node2", "--topic", "oders.new").prints(`"meant"`)
+}
+
+func TestMisspeltTopicOverHTTP(t *testing.T) {
+	h := newWorkerHost(t)
+	const token = "0123456789abcdefghijklmnopqrstuv"
+	h.env = append(h.env, "PARLEY_HTTP_TOKEN="+token)
+	addr := freeport.Addr(t)
+	h.agent("node1", "--http", addr, "--join", h.agent("node2").addr)
+	h.listen("node2", "--topic", "orders.*", "--exec", "cat")
+	for _, path := range []string{"nodes/node2/send?", "nodes/node2/request?", "broadcast?reliable=true&"} {
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+addr+"/v1/"+path+"topic=oders.new&timeout=1m", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("Authorization", "Bearer "+token)
+		req.Close = true
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := io.ReadAll(resp.Body)
+		resp.Body.Close()
+		if err != nil || resp.StatusCode < 400 || !strings.Contains(string(got), `"no_listener"`) || !strings.Contains(string(got), "did you mean orders.new?") {
+			t.Errorf("%s: %s, %s, %v", path, resp.Status, got, err)
+		}
+	}
+}
+
+func TestOutboxWaitsForItsWorker(t *testing.T) {
+	h := newWorkerHost(t)
+	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
+	h.listen("node1", "--topic", "order") // near "orders", which is no typo all the same
+	worker := h.listen("node1", "--topic", "orders", "--exec", "cat")
+	worker.signal(syscall.SIGTERM)
+	worker.ends(0)
+	for _, topic := range []string{"orders", "default"} {
+		if said := h.stores("node1", "--topic", topic, "tea"); !strings.Contains(said, "no listener") {
+			t.Fatalf("send --outbox says %q", said)
+		}
+		eventually(t, "the outbox says why it waits", func() bool {
+			all := h.waiting("node1")
+			if len(all) != 1 || all[0].Attempts > 0 {
+				t.Fatalf("the outbox has %+v", all)
+			}
+			return strings.Contains(all[0].Why, "no listener for topic "+topic)
+		})
+		h.listen("node1", "--topic", topic, "--exec", "cat").prints(`"tea"`)
+		h.empties("node1")
+	}
+	if out := one.out.String(); out != "" {
+		t.Errorf("the agent printed %s", out)
+	}
+}
+
+// A listener returns to its own agent, and --count goes on counting.
+func TestListenerReattaches(t *testing.T) {
+	h := newWorkerHost(t)
+	one := h.agent("node1")
+	l := h.start("", "listen", "--topic", "t", "--count", "3")
+	l.says("listening at node1")
+	h.agent("other")
+	send := func() { h.must("send", "-a", "node1", "--wait", "--timeout", "1m", "--topic", "t", "node1", "x") }
+	send()
+	h.must("leave", "-a", "node1")
+	one.ends(0)
+	one = h.agent("node1")
+	send()
+	one.dies()
+	h.agent("node1")
+	send()
+	l.ends(0)
+	if n := strings.Count(l.out.String(), "\n"); n != 3 {
+		t.Errorf("it printed %d messages", n)
+	}
+}
+
+func TestListenerFinishesItsWork(t *testing.T) {
+	h := newWorkerHost(t)
+	h.agent("node1")
+	l := h.listen("node1", "--topic", "t", "--grace", "2m", "--exec", "touch busy; until test -e go; do sleep 0.05; done; cat")
+	request := h.start("", "request", "node1", "--topic", "t", "--timeout", "1m", "begun")
+	eventually(t, "the command runs", func() bool { return !gone(filepath.Join(h.dir, "busy")) })
+	l.signal(syscall.SIGTERM)
+	l.says("command")
+	// A rejection does not use up the idempotency key.
+	later := []string{"send", "node1", "--topic", "t", "--idempotency-key", "k", "later"}
+	h.fails(7, []string{"NOT DELIVERED", "its listener has ended"}, later...)
+	h.touch("go")
+	request.ends(0)
+	l.ends(0)
+	l = h.listen("node1")
+	h.must(later...)
+	l.prints("later")
+}
+
+func TestWaitForListener(t *testing.T) {
+	h := newWorkerHost(t)
+	h.agent("node1")
+	watcher := h.listen("node1", "--watch")
+	request := h.start("", "request", "node1", "--topic", "t", "--wait", "--timeout", "1m", "early")
+	watcher.prints("early")
+	h.listen("node1", "--topic", "t", "--exec", "cat")
+	request.ends(0)
+}
+
+// An outbox message under way is safe on disk, so it does not spoil the end of its sender.
+func TestSenderLeavesDuringDelivery(t *testing.T) {
+	h := newWorkerHost(t)
+	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
+	h.agent("node2", "--join", one.addr)
+	worker := h.listen("node2", "--exec", "sleep 1000")
+	h.stores("-a", "node1", "node2", "slow")
+	worker.prints("slow")
+	one.signal(syscall.SIGTERM)
+	one.ends(0)
+}

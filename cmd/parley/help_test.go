@@ -1,0 +1,260 @@
+//go:build unix
+
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/cli"
+	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// helpSection returns the lines under a heading of a verb's help, without their indent.
+func helpSection(t *testing.T, heading string, verb ...string) (lines []string) {
+	_, rest, _ := strings.Cut(printedBy(t, append([]string{"help"}, verb...)...), "\n"+heading+":\n")
+	for line := range strings.SplitSeq(rest, "\n") {
+		if line != "" && line[0] != ' ' {
+			break
+		}
+		lines = append(lines, strings.TrimSpace(line))
+	}
+	return lines
+}
+
+// printedBy runs a verb that only prints in this process.
+func printedBy(t *testing.T, args ...string) string {
+	var out strings.Builder
+	if code := cli.Run(t.Context(), append([]string{"parley"}, args...), cli.Streams{Stdout: &out, Stderr: &out}); code != 0 {
+		t.Fatalf("%q: %s", args, &out)
+	}
+	return out.String()
+}
+
+// TestHelpExamples runs the examples of each help page from top to bottom, in a new
+// directory. Each must succeed. One that ends in "&" or "# until Ctrl-C" keeps
+// running, and must print something when it is up. Examples can rely on:
+//
+//   - node1, the local agent, with an outbox;
+//   - node2, which accepts files and answers requests;
+//   - a secured seed at 10.0.0.5, and the identities alice and node3;
+//   - the input files, ./scripts, outbox messages and gossip keys that they name.
+//
+// All addresses are replaced by free loopback ports. The short form has the
+// pages that a new user reads first.
+func TestHelpExamples(t *testing.T) {
+	t.Parallel()
+	pages := [][]string{nil}
+	for _, m := range regexp.MustCompile(`(?m)^\.SH PARLEY (.*)`).FindAllStringSubmatch(printedBy(t, "man"), -1) {
+		pages = append(pages, strings.Fields(strings.ToLower(m[1])))
+	}
+	if len(pages) == 1 {
+		t.Fatal("the manual names no verbs")
+	}
+	for _, verb := range pages {
+		t.Run(cmp.Or(strings.Join(verb, "-"), "parley"), func(t *testing.T) {
+			if !matches(`^(|agent|send|request|listen|members)$`, strings.Join(verb, " ")) {
+				testwait.LongOnly(t)
+			}
+			h := newHost(t)
+			script := strings.TrimSpace(strings.Join(helpSection(t, "EXAMPLES", verb...), "\n"))
+			s := newStage(h, strings.Join(verb, " "), script)
+			for line := range strings.SplitSeq(script, "\n") {
+				command, ok := strings.CutPrefix(line, "$ ")
+				if !ok {
+					t.Fatalf("%q is no command", line)
+				}
+				s.play(command)
+			}
+		})
+	}
+}
+
+func TestSampleConfiguration(t *testing.T) {
+	h := newHost(t)
+	_, sample, _ := strings.Cut(strings.Join(helpSection(t, "CONFIGURATION"), "\n"), "\n\n")
+	s := newStage(h, "agent", sample)
+	s.create("parley.toml", s.onLoopback(sample))
+	s.start("", "agent", "--config", "parley.toml")
+	s.becomes("seed", "node3", "alive")
+	if out := s.must("ping", "--config", "parley.toml", "-a", "node3", "-i", "1ms", "seed"); strings.Count(out, "reply") != 5 {
+		t.Errorf("ping printed %s", out)
+	}
+}
+
+// stage is a host with what the examples of one page need.
+type stage struct {
+	*host
+	addresses map[string]string // as written, to loopback
+	agents    int               // started by examples
+}
+
+func matches(pattern, s string) bool { return regexp.MustCompile(pattern).MatchString(s) }
+
+func newStage(h *host, verb, script string) *stage {
+	s := &stage{host: h, addresses: map[string]string{"0.0.0.0:7946": "127.0.0.1:0"}}
+	s.installProgram()
+	s.env = append(s.env, "PARLEY_PRINT=", "PARLEY_PROFILE=")
+	start, remote := s.agent, strings.Contains(script, "10.0.0.5")
+	if remote || matches(`^(keys|ca (issue|revoke|show))`, verb) {
+		s.must("ca", "issue", "--init", "node1", "node2", "node3", "seed", "alice")
+		start = s.secured
+	}
+	switch {
+	case verb == "ca":
+		s.env = append(s.env, "PARLEY_CLUSTER=")
+	case verb == "agent" && remote:
+		s.addresses["10.0.0.5:7946"] = start("seed").addr
+	case matches(`^(|agent|demo|keygen|version|completion|man|help|ca .*|context .*)$`, verb):
+	default:
+		var flags []string
+		if strings.Contains(script, "outbox") {
+			flags = []string{"--data-dir", "outbox"}
+		}
+		one := start("node1", flags...)
+		if remote || matches(`node2|broadcast`, script) && !strings.HasPrefix(verb, "outbox") {
+			s.addresses["10.0.0.5:7946"] = start("node2", "--join", one.addr, "--files", s.t.TempDir()).addr
+		}
+		if matches(`^(send|request|push|broadcast|addr)$`, verb) {
+			s.listen("node2", "--exec", "cat")
+		}
+		if verb == "tags delete" {
+			s.must("tags", "set", "zone=b")
+		}
+		if verb != "context" {
+			s.env = append(s.env, "PARLEY_AGENT=node1")
+		}
+	}
+	return s
+}
+
+// installProgram puts the test binary on the host's PATH as parley.
+func (h *host) installProgram() {
+	if _, err := exec.LookPath("bash"); err != nil {
+		h.t.Skip("bash is not installed")
+	}
+	bin := h.t.TempDir()
+	self, err := os.Executable()
+	if err = errors.Join(err, os.Symlink(self, filepath.Join(bin, "parley"))); err != nil {
+		h.t.Fatal(err)
+	}
+	h.env = append(h.env, "PATH="+bin+":"+os.Getenv("PATH"))
+}
+
+// bash starts a command line, with an input that stays open and silent.
+func (h *host) bash(line string, env ...string) *process {
+	in, keyboard, err := os.Pipe()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	defer in.Close()
+	p := &process{t: h.t, name: line, cmd: exec.Command("bash", "-o", "pipefail", "-c", line)}
+	p.cmd.Dir, p.cmd.Env, p.cmd.Stdin = h.dir, slices.Concat(h.env, env), in
+	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	p.run()
+	h.t.Cleanup(func() {
+		if !p.Ended() {
+			_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL)
+		}
+		keyboard.Close()
+	})
+	return p
+}
+
+func (s *stage) create(name, content string) {
+	if err := os.WriteFile(filepath.Join(s.dir, name), []byte(content), 0o700); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// onLoopback replaces the addresses in text. It ends the test at anything else
+// that could lead out of the stage.
+func (s *stage) onLoopback(text string) string {
+	if matches(`://[\w.-]*[a-z]:\d|\.(org|com|net)\b|join[ =][a-z]|[ <>=](~|/[a-z])|:///`, strings.ReplaceAll(text, "/dev/null", "")) {
+		s.t.Fatalf("a host name or an absolute path is in: %s", text)
+	}
+	if strings.Contains(text, "0.0.0.0") && !matches(`identity|insecure`, text) {
+		s.t.Fatalf("an open node without an identity would be rejected: %s", text)
+	}
+	return regexp.MustCompile(`\d+(\.\d+){3}(:\d+)?`).ReplaceAllStringFunc(text, func(addr string) string {
+		if !strings.Contains(addr, ":") {
+			addr += ":7946"
+		}
+		if s.addresses[addr] == "" {
+			s.addresses[addr] = freeport.Addr(s.t)
+		}
+		return s.addresses[addr]
+	})
+}
+
+// prepare makes the files, messages and keys that command names, and returns it with their real names.
+func (s *stage) prepare(command string) string {
+	for _, m := range regexp.MustCompile(`(?:--file |parley cp |tar c |< ?|\./)(\w[\w.-]*)`).FindAllStringSubmatch(command, -1) {
+		s.create(m[1], "#!/bin/sh\ncat\n")
+	}
+	messageID, keyID := regexp.MustCompile(`node\d/\d+`), regexp.MustCompile(`\b[0-9a-f]{8}\b`)
+	if strings.Contains(command, "--dead") {
+		s.must("send", "--outbox", "--ttl", "1ms", "node8", "late")
+		eventually(s.t, "the message expires", func() bool { return s.must("outbox", "ls", "--dead", "--json") != "" })
+	}
+	command = messageID.ReplaceAllStringFunc(command, func(string) string {
+		return messageID.FindString(s.must("send", "--outbox", "--json", "node9", "waiting"))
+	})
+	return keyID.ReplaceAllStringFunc(command, func(string) string { return keyID.FindString(s.do("keys", "add").err) })
+}
+
+// play runs one example.
+func (s *stage) play(example string) {
+	command, note, _ := strings.Cut(example, " # ")
+	command, background := strings.CutSuffix(strings.TrimSpace(command), " &")
+	for _, tool := range regexp.MustCompile(`\b(jq|nngcat|nanocat|uptime)\b`).FindAllString(command, -1) {
+		if _, err := exec.LookPath(tool); err != nil {
+			s.t.Skipf("%s is not installed", tool)
+		}
+	}
+	command = s.prepare(s.onLoopback(command))
+	switch {
+	case strings.HasPrefix(command, "parley agent"):
+		s.playAgent(command)
+	case background || strings.Contains(note, "until Ctrl-C"):
+		p := s.bash(command)
+		p.Await(".")
+		s.t.Cleanup(func() {
+			if p.Ended() && p.wait() != 0 || matches(`(?m)^parley: `, p.Err()) {
+				s.t.Errorf("%s: %s", example, p.Err())
+			}
+		})
+	default:
+		p := s.bash(command)
+		// The timeouts in examples are for people. A loaded machine may miss them.
+		for try := 0; try < 5 && (p.wait() == 5 || p.wait() == 6); try++ {
+			p = s.bash(command)
+		}
+		if p.wait() != 0 || matches(`(?m)^parley: `, p.Err()) {
+			s.t.Fatalf("%s: exit code %d: %s", example, p.wait(), p.Err())
+		}
+	}
+}
+
+// playAgent starts an agent and waits until it is ready. The first one gets the
+// address that stands for the default port.
+func (s *stage) playAgent(command string) {
+	bind, ready := "127.0.0.1:0", fmt.Sprint(s.agents, ".ready")
+	if s.agents++; s.agents == 1 {
+		bind = s.onLoopback("127.0.0.1")
+	}
+	if _, rest, ok := strings.Cut(command, "--ready-file "); ok {
+		ready = strings.Fields(rest)[0]
+	}
+	s.bash(command, "PARLEY_BIND="+bind, "PARLEY_READY_FILE="+ready).AwaitReady(filepath.Join(s.dir, ready))
+}

@@ -1,0 +1,387 @@
+//go:build unix
+
+package main
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// entry is a line of "parley outbox ls --json", of "show", or of "rm".
+type entry struct {
+	ID, Node, State, Topic, Key, Why string
+	Size, Attempts                   int
+	TTL                              int64  `json:"ttl_ms"`
+	Body                             string `json:"body"`
+	MaybeHandled                     bool   `json:"maybe_handled"`
+	Put                              time.Time
+	Expires                          *time.Time
+	SetAside                         *time.Time `json:"set_aside"`
+}
+
+// waiting lists the outbox of an agent.
+func (h *host) waiting(agent string, args ...string) (all []entry) {
+	h.t.Helper()
+	for line := range strings.Lines(h.must(append([]string{"outbox", "ls", "--json", "--agent", agent}, args...)...)) {
+		var e entry
+		if err := json.Unmarshal([]byte(line), &e); err != nil {
+			h.t.Fatalf("%q: %v", line, err)
+		}
+		all = append(all, e)
+	}
+	return all
+}
+
+// empties waits until nothing waits in the outbox of an agent.
+func (h *host) empties(agent string) {
+	h.t.Helper()
+	eventually(h.t, "the outbox of "+agent+" is empty", func() bool { return len(h.waiting(agent)) == 0 })
+}
+
+// dies kills an agent, which leaves its ready file behind.
+func (n *node) dies() {
+	n.t.Helper()
+	n.kill()
+	if err := os.Remove(n.ready); err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+func (h *host) dataDir(node string) string { return filepath.Join(h.dir, node+".data") }
+
+// stores is a "parley send --outbox" that has to succeed; it returns what it says.
+func (h *host) stores(args ...string) string {
+	h.t.Helper()
+	r := h.do(append([]string{"send", "--outbox"}, args...)...)
+	if r.code != 0 || r.out != "" {
+		h.t.Fatalf("send --outbox %q: %+v", args, r)
+	}
+	return r.err
+}
+
+// A message for a node that never was is delivered when it joins, in order, although the
+// sender was killed in between; and once, although the receiver was.
+func TestOutboxOutlivesItsNodes(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
+	if said := h.stores("node2", "first"); !strings.Contains(said, "stored as node2/1; no node called node2 is known here") ||
+		!strings.Contains(said, "did you mean node1?") {
+		t.Errorf("for a node that never was it says %q", said)
+	}
+	h.stores("node2", "second", "--topic", "t2", "--ttl", "1h", "--idempotency-key", "k")
+	if said := h.stores("node2", "not stored again", "--idempotency-key", "k"); !strings.HasPrefix(said, "stored as node2/2;") {
+		t.Errorf("with the same idempotency key it says %q", said)
+	}
+	one.dies()
+	one = h.agent("node1", "--data-dir", h.dataDir("node1"))
+	if r := h.feed("third", "send", "--outbox", "--json", "node2"); r.code != 0 || r.err != "" ||
+		!strings.Contains(r.out, `"outcome":"stored"`) || !strings.Contains(r.out, `"id":"node2/3","receiver":"unknown","similar":["node1"]`) {
+		t.Errorf("send --outbox --json: %+v", r)
+	}
+	all := h.waiting("node1")
+	if len(all) != 3 || all[0].ID != "node2/1" || all[0].State != "waiting" || !strings.Contains(all[0].Why, "no node of that name") ||
+		all[1].ID != "node2/2" || all[1].Topic != "t2" || all[1].Key != "k" || all[1].TTL != 3600_000 || all[1].Expires == nil || all[1].Size != 6 {
+		t.Errorf("listed are %+v", all)
+	}
+
+	two := h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
+	two.prints("outbox from node1 default 5B \"third\"\n")
+	out := two.out.String()
+	if strings.Count(out, "\n") != 3 || strings.Index(out, `"first"`) > strings.Index(out, `"second"`) || strings.Index(out, `"second"`) > strings.Index(out, `"third"`) {
+		t.Errorf("node2 printed\n%s", out)
+	}
+	h.empties("node1")
+	two.dies()
+	h.becomes("node1", "node2", "failed")
+	if said := h.stores("--agent", "node1", "node2", "fourth"); !strings.Contains(said, "stored as node2/4; node2 has failed") {
+		t.Errorf("for a node that failed it says %q", said)
+	}
+	two = h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
+	two.prints(`"fourth"`)
+	h.empties("node1")
+	if out := two.out.String(); strings.Count(out, "\n") != 1 {
+		t.Errorf("node2 printed again\n%s", out)
+	}
+	h.must("leave", "--agent", "node1")
+	if code := one.wait(); code != 0 {
+		t.Errorf("node1 ends with exit code %d", code)
+	}
+}
+
+// An answering listener's failure keeps a message, and those behind it. It is known again
+// by its ID.
+func TestOutboxListener(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
+	h.agent("node2", "--join", one.addr) // without a data directory it takes them, too
+	log := filepath.Join(h.dir, "log")
+	l := h.listen("node2", "--exec", `read line; echo "$line $PARLEY_KIND $PARLEY_FROM $PARLEY_TOPIC $PARLEY_ID" >> `+log+
+		`; test "$line" != bad -o -e `+log+`.good || { echo not today >&2; exit 1; }`)
+	h.stores("--agent", "node1", "node2", "bad", "--topic", "x")
+	h.stores("--agent", "node1", "node2", "good", "--topic", "x")
+	l.says("not today")
+	eventually(t, "the failure is told", func() bool {
+		all := h.waiting("node1")
+		return len(all) == 2 && all[0].Attempts > 0 && strings.Contains(all[0].Why, "not today") && all[0].MaybeHandled
+	})
+	h.must("outbox", "retry", "--agent", "node1", "node2/1")
+	if err := os.WriteFile(log+".good", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	h.empties("node1")
+	b, err := os.ReadFile(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	lines := strings.Split(strings.TrimSpace(string(b)), "\n")
+	for i, line := range lines {
+		words := strings.Fields(line)
+		switch {
+		case len(words) != 5 || words[1] != "outbox" || words[2] != "node1" || words[3] != "x" || !strings.HasPrefix(words[4], "node1/"):
+			t.Errorf("the command knew %q", line)
+		case i == len(lines)-1:
+			if words[0] != "good" {
+				t.Errorf("the last one is %q", line)
+			}
+		case line != lines[0]:
+			t.Errorf("a copy is %q, and the first was %q", line, lines[0])
+		}
+	}
+	if len(lines) < 3 {
+		t.Errorf("handled were\n%s", b)
+	}
+}
+
+// A listener that has stopped keeps messages from being handled; that is no fault of theirs.
+func TestOutboxWaitsForListeners(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
+	two := h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
+	busy := filepath.Join(h.dir, "busy")
+	l := h.listen("node2", "--exec", "touch "+busy+"; sleep 1000", "--parallel", "1")
+	h.start("", "request", "--agent", "node1", "node2", "x", "--timeout", "50s")
+	eventually(t, "the listener is busy", func() bool { return !gone(busy) })
+	h.stores("--agent", "node1", "node2", "patient")
+	eventually(t, "it is on its way", func() bool { return h.waiting("node1")[0].MaybeHandled })
+	// The agent that ends does not handle it, and keeps nobody waiting.
+	two.signal(syscall.SIGTERM)
+	two.says("leaving")
+	two.insist(syscall.SIGTERM)
+	l.kill()
+	if all := h.waiting("node1"); len(all) != 1 || all[0].Attempts != 0 {
+		t.Errorf("after the end of its receiver there is %+v", all)
+	}
+	two = h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
+	two.prints(`"patient"`)
+	h.empties("node1")
+}
+
+func TestOutboxVerbs(t *testing.T) {
+	h := newHost(t)
+	h.agent("node1", "--data-dir", h.dataDir("node1"))
+	if r := h.do("outbox"); r.code != 0 || r.out != "" || r.err != "nothing is there\n" {
+		t.Errorf("an empty outbox: %+v", r)
+	}
+	if got := h.must("info"); !strings.Contains(got, "outbox") || !strings.Contains(got, "empty") || !strings.Contains(got, h.dataDir("node1")) {
+		t.Errorf("info prints\n%s", got)
+	}
+	if r := h.feed("a\x00b\xff", "send", "--outbox", "node7"); r.code != 0 {
+		t.Errorf("a body that is not text: %+v", r)
+	}
+	h.stores("node8", "short", "--ttl", "1ms")
+	h.stores("node9", "x")
+	eventually(t, "it has expired", func() bool { return len(h.waiting("node1", "--dead")) == 1 })
+	if e := h.waiting("node1", "--dead")[0]; e.ID != "node8/1" || e.State != "expired" || e.Why == "" || e.SetAside == nil || e.MaybeHandled {
+		t.Errorf("set aside is %+v", e)
+	}
+	if all := h.waiting("node1", "--node", "node7"); len(all) != 1 || all[0].ID != "node7/1" {
+		t.Errorf("for node7 there is %+v", all)
+	}
+	table := h.must("outbox")
+	if !strings.HasPrefix(table, "ID ") || strings.Count(table, "\n") != 4 || !strings.Contains(table, "node8/1  expired  default  5 ") {
+		t.Errorf("the table is\n%s", table)
+	}
+	if got := h.must("info"); !strings.Contains(got, "2 messages for 2 nodes") || !strings.Contains(got, "1 set aside") {
+		t.Errorf("info prints\n%s", got)
+	}
+	if got := h.must("info", "--json"); !strings.Contains(got, `"waiting":2`) || !strings.Contains(got, `"puts":3`) || !strings.Contains(got, `"inbox":{`) {
+		t.Errorf("info --json prints\n%s", got)
+	}
+
+	if got := h.must("outbox", "show", "node7/1"); got != "a\x00b\xff" {
+		t.Errorf("show prints %q", got)
+	}
+	if got := h.must("outbox", "show", "node7/1", "--json"); !strings.Contains(got, `"body_base64":"YQBi/w=="`) || strings.Contains(got, "content") {
+		t.Errorf("show --json prints %s", got)
+	}
+	if got := h.must("outbox", "retry", "--json", "node8/1"); got != `{"id":"node8/2","was":"node8/1"}`+"\n" {
+		t.Errorf("retry --json prints %s", got)
+	}
+	eventually(t, "it has expired again", func() bool { return len(h.waiting("node1", "--dead")) == 1 })
+	r := h.do("outbox", "rm", "node8/2", "node7/1", "node7/2")
+	if r.code != 6 || r.out != "" || !strings.Contains(r.err, "removed node8/2\nremoved node7/1\nparley: removed 2 of 3: node7/2") {
+		t.Errorf("rm of three, one of which is not there: %+v", r)
+	}
+	h.fails(1, []string{"node7/1", "no such message", "outbox ls"}, "outbox", "rm", "node7/1")
+	h.fails(1, []string{"no such message"}, "outbox", "show", "node7/1")
+	h.fails(1, []string{"no such message"}, "outbox", "retry", "node7/1")
+	h.fails(1, []string{`"17"`, "NODE/NUMBER"}, "outbox", "rm", "17")
+	h.fails(1, []string{"ID"}, "outbox", "rm")
+	h.fails(1, []string{"outbox lst", "did you mean ls"}, "outbox", "lst")
+	eventually(t, "completion, which gives up on a slow agent, offers the message", func() bool {
+		return h.must("outbox", "rm", "--generate-bash-completion") == "node9/1\n"
+	})
+
+	h.fails(1, []string{"--ttl", "positive"}, "send", "--outbox", "node7", "x", "--ttl", "0s")
+	h.fails(1, []string{"--outbox and --join", "--data-dir"}, "send", "--outbox", "--join", "127.0.0.1:9", "node7", "x")
+	h.fails(1, []string{"--idempotency-key", "64"}, "send", "--outbox", "node7", "x", "--idempotency-key", strings.Repeat("k", 65))
+	h.fails(1, []string{"reserved", "NOT DELIVERED"}, "send", "--outbox", "node7", "x", "--topic", "$x")
+	h.fails(2, []string{"NOT DELIVERED"}, "send", "--socket", "nowhere.sock", "--outbox", "node7", "x")
+	h.agent("node2")
+	h.fails(1, []string{"node2 keeps no outbox", "NOT DELIVERED", "--data-dir"}, "send", "--agent", "node2", "--outbox", "node7", "x")
+	h.fails(1, []string{"node2 keeps no outbox", "--data-dir"}, "outbox", "--agent", "node2")
+	h.fails(1, []string{"node2 keeps no outbox", "--data-dir"}, "outbox", "rm", "--agent", "node2", "node7/1")
+}
+
+// What is wrong with a data directory is said in one sentence, and not with a crash.
+func TestDataDirectories(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
+	h.stores("node9", "kept")
+	for _, box := range []string{"inbox", "outbox"} {
+		info, err := os.Stat(filepath.Join(h.dataDir("node1"), box, box+".db"))
+		if err != nil || info.Mode().Perm() != 0o600 {
+			t.Errorf("others may read the %s: %v, %v", box, info, err)
+		}
+	}
+	refused := func(code int, words []string, name, dir string) {
+		t.Helper()
+		p := h.agentNotReady(name, "--data-dir", dir)
+		if got := p.wait(); got != code {
+			t.Errorf("the exit code is %d, want %d", got, code)
+		}
+		_, last, _ := strings.Cut(p.errOut.String(), "parley: ")
+		for _, w := range append(words, "could not start") {
+			if !strings.Contains(last, w) || strings.Count(last, "\n") != 1 {
+				t.Errorf("%q is not in %q", w, last)
+			}
+		}
+	}
+	refused(1, []string{"another process", "inbox.db", "--data-dir"}, "node2", h.dataDir("node1"))
+	one.dies()
+	refused(1, []string{"node with another name: node1", "--name"}, "node2", h.dataDir("node1"))
+
+	inbox := filepath.Join(h.dataDir("node1"), "inbox", "inbox.db")
+	if err := os.WriteFile(inbox, []byte(strings.Repeat("damaged ", 10_000)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	refused(1, []string{"its inbox at " + inbox, "damaged", "handled again"}, "node1", h.dataDir("node1"))
+	if err := os.Remove(inbox); err != nil {
+		t.Fatal(err)
+	}
+	outbox := filepath.Join(h.dataDir("node1"), "outbox", "outbox.db")
+	whole, err := os.ReadFile(outbox)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(outbox, []byte(strings.Repeat("damaged ", 10_000)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	refused(1, []string{"its outbox at " + outbox, "damaged", "not delivered"}, "node1", h.dataDir("node1"))
+
+	// One record that is not what was written: the rest goes on.
+	damaged := []byte(strings.ReplaceAll(string(whole), "kept", "kxpt"))
+	if err := os.WriteFile(outbox, damaged, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	one = h.agent("node1", "--data-dir", h.dataDir("node1"))
+	one.says("record 1 for node9 is damaged")
+	if all := h.waiting("node1"); len(all) != 1 || all[0].State != "damaged" || !strings.Contains(all[0].Why, "checksum") {
+		t.Errorf("after damage there is %+v", all)
+	}
+	h.fails(1, []string{"node9/1 cannot be shown", "damaged"}, "outbox", "show", "node9/1")
+	h.fails(1, []string{"node9/1 is not tried again", "damaged"}, "outbox", "retry", "node9/1")
+	h.must("outbox", "rm", "node9/1")
+
+	file := filepath.Join(h.dir, "file")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	p := h.agentNotReady("node3", "--data-dir", file)
+	if got := p.wait(); got != 1 || !strings.Contains(p.errOut.String(), file) {
+		t.Errorf("a data directory that is a file: exit code %d, %s", got, p.errOut.String())
+	}
+}
+
+// smallDisk makes dir a file system of that size.
+func (h *host) smallDisk(dir, size string) {
+	h.t.Helper()
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		h.t.Fatal(err)
+	}
+	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "mode=700,size="+size, "parley-test", dir).CombinedOutput(); err != nil {
+		h.t.Skipf("needs to mount a small tmpfs, as root on Linux can: %v %s", err, out)
+	}
+	h.t.Cleanup(func() { // after the agents have ended
+		if out, err := exec.Command("umount", "-l", dir).CombinedOutput(); err != nil {
+			h.t.Errorf("umount: %v %s", err, out)
+		}
+	})
+}
+
+// A full disk rejects the new message and loses no stored one.
+func TestDiskFull(t *testing.T) {
+	h := newHost(t)
+	dir := h.dataDir("node1")
+	h.smallDisk(dir, "512k")
+	one := h.agent("node1", "--data-dir", dir)
+	body, stored := strings.Repeat("x", 64<<10), 0
+	var r result
+	for r.code == 0 && stored < 16 {
+		if r = h.feed(body, "send", "--outbox", "--agent", "node1", "node2"); r.code == 0 {
+			stored++
+		}
+	}
+	h.check(r, 8, []string{"for node2 is not in the outbox (NOT DELIVERED)", "disk is full", "make room"}, "send --outbox")
+	if stored == 0 || len(h.waiting("node1")) != stored {
+		t.Errorf("stored were %d, and there are %d", stored, len(h.waiting("node1")))
+	}
+	// What had been stored is delivered, which makes room.
+	two := h.agent("node2", "--join", one.addr)
+	h.empties("node1")
+	if got := strings.Count(two.out.String(), "outbox from node1"); got != stored {
+		t.Errorf("stored were %d, and delivered %d", stored, got)
+	}
+	h.stores("--agent", "node1", "node2", "room again")
+	two.prints(`"room again"`)
+}
+
+// The options of calls that are not stored.
+func TestOnce(t *testing.T) {
+	h := newHost(t)
+	_, two := h.pair()
+	for range 2 {
+		h.must("send", "--agent", "node1", "node2", "once", "--idempotency-key", "k", "--ttl", "1m")
+	}
+	h.must("send", "--agent", "node1", "node2", "another", "--idempotency-key", "k2")
+	two.prints(`"another"`)
+	if out := two.out.String(); strings.Count(out, `"once"`) != 1 {
+		t.Errorf("node2 printed\n%s", out)
+	}
+	count := filepath.Join(h.dir, "count")
+	h.listen("node2", "--topic", "n", "--exec", "echo x >> "+count+"; wc -l < "+count)
+	for range 2 {
+		if got := h.must("request", "--agent", "node1", "node2", "x", "--topic", "n", "--idempotency-key", "k3"); strings.TrimSpace(got) != "1" {
+			t.Errorf("the reply is %q", got)
+		}
+	}
+	h.fails(5, []string{"NOT DELIVERED", "time to live", "--ttl"}, "send", "--agent", "node1", "node2", "late", "--ttl", "1ns")
+	h.fails(1, []string{"--idempotency-key and --join"}, "send", "--join", "127.0.0.1:9", "node2", "x", "--idempotency-key", "k")
+	h.fails(1, []string{"--ttl", "positive"}, "request", "--agent", "node1", "node2", "x", "--ttl", "0s")
+}

@@ -1,0 +1,197 @@
+package main
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// The ways in which a process ends, each with the environment that it ran in.
+const (
+	bySIGTERM = iota // under systemd
+	byKill           // from cron
+	byHangup         // in a terminal
+	endings
+)
+
+// TestDayOfRestarts restarts the sender's agent, the workers' agent and the workers in every
+// order while orders are sent. What was sent, what was handled and the exit codes must agree.
+// The short form has one order for each way of ending, the long form all six.
+func TestDayOfRestarts(t *testing.T) {
+	sequences := []string{
+		"shop plant workers", "plant workers shop", "workers shop plant",
+		"shop workers plant", "plant shop workers", "workers plant shop",
+	}
+	for ending, name := range [endings]string{"SIGTERM", "kill -9", "closed terminal"} {
+		t.Run(name, func(t *testing.T) {
+			d := newDay(t, ending)
+			for round := range testwait.Size(1, len(sequences)) {
+				roles := strings.Fields(sequences[(ending+round)%len(sequences)])
+				d.restart(roles...)
+				if testwait.Long() {
+					for _, role := range roles {
+						d.restart(role)
+					}
+				}
+			}
+			d.misspell()
+			d.compare()
+		})
+	}
+}
+
+// day is a shop that sends orders to a pool of two workers at a plant.
+type day struct {
+	t        *testing.T
+	ending   int
+	services *host // where agents and workers run
+	cron     *host // where orders are sent from
+	addrs    map[string]string
+	stops    map[string][]func() // by role
+	orders   []order
+}
+
+// order is one "parley send". Its body is its index.
+type order struct {
+	*process
+	durable bool
+}
+
+func newDay(t *testing.T, ending int) *day {
+	h := newWorkerHost(t)
+	bare := func(env ...string) *host {
+		for _, kv := range h.env {
+			if strings.HasPrefix(kv, "PARLEY_") || strings.HasPrefix(kv, "GO") { // these keep tests apart
+				env = append(env, kv)
+			}
+		}
+		other := *h
+		other.env = append(env, "PARLEY_SOCKET_DIR="+filepath.Join(h.dir, "parley"))
+		return &other
+	}
+	d := &day{
+		t: t, ending: ending, stops: make(map[string][]func()),
+		cron:  bare("PATH=/usr/bin:/bin", "SHELL=/bin/sh", "HOME="+h.dir),
+		addrs: map[string]string{"shop": freeport.Addr(t), "plant": freeport.Addr(t)},
+	}
+	d.services = [endings]*host{bare("PATH=/usr/sbin:/usr/bin:/bin", "LANG=C.UTF-8", "INVOCATION_ID=1"), d.cron, h}[ending]
+	for _, role := range []string{"shop", "plant", "workers"} {
+		d.start(role)
+	}
+	d.awaitWorkers()
+	return d
+}
+
+func (d *day) start(role string) {
+	if role == "workers" {
+		for range 2 {
+			p := d.spawn(role, "listen", "--agent", "plant", "--wait", "--grace", "2m", "--topic", "orders.*",
+				"--exec", `read n; echo "$n $PARLEY_ID" >> handled; sleep 0.05`)
+			p.says("\n") // listening, or waiting for the agent
+		}
+		return
+	}
+	n := &node{name: role, ready: filepath.Join(d.cron.dir, role+".ready")}
+	_ = os.Remove(n.ready) // left by kill -9
+	n.process = d.spawn(role, "agent", "--name", role, "--data-dir", role, "--ready-file", n.ready,
+		"--bind", d.addrs[role], "--retry-join", d.addrs["shop"], "--retry-join", d.addrs["plant"])
+	n.isReady()
+}
+
+func (d *day) spawn(role string, args ...string) (p *process) {
+	var end func()
+	switch d.ending {
+	case bySIGTERM:
+		p = d.services.start("", args...)
+		end = func() { p.signal(syscall.SIGTERM) }
+	case byKill:
+		p = d.services.start("", args...)
+		end = p.kill
+	case byHangup:
+		p, end = d.services.inTerminal(args...)
+	}
+	d.stops[role] = append(d.stops[role], func() { end(); p.wait() })
+	return p
+}
+
+// restart stops the roles and starts them again, with orders under way at each step.
+func (d *day) restart(roles ...string) {
+	for _, role := range roles {
+		d.sendBoth()
+		for _, stop := range d.stops[role] {
+			stop()
+		}
+		d.stops[role] = nil
+	}
+	for _, role := range roles {
+		d.sendBoth()
+		d.start(role)
+	}
+	d.awaitWorkers()
+}
+
+func (d *day) send(topic string, flags ...string) *process {
+	args := []string{"send", "--agent", "shop", "--topic", topic, "plant", strconv.Itoa(len(d.orders))}
+	p := d.cron.start("", append(args, flags...)...)
+	d.orders = append(d.orders, order{p, slices.Contains(flags, "--outbox")})
+	return p
+}
+
+func (d *day) sendBoth() {
+	d.send("orders.new", "--timeout", "1s")
+	d.send("orders.new", "--outbox").wait()
+}
+
+func (d *day) awaitWorkers() {
+	d.send("orders.new", "--wait", "--timeout", "1m").ends(0)
+}
+
+func (d *day) misspell() {
+	d.send("oders.new").ends(7)
+	d.send("oders.new", "--outbox").ends(7)
+}
+
+func (d *day) compare() {
+	for _, o := range d.orders {
+		o.wait()
+	}
+	d.cron.empties("shop")
+	log, err := os.ReadFile(filepath.Join(d.cron.dir, "handled"))
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	runs, last := make([][]string, len(d.orders)), 0
+	for line := range strings.Lines(string(log)) {
+		body, id, _ := strings.Cut(line, " ")
+		n := atoi(d.t, body)
+		runs[n] = append(runs[n], id)
+		if d.orders[n].durable {
+			if n < last {
+				d.t.Errorf("order %d of the outbox was handled after %d", n, last)
+			}
+			last = n
+		}
+	}
+	tally := make(map[string]int)
+	for n, o := range d.orders {
+		said, times := o.errOut.String(), len(runs[n])
+		uncertain := strings.Contains(said, "UNKNOWN") || strings.Contains(said, "may have acted on it")
+		mayRepeat := o.durable && d.ending != bySIGTERM && len(slices.Compact(runs[n])) == 1
+		if o.code == 0 && times == 0 || o.code != 0 && !uncertain && times > 0 || times > 1 && !mayRepeat {
+			d.t.Errorf("parley %s: exit code %d, handled %d times; it says %s", o.name, o.code, times, said)
+		}
+		tally[fmt.Sprintf("outbox=%v exit=%d uncertain=%v handled=%d", o.durable, o.code, uncertain, times)]++
+	}
+	for _, row := range slices.Sorted(maps.Keys(tally)) {
+		d.t.Logf("%3d orders: %s", tally[row], row)
+	}
+}

@@ -1,0 +1,141 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// inShell starts parley from a shell script, which ends with: exec "$@".
+// The test is skipped if the system does not allow attr.
+func (h *host) inShell(attr *syscall.SysProcAttr, stdin *os.File, script string, args ...string) *process {
+	h.t.Helper()
+	if attr != nil && attr.Cloneflags != 0 {
+		probe := exec.Command("true")
+		probe.SysProcAttr = attr
+		if err := probe.Run(); err != nil {
+			h.t.Skipf("needs a namespace of its own, as root has: %v", err)
+		}
+	}
+	p := &process{t: h.t, name: strings.Join(args, " ")}
+	p.cmd = exec.Command("sh", append([]string{"-c", script, "sh", os.Args[0]}, args...)...)
+	p.cmd.Env, p.cmd.Dir, p.cmd.SysProcAttr = h.env, h.dir, attr
+	if stdin != nil {
+		p.cmd.Stdin = stdin
+	}
+	p.run()
+	return p
+}
+
+// inTerminal starts parley in a terminal of its own, whose screen is the process's errOut.
+// hangUp closes the terminal.
+func (h *host) inTerminal(args ...string) (p *process, hangUp func()) {
+	h.t.Helper()
+	if signal.Ignored(syscall.SIGHUP) { // as under nohup; children inherit that unless the signal is caught
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
+	}
+	fd, err := unix.Open("/dev/ptmx", unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
+	if err != nil {
+		h.t.Skipf("needs a terminal: %v", err)
+	}
+	screen := os.NewFile(uintptr(fd), "terminal")
+	var reading sync.WaitGroup
+	hangUp = func() { screen.Close(); reading.Wait() }
+	h.t.Cleanup(hangUp)
+	n, err := unix.IoctlGetUint32(fd, unix.TIOCGPTN)
+	if err = errors.Join(err, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0)); err != nil {
+		h.t.Fatal(err)
+	}
+	tty, err := os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	defer tty.Close()
+	p = h.inShell(&syscall.SysProcAttr{Setsid: true, Setctty: true}, tty, `exec "$@" >&0 2>&0`, args...)
+	reading.Go(func() { _, _ = io.Copy(&p.errOut, screen) })
+	return p, hangUp
+}
+
+// At a terminal an outbox message without a topic is read by a person. The agent leaves
+// when the terminal closes, also if it has something to reload.
+func TestAgentInTerminal(t *testing.T) {
+	h := newWorkerHost(t)
+	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
+	h.touch("empty.toml")
+	two, hangUp := h.inTerminal("agent", "--name", "node2", "--bind", "127.0.0.1:0", "--join", one.addr, "--config", "empty.toml")
+	h.stores("-a", "node1", "node2", "read me")
+	two.says(`"read me"`)
+	h.empties("node1")
+	hangUp()
+	two.ends(0)
+	h.becomes("node1", "node2", "left")
+
+	three := h.agent("node3") // has nothing to reload
+	three.signal(syscall.SIGHUP)
+	three.ends(0)
+}
+
+func TestAgentUnderNohup(t *testing.T) {
+	h := newHost(t)
+	p := h.inShell(nil, nil, `trap "" HUP; exec "$@"`, "agent", "--name", "node1", "--bind", "127.0.0.1:0")
+	p.says("Another node joins")
+	p.signal(syscall.SIGHUP)
+	p.says("nothing to read again")
+	h.must("info")
+}
+
+func TestNamedAfterHost(t *testing.T) {
+	h := newHost(t)
+	if _, err := exec.LookPath("hostname"); err != nil {
+		t.Skip(err)
+	}
+	named := func(want string, args ...string) {
+		t.Helper()
+		p := h.inShell(&syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWUTS}, nil, `hostname web.fra.example.com; exec "$@"`,
+			append([]string{"agent", "--bind", "127.0.0.1:0"}, args...)...)
+		p.says("Another node joins")
+		h.must("leave", "--agent", want)
+	}
+	named("web.fra.example.com")
+	// A data directory of the short name keeps working.
+	h.agent("web", "--data-dir", "data").dies()
+	named("web", "--data-dir", "data")
+}
+
+func TestFirstProcessReapsOrphans(t *testing.T) {
+	h := newHost(t)
+	h.agent("node1")
+	// The command reports its orphan. Later ones check that it is gone: a zombie can still be signalled.
+	l := h.inShell(&syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}, nil, `exec "$@"`, "listen", "--exec",
+		`pid=$(cat); test -z "$pid" && { sleep 0.1 & echo $!; exit 0; }; kill -0 $pid || exit 3`)
+	l.says("listening at")
+	orphan := strings.TrimSpace(h.must("request", "node1", ""))
+	eventually(t, "the orphan is reaped", func() bool {
+		r := h.do("request", "node1", orphan)
+		if r.code != 0 && !strings.Contains(r.err, "exit status 3") {
+			t.Fatalf("the command's exit code was lost: %+v", r)
+		}
+		return r.code != 0
+	})
+}
+
+// With handlers SIGHUP reloads at a terminal, too. The agent still leaves when the terminal closes.
+func TestHandlersInTerminal(t *testing.T) {
+	h := newHost(t)
+	h.script("parley.toml", "[[handler]]\nexec = 'cat'")
+	p, hangUp := h.inTerminal("agent", "--name", "w1", "--bind", "127.0.0.1:0", "--config", "parley.toml")
+	p.says("handler started")
+	p.signal(syscall.SIGHUP)
+	p.says("configuration read again")
+	hangUp()
+	p.ends(0)
+}

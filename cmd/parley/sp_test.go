@@ -1,0 +1,426 @@
+//go:build unix
+
+package main
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// foreign is a program of another maker that runs.
+func (h *host) foreign(program string, args ...string) *process {
+	h.t.Helper()
+	path, err := exec.LookPath(program)
+	if err != nil {
+		h.t.Skipf("no %s here; Debian has it in nng-utils or nanomsg-utils", program)
+	}
+	p := &process{t: h.t, name: program + " " + strings.Join(args, " "), done: make(chan struct{})}
+	p.cmd = exec.Command(path, args...)
+	p.cmd.Dir = h.dir
+	p.run()
+	return p
+}
+
+// ipc is the URL of a unix socket of this host.
+func (h *host) ipc(name string) string { return "ipc://" + filepath.Join(h.dir, name) }
+
+// listens waits until a "parley sp" listens, and returns where.
+func (p *process) listens() string {
+	p.t.Helper()
+	url := ""
+	eventually(p.t, "parley "+p.name+" listens", func() bool {
+		for line := range strings.Lines(p.errOut.String()) {
+			for _, begin := range []string{"listening at ", "offering "} {
+				if rest, ok := strings.CutPrefix(line, begin); ok {
+					_, after, found := strings.Cut(rest, " at ")
+					if !found {
+						after = rest
+					}
+					url = strings.TrimSpace(after)
+					return true
+				}
+			}
+		}
+		return false
+	})
+	return url
+}
+
+// The spellings of nngcat's and nanocat's manuals mean the same here and there.
+func TestSPSpellings(t *testing.T) {
+	h := newHost(t)
+	if got := h.must("sp", "-V"); !strings.HasPrefix(got, "parley ") {
+		t.Errorf("-V printed %q", got)
+	}
+	unix := "unix://" + filepath.Join(h.dir, "r")
+	url := h.start("", "sp", "--rep", "--listen:tcp4://127.0.0.1:0/", "--bind", unix, "-ecat").listens()
+	testwait.For(t, "the unix socket exists", func() bool { return !gone(filepath.Join(h.dir, "r")) })
+	if r := h.feed("hi", "sp", "req", "-xr", "-F-"); r.out != "hi\n" {
+		t.Errorf("-F-: %+v", r)
+	}
+	for _, line := range [][]string{
+		{"nngcat", "--req", "--dial:" + strings.Replace(url, "tcp", "tcp4", 1) + "/", "-Dhi", "--quot"},
+		{"nngcat", "--req0", "--dial", unix, "--data:hi", "--recv-t", "100", "-Q"},
+		{"nanocat", "--req", "--connect=" + url, "--socket-name", "x", "--recv-timeout=-1", "-QDhi"},
+	} {
+		ours := h.must(append([]string{"sp"}, line[1:]...)...)
+		theirs := h.foreign(line[0], line[1:]...)
+		theirs.ends(0)
+		if ours != "\"hi\"\n" || theirs.out.String() != ours {
+			t.Errorf("%q printed %q, parley %q", line, theirs.out.String(), ours)
+		}
+	}
+}
+
+func TestSPTimeouts(t *testing.T) {
+	h := newHost(t)
+	url := h.ipc("nobody")
+	h.fails(5, []string{"no message came within 50ms", "nobody"}, "sp", "pull", "--dial", url, "--recv-timeout", "50ms")
+	h.fails(5, []string{"NOT DELIVERED", "1 peer did not come within 50ms", "nobody"}, "sp", "push", "--dial", url, "-D", "x", "--send-timeout", "0.05")
+}
+
+// A worker with all its commands running passes a request on to a free one.
+func TestSPBusyWorker(t *testing.T) {
+	h := newHost(t)
+	busy := h.start("", "sp", "rep", "--listen", "tcp://127.0.0.1:0", "--parallel", "1", "--exec", "exec sleep 600")
+	h.start("", "sp", "req", "--dial", busy.listens(), "-D", "long")
+	busy.prints("long")
+	free := h.start("", "sp", "rep", "-X", "free", "-D", "done")
+	if got := h.must("sp", "req", "--dial", busy.listens(), "--dial", free.listens(), "--peers", "2", "-D", "x", "--count", "2"); got != "done\ndone\n" {
+		t.Errorf("%q", got)
+	}
+}
+
+func TestSPInterrupted(t *testing.T) {
+	h := newHost(t)
+	for _, args := range [][]string{{"pull"}, {"rep", "-D", "x"}, {"respondent", "-D", "x"}} {
+		p := h.start("", append([]string{"sp", args[0], "--listen", "tcp://127.0.0.1:0"}, args[1:]...)...)
+		p.listens()
+		p.signal(syscall.SIGINT)
+		p.ends(0)
+	}
+	p := h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0", "--count", "3")
+	p.listens()
+	p.signal(syscall.SIGINT)
+	p.ends(130)
+
+	// An answer that did not come is no success.
+	for ask, answer := range map[string]string{"req": "rep", "surveyor": "respondent"} {
+		answers := h.start("", "sp", answer, "--listen", h.ipc(answer), "--exec", "sleep 60")
+		asks := h.start("", "sp", ask, "--dial", answers.listens(), "-D", "x", "--recv-timeout", "60")
+		answers.prints("x")
+		asks.signal(syscall.SIGINT)
+		asks.ends(130)
+		if !strings.Contains(asks.errOut.String(), "interrupted while waiting for an answer (UNKNOWN)") || strings.Contains(asks.errOut.String(), "no answer from") {
+			t.Errorf("%s says %s", ask, asks.errOut.String())
+		}
+	}
+}
+
+func TestSPUsage(t *testing.T) {
+	h := newHost(t)
+	for _, test := range []struct {
+		words string
+		args  string
+	}{
+		{"which role", ""},
+		{"which role", "--dial tcp://127.0.0.1:1"},
+		{"one role", "--rep --pull --dial tcp://127.0.0.1:1"},
+		{"there is no address", "pull"},
+		{"tcp://localhost:5555", "pull --dial localhost:5555"},
+		{"is neither a URL nor a name", "pull --dial a*b"},
+		{`scheme "http" is not supported; those known here are tcp, tls+tcp, ipc, ws, wss`, "pull --dial http://127.0.0.1:1"},
+		{"not a port", "pull -L 0"},
+		{"not a format", "pull -L 1 --format xml"},
+		{"--quoted cannot be combined with --hex", "pull -L 1 --hex --quoted"},
+		{"--data cannot be combined", "rep -L 1 --data x --file y"},
+		{"--exec cannot be combined", "rep -L 1 --data x --exec cat"},
+		{"write 500ms, or 2 for seconds", "pull -L 1 --recv-timeout soon"},
+		{"pull has no --data", "--pull -L 1 --data x"},
+		{"--date", "pull -L 1 --date x"},
+		{"needs a certificate", "pull --listen tls+tcp://127.0.0.1:1"},
+		{"listen on prices", "pull --listen parley://node1/prices"},
+		{"needs --cert", "pull --dial tls+tcp://127.0.0.1:1 --key k"},
+		{"--recv-maxsz must be", "pull -L 1 -Z 99999999"},
+		{"choose a shorter one", "pull -X " + strings.Repeat("d", 120)},
+		{"--lines cannot be combined", "push -L 1 --lines -D x"},
+	} {
+		h.fails(1, []string{test.words}, append([]string{"sp"}, strings.Fields(test.args)...)...)
+	}
+	h.fails(2, []string{"no agent runs here"}, "sp", "pull", "--listen", "work")
+	h.fails(2, []string{"no agent runs here"}, "sp", "pull", "--dial", "parley://node1/work")
+	if got := h.must("help", "sp", "pull"); !strings.Contains(got, "--recv-timeout") || !strings.Contains(got, "EXAMPLES") {
+		t.Errorf("help: %s", got)
+	}
+	if got := h.must("-v"); !strings.HasPrefix(got, "parley ") {
+		t.Errorf("parley -v says %s", got)
+	}
+}
+
+func TestSPExec(t *testing.T) {
+	h := newHost(t)
+	up := h.start("", "sp", "rep", "-x", "s", "--exec", `tr a-z A-Z; echo " $PARLEY_KIND"; [ -n "$PARLEY_REMOTE" ]`, "--count", "2", "--silent")
+	if r := h.feed("a\nb\n", "sp", "req", "-X", "s", "--raw"); r.code != 0 || r.out != "A request\nB request\n" {
+		t.Errorf("%+v", r)
+	}
+	up.ends(0)
+	if up.errOut.String() != "" {
+		t.Errorf("silent, it says %q", up.errOut.String())
+	}
+
+	// A command that fails leaves the request without a reply.
+	bad := h.start("", "sp", "rep", "-X", "t", "--exec", "echo no good >&2; exit 3", "--count", "1")
+	h.fails(5, []string{"UNKNOWN"}, "sp", "req", "--dial", bad.listens(), "-D", "x")
+	bad.ends(0)
+	bad.says("no good (exit status 3)")
+
+	mute := h.start("", "sp", "rep", "-X", "m")
+	mute.says("nothing is answered")
+	h.fails(5, []string{"within 200ms", "--recv-timeout"}, "sp", "req", "--dial", mute.listens(), "-D", "x", "--recv-timeout", "200ms")
+}
+
+func TestSPSurvey(t *testing.T) {
+	h := newHost(t)
+	url := h.start("", "sp", "respondent", "-X", "r", "-D", "well").listens()
+	mute := h.start("", "sp", "respondent", "-X", "m", "--count", "1").listens() // ends without an answer
+	r := h.do("sp", "surveyor", "-D", "well?", "--recv-timeout", "100", "--dial", url, "--dial", mute)
+	if r.code != 6 || r.out != "well\n" || !strings.Contains(r.err, "no answer from "+mute) || !strings.Contains(r.err, "1 answer, and 1 is missing") {
+		t.Errorf("%+v", r)
+	}
+}
+
+func TestSPTLS(t *testing.T) {
+	h := newHost(t)
+	cert := func(name string) string {
+		path := filepath.Join(h.dir, name)
+		out, err := exec.Command("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes",
+			"-keyout", path+".key", "-out", path, "-days", "2", "-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost").CombinedOutput()
+		if err != nil {
+			t.Skipf("openssl does not make a certificate here: %v %s", err, out)
+		}
+		key, err := os.ReadFile(path + ".key")
+		if err != nil {
+			t.Fatal(err)
+		}
+		f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if _, err := f.Write(key); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	ours := cert("ours.pem")
+	listen := func(flags ...string) string {
+		rep := h.start("", append([]string{"sp", "rep", "--listen", "tls+tcp://127.0.0.1:0", "-E", ours, "-D", "secret"}, flags...)...)
+		return strings.Replace(rep.listens(), "127.0.0.1", "localhost", 1)
+	}
+	open, mutual := listen("--cacert", ours, "--insecure"), listen("--cacert", ours)
+	ask := []string{"sp", "req", "--verbose", "-D", "x", "--dial"}
+	for _, flags := range [][]string{{open, "--cacert", ours}, {open, "--insecure"}, {mutual, "--cacert", ours, "--cert", ours, "--key", ours}} {
+		if got := h.must(slices.Concat(ask, flags)...); got != "secret\n" {
+			t.Errorf("%q: %q", flags, got)
+		}
+	}
+	h.start("", append(ask, open)...).says("failed to verify certificate")
+	h.start("", append(ask, mutual, "--cacert", ours)...).says("certificate required")
+}
+
+func TestSPNames(t *testing.T) {
+	h := newHost(t)
+	one, two := h.pair()
+	// Who follows may come first.
+	all := h.start("", "sp", "surveyor", "--agent", "node1", "--dial", "health", "-D", "well?")
+	all.says("nobody offers health")
+	r2 := h.start("", "sp", "respondent", "--agent", "node2", "--listen", "health", "--data", "two is well")
+	url := r2.listens()
+	all.ends(0)
+	if all.out.String() != "two is well\n" {
+		t.Errorf("the answers are %q", all.out.String())
+	}
+	if got := h.must("addr", "--agent", "node1", "node2", "health/respondent"); got != url+"\n" {
+		t.Errorf("parley addr says %q, and it listens at %s", got, url)
+	}
+	r1 := h.start("", "sp", "respondent", "--agent", "node1", "--listen", "health", "--data", "one is well")
+	r1.listens()
+	eventually(t, "both answer", func() bool {
+		return strings.Count(h.must("sp", "surveyor", "--agent", "node2", "--dial", "parley://health", "-D", "well?"), "\n") == 2
+	})
+	if got := h.must("sp", "surveyor", "--agent", "node2", "--dial", "parley://node1/health", "-D", "well?", "--json"); strings.Count(got, "\n") != 1 ||
+		!strings.Contains(got, `"node":"node1"`) || !strings.Contains(got, `"body":"one is well"`) {
+		t.Errorf("one node's answer is %s", got)
+	}
+	// Without an agent. That anybody may be there does not mean that they speak TLS.
+	for _, flags := range [][]string{nil, {"--insecure"}} {
+		args := append([]string{"sp", "surveyor", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "local", "--dial", "parley://node2/health", "-D", "well?"}, flags...)
+		if got := h.must(args...); got != "two is well\n" {
+			t.Errorf("with --join %v: %q", flags, got)
+		}
+	}
+	h.fails(1, []string{"offered through an agent"}, "sp", "respondent", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "local", "--listen", "other", "-D", "x", "--silent")
+
+	// A name is taken once on a node.
+	h.fails(8, []string{"node1 offers it already", "offer another name"}, "sp", "respondent", "--agent", "node1", "--listen", "health", "-D", "x", "--silent")
+
+	// It is withdrawn when its process is killed, and offered again after the agent was.
+	r1.kill()
+	service := func(agent, node string) bool {
+		return h.do("addr", "--agent", agent, node, "health/respondent").code == 0
+	}
+	eventually(t, "the dead one's offer is withdrawn", func() bool { return !service("node2", "node1") })
+	two.kill()
+	r2.says("trying again")
+	two = h.agent("node2", "--join", one.addr)
+	r2.says("the agent is back")
+	eventually(t, "it is offered again", func() bool { return service("node1", "node2") })
+	eventually(t, "it answers", func() bool {
+		return h.do("sp", "surveyor", "--agent", "node1", "--dial", "health", "-D", "well?").out == "two is well\n"
+	})
+	r2.signal(syscall.SIGTERM)
+	r2.ends(0)
+	eventually(t, "the offer is withdrawn", func() bool { return !service("node2", "node2") })
+	h.must("leave", "--agent", "node2")
+	two.wait()
+}
+
+func TestSPLimits(t *testing.T) {
+	h := newHost(t)
+	big := filepath.Join(h.dir, "big")
+	if err := os.WriteFile(big, bytes.Repeat([]byte("x"), 1<<20+1), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	h.fails(9, []string{"more than the limit of 1048576 bytes", "NOT DELIVERED"}, "sp", "surveyor", "-L", "1", "--file", big)
+	h.fails(9, []string{"more than the limit of 10 bytes"}, "sp", "surveyor", "-L", "1", "-D", "12345678901", "-Z", "10")
+
+	pull := h.start("", "sp", "pull", "--listen", h.ipc("p"), "--count", "1", "--raw", "-Z", "2000000")
+	h.start("", "sp", "push", "--dial", pull.listens(), "-F", big, "-Z", "0")
+	pull.ends(0)
+	if n := len(pull.out.String()); n != 1<<20+1 {
+		t.Errorf("%d bytes came", n)
+	}
+	// A peer that sends too much is cut off, and that is said.
+	pull = h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0")
+	h.start("", "sp", "push", "--dial", pull.listens(), "-F", big, "-Z", "0")
+	pull.says("1048577 bytes, the limit is 1048576 bytes")
+}
+
+// A push may start first, and has delivered when it ends.
+func TestSPPush(t *testing.T) {
+	h := newHost(t)
+	push := h.start("a\n\nb c\nd", "sp", "push", "-x", "a")
+	push.says("waiting for 1 peer")
+	if got := h.must("sp", "pull", "-X", "a", "--count", "4"); got != "a\n\nb c\nd\n" {
+		t.Errorf("printed %q", got)
+	}
+	push.ends(0)
+	push.says("sent 4 messages, 5 bytes")
+}
+
+func TestSPPushTooLong(t *testing.T) {
+	h := newHost(t)
+	pull := h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0", "--count", "1")
+	r := h.feed("0123456789\n01234567890\n", "sp", "push", "--dial", pull.listens(), "-Z", "10")
+	h.check(r, 9, []string{"a line of standard input is more than the limit of 10 bytes"}, "sp", "push")
+	pull.ends(0)
+	if got := pull.out.String(); got != "0123456789\n" {
+		t.Errorf("what came before is %q", got)
+	}
+}
+
+func TestSPPubSub(t *testing.T) {
+	h := newHost(t)
+	pub := h.start("gold 1\nsilver 2\nzinc 3\n", "sp", "pub", "-X", "p", "--peers", "2")
+	all := h.start("", "sp", "sub", "--dial", pub.listens())
+	some := h.start("", "sp", "sub", "--dial", pub.listens(), "--subscribe", "gold", "--subscribe", "zi")
+	pub.ends(0)
+	all.prints("gold 1\nsilver 2\nzinc 3\n")
+	some.prints("gold 1\nzinc 3\n")
+}
+
+// Who sends to all does not run away from who is slower.
+func TestSPPubIsPatient(t *testing.T) {
+	testwait.LongOnly(t) // a busy machine stalls the subscriber
+	h := newHost(t)
+	big := filepath.Join(h.dir, "big")
+	if err := os.WriteFile(big, bytes.Repeat([]byte("x"), 500_000), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	sub := h.start("", "sp", "sub", "--listen", "tcp://127.0.0.1:0", "--count", "100", "--format", "no")
+	pub := h.start("", "sp", "pub", "--dial", sub.listens(), "-F", big, "--count", "100")
+	pub.ends(0)
+	sub.ends(0)
+	if s := pub.errOut.String(); strings.Contains(s, "too slow") {
+		t.Errorf("it says %s", s)
+	}
+}
+
+// Each role that talks is the one that its nngcat flag names.
+func TestSPTalk(t *testing.T) {
+	h := newHost(t)
+	for role, flag := range map[string]string{"pair": "--pair0", "peer": "--pair", "bus": "--bus0", "star": "--star"} {
+		one := h.start("", "sp", role, "-X", role, "-D", "ping")
+		two := h.start("pong\n", "sp", flag, "--dial", one.listens())
+		one.prints("pong\n")
+		two.prints("ping\n")
+		one.signal(syscall.SIGINT)
+		one.ends(0)
+	}
+}
+
+func TestSPByName(t *testing.T) {
+	h := newHost(t)
+	h.pair()
+	at := func(node string, args ...string) []string {
+		return append(append([]string{"sp"}, args...), "--agent", node)
+	}
+	// Each role finds its peer, and nobody else of that name.
+	push := h.start("", at("node1", "push", "--dial", "work", "-D", "job")...)
+	push.says("nobody offers work")
+	rep := h.start("", at("node2", "rep", "--listen", "work", "--exec", "tr a-z A-Z")...)
+	rep.listens()
+	pull := h.start("", at("node2", "pull", "--listen", "work", "--count", "1")...)
+	pull.ends(0)
+	push.ends(0)
+	if got := pull.out.String(); got != "job\n" {
+		t.Errorf("pulled %q", got)
+	}
+	if got := h.must(at("node1", "req", "--dial", "parley://node2/work", "-D", "hello")...); got != "HELLO\n" {
+		t.Errorf("the reply is %q", got)
+	}
+	if got := h.must(at("node1", "req", "--dial", "work", "-D", "hello", "--json")...); !strings.Contains(got, `"kind":"req","from":"127.0.0.1:`) || !strings.Contains(got, `"node":"node2","size":5,"body":"HELLO"`) {
+		t.Errorf("the reply in JSON is %s", got)
+	}
+	pub := h.start("", at("node2", "pub", "--listen", "prices", "-D", "gold", "-i", "0.1")...)
+	pub.listens()
+	if got := h.must(at("node1", "sub", "--dial", "prices", "--count", "1", "--json")...); !strings.Contains(got, `"kind":"sub","from":"127.0.0.1:`) || !strings.Contains(got, `"node":"node2","size":4,"body":"gold"`) {
+		t.Errorf("the message in JSON is %s", got)
+	}
+	pub.signal(syscall.SIGINT)
+	pub.ends(0)
+	// What a node offers itself has the name of its role.
+	h.listen("node2", "--exec", "tr a-z A-Z")
+	eventually(t, "the node's own replier answers", func() bool {
+		r := h.do(at("node1", "req", "--dial", "parley://node2/rep", "-D", "node", "--recv-timeout", "1s")...)
+		return r.out == "NODE\n"
+	})
+	// A bus by name.
+	one := h.start("", at("node1", "bus", "--listen", "room", "--dial", "room", "--count", "1")...)
+	one.listens()
+	two := h.start("", at("node2", "bus", "--listen", "room", "--dial", "room", "-D", "hello")...)
+	one.ends(0)
+	two.signal(syscall.SIGINT)
+	two.ends(0)
+	if one.out.String() != "hello\n" || two.out.String() != "" {
+		t.Errorf("heard %q and %q", one.out.String(), two.out.String())
+	}
+}

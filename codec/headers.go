@@ -1,0 +1,207 @@
+package codec
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+	"unicode"
+)
+
+// Limits of [Headers].
+const (
+	MaxHeaders     = 16      // headers of one message
+	MaxHeaderName  = 63      // bytes of one name
+	MaxHeaderBytes = 1 << 10 // bytes of all names and values together
+
+	// HeadersOverhead is the most that headers add to an envelope, beyond EnvelopeOverhead.
+	HeadersOverhead = 4 + 3*MaxHeaders + MaxHeaderBytes
+)
+
+// headersVersion is the version of an envelope with headers.
+const headersVersion = 4
+
+// Headers are named values that travel beside a body, such as a W3C traceparent.
+// They are immutable and comparable. The zero value has none.
+type Headers struct{ entries string } // as on the wire
+
+// NewHeaders returns the headers for alternating names and values.
+//
+// A name has ASCII letters, digits, '-', '_' and '.', and is stored in lower case. A value is UTF-8
+// without control characters. A repeated name is an error, and so is a [*NameError] or [*LimitError].
+func NewHeaders(pairs ...string) (Headers, error) {
+	if len(pairs)%2 != 0 {
+		return Headers{}, fmt.Errorf("header %q has no value", pairs[len(pairs)-1])
+	}
+	if n := len(pairs) / 2; n > MaxHeaders {
+		return Headers{}, fmt.Errorf("%d headers, at most %d are allowed", n, MaxHeaders)
+	}
+	values, size := make(map[string]string), 0
+	for pair := range slices.Chunk(pairs, 2) {
+		if err := validHeader(pair[0], pair[1]); err != nil {
+			return Headers{}, err
+		}
+		name := strings.ToLower(pair[0])
+		if _, repeated := values[name]; repeated {
+			return Headers{}, fmt.Errorf("header %q is given twice", name)
+		}
+		values[name] = pair[1]
+		size += len(name) + len(pair[1])
+	}
+	if size > MaxHeaderBytes {
+		return Headers{}, &LimitError{What: "headers", Size: size, Limit: MaxHeaderBytes}
+	}
+	var b []byte
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		b = binary.BigEndian.AppendUint16(append(b, byte(len(name))), uint16(len(values[name])))
+		b = append(append(b, name...), values[name]...)
+	}
+	return Headers{string(b)}, nil
+}
+
+func validHeader(name, value string) error {
+	if name == "" || len(name) > MaxHeaderName || strings.ContainsFunc(name, func(c rune) bool {
+		return c > unicode.MaxASCII || !unicode.IsLetter(c) && !unicode.IsDigit(c) && !strings.ContainsRune("-_.", c)
+	}) {
+		return &NameError{What: "header name", Value: name, Reason: "is not valid", Allowed: "1 to 63 ASCII letters, digits, '-', '_' and '.'"}
+	}
+	return validText("header value", value, MaxHeaderBytes, func(c rune) bool { return !unicode.IsControl(c) },
+		"UTF-8 without control characters, 1024 bytes for all headers")
+}
+
+// cutEntry splits off the first entry of s.
+func cutEntry(s string) (name, value, rest string, ok bool) {
+	if len(s) < 3 {
+		return "", "", "", false
+	}
+	mid := 3 + int(s[0])
+	end := mid + int(s[1])<<8 + int(s[2])
+	if end > len(s) {
+		return "", "", "", false
+	}
+	return s[3:mid], s[mid:end], s[end:], true
+}
+
+// All yields the names and values, sorted by name.
+func (h Headers) All() iter.Seq2[string, string] {
+	return func(yield func(string, string) bool) {
+		for name, value, rest, ok := cutEntry(h.entries); ok && yield(name, value); {
+			name, value, rest, ok = cutEntry(rest)
+		}
+	}
+}
+
+// Get returns the value of name, in any case, or "".
+func (h Headers) Get(name string) string {
+	for n, value := range h.All() {
+		if strings.EqualFold(n, name) {
+			return value
+		}
+	}
+	return ""
+}
+
+// Map returns a copy of the headers.
+func (h Headers) Map() map[string]string { return maps.Collect(h.All()) }
+
+// IsZero reports whether there are no headers.
+func (h Headers) IsZero() bool { return h.entries == "" }
+
+// String returns the headers for a log.
+func (h Headers) String() string { return fmt.Sprintf("%q", h.Map()) }
+
+// MarshalJSON encodes the headers as an object.
+func (h Headers) MarshalJSON() ([]byte, error) { return json.Marshal(h.Map()) }
+
+// UnmarshalJSON decodes an object of strings, by the rules of NewHeaders.
+func (h *Headers) UnmarshalJSON(b []byte) (err error) {
+	var values map[string]string
+	if err := json.Unmarshal(b, &values); err != nil {
+		return err
+	}
+	var pairs []string
+	for name, value := range values {
+		pairs = append(pairs, name, value)
+	}
+	*h, err = NewHeaders(pairs...)
+	return err
+}
+
+// Size is the encoded size in bytes.
+func (h Headers) Size() int { return 2 + len(h.entries) }
+
+// Append appends the header block, see [Version], to dst.
+func (h Headers) Append(dst []byte) []byte {
+	return append(binary.BigEndian.AppendUint16(dst, uint16(len(h.entries))), h.entries...)
+}
+
+var errHeaders = errors.New("too many, too large, or not sorted by names in lower case")
+
+// CutHeaders decodes the header block that b begins with, and returns the bytes after it.
+// Its error is a [*FormatError].
+func CutHeaders(b []byte) (h Headers, rest []byte, err error) {
+	r := reader{b: b, what: "headers"}
+	h = r.headers()
+	return h, r.b, r.err
+}
+
+func (r *reader) headers() Headers {
+	h := Headers{string(r.bytes(r.uint(2)))}
+	for s, last, n, size := h.entries, "", 1, 0; s != ""; n++ {
+		name, value, more, ok := cutEntry(s)
+		if size += len(name) + len(value); !ok {
+			r.check("", ErrTruncated)
+		} else if n > MaxHeaders || size > MaxHeaderBytes || name <= last || name != strings.ToLower(name) {
+			r.check("", errHeaders)
+		}
+		if r.check("", validHeader(name, value)); r.err != nil {
+			return Headers{}
+		}
+		s, last = more, name
+	}
+	return h
+}
+
+// prefixSize is what the headers add to an envelope.
+func (h Headers) prefixSize() int {
+	if h.IsZero() {
+		return 0
+	}
+	return 2 + h.Size()
+}
+
+func hasHeaders(b []byte) bool { return len(b) >= 2 && b[0] == envelopeMagic && b[1] == headersVersion }
+
+// parseWithHeaders decodes an envelope of headersVersion.
+func parseWithHeaders(b []byte, maxBody int) (Envelope, error) {
+	h, rest, err := CutHeaders(b[2:])
+	if err != nil {
+		return Envelope{}, err
+	}
+	if h.IsZero() || len(rest) < 2 || rest[0] != envelopeMagic || rest[1] >= headersVersion {
+		return Envelope{}, &FormatError{What: "envelope", Field: "headers", Err: errors.New("none, or no envelope follows them")}
+	}
+	e, err := ParseEnvelope(rest, maxBody)
+	if err == nil {
+		e.Headers = h
+	}
+	return e, err
+}
+
+type headersKey struct{}
+
+// WithHeaders returns a context whose messages carry h, in place of any headers of ctx.
+func WithHeaders(ctx context.Context, h Headers) context.Context {
+	return context.WithValue(ctx, headersKey{}, h)
+}
+
+// HeadersFrom returns the headers that WithHeaders put into ctx.
+func HeadersFrom(ctx context.Context) Headers {
+	h, _ := ctx.Value(headersKey{}).(Headers)
+	return h
+}

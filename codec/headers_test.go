@@ -1,0 +1,98 @@
+package codec
+
+import (
+	"bytes"
+	"encoding/json"
+	"reflect"
+	"strings"
+	"testing"
+)
+
+const traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+
+func TestHeaders(t *testing.T) {
+	h, err := NewHeaders("TraceParent", traceparent, "empty", "", "city", "Zürich")
+	if err != nil || h.Get("traceparent") != traceparent || h.Get("CITY") != "Zürich" || len(h.Map()) != 3 {
+		t.Fatal(h, err)
+	}
+	var back Headers
+	if text, _ := json.Marshal(h); json.Unmarshal(text, &back) != nil || back != h {
+		t.Errorf("%s became %v", text, back)
+	}
+	e := Envelope{Kind: KindSend, ID: NewID(1, 2), From: "node1", To: "node2", Topic: "t", Body: []byte("b"), Headers: h}
+	b, _ := e.Append(nil)
+	if got, err := ParseEnvelope(golden(t, "envelope-headers", b), MaxBody); err != nil || !reflect.DeepEqual(got, e) || e.Size() != len(b) {
+		t.Errorf("parsed %+v, %v", got, err)
+	}
+	if id, _ := EnvelopeID(b); id != e.ID {
+		t.Errorf("id %v", id)
+	}
+}
+
+func TestHeaderLimits(t *testing.T) {
+	var full []string
+	for i := range MaxHeaders {
+		full = append(full, string(rune('a'+i)), strings.Repeat("v", MaxHeaderBytes/MaxHeaders-1))
+	}
+	if h, err := NewHeaders(full...); err != nil || h.prefixSize() != HeadersOverhead {
+		t.Errorf("%d bytes, %v", h.prefixSize(), err)
+	}
+	for _, bad := range [][]string{
+		{"a"}, {"", "v"}, {"a b", "v"}, {"ü", "v"}, {"a", "\r\n"}, {"a", "\xff"}, {"a", "1", "A", "2"},
+		{strings.Repeat("n", 64), ""}, {"a", strings.Repeat("v", MaxHeaderBytes)}, append(full, "z", ""),
+	} {
+		if _, err := NewHeaders(bad...); err == nil {
+			t.Errorf("%.40q was accepted", bad)
+		}
+	}
+}
+
+// The parser accepts only what NewHeaders would have written.
+func FuzzHeaders(f *testing.F) {
+	for _, seed := range []string{"\x00\x00", "\x00\x05\x01\x00\x01abrest", "\x00\x08\x01\x00\x00b\x01\x00\x00a", "\x00\x04\x01\x00\x00A", "\x00\x03\x09\x00\x00"} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		h, rest, err := CutHeaders(b)
+		if err != nil {
+			return
+		}
+		var pairs []string
+		for name, value := range h.All() {
+			pairs = append(pairs, name, value)
+		}
+		if again, err := NewHeaders(pairs...); err != nil || !bytes.Equal(append(again.Append(nil), rest...), b) {
+			t.Fatalf("%x became %v, %v", b, again, err)
+		}
+	})
+}
+
+func TestGoldenShortFrames(t *testing.T) {
+	push := goldenEnvelopes["envelope-push"]
+	d := Definition{Index: 7, Base: 0xc102030405060708}
+	d.Envelope, _ = push.Append(nil)
+	if got, _ := ParseDefinition(golden(t, "short-definition", d.Append(nil))); !reflect.DeepEqual(got, d) {
+		t.Errorf("parsed %+v", got)
+	}
+	head := ShortHead(7)
+	if index, body, _ := ParseShort(golden(t, "short-push", append(head[:], "hello"...))); index != 7 || string(body) != "hello" {
+		t.Errorf("parsed %d %q", index, body)
+	}
+}
+
+func FuzzShortFrames(f *testing.F) {
+	f.Add([]byte("S\x01body"))
+	f.Add(Definition{1, 2, []byte("P")}.Append(nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		again := b
+		if d, ok := ParseDefinition(b); ok {
+			again = d.Append(nil)
+		} else if index, body, ok := ParseShort(b); ok {
+			head := ShortHead(index)
+			again = append(head[:], body...)
+		}
+		if !bytes.Equal(again, b) {
+			t.Fatalf("%x became %x", b, again)
+		}
+	})
+}

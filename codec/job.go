@@ -1,0 +1,129 @@
+package codec
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math"
+	"time"
+)
+
+// Job marks an envelope as a message for a group. The receiver rejects it at once unless it is
+// free, and reports [Reply.Room]. The zero Job means that the sender named the node.
+//
+// Such an envelope has version 3, and kind 1, 2 or 3. It goes to the REP endpoint, even as a push.
+// It differs from version 2 (see [Version]) as follows:
+//
+//	 1     1  version, 3
+//	48     4  ticket; 0: none
+//	52     4  round trip, microseconds
+//	56     1  G, length of group, not 0
+//	57     1  J, length of the job's topic
+//	58     1  flags: 1 unlisted
+//	59     1  reserved, 0
+//	60     F  from; to, topic and key follow
+//	 …     G  group
+//	 …     J  the job's topic
+//	 …     B  body
+//
+// Its reply may have version 2, in which bytes 22 and 23 are the room.
+type Job struct {
+	Group    string        // see ValidGroup
+	Topic    string        // if the envelope's topic is reserved: the topic whose slots the job uses
+	RTT      time.Duration // the sender's estimate of the round trip, whole microseconds on the wire
+	Ticket   uint32        // of the Line request that reserved a slot for the job; 0: none
+	Unlisted bool          // Group is only a label: the receiver need not have entered it
+}
+
+const (
+	jobVersion  = 3
+	jobHeader   = 12
+	roomVersion = 2 // of a reply
+
+	flagUnlisted = 1
+)
+
+// size is what j adds to an envelope of version 2, in bytes.
+func (j *Job) size() int {
+	if j.Group == "" {
+		return 0
+	}
+	return jobHeader + len(j.Group) + len(j.Topic)
+}
+
+func (j *Job) check() error {
+	if j.Group == "" {
+		return nil
+	}
+	if err := ValidGroup(j.Group); err != nil {
+		return err
+	}
+	return ValidTopic(j.Topic)
+}
+
+func (j *Job) appendHeader(b []byte) []byte {
+	b = binary.BigEndian.AppendUint32(b, j.Ticket)
+	b = binary.BigEndian.AppendUint32(b, uint32(min(max(j.RTT.Microseconds(), 0), math.MaxUint32)))
+	return append(b, byte(len(j.Group)), byte(len(j.Topic)), flagIf(j.Unlisted, flagUnlisted), 0)
+}
+
+// parseHeader reads what appendHeader wrote, and returns the lengths of the two texts.
+func (j *Job) parseHeader(r *reader) (group, topic uint64) {
+	j.Ticket, j.RTT = uint32(r.uint(4)), time.Duration(r.uint(4))*time.Microsecond
+	if group, topic = r.uint(1), r.uint(1); group == 0 {
+		r.check("job", fmt.Errorf("%w: no group", ErrFlags))
+	}
+	j.Unlisted = r.flags("job", r.uint(1), flagUnlisted) != 0
+	r.reserved(1)
+	return group, topic
+}
+
+// Line is the body of a request to the topic "$line". With it a sender waits for slots of a busy
+// member, or releases them. The envelope's [Job] names the group, the topic and the ticket.
+//
+//	offset  size  field
+//	     0     1  1 wait, 2 release
+//	     1     1  kind of the jobs, 1 to 3
+//	     2     1  slots
+//	     3     …  reserved topic, to the end
+//
+// A wait is answered when the member has reserved slots. The reply is one byte: their number.
+type Line struct {
+	Release  bool   // leave the line, and free Slots of those reserved for the ticket
+	Kind     Kind   // of the jobs that wait
+	Slots    uint8  // wanted, or released
+	Reserved string // the reserved topic that the jobs go to; empty for a user's messages
+}
+
+const (
+	lineHeader  = 3
+	lineWait    = 1
+	lineRelease = 2
+)
+
+// Append appends the encoding to dst and returns the extended slice.
+func (l *Line) Append(dst []byte) []byte {
+	op := byte(lineWait)
+	if l.Release {
+		op = lineRelease
+	}
+	return append(append(dst, op, byte(l.Kind), l.Slots), l.Reserved...)
+}
+
+// ParseLine decodes untrusted input. Its error is a *FormatError.
+func ParseLine(b []byte) (Line, error) {
+	if len(b) < lineHeader {
+		return Line{}, checkLength("line request", len(b), lineHeader)
+	}
+	l := Line{Release: b[0] == lineRelease, Kind: Kind(b[1]), Slots: b[2], Reserved: string(b[lineHeader:])}
+	err := ValidTopic(l.Reserved)
+	switch {
+	case b[0] != lineWait && b[0] != lineRelease:
+		err = fmt.Errorf("%w %#x", ErrFlags, b[0])
+	case l.Kind < KindPush || l.Kind > KindRequest:
+		err = fmt.Errorf("%w %d", ErrKind, b[1])
+	}
+	if err != nil {
+		return Line{}, &FormatError{What: "line request", Err: err}
+	}
+	return l, nil
+}

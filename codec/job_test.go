@@ -1,0 +1,59 @@
+package codec
+
+import (
+	"bytes"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestJobOnTheWire(t *testing.T) {
+	want := Envelope{Kind: KindPush, From: "a", To: "b", Topic: "$t", Body: []byte("body"),
+		Extras: Extras{Key: "k", Job: Job{Group: "@g", Topic: "job", RTT: 9 * time.Microsecond, Ticket: 7, Unlisted: true}}}
+	b, err := want.Append(nil)
+	if err != nil || len(b) != want.Size() || b[1] != 3 || string(b[48:]) != "\x00\x00\x00\x07\x00\x00\x00\x09\x02\x03\x01\x00ab$tk@gjobbody" {
+		t.Fatalf("%q, %v", b, err)
+	}
+	if got, err := ParseEnvelope(b, MaxBody); !reflect.DeepEqual(got, want) {
+		t.Errorf("%+v, %v", got, err)
+	}
+	for n := range b {
+		if _, err := ParseEnvelope(b[:n], MaxBody); err == nil {
+			t.Errorf("accepted the first %d bytes", n)
+		}
+	}
+	b, _ = (&Reply{Room: 258}).Append(nil)
+	if got, err := ParseReply(b, MaxBody); got.Room != 258 || b[1] != 2 || b[22] != 1 || b[23] != 2 {
+		t.Errorf("%q: %+v, %v", b, got, err)
+	}
+}
+
+func TestValidTarget(t *testing.T) {
+	longest := "@" + strings.Repeat("g", MaxGroup)
+	for s, valid := range map[string]bool{
+		"node1": true, "@workers": true, "@role=web 1": true, "@role=": true, longest: true,
+		"": false, "@": false, "@@a": false, "@a/b": false, "@=web": false, "@a=\n": false, longest + "g": false,
+	} {
+		if err := ValidTarget(s); (err == nil) != valid {
+			t.Errorf("%q: %v", s, err)
+		}
+	}
+}
+
+// FuzzJob checks that the messages of groups have one encoding each.
+func FuzzJob(f *testing.F) {
+	job, _ := (&Envelope{Kind: KindSend, From: "a", To: "b", Extras: Extras{Job: Job{Group: "@g", Topic: "t"}}}).Append(nil)
+	f.Add(job)
+	f.Add((&Line{Kind: KindRequest, Slots: 3, Reserved: "$x"}).Append(nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if l, err := ParseLine(b); err == nil && !bytes.Equal(l.Append(nil), b) {
+			t.Errorf("%q became %+v", b, l)
+		}
+		if e, err := ParseEnvelope(b, MaxBody); err == nil {
+			if again, err := e.Append(nil); !bytes.Equal(again, b) {
+				t.Errorf("%q became %q, %v", b, again, err)
+			}
+		}
+	})
+}

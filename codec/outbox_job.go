@@ -1,0 +1,97 @@
+package codec
+
+import (
+	"encoding/binary"
+	"fmt"
+)
+
+// MaxOutboxAcks is the most acknowledgements in one OutboxJob.
+const MaxOutboxAcks = 32
+
+// OutboxJob is one attempt to have a member of a group handle a message of an outbox.
+// Without Item it is a query for the result of that attempt.
+type OutboxJob struct {
+	ID       [16]byte    // of the message: random, and the same in each attempt
+	Seq      uint64      // of the message in its outbox
+	Attempt  uint64      // random
+	Instance uint64      // of the member when the attempt began
+	Acks     [][16]byte  // messages that the sender has recorded as handled by this member
+	Item     *OutboxItem // a message, not a skip
+}
+
+// Append appends the encoding to dst; on error dst is returned as it was. Errors: *FormatError.
+func (j *OutboxJob) Append(dst []byte) ([]byte, error) {
+	if err := j.check(); err != nil {
+		return dst, &FormatError{What: "outbox job", Err: err}
+	}
+	b := append(append(dst, Version, byte(len(j.Acks))), j.ID[:]...)
+	b = append64(b, j.Seq, j.Attempt, j.Instance)
+	for _, id := range j.Acks {
+		b = append(b, id[:]...)
+	}
+	if j.Item != nil {
+		b = j.Item.append(b)
+	}
+	return b, nil
+}
+
+func (j *OutboxJob) check() error {
+	switch {
+	case len(j.Acks) > MaxOutboxAcks:
+		return &LimitError{What: "list", Unit: "acknowledgements", Size: len(j.Acks), Limit: MaxOutboxAcks}
+	case j.Item == nil:
+		return nil
+	case j.Item.Skip > 0:
+		return errItem
+	}
+	return j.Item.check(new(uint64))
+}
+
+// ParseOutboxJob decodes and validates untrusted input. The body aliases b.
+// Errors: *VersionError, *FormatError.
+func ParseOutboxJob(b []byte) (OutboxJob, error) {
+	r := newReader("outbox job", b)
+	acks := r.uint(1)
+	j := OutboxJob{ID: r.id(), Seq: r.uint(8), Attempt: r.uint(8), Instance: r.uint(8)}
+	for range acks {
+		j.Acks = append(j.Acks, r.id())
+	}
+	if len(r.b) > 0 {
+		j.Item = new(r.outboxItem())
+	}
+	r.check("", j.check())
+	return parsed(&r, j)
+}
+
+// OutboxResult is a member's answer to an OutboxJob.
+type OutboxResult struct {
+	State AttemptState
+	Most  uint32 // the largest job that the member accepts, in bytes; 0: not stated
+	Text  string // why the message was not handled; cleaned and cut at Append as in Reply
+}
+
+// AttemptState says what became of an OutboxJob.
+type AttemptState uint8
+
+const (
+	AttemptPending  AttemptState = iota // there is no result yet; a query waits for it
+	AttemptHandled                      // the message is handled, and that is on disk
+	AttemptFailed                       // the handler failed
+	AttemptNotBegun                     // the handler has not accepted this attempt, and never will
+	AttemptLost                         // the handler may have run, but nothing was committed
+)
+
+// Append appends the encoding to dst.
+func (r OutboxResult) Append(dst []byte) []byte {
+	return append(binary.BigEndian.AppendUint32(append(dst, Version, byte(r.State)), r.Most), wireText(r.Text)...)
+}
+
+// ParseOutboxResult decodes and validates untrusted input. Errors: *VersionError, *FormatError.
+func ParseOutboxResult(b []byte) (OutboxResult, error) {
+	r := newReader("outbox result", b)
+	o := OutboxResult{State: AttemptState(r.uint(1)), Most: uint32(r.uint(4))}
+	if o.Text = r.text(uint64(len(r.b))); o.State > AttemptLost {
+		r.check("", fmt.Errorf("%w %d", errVerdict, o.State))
+	}
+	return parsed(&r, o)
+}

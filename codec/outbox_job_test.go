@@ -1,0 +1,63 @@
+package codec
+
+import (
+	"bytes"
+	"encoding/hex"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+)
+
+func sampleOutboxJob() OutboxJob {
+	h, _ := NewHeaders("a", "b")
+	return OutboxJob{
+		ID: [16]byte{0xaa}, Seq: 1, Attempt: 2, Instance: 3, Acks: [][16]byte{{0xbb}},
+		Item: &OutboxItem{TTL: time.Second, Put: time.UnixMilli(4), Topic: "t", Key: "k", Body: []byte("x"), Headers: h},
+	}
+}
+
+func TestOutboxJobBytes(t *testing.T) {
+	want := strings.Join(strings.Fields(`01 01 aa000000000000000000000000000000
+		0000000000000001 0000000000000002 0000000000000003 bb000000000000000000000000000000
+		03 0005 01 0001 61 62
+		01 000003e8 0000000000000004 01 01 00000001 74 6b 78`), "")
+	job := sampleOutboxJob()
+	b, err := job.Append(nil)
+	if err != nil || hex.EncodeToString(b) != want || len(b) != 42+16+job.Item.Size() {
+		t.Fatalf("%x, %v", b, err)
+	}
+	if got, err := ParseOutboxJob(b); err != nil || !reflect.DeepEqual(got, job) {
+		t.Errorf("%+v, %v", got, err)
+	}
+	if b := (OutboxResult{AttemptLost, 258, "no"}).Append(nil); hex.EncodeToString(b) != "0104000001026e6f" {
+		t.Errorf("a result is %x", b)
+	}
+}
+
+func FuzzParseOutboxJob(f *testing.F) {
+	b, _ := new(sampleOutboxJob()).Append(nil)
+	for n := range len(b) + 1 {
+		f.Add(b[:n])
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if j, err := ParseOutboxJob(b); err != nil {
+			wantTyped(t, err)
+		} else if again, err := j.Append(nil); err != nil || !bytes.Equal(again, b) {
+			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+		}
+	})
+}
+
+func FuzzParseOutboxResult(f *testing.F) {
+	for _, seed := range []string{"", "\x01", "\x01\x02\x00\x00\x01\x00text", "\x01\x05\x00\x00\x00\x00", "\x01\x02\x00\x00\x00\x00\x1b"} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if r, err := ParseOutboxResult(b); err != nil {
+			wantTyped(t, err)
+		} else if again := r.Append(nil); !bytes.Equal(again, b) {
+			t.Errorf("%x\nwas %x", again, b)
+		}
+	})
+}

@@ -1,0 +1,101 @@
+package codec
+
+import (
+	"cmp"
+	"fmt"
+)
+
+// reader decodes untrusted bytes field by field. Its first error stays, and all reads after that
+// return zero, so a parser asks once, with parsed.
+type reader struct {
+	b           []byte // what is left
+	what, field string // for a FormatError
+	err         error
+}
+
+// newReader returns a reader behind the version byte that b begins with.
+func newReader(what string, b []byte) reader {
+	r := reader{b: b, what: what}
+	r.version(r.uint(1))
+	return r
+}
+
+// parsed returns v, unless r has failed or has bytes left.
+func parsed[T any](r *reader, v T) (zero T, _ error) {
+	if r.field = ""; len(r.b) > 0 {
+		r.check("", fmt.Errorf("%w: %d after the end", ErrTrailing, len(r.b)))
+	}
+	if r.err != nil {
+		return zero, r.err
+	}
+	return v, nil
+}
+
+// check fails r if err is not nil. An empty field stands for r.field.
+func (r *reader) check(field string, err error) {
+	if err != nil && r.err == nil {
+		r.b, r.err = nil, &FormatError{What: r.what, Field: cmp.Or(field, r.field), Err: err}
+	}
+}
+
+func (r *reader) version(v uint64) {
+	if v != Version && r.err == nil {
+		r.b, r.err = nil, &VersionError{What: r.what, Version: v}
+	}
+}
+
+// bytes returns the next n bytes of the input, without spare capacity. It returns nil for none.
+func (r *reader) bytes(n uint64) (b []byte) {
+	if n > uint64(len(r.b)) && r.err == nil {
+		r.check("", fmt.Errorf("%w: %d bytes left of %d", ErrTruncated, len(r.b), n))
+	} else if n > 0 && r.err == nil {
+		b, r.b = r.b[:n:n], r.b[n:]
+	}
+	return b
+}
+
+// has reports whether n things of at least size bytes follow, and fails r if they cannot.
+// A count passes it before memory is allocated for it.
+func (r *reader) has(n uint64, things string, size uint64) bool {
+	if n*size > uint64(len(r.b)) && r.err == nil {
+		r.check("", fmt.Errorf("%w: %d %s in %d bytes", ErrTruncated, n, things, len(r.b)))
+	}
+	return n > 0 && r.err == nil
+}
+
+func (r *reader) rest() []byte { return r.bytes(uint64(len(r.b))) }
+
+// uint reads a big-endian integer of size bytes.
+func (r *reader) uint(size uint64) (n uint64) {
+	for _, c := range r.bytes(size) {
+		n = n<<8 | uint64(c)
+	}
+	return n
+}
+
+func (r *reader) id() (id [16]byte) {
+	copy(id[:], r.bytes(16))
+	return id
+}
+
+// flags rejects the bits of value that are not known. Reserved bytes have no known bits.
+func (r *reader) flags(field string, value, known uint64) uint64 {
+	if value&^known != 0 {
+		r.check(field, fmt.Errorf("%w %#x", ErrFlags, value))
+	}
+	return value
+}
+
+func (r *reader) reserved(size uint64) { r.flags("reserved", r.uint(size), 0) }
+
+// text reads n bytes that wireText could have returned.
+func (r *reader) text(n uint64) string {
+	if n > MaxText {
+		r.check("text", &LimitError{What: "text", Size: int(n), Limit: MaxText})
+	}
+	s := string(r.bytes(n))
+	if !isFit(s) {
+		r.check("text", errText)
+	}
+	return s
+}

@@ -1,0 +1,24 @@
+package codec
+
+import (
+	"bytes"
+	"reflect"
+	"testing"
+)
+
+var goldenSplice = SpliceFrame{SplicePushes, 64 << 10, 0x0102030405060708, []byte("node2")}
+
+func TestGoldenSplice(t *testing.T) {
+	if got, err := ParseSpliceFrame(golden(t, "splice-open", goldenSplice.Append(nil))); !reflect.DeepEqual(got, goldenSplice) {
+		t.Errorf("parsed %+v, %v", got, err)
+	}
+}
+
+func FuzzSplice(f *testing.F) {
+	f.Add(goldenSplice.Append(nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if frame, err := ParseSpliceFrame(b); err == nil && !bytes.Equal(frame.Append(nil), b) {
+			t.Fatalf("%x became %+v", b, frame)
+		}
+	})
+}

@@ -1,0 +1,63 @@
+package codec
+
+import (
+	"bytes"
+	"reflect"
+	"testing"
+	"time"
+)
+
+func TestTemplate(t *testing.T) {
+	e := goldenEnvelopes["envelope-send"]
+	template, _ := NewTemplate(e)
+	e.Kind, e.ID, e.Timeout, e.Body = KindRequest, NewID(e.ID.Instance(), 77), time.Hour, []byte("other")
+	want, _ := e.AppendHead([]byte("before"))
+	if got := template.AppendHead([]byte("before"), e.Kind, 77, e.Timeout, len(e.Body)); !bytes.Equal(got, want) {
+		t.Errorf("%x, want %x", got, want)
+	}
+}
+
+// ParseOK agrees with ParseReply.
+func FuzzParseOK(f *testing.F) {
+	for _, r := range goldenReplies {
+		b, _ := r.Append(nil)
+		f.Add(b)
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		id := NewID(1, 2)
+		r, err := ParseReply(b, 10)
+		body, ok := ParseOK(b, id, 10)
+		if usual := err == nil && reflect.DeepEqual(r, Reply{ID: id, Body: r.Body}); ok != usual || ok && !bytes.Equal(body, r.Body) {
+			t.Fatalf("%x: %q, %v; in full %+v, %v", b, body, ok, r, err)
+		}
+	})
+}
+
+// Match accepts exactly the frames that the template can write, and agrees with ParseEnvelope.
+func FuzzTemplateMatch(f *testing.F) {
+	known := goldenEnvelopes["envelope-send"]
+	template, _ := NewTemplate(known)
+	frame, _ := known.Append(nil)
+	f.Add(frame)
+	for i := range frame {
+		changed := bytes.Clone(frame)
+		changed[i] ^= 1
+		f.Add(changed)
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		e, err := ParseEnvelope(b, 100)
+		usual := err == nil && bytes.Equal(b, append(template.AppendHead(nil, known.Kind, e.ID.Seq(), e.Timeout, len(e.Body)), e.Body...))
+		seq, timeout, body, ok := template.Match(b, 100)
+		if ok != usual || ok && (seq != e.ID.Seq() || timeout != e.Timeout || !reflect.DeepEqual(body, e.Body)) {
+			t.Fatalf("%x: %d, %v, %q, %v; in full %+v, %v", b, seq, timeout, body, ok, e, err)
+		}
+	})
+}
+
+func TestAppendOK(t *testing.T) {
+	r := Reply{ID: NewID(1, 2), Body: []byte("body")}
+	want, _ := r.AppendHead([]byte("before"))
+	if got := AppendOK([]byte("before"), r.ID, len(r.Body)); !bytes.Equal(got, want) {
+		t.Errorf("%x, want %x", got, want)
+	}
+}

@@ -1,0 +1,93 @@
+# docs/monitoring.md has a section for each alert. One job is one cluster.
+groups:
+  - name: parley
+    rules:
+      - alert: ParleyNodeDown
+        expr: up{job=~"parley.*"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodedown
+
+      - alert: ParleyMemberFailed
+        expr: max by (job) (parley_members{status="failed"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "a member of {{ $labels.job }} is listed as failed"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymemberfailed
+
+      - alert: ParleyNodeCutOff
+        expr: |
+          max by (job, instance) (parley_members{status="alive"})
+          <= on (job) group_left count by (job) (parley_members{status="alive"}) / 2
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} sees at most half of the running nodes"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodecutoff
+
+      - alert: ParleySendsFailing
+        expr: |
+          sum by (job, instance) (rate(parley_sent_total{kind!="ping", outcome=~"not_delivered|unknown"}[5m]))
+          / sum by (job, instance) (rate(parley_sent_total{kind!="ping"}[5m])) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "over 5% of the sends of {{ $labels.instance }} fail"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleysendsfailing
+
+      - alert: ParleyHandlersFailing
+        expr: |
+          sum by (job, instance) (rate(parley_received_total{kind!="ping", result=~"no_listener|handler_error|handler_panic|timeout"}[5m]))
+          / sum by (job, instance) (rate(parley_received_total{kind!="ping"}[5m])) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "over 5% of the messages for {{ $labels.instance }} fail or have no listener"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyhandlersfailing
+
+      - alert: ParleyMessagesLost
+        expr: |
+          sum by (job, instance) (increase(parley_pushes_lost_total[10m])) > 0
+          or sum by (job, instance) (increase(parley_outbox_lost_total[10m])) > 0
+          or sum by (job, instance) (increase(parley_outbox_dead_letters_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lost messages or made dead letters"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymessageslost
+
+      - alert: ParleyOutboxStalled
+        expr: parley_outbox_oldest_seconds > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "a message has waited in the outbox of {{ $labels.instance }} for 15 minutes"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyoutboxstalled
+
+      - alert: ParleyLimitNear
+        expr: parley_limit_used / parley_limit > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses over 80% of {{ $labels.limit }}"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleylimitnear
+
+      - alert: ParleyAuthenticationFailing
+        expr: |
+          sum by (job, instance) (rate(parley_strangers_total{kind=~"foreign_packets|foreign_streams|sealed_packets|plain_packets|plain_streams"}[5m])) > 0
+          or sum by (job, instance) (parley_certificate_rejected_timestamp_seconds) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} and a peer disagree on keys or certificates"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyauthenticationfailing
+
+      - alert: ParleyCertificateExpiring
+        expr: parley_certificate_expiry_seconds < 7 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} expires within a week"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleycertificateexpiring

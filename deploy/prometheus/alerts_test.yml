@@ -1,0 +1,180 @@
+# promtool test rules alerts_test.yml
+# Each alert fires for the instance "bad", and not for "good".
+rule_files: [alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="parley",instance="bad"}', values: 0x30}
+      - {series: 'up{job="parley",instance="good"}', values: 1x30}
+    alert_rule_test:
+      - alertname: ParleyNodeDown
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: parley, instance: bad}
+            exp_annotations:
+              summary: bad cannot be scraped
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodedown
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_members{job="parley",instance="bad",status="failed"}', values: 1x30}
+      - {series: 'parley_members{job="parley2",instance="good",status="failed"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyMemberFailed
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley}
+            exp_annotations:
+              summary: a member of parley is listed as failed
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymemberfailed
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_members{job="parley",instance="bad",status="alive"}', values: 1x30}
+      - {series: 'parley_members{job="parley",instance="good",status="alive"}', values: 2x30}
+    alert_rule_test:
+      - alertname: ParleyNodeCutOff
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: parley, instance: bad}
+            exp_annotations:
+              summary: bad sees at most half of the running nodes
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodecutoff
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_sent_total{job="parley",instance="bad",kind="send",outcome="unknown"}', values: 0+10x30}
+      - {series: 'parley_sent_total{job="parley",instance="good",kind="send",outcome="unknown"}', values: 0+1x30}
+      - {series: 'parley_sent_total{job="parley",instance="bad",kind="send",outcome="ok"}', values: 0+90x30}
+      - {series: 'parley_sent_total{job="parley",instance="good",kind="send",outcome="ok"}', values: 0+99x30}
+    alert_rule_test:
+      - alertname: ParleySendsFailing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: over 5% of the sends of bad fail
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleysendsfailing
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_received_total{job="parley",instance="bad",kind="push",result="no_listener"}', values: 0+10x30}
+      - {series: 'parley_received_total{job="parley",instance="good",kind="push",result="no_listener"}', values: 0+1x30}
+      - {series: 'parley_received_total{job="parley",instance="bad",kind="push",result="handled"}', values: 0+90x30}
+      - {series: 'parley_received_total{job="parley",instance="good",kind="push",result="handled"}', values: 0+99x30}
+    alert_rule_test:
+      - alertname: ParleyHandlersFailing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: over 5% of the messages for bad fail or have no listener
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyhandlersfailing
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_pushes_lost_total{job="parley",instance="bad"}', values: 0x15 1x15}
+      - {series: 'parley_pushes_lost_total{job="parley",instance="good"}', values: 5x30}
+    alert_rule_test:
+      - alertname: ParleyMessagesLost
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: bad lost messages or made dead letters
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymessageslost
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_outbox_lost_total{job="parley",instance="bad"}', values: 0x15 1x15}
+      - {series: 'parley_outbox_lost_total{job="parley",instance="good"}', values: 5x30}
+    alert_rule_test:
+      - alertname: ParleyMessagesLost
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: bad lost messages or made dead letters
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymessageslost
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_outbox_dead_letters_total{job="parley",instance="bad"}', values: 0x15 1x15}
+      - {series: 'parley_outbox_dead_letters_total{job="parley",instance="good"}', values: 5x30}
+    alert_rule_test:
+      - alertname: ParleyMessagesLost
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: bad lost messages or made dead letters
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymessageslost
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_outbox_oldest_seconds{job="parley",instance="bad"}', values: 0+60x30}
+      - {series: 'parley_outbox_oldest_seconds{job="parley",instance="good"}', values: 30x30}
+    alert_rule_test:
+      - alertname: ParleyOutboxStalled
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: a message has waited in the outbox of bad for 15 minutes
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyoutboxstalled
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_limit_used{job="parley",instance="bad",limit="streams"}', values: 81x30}
+      - {series: 'parley_limit_used{job="parley",instance="good",limit="streams"}', values: 0x17 100x12}
+      - {series: 'parley_limit{job="parley",instance="bad",limit="streams"}', values: 100x30}
+      - {series: 'parley_limit{job="parley",instance="good",limit="streams"}', values: 100x30}
+    alert_rule_test:
+      - alertname: ParleyLimitNear
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad, limit: streams}
+            exp_annotations:
+              summary: bad uses over 80% of streams
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleylimitnear
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_strangers_total{job="parley",instance="bad",kind="foreign_streams"}', values: 0+1x30}
+      - {series: 'parley_strangers_total{job="parley",instance="good",kind="foreign_streams"}', values: 0x15 9x15}
+      - {series: 'parley_strangers_total{job="parley",instance="bad",kind="mute_streams"}', values: 0x30}
+      - {series: 'parley_strangers_total{job="parley",instance="good",kind="mute_streams"}', values: 0+9x30}
+    alert_rule_test:
+      - alertname: ParleyAuthenticationFailing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: bad and a peer disagree on keys or certificates
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyauthenticationfailing
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_certificate_rejected_timestamp_seconds{job="parley",instance="bad"}', values: 1x30}
+      - {series: 'parley_certificate_rejected_timestamp_seconds{job="parley",instance="good"}', values: 1x5 0x25}
+    alert_rule_test:
+      - alertname: ParleyAuthenticationFailing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: bad and a peer disagree on keys or certificates
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyauthenticationfailing
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_certificate_expiry_seconds{job="parley",instance="bad"}', values: 86400x30}
+      - {series: 'parley_certificate_expiry_seconds{job="parley",instance="good"}', values: 2592000x30}
+    alert_rule_test:
+      - alertname: ParleyCertificateExpiring
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: the certificate of bad expires within a week
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleycertificateexpiring

@@ -1,0 +1,8 @@
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+rule_files: [alerts.yml]
+scrape_configs:
+  - job_name: parley # one job for each cluster; its name must begin with parley
+    static_configs:
+      - targets: ["127.0.0.1:7949"]

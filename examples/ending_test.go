@@ -1,0 +1,38 @@
+package examples
+
+import (
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// In each role that is a member, an example fails when a later instance takes its
+// name, and ends well on SIGTERM.
+func TestEndings(t *testing.T) {
+	testwait.LongOnly(t)
+	t.Parallel()
+	for _, command := range []string{
+		"chat", "pingpong", "outbox send", "outbox receive", "pipeline produce", "pipeline work",
+		"prices publish", "prices watch", "reqrep serve", "star middle", "survey answer",
+	} {
+		t.Run(command, func(t *testing.T) {
+			words := strings.Fields(command)
+			ex := newExample(t, words[0])
+			args := append(words[1:], "twin", "--cluster", filepath.Base(ex.Dir), "--bind", "127.0.0.1:0")
+			const ready = `twin .*(127\.0\.0\.1:\d+)`
+
+			p := ex.Run(args...)
+			p.Await(ready)
+			p.Signal(syscall.SIGTERM)
+			p.End(0)
+
+			p = ex.Run(args...)
+			ex.Parley("agent", "--name", "twin", "--bind", "127.0.0.1:0", "--join", p.Await(ready)[1])
+			p.End(1)
+			p.Await("^" + words[0] + ": .*twin")
+		})
+	}
+}

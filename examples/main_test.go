@@ -1,0 +1,95 @@
+// Package examples tests the programs below this directory as processes, alone and
+// beside the parley command. The tests are one package so that their waits overlap.
+package examples
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/test/harness"
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Main(m, func() error { return goleak.Find() })) }
+
+// example runs one of the programs on a machine of its own.
+type example struct {
+	*harness.Machine
+	path, dir string
+}
+
+// newExample makes t parallel and returns the example in dir.
+func newExample(t *testing.T, dir string) *example {
+	t.Helper()
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows cannot interrupt another process")
+	}
+	t.Parallel()
+	return &example{harness.NewMachine(t), build(t), dir}
+}
+
+// Run starts the example.
+func (e *example) Run(args ...string) *harness.Process {
+	return e.Start(e.path, append([]string{e.dir}, args...)...)
+}
+
+var programs = []string{"chat", "chatserver", "orders", "outbox", "peer/client", "peer/server", "pingpong", "pipeline", "prices", "reqrep", "star", "survey", "workers"}
+
+var built struct {
+	sync.Mutex
+	path string
+}
+
+// build links all examples into one program, whose first argument chooses among them.
+// Linking each alone takes longer than all the tests. The program has the race
+// detector if the test has it.
+func build(t *testing.T) string {
+	t.Helper()
+	built.Lock()
+	defer built.Unlock()
+	if built.path == "" {
+		info, ok := debug.ReadBuildInfo()
+		race := ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
+		built.path = harness.BuildProgram(t, "examples/all", "-overlay", overlay(t), fmt.Sprint("-race=", race))
+	}
+	return built.path
+}
+
+// overlay returns a file for the go command's -overlay flag. It makes each example an
+// importable package and adds the main package "all".
+func overlay(t *testing.T) string {
+	write := func(text string) string {
+		file := filepath.Join(t.TempDir(), "file")
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return file
+	}
+	replace := make(map[string]string)
+	var imports, mains string
+	for i, dir := range programs {
+		source, err := os.ReadFile(dir + "/main.go")
+		if err != nil {
+			t.Fatal(err)
+		}
+		replace[dir+"/main.go"] = write(strings.Replace(string(source), "\npackage main", "\npackage example", 1) + "func Main() { main() }")
+		imports += fmt.Sprintf("import p%d %q;", i, "github.com/parley-mesh/parley/examples/"+dir)
+		mains += fmt.Sprintf("%q: p%d.Main,", dir, i)
+	}
+	replace["all/main.go"] = write(`package main; import "os";` + imports +
+		`func main() { os.Args = os.Args[1:]; map[string]func(){` + mains + `}[os.Args[0]]() }`)
+	text, err := json.Marshal(map[string]any{"Replace": replace})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return write(string(text))
+}

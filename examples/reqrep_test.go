@@ -1,0 +1,82 @@
+package examples
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/harness"
+)
+
+const answered = "first: FIRST\nsecond: SECOND\nthird: THIRD\n"
+
+func threeOf(ex *example, addr string) *harness.Process {
+	return ex.Run("send", "--join", addr, "first", "second", "third")
+}
+
+func TestReqrepClientFirst(t *testing.T) {
+	ex := newExample(t, "reqrep")
+	addr := freeport.Addr(t)
+	client := threeOf(ex, addr)
+	client.Await(`waiting for a server`)
+	server := ex.Run("serve", "node1", "--bind", addr)
+	if got := client.End(0); got != answered {
+		t.Errorf("the client printed %q", got)
+	}
+	server.Interrupt()
+	if got := server.End(0); strings.Count(got, "asks") != 3 {
+		t.Errorf("the server printed %q", got)
+	}
+}
+
+// A second server takes over when the first one crashes.
+func TestReqrepServerDies(t *testing.T) {
+	ex := newExample(t, "reqrep")
+	server1 := ex.Run("serve", "node1", "--bind", "127.0.0.1:0")
+	server1.Await(`node1 answers on`)
+	server2 := ex.Run("serve", "node2", "--join", server1.Await(`node1 answers on (\S+)`)[1])
+	addr := server2.Await(`node2 answers on (\S+)`)[1]
+	threeOf(ex, addr).End(0)
+	server1.Kill()
+	if got := threeOf(ex, addr).End(0); got != answered {
+		t.Errorf("the client printed %q", got)
+	}
+}
+
+func TestReqrepWithoutServer(t *testing.T) {
+	ex := newExample(t, "reqrep")
+	client := ex.Run("send", "--join", freeport.Addr(t), "--timeout", "10ms", "hello")
+	client.End(1)
+	if got := client.Err(); !strings.HasPrefix(got, "reqrep: ") || !strings.Contains(got, "shout") {
+		t.Errorf("it says %q", got)
+	}
+	client = threeOf(ex, freeport.Addr(t))
+	client.Await(`waiting for a server`)
+	client.Interrupt()
+	client.End(1)
+}
+
+// Each side works with the command line's, too.
+func TestReqrepWithCommandLine(t *testing.T) {
+	testwait.LongOnly(t)
+	ex := newExample(t, "reqrep")
+	addr := ex.Agent("node1").Addr
+	rep := ex.Parley("sp", "rep", "--listen", "shout", "--exec", "tr a-z A-Z")
+	rep.Await(`offering shout`)
+	if got := threeOf(ex, addr).End(0); got != answered {
+		t.Errorf("with parley sp rep the client printed %q", got)
+	}
+	rep.Interrupt()
+	if got := rep.End(0); got != "first\nsecond\nthird\n" {
+		t.Errorf("parley sp rep printed %q", got)
+	}
+
+	ex.Run("serve", "node2", "--join", addr).Await(`node2 answers on`)
+	req := ex.Parley("sp", "req", "--dial", "shout")
+	req.Type("first\nsecond\nthird\n")
+	req.EndOfInput()
+	if got := req.End(0); got != "FIRST\nSECOND\nTHIRD\n" {
+		t.Errorf("parley sp req printed %q", got)
+	}
+}

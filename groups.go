@@ -1,0 +1,27 @@
+package parley
+
+import (
+	"context"
+	"strings"
+)
+
+// Enter makes the node a member of group, so that it gets its share of the
+// messages sent to "@" and that name. Wrap the handler in unicast.Limit to say
+// how many it handles at once; without a limit the node always counts as free.
+//
+// Call Enter before [Node.Run] to be a member from the moment of joining.
+// The errors are those of cluster.Node.Enter.
+func (n *Node) Enter(group string) error { return n.Cluster.Enter(group) }
+
+// Exit leaves group and waits until the handlers of its messages have returned.
+// New messages go to other members at once, even from senders that have not
+// heard of the change.
+//
+// If ctx ends first, the node has still left, and the handlers run on.
+// [Node.Shutdown] needs no Exit before it.
+func (n *Node) Exit(ctx context.Context, group string) error {
+	if err := n.Cluster.Exit(group); err != nil {
+		return err
+	}
+	return n.Mail.DrainGroup(ctx, "@"+strings.TrimPrefix(group, "@"))
+}

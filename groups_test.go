@@ -1,0 +1,555 @@
+package parley_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// workerPool is a sender, front, and the members w1, w2, ... of "@workers" and "@role=web".
+type workerPool struct {
+	*parleytest.Cluster
+	t       *testing.T
+	front   *parley.Node
+	workers []*parley.Node
+}
+
+func withWorkers(t *testing.T, handlers []unicast.Handler, f func(*testing.T, *workerPool)) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		p := &workerPool{Cluster: c, t: t, front: c.Start(parley.Config{Name: "front"})}
+		p.add(handlers...)
+		f(t, p)
+	})
+}
+
+func (p *workerPool) add(handlers ...unicast.Handler) {
+	for _, h := range handlers {
+		w := p.Start(parley.Config{Name: fmt.Sprint("w", len(p.workers)+1), Handler: h,
+			Cluster: cluster.Config{Tags: map[string]string{"role": "web"}}})
+		must(p.t, w.Enter("workers"))
+		p.workers = append(p.workers, w)
+	}
+	for _, w := range p.workers[len(p.workers)-len(handlers):] {
+		p.awaitMember(p.front, w)
+	}
+}
+
+func (p *workerPool) awaitMember(viewer, w *parley.Node) {
+	must(p.t, viewer.Cluster.WaitForNode(p.within(time.Hour), w.Name(), cluster.GroupService+"workers"))
+}
+
+func (p *workerPool) within(d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(p.t.Context(), d)
+	p.t.Cleanup(cancel)
+	return ctx
+}
+
+func (p *workerPool) send(options ...unicast.CallOption) (member string, err error) {
+	err = p.front.Mail.Send(p.within(time.Hour), "@workers", "job", nil, append(options, unicast.ReportNode(&member))...)
+	return member, err
+}
+
+// run has each of so many callers send so many jobs. It counts them by member, and failures by outcome.
+func (p *workerPool) run(callers, each int, options ...unicast.CallOption) (counts map[string]int, took time.Duration) {
+	counts, begun := make(map[string]int), time.Now()
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for range callers {
+		wg.Go(func() {
+			for range each {
+				key, err := p.send(options...)
+				if e, ok := errors.AsType[*unicast.Error](err); ok {
+					key = e.Outcome.String()
+				}
+				mu.Lock()
+				counts[key]++
+				mu.Unlock()
+			}
+		})
+	}
+	wg.Wait()
+	return counts, time.Since(begun)
+}
+
+// oneSlot returns a handler with one slot for each duration, which its jobs take.
+func oneSlot(durations ...time.Duration) (handlers []unicast.Handler) {
+	for _, d := range durations {
+		var running atomic.Int32
+		handlers = append(handlers, unicast.Limit(1, unicast.HandlerFunc(func(ctx context.Context, _ unicast.Message) ([]byte, error) {
+			defer running.Add(-1)
+			if running.Add(1) > 1 {
+				return nil, errors.New("over the limit")
+			}
+			select {
+			case <-time.After(d):
+			case <-ctx.Done():
+			}
+			return nil, ctx.Err()
+		})))
+	}
+	return handlers
+}
+
+func returning(err error) unicast.Handler {
+	return unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, err })
+}
+
+func wantUndelivered(t *testing.T, err, cause error, text string) {
+	t.Helper()
+	e, ok := errors.AsType[*unicast.Error](err)
+	if !ok || e.Outcome != unicast.NotDelivered || cause != nil && !errors.Is(err, cause) || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want NOT DELIVERED for %v with %q", err, cause, text)
+	}
+}
+
+func TestGroupGivesJobsToFreeMembers(t *testing.T) {
+	withWorkers(t, oneSlot(8*time.Second, 300*time.Millisecond, 300*time.Millisecond), func(t *testing.T, p *workerPool) {
+		counts, took := p.run(12, 1)
+		if counts["w1"] != 1 || counts["w2"]+counts["w3"] != 11 || took > 8100*time.Millisecond {
+			t.Errorf("%v in %v", counts, took)
+		}
+		all, err := p.front.Mail.GroupStatsOf(t.Context(), "w1")
+		if s := all["@workers"]; err != nil || s.Slots != 1 || s.Handled != 1 || s.Running != 0 || s.Waiting != 0 {
+			t.Errorf("%+v, %v", all, err)
+		}
+	})
+}
+
+// Each worker sends, too, so some jobs stay on their node.
+func TestGroupKeepsAllMembersBusy(t *testing.T) {
+	for name, job := range map[string]func(context.Context, *unicast.Messenger, int) error{
+		"small": func(ctx context.Context, m *unicast.Messenger, _ int) error {
+			return m.Send(ctx, "@role=web", "job", nil)
+		},
+		"large": func(ctx context.Context, m *unicast.Messenger, _ int) error {
+			return m.Send(ctx, "@role=web", "job", make([]byte, 65<<10))
+		},
+		"many topics": func(ctx context.Context, m *unicast.Messenger, i int) error {
+			return m.Send(ctx, "@role=web", fmt.Sprint(i), nil)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withWorkers(t, slices.Concat(oneSlot(time.Second, time.Second, time.Second), oneSlot(2*time.Second, 2*time.Second)), func(t *testing.T, p *workerPool) {
+				begun := time.Now()
+				var wg sync.WaitGroup
+				for i := range 40 {
+					wg.Go(func() {
+						if err := job(p.within(time.Hour), p.workers[i%5].Mail, i); err != nil {
+							t.Error(err)
+						}
+					})
+				}
+				wg.Wait()
+				if took := time.Since(begun); took > 10200*time.Millisecond {
+					t.Errorf("10 s of work took %v", took)
+				}
+			})
+		})
+	}
+}
+
+func TestGroupServesSendersInTurn(t *testing.T) {
+	withWorkers(t, oneSlot(time.Second), func(t *testing.T, p *workerPool) {
+		other := p.Start(parley.Config{Name: "other"})
+		var flood sync.WaitGroup
+		flood.Go(func() { p.run(10, 1) })
+		time.Sleep(time.Second / 2)
+		for _, to := range []string{"@role=web", "w1"} {
+			must(t, other.Mail.Send(p.within(3100*time.Millisecond), to, "job", nil))
+		}
+		flood.Wait()
+	})
+}
+
+func TestGroupSharesEvenly(t *testing.T) {
+	withWorkers(t, slices.Repeat([]unicast.Handler{returning(nil)}, 10), func(t *testing.T, p *workerPool) {
+		jobs := testwait.Size(2000, 100_000)
+		counts, _ := p.run(1, jobs)
+		if len(counts) != 10 || slices.Max(slices.Collect(maps.Values(counts))) > jobs/10*11/10 {
+			t.Error(counts)
+		}
+	})
+}
+
+func TestGroupSparesASlowMember(t *testing.T) {
+	const quick = 2 * time.Millisecond
+	withWorkers(t, oneSlot(10*quick, quick, quick, quick, quick), func(t *testing.T, p *workerPool) {
+		p.run(2, 100)
+		if counts, _ := p.run(2, 300); counts["w1"] == 0 || counts["w1"] >= 6 {
+			t.Errorf("%v, want a few but under 1%% at w1", counts)
+		}
+	})
+}
+
+func TestGroupFailsOverWhatWasNotDelivered(t *testing.T) {
+	for name, fault := range map[string]func(*workerPool){
+		"killed":      func(p *workerPool) { p.run(2, 1); p.Kill("w1"); time.Sleep(time.Second / 2) }, // until the reset is read
+		"unreachable": func(p *workerPool) { p.Cut("w1") },
+		"stopped":     func(p *workerPool) { p.Stop("w1") },
+		"exited":      func(p *workerPool) { must(p.t, p.workers[0].Exit(p.t.Context(), "workers")) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			handlers := append(oneSlot(time.Millisecond, time.Millisecond), unicast.NewMux(), returning(unicast.ErrBusy))
+			withWorkers(t, handlers, func(t *testing.T, p *workerPool) {
+				fault(p)
+				if counts, took := p.run(4, 5); counts["w2"] != 20 || took > time.Second/2 {
+					t.Errorf("%v in %v", counts, took)
+				}
+			})
+		})
+	}
+}
+
+func TestGroupRepeatsOnlyIdempotentJobs(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		options     []unicast.CallOption
+		kills, runs int
+	}{
+		{"at most once", nil, 1, 1},
+		{"idempotent", []unicast.CallOption{unicast.Idempotent}, 1, 2},
+		{"poison", []unicast.CallOption{unicast.Idempotent}, 4, 2},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			withWorkers(t, oneSlot(time.Second, time.Second, time.Second, time.Second), func(t *testing.T, p *workerPool) {
+				var member string
+				done := make(chan error, 1)
+				go func() {
+					var err error
+					member, err = p.send(c.options...)
+					done <- err
+				}()
+				var ran []string
+				for ; len(done) == 0; time.Sleep(100 * time.Millisecond) {
+					for _, w := range p.workers {
+						if w.Mail.GroupStats()["@workers"].Running > 0 && !slices.Contains(ran, w.Name()) {
+							if ran = append(ran, w.Name()); len(ran) <= c.kills {
+								p.Kill(w.Name())
+							}
+						}
+					}
+				}
+				e, failed := errors.AsType[*unicast.Error](<-done)
+				if len(ran) != c.runs || member != ran[c.runs-1] || failed != (c.kills >= c.runs) || failed && e.Outcome != unicast.Unknown {
+					t.Errorf("ran at %v, reported %q, error %v", ran, member, e)
+				}
+			})
+		})
+	}
+}
+
+func TestGroupPausesAFailingMember(t *testing.T) {
+	broken := returning(errors.New("disk full"))
+	withWorkers(t, []unicast.Handler{broken, broken}, func(t *testing.T, p *workerPool) {
+		if counts, took := p.run(1, 30); counts["HANDLER FAILED"] != 30 || took > time.Second/2 {
+			t.Errorf("when all fail: %v in %v", counts, took)
+		}
+		if n := p.workers[0].Mail.GroupStats()["@workers"].Failed + p.workers[1].Mail.GroupStats()["@workers"].Failed; n != 30 {
+			t.Errorf("30 messages ran %d times", n)
+		}
+		p.add(oneSlot(10 * time.Millisecond)...)
+		if counts, _ := p.run(2, 40); counts["w3"] < 74 {
+			t.Errorf("beside a sound member: %v", counts)
+		}
+	})
+}
+
+func TestGroupOwner(t *testing.T) {
+	withWorkers(t, oneSlot(time.Second, time.Second, time.Second), func(t *testing.T, p *workerPool) {
+		owners := func() (names []string) {
+			for key := range 1000 {
+				name, err := p.front.Mail.OwnerOf("@workers", fmt.Sprint(key))
+				must(t, err)
+				names = append(names, name)
+			}
+			return names
+		}
+		before := owners()
+		if got := strings.Join(before[:8], " "); got != "w2 w3 w2 w2 w1 w1 w1 w2" {
+			t.Errorf("the hash differs from that of other releases: %s", got)
+		}
+		p.add(oneSlot(time.Second)...)
+		after, moved := owners(), 0
+		for i := range after {
+			if after[i] != before[i] {
+				if moved++; after[i] != "w4" {
+					t.Fatalf("a key moved from %s to %s", before[i], after[i])
+				}
+			}
+		}
+		if moved < 210 || moved > 290 {
+			t.Errorf("%d of 1000 keys moved to the fourth member", moved)
+		}
+		key := slices.Index(after, "w4")
+		owner := unicast.Owner(fmt.Sprint(key))
+		if counts, _ := p.run(3, 1, owner); counts["w4"] != 3 {
+			t.Error(counts)
+		}
+		if _, took := p.run(1, 3, owner, unicast.Key("once")); took > 1100*time.Millisecond {
+			t.Errorf("one key took %v", took)
+		}
+		must(t, p.workers[3].Exit(t.Context(), "workers"))
+		if counts, _ := p.run(2, 1, owner); counts[before[key]] != 2 {
+			t.Errorf("after Exit: %v", counts)
+		}
+	})
+}
+
+func TestGroupErrors(t *testing.T) {
+	mux := unicast.NewMux()
+	must(t, mux.Route("orders", oneSlot(time.Minute)[0]))
+	withWorkers(t, []unicast.Handler{mux}, func(t *testing.T, p *workerPool) {
+		mail, ctx := p.front.Mail, t.Context()
+		for typo, meant := range map[string]string{"@wrokers": "@workers", "@role=wbe": "@role=web", "@web": "@role=web", "@w1": "w1"} {
+			wantUndelivered(t, mail.Send(ctx, typo, "", nil), cluster.ErrEmptyGroup, "did you mean "+meant)
+		}
+		wantUndelivered(t, mail.Send(ctx, "workers", "", nil), cluster.ErrUnknownNode, "did you mean @workers")
+		wantUndelivered(t, mail.Send(ctx, "@", "", nil), nil, "is empty")
+		wantUndelivered(t, mail.Send(ctx, "@workers", "", nil, unicast.Key("k")), nil, "give an owner")
+		wantUndelivered(t, mail.Send(ctx, "w1", "", nil, unicast.Owner("k")), nil, "is for a group")
+		if dials := mail.Stats().Dials; dials != 0 {
+			t.Errorf("%d dials for local errors", dials)
+		}
+		if p.front.Enter("role=web") == nil || p.front.Enter("a b") == nil {
+			t.Error("entered a tag, or an invalid name")
+		}
+		wantUndelivered(t, mail.Push(ctx, "@workers", "oders", nil), unicast.ErrNoListener, `did you mean "orders"`)
+		must(t, mail.Push(ctx, "@workers", "orders", nil))
+		wantUndelivered(t, mail.Send(ctx, "@workers", "orders", nil), unicast.ErrBusy, "no free slot at 1 of 1 members")
+		wantUndelivered(t, mail.Send(ctx, "@workers", "orders", nil, unicast.TTL(time.Second)), unicast.ErrExpired, "")
+
+		time.AfterFunc(time.Second, func() { p.front.Enter("late") })
+		must(t, p.workers[0].Cluster.WaitForNode(p.within(time.Hour), "@late", unicast.ServiceRep))
+	})
+}
+
+func TestGroupPushPingAndStream(t *testing.T) {
+	var pushes atomic.Int32
+	mux := unicast.NewMux()
+	must(t, mux.Func("*", func(_ context.Context, m unicast.Message) ([]byte, error) {
+		if m.Kind == codec.KindPush && m.Group == "@workers" && string(m.Body) == "hi" {
+			pushes.Add(1)
+		}
+		return nil, nil
+	}))
+	must(t, mux.RouteStream("*", unicast.StreamHandlerFunc(func(ctx context.Context, _ *unicast.Stream) error {
+		<-ctx.Done()
+		return nil
+	})))
+	withWorkers(t, []unicast.Handler{mux, unicast.Limit(1, mux), unicast.NewMux(), mux}, func(t *testing.T, p *workerPool) {
+		p.Kill("w4")
+		streams := make(map[string]int)
+		for range 6 {
+			must(t, p.front.Mail.Push(t.Context(), "@workers", "", []byte("hi")))
+			var member string
+			if _, err := p.front.Mail.Ping(t.Context(), "@workers", unicast.ReportNode(&member)); err != nil || member == "" {
+				t.Errorf("ping: %q, %v", member, err)
+			}
+			s, err := p.front.Mail.Stream(t.Context(), "@workers", "")
+			must(t, err)
+			streams[s.Node()]++
+		}
+		time.Sleep(time.Millisecond)
+		if pushes.Load() != 6 || streams["w1"] != 3 || streams["w2"] != 3 {
+			t.Errorf("%d pushes, streams %v", pushes.Load(), streams)
+		}
+	})
+}
+
+func TestGroupExitWaitsForItsJobs(t *testing.T) {
+	withWorkers(t, oneSlot(time.Second), func(t *testing.T, p *workerPool) {
+		must(t, p.front.Mail.Push(t.Context(), "@workers", "job", nil))
+		begun := time.Now()
+		if err := p.workers[0].Exit(p.within(time.Millisecond), "workers"); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("Exit while a job runs: %v", err)
+		}
+		must(t, p.workers[0].Exit(t.Context(), "@workers"))
+		if took := time.Since(begun); took < 990*time.Millisecond {
+			t.Errorf("Exit returned after %v", took)
+		}
+	})
+}
+
+func TestGroupWaitingJobsReachANewMember(t *testing.T) {
+	withWorkers(t, oneSlot(time.Hour), func(t *testing.T, p *workerPool) {
+		must(t, p.front.Mail.Push(t.Context(), "@workers", "job", nil))
+		var waiting sync.WaitGroup
+		waiting.Go(func() {
+			if counts, _ := p.run(3, 1); counts["w2"] != 3 {
+				t.Error(counts)
+			}
+		})
+		time.Sleep(time.Second)
+		p.add(oneSlot(time.Second)...)
+		waiting.Wait()
+	})
+}
+
+func TestGroupThroughARelay(t *testing.T) {
+	withWorkers(t, oneSlot(time.Second), func(t *testing.T, p *workerPool) {
+		p.Start(parley.Config{Name: "relay"})
+		p.CutLink("front", "w1")
+		if counts, took := p.run(3, 1); counts["w1"] != 3 {
+			t.Errorf("%v in %v", counts, took)
+		}
+	})
+}
+
+func TestGroupDispatch(t *testing.T) {
+	withWorkers(t, oneSlot(0, 0), func(t *testing.T, p *workerPool) {
+		for _, w := range p.workers {
+			must(t, w.Mail.Reserve("$test", func(ctx context.Context, _ string, body []byte) ([]byte, error) {
+				release, err := w.Mail.Slots("", "job").Acquire(ctx) // which the job holds already
+				if err == nil {
+					release()
+				}
+				return append(body, unicast.GroupOf(ctx)...), err
+			}))
+		}
+		errDisk := errors.New("disk full")
+		for want, j := range map[string]unicast.Job{
+			"w2@workers": {Group: "@workers", Avoid: []string{"w1"}},
+			"w1@label":   {Group: "@label", Members: []string{"w1"}, Avoid: []string{"w1"}},
+		} {
+			j.Topic, j.Reserved = "job", "$test"
+			j.Prepare = func(string) ([]byte, error) { return nil, errDisk }
+			_, _, err := p.front.Mail.Dispatch(t.Context(), j)
+			wantUndelivered(t, err, errDisk, "")
+			// The slot of that job is released, and does not merely lapse.
+			j.Prepare = func(member string) ([]byte, error) { return []byte(member), nil }
+			reply, member, err := p.front.Mail.Dispatch(p.within(100*time.Millisecond), j)
+			if string(reply) != want || member != want[:2] {
+				t.Errorf("%q from %q, %v; want %q", reply, member, err, want)
+			}
+		}
+	})
+}
+
+// issue returns a new identity directory.
+func issue(t *testing.T, ca *identity.Authority, name string) string {
+	dir := t.TempDir()
+	_, err := ca.Issue(dir, name, identity.Leaf{})
+	must(t, err)
+	must(t, os.WriteFile(filepath.Join(dir, identity.FileGossipKeys), []byte(strings.Repeat("Ab", 21)+"A=\n"), 0o600))
+	return dir
+}
+
+func TestGroupPolicy(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		ca, err := identity.NewAuthority("test", identity.AuthorityConfig{})
+		must(t, err)
+		start := func(name, policy string) *parley.Node {
+			dir := issue(t, ca, name)
+			must(t, os.WriteFile(filepath.Join(dir, identity.FilePolicy), []byte(policy), 0o600))
+			return c.Start(parley.Config{Name: name, Identity: dir, Handler: oneSlot(time.Second)[0],
+				Cluster: cluster.Config{Tags: map[string]string{"role": "web"}}})
+		}
+		p := &workerPool{Cluster: c, t: t, front: start("front", "node:w* enter @workers role=web")}
+		if err := p.front.Enter("workers"); !errors.Is(err, cluster.ErrMayNotEnter) {
+			t.Errorf("entered against its own policy: %v", err)
+		}
+		guest := start("guest", "node:* enter *")
+		must(t, guest.Enter("workers"))
+		p.awaitMember(p.front, guest)
+		for _, group := range []string{"@workers", "@role=web"} {
+			wantUndelivered(t, p.front.Mail.Send(t.Context(), group, "job", nil), cluster.ErrEmptyGroup, "policy")
+		}
+		w1 := start("w1", "node:front send job")
+		must(t, w1.Enter("workers"))
+		p.awaitMember(p.front, w1)
+		if counts, _ := p.run(3, 1); counts["w1"] != 3 {
+			t.Error(counts)
+		}
+		wantUndelivered(t, p.front.Mail.Push(t.Context(), "@workers", "job", make([]byte, 65<<10)), unicast.ErrForbidden, "")
+
+		must(t, os.WriteFile(filepath.Join(p.front.Cluster.Identity().Dir(), identity.FilePolicy), []byte("node:guest enter workers"), 0o600))
+		must(t, p.front.Cluster.ReloadIdentity())
+		if counts, _ := p.run(2, 1); counts["guest"] != 2 {
+			t.Errorf("with a new policy: %v", counts)
+		}
+	})
+}
+
+// More topics wait than the lines may take of Config.InFlight.
+func TestGroupPollsBeyondItsLines(t *testing.T) {
+	for _, inFlight := range [][2]int{{1, 256}, {8, 8}, {256, 8}} {
+		simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+			w := c.Start(parley.Config{Name: "w", Handler: oneSlot(100 * time.Millisecond)[0], Mail: unicast.Config{InFlight: inFlight[1]}})
+			must(t, w.Enter("workers"))
+			front := c.Start(parley.Config{Name: "front", Mail: unicast.Config{InFlight: inFlight[0]}})
+			var wg sync.WaitGroup
+			for topic := range 12 {
+				wg.Go(func() {
+					if err := front.Mail.Send(t.Context(), "@workers", fmt.Sprint(topic), nil); err != nil {
+						t.Error(inFlight, err)
+					}
+				})
+			}
+			wg.Wait()
+		})
+	}
+}
+
+// elastic is a handler whose slots can be replaced.
+type elastic struct {
+	unicast.Handler
+	slots atomic.Pointer[unicast.Slots]
+}
+
+func (e *elastic) Slots(_, _ string) *unicast.Slots { return e.slots.Load() }
+
+func TestGroupFollowsItsLimiter(t *testing.T) {
+	e := &elastic{Handler: returning(nil)}
+	withWorkers(t, []unicast.Handler{e}, func(t *testing.T, p *workerPool) {
+		for _, change := range []func(){func() { e.slots.Load().Resize(1) }, func() { e.slots.Store(nil) }} {
+			e.slots.Store(unicast.NewSlots(0))
+			time.AfterFunc(time.Second, change)
+			if counts, took := p.run(2, 1); counts["w1"] != 2 || took < time.Second || took > 1500*time.Millisecond {
+				t.Errorf("%v in %v", counts, took)
+			}
+		}
+	})
+}
+
+func TestGroupSlotOfAVanishedSenderLapses(t *testing.T) {
+	withWorkers(t, oneSlot(time.Second), func(t *testing.T, p *workerPool) {
+		must(t, p.front.Mail.Push(t.Context(), "@workers", "job", nil))
+		var waiting sync.WaitGroup
+		waiting.Go(func() { p.front.Mail.Send(t.Context(), "@workers", "job", nil) })
+		time.Sleep(time.Second / 2)
+		p.Cut("front")
+		must(t, p.workers[0].Mail.Send(p.within(2600*time.Millisecond), "@workers", "job", nil))
+		waiting.Wait()
+	})
+}
+
+func TestGroupFailsOverFromARelayedMember(t *testing.T) {
+	withWorkers(t, oneSlot(100*time.Millisecond, 100*time.Millisecond), func(t *testing.T, p *workerPool) {
+		p.CutLink("front", "w1")
+		if counts, _ := p.run(2, 50); counts["w1"] == 0 {
+			t.Fatal("nothing was relayed: ", counts)
+		}
+		p.Kill("w1")
+		time.Sleep(time.Second / 2) // until the reset is read
+		if counts, took := p.run(1, 4); counts["w2"] != 4 || took > time.Second {
+			t.Errorf("%v in %v", counts, took)
+		}
+	})
+}

@@ -1,0 +1,88 @@
+package identity
+
+import (
+	"bytes"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func noError[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func TestUnusableKeyIsNamed(t *testing.T) {
+	rsaKey := noError(rsa.GenerateKey(rand.Reader, 1024))
+	p384 := noError(ecdsa.GenerateKey(elliptic.P384(), rand.Reader))
+	for _, c := range []struct {
+		want string
+		file []byte
+	}{
+		{"an RSA key", encodePEM("RSA PRIVATE KEY", x509.MarshalPKCS1PrivateKey(rsaKey))},
+		{"an RSA key", noError(encodeKey(rsaKey))},
+		{"P-384", noError(encodeKey(p384))},
+		{"passphrase", encodePEM("ENCRYPTED PRIVATE KEY", []byte{1})},
+		{"passphrase", pem.EncodeToMemory(&pem.Block{Type: pemECKey, Headers: map[string]string{"Proc-Type": "4,ENCRYPTED"}})},
+		{"OPENSSH PRIVATE KEY", encodePEM("OPENSSH PRIVATE KEY", []byte{1})},
+		{"PUBLIC KEY", encodePEM("PUBLIC KEY", []byte{1})},
+		{"CERTIFICATE", encodePEM(pemCertificate, []byte{1})},
+		{"DER", noError(x509.MarshalPKCS8PrivateKey(p384))},
+		{"cut off", noError(encodeKey(p384))[:100]},
+		{"UTF-16", []byte("\xff\xfe-\x00")},
+		{"empty", nil},
+	} {
+		if _, err := parseKey("node.key", c.file); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("want %q in: %v", c.want, err)
+		}
+	}
+}
+
+func TestFilesFromWindowsEditors(t *testing.T) {
+	_, dirs := town(t, "shop", "a")
+	for name, text := range map[string]string{FileAuthority: "", FileCertificate: "", FileKey: "", FileRevoked: "node:b\n", FilePolicy: "node:c * *\n"} {
+		path := filepath.Join(dirs["a"], name)
+		b, _ := os.ReadFile(path)
+		if err := os.WriteFile(path, []byte("\ufeff"+strings.ReplaceAll(string(b)+text, "\n", "\r\n")), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	id := load(t, dirs["a"])
+	if _, err := id.Known("b 1"); !errors.Is(err, ErrRevoked) || !id.Allows(&Peer{Name: "c"}, "send", "t") {
+		t.Errorf("revoked and policy were misread: %v", err)
+	}
+}
+
+// Most PKIs put the issuer behind the leaf, and only the root into ca.crt.
+func TestIssuerInTheWrongFile(t *testing.T) {
+	issuer, dirs := town(t, "shop", "a")
+	root, _ := town(t, "root")
+	path := filepath.Join(dirs["a"], FileCertificate)
+	chain := bytes.Join([][]byte{noError(os.ReadFile(path)), encodePEM(pemCertificate, issuer.cert.Raw)}, nil)
+	err := errors.Join(Replace(path, 0o644, chain), Replace(filepath.Join(dirs["a"], FileAuthority), 0o644, encodePEM(pemCertificate, root.cert.Raw)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Load(dirs["a"]); !errors.Is(err, ErrStranger) || !strings.Contains(err.Error(), "append it to ca.crt") {
+		t.Error(err)
+	}
+}
+
+func TestReadersDoNotWaitForReload(t *testing.T) {
+	_, dirs := town(t, "shop", "a")
+	id := load(t, dirs["a"])
+	id.mu.Lock() // as Reload does while it reads a slow disk
+	defer id.mu.Unlock()
+	id.Changed()
+	noError(id.Open(noError(id.Seal("test")), "test"))
+}

@@ -1,0 +1,72 @@
+package identity
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+)
+
+// A short seal is the byte shortVersion, the fingerprint of the certificate, and the signature.
+const (
+	shortVersion = 2
+	shortHead    = 1 + sha256.Size
+
+	// shortPurpose is appended to the purpose, so that a carrier cannot turn one form of seal into the other.
+	shortPurpose = "\x00short"
+)
+
+// MaxShortSeal is the size of the largest short seal, in bytes.
+const MaxShortSeal = shortHead + maxECDSA
+
+// Fingerprint is the SHA-256 hash of a certificate in DER.
+type Fingerprint = [sha256.Size]byte
+
+// UnknownCertificateError means that a short seal names a certificate that this Identity has not seen.
+// Pass the certificate to [Identity.Remember] and open the seal again.
+type UnknownCertificateError struct{ Fingerprint Fingerprint }
+
+func (e *UnknownCertificateError) Error() string {
+	return fmt.Sprintf("its certificate (SHA-256 %x) has not arrived yet", e.Fingerprint)
+}
+
+// ShortSeal is like [Identity.Seal], but names the certificate by its fingerprint instead of including it.
+// A peer can open a short seal once it has seen the certificate, in a full seal or through [Identity.Remember].
+func (id *Identity) ShortSeal(purpose string, message ...[]byte) ([]byte, error) {
+	s := id.current.Load()
+	signature, err := s.sign(purpose+shortPurpose, message)
+	if err != nil {
+		return nil, err
+	}
+	sum := sha256.Sum256(s.leaf.Raw)
+	id.certificates.put(sum, s.leaf.Raw)
+	return slices.Concat([]byte{shortVersion}, sum[:], signature), nil
+}
+
+// Remember verifies a peer's certificate in DER and keeps it for opening short seals. At least the 8,192 most
+// recently used certificates are kept. Each use verifies the certificate against the current files.
+//
+// Errors: [*PeerError].
+func (id *Identity) Remember(der []byte) error {
+	if len(der) > maxLeaf {
+		return &PeerError{Err: errLargeLeaf}
+	}
+	_, err := id.verifyDER(id.current.Load(), slices.Clone(der))
+	return err
+}
+
+// Remembered returns the certificate with that fingerprint in DER, or nil.
+func (id *Identity) Remembered(f Fingerprint) []byte {
+	der, _ := id.certificates.get(f)
+	return slices.Clone(der)
+}
+
+func isShort(seal []byte) bool { return len(seal) >= shortHead && seal[0] == shortVersion }
+
+// verifyFingerprint is verifyDER for a remembered certificate.
+func (id *Identity) verifyFingerprint(s *state, f Fingerprint) (checked, error) {
+	der, ok := id.certificates.get(f)
+	if !ok {
+		return checked{}, &PeerError{Err: &UnknownCertificateError{f}}
+	}
+	return id.verifyDER(s, der)
+}

@@ -1,0 +1,42 @@
+package identity
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+	"testing"
+)
+
+// FuzzShortSeal checks that a short seal opens once its certificate is known, and that no variation of it does.
+func FuzzShortSeal(f *testing.F) {
+	signer, stranger, _ := fuzzed(f)
+	reader, err := Load(signer.Dir())
+	if err != nil {
+		f.Fatal(err)
+	}
+	short, err1 := signer.ShortSeal("test")
+	full, err2 := signer.Seal("test")
+	foreign, err3 := stranger.ShortSeal("test")
+	if err := errors.Join(err1, err2, err3); err != nil {
+		f.Fatal(err)
+	}
+	if _, err := reader.Open(short, "test"); !errors.As(err, new(*UnknownCertificateError)) {
+		f.Fatalf("before the certificate is known: %v", err)
+	}
+	if err := reader.Remember(signer.Certificate().Raw); err != nil {
+		f.Fatal(err)
+	}
+	if reader.Remember(stranger.Certificate().Raw) == nil {
+		f.Fatal("a certificate of another authority is remembered")
+	}
+	f.Add(short[1:])
+	f.Add(foreign[1:])
+	f.Add(short[1 : shortHead-1])
+	f.Add(slices.Concat(short[1:shortHead], full[len(full)-(len(short)-shortHead):])) // the signature of the full seal
+	f.Fuzz(func(t *testing.T, b []byte) {
+		seal := append([]byte{shortVersion}, b...)
+		if _, err := reader.Open(seal, "test"); (err == nil) != bytes.Equal(seal, short) {
+			t.Errorf("%x: %v", seal, err)
+		}
+	})
+}

@@ -1,0 +1,102 @@
+// Package await has the ways to wait that all layers share: for a change, for a time, and before a retry.
+package await
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Bell wakes all goroutines that wait for a change. The zero value is ready to use.
+type Bell struct{ next atomic.Pointer[chan struct{}] }
+
+// Next returns a channel that the next Ring closes.
+func (b *Bell) Next() <-chan struct{} {
+	for {
+		if next := b.next.Load(); next != nil {
+			return *next
+		}
+		b.next.CompareAndSwap(nil, new(make(chan struct{})))
+	}
+}
+
+// Ring announces a change. Without waiters it costs one atomic load.
+func (b *Bell) Ring() {
+	if next := b.next.Load(); next != nil && b.next.CompareAndSwap(next, nil) {
+		close(*next)
+	}
+}
+
+// Await waits until ok returns true. It returns false if a stop channel is closed first.
+// The caller holds mu, which guards the condition and is unlocked during the wait.
+func (b *Bell) Await(mu *sync.Mutex, stop1, stop2 <-chan struct{}, ok func() bool) bool {
+	for rung := true; !ok(); {
+		if !rung {
+			return false
+		}
+		next := b.Next()
+		mu.Unlock()
+		rung = false
+		select {
+		case <-next:
+			rung = true
+		case <-stop1:
+		case <-stop2:
+		}
+		mu.Lock()
+	}
+	return true
+}
+
+// Backoff spaces retries. The pause doubles from Min to Max, and jitter shortens it by up to a quarter.
+type Backoff struct{ Min, Max, pause time.Duration }
+
+// Pause returns the longest time that Next can return.
+func (b *Backoff) Pause() time.Duration { return min(max(b.Min, b.pause), b.Max) }
+
+// Next returns the next pause.
+func (b *Backoff) Next() time.Duration {
+	d := b.Pause()
+	b.pause = d + min(d, b.Max-d)
+	return d - rand.N(d/4+1)
+}
+
+// Reset returns to the shortest pause.
+func (b *Backoff) Reset() { b.pause = 0 }
+
+// Sleep pauses, and returns false if ctx has ended.
+func (b *Backoff) Sleep(ctx context.Context) bool { return Sleep(ctx, b.Next()) }
+
+// Sleep waits for d, and returns false if ctx has ended.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// Share returns a context that ends after that share of ctx's remaining time.
+func Share(ctx context.Context, share float64) (context.Context, context.CancelFunc) {
+	if end, ok := ctx.Deadline(); ok {
+		return context.WithTimeout(ctx, time.Duration(share*float64(time.Until(end))))
+	}
+	return context.WithCancel(ctx)
+}
+
+// Cause returns the error of a wait that ran out. It matches ctx's error and cause.
+// If ctx has not ended, a separate deadline has passed.
+func Cause(ctx context.Context) error {
+	err, cause := ctx.Err(), context.Cause(ctx)
+	switch {
+	case err == nil:
+		return context.DeadlineExceeded
+	case errors.Is(cause, err):
+		return cause
+	}
+	return fmt.Errorf("%w: %w", err, cause)
+}

@@ -1,0 +1,124 @@
+// Package meter has what the parts of a node measure beside their counters: durations, and the
+// use of limits. It depends on no metrics library.
+package meter
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Limit is a bound and its present use. It converts to status.Limit, which describes the fields.
+type Limit struct {
+	Name, Unit string
+	Used, Max  int64
+	Setting    string
+}
+
+// Count returns a limit on a number of things.
+func Count(name string, used, most int, setting string) Limit {
+	return Limit{name, "", int64(used), int64(most), setting}
+}
+
+// Bytes returns a limit on a size.
+func Bytes[N int | int64](name string, used, most N, setting string) Limit {
+	return Limit{name, "bytes", int64(used), int64(most), setting}
+}
+
+// Bounds are the upper bounds of a Histogram's buckets, in seconds.
+var Bounds = [...]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
+
+// Two readings of the clock cost as much as a small message. So only the first exactPerSecond
+// spans of each second are all timed. Of the rest one in stride is, and counts stride times.
+const (
+	exactPerSecond = 1000
+	strideBits     = 8
+	stride         = 1 << strideBits
+)
+
+var origin = time.Now()
+
+// Histogram counts durations. The zero value times no spans until the first Read, so a node
+// that nobody monitors never reads the clock for it.
+type Histogram struct {
+	share atomic.Uint64 // of stride spans this many are timed
+
+	mu      sync.Mutex
+	reading Reading
+	second  time.Duration // since origin: when exact was last reset
+	exact   int
+}
+
+// Reading is the content of a Histogram.
+type Reading struct {
+	Buckets [len(Bounds) + 1]uint64 // not cumulative; the last has no bound
+	Seconds float64                 // sum of all durations
+}
+
+// Span is a duration under way.
+type Span struct {
+	began  time.Duration // since origin
+	weight uint64        // 0: not timed
+}
+
+// Start begins a span. seq selects the samples: it is a counter or a random number.
+func (h *Histogram) Start(seq uint64) Span {
+	if h.share.Load() == 0 { // this much is inlined
+		return Span{}
+	}
+	return h.start(seq)
+}
+
+func (h *Histogram) start(seq uint64) (s Span) {
+	// Fibonacci hashing keeps the samples out of step with periodic traffic.
+	if share := h.share.Load(); seq*0x9e3779b97f4a7c15>>(64-strideBits) < share {
+		s = Span{time.Since(origin), stride / share}
+	}
+	return s
+}
+
+// Stop ends a span of h.
+func (h *Histogram) Stop(s Span) {
+	if s.weight != 0 {
+		h.stop(s)
+	}
+}
+
+func (h *Histogram) stop(s Span) {
+	now := time.Since(origin)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.add(now-s.began, s.weight)
+	if h.exact++; now-h.second >= time.Second {
+		h.timeAll(now)
+	} else if h.exact == exactPerSecond {
+		h.share.Store(1)
+	}
+}
+
+// Observe counts a duration that is known already. A negative one counts as zero.
+func (h *Histogram) Observe(d time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.add(max(d, 0), 1)
+}
+
+// Read returns the counts so far.
+func (h *Histogram) Read() Reading {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.timeAll(time.Since(origin)) // after a burst the next sample may be far away
+	return h.reading
+}
+
+func (h *Histogram) add(d time.Duration, weight uint64) {
+	i, _ := slices.BinarySearch(Bounds[:], d.Seconds())
+	h.reading.Buckets[i] += weight
+	h.reading.Seconds += d.Seconds() * float64(weight)
+}
+
+func (h *Histogram) timeAll(now time.Duration) {
+	h.second, h.exact = now, 0
+	h.share.Store(stride)
+}

@@ -1,0 +1,120 @@
+// Package pattern is the grammar of topic patterns, for routes and subscriptions.
+//
+// A final star matches the rest of a topic. Any other star is a whole token, and matches one token.
+// Dots separate tokens. Different patterns match different sets of topics.
+package pattern
+
+import (
+	"cmp"
+	"errors"
+	"iter"
+	"slices"
+	"strings"
+)
+
+// Check returns an error if a star of p is misplaced.
+func Check(p string) error {
+	for i := range len(p) - 1 {
+		if p[i] == '*' && (p[i+1] != '.' || i > 0 && p[i-1] != '.') {
+			return errors.New(`a star stands at the end, or for one whole token as in "orders.*.new"`)
+		}
+	}
+	return nil
+}
+
+// Match reports whether topic matches the valid pattern p.
+func Match(p, topic string) bool {
+	for {
+		literal, rest, star := strings.Cut(p, "*")
+		if !star {
+			return p == topic
+		}
+		after, ok := strings.CutPrefix(topic, literal)
+		if !ok || rest == "" {
+			return ok
+		}
+		dot := strings.IndexByte(after, '.')
+		if dot < 0 {
+			return false
+		}
+		p, topic = rest, after[dot:]
+	}
+}
+
+// Compare orders patterns that match one topic, the most specific first: the one whose first
+// differing star comes later, or is not final.
+func Compare(a, b string) int {
+	for {
+		headA, restA, starA := strings.Cut(a, "*")
+		headB, restB, starB := strings.Cut(b, "*")
+		switch {
+		case len(headA) != len(headB):
+			return cmp.Compare(len(headB), len(headA))
+		case !starA || !starB:
+			return cmp.Compare(len(a), len(b))
+		}
+		a, b = restA, restB
+	}
+}
+
+// Translate replaces the wildcards of NATS, MQTT and AMQP in p by the nearest valid pattern.
+// It returns p if there is none.
+func Translate(p string) string {
+	out := []byte(p)
+	boundary := func(i int) bool { return i < 0 || i == len(p) || p[i] == '.' || p[i] == '/' }
+	for i, c := range out {
+		if c != '>' && c != '#' && c != '+' || !boundary(i-1) || !boundary(i+1) {
+			continue
+		}
+		if out[i] = '*'; c != '+' || Check(string(out)) != nil {
+			return string(out[:i+1])
+		}
+	}
+	return string(out)
+}
+
+// Index finds values by the topics that their patterns match. The zero value is empty.
+type Index[V comparable] struct {
+	byHead map[string][]item[V] // by the text before the first star
+	heads  [256]uint16          // how many patterns have a head of each length
+}
+
+type item[V any] struct {
+	pattern string
+	value   V
+}
+
+// Add adds v under the valid pattern p, which has at most 255 bytes.
+func (x *Index[V]) Add(p string, v V) {
+	if x.byHead == nil {
+		x.byHead = make(map[string][]item[V])
+	}
+	head, _, _ := strings.Cut(p, "*")
+	x.byHead[head] = append(x.byHead[head], item[V]{p, v})
+	x.heads[len(head)]++
+}
+
+// Remove undoes Add.
+func (x *Index[V]) Remove(p string, v V) {
+	head, _, _ := strings.Cut(p, "*")
+	x.byHead[head] = slices.DeleteFunc(x.byHead[head], func(it item[V]) bool { return it == item[V]{p, v} })
+	if x.heads[len(head)]--; len(x.byHead[head]) == 0 {
+		delete(x.byHead, head)
+	}
+}
+
+// Matching yields the values whose patterns match topic.
+func (x *Index[V]) Matching(topic string) iter.Seq[V] {
+	return func(yield func(V) bool) {
+		for n := range min(len(topic)+1, len(x.heads)) {
+			if x.heads[n] == 0 {
+				continue
+			}
+			for _, it := range x.byHead[topic[:n]] {
+				if Match(it.pattern, topic) && !yield(it.value) {
+					return
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,52 @@
+package testwait
+
+import (
+	"flag"
+	"os"
+	"runtime"
+	"strconv"
+	"testing"
+)
+
+// Overlap lets n parallel tests run at once, also on fewer processors. It suits
+// tests that mostly wait. Call it from TestMain; a -parallel flag overrides it.
+func Overlap(n int) {
+	if !flag.Parsed() {
+		flag.Parse()
+	}
+	given := false
+	flag.Visit(func(f *flag.Flag) { given = given || f.Name == "test.parallel" })
+	if !given {
+		_ = flag.Set("test.parallel", strconv.Itoa(max(n, runtime.GOMAXPROCS(0))))
+	}
+}
+
+// Long reports whether PARLEY_TEST_LONG asks for the long forms of tests.
+// They may take long, but must pass on a busy machine like all others.
+func Long() bool { return enabled("PARLEY_TEST_LONG") }
+
+// LongOnly skips the test unless [Long] is true.
+func LongOnly(t testing.TB) {
+	t.Helper()
+	if !Long() {
+		t.Skip("long form: set PARLEY_TEST_LONG=1")
+	}
+}
+
+// Size returns long if [Long] is true, and short otherwise.
+func Size[T any](short, long T) T {
+	if Long() {
+		return long
+	}
+	return short
+}
+
+// Timed reports whether PARLEY_TEST_TIMED says that the machine is otherwise idle.
+// Only then may a test fail because something took too much real time.
+// The Makefile's long runs set it; CI does not.
+func Timed() bool { return enabled("PARLEY_TEST_TIMED") }
+
+func enabled(variable string) bool {
+	v := os.Getenv(variable)
+	return v != "" && v != "0"
+}

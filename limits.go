@@ -1,0 +1,49 @@
+package parley
+
+import (
+	"sync"
+
+	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/status"
+)
+
+// Limits returns the bounds at which the node rejects or delays work, and their
+// present use. Caches, which are full in normal operation, are left out.
+func (n *Node) Limits() []status.Limit {
+	casts := n.Broadcast.Stats()
+	usage := append(n.Cluster.Usage(), n.Mail.Usage()...)
+	usage = append(usage,
+		meter.Count("broadcast_queue", casts.QueueMessages, casts.MaxQueueMessages, ""),
+		meter.Bytes("broadcast_queue_bytes", casts.QueueBytes, casts.MaxQueueBytes, ""))
+	usage = append(usage, n.Topics.Usage()...)
+	if n.Outbox != nil {
+		usage = append(usage, n.Outbox.Usage()...)
+	}
+	if n.Inbox != nil {
+		usage = append(usage, n.Inbox.Usage()...)
+	}
+	limits := make([]status.Limit, len(usage))
+	for i, u := range usage {
+		limits[i] = status.Limit(u)
+	}
+	n.moreLimits.mu.Lock()
+	sources := n.moreLimits.all
+	n.moreLimits.mu.Unlock()
+	for _, read := range sources {
+		limits = append(limits, read()...)
+	}
+	return limits
+}
+
+// AddLimits adds the program's own bounds to [Node.Limits], and so to metrics, alerts
+// and "parley doctor". Their names must be unique. read may be called concurrently.
+func (n *Node) AddLimits(read func() []status.Limit) {
+	n.moreLimits.mu.Lock()
+	defer n.moreLimits.mu.Unlock()
+	n.moreLimits.all = append(n.moreLimits.all, read)
+}
+
+type limitSources struct {
+	mu  sync.Mutex
+	all []func() []status.Limit
+}

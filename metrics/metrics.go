@@ -1,0 +1,149 @@
+// Package metrics exports a node's figures to Prometheus.
+//
+//	prometheus.MustRegister(metrics.Collector(node))
+//
+// All names begin with parley_. They are those of "parley agent --monitor", so the dashboards and
+// alert rules in deploy/ fit a service that embeds a node. For several nodes in one process,
+// register each through [prometheus.WrapRegistererWith].
+//
+// Counters are read at a scrape and add nothing to the cost of a message. Durations are measured
+// from the call of [Collector] on. Beyond 1,000 a second for a histogram they are sampled and
+// weighted, so its count is then an estimate; parley_sent_total and parley_received_total are exact.
+//
+// No other library package of Parley imports Prometheus' client.
+package metrics
+
+import (
+	"errors"
+	"math"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Collector returns the metrics of a node. The number of series does not grow with peers or topics.
+// The collector also works after the node has ended.
+func Collector(node *parley.Node) prometheus.Collector {
+	c := new(collector)
+	c.addCluster(node.Cluster)
+	c.addMail(node.Mail)
+	c.addLimits(node)
+	addStats(c, "parley_broadcast_", broadcastRows, node.Broadcast.Stats)
+	addStats(c, "parley_topic_", topicRows, node.Topics.Stats)
+	if node.Outbox != nil {
+		c.addOutbox(node.Outbox)
+	}
+	if node.Inbox != nil {
+		addStats(c, "parley_inbox_", inboxRows, node.Inbox.Stats)
+	}
+	return c
+}
+
+// PeerCollector returns the metrics parley_peer_*, which have a series for each peer. Series
+// that are zero are left out. Scraping it on all of N nodes makes some N² series, so give it a
+// registry of its own.
+func PeerCollector(node *parley.Node) prometheus.Collector {
+	c := new(collector)
+	peers := newTable[unicast.PeerStats](c, "parley_peer_", peerRows, "peer").Sparse()
+	rtt := c.gauge("parley_peer_rtt_seconds", "Median round trip of the latest gossip probes.", "peer")
+	c.add(func(ch sink) {
+		for _, p := range node.Mail.Stats().Peers {
+			peers.Collect(ch, p, p.Node)
+		}
+		for name, trip := range node.Cluster.RoundTrips() {
+			rtt(ch, trip.Median.Seconds(), name)
+		}
+	})
+	return c
+}
+
+// SocketCollector returns the metrics parley_socket_* of an SP socket, with name as the label socket.
+func SocketCollector(name string, socket interface{ Stats() sp.Stats }) prometheus.Collector {
+	c := new(collector)
+	addStats(c, "parley_socket_", socketRows, socket.Stats)
+	return prometheus.WrapCollectorWith(prometheus.Labels{"socket": name}, c)
+}
+
+func (c *collector) addCluster(node *cluster.Node) {
+	addStats(c, "parley_", clusterRows, node.Stats)
+	info := c.gauge("parley_node_info", "The node's name; always 1.", "name")
+	seeds := c.gauge("parley_seeds_failing", "Seeds whose latest attempt failed.")
+	expiry := c.gauge("parley_certificate_expiry_seconds", "Time until this node's certificate expires.")
+	ages := c.histogram("parley_gossip_age_seconds", "Age of a change of a member's signed record on arrival, including the offset of the clocks.")
+	c.add(func(ch sink) {
+		info(ch, 1, node.Name())
+		var failing float64
+		for _, s := range node.Seeds() {
+			if s.Err != nil && !errors.Is(s.Err, cluster.ErrSelf) {
+				failing++
+			}
+		}
+		seeds(ch, failing)
+		if id := node.Identity(); id != nil {
+			expiry(ch, time.Until(id.Certificate().NotAfter).Seconds())
+			ages(ch, node.GossipAges())
+		}
+	})
+}
+
+func (c *collector) addMail(mail *unicast.Messenger) {
+	stats := newTable[unicast.Stats](c, "parley_", mailRows)
+	endpoints := newTable[sp.Stats](c, "parley_endpoint_", socketRows, "endpoint")
+	groups := newTable[unicast.GroupStats](c, "parley_group_", groupRows, "group")
+	c.add(func(ch sink) {
+		s := mail.Stats()
+		stats.Collect(ch, s)
+		endpoints.Collect(ch, s.RepListener, "rep")
+		endpoints.Collect(ch, s.PullListener, "pull")
+		endpoints.Collect(ch, s.PlainRepListener, "plain_rep")
+		endpoints.Collect(ch, s.PlainPullListener, "plain_pull")
+		for name, group := range mail.GroupStats() {
+			groups.Collect(ch, group, name)
+		}
+	})
+	sending := c.histogram("parley_send_seconds", "Duration of calls, whatever their outcome.", "kind")
+	handling := c.histogram("parley_handler_seconds", "Duration of handlers.", "kind")
+	for _, kind := range []codec.Kind{codec.KindPush, codec.KindSend, codec.KindRequest} {
+		mail.Timings(kind) // starts the timing
+		c.add(func(ch sink) {
+			calls, handlers := mail.Timings(kind)
+			handling(ch, handlers, kind.String())
+			if kind != codec.KindPush {
+				sending(ch, calls, kind.String())
+			}
+		})
+	}
+}
+
+func (c *collector) addLimits(node *parley.Node) {
+	most := c.gauge("parley_limit", "A bound at which the node rejects or delays work.", "limit")
+	used := c.gauge("parley_limit_used", "The present use of a bound.", "limit")
+	c.add(func(ch sink) {
+		for _, l := range node.Limits() {
+			most(ch, float64(l.Max), l.Name)
+			used(ch, float64(l.Used), l.Name)
+		}
+	})
+}
+
+func (c *collector) addOutbox(box *outbox.Outbox) {
+	addStats(c, "parley_outbox_", outboxRows, box.Stats)
+	oldest := c.gauge("parley_outbox_oldest_seconds", "Age of the oldest waiting message; 0 without one, NaN if the file cannot be read.")
+	c.add(func(ch sink) {
+		switch put, err := box.Oldest(); {
+		case err != nil:
+			oldest(ch, math.NaN()) // an invalid metric would fail the whole scrape
+		case put.IsZero():
+			oldest(ch, 0)
+		default:
+			oldest(ch, max(0, time.Since(put).Seconds()))
+		}
+	})
+}

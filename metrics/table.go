@@ -1,0 +1,196 @@
+package metrics
+
+import "github.com/parley-mesh/parley/internal/statstable"
+
+// These tables have a row for every field of every Stats; statstable.Row explains the notation.
+// The series of one metric are disjoint, so their sum has a meaning.
+
+const excused = statstable.Excused
+
+// clusterRows export cluster.Stats as parley_*.
+var clusterRows = []statstable.Row{
+	{"members", "{status:Alive,Left,Failed}", "Members that this node lists, itself included."},
+	{"observers", "Observers", "Live temporary nodes."},
+	{"health_score", "HealthScore", "0 when healthy; higher when this node or its network is slow."},
+	{"metadata_bytes", "MetadataBytes", "Size of this node's gossiped record."},
+	{"records_rejected_total", "Rejected.{reason:Metadata,Name,Address,Protocol,Members,Departed,Unsigned,Proof,Stale,Certificate}", "Member records rejected."},
+	{"name_conflicts_total", "Conflicts", "Running nodes met under this node's name."},
+	{"rejoin_attempts_total", "RejoinAttempts", "Background attempts to reach a seed or a failed member."},
+	{"rejoin_successes_total", "RejoinSuccesses", "Background attempts that succeeded."},
+	{"repairs_total", "Repairs", "State exchanges because a peer's member list differed."},
+	{"liveness_checks_total", "Asked", "Liveness checks sent."},
+	{"pauses_total", "Sleeps", "Times that the process was paused or the clock jumped ahead."},
+	{"log_lines_dropped_total", "LogDropped", "Log lines dropped because the logger was slow."},
+	{"events_dropped_total", "EventsDropped", "Membership events that slow readers lost."},
+	{"gossip_accepted_total", "{origin:GossipSent=own,GossipRelayed=relayed}", "Messages accepted for gossip."},
+	{"gossip_alone_total", "GossipAlone", "Messages accepted for gossip while no peer was alive."},
+	{"gossip_received_total", "GossipReceived", "Gossip messages delivered here."},
+	{"gossip_dropped_total", "{reason:GossipBusy=busy,GossipDropped=queue_full,InboundDropped=slow_consumer,InboundIgnored=no_consumer,Malformed,StateTooLarge}", "Gossip messages and states rejected or dropped."},
+	{"gossip_queue", "{direction:GossipQueued=out,InboundQueued=in}", "Gossip messages queued."},
+	{"gossip_direct_total", "{outcome:ReliableSent=ok,ReliableFailed=failed}", "Messages sent on a gossip stream."},
+	{"gossip_rejected_total", "{kind:StreamsRefused=stream,PacketsRefused=packet}", "Gossip traffic that was malformed or over a limit."},
+	{"gossip_handshakes", "Strangers.Pending", "Gossip handshakes under way."},
+	{"strangers_total", "Strangers.{kind:PlainPackets,SealedPackets,ForeignPackets,PlainStreams,ForeignStreams,MuteStreams,SurplusStreams}", "Gossip traffic that failed authentication."},
+	{"certificate_rejected_timestamp_seconds", "Refusal.Time", "When a peer last rejected this node's certificate; 0 once one accepts it."},
+	{excused, "Refusal.{Node,Reason,Remedy}", "Text, which parley info shows."},
+	{"services", "Services.{owner:Own=self,Known=peers}", "Own services, and those fetched from peers."},
+	{"services_fetched_bytes", "Services.Bytes", "Memory of the fetched services."},
+	{"services_foreign_total", "Services.Elsewhere", "Services offered at a host that is not allowed."},
+	{"service_queries_sent_total", "Services.Asked", "Service queries sent."},
+	{"service_answers_total", "Services.{result:Learned,Lost,Rejected,Unasked}", "Answers to this node's service queries."},
+	{"service_queries_received_total", "Services.{result:Served,Unsent,Busy,FromStrangers}", "Service queries of peers."},
+	{"service_answer_bytes_total", "Services.{direction:LearnedBytes=in,ServedBytes=out}", "Size of the answers to service queries."},
+}
+
+const (
+	sentKinds     = "{kind:Push,Send,Request,Ping}."
+	receivedKinds = "{kind:Push,Send,Request,Ping,PlainRequest,PlainPush}."
+)
+
+// mailRows export unicast.Stats as parley_*.
+var mailRows = []statstable.Row{
+	{"sent_total", sentKinds + "{outcome:OK,NotDelivered,Unknown,HandlerFailed}", "Calls that returned."},
+	{excused, sentKinds + "Sent", "The sum of the outcomes."},
+	{"sent_bytes_total", sentKinds + "BytesSent", "Size of the bodies sent."},
+	{"retries_total", sentKinds + "Retried", "Attempts after the first."},
+	{"resent_total", sentKinds + "Resent", "Retries of messages that may have arrived before."},
+	{excused, "{PlainRequest,PlainPush}.{Sent,OK,NotDelivered,Unknown,HandlerFailed,BytesSent,Retried,Resent}", "Nodes send no plain messages."},
+	{"arrived_total", receivedKinds + "Received", "Messages that arrived, including those still being handled."},
+	{"received_total", receivedKinds + "{result:Handled,HandlerErrors=handler_error,HandlerPanics=handler_panic,Timeouts=timeout,RepliesTooLarge=reply_too_large," +
+		"NoListener,Busy,WrongNode,Closing,Unproven,Forbidden,Duplicates=duplicate,Expired,Overtaken,Forgotten}", "Messages received, by what became of them."},
+	{"received_bytes_total", receivedKinds + "BytesReceived", "Size of the bodies received."},
+	{"unreadable_total", "{reason:NotUnderstood,Foreign}", "Received messages without a valid envelope."},
+	{"cancellations_received_total", "Canceled", "Cancellations received."},
+	{"cancellations_unsent_total", "CancelsUnsent", "Cancellations that did not reach the peer."},
+	{"headers_dropped_total", "HeadersDropped", "Attempts sent without their headers, to or through an older release."},
+	{"accepted_lost_total", "AcceptedLost", "Accepted messages still queued when the mailbox closed."},
+	{"calls_in_flight", "InFlight", "Calls in progress."},
+	{"handlers_running", "Handling", "Handlers in progress."},
+	{"pushes_queued", "PushesQueued", "Pushes not yet written."},
+	{"pushes_queued_bytes", "PushesQueuedBytes", "Size of the pushes not yet written."},
+	{"pushes_lost_total", "PushesLost.{reason:ConnectionLost,NodeGone,Closed}", "Queued pushes that were never written."},
+	{"pushes_lost_bytes_total", "PushesLost.Bytes", "Size of the lost pushes."},
+	{"connections", "Connections", "Open outgoing connections."},
+	{"dials_total", "Dials", "Attempts to connect to a mailbox."},
+	{"dial_failures_total", "DialFailures", "Attempts to connect that failed."},
+	{"connections_closed_total", "{reason:Evictions=evicted,IdleClosed=idle,Lost,SilentLinks=silent}", "Outgoing connections that ended."},
+	{"heartbeats_total", "Heartbeats", "Liveness checks of silent connections."},
+	{"unresponsive_total", "Unresponsive", "Times that a peer failed its heartbeats."},
+	{"relayed_total", "Relay.{role:Sent,PassedOn=forwarded,Refused=rejected,Arrived}", "Messages that took the way through a third node."},
+	{"streams", "Streams.Open", "Open streams."},
+	{"stream_buffered_bytes", "Streams.{direction:Waiting=in,Queued=out}", "Stream data not yet read, or not yet acknowledged."},
+	{"streams_opened_total", "Streams.{direction:Opened=out,Accepted=in}", "Streams opened."},
+	{"stream_open_failures_total", "Streams.{direction:NotOpened=out,Refused=in}", "Streams that were not opened."},
+	{"streams_ended_total", "Streams.{result:Finished,Lost,TimedOut,Reset,Damaged}", "Streams that ended."},
+	{"stream_messages_total", "Streams.{direction:MessagesSent=out,MessagesReceived=in}", "Messages on streams."},
+	{"stream_bytes_total", "Streams.{direction:BytesSent=out,BytesReceived=in}", "Size of the messages on streams."},
+	{"stream_frames_total", "Streams.{direction:FramesSent=out,FramesReceived=in}", "Frames of streams."},
+	{"stream_frames_resent_total", "Streams.FramesResent", "Frames sent again."},
+	{"stream_frames_dropped_total", "Streams.{reason:FramesAgain=duplicate,FramesUnknown=unknown,FramesRefused=malformed}", "Received frames that were dropped."},
+	{excused, "Peers", "See peerRows."},
+	{excused, "{RepListener,PullListener,PlainRepListener,PlainPullListener}", "See socketRows."},
+}
+
+// groupRows export unicast.GroupStats as parley_group_*, for the groups that the node is in.
+var groupRows = []statstable.Row{
+	{"slots", "Slots", "Messages that the node handles at once; 0 without a limit."},
+	{"running", "Running", "Handlers in progress."},
+	{"waiting", "Waiting", "Senders in line for a slot."},
+	{"received_total", "{result:Handled,Failed,Rejected}", "Messages for the group; rejected ones went back to their sender."},
+}
+
+// peerRows export unicast.PeerStats as parley_peer_*.
+var peerRows = []statstable.Row{
+	{excused, "Node", "The label peer."},
+	{"connections", "Connections", "Open connections to the peer."},
+	{"heard_timestamp_seconds", "Heard", "When a connection to the peer was last read."},
+	{"unresponsive_timestamp_seconds", "Unresponsive", "When the peer stopped answering; absent while it answers."},
+	{"pushes_lost_total", "PushesLost.{reason:ConnectionLost,NodeGone,Closed}", "Pushes for the peer that were never written."},
+	{"pushes_lost_bytes_total", "PushesLost.Bytes", "Size of those pushes."},
+	{"pushes_dropped_total", "PushesDropped.{reason:Duplicates=duplicate,Overtaken,NoListener,Busy,WrongNode,Unproven,Forbidden,HandlerFailed}", "Pushes of the peer that were not handled."},
+}
+
+// socketRows export sp.Stats: as parley_endpoint_* for the mailbox, and as parley_socket_*.
+var socketRows = []statstable.Row{
+	{"connections", "{state:Pipes=open,Pending=handshake,Dialing}", "Connections."},
+	{"messages_in_progress", "Handling", "Messages at the handler, or outstanding requests."},
+	{"messages_unsent", "Unsent", "Messages not yet written."},
+	{"connections_opened_total", "{direction:Dialed=out,Accepted=in}", "Connections established."},
+	{"connection_failures_total", "{step:DialFailures=dial,AcceptErrors=accept}", "Failures to dial or accept."},
+	{"handshake_failures_total", "HandshakeFailed", "Connections that did not complete the handshake."},
+	{"unidentified_total", "Unidentified", "Connections rejected for their identity."},
+	{"over_limit_total", "Refused", "Connections rejected at any limit."},
+	{"over_sublimit_total", "{limit:OverPending=handshakes,OverPerPeer=per_peer}", "Connections rejected at a limit other than that of all connections."},
+	{"stalls_total", "Stall", "Peers disconnected because they did not read."},
+	{"messages_total", "{direction:MessagesIn=in,MessagesOut=out}", "SP messages."},
+	{"bytes_total", "{direction:BytesIn=in,BytesOut=out}", "Size of the SP messages."},
+	{"dropped_total", "{reason:TooLarge,Malformed,Dropped=unhandled,RepliesLost=reply_lost,LateReplies=late_reply,Filtered,Expired,Skipped,Unheard,SendLost,Declined}", "Messages rejected or dropped."},
+	{"resent_total", "Resent", "Messages sent again after a lost connection."},
+	{"panics_total", "Panics", "Panics recovered."},
+}
+
+// broadcastRows export broadcast.Stats as parley_broadcast_*.
+var broadcastRows = []statstable.Row{
+	{"sent_total", "{kind:GossipSent=best_effort,ReliableSent=reliable}", "Broadcasts sent."},
+	{"unsent_total", "{kind:GossipRefused=best_effort,ReliableRefused=reliable}", "Calls that sent nothing."},
+	{"recipients_total", "{outcome:MembersHandled=handled,MembersWritten=written,MembersFailed=failed}", "Recipients of reliable broadcasts."},
+	{"received_total", "{kind:GossipReceived=best_effort,ReliableReceived=reliable}", "Broadcasts of peers, each counted once."},
+	{"duplicates_total", "{kind:GossipDuplicates=best_effort,ReliableDuplicates=reliable}", "Further copies of broadcasts."},
+	{"relayed_total", "{outcome:GossipRelayed=ok,RelaysDropped=dropped}", "Best-effort broadcasts to pass on."},
+	{"caught_up_total", "CaughtUp", "Broadcasts that arrived by a state exchange."},
+	{"handled_total", "Handled", "Handler calls."},
+	{"handler_errors_total", "HandlerErrors", "Handler calls that failed or panicked."},
+	{"handler_panics_total", "HandlerPanics", "Handler calls that panicked."},
+	{"unhandled_total", "{reason:Skipped,Busy,Expired,Dropped,Malformed,Forbidden}", "Received broadcasts that were rejected or dropped."},
+	{"unverified_total", "{reason:Unproven,Old}", "Malformed broadcasts whose signature or time was wrong."},
+	{"messages", "{state:QueueMessages=queued,QueueWaiting=waiting,RecentMessages=recent}", "Broadcasts in memory."},
+	{"memory_bytes", "{state:QueueBytes=queued,RecentBytes=recent}", "Size of the broadcasts in memory."},
+	{excused, "{MaxQueueMessages,MaxQueueBytes}", "See parley_limit."},
+	{excused, "{MaxMessage,MaxGossip,Fanout}", "Settings of one call, which have no present use."},
+}
+
+// topicRows export pubsub.Stats as parley_topic_*.
+var topicRows = []statstable.Row{
+	{"published_total", "Published", "Messages published by this node."},
+	{"incomplete_total", "Incomplete", "Messages published while a member's subscriptions were not known."},
+	{"copies_total", "{outcome:Sent,Dropped}", "Copies of published messages, one for each node and group."},
+	{"interest_calls_total", "{kind:Fetches=fetch,Notified=notify}", "Calls that keep publishers informed of subscriptions."},
+	{"received_total", "{result:Received=accepted,Unmatched,Forbidden}", "Copies that arrived here."},
+	{"deliveries_total", "{result:Handled,Failed,Missed}", "Messages for this node's subscriptions, once for each."},
+	{"subscriptions", "Subscriptions", "Open subscriptions."},
+	{"patterns", "Patterns", "Distinct pairs of pattern and group among the subscriptions."},
+	{"kept", "Kept", "Topics whose last message this node keeps."},
+	{"kept_bytes", "KeptBytes", "Size of the kept messages."},
+}
+
+// outboxRows export outbox.Stats as parley_outbox_*.
+var outboxRows = []statstable.Row{
+	{"messages", "{state:Pending,Dead}", "Waiting messages and dead letters."},
+	{"size_bytes", "{state:PendingBytes=pending,DeadBytes=dead}", "Size of the waiting messages and dead letters."},
+	{"receivers", "Receivers", "Receivers with waiting messages."},
+	{"keys", "Keys", "Idempotency keys remembered."},
+	{"puts_total", "{outcome:Puts=ok,PutsFailed=failed}", "Calls of Put."},
+	{"commits_total", "{outcome:Commits=ok,CommitsFailed=failed}", "Transactions."},
+	{"batches_total", "Batches", "Batches sent."},
+	{"batches_unanswered_total", "Unanswered", "Batches without an answer."},
+	{"delivered_total", "Delivered", "Messages acknowledged as handled."},
+	{"handler_errors_total", "Failures", "Handler errors that receivers reported."},
+	{"dead_letters_total", "{reason:Expired,Failed}", "Messages that became dead letters."},
+	{"lost_total", "{reason:Vanished,Dropped,Missed}", "Messages lost: to damage, as old dead letters, or by an inbox."},
+	{"damaged_total", "Damaged", "Damaged items found on disk."},
+	{"lost_attempts_total", "Lost", "Attempts whose member of a group went away without a result."},
+	{"recoveries_total", "{reason:Salvaged,Diverged}", "Recoveries from a damaged or outdated file."},
+	{"interventions_total", "{action:Removed,Retried}", "Messages removed or retried on request."},
+}
+
+// inboxRows export outbox.InboxStats as parley_inbox_*.
+var inboxRows = []statstable.Row{
+	{"waiting_bytes", "Waiting", "Size of the batches queued or being handled."},
+	{"streams", "Streams", "Streams of senders remembered."},
+	{"streams_evicted_total", "Forgotten", "Streams evicted for newer ones."},
+	{"received_total", "{result:Handled,Duplicates=duplicate,Failures=handler_error,NotNow,Forbidden,Expired,Skipped}", "Deliveries from outboxes."},
+	{"missed_total", "Missed", "Messages that this inbox had acknowledged and has lost."},
+	{"batches_rejected_total", "{reason:Busy,Malformed}", "Batches rejected."},
+	{"commits_total", "{outcome:Commits=ok,CommitsFailed=failed}", "Transactions."},
+	{"damaged_total", "Damaged", "Damaged items found on disk."},
+}

@@ -1,0 +1,148 @@
+package outbox
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// bucketAssignments maps idKey to assignment. It is created with the first message for a group.
+var bucketAssignments = []byte("assignments")
+
+// assignment is the delivery state of a message for a group, on disk. The member is recorded
+// before it can see the message, so that after a crash the Outbox knows which one to ask.
+type assignment struct {
+	member   string // that may have the message now; "": none
+	instance uint64 // of that member
+	attempt  uint64
+	failures uint32
+	doubtful bool   // an earlier attempt was lost, and may have been handled
+	text     string // why the last attempt ended
+}
+
+const assignmentSize = 8 + 8 + 4 + 1 + 1
+
+func (a *assignment) encode(id ID) []byte {
+	b := binary.BigEndian.AppendUint64(make([]byte, sealSize), a.instance)
+	b = binary.BigEndian.AppendUint64(b, a.attempt)
+	b = binary.BigEndian.AppendUint32(b, a.failures)
+	b = append(b, bitIf(a.doubtful, 1), byte(len(a.member)))
+	b = append(append(b, a.member...), a.text[:min(len(a.text), maxFailText)]...)
+	return seal("assignment "+id.String(), b)
+}
+
+// readAssignment returns the zero assignment for a message that has none, and a doubtful one
+// in place of a damaged one.
+func readAssignment(tx *bbolt.Tx, id ID) assignment {
+	value := lookup(tx.Bucket(bucketAssignments), idKey(id))
+	if value == nil {
+		return assignment{}
+	}
+	b, err := unseal("the record of its member", "assignment "+id.String(), value, assignmentSize)
+	if err != nil {
+		return assignment{doubtful: true, text: err.Error()}
+	}
+	end := min(assignmentSize+int(b[21]), len(b))
+	return assignment{
+		instance: binary.BigEndian.Uint64(b), attempt: binary.BigEndian.Uint64(b[8:]), failures: binary.BigEndian.Uint32(b[16:]),
+		doubtful: b[20] != 0, member: string(b[assignmentSize:end]), text: string(b[end:]),
+	}
+}
+
+func (c *change) writeAssignment(id ID, a assignment) {
+	must(ensureBucket(c.tx, bucketAssignments).Put(idKey(id), a.encode(id)))
+}
+
+// dropAssignment is for a message that leaves the queue of a group.
+func (c *change) dropAssignment(id ID) {
+	c.then(func() { c.o.wakeTask(id) })
+	must(ensureBucket(c.tx, bucketAssignments).Delete(idKey(id)))
+}
+
+// deliverable returns a copy of a message that no member has, if it is due another attempt.
+// Otherwise it sets the message aside, if that is still in its queue, and returns nil.
+func (c *change) deliverable(id ID, a assignment) *record {
+	s := queued(c.tx, id)
+	if s.value == nil {
+		return nil
+	}
+	r, err := decodeRecord(id, bytes.Clone(s.value))
+	reason, text := Failed, a.text
+	switch {
+	case err != nil:
+		c.damagedRecord(s, err)
+		return nil
+	case r.once && (a.doubtful || a.failures > 0):
+	case int64(a.failures) >= int64(c.o.cfg.MaxAttempts):
+		text = fmt.Sprintf("%d attempts failed, the last at %s", a.failures, a.text)
+	case r.expires > 0 && r.expires <= c.o.clock.now():
+		reason, text = Expired, fmt.Sprintf("its time to live of %v ended while it waited for a member", r.ttl)
+		if a.text != "" {
+			text += "; " + a.text
+		}
+	default:
+		return &r
+	}
+	if a.doubtful {
+		reason, text = Unknown, text+"; it may have been handled"
+	}
+	c.setAside(s, reason, text)
+	return nil
+}
+
+// assign records that the message goes to member, and returns it. nil means that it has left its queue.
+func (c *change) assign(id ID, member string, instance, attempt uint64) *record {
+	a := readAssignment(c.tx, id)
+	r := c.deliverable(id, a)
+	if r != nil {
+		a.member, a.instance, a.attempt = member, instance, attempt
+		c.writeAssignment(id, a)
+	}
+	return r
+}
+
+// endAttempt records the result of an attempt, and reports whether the message needs another.
+func (c *change) endAttempt(id ID, member string, result codec.OutboxResult) (again bool) {
+	s := queued(c.tx, id)
+	if s.value == nil {
+		return false
+	}
+	a := readAssignment(c.tx, id)
+	switch result.State {
+	case codec.AttemptHandled:
+		c.count(&c.o.stats.Delivered, 1)
+		c.dequeue(s)
+		return false
+	case codec.AttemptFailed:
+		c.count(&c.o.stats.Failures, 1)
+		a.failures++
+	case codec.AttemptLost:
+		c.count(&c.o.stats.Lost, 1)
+		a.failures++ // the message may be what kills its members
+		a.doubtful = true
+	}
+	a.member, a.text = "", member+": "+result.Text
+	if again = c.deliverable(id, a) != nil; again {
+		c.writeAssignment(id, a)
+	}
+	return again
+}
+
+// expireUnassigned sets aside an expired message, unless only a member knows whether it was handled.
+func (c *change) expireUnassigned(id ID) {
+	if a := readAssignment(c.tx, id); a.member == "" {
+		c.deliverable(id, a)
+	}
+}
+
+// resetFailures is Retry for a message that waits for a group.
+func (c *change) resetFailures(id ID) {
+	a := readAssignment(c.tx, id)
+	a.failures = 0
+	c.then(func() { c.o.wakeTask(id) })
+	c.writeAssignment(id, a)
+}

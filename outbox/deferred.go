@@ -1,0 +1,119 @@
+package outbox
+
+import (
+	"context"
+	"errors"
+	"slices"
+)
+
+var errRollback = errors.New("rolled back")
+
+// deferredTx is a transaction that begins at its first use. From then until its end it
+// occupies the Inbox's worker, so transactions stay serial while handlers run concurrently.
+type deferredTx struct {
+	Tx
+	inbox *Inbox
+	job   *job       // nil: not begun, or ended
+	lent  *Tx        // the worker's, with the same layers
+	end   chan error // takes the result of the transaction to the worker
+}
+
+func (b *Inbox) deferredTx() *deferredTx {
+	d := &deferredTx{inbox: b}
+	d.begin = d.borrowWorker
+	return d
+}
+
+func (d *deferredTx) borrowWorker() error {
+	lent := make(chan *Tx)
+	d.end = make(chan error)
+	j := &job{ctx: context.Background(), urgent: true, update: func(tx *Tx) error {
+		lent <- tx
+		return <-d.end
+	}}
+	if d.inbox.enqueue(j) != nil {
+		return ErrClosed
+	}
+	defer d.inbox.calls.Done() // the owner of d is counted itself
+	select {
+	case d.lent = <-lent:
+		d.job, d.base, d.layers = j, d.lent.base, d.lent.layers
+		return nil
+	case <-j.done:
+		return j.err
+	}
+}
+
+// commit adds the writes of last, and waits for the disk.
+func (d *deferredTx) commit(last func(*Tx)) error {
+	if d.job == nil {
+		if err := d.borrowWorker(); err != nil {
+			return err
+		}
+	}
+	last(d.lent)
+	j := d.job
+	d.job = nil
+	d.end <- nil
+	<-j.done
+	return j.err
+}
+
+// rollback discards the writes, unless they are committed.
+func (d *deferredTx) rollback() {
+	if d.job != nil {
+		d.job = nil
+		d.end <- errRollback
+	}
+}
+
+// callHandler is call for the handler of a batch. Until that uses its Tx, the worker serves urgent
+// jobs: the handler may be waiting for a slot that one of them holds.
+func (g *group) callHandler(fn func(*Tx) error) error {
+	if !g.inbox.cfg.Concurrent {
+		return g.call(fn)
+	}
+	begun := make(chan struct{})
+	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}, begin: func() error {
+		begun <- struct{}{}
+		return nil
+	}}
+	done := callWithTx(tx, fn)
+	for urgent := g.inbox.urgent; ; {
+		select {
+		case <-urgent:
+			g.runUrgent()
+		case <-begun:
+			urgent = nil
+		case err := <-done:
+			return g.keep(tx, err)
+		}
+	}
+}
+
+// runUrgent commits what g has written so far, and then runs the urgent jobs as a group of their own.
+func (g *group) runUrgent() {
+	b := g.inbox
+	g.requeue()
+	var jobs []*job
+	b.mu.Lock()
+	b.jobs = slices.DeleteFunc(b.jobs, func(j *job) bool {
+		if j.urgent {
+			jobs = append(jobs, j)
+		}
+		return j.urgent
+	})
+	b.mu.Unlock()
+	if len(jobs) == 0 {
+		return
+	}
+	g.saveMark()
+	g.partly = true
+	if err := b.commit(g.layer); err != nil {
+		b.finish(jobs, err)
+		return
+	}
+	*g.layer = *newLayer()
+	b.group(jobs)
+	signal(b.urgent) // that group may have left some
+}

@@ -1,0 +1,67 @@
+package outbox
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestBatchesFollowTheHandler(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const slow, fast, size = 100, 200, 1 << 10
+		w := newNetwork()
+		sent, batches := 0, 0
+		w.keep = func(_, _ string, body []byte) { sent += len(body); batches++ }
+		o := w.node("node1").open(t, t.TempDir(), Config{noSync: true})
+		for range slow + fast {
+			put(t, o, "node2", strings.Repeat("x", size))
+		}
+		w.node("node2").inbox(t, "", func(_ context.Context, _ *Tx, m Message) error {
+			if m.Seq <= slow {
+				time.Sleep(10 * time.Millisecond)
+				batches = 0
+			}
+			return nil
+		})
+		flush(t, o)
+		if stored := (slow + fast) * size; sent > 3*stored || batches > 10 {
+			t.Errorf("sent %d bytes for %d; %d batches after the handler became fast", sent, stored, batches)
+		}
+	})
+}
+
+// A message that no listener takes is kept, and the messages behind it name it.
+func TestHeldQueueSaysWhy(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		w := newNetwork()
+		o := w.node("node1").open(t, t.TempDir(), Config{noSync: true, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		b := w.node("node2").inbox(t, "", func(ctx context.Context, tx *Tx, m Message) error {
+			if string(m.Body) == "typo" {
+				return fmt.Errorf("%w: no listener", ErrNotNow)
+			}
+			return journal(ctx, tx, m)
+		})
+		typo := put(t, o, "node2", "typo")
+		put(t, o, "node2", "good")
+		time.Sleep(5 * time.Minute)
+		all, err := o.List("", ID{}, 10)
+		if err != nil || len(all) != 2 || all[0].Text != "not now: no listener" || all[1].Text != "behind node2/1: not now: no listener" {
+			t.Errorf("%+v, %v", all, err)
+		}
+		if _, err := o.Remove(t.Context(), typo); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait() // no time passes
+		wantEffects(t, b, "good")
+		if strings.Count(log.String(), "id=node2/1 waiting=2") != 1 {
+			t.Errorf("want one warning: %s", &log)
+		}
+	})
+}

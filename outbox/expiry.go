@@ -1,0 +1,99 @@
+package outbox
+
+import (
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// sweep sets aside what expires, until the Outbox is closed.
+func (o *Outbox) sweep() {
+	// The clock goes to disk with each change. When the machine's is set anew it must,
+	// lest the difference be taken for time that has passed.
+	const look = 10 * time.Second
+	offset := time.Now().UnixMilli() - int64(o.clock.now())
+	for {
+		o.mu.Lock()
+		expiry := o.expiry
+		o.mu.Unlock()
+		wait := look
+		if expiry > 0 {
+			wait = min(max(expiry.sub(o.clock.now()), 0), look)
+		}
+		select {
+		case <-o.ctx.Done():
+			return
+		case <-o.swept:
+		case <-time.After(wait):
+		}
+		now := time.Now().UnixMilli() - int64(o.clock.now())
+		if moved := now - offset; moved > 1000 || moved < -1000 {
+			o.log.Warn("the system clock was changed", slog.Duration("by", time.Duration(moved)*time.Millisecond))
+			if o.do(o.ctx, func(*change) error { return nil }) == nil {
+				offset = now
+			}
+		}
+		if expiry > 0 && expiry <= o.clock.now() {
+			if err := o.do(o.ctx, (*change).expire); err != nil && o.ctx.Err() == nil {
+				await.Sleep(o.ctx, time.Second) // the disk is full, say
+			}
+		}
+	}
+}
+
+// expire sets aside the messages whose time to live has ended.
+func (c *change) expire() error {
+	expiry := c.tx.Bucket(bucketExpiry)
+	for range commitOps {
+		k, _ := expiry.Cursor().First()
+		at, id, ok := parseTimeKey(k)
+		if k == nil || at > c.o.clock.now() {
+			break
+		}
+		must(expiry.Delete(k))
+		if s := queued(c.tx, id); ok && s.value != nil {
+			c.expireOne(at, s)
+		}
+	}
+	return nil
+}
+
+// expireOne leaves a message that its receiver may have seen to the next batch, since only the answer
+// says whether it was handled. If the receiver stays away, the message is set aside as Unknown.
+// Should the receiver return, it is told to skip that number, which it does unless it is past it.
+func (c *change) expireOne(at instant, s stored) {
+	r, err := s.decode()
+	switch st := c.state(s.Node); {
+	case codec.IsGroup(s.Node):
+		c.expireUnassigned(s.ID)
+	case err != nil:
+		c.damagedRecord(s, err)
+	case r.expires == 0 || r.expires > at: // the entry is that of an earlier message with its number
+	case s.Seq > st.offered:
+		c.setAside(s, Expired, fmt.Sprintf("its time to live of %v ended before %s was reachable", r.ttl, s.Node))
+	case r.expires == at, c.o.mayAnswer(s.Node):
+		c.expireAt(c.o.clock.now().add(c.o.cfg.grace), s.ID)
+	default:
+		text := fmt.Sprintf("its time to live of %v ended without an answer from %s: it may have been handled", r.ttl, s.Node)
+		if s.Seq == st.failed {
+			text += "; its handler had failed before: " + st.text
+		}
+		c.setAside(s, Unknown, text)
+	}
+}
+
+func (c *change) expireAt(at instant, id ID) {
+	must(c.tx.Bucket(bucketExpiry).Put(timeKey(at, id), nil))
+}
+
+// mayAnswer reports whether node is being asked, or may be again soon: it has just gone, or this
+// process has just begun.
+func (o *Outbox) mayAnswer(node string) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	q := o.queues[node]
+	return q != nil && (q.running || time.Since(q.ended) < o.cfg.grace) || time.Since(o.clock.started) < o.cfg.grace
+}

@@ -1,0 +1,20 @@
+package outbox
+
+// WithoutSync spares the disk where a test kills only processes.
+func WithoutSync(out *Config, in *InboxConfig) { out.noSync, in.noSync = true, true }
+
+// LimitTasks makes the pool of a group small.
+func LimitTasks(c *Config, n int) { c.maxTasks = n }
+
+// Receipts returns the number of receipts in b.
+func Receipts(b *Inbox) (n int) {
+	_ = b.View(func(tx *Tx) error {
+		for k := range tx.Range(receiptBucket, nil) {
+			if string(k) != receiptCount {
+				n++
+			}
+		}
+		return nil
+	})
+	return n
+}

@@ -1,0 +1,349 @@
+package outbox_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// farm is a front end with an outbox, and workers. It records each call of a handler.
+type farm struct {
+	*parleytest.Cluster
+	t     *testing.T
+	dir   string
+	front *outbox.Outbox
+
+	mu   sync.Mutex
+	runs []run
+}
+
+type run struct {
+	worker, body string
+	id           codec.ID
+	begun        time.Time
+}
+
+type work func(ctx context.Context, m unicast.Message) error
+
+func takes(d time.Duration) work {
+	return func(ctx context.Context, _ unicast.Message) error {
+		select {
+		case <-time.After(d):
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func onFarm(t *testing.T, test func(*testing.T, *farm)) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &farm{Cluster: parleytest.New(t), t: t, dir: t.TempDir()}
+		f.startFront()
+		test(t, f)
+	})
+}
+
+func (f *farm) config(name string) parley.Config {
+	cfg := parley.Config{Name: name, DataDir: filepath.Join(f.dir, name), Logger: slog.New(slog.DiscardHandler)}
+	outbox.WithoutSync(&cfg.Outbox, &cfg.Inbox)
+	return cfg
+}
+
+func (f *farm) startFront() { f.front = f.Start(f.config("front")).Outbox }
+
+// worker starts a member of @workers. After w, its handler appends a byte to the key of the message's body.
+func (f *farm) worker(name string, slots int, w work) *parley.Node {
+	cfg := f.config(name)
+	cfg.Handler = unicast.Limit(slots, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+		f.mu.Lock()
+		f.runs = append(f.runs, run{name, string(m.Body), m.ID, time.Now()})
+		f.mu.Unlock()
+		if err := w(ctx, m); err != nil {
+			return nil, err
+		}
+		tx := parley.Durable(ctx)
+		return nil, tx.Put("effects", m.Body, append(tx.Get("effects", m.Body), 1))
+	}))
+	return f.enter(cfg)
+}
+
+func (f *farm) enter(cfg parley.Config) *parley.Node {
+	n := f.Start(cfg)
+	if err := n.Enter("workers"); err != nil {
+		f.t.Fatal(err)
+	}
+	time.Sleep(2 * time.Second)
+	return n
+}
+
+func (f *farm) put(to, topic, body string, opts outbox.Options) outbox.ID {
+	f.t.Helper()
+	id, err := f.front.Put(f.t.Context(), to, topic, []byte(body), opts)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return id
+}
+
+func (f *farm) putJobs(n int) {
+	for i := range n {
+		f.put("@workers", "job", fmt.Sprintf("%03d", i), outbox.Options{})
+	}
+}
+
+func (f *farm) flush(within time.Duration) {
+	f.t.Helper()
+	ctx, cancel := context.WithTimeout(f.t.Context(), within)
+	defer cancel()
+	if err := f.front.Flush(ctx); err != nil {
+		left, _ := f.front.List("", outbox.ID{}, 3)
+		f.t.Fatalf("%v: %+v", err, left)
+	}
+}
+
+func (f *farm) show(id outbox.ID) outbox.Entry {
+	f.t.Helper()
+	e, err := f.front.Show(id)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return e
+}
+
+// ran returns the runs at a worker or with a body; all for "".
+func (f *farm) ran(key string) []run {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(f.runs), func(r run) bool { return key != "" && r.worker != key && r.body != key })
+}
+
+// effectsAt returns how often each body took effect at n.
+func (f *farm) effectsAt(n *parley.Node) map[string]int {
+	counts := make(map[string]int)
+	if err := n.Inbox.View(func(tx *outbox.Tx) error {
+		for k, v := range tx.Range("effects", nil) {
+			counts[string(k)] = len(v)
+		}
+		return nil
+	}); err != nil {
+		f.t.Fatal(err)
+	}
+	return counts
+}
+
+func TestGroupUsesFreeMembersAcrossACrash(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("slow", 1, takes(8*time.Second))
+		f.worker("w1", 1, takes(300*time.Millisecond))
+		f.worker("w2", 1, takes(300*time.Millisecond))
+		end := time.Now().Add(9 * time.Second)
+		f.putJobs(12)
+		time.Sleep(700 * time.Millisecond)
+		f.Kill("front")
+		time.Sleep(time.Second)
+		f.startFront()
+		f.flush(time.Until(end))
+		if len(f.ran("")) != 12 || len(f.ran("slow")) != 1 {
+			t.Error(f.ran(""))
+		}
+	})
+}
+
+func TestGroupFillsAllSlots(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.putJobs(8) // before the group exists
+		f.worker("w1", 4, takes(70*time.Second))
+		time.Sleep(2 * time.Second)
+		if e := f.show(outbox.ID{Node: "@workers", Seq: 4}); len(f.ran("")) != 4 || e.Member != "w1" || !e.MaybeHandled {
+			t.Fatalf("%v, and the fourth is %+v", f.ran(""), e)
+		}
+		f.flush(141 * time.Second)
+		if s := f.front.Stats(); len(f.ran("")) != 8 || s.Delivered != 8 {
+			t.Errorf("%v, %+v", f.ran(""), s)
+		}
+	})
+}
+
+func TestGroupFailsOverAfterAMinute(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("w1", 2, takes(time.Hour))
+		again := f.put("@workers", "job", "again", outbox.Options{})
+		once := f.put("@workers", "job", "once", outbox.Options{Once: true})
+		time.Sleep(time.Second)
+		f.worker("w2", 2, takes(0))
+		f.Kill("w1")
+		time.Sleep(59 * time.Second)
+		if e := f.show(again); len(f.ran("w2")) > 0 || !strings.Contains(e.Text, "w1 has it and does not answer") {
+			t.Errorf("within the minute: %v, %+v", f.ran("w2"), e)
+		}
+		f.flush(20 * time.Second)
+		if runs := f.ran("again"); len(runs) != 2 || runs[1].worker != "w2" || runs[0].id != runs[1].id {
+			t.Error(runs)
+		}
+		if e := f.show(once); len(f.ran("once")) != 1 || e.Reason != outbox.Unknown || !e.MaybeHandled {
+			t.Errorf("%v, %+v", f.ran("once"), e)
+		}
+	})
+}
+
+func TestGroupMemberKeepsItsReceipt(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("w1", 1, takes(2*time.Second))
+		f.putJobs(1)
+		time.Sleep(time.Second)
+		f.Kill("front")
+		time.Sleep(2 * time.Second)
+		f.Kill("w1")
+		w1 := f.worker("w1", 1, takes(0))
+		f.startFront()
+		f.flush(5 * time.Second)
+		if len(f.ran("")) != 1 {
+			t.Error(f.ran(""))
+		}
+		f.putJobs(20)
+		f.flush(5 * time.Second)
+		f.putJobs(1)
+		f.flush(5 * time.Second)
+		if n := outbox.Receipts(w1.Inbox); n > 2 {
+			t.Errorf("%d receipts are left", n)
+		}
+	})
+}
+
+func TestGroupFailuresHoldUpNothing(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		fails := func(always bool) work {
+			return func(ctx context.Context, m unicast.Message) error {
+				switch {
+				case m.Topic == "typo":
+					return unicast.ErrNoListener
+				case always || m.Topic == "poison":
+					return errors.New("no good")
+				}
+				return takes(100*time.Millisecond)(ctx, m)
+			}
+		}
+		f.worker("broken", 1, fails(true))
+		f.worker("w1", 1, fails(false))
+		var typo outbox.ID
+		for range 18 {
+			typo = f.put("@workers", "typo", "typo", outbox.Options{TTL: 4 * time.Second})
+		}
+		poison := f.put("@workers", "poison", "poison", outbox.Options{})
+		once := f.put("@workers", "poison", "once", outbox.Options{Once: true})
+		f.putJobs(12)
+		time.Sleep(3500 * time.Millisecond)
+		if s := f.front.Stats(); s.Delivered != 12 {
+			t.Errorf("%+v", s)
+		}
+		f.flush(2 * time.Minute)
+		if e := f.show(poison); e.Reason != outbox.Failed || len(f.ran("poison")) != 10 || !strings.Contains(e.Text, "no good") {
+			t.Errorf("after %d runs: %+v", len(f.ran("poison")), e)
+		}
+		if e := f.show(once); e.Reason != outbox.Failed || len(f.ran("once")) != 1 {
+			t.Errorf("after %d runs: %+v", len(f.ran("once")), e)
+		}
+		if e := f.show(typo); e.Reason != outbox.Expired || e.MaybeHandled {
+			t.Errorf("%+v", e)
+		}
+	})
+}
+
+func TestGroupMemberWithoutAListenerHoldsNothing(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("deaf", 1, func(context.Context, unicast.Message) error { return unicast.ErrNoListener })
+		f.worker("w1", 1, takes(time.Minute))
+		f.putJobs(40)
+		time.Sleep(10 * time.Second)
+		all, _ := f.front.List("@workers", outbox.ID{}, 40)
+		given := slices.DeleteFunc(all, func(e outbox.Entry) bool { return !e.MaybeHandled && e.Attempts == 0 })
+		if len(given) != 1 || given[0].Member != "w1" || len(f.ran("deaf")) == 39 {
+			t.Errorf("after %d rejections these are at members: %+v", len(f.ran("deaf")), given)
+		}
+	})
+}
+
+func TestGroupSetsAsideWhatIsTooLargeForItsMembers(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		cfg := f.config("w1")
+		cfg.Mail.MaxMessage, cfg.Handler = 1024, unicast.NewMux()
+		f.enter(cfg)
+		id := f.put("@workers", "job", strings.Repeat("x", 200<<10), outbox.Options{Once: true})
+		f.flush(time.Minute)
+		if e := f.show(id); e.Reason != outbox.Failed {
+			t.Error(e.Reason, e.Text)
+		}
+	})
+}
+
+// A message by name waits for a slot on the inbox's worker, which the slot's holder needs for its commit.
+func TestGroupSharesSlotsAndTransactionsWithNamedMessages(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		w1 := f.worker("w1", 2, takes(5*time.Millisecond))
+		for range 30 {
+			f.put("@workers", "job", "counter", outbox.Options{})
+			f.put("w1", "job", "counter", outbox.Options{})
+		}
+		f.flush(5 * time.Second)
+		if n := f.effectsAt(w1)["counter"]; n != 60 || len(f.ran("")) != 60 {
+			t.Errorf("%d effects of %d runs", n, len(f.ran("")))
+		}
+	})
+}
+
+func TestGroupOfATagWithASerialHandler(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		const group = "@path=a/b"
+		headers, _ := codec.NewHeaders("traceparent", "00-1")
+		for i, to := range []string{group, group, group, group, "w1"} {
+			if _, err := f.front.Put(codec.WithHeaders(t.Context(), headers), to, "", fmt.Append(nil, i), outbox.Options{}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		id, _ := outbox.ParseID(group + "/2")
+		if _, err := f.front.Remove(t.Context(), id); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := f.front.Put(t.Context(), "w1", "", nil, outbox.Options{Once: true}); !errors.Is(err, outbox.ErrNoGroup) {
+			t.Error(err)
+		}
+		f.Stop("front")
+		f.startFront()
+		var serial sync.Mutex
+		got := make(map[string]string)
+		cfg := f.config("w1")
+		cfg.Cluster.Tags = map[string]string{"path": "a/b"}
+		cfg.InboxHandler = outbox.HandlerFunc(func(_ context.Context, _ *outbox.Tx, m outbox.Message) error {
+			if m.Headers != headers || !serial.TryLock() {
+				t.Errorf("a concurrent call, or wrong headers: %+v", m)
+				return nil
+			}
+			defer serial.Unlock()
+			time.Sleep(time.Second)
+			got[m.Group] += string(m.Body)
+			return nil
+		})
+		f.Start(cfg)
+		f.flush(10 * time.Second)
+		serial.Lock()
+		defer serial.Unlock()
+		if got[group] != "023" || got[""] != "4" {
+			t.Error(got)
+		}
+	})
+}

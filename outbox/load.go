@@ -1,0 +1,139 @@
+package outbox
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// load verifies the file, mends what can be mended, and fills in what is kept in memory.
+func (o *Outbox) load() error {
+	var c *change
+	_, err := o.store.update(func(tx *bbolt.Tx) (err error) {
+		for _, name := range allBuckets() {
+			ensureBucket(tx, name)
+		}
+		c = o.newChange(tx)
+		must(checkOwner(tx.Bucket(bucketMeta), o.name, c.damaged))
+		for _, v := range pairs(tx.Bucket(bucketAside), nil) {
+			c.dead++
+			c.deadSize += cost(len(v))
+		}
+		for range pairs(tx.Bucket(bucketKeyTimes), nil) {
+			c.keys++
+		}
+		for _, bucket := range [][]byte{bucketReceivers, bucketQueues} {
+			for node := range pairs(tx.Bucket(bucket), nil) {
+				c.states[string(node)] = nil
+			}
+		}
+		for node := range c.states {
+			c.loadQueue(node)
+		}
+		if o.clock, err = startClock(tx.Bucket(bucketMeta).Get(keyClock), time.Now()); err != nil {
+			c.damaged(err)
+			c.restartExpiry()
+		}
+		return c.write()
+	})
+	if err == nil {
+		c.apply()
+	}
+	return err
+}
+
+// checkOwner writes or compares the name of the node whose file it is.
+func checkOwner(meta *bbolt.Bucket, name string, damaged func(error)) error {
+	owner := meta.Get(keyNode)
+	b, err := unseal("name of the node", "node", owner, 1)
+	if owner != nil && err != nil {
+		damaged(err)
+	}
+	if owner == nil || err != nil {
+		return meta.Put(keyNode, seal("node", append(make([]byte, sealSize), name...)))
+	}
+	if string(b) != name {
+		return fmt.Errorf("%w: %s", ErrOtherNode, b)
+	}
+	return nil
+}
+
+// loadQueue reads the state and every record of a receiver, and sets aside the damaged records.
+func (c *change) loadQueue(node string) {
+	st, err := decodeState(node, c.tx.Bucket(bucketReceivers).Get([]byte(node)))
+	if err = cmp.Or(err, codec.ValidTarget(node)); err != nil {
+		c.damaged(err)
+		if st = c.rebuildState(node); st.next == 0 {
+			return
+		}
+	}
+	c.states[node], c.pending, c.used = &st, c.pending+st.count, c.used+int64(st.bytes)
+	c.verifyQueue(node)
+}
+
+// verifyQueue corrects the size of a queue, and sets aside its damaged records.
+func (c *change) verifyQueue(node string) {
+	st := c.state(node)
+	had, bad, causes := st.count, []stored(nil), []error(nil)
+	c.resize(st, -int64(st.count), -int64(st.bytes))
+	for s := range records(c.tx, node, nil) {
+		c.resize(st, 1, cost(len(s.value)))
+		_, err := s.decode()
+		if s.Seq <= st.acked || s.Seq >= st.next {
+			if c.o.counted().Salvaged == 0 && c.o.ctx == nil { // a page is in the place of another, so Open must make a new file
+				must(brokenPage("the queue of %s has key %.64x", node, s.key))
+			}
+			err = cmp.Or(err, error(&DamagedError{"a record for " + node, fmt.Sprintf("its key is %x", s.key)}))
+		}
+		if err != nil {
+			bad, causes = append(bad, s), append(causes, err)
+		}
+	}
+	if st.count != had { // with fewer, a page is gone
+		c.count(&c.o.stats.Vanished, had-min(had, st.count))
+		c.damaged(&DamagedError{"queue of receiver " + node, fmt.Sprintf("it has %d records, and had %d", st.count, had)})
+	}
+	for i, s := range bad {
+		c.damagedRecord(s, causes[i])
+	}
+}
+
+// rebuildState makes the state of a receiver from its records, any of which may have been delivered.
+func (c *change) rebuildState(node string) (st state) {
+	for s := range records(c.tx, node, nil) {
+		if r, err := s.decode(); err == nil {
+			if st.next == 0 {
+				st.acked = s.Seq - 1
+			}
+			st.stream, st.next, st.offered = r.stream, s.Seq+1, s.Seq+1
+		}
+	}
+	return st
+}
+
+// restartExpiry gives all messages their whole time to live. Without the clock none is known to be over.
+func (c *change) restartExpiry() {
+	must(c.tx.DeleteBucket(bucketExpiry))
+	ensureBucket(c.tx, bucketExpiry)
+	for node := range c.states {
+		for _, s := range slices.Collect(records(c.tx, node, nil)) {
+			if r, _ := s.decode(); r.ttl > 0 {
+				r.live(r.ttl, c.o.clock.now())
+				must(queueOf(c.tx, node).Put(s.key, r.encode(s.ID)))
+				c.expireAt(r.expires, s.ID)
+			}
+		}
+	}
+}
+
+// damaged counts and logs what was found damaged.
+func (o *Outbox) damaged(err error) {
+	o.count(&o.stats.Damaged, 1)
+	o.log.Error("damage on disk", slog.Any("err", err))
+}

@@ -1,0 +1,289 @@
+package outbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const (
+	jobTopic    = "$outbox.job"
+	resultTopic = "$outbox.result"
+
+	defaultSlots = 64               // of a concurrent handler without a limit of its own
+	maxResults   = 4096             // of unhandled attempts that a member remembers
+	maxEvicted   = 4096             // senders in member.evicted; then all count as listed
+	queryHold    = 20 * time.Second // for which a query waits for a running handler; below attemptTimeout
+)
+
+// groupMailbox is a Mailbox that receives the jobs of groups; *unicast.Messenger is one.
+type groupMailbox interface {
+	Slots(group, topic string) *unicast.Slots
+	ReserveSlots(topic string, l unicast.Limiter)
+}
+
+// member is the part of an Inbox that handles messages for groups.
+//
+// A handled message leaves a receipt on disk. All other results are kept in memory only: a job is
+// addressed to one instance, so no late copy reaches the next.
+type member struct {
+	*Inbox
+	limits   groupMailbox
+	instance uint64
+	slots    *unicast.Slots // where the handler has none
+
+	attempts sync.Mutex
+	running  map[string]chan struct{} // by receiptKey; closed when the job has ended
+	results  map[attemptKey]codec.OutboxResult
+	order    map[string][]attemptKey // of results, by sender, oldest first
+	evicted  map[string]bool         // senders that lost results or receipts, so that a missing one proves nothing
+}
+
+type attemptKey struct {
+	from    string
+	attempt uint64
+}
+
+func newMember(b *Inbox, limits groupMailbox, instance uint64) *member {
+	return &member{
+		Inbox: b, limits: limits, instance: instance, slots: unicast.NewSlots(1),
+		running: make(map[string]chan struct{}), results: make(map[attemptKey]codec.OutboxResult),
+		order: make(map[string][]attemptKey), evicted: make(map[string]bool),
+	}
+}
+
+// serveGroups makes b accept jobs, if its mailbox and node support groups.
+func (b *Inbox) serveGroups(n Named) error {
+	limits, ok := b.mailbox.(groupMailbox)
+	node, numbered := n.(interface{ Instance() uint64 })
+	if !ok || !numbered {
+		return nil
+	}
+	m := newMember(b, limits, node.Instance())
+	if b.cfg.Concurrent {
+		m.slots.Resize(defaultSlots)
+	}
+	limits.ReserveSlots(jobTopic, m)
+	return errors.Join(b.mailbox.Reserve(resultTopic, m.answerQuery), b.mailbox.Reserve(jobTopic, m.acceptJob))
+}
+
+// stopServingGroups undoes serveGroups.
+func (b *Inbox) stopServingGroups() {
+	if limits, ok := b.mailbox.(groupMailbox); ok {
+		_ = b.mailbox.Reserve(jobTopic, nil)
+		_ = b.mailbox.Reserve(resultTopic, nil)
+		limits.ReserveSlots(jobTopic, nil)
+	}
+}
+
+// Slots implements unicast.Limiter.
+func (m *member) Slots(group, topic string) *unicast.Slots {
+	if s := m.limits.Slots(group, topic); s != nil && m.cfg.Concurrent {
+		return s
+	}
+	return m.slots
+}
+
+// acceptJob handles a message in the slot that the mailbox holds for it. It goes on when ctx
+// ends, since the sender will query the result.
+func (m *member) acceptJob(ctx context.Context, from string, body []byte) ([]byte, error) {
+	j, err := codec.ParseOutboxJob(body)
+	if err == nil && (j.Item == nil || unicast.GroupOf(ctx) == "") {
+		err = errors.New("a job needs a message and a group")
+	}
+	if err != nil {
+		m.count(&m.stats.Malformed, 1)
+		return nil, &refusal{codec.StatusMalformed, err}
+	}
+	if !m.allows(&job{ctx: ctx}, j.Item.Topic) {
+		m.judge(from, j.Item.Topic, errForbidden)
+		return nil, &refusal{codec.StatusForbidden, errForbidden}
+	}
+	if !m.beginCall() {
+		return nil, &refusal{codec.StatusClosing, ErrClosed}
+	}
+	defer m.calls.Done()
+	result := codec.OutboxResult{State: codec.AttemptPending}
+	if end := m.begin(from, &j); end != nil {
+		result = m.handle(ctx, from, &j)
+		end(result)
+	}
+	switch result.State {
+	case codec.AttemptFailed: // as an error, so that senders pause a member that keeps failing
+		return nil, &refusal{codec.StatusHandlerError, errors.New(result.Text)}
+	case codec.AttemptNotBegun: // the sender tries the other members, and then backs off
+		if result.Text == allBusy {
+			return nil, &refusal{codec.StatusBusy, errors.New(allBusy)}
+		}
+		return nil, &refusal{codec.StatusNoHandler, errors.New(result.Text)}
+	case codec.AttemptLost: // a commit that failed may be on disk all the same, which a query finds out
+		result.State = codec.AttemptPending
+	}
+	return result.Append(nil), nil
+}
+
+// begin registers a job and returns the function that ends it. It returns nil if the message is
+// being handled, or if a query has overtaken the job.
+func (m *member) begin(from string, j *codec.OutboxJob) (end func(codec.OutboxResult)) {
+	key, attempt := receiptKey(from, j.ID), attemptKey{from, j.Attempt}
+	m.attempts.Lock()
+	defer m.attempts.Unlock()
+	if _, over := m.results[attempt]; over || m.running[key] != nil {
+		m.count(&m.stats.Duplicates, 1)
+		return nil
+	}
+	m.running[key] = make(chan struct{})
+	return func(result codec.OutboxResult) {
+		m.attempts.Lock()
+		defer m.attempts.Unlock()
+		if result.State == codec.AttemptFailed || result.State == codec.AttemptLost {
+			m.remember(attempt, result)
+		}
+		close(m.running[key])
+		delete(m.running, key)
+	}
+}
+
+// remember keeps the result of an attempt. m.attempts is held.
+func (m *member) remember(attempt attemptKey, result codec.OutboxResult) {
+	if len(m.results) == maxResults {
+		m.evictResult()
+	}
+	result.Text = fmt.Sprintf("%.*s", maxFailText, result.Text)
+	m.results[attempt], m.order[attempt.from] = result, append(m.order[attempt.from], attempt)
+}
+
+// evictResult deletes the oldest result of the sender that has the most. m.attempts is held.
+func (m *member) evictResult() {
+	var most []attemptKey
+	for _, keys := range m.order {
+		if len(keys) > len(most) {
+			most = keys
+		}
+	}
+	oldest := most[0]
+	delete(m.results, oldest)
+	if m.order[oldest.from] = most[1:]; len(most) == 1 {
+		delete(m.order, oldest.from)
+	}
+	m.noteEviction(oldest.from)
+}
+
+// noteEviction records that sender has lost a result or receipt. m.attempts is held.
+func (m *member) noteEviction(sender string) {
+	if len(m.evicted) < maxEvicted {
+		m.evicted[sender] = true
+	}
+}
+
+// handle runs the handler, and commits its effect together with the receipt.
+func (m *member) handle(call context.Context, from string, j *codec.OutboxJob) codec.OutboxResult {
+	arrived, it := time.Now(), j.Item
+	switch found, err := m.hasReceipt(from, j.ID); {
+	case err != nil:
+		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}
+	case found: // the query waits until the receipt is synced
+		m.count(&m.stats.Duplicates, 1)
+		return codec.OutboxResult{State: codec.AttemptPending}
+	}
+	tx := m.deferredTx()
+	defer tx.rollback()
+	timeout := m.cfg.GroupTimeout
+	if !m.cfg.Concurrent {
+		if timeout = m.cfg.HandleTimeout; !tx.usable() {
+			return codec.OutboxResult{State: codec.AttemptNotBegun, Text: "the inbox is closing"}
+		}
+	}
+	if it.TTL > 0 && time.Since(arrived) >= it.TTL {
+		m.count(&m.stats.Expired, 1)
+		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: "it expired before its turn"}
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(call), timeout)
+	defer cancel()
+	defer context.AfterFunc(m.ctx, cancel)()
+	msg := newMessage(from, j.ID, j.Seq, it)
+	msg.Group = unicast.GroupOf(call)
+	err := <-callWithTx(&tx.Tx, func(tx *Tx) error { return m.handler.Handle(ctx, tx, msg) })
+	switch {
+	case err == nil:
+		if err := tx.commit(func(tx *Tx) { m.writeReceipt(tx, from, j) }); err != nil {
+			return codec.OutboxResult{State: codec.AttemptLost, Text: "the result could not be stored: " + err.Error()}
+		}
+		m.count(&m.stats.Handled, 1)
+		return codec.OutboxResult{State: codec.AttemptHandled}
+	case m.ctx.Err() != nil:
+		return codec.OutboxResult{State: codec.AttemptLost, Text: "its inbox closed while the handler ran"}
+	}
+	_, text := m.judge(from, it.Topic, err)
+	if errors.Is(err, ErrNotNow) {
+		if errors.Is(err, unicast.ErrBusy) {
+			text = allBusy
+		}
+		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: text}
+	}
+	return codec.OutboxResult{State: codec.AttemptFailed, Text: text}
+}
+
+// answerQuery returns the result of an attempt. It waits a while for a handler that still runs.
+func (m *member) answerQuery(ctx context.Context, from string, body []byte) ([]byte, error) {
+	j, err := codec.ParseOutboxJob(body)
+	if err != nil {
+		m.count(&m.stats.Malformed, 1)
+		return nil, &refusal{codec.StatusMalformed, err}
+	}
+	if !m.allowsSome(&job{ctx: ctx}) {
+		return nil, &refusal{codec.StatusForbidden, errForbidden}
+	}
+	ctx, cancel := context.WithTimeout(ctx, queryHold)
+	defer cancel()
+	pending := codec.OutboxResult{State: codec.AttemptPending}.Append(nil)
+	result, running := m.closeAttempt(from, &j)
+	for ; running != nil; result, running = m.closeAttempt(from, &j) {
+		select {
+		case <-running:
+		case <-ctx.Done():
+			return pending, nil
+		}
+	}
+	var found bool
+	err = m.runUpdate(&job{ctx: ctx, urgent: true, update: func(tx *Tx) error { // an update, so that what it reads is synced
+		found = tx.Get(receiptBucket, []byte(receiptKey(from, j.ID))) != nil
+		return nil
+	}})
+	switch {
+	case ctx.Err() != nil:
+		return pending, nil
+	case err != nil:
+		return nil, err
+	case found:
+		result = codec.OutboxResult{State: codec.AttemptHandled}
+	}
+	result.Most = m.most()
+	return result.Append(nil), nil
+}
+
+// closeAttempt returns the result of an attempt that left no receipt, and keeps its job from
+// beginning later. While the message is being handled, it returns a channel to wait for instead.
+func (m *member) closeAttempt(from string, j *codec.OutboxJob) (codec.OutboxResult, <-chan struct{}) {
+	m.attempts.Lock()
+	defer m.attempts.Unlock()
+	attempt := attemptKey{from, j.Attempt}
+	result, known := m.results[attempt]
+	switch running := m.running[receiptKey(from, j.ID)]; {
+	case running != nil || known:
+		return result, running
+	case j.Instance != m.instance:
+		result = codec.OutboxResult{State: codec.AttemptLost, Text: "it restarted and has no record of the message"}
+	case m.evicted[from] || len(m.evicted) == maxEvicted:
+		result = codec.OutboxResult{State: codec.AttemptLost, Text: "it has no record of the message"}
+	default:
+		result = codec.OutboxResult{State: codec.AttemptNotBegun, Text: "it did not accept the message"}
+	}
+	m.remember(attempt, result)
+	return result, nil
+}

@@ -1,0 +1,54 @@
+package outbox
+
+import (
+	"fmt"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/meter"
+)
+
+// Oldest returns when the oldest message at the head of a queue was put,
+// or the zero time if no message waits.
+//
+// Errors: ErrClosed, *StoreError.
+func (o *Outbox) Oldest() (put time.Time, err error) {
+	err = o.store.view(func(tx *bbolt.Tx) error {
+		for node := range pairs(tx.Bucket(bucketQueues), nil) {
+			for s := range records(tx, string(node), nil) {
+				// Delivery sets a damaged record aside.
+				if r, err := s.decode(); err == nil && (put.IsZero() || r.put.Before(put)) {
+					put = r.put
+				}
+				break
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return time.Time{}, fmt.Errorf("outbox: oldest: %w", err)
+	}
+	return put, nil
+}
+
+// Usage returns the limits at which the Outbox rejects messages or drops dead letters.
+// It is for Parley's own packages.
+func (o *Outbox) Usage() []meter.Limit {
+	s := o.Stats()
+	return []meter.Limit{
+		meter.Bytes("outbox_bytes", int64(s.PendingBytes), o.cfg.MaxBytes, "Config.Outbox.MaxBytes"),
+		meter.Bytes("dead_letter_bytes", int64(s.DeadBytes), o.cfg.MaxDeadBytes, "Config.Outbox.MaxDeadBytes"),
+		meter.Count("outbox_receivers", int(s.Receivers), maxReceivers, ""),
+	}
+}
+
+// Usage returns the limits at which the Inbox makes senders wait.
+// It is for Parley's own packages.
+func (b *Inbox) Usage() []meter.Limit {
+	s := b.Stats()
+	return []meter.Limit{
+		meter.Bytes("inbox_bytes", s.Waiting, b.cfg.MaxWaiting, "Config.Inbox.MaxWaiting"),
+		meter.Count("inbox_streams", s.Streams, b.cfg.maxStreams, ""),
+	}
+}

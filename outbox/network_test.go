@@ -1,0 +1,227 @@
+package outbox
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// network is a cluster in memory, whose nodes see every change at once.
+type network struct {
+	mu      sync.Mutex
+	nodes   map[string]codec.Endpoint
+	boxes   map[string]func(ctx context.Context, from string, body []byte) ([]byte, error)
+	changed chan struct{}
+	last    uint64
+	sent    int // requests that arrived
+
+	// fault, if set, decides about each request: whether it is lost on its way, and whether
+	// its answer is. It is called with the number of the request.
+	fault func(n int) (lose, loseAnswer bool)
+	// policy, if set, says what may be sent.
+	policy func(kind, topic string) bool
+	// most, if set, is how many bytes are sent at once.
+	most int
+	// keep, if set, gets a copy of each body that was sent.
+	keep func(from, to string, body []byte)
+}
+
+var errLost = errors.New("connection lost")
+
+func newNetwork() *network {
+	return &network{
+		nodes: make(map[string]codec.Endpoint), changed: make(chan struct{}),
+		boxes: make(map[string]func(context.Context, string, []byte) ([]byte, error)),
+	}
+}
+
+// fakeNode is a node of the network.
+type fakeNode struct {
+	network *network
+	name    string
+}
+
+func (w *network) node(name string) fakeNode { return fakeNode{w, name} }
+
+// appear makes the node known, anew if it is.
+func (r fakeNode) appear() {
+	r.network.change(func() {
+		r.network.last++
+		r.network.nodes[r.name] = codec.Endpoint{URL: "tcp://" + r.name, Instance: r.network.last}
+	})
+}
+
+func (r fakeNode) vanish() { r.network.change(func() { delete(r.network.nodes, r.name) }) }
+
+func (w *network) change(f func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	f()
+	close(w.changed)
+	w.changed = make(chan struct{})
+}
+
+func (r fakeNode) Name() string { return r.name }
+
+func (r fakeNode) Providers(ctx context.Context, _ string) iter.Seq[map[string]codec.Endpoint] {
+	return func(yield func(map[string]codec.Endpoint) bool) {
+		for ctx.Err() == nil {
+			r.network.mu.Lock()
+			set, changed := maps.Clone(r.network.nodes), r.network.changed
+			r.network.mu.Unlock()
+			if !yield(set) {
+				return
+			}
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+func (r fakeNode) Reserve(_ string, fn func(context.Context, string, []byte) ([]byte, error)) error {
+	r.network.mu.Lock()
+	defer r.network.mu.Unlock()
+	if fn != nil && r.network.boxes[r.name] != nil {
+		return errors.New("reserved already")
+	}
+	r.network.boxes[r.name] = fn
+	return nil
+}
+
+func (r fakeNode) Allows(_ context.Context, kind, topic string) bool {
+	return r.network.policy == nil || r.network.policy(kind, topic)
+}
+
+// AllowsSome is about the topic of put.
+func (r fakeNode) AllowsSome(ctx context.Context, kind string) bool {
+	return r.Allows(ctx, kind, "topic")
+}
+
+func (r fakeNode) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
+	w := r.network
+	w.mu.Lock()
+	_, known := w.nodes[node]
+	box, fault, keep, most := w.boxes[node], w.fault, w.keep, w.most
+	w.sent++
+	n := w.sent
+	w.mu.Unlock()
+	if !known || box == nil || topic != reservedTopic {
+		return nil, fmt.Errorf("nobody takes %s at %s", topic, node)
+	}
+	if most > 0 && len(body) > most {
+		return nil, fmt.Errorf("not sent: %w", &codec.LimitError{What: "body", Size: len(body), Limit: most})
+	}
+	if keep != nil {
+		keep(r.name, node, body)
+	}
+	lose, loseAnswer := false, false
+	if fault != nil {
+		lose, loseAnswer = fault(n)
+	}
+	if lose {
+		return nil, errLost
+	}
+	answer, err := box(ctx, r.name, bytes.Clone(body))
+	if loseAnswer {
+		return nil, errLost
+	}
+	return answer, err
+}
+
+var silent = slog.New(slog.NewTextHandler(io.Discard, nil))
+
+// open opens an Outbox that is closed with the test.
+func (r fakeNode) open(t testing.TB, dir string, cfg Config) *Outbox {
+	t.Helper()
+	if cfg.Logger == nil {
+		cfg.Logger = silent
+	}
+	o, err := Open(dir, r, r, cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { o.Close() })
+	return o
+}
+
+// inbox opens an Inbox that is closed with the test, and makes the node known.
+func (r fakeNode) inbox(t testing.TB, dir string, h HandlerFunc) *Inbox {
+	t.Helper()
+	b, err := OpenInbox(dir, r, r, h, InboxConfig{Logger: silent})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { b.Close() })
+	r.appear()
+	return b
+}
+
+// journal is a handler whose effect is a list: one entry for each message, numbered.
+func journal(_ context.Context, tx *Tx, m Message) error {
+	n := len(slices.Collect(keysOf(tx.Range("journal", nil))))
+	return tx.Put("journal", fmt.Appendf(nil, "%06d", n), m.Body)
+}
+
+func keysOf(pairs iter.Seq2[[]byte, []byte]) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for k := range pairs {
+			if !yield(string(k)) {
+				return
+			}
+		}
+	}
+}
+
+// effects is what journal has written.
+func effects(t testing.TB, b *Inbox) (all []string) {
+	t.Helper()
+	err := b.View(func(tx *Tx) error {
+		for _, v := range tx.Range("journal", nil) {
+			all = append(all, string(v))
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+func wantEffects(t testing.TB, b *Inbox, want ...string) {
+	t.Helper()
+	if got := effects(t, b); !slices.Equal(got, want) {
+		t.Errorf("the effects are %s\nwant %s", strings.Join(got, " "), strings.Join(want, " "))
+	}
+}
+
+func put(t testing.TB, o *Outbox, node, body string, opts ...Options) ID {
+	t.Helper()
+	id, err := o.Put(t.Context(), node, "topic", []byte(body), append(opts, Options{})[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	return id
+}
+
+func flush(t testing.TB, o *Outbox) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
+	defer cancel()
+	if err := o.Flush(ctx); err != nil {
+		t.Fatalf("%v; %+v; %+v", err, o.Receivers(), o.Stats())
+	}
+}

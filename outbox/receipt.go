@@ -1,0 +1,70 @@
+package outbox
+
+import (
+	"encoding/binary"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// A receipt records that this member has handled a message of a group. It stays until the sender
+// acknowledges it. A sender that restarts forgets its last acknowledgements, so receipts are
+// also evicted: the oldest of the sender that has the most.
+const (
+	receiptBucket = "\x00receipts" // receiptKey → time; no program's bucket can have this name
+	receiptCount  = "\x00"         // the key of their number
+)
+
+func receiptKey(from string, id [16]byte) string { return markKey(from, id) }
+
+func (m *member) hasReceipt(from string, id [16]byte) (bool, error) {
+	value, err := m.store.get(receiptBucket, []byte(receiptKey(from, id)))
+	return value != nil, err
+}
+
+// writeReceipt adds the receipt for j, and deletes those that j acknowledges.
+func (m *member) writeReceipt(tx *Tx, from string, j *codec.OutboxJob) {
+	top := tx.layers[len(tx.layers)-1]
+	count, _ := binary.Varint(tx.Get(receiptBucket, []byte(receiptCount)))
+	for _, id := range j.Acks {
+		if key := receiptKey(from, id); tx.Get(receiptBucket, []byte(key)) != nil {
+			top.put(receiptBucket, key, nil)
+			count--
+		}
+	}
+	if count >= int64(m.cfg.maxStreams) {
+		count = m.evictReceipts(tx)
+	}
+	top.put(receiptBucket, receiptKey(from, j.ID), binary.BigEndian.AppendUint64(nil, uint64(time.Now().UnixNano())))
+	top.put(receiptBucket, receiptCount, binary.AppendVarint(nil, count+1))
+}
+
+// evictReceipts deletes a sixteenth of the receipts and returns the number that is left.
+func (m *member) evictReceipts(tx *Tx) int64 {
+	times := make(map[string]string)
+	for k, v := range tx.Range(receiptBucket, nil) {
+		times[string(k)] = string(v)
+	}
+	delete(times, receiptCount)
+	keys := slices.SortedFunc(maps.Keys(times), func(a, b string) int { return strings.Compare(times[b], times[a]) })
+	rank, held := make(map[string]int), make(map[string]int) // a sender's newest receipt has rank 0
+	for _, key := range keys {
+		sender, _, _ := strings.Cut(key, "\x00")
+		rank[key] = held[sender]
+		held[sender]++
+	}
+	slices.SortStableFunc(keys, func(a, b string) int { return rank[a] - rank[b] })
+	keep := min(len(keys), m.cfg.maxStreams*15/16)
+	m.attempts.Lock()
+	defer m.attempts.Unlock()
+	for _, key := range keys[keep:] {
+		sender, _, _ := strings.Cut(key, "\x00")
+		m.noteEviction(sender)
+		tx.layers[len(tx.layers)-1].put(receiptBucket, key, nil)
+		m.count(&m.stats.Forgotten, 1)
+	}
+	return int64(keep)
+}

@@ -1,0 +1,105 @@
+package outbox
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/durable"
+)
+
+// reopen verifies and opens the file, if stale is still the store's database. stale is nil at first and
+// after a failed attempt. It never creates a file: an empty one would hide the loss.
+func (s *store) reopen(stale *bbolt.DB) error {
+	s.reopening.Lock()
+	defer s.reopening.Unlock()
+	if s.closed {
+		return s.error(ErrClosed)
+	}
+	if s.db != stale {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.db != nil {
+		_ = guarded(s.db.Close)
+		s.db = nil
+	}
+	if s.copied {
+		if err := os.Rename(s.path+newSuffix, s.path); err != nil {
+			return s.error(err)
+		}
+		s.copied = false
+	}
+	if s.sync {
+		if err := durable.SyncDir(filepath.Dir(s.path)); err != nil {
+			return s.error(err)
+		}
+	}
+	db, err := openFile(s.path, s.sync)
+	s.db = db
+	return s.error(err)
+}
+
+// makeDurable moves the contents to a new file if the last commit's final sync failed.
+// It returns nil when all that readers see is on disk.
+//
+// After that failure the disk may still have the previous meta page, while bbolt already
+// treats the previous tree as free space. Another write could destroy the only durable
+// tree. A second sync proves nothing, since Linux marks the failed page clean.
+func (s *store) makeDurable() error {
+	if s.unsynced == nil {
+		return nil
+	}
+	if err := copyTo(s.path+newSuffix, s.unsynced); err != nil {
+		return s.error(fmt.Errorf("a sync failed, and writes need a new copy of the file: %w", err))
+	}
+	_ = guarded(s.unsynced.Rollback)
+	s.unsynced = nil
+	s.reopening.Lock()
+	s.copied = true
+	old := s.db
+	s.reopening.Unlock()
+	return s.reopen(old)
+}
+
+// copyTo writes a transaction or a file to a new file and syncs it.
+func copyTo(path string, from io.WriterTo) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = from.WriteTo(f)
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		_ = os.Remove(path)
+	}
+	return err
+}
+
+// rollbackGuard keeps a failed commit on a damaged file from ending the process.
+//
+// To roll back a commit, bbolt walks the whole file in a goroutine of its own, where a
+// panic cannot be recovered. It logs the failure first, so its logger is the one hook that
+// runs in time. The guard verifies the file there and, on damage, unwinds the commit into
+// guarded. The pages that commit allocated stay unused until the file is opened again.
+type rollbackGuard struct {
+	*bbolt.DefaultLogger // discards
+	file                 *os.File
+}
+
+// Errorf receives bbolt's errors.
+func (g *rollbackGuard) Errorf(format string, args ...any) {
+	switch step, _, _ := strings.Cut(format, " "); step {
+	case "spilling", "growing", "writing", "writeMeta": // the steps of Commit that roll back
+	default:
+		return
+	}
+	if damage, ok := errors.AsType[*DamagedError](verifyPages(g.file)); ok {
+		panic(fmt.Sprintf("%s; found after: %s", damage.Text, fmt.Sprintf(format, args...)))
+	}
+}

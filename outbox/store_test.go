@@ -1,0 +1,256 @@
+package outbox
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"runtime"
+	"syscall"
+	"testing"
+	"time"
+	"unsafe"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+type writeAt = func([]byte, int64) (int, error)
+
+// internals returns the fields that bbolt writes and syncs through. It has no public way
+// to inject I/O errors.
+func internals(db *bbolt.DB) (write *writeAt, file **os.File) {
+	v := reflect.ValueOf(db).Elem()
+	return (*writeAt)(unsafe.Pointer(v.FieldByName("ops").FieldByName("writeAt").UnsafeAddr())),
+		(**os.File)(unsafe.Pointer(v.FieldByName("file").UnsafeAddr()))
+}
+
+// failMetaSync fails the system call that syncs the meta page of the next commit.
+// The function it returns reports whether that file has been written to since.
+func failMetaSync(t *testing.T, s *store) (written func() bool) {
+	closed, err := os.Open(s.path)
+	if err != nil || closed.Close() != nil {
+		t.Fatal(err)
+	}
+	alias := s.path + ".alias"
+	if err := os.Link(s.path, alias); err != nil {
+		t.Skip(err)
+	}
+	var then []byte
+	commitWith(s, func(tx *bbolt.Tx) error {
+		if then != nil {
+			return tx.Commit()
+		}
+		write, file := internals(tx.DB())
+		metaEnd, realWrite, realFile := int64(2*tx.DB().Info().PageSize), *write, *file
+		*write = func(b []byte, offset int64) (int, error) {
+			if offset < metaEnd {
+				*file = closed
+			}
+			return realWrite(b, offset)
+		}
+		err := tx.Commit()
+		*write, *file = realWrite, realFile
+		then, _ = os.ReadFile(alias)
+		return err
+	})
+	return func() bool {
+		now, _ := os.ReadFile(alias)
+		return !bytes.Equal(then, now)
+	}
+}
+
+// blockCopy keeps the store from making a new file until unblock is called.
+func blockCopy(t *testing.T, s *store) (unblock func()) {
+	if err := os.MkdirAll(filepath.Join(s.path+".new", "x"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	return func() { os.RemoveAll(s.path + ".new") }
+}
+
+func TestNoWriteAfterFailedSync(t *testing.T) {
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
+	o := w.node("node1").open(t, dir, Config{})
+	put(t, o, "node2", "1")
+	written, unblock := failMetaSync(t, o.store), blockCopy(t, o.store)
+	if _, err := o.Put(t.Context(), "node2", "topic", []byte("2"), Options{}); !errors.Is(err, ErrUncertain) {
+		t.Fatal(err)
+	}
+	if _, err := o.Put(t.Context(), "node2", "topic", []byte("rejected"), Options{}); err == nil || errors.Is(err, ErrUncertain) {
+		t.Errorf("a Put while no new file can be made: %v", err)
+	}
+	unblock()
+	put(t, o, "node2", "3")
+	if err := o.Close(); err != nil || written() {
+		t.Errorf("close: %v; the old file was written to: %v", err, written())
+	}
+	b := w.node("node2").inbox(t, t.TempDir(), journal)
+	flush(t, w.node("node1").open(t, dir, Config{}))
+	wantEffects(t, b, "1", "2", "3")
+}
+
+// A repeated batch finds its mark in the page cache, which proves nothing about the disk.
+func TestNoAcknowledgementAfterFailedSync(t *testing.T) {
+	t.Parallel()
+	w := newNetwork()
+	o, b := w.node("node1").open(t, t.TempDir(), Config{}), w.node("node2").inbox(t, t.TempDir(), journal)
+	failMetaSync(t, b.store)
+	unblock := blockCopy(t, b.store)
+	put(t, o, "node2", "1")
+	testwait.For(t, "a second attempt", func() bool { s := o.Stats(); return s.Unanswered+s.Delivered > 1 })
+	if o.Stats().Delivered > 0 {
+		t.Error("acknowledged before it was on disk")
+	}
+	unblock()
+	flush(t, o)
+	wantEffects(t, b, "1")
+	if s := b.Stats(); s.Handled != 1 || s.Streams != 1 {
+		t.Errorf("%+v", s)
+	}
+}
+
+// loseMapping leaves s as a shortage of memory does.
+func loseMapping(t *testing.T, s *store) {
+	if runtime.GOOS != "linux" {
+		t.Skip("relies on Linux rejecting unknown mmap flags")
+	}
+	_, err := s.update(func(tx *bbolt.Tx) error {
+		tx.DB().MmapFlags = 0xf
+		return tx.Bucket(bucketMeta).Put([]byte("large"), make([]byte, 1<<20))
+	})
+	if !errors.Is(err, syscall.EINVAL) && (err == nil || !bytes.Contains([]byte(err.Error()), []byte("mmap"))) {
+		t.Fatal(err)
+	}
+}
+
+func TestReopenIsTriedAgain(t *testing.T) {
+	t.Parallel()
+	w := newNetwork()
+	o := w.node("node1").open(t, t.TempDir(), Config{})
+	put(t, o, "node2", "1")
+	loseMapping(t, o.store)
+	path := o.store.path
+	if err := errors.Join(os.Rename(path, path+".away"), os.Mkdir(path, 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 { // a directory in the file's stead, then nothing
+		if _, err := o.Put(t.Context(), "node2", "topic", nil, Options{}); err == nil || errors.Is(err, ErrClosed) {
+			t.Fatal(err)
+		}
+		os.Remove(path)
+	}
+	if err := os.Rename(path+".away", path); err != nil {
+		t.Fatal(err)
+	}
+	put(t, o, "node2", "2")
+	b := w.node("node2").inbox(t, t.TempDir(), journal)
+	flush(t, o)
+	wantEffects(t, b, "1", "2")
+}
+
+// An inbox reads a mark before each write, so a read has to reopen the file too.
+func TestReadReopens(t *testing.T) {
+	t.Parallel()
+	b := newNetwork().node("node2").inbox(t, t.TempDir(), journal)
+	loseMapping(t, b.store)
+	wantEffects(t, b)
+}
+
+func TestOtherPageSizes(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{1 << 10, 64 << 10} {
+		dir := t.TempDir()
+		path := filepath.Join(dir, inboxFileName)
+		db, err := bbolt.Open(path, 0o600, &bbolt.Options{PageSize: size, NoFreelistSync: true})
+		if err != nil || db.Close() != nil {
+			t.Fatal(err)
+		}
+		newNetwork().node("node2").inbox(t, dir, journal).Close()
+		if err := os.Truncate(path, int64(2*size-1)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := openStore(dir, inboxFileName, false); !errors.As(err, new(*DamagedError)) {
+			t.Errorf("less than two pages of %d bytes: %v", size, err)
+		}
+	}
+}
+
+func TestFailedCommitMeetsDamagedPage(t *testing.T) {
+	t.Parallel()
+	o := newNetwork().node("node1").open(t, t.TempDir(), Config{})
+	put(t, o, "node3", string(make([]byte, 64<<10)))
+	commitWith(o.store, func(tx *bbolt.Tx) error {
+		write, _ := internals(tx.DB())
+		realWrite := *write
+		defer func() { *write = realWrite }()
+		page := int64(tx.Bucket(bucketQueues).Bucket([]byte("node3")).Root())
+		if _, err := realWrite(bytes.Repeat([]byte{0xff}, pageHeader), page*int64(tx.DB().Info().PageSize)); err != nil {
+			t.Error(err)
+		}
+		*write = func([]byte, int64) (int, error) { return 0, syscall.ENOSPC }
+		return tx.Commit()
+	})
+	_, err := o.Put(t.Context(), "node2", "topic", nil, Options{})
+	if !errors.As(err, new(*DamagedError)) || !errors.Is(err, ErrDiskFull) {
+		t.Errorf("the error should name both causes: %v", err)
+	}
+	commitWith(o.store, (*bbolt.Tx).Commit)
+	put(t, o, "node2", "other queues still work")
+}
+
+// A process that loses the race to create the file must not replace the winner's.
+func TestCreationKeepsAnOpenFile(t *testing.T) {
+	s, err := openStore(t.TempDir(), fileName, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.close()
+	before, _ := os.Stat(s.path)
+	err = createFile(s.path, false)
+	if after, _ := os.Stat(s.path); err != nil || !os.SameFile(before, after) {
+		t.Errorf("the file was replaced: %v", err)
+	}
+}
+
+func TestCreationsAtOnce(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, fileName)
+	if err := os.WriteFile(path+emptySuffix+"CRASHED", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	results := make(chan error, 8)
+	for range cap(results) {
+		go func() { results <- createFile(path, false) }()
+	}
+	for range cap(results) {
+		if err := <-results; err != nil {
+			t.Error(err)
+		}
+	}
+	s, err := openStore(dir, fileName, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.close()
+	if files, _ := os.ReadDir(dir); len(files) != 1 {
+		t.Errorf("the directory holds %v", files)
+	}
+}
+
+// No quota counts the index of times to live, so it must shrink with the queues.
+func TestExpiryLeavesWithItsMessage(t *testing.T) {
+	o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
+	id, err := o.Put(t.Context(), "node2", "t", nil, Options{TTL: 1000 * time.Hour})
+	if err == nil {
+		_, err = o.Remove(t.Context(), id)
+	}
+	if err = errors.Join(err, o.store.view(func(tx *bbolt.Tx) error {
+		return tx.Bucket(bucketExpiry).ForEach(func(k, _ []byte) error { return fmt.Errorf("%q is left", k) })
+	})); err != nil {
+		t.Error(err)
+	}
+}

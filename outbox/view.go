@@ -1,0 +1,147 @@
+package outbox
+
+import (
+	"bytes"
+	"cmp"
+	"strings"
+	"sync"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+const (
+	maxUndoBytes = 64 << 20 // of overwritten values that one View keeps
+	chunkPairs   = 16384    // that Range reads in one bbolt transaction
+	chunkBytes   = 1 << 20
+)
+
+// View runs fn in a read-only transaction, which sees the inbox as it was at the call.
+// Messages are handled meanwhile. fn may call Update and View, but not Close.
+//
+// Errors:
+//   - the error of fn
+//   - *codec.LimitError: more than 64 MiB were overwritten while fn was reading
+//   - ErrClosed, *StoreError
+func (b *Inbox) View(fn func(*Tx) error) error {
+	if !b.beginCall() {
+		return ErrClosed
+	}
+	defer b.calls.Done()
+
+	v := &view{store: b.store, undo: newLayer()}
+	b.committing.Lock()
+	b.views.Store(v, nil)
+	b.committing.Unlock()
+	defer b.views.Delete(v)
+
+	tx := &Tx{base: v, readOnly: true}
+	defer func() { tx.over = true }()
+	if err := fn(tx); err != nil {
+		return err
+	}
+	return tx.err
+}
+
+// view reads what is committed. It holds no bbolt transaction while the program's code runs: bbolt
+// cannot grow its file while one is open, so a slow reader would stop all writes.
+//
+// A view in Inbox.views is a snapshot. Before each commit the writer saves the values it replaces in
+// undo. A reader consults the file first and undo second, and so misses no commit.
+type view struct {
+	store *store
+
+	mu   sync.Mutex
+	undo *layer
+	err  error // undo is incomplete
+}
+
+// preserve saves the values that committing l will replace.
+func (v *view) preserve(l *layer) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for bucket, pairs := range l.buckets {
+		for key := range pairs {
+			if _, saved := v.undo.buckets[bucket][key]; saved || v.err != nil {
+				continue
+			}
+			var old []byte
+			old, v.err = v.store.get(bucket, []byte(key))
+			if v.undo.put(bucket, key, old); v.undo.bytes > maxUndoBytes {
+				v.err = &codec.LimitError{What: "data overwritten during a View", Size: v.undo.bytes, Limit: maxUndoBytes}
+				v.undo = newLayer()
+			}
+		}
+	}
+}
+
+func (v *view) get(bucket string, key []byte) ([]byte, error) {
+	value, err := v.store.get(bucket, key)
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.err != nil {
+		return nil, v.err
+	}
+	if old, saved := v.undo.buckets[bucket][string(key)]; saved {
+		return bytes.Clone(old), nil
+	}
+	return value, err
+}
+
+// bucketOf returns a bucket of a Tx, or nil.
+func bucketOf(tx *bbolt.Tx, name string) *bbolt.Bucket {
+	if name == markBucket {
+		return tx.Bucket(bucketMarks)
+	}
+	return tx.Bucket(bucketUser).Bucket([]byte(name))
+}
+
+// get returns a copy of a committed value of an inbox, or nil.
+func (s *store) get(bucket string, key []byte) (value []byte, err error) {
+	err = s.view(func(tx *bbolt.Tx) error {
+		value = bytes.Clone(lookup(bucketOf(tx, bucket), key))
+		return nil
+	})
+	return value, err
+}
+
+// chunk has the pairs with a prefix, from the key first up to next. A nil value is a deletion.
+type chunk struct {
+	bucket, prefix string
+	first, next    string // next is "" in the last chunk
+	pairs          map[string][]byte
+}
+
+// fill reads up to limit pairs of the file into c, and sets c.next.
+func (v *view) fill(c *chunk, limit int) error {
+	err := v.store.view(func(tx *bbolt.Tx) error {
+		size := 0
+		for k, value := range pairs(bucketOf(tx, c.bucket), []byte(c.first)) {
+			key := string(k)
+			if !strings.HasPrefix(key, c.prefix) {
+				break
+			}
+			if len(c.pairs) == limit || size > chunkBytes {
+				c.next = key
+				break
+			}
+			c.pairs[key] = append([]byte{}, value...)
+			size += len(k) + len(value)
+		}
+		return nil
+	})
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	c.overlay(v.undo.buckets[c.bucket])
+	return cmp.Or(err, v.err)
+}
+
+// overlay applies the writes that belong into c.
+func (c *chunk) overlay(writes map[string][]byte) {
+	for k, value := range writes {
+		if strings.HasPrefix(k, c.prefix) && k >= c.first && (c.next == "" || k < c.next) {
+			c.pairs[k] = value
+		}
+	}
+}

@@ -1,0 +1,170 @@
+package parley
+
+import (
+	"errors"
+	"io/fs"
+	"path/filepath"
+
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/rekey"
+	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Node is a member of a cluster with all its parts. Use the parts directly, but
+// end them only by [Node.Run], [Node.Shutdown] or [Node.Close].
+// All methods may be called concurrently.
+type Node struct {
+	Cluster   *cluster.Node          // members, tags, services, events
+	Mail      *unicast.Messenger     // messages to one node
+	Broadcast *broadcast.Broadcaster // messages to all nodes
+	Topics    *pubsub.Topics         // messages to the subscribers of a topic
+	Keys      *rekey.Keys            // gossip keys; nil without an identity
+	Outbox    *outbox.Outbox         // durable messages to send; nil without a data directory
+	Inbox     *outbox.Inbox          // durable messages received; nil without a handler or a place for its file
+	Status    *status.Reporter       // reports for "parley doctor", and recent history
+
+	cfg Config
+
+	moreLimits limitSources
+
+	shutdown *ending
+	close    *ending
+}
+
+// Part names a part of a node in a [StartError].
+type Part string
+
+// The parts, in the order in which they start.
+const (
+	PartConfig    Part = "configuration"
+	PartCluster   Part = "gossip"
+	PartMail      Part = "mailbox"
+	PartBroadcast Part = "broadcasts"
+	PartTopics    Part = "topics"
+	PartKeys      Part = "gossip keys"
+	PartInbox     Part = "inbox"
+	PartOutbox    Part = "outbox"
+	PartStatus    Part = "status"
+)
+
+// StartError is the error of [Start]. It wraps the error of the part that failed.
+type StartError struct {
+	Part Part
+	Err  error
+}
+
+func (e *StartError) Error() string { return "parley: start: " + string(e.Part) + ": " + e.Err.Error() }
+func (e *StartError) Unwrap() error { return e.Err }
+
+// Start opens the ports and files of a node. Other nodes do not see the node
+// until [Node.Run] or [Node.Join], so handlers may use variables that are set
+// in between, such as the node itself.
+//
+// An error is a [*StartError], and leaves nothing open.
+func Start(cfg Config) (*Node, error) {
+	n := &Node{cfg: cfg, shutdown: newEnding(), close: newEnding()}
+	for _, step := range []struct {
+		part Part
+		open func() error
+	}{
+		{PartConfig, n.cfg.complete},
+		{PartCluster, n.openCluster},
+		{PartMail, n.openMail},
+		{PartBroadcast, n.openBroadcast},
+		{PartTopics, n.openTopics},
+		{PartKeys, n.openKeys},
+		{PartInbox, n.openInbox},
+		{PartOutbox, n.openOutbox},
+		{PartStatus, n.openStatus},
+	} {
+		if err := step.open(); err != nil {
+			_ = n.Close() // err is the one to act on
+			return nil, &StartError{Part: step.part, Err: err}
+		}
+	}
+	return n, nil
+}
+
+// Name returns the node's name.
+func (n *Node) Name() string { return n.Cluster.Name() }
+
+// Addr returns the node's gossip address, which other nodes can use as a seed.
+func (n *Node) Addr() string { return n.Cluster.Addr() }
+
+func (n *Node) openCluster() (err error) {
+	n.Cluster, err = cluster.Start(n.cfg.Cluster)
+	return err
+}
+
+func (n *Node) openMail() (err error) {
+	h := n.cfg.Handler
+	if h == nil && !n.cfg.Cluster.Observer {
+		h = unicast.NewMux() // pings and key rotation need a mailbox
+	}
+	n.Mail, err = unicast.Listen(n.Cluster, h, n.cfg.Mail)
+	return err
+}
+
+func (n *Node) openBroadcast() (err error) {
+	h := n.cfg.BroadcastHandler
+	if h == nil && n.cfg.Handler != nil {
+		h = broadcastsTo(n.cfg.Handler)
+	}
+	n.Broadcast, err = broadcast.Open(n.Cluster, n.Mail, h, n.cfg.Broadcast)
+	return err
+}
+
+func (n *Node) openTopics() (err error) {
+	n.Topics, err = pubsub.Open(n.Cluster, n.Mail, n.cfg.Topics)
+	return err
+}
+
+func (n *Node) openKeys() (err error) {
+	if c := &n.cfg.Cluster; c.Security != nil && !c.Observer {
+		n.Keys, err = rekey.Open(n.Cluster, n.Mail, c.Security.Keys, n.cfg.Logger.With("node", n.Name()))
+	}
+	return err
+}
+
+func (n *Node) openInbox() (err error) {
+	h := n.cfg.InboxHandler
+	if h == nil && n.cfg.Handler != nil {
+		h = inboxTo(n.cfg.Handler, n.cfg.Cluster.Security != nil)
+		n.cfg.Inbox.Concurrent = true
+	}
+	if h == nil {
+		return nil
+	}
+	dir := n.dataPath("inbox")
+	n.Inbox, err = outbox.OpenInbox(dir, n.Mail, n.Cluster, h, n.cfg.Inbox)
+	if _, file := errors.AsType[*fs.PathError](err); file && dir == "" { // as on a read-only file system
+		n.cfg.Logger.Warn("messages from outboxes stay at their senders: no temporary file can be made; give this node a data directory",
+			"node", n.Name(), "err", err)
+		return nil
+	}
+	return err
+}
+
+func (n *Node) openOutbox() (err error) {
+	if dir := n.dataPath("outbox"); dir != "" {
+		n.Outbox, err = outbox.Open(dir, n.Mail, n.Cluster, n.cfg.Outbox)
+	}
+	return err
+}
+
+func (n *Node) openStatus() (err error) {
+	n.Status, err = status.Start(status.Parts{Cluster: n.Cluster, Mail: n.Mail, Broadcast: n.Broadcast, Outbox: n.Outbox, Limits: n.Limits})
+	return err
+}
+
+// dataPath returns the path of name in the data directory, or "" if there is none.
+func (n *Node) dataPath(name string) string {
+	if n.cfg.Cluster.DataDir == "" {
+		return ""
+	}
+	return filepath.Join(n.cfg.Cluster.DataDir, name)
+}

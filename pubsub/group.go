@@ -1,0 +1,154 @@
+package pubsub
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// maxDispatchers is how many queued messages of a group are offered to its members or run there at once.
+const maxDispatchers = 128
+
+// groupQueue is the messages for one group.
+type groupQueue struct {
+	waiting     []*job
+	active      map[*job]bool // those of dispatchers, and Acked ones
+	bytes       int
+	dispatchers int
+	untold      int // dropped, and not yet reported to a member
+}
+
+// job is a group's copy of a message.
+type job struct {
+	x            *publisher
+	number       uint64
+	group, topic string
+	call         []byte
+}
+
+func (j *job) cost() int { return 128 + len(j.call) }
+
+func (x *publisher) newJob(group string, h *head, body []byte) *job {
+	call := make([]byte, callSize, callSize+h.size()+len(body))
+	return &job{x, x.nextNumber(), group, h.topic, appendBody(h.append(call, 1), body)}
+}
+
+func (x *publisher) groupQueue(group string) *groupQueue {
+	if x.groups[group] == nil {
+		x.groups[group] = &groupQueue{active: make(map[*job]bool)}
+	}
+	return x.groups[group]
+}
+
+// holds reports whether a job up to that number is unfinished.
+func (q *groupQueue) holds(number uint64) bool {
+	for j := range q.active {
+		if j.number <= number {
+			return true
+		}
+	}
+	return len(q.waiting) > 0 && q.waiting[0].number <= number
+}
+
+// queueJob reports whether there was room for j.
+func (x *publisher) queueJob(j *job) bool {
+	q := x.groupQueue(j.group)
+	if q.bytes > 0 && q.bytes+j.cost() > x.cfg.QueueBytes {
+		q.untold++
+		x.dropped(j.group, 1, ErrLagged)
+		return false
+	}
+	q.waiting, q.bytes = append(q.waiting, j), q.bytes+j.cost()
+	if q.dispatchers < maxDispatchers && x.spawn(func() { x.dispatchWaiting(q) }) {
+		q.dispatchers++
+	}
+	return true
+}
+
+// dispatchWaiting runs until no job of q waits. It locks x.mu.
+func (x *publisher) dispatchWaiting(q *groupQueue) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for len(q.waiting) > 0 {
+		j := q.waiting[0]
+		q.waiting[0] = nil
+		q.waiting = q.waiting[1:]
+		ctx, cancel := context.WithTimeout(x.ctx, x.cfg.GroupTimeout)
+		_, err := x.dispatch(ctx, q, j)
+		cancel()
+		if q.bytes -= j.cost(); err != nil && err.Outcome != unicast.Handled {
+			q.untold++
+			x.dropped(j.group, 1, err)
+		}
+	}
+	q.dispatchers--
+}
+
+// await dispatches an Acked job. It locks x.mu.
+func (j *job) await(ctx context.Context) (string, error) {
+	j.x.mu.Lock()
+	defer j.x.mu.Unlock()
+	member, err := j.x.dispatch(ctx, j.x.groupQueue(j.group), j)
+	if err != nil {
+		return "", err
+	}
+	return member + j.group, nil
+}
+
+// dispatch has a free member handle j. It releases x.mu meanwhile.
+func (x *publisher) dispatch(ctx context.Context, q *groupQueue, j *job) (member string, failed *unicast.Error) {
+	q.active[j] = true
+	defer x.progress.Ring()
+	defer delete(q.active, j)
+	failed = &unicast.Error{Op: "publish", Node: j.group, Group: j.group, Err: ErrNoSubscribers}
+	for tried := []string(nil); ; {
+		spec := x.specOf(j)
+		if spec.Members == nil || slices.Equal(spec.Members, tried) {
+			return "", failed
+		}
+		tried = spec.Members
+		missed := min(q.untold, maxGap)
+		q.untold -= missed
+		appendCall(j.call[:0], opJob, x.node.Instance(), 0, uint64(missed))
+		x.mu.Unlock()
+		_, member, err := x.mail.Dispatch(ctx, spec)
+		x.mu.Lock()
+		if failed, _ = errors.AsType[*unicast.Error](err); failed != nil {
+			failed.Op = "publish"
+		}
+		if failed == nil || failed.Outcome == unicast.Handled {
+			x.stats.Sent++
+			return member, failed
+		}
+		if q.untold += missed; failed.Outcome == unicast.Unknown {
+			return member, failed
+		}
+	}
+}
+
+// specOf returns j with the present members of its group.
+func (x *publisher) specOf(j *job) unicast.Job {
+	spec := unicast.Job{Group: j.group, Topic: j.topic, Reserved: reservedTopic, Body: j.call}
+	for _, g := range x.route(j.topic).groups {
+		if g.name == j.group {
+			spec.Members = g.members
+		}
+	}
+	return spec
+}
+
+// updateGroups offers the jobs that wait for a free member to new members, and forgets idle groups.
+func (x *publisher) updateGroups() {
+	for name, q := range x.groups {
+		for j := range q.active {
+			if spec := x.specOf(j); spec.Members != nil {
+				x.mail.UpdateMembers(spec)
+			}
+		}
+		if len(q.active)+q.dispatchers == 0 && (q.untold == 0 || len(x.groups) > MaxPatterns) {
+			delete(x.groups, name)
+		}
+	}
+}

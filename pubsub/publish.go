@@ -1,0 +1,287 @@
+package pubsub
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// PublishOption is an option of [Topics.Publish].
+type PublishOption uint8
+
+const (
+	// Acked waits for the handlers, 10 s unless ctx has a deadline. Publish fails with [ErrIncomplete]
+	// unless the receipt is complete.
+	Acked PublishOption = 1 << iota
+
+	// Keep makes this node keep the message for later subscriptions outside of groups, in place of the one
+	// that it kept for the topic. An empty body is published and ends the keeping. Kept messages end with
+	// the node. A subscription gets one from each publisher, possibly after newer messages without Keep.
+	Keep
+
+	// RequireSubscribers makes Publish fail with [ErrNoSubscribers] if no node or group subscribes.
+	RequireSubscribers
+)
+
+const ackTimeout = 10 * time.Second
+
+// Receipt says where a message went. Its lists are sorted and must not be changed.
+type Receipt struct {
+	Nodes  int // nodes with a matching subscription outside of groups, including those in Failed
+	Groups int // groups with a matching subscription, including those in Failed
+
+	// Handled lists, with Acked, the nodes whose handlers all returned nil. A group's member is
+	// listed as "worker1@workers".
+	Handled []string
+
+	// Failed has a *unicast.Error for each node or "@group" that may not have handled the message.
+	// Without Acked, only a full queue or a smaller message limit is known in time.
+	Failed map[string]error
+
+	Lacking []string // members whose latest interest did not arrive in time; they may have subscribers, or know of new ones
+	Down    []string // subscribers that are listed as failed; if they return, they learn how much they missed
+	Denied  []string // subscribers that this node's policy excludes
+}
+
+// Complete reports whether Failed and Lacking are empty.
+func (r Receipt) Complete() bool { return len(r.Failed)+len(r.Lacking) == 0 }
+
+func (r *Receipt) fail(target string, err error) {
+	if r.Failed == nil {
+		r.Failed = make(map[string]error)
+	}
+	r.Failed[target] = err
+}
+
+func failure(target string, outcome unicast.Outcome, err error) error {
+	return &unicast.Error{Op: "publish", Node: target, Outcome: outcome, Err: err}
+}
+
+// Publish queues a message for all subscribers of topic, on this node too. body has at most the mailbox's
+// MaxMessage bytes, and is not used after Publish returns. The headers of ctx go with it; see codec.WithHeaders.
+//
+// Publish waits up to Config.InterestWait for interest that it knows to lack. It also waits for room in the
+// queue for a node, unless that node has been silent for a second. Only with [Acked] does it wait for handlers.
+//
+// Errors:
+//   - [ErrInvalid], *codec.LimitError, [ErrQuota], [ErrClosed], that of ctx: nothing was published.
+//   - [ErrNoSubscribers], [ErrIncomplete]: see the receipt.
+func (t *Topics) Publish(ctx context.Context, topic string, body []byte, options ...PublishOption) (r Receipt, err error) {
+	var o PublishOption
+	for _, option := range options {
+		o |= option
+	}
+	h := head{topic: topic, headers: codec.HeadersFrom(ctx)}
+	outcomes, err := t.pub.publish(ctx, &h, body, o, &r)
+	if err != nil {
+		return r, fmt.Errorf("pubsub: publish: %w", err)
+	}
+	if o&Acked != 0 {
+		r = gather(ctx, outcomes, r)
+	} else if t.pub.draining.Load() {
+		if err := t.Flush(ctx); err != nil {
+			return r, fmt.Errorf("pubsub: publish to %q: %w: %v", topic, ErrIncomplete, err)
+		}
+	}
+	switch {
+	case o&Acked != 0 && len(r.Failed) > 0:
+		names := slices.Sorted(maps.Keys(r.Failed))
+		err = fmt.Errorf("%w: failed at %s: %v", ErrIncomplete, nameSome(names), r.Failed[names[0]])
+	case o&Acked != 0 && len(r.Lacking) > 0:
+		err = fmt.Errorf("%w: the subscriptions of %s are not known", ErrIncomplete, nameSome(r.Lacking))
+	case o&RequireSubscribers != 0 && r.Nodes+r.Groups == 0:
+		err = ErrNoSubscribers
+	default:
+		return r, nil
+	}
+	return r, fmt.Errorf("pubsub: publish to %q: %w", topic, err)
+}
+
+// outcome is the pending result of an Acked message at one node or group.
+type outcome struct {
+	target string
+	await  func(context.Context) (handledBy string, err error) // "" and nil: the subscribers have gone
+}
+
+// mailboxOverhead is what unicast.Messenger.MaxReserved adds to the message limit. It holds any head.
+const mailboxOverhead = 1<<10 + codec.HeadersOverhead
+
+func (x *publisher) publish(ctx context.Context, h *head, body []byte, o PublishOption, r *Receipt) (outcomes []outcome, err error) {
+	if limit := x.maxCall - mailboxOverhead; len(body) > limit {
+		return nil, &codec.LimitError{What: "body", Size: len(body), Limit: limit}
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	route, err := x.awaitRoute(ctx, h.topic, len(body))
+	if err == nil && o&Keep != 0 {
+		err = x.keep(*h, body)
+	}
+	if err != nil {
+		return nil, err
+	}
+	x.stats.Published++
+	r.Nodes, r.Groups, r.Down, r.Denied = len(route.peers), len(route.groups), route.downNames, route.denied
+	if len(x.lacking) > 0 {
+		x.stats.Incomplete++
+		for p := range x.lacking {
+			r.Lacking = append(r.Lacking, p.name)
+		}
+		slices.Sort(r.Lacking)
+	}
+	for _, g := range route.groups {
+		j := x.newJob(g.name, h, body)
+		if o&Acked != 0 {
+			outcomes = append(outcomes, outcome{g.name, j.await})
+		} else if !x.queueJob(j) {
+			r.fail(g.name, failure(g.name, unicast.NotDelivered, ErrLagged))
+		}
+	}
+	if o&Acked != 0 {
+		h.ack = x.nextNumber()
+	}
+	for _, p := range route.peers {
+		if o&Keep != 0 {
+			h.through = p.have
+		}
+		if b, err := x.queue(p, h, body); err != nil {
+			r.fail(p.name, failure(p.name, unicast.NotDelivered, err))
+		} else if o&Acked != 0 {
+			outcomes = append(outcomes, x.outcomeAt(p, b, h.ack))
+		}
+	}
+	for _, p := range route.down {
+		p.noteGap(h.topic, 1)
+	}
+	return outcomes, nil
+}
+
+// awaitRoute returns the route of topic when there is nothing more to wait for. It releases x.mu while it waits.
+func (x *publisher) awaitRoute(ctx context.Context, topic string, size int) (*route, error) {
+	if x.routes[topic] == nil {
+		if err := CheckTopic(topic); err != nil {
+			return nil, err
+		}
+	}
+	x.renewLease()
+	for began := (time.Time{}); ; {
+		if x.closed {
+			return nil, ErrClosed
+		}
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+		x.followMembers()
+		var pause time.Duration
+		if len(x.lacking) > 0 {
+			if began.IsZero() {
+				began = time.Now()
+			}
+			// A silent member delays the messages of one second, not each message by a second.
+			for _, since := range x.lacking {
+				if pause = x.cfg.InterestWait - max(time.Since(since), time.Since(began)); pause > 0 {
+					break
+				}
+			}
+		}
+		if pause <= 0 {
+			route := x.route(topic)
+			for _, p := range route.peers {
+				if !x.hasRoom(p, size) {
+					pause = max(pause, stallTime-time.Since(p.busySince))
+				}
+			}
+			if pause <= 0 {
+				return route, nil
+			}
+		}
+		x.await(ctx, pause)
+	}
+}
+
+// gather completes the receipt of an Acked message.
+func gather(ctx context.Context, outcomes []outcome, r Receipt) Receipt {
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, ackTimeout)
+		defer cancel()
+	}
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, o := range outcomes {
+		wg.Go(func() {
+			by, err := o.await(ctx)
+			mu.Lock()
+			defer mu.Unlock()
+			switch {
+			case err != nil:
+				r.fail(o.target, err)
+			case by == "":
+				r.Nodes--
+			default:
+				r.Handled = append(r.Handled, by)
+			}
+		})
+	}
+	wg.Wait()
+	slices.Sort(r.Handled)
+	return r
+}
+
+type keptMessage struct {
+	head
+	body []byte
+}
+
+// keep replaces the kept message of a topic. x.mu is held.
+func (x *publisher) keep(h head, body []byte) error {
+	size, i := x.stats.KeptBytes+len(body), slices.IndexFunc(x.kept, func(k keptMessage) bool { return k.topic == h.topic })
+	if i >= 0 {
+		size -= len(x.kept[i].body)
+	}
+	if size > MaxKeptBytes || i < 0 && len(body) > 0 && len(x.kept) == MaxKept {
+		return fmt.Errorf("%w: a node keeps at most %d topics and %d bytes; keep an empty body to release a topic", ErrQuota, MaxKept, MaxKeptBytes)
+	}
+	if i >= 0 {
+		x.kept = slices.Delete(x.kept, i, i+1)
+	}
+	if h.kind = runReplay; len(body) > 0 {
+		x.kept = append(x.kept, keptMessage{h, bytes.Clone(body)})
+	}
+	x.stats.KeptBytes = size
+	return nil
+}
+
+// Flush waits until the messages published so far have left their queues: delivered to their nodes, handled by
+// their groups, or dropped. It does not wait for nodes that are listed as failed.
+// If ctx ends first, the error names the nodes and groups that remain.
+func (t *Topics) Flush(ctx context.Context) error {
+	x := &t.pub
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for last := x.number; ; x.await(ctx, time.Minute) {
+		var waiting []string
+		for _, p := range x.peers {
+			if p.presence == alive && len(p.batches) > 0 && p.batches[0].number <= last {
+				waiting = append(waiting, p.name)
+			}
+		}
+		for name, q := range x.groups {
+			if q.holds(last) {
+				waiting = append(waiting, name)
+			}
+		}
+		if waiting == nil {
+			return nil
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("pubsub: flush: messages for %s are still queued: %w", nameSome(waiting), context.Cause(ctx))
+		}
+	}
+}

@@ -1,0 +1,225 @@
+package pubsub_test
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// roster is one node's member list in a cluster whose gossip stands still: no offer ever reaches another node.
+// A member's name is its address.
+type roster struct {
+	pubsub.Directory // nil: the methods that only policies need
+	name             string
+	observer         bool
+
+	mu      sync.Mutex
+	members []cluster.Member
+}
+
+func (r *roster) Name() string                 { return r.name }
+func (r *roster) BindHost() string             { return r.name }
+func (r *roster) IsObserver() bool             { return r.observer }
+func (*roster) Instance() uint64               { return 1 }
+func (*roster) Done() <-chan struct{}          { return nil }
+func (*roster) GroupsChanged() <-chan struct{} { return make(chan struct{}) }
+func (*roster) Identity() *identity.Identity   { return nil }
+func (*roster) Advertise(_, _ string) error    { return nil }
+func (*roster) Withdraw(string) error          { return nil }
+
+func (r *roster) Members() []cluster.Member {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.members)
+}
+
+// Member is called only for instances that Lookup does not return. They are unlisted.
+func (*roster) Member(string) (cluster.Member, bool) { return cluster.Member{}, false }
+
+func (*roster) Lookup(node, _ string) (codec.Endpoint, error) {
+	return codec.Endpoint{URL: "tcp://" + node + ":7000", Instance: 1}, nil
+}
+
+func (*roster) Providers(ctx context.Context, _ string) iter.Seq[map[string]codec.Endpoint] {
+	return func(func(map[string]codec.Endpoint) bool) { <-ctx.Done() }
+}
+
+func (r *roster) Recipients(service string) map[string]bool {
+	all := make(map[string]bool)
+	for _, m := range r.Members() {
+		if m.Status == cluster.Alive && m.Name != r.name {
+			all[m.Name] = service != pubsub.Service
+		}
+	}
+	return all
+}
+
+// set gives members a status as of since.
+func (r *roster) set(names []string, status cluster.Status, since time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for i, m := range r.members {
+		if slices.Contains(names, m.Name) {
+			r.members[i].Status, r.members[i].Since = status, since
+		}
+	}
+}
+
+type rosterNode struct {
+	*pubsub.Topics
+	list    *roster
+	process *simnet.Process
+}
+
+// withoutGossip starts n members and an observer, whose mailboxes and topics are real.
+func (w *world) withoutGossip(n int) (witnesses, others []rosterNode, observer rosterNode) {
+	members := make([]cluster.Member, n)
+	for i := range members {
+		members[i] = cluster.Member{Name: fmt.Sprintf("127.2.%d.%d", i/250, 1+i%250), Status: cluster.Alive, Instance: 1, Epoch: uint64(i)}
+	}
+	network := simnet.New(1)
+	start := func(name string, observer bool) rosterNode {
+		list := &roster{name: name, observer: observer, members: slices.Clone(members)}
+		cfg := unicast.Config{RepPort: 7000, MaxMessage: w.maxMessage, Logger: slog.New(slog.DiscardHandler)}
+		process := network.Start(netip.MustParseAddr(name))
+		underlay.Unicast(&cfg, process)
+		mail, err := unicast.Listen(list, unicast.NewMux(), cfg)
+		w.must(err)
+		w.Cleanup(func() { _ = mail.Close() })
+		topics, err := pubsub.Open(list, mail, pubsub.Config{InterestWait: w.patience, Logger: cfg.Logger})
+		w.must(err)
+		w.Cleanup(func() { _ = topics.Close() })
+		return rosterNode{topics, list, process}
+	}
+	observer = start("127.3.0.1", true)
+	names := observer.Witnesses()
+	for _, m := range members {
+		if slices.Contains(names, m.Name) {
+			witnesses = append(witnesses, start(m.Name, false))
+		} else {
+			others = append(others, start(m.Name, false))
+		}
+	}
+	return witnesses, others, observer
+}
+
+// reaches checks how many nodes handle a message.
+func (w *world) reaches(from *pubsub.Topics, want int) {
+	w.Helper()
+	r, err := from.Publish(w.Context(), "t", nil, pubsub.Acked)
+	w.must(err)
+	w.equal("handled", len(r.Handled), want)
+}
+
+func (w *world) known(at *pubsub.Topics) {
+	w.Helper()
+	s, err := at.Subscribe("t", ignore)
+	w.must(err)
+	w.must(s.Known(w.within(w.patience + 5*time.Second)))
+}
+
+func TestInterestCostsCallsForPairsOnly(t *testing.T) {
+	all := size(24, 100, 1000)
+	for _, c := range []struct{ publishers, subscribers int }{{all, 2}, {2, all}} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			simulate(t, func(w *world) {
+				witnesses, others, _ := w.withoutGossip(all)
+				nodes := append(others, witnesses...)
+				for _, n := range nodes[:c.publishers/2] {
+					w.reaches(n.Topics, 0)
+				}
+				for _, n := range nodes[:c.subscribers] {
+					w.known(n.Topics)
+				}
+				for _, n := range nodes[:c.publishers] {
+					w.reaches(n.Topics, c.subscribers)
+				}
+				calls := 0
+				for _, n := range nodes {
+					calls += int(n.Stats().Fetches + n.Stats().Notified)
+				}
+				most := 3*c.publishers*c.subscribers + 7*(c.publishers+c.subscribers)
+				if w.Logf("%d calls, at most %d", calls, most); calls > most {
+					w.Fail()
+				}
+			})
+		})
+	}
+}
+
+func TestPublishBeforeTheJoinStillChecksTheWitnesses(t *testing.T) {
+	simulate(t, func(w *world) {
+		witnesses, others, publisher := w.withoutGossip(24)
+		var names []string
+		for _, m := range publisher.list.Members() {
+			names = append(names, m.Name)
+		}
+		publisher.list.set(names, cluster.Left, time.Time{})
+		w.reaches(publisher.Topics, 0)
+		for _, n := range witnesses {
+			w.must(n.Close())
+		}
+		w.known(others[0].Topics)
+		publisher.list.set(names, cluster.Alive, time.Now())
+		time.Sleep(6 * time.Second) // a roster announces no change
+		w.reaches(publisher.Topics, 1)
+	})
+}
+
+// Each change happens between the first Publish and Known, in either order, and only the later node sees it.
+func TestKnownHoldsWhenWitnessesChange(t *testing.T) {
+	for _, change := range []string{"none", "observer", "failed", "returned", "without topics", "observer without topics"} {
+		for _, publisherFirst := range []bool{true, false} {
+			t.Run(fmt.Sprint(change, ", publisher first ", publisherFirst), func(t *testing.T) {
+				simulate(t, func(w *world) {
+					witnesses, others, observer := w.withoutGossip(24)
+					names := observer.Witnesses()
+					observer.list.set(names, cluster.Failed, time.Time{})
+					successors := observer.Witnesses()
+					observer.list.set(names, cluster.Alive, time.Time{})
+					others = slices.DeleteFunc(others, func(n rosterNode) bool { return slices.Contains(successors, n.list.name) })
+					publisher, subscriber := others[0], others[1]
+					earlier, later := subscriber.list, publisher.list
+					if publisherFirst {
+						earlier, later = later, earlier
+					}
+					time.Sleep(11 * time.Second)
+					if strings.HasPrefix(change, "observer") {
+						publisher = observer
+					}
+					switch change {
+					case "failed":
+						later.set(names, cluster.Failed, time.Now())
+					case "returned":
+						earlier.set(names, cluster.Failed, time.Time{})
+						later.set(names, cluster.Alive, time.Now())
+					case "without topics", "observer without topics":
+						for _, n := range witnesses {
+							w.must(n.Close())
+						}
+					}
+					if publisherFirst {
+						w.reaches(publisher.Topics, 0)
+					}
+					w.known(subscriber.Topics)
+					w.reaches(publisher.Topics, 1)
+				})
+			})
+		}
+	}
+}

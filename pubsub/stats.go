@@ -1,0 +1,80 @@
+package pubsub
+
+import (
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/internal/meter"
+)
+
+// Stats are a node's counters since Open, and its present state.
+type Stats struct {
+	Published  uint64 // messages that Publish accepted
+	Incomplete uint64 // those published while a member's interest was lacking
+	Sent       uint64 // copies delivered to a node or a group
+	Dropped    uint64 // copies given up: the queue was full, or the receiver went away
+	Fetches    uint64 // calls for a member's interest
+	Notified   uint64 // calls that told a publisher or a witness of this node's interest
+
+	Received  uint64 // copies that arrived for a subscription
+	Unmatched uint64 // copies that arrived after the last subscription had ended
+	Forbidden uint64 // copies that this node's policy rejected
+	Handled   uint64 // calls of handlers that returned nil
+	Failed    uint64 // calls of handlers that failed
+	Missed    uint64 // the sum of Subscription.Missed
+
+	Subscriptions int // open on this node
+	Patterns      int // their distinct pairs of pattern and group
+	Kept          int // topics with a kept message
+	KeptBytes     int // of their bodies
+}
+
+type counters struct {
+	notified, received, unmatched, forbidden, handled, failed, missed atomic.Uint64
+}
+
+// Stats returns the present figures. It also works after Close.
+func (t *Topics) Stats() Stats {
+	t.pub.mu.Lock()
+	s := t.pub.stats
+	s.Kept = len(t.pub.kept)
+	t.pub.mu.Unlock()
+	c := &t.count
+	s.Notified, s.Received, s.Unmatched, s.Forbidden = c.notified.Load(), c.received.Load(), c.unmatched.Load(), c.forbidden.Load()
+	s.Handled, s.Failed, s.Missed = c.handled.Load(), c.failed.Load(), c.missed.Load()
+	t.sub.mu.Lock()
+	defer t.sub.mu.Unlock()
+	s.Patterns = len(t.sub.entries)
+	for _, e := range t.sub.entries {
+		s.Subscriptions += len(e.subs)
+	}
+	return s
+}
+
+// Usage returns the bounds and their use; of the queues, that of the fullest. It is for Parley's own packages.
+func (t *Topics) Usage() []meter.Limit {
+	t.sub.mu.Lock()
+	defer t.sub.mu.Unlock()
+	t.pub.mu.Lock()
+	defer t.pub.mu.Unlock()
+	fullest := 0
+	for _, e := range t.sub.entries {
+		for _, s := range e.subs {
+			s.mu.Lock()
+			fullest = max(fullest, s.bytes)
+			s.mu.Unlock()
+		}
+	}
+	for _, p := range t.pub.peers {
+		fullest = max(fullest, p.bytes)
+	}
+	for _, q := range t.pub.groups {
+		fullest = max(fullest, q.bytes)
+	}
+	return []meter.Limit{
+		meter.Count("topic_patterns", len(t.sub.entries), MaxPatterns, ""),
+		meter.Bytes("topic_pattern_bytes", t.sub.bytes, t.sub.maxBytes(), ""),
+		meter.Count("topic_kept", len(t.pub.kept), MaxKept, ""),
+		meter.Bytes("topic_kept_bytes", t.pub.stats.KeptBytes, MaxKeptBytes, ""),
+		meter.Bytes("topic_queue_bytes", fullest, t.cfg.QueueBytes, ""),
+	}
+}

@@ -1,0 +1,259 @@
+package pubsub
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Message is a published message.
+type Message struct {
+	From    string        // the publisher's node; authenticated in a secured cluster
+	Topic   string        // as published
+	Body    []byte        // shared by this node's subscriptions: a handler must not change it, and may keep it unless it uses Borrow
+	Headers codec.Headers // those of the publisher's context
+	Kept    bool          // it was published before the publisher knew of the subscription; see Keep
+}
+
+// Handler handles a subscription's messages, one at a time unless it is [Parallel]. ctx ends when the
+// subscription is closed, and in a group also when the publisher stops waiting.
+//
+// An error or a panic is logged, and reported to a publisher that uses [Acked]. The message is not repeated.
+type Handler func(ctx context.Context, m Message) error
+
+// ErrSkip is returned by a [Handler] that has not touched its message. In a group, the message is offered to
+// the members again. Otherwise the subscription does not count in the receipt of an [Acked] message.
+var ErrSkip = errors.New("message skipped")
+
+// SubscribeOption is an option of [Topics.Subscribe].
+type SubscribeOption func(*Subscription)
+
+// Group makes the subscription a member of a group, such as "workers". Of the members whose patterns match,
+// one that is free gets each message. While none is free, messages wait at their publisher.
+// Within one node, only the members with the most specific of those patterns count.
+//
+// The node need not have entered a group of that name. An empty name means no group.
+func Group(name string) SubscribeOption {
+	return func(s *Subscription) {
+		if name != "" {
+			s.group = "@" + strings.TrimPrefix(name, "@")
+		}
+	}
+}
+
+// Parallel lets a member of a [Group] handle n messages at once. Default 1.
+func Parallel(n int) SubscribeOption { return func(s *Subscription) { s.parallel = n } }
+
+// Borrow lends each Body to the handler until it returns. If all subscriptions that share a message borrow it,
+// the node reuses its memory. Allocation is most of the cost of receiving a KiB or more.
+func Borrow() SubscribeOption { return func(s *Subscription) { s.borrows = true } }
+
+// OnLagged has f called with the number of messages that were dropped, before the handler gets a later one.
+// f runs in place of a handler. In a group, the member that gets the publisher's next message is told.
+//
+// The number can be too high if a publisher dropped messages from before the subscription, or of more than
+// 1,024 topics.
+func OnLagged(f func(missed int)) SubscribeOption { return func(s *Subscription) { s.onLagged = f } }
+
+// Subscription is a handler's interest in a pattern. All methods may be called concurrently.
+type Subscription struct {
+	t *Topics
+	selector
+	handler  Handler
+	onLagged func(int)
+	parallel int
+	borrows  bool
+	revision uint64 // of the interest, when it was added
+
+	ctx    context.Context
+	cancel context.CancelFunc
+	done   chan struct{}
+	wakeUp chan struct{} // buffered
+	missed atomic.Uint64
+
+	mu        sync.Mutex
+	queue     []*run
+	bytes     int
+	untold    int // dropped from the head of the queue
+	running   int // a group's messages
+	withdrawn bool
+}
+
+// Subscribe calls h for messages whose topics match pattern. It returns at once. Messages that this node
+// publishes afterwards reach it; for those of other nodes, wait for [Subscription.Known].
+//
+// Errors: [ErrInvalid], [ErrQuota], [ErrClosed], and *codec.LimitError if tags fill the node's metadata.
+func (t *Topics) Subscribe(pattern string, h Handler, options ...SubscribeOption) (*Subscription, error) {
+	s := &Subscription{t: t, selector: selector{pattern: pattern}, handler: h, parallel: 1,
+		done: make(chan struct{}), wakeUp: make(chan struct{}, 1)}
+	for _, o := range options {
+		o(s)
+	}
+	s.ctx, s.cancel = context.WithCancel(t.ctx)
+	err := s.check()
+	if err == nil {
+		err = t.sub.offerAndAdd(s)
+	}
+	if err != nil {
+		s.cancel()
+		return nil, fmt.Errorf("pubsub: subscribe: %w", err)
+	}
+	return s, nil
+}
+
+func (s *Subscription) check() error {
+	switch {
+	case s.handler == nil:
+		return fmt.Errorf("a nil handler is %w", ErrInvalid)
+	case s.parallel < 1 || s.parallel > 1<<16 || s.parallel > 1 && s.group == "":
+		return fmt.Errorf("parallel %d is %w: a member of a group takes 1 to 65536 messages at once, other subscriptions one", s.parallel, ErrInvalid)
+	case s.t.node.IsObserver():
+		return fmt.Errorf("%w for an observer, which publishers do not see; subscribe at a member", ErrInvalid)
+	}
+	return errors.Join(CheckPattern(s.pattern), checkGroup(s.group))
+}
+
+// Missed returns how many dropped messages the subscription was told of; see [OnLagged].
+func (s *Subscription) Missed() uint64 { return s.missed.Load() }
+
+// Done is closed when the subscription has ended and its handlers have returned.
+func (s *Subscription) Done() <-chan struct{} { return s.done }
+
+// Close ends the subscription, drops its queue and cancels its handlers' context. It does not wait, so a
+// handler may call it.
+func (s *Subscription) Close() {
+	s.cancel()
+	s.Unsubscribe()
+}
+
+// Unsubscribe stops new messages. The subscription ends when its queued messages are handled.
+func (s *Subscription) Unsubscribe() { s.t.sub.withdraw(s) }
+
+// Drain calls Unsubscribe and waits for the end. If ctx ends first, it closes
+// the subscription and returns an error. A handler must not call it.
+func (s *Subscription) Drain(ctx context.Context) error {
+	s.Unsubscribe()
+	select {
+	case <-s.done:
+		return nil
+	case <-ctx.Done():
+		s.cancel()
+		return fmt.Errorf("pubsub: drain %q: its handler has not finished: %w", s.pattern, context.Cause(ctx))
+	}
+}
+
+func (s *Subscription) wake() {
+	select {
+	case s.wakeUp <- struct{}{}:
+	default:
+	}
+}
+
+// cost is the memory of a queued run.
+func (r *run) cost() int { return 128 + r.size() + cap(r.bodies) }
+
+// push queues r, and drops the oldest runs to make room for it.
+func (s *Subscription) push(r *run) {
+	s.mu.Lock()
+	for len(s.queue) > 0 && s.bytes+r.cost() > s.t.cfg.QueueBytes {
+		old := s.pop()
+		s.untold += old.count
+		old.finish(errLaggedHere)
+	}
+	s.queue, s.bytes = append(s.queue, r), s.bytes+r.cost()
+	s.mu.Unlock()
+	s.wake()
+}
+
+// pop returns the oldest run, or nil. s.mu is held.
+func (s *Subscription) pop() (r *run) {
+	if len(s.queue) == 0 {
+		return nil
+	}
+	r, s.queue[0] = s.queue[0], nil
+	if s.bytes -= r.cost(); len(s.queue) == 1 {
+		s.queue = s.queue[:0] // keeps the memory
+	} else {
+		s.queue = s.queue[1:]
+	}
+	return r
+}
+
+// work handles the queue until the subscription is withdrawn and idle.
+func (s *Subscription) work() {
+	defer close(s.done)
+	defer s.Close() // also if a handler ends the goroutine
+	for {
+		s.mu.Lock()
+		r, missed, over := s.pop(), s.untold, s.withdrawn && s.running == 0
+		s.untold = 0
+		s.mu.Unlock()
+		switch {
+		case r == nil && over:
+			return
+		case r == nil:
+			<-s.wakeUp
+		case r.kind == runGap:
+			s.lagged(missed + r.count)
+		default:
+			s.lagged(missed)
+			r.finish(s.handle(s.ctx, r))
+		}
+	}
+}
+
+func (s *Subscription) lagged(missed int) {
+	if missed == 0 || s.ctx.Err() != nil {
+		return
+	}
+	s.missed.Add(uint64(missed))
+	s.t.count.missed.Add(uint64(missed))
+	s.t.log.Warn("a subscription missed messages", "pattern", s.pattern, "missed", missed)
+	if s.onLagged != nil {
+		s.onLagged(missed)
+	}
+}
+
+var errUnsubscribed = errors.New("the subscription was closed before it handled the message")
+
+// handle passes the messages of r to the handler, and returns the error of the last one.
+func (s *Subscription) handle(ctx context.Context, r *run) (err error) {
+	for rest := r.bodies; len(rest) > 0 && err != errUnsubscribed; {
+		if err = s.handleUntilError(ctx, r, &rest); err != nil && !errors.Is(err, ErrSkip) && s.ctx.Err() == nil {
+			s.t.count.failed.Add(1)
+			s.t.log.Warn("a subscription's handler failed", "peer", r.from, "topic", r.topic, "err", err)
+		}
+	}
+	return err
+}
+
+func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byte) (err error) {
+	var handled uint64
+	defer func() {
+		s.t.count.handled.Add(handled)
+		if v := recover(); v != nil {
+			err = fmt.Errorf("panic: %v", v)
+			s.t.log.Error("a subscription's handler panicked", "topic", r.topic, "err", err, "stack", string(debug.Stack()))
+		}
+	}()
+	m := Message{From: r.from, Topic: r.topic, Headers: r.headers, Kept: r.kind == runReplay}
+	for ; len(*rest) > 0; handled++ {
+		if s.ctx.Err() != nil {
+			return errUnsubscribed
+		}
+		if m.Body, *rest = cutBody(*rest); r.loan != nil && !s.borrows {
+			m.Body = bytes.Clone(m.Body)
+		}
+		if err := s.handler(ctx, m); err != nil {
+			return err
+		}
+	}
+	return nil
+}

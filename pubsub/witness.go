@@ -1,0 +1,282 @@
+package pubsub
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"hash/crc32"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Gossip tells publishers which members subscribe, but not when all of them have heard. Witnesses bridge that
+// time. Publishers and new subscribers call the same few members, and whichever of two nodes calls a witness
+// later learns of the other. A node that cannot rely on the witnesses calls all members instead.
+
+const (
+	witnessesPerRank = 3
+	quorum           = 2                      // steady witnesses with topics that must answer
+	stragglerTime    = 500 * time.Millisecond // for the other witnesses, after the quorum
+	steadyTime       = 30 * time.Second       // after which all nodes have seen a member come or go
+	newcomerTime     = 5 * time.Minute        // for which a witness names a new subscriber
+	maxIntroductions = 64                     // at once
+
+	// Up to this many members, a publisher fetches from all. It then needs no gossip to hear of a subscription.
+	smallCluster = 16
+)
+
+const (
+	byAge = iota
+	byHash
+)
+
+// ranks are the orders whose first members are witnesses. The oldest members stay while a cluster grows.
+// The first by hash are unlikely to restart together, which the oldest do in a rolling upgrade.
+var ranks = [...]func(*cluster.Member) uint64{
+	byAge:  func(m *cluster.Member) uint64 { return m.Epoch },
+	byHash: func(m *cluster.Member) uint64 { return hashOf(m.Name) },
+}
+
+func hashOf(name string) uint64 { return uint64(crc32.ChecksumIEEE([]byte(name))) * 0x9e3779b97f4a7c15 }
+
+// witnesses returns the live witnesses, and whether each is steady. One that has just appeared or has taken
+// another's place is not, since other nodes may not count it as a witness yet.
+//
+// A node cannot tell how new the members are that it found at its join, so each witness also judges itself.
+// A new member is steady only as one of the oldest. Otherwise all nodes of a new cluster would call each other.
+func (t *Topics) witnesses() (steady map[instance]bool) {
+	type ranked struct {
+		*cluster.Member
+		key uint64
+	}
+	members := t.node.Members()
+	order := make([]ranked, len(members))
+	steady = make(map[instance]bool)
+	self := t.self()
+	justJoined := !slices.ContainsFunc(members, func(m cluster.Member) bool {
+		return m.Name != self.name && m.Status == cluster.Alive && time.Since(m.Since) >= steadyTime
+	})
+	for by, rank := range ranks {
+		for i := range members {
+			order[i] = ranked{&members[i], rank(&members[i])}
+		}
+		slices.SortFunc(order, func(a, b ranked) int { return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.Name, b.Name)) })
+		live, departed := 0, 0
+		for _, m := range order {
+			recent := time.Since(m.Since) < steadyTime
+			if m.Status != cluster.Alive {
+				if recent {
+					departed++
+				}
+				continue
+			}
+			appeared := recent && m.Since.Sub(t.opened) > gossipTime // not with this node's own join
+			i := instance{m.Name, m.Instance}
+			if i == self && by == byHash {
+				appeared = recent || justJoined
+			}
+			steady[i] = steady[i] || !appeared && live+departed < witnessesPerRank
+			if live++; live == witnessesPerRank {
+				break
+			}
+		}
+	}
+	return steady
+}
+
+// mailboxes returns the other live members that have a mailbox and offer service.
+func (t *Topics) mailboxes(service string) (all []instance) {
+	for name, offers := range t.node.Recipients(service) {
+		if !offers {
+			continue
+		}
+		if ep, err := t.node.Lookup(name, unicast.ServiceRep); err == nil {
+			all = append(all, instance{name, ep.Instance})
+		}
+	}
+	return all
+}
+
+// findPeers adds the members that subscribe, and the witnesses. x.mu is held.
+func (x *publisher) findPeers(departures bool) {
+	live := x.node.Recipients(Service)
+	if len(live) < smallCluster {
+		x.addPeers(unicast.ServiceRep)
+		return
+	}
+	x.addPeers(Service)
+	var digest uint64
+	for name := range live {
+		digest += hashOf(name)
+	}
+	if x.started && !departures && digest == x.digest {
+		return // the witnesses are the same, and choosing them copies the member list
+	}
+	x.digest = digest
+	var steady []*peer
+	for i, isSteady := range x.witnesses() {
+		if p := x.peer(i); p != nil && isSteady {
+			steady = append(steady, p)
+		}
+	}
+	if !x.started {
+		x.started = true
+		x.relyOn(steady)
+	}
+}
+
+func (x *publisher) addPeers(service string) {
+	for _, i := range x.mailboxes(service) {
+		x.peer(i)
+	}
+}
+
+// relyOn keeps the witnesses that have named their new subscribers, or may still do so. Without a quorum of
+// those it fetches from all members. x.mu is held.
+func (x *publisher) relyOn(witnesses []*peer) {
+	x.relied = slices.DeleteFunc(witnesses, func(p *peer) bool { return p.have == 0 && (p.presence != alive || p.noTopics) })
+	if len(x.relied) < quorum {
+		x.relied = nil
+		x.addPeers(unicast.ServiceRep)
+	}
+}
+
+// introduction is a subscriber's search for the publishers. Its owner holds subscriber.introducing.
+type introduction struct {
+	complete bool
+	reliable map[instance]bool // the members that have answered; true if with topics and without doubts
+}
+
+// introduce learns the publishers, once for each offer of Service. It returns members that must still answer.
+func (x *subscriber) introduce(ctx context.Context) (missing []string) {
+	if !x.introducing.acquire(ctx) {
+		return []string{"the witnesses"}
+	}
+	defer x.introducing.release()
+	in := &x.introduction
+	if in.complete {
+		return nil
+	}
+	if in.reliable == nil {
+		in.reliable = make(map[instance]bool)
+	}
+	var witnesses, steady []instance
+	for i, isSteady := range x.witnesses() {
+		if x.presenceOf(i) == alive {
+			if witnesses = append(witnesses, i); isSteady {
+				steady = append(steady, i)
+			}
+		}
+	}
+	count := func() (answered, possible int) {
+		for _, i := range steady {
+			if reliable, replied := in.reliable[i]; reliable {
+				answered++
+			} else if !replied {
+				possible++
+			}
+		}
+		return answered, answered + possible
+	}
+	// A new node waits for all witnesses: in a new cluster, a publisher may know only one of them.
+	isNew := time.Since(x.opened) < gossipTime+steadyTime
+	enough := func() bool { answered, _ := count(); return answered >= quorum && !isNew }
+	missing = x.introduceTo(ctx, witnesses, enough)
+	if _, possible := count(); enough() {
+		missing = nil
+	} else if possible < quorum {
+		missing = x.introduceTo(ctx, x.mailboxes(unicast.ServiceRep), func() bool { return false })
+	}
+	if missing == nil {
+		*in = introduction{complete: len(in.reliable) > 1} // a lone node may join later
+	}
+	return missing
+}
+
+// introduceTo calls the members that have not answered yet, and returns those that fail to.
+// Once there are enough answers, the others have stragglerTime.
+func (x *subscriber) introduceTo(ctx context.Context, members []instance, enough func() bool) (missing []string) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	reliable := x.introduction.reliable
+	var (
+		mu    sync.Mutex
+		calls sync.WaitGroup
+		timer *time.Timer
+	)
+	slots := make(semaphore, maxIntroductions)
+	for _, m := range slices.DeleteFunc(members, func(i instance) bool { _, replied := reliable[i]; return replied }) {
+		slots <- struct{}{}
+		calls.Go(func() {
+			defer slots.release()
+			sure, err := x.learnPublishers(ctx, m)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil && !errors.Is(err, unicast.ErrNoListener) {
+				missing = append(missing, m.name)
+			} else if reliable[m] = sure; timer == nil && enough() {
+				timer = time.AfterFunc(stragglerTime, cancel)
+			}
+		})
+	}
+	if calls.Wait(); timer != nil {
+		timer.Stop()
+	}
+	return missing
+}
+
+// learnPublishers introduces this node to a witness, and registers the publishers that it names.
+func (x *subscriber) learnPublishers(ctx context.Context, witness instance) (sure bool, err error) {
+	x.count.notified.Add(1)
+	reply, err := x.call(ctx, witness, opIntroduce, 0)
+	if err != nil {
+		return false, err
+	}
+	leased, publishers, err := parsePublishers(reply)
+	if err != nil {
+		return false, err
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, p := range publishers.named {
+		x.watch(p)
+	}
+	if leased > 0 {
+		x.addLease(0, leased) // an observer has none of this node's revisions
+	}
+	return publishers.doubts == 0, nil
+}
+
+// serveIntroduce notes a new subscriber for later publishers, and names the present ones.
+func (x *subscriber) serveIntroduce(from instance) ([]byte, error) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.sweep(); x.newcomers[from] == nil && !admits(x.Topics, x.newcomers, from) {
+		return nil, notListed(from)
+	}
+	x.newcomers[from] = new(x.hearOf(from))
+	var publishers []*contact
+	for _, w := range x.watchers {
+		publishers = append(publishers, &w.contact)
+	}
+	return encodePublishers(time.Until(x.leasedUntil), x.testify(publishers), x.mail.MaxReserved()), nil
+}
+
+// testify names the contacts that may be alive. The latest come first: a node that gets a cut list calls
+// all members, and may not list those yet. x.mu is held.
+func (x *subscriber) testify(contacts []*contact) (t testimony) {
+	if !x.witnesses()[x.self()] {
+		t.doubts = doubtUnsteady
+	}
+	slices.SortFunc(contacts, func(a, b *contact) int { return b.heard.Compare(a.heard) })
+	for _, c := range contacts {
+		if x.locate(c) <= alive {
+			t.named = append(t.named, c.instance)
+		}
+	}
+	return t
+}

@@ -1,0 +1,89 @@
+package parley
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+)
+
+// Run joins the cluster, calls ready, and serves until one of these happens:
+//
+//   - ctx ends, SIGTERM or SIGINT arrives, or [Node.Shutdown] is called: Run returns nil.
+//   - A later instance takes the name: the error matches [cluster.ErrNameTaken].
+//     Do not restart then, or the two instances displace each other for ever.
+//   - [Node.Join] or ready fails: Run returns that error.
+//
+// Run then shuts the node down within [Config.Grace], or waits for the Shutdown
+// that was called. It adds to the error what could not be finished.
+//
+// ready may be nil. It may return nil at once, or be the main loop of the
+// service. Its context ends when the node is to stop. The node keeps working
+// until ready returns, for at most half of the grace time.
+func (n *Node) Run(ctx context.Context, ready func(context.Context) error) error {
+	if !n.cfg.IgnoreSignals {
+		var release context.CancelFunc
+		ctx, release = signal.NotifyContext(ctx, syscall.SIGTERM, os.Interrupt)
+		defer release() // only at the end: timeout(1) and others signal twice
+	}
+	serving, stop := context.WithCancel(ctx)
+	defer stop()
+	served := make(chan error, 1)
+	go func() {
+		err := n.serve(serving, ready)
+		if err != nil {
+			stop()
+		}
+		served <- err
+	}()
+	select {
+	case <-serving.Done():
+	case <-n.shutdown.begun:
+	case <-n.Cluster.Done():
+	}
+	stop()
+
+	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.cfg.Grace)
+	defer cancel()
+	var err error
+	select {
+	case err = <-served:
+	case <-time.After(n.cfg.Grace / 2):
+		err = fmt.Errorf("parley: the function given to Run did not return within %v after its context ended", n.cfg.Grace/2)
+	}
+	if lost := n.Cluster.Err(); lost != nil && !errors.Is(err, cluster.ErrNameTaken) {
+		err = errors.Join(lost, err)
+	}
+	n.beginShutdown(grace)
+	return errors.Join(err, n.shutdown.wait(context.WithoutCancel(ctx)))
+}
+
+// serve joins and calls ready. It is no error when either is interrupted by the end of ctx.
+func (n *Node) serve(ctx context.Context, ready func(context.Context) error) error {
+	err := n.Join(ctx)
+	if err == nil && ready != nil {
+		err = ready(ctx)
+	}
+	if ctx.Err() != nil && (errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx))) {
+		return nil
+	}
+	return err
+}
+
+// Join makes the node visible and returns when it is ready: a seed has accepted
+// it, or all seeds were tried once and none answered. So the first node of a
+// cluster is ready, too. Seeds are retried in the background.
+//
+// To wait for a particular node, use [cluster.Node.WaitForNode].
+//
+// Join fails when ctx ends, and for causes that a retry does not mend, such as
+// another gossip key, a rejected certificate or a name that is taken.
+func (n *Node) Join(ctx context.Context) error {
+	_, err := n.Cluster.Bootstrap(ctx)
+	return err
+}

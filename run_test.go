@@ -1,0 +1,164 @@
+package parley_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func TestRunEnds(t *testing.T) {
+	broken := errors.New("no database")
+	for name, tt := range map[string]struct {
+		ready func(ctx context.Context, n *parley.Node) error
+		want  error
+	}{
+		"with its context": {func(context.Context, *parley.Node) error { return nil }, nil},
+		"by an error":      {func(context.Context, *parley.Node) error { return broken }, broken},
+		"after its main loop": {func(ctx context.Context, n *parley.Node) error {
+			<-ctx.Done()
+			time.Sleep(time.Second)
+			if _, err := n.Mail.Ping(context.WithoutCancel(ctx), "a"); err != nil {
+				return err
+			}
+			return ctx.Err()
+		}, nil},
+		"by Shutdown": {func(ctx context.Context, n *parley.Node) error { return n.Shutdown(context.WithoutCancel(ctx)) }, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+				a := c.Start(parley.Config{Name: "a"})
+				b := open(t, c.Config(parley.Config{Name: "b"}))
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				err := b.Run(ctx, func(ctx context.Context) error { return tt.ready(ctx, b) })
+				if !errors.Is(err, tt.want) || status(a, "b") != cluster.Left {
+					t.Errorf("%v, and b is %s", err, status(a, "b"))
+				}
+				if early := ctx.Err() == nil; early != strings.HasPrefix(name, "by ") {
+					t.Errorf("ended before its context: %v", early)
+				}
+			})
+		})
+	}
+}
+
+func TestRunEndsWhenTheNameIsTaken(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		c.Start(parley.Config{Name: "a"})
+		first := open(t, c.Config(parley.Config{Name: "b"}))
+		time.Sleep(time.Second)
+		clone := c.Config(parley.Config{Name: "clone"})
+		clone.Name = "b"
+		second := open(t, clone)
+		if err := first.Run(t.Context(), second.Join); !errors.Is(err, cluster.ErrNameTaken) {
+			t.Error(err)
+		}
+	})
+}
+
+func TestRunKeepsItsGraceTime(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		stuck := make(chan struct{})
+		defer close(stuck)
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		a := c.Start(parley.Config{Name: "a"})
+		b := open(t, c.Config(parley.Config{Name: "b", Handler: unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) {
+			stop()
+			<-stuck
+			return nil, nil
+		})}))
+		began := time.Now()
+		err := b.Run(ctx, func(context.Context) error { return a.Mail.Send(t.Context(), "b", "t", nil) })
+		if took := time.Since(began); took > 8500*time.Millisecond || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "1 handler") {
+			t.Errorf("after %v: %v", took, err)
+		}
+		if got := status(a, "b"); got != cluster.Left {
+			t.Errorf("b is %s", got)
+		}
+	})
+}
+
+// In a chain front, middle, back, no kind of handler is cut off from the next node or from its outbox.
+func TestRestartsFailNoCall(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		front := c.Start(parley.Config{Name: "front", DataDir: t.TempDir()})
+		c.Start(parley.Config{Name: "back"})
+		dir := t.TempDir()
+		var handled, sent atomic.Int64
+		runMiddle := func() {
+			var middle *parley.Node
+			middle = open(t, c.Config(parley.Config{Name: "middle", DataDir: dir,
+				Handler: unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+					time.Sleep(700 * time.Millisecond)
+					_, pinged := middle.Mail.Ping(ctx, "back")
+					_, stored := middle.Outbox.Put(ctx, "archive", "t", nil, outbox.Options{})
+					if err := errors.Join(pinged, stored); err != nil {
+						t.Errorf("handler of %s: %v", m.Topic, err)
+					}
+					handled.Add(1)
+					return nil, nil
+				})}))
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+			defer cancel()
+			must(t, middle.Run(ctx, nil))
+		}
+		var callers sync.WaitGroup
+		const calls = 10
+		for _, call := range []func() error{
+			func() error { return front.Mail.Send(t.Context(), "middle", "direct", nil) },
+			func() error {
+				_, err := front.Outbox.Put(t.Context(), "middle", "durable", nil, outbox.Options{})
+				return errors.Join(err, front.Outbox.Flush(t.Context()))
+			},
+		} {
+			callers.Go(func() {
+				time.Sleep(time.Second)
+				for range calls {
+					if err := call(); err != nil {
+						t.Error(err)
+					}
+					sent.Add(1)
+				}
+			})
+		}
+		for sent.Load() < 2*calls {
+			runMiddle()
+		}
+		callers.Wait()
+		if got := handled.Load(); got != 2*calls {
+			t.Errorf("%d messages were handled %d times", 2*calls, got)
+		}
+	})
+}
+
+func TestShutdownMayOutlastTheGraceTime(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		var a *parley.Node
+		var callers sync.WaitGroup
+		defer callers.Wait()
+		a = open(t, c.Config(parley.Config{Name: "a", Grace: time.Second,
+			Handler: unicast.HandlerFunc(func(ctx context.Context, _ unicast.Message) ([]byte, error) {
+				callers.Go(func() { _ = a.Shutdown(t.Context()) }) // Run returns its result
+				time.Sleep(5 * time.Second)
+				return nil, ctx.Err()
+			})}))
+		callers.Go(func() {
+			time.Sleep(time.Second)
+			if err := a.Mail.Send(t.Context(), "a", "t", nil); err != nil {
+				t.Error(err)
+			}
+		})
+		must(t, a.Run(t.Context(), nil))
+	})
+}

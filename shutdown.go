@@ -1,0 +1,129 @@
+package parley
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// Shutdown ends the node in order:
+//
+//  1. The outbox stops delivering. Subscriptions end and handle their queues.
+//  2. The mailbox rejects new messages. Their senders wait for the next instance.
+//  3. Running handlers, calls and streams finish. Handlers can still call other
+//     nodes and put messages into the outbox.
+//  4. The node leaves the cluster, for which a quarter of ctx's time is reserved.
+//  5. All parts close. Messages in the outbox stay there for the next instance.
+//
+// It returns nil if all work was finished. When ctx ends first, the node closes
+// at once and the error says what was cut off. A further call only waits for the
+// first, within its own context, and returns its result.
+func (n *Node) Shutdown(ctx context.Context) error {
+	if n.beginShutdown(ctx) {
+		ctx = context.WithoutCancel(ctx) // the shutdown itself ends with ctx
+	}
+	return n.shutdown.wait(ctx)
+}
+
+// beginShutdown starts a shutdown within ctx. It reports false if one has begun already.
+func (n *Node) beginShutdown(ctx context.Context) bool {
+	return n.shutdown.start(func() error {
+		drain := newEnding()
+		drain.start(func() error { return n.drainAndLeave(ctx) })
+		drained := drain.wait(ctx)
+		n.close.start(n.closeParts)
+		return errors.Join(drained, n.close.wait(ctx))
+	})
+}
+
+// Close ends the node at once; other nodes will list it as failed. It cancels
+// the contexts of handlers and waits for them. It may be called more than once,
+// and after Run or Shutdown.
+func (n *Node) Close() error {
+	n.close.start(n.closeParts)
+	return n.close.wait(context.Background())
+}
+
+func (n *Node) drainAndLeave(ctx context.Context) error {
+	_ = n.Status.Close() // a check of silent ports would hold up the mailbox
+	if n.Outbox != nil {
+		n.Outbox.StopDelivery()
+	}
+	forTopics, cancelTopics := await.Share(ctx, 0.5)
+	defer cancelTopics()
+	forMail, cancelMail := await.Share(ctx, 0.75)
+	defer cancelMail()
+	// The goodbye is last: streams and nested calls need the node to be a member.
+	return errors.Join(n.Topics.Drain(forTopics), n.Mail.Shutdown(forMail), n.Cluster.Leave(ctx))
+}
+
+// closeParts closes the parts that are open.
+func (n *Node) closeParts() error {
+	_ = closePart(n.Status) // it cannot fail
+	// Gossip goes first, or closing the mailbox would announce a withdrawal.
+	gossip := closePart(n.Cluster)
+	// Each of these waits for its handlers, which may wait for one another.
+	var casts, inbox error
+	var wg sync.WaitGroup
+	wg.Go(func() { casts = closePart(n.Broadcast) })
+	wg.Go(func() { inbox = closePart(n.Inbox) })
+	wg.Go(func() { _ = closePart(n.Topics) }) // it cannot fail
+	mail := closePart(n.Mail)
+	wg.Wait()
+	_ = closePart(n.Keys) // it only reports that the mailbox is closed
+	return errors.Join(gossip, mail, casts, inbox, closePart(n.Outbox))
+}
+
+func closePart[P interface {
+	*T
+	io.Closer
+}, T any](part P) error {
+	if part == nil {
+		return nil
+	}
+	return part.Close()
+}
+
+// ending runs a function once, in a goroutine of its own, so that a handler that
+// ignores its context cannot hold a caller beyond the caller's context.
+type ending struct {
+	once        sync.Once
+	begun, done chan struct{}
+	err         error // set before done is closed
+}
+
+func newEnding() *ending { return &ending{begun: make(chan struct{}), done: make(chan struct{})} }
+
+func (e *ending) start(f func() error) (first bool) {
+	e.once.Do(func() {
+		first = true
+		close(e.begun)
+		go func() {
+			defer close(e.done)
+			e.err = f()
+		}()
+	})
+	return first
+}
+
+// reportTime is how long wait outlasts its context for the function's own, more exact error.
+const reportTime = 20 * time.Millisecond
+
+func (e *ending) wait(ctx context.Context) error {
+	select {
+	case <-e.done:
+		return e.err
+	case <-ctx.Done():
+	}
+	select {
+	case <-e.done:
+		return e.err
+	case <-time.After(reportTime):
+		return fmt.Errorf("parley: shutdown: the node is still closing; a handler may be ignoring its context: %w", context.Cause(ctx))
+	}
+}

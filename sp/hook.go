@@ -1,0 +1,159 @@
+package sp
+
+import (
+	"math"
+	"sync"
+	"sync/atomic"
+
+	"go.nanomsg.org/mangos/v3"
+)
+
+// Mangos returns a mangos socket for the pipe events of accepted connections. Messages and
+// dialed connections do not pass through it. Do not close it. For all that mangos offers, use
+// one of its own sockets with [RegisterTransport].
+//
+// In a hook set with SetPipeEventHook, Pipe.GetOption gives the addresses and the TLS state, and
+// Pipe.Close ends the connection. During PipeEventAttaching, Pipe.Close rejects a TCP or TLS peer
+// before any message is read; on other transports it blocks the listener, because mangos deadlocks.
+// Set the hook before Listen to see every peer. [Socket.Close] does not wait for the hook.
+func (s *Socket) Mangos() mangos.Socket {
+	h, earlier := &hookSocket{Socket: s.foreign.Socket, s: s}, s.snapshot()
+	if s.hooked.CompareAndSwap(nil, h) {
+		for _, l := range earlier {
+			if p := h.mirror(l.pipe); p != nil {
+				go h.reportEnd(p)
+			}
+		}
+	}
+	return s.hooked.Load()
+}
+
+// accept takes a listener's connection.
+func (s *Socket) accept(tp *pipe) {
+	if h := s.hooked.Load(); h != nil {
+		if p := h.mirror(tp); p != nil {
+			h.attach(p)
+			return
+		}
+	}
+	_, _ = s.add(tp, nil)
+}
+
+// hookSocket adds the events of TCP and TLS connections to those of the foreign socket.
+type hookSocket struct {
+	mangos.Socket
+	s    *Socket
+	mu   sync.Mutex
+	hook mangos.PipeEventHook
+}
+
+func (h *hookSocket) SetPipeEventHook(hook mangos.PipeEventHook) mangos.PipeEventHook {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.hook = hook
+	return h.Socket.SetPipeEventHook(hook)
+}
+
+func (h *hookSocket) report(e mangos.PipeEvent, p *hookPipe) {
+	h.mu.Lock()
+	hook := h.hook
+	h.mu.Unlock()
+	if hook != nil {
+		hook(e, p)
+	}
+}
+
+func (h *hookSocket) reportEnd(p *hookPipe) {
+	<-p.closed
+	h.report(mangos.PipeEventDetached, p)
+}
+
+// mirror returns nil unless a TCP or TLS listener accepted tp.
+func (h *hookSocket) mirror(tp *pipe) *hookPipe {
+	h.s.mu.Lock()
+	defer h.s.mu.Unlock()
+	for _, l := range h.s.listeners {
+		if l.set != tp.set || l.foreign {
+			continue
+		}
+		if l.hooked == nil {
+			l.hooked = &hookListener{s: h.s, l: l}
+		}
+		return &hookPipe{mangosPipe: mangosPipe{tp}, at: l.hooked, id: hookPipes.Add(1)%math.MaxInt32 + 1}
+	}
+	return nil
+}
+
+// attach adds p to the socket unless the hook closes it. The hook has its own goroutine, so that
+// it may close the listener, which waits for attach.
+func (h *hookSocket) attach(p *hookPipe) {
+	asked, added := make(chan struct{}), make(chan bool, 1)
+	go func() { // ends with p
+		p.at.attaching.Lock()
+		h.report(mangos.PipeEventAttaching, p)
+		close(asked)
+		if !<-added {
+			p.at.attaching.Unlock()
+			return
+		}
+		h.report(mangos.PipeEventAttached, p)
+		p.at.attaching.Unlock()
+		h.reportEnd(p)
+	}()
+	select {
+	case <-asked:
+	case <-p.at.l.ctx.Done():
+		_ = p.Close()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	err := ErrClosed
+	if !closed(p.closed) {
+		_, err = h.s.add(p.pipe, nil)
+	}
+	added <- err == nil
+}
+
+// hookPipes numbers the pipes. mangos' IDs have 31 bits and are not 0.
+var hookPipes atomic.Uint32
+
+// hookPipe is an accepted connection as a mangos.Pipe.
+type hookPipe struct {
+	mangosPipe
+	at *hookListener
+	id uint32
+	mu sync.Mutex // keeps Close and Socket.add apart
+}
+
+func (p *hookPipe) ID() uint32                { return p.id }
+func (p *hookPipe) Address() string           { return p.at.Address() }
+func (p *hookPipe) Listener() mangos.Listener { return p.at }
+func (*hookPipe) Dialer() mangos.Dialer       { return nil }
+
+func (p *hookPipe) Close() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.pipe.Close()
+}
+
+// hookListener is a listener as a mangos.Listener.
+type hookListener struct {
+	s         *Socket
+	l         *listener
+	attaching sync.Mutex // one pipe at a time, as in mangos
+}
+
+func (l *hookListener) Address() string           { return l.l.url }
+func (l *hookListener) Close() error              { return l.s.Unlisten(l.l.url) }
+func (*hookListener) Listen() error               { return mangos.ErrAddrInUse }
+func (*hookListener) SetOption(string, any) error { return mangos.ErrBadOption }
+
+func (l *hookListener) GetOption(name string) (any, error) {
+	if name == OptionStats {
+		return l.s.Stats(), nil
+	}
+	set := l.l.set
+	o := options{secure: set.TLS != nil, cfg: set.Config, maxRecv: set.maxFrame}
+	o.active.Store(l.l)
+	return o.GetOption(name)
+}

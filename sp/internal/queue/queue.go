@@ -1,0 +1,117 @@
+// Package queue has the ways in which sockets wait: in line, for bytes, and until a deadline.
+package queue
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+)
+
+// Line is a list of waiting goroutines, guarded by its owner's mutex. The zero value is empty.
+type Line[T any] []*Waiter[T]
+
+// Waiter is one position in a Line.
+type Waiter[T any] struct {
+	Value   T
+	rank    uint64
+	granted chan struct{}
+}
+
+// Join adds a waiter behind all those of the same or a lower rank.
+func (l *Line[T]) Join(rank uint64, value T) *Waiter[T] {
+	w, at := &Waiter[T]{value, rank, make(chan struct{})}, len(*l)
+	for at > 0 && (*l)[at-1].rank > rank {
+		at--
+	}
+	*l = slices.Insert(*l, at, w)
+	return w
+}
+
+// Await unlocks mu until w is granted, a non-zero deadline passes or a stop channel is closed.
+// It reports whether w was granted. If not, w has left, and the waiters behind it may be grantable.
+func (l *Line[T]) Await(w *Waiter[T], mu *sync.Mutex, deadline time.Time, stop1, stop2 <-chan struct{}) bool {
+	mu.Unlock()
+	select {
+	case <-w.granted:
+	case <-At(deadline):
+	case <-stop1:
+	case <-stop2:
+	}
+	mu.Lock()
+	i := slices.Index(*l, w)
+	if i >= 0 {
+		*l = slices.Delete(*l, i, i+1)
+	}
+	return i < 0
+}
+
+// Grant wakes and removes the first waiter.
+func (l *Line[T]) Grant() {
+	close((*l)[0].granted)
+	*l = slices.Delete(*l, 0, 1)
+}
+
+// Budget is a number of bytes that messages share, first come first served.
+// An unused Budget admits a message of any size.
+type Budget struct {
+	mu          sync.Mutex
+	limit, used int
+	waiting     Line[int]
+}
+
+// NewBudget returns a Budget of limit bytes.
+func NewBudget(limit int) *Budget { return &Budget{limit: limit} }
+
+// Acquire waits for n bytes. It returns false if a stop channel is closed first.
+func (b *Budget) Acquire(n int, stop1, stop2 <-chan struct{}) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.waiting) == 0 && b.take(n) {
+		return true
+	}
+	defer b.grant()
+	return b.waiting.Await(b.waiting.Join(0, n), &b.mu, time.Time{}, stop1, stop2)
+}
+
+// Take takes n bytes at once, even over the limit.
+func (b *Budget) Take(n int) { b.Release(-n) }
+
+// Release returns n bytes.
+func (b *Budget) Release(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.used -= n
+	b.grant()
+}
+
+func (b *Budget) take(n int) bool {
+	if b.used > 0 && b.used+n > b.limit {
+		return false
+	}
+	b.used += n
+	return true
+}
+
+func (b *Budget) grant() {
+	for len(b.waiting) > 0 && b.take(b.waiting[0].Value) {
+		b.waiting.Grant()
+	}
+}
+
+// Wait waits until ctx ends, done is closed or limit has passed.
+func Wait(ctx context.Context, done <-chan struct{}, limit time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-done:
+	case <-time.After(limit):
+	}
+}
+
+// At returns a channel that fires at deadline, or never if that is zero.
+func At(deadline time.Time) <-chan time.Time {
+	if deadline.IsZero() {
+		return nil
+	}
+	return time.After(time.Until(deadline))
+}

@@ -1,0 +1,213 @@
+package stream
+
+import (
+	"math"
+	"os"
+	"runtime"
+	"time"
+)
+
+// spawn starts the writer's goroutine, which ends when the queue is empty or the connection fails.
+func (w *Writer) spawn() {
+	w.wg.Add(1)
+	go w.goFlush()
+}
+
+func (w *Writer) flusher() {
+	defer w.wg.Done()
+	runtime.Gosched() // others may have more to add
+	var err error
+	switch {
+	case w.sealer != nil:
+		err = w.writeSealed(true)
+	case w.raw != nil:
+		err = w.raw.Write(w.drainer)
+	default:
+		err = w.writePlain()
+	}
+	w.mu.Lock()
+	w.fail(err)
+	if w.err != nil {
+		w.becomeIdle()
+	}
+	w.mu.Unlock()
+}
+
+// writeAll writes the queue as a callback of RawConn.Write. It returns false to wait for the socket.
+func (w *Writer) writeAll(fd uintptr) bool {
+	for {
+		full := w.write(fd)
+		w.mu.Lock()
+		switch {
+		case w.err != nil || w.callErr != nil:
+			w.mu.Unlock()
+			return true
+		case len(w.segments) == 0:
+			w.becomeIdle()
+			w.mu.Unlock()
+			return true
+		case full:
+			w.watchStall()
+			w.mu.Unlock()
+			return false
+		}
+		little := w.streams && w.queued() < InPlace
+		w.mu.Unlock()
+		if little {
+			runtime.Gosched() // other connections get their turn, and this one's batch grows
+		}
+	}
+}
+
+// write makes one system call. It reports whether the socket is full.
+func (w *Writer) write(fd uintptr) (full bool) {
+	w.mu.Lock()
+	if w.err != nil || w.callErr != nil || len(w.segments) == 0 {
+		w.mu.Unlock()
+		return false
+	}
+	v, total := w.next(math.MaxInt)
+	w.inCall = true
+	w.mu.Unlock()
+	n, err := writeVector(int(fd), v)
+	w.mu.Lock()
+	w.inCall = false
+	w.returned.Broadcast()
+	clear(v)
+	full = err == nil && n < total || wouldBlock(err)
+	if n > 0 {
+		w.advance(n)
+	}
+	if err != nil && !full {
+		w.callErr = os.NewSyscallError("write", err)
+	}
+	w.mu.Unlock()
+	w.OnWritten(n)
+	return full
+}
+
+// next returns the next unwritten bytes, at most limit. The caller holds mu.
+func (w *Writer) next(limit int) (v [][]byte, total int) {
+	v = w.vector[:0]
+	skip := w.partial
+	for i := range w.segments {
+		if len(v) == maxVector || total == limit {
+			break
+		}
+		b := w.segments[i].buf
+		if skip >= len(b) {
+			skip -= len(b)
+			continue
+		}
+		b = b[skip:]
+		b = b[:min(len(b), limit-total)]
+		v = append(v, b)
+		total += len(b)
+		skip = 0
+	}
+	return v, total
+}
+
+// writeSealed writes by way of TLS: what the socket takes now of what is sealed at once, or with
+// all of it everything.
+func (w *Writer) writeSealed(all bool) error {
+	for wait := w.raw == nil; ; wait = w.raw == nil || !w.sealer.isIdle() {
+		w.mu.Lock()
+		if w.err != nil || !w.hasMore() {
+			if w.err == nil && all {
+				w.becomeIdle()
+			}
+			w.mu.Unlock()
+			return nil
+		}
+		var err error
+		if wait {
+			w.watchStall()
+		}
+		if w.sealer.isIdle() {
+			v, _ := w.next(maxSealed)
+			w.inCall = true
+			w.mu.Unlock()
+			err = w.sealer.seal(v)
+			w.mu.Lock()
+			w.inCall = false
+			w.returned.Broadcast()
+			clear(v)
+		}
+		w.inCall = err == nil && !wait // a caller's, for which wait does not wait
+		w.mu.Unlock()
+		if err != nil {
+			return err
+		}
+		n, err := w.sealer.flush(wait)
+		w.mu.Lock()
+		w.inCall = false
+		w.returned.Broadcast()
+		w.advance(n)
+		if wait && err == nil && w.stalling { // the next call may not wait, and would fail all the same
+			_ = w.conn.SetWriteDeadline(time.Time{})
+		}
+		w.mu.Unlock()
+		w.OnWritten(n)
+		if err != nil || !all {
+			return err
+		}
+	}
+}
+
+// writePlain writes all by way of conn.
+func (w *Writer) writePlain() error {
+	for {
+		w.mu.Lock()
+		if w.err != nil {
+			w.mu.Unlock()
+			return nil
+		}
+		if len(w.segments) == 0 {
+			w.becomeIdle()
+			w.mu.Unlock()
+			return nil
+		}
+		v, _ := w.next(StallStep)
+		b := v[0]
+		clear(v)
+		w.watchStall()
+		w.mu.Unlock()
+		n, err := w.conn.Write(b)
+		w.mu.Lock()
+		w.advance(n)
+		w.mu.Unlock()
+		w.OnWritten(n)
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// watchStall sets the write deadline: the earlier of that for the next StallStep and that for the
+// whole queue.
+func (w *Writer) watchStall() {
+	if w.stall == 0 {
+		return
+	}
+	now := time.Now()
+	whole, step := !w.stalling || w.written >= w.wholeAt, !w.stalling || w.written-w.stallAt >= StallStep
+	if whole {
+		w.wholeAt, w.wholeDue = w.accepted, now.Add(w.stall*time.Duration(2+w.queued()/WholeStep))
+	}
+	if step {
+		w.stallAt, w.stallDue = w.written, now.Add(w.stall)
+	}
+	w.stalling = true
+	due := w.stallDue
+	if w.wholeDue.Before(due) {
+		due = w.wholeDue
+	}
+	_ = w.conn.SetWriteDeadline(due)
+}
+
+// The units of the stall timeout.
+const (
+	StallStep = 64 << 10 // must move within one timeout
+	WholeStep = 1 << 20  // of all that waits; each gives it another StallTimeout in all
+)

@@ -1,0 +1,190 @@
+package stream
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/parley-mesh/parley/sp/internal/wire"
+)
+
+// segment is a piece of memory to write.
+type segment struct {
+	buf    []byte
+	chunk  *Chunk // goes back when the segment is done
+	frames int    // messages that end in it
+	more   bool   // it continues the message that the one before it begins
+	lent   bool   // the memory belongs to a waiting caller
+}
+
+// add appends a message to segments. Large parts are not copied; lent reports that the caller must
+// wait for them, which constant parts do not require. The caller holds mu.
+func (w *Writer) add(size int, head []byte, parts [][]byte, constant bool) (lent bool) {
+	w.frames++
+	w.accepted += uint64(size)
+	if size <= InPlace {
+		b := w.space(size)
+		b = binary.BigEndian.AppendUint64(b, uint64(size-wire.LengthSize))
+		b = append(b, head...)
+		for _, p := range parts {
+			b = append(b, p...)
+		}
+		w.extend(b, 1)
+		return false
+	}
+	small := wire.LengthSize + len(head)
+	b := binary.BigEndian.AppendUint64(w.space(small), uint64(size-wire.LengthSize))
+	w.extend(append(b, head...), 0)
+	first := len(w.segments) - 1
+	for _, p := range parts {
+		switch {
+		case len(p) == 0:
+		case len(p) <= InPlace:
+			w.extend(append(w.space(len(p)), p...), 0)
+		case constant:
+			w.segments = append(w.segments, segment{buf: p})
+		case w.raw == nil:
+			w.segments = append(w.segments, segment{buf: slices.Clone(p)})
+		default:
+			w.segments = append(w.segments, segment{buf: p, lent: true})
+			lent = true
+		}
+	}
+	for i := first + 1; i < len(w.segments); i++ {
+		w.segments[i].more = true
+	}
+	w.segments[len(w.segments)-1].frames++
+	return lent
+}
+
+// space is room for n bytes at the end of the tail chunk.
+func (w *Writer) space(n int) []byte {
+	if w.tail != nil && w.tailUsed+n > ChunkSize {
+		w.dropTail()
+	}
+	if w.tail == nil {
+		w.tail, w.tailUsed, w.tailWarm, w.tailLast = GetChunk(), 0, 0, -1
+	}
+	if w.tailUsed+n > w.tailWarm {
+		w.warmTail(n)
+	}
+	return w.tail[w.tailUsed : w.tailUsed : w.tailUsed+n]
+}
+
+// warmTail clears the tail's next n bytes, and up to 4 KiB more in a stream of messages.
+// The chunk is usually in another CPU's cache. Fetching it line by line stalls every unlock,
+// which was a third of the cost of a small message.
+func (w *Writer) warmTail(n int) {
+	end := min(ChunkSize, w.tailUsed+n+min(w.tailUsed, 4<<10))
+	clear(w.tail[w.tailWarm:end])
+	w.tailWarm = end
+}
+
+// extend takes b, which space gave, into the queue, with the messages that end in it.
+func (w *Writer) extend(b []byte, frames int) {
+	n := len(w.segments)
+	last := w.popped + int64(n) - 1
+	if n > 0 && w.tailLast == last && !w.segments[n-1].more { // see advance
+		s := &w.segments[n-1]
+		s.buf = s.buf[:len(s.buf)+len(b)]
+		s.frames += frames
+	} else {
+		start := w.tailUsed
+		w.segments = append(w.segments, segment{buf: w.tail[start : start+len(b)], frames: frames})
+		w.tailLast = last + 1
+	}
+	w.tailUsed += len(b)
+}
+
+// dropTail gives the tail chunk to the segment that uses it last.
+func (w *Writer) dropTail() {
+	if i := w.tailLast - w.popped; i >= 0 && w.tailLast >= 0 {
+		w.segments[i].chunk = w.tail
+	} else {
+		PutChunk(w.tail)
+	}
+	w.tail = nil
+}
+
+// advance records n written bytes, removes the wholly written segments and wakes the waiters. The
+// caller holds mu.
+func (w *Writer) advance(n int) {
+	w.written += uint64(n)
+	w.partial += n
+	done, frames, bytes := 0, 0, 0
+	for i, rest := 0, w.partial; i < len(w.segments) && rest >= len(w.segments[i].buf); i++ {
+		rest -= len(w.segments[i].buf)
+		if i+1 < len(w.segments) && w.segments[i+1].more {
+			continue // a message goes as a whole
+		}
+		done, w.partial = i+1, rest
+	}
+	for i := range w.segments[:done] {
+		s := &w.segments[i]
+		frames += s.frames
+		bytes += len(s.buf)
+		if s.chunk != nil {
+			PutChunk(s.chunk)
+		}
+		*s = segment{}
+	}
+	if done == len(w.segments) {
+		w.segments = w.segments[:0]
+		w.tailLast = -1
+	} else if done > 0 {
+		w.segments = append(w.segments[:0], w.segments[done:]...)
+		clear(w.segments[len(w.segments):min(cap(w.segments), len(w.segments)+done)])
+	}
+	w.popped += int64(done)
+	if done > 0 {
+		w.frames -= frames
+		w.stats.MessagesOut.Add(uint64(frames))
+		w.stats.BytesOut.Add(uint64(bytes - frames*wire.LengthSize))
+	}
+	w.wake()
+}
+
+// Pending returns the number and size of the messages that are not wholly written.
+func (w *Writer) Pending() (messages, bytes int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.frames == 0 {
+		return 0, 0
+	}
+	// Only the first segment can hold messages that are wholly written; see advance.
+	first, done := w.segments[0].buf, 0
+	for messages = w.frames; ; messages-- {
+		end := done + wire.LengthSize + int(binary.BigEndian.Uint64(first[done:]))
+		if end > w.partial {
+			return messages, w.queued() + w.partial - done - messages*wire.LengthSize
+		}
+		done = end
+	}
+}
+
+// Unsent returns the messages that were not wholly written, in order, and forgets
+// them. The writer must have ended, and Wait have returned.
+func (w *Writer) Unsent() (messages [][]byte) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.awaitCall()
+	all := make([]byte, 0, w.queued()+w.partial)
+	for _, s := range w.segments {
+		all = append(all, s.buf...)
+	}
+	for at := 0; at < len(all); {
+		from := at + wire.LengthSize
+		if at = from + int(binary.BigEndian.Uint64(all[at:])); at > w.partial {
+			messages = append(messages, all[from:at:at])
+		}
+	}
+	w.segments, w.partial, w.frames, w.tail = nil, 0, 0, nil
+	return messages
+}
+
+// SizeOf returns the length of the concatenated parts.
+func SizeOf(parts [][]byte) (size int) {
+	for _, p := range parts {
+		size += len(p)
+	}
+	return size
+}

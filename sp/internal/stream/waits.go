@@ -1,0 +1,166 @@
+package stream
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/wire"
+)
+
+func (w *Writer) wake() {
+	for len(w.waits) > 0 && (w.waits[0].Value <= w.written || w.err != nil) {
+		w.waits.Grant()
+	}
+	for len(w.claims) > 0 && (w.err != nil || w.fits(w.claims[0].Value)) {
+		w.reserved += w.claims[0].Value
+		w.claims.Grant()
+	}
+	if w.rejectedSize > 0 && w.OnRoom != nil && w.fits(w.rejectedSize) {
+		w.rejectedSize = 0
+		w.OnRoom()
+	}
+}
+
+// waitForRoom waits until size bytes fit. The caller holds mu, before and after.
+func (w *Writer) waitForRoom(ctx context.Context, deadline time.Time, size int) error {
+	claim := w.claims.Join(0, size)
+	w.beginIfIdle(Streaming) // deferred messages may occupy the room
+	w.wake()
+	if !w.claims.Await(claim, &w.mu, deadline, ctx.Done(), nil) {
+		w.wake()
+		return await.Cause(ctx)
+	}
+	w.reserved -= size
+	return nil
+}
+
+// awaitWritten waits until the stream is written up to at, or the writer ends. The caller holds mu.
+func (w *Writer) awaitWritten(at uint64, deadline time.Time, stop <-chan struct{}) {
+	if w.written < at && w.err == nil {
+		w.waits.Await(w.waits.Join(at, at), &w.mu, deadline, stop, nil)
+	}
+}
+
+// lendTime is how long a sender waits for its memory before it is copied. As long as
+// the peer reads it is back much sooner.
+const lendTime = 5 * time.Millisecond
+
+// Reclaim waits until the stream is written up to at. After patience it copies the lent memory instead.
+func (w *Writer) Reclaim(at uint64, patience time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.written < at && patience > 0 {
+		w.beginIfIdle(AtOnce)
+		w.awaitWritten(at, time.Now().Add(patience), nil)
+	}
+	for w.written < at && w.inCall {
+		w.returned.Wait()
+	}
+	if w.written >= at {
+		return
+	}
+	// Other callers' parts are copied too; this is rare.
+	for i := range w.segments {
+		if s := &w.segments[i]; s.lent {
+			s.buf, s.lent = slices.Clone(s.buf), false
+		}
+	}
+}
+
+// awaitCall waits until no system call uses memory of segments. None waits for the
+// socket. The caller holds mu.
+func (w *Writer) awaitCall() {
+	for w.inCall {
+		w.returned.Wait()
+	}
+}
+
+// Drain waits until everything accepted so far is written. Otherwise the error is
+// ctx's, or what ended the writer.
+func (w *Writer) Drain(ctx context.Context) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	at := w.accepted
+	w.beginIfIdle(Streaming)
+	w.awaitWritten(at, time.Time{}, ctx.Done())
+	switch {
+	case w.written >= at:
+		return nil
+	case w.err != nil:
+		return w.err
+	}
+	return await.Cause(ctx)
+}
+
+// IsWritten reports whether the stream is written up to at. The writer must have
+// ended, and Wait have returned.
+func (w *Writer) IsWritten(at uint64) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.awaitCall()
+	return w.written >= at
+}
+
+// Suspend makes a new Writer queue messages without writing them, until Resume.
+func (w *Writer) Suspend() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.busy = true
+}
+
+// Resume undoes Suspend.
+func (w *Writer) Resume() {
+	w.mu.Lock()
+	w.busy = false
+	w.mu.Unlock()
+	w.Flush()
+}
+
+// SendOverLimit queues a small message without waiting for room, unless the connection is ending.
+func (w *Writer) SendOverLimit(message []byte) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err != nil || w.isShut {
+		return
+	}
+	w.add(wire.LengthSize+len(message), message, nil, true)
+	if !w.busy {
+		w.begin(AtOnce)
+	}
+}
+
+// OfferSmall is Offer for a streaming message that fits a chunk, at the least cost.
+func (w *Writer) OfferSmall(head [2]byte, body []byte, counted bool) bool {
+	size := wire.LengthSize + len(head) + len(body)
+	if size > InPlace {
+		return false
+	}
+	w.mu.Lock()
+	if len(w.claims) > 0 || !w.fits(size) || w.err != nil || w.isShut {
+		w.mu.Unlock()
+		return false
+	}
+	b := binary.BigEndian.AppendUint64(w.space(size), uint64(size-wire.LengthSize))
+	w.extend(append(append(b, head[0], head[1]), body...), 1)
+	w.frames++
+	w.accepted += uint64(size)
+	if counted {
+		w.offered++
+		w.offeredBytes += uint64(len(body))
+	}
+	if !w.busy {
+		w.begin(Streaming)
+	}
+	w.mu.Unlock()
+	return true
+}
+
+// Offered returns the number and body size of the counted messages that OfferSmall has queued.
+func (w *Writer) Offered() (messages, bytes uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.offered, w.offeredBytes
+}

@@ -1,0 +1,327 @@
+package stream
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley/sp/internal/queue"
+	"github.com/parley-mesh/parley/sp/internal/wire"
+)
+
+// Urgency selects how a message leaves an idle Writer.
+type Urgency int
+
+const (
+	// AtOnce: the caller writes it. For a lone request.
+	AtOnce Urgency = iota
+	// Together: the caller lets other goroutines run first, which may add theirs, and
+	// writes it all. For the first of several requests.
+	Together
+	// Streaming: a goroutine writes it, while the caller adds more; but at once after a
+	// pause. For a stream.
+	Streaming
+	// Background: a goroutine writes it, while the caller serves other connections.
+	Background
+	// Deferred: the caller will Flush.
+	Deferred
+)
+
+// pause is the idle time after which a stream's next message counts as a lone one.
+const pause = 100 * time.Microsecond
+
+// lastLone is when the process last wrote a lone message, counted from epoch. Without it a sender
+// to many peers would never batch: writing to the others makes each stream pause.
+var (
+	lastLone atomic.Int64
+	epoch    = time.Now()
+)
+
+// maxVector is how many pieces of memory one system call writes.
+const maxVector = 16
+
+// Writer sends a connection's messages in order, each once. It keeps the messages that were not wholly
+// written when the connection ends. It is safe for concurrent use.
+//
+// One goroutine at a time writes (busy). That is the caller that found the Writer idle, which never
+// waits for the socket, or the Writer's own goroutine. Messages queued during a system call leave
+// together in the next.
+//
+// Offsets count from the connection's first byte. A message is written when written has reached its
+// end.
+type Writer struct {
+	conn      net.Conn
+	raw       syscall.RawConn // nil: only the blocking conn.Write
+	sealer    *sealer         // nil: without TLS
+	limit     int             // of queued bytes
+	stall     time.Duration   // how long the peer may take none of them; 0: for ever
+	onError   func(error)     // called with the socket's first error
+	stats     *Counters
+	sink      func(uintptr) bool // write what the socket takes now
+	drainer   func(uintptr) bool // write all
+	goFlush   func()
+	OnWritten func(n int) // called without mu after n bytes were written
+
+	// Collecting defers AtOnce and Together messages. The goroutine that sets it must Flush.
+	Collecting atomic.Bool
+
+	mu           sync.Mutex
+	segments     []segment // not wholly written, as far as messages go
+	partial      int       // bytes of them that are
+	accepted     uint64    // end of the stream
+	written      uint64    // the offset that the kernel has accepted
+	frames       int       // in segments, finished ones included
+	busy         bool
+	inCall       bool // a system call uses memory of segments
+	returned     sync.Cond
+	tail         *Chunk // being filled
+	tailUsed     int
+	tailWarm     int   // see warmTail
+	tailLast     int64 // segment that uses the tail last, counted as popped is; -1: none
+	popped       int64 // segments, ever
+	callErr      error // of a system call
+	err          error
+	isShut       bool               // nothing more is accepted
+	claims       queue.Line[int]    // for room
+	reserved     int                // bytes of room granted and not yet used
+	rejectedSize int                // bytes for which there was no room; 0: there was
+	OnRoom       func()             // nil, or called under mu when a rejected offer would fit
+	waits        queue.Line[uint64] // for written, in order
+	idleSince    time.Duration      // when the queue of a writer that streams was last empty
+	streams      bool               // a Streaming message was sent
+	stallAt      uint64             // when so much was written, the next step was given its time
+	stallDue     time.Time          // until then
+	stalling     bool               // a deadline is set
+	wholeAt      uint64             // all up to here must be written
+	wholeDue     time.Time          // until then
+	vector       [maxVector][]byte
+	wg           sync.WaitGroup
+
+	offered, offeredBytes uint64 // see Offered
+}
+
+// NewWriter returns a writer that queues up to limit bytes. raw may be nil.
+func NewWriter(conn net.Conn, raw syscall.RawConn, limit int, stall time.Duration, stats *Counters, ended func(error)) *Writer {
+	w := &Writer{conn: conn, raw: raw, limit: limit, stall: stall, stats: stats, onError: ended, OnWritten: func(int) {}}
+	if c, ok := conn.(*tlsConn); ok {
+		w.sealer = newSealer(c, raw)
+	}
+	w.returned.L = &w.mu
+	w.sink = func(fd uintptr) bool { w.write(fd); return true }
+	w.drainer = w.writeAll
+	w.goFlush = w.flusher
+	return w
+}
+
+// Send hands over one message: the parts, one after the other, which are the caller's
+// again when it returns. It waits for room until ctx ends, or deadline when that is not
+// zero; nil means that the message is in the stream and at is where it ends.
+func (w *Writer) Send(ctx context.Context, deadline time.Time, u Urgency, head []byte, parts ...[]byte) (at uint64, err error) {
+	at, lent, err := w.Lend(ctx, deadline, u, head, parts...)
+	if lent {
+		w.Reclaim(at, lendTime)
+	}
+	return at, err
+}
+
+// Lend is Send, but if it reports lent, the parts are in use until Reclaim.
+func (w *Writer) Lend(ctx context.Context, deadline time.Time, u Urgency, head []byte, parts ...[]byte) (at uint64, lent bool, err error) {
+	size := wire.LengthSize + len(head) + SizeOf(parts)
+	w.mu.Lock()
+	if len(w.claims) > 0 || !w.fits(size) {
+		if err := w.waitForRoom(ctx, deadline, size); err != nil {
+			w.mu.Unlock()
+			return 0, false, err
+		}
+	}
+	if w.err != nil || w.isShut {
+		err := cmp.Or(w.err, ErrShut)
+		w.wake() // room that was granted to it
+		w.mu.Unlock()
+		return 0, false, err
+	}
+	lent = w.add(size, head, parts, false)
+	at = w.accepted
+	if lent && u > Together {
+		u = AtOnce // the caller waits for it
+	}
+	if !w.busy && (u > Together || !w.Collecting.Load()) {
+		w.begin(u)
+	}
+	w.mu.Unlock()
+	return at, lent, nil
+}
+
+// Offer is Send without waiting, and reports whether there was room. Large parts are not copied and
+// must never change. An error means that the Writer has ended or is shut.
+func (w *Writer) Offer(u Urgency, head []byte, parts ...[]byte) (ok bool, err error) {
+	at, err := w.OfferAt(u, head, parts...)
+	return at != 0, err
+}
+
+// OfferAt is Offer, and at is where the message ends in the stream; 0: there was no room.
+func (w *Writer) OfferAt(u Urgency, head []byte, parts ...[]byte) (at uint64, err error) {
+	size := wire.LengthSize + len(head) + SizeOf(parts)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case w.err != nil || w.isShut:
+		return 0, cmp.Or(w.err, ErrShut)
+	case len(w.claims) > 0 || !w.fits(size):
+		if w.rejectedSize == 0 || size < w.rejectedSize {
+			w.rejectedSize = size
+		}
+		return 0, nil
+	}
+	w.add(size, head, parts, true)
+	at = w.accepted
+	if !w.busy {
+		w.begin(u)
+	}
+	return at, nil
+}
+
+// Restore queues another Writer's unsent messages as Deferred. They exceed the limit by one message at
+// most.
+func (w *Writer) Restore(messages [][]byte) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, m := range messages {
+		w.add(wire.LengthSize+len(m), nil, [][]byte{m}, true)
+	}
+}
+
+func (w *Writer) queued() int { return int(w.accepted - w.written) }
+
+func (w *Writer) fits(size int) bool {
+	q := w.queued() + w.reserved
+	return q == 0 || q+size <= w.limit
+}
+
+// begin starts writing on an idle Writer. The caller holds mu.
+func (w *Writer) begin(u Urgency) {
+	if u == Deferred {
+		return
+	}
+	w.busy = true
+	// Each record of TLS costs, so that it is worth a wait to have more messages in it.
+	several := w.sealer != nil && (u == Together || w.frames > 1)
+	if w.raw == nil || u == Background || several {
+		w.spawn()
+		return
+	}
+	switch u {
+	case Streaming:
+		w.streams = true
+		if now := time.Since(epoch); now-w.idleSince < pause || now-time.Duration(lastLone.Load()) < pause/10 {
+			w.spawn()
+			return
+		}
+		defer func() { lastLone.Store(int64(w.idleSince)) }()
+	case Together:
+		w.mu.Unlock()
+		runtime.Gosched()
+		w.mu.Lock()
+	}
+	w.writeSome()
+}
+
+// writeSome writes without blocking and spawns a goroutine for the remainder. The caller holds mu and
+// has set busy.
+func (w *Writer) writeSome() {
+	w.mu.Unlock()
+	var err error
+	if w.sealer != nil {
+		err = w.writeSealed(false)
+	} else {
+		err = w.raw.Write(w.sink)
+	}
+	w.mu.Lock()
+	w.fail(err)
+	if w.err == nil && w.hasMore() {
+		w.spawn()
+		return
+	}
+	w.becomeIdle()
+}
+
+// hasMore reports whether there is anything to write. The caller holds mu.
+func (w *Writer) hasMore() bool {
+	return len(w.segments) > 0 || w.sealer != nil && !w.sealer.isIdle()
+}
+
+// Flush writes the deferred messages.
+func (w *Writer) Flush() {
+	w.mu.Lock()
+	w.beginIfIdle(AtOnce)
+	w.mu.Unlock()
+}
+
+func (w *Writer) beginIfIdle(u Urgency) {
+	if !w.busy && len(w.segments) > 0 && w.err == nil {
+		w.begin(u)
+	}
+}
+
+// becomeIdle ends the writing. The caller holds mu.
+func (w *Writer) becomeIdle() {
+	w.busy = false
+	if w.streams { // the clock costs as much as all of this
+		w.idleSince = time.Since(epoch)
+	}
+	if w.stalling {
+		w.stalling = false
+		_ = w.conn.SetWriteDeadline(time.Time{})
+	}
+	if len(w.segments) == 0 && w.tail != nil {
+		PutChunk(w.tail)
+		w.tail = nil
+	}
+	if len(w.segments) == 0 && cap(w.segments) > 64 {
+		w.segments = nil
+	}
+}
+
+// fail ends the Writer if there is an error, calling onError before it wakes the waiters. It must not
+// run inside a RawConn callback, which closing waits for. The caller holds mu and has set busy.
+func (w *Writer) fail(err error) {
+	if err = cmp.Or(err, w.callErr); err == nil || w.err != nil {
+		return
+	}
+	w.callErr = err
+	w.mu.Unlock()
+	w.onError(err)
+	w.mu.Lock()
+	w.err = cmp.Or(w.err, err)
+	w.wake()
+}
+
+// Close ends the Writer without writing the queue. The caller then closes the connection and calls
+// Wait.
+func (w *Writer) Close(err error) {
+	w.mu.Lock()
+	if w.err == nil {
+		w.err = err
+		w.wake()
+	}
+	w.mu.Unlock()
+}
+
+// Wait waits for the goroutine of a closed Writer.
+func (w *Writer) Wait() { w.wg.Wait() }
+
+// ErrShut is the error of Send after Shut.
+var ErrShut = errors.New("the connection is about to end")
+
+// Shut rejects further messages. Queued ones are still written.
+func (w *Writer) Shut() {
+	w.mu.Lock()
+	w.isShut = true
+	w.mu.Unlock()
+}

@@ -1,0 +1,89 @@
+//go:build linux && !386
+
+package tcp
+
+import (
+	"math"
+	"net"
+	"syscall"
+	"time"
+	"unsafe"
+)
+
+// Socket options that package syscall lacks.
+const (
+	tcpUserTimeout  = 18
+	tcpNotSentLowat = 25
+)
+
+// unsentLimit bounds the unsent bytes in the kernel, which cannot be requeued after a break. Setting
+// the send buffer instead would turn off its autotuning. On loopback 512 KiB costs no throughput; 256
+// KiB costs an eighth.
+const unsentLimit = 512 << 10
+
+// socketOptions returns a Control function. Options that fail keep their defaults. Accepted sockets
+// inherit the listener's.
+func socketOptions(userTimeout time.Duration) func(network, address string, c syscall.RawConn) error {
+	return func(_, _ string, c syscall.RawConn) error {
+		_ = c.Control(func(fd uintptr) {
+			_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpNotSentLowat, unsentLimit)
+			if userTimeout > 0 {
+				_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout, int(userTimeout.Milliseconds()))
+			}
+		})
+		return nil
+	}
+}
+
+// tcpInfo is the beginning of the kernel's struct tcp_info.
+type tcpInfo struct {
+	_, _, retransmits, probes, _, _, _, _ uint8
+	_, _, _, _                            uint32
+	_, _, _, _, _                         uint32
+	_, _, _, sinceAck/* in milliseconds */ uint32
+	_, _, _, _, _, _, _, _, _, _, _ uint32
+	_, _, _, _                      uint64
+	_, _, _, minRTT/* in microseconds */ uint32
+}
+
+// kernelInfo returns a connection's TCP_INFO and the number of valid bytes in it.
+func kernelInfo(conn net.Conn) (info tcpInfo, size uintptr) {
+	c, ok := conn.(*net.TCPConn)
+	if !ok {
+		return info, 0
+	}
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return info, 0
+	}
+	length := uint32(unsafe.Sizeof(info))
+	var errno syscall.Errno
+	err = raw.Control(func(fd uintptr) {
+		_, _, errno = syscall.Syscall6(syscall.SYS_GETSOCKOPT, fd, syscall.IPPROTO_TCP, syscall.TCP_INFO,
+			uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&length)), 0)
+	})
+	if err != nil || errno != 0 {
+		return info, 0
+	}
+	return info, uintptr(length)
+}
+
+// unanswered returns the time since the last acknowledgement, after three unanswered retransmissions
+// or window probes, and else 0. A live peer that does not read answers the probes.
+func unanswered(conn net.Conn) time.Duration {
+	info, size := kernelInfo(conn)
+	if size <= unsafe.Offsetof(info.sinceAck) || max(info.retransmits, info.probes) < 3 {
+		return 0
+	}
+	return time.Duration(info.sinceAck) * time.Millisecond
+}
+
+// RoundTrip returns the kernel's shortest recent round trip, or 0. The mean would include the
+// handler's time, because acknowledgements travel with replies.
+func RoundTrip(conn net.Conn) time.Duration {
+	info, size := kernelInfo(conn)
+	if size <= unsafe.Offsetof(info.minRTT) || info.minRTT == math.MaxUint32 {
+		return 0
+	}
+	return time.Duration(info.minRTT) * time.Microsecond
+}

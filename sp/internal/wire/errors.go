@@ -1,0 +1,59 @@
+package wire
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+)
+
+// Package sp exports and documents these.
+var (
+	ErrHandshake = errors.New("SP handshake failed")
+	ErrIdentity  = errors.New("identity not proven")
+	ErrOversized = errors.New("too large a message from the peer")
+	ErrMalformed = errors.New("malformed SP message")
+)
+
+// ErrTLS is ErrHandshake where it is the certificates that do not agree, or TLS itself.
+var ErrTLS error = tlsFailure{}
+
+type tlsFailure struct{}
+
+func (tlsFailure) Error() string { return ErrHandshake.Error() }
+
+func (tlsFailure) Is(target error) bool { return target == ErrHandshake || target == ErrIdentity }
+
+// The two ways in which a peer closes a connection.
+var (
+	ErrHungUp = errors.New("closed by the peer")
+	ErrCut    = errors.New("closed by the peer in the middle of a message")
+)
+
+// Oversized returns an ErrOversized with both sizes.
+func Oversized(size uint64, limit int) error {
+	return fmt.Errorf("%w: %d bytes, the limit is %d bytes", ErrOversized, size, limit)
+}
+
+// NetError removes the addresses that package net adds to err, and names the two kinds of EOF.
+func NetError(err error) error {
+	switch {
+	case errors.Is(err, io.ErrUnexpectedEOF):
+		return ErrCut
+	case errors.Is(err, io.EOF):
+		return ErrHungUp
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Err != nil {
+		return op.Err
+	}
+	return err
+}
+
+// HandshakeError is NetError, except that a peer's TLS alert matches ErrTLS. With TLS 1.3 the alert
+// may arrive after the local handshake has succeeded.
+func HandshakeError(err error) error {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" {
+		return fmt.Errorf("%w: refused by the peer: %w", ErrTLS, op.Err)
+	}
+	return NetError(err)
+}

@@ -1,0 +1,116 @@
+package wire
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+func TestHandshakeBytes(t *testing.T) {
+	var out bytes.Buffer
+	in := bytes.NewReader([]byte("\x00SP\x00\x00\x31\x00\x00rest"))
+	if err := errors.Join(WriteHeader(&out, Req), ReadHeader(in, Req)); err != nil {
+		t.Fatal(err)
+	}
+	if out.String() != "\x00SP\x00\x00\x30\x00\x00" {
+		t.Errorf("sent % x", out.Bytes())
+	}
+	if rest, _ := io.ReadAll(in); string(rest) != "rest" {
+		t.Errorf("read beyond the greeting, %q is left", rest)
+	}
+}
+
+func TestHandshakeRefuses(t *testing.T) {
+	for name, c := range map[string]struct {
+		in   string
+		want error
+	}{
+		"another protocol": {"\x00SP\x00\x00\x50\x00\x00", ErrHandshake},
+		"itself":           {"\x00SP\x00\x00\x30\x00\x00", ErrHandshake},
+		"another version":  {"\x00SP\x01\x00\x31\x00\x00", ErrHandshake},
+		"reserved bytes":   {"\x00SP\x00\x00\x31\x00\x01", ErrHandshake},
+		"first byte":       {"\x01SP\x00\x00\x31\x00\x00", ErrHandshake},
+		"HTTP":             {"GET / HTTP/1.1\r\n", ErrHandshake},
+		"TLS":              {"\x16\x03\x01\x02\x00\x01\x00\x01", errSpeaksTLS},
+		"a TLS alert":      {"\x15\x03\x03\x00\x02\x02\x46", errSpeaksTLS},
+		"hung up":          {"", ErrHungUp},
+		"cut":              {"\x00SP\x00", ErrCut},
+	} {
+		if err := ReadHeader(strings.NewReader(c.in), Req); !errors.Is(err, c.want) {
+			t.Errorf("%s: %v, want %v", name, err, c.want)
+		}
+	}
+}
+
+func FuzzHandshake(f *testing.F) {
+	f.Add([]byte("\x00SP\x00\x00\x31\x00\x00"))
+	f.Add([]byte("\x00SP\x00\x00\x50\x00\x00"))
+	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
+	f.Add([]byte{})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		fuzzing.Allocs(t, len(b), func() { _ = ReadHeader(bytes.NewReader(b), Req) })
+		err := ReadHeader(bytes.NewReader(b), Req)
+		want := bytes.HasPrefix(b, []byte("\x00SP\x00\x00\x31\x00\x00"))
+		if (err == nil) != want {
+			t.Fatalf("% x: %v", b, err)
+		}
+	})
+}
+
+// A frame is hops and a body, or malformed.
+func FuzzSplitHops(f *testing.F) {
+	for _, s := range []string{"", "\x00", "\x00\x00\x00", "\x00\x00\x00\x00", "\x00\x00\x00\x01body", "\x00\x00\x00\xff", "\x00\x00\x01\x00", "\xff\xff\xff\xff"} {
+		f.Add([]byte(s))
+	}
+	f.Fuzz(func(t *testing.T, frame []byte) {
+		fuzzing.Allocs(t, len(frame), func() { _, _, _ = SplitHops(frame) })
+		hops, body, err := SplitHops(frame)
+		if err != nil {
+			if !errors.Is(err, ErrMalformed) || body != nil {
+				t.Errorf("%x: %v", frame, err)
+			}
+			return
+		}
+		if again := append([]byte{0, 0, 0, byte(hops)}, body...); !bytes.Equal(again, frame) || body == nil {
+			t.Errorf("%x: %d hops and %x", frame, hops, body)
+		}
+	})
+}
+
+func FuzzSplitRequest(f *testing.F) {
+	f.Add([]byte("\x80\x00\x00\x01body"))
+	f.Add([]byte("\x00\x00\x00\x07\x80\x00\x00\x01body"))
+	f.Add([]byte(strings.Repeat("\x00\x00\x00\x01", 9)))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		fuzzing.Allocs(t, len(b), func() { _, _, _ = SplitRequest(b) })
+		header, body, err := SplitRequest(b)
+		if err != nil || header == nil {
+			return
+		}
+		if !bytes.Equal(append(bytes.Clone(header), body...), b) || len(header)%4 != 0 || len(header) > MaxHops*4 || header[len(header)-4] < 0x80 {
+			t.Fatalf("% x: % x and % x", b, header, body)
+		}
+	})
+}
+
+func TestSplitRequestHops(t *testing.T) {
+	for words := 1; words <= MaxHops+1; words++ {
+		b := []byte(strings.Repeat("\x00\x00\x00\x01", words-1) + "\x80\x00\x00\x02body")
+		header, body, err := SplitRequest(b)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if ok := len(header) == 4*words && string(body) == "body"; ok != (words <= MaxHops) {
+			t.Errorf("%d words: % x, %q", words, header, body)
+		}
+	}
+	for _, short := range []string{"", "\x80\x00\x00", "\x00\x00\x00\x01", "\x00\x00\x00\x01\x80"} {
+		if _, _, err := SplitRequest([]byte(short)); !errors.Is(err, ErrMalformed) {
+			t.Errorf("% x: %v", short, err)
+		}
+	}
+}

@@ -1,0 +1,226 @@
+package sp_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// fakeCluster is what all nodes of a cluster know, told at once.
+type fakeCluster struct {
+	t *testing.T
+
+	mu      sync.Mutex
+	offers  map[string]map[string]codec.Endpoint // by service and node
+	changed chan struct{}
+}
+
+func newFakeCluster(t *testing.T) *fakeCluster {
+	return &fakeCluster{t: t, offers: make(map[string]map[string]codec.Endpoint), changed: make(chan struct{})}
+}
+
+// set makes node offer service at a URL, or, with "", no more.
+func (w *fakeCluster) set(node, service, url string, instance uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.offers[service] == nil {
+		w.offers[service] = make(map[string]codec.Endpoint)
+	}
+	if url == "" {
+		delete(w.offers[service], node)
+	} else {
+		w.offers[service][node] = codec.Endpoint{URL: url, Instance: instance}
+	}
+	close(w.changed)
+	w.changed = make(chan struct{})
+}
+
+// fakeNode is one node: a Directory that is registered as a scheme of its own.
+type fakeNode struct {
+	*fakeCluster
+	name       string
+	scheme     string
+	unregister func()
+	instance   uint64
+	ended      chan struct{}
+	full       error              // what Advertise says
+	id         *identity.Identity // nil: names are not proven
+}
+
+func (c *fakeNode) Identity() *identity.Identity { return c.id }
+
+var schemes atomic.Int64
+
+func (w *fakeCluster) node(name string) *fakeNode {
+	w.t.Helper()
+	c := &fakeNode{fakeCluster: w, name: name, scheme: fmt.Sprintf("fake%d", schemes.Add(1)), ended: make(chan struct{})}
+	c.instance = uint64(schemes.Load())
+	var err error
+	if c.unregister, err = sp.RegisterNames(c.scheme, c); err != nil {
+		w.t.Fatal(err)
+	}
+	w.t.Cleanup(c.unregister)
+	return c
+}
+
+func (c *fakeNode) url(name string) string { return c.scheme + "://" + name }
+
+func (c *fakeNode) Name() string     { return c.name }
+func (c *fakeNode) BindHost() string { return "127.0.0.1" }
+
+func (c *fakeNode) Advertise(service, endpoint string) error {
+	if c.full != nil {
+		return c.full
+	}
+	if err := codec.ValidEndpoint(endpoint); err != nil {
+		return err
+	}
+	if endpoint[0] == ':' && c.id != nil {
+		endpoint = "tls+tcp://127.0.0.1" + endpoint
+	} else if endpoint[0] == ':' {
+		endpoint = "tcp://127.0.0.1" + endpoint
+	}
+	c.set(c.name, service, endpoint, c.instance)
+	return nil
+}
+
+func (c *fakeNode) Withdraw(service string) error {
+	c.set(c.name, service, "", 0)
+	return nil
+}
+
+func (c *fakeNode) Lookup(node, service string) (codec.Endpoint, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if at, ok := c.offers[service][node]; ok {
+		return at, nil
+	}
+	return codec.Endpoint{}, errors.New("no such service")
+}
+
+func (c *fakeNode) Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint] {
+	return func(yield func(map[string]codec.Endpoint) bool) {
+		var last map[string]codec.Endpoint
+		for ctx.Err() == nil && !isClosed(c.ended) {
+			c.mu.Lock()
+			set, changed := maps.Clone(c.offers[service]), c.changed
+			c.mu.Unlock()
+			if last == nil || !maps.Equal(last, set) {
+				if last = maps.Clone(set); last == nil {
+					last = map[string]codec.Endpoint{}
+				}
+				if !yield(set) {
+					return
+				}
+			}
+			select {
+			case <-changed:
+			case <-c.ended:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+func isClosed(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
+	}
+}
+
+// listen has a mangos socket offer a name.
+func (c *fakeNode) listen(s mangos.Socket, name string) mangos.Listener {
+	c.t.Helper()
+	l, err := s.NewListener(c.url(name), map[string]any{sp.OptionConfig: quiet(sp.Config{})})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	if err := l.Listen(); err != nil {
+		c.t.Fatal(err)
+	}
+	return l
+}
+
+// dial has a mangos socket follow a name, and waits for the first provider.
+func (c *fakeNode) dial(s mangos.Socket, name string) {
+	c.t.Helper()
+	if err := s.DialOptions(c.url(name), map[string]any{sp.OptionConfig: quiet(sp.Config{})}); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// follow has a mangos socket follow a name in the background.
+func (c *fakeNode) follow(s mangos.Socket, name string) {
+	c.t.Helper()
+	if err := s.DialOptions(c.url(name), map[string]any{
+		sp.OptionConfig: quiet(sp.Config{}), mangos.OptionDialAsynch: true, mangos.OptionReconnectTime: quickly,
+	}); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// pipes are those of a mangos socket.
+type pipes struct {
+	mu      sync.Mutex
+	nodes   map[string]int // by where they lead to
+	dialers map[mangos.Dialer]bool
+	most    int
+}
+
+// watchPipes must come before the socket dials.
+func watchPipes(s mangos.Socket) *pipes {
+	p := &pipes{nodes: make(map[string]int), dialers: make(map[mangos.Dialer]bool)}
+	_ = s.SetOption(mangos.OptionReconnectTime, quickly)
+	s.SetPipeEventHook(func(e mangos.PipeEvent, mp mangos.Pipe) {
+		if mp.Dialer() == nil || e == mangos.PipeEventAttaching {
+			return
+		}
+		v, err := mp.GetOption(sp.OptionNode)
+		if err != nil {
+			panic(err)
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if e == mangos.PipeEventAttached {
+			p.dialers[mp.Dialer()] = true
+			p.nodes[v.(string)]++
+			p.most = max(p.most, p.count())
+		} else if p.nodes[v.(string)]--; p.nodes[v.(string)] == 0 {
+			delete(p.nodes, v.(string))
+		}
+	})
+	return p
+}
+
+func (p *pipes) count() (n int) {
+	for _, m := range p.nodes {
+		n += m
+	}
+	return n
+}
+
+func (p *pipes) lead(nodes ...string) func() bool {
+	return func() bool {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		want := make(map[string]int)
+		for _, n := range nodes {
+			want[n]++
+		}
+		return maps.Equal(p.nodes, want)
+	}
+}

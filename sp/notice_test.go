@@ -1,0 +1,31 @@
+package sp
+
+import (
+	"errors"
+	"testing"
+)
+
+// A frame without a request id never completes a request successfully, and is malformed on a
+// connection that has not announced notices.
+func FuzzNotice(f *testing.F) {
+	for kind := range byte(5) {
+		f.Add([]byte{kind, 0x80, 0, 0, 0}, true)
+		f.Add([]byte{kind, 0x80, 0, 0, 0}, false)
+		f.Add([]byte{kind}, true)
+	}
+	f.Fuzz(func(t *testing.T, frame []byte, announced bool) {
+		c := &call{id: 1 << 31, done: make(chan struct{}, 1)}
+		r := &RequestConn{c: &client{cfg: Config{InFlight: 4}, stats: new(counters)}, calls: []*call{c}, inFlight: 1}
+		if announced {
+			r.onCapacity = func(n int) {
+				if n < 0 || n > 4 {
+					t.Errorf("capacity %d", n)
+				}
+			}
+		}
+		err := r.takeNotice(frame)
+		if (err != nil || !announced) && !errors.Is(err, ErrMalformed) || len(c.done) > 0 && c.err == nil {
+			t.Errorf("%v; the call has %v", err, c.err)
+		}
+	})
+}

@@ -1,0 +1,71 @@
+package sp
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// Offer queues head and body as one message, if that needs no waiting and the message is small.
+// False means that nothing was queued; Send then waits, or says why.
+// It is for Parley's own packages.
+func (p *PushConn) Offer(head [2]byte, body []byte) bool {
+	return len(head)+len(body) <= p.c.cfg.MaxMessage && p.c.pipe.out.OfferSmall(head, body, true)
+}
+
+// Offered returns how many messages Offer has queued, and the size of their bodies.
+// It is for Parley's own packages.
+func (p *PushConn) Offered() (messages, bytes uint64) { return p.c.pipe.out.Offered() }
+
+// Shut rejects further messages. Queued ones are still written.
+// It is for Parley's own packages.
+func (p *PushConn) Shut() { p.c.pipe.out.Shut() }
+
+// Session returns a variable that lives as long as the message's connection, or nil without one.
+// It is for Parley's own packages.
+func (in *Inbound) Session() *atomic.Value {
+	if in.run == nil {
+		return nil
+	}
+	return &in.run.link.session
+}
+
+// Next replaces Body by the Puller's next message, if that has arrived, is small and begins with
+// head. The handler must then handle it. After false, Body is unchanged.
+// It is for Parley's own packages.
+func (in *Inbound) Next(head [2]byte) bool {
+	if in.Done == nil || in.run == nil || in.run.own || in.run.link.s.isClosing() {
+		return false
+	}
+	return in.run.link.in.NextIf(head, &in.Body)
+}
+
+// Attach makes tail the end of the reply that a Replier's handler is about to return, which saves
+// copying it. After false the handler must append it itself.
+// It is for Parley's own packages.
+func (in *Inbound) Attach(tail []byte) bool {
+	if in.IsInline() {
+		in.run.tail = tail
+	}
+	return in.IsInline()
+}
+
+// IsInline reports whether a Replier's handler was called by the goroutine that read the request.
+// A connection's inline calls never overlap, even if they become slow.
+// It is for Parley's own packages.
+func (in *Inbound) IsInline() bool { return in.run != nil && in.run.turn != 0 }
+
+// ReadAt returns when an inline request was read, without asking the clock.
+// It is for Parley's own packages.
+func (in *Inbound) ReadAt() time.Time { return in.run.readAt }
+
+// Detach announces that a Replier's handler is about to wait, so another goroutine reads the
+// connection at once. Only the handler's goroutine may call it.
+// It is for Parley's own packages.
+func (in *Inbound) Detach() {
+	if in.IsInline() {
+		in.run.link.takeOver(in.run.turn)
+	}
+}
+
+// RTT returns the round trip to the peer, as [PeerInfo].RTT.
+func (r *RequestConn) RTT() time.Duration { return r.c.pipe.rtt() }

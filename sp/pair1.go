@@ -1,0 +1,113 @@
+package sp
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/tcp"
+	"github.com/parley-mesh/parley/sp/internal/wire"
+)
+
+// Peer exchanges messages with any number of peers (SP PAIR v1; NNG's pair1, polyamorous or
+// not). Sending and receiving are independent: any goroutine may answer a message's Source at
+// any time.
+type Peer struct {
+	*Socket
+	*inbox
+	out outlets
+}
+
+// NewPeer returns a Peer without connections. Connections beyond Config.MaxPipes are rejected
+// and counted as Refused. It fails for an invalid Config.
+func NewPeer(cfg Config) (_ *Peer, err error) {
+	p := &Peer{inbox: newInbox()}
+	r := receiving(wire.Pair1, p.inbox, func(l *link, frame []byte) ([]byte, error) { return l.cutHops(frame, wire.MaxHops) })
+	r.full = p.full
+	if p.Socket, err = p.out.duplex(r, p.inbox, cfg); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+func (p *Peer) full() error {
+	if len(p.out.links()) >= p.cfg.MaxPipes {
+		return tcp.ErrConnections
+	}
+	return nil
+}
+
+// SendOnly drops all further incoming messages and counts them as Dropped. Call it if you never
+// call Recv: unreceived messages block their senders and hide the end of a connection.
+func (p *Peer) SendOnly() { p.sendOnly.Store(true) }
+
+var firstHop = []byte{0, 0, 0, 1}
+
+// Send queues the concatenated parts for the next peer in turn that has room. It waits for one
+// until ctx ends.
+//
+// An error matches ErrNotSent and the cause: ErrTooLarge, ctx's or ErrClosed.
+func (p *Peer) Send(ctx context.Context, parts ...[]byte) error {
+	return p.wrapCall("send to a peer of", p.send(ctx, parts))
+}
+
+func (p *Peer) send(ctx context.Context, parts [][]byte) error {
+	if err := p.checkSend(parts); err != nil {
+		return err
+	}
+	if ctx.Err() == nil && p.out.sendOne(ctx.Done(), p.draining, firstHop, constant(parts)...) {
+		return nil
+	}
+	return notSent(causeOrClosed(ctx))
+}
+
+// SendAll queues one message for every peer. It behaves as [Publisher.Send].
+func (p *Peer) SendAll(parts ...[]byte) error {
+	return p.out.publish("send to all peers of", firstHop, parts)
+}
+
+var errNoSource = errors.New("not a source of this socket")
+
+// SendTo queues one message for the source of a received message, any number of times. It waits
+// for room within Config.QueueBytes until ctx ends.
+//
+// An error matches ErrNotSent and the cause: ErrTooLarge, ctx's, ErrClosed, or the connection's
+// error.
+func (p *Peer) SendTo(ctx context.Context, to Source, parts ...[]byte) error {
+	if err := p.sendTo(ctx, to, parts); err != nil {
+		return &callError{"send to", to.String(), err}
+	}
+	return nil
+}
+
+func (p *Peer) sendTo(ctx context.Context, to Source, parts [][]byte) error {
+	if err := p.checkSend(parts); err != nil {
+		return err
+	}
+	if to.from == nil {
+		return notSent(errNoSource)
+	}
+	l := to.from.link.Load()
+	switch {
+	case l == nil:
+		return notSent(*to.from.cause.Load())
+	case l.s != p.Socket:
+		return notSent(errNoSource)
+	case ctx.Err() != nil:
+		return notSent(await.Cause(ctx))
+	}
+	if _, err := l.out.Send(ctx, time.Time{}, stream.Streaming, firstHop, parts...); err != nil {
+		switch {
+		case ctx.Err() != nil:
+			err = await.Cause(ctx)
+		case errors.Is(err, stream.ErrShut) && p.isDraining():
+			err = ErrClosed
+		case errors.Is(err, stream.ErrShut):
+			err = l.from.retireCause()
+		}
+		return notSent(err)
+	}
+	return nil
+}

@@ -1,0 +1,140 @@
+package sp
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/queue"
+)
+
+// Shutdown withdraws the offered names, stops dialing and accepting, writes the queued messages
+// and closes. Messages that arrive meanwhile are dropped and counted. If the role documents its
+// own Shutdown, this method does the same.
+//
+// When ctx ends first, Shutdown closes without waiting, and the error matches ctx's cause. A
+// Publisher, Peer, Bus or Star reports unwritten messages in a *DrainError.
+func (s *Socket) Shutdown(ctx context.Context) error {
+	if s.role.shutdown != nil {
+		return s.role.shutdown(ctx)
+	}
+	return s.shutdownLinks(ctx)
+}
+
+// shutdownLinks is the part of Shutdown that the roles share.
+func (s *Socket) shutdownLinks(ctx context.Context) error {
+	if s.role.serves && s.withdraw(s.listening) {
+		s.LetGo(ctx) // until the followers have heard of it
+	}
+	s.beginShutdown()
+	for _, l := range s.snapshot() {
+		l.in.Interrupt()
+	}
+	for _, l := range s.snapshot() {
+		select {
+		case <-l.done:
+		case <-s.closing:
+			return s.closeLinks()
+		case <-ctx.Done():
+			left := "not all peers have ended their connections"
+			if n := s.Stats().Handling; n > 0 {
+				left = fmt.Sprintf("%d messages still being handled", n)
+			}
+			s.abort()
+			return fmt.Errorf("sp: shutdown of %s: %s: %w", s.label(), left, await.Cause(ctx))
+		}
+	}
+	_ = s.closeLinks()
+	if n := s.cutOff.Load(); n > 0 {
+		return &callError{"shutdown of", s.label(), fmt.Errorf("%w: %d peers had written more than was handled within %v; the rest is lost", ErrConnectionLost, n, lingerTime)}
+	}
+	return nil
+}
+
+// StopListening closes the TCP and TLS listeners. Existing connections go on, so a server can
+// wait for its last clients.
+func (s *Socket) StopListening() {
+	for _, l := range s.listening() {
+		if !l.foreign {
+			l.stopAccepting()
+		}
+	}
+}
+
+// goodbyeTime is the time for followers to learn of a withdrawal. Gossip takes about a second.
+const goodbyeTime = 2 * time.Second
+
+// LetGo calls StopListening and waits until the accepted connections have ended. It returns
+// after at most two seconds or half of ctx's time, or when the socket closes.
+func (s *Socket) LetGo(ctx context.Context) {
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	ctx, cancel = context.WithTimeout(ctx, goodbyeTime)
+	defer cancel()
+	for s.StopListening(); slices.ContainsFunc(s.listening(), (*listener).isUsed) && ctx.Err() == nil && !s.isClosing(); {
+		queue.Wait(ctx, s.closing, goodbyeTime/200)
+	}
+}
+
+// goUnlessDraining starts a goroutine that Close waits for. It returns false once the shutdown has
+// begun.
+func (s *Socket) goUnlessDraining(f func()) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.isDraining() {
+		return false
+	}
+	s.wg.Go(f)
+	return true
+}
+
+// beginShutdown stops dialing, accepting and new messages.
+func (s *Socket) beginShutdown() {
+	s.drainOnce.Do(func() {
+		s.mu.Lock() // see goUnlessDraining
+		s.drains.Store(true)
+		close(s.draining)
+		s.mu.Unlock()
+		s.stopDialing()
+		if s.role.onShutdown != nil {
+			s.role.onShutdown()
+		}
+	})
+	s.withdraw(s.listening) // waits for a Listen that is under way
+	for _, l := range s.listening() {
+		l.close()
+	}
+}
+
+// abort ends everything, and waits for all but the links.
+func (s *Socket) abort() {
+	s.closeOnce.Do(func() {
+		s.mu.Lock() // see register
+		s.closes.Store(true)
+		s.mu.Unlock()
+		close(s.closing)
+		s.beginShutdown()
+		s.cancel(ErrClosed)
+		for _, l := range s.snapshot() {
+			_ = l.pipe.Close()
+		}
+	})
+}
+
+// Close withdraws the offered names, ends all connections at once and waits for their
+// goroutines. It returns nil and may be called again.
+func (s *Socket) Close() error {
+	if s.role.close != nil {
+		return s.role.close()
+	}
+	return s.closeLinks()
+}
+
+// closeLinks is the part of Close that the roles share.
+func (s *Socket) closeLinks() error {
+	s.abort()
+	s.wg.Wait()
+	return nil
+}

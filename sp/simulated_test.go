@@ -1,0 +1,51 @@
+package sp_test
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/parley-mesh/parley/internal/simnet"
+)
+
+// simulation is the network of the running simulate, or nil.
+var simulation atomic.Pointer[simulatedHost]
+
+type simulatedHost struct {
+	*simnet.Process
+	network *simnet.Network
+}
+
+// simulate runs test in simulated time. Meanwhile quiet, listenRaw and dialTCP use a simulated
+// network, so the test must not be parallel.
+func simulate(t *testing.T, test func(*testing.T)) {
+	t.Setenv("SP_TEST_SIMULATED", "1") // panics in a parallel test
+	defer simulation.Store(nil)
+	synctest.Test(t, func(t *testing.T) {
+		network := simnet.New(1)
+		simulation.Store(&simulatedHost{network.Start(netip.MustParseAddr("127.0.0.1")), network})
+		test(t)
+	})
+}
+
+// simulated is simulate for t.Run.
+func simulated(test func(*testing.T)) func(*testing.T) {
+	return func(t *testing.T) { simulate(t, test) }
+}
+
+func netListen(address string) (net.Listener, error) {
+	if host := simulation.Load(); host != nil {
+		return host.Listen(address)
+	}
+	return net.Listen("tcp", address)
+}
+
+func netDial(address string) (net.Conn, error) {
+	if host := simulation.Load(); host != nil {
+		return host.DialContext(context.Background(), address)
+	}
+	return net.Dial("tcp", address)
+}

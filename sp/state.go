@@ -1,0 +1,175 @@
+package sp
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// PeerInfo describes a connection, or a dialed address that has none at present.
+type PeerInfo struct {
+	URL    string   // the dialed address; "" for an accepted connection
+	Node   string   // the provider of a followed name, or ""
+	Remote net.Addr // nil without a connection
+	Name   string   // the peer's authenticated name, or ""
+
+	Connected bool      // whether there is a connection
+	Since     time.Time // when the connection began or ended
+	Err       error     // without a connection: the error of the last attempt or connection, if any
+
+	// RTT is the shortest recent round trip that the kernel measured, or else the duration of the
+	// SP handshake. Zero means unknown.
+	RTT time.Duration
+
+	QueuedMessages, QueuedBytes int // accepted and not yet written
+
+	Skipped uint64 // messages that were not queued for this connection, there was no room
+}
+
+// Peers returns the connections, and the dialed addresses that have none at present. Dialed
+// ones come first, sorted by node and URL. Accepted ones follow, the oldest first.
+func (s *Socket) Peers() []PeerInfo {
+	s.mu.Lock()
+	peers := make([]PeerInfo, 0, len(s.dialings)+len(s.links))
+	links := make([]*link, 0, cap(peers))
+	for d := range s.dialings {
+		peers, links = append(peers, PeerInfo{URL: d.url, Node: d.node, Since: d.since, Err: d.err}), append(links, d.link)
+	}
+	dialed := len(peers)
+	for l := range s.links {
+		if l.from == nil && l.ctx.Err() == nil {
+			peers, links = append(peers, PeerInfo{Since: l.since}), append(links, l)
+		}
+	}
+	s.mu.Unlock()
+	for i, l := range links {
+		if l != nil {
+			peers[i].connected(l)
+		}
+	}
+	order := func(a, b PeerInfo) int {
+		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.URL, b.URL), a.Since.Compare(b.Since))
+	}
+	slices.SortFunc(peers[:dialed], order)
+	slices.SortFunc(peers[dialed:], order)
+	return peers
+}
+
+func (p *PeerInfo) connected(l *link) {
+	p.Connected, p.Remote, p.Name = true, l.remote, l.pipe.peer.name
+	p.RTT = l.pipe.rtt()
+	p.QueuedMessages, p.QueuedBytes = l.out.Pending()
+	p.Skipped = l.skipped.Load()
+}
+
+// WaitConnected waits until the socket has n connections. When ctx ends first, the error
+// matches its cause and names the obstacle.
+func (s *Socket) WaitConnected(ctx context.Context, n int) error {
+	have := 0
+	err := s.await(ctx, func() bool {
+		have = 0
+		for l := range s.links {
+			if l.ctx.Err() == nil && !l.retired.Load() {
+				have++
+			}
+		}
+		return have >= n
+	})
+	switch {
+	case err == nil:
+		return nil
+	case err != ErrClosed:
+		err = fmt.Errorf("%d of %d connections: %w%s", have, n, err, s.obstacle())
+	}
+	return &callError{"wait for peers of", s.label(), err}
+}
+
+// awaitDirectories waits until the providers of every followed name are listed.
+func (s *Socket) awaitDirectories(ctx context.Context) error {
+	var unknown *following
+	err := s.await(ctx, func() bool {
+		return !slices.ContainsFunc(s.followings, func(f *following) bool { unknown = f; return !f.listed })
+	})
+	switch {
+	case s.isDraining():
+		return ErrClosed
+	case err != nil:
+		return fmt.Errorf("the directory has not listed the providers of %s: %w", unknown.service, err)
+	}
+	return nil
+}
+
+// await calls ok under mu, after each change, until it returns true. The error is ctx's or ErrClosed.
+func (s *Socket) await(ctx context.Context, ok func() bool) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.changed.Await(&s.mu, ctx.Done(), s.draining, ok):
+		return nil
+	case s.isDraining():
+		return ErrClosed
+	}
+	return await.Cause(ctx)
+}
+
+// obstacle returns the reason for missing connections, in parentheses, or "".
+func (s *Socket) obstacle() string {
+	for _, p := range s.Peers() {
+		if p.Err != nil {
+			who := p.URL
+			if p.Node != "" {
+				who = p.Node + " at " + p.URL
+			}
+			return fmt.Sprintf(" (%s: %v)", who, p.Err)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, f := range s.followings {
+		if !f.hasProviders() {
+			return " (" + f.errUnoffered().Error() + ")"
+		}
+	}
+	return ""
+}
+
+// hasProviders reports whether the name has a provider. The caller holds the socket's mu.
+func (f *following) hasProviders() bool {
+	for d := range f.s.dialings {
+		if d.of == f {
+			return true
+		}
+	}
+	return false
+}
+
+// errUnoffered describes a name without a provider.
+func (f *following) errUnoffered() error {
+	if f.node != "" {
+		return errors.New(f.node + " does not offer " + f.service)
+	}
+	return errors.New("nobody offers " + f.service)
+}
+
+// label names the socket in errors.
+func (s *Socket) label() string {
+	if url := s.URL(); url != "" {
+		return url
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.followings) > 0 {
+		return s.followings[0].service
+	}
+	first := ""
+	for d := range s.dialings {
+		first = min(cmp.Or(first, d.url), d.url)
+	}
+	return cmp.Or(first, s.role.info.SelfName)
+}

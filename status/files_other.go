@@ -1,0 +1,5 @@
+//go:build !unix
+
+package status
+
+func files() Files { return Files{} }

@@ -1,0 +1,10 @@
+package status
+
+// Limit is a bound of a node and its present use.
+type Limit struct {
+	Name    string `json:"name"`              // stable, in snake_case
+	Unit    string `json:"unit,omitempty"`    // "bytes", or empty for a count
+	Used    int64  `json:"used"`              // in Unit
+	Max     int64  `json:"max"`               // in Unit
+	Setting string `json:"setting,omitempty"` // the flag or field that raises Max; empty if it is fixed
+}

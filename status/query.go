@@ -1,0 +1,84 @@
+package status
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const (
+	topic    = "$status"
+	maxQuery = 1 << 10 // bytes
+)
+
+// Query selects the links of a report.
+type Query struct {
+	// Fresh asks for checks of ports that are at most one second old, instead of ten.
+	Fresh bool `json:"fresh,omitempty"`
+
+	// Peer asks only for the round trip to that member. Links is empty if none was measured.
+	Peer string `json:"peer,omitempty"`
+}
+
+// ErrUnsupported means that a node does not know the status query: it runs an
+// earlier release, or was composed without package parley.
+var ErrUnsupported = errors.New("the node does not know the status query")
+
+// Answer is a node's report, and what the exchange tells about that node's clock.
+type Answer struct {
+	*Report
+	Ahead  time.Duration `json:"clock_ahead_ns"`  // of this node's clock; negative if it is behind
+	Margin time.Duration `json:"clock_margin_ns"` // the largest possible error of Ahead
+}
+
+// Ask returns the report of a node, which may be this one.
+//
+// Errors: [ErrUnsupported], [*unicast.Error], or that the report is malformed.
+func (r *Reporter) Ask(ctx context.Context, node string, q Query) (Answer, error) {
+	if m, ok := r.parts.Cluster.Member(node); ok && m.Instance == r.parts.Cluster.Instance() {
+		report, err := r.Report(ctx, q)
+		return Answer{Report: report}, err
+	}
+	body, _ := json.Marshal(q) // cannot fail
+	sent := time.Now()
+	reply, err := r.parts.Mail.RequestReserved(ctx, node, topic, body)
+	took := time.Since(sent)
+	if errors.Is(err, unicast.ErrNoListener) {
+		return Answer{}, fmt.Errorf("status: ask %s: %w", node, ErrUnsupported)
+	} else if err != nil {
+		return Answer{}, err
+	}
+	report, err := parseReport(reply)
+	if err != nil {
+		return Answer{}, fmt.Errorf("status: ask %s: %w", node, err)
+	}
+	// As in NTP: each way is taken to be half of the time that the peer did not use.
+	oneWay := (took - min(max(report.Finished.Sub(report.Begun), 0), took)) / 2
+	return Answer{Report: report, Ahead: report.Begun.Sub(sent.Add(oneWay)), Margin: oneWay}, nil
+}
+
+func (r *Reporter) answer(ctx context.Context, _ string, body []byte) ([]byte, error) {
+	var q Query
+	if len(body) > maxQuery || json.Unmarshal(body, &q) != nil {
+		return nil, errors.New("the status query is malformed")
+	}
+	report, err := r.Report(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	hidden := func(topic string) bool {
+		return !slices.ContainsFunc([]string{"send", "request", "push"}, func(kind string) bool { return r.parts.Mail.Allows(ctx, kind, topic) })
+	}
+	report.Unheard = slices.DeleteFunc(report.Unheard, func(u Unheard) bool { return hidden(u.Topic) })
+	for i, u := range report.Unheard {
+		if hidden(u.Near) {
+			report.Unheard[i].Near = ""
+		}
+	}
+	return json.Marshal(report)
+}

@@ -1,0 +1,142 @@
+package status
+
+import (
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+)
+
+// Report is what a node says about itself. All times are by that node's clock.
+type Report struct {
+	Version  string    `json:"version"`  // of the Parley module
+	Begun    time.Time `json:"begun"`    // when the query arrived
+	Finished time.Time `json:"finished"` // when the report was complete
+	Rates    Rates     `json:"rates"`    // of the last five to ten seconds
+	Files    Files     `json:"files"`    // of the process
+
+	Limits     []Limit     `json:"limits,omitempty"`     // all bounds
+	Links      []Link      `json:"links,omitempty"`      // to all members, or a sample in a large cluster
+	Seeds      []Seed      `json:"seeds,omitempty"`      // whose last attempt failed
+	Rejections []Rejection `json:"rejections,omitempty"` // within Recent
+	Unheard    []Unheard   `json:"unheard,omitempty"`    // within Recent
+	Waiting    []Waiting   `json:"waiting,omitempty"`    // the longest queues of the outbox
+
+	Expires  time.Time `json:"expires,omitzero"`  // the end of the certificate, if the node has one
+	Conflict Conflict  `json:"conflict,omitzero"` // the latest, within the last 15 minutes
+}
+
+// Recent is how long a report mentions a rejected peer or message.
+const Recent = 5 * time.Minute
+
+// Rates are messages a second, of all kinds but pings.
+type Rates struct {
+	Sent     float64 `json:"sent"`     // successfully
+	Received float64 `json:"received"` // and handled
+	Failed   float64 `json:"failed"`   // in both directions
+}
+
+// Files counts file descriptors. A figure is 0 where the system does not tell.
+type Files struct {
+	Open int `json:"open"` // in use
+	Max  int `json:"max"`  // the soft limit
+}
+
+// Port is the result of checking a port. It is empty for a port that was not checked.
+type Port string
+
+// The results of a check.
+const (
+	Open    Port = "open"    // the port answered
+	Refused Port = "refused" // the host answered that the port is closed
+	Silent  Port = "silent"  // no answer, or no route
+)
+
+// Closed reports whether the port was checked and is not open.
+func (p Port) Closed() bool { return p == Refused || p == Silent }
+
+// Link is a node's view of one member. Of a failed member only Gossip is checked.
+type Link struct {
+	Peer     string    `json:"peer"`            // the member's name
+	Addr     string    `json:"addr"`            // its gossip address
+	Instance uint64    `json:"instance,string"` // the instance that was checked
+	Failed   time.Time `json:"failed,omitzero"` // since when it is listed as failed
+
+	UDP    Port `json:"udp,omitempty"`    // the gossip port, there and back
+	Gossip Port `json:"gossip,omitempty"` // the gossip port by TCP
+	Rep    Port `json:"rep,omitempty"`    // the port for sends and requests
+	Pull   Port `json:"pull,omitempty"`   // the port for pushes
+
+	RTT     time.Duration `json:"rtt_ns,omitempty"`    // of the latest probe
+	Median  time.Duration `json:"median_ns,omitempty"` // of the latest probes
+	Samples int           `json:"samples,omitempty"`   // probes in Median
+}
+
+// Seed is a seed that did not admit the node.
+type Seed struct {
+	Addr  string                 `json:"addr"`            // as given, but without the command of "exec:"
+	Error string                 `json:"error"`           // of the last attempt
+	Cause cluster.RejectionCause `json:"cause,omitempty"` // set if authentication failed
+}
+
+// Rejection is [cluster.Rejection] in a report.
+type Rejection struct {
+	Addr   string                 `json:"addr"`
+	Name   string                 `json:"name,omitempty"`
+	Cause  cluster.RejectionCause `json:"cause"`
+	Reason string                 `json:"reason,omitempty"`
+	First  time.Time              `json:"first"`
+	Last   time.Time              `json:"last"`
+}
+
+// Unheard counts the messages on one topic that found no listener.
+type Unheard struct {
+	Topic    string    `json:"topic"`          // as sent
+	Near     string    `json:"near,omitempty"` // a similar topic that is listened to
+	From     string    `json:"from"`           // the latest sender
+	Messages uint64    `json:"messages"`       // since First
+	First    time.Time `json:"first"`          // of the messages
+	Last     time.Time `json:"last"`           // of the messages
+}
+
+// Waiting is the outbox's queue for one receiver.
+type Waiting struct {
+	Node     string    `json:"node"`            // the receiver
+	Messages uint64    `json:"messages"`        // in the queue
+	Oldest   time.Time `json:"oldest,omitzero"` // when the first of them was stored
+	Why      string    `json:"why"`             // a fixed phrase: a handler's error could quote a body
+	Stuck    bool      `json:"stuck"`           // delivery makes no progress
+}
+
+// Conflict is another node that ran under the reporting node's name.
+type Conflict struct {
+	Addr string    `json:"addr"` // its gossip address
+	Time time.Time `json:"time"` // when the two met
+}
+
+const (
+	maxReport = 128 << 10 // bytes
+	maxList   = 64        // entries of each list in a report
+)
+
+// parseReport decodes a peer's report.
+func parseReport(b []byte) (*Report, error) {
+	if len(b) > maxReport {
+		return nil, fmt.Errorf("the report has %d bytes, the limit is %d", len(b), maxReport)
+	}
+	r := new(Report)
+	if err := json.Unmarshal(b, r); err != nil {
+		return nil, fmt.Errorf("the report is malformed: %w", err)
+	}
+	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting)); n > maxList {
+		return nil, fmt.Errorf("the report has a list of %d entries, the limit is %d", n, maxList)
+	}
+	// Values that decode but do not encode, such as a zone of +24:00, would spoil what the caller writes.
+	if _, err := json.Marshal(r); err != nil {
+		return nil, fmt.Errorf("the report is malformed: %w", err)
+	}
+	return r, nil
+}
+
+func first[T any](n int, list []T) []T { return list[:min(n, len(list))] }

@@ -1,0 +1,172 @@
+package status
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Parts are the parts of the node that a Reporter reads.
+type Parts struct {
+	Cluster   *cluster.Node          // required
+	Mail      *unicast.Messenger     // required
+	Broadcast *broadcast.Broadcaster // required
+	Outbox    *outbox.Outbox         // may be nil
+	Limits    func() []Limit         // may be nil
+}
+
+// Reporter keeps a node's recent history, answers status queries and asks other nodes.
+// Its methods may be called concurrently.
+type Reporter struct {
+	parts   Parts
+	ctx     context.Context // ends with Close
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup
+	probing chan struct{} // slots of roundTrip
+
+	mu       sync.Mutex
+	steps    []sample  // one for each Step, the oldest first
+	latest   [2]sample // the last two, for Rates
+	events   []Event
+	conflict Conflict
+	unheard  []Unheard // the most recent last
+	listens  func(topic string) (ok bool, near string)
+	round    *round // the latest check of links
+}
+
+// Start starts a Reporter. Package parley does so for each node. It fails if the mailbox already has one.
+func Start(parts Parts) (*Reporter, error) {
+	r := &Reporter{parts: parts, probing: make(chan struct{}, maxProbing)}
+	r.ctx, r.cancel = context.WithCancel(context.Background())
+	s := r.sample()
+	r.steps, r.latest = []sample{s}, [2]sample{s, s}
+	if err := parts.Mail.Reserve(topic, r.answer); err != nil {
+		r.cancel()
+		return nil, fmt.Errorf("status: %w", err)
+	}
+	parts.Mail.OnNoListener(r.NoListener)
+	events := parts.Cluster.Events(r.ctx)
+	r.wg.Go(func() { r.recordEvents(events) })
+	r.wg.Go(r.recordTraffic)
+	return r, nil
+}
+
+// Close ends the Reporter's goroutines and waits for them. It returns nil.
+func (r *Reporter) Close() error {
+	r.mu.Lock()
+	r.cancel() // under the lock, so that no round starts during Wait
+	r.mu.Unlock()
+	r.wg.Wait()
+	return nil
+}
+
+// Report returns this node's report. It takes two seconds when a port is silent.
+// It fails only when ctx ends or the Reporter is closed.
+func (r *Reporter) Report(ctx context.Context, q Query) (_ *Report, err error) {
+	out := &Report{Version: version(), Begun: time.Now()}
+	if q.Peer != "" {
+		out.Links = r.roundTrip(ctx, q.Peer)
+	} else if out.Links, err = r.links(ctx, q.Fresh); err != nil {
+		return nil, fmt.Errorf("status: check of ports: %w", err)
+	}
+	out.Rates, out.Files, out.Unheard = r.rates(), files(), r.recentUnheard()
+	out.Seeds, out.Rejections, out.Waiting = r.seeds(), r.rejections(), r.waiting()
+	if r.parts.Limits != nil {
+		out.Limits = first(maxList, r.parts.Limits())
+	}
+	if id := r.parts.Cluster.Identity(); id != nil {
+		out.Expires = id.Certificate().NotAfter
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Since(r.conflict.Time) < Steps*Step {
+		out.Conflict = r.conflict
+	}
+	out.Finished = time.Now()
+	return out, nil
+}
+
+// version returns the version of this module, also in a program that embeds it.
+var version = sync.OnceValue(func() string {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, m := range append(info.Deps, &info.Main) {
+			if m.Path == "github.com/parley-mesh/parley" {
+				return cmp.Or(strings.Trim(cmp.Or(m.Replace, m).Version, "()"), "devel")
+			}
+		}
+	}
+	return "devel"
+})
+
+func (r *Reporter) seeds() (all []Seed) {
+	for _, s := range r.parts.Cluster.Seeds() {
+		if s.Err == nil || errors.Is(s.Err, cluster.ErrSelf) {
+			continue
+		}
+		seed := Seed{Addr: s.Seed, Error: fmt.Sprintf("%.300s", s.Err)}
+		if _, ok := errors.AsType[*cluster.CertificateError](s.Err); ok {
+			seed.Cause = cluster.CauseCertificate
+		} else if errors.Is(s.Err, cluster.ErrKeyMismatch) {
+			seed.Cause = cluster.CauseOtherKey
+		}
+		if strings.HasPrefix(s.Seed, "exec:") { // a command and its output may hold credentials
+			seed.Addr, seed.Error = "exec:", "the reason is in the node's log"
+		}
+		all = append(all, seed)
+	}
+	return first(maxList, all)
+}
+
+func (r *Reporter) rejections() (all []Rejection) {
+	if own := r.parts.Cluster.Stats().Refusal; own.Node != "" {
+		all = append(all, Rejection{Name: own.Node, Cause: cluster.CauseOwnCertificate, Reason: own.Reason, First: own.Time, Last: own.Time})
+	}
+	for _, rejection := range r.parts.Cluster.Rejections() {
+		if time.Since(rejection.Last) < Recent {
+			rejection.Reason = fmt.Sprintf("%.200s", rejection.Reason)
+			all = append(all, Rejection(rejection))
+		}
+	}
+	return first(maxList, all)
+}
+
+const maxWaiting = 16
+
+func (r *Reporter) waiting() (all []Waiting) {
+	if r.parts.Outbox == nil {
+		return nil
+	}
+	queues := r.parts.Outbox.Receivers()
+	slices.SortStableFunc(queues, func(a, b outbox.Receiver) int { return cmp.Compare(b.Messages, a.Messages) })
+	for _, q := range first(maxWaiting, queues) {
+		w := Waiting{Node: q.Node, Messages: q.Messages, Why: "being delivered", Stuck: !q.Present || q.Problem != ""}
+		switch {
+		case !q.Present:
+			w.Why = "the receiver is away"
+		case strings.Contains(q.Problem, unicast.ErrNoListener.Error()):
+			w.Why = "the topic has no listener"
+		case w.Stuck:
+			w.Why = "the last attempt failed"
+		}
+		for _, limit := range []int{1, 16} { // listing reads whole records, and dead letters may come first
+			entries, _ := r.parts.Outbox.List(q.Node, outbox.ID{}, limit)
+			if i := slices.IndexFunc(entries, func(e outbox.Entry) bool { return e.Reason == 0 }); i >= 0 {
+				w.Oldest = entries[i].Put
+				break
+			}
+		}
+		all = append(all, w)
+	}
+	return all
+}

@@ -1,0 +1,193 @@
+package test
+
+// The tests that hold the claims of the manual, each as DIRECTORY.TestName.
+// promises_test.go checks that every claim has an entry and that every test exists.
+
+// noPromise marks a cell that promises nothing.
+const noPromise = "-"
+
+// deliveryClaims follows the table "Under faults" in docs/delivery.md.
+// The columns are Push, Send and Request, Stream, outbox.
+var deliveryClaims = map[string][4]string{
+	"no fault": {
+		"unicast.TestSendRequestPushPing unicast.TestPushesKeepTheirOrder",
+		"unicast.TestSendRequestPushPing",
+		"unicast.TestStream test/chaos.TestStreamBodies",
+		"outbox.TestKill outbox.TestReceiverJoinsLater examples.TestExactlyOnce",
+	},
+	"connections break": {
+		"unicast.TestPushesGoOnOnTheNextConnection unicast.TestPushesSurviveBreaks",
+		"unicast.TestConnectionLostMidRequest test/faults.TestResets test/faults.TestLoss",
+		"test/chaos.TestStreams",
+		"outbox.TestLostAnswers",
+	},
+	"the name is unknown": {
+		"test.TestSendToWhoIsNotThere",
+		"test.TestSendToWhoIsNotThere",
+		"unicast.TestStreamsAreRefused",
+		"cmd/parley.TestOutboxOutlivesItsNodes",
+	},
+	"the receiver restarts": {
+		"unicast.TestPushesThatCannotGoOn",
+		"unicast.TestNodeIsAwaited test/faults.TestRollingRestart",
+		"unicast.TestStreamsAndShutdown unicast.TestStreamsOfARestartedNodeAreLost",
+		"outbox.TestReceiverJoinsLater cmd/parley.TestOutboxWaitsForListeners",
+	},
+	"the receiver is killed while handling": {
+		"unicast.TestPushesThatCannotGoOn",
+		"unicast.TestEarlierStartMayHaveHandledIt test/faults.TestKill",
+		"unicast.TestStreamsOfARestartedNodeAreLost cmd/parley.TestCopy",
+		"outbox.TestKill cmd/parley.TestOutboxListener",
+	},
+	"the sender is killed": {
+		noPromise,
+		"unicast.TestHandlersOfTheDeadEnd",
+		"unicast.TestStreamTimeout",
+		"outbox.TestKill",
+	},
+	"a cable is cut and mended": {
+		"unicast.TestUnresponsivePeerOfPushes",
+		"unicast.TestUnresponsivePeer test/faults.TestPartition unicast.TestMutePeers",
+		"unicast.TestStreamOutlivesItsConnections unicast.TestStreamTimeout",
+		"outbox.TestMachine",
+	},
+	"only these two nodes are cut off from each other": {
+		noPromise,
+		"test/netns.TestOneWayFirewall unicast.TestRelayOfWhatWasUnderWay",
+		"unicast.TestStreamThroughRelay",
+		"test/netns.TestOutboxThroughAThirdNode",
+	},
+	"the receiver is slow": {
+		"unicast.TestPushesToASlowNodeAreBoundedAndDisturbNobody",
+		"unicast.TestRequestsInFlightAreBounded test/faults.TestSlowReceiver",
+		"unicast.TestStreamBackPressure",
+		"outbox.TestPutRefuses outbox.TestReceiversDoNotWaitForEachOther",
+	},
+	"the handler fails": {
+		"unicast.TestPushesDroppedAreCounted",
+		"unicast.TestHandlerOutcomes",
+		"unicast.TestStreamHandlerEnds",
+		"outbox.TestPoison",
+	},
+	"time runs out": {
+		"unicast.TestPushesToASlowNodeAreBoundedAndDisturbNobody",
+		"unicast.TestGivenUpOnTheWay unicast.TestDeadlineTravels unicast.TestCancelReachesTheHandler unicast.TestTTL",
+		"unicast.TestStreamBackPressure",
+		"outbox.TestExpiry outbox.TestClock outbox.TestExpiredUnknown",
+	},
+	"the caller sends twice": {
+		noPromise,
+		"unicast.TestKey cmd/parley.TestOnce",
+		noPromise,
+		"outbox.TestKeys",
+	},
+	"the sender shuts down": {
+		"unicast.TestShutdownDrainsPushes unicast.TestShutdownTellsOfLostPushes",
+		"unicast.TestShutdownFinishesWhatWasBegun unicast.TestShutdownSaysWhatIsLeft",
+		"unicast.TestStreamsAndShutdown",
+		"cmd/parley.TestOutboxOutlivesItsNodes",
+	},
+	"the disk is full or damaged": {
+		noPromise,
+		noPromise,
+		noPromise,
+		"outbox.TestDiskFull cmd/parley.TestDiskFull outbox.TestAnyByteDamaged cmd/parley.TestDataDirectories",
+	},
+}
+
+// securityClaims follows the list items of SECURITY.md, by their bold titles.
+var securityClaims = map[string][]string{
+	"Loopback": {
+		"cmd/parley.TestPorts", "cmd/parley.TestBadIdentities", "cmd/parley.TestInsecureIsLoud",
+		"unicast.TestWithAndWithout",
+	},
+	"TLS": {
+		"identity.TestNamesAreProven", "cluster.TestCertifiedNodes",
+	},
+	"Policy": {
+		"test/attack.TestCertificates", "unicast.TestPolicy", "broadcast.TestBroadcastPolicy",
+		"outbox.TestPolicy", "sp.TestPolicyOfNames",
+	},
+	"Other doors": {
+		"cmd/parley.TestSecuredOffersNothingElse",
+	},
+	"On the network path": {
+		"identity.TestNamesAreProven", "cluster.TestSeal", "cluster.TestForgedPackets",
+		"unicast.TestWrongNode", "cluster.TestForgedAlive", "test/attack.TestReplay",
+		"broadcast.TestKeptGossip",
+	},
+	"At the ports": {
+		"cluster.TestMuteStrangers", "test/attack.TestMuteConnectionsTLS", "cluster.TestStrangersAnnounce",
+		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestCrowd", "cluster.TestTransportLimitsStreams",
+	},
+	"With the gossip key": {
+		"cluster.TestCertifiedNodes", "cluster.TestForgedAlive", "cluster.TestForgedDead",
+		"cluster.TestForgedDeaths", "cluster.TestRestartInFullCluster", "cluster.TestCheckProvesNameAndInstance",
+		"cluster.TestReplayedInstances", "test/attack.TestReflection",
+		"broadcast.TestForgedGossip", "cmd/parley.TestGossipKeys",
+	},
+	"Impersonation": {
+		"unicast.TestClaimedName", "unicast.TestNumbersOfOthers", "unicast.TestStreamIDsOfOthers",
+		"broadcast.TestForgedGossip", "sp.TestNamesAreProven",
+	},
+	"Groups": {".TestGroupPolicy"},
+	"Fair shares": {
+		"cluster.TestShortLivedInstances", "cluster.TestChecksOfOneNameAreLimited",
+		"cluster.TestInstancesShareLimits", "cluster.TestMemberThatComesAndGoes", "unicast/internal/once.TestKeysOfOthers",
+		"unicast/internal/once.TestStartsOfOthers", "broadcast.TestOneSenderLeavesRoom", "outbox.TestStreamsOfOneSender",
+		"outbox.TestForbiddenSender",
+	},
+	"Relays": {
+		"unicast.TestLyingRelay", "unicast.TestKeptByRelay", "unicast/internal/once.TestOldTokens",
+		"unicast.TestNoRelayHelps", "unicast.TestSplicedRelay", "unicast.TestSplicesAreBounded",
+	},
+	"Malformed input": {
+		"test/attack.TestMember", "test/attack.TestEndpointOfAThirdParty", "test/attack.TestMemberAtABystander",
+		"rekey.TestNobodyIsShutOut",
+	},
+	"Remaining powers": {
+		"sp.TestPolicyOfOffers", "cluster.TestGossipBudget",
+	},
+	"Topics": {"pubsub.TestPolicyLimitsPublishersAndSubscribers", "pubsub.TestOneNameGetsOnlyItsShare"},
+	"Status reports": {
+		"cmd/internal/doctor.TestReportsRespectThePolicy", "cmd/internal/doctor.TestTextOfOthersStaysText", "cmd/internal/doctor.TestPageInChromium",
+	},
+	"Revocation": {
+		"unicast.TestRevoked", "cluster.TestRevoked", "cmd/parley.TestGossipKeys",
+	},
+	"Expiry": {
+		"sp.TestExpiredPeersEnd", "unicast.TestRenewedInTime", "sp.TestPushesWhileReplaced",
+	},
+	"On the same machine": {
+		"cmd/internal/api.TestSocketModes", "cmd/internal/api.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
+	},
+	"At the monitor": {"cmd/parley.TestMonitor"},
+	"In discovery": {
+		"internal/discover.TestMulticastStaysInItsNetwork", "cluster.TestSeedCommand", "cmd/parley.TestSeedsFromACommand",
+	},
+	"At the HTTP gateway": {
+		"cmd/internal/api.TestToken", "cmd/internal/api.TestSecurityOrder", "cmd/internal/api.TestHost",
+		"cmd/internal/api.TestOrigin", "cmd/internal/api.TestPaths", "cmd/internal/api.TestTickets",
+		"cmd/internal/api.TestConnectionsAreBounded", "cmd/internal/api.TestStreamsAreBounded", "cmd/internal/api.TestBodiesAreBounded",
+		"cmd/internal/api.TestSlowRequests",
+	},
+	"Clusters without identities": {
+		"cmd/parley.TestListenersKnowWhatIsProven", "cmd/parley.TestKeys",
+	},
+	"Plain SP programs": {
+		"unicast.TestPlainIsOnPurpose", "unicast.TestPlainRoutes",
+	},
+	"Gateway traffic": {noPromise},
+	"Files": {
+		"unicast.TestPolicy", "cmd/parley.TestFilesOutOfReach",
+	},
+	"Disks": {
+		"cmd/parley.TestDataDirectories",
+	},
+	"The authority": {noPromise},
+	"The network":   {noPromise},
+	"Secrets": {
+		"cmd/parley.TestAuthority", "cmd/internal/cli.TestKey", "cmd/parley.TestHTTPFlags",
+		"cmd/parley.TestSecretsAreNotTold",
+	},
+}

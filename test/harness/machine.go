@@ -1,0 +1,167 @@
+package harness
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// Machine isolates the processes of a test. They share a cluster name and a
+// directory for control sockets, and see none of the user's agents or settings.
+type Machine struct {
+	Dir  string   // working directory; its path is short enough for sockets
+	Env  []string // environment; of two entries for a variable the later counts
+	Host *Host    // network namespace; nil means that of the test
+
+	t testing.TB
+}
+
+// NewMachine returns a Machine whose directory is removed when the test ends.
+func NewMachine(t testing.TB) *Machine {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "pn")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return &Machine{t: t, Dir: dir, Env: environment(
+		"XDG_RUNTIME_DIR="+dir,
+		"XDG_CONFIG_HOME="+filepath.Join(dir, ".config"),
+		"PARLEY_SOCKET_DIR="+filepath.Join(dir, "parley"),
+		"PARLEY_PROFILE=local",
+		"PARLEY_TIMEOUT=1m",                  // a loaded machine can miss the default
+		"PARLEY_CLUSTER="+filepath.Base(dir), // other tests reuse the ports of ended nodes
+	)}
+}
+
+// environment returns that of the test without Parley's variables, followed by more.
+func environment(more ...string) []string {
+	env := slices.DeleteFunc(os.Environ(), func(kv string) bool {
+		return strings.HasPrefix(kv, "PARLEY_") || strings.HasPrefix(kv, "XDG_RUNTIME_DIR=")
+	})
+	// The race detector would make each process sleep for a second at its end.
+	env = append(env, "GORACE="+strings.TrimSpace(os.Getenv("GORACE")+" atexit_sleep_ms=0"))
+	return slices.Clip(append(env, more...))
+}
+
+// Start starts a program.
+func (m *Machine) Start(path string, args ...string) *Process {
+	m.t.Helper()
+	cmd := m.Host.Command(path, args...)
+	cmd.Dir, cmd.Env = m.Dir, m.Env
+	return Launch(m.t, cmd)
+}
+
+// Parley starts the parley command.
+func (m *Machine) Parley(args ...string) *Process {
+	m.t.Helper()
+	return m.Start(Build(m.t), args...)
+}
+
+// Agent is a running "parley agent".
+type Agent struct {
+	*Process
+	Name string // node name
+	Addr string // gossip address
+
+	client Machine // for verbs that address this agent
+}
+
+// Agent starts an agent and waits until it is ready. Without --bind among the
+// flags it gets a free loopback port.
+func (m *Machine) Agent(name string, flags ...string) *Agent {
+	m.t.Helper()
+	ready := filepath.Join(m.Dir, rand.Text()+".ready")
+	args := append([]string{"agent", "--name", name, "--ready-file", ready}, flags...)
+	if !slices.Contains(flags, "--bind") {
+		args = append(args, "--bind", "127.0.0.1:0")
+	}
+	a := &Agent{Process: m.Parley(args...), Name: name, client: *m}
+	a.client.Env = append(slices.Clip(m.Env), "PARLEY_AGENT="+name)
+	a.Addr = a.AwaitReady(ready)
+	return a
+}
+
+// AwaitReady waits for the --ready-file of an agent and returns the gossip address in it.
+func (p *Process) AwaitReady(file string) (addr string) {
+	p.t.Helper()
+	p.Until("the ready file", func() bool {
+		text, _ := os.ReadFile(file)
+		for line := range strings.Lines(string(text)) {
+			if v, ok := strings.CutPrefix(line, "addr="); ok {
+				addr = strings.TrimSpace(v)
+			}
+		}
+		return addr != ""
+	})
+	return addr
+}
+
+// Parley starts a verb that addresses the agent.
+func (a *Agent) Parley(args ...string) *Process {
+	a.t.Helper()
+	return a.client.Parley(args...)
+}
+
+// Run runs a verb without input to its end.
+func (a *Agent) Run(args ...string) (stdout, stderr string, code int) {
+	a.t.Helper()
+	p := a.Parley(args...)
+	p.EndOfInput()
+	code = p.Wait()
+	return p.Out(), p.Err(), code
+}
+
+// Listen attaches a "parley listen" that prints the messages of all topics.
+func (a *Agent) Listen() *Process {
+	a.t.Helper()
+	p := a.Parley("listen")
+	p.Await("listening at " + a.Name)
+	return p
+}
+
+// Member is a line of "parley members --json".
+type Member struct{ Name, Addr, Status string }
+
+// Members returns the agent's member list by name.
+func (a *Agent) Members() map[string]Member {
+	a.t.Helper()
+	all := make(map[string]Member)
+	for line := range strings.Lines(a.Parley("members", "--json").End(0)) {
+		var m Member
+		if err := json.Unmarshal([]byte(line), &m); err != nil {
+			a.t.Fatalf("%s: %v in %s", a.Name, err, line)
+		}
+		all[m.Name] = m
+	}
+	return all
+}
+
+// WaitStatus waits until the agent lists all the named nodes with that status.
+func (a *Agent) WaitStatus(status string, names ...string) {
+	a.t.Helper()
+	a.Until(fmt.Sprint(names, " are ", status), Paced(func() bool {
+		members := a.Members()
+		return !slices.ContainsFunc(names, func(name string) bool { return members[name].Status != status })
+	}))
+}
+
+// Paced returns ok with a growing pause after each false result. It suits
+// conditions that start a process.
+func Paced(ok func() bool) func() bool {
+	pause := 20 * time.Millisecond
+	return func() bool {
+		if ok() {
+			return true
+		}
+		time.Sleep(pause)
+		pause = min(2*pause, 250*time.Millisecond)
+		return false
+	}
+}

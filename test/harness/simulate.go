@@ -1,0 +1,65 @@
+package harness
+
+import (
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// simulation is the network of one call of Simulate.
+type simulation struct {
+	net   *simnet.Network
+	hosts atomic.Uint32
+}
+
+var simulations sync.Map // *testing.T to *simulation
+
+// Simulate runs test in simulated time, and puts the nodes that it starts on a
+// network in memory. Waits take no real time, and a busy machine cannot make a node
+// look failed.
+//
+// Such a test only computes, so it should not be parallel: it would starve the
+// nodes of tests on the real clock.
+func Simulate(t *testing.T, test func(t *testing.T)) {
+	synctest.Test(t, func(t *testing.T) {
+		simulations.Store(t, &simulation{net: simnet.New(1)})
+		t.Cleanup(func() { // after the nodes have closed
+			simulations.Delete(t)
+			time.Sleep(2 * time.Minute) // memberlist's goroutines end by themselves
+		})
+		test(t)
+	})
+}
+
+// simulate gives the node a host of its own if its test is simulated.
+func (n *Node) simulate(gossip *cluster.Config, mail *unicast.Config) {
+	found, ok := simulations.Load(n.t)
+	if !ok {
+		return
+	}
+	s := found.(*simulation)
+	host := s.hosts.Add(1)
+	ip := netip.AddrFrom4([4]byte{10, 0, byte(host), 1})
+	n.network = s.net.Start(ip)
+	gossip.Bind = netip.AddrPortFrom(ip, 7946).String()
+	underlay.Cluster(gossip, n.network)
+	underlay.Unicast(mail, n.network)
+}
+
+// SP returns the configuration for an SP socket of the node, with its log and its network.
+func (n *Node) SP() sp.Config {
+	cfg := sp.Config{Logger: n.log.Logger}
+	if n.network != nil {
+		underlay.SP(&cfg, n.network)
+	}
+	return cfg
+}

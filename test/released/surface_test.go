@@ -1,0 +1,103 @@
+package released
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/test/harness"
+)
+
+const apidiff = "golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
+
+func TestExportedAPI(t *testing.T) {
+	const module = "github.com/parley-mesh/parley"
+	old := checkOut(t)
+	export := filepath.Join(t.TempDir(), "api")
+	tool(t, old, "go", "run", apidiff, "-m", "-w", export, module)
+	report := tool(t, root, "go", "run", apidiff, "-m", "-incompatible", export, module)
+	// Packages below test and examples serve this repository only.
+	private := regexp.MustCompile(`^- (\.|package ` + module + `)/(test|examples)/`)
+	for line := range strings.Lines(string(report)) {
+		if !private.MatchString(line) {
+			t.Error(strings.TrimSpace(line))
+		}
+	}
+}
+
+// Each line of verbs.txt is a verb, a colon, and the flags and variables of its help.
+func TestVerbsFlagsAndVariables(t *testing.T) {
+	t.Parallel()
+	m, word := harness.NewMachine(t), regexp.MustCompile(`[\w-]+`)
+	for line := range strings.Lines(string(readFile(t, "testdata", "verbs.txt"))) {
+		verb, names, _ := strings.Cut(line, ":")
+		help := word.FindAllString(m.Parley(append(strings.Fields(verb), "--help")...).End(0), -1)
+		for name := range strings.FieldsSeq(names) {
+			if !slices.Contains(help, name) {
+				t.Errorf("parley %s has lost %s", verb, name)
+			}
+		}
+	}
+}
+
+// The tests of the gateway hold it to its description. This one holds the description that
+// an agent serves to the released one.
+func TestHTTPRoutes(t *testing.T) {
+	t.Parallel()
+	m, token := harness.NewMachine(t), strings.Repeat("0123456789abcdef", 4)
+	check(t, os.WriteFile(filepath.Join(m.Dir, "token"), []byte(token), 0o600))
+	a := m.Agent("node1", "--http", "127.0.0.1:0", "--http-token-file", "token")
+	url := a.Parley("info", "--json").Await(`(http://127\.0\.0\.1:\d+)\D`)[1]
+	request, err := http.NewRequestWithContext(t.Context(), "GET", url+"/v1/openapi.json", nil)
+	check(t, err)
+	request.Header.Set("Authorization", "Bearer "+token)
+	request.Close = true
+	response, err := http.DefaultClient.Do(request)
+	check(t, err)
+	defer response.Body.Close()
+
+	var old, now map[string]any
+	check(t, json.Unmarshal(readFile(t, "testdata", "openapi.json"), &old))
+	check(t, json.NewDecoder(response.Body).Decode(&now))
+	want, have := surface(old), surface(now)
+	for _, name := range slices.Sorted(maps.Keys(want)) {
+		if !have[name] {
+			t.Errorf("lost:%s", name)
+		}
+	}
+	t.Logf("compared %d names", len(want))
+}
+
+// surface lists the routes, parameters, JSON keys, types and codes of an OpenAPI document.
+// It leaves out prose and the statuses of errors.
+func surface(doc map[string]any) map[string]bool {
+	names := make(map[string]bool)
+	var walk func(path, key string, v any)
+	walk = func(path, key string, v any) {
+		switch v := v.(type) {
+		case map[string]any:
+			for k, member := range v {
+				prose := key != "properties" && slices.Contains([]string{"description", "summary", "example", "examples"}, k)
+				if !prose && (key != "responses" || k < "400") {
+					walk(path+" "+k, k, member)
+				}
+			}
+		case []any:
+			for _, element := range v {
+				walk(path, key, element)
+			}
+		default:
+			names[fmt.Sprint(path, " ", v)] = true
+		}
+	}
+	walk("", "", doc["paths"])
+	walk("", "", doc["components"])
+	return names
+}

@@ -1,0 +1,239 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// resume continues a call on the general way, after the fast way got x.Reply or err. It releases the link.
+func (m *Messenger) resume(ctx context.Context, t *peer.Target, kind codec.Kind, id codec.ID, x *sp.Exchange, begun time.Time, err error) (reply []byte, failure *Error) {
+	c, l := m.begin(ctx), t.Link
+	defer m.end(c)
+	env := &codec.Envelope{Kind: kind, ID: id, From: m.name, To: t.Node, Topic: t.Topic, Body: x.Body}
+	c.retry = retry{addressed: true, instance: l.Endpoint.Instance, first: begun}
+	c.lazy.Until, c.options.restartWait, c.used = x.Deadline, m.cfg.RestartWait, true
+	var class retryClass
+	if err != nil {
+		_, failure, class = m.notAnswered(c.ctx, l, begun, peer.Cause(err))
+	} else {
+		reply, failure, class = m.decodeReply(c, l, env, x.Reply)
+	}
+	if l.Release(); failure == nil {
+		return reply, nil
+	}
+	return m.retryAfter(c, env, class, failure)
+}
+
+// callChecked is the general way for a message of the user.
+func (m *Messenger) callChecked(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, options []CallOption) ([]byte, error) {
+	if kind != codec.KindPush {
+		t := &m.timings.calls[kind]
+		defer t.Stop(t.Start(rand.Uint64()))
+	}
+	if err := userTopic(topic); err != nil {
+		return m.account(kind, node, body, nil, notDelivered("", err))
+	}
+	return m.callUnchecked(ctx, kind, node, topic, body, into, m.cfg.MaxMessage, m.cfg.RestartWait, options)
+}
+
+// callUnchecked is a call to any topic, of a body of up to maxBody bytes, which waits
+// up to restartWait for a node that is gone.
+func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, maxBody int, restartWait time.Duration, options []CallOption) ([]byte, error) {
+	g := m.enterCall()
+	if g == nil {
+		return m.account(kind, node, body, nil, notDelivered("", ErrClosed))
+	}
+	defer g.Leave()
+	if len(body) > maxBody {
+		return m.account(kind, node, body, nil,
+			notDelivered("", &codec.LimitError{What: "body", Size: len(body), Limit: maxBody}))
+	}
+	if ctx.Err() != nil {
+		return m.account(kind, node, body, nil, notDelivered("", await.Cause(ctx)))
+	}
+	c := m.begin(ctx)
+	defer m.end(c)
+	c.into, c.options.restartWait = into, restartWait
+	for _, o := range options {
+		o.setIn(&c.options)
+		c.used = true
+	}
+	env := codec.Envelope{Kind: kind, From: m.name, To: node, Topic: topic, Body: body}
+	if kind != codec.KindPing && !reservedTopic(topic) {
+		env.Headers = codec.HeadersFrom(ctx)
+	}
+	if c.used {
+		if err := c.options.begin(kind, node); err != nil {
+			return m.account(kind, node, body, nil, notDelivered("", err))
+		}
+		env.Extras = c.options.extras
+	}
+	var reply []byte
+	var failure *Error
+	switch toSelf := node == m.name && m.handler != nil; {
+	case codec.IsGroup(node):
+		reply, failure = m.groups.call(c, env)
+	case toSelf && kind == codec.KindPush:
+		failure = m.own.push(c.ctx, m, &env)
+	case toSelf:
+		reply, failure = m.own.exchange(c, m, env)
+	case kind == codec.KindPush:
+		failure = m.push(c, &env)
+	default:
+		reply, failure = m.exchange(c, &env)
+		if c.options.via != nil && failure == nil {
+			*c.options.via = c.via
+		}
+	}
+	if topic == statusTopic {
+		kind = codec.KindPing
+	}
+	return m.account(kind, node, body, reply, failure)
+}
+
+// exchange sends env over the network, until it is answered or no retry can help.
+func (m *Messenger) exchange(c *call, env *codec.Envelope) ([]byte, *Error) {
+	reply, failure, class := m.attempt(c, env)
+	if failure == nil {
+		return reply, nil
+	}
+	return m.retryAfter(c, env, class, failure)
+}
+
+// attempt tries once to send env to its node.
+func (m *Messenger) attempt(c *call, env *codec.Envelope) (reply []byte, failure *Error, class retryClass) {
+	c.via = ""
+	l := m.pool.Enter(peer.Calls, env.To)
+	if l == nil {
+		if l, reply, failure, class = m.connectOrRelay(c, env); l == nil {
+			return reply, failure, class
+		}
+	}
+	defer l.Release()
+	if l.Via != "" {
+		c.step("relay", l.Via, nil)
+	} else {
+		c.step("connect", l.Endpoint.URL, nil)
+	}
+	return m.exchangeOn(c, l, env)
+}
+
+// exchangeOn writes env to l and waits for the reply.
+func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]byte, *Error, retryClass) {
+	url := l.Endpoint.URL
+	c.answered = false
+	if env.Kind != codec.KindPing { // a ping reports on the node, however busy its handler is
+		waiting, stop := c.waiting()
+		err := l.TakeSlot(waiting)
+		if stop(); err == sp.ErrConnectionLost {
+			return nil, notDelivered(url, err), notSent
+		} else if err != nil {
+			return nil, notDelivered(url, err), final
+		}
+		defer l.ReleaseSlot()
+		c.step("slot", "", nil)
+	}
+	level := codec.Protocol
+	if !env.Headers.IsZero() {
+		var err error
+		if level, err = l.Protocol(c.ctx); err != nil {
+			return nil, notDelivered(url, err), notSent
+		}
+	}
+	begun := m.now()
+	if err := m.encodeHead(c, l, env, level, begun); err != nil {
+		return nil, notDelivered(url, err), final
+	}
+	c.step("encode", "", nil)
+	x, ctx := sp.Exchange{Head: c.encoder.Head, Body: env.Body, Reply: c.into}, c.ctx
+	if env.Kind != codec.KindRequest {
+		x.Reply = c.ack[:0]
+	}
+	if ctx == &c.lazy {
+		ctx, x.Deadline = c.lazy.Parent, c.lazy.Until
+	}
+	if err := l.Conn.Do(ctx, &x); err != nil {
+		return m.notAnswered(c.ctx, l, begun, peer.Cause(err))
+	}
+	if c.answered = true; !c.used && env.Kind != codec.KindPing && !reservedTopic(env.Topic) {
+		l.Prepare(env)
+	}
+	return m.decodeReply(c, l, env, x.Reply)
+}
+
+// encodeHead gives env its id and remaining time, and encodes its head for a peer of that protocol level.
+func (m *Messenger) encodeHead(c *call, l *peer.Link, env *codec.Envelope, level int, now time.Time) error {
+	env.ToInstance, env.Timeout = l.Endpoint.Instance, max(c.deadline().Sub(now), time.Millisecond)
+	if c.options.expired(now, env) {
+		return ErrExpired
+	}
+	if !c.retry.address(m, env, l.Numbers, l.Endpoint.Instance, &c.options, now) {
+		return peer.ErrReplaced
+	}
+	if level < 2 {
+		env = m.withoutHeaders(env)
+	}
+	c.encoder.Head = c.encoder.Head[:0]
+	return c.encoder.Append(env)
+}
+
+// decodeReply checks that frame, which came over l, answers env.
+func (m *Messenger) decodeReply(c *call, l *peer.Link, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
+	url := l.Endpoint.URL
+	reply, err := codec.ParseReply(frame, m.cfg.maxReply(env.Topic))
+	if err == nil && reply.ID != env.ID && !(reply.Status == codec.StatusMalformed && reply.ID == codec.ID{}) {
+		err = peer.ErrWrongReply
+	}
+	if err != nil {
+		if _, tooLarge := errors.AsType[*codec.LimitError](err); !tooLarge {
+			l.Retire(sp.ErrConnectionLost) // its further replies cannot be trusted
+		}
+		return nil, &Error{URL: url, Outcome: Unknown, Err: err}, final
+	}
+	c.step("reply", "", nil)
+	if reply.Status == codec.StatusWrongNode || reply.Status == codec.StatusClosing {
+		l.Retire(nil)
+	}
+	if l.Via != "" {
+		m.counters.relayed.Add(1)
+		c.via, url = l.Via, "via "+l.Via
+	}
+	return m.readReply(c, env, &reply, url)
+}
+
+// readReply interprets the reply to env, which came from url.
+func (m *Messenger) readReply(c *call, env *codec.Envelope, reply *codec.Reply, url string) ([]byte, *Error, retryClass) {
+	c.note = replyNote{reply.Room, reply.Status == codec.StatusMalformed && reply.ID == codec.ID{}}
+	f := final
+	switch reply.Status {
+	case codec.StatusWrongNode:
+		f = rejected
+	case codec.StatusClosing:
+		c.retry.mayBeHandled = false
+		f = rejected
+	case codec.StatusForgotten:
+		if c.options.idempotent {
+			c.retry.mayBeHandledEarlier, c.retry.mayBeHandled, c.retry.addressed = true, false, false // it goes as a new message
+			f = notSent
+		}
+	case codec.StatusMalformed: // an old release cannot read a resent copy, but may have handled the first
+	case codec.StatusUnproven, codec.StatusForbidden: // rejected without a check for an earlier copy
+	default: // the instance answers all copies alike
+		c.retry.mayBeHandled = false
+	}
+	if env.Kind != codec.KindRequest {
+		reply.Body = nil
+	}
+	body, failure := outcome(env, reply)
+	if failure != nil {
+		failure.URL = url
+	}
+	return body, failure, f
+}

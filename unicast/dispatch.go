@@ -1,0 +1,116 @@
+package unicast
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime/debug"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// handle runs the handler for env, survives its panic, and counts the result.
+func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
+	if in != nil {
+		m.noteHandler()
+	}
+	m.handling.Add(1)
+	returned := false
+	defer func() {
+		if !returned {
+			s, text = codec.StatusHandlerPanic, m.reportPanic(env, in, recover())
+		}
+		m.countResult(env, s)
+		m.handling.Add(-1)
+	}()
+	reply, err := m.dispatch(ctx, env, in)
+	s, text, body = m.answerFor(ctx, env, in, reply, err)
+	returned = true
+	return s, text, body
+}
+
+// dispatch passes env to the handler of its topic.
+func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.Inbound) ([]byte, error) {
+	if reservedTopic(env.Topic) {
+		return m.routeReserved(ctx, env, in)
+	}
+	h, borrows := find(m.handler, env.Topic)
+	if h == nil {
+		return nil, noListener(env.Topic)
+	}
+	var msg Message
+	msg.fill(env, in)
+	if !borrows {
+		msg.Body = taken(in, env.Body)
+	} else if e, ok := ctx.(*execution); ok {
+		e.lent = in != nil
+	}
+	t := &m.timings.handlers[env.Kind]
+	span := t.Start(env.ID.Seq())
+	reply, err := h.Handle(ctx, msg)
+	t.Stop(span)
+	return reply, err
+}
+
+// fill makes the zero Message that of env. in is nil for a message of this node itself.
+func (msg *Message) fill(env *codec.Envelope, in *sp.Inbound) {
+	msg.ID, msg.Kind, msg.From, msg.Plain = env.ID, env.Kind, env.From, env.From == ""
+	msg.Topic, msg.Group, msg.Headers, msg.Body = env.Topic, env.Extras.Job.Group, env.Headers, env.Body
+	if msg.Proven = in == nil || in.Peer != ""; in != nil {
+		msg.Remote = in.Remote
+		if from, ok := in.Remote.(passedOn); ok {
+			msg.Remote, msg.Via = from.Addr, from.via
+		}
+	}
+	if env.Extras.TTL > 0 {
+		msg.Expires = time.Now().Add(env.Extras.TTL)
+	}
+}
+
+// reportPanic logs what recover returned for a handler, and returns its text.
+func (m *Messenger) reportPanic(env *codec.Envelope, in *sp.Inbound, v any) string {
+	if v == nil { // runtime.Goexit
+		v = endedGoroutine
+	}
+	text := fmt.Sprint(v)
+	m.quiet.Error("handler panicked", slog.String("peer", cmp.Or(env.From, remoteOf(in))),
+		slog.String("topic", env.Topic), slog.String("err", text), slog.String("stack", string(debug.Stack())))
+	return text
+}
+
+func remoteOf(in *sp.Inbound) string {
+	if in == nil {
+		return ""
+	}
+	return fmt.Sprint(in.Remote)
+}
+
+// statusOf is the status for a handler's error.
+func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status {
+	if chosen, ok := errors.AsType[replyStatus](err); ok && reservedTopic(env.Topic) {
+		if s := chosen.ReplyStatus(); s > codec.StatusOK && s <= codec.StatusMalformed || s == codec.StatusForbidden {
+			return s
+		}
+		return codec.StatusHandlerError
+	}
+	switch {
+	case IsRejection(err) && errors.Is(err, ErrNoListener):
+		return codec.StatusNoHandler
+	case IsRejection(err):
+		return codec.StatusBusy
+	case errors.As(err, new(*Failure)):
+	case errors.Is(err, context.DeadlineExceeded) && errors.Is(ctx.Err(), context.DeadlineExceeded):
+		return codec.StatusTimeout
+	}
+	return codec.StatusHandlerError
+}
+
+// replyStatus is an error of a ReservedFunc that chooses its status itself.
+type replyStatus interface {
+	error
+	ReplyStatus() codec.Status
+}

@@ -1,0 +1,38 @@
+package unicast
+
+import (
+	"bytes"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+func FuzzErrorText(f *testing.F) {
+	f.Add("not_found", "no order", []byte("{}"))
+	f.Add("", "", []byte{})
+	f.Add("a b]", "quoted [failure code=forged]", []byte{})
+	f.Add("c", "x [failure code=%1b text=Gw]", make([]byte, maxFailureDetail+1))
+	f.Add(strings.Repeat("é", 99), strings.Repeat("\x00\xff", 3000), make([]byte, maxFailureDetail))
+	f.Fuzz(func(t *testing.T, code, text string, detail []byte) {
+		travel := func(err error) (string, *Failure) {
+			b, _ := (&codec.Reply{Status: codec.StatusHandlerError, Text: errorText(err)}).Append(nil)
+			reply, _ := codec.ParseReply(b, 0)
+			return parseErrorText(reply.Text)
+		}
+		if _, got := parseErrorText(text); got != nil && strings.ContainsAny(got.Error(), "\x1b\r") {
+			t.Errorf("control characters in %q", got)
+		}
+		if _, got := travel(errors.New(text)); got != nil {
+			t.Errorf("a plain error arrived as %#v", got)
+		}
+		message, got := travel(&Failure{code, text, detail})
+		if len(detail) > maxFailureDetail && strings.Contains(message, "left out") {
+			detail = nil
+		}
+		if got == nil || got.Code != printable(code, maxFailureCode) || got.Text != printable(text, maxFailureText) || !bytes.Equal(got.Detail, detail) {
+			t.Errorf("arrived as %#v", got)
+		}
+	})
+}

@@ -1,0 +1,247 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"math"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// groups is both sides of the protocol that gives a message for a group, a job, to a free member.
+//
+// The sender sends the job to a member that it believes free. A member that is not free rejects it at
+// once, and each answer says how much room the member has. After two rejections the job waits at its
+// sender, where it can still go anywhere. The sender then stands in line at three members, later at
+// six, twelve and so on. The first with a free slot reserves it and answers. The sender releases the
+// slots and leaves the lines that it no longer needs.
+//
+// The sender's state is a jobQueue, and the member's is Slots.
+type groups struct {
+	m   *Messenger
+	dir groupDirectory // nil: the Directory has no groups
+
+	mu       sync.RWMutex
+	queues   map[queueKey]*jobQueue
+	sweepAt  int // the number of queues at which the unused ones are dropped
+	tickets  atomic.Uint32
+	linesOut lineQuota
+
+	serving     context.Context // ends when Shutdown begins
+	stopServing context.CancelFunc
+	linesIn     lineQuota
+	background  *Slots   // bounds pushes and Accepted messages for handlers without a limit
+	limiters    sync.Map // Limiter by reserved topic
+	counters    sync.Map // *groupCounters by group
+}
+
+// groupDirectory is a Directory that has groups; *cluster.Node is one.
+type groupDirectory interface {
+	GroupMembers(group string) ([]string, error)
+	GroupsChanged() <-chan struct{}
+	Groups() map[string][]string
+	InGroup(group string) bool
+}
+
+var (
+	errNoGroups     = errors.New("this node's Directory has no groups")
+	errOwnerOfNode  = errors.New("option Owner is for a group, such as @workers")
+	errKeyNeedsNode = errors.New("each member remembers only its own idempotency keys; give an owner too, or name a node")
+)
+
+func (g *groups) init(m *Messenger) {
+	g.m = m
+	g.dir, _ = m.dir.(groupDirectory)
+	g.queues = make(map[queueKey]*jobQueue)
+	g.tickets.Store(rand.Uint32())
+	g.serving, g.stopServing = context.WithCancel(m.ctx)
+	g.background = NewSlots(m.cfg.InFlight)
+	g.linesIn = lineQuota{each: m.cfg.InFlight / 4, peers: math.MaxInt}
+	g.linesOut = lineQuota{each: m.cfg.InFlight / 4, peers: m.cfg.MaxConnections / 2}
+	m.reserved.Store(groupStatsTopic, reservation{fn: m.serveGroupStats})
+}
+
+// lineQuota bounds the line requests, so that they leave part of Config.InFlight and
+// Config.MaxConnections to messages. Beyond the bound, senders poll.
+type lineQuota struct {
+	mu          sync.Mutex
+	each, peers int
+	used        map[string]int
+}
+
+func (q *lineQuota) take(peer string) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.used[peer] >= q.each || q.used[peer] == 0 && len(q.used) >= q.peers {
+		return false
+	}
+	if q.used == nil {
+		q.used = make(map[string]int)
+	}
+	q.used[peer]++
+	return true
+}
+
+func (q *lineQuota) put(peer string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.used[peer]--; q.used[peer] == 0 {
+		delete(q.used, peer)
+	}
+}
+
+// The bounds of a round trip. The kernel's figure omits the time in both processes.
+const (
+	minRTT = 100 * time.Microsecond
+	maxRTT = 100 * time.Millisecond
+)
+
+func boundRTT(d time.Duration) time.Duration { return min(max(d, minRTT), maxRTT) }
+
+// groupOptions are the options of a call that concern groups.
+type groupOptions struct {
+	node  *string // see ReportNode
+	owner string
+	owned bool
+	job   *Job // see Dispatch
+}
+
+type reportNode struct{ to *string }
+
+func (r reportNode) setIn(o *callOptions) { o.group.node = r.to }
+
+// ReportNode stores in to the node that a Send, Request or Ping went to. For a group that is the member
+// that handled the message, or may have, and "" if the Outcome is NotDelivered.
+func ReportNode(to *string) CallOption { return reportNode{to} }
+
+// begin applies the options to a call to target.
+func (o *groupOptions) begin(target string) error {
+	if codec.IsGroup(target) {
+		target = ""
+	} else if o.owned {
+		return errOwnerOfNode
+	}
+	o.report(target)
+	return nil
+}
+
+func (o *groupOptions) report(node string) {
+	if o.node != nil {
+		*o.node = node
+	}
+}
+
+type ownerOption string
+
+func (k ownerOption) setIn(o *callOptions) { o.group.owner, o.group.owned = string(k), true }
+
+// Owner sends a group's message to the member that key belongs to, and waits while that member is busy.
+//
+// Keys are spread over the names of the live members by rendezvous hashing. When one of N members comes or
+// goes, about one key in N moves. This is affinity, not a lock: senders may disagree until gossip has
+// spread a change, and during a partition.
+func Owner(key string) CallOption { return ownerOption(key) }
+
+// OwnerOf returns the member of group that key belongs to now; see [Owner]. Use it with Push and Stream,
+// which take no options. The errors are those of a call to an empty or invalid group.
+func (m *Messenger) OwnerOf(group, key string) (string, error) {
+	members, err := m.groups.list(group, nil)
+	if err != nil {
+		return "", &Error{Op: "send", Node: group, Group: group, Err: err}
+	}
+	return ownerAmong(members, key).name, nil
+}
+
+// ownerAmong returns the member with the highest weight for key, or nil.
+func ownerAmong(members []*member, key string) (owner *member) {
+	var highest uint64
+	k := hashText(key)
+	for _, w := range members {
+		if weight := mix(k ^ mix(hashText(w.name))); owner == nil || weight > highest {
+			owner, highest = w, weight
+		}
+	}
+	return owner
+}
+
+// hashText is FNV-1a, and mix the finalizer of SplitMix64. All releases must agree on both.
+func hashText(s string) uint64 {
+	h := uint64(14695981039346656037)
+	for i := range len(s) {
+		h = (h ^ uint64(s[i])) * 1099511628211
+	}
+	return h
+}
+
+func mix(x uint64) uint64 {
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
+}
+
+// list returns the members of group that have a mailbox, in random order, or why there is none.
+// names, if there are any, replace those of the Directory.
+func (g *groups) list(group string, names []string) (members []*member, err error) {
+	if err := codec.ValidGroup(group); err != nil {
+		return nil, err
+	}
+	if len(names) == 0 {
+		if g.dir == nil {
+			return nil, errNoGroups
+		}
+		names, err = g.dir.GroupMembers(group)
+	}
+	for _, name := range names {
+		var ep codec.Endpoint
+		if ep, err = g.m.dir.Lookup(name, ServiceRep); err == nil {
+			members = append(members, &member{name: name, instance: ep.Instance, room: assumedRoom})
+		}
+	}
+	if len(members) == 0 {
+		return nil, err
+	}
+	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
+	return members, nil
+}
+
+// Job is a request to a reserved topic at one free member of a group. It is for Parley's own packages.
+type Job struct {
+	Group    string // such as "@workers"
+	Topic    string // the user's topic, which selects the member's slots
+	Reserved string // the topic of the ReservedFunc, which runs while it holds a slot
+	Body     []byte
+
+	// Prepare, if set, returns the body in place of Body. It is called when a member is chosen, which as
+	// a rule has reserved a slot for one second. It is called again only if that attempt was NotDelivered,
+	// or the call is Idempotent. Its error ends the call.
+	Prepare func(member string) ([]byte, error)
+
+	// Rejected, if set, is called when a prepared attempt was NotDelivered and the job waits for another member.
+	Rejected func(cause error)
+
+	// Members, if there are any, replace the Directory's members for all waiting jobs with this Group
+	// and these topics. They need not have entered Group.
+	Members []string
+
+	// Avoid are members that get the job only if no other can.
+	Avoid []string
+}
+
+type jobOption struct{ *Job }
+
+func (j jobOption) setIn(o *callOptions) { o.group.job = j.Job }
+
+// Dispatch sends j as [Messenger.Request] sends to a group. member is as for [ReportNode].
+// It is for Parley's own packages.
+func (m *Messenger) Dispatch(ctx context.Context, j Job, options ...CallOption) (reply []byte, member string, err error) {
+	if err := errors.Join(checkReserved(j.Reserved), userTopic(j.Topic), codec.ValidGroup(j.Group)); err != nil {
+		return nil, "", &Error{Op: "request", Node: j.Group, Group: j.Group, Err: err}
+	}
+	options = append([]CallOption{jobOption{&j}, ReportNode(&member)}, options...)
+	reply, err = m.callUnchecked(ctx, codec.KindRequest, j.Group, j.Reserved, j.Body, nil, m.cfg.maxReserved(), 0, options)
+	return reply, member, err
+}

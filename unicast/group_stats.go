@@ -1,0 +1,118 @@
+package unicast
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// groupStatsTopic is where a node reports its GroupStats, as JSON.
+const groupStatsTopic = "$groups"
+
+// GroupStats describes one node's work for a group.
+type GroupStats struct {
+	Slots   int `json:"slots"`   // sum of the node's limits, which other groups may share; 0: it has none
+	Running int `json:"running"` // handlers that run now
+	Waiting int `json:"waiting"` // senders in line for those slots, each with one message or more
+
+	Handled  uint64 `json:"handled"`  // messages whose handler returned nil
+	Failed   uint64 `json:"failed"`   // messages whose handler failed
+	Rejected uint64 `json:"rejected"` // attempts that went back to their sender, mostly for want of a slot
+}
+
+type groupCounters struct {
+	active, running           atomic.Int64 // active includes jobs that are being admitted
+	handled, failed, rejected atomic.Uint64
+}
+
+// countersOf returns the counters for j. They are kept only for groups that this node has been in,
+// so that senders cannot make them grow.
+func (g *groups) countersOf(j *codec.Job) *groupCounters {
+	c, ok := g.counters.Load(j.Group)
+	switch {
+	case ok && !j.Unlisted:
+	case j.Unlisted || g.dir == nil || !g.dir.InGroup(j.Group):
+		return new(groupCounters)
+	default:
+		c, _ = g.counters.LoadOrStore(j.Group, new(groupCounters))
+	}
+	return c.(*groupCounters)
+}
+
+// GroupStats returns this node's figures by group, such as "@workers". It lists the groups that
+// the node is in; those of tags only after their first message.
+func (m *Messenger) GroupStats() map[string]GroupStats {
+	g, all := &m.groups, make(map[string]GroupStats)
+	if g.dir == nil {
+		return all
+	}
+	names := slices.Collect(maps.Keys(g.dir.Groups()))
+	for group := range g.counters.Range {
+		names = append(names, group.(string))
+	}
+	for _, group := range names {
+		if _, done := all[group]; done || !g.dir.InGroup(group) {
+			continue
+		}
+		c := g.countersOf(&codec.Job{Group: group})
+		stats := GroupStats{Running: int(c.running.Load()), Handled: c.handled.Load(), Failed: c.failed.Load(), Rejected: c.rejected.Load()}
+		stats.addLimits(m.handler, group, make(map[*Slots]bool))
+		all[group] = stats
+	}
+	return all
+}
+
+// addLimits adds the figures of the outermost limits behind h that are not counted yet.
+func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool) {
+	addLine := func(s *Slots) (size int) {
+		if counted[s] {
+			return 0
+		}
+		counted[s] = true
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		st.Waiting += len(s.line)
+		return s.size
+	}
+	switch x := h.(type) {
+	case *limited:
+		st.Slots += addLine(x.slots)
+	case interface {
+		GroupLoad(group string) (slots, running int, lines []*Slots)
+	}:
+		slots, running, lines := x.GroupLoad(group)
+		st.Slots, st.Running = st.Slots+slots, max(st.Running, running)
+		for _, s := range lines {
+			addLine(s)
+		}
+	case *Mux:
+		for _, pattern := range x.handlers.patterns() {
+			st.addLimits(x.handlers.find(pattern), group, counted)
+		}
+	case wrapper:
+		st.addLimits(x.Unwrap(), group, counted)
+	}
+}
+
+// GroupStatsOf asks node for its [Messenger.GroupStats]. The errors are those of [Messenger.Request];
+// a node whose release predates groups gives [ErrNoListener].
+func (m *Messenger) GroupStatsOf(ctx context.Context, node string) (map[string]GroupStats, error) {
+	reply, err := m.RequestReserved(ctx, node, groupStatsTopic, nil)
+	if err != nil {
+		return nil, err
+	}
+	var all map[string]GroupStats
+	if err := json.Unmarshal(reply, &all); err != nil {
+		return nil, fmt.Errorf("unicast: group figures of %s: %w", node, err)
+	}
+	return all, nil
+}
+
+func (m *Messenger) serveGroupStats(context.Context, string, []byte) ([]byte, error) {
+	return json.Marshal(m.GroupStats())
+}

@@ -1,0 +1,108 @@
+package unicast_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func TestSecondListen(t *testing.T) {
+	w := newWorld()
+	dir := w.node("node2")
+	first := listen(t, dir, named("first"), unicast.Config{})
+	if second, err := unicast.Listen(dir, echo, unicast.Config{}); err == nil {
+		second.Close()
+		t.Fatal("a second Messenger took the endpoints")
+	}
+	listen(t, dir, nil, unicast.Config{}).Close()
+	m := w.listen(t, "node1", nil, unicast.Config{})
+	if reply, err := m.Request(within(t), "node2", "", nil); string(reply) != "first" {
+		t.Errorf("%q, %v", reply, err)
+	}
+	first.Close()
+	listen(t, dir, echo, unicast.Config{})
+}
+
+func TestSendOnlyMessengerBesideAnother(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", echo, unicast.Config{})
+		dir := w.node("node1")
+		first := listen(t, dir, echo, unicast.Config{})
+		time.Sleep(time.Second)
+		second := listen(t, dir, nil, unicast.Config{})
+		for _, m := range []*unicast.Messenger{first, second, first} {
+			if err := m.Send(within(t), "node2", "", nil); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}
+
+// Calls to other nodes must not move a message out of its receiver's window.
+func TestRetryAfterManyCallsToOthers(t *testing.T) {
+	w := newWorld()
+	came := make(chan unicast.Message, 3)
+	w.listen(t, "node2", noted(came), unicast.Config{})
+	w.listen(t, "node3", noted(came), unicast.Config{})
+	m := w.listen(t, "node1", echo, unicast.Config{})
+	send := func(node string) codec.ID {
+		if err := m.Send(within(t), node, "", nil); err != nil {
+			t.Fatal(err)
+		}
+		return (<-came).ID
+	}
+	first, other := send("node2"), send("node3")
+	for range 1<<15 + 128 {
+		m.Ping(t.Context(), "node1")
+	}
+	if next := send("node2"); next.Seq() != first.Seq()+1 || other == first || other == next {
+		t.Errorf("ids %v and %v for one node, %v for the other", first, next, other)
+	}
+	again := codec.Envelope{Kind: codec.KindSend, ID: first, From: "node1", To: "node2", Extras: codec.Extras{Resent: true}}
+	if s := rawRequest(t, w.url("node2", unicast.ServiceRep), &again).Status; s != codec.StatusOK || len(came) > 0 {
+		t.Errorf("the retry: %v, handled %d more times", s, len(came))
+	}
+}
+
+func TestUndeliveredAttemptGetsANewID(t *testing.T) {
+	w := newWorld()
+	ids := make(chan codec.ID, 2)
+	w.fakeReplier(t, "node2", func(env codec.Envelope) []byte {
+		reply := codec.Reply{ID: env.ID}
+		if env.Kind == codec.KindSend {
+			if ids <- env.ID; len(ids) == 1 {
+				reply.Status = codec.StatusClosing
+			}
+		}
+		return encoded(&reply)
+	})
+	if err := w.listen(t, "node1", nil, unicast.Config{}).Send(within(t), "node2", "", nil); err != nil {
+		t.Fatal(err)
+	}
+	if first, second := <-ids, <-ids; second.Seq() <= first.Seq() {
+		t.Errorf("ids %v, then %v", first, second)
+	}
+}
+
+// A copy that travelled while the node replaced its Messenger is not handled again.
+func TestCopyForAnEarlierMessenger(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		dir := w.node("node2")
+		var h tally
+		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 1), From: "node1", To: "node2"}
+		for range 2 {
+			m := listen(t, dir, &h, unicast.Config{})
+			time.Sleep(time.Second)
+			rawRequest(t, w.url("node2", unicast.ServiceRep), &env)
+			m.Close()
+			env.Extras = codec.Extras{Resent: true, Age: 10 * time.Millisecond}
+		}
+		if h.of("") != 1 {
+			t.Errorf("handled %d times", h.of(""))
+		}
+	})
+}

@@ -1,0 +1,447 @@
+package flow
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"math/rand/v2"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// frameOf is what a chunk is on its way.
+func frameOf(c *Chunk) *codec.StreamFrame {
+	return &codec.StreamFrame{Offset: c.Offset, Sum: c.Sum, Fin: c.Fin, Data: bytes.Clone(c.data())}
+}
+
+// flows is one direction with both its ends, and between them a network that loses,
+// doubles, delays and reorders what it carries, and answers as well as questions.
+type flows struct {
+	out Out
+	in  In
+
+	asked    []*Chunk             // frames without an answer, which are sent again and again
+	frames   []*Chunk             // on their way
+	answers  []flowAnswer         // on their way back
+	credits  []codec.StreamCredit // said by the other side unasked, on their way
+	sent     [][]byte             // that are not taken
+	inTheMid bool                 // sent[0] is being read
+	taken    uint64
+	messages uint64
+	seed     byte
+}
+
+type flowAnswer struct {
+	c      *Chunk
+	state  codec.StreamState
+	credit codec.StreamCredit
+}
+
+const (
+	flowMessage = 300 // bytes at most
+	flowFlying  = 4   // frames
+)
+
+func newFlows(window, peerWindow, frame int) *flows {
+	m := &flows{out: Out{Window: window, Frame: frame}, in: In{Window: peerWindow, MaxMessage: flowMessage, MaxEarly: flowFlying}}
+	m.out.Credit = m.in.TakeWindowUpdate()
+	return m
+}
+
+func (m *flows) write(t *rapid.T, n int) {
+	if m.out.Fin || m.out.Credit.Stopped || !m.out.Fits(n) {
+		return
+	}
+	msg := make([]byte, n)
+	for i := range msg {
+		m.seed = m.seed*5 + 7
+		msg[i] = m.seed
+	}
+	m.out.Write(msg)
+	m.sent = append(m.sent, msg)
+}
+
+func (m *flows) cut() {
+	if c := m.out.Next(flowFlying, 2); c != nil {
+		m.asked = append(m.asked, c)
+		m.frames = append(m.frames, c)
+	}
+}
+
+// resend puts a frame on its way again that is not answered.
+func (m *flows) resend(i int) {
+	if len(m.asked) > 0 {
+		m.frames = append(m.frames, m.asked[i%len(m.asked)])
+	}
+}
+
+// arrive has one of the frames under way arrive; it may stay there, to arrive again.
+func (m *flows) arrive(t *rapid.T, i int, again, owned bool) {
+	if len(m.frames) == 0 {
+		return
+	}
+	i %= len(m.frames)
+	c := m.frames[i]
+	if !again {
+		m.frames = append(m.frames[:i:i], m.frames[i+1:]...)
+	}
+	state, err := m.in.Accept(frameOf(c), owned)
+	if err != nil {
+		t.Fatalf("an honest frame is refused: %v", err)
+	}
+	if state != codec.StreamTaken {
+		t.Fatalf("an honest frame is not taken: %v, %d are early", state, len(m.in.early))
+	}
+	m.answers = append(m.answers, flowAnswer{c, state, m.in.AckCredit()})
+}
+
+func (m *flows) lose(i int) {
+	if len(m.frames) > 0 {
+		i %= len(m.frames)
+		m.frames = append(m.frames[:i:i], m.frames[i+1:]...)
+	}
+}
+
+func (m *flows) answer(t *rapid.T, i int, lost bool) {
+	if len(m.answers) == 0 {
+		return
+	}
+	i %= len(m.answers)
+	a := m.answers[i]
+	m.answers = append(m.answers[:i:i], m.answers[i+1:]...)
+	if lost {
+		return
+	}
+	if err := m.out.Learn(a.credit); err != nil {
+		t.Fatal(err)
+	}
+	if a.state != codec.StreamTaken {
+		return
+	}
+	for i, c := range m.asked {
+		if c == a.c {
+			m.asked = append(m.asked[:i:i], m.asked[i+1:]...)
+			m.out.Arrived(c)
+			break
+		}
+	}
+}
+
+// tell has the receiver say what it must, by a message that is repeated until it arrives.
+func (m *flows) tell(t *rapid.T) {
+	if m.in.NeedsWindowUpdate() {
+		m.credits = append(m.credits, m.in.TakeWindowUpdate())
+	}
+	if len(m.credits) > 0 {
+		if err := m.out.Learn(m.credits[0]); err != nil {
+			t.Fatal(err)
+		}
+		m.credits = m.credits[1:]
+	}
+}
+
+func (m *flows) recv(t *rapid.T) {
+	if m.in.Stopped || m.inTheMid {
+		return
+	}
+	msg, err := m.in.Recv()
+	switch {
+	case err == io.EOF:
+		m.ended(t)
+	case err != nil:
+		t.Fatal(err)
+	case msg == nil:
+	case len(m.sent) == 0 || !bytes.Equal(msg, m.sent[0]):
+		t.Fatalf("received %x, sent %x", msg, m.sent)
+	default:
+		m.sent = m.sent[1:]
+		m.taken += uint64(len(msg))
+		m.messages++
+	}
+}
+
+func (m *flows) read(t *rapid.T, n int) {
+	if m.in.Stopped {
+		return
+	}
+	p := make([]byte, n)
+	k, err := m.in.Read(p)
+	if err != nil && err != io.EOF {
+		t.Fatal(err)
+	}
+	m.taken += uint64(k)
+	for p = p[:k]; len(p) > 0 || m.messages < m.in.messages; m.messages++ {
+		if len(m.sent) == 0 {
+			t.Fatalf("%x was never sent", p)
+		}
+		k := min(len(p), len(m.sent[0]))
+		if !bytes.Equal(p[:k], m.sent[0][:k]) {
+			t.Fatalf("read %x, sent %x", p[:k], m.sent[0])
+		}
+		p, m.sent[0] = p[k:], m.sent[0][k:]
+		if m.messages == m.in.messages {
+			break
+		}
+		if len(m.sent[0]) > 0 {
+			t.Fatalf("passed over %x", m.sent[0])
+		}
+		m.sent = m.sent[1:]
+	}
+	m.inTheMid = m.in.body
+	if err == io.EOF {
+		m.ended(t)
+	}
+}
+
+func (m *flows) ended(t *rapid.T) {
+	if len(m.sent) > 0 {
+		t.Fatalf("the end, and %x is missing", m.sent)
+	}
+	if !m.out.Fin {
+		t.Fatal("the end of a stream that has none")
+	}
+}
+
+func (m *flows) check(t *rapid.T) {
+	kept := 0
+	for _, c := range m.asked {
+		kept += c.Size()
+	}
+	for _, c := range m.out.Chunks {
+		kept += c.Size()
+	}
+	if kept != m.out.Kept || len(m.asked) != len(m.out.Flying) {
+		t.Fatalf("%d bytes are kept in %d frames, and it counts %d in %d", kept, len(m.asked), m.out.Kept, len(m.out.Flying))
+	}
+	if most := max(m.out.Window, flowMessage+lengthSize); kept > most {
+		t.Fatalf("the sender keeps %d bytes of %d", kept, most)
+	}
+	if n := m.in.Waiting(); n > m.in.Window || len(m.in.early) > flowFlying {
+		t.Fatalf("the receiver keeps %d bytes of %d, %d frames early", n, m.in.Window, len(m.in.early))
+	}
+	if len(m.in.Part) > 0 && !m.in.Room {
+		t.Fatalf("it takes %d bytes without room for them", len(m.in.Part))
+	}
+	if c := m.out.Credit; c.Consumed > m.in.consumed || c.Bytes > m.taken || c.Messages > m.in.messages {
+		t.Fatalf("the sender believes %+v, taken are %d bytes", c, m.taken)
+	}
+	if m.out.cut > m.out.Credit.Limit {
+		t.Fatalf("%d were sent on a credit of %d", m.out.cut, m.out.Credit.Limit)
+	}
+	if m.out.Consumed() && (m.in.consumed != m.out.written || !m.in.ends) {
+		t.Fatalf("the sender says that all was taken: %d of %d", m.in.consumed, m.out.written)
+	}
+}
+
+// finish lets the network be good, and the receiver take everything.
+func (m *flows) finish(t *rapid.T, whole bool) {
+	for round := 0; !m.out.Consumed() || !m.in.AllRead(); round++ {
+		if round > 10000 {
+			t.Fatalf("it never ends: %d frames out, credit %+v of %d written, %d cut; arrived %d, taken %d",
+				len(m.asked), m.out.Credit, m.out.written, m.out.cut, m.in.next, m.in.consumed)
+		}
+		m.cut()
+		for i := range m.asked {
+			m.resend(i)
+		}
+		for len(m.frames) > 0 {
+			m.arrive(t, 0, false, true)
+		}
+		for len(m.answers) > 0 {
+			m.answer(t, 0, false)
+		}
+		if whole && !m.inTheMid {
+			m.recv(t)
+			m.in.Room = m.in.Room || m.in.Lacks() > 0
+		} else {
+			m.read(t, 64)
+		}
+		m.tell(t)
+		m.check(t)
+	}
+	if _, err := m.in.Recv(); err != io.EOF {
+		t.Fatalf("after all was taken: %v", err)
+	}
+	if m.out.Credit.Bytes != m.taken || m.out.Credit.Messages != m.in.messages || !m.out.Over() || !m.in.Over() {
+		t.Fatalf("at the end the sender knows %+v; %d messages, %d bytes were taken", m.out.Credit, m.in.messages, m.taken)
+	}
+}
+
+// Whatever a network does to frames and answers: what is taken is what was written, in
+// its order and without a gap; nobody keeps more than the window, and in the end, when
+// the network lets them, all has been taken and the sender knows it.
+func TestFlows(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		frame := rapid.IntRange(1, 60).Draw(t, "frame")
+		m := newFlows(rapid.IntRange(1, 400).Draw(t, "window"), rapid.IntRange(4*frame, 400).Draw(t, "peer's window"), frame)
+		index := rapid.IntRange(0, 1000)
+		truth := rapid.Bool()
+		t.Repeat(map[string]func(*rapid.T){
+			"write":       func(t *rapid.T) { m.write(t, rapid.IntRange(0, flowMessage).Draw(t, "size")) },
+			"write small": func(t *rapid.T) { m.write(t, rapid.IntRange(0, 3).Draw(t, "size")) },
+			"cut":         func(*rapid.T) { m.cut() },
+			"resend":      func(t *rapid.T) { m.resend(index.Draw(t, "i")) },
+			"arrive":      func(t *rapid.T) { m.arrive(t, index.Draw(t, "i"), truth.Draw(t, "again"), truth.Draw(t, "owned")) },
+			"lose":        func(t *rapid.T) { m.lose(index.Draw(t, "i")) },
+			"answer":      func(t *rapid.T) { m.answer(t, index.Draw(t, "i"), truth.Draw(t, "lost")) },
+			"tell":        func(t *rapid.T) { m.tell(t) },
+			"recv":        func(t *rapid.T) { m.recv(t) },
+			"room":        func(*rapid.T) { m.in.Room = m.in.Room || m.in.Lacks() > 0 },
+			"read":        func(t *rapid.T) { m.read(t, rapid.IntRange(1, 100).Draw(t, "size")) },
+			"end": func(t *rapid.T) {
+				if rapid.IntRange(0, 20).Draw(t, "now") == 0 {
+					m.out.End()
+				}
+			},
+			"": m.check,
+		})
+		m.out.End()
+		m.finish(t, truth.Draw(t, "whole messages"))
+	})
+}
+
+// A receiver that stops lets its sender come to an end, and the sender knows that not
+// all was taken, if it was not.
+func TestFlowsStop(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m := newFlows(400, 100, 20)
+		for range rapid.IntRange(0, 10).Draw(t, "messages") {
+			m.write(t, rapid.IntRange(0, 50).Draw(t, "size"))
+			m.cut()
+			if rapid.Bool().Draw(t, "arrive") {
+				m.arrive(t, 0, false, false)
+				m.answer(t, 0, false)
+			}
+			m.read(t, rapid.IntRange(1, 20).Draw(t, "read"))
+		}
+		m.in.Stop()
+		m.out.End()
+		written := m.out.written
+		for round := 0; !m.out.Over(); round++ {
+			if round > 1000 {
+				t.Fatalf("it never ends: %+v", m.out)
+			}
+			m.tell(t)
+			m.cut()
+			m.resend(round)
+			m.arrive(t, 0, false, false)
+			m.answer(t, 0, false)
+		}
+		if m.out.Consumed() != (m.in.consumed == written) {
+			t.Errorf("of %d were taken %d, and the sender says %v", written, m.in.consumed, m.out.Consumed())
+		}
+		if !m.in.Over() || m.in.Waiting() != 0 {
+			t.Errorf("the receiver is not at its end: %+v", m.in)
+		}
+	})
+}
+
+// What no honest sender says is found out.
+func TestInflowRefuses(t *testing.T) {
+	frame := func(offset uint64, data string, fin bool) *codec.StreamFrame {
+		whole := "\x0512345\x0512345\x0512345" // what the direction is
+		sum := uint32(0)
+		if end := offset + uint64(len(data)); end <= uint64(len(whole)) {
+			sum = crc32.Checksum([]byte(whole[:end]), Castagnoli)
+		}
+		return &codec.StreamFrame{Offset: offset, Data: []byte(data), Sum: sum, Fin: fin}
+	}
+	for name, row := range map[string]struct {
+		frames []*codec.StreamFrame
+		want   error
+	}{
+		"altered":            {[]*codec.StreamFrame{frame(0, "\x0512340", false)}, errChecksum},
+		"altered early":      {[]*codec.StreamFrame{frame(6, "\x0512340", false), frame(0, "\x0512345", false)}, errChecksum},
+		"altered end":        {[]*codec.StreamFrame{frame(0, "\x0512345", false), {Offset: 6, Fin: true, Sum: 1}}, errChecksum},
+		"cut again":          {[]*codec.StreamFrame{frame(0, "\x0512345", false), frame(3, "345\x05", false)}, errOverlap},
+		"early cut again":    {[]*codec.StreamFrame{frame(6, "\x0512", false), frame(6, "\x051", false)}, errOverlap},
+		"early over early":   {[]*codec.StreamFrame{frame(6, "\x0512", false), frame(7, "5", false)}, errOverlap},
+		"over early":         {[]*codec.StreamFrame{frame(6, "\x0512", false), frame(0, "\x0512345\x05", false)}, errOverlap},
+		"two ends":           {[]*codec.StreamFrame{frame(6, "", true), frame(12, "", true)}, errBadEnd},
+		"end before the end": {[]*codec.StreamFrame{frame(0, "\x0512345", false), frame(3, "", true)}, errBadEnd},
+		"end before early":   {[]*codec.StreamFrame{frame(6, "\x0512345", false), frame(6, "", true)}, errBadEnd},
+		"data after the end": {[]*codec.StreamFrame{frame(6, "", true), frame(6, "\x05", false)}, errBadEnd},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in := In{Window: 1000, MaxMessage: 10, MaxEarly: 10}
+			var err error
+			for i, f := range row.frames {
+				if _, err = in.Accept(f, false); err != nil && i < len(row.frames)-1 {
+					t.Fatalf("frame %d: %v", i, err)
+				}
+			}
+			if !errors.Is(err, row.want) {
+				t.Errorf("error is %v, want %v", err, row.want)
+			}
+		})
+	}
+	for name, row := range map[string]struct {
+		bytes string
+		want  error
+	}{
+		"too long":          {"\x0b12345678901", new(codec.LimitError)},
+		"longer than long":  {"\xff\xff\xff\xff\x7f", new(codec.LimitError)},
+		"not the shortest":  {"\x85\x00", errLength},
+		"ends in a message": {"\x051234", errCutShort},
+		"ends in a length":  {"\x85", errCutShort},
+		"nothing":           {"", io.EOF},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, take := range []func(*In) error{
+				func(in *In) error { _, err := in.Recv(); return err },
+				func(in *In) error { _, err := in.Read(make([]byte, 100)); return err },
+			} {
+				in := In{Window: 1000, MaxMessage: 10, MaxEarly: 10}
+				f := codec.StreamFrame{Data: []byte(row.bytes), Fin: true, Sum: crc32.Checksum([]byte(row.bytes), Castagnoli)}
+				if _, err := in.Accept(&f, false); err != nil {
+					t.Fatal(err)
+				}
+				var err error
+				for range 3 {
+					if err = take(&in); err != nil {
+						break
+					}
+				}
+				if _, limit := row.want.(*codec.LimitError); limit && errors.As(err, new(*codec.LimitError)) {
+					continue
+				}
+				if !errors.Is(err, row.want) {
+					t.Errorf("error is %v, want %v", err, row.want)
+				}
+			}
+		})
+	}
+}
+
+// A stranger who sends a byte a frame costs little more than the bytes.
+func TestInflowSmallPieces(t *testing.T) {
+	const n = 64 << 10
+	in := In{Window: n, MaxMessage: n}
+	data := make([]byte, n)
+	rnd := rand.New(rand.NewPCG(1, 1))
+	for i := range data {
+		data[i] = byte(rnd.Uint32())
+	}
+	for i := range n {
+		f := codec.StreamFrame{Offset: uint64(i), Data: data[i : i+1], Sum: crc32.Checksum(data[:i+1], Castagnoli)}
+		if s, err := in.Accept(&f, false); s != codec.StreamTaken || err != nil {
+			t.Fatal(fmt.Sprint(i), s, err)
+		}
+	}
+	memory := 0
+	for _, p := range in.pieces {
+		memory += cap(p) + 24
+	}
+	if memory > n+n/16 || in.Waiting() != n {
+		t.Errorf("%d bytes take %d", n, memory)
+	}
+	f := codec.StreamFrame{Offset: n, Data: []byte{0}, Sum: 0}
+	if s, err := in.Accept(&f, false); s != codec.StreamFull || err != nil {
+		t.Errorf("beyond the window: %v, %v", s, err)
+	}
+}

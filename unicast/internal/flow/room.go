@@ -1,0 +1,83 @@
+package flow
+
+import (
+	"slices"
+	"sync"
+	"time"
+)
+
+// Room is the memory for messages that are too large to wait in their stream's window. A message
+// claims all of it at once, so claims cannot deadlock. They are granted in order; one that exceeds Max
+// is granted when it is alone.
+//
+// While other claims wait, a message gets the stream timeout for each 64 KiB.
+type Room struct {
+	Max int // bytes
+
+	mu    sync.Mutex
+	taken int
+	queue []*Claim // that have none yet, oldest first
+}
+
+// Claim is that of one message.
+type Claim struct {
+	size    int
+	Granted chan struct{} // closed when it has its room
+	since   time.Time     // and since when it has
+}
+
+// IsGranted reports whether there is room.
+func (c *Claim) IsGranted() bool {
+	if c == nil {
+		return false
+	}
+	select {
+	case <-c.Granted:
+		return true
+	default:
+		return false
+	}
+}
+
+func (r *Room) Claim(size int) *Claim {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c := &Claim{size: size, Granted: make(chan struct{})}
+	r.queue = append(r.queue, c)
+	r.next()
+	return c
+}
+
+// Leave ends a claim, whether it has room or not.
+func (r *Room) Leave(c *Claim) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if i := slices.Index(r.queue, c); i >= 0 {
+		r.queue = slices.Delete(r.queue, i, i+1)
+	} else {
+		r.taken -= c.size
+	}
+	r.next()
+}
+
+// next gives room to those whose turn it is. mu is held.
+func (r *Room) next() {
+	for len(r.queue) > 0 && (r.taken == 0 || r.taken+r.queue[0].size <= r.Max) {
+		c := r.queue[0]
+		r.queue = slices.Delete(r.queue, 0, 1)
+		r.taken += c.size
+		c.since = time.Now()
+		close(c.Granted)
+	}
+}
+
+// Overdue reports whether others wait, and a message of which so many bytes are there has
+// taken too long.
+func (r *Room) Overdue(c *Claim, bytes int, timeout time.Duration) bool {
+	if !c.IsGranted() || time.Since(c.since) <= timeout*time.Duration(1+bytes/MaxFrame) {
+		return false
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.queue) > 0
+}

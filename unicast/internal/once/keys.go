@@ -1,0 +1,90 @@
+package once
+
+import (
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Bounds of the keys that are remembered, with their answers.
+const (
+	keptKeyBytes = 32 << 20
+	keyBytes     = 4 << 10 // counted for each beside its answer
+)
+
+// Keys knows the messages that came with an idempotency key, by sender's name and key.
+type Keys struct {
+	mu    sync.Mutex
+	known map[senderKey]*Keyed
+	bytes int // of all that are known
+
+	running map[senderKey]*Keyed // never evicted; Config.InFlight bounds them for each connection
+}
+
+type senderKey struct{ from, key string }
+
+// Keyed is what became of the first message with its key.
+type Keyed struct {
+	senderKey
+	Done   chan struct{} // closed when answer is set
+	Answer Answer
+	bytes  int       // the mutex of keys guards it and used
+	used   time.Time // when it was asked for or answered last
+}
+
+// Begin returns what became of the first message with a key, or is to become of it.
+// mine says that the caller has the first one; finish must follow.
+func (x *Keys) Begin(from, key string) (one *Keyed, mine bool) {
+	k := senderKey{from, key}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if one = x.running[k]; one != nil {
+		return one, false
+	}
+	if one = x.known[k]; one != nil {
+		one.used = time.Now()
+		return one, false
+	}
+	one = &Keyed{senderKey: k, Done: make(chan struct{}), bytes: keyBytes}
+	if x.running == nil {
+		x.running = make(map[senderKey]*Keyed)
+	}
+	x.running[k] = one
+	return one, true
+}
+
+// Finish remembers the answer. A message that was not handled does not count.
+func (x *Keys) Finish(one *Keyed, a Answer) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	one.Answer = a
+	close(one.Done)
+	delete(x.running, one.senderKey)
+	switch a.Status {
+	case codec.StatusNoHandler, codec.StatusBusy, codec.StatusClosing:
+	default:
+		one.bytes += len(a.Text) + cap(a.Body)
+		x.keep(one)
+	}
+}
+
+// keep makes one what is known of its key. When there is too much, an eighth is forgotten,
+// so that it is not to be chosen for each key anew.
+func (x *Keys) keep(one *Keyed) {
+	if x.known == nil {
+		x.known = make(map[senderKey]*Keyed)
+	}
+	one.used = time.Now()
+	x.known[one.senderKey] = one
+	if x.bytes += one.bytes; x.bytes <= keptKeyBytes {
+		return
+	}
+	for _, old := range excess(maps.Values(x.known), keptKeyBytes/8*7, func(one *Keyed) share {
+		return share{one.from, one.used, one.bytes}
+	}) {
+		delete(x.known, old.senderKey)
+		x.bytes -= old.bytes
+	}
+}

@@ -1,0 +1,203 @@
+package once
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+func TestSeenRefusesDuplicates(t *testing.T) {
+	var s Seen
+	for seq := range uint64(10 * seenWindow) {
+		if !s.First("x", codec.NewID(1, seq)) {
+			t.Fatalf("message %d was taken for a duplicate", seq)
+		}
+	}
+	for back := range uint64(seenWindow) {
+		if s.First("x", codec.NewID(1, 10*seenWindow-1-back)) {
+			t.Fatalf("the message %d back was forgotten", back)
+		}
+	}
+	if !s.First("x", codec.NewID(2, 10*seenWindow-1)) {
+		t.Error("another sender's message was taken for a duplicate")
+	}
+	for seq := range uint64(seenLate) {
+		if !s.First("x", codec.NewID(1, seq)) {
+			t.Fatalf("message %d, which was forgotten, was taken for a duplicate", seq)
+		}
+	}
+	for seq := range uint64(seenLate) {
+		if s.First("x", codec.NewID(1, seq)) {
+			t.Fatalf("message %d, which came again twice, was forgotten", seq)
+		}
+	}
+}
+
+// TestWindowIsASet compares windows with sets: whatever order numbers come in, one
+// that was not seen is never refused, and one that was seen is never accepted
+// while it is in the window.
+func TestWindowIsASet(t *testing.T) {
+	for seed := range uint64(50) {
+		rnd := rand.New(rand.NewPCG(seed, 0))
+		w := window{shard: new(shard)}
+		seen := make(map[uint64]bool)
+		base := []uint64{0, 1, 63, 1 << 40, math.MaxUint64 - 3*seenWindow}[rnd.IntN(5)]
+		var top uint64
+		for range 5000 {
+			seq := base + rnd.Uint64N(100)
+			switch base += rnd.Uint64N(40); rnd.IntN(50) {
+			case 0:
+				seq -= min(seq, rnd.Uint64N(2*seenWindow))
+			case 1:
+				seq += min(math.MaxUint64-seq, rnd.Uint64N(seenWindow))
+			case 2:
+				seq += min(math.MaxUint64-seq, rnd.Uint64N(1<<rnd.IntN(40)))
+			}
+			first, late := w.first(seq)
+			switch {
+			case late && (seq >= top || top-seq < seenWindow):
+				t.Fatalf("%d is late after %d", seq, top)
+			case late:
+			case first == seen[seq]:
+				t.Fatalf("seed %d: %d after %d: first %v", seed, seq, top, first)
+			}
+			if !late {
+				seen[seq] = true
+				top = max(top, seq)
+			}
+		}
+	}
+}
+
+// TestSeenIsConcurrent: of many that bring the same messages, one is the first.
+func TestSeenIsConcurrent(t *testing.T) {
+	const n = 3 * seenSenders
+	var s Seen
+	var firsts [n]atomic.Int32
+	var wg sync.WaitGroup
+	for range 4 {
+		wg.Go(func() {
+			for i := range n {
+				if s.First("x", codec.NewID(uint64(i%40), uint64(i))) {
+					firsts[i].Add(1)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	for i := range firsts {
+		if k := firsts[i].Load(); k != 1 {
+			t.Errorf("message %d was the first %d times", i, k)
+		}
+	}
+}
+
+func TestSeenIsBounded(t *testing.T) {
+	var s Seen
+	for instance := range uint64(5 * seenSenders) {
+		s.First("x", codec.NewID(instance, 1))
+		s.First("x", codec.NewID(0, instance)) // one that is always there
+		s.First(fmt.Sprint(instance), codec.NewID(instance, 1))
+	}
+	if n := len(s.senders); n > seenSenders {
+		t.Errorf("%d senders are remembered", n)
+	}
+	if n := len(s.gone); n > 2*seenSenders {
+		t.Errorf("of %d names it is remembered that something was forgotten", n)
+	}
+	if s.First("x", codec.NewID(0, 5*seenSenders-1)) {
+		t.Error("an active sender was forgotten because of the others")
+	}
+	for seq := range uint64(10 * seenLate) {
+		s.First("x", codec.NewID(math.MaxUint64, math.MaxUint64-seq*seenWindow))
+	}
+	if n := len(maps.Collect(s.late.All())); n < seenLate || n > 2*seenLate {
+		t.Errorf("%d late messages are remembered", n)
+	}
+}
+
+// TestStartsOfOthers: whoever starts again and again has its own starts forgotten.
+func TestStartsOfOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s Seen
+		s.Start(time.Now())
+		time.Sleep(time.Minute)
+		word := s.Token()
+		s.First("node1", codec.NewID(1, 1))
+		for instance := range uint64(5 * seenSenders) {
+			s.First("mallory", codec.NewID(instance, 1))
+		}
+		if s.First("node1", codec.NewID(1, 1)) {
+			t.Error("node1 was forgotten")
+		}
+		for _, row := range []struct {
+			from string
+			want bool
+		}{{"node1", true}, {"node2", true}, {"mallory", false}} {
+			e := codec.Envelope{From: row.from, ID: codec.NewID(1, 2), Extras: codec.Extras{Resent: true, Age: time.Second}}
+			if progress, _, _ := s.Begin(new(Run), &e); (progress == IsNew) != row.want {
+				t.Errorf("a message that %s sent again: %d", row.from, progress)
+			}
+			if got := s.IsFreshToken(row.from, word); got != row.want {
+				t.Errorf("the word is good for %s: %v", row.from, got)
+			}
+		}
+	})
+}
+
+// TestBusyNodesAreRemembered: many who came once do not have a node forgotten that sends all the time.
+func TestBusyNodesAreRemembered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s Seen
+		s.Start(time.Now())
+		for i := range uint64(5 * seenSenders) {
+			time.Sleep(time.Second)
+			s.First(fmt.Sprint("once ", i), codec.NewID(i, 1))
+			s.First("busy", codec.NewID(1, PushSeq|i))
+			e := codec.Envelope{From: "busy", ID: codec.NewID(1, i), Extras: codec.Extras{Resent: true, Age: time.Second}}
+			if progress, _, _ := s.Begin(new(Run), &e); progress != IsNew {
+				t.Fatalf("call %d is %d", i, progress)
+			}
+		}
+	})
+}
+
+// TestOldTokens: a relay that keeps a message cannot deliver it much later.
+func TestOldTokens(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s Seen
+		s.Start(time.Now())
+		given := s.Token()
+		time.Sleep(TokenAge)
+		if !s.IsFreshToken("node1", given) {
+			t.Error("a token is refused too early")
+		}
+		time.Sleep(time.Nanosecond)
+		if s.IsFreshToken("node1", given) {
+			t.Error("an old token is good")
+		}
+		if s.IsFreshToken("node1", s.Token()+1) {
+			t.Error("a token that was not given out is good")
+		}
+	})
+}
+
+func BenchmarkSeen(b *testing.B) {
+	var s Seen
+	var seq uint64
+	b.ReportAllocs()
+	for b.Loop() {
+		seq++
+		if !s.First("x", codec.NewID(1, seq)) {
+			b.Fatal("a new message was taken for a duplicate")
+		}
+	}
+}

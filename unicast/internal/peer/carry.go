@@ -1,0 +1,176 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// carried are the pushes that a link had accepted and not written when it ended. The peer has
+// seen none of them. They go first on the next link to the same instance, and are lost when
+// none could be written for IdleTimeout.
+//
+// Exactly one goroutine owns them: that of the link which dials or sends for them, or else that
+// of the last link that ended.
+type carried struct {
+	stall
+	instance uint64
+	pushes   []carriedPush
+	bytes    int           // of their frames
+	url      string        // of the last attempt
+	err      error         // of the last attempt
+	sending  bool          // a link is queuing them
+	guarded  bool          // an ended link is in redialForCarried
+	over     chan struct{} // closed when they are queued or lost
+}
+
+// stall says since when, and over how many links, no carried push was written.
+type stall struct {
+	since time.Time
+	tries int
+}
+
+type carriedPush struct {
+	frame []byte // an envelope or a short frame
+	topic string // of a short frame
+}
+
+// carryUnwritten closes the connection, which ended with err, and keeps its unwritten pushes.
+func (l *Link) carryUnwritten(err error) {
+	l.out.Shut()
+	if queued, _ := l.out.Queued(); queued > 0 || isDone(l.out) {
+		now, cancel := context.WithCancel(context.Background())
+		cancel()
+		_ = l.out.Shutdown(now) // Close would log them as lost
+	} else {
+		l.out.Close()
+	}
+	l.topics.mu.Lock()
+	targets := l.topics.byIndex
+	l.topics.mu.Unlock()
+	var unwritten []carriedPush
+	size := 0
+	for _, frame := range l.out.Unsent() {
+		push := carriedPush{frame: frame}
+		if index, _, ok := codec.ParseShort(frame); ok {
+			push.topic = targets[index].Topic
+		} else if d, ok := codec.ParseDefinition(frame); ok {
+			push.frame = d.Envelope
+		}
+		unwritten, size = append(unwritten, push), size+len(push.frame)
+	}
+	l.pool.mu.Lock()
+	defer l.pool.mu.Unlock()
+	c := l.peer.carried
+	if c == nil {
+		if len(unwritten) == 0 {
+			return
+		}
+		c = &carried{stall: l.stall, instance: l.Endpoint.Instance, over: make(chan struct{})}
+		l.peer.carried = c
+	}
+	c.pushes, c.bytes = append(unwritten, c.pushes...), c.bytes+size
+	c.sending, c.url, c.err = false, l.Endpoint.URL, err
+	if c.tries++; l.out.Stats().MessagesOut > l.greetings || c.since.IsZero() {
+		c.stall = stall{since: time.Now()}
+	}
+}
+
+// sendCarried queues the carried pushes on a new connection, before it admits users.
+// They get new ids, since a receiver takes a connection that begins with a low number for an old one.
+func (l *Link) sendCarried() error {
+	p, n := l.pool, l.peer
+	l.greetings = l.out.Stats().MessagesOut
+	p.mu.Lock()
+	if n.carried != nil && n.carried.instance != l.Endpoint.Instance {
+		p.loseCarried(n, ErrReplaced)
+	}
+	c := n.carried
+	if c != nil {
+		c.sending = true
+	}
+	p.mu.Unlock()
+	var e Encoder
+	for c != nil && len(c.pushes) > 0 {
+		push := c.pushes[0]
+		_, body, short := codec.ParseShort(push.frame)
+		env := codec.Envelope{Kind: codec.KindPush, From: p.name, To: n.name, Topic: push.topic, Body: body}
+		if !short {
+			env, _ = codec.ParseEnvelope(push.frame, codec.MaxBody) // this node has encoded it
+		}
+		if err := l.Push(l.ctx, &env, &e); err != nil {
+			return err
+		}
+		p.mu.Lock()
+		c.pushes[0] = carriedPush{}
+		c.pushes, c.bytes = c.pushes[1:], c.bytes-len(push.frame)
+		p.mu.Unlock()
+	}
+	return nil
+}
+
+// redialForCarried starts a link for the carried pushes of n unless there is one, or gives them up.
+func (p *Pool) redialForCarried(n *peer) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c := n.carried
+	if c == nil || c.guarded {
+		return
+	}
+	c.guarded = true
+	defer func() { c.guarded = false }()
+	ownerless := func() bool { return n.carried == c && !c.sending && n.current[Pushes] == nil }
+	for ownerless() {
+		p.mu.Unlock()
+		ep, err := p.Directory.Lookup(n.name, ServicePushes)
+		p.mu.Lock()
+		switch {
+		case !ownerless():
+		case p.IsClosing():
+			p.loseCarried(n, ErrClosed)
+		case err != nil:
+			p.loseCarried(n, goneError{err})
+		case ep.Instance != c.instance:
+			p.loseCarried(n, ErrReplaced)
+		case time.Since(c.since) > p.IdleTimeout:
+			p.loseCarried(n, c.err)
+		default:
+			if err := p.startLink(n, Pushes, ep); err != nil {
+				c.tries, c.err = c.tries+1, err
+				pause := redialWait(c.tries)
+				p.mu.Unlock()
+				await.Sleep(p.ctx, pause)
+				p.mu.Lock()
+			}
+		}
+	}
+}
+
+// goneError is the Directory's error for a node that has disappeared.
+type goneError struct{ error }
+
+func (e goneError) Unwrap() error { return e.error }
+
+// IsGone reports whether pushes were lost because their node failed, left or restarted.
+func IsGone(cause error) bool {
+	return errors.Is(cause, ErrReplaced) || errors.As(cause, new(goneError))
+}
+
+// loseCarried counts and logs the carried pushes of n as lost. p.mu is held.
+func (p *Pool) loseCarried(n *peer, cause error) {
+	if c := n.carried; len(c.pushes) > 0 {
+		p.Lost(n.name, cause, len(c.pushes), c.bytes)
+		p.Warn("queued pushes were lost", slog.String("peer", n.name), slog.String("url", c.url),
+			slog.Int("messages", len(c.pushes)), slog.Int("bytes", c.bytes), slog.Any("err", cause))
+	}
+	n.endCarried()
+}
+
+func (n *peer) endCarried() {
+	close(n.carried.over)
+	n.carried = nil
+}

@@ -1,0 +1,170 @@
+package peer
+
+import (
+	"context"
+	"encoding/binary"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// Topics of control messages; see codec.Version.
+const (
+	HelloTopic  = "$hello"
+	SpliceTopic = "$splice"
+	CancelTopic = "$cancel"
+)
+
+// control sends control messages over one connection. They take no slot, and are not retried.
+type control struct {
+	pool     *Pool
+	conn     *sp.RequestConn
+	node     string
+	instance uint64
+}
+
+func (l *Link) control() control { return control{l.pool, l.Conn, l.peer.name, l.Endpoint.Instance} }
+
+func (c control) envelope(kind codec.Kind, topic string, body []byte) *codec.Envelope {
+	p := c.pool
+	return &codec.Envelope{Kind: kind, ID: p.NextID(), From: p.name, To: c.node, ToInstance: c.instance, Timeout: p.Heartbeat, Topic: topic, Body: body}
+}
+
+func (c control) ping(ctx context.Context, topic string, body []byte) (codec.Reply, error) {
+	return c.exchange(ctx, c.envelope(codec.KindPing, topic, body))
+}
+
+func (c control) exchange(ctx context.Context, env *codec.Envelope) (codec.Reply, error) {
+	head, err := env.AppendHead(nil)
+	if err != nil {
+		return codec.Reply{}, err
+	}
+	x := sp.Exchange{Head: head, Body: env.Body}
+	if err := c.conn.Do(ctx, &x); err != nil {
+		return codec.Reply{}, Cause(err)
+	}
+	reply, err := codec.ParseReply(x.Reply, codec.MaxBody)
+	if err == nil && reply.ID != env.ID {
+		err = ErrWrongReply
+	}
+	return reply, err
+}
+
+// hello names the connection's relay to the peer, and returns the peer's protocol.
+// A node of level 1 answers it as any ping, without a body.
+func (c control) hello(ctx context.Context, via string) (level int, err error) {
+	reply, err := c.ping(ctx, HelloTopic, []byte(via))
+	if err != nil {
+		return 0, err
+	}
+	if level = 1; len(reply.Body) > 0 {
+		level = max(1, int(reply.Body[0]))
+	}
+	if reply.Status == codec.StatusOK || reply.Status == codec.StatusClosing { // else another node may have answered
+		c.noteProtocol(level)
+	}
+	return level, nil
+}
+
+func (c control) noteProtocol(level int) {
+	c.pool.mu.Lock()
+	defer c.pool.mu.Unlock()
+	n := c.pool.peer(c.node)
+	n.protocol, n.protocolOf = level, c.instance
+}
+
+// protocolFor returns the protocol of an instance of n, or 0 if it is unknown. n may be nil.
+func (n *peer) protocolFor(instance uint64) int {
+	if n == nil || n.protocolOf != instance {
+		return 0
+	}
+	return n.protocol
+}
+
+func (p *Pool) knownProtocol(node string, instance uint64) int {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	return p.peers[node].protocolFor(instance)
+}
+
+// KnownProtocol returns the protocol of the peer, or 0 if it has not been asked.
+func (l *Link) KnownProtocol() int {
+	level := int(l.protocol.Load())
+	if level == 0 {
+		level = l.pool.knownProtocol(l.peer.name, l.Endpoint.Instance)
+		l.protocol.CompareAndSwap(0, int32(level))
+	}
+	return level
+}
+
+// Protocol returns the protocol of the peer, which it asks once for each instance. l is for Calls.
+func (l *Link) Protocol(ctx context.Context) (int, error) {
+	if level := l.KnownProtocol(); level != 0 {
+		return level, nil
+	}
+	return l.control().hello(ctx, l.Via)
+}
+
+// Protocol returns the protocol of node, and connects if it has to ask.
+func (p *Pool) Protocol(ctx context.Context, node string) (int, *Failure) {
+	if ep, err := p.Directory.Lookup(node, ServiceCalls); err == nil {
+		if level := p.knownProtocol(node, ep.Instance); level != 0 {
+			return level, nil
+		}
+	}
+	l, failure := p.Connect(ctx, Calls, node, NextDial)
+	if failure != nil {
+		return 0, failure
+	}
+	defer l.Release()
+	level, err := l.Protocol(ctx)
+	if err != nil {
+		return 0, &Failure{l.Endpoint.URL, err}
+	}
+	return level, nil
+}
+
+const (
+	maxCancels = 256         // that wait to be reported to one peer
+	cancelTime = time.Second // to report them
+)
+
+// Cancel reports to node that the caller of id has given up. It is best effort: handlers also have a deadline.
+func (p *Pool) Cancel(node string, id codec.ID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n := p.peer(node)
+	if len(n.cancels) >= 8*maxCancels {
+		p.Counters.CancelsUnsent.Add(1)
+		return
+	}
+	n.cancels = binary.BigEndian.AppendUint64(n.cancels, id.Seq())
+	n.cancelling = n.cancelling || p.crew.Start(func() {
+		for batch := p.takeCancels(n); batch != nil; batch = p.takeCancels(n) {
+			if !p.sendCancels(node, batch) {
+				p.Counters.CancelsUnsent.Add(uint64(len(batch) / 8))
+			}
+		}
+	})
+}
+
+func (p *Pool) takeCancels(n *peer) (batch []byte) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	batch, n.cancels, n.cancelling = n.cancels, nil, n.cancels != nil
+	return batch
+}
+
+func (p *Pool) sendCancels(node string, batch []byte) bool {
+	ctx, cancel := context.WithTimeout(p.ctx, cancelTime)
+	defer cancel()
+	l, failure := p.Connect(ctx, Calls, node, UntilOpen)
+	if failure != nil {
+		return false
+	}
+	defer l.Release()
+	c := l.control()
+	_, err := c.exchange(ctx, c.envelope(codec.KindSend, CancelTopic, batch))
+	return err == nil
+}

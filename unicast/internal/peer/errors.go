@@ -1,0 +1,68 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// Causes that package unicast passes on.
+var (
+	ErrBusy             = errors.New("busy")
+	ErrClosed     error = closedError{}
+	ErrReplaced         = errors.New("the node has restarted")
+	ErrWrongReply       = errors.New("the reply belongs to another message")
+
+	errNodeDead     = errors.New("the node has failed")
+	errMoved        = errors.New("the node has moved or left")
+	errUnresponsive = errors.New("the node does not answer")
+	errNoConnection = fmt.Errorf("no connection within %v", DialTimeout)
+)
+
+type closedError struct{}
+
+func (closedError) Error() string        { return "mailbox closed" }
+func (closedError) Is(target error) bool { return target == net.ErrClosed }
+
+// Failure says why there is no connection. Nothing was sent.
+type Failure struct {
+	URL string // empty if the Directory has none
+	Err error
+}
+
+// NodeFailed reports whether a Lookup error says that the node is dead.
+func NodeFailed(err error) bool {
+	var dead interface{ NodeFailed() bool }
+	return errors.As(err, &dead) && dead.NodeFailed()
+}
+
+// IsLocal reports whether a failure to connect has its cause in this node, so that no retry helps.
+func IsLocal(err error) bool {
+	return errors.Is(err, ErrBusy) || errors.Is(err, ErrClosed) || errors.As(err, new(*sp.URLError))
+}
+
+// MayRelay reports whether a relay may be tried after a failure to connect. A peer that failed to
+// authenticate gets no second chance, because the relay may not know that it is revoked.
+func MayRelay(err error) bool { return !IsLocal(err) && !errors.Is(err, sp.ErrIdentity) }
+
+// Cause strips the operation and address from an error of package sp. The caller's error names both.
+func Cause(err error) error {
+	if inner := errors.Unwrap(err); inner != nil && strings.HasPrefix(err.Error(), "sp: ") {
+		err = inner
+	}
+	if call, ok := err.(*os.SyscallError); ok {
+		err = call.Err // not "connect: connection refused"
+	}
+	return err
+}
+
+// Busy is the error of a call whose ctx ended while it waited at a limit.
+func Busy(ctx context.Context, limit int, what string) error {
+	return fmt.Errorf("%w: %d %s: %w", ErrBusy, limit, what, await.Cause(ctx))
+}

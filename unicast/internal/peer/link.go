@@ -1,0 +1,277 @@
+package peer
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/wait"
+)
+
+const (
+	drainTimeout   = 5 * time.Second // for the pushes of a retired link
+	reconcileEvery = time.Second     // while a retired link has users
+	idleChecks     = 4               // in one IdleTimeout
+)
+
+// Link is one connection to one endpoint of a peer.
+//
+// A retired link admits no new users. It closes after its last user, or at once if it was
+// retired with a cause.
+type Link struct {
+	Endpoint codec.Endpoint
+	Numbers  *atomic.Uint64 // of the calls to the peer
+
+	// Constant once the link is open.
+	Via       string          // the relay that splices it, or ""
+	Conn      *sp.RequestConn // for Calls
+	out       *sp.PushConn    // for Pushes
+	greetings uint64          // messages on out that were no pushes
+
+	pool   *Pool
+	peer   *peer
+	kind   Kind
+	target Target
+	topics topics
+
+	ctx     context.Context // its cause says why the link was cut off
+	cancel  context.CancelCauseFunc
+	opened  chan struct{}
+	retired chan struct{}
+	closed  chan struct{}
+
+	open     atomic.Bool   // written under pool.mu
+	users    wait.Gate     // calls that use it or wait for it; shut when it is retired
+	calls    atomic.Int64  // in flight, or waiting for a slot
+	freed    chan struct{} // passes slots to waiting calls
+	used     atomic.Uint64 // see touch
+	probing  atomic.Bool   // a goroutine of Suspect or learnProtocol runs
+	protocol atomic.Int32  // see KnownProtocol
+
+	// pool.mu guards these.
+	isRetired bool
+	evicted   bool       // another link has its slot
+	dialErr   error      // of the last attempt
+	hasFailed bool       // an attempt has failed, and so have the relays
+	failed    await.Bell // that has happened again
+	dialUntil time.Time  // see KeepDialing
+	stall     stall      // of the carried pushes that it took over
+}
+
+func newLink(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
+	l := &Link{
+		Endpoint: ep, pool: p, peer: n, kind: kind,
+		opened: make(chan struct{}), retired: make(chan struct{}), closed: make(chan struct{}),
+	}
+	l.target = Target{Node: n.name, Topic: anyTopic, kind: kind, Link: l}
+	if kind == Calls {
+		l.freed, l.Numbers = make(chan struct{}, p.InFlight), p.CallNumbers(n.name)
+	}
+	l.ctx, l.cancel = context.WithCancelCause(context.Background())
+	return l
+}
+
+// connection is a *sp.RequestConn or a *sp.PushConn.
+type connection interface {
+	Done() <-chan struct{}
+	Renew() time.Time
+	Close() error
+}
+
+func isDone(conn connection) bool {
+	select {
+	case <-conn.Done():
+		return true
+	default:
+		return false
+	}
+}
+
+func (l *Link) isOpen() bool { return l.open.Load() }
+
+// Err returns why l was cut off, or nil.
+func (l *Link) Err() error { return context.Cause(l.ctx) }
+
+// run is the life of a link. It dials when the links in after are closed.
+func (l *Link) run(after []*Link) {
+	conn, err := l.dial(after)
+	l.Conn, _ = conn.(*sp.RequestConn)
+	if l.out, _ = conn.(*sp.PushConn); l.out != nil {
+		err = l.sendCarried()
+	}
+	if err == nil {
+		l.admitUsers()
+		err = l.serve(conn)
+	} else {
+		l.Retire(nil)
+	}
+	if l.out != nil {
+		l.carryUnwritten(err)
+	} else if conn != nil {
+		conn.Close()
+	}
+	l.finish()
+	if l.kind == Pushes {
+		l.pool.redialForCarried(l.peer)
+	}
+}
+
+// admitUsers declares l open.
+func (l *Link) admitUsers() {
+	p, n := l.pool, l.peer
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if l.kind == Pushes && n.carried != nil {
+		l.stall = n.carried.stall
+		n.endCarried()
+	}
+	l.used.Store(p.epoch.Add(1))
+	l.open.Store(true)
+	close(l.opened)
+	p.startMonitor(n)
+	if l.Via == "" {
+		n.silent = time.Time{}
+		return
+	}
+	p.crew.Start(l.awaitDirectPath)
+	if l.kind == Pushes {
+		p.crew.Start(l.watchRelay)
+	}
+	// Liveness checks now take the relay, and would not notice that a direct link is cut.
+	if pushes := n.current[Pushes]; pushes != nil && pushes.isOpen() && pushes.Via == "" {
+		p.crew.Start(func() { pushes.replace(p.Heartbeat) })
+	}
+}
+
+// serve waits until the connection is to be closed, and returns why.
+func (l *Link) serve(conn connection) error {
+	p := l.pool
+	idle := time.NewTicker(max(p.IdleTimeout/idleChecks, 1))
+	defer idle.Stop()
+	var renew <-chan time.Time
+	if at := conn.Renew(); !at.IsZero() {
+		renew = time.After(time.Until(at))
+	}
+	for checks, epoch := 0, uint64(0); !l.users.IsShut(); {
+		select {
+		case <-conn.Done():
+			l.Retire(sp.ErrConnectionLost)
+		case <-l.retired:
+		case <-renew:
+			l.Retire(nil)
+		case <-idle.C:
+			if checks++; l.used.Load() >= epoch || !l.idle() {
+				checks = 0
+			}
+			if epoch = p.epoch.Add(1); checks >= idleChecks {
+				l.retireIfIdle()
+			}
+		}
+	}
+	if broke := l.drain(conn); broke {
+		p.Counters.Lost.Add(1)
+		return sp.ErrConnectionLost
+	}
+	return cmp.Or(l.Err(), errMoved)
+}
+
+// drain waits for the users of a retired link. Then it waits until the peer has handled its
+// pushes, so that those of the next link cannot overtake them.
+func (l *Link) drain(conn connection) (broke bool) {
+	for waiting := true; waiting; {
+		waiting = false
+		select {
+		case <-l.users.Empty():
+		case <-conn.Done():
+		case <-l.ctx.Done():
+		case <-time.After(reconcileEvery): // Providers does not report the failure of an unlisted node
+			l.reconcile()
+			waiting = true
+		}
+	}
+	if isDone(conn) || l.out == nil || l.ctx.Err() != nil {
+		return isDone(conn)
+	}
+	ctx, cancel := context.WithCancel(l.ctx)
+	defer cancel()
+	defer time.AfterFunc(drainTimeout, func() {
+		if !l.pool.draining.Load() {
+			cancel()
+		}
+	}).Stop()
+	return l.out.Shutdown(ctx) != nil && ctx.Err() == nil
+}
+
+// finish forgets l, whose connection is closed or was never made.
+func (l *Link) finish() {
+	p, n := l.pool, l.peer
+	p.uncache(l)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l.open.Store(false)
+	l.cancel(nil)
+	n.links = slices.DeleteFunc(n.links, func(other *Link) bool { return other == l })
+	if n.stopMonitor != nil && !slices.ContainsFunc(n.links, (*Link).isOpen) {
+		n.stopMonitor()
+		n.stopMonitor = nil
+	}
+	if l.out != nil {
+		p.closed.addPushed(l)
+	}
+	if !l.evicted {
+		p.used--
+	}
+	close(l.closed)
+}
+
+// Retire keeps new users off l. With a cause it also cuts off the present ones.
+func (l *Link) Retire(cause error) {
+	l.pool.mu.Lock()
+	defer l.pool.mu.Unlock()
+	l.retireLocked(cause)
+}
+
+func (l *Link) retireLocked(cause error) {
+	if cause != nil || !l.isOpen() {
+		l.cancel(cmp.Or(cause, errMoved))
+	}
+	if !l.isRetired {
+		l.isRetired, l.peer.current[l.kind] = true, nil
+		l.users.Shut()
+		close(l.retired)
+	}
+}
+
+// replace retires l, and cuts it off after grace, because its path may be silent.
+func (l *Link) replace(grace time.Duration) {
+	l.Retire(nil)
+	if await.Sleep(l.ctx, grace) {
+		l.Retire(sp.ErrConnectionLost)
+	}
+}
+
+func (l *Link) retireIfIdle() {
+	l.pool.mu.Lock()
+	defer l.pool.mu.Unlock()
+	if !l.isRetired && l.idle() && l.users.ShutIfEmpty() {
+		l.pool.Counters.IdleClosed.Add(1)
+		l.retireLocked(nil)
+	}
+}
+
+// idle reports whether l is open, and has neither users nor queued pushes.
+func (l *Link) idle() bool {
+	if !l.isOpen() || l.users.Count() > 0 {
+		return false
+	}
+	if l.out == nil {
+		return true
+	}
+	messages, _ := l.out.Queued()
+	return messages == 0
+}

@@ -1,0 +1,196 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// monitor checks the liveness of one peer while a link to it is open.
+//
+// After a Heartbeat without data it pings over the link for calls, which it opens if there are only
+// pushes. If that stays unanswered for another Heartbeat, a ping on a new connection decides:
+//
+//   - No answer: the peer is unresponsive, and all its links are cut off.
+//   - An answer: only the link is silent, perhaps because a firewall forgot it. It is replaced.
+//     The peer may also have paused reading under load, so that happens once a minute at most.
+type monitor struct {
+	*Pool
+	ctx   context.Context
+	peer  *peer
+	since time.Time // when a check last ended
+}
+
+const (
+	replacePause = time.Minute            // between two replacements of silent links
+	suspectTime  = 250 * time.Millisecond // how long a link may stay silent when calls on it time out
+)
+
+// startMonitor starts the monitor of n, unless it runs. p.mu is held.
+func (p *Pool) startMonitor(n *peer) {
+	if n.stopMonitor == nil {
+		m := &monitor{Pool: p, peer: n, since: time.Now()}
+		m.ctx, n.stopMonitor = context.WithCancel(p.ctx)
+		p.crew.Start(m.run)
+	}
+}
+
+func (m *monitor) run() {
+	for await.Sleep(m.ctx, max(m.Heartbeat-time.Since(m.lastHeard()), m.Heartbeat/4)) {
+		if time.Since(m.lastHeard()) >= m.Heartbeat {
+			m.check()
+		}
+	}
+}
+
+func (m *monitor) lastHeard() time.Time {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	if read := m.peer.lastRead(); read.After(m.since) {
+		return read
+	}
+	return m.since
+}
+
+// errNoCheck means that a peer cannot be checked, for reasons that say nothing about it.
+var errNoCheck = errors.New("no liveness check is possible")
+
+func (m *monitor) check() {
+	began := time.Now()
+	l, err := m.pingOverLink()
+	switch {
+	case err == nil:
+		m.since = time.Now()
+		m.mu.Lock()
+		m.peer.replaced = time.Time{}
+		m.mu.Unlock()
+	case m.ctx.Err() != nil || m.lastHeard().After(began):
+	case err == errNoCheck || l != nil && isDone(l.Conn):
+		m.since = began
+	case m.answersOnNewConnection(l):
+		if m.since = time.Now(); l != nil {
+			m.replaceSilentLink(l)
+		}
+	case m.ctx.Err() == nil && !m.lastHeard().After(began):
+		m.declareUnresponsive()
+	}
+}
+
+// pingOverLink returns the link that it tried, if any. A ping keeps that link from becoming idle
+// only while there is a link for pushes.
+func (m *monitor) pingOverLink() (*Link, error) {
+	m.mu.RLock()
+	l, pushing := m.peer.current[Calls], m.peer.current[Pushes] != nil
+	m.mu.RUnlock()
+	if l == nil || !l.isOpen() || pushing {
+		if !m.hasSlotForCalls(m.peer) {
+			return nil, errNoCheck
+		}
+		ctx, cancel := context.WithTimeout(m.ctx, m.Heartbeat)
+		defer cancel()
+		var failure *Failure
+		if l, failure = m.Connect(ctx, Calls, m.peer.name, UntilOpen); failure != nil {
+			if ctx.Err() == nil {
+				return nil, errNoCheck
+			}
+			return nil, failure.Err
+		}
+		defer l.Release()
+	}
+	return l, l.ping(m.ctx, m.Heartbeat)
+}
+
+func (p *Pool) hasSlotForCalls(n *peer) bool {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	return n.current[Calls] != nil || p.used < p.MaxConnections
+}
+
+func (l *Link) ping(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	l.pool.Counters.Heartbeats.Add(1)
+	_, err := l.control().ping(ctx, "", nil)
+	return err
+}
+
+// answersOnNewConnection pings over the path of the silent link, if any. A rejection is an answer too.
+func (m *monitor) answersOnNewConnection(silent *Link) bool {
+	node := m.peer.name
+	ep, err := m.Directory.Lookup(node, ServiceCalls)
+	if err != nil {
+		return true // links follow the Directory
+	}
+	ctx, cancel := context.WithTimeout(m.ctx, m.Heartbeat)
+	defer cancel()
+	if silent != nil && silent.Via != "" {
+		conn, err := m.dialThrough(ctx, silent.Via, Calls, node, ep)
+		if err == nil {
+			conn.Close()
+		}
+		m.NoteRelay(silent.Via, node, err == nil)
+		return err == nil
+	}
+	cfg := m.SP
+	cfg.Node = node
+	conn, err := sp.DialRequestConn(ctx, ep.URL, cfg)
+	if err != nil {
+		return ctx.Err() == nil && (errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, sp.ErrHandshake))
+	}
+	defer conn.Close()
+	_, err = control{m.Pool, conn, node, ep.Instance}.ping(ctx, "", nil)
+	return err == nil || ctx.Err() == nil
+}
+
+func (m *monitor) declareUnresponsive() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.Counters.Unresponsive.Add(1)
+	m.peer.silent = time.Now()
+	open := 0
+	for _, l := range m.peer.links {
+		if l.isOpen() {
+			open++
+			l.retireLocked(errUnresponsive)
+		}
+	}
+	m.Warn("peer does not answer, closing its connections", slog.String("peer", m.peer.name),
+		slog.Duration("silent", 3*m.Heartbeat), slog.Int("connections", open))
+}
+
+func (m *monitor) replaceSilentLink(l *Link) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if time.Since(m.peer.replaced) < replacePause {
+		return
+	}
+	m.Counters.SilentLinks.Add(1)
+	m.Warn("replacing a silent connection to a live peer", slog.String("peer", m.peer.name),
+		slog.String("url", l.Endpoint.URL), slog.Int("calls", l.users.Count()))
+	if !l.isRetired {
+		m.peer.replaced = time.Now()
+		l.retireLocked(errUnresponsive)
+	}
+}
+
+// Suspect handles a link that was silent for the whole time of a call. The handler may be slow, or
+// the peer gone, which TCP takes minutes to notice. The link is retired; calls in flight may still
+// be answered. A ping decides instead if the call was short or the link is spliced, since a new
+// link would then cost as much as the call.
+func (l *Link) Suspect(silence time.Duration) {
+	if silence >= suspectTime && l.Via == "" {
+		l.Retire(nil)
+	} else if !l.probing.Swap(true) {
+		l.pool.crew.Start(func() {
+			defer l.probing.Store(false)
+			if l.ping(l.ctx, max(suspectTime, min(silence, DialTimeout))) != nil {
+				l.Retire(nil)
+			}
+		})
+	}
+}

@@ -1,0 +1,164 @@
+// Package peer keeps a mailbox's outgoing connections.
+//
+// A [Pool] has one peer for each node that it talks to. The peer holds all state about that node:
+// connections, unwritten pushes, liveness, presence, protocol level and relays. One lock, the
+// Pool's, guards all peers. A message on an open connection takes no lock of this package.
+//
+// A [Link] is one connection, direct or spliced through a relay. One goroutine owns it from
+// before the dial until it is closed.
+package peer
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// Kind selects one of a peer's two connections.
+type Kind uint8
+
+const (
+	Calls  Kind = iota // SP REQ
+	Pushes             // SP PUSH
+)
+
+// Services of the two kinds.
+const (
+	ServiceCalls  = "unicast-rep"
+	ServicePushes = "unicast-pull"
+)
+
+func (k Kind) service() string { return [...]string{ServiceCalls, ServicePushes}[k] }
+
+// peer is the state about one node.
+type peer struct {
+	name    string
+	current [2]*Link // by Kind: the links that admit new users
+	links   []*Link  // those, and the retired ones that are not yet closed
+	carried *carried // pushes without a connection
+
+	stopMonitor context.CancelFunc // nil: no link is open
+	silent      time.Time          // since when it fails liveness checks; a direct connection resets it
+	replaced    time.Time          // when a silent connection to it was last replaced
+	gone        time.Time          // when the Directory stopped listing it
+
+	protocol   int    // its level, see codec.Protocol
+	protocolOf uint64 // the instance which has that level
+
+	relay string               // the relay that last reached it
+	avoid map[string]time.Time // until when it is no relay to a node; "" stands for all nodes
+
+	cancels    []byte // sequence numbers of abandoned calls, not yet reported
+	cancelling bool   // a goroutine reports them
+}
+
+// peer returns the state about node, which it creates if necessary. p.mu is held.
+func (p *Pool) peer(node string) *peer {
+	n := p.peers[node]
+	if n == nil {
+		n = &peer{name: node}
+		p.peers[node] = n
+	}
+	return n
+}
+
+// lastRead returns when an open connection for calls last brought data, or was made.
+func (n *peer) lastRead() (last time.Time) {
+	for _, l := range n.links {
+		if l.isOpen() && l.Conn != nil && l.Conn.LastRead().After(last) {
+			last = l.Conn.LastRead()
+		}
+	}
+	return last
+}
+
+// Follow keeps the links of one kind in step with the Directory, until ctx ends.
+func (p *Pool) Follow(ctx context.Context, kind Kind) {
+	for set := range p.Directory.Providers(ctx, kind.service()) {
+		if kind == Calls {
+			p.updatePresence(set)
+		}
+		for _, l := range p.currentLinks(kind) {
+			if set[l.peer.name] != l.Endpoint || l.isOpen() && l.Via != "" {
+				l.reconcile()
+			}
+		}
+	}
+}
+
+// updatePresence records which nodes accept calls, and forgets the peers that are long gone.
+func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for node := range p.listed {
+		if _, listed := set[node]; !listed {
+			p.peer(node).gone = time.Now()
+		}
+	}
+	for node, n := range p.peers {
+		if _, listed := set[node]; listed {
+			n.gone = time.Time{}
+			continue
+		}
+		n.silent, n.replaced = time.Time{}, time.Time{}
+		if len(n.links) == 0 && n.carried == nil && !n.cancelling && time.Since(n.gone) >= p.RestartWait {
+			delete(p.peers, node)
+		}
+	}
+	p.listed = set
+	p.changed.Ring()
+}
+
+// Changed returns a channel that is closed at the next change among the nodes that accept calls.
+func (p *Pool) Changed() <-chan struct{} {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.changed.Next()
+}
+
+// GoneSince returns when a node that was recently present disappeared. err is the Directory's error for it.
+func (p *Pool) GoneSince(node string, err error) (time.Time, bool) {
+	var gone interface{ GoneSince() (time.Time, bool) }
+	if errors.As(err, &gone) {
+		if since, ok := gone.GoneSince(); ok {
+			return since, true
+		}
+	}
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	if n := p.peers[node]; n != nil && !n.gone.IsZero() {
+		return n.gone, true
+	}
+	_, listed := p.listed[node] // Follow has not seen the change yet
+	return time.Now(), listed
+}
+
+// reconcile retires l unless the Directory still lists its endpoint and its relay.
+func (l *Link) reconcile() {
+	ep, err := l.pool.Directory.Lookup(l.peer.name, l.kind.service())
+	switch {
+	case NodeFailed(err):
+		l.Retire(errNodeDead)
+	case err != nil:
+		l.Retire(nil) // a node that shuts down may be about to answer
+	case ep != l.Endpoint:
+		l.Retire(restarted(l.Endpoint, ep))
+	case l.isOpen() && l.Via != "":
+		if _, err := l.pool.Directory.Lookup(l.Via, ServiceCalls); NodeFailed(err) {
+			l.Retire(sp.ErrConnectionLost)
+		} else if err != nil {
+			l.Retire(nil)
+		}
+	}
+}
+
+// restarted returns ErrReplaced if the endpoints belong to different instances.
+func restarted(from, to codec.Endpoint) error {
+	if from.Instance != to.Instance {
+		return ErrReplaced
+	}
+	return nil
+}

@@ -1,0 +1,284 @@
+package peer
+
+import (
+	"context"
+	"fmt"
+	"hash/maphash"
+	"iter"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/wait"
+)
+
+// Directory is the part of unicast.Directory that a Pool reads.
+type Directory interface {
+	Name() string
+	Lookup(node, service string) (codec.Endpoint, error)
+	Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint]
+}
+
+// Config configures a Pool. The limits and times are those of unicast.Config.
+type Config struct {
+	Directory Directory
+	SP        sp.Config
+	Network   underlay.Network // nil: the system's
+	Relay     bool
+
+	MaxMessage, InFlight, MaxConnections int
+	IdleTimeout, Heartbeat, RestartWait  time.Duration
+
+	NextID, NextPushID func() codec.ID
+	CallNumbers        func(node string) *atomic.Uint64
+	Lost               func(node string, cause error, messages, bytes int) // counts pushes; must not block
+}
+
+// Pool holds the peers of one mailbox. All methods may be called concurrently.
+type Pool struct {
+	Config
+	Counters Counters
+
+	name       string
+	generation *atomic.Uint64 // of the Directory; nil: it has none, so no target is cached
+	seed       maphash.Seed
+	targets    [1024]atomic.Pointer[Target]
+	epoch      atomic.Uint64 // see Link.touch
+
+	draining atomic.Bool     // a Shutdown bounds how long links drain
+	ctx      context.Context // ends with Close
+	cancel   context.CancelFunc
+	crew     wait.Crew
+	log      *quiet.Log
+	logSlots chan struct{} // a token for each line being written
+	logging  sync.WaitGroup
+
+	mu      sync.RWMutex
+	peers   map[string]*peer
+	used    int                       // slots of MaxConnections
+	listed  map[string]codec.Endpoint // the nodes that accept calls
+	changed await.Bell                // of listed
+	splices map[*Splice]struct{}      // served for other nodes
+	closed  Usage                     // the pushes of closed links
+}
+
+// maxPendingLines bounds the lines that wait for a blocked log. The counters miss no event.
+const maxPendingLines = 16
+
+// NewPool returns a Pool without connections. Its owner runs Follow for both kinds.
+func NewPool(cfg Config) *Pool {
+	p := &Pool{
+		Config: cfg, name: cfg.Directory.Name(), seed: maphash.MakeSeed(),
+		log: quiet.New(cfg.SP.Logger), logSlots: make(chan struct{}, maxPendingLines),
+		peers: make(map[string]*peer), splices: make(map[*Splice]struct{}),
+	}
+	if d, ok := cfg.Directory.(interface{ Generation(any) *atomic.Uint64 }); ok {
+		p.generation = d.Generation(d)
+	}
+	p.ctx, p.cancel = context.WithCancel(context.Background())
+	return p
+}
+
+// Warn logs in a goroutine of its own. Its callers hold a lock or keep calls waiting, and a log
+// handler may block or use the mailbox.
+func (p *Pool) Warn(msg string, args ...any) {
+	select {
+	case p.logSlots <- struct{}{}:
+		p.logging.Go(func() {
+			defer func() { <-p.logSlots }()
+			p.log.Warn(msg, args...)
+		})
+	default:
+	}
+}
+
+// Patience says how long Connect waits for a node that the Directory lists.
+type Patience uint8
+
+const (
+	UntilOpen Patience = iota // through failed dials, unless authentication fails
+	NextDial                  // until the next dial has failed
+	FirstDial                 // for Calls: as NextDial, but not at all if a dial has already failed
+)
+
+// Connect returns an open link to node, which it dials if necessary. Release must follow.
+func (p *Pool) Connect(ctx context.Context, kind Kind, node string, patience Patience) (*Link, *Failure) {
+	if l := p.Enter(kind, node); l != nil {
+		return l, nil
+	}
+	for sure := false; ; sure = true {
+		ep, err := p.Directory.Lookup(node, kind.service())
+		if err != nil {
+			return nil, &Failure{"", err}
+		}
+		if patience == FirstDial {
+			if err := p.DialError(node); err != nil {
+				return nil, &Failure{ep.URL, err}
+			}
+		}
+		l, failed, err := p.join(kind, node, ep, sure)
+		if l != nil {
+			if err = l.awaitOpen(ctx, patience, failed); err == nil {
+				return l, nil
+			}
+			l.Release()
+		}
+		if err != nil && err != errMoved {
+			return nil, &Failure{ep.URL, err}
+		}
+	}
+}
+
+// join makes the caller a user of the link to ep. If the current link has another endpoint, it
+// may be newer than the caller's lookup. Then join returns nil, unless the caller is sure.
+func (p *Pool) join(kind Kind, node string, ep codec.Endpoint, sure bool) (_ *Link, failed <-chan struct{}, _ error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n := p.peer(node)
+	if l := n.current[kind]; l != nil && l.Endpoint != ep {
+		if !sure {
+			return nil, nil, nil
+		}
+		l.retireLocked(restarted(l.Endpoint, ep))
+	}
+	if n.current[kind] == nil {
+		if err := p.startLink(n, kind, ep); err != nil {
+			return nil, nil, err
+		}
+	}
+	l := n.current[kind]
+	l.users.Enter() // a current link is not retired
+	return l, l.failed.Next(), nil
+}
+
+// startLink makes a new current link, in a free slot or that of an idle link. p.mu is held.
+func (p *Pool) startLink(n *peer, kind Kind, ep codec.Endpoint) error {
+	var after []*Link
+	if p.used >= p.MaxConnections {
+		victim := p.leastRecentlyUsed()
+		for victim != nil && !victim.isRetired && !victim.users.ShutIfEmpty() { // a call was quicker
+			victim = p.leastRecentlyUsed()
+		}
+		if victim == nil {
+			return fmt.Errorf("%w: %d connections in use", ErrBusy, p.MaxConnections)
+		}
+		victim.evicted = true
+		after = append(after, victim)
+		if !victim.isRetired {
+			p.Counters.Evictions.Add(1)
+			victim.retireLocked(nil)
+		}
+		p.used--
+	}
+	for _, l := range n.links {
+		if l.kind != kind {
+			continue
+		}
+		if cause := restarted(l.Endpoint, ep); cause != nil {
+			l.retireLocked(cause)
+		}
+		if kind == Pushes {
+			after = append(after, l) // earlier pushes go first
+		}
+	}
+	l := newLink(p, n, kind, ep)
+	if !p.crew.Start(func() { l.run(after) }) {
+		return ErrClosed
+	}
+	p.used++
+	n.current[kind], n.links = l, append(n.links, l)
+	return nil
+}
+
+// links yields all links. p.mu is held.
+func (p *Pool) links(yield func(*Link) bool) {
+	for _, n := range p.peers {
+		for _, l := range n.links {
+			if !yield(l) {
+				return
+			}
+		}
+	}
+}
+
+func (p *Pool) leastRecentlyUsed() (victim *Link) {
+	for l := range p.links {
+		if !l.evicted && l.idle() && (victim == nil || l.used.Load() < victim.used.Load()) {
+			victim = l
+		}
+	}
+	return victim
+}
+
+func (p *Pool) currentLinks(kind Kind) []*Link {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	return slices.DeleteFunc(slices.Collect(p.links), func(l *Link) bool { return l != l.peer.current[kind] })
+}
+
+// RetireAll closes the current links of one kind as soon as their users have finished.
+func (p *Pool) RetireAll(kind Kind) {
+	for _, l := range p.currentLinks(kind) {
+		l.Retire(nil)
+	}
+}
+
+// BeginShutdown lifts the time limit from retired links that still write pushes. Close ends them.
+func (p *Pool) BeginShutdown() { p.draining.Store(true) }
+
+// Drain stops the open links from accepting pushes, and waits within ctx until all are written or lost.
+func (p *Pool) Drain(ctx context.Context) {
+	for drained := false; !drained; {
+		var ends []<-chan struct{}
+		p.mu.RLock()
+		pushing := slices.DeleteFunc(slices.Collect(p.links), func(l *Link) bool { return !l.isOpen() || l.kind != Pushes })
+		for _, n := range p.peers {
+			if n.carried != nil {
+				ends = append(ends, n.carried.over)
+			}
+		}
+		p.mu.RUnlock()
+		for _, l := range pushing {
+			l.out.Shut()
+			if l.out.Drain(ctx) != nil || isDone(l.out) { // its unwritten pushes will be carried
+				ends = append(ends, l.closed)
+			}
+		}
+		for _, end := range ends {
+			select {
+			case <-end:
+			case <-ctx.Done():
+				return
+			}
+		}
+		drained = len(ends) == 0
+	}
+}
+
+// Close ends all links and waits for them.
+func (p *Pool) Close() {
+	p.cancel()
+	p.crew.Dismiss()
+	p.mu.Lock()
+	for l := range p.links {
+		l.retireLocked(ErrClosed)
+	}
+	p.mu.Unlock()
+	p.CloseSplices()
+	p.crew.Wait()
+}
+
+// Closing returns a channel that is closed when Close begins.
+func (p *Pool) Closing() <-chan struct{} { return p.ctx.Done() }
+
+// IsClosing reports whether Close has begun.
+func (p *Pool) IsClosing() bool { return p.ctx.Err() != nil }
+
+// FlushLog waits for the lines of Warn.
+func (p *Pool) FlushLog() { p.logging.Wait() }

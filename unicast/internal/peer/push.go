@@ -1,0 +1,113 @@
+package peer
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+const (
+	// shortAfter is after how many pushes a link asks whether its peer reads short frames.
+	// The question needs a connection for calls, which a few pushes are not worth.
+	shortAfter = 64
+
+	// shortNumbers is set in the sequence numbers of short frames, and in those of no other push.
+	shortNumbers = 1 << 62
+)
+
+// topics are the targets of one link.
+type topics struct {
+	whole atomic.Uint64 // pushes sent while the peer's protocol was unknown
+
+	mu      sync.Mutex
+	base    uint64 // see codec.Definition
+	byTopic map[string]*Target
+	byIndex []*Target
+}
+
+// TryPush queues a push as a short frame, if an earlier push has prepared its target and nothing
+// has to wait. False means that nothing was done; Link.Push then decides.
+func (p *Pool) TryPush(node, topic string, body []byte) bool {
+	t := p.cached(Pushes, node, topic)
+	if t == nil || !t.defined.Load() {
+		return false
+	}
+	t.Link.touch()
+	return t.out.Offer(codec.ShortHead(t.index), body)
+}
+
+// Push queues env on l, waiting within ctx while the queue is full. It sets the id and the instance.
+func (l *Link) Push(ctx context.Context, env *codec.Envelope, e *Encoder) error {
+	p := l.pool
+	t := l.shortTarget(env)
+	env.ToInstance, env.ID = l.Endpoint.Instance, p.NextPushID()
+	switch e.Head = e.Head[:0]; {
+	case t != nil && t.defined.Load():
+		head := codec.ShortHead(t.index)
+		e.Head = append(e.Head, head[:]...)
+	case t != nil:
+		e.Head = codec.Definition{Index: t.index, Base: l.topics.base}.Append(e.Head)
+		fallthrough
+	default:
+		if err := e.Append(env); err != nil {
+			return err
+		}
+	}
+	if err := l.out.Send(ctx, e.Head, env.Body); err != nil || t == nil {
+		return Cause(err)
+	}
+	t.defined.Store(true)
+	// TryPush must not overtake carried pushes, and does not count relayed ones.
+	if p.generation != nil && l.isOpen() && l.Via == "" && p.cached(Pushes, t.Node, t.Topic) != t {
+		p.validate(t)
+	}
+	return nil
+}
+
+// Encoder holds the memory for the head of an envelope, from one message to the next.
+type Encoder struct {
+	Head   []byte
+	writer codec.HeadWriter
+}
+
+// Append appends the head of env to Head.
+func (e *Encoder) Append(env *codec.Envelope) (err error) {
+	e.Head, err = e.writer.Append(e.Head, env)
+	return err
+}
+
+// shortTarget returns the target for the topic of env, or nil if env must travel whole.
+func (l *Link) shortTarget(env *codec.Envelope) *Target {
+	p, s := l.pool, &l.topics
+	level := l.KnownProtocol()
+	if level == 0 {
+		if n := s.whole.Add(1); n >= shortAfter && n&(n-1) == 0 && !l.probing.Swap(true) {
+			p.crew.Start(l.learnProtocol)
+		}
+	}
+	if level < 2 || !env.Headers.IsZero() || strings.HasPrefix(env.Topic, "$") {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.base == 0 {
+		// Each short frame of an earlier link has advanced one of the two terms.
+		p.mu.RLock()
+		s.base = (p.NextPushID().Seq() + p.closed.Pushed) | shortNumbers
+		p.mu.RUnlock()
+	}
+	return l.targetFor(env)
+}
+
+// learnProtocol asks for the peer's protocol, unless that would evict a connection.
+func (l *Link) learnProtocol() {
+	defer l.probing.Store(false)
+	if p := l.pool; p.hasSlotForCalls(l.peer) {
+		ctx, cancel := context.WithTimeout(l.ctx, DialTimeout)
+		defer cancel()
+		_, _ = p.Protocol(ctx, l.peer.name) // without an answer, pushes stay whole
+	}
+}

@@ -1,0 +1,184 @@
+package peer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp"
+)
+
+const (
+	// RelayPause is the least time between two rounds of relays for one link.
+	RelayPause = time.Second
+
+	relaysTried  = 3                      // in one round
+	relayStagger = 250 * time.Millisecond // until the next relay of a round is tried beside a slow one
+	avoidTime    = 5 * time.Second        // for a relay that did not help
+	callGrace    = 250 * time.Millisecond // for the calls on a spliced link, once the direct path works
+)
+
+var (
+	errNoRelay  = errors.New("no relay")
+	errOldRelay = errors.New("its release does not splice connections")
+)
+
+// OldRelays returns the relays to try for node that are known to forward single messages only.
+func (p *Pool) OldRelays(node string) []string { return p.relays(node, true) }
+
+// relays returns the relay that last reached node, then recently heard peers, then others, at random.
+func (p *Pool) relays(node string, old bool) []string {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	var ranks [3][]string
+	now, to := time.Now(), p.peers[node]
+	for name, ep := range p.listed {
+		rank := 2
+		switch n := p.peers[name]; {
+		case name == node || name == p.name || (n.protocolFor(ep.Instance) == 1) != old:
+			continue
+		case n != nil && (now.Before(n.avoid[node]) || now.Before(n.avoid[""])):
+			continue
+		case to != nil && to.relay == name:
+			rank = 0
+		case n != nil && now.Sub(n.lastRead()) < 2*p.Heartbeat:
+			rank = 1
+		}
+		ranks[rank] = append(ranks[rank], name)
+	}
+	for _, names := range ranks {
+		rand.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
+	}
+	all := slices.Concat(ranks[:]...)
+	return all[:min(len(all), relaysTried)]
+}
+
+// NoteRelay records whether relay reached node. An empty node means that the relay itself failed.
+func (p *Pool) NoteRelay(relay, node string, reached bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if reached {
+		p.peer(node).relay = relay
+		return
+	}
+	n, now := p.peer(relay), time.Now()
+	if n.avoid == nil {
+		n.avoid = make(map[string]time.Time)
+	}
+	maps.DeleteFunc(n.avoid, func(_ string, until time.Time) bool { return now.After(until) })
+	n.avoid[node] = now.Add(avoidTime)
+}
+
+// dialRelays is one round of attempts to splice l.
+func (l *Link) dialRelays(ctx context.Context) dialed {
+	p, node := l.pool, l.peer.name
+	r := newRace(ctx)
+	defer r.end()
+	results, relays, last := make(chan dialed), p.relays(node, false), errNoRelay
+	for pending := 0; pending+len(relays) > 0 && ctx.Err() == nil; {
+		if len(relays) > 0 {
+			relay := relays[0]
+			relays, pending = relays[1:], pending+1
+			r.start(results, func(ctx context.Context) dialed {
+				conn, err := p.dialThrough(ctx, relay, l.kind, node, l.Endpoint)
+				return dialed{conn, relay, err}
+			})
+		}
+		select {
+		case d := <-results:
+			if d.err == nil {
+				p.NoteRelay(d.via, node, true)
+				return d
+			}
+			if pending--; d.err != errOldRelay && ctx.Err() == nil {
+				p.NoteRelay(d.via, node, false)
+				last = fmt.Errorf("via %s: %w", d.via, d.err)
+			}
+		case <-time.After(relayStagger):
+		case <-ctx.Done():
+		}
+	}
+	return dialed{err: last}
+}
+
+// dialThrough connects to node through relay, with the usual handshake from end to end.
+func (p *Pool) dialThrough(ctx context.Context, relay string, kind Kind, node string, ep codec.Endpoint) (connection, error) {
+	ctx, cancel := context.WithTimeout(ctx, 3*DialTimeout)
+	defer cancel()
+	if kind == Pushes && p.knownProtocol(node, ep.Instance) == 0 { // only a connection for calls can ask
+		calls, err := p.dialThrough(ctx, relay, Calls, node, ep)
+		if err != nil {
+			return nil, err
+		}
+		calls.Close()
+	}
+	t, err := p.openTunnel(ctx, relay, kind, node, ep.Instance)
+	if err != nil {
+		return nil, err
+	}
+	cfg := p.SP
+	underlay.SP(&cfg, tunnelNetwork{tunnel: t})
+	conn, err := p.handshake(ctx, kind, node, ep, cfg)
+	if err != nil {
+		t.Close()
+		return nil, err
+	}
+	c := control{pool: p, node: node, instance: ep.Instance}
+	if out, pushes := conn.(*sp.PushConn); !pushes {
+		c.conn = conn.(*sp.RequestConn)
+		_, err = c.hello(ctx, relay)
+	} else if p.knownProtocol(node, ep.Instance) >= 2 {
+		hello, _ := c.envelope(codec.KindPing, HelloTopic, []byte(relay)).Append(nil) // the names have been used before
+		err = cmp.Or(out.Send(ctx, hello), out.Drain(ctx))
+	}
+	if err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+// awaitDirectPath dials the peer of a spliced link, and replaces the link when that succeeds.
+func (l *Link) awaitDirectPath() {
+	for tries, begun := 0, time.Now(); await.Sleep(l.ctx, redialWait(tries)-time.Since(begun)); tries++ {
+		begun = time.Now()
+		if d := l.dialDirect(l.ctx); d.err == nil {
+			d.conn.Close()
+			l.pool.mu.Lock()
+			l.peer.silent = time.Time{}
+			l.pool.mu.Unlock()
+			l.replace([...]time.Duration{Calls: callGrace, Pushes: drainTimeout}[l.kind])
+			return
+		}
+	}
+}
+
+// watchRelay replaces a spliced link for pushes when its relay no longer reaches the peer.
+// The monitor notices that only while calls take the same relay.
+func (l *Link) watchRelay() {
+	p, n := l.pool, l.peer
+	for await.Sleep(l.ctx, p.Heartbeat) {
+		p.mu.RLock()
+		calls := n.current[Calls]
+		monitored := calls != nil && calls.isOpen() && calls.Via == l.Via
+		p.mu.RUnlock()
+		ep, err := p.Directory.Lookup(n.name, ServiceCalls)
+		if monitored || err != nil || l.users.IsShut() {
+			continue
+		}
+		if conn, err := p.dialThrough(l.ctx, l.Via, Calls, n.name, ep); err == nil {
+			conn.Close()
+		} else if l.ctx.Err() == nil {
+			p.NoteRelay(l.Via, n.name, false)
+			l.replace(p.Heartbeat)
+		}
+	}
+}

@@ -1,0 +1,149 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"sync"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+const (
+	// MaxSplices is how many connections a node relays at once. One sender may have an eighth.
+	MaxSplices = 256
+
+	minChunk, maxChunk = 512, 64 << 10 // a reserved topic takes 1 KiB beyond any MaxMessage
+)
+
+// spliceChunk returns the size of frames, given the other side's limit.
+func (p *Pool) spliceChunk(other uint32) uint32 {
+	return max(minChunk, min(other, uint32(p.MaxMessage), maxChunk))
+}
+
+// Splice is the relay's side of one inbound connection. The zero value is not open.
+// It copies bytes between the sender's frames and a TCP connection to the receiver.
+type Splice struct {
+	// Pool.mu guards these.
+	from string // "": not opened
+	conn net.Conn
+	buf  []byte
+
+	reading sync.Mutex // for the content of buf
+}
+
+var errSpliceState = errors.New("the frame does not fit the state of the splice")
+
+// ServeSplice executes a frame of the node from, and returns the encoded answer.
+// ctx is that of the inbound connection; the splice ends with it.
+func (p *Pool) ServeSplice(ctx context.Context, s *Splice, from string, f codec.SpliceFrame) (_ []byte, err error) {
+	p.mu.RLock()
+	conn, buf := s.conn, s.buf
+	p.mu.RUnlock()
+	answer := codec.SpliceFrame{Op: f.Op}
+	switch {
+	case f.Opens():
+		answer.Chunk, err = p.spliceChunk(f.Chunk), p.openSplice(ctx, s, from, f)
+	case conn == nil:
+		err = errSpliceState
+	case f.Op == codec.SpliceWrite:
+		_, err = conn.Write(f.Data)
+	case f.Op == codec.SpliceEnd:
+		if half, ok := conn.(interface{ CloseWrite() error }); ok {
+			err = half.CloseWrite()
+		}
+	case s.reading.TryLock():
+		defer s.reading.Unlock()
+		n, _ := conn.Read(buf) // no data means the end
+		answer.Data = buf[:n]
+	default:
+		err = errSpliceState
+	}
+	return answer.Append(nil), err
+}
+
+// openSplice dials a member's mailbox, and never an address that the sender names.
+func (p *Pool) openSplice(ctx context.Context, s *Splice, from string, f codec.SpliceFrame) error {
+	node, kind := string(f.Data), Kind(f.Op-codec.SpliceCalls)
+	ep, err := p.Directory.Lookup(node, kind.service())
+	switch {
+	case !p.Relay:
+		return errors.New("relaying is turned off")
+	case node == p.name || node == from:
+		return errors.New("it is for the relay itself, or for the sender")
+	case err != nil:
+		return err
+	case ep.Instance != f.Instance:
+		return ErrReplaced
+	}
+	if err := p.admitSplice(s, from); err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { p.closeSplices(func(other *Splice) bool { return other == s }) })
+	// A member can advertise the port of another program. Only a mailbox passes this node's own handshake.
+	probe, err := p.handshake(ctx, kind, node, ep, p.SP)
+	if err != nil {
+		return err
+	}
+	probe.Close()
+	conn, err := p.dialTCP(ctx, ep.URL)
+	if err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, wanted := p.splices[s]; !wanted {
+		conn.Close()
+		return ErrClosed
+	}
+	s.conn, s.buf = conn, make([]byte, p.spliceChunk(f.Chunk))
+	return nil
+}
+
+func (p *Pool) admitSplice(s *Splice, from string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	own := 0
+	for other := range p.splices {
+		if other.from == from {
+			own++
+		}
+	}
+	switch {
+	case s.from != "":
+		return errSpliceState
+	case p.draining.Load() || p.IsClosing():
+		return ErrClosed
+	case len(p.splices) >= MaxSplices || own >= MaxSplices/8:
+		return fmt.Errorf("%w: %d connections are being relayed, %d of them for %s", ErrBusy, len(p.splices), own, from)
+	}
+	s.from, p.splices[s] = from, struct{}{}
+	return nil
+}
+
+func (p *Pool) dialTCP(ctx context.Context, url string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, DialTimeout)
+	defer cancel()
+	_, address, _ := strings.Cut(url, "://")
+	if p.Network != nil {
+		return p.Network.DialContext(ctx, address)
+	}
+	return new(net.Dialer).DialContext(ctx, "tcp", address)
+}
+
+// CloseSplices ends the connections that this node relays.
+func (p *Pool) CloseSplices() { p.closeSplices(func(*Splice) bool { return true }) }
+
+func (p *Pool) closeSplices(chosen func(*Splice) bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for s := range p.splices {
+		if chosen(s) {
+			if delete(p.splices, s); s.conn != nil {
+				s.conn.Close()
+			}
+		}
+	}
+}

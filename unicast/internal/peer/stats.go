@@ -1,0 +1,68 @@
+package peer
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// Counters are a Pool's events; see unicast.Stats.
+type Counters struct {
+	Dials, DialFailures, Evictions, IdleClosed, Lost     atomic.Uint64
+	Heartbeats, Unresponsive, SilentLinks, CancelsUnsent atomic.Uint64
+}
+
+// Usage is the state of a Pool.
+type Usage struct {
+	Connections, Splices int
+	Queued, QueuedBytes  int     // unwritten pushes
+	MostCalls, MostBytes int     // of the fullest connection
+	Pushed, PushedBytes  uint64  // by TryPush, since the start
+	Peers                []State // those that are connected or unresponsive
+}
+
+// State describes one peer; see unicast.PeerStats.
+type State struct {
+	Node                string
+	Connections         int
+	Heard, Unresponsive time.Time
+}
+
+// Usage returns the current state.
+func (p *Pool) Usage() Usage {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	u := p.closed
+	u.Splices = len(p.splices)
+	for _, n := range p.peers {
+		s := State{Node: n.name, Unresponsive: n.silent}
+		for _, l := range n.links {
+			if !l.isOpen() {
+				continue
+			}
+			s.Connections++
+			if l.kind == Pushes {
+				messages, size := l.out.Queued()
+				u.Queued, u.QueuedBytes, u.MostBytes = u.Queued+messages, u.QueuedBytes+size, max(u.MostBytes, size)
+				u.addPushed(l)
+				continue
+			}
+			conn := l.Conn.Stats()
+			u.MostCalls = max(u.MostCalls, conn.Handling)
+			if conn.MessagesIn > 0 && l.Conn.LastRead().After(s.Heard) {
+				s.Heard = l.Conn.LastRead()
+			}
+		}
+		if c := n.carried; c != nil {
+			u.Queued, u.QueuedBytes = u.Queued+len(c.pushes), u.QueuedBytes+c.bytes
+		}
+		if u.Connections += s.Connections; s.Connections > 0 || !n.silent.IsZero() {
+			u.Peers = append(u.Peers, s)
+		}
+	}
+	return u
+}
+
+func (u *Usage) addPushed(l *Link) {
+	messages, size := l.out.Offered()
+	u.Pushed, u.PushedBytes = u.Pushed+messages, u.PushedBytes+size
+}

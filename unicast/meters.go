@@ -1,0 +1,53 @@
+package unicast
+
+import (
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// timings are the durations of users' calls and handlers, by codec.Kind.
+type timings struct {
+	calls, handlers [codec.KindPing + 1]meter.Histogram
+}
+
+// Timings returns the durations of calls and of handlers for one kind of message, without
+// reserved topics. Timing begins with the first call of Timings. Calls of Push are not timed.
+// It is for Parley's own packages.
+func (m *Messenger) Timings(kind codec.Kind) (calls, handlers meter.Reading) {
+	return m.timings.calls[kind].Read(), m.timings.handlers[kind].Read()
+}
+
+// Usage returns the limits at which the Messenger makes callers wait, or rejects work. A limit
+// for each peer or endpoint shows the fullest one.
+// It is for Parley's own packages.
+func (m *Messenger) Usage() []meter.Limit {
+	u := m.pool.Usage()
+	var incoming, handshakes int
+	for _, e := range m.listeners {
+		s := e.Stats()
+		incoming, handshakes = max(incoming, s.Pipes), max(handshakes, s.Pending)
+	}
+	_, accepted := m.accepted.queued()
+	m.streams.mu.Lock()
+	streams, windows := len(m.streams.live), m.streams.granted
+	m.streams.mu.Unlock()
+	return []meter.Limit{
+		meter.Count("outgoing_connections", u.Connections, m.cfg.MaxConnections, "Config.Mail.MaxConnections"),
+		meter.Count("incoming_connections", incoming, maxIncoming, ""),
+		meter.Count("relayed_connections", u.Splices, peer.MaxSplices, ""),
+		meter.Count("handshakes", handshakes, maxHandshakes, ""),
+		meter.Count("calls_per_peer", min(u.MostCalls, m.cfg.InFlight), m.cfg.InFlight, "Config.Mail.InFlight"),
+		meter.Bytes("push_queue_bytes", u.MostBytes, m.cfg.QueueBytes, "Config.Mail.QueueBytes"),
+		meter.Bytes("accepted_bytes", int64(accepted), acceptedInAll*int64(m.cfg.QueueBytes), "Config.Mail.QueueBytes"),
+		meter.Count("plain_messages", max(len(m.plainRequests), len(m.plainPushes)), m.cfg.InFlight, "Config.Mail.InFlight"),
+		meter.Count("streams", streams, m.cfg.MaxStreams, "Config.Mail.MaxStreams"),
+		meter.Bytes("stream_window_bytes", windows, m.cfg.StreamBytes-m.streams.room.Max, "Config.Mail.StreamBytes"),
+	}
+}
+
+// Limits of each endpoint.
+const (
+	maxIncoming   = 4096 // one for each member of the largest cluster
+	maxHandshakes = 128
+)

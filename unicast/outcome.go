@@ -1,0 +1,96 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// notAnswered says what an error of RequestConn.Do means.
+func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Time, err error) ([]byte, *Error, retryClass) {
+	text := err
+	if cause := l.Err(); cause != nil && ctx.Err() == nil && !errors.Is(err, cause) {
+		text = fmt.Errorf("%w: %w", cause, err) // that is why the connection ended
+	}
+	f := final
+	switch {
+	case errors.Is(err, sp.ErrConnectionLost): // first: whatever ended it, the message was out
+		l.Retire(nil) // it may not have been noticed yet
+		f = lost
+	case errors.Is(err, sp.ErrTooLarge):
+		return nil, notDelivered(l.Endpoint.URL, text), final
+	case errors.Is(err, sp.ErrNotSent):
+		if ctx.Err() == nil {
+			l.Retire(sp.ErrConnectionLost)
+			f = notSent
+		}
+		return nil, notDelivered(l.Endpoint.URL, text), f
+	case errors.Is(ctx.Err(), context.DeadlineExceeded) && !l.Conn.LastRead().After(begun):
+		l.Suspect(time.Since(begun))
+	}
+	return nil, &Error{URL: l.Endpoint.URL, Outcome: Unknown, Err: text}, f
+}
+
+// outcome says what reply tells about the message env.
+func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
+	if reply.Status == codec.StatusOK {
+		return reply.Body, nil
+	}
+	if refused := rejections[reply.Status]; refused != nil {
+		if strings.Contains(reply.Text, refused.Error()) {
+			return nil, notDelivered("", &refusal{reply.Text, refused})
+		}
+		return nil, notDelivered("", withText(refused, reply.Text))
+	}
+	remote := &RemoteError{Node: env.To, Topic: env.Topic, Text: reply.Text, Panic: reply.Status == codec.StatusHandlerPanic}
+	switch reply.Status {
+	case noReply: // only from this node itself
+		return nil, &Error{Outcome: Unknown, Err: errKeyRunning}
+	case codec.StatusForgotten:
+		return nil, &Error{Outcome: Unknown, Err: ErrForgotten}
+	case codec.StatusHandlerError:
+		remote = handlerError(env.To, env.Topic, reply.Text)
+	case codec.StatusTimeout:
+		remote.cause = context.DeadlineExceeded
+	}
+	return nil, &Error{Outcome: Handled, Err: remote}
+}
+
+// rejections are the causes for the statuses that mean NotDelivered.
+var rejections = map[codec.Status]error{
+	codec.StatusNoHandler: ErrNoListener,
+	codec.StatusBusy:      ErrBusy,
+	codec.StatusWrongNode: ErrWrongNode,
+	codec.StatusClosing:   ErrClosing,
+	codec.StatusMalformed: ErrNotUnderstood,
+	codec.StatusUnproven:  ErrIdentity,
+	codec.StatusForbidden: ErrForbidden,
+}
+
+// withText adds the peer's text to err, if there is one.
+func withText(err error, text string) error {
+	if text == "" {
+		return err
+	}
+	return fmt.Errorf("%w: %s", err, text)
+}
+
+// refusal is a rejection with the peer's text.
+type refusal struct {
+	text string
+	err  error
+}
+
+func (r *refusal) Error() string { return r.text }
+
+func (r *refusal) Unwrap() error { return r.err }
+
+func notDelivered(url string, err error) *Error {
+	return &Error{URL: url, Outcome: NotDelivered, Err: err}
+}

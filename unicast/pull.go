@@ -1,0 +1,154 @@
+package unicast
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// onPush handles a message at the endpoint for pushes. Package sp calls it one at a time for each connection.
+func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
+	s := sessionOf(&in)
+	r, rules := s.pushRoute(in.Body), m.rules()
+	if r != nil && r.rules == rules && ctx.Err() == nil && m.order.begin(ctx, s, &r.env, &in) { // the fast way
+		defer s.lane.end()
+		m.handleRun(ctx, s, r, &in)
+		return
+	}
+	var env codec.Envelope
+	err := m.readPush(s, r, &env, &in)
+	if err == nil && m.isControl(&env) && env.Topic == peer.HelloTopic {
+		s.hello(&env, &in)
+		return
+	}
+	if err == nil && (env.Kind != codec.KindPush || isJob(&env)) {
+		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
+	}
+	if err != nil {
+		m.countUnread(in.Remote, err)
+		return
+	}
+	if status, text := m.prove(&env, &in); status != codec.StatusOK {
+		m.notHandled(&env, status, text)
+		return
+	}
+	m.noteRelay(s, &in)
+	if !m.order.begin(ctx, s, &env, &in) {
+		m.overtaken(&env)
+		return
+	}
+	defer s.lane.end()
+	if r != nil {
+		env.ID = codec.NewID(env.ID.Instance(), s.base+s.shorts)
+	}
+	if r != nil && m.isReceiver(&env) && ctx.Err() == nil {
+		m.resolve(r, &in, rules)
+		m.handleRun(ctx, s, r, &in)
+	} else if status, text, _ := m.receive(ctx, &env, &in); status != codec.StatusOK && status != noReply {
+		m.notHandled(&env, status, text)
+	}
+}
+
+// pushRoute counts a short frame and returns its route. It returns nil for any other frame.
+func (s *session) pushRoute(frame []byte) *knownRoute {
+	index, _, ok := codec.ParseShort(frame)
+	if !ok || int(index) >= len(s.pushes) || s.pushes[index] == nil {
+		return nil
+	}
+	s.shorts++
+	return s.pushes[index]
+}
+
+// readPush decodes an envelope, a definition or a short frame of r. A short frame gets the id of its
+// definition, by which the sender's connections are ordered.
+func (m *Messenger) readPush(s *session, r *knownRoute, env *codec.Envelope, in *sp.Inbound) error {
+	if r != nil {
+		*env = r.env
+		_, env.Body, _ = codec.ParseShort(in.Body)
+		return m.checkSize(env.Body)
+	}
+	d, defines := codec.ParseDefinition(in.Body)
+	if !defines {
+		return m.read(env, in)
+	}
+	if err := m.parser.Envelope(env, d.Envelope, codec.MaxBody); err != nil {
+		return err
+	}
+	if reservedTopic(env.Topic) || !env.Headers.IsZero() {
+		return errors.New("a definition has headers or a reserved topic")
+	}
+	for len(s.pushes) <= int(d.Index) {
+		s.pushes = append(s.pushes, nil)
+	}
+	s.base, s.pushes[d.Index] = d.Base, &knownRoute{env: *env}
+	s.pushes[d.Index].env.Body = nil
+	return m.checkSize(env.Body) // the index stays defined for smaller pushes
+}
+
+func (m *Messenger) checkSize(body []byte) error {
+	if len(body) > m.cfg.MaxMessage {
+		return &codec.LimitError{What: "body", Size: len(body), Limit: m.cfg.MaxMessage}
+	}
+	return nil
+}
+
+// maxPushRun is how many pushes share one update of the counters.
+const maxPushRun = 64
+
+// handleRun handles a short frame of r, and those of its topic that have arrived right behind it.
+// Short frames are numbered by their position and never resent, so they need no check for copies.
+func (m *Messenger) handleRun(ctx context.Context, s *session, r *knownRoute, in *sp.Inbound) {
+	var received, size, handled uint64
+	returned := false
+	m.noteHandler()
+	m.handling.Add(1)
+	defer func() {
+		c := &m.counters.kinds[codec.KindPush]
+		c.received.Add(received)
+		c.bytesReceived.Add(size)
+		c.became[codec.StatusOK].Add(handled)
+		m.handling.Add(-1)
+		if !returned {
+			m.notHandled(&r.env, m.countResult(&r.env, codec.StatusHandlerPanic), m.reportPanic(&r.env, in, recover()))
+		}
+	}()
+	head, timing := [2]byte(in.Body), &m.timings.handlers[codec.KindPush]
+	msg, id := r.msg, codec.NewID(r.env.ID.Instance(), s.base+s.shorts)
+	for ; ; s.shorts++ {
+		_, body, _ := codec.ParseShort(in.Body)
+		if len(body) > m.cfg.MaxMessage {
+			m.countUnread(in.Remote, m.checkSize(body))
+			break
+		}
+		received, size = received+1, size+uint64(len(body))
+		if !r.borrows {
+			body = s.own(in, body)
+		}
+		msg.ID, msg.Body = id, body
+		binary.BigEndian.PutUint64(id[8:], s.base+s.shorts+1) // early: copying it right after this store would stall
+		span := timing.Start(s.shorts)
+		_, err := r.handle(ctx, msg)
+		if timing.Stop(span); err == nil {
+			handled++
+		} else {
+			m.notHandled(&r.env, m.countResult(&r.env, statusOf(ctx, &r.env, err)), errorText(err))
+		}
+		if received == maxPushRun || r.rules != m.rules() || !in.Next(head) {
+			break
+		}
+	}
+	returned = true
+}
+
+// notHandled counts and logs a push that failed or was rejected. Its sender is not told.
+func (m *Messenger) notHandled(env *codec.Envelope, s codec.Status, text string) {
+	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.became(s) })
+	m.quiet.Warn("push was not handled", slog.String("peer", env.From),
+		slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
+}

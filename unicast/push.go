@@ -1,0 +1,81 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// Push queues a one-way message for node. It returns when the message is queued, not when it arrives.
+//
+// While Config.QueueBytes are queued for node, Push waits until ctx ends. It does not wait for a
+// node that is gone, nor beyond one failed dial and one round of relays.
+// Its errors are the local ones of [Messenger.Send],
+// and all mean NotDelivered.
+//
+// A goroutine's pushes to one node are handled in order. After a broken connection the pushes that
+// were not wholly written go first on the next one. An idle or evicted connection is replaced once
+// its pushes are handled, or after 5 s.
+//
+// Queued pushes are lost if the node is gone or has restarted, or if none can be written for
+// Config.IdleTimeout. Both nodes count and log the pushes that they lose or reject.
+// Pushes already written to a connection that breaks may be lost unnoticed.
+func (m *Messenger) Push(ctx context.Context, node, topic string, body []byte) error {
+	if len(body) <= m.cfg.MaxMessage && !m.calls.IsShut() && ctx.Err() == nil && codec.HeadersFrom(ctx).IsZero() && m.pool.TryPush(node, topic, body) {
+		return nil
+	}
+	_, err := m.callChecked(ctx, codec.KindPush, node, topic, body, nil, nil)
+	return err
+}
+
+// pushAttempts bounds the attempts of a push whose connections break before it is queued.
+const pushAttempts = 3
+
+// push queues env on the connection to its node.
+func (m *Messenger) push(c *call, env *codec.Envelope) (failure *Error) {
+	for range pushAttempts {
+		if !env.Headers.IsZero() {
+			if _, f := m.pool.Protocol(c.ctx, env.To); f != nil {
+				return notDelivered(f.URL, f.Err)
+			}
+		}
+		l, unreachable := m.connect(c.ctx, peer.Pushes, env.To, peer.NextDial)
+		if unreachable != nil {
+			return unreachable
+		}
+		var class retryClass
+		failure, class = m.pushOn(c, l, env)
+		if l.Release(); class != notSent {
+			break
+		}
+	}
+	return failure
+}
+
+func (m *Messenger) pushOn(c *call, l *peer.Link, env *codec.Envelope) (*Error, retryClass) {
+	if !env.Headers.IsZero() {
+		switch l.KnownProtocol() {
+		case 0: // another instance was asked
+			return notDelivered(l.Endpoint.URL, peer.ErrReplaced), notSent
+		case 1:
+			env = m.withoutHeaders(env)
+		}
+	}
+	err := l.Push(c.ctx, env, &c.encoder)
+	switch {
+	case err == nil:
+		if l.Via != "" {
+			m.counters.relayed.Add(1)
+		}
+		return nil, final
+	case c.ctx.Err() != nil:
+		err = peer.Busy(c.ctx, m.cfg.QueueBytes, "bytes of pushes queued")
+	case errors.Is(err, sp.ErrNotSent) && !errors.Is(err, sp.ErrTooLarge):
+		l.Retire(sp.ErrConnectionLost)
+		return notDelivered(l.Endpoint.URL, err), notSent
+	}
+	return notDelivered(l.Endpoint.URL, err), final
+}

@@ -1,0 +1,120 @@
+package unicast
+
+import (
+	"net"
+	"slices"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/once"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/wait"
+)
+
+// session is the state of one inbound connection.
+type session struct {
+	relayed atomic.Pointer[net.Addr] // a passedOn, if a relay splices the connection
+	splice  peer.Splice              // if this node is the relay
+
+	// Only the goroutine that reads the connection uses these. If another takes over from a slow
+	// handler, it runs no call inline until that handler has returned.
+	calls    []*knownRoute
+	run      once.Run      // of the call at its handler
+	contexts []wait.Lazy   // for the next calls
+	pushes   []*knownRoute // by the index of their short frames
+	lane     *lane
+	base     uint64 // see codec.Definition
+	shorts   uint64 // short frames so far
+	block    []byte // see own
+}
+
+func sessionOf(in *sp.Inbound) *session {
+	v := in.Session()
+	if v == nil {
+		return new(session)
+	}
+	if s, ok := v.Load().(*session); ok {
+		return s
+	}
+	v.CompareAndSwap(nil, new(session))
+	return v.Load().(*session)
+}
+
+// knownRoute is what a connection's messages of one kind and topic have in common. While its rules are
+// in force, they need no check of certificate, policy or receiver, and no search for their handler.
+type knownRoute struct {
+	template codec.Template // of calls
+	rules    rules          // zero: it was not checked
+	handle   HandlerFunc
+	borrows  bool           // see Borrow
+	msg      Message        // without id and body
+	env      codec.Envelope // of the first message, without its body
+}
+
+// rules identify the state of the Muxes, and that of the policy and the revocations.
+type rules struct {
+	muxes    uint64
+	identity <-chan struct{}
+}
+
+func (m *Messenger) rules() rules {
+	r := rules{muxes: 1 + routeChanges.Load()}
+	if id := m.cfg.identity; id != nil {
+		r.identity = id.Changed()
+	}
+	return r
+}
+
+// maxCallRoutes bounds the search in onRequest. Calls to further topics take the general way.
+const maxCallRoutes = 16
+
+// addCallRoute opens the fast way for calls like env. The general way has checked its sender's
+// certificate, the policy and the receiver, and has handled it.
+func (m *Messenger) addCallRoute(s *session, env *codec.Envelope, in *sp.Inbound, checked rules) {
+	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || env.Extras != (codec.Extras{}) || !env.Headers.IsZero() || s.relayed.Load() != nil {
+		return
+	}
+	s.calls = slices.DeleteFunc(s.calls, func(r *knownRoute) bool {
+		return r.rules != checked || r.env.Kind == env.Kind && r.env.Topic == env.Topic
+	})
+	if len(s.calls) < maxCallRoutes {
+		r := &knownRoute{env: *env}
+		r.template, _ = codec.NewTemplate(*env) // it has been decoded
+		m.resolve(r, in, checked)
+		s.calls = append(s.calls, r)
+	}
+}
+
+// resolve completes r, whose message has passed all checks since checked was read.
+func (m *Messenger) resolve(r *knownRoute, in *sp.Inbound, checked rules) {
+	r.env.Body = nil
+	if r.msg.fill(&r.env, in); r.msg.Via == "" { // the general way counts relayed messages
+		r.rules = checked
+	}
+	h, borrows := find(m.handler, r.env.Topic)
+	f, isFunc := h.(HandlerFunc) // calling it directly saves a copy of each Message
+	if !isFunc {
+		f = h.Handle
+	}
+	r.handle, r.borrows = f, borrows
+}
+
+// find returns the handler to call for topic, and whether it borrows bodies.
+// It stops at a Mux that has middleware, or no route.
+func find(h Handler, topic string) (found Handler, borrows bool) {
+	for {
+		switch x := h.(type) {
+		case *Mux:
+			next := x.handlers.find(topic)
+			if next == nil || x.handlers.middleware.Load() != nil {
+				return x, borrows
+			}
+			h = next
+		case borrowed:
+			h, borrows = x.Handler, true
+		default:
+			return h, borrows
+		}
+	}
+}

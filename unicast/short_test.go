@@ -1,0 +1,245 @@
+package unicast_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// learn makes m ask for the protocol of node2, so that its pushes are short from the second on.
+func learn(t *testing.T, m *unicast.Messenger) {
+	t.Helper()
+	if _, err := m.ReadsHeaders(within(t), "node2"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func push(t *testing.T, m *unicast.Messenger, topic string, bodies ...string) {
+	t.Helper()
+	for _, body := range bodies {
+		if err := m.Push(t.Context(), "node2", topic, []byte(body)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestShortFramesAreNegotiated(t *testing.T) {
+	for short, cfg := range map[bool]unicast.Config{true: {}, false: unicast.Level1(unicast.Config{})} {
+		runSimulated(t, fmt.Sprint(short), func(t *testing.T) {
+			const n = 3000
+			w, came := newWorld(), make(chan unicast.Message, n)
+			there, m := w.listen(t, "node2", noted(came), cfg), w.listen(t, "node1", nil, unicast.Config{})
+			topic := func(i int) string { return fmt.Sprint(i / 10) } // more topics than indexes
+			for i := range n {
+				if push(t, m, topic(i), fmt.Sprintf("%04d", i)); i == 100 {
+					time.Sleep(time.Second)
+				}
+			}
+			time.Sleep(time.Second)
+			ids := make(map[codec.ID]bool)
+			for i := range n {
+				got := testwait.Receive(t, "a push", came)
+				if string(got.Body) != fmt.Sprintf("%04d", i) || got.Topic != topic(i) || got.From != "node1" || ids[got.ID] {
+					t.Fatalf("push %d is %+v", i, got)
+				}
+				ids[got.ID] = true
+				_ = append(got.Body, "must not reach the next body"...)
+			}
+			out, in := m.Stats().Push, there.Stats()
+			if out.OK != n || out.BytesSent != 4*n || in.Push.Handled != n || in.Push.BytesReceived != 4*n || (in.PullListener.BytesIn < 30*n) != short {
+				t.Errorf("sent %+v\nreceived %+v in %d bytes", out, in.Push, in.PullListener.BytesIn)
+			}
+		})
+	}
+}
+
+// What happens to one push of a run leaves the others alone.
+func TestRunOfPushes(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w, mux := newWorld(), unicast.NewMux()
+		mux.Func("t", func(_ context.Context, m unicast.Message) ([]byte, error) {
+			switch string(m.Body) {
+			case "pause":
+				time.Sleep(time.Second)
+			case "panic":
+				panic("no")
+			case "exit":
+				runtime.Goexit()
+			case "fail":
+				return nil, errors.New("no")
+			case "unroute":
+				mux.Unroute("t")
+			}
+			return nil, nil
+		})
+		there, m := w.listen(t, "node2", mux, unicast.Config{MaxMessage: 8}), w.listen(t, "node1", nil, unicast.Config{})
+		learn(t, m)
+		push(t, m, "t", "too large", "pause", "", "panic", "", "exit", "", "fail", "too large", "", "unroute", "")
+		time.Sleep(2 * time.Second)
+		s := there.Stats()
+		if p := s.Push; p.Handled != 6 || p.HandlerPanics != 2 || p.HandlerErrors != 1 || p.NoListener != 1 || p.Received != 10 || s.NotUnderstood != 2 || s.Handling != 0 {
+			t.Errorf("%+v, %d not understood, %d running", p, s.NotUnderstood, s.Handling)
+		}
+	})
+}
+
+// A cached target changes no result of Push.
+func TestCachedPushesFailAlike(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", echo, unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{MaxMessage: 8})
+		learn(t, m)
+		push(t, m, "t", "", "")
+		over, cancel := context.WithCancel(t.Context())
+		cancel()
+		wantFailure(t, m.Push(over, "node2", "t", nil), unicast.NotDelivered, context.Canceled)
+		wantFailure(t, m.Push(t.Context(), "node2", "t", make([]byte, 9)), unicast.NotDelivered)
+		wantFailure(t, m.Push(t.Context(), "node2", "\x00", nil), unicast.NotDelivered)
+		w.change("node2", func(p *place) { p.err = errLeft })
+		wantFailure(t, m.Push(t.Context(), "node2", "t", nil), unicast.NotDelivered, errLeft)
+
+		there := w.listen(t, "node2", echo, unicast.Config{})
+		learn(t, m)
+		push(t, m, "t", "", "", "")
+		if err := m.Shutdown(within(t)); err != nil {
+			t.Error(err)
+		}
+		wantFailure(t, m.Push(t.Context(), "node2", "t", nil), unicast.NotDelivered, unicast.ErrClosed)
+		testwait.For(t, "the pushes", func() bool { return there.Stats().Push.Handled == 3 })
+	})
+}
+
+// Unwritten short frames go over the next connection, in order, with their topics and new ids.
+func TestCarriedPushIsNotOvertaken(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w, came := newWorld(), make(chan unicast.Message, 10_000)
+		there := w.listen(t, "node2", noted(came), unicast.Config{})
+		dir := wall(t, w.node("node1"))
+		dir.fall()
+		m := listen(t, dir, nil, unicast.Config{})
+		learn(t, m)
+		n, way := 0, dir.ways[unicast.ServicePull]
+		for ; m.Stats().PushesQueued < 100; n++ {
+			push(t, m, fmt.Sprint(n%3), fmt.Sprintf("%4000d", n))
+			if time.Sleep(time.Millisecond); n == 10 {
+				way.pause()
+			}
+		}
+		way.kill()
+		way.resume()
+		ids := make(map[codec.ID]bool)
+		for last := -1; last < n-1; {
+			got := testwait.Receive(t, "a push", came)
+			i, _ := strconv.Atoi(strings.TrimSpace(string(got.Body)))
+			if i <= last || i > n-50 && i != last+1 || got.Topic != fmt.Sprint(i%3) || ids[got.ID] {
+				t.Fatalf("push %d of %d on topic %s follows %d", i, n, got.Topic, last)
+			}
+			last, ids[got.ID] = i, true
+		}
+		if s := there.Stats().Push; s.Overtaken+s.Duplicates > 0 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestBlockedLogHoldsUpNoCall(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		unread, log := io.Pipe()
+		defer unread.Close()
+		w := newWorld()
+		w.listen(t, "node2", newBlock(), unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{QueueBytes: 64 << 10, Logger: slog.New(slog.NewTextHandler(log, nil))})
+		fill(t, m, "node2", 16<<10)
+		w.listen(t, "node2", echo, unicast.Config{}) // the queued pushes are lost, and logged
+		if err := errors.Join(m.Push(t.Context(), "node2", "", nil), m.Send(t.Context(), "node2", "", nil)); err != nil || m.Stats().PushesLost.NodeGone == 0 {
+			t.Error(err, m.Stats().PushesLost)
+		}
+	})
+}
+
+func TestRequestInto(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", unicast.Borrow(echo), unicast.Config{})
+		m := w.listen(t, "node1", echo, unicast.Config{})
+		reply := []byte("kept")
+		for i, size := range []int{0, 5, 5, 100_000, 100_000, 5} {
+			for _, node := range []string{"node2", "node1"} {
+				body := bytes.Repeat([]byte{byte(i)}, size)
+				var err error
+				if reply, err = m.RequestInto(within(t), node, "", body, reply[:4]); err != nil || string(reply) != "kept"+string(body) {
+					t.Fatalf("%d bytes from %s became %d: %v", size, node, len(reply), err)
+				}
+			}
+		}
+	})
+}
+
+// A call that begins on the fast way is retried and reported like any other.
+func TestPreparedCallsFailAlike(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		var handled atomic.Int32
+		h := on(func(_ context.Context, m unicast.Message) ([]byte, error) {
+			handled.Add(1)
+			d, err := time.ParseDuration(string(m.Body))
+			time.Sleep(d)
+			return m.Body, err
+		})
+		w.listen(t, "node2", h, unicast.Config{})
+		way := newProxy(t, tcp(w.url("node2", unicast.ServiceRep)))
+		w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + way.addr })
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		second := func(body string) error {
+			m.Send(t.Context(), "node2", "t", []byte("0s"))
+			defer time.AfterFunc(time.Second, way.kill).Stop()
+			reply, err := m.Request(t.Context(), "node2", "t", []byte(body))
+			if err == nil && string(reply) != body {
+				t.Errorf("the reply is %q", reply)
+			}
+			return err
+		}
+		wantFailure(t, second("no duration"), unicast.Handled)
+		if err := second("2s"); err != nil {
+			t.Error(err)
+		}
+		begun := time.Now()
+		wantFailure(t, second("11s"), unicast.Unknown, context.DeadlineExceeded)
+		if took := time.Since(begun); took > 10100*time.Millisecond || handled.Load() != 6 {
+			t.Errorf("%d calls were handled; the last took %v", handled.Load(), took)
+		}
+		if s := m.Stats(); s.Request.Sent != 3 || s.Request.Resent != 2 || s.InFlight != 0 {
+			t.Errorf("%+v", s.Request)
+		}
+	})
+}
+
+func TestShutdownReportsUnreadPushes(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		there := w.listen(t, "node2", on(func(context.Context, unicast.Message) ([]byte, error) {
+			time.Sleep(500 * time.Millisecond)
+			return nil, nil
+		}), unicast.Config{})
+		push(t, w.listen(t, "node1", nil, unicast.Config{}), "", slices.Repeat([]string{strings.Repeat("x", 8<<10)}, 50)...)
+		time.Sleep(time.Second)
+		if err := there.Shutdown(within(t)); !errors.Is(err, unicast.ErrPushesLost) {
+			t.Errorf("%v after %d pushes", err, there.Stats().Push.Handled)
+		}
+	})
+}

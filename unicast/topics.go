@@ -1,0 +1,146 @@
+package unicast
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// TopicChecker is a [Handler] that can tell beforehand whether it has a listener for a topic.
+// A Messenger asks it before acknowledging an [Accepted] message or a push to a group.
+// For a group it prefers an optional method CheckGroupTopic(group, topic string) error.
+type TopicChecker interface {
+	// CheckTopic returns nil if there is a listener. Otherwise the message is rejected with
+	// ErrNoListener and the error's text. It is called concurrently and must not block.
+	CheckTopic(topic string) error
+}
+
+type groupTopicChecker interface {
+	CheckGroupTopic(group, topic string) error
+}
+
+// destination returns the handler that topic leads to, past muxes, middleware and wrappers.
+// Its error says that there is no listener.
+func destination(h Handler, group, topic string) (Handler, error) {
+	for h != nil {
+		if checker, ok := h.(groupTopicChecker); ok && group != "" {
+			if err := checker.CheckGroupTopic(group, topic); err != nil {
+				return nil, err
+			}
+		} else if checker, ok := h.(TopicChecker); ok {
+			if err := checker.CheckTopic(topic); err != nil {
+				return nil, err
+			}
+		}
+		switch x := h.(type) {
+		case *Mux:
+			if h = x.handlers.find(topic); h == nil {
+				return nil, x.handlers.noRoute(topic)
+			}
+		case wrapper:
+			h = x.Unwrap()
+		default:
+			return h, nil
+		}
+	}
+	return nil, noListener(topic)
+}
+
+// checkTopic returns the handler that env would reach, or the answer that rejects env.
+func (m *Messenger) checkTopic(env *codec.Envelope, in *sp.Inbound) (h Handler, s codec.Status, text string) {
+	defer func() {
+		if v := recover(); v != nil {
+			s, text = codec.StatusNoHandler, fmt.Sprint("CheckTopic panicked: ", v)
+			m.quiet.Error("handler panicked", slog.String("topic", env.Topic), slog.String("err", text))
+		}
+	}()
+	h, err := destination(m.handler, env.Extras.Job.Group, env.Topic)
+	if err != nil {
+		return nil, codec.StatusNoHandler, err.Error() + m.topicHint(err, env.Kind.String(), in)
+	}
+	return h, codec.StatusOK, ""
+}
+
+func noListener(topic string) error { return fmt.Errorf("%w on topic %q", ErrNoListener, topic) }
+
+// noRouteError is the ErrNoListener of a Mux.
+type noRouteError struct {
+	error
+	topic    string
+	patterns func() []string
+}
+
+func (e *noRouteError) Unwrap() error { return e.error }
+
+// maxNearTopics is how many patterns a rejection suggests.
+const maxNearTopics = 3
+
+// topicHint returns what to append to err for a caller that missed the routes of a Mux.
+// It names only patterns that the policy lets that caller use.
+func (m *Messenger) topicHint(err error, kind string, in *sp.Inbound) string {
+	miss, ok := errors.AsType[*noRouteError](err)
+	if !ok {
+		return ""
+	}
+	var near []string
+	for _, pattern := range miss.patterns() {
+		prefix, foreign := cutForeignWildcard(pattern)
+		foreign = foreign && strings.HasPrefix(miss.topic, prefix)
+		if !foreign && !isNear(miss.topic, pattern) || in != nil && !m.allows(in.Peer, kind, pattern) {
+			continue
+		}
+		if foreign {
+			return fmt.Sprintf("; the route %q matches only itself, the receiver needs %q", pattern, prefix+"*")
+		}
+		near = append(near, pattern)
+	}
+	if len(near) == 0 {
+		return ""
+	}
+	if i := slices.Index(near, nearest.Word(miss.topic, near)); i > 0 {
+		near[0], near[i] = near[i], near[0]
+	}
+	hint := fmt.Sprintf("; did you mean %q", near[0])
+	for _, pattern := range near[1:min(len(near), maxNearTopics)] {
+		hint += fmt.Sprintf(" or %q", pattern)
+	}
+	return hint + "?"
+}
+
+// isNear reports whether topic would match pattern but for a typo.
+func isNear(topic, pattern string) bool {
+	prefix, isPrefix := strings.CutSuffix(pattern, "*")
+	candidates := []string{topic}
+	for n := max(len(prefix)-1, 1); isPrefix && n <= min(len(prefix)+1, len(topic)); n++ {
+		candidates = append(candidates, topic[:n])
+	}
+	return nearest.Word(prefix, candidates) != ""
+}
+
+// cutForeignWildcard returns what precedes the first wildcard of NATS, MQTT or AMQP in pattern.
+func cutForeignWildcard(pattern string) (prefix string, found bool) {
+	at := 0
+	for token := range strings.SplitSeq(strings.ReplaceAll(pattern, "/", "."), ".") {
+		if token == ">" || token == "#" || token == "+" {
+			return pattern[:at], true
+		}
+		at += len(token) + 1
+	}
+	return "", false
+}
+
+// warnOfForeignWildcards logs the routes that look like wildcards and are none.
+func (m *Messenger) warnOfForeignWildcards(x *Mux) {
+	for _, pattern := range append(x.handlers.patterns(), x.streams.patterns()...) {
+		if prefix, found := cutForeignWildcard(pattern); found {
+			m.log.Warn("route is taken literally, the only wildcard is a star",
+				slog.String("route", pattern), slog.String("wildcard", prefix+"*"))
+		}
+	}
+}
