@@ -2,44 +2,90 @@
 package freeport
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"runtime"
+	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 )
 
 // These ports are below the default ephemeral ranges of Linux, macOS and Windows, so a
 // test that listens on port 0 meanwhile cannot get one of them.
 const (
-	first = 20_000
-	count = 10_000
+	first     = 10_000
+	blocks    = 40
+	blockSize = 500
 )
 
-// taken is where this process goes on, so that no two of its tests get the same port.
-var taken atomic.Uint32
+// ownBlock is the block of this process, since go test runs several packages at once.
+var ownBlock = sync.OnceValues(claimBlock)
 
-func init() { taken.Store(rand.Uint32N(count)) }
+// block is a range of ports that belongs to the process that listens on its first port.
+type block struct {
+	claim net.Listener
+	taken atomic.Uint32
+}
 
-// Addr returns HOST:PORT on the loopback interface, free over TCP and UDP.
+func claimBlock() (*block, error) {
+	for _, i := range rand.Perm(blocks) {
+		if l, err := net.Listen("tcp", loopback(first+i*blockSize)); err == nil {
+			return &block{claim: l}, nil
+		}
+	}
+	return nil, errors.New("freeport: other processes have all blocks of ports")
+}
+
+// next returns the block's free ports in turn.
+func (b *block) next() (string, error) {
+	base := b.claim.Addr().(*net.TCPAddr).Port
+	for range blockSize {
+		if addr := loopback(base + 1 + int(b.taken.Add(1)%(blockSize-1))); isFree(addr) {
+			return addr, nil
+		}
+	}
+	return "", fmt.Errorf("freeport: ports %d to %d are all in use", base, base+blockSize-1)
+}
+
+func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
+
+func isFree(addr string) bool {
+	// A child that is forked during the probe would keep the port until its exec. On macOS, package net
+	// takes this lock itself, and a second RLock could deadlock.
+	if runtime.GOOS == "linux" {
+		syscall.ForkLock.RLock()
+		defer syscall.ForkLock.RUnlock()
+	}
+	l, err := net.Listen("tcp", addr)
+	if err != nil {
+		return false
+	}
+	defer l.Close()
+	p, err := net.ListenPacket("udp", addr)
+	return err == nil && p.Close() == nil
+}
+
+// Find returns HOST:PORT on the loopback interface, free over TCP and UDP. No other process gets it from
+// this package while this one runs.
+func Find() (string, error) {
+	b, err := ownBlock()
+	if err != nil {
+		return "", err
+	}
+	return b.next()
+}
+
+// Addr is Find for a test, which it fails on an error.
 func Addr(t testing.TB) string {
 	t.Helper()
-	for range count {
-		addr := fmt.Sprintf("127.0.0.1:%d", first+taken.Add(1)%count)
-		l, err := net.Listen("tcp", addr)
-		if err != nil {
-			continue
-		}
-		_ = l.Close()
-		p, err := net.ListenPacket("udp", addr)
-		if err != nil {
-			continue
-		}
-		_ = p.Close()
-		return addr
+	addr, err := Find()
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Fatal("no port is free")
-	return ""
+	return addr
 }
 
 // Port returns the port of an Addr.

@@ -11,13 +11,14 @@ import (
 	"encoding/pem"
 	"fmt"
 	"math/big"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/freeport"
 )
 
 // end is one end of a conversation.
@@ -123,8 +124,7 @@ func newCredentials(t *testing.T) *credentials {
 	return c
 }
 
-// addresses gives out addresses to listen on that nobody else has. The system gives
-// ports below its own range to nobody by itself.
+// addresses gives out unused addresses to listen on.
 type addresses struct {
 	dir  string
 	next atomic.Uint32
@@ -136,9 +136,7 @@ func newAddresses(t *testing.T) *addresses {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	a := &addresses{dir: dir}
-	a.next.Store(uint32(10000 + os.Getpid()%10000))
-	return a
+	return &addresses{dir: dir}
 }
 
 func (a *addresses) url(scheme string) (string, error) {
@@ -152,14 +150,8 @@ func (a *addresses) url(scheme string) (string, error) {
 	if strings.HasPrefix(scheme, "ws") {
 		path = "/sp"
 	}
-	for range 1000 {
-		host := fmt.Sprintf("127.0.0.1:%d", 10000+a.next.Add(1)%20000)
-		ln, err := net.Listen("tcp", host)
-		if err == nil {
-			return scheme + "://" + host + path, ln.Close()
-		}
-	}
-	return "", fmt.Errorf("no free port for %s", scheme)
+	host, err := freeport.Find()
+	return scheme + "://" + host + path, err
 }
 
 // toDial is the address to dial of one that was listened on. A certificate is for a
