@@ -67,10 +67,10 @@ var patterns = []pattern{
 	}, map[string]string{"nngcat": "--pair1"}, pair1.NewSocket},
 }
 
-// Every role exchanges messages with the cats, whoever listens.
+// Every role exchanges messages with the cats, whoever listens. The test runs alone: until its exec, a
+// cat holds the listeners of other tests, which then cannot listen again at the same address.
 func TestExchangeWithCats(t *testing.T) {
 	testwait.LongOnly(t) // test/interop has the short form
-	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
 		for _, p := range patterns {
 			flag, ok := p.cats[c.name]
