@@ -252,6 +252,8 @@ func (r *Reader) read() (int, error) {
 	switch {
 	case err == nil && n == 0:
 		return 0, io.EOF
+	case err == io.EOF && n > 0: // as with TLS 1.2; the next read repeats it
+		return n, nil
 	case errors.Is(err, os.ErrDeadlineExceeded) && r.interrupted.Load():
 		return n, ErrInterrupted
 	}

@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"bytes"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -147,4 +148,43 @@ func TestOwnTLSOfClients(t *testing.T) {
 	if its, err := cfg.GetConfigForClient(nil); its != nil || err != nil {
 		t.Errorf("%+v, %v, which stands for the same", its, err)
 	}
+}
+
+// With TLS 1.2, crypto/tls returns the last bytes together with the io.EOF of a close_notify behind them.
+func TestReaderKeepsWhatCameWithTheEnd(t *testing.T) {
+	for _, size := range []int{5, InPlace + 100} {
+		synctest.Test(t, func(t *testing.T) {
+			here, there := net.Pipe()
+			wire := &gathering{Conn: there}
+			ours, theirs := tlsWith(t, here, wire, &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12})
+			defer here.Close()
+			wire.held = new(bytes.Buffer)
+			_, _ = theirs.Write(conntest.Frame(make([]byte, size)))
+			_ = theirs.CloseWrite()
+			_ = there.SetDeadline(time.Time{})
+			go there.Write(wire.held.Bytes())
+
+			in := testReader(ours, nil, 1<<20, time.Minute)
+			defer in.Close()
+			if message, _, err := in.Next(); len(message) != size || err != nil {
+				t.Errorf("%d of %d bytes: %v", len(message), size, err)
+			}
+			if _, _, err := in.Next(); err != io.EOF {
+				t.Errorf("after the message: %v", err)
+			}
+		})
+	}
+}
+
+// gathering is a connection that writes to held, once that is set.
+type gathering struct {
+	net.Conn
+	held *bytes.Buffer
+}
+
+func (g *gathering) Write(b []byte) (int, error) {
+	if g.held != nil {
+		return g.held.Write(b)
+	}
+	return g.Conn.Write(b)
 }
