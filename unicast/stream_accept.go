@@ -70,12 +70,17 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 	case m.ctx.Err() != nil:
 		return codec.StatusClosing, "", nil
 	case f.Open && f.ToInstance == m.instance:
-		if status, err = x.accept(key, &f, env.Headers, in); err != nil {
+		var first *codec.StreamAck
+		if first, status, err = x.accept(key, &f, env.Headers, in); err != nil {
 			x.count(func(n *StreamStats) { n.Refused++ })
 			if status == codec.StatusForbidden {
 				m.quiet.Warn("stream rejected by the policy", slog.String("peer", env.From), slog.String("topic", f.Text))
 			}
 			return status, err.Error() + m.topicHint(err, "stream", in), nil
+		}
+		if first != nil {
+			body, _ = first.Append(nil)
+			return codec.StatusOK, "", body
 		}
 	}
 	s, ack := x.find(key)
@@ -98,19 +103,22 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 
 // accept makes the Stream that an open frame asks for and starts its handler, unless a copy of the
 // frame has done so. An error comes with the status that rejects the frame.
-func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Headers, in *sp.Inbound) (codec.Status, error) {
+//
+// If it starts the handler, it returns the acknowledgement. A later one could be StreamUnknown, since the
+// Stream may fail at once, and the opener would report NOT DELIVERED.
+func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Headers, in *sp.Inbound) (*codec.StreamAck, codec.Status, error) {
 	h, err := findStream(x.m.handler, f.Text)
 	x.accepting.Lock()
 	defer x.accepting.Unlock()
 	switch s, last := x.find(key); {
 	case s != nil || last != nil:
-		return codec.StatusOK, nil
+		return nil, codec.StatusOK, nil
 	case err != nil || reservedTopic(f.Text):
-		return codec.StatusNoHandler, cmp.Or(err, noListener(f.Text))
+		return nil, codec.StatusNoHandler, cmp.Or(err, noListener(f.Text))
 	case in != nil && !x.m.allows(in.Peer, "stream", f.Text):
-		return codec.StatusForbidden, ErrForbidden
+		return nil, codec.StatusForbidden, ErrForbidden
 	case f.ID.Instance() == 0:
-		return codec.StatusMalformed, errors.New("the stream's id names no instance")
+		return nil, codec.StatusMalformed, errors.New("the stream's id names no instance")
 	}
 	s := &Stream{streamKey: key, instance: f.ID.Instance(), topic: f.Text, headers: headers, handling: true}
 	if in != nil && in.Peer == "" {
@@ -122,15 +130,18 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := x.add(s, in == nil); err == ErrClosed {
-		return codec.StatusClosing, err
+		return nil, codec.StatusClosing, err
 	} else if err != nil {
-		return codec.StatusBusy, err
+		return nil, codec.StatusBusy, err
 	}
 	if s.begin(codec.StreamAck{Credit: f.Credit}) {
 		x.count(func(n *StreamStats) { n.Accepted++ })
 		s.hold(func() { s.handle(h) })
 	}
-	return codec.StatusOK, nil
+	if s.holders > 0 {
+		return &codec.StreamAck{Credit: s.in.Credit()}, codec.StatusOK, nil
+	}
+	return nil, codec.StatusOK, nil
 }
 
 // receive applies a frame of this Stream and returns its acknowledgement.

@@ -160,3 +160,28 @@ func TestStreamIDsOfOthers(t *testing.T) {
 		t.Errorf("%d streams are watched, want 2", n)
 	}
 }
+
+// The opener reads StreamUnknown as NOT DELIVERED, so it must not answer the frame that started a handler.
+func TestStreamThatFailsAtOnceWasOpened(t *testing.T) {
+	mux := NewMux()
+	if err := mux.RouteStream("lost", StreamHandlerFunc(func(_ context.Context, s *Stream) error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.end(ErrStreamLost) // as when its first frame cannot reach the opener
+		return nil
+	})); err != nil {
+		t.Fatal(err)
+	}
+	m, err := Listen(nowhere{}, mux, Config{Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	x := &stranger{t: t, m: m}
+	for n := range uint64(20_000) {
+		open := codec.StreamFrame{ID: codec.NewID(7, n), Open: true, Text: "lost", Credit: codec.StreamCredit{Limit: 1 << 20}}
+		if _, ack := x.say(at("127.0.0.1"), "node1", &open); ack.State == codec.StreamUnknown {
+			t.Fatalf("stream %d is unknown, although its handler has run", n)
+		}
+	}
+}
