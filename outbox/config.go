@@ -44,6 +44,7 @@ type Config struct {
 // InboxConfig configures an Inbox. The zero value selects the defaults.
 type InboxConfig struct {
 	// HandleTimeout is the time after which a handler's context ends. Default 10 seconds.
+	// For a message that names the node, it includes the wait for a slot of a unicast.Limit.
 	HandleTimeout time.Duration
 
 	// Concurrent says that the Handler is safe for concurrent calls. Messages for groups are

@@ -347,3 +347,51 @@ func TestGroupOfATagWithASerialHandler(t *testing.T) {
 		}
 	})
 }
+
+// A job holds its slot until its commit. That commit must not wait for a message that waits for the slot.
+func TestGroupCommitDoesNotWaitForANamedMessage(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		mux := unicast.NewMux()
+		mux.Route("job", unicast.Limit(1, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			return nil, takes(time.Second)(ctx, m)
+		})))
+		mux.Func("hold", func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			parley.Durable(ctx).Get("effects", []byte("x"))
+			return nil, takes(2*time.Second)(ctx, m)
+		})
+		cfg := f.config("w1")
+		cfg.Handler = mux
+		w1 := f.enter(cfg)
+		other := f.Start(f.config("other")).Outbox
+		if _, err := other.Put(t.Context(), "w1", "hold", nil, outbox.Options{}); err != nil {
+			t.Fatal(err)
+		}
+		// The job's commit and then the message queue up behind that transaction.
+		time.Sleep(200 * time.Millisecond)
+		f.put("@workers", "job", "", outbox.Options{})
+		time.Sleep(1500 * time.Millisecond)
+		f.put("w1", "job", "", outbox.Options{})
+		f.flush(5 * time.Second)
+		if st := w1.Inbox.Stats(); st.Handled != 3 || st.NotNow != 0 {
+			t.Errorf("%+v", st)
+		}
+	})
+}
+
+// The HandleTimeout of a serial handler begins when it is a job's turn.
+func TestGroupJobsWaitOutsideTheirTimeout(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		cfg := f.config("w1")
+		cfg.InboxHandler = outbox.HandlerFunc(func(ctx context.Context, _ *outbox.Tx, _ outbox.Message) error {
+			return takes(9*time.Second)(ctx, unicast.Message{})
+		})
+		w1 := f.enter(cfg)
+		f.put("w1", "job", "", outbox.Options{})
+		time.Sleep(time.Second)
+		f.putJobs(2)
+		f.flush(30 * time.Second)
+		if st := w1.Inbox.Stats(); st.Handled != 3 || st.Failures != 0 {
+			t.Errorf("%+v", st)
+		}
+	})
+}

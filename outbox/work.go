@@ -68,8 +68,11 @@ func (b *Inbox) line(jobs []*job) {
 func (b *Inbox) group(jobs []*job) {
 	g := &group{inbox: b, layer: newLayer(), base: &view{store: b.store, undo: newLayer()}, tally: make(map[*uint64]uint64), end: time.Now().Add(groupTime)}
 	b.line(jobs)
-	n := 0
+	n, urgent := 0, false
 	for g.rest = jobs; len(g.rest) > 0 && (n == 0 || !g.over()); n++ {
+		if urgent = urgent || jobs[n].urgent; urgent && jobs[n].update == nil {
+			break // the owner of an urgent job keeps its slot until the commit, and this batch may wait for that slot
+		}
 		b.turn++
 		b.served[jobs[n].from] = b.turn
 		g.rest = g.rest[1:]
