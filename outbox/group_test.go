@@ -395,3 +395,32 @@ func TestGroupJobsWaitOutsideTheirTimeout(t *testing.T) {
 		}
 	})
 }
+
+// A second Inbox of one instance does not know which jobs the first has begun.
+func TestGroupOnceSurvivesAReopenedInbox(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		w1, dir, runs := f.enter(f.config("w1")), t.TempDir(), make(chan struct{}, 2)
+		open := func() *outbox.Inbox {
+			var cfg outbox.InboxConfig
+			outbox.WithoutSync(new(outbox.Config), &cfg)
+			in, err := outbox.OpenInbox(dir, w1.Mail, w1.Cluster, outbox.HandlerFunc(func(ctx context.Context, _ *outbox.Tx, _ outbox.Message) error {
+				runs <- struct{}{}
+				<-ctx.Done()
+				return ctx.Err()
+			}), cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return in
+		}
+		first := open()
+		id := f.put("@workers", "job", "", outbox.Options{Once: true})
+		time.Sleep(time.Second)
+		first.Close()
+		defer open().Close()
+		time.Sleep(5 * time.Second)
+		if e := f.show(id); len(runs) != 1 || e.Reason != outbox.Unknown {
+			t.Errorf("%d runs: %+v", len(runs), e)
+		}
+	})
+}

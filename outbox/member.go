@@ -14,6 +14,7 @@ import (
 const (
 	jobTopic    = "$outbox.job"
 	resultTopic = "$outbox.result"
+	servedTopic = "$outbox.served" // never sent to; stays reserved to show that a mailbox has had a member
 
 	defaultSlots = 64               // of a concurrent handler without a limit of its own
 	maxResults   = 4096             // of unhandled attempts that a member remembers
@@ -36,6 +37,7 @@ type member struct {
 	limits   groupMailbox
 	instance uint64
 	slots    *unicast.Slots // where the handler has none
+	reopened bool           // an earlier Inbox of this instance may have begun jobs
 
 	attempts sync.Mutex
 	running  map[string]chan struct{} // by receiptKey; closed when the job has ended
@@ -68,6 +70,9 @@ func (b *Inbox) serveGroups(n Named) error {
 	if b.cfg.Concurrent {
 		m.slots.Resize(defaultSlots)
 	}
+	m.reopened = b.mailbox.Reserve(servedTopic, func(context.Context, string, []byte) ([]byte, error) {
+		return nil, &refusal{codec.StatusNoHandler, unicast.ErrNoListener}
+	}) != nil
 	limits.ReserveSlots(jobTopic, m)
 	return errors.Join(b.mailbox.Reserve(resultTopic, m.answerQuery), b.mailbox.Reserve(jobTopic, m.acceptJob))
 }
@@ -279,7 +284,7 @@ func (m *member) closeAttempt(from string, j *codec.OutboxJob) (codec.OutboxResu
 		return result, running
 	case j.Instance != m.instance:
 		result = codec.OutboxResult{State: codec.AttemptLost, Text: "it restarted and has no record of the message"}
-	case m.evicted[from] || len(m.evicted) == maxEvicted:
+	case m.reopened || m.evicted[from] || len(m.evicted) == maxEvicted:
 		result = codec.OutboxResult{State: codec.AttemptLost, Text: "it has no record of the message"}
 	default:
 		result = codec.OutboxResult{State: codec.AttemptNotBegun, Text: "it did not accept the message"}
