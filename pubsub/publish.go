@@ -27,6 +27,7 @@ const (
 	Keep
 
 	// RequireSubscribers makes Publish fail with [ErrNoSubscribers] if no node or group subscribes.
+	// The message can then be published again without coming twice. With Keep, it is kept all the same.
 	RequireSubscribers
 )
 
@@ -46,7 +47,7 @@ type Receipt struct {
 	Failed map[string]error
 
 	Lacking []string // members whose latest interest did not arrive in time; they may have subscribers, or know of new ones
-	Down    []string // subscribers that are listed as failed; if they return, they learn how much they missed
+	Down    []string // subscribers that are listed as failed; they learn how much they missed if they return, a group with its next message
 	Denied  []string // subscribers that this node's policy excludes
 }
 
@@ -84,7 +85,7 @@ func (t *Topics) Publish(ctx context.Context, topic string, body []byte, options
 		return r, fmt.Errorf("pubsub: publish: %w", err)
 	}
 	if o&Acked != 0 {
-		r = gather(ctx, outcomes, r)
+		r = gather(ctx, outcomes, o&RequireSubscribers != 0, r)
 	} else if t.pub.draining.Load() {
 		if err := t.Flush(ctx); err != nil {
 			return r, fmt.Errorf("pubsub: publish to %q: %w: %v", topic, ErrIncomplete, err)
@@ -156,8 +157,14 @@ func (x *publisher) publish(ctx context.Context, h *head, body []byte, o Publish
 			outcomes = append(outcomes, x.outcomeAt(p, b, h.ack))
 		}
 	}
+	if o&(RequireSubscribers|Keep) == RequireSubscribers && r.Nodes+r.Groups == 0 {
+		return nil, nil // the caller is told that it failed, so no subscriber has missed it
+	}
 	for _, p := range route.down {
 		p.noteGap(h.topic, 1)
+	}
+	for _, name := range route.downGroups {
+		x.groupQueue(name).untold++
 	}
 	return outcomes, nil
 }
@@ -206,7 +213,7 @@ func (x *publisher) awaitRoute(ctx context.Context, topic string, size int) (*ro
 }
 
 // gather completes the receipt of an Acked message.
-func gather(ctx context.Context, outcomes []outcome, r Receipt) Receipt {
+func gather(ctx context.Context, outcomes []outcome, required bool, r Receipt) Receipt {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, ackTimeout)
@@ -214,12 +221,15 @@ func gather(ctx context.Context, outcomes []outcome, r Receipt) Receipt {
 	}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
+	var deferred []string
 	for _, o := range outcomes {
 		wg.Go(func() {
 			by, err := o.await(ctx)
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
+			case err == ErrDeferred:
+				deferred = append(deferred, o.target)
 			case err != nil:
 				r.fail(o.target, err)
 			case by == "":
@@ -230,6 +240,13 @@ func gather(ctx context.Context, outcomes []outcome, r Receipt) Receipt {
 		})
 	}
 	wg.Wait()
+	if required && len(deferred) == r.Nodes+r.Groups {
+		for _, name := range deferred {
+			r.fail(name, failure(name, unicast.Unknown, ErrDeferred))
+		}
+	} else {
+		r.Nodes -= len(deferred)
+	}
 	slices.Sort(r.Handled)
 	return r
 }

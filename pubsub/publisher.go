@@ -64,6 +64,7 @@ type route struct {
 	peers, down       []*peer
 	groups            []groupRoute
 	downNames, denied []string
+	downGroups        []string // all their members are down
 }
 
 type groupRoute struct {
@@ -329,6 +330,8 @@ func (x *publisher) route(topic string) *route {
 			case p.presence != alive:
 				if r.downNames = appendOnce(r.downNames, p.name); s.group == "" {
 					r.down = appendOnce(r.down, p)
+				} else {
+					r.downGroups = append(r.downGroups, s.group)
 				}
 			case !x.mayReceive(p, s.group, topic):
 				r.denied = appendOnce(r.denied, p.name)
@@ -343,6 +346,8 @@ func (x *publisher) route(topic string) *route {
 		slices.Sort(groups[name])
 		r.groups = append(r.groups, groupRoute{name, groups[name]})
 	}
+	slices.Sort(r.downGroups)
+	r.downGroups = slices.DeleteFunc(slices.Compact(r.downGroups), func(name string) bool { return groups[name] != nil })
 	slices.Sort(r.downNames)
 	if slices.Sort(r.denied); r.denied != nil {
 		x.log.Warn("subscribers excluded by the policy", "peers", nameSome(r.denied), "kind", "subscribe", "topic", topic)

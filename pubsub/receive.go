@@ -42,10 +42,11 @@ type result struct {
 	code    byte
 	done    chan struct{}
 
-	mu      sync.Mutex
-	pending int
-	touched bool  // by a subscription that did not skip it
-	err     error // the first
+	mu       sync.Mutex
+	pending  int
+	touched  bool  // by a subscription that did not skip or defer it
+	deferred bool  // by any subscription
+	err      error // the first
 }
 
 // errLaggedHere differs from ErrLagged, which a handler could return.
@@ -58,7 +59,9 @@ func (r *result) finish(err error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.err == nil && !errors.Is(err, ErrSkip) {
+	if errors.Is(err, ErrDeferred) {
+		r.deferred = true
+	} else if r.err == nil && !errors.Is(err, ErrSkip) {
 		r.err, r.touched = err, true
 	}
 	if r.pending--; r.pending == 0 {
@@ -194,10 +197,12 @@ func (x *subscriber) serveCollect(ctx context.Context, id ackID) ([]byte, error)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if !r.touched {
+	switch {
+	case !r.touched && r.deferred:
+		return []byte{resultDeferred}, nil
+	case !r.touched:
 		return []byte{resultUnmatched}, nil
-	}
-	if r.err == errLaggedHere {
+	case r.err == errLaggedHere:
 		return []byte{resultLagged}, nil
 	}
 	return []byte{resultHandled}, handlerError(r.err)

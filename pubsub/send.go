@@ -269,6 +269,8 @@ func (x *publisher) collect(ctx context.Context, p *peer, ack uint64) (handledBy
 			return p.name, nil
 		case resultUnmatched:
 			return "", nil
+		case resultDeferred:
+			return "", ErrDeferred
 		case resultForbidden:
 			return "", failure(p.name, unicast.NotDelivered, unicast.ErrForbidden)
 		case resultLagged: // other subscriptions there may have handled it

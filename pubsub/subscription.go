@@ -32,6 +32,11 @@ type Handler func(ctx context.Context, m Message) error
 // the members again. Otherwise the subscription does not count in the receipt of an [Acked] message.
 var ErrSkip = errors.New("message skipped")
 
+// ErrDeferred is returned by a [Handler] that has stored its message for a consumer that may return. Outside
+// of groups it counts like [ErrSkip], with one exception. If no other subscriber counts, a publisher that uses
+// [Acked] and [RequireSubscribers] finds it in Receipt.Failed, as UNKNOWN: a repeated message could come twice.
+var ErrDeferred = errors.New("its subscriber is away, and gets the message if it returns in time")
+
 // SubscribeOption is an option of [Topics.Subscribe].
 type SubscribeOption func(*Subscription)
 
@@ -226,7 +231,7 @@ var errUnsubscribed = errors.New("the subscription was closed before it handled 
 // handle passes the messages of r to the handler, and returns the error of the last one.
 func (s *Subscription) handle(ctx context.Context, r *run) (err error) {
 	for rest := r.bodies; len(rest) > 0 && err != errUnsubscribed; {
-		if err = s.handleUntilError(ctx, r, &rest); err != nil && !errors.Is(err, ErrSkip) && s.ctx.Err() == nil {
+		if err = s.handleUntilError(ctx, r, &rest); err != nil && !errors.Is(err, ErrSkip) && !errors.Is(err, ErrDeferred) && s.ctx.Err() == nil {
 			s.t.count.failed.Add(1)
 			s.t.log.Warn("a subscription's handler failed", "peer", r.from, "topic", r.topic, "err", err)
 		}

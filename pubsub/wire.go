@@ -38,6 +38,7 @@ const (
 	resultUnmatched
 	resultForbidden
 	resultLagged
+	resultDeferred
 )
 
 const (

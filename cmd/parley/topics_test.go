@@ -48,6 +48,9 @@ func TestPublishAndSubscribe(t *testing.T) {
 	typo := h.start("", "publish", "--agent", "node1", "--require", "odrers.new", "x")
 	typo.says(`did you mean "orders.new"`)
 	typo.ends(7)
+	release := h.start("", "publish", "--agent", "node1", "--keep", "price.tea", "")
+	release.says("no longer kept")
+	release.ends(0)
 	member.signal(syscall.SIGTERM)
 	member.ends(0)
 }

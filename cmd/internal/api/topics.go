@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -39,9 +40,9 @@ type Published struct {
 	Similar  string             `json:"similar,omitempty"` // without subscribers: a near topic that has some, or else a near pattern
 }
 
-// Hint names Similar at the end of a sentence, or is empty.
+// Hint names Similar at the end of a sentence. It is empty if the topic has subscribers that are down or denied.
 func (p Published) Hint() string {
-	if p.Similar == "" {
+	if p.Similar == "" || len(p.Down)+len(p.Denied) > 0 {
 		return ""
 	}
 	if strings.Contains(p.Similar, "*") {
@@ -59,11 +60,11 @@ func (p Published) Check(o PublishOptions) error {
 	case o.Acked && !p.Complete:
 		f = NewFault(CodePartial, "", fmt.Sprintf(`publish to %q may have missed subscribers at %s, which did not answer; run "parley doctor"`, p.Topic, strings.Join(p.Lacking, ", ")), nil)
 	case o.Require && p.Nodes+p.Groups == 0:
-		hint := p.Hint()
-		if hint == "" {
-			hint = `; run "parley subscribe" on any node`
+		if o.Keep {
+			f = NewFault(CodeNoListener, Unknown, fmt.Sprintf("publish to %q reached nobody yet (%s), and is kept for later subscribers: %s", p.Topic, Unknown, p.whyNobody()), nil)
+		} else {
+			f = NewFault(CodeNoListener, NotDelivered, fmt.Sprintf("publish to %q failed (%s): %s", p.Topic, NotDelivered, p.whyNobody()), nil)
 		}
-		f = NewFault(CodeNoListener, NotDelivered, fmt.Sprintf("publish to %q failed (%s): it has no subscribers%s", p.Topic, NotDelivered, hint), nil)
 	default:
 		return nil
 	}
@@ -71,9 +72,21 @@ func (p Published) Check(o PublishOptions) error {
 	return f
 }
 
+// whyNobody explains a receipt without nodes and groups.
+func (p Published) whyNobody() string {
+	switch {
+	case len(p.Down) > 0:
+		return `its subscribers are listed as failed; see "parley members"`
+	case len(p.Denied) > 0:
+		return `this node's policy excludes its subscribers; add a "subscribe" line to the file "policy"`
+	}
+	return "it has no subscribers" + cmp.Or(p.Hint(), `; run "parley subscribe" on any node`)
+}
+
 // Publish sends to the subscribers of topic.
 func (c *Client) Publish(ctx context.Context, topic string, o PublishOptions, body []byte) (p Published, err error) {
-	q := url.Values{paramTopic: {topic}, paramAcked: {strconv.FormatBool(o.Acked)}, paramKeep: {strconv.FormatBool(o.Keep)}}
+	q := url.Values{paramTopic: {topic}, paramAcked: {strconv.FormatBool(o.Acked)}, paramKeep: {strconv.FormatBool(o.Keep)},
+		paramRequire: {strconv.FormatBool(o.Require)}}
 	err = c.call(ctx, Unknown, http.MethodPost, pathPublish, q, body, &p)
 	return p, err
 }

@@ -63,13 +63,13 @@ func (c *call) publish() error {
 			if err != nil {
 				return err
 			}
-			return c.published(p, o)
+			return c.published(p, o, len(body) == 0)
 		})
 	})
 }
 
 // published prints a receipt and returns its fault.
-func (c *call) published(p api.Published, o api.PublishOptions) error {
+func (c *call) published(p api.Published, o api.PublishOptions, empty bool) error {
 	fault := p.Check(o)
 	if c.Bool("json") {
 		if err := c.line(p); err != nil {
@@ -96,7 +96,9 @@ func (c *call) published(p api.Published, o api.PublishOptions) error {
 		if p.Groups > 0 {
 			to = strings.TrimPrefix(to+" and ", "0 nodes and ") + counted(p.Groups, "group")
 		}
-		if o.Keep {
+		if o.Keep && empty {
+			to += ", and no longer kept"
+		} else if o.Keep {
 			to += ", and kept"
 		}
 		c.say("published to %s%s", to, p.Hint())

@@ -20,7 +20,13 @@ func (n *Node) Publish(ctx context.Context, topic string, o api.PublishOptions, 
 	if o.Keep {
 		options |= pubsub.Keep
 	}
+	if o.Require {
+		options |= pubsub.RequireSubscribers
+	}
 	r, err := n.parts.Topics.Publish(ctx, topic, body, options)
+	if errors.Is(err, pubsub.ErrNoSubscribers) {
+		err = nil // api.Published.Check reports it
+	}
 	if err != nil && !errors.Is(err, pubsub.ErrIncomplete) {
 		return api.Published{}, n.topicFault(ctx, "publish", api.NotDelivered, err)
 	}

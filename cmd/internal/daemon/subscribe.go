@@ -134,8 +134,10 @@ func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
 
 func (s *subscriber) result(a api.Answer) error {
 	switch {
-	case a.Declined && (s.group != "" || !s.opts.Answer):
+	case a.Declined && s.group != "":
 		return pubsub.ErrSkip
+	case a.Declined && !s.opts.Answer: // an event stream has stored it for its client's return
+		return pubsub.ErrDeferred
 	case a.Err != "":
 		return errors.New(a.Err)
 	}

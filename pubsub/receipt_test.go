@@ -1,0 +1,52 @@
+package pubsub_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/parley-mesh/parley/pubsub"
+)
+
+func TestDeferredMessageIsNotReportedAsUndelivered(t *testing.T) {
+	simulate(t, func(w *world) {
+		a, b := w.node("a"), w.node("b")
+		w.subscribe(b, "t", func(context.Context, pubsub.Message) error { return pubsub.ErrDeferred })
+		w.equal("nodes", w.publish(a, "t", "", pubsub.Acked).Nodes, 0)
+
+		r, err := a.Topics.Publish(w.Context(), "t", nil, pubsub.Acked, pubsub.RequireSubscribers)
+		w.equal("incomplete, deferred", errors.Is(err, pubsub.ErrIncomplete) && errors.Is(r.Failed["b"], pubsub.ErrDeferred), true)
+		w.equal("receipt", []any{r.Nodes, outcomes(r)}, "[1 map[b:UNKNOWN]]")
+
+		w.subscribe(a, "t", ignore)
+		r = w.publish(a, "t", "", pubsub.Acked, pubsub.RequireSubscribers)
+		w.equal("beside another node", []any{r.Nodes, r.Handled}, "[1 [a]]")
+		w.subscribe(b, "t", ignore)
+		w.equal("beside another subscription", w.publish(a, "t", "", pubsub.Acked).Handled, "[a b]")
+		w.equal("failed handlers", b.Topics.Stats().Failed, 0)
+	})
+}
+
+func TestSubscribersThatWereDownLearnWhatTheyMissed(t *testing.T) {
+	simulate(t, func(w *world) {
+		a, b := w.node("a"), w.node("b")
+		plain := w.subscribe(b, "t", ignore)
+		alone := w.subscribe(b, "t", ignore, pubsub.Group("alone"))
+		shared := []*pubsub.Subscription{w.subscribe(a, "u", ignore, pubsub.Group("shared")), w.subscribe(b, "u", ignore, pubsub.Group("shared"))}
+		w.publish(a, "t", "", pubsub.Acked)
+		w.Cut("b")
+		w.Converge()
+		for range 3 {
+			w.equal("down", w.publish(a, "t", "").Down, "[b]")
+			w.publish(a, "u", "", pubsub.Acked)
+		}
+		_, err := a.Topics.Publish(w.Context(), "t", nil, pubsub.RequireSubscribers)
+		w.equal("no subscribers", errors.Is(err, pubsub.ErrNoSubscribers), true)
+		w.Heal()
+		w.Converge()
+		settle()
+		w.publish(a, "t", "", pubsub.Acked)
+		w.publish(a, "u", "", pubsub.Acked)
+		w.equal("missed", []uint64{plain.Missed(), alone.Missed(), shared[0].Missed() + shared[1].Missed()}, "[3 3 0]")
+	})
+}
