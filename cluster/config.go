@@ -142,7 +142,7 @@ type settings struct {
 // check returns *ConfigError for what can be seen without touching the system.
 func (c Config) check() (*settings, error) {
 	fault := func(field string, err error) (*settings, error) {
-		return nil, &ConfigError{Field: field, Err: exportAddressError(err)}
+		return nil, &ConfigError{Field: field, Err: err}
 	}
 	s := &settings{Config: c}
 	var err error
@@ -185,14 +185,14 @@ func (c Config) check() (*settings, error) {
 	}
 	s.MaxMembers = cmp.Or(c.MaxMembers, DefaultMaxMembers)
 	if s.bind, err = seeds.ParseHostPort(cmp.Or(c.Bind, "127.0.0.1")); err != nil {
-		return fault("Bind", err)
+		return fault("Bind", addressError(c.Bind, err))
 	}
 	if s.bind.Port < 0 {
 		s.bind.Port = DefaultPort
 	}
 	if c.Advertise != "" {
 		if s.advertise, err = seeds.ParseRemote(c.Advertise); err != nil {
-			return fault("Advertise", err)
+			return fault("Advertise", addressError(c.Advertise, err))
 		}
 	}
 	if s.seeds, err = c.parseSeeds(c.RetryJoin); err != nil {
@@ -214,19 +214,24 @@ func (c Config) check() (*settings, error) {
 // addresses resolves what Bind and Advertise say. The advertised port is 0 when
 // it is to be the one that is bound. guess is as in seeds.AdvertiseAddr.
 func (s *settings) addresses(ctx context.Context) (bind, advertise netip.AddrPort, guess string, err error) {
-	bindIP, err := seeds.BindAddr(ctx, s.bind, s.hooks.lookup)
-	if err != nil {
-		return bind, advertise, "", &ConfigError{Field: "Bind", Err: exportAddressError(err)}
+	ips := []netip.Addr{netip.IPv4Unspecified()}
+	if s.bind.Host != "" {
+		ips, err = s.bind.Resolve(ctx, s.hooks.lookup)
 	}
-	bind = netip.AddrPortFrom(bindIP, uint16(s.bind.Port))
+	if err == nil && !ips[0].IsUnspecified() {
+		err = addressError(s.bind.Host, seeds.CheckHost(ips[0]))
+	}
+	if err != nil {
+		return bind, advertise, "", &ConfigError{Field: "Bind", Err: err}
+	}
+	bind = netip.AddrPortFrom(ips[0], uint16(s.bind.Port))
 	if s.advertise.Host == "" {
-		var ip netip.Addr
-		ip, guess = seeds.AdvertiseAddr(bindIP)
+		ip, guess := seeds.AdvertiseAddr(bind.Addr())
 		return bind, netip.AddrPortFrom(ip, 0), guess, nil
 	}
-	ips, err := s.advertise.Resolve(ctx, s.hooks.lookup)
-	if err == nil && seeds.HostFault(ips[0]) != "" {
-		err = errors.New("resolves to " + ips[0].String() + ", which " + seeds.HostFault(ips[0]))
+	ips, err = s.advertise.Resolve(ctx, s.hooks.lookup)
+	if err == nil && seeds.CheckHost(ips[0]) != nil {
+		err = fmt.Errorf("resolves to %v, which %w", ips[0], seeds.CheckHost(ips[0]))
 	}
 	if err != nil {
 		return bind, advertise, "", &ConfigError{Field: "Advertise", Err: err}

@@ -157,7 +157,7 @@ func TestWildcard(t *testing.T) {
 				t.Skipf("cannot listen on %s: %v", bind, err)
 			}
 			addr := netip.MustParseAddrPort(a.Addr())
-			if seeds.HostFault(addr.Addr()) != "" || addr.Port() == 0 {
+			if seeds.CheckHost(addr.Addr()) != nil || addr.Port() == 0 {
 				t.Fatalf("advertises %s", addr)
 			}
 			if addr.Addr().IsLoopback() {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"runtime"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -108,5 +109,32 @@ func TestAddressSlips(t *testing.T) {
 	must(t, errors.Join(CheckBind(""), CheckBind(":0"), CheckAdvertise(""), CheckSeed("seed.test")))
 	if err := CheckBind("lo:7946"); runtime.GOOS == "linux" && !strings.Contains(fmt.Sprint(err), "network interface") {
 		t.Errorf("an interface: %v", err)
+	}
+}
+
+func TestParseSeeds(t *testing.T) {
+	var c Config
+	parsed, err := c.parseSeeds([]string{"a", "10.0.0.1:1", "::1", "a"})
+	if err != nil || len(parsed) != 3 || parsed[0].Port != DefaultPort || parsed[1].Port != 1 || parsed[2].Port != DefaultPort {
+		t.Errorf("%+v, %v", parsed, err)
+	}
+	for _, bad := range []string{"", ":1", "a:0", "0.0.0.0:1", "[::]:1", "224.0.0.1", "255.255.255.255:1", "a b", "http://a"} {
+		var fault *AddressError
+		if _, err := c.parseSeeds([]string{"good", bad}); !errors.As(err, &fault) || fault.Addr != bad {
+			t.Errorf("%q: %v", bad, err)
+		}
+	}
+	if _, err := c.parseSeeds(slices.Repeat([]string{"a"}, 65)); err == nil {
+		t.Error("there is no bound")
+	}
+}
+
+func TestAddressErrorNamesTheAddress(t *testing.T) {
+	const bad = "10.0.0.1:http"
+	for i, err := range []error{CheckSeed(bad), CheckBind(bad), CheckAdvertise(bad),
+		Config{Name: "a", Bind: bad}.Check(), Config{Name: "a", Advertise: bad}.Check(), Config{Name: "a", RetryJoin: []string{bad}}.Check()} {
+		if fault, ok := errors.AsType[*AddressError](err); !ok || fault.Addr != bad || !strings.Contains(err.Error(), `address "`+bad+`" has no port number`) {
+			t.Errorf("%d: %v", i, err)
+		}
 	}
 }

@@ -88,7 +88,7 @@ type AddressError struct {
 	Reason string
 }
 
-func (e *AddressError) Error() string { return (*seeds.AddressError)(e).Error() }
+func (e *AddressError) Error() string { return fmt.Sprintf("address %q %s", e.Addr, e.Reason) }
 
 // SeedError reports why one seed did not admit this node. Err is [ErrKeyMismatch], [ErrHungUp], [ErrRefused],
 // [ErrSelf], [ErrUnreachableFrom], a [*CertificateError], or a DNS or network error.

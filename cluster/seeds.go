@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
@@ -17,14 +18,14 @@ type seed = seeds.Seed
 // CheckSeed returns an [*AddressError] if addr is malformed as a seed. It does not resolve host names.
 func CheckSeed(addr string) error {
 	_, err := seeds.Parse(addr)
-	return exportAddressError(err)
+	return addressError(addr, err)
 }
 
 // CheckBind returns an [*AddressError] if addr is malformed as [Config.Bind], or names a network interface.
 // It does not resolve host names.
 func CheckBind(addr string) error {
 	h, err := seeds.ParseHostPort(addr)
-	return exportAddressError(cmp.Or(err, h.CheckNotInterface(addr)))
+	return addressError(addr, cmp.Or(err, h.CheckNotInterface()))
 }
 
 // CheckAdvertise is like [CheckBind] for [Config.Advertise].
@@ -33,7 +34,7 @@ func CheckAdvertise(addr string) error {
 		return nil
 	}
 	h, err := seeds.ParseRemote(addr)
-	return exportAddressError(cmp.Or(err, h.CheckNotInterface(addr)))
+	return addressError(addr, cmp.Or(err, h.CheckNotInterface()))
 }
 
 // SeedStatus is the result of the latest attempt to reach a seed.
@@ -53,23 +54,30 @@ func (n *Node) Seeds() []SeedStatus {
 	return out
 }
 
-// exportAddressError turns the error type of package seeds into the public one.
-func exportAddressError(err error) error {
-	if e, ok := err.(*seeds.AddressError); ok {
-		return (*AddressError)(e)
+// addressError returns an *AddressError for what package seeds found wrong with addr, or nil.
+func addressError(addr string, reason error) error {
+	if reason == nil {
+		return nil
 	}
-	return err
+	return &AddressError{Addr: addr, Reason: reason.Error()}
 }
 
-// parseSeeds also rejects commands, unless c allows them.
-func (c *Config) parseSeeds(texts []string) ([]seed, error) {
-	parsed, err := seeds.ParseAll(texts)
-	for _, s := range parsed {
-		if s.Source.Kind == discover.Exec && c.SeedCommand == nil {
-			return nil, &AddressError{Addr: s.Text, Reason: "is a command; set Config.SeedCommand to run it"}
+// parseSeeds drops duplicates. It rejects commands, unless c allows them.
+func (c *Config) parseSeeds(texts []string) (parsed []seed, err error) {
+	if len(texts) > seeds.MaxSeeds {
+		return nil, fmt.Errorf("%d seeds are too many, the limit is %d", len(texts), seeds.MaxSeeds)
+	}
+	for _, text := range texts {
+		switch s, err := seeds.Parse(text); {
+		case err != nil:
+			return nil, addressError(text, err)
+		case s.Source.Kind == discover.Exec && c.SeedCommand == nil:
+			return nil, &AddressError{Addr: text, Reason: "is a command; set Config.SeedCommand to run it"}
+		case !slices.Contains(parsed, s):
+			parsed = append(parsed, s)
 		}
 	}
-	return parsed, exportAddressError(err)
+	return parsed, nil
 }
 
 // resolveSeed returns the addresses of s, without those of this node and those that could not answer it.

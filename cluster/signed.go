@@ -50,7 +50,7 @@ func (n *Node) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, e
 		envelope, err = codec.ParseRecord(raw)
 	}
 	md, invalid := codec.ParseMetadata(envelope.Metadata)
-	switch fault := seeds.HostFault(envelope.Addr.Addr()); {
+	switch fault := seeds.CheckHost(envelope.Addr.Addr()); {
 	case signed && n.identity == nil:
 		return nil, n.counted(&rejected.Unsigned, errSigned)
 	case err != nil || invalid != nil:
@@ -59,8 +59,8 @@ func (n *Node) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, e
 		return nil, n.counted(&rejected.Unsigned, errUnsigned)
 	case md.Epoch > maxEpoch:
 		return nil, n.counted(&rejected.Metadata, fmt.Errorf("epoch %d is over the highest, %d", md.Epoch, uint64(maxEpoch)))
-	case fault != "" || envelope.Addr.Port() == 0:
-		return nil, n.counted(&rejected.Address, fmt.Errorf("address %v %s", envelope.Addr, cmp.Or(fault, "has port 0")))
+	case fault != nil || envelope.Addr.Port() == 0:
+		return nil, n.counted(&rejected.Address, fmt.Errorf("address %v %w", envelope.Addr, cmp.Or(fault, errors.New("has port 0"))))
 	case signed:
 		if known := n.record(roster.Key(md.Name, md.Instance)); known != nil && known.Status != roster.Failed && bytes.Equal(known.Raw, raw) {
 			break // verified before

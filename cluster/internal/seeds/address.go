@@ -1,8 +1,11 @@
 // Package seeds parses and resolves addresses as people write them, and remembers how a node's seeds have answered.
+//
+// The error for a malformed address is the rest of a sentence about it, such as "has no host".
 package seeds
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -15,15 +18,8 @@ import (
 // DefaultPort is the port of a seed without one.
 const DefaultPort = 7946
 
-// AddressError has the fields of cluster.AddressError.
-type AddressError struct{ Addr, Reason string }
-
-func (e *AddressError) Error() string { return fmt.Sprintf("address %q %s", e.Addr, e.Reason) }
-
 // resolveTimeout bounds one DNS lookup, beside the caller's context.
 const resolveTimeout = 5 * time.Second
-
-var broadcast4 = netip.AddrFrom4([4]byte{255, 255, 255, 255})
 
 // Lookup resolves a host name; tests replace it.
 type Lookup func(ctx context.Context, host string) ([]netip.Addr, error)
@@ -43,28 +39,23 @@ type HostPort struct {
 // ParseRemote is ParseHostPort for an address that is to be dialled.
 func ParseRemote(text string) (HostPort, error) {
 	h, err := ParseHostPort(text)
-	reason := ""
 	switch {
 	case err != nil:
-		return h, err
 	case h.Host == "":
-		reason = "has no host"
+		err = errors.New("has no host")
 	case h.Port == 0:
-		reason = "has port 0, which cannot be dialled"
+		err = errors.New("has port 0, which cannot be dialled")
 	case h.ip.IsValid():
-		reason = HostFault(h.ip)
+		err = CheckHost(h.ip)
 	}
-	if reason != "" {
-		return HostPort{}, &AddressError{Addr: text, Reason: reason}
-	}
-	return h, nil
+	return h, err
 }
 
 // ParseHostPort takes host:port, host, :port, and IPv6 addresses with and
-// without brackets. Errors are *AddressError.
+// without brackets.
 func ParseHostPort(s string) (HostPort, error) {
 	fault := func(format string, args ...any) (HostPort, error) {
-		return HostPort{}, &AddressError{Addr: s, Reason: fmt.Sprintf(format, args...)}
+		return HostPort{}, fmt.Errorf(format, args...)
 	}
 	host, port := s, ""
 	switch colons := strings.Count(s, ":"); {
@@ -119,24 +110,21 @@ func ParseHostPort(s string) (HostPort, error) {
 		out.ip = ip.Unmap()
 		return out, nil
 	}
-	if reason := hostNameFault(host); reason != "" {
-		return fault("%s", reason)
-	}
-	return out, nil
+	return out, checkHostName(host)
 }
 
-// hostNameFault returns what is wrong with a host name, or "". The empty one is fine here.
-func hostNameFault(host string) string {
+// checkHostName returns what is wrong with a host name. The empty one is fine here.
+func checkHostName(host string) error {
 	const numeric = "0123456789."
 	switch invalid := strings.TrimLeft(host, numeric+"-_abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"); {
 	case len(host) > 253:
-		return "has a host name of more than 253 bytes"
+		return errors.New("has a host name of more than 253 bytes")
 	case invalid != "":
-		return fmt.Sprintf("has %q in its host name", invalid[0])
+		return fmt.Errorf("has %q in its host name", invalid[0])
 	case host != "" && strings.Trim(host, numeric) == "":
-		return "is neither an IP address nor a host name"
+		return errors.New("is neither an IP address nor a host name")
 	}
-	return ""
+	return nil
 }
 
 // Resolve returns the addresses of h, IPv4 before IPv6, without duplicates.
@@ -167,15 +155,15 @@ func (h HostPort) Resolve(ctx context.Context, lookup Lookup) ([]netip.Addr, err
 	return ips, nil
 }
 
-// HostFault returns why ip is not the address of a single host, or "".
-func HostFault(ip netip.Addr) string {
+// CheckHost returns why ip is not the address of a single host.
+func CheckHost(ip netip.Addr) error {
 	switch {
 	case !ip.IsValid():
-		return "is no IP address"
+		return errors.New("is no IP address")
 	case ip.IsUnspecified():
-		return "is the wildcard, which means nothing to another host"
-	case ip.IsMulticast(), ip == broadcast4:
-		return "is an address of many hosts"
+		return errors.New("is the wildcard, which means nothing to another host")
+	case ip.IsMulticast(), ip == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
+		return errors.New("is an address of many hosts")
 	}
-	return ""
+	return nil
 }

@@ -12,7 +12,7 @@ import (
 var ErrSelf = errors.New("is this node itself")
 
 // maxKnownSeeds bounds a Book.
-const maxKnownSeeds = 2 * maxSeeds
+const maxKnownSeeds = 2 * MaxSeeds
 
 // Book holds the seeds that a node tries in the background. The zero value is ready for concurrent use.
 type Book struct {

@@ -1,14 +1,14 @@
 package seeds
 
 import (
-	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"strings"
 )
 
-// CheckNotInterface returns an *AddressError if the host of h, which was written as text, names a network interface.
-func (h HostPort) CheckNotInterface(text string) error {
+// CheckNotInterface returns an error if the host of h names a network interface.
+func (h HostPort) CheckNotInterface() error {
 	if h.Host == "" || h.ip.IsValid() {
 		return nil
 	}
@@ -21,22 +21,7 @@ func (h HostPort) CheckNotInterface(text string) error {
 		ip, _, _ := strings.Cut(addrs[0].String(), "/")
 		reason += ", " + ip
 	}
-	return &AddressError{Addr: text, Reason: reason}
-}
-
-// BindAddr returns the address to listen on. The empty host is the IPv4 wildcard.
-func BindAddr(ctx context.Context, h HostPort, lookup Lookup) (netip.Addr, error) {
-	if h.Host == "" {
-		return netip.IPv4Unspecified(), nil
-	}
-	ips, err := h.Resolve(ctx, lookup)
-	if err != nil {
-		return netip.Addr{}, err
-	}
-	if ips[0].IsMulticast() || ips[0] == broadcast4 {
-		return netip.Addr{}, &AddressError{Addr: h.Host, Reason: "is an address of many hosts"}
-	}
-	return ips[0], nil
+	return errors.New(reason)
 }
 
 // AdvertiseAddr returns the default address to advertise for bind. For a wildcard, guess says how it was chosen.
