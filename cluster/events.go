@@ -92,7 +92,7 @@ type change struct {
 
 // emit logs an event and queues it for every subscriber. n.mu is held.
 func (n *Node) emit(kind EventType, r *roster.Record) {
-	if n.ended {
+	if n.ended.Load() {
 		return
 	}
 	n.logEvent(kind, r)

@@ -31,33 +31,31 @@ const GroupService = "group/"
 // Errors: [*codec.NameError], [ErrMayNotEnter], and those of [Node.Advertise]. A group such as "@role=web"
 // cannot be entered: its members are the nodes with that tag.
 func (n *Node) Enter(group string) error {
-	name, err := groupName(group)
-	switch {
-	case err != nil:
-	case n.settings.Observer:
-		err = errors.New("an observer cannot be a member")
-	case !n.MayEnter(n.name, name):
-		err = ErrMayNotEnter
-	default:
-		err = n.updateSelf(func() error { return n.offer(GroupService+name, fmt.Sprint(":", n.transport.Advertise.Port())) })
-	}
-	if err != nil {
-		return fmt.Errorf("cluster: enter %q: %w", group, err)
-	}
-	return nil
+	name, invalid := groupName(group)
+	allowed := n.MayEnter(n.name, name)
+	return n.updateSelf(fmt.Sprintf("enter %q", group), func() error {
+		switch {
+		case invalid != nil:
+			return invalid
+		case n.settings.Observer:
+			return errors.New("an observer cannot be a member")
+		case !allowed:
+			return ErrMayNotEnter
+		}
+		return n.offer(GroupService+name, fmt.Sprint(":", n.transport.Advertise.Port()))
+	})
 }
 
 // Exit ends this node's membership of group, if it has one. From then on its mailbox rejects the group's
 // messages, and their senders choose other members. Errors: [*codec.NameError], [ErrClosed].
 func (n *Node) Exit(group string) error {
-	name, err := groupName(group)
-	if err == nil {
-		err = n.updateSelf(func() error { return n.retract(GroupService + name) })
-	}
-	if err != nil {
-		return fmt.Errorf("cluster: exit %q: %w", group, err)
-	}
-	return nil
+	return n.updateSelf(fmt.Sprintf("exit %q", group), func() error {
+		name, err := groupName(group)
+		if err != nil {
+			return err
+		}
+		return n.retract(GroupService + name)
+	})
 }
 
 // groupName returns the name, without '@', of a group that can be entered.
@@ -110,15 +108,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	if err := codec.ValidGroup(group); err != nil {
 		return nil, err
 	}
-	n.mu.RLock()
-	ended := n.ended
-	var claiming []*roster.Record
-	for r := range n.table.Listed() {
-		if r.Alive() && claimsGroup(r, group) {
-			claiming = append(claiming, r)
-		}
-	}
-	n.mu.RUnlock()
+	claiming := slices.DeleteFunc(n.live(), func(r *roster.Record) bool { return !claimsGroup(r, group) })
 	var names []string
 	for _, r := range claiming {
 		if n.mayEnter(r, group) {
@@ -126,7 +116,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 		}
 	}
 	switch {
-	case ended:
+	case n.ended.Load():
 		return nil, n.closedError("lookup " + group)
 	case len(claiming) == 0:
 		return nil, &LookupError{Node: group, Similar: n.similarTargets(group), Err: ErrEmptyGroup}
@@ -141,10 +131,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 func (n *Node) similarTargets(group string) []string {
 	targets := slices.Collect(maps.Keys(n.Groups()))
 	var exact []string // "@role=web" or the node "web" for "@web"
-	for _, r := range n.records() {
-		if !r.Alive() {
-			continue
-		}
+	for _, r := range n.live() {
 		if r.Name == group[1:] {
 			exact = append(exact, r.Name)
 		}
@@ -166,12 +153,9 @@ func (n *Node) similarTargets(group string) []string {
 func (n *Node) Groups() map[string][]string {
 	groups := make(map[string][]string)
 	for _, r := range n.records() {
-		if !r.Alive() {
-			continue
-		}
 		for service := range r.ServiceNames {
 			name, ok := strings.CutPrefix(service, GroupService)
-			if ok && codec.ValidName(name) == nil && n.mayEnter(r, name) {
+			if ok && r.Alive() && codec.ValidName(name) == nil && n.mayEnter(r, name) {
 				groups["@"+name] = append(groups["@"+name], r.Name)
 			}
 		}
@@ -196,4 +180,4 @@ func (n *Node) ExpectedIn(group string, leftWithin time.Duration) map[string]err
 // node stops. Call it before [Node.GroupMembers].
 //
 // It is exported for package unicast.
-func (n *Node) GroupsChanged() <-chan struct{} { return n.groupsChanged.Next() }
+func (n *Node) GroupsChanged() <-chan struct{} { return n.changed.Next() }

@@ -82,9 +82,9 @@ func (n *Node) tearDown() {
 	n.adapter.muted.Store(true)
 	_ = n.ml.Shutdown()
 	n.mu.Lock()
-	n.ended = true
+	n.ended.Store(true)
 	n.generation.Add(1)
-	n.groupsChanged.Ring()
+	n.changed.Ring()
 	for w := range n.watchers {
 		w.Ring()
 	}

@@ -27,7 +27,7 @@ func (n *Node) Lookup(node, service string) (Endpoint, error) {
 // liveMember returns the record of a live member, or the error of Lookup.
 func (n *Node) liveMember(name string) (r *roster.Record, err error) {
 	n.mu.RLock()
-	if r = n.find(name); n.ended {
+	if r = n.find(name); n.ended.Load() {
 		err = n.closedError("lookup " + name)
 	} else if !r.Alive() {
 		err = n.lookupError(name)
@@ -52,16 +52,12 @@ func (n *Node) withSuggestions(err error) error {
 	if !ok || e.Err != ErrUnknownNode {
 		return err
 	}
-	n.mu.RLock()
-	names := make([]string, 0, n.table.Len())
+	live := n.live()
+	names := make([]string, len(live))
 	asGroup, isGroup := GroupService+e.Node, false // the '@' was forgotten
-	for r := range n.table.Listed() {
-		if r.Alive() {
-			names = append(names, r.Name)
-			isGroup = isGroup || r.Offer(asGroup) != ""
-		}
+	for i, r := range live {
+		names[i], isGroup = r.Name, isGroup || r.Offer(asGroup) != ""
 	}
-	n.mu.RUnlock()
 	e.Similar = nearest.Words(e.Node, names)
 	if isGroup {
 		e.Similar = slices.Insert(e.Similar, 0, "@"+e.Node)

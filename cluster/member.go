@@ -119,10 +119,8 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 // whether it offers service.
 func (n *Node) Recipients(service string) map[string]bool {
 	out := make(map[string]bool)
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	for r := range n.table.Listed() {
-		if r.Alive() && (r.Name != n.name || n.settings.Observer) {
+	for _, r := range n.live() {
+		if r.Name != n.name || n.settings.Observer {
 			out[r.Name] = r.Offer(service) != ""
 		}
 	}
@@ -166,6 +164,14 @@ func (n *Node) records() []*roster.Record {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	return n.table.Sorted()
+}
+
+// live returns the listed members that are alive, in no order.
+func (n *Node) live() []*roster.Record {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	all := slices.AppendSeq(make([]*roster.Record, 0, n.table.Len()), n.table.Listed())
+	return slices.DeleteFunc(all, func(r *roster.Record) bool { return !r.Alive() })
 }
 
 // record returns the record of an instance, or nil.

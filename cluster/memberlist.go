@@ -220,7 +220,12 @@ func (n *Node) store(r *roster.Record) {
 		n.emit(EventFailed, after)
 	}
 	n.fetcher.Update(n.ctx, r.Name, after, n.table.Live)
-	n.wakeWatchers(r.Name, after)
+	n.changed.Ring()
+	for w := range n.watchers {
+		if w.update(r.Name, after) {
+			w.Ring()
+		}
+	}
 }
 
 // NotifyLeave is memberlist's verdict that an instance is gone, after a goodbye and after a crash alike. A goodbye

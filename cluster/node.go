@@ -58,6 +58,7 @@ type Node struct {
 	spawning   sync.Mutex
 	wg         sync.WaitGroup
 	done       chan struct{}
+	ended      atomic.Bool // the goodbye is over, and lookups fail
 
 	// mu guards this block. memberlist.go has the order of locks.
 	mu           sync.RWMutex
@@ -71,12 +72,11 @@ type Node struct {
 	trips        map[string]tripSamples // by instance
 	subscribers  map[*subscription]struct{}
 	watchers     map[*watcher]struct{}
-	ended        bool // the goodbye is over, and lookups fail
 
 	// Views of the table that need no lock.
-	members       atomic.Int64  // live instances
-	generation    atomic.Uint64 // see Generation
-	groupsChanged await.Bell
+	members    atomic.Int64  // live instances
+	generation atomic.Uint64 // see Generation
+	changed    await.Bell    // see GroupsChanged
 
 	// Publishing this node's record (self.go, certificates.go).
 	publishing        chan struct{}          // the lock of flush

@@ -47,7 +47,7 @@ func (n *Node) watchIdentity() {
 	defer ticker.Stop()
 	for {
 		reloaded := n.identity.Changed()
-		if err := n.updateSelf(func() error { return n.fitSelf(func(*codec.Metadata) {}) }); err != nil && n.ctx.Err() == nil {
+		if err := n.updateSelf("renew", func() error { return n.fitSelf(func(*codec.Metadata) {}) }); err != nil && n.ctx.Err() == nil {
 			n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 		}
 		n.checkCertificates()
@@ -109,7 +109,7 @@ func (n *Node) certificateError(r *roster.Record) (err error) {
 // checkCertificates fails the members whose certificates have expired or were revoked, and reverses that if they are
 // valid again.
 func (n *Node) checkCertificates() {
-	n.groupsChanged.Ring() // the policy may have changed
+	n.changed.Ring() // the policy may have changed
 	n.mu.RLock()
 	records := slices.Collect(n.table.All())
 	n.mu.RUnlock()

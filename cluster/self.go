@@ -23,12 +23,13 @@ import (
 const publishBurst = 8
 
 // updateSelf runs change with n.mu held, and publishes the result. Within the rate limit it does so before it returns,
-// so that nodes which join through this one see the change.
-func (n *Node) updateSelf(change func() error) error {
-	err := ErrClosed
+// so that nodes which join through this one see the change. An error names op.
+func (n *Node) updateSelf(op string, change func() error) (err error) {
 	n.mu.Lock()
-	if !n.stopping() {
-		err = change()
+	if n.stopping() {
+		err = n.closedError(op)
+	} else if err = change(); err != nil {
+		err = fmt.Errorf("cluster: %s: %w", op, err)
 	}
 	n.mu.Unlock()
 	if n.stopping() || n.isPublished() {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -25,18 +26,7 @@ import (
 //   - [*codec.LimitError] for too many services, or if tags fill the 512 bytes of metadata.
 //   - [ErrClosed].
 func (n *Node) Advertise(service, endpoint string) error {
-	err := codec.ValidService(service)
-	endpoint = n.atOwnAddress(endpoint)
-	if err == nil {
-		err = codec.ValidEndpoint(endpoint)
-	}
-	if err == nil {
-		err = n.updateSelf(func() error { return n.offer(service, endpoint) })
-	}
-	if err != nil {
-		return fmt.Errorf("cluster: advertise %s: %w", service, err)
-	}
-	return nil
+	return n.updateSelf("advertise "+service, func() error { return n.offer(service, n.atOwnAddress(endpoint)) })
 }
 
 // atOwnAddress replaces the host 0.0.0.0 or [::] with this node's address.
@@ -54,10 +44,7 @@ func (n *Node) atOwnAddress(endpoint string) string {
 
 // Withdraw ends the offer of service, if there is one. The only error is [ErrClosed].
 func (n *Node) Withdraw(service string) error {
-	if err := n.updateSelf(func() error { return n.retract(service) }); err != nil {
-		return fmt.Errorf("cluster: withdraw %s: %w", service, err)
-	}
-	return nil
+	return n.updateSelf("withdraw "+service, func() error { return n.retract(service) })
 }
 
 // SetTags replaces this node's tags. A key has 1 to 63 bytes of a-z A-Z 0-9 . _ - /, and "parley/services" is
@@ -68,19 +55,15 @@ func (n *Node) Withdraw(service string) error {
 //
 // Errors, after which the old tags stay: [*codec.NameError], [*codec.LimitError], [ErrClosed].
 func (n *Node) SetTags(tags map[string]string) error {
-	err := n.updateSelf(func() error {
+	return n.updateSelf("set tags", func() error {
 		return n.fitSelf(func(md *codec.Metadata) { md.Tags = maps.Clone(tags) })
 	})
-	if err != nil {
-		return fmt.Errorf("cluster: set tags: %w", err)
-	}
-	return nil
 }
 
-// offer puts a valid service into the metadata if it fits there, else into n.own. n.mu is held.
+// offer puts a service into the metadata if it fits there, else into n.own. n.mu is held.
 func (n *Node) offer(service, endpoint string) error {
-	if n.own.Get(service) == endpoint {
-		return nil
+	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || n.own.Get(service) == endpoint {
+		return err
 	}
 	if n.self.Services[service] != "" || n.own.Get(service) == "" && n.fitsMetadata(service, endpoint) {
 		if err := n.setSelf(n.own, func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {

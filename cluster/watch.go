@@ -17,12 +17,9 @@ import (
 //
 // Errors: the cause of ctx, together with the [*LookupError] for what was missing; [ErrClosed].
 func (n *Node) WaitForNode(ctx context.Context, node string, services ...string) error {
-	w := &watcher{node: node}
-	defer n.watch(w)()
 	for {
-		changed, names, err := w.Next(), []string{node}, error(nil)
+		changed, names, err := n.changed.Next(), []string{node}, error(nil)
 		if codec.IsGroup(node) {
-			changed = n.GroupsChanged()
 			names, err = n.GroupMembers(node)
 		}
 		n.mu.RLock()
@@ -31,7 +28,7 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 				break
 			}
 		}
-		if n.ended {
+		if n.ended.Load() {
 			err = n.closedError("wait for " + node)
 		}
 		n.mu.RUnlock()
@@ -59,7 +56,7 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 		defer n.watch(w)()
 		for ctx.Err() == nil {
 			n.mu.RLock()
-			set, changed, ended := maps.Clone(w.providers), w.Next(), n.ended
+			set, changed, ended := maps.Clone(w.providers), w.Next(), n.ended.Load()
 			n.mu.RUnlock()
 			gap := n.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond) // or a mass start copies the set for each join
 			if ended || !yield(set) || gap > 0 && !await.Sleep(ctx, gap) {
@@ -73,10 +70,10 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 	}
 }
 
-// watcher waits for changes of one node or one service.
+// watcher follows the providers of one service.
 type watcher struct {
-	node, service string
-	providers     map[string]Endpoint // of service; guarded by Node.mu
+	service   string
+	providers map[string]Endpoint // guarded by Node.mu
 	await.Bell
 }
 
@@ -97,29 +94,18 @@ func (w *watcher) update(name string, r *roster.Record) bool {
 	return true
 }
 
-// watch makes w ring at those changes and when the node stops, until stop is called.
+// watch makes w ring when the providers change and when the node stops, until stop is called.
 func (n *Node) watch(w *watcher) (stop func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.watchers[w] = struct{}{}
-	if w.providers = make(map[string]Endpoint); w.service != "" {
-		for r := range n.table.Listed() {
-			w.update(r.Name, r)
-		}
+	w.providers = make(map[string]Endpoint)
+	for r := range n.table.Listed() {
+		w.update(r.Name, r)
 	}
 	return func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		delete(n.watchers, w)
-	}
-}
-
-// wakeWatchers rings the watchers that a change of a name's current record concerns. n.mu is held.
-func (n *Node) wakeWatchers(name string, current *roster.Record) {
-	n.groupsChanged.Ring()
-	for w := range n.watchers {
-		if w.node == name || w.update(name, current) {
-			w.Ring()
-		}
 	}
 }
