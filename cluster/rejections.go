@@ -34,40 +34,55 @@ type Rejection struct {
 
 const maxRejections = 32
 
-// noteRejection counts and logs a packet or stream that the transport has dropped.
-func (n *Node) noteRejection(class mlnet.Class, peer net.Addr, err error) {
-	s := &n.stats.Strangers
-	n.count(map[mlnet.Class]*uint64{
-		mlnet.BadPacket: &n.stats.PacketsRefused, mlnet.BadStream: &n.stats.StreamsRefused,
-		mlnet.PlainPacket: &s.PlainPackets, mlnet.PlainStream: &s.PlainStreams,
-		mlnet.ForeignPacket: &s.ForeignPackets, mlnet.ForeignStream: &s.ForeignStreams,
-		mlnet.SealedPacket: &s.SealedPackets, mlnet.MuteStream: &s.MuteStreams, mlnet.SurplusStream: &s.SurplusStreams,
-	}[class])
-	if err == mlnet.ErrNoMember || mlnet.HungUp(err) { // as a port scanner or a health check does
-		n.quiet.Debug("dropped a "+string(class)+" at the gossip port", "peer", peer.String(), "err", err)
-		return
+// noteRejection counts, lists and logs a packet or stream that the transport has dropped.
+func (n *Node) noteRejection(peer net.Addr, err error) {
+	handshake, inHandshake := err.(*mlnet.HandshakeError)
+	if inHandshake {
+		err = handshake.Err
 	}
-	n.listRejection(peer, err)
-	n.warn("rejected a "+string(class)+" at the gossip port", "from", peer.String(), "err", err)
-}
-
-// listRejection adds err to Rejections if it is a failure of authentication.
-func (n *Node) listRejection(from net.Addr, err error) {
-	var r Rejection
-	switch peer, certified := errors.AsType[*identity.PeerError](err); {
+	s := &n.stats.Strangers
+	what, counter, r := "foreign stream", &s.ForeignStreams, Rejection{}
+	switch rejected, certified := errors.AsType[*identity.PeerError](err); {
+	case err == mlnet.ErrPlainPacket:
+		what, counter, r.Cause = "plain packet", &s.PlainPackets, CauseNoKey
+	case err == mlnet.ErrSealedPacket:
+		what, counter, r.Cause = "sealed packet", &s.SealedPackets, CauseOtherKey
+	case err == mlnet.ErrForeignPacket:
+		what, counter, r.Cause = "foreign packet", &s.ForeignPackets, CauseOtherKey
+	case peer.Network() == "udp":
+		what, counter = "packet", &n.stats.PacketsRefused
+	case err == mlnet.ErrHandshakes:
+		what, counter = "surplus stream", &s.SurplusStreams
+	case err == mlnet.ErrMute, mlnet.HungUp(err):
+		what, counter = "mute stream", &s.MuteStreams
+	case !inHandshake:
+		what, counter = "stream", &n.stats.StreamsRefused
+	case err == mlnet.ErrPlainStream:
+		what, counter, r.Cause = "plain stream", &s.PlainStreams, CauseNoKey
+	case err == mlnet.ErrTLSStream:
+		what, counter, r.Cause = "plain stream", &s.PlainStreams, CauseOtherKey
 	case certified:
-		r.Cause, r.Name, r.Reason = CauseCertificate, peer.Name, peer.Err.Error()
+		r.Cause, r.Name, r.Reason = CauseCertificate, rejected.Name, rejected.Err.Error()
 	case errors.Is(err, mlnet.ErrOtherKind):
 		r.Cause, r.Reason = CauseCertificate, mlnet.ErrOtherKind.Error()
 	case err == mlnet.ErrOwnCertificate:
 		r.Cause = CauseOwnCertificate
-	case errors.Is(err, mlnet.ErrForeignKey), err == mlnet.ErrForeignPacket, err == mlnet.ErrSealedPacket, err == mlnet.ErrTLSStream:
+	case errors.Is(err, mlnet.ErrForeignKey):
 		r.Cause = CauseOtherKey
-	case err == mlnet.ErrPlainPacket, err == mlnet.ErrPlainStream:
-		r.Cause = CauseNoKey
-	default:
+	}
+	n.count(counter)
+	if err == mlnet.ErrNoMember || mlnet.HungUp(err) { // as a port scanner or a health check does
+		n.quiet.Debug("dropped a "+what+" at the gossip port", "peer", peer.String(), "err", err)
 		return
 	}
+	if r.Cause != "" {
+		n.listRejection(peer, r)
+	}
+	n.warn("rejected a "+what+" at the gossip port", "from", peer.String(), "err", err)
+}
+
+// listRejection adds a failure of authentication to Rejections.
+func (n *Node) listRejection(from net.Addr, r Rejection) {
 	r.Addr, r.Last = from.String(), time.Now()
 	if tcp, ok := from.(*net.TCPAddr); ok {
 		r.Addr = tcp.IP.String() // the source port of a stream says nothing

@@ -99,7 +99,7 @@ func configOfKeys(keys []*Key) *tls.Config {
 	}
 }
 
-// HandshakeError is a failure of Client other than the end of its context.
+// HandshakeError is a failure of authentication, other than a timeout.
 type HandshakeError struct{ Err error }
 
 func (e *HandshakeError) Error() string { return "handshake: " + e.Err.Error() }

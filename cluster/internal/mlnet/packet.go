@@ -45,7 +45,7 @@ func (t *Transport) readPackets() {
 			err = wire.CheckPacket(packet)
 		}
 		if err != nil {
-			t.OnReject(packetClass(err), net.UDPAddrFromAddrPort(from), err)
+			t.OnReject(net.UDPAddrFromAddrPort(from), err)
 			continue
 		}
 		if packet = t.echoes.strip(packet, time.Now()); packet == nil {
@@ -54,18 +54,6 @@ func (t *Transport) readPackets() {
 		t.sources.Store(&[2]netip.AddrPort{t.sources.Load()[1], from}) // for checkProbe
 		t.deliver(packet, from)
 	}
-}
-
-func packetClass(err error) Class {
-	switch err {
-	case ErrPlainPacket:
-		return PlainPacket
-	case ErrSealedPacket:
-		return SealedPacket
-	case ErrForeignPacket:
-		return ForeignPacket
-	}
-	return BadPacket
 }
 
 // Inject hands memberlist a message as if it had arrived.
@@ -90,7 +78,7 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 		return time.Now(), err
 	}
 	if err := t.checkProbe(packet, a.Name, to); err != nil {
-		t.OnReject(BadPacket, net.UDPAddrFromAddrPort(to), err)
+		t.OnReject(net.UDPAddrFromAddrPort(to), err)
 		return time.Now(), nil
 	}
 	t.echoes.note(packet, time.Now())

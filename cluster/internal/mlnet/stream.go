@@ -39,9 +39,10 @@ const (
 	renewAfter = 1 << 20
 )
 
+// Reasons for closing an inbound connection.
 var (
-	errHandshakes = errors.New("too many handshakes at once")
-	errMute       = fmt.Errorf("the peer did not complete the handshake within %v", HandshakeTime)
+	ErrHandshakes = errors.New("too many handshakes at once")
+	ErrMute       = fmt.Errorf("the peer did not complete the handshake within %v", HandshakeTime)
 	errStreams    = errors.New("too many streams")
 	errMemory     = errors.New("the open streams together announce too many bytes")
 	errLonger     = errors.New("the stream is longer than announced")
@@ -101,7 +102,7 @@ func (t *Transport) acceptStreams() {
 			})
 			continue
 		default:
-			t.OnReject(SurplusStream, conn.RemoteAddr(), errHandshakes)
+			t.OnReject(conn.RemoteAddr(), ErrHandshakes)
 		}
 		cancel()
 		_ = conn.Close()
@@ -116,15 +117,11 @@ func (t *Transport) authenticate(ctx context.Context, raw net.Conn) *stream {
 	switch peer := raw.RemoteAddr(); {
 	case t.ctx.Err() != nil:
 	case late && (err == nil || HungUp(err) || errors.Is(err, ctx.Err())): // a rejected peer keeps its reason
-		t.OnReject(MuteStream, peer, errMute)
+		t.OnReject(peer, ErrMute)
 	case err == nil:
 		return t.newStream(t.ctx, conn, raw)
-	case HungUp(err):
-		t.OnReject(MuteStream, peer, err)
-	case err == ErrPlainStream, err == ErrTLSStream:
-		t.OnReject(PlainStream, peer, err)
 	default:
-		t.OnReject(ForeignStream, peer, err)
+		t.OnReject(peer, &HandshakeError{err})
 	}
 	_ = raw.Close()
 	return nil
@@ -134,7 +131,7 @@ func (t *Transport) authenticate(ctx context.Context, raw net.Conn) *stream {
 func (t *Transport) serve(s *stream) {
 	switch {
 	case !t.Streams.Acquire(s.ctx, s.RemoteAddr(), 1):
-		t.OnReject(BadStream, s.RemoteAddr(), errStreams)
+		t.OnReject(s.RemoteAddr(), errStreams)
 	case isCertificateStream(s.Conn):
 		_ = s.SetDeadline(time.Now().Add(t.StreamTimeout))
 		if err := serveCertificates(s.Conn, t.Identity); err != nil {
@@ -224,7 +221,7 @@ func (s *stream) checkHeader() error {
 func (s *stream) reject(err error) {
 	if err != nil && s.err == nil {
 		s.err = fmt.Errorf("refused: %w", err)
-		s.t.OnReject(BadStream, s.RemoteAddr(), err)
+		s.t.OnReject(s.RemoteAddr(), err)
 	}
 }
 

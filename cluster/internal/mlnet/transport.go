@@ -39,26 +39,11 @@ type Config struct {
 	Patience func() time.Duration
 
 	// OnReject is told of each packet or stream that is dropped. It must not block.
-	OnReject func(class Class, peer net.Addr, err error)
+	// A failed handshake is a *HandshakeError.
+	OnReject func(peer net.Addr, err error)
 
 	Network underlay.Network // nil: the system's
 }
-
-// Class says what was rejected, in the words of the log.
-type Class string
-
-// The classes match the fields of cluster.Strangers. BadPacket and BadStream come from authenticated peers.
-const (
-	BadPacket     Class = "packet"
-	PlainPacket   Class = "plain packet"
-	SealedPacket  Class = "sealed packet"
-	ForeignPacket Class = "foreign packet"
-	BadStream     Class = "stream"
-	PlainStream   Class = "plain stream"
-	ForeignStream Class = "foreign stream"
-	MuteStream    Class = "mute stream"
-	SurplusStream Class = "surplus stream"
-)
 
 // Transport is the gossip port, TCP and UDP. It implements memberlist.NodeAwareTransport.
 type Transport struct {

@@ -30,7 +30,7 @@ func must(t testing.TB, err error) {
 
 func testTransport(t *testing.T) *Transport {
 	at := netip.MustParseAddrPort("127.0.0.1:0")
-	tr, err := Listen(at, Config{Security: keyed(t), Advertise: at, Log: slog.New(slog.DiscardHandler), OnReject: func(Class, net.Addr, error) {}})
+	tr, err := Listen(at, Config{Security: keyed(t), Advertise: at, Log: slog.New(slog.DiscardHandler), OnReject: func(net.Addr, error) {}})
 	must(t, err)
 	tr.Start()
 	t.Cleanup(func() { _ = tr.Shutdown() })
