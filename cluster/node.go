@@ -173,7 +173,7 @@ func newNode(s *settings, queue *logQueue) *Node {
 	n.self = s.metadata
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
 	n.goodbye, n.cutGoodbye = context.WithCancel(context.Background())
-	n.fetcher = servicesync.NewFetcher(fetchingNode{n}, n.spawn, s.profile.answer)
+	n.fetcher = &servicesync.Fetcher{Send: n.sendQuery, Store: n.storeAnswer, Spawn: n.spawn, Timeout: s.profile.answer}
 	n.answerStreams.Spawn = n.spawn
 	n.config = n.memberlistConfig()
 	n.untuned = *n.config

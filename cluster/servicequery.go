@@ -16,10 +16,8 @@ import (
 // streamAnswerRate limits the answers over streams to one instance.
 var streamAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1}
 
-// fetchingNode implements servicesync.Node without adding exported methods to Node.
-type fetchingNode struct{ *Node }
-
-func (n fetchingNode) SendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) {
+// sendQuery requests the services of owner.
+func (n *Node) sendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) {
 	n.count(&n.stats.Services.Asked)
 	q.From, q.FromInstance = n.name, n.instance
 	payload, err := q.Append(nil)
@@ -99,7 +97,7 @@ func (n *Node) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream bool) 
 	return true
 }
 
-// handleAnswer passes an answer to the fetcher, which then calls the methods below.
+// handleAnswer passes an answer to the fetcher, which then calls storeAnswer.
 func (n *Node) handleAnswer(payload []byte) {
 	var seal []byte
 	if n.identity != nil {
@@ -112,11 +110,30 @@ func (n *Node) handleAnswer(payload []byte) {
 	}
 }
 
-func (n fetchingNode) Verify(owner *roster.Record, seal, answer []byte) error {
-	return n.verifySeal(owner.Name, seal, purposeServices, answer)
+// storeAnswer verifies, applies and counts the answer of owner, which is nil if none came.
+func (n *Node) storeAnswer(owner *roster.Record, a *servicesync.Answer) error {
+	if a == nil {
+		return n.counted(&n.stats.Services.Lost, context.DeadlineExceeded)
+	}
+	err := n.verifySeal(owner.Name, a.Seal, purposeServices, a.Body)
+	if err == nil {
+		err = n.storeServices(owner, a)
+	}
+	if err != nil {
+		n.warn("rejected a node's services", "peer", owner.Name, "err", err)
+		return n.counted(&n.stats.Services.Rejected, err)
+	}
+	n.count(&n.stats.Services.Learned)
+	n.add(&n.stats.Services.LearnedBytes, len(a.Body))
+	return nil
 }
 
-func (n fetchingNode) Store(owner *roster.Record, set roster.Services, changes []codec.Service) error {
+// storeServices puts the set of an authentic answer into the owner's record.
+func (n *Node) storeServices(owner *roster.Record, a *servicesync.Answer) error {
+	set, changes, err := a.Apply(owner)
+	if err != nil {
+		return err
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	r := n.table.Get(owner.Key)
@@ -135,19 +152,6 @@ func (n fetchingNode) Store(owner *roster.Record, set roster.Services, changes [
 	next.Fetched = set
 	n.store(&next)
 	return nil
-}
-
-func (n fetchingNode) Report(owner *roster.Record, size int, err error) {
-	switch err {
-	case nil:
-		n.count(&n.stats.Services.Learned)
-		n.add(&n.stats.Services.LearnedBytes, size)
-	case servicesync.ErrNoAnswer:
-		n.count(&n.stats.Services.Lost)
-	default:
-		n.count(&n.stats.Services.Rejected)
-		n.warn("rejected a node's services", "peer", owner.Name, "err", err)
-	}
 }
 
 // noteDisallowedService counts and logs a service whose host is not allowed.

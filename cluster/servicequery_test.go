@@ -399,25 +399,18 @@ func TestQueriesGetLost(t *testing.T) {
 	})
 }
 
-// tappedNode sends its service queries to a channel.
-type tappedNode struct {
-	fetchingNode
-	queries chan codec.ServiceQuery
-}
-
-func (n tappedNode) SendQuery(ctx context.Context, _ *roster.Record, q codec.ServiceQuery) {
-	select {
-	case n.queries <- q:
-	case <-ctx.Done():
-	}
-}
-
+// tapQueries makes n send its service queries to a channel.
 func tapQueries(n *Node) <-chan codec.ServiceQuery {
-	tap := tappedNode{fetchingNode{n}, make(chan codec.ServiceQuery)}
+	queries := make(chan codec.ServiceQuery)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.fetcher = servicesync.NewFetcher(tap, n.spawn, n.settings.profile.answer)
-	return tap.queries
+	n.fetcher.Send = func(ctx context.Context, _ *roster.Record, q codec.ServiceQuery) {
+		select {
+		case queries <- q:
+		case <-ctx.Done():
+		}
+	}
+	return queries
 }
 
 // peerOf gives n a member with a revision. answer waits for a query, replies with a changed answer and returns the query.

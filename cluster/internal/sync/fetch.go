@@ -25,28 +25,15 @@ const (
 	maxPause   = 30 * time.Second       // between attempts that fail
 )
 
-// ErrNoAnswer means that a query timed out.
-var ErrNoAnswer = errors.New("no answer")
-
-// Node is what a Fetcher needs from its node.
-type Node interface {
-	// SendQuery fills in the sender and sends q.
-	SendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery)
-	// Verify returns nil if the answer comes from owner.
-	Verify(owner *roster.Record, seal, answer []byte) error
-	// Store puts set into the owner's record, which leads to Update.
-	Store(owner *roster.Record, set roster.Services, changes []codec.Service) error
-	// Report is told the result of each query, and the size of its answer.
-	Report(owner *roster.Record, size int, err error)
-}
-
 // Fetcher keeps the fetched services up to date, with one goroutine for each node whose services are behind.
 type Fetcher struct {
-	node    Node
-	spawn   func(func()) bool
-	timeout time.Duration
+	Send    func(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) // fills in the sender
+	Store   func(owner *roster.Record, a *Answer) error                           // leads to Update; a is nil after a timeout
+	Spawn   func(func()) bool
+	Timeout time.Duration // for the answer to a packet; four times as long after a stream
+
+	answers sync.Map // chan *Answer, by the token of the query
 	slots   chan struct{}
-	answers sync.Map // chan answer, by the token of the query
 
 	mu      sync.Mutex
 	fetches map[string]*fetch // by node name, however often the node restarts
@@ -57,12 +44,8 @@ type fetch struct {
 	cancel context.CancelFunc
 }
 
-type answer struct{ seal, body []byte }
-
-// NewFetcher returns a Fetcher that waits timeout for the answer to a packet, and four times as long after a stream.
-func NewFetcher(node Node, spawn func(func()) bool, timeout time.Duration) *Fetcher {
-	return &Fetcher{node: node, spawn: spawn, timeout: timeout, slots: make(chan struct{}, maxQueries), fetches: make(map[string]*fetch)}
-}
+// Answer is an encoded codec.ServiceAnswer and, with certificates, its seal.
+type Answer struct{ Seal, Body []byte }
 
 func behind(r *roster.Record) bool { return r.Alive() && r.Revision > r.Fetched.Revision }
 
@@ -70,6 +53,9 @@ func behind(r *roster.Record) bool { return r.Alive() && r.Revision > r.Fetched.
 func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, members int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if f.fetches == nil {
+		f.fetches, f.slots = make(map[string]*fetch), make(chan struct{}, maxQueries)
+	}
 	delay := rand.N(time.Duration(members)*spread + 1)
 	if running := f.fetches[name]; running != nil {
 		if r.Alive() && r.Key == running.owner.Key {
@@ -83,29 +69,28 @@ func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, mem
 	if behind(r) {
 		ctx, cancel := context.WithCancel(ctx)
 		f.fetches[name] = &fetch{r, cancel}
-		f.spawn(func() { f.run(ctx, name, delay) })
+		f.Spawn(func() { f.run(ctx, name, delay) })
 	}
 }
 
 // run queries a node until its services are up to date. After a failure it uses streams, less and less often.
 func (f *Fetcher) run(ctx context.Context, name string, pause time.Duration) {
+	var a *Answer
 	var err error
-	backoff := await.Backoff{Min: f.timeout / 4, Max: maxPause}
+	backoff := await.Backoff{Min: f.Timeout / 4, Max: maxPause}
 	for await.Sleep(ctx, pause) {
 		owner := f.ownerIfBehind(ctx, name)
 		if owner == nil {
 			return
 		}
 		q := codec.ServiceQuery{Token: wire.RandomID(), Owner: owner.Instance, Since: owner.Fetched.Revision, Stream: err != nil}
-		if err != nil && err != ErrNoAnswer {
+		if err != nil && a != nil {
 			q.Since = 0 // the changes did not fit
 		}
-		var size int
-		if size, err = f.query(ctx, owner, q); err != nil && ctx.Err() != nil {
+		if a = f.query(ctx, owner, q); a == nil && ctx.Err() != nil {
 			return
 		}
-		f.node.Report(owner, size, err)
-		if pause = backoff.Next(); err == nil {
+		if pause, err = backoff.Next(), f.Store(owner, a); err == nil {
 			pause = queryGap
 			backoff.Reset()
 		}
@@ -128,29 +113,29 @@ func (f *Fetcher) ownerIfBehind(ctx context.Context, name string) *roster.Record
 	return nil
 }
 
-// query sends q when a slot is free, and applies the answer.
-func (f *Fetcher) query(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) (size int, err error) {
+// query sends q when a slot is free, and returns the answer or nil.
+func (f *Fetcher) query(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) *Answer {
 	select {
 	case f.slots <- struct{}{}:
 		defer func() { <-f.slots }()
 	case <-ctx.Done():
-		return 0, ErrNoAnswer
+		return nil
 	}
-	timeout := f.timeout
+	timeout := f.Timeout
 	if q.Stream {
 		timeout *= 4
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	answered := make(chan answer, 1)
+	answered := make(chan *Answer, 1)
 	f.answers.Store(q.Token, answered)
 	defer f.answers.Delete(q.Token)
-	f.node.SendQuery(ctx, owner, q)
+	f.Send(ctx, owner, q)
 	select {
 	case a := <-answered:
-		return len(a.body), f.apply(owner, a)
+		return a
 	case <-ctx.Done():
-		return 0, ErrNoAnswer
+		return nil
 	}
 }
 
@@ -158,35 +143,28 @@ func (f *Fetcher) query(ctx context.Context, owner *roster.Record, q codec.Servi
 func (f *Fetcher) Deliver(token uint64, seal, body []byte) bool {
 	answered, ok := f.answers.LoadAndDelete(token)
 	if ok {
-		answered.(chan answer) <- answer{seal, body}
+		answered.(chan *Answer) <- &Answer{seal, body}
 	}
 	return ok
 }
 
-// apply validates an answer against the record that the query was made for, and stores the result.
-func (f *Fetcher) apply(owner *roster.Record, raw answer) error {
-	if err := f.node.Verify(owner, raw.seal, raw.body); err != nil {
-		return err
-	}
-	a, err := codec.ParseServiceAnswer(raw.body)
-	set := owner.Fetched
+// Apply validates the answer against the record that the query was made for. It returns the new set and its changes.
+func (raw *Answer) Apply(owner *roster.Record) (set roster.Services, changes []codec.Service, err error) {
+	a, err := codec.ParseServiceAnswer(raw.Body)
 	switch {
 	case err != nil:
-		return err
+		return set, nil, err
 	case a.Owner != owner.Instance:
-		return errors.New("the answer is from another instance")
+		return set, nil, errors.New("the answer is from another instance")
 	case a.Revision < owner.Revision:
-		return fmt.Errorf("the answer has revision %d, older than the gossiped %d", a.Revision, owner.Revision)
-	case a.Base == 0:
-		set = roster.Services{}
-	case a.Base != set.Revision:
-		return fmt.Errorf("the answer builds on revision %d instead of %d", a.Base, set.Revision)
+		return set, nil, fmt.Errorf("the answer has revision %d, older than the gossiped %d", a.Revision, owner.Revision)
+	case a.Base != 0 && a.Base != owner.Fetched.Revision:
+		return set, nil, fmt.Errorf("the answer builds on revision %d instead of %d", a.Base, owner.Fetched.Revision)
+	case a.Base != 0:
+		set = owner.Fetched
 	}
-	if set, err = set.With(a.Revision, a.Services...); err != nil {
-		return err
+	if set, err = set.With(a.Revision, a.Services...); err == nil && set.Len() != a.Total {
+		err = fmt.Errorf("the answer leads to %d services instead of %d", set.Len(), a.Total)
 	}
-	if set.Len() != a.Total {
-		return fmt.Errorf("the answer leads to %d services instead of %d", set.Len(), a.Total)
-	}
-	return f.node.Store(owner, set, a.Services)
+	return set, a.Services, err
 }

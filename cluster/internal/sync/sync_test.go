@@ -56,18 +56,6 @@ func TestStreams(t *testing.T) {
 	}
 }
 
-type storingNode struct {
-	Node
-	set roster.Services
-}
-
-func (*storingNode) Verify(*roster.Record, []byte, []byte) error { return nil }
-
-func (n *storingNode) Store(_ *roster.Record, set roster.Services, _ []codec.Service) error {
-	n.set = set
-	return nil
-}
-
 func FuzzAnswer(f *testing.F) {
 	var all []codec.Service
 	for i := range codec.MaxServices {
@@ -88,14 +76,14 @@ func FuzzAnswer(f *testing.F) {
 	owner := &roster.Record{Metadata: codec.Metadata{Instance: 7, Revision: 9}}
 	owner.Fetched, _ = owner.Fetched.With(5, all[:100]...)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		var node storingNode
+		var set roster.Services
 		var err error
 		// A service takes 32 bytes as it is parsed. The tree's nodes are half full, and grow by copying.
-		fuzzing.AllocsWithin(t, 8*32*codec.MaxServices+2*len(b), func() { err = (&Fetcher{node: &node}).apply(owner, answer{body: b}) })
-		if (err == nil) != (node.set.Revision >= 9) || owner.Fetched.Len() != 100 {
-			t.Fatalf("stored revision %d: %v", node.set.Revision, err)
+		fuzzing.AllocsWithin(t, 8*32*codec.MaxServices+2*len(b), func() { set, _, err = (&Answer{Body: b}).Apply(owner) })
+		if err == nil && set.Revision < 9 || owner.Fetched.Len() != 100 {
+			t.Fatalf("stored revision %d: %v", set.Revision, err)
 		}
-		for s := range node.set.All {
+		for s := range set.All {
 			if codec.ValidService(s.Name) != nil || codec.ValidEndpoint(s.Endpoint) != nil {
 				t.Fatalf("stored %q at %q", s.Name, s.Endpoint)
 			}
