@@ -93,14 +93,14 @@ const maxOffers = 16
 
 // noServiceError says that r does not offer service, and names some that it offers.
 func noServiceError(r *roster.Record, service string) *LookupError {
-	e := &LookupError{Node: r.Name, Service: service, Instance: r.Instance, Elsewhere: cmp.Or(r.Disallowed[service], r.Fetched.Get(service)), Err: ErrNoService}
+	e := &LookupError{Node: r.Name, Service: service, Instance: r.Instance, Elsewhere: r.Advertised(service), Err: ErrNoService}
 	for name := range r.ServiceNames {
-		if e.Offers = append(e.Offers, name); len(e.Offers) == len(r.Services)+maxOffers {
-			break
+		if e.More++; e.More <= len(r.Services)+maxOffers { // the rest sorts behind these
+			e.Offers = append(e.Offers, name)
 		}
 	}
 	slices.Sort(e.Offers)
 	e.Offers = e.Offers[:min(maxOffers, len(e.Offers))]
-	e.More = len(r.Services) + r.Fetched.Len() - len(e.Offers)
+	e.More -= len(e.Offers)
 	return e
 }

@@ -337,3 +337,20 @@ func TestUnknownNameIsCheap(t *testing.T) {
 		t.Errorf("%v allocations", allocs)
 	}
 }
+
+func TestIgnoredServicesAreNotNamedAsOffers(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		nodes := startCluster(t, "a", "b")
+		a, b := nodes[0], nodes[1]
+		for i := range 50 {
+			advertise(t, a, fmt.Sprint("far", i), "tcp://10.9.8.7:1")
+		}
+		advertise(t, a, "near", ":1")
+		must(t, b.WaitForNode(t.Context(), "a", "near"))
+		agreed := func() bool { return b.record(a.key).Fetched.Revision == a.record(a.key).Revision }
+		testwait.For(t, "the services are fetched", agreed)
+		if _, err := b.Lookup("a", "other"); err == nil || !strings.HasSuffix(err.Error(), "(it offers near)") {
+			t.Errorf("error is %v", err)
+		}
+	})
+}

@@ -181,8 +181,8 @@ func (n *Node) apply(r *roster.Record) {
 	default:
 		r = known.With(roster.Alive) // a failed instance is back, with nothing new to say
 	}
-	for service, endpoint := range r.Disallowed {
-		n.noteDisallowedService(r, service, endpoint)
+	for service, endpoint := range r.Services {
+		n.noteIfDisallowed(r, service, endpoint)
 	}
 	if r.Leaving {
 		n.noteGoodbye(r.Key)

@@ -144,9 +144,7 @@ func (n *Node) storeServices(owner *roster.Record, a *servicesync.Answer) error 
 		return err
 	}
 	for _, s := range changes {
-		if !r.Allows(s.Endpoint) {
-			n.noteDisallowedService(r, s.Name, s.Endpoint)
-		}
+		n.noteIfDisallowed(r, s.Name, s.Endpoint)
 	}
 	next := *r
 	next.Fetched = set
@@ -154,8 +152,10 @@ func (n *Node) storeServices(owner *roster.Record, a *servicesync.Answer) error 
 	return nil
 }
 
-// noteDisallowedService counts and logs a service whose host is not allowed.
-func (n *Node) noteDisallowedService(r *roster.Record, service, endpoint string) {
-	n.count(&n.stats.Services.Elsewhere)
-	n.warn("ignored a service: its host is neither the member's address nor in Config.Endpoints", "peer", r.Name, "service", service, "endpoint", endpoint)
+// noteIfDisallowed counts and logs a service whose host is not allowed.
+func (n *Node) noteIfDisallowed(r *roster.Record, service, endpoint string) {
+	if !r.Allows(endpoint) {
+		n.count(&n.stats.Services.Elsewhere)
+		n.warn("ignored a service: its host is neither the member's address nor in Config.Endpoints", "peer", r.Name, "service", service, "endpoint", endpoint)
+	}
 }

@@ -10,6 +10,7 @@
 package roster
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -45,13 +46,12 @@ func NameOf(key string) string {
 // Record describes one instance. A record in a Table is replaced, never changed, so reading it needs no lock.
 type Record struct {
 	// What the instance says about itself.
-	codec.Metadata // its Services have full URLs here, and exclude Disallowed
+	codec.Metadata // its Services have full URLs here
 	Key            string
 	Addr           netip.AddrPort
-	Raw            []byte            // as gossiped: the encoded Metadata, or a signed codec.Record around it
-	Stamp          uint64            // when it was signed, in Unix milliseconds; 0 if unsigned
-	Seal           []byte            // the end of Raw; nil if unsigned
-	Disallowed     map[string]string // services in the metadata whose host is not allowed
+	Raw            []byte // as gossiped: the encoded Metadata, or a signed codec.Record around it
+	Stamp          uint64 // when it was signed, in Unix milliseconds; 0 if unsigned
+	Seal           []byte // the end of Raw; nil if unsigned
 
 	// What this node has found out. Inherit carries it over to the next record of the instance.
 	Status         Status
@@ -75,13 +75,7 @@ func New(addr netip.AddrPort, raw []byte, md codec.Metadata, networks []netip.Pr
 	}
 	r.Services = maps.Clone(md.Services)
 	for service, endpoint := range md.Services {
-		if r.Services[service] = r.url(endpoint); !r.Allows(endpoint) {
-			if r.Disallowed == nil {
-				r.Disallowed = make(map[string]string)
-			}
-			r.Disallowed[service] = endpoint
-			delete(r.Services, service)
-		}
+		r.Services[service] = r.url(endpoint)
 	}
 	return r
 }
@@ -137,12 +131,14 @@ func (r *Record) Endpoint(service string) (codec.Endpoint, bool) {
 	return codec.Endpoint{}, false
 }
 
-// Offer returns the URL or ":PORT" of a service, or "" if r does not offer it at an allowed host.
+// Advertised returns the URL or ":PORT" of a service at any host, or "".
+func (r *Record) Advertised(service string) string {
+	return cmp.Or(r.Services[service], r.Fetched.Get(service))
+}
+
+// Offer is Advertised for the allowed hosts.
 func (r *Record) Offer(service string) string {
-	if url, ok := r.Services[service]; ok {
-		return url
-	}
-	if endpoint := r.Fetched.Get(service); endpoint != "" && r.Allows(endpoint) {
+	if endpoint := r.Advertised(service); r.Allows(endpoint) {
 		return endpoint
 	}
 	return ""
@@ -150,8 +146,8 @@ func (r *Record) Offer(service string) string {
 
 // ServiceNames yields the services that r offers at allowed hosts: those in the metadata, then the others sorted.
 func (r *Record) ServiceNames(yield func(string) bool) {
-	for name := range r.Services {
-		if !yield(name) {
+	for name, endpoint := range r.Services {
+		if r.Allows(endpoint) && !yield(name) {
 			return
 		}
 	}
