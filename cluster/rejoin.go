@@ -19,7 +19,6 @@ import (
 const (
 	rejoinPicks  = 3 // failed members and seeds that are missing
 	rejoinUrgent = 8 // addresses, while no other member is alive
-	expireEvery  = 10 * time.Second
 
 	// In each round about rejoinDiallers nodes of the cluster dial a missing seed or a recently failed member.
 	// All older failures together get the dials of rejoinPicks recent ones, however many there are.
@@ -35,10 +34,9 @@ const (
 func (n *Node) rejoin() {
 	p := n.settings.profile
 	var (
-		round  = rejoinRound{node: n, reported: make(map[netip.AddrPort]bool), silent: make(map[string]bool)}
-		pause  = p.rejoinMin
-		next   = time.Now().Add(pace.Jitter(pause))
-		expire = time.Now()
+		round = rejoinRound{node: n, reported: make(map[netip.AddrPort]bool), silent: make(map[string]bool)}
+		pause = p.rejoinMin
+		next  = time.Now().Add(pace.Jitter(pause))
 	)
 	for {
 		select {
@@ -53,19 +51,15 @@ func (n *Node) rejoin() {
 		case <-n.ctx.Done():
 			return
 		}
-		now := time.Now()
-		if now.Sub(expire) > n.scaled(expireEvery) {
-			expire = now
-			n.mu.Lock()
-			before := n.table.Len()
-			if n.table.Expire(now); n.table.Len() != before {
-				n.generation.Add(1)
-			}
-			n.mu.Unlock()
-		}
-		if now.Before(next) || n.transport.Hidden.Load() {
+		if time.Now().Before(next) || n.transport.Hidden.Load() {
 			continue
 		}
+		n.mu.Lock()
+		before := n.table.Len()
+		if n.table.Expire(time.Now()); n.table.Len() != before {
+			n.generation.Add(1)
+		}
+		n.mu.Unlock()
 		if missing := round.run(n.ctx); missing || round.others > smallCluster { // a census is costly then, and a failure rings rejoinNow
 			pause = min(2*pause, p.rejoinMax)
 		} else {
@@ -87,24 +81,17 @@ type rejoinRound struct {
 	node     *Node
 	reported map[netip.AddrPort]bool // addresses whose failure was logged
 	silent   map[string]bool         // seeds whose failure to resolve was logged
-
-	// The latest census, valid while the node's generation stays the same.
-	generation uint64
-	failed     map[netip.AddrPort]*roster.Record
-	alive      map[netip.AddrPort]bool
-	others     int
+	others   int                     // live peers in the latest round
 }
 
 // run tries some of what is missing and reports whether anything is.
 func (r *rejoinRound) run(ctx context.Context) (missing bool) {
 	n := r.node
-	if generation, before := n.generation.Load(), r.others; generation != r.generation {
-		r.generation = generation
-		if r.failed, r.alive, r.others = n.census(); r.others > before {
-			n.seeds.RetryFailed() // the new member may be a seed, whose error would be stale
-		}
+	failed, alive, others := n.census()
+	if others > r.others {
+		n.seeds.RetryFailed() // the new member may be a seed, whose error would be stale
 	}
-	failed, alive, others := r.failed, r.alive, r.others
+	r.others = others
 	urgent := others == 0 || n.seeds.Waiting()
 	seeds, reached, anyDue := r.seedAddresses(ctx, urgent, alive)
 	maps.DeleteFunc(r.reported, func(addr netip.AddrPort, _ bool) bool { return alive[addr] }) // its next failure is news
