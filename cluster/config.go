@@ -135,7 +135,7 @@ type settings struct {
 	keys      *Keyring           // nil without Key and Security
 	profile   profile
 	bind      seeds.HostPort
-	advertise seeds.HostPort // host is "" when none was given
+	advertise seeds.HostPort // Host is "" and Port -1 when none was given
 	seeds     []seed
 }
 
@@ -184,14 +184,11 @@ func (c Config) check() (*settings, error) {
 		return fault("MaxMembers", fmt.Errorf("is %d; a cluster needs at least 2", c.MaxMembers))
 	}
 	s.MaxMembers = cmp.Or(c.MaxMembers, DefaultMaxMembers)
-	if s.bind, err = seeds.ParseHostPort(cmp.Or(c.Bind, "127.0.0.1")); err != nil {
+	if s.bind, err = seeds.ParseHostPort(cmp.Or(c.Bind, "127.0.0.1"), DefaultPort); err != nil {
 		return fault("Bind", addressError(c.Bind, err))
 	}
-	if s.bind.Port < 0 {
-		s.bind.Port = DefaultPort
-	}
 	if c.Advertise != "" {
-		if s.advertise, err = seeds.ParseRemote(c.Advertise); err != nil {
+		if s.advertise, err = seeds.ParseRemote(c.Advertise, -1); err != nil {
 			return fault("Advertise", addressError(c.Advertise, err))
 		}
 	}

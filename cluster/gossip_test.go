@@ -373,7 +373,7 @@ func TestSendReliableToMutePeer(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
 		mute := muteListener(t)
-		h, err := seeds.ParseHostPort(mute)
+		h, err := seeds.ParseHostPort(mute, -1)
 		if err != nil {
 			t.Fatal(err)
 		}

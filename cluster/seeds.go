@@ -24,7 +24,7 @@ func CheckSeed(addr string) error {
 // CheckBind returns an [*AddressError] if addr is malformed as [Config.Bind], or names a network interface.
 // It does not resolve host names.
 func CheckBind(addr string) error {
-	h, err := seeds.ParseHostPort(addr)
+	h, err := seeds.ParseHostPort(addr, DefaultPort)
 	return addressError(addr, cmp.Or(err, h.CheckNotInterface()))
 }
 
@@ -33,7 +33,7 @@ func CheckAdvertise(addr string) error {
 	if addr == "" {
 		return nil
 	}
-	h, err := seeds.ParseRemote(addr)
+	h, err := seeds.ParseRemote(addr, DefaultPort)
 	return addressError(addr, cmp.Or(err, h.CheckNotInterface()))
 }
 

@@ -344,7 +344,7 @@ func TestServicesAfterPartition(t *testing.T) {
 func TestOwnerDiesDuringQuery(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
-		h, err := seeds.ParseHostPort(muteListener(t))
+		h, err := seeds.ParseHostPort(muteListener(t), -1)
 		if err != nil {
 			t.Fatal(err)
 		}

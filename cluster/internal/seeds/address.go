@@ -33,12 +33,12 @@ func LookupHost(ctx context.Context, host string) ([]netip.Addr, error) {
 type HostPort struct {
 	Host string     // may be empty; without brackets
 	ip   netip.Addr // valid when host is a literal address
-	Port int        // -1: none was given
+	Port int
 }
 
 // ParseRemote is ParseHostPort for an address that is to be dialled.
-func ParseRemote(text string) (HostPort, error) {
-	h, err := ParseHostPort(text)
+func ParseRemote(text string, defaultPort int) (HostPort, error) {
+	h, err := ParseHostPort(text, defaultPort)
 	switch {
 	case err != nil:
 	case h.Host == "":
@@ -53,7 +53,7 @@ func ParseRemote(text string) (HostPort, error) {
 
 // ParseHostPort takes host:port, host, :port, and IPv6 addresses with and
 // without brackets.
-func ParseHostPort(s string) (HostPort, error) {
+func ParseHostPort(s string, defaultPort int) (HostPort, error) {
 	fault := func(format string, args ...any) (HostPort, error) {
 		return HostPort{}, fmt.Errorf(format, args...)
 	}
@@ -95,7 +95,7 @@ func ParseHostPort(s string) (HostPort, error) {
 			return fault("is no IPv6 address; with a port, write [address]:port")
 		}
 	}
-	out := HostPort{Host: host, Port: -1}
+	out := HostPort{Host: host, Port: defaultPort}
 	if port != "" {
 		n, err := strconv.ParseUint(port[1:], 10, 16)
 		if err != nil {

@@ -50,7 +50,7 @@ func TestParseHostPort(t *testing.T) {
 		{"node/x", "", 0, "slash"},
 		{strings.Repeat("a", 254), "", 0, "253"},
 	} {
-		got, err := ParseHostPort(c.in)
+		got, err := ParseHostPort(c.in, -1)
 		if c.fault != "" {
 			if err == nil || !strings.Contains(err.Error(), c.fault) {
 				t.Errorf("%q: error %v, want one about %q", c.in, err, c.fault)
@@ -68,8 +68,8 @@ func FuzzParseHostPort(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		fuzzing.Allocs(t, len(s), func() { _, _ = ParseHostPort(s) })
-		h, err := ParseHostPort(s)
+		fuzzing.Allocs(t, len(s), func() { _, _ = ParseHostPort(s, -1) })
+		h, err := ParseHostPort(s, -1)
 		if err != nil {
 			return
 		}
@@ -77,7 +77,7 @@ func FuzzParseHostPort(f *testing.F) {
 			t.Errorf("%q became %+v", s, h)
 		}
 		if h.ip.IsValid() && h.Port >= 0 { // what it means can be written and read again
-			again, err := ParseHostPort(netip.AddrPortFrom(h.ip, uint16(h.Port)).String())
+			again, err := ParseHostPort(netip.AddrPortFrom(h.ip, uint16(h.Port)).String(), -1)
 			if err != nil || again.ip != h.ip || again.Port != h.Port {
 				t.Errorf("%q became %+v, then %+v: %v", s, h, again, err)
 			}
@@ -120,7 +120,7 @@ func TestResolve(t *testing.T) {
 		return nil, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}
 	}
 	resolve := func(s string) ([]netip.Addr, error) {
-		h, err := ParseHostPort(s)
+		h, err := ParseHostPort(s, -1)
 		if err != nil {
 			t.Fatal(err)
 		}

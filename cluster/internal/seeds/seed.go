@@ -33,7 +33,8 @@ func Parse(text string) (Seed, error) {
 	case s.Kind == "" && strings.Contains(text, "://"):
 		return Seed{}, errors.New("has a scheme; write host:port, dns+srv://NAME, mdns://CLUSTER or exec:COMMAND")
 	case s.Kind == "":
-		return parseHostSeed(text)
+		h, err := ParseRemote(text, DefaultPort)
+		return Seed{Text: text, HostPort: h}, err
 	case s.Kind == discover.SRV && (s.Arg == "" || checkHostName(s.Arg) != nil):
 		return Seed{}, errors.New("needs a DNS name without a port, as in dns+srv://_gossip._tcp.example.org")
 	case s.Kind == discover.MDNS && codec.ValidName(s.Arg) != nil:
@@ -44,23 +45,14 @@ func Parse(text string) (Seed, error) {
 	return Seed{Text: text, Source: s}, nil
 }
 
-// parseHostSeed takes host:port, host, a DNS name, IPv6 with and without brackets.
-func parseHostSeed(text string) (Seed, error) {
-	h, err := ParseRemote(text)
-	if h.Port < 0 {
-		h.Port = DefaultPort
-	}
-	return Seed{Text: text, HostPort: h}, err
-}
-
 // hosts returns the seed itself, or the hosts that its source lists.
-func (s Seed) hosts(ctx context.Context, finder discover.Finder) (hosts []Seed, err error) {
+func (s Seed) hosts(ctx context.Context, finder discover.Finder) (hosts []HostPort, err error) {
 	if s.Source.Kind == "" {
-		return []Seed{s}, nil
+		return []HostPort{s.HostPort}, nil
 	}
 	found, err := finder.Find(ctx, s.Source)
 	for _, text := range found[:min(len(found), maxAddresses)] {
-		host, err := parseHostSeed(text)
+		host, err := ParseRemote(text, DefaultPort)
 		if err != nil {
 			return nil, fmt.Errorf("its list is malformed: address %.100q %.100s", text, err)
 		}
