@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
@@ -30,30 +30,14 @@ import (
 // Versions without short seals reject such a node, so tags alone never cause the switch.
 const largeSeal = 320
 
-// missingCertificates notes when unknown fingerprints were last seen in records.
-type missingCertificates struct {
-	mu   sync.Mutex
-	seen map[identity.Fingerprint]time.Time
-}
-
-func (m *missingCertificates) add(f identity.Fingerprint) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.seen == nil || len(m.seen) >= mlnet.MaxFingerprints {
-		m.seen = make(map[identity.Fingerprint]time.Time)
+// noteMissing records when a record named an unknown certificate.
+func (n *Node) noteMissing(f identity.Fingerprint) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.missing == nil || len(n.missing) >= mlnet.MaxFingerprints {
+		n.missing = make(map[identity.Fingerprint]time.Time)
 	}
-	m.seen[f] = time.Now()
-}
-
-func (m *missingCertificates) since(t time.Time) (missing []identity.Fingerprint) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for f, seen := range m.seen {
-		if !seen.Before(t) {
-			missing = append(missing, f)
-		}
-	}
-	return missing
+	n.missing[f] = time.Now()
 }
 
 func isUnknownCertificate(err error) bool {
@@ -79,7 +63,7 @@ func (n *Node) spreadCertificate() {
 	}
 	seal, err := n.identity.Seal("certificate")
 	if err != nil {
-		n.warn("cannot send the certificate", "err", err)
+		n.quiet.Warn("cannot send the certificate", "err", err)
 		return
 	}
 	n.certificatePacket.Store(&certificatePacket{certificate, wire.Frame(wire.FrameCertificate, seal)})
@@ -101,16 +85,20 @@ func (n *Node) handleCertificate(seal []byte) {
 		n.count(&n.stats.Rejected.Unsigned)
 	} else if _, err := n.identity.Sealer(seal); err != nil { // which remembers a valid one
 		n.count(&n.stats.Rejected.Proof)
-		n.warn("rejected a certificate", "err", err)
+		n.quiet.Warn("rejected a certificate", "err", err)
 	}
 }
 
-// fetchCertificates requests certificates from the node at addr and reports whether any of them is known afterwards.
-func (n *Node) fetchCertificates(ctx context.Context, addr netip.AddrPort, wanted []identity.Fingerprint) bool {
+// fetchCertificates requests the certificates that records have named since began from the node at addr. It reports
+// whether any of them is known afterwards.
+func (n *Node) fetchCertificates(ctx context.Context, addr netip.AddrPort, began time.Time) bool {
+	n.mu.RLock()
+	wanted := slices.DeleteFunc(slices.Collect(maps.Keys(n.missing)), func(f identity.Fingerprint) bool { return n.missing[f].Before(began) })
+	n.mu.RUnlock()
 	known := func(f identity.Fingerprint) bool { return n.identity.Remembered(f) != nil }
 	if unknown := slices.DeleteFunc(slices.Clone(wanted), known); len(unknown) > 0 {
 		if err := n.transport.FetchCertificates(ctx, addr, unknown); err != nil && ctx.Err() == nil {
-			n.warn("cannot fetch the certificates of members", "addr", addr.String(), "err", err)
+			n.quiet.Warn("cannot fetch the certificates of members", "addr", addr.String(), "err", err)
 		}
 	}
 	return slices.ContainsFunc(wanted, known)

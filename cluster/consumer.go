@@ -61,7 +61,7 @@ func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, m
 type consumer struct {
 	detach func()
 
-	calling sync.RWMutex // held for reading while state or merge runs
+	calling sync.RWMutex // held while merge runs, and for reading while state does
 	state   func() []byte
 	merge   func([]byte, bool)
 
@@ -82,7 +82,7 @@ func (n *Node) deliver(payload []byte) {
 	defer c.mu.Unlock()
 	if len(c.queue) > 0 && (len(c.queue) >= inboxMessages || c.bytes+len(payload) > inboxBytes) {
 		n.count(&n.stats.InboundDropped)
-		n.warn("gossip dropped: the consumer is too slow", "messages", inboxMessages, "bytes", inboxBytes)
+		n.quiet.Warn("gossip dropped: the consumer is too slow", "messages", inboxMessages, "bytes", inboxBytes)
 		return
 	}
 	c.queue, c.bytes = append(c.queue, bytes.Clone(payload)), c.bytes+len(payload)
@@ -118,7 +118,7 @@ func (n *Node) consumerState() (state []byte) {
 	}
 	if len(state) > MaxGossipState {
 		n.count(&n.stats.StateTooLarge)
-		n.warn("gossip state not sent: it is too large", "size", len(state), "limit", MaxGossipState)
+		n.quiet.Warn("gossip state not sent: it is too large", "size", len(state), "limit", MaxGossipState)
 		return nil
 	}
 	return state
@@ -126,13 +126,10 @@ func (n *Node) consumerState() (state []byte) {
 
 // mergeConsumerState passes a peer's part to the consumer. The first exchange is merged before any other.
 func (n *Node) mergeConsumerState(state []byte) {
-	n.merging.Lock()
-	defer n.merging.Unlock()
 	c := cmp.Or(n.consumer.Load(), new(consumer))
-	c.calling.RLock()
-	defer c.calling.RUnlock()
-	if c.merge != nil && len(state) > 0 {
-		c.merge(bytes.Clone(state), !n.merged)
+	c.calling.Lock()
+	defer c.calling.Unlock()
+	if fresh := !n.merged.Swap(true); c.merge != nil && len(state) > 0 {
+		c.merge(bytes.Clone(state), fresh)
 	}
-	n.merged = true
 }

@@ -16,7 +16,7 @@ import (
 func (n *Node) exchange(ctx context.Context, addr netip.AddrPort) error {
 	began := time.Now()
 	err := n.pushPull(ctx, addr)
-	if err == nil && n.fetchCertificates(ctx, addr, n.missing.since(began)) {
+	if err == nil && n.fetchCertificates(ctx, addr, began) {
 		err = n.pushPull(ctx, addr) // memberlist has dropped the records that could not be verified
 	}
 	return err
@@ -96,7 +96,7 @@ func (n *Node) mergeState(b []byte) {
 	}
 	if err != nil {
 		n.count(&n.stats.Malformed)
-		n.warn("rejected a peer's state", "err", err)
+		n.quiet.Warn("rejected a peer's state", "err", err)
 		return
 	}
 	if s.From.ID == n.instance {

@@ -38,7 +38,7 @@ func (n *Node) handleFrame(frame []byte) {
 			err = errInstances
 		}
 		if !n.settings.Observer { // an observer works without being listed
-			n.warn("another node does not list this one; retrying with the next state exchange", "err", err)
+			n.quiet.Warn("another node does not list this one; retrying with the next state exchange", "err", err)
 		}
 	case wire.FrameQuery:
 		n.handleQuery(nil, payload)

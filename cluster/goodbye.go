@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -54,15 +55,8 @@ func (n *Node) sayGoodbye(ctx context.Context) bool {
 }
 
 // livePeers returns the other live instances, observers included.
-func (n *Node) livePeers() (peers []*roster.Record) {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	for r := range n.table.All() {
-		if r.Alive() && r.Key != n.key {
-			peers = append(peers, r)
-		}
-	}
-	return peers
+func (n *Node) livePeers() []*roster.Record {
+	return slices.DeleteFunc(n.collect(n.table.All), func(r *roster.Record) bool { return !r.Alive() || r.Key == n.key })
 }
 
 // retireEarlierInstances precedes a goodbye. An earlier instance that is still listed as alive would otherwise

@@ -128,7 +128,7 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 	}
 	if dropped {
 		n.count(&n.stats.GossipDropped)
-		n.warn("gossip cut short: more is relayed than the cluster can carry", "queued", gossipQueue)
+		n.quiet.Warn("gossip cut short: more is relayed than the cluster can carry", "queued", gossipQueue)
 	}
 	if relay {
 		n.count(&n.stats.GossipRelayed)

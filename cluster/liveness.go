@@ -166,7 +166,7 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	}
 	r, err := n.parseRecord(raw, netip.AddrPort{})
 	if err != nil && !isUnknownCertificate(err) {
-		n.warn("rejected a record", "err", err)
+		n.quiet.Warn("rejected a record", "err", err)
 	}
 	if err != nil || r.Key == n.key {
 		return nil

@@ -2,9 +2,11 @@ package cluster
 
 import (
 	"fmt"
+	"iter"
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -103,7 +105,7 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 			return nil, fmt.Errorf("cluster: forget %s: %w; only left and failed members can be forgotten", name, ErrAlive)
 		}
 	}
-	for _, r := range n.table.Sorted() {
+	for _, r := range slices.Collect(n.table.Listed()) {
 		if !r.Alive() && (len(names) == 0 || slices.Contains(names, r.Name)) {
 			// The record stays until it expires, so that replayed gossip is still recognised.
 			unlisted := *r
@@ -112,6 +114,7 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 			forgotten = append(forgotten, r.Name)
 		}
 	}
+	slices.Sort(forgotten)
 	return forgotten, nil
 }
 
@@ -159,19 +162,23 @@ func (n *Node) find(name string) *roster.Record {
 	return nil
 }
 
-// records returns the listed members, sorted by name.
-func (n *Node) records() []*roster.Record {
+// collect returns the records that a method of n.table yields.
+func (n *Node) collect(records func() iter.Seq[*roster.Record]) []*roster.Record {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return n.table.Sorted()
+	return slices.AppendSeq(make([]*roster.Record, 0, n.table.Len()), records())
+}
+
+// records returns the listed members, sorted by name.
+func (n *Node) records() []*roster.Record {
+	records := n.collect(n.table.Listed)
+	slices.SortFunc(records, func(a, b *roster.Record) int { return strings.Compare(a.Name, b.Name) })
+	return records
 }
 
 // live returns the listed members that are alive, in no order.
 func (n *Node) live() []*roster.Record {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	all := slices.AppendSeq(make([]*roster.Record, 0, n.table.Len()), n.table.Listed())
-	return slices.DeleteFunc(all, func(r *roster.Record) bool { return !r.Alive() })
+	return slices.DeleteFunc(n.collect(n.table.Listed), func(r *roster.Record) bool { return !r.Alive() })
 }
 
 // record returns the record of an instance, or nil.

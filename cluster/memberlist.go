@@ -46,7 +46,7 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 		n.tellRejected(d.admitted, err)
 	}
 	if err != nil && err != errDeparted && !isUnknownCertificate(err) {
-		n.warn("rejected a member", "peer", fmt.Sprintf("%.80q", peer.Name), "addr", peerAddr(peer).String(), "err", err)
+		n.quiet.Warn("rejected a member", "peer", fmt.Sprintf("%.80q", peer.Name), "addr", peerAddr(peer).String(), "err", err)
 	}
 	return err
 }

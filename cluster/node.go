@@ -68,8 +68,9 @@ type Node struct {
 	encoded      []byte // self
 	signer       []byte // the certificate that this node's record is signed with
 	checks       map[checkKey]checked
-	requestsSeen map[string]uint64      // the latest number, by kind and instance
-	trips        map[string]tripSamples // by instance
+	requestsSeen map[string]uint64                  // the latest number, by kind and instance
+	trips        map[string]tripSamples             // by instance
+	missing      map[identity.Fingerprint]time.Time // see noteMissing
 	subscribers  map[*subscription]struct{}
 	watchers     map[*watcher]struct{}
 
@@ -93,13 +94,11 @@ type Node struct {
 	comparison    *comparison
 	conflicts     conflicts
 	checkSlots    chan struct{}
-	missing       missingCertificates
 
 	// Frames.
 	gossip        *gossip
 	consumer      atomic.Pointer[consumer]
-	merging       sync.Mutex
-	merged        bool // a peer's state was merged; guarded by merging
+	merged        atomic.Bool // a peer's state was merged
 	fetcher       *servicesync.Fetcher
 	answerStreams servicesync.Streams
 	requestsSent  atomic.Uint64
@@ -273,9 +272,6 @@ func (n *Node) closedError(op string) error {
 	}
 	return fmt.Errorf("cluster: %s: %w", op, ErrClosed)
 }
-
-// warn logs at most one line of a kind per logInterval.
-func (n *Node) warn(msg string, args ...any) { n.quiet.Warn(msg, args...) }
 
 // isSelf reports whether addr is where this node listens.
 func (n *Node) isSelf(addr netip.AddrPort) bool {

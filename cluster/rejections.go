@@ -78,7 +78,7 @@ func (n *Node) noteRejection(peer net.Addr, err error) {
 	if r.Cause != "" {
 		n.listRejection(peer, r)
 	}
-	n.warn("rejected a "+what+" at the gossip port", "from", peer.String(), "err", err)
+	n.quiet.Warn("rejected a "+what+" at the gossip port", "from", peer.String(), "err", err)
 }
 
 // listRejection adds a failure of authentication to Rejections.

@@ -46,7 +46,7 @@ func (n *Node) watchLoad() {
 		overloaded := n.members.Load() > smallCluster && recent > n.untuned.ProbeTimeout/8
 		n.transport.Late.Store(overloaded && recent > n.untuned.ProbeTimeout)
 		if was := n.overloaded.Swap(overloaded); overloaded && !was {
-			n.warn("this process is short of CPU; it gossips less and detects failures later", "lag", lag.Round(time.Millisecond))
+			n.quiet.Warn("this process is short of CPU; it gossips less and detects failures later", "lag", lag.Round(time.Millisecond))
 		}
 		if lag > p.asleep {
 			n.count(&n.stats.Sleeps)

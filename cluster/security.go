@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -55,7 +54,7 @@ func (n *Node) watchIdentity() {
 		case <-reloaded: // reloaded by another caller
 		case <-ticker.C:
 			if _, err := n.identity.Reload(); err != nil {
-				n.warn("the identity was not read again, and the old one stays", "identity", n.identity.Dir(), "err", err)
+				n.quiet.Warn("the identity was not read again, and the old one stays", "identity", n.identity.Dir(), "err", err)
 			}
 		case <-n.ctx.Done():
 			return
@@ -110,14 +109,11 @@ func (n *Node) certificateError(r *roster.Record) (err error) {
 // valid again.
 func (n *Node) checkCertificates() {
 	n.changed.Ring() // the policy may have changed
-	n.mu.RLock()
-	records := slices.Collect(n.table.All())
-	n.mu.RUnlock()
-	for _, r := range records {
+	for _, r := range n.collect(n.table.All) {
 		err := n.certificateError(r) // slow after a change
 		switch {
 		case r.Key == n.key && err != nil:
-			n.warn("this node's certificate is not valid, so peers reject it", "err", err)
+			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
 		case r.Key == n.key || (err == nil) == (r.CertificateErr == nil):
 		default:
 			n.mu.Lock()

@@ -120,7 +120,7 @@ func (n *Node) storeAnswer(owner *roster.Record, a *servicesync.Answer) error {
 		err = n.storeServices(owner, a)
 	}
 	if err != nil {
-		n.warn("rejected a node's services", "peer", owner.Name, "err", err)
+		n.quiet.Warn("rejected a node's services", "peer", owner.Name, "err", err)
 		return n.counted(&n.stats.Services.Rejected, err)
 	}
 	n.count(&n.stats.Services.Learned)
@@ -156,6 +156,6 @@ func (n *Node) storeServices(owner *roster.Record, a *servicesync.Answer) error 
 func (n *Node) noteIfDisallowed(r *roster.Record, service, endpoint string) {
 	if !r.Allows(endpoint) {
 		n.count(&n.stats.Services.Elsewhere)
-		n.warn("ignored a service: its host is neither the member's address nor in Config.Endpoints", "peer", r.Name, "service", service, "endpoint", endpoint)
+		n.quiet.Warn("ignored a service: its host is neither the member's address nor in Config.Endpoints", "peer", r.Name, "service", service, "endpoint", endpoint)
 	}
 }

@@ -80,7 +80,7 @@ func (n *Node) verifySeal(name string, seal []byte, purpose string, message ...[
 	signer, err := n.identity.Open(seal, purpose, message...)
 	switch unknown, ok := errors.AsType[*identity.UnknownCertificateError](err); {
 	case ok:
-		n.missing.add(unknown.Fingerprint)
+		n.noteMissing(unknown.Fingerprint)
 		return n.counted(&n.stats.Rejected.Certificate, err)
 	case err != nil:
 		return n.counted(&n.stats.Rejected.Proof, err)
@@ -131,5 +131,5 @@ func (n *Node) acceptRequest(q wire.Request, from *roster.Record) bool {
 	}
 	// The other instances of a name share one limit, or many of them could aim the replies at a third party.
 	// The burst is for observers that share a certificate.
-	return n.limiter.Allow(roster.NameOf(key), pace.Rate{Every: replyRate.Every, Burst: 8})
+	return n.limiter.Allow(key[:2]+from.Name, pace.Rate{Every: replyRate.Every, Burst: 8})
 }

@@ -661,7 +661,7 @@ func TestForgedDeaths(t *testing.T) {
 		(&forger{t, b}).gone(a, wire.KindDead, b.key, "somebody", lastIncarnation)
 		testwait.For(t, "memberlist believes it", func() bool { return a.ml.NumMembers() == 1 })
 		for _, node := range gone {
-			waitStatus(t, a, roster.NameOf(node.Name), Failed)
+			waitStatus(t, a, strings.Split(node.Name, "~")[0], Failed)
 		}
 		if words := events.of("b"); words != "" || status(a, "b") != Alive {
 			t.Errorf("a saw b %s", words)

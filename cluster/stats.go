@@ -141,12 +141,7 @@ func (n *Node) Stats() Stats {
 	s.MetadataBytes = len(n.table.Get(n.key).Raw)
 	s.Observers = n.table.Observers
 	s.Services.Own = len(n.self.Services) + n.own.Len()
-	s.Services.Bytes = n.table.Weight
-	for r := range n.table.All() {
-		if r.Key != n.key {
-			s.Services.Known += r.Fetched.Len()
-		}
-	}
+	s.Services.Known, s.Services.Bytes = n.table.Fetched, n.table.Weight
 	for r := range n.table.Listed() {
 		switch r.Status {
 		case roster.Alive:

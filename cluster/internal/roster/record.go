@@ -37,12 +37,6 @@ const (
 // there, so memberlist never has to decide whether a restarted node may have its old name.
 func Key(name string, instance uint64) string { return fmt.Sprintf("%s~%016x", name, instance) }
 
-// NameOf returns the node name in a key.
-func NameOf(key string) string {
-	name, _, _ := strings.Cut(key, "~")
-	return name
-}
-
 // Record describes one instance. A record in a Table is replaced, never changed, so reading it needs no lock.
 type Record struct {
 	// What the instance says about itself.

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -28,7 +27,8 @@ type Table struct {
 	Live      int    // live instances, observers included
 	Observers int    // live observers
 	Digest    uint64 // exclusive or of the live instances' digests, so their order does not matter
-	Weight    int    // of the peers' fetched services
+	Fetched   int    // the peers' fetched services
+	Weight    int    // of those
 
 	// InMemberlist has the keys of the peers that memberlist holds alive, with the Stamp of its copy. The table
 	// differs from it after a goodbye, and while an instance passes liveness checks.
@@ -82,11 +82,6 @@ func (t *Table) Listed() iter.Seq[*Record] {
 			}
 		}
 	}
-}
-
-// Sorted returns the member list, sorted by name.
-func (t *Table) Sorted() []*Record {
-	return slices.SortedFunc(t.Listed(), func(a, b *Record) int { return strings.Compare(a.Name, b.Name) })
 }
 
 // MemberlistHolds reports whether memberlist holds the instance alive.
@@ -146,6 +141,7 @@ func (t *Table) sum(r *Record, sign int) {
 		t.Observers += sign
 	}
 	if r.Key != t.own {
+		t.Fetched += sign * r.Fetched.Len()
 		t.Weight += sign * r.Fetched.Weight()
 	}
 }

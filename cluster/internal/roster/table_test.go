@@ -141,7 +141,7 @@ func TestExpire(t *testing.T) {
 		table.Put(r)
 	}
 	table.Expire(now)
-	for _, r := range table.Sorted() {
+	for r := range table.Listed() {
 		if r.Name[3:] != "true" {
 			t.Errorf("%s %s is still listed", r.Name, r.Status)
 		}
