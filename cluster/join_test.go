@@ -298,7 +298,7 @@ func TestRejoinIsQuiet(t *testing.T) {
 		converge(t, a, b)
 		testwait.For(t, "the seed answered", func() bool { return !b.seeds.Waiting() })
 		before := b.Stats().RejoinAttempts
-		round := rejoinRound{node: b, reported: make(map[netip.AddrPort]bool), silent: make(map[string]bool)}
+		round := rejoinRound{node: b, failures: b.quiet}
 		for range 20 {
 			if round.run(b.ctx) {
 				t.Fatal("something is missing")

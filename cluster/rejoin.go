@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"net/netip"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/quiet"
 )
 
 // What one round of rejoin may cost.
@@ -33,11 +35,8 @@ const (
 // The same goroutine repairs differing member lists (see comparison) and expires departed members.
 func (n *Node) rejoin() {
 	p := n.settings.profile
-	var (
-		round = rejoinRound{node: n, reported: make(map[netip.AddrPort]bool), silent: make(map[string]bool)}
-		pause = p.rejoinMin
-		next  = time.Now().Add(pace.Jitter(pause))
-	)
+	round := rejoinRound{node: n, failures: quiet.NewLimited(n.log, 1, time.Hour)}
+	pause, next := p.rejoinMin, time.Now().Add(pace.Jitter(p.rejoinMin))
 	for {
 		select {
 		case <-time.After(p.rejoinMin):
@@ -79,9 +78,8 @@ func (n *Node) wakeRejoin() {
 // rejoinRound is the memory between rounds.
 type rejoinRound struct {
 	node     *Node
-	reported map[netip.AddrPort]bool // addresses whose failure was logged
-	silent   map[string]bool         // seeds whose failure to resolve was logged
-	others   int                     // live peers in the latest round
+	failures *quiet.Log // limited by address or seed
+	others   int        // live peers in the latest round
 }
 
 // run tries some of what is missing and reports whether anything is.
@@ -94,7 +92,6 @@ func (r *rejoinRound) run(ctx context.Context) (missing bool) {
 	r.others = others
 	urgent := others == 0 || n.seeds.Waiting()
 	seeds, reached, anyDue := r.seedAddresses(ctx, urgent, alive)
-	maps.DeleteFunc(r.reported, func(addr netip.AddrPort, _ bool) bool { return alive[addr] }) // its next failure is news
 	if len(failed)+len(seeds) == 0 {
 		return urgent && anyDue
 	}
@@ -133,7 +130,7 @@ func (r *rejoinRound) run(ctx context.Context) (missing bool) {
 				reached[s] = true
 				n.seeds.Answered(s, time.Now().Add(seedPause))
 			}
-			if delete(r.reported, addr); isSeed || others == 0 {
+			if isSeed || others == 0 {
 				n.log.Info("rejoined", attrs...)
 			}
 			continue
@@ -141,19 +138,12 @@ func (r *rejoinRound) run(ctx context.Context) (missing bool) {
 		if isSeed && !reached[s] {
 			n.seeds.Failed(s, err)
 		}
-		if ctx.Err() == nil && !r.reported[addr] && !errors.Is(err, ErrSelf) {
-			if len(r.reported) > maxReported {
-				clear(r.reported)
-			}
-			r.reported[addr] = true
-			n.log.Info("cannot reach a node; retrying", append(attrs, "err", err)...)
+		if ctx.Err() == nil && !errors.Is(err, ErrSelf) {
+			r.failures.Line(addr.String(), slog.LevelInfo, "cannot reach a node; retrying", append(attrs, "err", err)...)
 		}
 	}
 	return true
 }
-
-// maxReported bounds rejoinRound.reported.
-const maxReported = 1024
 
 // census returns the failed members by address, the addresses of live members, and the number of live peers.
 func (n *Node) census() (failed map[netip.AddrPort]*roster.Record, alive map[netip.AddrPort]bool, others int) {
@@ -190,13 +180,11 @@ func (r *rejoinRound) seedAddresses(ctx context.Context, urgent bool, alive map[
 	for i, s := range due {
 		if err := errs[i]; err != nil {
 			n.seeds.Failed(s, err)
-			if !errors.Is(err, ErrSelf) && !r.silent[s.Text] && ctx.Err() == nil {
-				r.silent[s.Text] = true
-				n.log.Info("cannot use a seed; retrying", "seed", s.Text, "err", err)
+			if !errors.Is(err, ErrSelf) && ctx.Err() == nil {
+				r.failures.Line("seed "+s.Text, slog.LevelInfo, "cannot use a seed; retrying", "seed", s.Text, "err", err)
 			}
 			continue
 		}
-		delete(r.silent, s.Text)
 		for _, addr := range addrs[i] {
 			if alive[addr] {
 				reached[s] = true

@@ -1,8 +1,11 @@
 package cluster
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -56,6 +59,23 @@ func TestExpiredMemberIsNotDialled(t *testing.T) {
 		before := n.Stats().RejoinAttempts
 		if time.Sleep(30 * time.Second); before == 0 || n.Stats().RejoinAttempts != before {
 			t.Errorf("%d dials until it expired, %d in all", before, n.Stats().RejoinAttempts)
+		}
+	})
+}
+
+func TestMissingSeedsAreLoggedHourly(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		log := &recorder{}
+		n := start(t, "a", onLAN, withLog(log), func(c *Config) {
+			c.RetryJoin = []string{"127.0.0.1:1", "unknown"}
+			c.hooks.lookup = func(context.Context, string) ([]netip.Addr, error) { return nil, errors.New("no such host") }
+		})
+		time.Sleep(90 * time.Minute)
+		must(t, n.Close())
+		for _, msg := range []string{"cannot reach a node", "cannot use a seed"} {
+			if lines := strings.Count(strings.Join(log.lines, ""), msg); lines != 2 {
+				t.Errorf("%q was logged %d times", msg, lines)
+			}
 		}
 	})
 }
