@@ -18,7 +18,7 @@ import (
 // resolving makes every host name stand for 127.0.1.1 to 127.0.1.count.
 func resolving(count byte) option {
 	return func(c *Config) {
-		c.hooks.lookup = func(context.Context, string) (ips []netip.Addr, _ error) {
+		c.hooks.lookup = func(context.Context, string, string) (ips []netip.Addr, _ error) {
 			for i := range count {
 				ips = append(ips, netip.AddrFrom4([4]byte{127, 0, 1, i + 1}))
 			}
@@ -167,7 +167,7 @@ func TestOwnSeedIsNotUrgent(t *testing.T) {
 		var lookups atomic.Int32
 		a := start(t, "a", onLAN, withBind("127.0.0.1:7946"), func(c *Config) {
 			c.RetryJoin = []string{"seed.test"}
-			c.hooks.lookup = func(context.Context, string) ([]netip.Addr, error) {
+			c.hooks.lookup = func(context.Context, string, string) ([]netip.Addr, error) {
 				lookups.Add(1)
 				return []netip.Addr{loopback}, nil
 			}

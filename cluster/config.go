@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"net/netip"
 	"slices"
 
@@ -203,7 +204,7 @@ func (c Config) check() (*settings, error) {
 	s.Logger = cmp.Or(c.Logger, slog.Default())
 	s.Endpoints = slices.Clone(c.Endpoints)
 	if s.hooks.lookup == nil {
-		s.hooks.lookup = seeds.LookupHost
+		s.hooks.lookup = net.DefaultResolver.LookupNetIP
 	}
 	return s, nil
 }

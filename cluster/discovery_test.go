@@ -28,7 +28,7 @@ func TestPairsMeetWhenTheNameIsComplete(t *testing.T) {
 		complete := time.Now().Add(30 * time.Second)
 		for i, ip := range ips {
 			nodes = append(nodes, start(t, fmt.Sprint("pod", i), onLAN, withBind(ip.String()+":7946"), func(c *Config) {
-				c.hooks.lookup = func(context.Context, string) ([]netip.Addr, error) {
+				c.hooks.lookup = func(context.Context, string, string) ([]netip.Addr, error) {
 					if lookups.Add(1); time.Now().Before(complete) {
 						return ips[i&2:][:2], nil
 					}

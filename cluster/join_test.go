@@ -21,7 +21,7 @@ import (
 )
 
 // lookupNothing is a name server that knows no name.
-func lookupNothing(_ context.Context, host string) ([]netip.Addr, error) {
+func lookupNothing(_ context.Context, _, host string) ([]netip.Addr, error) {
 	return nil, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}
 }
 
@@ -154,9 +154,9 @@ func TestJoinByName(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
 		b := start(t, "node2", func(c *Config) {
-			c.hooks.lookup = func(ctx context.Context, host string) ([]netip.Addr, error) {
+			c.hooks.lookup = func(ctx context.Context, _, host string) ([]netip.Addr, error) {
 				if host != "cluster.example" {
-					return lookupNothing(ctx, host)
+					return lookupNothing(ctx, "ip", host)
 				}
 				return []netip.Addr{netip.MustParseAddr("127.0.0.9"), netip.MustParseAddr("127.0.0.1")}, nil
 			}
@@ -276,10 +276,10 @@ func TestRetryByName(t *testing.T) {
 		var asked atomic.Int32
 		n := start(t, "node1", func(c *Config) {
 			c.RetryJoin = []string{"seed.example:" + port}
-			c.hooks.lookup = func(ctx context.Context, host string) ([]netip.Addr, error) {
+			c.hooks.lookup = func(ctx context.Context, _, host string) ([]netip.Addr, error) {
 				switch asked.Add(1) {
 				case 1:
-					return lookupNothing(ctx, host)
+					return lookupNothing(ctx, "ip", host)
 				case 2:
 					return []netip.Addr{netip.MustParseAddr("127.0.0.9")}, nil
 				}

@@ -81,14 +81,9 @@ func (n *Node) stopping() bool { return n.ctx.Err() != nil }
 func (n *Node) tearDown() {
 	n.adapter.muted.Store(true)
 	_ = n.ml.Shutdown()
-	n.mu.Lock()
 	n.ended.Store(true)
 	n.generation.Add(1)
 	n.changed.Ring()
-	for w := range n.watchers {
-		w.Ring()
-	}
-	n.mu.Unlock()
 	if c := n.consumer.Load(); c != nil {
 		c.detach()
 	}

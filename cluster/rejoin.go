@@ -54,8 +54,7 @@ func (n *Node) rejoin() {
 			continue
 		}
 		n.mu.Lock()
-		before := n.table.Len()
-		if n.table.Expire(time.Now()); n.table.Len() != before {
+		if n.table.Expire(time.Now(), LeftRetention, FailedRetention) {
 			n.generation.Add(1)
 		}
 		n.mu.Unlock()

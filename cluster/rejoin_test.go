@@ -68,7 +68,7 @@ func TestMissingSeedsAreLoggedHourly(t *testing.T) {
 		log := &recorder{}
 		n := start(t, "a", onLAN, withLog(log), func(c *Config) {
 			c.RetryJoin = []string{"127.0.0.1:1", "unknown"}
-			c.hooks.lookup = func(context.Context, string) ([]netip.Addr, error) { return nil, errors.New("no such host") }
+			c.hooks.lookup = func(context.Context, string, string) ([]netip.Addr, error) { return nil, errors.New("no such host") }
 		})
 		time.Sleep(90 * time.Minute)
 		must(t, n.Close())

@@ -65,6 +65,7 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 			select {
 			case <-changed:
 			case <-ctx.Done():
+			case <-n.done:
 			}
 		}
 	}
@@ -94,7 +95,7 @@ func (w *watcher) update(name string, r *roster.Record) bool {
 	return true
 }
 
-// watch makes w ring when the providers change and when the node stops, until stop is called.
+// watch makes w ring when the providers change, until stop is called.
 func (n *Node) watch(w *watcher) (stop func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

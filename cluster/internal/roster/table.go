@@ -10,12 +10,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// How long departed instances are remembered.
-const (
-	LeftRetention    = time.Hour
-	FailedRetention  = 24 * time.Hour
-	goodbyeRetention = time.Minute // outlasts the gossip about the instance
-)
+// goodbyeRetention outlasts the gossip about an instance.
+const goodbyeRetention = time.Minute
 
 // MaxWeight limits Table.Weight.
 const MaxWeight = 64 << 20
@@ -181,14 +177,16 @@ func (t *Table) evict() {
 	}
 }
 
-// Expire drops the departed instances and goodbyes whose retention is over.
-func (t *Table) Expire(now time.Time) {
+// Expire drops old goodbyes, and the left and failed instances beyond those ages. It reports whether it dropped one.
+func (t *Table) Expire(now time.Time, left, failed time.Duration) bool {
+	before := t.Len()
 	maps.DeleteFunc(t.goodbyes, func(_ string, g goodbye) bool { return now.Sub(g.time) > goodbyeRetention })
 	for key, r := range t.instances {
-		if age := now.Sub(r.Since); key != t.own && (r.Status == Left && age > LeftRetention || r.Status == Failed && age > FailedRetention) {
+		if age := now.Sub(r.Since); key != t.own && (r.Status == Left && age > left || r.Status == Failed && age > failed) {
 			t.Remove(key)
 		}
 	}
+	return t.Len() < before
 }
 
 // NoteGoodbye remembers a goodbye, and reports whether it is the first of a live instance.

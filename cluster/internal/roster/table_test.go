@@ -10,6 +10,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
+const leftRetention, failedRetention = time.Hour, 24 * time.Hour
+
 func testRecord(name string, instance, epoch uint64, status Status) *Record {
 	addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(instance)}), 7946)
 	r := New(addr, nil, codec.Metadata{Name: name, Instance: instance, Epoch: epoch}, nil)
@@ -112,7 +114,7 @@ func TestOwnInstanceStays(t *testing.T) {
 	leaving.Since = time.Now().Add(-100 * time.Hour)
 	table.Put(leaving)
 	table.Put(testRecord("b", 3, 3, Alive))
-	table.Expire(time.Now())
+	table.Expire(time.Now(), leftRetention, failedRetention)
 	if table.Get(own.Key) != leaving || table.Current("a").Instance != 2 {
 		t.Error("the node has forgotten itself")
 	}
@@ -131,16 +133,16 @@ func TestExpire(t *testing.T) {
 		stays  bool
 	}{
 		{Alive, 100 * time.Hour, true},
-		{Left, LeftRetention - time.Minute, true},
-		{Left, LeftRetention + time.Minute, false},
-		{Failed, LeftRetention + time.Minute, true},
-		{Failed, FailedRetention + time.Minute, false},
+		{Left, leftRetention - time.Minute, true},
+		{Left, leftRetention + time.Minute, false},
+		{Failed, leftRetention + time.Minute, true},
+		{Failed, failedRetention + time.Minute, false},
 	} {
 		r := testRecord(fmt.Sprintf("n%d-%v", i, c.stays), uint64(i+1), 1, c.status)
 		r.Since = now.Add(-c.age)
 		table.Put(r)
 	}
-	table.Expire(now)
+	table.Expire(now, leftRetention, failedRetention)
 	for r := range table.Listed() {
 		if r.Name[3:] != "true" {
 			t.Errorf("%s %s is still listed", r.Name, r.Status)

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -21,13 +20,8 @@ const DefaultPort = 7946
 // resolveTimeout bounds one DNS lookup, beside the caller's context.
 const resolveTimeout = 5 * time.Second
 
-// Lookup resolves a host name; tests replace it.
-type Lookup func(ctx context.Context, host string) ([]netip.Addr, error)
-
-// LookupHost is the system's resolver.
-func LookupHost(ctx context.Context, host string) ([]netip.Addr, error) {
-	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-}
+// Lookup is net.Resolver.LookupNetIP; tests replace it.
+type Lookup func(ctx context.Context, network, host string) ([]netip.Addr, error)
 
 // HostPort is an address as a person writes it.
 type HostPort struct {
@@ -135,7 +129,7 @@ func (h HostPort) Resolve(ctx context.Context, lookup Lookup) ([]netip.Addr, err
 	ctx, cancel := context.WithTimeoutCause(ctx, resolveTimeout,
 		fmt.Errorf("the name server did not answer within %v", resolveTimeout))
 	defer cancel()
-	found, err := lookup(ctx, h.Host)
+	found, err := lookup(ctx, "ip", h.Host)
 	if err != nil {
 		if cause := context.Cause(ctx); cause != nil {
 			return nil, fmt.Errorf("resolve %s: %w", h.Host, cause)

@@ -109,7 +109,7 @@ func TestFirstAddress(t *testing.T) {
 }
 
 func TestResolve(t *testing.T) {
-	lookup := func(_ context.Context, host string) ([]netip.Addr, error) {
+	lookup := func(_ context.Context, _, host string) ([]netip.Addr, error) {
 		switch host {
 		case "many":
 			return []netip.Addr{netip.MustParseAddr("fd00::1"), netip.MustParseAddr("10.0.0.2"),
