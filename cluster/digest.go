@@ -74,12 +74,7 @@ func (n *Node) repairDelay() time.Duration {
 }
 
 // requestExchange has rejoin exchange states with addr, unless a request is pending.
-func (n *Node) requestExchange(addr netip.AddrPort) {
-	select {
-	case n.comparison.diverged <- addr:
-	default:
-	}
-}
+func (n *Node) requestExchange(addr netip.AddrPort) { trySend(n.comparison.diverged, addr) }
 
 // repairDue records a comparison of member lists and reports whether to exchange states now. That is so after
 // two mismatches in a row, and no sooner than delay after the last match. While repairs do not help, the pause

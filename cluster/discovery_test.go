@@ -90,7 +90,7 @@ func TestFormsOfSeeds(t *testing.T) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
-	if s, err := seeds.Parse("exec:7000"); err != nil || s.Host != "exec" {
+	if s, err := seeds.Parse("exec:7000", DefaultPort); err != nil || s.Host != "exec" {
 		t.Errorf("a host named exec: %+v, %v", s, err)
 	}
 }
@@ -127,6 +127,18 @@ func TestParseSeeds(t *testing.T) {
 	if _, err := c.parseSeeds(slices.Repeat([]string{"a"}, 65)); err == nil {
 		t.Error("there is no bound")
 	}
+}
+
+func TestListedHostGetsTheDefaultPort(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		start(t, "a", withBind("127.0.0.1:7946"))
+		b := start(t, "b", func(c *Config) {
+			c.SeedCommand = func(context.Context, string) ([]byte, error) { return []byte("127.0.0.1"), nil }
+		})
+		if joined, err := b.Join(t.Context(), "exec:list"); joined != 1 {
+			t.Error(err)
+		}
+	})
 }
 
 func TestAddressErrorNamesTheAddress(t *testing.T) {

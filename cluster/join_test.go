@@ -298,9 +298,8 @@ func TestRejoinIsQuiet(t *testing.T) {
 		converge(t, a, b)
 		testwait.For(t, "the seed answered", func() bool { return !b.seeds.Waiting() })
 		before := b.Stats().RejoinAttempts
-		round := rejoinRound{node: b, failures: b.quiet}
 		for range 20 {
-			if round.run(b.ctx) {
+			if failed, alive, others := b.census(); b.dialMissing(b.ctx, failed, alive, others) {
 				t.Fatal("something is missing")
 			}
 		}

@@ -70,9 +70,7 @@ type queuedHandler struct {
 
 func (h queuedHandler) Handle(ctx context.Context, r slog.Record) error {
 	r = r.Clone()
-	select {
-	case h.queue.lines <- func() { _ = h.Handler.Handle(ctx, r) }:
-	default:
+	if !trySend(h.queue.lines, func() { _ = h.Handler.Handle(ctx, r) }) {
 		h.queue.dropped.Add(1)
 	}
 	return nil

@@ -47,6 +47,7 @@ type Node struct {
 	log       *slog.Logger
 	quiet     *quiet.Log // limited by message, for lines that peers can cause
 	memberLog *quiet.Log // limited by member
+	rejoinLog *quiet.Log // limited by address or seed
 	adapter   *logAdapter
 	logQueue  *logQueue
 
@@ -155,6 +156,7 @@ func newNode(s *settings, queue *logQueue) *Node {
 		settings: s, name: s.Name, instance: s.metadata.Instance, identity: s.identity,
 		log: log, quiet: quiet.NewLimited(log, 1, logInterval), adapter: newLogAdapter(log), logQueue: queue,
 		memberLog:    quiet.NewLimited(log, memberLines, logInterval),
+		rejoinLog:    quiet.NewLimited(log, 1, time.Hour),
 		done:         make(chan struct{}),
 		checks:       make(map[checkKey]checked),
 		requestsSeen: make(map[string]uint64),

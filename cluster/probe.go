@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -30,9 +29,6 @@ type tripSamples struct {
 func (n *Node) noteRoundTrip(key string, took time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if len(n.trips) > 2*n.table.Len() {
-		maps.DeleteFunc(n.trips, func(key string, _ tripSamples) bool { return n.table.Get(key) == nil })
-	}
 	// memberlist reads its clock after sending, so a fast answer can seem to precede the probe.
 	all := append(n.trips[key].took, max(took, time.Microsecond))
 	n.trips[key] = tripSamples{slices.Delete(all, 0, max(0, len(all)-15)), time.Now()}

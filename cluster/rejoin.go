@@ -14,7 +14,6 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/internal/quiet"
 )
 
 // What one round of rejoin may cost.
@@ -35,7 +34,7 @@ const (
 // The same goroutine repairs differing member lists (see comparison) and expires departed members.
 func (n *Node) rejoin() {
 	p := n.settings.profile
-	round := rejoinRound{node: n, failures: quiet.NewLimited(n.log, 1, time.Hour)}
+	var others int // live peers in the latest round
 	pause, next := p.rejoinMin, time.Now().Add(pace.Jitter(p.rejoinMin))
 	for {
 		select {
@@ -57,8 +56,13 @@ func (n *Node) rejoin() {
 		if n.table.Expire(time.Now(), LeftRetention, FailedRetention) {
 			n.generation.Add(1)
 		}
+		maps.DeleteFunc(n.trips, func(key string, _ tripSamples) bool { return n.table.Get(key) == nil })
 		n.mu.Unlock()
-		if missing := round.run(n.ctx); missing || round.others > smallCluster { // a census is costly then, and a failure rings rejoinNow
+		failed, alive, peers := n.census()
+		if peers > others {
+			n.seeds.RetryFailed() // the new member may be a seed, whose error would be stale
+		}
+		if others = peers; n.dialMissing(n.ctx, failed, alive, others) || others > smallCluster { // a census is costly then, and a failure rings rejoinNow
 			pause = min(2*pause, p.rejoinMax)
 		} else {
 			pause = p.rejoinMin
@@ -67,30 +71,22 @@ func (n *Node) rejoin() {
 	}
 }
 
-func (n *Node) wakeRejoin() {
+func (n *Node) wakeRejoin() { trySend(n.rejoinNow, struct{}{}) }
+
+// trySend sends v if c has room, and reports whether it had.
+func trySend[T any](c chan T, v T) bool {
 	select {
-	case n.rejoinNow <- struct{}{}:
+	case c <- v:
+		return true
 	default:
+		return false
 	}
 }
 
-// rejoinRound is the memory between rounds.
-type rejoinRound struct {
-	node     *Node
-	failures *quiet.Log // limited by address or seed
-	others   int        // live peers in the latest round
-}
-
-// run tries some of what is missing and reports whether anything is.
-func (r *rejoinRound) run(ctx context.Context) (missing bool) {
-	n := r.node
-	failed, alive, others := n.census()
-	if others > r.others {
-		n.seeds.RetryFailed() // the new member may be a seed, whose error would be stale
-	}
-	r.others = others
+// dialMissing tries some of the seeds and members that a census lacks, and reports whether it lacks any.
+func (n *Node) dialMissing(ctx context.Context, failed map[netip.AddrPort]*roster.Record, alive map[netip.AddrPort]bool, others int) bool {
 	urgent := others == 0 || n.seeds.Waiting()
-	seeds, reached, anyDue := r.seedAddresses(ctx, urgent, alive)
+	seeds, reached, anyDue := n.seedAddresses(ctx, urgent, alive)
 	if len(failed)+len(seeds) == 0 {
 		return urgent && anyDue
 	}
@@ -138,7 +134,7 @@ func (r *rejoinRound) run(ctx context.Context) (missing bool) {
 			n.seeds.Failed(s, err)
 		}
 		if ctx.Err() == nil && !errors.Is(err, ErrSelf) {
-			r.failures.Line(addr.String(), slog.LevelInfo, "cannot reach a node; retrying", append(attrs, "err", err)...)
+			n.rejoinLog.Line(addr.String(), slog.LevelInfo, "cannot reach a node; retrying", append(attrs, "err", err)...)
 		}
 	}
 	return true
@@ -165,8 +161,7 @@ func (n *Node) census() (failed map[netip.AddrPort]*roster.Record, alive map[net
 
 // seedAddresses resolves the seeds that are due and returns the addresses that
 // are no live members. reached has the seeds with a live member; anyDue reports whether any seed was due.
-func (r *rejoinRound) seedAddresses(ctx context.Context, urgent bool, alive map[netip.AddrPort]bool) (missing map[netip.AddrPort]seed, reached map[seed]bool, anyDue bool) {
-	n := r.node
+func (n *Node) seedAddresses(ctx context.Context, urgent bool, alive map[netip.AddrPort]bool) (missing map[netip.AddrPort]seed, reached map[seed]bool, anyDue bool) {
 	now := time.Now()
 	due := n.seeds.Due(urgent, now, n.settings.profile.recheck)
 	addrs, errs := make([][]netip.AddrPort, len(due)), make([]error, len(due))
@@ -180,7 +175,7 @@ func (r *rejoinRound) seedAddresses(ctx context.Context, urgent bool, alive map[
 		if err := errs[i]; err != nil {
 			n.seeds.Failed(s, err)
 			if !errors.Is(err, ErrSelf) && ctx.Err() == nil {
-				r.failures.Line("seed "+s.Text, slog.LevelInfo, "cannot use a seed; retrying", "seed", s.Text, "err", err)
+				n.rejoinLog.Line("seed "+s.Text, slog.LevelInfo, "cannot use a seed; retrying", "seed", s.Text, "err", err)
 			}
 			continue
 		}

@@ -17,7 +17,7 @@ type seed = seeds.Seed
 
 // CheckSeed returns an [*AddressError] if addr is malformed as a seed. It does not resolve host names.
 func CheckSeed(addr string) error {
-	_, err := seeds.Parse(addr)
+	_, err := seeds.Parse(addr, DefaultPort)
 	return addressError(addr, err)
 }
 
@@ -68,7 +68,7 @@ func (c *Config) parseSeeds(texts []string) (parsed []seed, err error) {
 		return nil, fmt.Errorf("%d seeds are too many, the limit is %d", len(texts), seeds.MaxSeeds)
 	}
 	for _, text := range texts {
-		switch s, err := seeds.Parse(text); {
+		switch s, err := seeds.Parse(text, DefaultPort); {
 		case err != nil:
 			return nil, addressError(text, err)
 		case s.Source.Kind == discover.Exec && c.SeedCommand == nil:

@@ -36,15 +36,9 @@ func NewKey(secret []byte) (*Key, error) {
 	if err != nil {
 		return nil, err
 	}
-	block, err := aes.NewCipher(key)
-	if err != nil {
-		return nil, err
-	}
+	seed, _ := hkdf.Key(sha256.New, secret, nil, "parley gossip streams 1", ed25519.SeedSize) // fails only if the first call does
+	block, _ := aes.NewCipher(key)                                                            // fails only for another size
 	if k.packets, err = cipher.NewGCMWithRandomNonce(block); err != nil {
-		return nil, err
-	}
-	seed, err := hkdf.Key(sha256.New, secret, nil, "parley gossip streams 1", ed25519.SeedSize)
-	if err != nil {
 		return nil, err
 	}
 	// TLS needs a certificate, but peers compare only its public key.

@@ -14,9 +14,6 @@ import (
 	"time"
 )
 
-// DefaultPort is the port of a seed without one.
-const DefaultPort = 7946
-
 // resolveTimeout bounds one DNS lookup, beside the caller's context.
 const resolveTimeout = 5 * time.Second
 

@@ -23,17 +23,17 @@ const (
 type Seed struct {
 	Text string
 	HostPort
-	Source discover.Source // in place of HostPort
+	Source discover.Source // lists hosts in place of Host; Port is then their default
 }
 
 // Parse takes every form that Node.Join lists.
-func Parse(text string) (Seed, error) {
+func Parse(text string, defaultPort int) (Seed, error) {
 	s := discover.Parse(text)
 	switch {
 	case s.Kind == "" && strings.Contains(text, "://"):
 		return Seed{}, errors.New("has a scheme; write host:port, dns+srv://NAME, mdns://CLUSTER or exec:COMMAND")
 	case s.Kind == "":
-		h, err := ParseRemote(text, DefaultPort)
+		h, err := ParseRemote(text, defaultPort)
 		return Seed{Text: text, HostPort: h}, err
 	case s.Kind == discover.SRV && (s.Arg == "" || checkHostName(s.Arg) != nil):
 		return Seed{}, errors.New("needs a DNS name without a port, as in dns+srv://_gossip._tcp.example.org")
@@ -42,7 +42,7 @@ func Parse(text string) (Seed, error) {
 	case s.Kind == discover.Exec && (strings.TrimSpace(s.Arg) == "" || strings.HasPrefix(s.Arg, "//")):
 		return Seed{}, errors.New("needs a command that prints addresses, as in exec:./list-nodes")
 	}
-	return Seed{Text: text, Source: s}, nil
+	return Seed{Text: text, HostPort: HostPort{Port: defaultPort}, Source: s}, nil
 }
 
 // hosts returns the seed itself, or the hosts that its source lists.
@@ -52,7 +52,7 @@ func (s Seed) hosts(ctx context.Context, finder discover.Finder) (hosts []HostPo
 	}
 	found, err := finder.Find(ctx, s.Source)
 	for _, text := range found[:min(len(found), maxAddresses)] {
-		host, err := ParseRemote(text, DefaultPort)
+		host, err := ParseRemote(text, s.Port)
 		if err != nil {
 			return nil, fmt.Errorf("its list is malformed: address %.100q %.100s", text, err)
 		}
