@@ -70,7 +70,10 @@ func (p *pages) walkFile(file *os.File) error {
 	}
 	p.size = info.Size()
 	if err := p.begin(); err != nil {
-		return err
+		if p.pageSize == 0 || p.damaged(err) != nil {
+			return err
+		}
+		p.high = min(p.high, uint64(p.size/p.pageSize)) // the file has lost its end
 	}
 	p.seen = make([]bool, p.high)
 	return p.page(nil, p.root, nil, nil, 0)

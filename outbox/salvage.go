@@ -75,7 +75,9 @@ func copyReadable(path, dir, fresh string) (pairs int, err error) {
 			}
 			b := tx.Cursor().Bucket() // the root
 			for _, name := range path {
-				b = b.Bucket(name)
+				if b = b.Bucket(name); b == nil {
+					return nil // it is in a bucket that did not belong
+				}
 			}
 			if v == nil {
 				return ensureBucket(b, k).SetSequence(sequence)
