@@ -53,6 +53,7 @@ func (q *jobQueue) schedule(now time.Time) {
 	if q.empty != nil {
 		q.expire(now)
 	}
+	q.reviewAvoided(now)
 	var candidates []*member
 	standing := 0
 	for _, w := range q.members {

@@ -186,6 +186,21 @@ func (q *jobQueue) constrain(j *job, now time.Time) *Error {
 	return j.last
 }
 
+// reviewAvoided lets waiting jobs go to the members that they avoid, once all others are down or paused.
+func (q *jobQueue) reviewAvoided(now time.Time) {
+	if !slices.ContainsFunc(q.members, func(w *member) bool { return w.barred > 0 }) ||
+		!slices.ContainsFunc(q.members, func(w *member) bool { return w.down || q.paused(w, now) }) {
+		return
+	}
+	for j := range q.each {
+		if j.avoid != nil {
+			q.count(j, -1)
+			_ = q.constrain(j, now) // it cannot fail, since the members are the same
+			q.count(j, +1)
+		}
+	}
+}
+
 // fits reports whether w may get j.
 func (j *job) fits(w *member) bool {
 	return (!j.owned || j.owner == w) && !slices.Contains(j.excluded, w.name) && !slices.Contains(j.avoid, w.name)
