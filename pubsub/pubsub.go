@@ -82,6 +82,9 @@ type Topics struct {
 	log    *quiet.Log
 	opened time.Time
 
+	lockedLog *quiet.Log // for lines that are logged under a lock; it writes to detached
+	detached  detachedLog
+
 	// A goroutine that locks both locks sub first.
 	sub subscriber
 	pub publisher
@@ -102,7 +105,10 @@ func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) 
 	cfg.QueueBytes = cmp.Or(cfg.QueueBytes, 8<<20)
 	cfg.InterestWait = cmp.Or(cfg.InterestWait, time.Second)
 	cfg.GroupTimeout = cmp.Or(cfg.GroupTimeout, 10*time.Minute)
-	t := &Topics{node: node, mail: mail, cfg: cfg, opened: time.Now(), log: quiet.New(cmp.Or(cfg.Logger, slog.Default()).With("node", node.Name()))}
+	log := cmp.Or(cfg.Logger, slog.Default()).With("node", node.Name())
+	t := &Topics{node: node, mail: mail, cfg: cfg, opened: time.Now(), log: quiet.New(log)}
+	t.detached.Handler = log.Handler()
+	t.lockedLog = quiet.New(slog.New(&t.detached))
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.sub.init(t)
 	t.pub.init(t)
@@ -135,6 +141,7 @@ func (t *Topics) Close() error {
 	t.pub.close()
 	t.sub.withdrawAll()
 	t.workers.Wait()
+	t.detached.close()
 	return nil
 }
 

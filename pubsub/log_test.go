@@ -1,0 +1,47 @@
+package pubsub_test
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/pubsub"
+)
+
+// slowLog takes a minute for each line about dropped messages.
+type slowLog struct{ lines atomic.Int32 }
+
+func (l *slowLog) Enabled(context.Context, slog.Level) bool { return true }
+func (l *slowLog) WithAttrs([]slog.Attr) slog.Handler       { return l }
+func (l *slowLog) WithGroup(string) slog.Handler            { return l }
+
+func (l *slowLog) Handle(_ context.Context, r slog.Record) error {
+	if r.Message == "published messages dropped" {
+		time.Sleep(time.Minute)
+		l.lines.Add(1)
+	}
+	return nil
+}
+
+func TestPublishDoesNotWaitForTheLog(t *testing.T) {
+	simulate(t, func(w *world) {
+		var log slowLog
+		w.limits = pubsub.Config{QueueBytes: 1, Logger: slog.New(&log)}
+		n := w.node("node1")
+		w.subscribe(n, "t", func(ctx context.Context, _ pubsub.Message) error {
+			<-ctx.Done()
+			return nil
+		}, pubsub.Group("workers"))
+		w.publish(n, "t", "fills the queue")
+		settle()
+		ctx := w.within(time.Second)
+		r, err := n.Topics.Publish(ctx, "t", []byte("dropped"))
+		w.must(err)
+		w.equal("failed receivers", len(r.Failed), 1)
+		w.equal("the context after Publish", ctx.Err(), nil)
+		w.must(n.Topics.Close())
+		w.equal("logged before Close returned", log.lines.Load() > 0, true)
+	})
+}
