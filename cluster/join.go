@@ -195,7 +195,7 @@ func (n *Node) join(ctx context.Context, seeds []seed) (joined int, err error) {
 	}
 	for _, f := range failed {
 		if !errors.Is(f.Err, ErrSelf) {
-			n.logQueue.to.Warn("a seed did not answer", "seed", f.Seed, "err", f.Err)
+			n.logQueue.To.Warn("a seed did not answer", "seed", f.Seed, "err", f.Err)
 		}
 	}
 	return joined, nil

@@ -88,7 +88,7 @@ func (n *Node) tearDown() {
 		c.detach()
 	}
 	n.wg.Wait()
-	n.logQueue.close()
+	n.logQueue.Close()
 	close(n.done)
 }
 

@@ -11,6 +11,9 @@ import (
 	"github.com/parley-mesh/parley/internal/quiet"
 )
 
+// logQueueSize is how many lines wait for Config.Logger. More are dropped and counted.
+const logQueueSize = 4096
+
 // logInterval is the least time between two warnings of one kind; those in between are counted.
 const logInterval = 10 * time.Second
 

@@ -132,21 +132,3 @@ func TestWrongKeyIsLogged(t *testing.T) {
 		}
 	})
 }
-
-func TestLogQueueIsBounded(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		w := newStalledWriter("first")
-		q := newLogQueue(slog.New(slog.NewTextHandler(w, nil)))
-		q.logger().Info("first")
-		<-w.stalled
-		for range logQueueSize + 7 {
-			q.logger().Info("more")
-		}
-		q.close() // returns although the logger blocks
-		close(w.resume)
-		<-q.done
-		if len(w.lines) != logQueueSize+2 || !w.has("dropped", "lines=7") {
-			t.Errorf("%d lines", len(w.lines))
-		}
-	})
-}

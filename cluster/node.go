@@ -49,7 +49,7 @@ type Node struct {
 	memberLog *quiet.Log // limited by member
 	rejoinLog *quiet.Log // limited by address or seed
 	adapter   *logAdapter
-	logQueue  *logQueue
+	logQueue  *quiet.Queue
 
 	// The node's end (leave.go).
 	ctx        context.Context // ends, with the cause, when the node begins to stop
@@ -131,9 +131,9 @@ func Start(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cluster: data directory: %w", err)
 	}
-	n := newNode(s, newLogQueue(logger))
+	n := newNode(s, quiet.NewQueue(logger, logQueueSize))
 	if err := n.listen(bind, advertise); err != nil {
-		n.logQueue.close()
+		n.logQueue.Close()
 		return nil, err
 	}
 	n.logStart(guess)
@@ -150,8 +150,8 @@ func Start(cfg Config) (*Node, error) {
 }
 
 // newNode returns a node without ports and without a record.
-func newNode(s *settings, queue *logQueue) *Node {
-	log := queue.logger()
+func newNode(s *settings, queue *quiet.Queue) *Node {
+	log := queue.Logger()
 	n := &Node{
 		settings: s, name: s.Name, instance: s.metadata.Instance, identity: s.identity,
 		log: log, quiet: quiet.NewLimited(log, 1, logInterval), adapter: newLogAdapter(log), logQueue: queue,
@@ -207,7 +207,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 }
 
 func (n *Node) logStart(guess string) {
-	log, advertise := n.logQueue.to, n.transport.Advertise // written before Start returns
+	log, advertise := n.logQueue.To, n.transport.Advertise // written before Start returns
 	log.Info("gossip started", "bind", n.transport.Bound.String(), "advertise", advertise.String(),
 		"epoch", n.self.Epoch, "encrypted", n.Keys() != nil, "certified", n.Identity() != nil)
 	if n.Keys() == nil && !n.transport.Bound.Addr().IsLoopback() {

@@ -131,7 +131,7 @@ func (n *Node) counters() Stats {
 func (n *Node) Stats() Stats {
 	s := n.counters()
 	s.HealthScore = n.ml.GetHealthScore()
-	s.LogDropped = n.logQueue.dropped.Load()
+	s.LogDropped = n.logQueue.Dropped.Load()
 	s.GossipQueued = n.gossip.queue.NumQueued()
 	s.InboundQueued = n.inboundQueued()
 	s.Strangers.Pending = n.transport.Handshakes.Used()

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// slowLog takes a minute for each line about dropped messages.
+// slowLog takes three seconds for each line about dropped messages.
 type slowLog struct{ lines atomic.Int32 }
 
 func (l *slowLog) Enabled(context.Context, slog.Level) bool { return true }
@@ -19,7 +19,7 @@ func (l *slowLog) WithGroup(string) slog.Handler            { return l }
 
 func (l *slowLog) Handle(_ context.Context, r slog.Record) error {
 	if r.Message == "published messages dropped" {
-		time.Sleep(time.Minute)
+		time.Sleep(3 * time.Second)
 		l.lines.Add(1)
 	}
 	return nil

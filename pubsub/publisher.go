@@ -350,7 +350,7 @@ func (x *publisher) route(topic string) *route {
 	r.downGroups = slices.DeleteFunc(slices.Compact(r.downGroups), func(name string) bool { return groups[name] != nil })
 	slices.Sort(r.downNames)
 	if slices.Sort(r.denied); r.denied != nil {
-		x.lockedLog.Warn("subscribers excluded by the policy", "peers", nameSome(r.denied), "kind", "subscribe", "topic", topic)
+		x.log.Warn("subscribers excluded by the policy", "peers", nameSome(r.denied), "kind", "subscribe", "topic", topic)
 	}
 	if len(x.routes) == maxRoutes {
 		clear(x.routes)

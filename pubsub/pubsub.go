@@ -79,11 +79,9 @@ type Topics struct {
 	node   Directory
 	mail   *unicast.Messenger
 	cfg    Config
-	log    *quiet.Log
+	log    *quiet.Log // writes to lines, so it may be used under any lock
+	lines  *quiet.Queue
 	opened time.Time
-
-	lockedLog *quiet.Log // for lines that are logged under a lock; it writes to detached
-	detached  detachedLog
 
 	// A goroutine that locks both locks sub first.
 	sub subscriber
@@ -96,6 +94,9 @@ type Topics struct {
 	count   counters
 }
 
+// logQueueSize is how many lines wait for Config.Logger. More are dropped and counted.
+const logQueueSize = 64
+
 // Open adds topics to a node and its mailbox. Call it once, before the node joins a cluster.
 // It causes no traffic until the node publishes or subscribes. A parley.Node has called it already.
 func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) {
@@ -105,15 +106,14 @@ func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) 
 	cfg.QueueBytes = cmp.Or(cfg.QueueBytes, 8<<20)
 	cfg.InterestWait = cmp.Or(cfg.InterestWait, time.Second)
 	cfg.GroupTimeout = cmp.Or(cfg.GroupTimeout, 10*time.Minute)
-	log := cmp.Or(cfg.Logger, slog.Default()).With("node", node.Name())
-	t := &Topics{node: node, mail: mail, cfg: cfg, opened: time.Now(), log: quiet.New(log)}
-	t.detached.Handler = log.Handler()
-	t.lockedLog = quiet.New(slog.New(&t.detached))
+	lines := quiet.NewQueue(cmp.Or(cfg.Logger, slog.Default()).With("node", node.Name()), logQueueSize)
+	t := &Topics{node: node, mail: mail, cfg: cfg, opened: time.Now(), log: quiet.New(lines.Logger()), lines: lines}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.sub.init(t)
 	t.pub.init(t)
 	if err := mail.ReserveBorrowing(reservedTopic, t.serve); err != nil {
 		t.cancel()
+		lines.Close()
 		return nil, fmt.Errorf("pubsub: open: %w", err)
 	}
 	mail.ReserveSlots(reservedTopic, &t.sub)
@@ -141,7 +141,7 @@ func (t *Topics) Close() error {
 	t.pub.close()
 	t.sub.withdrawAll()
 	t.workers.Wait()
-	t.detached.close()
+	t.lines.Close()
 	return nil
 }
 

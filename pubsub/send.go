@@ -127,7 +127,7 @@ func (x *publisher) queueGaps(p *peer) {
 
 func (x *publisher) dropped(target string, count int, why error) {
 	x.stats.Dropped += uint64(count)
-	x.lockedLog.Warn("published messages dropped", "peer", target, "messages", count, "err", why)
+	x.log.Warn("published messages dropped", "peer", target, "messages", count, "err", why)
 }
 
 // dropQueue turns the batches of p into gaps, except for the first keep. A peer that may return keeps the

@@ -1,4 +1,5 @@
 // Package quiet rate-limits log lines that peers can cause, so that no peer can fill the disk.
+// Its [Queue] keeps a slow log from blocking the caller.
 package quiet
 
 import (
