@@ -27,17 +27,11 @@ const (
 
 // comparison is what a node remembers of its peers' digests.
 type comparison struct {
-	diverged chan netip.AddrPort // buffered: the peer for the next repair
-
 	mu     sync.Mutex
 	agreed time.Time // of the latest match
 	misses int
 	next   time.Time // no repair before
 	pause  time.Duration
-}
-
-func newComparison() *comparison {
-	return &comparison{diverged: make(chan netip.AddrPort, 1), agreed: time.Now()}
 }
 
 // ackPayload returns what this node adds to the ack of a probe.
@@ -73,9 +67,6 @@ func (n *Node) repairDelay() time.Duration {
 	return n.scaled(digestIntervals * n.config.GossipInterval)
 }
 
-// requestExchange has rejoin exchange states with addr, unless a request is pending.
-func (n *Node) requestExchange(addr netip.AddrPort) { trySend(n.comparison.diverged, addr) }
-
 // repairDue records a comparison of member lists and reports whether to exchange states now. That is so after
 // two mismatches in a row, and no sooner than delay after the last match. While repairs do not help, the pause
 // between them doubles up to most.
@@ -103,12 +94,12 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, most time.Durati
 	return true
 }
 
-// repair exchanges states with a member whose list differs.
+// repair exchanges states with a member whose list differs, or that has to refute a verdict.
 func (n *Node) repair(addr netip.AddrPort) {
 	n.count(&n.stats.Repairs)
 	before := n.generation.Load()
 	err := n.attempt(n.ctx, addr)[0]
-	n.log.Debug("exchanged states with a member whose list differs", "addr", addr.String(), "err", err)
+	n.log.Debug("exchanged states to repair a member list", "addr", addr.String(), "err", err)
 	if c := n.comparison; n.generation.Load() != before { // it helped, so the pause does not grow
 		c.mu.Lock()
 		defer c.mu.Unlock()

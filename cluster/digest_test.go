@@ -14,7 +14,7 @@ import (
 )
 
 func TestComparison(t *testing.T) {
-	c := newComparison()
+	c := &comparison{agreed: time.Now()}
 	now := time.Now()
 	const delay, most = 2 * time.Second, 20 * time.Second
 	met := func(same bool) bool { return c.repairDue(same, now, delay, most) }
@@ -31,7 +31,7 @@ func TestComparison(t *testing.T) {
 	if !met(false) {
 		t.Fatal("not repaired after two differences, of which one came while gossip had its time")
 	}
-	c = newComparison()
+	c = &comparison{agreed: time.Now()}
 	now = time.Now().Add(delay)
 	if met(false) {
 		t.Fatal("repaired after one difference")

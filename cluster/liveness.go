@@ -45,8 +45,8 @@ type checked struct {
 
 // checkKey gives a name two checks: for its live instance, and for a candidate whose record may be a replay.
 type checkKey struct {
-	name  string
-	alive bool
+	name        string
+	listedAlive bool
 }
 
 // startChecks reports whether the instance gets liveness checks from now on. Only the newest instance of a name does,
@@ -101,7 +101,7 @@ func (n *Node) runChecks(ctx context.Context, r *roster.Record) {
 		running := n.isRunning(ctx, r, n.checkTimeout())
 		<-n.checkSlots
 		n.applyCheck(ctx, r, running)
-		if running && rand.Int64N(n.members.Load()+1) < rejoinDiallers {
+		if running && rand.Int64N(n.members.Load()+1) < rejoinDiallers { // so about three members of the cluster do this
 			n.requestExchange(r.Addr) // the exchange makes the instance refute the verdict
 		}
 		pause = pace.Jitter(max(2*n.config.ProbeInterval, time.Duration(n.members.Load())*checkPause))
@@ -148,7 +148,7 @@ func (n *Node) applyCheck(ctx context.Context, r *roster.Record, running bool) {
 	case !running || n.isReplaced(r):
 		n.markFailed(r.Key)
 	case !n.table.Get(r.Key).Alive() && !n.table.HasLeft(r.Key) && n.table.MayList(r.Name):
-		n.stopChecks(r) // as a candidate
+		n.stopChecks(r) // a candidate becomes a member, and its checks restart under that checkKey
 		n.apply(r.With(roster.Alive))
 		n.checkOrFail(r.Key)
 	}

@@ -17,7 +17,7 @@ import (
 )
 
 // delegate has all of memberlist's callbacks. This file follows an alive message from memberlist to the event.
-// Before that, mlnet's readPackets has decrypted the packet and dropped the messages that this node gossips itself.
+// Before that, mlnet's readPackets has decrypted the packet and dropped copies of gossip that this node has passed on.
 // memberlist's Node.Name is the key of an instance, "name~instance". memberlist_test.go tests each rule below.
 //
 // Locks are taken in this order: memberlist's node lock, Node.mu, then any other lock of this package.
@@ -54,9 +54,9 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 // parseAlive returns the record in an alive message, if it agrees with memberlist's unsigned fields around it.
 func (n *Node) parseAlive(peer *memberlist.Node) (*roster.Record, error) {
 	addr, rejected := peerAddr(peer), &n.stats.Rejected
-	r, err := n.record(peer.Name), error(nil)
-	if !r.Alive() || r.Addr != addr || !bytes.Equal(r.Raw, peer.Meta) { // else it is the stored record, as in most messages
-		r, err = n.parseRecord(peer.Meta, addr)
+	r, err := n.record(peer.Name), error(nil) // most messages repeat the stored record
+	if unchanged := r.Alive() && r.Addr == addr && bytes.Equal(r.Raw, peer.Meta); !unchanged {
+		r, err = n.parseRecord(peer.Meta, addr) // signed.go, for unsigned records too
 	}
 	switch {
 	case err != nil:
@@ -148,7 +148,7 @@ func (d *delegate) NotifyJoin(peer *memberlist.Node) {
 	}
 }
 
-// NotifyUpdate applies the admitted record of an instance whose metadata has changed.
+// NotifyUpdate applies the admitted record of an instance whose metadata has changed, or, for NotifyJoin, that joined.
 func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n, r := d.n, d.admitted
 	if peer.Name == n.key {
@@ -179,7 +179,7 @@ func (n *Node) apply(r *roster.Record) {
 	case known.Alive():
 		return // an older record, or a replay
 	default:
-		r = known.With(roster.Alive) // a failed instance is back, with nothing new to say
+		r = known.With(roster.Alive) // a failed instance is back, with a signed record that is not newer
 	}
 	for service, endpoint := range r.Services {
 		n.noteIfDisallowed(r, service, endpoint)

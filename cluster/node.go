@@ -89,9 +89,10 @@ type Node struct {
 
 	// Joining and staying together.
 	seeds         seeds.Book
-	responders    sync.Map      // the names that the node answers mDNS queries for
-	rejoinNow     chan struct{} // buffered: wakes rejoin
-	selfExchanges atomic.Uint64 // state exchanges that reached this node itself
+	responders    sync.Map            // the names that the node answers mDNS queries for
+	rejoinNow     chan struct{}       // buffered: wakes rejoin
+	exchangeNow   chan netip.AddrPort // buffered: the peer for the next exchange of rejoin
+	selfExchanges atomic.Uint64       // state exchanges that reached this node itself
 	comparison    *comparison
 	conflicts     conflicts
 	checkSlots    chan struct{}
@@ -165,7 +166,8 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 		watchers:     make(map[*watcher]struct{}),
 		publishing:   make(chan struct{}, 1),
 		rejoinNow:    make(chan struct{}, 1),
-		comparison:   newComparison(),
+		exchangeNow:  make(chan netip.AddrPort, 1),
+		comparison:   &comparison{agreed: time.Now()},
 		conflicts:    conflicts{resolving: make(chan struct{}, 1), resolved: make(map[string]uint64)},
 		checkSlots:   make(chan struct{}, maxChecks),
 	}

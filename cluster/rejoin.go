@@ -31,7 +31,7 @@ const (
 // halves of a partition would stay apart. The pause between rounds doubles from rejoinMin to rejoinMax while
 // something is missing.
 //
-// The same goroutine repairs differing member lists (see comparison) and expires departed members.
+// The same goroutine serves requestExchange and expires departed members.
 func (n *Node) rejoin() {
 	p := n.settings.profile
 	var others int // live peers in the latest round
@@ -44,7 +44,7 @@ func (n *Node) rejoin() {
 			if soon := time.Now().Add(pace.Jitter(pause)); soon.Before(next) {
 				next = soon
 			}
-		case addr := <-n.comparison.diverged:
+		case addr := <-n.exchangeNow:
 			n.repair(addr)
 		case <-n.ctx.Done():
 			return
@@ -62,7 +62,9 @@ func (n *Node) rejoin() {
 		if peers > others {
 			n.seeds.RetryFailed() // the new member may be a seed, whose error would be stale
 		}
-		if others = peers; n.dialMissing(n.ctx, failed, alive, others) || others > smallCluster { // a census is costly then, and a failure rings rejoinNow
+		others = peers
+		missing := n.dialMissing(n.ctx, failed, alive, others)
+		if missing || others > smallCluster { // a large census is costly, and a failure rings rejoinNow
 			pause = min(2*pause, p.rejoinMax)
 		} else {
 			pause = p.rejoinMin
@@ -73,13 +75,14 @@ func (n *Node) rejoin() {
 
 func (n *Node) wakeRejoin() { trySend(n.rejoinNow, struct{}{}) }
 
-// trySend sends v if c has room, and reports whether it had.
-func trySend[T any](c chan T, v T) bool {
+// requestExchange has rejoin exchange states with addr, unless a request is pending.
+func (n *Node) requestExchange(addr netip.AddrPort) { trySend(n.exchangeNow, addr) }
+
+// trySend sends v if c has room.
+func trySend[T any](c chan T, v T) {
 	select {
 	case c <- v:
-		return true
 	default:
-		return false
 	}
 }
 

@@ -13,8 +13,9 @@ import "encoding/binary"
 // takes the next version number, and a reader rejects the versions it does not
 // know with a [*VersionError]. A cluster is upgraded without a pause by two
 // releases: the first reads both versions and writes the old one, the second
-// writes the new one. Versions stay below 32, so that a foreign text that
-// happens to begin with P or R is not taken for one of ours.
+// writes the new one. A new field of [Metadata] needs neither: it is a tag.
+// Versions stay below 32, so that a foreign text that happens to begin with P
+// or R is not taken for one of ours.
 //
 // # Envelope
 //

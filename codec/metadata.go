@@ -10,6 +10,7 @@ import (
 // Metadata is what a node gossips about itself.
 //
 // A new field travels as a tag that begins with "parley/", as Revision does: older nodes reject a longer array.
+// The prefix is not reserved. Older nodes list such a tag and may set it, so no value of it may be an error.
 type Metadata struct {
 	Name     string            // node name, see ValidName
 	Instance uint64            // random for each run of the node, never 0
