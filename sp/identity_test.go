@@ -22,8 +22,9 @@ func TestIdentify(t *testing.T) {
 	ca := newAuthority(t)
 	var mu sync.Mutex
 	var seen []sp.ConnInfo
+	const handshake = soon / 2 // sooner than the context of the dial
 	look := func(ctx context.Context, c sp.ConnInfo) (string, error) {
-		if t, ok := ctx.Deadline(); !ok || time.Until(t) > 10*time.Second {
+		if t, ok := ctx.Deadline(); !ok || time.Until(t) > handshake {
 			return "", errors.New("without a deadline")
 		}
 		mu.Lock()
@@ -31,8 +32,8 @@ func TestIdentify(t *testing.T) {
 		seen = append(seen, c)
 		return byCertificate(ctx, c)
 	}
-	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1"), Identify: look})
-	req := newRequester(t, rep.URL(), sp.Config{TLS: ca.mutual("node2"), Identify: look})
+	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1"), Identify: look, HandshakeTimeout: handshake})
+	req := newRequester(t, rep.URL(), sp.Config{TLS: ca.mutual("node2"), Identify: look, HandshakeTimeout: handshake})
 	if _, err := req.Request(within(t, soon), nil); err != nil {
 		t.Fatal(err)
 	}

@@ -56,12 +56,15 @@ func within(t testing.TB, d time.Duration) context.Context {
 }
 
 // quiet is cfg with a logger that says nothing, on the simulated network if there is one.
+// In real time a handshake may take as long as a busy machine needs, unless cfg says otherwise.
 func quiet(cfg sp.Config) sp.Config {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	if host := simulation.Load(); host != nil {
 		underlay.SP(&cfg, host.Process)
+	} else if cfg.HandshakeTimeout == 0 {
+		cfg.HandshakeTimeout = soon
 	}
 	return cfg
 }
