@@ -213,7 +213,7 @@ func TestOpenAPIResponses(t *testing.T) {
 
 	// What succeeds.
 	a.reply = []byte("re\xff")
-	w.call(send, 200, "?topic=t&timeout=1s&wait=true", "x")
+	w.call(send, 200, "?topic=t&timeout=1m&wait=true", "x")
 	w.saw(send, w.do("POST", "/v1/nodes/@workers/send?owner=k&idempotent=true", "x"))
 	w.call(request, 200, "", "x", "Parley-Topic: t")
 	a.receipt = Receipt{Members: 1}

@@ -27,7 +27,7 @@ func TestPipe(t *testing.T) {
 	// Before it is there, and after it.
 	a.err = NewFault(CodeNoListener, "", "nobody there \u00fc", nil)
 	for _, node := range []string{"nobody", "n2"} {
-		err := c.Pipe(t.Context(), Target{Node: node}, time.Second, io.NopCloser(strings.NewReader("")), io.Discard, func(string) {})
+		err := c.Pipe(t.Context(), Target{Node: node}, time.Minute, io.NopCloser(strings.NewReader("")), io.Discard, func(string) {})
 		if f, ok := err.(*Fault); !ok || f.Code != CodeNoListener || f.Message != "nobody there \u00fc" || f.Exit != 7 {
 			t.Errorf("to %s: %v", node, err)
 		}

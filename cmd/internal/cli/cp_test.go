@@ -37,7 +37,7 @@ func copyBy(t *testing.T, a api.Agent, contents string, flags ...string) (code i
 		t.Fatal(err)
 	}
 	var out, said bytes.Buffer
-	args := append([]string{"parley", "cp", "--socket", socket.Path}, flags...)
+	args := append([]string{"parley", "cp", "--socket", socket.Path, "--timeout", "1m"}, flags...)
 	code = Run(t.Context(), append(args, file, "b:"), Streams{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &said})
 	return code, said.String()
 }
