@@ -28,6 +28,7 @@ type securedCluster struct {
 	authority *identity.Authority
 	key       []byte // of gossip
 	dir       string
+	profile   cluster.Profile // default LAN: Local lists a node as failed that stands still for 3 s
 	nodes     []*node
 	elsewhere netip.AddrPort // where an attacker would like to have messages sent
 }
@@ -95,6 +96,7 @@ func (w *securedCluster) start(name string, spec nodeSpec) *node {
 	if len(w.nodes) > 0 {
 		spec.Seed = w.nodes[0].hello.URL
 	}
+	spec.Profile = w.profile
 	n := &node{process: spawn(w.t, "node", spec), name: name}
 	w.nodes = append(w.nodes, n)
 	for _, of := range w.nodes {

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/testwait"
@@ -128,6 +129,7 @@ func TestMemberAtABystander(t *testing.T) {
 		burst   = 8 << 10      // eight of them at once
 	)
 	w := newCluster(t)
+	w.profile = cluster.Local // the silence below outlasts the pauses of this profile
 	victim, _ := w.pair()
 	for i := range 20 { // more than there is room for in its metadata
 		if s := victim.do(cmdAdvertise, fmt.Sprint("service-", i), ":1"); s.Error != "" {
