@@ -22,8 +22,12 @@ func TestSurvey(t *testing.T) {
 	}
 
 	// It ends when all have answered, long before its time is over.
-	all := ask("1h")
-	all.End(0)
+	var all *harness.Process
+	testwait.For(t, "node1 knows what the others offer", func() bool {
+		all = ask("1h")
+		out := all.End(0)
+		return strings.Contains(out, "node2") && strings.Contains(out, "node3")
+	})
 	for _, name := range []string{"node1", "node2", "node3"} {
 		all.Await(`^` + name + `, after \d+(\.\d+)?m?s: \d+ goroutines$`)
 	}
@@ -31,9 +35,10 @@ func TestSurvey(t *testing.T) {
 	// A node that has left is not asked.
 	node2.Interrupt()
 	node2.End(0)
-	if got := ask("1h").End(0); strings.Contains(got, "node2") {
-		t.Errorf("node2 has left: %s", got)
-	}
+	testwait.For(t, "node2 is not asked, once node1 has heard its goodbye", func() bool {
+		rest := ask("1h")
+		return rest.Wait() == 0 && !strings.Contains(rest.Out(), "node2")
+	})
 	// A node that takes too long is missing when the time is over.
 	slow := ex.Run("answer", "slow", "--join", addr, "--think", "1h")
 	slow.Await(`slow answers on`)
@@ -76,6 +81,9 @@ func TestSurveyWithCommandLine(t *testing.T) {
 	node2 := ex.Run("answer", "node2", "--join", addr)
 	node2.Await(`node2 answers on`)
 	agent.WaitStatus("alive", "node2")
+	testwait.For(t, "node1 knows what node2 offers", harness.Paced(func() bool {
+		return agent.Parley("addr", "node2", "load/respondent").Wait() == 0
+	}))
 	survey := ex.Parley("survey", "load", "how busy?", "--timeout", "1m")
 	survey.End(0)
 	survey.Await(`node1.*3 jobs`)
@@ -83,7 +91,8 @@ func TestSurveyWithCommandLine(t *testing.T) {
 	slow := ex.Run("answer", "slow", "--join", addr, "--think", "1h")
 	slow.Await(`slow answers on`)
 	agent.WaitStatus("alive", "slow")
-	survey = ex.Parley("survey", "load", "how busy?", "--timeout", "1s")
-	survey.End(6)
-	survey.Await(`slow`)
+	testwait.For(t, "the slow node is missing", func() bool { // a busy machine may not ask it within the second
+		survey = ex.Parley("survey", "load", "how busy?", "--timeout", "1s")
+		return survey.Wait() == 6 && strings.Contains(survey.Out()+survey.Err(), "slow")
+	})
 }
