@@ -34,7 +34,9 @@ func newExample(t *testing.T, dir string) *example {
 		t.Skip("Windows cannot interrupt another process")
 	}
 	t.Parallel()
-	return &example{harness.NewMachine(t), build(t), dir}
+	m := harness.NewMachine(t)
+	m.Env = append(m.Env, "PARLEY_PROFILE=local") // as most examples have it
+	return &example{m, build(t), dir}
 }
 
 // Run starts the example.

@@ -5,7 +5,7 @@ import "testing"
 // The Go worker takes over from the shell's.
 func TestWorkers(t *testing.T) {
 	ex := newExample(t, "workers")
-	ex.Env = append(ex.Env, "PARLEY_CLUSTER=", "PARLEY_PROFILE=lan", "PARLEY_TIMEOUT=1m")
+	ex.Env = append(ex.Env, "PARLEY_CLUSTER=", "PARLEY_PROFILE=lan")
 	handledBy := func(member string) {
 		t.Helper()
 		request := ex.Parley("request", "--wait", "@workers", "hello")

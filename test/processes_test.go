@@ -45,7 +45,7 @@ func TestProcesses(t *testing.T) {
 			for _, a := range others {
 				a.WaitStatus(tt.status, "node2")
 			}
-			if _, errs, code := node1.Run("send", "node2", "anybody there?", "--timeout", "1s"); code != 4 || !strings.Contains(errs, "NOT DELIVERED") {
+			if _, errs, code := node1.Run("send", "node2", "anybody there?"); code != 4 || !strings.Contains(errs, "NOT DELIVERED") {
 				t.Errorf("send to a node that has %s: exit code %d: %s", tt.status, code, errs)
 			}
 

@@ -11,8 +11,10 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/harness"
 )
 
@@ -98,7 +100,7 @@ func newShell(t *testing.T) *shell {
 			t.Fatal(err)
 		}
 	}
-	s.Env = append(s.Env, "PATH="+filepath.Join(s.Dir, "bin")+":"+os.Getenv("PATH"), "PARLEY_PROFILE=lan", "PARLEY_BIND=127.0.0.1:0")
+	s.Env = append(s.Env, "PATH="+filepath.Join(s.Dir, "bin")+":"+os.Getenv("PATH"), "PARLEY_BIND=127.0.0.1:0")
 	return s
 }
 
@@ -153,7 +155,7 @@ func (s *shell) localize(command string) string {
 }
 
 // finish runs a command until it has the announced exit code. A reader types more slowly
-// than gossip and signals travel, so a command gets a few more attempts here.
+// than gossip and signals travel, so it may take several attempts here.
 func (s *shell) finish(command string) {
 	s.t.Helper()
 	want := 0
@@ -166,7 +168,7 @@ func (s *shell) finish(command string) {
 		p.EndOfInput()
 		return p.Wait() == want
 	})
-	for try := 0; try < 20 && !attempt(); try++ {
+	for end := time.Now().Add(testwait.Limit); !attempt() && time.Now().Before(end); {
 	}
 	p.End(want)
 }

@@ -76,7 +76,6 @@ func TestGroupOfProcessesUnderFaults(t *testing.T) {
 	testwait.LongOnly(t)
 	h := newHost(t)
 	h.installProgram()
-	h.env = append(h.env, "PARLEY_PROFILE=lan")
 	log, err := history.OpenLog(filepath.Join(h.dir, "test.history"), "test")
 	if err != nil {
 		t.Fatal(err)

@@ -192,7 +192,7 @@ func TestListenersKnowWhatIsProven(t *testing.T) {
 	if got := h.must("request", "--agent", "node1", "node2", "x"); got != "node1 yes" {
 		t.Errorf("a command sees %q", got)
 	}
-	h.must("send", "--join", open.addr, "--cluster", filepath.Base(h.dir), "--profile", "local", "open", "x")
+	h.must("send", "--join", open.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan", "open", "x")
 	heard["open"].prints(`"kind":"send"`)
 	if out := heard["open"].out.String(); strings.Contains(out, "proven") {
 		t.Errorf("of an open one: %s", out)
@@ -357,7 +357,7 @@ func TestRenewalKeepsWhatTheNodeHas(t *testing.T) {
 
 func TestInsecureIsLoud(t *testing.T) {
 	h := newHost(t)
-	one := h.agent("node1", "--bind", "0.0.0.0:0", "--advertise", "127.0.0.1", "--insecure")
+	one := h.agent("node1", "--bind", "0.0.0.0:0", "--advertise", "127.0.0.1", "--insecure", "--profile", "local")
 	one.says("INSECURE")
 	one.Await("--join " + one.addr + " --cluster " + filepath.Base(h.dir) + " --profile local .*--insecure$")
 	if out := h.must("info"); !strings.Contains(out, "INSECURE") {
@@ -441,24 +441,32 @@ func TestOwnPKI(t *testing.T) {
 	}
 }
 
-// Gossip keys are replaced while nodes run. A node that was just revoked gets none.
+// securedTrio is three secured agents that know each other.
+func (h *host) securedTrio() (one, two, three *node) {
+	h.t.Helper()
+	h.issued("node1", "node2", "node3")
+	one = h.secured("node1")
+	two = h.secured("node2", "--join", one.addr)
+	three = h.secured("node3", "--join", one.addr)
+	h.becomes("node2", "node3", "alive")
+	return one, two, three
+}
+
+// gossipKey is the file of a secured node's gossip keys.
+func (h *host) gossipKey(name string) string {
+	h.t.Helper()
+	b, err := os.ReadFile(filepath.Join(h.dir, name, "gossip.key"))
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return string(b)
+}
+
+// Gossip keys are replaced while nodes run.
 func TestGossipKeys(t *testing.T) {
 	h := newHost(t)
-	h.issued("node1", "node2", "node3")
-	one := h.secured("node1")
-	two := h.secured("node2", "--join", one.addr)
-	three := h.secured("node3", "--join", one.addr)
-	for _, name := range []string{"node2", "node3"} {
-		h.becomes("node1", name, "alive")
-	}
-	h.becomes("node2", "node3", "alive")
-	key := func(name string) string {
-		b, err := os.ReadFile(filepath.Join(h.dir, name, "gossip.key"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return string(b)
-	}
+	one, two, three := h.securedTrio()
+	key := h.gossipKey
 	first := key("node1")
 	if out := h.must("keys", "rotate", "--agent", "node2"); strings.Count(out, "alive") != 3 {
 		t.Errorf("rotate says %s", out)
@@ -508,7 +516,14 @@ func TestGossipKeys(t *testing.T) {
 	if key("node1") != third {
 		t.Error("an old key came back")
 	}
+}
 
+// A node that was just revoked gets no new gossip key.
+func TestGossipKeysAfterRevocation(t *testing.T) {
+	h := newHost(t)
+	h.securedTrio()
+	key := h.gossipKey
+	old := key("node1")
 	h.must("ca", "revoke", "node3")
 	for _, name := range []string{"node1", "node2"} {
 		b, err := os.ReadFile(filepath.Join(h.dir, "ca", "revoked"))
@@ -520,7 +535,7 @@ func TestGossipKeys(t *testing.T) {
 		}
 	}
 	h.must("keys", "rotate", "--agent", "node1")
-	if key("node1") == third || key("node2") != key("node1") || key("node3") != third {
+	if key("node1") == old || key("node2") != key("node1") || key("node3") != old {
 		t.Error("node3 was revoked and got a new key, or the others got none")
 	}
 	h.fails(8, []string{"node3"}, "send", "--agent", "node1", "node3", "hello")

@@ -139,14 +139,12 @@ func TestListenExec(t *testing.T) {
 
 	// The sender's time is over.
 	h.listen("node2", "--topic", "late", "--exec", "sleep 1000")
-	r := h.start("", "request", "--agent", "node1", "node2", "x", "--topic", "late", "--timeout", "2s")
-	r.wait()
-	h.check(result{r.out.String(), r.errOut.String(), r.code}, 5, []string{"request to node2", "in time", "--timeout"}, "slow")
+	h.timesOut([]string{"request to node2", "in time", "--timeout"}, "request", "--agent", "node1", "node2", "x", "--topic", "late", "--timeout", "2s")
 
 	// The sender is interrupted, and the command ends.
 	pid := filepath.Join(h.dir, "pid")
 	h.listen("node2", "--topic", "slow", "--exec", "echo $$ > "+pid+".new; mv "+pid+".new "+pid+"; sleep 1000")
-	r = h.start("", "request", "--agent", "node1", "node2", "x", "--topic", "slow", "--timeout", "50s")
+	r := h.start("", "request", "--agent", "node1", "node2", "x", "--topic", "slow", "--timeout", "50s")
 	eventually(t, "the command runs", func() bool { _, err := os.Stat(pid); return err == nil })
 	r.signal(syscall.SIGINT)
 	if code := r.wait(); code != 130 || !strings.Contains(r.errOut.String(), "interrupted (UNKNOWN)") {

@@ -27,7 +27,7 @@ const poolJobs = 12
 func newWorkerPool(t *testing.T, configured bool, first string) *workerPool {
 	testwait.LongOnly(t)
 	p := &workerPool{host: newHost(t)}
-	p.env = append(p.env, "PARLEY_AGENT=front", "PARLEY_PROFILE=lan", "PARLEY_PRINT=", "PARLEY_TIMEOUT=1h")
+	p.env = append(p.env, "PARLEY_AGENT=front", "PARLEY_PRINT=", "PARLEY_TIMEOUT=1h")
 	p.front = p.agent("front", "--data-dir", "front")
 	for name, work := range map[string]string{"w1": first, "w2": "sleep 0.3", "w3": "sleep 0.3"} {
 		command, config := "echo "+name+" $(cat) >>jobs; "+work, ""

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"os"
 	"os/exec"
@@ -14,6 +15,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/harness"
 )
@@ -191,6 +193,18 @@ func (h *host) fails(code int, words []string, args ...string) {
 	h.check(r, code, words, args...)
 }
 
+// timesOut is fails for a verb whose short --timeout runs out at the agent. A verb waits only
+// a second more for the agent's word, so it is repeated while the agent is too slow for that.
+func (h *host) timesOut(words []string, args ...string) {
+	h.t.Helper()
+	var r result
+	eventually(h.t, "the agent reports the timeout", func() bool {
+		r = h.do(args...)
+		return r.code != 2 || !strings.Contains(r.err, "does not answer")
+	})
+	h.check(r, 5, words, args...)
+}
+
 func (h *host) check(r result, code int, words []string, args ...string) {
 	h.t.Helper()
 	what := "parley " + strings.Join(args, " ")
@@ -220,9 +234,34 @@ type node struct {
 // agent starts an agent on a free port and waits until it is ready.
 func (h *host) agent(name string, args ...string) *node {
 	h.t.Helper()
+	_ = os.Remove(filepath.Join(h.dir, name+".ready")) // that of a killed agent would pass for this one's
 	n := h.agentNotReady(name, args...)
 	n.isReady()
+	if i := slices.Index(args, "--join"); i >= 0 {
+		h.seedLists(args[i+1], n)
+	}
 	return n
+}
+
+// seedLists waits until the agent of this host that gossips at seed lists n, if there is such an agent.
+// A seed answers a join before it takes in the newcomer, so n may be ready first.
+func (h *host) seedLists(seed string, n *node) {
+	h.t.Helper()
+	files, _ := filepath.Glob(filepath.Join(h.dir, "*.ready"))
+	for _, file := range files {
+		if text, _ := os.ReadFile(file); !slices.Contains(strings.Fields(string(text)), "addr="+seed) {
+			continue
+		}
+		c := api.NewClient(filepath.Join(h.dir, "parley", strings.TrimSuffix(filepath.Base(file), ".ready")+".sock"))
+		n.Until("its seed lists it", func() bool {
+			ctx, cancel := context.WithTimeout(h.t.Context(), patience)
+			defer cancel()
+			members, err := c.Members(ctx)
+			// An error means that a killed agent left the file, or that the socket is elsewhere.
+			return err != nil || slices.ContainsFunc(members, func(m api.Member) bool { return m.Addr == n.addr && m.Status == "alive" })
+		})
+		c.Close()
+	}
 }
 
 func (h *host) agentNotReady(name string, args ...string) *node {

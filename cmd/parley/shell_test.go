@@ -15,7 +15,7 @@ func TestCompletionInBash(t *testing.T) {
 	h.installProgram()
 	one, _ := h.pair()
 	h.start("", "sp", "respondent", "-a", "node1", "--listen", "health", "--data", "ok").listens()
-	h.must("context", "add", "prod", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "local")
+	h.must("context", "add", "prod", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan")
 	script := h.must("completion", "bash")
 	for line, want := range map[string]string{
 		"send -a ":                                "node1 node2",

@@ -240,7 +240,7 @@ func TestSPNames(t *testing.T) {
 	h := newHost(t)
 	one, two := h.pair()
 	// Who follows may come first.
-	all := h.start("", "sp", "surveyor", "--agent", "node1", "--dial", "health", "-D", "well?")
+	all := h.start("", "sp", "surveyor", "--agent", "node1", "--dial", "health", "-D", "well?", "--recv-timeout", "1m")
 	all.says("nobody offers health")
 	r2 := h.start("", "sp", "respondent", "--agent", "node2", "--listen", "health", "--data", "two is well")
 	url := r2.listens()
@@ -254,20 +254,20 @@ func TestSPNames(t *testing.T) {
 	r1 := h.start("", "sp", "respondent", "--agent", "node1", "--listen", "health", "--data", "one is well")
 	r1.listens()
 	eventually(t, "both answer", func() bool {
-		return strings.Count(h.must("sp", "surveyor", "--agent", "node2", "--dial", "parley://health", "-D", "well?"), "\n") == 2
+		return strings.Count(h.must("sp", "surveyor", "--agent", "node2", "--dial", "parley://health", "-D", "well?", "--recv-timeout", "1m"), "\n") == 2
 	})
-	if got := h.must("sp", "surveyor", "--agent", "node2", "--dial", "parley://node1/health", "-D", "well?", "--json"); strings.Count(got, "\n") != 1 ||
+	if got := h.must("sp", "surveyor", "--agent", "node2", "--dial", "parley://node1/health", "-D", "well?", "--recv-timeout", "1m", "--json"); strings.Count(got, "\n") != 1 ||
 		!strings.Contains(got, `"node":"node1"`) || !strings.Contains(got, `"body":"one is well"`) {
 		t.Errorf("one node's answer is %s", got)
 	}
 	// Without an agent. That anybody may be there does not mean that they speak TLS.
 	for _, flags := range [][]string{nil, {"--insecure"}} {
-		args := append([]string{"sp", "surveyor", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "local", "--dial", "parley://node2/health", "-D", "well?"}, flags...)
+		args := append([]string{"sp", "surveyor", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan", "--dial", "parley://node2/health", "-D", "well?", "--recv-timeout", "1m"}, flags...)
 		if got := h.must(args...); got != "two is well\n" {
 			t.Errorf("with --join %v: %q", flags, got)
 		}
 	}
-	h.fails(1, []string{"offered through an agent"}, "sp", "respondent", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "local", "--listen", "other", "-D", "x", "--silent")
+	h.fails(1, []string{"offered through an agent"}, "sp", "respondent", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan", "--listen", "other", "-D", "x", "--silent")
 
 	// A name is taken once on a node.
 	h.fails(8, []string{"node1 offers it already", "offer another name"}, "sp", "respondent", "--agent", "node1", "--listen", "health", "-D", "x", "--silent")

@@ -34,7 +34,7 @@ func NewMachine(t testing.TB) *Machine {
 		"XDG_RUNTIME_DIR="+dir,
 		"XDG_CONFIG_HOME="+filepath.Join(dir, ".config"),
 		"PARLEY_SOCKET_DIR="+filepath.Join(dir, "parley"),
-		"PARLEY_PROFILE=local",
+		"PARLEY_PROFILE=lan",                 // "local" lists an agent as failed that stands still for 3 s
 		"PARLEY_TIMEOUT=1m",                  // a loaded machine can miss the default
 		"PARLEY_CLUSTER="+filepath.Base(dir), // other tests reuse the ports of ended nodes
 	)}

@@ -41,6 +41,7 @@ func newNetwork(t *testing.T, n int) (hosts []*host) {
 func newMachine(t *testing.T) *harness.Machine {
 	m := harness.NewMachine(t)
 	m.Env = slices.DeleteFunc(m.Env, func(kv string) bool { return strings.HasPrefix(kv, "PARLEY_CLUSTER=") })
+	m.Env = append(m.Env, "PARLEY_PROFILE=local") // these tests wait for failures, and for the dead to be forgotten
 	return m
 }
 
