@@ -36,6 +36,17 @@ func (h *host) names(agent string) *api.Directory {
 	return d
 }
 
+// lookup is d.Lookup, which gives the agent one second, repeated until the agent answers.
+func (h *host) lookup(d *api.Directory, node, service string) (e codec.Endpoint, err error) {
+	h.t.Helper()
+	eventually(h.t, "the agent answers a lookup", func() bool {
+		e, err = d.Lookup(node, service)
+		f, ok := errors.AsType[*api.Fault](err)
+		return !ok || f.Code != api.CodeUnreachable && f.Code != api.CodeTimeout
+	})
+	return e, err
+}
+
 // followed is what a follower sees at last.
 type followed struct {
 	t    *testing.T
@@ -95,10 +106,10 @@ func TestNamesThroughAnAgent(t *testing.T) {
 	if got := h.must("addr", "--agent", "node1", "node2", "prices/pub"); got != "tcp://127.0.0.1:5001\n" {
 		t.Errorf("parley addr says %q", got)
 	}
-	if e, err := d1.Lookup("node2", "prices/pub"); err != nil || e.URL != "tcp://127.0.0.1:5001" || e.Instance == 0 {
+	if e, err := h.lookup(d1, "node2", "prices/pub"); err != nil || e.URL != "tcp://127.0.0.1:5001" || e.Instance == 0 {
 		t.Errorf("looked up: %+v, %v", e, err)
 	}
-	if _, err := d1.Lookup("node2", "prices/rep"); !errors.As(err, new(*api.Fault)) || !strings.Contains(err.Error(), "does not offer that") {
+	if _, err := h.lookup(d1, "node2", "prices/rep"); !errors.As(err, new(*api.Fault)) || !strings.Contains(err.Error(), "does not offer that") {
 		t.Errorf("looked up: %v", err)
 	}
 	if err := d1.Withdraw("prices/pub"); err != nil {
@@ -126,7 +137,7 @@ func TestNamesThroughAnAgent(t *testing.T) {
 	two.kill()
 	h.becomes("node1", "node2", "failed")
 	seen.sees()
-	if _, err := d1.Lookup("node2", "prices/pub"); !errors.As(err, &f) || !f.NodeFailed() {
+	if _, err := h.lookup(d1, "node2", "prices/pub"); !errors.As(err, &f) || !f.NodeFailed() {
 		t.Errorf("of a node that died: %v", err)
 	}
 	two = h.agent("node2", "--join", one.addr)

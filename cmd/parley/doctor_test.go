@@ -9,6 +9,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/test/harness"
 )
 
 // The checks themselves are tested in package doctor. A loaded machine can add
@@ -29,8 +32,12 @@ func TestDoctorAndItsNeighbours(t *testing.T) {
 	prints := func(code int, pattern string, args ...string) {
 		t.Helper()
 		var r result
-		for range 10 {
-			if r = h.do(args...); r.code == code && matches("(?s)"+pattern, r.out) {
+		shown := harness.Paced(func() bool {
+			r = h.do(args...)
+			return r.code == code && matches("(?s)"+pattern, r.out)
+		})
+		for end := time.Now().Add(patience); time.Now().Before(end); {
+			if shown() {
 				return
 			}
 		}
