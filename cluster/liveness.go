@@ -24,7 +24,7 @@ import (
 //
 //	memberlist gives up a live instance (NotifyLeave)        checks start; no event unless one fails
 //	a signed record of a failed or unknown one (mergeRecord) checks start; EventJoined when the first passes
-//	a check passes                                           a few members exchange states with it, so it refutes
+//	a check passes                                           a few members exchange states with it; it sees the verdict and refutes
 //	a check fails                                            checks end; EventFailed if it was alive; rejoin dials it
 //	memberlist holds the instance alive again (NotifyJoin)   checks end; EventJoined if it had failed
 
@@ -43,7 +43,8 @@ type checked struct {
 	stop context.CancelFunc
 }
 
-// checkKey gives a name two checks: for its live instance, and for a candidate whose record may be a replay.
+// checkKey gives a name two checks: for its live instance, and for a candidate. That is a failed or unknown
+// instance whose signed record has arrived, which may be a replay.
 type checkKey struct {
 	name        string
 	listedAlive bool
@@ -98,10 +99,10 @@ func (n *Node) runChecks(ctx context.Context, r *roster.Record) {
 		case <-ctx.Done():
 			return
 		}
-		running := n.isRunning(ctx, r, n.checkTimeout())
+		running := n.checkLiveness(ctx, r, n.checkTimeout())
 		<-n.checkSlots
 		n.applyCheck(ctx, r, running)
-		if running && rand.Int64N(n.members.Load()+1) < rejoinDiallers { // so about three members of the cluster do this
+		if running && rand.Int64N(n.members.Load()+1) < diallersPerCluster {
 			n.requestExchange(r.Addr) // the exchange makes the instance refute the verdict
 		}
 		pause = pace.Jitter(max(2*n.config.ProbeInterval, time.Duration(n.members.Load())*checkPause))
@@ -119,10 +120,10 @@ func (n *Node) checkTimeout() time.Duration {
 	}
 }
 
-// isRunning is one liveness check. It probes until the result is certain or the timeout has passed.
+// checkLiveness reports whether the instance runs. It probes until the result is certain or the timeout has passed.
 //
 // An instance chooses the address it announces, which could be a third party's. So unlisted instances have a rate limit.
-func (n *Node) isRunning(ctx context.Context, r *roster.Record, timeout time.Duration) bool {
+func (n *Node) checkLiveness(ctx context.Context, r *roster.Record, timeout time.Duration) bool {
 	rate := pace.Rate{Every: n.settings.profile.answer / 4, Burst: 8}
 	for deadline := time.Now().Add(timeout); ; {
 		if n.record(r.Key).Alive() || n.limiter.Allow("check "+r.Name, rate) {
@@ -138,7 +139,8 @@ func (n *Node) isRunning(ctx context.Context, r *roster.Record, timeout time.Dur
 	}
 }
 
-// applyCheck applies the result of a check. The checks go on only while they keep the instance a member.
+// applyCheck applies the result of a check. A live member that has passed needs no change.
+// The checks go on only while they keep the instance a member.
 func (n *Node) applyCheck(ctx context.Context, r *roster.Record, running bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -21,10 +21,10 @@ const (
 	rejoinPicks  = 3 // failed members and seeds that are missing
 	rejoinUrgent = 8 // addresses, while no other member is alive
 
-	// In each round about rejoinDiallers nodes of the cluster dial a missing seed or a recently failed member.
+	// In each round about diallersPerCluster nodes of the cluster dial a missing seed or a recently failed member.
 	// All older failures together get the dials of rejoinPicks recent ones, however many there are.
-	rejoinDiallers = 3
-	recentFailure  = 10 * time.Minute
+	diallersPerCluster = 3
+	recentFailure      = 10 * time.Minute
 )
 
 // rejoin dials missing seeds and failed members until n.ctx ends. memberlist never dials a dead node, so the
@@ -111,7 +111,7 @@ func (n *Node) dialMissing(ctx context.Context, failed map[netip.AddrPort]*roste
 		recent = slices.AppendSeq(recent, maps.Keys(seeds))
 	}
 	share := slices.DeleteFunc(append(recent, pick(old, rejoinPicks)...), func(netip.AddrPort) bool {
-		return rand.IntN(others+1) >= rejoinDiallers
+		return rand.IntN(others+1) >= diallersPerCluster
 	})
 	chosen = append(chosen, pick(share, max(1, rejoinPicks-others/largeCluster))...)
 	for i, err := range n.attempt(ctx, chosen...) {

@@ -9,8 +9,8 @@ import (
 
 // Metadata is what a node gossips about itself.
 //
-// A new field travels as a tag that begins with "parley/", as Revision does: older nodes reject a longer array.
-// The prefix is not reserved. Older nodes list such a tag and may set it, so no value of it may be an error.
+// A new field travels as a tag that begins with "parley/", since older nodes reject a longer array. Only Revision's
+// tag is reserved. Older nodes list a new one and may set it, so a value that does not parse stays in Tags.
 type Metadata struct {
 	Name     string            // node name, see ValidName
 	Instance uint64            // random for each run of the node, never 0
@@ -22,7 +22,7 @@ type Metadata struct {
 	Revision uint64            // of the further services, which a ServiceQuery fetches; 0: there are none
 }
 
-// revisionTag carries Revision; see Version.
+// revisionTag carries Revision; format.go has the layout.
 const revisionTag = "parley/services"
 
 const (

@@ -369,7 +369,7 @@ func (r *RequestConn) failOutstanding() {
 	r.unwatchContext()
 	r.idle.Stop()
 	for _, c := range r.calls {
-		if c == nil || c.endOffset.Load() == 0 { // not yet queued: its caller gets the error from send
+		if c == nil || c.endOffset.Load() == 0 { // not yet queued: its caller gets the error from write
 			continue
 		}
 		r.remove(c)

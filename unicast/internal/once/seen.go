@@ -240,7 +240,7 @@ type numbers uint8
 
 const (
 	ofCalls  numbers = iota
-	ofPushes         // with pushSeq
+	ofPushes         // with PushSeq
 	ofFrames         // of streams; only those that another node passed on are remembered
 )
 
