@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"os"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -31,6 +32,10 @@ type block struct {
 }
 
 func claimBlock() (*block, error) {
+	// Package os forks once without ForkLock, to test for pidfds. That is over when FindProcess returns.
+	if self, err := os.FindProcess(os.Getpid()); err == nil {
+		_ = self.Release()
+	}
 	for _, i := range rand.Perm(blocks) {
 		if l, err := net.Listen("tcp", loopback(first+i*blockSize)); err == nil {
 			return &block{claim: l}, nil
