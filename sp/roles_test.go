@@ -562,6 +562,10 @@ func replierUnderStress(t *testing.T, callers int) {
 		}
 		wg.Wait()
 	}
+	// Requests whose callers gave up may still be on their way, and Shutdown would drop them. This one follows them.
+	if _, err := req.Request(within(t, soon), question(byCopy, number.Add(1), 64)); err != nil {
+		t.Error(err)
+	}
 	testwait.For(t, "all is handled", func() bool { return rep.Stats().Handling == 0 })
 	_ = req.Close()
 	if err := rep.Shutdown(within(t, soon)); err != nil {
