@@ -123,7 +123,9 @@ func verifyFile(path string) error {
 		}
 		return err
 	}
-	return errors.Join(verifyPages(file), guarded(db.Close))
+	err = verifyPages(file)
+	unlock(db.Logger().(*rollbackGuard).file) // bbolt unlocks only the files that it writes
+	return errors.Join(err, guarded(db.Close))
 }
 
 // verifyPages checks every page that is in use, by the page size that the file states.
@@ -167,6 +169,7 @@ func openRaw(path string, opts *bbolt.Options) (db *bbolt.DB, err error) {
 		return err
 	})
 	if errors.As(err, new(*DamagedError)) && guard.file != nil {
+		unlock(guard.file)
 		_ = guard.file.Close()
 	}
 	for _, bad := range []error{bolterrors.ErrInvalid, bolterrors.ErrChecksum, bolterrors.ErrVersionMismatch} {
