@@ -7,6 +7,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 // TestMetadataLayout holds the encoder to the description in format.go.
@@ -266,9 +268,7 @@ func TestParseMetadataAllocates(t *testing.T) {
 		"ddffffffff 01",
 	} {
 		b := fromHex(t, hex)
-		if n := allocated(func() { _, _ = ParseMetadata(b) }); n > 2<<10 {
-			t.Errorf("%s: %d bytes allocated", hex, n)
-		}
+		t.Run(hex, func(t *testing.T) { fuzzing.AllocsWithin(t, 2<<10, func() { _, _ = ParseMetadata(b) }) })
 	}
 }
 
