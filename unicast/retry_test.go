@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -131,6 +132,30 @@ func TestEarlierStartMayHaveHandledIt(t *testing.T) {
 	close(next.let)
 	if err := testwait.Receive(t, "it is answered", idempotent); err != nil {
 		t.Error(err)
+	}
+}
+
+// lateWatcher is a Directory whose sets of providers have not arrived yet.
+type lateWatcher struct{ unicast.Directory }
+
+func (lateWatcher) Providers(ctx context.Context, _ string) iter.Seq[map[string]codec.Endpoint] {
+	return func(func(map[string]codec.Endpoint) bool) { <-ctx.Done() }
+}
+
+func TestCalledNodeIsAwaitedAlthoughNeverListed(t *testing.T) {
+	w := newWorld()
+	var h tally
+	there := w.listen(t, "node2", &h, unicast.Config{})
+	m := listen(t, lateWatcher{w.node("node1")}, nil, unicast.Config{RestartWait: testwait.Limit})
+	if err := m.Send(within(t), "node2", "", []byte("before")); err != nil {
+		t.Fatal(err)
+	}
+	there.Close()
+	testwait.For(t, "the connection has ended", func() bool { return m.Stats().Connections == 0 })
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	if err := m.Send(ctx, "node2", "", []byte("meanwhile")); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("the call did not wait for a restart: %v", err)
 	}
 }
 

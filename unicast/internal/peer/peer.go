@@ -44,6 +44,7 @@ type peer struct {
 	silent      time.Time          // since when it fails liveness checks; a direct connection resets it
 	replaced    time.Time          // when a silent connection to it was last replaced
 	gone        time.Time          // when the Directory stopped listing it
+	called      bool               // it had an endpoint for calls, although Follow may have skipped that set
 
 	protocol   int    // its level, see codec.Protocol
 	protocolOf uint64 // the instance which has that level
@@ -103,6 +104,7 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 			n.gone = time.Time{}
 			continue
 		}
+		n.noteGone()
 		n.silent, n.replaced = time.Time{}, time.Time{}
 		if len(n.links) == 0 && n.carried == nil && !n.cancelling && time.Since(n.gone) >= p.RestartWait {
 			delete(p.peers, node)
@@ -110,6 +112,13 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 	}
 	p.listed = set
 	p.changed.Ring()
+}
+
+// noteGone records that the Directory does not list a node that was called. p.mu is held.
+func (n *peer) noteGone() {
+	if n.called && n.gone.IsZero() {
+		n.gone = time.Now()
+	}
 }
 
 // Changed returns a channel that is closed at the next change among the nodes that accept calls.
@@ -127,13 +136,17 @@ func (p *Pool) GoneSince(node string, err error) (time.Time, bool) {
 			return since, true
 		}
 	}
-	p.mu.RLock()
-	defer p.mu.RUnlock()
-	if n := p.peers[node]; n != nil && !n.gone.IsZero() {
-		return n.gone, true
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, listed := p.listed[node]; listed {
+		return time.Now(), true // Follow has not seen the change yet
 	}
-	_, listed := p.listed[node] // Follow has not seen the change yet
-	return time.Now(), listed
+	n := p.peers[node]
+	if n == nil {
+		return time.Time{}, false
+	}
+	n.noteGone()
+	return n.gone, !n.gone.IsZero()
 }
 
 // reconcile retires l unless the Directory still lists its endpoint and its relay.
