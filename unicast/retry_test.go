@@ -159,6 +159,28 @@ func TestCalledNodeIsAwaitedAlthoughNeverListed(t *testing.T) {
 	}
 }
 
+// Each absence has its own RestartWait, also if no set of providers showed the node in between.
+func TestNodeThatWasCalledAgainIsAwaitedAgain(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		const restartWait = 10 * time.Second
+		w := newWorld()
+		m := listen(t, lateWatcher{w.node("node1")}, nil, unicast.Config{RestartWait: restartWait})
+		for absence := range 2 {
+			there := w.listen(t, "node2", echo, unicast.Config{})
+			if err := m.Send(within(t), "node2", "", nil); err != nil {
+				t.Fatal(err)
+			}
+			there.Close()
+			testwait.For(t, "the connection has ended", func() bool { return m.Stats().Connections == 0 })
+			began := time.Now()
+			wantFailure(t, m.Send(within(t), "node2", "", nil), unicast.NotDelivered, errNoService)
+			if waited := time.Since(began); waited < restartWait {
+				t.Errorf("absence %d: the call waited %v, want %v", absence+1, waited, restartWait)
+			}
+		}
+	})
+}
+
 // TestGracefulRestartsCostNothing: a receiver is restarted again and again under load,
 // and no call notices.
 func TestGracefulRestartsCostNothing(t *testing.T) {

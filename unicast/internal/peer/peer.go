@@ -43,7 +43,7 @@ type peer struct {
 	stopMonitor context.CancelFunc // nil: no link is open
 	silent      time.Time          // since when it fails liveness checks; a direct connection resets it
 	replaced    time.Time          // when a silent connection to it was last replaced
-	gone        time.Time          // when the Directory stopped listing it
+	gone        time.Time          // when its absence was noticed; a set or a call that finds it resets it
 	called      bool               // it had an endpoint for calls, although Follow may have skipped that set
 
 	protocol   int    // its level, see codec.Protocol
@@ -128,7 +128,8 @@ func (p *Pool) Changed() <-chan struct{} {
 	return p.changed.Next()
 }
 
-// GoneSince returns when a node that was recently present disappeared. err is the Directory's error for it.
+// GoneSince returns when a node that was recently present disappeared, if err, the Directory's error for it, says so.
+// Otherwise it returns when Follow or a call first missed the node, which may be later.
 func (p *Pool) GoneSince(node string, err error) (time.Time, bool) {
 	var gone interface{ GoneSince() (time.Time, bool) }
 	if errors.As(err, &gone) {

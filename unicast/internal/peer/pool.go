@@ -141,7 +141,9 @@ func (p *Pool) join(kind Kind, node string, ep codec.Endpoint, sure bool) (_ *Li
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := p.peer(node)
-	n.called = n.called || kind == Calls
+	if kind == Calls {
+		n.called, n.gone = true, time.Time{}
+	}
 	if l := n.current[kind]; l != nil && l.Endpoint != ep {
 		if !sure {
 			return nil, nil, nil
