@@ -26,7 +26,7 @@ type Stats struct {
 	Asked           uint64 // liveness checks sent
 	Sleeps          uint64 // times the process was paused or the clock jumped ahead
 
-	LogDropped    uint64 // log lines dropped because Config.Logger was too slow
+	LogDropped    uint64 // log lines dropped because Config.Logger was too slow, or the node had ended
 	EventsDropped uint64 // events that slow readers lost
 
 	GossipSent     uint64 // own messages accepted
