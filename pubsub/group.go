@@ -130,7 +130,7 @@ func (x *publisher) dispatch(ctx context.Context, q *groupQueue, j *job) (member
 
 // specOf returns j with the present members of its group.
 func (x *publisher) specOf(j *job) unicast.Job {
-	spec := unicast.Job{Group: j.group, Topic: j.topic, Reserved: reservedTopic, Body: j.call}
+	spec := unicast.Job{Group: j.group, Topic: j.topic, Reserved: reservedTopic, Body: j.call, Revision: x.revision}
 	for _, g := range x.route(j.topic).groups {
 		if g.name == j.group {
 			spec.Members = g.members

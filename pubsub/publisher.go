@@ -30,6 +30,7 @@ type publisher struct {
 	peers    map[instance]*peer
 	lacking  map[*peer]time.Time // since when
 	routes   map[string]*route
+	revision uint64 // of the routes; a job may reach the mailbox after newer members of its group
 	groups   map[string]*groupQueue
 	kept     []keptMessage // oldest first
 	number   uint64        // of the latest batch, job or ack
@@ -309,6 +310,7 @@ func (x *publisher) routesChanged() {
 		x.relyOn(x.relied)
 	}
 	clear(x.routes)
+	x.revision++
 	x.updateGroups()
 	x.progress.Ring()
 }

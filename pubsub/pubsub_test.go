@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -165,6 +166,43 @@ func TestGroupMessageGoesToOneFreeMember(t *testing.T) {
 		w.subscribe(c, "*.new", late.after(time.Second), pubsub.Group("workers"))
 		w.must(a.Topics.Flush(w.within(time.Minute)))
 		w.equal("shares", []int{len(stuck.all()), len(late.all()), len(other.all()), len(plain.all())}, "[1 19 20 20]")
+	})
+}
+
+// interrupted is a context that runs meanwhile at the second call of Deadline. The first is that of Publish,
+// the second that of the mailbox, which has then been given the members of the group.
+type interrupted struct {
+	context.Context
+	calls     atomic.Int32
+	meanwhile func()
+}
+
+func (c *interrupted) Deadline() (time.Time, bool) {
+	if c.calls.Add(1) == 2 {
+		c.meanwhile()
+	}
+	return c.Context.Deadline()
+}
+
+func TestMemberThatEntersDuringDispatchGetsTheMessage(t *testing.T) {
+	simulate(t, func(w *world) {
+		a, b, c := w.node("a"), w.node("b"), w.node("c")
+		var stuck recorder
+		w.subscribe(b, "t", stuck.after(time.Hour), pubsub.Group("g"))
+		w.publish(a, "t", "occupies b")
+		settle()
+		var resumed time.Time
+		ctx := &interrupted{Context: w.within(time.Minute), meanwhile: func() {
+			w.subscribe(c, "t", ignore, pubsub.Group("g"))
+			time.Sleep(3 * time.Second) // gossip about c would update the members again
+			resumed = time.Now()
+		}}
+		r, err := a.Topics.Publish(ctx, "t", nil, pubsub.Acked)
+		w.must(err)
+		w.equal("handled by", r.Handled, "[c@g]")
+		if waited := time.Since(resumed); waited > 100*time.Millisecond {
+			t.Errorf("the message waited %v while c was free", waited)
+		}
 	})
 }
 

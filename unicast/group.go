@@ -227,6 +227,9 @@ type Job struct {
 	// and these topics. They need not have entered Group.
 	Members []string
 
+	// Revision orders the values of Members. They replace none of a higher revision.
+	Revision uint64
+
 	// Avoid are members that get the job only if no other can.
 	Avoid []string
 }

@@ -37,6 +37,7 @@ type jobQueue struct {
 	mu      sync.Mutex
 	news    <-chan struct{} // closed when members may be out of date
 	names   []string        // see Job.Members
+	namesOf uint64          // their Job.Revision
 	members []*member
 	empty   error     // why there are none
 	emptied time.Time // since when
@@ -234,16 +235,14 @@ func (q *jobQueue) demand(w *member, now time.Time) int {
 }
 
 // next sets j.attempt, at once if a member is believed free. finish must follow unless it fails.
-func (q *jobQueue) next(c *call, j *job, names []string) *Error {
+func (q *jobQueue) next(c *call, j *job, spec *Job) *Error {
 	now := time.Now()
 	q.mu.Lock()
 	first := j.number == 0
 	if first {
 		q.jobs++
 		j.number = q.jobs
-		if !slices.Equal(names, q.names) {
-			q.names, q.news = slices.Clone(names), nil
-		}
+		q.setNames(spec)
 	}
 	q.refresh(now)
 	failure := q.constrain(j, now)

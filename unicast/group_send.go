@@ -89,7 +89,7 @@ func (g *groups) dispatch(c *call, env *codec.Envelope) ([]byte, *Error) {
 
 	var unknown []*Error
 	for {
-		if failure := q.next(c, &j, spec.Members); failure != nil {
+		if failure := q.next(c, &j, spec); failure != nil {
 			return nil, afterUnknown(unknown, failure)
 		}
 		a := &j.attempt

@@ -14,10 +14,22 @@ func (m *Messenger) UpdateMembers(j Job) {
 	defer q.calls.Add(-1)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if !slices.Equal(j.Members, q.names) {
+	if q.setNames(&j) {
 		now := time.Now()
-		q.names, q.news = slices.Clone(j.Members), nil
 		q.refresh(now)
 		q.schedule(now)
 	}
+}
+
+// setNames adopts j.Members unless newer ones are known, and reports whether that is a change. q.mu is held.
+func (q *jobQueue) setNames(j *Job) bool {
+	if j.Revision < q.namesOf {
+		return false
+	}
+	q.namesOf = j.Revision
+	if slices.Equal(j.Members, q.names) {
+		return false
+	}
+	q.names, q.news = slices.Clone(j.Members), nil
+	return true
 }
