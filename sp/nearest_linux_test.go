@@ -119,9 +119,12 @@ func TestRequesterNearest(t *testing.T) {
 	var at [5]*held
 	for i := 2; i < 5; i++ {
 		h := &held{began: make(chan struct{}, 100), let: make(chan struct{})}
-		rep, err := sp.ListenReplier("tcp://"+farNet+"1:0", func(context.Context, sp.Inbound) []byte {
+		rep, err := sp.ListenReplier("tcp://"+farNet+"1:0", func(ctx context.Context, _ sp.Inbound) []byte {
 			h.began <- struct{}{}
-			<-h.let
+			select {
+			case <-h.let:
+			case <-ctx.Done():
+			}
 			return []byte("HELLO")
 		}, quiet(sp.Config{}))
 		if err != nil {
@@ -141,7 +144,9 @@ func TestRequesterNearest(t *testing.T) {
 	for _, p := range r.Peers() {
 		rtt[p.Remote.(*net.TCPAddr).IP.To4()[3]] = p.RTT
 	}
-	if rtt[3] < 2*time.Millisecond || rtt[4] < 16*time.Millisecond || rtt[2] < 40*time.Millisecond || rtt[3] > rtt[4] || rtt[4] > rtt[2] {
+	// The kernel reports the shortest round trip so far, which can only fall towards twice the delay.
+	// The order is certain if each is below that floor of the next by more than Nearest's quarter.
+	if rtt[3] > 12*time.Millisecond || rtt[4] > 30*time.Millisecond {
 		t.Skipf("this machine is too busy to tell: %v", rtt)
 	}
 	var asked []<-chan error
