@@ -164,7 +164,7 @@ func TestOutboxWaitsForListeners(t *testing.T) {
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
 	two := h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
 	busy := filepath.Join(h.dir, "busy")
-	l := h.listen("node2", "--exec", "touch "+busy+"; sleep 1000", "--parallel", "1")
+	l := h.listen("node2", "--exec", "touch "+busy+"; exec sleep 1000", "--parallel", "1")
 	h.start("", "request", "--agent", "node1", "node2", "x", "--timeout", "50s")
 	eventually(t, "the listener is busy", func() bool { return !gone(busy) })
 	h.stores("--agent", "node1", "node2", "patient")
