@@ -55,7 +55,7 @@ func NewBridge(role string, cfg Config) (*Bridge, error) {
 		return nil, err
 	}
 	b.Back, _ = newSocket(back.role(), cfg) // the same, so good
-	front.out.s, back.out.s = b.Front, b.Back
+	front.s, back.s = b.Front, b.Back
 	return b, nil
 }
 
@@ -100,7 +100,7 @@ func unknownRole(role string) error {
 type side struct {
 	kind   sideKind
 	other  *side
-	out    outlets
+	s      *Socket
 	byID   sync.Map // *link by its bridgeID
 	lastID uint32   // under the socket's mu
 }
@@ -108,29 +108,23 @@ type side struct {
 func (e *side) role() role {
 	r := role{
 		info: e.kind.info, headerRoom: e.kind.headerRoom, backPressure: true,
-		onConnect: e.add, read: eachFrame(e.read), onDisconnect: e.remove,
+		onConnect: e.assignID, read: eachFrame(e.read), onDisconnect: func(l *link) { e.byID.Delete(l.bridgeID) },
 	}
 	if e.kind.headerRoom == wire.MaxHops*wire.WordSize { // the peer ends it, when it has answered
 		r.beforeRetire = func(ctx context.Context, _ *link) { <-ctx.Done() }
 	}
 	if e.kind.info == wire.Pair {
-		r.full = e.out.single
+		r.full = (*Socket).single
 	}
 	return r
 }
 
-func (e *side) add(l *link) {
+// assignID gives l an unused bridgeID.
+func (e *side) assignID(l *link) {
 	for taken := true; taken; _, taken = e.byID.LoadOrStore(l.bridgeID, l) {
 		e.lastID++
 		l.bridgeID = e.lastID &^ (wire.IDBit << 24)
 	}
-	e.out.add(l)
-}
-
-// remove takes out a link whose connection has ended.
-func (e *side) remove(l *link) {
-	e.out.forget(l)
-	e.byID.Delete(l.bridgeID)
 }
 
 // read forwards one message.
@@ -182,7 +176,7 @@ const (
 // none has, as long as from lasts.
 func (e *side) toOne(from *link, head, frame []byte) string {
 	switch {
-	case e.out.sendOne(from.ctx.Done(), from.s.draining, head, frame):
+	case e.s.sendOne(from.ctx.Done(), from.s.draining, head, frame):
 		return ""
 	case from.ctx.Err() != nil:
 		return "its sender disconnected while no peer had room"
@@ -192,8 +186,8 @@ func (e *side) toOne(from *link, head, frame []byte) string {
 
 // toAll gives a message to all peers that have room.
 func (e *side) toAll(_ *link, head, frame []byte) (missed string) {
-	for _, to := range e.out.links() {
-		if to.retired.Load() {
+	for _, to := range e.s.snapshot() {
+		if to.retired.Load() || to.ctx.Err() != nil {
 			continue
 		}
 		if ok, _ := to.out.Offer(stream.Streaming, head, frame); !ok {

@@ -7,13 +7,12 @@ import "github.com/parley-mesh/parley/sp/internal/wire"
 type Bus struct {
 	*Socket
 	*inbox
-	out outlets
 }
 
 // NewBus returns a bus without connections. It fails for an invalid Config.
 func NewBus(cfg Config) (_ *Bus, err error) {
 	b := &Bus{inbox: newInbox()}
-	if b.Socket, err = b.out.duplex(receiving(wire.Bus, b.inbox, acceptAll), b.inbox, cfg); err != nil {
+	if b.Socket, err = b.inbox.newSocket(receiving(wire.Bus, b.inbox, acceptAll), cfg); err != nil {
 		return nil, err
 	}
 	return b, nil
@@ -21,7 +20,7 @@ func NewBus(cfg Config) (_ *Bus, err error) {
 
 // Send queues the concatenated parts for every peer. It behaves as [Publisher.Send].
 func (b *Bus) Send(parts ...[]byte) error {
-	return b.out.publish("send to all at", nil, parts)
+	return b.publish("send to all at", nil, parts)
 }
 
 // Join offers and follows name, so that all buses that join it form a full mesh. The errors are

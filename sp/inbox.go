@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/sp/internal/queue"
 	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // inbox holds the messages that wait for Recv. Each peer has a lane, and the lanes take turns.
@@ -52,6 +53,28 @@ type sender struct {
 const keptSlots = 1024
 
 func newInbox() *inbox { return &inbox{ready: make(chan struct{}, 1)} }
+
+// receiving is a role with an inbox.
+func receiving(info wire.Protocol, in *inbox, accept accept) role {
+	return role{
+		info: info, headerRoom: roles[info.SelfName].headerRoom, sends: info != wire.Sub, ordered: true, onShutdown: in.close,
+		read: func(l *link, _ *reading) bool {
+			ln := new(lane)
+			if l.from != nil {
+				ln = &l.from.lane
+			}
+			in.open(l, ln)
+			return in.read(l, accept)
+		},
+		onFinished: in.ended,
+	}
+}
+
+// newSocket makes the socket that receives into in.
+func (in *inbox) newSocket(r role, cfg Config) (_ *Socket, err error) {
+	in.s, err = newSocket(r, cfg)
+	return in.s, err
+}
 
 // weigh returns the cost of a body in the budgets.
 func weigh(body []byte) int { return cap(body) + messageCost }

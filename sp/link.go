@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -36,7 +37,7 @@ type link struct {
 	retired atomic.Bool  // it gets no new messages
 
 	skipped       atomic.Uint64 // messages that were not queued for it, there was no room
-	unsentCounted atomic.Bool   // its unwritten messages are counted or requeued
+	unsentCounted bool          // its unwritten messages are counted or kept; under the socket's mu
 	sender        *sender       // of a role that has an inbox; of the reading goroutine
 	member        *member       // of a Requester or Pusher
 	bridgeID      uint32        // of a Bridge: routes answers back to it
@@ -115,9 +116,12 @@ func (l *link) end() {
 	if l.s.role.onFinished != nil {
 		l.s.role.onFinished(l)
 	}
+	if l.s.role.sends {
+		l.s.countUnsent(l) // first: Shutdown counts only the links still listed
+	}
 	l.stopWatchdog()
 	l.s.mu.Lock()
-	delete(l.s.links, l)
+	l.s.links.Store(new(slices.DeleteFunc(slices.Clone(l.s.snapshot()), func(have *link) bool { return have == l })))
 	l.s.mu.Unlock()
 	l.in.Close()
 	l.pipe.release()

@@ -14,48 +14,42 @@ import (
 type Pair struct {
 	*Socket
 	*inbox
-	out  outlets // one at most
 	lane lane
+	kept [][]byte // what the last connection has not written; under the socket's mu
 }
 
 // NewPair returns a pair without a connection. It fails for an invalid Config.
-func NewPair(cfg Config) (*Pair, error) {
-	p := &Pair{inbox: newInbox(), out: outlets{kept: new([][]byte)}}
-	s, err := newSocket(role{
-		info: wire.Pair, backPressure: true, ordered: true, onShutdown: p.inbox.close,
-		onConnect: p.added, full: p.out.single, maxPipes: 1, shutdown: p.Shutdown, close: p.Close,
+func NewPair(cfg Config) (_ *Pair, err error) {
+	p := &Pair{inbox: newInbox()}
+	p.Socket, err = p.inbox.newSocket(role{
+		info: wire.Pair, backPressure: true, sends: true, ordered: true, onShutdown: p.inbox.close,
+		full: (*Socket).single, maxPipes: 1,
+		onConnect: func(l *link) {
+			l.out.Restore(p.kept)
+			p.kept = nil
+		},
 		read: func(l *link, _ *reading) bool {
 			l.out.Flush() // the previous connection's unsent messages
 			p.open(l, &p.lane)
 			return p.read(l, acceptAll)
 		},
-		onFinished: p.removed,
+		onFinished: p.keepUnsent,
+		loseKept:   func() { p.loseAll(&p.Socket.mu, &p.kept) },
 	}, cfg)
 	if err != nil {
 		return nil, err
 	}
-	p.Socket, p.inbox.s, p.out.s = s, s, s
 	return p, nil
 }
 
-func (p *Pair) added(l *link) {
-	p.out.mu.Lock()
-	l.out.Restore(*p.out.kept)
-	*p.out.kept = nil
-	p.out.mu.Unlock()
-	p.out.add(l)
-}
-
-// removed keeps what was not written for the next connection, while there may be one.
-func (p *Pair) removed(l *link) {
+// keepUnsent keeps what l has not written for the next connection, while there may be one.
+func (p *Pair) keepUnsent(l *link) {
 	p.inbox.ended(l)
-	p.out.mu.Lock()
+	p.Socket.mu.Lock()
+	defer p.Socket.mu.Unlock()
 	if !p.isDraining() {
-		l.unsentCounted.Store(true)
-		*p.out.kept = l.out.Unsent()
+		p.kept, l.unsentCounted = l.out.Unsent(), true
 	}
-	p.out.mu.Unlock()
-	p.out.remove(l)
 }
 
 // Send queues the concatenated parts as one message. It waits for a connection, and for room
@@ -75,8 +69,8 @@ func (p *Pair) send(ctx context.Context, parts [][]byte) error {
 	}
 	var broken *link
 	for ctx.Err() == nil {
-		heard := p.out.bell.Next()
-		if links := p.out.links(); len(links) > 0 && links[0] != broken && !links[0].retired.Load() {
+		heard := p.changed.Next()
+		if links := p.snapshot(); len(links) > 0 && links[0] != broken && !links[0].retired.Load() {
 			l := links[0]
 			if _, err := l.out.Send(ctx, time.Time{}, stream.Streaming, nil, parts...); err == nil {
 				return nil
@@ -99,14 +93,11 @@ func (p *Pair) send(ctx context.Context, parts [][]byte) error {
 //
 // The error is a *DrainError if messages were not written, also for lack of a connection.
 // Otherwise it matches ctx's cause.
-func (p *Pair) Shutdown(ctx context.Context) error { return p.out.shutdown(ctx) }
+func (p *Pair) Shutdown(ctx context.Context) error { return p.Socket.Shutdown(ctx) }
 
 // Close closes at once. Queued messages are counted as SendLost, and unreceived ones as
 // Dropped. It returns nil and may be called again.
-func (p *Pair) Close() error {
-	defer p.loseAll(&p.out.mu, p.out.kept)
-	return p.closeLinks()
-}
+func (p *Pair) Close() error { return p.Socket.Close() }
 
 // SendOnly drops all further incoming messages; see [Peer.SendOnly].
 func (p *Pair) SendOnly() { p.sendOnly.Store(true) }

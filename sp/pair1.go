@@ -17,7 +17,6 @@ import (
 type Peer struct {
 	*Socket
 	*inbox
-	out outlets
 }
 
 // NewPeer returns a Peer without connections. Connections beyond Config.MaxPipes are rejected
@@ -25,15 +24,16 @@ type Peer struct {
 func NewPeer(cfg Config) (_ *Peer, err error) {
 	p := &Peer{inbox: newInbox()}
 	r := receiving(wire.Pair1, p.inbox, func(l *link, frame []byte) ([]byte, error) { return l.cutHops(frame, wire.MaxHops) })
-	r.full = p.full
-	if p.Socket, err = p.out.duplex(r, p.inbox, cfg); err != nil {
+	r.full = (*Socket).atMaxPipes
+	if p.Socket, err = p.inbox.newSocket(r, cfg); err != nil {
 		return nil, err
 	}
 	return p, nil
 }
 
-func (p *Peer) full() error {
-	if len(p.out.links()) >= p.cfg.MaxPipes {
+// atMaxPipes is role.full of a Peer.
+func (s *Socket) atMaxPipes() error {
+	if len(s.snapshot()) >= s.cfg.MaxPipes {
 		return tcp.ErrConnections
 	}
 	return nil
@@ -57,7 +57,7 @@ func (p *Peer) send(ctx context.Context, parts [][]byte) error {
 	if err := p.checkSend(parts); err != nil {
 		return err
 	}
-	if ctx.Err() == nil && p.out.sendOne(ctx.Done(), p.draining, firstHop, constant(parts)...) {
+	if ctx.Err() == nil && p.sendOne(ctx.Done(), p.draining, firstHop, constant(parts)...) {
 		return nil
 	}
 	return notSent(causeOrClosed(ctx))
@@ -65,7 +65,7 @@ func (p *Peer) send(ctx context.Context, parts [][]byte) error {
 
 // SendAll queues one message for every peer. It behaves as [Publisher.Send].
 func (p *Peer) SendAll(parts ...[]byte) error {
-	return p.out.publish("send to all peers of", firstHop, parts)
+	return p.publish("send to all peers of", firstHop, parts)
 }
 
 var errNoSource = errors.New("not a source of this socket")

@@ -3,26 +3,18 @@ package sp
 import "github.com/parley-mesh/parley/sp/internal/wire"
 
 // Publisher sends each message to all its subscribers (SP PUB).
-type Publisher struct {
-	*Socket
-	out outlets
-}
+type Publisher struct{ *Socket }
 
 // NewPublisher returns a publisher without connections. It fails for an invalid Config.
 func NewPublisher(cfg Config) (*Publisher, error) {
-	p := &Publisher{}
 	s, err := newSocket(role{
-		info:       wire.Pub,
-		onConnect:  p.out.add,
-		read:       eachFrame(func(l *link, _ []byte, _ bool) error { l.s.stats.dropped.Add(1); return nil }),
-		onFinished: p.out.remove,
-		shutdown:   p.out.shutdown,
+		info: wire.Pub, sends: true,
+		read: eachFrame(func(l *link, _ []byte, _ bool) error { l.s.stats.dropped.Add(1); return nil }),
 	}, cfg)
 	if err != nil {
 		return nil, err
 	}
-	p.Socket, p.out.s = s, s
-	return p, nil
+	return &Publisher{s}, nil
 }
 
 // Send queues the concatenated parts for every subscriber, and never waits. The beginning of a
@@ -33,5 +25,5 @@ func NewPublisher(cfg Config) (*Publisher, error) {
 //
 // An error matches ErrNotSent and the cause: ErrTooLarge or ErrClosed.
 func (p *Publisher) Send(parts ...[]byte) error {
-	return p.out.publish("publish at", nil, parts)
+	return p.publish("publish at", nil, parts)
 }

@@ -27,7 +27,8 @@ func NewPusher(cfg Config) (*Pusher, error) {
 	p := &Pusher{}
 	s, err := newSocket(role{
 		info: wire.Push, backPressure: true, ordered: true,
-		shutdown: p.Shutdown, close: p.Close, onShutdown: p.rotation.close, onSuccessor: p.queueBehind,
+		shutdown: p.Shutdown, onShutdown: p.rotation.close, onSuccessor: p.queueBehind,
+		loseKept: func() { p.loseAll(&p.rotation.mu, &p.rotation.requeued) },
 		onConnect: func(l *link) {
 			c := clientOf(l)
 			m := &member{l: l, c: c, push: &PushConn{c: c}}
@@ -224,11 +225,7 @@ func (p *Pusher) closeGracefully(ctx context.Context) error {
 // Close ends all connections at once. What was accepted and not written is lost, and
 // counted in Stats, so Drain first, or use Shutdown. It returns nil and may be called
 // again.
-func (p *Pusher) Close() error {
-	_ = p.closeLinks()
-	p.loseAll(&p.rotation.mu, &p.rotation.requeued)
-	return nil
-}
+func (p *Pusher) Close() error { return p.Socket.Close() }
 
 // Stats returns the counters.
 func (p *Pusher) Stats() Stats {

@@ -103,7 +103,7 @@ func (d *dialing) run() {
 func (d *dialing) awaitSlot() bool {
 	full := d.s.role.full
 	return full == nil || d.s.await(d.ctx, func() bool {
-		err := full()
+		err := full(d.s)
 		d.err = cmp.Or(err, d.err)
 		return err == nil
 	}) == nil

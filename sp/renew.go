@@ -117,7 +117,7 @@ func (s *Socket) predecessorOf(l *link) *link {
 		return l.from.link
 	}
 	if peer := &l.pipe.peer; peer.succeeds != nil {
-		for old := range s.links {
+		for _, old := range s.snapshot() {
 			if old.pipe.peer.node == peer.node && bytes.Equal(old.pipe.peer.id(), peer.succeeds) {
 				return old
 			}

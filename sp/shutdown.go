@@ -17,8 +17,11 @@ import (
 // When ctx ends first, Shutdown closes without waiting, and the error matches ctx's cause. A
 // Publisher, Peer, Bus or Star reports unwritten messages in a *DrainError.
 func (s *Socket) Shutdown(ctx context.Context) error {
-	if s.role.shutdown != nil {
+	switch {
+	case s.role.shutdown != nil:
 		return s.role.shutdown(ctx)
+	case s.role.sends:
+		return s.shutdownSender(ctx)
 	}
 	return s.shutdownLinks(ctx)
 }
@@ -36,7 +39,7 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 		select {
 		case <-l.done:
 		case <-s.closing:
-			return s.closeLinks()
+			return s.Close()
 		case <-ctx.Done():
 			left := "not all peers have ended their connections"
 			if n := s.Stats().Handling; n > 0 {
@@ -46,7 +49,7 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 			return fmt.Errorf("sp: shutdown of %s: %s: %w", s.label(), left, await.Cause(ctx))
 		}
 	}
-	_ = s.closeLinks()
+	_ = s.Close()
 	if n := s.cutOff.Load(); n > 0 {
 		return &callError{"shutdown of", s.label(), fmt.Errorf("%w: %d peers had written more than was handled within %v; the rest is lost", ErrConnectionLost, n, lingerTime)}
 	}
@@ -126,15 +129,10 @@ func (s *Socket) abort() {
 // Close withdraws the offered names, ends all connections at once and waits for their
 // goroutines. It returns nil and may be called again.
 func (s *Socket) Close() error {
-	if s.role.close != nil {
-		return s.role.close()
-	}
-	return s.closeLinks()
-}
-
-// closeLinks is the part of Close that the roles share.
-func (s *Socket) closeLinks() error {
 	s.abort()
 	s.wg.Wait()
+	if s.role.loseKept != nil {
+		s.role.loseKept()
+	}
 	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -28,6 +27,7 @@ type Socket struct {
 	total   *queue.Budget
 	foreign *foreignSocket
 	slots   *handlerSlots // nil without Config.Handling
+	turn    atomic.Uint64 // of sendOne
 
 	ctx         context.Context // the handlers'; ends with Close
 	cancel      context.CancelCauseFunc
@@ -46,10 +46,10 @@ type Socket struct {
 
 	mu         sync.Mutex
 	listeners  []*listener
-	links      map[*link]struct{}
+	links      atomic.Pointer[[]*link] // see snapshot
 	dialings   map[*dialing]struct{}
 	followings []*following
-	changed    await.Bell // rung when links, dialings or followings change
+	changed    await.Bell // rung when links, dialings or followings change, or a full link has room
 
 	hooked atomic.Pointer[hookSocket] // nil until Mangos is called
 }
@@ -57,17 +57,19 @@ type Socket struct {
 // role is the behaviour of one SP protocol on a socket's connections.
 type role struct {
 	info         wire.Protocol
-	headerRoom   int          // bytes that a message may have beside its body
-	backPressure bool         // listeners' peers, too, may leave unread what they like
-	serves       bool         // it runs handlers, and serves on after a withdrawal
-	ordered      bool         // redialing waits for onFinished
-	onConnect    func(*link)  // nil, or called for a new connection, under the socket's mu
-	full         func() error // nil, or says why the role takes no further connection now
-	maxPipes     int          // of a listener; 0: Config.MaxPipes
+	headerRoom   int                 // bytes that a message may have beside its body
+	backPressure bool                // listeners' peers, too, may leave unread what they like
+	serves       bool                // it runs handlers, and serves on after a withdrawal
+	sends        bool                // unwritten messages count as SendLost, and Shutdown reports them
+	ordered      bool                // redialing waits for onFinished
+	onConnect    func(*link)         // nil, or called for a new connection, under the socket's mu
+	full         func(*Socket) error // nil, or says why the role takes no further connection now
+	maxPipes     int                 // of a listener; 0: Config.MaxPipes
 
-	// shutdown and close, if not nil, are the role's own Shutdown and Close.
+	// shutdown, if not nil, is the role's own Shutdown.
 	shutdown func(context.Context) error
-	close    func() error
+	// loseKept, if not nil, counts the messages that the role kept for a next connection as lost.
+	loseKept func()
 
 	// read reads messages; see link.runReader.
 	read func(*link, *reading) bool
@@ -91,9 +93,10 @@ func newSocket(r role, cfg Config) (*Socket, error) {
 	s := &Socket{
 		role: r, cfg: cfg, log: quiet.New(cfg.Logger), total: queue.NewBudget(cfg.TotalBytes),
 		draining: make(chan struct{}), closing: make(chan struct{}),
-		links: make(map[*link]struct{}), dialings: make(map[*dialing]struct{}),
-		foreign: newForeignSocket(r.info),
+		dialings: make(map[*dialing]struct{}),
+		foreign:  newForeignSocket(r.info),
 	}
+	s.links.Store(new([]*link))
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	if cfg.Handling > 0 {
 		s.slots = &handlerSlots{used: make(chan struct{}, cfg.Handling)}
@@ -111,7 +114,7 @@ func (s *Socket) settings(cfg Config) *settings {
 		set.QueueBytes /= 4
 	}
 	if s.role.full != nil {
-		set.full = s.role.full
+		set.full = func() error { return s.role.full(s) }
 	}
 	return set
 }
@@ -184,6 +187,7 @@ func (s *Socket) add(tp *pipe, from *dialing) (*link, error) {
 		done: make(chan struct{}),
 	}
 	l.ctx, l.cancel = context.WithCancelCause(s.ctx)
+	l.out.OnRoom = s.changed.Ring
 	tp.hold()
 	tp.onClose = func() {
 		l.cancel(fmt.Errorf("%w: %w", ErrConnectionLost, tp.endedBy()))
@@ -235,7 +239,7 @@ func (s *Socket) register(l *link) error {
 	if s.role.onConnect != nil {
 		s.role.onConnect(l)
 	}
-	s.links[l] = struct{}{}
+	s.links.Store(new(append(s.snapshot(), l)))
 	s.wg.Add(1)
 	if l.from != nil {
 		s.stats.dialed.Add(1) // under mu, so that WaitConnected's caller sees it
@@ -272,8 +276,5 @@ func (s *Socket) Stats() Stats {
 	return st
 }
 
-func (s *Socket) snapshot() []*link {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Keys(s.links))
-}
+// snapshot returns the links, the oldest first. It needs no lock, since no element of a stored slice changes.
+func (s *Socket) snapshot() []*link { return *s.links.Load() }

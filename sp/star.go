@@ -10,14 +10,13 @@ import "github.com/parley-mesh/parley/sp/internal/wire"
 type Star struct {
 	*Socket
 	*inbox
-	out outlets
 }
 
 // NewStar returns a star without connections. Usually one star listens and the others dial it.
 // It fails for an invalid Config.
 func NewStar(cfg Config) (_ *Star, err error) {
 	t := &Star{inbox: newInbox()}
-	if t.Socket, err = t.out.duplex(receiving(wire.Star, t.inbox, t.pass), t.inbox, cfg); err != nil {
+	if t.Socket, err = t.inbox.newSocket(receiving(wire.Star, t.inbox, t.pass), cfg); err != nil {
 		return nil, err
 	}
 	return t, nil
@@ -26,15 +25,15 @@ func NewStar(cfg Config) (_ *Star, err error) {
 // pass passes a message on, and keeps it.
 func (t *Star) pass(l *link, frame []byte) ([]byte, error) {
 	body, err := l.cutHops(frame, wire.MaxHops-1)
-	if body != nil && len(t.out.links()) > 1 {
-		t.out.sendAll(l, []byte{0, 0, 0, frame[wire.WordSize-1] + 1}, body)
+	if body != nil && len(t.snapshot()) > 1 {
+		t.sendAll(l, []byte{0, 0, 0, frame[wire.WordSize-1] + 1}, body)
 	}
 	return body, err
 }
 
 // Send queues the concatenated parts for every peer. It behaves as [Publisher.Send].
 func (t *Star) Send(parts ...[]byte) error {
-	return t.out.publish("send to all at", make([]byte, wire.WordSize), parts)
+	return t.publish("send to all at", make([]byte, wire.WordSize), parts)
 }
 
 // SendOnly drops all further incoming messages, after forwarding them; see [Peer.SendOnly].

@@ -36,13 +36,13 @@ type PeerInfo struct {
 // ones come first, sorted by node and URL. Accepted ones follow, the oldest first.
 func (s *Socket) Peers() []PeerInfo {
 	s.mu.Lock()
-	peers := make([]PeerInfo, 0, len(s.dialings)+len(s.links))
+	peers := make([]PeerInfo, 0, len(s.dialings)+len(s.snapshot()))
 	links := make([]*link, 0, cap(peers))
 	for d := range s.dialings {
 		peers, links = append(peers, PeerInfo{URL: d.url, Node: d.node, Since: d.since, Err: d.err}), append(links, d.link)
 	}
 	dialed := len(peers)
-	for l := range s.links {
+	for _, l := range s.snapshot() {
 		if l.from == nil && l.ctx.Err() == nil {
 			peers, links = append(peers, PeerInfo{Since: l.since}), append(links, l)
 		}
@@ -74,7 +74,7 @@ func (s *Socket) WaitConnected(ctx context.Context, n int) error {
 	have := 0
 	err := s.await(ctx, func() bool {
 		have = 0
-		for l := range s.links {
+		for _, l := range s.snapshot() {
 			if l.ctx.Err() == nil && !l.retired.Load() {
 				have++
 			}

@@ -21,10 +21,10 @@ type Subscriber struct {
 
 // NewSubscriber returns a subscriber without connections or subscriptions. It fails for an
 // invalid Config.
-func NewSubscriber(cfg Config) (*Subscriber, error) {
+func NewSubscriber(cfg Config) (_ *Subscriber, err error) {
 	b := &Subscriber{inbox: newInbox()}
 	b.topics.Store(&topics{})
-	s, err := newSocket(receiving(wire.Sub, b.inbox, func(l *link, frame []byte) ([]byte, error) {
+	b.Socket, err = b.inbox.newSocket(receiving(wire.Sub, b.inbox, func(l *link, frame []byte) ([]byte, error) {
 		if b.matches(frame) {
 			return frame, nil
 		}
@@ -34,7 +34,6 @@ func NewSubscriber(cfg Config) (*Subscriber, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.Socket, b.inbox.s = s, s
 	return b, nil
 }
 
@@ -60,22 +59,6 @@ func (b *Subscriber) Unsubscribe(prefix string) {
 }
 
 func (b *Subscriber) matches(body []byte) bool { return b.topics.Load().match(body) }
-
-// receiving is a role with an inbox.
-func receiving(info wire.Protocol, in *inbox, accept accept) role {
-	return role{
-		info: info, ordered: true, onShutdown: in.close,
-		read: func(l *link, _ *reading) bool {
-			ln := new(lane)
-			if l.from != nil {
-				ln = &l.from.lane
-			}
-			in.open(l, ln)
-			return in.read(l, accept)
-		},
-		onFinished: in.ended,
-	}
-}
 
 // topics is a set of prefixes. It is never changed.
 type topics struct {

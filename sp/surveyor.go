@@ -38,7 +38,6 @@ func NewSurveyor(cfg Config) (*Surveyor, error) {
 	s, err := newSocket(role{
 		info: wire.Surveyor, headerRoom: wire.WordSize,
 		read:         eachFrame(v.read),
-		onConnect:    func(l *link) { l.out.OnRoom = l.s.changed.Ring },
 		beforeRetire: v.awaitAnswers,
 		onShutdown:   func() { v.each(func(sv *Survey) { sv.end(ErrClosed) }) },
 	}, cfg)
@@ -92,7 +91,7 @@ func (sv *Survey) listRespondents(s *Socket) {
 		}
 		sv.asked = append(sv.asked, &asked{d: d, node: d.node, url: d.url})
 	}
-	for l := range s.links {
+	for _, l := range s.snapshot() {
 		if l.from == nil && l.ctx.Err() == nil {
 			sv.asked = append(sv.asked, &asked{conn: l, url: l.remote.String()})
 		}
