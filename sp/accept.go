@@ -32,9 +32,6 @@ type listener struct {
 	ctx                   context.Context // ends with close
 	cancel                context.CancelCauseFunc
 	accepting, handshakes sync.WaitGroup
-
-	mu      sync.Mutex
-	pending map[net.Conn]struct{} // in the handshake
 }
 
 // listenTCP opens a tcp or tls+tcp address.
@@ -50,7 +47,7 @@ func (set *settings) listenTCP(addr address) (net.Listener, error) {
 func serve(ln net.Listener, set *settings, deliver func(*pipe)) *listener {
 	l := &listener{
 		ln: ln, url: ln.Addr().String(), set: set, deliver: deliver,
-		slots: tcp.NewSlots(set.MaxPending, set.MaxPipes, set.MaxPerPeer), pending: make(map[net.Conn]struct{}),
+		slots: tcp.NewSlots(set.MaxPending, set.MaxPipes, set.MaxPerPeer),
 	}
 	if _, l.foreign = ln.(*foreignListener); !l.foreign {
 		l.url = set.scheme() + "://" + l.url
@@ -88,7 +85,9 @@ func (l *listener) accept(conn net.Conn) {
 		return
 	}
 	l.handshakes.Go(func() {
+		stop := context.AfterFunc(l.ctx, func() { _ = conn.Close() })
 		p, err := l.handshake(conn)
+		stop()
 		if l.endHandshake(conn, err); err != nil {
 			_ = conn.Close()
 			return
@@ -102,13 +101,7 @@ func (l *listener) accept(conn net.Conn) {
 
 // beginHandshake takes a slot for conn's handshake.
 func (l *listener) beginHandshake(conn net.Conn) bool {
-	if !l.admit(conn, "", func() error { return l.slots.BeginHandshake(conn.RemoteAddr(), l.set.namesPeers()) }) {
-		return false
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.pending[conn] = struct{}{}
-	return true
+	return l.admit(conn, "", func() error { return l.slots.BeginHandshake(conn.RemoteAddr(), l.set.namesPeers()) })
 }
 
 // handshake runs the listener's handshake and takes a slot for the connection.
@@ -161,9 +154,6 @@ func (set *settings) reportRejection(peer net.Addr, name string, reason error) {
 
 // endHandshake releases the handshake's slot, and counts and logs a failure.
 func (l *listener) endHandshake(conn net.Conn, err error) {
-	l.mu.Lock()
-	delete(l.pending, conn)
-	l.mu.Unlock()
 	l.slots.EndHandshake(conn.RemoteAddr())
 	who, unnamed := errors.AsType[*unidentified](err)
 	switch {
@@ -200,10 +190,5 @@ func (l *listener) stopAccepting() {
 func (l *listener) close() {
 	l.cancel(ErrClosed)
 	l.stopAccepting()
-	l.mu.Lock()
-	for conn := range l.pending {
-		_ = conn.Close()
-	}
-	l.mu.Unlock()
 	l.handshakes.Wait()
 }

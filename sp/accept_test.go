@@ -40,7 +40,7 @@ func testListener(ln net.Listener, maxPipes, maxPending int) *listener {
 	set := quietSettings(wire.Pull)
 	set.MaxPipes, set.MaxPending = maxPipes, maxPending
 	if ln == nil { // the test brings the connections
-		return &listener{set: set, ctx: context.Background(), slots: tcp.NewSlots(maxPending, maxPipes, 2), pending: map[net.Conn]struct{}{}}
+		return &listener{set: set, ctx: context.Background(), slots: tcp.NewSlots(maxPending, maxPipes, 2)}
 	}
 	return serve(ln, set, func(p *pipe) { _ = p.Close() })
 }
@@ -108,8 +108,14 @@ func (c addrConn) RemoteAddr() net.Addr { return c.addr }
 // One network cannot have all the places, and each is sure of a few.
 func TestPendingPlacesAreShared(t *testing.T) {
 	l := testListener(nil, 1000, 128)
+	var entered []net.Conn
 	enter := func(ip string) bool {
-		return l.beginHandshake(&addrConn{addr: &net.TCPAddr{IP: net.ParseIP(ip)}})
+		conn := &addrConn{addr: &net.TCPAddr{IP: net.ParseIP(ip)}}
+		ok := l.beginHandshake(conn)
+		if ok {
+			entered = append(entered, conn)
+		}
+		return ok
 	}
 	count := func(ip string) (n int) {
 		for enter(ip) {
@@ -144,7 +150,7 @@ func TestPendingPlacesAreShared(t *testing.T) {
 		t.Error("more than 128 pending")
 	}
 	// All hang up.
-	for conn := range l.pending {
+	for _, conn := range entered {
 		l.endHandshake(conn, wire.ErrHungUp)
 	}
 	if _, pending := l.slots.Count(); pending != 0 {

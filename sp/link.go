@@ -33,6 +33,10 @@ type link struct {
 	cancel context.CancelCauseFunc
 	done   chan struct{} // closed when the reader and all handlers have ended
 
+	// freeSlot, if not nil, releases the listener's slot. The link keeps that until its handlers
+	// have ended, or else a peer could pile up running handlers by reconnecting.
+	freeSlot func()
+
 	session atomic.Value // see Inbound.Session
 	retired atomic.Bool  // it gets no new messages
 
@@ -124,7 +128,9 @@ func (l *link) end() {
 	l.s.links.Store(new(slices.DeleteFunc(slices.Clone(l.s.snapshot()), func(have *link) bool { return have == l })))
 	l.s.mu.Unlock()
 	l.in.Close()
-	l.pipe.release()
+	if l.freeSlot != nil {
+		l.freeSlot()
+	}
 	close(l.done)
 	l.s.changed.Ring()
 }

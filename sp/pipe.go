@@ -27,18 +27,15 @@ type pipe struct {
 	cause     atomic.Pointer[error]
 	closeOnce sync.Once
 	closed    chan struct{}
-	onClose   func() // nil, or the owner's last step of Close
-	holders   atomic.Int32
-	freeSlot  func() // of the listener; nil: the pipe was dialed
+	onClose   func() // nil, or the last step of Close: at first newPipe's freeSlot
 	unwatch   func() // nil: TCP_USER_TIMEOUT notices a vanished host
 	guard     sync.WaitGroup
 }
 
-// newPipe makes a pipe of conn. A dialed peer may stop reading for any time: that is
-// back-pressure, and the callers' contexts bound its cost.
+// newPipe makes a pipe of conn. freeSlot releases the listener's slot, and is nil for a dialed connection.
+// A dialed peer may stop reading for any time: that is back-pressure, and the callers' contexts bound its cost.
 func newPipe(conn net.Conn, peer peerInfo, set *settings, freeSlot func()) *pipe {
-	p := &pipe{conn: conn, remote: conn.RemoteAddr(), peer: peer, set: set, freeSlot: freeSlot, closed: make(chan struct{})}
-	p.hold() // until Close
+	p := &pipe{conn: conn, remote: conn.RemoteAddr(), peer: peer, set: set, onClose: freeSlot, closed: make(chan struct{})}
 	raw, stall := stream.RawConn(conn), set.StallTimeout
 	if freeSlot == nil || set.backPressure {
 		stall = 0
@@ -56,16 +53,6 @@ func newPipe(conn net.Conn, peer peerInfo, set *settings, freeSlot func()) *pipe
 func (p *pipe) broken(err error) {
 	_ = p.fail(err)
 	_ = p.conn.Close()
-}
-
-// hold keeps the pipe's slot beyond Close, until release. Otherwise a peer could pile up running
-// handlers by reconnecting.
-func (p *pipe) hold() { p.holders.Add(1) }
-
-func (p *pipe) release() {
-	if p.holders.Add(-1) == 0 && p.freeSlot != nil {
-		p.freeSlot()
-	}
 }
 
 // closeWrite half-closes the connection.
@@ -138,7 +125,6 @@ func (p *pipe) Close() error {
 		}
 		close(p.closed)
 		p.guard.Wait()
-		p.release()
 		if p.onClose != nil {
 			p.onClose()
 		}

@@ -184,11 +184,10 @@ func (s *Socket) add(tp *pipe, from *dialing) (*link, error) {
 	l := &link{
 		s: s, from: from, since: time.Now(), pipe: tp, in: tp.in, out: tp.out, remote: tp.remote,
 		credit: queue.NewBudget(s.cfg.QueueBytes), inlineHandler: inlineHandler{slots: make(chan struct{}, s.cfg.InFlight)},
-		done: make(chan struct{}),
+		done: make(chan struct{}), freeSlot: tp.onClose,
 	}
 	l.ctx, l.cancel = context.WithCancelCause(s.ctx)
 	l.out.OnRoom = s.changed.Ring
-	tp.hold()
 	tp.onClose = func() {
 		l.cancel(fmt.Errorf("%w: %w", ErrConnectionLost, tp.endedBy()))
 		if s.role.onDisconnect != nil {
@@ -199,8 +198,7 @@ func (s *Socket) add(tp *pipe, from *dialing) (*link, error) {
 		if err != ErrClosed {
 			tp.set.reportRejection(l.remote, tp.peer.name, err)
 		}
-		tp.onClose = nil
-		tp.release()
+		tp.onClose = l.freeSlot
 		l.cancel(err)
 		_ = tp.Close()
 		return nil, err
