@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"strings"
 	"time"
@@ -73,8 +72,7 @@ func (f *following) run() {
 		if f.ctx.Err() != nil {
 			return
 		}
-		set = maps.Clone(set)
-		maps.DeleteFunc(set, func(node string, _ codec.Endpoint) bool { return f.node != "" && f.node != node || node <= f.after })
+		set = selectProviders(set, f.node, f.after)
 		known.reconcile(set, f.dial)
 		f.markListed()
 		f.warnWhileUnoffered(len(set))
@@ -105,6 +103,18 @@ func (f *following) markListed() {
 	defer f.s.mu.Unlock()
 	f.listed = true
 	f.s.changed.Ring()
+}
+
+// selectProviders returns the providers to dial: the node only, or all if that is "". self is this
+// node's name after a join, and else "". Of all, it then selects those with higher names; see Socket.join.
+func selectProviders(set map[string]codec.Endpoint, only, self string) map[string]codec.Endpoint {
+	wanted := make(map[string]codec.Endpoint, len(set))
+	for node, at := range set {
+		if only == node && node != self || only == "" && node > self {
+			wanted[node] = at
+		}
+	}
+	return wanted
 }
 
 // providers are the followed providers of a name, by node.
@@ -155,11 +165,10 @@ func (f *following) isDead(node string, was codec.Endpoint) bool {
 	return errors.As(err, &failed) && failed.NodeFailed()
 }
 
-// offer is a name that a socket has advertised.
+// offer is a service that a listener has advertised.
 type offer struct {
 	dir     Directory
 	service string
-	port    string // where, with a colon
 }
 
 // Offer listens on a free port of the directory's host and advertises it as name; see
@@ -191,7 +200,7 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 		s.removeListener(l)
 		return "", &callError{"offer " + service + " at", l.url, err}
 	}
-	l.offer = &offer{dir, service, portOf(l.url)}
+	l.offer = &offer{dir, service}
 	return l.url, nil
 }
 
@@ -202,7 +211,7 @@ func (s *Socket) withdraw(which func() []*listener) (offered bool) {
 	var err error
 	s.endpoints.Lock()
 	for _, l := range which() {
-		if o := l.offer; o != nil && !o.isReplaced() {
+		if o := l.offer; o != nil && !o.isReplaced(l.url) {
 			if failed := o.dir.Withdraw(o.service); failed != nil {
 				err = errors.Join(err, fmt.Errorf("%s: %w", o.service, failed))
 			}
@@ -216,12 +225,12 @@ func (s *Socket) withdraw(which func() []*listener) (offered bool) {
 	return offered
 }
 
-// isReplaced reports whether another socket of this node offers the same now.
-func (o offer) isReplaced() bool {
+// isReplaced reports whether another socket of this node than the one at bound offers the same now.
+func (o offer) isReplaced(bound string) bool {
 	node, ok := o.dir.(Node)
 	if !ok {
 		return false
 	}
 	now, err := node.Lookup(node.Name(), o.service)
-	return err == nil && portOf(now.URL) != o.port
+	return err == nil && portOf(now.URL) != portOf(bound)
 }

@@ -65,9 +65,9 @@ func (d *namesDialer) begin() (p *namedPipe, err error) {
 		return nil, err
 	}
 	f := newFollowedName(d, dir, service, first)
-	if first && len(f.wanted(providersNow(dir, service))) == 0 {
+	if self := f.joined(); first && len(selectProviders(providersNow(dir, service), d.node, self)) == 0 {
 		f.cancel()
-		if self := f.joined(); self != "" && d.node == "" {
+		if self != "" && d.node == "" {
 			return nil, fmt.Errorf("this socket has joined %s, where no node comes after %s, and those before connect to it: dial with OptionDialAsynch", d.name, self)
 		}
 		return nil, noProviders(dir, d.name, info.PeerName, d.node)

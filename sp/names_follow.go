@@ -70,7 +70,7 @@ func (f *followedName) run() {
 	listed := sync.OnceFunc(func() { f.countUntried(-1) })
 	defer listed()
 	for set := range f.dir.Providers(f.ctx, f.service) {
-		known.reconcile(f.wanted(set), func(node string, at codec.Endpoint) func() {
+		known.reconcile(selectProviders(set, f.root.node, f.joined()), func(node string, at codec.Endpoint) func() {
 			ctx, cancel := context.WithCancel(f.ctx)
 			f.countUntried(1)
 			f.wg.Go(func() { f.keepConnected(ctx, node, at) })
@@ -80,23 +80,10 @@ func (f *followedName) run() {
 	}
 }
 
-// wanted selects the providers to dial: the requested node, or else all. After a join it selects only
-// nodes with higher names; see Bus.Join.
-func (f *followedName) wanted(set map[string]codec.Endpoint) map[string]codec.Endpoint {
-	self := f.joined()
-	wanted := make(map[string]codec.Endpoint, len(set))
-	for node, at := range set {
-		if f.root.node == node && node != self || f.root.node == "" && node > self {
-			wanted[node] = at
-		}
-	}
-	return wanted
-}
-
 // joined is the name of this node if the socket offers what it follows, and else "".
 func (f *followedName) joined() string {
 	if node, ok := f.dir.(Node); ok {
-		if sock, _ := f.root.names.offers.Load(namesOffer{f.dir, f.service}); sock == f.root.sock {
+		if sock, _ := f.root.names.offers.Load(offer{f.dir, f.service}); sock == f.root.sock {
 			return node.Name()
 		}
 	}

@@ -17,7 +17,7 @@ type namesListener struct {
 
 	state  sync.Mutex // held while it begins and ends
 	over   bool
-	offers *namesOffer // nil: nothing is advertised
+	offers *offer // nil: nothing is advertised
 }
 
 func (l *namesListener) Listen() error {
@@ -41,15 +41,15 @@ func (l *namesListener) begin() error {
 	if err != nil {
 		return err
 	}
-	offer := namesOffer{dir, service}
-	if _, taken := l.names.offers.LoadOrStore(offer, l.sock); taken {
+	o := offer{dir, service}
+	if _, taken := l.names.offers.LoadOrStore(o, l.sock); taken {
 		return fmt.Errorf("%w: this node offers %s already", mangos.ErrAddrInUse, service)
 	}
-	if err := l.advertise(offer, secure); err != nil {
-		l.names.offers.Delete(offer)
+	if err := l.advertise(o, secure); err != nil {
+		l.names.offers.Delete(o)
 		return err
 	}
-	l.offers = &offer
+	l.offers = &o
 	return nil
 }
 
@@ -57,7 +57,7 @@ func (l *namesListener) begin() error {
 var errWildcardTLS = errors.New("an endpoint with TLS is advertised by its address, and the node is bound to all of them; bind it to one")
 
 // advertise listens and publishes the address.
-func (l *namesListener) advertise(o namesOffer, secure bool) error {
+func (l *namesListener) advertise(o offer, secure bool) error {
 	host := o.dir.BindHost()
 	ip := net.ParseIP(host)
 	if _, known := o.dir.(interface{ Addr() string }); secure && !known && (host == "" || ip != nil && ip.IsUnspecified()) {

@@ -100,13 +100,7 @@ func checkNamesScheme(scheme string) error {
 type names struct {
 	scheme string
 	dir    atomic.Pointer[Directory] // nil: not registered now
-	offers sync.Map                  // the listening mangos.Socket by namesOffer
-}
-
-// namesOffer is a service that one listener at a time can hold.
-type namesOffer struct {
-	dir     Directory
-	service string
+	offers sync.Map                  // the listening mangos.Socket by offer
 }
 
 func (t *names) Scheme() string { return t.scheme }
