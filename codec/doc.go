@@ -19,9 +19,9 @@
 //		// another program sent plain SP
 //	}
 //
-// [Version] documents the layouts byte for byte, except those at [RelayHop] and [AppendSealed].
-// On a connection they travel in SP framing: an 8-byte handshake, then an 8-byte big-endian
-// length before each message.
+// [Version] documents the layouts byte for byte, except those at [Job], [Line], [RelayHop] and
+// [AppendSealed]. On a connection they travel in SP framing: an 8-byte handshake, then an 8-byte
+// big-endian length before each message.
 //
 // Parsers are strict. They reject unknown versions, unknown flags and trailing bytes with a typed
 // error. They treat all input as untrusted and validate names, topics, addresses and texts, so

@@ -27,7 +27,7 @@ var (
 
 // FormatError reports input that violates its format, or a value that the format cannot hold.
 type FormatError struct {
-	What  string // "envelope", "reply", "metadata", "record", "service query", "service answer", "stream frame", "stream ack", "outbox batch", "outbox reply" or "msgpack"
+	What  string // the format, such as "envelope" or "metadata"
 	Field string // such as "kind" or "from"; may be empty
 	Err   error  // the reason: wraps one of the sentinels, a *NameError or a *LimitError
 }
@@ -43,7 +43,7 @@ func (e *FormatError) Unwrap() error { return e.Err }
 
 // VersionError reports a format version that this release does not read.
 type VersionError struct {
-	What    string // "envelope", "reply", "metadata", "record", "service query", "service answer", "stream frame", "stream ack", "outbox batch" or "outbox reply"
+	What    string // the format, such as "envelope" or "metadata"
 	Version uint64 // the version found
 }
 

@@ -2,9 +2,9 @@ package codec
 
 import "encoding/binary"
 
-// Version is the version of all formats below that this package writes and reads.
-// The exception is an envelope with [Extras], which has version 2. A release that knows only
-// version 1 rejects such an envelope, so its sender finds out.
+// Version is the version of the formats below, with these exceptions. An envelope has version 2
+// with [Extras], 3 with a [Job] and 4 with [Headers]. A reply has version 2 with [Reply].Room.
+// A release that does not know a version rejects it, so the sender finds out.
 //
 // # Compatibility
 //

@@ -74,6 +74,7 @@ var goldenEnvelopes = map[string]Envelope{
 	"envelope-accept":  {Kind: KindSend, ID: NewID(1, 4), From: "node1", To: "node2", Topic: "t", Body: []byte("b"), Extras: Extras{Accept: true, TTL: math.MaxUint32 * time.Millisecond}},
 	"envelope-key":     {Kind: KindRequest, ID: NewID(1, 3), From: "node1", To: "node2", Topic: "orders", Body: []byte("hello"), Extras: Extras{Key: "order 7"}},
 	"envelope-extras":  {Kind: KindSend, ID: NewID(1, 5), From: "node1", To: "node2", Topic: "t", Extras: Extras{Resent: true, Accept: true, Age: time.Millisecond, Key: strings.Repeat("k", MaxKey), TTL: time.Hour}},
+	"envelope-job":     {Kind: KindPush, ID: NewID(1, 6), From: "node1", To: "node2", Topic: "$t", Body: []byte("b"), Extras: Extras{Key: "k", Job: Job{Group: "@g", Topic: "job", RTT: 9 * time.Microsecond, Ticket: 7, Unlisted: true}}},
 	"envelope-all":     {Kind: KindBroadcast, ID: NewID(7, 3), From: "node1", To: "node.2_a-b", Topic: "news", Body: []byte("to all")},
 }
 
@@ -102,6 +103,7 @@ var goldenReplies = map[string]Reply{
 	"reply-forgotten": {ID: NewID(1, 5), Status: StatusForgotten},
 	"reply-unproven":  {ID: NewID(1, 6), Status: StatusUnproven, Text: "it is revoked"},
 	"reply-forbidden": {ID: NewID(1, 7), Status: StatusForbidden},
+	"reply-room":      {ID: NewID(1, 8), Status: StatusBusy, Room: 258},
 	"reply-both":      {ID: NewID(1, 4), Status: StatusMalformed, Text: "t", Body: []byte{0, 0xff}},
 }
 

@@ -95,7 +95,6 @@ type Line struct {
 }
 
 const (
-	lineHeader  = 3
 	lineWait    = 1
 	lineRelease = 2
 )
@@ -111,19 +110,15 @@ func (l *Line) Append(dst []byte) []byte {
 
 // ParseLine decodes untrusted input. Its error is a *FormatError.
 func ParseLine(b []byte) (Line, error) {
-	if len(b) < lineHeader {
-		return Line{}, checkLength("line request", len(b), lineHeader)
-	}
-	l := Line{Release: b[0] == lineRelease, Kind: Kind(b[1]), Slots: b[2], Reserved: string(b[lineHeader:])}
-	err := ValidTopic(l.Reserved)
+	r := reader{b: b, what: "line request"}
+	op := r.uint(1)
+	l := Line{Release: op == lineRelease, Kind: Kind(r.uint(1)), Slots: uint8(r.uint(1)), Reserved: string(r.rest())}
 	switch {
-	case b[0] != lineWait && b[0] != lineRelease:
-		err = fmt.Errorf("%w %#x", ErrFlags, b[0])
+	case op != lineWait && op != lineRelease:
+		r.check("", fmt.Errorf("%w %#x", ErrFlags, op))
 	case l.Kind < KindPush || l.Kind > KindRequest:
-		err = fmt.Errorf("%w %d", ErrKind, b[1])
+		r.check("", fmt.Errorf("%w %d", ErrKind, uint8(l.Kind)))
 	}
-	if err != nil {
-		return Line{}, &FormatError{What: "line request", Err: err}
-	}
-	return l, nil
+	r.check("", ValidTopic(l.Reserved))
+	return parsed(&r, l)
 }

@@ -2,6 +2,7 @@ package codec
 
 import (
 	"bytes"
+	"errors"
 	"reflect"
 	"strings"
 	"testing"
@@ -26,6 +27,19 @@ func TestJobOnTheWire(t *testing.T) {
 	b, _ = (&Reply{Room: 258}).Append(nil)
 	if got, err := ParseReply(b, MaxBody); got.Room != 258 || b[1] != 2 || b[22] != 1 || b[23] != 2 {
 		t.Errorf("%q: %+v, %v", b, got, err)
+	}
+}
+
+func TestGoldenLine(t *testing.T) {
+	want := Line{Release: true, Kind: KindRequest, Slots: 5, Reserved: "$x"}
+	b := golden(t, "line-release", want.Append(nil))
+	if got, err := ParseLine(b); err != nil || got != want {
+		t.Errorf("%+v, %v", got, err)
+	}
+	for bad, reason := range map[string]error{"": ErrTruncated, "\x01\x01": ErrTruncated, "\x03\x01\x01": ErrFlags, "\x01\x04\x01": ErrKind} {
+		if _, err := ParseLine([]byte(bad)); !errors.Is(err, reason) {
+			t.Errorf("%q: %v", bad, err)
+		}
 	}
 }
 

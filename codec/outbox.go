@@ -16,12 +16,13 @@ const (
 	MaxOutboxItems = 1024   // in one batch
 	MaxOutboxKey   = MaxKey // bytes, of an idempotency key
 
+	// OutboxBatchSize is the size of a batch's header, in bytes.
+	OutboxBatchSize = 40
 	// OutboxOverhead is the most that a batch of one message adds to its body and headers, in bytes.
-	OutboxOverhead = outboxBatchHeader + outboxMessageHeader + MaxTopic + MaxOutboxKey
+	OutboxOverhead = OutboxBatchSize + outboxMessageHeader + MaxTopic + MaxOutboxKey
 )
 
 const (
-	outboxBatchHeader   = 40
 	outboxMessageHeader = 19
 	outboxSkipSize      = 10
 	outboxRangeSize     = 16
@@ -131,16 +132,13 @@ func (it *OutboxItem) Size() int {
 	return size
 }
 
-// OutboxBatchSize is the size of a batch's header, in bytes.
-const OutboxBatchSize = outboxBatchHeader
-
 // Append appends the encoding to dst and returns the extended slice; on error dst is
 // returned as it was. Errors: *FormatError, *LimitError, *NameError.
 func (o *OutboxBatch) Append(dst []byte) ([]byte, error) {
 	if field, err := o.check(); err != nil {
 		return dst, &FormatError{What: "outbox batch", Field: field, Err: err}
 	}
-	size := outboxBatchHeader
+	size := OutboxBatchSize
 	for i := range o.Items {
 		size += o.Items[i].Size()
 	}
