@@ -14,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/freeport"
 )
 
 func TestBadConfig(t *testing.T) {
@@ -64,22 +65,22 @@ func TestBadConfig(t *testing.T) {
 	}
 }
 
+// Not parallel: a child of another test would keep a closed port until its exec.
 func TestPortInUse(t *testing.T) {
-	t.Parallel()
 	first := start(t, "node1")
 	_, err := tryStart(t, "node2", withBind(first.Addr()))
 	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), first.Addr()) || !strings.Contains(err.Error(), "another port") {
 		t.Errorf("error is %v", err)
 	}
 	// A port that only UDP has in use is as bad, and nothing stays open of it.
-	udp, err := net.ListenPacket("udp", ownHost()+":0")
+	addr := freeport.Addr(t)
+	udp, err := net.ListenPacket("udp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err = tryStart(t, "node2", withBind(udp.LocalAddr().String())); !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), "UDP port") {
+	if _, err = tryStart(t, "node2", withBind(addr)); !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), "UDP port") {
 		t.Errorf("error is %v", err)
 	}
-	addr := udp.LocalAddr().String()
 	_ = udp.Close()
 	start(t, "node2", withBind(addr))
 	if _, err = tryStart(t, "node3", withBind("192.0.2.77:0")); !errors.Is(err, syscall.EADDRNOTAVAIL) || !strings.Contains(err.Error(), "not an address of this machine") {

@@ -7,8 +7,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"os"
-	"runtime"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -17,6 +15,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/internal/freeport"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
@@ -43,21 +42,12 @@ func muteListener(t testing.TB) string {
 	return l.Addr().String()
 }
 
-var loopbacks atomic.Uint32
-
-// ownHost is a loopback address that no other test uses, where the system has
-// more than one, so that a port on it stays free.
-func ownHost() string {
-	if runtime.GOOS != "linux" {
-		return "127.0.0.1"
-	}
-	pid, count := os.Getpid(), loopbacks.Add(1)
-	return fmt.Sprintf("127.%d.%d.%d", 64+pid>>8%64, pid%256, 1+count%250)
-}
-
 // deadAddr is one where nobody listens, and a node can later.
 func deadAddr(t testing.TB) string {
-	l := listenAt(t, ownHost()+":0")
+	if network(t) == nil {
+		return freeport.Addr(t)
+	}
+	l := listenAt(t, "127.0.0.64:0") // a host that no other node has
 	defer l.Close()
 	return l.Addr().String()
 }

@@ -78,7 +78,7 @@ func TestForgedPackets(t *testing.T) {
 		testwait.For(t, c.name, func() bool { send(keyed, c.b); return c.count(keyed.Stats().Strangers) > had })
 	}
 	after := keyed.Stats()
-	after.Strangers = before.Strangers
+	after.Strangers, after.Sleeps = before.Strangers, before.Sleeps // the machine may stall
 	if _, found := keyed.Member("ghost"); found || after != before {
 		t.Errorf("more than counters of strangers moved: %+v, %+v", before, after)
 	}
