@@ -281,20 +281,22 @@ func TestShutdownWritesTheLastReplies(t *testing.T) {
 // TestAnotherMessengerOfTheSameNode: its messages are not taken for those of the
 // one before.
 func TestAnotherMessengerOfTheSameNode(t *testing.T) {
-	w := newWorld()
-	w.listen(t, "node2", echo, unicast.Config{})
-	dir := w.node("node1")
-	for range 2 {
-		m := listen(t, dir, echo, unicast.Config{})
-		for _, node := range []string{"node2", "node1"} {
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-			if err := m.Send(ctx, node, "", nil); err != nil {
-				t.Errorf("to %s: %v", node, err)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", echo, unicast.Config{})
+		dir := w.node("node1")
+		for range 2 {
+			m := listen(t, dir, echo, unicast.Config{})
+			for _, node := range []string{"node2", "node1"} {
+				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+				if err := m.Send(ctx, node, "", nil); err != nil {
+					t.Errorf("to %s: %v", node, err)
+				}
+				cancel()
 			}
-			cancel()
+			m.Close()
 		}
-		m.Close()
-	}
+	})
 }
 
 // TestShutdownHandlesThePushesItReceived: their senders could not be told else.

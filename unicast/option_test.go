@@ -116,7 +116,7 @@ func TestNoKeysOnReservedTopics(t *testing.T) {
 	}
 	defer conn.Close()
 	for i := range int32(2) {
-		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, uint64(i+1)), From: "x", To: "node2", Topic: "$sys", Timeout: time.Second}
+		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, uint64(i+1)), From: "x", To: "node2", Topic: "$sys", Timeout: patience}
 		env.Extras.Key = "k"
 		b, err := env.Append(nil)
 		if err == nil {

@@ -156,7 +156,7 @@ func TestClaimedName(t *testing.T) {
 	defer pull.Close()
 	instance := w.nodes["node1"].instance
 	envelope := func(kind codec.Kind, from, topic string) []byte {
-		env := codec.Envelope{Kind: kind, ID: codec.NewID(instance, 1<<40), From: from, To: "node2", Topic: topic, Timeout: time.Second}
+		env := codec.Envelope{Kind: kind, ID: codec.NewID(instance, 1<<40), From: from, To: "node2", Topic: topic, Timeout: patience}
 		b, err := env.Append(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -218,7 +218,7 @@ func TestNumbersOfOthers(t *testing.T) {
 	}
 	defer rep.Close()
 	ask := func(topic string, id codec.ID, body []byte) codec.Reply {
-		env := codec.Envelope{Kind: codec.KindSend, ID: id, From: "mallory", To: "node2", Topic: topic, Timeout: 10 * time.Second, Body: body}
+		env := codec.Envelope{Kind: codec.KindSend, ID: id, From: "mallory", To: "node2", Topic: topic, Timeout: patience, Body: body}
 		if topic == "x" {
 			env.Kind = codec.KindRequest
 		}

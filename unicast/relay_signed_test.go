@@ -98,7 +98,7 @@ func (l *liar) conn(node string) *sp.RequestConn {
 func (l *liar) pass(node string, frame []byte) []byte {
 	conn := l.conn(node)
 	frame = append([]byte{byte(codec.HopSignedToReceiver)}, frame[1:]...)
-	env := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(3, l.asked.Add(1)), From: "node3", To: node, Topic: "$relay", Timeout: time.Second, Body: frame}
+	env := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(3, l.asked.Add(1)), From: "node3", To: node, Topic: "$relay", Timeout: patience, Body: frame}
 	b, err := env.Append(nil)
 	if err != nil {
 		l.t.Fatal(err)
