@@ -255,45 +255,47 @@ func TestSubscribeByName(t *testing.T) {
 // A publisher is slowed down by nobody, but one that floods a subscriber which does not
 // receive waits; what is held is bounded, and what was not received is counted.
 func TestFloodedSubscriber(t *testing.T) {
-	const queue = 300_000
-	sub := opened(t, sp.NewSubscriber, sp.Config{QueueBytes: queue, TotalBytes: 2 * queue})
-	sub.Subscribe("")
-	url := join(t, sub)
-	before := heap()
-	stopped := make(chan struct{})
-	var written atomic.Int64
-	for range 3 {
-		c := dialRaw(t, url, protoPub)
-		go func() {
-			defer func() { stopped <- struct{}{} }()
-			small := bytes.Repeat(frame([]byte("small")), 1000)
-			for {
-				n, err := c.Write(small)
-				if err != nil {
-					return
+	simulate(t, func(t *testing.T) {
+		const queue = 300_000
+		sub := opened(t, sp.NewSubscriber, sp.Config{QueueBytes: queue, TotalBytes: 2 * queue})
+		sub.Subscribe("")
+		url := join(t, sub)
+		before := heap()
+		stopped := make(chan struct{})
+		var written atomic.Int64
+		for range 3 {
+			c := dialRaw(t, url, protoPub)
+			go func() {
+				defer func() { stopped <- struct{}{} }()
+				small := bytes.Repeat(frame([]byte("small")), 1000)
+				for {
+					n, err := c.Write(small)
+					if err != nil {
+						return
+					}
+					written.Add(int64(n))
 				}
-				written.Add(int64(n))
-			}
-		}()
-	}
-	last := int64(0)
-	testwait.For(t, "nothing more is read", func() bool {
-		n := written.Load()
-		still := n > 0 && n == last
-		last = n
-		time.Sleep(50 * time.Millisecond)
-		return still
+			}()
+		}
+		last := int64(0)
+		testwait.For(t, "nothing more is read", func() bool {
+			n := written.Load()
+			still := n > 0 && n == last
+			last = n
+			time.Sleep(50 * time.Millisecond)
+			return still
+		})
+		if grown := heap() - before; grown > 8<<20 {
+			t.Errorf("the heap grew by %d bytes", grown)
+		}
+		_ = sub.Close()
+		for range 3 {
+			testwait.Receive(t, "the flood ends", stopped)
+		}
+		if st := sub.Stats(); st.Dropped < 2*queue/300 || st.Dropped != st.MessagesIn {
+			t.Errorf("stats: %+v", st)
+		}
 	})
-	if grown := heap() - before; grown > 8<<20 {
-		t.Errorf("the heap grew by %d bytes", grown)
-	}
-	_ = sub.Close()
-	for range 3 {
-		testwait.Receive(t, "the flood ends", stopped)
-	}
-	if st := sub.Stats(); st.Dropped < 2*queue/300 || st.Dropped != st.MessagesIn {
-		t.Errorf("stats: %+v", st)
-	}
 }
 
 // What comes over one connection after the other is received in order.

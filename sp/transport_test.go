@@ -131,9 +131,12 @@ func TestStockProtocolsOnOurTransport(t *testing.T) {
 // mangos' core dials again when a connection of its own sockets is lost.
 func TestStockRedials(t *testing.T) {
 	q := stock(t, push.NewSocket)
-	pull1 := newPuller(t, func(context.Context, sp.Inbound) {}, sp.Config{})
+	url := "tcp://" + freeport.Addr(t) // a port of the system's choice could go to another process in between
+	pull1, err := sp.ListenPuller(url, func(context.Context, sp.Inbound) {}, quiet(sp.Config{}))
+	must(t, err)
+	defer pull1.Close()
 	sp.RegisterTransport()
-	d, err := q.NewDialer("parley+"+pull1.URL(), map[string]any{
+	d, err := q.NewDialer("parley+"+url, map[string]any{
 		mangos.OptionReconnectTime: time.Millisecond,
 		sp.OptionConfig:            quiet(sp.Config{}),
 	})
@@ -143,7 +146,6 @@ func TestStockRedials(t *testing.T) {
 	if err := d.Dial(); err != nil {
 		t.Fatal(err)
 	}
-	url := pull1.URL()
 	testwait.For(t, "connected", func() bool { return pull1.Stats().Pipes == 1 })
 	_ = pull1.Close()
 	got := make(chan string, 100)
