@@ -12,7 +12,8 @@ func TestExactlyOnce(t *testing.T) {
 	ex := newExample(t, "outbox")
 	dir := t.TempDir()
 	// The nodes find each other by one that stays.
-	addr := ex.Agent("node0").Addr
+	node0 := ex.Agent("node0")
+	addr := node0.Addr
 	sender := func() *harness.Process {
 		return ex.Run("send", "node1", "--join", addr, "--dir", filepath.Join(dir, "1"), "--count", "100", "--interval", "5ms")
 	}
@@ -34,6 +35,10 @@ func TestExactlyOnce(t *testing.T) {
 	node2 = receiver()
 	node1.Await(`^node2 has all 100$`)
 	node1.End(0)
+	// An earlier instance may have taken the last deposit. This one catches signals before it joins.
+	node2.Until("it has joined", harness.Paced(func() bool {
+		return node0.Parley("ping", "node2", "-c", "1", "--timeout", "1s").Wait() == 0
+	}))
 	node2.Interrupt()
 	node2.End(0)
 	node2.Await(`^node2 closes with a balance of 100$`)
