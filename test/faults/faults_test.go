@@ -20,12 +20,7 @@ func TestRollingRestart(t *testing.T) {
 	t.Parallel()
 	n, _ := cycles(t, 1)
 	nodes := testwait.Size(3, 5)
-	w := newScenario(t, nodes, func(w *scenario) {
-		w.timeout = testwait.Limit / 2
-		if !testwait.Timed() {
-			w.change = func(cfg *workerConfig) { cfg.RestartWait = w.timeout }
-		}
-	})
+	w := newScenario(t, nodes, patient)
 	for range n {
 		for i, m := range w.all {
 			m.leave()
@@ -218,7 +213,7 @@ func TestResets(t *testing.T) {
 	t.Parallel()
 	plan := chaos.Slow()
 	d := chaos.Time(t, time.Second)
-	w := newScenario(t, 3, func(w *scenario) { w.plan, w.pace, w.timeout = &plan, pace()/2, testwait.Limit/2 })
+	w := newScenario(t, 3, patient, func(w *scenario) { w.plan, w.pace = &plan, pace()/2 })
 	broken := 0
 	for end := time.Now().Add(d); time.Now().Before(end) || broken < 10; time.Sleep(100 * time.Millisecond) {
 		w.mu.Lock()

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/chaos"
 	"github.com/parley-mesh/parley/test/harness"
@@ -130,6 +131,15 @@ func newScenario(t *testing.T, n int, options ...func(*scenario)) *scenario {
 	}
 	w.flow()
 	return w
+}
+
+// patient is the option for scenarios in which no call may fail. On a busy machine a worker can stand still
+// for the 3 s after which cluster.Local lists it as failed, and that ends the calls to it.
+func patient(w *scenario) {
+	w.timeout = testwait.Limit / 2
+	if !testwait.Timed() {
+		w.change = func(cfg *workerConfig) { cfg.RestartWait, cfg.Profile = w.timeout, cluster.LAN }
+	}
 }
 
 // spawn starts a life of a worker, and waits until it is ready.

@@ -4,6 +4,7 @@ package faults
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,7 +41,8 @@ type workerConfig struct {
 	Timeout time.Duration // of each call
 	Busy    bool          // it begins to send by itself
 
-	RestartWait time.Duration // see unicast.Config
+	RestartWait time.Duration   // see unicast.Config
+	Profile     cluster.Profile // default cluster.Local
 
 	Slow  time.Duration // that its handler takes for each message
 	Flood string        // who is sent as many pushes as it takes from "flood" on, and else only what is not a push
@@ -109,7 +111,8 @@ func work(cfg workerConfig) error {
 	}
 	logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	w.node, err = cluster.Start(cluster.Config{
-		Name: w.cfg.Name, Cluster: w.cfg.Cluster, Bind: w.cfg.Bind, RetryJoin: w.cfg.Seeds, Profile: cluster.Local, Logger: logger,
+		Name: w.cfg.Name, Cluster: w.cfg.Cluster, Bind: w.cfg.Bind, RetryJoin: w.cfg.Seeds, Logger: logger,
+		Profile: cmp.Or(cfg.Profile, cluster.Local),
 	})
 	if err != nil {
 		return err
