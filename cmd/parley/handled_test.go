@@ -32,10 +32,10 @@ func (h *host) touch(name string) {
 	}
 }
 
-// checked runs a verb whose topic node1 or the verb itself checks by a query. A query that
+// checked runs a verb whose topic agent or the verb itself checks by a query. A query that
 // gets no answer within 2 s lets the message pass, and for a while the next ones, too.
 // Only after so slow a call is the verb repeated, and what it has stored removed.
-func (h *host) checked(args ...string) result {
+func (h *host) checked(agent string, args ...string) result {
 	h.t.Helper()
 	begun := time.Now()
 	r := h.do(args...)
@@ -43,8 +43,8 @@ func (h *host) checked(args ...string) result {
 		return r
 	}
 	eventually(h.t, "the query is answered", func() bool {
-		for _, e := range h.waiting("node1") {
-			h.must("outbox", "rm", "-a", "node1", e.ID)
+		for _, e := range h.waiting(agent) {
+			h.must("outbox", "rm", "-a", agent, e.ID)
 		}
 		r = h.do(args...)
 		return r.code != 0
@@ -59,13 +59,13 @@ func TestMisspeltTopic(t *testing.T) {
 	worker := h.listen("node2", "--topic", "orders.new", "--exec", "cat")
 	h.must("send", "-a", "node1", "--wait", "node2", "hello")
 	for _, verb := range []string{"send node2", "request node2", "push node2", "send --outbox node2", "broadcast --reliable"} {
-		r := h.checked(append(strings.Fields(verb), "-a", "node1", "--topic", "oders.new", "typo")...)
+		r := h.checked("node1", append(strings.Fields(verb), "-a", "node1", "--topic", "oders.new", "typo")...)
 		if said := r.out + r.err; r.code != 7 || !strings.Contains(said, "NOT DELIVERED") || !strings.Contains(said, "did you mean orders.new?") {
 			t.Errorf("%s: %+v", verb, r)
 		}
 	}
 	push := []string{"push", "--join", one.addr, "node2", "--topic", "oders.new", "typo"}
-	h.check(h.checked(push...), 7, []string{"did you mean orders.new?"}, push...)
+	h.check(h.checked("node1", push...), 7, []string{"did you mean orders.new?"}, push...)
 	h.fails(1, []string{`"orders.*"`}, "listen", "-a", "none", "--topic", "orders.>")
 	two.prints(` send from node1 default 5B "hello"`)
 	if printed := two.out.String() + worker.out.String(); strings.Contains(printed, "typo") || len(h.waiting("node1")) > 0 {

@@ -84,7 +84,7 @@ func TestSampleConfiguration(t *testing.T) {
 	h := newHost(t)
 	_, sample, _ := strings.Cut(strings.Join(helpSection(t, "CONFIGURATION"), "\n"), "\n\n")
 	s := newStage(h, "agent", sample)
-	s.create("parley.toml", s.onLoopback(sample))
+	s.script("parley.toml", s.onLoopback(sample))
 	s.start("", "agent", "--config", "parley.toml")
 	s.becomes("seed", "node3", "alive")
 	if out := s.must("ping", "--config", "parley.toml", "-a", "node3", "-i", "1ms", "seed"); strings.Count(out, "reply") != 5 {
@@ -171,12 +171,6 @@ func (h *host) bash(line string, env ...string) *process {
 	return p
 }
 
-func (s *stage) create(name, content string) {
-	if err := os.WriteFile(filepath.Join(s.dir, name), []byte(content), 0o700); err != nil {
-		s.t.Fatal(err)
-	}
-}
-
 // onLoopback replaces the addresses in text. It ends the test at anything else
 // that could lead out of the stage.
 func (s *stage) onLoopback(text string) string {
@@ -200,7 +194,7 @@ func (s *stage) onLoopback(text string) string {
 // prepare makes the files, messages and keys that command names, and returns it with their real names.
 func (s *stage) prepare(command string) string {
 	for _, m := range regexp.MustCompile(`(?:--file |parley cp |tar c |< ?|\./)(\w[\w.-]*)`).FindAllStringSubmatch(command, -1) {
-		s.create(m[1], "#!/bin/sh\ncat\n")
+		s.script(m[1], "#!/bin/sh\ncat\n")
 	}
 	messageID, keyID := regexp.MustCompile(`node\d/\d+`), regexp.MustCompile(`\b[0-9a-f]{8}\b`)
 	if strings.Contains(command, "--dead") {

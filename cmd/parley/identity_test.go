@@ -467,6 +467,12 @@ func TestGossipKeys(t *testing.T) {
 	h := newHost(t)
 	one, two, three := h.securedTrio()
 	key := h.gossipKey
+	leave := func(n *node) {
+		t.Helper()
+		n.signal(syscall.SIGTERM)
+		n.ends(0)
+		h.becomes("node1", n.name, "left")
+	}
 	first := key("node1")
 	if out := h.must("keys", "rotate", "--agent", "node2"); strings.Count(out, "alive") != 3 {
 		t.Errorf("rotate says %s", out)
@@ -479,8 +485,7 @@ func TestGossipKeys(t *testing.T) {
 	h.fails(1, []string{"12345678"}, "keys", "use", "--agent", "node1", "12345678")
 
 	// An absent node adopts the new key when it returns.
-	three.signal(syscall.SIGTERM)
-	three.ends(0)
+	leave(three)
 	h.must("keys", "rotate", "--agent", "node1")
 	third := key("node1")
 	if key("node3") != second {
@@ -495,8 +500,7 @@ func TestGossipKeys(t *testing.T) {
 	// So does one that got the key before it went, and was not told to use it.
 	h.must("keys", "add", "--agent", "node1")
 	ids := strings.Fields(h.must("keys", "list", "--agent", "node1"))[5:7]
-	three.signal(syscall.SIGTERM)
-	three.ends(0)
+	leave(three)
 	h.must("keys", "use", "--agent", "node1", ids[1])
 	h.must("keys", "remove", "--agent", "node1", ids[0])
 	third = key("node1")
@@ -504,10 +508,8 @@ func TestGossipKeys(t *testing.T) {
 	eventually(t, "node3 uses the new key", func() bool { return key("node3") == third })
 
 	// The returning nodes may be the majority.
-	for _, n := range []*node{two, three} {
-		n.signal(syscall.SIGTERM)
-		n.ends(0)
-	}
+	leave(two)
+	leave(three)
 	h.must("keys", "rotate", "--agent", "node1")
 	third = key("node1")
 	h.secured("node2", "--join", one.addr)

@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -123,6 +124,19 @@ func (p *process) ends(code int) {
 func (p *process) signal(s syscall.Signal) { p.t.Helper(); p.Signal(s) }
 func (p *process) kill()                   { p.Kill() }
 func (p *process) wait() int               { p.t.Helper(); p.code = p.Wait(); return p.code }
+
+// suspend returns when the process stands still. Its threads run on until one of them takes the signal.
+func (p *process) suspend() {
+	p.t.Helper()
+	p.Signal(syscall.SIGSTOP)
+	p.Until("it stands still", func() bool {
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.cmd.Process.Pid)) // only Linux has them
+		return !slices.ContainsFunc(threads, func(file string) bool {
+			stat, err := os.ReadFile(file)
+			return err == nil && !strings.Contains(string(stat), ") T ")
+		})
+	})
+}
 
 // insist repeats a signal until the process ends, since signals in quick succession count as one.
 func (p *process) insist(s syscall.Signal) {

@@ -157,7 +157,9 @@ func (d *day) awaitWorkers() {
 
 func (d *day) misspell() {
 	d.send("oders.new").ends(7)
-	d.send("oders.new", "--outbox").ends(7)
+	d.cron.empties("shop") // checked may remove what waits there
+	args := []string{"send", "--agent", "shop", "--topic", "oders.new", "--outbox", "plant", "typo"}
+	d.cron.check(d.cron.checked("shop", args...), 7, []string{"NOT DELIVERED"}, args...)
 }
 
 func (d *day) compare() {

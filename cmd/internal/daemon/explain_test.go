@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley/broadcast"
@@ -20,7 +21,9 @@ import (
 
 // Each way to fail gets its code, the outcome that the overlay reported, and a
 // sentence with what was tried, on whom, and what to do.
-func TestFaults(t *testing.T) {
+func TestFaults(t *testing.T) { synctest.Test(t, testFaults) } // some texts have an age in seconds
+
+func testFaults(t *testing.T) {
 	wrap := func(o unicast.Outcome, err error) error {
 		return &unicast.Error{Op: "send", Node: "n2", URL: "tcp://10.0.0.2:4000", Outcome: o, Err: err}
 	}
