@@ -156,6 +156,13 @@ import "encoding/binary"
 // readers that know nothing of it accept one: to them the node has a tag more
 // and the services that are in the metadata.
 //
+// Beside the revision, the tag "parley/filter" may hold a Bloom filter of the names in
+// that rest: "1." and the filter's N bytes in base64url without padding, N at least 1.
+// A name sets four bits. Their numbers are the first four 32-bit words of the name's
+// SHA-256, each modulo 8N. Bit i has the value 2^(i mod 8) in byte i/8. Without a filter
+// the rest may have any name. A value of another form is an ordinary tag, and so is
+// every value to a node of the first release.
+//
 // # Record
 //
 // In a cluster with certificates, nodes gossip their metadata in a signed record of

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -135,6 +136,8 @@ var goldenMetadata = map[string]Metadata{
 			"tls": "tls+tcp://[2001:db8::1]:443", "tcp": "tcp://10.0.0.5:41234"}},
 	"metadata-revision": {Name: "node1", Instance: 7, Epoch: 1_760_000_000_000, Tags: map[string]string{"zone": "a"},
 		Services: map[string]string{"unicast-rep": ":41234"}, Revision: 0x1f40},
+	"metadata-filter": {Name: "node1", Instance: 7, Revision: 2,
+		Filter: newServiceFilter(slices.Values([]Service{{Name: "prices/pub"}, {Name: "group/workers"}}), 6)},
 	"metadata-revision-only": {Name: "a", Instance: 1, Revision: math.MaxUint64},
 }
 

@@ -20,6 +20,7 @@ type Metadata struct {
 	Tags     map[string]string // see ValidTag; nil when empty, after ParseMetadata
 	Services map[string]string // service name -> ":PORT" (host is the member's own) or a URL; nil when empty, after ParseMetadata
 	Revision uint64            // of the further services, which a ServiceQuery fetches; 0: there are none
+	Filter   ServiceFilter     // of their names; left out without a Revision, or if Tags has its key
 }
 
 // revisionTag carries Revision; format.go has the layout.
@@ -62,6 +63,12 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 	}
 	if m.Revision != 0 {
 		tags[revisionTag] = fmt.Sprintf("%016x", m.Revision)
+		if _, taken := tags[filterTag]; m.Filter != "" && !taken {
+			tags[filterTag] = m.Filter.tagValue()
+		}
+	}
+	if size := len(tags[filterTag]); size > MaxTagValue {
+		return dst, &LimitError{What: "service filter", Size: size, Limit: MaxTagValue}
 	}
 	services := make(map[string]any, len(m.Services))
 	for name, endpoint := range m.Services {
@@ -116,7 +123,7 @@ func ParseMetadata(b []byte) (Metadata, error) {
 	return parsed(&r, m)
 }
 
-// takeRevision moves the revision from the tags to its field.
+// takeRevision moves the revision and the filter from the tags to their fields.
 func (m *Metadata) takeRevision() error {
 	digits, found := m.Tags[revisionTag]
 	if !found {
@@ -127,6 +134,7 @@ func (m *Metadata) takeRevision() error {
 		return fmt.Errorf("%w: %s", errRevision, quote(digits))
 	}
 	m.Revision = revision
+	m.takeFilter()
 	if delete(m.Tags, revisionTag); len(m.Tags) == 0 {
 		m.Tags = nil
 	}

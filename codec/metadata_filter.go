@@ -1,0 +1,78 @@
+package codec
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/binary"
+	"iter"
+	"strings"
+)
+
+// ServiceFilter is a Bloom filter of service names; format.go has the layout. The empty filter may have any name.
+type ServiceFilter string
+
+const (
+	filterTag     = "parley/filter"
+	filterVersion = "1."
+
+	filterHashes = 4
+	maxFilter    = 32 // bytes that SetFilter takes; at a byte a name, one in 40 other names passes
+	namesPerByte = 4  // beyond that, more than half of all other names would pass
+)
+
+// SetFilter sets Filter for the count services that all yields. It takes about a byte a name and at most 32, or less
+// so that the encoding of m stays within room bytes. The filter is empty if that is too little for so many names.
+func (m *Metadata) SetFilter(all iter.Seq[Service], count, room int) {
+	const overhead = 1 + len(filterTag) + 2 + len(filterVersion) + 2 // the last for a map of 16 tags
+	m.Filter = ""
+	without, err := m.Append(nil)
+	size := min(count+4, maxFilter, base64.RawURLEncoding.DecodedLen(room-len(without)-overhead))
+	if err == nil && count > 0 && count <= namesPerByte*size {
+		m.Filter = newServiceFilter(all, size)
+	}
+}
+
+func newServiceFilter(all iter.Seq[Service], size int) ServiceFilter {
+	bits := make([]byte, size)
+	for s := range all {
+		for _, bit := range filterBits(s.Name, size) {
+			bits[bit/8] |= 1 << (bit % 8)
+		}
+	}
+	return ServiceFilter(bits)
+}
+
+// MayHave reports false only if service is not among the filter's names.
+func (f ServiceFilter) MayHave(service string) bool {
+	if f == "" {
+		return true
+	}
+	for _, bit := range filterBits(service, len(f)) {
+		if f[bit/8]&(1<<(bit%8)) == 0 {
+			return false
+		}
+	}
+	return true
+}
+
+func filterBits(service string, size int) (bits [filterHashes]uint32) {
+	sum := sha256.Sum256([]byte(service))
+	for i := range bits {
+		bits[i] = binary.BigEndian.Uint32(sum[4*i:]) % uint32(8*size)
+	}
+	return bits
+}
+
+func (f ServiceFilter) tagValue() string {
+	return filterVersion + base64.RawURLEncoding.EncodeToString([]byte(f))
+}
+
+// takeFilter moves the filter from the tags to its field. Any other value of that tag is an operator's, and stays.
+func (m *Metadata) takeFilter() {
+	value := m.Tags[filterTag]
+	bits, _ := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(value, filterVersion))
+	if f := ServiceFilter(bits); f != "" && f.tagValue() == value {
+		m.Filter = f
+		delete(m.Tags, filterTag)
+	}
+}
