@@ -98,13 +98,12 @@ type Node struct {
 	checkSlots    chan struct{}
 
 	// Frames.
-	gossip        *gossip
-	consumer      atomic.Pointer[consumer]
-	merged        atomic.Bool // a peer's state was merged
-	fetcher       *servicesync.Fetcher
-	answerStreams servicesync.Streams
-	requestsSent  atomic.Uint64
-	limiter       pace.Limiter // all rate limits; a key begins with its purpose
+	gossip       *gossip
+	consumer     atomic.Pointer[consumer]
+	merged       atomic.Bool // a peer's state was merged
+	fetcher      *servicesync.Fetcher
+	requestsSent atomic.Uint64
+	limiter      pace.Limiter // all rate limits; a key begins with its purpose
 
 	// Reports.
 	statsMu     sync.Mutex
@@ -177,7 +176,6 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
 	n.goodbye, n.cutGoodbye = context.WithCancel(context.Background())
 	n.fetcher = &servicesync.Fetcher{Send: n.sendQuery, Store: n.storeAnswer, Spawn: n.spawn, Timeout: s.profile.answer}
-	n.answerStreams.Spawn = n.spawn
 	n.config = n.memberlistConfig()
 	n.untuned = *n.config
 	_ = n.seeds.Add(s.seeds) // check has bounded them

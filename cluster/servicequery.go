@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"net"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -58,9 +59,24 @@ func (n *Node) handleQuery(guest, payload []byte) {
 	case !n.acceptRequest(request, from):
 		n.count(&n.stats.Services.Busy)
 	case !q.Stream && n.sendAnswer(from, q, false):
-	case !n.limiter.Allow("stream "+key, streamAnswerRate) || !n.answerStreams.Add(from, func() { n.sendAnswer(from, q, true) }):
+	case !n.limiter.Allow("stream "+key, streamAnswerRate) || !n.startStreamAnswer(from, q):
 		n.count(&n.stats.Services.Busy)
 	}
+}
+
+// startStreamAnswer reports false if there is no memory for the answer. Hosts share it, so a slow reader delays only
+// itself, under however many names it queries.
+func (n *Node) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) bool {
+	const connection = 64 << 10 // bytes
+	ctx, release := context.WithCancel(n.ctx)
+	if !n.transport.Answers.Acquire(ctx, net.TCPAddrFromAddrPort(to.Addr), connection+n.record(n.key).Fetched.Bytes) {
+		release()
+		return false
+	}
+	return n.spawn(func() {
+		defer release()
+		n.sendAnswer(to, q, true)
+	})
 }
 
 // sendAnswer answers q. It reports false, and sends nothing, if the answer needs a stream and may not use one.

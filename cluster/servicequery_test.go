@@ -679,7 +679,7 @@ func TestSlowReaders(t *testing.T) {
 			c.hooks.network = &cutNetwork{cut: func(to netip.AddrPort) bool { return to.Addr() == slow }}
 		})
 		advertiseMany(t, a, 1000)
-		const names = 32
+		const names = 250
 		for i := range names {
 			q := codec.ServiceQuery{Token: 1, Owner: a.Instance(), From: fmt.Sprint("slow", i), FromInstance: 7, Stream: true}
 			peer := aliveOf(t, &codec.Metadata{Name: q.From, Instance: 7, Epoch: 1})
@@ -691,12 +691,16 @@ func TestSlowReaders(t *testing.T) {
 			}
 			a.handleFrame(frame)
 		}
+		if a.Stats().Services.Busy == 0 {
+			t.Fatal("the slow host has not used up its share")
+		}
 		b := start(t, "node2")
 		join(t, b, a)
 		agree(t, a, b)
 		if a.Stats().Services.Unsent > 1 {
 			t.Error("node2 had its answer after all others")
 		}
+		testwait.For(t, "the memory is released", func() bool { return a.transport.Answers.Used() == 0 })
 	})
 }
 

@@ -55,6 +55,7 @@ type Transport struct {
 	Handshakes Slots // inbound, not yet authenticated
 	Streams    Slots // inbound, authenticated
 	Memory     Slots // bytes that large streams have announced
+	Answers    Slots // bytes of the outbound streams that peers have asked for
 
 	tcp     net.Listener
 	udp     underlay.PacketConn
@@ -93,6 +94,7 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 		Handshakes: Slots{shares: places.New(MaxHandshakes)},
 		Streams:    Slots{shares: places.New(MaxStreams)},
 		Memory:     Slots{shares: places.New(maxMemory)},
+		Answers:    Slots{shares: places.New(maxMemory / 2)},
 		packets:    make(chan *memberlist.Packet),
 		streams:    make(chan net.Conn),
 	}

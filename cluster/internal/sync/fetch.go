@@ -1,7 +1,7 @@
 // Package sync copies the services that do not fit a node's metadata from their owner to its peers.
 //
 // The metadata carries only their revision. A peer that sees a new one sends a service query ([Fetcher]). The owner
-// answers with the changes or with the whole set ([Own]), in a packet or over a stream ([Streams]).
+// answers with the changes or with the whole set ([Own]), in a packet or over a stream.
 package sync
 
 import (

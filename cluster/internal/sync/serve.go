@@ -1,9 +1,7 @@
 package sync
 
 import (
-	"net/netip"
 	"slices"
-	"sync"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
@@ -42,64 +40,4 @@ func (o Own) Answer(q codec.ServiceQuery) ([]byte, error) {
 	}
 	a.Base, a.Services = 0, slices.Collect(o.All)
 	return a.Append(nil)
-}
-
-// Limits of Streams.
-const (
-	maxStreams        = 8
-	maxWaiting        = 1024
-	maxWaitingPerName = 8
-)
-
-// Streams schedules the answers that need a stream. A host gets one stream at a time, so a slow reader delays only
-// itself, under however many names it queries.
-type Streams struct {
-	Spawn func(func()) bool
-
-	mu      sync.Mutex
-	waiting []reply
-	writing []netip.Addr
-}
-
-type reply struct {
-	to    *roster.Record
-	write func()
-}
-
-// Add queues write, and reports false if the queue is full. It replaces a waiting answer to the same instance.
-func (s *Streams) Add(to *roster.Record, write func()) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	sameName := 0
-	for i, r := range s.waiting {
-		if r.to.Key == to.Key {
-			s.waiting[i] = reply{to, write}
-			return true
-		} else if r.to.Name == to.Name {
-			sameName++
-		}
-	}
-	if len(s.waiting) >= maxWaiting || sameName >= maxWaitingPerName {
-		return false
-	}
-	s.waiting = append(s.waiting, reply{to, write})
-	s.startNext()
-	return true
-}
-
-// startNext starts the first answer that may be written now. s.mu is held.
-func (s *Streams) startNext() {
-	i := slices.IndexFunc(s.waiting, func(r reply) bool { return !slices.Contains(s.writing, r.to.Addr.Addr()) })
-	if i < 0 || len(s.writing) >= maxStreams {
-		return
-	}
-	write, host := s.waiting[i].write, s.waiting[i].to.Addr.Addr()
-	s.waiting, s.writing = slices.Delete(s.waiting, i, i+1), append(s.writing, host)
-	s.Spawn(func() {
-		write()
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.writing = slices.DeleteFunc(s.writing, func(a netip.Addr) bool { return a == host })
-		s.startNext()
-	})
 }

@@ -2,8 +2,6 @@ package sync
 
 import (
 	"fmt"
-	"net/netip"
-	"slices"
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -21,38 +19,6 @@ func TestChangeLog(t *testing.T) {
 		if a, err := codec.ParseServiceAnswer(b); err != nil || len(a.Services) != want || (a.Base == 0) != (back > MaxChanges) {
 			t.Errorf("%d revisions behind: %d services upon revision %d, %v", back, len(a.Services), a.Base, err)
 		}
-	}
-}
-
-func TestStreams(t *testing.T) {
-	var started []func()
-	var written []int
-	s := Streams{Spawn: func(f func()) bool { started = append(started, f); return true }}
-	add := func(name string, i int) bool { // four instances a host
-		to := &roster.Record{Key: fmt.Sprint(i), Addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, byte(i / 4)}), 1)}
-		to.Name = name
-		return s.Add(to, func() { written = append(written, i) })
-	}
-	const most = maxStreams + maxWaiting
-	for i := range most + 1 {
-		if add(fmt.Sprint(i), i) != (i < most) {
-			t.Fatalf("answer %d", i)
-		}
-	}
-	if !add("5", 5) || len(started) != maxStreams {
-		t.Fatalf("%d streams, or a repeated query was rejected", len(started))
-	}
-	for i := 0; i < len(started); i++ {
-		started[i]()
-	}
-	if len(written) != most || !slices.Equal(written[:10], []int{0, 4, 8, 12, 16, 20, 24, 28, 1, 5}) {
-		t.Errorf("%d written, first %v", len(written), written[:10])
-	}
-	for i := range 100 {
-		add("one", i)
-	}
-	if len(s.waiting) != maxWaitingPerName {
-		t.Errorf("%d answers wait for one name", len(s.waiting))
 	}
 }
 
