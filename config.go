@@ -61,8 +61,8 @@ type Config struct {
 	// Logger is the logger of all parts that have none. Default slog.Default().
 	Logger *slog.Logger
 
-	// Cluster has the other settings of membership, such as tags and the
-	// advertised address. Name, Bind and DataDir above take precedence, and
+	// Cluster has the other settings of membership, such as tags, the
+	// advertised address and FetchOnDemand. Name, Bind and DataDir above take precedence, and
 	// RetryJoin counts as more Seeds.
 	Cluster cluster.Config
 

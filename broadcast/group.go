@@ -4,15 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // groupRoster is a Gossip that knows groups; *cluster.Node is one.
 type groupRoster interface {
+	roster
 	GroupMembers(group string) ([]string, error)
-	ExpectedIn(group string, leftWithin time.Duration) map[string]error
 }
 
 // To is [Broadcaster.Reliable] for all members of a group, such as "@web" or "@role=web".
@@ -22,12 +22,20 @@ type groupRoster interface {
 // Further errors, after which nothing was sent: *codec.NameError, and cluster.ErrEmptyGroup
 // if no member is alive.
 func (b *Broadcaster) To(ctx context.Context, group, topic string, body []byte) (Receipt, error) {
-	live, unreached, err := b.Members(group)
+	to, err := b.audienceOf(ctx, group)
 	if err != nil {
 		b.count(&b.stats.ReliableRefused, 1)
 		return Receipt{}, fmt.Errorf("broadcast: to %q: %w", group, err)
 	}
-	return b.reliable(ctx, audience{group, live, unreached}, topic, body)
+	return b.reliable(ctx, to, topic, body)
+}
+
+// audienceOf is Members after the cluster has fetched the services that it depends on.
+func (b *Broadcaster) audienceOf(ctx context.Context, group string) (audience, error) {
+	return await.Fetched(ctx, b.gossip, group, func() (audience, error) {
+		live, unreached, err := b.Members(group)
+		return audience{group, live, unreached}, err
+	})
 }
 
 // Members returns the recipients that [Broadcaster.To] would have now, each with whether it has a
@@ -40,7 +48,7 @@ func (b *Broadcaster) Members(group string) (live map[string]bool, unreached map
 	if err := codec.ValidGroup(group); err != nil {
 		return nil, nil, err
 	}
-	expected := r.ExpectedIn(group, RestartWindow)
+	expected := r.Expected(group, RestartWindow)
 	mailboxes := b.gossip.Recipients(mailboxService)
 	names, err := r.GroupMembers(group)
 	if err != nil {

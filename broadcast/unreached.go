@@ -24,14 +24,14 @@ type requester interface {
 
 // roster is a Gossip that also knows the members that are down; *cluster.Node is one.
 type roster interface {
-	Expected(leftWithin time.Duration) map[string]error
+	Expected(group string, leftWithin time.Duration) map[string]error
 	IsObserver() bool
 }
 
 // members returns the recipients, and the expected members that are not among them.
 func (b *Broadcaster) members() (live map[string]bool, unreached map[string]error) {
 	if r, ok := b.gossip.(roster); ok {
-		unreached = r.Expected(RestartWindow)
+		unreached = r.Expected("", RestartWindow)
 	}
 	live = b.gossip.Recipients(mailboxService)
 	return live, notAmong(live, unreached)
@@ -53,13 +53,14 @@ func notAmong(live map[string]bool, unreached map[string]error) map[string]error
 }
 
 // answerDown answers a request on downTopic. Its body is a group, or empty for the whole cluster.
-func (b *Broadcaster) answerDown(_ context.Context, _ string, group []byte) ([]byte, error) {
+func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([]byte, error) {
 	_, unreached := b.members()
 	if len(group) > 0 {
-		var err error
-		if _, unreached, err = b.Members(string(group)); err != nil {
+		to, err := b.audienceOf(ctx, string(group))
+		if err != nil {
 			return nil, err
 		}
+		unreached = to.unreached
 	}
 	names := slices.Sorted(maps.Keys(unreached))
 	return []byte(strings.Join(names[:min(len(names), maxDown)], "\n")), nil

@@ -85,6 +85,14 @@ type Config struct {
 	// are counted and ignored. Default none, so a member cannot direct this node's messages at an unrelated host.
 	Endpoints []netip.Prefix
 
+	// FetchOnDemand makes the node fetch a member's further services (see Node.Advertise) only when a call needs
+	// them. By default it fetches those of all members, so N nodes that start with such services send N² queries.
+	//
+	// Providers, WaitForNode and the calls of Parley's other packages that take a context wait for the fetch. Lookup
+	// and GroupMembers start it and return ErrNotFetched. Members, Groups and Events show the last copy and fetch
+	// nothing; see Node.FetchServices.
+	FetchOnDemand bool
+
 	// DataDir stores the epoch, so that it grows even if the clock goes backwards. Start creates the directory.
 	// Default none: the epoch is the start time in milliseconds.
 	DataDir string

@@ -70,6 +70,6 @@
 //
 // These names are exported for Parley's other packages; applications rarely need them: [Node.AttachGossip],
 // [Node.Gossip], [Node.MaxGossip], [Node.SendReliable], [Node.Recipients], [Node.Expected], [Node.AllowsMember],
-// [Node.ExpectedIn], [Node.GroupsChanged], [Node.ForeignPackets], [Node.BindHost], [MaxReliable] and [MaxGossipState].
+// [Node.GroupsChanged], [Node.ForeignPackets], [Node.BindHost], [MaxReliable] and [MaxGossipState].
 // No other package imports hashicorp/memberlist. To read the source, begin with memberlist.go, self.go and liveness.go.
 package cluster

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Errors to compare with errors.Is. Methods wrap them with the operation and the node concerned.
@@ -18,6 +19,8 @@ var (
 	ErrLeft = errors.New("node has left the cluster")
 	// ErrNoService means that the member is alive and does not offer the service.
 	ErrNoService = errors.New("no such service")
+	// ErrNotFetched means that the answer depends on services that are being fetched; see Config.FetchOnDemand.
+	ErrNotFetched = await.ErrNotFetched
 
 	// ErrFailed means that the member stopped answering. For packages that do not import this one, it has a method
 	// NodeFailed() bool that returns true.
@@ -147,7 +150,7 @@ func (e *JoinError) Unwrap() []error {
 }
 
 // LookupError reports why a node or its service is unavailable. It wraps [ErrUnknownNode], [ErrLeft],
-// [ErrFailed], [ErrUnproven], [ErrNoService] or, for a group, [ErrEmptyGroup].
+// [ErrFailed], [ErrUnproven], [ErrNoService], [ErrNotFetched] or, for a group, [ErrEmptyGroup].
 type LookupError struct {
 	Node      string
 	Service   string    // empty when the node itself is at fault
@@ -156,7 +159,7 @@ type LookupError struct {
 	Refusal   Refusal   // ErrFailed: peers reject this node's certificate, which is the likely cause
 	Similar   []string  // ErrUnknownNode, ErrEmptyGroup: live nodes and groups with a similar name, the nearest first
 	Elsewhere string    // ErrNoService: where the node offers it, if Config.Endpoints does not allow that
-	Offers    []string  // ErrNoService: what the node offers instead, sorted, at most 16 of it
+	Offers    []string  // ErrNoService: what the node is known to offer instead, sorted, at most 16 of it
 	More      int       // ErrNoService: how much more it offers
 	Err       error
 }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"log/slog"
+	"os"
 	"testing"
 	"time"
 )
@@ -11,9 +12,12 @@ import (
 type fetchCost struct{ queries, answered, bytes int }
 
 // measureFetching starts size nodes that offer some services each. It returns the cost of the start, of one changed
-// service, and of as much idle time.
-func measureFetching(t *testing.T, size, services int) (started, changed, idle fetchCost) {
+// service, and of as much idle time. Each node follows a service in the metadata, as a mailbox does, and one that only
+// the next node offers.
+func measureFetching(t *testing.T, size, services int, options ...option) (started, changed, idle fetchCost) {
 	var nodes []*Node
+	var followers []*follower
+	serviceOf := func(node, i int) string { return fmt.Sprintf("n%04d-%03d/pub", node, i) }
 	var before fetchCost
 	after := func(d time.Duration) fetchCost {
 		time.Sleep(d)
@@ -26,34 +30,51 @@ func measureFetching(t *testing.T, size, services int) (started, changed, idle f
 		return fetchCost{now.queries - was.queries, now.answered - was.answered, now.bytes - was.bytes}
 	}
 	for i := range size {
-		n := start(t, fmt.Sprint("node", i), onLAN, func(c *Config) { c.Logger = slog.New(slog.DiscardHandler) })
-		advertiseMany(t, n, services)
+		n := start(t, fmt.Sprint("node", i), append(options, onLAN, func(c *Config) { c.Logger = slog.New(slog.DiscardHandler) })...)
+		advertise(t, n, "unicast-rep", ":4000")
+		for s := range services {
+			advertise(t, n, serviceOf(i, s), ":4001")
+		}
+		follow(t, n, "unicast-rep")
+		followers = append(followers, follow(t, n, serviceOf((i+1)%size, services-1)))
 		if nodes = append(nodes, n); i > 0 {
 			join(t, n, nodes[0])
 		}
 	}
 	converge(t, nodes...)
 	started = after(time.Minute)
-	advertise(t, nodes[1], fmt.Sprintf("name-%04d/pub", services-1), ":1")
-	agree(t, nodes[1], nodes...)
+	for i, f := range followers {
+		f.expect(t, 0, fmt.Sprintf("node%d:4001", (i+1)%size))
+	}
+	advertise(t, nodes[1], serviceOf(1, services-1), ":1")
+	followers[0].expect(t, 2*time.Second, "node1:1")
 	return started, after(5 * time.Second), after(5 * time.Second)
 }
 
-// Every member fetches the services that do not fit the metadata, because a lookup reads memory. This test bounds
-// that cost; -v prints it.
+// By default every member fetches the services that do not fit the metadata. On demand only their followers do, and
+// the nodes that a filter misleads. This test bounds both costs; -v prints them. The long form has 200 nodes.
 func TestCostOfFetching(t *testing.T) {
-	const size, fitting = 40, 5
-	for _, services := range []int{fitting, fitting + 20} {
-		t.Run(fmt.Sprint(services, " services"), func(t *testing.T) {
+	const fitting = 5
+	size := 40
+	if os.Getenv("PARLEY_TEST_LONG") != "" {
+		size = 200
+	}
+	for _, c := range []struct {
+		name     string
+		services int
+		options  []option
+		most     int // queries for each set; one that precedes the gossip about its sender is repeated
+	}{
+		{"in the metadata", fitting, nil, 0},
+		{"by all", fitting + 20, nil, 2 * (size - 1)},
+		{"on demand", fitting + 20, []option{onDemand}, 2 * (2 + size/20)},
+	} {
+		t.Run(c.name, func(t *testing.T) {
 			simulated(t, func(t *testing.T) {
-				started, changed, idle := measureFetching(t, size, services)
+				started, changed, idle := measureFetching(t, size, c.services, c.options...)
 				t.Logf("start %+v, one change %+v, idle %+v", started, changed, idle)
-				most := 2 * (size - 1) // a query that precedes the gossip about its sender is repeated
-				if services == fitting {
-					most = 0
-				}
-				if started.queries > size*most || changed.queries > most || changed.answered > 64*most || idle.queries > 0 {
-					t.Errorf("over %d queries for each set", most)
+				if started.queries > size*c.most || changed.queries > c.most || changed.answered > 64*c.most || idle.queries > 0 {
+					t.Errorf("over %d queries for each set", c.most)
 				}
 			})
 		})

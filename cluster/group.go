@@ -91,23 +91,34 @@ func (n *Node) mayEnter(r *roster.Record, group string) bool {
 
 // claimsGroup reports whether r says that it is a member of group.
 func claimsGroup(r *roster.Record, group string) bool {
-	name := strings.TrimPrefix(group, "@")
-	if key, value, isTag := strings.Cut(name, "="); isTag {
+	if key, value, isTag := strings.Cut(strings.TrimPrefix(group, "@"), "="); isTag {
 		has, ok := r.Tags[key]
 		return ok && has == value
 	}
-	return r.Offer(GroupService+name) != ""
+	return r.Offer(groupService(group)) != ""
+}
+
+// groupService returns the service of a group's members, or "" for the group of a tag.
+func groupService(group string) string {
+	if strings.Contains(group, "=") {
+		return ""
+	}
+	return GroupService + strings.TrimPrefix(group, "@")
 }
 
 // GroupMembers returns the sorted names of the live members of "@workers" or "@role=web", which may include this
 // node. It omits nodes that this node's policy does not accept as members.
 //
-// Errors: a [*LookupError] that wraps [ErrEmptyGroup] and names similar groups, [*codec.NameError], [ErrClosed].
+// Errors:
+//   - A [*LookupError] that wraps [ErrEmptyGroup] and names similar groups.
+//   - [ErrNotFetched], beside the members known so far. If there are any, it ends when [Node.FetchServices] gives up.
+//   - [*codec.NameError], [ErrClosed].
 func (n *Node) GroupMembers(group string) ([]string, error) {
 	group = "@" + strings.TrimPrefix(group, "@")
 	if err := codec.ValidGroup(group); err != nil {
 		return nil, err
 	}
+	missing, due := n.demandAll(group, "")
 	claiming := slices.DeleteFunc(n.live(), func(r *roster.Record) bool { return !claimsGroup(r, group) })
 	var names []string
 	for _, r := range claiming {
@@ -115,15 +126,17 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 			names = append(names, r.Name)
 		}
 	}
+	slices.Sort(names)
 	switch {
 	case n.ended.Load():
 		return nil, n.closedError("lookup " + group)
+	case missing != nil && (len(names) == 0 || time.Now().Before(due)):
+		return names, missing
 	case len(claiming) == 0:
 		return nil, &LookupError{Node: group, Similar: n.similarTargets(group), Err: ErrEmptyGroup}
 	case len(names) == 0:
 		return nil, &LookupError{Node: group, Err: fmt.Errorf("%w: this node's policy does not let %s enter it", ErrEmptyGroup, claiming[0].Name)}
 	}
-	slices.Sort(names)
 	return names, nil
 }
 
@@ -161,19 +174,6 @@ func (n *Node) Groups() map[string][]string {
 		}
 	}
 	return groups
-}
-
-// ExpectedIn is [Node.Expected] for the nodes that are in group, or were when they left or failed.
-//
-// It is exported for package broadcast.
-func (n *Node) ExpectedIn(group string, leftWithin time.Duration) map[string]error {
-	all, expected := n.Expected(leftWithin), make(map[string]error)
-	for _, r := range n.records() {
-		if err, ok := all[r.Name]; ok && claimsGroup(r, group) && n.mayEnter(r, group) {
-			expected[r.Name] = err
-		}
-	}
-	return expected
 }
 
 // GroupsChanged returns a channel that is closed at the next change of any member or of the policy, and when the

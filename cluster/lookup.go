@@ -10,27 +10,24 @@ import (
 )
 
 // Lookup returns where node, which may be this one, offers service. It reads memory, so the answer is as old as
-// the latest gossip.
+// the latest gossip. See [Config.FetchOnDemand] for [ErrNotFetched].
 //
 // Errors: [*LookupError], [ErrClosed].
 func (n *Node) Lookup(node, service string) (Endpoint, error) {
-	r, err := n.liveMember(node)
+	r, err := n.liveMember(node, service)
 	if err != nil {
 		return Endpoint{}, err
 	}
-	if endpoint, ok := r.Endpoint(service); ok {
-		return endpoint, nil
-	}
-	return Endpoint{}, noServiceError(r, service)
+	return r.Endpoint(service), nil
 }
 
-// liveMember returns the record of a live member, or the error of Lookup.
-func (n *Node) liveMember(name string) (r *roster.Record, err error) {
+// liveMember returns the record of a live member that offers the services, or the error of Lookup.
+func (n *Node) liveMember(name string, services ...string) (r *roster.Record, err error) {
 	n.mu.RLock()
 	if r = n.find(name); n.ended.Load() {
 		err = n.closedError("lookup " + name)
-	} else if !r.Alive() {
-		err = n.lookupError(name)
+	} else {
+		err = n.lookupError(name, services...)
 	}
 	n.mu.RUnlock()
 	return r, n.withSuggestions(err)
@@ -81,7 +78,9 @@ func (n *Node) lookupError(node string, services ...string) error {
 		return e
 	}
 	for _, service := range services {
-		if r.Offer(service) == "" {
+		if !n.demand(r, service).IsZero() && !n.follows(r, service) {
+			return notFetchedError(r)
+		} else if r.Offer(service) == "" {
 			return noServiceError(r, service)
 		}
 	}

@@ -39,6 +39,7 @@ type Member struct {
 	Status   Status
 	Tags     map[string]string   // never nil
 	Services map[string]Endpoint // never nil; the last known, see Advertise
+	Stale    bool                // the node has changed its services since they were fetched
 	Instance uint64              // random; identifies one run of the node
 	Epoch    uint64              // higher for each new instance
 	Observer bool
@@ -54,13 +55,14 @@ func newMember(r *roster.Record) Member {
 		Status:   Status(r.Status),
 		Tags:     maps.Collect(maps.All(r.Tags)),
 		Services: make(map[string]Endpoint, len(r.Services)+r.Fetched.Len()),
+		Stale:    r.Behind(),
 		Instance: r.Instance,
 		Epoch:    r.Epoch,
 		Observer: r.Observer,
 		Since:    r.Since,
 	}
 	for service := range r.ServiceNames {
-		m.Services[service], _ = r.Endpoint(service)
+		m.Services[service] = r.Endpoint(service)
 	}
 	return m
 }
@@ -119,29 +121,33 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 }
 
 // Recipients returns every live member but this node and observers, and
-// whether it offers service.
+// whether it offers service, or may do so in services that are not fetched yet.
 func (n *Node) Recipients(service string) map[string]bool {
 	out := make(map[string]bool)
-	for _, r := range n.live() {
-		if r.Name != n.name || n.settings.Observer {
-			out[r.Name] = r.Offer(service) != ""
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for r := range n.table.Listed() {
+		if r.Alive() && (r.Name != n.name || n.settings.Observer) {
+			out[r.Name] = service != "" && (!n.demand(r, service).IsZero() || r.Offer(service) != "")
 		}
 	}
 	return out
 }
 
-// Expected returns the other members that a message to the whole cluster should reach:
-// the live ones, the failed ones, and those that left within the given time and may be
-// restarting. The value is nil for a live member, else the error of [Node.Lookup].
+// Expected returns the other members that a message to group, or without one to the whole cluster, should reach: the
+// live ones, the failed ones, and those that left within the given time and may be restarting. The value is nil for a
+// live member, else the error of [Node.Lookup]. A departed node counts if its unfetched services may include the group.
 //
 // It is exported for package broadcast.
-func (n *Node) Expected(leftWithin time.Duration) map[string]error {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	expected := make(map[string]error)
-	for r := range n.table.Listed() {
-		if r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
+func (n *Node) Expected(group string, leftWithin time.Duration) map[string]error {
+	expected, service := make(map[string]error), groupService(group)
+	for _, r := range n.collect(n.table.Listed) {
+		unsure := !r.Alive() && service != "" && n.unfetched(r, service)
+		inGroup := group == "" || (unsure || claimsGroup(r, group)) && n.mayEnter(r, group)
+		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
+			n.mu.RLock()
 			expected[r.Name] = n.lookupError(r.Name)
+			n.mu.RUnlock()
 		}
 	}
 	return expected

@@ -219,10 +219,10 @@ func (n *Node) store(r *roster.Record) {
 	default:
 		n.emit(EventFailed, after)
 	}
-	n.fetcher.Update(n.ctx, r.Name, after, n.table.Live)
+	n.fetcher.Update(n.ctx, r.Name, after, n.table.Live, !n.settings.FetchOnDemand)
 	n.changed.Ring()
 	for w := range n.watchers {
-		if w.update(r.Name, after) {
+		if n.updateWatcher(w, r.Name, after) {
 			w.Ring()
 		}
 	}

@@ -78,6 +78,9 @@ func (n *Node) setSelf(own servicesync.Own, change func(*codec.Metadata)) error 
 	md, signer := n.self, n.certificate()
 	md.Services = maps.Clone(md.Services)
 	change(&md)
+	if n.settings.FetchOnDemand {
+		md.SetFilter(own.All, own.Len(), codec.MaxMetadata-n.signingOverhead())
+	}
 	encoded, err := md.Append(nil)
 	if err != nil || bytes.Equal(encoded, n.encoded) && bytes.Equal(signer, n.signer) {
 		return err
@@ -97,17 +100,25 @@ func (n *Node) setSelf(own servicesync.Own, change func(*codec.Metadata)) error 
 // revisionSize is the size of Metadata.Revision in bytes. sign reserves it, so that a service can always be added.
 const revisionSize = 36
 
+// signingOverhead returns the bytes that sign adds at most.
+func (n *Node) signingOverhead() int {
+	switch addr := n.transport.Advertise.Addr(); {
+	case n.identity == nil:
+		return 0
+	case n.shortSeals.Load():
+		return codec.RecordSize(addr, 0, identity.MaxShortSeal)
+	default:
+		return codec.RecordSize(addr, 0, n.identity.SealSize())
+	}
+}
+
 // sign wraps encoded metadata in a signed record, if the node has a certificate.
 func (n *Node) sign(encoded []byte, hasRevision bool, lastStamp uint64) ([]byte, error) {
 	if n.identity == nil {
 		return encoded, nil
 	}
 	r := codec.Record{Addr: n.transport.Advertise, Stamp: max(lastStamp+1, uint64(time.Now().UnixMilli())), Metadata: encoded}
-	sealSize := n.identity.SealSize()
-	if n.shortSeals.Load() {
-		sealSize = identity.MaxShortSeal
-	}
-	size := codec.RecordSize(r.Addr.Addr(), len(encoded), sealSize)
+	size := len(encoded) + n.signingOverhead()
 	if !hasRevision {
 		size += revisionSize
 	}

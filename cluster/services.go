@@ -18,8 +18,8 @@ import (
 // [Config.Security], ":PORT" means TLS, so a plain service needs a URL.
 //
 // The first few services travel in the node's metadata, and a peer sees them as soon as it sees the node. Peers
-// fetch the others a moment later, and show their previous copy meanwhile. Those are limited to 4,096 services
-// and 256 KiB of names and endpoints.
+// fetch the others a moment later, or with [Config.FetchOnDemand] when they need them. Those are limited to 4,096
+// services and 256 KiB of names and endpoints.
 //
 // Errors, after which the earlier offers stay:
 //   - [*codec.NameError] for an invalid service or endpoint.

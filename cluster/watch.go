@@ -46,7 +46,8 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 }
 
 // Providers yields the live nodes that offer service, this one included, with their endpoints. It yields a copy
-// of the whole set at once and after each change, until ctx ends or the node stops.
+// of the whole set at once and after each change, until ctx ends or the node stops. With [Config.FetchOnDemand]
+// the first set waits as [Node.FetchServices] does.
 //
 // A slow reader skips sets but always gets the latest. Changes of other services do not wake the reader. Large sets
 // are paced: 30 ms apart for 100 nodes, a second for 1,000.
@@ -54,6 +55,7 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 	return func(yield func(map[string]Endpoint) bool) {
 		w := &watcher{service: service}
 		defer n.watch(w)()
+		_ = n.FetchServices(ctx, "", service) // a member that answers late is in a later set
 		for ctx.Err() == nil {
 			n.mu.RLock()
 			set, changed, ended := maps.Clone(w.providers), w.Next(), n.ended.Load()
@@ -78,11 +80,13 @@ type watcher struct {
 	await.Bell
 }
 
-// update takes the current record of name, and reports whether the providers have changed.
-func (w *watcher) update(name string, r *roster.Record) bool {
+// updateWatcher gives w the current record of name, and reports whether the providers have changed. n.mu is held.
+func (n *Node) updateWatcher(w *watcher, name string, r *roster.Record) bool {
 	var offer Endpoint
-	if r.Alive() {
-		offer, _ = r.Endpoint(w.service)
+	if r.Alive() && n.demand(r, w.service).IsZero() {
+		offer = r.Endpoint(w.service)
+	} else if r.Alive() && r.Instance == w.providers[name].Instance {
+		return false // it stays a provider during the fetch
 	}
 	switch offer {
 	case w.providers[name]:
@@ -102,7 +106,7 @@ func (n *Node) watch(w *watcher) (stop func()) {
 	n.watchers[w] = struct{}{}
 	w.providers = make(map[string]Endpoint)
 	for r := range n.table.Listed() {
-		w.update(r.Name, r)
+		n.updateWatcher(w, r.Name, r)
 	}
 	return func() {
 		n.mu.Lock()

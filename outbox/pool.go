@@ -50,7 +50,7 @@ func (g *groups) members(group string) []string {
 	if g == nil {
 		return nil
 	}
-	names, _ := g.GroupMembers(group) // every error means that there are none
+	names, _ := g.GroupMembers(group) // after an error none, or those fetched so far
 	return names
 }
 

@@ -220,7 +220,8 @@ func (c *Cluster) Heal() {
 }
 
 // Converge waits until each running node lists as alive exactly the running nodes
-// of its partition, with their present tags and services.
+// of its partition, with their present tags and services. Nodes that fetch
+// services on demand are made to fetch them.
 func (c *Cluster) Converge() {
 	c.t.Helper()
 	c.waitForViews(func(_, _ *host) bool { return true })
@@ -247,6 +248,7 @@ func (c *Cluster) wrongView(chosen func(a, b *host) bool) string {
 				continue
 			}
 			truth, _ := b.node.Cluster.Member(name)
+			_ = a.node.Cluster.FetchServices(context.Background(), name, "") // a failure leaves the record outdated
 			seen, listed := a.node.Cluster.Member(name)
 			alive := listed && seen.Status == cluster.Alive
 			switch reached := c.reaches(a, b); {

@@ -141,7 +141,7 @@ func TestReliableBroadcastNamesTheDead(t *testing.T) {
 		if err != nil || !errors.Is(receipt.Unreached["node2"], cluster.ErrLeft) || !errors.Is(receipt.Complete(), cluster.ErrFailed) {
 			t.Errorf("receipt %+v, error %v", receipt, err)
 		}
-		if expected := nodes[0].Cluster.Expected(0); len(expected) != 1 || expected["node3"] == nil {
+		if expected := nodes[0].Cluster.Expected("", 0); len(expected) != 1 || expected["node3"] == nil {
 			t.Errorf("a member that left is expected for a limited time only: %v", expected)
 		}
 	})

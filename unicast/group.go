@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // groups is both sides of the protocol that gives a message for a group, a job, to a free member.
@@ -147,7 +148,8 @@ func (k ownerOption) setIn(o *callOptions) { o.group.owner, o.group.owned = stri
 func Owner(key string) CallOption { return ownerOption(key) }
 
 // OwnerOf returns the member of group that key belongs to now; see [Owner]. Use it with Push and Stream,
-// which take no options. The errors are those of a call to an empty or invalid group.
+// which take no options. The errors are those of a call to an empty or invalid group, and
+// cluster.ErrNotFetched, since OwnerOf does not wait.
 func (m *Messenger) OwnerOf(group, key string) (string, error) {
 	members, err := m.groups.list(group, nil)
 	if err != nil {
@@ -184,7 +186,7 @@ func mix(x uint64) uint64 {
 }
 
 // list returns the members of group that have a mailbox, in random order, or why there is none.
-// names, if there are any, replace those of the Directory.
+// names, if there are any, replace those of the Directory. With await.ErrNotFetched there may be more members.
 func (g *groups) list(group string, names []string) (members []*member, err error) {
 	if err := codec.ValidGroup(group); err != nil {
 		return nil, err
@@ -195,6 +197,7 @@ func (g *groups) list(group string, names []string) (members []*member, err erro
 		}
 		names, err = g.dir.GroupMembers(group)
 	}
+	incomplete := err
 	for _, name := range names {
 		var ep codec.Endpoint
 		if ep, err = g.m.dir.Lookup(name, ServiceRep); err == nil {
@@ -205,6 +208,15 @@ func (g *groups) list(group string, names []string) (members []*member, err erro
 		return nil, err
 	}
 	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
+	return members, incomplete
+}
+
+// awaitList is list after the Directory has fetched what it lacks. It prefers an incomplete list to none.
+func (g *groups) awaitList(ctx context.Context, group string) ([]*member, error) {
+	members, err := await.Fetched(ctx, g.dir, group, func() ([]*member, error) { return g.list(group, nil) })
+	if len(members) == 0 {
+		return nil, err
+	}
 	return members, nil
 }
 

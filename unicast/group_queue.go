@@ -41,6 +41,7 @@ type jobQueue struct {
 	members []*member
 	empty   error     // why there are none
 	emptied time.Time // since when
+	partial bool      // the Directory is fetching services that may add members
 
 	jobs       uint64        // counts them
 	turns      uint64        // counts attempts
@@ -128,6 +129,9 @@ func (q *jobQueue) refresh(now time.Time) {
 		q.emptied = now
 	}
 	q.members, q.empty = q.g.list(q.group, q.names)
+	if q.partial = errors.Is(q.empty, await.ErrNotFetched); len(q.members) > 0 {
+		q.empty = nil
+	}
 	changed := false
 	for i, w := range q.members {
 		if known := gone[w.name]; known != nil && known.instance == w.instance {
@@ -244,7 +248,15 @@ func (q *jobQueue) next(c *call, j *job, spec *Job) *Error {
 		j.number = q.jobs
 		q.setNames(spec)
 	}
-	q.refresh(now)
+	if q.refresh(now); first && q.partial {
+		q.mu.Unlock()
+		ctx, stop := c.waiting()
+		_, _ = q.g.awaitList(ctx, q.group) // refresh takes the result
+		stop()
+		q.mu.Lock()
+		now, q.news = time.Now(), nil
+		q.refresh(now)
+	}
 	failure := q.constrain(j, now)
 	if first && q.empty != nil {
 		failure = notDelivered("", q.empty)

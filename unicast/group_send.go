@@ -239,7 +239,7 @@ func (g *groups) connect(ctx context.Context, node string) (*peer.Link, *Error) 
 // ping pings members in random order until one answers, and leaves it in env.To.
 // A second round waits for slow connections and uses relays.
 func (g *groups) ping(c *call, env *codec.Envelope) (failure *Error) {
-	members, err := g.list(env.To, nil)
+	members, err := g.awaitList(c.ctx, env.To)
 	if err != nil {
 		return notDelivered("", err)
 	}
@@ -273,7 +273,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 	defer m.end(c)
 	c.used = true
 	for pause, patient := streamBackoff, false; ; patient = true {
-		members, err := g.list(group, nil)
+		members, err := g.awaitList(c.ctx, group)
 		if err != nil {
 			return nil, notDelivered("", err)
 		}

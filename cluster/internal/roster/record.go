@@ -10,7 +10,6 @@
 package roster
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -77,6 +76,9 @@ func New(addr netip.AddrPort, raw []byte, md codec.Metadata, networks []netip.Pr
 // Alive reports whether r is not nil and has the status Alive.
 func (r *Record) Alive() bool { return r != nil && r.Status == Alive }
 
+// Behind reports whether the instance has changed its services since they were Fetched.
+func (r *Record) Behind() bool { return r.Revision > r.Fetched.Revision }
+
 // Signed reports whether the record has a seal, which is a signature together with its certificate.
 func (r *Record) Signed() bool { return r.Seal != nil }
 
@@ -117,17 +119,20 @@ func (r *Record) Digest() uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// Endpoint returns where r offers service.
-func (r *Record) Endpoint(service string) (codec.Endpoint, bool) {
+// Endpoint returns where r offers service, or zero.
+func (r *Record) Endpoint(service string) codec.Endpoint {
 	if offer := r.Offer(service); offer != "" {
-		return codec.Endpoint{URL: r.url(offer), Instance: r.Instance}, true
+		return codec.Endpoint{URL: r.url(offer), Instance: r.Instance}
 	}
-	return codec.Endpoint{}, false
+	return codec.Endpoint{}
 }
 
 // Advertised returns the URL or ":PORT" of a service at any host, or "".
 func (r *Record) Advertised(service string) string {
-	return cmp.Or(r.Services[service], r.Fetched.Get(service))
+	if r.Services[service] != "" || r.Behind() && !r.Filter.MayHave(service) {
+		return r.Services[service]
+	}
+	return r.Fetched.Get(service)
 }
 
 // Offer is Advertised for the allowed hosts.
@@ -146,7 +151,7 @@ func (r *Record) ServiceNames(yield func(string) bool) {
 		}
 	}
 	for s := range r.Fetched.All {
-		if r.Services[s.Name] == "" && r.Allows(s.Endpoint) && !yield(s.Name) {
+		if r.Services[s.Name] == "" && r.Allows(s.Endpoint) && (!r.Behind() || r.Filter.MayHave(s.Name)) && !yield(s.Name) {
 			return
 		}
 	}

@@ -1,6 +1,6 @@
 // Package sync copies the services that do not fit a node's metadata from their owner to its peers.
 //
-// The metadata carries only their revision. A peer that sees a new one sends a service query ([Fetcher]). The owner
+// The metadata carries only their revision. A peer that wants a new one sends a service query ([Fetcher]). The owner
 // answers with the changes or with the whole set ([Own]), in a packet or over a stream.
 package sync
 
@@ -41,36 +41,41 @@ type Fetcher struct {
 
 type fetch struct {
 	owner  *roster.Record // the latest; guarded by Fetcher.mu
+	due    time.Time      // when a repeated query, too, should have been answered; guarded by Fetcher.mu
 	cancel context.CancelFunc
 }
 
 // Answer is an encoded codec.ServiceAnswer and, with certificates, its seal.
 type Answer struct{ Seal, Body []byte }
 
-func behind(r *roster.Record) bool { return r.Alive() && r.Revision > r.Fetched.Revision }
-
-// Update takes the current record of name, which may be nil. If its services are behind, they are fetched within ctx.
-func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, members int) {
+// Update takes the current record of name, which may be nil. If its services are behind and wanted, they are fetched
+// within ctx, and Update returns when that is due.
+func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, members int, wanted bool) (due time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.fetches == nil {
 		f.fetches, f.slots = make(map[string]*fetch), make(chan struct{}, maxQueries)
 	}
 	delay := rand.N(time.Duration(members)*spread + 1)
+	due = time.Now().Add(delay + 2*f.Timeout)
 	if running := f.fetches[name]; running != nil {
 		if r.Alive() && r.Key == running.owner.Key {
+			if !running.owner.Behind() {
+				running.due = due
+			}
 			running.owner = r
-			return
+			return running.due
 		}
 		running.cancel()
 		delete(f.fetches, name)
 		delay += queryGap
 	}
-	if behind(r) {
+	if wanted && r.Alive() && r.Behind() {
 		ctx, cancel := context.WithCancel(ctx)
-		f.fetches[name] = &fetch{r, cancel}
+		f.fetches[name] = &fetch{r, due, cancel}
 		f.Spawn(func() { f.run(ctx, name, delay) })
 	}
+	return due
 }
 
 // run queries a node until its services are up to date. After a failure it uses streams, less and less often.
@@ -105,7 +110,7 @@ func (f *Fetcher) ownerIfBehind(ctx context.Context, name string) *roster.Record
 		return nil
 	}
 	running := f.fetches[name]
-	if behind(running.owner) {
+	if running.owner.Behind() {
 		return running.owner
 	}
 	running.cancel()

@@ -113,7 +113,7 @@ func (p *Pool) Connect(ctx context.Context, kind Kind, node string, patience Pat
 		return l, nil
 	}
 	for sure := false; ; sure = true {
-		ep, err := p.Directory.Lookup(node, kind.service())
+		ep, err := await.Fetched(ctx, p.Directory, node, func() (codec.Endpoint, error) { return p.Directory.Lookup(node, kind.service()) })
 		if err != nil {
 			return nil, &Failure{"", err}
 		}

@@ -1,0 +1,85 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
+)
+
+// This file implements Config.FetchOnDemand. No interest is registered: a read that depends on an outdated copy starts
+// the fetch, and followers read again after each change. So interest ends with its reader.
+
+// FetchServices brings the services of target up to date: those of a node, of the nodes that may be in a group such
+// as "@workers", or of all members if target is empty. With a service, it skips the nodes that need no fetch to tell
+// about that one. Without [Config.FetchOnDemand] it does nothing.
+//
+// It waits for a member until about two seconds after that member's fetch began (LAN). Fetches outlast the call.
+//
+// Errors: a [*LookupError] with [ErrNotFetched] that names a missing member, together with the cause of ctx; [ErrClosed].
+func (n *Node) FetchServices(ctx context.Context, target, service string) error {
+	changed := n.changed.Next()
+	missing, due := n.demandAll(target, service)
+	for overdue := time.After(time.Until(due)); missing != nil; missing, _ = n.demandAll(target, service) {
+		select {
+		case <-changed:
+			changed = n.changed.Next()
+		case <-overdue:
+			return missing
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", missing, context.Cause(ctx))
+		case <-n.done:
+			return n.closedError("fetch services")
+		}
+	}
+	return nil
+}
+
+// demandAll is demand for a target of FetchServices. It returns the error of the fetch that is due last.
+func (n *Node) demandAll(target, service string) (missing error, last time.Time) {
+	if codec.IsGroup(target) {
+		if target, service = "", groupService(target); service == "" {
+			return nil, last // tags are in the metadata
+		}
+	}
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for r := range n.table.Listed() {
+		if target == "" || target == r.Name {
+			if due := n.demand(r, service); due.After(last) {
+				missing, last = notFetchedError(r), due
+			}
+		}
+	}
+	return missing, last
+}
+
+// demand fetches the services of r if that is needed to know service, or all services if it is empty. It returns
+// when the fetch is due, or zero if none is needed. r is the current record of its name, and n.mu is held.
+func (n *Node) demand(r *roster.Record, service string) (due time.Time) {
+	if r.Alive() && n.unfetched(r, service) {
+		return n.fetcher.Update(n.ctx, r.Name, r, n.table.Live, true)
+	}
+	return due
+}
+
+// unfetched reports whether r cannot tell about service. A node that fetches everything goes by its previous copy.
+func (n *Node) unfetched(r *roster.Record, service string) bool {
+	return n.settings.FetchOnDemand && r.Behind() && (service == "" || r.Services[service] == "" && r.Filter.MayHave(service))
+}
+
+// follows reports whether a watcher has r as a provider of service. Its copy was then current until this fetch.
+func (n *Node) follows(r *roster.Record, service string) bool {
+	for w := range n.watchers {
+		if w.service == service && w.providers[r.Name] == r.Endpoint(service) {
+			return r.Offer(service) != ""
+		}
+	}
+	return false
+}
+
+func notFetchedError(r *roster.Record) error {
+	return &LookupError{Node: r.Name, Instance: r.Instance, Err: ErrNotFetched}
+}

@@ -1,0 +1,240 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+func onDemand(c *Config) { c.FetchOnDemand = true }
+
+// further is a service of advertiseMany(20) that does not fit the metadata, at port 20019.
+const further = "name-0019/pub"
+
+// follower records the sets of Providers, each as "node1:4000 node2:4001".
+type follower struct {
+	stop func()
+	mu   sync.Mutex
+	sets []string
+}
+
+func follow(t *testing.T, n *Node, service string) *follower {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	f := &follower{stop: func() { cancel(); running.Wait() }}
+	running.Go(func() {
+		for set := range n.Providers(ctx, service) {
+			var all []string
+			for node, e := range set {
+				all = append(all, node+e.URL[strings.LastIndex(e.URL, ":"):])
+			}
+			slices.Sort(all)
+			f.mu.Lock()
+			f.sets = append(f.sets, strings.Join(all, " "))
+			f.mu.Unlock()
+		}
+	})
+	t.Cleanup(f.stop)
+	return f
+}
+
+// expect lets some time pass, checks the latest set, and returns all sets so far.
+func (f *follower) expect(t *testing.T, after time.Duration, want string) []string {
+	t.Helper()
+	time.Sleep(after)
+	synctest.Wait()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.sets) == 0 || f.sets[len(f.sets)-1] != want {
+		t.Fatalf("after %v the sets are %q, and the last should be %q", after, f.sets, want)
+	}
+	return slices.Clone(f.sets)
+}
+
+// demandPair starts an owner of 20 services and the group "@workers", and a node that fetches on demand.
+func demandPair(t *testing.T, start func(testing.TB, string, ...option) *Node) (owner, n *Node) {
+	owner, n = start(t, "owner", onDemand), start(t, "node", onDemand)
+	advertise(t, owner, "unicast-rep", ":4000")
+	advertiseMany(t, owner, 20)
+	must(t, owner.Enter("workers"))
+	join(t, n, owner)
+	time.Sleep(5 * time.Second)
+	return owner, n
+}
+
+func expectQueries(t *testing.T, n *Node, want uint64) {
+	t.Helper()
+	time.Sleep(5 * time.Second)
+	if got := n.Stats().Services.Asked; got != want {
+		t.Fatalf("%s has sent %d queries, not %d", n.Name(), got, want)
+	}
+}
+
+func TestOnlyFollowersFetch(t *testing.T) {
+	for _, name := range []string{"plain", "identities"} {
+		t.Run(name, func(t *testing.T) {
+			simulated(t, func(t *testing.T) {
+				start := start
+				if name == "identities" {
+					start = newPKI(t).start
+				}
+				owner, n := demandPair(t, start)
+				eager := start(t, "eager")
+				join(t, eager, owner)
+
+				follow(t, n, "unicast-rep").expect(t, 0, "owner:4000")
+				follow(t, n, "other/pub").expect(t, 0, "")
+				watch(t, n)
+				_, _, _ = n.Groups(), n.Recipients(""), n.Stats()
+				if _, err := n.GroupMembers("@role=web"); !errors.Is(err, ErrEmptyGroup) {
+					t.Errorf("a tag: %v", err)
+				}
+				if _, err := n.Lookup("owner", "other/pub"); !errors.Is(err, ErrNoService) {
+					t.Errorf("a service that the filter excludes: %v", err)
+				}
+				if m, _ := n.Member("owner"); !m.Stale || len(m.Tags) > 0 {
+					t.Errorf("the owner is %+v", m)
+				}
+				expectQueries(t, n, 0)
+
+				f := follow(t, n, further)
+				f.expect(t, time.Second, "owner:20019")
+				advertise(t, owner, "another-name/pub", ":2")
+				time.Sleep(time.Second)
+				advertise(t, owner, further, ":1")
+				if sets := f.expect(t, time.Second, "owner:1"); len(sets) != 2 {
+					t.Errorf("the sets are %q; none should be empty, the first included", sets)
+				}
+				expectQueries(t, n, 3)
+
+				f.stop()
+				advertise(t, owner, further, ":3")
+				expectQueries(t, n, 3)
+				if e, err := n.Lookup("owner", further); !errors.Is(err, ErrNotFetched) {
+					t.Errorf("an outdated copy gives %v, %v", e, err)
+				}
+				expectQueries(t, n, 4)
+				agree(t, owner, n, eager)
+			})
+		})
+	}
+}
+
+func TestReadsThatWaitForTheFetch(t *testing.T) {
+	for name, read := range map[string]func(context.Context, *Node) error{
+		"node":     func(ctx context.Context, n *Node) error { return n.FetchServices(ctx, "owner", "") },
+		"group":    func(ctx context.Context, n *Node) error { return n.FetchServices(ctx, "@workers", "") },
+		"all":      func(ctx context.Context, n *Node) error { return n.FetchServices(ctx, "", "") },
+		"offer":    func(ctx context.Context, n *Node) error { return n.WaitForNode(ctx, "owner", further) },
+		"a member": func(ctx context.Context, n *Node) error { return n.WaitForNode(ctx, "@workers") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulated(t, func(t *testing.T) {
+				_, n := demandPair(t, start)
+				must(t, read(testContext(t), n))
+				names, err := n.GroupMembers("workers")
+				if m, _ := n.Member("owner"); err != nil || len(names) != 1 || m.Stale || len(m.Services) != 22 {
+					t.Errorf("the group has %v, %v; the owner is %+v", names, err, m)
+				}
+				expectQueries(t, n, 1)
+			})
+		})
+	}
+}
+
+func TestFollowerSeesOwnerRestart(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		owner, n := demandPair(t, start)
+		f := follow(t, n, further)
+		f.expect(t, time.Second, "owner:20019")
+		must(t, owner.Close())
+		owner = start(t, "owner") // without a filter
+		advertiseMany(t, owner, 20)
+		advertise(t, owner, further, ":1")
+		join(t, owner, n)
+		f.expect(t, 2*time.Second, "owner:1")
+		if _, err := n.Lookup("owner", GroupService+"workers"); !errors.Is(err, ErrNoService) {
+			t.Errorf("a service of the earlier instance: %v", err)
+		}
+	})
+}
+
+// A member that answers no query delays readers once, and is never reported as offering nothing.
+func TestSilentOwner(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		owner, n := demandPair(t, start)
+		advertise(t, n, further, ":1")
+		f := follow(t, n, "name-0018/pub")
+		f.expect(t, time.Second, "owner:20018")
+		tapQueries(n)
+		advertise(t, owner, "another-name/pub", ":2")
+		time.Sleep(n.settings.profile.answer)
+
+		if !n.Recipients("another-name/pub")["owner"] {
+			t.Error("the owner is no recipient")
+		}
+		if _, err := n.Lookup("owner", "name-0018/pub"); err != nil {
+			t.Errorf("a followed service: %v", err)
+		}
+		if names, err := n.GroupMembers("workers"); len(names) != 1 || !errors.Is(err, ErrNotFetched) {
+			t.Errorf("during the fetch the group has %v, %v", names, err)
+		}
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel()
+		if err := n.FetchServices(ctx, "", ""); !errors.Is(err, ErrNotFetched) || !errors.Is(err, context.Canceled) {
+			t.Errorf("without time: %v", err)
+		}
+		follow(t, n, further).expect(t, 2*n.settings.profile.answer, "node:1")
+
+		began := time.Now()
+		if err := n.FetchServices(testContext(t), "", ""); !errors.Is(err, ErrNotFetched) || !strings.Contains(err.Error(), "owner") || time.Since(began) > 0 {
+			t.Errorf("an overdue fetch: %v after %v", err, time.Since(began))
+		}
+		if names, err := n.GroupMembers("workers"); len(names) != 1 || err != nil {
+			t.Errorf("after it the group has %v, %v", names, err)
+		}
+		if _, err := n.Lookup("owner", "another-name/pub"); !errors.Is(err, ErrNotFetched) {
+			t.Errorf("the new service: %v", err)
+		}
+		f.expect(t, 0, "owner:20018")
+	})
+}
+
+func TestUnfetchedMemberOfGroupFails(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		owner, n := demandPair(t, start)
+		must(t, owner.Close())
+		waitStatus(t, n, "owner", Failed)
+		if in, other := n.Expected("@workers", 0), n.Expected("@other", 0); !errors.Is(in["owner"], ErrFailed) || len(other) > 0 {
+			t.Errorf("expected are %v, and in another group %v", in, other)
+		}
+	})
+}
+
+// The filter shrinks and goes before it costs a tag its room.
+func TestFilterGivesWay(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newPKI(t)
+		n, eager := w.start(t, "node1", onDemand), w.start(t, "node2")
+		advertiseMany(t, n, 30)
+		advertiseMany(t, eager, 30)
+		var sizes []int
+		for size := 0; size < 2*codec.MaxTagValue; size++ {
+			tags := map[string]string{"a": strings.Repeat("x", size/2), "b": strings.Repeat("x", size-size/2)}
+			if err := n.SetTags(tags); err != nil {
+				break
+			}
+			sizes = append(sizes, len(n.record(n.key).Filter))
+		}
+		if got := slices.Compact(sizes); got[0] != 32 || got[1] != 31 || got[len(got)-1] != 0 || eager.record(eager.key).Filter != "" {
+			t.Errorf("the filter's sizes are %v", got)
+		}
+	})
+}
