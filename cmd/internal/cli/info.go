@@ -63,11 +63,7 @@ func (c *call) info() error {
 		if c.Bool("json") {
 			return c.line(info)
 		}
-		members, err := a.Members(ctx)
-		if err != nil {
-			return err
-		}
-		c.table(infoRows(info, members))
+		c.table(infoRows(info))
 		return nil
 	})
 }
@@ -83,11 +79,15 @@ func encryptedText(info api.Info) string {
 	return "no"
 }
 
-func infoRows(info api.Info, members []api.Member) [][]cell {
-	count := map[string]int{}
-	for _, m := range members {
-		count[m.Status]++
-	}
+// countMembers returns how many members have a status. Listing them would make the agent fetch all their services.
+func countMembers(info api.Info, status string) int {
+	stats, _ := info.Stats.(map[string]any)
+	cluster, _ := stats["cluster"].(map[string]any)
+	count, _ := cluster[status].(float64)
+	return int(count)
+}
+
+func infoRows(info api.Info) [][]cell {
 	rows := [][]cell{
 		{{"name", faint}, {info.Name, bold}},
 		{{"gossip", faint}, {info.Addr, plain}},
@@ -129,7 +129,7 @@ func infoRows(info api.Info, members []api.Member) [][]cell {
 		rows = append(rows, []cell{{"seed", faint}, seedCell(s)})
 	}
 	for _, kv := range [][2]string{
-		{"members", sprintf("%d alive, %d left, %d failed", count["alive"], count["left"], count["failed"])},
+		{"members", sprintf("%d alive, %d left, %d failed", countMembers(info, "alive"), countMembers(info, "left"), countMembers(info, "failed"))},
 		{"tags", tagText(info.Tags)},
 		{"encrypted", encryptedText(info)},
 		{"profile", info.Profile},

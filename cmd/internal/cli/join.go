@@ -32,16 +32,11 @@ func (c *call) join() error {
 		if err != nil {
 			return err
 		}
-		members, err := a.Members(ctx)
+		info, err := a.Info(ctx)
 		if err != nil {
 			return err
 		}
-		alive := 0
-		for _, m := range members {
-			if m.Status == "alive" {
-				alive++
-			}
-		}
+		alive := countMembers(info, "alive")
 		if c.Bool("json") {
 			return c.line(struct {
 				Answered int `json:"answered"`

@@ -292,15 +292,22 @@ func (a *Agent) tags() map[string]string {
 	return tags
 }
 
-// Events yields the changes of the cluster.
+// Events yields the changes of the cluster. While it runs, the agent fetches the services of all members.
 func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	both, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(a.ctx, cancel)
+	a.fetchServices(both, "") // first, or each answer would be an event
 	events := a.Cluster.Events(both)
+	noWait, expire := context.WithCancel(ctx)
+	expire()
+	a.fetchServices(noWait, "")
 	return func(yield func(api.Event, error) bool) {
 		defer cancel()
 		defer stop()
 		for e := range events {
+			if e.Member.Stale || e.Type == cluster.EventLagged {
+				a.fetchServices(noWait, e.Member.Name) // the answer is the next event
+			}
 			out := api.Event{Type: string(e.Type), Time: e.Time, Lost: e.Lost}
 			if e.Type != cluster.EventLagged {
 				m := a.member(e.Member)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -41,11 +42,13 @@ func (n *Node) Recipients(ctx context.Context, to api.Target) (api.Recipients, e
 	if err := n.await(ctx, "cp", to, unicast.ServiceRep); err != nil {
 		return api.Recipients{}, err
 	}
-	live, unreached, err := n.Cast.Members(to.Node)
-	if err != nil {
-		return api.Recipients{}, fault(ctx, n.Cluster.Name(), "cp", to, err)
-	}
-	return api.Recipients{Alive: slices.Sorted(maps.Keys(live)), Unreached: n.failures(ctx, to.Topic, unreached)}, nil
+	return await.Fetched(ctx, n.Cluster, to.Node, func() (api.Recipients, error) {
+		live, unreached, err := n.Cast.Members(to.Node)
+		if err != nil {
+			return api.Recipients{}, fault(ctx, n.Cluster.Name(), "cp", to, err)
+		}
+		return api.Recipients{Alive: slices.Sorted(maps.Keys(live)), Unreached: n.failures(ctx, to.Topic, unreached)}, nil
+	})
 }
 
 // receipt converts the result of a reliable broadcast.

@@ -43,7 +43,7 @@ func (n *Node) Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 func (n *Node) checkAlive(action, node string) error {
 	_, err := n.Cluster.Lookup(node, unicast.ServiceRep)
 	lookup, ok := errors.AsType[*cluster.LookupError](err)
-	if !ok || errors.Is(err, cluster.ErrNoService) {
+	if !ok || errors.Is(err, cluster.ErrNoService) || errors.Is(err, cluster.ErrNotFetched) {
 		return nil
 	}
 	code := api.CodeNodeFailed

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // leases are the services that other processes offer through the agent. A lease ends with
@@ -114,7 +115,7 @@ func (a *Agent) Providers(ctx context.Context, service string) iter.Seq2[api.Pro
 
 // Lookup says where node offers service.
 func (a *Agent) Lookup(ctx context.Context, node, service string) (api.Provider, error) {
-	e, err := a.Cluster.Lookup(node, service)
+	e, err := await.Fetched(ctx, a.Cluster, node, func() (cluster.Endpoint, error) { return a.Cluster.Lookup(node, service) })
 	if err == nil {
 		return provider(e), nil
 	}

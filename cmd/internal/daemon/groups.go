@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -20,10 +21,11 @@ const groupQueries = 64
 // Groups lists the members of one group, or of all that nodes have entered if group is empty.
 // A member that does not report its figures has an Error.
 func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
+	n.fetchServices(ctx, group)
 	groups := n.Cluster.Groups()
 	if group != "" {
 		names, err := n.Cluster.GroupMembers(group)
-		if err != nil {
+		if len(names) == 0 {
 			code, why, next := explain(ctx, n.Cluster.Name(), "groups", api.Target{Node: group}, err)
 			return nil, api.NewFault(code, "", display.Word(group)+": "+why+"; "+next, err)
 		}
@@ -79,9 +81,9 @@ func checkGroupOptions(op string, to api.Target) error {
 }
 
 // resolveOwner replaces a group by the owner of to.Owner, for the calls that take no options.
-func (n *Node) resolveOwner(to api.Target) (_ api.Target, err error) {
+func (n *Node) resolveOwner(ctx context.Context, to api.Target) (_ api.Target, err error) {
 	if to.Owner != "" {
-		to.Node, err = n.Mail.OwnerOf(to.Node, to.Owner)
+		to.Node, err = await.Fetched(ctx, n.Cluster, to.Node, func() (string, error) { return n.Mail.OwnerOf(to.Node, to.Owner) })
 	}
 	return to, err
 }

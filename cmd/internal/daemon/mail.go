@@ -10,17 +10,27 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // Members lists the nodes of the cluster, by name.
-func (n *Node) Members(context.Context) ([]api.Member, error) {
+func (n *Node) Members(ctx context.Context) ([]api.Member, error) {
+	n.fetchServices(ctx, "")
 	all := n.Cluster.Members()
 	members := make([]api.Member, len(all))
 	for i, m := range all {
 		members[i] = n.member(m)
 	}
 	return members, nil
+}
+
+// fetchServices brings the services of a node, a group or, for "", all members up to date. It takes at most half of
+// the time that ctx has left. A member that does not answer keeps its last known services.
+func (n *Node) fetchServices(ctx context.Context, target string) {
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	_ = n.Cluster.FetchServices(ctx, target, "")
 }
 
 // Send returns nil when the peer's handler has returned nil.
@@ -80,7 +90,7 @@ func (n *Node) Push(ctx context.Context, to api.Target, body []byte) error {
 		return err
 	}
 	err := n.untilListened(ctx, kindPush, to, func(to api.Target) error {
-		to, err := n.resolveOwner(to)
+		to, err := n.resolveOwner(ctx, to)
 		if err != nil {
 			return err
 		}

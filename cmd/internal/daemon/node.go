@@ -46,6 +46,7 @@ func startNode(cfg parley.Config, insecure bool) (*Node, error) {
 			return nil, err
 		}
 	}
+	cfg.Cluster.FetchOnDemand = true
 	cfg.Mail.MaxMessage = api.MaxMessage
 	cfg.Broadcast.MaxMessage = api.MaxMessage
 	cfg.Outbox = outbox.Config{MaxMessage: api.MaxMessage, MaxBytes: outboxBytes}

@@ -86,6 +86,7 @@ func (a *Agent) queryReceivers(ctx context.Context, to api.Target) (missing *noL
 	const maxQueries = 16
 	nodes := []string{to.Node}
 	if codec.IsGroup(to.Node) {
+		a.fetchServices(ctx, to.Node)
 		nodes, _ = a.Cluster.GroupMembers(to.Node)
 	}
 	if len(nodes) > maxQueries {
@@ -118,7 +119,7 @@ func (a *Agent) receiver(node string) (status string, similar []string) {
 		return string(cluster.Left), nil
 	case errors.Is(err, cluster.ErrFailed), errors.Is(err, cluster.ErrUnproven):
 		return string(cluster.Failed), nil
-	case errors.Is(err, cluster.ErrNoService):
+	case errors.Is(err, cluster.ErrNoService), errors.Is(err, cluster.ErrNotFetched):
 		return api.ReceiverStarting, nil
 	case errors.As(err, &lookup):
 		return api.ReceiverUnknown, lookup.Similar

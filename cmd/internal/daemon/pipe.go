@@ -44,7 +44,7 @@ func (a *Agent) Pipe(ctx context.Context, to api.Target, within time.Duration, i
 // openStream opens a stream. With to.Wait it also waits for a pipe to be started there.
 func (a *Agent) openStream(ctx context.Context, to api.Target) (*unicast.Stream, error) {
 	for {
-		to, err := a.resolveOwner(to)
+		to, err := a.resolveOwner(ctx, to)
 		if err != nil {
 			return nil, err
 		}

@@ -148,7 +148,7 @@ func (n *Node) untilListened(ctx context.Context, kind string, to api.Target, ca
 	defer cancel()
 	for {
 		err := call(to)
-		missing := errors.Is(err, unicast.ErrNoListener) || errors.Is(err, cluster.ErrEmptyGroup) ||
+		missing := errors.Is(err, unicast.ErrNoListener) || errors.Is(err, cluster.ErrEmptyGroup) || errors.Is(err, cluster.ErrNotFetched) ||
 			to.Group() != "" && errors.Is(err, cluster.ErrNoService)
 		if !missing || outcomeOf(err) != api.NotDelivered || !n.awaitListener(ctx, kind, to) {
 			return err
