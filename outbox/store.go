@@ -81,7 +81,7 @@ func openFile(path string, sync bool) (*bbolt.DB, error) {
 	if err := verifyFile(path); err != nil {
 		return nil, err
 	}
-	return openRaw(path, &bbolt.Options{NoSync: !sync})
+	return openRaw(path, &bbolt.Options{NoSync: !sync}, os.OpenFile)
 }
 
 // createFile makes a file that is there as a whole or not at all. It does not replace the file
@@ -89,7 +89,7 @@ func openFile(path string, sync bool) (*bbolt.DB, error) {
 func createFile(path string, sync bool) error {
 	fresh := path + emptySuffix + rand.Text()
 	defer os.Remove(fresh)
-	db, err := openRaw(fresh, &bbolt.Options{NoSync: !sync})
+	db, err := openRaw(fresh, &bbolt.Options{NoSync: !sync}, os.OpenFile)
 	if err == nil {
 		err = db.Close()
 	}
@@ -110,8 +110,12 @@ func verifyFile(path string) error {
 		return err
 	}
 	defer file.Close()
-	// The shared lock keeps writers out meanwhile.
-	db, err := openRaw(path, &bbolt.Options{ReadOnly: true})
+	// The shared lock keeps writers out meanwhile. bbolt unlocks only the files that it writes, and
+	// closes its descriptor after a failure, so the lock must be one of file too.
+	defer unlock(file)
+	db, err := openRaw(path, &bbolt.Options{ReadOnly: true}, func(string, int, os.FileMode) (*os.File, error) {
+		return duplicate(file)
+	})
 	if errors.Is(err, ErrInUse) {
 		return err
 	}
@@ -123,9 +127,7 @@ func verifyFile(path string) error {
 		}
 		return err
 	}
-	err = verifyPages(file)
-	unlock(db.Logger().(*rollbackGuard).file) // bbolt unlocks only the files that it writes
-	return errors.Join(err, guarded(db.Close))
+	return errors.Join(verifyPages(file), guarded(db.Close))
 }
 
 // verifyPages checks every page that is in use, by the page size that the file states.
@@ -150,7 +152,7 @@ func belongs(path [][]byte, value []byte) bool {
 }
 
 // openRaw is bbolt.Open that gives up the file when bbolt panics over it.
-func openRaw(path string, opts *bbolt.Options) (db *bbolt.DB, err error) {
+func openRaw(path string, opts *bbolt.Options, open func(string, int, os.FileMode) (*os.File, error)) (db *bbolt.DB, err error) {
 	guard := &rollbackGuard{DefaultLogger: &bbolt.DefaultLogger{Logger: log.New(io.Discard, "", 0)}}
 	opts.Logger = guard
 	opts.Timeout = lockWait
@@ -161,7 +163,7 @@ func openRaw(path string, opts *bbolt.Options) (db *bbolt.DB, err error) {
 	opts.NoStatistics = true
 	opts.OpenFile = func(name string, flag int, mode os.FileMode) (*os.File, error) {
 		var err error
-		guard.file, err = os.OpenFile(name, flag, mode)
+		guard.file, err = open(name, flag, mode)
 		return guard.file, err
 	}
 	err = guarded(func() (err error) {

@@ -6,3 +6,6 @@ import "os"
 
 // unlock does nothing where children do not share bbolt's lock.
 func unlock(*os.File) {}
+
+// duplicate opens file again for reading.
+func duplicate(file *os.File) (*os.File, error) { return os.Open(file.Name()) }

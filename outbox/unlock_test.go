@@ -9,12 +9,10 @@ import (
 	"testing/synctest"
 )
 
-// A child shares its parent's file locks from fork to exec. In simulated time lockWait does not outlast that.
-func TestOpenWhileProcessesStart(t *testing.T) {
-	dir := t.TempDir()
+// startProcesses starts ten children, one after the other. Each shares its parent's file locks from fork to exec.
+func startProcesses(t *testing.T) (starting context.Context, wait func()) {
 	starting, done := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
-	defer wg.Wait()
 	wg.Go(func() {
 		defer done()
 		for range 10 {
@@ -23,6 +21,14 @@ func TestOpenWhileProcessesStart(t *testing.T) {
 			}
 		}
 	})
+	return starting, wg.Wait
+}
+
+// In simulated time lockWait does not outlast a child's share in the lock.
+func TestOpenWhileProcessesStart(t *testing.T) {
+	dir := t.TempDir()
+	starting, wait := startProcesses(t)
+	defer wait()
 	synctest.Test(t, func(t *testing.T) {
 		for i := 0; i < 2000 && starting.Err() == nil; i++ {
 			s, err := openStore(dir, inboxFileName, false)
