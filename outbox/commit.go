@@ -214,7 +214,7 @@ func (o *Outbox) takeOps() (group []*op, closed bool) {
 
 func (o *Outbox) commitGroup(group []*op) {
 	err := o.commitOnce(group)
-	if len(group) > 1 && errors.As(err, new(*DamagedError)) && !errors.Is(err, ErrUncertain) {
+	if len(group) > 1 && isDamage(err) && !errors.Is(err, ErrUncertain) {
 		// One of them met a damaged page. It shall not be the others' fault.
 		for _, p := range group {
 			o.finish([]*op{p}, o.commitOnce([]*op{p}))

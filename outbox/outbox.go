@@ -115,7 +115,8 @@ const fileName = "outbox.db"
 // bound to the node's name, since receivers remember senders by name.
 //
 // Damaged records become dead letters and are logged. A file with a damaged structure is kept
-// under another name, and its readable part is copied; see Stats.Salvaged.
+// under another name, and its readable part is copied; see Stats.Salvaged. A read that
+// fails is no damage: Open returns the error and leaves the file as it is.
 //
 // Errors:
 //   - an invalid Config
@@ -139,7 +140,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 	if o.store, err = openStore(dir, fileName, !cfg.noSync); err == nil {
 		err = o.load()
 	}
-	if errors.As(err, new(*DamagedError)) {
+	if isDamage(err) {
 		if err = o.salvage(dir, err); err == nil {
 			err = o.load()
 		}

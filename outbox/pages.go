@@ -3,8 +3,10 @@ package outbox
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/fnv"
+	"io"
 	"os"
 )
 
@@ -63,14 +65,8 @@ func (p *pages) walk(path string) error {
 }
 
 func (p *pages) walkFile(file *os.File) error {
-	p.file = file
-	info, err := p.file.Stat()
-	if err != nil {
-		return err
-	}
-	p.size = info.Size()
-	if err := p.begin(); err != nil {
-		if p.pageSize == 0 || p.damaged(err) != nil {
+	if err := p.begin(file); err != nil {
+		if p.pageSize == 0 || !isDamage(err) || p.damaged(err) != nil {
 			return err
 		}
 		p.high = min(p.high, uint64(p.size/p.pageSize)) // the file has lost its end
@@ -83,21 +79,36 @@ func brokenPage(format string, args ...any) error {
 	return &DamagedError{What: "file structure", Text: fmt.Sprintf(format, args...)}
 }
 
+func isDamage(err error) bool { return errors.As(err, new(*DamagedError)) }
+
+// readAt fills b. A file that ends too early is damaged. Any other error is the system's, and says
+// nothing about the contents.
+func (p *pages) readAt(b []byte, offset int64) error {
+	_, err := p.file.ReadAt(b, offset)
+	if err == io.EOF {
+		return brokenPage("it ends before byte %d", offset+int64(len(b)))
+	}
+	return err
+}
+
 // begin finds the page that says where the others are: the valid one of the later transaction.
-func (p *pages) begin() error {
-	found := p.meta(0)
+func (p *pages) begin(file *os.File) error {
+	info, err := file.Stat()
+	if err != nil {
+		return err
+	}
+	p.file, p.size = file, info.Size()
+	err = p.meta(0)
 	// The second is where the size of a page says; when the first is damaged, that is not known.
-	for size := int64(1024); size <= maxPageSize && size < p.size; size *= 2 {
-		if found && size != p.pageSize {
-			continue
-		}
-		if p.meta(size) {
-			found = true
-			break
+	for size := int64(1024); err == nil && size <= maxPageSize && size < p.size; size *= 2 {
+		if p.pageSize == 0 || p.pageSize == size {
+			err = p.meta(size)
 		}
 	}
 	switch {
-	case !found:
+	case err != nil:
+		return err
+	case p.pageSize == 0:
 		return brokenPage("neither of the two first pages is valid")
 	case p.high < 2 || p.high > uint64(p.size/p.pageSize):
 		return brokenPage("it has %d pages in %d bytes", p.high, p.size)
@@ -105,11 +116,13 @@ func (p *pages) begin() error {
 	return nil
 }
 
-// meta takes over what is said at an offset, if it is valid and newer.
-func (p *pages) meta(offset int64) bool {
+// meta takes over what is said at an offset, if it is valid and newer. Its errors are the system's.
+func (p *pages) meta(offset int64) error {
 	b := make([]byte, pageHeader+metaSize)
-	if _, err := p.file.ReadAt(b, offset); err != nil {
-		return false
+	if err := p.readAt(b, offset); isDamage(err) {
+		return nil
+	} else if err != nil {
+		return err
 	}
 	b = b[pageHeader:]
 	word := func(i int) uint64 { return binary.NativeEndian.Uint64(b[i:]) }
@@ -118,12 +131,12 @@ func (p *pages) meta(offset int64) bool {
 	sum.Write(b[:metaSize-8])
 	if binary.NativeEndian.Uint32(b) != metaMagic || binary.NativeEndian.Uint32(b[4:]) != metaVersion ||
 		sum.Sum64() != word(metaSize-8) || size < 1024 || size > maxPageSize || offset != 0 && offset != size {
-		return false
+		return nil
 	}
 	if txid := word(48); p.pageSize == 0 || txid > p.txid {
 		p.pageSize, p.root, p.high, p.txid = size, word(16), word(40), txid
 	}
-	return true
+	return nil
 }
 
 // page reads a page and all below it. Its keys are at least low and below high, if these
@@ -133,8 +146,10 @@ func (p *pages) page(path [][]byte, id uint64, low, high []byte, depth int) erro
 		return p.damaged(brokenPage("page %d is too deep", id))
 	}
 	b, err := p.read(id)
-	if err != nil {
+	if isDamage(err) {
 		return p.damaged(err)
+	} else if err != nil {
+		return err
 	}
 	return p.elements(path, id, b, low, high, depth)
 }
@@ -145,8 +160,8 @@ func (p *pages) read(id uint64) ([]byte, error) {
 		return nil, brokenPage("there is no page %d", id)
 	}
 	head := make([]byte, pageHeader)
-	if _, err := p.file.ReadAt(head, int64(id)*p.pageSize); err != nil {
-		return nil, brokenPage("page %d: %v", id, err)
+	if err := p.readAt(head, int64(id)*p.pageSize); err != nil {
+		return nil, err
 	}
 	last := id + uint64(binary.NativeEndian.Uint32(head[12:]))
 	if binary.NativeEndian.Uint64(head) != id || last >= p.high {
@@ -161,10 +176,7 @@ func (p *pages) read(id uint64) ([]byte, error) {
 		p.seen[n] = true
 	}
 	b := make([]byte, int64(last-id+1)*p.pageSize)
-	if _, err := p.file.ReadAt(b, int64(id)*p.pageSize); err != nil {
-		return nil, brokenPage("page %d: %v", id, err)
-	}
-	return b, nil
+	return b, p.readAt(b, int64(id)*p.pageSize)
 }
 
 // elements reads the elements of a page, or of the leaf in a bucket's value.

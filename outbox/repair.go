@@ -85,7 +85,7 @@ func copyTo(path string, from io.WriterTo) error {
 //
 // To roll back a commit, bbolt walks the whole file in a goroutine of its own, where a
 // panic cannot be recovered. It logs the failure first, so its logger is the one hook that
-// runs in time. The guard verifies the file there and, on damage, unwinds the commit into
+// runs in time. The guard verifies the file there and, if that fails, unwinds the commit into
 // guarded. The pages that commit allocated stay unused until the file is opened again.
 type rollbackGuard struct {
 	*bbolt.DefaultLogger // discards
@@ -99,7 +99,7 @@ func (g *rollbackGuard) Errorf(format string, args ...any) {
 	default:
 		return
 	}
-	if damage, ok := errors.AsType[*DamagedError](verifyPages(g.file)); ok {
-		panic(fmt.Sprintf("%s; found after: %s", damage.Text, fmt.Sprintf(format, args...)))
+	if err := verifyPages(g.file); err != nil {
+		must(fmt.Errorf("%w; found after: %s", err, fmt.Sprintf(format, args...)))
 	}
 }

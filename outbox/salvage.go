@@ -16,7 +16,7 @@ import (
 // error is cause, and nothing has changed.
 func (o *Outbox) salvage(dir string, cause error) error {
 	if o.store != nil {
-		if err := o.store.close(); err != nil && !errors.As(err, new(*DamagedError)) {
+		if err := o.store.close(); err != nil && !isDamage(err) {
 			return err
 		}
 		o.store = nil

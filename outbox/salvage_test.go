@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -63,4 +64,28 @@ func TestSalvageDamagedBucketName(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	flush(t, o)
+}
+
+// A read that fails says nothing about the file. Salvage would drop the messages that it could not read.
+func TestReadErrorIsNoDamage(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(closedOutbox(t, 10), fileName)
+	wantSystemError := func(what string, err error) {
+		if !errors.As(err, new(*os.PathError)) || errors.As(err, new(*DamagedError)) {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	unreadable, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unreadable.Close()
+	wantSystemError("the first read of a verification", verifyPages(unreadable))
+
+	salvage := &pages{damaged: func(error) error { return nil }}
+	salvage.pair = func([][]byte, []byte, []byte, uint64) error {
+		salvage.file.Close()
+		return nil
+	}
+	wantSystemError("a later read of a salvage", salvage.walk(path))
 }

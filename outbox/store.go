@@ -120,12 +120,7 @@ func verifyFile(path string) error {
 		return err
 	}
 	if err != nil {
-		// bbolt has no error of its own for a truncated file.
-		info, statErr := file.Stat()
-		if statErr == nil && info.Mode().IsRegular() {
-			return cmp.Or((&pages{file: file, size: info.Size()}).begin(), err)
-		}
-		return err
+		return cmp.Or(new(pages).begin(file), err) // bbolt has no error of its own for a truncated file
 	}
 	return errors.Join(verifyPages(file), guarded(db.Close))
 }
@@ -170,7 +165,7 @@ func openRaw(path string, opts *bbolt.Options, open func(string, int, os.FileMod
 		db, err = bbolt.Open(path, 0o600, opts)
 		return err
 	})
-	if errors.As(err, new(*DamagedError)) && guard.file != nil {
+	if isDamage(err) && guard.file != nil {
 		unlock(guard.file)
 		_ = guard.file.Close()
 	}
