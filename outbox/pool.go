@@ -74,10 +74,7 @@ type pool struct {
 type lane struct {
 	topic   string
 	backlog []uint64 // without a task, oldest first; some may have left the queue
-	tasks   int
-	waiting int // tasks whose message no member has accepted
-	unbound int // of these, tasks that have no message yet
-	failed  int // tasks whose message has had a failed or lost attempt
+	tasks   []*task
 	ready   bool
 	resting bool // it backs off as a whole, and gets no task
 	rest    await.Backoff
@@ -174,17 +171,28 @@ func (p *pool) add(seq uint64, r *record, a assignment) {
 // crowded reports whether the remaining tasks are kept for topics that make progress. o.mu is held.
 func (p *pool) crowded() bool { return p.tasks > p.o.cfg.maxTasks/2 }
 
+// needsTask reports whether l gets another task. o.mu is held.
 func (p *pool) needsTask(l *lane) bool {
-	if l.resting || l.failed >= laneWidth && p.crowded() {
+	if l.resting || p.crowded() && l.count(func(t *task) bool { return t.failed }) >= laneWidth {
 		return false
 	}
-	return l.waiting < laneWidth && l.unbound < len(l.backlog)
+	return len(l.backlog) > l.count(func(t *task) bool { return t.seq == 0 }) &&
+		l.count(func(t *task) bool { return t.waiting }) < laneWidth
+}
+
+func (l *lane) count(chosen func(*task) bool) (n int) {
+	for _, t := range l.tasks {
+		if chosen(t) {
+			n++
+		}
+	}
+	return n
 }
 
 // review lists l as ready, or forgets it, after a change. o.mu is held.
 func (p *pool) review(l *lane) {
 	switch {
-	case l.tasks == 0 && len(l.backlog) == 0 && !l.resting:
+	case len(l.tasks) == 0 && len(l.backlog) == 0 && !l.resting:
 		delete(p.lanes, l.topic)
 	case p.needsTask(l) && !l.ready:
 		l.ready, p.ready = true, append(p.ready, l)
@@ -199,8 +207,6 @@ func (p *pool) startTasks() {
 	for len(p.ready) > 0 && p.tasks < p.o.cfg.maxTasks {
 		l := p.ready[0]
 		if l.ready, p.ready = false, p.ready[1:]; p.needsTask(l) {
-			l.waiting++
-			l.unbound++
 			p.start(&task{waiting: true}, l)
 			p.review(l)
 		}
@@ -211,21 +217,14 @@ func (p *pool) startTasks() {
 func (p *pool) start(t *task, l *lane) {
 	t.pool, t.lane, t.wake = p, l, make(chan struct{}, 1)
 	p.tasks++
-	l.tasks++
+	l.tasks = append(l.tasks, t)
 	p.o.crew.Go(func() {
 		t.run()
-		t.setWaiting(false)
 		p.o.mu.Lock()
 		defer p.o.mu.Unlock()
-		if t.seq == 0 {
-			l.unbound--
-		}
 		delete(p.bound, t.seq)
 		p.tasks--
-		l.tasks--
-		if t.failed {
-			l.failed--
-		}
+		l.tasks = slices.DeleteFunc(l.tasks, func(other *task) bool { return other == t })
 		p.review(l)
 		signal(p.q.wake)
 	})
@@ -235,7 +234,6 @@ func (p *pool) start(t *task, l *lane) {
 func (t *task) setWaiting(waiting bool) {
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
-	t.lane.waiting += int(bitIf(waiting, 1)) - int(bitIf(t.waiting, 1))
 	t.waiting = waiting
 	t.review(t.lane)
 }
@@ -244,10 +242,7 @@ func (t *task) setWaiting(waiting bool) {
 func (t *task) setFailed() {
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
-	if !t.failed {
-		t.failed = true
-		t.lane.failed++
-	}
+	t.failed = true
 }
 
 // giveWay reports whether t must end instead of backing off, because the pool is crowded. Its rejected
@@ -265,7 +260,6 @@ func (t *task) giveWay() bool {
 		p.backlog++
 		delete(p.bound, t.seq)
 		t.seq = 0
-		l.unbound++
 	}
 	if !l.resting {
 		l.resting = true
@@ -289,7 +283,6 @@ func (t *task) bind() error {
 			// A message that is newer than tx is not in it. One that gave way during a scan may be listed twice.
 			if seq := l.backlog[0]; t.bound[seq] == nil && (queued(tx, ID{t.q.node, seq}).value != nil || !storedBefore(tx, ID{t.q.node, seq})) {
 				t.seq, t.bound[seq] = seq, t
-				l.unbound--
 			}
 			t.backlog--
 		}

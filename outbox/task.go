@@ -27,8 +27,8 @@ type task struct {
 
 	// Written with Outbox.mu held.
 	seq     uint64 // 0: see bind
-	waiting bool
-	failed  bool
+	waiting bool   // no member has accepted its message
+	failed  bool   // its message has had a failed or lost attempt
 	problem string // why the member's result is not known
 
 	at    *attempt // nil: no member has the message
