@@ -12,7 +12,9 @@ import (
 	"log"
 	"os"
 	"path/filepath"
+	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -346,13 +348,18 @@ func (s *store) error(err error) error {
 	if err == nil || errors.As(err, new(*StoreError)) {
 		return err
 	}
-	full := diskFull(err) || errors.Is(err, bolterrors.ErrMaxSizeReached)
-	for _, no := range []syscall.Errno{syscall.ENOSPC, syscall.EFBIG} {
-		// bbolt keeps the text of some errors only.
-		full = full || strings.Contains(err.Error(), no.Error())
-	}
-	if full && !errors.Is(err, ErrUncertain) {
+	if diskFull(err) && !errors.Is(err, ErrUncertain) {
 		err = fmt.Errorf("%w: %w", ErrDiskFull, err)
 	}
 	return &StoreError{Path: s.path, Err: err}
+}
+
+// diskFull reports whether the system has no more room, or gives us no more. It compares texts,
+// which is all that bbolt keeps of some errors.
+func diskFull(err error) bool {
+	causes := []error{bolterrors.ErrMaxSizeReached, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG}
+	if runtime.GOOS == "windows" {
+		causes = append(causes, syscall.Errno(112), syscall.Errno(39)) // ERROR_DISK_FULL, ERROR_HANDLE_DISK_FULL
+	}
+	return slices.ContainsFunc(causes, func(cause error) bool { return strings.Contains(err.Error(), cause.Error()) })
 }
