@@ -67,30 +67,6 @@ func (d *deferredTx) rollback() {
 	}
 }
 
-// callHandler is call for the handler of a batch. Until that uses its Tx, the worker serves urgent
-// jobs: the handler may be waiting for a slot that one of them holds.
-func (g *group) callHandler(fn func(*Tx) error) error {
-	if !g.inbox.cfg.Concurrent {
-		return g.call(fn)
-	}
-	begun := make(chan struct{})
-	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}, begin: func() error {
-		begun <- struct{}{}
-		return nil
-	}}
-	done := callWithTx(tx, fn)
-	for urgent := g.inbox.urgent; ; {
-		select {
-		case <-urgent:
-			g.runUrgent()
-		case <-begun:
-			urgent = nil
-		case err := <-done:
-			return g.keep(tx, err)
-		}
-	}
-}
-
 // runUrgent commits what g has written so far, and then runs the urgent jobs as a group of their own.
 func (g *group) runUrgent() {
 	b := g.inbox

@@ -26,24 +26,21 @@ type Mailbox interface {
 	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
 }
 
-// policed is a Mailbox that knows whether the sender of a batch may send what is in it;
-// *unicast.Messenger is one. ctx is that of the function given to Reserve.
-type policed interface {
-	Allows(ctx context.Context, kind, topic string) bool
+// allows reports whether this node's policy lets a sender use topic. ctx is that of the function
+// given to Reserve. A Mailbox without the methods of *unicast.Messenger for that has no policy.
+func (b *Inbox) allows(ctx context.Context, topic string) bool {
+	p, ok := b.mailbox.(interface {
+		Allows(ctx context.Context, kind, topic string) bool
+	})
+	return !ok || p.Allows(ctx, "outbox", topic)
 }
 
-// allows reports whether this node's policy lets the sender of j send on topic.
-func (b *Inbox) allows(j *job, topic string) bool {
-	p, ok := b.mailbox.(policed)
-	return !j.stranger && (!ok || p.Allows(j.ctx, "outbox", topic))
-}
-
-// allowsSome reports whether there is any topic that it may send on.
-func (b *Inbox) allowsSome(j *job) bool {
+// allowsSome reports whether there is any topic that the sender may use.
+func (b *Inbox) allowsSome(ctx context.Context) bool {
 	p, ok := b.mailbox.(interface {
 		AllowsSome(ctx context.Context, kind string) bool
 	})
-	return !ok || p.AllowsSome(j.ctx, "outbox")
+	return !ok || p.AllowsSome(ctx, "outbox")
 }
 
 // most is the largest batch that gets through the mailbox, in bytes; 0: it does not say.
@@ -142,7 +139,7 @@ type job struct {
 	size    int
 	arrived time.Time
 	update  func(*Tx) error // not nil: it is an Update
-	urgent  bool            // an update for a message of a group; see callHandler
+	urgent  bool            // an update for a message of a group; see group.call
 
 	stranger bool // nothing is known of the stream, and its sender may send nothing
 

@@ -105,7 +105,7 @@ func (m *member) acceptJob(ctx context.Context, from string, body []byte) ([]byt
 		m.count(&m.stats.Malformed, 1)
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
-	if !m.allows(&job{ctx: ctx}, j.Item.Topic) {
+	if !m.allows(ctx, j.Item.Topic) {
 		m.judge(from, j.Item.Topic, errForbidden)
 		return nil, &refusal{codec.StatusForbidden, errForbidden}
 	}
@@ -241,7 +241,7 @@ func (m *member) answerQuery(ctx context.Context, from string, body []byte) ([]b
 		m.count(&m.stats.Malformed, 1)
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
-	if !m.allowsSome(&job{ctx: ctx}) {
+	if !m.allowsSome(ctx) {
 		return nil, &refusal{codec.StatusForbidden, errForbidden}
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryHold)

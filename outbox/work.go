@@ -161,24 +161,39 @@ func (g *group) run(j *job) {
 	case j.ctx.Err() != nil:
 		j.err = await.Cause(j.ctx) // its caller has gone
 	case j.update != nil:
-		j.err = g.call(j.update)
+		j.err = g.call(j.update, false)
 	default:
 		g.batch(j)
 	}
 }
 
-// call runs fn with a Tx.
-func (g *group) call(fn func(*Tx) error) error {
+// call runs fn with a Tx, and takes over its writes if it succeeds.
+//
+// With yield, the worker serves urgent jobs until fn uses its Tx. A concurrent handler may be
+// waiting for a slot that one of them holds.
+func (g *group) call(fn func(*Tx) error, yield bool) error {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}}
-	return g.keep(tx, <-callWithTx(tx, fn))
-}
-
-// keep takes over the writes of tx if err is nil. It returns err.
-func (g *group) keep(tx *Tx, err error) error {
-	if err == nil {
-		g.layer.merge(tx.layers[1])
+	var urgent, begun chan struct{}
+	if yield {
+		urgent, begun = g.inbox.urgent, make(chan struct{})
+		tx.begin = func() error {
+			begun <- struct{}{}
+			return nil
+		}
 	}
-	return err
+	for done := callWithTx(tx, fn); ; {
+		select {
+		case <-urgent:
+			g.runUrgent()
+		case <-begun:
+			urgent = nil
+		case err := <-done:
+			if err == nil {
+				g.layer.merge(tx.layers[1])
+			}
+			return err
+		}
+	}
 }
 
 // callWithTx runs fn in a goroutine of its own, which fn may end (runtime.Goexit), and then ends tx.
@@ -222,7 +237,7 @@ func (g *group) batch(j *job) {
 	var oldest []stream
 	switch {
 	case found:
-	case !in.allowsSome(j):
+	case !in.allowsSome(j.ctx):
 		// Nothing of it will be handled, so there is nothing to remember: what it says of itself
 		// is enough for an answer, by which it gets rid of its messages.
 		j.stranger = true
@@ -296,8 +311,8 @@ func (g *group) item(j *job, m *mark, seq uint64, it *codec.OutboxItem) (settled
 	defer cancel()
 	msg := newMessage(j.from, j.batch.Stream, seq, it)
 	err := errForbidden
-	if in.allows(j, it.Topic) {
-		err = g.callHandler(func(tx *Tx) error { return in.handler.Handle(ctx, tx, msg) })
+	if !j.stranger && in.allows(j.ctx, it.Topic) {
+		err = g.call(func(tx *Tx) error { return in.handler.Handle(ctx, tx, msg) }, in.cfg.Concurrent)
 	}
 	if err == nil {
 		g.tally[&in.stats.Handled]++
