@@ -103,49 +103,20 @@ const (
 
 func boundRTT(d time.Duration) time.Duration { return min(max(d, minRTT), maxRTT) }
 
-// groupOptions are the options of a call that concern groups.
-type groupOptions struct {
-	node  *string // see ReportNode
-	owner string
-	owned bool
-	job   *Job // see Dispatch
-}
-
-type reportNode struct{ to *string }
-
-func (r reportNode) setIn(o *callOptions) { o.group.node = r.to }
-
 // ReportNode stores in to the node that a Send, Request or Ping went to. For a group that is the member
 // that handled the message, or may have, and "" if the Outcome is NotDelivered.
-func ReportNode(to *string) CallOption { return reportNode{to} }
-
-// begin applies the options to a call to target.
-func (o *groupOptions) begin(target string) error {
-	if codec.IsGroup(target) {
-		target = ""
-	} else if o.owned {
-		return errOwnerOfNode
-	}
-	o.report(target)
-	return nil
+func ReportNode(to *string) CallOption {
+	return option(func(o *callOptions) { o.node = to })
 }
-
-func (o *groupOptions) report(node string) {
-	if o.node != nil {
-		*o.node = node
-	}
-}
-
-type ownerOption string
-
-func (k ownerOption) setIn(o *callOptions) { o.group.owner, o.group.owned = string(k), true }
 
 // Owner sends a group's message to the member that key belongs to, and waits while that member is busy.
 //
 // Keys are spread over the names of the live members by rendezvous hashing. When one of N members comes or
 // goes, about one key in N moves. This is affinity, not a lock: senders may disagree until gossip has
 // spread a change, and during a partition.
-func Owner(key string) CallOption { return ownerOption(key) }
+func Owner(key string) CallOption {
+	return option(func(o *callOptions) { o.owner, o.owned = key, true })
+}
 
 // OwnerOf returns the member of group that key belongs to now; see [Owner]. Use it with Push and Stream,
 // which take no options. The errors are those of a call to an empty or invalid group, and
@@ -246,17 +217,13 @@ type Job struct {
 	Avoid []string
 }
 
-type jobOption struct{ *Job }
-
-func (j jobOption) setIn(o *callOptions) { o.group.job = j.Job }
-
 // Dispatch sends j as [Messenger.Request] sends to a group. member is as for [ReportNode].
 // It is for Parley's own packages.
 func (m *Messenger) Dispatch(ctx context.Context, j Job, options ...CallOption) (reply []byte, member string, err error) {
 	if err := errors.Join(checkReserved(j.Reserved), userTopic(j.Topic), codec.ValidGroup(j.Group)); err != nil {
 		return nil, "", &Error{Op: "request", Node: j.Group, Group: j.Group, Err: err}
 	}
-	options = append([]CallOption{jobOption{&j}, ReportNode(&member)}, options...)
+	options = append([]CallOption{option(func(o *callOptions) { o.job, o.node = &j, &member })}, options...)
 	reply, err = m.callUnchecked(ctx, codec.KindRequest, j.Group, j.Reserved, j.Body, nil, m.cfg.maxReserved(), 0, options)
 	return reply, member, err
 }

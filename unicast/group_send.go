@@ -55,11 +55,11 @@ func (g *groups) call(c *call, env codec.Envelope) (reply []byte, failure *Error
 	if failure != nil {
 		failure.Group = group
 		if failure.Outcome != NotDelivered {
-			c.options.group.report(failure.Node)
+			c.options.reportNode(failure.Node)
 		}
 		return nil, failure
 	}
-	c.options.group.report(env.To)
+	c.options.reportNode(env.To)
 	if c.options.via != nil {
 		*c.options.via = c.via
 	}
@@ -69,10 +69,10 @@ func (g *groups) call(c *call, env codec.Envelope) (reply []byte, failure *Error
 // dispatch tries members until one has handled env, or may have. It leaves the last one in env.To.
 func (g *groups) dispatch(c *call, env *codec.Envelope) ([]byte, *Error) {
 	o := &c.options
-	if o.extras.Key != "" && !o.group.owned {
+	if o.extras.Key != "" && !o.owned {
 		return nil, notDelivered("", errKeyNeedsNode)
 	}
-	key, spec := queueKey{group: env.To, topic: env.Topic, kind: env.Kind}, o.group.job
+	key, spec := queueKey{group: env.To, topic: env.Topic, kind: env.Kind}, o.job
 	if spec == nil {
 		spec = &Job{}
 	}
@@ -81,7 +81,7 @@ func (g *groups) dispatch(c *call, env *codec.Envelope) ([]byte, *Error) {
 	}
 	q := g.queue(key)
 	defer q.calls.Add(-1)
-	j := job{key: o.group.owner, owned: o.group.owned, avoid: spec.Avoid, grace: o.restartWait,
+	j := job{key: o.owner, owned: o.owned, avoid: spec.Avoid, grace: o.restartWait,
 		asks: spec.Prepare != nil || len(env.Body) > askFrom}
 	// An attempt concerns one instance of one member. Only this loop goes on to another.
 	idempotent := o.idempotent
@@ -243,7 +243,7 @@ func (g *groups) ping(c *call, env *codec.Envelope) (failure *Error) {
 	if err != nil {
 		return notDelivered("", err)
 	}
-	if o := &c.options.group; o.owned {
+	if o := &c.options; o.owned {
 		members = []*member{ownerAmong(members, o.owner)}
 	}
 	for i, w := range slices.Concat(members, members) {

@@ -22,9 +22,17 @@ type callOptions struct {
 	via         *string   // of ReportVia, or nil
 	expires     time.Time // the end of ttl
 	extras      codec.Extras
-	group       groupOptions
+	node        *string // of ReportNode, or nil
+	owner       string  // the key of Owner
+	owned       bool
+	job         *Job // see Dispatch
 	trace       Trace
 }
+
+// option is a CallOption that has an argument.
+type option func(*callOptions)
+
+func (set option) setIn(o *callOptions) { set(o) }
 
 type callFlag uint8
 
@@ -54,8 +62,6 @@ func (f callFlag) setIn(o *callOptions) {
 	}
 }
 
-type keyOption string
-
 // Key sets an idempotency key: up to 64 bytes of UTF-8 without control characters.
 //
 // Of all messages with one key from one node name, whatever their topic, the receiving instance
@@ -64,28 +70,29 @@ type keyOption string
 //
 // The receiver keeps the keys of running handlers, and 32 MiB of results (thousands of keys).
 // Beyond that it evicts the oldest keys of the senders that have most.
-func Key(k string) CallOption { return keyOption(k) }
-
-func (k keyOption) setIn(o *callOptions) { o.extras.Key = string(k) }
-
-type ttlOption time.Duration
+func Key(k string) CallOption {
+	return option(func(o *callOptions) { o.extras.Key = k })
+}
 
 // TTL forbids the handler to begin later than d after the call.
 //
 // A message that expires at the sender fails with [ErrExpired]. One that expires in a queue of the
 // receiver is dropped and counted there. The time between writing and reading the message does not
 // count, even behind slow handlers, because the nodes share no clock.
-func TTL(d time.Duration) CallOption { return ttlOption(d) }
-
-func (d ttlOption) setIn(o *callOptions) { o.ttl, o.hasTTL = time.Duration(d), true }
+func TTL(d time.Duration) CallOption {
+	return option(func(o *callOptions) { o.ttl, o.hasTTL = d, true })
+}
 
 var errAcceptedRequest = errors.New("option Accepted is for Send: a Request waits for a reply")
 
 // begin checks the options of a call that begins now.
 func (o *callOptions) begin(kind codec.Kind, node string) error {
-	if err := o.group.begin(node); err != nil {
-		return err
+	if codec.IsGroup(node) {
+		node = "" // until a member has the message
+	} else if o.owned {
+		return errOwnerOfNode
 	}
+	o.reportNode(node)
 	if o.extras.Accept && kind != codec.KindSend {
 		return errAcceptedRequest
 	}
@@ -99,6 +106,12 @@ func (o *callOptions) begin(kind codec.Kind, node string) error {
 		}
 	}
 	return nil
+}
+
+func (o *callOptions) reportNode(node string) {
+	if o.node != nil {
+		*o.node = node
+	}
 }
 
 // expired reports whether the time to live is over. The message is told what is left.
@@ -119,9 +132,7 @@ func (c *call) waiting() (ctx context.Context, stop context.CancelFunc) {
 	return context.WithDeadlineCause(c.ctx, c.options.expires, ErrExpired)
 }
 
-type reportVia struct{ to *string }
-
-func (v reportVia) setIn(o *callOptions) { o.via = v.to }
-
 // ReportVia stores the relay of a successful Send, Request or Ping in to, or "" if it went directly.
-func ReportVia(to *string) CallOption { return reportVia{to} }
+func ReportVia(to *string) CallOption {
+	return option(func(o *callOptions) { o.via = to })
+}
