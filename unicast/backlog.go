@@ -18,9 +18,7 @@ const acceptedInAll = 4
 // backlogs hold the messages whose callers do not wait for the handler: Accepted ones, or this node's
 // pushes to itself. While a sender has any, one goroutine passes them to the handler in order.
 type backlogs struct {
-	m      *Messenger
-	handle func(*pending)
-	lose   func(from string, messages, bytes int) // reports those that Close leaves
+	m *Messenger
 
 	mu              sync.Mutex
 	senders         map[string]*backlog
@@ -34,11 +32,21 @@ type backlog struct {
 	bytes   int
 }
 
+// pending is a message whose caller does not wait for the handler.
 type pending struct {
 	env     codec.Envelope
 	in      *sp.Inbound // without the body; nil: from this node itself
 	gate    *wait.Gate  // which it has entered, so that Shutdown waits for it
 	arrived time.Time
+}
+
+// newPending returns env with a body of its own, so that it outlasts the call that brought it.
+func newPending(env *codec.Envelope, in *sp.Inbound, gate *wait.Gate) pending {
+	p := pending{env: *env, gate: gate, arrived: time.Now()}
+	if p.env.Body = taken(in, env.Body); in != nil {
+		p.in = &sp.Inbound{Remote: in.Remote, Peer: in.Peer}
+	}
+	return p
 }
 
 func (p *pending) size() int {
@@ -94,17 +102,23 @@ func (x *backlogs) work(from string) {
 			x.work(from) // after Close it runs no handler
 		}
 	}()
-	lost, size := 0, 0
+	kind, lost, size := p.env.Kind, 0, 0
 	for ; more; p, more = x.next(from) {
 		if x.m.ctx.Err() == nil {
-			x.handle(&p)
+			x.m.handlePending(&p)
 		} else {
 			lost, size = lost+1, size+p.size()
 		}
 		p.gate.Leave()
 	}
-	if lost > 0 {
-		x.lose(from, lost, size)
+	switch m := x.m; {
+	case lost == 0:
+	case kind == codec.KindPush:
+		m.counters.losses.lost(from, ErrClosed, lost, size)
+		m.log.Warn("queued pushes were lost", slog.String("peer", from), slog.Int("messages", lost), slog.Int("bytes", size), slog.Any("err", ErrClosed))
+	default:
+		m.counters.acceptedLost.Add(uint64(lost))
+		m.quiet.Warn("accepted messages were lost", slog.String("peer", from), slog.Int("messages", lost), slog.Any("err", ErrClosed))
 	}
 }
 
@@ -123,12 +137,9 @@ func (m *Messenger) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status,
 	if _, queues := h.(*Inbox); queues {
 		return 0, "", false
 	}
-	p := pending{env: *env, gate: m.enterHandler(in), arrived: time.Now()}
+	p := newPending(env, in, m.enterHandler(in))
 	if p.gate == nil {
 		return m.countResult(env, codec.StatusClosing), "", true
-	}
-	if p.env.Body = taken(in, env.Body); in != nil {
-		p.in = &sp.Inbound{Remote: in.Remote, Peer: in.Peer}
 	}
 	m.accepted.mu.Lock()
 	defer m.accepted.mu.Unlock()
@@ -144,8 +155,12 @@ func (m *Messenger) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status,
 	return m.countResult(env, s), text, true
 }
 
-func (m *Messenger) handleAccepted(p *pending) {
+// handlePending handles a message whose turn has come, unless it has expired.
+func (m *Messenger) handlePending(p *pending) {
 	env := &p.env
+	if env.Kind == codec.KindPush { // of this node itself, so no connection has counted it
+		m.countArrival(env)
+	}
 	if env.Extras.TTL > 0 {
 		if env.Extras.TTL -= time.Since(p.arrived); env.Extras.TTL <= 0 {
 			m.counters.of(env).expired.Add(1)
@@ -153,13 +168,18 @@ func (m *Messenger) handleAccepted(p *pending) {
 			return
 		}
 	}
-	if s, text, _ := m.handle(m.ctx, env, p.in); s != codec.StatusOK {
+	s, text, _ := m.handle(m.ctx, env, p.in)
+	m.reportPending(env, s, text)
+}
+
+// reportPending logs a result that no caller waits for, unless it is a success.
+func (m *Messenger) reportPending(env *codec.Envelope, s codec.Status, text string) {
+	switch {
+	case s == codec.StatusOK:
+	case env.Kind == codec.KindPush:
+		m.notHandled(env, s, text)
+	default:
 		m.quiet.Warn("accepted message was not handled", slog.String("peer", env.From),
 			slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
 	}
-}
-
-func (m *Messenger) loseAccepted(from string, messages, _ int) {
-	m.counters.acceptedLost.Add(uint64(messages))
-	m.quiet.Warn("accepted messages were lost", slog.String("peer", from), slog.Int("messages", messages), slog.Any("err", ErrClosed))
 }

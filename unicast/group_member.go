@@ -3,7 +3,6 @@ package unicast
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -133,7 +132,7 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 		}
 	}
 	if background {
-		return g.runInBackground(job, begun, count, *env, in), "", nil
+		return g.runInBackground(job, begun, count, newPending(env, in, m.enterHandler(in))), "", nil
 	}
 	e.job = job
 	return g.run(e, job, begun, count, env, in)
@@ -163,35 +162,25 @@ func (g *groups) run(ctx context.Context, job *runningJob, begun time.Time, coun
 }
 
 // runInBackground is run for a message whose sender does not wait for the handler.
-func (g *groups) runInBackground(job *runningJob, begun time.Time, count *groupCounters, env codec.Envelope, in *sp.Inbound) codec.Status {
+func (g *groups) runInBackground(job *runningJob, begun time.Time, count *groupCounters, p pending) codec.Status {
 	m := g.m
-	env.Body = taken(in, env.Body)
-	var from *sp.Inbound
-	if in != nil {
-		from = &sp.Inbound{Remote: in.Remote, Peer: in.Peer}
-	}
-	if gate := m.enterHandler(in); gate != nil {
+	if p.gate != nil {
 		count.active.Add(1)
 		leave := func() {
 			count.active.Add(-1)
-			gate.Leave()
+			p.gate.Leave()
 		}
 		if m.crew.Start(func() {
 			defer leave()
-			s, text, _ := g.run(context.WithValue(m.ctx, jobKey{}, job), job, begun, count, &env, from)
-			if s != codec.StatusOK && env.Kind == codec.KindPush {
-				m.notHandled(&env, s, text)
-			} else if s != codec.StatusOK {
-				m.quiet.Warn("accepted message was not handled", slog.String("peer", env.From),
-					slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
-			}
+			s, text, _ := g.run(context.WithValue(m.ctx, jobKey{}, job), job, begun, count, &p.env, p.in)
+			m.reportPending(&p.env, s, text)
 		}) {
 			return codec.StatusOK
 		}
 		leave()
 	}
 	job.slots.finish(0)
-	return m.countResult(&env, codec.StatusClosing)
+	return m.countResult(&p.env, codec.StatusClosing)
 }
 
 // serveLine answers a request to lineTopic. ctx ends with the sender's connection.

@@ -124,8 +124,8 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	m.pushSeq.Store(m.seq.Load() | once.PushSeq)
 	m.seen.Start(time.Now())
 	m.own.slots = make(chan struct{}, cfg.InFlight)
-	m.own.pushes = backlogs{m: m, handle: m.handleOwnPush, lose: m.loseOwnPushes, senders: make(map[string]*backlog)}
-	m.accepted = backlogs{m: m, handle: m.handleAccepted, lose: m.loseAccepted, senders: make(map[string]*backlog)}
+	m.own.pushes = backlogs{m: m, senders: make(map[string]*backlog)}
+	m.accepted = backlogs{m: m, senders: make(map[string]*backlog)}
 	m.relay.m = m
 	m.streams.init(m)
 	m.groups.init(m)

@@ -2,7 +2,6 @@ package unicast
 
 import (
 	"context"
-	"log/slog"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -97,19 +96,6 @@ func (o *own) push(ctx context.Context, m *Messenger, env *codec.Envelope) *Erro
 		err = peer.Busy(ctx, m.cfg.QueueBytes, "bytes of pushes queued")
 	}
 	return notDelivered("", err)
-}
-
-func (m *Messenger) handleOwnPush(p *pending) {
-	m.countArrival(&p.env)
-	if s, text, _ := m.handle(m.ctx, &p.env, nil); s != codec.StatusOK {
-		m.notHandled(&p.env, s, text)
-	}
-}
-
-func (m *Messenger) loseOwnPushes(_ string, messages, bytes int) {
-	m.counters.losses.lost(m.name, ErrClosed, messages, bytes)
-	m.log.Warn("queued pushes were lost", slog.String("peer", m.name),
-		slog.Int("messages", messages), slog.Int("bytes", bytes), slog.Any("err", ErrClosed))
 }
 
 // copied is a copy of a body, nil when it is empty, as from the network.
