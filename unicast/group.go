@@ -3,6 +3,7 @@ package unicast
 import (
 	"context"
 	"errors"
+	"hash/fnv"
 	"math"
 	"math/rand/v2"
 	"sync"
@@ -143,11 +144,9 @@ func ownerAmong(members []*member, key string) (owner *member) {
 
 // hashText is FNV-1a, and mix the finalizer of SplitMix64. All releases must agree on both.
 func hashText(s string) uint64 {
-	h := uint64(14695981039346656037)
-	for i := range len(s) {
-		h = (h ^ uint64(s[i])) * 1099511628211
-	}
-	return h
+	h := fnv.New64a()
+	h.Write([]byte(s))
+	return h.Sum64()
 }
 
 func mix(x uint64) uint64 {

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"io"
-	"net"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -35,7 +35,7 @@ type Stream struct {
 	topic    string
 	headers  codec.Headers
 	slots    chan struct{} // a token for each frame in flight to the peer
-	from     net.Addr      // of an unauthenticated opener, or nil
+	owner    netip.Prefix  // the address of an unauthenticated opener, or trusted
 	late     bool          // it was opened during Shutdown
 	pickup   *pickup       // not nil: the peer fetches its frames
 

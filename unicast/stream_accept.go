@@ -9,6 +9,7 @@ import (
 	"runtime/debug"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/places"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -120,9 +121,9 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	case f.ID.Instance() == 0:
 		return nil, codec.StatusMalformed, errors.New("the stream's id names no instance")
 	}
-	s := &Stream{streamKey: key, instance: f.ID.Instance(), topic: f.Text, headers: headers, handling: true}
+	s := &Stream{streamKey: key, instance: f.ID.Instance(), topic: f.Text, headers: headers, owner: trusted, handling: true}
 	if in != nil && in.Peer == "" {
-		s.from = in.Remote
+		s.owner = places.Owner(in.Remote) // all that other nodes pass on have one together
 	}
 	if f.Fetch {
 		s.pickup, s.slots = &pickup{parcels: make(chan parcel)}, make(chan struct{}, 1)

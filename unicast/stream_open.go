@@ -86,7 +86,7 @@ func (x *streams) openAtInstance(ctx context.Context, node, topic string) (s *St
 	}
 	id := codec.NewID(x.m.instance, 0)
 	rand.Read(id[8:])
-	s = &Stream{streamKey: streamKey{node, id, true}, instance: instance, topic: topic, headers: codec.HeadersFrom(ctx)}
+	s = &Stream{streamKey: streamKey{node, id, true}, instance: instance, topic: topic, headers: codec.HeadersFrom(ctx), owner: trusted}
 	if err := x.add(s, true); err != nil {
 		return s, notDelivered("", err), false
 	}

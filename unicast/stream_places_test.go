@@ -91,7 +91,7 @@ func TestStreamsOfInventedNames(t *testing.T) {
 		"an IPv6 network":      func(i int) net.Addr { return at(fmt.Sprintf("2001:db8::%x", i+1)) },
 		"one relay or another": func(i int) net.Addr { return passedOn{at(fmt.Sprintf("198.51.100.%d", i+1)), "relay"} },
 	} {
-		if n := open(from); n != most/streamsOfOwner {
+		if n := open(from); n != most/16 {
 			t.Errorf("from %s: %d streams", name, n)
 		}
 	}
@@ -107,7 +107,7 @@ func TestStreamsOfInventedNames(t *testing.T) {
 	}
 	for end := time.Now().Add(testwait.Limit); ; time.Sleep(time.Millisecond) {
 		m.streams.mu.Lock()
-		live, owners := len(m.streams.live), len(m.streams.owners)
+		live, owners := len(m.streams.live), m.streams.owners.Owners()
 		m.streams.mu.Unlock()
 		if live == 0 && owners == 0 {
 			break

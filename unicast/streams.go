@@ -21,11 +21,6 @@ const (
 	// streamsOfPeer is the share of Config.MaxStreams that streams with one node have.
 	streamsOfPeer = 8
 
-	// streamsOfOwner is the share of Config.MaxStreams for one unauthenticated address, once half are in
-	// use. Names can be invented, addresses cannot. Below that there is no such limit, since many nodes
-	// may share an address.
-	streamsOfOwner = 16
-
 	// streamSlots is the share of Config.InFlight for frames to one node. The rest is left to messages.
 	streamSlots = 4
 
@@ -58,10 +53,13 @@ type streams struct {
 	counts  StreamStats
 	live    map[streamKey]*Stream
 	peers   map[string]*streamPeer
-	owners  map[netip.Prefix]int // of addresses: streams that were opened from there
-	granted int                  // bytes of windows
+	owners  places.Places // the live streams by address: names can be invented, addresses cannot
+	granted int           // bytes of windows
 	ended   recent.Map[streamKey, *codec.StreamAck]
 }
+
+// trusted is the owner of the streams that this node or an authenticated peer has opened.
+var trusted = netip.MustParsePrefix("::/0")
 
 // streamPeer is what the streams with one node share.
 type streamPeer struct {
@@ -73,7 +71,7 @@ func (x *streams) init(m *Messenger) {
 	x.m = m
 	x.live = make(map[streamKey]*Stream)
 	x.peers = make(map[string]*streamPeer)
-	x.owners = make(map[netip.Prefix]int)
+	x.owners = places.New(m.cfg.MaxStreams)
 	x.room.Max = m.cfg.StreamBytes / roomShare
 	x.frames.Store(uint64(time.Now().UnixNano())) // as for messages
 }
@@ -92,10 +90,9 @@ func (x *streams) frameTimeout() time.Duration { return min(streamTry, x.m.cfg.S
 
 // add gives s a slot and its windows. During Shutdown it admits only streams that this node opens (own).
 func (x *streams) add(s *Stream, own bool) error {
-	cfg, key, from := &x.m.cfg, s.streamKey, s.from
+	cfg, key := &x.m.cfg, s.streamKey
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	owner := places.Owner(from) // all that other nodes pass on have one together
 	peer := x.peers[key.node]
 	if peer == nil {
 		peer = &streamPeer{slots: make(chan struct{}, max(1, cfg.InFlight/streamSlots))}
@@ -113,8 +110,8 @@ func (x *streams) add(s *Stream, own bool) error {
 		return fmt.Errorf("%w: %d streams", ErrBusy, cfg.MaxStreams)
 	case peer.streams >= most:
 		return fmt.Errorf("%w: %d streams with %s", ErrBusy, most, key.node)
-	case from != nil && len(x.live) >= (cfg.MaxStreams+1)/2 && x.owners[owner] >= max(1, cfg.MaxStreams/streamsOfOwner):
-		return fmt.Errorf("%w: %d streams from one address", ErrBusy, x.owners[owner])
+	case s.owner != trusted && !x.owners.Fits(s.owner, 1):
+		return fmt.Errorf("%w: too many streams from one address", ErrBusy)
 	case room < 2*window:
 		return fmt.Errorf("%w: %d bytes of streams", ErrBusy, cfg.StreamBytes)
 	}
@@ -127,9 +124,7 @@ func (x *streams) add(s *Stream, own bool) error {
 	s.ctx, s.cancel = context.WithCancelCause(x.m.ctx)
 	peer.streams++
 	x.peers[key.node] = peer
-	if from != nil {
-		x.owners[owner]++
-	}
+	x.owners.Take(s.owner, 1)
 	x.live[key] = s
 	x.granted += 2 * window
 	return nil
@@ -145,11 +140,7 @@ func (x *streams) remove(s *Stream) {
 	if peer.streams--; peer.streams == 0 {
 		delete(x.peers, s.node)
 	}
-	if owner := places.Owner(s.from); s.from != nil {
-		if x.owners[owner]--; x.owners[owner] == 0 {
-			delete(x.owners, owner)
-		}
-	}
+	x.owners.Give(s.owner, 1)
 	x.ended.Put(s.streamKey, new(s.finalAck()), maxEnded)
 	close(s.removed)
 }
