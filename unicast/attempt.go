@@ -170,12 +170,8 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 
 // encodeHead gives env its id and remaining time, and encodes its head for a peer of that protocol level.
 func (m *Messenger) encodeHead(c *call, l *peer.Link, env *codec.Envelope, level int, now time.Time) error {
-	env.ToInstance, env.Timeout = l.Endpoint.Instance, max(c.deadline().Sub(now), time.Millisecond)
-	if c.options.expired(now, env) {
-		return ErrExpired
-	}
-	if !c.retry.address(m, env, l.Numbers, l.Endpoint.Instance, &c.options, now) {
-		return peer.ErrReplaced
+	if err := m.address(c, env, l.Numbers, l.Endpoint.Instance, now); err != nil {
+		return err
 	}
 	if level < 2 {
 		env = m.withoutHeaders(env)

@@ -27,7 +27,7 @@ type groups struct {
 	m   *Messenger
 	dir groupDirectory // nil: the Directory has no groups
 
-	mu       sync.RWMutex
+	mu       sync.Mutex
 	queues   map[queueKey]*jobQueue
 	sweepAt  int // the number of queues at which the unused ones are dropped
 	tickets  atomic.Uint32

@@ -88,22 +88,14 @@ type attempt struct {
 
 // queue returns the queue for key. The caller decrements its calls when done.
 func (g *groups) queue(key queueKey) *jobQueue {
-	g.mu.RLock()
-	q := g.queues[key]
-	if q != nil {
-		q.calls.Add(1)
-	}
-	g.mu.RUnlock()
-	if q != nil {
-		return q
-	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(g.queues) >= g.sweepAt {
-		maps.DeleteFunc(g.queues, func(_ queueKey, q *jobQueue) bool { return q.calls.Load() == 0 })
-		g.sweepAt = max(keptQueues, 2*len(g.queues))
-	}
-	if q = g.queues[key]; q == nil {
+	q := g.queues[key]
+	if q == nil {
+		if len(g.queues) >= g.sweepAt {
+			maps.DeleteFunc(g.queues, func(_ queueKey, q *jobQueue) bool { return q.calls.Load() == 0 })
+			g.sweepAt = max(keptQueues, 2*len(g.queues))
+		}
 		q = &jobQueue{queueKey: key, g: g}
 		g.queues[key] = q
 	}

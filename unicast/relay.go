@@ -97,13 +97,8 @@ func (r *relay) send(c *call, env *codec.Envelope, direct *Error) ([]byte, *Erro
 	if len(chosen) == 0 {
 		return nil, direct, noLink
 	}
-	now := time.Now()
-	env.ToInstance, env.Timeout = ep.Instance, max(c.deadline().Sub(now), time.Millisecond)
-	if c.options.expired(now, env) {
-		return nil, notDelivered(ep.URL, ErrExpired), final
-	}
-	if !c.retry.address(m, env, m.shared.callNumbers(env.To), ep.Instance, &c.options, now) {
-		return nil, notDelivered(ep.URL, peer.ErrReplaced), final
+	if err := m.address(c, env, m.shared.callNumbers(env.To), ep.Instance, time.Now()); err != nil {
+		return nil, notDelivered(ep.URL, err), final
 	}
 	env = m.withoutHeaders(env)
 	failure := direct

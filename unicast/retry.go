@@ -49,15 +49,20 @@ type retry struct {
 	rejectedSince       time.Time     // when that instance first rejected the call
 }
 
-// address gives the message its id for the next attempt. Once the instance may have handled the
-// message, the id stays, so that it recognizes copies. Until then each attempt takes a new number,
+// address gives env its id and remaining time for the next attempt. Once the instance may have handled
+// the message, the id stays, so that it recognizes copies. Until then each attempt takes a new number,
 // since an old one may have left the receiver's window.
 //
-// False means that the message must not be sent, because an earlier instance may have handled it.
-func (r *retry) address(m *Messenger, env *codec.Envelope, numbers *atomic.Uint64, instance uint64, o *callOptions, now time.Time) bool {
+// After an error env must not be sent: it has expired, or an earlier instance may have handled it.
+func (m *Messenger) address(c *call, env *codec.Envelope, numbers *atomic.Uint64, instance uint64, now time.Time) error {
+	r, o := &c.retry, &c.options
+	env.ToInstance, env.Timeout = instance, max(c.deadline().Sub(now), time.Millisecond)
+	if o.expired(now, env) {
+		return ErrExpired
+	}
 	if !r.addressed || r.instance != instance {
 		if r.mayBeHandled && !o.idempotent {
-			return false
+			return peer.ErrReplaced
 		}
 		r.addressed, r.instance = true, instance
 		if r.attempts > 0 {
@@ -75,7 +80,7 @@ func (r *retry) address(m *Messenger, env *codec.Envelope, numbers *atomic.Uint6
 			env.Extras.Age = now.Sub(r.first)
 		}
 	}
-	return true
+	return nil
 }
 
 // retryAfter makes further attempts after one has failed.

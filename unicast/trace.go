@@ -19,17 +19,13 @@ func (t Trace) setIn(o *callOptions) { o.trace = t }
 
 // step reports to the call's Trace, if it has one.
 func (c *call) step(name, detail string, failure *Error) {
-	if c.options.trace != nil {
-		c.options.trace.report(name, detail, failure)
+	switch trace := c.options.trace; {
+	case trace == nil:
+	case failure == nil:
+		trace(name, detail, nil)
+	default:
+		trace(name, detail, failure.Err)
 	}
-}
-
-func (t Trace) report(name, detail string, failure *Error) {
-	var err error
-	if failure != nil {
-		err = failure.Err
-	}
-	t(name, detail, err)
 }
 
 // statusTopic is that of package status. Its queries count as pings, so that
