@@ -51,8 +51,7 @@ type Messenger struct {
 	relay     relay
 	order     order
 	groups    groups
-	watching  atomic.Bool   // cancelOrphans is awake
-	watch     chan struct{} // holds one when that is to begin
+	watch     chan struct{} // buffered: a check by cancelOrphans is due
 
 	firstHandled atomic.Pointer[time.Time] // see noteHandler
 

@@ -11,35 +11,29 @@ import (
 
 // watchSenders wakes cancelOrphans, because a handler is about to run.
 func (m *Messenger) watchSenders() {
-	if !m.watching.Load() && m.watching.CompareAndSwap(false, true) {
-		select {
-		case m.watch <- struct{}{}:
-		default:
-		}
+	select {
+	case m.watch <- struct{}{}:
+	default:
 	}
 }
 
-// cancelOrphans ends the handlers whose sender has failed or restarted. It checks once a second
-// while handlers run, until the Messenger is closed.
+// cancelOrphans ends the handlers whose sender has failed or restarted, until the Messenger is closed.
+// It checks once a second while handlers run. The first check is at once, and confirms the sender before it can restart.
 func (m *Messenger) cancelOrphans() {
 	for {
-		m.watching.Store(false)
+		select {
+		case <-m.watch:
+		case <-m.ctx.Done():
+			return
+		}
 		gone, busy := m.seen.StopOrphans(m.listedInstance)
 		for _, from := range gone {
 			m.quiet.Info("cancelling handlers whose sender is gone", slog.String("peer", from))
 		}
 		if busy {
-			m.watching.Store(true)
-		} else {
-			select {
-			case <-m.watch:
-				m.seen.StopOrphans(m.listedInstance) // confirms the sender before it can restart
-			case <-m.ctx.Done():
-			}
+			m.watchSenders()
 		}
-		if !await.Sleep(m.ctx, time.Second) {
-			return
-		}
+		await.Sleep(m.ctx, time.Second)
 	}
 }
 
