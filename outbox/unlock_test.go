@@ -16,7 +16,9 @@ func startProcesses(t *testing.T) (starting context.Context, wait func()) {
 	wg.Go(func() {
 		defer done()
 		for range 10 {
-			if err := exec.Command(os.Args[0], "-test.run=^$").Run(); err != nil {
+			child := exec.Command(os.Args[0], "-test.run=^$")
+			child.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
+			if err := child.Run(); err != nil {
 				t.Error(err)
 			}
 		}
