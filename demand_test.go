@@ -75,3 +75,25 @@ func TestFirstCallFetchesTheGroup(t *testing.T) {
 		})
 	}
 }
+
+// A node that has crashed, and is not yet known to have, cannot say whether it is in the group.
+func TestBroadcastNamesUnfetchedMember(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		h := unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, nil })
+		onDemand := cluster.Config{FetchOnDemand: true}
+		front := c.Start(parley.Config{Name: "front", Cluster: onDemand})
+		for _, name := range []string{"w1", "w2"} {
+			w := c.Start(parley.Config{Name: name, Handler: h, Cluster: onDemand})
+			for i := range 20 {
+				must(t, w.Cluster.Advertise(fmt.Sprintf("name-%d/pub", i), ":1"))
+			}
+			must(t, w.Enter("workers"))
+		}
+		time.Sleep(time.Minute)
+		c.Kill("w2")
+		r, _ := front.Broadcast.To(t.Context(), "@workers", "job", nil)
+		if len(r.Handled) != 1 || r.Unreached["w2"] == nil {
+			t.Errorf("handled by %v, unreached %v", r.Handled, r.Unreached)
+		}
+	})
+}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
@@ -54,6 +56,13 @@ func (b *Broadcaster) Members(group string) (live map[string]bool, unreached map
 	if err != nil {
 		return nil, nil, err
 	}
+	if slices.ContainsFunc(slices.Collect(maps.Values(expected)), notFetched) {
+		now := r.Expected(group, RestartWindow) // a fetch may have shown meanwhile that a node is no member
+		maps.DeleteFunc(expected, func(name string, err error) bool {
+			_, still := now[name]
+			return notFetched(err) && !still
+		})
+	}
 	live = make(map[string]bool, len(names))
 	for _, name := range names {
 		has, listed := mailboxes[name]
@@ -61,3 +70,6 @@ func (b *Broadcaster) Members(group string) (live map[string]bool, unreached map
 	}
 	return live, notAmong(live, expected), nil
 }
+
+// notFetched reports whether err is about a live node that has not said whether it is a member.
+func notFetched(err error) bool { return errors.Is(err, await.ErrNotFetched) }

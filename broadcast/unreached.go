@@ -61,6 +61,7 @@ func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([
 			return nil, err
 		}
 		unreached = to.unreached
+		maps.DeleteFunc(unreached, func(_ string, err error) bool { return notFetched(err) }) // the observer fetches for itself
 	}
 	names := slices.Sorted(maps.Keys(unreached))
 	return []byte(strings.Join(names[:min(len(names), maxDown)], "\n")), nil

@@ -136,17 +136,20 @@ func (n *Node) Recipients(service string) map[string]bool {
 
 // Expected returns the other members that a message to group, or without one to the whole cluster, should reach: the
 // live ones, the failed ones, and those that left within the given time and may be restarting. The value is nil for a
-// live member, else the error of [Node.Lookup]. A departed node counts if its unfetched services may include the group.
+// live member, else the error of [Node.Lookup]. A node also counts if its unfetched services may include the group;
+// the value of a live one is then [ErrNotFetched].
 //
 // It is exported for package broadcast.
 func (n *Node) Expected(group string, leftWithin time.Duration) map[string]error {
 	expected, service := make(map[string]error), groupService(group)
 	for _, r := range n.collect(n.table.Listed) {
-		unsure := !r.Alive() && service != "" && n.unfetched(r, service)
+		unsure := group != "" && service != "" && n.unfetched(r, service) && !claimsGroup(r, group)
 		inGroup := group == "" || (unsure || claimsGroup(r, group)) && n.mayEnter(r, group)
 		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
 			n.mu.RLock()
-			expected[r.Name] = n.lookupError(r.Name)
+			if expected[r.Name] = n.lookupError(r.Name); unsure && expected[r.Name] == nil {
+				expected[r.Name] = notFetchedError(r)
+			}
 			n.mu.RUnlock()
 		}
 	}

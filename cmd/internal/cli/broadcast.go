@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -81,11 +82,17 @@ func (c *call) broadcast() error {
 				return nil
 			}
 			if c.Bool("alive") {
-				r.Unreached = nil
+				r.Unreached = withoutDown(r.Unreached)
 			}
 			return c.receipt(r, time.Since(start))
 		})
 	})
+}
+
+// withoutDown keeps the unreached nodes that are alive and have not said whether they are in the group.
+func withoutDown(unreached map[string]api.Failure) map[string]api.Failure {
+	maps.DeleteFunc(unreached, func(_ string, f api.Failure) bool { return f.Code != api.CodeNoReply })
+	return unreached
 }
 
 // receipt prints what became of a reliable broadcast, node by node.

@@ -33,9 +33,10 @@ func (t *transfer) toGroup(ctx context.Context) error {
 		})
 	}
 	transfers.Wait()
-	if !t.Bool("alive") {
-		lines = append(lines, failureLines(members.Unreached)...)
+	if t.Bool("alive") {
+		members.Unreached = withoutDown(members.Unreached)
 	}
+	lines = append(lines, failureLines(members.Unreached)...)
 	if err := cmp.Or(t.printReceipt(lines), context.Cause(ctx)); err != nil {
 		return err
 	}

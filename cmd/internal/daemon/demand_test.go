@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
@@ -77,5 +78,13 @@ func TestRoutesFetchServices(t *testing.T) {
 				t.Errorf("the services are missing: %v", err)
 			}
 		})
+	}
+}
+
+// no_service would say that the service does not exist.
+func TestUnfetchedServicesAreNoReply(t *testing.T) {
+	err := &cluster.LookupError{Node: "owner", Err: cluster.ErrNotFetched}
+	if code, _, _ := explain(t.Context(), "node", "lookup", api.Target{Node: "owner"}, err); code != api.CodeNoReply {
+		t.Errorf("the code is %s", code)
 	}
 }

@@ -86,7 +86,7 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		return api.CodeRefused, unproven(err), "it needs a new certificate, as \"parley ca issue " + display.Word(to.Node) + "\" makes it, unless it was revoked on purpose"
 	case errors.Is(err, cluster.ErrNotFetched):
 		lookup, _ := errors.AsType[*cluster.LookupError](err)
-		return api.CodeNoService, display.Word(lookup.Node) + " has not sent its services yet", `try again, or with --wait; "parley doctor" checks its gossip port`
+		return api.CodeNoReply, display.Word(lookup.Node) + " has not sent its services yet", `try again, or with --wait; "parley doctor" checks its gossip port`
 	case errors.Is(err, cluster.ErrNoService):
 		return api.CodeNoService, "it is alive but has no mailbox", "it may be starting (try --wait), or run without a mailbox; \"parley addr " + display.Word(to.Node) + " --all\" shows what it offers"
 	case errors.Is(err, unicast.ErrNoListener):
