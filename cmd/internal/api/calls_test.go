@@ -31,7 +31,7 @@ func TestCallsReachTheAgent(t *testing.T) {
 		{"escaped name", "POST", "/v1/nodes/no%64e2/send", "x", "", `send {Node:node2 Topic:default Wait:false} "x"`, 200, `{"node":"node2"`},
 		{"broadcast", "POST", "/v1/broadcast?topic=t", "x", "", `broadcast t false "x"`, 202, `{"id":"1"`},
 		{"reliable", "POST", "/v1/broadcast?reliable=true", "x", "", `broadcast default true "x"`, 200, `{"id":"1","reliable":true,"members":1,"handled":["node2"]}`},
-		{"members", "GET", "/v1/members", "", "", "members", 200, `{"members":[{"name":"node1","addr":"127.0.0.1:7946","status":"alive","tags":{"role":"web"},"services":{"unicast-rep":"tcp://127.0.0.1:1"},"instance":"1f","epoch":7,"since":"2026-07-01T12:00:00.5Z","self":true}`},
+		{"members", "GET", "/v1/members", "", "", "members", 200, `{"members":[{"name":"node1","addr":"127.0.0.1:7946","status":"alive","tags":{"role":"web"},"services":{"unicast-rep":"tcp://127.0.0.1:1"},"instance":"1f","epoch":7,"since":"2026-07-01T12:00:00.5Z","self":true,"stale":true}`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			before := len(r.agent.wasAsked())

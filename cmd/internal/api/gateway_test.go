@@ -77,7 +77,7 @@ func (s *puppet) Members(ctx context.Context) ([]Member, error) {
 	since := time.Date(2026, 7, 1, 12, 0, 0, 5e8, time.UTC)
 	return []Member{
 		{Name: "node1", Addr: "127.0.0.1:7946", Status: "alive", Tags: map[string]string{"role": "web"},
-			Services: map[string]string{"unicast-rep": "tcp://127.0.0.1:1"}, Instance: "1f", Epoch: 7, Since: since, Self: true},
+			Services: map[string]string{"unicast-rep": "tcp://127.0.0.1:1"}, Instance: "1f", Epoch: 7, Since: since, Self: true, Stale: true},
 		{Name: "node2", Addr: "127.0.0.1:7947", Status: "failed", Tags: map[string]string{}, Services: map[string]string{}, Instance: "2", Since: since},
 	}, s.note(ctx, "members")
 }

@@ -41,15 +41,16 @@ type Limits struct {
 
 // Member is one node of the cluster.
 type Member struct {
-	Name     string            `json:"name"`           // unique in the cluster
-	Addr     string            `json:"addr"`           // gossip address
-	Status   string            `json:"status"`         // alive, left, failed
-	Tags     map[string]string `json:"tags"`           // never nil
-	Services map[string]string `json:"services"`       // name to URL
-	Instance string            `json:"instance"`       // hexadecimal
-	Epoch    uint64            `json:"epoch"`          // orders the instances of one name
-	Since    time.Time         `json:"since"`          // when Status began, as this node saw it
-	Self     bool              `json:"self,omitempty"` // the node that answered the call
+	Name     string            `json:"name"`            // unique in the cluster
+	Addr     string            `json:"addr"`            // gossip address
+	Status   string            `json:"status"`          // alive, left, failed
+	Tags     map[string]string `json:"tags"`            // never nil
+	Services map[string]string `json:"services"`        // name to URL
+	Instance string            `json:"instance"`        // hexadecimal
+	Epoch    uint64            `json:"epoch"`           // orders the instances of one name
+	Since    time.Time         `json:"since"`           // when Status began, as this node saw it
+	Self     bool              `json:"self,omitempty"`  // the node that answered the call
+	Stale    bool              `json:"stale,omitempty"` // the node has changed its services since they were fetched
 }
 
 // Target is the receiver of a message, with the options for sending it.

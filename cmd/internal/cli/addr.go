@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/unicast"
 	"github.com/urfave/cli/v2"
 )
 
@@ -53,6 +54,9 @@ func (c *call) addr() error {
 				return err
 			}
 			member, err := findMember(ctx, m, node)
+			for round := 0; round < 2 && member.Stale && member.Status == "alive"; round++ { // its services may keep changing
+				member, err = findMember(ctx, m, node)
+			}
 			if err != nil {
 				return err
 			}
@@ -92,7 +96,11 @@ func (c *call) printEndpoints(member api.Member) error {
 		}
 		rows = append(rows, []cell{{e.Name, plain}, {e.URL, plain}})
 	}
+	if member.Stale {
+		c.say("%s has not sent its services yet, so this list may be outdated", member.Name)
+	}
 	switch {
+	case len(rows) == 0 && member.Stale:
 	case len(rows) == 0:
 		c.say("%s offers nothing to plain SP programs (it has --plain off, the default with an identity or a key); --all shows its other endpoints", member.Name)
 	case !c.Bool("json"):
@@ -136,6 +144,16 @@ var spRoles = []string{"bus", "pair", "pair1", "pub", "pull", "push", "rep", "re
 
 // findEndpoint returns the endpoint called name. The role may be left out if there is only one.
 func findEndpoint(m api.Member, name string) (endpoint, error) {
+	e, err := findListedEndpoint(m, name)
+	mailbox := []string{unicast.ServiceRep, unicast.ServicePull, unicast.ServicePlainRep, unicast.ServicePlainPull}
+	if m.Stale && !slices.Contains(mailbox, e.Service) { // a mailbox never moves
+		return endpoint{}, api.NewFault(api.CodeNoReply, "", sprintf(
+			`%s has not sent its services yet; try again, "parley doctor" checks its gossip port`, m.Name), nil)
+	}
+	return e, err
+}
+
+func findListedEndpoint(m api.Member, name string) (endpoint, error) {
 	var found []endpoint
 	var names []string
 	for _, e := range endpoints(m) {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -32,6 +33,20 @@ func TestFindEndpoint(t *testing.T) {
 	} {
 		if e, err := findEndpoint(m, name); err == nil || !strings.Contains(err.Error(), word) {
 			t.Errorf("%s is at %s, %v; want an error with %q", name, e.URL, err, word)
+		}
+	}
+}
+
+// An outdated copy proves neither an address nor the absence of a name.
+func TestFindEndpointInStaleServices(t *testing.T) {
+	m := api.Member{Name: "node1", Stale: true, Services: map[string]string{"rep/rep": "tcp://a:1", "prices/pub": "tcp://a:4"}}
+	if e, err := findEndpoint(m, "rep"); err != nil || e.URL != "tcp://a:1" {
+		t.Errorf("the mailbox is at %s, %v", e.URL, err)
+	}
+	for _, name := range []string{"prices", "jobs"} {
+		e, err := findEndpoint(m, name)
+		if f, ok := errors.AsType[*api.Fault](err); !ok || f.Code != api.CodeNoReply {
+			t.Errorf("%s is at %s, %v", name, e.URL, err)
 		}
 	}
 }
