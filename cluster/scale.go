@@ -64,7 +64,8 @@ func (n *Node) tune() {
 	suspicion, unconfirmed, fanout := n.untuned.SuspicionMult, n.untuned.SuspicionMaxTimeoutMult, n.untuned.GossipNodes
 	switch {
 	case n.overloaded.Load():
-		suspicion, fanout = 2*suspicion, 1
+		// A higher SuspicionMult would call for more confirmations, and their gossip would add to the load.
+		unconfirmed, fanout = 2*unconfirmed, 1
 	case n.table.Live > smallCluster:
 		// The probe has been patient, and each confirmation is news for all.
 		suspicion, unconfirmed = suspicion-1, 2

@@ -63,7 +63,7 @@ func TestSuspicionFollowsClusterSize(t *testing.T) {
 		}
 		for _, overloaded := range []bool{false, true} {
 			if n.overloaded.Store(overloaded); overloaded {
-				want = [3]int{8, 3, 1}
+				want = [3]int{4, 6, 1}
 			}
 			n.tune()
 			if got := [3]int{n.config.SuspicionMult, n.config.SuspicionMaxTimeoutMult, n.config.GossipNodes}; got != want {
