@@ -116,7 +116,7 @@ const fileName = "outbox.db"
 //
 // Damaged records become dead letters and are logged. A file with a damaged structure is kept
 // under another name, and its readable part is copied; see Stats.Salvaged. A read that
-// fails is no damage: Open returns the error and leaves the file as it is.
+// fails while the file is verified is no damage: Open returns the error and leaves the file as it is.
 //
 // Errors:
 //   - an invalid Config

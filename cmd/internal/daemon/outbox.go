@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/parley-mesh/parley"
@@ -348,6 +349,9 @@ func boxStartFault(what string, part parley.Part, box error) *api.Fault {
 		code, why, next = api.CodeUsage, box.Error(), "start it with that --name, or give it another --data-dir"
 	case errors.Is(box, outbox.ErrDiskFull):
 		code, why, next = api.CodeDiskFull, "there is no room for its "+string(part)+where(box), "make room there"
+	case errors.Is(box, syscall.EIO):
+		why = "the disk cannot read or write its " + string(part) + where(box)
+		next = "check the disk; if the error stays, replace the file by a copy of its readable parts (ddrescue)"
 	case errors.As(box, &damaged):
 		why = fmt.Sprintf("its %s%s cannot be used: %s", part, where(box), damaged.Error())
 		next = "put back a copy of the file, or move it away: then messages that wait in it are not delivered"
