@@ -20,7 +20,7 @@ var clusterRows = []statstable.Row{
 	{"repairs_total", "Repairs", "State exchanges because a peer's member list differed."},
 	{"liveness_checks_total", "Asked", "Liveness checks sent."},
 	{"pauses_total", "Sleeps", "Times that the process was paused or the clock jumped ahead."},
-	{"log_lines_dropped_total", "LogDropped", "Log lines dropped because the logger was slow."},
+	{"log_lines_dropped_total", "LogDropped", "Log lines dropped because the logger was slow, or the node had stopped."},
 	{"events_dropped_total", "EventsDropped", "Membership events that slow readers lost."},
 	{"gossip_accepted_total", "{origin:GossipSent=own,GossipRelayed=relayed}", "Messages accepted for gossip."},
 	{"gossip_alone_total", "GossipAlone", "Messages accepted for gossip while no peer was alive."},

@@ -39,7 +39,7 @@ func (q *Queue) run() {
 	for write := range q.lines {
 		write()
 		if dropped := q.Dropped.Load(); dropped > reported && len(q.lines) == 0 {
-			q.To.Warn("log lines dropped: the logger is too slow", "lines", dropped-reported)
+			q.To.Warn("log lines dropped: the logger is too slow, or the node has stopped", "lines", dropped-reported)
 			reported = dropped
 		}
 	}

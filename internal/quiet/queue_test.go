@@ -22,7 +22,7 @@ func TestQueueIsBounded(t *testing.T) {
 		q.Close() // returns although the logger blocks
 		go func() { <-q.done; _ = w.Close() }()
 		out, _ := io.ReadAll(r)
-		if log := string(out); strings.Count(log, "\n") != size+2 || !strings.HasSuffix(log, "too slow\" lines=7\n") {
+		if log := string(out); strings.Count(log, "\n") != size+2 || !strings.HasSuffix(log, "has stopped\" lines=7\n") {
 			t.Errorf("the log is:\n%s", log)
 		}
 	})
