@@ -35,7 +35,7 @@ func (w *Writer) flusher() {
 
 // writeAll writes the queue as a callback of RawConn.Write. It returns false to wait for the socket.
 func (w *Writer) writeAll(fd uintptr) bool {
-	for {
+	for writes := 1; ; writes++ {
 		full := w.write(fd)
 		w.mu.Lock()
 		switch {
@@ -54,7 +54,7 @@ func (w *Writer) writeAll(fd uintptr) bool {
 		little := w.streams && w.queued() < InPlace
 		w.mu.Unlock()
 		if little {
-			runtime.Gosched() // other connections get their turn, and this one's batch grows
+			w.gather(writes)
 		}
 	}
 }

@@ -94,6 +94,7 @@ type Writer struct {
 	OnRoom       func()             // nil, or called under mu when a rejected offer would fit
 	waits        queue.Line[uint64] // for written, in order
 	idleSince    time.Duration      // when the queue of a writer that streams was last empty
+	noPauseUntil time.Time          // see gather; only the goroutine that writes uses it
 	streams      bool               // a Streaming message was sent
 	stallAt      uint64             // when so much was written, the next step was given its time
 	stallDue     time.Time          // until then

@@ -1,0 +1,37 @@
+package stream
+
+import (
+	"runtime"
+	"sync/atomic"
+	"time"
+)
+
+// A flood to several peers keeps a CPU busy with writes, each of which costs as much as hundreds of small
+// messages. Their writers therefore pause between writes: with twenty peers that is 1.5 times the messages.
+const (
+	floodWrites  = 4 // in a row, each with more queued meanwhile
+	floodWriters = 3
+	floodQueue   = 4 << 20 // a smaller queue could overflow during the pause
+	gatherTime   = time.Millisecond
+
+	// A sender that adds little during a pause may be waiting for answers. It is not paused again for so long.
+	gatherRest = 10 * gatherTime
+)
+
+var gatherers atomic.Int32 // the writers of this process that are in gather
+
+// gather lets a stream's next batch grow, and gives other connections their turn.
+func (w *Writer) gather(writes int) {
+	defer gatherers.Add(-1)
+	flood := gatherers.Add(1) >= floodWriters && writes >= floodWrites && w.limit >= floodQueue
+	if !flood || time.Now().Before(w.noPauseUntil) {
+		runtime.Gosched()
+		return
+	}
+	time.Sleep(gatherTime)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.queued() < InPlace {
+		w.noPauseUntil = time.Now().Add(gatherRest)
+	}
+}
