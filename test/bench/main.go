@@ -30,7 +30,7 @@ func main() {
 		}
 		return
 	}
-	b := &bench{began: time.Now(), loadavg: loadAverage(), warmUp: 60 * time.Millisecond}
+	b := &bench{began: time.Now(), loadavg: loadAverage()}
 	var names []string
 	for _, t := range tests {
 		names = append(names, t.name)

@@ -122,7 +122,6 @@ type bench struct {
 	sizes    []int
 	rounds   int
 	duration time.Duration
-	warmUp   time.Duration
 	before   string // a build of this program that another version of Parley is in
 
 	goalsOnly bool
@@ -274,7 +273,7 @@ func (b *bench) measure(k key) sample {
 	command := func(d time.Duration) string { return fmt.Sprintf("go %d", d.Milliseconds()) }
 	if t.name == "first" {
 		command = func(time.Duration) string { return fmt.Sprintf("first %d", firstTimes) }
-	} else if _, err := g.run(command(b.warmUp), b.warmUp); err != nil {
+	} else if _, err := g.run(command(b.duration), b.duration); err != nil { // until the heap has its size
 		return failed(err)
 	}
 	loadBefore := readLoad()
