@@ -14,8 +14,8 @@ import (
 
 // This file connects package sync, which copies the services outside the metadata, with the node.
 
-// streamAnswerRate limits the answers over streams to one instance.
-var streamAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1}
+// The rates of answers over streams: to one instance, and to all of a name, which may be at many addresses.
+var streamAnswerRate, nameAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1}, pace.Rate{Every: 150 * time.Millisecond, Burst: 8}
 
 // sendQuery requests the services of owner.
 func (n *Node) sendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) {
@@ -59,7 +59,7 @@ func (n *Node) handleQuery(guest, payload []byte) {
 	case !n.acceptRequest(request, from):
 		n.count(&n.stats.Services.Busy)
 	case !q.Stream && n.sendAnswer(from, q, false):
-	case !n.limiter.Allow("stream "+key, streamAnswerRate) || !n.startStreamAnswer(from, q):
+	case !n.limiter.Allow("stream "+key, streamAnswerRate) || !n.limiter.Allow("streams "+from.Name, nameAnswerRate) || !n.startStreamAnswer(from, q):
 		n.count(&n.stats.Services.Busy)
 	}
 }

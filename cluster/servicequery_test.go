@@ -704,6 +704,28 @@ func TestSlowReaders(t *testing.T) {
 	})
 }
 
+// A name delays no other, at however many addresses it has instances.
+func TestInstancesShareTheirAnswers(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a := start(t, "node1", func(c *Config) {
+			c.hooks.network = &cutNetwork{cut: func(to netip.AddrPort) bool { return to.Addr() != loopback }}
+		})
+		advertiseMany(t, a, 1000)
+		for i := range uint64(60) {
+			q := codec.ServiceQuery{Token: 1, Owner: a.Instance(), From: "slow", FromInstance: i + 1, Stream: true}
+			peer := aliveOf(t, &codec.Metadata{Name: q.From, Instance: q.FromInstance, Epoch: 1})
+			peer.Addr = []byte{127, 0, 1, byte(i + 1)}
+			must(t, hear(a, peer))
+			frame, err := q.Append([]byte{wire.FrameVersion, wire.FrameQuery})
+			must(t, err)
+			a.handleFrame(frame)
+		}
+		if got, want := a.Stats().Services.Busy, uint64(60-nameAnswerRate.Burst); got != want {
+			t.Errorf("%d queries were rejected, want %d", got, want)
+		}
+	})
+}
+
 // Queries without the name and the key of the cluster never arrive.
 func TestServicesNeedNameAndKey(t *testing.T) {
 	simulated(t, func(t *testing.T) {
