@@ -201,20 +201,20 @@ func (n *Node) join(ctx context.Context, seeds []seed) (joined int, err error) {
 	return joined, nil
 }
 
-// staggered runs count attempts concurrently and returns their results. A few go first, and the others follow
-// after the first success or a short delay. By then the member list is known, and need not be fetched again.
+// staggered runs count attempts concurrently and returns their results. A few go first, and their number doubles
+// after each short delay. The rest follow the first success: the member list is then known, and not fetched again.
 // Attempts end with the node, and grace after the first success.
 func (n *Node) staggered(ctx context.Context, count int, grace time.Duration, try func(context.Context, int) error) []error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })()
-	headStart, end := context.WithTimeout(ctx, n.settings.profile.joinGrace/4)
+	unanswered, end := context.WithCancel(ctx)
 	defer end()
 	var wg sync.WaitGroup
-	errs := make([]error, count)
+	errs, started := make([]error, count), firstAddresses
 	for i := range errs {
-		if i == firstAddresses {
-			<-headStart.Done()
+		if i == started && await.Sleep(unanswered, n.settings.profile.joinGrace/4) {
+			started *= 2
 		}
 		wg.Go(func() {
 			if errs[i] = try(ctx, i); errs[i] == nil {

@@ -1,9 +1,11 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -118,6 +120,25 @@ func TestMemberlistSuspectsNobodyAfterALocalError(t *testing.T) {
 			r.t.Errorf("%d members, health score %d", r.NumMembers(), r.GetHealthScore())
 		}
 	}, probing)
+}
+
+// Seeds that are slow, as in a busy cluster, are not all asked for the whole list.
+func TestSlowSeedsAreTriedInWaves(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		var early atomic.Int32
+		began, slow := time.Now(), n.settings.profile.joinGrace*3/8 // between the first two delays
+		n.staggered(t.Context(), 30, time.Minute, func(context.Context, int) error {
+			if time.Since(began) < slow {
+				early.Add(1)
+			}
+			time.Sleep(slow)
+			return nil
+		})
+		if early.Load() != 2*firstAddresses || time.Since(began) != 2*slow {
+			t.Errorf("%d attempts began before the first answer, and all had ended after %v", early.Load(), time.Since(began))
+		}
+	})
 }
 
 func TestManySeedsSendFewLists(t *testing.T) {
