@@ -433,6 +433,58 @@ func TestMemberlistSuspicion(t *testing.T) {
 	}, probing)
 }
 
+// tune: a suspicion takes SuspicionMult-2 confirmations, each of them is gossiped, and its length grows with log10.
+func TestMemberlistConfirmations(t *testing.T) {
+	withRig(t, func(r *rig) {
+		for i := range 99 {
+			r.receive(aliveMessage(fmt.Sprint("n", i), 1, ""))
+		}
+		r.on("Write", func() error { return errors.New("local") }) // no suspicion of its own
+		time.Sleep(time.Minute)
+		r.receive(verdict(wire.KindSuspect, "n0", "first", 1), verdict(wire.KindSuspect, "n1", "first", 1), verdict(wire.KindSuspect, "n1", "second", 1))
+		for _, from := range []string{"second", "third", "surplus"} {
+			r.receive(verdict(wire.KindSuspect, "n0", from, 1))
+		}
+		time.Sleep(2*time.Duration(r.config.SuspicionMult)*time.Second - time.Millisecond)
+		r.expect("before the timeout", r.takeCalls(), "")
+		time.Sleep(2 * time.Millisecond)
+		r.expect("only the node with two confirmations has failed", r.takeCalls(), "Leave0!")
+		r.expect("the last confirmation is gossiped", r.count("", wire.KindSuspect, "third") > 0, true)
+		r.expect("a further one", r.count("", wire.KindSuspect, "surplus"), 0)
+	}, probing)
+}
+
+// digest.go: above 32 members, each doubling adds an interval between two state exchanges.
+func TestMemberlistExchangesLessOftenInLargeClusters(t *testing.T) {
+	withRig(t, func(r *rig) {
+		dialed := make(chan time.Time, 64)
+		r.onDial(func(memberlist.Address, time.Duration) (net.Conn, error) {
+			dialed <- time.Now()
+			return nil, io.EOF
+		})
+		interval := func(members int) time.Duration {
+			for i := r.NumMembers(); i < members; i++ {
+				r.receive(aliveMessage(fmt.Sprint("n", i), 1, ""))
+			}
+			first := <-dialed
+			return (<-dialed).Sub(first)
+		}
+		r.expect("32 members", interval(32), 5*time.Second)
+		r.expect("1,000 members", interval(1000), 30*time.Second)
+	}, func(c *memberlist.Config) { c.PushPullInterval = 5 * time.Second })
+}
+
+// wire.MaxStream: memberlist waits for a message of that size, and hangs up on a larger one.
+func TestMemberlistStreamLimit(t *testing.T) {
+	withRig(t, func(r *rig) {
+		for size, want := range map[uint32]time.Duration{wire.MaxStream: r.config.TCPTimeout, wire.MaxStream + 1: 0} {
+			began := time.Now()
+			r.call(wire.Message(wire.KindUser, "UserMsgLen", size))
+			r.expect(fmt.Sprint("wait for ", size, " bytes"), time.Since(began), want)
+		}
+	})
+}
+
 // mlnet's openProbe, and noteGoodbye: a silent node costs this one its health.
 func TestMemberlistSuspectsAfterTheStreamProbe(t *testing.T) {
 	withRig(t, func(r *rig) {
