@@ -41,7 +41,7 @@
 // dialled for a day, so a partition heals by itself. Observers are short-lived clients that no node lists.
 //
 // A member fails when gossip gives it up and it also fails a liveness check, a probe over TCP from this node.
-// Lookups and lists are answered from memory, never from the network.
+// Lookups and lists are answered from memory, and never wait for the network; see [Config.FetchOnDemand].
 //
 // Set [Config.Cluster] where clusters share hosts or address ranges. Otherwise a node that dials a failed member
 // may find another cluster at that address, and the two clusters merge.

@@ -78,7 +78,7 @@ func (n *Node) wakeRejoin() { trySend(n.rejoinNow, struct{}{}) }
 // requestExchange has rejoin exchange states with addr, unless a request is pending.
 func (n *Node) requestExchange(addr netip.AddrPort) { trySend(n.exchangeNow, addr) }
 
-// trySend sends v if c has room.
+// trySend sends v unless c is full.
 func trySend[T any](c chan T, v T) {
 	select {
 	case c <- v:

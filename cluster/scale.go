@@ -64,7 +64,7 @@ func (n *Node) tune() {
 	suspicion, unconfirmed, fanout := n.untuned.SuspicionMult, n.untuned.SuspicionMaxTimeoutMult, n.untuned.GossipNodes
 	switch {
 	case n.overloaded.Load():
-		// A higher SuspicionMult would call for more confirmations, and their gossip would add to the load.
+		// SuspicionMult stays the profile's: each further confirmation would be gossip that adds to the load.
 		unconfirmed, fanout = 2*unconfirmed, 1
 	case n.table.Live > smallCluster:
 		// The probe has been patient, and each confirmation is news for all.

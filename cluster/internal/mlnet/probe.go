@@ -31,7 +31,7 @@ func (t *Transport) skipsProbe(packet []byte) bool {
 }
 
 // openProbe opens a stream for a probe. memberlist suspects a node only after this stream has failed, however
-// long that takes, and the node answers on it without memberlist's locks. So its time limit decides who is accused:
+// long that takes, and the node answers on it without memberlist's locks. So its time limit decides who is suspected:
 //   - A refused connection fails at once: the process is gone.
 //   - A host that does not answer has timeout.
 //   - An accepted connection has Config.Patience more: the process exists, and may be short of CPU.

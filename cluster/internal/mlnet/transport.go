@@ -55,7 +55,7 @@ type Transport struct {
 	Handshakes Slots // inbound, not yet authenticated
 	Streams    Slots // inbound, authenticated
 	Memory     Slots // bytes that large streams have announced
-	Answers    Slots // bytes of the outbound streams that peers have asked for
+	Answers    Slots // bytes of the outbound streams that answer service queries
 
 	tcp     net.Listener
 	udp     underlay.PacketConn
