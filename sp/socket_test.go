@@ -174,10 +174,10 @@ func TestFollow(t *testing.T) {
 	dir.kill("b")
 	nodes("a")
 	dir.set("a", "work/req", "tls+tcp://127.0.0.1:1")
-	nodes()
-	if p := r.Peers(); len(p) != 1 || p[0].Err == nil || !strings.Contains(p[0].Err.Error(), "TLS") {
-		t.Fatalf("peers: %+v", p)
-	}
+	testwait.For(t, "the only peer lacks TLS", func() bool {
+		p := r.Peers()
+		return len(p) == 1 && !p[0].Connected && p[0].Err != nil && strings.Contains(p[0].Err.Error(), "TLS")
+	})
 	_ = a.Close()     // what it was asked there it might still answer, for a while
 	_ = moved.Close() // it is no peer any more, and need not have noticed
 	dir.set("a", "work/req", "")
