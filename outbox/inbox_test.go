@@ -452,9 +452,7 @@ func TestDamagedMark(t *testing.T) {
 	if n, err := b.Forget(t.Context(), "node1"); n != 1 || err != nil {
 		t.Fatal(n, err)
 	}
-	if _, err := o.Retry(t.Context(), ID{"node2", 2}); err != nil { // at once
-		t.Fatal(err)
-	}
+	hurry(t, o, ID{"node2", 2})
 	flush(t, o)
 	wantEffects(t, b, "1", "of another", "2")
 }

@@ -217,6 +217,16 @@ func put(t testing.TB, o *Outbox, node, body string, opts ...Options) ID {
 	return id
 }
 
+// hurry ends the back-off of a message, unless that ended by itself and the message is delivered.
+// The outbox has one receiver, which has handled all messages before id.
+func hurry(t testing.TB, o *Outbox, id ID) {
+	t.Helper()
+	_, err := o.Retry(t.Context(), id)
+	if delivered := errors.Is(err, ErrNotFound) && o.Stats().Delivered >= id.Seq; err != nil && !delivered {
+		t.Fatal(err)
+	}
+}
+
 func flush(t testing.TB, o *Outbox) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)

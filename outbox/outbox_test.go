@@ -311,9 +311,7 @@ func TestNotNow(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	ready.Store(true)
-	if _, err := o.Retry(t.Context(), id); err != nil { // now, please
-		t.Fatal(err)
-	}
+	hurry(t, o, id)
 	flush(t, o)
 	wantEffects(t, b, "1", "2")
 }
