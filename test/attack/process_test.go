@@ -143,8 +143,11 @@ func (p *target) backTo(base report) {
 // second, or when nothing was.
 func (p *target) rarelyLogged(r report) {
 	p.t.Helper()
-	if len(r.Lines) == 0 {
-		p.t.Error("nothing was logged")
+	if len(r.Lines) == 0 { // a line is written after its counter has moved
+		p.eventually("something is logged", func() bool {
+			r = p.look()
+			return len(r.Lines) > 0
+		}, func() any { return r.Stats })
 	}
 	for what, n := range r.Lines {
 		if most := 1 + int(r.Age/time.Second); n > most {

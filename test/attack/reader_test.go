@@ -74,12 +74,11 @@ func TestReaderThatStops(t *testing.T) {
 			if held > strangers*(queue+inFlight*answer+1<<20) {
 				t.Errorf("%d bytes held", held)
 			}
-			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pipes == 1 && st.Stall == strangers })
+			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool {
+				return st.Pipes == 1 && st.Stall == strangers && st.RepliesLost >= strangers
+			})
 			if d := time.Since(began); d < timeout {
 				t.Errorf("all are gone after %v", d)
-			}
-			if r.Stats.RepliesLost < strangers {
-				t.Errorf("%+v", r.Stats)
 			}
 			honest.tell("during")
 			to.rarelyLogged(r)

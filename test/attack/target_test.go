@@ -116,7 +116,7 @@ func runTarget(spec targetSpec) error {
 		err := answers.Encode(report{
 			Stats: srv.Stats(), Goroutines: runtime.NumGoroutine(), Files: sys.files(),
 			Heap: int64(m.HeapAlloc), Stack: int64(m.StackInuse), Allocated: int64(m.TotalAlloc), RSS: sys.rss(),
-			CPU: sys.cpu(), Age: time.Since(began), Lines: lines.snapshot(),
+			CPU: sys.cpu(), Lines: lines.snapshot(), Age: time.Since(began), // Age last: it bounds Lines
 		})
 		if err != nil {
 			return err
