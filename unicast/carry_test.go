@@ -173,7 +173,7 @@ func TestPushesSurviveBreaks(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		i := binary.BigEndian.Uint32(m.Body)
-		if times[i]++; i > calm { // pushed when all was calm
+		if times[i]++; i > calm && i <= n { // pushed when all was calm
 			got = append(got, i)
 		}
 		return nil, nil
@@ -193,10 +193,26 @@ func TestPushesSurviveBreaks(t *testing.T) {
 			}
 		}
 	})
+	var probes uint32 // numbered from n+1
 	for i := range uint32(n) {
 		if i == calm {
 			close(stop)
 			killer.Wait()
+			// Until the sender has noticed the last break, it may still lose pushes to it.
+			testwait.For(t, "a push arrives after the last break", func() bool {
+				probes++
+				if m.Push(within(t), "node2", "", binary.BigEndian.AppendUint32(nil, n+probes)) != nil {
+					return false
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				for probe := range probes {
+					if times[n+1+probe] > 0 {
+						return true
+					}
+				}
+				return false
+			})
 			if err := m.Push(within(t), "node2", "", binary.BigEndian.AppendUint32(nil, 0)); err != nil {
 				t.Error(err)
 			}
@@ -225,7 +241,7 @@ func TestPushesSurviveBreaks(t *testing.T) {
 		t.Errorf("out of order: %d", got)
 	}
 	s := m.Stats()
-	t.Logf("%d of %d came over %d connections, lost %+v", len(times), n+1, s.Dials, s.PushesLost)
+	t.Logf("%d of %d came over %d connections, lost %+v", len(times), n+1+probes, s.Dials, s.PushesLost)
 	if there.Stats().Push.Duplicates > 0 {
 		t.Error("something was sent twice")
 	}

@@ -64,7 +64,12 @@ func TestShutdownFinishesWhatWasBegun(t *testing.T) {
 	default:
 	}
 	close(here.let)
-	// Once no handler runs, so are new calls.
+	for range 2 { // a handler counts as running until just before its reply
+		if err := testwait.Receive(t, "call to this node", results); err != nil {
+			t.Errorf("a call that had begun: %v", err)
+		}
+	}
+	// Once no handler runs, new calls are rejected too.
 	testwait.For(t, "the handlers end", func() bool {
 		s := m.Stats()
 		return s.Push.Handled == 1000 && s.Send.Handled == 2 && m.Stats().Handling == 0
@@ -73,10 +78,8 @@ func TestShutdownFinishesWhatWasBegun(t *testing.T) {
 		wantFailure(t, m.Send(within(t), node, "", nil), unicast.NotDelivered, unicast.ErrClosed, net.ErrClosed)
 	}
 	close(there.let)
-	for range 3 {
-		if err := testwait.Receive(t, "call", results); err != nil {
-			t.Errorf("a call that had begun: %v", err)
-		}
+	if err := testwait.Receive(t, "call out", results); err != nil {
+		t.Errorf("a call that had begun: %v", err)
 	}
 	if err := testwait.Receive(t, "Shutdown", down); err != nil {
 		t.Error(err)
@@ -312,7 +315,10 @@ func TestShutdownHandlesThePushesItReceived(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		testwait.For(t, "the first is being handled", func() bool { return there.Stats().PullListener.Handling == 1 })
+		testwait.Receive(t, "the first arrives", h.arrived)
+		testwait.For(t, "all are written, and the first is being handled", func() bool {
+			return m.Stats().PushesQueued == 0 && there.Stats().PullListener.Handling == 1
+		})
 		ctx, cancel := context.WithCancel(within(t))
 		defer cancel()
 		down := make(chan error, 1)

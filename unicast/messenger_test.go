@@ -77,41 +77,43 @@ func TestBodies(t *testing.T) {
 }
 
 func TestDeadlineTravels(t *testing.T) {
-	w := newWorld()
-	deadlines := make(chan bool, 1)
-	h := on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
-		_, ok := ctx.Deadline()
-		deadlines <- ok
-		if m.Topic == "wait" {
-			<-ctx.Done()
-		}
-		return nil, ctx.Err()
-	})
-	w.listen(t, "node2", h, unicast.Config{})
-	m := w.listen(t, "node1", h, unicast.Config{})
-	for _, node := range []string{"node2", "node1"} {
-		for topic, err := range map[string]error{
-			"request": m.Send(context.Background(), node, "request", nil), // Config.Timeout is its deadline
-		} {
-			if err != nil || !testwait.Receive(t, "deadline", deadlines) {
-				t.Errorf("%s to %s came without a deadline, or failed: %v", topic, node, err)
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		deadlines := make(chan bool, 1)
+		h := on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			_, ok := ctx.Deadline()
+			deadlines <- ok
+			if m.Topic == "wait" {
+				<-ctx.Done()
+			}
+			return nil, ctx.Err()
+		})
+		w.listen(t, "node2", h, unicast.Config{})
+		m := w.listen(t, "node1", h, unicast.Config{})
+		for _, node := range []string{"node2", "node1"} {
+			for topic, err := range map[string]error{
+				"request": m.Send(context.Background(), node, "request", nil), // Config.Timeout is its deadline
+			} {
+				if err != nil || !testwait.Receive(t, "deadline", deadlines) {
+					t.Errorf("%s to %s came without a deadline, or failed: %v", topic, node, err)
+				}
+			}
+			if err := m.Push(within(t), node, "push", nil); err != nil || testwait.Receive(t, "deadline", deadlines) {
+				t.Errorf("a push to %s has a deadline, or failed: %v", node, err)
 			}
 		}
-		if err := m.Push(within(t), node, "push", nil); err != nil || testwait.Receive(t, "deadline", deadlines) {
-			t.Errorf("a push to %s has a deadline, or failed: %v", node, err)
+		// The handler ends with the sender's deadline, or with the sender's patience.
+		for _, node := range []string{"node2", "node1"} {
+			ctx, cancel := context.WithTimeout(t.Context(), 50e6)
+			err := m.Send(ctx, node, "wait", nil)
+			cancel()
+			if !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("send past the deadline: %v", err)
+			}
+			testwait.Receive(t, "deadline", deadlines)
 		}
-	}
-	// The handler ends with the sender's deadline, or with the sender's patience.
-	for _, node := range []string{"node2", "node1"} {
-		ctx, cancel := context.WithTimeout(t.Context(), 50e6)
-		err := m.Send(ctx, node, "wait", nil)
-		cancel()
-		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("send past the deadline: %v", err)
-		}
-		testwait.Receive(t, "deadline", deadlines)
-	}
-	testwait.For(t, "handlers end with the deadline", func() bool { return m.Stats().Handling == 0 })
+		testwait.For(t, "handlers end with the deadline", func() bool { return m.Stats().Handling == 0 })
+	})
 }
 
 func TestPushesKeepTheirOrder(t *testing.T) {
