@@ -82,8 +82,12 @@ func (r *registry) Providers(ctx context.Context, service string) iter.Seq2[Prov
 				set["self"] = Provider{URL: "tcp://127.0.0.9" + o.Endpoint, Instance: "ff"}
 			}
 			r.mu.Unlock()
-			if !yield(Providers{set}, nil) {
-				return
+			select {
+			case <-r.ends: // set may already lack the offers that end with the agent
+			default:
+				if !yield(Providers{set}, nil) {
+					return
+				}
 			}
 			select {
 			case <-news:

@@ -205,8 +205,8 @@ func TestClose(t *testing.T) {
 			t.Errorf("the stream has %+v", e)
 		}
 	}
-	if _, _, err := ws.Read(t.Context()); !strings.Contains(fmt.Sprint(err), "StatusGoingAway") {
-		t.Errorf("the websocket: %v", err)
+	if _, data, err := ws.Read(t.Context()); err == nil {
+		t.Errorf("the websocket has %q", data)
 	}
 	for _, c := range idle {
 		if b, err := io.ReadAll(c); errors.Is(err, os.ErrDeadlineExceeded) {
@@ -218,6 +218,21 @@ func TestClose(t *testing.T) {
 	}
 	if s := r.g.Stats(); s.Connections != 0 || s.Streams != 0 {
 		t.Errorf("%+v", s)
+	}
+}
+
+// TestClose cannot check the close status: its short drain may end before the frame is written.
+func TestCloseTellsWebsockets(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.drain = testwait.Limit })
+	ws := r.dial("/v1/ws")
+	closed := make(chan error, 1)
+	go func() { closed <- r.g.Close() }()
+	if _, _, err := ws.Read(t.Context()); !strings.Contains(fmt.Sprint(err), "StatusGoingAway") {
+		t.Errorf("the websocket: %v", err)
+	}
+	if err := testwait.Receive(t, "the end of Close", closed); err != nil {
+		t.Error(err)
 	}
 }
 
