@@ -191,8 +191,11 @@ func TestForeignDeadlines(t *testing.T) {
 	}
 
 	// One message is taken ahead; who reads nothing stops the next ones.
-	var err error
-	written := 0
+	_, err := here.Write(length(0)) // without a deadline, which would close the pipe if this is slow
+	if err != nil {
+		t.Fatal(err)
+	}
+	written := 1
 	for err == nil && written < 100 {
 		_ = here.SetWriteDeadline(time.Now().Add(50 * time.Millisecond))
 		n := 0

@@ -184,9 +184,9 @@ func TestReconnectingDoesNotPileUp(t *testing.T) {
 	pull := newPuller(t, func(context.Context, sp.Inbound) { <-release }, sp.Config{MaxPipes: 10})
 	for range 5 {
 		c := dialRaw(t, pull.URL(), protoPush)
-		in := pull.Stats().MessagesIn
+		before := pull.Stats().Handling
 		c.send(frame(make([]byte, 1000)))
-		testwait.For(t, "received", func() bool { return pull.Stats().MessagesIn > in })
+		testwait.For(t, "it is being handled", func() bool { return pull.Stats().Handling > before })
 		_ = c.Close()
 	}
 	c := dialTCP(t, pull.URL())

@@ -94,9 +94,10 @@ func TestIdentifyRefuses(t *testing.T) {
 		st := rep.Stats()
 		return st.Unidentified == 1 && st.HandshakeFailed == 1 && st.Accepted == 0 && st.Pending == 0 // one is no requester
 	})
-	if s := text(); !strings.Contains(s, why.Error()) || !strings.Contains(s, "127.0.0.1") {
-		t.Errorf("log: %s", s)
-	}
+	testwait.For(t, "logged with reason and address", func() bool {
+		s := text()
+		return strings.Contains(s, why.Error()) && strings.Contains(s, "127.0.0.1")
+	})
 
 	open := newReplier(t, echo, sp.Config{})
 	if err := dials["requester"](within(t, soon), open.URL(), sp.Config{Identify: refuse}); !errors.Is(err, why) {

@@ -199,7 +199,10 @@ func watchPipes(s mangos.Socket) *pipes {
 			p.dialers[mp.Dialer()] = true
 			p.nodes[v.(string)]++
 			p.most = max(p.most, p.count())
-		} else if p.nodes[v.(string)]--; p.nodes[v.(string)] == 0 {
+		} else {
+			p.nodes[v.(string)]--
+		}
+		if p.nodes[v.(string)] == 0 { // after either event: mangos may report the end first
 			delete(p.nodes, v.(string))
 		}
 	})

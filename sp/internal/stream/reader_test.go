@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/conntest"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -93,6 +94,11 @@ func readerModel(t *testing.T, way way, poll time.Duration) {
 		})
 	}
 	defer func() { over.Store(true); _ = here.Close() }()
+	testwait.For(t, "the interrupts begin", func() bool {
+		in.deadline.Lock()
+		defer in.deadline.Unlock()
+		return in.interrupted.Load()
+	})
 	r := rand.New(rand.NewPCG(2, 20))
 	var all []kept
 	interrupts := 0
