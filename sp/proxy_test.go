@@ -88,13 +88,17 @@ func (p *proxy) pass(to, from net.Conn) {
 }
 
 // reset breaks all connections.
-func (p *proxy) reset() {
+func (p *proxy) reset() { p.resetAndHold(func() {}) }
+
+// resetAndHold is reset, but new connections pass nothing until wait returns.
+func (p *proxy) resetAndHold(wait func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for c := range p.conns {
 		_ = c.(*net.TCPConn).SetLinger(0)
 		_ = c.Close()
 	}
+	wait()
 }
 
 func (p *proxy) end() {

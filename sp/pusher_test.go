@@ -279,9 +279,9 @@ func TestPusherKeepsOrder(t *testing.T) {
 			defer mu.Unlock()
 			return arrived > before+20
 		})
-		way.reset()
-		// An old connection's last messages are handled beside a new one's first.
-		testwait.For(t, "it has ended there, too", func() bool { return pull.Stats().Pipes <= 1 })
+		way.resetAndHold(func() { // else an old connection's last messages are handled beside a new one's first
+			testwait.For(t, "it has ended there, too", func() bool { return pull.Stats().Pipes == 0 })
+		})
 	}
 	testwait.For(t, "the connection is made again", func() bool { return p.Stats().Dialed > uint64(rounds(5)) })
 	close(over)

@@ -249,6 +249,7 @@ func TestRequesterOfTheDead(t *testing.T) {
 	if err := <-once; !errors.Is(err, sp.ErrConnectionLost) || errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "a at tcp://") {
 		t.Error(err)
 	}
+	testwait.For(t, "the others have heard of the loss", func() bool { return r.Stats().Handling == 0 })
 	cancel()
 	err := <-lost
 	if !errors.Is(err, sp.ErrConnectionLost) || !errors.Is(err, context.Canceled) || errors.Is(err, sp.ErrNotSent) {

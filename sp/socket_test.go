@@ -76,7 +76,7 @@ func TestDial(t *testing.T) {
 	if err := r.Dial(url); err != nil {
 		t.Fatal(err)
 	}
-	testwait.For(t, "an attempt has failed", func() bool { return r.Stats().DialFailures > 0 })
+	testwait.For(t, "an attempt has failed", func() bool { return r.Stats().DialFailures > 0 && r.Peers()[0].Err != nil })
 	if p := r.Peers(); len(p) != 1 || p[0].Connected || p[0].Err == nil || p[0].URL != url {
 		t.Fatalf("peers: %+v", p)
 	}

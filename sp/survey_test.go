@@ -144,7 +144,9 @@ func TestSurveyMissing(t *testing.T) {
 	for range 4 {
 		<-asked
 	}
-	testwait.For(t, "absent is known to be absent", func() bool { return v.Stats().DialFailures > 0 })
+	testwait.For(t, "absent is known to be absent", func() bool {
+		return slices.ContainsFunc(v.Peers(), func(p sp.PeerInfo) bool { return p.Node == "absent" && p.Err != nil })
+	})
 	dir.kill("dead")
 	_ = cut.Close()
 	testwait.For(t, "dead, cut and coded are missing", func() bool { return len(sv.Missing()) == 3 })

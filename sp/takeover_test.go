@@ -36,6 +36,8 @@ func TestTakeOverIsWaitedFor(t *testing.T) {
 		t.Fatal(err)
 	}
 	l := rep.snapshot()[0]
+	l.handlers.Wait()
+	l.slow.Store(0) // on a busy machine the first handler was slow, too
 	links <- l
 
 	slow, giveUp := context.WithCancel(ctx)
