@@ -21,8 +21,8 @@ import (
 // Errors: a [*LookupError] with [ErrNotFetched] that names a missing member, together with the cause of ctx; [ErrClosed].
 func (n *Node) FetchServices(ctx context.Context, target, service string) error {
 	changed := n.changed.Next()
-	missing, due := n.demandAll(target, service)
-	for overdue := time.After(time.Until(due)); missing != nil; missing, _ = n.demandAll(target, service) {
+	due, missing := n.demandAll(target, service)
+	for overdue := time.After(time.Until(due)); missing != nil; _, missing = n.demandAll(target, service) {
 		select {
 		case <-changed:
 			changed = n.changed.Next()
@@ -38,10 +38,10 @@ func (n *Node) FetchServices(ctx context.Context, target, service string) error 
 }
 
 // demandAll is demand for a target of FetchServices. It returns the error of the fetch that is due last.
-func (n *Node) demandAll(target, service string) (missing error, last time.Time) {
+func (n *Node) demandAll(target, service string) (last time.Time, missing error) {
 	if codec.IsGroup(target) {
 		if target, service = "", groupService(target); service == "" {
-			return nil, last // tags are in the metadata
+			return last, nil // tags are in the metadata
 		}
 	}
 	n.mu.RLock()
@@ -53,7 +53,7 @@ func (n *Node) demandAll(target, service string) (missing error, last time.Time)
 			}
 		}
 	}
-	return missing, last
+	return last, missing
 }
 
 // demand fetches the services of r if that is needed to know service, or all services if it is empty. It returns
