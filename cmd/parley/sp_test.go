@@ -409,10 +409,9 @@ func TestSPByName(t *testing.T) {
 	pub.ends(0)
 	// What a node offers itself has the name of its role.
 	h.listen("node2", "--exec", "tr a-z A-Z")
-	eventually(t, "the node's own replier answers", func() bool {
-		r := h.do(at("node1", "req", "--dial", "parley://node2/rep", "-D", "node", "--recv-timeout", "1s")...)
-		return r.out == "NODE\n"
-	})
+	if got := h.must(at("node1", "req", "--dial", "parley://node2/rep", "-D", "node")...); got != "NODE\n" {
+		t.Errorf("the node's own replier answered %q", got)
+	}
 	// A bus by name.
 	one := h.start("", at("node1", "bus", "--listen", "room", "--dial", "room", "--count", "1")...)
 	one.listens()
