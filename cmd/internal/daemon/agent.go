@@ -292,11 +292,11 @@ func (a *Agent) tags() map[string]string {
 	return tags
 }
 
-// Events yields the changes of the cluster. While it runs, the agent fetches the services of all members.
+// Events yields the changes of the cluster. While it runs, the agent fetches the services of all members,
+// and each answer is an event.
 func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	both, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(a.ctx, cancel)
-	a.fetchServices(both, "") // first, or each answer would be an event
 	events := a.Cluster.Events(both)
 	noWait, expire := context.WithCancel(ctx)
 	expire()
@@ -306,7 +306,7 @@ func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 		defer stop()
 		for e := range events {
 			if e.Member.Stale || e.Type == cluster.EventLagged {
-				a.fetchServices(noWait, e.Member.Name) // the answer is the next event
+				a.fetchServices(noWait, e.Member.Name)
 			}
 			out := api.Event{Type: string(e.Type), Time: e.Time, Lost: e.Lost}
 			if e.Type != cluster.EventLagged {

@@ -42,6 +42,14 @@ func TestRoutesFetchServices(t *testing.T) {
 			to, err := a.resolveOwner(ctx, api.Target{Node: "@workers", Owner: "key"})
 			return to.Node == "owner", err
 		},
+		"events, which begin before the fetch": func(ctx context.Context, a *Agent, _ *parley.Node) (bool, error) {
+			for e, err := range a.Events(ctx) {
+				if err != nil || e.Member.Services[further] != "" {
+					return true, err
+				}
+			}
+			return false, nil
+		},
 		"events": func(ctx context.Context, a *Agent, owner *parley.Node) (bool, error) {
 			events := a.Events(ctx)
 			if err := owner.Cluster.Advertise("a-later-name/pub", ":1"); err != nil {
