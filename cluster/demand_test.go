@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 )
 
@@ -125,6 +126,21 @@ func TestOnlyFollowersFetch(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The owner has no filter, so a fetch begins. The follower need not wait for it.
+func TestWithdrawalFromMetadataNeedsNoFetch(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		owner, n := start(t, "owner"), start(t, "node", onDemand)
+		advertise(t, owner, "first", ":4000")
+		advertiseMany(t, owner, 20)
+		join(t, n, owner)
+		f := follow(t, n, "first")
+		f.expect(t, 5*time.Second, "owner:4000")
+		n.fetcher.Send = func(context.Context, *roster.Record, codec.ServiceQuery) {} // queries are lost
+		must(t, owner.Withdraw("first"))
+		f.expect(t, 5*time.Second, "")
+	})
 }
 
 func TestReadsThatWaitForTheFetch(t *testing.T) {

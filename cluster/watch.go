@@ -85,7 +85,7 @@ func (n *Node) updateWatcher(w *watcher, name string, r *roster.Record) bool {
 	var offer Endpoint
 	if r.Alive() && n.demand(r, w.service).IsZero() {
 		offer = r.Endpoint(w.service)
-	} else if r.Alive() && r.Instance == w.providers[name].Instance {
+	} else if r.Alive() && r.Endpoint(w.service) == w.providers[name] {
 		return false // it stays a provider during the fetch
 	}
 	switch offer {
