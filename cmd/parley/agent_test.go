@@ -12,7 +12,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/parley-mesh/parley/internal/freeport"
 )
@@ -36,12 +35,8 @@ func TestAgentLeaves(t *testing.T) {
 		"interrupt": func(_ *host, n *node) { n.signal(syscall.SIGINT) },
 		"SIGTERM":   func(_ *host, n *node) { n.signal(syscall.SIGTERM) },
 		"SIGTERM, as timeout(1) sends it": func(_ *host, n *node) {
-			began := time.Now()
 			n.signal(syscall.SIGTERM)
 			_ = n.cmd.Process.Signal(syscall.SIGTERM)
-			if n.wait() == 143 && time.Since(began) > 100*time.Millisecond {
-				n.t.Skip("this machine is too slow for two signals to count as one")
-			}
 		},
 		"parley leave": func(h *host, n *node) { h.must("leave", "--agent", n.name) },
 	} {
@@ -75,7 +70,7 @@ func TestSecondSignalEndsAtOnce(t *testing.T) {
 			one := h.agent("node1")
 			// A message that takes long keeps it from leaving.
 			busy := filepath.Join(h.dir, "busy")
-			h.listen("node1", "--exec", "touch "+busy+"; sleep 1000")
+			h.listen("node1", "--exec", "touch "+busy+"; exec sleep 1000")
 			h.start("", "request", "node1", "x", "--timeout", "50s")
 			eventually(t, "the command runs", func() bool { return !gone(busy) })
 			one.signal(sig)
