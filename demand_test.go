@@ -14,6 +14,20 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
+var onDemand = cluster.Config{FetchOnDemand: true}
+
+// startUnfetchedWorkers starts w1 and w2 in the group "workers", after services that fill their metadata.
+func startUnfetchedWorkers(t *testing.T, c *parleytest.Cluster, h unicast.Handler) {
+	for _, name := range []string{"w1", "w2"} {
+		w := c.Start(parley.Config{Name: name, Handler: h, Cluster: onDemand})
+		for i := range 20 {
+			must(t, w.Cluster.Advertise(fmt.Sprintf("name-%d/pub", i), ":1"))
+		}
+		must(t, w.Enter("workers"))
+	}
+	time.Sleep(time.Minute)
+}
+
 // With FetchOnDemand, the first call to a group finds members whose membership does not fit their metadata.
 func TestFirstCallFetchesTheGroup(t *testing.T) {
 	for name, call := range map[string]func(context.Context, *parley.Node) error{
@@ -50,16 +64,8 @@ func TestFirstCallFetchesTheGroup(t *testing.T) {
 					handled <- struct{}{}
 					return nil, nil
 				})
-				onDemand := cluster.Config{FetchOnDemand: true}
 				front := c.Start(parley.Config{Name: "front", Cluster: onDemand, DataDir: t.TempDir()})
-				for _, name := range []string{"w1", "w2"} {
-					w := c.Start(parley.Config{Name: name, Handler: h, Cluster: onDemand})
-					for i := range 20 {
-						must(t, w.Cluster.Advertise(fmt.Sprintf("name-%d/pub", i), ":1"))
-					}
-					must(t, w.Enter("workers"))
-				}
-				time.Sleep(time.Minute)
+				startUnfetchedWorkers(t, c, h)
 				if s := front.Cluster.Stats().Services; s.Asked != 0 {
 					t.Fatalf("an idle node has sent %d queries", s.Asked)
 				}
@@ -80,16 +86,8 @@ func TestFirstCallFetchesTheGroup(t *testing.T) {
 func TestBroadcastNamesUnfetchedMember(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		h := unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, nil })
-		onDemand := cluster.Config{FetchOnDemand: true}
 		front := c.Start(parley.Config{Name: "front", Cluster: onDemand})
-		for _, name := range []string{"w1", "w2"} {
-			w := c.Start(parley.Config{Name: name, Handler: h, Cluster: onDemand})
-			for i := range 20 {
-				must(t, w.Cluster.Advertise(fmt.Sprintf("name-%d/pub", i), ":1"))
-			}
-			must(t, w.Enter("workers"))
-		}
-		time.Sleep(time.Minute)
+		startUnfetchedWorkers(t, c, h)
 		c.Kill("w2")
 		r, _ := front.Broadcast.To(t.Context(), "@workers", "job", nil)
 		if len(r.Handled) != 1 || r.Unreached["w2"] == nil {
