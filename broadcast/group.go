@@ -21,8 +21,8 @@ type groupRoster interface {
 // That includes this node if it is a member. Receipt.Unreached has the nodes that were members
 // when they went down.
 //
-// Further errors, after which nothing was sent: *codec.NameError, and cluster.ErrEmptyGroup
-// if no member is alive.
+// Further errors, after which nothing was sent: *codec.NameError, cluster.ErrEmptyGroup
+// if no member is alive, and cluster.ErrNotFetched if the members are not known yet.
 func (b *Broadcaster) To(ctx context.Context, group, topic string, body []byte) (Receipt, error) {
 	to, err := b.audienceOf(ctx, group)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 // the fetch, and followers read again after each change. So interest ends with its reader.
 
 // FetchServices brings the services of target up to date: those of a node, of the nodes that may be in a group such
-// as "@workers", or of all members if target is empty. With a service, it skips the nodes that need no fetch to tell
-// about that one. Without [Config.FetchOnDemand] it does nothing.
+// as "@workers", or of all members if target is empty. With a service, it skips the nodes whose metadata has or
+// excludes that service. Without [Config.FetchOnDemand] it does nothing.
 //
 // It waits for a member until about two seconds after that member's fetch began (LAN). Fetches outlast the call.
 //
@@ -44,6 +44,9 @@ func (n *Node) demandAll(target, service string) (last time.Time, missing error)
 			return last, nil // tags are in the metadata
 		}
 	}
+	if !n.settings.FetchOnDemand {
+		return last, nil
+	}
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	for r := range n.table.Listed() {
@@ -65,12 +68,12 @@ func (n *Node) demand(r *roster.Record, service string) (due time.Time) {
 	return due
 }
 
-// unfetched reports whether r cannot tell about service. A node that fetches everything goes by its previous copy.
+// unfetched reports whether a lookup of service in r needs a fetch. Without FetchOnDemand the previous copy answers.
 func (n *Node) unfetched(r *roster.Record, service string) bool {
 	return n.settings.FetchOnDemand && r.Behind() && (service == "" || r.Services[service] == "" && r.Filter.MayHave(service))
 }
 
-// follows reports whether a watcher has r as a provider of service. Its copy was then current until this fetch.
+// follows reports whether a watcher lists r as a provider of service. Lookup then uses the previous copy during a fetch.
 func (n *Node) follows(r *roster.Record, service string) bool {
 	for w := range n.watchers {
 		if w.service == service && w.providers[r.Name] == r.Endpoint(service) {

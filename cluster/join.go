@@ -208,12 +208,12 @@ func (n *Node) staggered(ctx context.Context, count int, grace time.Duration, tr
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })()
-	unanswered, end := context.WithCancel(ctx)
+	untilSuccess, end := context.WithCancel(ctx)
 	defer end()
 	var wg sync.WaitGroup
 	errs, started := make([]error, count), firstAddresses
 	for i := range errs {
-		if i == started && await.Sleep(unanswered, n.settings.profile.joinGrace/4) {
+		if i == started && await.Sleep(untilSuccess, n.settings.profile.joinGrace/4) {
 			started *= 2
 		}
 		wg.Go(func() {

@@ -14,8 +14,8 @@ import (
 
 // This file connects package sync, which copies the services outside the metadata, with the node.
 
-// The rates of answers over streams: to one instance, and to all of a name, which may be at many addresses.
-var streamAnswerRate, nameAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1}, pace.Rate{Every: 150 * time.Millisecond, Burst: 8}
+var streamAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1} // of answers over streams, per instance
+var nameAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 8}   // the same per name, whose instances may be on many hosts
 
 // sendQuery requests the services of owner.
 func (n *Node) sendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) {

@@ -7,15 +7,15 @@ import (
 )
 
 // A flood to several peers keeps a CPU busy with writes, each of which costs as much as hundreds of small
-// messages. Their writers therefore pause between writes: with twenty peers that is 1.5 times the messages.
+// messages. The writers therefore pause between writes, to batch more messages. docs/benchmarks.md has the rates.
 const (
 	floodWrites  = 4 // in a row, each with more queued meanwhile
 	floodWriters = 3
 	floodQueue   = 4 << 20 // a smaller queue could overflow during the pause
 	gatherTime   = time.Millisecond
 
-	// A sender that adds little during a pause may be waiting for answers. It is not paused again for so long.
-	gatherRest = 10 * gatherTime
+	// A sender that queues little during a pause may be waiting for replies. Its writer then skips pauses for this long.
+	gatherBackoff = 10 * gatherTime
 )
 
 var gatherers atomic.Int32 // the writers of this process that are in gather
@@ -32,6 +32,6 @@ func (w *Writer) gather(writes int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.queued() < InPlace {
-		w.noPauseUntil = time.Now().Add(gatherRest)
+		w.noPauseUntil = time.Now().Add(gatherBackoff)
 	}
 }
