@@ -183,7 +183,7 @@ func TestSenderLeavesDuringDelivery(t *testing.T) {
 	h := newWorkerHost(t)
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
 	h.agent("node2", "--join", one.addr)
-	worker := h.listen("node2", "--exec", "sleep 1000")
+	worker := h.listen("node2", "--exec", "exec sleep 1000")
 	h.stores("-a", "node1", "node2", "slow")
 	worker.prints("slow")
 	one.signal(syscall.SIGTERM)
