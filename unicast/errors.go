@@ -96,6 +96,10 @@ var (
 	ErrForbidden     = errors.New("its policy does not allow this node to send that") // by the peer's policy
 	ErrReservedTopic = errors.New("topics that begin with '$' are reserved")
 
+	// ErrKeyReused means that the message's idempotency key belongs to an earlier message with
+	// another kind, topic or body. The error's text says what became of that message. See [Key].
+	ErrKeyReused = errors.New("its idempotency key belongs to another message")
+
 	// ErrIdentity means that the peer failed to authenticate as the node, or rejected this
 	// node's certificate. Nothing was sent. The cause may be an *identity.PeerError.
 	ErrIdentity = sp.ErrIdentity

@@ -34,6 +34,7 @@ const (
 	CodeBusy          Code = "busy"              // a limit was reached
 	CodeTaken         Code = "name_taken"        // another process on this node offers the service
 	CodeNameConflict  Code = "name_conflict"     // another node has taken the name of the agent
+	CodeKeyReused     Code = "key_reused"        // the idempotency key belongs to another message
 	CodeTooLarge      Code = "too_large"         // over a size limit
 	CodeNoOutbox      Code = "no_outbox"         // the agent has no data directory
 	CodeNoMessage     Code = "no_such_message"   // in the outbox
@@ -66,6 +67,7 @@ var table = map[Code]struct{ exit, http int }{
 	CodeRefused:       {8, http.StatusBadGateway},
 	CodeBusy:          {8, http.StatusTooManyRequests},
 	CodeTaken:         {8, http.StatusConflict},
+	CodeKeyReused:     {8, http.StatusUnprocessableEntity},
 	CodeTooLarge:      {9, http.StatusRequestEntityTooLarge},
 	CodeNameConflict:  {10, http.StatusConflict},
 	CodeNoOutbox:      {1, http.StatusBadRequest},

@@ -16,7 +16,7 @@ func TestExitCodes(t *testing.T) {
 		CodeTimeout: 5, CodeNoReply: 5,
 		CodePartial:       6,
 		CodeHandlerFailed: 7, CodeNoListener: 7, CodeNoService: 7,
-		CodeRefused: 8, CodeBusy: 8, CodeTaken: 8,
+		CodeRefused: 8, CodeBusy: 8, CodeTaken: 8, CodeKeyReused: 8,
 		CodeTooLarge:     9,
 		CodeNameConflict: 10,
 		codeUnauthorized: 8, codeForbidden: 8, codeNoPath: 1, codeMethod: 1,

@@ -257,8 +257,8 @@ func TestOpenAPIResponses(t *testing.T) {
 			continue // and of one that is canceled the caller is gone
 		}
 		for _, op := range messages {
-			if !strings.Contains(op, "{node}") && (table[code].http == 404 || table[code].http == 410) {
-				continue // it is for nobody by name
+			if !strings.Contains(op, "{node}") && (table[code].http == 404 || table[code].http == 410 || code == CodeKeyReused) {
+				continue // it is for nobody by name, and has no key
 			}
 			w.call(op, table[code].http, "", "x")
 		}
