@@ -35,14 +35,14 @@ type Config struct {
 	Name string
 
 	// Cluster names the cluster, in the alphabet of Name. Nodes with different cluster names ignore each other. The
-	// name is no secret; use Key to keep other hosts out. Default none.
+	// name is no secret; use Security to keep other hosts out. Default none.
 	Cluster string
 
 	// Bind is the TCP and UDP address to listen on: "host:port", "host", ":port", or IPv6 with or without brackets.
 	// Port 0 picks a free port. "0.0.0.0", "[::]" and an empty host mean all interfaces. Default 127.0.0.1:7946.
 	//
-	// Beyond loopback, set Security or at least Key. Otherwise any host that reaches the address can join under any
-	// name, and Start logs a warning.
+	// Beyond loopback, set Security. Otherwise any host that reaches the address can send messages under any
+	// name, and the node logs a warning.
 	Bind string
 
 	// Advertise is the address that peers dial, "host" or "host:port". Start resolves a host name once. Set it
@@ -57,6 +57,8 @@ type Config struct {
 
 	// Key encrypts and authenticates gossip: 16, 24 or 32 random bytes, the same on all nodes. Without it, any host
 	// that can send a packet can forge gossip. Node.Keys changes it while nodes run.
+	//
+	// Key protects only the member list. Mailboxes and other services stay open and unencrypted; they need Security.
 	Key []byte
 
 	// Security authenticates node names by certificates. Its Identity supplies Name and Cluster, and its Keys

@@ -105,6 +105,8 @@ type Node struct {
 	requestsSent atomic.Uint64
 	limiter      pace.Limiter // all rate limits; a key begins with its purpose
 
+	offeredOpenly atomic.Bool // see warnOfKeyAlone
+
 	// Reports.
 	statsMu     sync.Mutex
 	stats       Stats       // the counters, guarded by statsMu; see count
@@ -211,8 +213,11 @@ func (n *Node) logStart(guess string) {
 	log.Info("gossip started", "bind", n.transport.Bound.String(), "advertise", advertise.String(),
 		"epoch", n.self.Epoch, "encrypted", n.Keys() != nil, "certified", n.Identity() != nil)
 	if n.Keys() == nil && !n.transport.Bound.Addr().IsLoopback() {
-		log.Warn("gossip is open: any host that reaches this address can join under any name; set Config.Security to authenticate nodes, or at least Config.Key",
+		log.Warn("gossip is open: any host that reaches this address can join under any name; "+adviceIdentity,
 			"bind", n.transport.Bound.String())
+	}
+	for _, w := range n.Warnings() {
+		log.Warn(w.String())
 	}
 	loopback := advertise.Addr().IsLoopback()
 	switch {

@@ -63,6 +63,9 @@ func (n *Node) watchIdentity() {
 			cert := n.identity.Certificate()
 			n.log.Info("the identity was read again", "identity", n.identity.Dir(), "serial", cert.SerialNumber.Text(16),
 				"until", cert.NotAfter.UTC().Format(time.RFC3339))
+			for _, w := range n.Warnings() {
+				n.log.Warn(w.String())
+			}
 		}
 	}
 }

@@ -26,6 +26,7 @@ import (
 //   - [*codec.LimitError] for too many services, or if tags fill the 512 bytes of metadata.
 //   - [ErrClosed].
 func (n *Node) Advertise(service, endpoint string) error {
+	n.warnOfKeyAlone()
 	return n.updateSelf("advertise "+service, func() error { return n.offer(service, n.atOwnAddress(endpoint)) })
 }
 

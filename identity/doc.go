@@ -32,6 +32,9 @@
 // or vanishes while the node runs, that is an error and the last contents still apply. To
 // revoke nobody, leave a comment in the file.
 //
+// Mistakes that do not keep the directory from loading, such as a policy line that can never
+// match, are in [Identity.Warnings]. A cluster.Node logs them.
+//
 // # For sibling packages
 //
 // This package only answers questions about keys and names. Package sp enforces the answers

@@ -189,6 +189,7 @@ func FuzzParsePolicy(f *testing.F) {
 	f.Add("node:*a*b* * *x*x*", "ab", "xx")
 	f.Add("tag:role=* outbox", "", "")
 	f.Add("node:a enter g", "b", "t")
+	f.Add("node:a enter,offer 'g',h.> role=a,b x.#\nnode:* send *tag:a=b offer h", "b", "g")
 	f.Add("node:bank-* offer payments\nnode:b offer,sp pay*", "bank-1", "payments")
 	f.Add("node:"+strings.Repeat("*", 60)+"a * *", strings.Repeat("a", 60), "")
 	f.Fuzz(func(t *testing.T, text, node, topic string) {
@@ -209,9 +210,15 @@ func FuzzParsePolicy(f *testing.F) {
 		about := func(r rule) bool {
 			return slices.ContainsFunc(r.topics, func(pattern string) bool { return simpleMatch(pattern, topic) })
 		}
-		if want := !slices.ContainsFunc(p.offers, about) ||
-			slices.ContainsFunc(p.offers, func(r rule) bool { return about(r) && who(r) }); p.mayOffer(peer, topic) != want {
+		admit := func(rules []rule) bool {
+			return !slices.ContainsFunc(rules, about) || slices.ContainsFunc(rules, func(r rule) bool { return about(r) && who(r) })
+		}
+		// A guess only closes what no line mentions, and never without a warning.
+		if want := admit(p.offers) && (slices.ContainsFunc(p.offers, about) || admit(p.guessedOffers)); p.mayOffer(peer, topic) != want {
 			t.Errorf("%q: that %q offers %q is believed: %v", text, node, topic, !want)
+		}
+		if len(p.guessedOffers)+len(p.guessedGroups) > 0 && len(p.warnings) == 0 || len(p.warnings) > maxWarnings {
+			t.Errorf("%q has %d warnings", text, len(p.warnings))
 		}
 		for _, kind := range append(kinds, "other") {
 			want := len(p.rules) == 0 && len(p.offers)+len(p.groups) > 0 || slices.ContainsFunc(p.rules, func(r rule) bool {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,6 +19,8 @@ import (
 type Identity struct {
 	dir     string
 	current atomic.Pointer[state]
+
+	reloadErr atomic.Pointer[error] // of the last Reload; nil if it succeeded
 
 	mu    sync.Mutex // of those who replace current
 	files [sha256.Size]byte
@@ -38,7 +41,10 @@ type state struct {
 	compact     []byte // leaf, as seals carry it
 	revoked     revoked
 	policy      *policy
+	warnings    []Warning
 	replaced    chan struct{} // closed when Reload installs the next state
+
+	revokedDigest string // see Revocations
 
 	peers  recent[string, *Peer]              // by their String
 	leaves recent[[sha256.Size]byte, checked] // by their hash
@@ -64,12 +70,22 @@ func Load(dir string) (*Identity, error) {
 func (id *Identity) Reload() (changed bool, err error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
+	changed, err = id.reload()
+	if err != nil {
+		id.reloadErr.Store(&err)
+	}
+	return changed, err
+}
+
+// reload clears reloadErr before it announces a change, so that Warnings is up to date by then.
+func (id *Identity) reload() (changed bool, err error) {
 	s, files, err := id.read()
 	if err != nil {
 		return false, fmt.Errorf("identity: %w", err)
 	}
 	old := id.current.Load()
 	if old != nil && files == id.files {
+		id.reloadErr.Store(nil)
 		return false, nil
 	}
 	if old != nil && (old.self.Name != s.self.Name || old.cluster != s.cluster) {
@@ -78,6 +94,7 @@ func (id *Identity) Reload() (changed bool, err error) {
 	}
 	id.current.Store(s)
 	id.files = files
+	id.reloadErr.Store(nil)
 	if old != nil {
 		close(old.replaced)
 	}
@@ -148,19 +165,19 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 	if text, err = note(id.readList(FileRevoked, old != nil && old.revoked.isThere())); err != nil {
 		return nil, [sha256.Size]byte{}, err
 	}
-	if text != nil {
-		if s.revoked, err = parseRevoked(text); err != nil {
-			return fault(FileRevoked, err)
-		}
+	if text == nil {
+		s.warnings = misnamed(id.dir, FileRevoked)
+	} else if s.revoked, s.warnings, err = parseLines(FileRevoked, text, parseRevoked); err != nil {
+		return fault(FileRevoked, err)
 	}
+	s.revokedDigest = s.revoked.digest()
 	if text, err = note(id.readList(FilePolicy, old != nil && old.policy != nil)); err != nil {
 		return nil, [sha256.Size]byte{}, err
 	}
-	if text != nil {
-		if s.policy, err = parsePolicy(bytes.NewReader(text)); err != nil {
-			return fault(FilePolicy, err)
-		}
+	if err := s.setPolicy(id.dir, text); err != nil {
+		return fault(FilePolicy, err)
 	}
+	fmt.Fprint(sum, s.warnings) // a misnamed file is a change, too
 	// What others would refuse must not be found out by their refusals. A clock that is wrong
 	// here is named as well as a certificate that is old. One that is in use already, and has expired or is revoked, does
 	// not keep this node from hearing who else is revoked.
@@ -175,6 +192,20 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 		return fault(FileCertificate, err)
 	}
 	return s, [sha256.Size]byte(sum.Sum(nil)), nil
+}
+
+// setPolicy parses the policy of dir and adds its warnings. text is nil if there is no such file.
+func (s *state) setPolicy(dir string, text []byte) error {
+	if text == nil {
+		s.warnings = append(s.warnings, misnamed(dir, FilePolicy)...)
+		return nil
+	}
+	p, warnings, err := parseLines(FilePolicy, text, func(b []byte) (*policy, error) { return parsePolicy(bytes.NewReader(b)) })
+	if err != nil {
+		return err
+	}
+	s.policy, s.warnings = p, slices.Concat(s.warnings, warnings, p.warnings)
+	return nil
 }
 
 // TLS returns a configuration for mutual TLS 1.3, for listening and for dialing. It follows

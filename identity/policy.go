@@ -26,6 +26,11 @@ type policy struct {
 	rules  []rule
 	offers []rule // see MayOffer
 	groups []rule // see MayEnter
+
+	// See policy_mistakes.go.
+	guessedOffers []rule
+	guessedGroups []rule
+	warnings      []Warning
 }
 
 type rule struct {
@@ -51,8 +56,9 @@ const maxRules = 1024
 func parsePolicy(r io.Reader) (*policy, error) {
 	p := &policy{}
 	lines := bufio.NewScanner(r)
+	lines.Buffer(nil, maxFile+1)
 	for number := 1; lines.Scan(); number++ {
-		text, _, _ := strings.Cut(lines.Text(), "#")
+		text, _, comment := strings.Cut(lines.Text(), "#")
 		fields := strings.Fields(text)
 		if len(fields) == 0 {
 			continue
@@ -61,6 +67,7 @@ func parsePolicy(r io.Reader) (*policy, error) {
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", number, err)
 		}
+		p.review(number, rule, comment && strings.HasSuffix(text, fields[len(fields)-1]))
 		if slices.Contains(rule.kinds, offer) {
 			p.offers = append(p.offers, rule)
 			rule.kinds = slices.DeleteFunc(rule.kinds, func(kind string) bool { return kind == offer })
@@ -147,27 +154,39 @@ func (id *Identity) MayOffer(p *Peer, name string) bool {
 	return policy == nil || policy.mayOffer(p, name)
 }
 
-func (p *policy) mayOffer(peer *Peer, name string) bool { return mayClaim(p.offers, peer, name) }
+func (p *policy) mayOffer(peer *Peer, name string) bool {
+	return mayClaim(peer, name, p.offers, p.guessedOffers)
+}
 
 // MayEnter reports whether p may be a member of group, such as "@workers" or "@role=web". Any node
 // may, unless the policy has enter rules for that group; then only the nodes they match.
 func (id *Identity) MayEnter(p *Peer, group string) bool {
 	policy := id.current.Load().policy
-	return policy == nil || mayClaim(policy.groups, p, strings.TrimPrefix(group, "@"))
+	return policy == nil || policy.mayEnter(p, group)
+}
+
+func (p *policy) mayEnter(peer *Peer, group string) bool {
+	return mayClaim(peer, strings.TrimPrefix(group, "@"), p.groups, p.guessedGroups)
 }
 
 // mayClaim reports whether one of the rules about name matches peer, or there is none.
-func mayClaim(rules []rule, peer *Peer, name string) bool {
-	kept := false
-	for i := range rules {
-		if r := &rules[i]; r.about(name) {
-			if r.of(peer) {
-				return true
+// The first list with a rule about name decides.
+func mayClaim(peer *Peer, name string, lists ...[]rule) bool {
+	for _, rules := range lists {
+		reserved := false
+		for i := range rules {
+			if r := &rules[i]; r.about(name) {
+				if r.of(peer) {
+					return true
+				}
+				reserved = true
 			}
-			kept = true
+		}
+		if reserved {
+			return false
 		}
 	}
-	return !kept
+	return true
 }
 
 func (p *policy) allows(peer *Peer, kind, topic string) bool {

@@ -2,7 +2,11 @@ package identity
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
@@ -16,6 +20,19 @@ type revoked struct {
 func (r revoked) isThere() bool { return r.nodes != nil }
 
 func (r revoked) has(p *Peer) bool { return r.nodes[p.Name] || r.serials[p.Serial] }
+
+// digest identifies the entries, whatever their order, spelling and comments.
+func (r revoked) digest() string {
+	sum := sha256.Sum256(fmt.Append(nil, slices.Sorted(maps.Keys(r.nodes)), slices.Sorted(maps.Keys(r.serials))))
+	return hex.EncodeToString(sum[:16])
+}
+
+// Revocations returns the length and a digest of the revocation list in force. Nodes that reject the same names
+// and serials have the same digest, which is never empty.
+func (id *Identity) Revocations() (entries int, digest string) {
+	s := id.current.Load()
+	return len(s.revoked.nodes) + len(s.revoked.serials), s.revokedDigest
+}
 
 // parseRevoked reads lines such as "node:node7" and "serial:4f2a"; what follows a # is a comment.
 func parseRevoked(b []byte) (revoked, error) {

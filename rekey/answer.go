@@ -48,6 +48,8 @@ type answer struct {
 	// Milliseconds that the node has been there: of two whose keys were never replaced the older one is believed.
 	Age int64 `json:"age,omitempty"`
 
+	Revoked RevocationList `json:"revoked,omitzero"` // earlier releases omit it
+
 	from string
 }
 
@@ -132,6 +134,9 @@ func (k *Keys) do(c call) (a answer, err error) {
 		err = fmt.Errorf("unknown key operation %.20q; check the versions of both nodes", c.Op)
 	}
 	a.IDs, a.Age = k.ring.IDs(), 1+int64(time.Since(k.opened)/time.Millisecond) // 0 is the age of who is not believed
+	if dir, ok := k.dir.(revoker); ok {
+		a.Revoked.Entries, a.Revoked.Digest = dir.Revocations()
+	}
 	if since := k.ring.Since(); !since.IsZero() {
 		a.Since = since.UnixMilli()
 	}

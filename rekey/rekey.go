@@ -111,6 +111,8 @@ type Node struct {
 	IDs []string // its key IDs, eight hexadecimal digits each; the first key seals
 	Err error    // why the request failed there; IDs may then be empty
 
+	Revoked RevocationList // the list in force there
+
 	since int64
 }
 
@@ -203,6 +205,9 @@ func (k *Keys) Remove(ctx context.Context, id string) (Report, error) {
 // Rotate replaces all keys by a new one and returns its ID. If a ring is full, its unused keys
 // are removed first.
 //
+// While the nodes' revocation lists differ, Rotate changes nothing and returns a *RevocationError. Nodes that do
+// not report a list do not stop it; [Report.Revocations] names them.
+//
 // After an error the cluster keeps working, and Rotate may be called again. If no node uses the
 // new key yet, id is empty and the key is withdrawn, in the background once ctx has ended.
 func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
@@ -210,6 +215,9 @@ func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
 	now := k.List(ctx)
 	if silent := now.Failed(); len(silent) > 0 {
 		return "", now, &LockoutError{silent, "did not answer the request for keys"}
+	}
+	if lists := now.Revocations(); len(lists.Differing) > 0 {
+		return "", now, &RevocationError{lists}
 	}
 	if r, err := k.makeRoom(ctx, now); err != nil {
 		return "", r, err
@@ -318,7 +326,7 @@ func (k *Keys) everywhere(ctx context.Context, c call) Report {
 		wg.Go(func() {
 			defer func() { <-places }()
 			a, err := k.ask(ctx, name, c)
-			note(name, Node{IDs: a.IDs, Err: err, since: a.Since})
+			note(name, Node{IDs: a.IDs, Err: err, Revoked: a.Revoked, since: a.Since})
 		})
 	}
 	a, err := k.do(c)
@@ -328,7 +336,7 @@ func (k *Keys) everywhere(ctx context.Context, c call) Report {
 		now := k.dir.Recipients(service)
 		maps.DeleteFunc(r, func(name string, n Node) bool { _, there := now[name]; return n.Err != nil && !there })
 	}
-	r[k.dir.Name()] = Node{IDs: a.IDs, Err: err, since: a.Since}
+	r[k.dir.Name()] = Node{IDs: a.IDs, Err: err, Revoked: a.Revoked, since: a.Since}
 	return r
 }
 

@@ -25,6 +25,15 @@ type Report struct {
 
 	Expires  time.Time `json:"expires,omitzero"`  // the end of the certificate, if the node has one
 	Conflict Conflict  `json:"conflict,omitzero"` // the latest, within the last 15 minutes
+
+	Revoked  RevocationList `json:"revoked,omitzero"`   // zero without an identity, and from earlier releases
+	Warnings []string       `json:"warnings,omitempty"` // the problems of [cluster.Node.Warnings]
+}
+
+// RevocationList identifies the revocation list in force at a node.
+type RevocationList struct {
+	Entries int    `json:"entries"` // revoked names and serials
+	Digest  string `json:"digest"`  // the same for lists with the same entries
 }
 
 // Recent is how long a report mentions a rejected peer or message.
@@ -129,7 +138,7 @@ func parseReport(b []byte) (*Report, error) {
 	if err := json.Unmarshal(b, r); err != nil {
 		return nil, fmt.Errorf("the report is malformed: %w", err)
 	}
-	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting)); n > maxList {
+	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting), len(r.Warnings)); n > maxList {
 		return nil, fmt.Errorf("the report has a list of %d entries, the limit is %d", n, maxList)
 	}
 	// Values that decode but do not encode, such as a zone of +24:00, would spoil what the caller writes.

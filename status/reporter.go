@@ -88,6 +88,10 @@ func (r *Reporter) Report(ctx context.Context, q Query) (_ *Report, err error) {
 	if id := r.parts.Cluster.Identity(); id != nil {
 		out.Expires = id.Certificate().NotAfter
 	}
+	out.Revoked.Entries, out.Revoked.Digest = r.parts.Cluster.Revocations()
+	for _, w := range first(maxList, r.parts.Cluster.Warnings()) {
+		out.Warnings = append(out.Warnings, w.Problem) // the detail may quote topics that the asking node is denied
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Since(r.conflict.Time) < Steps*Step {

@@ -108,6 +108,8 @@ type KeyChange struct {
 type KeyReport struct {
 	ID    string     `json:"id,omitempty"` // of the new key
 	Nodes []NodeKeys `json:"nodes"`        // by name
+
+	Warnings []string `json:"warnings,omitempty"` // about the nodes' revocation lists
 }
 
 // NodeKeys is one node in a KeyReport.

@@ -32,6 +32,12 @@ func (c *call) checkAgent(cfg daemon.Config, file configFile, handlers []handler
 			return usage("configuration file %s: %s cannot run: %v", path, handlerTable(i), err)
 		}
 	}
+	for _, w := range cfg.Warnings() {
+		c.say("warning: %s", w)
+	}
+	if cfg.Cluster.Security != nil && len(handlers) > 0 {
+		c.say("handlers run as the agent's user, so they can read its key and change its policy")
+	}
 	c.say("%s is valid: node %s with %s", cmp.Or(path, "the configuration"), cfg.Cluster.Name, counted(len(handlers), "handler"))
 	return nil
 }

@@ -243,12 +243,24 @@ func (c *call) caIssue() error {
 			err = c.copyClusterFiles(ca, dir)
 		}
 		if err == nil {
-			_, err = identity.Load(dir) // as the node will
+			err = c.checkIdentity(dir)
 		}
 		if err != nil {
 			return usage("%s got no new identity: %v", name, err)
 		}
 		c.say("%s is the identity of %s until %s: parley agent --identity %s", dir, name, cert.NotAfter.Format(time.DateOnly), dir)
+	}
+	return nil
+}
+
+// checkIdentity loads an identity as its node will, and prints its warnings.
+func (c *call) checkIdentity(dir string) error {
+	id, err := identity.Load(dir)
+	if err != nil {
+		return err
+	}
+	for _, w := range id.Warnings() {
+		c.say("warning: %s: %s", dir, w)
 	}
 	return nil
 }

@@ -26,6 +26,7 @@ func (p *program) keysCommand() *cli.Command {
 		Description: `Gossip is encrypted with a key that all nodes share. "keys rotate" replaces it while they
 run: all nodes add a new key, then use it, then remove the old one. A step that would lock
 out a live node is rejected. A node that is down fetches the new key when it comes back.
+No rotation begins while the nodes' revocation lists differ; the error names the nodes.
 
 A key's ID has 8 hexadecimal digits and reveals nothing about the key. Each node's policy
 decides which nodes may change its keys, as for a request on the topic $keys.`,
@@ -90,6 +91,9 @@ func (c *call) keyReport(change api.KeyChange, r api.KeyReport) error {
 	}
 	if len(away) > 0 && change.Do != api.KeysList {
 		c.say("not alive: %s; a node fetches the current keys when it comes back", strings.Join(away, ", "))
+	}
+	for _, w := range r.Warnings {
+		c.say("%s", w)
 	}
 	if len(failed) > 0 {
 		return api.NewFault(api.CodePartial, "", sprintf("keys %s: not done by %s; repeat it when \"parley ping\" reaches them",

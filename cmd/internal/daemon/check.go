@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"errors"
 	"fmt"
 	"os"
 )
@@ -20,4 +21,18 @@ func (cfg Config) Check() error {
 		return fmt.Errorf("--data-dir: %s is not a directory", cfg.Cluster.DataDir)
 	}
 	return cfg.Cluster.Check()
+}
+
+// Warnings returns the protections that would not work, as far as the settings and files show them.
+func (cfg Config) Warnings() (all []string) {
+	if cfg.Cluster.Security != nil {
+		for _, w := range cfg.Cluster.Security.Identity.Warnings() {
+			all = append(all, w.String())
+		}
+		return all
+	}
+	if open, ok := errors.AsType[*OpenError](checkClosed(cfg.Cluster)); ok {
+		all = append(all, fmt.Sprintf(`%v; "parley ca issue --init %s" makes an --identity`, open, open.Name))
+	}
+	return all
 }

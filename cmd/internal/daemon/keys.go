@@ -49,12 +49,36 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 		}
 	}
 	slices.SortFunc(r.Nodes, func(a, b api.NodeKeys) int { return strings.Compare(a.Node, b.Node) })
+	r.Warnings = revocationWarnings(nodes.Revocations(), r.Nodes)
 	return r, nil
 }
+
+// revocationWarnings names the nodes through which a revoked node could get the gossip keys.
+func revocationWarnings(lists rekey.Revocations, nodes []api.NodeKeys) (warnings []string) {
+	if len(lists.Differing) > 0 {
+		warnings = append(warnings, (&rekey.RevocationError{Revocations: lists}).Error()+copyRevoked)
+	}
+	if lists.Entries == 0 {
+		return warnings
+	}
+	const risk = `; if the file "revoked" there lacks an entry, the revoked node can get the keys`
+	if len(lists.Unreported) > 0 {
+		warnings = append(warnings, "the revocation list of "+strings.Join(lists.Unreported, ", ")+" is unknown, since earlier releases do not report it"+risk)
+	}
+	if slices.ContainsFunc(nodes, func(n api.NodeKeys) bool { return n.Status != string(cluster.Alive) }) {
+		warnings = append(warnings, "the revocation lists of the nodes that are not alive were not compared"+risk+" when such a node returns")
+	}
+	return warnings
+}
+
+const copyRevoked = `; is the file "revoked" the same at every node? Copy the authority's to each identity directory`
 
 // keysFault explains why the keys were not changed, or not everywhere.
 func keysFault(change api.KeyChange, nodes rekey.Report, err error) *api.Fault {
 	what := "keys " + change.Do + " failed: " + err.Error()
+	if _, ok := errors.AsType[*rekey.RevocationError](err); ok {
+		return api.NewFault(api.CodeRefused, "", what+copyRevoked+", then rotate again", err)
+	}
 	if lockout, ok := errors.AsType[*rekey.LockoutError](err); ok {
 		apart := false // the nodes disagree about which nodes are members
 		for _, name := range lockout.Nodes {

@@ -52,6 +52,8 @@ var checks = []check{
 	{"gossip_udp", "UDP gets through", closedUDP, hasLinks},
 	{"gossip_tcp", "The gossip ports accept TCP", closedGossipPorts, hasLinks},
 	{"no_report", "No report is missing without a known cause", missingReports, nil},
+	{"revocation", "No reported revocation lists differ", differingRevocations, hasCertificates},
+	{"protection", "No node reports a protection that cannot work", idleProtections, nil},
 	{"no_listener", "Every recent message found a listener", unheardTopics, nil},
 	{"outbox_stuck", "No outbox is stuck", stuckOutboxes, nil},
 	{"certificate_expiry", "No certificate ends within 30 days", endingCertificates, hasCertificates},

@@ -99,6 +99,25 @@ var faults = []struct {
 	{"revoked", 0, revoked, `FAIL certificate_refused The certificate of node3 is rejected by node1 and node2 .* revoked.* parley ca issue node3`},
 	{"just revoked, from inside", 3, revoked, `FAIL certificate_refused The certificate of node3 is rejected by node[12] `},
 	{"revoked, from inside", 3, func(s *site) { revoked(s); time.Sleep(time.Minute) }, `FAIL certificate_refused The certificate of node3 is rejected by node[12] `},
+	{"revoked by some", 0, func(s *site) {
+		s.up(4, s.secured)
+		s.identityFile(1, "revoked", "node:node9")
+		s.identityFile(3, "revoked", "# lost\r\nnode:node9\r\n")
+	}, `FAIL revocation node2 and node4 have another revocation list than node1 and node3 . .* 1 revocation\.`},
+	{"revoked, beside an earlier release", 0, func(s *site) {
+		s.up(3, s.secured)
+		for i := range s.nodes {
+			s.identityFile(i, "revoked", "node:node9")
+		}
+		s.alter(3, func(r *status.Report) { r.Revoked = status.RevocationList{} })
+	}, `WARN revocation The revocation list of node3 is unknown`},
+	{"misspelt policy", 0, func(s *site) {
+		s.up(3, s.secured)
+		s.identityFile(2, "policy", "node:worker-* enter payments,billing")
+		s.identityFile(3, "policy", "node:worker-* enter 'payments'")
+	}, `WARN protection A protection of node2 and node3 .* line 1 of the policy has a malformed name after enter\. .* --check`},
+	{"key alone", 0, altered(func(r *status.Report) { r.Warnings = []string{"a gossip key protects only the member list"} }),
+		`WARN protection node3 accepts messages from hosts without the gossip key .* parley ca issue`},
 	{"another authority", 0, otherAuthority, `FAIL certificate_refused A node at 127.1.0.3 rejects the certificate of node1 `},
 	{"another authority, from inside", 3, otherAuthority, `FAIL certificate_refused node3 and its seed`},
 	{"certificate ends", 0, func(s *site) {

@@ -1,0 +1,62 @@
+package doctor
+
+import (
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/rekey"
+)
+
+// idleProtections lists the warnings of the nodes. Nodes often share a policy, so equal warnings are one finding.
+func idleProtections(e *evidence) (found []Finding) {
+	nodes := make(map[string][]string)
+	for n := range e.reporters {
+		for _, w := range n.Warnings {
+			nodes[w] = append(nodes[w], n.Name)
+		}
+	}
+	for warning, at := range sorted(nodes) {
+		f := Finding{
+			Result: Warn, Nodes: at, Title: "A protection of " + names(at) + " does not work as written",
+			Why: "The cause: " + text(warning) + ".",
+			Do:  "Correct the file; the node reloads it within ten seconds. The node's log has the details, and so has this command on its machine:", Command: "parley agent --check --identity DIRECTORY",
+		}
+		if e.byName[at[0]].Expires.IsZero() {
+			f.Title = subject(at, "accepts", "accept") + " messages from hosts without the gossip key"
+			f.Do, f.Command = "Give every node an identity:", command("parley ca issue --init %s", at[0])
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// differingRevocations names the nodes that may still serve a revoked one.
+func differingRevocations(e *evidence) (found []Finding) {
+	lists := make(map[string]rekey.RevocationList)
+	for _, n := range e.nodes {
+		switch {
+		case n.Report != nil:
+			lists[n.Name] = rekey.RevocationList(n.Revoked)
+		case n.version() == earlierRelease:
+			lists[n.Name] = rekey.RevocationList{}
+		}
+	}
+	c := rekey.CompareRevocations(lists)
+	longest := subject(c.Longest, "has ", "have ") + display.Count(c.Entries, "revocation")
+	if len(c.Differing) > 0 {
+		found = append(found, Finding{
+			Result: Fail, Nodes: c.Differing, Peers: c.Longest,
+			Title: subject(c.Differing, "has", "have") + " another revocation list than " + names(c.Longest),
+			Why:   longest + ". A node that lacks an entry still serves the revoked node, and gives it new gossip keys.",
+			Do:    "Copy the authority's file " + name(identity.FileRevoked) + " to each identity directory. When the lists agree, rotate the key:", Command: "parley keys rotate",
+		})
+	}
+	if len(c.Unreported) > 0 && c.Entries > 0 {
+		found = append(found, Finding{
+			Result: Warn, Nodes: c.Unreported, Peers: c.Longest,
+			Title: "The revocation list of " + names(c.Unreported) + " is unknown",
+			Why:   longest + ". An earlier release does not report its list, so it may still serve a revoked node.",
+			Do:    "Finish the upgrade. Until then, compare the files on the machines:", Command: "sha256sum DIRECTORY/revoked",
+		})
+	}
+	return found
+}

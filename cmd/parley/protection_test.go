@@ -1,0 +1,67 @@
+//go:build unix
+
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+func (h *host) identityFile(node, name, text string) {
+	h.t.Helper()
+	if err := os.WriteFile(filepath.Join(h.dir, node, name), []byte(text), 0o644); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// A misspelt policy loads, reserves its groups, and is reported everywhere.
+func TestMisspeltPolicy(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1")
+	h.identityFile("node1", "policy", "node:* * *\nnode:worker-* enter payments,billing\n")
+	const warning = "line 2 of the policy has a malformed name after enter"
+	for _, args := range [][]string{{"agent", "--identity", "node1", "--check"}, {"ca", "issue", "node1"}} {
+		if r := h.do(args...); r.code != 0 || !strings.Contains(r.err, warning) {
+			t.Errorf("%v: %+v", args, r)
+		}
+	}
+	one := h.secured("node1")
+	one.says(warning)
+	if out := h.do("doctor", "--agent", "node1", "--json").out; !strings.Contains(out, warning) || strings.Contains(out, "billing") {
+		t.Errorf("doctor: %s", out)
+	}
+	if r := h.do("listen", "--agent", "node1", "--group", "billing"); !strings.Contains(r.err, "reserves the group") {
+		t.Errorf("the group is open: %+v", r)
+	}
+	h.identityFile("node1", "policy", "node:* send orders.>\n")
+	one.signal(syscall.SIGHUP)
+	one.says("line 1 of the policy has a topic that is taken literally")
+}
+
+func TestCheckWarnsOfKeyAlone(t *testing.T) {
+	h := newHost(t)
+	h.must("keygen", "--out", "key")
+	r := h.do("agent", "--check", "--name", "node1", "--bind", "0.0.0.0:0", "--key-file", "key", "--insecure")
+	if r.code != 0 || !strings.Contains(r.err, "protects only the member list") {
+		t.Errorf("%+v", r)
+	}
+}
+
+// No rotation begins while a node lacks a revocation.
+func TestRotateNamesDifferingLists(t *testing.T) {
+	h := newHost(t)
+	h.securedTrio()
+	old := h.gossipKey("node1")
+	h.identityFile("node1", "revoked", "node:node9\n")
+	h.identityFile("node2", "revoked", "# lost\r\nnode:node9\r\n")
+	const differs = "the revocation list of node3 differs from that of node1, node2"
+	h.fails(8, []string{differs}, "keys", "rotate", "--agent", "node3")
+	if r := h.do("keys", "list", "--agent", "node1"); !strings.Contains(r.err, differs) || h.gossipKey("node1") != old {
+		t.Errorf("the key has changed, or the list names no node: %+v", r)
+	}
+	h.identityFile("node3", "revoked", "node:node9\n")
+	h.must("keys", "rotate", "--agent", "node3")
+}

@@ -1,0 +1,215 @@
+package identity
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// A policy with a misspelt name still loads, because earlier releases loaded it. In a line for messages the
+// mistake allows too little, so a warning is enough. In an enter or offer line it would leave a name open to
+// all nodes, so the policy also reserves what the line probably meant. Such a guess counts only for names
+// that no correct line mentions: it never admits a node that the literal policy keeps out.
+
+const (
+	separators       = ",;|"
+	quotes           = "\"'`“”„‘’«»"
+	foreignWildcards = ">+%?#"
+)
+
+// review records the warnings and guesses for a line. comment reports whether a # follows its last word directly.
+func (p *policy) review(line int, r rule, comment bool) {
+	if strings.Contains(r.nodes, "/") {
+		p.warn(line, "names no possible node", "%.80q has a slash, so the line is for no node", r.nodes)
+	}
+	// In "orders.#" the # is meant as a wildcard.
+	if last := r.topics[len(r.topics)-1]; comment && strings.ContainsAny(last[len(last)-1:], "./") {
+		r.topics = append(slices.Clip(r.topics[:len(r.topics)-1]), last+"#")
+	}
+	forMessages := r.kinds == nil
+	for i, kind := range r.kinds {
+		switch {
+		case kind != enter && kind != offer:
+			forMessages = true
+		case slices.Index(r.kinds, kind) == i:
+			p.reviewNames(line, r, kind)
+		}
+	}
+	if forMessages {
+		p.reviewTopics(line, r)
+	}
+	for _, kind := range []string{enter, offer} {
+		if i := slices.Index(r.topics[:len(r.topics)-1], kind); i >= 0 && !slices.Contains(r.kinds, kind) {
+			p.reviewStrayKind(line, r, i)
+		}
+	}
+}
+
+// reviewNames reserves what the misspelt names of an enter or offer line probably mean.
+func (p *policy) reviewNames(line int, r rule, kind string) {
+	words := r.topics
+	r.topics = nil
+	for _, word := range words {
+		if wellSpelt(kind, word) {
+			continue
+		}
+		guessed := guessNames(word)
+		if kind == offer {
+			for i, name := range guessed {
+				guessed[i] = withoutRole(name)
+			}
+		}
+		r.topics = append(r.topics, guessed...)
+		if len(p.warnings) < maxWarnings {
+			p.warn(line, "has a malformed name after "+kind, "%.80q is no plain name, and is taken to reserve %.200s; "+spelling,
+				word, cmp.Or(strings.Join(guessed, " "), "nothing"))
+		}
+	}
+	p.guess(kind, r)
+}
+
+const spelling = "separate names by spaces, without quotes, and use * as the only wildcard"
+
+// reviewTopics warns of topics that are valid but hardly meant.
+func (p *policy) reviewTopics(line int, r rule) {
+	for _, word := range r.topics {
+		switch {
+		case len(p.warnings) == maxWarnings:
+			return
+		case codec.IsGroup(word) && !slices.Contains(r.kinds, enter):
+			p.warn(line, "has a group in the place of a topic", "%.80q allows only a topic of that name; a group is reserved by an enter line", word)
+		case oddTopic(word):
+			p.warn(line, "has a topic that is taken literally", "%.80q matches only itself; "+spelling, word)
+		}
+	}
+}
+
+// reviewStrayKind handles enter or offer as topic i. That comes of "send enter workers", and of a missing line break.
+func (p *policy) reviewStrayKind(line int, r rule, i int) {
+	kind := r.topics[i]
+	if i > 0 {
+		before := r.topics[i-1]
+		if at := max(strings.LastIndex(before, "node:"), strings.LastIndex(before, "tag:")); at >= 0 {
+			sender, _ := parseRule([]string{before[at:], "*", "*"}) // a malformed sender matches no node
+			r.nodes, r.key, r.value = sender.nodes, sender.key, sender.value
+		}
+	}
+	words := r.topics[i+1:]
+	r.topics = nil
+	for _, word := range words {
+		r.topics = append(r.topics, guessNames(word)...)
+	}
+	p.guess(kind, r)
+	p.warn(line, "has "+kind+" among its topics",
+		"to be safe, the names after it are reserved; join kinds by commas, give each rule a line, or write the topic %q last", kind)
+}
+
+func (p *policy) guess(kind string, r rule) {
+	switch {
+	case len(r.topics) == 0:
+	case kind == enter:
+		p.guessedGroups = append(p.guessedGroups, r)
+	default:
+		p.guessedOffers = append(p.guessedOffers, r)
+	}
+}
+
+func (p *policy) warn(line int, problem, detail string, args ...any) {
+	if len(p.warnings) < maxWarnings {
+		p.warnings = append(p.warnings, Warning{fmt.Sprintf("line %d of the policy %s", line, problem), fmt.Sprintf(detail, args...)})
+	}
+}
+
+// wellSpelt reports whether a word of an enter or offer line can match a name, and looks like nothing else.
+func wellSpelt(kind, word string) bool {
+	if kind == offer {
+		return validPattern(word) && withoutRole(word) == word
+	}
+	shortest := strings.ReplaceAll(strings.TrimPrefix(word, "@"), "*", "x")
+	if strings.Contains(word, "*") && validPattern(shortest) && !strings.HasPrefix(shortest, "group/") {
+		return true // "app/*" matches the tag app/tier=web
+	}
+	// A tag's value may be any text.
+	return codec.ValidGroup("@"+shortest) == nil && !strings.ContainsAny(word, separators+quotes+foreignWildcards+"[]{}()") && !strings.HasSuffix(word, "=")
+}
+
+// roles are the suffixes by which package sp turns an offered name into a service. Listings show them, as in
+// payments/rep, but a policy is about the name.
+var roles = []string{"req", "rep", "push", "pull", "pub", "sub", "surveyor", "respondent", "pair", "pair1", "bus", "star"}
+
+func withoutRole(name string) string {
+	if at := strings.LastIndexByte(name, '/'); at > 0 && slices.Contains(roles, name[at+1:]) {
+		return name[:at]
+	}
+	return name
+}
+
+// oddTopic reports whether a word looks like a list, a quoted topic or a pattern of another broker.
+func oddTopic(word string) bool {
+	if strings.ContainsAny(word, separators+quotes) || strings.ContainsFunc(word, invisible) || len(word) > codec.MaxTopic {
+		return true
+	}
+	for token := range strings.FieldsFuncSeq(word, func(c rune) bool { return c == '.' || c == '/' }) {
+		if len(token) == 1 && strings.Contains(foreignWildcards, token) {
+			return true
+		}
+	}
+	return false
+}
+
+func invisible(c rune) bool { return !unicode.IsPrint(c) || c == unicode.ReplacementChar }
+
+// guessNames returns patterns for all the names that a malformed word may mean.
+func guessNames(word string) (patterns []string) {
+	var key string // "role=" in role=web,db
+	for item := range strings.FieldsFuncSeq(word, func(c rune) bool { return strings.ContainsRune(separators, c) }) {
+		name := guessName(item)
+		if name == "" {
+			continue
+		}
+		patterns = append(patterns, name)
+		if at := strings.IndexByte(name, '='); at >= 0 {
+			key = name[:min(at, codec.MaxTagKey)] + "="
+		} else if key != "" {
+			patterns = append(patterns, key+name)
+		}
+	}
+	// A quote that stays open continues after a space, as in "team=site reliability".
+	if last := len(patterns) - 1; last >= 0 && key != "" && strings.Count(word, `"`)%2+strings.Count(word, "'")%2 > 0 {
+		patterns[last] += "*"
+	}
+	return patterns
+}
+
+// guessName strips what surrounds a name. From the first character that no name has, it matches anything.
+func guessName(item string) string {
+	name := strings.Map(func(c rune) rune {
+		if invisible(c) || strings.ContainsRune(quotes+"@", c) {
+			return -1
+		}
+		return c
+	}, item)
+	name = strings.TrimLeftFunc(name, func(c rune) bool { return !alphanumeric(c) && !strings.ContainsRune("*="+foreignWildcards, c) })
+	name = strings.TrimRight(name, ")]}$")
+	for _, prefix := range []string{"tag:", "group:", "group/"} {
+		name = strings.TrimPrefix(name, prefix)
+	}
+	if strings.HasPrefix(name, "=") { // role = web
+		name = "*" + name
+	}
+	if at := strings.IndexFunc(name, func(c rune) bool { return !alphanumeric(c) && !strings.ContainsRune("*=._-/", c) }); at >= 0 {
+		return name[:at] + "*"
+	}
+	if strings.HasSuffix(name, "=") {
+		return name + "*"
+	}
+	return name
+}
+
+func alphanumeric(c rune) bool {
+	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
+}

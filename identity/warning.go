@@ -1,0 +1,65 @@
+package identity
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+)
+
+// Warning describes a protection that does not work as its author probably meant it.
+type Warning struct {
+	// Problem says what is wrong and where. It quotes no file, so other nodes may see it.
+	Problem string
+
+	// Detail quotes the mistake, and says what applies now and what to do.
+	Detail string
+}
+
+// String joins Problem and Detail.
+func (w Warning) String() string { return w.Problem + ": " + w.Detail }
+
+// maxWarnings bounds the warnings about one file.
+const maxWarnings = 16
+
+// Warnings returns the mistakes in the directory that did not keep it from loading, such as a policy
+// line that can never match. While Reload fails, the last one says so.
+func (id *Identity) Warnings() []Warning {
+	all := slices.Clone(id.current.Load().warnings)
+	if err := id.reloadErr.Load(); err != nil {
+		all = append(all, Warning{"the identity cannot be read again, so changes of revoked and policy do not apply", (*err).Error()})
+	}
+	return all
+}
+
+// misnamed warns if the missing file name is there under a name that an editor or an unfinished copy leaves.
+func misnamed(dir, name string) []Warning {
+	for _, other := range []string{name + ".txt", name + ".new"} {
+		if _, err := os.Stat(filepath.Join(dir, other)); err == nil {
+			return []Warning{{
+				fmt.Sprintf("%s is ignored, and there is no file %s", other, name),
+				fmt.Sprintf("rename %s to %s", filepath.Join(dir, other), name),
+			}}
+		}
+	}
+	return nil
+}
+
+// parseLines parses a file whose lines may also end with CR alone; one comment would otherwise hide all of them.
+// Earlier releases took such a CR for a space. A file that is valid only in that reading loads with a warning.
+func parseLines[T any](name string, text []byte, parse func([]byte) (T, error)) (T, []Warning, error) {
+	unix := bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
+	parsed, err := parse(bytes.ReplaceAll(unix, []byte("\r"), []byte("\n")))
+	if err == nil {
+		return parsed, nil, nil
+	}
+	parsed, stillInvalid := parse(text)
+	if stillInvalid != nil {
+		return parsed, nil, err
+	}
+	return parsed, []Warning{{
+		name + " has lines that end with CR alone, and they are read as one line",
+		fmt.Sprintf("end the lines with LF or CRLF, and correct %v", err),
+	}}, nil
+}

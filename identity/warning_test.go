@@ -1,0 +1,161 @@
+package identity
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// withFile loads an identity whose directory has one more file.
+func withFile(t *testing.T, name, text string) *Identity {
+	t.Helper()
+	_, dirs := town(t, "shop", "node1")
+	if err := os.WriteFile(filepath.Join(dirs["node1"], name), []byte(text), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	return load(t, dirs["node1"])
+}
+
+func TestMisspeltLinesStillReserve(t *testing.T) {
+	worker, guest := &Peer{Name: "worker-1"}, &Peer{Name: "guest"}
+	for written, meant := range map[string]string{
+		"payments,billing":          "payments billing",
+		"payments, billing":         "payments billing",
+		"payments , billing":        "payments billing",
+		"@payments,@billing":        "payments billing",
+		"payments;billing":          "payments billing",
+		`"payments"`:                "payments",
+		"“payments”":                "payments",
+		`["payments", "billing"]`:   "payments billing",
+		"^(payments|billing)$":      "payments billing",
+		"pay\u200bments":            "payments",
+		"payments // the bank":      "payments",
+		"group:payments":            "payments",
+		"pay.>":                     "pay.eu",
+		"pay.#":                     "pay.eu",
+		"pay[0-9]":                  "pay1",
+		"pay-{eu,us}":               "pay-eu pay-us",
+		"role=web,db":               "role=web role=db",
+		`role="web"`:                "role=web",
+		"role = web":                "role=web",
+		"role= web":                 "role=web",
+		"role:web":                  "role=web",
+		"tag:role=web":              "role=web",
+		"payments,role=web,zone=eu": "payments role=web zone=eu",
+	} {
+		for kind, may := range map[string]func(*Identity, *Peer, string) bool{enter: (*Identity).MayEnter, offer: (*Identity).MayOffer} {
+			id := withFile(t, FilePolicy, "# ours\nnode:worker-* "+kind+" "+written+"\n")
+			for name := range strings.FieldsSeq(meant) {
+				if may(id, guest, name) || !may(id, worker, name) {
+					t.Errorf("%s %s does not reserve %s for the workers", kind, written, name)
+				}
+			}
+			if !may(id, guest, "other") {
+				t.Errorf("%s %s reserves an unrelated name", kind, written)
+			}
+			if w := id.Warnings(); len(w) == 0 || w[0].Problem != "line 2 of the policy has a malformed name after "+kind {
+				t.Errorf("%s %s: %q", kind, written, w)
+			}
+		}
+	}
+}
+
+func TestMisplacedEnterStillReserves(t *testing.T) {
+	for policy, group := range map[string]string{
+		"node:worker-* send enter payments":               "@payments",
+		"node:* send *node:worker-* enter payments":       "@payments",
+		"node:worker-* enter group/payments":              "@payments",
+		"node:worker-* offer prices enter payments":       "@payments",
+		"node:worker-* enter >":                           "@payments",
+		`node:worker-* enter "team=site reliability"`:     "@team=site reliability",
+		"node:* send *  node:worker-* enter a,payments #": "@payments",
+	} {
+		id := withFile(t, FilePolicy, policy)
+		if id.MayEnter(&Peer{Name: "guest"}, group) || !id.MayEnter(&Peer{Name: "worker-1"}, group) || len(id.Warnings()) == 0 {
+			t.Errorf("%q does not reserve %s with a warning: %q", policy, group, id.Warnings())
+		}
+	}
+}
+
+func TestOfferWithItsRole(t *testing.T) {
+	id := withFile(t, FilePolicy, "node:bank offer payments/rep")
+	if id.MayOffer(&Peer{Name: "guest"}, "payments") || len(id.Warnings()) != 1 {
+		t.Errorf("payments is open, or there is no warning: %q", id.Warnings())
+	}
+}
+
+func TestGuessesAllowNothing(t *testing.T) {
+	id := withFile(t, FilePolicy, "node:bank enter payments\nnode:guest enter >\nnode:guest send a,b\n")
+	guest := &Peer{Name: "guest"}
+	if id.MayEnter(guest, "@payments") || id.Allows(guest, "send", "a") || !id.Allows(guest, "send", "a,b") {
+		t.Error("a misspelt line changed what the correct reading allows")
+	}
+}
+
+func TestWarningsOfTopics(t *testing.T) {
+	for _, word := range []string{"orders.*,invoices", `"invoices"`, "orders.>", "orders.#", "home/+/temp", "@payments", "in\u200bvoices"} {
+		w := withFile(t, FilePolicy, "node:* send "+word).Warnings()
+		if len(w) != 1 || !strings.HasPrefix(w[0].Problem, "line 1 of the policy") || strings.Contains(w[0].Problem, word) {
+			t.Errorf("%s: %q", word, w)
+		}
+	}
+	const correct = "\ufeff# a, b.#\r\nnode:web-* send,request orders.* c++ größe $keys offer# all\r\ntag:role=admin * *\r\n" +
+		"node:bank-* offer,sp payments eu/pay*\r\nnode:w-* enter @workers role=web url=http://x app/* *\r\n"
+	if w := withFile(t, FilePolicy, correct).Warnings(); len(w) > 0 {
+		t.Errorf("a correct policy: %q", w)
+	}
+}
+
+func TestLinesThatEndWithCR(t *testing.T) {
+	if withFile(t, FilePolicy, "# ours\rnode:worker-* enter payments\r").MayEnter(&Peer{Name: "guest"}, "@payments") {
+		t.Error("a comment hid the policy")
+	}
+	if n, _ := withFile(t, FileRevoked, "# lost\rnode:node3\r").Revocations(); n != 1 {
+		t.Error("a comment hid the revocations")
+	}
+	if w := withFile(t, FileRevoked, "# lost\rnode3\r").Warnings(); len(w) != 1 || !strings.Contains(w[0].Detail, "line 2") {
+		t.Errorf("a file that loaded before: %q", w)
+	}
+}
+
+func TestWarningsFollowReload(t *testing.T) {
+	id := withFile(t, "policy.txt", "node:a send *\n")
+	expect := func(problem string) {
+		t.Helper()
+		_, _ = id.Reload()
+		if w := id.Warnings(); problem == "" && len(w) > 0 || problem != "" && (len(w) != 1 || !strings.Contains(w[0].Problem, problem)) {
+			t.Errorf("want %q, got %q", problem, w)
+		}
+	}
+	rename := func(from, to string) {
+		t.Helper()
+		if err := os.Rename(filepath.Join(id.Dir(), from), filepath.Join(id.Dir(), to)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	expect("policy.txt is ignored")
+	rename("policy.txt", FilePolicy)
+	expect("")
+	rename(FilePolicy, "away")
+	expect("cannot be read again")
+	rename("away", FilePolicy)
+	expect("")
+}
+
+func TestRevocationsIgnoreSpelling(t *testing.T) {
+	digest := func(text string) string {
+		_, d := withFile(t, FileRevoked, text).Revocations()
+		return d
+	}
+	list := digest("node:a\nserial:4f\n")
+	if digest("# lost\r\nserial:004F\r\nnode:a # twice\nnode:a") != list {
+		t.Error("equal lists differ")
+	}
+	if digest("node:4f\nserial:a\n") == list || digest("node:a\n") == list {
+		t.Error("different lists are equal")
+	}
+	if _, none := withFile(t, "other", "").Revocations(); none == "" || none != digest("# nobody\n") {
+		t.Error("no file differs from a file without entries")
+	}
+}

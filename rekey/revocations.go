@@ -1,0 +1,77 @@
+package rekey
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// RevocationList identifies a node's revocation list. It is zero for a node that does not report one, such as
+// a node of an earlier release.
+type RevocationList struct {
+	Entries int    `json:"entries"` // revoked names and serials
+	Digest  string `json:"digest"`  // the same for lists with the same entries
+}
+
+// revoker is a Directory that knows its node's revocation list; *cluster.Node is one.
+type revoker interface {
+	Revocations() (entries int, digest string)
+}
+
+// Revocations is a comparison of the nodes' revocation lists. All names are sorted.
+type Revocations struct {
+	Entries    int      // of the longest list
+	Longest    []string // the nodes with that list; of several such lists, the most common one
+	Differing  []string // the nodes with any other list
+	Unreported []string // the nodes whose list is unknown
+}
+
+// CompareRevocations compares lists, given by node. Lists normally only grow, so the longest is the measure.
+func CompareRevocations(lists map[string]RevocationList) (c Revocations) {
+	holders := make(map[RevocationList][]string)
+	for _, name := range slices.Sorted(maps.Keys(lists)) {
+		if list := lists[name]; list.Digest == "" {
+			c.Unreported = append(c.Unreported, name)
+		} else {
+			holders[list] = append(holders[list], name)
+		}
+	}
+	if len(holders) == 0 {
+		return c
+	}
+	longest := slices.MaxFunc(slices.Collect(maps.Keys(holders)), func(a, b RevocationList) int {
+		return cmp.Or(cmp.Compare(a.Entries, b.Entries), cmp.Compare(len(holders[a]), len(holders[b])), cmp.Compare(holders[b][0], holders[a][0]))
+	})
+	c.Entries, c.Longest = longest.Entries, holders[longest]
+	delete(holders, longest)
+	for _, names := range holders {
+		c.Differing = append(c.Differing, names...)
+	}
+	slices.Sort(c.Differing)
+	return c
+}
+
+// Revocations compares the revocation lists of the nodes that answered.
+func (r Report) Revocations() Revocations {
+	lists := make(map[string]RevocationList)
+	for name, n := range r {
+		if n.Err == nil {
+			lists[name] = n.Revoked
+		}
+	}
+	return CompareRevocations(lists)
+}
+
+// RevocationError reports a rotation that was not begun because the nodes' revocation lists differ.
+// A node that lacks an entry would hand the new key to the revoked node.
+type RevocationError struct {
+	Revocations
+}
+
+// Error names the nodes on both sides.
+func (e *RevocationError) Error() string {
+	return fmt.Sprintf("the revocation list of %s differs from that of %s, so a revoked node could get the new key",
+		strings.Join(e.Differing, ", "), strings.Join(e.Longest, ", "))
+}
