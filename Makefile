@@ -55,7 +55,7 @@ stress:
 	.ci/stress $(RUNS)
 
 mixed:
-	PARLEY_TEST_RELEASED=1 go test -count=1 -v -run TestMixedFaults ./test/released
+	PARLEY_TEST_LONG=1 PARLEY_TEST_RELEASED=1 go test -count=1 -v -run TestMixedFaults ./test/released
 
 sim:
 	PARLEY_TEST_SIM=$(SEEDS) go test -count=1 -v -timeout 8h -run TestSeeds ./test/sim -nodes $(NODES) -rounds $(ROUNDS)

@@ -3,81 +3,278 @@ package released
 import (
 	"bytes"
 	"compress/gzip"
-	"crypto/rand"
+	"context"
+	"encoding/hex"
+	"encoding/json"
 	"errors"
+	"maps"
+	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/unicast"
 )
 
-// newMachine returns a machine for the secured cluster "shop".
-func newMachine(t *testing.T) *harness.Machine {
-	m := harness.NewMachine(t)
-	m.Env = append(m.Env, "PARLEY_CLUSTER=shop", "PARLEY_PRINT=on", "PARLEY_TIMEOUT=1m",
-		"PARLEY_PROFILE=lan") // no node here fails, however slow the machine is
-	return m
+// contents says what a release's data.tar.gz holds. In each archive node1 has delivered messages
+// to node2, and holds others for node3, which never ran.
+type contents struct {
+	Cluster   string
+	GossipKey string `json:"gossip_key"` // as "parley keys list" shows it
+	Config    string // node2's configuration file, whose handler appends jobs of @workers to "handled"; may be empty
+
+	Waiting []stored // in node1's outbox
+	Expired []stored // its dead letters
+	Keyed   stored   // a message whose idempotency key it remembers
+
+	Stream   string   // of node1's messages to node2, in hex
+	Handled  uint64   // the mark of that stream in node2's inbox
+	Receipts []string // in node2's inbox: ids of node1's jobs, in hex
 }
 
-// agent is a running agent of either version.
-type agent struct {
-	*harness.Process
-	machine             *harness.Machine
-	program, name, addr string
+// stored is a message in an outbox.
+type stored struct {
+	ID, Topic, Key, Body string
+	Times                int // how often Body is repeated; 0: it is not
+	Headers              map[string]string
+	Once                 bool
 }
 
-// startAgent starts a node with the identity NAME and the data directory NAME.data.
-func startAgent(m *harness.Machine, program, name string, flags ...string) *agent {
-	ready := filepath.Join(m.Dir, rand.Text())
-	p := m.Start(program, append([]string{"agent", "--identity", name, "--data-dir", name + ".data",
-		"--bind", "127.0.0.1:0", "--ready-file", ready}, flags...)...)
-	return &agent{p, m, program, name, p.AwaitReady(ready)}
+func (s stored) body() string { return strings.Repeat(s.Body, max(s.Times, 1)) }
+
+// to returns the node or group that the message is for.
+func (s stored) to() string { return s.ID[:strings.LastIndex(s.ID, "/")] }
+
+func (r release) contents(t *testing.T) (c contents) {
+	decoder := json.NewDecoder(bytes.NewReader(r.file(t, "contents.json")))
+	decoder.DisallowUnknownFields()
+	check(t, decoder.Decode(&c))
+	return c
 }
 
-// verb starts a verb of a.program that addresses the agent.
-func (a *agent) verb(args ...string) *harness.Process {
-	return a.machine.Start(a.program, append(args, "--agent", a.name)...)
+func (r release) unpack(t *testing.T, dir string) {
+	archive, err := gzip.NewReader(bytes.NewReader(r.file(t, "data.tar.gz")))
+	check(t, err)
+	untar(t, dir, archive)
 }
 
-func contains(t *testing.T, text string, parts ...string) {
-	t.Helper()
-	for _, part := range parts {
-		if !strings.Contains(text, part) {
-			t.Errorf("%q is missing from:\n%s", part, text)
-		}
-	}
-}
-
-// In the archive, node1 has delivered to node2. For node3 it holds six messages and a dead letter.
+// Agents start from the stored identities, keys, configuration and data directories.
 func TestStoredFiles(t *testing.T) {
 	t.Parallel()
-	m, program := newMachine(t), harness.Build(t)
-	archive, err := gzip.NewReader(bytes.NewReader(readFile(t, "testdata", "data.tar.gz")))
-	check(t, err)
-	untar(t, m.Dir, archive)
-	if _, err := identity.Load(filepath.Join(m.Dir, "node1")); errors.Is(err, identity.ErrNotYetValid) {
-		t.Skip(err)
-	}
-
-	one := startAgent(m, program, "node1")
-	contains(t, one.verb("keys", "list").End(0), "d0f30a2a")
-	contains(t, one.verb("outbox", "show", "node3/6", "--json").End(0), `"state":"expired"`, `"body":"expires"`)
-	contains(t, one.verb("outbox", "show", "node3/7").End(0), strings.Repeat("x", 300_000))
-
-	m.Parley("ca", "issue", "node3").End(0) // by the stored authority
-	three := startAgent(m, program, "node3", "--join", one.addr)
-	three.Await(`(?s)waits 1.*waits 2.*waits 3.*waits 4.*waits 5.*xxxx`)
-
-	two := startAgent(m, program, "node2", "--join", one.addr)
-	one.verb("send", "--outbox", "node2", "the stream goes on").End(0)
-	two.Await("the stream goes on")
-	// Had node2 not understood its marks, it would have been told to skip the earlier messages.
-	contains(t, two.verb("info", "--json").End(0), `"missed":0,"not_now":0,"skipped":0`)
-	for _, a := range []*agent{one, two, three} {
-		if strings.Contains(a.Err(), "damage") {
-			t.Errorf("%s:\n%s", a.name, a.Err())
+	eachRelease(t, func(t *testing.T, r release) {
+		c, program := r.contents(t), harness.Build(t)
+		m := newMachine(t, c.Cluster)
+		r.unpack(t, m.Dir)
+		if _, err := identity.Load(filepath.Join(m.Dir, "node1")); errors.Is(err, identity.ErrNotYetValid) {
+			t.Skip(err)
 		}
+
+		one := startAgent(m, program, "node1")
+		contains(t, one.verb("keys", "list").End(0), c.GossipKey)
+		if list := one.verb("outbox", "ls", "--json").End(0); strings.Count(list, "\n") != len(c.Waiting)+len(c.Expired) {
+			t.Errorf("want %d waiting messages and %d dead letters:\n%s", len(c.Waiting), len(c.Expired), list)
+		}
+		for _, s := range c.Expired {
+			contains(t, one.verb("outbox", "show", s.ID, "--json").End(0), `"state":"expired"`, `"body":"`+s.body()+`"`)
+		}
+
+		m.Parley("ca", "issue", "node4").End(0) // by the stored authority
+		four := startAgent(m, program, "node4", "--join", one.addr)
+		three := startAgent(m, program, "node3", "--join", four.addr)
+		for _, s := range c.Waiting {
+			if s.to() == "node3" {
+				three.Await(s.body()[:min(len(s.body()), 100)])
+			}
+		}
+
+		flags := []string{"--join", one.addr}
+		if c.Config != "" {
+			flags = append(flags, "--config", c.Config)
+		}
+		two := startAgent(m, program, "node2", flags...)
+		one.verb("send", "--outbox", "node2", "the stream goes on").End(0)
+		two.Await("the stream goes on")
+		// Had node2 not understood its marks, it would have been told to skip the earlier messages.
+		contains(t, two.verb("info", "--json").End(0), `"missed":0,"not_now":0,"skipped":0`)
+		if c.Config != "" {
+			one.verb("send", "--outbox", "--topic", "done.again", "@workers", "one more job").End(0)
+			two.Until("its handler runs the job", func() bool {
+				handled, _ := os.ReadFile(filepath.Join(m.Dir, "handled"))
+				return bytes.Contains(handled, []byte("one more job"))
+			})
+		}
+		for _, a := range []*agent{one, two, three} {
+			if strings.Contains(a.Err(), "damage") {
+				t.Errorf("%s:\n%s", a.name, a.Err())
+			}
+		}
+	})
+}
+
+// simulated runs test in simulated time, which begins before the files were written. So no
+// stored idempotency key has expired.
+func simulated(t *testing.T, test func(t *testing.T, c contents, start func(name string, h outbox.Handler) *parley.Node)) {
+	t.Parallel()
+	eachRelease(t, func(t *testing.T, r release) {
+		synctest.Test(t, func(t *testing.T) {
+			dir := t.TempDir()
+			r.unpack(t, dir)
+			nodes := parleytest.New(t)
+			test(t, r.contents(t), func(name string, h outbox.Handler) *parley.Node {
+				return nodes.Start(parley.Config{Name: name, DataDir: filepath.Join(dir, name+".data"), InboxHandler: h})
+			})
+		})
+	})
+}
+
+// recorder is the handler of an inbox. It fails for messages with the body fail.
+type recorder struct {
+	fail string
+
+	mu       sync.Mutex
+	messages []outbox.Message
+}
+
+func (r *recorder) Handle(_ context.Context, _ *outbox.Tx, m outbox.Message) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.messages = append(r.messages, m)
+	if string(m.Body) == r.fail {
+		return errors.New("as planned")
 	}
+	return nil
+}
+
+func (r *recorder) all() []outbox.Message {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.messages)
+}
+
+// Each waiting message arrives once and whole, those for a node in order. A message that was
+// put with Once is not tried again after its handler has failed.
+func TestStoredMessagesAreDelivered(t *testing.T) {
+	simulated(t, func(t *testing.T, c contents, start func(string, outbox.Handler) *parley.Node) {
+		handler := new(recorder)
+		if i := slices.IndexFunc(c.Waiting, func(s stored) bool { return s.Once }); i >= 0 {
+			handler.fail = c.Waiting[i].body()
+		}
+		one, three := start("node1", nil), start("node3", handler)
+		for _, s := range c.Waiting {
+			if strings.HasPrefix(s.to(), "@") {
+				check(t, three.Enter(s.to()))
+			}
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+		defer cancel()
+		check(t, one.Outbox.Flush(ctx))
+
+		got := handler.all()
+		if len(got) != len(c.Waiting) {
+			t.Errorf("the handler ran %d times for %d messages", len(got), len(c.Waiting))
+		}
+		previous := -1
+		for _, s := range c.Waiting {
+			i := slices.IndexFunc(got, func(m outbox.Message) bool { return string(m.Body) == s.body() })
+			if i < 0 {
+				t.Errorf("%s did not arrive", s.ID)
+				continue
+			}
+			m := got[i]
+			if headers := m.Headers.Map(); m.Topic != s.Topic || m.Key != s.Key || !maps.Equal(headers, s.Headers) {
+				t.Errorf("%s arrived with topic %q, key %q and headers %v", s.ID, m.Topic, m.Key, headers)
+			}
+			if m.Group != "" {
+				continue
+			}
+			if i < previous {
+				t.Errorf("%s overtook an earlier message", s.ID)
+			}
+			previous = i
+		}
+	})
+}
+
+func TestStoredKeyStopsRepeats(t *testing.T) {
+	simulated(t, func(t *testing.T, c contents, start func(string, outbox.Handler) *parley.Node) {
+		box, s := start("node1", nil).Outbox, c.Keyed
+		id, err := box.Put(t.Context(), s.to(), s.Topic, []byte(s.body()), outbox.Options{Key: s.Key})
+		check(t, err)
+		if waiting := box.Stats().Pending; id.String() != s.ID || waiting != uint64(len(c.Waiting)) {
+			t.Errorf("the repeat of %s is %s, and %d messages wait instead of %d", s.ID, id, waiting, len(c.Waiting))
+		}
+	})
+}
+
+// node1 repeats its first message, as it would had it missed the acknowledgement.
+func TestStoredMarkStopsRepeats(t *testing.T) {
+	simulated(t, func(t *testing.T, c contents, start func(string, outbox.Handler) *parley.Node) {
+		handler := new(recorder)
+		one := start("node1", nil)
+		start("node2", handler)
+		deliver := func(seq uint64) (settled uint64) {
+			batch := codec.OutboxBatch{Stream: parseID(t, c.Stream), Acked: seq - 1, First: seq, Items: []codec.OutboxItem{*newItem()}}
+			body, err := batch.Append(nil)
+			check(t, err)
+			answer, err := one.Mail.RequestReserved(t.Context(), "node2", "$outbox", body)
+			check(t, err)
+			reply, err := codec.ParseOutboxReply(answer)
+			check(t, err)
+			return reply.Last
+		}
+		if settled := deliver(1); settled != c.Handled || len(handler.all()) != 0 {
+			t.Errorf("after a repeat %d messages are settled, want %d; the handler got %v", settled, c.Handled, handler.all())
+		}
+		if settled := deliver(c.Handled + 1); settled != c.Handled+1 || len(handler.all()) != 1 {
+			t.Errorf("after a new message %d are settled, want %d; the handler got %v", settled, c.Handled+1, handler.all())
+		}
+	})
+}
+
+// node1 repeats the jobs that node2 has receipts for, and then sends a new one.
+func TestStoredReceiptsStopRepeats(t *testing.T) {
+	simulated(t, func(t *testing.T, c contents, start func(string, outbox.Handler) *parley.Node) {
+		handler := new(recorder)
+		one, two := start("node1", nil), start("node2", handler)
+		check(t, two.Enter("@workers"))
+		check(t, one.Cluster.WaitForNode(t.Context(), "@workers", unicast.ServiceRep))
+		dispatch := func(id [16]byte) {
+			job := codec.OutboxJob{ID: id, Seq: 1, Attempt: uint64(id[0]), Instance: two.Cluster.Instance(), Item: newItem()}
+			_, _, err := one.Mail.Dispatch(t.Context(), unicast.Job{
+				Group: "@workers", Topic: job.Item.Topic, Reserved: "$outbox.job",
+				Prepare: func(string) ([]byte, error) { return job.Append(nil) },
+			})
+			check(t, err)
+		}
+		for _, id := range c.Receipts {
+			dispatch(parseID(t, id))
+		}
+		if got := handler.all(); len(got) != 0 {
+			t.Errorf("the handler got the repeats %v", got)
+		}
+		dispatch([16]byte{1})
+		if got := handler.all(); len(got) != 1 {
+			t.Errorf("after a new job the handler got %v", got)
+		}
+	})
+}
+
+func newItem() *codec.OutboxItem {
+	return &codec.OutboxItem{Topic: "default", Put: time.Now(), Body: []byte("hello")}
+}
+
+func parseID(t *testing.T, text string) [16]byte {
+	b, err := hex.DecodeString(text)
+	check(t, err)
+	return [16]byte(b)
 }

@@ -18,37 +18,48 @@ import (
 const apidiff = "golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
 
 func TestExportedAPI(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
 	const module = "github.com/parley-mesh/parley"
-	old := checkOut(t)
-	export := filepath.Join(t.TempDir(), "api")
-	tool(t, old, "go", "run", apidiff, "-m", "-w", export, module)
-	report := tool(t, root, "go", "run", apidiff, "-m", "-incompatible", export, module)
+	export := func(t *testing.T, source string) string {
+		file := filepath.Join(t.TempDir(), "api")
+		tool(t, source, "go", "run", apidiff, "-m", "-w", file, module)
+		return file
+	}
+	current := export(t, root)
 	// Packages below test and examples serve this repository only.
 	private := regexp.MustCompile(`^- (\.|package ` + module + `)/(test|examples)/`)
-	for line := range strings.Lines(string(report)) {
-		if !private.MatchString(line) {
-			t.Error(strings.TrimSpace(line))
+	eachRelease(t, func(t *testing.T, r release) {
+		report := tool(t, root, "go", "run", apidiff, "-m", "-incompatible", export(t, r.source(t)), current)
+		for line := range strings.Lines(string(report)) {
+			if !private.MatchString(line) {
+				t.Error(strings.TrimSpace(line))
+			}
 		}
-	}
+	})
 }
 
-// Each line of verbs.txt is a verb, a colon, and the flags and variables of its help.
 func TestVerbsFlagsAndVariables(t *testing.T) {
 	t.Parallel()
 	m, word := harness.NewMachine(t), regexp.MustCompile(`[\w-]+`)
-	for line := range strings.Lines(string(readFile(t, "testdata", "verbs.txt"))) {
-		verb, names, _ := strings.Cut(line, ":")
-		help := word.FindAllString(m.Parley(append(strings.Fields(verb), "--help")...).End(0), -1)
-		for name := range strings.FieldsSeq(names) {
-			if !slices.Contains(help, name) {
-				t.Errorf("parley %s has lost %s", verb, name)
+	helps := make(map[string][]string) // the words of each verb's help
+	for _, r := range releases {
+		for line := range strings.Lines(string(r.file(t, "verbs.txt"))) {
+			verb, names, _ := strings.Cut(line, ":")
+			if helps[verb] == nil {
+				helps[verb] = word.FindAllString(m.Parley(append(strings.Fields(verb), "--help")...).End(0), -1)
+			}
+			for name := range strings.FieldsSeq(names) {
+				if !slices.Contains(helps[verb], name) {
+					t.Errorf("parley %s has lost %s, which %s had", verb, name, r.commit)
+				}
 			}
 		}
 	}
 }
 
 // The tests of the gateway hold it to its description. This one holds the description that
-// an agent serves to the released one.
+// an agent serves to the released ones.
 func TestHTTPRoutes(t *testing.T) {
 	t.Parallel()
 	m, token := harness.NewMachine(t), strings.Repeat("0123456789abcdef", 4)
@@ -63,16 +74,20 @@ func TestHTTPRoutes(t *testing.T) {
 	check(t, err)
 	defer response.Body.Close()
 
-	var old, now map[string]any
-	check(t, json.Unmarshal(readFile(t, "testdata", "openapi.json"), &old))
-	check(t, json.NewDecoder(response.Body).Decode(&now))
-	want, have := surface(old), surface(now)
-	for _, name := range slices.Sorted(maps.Keys(want)) {
-		if !have[name] {
-			t.Errorf("lost:%s", name)
+	var current map[string]any
+	check(t, json.NewDecoder(response.Body).Decode(&current))
+	have := surface(current)
+	eachRelease(t, func(t *testing.T, r release) {
+		var old map[string]any
+		check(t, json.Unmarshal(r.file(t, "openapi.json"), &old))
+		want := surface(old)
+		for _, name := range slices.Sorted(maps.Keys(want)) {
+			if !have[name] {
+				t.Errorf("lost:%s", name)
+			}
 		}
-	}
-	t.Logf("compared %d names", len(want))
+		t.Logf("compared %d names", len(want))
+	})
 }
 
 // surface lists the routes, parameters, JSON keys, types and codes of an OpenAPI document.

@@ -1,0 +1,142 @@
+package released
+
+import (
+	"bytes"
+	"crypto/rand"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/test/harness"
+)
+
+// exchange sends every kind of message that all releases have from one agent to the other.
+func exchange(t *testing.T, from, to *agent) {
+	m, topic := from.machine, rand.Text()
+	from.verb("ping", "--wait", "--count", "1", to.name).End(0)
+	from.verb("keys", "rotate").End(0)
+
+	listener := to.verb("listen", "--topic", topic)
+	listener.Await("listening")
+	for _, args := range [][]string{
+		{"send", to.name}, {"send", "--idempotency-key", topic, "--ttl", "1h", to.name}, {"push", to.name},
+		{"send", "--outbox", to.name}, {"broadcast"}, {"broadcast", "--reliable"},
+	} {
+		body := rand.Text()
+		from.verb(append(args, body, "--topic", topic)...).End(0)
+		listener.Await(body)
+	}
+
+	echo := to.verb("listen", "--topic", topic+".echo", "--exec", "cat")
+	echo.Await("listening")
+	request := []string{"request", "--topic", topic + ".echo", to.name, "hello"}
+	contains(t, from.verb(request...).End(0), "hello")
+	contains(t, m.Start(from.program, append(request, "--join", to.addr, "--identity", from.name)...).End(0), "hello")
+	from.verb("request", "--topic", "unheard", to.name, "hello").End(7)
+
+	replier := to.verb("sp", "rep", "--listen", topic, "--data", "pong")
+	contains(t, from.verb("sp", "req", "--dial", topic, "--data", "ping").End(0), "pong")
+
+	file := bytes.Repeat([]byte(topic), 40_000)
+	check(t, os.WriteFile(filepath.Join(m.Dir, "file"), file, 0o600))
+	for range 2 { // the second time it is there already
+		from.verb("cp", "file", to.name+":").End(0)
+		if !bytes.Equal(readFile(t, m.Dir, to.name+".files", "file"), file) {
+			t.Errorf("the file from %s arrived changed", from.name)
+		}
+	}
+
+	from.verb("tags", "set", "round="+topic[:8]).End(0)
+	to.awaitMembers(topic[:8])
+	for _, p := range []*harness.Process{listener, echo, replier} {
+		p.Kill()
+	}
+}
+
+// exchangeKeyed repeats messages with idempotency keys. Each is handled once.
+func exchangeKeyed(t *testing.T, from, to *agent) {
+	topic := rand.Text()
+	listener := to.verb("listen", "--topic", topic)
+	defer listener.Kill()
+	listener.Await("listening")
+	for _, send := range [][]string{{"send"}, {"send", "--outbox"}} {
+		send = append(send, "--topic", topic, to.name)
+		body, next := rand.Text(), rand.Text()
+		for _, text := range []string{body, body, next} {
+			from.verb(slices.Concat(send, []string{text, "--idempotency-key", "key-" + text})...).End(0)
+		}
+		listener.Await(next) // a repeat would have come before it
+		if n := strings.Count(listener.Out(), body); n != 1 {
+			t.Errorf("%v from %s was handled %d times:\n%s", send, from.name, n, listener.Out())
+		}
+	}
+
+	// The command's process id tells a remembered reply from a second run.
+	replier := to.verb("listen", "--topic", topic+".pid", "--exec", "echo $$")
+	defer replier.Kill()
+	replier.Await("listening")
+	request := []string{"request", "--topic", topic + ".pid", "--idempotency-key", topic, to.name, "hello"}
+	if first, second := from.verb(request...).End(0), from.verb(request...).End(0); first != second {
+		t.Errorf("the repeated request of %s got %q, and the first %q", from.name, second, first)
+	}
+}
+
+// exchangeHeaders sends a header with every kind of message.
+func exchangeHeaders(t *testing.T, from, to *agent) {
+	topic := rand.Text()
+	listener := to.verb("listen", "--json", "--topic", topic)
+	defer listener.Kill()
+	listener.Await("listening")
+	for _, args := range [][]string{
+		{"send", to.name}, {"send", "--idempotency-key", topic, to.name}, {"push", to.name},
+		{"send", "--outbox", to.name}, {"broadcast", "--reliable"},
+	} {
+		value := rand.Text()
+		from.verb(append(args, "body", "--topic", topic, "--header", "traceparent="+value)...).End(0)
+		listener.Await(`"traceparent":"` + value + `"`)
+	}
+}
+
+// exchangeTopics publishes in every way to subscribers at the other agent.
+func exchangeTopics(t *testing.T, from, to *agent) {
+	prefix := rand.Text()
+	from.verb("publish", "--keep", prefix+".state", "kept for later").End(0)
+	subscriber := to.verb("subscribe", "--json", prefix+".*")
+	defer subscriber.Kill()
+	subscriber.Await("kept for later")
+	from.verb("publish", "--wait", prefix+".new", "not acknowledged").End(0)
+	subscriber.Await("not acknowledged")
+	contains(t, from.verb("publish", "--acked", "--header", "traceparent=1", prefix+".new", "with a header").End(0), to.name)
+	subscriber.Await(`"traceparent":"1"`)
+
+	member := to.verb("subscribe", "--group", "queue", prefix+"-jobs")
+	defer member.Kill()
+	member.Await("subscribed")
+	from.verb("publish", "--wait", "--acked", prefix+"-jobs", "for one of the group").End(0)
+	member.Await("for one of the group")
+}
+
+// exchangeJobs sends in every way to a group whose only member is the other agent.
+func exchangeJobs(t *testing.T, from, to *agent) {
+	name := strings.ToLower(rand.Text()[:8])
+	group := "@" + name
+	member := to.verb("listen", "--group", name, "--topic", name, "--exec", `cat | tee -a `+name+`; echo " $PARLEY_HEADER_N" >>`+name)
+	defer member.Kill()
+	member.Await("listening")
+	contains(t, from.verb("request", "--wait", "--topic", name, group, "hello").End(0), "hello")
+	for _, args := range [][]string{
+		{"send"}, {"push"}, {"send", "--owner", "user42"}, {"send", "--idempotent"},
+		{"send", "--outbox"}, {"send", "--outbox", "--once"}, {"send", "--outbox", "--idempotency-key", name},
+	} {
+		body := rand.Text()
+		from.verb(append(args, "--topic", name, "--header", "n=1", group, body)...).End(0)
+		member.Until(strings.Join(args, " ")+" is handled", func() bool {
+			return bytes.Contains(readFile(t, to.machine.Dir, name), []byte(body+" 1\n"))
+		})
+	}
+	from.Until("its outbox is empty", harness.Paced(func() bool {
+		return from.verb("outbox", "ls", "--json", "--node", group).End(0) == ""
+	}))
+}
