@@ -153,6 +153,7 @@ var securityClaims = map[string][]string{
 		"cmd/internal/doctor.TestReportsRespectThePolicy", "cmd/internal/doctor.TestTextOfOthersStaysText", "cmd/internal/doctor.TestPageInChromium",
 	},
 	"Revocation": {
+		"cmd/parley.TestRotateNamesDifferingLists",
 		"unicast.TestRevoked", "cluster.TestRevoked", "cmd/parley.TestGossipKeys",
 	},
 	"Expiry": {
@@ -184,6 +185,7 @@ var securityClaims = map[string][]string{
 	"Disks": {
 		"cmd/parley.TestDataDirectories",
 	},
+	"Handlers":      {"cmd/parley.TestHandlersCanReadTheKey"},
 	"The authority": {noPromise},
 	"The network":   {noPromise},
 	"Secrets": {

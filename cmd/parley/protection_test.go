@@ -65,3 +65,17 @@ func TestRotateNamesDifferingLists(t *testing.T) {
 	h.identityFile("node3", "revoked", "node:node9\n")
 	h.must("keys", "rotate", "--agent", "node3")
 }
+
+// A handler has the agent's rights, and --check says so.
+func TestHandlersCanReadTheKey(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1")
+	h.identityFile("node1", "agent.toml", "[[handler]]\nexec = 'head -n 1 node1/node.key'\n")
+	if r := h.do("agent", "--check", "--identity", "node1", "--config", "node1/agent.toml"); !strings.Contains(r.err, "they can read its key") {
+		t.Errorf("%+v", r)
+	}
+	h.secured("node1", "--config", "node1/agent.toml")
+	if out := h.must("request", "--agent", "node1", "--wait", "node1", "x"); !strings.Contains(out, "BEGIN PRIVATE KEY") {
+		t.Errorf("SECURITY.md is out of date: %q", out)
+	}
+}
