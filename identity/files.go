@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+
+	"github.com/parley-mesh/parley/internal/boundedfile"
 )
 
 // Names of the files in an identity directory; the package comment describes them.
@@ -23,22 +25,15 @@ const (
 )
 
 // maxFile is the most that a file may have, in bytes.
-const maxFile = 1 << 20
+const maxFile = 1 * boundedfile.MiB
 
 // read returns a file; a missing one that may be missing is empty.
 func read(dir, name string, optional bool) ([]byte, error) {
 	path := filepath.Join(dir, name)
-	info, err := os.Stat(path)
+	b, err := boundedfile.ReadRegular(path, maxFile)
 	if optional && errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	if err != nil {
-		return nil, err
-	}
-	if !info.Mode().IsRegular() || info.Size() > maxFile {
-		return nil, fmt.Errorf("%s is not a regular file of up to %d bytes", path, maxFile)
-	}
-	b, err := os.ReadFile(path)
 	return bytes.TrimPrefix(b, []byte("\ufeff")), err // a byte order mark
 }
 
@@ -59,12 +54,13 @@ func (id *Identity) readList(name string, wasThere bool) ([]byte, error) {
 }
 
 // ReadSecret reads a file that only its owner and group may access. If other users can, the
-// error gives the command that corrects the mode. Windows is not checked.
+// error gives the command that corrects the mode. Windows is not checked. The file may be a pipe,
+// and may have 1 MiB.
 func ReadSecret(path string) ([]byte, error) {
 	if err := checkSecret(path); err != nil {
 		return nil, err
 	}
-	return os.ReadFile(path)
+	return boundedfile.Read(path, maxFile)
 }
 
 func checkSecret(path string) error {

@@ -120,9 +120,14 @@ func (c *call) reload(a *daemon.Agent, handlers *handlerSet, level *slog.LevelVa
 		}
 		return
 	}
+	const oldStays = "configuration not read again, the old one stays"
+	if err := c.rereadFile(path); err != nil {
+		log.Error(oldStays, "err", err)
+		return
+	}
 	file, specs, err := c.configuredHandlers()
 	if err != nil {
-		log.Error("configuration not read again, the old one stays", "err", err)
+		log.Error(oldStays, "err", err)
 		return
 	}
 	if c.from["log-level"] <= fromFile {

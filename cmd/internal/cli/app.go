@@ -89,6 +89,7 @@ type call struct {
 	*program
 	from     map[string]source // where each flag's value came from
 	selected savedContext      // the context in use, if any
+	config   configFile        // of --config, which is read once: it may be a pipe
 }
 
 // verb returns the Action of a verb that takes least to most arguments. A negative

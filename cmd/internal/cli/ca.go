@@ -227,7 +227,7 @@ func (c *call) caIssue() error {
 		}
 		for _, dir := range []string{ca, filepath.Join(out, name)} {
 			file := filepath.Join(dir, identity.FileRevoked)
-			b, err := os.ReadFile(file)
+			b, err := readIdentityFile(file)
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return usage("%v", err)
 			}
@@ -279,7 +279,7 @@ func (c *call) caRevoke() error {
 	if _, err := os.Stat(filepath.Join(c.String("ca"), identity.FileAuthority)); err != nil {
 		return usage("there is no authority in %s: %v; --ca says where it is", c.String("ca"), err)
 	}
-	b, err := os.ReadFile(path)
+	b, err := readIdentityFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return usage("%v", err)
 	}
@@ -290,7 +290,7 @@ func (c *call) caRevoke() error {
 		}
 		b = withRevoked(b, []byte(line))
 	}
-	if err := identity.Replace(path, 0o644, b); err != nil {
+	if err := writeIdentityFile(path, 0o644, b); err != nil {
 		return usage("nothing was revoked: %v", err)
 	}
 	c.say("copy %s to every node's identity directory under another name, then rename it to %s; agents reload it within ten seconds",

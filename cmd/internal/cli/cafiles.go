@@ -3,11 +3,13 @@ package cli
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io/fs"
-	"os"
+	"iter"
 	"path/filepath"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/boundedfile"
 )
 
 // copyClusterFiles copies gossip keys, revocations and policy from the authority to a
@@ -18,14 +20,14 @@ func (c *call) copyClusterFiles(ca, dir string) error {
 		mode fs.FileMode
 	}{{identity.FileGossipKeys, 0o600}, {identity.FileRevoked, 0o644}, {identity.FilePolicy, 0o644}} {
 		from, to := filepath.Join(ca, f.name), filepath.Join(dir, f.name)
-		b, err := os.ReadFile(from)
+		b, err := readIdentityFile(from)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		own, err := os.ReadFile(to)
+		own, err := readIdentityFile(to)
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
@@ -38,17 +40,35 @@ func (c *call) copyClusterFiles(ca, dir string) error {
 			}
 			continue
 		}
-		if err := identity.Replace(to, f.mode, b); err != nil {
+		if err := writeIdentityFile(to, f.mode, b); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// readIdentityFile reads a file of an authority or an identity, within the limits of a node.
+func readIdentityFile(path string) ([]byte, error) {
+	return boundedfile.ReadRegular(path, maxIdentityFile)
+}
+
+// writeIdentityFile replaces such a file, unless nodes would reject its size.
+func writeIdentityFile(path string, mode fs.FileMode, b []byte) error {
+	if len(b) > maxIdentityFile {
+		return fmt.Errorf("%s would have more than 1 MiB, which nodes reject; delete the entries of expired certificates", path)
+	}
+	return identity.Replace(path, mode, b)
+}
+
+// revokedLines yields the lines of a file "revoked". They may end with CR alone.
+func revokedLines(b []byte) iter.Seq[[]byte] {
+	return bytes.FieldsFuncSeq(b, func(c rune) bool { return c == '\r' || c == '\n' })
+}
+
 // withRevoked returns b, a file "revoked", with the entries of more that it lacks.
 func withRevoked(b, more []byte) []byte {
 	known := revokedIn(b)
-	for line := range bytes.Lines(more) {
+	for line := range revokedLines(more) {
 		if subject := revokedBy(line); subject == "" || known[subject] {
 			continue
 		}
@@ -63,7 +83,7 @@ func withRevoked(b, more []byte) []byte {
 // revokedIn returns the entries of a file "revoked", in the form of identity.RevokedLine.
 func revokedIn(b []byte) map[string]bool {
 	all := make(map[string]bool)
-	for line := range bytes.Lines(b) {
+	for line := range revokedLines(b) {
 		all[revokedBy(line)] = true
 	}
 	return all

@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"os"
 	"path/filepath"
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/boundedfile"
 )
 
 // certificate is the JSON record of "ca show".
@@ -86,9 +88,9 @@ func readCertificates(path string) (all []certificate, err error) {
 		files = []string{filepath.Join(path, identity.FileCertificate), filepath.Join(path, identity.FileAuthority)}
 	}
 	for _, file := range files {
-		b, err := os.ReadFile(file)
+		b, err := boundedfile.Read(file, maxPEMFile)
 		if err != nil {
-			if info.IsDir() {
+			if info.IsDir() && !errors.Is(err, boundedfile.ErrTooLarge) {
 				continue
 			}
 			return nil, usage("%v", err)

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"os"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/BurntSushi/toml"
+	"github.com/parley-mesh/parley/internal/boundedfile"
 	"github.com/parley-mesh/parley/internal/nearest"
 	"github.com/urfave/cli/v2"
 )
@@ -47,7 +47,7 @@ func readConfig(path string, app *cli.App) (configFile, error) {
 
 // readTOML reads values for the known flags, which are listed by key.
 func readTOML(path string, known map[string]cli.Flag) (configFile, error) {
-	b, err := os.ReadFile(path)
+	b, err := boundedfile.Read(path, maxTOMLFile)
 	if err != nil {
 		return nil, err
 	}
@@ -96,6 +96,9 @@ func decodeText(b []byte) (string, error) {
 // decodeTOML returns the values of a document by key. Underscores in a key count
 // as dashes, and the table [agent] as the top level.
 func decodeTOML(doc string) (map[string][]any, error) {
+	if err := checkTOMLLimits(doc); err != nil {
+		return nil, err
+	}
 	var top map[string]any
 	if _, err := toml.Decode(doc, &top); err != nil {
 		return nil, explainSyntax(err)

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
@@ -12,25 +11,23 @@ import (
 	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
-// FuzzConfig checks that a configuration file is either read or a usage error. The file is
-// trusted, so deeply nested tables may take the memory that package toml wants for them.
+// FuzzConfig checks that a configuration file is either read or a usage error, in memory that is linear in its size.
 func FuzzConfig(f *testing.F) {
 	f.Add([]byte("name = \"node1\"\njoin = [\"a:1\", \"b\"]\ntimeout = \"4s\"\n[send]\nwait = true\n"))
 	f.Add([]byte("timeout = 1979-05-27T07:32:00Z\n[[agent]]\nname = 'x'"))
 	f.Add([]byte("join = [[1.5, inf], {a = 0xff}]\n\"\\U00110000\" = 1"))
+	f.Add([]byte("x = '''a'''' # '\n" + strings.Repeat("a.", 2000) + "a = 1"))
+	f.Add([]byte("x = " + strings.Repeat("{a = [", 500)))
 	app := testProgram().app
 	dir := f.TempDir()
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if bytes.Count(b, []byte("{"))+bytes.Count(b, []byte(".")) > 50 {
-			return
-		}
 		path := filepath.Join(dir, "parley.toml")
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		var err error
 		// The names of all flags are some 170 KiB. Package toml copies the name of the table for each
-		// key: with 50 dots in it that has been 800 bytes for each one of the file, which may be decoded twice.
+		// key: up to 800 bytes for each one of the file, which may be decoded twice.
 		fuzzing.AllocsWithin(t, 2048*len(b)+512<<10, func() { _, err = readConfig(path, app) })
 		if fault, ok := errors.AsType[*api.Fault](err); err != nil && (!ok || fault.Code != api.CodeUsage) {
 			t.Errorf("%T %v", err, err)

@@ -165,19 +165,15 @@ func (f configFile) parse(table string, flags []cli.Flag) (*cli.Context, error) 
 	return c.Context, nil
 }
 
-// configuredHandlers reads the handlers of --config, and returns the file too.
+// configuredHandlers returns the handlers of --config, and the file as it was last read.
 func (c *call) configuredHandlers() (configFile, []handlerSpec, error) {
 	path := c.String("config")
 	if path == "" {
 		return nil, nil, nil
 	}
-	file, err := readConfig(path, c.app)
-	if err != nil {
-		return nil, nil, err
-	}
-	specs, err := file.handlers()
+	specs, err := c.config.handlers()
 	if err != nil {
 		return nil, nil, usage("configuration file %s: %v", path, err)
 	}
-	return file, specs, nil
+	return c.config, specs, nil
 }

@@ -2,10 +2,11 @@ package cli
 
 import (
 	"errors"
-	"os"
+	"io/fs"
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/boundedfile"
 	"github.com/urfave/cli/v2"
 )
 
@@ -69,9 +70,12 @@ func (c *call) httpToken() (string, error) {
 	if file == "" {
 		return parseToken(envToken, inline)
 	}
-	b, err := os.ReadFile(file)
-	if err != nil {
+	b, err := boundedfile.Read(file, maxTokenFile)
+	if errors.Is(err, fs.ErrNotExist) {
 		return "", usage("the HTTP token could not be read: %v; \"parley keygen --out %s\" makes one", err, file)
+	}
+	if err != nil {
+		return "", usage("the HTTP token could not be read: %v; give --http-token-file a readable file that holds only the token", err)
 	}
 	if openToAll(file) {
 		c.say("everybody on this machine can read the HTTP token in %s; \"chmod 600 %s\" ends that", file, file)

@@ -126,7 +126,7 @@ func (c *call) gossipKey(inline string, from source) ([]byte, error) {
 		return nil, nil
 	case from == fromFlag:
 		c.say("other users can see --key in the list of processes; prefer --key-file or PARLEY_KEY")
-	case from == fromFile:
+	case from == fromFile && !isPipe(c.String("config")): // a pipe stores nothing
 		if _, err := identity.ReadSecret(c.String("config")); err != nil {
 			return nil, usage("the configuration file holds a gossip key: %v", err)
 		}

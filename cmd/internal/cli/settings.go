@@ -2,7 +2,9 @@ package cli
 
 import (
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"os"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -101,6 +103,7 @@ func (c *call) readFile(verb string, all assignments) error {
 	if err != nil {
 		return err
 	}
+	c.config = file
 	for _, f := range c.Command.Flags {
 		name := f.Names()[0]
 		if values, ok := file.values(verb, name); ok && all[name].from == fromDefault && configurable(verb, name) {
@@ -108,6 +111,23 @@ func (c *call) readFile(verb string, all assignments) error {
 		}
 	}
 	return nil
+}
+
+// rereadFile reads the configuration file again. A pipe would be empty by now, or block.
+func (c *call) rereadFile(path string) error {
+	if isPipe(path) {
+		return usage("configuration file %s: a pipe can be read only once; give --config a regular file", path)
+	}
+	file, err := readConfig(path, c.app)
+	if err == nil {
+		c.config = file
+	}
+	return err
+}
+
+func isPipe(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
 }
 
 func (c *call) setFlag(f cli.Flag, values []string) error {

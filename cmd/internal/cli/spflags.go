@@ -3,12 +3,12 @@ package cli
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"os"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/spcat"
+	"github.com/parley-mesh/parley/internal/boundedfile"
 	"github.com/urfave/cli/v2"
 )
 
@@ -141,7 +141,7 @@ func (c *call) spTLS(addresses []spAddress) (*tls.Config, error) {
 	// Programs that use NNG with mbedTLS 2 know no later version.
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: c.Bool("insecure")}
 	if ca != "" {
-		pem, err := os.ReadFile(ca)
+		pem, err := boundedfile.Read(ca, maxPEMFile)
 		if err != nil {
 			return nil, usage("--cacert could not be read: %v", err)
 		}
@@ -159,7 +159,7 @@ func (c *call) spTLS(addresses []spAddress) (*tls.Config, error) {
 		if key == "" {
 			key = cert
 		}
-		pair, err := tls.LoadX509KeyPair(cert, key)
+		pair, err := readKeyPair(cert, key)
 		if err != nil {
 			return nil, usage("--cert %s and --key %s are not a certificate and its key: %v", cert, key, err)
 		}
@@ -170,4 +170,17 @@ func (c *call) spTLS(addresses []spAddress) (*tls.Config, error) {
 		return nil, usage("a listener with TLS needs a certificate: --cert FILE, and --key FILE if that is elsewhere")
 	}
 	return cfg, nil
+}
+
+// readKeyPair reads a certificate and its key. One file with both is read once, since it may be a pipe.
+func readKeyPair(certFile, keyFile string) (tls.Certificate, error) {
+	cert, err := boundedfile.Read(certFile, maxPEMFile)
+	key := cert
+	if err == nil && keyFile != certFile {
+		key, err = boundedfile.Read(keyFile, maxPEMFile)
+	}
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(cert, key)
 }

@@ -1,0 +1,58 @@
+//go:build unix
+
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// Every flag that names a file stops reading at a limit.
+func TestLargeFilesAreRejected(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1")
+	for _, name := range []string{"big", "ca/revoked", "node1/policy"} {
+		if err := os.WriteFile(filepath.Join(h.dir, name), []byte(strings.Repeat("# comment\n", 500_000)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, line := range []string{
+		"agent --check --config big",
+		"agent --check --http 127.0.0.1:0 --http-token-file big",
+		"agent --check --key-file big",
+		"agent --check --identity node1",
+		"ca show big",
+		"ca revoke node2",
+		"ca issue node2",
+		"sp pull --listen tls+tcp://127.0.0.1:0 --cacert big",
+		"sp pull --listen tls+tcp://127.0.0.1:0 --cert big",
+		"sp pull --listen tls+tcp://127.0.0.1:0 --cert node1/node.crt --key big",
+	} {
+		if r := h.do(strings.Fields(line)...); r.code == 0 || !strings.Contains(r.err, "the file is too large: the limit is") {
+			t.Errorf("%s: %+v", line, r)
+		}
+	}
+}
+
+// A pipe gives its configuration once, handlers included, and a reload keeps it.
+func TestConfigurationFromPipe(t *testing.T) {
+	h := newHost(t)
+	pipe := filepath.Join(h.dir, "pipe")
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	written := make(chan error, 1)
+	go func() { written <- os.WriteFile(pipe, []byte("[[handler]]\nexec = 'echo piped'\n"), 0o600) }()
+	one := h.agent("node1", "--config", pipe)
+	if err := <-written; err != nil {
+		t.Fatal(err)
+	}
+	one.signal(syscall.SIGHUP)
+	one.says("a pipe can be read only once")
+	if out := h.must("request", "--agent", "node1", "--wait", "node1", "x"); !strings.Contains(out, "piped") {
+		t.Errorf("the handler answered %q", out)
+	}
+}
