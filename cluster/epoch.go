@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/boundedfile"
 	"github.com/parley-mesh/parley/internal/durable"
 )
 
@@ -18,10 +19,14 @@ const (
 	epochFormat = "parley-epoch 1\n%d\n"
 )
 
+// maxEpochFile is far more than an epoch file has.
+const maxEpochFile = 4 * boundedfile.KiB
+
 // maxEpoch keeps a raised epoch from overflowing.
 const maxEpoch = 1 << 62
 
 // nextEpoch stores and returns the epoch of a new instance: now, or one above the stored epoch if that is more.
+// A full disk is no error.
 func nextEpoch(dir string, now uint64, log *slog.Logger) (uint64, error) {
 	if dir == "" {
 		return now, nil
@@ -35,16 +40,36 @@ func nextEpoch(dir string, now uint64, log *slog.Logger) (uint64, error) {
 		return 0, err
 	}
 	epoch := max(last+1, now)
-	return epoch, durable.WriteFile(path, 0o600, fmt.Appendf(nil, epochFormat, epoch))
+	content := fmt.Appendf(nil, epochFormat, epoch)
+	err = durable.WriteFile(path, 0o600, content)
+	if !durable.IsFull(err) {
+		return epoch, err
+	}
+	if overwrite(path, content) != nil {
+		log.Warn("the disk is full and the epoch is not stored; the next start relies on the clock", "epoch", epoch, "err", err)
+	}
+	return epoch, nil
+}
+
+// overwrite replaces the contents of the epoch file without a new block. They fit into one sector
+// and are never shorter than the previous ones, so a crash leaves the old or the new epoch.
+func overwrite(path string, content []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(content)
+	return errors.Join(err, f.Sync(), f.Close())
 }
 
 // readEpoch returns 0 if the file is missing or damaged. It renames a damaged file.
 func readEpoch(path string, log *slog.Logger) (epoch uint64, err error) {
-	b, err := os.ReadFile(path)
+	b, err := boundedfile.ReadRegular(path, maxEpochFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}
-	if err != nil {
+	tooLarge := errors.Is(err, boundedfile.ErrTooLarge)
+	if err != nil && !tooLarge {
 		return 0, err
 	}
 	_, _ = fmt.Sscanf(string(b), epochFormat, &epoch)
@@ -52,6 +77,9 @@ func readEpoch(path string, log *slog.Logger) (epoch uint64, err error) {
 		return epoch, nil
 	}
 	damaged := fmt.Errorf("%s is damaged: it has %.40q", path, b)
+	if tooLarge {
+		damaged = err
+	}
 	aside := fmt.Sprintf("%s.damaged-%d", path, time.Now().UnixMilli())
 	if err := os.Rename(path, aside); err != nil {
 		return 0, fmt.Errorf("%w, and it cannot be set aside: %w", damaged, err)

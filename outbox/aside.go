@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"iter"
 	"log/slog"
 	"time"
 
@@ -30,64 +31,100 @@ func (r Reason) String() string {
 	return [...]string{Expired: "expired", Failed: "failed", Damaged: "damaged", Unknown: "unknown"}[r]
 }
 
-// setAside makes a dead letter of a waiting message, and drops the oldest ones beyond their bound.
+// setAside makes a dead letter of a waiting message.
 func (c *change) setAside(s stored, reason Reason, text string) {
 	c.dequeue(s)
-	o, id, dead, order := c.o, ID{s.Node, cmp.Or(s.Seq, 1<<62)}, c.tx.Bucket(bucketAside), c.tx.Bucket(bucketOrder)
-	number, err := order.NextSequence()
-	must(err)
-	for n := uint64(1); dead.Get(idKey(id)) != nil; n++ {
-		id.Seq = number<<32 + n // a damaged key, under which there is another already
-	}
-	v := (&aside{order: number, when: time.Now(), reason: reason, text: text, value: s.value}).encode(id)
-	must(dead.Put(idKey(id), v))
-	must(order.Put(seqKey(number), idKey(id)))
+	o, id := c.o, ID{s.Node, cmp.Or(s.Seq, 1<<62)}
 	c.dead++
-	c.deadSize += cost(len(v))
+	if _, left := leftoverOf(c.tx, s.ID); left {
+		c.leave(id, reason, text)
+	} else {
+		id = c.storeLetter(id, aside{when: time.Now(), reason: reason, text: text, value: s.value})
+	}
 	if reason == Failed {
 		c.count(&o.stats.Failed, 1)
 	} else if reason != Damaged {
 		c.count(&o.stats.Expired, 1)
 	}
 	c.log(o.quiet.Warn, "message set aside", slog.String("id", id.String()), slog.String("reason", reason.String()), slog.String("err", text))
+}
+
+// storeLetter writes a dead letter, and drops the oldest ones beyond their bound. It returns the
+// letter's ID, which is id unless that is taken.
+func (c *change) storeLetter(id ID, a aside) ID {
+	o, dead, order := c.o, c.tx.Bucket(bucketAside), c.tx.Bucket(bucketOrder)
+	number, err := order.NextSequence()
+	must(err)
+	for n := uint64(1); dead.Get(idKey(id)) != nil; n++ {
+		id.Seq = number<<32 + n // a damaged key, under which there is another already
+	}
+	a.order = number
+	v := a.encode(id)
+	must(dead.Put(idKey(id), v))
+	must(order.Put(seqKey(number), idKey(id)))
+	c.deadSize += cost(len(v))
 	for k, v := order.Cursor().First(); k != nil && c.deadSize > o.cfg.MaxDeadBytes; k, v = order.Cursor().First() {
 		oldest, _ := parseIDKey(v)
 		c.dropAside(oldest, k)
 		c.count(&o.stats.Dropped, 1)
 		c.log(o.quiet.Error, "dead letter dropped for newer ones", slog.String("id", oldest.String()))
 	}
+	return id
 }
 
 // dropAside removes a dead letter, its place in the order, and its idempotency key: what
 // is put with that again is stored.
 func (c *change) dropAside(id ID, order []byte) {
-	dead := c.tx.Bucket(bucketAside)
-	if v := dead.Get(idKey(id)); v != nil {
-		c.dead--
-		c.deadSize -= cost(len(v))
-		if a, err := decodeAside(id, v); err == nil {
-			c.rekey(id, a.value, 0)
-		}
-	}
-	must(dead.Delete(idKey(id)))
 	must(c.tx.Bucket(bucketOrder).Delete(order))
+	if l, left := leftoverOf(c.tx, id); left {
+		if l.reason != 0 {
+			c.dead--
+			c.rekey(id, recordInFile(c.tx, id).value, 0)
+			c.leave(id, 0, "")
+		}
+		return
+	}
+	dead := c.tx.Bucket(bucketAside)
+	v := dead.Get(idKey(id))
+	if v == nil {
+		return
+	}
+	c.dead--
+	c.deadSize -= cost(len(v))
+	if a, err := decodeAside(id, v); err == nil {
+		c.rekey(id, a.value, 0)
+	}
+	if st := c.state(id.Node); c.inPlace && st != nil && id.Seq < st.next {
+		c.leave(id, 0, "")
+	} else {
+		must(dead.Delete(idKey(id)))
+	}
 }
 
-// dequeue removes a record from its queue.
+// dequeue takes a message out of its queue.
 func (c *change) dequeue(s stored) {
-	queue, st := queueOf(c.tx, s.Node), c.state(s.Node)
-	if st == nil || lookup(queue, s.key) == nil { // a cursor has found it, and a search does not
+	st := c.state(s.Node)
+	if st == nil || lookup(queueOf(c.tx, s.Node), s.key) == nil { // a cursor has found it, and a search does not
 		must(&DamagedError{"queue of receiver " + s.Node, "its keys are out of order"})
 	}
 	c.resize(st, -1, -cost(len(s.value)))
 	if codec.IsGroup(s.Node) {
 		c.dropAssignment(s.ID)
 	}
+	if c.inPlace && s.Seq > 0 && s.Seq < st.next { // a damaged key must not cover a later message
+		c.leave(s.ID, 0, "")
+	} else {
+		c.erase(s)
+	}
+}
+
+// erase deletes a record of a queue from the file.
+func (c *change) erase(s stored) {
 	if c.expiry > 0 { // no quota would bound the entry until its time
 		r, _ := s.decode()
 		must(c.tx.Bucket(bucketExpiry).Delete(timeKey(r.expires, s.ID)))
 	}
-	must(queue.Delete(s.key))
+	must(queueOf(c.tx, s.Node).Delete(s.key))
 }
 
 // damagedRecord sets aside a record that is not what was written.
@@ -96,8 +133,27 @@ func (c *change) damagedRecord(s stored, err error) {
 	c.setAside(s, Damaged, err.Error())
 }
 
-// findAside returns a dead letter, and its key in bucketOrder.
+// storedLetters yields the keys and values of bucketAside from first on, without those that are gone.
+func storedLetters(tx *bbolt.Tx, first []byte) iter.Seq2[[]byte, []byte] {
+	return func(yield func(k, v []byte) bool) {
+		for k, v := range pairs(tx.Bucket(bucketAside), first) {
+			id, _ := parseIDKey(k)
+			if _, left := leftoverOf(tx, id); !left && !yield(k, v) {
+				return
+			}
+		}
+	}
+}
+
+// findAside returns a dead letter, and its key in bucketOrder if it has one.
 func findAside(tx *bbolt.Tx, id ID) (a aside, order []byte, err error) {
+	if l, left := leftoverOf(tx, id); left {
+		s := recordInFile(tx, id)
+		if l.reason == 0 || s.value == nil {
+			return aside{}, nil, ErrNotFound
+		}
+		return l.letter(s), nil, nil
+	}
 	v := tx.Bucket(bucketAside).Get(idKey(id))
 	if v == nil {
 		return aside{}, nil, ErrNotFound

@@ -56,9 +56,10 @@ type change struct {
 	o  *Outbox
 	tx *bbolt.Tx
 	totals
-	states map[string]*state // nil: that receiver is deleted
-	after  []func()          // see then
-	lines  []func()          // see log
+	inPlace bool              // records stay where they are, and leftovers cover them
+	states  map[string]*state // nil: that receiver is deleted
+	after   []func()          // see then
+	lines   []func()          // see log
 }
 
 // totals describe the whole file. Only the committing goroutine changes them.
@@ -69,10 +70,13 @@ type totals struct {
 	deadSize int64
 	keys     int     // that are remembered
 	expiry   instant // the earliest end of a time to live; 0: none
+
+	leftovers int   // see leftover
+	fileSize  int64 // bytes up to the last page that was ever used
 }
 
 func (o *Outbox) newChange(tx *bbolt.Tx) *change {
-	return &change{o: o, tx: tx, totals: o.totals, states: make(map[string]*state)}
+	return &change{o: o, tx: tx, totals: o.totals, inPlace: o.leftovers > 0, states: make(map[string]*state)}
 }
 
 // then runs f after the commit, with o.mu held.
@@ -115,6 +119,10 @@ func (c *change) write() error {
 			must(c.tx.Bucket(bucketQueues).DeleteBucket([]byte(node)))
 		}
 	}
+	if c.leftovers == 0 && c.tx.Bucket(bucketLeftovers) != nil {
+		must(c.tx.DeleteBucket(bucketLeftovers))
+	}
+	c.fileSize = c.tx.Size()
 	first, _ := c.tx.Bucket(bucketExpiry).Cursor().First()
 	c.expiry, _, _ = parseTimeKey(first)
 	return c.tx.Bucket(bucketMeta).Put(keyClock, c.o.clock.save(time.Now()))
@@ -183,15 +191,38 @@ func (o *Outbox) doOp(ctx context.Context, p *op) error {
 }
 
 // commits is the file's only writer. It commits the ops that queued up during the last sync as
-// one transaction, and drains them when the Outbox closes.
+// one transaction, and drains them when the Outbox closes. In between it tidies the file.
 func (o *Outbox) commits() {
+	var tidyAt time.Time // zero: the file is tidy
+	pauses := tidyPauses
 	for {
-		if group, closed := o.takeOps(); len(group) > 0 {
+		switch {
+		case !o.untidy():
+			tidyAt, pauses = time.Time{}, tidyPauses
+		case tidyAt.IsZero():
+			tidyAt = time.Now().Add(pauses.Next())
+		case !time.Now().Before(tidyAt):
+			if progress := o.tidy(); !progress {
+				tidyAt = time.Now().Add(pauses.Next())
+			}
+		}
+		group, closed := o.takeOps()
+		switch {
+		case len(group) > 0:
+			waited := o.pending > 0
 			o.commitGroup(group)
-		} else if closed {
+			if waited && o.pending == 0 && pauses.Pause() > 2*tidyPauses.Min { // what failed may succeed now
+				tidyAt, pauses = time.Time{}, tidyPauses
+			}
+		case closed:
 			return
-		} else {
+		case tidyAt.IsZero():
 			<-o.wake
+		default:
+			select {
+			case <-o.wake:
+			case <-time.After(time.Until(tidyAt)):
+			}
 		}
 	}
 }
@@ -213,11 +244,23 @@ func (o *Outbox) takeOps() (group []*op, closed bool) {
 }
 
 func (o *Outbox) commitGroup(group []*op) {
-	err := o.commitOnce(group)
+	err := o.commitOnce(group, false)
+	if errors.Is(err, ErrDiskFull) {
+		// New messages are refused. The other changes deliver and remove, and need almost no room in place.
+		puts := slices.DeleteFunc(slices.Clone(group), func(p *op) bool { return p.size == 0 })
+		group = slices.DeleteFunc(group, func(p *op) bool { return p.size > 0 })
+		if len(puts) > 0 {
+			o.finish(puts, err)
+		}
+		if len(group) == 0 {
+			return
+		}
+		err = o.commitOnce(group, true)
+	}
 	if len(group) > 1 && isDamage(err) && !errors.Is(err, ErrUncertain) {
 		// One of them met a damaged page. It shall not be the others' fault.
 		for _, p := range group {
-			o.finish([]*op{p}, o.commitOnce([]*op{p}))
+			o.finish([]*op{p}, o.commitOnce([]*op{p}, false))
 		}
 		return
 	}
@@ -237,14 +280,23 @@ func (o *Outbox) finish(group []*op, err error) {
 	}
 }
 
-// commitOnce does all of group in one transaction.
-func (o *Outbox) commitOnce(group []*op) error {
-	var c *change
-	committed, err := o.store.update(func(tx *bbolt.Tx) error {
-		c = o.newChange(tx)
+// commitOnce does all of group in one transaction. With inPlace it deletes and moves no record.
+func (o *Outbox) commitOnce(group []*op, inPlace bool) error {
+	return o.commit(func(c *change) error {
+		c.inPlace = c.inPlace || inPlace
 		for _, p := range group {
 			p.err = p.apply(c)
 		}
+		return nil
+	})
+}
+
+// commit makes a transaction of what fn changes, unless fn returns an error.
+func (o *Outbox) commit(fn func(*change) error) error {
+	var c *change
+	committed, err := o.store.update(func(tx *bbolt.Tx) error {
+		c = o.newChange(tx)
+		must(fn(c))
 		return c.write()
 	})
 	if committed {

@@ -91,8 +91,18 @@
 // An Outbox uses one stream for each receiver, so a node should have at most 16 Outboxes for
 // one receiver. If a forgotten stream returns, its unacknowledged batch is handled again.
 //
-// On a full disk Put fails with [ErrDiskFull], and stored messages are still delivered. If
-// the final sync of a commit fails, the file is replaced by a copy. Writes fail until the disk
+// # Disk space
+//
+// On a full disk Put fails with [ErrDiskFull]. An existing Outbox still opens, delivers and
+// removes, since it records that in free pages of its file. That does not work where overwriting
+// a block needs a new one, as on btrfs, ZFS and APFS. Many dead letters between delivered
+// messages need about 250 bytes of room each.
+//
+// When two thirds of the file have been unused for about two seconds, the Outbox replaces it by a
+// compact copy. A crash leaves the old or the new file. On Linux an Outbox without waiting
+// messages needs no room for that copy.
+//
+// If the final sync of a commit fails, the file is replaced by a copy. Writes fail until the disk
 // has room for that copy.
 //
 // # Formats

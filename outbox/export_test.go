@@ -18,3 +18,6 @@ func Receipts(b *Inbox) (n int) {
 	})
 	return n
 }
+
+// SmallDisk and Fill are smallDisk and fill.
+var SmallDisk, Fill = smallDisk, fill

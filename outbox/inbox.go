@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/durable"
 )
 
 // Mailbox delivers batches to an Inbox; *unicast.Messenger implements it.
@@ -212,7 +213,19 @@ func openInboxStore(dir string, sync bool) (*store, error) {
 	if dir != "" {
 		return openStore(dir, inboxFileName, sync)
 	}
-	dir, err := os.MkdirTemp("", "parley-inbox-")
+	s, err := openTemporaryStore(os.TempDir())
+	if durable.IsFull(err) {
+		// Most Linux systems have a file system in memory there.
+		if s, err := openTemporaryStore("/dev/shm"); err == nil {
+			return s, nil
+		}
+	}
+	return s, err
+}
+
+// openTemporaryStore opens a file in a new directory below parent.
+func openTemporaryStore(parent string) (*store, error) {
+	dir, err := os.MkdirTemp(parent, "parley-inbox-")
 	if err != nil {
 		return nil, err
 	}

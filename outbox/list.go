@@ -71,7 +71,7 @@ func (o *Outbox) Receivers() []Receiver {
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
-	waiting, dead := []Entry(nil), []Entry(nil)
+	var waiting, dead, inPlace []Entry
 	err := o.store.view(func(tx *bbolt.Tx) error {
 		start := ID{Node: node}
 		if after.Node >= node && after != (ID{}) {
@@ -91,7 +91,7 @@ func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 				}
 			}
 		}
-		for k, v := range pairs(tx.Bucket(bucketAside), idKey(start)) {
+		for k, v := range storedLetters(tx, idKey(start)) {
 			id, ok := parseIDKey(k)
 			if !ok || node != "" && id.Node != node || len(dead) >= limit {
 				break
@@ -99,12 +99,18 @@ func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 			a, _ := decodeAside(id, v)
 			dead = append(dead, o.asideEntry(id, &a))
 		}
+		for id, a := range lettersInPlace(tx, start) {
+			if node != "" && id.Node != node || len(inPlace) >= limit {
+				break
+			}
+			inPlace = append(inPlace, o.asideEntry(id, &a))
+		}
 		return nil
 	})
 	if err != nil {
 		return nil, fmt.Errorf("outbox: list: %w", err)
 	}
-	all := append(waiting, dead...)
+	all := slices.Concat(waiting, dead, inPlace)
 	slices.SortFunc(all, func(a, b Entry) int {
 		// As keys sort, in which a name ends with a zero.
 		return bytes.Compare(idKey(a.ID), idKey(b.ID))

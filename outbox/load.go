@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -14,14 +15,24 @@ import (
 
 // load verifies the file, mends what can be mended, and fills in what is kept in memory.
 func (o *Outbox) load() error {
+	err := o.loadOnce(false)
+	if errors.Is(err, ErrDiskFull) {
+		err = o.loadOnce(true)
+	}
+	return err
+}
+
+func (o *Outbox) loadOnce(inPlace bool) error {
 	var c *change
 	_, err := o.store.update(func(tx *bbolt.Tx) (err error) {
 		for _, name := range allBuckets() {
 			ensureBucket(tx, name)
 		}
 		c = o.newChange(tx)
+		c.inPlace = inPlace
 		must(checkOwner(tx.Bucket(bucketMeta), o.name, c.damaged))
-		for _, v := range pairs(tx.Bucket(bucketAside), nil) {
+		covered := c.loadLeftovers()
+		for _, v := range storedLetters(tx, nil) {
 			c.dead++
 			c.deadSize += cost(len(v))
 		}
@@ -33,8 +44,11 @@ func (o *Outbox) load() error {
 				c.states[string(node)] = nil
 			}
 		}
+		for node := range covered {
+			c.states[node] = nil
+		}
 		for node := range c.states {
-			c.loadQueue(node)
+			c.loadQueue(node, covered[node])
 		}
 		if o.clock, err = startClock(tx.Bucket(bucketMeta).Get(keyClock), time.Now()); err != nil {
 			c.damaged(err)
@@ -65,11 +79,12 @@ func checkOwner(meta *bbolt.Bucket, name string, damaged func(error)) error {
 }
 
 // loadQueue reads the state and every record of a receiver, and sets aside the damaged records.
-func (c *change) loadQueue(node string) {
+// covered is the last number that a leftover of the receiver covers, or 0.
+func (c *change) loadQueue(node string, covered uint64) {
 	st, err := decodeState(node, c.tx.Bucket(bucketReceivers).Get([]byte(node)))
 	if err = cmp.Or(err, codec.ValidTarget(node)); err != nil {
 		c.damaged(err)
-		if st = c.rebuildState(node); st.next == 0 {
+		if st = c.rebuildState(node, covered); st.next == 0 {
 			return
 		}
 	}
@@ -105,7 +120,7 @@ func (c *change) verifyQueue(node string) {
 }
 
 // rebuildState makes the state of a receiver from its records, any of which may have been delivered.
-func (c *change) rebuildState(node string) (st state) {
+func (c *change) rebuildState(node string, covered uint64) (st state) {
 	for s := range records(c.tx, node, nil) {
 		if r, err := s.decode(); err == nil {
 			if st.next == 0 {
@@ -113,6 +128,13 @@ func (c *change) rebuildState(node string) (st state) {
 			}
 			st.stream, st.next, st.offered = r.stream, s.Seq+1, s.Seq+1
 		}
+	}
+	// A new message must not get a number that a leftover covers.
+	if covered > 0 && covered >= st.next {
+		if st.next == 0 {
+			st.stream, st.acked = newStream(), covered
+		}
+		st.next, st.offered = covered+1, covered
 	}
 	return st
 }

@@ -18,6 +18,9 @@ func TestMain(m *testing.M) {
 		child(role)
 		return
 	}
+	if dir := os.Getenv(envShrinkDir); dir != "" {
+		shrinkForEver(dir)
+	}
 	testwait.Overlap(8)
 	code := m.Run()
 	if code == 0 {

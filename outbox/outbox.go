@@ -174,7 +174,11 @@ func (o *Outbox) Close() (err error) {
 		o.cancel(ErrClosed)
 		signal(o.wake)
 		o.crew.Wait()
-		err = errors.Join(o.commitOnce(nil), o.store.close()) // the commit saves the clock
+		err = o.commitOnce(nil, false) // it saves the clock
+		if o.leftovers > 0 || o.pending == 0 && o.oversized() {
+			o.tidy()
+		}
+		err = errors.Join(err, o.store.close())
 	})
 	return err
 }

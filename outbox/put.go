@@ -130,6 +130,9 @@ func (c *change) enqueue(node string, expires instant, value []byte) (seq uint64
 
 // evictReceiver deletes an absent receiver without messages, if there is one. Its next message begins a new stream.
 func (c *change) evictReceiver() bool {
+	if c.leftovers > 0 {
+		return false // a queue without messages may hold dead letters
+	}
 	c.o.mu.Lock()
 	defer c.o.mu.Unlock()
 	for node, q := range c.o.queues {

@@ -151,11 +151,33 @@ func queueOf(tx *bbolt.Tx, node string) *bbolt.Bucket {
 
 // queued returns the record of a waiting message. Its value is nil if there is none.
 func queued(tx *bbolt.Tx, id ID) stored {
+	if _, left := leftoverOf(tx, id); left {
+		return stored{id, seqKey(id.Seq), nil}
+	}
+	return recordInFile(tx, id)
+}
+
+// recordInFile is queued, but also finds a record that a leftover covers.
+func recordInFile(tx *bbolt.Tx, id ID) stored {
 	return stored{id, seqKey(id.Seq), lookup(queueOf(tx, id.Node), seqKey(id.Seq))}
 }
 
-// records yields the queue of node from the key first on.
+// records yields the waiting messages of node from the key first on.
 func records(tx *bbolt.Tx, node string, first []byte) iter.Seq[stored] {
+	if tx.Bucket(bucketLeftovers) == nil {
+		return recordsInFile(tx, node, first)
+	}
+	return func(yield func(stored) bool) {
+		for s := range recordsInFile(tx, node, first) {
+			if _, left := leftoverOf(tx, s.ID); !left && !yield(s) {
+				return
+			}
+		}
+	}
+}
+
+// recordsInFile is records, with those that leftovers cover.
+func recordsInFile(tx *bbolt.Tx, node string, first []byte) iter.Seq[stored] {
 	return func(yield func(stored) bool) {
 		for k, v := range pairs(queueOf(tx, node), first) {
 			s := stored{ID{Node: node}, k, v}

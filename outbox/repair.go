@@ -26,6 +26,10 @@ func (s *store) reopen(stale *bbolt.DB) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	// Where an open file can be replaced, that comes first: no other process can then lock the old one.
+	if s.copied && os.Rename(s.path+newSuffix, s.path) == nil {
+		s.copied = false
+	}
 	if s.db != nil {
 		_ = guarded(s.db.Close)
 		s.db = nil
@@ -61,6 +65,11 @@ func (s *store) makeDurable() error {
 	}
 	_ = guarded(s.unsynced.Rollback)
 	s.unsynced = nil
+	return s.switchToCopy()
+}
+
+// switchToCopy replaces the file by its complete copy. After an error the next transaction tries again.
+func (s *store) switchToCopy() error {
 	s.reopening.Lock()
 	s.copied = true
 	old := s.db

@@ -12,12 +12,8 @@ import (
 	"log"
 	"os"
 	"path/filepath"
-	"runtime"
 	"runtime/debug"
-	"slices"
-	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -27,7 +23,7 @@ import (
 )
 
 // store is a bbolt file whose damage and I/O failures become errors, never a crash. Reads may
-// run concurrently; update, makeDurable and close belong to one writer.
+// run concurrently; update, makeDurable, shrink and close belong to one writer.
 type store struct {
 	path      string
 	sync      bool
@@ -71,9 +67,10 @@ func openStore(dir, name string, sync bool) (*store, error) {
 	if err := s.reopen(nil); err != nil {
 		return nil, err
 	}
-	leftovers, _ := fs.Glob(os.DirFS(dir), name+emptySuffix+"*") // of a crash in createFile
-	for _, leftover := range leftovers {
-		_ = os.Remove(filepath.Join(dir, leftover))
+	// A crash in createFile or during a copy leaves a file that takes room.
+	unfinished, _ := fs.Glob(os.DirFS(dir), name+emptySuffix+"*")
+	for _, file := range append(unfinished, name+newSuffix) {
+		_ = os.Remove(filepath.Join(dir, file))
 	}
 	return s, nil
 }
@@ -348,18 +345,8 @@ func (s *store) error(err error) error {
 	if err == nil || errors.As(err, new(*StoreError)) {
 		return err
 	}
-	if diskFull(err) && !errors.Is(err, ErrUncertain) {
+	if durable.IsFull(err) && !errors.Is(err, ErrUncertain) {
 		err = fmt.Errorf("%w: %w", ErrDiskFull, err)
 	}
 	return &StoreError{Path: s.path, Err: err}
-}
-
-// diskFull reports whether the system has no more room, or gives us no more. It compares texts,
-// which is all that bbolt keeps of some errors.
-func diskFull(err error) bool {
-	causes := []error{bolterrors.ErrMaxSizeReached, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG}
-	if runtime.GOOS == "windows" {
-		causes = append(causes, syscall.Errno(112), syscall.Errno(39)) // ERROR_DISK_FULL, ERROR_HANDLE_DISK_FULL
-	}
-	return slices.ContainsFunc(causes, func(cause error) bool { return strings.Contains(err.Error(), cause.Error()) })
 }

@@ -61,11 +61,13 @@ type readyFile struct {
 	path string // empty: there is none
 
 	mu      sync.Mutex
+	written bool
 	content string // as written
 	removed bool
 }
 
-// write creates the file atomically. It does nothing after remove.
+// write creates the file atomically. It does nothing after remove. On a full disk the file stays
+// empty, which takes no block and still tells that the agent is ready.
 func (r *readyFile) write(a *daemon.Agent) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -73,7 +75,14 @@ func (r *readyFile) write(a *daemon.Agent) error {
 		return nil
 	}
 	r.content = fmt.Sprintf("name=%s\naddr=%s\npid=%d\n", a.Cluster.Name(), a.Cluster.Addr(), os.Getpid())
-	return durable.WriteFile(r.path, 0o644, []byte(r.content))
+	err := durable.WriteFile(r.path, 0o644, []byte(r.content))
+	if durable.IsFull(err) {
+		a.Logger().Warn("the disk is full, so the ready file is empty", "file", r.path)
+		r.content = ""
+		err = durable.WriteFile(r.path, 0o644, nil)
+	}
+	r.written = err == nil
+	return err
 }
 
 // remove removes the file, unless another agent has replaced it.
@@ -81,7 +90,7 @@ func (r *readyFile) remove() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.removed = true
-	if r.content == "" {
+	if !r.written {
 		return
 	}
 	if now, err := os.ReadFile(r.path); err == nil && string(now) == r.content {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"log/slog"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -29,6 +30,9 @@ func (a *Agent) dataDir() string {
 	}
 	return dir
 }
+
+// Logger returns the agent's log.
+func (a *Agent) Logger() *slog.Logger { return a.log }
 
 // logBacklog logs how many messages remain in the outbox.
 func (a *Agent) logBacklog() {

@@ -1,0 +1,21 @@
+package cluster
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestHugeEpochFileIsSetAside(t *testing.T) {
+	t.Parallel()
+	dir, log := t.TempDir(), &recorder{}
+	if err := os.WriteFile(filepath.Join(dir, epochFile), make([]byte, maxEpochFile+1), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if epoch, err := nextEpoch(dir, 7, log.logger(0)); epoch != 7 || err != nil {
+		t.Fatal(epoch, err)
+	}
+	if !log.has("WARN", "set aside", "the limit is 4 KiB") {
+		t.Error("the log does not name the limit")
+	}
+}

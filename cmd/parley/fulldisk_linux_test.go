@@ -1,0 +1,54 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// volume mounts a file system of 4 MiB until the test ends.
+func volume(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=4m,mode=700"); err != nil {
+		t.Skipf("no file system can be mounted to be filled: %v", err)
+	}
+	t.Cleanup(func() {
+		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
+			t.Error(err)
+		}
+	})
+	return dir
+}
+
+func TestAgentOnAFullVolume(t *testing.T) {
+	h, vol := newHost(t), volume(t)
+	data, ready := filepath.Join(vol, "data"), filepath.Join(vol, "ready")
+	one := h.agent("node1", "--data-dir", data)
+	for range 15 {
+		h.stores("node2", strings.Repeat("x", 100_000))
+	}
+	one.dies()
+	epoch, _ := os.ReadFile(filepath.Join(data, "epoch"))
+	if os.WriteFile(filepath.Join(vol, "filler"), make([]byte, 4<<20), 0o600) == nil {
+		t.Fatal("the volume is not full")
+	}
+
+	two := h.agent("node2", "--print", "on")
+	h.start("", "agent", "--name", "node1", "--bind", "127.0.0.1:0", "--data-dir", data, "--ready-file", ready).says("the ready file is empty")
+	eventually(t, "the ready file appears", func() bool {
+		_, err := os.Stat(ready)
+		return err == nil
+	})
+	if now, _ := os.ReadFile(filepath.Join(data, "epoch")); string(now) <= string(epoch) {
+		t.Errorf("the stored epoch went from %q to %q", epoch, now)
+	}
+	h.must("outbox", "rm", "--agent", "node1", "node2/2")
+	h.must("join", "--agent", "node1", two.addr)
+	h.empties("node1")
+	eventually(t, "the space comes back", func() bool {
+		return os.WriteFile(filepath.Join(vol, "other"), make([]byte, 1<<20), 0o600) == nil
+	})
+}

@@ -1,0 +1,12 @@
+package outbox
+
+import (
+	"os"
+	"syscall"
+)
+
+// punch frees the blocks of a part of file, which reads as zeros afterwards.
+func punch(file *os.File, offset, size int64) error {
+	const keepSize, punchHole = 1, 2 // FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE
+	return os.NewSyscallError("fallocate", syscall.Fallocate(int(file.Fd()), keepSize|punchHole, offset, size))
+}

@@ -1,0 +1,107 @@
+package outbox
+
+import (
+	"errors"
+	"os"
+
+	"go.etcd.io/bbolt"
+)
+
+// spareBytes are free pages in a shrunk file. Small commits use them when the disk is full.
+const spareBytes = 64 << 10
+
+// shrink replaces the file by a copy without its unused pages, and returns the bytes of that
+// copy. The copy is synced before it gets the name, so a crash leaves one whole file or the other.
+//
+// If there is no room for the copy and mayPunch is set, the unused pages are first given back to
+// the file system.
+func (s *store) shrink(mayPunch bool) (size int64, err error) {
+	if err := s.makeDurable(); err != nil {
+		return 0, err
+	}
+	size, err = s.writeCompact()
+	if errors.Is(err, ErrDiskFull) && mayPunch && s.punchUnused() == nil {
+		size, err = s.writeCompact()
+	}
+	if err != nil {
+		return 0, err
+	}
+	if err := s.switchToCopy(); err != nil {
+		s.dropCopy()
+		return 0, err
+	}
+	return size, nil
+}
+
+// dropCopy lets the store go on with its file if that could not be replaced, as on Windows while
+// another program reads it.
+func (s *store) dropCopy() {
+	s.reopening.Lock()
+	defer s.reopening.Unlock()
+	if s.copied {
+		s.copied = false
+		_ = os.Remove(s.path + newSuffix)
+	}
+}
+
+// writeCompact writes the contents to a new file beside the store.
+func (s *store) writeCompact() (size int64, err error) {
+	path := s.path + newSuffix
+	_ = os.Remove(path)
+	err = s.view(func(from *bbolt.Tx) (err error) {
+		to, err := openRaw(path, &bbolt.Options{NoSync: true}, os.OpenFile)
+		if err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, to.Close()) }()
+		must(bbolt.Compact(to, from.DB(), commitBytes))
+		spare := []byte("spare")
+		must(to.Update(func(tx *bbolt.Tx) error { return ensureBucket(tx, spare).Put(spare, make([]byte, spareBytes)) }))
+		must(to.Update(func(tx *bbolt.Tx) error {
+			size = tx.Size()
+			return tx.DeleteBucket(spare)
+		}))
+		if s.sync {
+			return to.Sync()
+		}
+		return nil
+	})
+	if err != nil {
+		_ = os.Remove(path)
+	}
+	return size, err
+}
+
+// punchUnused frees the blocks of the pages that the last commit does not use. bbolt may
+// overwrite those at any time, so no recovery from a crash needs them.
+func (s *store) punchUnused() error {
+	s.mu.Lock() // a reader may still use the pages of an earlier commit
+	defer s.mu.Unlock()
+	file, err := os.OpenFile(s.path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	p := &pages{
+		pair:    func([][]byte, []byte, []byte, uint64) error { return nil },
+		damaged: func(err error) error { return err },
+	}
+	if err := p.walkFile(file); err != nil {
+		return err
+	}
+	// Pages 0 and 1 are the meta pages. Behind p.high lies what failed commits have written.
+	end := uint64(p.size / p.pageSize)
+	for first := uint64(2); first < end; first++ {
+		next := first
+		for next < end && (next >= p.high || !p.seen[next]) {
+			next++
+		}
+		if next > first {
+			if err := punch(file, int64(first)*p.pageSize, int64(next-first)*p.pageSize); err != nil {
+				return err
+			}
+		}
+		first = next
+	}
+	return file.Sync() // some file systems reuse the blocks only after that
+}

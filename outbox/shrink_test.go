@@ -1,0 +1,112 @@
+package outbox_test
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox"
+)
+
+// envShrinkDir makes the test binary a process that fills and shrinks the outbox there.
+const envShrinkDir = "PARLEY_TEST_OUTBOX_SHRINK_DIR"
+
+// alone is a node without peers.
+type alone struct{ named }
+
+func (alone) Providers(context.Context, string) iter.Seq[map[string]codec.Endpoint] {
+	return func(func(map[string]codec.Endpoint) bool) {}
+}
+
+func (alone) RequestReserved(context.Context, string, string, []byte) ([]byte, error) {
+	return nil, errors.New("there are no peers")
+}
+
+func openAlone(dir string) (*outbox.Outbox, error) {
+	return outbox.Open(dir, alone{"node1"}, alone{"node1"}, outbox.Config{Logger: quiet})
+}
+
+// shrinkForEver fills the disk with messages, removes them and closes the outbox, which shrinks
+// it. Before each Close it prints a line.
+func shrinkForEver(dir string) {
+	check := func(err error) {
+		if err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+	}
+	for ctx := context.Background(); ; {
+		o, err := openAlone(dir)
+		check(err)
+		for err == nil {
+			_, err = o.Put(ctx, "bulk", "t", make([]byte, 50_000), outbox.Options{})
+		}
+		all, err := o.List("bulk", outbox.ID{}, 1000)
+		check(err)
+		for _, e := range all {
+			_, err := o.Remove(ctx, e.ID)
+			check(err)
+		}
+		fmt.Println("closing")
+		check(o.Close())
+	}
+}
+
+func TestKillWhileShrinking(t *testing.T) {
+	dir, ctx := outbox.SmallDisk(t, "2m"), t.Context()
+	o, err := openAlone(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	opts := outbox.Options{Key: "k", TTL: time.Millisecond}
+	letter, err := o.Put(ctx, "node2", "t", []byte("dead"), opts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	testwait.For(t, "a dead letter", func() bool { return o.Stats().Dead == 1 })
+	o.Close()
+
+	duringCopy := 0
+	for range 20 {
+		child := exec.Command(os.Args[0])
+		child.Env, child.Stderr = append(os.Environ(), envShrinkDir+"="+dir), &tail{t: t, role: "shrinker"}
+		out, err := child.StdoutPipe()
+		if err = errors.Join(err, child.Start()); err != nil {
+			t.Fatal(err)
+		}
+		closing := bufio.NewScanner(out).Scan()
+		time.Sleep(rand.N(3 * time.Millisecond)) // the instant, by chance
+		kill(child)
+		if !closing {
+			t.Fatal("the process ended by itself")
+		}
+		if _, err := os.Stat(filepath.Join(dir, "outbox.db.new")); err == nil {
+			duringCopy++
+		}
+
+		o, err := openAlone(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		e, err := o.Show(letter)
+		again, putErr := o.Put(ctx, "node2", "t", []byte("dead"), opts)
+		if s := o.Stats(); err != nil || string(e.Body) != "dead" || again != letter || s.Damaged+s.Salvaged > 0 {
+			t.Errorf("the dead letter: %+v, %v; its key: %v, %v; %+v", e, err, again, putErr, s)
+		}
+		o.Close()
+		if files, _ := os.ReadDir(dir); len(files) != 1 {
+			t.Fatalf("the directory holds %v", files)
+		}
+	}
+	t.Logf("%d kills came during the copy", duringCopy)
+}
