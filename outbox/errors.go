@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // Causes, for errors.Is.
@@ -64,6 +66,29 @@ func (e *FullError) Error() string {
 	}
 	return fmt.Sprintf("the outbox is full: %d bytes of %d are used, and the message takes %d", e.Used, e.Limit, e.Size)
 }
+
+// KeyError rejects a Put whose idempotency key belongs to a message with another topic, body or
+// Once. Nothing was stored. It matches [unicast.ErrKeyReused].
+type KeyError struct {
+	Key     string // as given to Put
+	First   ID     // the message that has the key
+	Waiting bool   // First is in its queue
+	Reason  Reason // why First is a dead letter; 0 if it is waiting or was delivered
+}
+
+// Error says what became of the first message.
+func (e *KeyError) Error() string {
+	fate := "was delivered"
+	if e.Waiting {
+		fate = "is waiting"
+	} else if e.Reason != 0 {
+		fate = fmt.Sprintf("is a dead letter (%v)", e.Reason)
+	}
+	return fmt.Sprintf("%v: %q was used for %v, which %s", unicast.ErrKeyReused, e.Key, e.First, fate)
+}
+
+// Unwrap returns unicast.ErrKeyReused.
+func (e *KeyError) Unwrap() error { return unicast.ErrKeyReused }
 
 // StoreError says that a file could not be read or written. It wraps ErrDiskFull,
 // ErrUncertain, a *DamagedError or the system's error.

@@ -98,7 +98,7 @@ var (
 	bucketExpiry    = []byte("expiry")    // timeKey → nothing: messages with a time to live
 	bucketAside     = []byte("aside")     // idKey → aside
 	bucketOrder     = []byte("order")     // number, growing → idKey of one set aside
-	bucketKeys      = []byte("keys")      // node, 0, idempotency key → keyed
+	bucketKeys      = []byte("keys")      // node, 0, idempotency key → keyEntry
 	bucketKeyTimes  = []byte("keytimes")  // instant, key in bucketKeys → nothing
 
 	keyNode  = []byte("node")

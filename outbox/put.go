@@ -3,7 +3,6 @@ package outbox
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -21,8 +20,10 @@ type Options struct {
 	TTL time.Duration
 
 	// Key makes a Put safe to repeat. For an hour, another Put with the same Key and node stores
-	// nothing and returns the first ID, unless that message was removed or dropped. The last
-	// 65,536 keys are remembered. A key has at most 64 bytes and the syntax of a topic.
+	// nothing and returns the first ID, unless that message was removed or dropped. With another
+	// topic, body or Once it fails with a [*KeyError]; TTL and headers may differ.
+	//
+	// The last 65,536 keys are remembered. A key has at most 64 bytes and the syntax of a topic.
 	Key string
 
 	// Once gives a message for a group to at most one handler. If its member is lost, it becomes
@@ -40,7 +41,7 @@ type Options struct {
 //
 // After an error nothing was stored, unless it matches ErrUncertain:
 //   - *codec.NameError, *codec.LimitError, ErrReservedTopic, ErrNoGroup: an invalid argument
-//   - *FullError, ErrClosed
+//   - *KeyError, *FullError, ErrClosed
 //   - *StoreError, which may wrap ErrDiskFull or ErrUncertain
 //   - the error of ctx, with ErrUncertain if the write had begun
 func (o *Outbox) Put(ctx context.Context, node, topic string, body []byte, opts Options) (ID, error) {
@@ -77,13 +78,17 @@ func (o *Outbox) put(ctx context.Context, node, topic string, body []byte, opts 
 	// A copy: when ctx ends the commit may be using it still.
 	value := r.encode(ID{Node: node})
 	id, expires := ID{Node: node}, r.expires
+	var sum fingerprint
+	if opts.Key != "" {
+		sum = r.fingerprint()
+	}
 	p := &op{size: cost(len(value)), apply: func(c *change) (err error) {
 		// After a damaged key nothing is stored: the message may be there already.
-		if id.Seq, err = c.keyed(node, opts.Key); id.Seq > 0 || err != nil {
+		if id.Seq, err = c.keyed(node, opts.Key, sum); id.Seq > 0 || err != nil {
 			return err
 		}
 		if id.Seq, err = c.enqueue(node, expires, value); err == nil && opts.Key != "" {
-			c.remember(id, opts.Key)
+			c.remember(id, opts.Key, sum)
 		}
 		return err
 	}}
@@ -164,73 +169,6 @@ func (c *change) addReceiver(node string) bool {
 	}
 	c.states[node] = &state{stream: newStream(), next: first, acked: first - 1, offered: first - 1}
 	return true
-}
-
-// Idempotency keys: bucketKeys has node, 0, key → number of the message and when to forget
-// it; bucketKeyTimes has when to forget it and that key, so that the oldest come first.
-
-// keyEntry is one idempotency key.
-type keyEntry struct {
-	key   []byte // in bucketKeys
-	seq   uint64 // 0: the key is not known
-	until instant
-}
-
-func (e keyEntry) timeKey() []byte { return append(seqKey(uint64(e.until)), e.key...) }
-
-func (c *change) readKey(node, key string) (keyEntry, error) {
-	e := keyEntry{key: []byte(node + "\x00" + key)}
-	v := c.tx.Bucket(bucketKeys).Get(e.key)
-	if v == nil {
-		return e, nil
-	}
-	b, err := unseal("idempotency key", "key "+string(e.key), v, 16)
-	if err == nil {
-		e.seq, e.until = binary.BigEndian.Uint64(b), instant(binary.BigEndian.Uint64(b[8:]))
-	}
-	return e, err
-}
-
-func (c *change) writeKey(e keyEntry) {
-	must(c.tx.Bucket(bucketKeys).Put(e.key, seal("key "+string(e.key), append64(make([]byte, sealSize), e.seq, uint64(e.until)))))
-	must(c.tx.Bucket(bucketKeyTimes).Put(e.timeKey(), nil))
-	c.keys++
-}
-
-func (c *change) forgetKey(timeKey []byte) {
-	must(c.tx.Bucket(bucketKeys).Delete(timeKey[8:]))
-	must(c.tx.Bucket(bucketKeyTimes).Delete(timeKey))
-	c.keys--
-}
-
-// keyed returns the number of the message for node that was put with key, or 0.
-func (c *change) keyed(node, key string) (seq uint64, err error) {
-	e, err := c.readKey(node, key)
-	if e.seq > 0 && e.until <= c.o.clock.now() {
-		c.forgetKey(e.timeKey())
-		return 0, nil
-	}
-	return e.seq, err
-}
-
-// remember keeps the key of a message, and forgets the keys that are too old or too many.
-func (c *change) remember(id ID, key string) {
-	now, times := c.o.clock.now(), c.tx.Bucket(bucketKeyTimes).Cursor()
-	for k, _ := times.First(); k != nil && (instant(binary.BigEndian.Uint64(k)) <= now || c.keys >= maxKeys); k, _ = times.First() {
-		c.forgetKey(k)
-	}
-	c.writeKey(keyEntry{[]byte(id.Node + "\x00" + key), id.Seq, now.add(keyMemory)})
-}
-
-// rekey moves the key of a record to message seq, if it still stands for id. With 0 it is forgotten.
-func (c *change) rekey(id ID, record []byte, seq uint64) {
-	r, _ := decodeRecord(id, record)
-	if e, _ := c.readKey(id.Node, r.key); e.seq > 0 && e.seq == id.Seq {
-		c.forgetKey(e.timeKey())
-		if e.seq = seq; seq > 0 {
-			c.writeKey(e)
-		}
-	}
 }
 
 // shown is a name that may not be one, for an error.

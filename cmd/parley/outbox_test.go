@@ -75,7 +75,8 @@ func TestOutboxOutlivesItsNodes(t *testing.T) {
 		t.Errorf("for a node that never was it says %q", said)
 	}
 	h.stores("node2", "second", "--topic", "t2", "--ttl", "1h", "--idempotency-key", "k")
-	if said := h.stores("node2", "not stored again", "--idempotency-key", "k"); !strings.HasPrefix(said, "stored as node2/2;") {
+	h.fails(8, []string{"NOT DELIVERED", "node2/2, which is waiting"}, "send", "--outbox", "node2", "another", "--topic", "t2", "--idempotency-key", "k")
+	if said := h.stores("node2", "second", "--topic", "t2", "--idempotency-key", "k"); !strings.HasPrefix(said, "stored as node2/2;") {
 		t.Errorf("with the same idempotency key it says %q", said)
 	}
 	one.dies()

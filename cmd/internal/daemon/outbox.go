@@ -293,6 +293,7 @@ func boxFault(ctx context.Context, what, id string, err error) *api.Fault {
 		name    *codec.NameError
 		limit   *codec.LimitError
 		full    *outbox.FullError
+		reused  *outbox.KeyError
 		damaged *outbox.DamagedError
 		store   *outbox.StoreError
 	)
@@ -309,6 +310,8 @@ func boxFault(ctx context.Context, what, id string, err error) *api.Fault {
 		if limit.What == "key" {
 			next = "choose a shorter --idempotency-key"
 		}
+	case errors.As(err, &reused):
+		code, why, next = api.CodeKeyReused, reused.Error(), "give each message a key of its own"
 	case errors.As(err, &full):
 		code, why, next = api.CodeBusy, full.Error(), "\"parley outbox ls\" lists its contents; it empties as messages are delivered, and \"parley outbox rm\" removes them"
 	case errors.Is(err, outbox.ErrDiskFull):

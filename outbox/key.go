@@ -1,0 +1,102 @@
+package outbox
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+)
+
+// fingerprint tells a repeated message from another one with the same idempotency key.
+type fingerprint [16]byte
+
+// fingerprint covers what a retry must repeat: Once, the topic and the body.
+func (r *record) fingerprint() fingerprint {
+	h := sha256.New()
+	h.Write(append([]byte{bitIf(r.once, 1), byte(len(r.topic))}, r.topic...))
+	h.Write(r.body)
+	return fingerprint(h.Sum(nil))
+}
+
+// keyEntry is one idempotency key. bucketKeys maps its key to the other fields. bucketKeyTimes
+// has until and key, so that the oldest come first.
+type keyEntry struct {
+	key   []byte // node, 0, idempotency key
+	seq   uint64 // 0: the key is not known
+	until instant
+	sum   fingerprint // zero if an older release wrote the entry; those ignore the field
+}
+
+func (e keyEntry) timeKey() []byte { return append(seqKey(uint64(e.until)), e.key...) }
+
+func (c *change) readKey(node, key string) (keyEntry, error) {
+	e := keyEntry{key: []byte(node + "\x00" + key)}
+	v := c.tx.Bucket(bucketKeys).Get(e.key)
+	if v == nil {
+		return e, nil
+	}
+	b, err := unseal("idempotency key", "key "+string(e.key), v, 16)
+	if err == nil {
+		e.seq, e.until = binary.BigEndian.Uint64(b), instant(binary.BigEndian.Uint64(b[8:]))
+		copy(e.sum[:], b[16:])
+	}
+	return e, err
+}
+
+func (c *change) writeKey(e keyEntry) {
+	value := append(append64(make([]byte, sealSize), e.seq, uint64(e.until)), e.sum[:]...)
+	must(c.tx.Bucket(bucketKeys).Put(e.key, seal("key "+string(e.key), value)))
+	must(c.tx.Bucket(bucketKeyTimes).Put(e.timeKey(), nil))
+	c.keys++
+}
+
+func (c *change) forgetKey(timeKey []byte) {
+	must(c.tx.Bucket(bucketKeys).Delete(timeKey[8:]))
+	must(c.tx.Bucket(bucketKeyTimes).Delete(timeKey))
+	c.keys--
+}
+
+// keyed returns the number of the message for node that was put with key, or 0. If that message
+// has another fingerprint than sum, the error is a *KeyError.
+func (c *change) keyed(node, key string, sum fingerprint) (seq uint64, err error) {
+	e, err := c.readKey(node, key)
+	switch {
+	case e.seq == 0:
+		return 0, err
+	case e.until <= c.o.clock.now():
+		c.forgetKey(e.timeKey())
+		return 0, nil
+	case e.sum == sum:
+		return e.seq, nil
+	}
+	first := queued(c.tx, ID{node, e.seq})
+	reused := &KeyError{Key: key, First: first.ID, Waiting: first.value != nil}
+	if a, _, err := findAside(c.tx, first.ID); err == nil {
+		first.value, reused.Reason = a.value, a.reason
+	}
+	if e.sum == (fingerprint{}) {
+		// Only the message itself can tell. Without it the Put counts as a repeat, as it did in that release.
+		if r, err := first.decode(); err != nil || r.fingerprint() == sum {
+			return e.seq, nil
+		}
+	}
+	return 0, reused
+}
+
+// remember keeps the key of a message, and forgets the keys that are too old or too many.
+func (c *change) remember(id ID, key string, sum fingerprint) {
+	now, times := c.o.clock.now(), c.tx.Bucket(bucketKeyTimes).Cursor()
+	for k, _ := times.First(); k != nil && (instant(binary.BigEndian.Uint64(k)) <= now || c.keys >= maxKeys); k, _ = times.First() {
+		c.forgetKey(k)
+	}
+	c.writeKey(keyEntry{[]byte(id.Node + "\x00" + key), id.Seq, now.add(keyMemory), sum})
+}
+
+// rekey moves the key of a record to message seq, if it still stands for id. With 0 it is forgotten.
+func (c *change) rekey(id ID, record []byte, seq uint64) {
+	r, _ := decodeRecord(id, record)
+	if e, _ := c.readKey(id.Node, r.key); e.seq > 0 && e.seq == id.Seq {
+		c.forgetKey(e.timeKey())
+		if e.seq = seq; seq > 0 {
+			c.writeKey(e)
+		}
+	}
+}
