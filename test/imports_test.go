@@ -66,7 +66,16 @@ type goFile struct {
 	testFile bool
 }
 
-func (f goFile) layer() string { return strings.Split(f.path, "/")[0] }
+func (f goFile) layer() string { return layerOf(f.path) }
+
+// layerOf returns the first element of a path. internal/preset configures a whole node, so it
+// counts as a part of the program.
+func layerOf(path string) string {
+	if strings.HasPrefix(path, "internal/preset/") {
+		return "cmd"
+	}
+	return strings.Split(path, "/")[0]
+}
 
 // violations tells what a file imports and should not.
 func violations(f goFile) (bad []string) {
@@ -77,7 +86,7 @@ func violations(f goFile) (bad []string) {
 		}
 		if own, ok := strings.CutPrefix(imp+"/", module+"/"); ok {
 			allowed, layered := layers[f.layer()]
-			target := strings.Split(own, "/")[0]
+			target := layerOf(own)
 			if layered && !external && target != f.layer() && !slices.Contains(allowed, target) {
 				bad = append(bad, f.path+" imports "+imp+"; "+f.layer()+" may import of ours: "+strings.Join(allowed, ", "))
 			}
@@ -214,6 +223,8 @@ func TestImportRules(t *testing.T) {
 		{"cmd/x.go", "main", module, true},
 		{"sp/x.go", "sp", module + "/internal/underlay", true},
 		{"internal/x/x.go", "x", module + "/codec", false},
+		{"internal/preset/x.go", "preset", module, true},
+		{"sp/x.go", "sp", module + "/internal/preset", false},
 		{"sp/x.go", "sp", module + "/cluster", false},
 		{"cluster/x.go", "cluster", module + "/codec", true},
 		{"cluster/x.go", "cluster", module + "/unicast", false},

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/preset"
 	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
@@ -143,6 +144,9 @@ func simulateGroup(t *testing.T, seed uint64) {
 	ip := func(host int) netip.Addr { return netip.AddrFrom4([4]byte{127, 1, 0, byte(1 + host)}) }
 	place := func(name string, host int) (parley.Config, *simnet.Process) {
 		cfg := parley.Config{Name: name, Bind: ip(host).String() + ":7946", Seeds: []string{ip(0).String() + ":7946"}, Logger: slog.New(slog.DiscardHandler)}
+		if host%2 == 0 {
+			preset.Agent(&cfg)
+		}
 		process := network.Start(ip(host))
 		underlay.Cluster(&cfg.Cluster, process)
 		underlay.Unicast(&cfg.Mail, process)
@@ -226,6 +230,9 @@ type poolMemberConfig struct {
 func (c poolMemberConfig) node() parley.Config {
 	cfg := parley.Config{Name: c.Name, Bind: "127.0.0.1:0", Seeds: c.Seeds, Logger: slog.New(slog.DiscardHandler)}
 	cfg.Cluster.Cluster = c.Cluster
+	if c.Life%2 == 1 {
+		preset.Agent(&cfg)
+	}
 	return cfg
 }
 

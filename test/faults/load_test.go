@@ -45,7 +45,7 @@ func (w *worker) send() {
 // knows the receiver.
 func (w *worker) call(s *history.Sender, options ...unicast.CallOption) {
 	cfg := s.Config()
-	_ = w.node.WaitForNode(w.ctx, cfg.To, unicast.ServiceRep)
+	_ = w.node.Cluster.WaitForNode(w.ctx, cfg.To, unicast.ServiceRep)
 	var again *history.Message
 	reached := int64(0)
 	for attempt := uint32(1); w.ctx.Err() == nil; attempt++ {
@@ -82,10 +82,10 @@ func (w *worker) streamTimeout() time.Duration { return max(w.cfg.Timeout, 10*ti
 // stream opens one stream after the other and sends on it until the worker stops.
 func (w *worker) stream(s *history.Sender) {
 	to := s.Config().To
-	_ = w.node.WaitForNode(w.ctx, to, unicast.ServiceRep)
+	_ = w.node.Cluster.WaitForNode(w.ctx, to, unicast.ServiceRep)
 	for path := uint32(1); w.ctx.Err() == nil; path++ {
 		ctx, cancel := context.WithTimeout(context.Background(), w.cfg.Timeout)
-		st, err := w.mail.Stream(ctx, to, "faults")
+		st, err := w.node.Mail.Stream(ctx, to, "faults")
 		cancel()
 		if err == nil {
 			w.along(s, st, path)
@@ -182,11 +182,11 @@ func (w *worker) one(cfg history.SenderConfig, m *history.Message, options []uni
 	switch cfg.Kind {
 	case history.Push:
 		ret.Outcome = history.Accepted
-		ret.Err = w.mail.Push(ctx, cfg.To, "faults", body)
+		ret.Err = w.node.Mail.Push(ctx, cfg.To, "faults", body)
 	case history.Send:
-		ret.Err = w.mail.Send(ctx, cfg.To, "faults", body, options...)
+		ret.Err = w.node.Mail.Send(ctx, cfg.To, "faults", body, options...)
 	case history.Request:
-		ret.Reply, ret.Err = w.mail.Request(ctx, cfg.To, "faults", body, options...)
+		ret.Reply, ret.Err = w.node.Mail.Request(ctx, cfg.To, "faults", body, options...)
 	}
 	if time.Now().After(due) {
 		ret.Ended = due

@@ -14,7 +14,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/preset"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -26,7 +28,7 @@ const settling = 2 * time.Second
 type follower struct {
 	t       *testing.T
 	cluster string
-	node    *cluster.Node
+	node    *parley.Node
 	work    *sp.Requester
 
 	mu        sync.Mutex
@@ -41,15 +43,21 @@ func newFollower(t *testing.T) *follower {
 		t: t, cluster: fmt.Sprintf("names-%d-%d", os.Getpid(), time.Now().UnixNano()),
 		done: make(map[string]int), withdrawn: make(map[string]time.Time),
 	}
+	cfg := parley.Config{
+		Name: "asker", Bind: "127.0.0.1:0", Logger: log,
+		Cluster: cluster.Config{Cluster: w.cluster, Profile: cluster.Local},
+	}
+	preset.Agent(&cfg)
 	var err error
-	w.node, err = cluster.Start(cluster.Config{
-		Name: "asker", Bind: "127.0.0.1:0", Cluster: w.cluster, Profile: cluster.Local, Logger: log,
-	})
+	w.node, err = parley.Start(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = w.node.Close() })
-	w.work, err = sp.FollowRequester(w.node, "work", sp.Config{Logger: log})
+	if err := w.node.Join(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	w.work, err = sp.FollowRequester(w.node.Cluster, "work", sp.Config{Logger: log})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +108,7 @@ func (w *follower) follows(want ...string) {
 func (w *follower) settles(name string, want cluster.Status) {
 	w.t.Helper()
 	testwait.For(w.t, fmt.Sprint(name, " is ", want), func() bool {
-		m, ok := w.node.Member(name)
+		m, ok := w.node.Cluster.Member(name)
 		return ok && m.Status == want
 	})
 	told := time.Now()

@@ -25,7 +25,7 @@ import (
 // envCycles is how many cycles the scenarios have that have any.
 const envCycles = "PARLEY_TEST_CYCLES"
 
-// envReleased names this package's test binary of the last release. Every second worker
+// envReleased names this package's test binary of a release. Every second worker
 // then runs that, and each restart changes a worker's version.
 const envReleased = "PARLEY_TEST_RELEASED_WORKER"
 
@@ -149,6 +149,7 @@ func (w *scenario) spawn(i int, life uint64, busy bool) *member {
 	cfg := workerConfig{
 		Name: m.name, Life: life, Cluster: w.cluster, Bind: "127.0.0.1:0", Log: filepath.Join(w.dir, m.process()),
 		Reroute: w.plan != nil, Files: w.files, Pace: w.pace, Timeout: w.timeout, Busy: busy, Soak: w.soak,
+		Agent: i%2 == 0,
 	}
 	for j, name := range w.names {
 		if j == i {

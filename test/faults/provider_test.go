@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
@@ -25,8 +26,9 @@ type providerConfig struct{ Name, Cluster, Seed string }
 // the name, and go on answering.
 func provide(cfg providerConfig) error {
 	log := slog.New(slog.DiscardHandler)
-	node, err := cluster.Start(cluster.Config{
-		Name: cfg.Name, Bind: "127.0.0.1:0", Cluster: cfg.Cluster, Profile: cluster.Local, Logger: log,
+	node, err := parley.Start(parley.Config{
+		Name: cfg.Name, Bind: "127.0.0.1:0", Seeds: []string{cfg.Seed}, Logger: log,
+		Cluster: cluster.Config{Cluster: cfg.Cluster, Profile: cluster.Local},
 	})
 	if err != nil {
 		return err
@@ -40,12 +42,12 @@ func provide(cfg providerConfig) error {
 		return err
 	}
 	defer work.Close()
-	if _, err := work.Offer(node, "work"); err != nil {
+	if _, err := work.Offer(node.Cluster, "work"); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), testwait.Limit)
 	defer cancel()
-	if _, err := node.Join(ctx, cfg.Seed); err != nil {
+	if err := node.Join(ctx); err != nil {
 		return err
 	}
 	told := make(chan os.Signal, 1)
@@ -53,14 +55,14 @@ func provide(cfg providerConfig) error {
 	fmt.Fprintln(os.Stderr, "ready")
 	go func() { // until the process ends
 		for range told {
-			if err := node.Withdraw("work/rep"); err == nil {
+			if err := node.Cluster.Withdraw("work/rep"); err == nil {
 				fmt.Println("withdrawn")
 			}
 		}
 	}()
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 	}
-	return node.Leave(ctx)
+	return node.Shutdown(ctx)
 }
 
 // start starts a provider. An earlier one may have had the same name.

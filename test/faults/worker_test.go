@@ -11,6 +11,7 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"net/url"
 	"os"
 	"strings"
 	"sync"
@@ -18,8 +19,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/preset"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/chaos"
 	"github.com/parley-mesh/parley/test/history"
@@ -41,6 +44,7 @@ type workerConfig struct {
 	Timeout time.Duration // of each call
 	Busy    bool          // it begins to send by itself
 
+	Agent       bool            // it has the settings of the agent, not the library's defaults
 	RestartWait time.Duration   // see unicast.Config
 	Profile     cluster.Profile // default cluster.Local
 
@@ -69,15 +73,14 @@ const maxPush = 9 << 10
 //	flood     say what usage does, begin it anew, and flood
 //	usage     say "usage RESIDENT P50 P99 CALLS", bytes and nanoseconds
 //	stop      send no more; says "stopped" when all calls have returned
-//	leave     stop, leave the cluster, shut down and end
+//	leave     stop, shut down and end
 //
 // Beside that it says "ready ADDR", "sees NAME…" when that changes, "queued" ten times a second while
 // the queue to whom it floods is more than half full, and, where it is rerouted, "advertise SERVICE PORT" at the start, which is answered with "at HOST:PORT".
 type worker struct {
 	cfg  workerConfig
 	log  *history.Log
-	node *cluster.Node
-	mail *unicast.Messenger
+	node *parley.Node
 	me   *history.Node
 	mark atomic.Int64
 	took atomic.Pointer[chaos.Times] // by calls, but for those to whom is flooded
@@ -109,26 +112,21 @@ func work(cfg workerConfig) error {
 			return err
 		}
 	}
-	logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	w.node, err = cluster.Start(cluster.Config{
-		Name: w.cfg.Name, Cluster: w.cfg.Cluster, Bind: w.cfg.Bind, RetryJoin: w.cfg.Seeds, Logger: logger,
-		Profile: cmp.Or(cfg.Profile, cluster.Local),
-	})
+	w.node, err = parley.Start(w.nodeConfig())
 	if err != nil {
 		return err
 	}
 	defer w.node.Close()
 	in := bufio.NewScanner(os.Stdin)
-	var dir unicast.Directory = w.node
 	if w.cfg.Reroute {
-		dir = &detour{w.node, w, in}
+		if err := w.reroute(in); err != nil {
+			return err
+		}
 	}
 	w.me = w.log.Node(w.cfg.Name, w.cfg.Life) // before the first message
-	w.mail, err = unicast.Listen(dir, handlers{w}, unicast.Config{QueueBytes: queueBytes, RestartWait: cfg.RestartWait, Logger: logger})
-	if err != nil {
+	if err := w.node.Join(w.ctx); err != nil {
 		return err
 	}
-	defer w.mail.Close()
 	w.rest.Go(w.watchMembers)
 	w.rest.Go(w.watchQueues)
 	w.say("ready %s", w.node.Addr())
@@ -169,6 +167,19 @@ func work(cfg workerConfig) error {
 	return in.Err()
 }
 
+func (w *worker) nodeConfig() parley.Config {
+	cfg := parley.Config{
+		Name: w.cfg.Name, Bind: w.cfg.Bind, Seeds: w.cfg.Seeds,
+		Handler: handlers{w}, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Cluster: cluster.Config{Cluster: w.cfg.Cluster, Profile: cmp.Or(w.cfg.Profile, cluster.Local)},
+		Mail:    unicast.Config{QueueBytes: queueBytes, RestartWait: w.cfg.RestartWait},
+	}
+	if w.cfg.Agent {
+		preset.Agent(&cfg)
+	}
+	return cfg
+}
+
 // leave ends the node as its operator would.
 func (w *worker) leave() error {
 	w.stop()
@@ -176,12 +187,11 @@ func (w *worker) leave() error {
 	ctx, cancel := context.WithTimeout(context.Background(), testwait.Limit)
 	defer cancel()
 	begun := time.Now()
-	shut := w.mail.Shutdown(ctx)
-	w.me.Shutdown(begun, shut)
-	left := w.node.Leave(ctx)
+	err := w.node.Shutdown(ctx)
 	w.rest.Wait()
 	w.me.Down()
-	return errors.Join(left, shut, w.log.Close())
+	w.me.Shutdown(begun, err)
+	return errors.Join(err, w.log.Close())
 }
 
 func (w *worker) say(format string, args ...any) {
@@ -190,33 +200,40 @@ func (w *worker) say(format string, args ...any) {
 	fmt.Printf(format+"\n", args...)
 }
 
-// detour advertises the parent's proxies in place of the node's own ports.
-type detour struct {
-	*cluster.Node
-	w  *worker
-	in *bufio.Scanner
-}
-
-func (d *detour) Advertise(service, endpoint string) error {
-	d.w.say("advertise %s %s", service, strings.TrimPrefix(endpoint, ":"))
-	if !d.in.Scan() {
-		return errors.New("no proxy")
+// reroute advertises the parent's proxies in place of the node's own ports, before the node joins.
+func (w *worker) reroute(parent *bufio.Scanner) error {
+	for _, service := range []string{unicast.ServiceRep, unicast.ServicePull} {
+		own, err := w.node.Cluster.Lookup(w.cfg.Name, service)
+		if err != nil {
+			return err
+		}
+		address, err := url.Parse(own.URL)
+		if err != nil {
+			return err
+		}
+		w.say("advertise %s %s", service, address.Port())
+		if !parent.Scan() {
+			return errors.New("no proxy")
+		}
+		if err := w.node.Cluster.Advertise(service, "tcp://"+strings.TrimPrefix(parent.Text(), "at ")); err != nil {
+			return err
+		}
 	}
-	return d.Node.Advertise(service, "tcp://"+strings.TrimPrefix(d.in.Text(), "at "))
+	return nil
 }
 
 // watchMembers says and records who is seen alive, until the node ends.
 func (w *worker) watchMembers() {
-	events := w.node.Events(context.Background())
+	events := w.node.Cluster.Events(context.Background())
 	last := ""
 	look := func() {
 		var names []string
-		for _, m := range w.node.Members() { // which are sorted
+		for _, m := range w.node.Cluster.Members() { // which are sorted
 			if m.Status == cluster.Alive {
 				names = append(names, m.Name)
 			}
 		}
-		if now := strings.Join(names, " "); now != last && w.node.Err() == nil {
+		if now := strings.Join(names, " "); now != last && w.node.Cluster.Err() == nil {
 			last = now
 			w.me.Sees(names...)
 			w.say("sees %s", now)
@@ -236,7 +253,7 @@ func (w *worker) watchQueues() {
 		limit *= len(w.cfg.Peers)
 	}
 	for w.ctx.Err() == nil {
-		queued := int(w.mail.Stats().PushesQueuedBytes)
+		queued := int(w.node.Mail.Stats().PushesQueuedBytes)
 		w.me.Queue("pushes", int64(queued), int64(limit))
 		if w.cfg.Flood != "" && 2*queued > limit {
 			w.say("queued")

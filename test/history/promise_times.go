@@ -341,7 +341,7 @@ func (i *instance) agrees(live []string, since, until int64) (right int64, end v
 // fault is a time in which something went wrong.
 type fault struct{ begun, ended int64 }
 
-// faults is the times of cuts, suspensions and changes of who is there, those that
+// faults is the times of cuts, suspensions, shutdowns and changes of who is there, those that
 // overlap as one, in their order; those that never ended are left out with all that
 // follow.
 func (h *History) faults() (all []fault) {
@@ -357,6 +357,9 @@ func (h *History) faults() (all []fault) {
 			if at != 0 {
 				each = append(each, fault{at, at})
 			}
+		}
+		for _, end := range i.ends { // the node says goodbye at some time during its shutdown
+			each = append(each, fault{end.begun, end.done})
 		}
 	}
 	slices.SortFunc(each, func(a, b fault) int { return cmp.Compare(a.begun, b.begun) })

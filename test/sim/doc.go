@@ -1,10 +1,12 @@
 // Package sim simulates a cluster of eight nodes for ten minutes, some seconds of a
 // processor's time, and checks what Parley promises.
 //
-// Each node is a cluster.Node with a unicast.Messenger, as in a program, on a network in
-// memory (package simnet) and in the time of a testing/synctest bubble: nothing waits for
-// a clock, so a suspicion of six seconds or a partition of a minute costs what is computed
-// in it. A seed gives the plan: in rounds, links are cut, lossy, slow and reset, and nodes
+// Each node is started by parley.Start, for half of the seeds with the settings of the agent
+// (package preset). The network is in memory (package simnet) and the time is that of a
+// testing/synctest bubble, so a suspicion of six seconds or a partition of a minute costs only
+// what is computed in it.
+//
+// A seed gives the plan: in rounds, links are cut, lossy, slow and reset, and nodes
 // are killed, lose their power, leave, and come back, at the same address or at another.
 // All that time they send to each other. Each round ends with a calm, in which all live
 // nodes must list exactly the live ones within fifteen seconds (P14), and the validators

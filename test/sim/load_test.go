@@ -113,9 +113,9 @@ func (n *node) exchange(ctx context.Context, s *history.Sender, end time.Time, s
 	var reply []byte
 	var err error
 	if s.Config().Kind == history.Request {
-		reply, err = n.mail.Request(ctx, s.Config().To, "sim", body, options...)
+		reply, err = n.Mail.Request(ctx, s.Config().To, "sim", body, options...)
 	} else {
-		err = n.mail.Send(ctx, s.Config().To, "sim", body, options...)
+		err = n.Mail.Send(ctx, s.Config().To, "sim", body, options...)
 	}
 	n.returned(s, m, end, reply, err)
 	return err
@@ -163,7 +163,7 @@ func (n *node) push() {
 		s := senders[to]
 		ctx, end, cancel := deadline(context.Background(), rnd)
 		m := s.Next(0, size(rnd))
-		err := n.mail.Push(ctx, to, "sim", m.Append(nil))
+		err := n.Mail.Push(ctx, to, "sim", m.Append(nil))
 		cancel()
 		n.returned(s, m, end, nil, err)
 	}

@@ -10,7 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/preset"
 	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/test/history"
@@ -19,15 +20,14 @@ import (
 
 const serviceRep = unicast.ServiceRep
 
-// node is one life of a node: a process with its gossip, its mailbox, and those who send
+// node is one life of a node: a process with its parley.Node, and the callers that send
 // from it.
 type node struct {
+	*parley.Node
 	w       *world
 	slot    int
 	name    string
 	process *simnet.Process
-	gossip  *cluster.Node
-	mail    *unicast.Messenger
 	record  *history.Node
 
 	ctx  context.Context // of those who send
@@ -35,36 +35,40 @@ type node struct {
 	wg   sync.WaitGroup
 }
 
-func (n *node) instance() uint64 { return n.gossip.Instance() }
+func (n *node) instance() uint64 { return n.Cluster.Instance() }
 
-// startNode starts a node as a program does: gossip, mailbox, and then the others are
-// looked for.
+// startNode starts a node and lets it join. Its callers begin to send at once.
+// Of four seeds in a row, two have a gossip key and two the settings of the agent.
 func startNode(w *world, slot int) (*node, error) {
 	n := &node{w: w, slot: slot, name: w.slots[slot].name, process: w.net.Start(w.address(slot))}
-	log := w.log.With("life", w.slots[slot].moves)
-	cfg := cluster.Config{
-		Name: n.name, Bind: fmt.Sprintf("%v:%d", w.address(slot), gossipPort), RetryJoin: w.seeds(), Logger: log,
+	cfg := parley.Config{
+		Name: n.name, Bind: fmt.Sprintf("%v:%d", w.address(slot), gossipPort), Seeds: w.seeds(),
+		Handler: unicast.HandlerFunc(n.handle), Logger: w.log.With("life", w.slots[slot].moves),
 	}
 	if w.seed%2 == 1 {
-		cfg.Key = []byte("0123456789abcdef")
+		cfg.Cluster.Key = []byte("0123456789abcdef")
 	}
-	underlay.Cluster(&cfg, n.process)
+	if w.seed%4 < 2 {
+		preset.Agent(&cfg)
+	}
+	underlay.Cluster(&cfg.Cluster, n.process)
+	underlay.Unicast(&cfg.Mail, n.process)
 	var err error
-	if n.gossip, err = cluster.Start(cfg); err != nil {
+	if n.Node, err = parley.Start(cfg); err != nil {
 		return nil, err
 	}
 	n.record = w.h.Node(n.name, n.instance())
 	n.ctx, n.stop = context.WithCancel(context.Background())
+	n.wg.Go(n.join)
 	n.wg.Go(n.look)
-	mail := unicast.Config{Logger: log}
-	underlay.Unicast(&mail, n.process)
-	if n.mail, err = unicast.Listen(n.gossip, unicast.HandlerFunc(n.handle), mail); err != nil {
-		n.stop()
-		_ = n.gossip.Close()
-		return nil, err
-	}
 	n.load()
 	return n, nil
+}
+
+func (n *node) join() {
+	if err := n.Join(n.ctx); err != nil && n.ctx.Err() == nil {
+		n.w.wrong("%s cannot join: %v", n.name, err)
+	}
 }
 
 // look tells the history whom the node lists. It asks every now and then, beside what
@@ -72,7 +76,7 @@ func startNode(w *world, slot int) (*node, error) {
 func (n *node) look() {
 	news := make(chan struct{}, 1)
 	n.wg.Go(func() {
-		for range n.gossip.Events(n.ctx) {
+		for range n.Cluster.Events(n.ctx) {
 			select {
 			case news <- struct{}{}:
 			default:
@@ -82,7 +86,7 @@ func (n *node) look() {
 	now := time.NewTicker(time.Second)
 	defer now.Stop()
 	for last := []string(nil); ; {
-		names := slices.AppendSeq([]string{n.name}, maps.Keys(n.gossip.Recipients("")))
+		names := slices.AppendSeq([]string{n.name}, maps.Keys(n.Cluster.Recipients("")))
 		slices.Sort(names)
 		if !slices.Equal(names, last) && !n.process.Killed() {
 			n.record.Sees(names...)
@@ -101,10 +105,9 @@ func (n *node) look() {
 // kill ends the process without a word.
 func (n *node) kill() {
 	n.record.Down()
-	n.process.Kill()
 	n.stop()
-	_ = n.mail.Close()
-	_ = n.gossip.Close()
+	n.process.Kill()
+	_ = n.Close()
 	n.wg.Wait()
 }
 
@@ -114,19 +117,17 @@ func (n *node) leave() {
 	ctx, cancel := within(patience)
 	defer cancel()
 	begun := time.Now()
-	err := n.mail.Shutdown(ctx)
+	err := n.Shutdown(ctx)
+	n.record.Down()
 	n.record.Shutdown(begun, err)
-	if err != nil {
+	switch {
+	case ctx.Err() != nil: // a quarter of the time is reserved for the goodbye
+		n.w.wrong("%s cannot leave: %v", n.name, err)
+	case err != nil:
 		n.w.note("%s shut down after %v: %v", n.name, time.Since(begun), err)
 	}
-	n.record.Down()
-	ctx, cancel = within(patience)
-	defer cancel()
-	if err := n.gossip.Leave(ctx); err != nil {
-		n.w.wrong("%s cannot leave: %v", n.name, err)
-	}
 	n.process.Kill()
-	_ = n.mail.Close()
+	_ = n.Close()
 	n.wg.Wait()
 }
 

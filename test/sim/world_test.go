@@ -255,7 +255,7 @@ func differences(live []*node) (all []string) {
 		if len(all) > 8 {
 			break // enough for a report
 		}
-		for _, m := range n.gossip.Members() {
+		for _, m := range n.Cluster.Members() {
 			if m.Status != cluster.Alive {
 				continue
 			}
@@ -264,7 +264,7 @@ func differences(live []*node) (all []string) {
 				continue
 			}
 			delete(want, m.Name)
-			if ep, err := n.gossip.Lookup(m.Name, serviceRep); err != nil || ep.Instance != m.Instance {
+			if ep, err := n.Cluster.Lookup(m.Name, serviceRep); err != nil || ep.Instance != m.Instance {
 				all = append(all, fmt.Sprintf("%s has %v, %v of %s", n.name, ep, err, m.Name))
 			}
 		}

@@ -20,10 +20,12 @@ import (
 	"io"
 	"iter"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/preset"
 )
 
 // MaxMessage is the largest body of a message, in bytes.
-const MaxMessage = 1 << 20
+const MaxMessage = preset.MaxMessage
 
 // Mail has the calls that any member can serve, with or without an agent.
 // Each call ends with its context. Every error is a *Fault.

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
-	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/internal/preset"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -39,18 +39,14 @@ func StartNode(cfg NodeConfig) (*Node, error) {
 	return startNode(parley.Config{Cluster: cfg.Cluster}, cfg.Insecure)
 }
 
-// startNode starts a node with the limits of the command line.
+// startNode starts a node with the settings of the program.
 func startNode(cfg parley.Config, insecure bool) (*Node, error) {
 	if cfg.Cluster.Security == nil && !insecure {
 		if err := checkClosed(cfg.Cluster); err != nil {
 			return nil, err
 		}
 	}
-	cfg.Cluster.FetchOnDemand = true
-	cfg.Mail.MaxMessage = api.MaxMessage
-	cfg.Broadcast.MaxMessage = api.MaxMessage
-	cfg.Outbox = outbox.Config{MaxMessage: api.MaxMessage, MaxBytes: outboxBytes}
-	cfg.Inbox.Concurrent = true
+	preset.Agent(&cfg)
 	n, err := parley.Start(cfg)
 	if err != nil {
 		return nil, err

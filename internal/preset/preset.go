@@ -1,0 +1,23 @@
+// Package preset has the settings in which the program's nodes differ from the library's defaults.
+// The agent and the fault suites both take them from here, so the suites test what ships.
+package preset
+
+import "github.com/parley-mesh/parley"
+
+const (
+	// MaxMessage is the largest body of a message, in bytes.
+	MaxMessage = 1 << 20
+
+	// OutboxBytes bounds the outbox of an agent, not counting messages that were set aside.
+	OutboxBytes = 256 << 20
+)
+
+// Agent changes cfg to the settings of "parley agent" that no flag sets.
+func Agent(cfg *parley.Config) {
+	cfg.Cluster.FetchOnDemand = true
+	cfg.Mail.MaxMessage = MaxMessage
+	cfg.Broadcast.MaxMessage = MaxMessage
+	cfg.Outbox.MaxMessage = MaxMessage
+	cfg.Outbox.MaxBytes = OutboxBytes
+	cfg.Inbox.Concurrent = true
+}
