@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/netip"
 	"runtime"
 	"slices"
@@ -77,6 +78,26 @@ func TestSeedCommand(t *testing.T) {
 			if _, err := b.Join(t.Context(), "exec:"+command); !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("%s: %v, want %s", command, err, want)
 			}
+		}
+	})
+}
+
+// kubectl prints <none> for each pod without an address.
+func TestSeedCommandWithMalformedWords(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a, log := start(t, "a"), &recorder{}
+		b := start(t, "b", func(c *Config) {
+			c.Logger = log.logger(slog.LevelInfo)
+			c.SeedCommand = func(context.Context, string) ([]byte, error) {
+				return []byte(strings.Repeat("<none>\n", 500) + a.Addr()), nil
+			}
+		})
+		if _, err := b.Join(t.Context(), "exec:list"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		if !log.has("WARN", "skipped the malformed words") {
+			t.Error("the words were skipped in silence")
 		}
 	})
 }

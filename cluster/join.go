@@ -39,7 +39,7 @@ const (
 //   - "dns+srv://NAME": the hosts and ports of the SRV records of NAME.
 //   - "mdns://CLUSTER": the nodes that use the same seed in the network of the advertised address. This node then
 //     answers such queries until it stops.
-//   - "exec:COMMAND": the addresses that [Config.SeedCommand] returns.
+//   - "exec:COMMAND": the addresses that [Config.SeedCommand] returns. Other words are skipped and logged.
 //
 // All seeds are tried concurrently, with these limits:
 //

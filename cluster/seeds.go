@@ -88,7 +88,9 @@ func (n *Node) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error
 		}
 	}
 	finder := discover.Finder{From: n.transport.Advertise.Addr(), Run: n.settings.SeedCommand}
-	addrs, err := s.Addresses(ctx, n.settings.hooks.lookup, finder)
+	addrs, err := s.Addresses(ctx, n.settings.hooks.lookup, finder, func(err error) {
+		n.quiet.Warn("skipped the malformed words in a seed's list", "seed", s.Text, "first", err)
+	})
 	var usable []netip.AddrPort
 	for _, addr := range addrs {
 		switch {

@@ -45,25 +45,38 @@ func Parse(text string, defaultPort int) (Seed, error) {
 	return Seed{Text: text, HostPort: HostPort{Port: defaultPort}, Source: s}, nil
 }
 
-// hosts returns the seed itself, or the hosts that its source lists.
-func (s Seed) hosts(ctx context.Context, finder discover.Finder) (hosts []HostPort, err error) {
+// hosts returns the seed itself, or the hosts that its source lists. It passes the first malformed word of a
+// list to skipped, and fails only if the list has nothing else.
+func (s Seed) hosts(ctx context.Context, finder discover.Finder, skipped func(error)) (hosts []HostPort, err error) {
 	if s.Source.Kind == "" {
 		return []HostPort{s.HostPort}, nil
 	}
 	found, err := finder.Find(ctx, s.Source)
-	for _, text := range found[:min(len(found), maxAddresses)] {
-		host, err := ParseRemote(text, s.Port)
-		if err != nil {
-			return nil, fmt.Errorf("its list is malformed: address %.100q %.100s", text, err)
-		}
-		hosts = append(hosts, host)
+	if err != nil {
+		return nil, err
 	}
-	return hosts, err
+	var malformed error
+	for _, text := range found {
+		switch host, err := ParseRemote(text, s.Port); {
+		case err == nil && len(hosts) < maxAddresses:
+			hosts = append(hosts, host)
+		case err != nil && malformed == nil:
+			malformed = fmt.Errorf("address %.100q %.100s", text, err)
+		}
+	}
+	if malformed != nil && len(hosts) == 0 {
+		return nil, fmt.Errorf("its list is malformed: %w", malformed)
+	}
+	if malformed != nil {
+		skipped(malformed)
+	}
+	return hosts, nil
 }
 
-// Addresses resolves the seed. It fails only if none of its hosts has an address.
-func (s Seed) Addresses(ctx context.Context, lookup Lookup, finder discover.Finder) (all []netip.AddrPort, err error) {
-	hosts, err := s.hosts(ctx, finder)
+// Addresses resolves the seed. It fails only if none of its hosts has an address. skipped is told if its list has
+// malformed words beside addresses.
+func (s Seed) Addresses(ctx context.Context, lookup Lookup, finder discover.Finder, skipped func(error)) (all []netip.AddrPort, err error) {
+	hosts, err := s.hosts(ctx, finder, skipped)
 	if err != nil {
 		return nil, err
 	}
