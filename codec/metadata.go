@@ -43,7 +43,8 @@ var errZero = errors.New("must not be 0")
 //
 // Errors: *LimitError when the encoding is over MaxMetadata, with size and
 // limit; *NameError for a name, tag or endpoint that is not valid, or the tag
-// "parley/services", which is reserved; *FormatError when Instance is 0.
+// "parley/services", which is reserved, or a tag "parley/filter" that peers would
+// take for Filter; *FormatError when Instance is 0.
 func (m *Metadata) Append(dst []byte) ([]byte, error) {
 	if err := ValidName(m.Name); err != nil {
 		return dst, err
@@ -62,6 +63,9 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 		tags[key] = value
 	}
 	if m.Revision != 0 {
+		if value := tags[filterTag]; parseFilter(value) != "" { // peers would miss the services that it excludes
+			return dst, &NameError{What: "tag", Value: filterTag + "=" + value, Reason: "would be read as the filter of this node's services", Allowed: "any other key"}
+		}
 		tags[revisionTag] = fmt.Sprintf("%016x", m.Revision)
 		if _, taken := tags[filterTag]; m.Filter != "" && !taken {
 			tags[filterTag] = m.Filter.tagValue()

@@ -69,10 +69,17 @@ func (f ServiceFilter) tagValue() string {
 
 // takeFilter moves the filter from the tags to its field. Any other value of that tag is an operator's, and stays.
 func (m *Metadata) takeFilter() {
-	value := m.Tags[filterTag]
-	bits, _ := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(value, filterVersion))
-	if f := ServiceFilter(bits); f != "" && f.tagValue() == value {
+	if f := parseFilter(m.Tags[filterTag]); f != "" {
 		m.Filter = f
 		delete(m.Tags, filterTag)
 	}
+}
+
+// parseFilter returns the filter in a tag's value, or "" if the value has another form.
+func parseFilter(value string) ServiceFilter {
+	bits, _ := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(value, filterVersion))
+	if f := ServiceFilter(bits); f.tagValue() == value {
+		return f
+	}
+	return ""
 }

@@ -57,3 +57,17 @@ func TestFilterTagOfAnOperator(t *testing.T) {
 		t.Errorf("a filter that no tag holds: %v", err)
 	}
 }
+
+// Peers would take such a tag for the filter, and miss the node's services.
+func TestFilterTagThatLooksReal(t *testing.T) {
+	m := Metadata{Name: "a", Instance: 1, Tags: map[string]string{filterTag: "1.2024"}}
+	if _, err := m.Append(nil); err != nil {
+		t.Errorf("without further services: %v", err)
+	}
+	m.Revision = 1
+	m.SetFilter(slices.Values([]Service{{Name: "orders"}}), 1, MaxMetadata)
+	if b, err := m.Append(nil); !errors.As(err, new(*NameError)) {
+		got, _ := ParseMetadata(b)
+		t.Errorf("%v; peers may find the service: %t", err, got.Filter.MayHave("orders"))
+	}
+}
