@@ -62,6 +62,25 @@ func TestAnnouncedSizes(t *testing.T) {
 	}
 }
 
+// Forks of memberlist index the versions of an entry unchecked, so they never see too few.
+func TestShortVersionsAreRefused(t *testing.T) {
+	t.Parallel()
+	n := start(t, "node1")
+	good := wire.Message(0, "Name", "a", "Vsn", "\x01\x05\x02\x00\x00\x00")[1:]
+	for i, bad := range [][]byte{
+		wire.Message(0, "Vsn", "\x01")[1:],
+		wire.Message(0, "Vsn", "\x01\x05\x02\x00\x00")[1:],
+		wire.Message(0, "Name", "b")[1:],
+		{0x81, 0xa3, 'V', 's', 'n', 0x91, 1}, // as an array
+	} {
+		hungUpOn(t, n, labeled(n, slices.Concat(wire.Message(wire.KindPushPull, "Nodes", uint32(2)), good, bad)))
+		if got := n.Stats().StreamsRefused; got != uint64(i+1) {
+			t.Errorf("%d streams are refused after %d", got, i+1)
+		}
+	}
+	join(t, start(t, "node2"), n)
+}
+
 // hungUpOn sends message, as a member does, and waits until the node ends the stream.
 func hungUpOn(t *testing.T, n *Node, message []byte) {
 	t.Helper()

@@ -147,7 +147,8 @@ func (t *Transport) serve(s *stream) {
 	_ = s.Close()
 }
 
-// stream is an authenticated connection that lets memberlist read no more than its header announces.
+// stream is an authenticated connection that lets memberlist read no more than its header announces,
+// and only well-formed entries of a state exchange.
 type stream struct {
 	net.Conn
 	t      *Transport
@@ -159,6 +160,8 @@ type stream struct {
 
 	in       *bufio.Reader // from the first Read on
 	left     int           // bytes that the message may still have
+	entries  int           // of a state exchange, still to be checked
+	checked  int           // bytes that may be read before the next of them
 	progress int           // bytes read since the deadline was set
 	err      error         // why the stream was rejected
 }
@@ -178,17 +181,24 @@ func (t *Transport) newStream(ctx context.Context, conn, raw net.Conn) *stream {
 // Read is not safe for concurrent use; memberlist reads with one goroutine.
 func (s *stream) Read(b []byte) (int, error) {
 	if s.in == nil {
-		s.in = bufio.NewReaderSize(s.Conn, 1024) // the longest label and header fit
+		s.in = bufio.NewReaderSize(s.Conn, wire.RequestHead) // the longest header or entry fits
 		s.reject(s.checkHeader())
 	}
 	if s.left == 0 {
 		s.reject(errLonger)
 	}
+	if s.err == nil && s.entries > 0 && s.checked == 0 {
+		s.reject(s.checkEntry())
+	}
 	if s.err != nil {
 		return 0, s.err
 	}
+	if s.entries > 0 {
+		b = b[:min(len(b), s.checked)]
+	}
 	n, err := s.in.Read(b[:min(len(b), s.left)])
 	s.left -= n
+	s.checked -= n
 	s.head = append(s.head, b[:min(n, wire.RequestHead-len(s.head))]...)
 	if s.progress += n; s.progress >= renewAfter {
 		s.progress = 0
@@ -207,6 +217,9 @@ func (s *stream) checkHeader() error {
 			return nil
 		}
 		memory, size, err = wire.StreamSize(header)
+		if err == nil {
+			s.checked, s.entries = wire.ExchangeHeader(header)
+		}
 	}
 	s.left = size + smallStream
 	for began := time.Now(); memory > smallStream && !s.t.Memory.Acquire(s.ctx, s.RemoteAddr(), memory); {
@@ -215,6 +228,26 @@ func (s *stream) checkHeader() error {
 		}
 	}
 	return err
+}
+
+// checkEntry peeks at the next entry of a state exchange, and lets it be read if it is well formed.
+func (s *stream) checkEntry() error {
+	for n := max(1, s.in.Buffered()); ; n = max(n+1, s.in.Buffered()) {
+		b, broken := s.in.Peek(n)
+		if broken == bufio.ErrBufferFull {
+			return errLonger
+		}
+		if broken != nil {
+			s.err = broken
+			return nil
+		}
+		length, err := wire.CheckEntry(b)
+		if err != io.ErrUnexpectedEOF {
+			s.checked = length
+			s.entries--
+			return err
+		}
+	}
 }
 
 // reject fails all further reads, unless err is nil.

@@ -95,6 +95,7 @@ func ParseRequest(kind byte, payload []byte) Request {
 type reader struct {
 	b         []byte
 	truncated bool
+	malformed bool // an entry of a state exchange has a form that memberlist does not write
 }
 
 func (r *reader) bytes(n uint64) (field []byte) {

@@ -2,7 +2,9 @@ package wire
 
 import (
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
+	"io"
 	"net/netip"
 	"slices"
 )
@@ -71,6 +73,7 @@ type entry struct {
 	raw, name, digests []byte
 	addr               netip.AddrPort
 	state              uint64 // 0: alive
+	versions           int    // bytes of its field Vsn
 }
 
 // offset returns where the entry's bucket is in the digests.
@@ -99,21 +102,59 @@ func parseExchange(b []byte) (entries []entry, state []byte) {
 	for i := range entries {
 		entries[i] = r.entry()
 	}
-	if r.truncated {
+	if r.truncated || r.malformed {
 		return nil, nil
 	}
 	return entries, r.b
 }
 
+// versionBytes is the length of an entry's protocol versions. memberlist before v0.7.0 and its forks index
+// them unchecked, and a program that embeds Parley may be built with one of those.
+const versionBytes = 6
+
+var errEntry = errors.New("an entry of the state exchange is malformed")
+
+// ExchangeHeader returns the length of a stream's header and the number of entries that follow it.
+// Only a state exchange has entries. b has passed [StreamSize].
+func ExchangeHeader(b []byte) (length, entries int) {
+	r := afterLabel(b)
+	if !r.skip(KindPushPull) {
+		return 0, 0
+	}
+	count, _, _ := r.header()
+	return len(b) - len(r.b), int(count)
+}
+
+// CheckEntry returns the length of the entry at the start of b. The error is io.ErrUnexpectedEOF if b ends within it.
+func CheckEntry(b []byte) (length int, err error) {
+	r := reader{b: b}
+	e := r.entry()
+	switch {
+	case r.malformed:
+		return 0, errEntry
+	case r.truncated:
+		return 0, io.ErrUnexpectedEOF
+	case e.versions < versionBytes:
+		return 0, errEntry
+	}
+	return len(e.raw), nil
+}
+
 func (r *reader) entry() (e entry) {
 	start := r.b
-	for range r.number(1) & 15 {
+	fields := r.number(1) ^ 0x80
+	if fields > 15 && !r.truncated {
+		r.malformed = true
+	}
+	for range fields & 15 {
 		field, _ := r.value()
 		switch text, number := r.value(); string(field) {
 		case "Name":
 			e.name = text
 		case "Digests":
 			e.digests = text
+		case "Vsn":
+			e.versions = len(text)
 		case "State":
 			e.state = number
 		case "Addr":
@@ -139,7 +180,7 @@ func (r *reader) value() (text []byte, number uint64) {
 	case c == 0xda:
 		return r.sized(2), 0
 	case c != 0xc0:
-		r.truncated = true
+		r.malformed = true
 	}
 	return nil, 0
 }

@@ -1,0 +1,30 @@
+package wire
+
+import (
+	"io"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+// FuzzCheckEntry: an accepted entry has its versions, and every part of it is only too short.
+func FuzzCheckEntry(f *testing.F) {
+	f.Add(Message(0, "Name", "a", "Port", uint32(1), "Vsn", "\x01\x05\x02\x00\x00\x00")[1:])
+	f.Add(Message(0, "Vsn", "\x01\x05\x02\x00\x00\x00", "Vsn", "\x01")[1:])
+	f.Add([]byte{0x97, 0xc0})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		fuzzing.AllocsWithin(t, 64<<10, func() { _, _ = CheckEntry(b) })
+		length, err := CheckEntry(b)
+		if err != nil {
+			return
+		}
+		if e := (&reader{b: b}).entry(); e.versions < versionBytes || length != len(e.raw) {
+			t.Errorf("%x is accepted with %d bytes", b, length)
+		}
+		for n := range min(length, 1024) {
+			if _, err := CheckEntry(b[:n]); err != io.ErrUnexpectedEOF {
+				t.Fatalf("%d bytes of %x: %v", n, b, err)
+			}
+		}
+	})
+}
