@@ -37,6 +37,37 @@ func (n *Node) FetchServices(ctx context.Context, target, service string) error 
 	return nil
 }
 
+// Overdue returns the live members that may offer service, or be in a group such as "@workers", and have not sent
+// their services in time. [Node.Providers] and [Node.GroupMembers] go on without them. Each value is a
+// [*LookupError] with [ErrNotFetched]. Without [Config.FetchOnDemand] there are none.
+func (n *Node) Overdue(service string) map[string]error {
+	group := ""
+	if codec.IsGroup(service) {
+		group, service = service, groupService(service)
+	}
+	if !n.settings.FetchOnDemand || group != "" && service == "" { // tags are in the metadata
+		return nil
+	}
+	var late []*roster.Record
+	n.mu.RLock()
+	for r := range n.table.Listed() {
+		if isPast(n.demand(r, service)) {
+			late = append(late, r)
+		}
+	}
+	n.mu.RUnlock()
+	overdue := make(map[string]error, len(late))
+	for _, r := range late {
+		if group == "" || !claimsGroup(r, group) && n.mayEnter(r, group) {
+			overdue[r.Name] = notFetchedError(r)
+		}
+	}
+	return overdue
+}
+
+// isPast reports whether there is a fetch, and it should have been answered by now.
+func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due) }
+
 // demandAll is demand for a target of FetchServices. It returns the error of the fetch that is due last.
 func (n *Node) demandAll(target, service string) (last time.Time, missing error) {
 	if codec.IsGroup(target) {

@@ -223,6 +223,31 @@ func TestSilentOwner(t *testing.T) {
 	})
 }
 
+// Followers learn that an overdue node has gone, although their set stays the same.
+func TestOverdueEnds(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		owner, n := demandPair(t, start)
+		tapQueries(n)
+		if got := n.Overdue(further); len(got) != 0 {
+			t.Errorf("a fetch that has just begun is overdue: %v", got)
+		}
+		f := follow(t, n, further)
+		before := f.expect(t, 3*n.settings.profile.answer, "")
+		for _, service := range []string{further, "@workers", ""} {
+			if got := n.Overdue(service); !errors.Is(got["owner"], ErrNotFetched) {
+				t.Errorf("%q: %v", service, got)
+			}
+		}
+		if got := len(n.Overdue("@role=web")) + len(n.Overdue("unicast-rep")); got != 0 {
+			t.Error("the metadata's answers are overdue")
+		}
+		must(t, owner.Leave(testContext(t)))
+		if after := f.expect(t, time.Second, ""); len(after) != len(before)+1 || len(n.Overdue(further)) != 0 {
+			t.Errorf("the sets are %q, and %v are overdue", after, n.Overdue(further))
+		}
+	})
+}
+
 func TestUnfetchedMemberOfGroupFails(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		owner, n := demandPair(t, start)

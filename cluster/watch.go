@@ -47,7 +47,8 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 
 // Providers yields the live nodes that offer service, this one included, with their endpoints. It yields a copy
 // of the whole set at once and after each change, until ctx ends or the node stops. With [Config.FetchOnDemand]
-// the first set waits as [Node.FetchServices] does.
+// the first set waits as [Node.FetchServices] does. A set lacks the nodes of [Node.Overdue], and another set
+// follows when one of those has answered or gone.
 //
 // A slow reader skips sets but always gets the latest. Changes of other services do not wake the reader. Large sets
 // are paced: 30 ms apart for 100 nodes, a second for 1,000.
@@ -76,21 +77,30 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 // watcher follows the providers of one service.
 type watcher struct {
 	service   string
-	providers map[string]Endpoint // guarded by Node.mu
+	providers map[string]Endpoint  // guarded by Node.mu
+	due       map[string]time.Time // of the fetches that it waits for; guarded by Node.mu
 	await.Bell
 }
 
-// updateWatcher gives w the current record of name, and reports whether the providers have changed. n.mu is held.
+// updateWatcher gives w the current record of name, and reports whether the providers have changed or an overdue
+// fetch has ended. n.mu is held.
 func (n *Node) updateWatcher(w *watcher, name string, r *roster.Record) bool {
+	due := n.demand(r, w.service)
+	noLongerOverdue := isPast(w.due[name]) && !isPast(due)
+	if due.IsZero() {
+		delete(w.due, name)
+	} else {
+		w.due[name] = due
+	}
 	var offer Endpoint
-	if r.Alive() && n.demand(r, w.service).IsZero() {
+	if r.Alive() && due.IsZero() {
 		offer = r.Endpoint(w.service)
 	} else if r.Alive() && r.Endpoint(w.service) == w.providers[name] {
-		return false // it stays a provider during the fetch
+		return noLongerOverdue // it stays a provider during the fetch
 	}
 	switch offer {
 	case w.providers[name]:
-		return false
+		return noLongerOverdue
 	case Endpoint{}:
 		delete(w.providers, name)
 	default:
@@ -104,7 +114,7 @@ func (n *Node) watch(w *watcher) (stop func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.watchers[w] = struct{}{}
-	w.providers = make(map[string]Endpoint)
+	w.providers, w.due = make(map[string]Endpoint), make(map[string]time.Time)
 	for r := range n.table.Listed() {
 		n.updateWatcher(w, r.Name, r)
 	}

@@ -107,8 +107,8 @@ func (f *following) markListed() {
 
 // selectProviders returns the providers to dial: the node only, or all if that is "". self is this
 // node's name after a join, and else "". Of all, it then selects those with higher names; see Socket.join.
-func selectProviders(set map[string]codec.Endpoint, only, self string) map[string]codec.Endpoint {
-	wanted := make(map[string]codec.Endpoint, len(set))
+func selectProviders[T any](set map[string]T, only, self string) map[string]T {
+	wanted := make(map[string]T, len(set))
 	for node, at := range set {
 		if only == node && node != self || only == "" && node > self {
 			wanted[node] = at

@@ -2,6 +2,7 @@ package sp
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"go.nanomsg.org/mangos/v3/transport"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Options for mangos sockets whose addresses are names; see [RegisterNames].
@@ -157,6 +159,9 @@ type NoProvidersError struct {
 	Role   string   // the role that a provider must have, such as pub
 	Node   string   // the required node, or "" for any
 	Others []string // the roles in which it is offered
+
+	// Overdue are the live nodes that may offer the name, and have not sent their services in time.
+	Overdue []string
 }
 
 func (e *NoProvidersError) Error() string {
@@ -164,7 +169,9 @@ func (e *NoProvidersError) Error() string {
 	if e.Node != "" {
 		text = e.Node + " does not offer " + e.Name + " as " + e.Role
 	}
-	if len(e.Others) > 0 {
+	if len(e.Overdue) > 0 {
+		text = "no provider of " + e.Name + " as " + e.Role + " is known: the services of " + strings.Join(e.Overdue, ", ") + " are not fetched yet"
+	} else if len(e.Others) > 0 {
 		text += ", but as " + strings.Join(e.Others, " and ")
 	}
 	return text
@@ -175,7 +182,11 @@ func noProviders(dir Directory, name, role, node string) error {
 	e := &NoProvidersError{Name: name, Role: role, Node: node}
 	for other := range roles {
 		service, err := ServiceName(name, other)
-		if err != nil || other == role {
+		if err != nil {
+			continue
+		}
+		if other == role {
+			e.Overdue = slices.Sorted(maps.Keys(selectProviders(await.Overdue(dir, service), node, "")))
 			continue
 		}
 		offered := providersNow(dir, service)

@@ -34,13 +34,18 @@ type PeerInfo struct {
 
 // Peers returns the connections, and the dialed addresses that have none at present. Dialed
 // ones come first, sorted by node and URL. Accepted ones follow, the oldest first.
+//
+// A node that may offer a followed name, but has not sent its services in time, is listed among
+// the dialed ones, without a URL and with cluster.ErrNotFetched.
 func (s *Socket) Peers() []PeerInfo {
+	overdue := s.overdueNodes()
 	s.mu.Lock()
 	peers := make([]PeerInfo, 0, len(s.dialings)+len(s.snapshot()))
 	links := make([]*link, 0, cap(peers))
 	for d := range s.dialings {
 		peers, links = append(peers, PeerInfo{URL: d.url, Node: d.node, Since: d.since, Err: d.err}), append(links, d.link)
 	}
+	peers, links = append(peers, overdue...), append(links, make([]*link, len(overdue))...)
 	dialed := len(peers)
 	for _, l := range s.snapshot() {
 		if l.from == nil && l.ctx.Err() == nil {
@@ -59,6 +64,27 @@ func (s *Socket) Peers() []PeerInfo {
 	slices.SortFunc(peers[:dialed], order)
 	slices.SortFunc(peers[dialed:], order)
 	return peers
+}
+
+// overdueNodes returns the nodes that may offer a followed name and are not known as its providers.
+func (s *Socket) overdueNodes() (nodes []PeerInfo) {
+	s.mu.Lock()
+	followings := slices.Clone(s.followings)
+	s.mu.Unlock()
+	for _, f := range followings {
+		overdue := selectProviders(await.Overdue(f.dir, f.service), f.node, f.after)
+		s.mu.Lock()
+		for d := range s.dialings {
+			if d.of == f {
+				delete(overdue, d.node)
+			}
+		}
+		s.mu.Unlock()
+		for node, err := range overdue {
+			nodes = append(nodes, PeerInfo{Node: node, Err: err})
+		}
+	}
+	return nodes
 }
 
 func (p *PeerInfo) connected(l *link) {
@@ -122,8 +148,8 @@ func (s *Socket) await(ctx context.Context, ok func() bool) error {
 func (s *Socket) obstacle() string {
 	for _, p := range s.Peers() {
 		if p.Err != nil {
-			who := p.URL
-			if p.Node != "" {
+			who := cmp.Or(p.URL, p.Node)
+			if p.Node != "" && p.URL != "" {
 				who = p.Node + " at " + p.URL
 			}
 			return fmt.Sprintf(" (%s: %v)", who, p.Err)

@@ -82,6 +82,9 @@ func (v *Surveyor) survey(ctx context.Context, question []byte) (*Survey, error)
 
 // listRespondents fills in the respondents of a new survey.
 func (sv *Survey) listRespondents(s *Socket) {
+	for _, p := range s.overdueNodes() {
+		sv.missing = append(sv.missing, Missing{Node: p.Node, Err: notSent(p.Err)})
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for d := range s.dialings {

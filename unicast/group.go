@@ -3,6 +3,7 @@ package unicast
 import (
 	"context"
 	"errors"
+	"fmt"
 	"hash/fnv"
 	"math"
 	"math/rand/v2"
@@ -115,6 +116,9 @@ func ReportNode(to *string) CallOption {
 // Keys are spread over the names of the live members by rendezvous hashing. When one of N members comes or
 // goes, about one key in N moves. This is affinity, not a lock: senders may disagree until gossip has
 // spread a change, and during a partition.
+//
+// With cluster.Config.FetchOnDemand, a live node may not have said yet whether it is a member. If it would own
+// key, the call waits for its answer, and fails with cluster.ErrNotFetched when ctx ends first.
 func Owner(key string) CallOption {
 	return option(func(o *callOptions) { o.owner, o.owned = key, true })
 }
@@ -124,6 +128,9 @@ func Owner(key string) CallOption {
 // cluster.ErrNotFetched, since OwnerOf does not wait.
 func (m *Messenger) OwnerOf(group, key string) (string, error) {
 	members, err := m.groups.list(group, nil)
+	if err == nil {
+		err = ownerInDoubt(members, m.groups.overdue(group), key)
+	}
 	if err != nil {
 		return "", &Error{Op: "send", Node: group, Group: group, Err: err}
 	}
@@ -135,12 +142,30 @@ func ownerAmong(members []*member, key string) (owner *member) {
 	var highest uint64
 	k := hashText(key)
 	for _, w := range members {
-		if weight := mix(k ^ mix(hashText(w.name))); owner == nil || weight > highest {
+		if weight := weigh(k, w.name); owner == nil || weight > highest {
 			owner, highest = w, weight
 		}
 	}
 	return owner
 }
+
+// ownerInDoubt returns the error of an overdue node that would own key if it were a member, or nil.
+func ownerInDoubt(members []*member, overdue map[string]error, key string) error {
+	if len(overdue) == 0 || len(members) == 0 {
+		return nil
+	}
+	k := hashText(key)
+	highest := weigh(k, ownerAmong(members, key).name)
+	for name, err := range overdue {
+		if weigh(k, name) > highest {
+			return fmt.Errorf("the key's owner is not known: %w", err)
+		}
+	}
+	return nil
+}
+
+// weigh returns the weight of a node for the hash of a key.
+func weigh(key uint64, node string) uint64 { return mix(key ^ mix(hashText(node))) }
 
 // hashText is FNV-1a, and mix the finalizer of SplitMix64. All releases must agree on both.
 func hashText(s string) uint64 {
@@ -180,6 +205,9 @@ func (g *groups) list(group string, names []string) (members []*member, err erro
 	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
 	return members, incomplete
 }
+
+// overdue returns the live nodes that list omits because they have not said in time whether they are members.
+func (g *groups) overdue(group string) map[string]error { return await.Overdue(g.dir, group) }
 
 // awaitList is list after the Directory has fetched what it lacks. It prefers an incomplete list to none.
 func (g *groups) awaitList(ctx context.Context, group string) ([]*member, error) {

@@ -39,9 +39,10 @@ type jobQueue struct {
 	names   []string        // see Job.Members
 	namesOf uint64          // their Job.Revision
 	members []*member
-	empty   error     // why there are none
-	emptied time.Time // since when
-	partial bool      // the Directory is fetching services that may add members
+	empty   error            // why there are none
+	emptied time.Time        // since when
+	partial bool             // the Directory is fetching services that may add members
+	overdue map[string]error // see groups.overdue
 
 	jobs       uint64        // counts them
 	turns      uint64        // counts attempts
@@ -123,6 +124,10 @@ func (q *jobQueue) refresh(now time.Time) {
 	q.members, q.empty = q.g.list(q.group, q.names)
 	if q.partial = errors.Is(q.empty, await.ErrNotFetched); len(q.members) > 0 {
 		q.empty = nil
+	}
+	q.overdue = nil
+	if len(q.names) == 0 {
+		q.overdue = q.g.overdue(q.group)
 	}
 	changed := false
 	for i, w := range q.members {
@@ -249,6 +254,13 @@ func (q *jobQueue) next(c *call, j *job, spec *Job) *Error {
 		now, q.news = time.Now(), nil
 		q.refresh(now)
 	}
+	if j.owned && len(q.overdue) > 0 {
+		if err := q.awaitOwner(c, j.key); err != nil {
+			q.mu.Unlock()
+			return notDelivered("", err)
+		}
+		now = time.Now()
+	}
 	failure := q.constrain(j, now)
 	if first && q.empty != nil {
 		failure = notDelivered("", q.empty)
@@ -264,6 +276,32 @@ func (q *jobQueue) next(c *call, j *job, spec *Job) *Error {
 	failure = q.await(c, &waiter)
 	*j = waiter
 	return failure
+}
+
+// awaitOwner waits until no overdue node could own key. q.mu is held, and released while it waits.
+func (q *jobQueue) awaitOwner(c *call, key string) error {
+	ctx, stop := c.waiting()
+	defer stop()
+	for {
+		doubt := ownerInDoubt(q.members, q.overdue, key)
+		switch {
+		case doubt == nil:
+			return nil
+		case q.g.m.ctx.Err() != nil:
+			return ErrClosed
+		case ctx.Err() != nil:
+			return fmt.Errorf("%w: %w", doubt, await.Cause(ctx))
+		}
+		news := q.news
+		q.mu.Unlock()
+		select {
+		case <-news:
+		case <-ctx.Done():
+		case <-q.g.m.ctx.Done():
+		}
+		q.mu.Lock()
+		q.refresh(time.Now())
+	}
 }
 
 // assignFree assigns j to the best member that is believed free and has no older job waiting for it.

@@ -22,3 +22,11 @@ func Fetched[T any](ctx context.Context, directory any, target string, read func
 	}
 	return result, err
 }
+
+// Overdue returns cluster.Node.Overdue of a service or group, or nil for a directory without that method.
+func Overdue(directory any, service string) map[string]error {
+	if d, ok := directory.(interface{ Overdue(string) map[string]error }); ok {
+		return d.Overdue(service)
+	}
+	return nil
+}

@@ -132,7 +132,7 @@ func (s *scripted) Providers(ctx context.Context, service string) iter.Seq2[Prov
 			return
 		}
 		for _, set := range s.sets {
-			if !yield(Providers{set}, nil) {
+			if !yield(Providers{Providers: set}, nil) {
 				return
 			}
 		}

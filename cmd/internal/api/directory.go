@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 const (
@@ -40,9 +41,10 @@ type Directory struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu     sync.Mutex
-	offers map[string]*offering
-	away   bool // the agent, as far as was said
+	mu      sync.Mutex
+	offers  map[string]*offering
+	overdue map[string][]string // by service, as the agent last said
+	away    bool                // the agent, as far as was said
 }
 
 // offering is a service that is advertised.
@@ -61,6 +63,7 @@ func OpenDirectory(ctx context.Context, c *Client, say func(string)) (*Directory
 		return nil, err
 	}
 	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), say: say, rejoin: rejoinTime, offers: make(map[string]*offering)}
+	d.overdue = make(map[string][]string)
 	if info.Identity != nil {
 		if d.identity, err = identity.Load(info.Identity.Dir); err != nil {
 			return nil, NewFault(CodeRefused, "", "the identity of "+info.Name+" cannot be read: "+err.Error()+"; run this command as the agent's user", err)
@@ -238,6 +241,27 @@ func (d *Directory) Providers(ctx context.Context, service string) iter.Seq[map[
 	}
 }
 
+// Overdue returns the nodes that the latest set of Providers lacks because the agent could not fetch their services.
+func (d *Directory) Overdue(service string) map[string]error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	overdue := make(map[string]error)
+	for _, node := range d.overdue[service] {
+		overdue[node] = await.ErrNotFetched
+	}
+	return overdue
+}
+
+func (d *Directory) setOverdue(service string, nodes []string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if len(nodes) == 0 {
+		delete(d.overdue, service)
+	} else {
+		d.overdue[service] = nodes
+	}
+}
+
 // Lookup says where node offers service. The error is a *Fault; its method NodeFailed
 // reports whether the node died. An agent that does not answer within a second is
 // CodeUnreachable.
@@ -283,6 +307,7 @@ func (d *Directory) follow(ctx context.Context, service string, sets chan<- view
 				v.set[node] = e
 			}
 			first = false
+			d.setOverdue(service, p.Overdue)
 			select {
 			case sets <- v:
 			case <-ctx.Done():

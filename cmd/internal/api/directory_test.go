@@ -21,11 +21,12 @@ import (
 // registry is an Agent that keeps offers as a node does.
 type registry struct {
 	scripted
-	mu     sync.Mutex
-	offers map[string]Offer
-	others map[string]Provider // on other nodes
-	news   chan struct{}       // closed when something changes
-	ends   chan struct{}       // closed when the agent ends
+	mu      sync.Mutex
+	offers  map[string]Offer
+	others  map[string]Provider // on other nodes
+	overdue []string
+	news    chan struct{} // closed when something changes
+	ends    chan struct{} // closed when the agent ends
 }
 
 func newRegistry() *registry {
@@ -77,7 +78,7 @@ func (r *registry) Providers(ctx context.Context, service string) iter.Seq2[Prov
 	return func(yield func(Providers, error) bool) {
 		for {
 			r.mu.Lock()
-			set, news := maps.Clone(r.others), r.news
+			set, overdue, news := maps.Clone(r.others), r.overdue, r.news
 			if o, ok := r.offers[service]; ok {
 				set["self"] = Provider{URL: "tcp://127.0.0.9" + o.Endpoint, Instance: "ff"}
 			}
@@ -85,7 +86,7 @@ func (r *registry) Providers(ctx context.Context, service string) iter.Seq2[Prov
 			select {
 			case <-r.ends: // set may already lack the offers that end with the agent
 			default:
-				if !yield(Providers{set}, nil) {
+				if !yield(Providers{Providers: set, Overdue: overdue}, nil) {
 					return
 				}
 			}
@@ -153,6 +154,23 @@ func openDirectory(t *testing.T, path string) (*Directory, *notes) {
 	}
 	t.Cleanup(func() { _ = d.Close() })
 	return d, n
+}
+
+func TestDirectoryKnowsOverdueNodes(t *testing.T) {
+	t.Parallel()
+	r := newRegistry()
+	r.overdue = []string{"node2"}
+	path := filepath.Join(shortDir(t), "a.sock")
+	defer r.start(t, path)()
+	d, _ := openDirectory(t, path)
+	for range d.Providers(t.Context(), "load/respondent") {
+		if got := d.Overdue("load/respondent"); len(got) != 1 || got["node2"] == nil {
+			t.Errorf("with the first set: %v", got)
+		}
+		r.change(func() { r.overdue = nil })
+		testwait.For(t, "node2 is no longer overdue", func() bool { return len(d.Overdue("load/respondent")) == 0 })
+		break
+	}
 }
 
 func TestDirectoryOffers(t *testing.T) {

@@ -181,6 +181,7 @@ type Answer struct {
 // Providers are the live nodes that offer a service, by name.
 type Providers struct {
 	Providers map[string]Provider `json:"providers"`
+	Overdue   []string            `json:"overdue,omitempty"` // nodes that may offer it, and have not sent their services in time
 }
 
 // Provider is where a node offers a service.

@@ -114,6 +114,8 @@ func (s *spSession) await(ctx context.Context) error {
 
 func peerName(p sp.PeerInfo) string {
 	switch {
+	case p.Node != "" && p.URL == "":
+		return p.Node
 	case p.Node != "":
 		return p.Node + " at " + p.URL
 	case p.URL != "":

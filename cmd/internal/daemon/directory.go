@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"maps"
+	"slices"
 	"strconv"
 	"sync"
 
@@ -103,6 +105,7 @@ func (a *Agent) Providers(ctx context.Context, service string) iter.Seq2[api.Pro
 			for node, e := range set {
 				out.Providers[node] = provider(e)
 			}
+			out.Overdue = slices.Sorted(maps.Keys(a.Cluster.Overdue(service)))
 			if !yield(out, nil) {
 				return
 			}

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -19,9 +20,10 @@ import (
 const groupQueries = 64
 
 // Groups lists the members of one group, or of all that nodes have entered if group is empty.
-// A member that does not report its figures has an Error.
+// A member that does not report its figures has an Error. So has a node that may be a member
+// and whose services are overdue; in the list of all groups its Group is "?".
 func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
-	n.fetchServices(ctx, group)
+	unknown := n.fetchMembership(ctx, group)
 	groups := n.Cluster.Groups()
 	if group != "" {
 		names, err := n.Cluster.GroupMembers(group)
@@ -63,7 +65,23 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 		})
 	}
 	asking.Wait()
+	for _, node := range unknown {
+		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: node, Error: "it has not sent its services yet, so its groups are unknown"})
+	}
 	return all, nil
+}
+
+// fetchMembership fetches the services of the nodes that may be in group, within half of the time that ctx has left.
+// It returns the nodes whose membership is still unknown.
+func (n *Node) fetchMembership(ctx context.Context, group string) (unknown []string) {
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	err := n.Cluster.FetchServices(ctx, group, "")
+	unknown = slices.Sorted(maps.Keys(n.Cluster.Overdue(group)))
+	if late, ok := errors.AsType[*cluster.LookupError](err); ok && ctx.Err() != nil && len(unknown) == 0 { // no fetch is due yet
+		return []string{late.Node}
+	}
+	return unknown
 }
 
 // checkGroupOptions rejects options of to that do not fit its kind of receiver.
