@@ -10,6 +10,25 @@ groups:
           summary: "{{ $labels.instance }} cannot be scraped"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodedown
 
+      # A pod that is gone or Pending is no target, so it has no "up" that could be 0.
+      - alert: ParleyNodesMissing
+        expr: |
+          max_over_time(count by (job) (up{job=~"parley.*"})[6h:1m])
+          unless count by (job) (up{job=~"parley.*"}) >= max_over_time(count by (job) (up{job=~"parley.*"})[6h:1m])
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} had {{ $value }} targets and has fewer now"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodesmissing
+
+      - alert: ParleyNoTargets
+        expr: absent(up{job=~"parley.*"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus knows no Parley node
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynotargets
+
       - alert: ParleyMemberFailed
         expr: max by (job) (parley_members{status="failed"}) > 0
         for: 2m

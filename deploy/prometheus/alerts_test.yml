@@ -16,6 +16,29 @@ tests:
               runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodedown
 
   - interval: 1m
+    input_series: # parley loses one pod for good, and parley2 restarts one; later all are gone
+      - {series: 'up{job="parley",instance="bad"}', values: 1x5 stale}
+      - {series: 'up{job="parley",instance="good"}', values: 1x30 stale}
+      - {series: 'up{job="parley2",instance="good"}', values: 1x5 stale _x3 1x20 stale}
+    alert_rule_test:
+      - alertname: ParleyNodesMissing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley}
+            exp_annotations:
+              summary: parley had 2 targets and has fewer now
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodesmissing
+      - alertname: ParleyNoTargets
+        eval_time: 20m
+      - alertname: ParleyNoTargets
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Prometheus knows no Parley node
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynotargets
+
+  - interval: 1m
     input_series:
       - {series: 'parley_members{job="parley",instance="bad",status="failed"}', values: 1x30}
       - {series: 'parley_members{job="parley2",instance="good",status="failed"}', values: 0x30}
