@@ -78,7 +78,7 @@ func Listen(cluster string, instance uint64, addr netip.AddrPort) (*Responder, e
 		return nil, err
 	}
 	l := all[0]
-	conn, err := net.ListenMulticastUDP("udp", &l.iface, net.UDPAddrFromAddrPort(l.group()))
+	conn, err := l.listenToGroup()
 	if err != nil {
 		return nil, err
 	}

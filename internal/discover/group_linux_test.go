@@ -1,0 +1,19 @@
+package discover
+
+import (
+	"net"
+	"net/netip"
+	"testing"
+)
+
+// A socket on the wildcard address would take the unicast packets of the machine's own responder.
+func TestResponderIsBoundToTheGroup(t *testing.T) {
+	r, err := Listen("shop", 1, netip.MustParseAddrPort("127.0.0.1:7946"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.conn.Close()
+	if bound := r.conn.LocalAddr().(*net.UDPAddr); !bound.IP.IsMulticast() {
+		t.Errorf("it is bound to %v", bound)
+	}
+}
