@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -46,7 +47,15 @@ func TestMonitor(t *testing.T) {
 	two := h.agent("node2", "--join", one.addr)
 	h.must("send", "-a", "node2", "node1", "hello")
 	two.monitored("GET /metrics", 200, `parley_send_seconds_count{kind="send"} 1`)
-	two.monitored("GET /metrics", 200, "\n# EOF\n", "Accept", "application/openmetrics-text;version=1.0.0")
+	page := two.monitored("GET /metrics", 200, "\n# EOF\n", "Accept", "application/openmetrics-text;version=1.0.0")
+	for _, family := range regexp.MustCompile(`# TYPE \w+ `).FindAllString(page, -1) {
+		if strings.Count(page, family) > 1 {
+			t.Errorf("OpenMetrics forbids a second %q", family)
+		}
+	}
+	if !strings.Contains(page, "\ngo_memstats_alloc_bytes_total ") {
+		t.Error("the allocated bytes are missing")
+	}
 	two.monitored("GET /metrics/peers", 200, `parley_peer_connections{peer="node1"}`)
 	two.kill()
 

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 	"runtime"
+	runtimemetrics "runtime/metrics"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -56,7 +57,7 @@ func (a *Agent) collectors() []prometheus.Collector {
 	version, _, _ := strings.Cut(a.cfg.Version, " ")
 	all := []prometheus.Collector{
 		metrics.Collector(a.parts),
-		collectors.NewGoCollector(),
+		goCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "parley_build_info", Help: "The program's version; always 1.",
@@ -73,6 +74,33 @@ func (a *Agent) collectors() []prometheus.Collector {
 		all = append(all, prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) { table.Collect(ch, a.gateway.Stats()) }))
 	}
 	return all
+}
+
+// goCollector is client_golang's collector of the Go runtime, but valid OpenMetrics.
+//
+// There a counter's family lacks "_total", so go_memstats_alloc_bytes_total would clash with the
+// gauge go_memstats_alloc_bytes. Without a type the series keeps its name and has its own family.
+func goCollector() prometheus.Collector {
+	const name = "go_memstats_alloc_bytes_total"
+	allocated := prometheus.NewUntypedFunc(prometheus.UntypedOpts{Name: name, Help: "Bytes allocated on the heap so far, freed or not."}, func() float64 {
+		sample := []runtimemetrics.Sample{{Name: "/gc/heap/allocs:bytes"}}
+		runtimemetrics.Read(sample)
+		return float64(sample[0].Value.Uint64())
+	})
+	original := collectors.NewGoCollector()
+	return prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
+		all := make(chan prometheus.Metric)
+		go func() { // the loop below waits for its end
+			defer close(all)
+			original.Collect(all)
+		}()
+		for m := range all {
+			if !strings.Contains(m.Desc().String(), `"`+name+`"`) {
+				ch <- m
+			}
+		}
+		ch <- allocated
+	})
 }
 
 // limits returns the bounds that only an agent has.
