@@ -7,6 +7,7 @@ package pattern
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"iter"
 	"slices"
 	"strings"
@@ -71,6 +72,24 @@ func Translate(p string) string {
 		}
 	}
 	return string(out)
+}
+
+// Widening says what Translate(p) matches beyond p, as the end of a sentence. It returns "" if
+// the two mean the same.
+func Widening(p string) string {
+	ours := Translate(p)
+	head, final := strings.CutSuffix(ours, "*")
+	if !final || len(ours) == len(p) && p[len(p)-1] != '+' {
+		return ""
+	}
+	text := fmt.Sprintf(", but that matches more: every topic that begins with %q", head)
+	if head == "" {
+		text = ", but that matches every topic"
+	}
+	if dotted := strings.ReplaceAll(p, "/", "."); dotted != p && Widening(dotted) == "" {
+		text += fmt.Sprintf("; a star for one level needs topics with dots, as in %q", Translate(dotted))
+	}
+	return text
 }
 
 // Index finds values by the topics that their patterns match. The zero value is empty.

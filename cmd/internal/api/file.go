@@ -10,6 +10,7 @@ import (
 	"io"
 	"io/fs"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"time"
 	"unicode"
@@ -46,16 +47,42 @@ type FileDone struct {
 	SHA256 string `json:"sha256"` // in hexadecimal
 }
 
-// Check rejects a negative size, and a name that is hidden or could leave the directory.
+// maxFileName leaves room for the additions to the name of a partial file.
+const maxFileName = 180
+
+// Check rejects a negative size, and a name that is hidden, could leave the directory, or is
+// invalid on this system. The error names the rule.
 func (f *File) Check() error {
-	switch {
-	case f.Size < 0:
+	if f.Size < 0 {
 		return errors.New("the file size is negative")
-	case len(f.Name) == 0 || len(f.Name) > 180, f.Name != filepath.Base(f.Name), !filepath.IsLocal(f.Name),
-		strings.HasPrefix(f.Name, "."), strings.ContainsAny(f.Name, `/\:`), strings.ContainsFunc(f.Name, unicode.IsControl):
-		return fmt.Errorf("%.200q cannot be the name of a file there: up to 180 bytes without a path, without control characters, and not hidden", f.Name)
+	}
+	if why := nameFault(f.Name, runtime.GOOS == "windows"); why != "" {
+		return fmt.Errorf("%.200q cannot be the name of a file there: %s", f.Name, why)
 	}
 	return nil
+}
+
+// nameFault returns the rule that the name of a file breaks, or "".
+func nameFault(name string, windows bool) string {
+	switch {
+	case name == "":
+		return "it is empty"
+	case len(name) > maxFileName:
+		return fmt.Sprintf("it has %d bytes, and the limit is %d", len(name), maxFileName)
+	case strings.Contains(name, "/"):
+		return "it is a path"
+	case strings.HasPrefix(name, "."):
+		return "it begins with a dot, so it would be hidden"
+	case strings.ContainsFunc(name, unicode.IsControl):
+		return "it has a control character"
+	case windows && strings.ContainsAny(name, `\:*?"<>|`):
+		return `Windows needs a name without \ : * ? " < > |`
+	case windows && strings.TrimRight(name, ". ") != name:
+		return "Windows would drop the dot or blank at its end"
+	case !filepath.IsLocal(name):
+		return "the system reserves it"
+	}
+	return ""
 }
 
 // Until returns a reader of r that fails once ctx ends.

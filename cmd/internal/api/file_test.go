@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -15,8 +16,8 @@ import (
 func TestFileCheck(t *testing.T) {
 	for name, ok := range map[string]bool{
 		"a": true, "report 2.tar.gz": true, "ünïcode": true, strings.Repeat("x", 180): true,
-		"": false, ".": false, "..": false, ".hidden": false, "a/b": false, "/a": false, "../a": false, `a\b`: false,
-		"c:x": false, "a\nb": false, "a\x1b": false, "a\x00": false, strings.Repeat("x", 181): false,
+		"": false, ".": false, "..": false, ".hidden": false, "a/b": false, "/a": false, "../a": false,
+		"a\nb": false, "a\x1b": false, "a\x00": false, strings.Repeat("x", 181): false,
 	} {
 		f := File{Name: name, Size: 1}
 		if err := f.Check(); (err == nil) != ok {
@@ -25,6 +26,17 @@ func TestFileCheck(t *testing.T) {
 	}
 	if f := (File{Name: "a", Size: -1}); f.Check() == nil {
 		t.Error("a file of less than nothing")
+	}
+}
+
+func TestNamesThatOnlyWindowsRejects(t *testing.T) {
+	for name, rule := range map[string]string{"c:x": ":", `a\..\..\b`: `\`, "what?": "?", "etc.": "dot or blank"} {
+		if why := nameFault(name, true); !strings.Contains(why, rule) {
+			t.Errorf("%q on Windows: %q, want a word on %s", name, why, rule)
+		}
+		if why := nameFault(name, false); why != "" && runtime.GOOS != "windows" {
+			t.Errorf("%q: %s", name, why)
+		}
 	}
 }
 

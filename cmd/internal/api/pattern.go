@@ -23,7 +23,7 @@ func CheckPattern(p string) error {
 	case err != nil:
 		cure = err.Error()
 	case ours != p:
-		cure = fmt.Sprintf("the only wildcard is a star, as in %q", ours)
+		cure = fmt.Sprintf("the only wildcard is a star, as in %q%s", ours, pattern.Widening(p))
 	default:
 		return nil
 	}

@@ -12,18 +12,28 @@ func TestForeignWildcards(t *testing.T) {
 		}
 	}
 	for cure, patterns := range map[string][]string{
-		`as in "orders.*"`: {"orders.>", "orders.#"},
-		`as in "orders/*"`: {"orders/#", "orders/+", "orders/+/eu"},
-		`as in "*"`:        {"#", ">", "+/new"},
-		"one whole token":  {"orders.**", "or*ders", "**"},
-		"reserved":         {"$SYS.>", "$outbox"},
-		"blanks":           {"orders.new ", " orders"},
-		"control":          {"orders\r"},
+		`as in "orders.*"`:    {"orders.>", "orders.#"},
+		`as in "orders/*"`:    {"orders/#", "orders/+", "orders/+/eu"},
+		`as in "*"`:           {"#", ">", "+/new"},
+		`begins with "home/"`: {"home/+", "home/+/temp", "home/#/temp"},
+		`"home.*.temp"`:       {"home/+/temp"},
+		"one whole token":     {"orders.**", "or*ders", "**"},
+		"reserved":            {"$SYS.>", "$outbox"},
+		"blanks":              {"orders.new ", " orders"},
+		"control":             {"orders\r"},
 	} {
 		for _, pattern := range patterns {
 			if err := CheckPattern(pattern); err == nil || !strings.Contains(err.Error(), cure) {
 				t.Errorf("%q: %v, want %s", pattern, err, cure)
 			}
+		}
+	}
+}
+
+func TestExactAdviceHasNoWarning(t *testing.T) {
+	for _, pattern := range []string{"orders.>", "orders/#", "orders.+.new", "orders.+.>"} {
+		if err := CheckPattern(pattern); err == nil || strings.Contains(err.Error(), "but") {
+			t.Errorf("%q: %v", pattern, err)
 		}
 	}
 }

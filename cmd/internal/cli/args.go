@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"maps"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -54,12 +55,20 @@ func arrange(app *cli.App, args []string) ([]string, error) {
 	out = append(out, path...)
 	for _, f := range flags {
 		spelt, err := f.spell()
+		if advice := foreignFlagAdvice(verbOf(verb), f.typed); err != nil && advice != "" && isDirectory(f.value) {
+			return nil, usage("%s is a directory; %s", quote(f.value), advice) // as after "cp -r"
+		}
 		if err != nil {
 			return nil, err
 		}
 		out = append(out, spelt...)
 	}
 	return slices.Concat(out, []string{"--"}, words), nil
+}
+
+func isDirectory(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.IsDir()
 }
 
 // findVerb returns the verb or subverb that args name. It returns nil, nil if they

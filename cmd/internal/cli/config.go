@@ -152,7 +152,12 @@ func explainSyntax(err error) error {
 func unknownKey(key string, known map[string]cli.Flag) error {
 	keys := slices.Sorted(maps.Keys(known))
 	hint := nearest.Hint(key, keys, `keys are the names of flags, see "parley help"`)
-	if _, name, _ := strings.Cut(key, "."); known[name] != nil {
+	table, name, _ := strings.Cut(key, ".")
+	if key == "handler.timeout" { // before the first table it would pass, and limit no handler
+		hint = `; the sender's --timeout limits a handler, and exec = "timeout 30 COMMAND" limits its command`
+	} else if table == "handler" && slices.Contains([]string{"context", "agent", "json"}, name) {
+		hint = sprintf("; %s is for the verbs that call an agent, and has no effect on a handler", name)
+	} else if known[name] != nil {
 		hint = sprintf("; write %s before the first table", name)
 	} else if i := slices.IndexFunc(keys, func(k string) bool { return strings.HasSuffix(k, "."+key) && k != "handler."+key }); i >= 0 {
 		hint = sprintf("; it belongs in the table of a verb, such as [%s]", strings.TrimSuffix(keys[i], "."+key))

@@ -55,8 +55,19 @@ func text(name, letter, usage, value string) cli.Flag {
 	return &cli.StringFlag{Name: name, Aliases: alias(letter), Usage: usage, Value: value}
 }
 
+// list is a repeatable flag for names or addresses. White space around a value is dropped.
 func list(name, letter, usage string) cli.Flag {
 	return &cli.StringSliceFlag{Name: name, Aliases: alias(letter), Usage: usage}
+}
+
+// verbatimList is a repeatable flag whose values keep their white space.
+func verbatimList(name, letter, usage string) cli.Flag {
+	return &cli.StringSliceFlag{Name: name, Aliases: alias(letter), Usage: usage, KeepSpace: true}
+}
+
+func isVerbatim(f cli.Flag) bool {
+	l, ok := f.(*cli.StringSliceFlag)
+	return ok && l.KeepSpace
 }
 
 func boolean(name, letter, usage string) cli.Flag {

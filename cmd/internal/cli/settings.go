@@ -84,6 +84,8 @@ func (c *call) readVariables(verb string) (all assignments, ignored []string) {
 		case value == "" || !configurable(verb, name):
 		case isServiceLink(variable, value):
 			ignored = append(ignored, variable)
+		case isVerbatim(f):
+			all[name] = assignment{splitVerbatim(value), fromEnv, variable}
 		case isList(f):
 			all[name] = assignment{splitList(value), fromEnv, variable}
 		default:

@@ -47,7 +47,7 @@ func (v *spVerb) flags() []cli.Flag {
 			integer("parallel", "p", "with --exec: run up to `N` commands at a time", 4))
 	}
 	if v.prefixes {
-		flags = append(flags, list("subscribe", "", "receive only messages that begin with `PREFIX`; repeatable (default: everything)"))
+		flags = append(flags, verbatimList("subscribe", "", "receive only messages that begin with `PREFIX`; repeatable (default: everything)"))
 	}
 	flags = append(flags, spCountFlag(v.count))
 	if v.receives {

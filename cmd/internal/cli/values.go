@@ -142,6 +142,15 @@ func isServiceLink(variable, value string) bool {
 	return ok && strings.HasSuffix(variable, "_PORT") && (scheme == "tcp" || scheme == "udp" || scheme == "sctp")
 }
 
+// splitVerbatim splits a list at its commas. It drops only the blanks after a comma, and a line end.
+func splitVerbatim(s string) []string {
+	values := strings.Split(strings.TrimRight(s, "\r\n"), ",")
+	for i := 1; i < len(values); i++ {
+		values[i] = strings.TrimLeft(values[i], " \t")
+	}
+	return slices.DeleteFunc(values, func(v string) bool { return v == "" })
+}
+
 // splitList splits a list at its commas. A seed's command takes the rest of it.
 func splitList(s string) []string {
 	var out []string
