@@ -295,13 +295,13 @@ func TestHandlerFailuresAreLogged(t *testing.T) {
 func FuzzParseState(f *testing.F) {
 	now := time.Now()
 	var r recent
-	f.Add([]byte{})
+	fuzzing.Add(f, []byte{})
 	r.add(now.Add(-time.Second), gossipFrom(f, "x", 7, 1, "one"))
-	f.Add(r.encode(now))
+	fuzzing.Add(f, r.encode(now))
 	r.add(now, gossipFrom(f, "node-2", 8, 2, ""))
-	f.Add(r.encode(now))
-	f.Add([]byte{1, 255, 255})
-	f.Add(append([]byte{1, 1, 0}, make([]byte, maxRecent*recordHeader)...)) // the most records in the fewest bytes
+	fuzzing.Add(f, r.encode(now))
+	fuzzing.Add(f, []byte{1, 255, 255})
+	fuzzing.Add(f, append([]byte{1, 1, 0}, make([]byte, maxRecent*recordHeader)...)) // the most records in the fewest bytes
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = parseState(b, false) })
 		records, err := parseState(b, false)
@@ -329,12 +329,12 @@ func FuzzParseState(f *testing.F) {
 // Nothing that arrives, by any of the three ways, may break a node, and what is
 // delivered is within the limits.
 func FuzzReceive(f *testing.F) {
-	f.Add([]byte{}, "x")
-	f.Add(gossipFrom(f, "x", 7, 1, "one"), "x")
-	f.Add(broadcastFrom(f, "x", 7, 1, "one"), "x")
+	fuzzing.Add(f, []byte{}, "x")
+	fuzzing.Add(f, gossipFrom(f, "x", 7, 1, "one"), "x")
+	fuzzing.Add(f, broadcastFrom(f, "x", 7, 1, "one"), "x")
 	var r recent
 	r.add(time.Now(), gossipFrom(f, "x", 7, 1, "one"))
-	f.Add(r.encode(time.Now()), "y")
+	fuzzing.Add(f, r.encode(time.Now()), "y")
 	f.Fuzz(func(t *testing.T, b []byte, from string) {
 		n := newNetwork(t)
 		node := n.member("a")

@@ -131,20 +131,20 @@ func FuzzNotifyAlive(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.Add(roster.Key("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
+	fuzzing.Add(f, roster.Key("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
 	md.Revision = 9
 	if meta, err = md.Append(nil); err != nil {
 		f.Fatal(err)
 	}
-	f.Add(roster.Key("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
+	fuzzing.Add(f, roster.Key("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
 	md.Observer, md.Leaving = true, true
 	if meta, err = md.Append(nil); err != nil {
 		f.Fatal(err)
 	}
-	f.Add(roster.Key("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
+	fuzzing.Add(f, roster.Key("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
 	own := aliveOf(f, &codec.Metadata{Name: "node1", Instance: 7, Epoch: 1, Leaving: true})
-	f.Add(own.Name, own.Meta, []byte(own.Addr), own.Port, byte(2))
-	f.Add("", []byte{}, []byte{}, uint16(0), byte(0))
+	fuzzing.Add(f, own.Name, own.Meta, []byte(own.Addr), own.Port, byte(2))
+	fuzzing.Add(f, "", []byte{}, []byte{}, uint16(0), byte(0))
 	n := isolated(f)
 	d := callbacks(n)
 	f.Fuzz(func(t *testing.T, name string, meta, addr []byte, port uint16, version byte) {

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func TestKeyringNamesTheLine(t *testing.T) {
@@ -14,10 +16,10 @@ func TestKeyringNamesTheLine(t *testing.T) {
 
 // FuzzKeyring: a file with keys is read as it was written, or not at all.
 func FuzzKeyring(f *testing.F) {
-	f.Add("MDEyMzQ1Njc4OWFiY2RlZg==\n# the old one\n\nMDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=")
-	f.Add("MDEyMzQ1Njc4OWFiY2RlZg\r\n")
-	f.Add("AAAA\nAAAA")
-	f.Add("# in use since 2026-12-19T19:05:14.123Z\nMDEyMzQ1Njc4OWFiY2RlZg==")
+	fuzzing.Add(f, "MDEyMzQ1Njc4OWFiY2RlZg==\n# the old one\n\nMDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=")
+	fuzzing.Add(f, "MDEyMzQ1Njc4OWFiY2RlZg\r\n")
+	fuzzing.Add(f, "AAAA\nAAAA")
+	fuzzing.Add(f, "# in use since 2026-12-19T19:05:14.123Z\nMDEyMzQ1Njc4OWFiY2RlZg==")
 	f.Fuzz(func(t *testing.T, text string) {
 		k, err := parseKeyring(text)
 		if err != nil {

@@ -38,9 +38,9 @@ func FuzzSignedFrames(f *testing.F) {
 	for kind, payload := range map[byte][]byte{
 		wire.FrameRecord: record, wire.FrameCheck: request, wire.FrameCheckReply: append(append(alive, seal...), record...), wire.FrameAnswer: append([]byte{0, 1}, record...),
 	} {
-		f.Add(wire.Frame(kind, payload))
+		fuzzing.Add(f, wire.Frame(kind, payload))
 	}
-	f.Add(wire.Frame(wire.FrameRecord, recordOf(newPKI(f).start(f, "c", quiet)))) // of another authority
+	fuzzing.Add(f, wire.Frame(wire.FrameRecord, recordOf(newPKI(f).start(f, "c", quiet)))) // of another authority
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { n.handleFrame(b) })
 		if m := n.Members(); len(m) != 2 || m[1].Instance != other.Instance() || m[1].Status == Left {

@@ -81,10 +81,10 @@ func TestSeal(t *testing.T) {
 // FuzzPacket sends packets without the key, and with it.
 func FuzzPacket(f *testing.F) {
 	keys := ring(f, testKey, testKey+testKey)
-	f.Add([]byte{wire.KindEncrypted}, false)
-	f.Add(keys.all().Encrypt([]byte{wire.KindCompound, 1, 0, 9, 1}), false)
-	f.Add([]byte{wire.KindLabel, 3, 'a', wire.KindCompound, 255, 0}, true)
-	f.Add([]byte{wire.KindChecksum, 1, 2, 3, 4}, true)
+	fuzzing.Add(f, []byte{wire.KindEncrypted}, false)
+	fuzzing.Add(f, keys.all().Encrypt([]byte{wire.KindCompound, 1, 0, 9, 1}), false)
+	fuzzing.Add(f, []byte{wire.KindLabel, 3, 'a', wire.KindCompound, 255, 0}, true)
+	fuzzing.Add(f, []byte{wire.KindChecksum, 1, 2, 3, 4}, true)
 	f.Fuzz(func(t *testing.T, b []byte, member bool) {
 		if len(b) == 0 || len(b) > 64<<10-mlnet.EncryptionOverhead {
 			return

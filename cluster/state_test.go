@@ -12,10 +12,10 @@ import (
 
 // FuzzReceive: whatever arrives is counted or delivered, and no more.
 func FuzzReceive(f *testing.F) {
-	f.Add(wire.Frame(wire.FrameGossip, []byte("x")))
-	f.Add(wire.Goodbye("node2", 7))
-	f.Add([]byte{})
-	f.Add(wire.Frame(wire.FrameFull, []byte{wire.FullName}))
+	fuzzing.Add(f, wire.Frame(wire.FrameGossip, []byte("x")))
+	fuzzing.Add(f, wire.Goodbye("node2", 7))
+	fuzzing.Add(f, []byte{})
+	fuzzing.Add(f, wire.Frame(wire.FrameFull, []byte{wire.FullName}))
 	q := codec.ServiceQuery{Token: 1, Owner: 1, From: "node2", FromInstance: 7}
 	a := codec.ServiceAnswer{Token: 1, Owner: 7, Revision: 1, Total: 1, Services: []codec.Service{{Name: "a", Endpoint: ":1"}}}
 	for kind, parts := range map[byte]func([]byte) ([]byte, error){wire.FrameQuery: q.Append, wire.FrameAnswer: a.Append} {
@@ -23,7 +23,7 @@ func FuzzReceive(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		f.Add(b)
+		fuzzing.Add(f, b)
 	}
 	n, c := isolated(f), &consumer{detach: func() {}}
 	n.consumer.Store(c)

@@ -29,11 +29,11 @@ func wantTyped(t *testing.T, err error) {
 
 func FuzzParseEnvelope(f *testing.F) {
 	for _, b := range goldenFiles(f, "envelope-") {
-		f.Add(b)
-		f.Add(b[:len(b)-1])
+		fuzzing.Add(f, b)
+		fuzzing.Add(f, b[:len(b)-1])
 	}
-	f.Add([]byte("hello"))
-	f.Add([]byte{envelopeMagic, Version + 1})
+	fuzzing.Add(f, []byte("hello"))
+	fuzzing.Add(f, []byte{envelopeMagic, Version + 1})
 	parser := NewParser()
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseEnvelope(b, fuzzBodyLimit) })
@@ -70,11 +70,11 @@ func FuzzParseEnvelope(f *testing.F) {
 
 func FuzzParseReply(f *testing.F) {
 	for _, b := range goldenFiles(f, "reply-") {
-		f.Add(b)
-		f.Add(b[:len(b)-1])
+		fuzzing.Add(f, b)
+		fuzzing.Add(f, b[:len(b)-1])
 	}
-	f.Add([]byte("Right"))
-	f.Add([]byte{replyMagic, Version + 1})
+	fuzzing.Add(f, []byte("Right"))
+	fuzzing.Add(f, []byte{replyMagic, Version + 1})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseReply(b, fuzzBodyLimit) })
 		r, err := ParseReply(b, fuzzBodyLimit)
@@ -101,9 +101,9 @@ func FuzzParseReply(f *testing.F) {
 
 // FuzzReplyText: whatever a handler's error says, the reply can be read.
 func FuzzReplyText(f *testing.F) {
-	f.Add("no such invoice: № 7\n")
-	f.Add("\x1b[2J\xff" + strings.Repeat("😀", MaxText/4))
-	f.Add(strings.Repeat("\xff", MaxText+1))
+	fuzzing.Add(f, "no such invoice: № 7\n")
+	fuzzing.Add(f, "\x1b[2J\xff"+strings.Repeat("😀", MaxText/4))
+	fuzzing.Add(f, strings.Repeat("\xff", MaxText+1))
 	f.Fuzz(func(t *testing.T, text string) {
 		r := Reply{Status: StatusHandlerError, Text: text}
 		b, err := r.Append(nil)
@@ -122,10 +122,10 @@ func FuzzReplyText(f *testing.F) {
 
 func FuzzParseMetadata(f *testing.F) {
 	for _, b := range goldenFiles(f, "metadata-") {
-		f.Add(b)
-		f.Add(b[:len(b)-1])
+		fuzzing.Add(f, b)
+		fuzzing.Add(f, b[:len(b)-1])
 	}
-	f.Add([]byte("\xdd\x00\x00\x00\x07\xcc\x01\xd0\x00\xda\x00\x01n\x01\x00\xde\x00\x00\xdf\xff\xff\xff\xff"))
+	fuzzing.Add(f, []byte("\xdd\x00\x00\x00\x07\xcc\x01\xd0\x00\xda\x00\x01n\x01\x00\xde\x00\x00\xdf\xff\xff\xff\xff"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseMetadata(b) })
 		m, err := ParseMetadata(b)
@@ -155,16 +155,16 @@ func FuzzUnmarshalMsgpack(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.Add(b)
+	fuzzing.Add(f, b)
 	for _, b := range goldenFiles(f, "metadata-") {
-		f.Add(b)
+		fuzzing.Add(f, b)
 	}
 	for _, s := range []string{"\xc0", "\xdd\xff\xff\xff\xff\x01", "\x81\x92\x01\x02\xca\x7f\xc0\x00\x00", "\xd6\xff\x00\x00\x00\x01",
 		"\xc7\x0c\xff\x00\x00\x00\x01\xff\xff\xff\xff\xff\xff\xff\xff", "\x91\x91\x91\x91\xc4\x01\xff", "\x82\xa1a\xd3\x80\x00\x00\x00\x00\x00\x00\x00\xa1b\xdf\x00\x00\x00\x01\xa0\xc3",
 		"\x83\xa00\xcc0\xa10\xcc0\xa10", // an empty key, which the library trips over
 		"\xcf\xdd0000000",               // a number, in which it finds a length
 	} {
-		f.Add([]byte(s))
+		fuzzing.Add(f, []byte(s))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		// A byte may be an element of 120 bytes in memory, and go-msgpack copies a slice whenever it grows: that

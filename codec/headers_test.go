@@ -6,6 +6,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 const traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
@@ -50,7 +52,7 @@ func TestHeaderLimits(t *testing.T) {
 // The parser accepts only what NewHeaders would have written.
 func FuzzHeaders(f *testing.F) {
 	for _, seed := range []string{"\x00\x00", "\x00\x05\x01\x00\x01abrest", "\x00\x08\x01\x00\x00b\x01\x00\x00a", "\x00\x04\x01\x00\x00A", "\x00\x03\x09\x00\x00"} {
-		f.Add([]byte(seed))
+		fuzzing.Add(f, []byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		h, rest, err := CutHeaders(b)
@@ -81,8 +83,8 @@ func TestGoldenShortFrames(t *testing.T) {
 }
 
 func FuzzShortFrames(f *testing.F) {
-	f.Add([]byte("S\x01body"))
-	f.Add(Definition{1, 2, []byte("P")}.Append(nil))
+	fuzzing.Add(f, []byte("S\x01body"))
+	fuzzing.Add(f, Definition{1, 2, []byte("P")}.Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		again := b
 		if d, ok := ParseDefinition(b); ok {

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func TestJobOnTheWire(t *testing.T) {
@@ -58,8 +60,8 @@ func TestValidTarget(t *testing.T) {
 // FuzzJob checks that the messages of groups have one encoding each.
 func FuzzJob(f *testing.F) {
 	job, _ := (&Envelope{Kind: KindSend, From: "a", To: "b", Extras: Extras{Job: Job{Group: "@g", Topic: "t"}}}).Append(nil)
-	f.Add(job)
-	f.Add((&Line{Kind: KindRequest, Slots: 3, Reserved: "$x"}).Append(nil))
+	fuzzing.Add(f, job)
+	fuzzing.Add(f, (&Line{Kind: KindRequest, Slots: 3, Reserved: "$x"}).Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if l, err := ParseLine(b); err == nil && !bytes.Equal(l.Append(nil), b) {
 			t.Errorf("%q became %+v", b, l)

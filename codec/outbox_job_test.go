@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func sampleOutboxJob() OutboxJob {
@@ -38,7 +40,7 @@ func TestOutboxJobBytes(t *testing.T) {
 func FuzzParseOutboxJob(f *testing.F) {
 	b, _ := new(sampleOutboxJob()).Append(nil)
 	for n := range len(b) + 1 {
-		f.Add(b[:n])
+		fuzzing.Add(f, b[:n])
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if j, err := ParseOutboxJob(b); err != nil {
@@ -51,7 +53,7 @@ func FuzzParseOutboxJob(f *testing.F) {
 
 func FuzzParseOutboxResult(f *testing.F) {
 	for _, seed := range []string{"", "\x01", "\x01\x02\x00\x00\x01\x00text", "\x01\x05\x00\x00\x00\x00", "\x01\x02\x00\x00\x00\x00\x1b"} {
-		f.Add([]byte(seed))
+		fuzzing.Add(f, []byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if r, err := ParseOutboxResult(b); err != nil {

@@ -133,8 +133,8 @@ func TestOutboxBatchMemory(t *testing.T) {
 
 func FuzzParseOutboxBatch(f *testing.F) {
 	for _, b := range goldenFiles(f, "outbox-batch-") {
-		f.Add(b)
-		f.Add(b[:len(b)-1])
+		fuzzing.Add(f, b)
+		fuzzing.Add(f, b[:len(b)-1])
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.AllocsWithin(t, batchMemory+2*len(b)+64<<10, func() { _, _ = ParseOutboxBatch(b) })
@@ -152,8 +152,8 @@ func FuzzParseOutboxBatch(f *testing.F) {
 
 func FuzzParseOutboxReply(f *testing.F) {
 	for _, b := range goldenFiles(f, "outbox-reply-") {
-		f.Add(b)
-		f.Add(b[:len(b)-1])
+		fuzzing.Add(f, b)
+		fuzzing.Add(f, b[:len(b)-1])
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseOutboxReply(b) })

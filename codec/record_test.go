@@ -60,11 +60,11 @@ func FuzzParseRecord(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		f.Add(b)
+		fuzzing.Add(f, b)
 	}
-	f.Add(inner)
+	fuzzing.Add(f, inner)
 	for _, b := range goldenFiles(f, "record-") {
-		f.Add(b)
+		fuzzing.Add(f, b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseRecord(b) })

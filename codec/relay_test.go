@@ -55,10 +55,10 @@ func TestSealed(t *testing.T) {
 
 // FuzzRelay: what others carry is taken apart without a loss.
 func FuzzRelay(f *testing.F) {
-	f.Add([]byte{})
-	f.Add([]byte{byte(HopToRelay), envelopeMagic, Version})
-	f.Add(AppendSealed([]byte{byte(HopSignedToReceiver)}, []byte("seal"), []byte("message")))
-	f.Add([]byte{byte(RelaySigned), 255, 255, 1})
+	fuzzing.Add(f, []byte{})
+	fuzzing.Add(f, []byte{byte(HopToRelay), envelopeMagic, Version})
+	fuzzing.Add(f, AppendSealed([]byte{byte(HopSignedToReceiver)}, []byte("seal"), []byte("message")))
+	fuzzing.Add(f, []byte{byte(RelaySigned), 255, 255, 1})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() {
 			_, _, _ = ParseRelay(b)

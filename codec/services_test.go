@@ -215,7 +215,7 @@ func TestParseServicesRefuse(t *testing.T) {
 
 func FuzzParseServiceQuery(f *testing.F) {
 	for _, b := range goldenFiles(f, "query-") {
-		f.Add(b)
+		fuzzing.Add(f, b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseServiceQuery(b) })
@@ -248,8 +248,8 @@ func TestServiceAnswerMemory(t *testing.T) {
 
 func FuzzParseServiceAnswer(f *testing.F) {
 	for _, b := range goldenFiles(f, "answer-") {
-		f.Add(b)
-		f.Add(b[:len(b)-1])
+		fuzzing.Add(f, b)
+		fuzzing.Add(f, b[:len(b)-1])
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.AllocsWithin(t, answerMemory+2*len(b)+64<<10, func() { _, _ = ParseServiceAnswer(b) })

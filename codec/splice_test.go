@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"reflect"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 var goldenSplice = SpliceFrame{SplicePushes, 64 << 10, 0x0102030405060708, []byte("node2")}
@@ -15,7 +17,7 @@ func TestGoldenSplice(t *testing.T) {
 }
 
 func FuzzSplice(f *testing.F) {
-	f.Add(goldenSplice.Append(nil))
+	fuzzing.Add(f, goldenSplice.Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if frame, err := ParseSpliceFrame(b); err == nil && !bytes.Equal(frame.Append(nil), b) {
 			t.Fatalf("%x became %+v", b, frame)

@@ -116,9 +116,9 @@ func TestStreamEveryCut(t *testing.T) {
 
 func FuzzParseStream(f *testing.F) {
 	for _, b := range goldenFiles(f, "stream-") {
-		f.Add(b)
-		f.Add(b[:len(b)-1])
-		f.Add(append(b, 0))
+		fuzzing.Add(f, b)
+		fuzzing.Add(f, b[:len(b)-1])
+		fuzzing.Add(f, append(b, 0))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() {

@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func TestTemplate(t *testing.T) {
@@ -21,7 +23,7 @@ func TestTemplate(t *testing.T) {
 func FuzzParseOK(f *testing.F) {
 	for _, r := range goldenReplies {
 		b, _ := r.Append(nil)
-		f.Add(b)
+		fuzzing.Add(f, b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		id := NewID(1, 2)
@@ -38,11 +40,11 @@ func FuzzTemplateMatch(f *testing.F) {
 	known := goldenEnvelopes["envelope-send"]
 	template, _ := NewTemplate(known)
 	frame, _ := known.Append(nil)
-	f.Add(frame)
+	fuzzing.Add(f, frame)
 	for i := range frame {
 		changed := bytes.Clone(frame)
 		changed[i] ^= 1
-		f.Add(changed)
+		fuzzing.Add(f, changed)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		e, err := ParseEnvelope(b, 100)

@@ -51,8 +51,8 @@ func fuzzed(f *testing.F) (own, stranger, p256 *Identity) {
 func FuzzCertificate(f *testing.F) {
 	own, stranger, p256 := fuzzed(f)
 	for _, id := range []*Identity{own, stranger, p256} {
-		f.Add(id.Certificate().Raw)
-		f.Add(id.current.Load().authorities[0].Raw)
+		fuzzing.Add(f, id.Certificate().Raw)
+		fuzzing.Add(f, id.current.Load().authorities[0].Raw)
 	}
 	f.Fuzz(func(t *testing.T, der []byte) {
 		fuzzing.LibraryAllocs(t, len(der), func() {
@@ -89,9 +89,9 @@ func FuzzNames(f *testing.F) {
 		{"parley://shop/node1"}, {"parley://shop/node1", "parley://shop/node2"}, {"https://example.org", "Parley://shop/node1"},
 		{"parley://shop/node1/x"}, {"parley://u:p@shop:1/node1?a=b#c"}, {"PARLEY://shop/%6eode1"}, {"parley:///node1"}, {"parley:shop/node1"}, {},
 	} {
-		f.Add(uri(names...), "role=db", "x")
+		fuzzing.Add(f, uri(names...), "role=db", "x")
 	}
-	f.Add([]byte{0x30, 0x82, 0xff, 0xff}, "role=a b", "role=")
+	fuzzing.Add(f, []byte{0x30, 0x82, 0xff, 0xff}, "role=a b", "role=")
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		f.Fatal(err)
@@ -149,9 +149,9 @@ func FuzzOpen(f *testing.F) {
 			f.Fatal(err)
 		}
 		signature = seal[len(seal)-ed25519.SignatureSize:]
-		f.Add(seal, byte(raw))
-		f.Add(id.current.Load().compact[issuerBytes:], byte(deflated))
-		f.Add(id.Certificate().Raw, byte(stored))
+		fuzzing.Add(f, seal, byte(raw))
+		fuzzing.Add(f, id.current.Load().compact[issuerBytes:], byte(deflated))
+		fuzzing.Add(f, id.Certificate().Raw, byte(stored))
 	}
 	var bomb bytes.Buffer
 	w, err := flate.NewWriter(&bomb, flate.BestCompression)
@@ -161,7 +161,7 @@ func FuzzOpen(f *testing.F) {
 	if _, err := w.Write(make([]byte, 900<<10)); err != nil || w.Close() != nil || bomb.Len() > maxCompact-issuerBytes {
 		f.Fatal(bomb.Len(), err)
 	}
-	f.Add(bomb.Bytes(), byte(deflated))
+	fuzzing.Add(f, bomb.Bytes(), byte(deflated))
 	f.Fuzz(func(t *testing.T, b []byte, kind byte) {
 		issuer := issuerID(own.current.Load().authorities[0])
 		switch kind % 3 {
@@ -185,13 +185,13 @@ func FuzzOpen(f *testing.F) {
 
 // FuzzParsePolicy: a policy allows what it says and nothing else.
 func FuzzParsePolicy(f *testing.F) {
-	f.Add("node:web-*  send,request  orders.* invoices\ntag:role=admin * * # all\nnode:* push metrics", "web-1", "orders.new")
-	f.Add("node:*a*b* * *x*x*", "ab", "xx")
-	f.Add("tag:role=* outbox", "", "")
-	f.Add("node:a enter g", "b", "t")
-	f.Add("node:a enter,offer 'g',h.> role=a,b x.#\nnode:* send *tag:a=b offer h", "b", "g")
-	f.Add("node:bank-* offer payments\nnode:b offer,sp pay*", "bank-1", "payments")
-	f.Add("node:"+strings.Repeat("*", 60)+"a * *", strings.Repeat("a", 60), "")
+	fuzzing.Add(f, "node:web-*  send,request  orders.* invoices\ntag:role=admin * * # all\nnode:* push metrics", "web-1", "orders.new")
+	fuzzing.Add(f, "node:*a*b* * *x*x*", "ab", "xx")
+	fuzzing.Add(f, "tag:role=* outbox", "", "")
+	fuzzing.Add(f, "node:a enter g", "b", "t")
+	fuzzing.Add(f, "node:a enter,offer 'g',h.> role=a,b x.#\nnode:* send *tag:a=b offer h", "b", "g")
+	fuzzing.Add(f, "node:bank-* offer payments\nnode:b offer,sp pay*", "bank-1", "payments")
+	fuzzing.Add(f, "node:"+strings.Repeat("*", 60)+"a * *", strings.Repeat("a", 60), "")
 	f.Fuzz(func(t *testing.T, text, node, topic string) {
 		// A rule takes more in memory than in its line, up to 28 times that while their list grows, and there
 		// are at most maxRules. Who writes the file is the node's own operator.
@@ -254,8 +254,8 @@ func simpleMatch(pattern, s string) bool {
 
 // FuzzParseRevoked: who is on the list is refused, and nobody else.
 func FuzzParseRevoked(f *testing.F) {
-	f.Add([]byte("node:node7\n# lost\nserial:004F2A # stolen"), "node7")
-	f.Add([]byte("serial:0\r\nnode:\n"), "4f2a")
+	fuzzing.Add(f, []byte("node:node7\n# lost\nserial:004F2A # stolen"), "node7")
+	fuzzing.Add(f, []byte("serial:0\r\nnode:\n"), "4f2a")
 	f.Fuzz(func(t *testing.T, b []byte, who string) {
 		// A name takes more in memory than in its line, up to 13 times that while the map grows, and a file has
 		// at most maxFile bytes.

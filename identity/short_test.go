@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 // FuzzShortSeal checks that a short seal opens once its certificate is known, and that no variation of it does.
@@ -29,10 +31,10 @@ func FuzzShortSeal(f *testing.F) {
 	if reader.Remember(stranger.Certificate().Raw) == nil {
 		f.Fatal("a certificate of another authority is remembered")
 	}
-	f.Add(short[1:])
-	f.Add(foreign[1:])
-	f.Add(short[1 : shortHead-1])
-	f.Add(slices.Concat(short[1:shortHead], full[len(full)-(len(short)-shortHead):])) // the signature of the full seal
+	fuzzing.Add(f, short[1:])
+	fuzzing.Add(f, foreign[1:])
+	fuzzing.Add(f, short[1:shortHead-1])
+	fuzzing.Add(f, slices.Concat(short[1:shortHead], full[len(full)-(len(short)-shortHead):])) // the signature of the full seal
 	f.Fuzz(func(t *testing.T, b []byte) {
 		seal := append([]byte{shortVersion}, b...)
 		if _, err := reader.Open(seal, "test"); (err == nil) != bytes.Equal(seal, short) {

@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fuzzing"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
@@ -247,7 +248,7 @@ func TestTemporaryInboxOnAFullDisk(t *testing.T) {
 
 func FuzzLeftover(f *testing.F) {
 	l := leftover{node: "node2", first: 1, last: 7, reason: Expired, text: "late"}
-	f.Add(l.key(), l.encode()[sealSize:])
+	fuzzing.Add(f, l.key(), l.encode()[sealSize:])
 	f.Fuzz(func(t *testing.T, key, content []byte) {
 		value := seal("leftover "+string(key), append(make([]byte, sealSize), content...))
 		if l, err := decodeLeftover(key, value); err == nil && !slices.Equal(l.encode(), value) {

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 // soundFile is a file with all there can be: branches, leaves, values over several pages,
@@ -96,11 +98,11 @@ func TestPages(t *testing.T) {
 func FuzzPages(f *testing.F) {
 	sound := soundFile(f)
 	page := os.Getpagesize()
-	f.Add([]byte{0, 0, 0, 0})
+	fuzzing.AddSlow(f, []byte{0, 0, 0, 0})
 	for n := 2; n*page < len(sound); n++ {
 		for _, at := range []int{8, 10, 12, 16, 24} {
 			at += n * page
-			f.Add([]byte{byte(at >> 16), byte(at >> 8), byte(at), 1})
+			fuzzing.AddSlow(f, []byte{byte(at >> 16), byte(at >> 8), byte(at), 1})
 		}
 	}
 	dir := f.TempDir()

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/fuzzing"
 	"github.com/parley-mesh/parley/internal/pattern"
 )
 
@@ -36,7 +37,7 @@ func TestWireFormatIsStable(t *testing.T) {
 func FuzzWire(f *testing.F) {
 	for _, b := range [][]byte{sampleCall(), sampleInterest()} {
 		for n := len(b); n > 0; n -= 3 {
-			f.Add(b[:n])
+			fuzzing.Add(f, b[:n])
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -68,7 +69,7 @@ func FuzzWire(f *testing.F) {
 func FuzzPattern(f *testing.F) {
 	for _, p := range []string{"*", "a.*", "a*", "a.*.c", "*.*", "*.b.*", "a.b", "a.>", "a.+.c", "a/+/c"} {
 		for _, topic := range []string{"a", "a.b", "a..c", "a.b.c", "a.b.b.c"} {
-			f.Add(p, topic)
+			fuzzing.Add(f, p, topic)
 		}
 	}
 	f.Fuzz(func(t *testing.T, p, topic string) {

@@ -14,7 +14,7 @@ func FuzzAnswer(f *testing.F) {
 		`{"op":"list"}`, `{"op":"fetch"}`, `{"op":"add","key":"MDEyMzQ1Njc4OWFiY2RlZg=="}`, `{"op":"use","id":"1a2b3c4d"}`, `{"op":"remove","id":""}`, `{"op":`, `[]`,
 		`{"` + strings.Repeat("\xff", 4000) + `":1}`,
 	} {
-		f.Add([]byte(call))
+		fuzzing.Add(f, []byte(call))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		n := newWorld(t, "a").nodes["a"]

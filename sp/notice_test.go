@@ -3,15 +3,17 @@ package sp
 import (
 	"errors"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 // A frame without a request id never completes a request successfully, and is malformed on a
 // connection that has not announced notices.
 func FuzzNotice(f *testing.F) {
 	for kind := range byte(5) {
-		f.Add([]byte{kind, 0x80, 0, 0, 0}, true)
-		f.Add([]byte{kind, 0x80, 0, 0, 0}, false)
-		f.Add([]byte{kind}, true)
+		fuzzing.Add(f, []byte{kind, 0x80, 0, 0, 0}, true)
+		fuzzing.Add(f, []byte{kind, 0x80, 0, 0, 0}, false)
+		fuzzing.Add(f, []byte{kind}, true)
 	}
 	f.Fuzz(func(t *testing.T, frame []byte, announced bool) {
 		c := &call{id: 1 << 31, done: make(chan struct{}, 1)}

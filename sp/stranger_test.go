@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/conntest"
+	"github.com/parley-mesh/parley/internal/fuzzing"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp/internal/stream"
@@ -252,9 +253,9 @@ func seedStrangers(f *testing.F, header string) {
 		header + frame(id, "x"), header[:5], "\x16\x03\x01\x02\x00\x01\x00\x01\xfc", "\x15\x03\x03\x00\x02\x01\x00", "GET / HTTP/1.1\r\n\r\n",
 	} {
 		for _, piece := range []byte{0, 2, 255} {
-			f.Add([]byte(s), piece, true)
+			fuzzing.AddSlow(f, []byte(s), piece, true)
 		}
-		f.Add([]byte(s), byte(255), false)
+		fuzzing.AddSlow(f, []byte(s), byte(255), false)
 	}
 }
 
@@ -461,9 +462,9 @@ func seedStrangersDialed(f *testing.F, calls byte, header string) {
 		"\x00\x00\x00\x00\x00\x30\x00\x00" + one + strings.Repeat("x", 20_000),
 		header + frame(one, "r"), header[:4], "\x16\x03\x01\x02\x00\x01\x00\x01\xfc",
 	} {
-		f.Add([]byte(s), byte(0), true, calls)
-		f.Add([]byte(s), byte(255), true, calls)
-		f.Add([]byte(s), byte(3), false, calls)
+		fuzzing.AddSlow(f, []byte(s), byte(0), true, calls)
+		fuzzing.AddSlow(f, []byte(s), byte(255), true, calls)
+		fuzzing.AddSlow(f, []byte(s), byte(3), false, calls)
 	}
 }
 

@@ -75,11 +75,11 @@ func TestParseURL(t *testing.T) {
 }
 
 func FuzzParseURL(f *testing.F) {
-	f.Add("tcp://127.0.0.1:7950", true)
-	f.Add("tcp://[::1]:0", false)
-	f.Add("tcp://*:1", true)
-	f.Add("tcp4://*:1/", true)
-	f.Add("tls+tcp://host:1", false)
+	fuzzing.Add(f, "tcp://127.0.0.1:7950", true)
+	fuzzing.Add(f, "tcp://[::1]:0", false)
+	fuzzing.Add(f, "tcp://*:1", true)
+	fuzzing.Add(f, "tcp4://*:1/", true)
+	fuzzing.Add(f, "tls+tcp://host:1", false)
 	f.Fuzz(func(t *testing.T, url string, listen bool) {
 		var cfg *tls.Config
 		if strings.HasPrefix(url, "tls+tcp:") {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func TestEveryMemberIsCheckedEquallyOften(t *testing.T) {
@@ -38,9 +39,9 @@ func TestUnheardTopicsAreBounded(t *testing.T) {
 }
 
 func FuzzReport(f *testing.F) {
-	f.Add([]byte(`{"version":"v1.0.0","begun":"2026-01-02T03:04:05Z","links":[{"peer":"a","instance":"7","udp":"open"}],"later":1}`))
-	f.Add([]byte(`{"begun":"2026-01-02T03:04:05+24:00"}`))
-	f.Add([]byte(`null`))
+	fuzzing.Add(f, []byte(`{"version":"v1.0.0","begun":"2026-01-02T03:04:05Z","links":[{"peer":"a","instance":"7","udp":"open"}],"later":1}`))
+	fuzzing.Add(f, []byte(`{"begun":"2026-01-02T03:04:05+24:00"}`))
+	fuzzing.Add(f, []byte(`null`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, err := parseReport(b)
 		if err != nil {

@@ -7,14 +7,15 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func FuzzErrorText(f *testing.F) {
-	f.Add("not_found", "no order", []byte("{}"))
-	f.Add("", "", []byte{})
-	f.Add("a b]", "quoted [failure code=forged]", []byte{})
-	f.Add("c", "x [failure code=%1b text=Gw]", make([]byte, maxFailureDetail+1))
-	f.Add(strings.Repeat("é", 99), strings.Repeat("\x00\xff", 3000), make([]byte, maxFailureDetail))
+	fuzzing.Add(f, "not_found", "no order", []byte("{}"))
+	fuzzing.Add(f, "", "", []byte{})
+	fuzzing.Add(f, "a b]", "quoted [failure code=forged]", []byte{})
+	fuzzing.Add(f, "c", "x [failure code=%1b text=Gw]", make([]byte, maxFailureDetail+1))
+	fuzzing.Add(f, strings.Repeat("é", 99), strings.Repeat("\x00\xff", 3000), make([]byte, maxFailureDetail))
 	f.Fuzz(func(t *testing.T, code, text string, detail []byte) {
 		travel := func(err error) (string, *Failure) {
 			b, _ := (&codec.Reply{Status: codec.StatusHandlerError, Text: errorText(err)}).Append(nil)

@@ -42,9 +42,9 @@ func FuzzReceive(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		f.Add(b)
-		f.Add(b[:len(b)-1])
-		f.Add(append(b, 0))
+		fuzzing.Add(f, b)
+		fuzzing.Add(f, b[:len(b)-1])
+		fuzzing.Add(f, append(b, 0))
 	}
 	for kind := codec.KindPush; kind <= codec.KindBroadcast; kind++ {
 		seed(codec.Envelope{Kind: kind, ID: codec.NewID(1, uint64(kind)), From: "x", To: "node1", ToInstance: 42, Topic: "a", Body: []byte("b")})
@@ -54,8 +54,8 @@ func FuzzReceive(f *testing.F) {
 	seed(codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(2, 3), From: "x", To: "node1", Timeout: 1, Topic: "error"})
 	seed(codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(2, 4), From: "x", To: "node2"})
 	seed(codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(2, 5), From: "x", To: "node1", Body: make([]byte, 200)})
-	f.Add([]byte("hello"))
-	f.Add([]byte{})
+	fuzzing.Add(f, []byte("hello"))
+	fuzzing.Add(f, []byte{})
 
 	m, err := Listen(nowhere{}, nil, Config{MaxMessage: 100, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	if err != nil {

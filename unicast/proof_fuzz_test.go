@@ -61,7 +61,7 @@ func FuzzProven(f *testing.F) {
 	}
 	for i, name := range []string{"x", "y"} {
 		e := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, uint64(i)), From: name, To: "node1", ToInstance: 42, Topic: "a", Body: []byte(signed)}
-		f.Add(encode(e))
+		fuzzing.Add(f, encode(e))
 		word := append(binary.BigEndian.AppendUint64(nil, m.seen.Token()), encode(e)...)
 		seal, err := ids[name].Seal(relayedMessage, word)
 		if err != nil {
@@ -69,7 +69,7 @@ func FuzzProven(f *testing.F) {
 		}
 		for _, hop := range []codec.RelayHop{codec.HopSignedToReceiver, codec.HopSignedToRelay, codec.HopToReceiver} {
 			body := codec.AppendSealed([]byte{byte(hop)}, seal, word)
-			f.Add(encode(codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(8+uint64(i), uint64(hop)), From: "x", To: "node1", Topic: relayTopic, Body: body}))
+			fuzzing.Add(f, encode(codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(8+uint64(i), uint64(hop)), From: "x", To: "node1", Topic: relayTopic, Body: body}))
 		}
 	}
 	var handled []Message

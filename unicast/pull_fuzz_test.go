@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/fuzzing"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -12,7 +13,7 @@ func FuzzSession(f *testing.F) {
 	push := codec.Envelope{Kind: codec.KindPush, From: "a", To: "b", Topic: "t"}
 	b, _ := push.Append(nil)
 	for _, second := range []string{"S\x03body", "S\x02", "S\x03a body that is too large"} {
-		f.Add(codec.Definition{Index: 3, Envelope: b}.Append(nil), []byte(second))
+		fuzzing.Add(f, codec.Definition{Index: 3, Envelope: b}.Append(nil), []byte(second))
 	}
 	m := &Messenger{parser: codec.NewParser(), cfg: Config{MaxMessage: 8}}
 	f.Fuzz(func(t *testing.T, first, second []byte) {

@@ -18,15 +18,15 @@ import (
 // FuzzStream has a stranger say what he likes to a Messenger's streams: frames as they
 // come, and frames that are put together to be nearly right.
 func FuzzStream(f *testing.F) {
-	f.Add([]byte{})
-	f.Add([]byte{0, 1, 0, 5, 1, 1, 2, 3, 4, 5})                   // open, data
-	f.Add([]byte{0, 3, 0, 9, 1, 1, 0, 5, 1, 2, 0, 0, 4, 5, 6, 7}) // early, end, reset
+	fuzzing.Add(f, []byte{})
+	fuzzing.Add(f, []byte{0, 1, 0, 5, 1, 1, 2, 3, 4, 5})                   // open, data
+	fuzzing.Add(f, []byte{0, 3, 0, 9, 1, 1, 0, 5, 1, 2, 0, 0, 4, 5, 6, 7}) // early, end, reset
 	frame := codec.StreamFrame{ID: codec.NewID(7, 1), Opener: true, Open: true, ToInstance: 42, Text: "take", Credit: codec.StreamCredit{Limit: minStreamWindow}}
 	raw, err := frame.Append([]byte{255})
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.Add(raw)
+	fuzzing.Add(f, raw)
 
 	const window, most = 1 << 10, 16
 	mux := NewMux()

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func TestSRV(t *testing.T) {
@@ -65,9 +67,9 @@ func TestMulticastStaysInItsNetwork(t *testing.T) {
 
 func FuzzDiscovery(f *testing.F) {
 	r := responder("192.0.2.1/24")
-	f.Add(question())
-	f.Add(r.answer(question(), r.link.Addr()))
-	f.Add([]byte("exec:\"a\",\tb:1 # c\r\n"))
+	fuzzing.Add(f, question())
+	fuzzing.Add(f, r.answer(question(), r.link.Addr()))
+	fuzzing.Add(f, []byte("exec:\"a\",\tb:1 # c\r\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if answer := r.answer(b, r.link.Addr()); len(answer) > 512 {
 			t.Errorf("an answer of %d bytes", len(answer))

@@ -24,10 +24,10 @@ func Allocs(t testing.TB, input int, f func()) {
 
 // LibraryAllocs is Allocs for code on top of net/url, encoding/json or crypto/x509. They make
 // a structure of each two bytes at worst, so generated inputs may cost 128 times their size.
-// That still finds a believed length. Seeds keep the limit of Allocs.
+// That still finds a believed length. Seeds keep the limit of Allocs, except in a run with mutants.
 func LibraryAllocs(t testing.TB, input int, f func()) {
 	t.Helper()
-	if flag.Lookup("test.fuzzworker").Value.String() == "true" {
+	if flag.Lookup("test.fuzzworker").Value.String() == "true" || mutants() > 0 {
 		input *= 64
 	}
 	Allocs(t, input, f)

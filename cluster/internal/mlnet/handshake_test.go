@@ -97,12 +97,12 @@ func FuzzAccepted(f *testing.F) {
 		for _, dialer := range nodes[1:] {
 			hello := &speech{said: bytes.NewReader(nil)}
 			_, _ = dialer.Client(f.Context(), hello) // as far as that goes
-			f.Add(hello.heard.Bytes(), byte(i))
-			f.Add(slices.Concat(hello.heard.Bytes(), []byte{20, 3, 3, 0, 1, 1, 23, 3, 3, 0x40, 0}), byte(i))
+			fuzzing.Add(f, hello.heard.Bytes(), byte(i))
+			fuzzing.Add(f, slices.Concat(hello.heard.Bytes(), []byte{20, 3, 3, 0, 1, 1, 23, 3, 3, 0x40, 0}), byte(i))
 		}
-		f.Add([]byte{wire.KindPushPull, 0x81, 0xa5, 'N', 'o', 'd', 'e', 's', 0xcd, 1, 0}, byte(i))
-		f.Add([]byte{wire.KindTLS, 3, 1, 0xff, 0xff, 1}, byte(i))
-		f.Add([]byte{}, byte(i))
+		fuzzing.Add(f, []byte{wire.KindPushPull, 0x81, 0xa5, 'N', 'o', 'd', 'e', 's', 0xcd, 1, 0}, byte(i))
+		fuzzing.Add(f, []byte{wire.KindTLS, 3, 1, 0xff, 0xff, 1}, byte(i))
+		fuzzing.Add(f, []byte{}, byte(i))
 	}
 	f.Fuzz(func(t *testing.T, b []byte, node byte) {
 		s := nodes[int(node)%len(nodes)]
@@ -122,9 +122,9 @@ func FuzzCertificateStream(f *testing.F) {
 	id := certified(f).Identity
 	der := id.Certificate().Raw
 	sum := sha256.Sum256(der)
-	f.Add(append(binary.BigEndian.AppendUint16(nil, uint16(len(der))), der...))
-	f.Add(append([]byte{0, 1}, sum[:]...))
-	f.Add([]byte{0xff, 0xff})
+	fuzzing.Add(f, append(binary.BigEndian.AppendUint16(nil, uint16(len(der))), der...))
+	fuzzing.Add(f, append([]byte{0, 1}, sum[:]...))
+	fuzzing.Add(f, []byte{0xff, 0xff})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		_ = readCertificates(bytes.NewReader(b), id, 2)
 		conn := &speech{said: bytes.NewReader(b)}

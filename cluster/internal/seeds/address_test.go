@@ -65,7 +65,7 @@ func TestParseHostPort(t *testing.T) {
 
 func FuzzParseHostPort(f *testing.F) {
 	for _, s := range []string{"10.0.0.1:7946", "[::1]:7946", "::1", "host", ":0", "[::", "a:b:c", "fe80::1%eth0"} {
-		f.Add(s)
+		fuzzing.Add(f, s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
 		fuzzing.Allocs(t, len(s), func() { _, _ = ParseHostPort(s, -1) })

@@ -37,7 +37,7 @@ func FuzzAnswer(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		f.Add(b)
+		fuzzing.Add(f, b)
 	}
 	owner := &roster.Record{Metadata: codec.Metadata{Instance: 7, Revision: 9}}
 	owner.Fetched, _ = owner.Fetched.With(5, all[:100]...)

@@ -9,9 +9,9 @@ import (
 
 // FuzzCheckEntry: an accepted entry has its versions, and every part of it is only too short.
 func FuzzCheckEntry(f *testing.F) {
-	f.Add(Message(0, "Name", "a", "Port", uint32(1), "Vsn", "\x01\x05\x02\x00\x00\x00")[1:])
-	f.Add(Message(0, "Vsn", "\x01\x05\x02\x00\x00\x00", "Vsn", "\x01")[1:])
-	f.Add([]byte{0x97, 0xc0})
+	fuzzing.Add(f, Message(0, "Name", "a", "Port", uint32(1), "Vsn", "\x01\x05\x02\x00\x00\x00")[1:])
+	fuzzing.Add(f, Message(0, "Vsn", "\x01\x05\x02\x00\x00\x00", "Vsn", "\x01")[1:])
+	fuzzing.Add(f, []byte{0x97, 0xc0})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.AllocsWithin(t, 64<<10, func() { _, _ = CheckEntry(b) })
 		length, err := CheckEntry(b)

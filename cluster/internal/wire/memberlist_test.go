@@ -55,10 +55,10 @@ func TestStreamSize(t *testing.T) {
 }
 
 func FuzzHeaders(f *testing.F) {
-	f.Add([]byte("\x06\x81\xa5Nodes\xcd\x01\x00"))
-	f.Add([]byte{KindLabel, 2, 'a', 'b', KindUser, 0x81})
-	f.Add([]byte{KindCompound, 1, 0, 1, KindPing})
-	f.Add(Request{Number: 1, Seal: []byte("seal"), Body: []byte("body")}.Payload())
+	fuzzing.Add(f, []byte("\x06\x81\xa5Nodes\xcd\x01\x00"))
+	fuzzing.Add(f, []byte{KindLabel, 2, 'a', 'b', KindUser, 0x81})
+	fuzzing.Add(f, []byte{KindCompound, 1, 0, 1, KindPing})
+	fuzzing.Add(f, Request{Number: 1, Seal: []byte("seal"), Body: []byte("body")}.Payload())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		memory, size, err := StreamSize(b)
 		if size < 0 || size > memory || memory > MaxStream || err != nil && memory != 0 || len(b) >= 1024 && err == io.ErrUnexpectedEOF {

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 var peerAt = netip.MustParseAddrPort("127.0.0.1:1")
@@ -68,8 +70,8 @@ func TestExchangeOfDifferences(t *testing.T) {
 
 func FuzzShortenReply(f *testing.F) {
 	whole := listOf(40, 1)
-	f.Add(whole)
-	f.Add(ShortenRequest(listOf(39, 1), "node0", peerAt))
+	fuzzing.Add(f, whole)
+	fuzzing.Add(f, ShortenRequest(listOf(39, 1), "node0", peerAt))
 	f.Fuzz(func(t *testing.T, request []byte) {
 		reply := ShortenReply(whole, request[:min(len(request), RequestHead)])
 		if entries, state := parseExchange(reply); entries == nil || len(state) > 0 || len(reply) > len(whole) {
@@ -79,8 +81,8 @@ func FuzzShortenReply(f *testing.F) {
 }
 
 func FuzzWithout(f *testing.F) {
-	f.Add(Labeled("blue", []byte{KindCompound, 3, 0, 1, 0, 2, 0, 1, KindPing, KindAlive, 9, KindUser}))
-	f.Add([]byte{KindAlive})
+	fuzzing.Add(f, Labeled("blue", []byte{KindCompound, 3, 0, 1, 0, 2, 0, 1, KindPing, KindAlive, 9, KindUser}))
+	fuzzing.Add(f, []byte{KindAlive})
 	f.Fuzz(func(t *testing.T, packet []byte) {
 		alive := func(m []byte) bool { return m[0] == KindAlive }
 		got, want := Without(packet, alive), slices.DeleteFunc(slices.Collect(Messages(packet)), alive)

@@ -62,10 +62,10 @@ func FuzzParseState(f *testing.F) {
 		{From: Instance{"node1", 1 << 63}, Departed: []Instance{{"b", 2}, {"c-3", 3}}, Consumer: []byte("state")},
 		{From: Instance{"a", 1}, Signed: true, Records: [][]byte{[]byte("record"), nil}, Consumer: []byte("state")},
 	} {
-		f.Add(s.Append(nil))
+		fuzzing.Add(f, s.Append(nil))
 	}
-	f.Add([]byte{})
-	f.Add([]byte{1, 0, 0, 0, 0, 0, 0, 0, 1, 255})
+	fuzzing.Add(f, []byte{})
+	fuzzing.Add(f, []byte{1, 0, 0, 0, 0, 0, 0, 0, 1, 255})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseState(b) })
 		s, err := ParseState(b)

@@ -24,7 +24,7 @@ func FuzzRequest(f *testing.F) {
 		if err != nil || r.Write(&b) != nil {
 			f.Fatal(err)
 		}
-		f.Add(b.Bytes())
+		fuzzing.Add(f, b.Bytes())
 	}
 	post(pathJoin, `["10.0.0.1:7946","b"]`)
 	post(pathTags, `{"set":{"a":"b","c":"d"},"delete":["e"]}`)
@@ -40,11 +40,11 @@ func FuzzRequest(f *testing.F) {
 	post(pathTags, `{"`+strings.Repeat("\x7f", 4000)+`":1}`)
 	post(pathPublish+"?topic=t", "body")
 	for _, path := range []string{pathInfo, pathMembers, pathEvents, pathListen + "?topic=a.*&answer=1&slots=3", pathProviders + "?service=a", pathLookup, pathOutbox + "?dead=x", pathOutbox + "/n/1", "/v2"} {
-		f.Add([]byte("GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n"))
+		fuzzing.Add(f, []byte("GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n"))
 	}
-	f.Add([]byte("POST /v1" + strings.Repeat("\xab", 14_000) + " HTTP/1.1\r\nHost: x\r\n\r\n"))
-	f.Add([]byte("GET /v1//outbox?dead=" + strings.Repeat("\xd9", 9000) + " HTTP/1.1\r\nHost: x\r\n\r\n"))
-	f.Add([]byte("GET /v1/outbox?dead=" + strings.Repeat("\xd9", 9000) + " HTTP/1.1\r\nHost: x\r\n\r\n"))
+	fuzzing.Add(f, []byte("POST /v1"+strings.Repeat("\xab", 14_000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))
+	fuzzing.Add(f, []byte("GET /v1//outbox?dead="+strings.Repeat("\xd9", 9000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))
+	fuzzing.Add(f, []byte("GET /v1/outbox?dead="+strings.Repeat("\xd9", 9000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))
 	a := &scripted{}
 	routes := &Server{door: &door{agent: a, log: slog.New(slog.DiscardHandler)}}
 	gone, cancel := context.WithCancel(context.Background())
@@ -74,10 +74,10 @@ func FuzzRequest(f *testing.F) {
 
 // FuzzFile: what another node says of a file keeps it in its directory.
 func FuzzFile(f *testing.F) {
-	f.Add([]byte(`{"name":"a","size":7,"modified":"2026-01-02T03:04:05.000000006Z"}` + "\n"))
-	f.Add([]byte(`{"name":"../a","size":-1}` + "\n"))
-	f.Add([]byte(`{"NAME":"a\u002fb"}` + "\n"))
-	f.Add([]byte(`{"` + strings.Repeat("\x96", 4000) + `":1}` + "\n"))
+	fuzzing.Add(f, []byte(`{"name":"a","size":7,"modified":"2026-01-02T03:04:05.000000006Z"}`+"\n"))
+	fuzzing.Add(f, []byte(`{"name":"../a","size":-1}`+"\n"))
+	fuzzing.Add(f, []byte(`{"NAME":"a\u002fb"}`+"\n"))
+	fuzzing.Add(f, []byte(`{"`+strings.Repeat("\x96", 4000)+`":1}`+"\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var file File
 		var err error

@@ -30,7 +30,7 @@ func FuzzGatewayRequest(f *testing.F) {
 		"GET http://localhost/v1/../v1/members HTTP/1.1\r\nAuthorization: Bearer\r\n\r\n",
 		"POST /v1/nodes/%00/request?timeout=9999h&wait=1;2 HTTP/1.1\r\n" + auth + "Parley-Topic: \xff\r\n\r\n",
 	} {
-		f.Add([]byte(text))
+		fuzzing.Add(f, []byte(text))
 	}
 	l, err := ListenHTTP(HTTPConfig{Addr: "127.0.0.1:0", Token: token, Hosts: []string{"gw.example.org"}})
 	if err != nil {
@@ -78,7 +78,7 @@ func FuzzFrame(f *testing.F) {
 		`{"type":"answer","seq":18446744073709551615,"error":"no"}`,
 		`{"type":"answer","seq":-1}`, `{"TYPE":"send","type":null}`, `[]`, `{"x":` + strings.Repeat("[", 3000), `{"type":"listen","topics":[` + strings.Repeat(`"",`, 3000) + `""]}`, "{\"type\":\"send\",\"body\":\"\\ud800\xff\"}",
 	} {
-		f.Add([]byte(frame))
+		fuzzing.Add(f, []byte(frame))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		fuzzing.LibraryAllocs(t, len(data), func() { _, _ = readFrame(data) })
@@ -112,7 +112,7 @@ func normal(f clientFrame) clientFrame {
 
 func FuzzHost(f *testing.F) {
 	for _, h := range []string{"localhost", "127.0.0.1:80", "[::1]:80", "gw.example.org", "0.0.0.0", "[::", "::1%eth0", "evil.example", "LOCALHOST:", "a:b:c"} {
-		f.Add(h)
+		fuzzing.Add(f, h)
 	}
 	names := []string{"gw.example.org"}
 	f.Fuzz(func(t *testing.T, host string) {

@@ -13,11 +13,11 @@ import (
 
 // FuzzConfig checks that a configuration file is either read or a usage error, in memory that is linear in its size.
 func FuzzConfig(f *testing.F) {
-	f.Add([]byte("name = \"node1\"\njoin = [\"a:1\", \"b\"]\ntimeout = \"4s\"\n[send]\nwait = true\n"))
-	f.Add([]byte("timeout = 1979-05-27T07:32:00Z\n[[agent]]\nname = 'x'"))
-	f.Add([]byte("join = [[1.5, inf], {a = 0xff}]\n\"\\U00110000\" = 1"))
-	f.Add([]byte("x = '''a'''' # '\n" + strings.Repeat("a.", 2000) + "a = 1"))
-	f.Add([]byte("x = " + strings.Repeat("{a = [", 500)))
+	fuzzing.Add(f, []byte("name = \"node1\"\njoin = [\"a:1\", \"b\"]\ntimeout = \"4s\"\n[send]\nwait = true\n"))
+	fuzzing.Add(f, []byte("timeout = 1979-05-27T07:32:00Z\n[[agent]]\nname = 'x'"))
+	fuzzing.Add(f, []byte("join = [[1.5, inf], {a = 0xff}]\n\"\\U00110000\" = 1"))
+	fuzzing.Add(f, []byte("x = '''a'''' # '\n"+strings.Repeat("a.", 2000)+"a = 1"))
+	fuzzing.Add(f, []byte("x = "+strings.Repeat("{a = [", 500)))
 	app := testProgram().app
 	dir := f.TempDir()
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -37,9 +37,9 @@ func FuzzConfig(f *testing.F) {
 
 // FuzzArrange checks that any command line is either sorted or a usage error.
 func FuzzArrange(f *testing.F) {
-	f.Add("send -ja node1 node2 -T5 --join=a,b --wait=yes -- -x")
-	f.Add("--json sp --- -= -Dx")
-	f.Add("-k tags -- set")
+	fuzzing.Add(f, "send -ja node1 node2 -T5 --join=a,b --wait=yes -- -x")
+	fuzzing.Add(f, "--json sp --- -= -Dx")
+	fuzzing.Add(f, "-k tags -- set")
 	app := testProgram().app
 	f.Fuzz(func(t *testing.T, line string) {
 		args, err := arrange(app, strings.Split("parley "+line, " "))

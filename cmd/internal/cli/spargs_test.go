@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func TestNngcatForms(t *testing.T) {
@@ -31,7 +33,7 @@ func TestNngcatForms(t *testing.T) {
 }
 
 func FuzzNngcatForms(f *testing.F) {
-	f.Add("-vDx --dat:y --recv-t -Q --- -- -F-")
+	fuzzing.Add(f, "-vDx --dat:y --recv-t -Q --- -- -F-")
 	known := flagsOf(new(program).spCommand())
 	f.Fuzz(func(t *testing.T, line string) {
 		once := nngcatForms(strings.Split(line, " "), known)

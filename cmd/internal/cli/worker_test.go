@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func TestWorkerAnswers(t *testing.T) {
@@ -64,8 +65,8 @@ func TestWorkerAfterSenderGaveUp(t *testing.T) {
 }
 
 func FuzzWorkerAnswer(f *testing.F) {
-	f.Add([]byte(`{"id":"1","body":"x","error":null}`))
-	f.Add([]byte(`{"id":"1","body_base64":"/w==","error":"e"} {`))
+	fuzzing.Add(f, []byte(`{"id":"1","body":"x","error":null}`))
+	fuzzing.Add(f, []byte(`{"id":"1","body_base64":"/w==","error":"e"} {`))
 	f.Fuzz(func(t *testing.T, line []byte) {
 		if _, a, err := parseAnswer(line); a.Declined || len(a.Reply) > api.MaxMessage || a.Reply != nil && (err != nil || a.Err != "") {
 			t.Errorf("%+v, %v", a, err)

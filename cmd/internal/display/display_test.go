@@ -8,6 +8,8 @@ import (
 	"testing"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func TestEscape(t *testing.T) {
@@ -27,8 +29,8 @@ func TestEscape(t *testing.T) {
 }
 
 func FuzzEscape(f *testing.F) {
-	f.Add("a\u009b2J\x7f\u202ebc\u2028d é 漢 \U000e0001\n")
-	f.Add("\xff\\\"\ufffd")
+	fuzzing.Add(f, "a\u009b2J\x7f\u202ebc\u2028d é 漢 \U000e0001\n")
+	fuzzing.Add(f, "\xff\\\"\ufffd")
 	f.Fuzz(func(t *testing.T, s string) {
 		encoded, _ := json.Marshal(s)
 		for _, out := range []string{Line(s), Word(s), string(JSON(encoded))} {

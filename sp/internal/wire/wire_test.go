@@ -47,10 +47,10 @@ func TestHandshakeRefuses(t *testing.T) {
 }
 
 func FuzzHandshake(f *testing.F) {
-	f.Add([]byte("\x00SP\x00\x00\x31\x00\x00"))
-	f.Add([]byte("\x00SP\x00\x00\x50\x00\x00"))
-	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
-	f.Add([]byte{})
+	fuzzing.Add(f, []byte("\x00SP\x00\x00\x31\x00\x00"))
+	fuzzing.Add(f, []byte("\x00SP\x00\x00\x50\x00\x00"))
+	fuzzing.Add(f, []byte("GET / HTTP/1.1\r\n\r\n"))
+	fuzzing.Add(f, []byte{})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _ = ReadHeader(bytes.NewReader(b), Req) })
 		err := ReadHeader(bytes.NewReader(b), Req)
@@ -64,7 +64,7 @@ func FuzzHandshake(f *testing.F) {
 // A frame is hops and a body, or malformed.
 func FuzzSplitHops(f *testing.F) {
 	for _, s := range []string{"", "\x00", "\x00\x00\x00", "\x00\x00\x00\x00", "\x00\x00\x00\x01body", "\x00\x00\x00\xff", "\x00\x00\x01\x00", "\xff\xff\xff\xff"} {
-		f.Add([]byte(s))
+		fuzzing.Add(f, []byte(s))
 	}
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		fuzzing.Allocs(t, len(frame), func() { _, _, _ = SplitHops(frame) })
@@ -82,9 +82,9 @@ func FuzzSplitHops(f *testing.F) {
 }
 
 func FuzzSplitRequest(f *testing.F) {
-	f.Add([]byte("\x80\x00\x00\x01body"))
-	f.Add([]byte("\x00\x00\x00\x07\x80\x00\x00\x01body"))
-	f.Add([]byte(strings.Repeat("\x00\x00\x00\x01", 9)))
+	fuzzing.Add(f, []byte("\x80\x00\x00\x01body"))
+	fuzzing.Add(f, []byte("\x00\x00\x00\x07\x80\x00\x00\x01body"))
+	fuzzing.Add(f, []byte(strings.Repeat("\x00\x00\x00\x01", 9)))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _, _ = SplitRequest(b) })
 		header, body, err := SplitRequest(b)

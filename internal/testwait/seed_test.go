@@ -1,0 +1,18 @@
+package testwait
+
+import "testing"
+
+func TestRandDependsOnSeedAndPurpose(t *testing.T) {
+	t.Setenv(SeedVariable, "")
+	first := Rand("a").Uint64()
+	if again := Rand("a").Uint64(); again != first {
+		t.Errorf("the same seed and purpose give %d and %d", first, again)
+	}
+	if Rand("b").Uint64() == first {
+		t.Error("the purpose does not count")
+	}
+	t.Setenv(SeedVariable, "2")
+	if Rand("a").Uint64() == first {
+		t.Error("the seed does not count")
+	}
+}
