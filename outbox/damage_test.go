@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -241,7 +240,7 @@ func TestFileWithoutPages(t *testing.T) {
 
 // Whatever byte of a file is changed: Open and deliveries end, each message is delivered,
 // set aside or counted, none twice, and nothing that is delivered is not what was put.
-// PARLEY_TEST_CHAOS=10m does it for about so long, PARLEY_TEST_CHAOS_SEED again.
+// PARLEY_TEST_CHAOS=10m does it for about so long; PARLEY_TEST_SEED chooses other bytes.
 func TestAnyByteDamaged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -266,10 +265,7 @@ func TestAnyByteDamaged(t *testing.T) {
 	if long := longTime(t); long > 0 {
 		rounds = int(long / (10 * time.Millisecond)) // about
 	}
-	seed := rand.Uint64()
-	if x, err := strconv.ParseUint(os.Getenv("PARLEY_TEST_CHAOS_SEED"), 10, 64); err == nil {
-		seed = x
-	}
+	seed := testwait.Seed()
 	random := rand.New(rand.NewPCG(seed, 0))
 	refused, salvaged, damaged := 0, 0, 0
 	for range rounds {

@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	mathrand "math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -55,6 +54,7 @@ func TestKill(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	random := testwait.Rand(t.Name())
 	h := &house{t: t, dir: t.TempDir(), cluster: "kill-" + rand.Text()[:8]}
 	seed, err := cluster.Start(h.config("seed"))
 	if err != nil {
@@ -72,7 +72,7 @@ func TestKill(t *testing.T) {
 	killed := map[string]int{}
 	for n := range kills {
 		role := "sender"
-		if mathrand.IntN(2) == 0 {
+		if random.IntN(2) == 0 {
 			role = "receiver"
 		}
 		killed[role]++
@@ -81,7 +81,7 @@ func TestKill(t *testing.T) {
 		testwait.For(t, fmt.Sprintf("puts and effects flow before kill %d", n+1), func() bool {
 			return h.lines("ok") > puts+2 && h.lines("handled") > effects+2
 		})
-		time.Sleep(time.Duration(mathrand.IntN(30_000)) * time.Microsecond) // the instant, by chance
+		time.Sleep(time.Duration(random.IntN(30_000)) * time.Microsecond) // the instant, by chance
 		kill(procs[role])
 		procs[role] = h.start(role)
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -77,6 +76,7 @@ func TestKillWhileShrinking(t *testing.T) {
 	o.Close()
 
 	duringCopy := 0
+	random := testwait.Rand(t.Name())
 	for range 20 {
 		child := exec.Command(os.Args[0])
 		child.Env, child.Stderr = append(os.Environ(), envShrinkDir+"="+dir), &tail{t: t, role: "shrinker"}
@@ -85,7 +85,7 @@ func TestKillWhileShrinking(t *testing.T) {
 			t.Fatal(err)
 		}
 		closing := bufio.NewScanner(out).Scan()
-		time.Sleep(rand.N(3 * time.Millisecond)) // the instant, by chance
+		time.Sleep(time.Duration(random.IntN(3000)) * time.Microsecond) // the instant, by chance
 		kill(child)
 		if !closing {
 			t.Fatal("the process ended by itself")

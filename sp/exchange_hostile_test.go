@@ -3,6 +3,7 @@ package sp_test
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -48,10 +49,11 @@ func TestExchangeStorm(t *testing.T) {
 				})
 			}
 			var storm sync.WaitGroup
-			for range 8 {
+			for i := range 8 {
+				random := testwait.Rand(fmt.Sprint(t.Name(), i))
 				storm.Go(func() {
 					for range rounds(40) {
-						visit(addr, protos[p.name])
+						visit(random, addr, protos[p.name])
 					}
 				})
 			}
@@ -68,7 +70,7 @@ func TestExchangeStorm(t *testing.T) {
 }
 
 // visit connects and does one of the things that strangers do.
-func visit(addr string, proto uint16) {
+func visit(random *rand.Rand, addr string, proto uint16) {
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
 		return
@@ -79,8 +81,8 @@ func visit(addr string, proto uint16) {
 	if _, err := io.ReadFull(c, make([]byte, 8)); err != nil {
 		return
 	}
-	hops := []byte{0, 0, 0, byte(rand.IntN(12))}
-	switch rand.IntN(6) {
+	hops := []byte{0, 0, 0, byte(random.IntN(12))}
+	switch random.IntN(6) {
 	case 0: // nothing
 	case 1: // a length without the rest
 		_, _ = c.Write(binary.BigEndian.AppendUint64(nil, 1<<19))
@@ -90,12 +92,12 @@ func visit(addr string, proto uint16) {
 	case 3: // garbage
 		b := make([]byte, 300)
 		for i := range b {
-			b[i] = byte(rand.Uint32())
+			b[i] = byte(random.Uint32())
 		}
 		_, _ = c.Write(frame(b))
 	case 4: // messages
 		for range 50 {
-			_, _ = c.Write(frame(hops, make([]byte, rand.IntN(30_000))))
+			_, _ = c.Write(frame(hops, make([]byte, random.IntN(30_000))))
 		}
 	case 5: // part of one, with a reset
 		_, _ = c.Write(frame(hops, make([]byte, 20_000))[:10_000])

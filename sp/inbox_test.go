@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"runtime"
 	"slices"
@@ -207,12 +206,13 @@ func waiters(b *queue.Budget) int {
 func TestInboxManyReceivers(t *testing.T) {
 	const connections, messages, receivers = 5, 2000, 7
 	in := newTestInbox(t, Config{QueueBytes: 20_000, TotalBytes: 50_000})
+	random := testwait.Rand(t.Name())
 	var bring, receive sync.WaitGroup
 	for c := range connections {
 		l := in.bringing(fmt.Sprint(c), nil)
 		bring.Go(func() {
 			for at := 0; at < messages; {
-				n := min(1+rand.IntN(20), messages-at)
+				n := min(1+random.IntN(20), messages-at)
 				in.put(l, numbered("%d", at, at+n))
 				at += n
 			}
@@ -227,7 +227,7 @@ func TestInboxManyReceivers(t *testing.T) {
 			for ctx.Err() == nil {
 				ctx, cancel := ctx, context.CancelFunc(func() {})
 				if r%2 == 0 {
-					ctx, cancel = context.WithTimeout(ctx, time.Duration(rand.IntN(200))*time.Microsecond)
+					ctx, cancel = context.WithTimeout(ctx, time.Duration(random.IntN(200))*time.Microsecond)
 				}
 				m, err := in.Recv(ctx)
 				cancel()

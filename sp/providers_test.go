@@ -40,6 +40,7 @@ func (l *ledger) of(id uint64) int {
 // workplace is a directory with providers that come and go, each at the end of a way
 // that can break.
 type workplace struct {
+	random  *rand.Rand
 	t       *testing.T
 	dir     *directory
 	service string
@@ -98,7 +99,7 @@ func (w *workplace) any() string {
 		names = append(names, node)
 	}
 	slices.Sort(names)
-	return names[rand.N(len(names))]
+	return names[w.random.IntN(len(names))]
 }
 
 // left takes a provider that nobody must come to any more.
@@ -111,9 +112,9 @@ func (w *workplace) left(s *workshop) {
 // change changes something, and breaks something only when it may.
 func (w *workplace) change(breaks bool) {
 	w.t.Helper()
-	what := rand.N(3)
+	what := w.random.IntN(3)
 	if breaks {
-		what = rand.N(6)
+		what = w.random.IntN(6)
 	}
 	if len(w.nodes) < 2 {
 		what = 0
@@ -201,7 +202,7 @@ func requesterUnderChange(t *testing.T, balance sp.Balance) {
 	}
 	defer r.Close()
 	w := &workplace{
-		t: t, dir: dir, service: "work/rep", follows: r, nodes: make(map[string]*workshop),
+		t: t, random: testwait.Rand(t.Name()), dir: dir, service: "work/rep", follows: r, nodes: make(map[string]*workshop),
 		open: func(t *testing.T) station { return newReplier(t, work, sp.Config{}) },
 	}
 	w.add()
@@ -280,7 +281,7 @@ func pusherUnderChange(t *testing.T, balance sp.Balance, breaks bool) {
 	}
 	defer p.Close()
 	w := &workplace{
-		t: t, dir: dir, service: "work/pull", follows: p, nodes: make(map[string]*workshop),
+		t: t, random: testwait.Rand(t.Name()), dir: dir, service: "work/pull", follows: p, nodes: make(map[string]*workshop),
 		open: func(t *testing.T) station {
 			return newPuller(t, func(_ context.Context, in sp.Inbound) { handled.note(in.Body) }, sp.Config{})
 		},

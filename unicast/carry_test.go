@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -182,13 +181,14 @@ func TestPushesSurviveBreaks(t *testing.T) {
 	w.change("node2", func(at *place) { at.services[unicast.ServicePull] = "tcp://" + p.addr })
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	stop := make(chan struct{})
+	random := testwait.Rand(t.Name())
 	var killer sync.WaitGroup
 	killer.Go(func() {
 		for {
 			select {
 			case <-stop:
 				return
-			case <-time.After(time.Duration(rand.IntN(10)) * time.Millisecond):
+			case <-time.After(time.Duration(random.IntN(10)) * time.Millisecond):
 				p.kill()
 			}
 		}

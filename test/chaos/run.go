@@ -5,17 +5,15 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
-// Variables of the environment that the runs heed.
-const (
-	EnvTime = "PARLEY_TEST_CHAOS"      // how long each run takes, such as 60s
-	EnvSeed = "PARLEY_TEST_CHAOS_SEED" // the seed of all chance, a number
-)
+// EnvTime names the environment variable that says how long each run takes, such as 60s.
+const EnvTime = "PARLEY_TEST_CHAOS"
 
 // Time is how long a run takes: what the environment says, or short.
 func Time(t testing.TB, short time.Duration) time.Duration {
@@ -31,19 +29,11 @@ func Time(t testing.TB, short time.Duration) time.Duration {
 	return d
 }
 
-// Seed is the seed of a run, from the environment or else a new one. The test's log,
-// which is shown when it fails, tells it.
+// Seed returns [testwait.Seed], and writes it to the test's log, which is shown when the test fails.
 func Seed(t testing.TB) uint64 {
 	t.Helper()
-	seed := rand.Uint64() >> 1
-	if v := os.Getenv(EnvSeed); v != "" {
-		var err error
-		if seed, err = strconv.ParseUint(v, 10, 64); err != nil {
-			t.Fatalf("%s=%s is not a number", EnvSeed, v)
-		}
-	}
-	t.Logf("%s=%d", EnvSeed, seed)
-	return seed
+	t.Logf("%s=%d", testwait.SeedVariable, testwait.Seed())
+	return testwait.Seed()
 }
 
 // Derive is the seed of one of the parts of a run.

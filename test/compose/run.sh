@@ -122,7 +122,10 @@ fi
 
 # Identities: a node has its own and no other, and who has none gets nothing.
 "${compose[@]}" run --rm -T --no-deps node1 ca show /identity >"$log" 2>&1 || { cat "$log"; fail "ca show exits $?"; }
-grep -q '^node1 ' "$log" && ! grep -q '^node2 ' "$log" || { cat "$log"; fail "node1 has another identity than its own"; }
+if ! grep -q '^node1 ' "$log" || grep -q '^node2 ' "$log"; then
+  cat "$log"
+  fail "node1 has another identity than its own"
+fi
 ok "node1 has the identity of node1 alone"
 code=0
 "${compose[@]}" run --rm -T --no-deps node1 ca show /identity/ca >"$log" 2>&1 || code=$?

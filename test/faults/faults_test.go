@@ -3,7 +3,6 @@
 package faults
 
 import (
-	"math/rand/v2"
 	"syscall"
 	"testing"
 	"time"
@@ -73,7 +72,7 @@ func TestSuspend(t *testing.T) {
 		w.rec.Suspended(m.process())
 		others(w.rec.Cut)
 		m.Signal(syscall.SIGSTOP)
-		time.Sleep(hold(cycle, long))
+		time.Sleep(w.hold(cycle, long))
 		m.Signal(syscall.SIGCONT)
 		others(w.rec.Heal)
 		w.rec.Resumed(m.process())
@@ -88,14 +87,14 @@ func TestSuspend(t *testing.T) {
 
 // hold is how long a fault lasts: in a long run up to twelve seconds, in which a node is
 // given up, and most often much less.
-func hold(cycle int, long bool) time.Duration {
+func (w *scenario) hold(cycle int, long bool) time.Duration {
 	switch {
 	case !long:
 		return time.Duration(200+300*cycle) * time.Millisecond
 	case cycle%4 == 0:
-		return 4*time.Second + rand.N(8*time.Second)
+		return 4*time.Second + upTo(w.random, 8*time.Second)
 	}
-	return rand.N(2 * time.Second)
+	return upTo(w.random, 2*time.Second)
 }
 
 // Nodes are cut off from each other: one from all others, two from each other, or in
@@ -120,7 +119,7 @@ func TestPartition(t *testing.T) {
 			w.rec.Cut(w.names[c[0]], w.names[c[1]])
 			hosts[c[1]].Drop(hosts[c[0]], true)
 		}
-		time.Sleep(hold(cycle, long))
+		time.Sleep(w.hold(cycle, long))
 		for _, c := range cuts {
 			hosts[c[1]].Drop(hosts[c[0]], false)
 			w.rec.Heal(w.names[c[0]], w.names[c[1]])
@@ -217,9 +216,9 @@ func TestResets(t *testing.T) {
 	broken := 0
 	for end := time.Now().Add(d); time.Now().Before(end) || broken < 10; time.Sleep(100 * time.Millisecond) {
 		w.mu.Lock()
-		p := w.proxies[rand.IntN(len(w.proxies))]
+		p := w.proxies[w.random.IntN(len(w.proxies))]
 		w.mu.Unlock()
-		if rand.IntN(2) == 0 {
+		if w.random.IntN(2) == 0 {
 			broken += p.ResetAll()
 		} else {
 			broken += p.CutAll()

@@ -38,6 +38,7 @@ const (
 // startPoolMember starts a member that records its jobs. They take up to longest, and some fail.
 func startPoolMember(rec *history.Recorder, cfg parley.Config, life uint64, longest time.Duration) (*parley.Node, *history.Node, error) {
 	self := rec.Node(cfg.Name, life)
+	random := testwait.Rand(processName(cfg.Name, life))
 	var running atomic.Int32
 	cfg.Handler = unicast.Limit(poolSlots, unicast.HandlerFunc(func(_ context.Context, in unicast.Message) (_ []byte, err error) {
 		defer running.Add(-1)
@@ -48,7 +49,7 @@ func startPoolMember(rec *history.Recorder, cfg parley.Config, life uint64, long
 		if !ok {
 			return nil, errors.New("not a message")
 		}
-		time.Sleep(rand.N(longest))
+		time.Sleep(upTo(random, longest))
 		if fails(m) {
 			err = errors.New("as planned")
 		}
@@ -132,7 +133,8 @@ func (l *poolLoad) stop() {
 // TestGroupSimulated puts members through every fault, in an order given by the seed. w0 stays.
 func TestGroupSimulated(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(testwait.Size(1, 20)) {
+	for i := range uint64(testwait.Size(1, 20)) {
+		seed := testwait.Seed() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { simulateGroup(t, seed) }) })
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"time"
 
 	"github.com/parley-mesh/parley/test/history"
@@ -53,7 +52,7 @@ func (w *worker) call(s *history.Sender, options ...unicast.CallOption) {
 		if m != nil {
 			m = s.Again(m, attempt)
 		} else {
-			m = s.Next(attempt, size())
+			m = s.Next(attempt, w.size())
 		}
 		again = nil
 		mark, begun := w.mark.Load(), time.Now()
@@ -69,7 +68,7 @@ func (w *worker) call(s *history.Sender, options ...unicast.CallOption) {
 			reached = mark
 			w.say("reached %d %s", mark, cfg.To)
 		}
-		w.pause(w.cfg.Pace/2 + rand.N(w.cfg.Pace))
+		w.pause(w.cfg.Pace/2 + upTo(w.random, w.cfg.Pace))
 	}
 }
 
@@ -98,8 +97,8 @@ func (w *worker) stream(s *history.Sender) {
 // along sends on one stream, and records what was acknowledged at its end.
 func (w *worker) along(s *history.Sender, st *unicast.Stream, path uint32) {
 	var accepted []*history.Message
-	for range 1 + rand.IntN(streamed) {
-		m := s.Next(path, size())
+	for range 1 + w.random.IntN(streamed) {
+		m := s.Next(path, w.size())
 		ctx, cancel := context.WithTimeout(context.Background(), w.streamTimeout())
 		err := st.Send(ctx, m.Append(nil))
 		cancel()
@@ -155,7 +154,7 @@ func (w *worker) soak() {
 			})
 			w.calls.Go(func() {
 				reached := int64(0)
-				for due := time.Now().Add(rand.N(w.cfg.Soak)); w.ctx.Err() == nil; due = due.Add(w.cfg.Soak) {
+				for due := time.Now().Add(upTo(w.random, w.cfg.Soak)); w.ctx.Err() == nil; due = due.Add(w.cfg.Soak) {
 					w.pause(time.Until(due))
 					m := s.Next(0, 1<<10)
 					mark, begun := w.mark.Load(), time.Now()

@@ -3,14 +3,20 @@
 package faults
 
 import (
+	"math/rand/v2"
 	"os"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/harness"
 )
+
+func upTo(random *rand.Rand, d time.Duration) time.Duration {
+	return time.Duration(random.Int64N(int64(d)))
+}
 
 func TestMain(m *testing.M) {
 	harness.Role("worker", work)

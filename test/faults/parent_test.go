@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"io"
+	mathrand "math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -54,6 +55,7 @@ func pace() time.Duration {
 // scenario is a cluster of workers, and what has happened to them.
 type scenario struct {
 	t       *testing.T
+	random  *mathrand.Rand
 	dir     string
 	cluster string
 	names   []string
@@ -102,7 +104,7 @@ type usage struct {
 // see each other.
 func newScenario(t *testing.T, n int, options ...func(*scenario)) *scenario {
 	t.Helper()
-	w := &scenario{t: t, bounds: history.RealTime(), dir: t.TempDir(), cluster: rand.Text()[:8], pace: pace(), timeout: 3 * time.Second}
+	w := &scenario{t: t, random: testwait.Rand(t.Name()), bounds: history.RealTime(), dir: t.TempDir(), cluster: rand.Text()[:8], pace: pace(), timeout: 3 * time.Second}
 	for i := range n {
 		w.names = append(w.names, fmt.Sprintf("node%d", i+1))
 	}
@@ -234,7 +236,7 @@ func (m *member) handleLine(line string) {
 
 // proxy starts one, and returns its address.
 func (w *scenario) proxy(target string) string {
-	p, err := chaos.Listen(chaos.Config{Target: target, Plan: *w.plan, Seed: uint64(len(target))})
+	p, err := chaos.Listen(chaos.Config{Target: target, Plan: *w.plan, Seed: w.random.Uint64()})
 	if err != nil {
 		w.rec.Wrong("%v", err)
 		return target

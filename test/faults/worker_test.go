@@ -78,12 +78,13 @@ const maxPush = 9 << 10
 // Beside that it says "ready ADDR", "sees NAME…" when that changes, "queued" ten times a second while
 // the queue to whom it floods is more than half full, and, where it is rerouted, "advertise SERVICE PORT" at the start, which is answered with "at HOST:PORT".
 type worker struct {
-	cfg  workerConfig
-	log  *history.Log
-	node *parley.Node
-	me   *history.Node
-	mark atomic.Int64
-	took atomic.Pointer[chaos.Times] // by calls, but for those to whom is flooded
+	cfg    workerConfig
+	random *rand.Rand
+	log    *history.Log
+	node   *parley.Node
+	me     *history.Node
+	mark   atomic.Int64
+	took   atomic.Pointer[chaos.Times] // by calls, but for those to whom is flooded
 
 	stop    context.CancelFunc
 	ctx     context.Context    // ends with stop
@@ -96,7 +97,7 @@ type worker struct {
 
 // work is the life of a worker.
 func work(cfg workerConfig) error {
-	w := &worker{cfg: cfg}
+	w := &worker{cfg: cfg, random: testwait.Rand(cfg.process())}
 	w.took.Store(new(chaos.Times))
 	w.ctx, w.stop = context.WithCancel(context.Background())
 	defer w.stop()
@@ -324,15 +325,15 @@ func (w *worker) handle(ctx context.Context, in unicast.Message) (reply []byte, 
 	if in.Kind != codec.KindPush && fails(m) {
 		return nil, errFails
 	}
-	return m.Reply(w.cfg.Name, size()).Append(nil), nil
+	return m.Reply(w.cfg.Name, w.size()).Append(nil), nil
 }
 
 // size is the size of a message: most are small.
-func size() int {
-	if rand.IntN(50) == 0 {
-		return rand.IntN(64 << 10)
+func (w *worker) size() int {
+	if w.random.IntN(50) == 0 {
+		return w.random.IntN(64 << 10)
 	}
-	return history.MinSize + rand.IntN(1<<10)
+	return history.MinSize + w.random.IntN(1<<10)
 }
 
 // hoard leaves no descriptor to anyone until ctx ends, also none that somebody closes.

@@ -117,7 +117,7 @@ func Self(t testing.TB, host *Host, role string, config any) *exec.Cmd {
 		t.Fatal(err)
 	}
 	cmd := host.Command(os.Args[0], role, string(text)) // the arguments only label it in logs
-	cmd.Env = environment(roleVariable + role + "=" + string(text))
+	cmd.Env = environment(roleVariable+role+"="+string(text), fmt.Sprint(testwait.SeedVariable, "=", testwait.Seed()))
 	return cmd
 }
 

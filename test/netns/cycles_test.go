@@ -4,7 +4,6 @@ package netns
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -51,6 +50,7 @@ func TestLinkCycles(t *testing.T) {
 			pushed-- // it was not accepted
 		}
 	}
+	random := testwait.Rand(t.Name())
 	for i := range cycles {
 		f := faults[i%len(faults)]
 		sent++
@@ -63,7 +63,7 @@ func TestLinkCycles(t *testing.T) {
 			_, _, code := one.Run("send", "node2", fmt.Sprintf("rough-%d;", sent), "--timeout", "50s")
 			answered <- code
 		}()
-		time.Sleep(time.Second/2 + rand.N(f.most))
+		time.Sleep(time.Second/2 + time.Duration(random.Int64N(int64(f.most))))
 		push()
 		lasted := time.Since(begun)
 		f.end()

@@ -4,7 +4,6 @@ package scale
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"net/netip"
 	"runtime"
 	"slices"
@@ -13,7 +12,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
+
+var random = testwait.Rand("scale")
+
+func upTo(d time.Duration) time.Duration { return time.Duration(random.Int64N(int64(d))) }
 
 // scenarios run in this order on one cluster.
 var scenarios = []struct {
@@ -41,7 +45,7 @@ func p99(all []time.Duration) time.Duration {
 
 // pick returns the slots of random live nodes other than the seed.
 func (w *world) pick(count int) []int {
-	live := slices.DeleteFunc(rand.Perm(len(w.slots)), func(slot int) bool { return slot == 0 || !w.slots[slot].live() })
+	live := slices.DeleteFunc(random.Perm(len(w.slots)), func(slot int) bool { return slot == 0 || !w.slots[slot].live() })
 	return live[:min(count, len(live))]
 }
 
@@ -51,7 +55,7 @@ func (w *world) startAll() {
 	began := time.Now()
 	step := span / time.Duration(len(w.slots))
 	for slot := range w.slots {
-		time.Sleep(step*time.Duration(slot) + rand.N(step) - time.Since(began))
+		time.Sleep(step*time.Duration(slot) + upTo(step) - time.Since(began))
 		w.start(slot)
 	}
 	w.agree("start", func(time.Duration) time.Duration { return time.Since(began) - span })
@@ -133,7 +137,7 @@ func (w *world) starve() {
 	for _, slot := range w.pick(len(w.slots) / 10) {
 		wg.Go(func() {
 			for time.Since(began) < time.Minute {
-				w.slots[slot].process.Stall(rand.N(5 * time.Second))
+				w.slots[slot].process.Stall(upTo(5 * time.Second))
 				time.Sleep(10 * time.Millisecond)
 			}
 		})

@@ -12,8 +12,8 @@
 // nodes must list exactly the live ones within fifteen seconds (P14), and the validators
 // of package history judge all that was sent.
 //
-// A test run does some seeds for some rounds. The long form does a thousand seeds of ten
-// minutes, and prints a table:
+// A test run does some seeds, counting from PARLEY_TEST_SEED, for one round. The long form does
+// a thousand seeds of ten minutes, and prints a table:
 //
 //	PARLEY_TEST_SIM=1000 go test ./test/sim -run TestSeeds -timeout 3h -v
 //

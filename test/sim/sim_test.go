@@ -115,7 +115,8 @@ func TestSeeds(t *testing.T) {
 	var mu sync.Mutex
 	var all []outcome
 	t.Run("seed", func(t *testing.T) {
-		for seed := range uint64(seeds) {
+		for i := range uint64(seeds) {
+			seed := testwait.Seed() + i
 			t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 				t.Parallel()
 				var tail logTail
