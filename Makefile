@@ -17,17 +17,20 @@ CLUSTERS = parley/sim/100,memberlist/sim/100,parley/sim/400,memberlist/sim/400,p
 # These runs also check the promised times on the real clock.
 TIMED = PARLEY_TEST_LONG=1 PARLEY_TEST_TIMED=1 go test -count=1 -v -p 1 -parallel 1 -timeout 8h
 
-.PHONY: help build test long ci stress mixed sim scale fuzz timed chaos faults resets soak kills links
+.PHONY: help build test ci nightly long stress mixed sim scale fuzz timed chaos faults resets soak kills links
 
 help:
 	@echo 'make build    build bin/parley'
 	@echo 'make test     go test ./...'
-	@echo 'make long     the same with the long forms of tests'
-	@echo 'make ci       everything that must pass before a change lands'
+	@echo 'make ci       the gate: what must pass before a change lands, with a fixed seed'
+	@echo 'make nightly  the gate and the long runs, with a random seed; PARLEY_TEST_SEED=N repeats one'
+	@echo
+	@echo 'One kind of run, for as long as you like:'
+	@echo 'make long     go test ./... with the long forms of tests'
 	@echo 'make stress   the tests RUNS=$(RUNS) times while all CPUs are busy, with the time of each run'
-	@echo 'make mixed    the fault scenarios with nodes of the last release among them'
+	@echo 'make mixed    the fault scenarios with nodes of each release among them'
 	@echo 'make sim      SEEDS=$(SEEDS) clusters of NODES=$(NODES), for ROUNDS=$(ROUNDS) times 100 simulated seconds'
-	@echo 'make fuzz     all fuzz targets in turn, EXECS=$(EXECS) executions in all'
+	@echo 'make fuzz     the fuzzing engine on all targets in turn, EXECS=$(EXECS) executions in all'
 	@echo
 	@echo 'These also check real time, so they need an idle machine:'
 	@echo 'make timed    all tests and their long forms, one at a time'
@@ -51,11 +54,14 @@ long:
 ci:
 	.ci/run
 
+nightly:
+	.ci/run --nightly
+
 stress:
 	.ci/stress $(RUNS)
 
 mixed:
-	PARLEY_TEST_LONG=1 PARLEY_TEST_RELEASED=1 go test -count=1 -v -run TestMixedFaults ./test/released
+	PARLEY_TEST_LONG=1 PARLEY_TEST_RELEASED=1 go test -count=1 -v -timeout 1h -run TestMixedFaults ./test/released
 
 sim:
 	PARLEY_TEST_SIM=$(SEEDS) go test -count=1 -v -timeout 8h -run TestSeeds ./test/sim -nodes $(NODES) -rounds $(ROUNDS)
