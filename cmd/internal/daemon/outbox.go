@@ -15,12 +15,10 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/preset"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
-
-// outboxBytes bounds the outbox of an agent, not counting messages that were set aside.
-const outboxBytes = 256 << 20
 
 // dataDir returns the absolute path of the data directory, or "" if there is none.
 func (a *Agent) dataDir() string {
@@ -56,7 +54,7 @@ func (a *Agent) outboxInfo() *api.OutboxInfo {
 		return nil
 	}
 	s := a.parts.Outbox.Stats()
-	return &api.OutboxInfo{Waiting: s.Pending, Receivers: s.Receivers, Bytes: s.PendingBytes, Limit: outboxBytes, SetAside: s.Dead}
+	return &api.OutboxInfo{Waiting: s.Pending, Receivers: s.Receivers, Bytes: s.PendingBytes, Limit: preset.OutboxBytes, SetAside: s.Dead}
 }
 
 // OutboxPut stores a message. A topic without a listener is stored with a warning, since its
