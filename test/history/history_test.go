@@ -626,6 +626,26 @@ func TestPromises(t *testing.T) {
 			later()
 			w.node2.Down()
 		}, history.Membership, "the live ones are [node1], and node1#1 lists [node1 node2] since 0s"},
+		{"a goodbye during a shutdown", func(w *world) {
+			w.node1.Sees("node1", "node2")
+			time.Sleep(time.Minute)
+			begun := time.Now()
+			later()
+			w.node1.Sees("node1")
+			later()
+			w.node2.Down()
+			w.node2.Shutdown(begun, nil)
+		}, none, ""},
+		{"given up before its shutdown", func(w *world) {
+			w.node1.Sees("node1", "node2")
+			time.Sleep(time.Minute)
+			w.node1.Sees("node1")
+			later()
+			begun := time.Now()
+			later()
+			w.node2.Down()
+			w.node2.Shutdown(begun, nil)
+		}, history.Membership, "lists [node1] since 1m0s"},
 		{"late members", func(w *world) {
 			w.node1.Sees("node1")
 			w.node2.Sees("node1", "node2")
