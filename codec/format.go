@@ -50,6 +50,9 @@ import "encoding/binary"
 //	 …     K  idempotency key
 //	 …     B  body
 //
+// A receiver rejects a key that belongs to another message with the status "malformed" and a text
+// that begins with "its idempotency key belongs to another message: ".
+//
 // Version 3, and version 2 of the reply, are for messages to groups: see [Job].
 //
 // # Hello

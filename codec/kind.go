@@ -43,7 +43,7 @@ const (
 	StatusTimeout                     // the deadline passed while the handler ran
 	StatusReplyTooLarge               // handled, but the reply is over the limit
 	StatusMalformed                   // the envelope could not be read; not handled
-	StatusForgotten                   // a resent or late message whose first result is no longer known; not handled again
+	StatusForgotten                   // the result is not known: that of an earlier copy was evicted, or Text says why there is none
 	StatusUnproven                    // the sender failed to authenticate, or is revoked; not handled
 	StatusForbidden                   // the receiver's policy does not allow the sender to send it; not handled
 )

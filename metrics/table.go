@@ -57,7 +57,7 @@ var mailRows = []statstable.Row{
 	{excused, "{PlainRequest,PlainPush}.{Sent,OK,NotDelivered,Unknown,HandlerFailed,BytesSent,Retried,Resent}", "Nodes send no plain messages."},
 	{"arrived_total", receivedKinds + "Received", "Messages that arrived, including those still being handled."},
 	{"received_total", receivedKinds + "{result:Handled,HandlerErrors=handler_error,HandlerPanics=handler_panic,Timeouts=timeout,RepliesTooLarge=reply_too_large," +
-		"NoListener,Busy,WrongNode,Closing,Unproven,Forbidden,Duplicates=duplicate,Expired,Overtaken,Forgotten}", "Messages received, by what became of them."},
+		"NoListener,Busy,WrongNode,Closing,Unproven,Forbidden,Duplicates=duplicate,KeyReused,Expired,Overtaken,Forgotten}", "Messages received, by what became of them."},
 	{"received_bytes_total", receivedKinds + "BytesReceived", "Size of the bodies received."},
 	{"unreadable_total", "{reason:NotUnderstood,Foreign}", "Received messages without a valid envelope."},
 	{"cancellations_received_total", "Canceled", "Cancellations received."},

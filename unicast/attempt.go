@@ -215,11 +215,14 @@ func (m *Messenger) readReply(c *call, env *codec.Envelope, reply *codec.Reply, 
 		c.retry.mayBeHandled = false
 		f = rejected
 	case codec.StatusForgotten:
-		if c.options.idempotent {
+		if c.options.idempotent && reply.Text == "" { // with a text, a handler of this instance has just had it
 			c.retry.mayBeHandledEarlier, c.retry.mayBeHandled, c.retry.addressed = true, false, false // it goes as a new message
 			f = notSent
 		}
 	case codec.StatusMalformed: // an old release cannot read a resent copy, but may have handled the first
+		if isKeyReused(reply) {
+			c.retry.mayBeHandled = false
+		}
 	case codec.StatusUnproven, codec.StatusForbidden: // rejected without a check for an earlier copy
 	default: // the instance answers all copies alike
 		c.retry.mayBeHandled = false

@@ -67,6 +67,8 @@ func (m *Messenger) Shutdown(ctx context.Context) error {
 	m.lateHandlers.Shut()
 	left.handlers += m.lateHandlers.Wait(ctx)
 	left.streams += m.streams.drain(ctx, true)
+	m.holds.Shut()
+	left.calls += m.holds.Wait(ctx)
 	m.lateCalls.Shut()
 	left.calls += m.lateCalls.Wait(ctx)
 	m.pool.Drain(ctx)
@@ -90,10 +92,20 @@ func (m *Messenger) enterCall() *wait.Gate {
 	switch {
 	case m.calls.Enter():
 		return &m.calls
-	case m.handlerRuns() && m.lateCalls.Enter():
+	case (m.handlerRuns() || m.holds.Count() > 0) && m.lateCalls.Enter():
 		return &m.lateCalls
 	}
 	return nil
+}
+
+// Hold admits work that takes several calls, as one call would be admitted. Until release, Shutdown
+// waits and calls succeed. ok is false if the Messenger accepts no further work.
+// It is for Parley's own packages.
+func (m *Messenger) Hold() (release func(), ok bool) {
+	if m.calls.IsShut() && !m.handlerRuns() || !m.holds.Enter() {
+		return nil, false
+	}
+	return func() { m.holds.Leave() }, true
 }
 
 // enterHandler admits a message and returns the gate to leave, or nil. During Shutdown it
@@ -195,6 +207,7 @@ func (m *Messenger) startClose() {
 	m.closing.Do(func() {
 		m.calls.Shut()
 		m.handlers.Shut()
+		m.holds.Shut()
 		m.lateCalls.Shut()
 		m.lateHandlers.Shut()
 		m.own.pushing.Shut()

@@ -105,6 +105,10 @@ func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status 
 	case errors.As(err, new(*Failure)):
 	case errors.Is(err, context.DeadlineExceeded) && errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return codec.StatusTimeout
+	case errors.Is(err, context.Canceled) && errors.Is(ctx.Err(), context.Canceled):
+		return codec.StatusForgotten
+	case errors.Is(err, ErrNoResult) && !isPassedOn(err):
+		return codec.StatusForgotten
 	}
 	return codec.StatusHandlerError
 }

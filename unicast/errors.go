@@ -1,6 +1,7 @@
 package unicast
 
 import (
+	"context"
 	"errors"
 	"strconv"
 
@@ -14,8 +15,8 @@ type Outcome uint8
 
 const (
 	NotDelivered Outcome = iota // the handler has not seen the message and never will
-	Unknown                     // the message may have been handled, or may still be
-	Handled                     // the handler saw the message and failed
+	Unknown                     // the message may have been handled, or may still be; so is every timeout after it was written
+	Handled                     // the handler ran, and returned an error or a reply that cannot be used
 )
 
 // String returns "NOT DELIVERED", "UNKNOWN" or "HANDLER FAILED".
@@ -65,7 +66,8 @@ func (e *Error) Error() string {
 func (e *Error) Unwrap() error { return e.Err }
 
 // RemoteError is the failure of the peer's handler. It wraps the handler's [*Failure], if any.
-// It matches context.DeadlineExceeded if the handler failed because the message's deadline passed.
+// It matches context.DeadlineExceeded if the handler gave up because the message's deadline passed.
+// The Outcome is then [Unknown]: work that the handler began may still complete.
 type RemoteError struct {
 	Node, Topic string // of the message
 	Text        string // the handler's error or panic value, at most 4 KiB
@@ -75,8 +77,11 @@ type RemoteError struct {
 
 func (e *RemoteError) Error() string {
 	s := "its handler failed: "
-	if e.Panic {
+	switch {
+	case e.Panic:
 		s = "its handler panicked: "
+	case e.cause == context.DeadlineExceeded:
+		s = "its handler did not finish in time: "
 	}
 	return s + e.Text
 }
@@ -100,6 +105,11 @@ var (
 	// another kind, topic or body. The error's text says what became of that message. See [Key].
 	ErrKeyReused = errors.New("its idempotency key belongs to another message")
 
+	// ErrNoResult means that the handler cannot tell what became of the message, for example because
+	// the process that it gave the message to has died. A [Handler] may return an error that wraps it.
+	// The Outcome is [Unknown].
+	ErrNoResult = errors.New("no result")
+
 	// ErrIdentity means that the peer failed to authenticate as the node, or rejected this
 	// node's certificate. Nothing was sent. The cause may be an *identity.PeerError.
 	ErrIdentity = sp.ErrIdentity
@@ -112,8 +122,13 @@ var (
 // IsRejection reports whether a [Handler] that returns err has rejected its message, rather than
 // failed on it. A rejection of the handler's own call is a failure: it did see the message.
 func IsRejection(err error) bool {
-	ran := errors.As(err, new(*Error)) || errors.As(err, new(*StreamError)) || errors.As(err, new(*Failure))
-	return !ran && (errors.Is(err, ErrNoListener) || errors.Is(err, ErrBusy))
+	return !isPassedOn(err) && (errors.Is(err, ErrNoListener) || errors.Is(err, ErrBusy))
+}
+
+// isPassedOn reports whether a handler's error is a [Failure], or the error of a call or stream
+// of its own. Sentinels inside such an error say nothing about the handler's message.
+func isPassedOn(err error) bool {
+	return errors.As(err, new(*Error)) || errors.As(err, new(*StreamError)) || errors.As(err, new(*Failure))
 }
 
 // reason is the text of a cause, without what the error around it says already,

@@ -2,7 +2,6 @@ package unicast
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -28,7 +27,7 @@ func (m *Messenger) handleOnce(ctx context.Context, env *codec.Envelope, in *sp.
 		a.Status, a.Text, a.Body = m.perform(e, env, in)
 	case once.IsForgotten:
 		c.forgotten.Add(1)
-		a.Status = codec.StatusForgotten
+		return codec.StatusForgotten, "", nil
 	case once.IsRunning:
 		a = m.awaitAnswer(ctx, env, waiters)
 		fallthrough
@@ -44,7 +43,7 @@ func (m *Messenger) handleOnce(ctx context.Context, env *codec.Envelope, in *sp.
 // wasCutOff reports whether Close made a handler fail. That gets no reply, so that an Idempotent
 // call can go to the next instance.
 func (m *Messenger) wasCutOff(s codec.Status) bool {
-	return s == codec.StatusHandlerError && m.ctx.Err() != nil
+	return (s == codec.StatusHandlerError || s == codec.StatusForgotten) && m.ctx.Err() != nil
 }
 
 // awaitAnswer waits for the answer to an earlier copy of env, within its time and its connection.
@@ -105,31 +104,6 @@ func (m *Messenger) handleOrAccept(e *execution, env *codec.Envelope, in *sp.Inb
 		}
 	}
 	return m.handle(e, env, in)
-}
-
-var errKeyRunning = errors.New("another message with its key is still being handled")
-
-// handleKeyed handles the first message with a key, and gives later ones its answer.
-func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
-	first, isFirst := m.keys.Begin(env.From, env.Extras.Key)
-	if isFirst {
-		s, text = codec.StatusHandlerPanic, endedGoroutine
-		defer func() {
-			a := once.Answer{Status: s, Text: text, Body: body}
-			if e.lent {
-				a.Body = copied(body)
-			}
-			m.keys.Finish(first, a)
-		}()
-		return m.handleOrAccept(e, env, in)
-	}
-	m.counters.of(env).duplicates.Add(1)
-	select {
-	case <-first.Done:
-		return first.Answer.Status, first.Answer.Text, first.Answer.Body
-	case <-e.Done():
-		return noReply, "", nil // the first may still succeed, and no status says so
-	}
 }
 
 // maxHandling bounds a handler, whatever its sender asks for. A connection that is not being read

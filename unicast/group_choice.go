@@ -128,13 +128,13 @@ func (q *jobQueue) learn(a *attempt, r *result, now time.Time) {
 	w := a.to
 	w.route, w.room, w.heard = r.route, max(r.room, 0), now
 	switch {
-	case r.failure == nil || r.failure.Outcome == Handled:
+	case r.failure == nil || r.failure.Outcome == Handled || errors.Is(r.failure, ErrNoResult):
 		w.trouble, w.rest = nil, 0
 		if r.room < 0 {
 			w.room = 1
 		}
 		q.learnHandled(w, r.failure, now.Sub(a.begun), now)
-	case r.legacy != a.legacy:
+	case r.legacy != a.legacy, errors.Is(r.failure, ErrKeyReused): // neither is the member's fault
 	case r.failure.Err == ErrBusy && r.room == 0 && a.ticket == 0 && w.rest == 0:
 		w.trouble = ErrBusy // its line will tell when it is free
 	case r.failure.Outcome == NotDelivered || r.unreachable:

@@ -112,6 +112,8 @@ func (g *groups) dispatch(c *call, env *codec.Envelope) ([]byte, *Error) {
 		switch {
 		case failure.Outcome == Handled:
 			return nil, failure
+		case errors.Is(failure, ErrKeyReused):
+			return nil, afterUnknown(unknown, failure)
 		case failure.Outcome == Unknown:
 			if unknown = append(unknown, failure); !idempotent || !r.unreachable || c.ctx.Err() != nil {
 				return nil, failure

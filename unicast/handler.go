@@ -64,7 +64,8 @@ type Message struct {
 //
 // The sender gets an error's text, up to 4 KiB, with the Outcome [Handled]; a [Failure] adds a code.
 // An error that matches [ErrNoListener] or [ErrBusy] rejects the message instead, with the Outcome
-// [NotDelivered]. That excludes errors of the handler's own calls and streams.
+// [NotDelivered], and one that matches [ErrNoResult] makes it [Unknown]. That excludes errors of the
+// handler's own calls and streams. The Outcome is also Unknown if ctx has ended and the error is that of ctx.
 // Errors of pushes are counted and logged. A panic is recovered, logged with its stack and
 // reported to the sender.
 //

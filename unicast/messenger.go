@@ -68,6 +68,7 @@ type Messenger struct {
 	cancel       context.CancelCauseFunc
 	calls        wait.Gate // calls of Push, Send, Request, Ping in progress
 	handlers     wait.Gate // messages that arrived and are being handled
+	holds        wait.Gate // see Hold
 	lateCalls    wait.Gate // calls that began during Shutdown
 	lateHandlers wait.Gate // messages of this node to itself that are handled during Shutdown
 	crew         wait.Crew // goroutines of its own, but for the pool's

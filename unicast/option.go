@@ -64,9 +64,13 @@ func (f callFlag) setIn(o *callOptions) {
 
 // Key sets an idempotency key: up to 64 bytes of UTF-8 without control characters.
 //
-// Of all messages with one key from one node name, whatever their topic, the receiving instance
-// handles the first. The others get its result. That includes a failure or a timeout, since the
-// handler may have acted. A rejected message does not use up its key.
+// A key belongs to one message. Of the messages with one key from one node name, the receiving
+// instance handles the first, and repeats get its result. That includes a failure or a timeout,
+// since the handler may have acted. A rejected message does not use up its key.
+//
+// A message is a repeat if its kind, topic, body and use of [Accepted] are the same; headers may
+// differ. Any other message with the key is rejected with [ErrKeyReused], which says what became of
+// the first. A receiver whose release predates that error takes every such message for a repeat.
 //
 // The receiver keeps the keys of running handlers, and 32 MiB of results (thousands of keys).
 // Beyond that it evicts the oldest keys of the senders that have most.

@@ -39,9 +39,9 @@ func TestKey(t *testing.T) {
 		// While the first is at the handler, the others wait for it.
 		const n = 10
 		replies := make(chan string, n)
-		for i := range n {
+		for range n {
 			go func() {
-				reply, err := m.Request(within(t), node, fmt.Sprint(i), fmt.Append(nil, "body ", i), unicast.Key("a"))
+				reply, err := m.Request(within(t), node, "topic", []byte("body"), unicast.Key("a"))
 				if err != nil {
 					t.Error(err)
 				}
@@ -56,7 +56,7 @@ func TestKey(t *testing.T) {
 				t.Errorf("%s: reply %q, want %q", node, reply, want)
 			}
 		}
-		if reply, err := m.Request(within(t), node, "later", nil, unicast.Key("a")); err != nil || string(reply) != want {
+		if reply, err := m.Request(within(t), node, "topic", []byte("body"), unicast.Key("a")); err != nil || string(reply) != want {
 			t.Errorf("%s: a later one: %q, %v", node, reply, err)
 		}
 		if len(h.arrived) > 0 {

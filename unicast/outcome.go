@@ -42,6 +42,9 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 	if reply.Status == codec.StatusOK {
 		return reply.Body, nil
 	}
+	if isKeyReused(reply) {
+		return nil, notDelivered("", &refusal{reply.Text, ErrKeyReused})
+	}
 	if refused := rejections[reply.Status]; refused != nil {
 		if strings.Contains(reply.Text, refused.Error()) {
 			return nil, notDelivered("", &refusal{reply.Text, refused})
@@ -53,11 +56,15 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 	case noReply: // only from this node itself
 		return nil, &Error{Outcome: Unknown, Err: errKeyRunning}
 	case codec.StatusForgotten:
+		if reply.Text != "" {
+			return nil, &Error{Outcome: Unknown, Err: &refusal{reply.Text, ErrNoResult}}
+		}
 		return nil, &Error{Outcome: Unknown, Err: ErrForgotten}
 	case codec.StatusHandlerError:
 		remote = handlerError(env.To, env.Topic, reply.Text)
 	case codec.StatusTimeout:
 		remote.cause = context.DeadlineExceeded
+		return nil, &Error{Outcome: Unknown, Err: remote}
 	}
 	return nil, &Error{Outcome: Handled, Err: remote}
 }
@@ -81,7 +88,7 @@ func withText(err error, text string) error {
 	return fmt.Errorf("%w: %s", err, text)
 }
 
-// refusal is a rejection with the peer's text.
+// refusal is a sentinel in the peer's words.
 type refusal struct {
 	text string
 	err  error

@@ -220,7 +220,7 @@ func TestHandlerTimeout(t *testing.T) {
 		defer fake.Close()
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		err := m.Send(within(t), "fake", "", nil)
-		wantFailure(t, err, unicast.Handled, context.DeadlineExceeded)
+		wantFailure(t, err, unicast.Unknown, context.DeadlineExceeded)
 		if _, ok := errors.AsType[*unicast.RemoteError](err); !ok {
 			t.Errorf("%v is no *RemoteError", err)
 		}

@@ -69,7 +69,9 @@ func (o *own) exchange(c *call, m *Messenger, env codec.Envelope) ([]byte, *Erro
 		body, failure := outcome(&env, &reply)
 		return copied(body), failure
 	case <-ctx.Done():
-		e.Stop()
+		if ctx.Err() == context.Canceled { // the handler has the deadline itself
+			e.Stop()
+		}
 		return nil, &Error{Outcome: Unknown, Err: await.Cause(ctx)}
 	case <-m.ctx.Done():
 		return nil, &Error{Outcome: Unknown, Err: ErrClosed}

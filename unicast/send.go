@@ -30,7 +30,7 @@ import (
 //   - Local: [ErrBusy], at Config.MaxConnections, or at Config.InFlight until ctx ended.
 //   - The error of ctx, together with that of the last attempt.
 //   - From the peer: [*RemoteError], [ErrNoListener], [ErrBusy], [ErrWrongNode], [ErrClosing],
-//     [ErrNotUnderstood], [ErrForgotten], [ErrIdentity], [ErrForbidden].
+//     [ErrNotUnderstood], [ErrForgotten], [ErrIdentity], [ErrForbidden], [ErrKeyReused], [ErrNoResult].
 func (m *Messenger) Send(ctx context.Context, node, topic string, body []byte, options ...CallOption) error {
 	_, err := m.call(ctx, codec.KindSend, node, topic, body, nil, options)
 	return err

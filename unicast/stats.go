@@ -74,7 +74,7 @@ type KindStats struct {
 	Received        uint64
 	BytesReceived   uint64
 	Handled         uint64 // the handler returned nil, or a ping was answered
-	HandlerErrors   uint64
+	HandlerErrors   uint64 // with those that were cancelled or had no result
 	HandlerPanics   uint64
 	Timeouts        uint64 // the handler failed because the deadline had passed
 	RepliesTooLarge uint64
@@ -85,6 +85,7 @@ type KindStats struct {
 	Unproven        uint64 // the sender used another node's name, or is revoked
 	Forbidden       uint64 // by this node's policy
 	Duplicates      uint64 // copies: dropped if pushes, otherwise answered with the first result
+	KeyReused       uint64 // their idempotency key belongs to another message
 	Expired         uint64 // Accepted messages whose TTL passed in the queue
 	Overtaken       uint64 // pushes that arrived on an old connection after later ones on the next
 	Forgotten       uint64 // copies whose first result was no longer known
@@ -150,6 +151,7 @@ type counters struct {
 type kindCounters struct {
 	ok, bytesSent           atomic.Uint64
 	retried, resent         atomic.Uint64
+	keyReused               atomic.Uint64
 	failed                  [Handled + 1]atomic.Uint64 // by Outcome
 	received, bytesReceived atomic.Uint64
 	duplicates, forgotten   atomic.Uint64
@@ -182,7 +184,7 @@ func (c *kindCounters) stats() KindStats {
 		Received:        c.received.Load(),
 		BytesReceived:   c.bytesReceived.Load(),
 		Handled:         c.became[codec.StatusOK].Load(),
-		HandlerErrors:   c.became[codec.StatusHandlerError].Load(),
+		HandlerErrors:   c.became[codec.StatusHandlerError].Load() + c.became[codec.StatusForgotten].Load(),
 		HandlerPanics:   c.became[codec.StatusHandlerPanic].Load(),
 		Timeouts:        c.became[codec.StatusTimeout].Load(),
 		RepliesTooLarge: c.became[codec.StatusReplyTooLarge].Load(),
@@ -193,6 +195,7 @@ func (c *kindCounters) stats() KindStats {
 		Unproven:        c.became[codec.StatusUnproven].Load(),
 		Forbidden:       c.became[codec.StatusForbidden].Load(),
 		Duplicates:      c.duplicates.Load(),
+		KeyReused:       c.keyReused.Load(),
 		Expired:         c.expired.Load(),
 		Overtaken:       c.overtaken.Load(),
 		Forgotten:       c.forgotten.Load(),

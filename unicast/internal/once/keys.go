@@ -1,6 +1,7 @@
 package once
 
 import (
+	"crypto/sha256"
 	"maps"
 	"sync"
 	"time"
@@ -25,9 +26,26 @@ type Keys struct {
 
 type senderKey struct{ from, key string }
 
-// Keyed is what became of the first message with its key.
+// Content is what all messages with one key must have in common. Headers and deadlines are not
+// part of it, since a retry has its own trace context and time.
+type Content struct {
+	Kind     codec.Kind
+	Accepted bool // its answer means "queued", not "handled"
+	Topic    string
+	Size     int // of the body
+	hash     [sha256.Size]byte
+}
+
+// ContentOf returns the content of env.
+func ContentOf(env *codec.Envelope) Content {
+	return Content{env.Kind, env.Extras.Accept, env.Topic, len(env.Body), sha256.Sum256(env.Body)}
+}
+
+// Keyed is the first message with its key, and what became of it.
 type Keyed struct {
 	senderKey
+	Content Content
+
 	Done   chan struct{} // closed when answer is set
 	Answer Answer
 	bytes  int       // the mutex of keys guards it and used
@@ -35,8 +53,8 @@ type Keyed struct {
 }
 
 // Begin returns what became of the first message with a key, or is to become of it.
-// mine says that the caller has the first one; finish must follow.
-func (x *Keys) Begin(from, key string) (one *Keyed, mine bool) {
+// mine says that the caller has the first one, whose content is c; Finish must follow.
+func (x *Keys) Begin(from, key string, c Content) (one *Keyed, mine bool) {
 	k := senderKey{from, key}
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -47,7 +65,7 @@ func (x *Keys) Begin(from, key string) (one *Keyed, mine bool) {
 		one.used = time.Now()
 		return one, false
 	}
-	one = &Keyed{senderKey: k, Done: make(chan struct{}), bytes: keyBytes}
+	one = &Keyed{senderKey: k, Content: c, Done: make(chan struct{}), bytes: keyBytes}
 	if x.running == nil {
 		x.running = make(map[senderKey]*Keyed)
 	}

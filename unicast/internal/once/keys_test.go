@@ -10,7 +10,7 @@ import (
 
 // ask has a message with a key handled, unless that is known, and reports whether it was.
 func (x *Keys) ask(from, key string, size int) bool {
-	one, mine := x.Begin(from, key)
+	one, mine := x.Begin(from, key, Content{})
 	if mine {
 		x.Finish(one, Answer{Status: codec.StatusOK, Body: make([]byte, size)})
 	}
@@ -99,7 +99,7 @@ func TestKeysOfBusySenders(t *testing.T) {
 
 func TestRunningKeysStay(t *testing.T) {
 	var x Keys
-	x.Begin("node1", "slow")
+	x.Begin("node1", "slow", Content{})
 	for i := range 2 * keptKeyBytes / keyBytes {
 		x.ask("node1", fmt.Sprint(i), 0)
 	}

@@ -1,0 +1,80 @@
+package unicast
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/once"
+)
+
+var errKeyRunning = errors.New("another message with its key is still being handled")
+
+// handleKeyed handles the first message with a key, gives its answer to repeats, and rejects
+// other messages with that key.
+func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
+	content := once.ContentOf(env)
+	first, isFirst := m.keys.Begin(env.From, env.Extras.Key, content)
+	if isFirst {
+		s, text = codec.StatusHandlerPanic, endedGoroutine
+		defer func() {
+			a := once.Answer{Status: s, Text: text, Body: body}
+			if e.lent {
+				a.Body = copied(body)
+			}
+			m.keys.Finish(first, a)
+		}()
+		return m.handleOrAccept(e, env, in)
+	}
+	if first.Content != content {
+		m.counters.of(env).keyReused.Add(1)
+		return codec.StatusMalformed, keyReusedText(first, content), nil
+	}
+	m.counters.of(env).duplicates.Add(1)
+	select {
+	case <-first.Done:
+		return first.Answer.Status, first.Answer.Text, first.Answer.Body
+	case <-e.Done():
+		return noReply, "", nil // the first may still succeed, and no status says so
+	}
+}
+
+// keyReusedPrefix begins the text that rejects a reused key. Its status is "malformed", which every
+// release reports as not delivered. The prefix is part of the wire format.
+const keyReusedPrefix = "its idempotency key belongs to another message: "
+
+func isKeyReused(reply *codec.Reply) bool {
+	return reply.Status == codec.StatusMalformed && strings.HasPrefix(reply.Text, keyReusedPrefix)
+}
+
+// keyReusedText tells the sender of second how the first message differs, and what became of it.
+func keyReusedText(first *once.Keyed, second once.Content) string {
+	c := first.Content
+	what := fmt.Sprintf("a %v on topic %q", c.Kind, c.Topic)
+	if c.Kind == second.Kind && c.Accepted == second.Accepted && c.Topic == second.Topic {
+		what += " with another body"
+	}
+	return fmt.Sprintf("%s%s (%d bytes), %s", keyReusedPrefix, what, c.Size, fateOf(first))
+}
+
+func fateOf(first *once.Keyed) string {
+	select {
+	case <-first.Done:
+	default:
+		return "which is still being handled"
+	}
+	switch first.Answer.Status {
+	case codec.StatusOK:
+		if first.Content.Accepted {
+			return "which was accepted"
+		}
+		return "which was handled"
+	case codec.StatusHandlerError, codec.StatusHandlerPanic, codec.StatusReplyTooLarge:
+		return "whose handler failed"
+	case codec.StatusTimeout, codec.StatusForgotten:
+		return "which may have been handled"
+	}
+	return "which has just been rejected"
+}
