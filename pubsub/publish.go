@@ -3,6 +3,7 @@ package pubsub
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -71,6 +72,10 @@ func failure(target string, outcome unicast.Outcome, err error) error {
 // Publish waits up to Config.InterestWait for interest that it knows to lack. It also waits for room in the
 // queue for a node, unless that node has been silent for a second. Only with [Acked] does it wait for handlers.
 //
+// After [Topics.Drain] a queued message could be lost with the node. Publish then waits as [Topics.Flush] does,
+// and fails with [ErrIncomplete] if the message was dropped. Once the mailbox accepts no further calls, it fails
+// with [ErrClosed].
+//
 // Errors:
 //   - [ErrInvalid], *codec.LimitError, [ErrQuota], [ErrClosed], that of ctx: nothing was published.
 //   - [ErrNoSubscribers], [ErrIncomplete]: see the receipt.
@@ -80,19 +85,21 @@ func (t *Topics) Publish(ctx context.Context, topic string, body []byte, options
 		o |= option
 	}
 	h := head{topic: topic, headers: codec.HeadersFrom(ctx)}
-	outcomes, err := t.pub.publish(ctx, &h, body, o, &r)
-	if err != nil {
-		return r, fmt.Errorf("pubsub: publish: %w", err)
-	}
-	if o&Acked != 0 {
-		r = gather(ctx, outcomes, o&RequireSubscribers != 0, r)
-	} else if t.pub.draining.Load() {
-		if err := t.Flush(ctx); err != nil {
-			return r, fmt.Errorf("pubsub: publish to %q: %w: %v", topic, ErrIncomplete, err)
-		}
+	pending, err := t.pub.publish(ctx, &h, body, o, &r)
+	awaited := pending.release != nil
+	if awaited {
+		defer pending.release()
 	}
 	switch {
-	case o&Acked != 0 && len(r.Failed) > 0:
+	case err != nil:
+		return r, fmt.Errorf("pubsub: publish: %w", err)
+	case o&Acked != 0:
+		r = gatherHandled(ctx, pending.outcomes, o&RequireSubscribers != 0, r)
+	case awaited:
+		r = gatherDelivered(ctx, pending.outcomes, r)
+	}
+	switch {
+	case awaited && len(r.Failed) > 0:
 		names := slices.Sorted(maps.Keys(r.Failed))
 		err = fmt.Errorf("%w: failed at %s: %v", ErrIncomplete, nameSome(names), r.Failed[names[0]])
 	case o&Acked != 0 && len(r.Lacking) > 0:
@@ -105,7 +112,13 @@ func (t *Topics) Publish(ctx context.Context, topic string, body []byte, options
 	return r, fmt.Errorf("pubsub: publish to %q: %w", topic, err)
 }
 
-// outcome is the pending result of an Acked message at one node or group.
+// pending is what Publish waits for: the outcomes of an Acked message, or of any message while the node stops.
+type pending struct {
+	outcomes []outcome
+	release  func() // ends the hold on the mailbox; nil if Publish does not wait
+}
+
+// outcome is the pending result of a message at one node or group.
 type outcome struct {
 	target string
 	await  func(context.Context) (handledBy string, err error) // "" and nil: the subscribers have gone
@@ -114,18 +127,28 @@ type outcome struct {
 // mailboxOverhead is what unicast.Messenger.MaxReserved adds to the message limit. It holds any head.
 const mailboxOverhead = 1<<10 + codec.HeadersOverhead
 
-func (x *publisher) publish(ctx context.Context, h *head, body []byte, o PublishOption, r *Receipt) (outcomes []outcome, err error) {
+func (x *publisher) publish(ctx context.Context, h *head, body []byte, o PublishOption, r *Receipt) (rest pending, err error) {
 	if limit := x.maxCall - mailboxOverhead; len(body) > limit {
-		return nil, &codec.LimitError{What: "body", Size: len(body), Limit: limit}
+		return rest, &codec.LimitError{What: "body", Size: len(body), Limit: limit}
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	route, err := x.awaitRoute(ctx, h.topic, len(body))
-	if err == nil && o&Keep != 0 {
-		err = x.keep(*h, body)
-	}
 	if err != nil {
-		return nil, err
+		return rest, err
+	}
+	// Drain sets draining before it flushes under x.mu, so either it waits for this message or Publish does.
+	awaited := o&Acked != 0 || x.draining.Load()
+	if awaited {
+		var held bool
+		if rest.release, held = x.mail.Hold(); !held {
+			return rest, ErrClosed
+		}
+	}
+	if o&Keep != 0 {
+		if err := x.keep(*h, body); err != nil {
+			return rest, err
+		}
 	}
 	x.stats.Published++
 	r.Nodes, r.Groups, r.Down, r.Denied = len(route.peers), len(route.groups), route.downNames, route.denied
@@ -138,8 +161,8 @@ func (x *publisher) publish(ctx context.Context, h *head, body []byte, o Publish
 	}
 	for _, g := range route.groups {
 		j := x.newJob(g.name, h, body)
-		if o&Acked != 0 {
-			outcomes = append(outcomes, outcome{g.name, j.await})
+		if awaited {
+			rest.outcomes = append(rest.outcomes, outcome{g.name, j.await})
 		} else if !x.queueJob(j) {
 			r.fail(g.name, failure(g.name, unicast.NotDelivered, ErrLagged))
 		}
@@ -153,12 +176,12 @@ func (x *publisher) publish(ctx context.Context, h *head, body []byte, o Publish
 		}
 		if b, err := x.queue(p, h, body); err != nil {
 			r.fail(p.name, failure(p.name, unicast.NotDelivered, err))
-		} else if o&Acked != 0 {
-			outcomes = append(outcomes, x.outcomeAt(p, b, h.ack))
+		} else if awaited {
+			rest.outcomes = append(rest.outcomes, x.outcomeAt(p, b, h.ack))
 		}
 	}
 	if o&(RequireSubscribers|Keep) == RequireSubscribers && r.Nodes+r.Groups == 0 {
-		return nil, nil // the caller is told that it failed, so no subscriber has missed it
+		return rest, nil // the caller is told that it failed, so no subscriber has missed it
 	}
 	for _, p := range route.down {
 		p.noteGap(h.topic, 1)
@@ -166,7 +189,7 @@ func (x *publisher) publish(ctx context.Context, h *head, body []byte, o Publish
 	for _, name := range route.downGroups {
 		x.groupQueue(name).untold++
 	}
-	return outcomes, nil
+	return rest, nil
 }
 
 // awaitRoute returns the route of topic when there is nothing more to wait for. It releases x.mu while it waits.
@@ -212,16 +235,40 @@ func (x *publisher) awaitRoute(ctx context.Context, topic string, size int) (*ro
 	}
 }
 
-// gather completes the receipt of an Acked message.
-func gather(ctx context.Context, outcomes []outcome, required bool, r Receipt) Receipt {
+// gatherDelivered adds to r the receivers that a message without Acked may not have reached.
+func gatherDelivered(ctx context.Context, outcomes []outcome, r Receipt) Receipt {
+	r, _ = gather(ctx, outcomes, r)
+	r.Handled = nil
+	maps.DeleteFunc(r.Failed, func(_ string, err error) bool {
+		failed, ok := errors.AsType[*unicast.Error](err)
+		return ok && failed.Outcome == unicast.Handled
+	})
+	return r
+}
+
+// gatherHandled completes the receipt of an Acked message.
+func gatherHandled(ctx context.Context, outcomes []outcome, required bool, r Receipt) Receipt {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, ackTimeout)
 		defer cancel()
 	}
+	r, deferred := gather(ctx, outcomes, r)
+	if required && len(deferred) == r.Nodes+r.Groups {
+		for _, name := range deferred {
+			r.fail(name, failure(name, unicast.Unknown, ErrDeferred))
+		}
+	} else {
+		r.Nodes -= len(deferred)
+	}
+	slices.Sort(r.Handled)
+	return r
+}
+
+// gather waits for outcomes and enters them in r, except for the nodes that have deferred the message.
+func gather(ctx context.Context, outcomes []outcome, r Receipt) (_ Receipt, deferred []string) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	var deferred []string
 	for _, o := range outcomes {
 		wg.Go(func() {
 			by, err := o.await(ctx)
@@ -240,15 +287,7 @@ func gather(ctx context.Context, outcomes []outcome, required bool, r Receipt) R
 		})
 	}
 	wg.Wait()
-	if required && len(deferred) == r.Nodes+r.Groups {
-		for _, name := range deferred {
-			r.fail(name, failure(name, unicast.Unknown, ErrDeferred))
-		}
-	} else {
-		r.Nodes -= len(deferred)
-	}
-	slices.Sort(r.Handled)
-	return r
+	return r, deferred
 }
 
 type keptMessage struct {
@@ -277,13 +316,17 @@ func (x *publisher) keep(h head, body []byte) error {
 
 // Flush waits until the messages published so far have left their queues: delivered to their nodes, handled by
 // their groups, or dropped. It does not wait for nodes that are listed as failed.
-// If ctx ends first, the error names the nodes and groups that remain.
+// If ctx ends or [Topics.Close] comes first, the error names the nodes and groups that remain.
 func (t *Topics) Flush(ctx context.Context) error {
 	x := &t.pub
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	var waiting []string
 	for last := x.number; ; x.await(ctx, time.Minute) {
-		var waiting []string
+		if x.closed && waiting != nil {
+			return fmt.Errorf("pubsub: flush: messages for %s were dropped: %w", nameSome(waiting), ErrClosed)
+		}
+		waiting = nil
 		for _, p := range x.peers {
 			if p.presence == alive && len(p.batches) > 0 && p.batches[0].number <= last {
 				waiting = append(waiting, p.name)

@@ -70,7 +70,7 @@ var (
 	ErrInvalid       = errors.New("not valid")                         // a topic, pattern, group or option
 	ErrQuota         = errors.New("quota reached")                     // see MaxPatterns, MaxKept and MaxKeptBytes
 	ErrNoSubscribers = errors.New("no subscribers")                    // see RequireSubscribers
-	ErrIncomplete    = errors.New("not handled everywhere")            // see Acked
+	ErrIncomplete    = errors.New("not handled everywhere")            // see Acked and Topics.Publish
 	ErrLagged        = errors.New("dropped because its queue is full") // in Receipt.Failed
 )
 
@@ -121,7 +121,7 @@ func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) 
 }
 
 // Drain prepares the end of the node; call it before the mailbox shuts down. It drains all subscriptions
-// and then calls [Topics.Flush]. Afterwards Subscribe fails, and each Publish flushes.
+// and then calls [Topics.Flush]. Afterwards Subscribe fails, and each Publish waits for its message to leave.
 func (t *Topics) Drain(ctx context.Context) error {
 	defer t.sub.stopNotifying()
 	var err error

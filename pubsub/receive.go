@@ -46,6 +46,7 @@ type result struct {
 	pending  int
 	touched  bool  // by a subscription that did not skip or defer it
 	deferred bool  // by any subscription
+	unseen   bool  // by a subscription that should have handled it
 	err      error // the first
 }
 
@@ -59,9 +60,12 @@ func (r *result) finish(err error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if errors.Is(err, ErrDeferred) {
+	switch {
+	case errors.Is(err, ErrDeferred):
 		r.deferred = true
-	} else if r.err == nil && !errors.Is(err, ErrSkip) {
+	case errors.Is(err, ErrUnseen):
+		r.unseen = true
+	case r.err == nil && !errors.Is(err, ErrSkip):
 		r.err, r.touched = err, true
 	}
 	if r.pending--; r.pending == 0 {
@@ -198,6 +202,10 @@ func (x *subscriber) serveCollect(ctx context.Context, id ackID) ([]byte, error)
 		return nil, ctx.Err()
 	}
 	switch {
+	case r.unseen && !r.touched && !r.deferred:
+		return []byte{resultUnseen}, nil
+	case r.unseen && r.err == nil:
+		return []byte{resultPartlyUnseen}, nil
 	case !r.touched && r.deferred:
 		return []byte{resultDeferred}, nil
 	case !r.touched:
@@ -205,7 +213,7 @@ func (x *subscriber) serveCollect(ctx context.Context, id ackID) ([]byte, error)
 	case r.err == errLaggedHere:
 		return []byte{resultLagged}, nil
 	}
-	return []byte{resultHandled}, handlerError(r.err)
+	return []byte{resultHandled}, handlerError(ctx, r.err)
 }
 
 // statusError chooses the status of a reply.
@@ -218,9 +226,14 @@ func (e statusError) ReplyStatus() codec.Status { return e.status }
 func (e statusError) Unwrap() error             { return e.error }
 
 // handlerError keeps a handler's error from passing for a rejection, after which a message is sent again.
-func handlerError(err error) error {
+// An error that leaves the result open is returned as it is, and the mailbox reports it as UNKNOWN.
+func handlerError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
+	}
+	open := errors.Is(err, unicast.ErrNoResult) || ctx.Err() != nil && errors.Is(err, ctx.Err())
+	if open && !unicast.IsRejection(err) {
+		return err
 	}
 	return statusError{err, codec.StatusHandlerError}
 }
@@ -293,9 +306,9 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *call) error {
 		r.bodies = bytes.Clone(r.bodies)
 	}
 	s.lagged(int(c.number))
-	if err = s.handle(ctx, r); err == errUnsubscribed || errors.Is(err, ErrSkip) {
+	if err = s.handle(ctx, r); errors.Is(err, ErrUnseen) || errors.Is(err, ErrSkip) {
 		return unicast.ErrBusy // another member gets it
 	}
 	x.count.received.Add(1)
-	return handlerError(err)
+	return handlerError(ctx, err)
 }

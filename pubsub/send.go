@@ -230,8 +230,8 @@ func (x *publisher) nextBatch(p *peer, delivered *batch) *batch {
 	return p.batches[0]
 }
 
-// outcomeAt returns the outcome of an Acked message in b. It takes a call of its own, so that a slow
-// handler does not hold up the next batch.
+// outcomeAt returns the outcome of a message in b: that it has arrived or, with an ack, that it was handled.
+// The latter takes a call of its own, so that a slow handler does not hold up the next batch.
 func (x *publisher) outcomeAt(p *peer, b *batch, ack uint64) outcome {
 	if b.done == nil {
 		b.done = make(chan struct{})
@@ -245,6 +245,9 @@ func (x *publisher) outcomeAt(p *peer, b *batch, ack uint64) outcome {
 		}
 		if b.err != nil {
 			return "", b.err
+		}
+		if ack == 0 {
+			return p.name, nil
 		}
 		return x.collect(ctx, p, ack)
 	}}
@@ -273,6 +276,10 @@ func (x *publisher) collect(ctx context.Context, p *peer, ack uint64) (handledBy
 			return "", ErrDeferred
 		case resultForbidden:
 			return "", failure(p.name, unicast.NotDelivered, unicast.ErrForbidden)
+		case resultUnseen:
+			return "", failure(p.name, unicast.NotDelivered, ErrUnseen)
+		case resultPartlyUnseen:
+			return "", failure(p.name, unicast.Unknown, ErrUnseen)
 		case resultLagged: // other subscriptions there may have handled it
 			return "", failure(p.name, unicast.Unknown, ErrLagged)
 		}

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // Message is a published message.
@@ -31,6 +32,12 @@ type Handler func(ctx context.Context, m Message) error
 // ErrSkip is returned by a [Handler] that has not touched its message. In a group, the message is offered to
 // the members again. Otherwise the subscription does not count in the receipt of an [Acked] message.
 var ErrSkip = errors.New("message skipped")
+
+// ErrUnseen is returned by a [Handler] that should have handled its message and could not begin. In a group
+// it works like [ErrSkip]. Otherwise a publisher that uses [Acked] finds it in Receipt.Failed: as NOT DELIVERED,
+// or as UNKNOWN if another subscription of that node had the message. The same holds for the queue of a
+// subscription that is closed.
+var ErrUnseen = errors.New("a subscription ended, or its handler could not start, before the message was handled")
 
 // ErrDeferred is returned by a [Handler] that has stored its message for a consumer that may return. Outside
 // of groups it counts like [ErrSkip], with one exception. If no other subscriber counts, a publisher that uses
@@ -226,7 +233,7 @@ func (s *Subscription) lagged(missed int) {
 	}
 }
 
-var errUnsubscribed = errors.New("the subscription was closed before it handled the message")
+var errUnsubscribed = fmt.Errorf("%w", ErrUnseen) // of a closed subscription; no handler can return it
 
 // handle passes the messages of r to the handler, and returns the error of the last one.
 func (s *Subscription) handle(ctx context.Context, r *run) (err error) {
@@ -256,7 +263,11 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byt
 		if m.Body, *rest = cutBody(*rest); r.loan != nil && !s.borrows {
 			m.Body = bytes.Clone(m.Body)
 		}
-		if err := s.handler(ctx, m); err != nil {
+		switch err := s.handler(ctx, m); {
+		case err == nil:
+		case s.ctx.Err() != nil && errors.Is(err, context.Canceled):
+			return fmt.Errorf("%w: the subscription was closed while its handler ran", unicast.ErrNoResult)
+		default:
 			return err
 		}
 	}

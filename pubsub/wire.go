@@ -39,6 +39,8 @@ const (
 	resultForbidden
 	resultLagged
 	resultDeferred
+	resultUnseen       // by all subscriptions; to a publisher that predates it, the result is unknown
+	resultPartlyUnseen // other subscriptions had it
 )
 
 const (
