@@ -18,7 +18,8 @@ import (
 //  3. Running handlers, calls and streams finish. Handlers can still call other
 //     nodes and put messages into the outbox.
 //  4. The node leaves the cluster, for which a quarter of ctx's time is reserved.
-//  5. All parts close. Messages in the outbox stay there for the next instance.
+//  5. Broadcasts that came by gossip and are still queued are handled.
+//  6. All parts close. Messages in the outbox stay there for the next instance.
 //
 // It returns nil if all work was finished. When ctx ends first, the node closes
 // at once and the error says what was cut off. A further call only waits for the
@@ -59,7 +60,9 @@ func (n *Node) drainAndLeave(ctx context.Context) error {
 	forMail, cancelMail := await.Share(ctx, 0.75)
 	defer cancelMail()
 	// The goodbye is last: streams and nested calls need the node to be a member.
-	return errors.Join(n.Topics.Drain(forTopics), n.Mail.Shutdown(forMail), n.Cluster.Leave(ctx))
+	err := errors.Join(n.Topics.Drain(forTopics), n.Mail.Shutdown(forMail), n.Cluster.Leave(ctx))
+	// Broadcasts by gossip arrive until the node has left.
+	return errors.Join(err, n.Broadcast.Flush(ctx))
 }
 
 // closeParts closes the parts that are open.

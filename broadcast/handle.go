@@ -1,6 +1,7 @@
 package broadcast
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -19,7 +20,18 @@ func (b *Broadcaster) work() {
 		if b.begins(j) {
 			b.handle(j)
 		}
+		b.queue.finish()
 	}
+}
+
+// Flush waits until the handler has returned for all broadcasts that have arrived so far. Call it before
+// Close, which drops them. If ctx ends or Close comes first, the error says how many are left.
+func (b *Broadcaster) Flush(ctx context.Context) error {
+	left := b.queue.flush(ctx)
+	if left == 0 {
+		return nil
+	}
+	return fmt.Errorf("broadcast: flush: %d received broadcasts not handled: %w", left, cmp.Or(context.Cause(ctx), ErrClosed))
 }
 
 // handle runs the handler on one message and tells its sender, or the log.

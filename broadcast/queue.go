@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"sync"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 const (
@@ -57,6 +59,9 @@ type queue struct {
 	from    map[string]load // of those, by sender
 	waiting []*waiter       // in order of arrival
 	closed  bool
+
+	taken, finished int        // jobs, by the worker
+	progress        await.Bell // rung when a job is finished, or the queue is closed
 }
 
 type waiter struct {
@@ -179,6 +184,7 @@ func (q *queue) take() (*job, bool) {
 	j := q.items[0]
 	q.items[0] = nil
 	q.items = q.items[1:]
+	q.taken++
 	q.all.remove(j)
 	own := q.from[j.msg.From]
 	own.remove(j)
@@ -187,6 +193,23 @@ func (q *queue) take() (*job, bool) {
 	}
 	q.admit()
 	return j, true
+}
+
+// finish records that the worker is done with the job that it took.
+func (q *queue) finish() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.finished++
+	q.progress.Ring()
+}
+
+// flush waits until the jobs that are queued now are finished, and returns how many are not.
+func (q *queue) flush(ctx context.Context) (left int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	last := q.taken + len(q.items)
+	q.progress.Await(&q.mu, ctx.Done(), nil, func() bool { return q.finished >= last || q.closed })
+	return max(last-q.finished, 0)
 }
 
 // close ends the waiting of all and returns what was queued.
@@ -201,6 +224,7 @@ func (q *queue) close() []*job {
 	}
 	q.waiting = nil
 	q.some.Broadcast()
+	q.progress.Ring()
 	return left
 }
 
