@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/browsertest"
 	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/outbox"
@@ -79,50 +80,50 @@ func story(t *testing.T) map[string]View {
 
 func TestPageInChromium(t *testing.T) {
 	testwait.LongOnly(t)
-	b, views := newBrowser(t), story(t)
+	b, views := &browser{browsertest.New(t)}, story(t)
 	var state atomic.Value
 	state.Store("alone")
 	server := httptest.NewServer(Page(func(context.Context, Query) View { return views[state.Load().(string)] }))
 	defer server.Close()
-	b.call("Page.navigate", object{"url": server.URL})
+	b.Call("Page.navigate", object{"url": server.URL})
 	becomes := func(next, headline string) { // by the page's own timer
 		t.Helper()
 		state.Store(next)
-		b.shows("h1", headline)
+		b.Shows("h1", headline)
 		b.look(next)
 	}
 	becomes("alone", "One node runs")
 	becomes("well", "All 6 nodes are well")
-	b.shows("#flows", "push")
+	b.Shows("#flows", "push")
 	b.press("Tab", 9, "")
 	b.press("ArrowLeft", 37, "")
-	b.shows("#say", "usually in 81 ms")
+	b.Shows("#say", "usually in 81 ms")
 
 	becomes("died", "node4 has failed")
-	b.shows("#todo", "parley members --forget --name node4")
-	b.shows("#reach", "data port closed")
-	b.shows("#waits", "the receiver is away")
-	b.shows("#limits", "outbox bytes")
-	if focus := b.eval("document.activeElement.id"); focus != "pic" {
+	b.Shows("#todo", "parley members --forget --name node4")
+	b.Shows("#reach", "data port closed")
+	b.Shows("#waits", "the receiver is away")
+	b.Shows("#limits", "outbox bytes")
+	if focus := b.Eval("document.activeElement.id"); focus != "pic" {
 		t.Errorf("an update moved the focus to %q", focus)
 	}
-	b.eval("document.querySelector('#keys button').focus()")
+	b.Eval("document.querySelector('#keys button').focus()")
 	for _, want := range []float64{1, 6} {
 		b.press("Enter", 13, "\r")
-		if got := b.eval("document.querySelectorAll('#list tr').length - 1"); got != want {
+		if got := b.Eval("document.querySelectorAll('#list tr').length - 1"); got != want {
 			t.Errorf("the filter leaves %v nodes, want %v", got, want)
 		}
 	}
 
 	becomes("cut", "node5 and node6 are cut off")
-	b.shows("#todo", "zone=nyc")
+	b.Shows("#todo", "zone=nyc")
 	becomes("hostile", "The certificate of <img src=x")
-	b.shows("#list", `\u001b[2J\u202e`)
-	if b.eval(`document.images.length > 0 || /[\x1b\u202e]/.test(document.documentElement.textContent)`) != false {
+	b.Shows("#list", `\u001b[2J\u202e`)
+	if b.Eval(`document.images.length > 0 || /[\x1b\u202e]/.test(document.documentElement.textContent)`) != false {
 		t.Error("text of another node became markup or control characters")
 	}
 	becomes("large", "node77 has failed")
-	b.shows("#list", "Show all 600")
+	b.Shows("#list", "Show all 600")
 
 	server.Close()
 	becomes("lost", "node0 does not answer")

@@ -1,0 +1,2 @@
+// Package browsertest drives a headless Chromium in tests, on Linux.
+package browsertest
