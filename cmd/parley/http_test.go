@@ -22,6 +22,7 @@ type web struct {
 	url, token  string
 	client      *http.Client
 	lastEventID string
+	key         string // for Idempotency-Key
 }
 
 // httpOf asks an agent where its gateway is.
@@ -59,6 +60,9 @@ func (w *web) open(method, path, body string) *http.Response {
 	req.Header.Set("Authorization", "Bearer "+w.token)
 	if w.lastEventID != "" {
 		req.Header.Set("Last-Event-ID", w.lastEventID)
+	}
+	if w.key != "" {
+		req.Header.Set("Idempotency-Key", w.key)
 	}
 	if q := req.URL.Query(); method == "POST" && !q.Has("timeout") {
 		q.Set("timeout", patience.String())

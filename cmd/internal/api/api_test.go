@@ -203,7 +203,7 @@ func shortDir(t *testing.T) string {
 	return dir
 }
 
-func serve(t *testing.T, a Agent) *Client {
+func serve(t *testing.T, a Backend) *Client {
 	s, err := Listen(filepath.Join(shortDir(t), "a.sock"))
 	if err != nil {
 		t.Fatal(err)

@@ -34,6 +34,9 @@ type call struct {
 	args
 	body   []byte // of a message
 	status int    // of a successful response
+
+	ticketUse *ticketUse // if a ticket has authenticated the call
+	resumable bool       // the client may have that ticket's pass
 }
 
 // run parses an authenticated request, calls its handler and writes the response.
@@ -73,10 +76,18 @@ func (c *call) run() (err error) {
 		ctx, cancel = context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 	}
+	if c.route.joined {
+		waiting, cancel := context.WithTimeout(ctx, c.timeout) // a stream has no deadline of its own
+		defer cancel()
+		if err := c.awaitJoin(waiting, c.to); err != nil {
+			return err
+		}
+	}
 	c.status = http.StatusOK
+	notJoined := c.agent.CheckJoined()
 	response, err := c.route.handle(c, ctx)
 	if err != nil || response == nil {
-		return err
+		return unlessJoining(err, notJoined)
 	}
 	return c.respond(c.status, response)
 }

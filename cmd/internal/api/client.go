@@ -203,6 +203,9 @@ func (c *Client) Answer(ctx context.Context, session string, seq uint64, a Answe
 	if a.Declined {
 		q.Set(paramDeclined, "true")
 	}
+	if a.NotStarted {
+		q.Set(paramNotStarted, "true")
+	}
 	path := pathListen + "/" + url.PathEscape(session) + "/" + strconv.FormatUint(seq, 10)
 	return c.call(ctx, "", http.MethodPost, path, q, body, nil)
 }

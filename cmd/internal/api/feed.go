@@ -63,7 +63,7 @@ func (c *call) follow(ctx context.Context) (any, error) {
 		return nil, err
 	}
 	defer leave()
-	lastID := c.r.Header.Get("Last-Event-ID")
+	lastID := c.lastPosition()
 	id, number, _ := strings.Cut(lastID, "-")
 	last, err := strconv.Atoi(number)
 	if err != nil || last < 0 {
@@ -74,7 +74,7 @@ func (c *call) follow(ctx context.Context) (any, error) {
 	if f.id != id {
 		last = 0
 	}
-	client := feedClient{&sse{call: c, stream: f.id, n: last}, ctx, lastID != "" && f.id != id, make(chan struct{})}
+	client := feedClient{&sse{call: c, stream: c.eventPrefix(f.id), n: last}, ctx, lastID != "" && f.id != id, make(chan struct{})}
 	select {
 	case f.clients <- client:
 		<-client.released

@@ -133,11 +133,11 @@ type HTTPServer struct {
 }
 
 // ServeHTTP starts serving a on l. The HTTPServer owns l.
-func ServeHTTP(l *HTTPListener, a Agent, log *slog.Logger) *HTTPServer {
+func ServeHTTP(l *HTTPListener, a Backend, log *slog.Logger) *HTTPServer {
 	return serveGateway(l, a, log, defaultLimits())
 }
 
-func serveGateway(l *HTTPListener, a Agent, log *slog.Logger, lim limits) *HTTPServer {
+func serveGateway(l *HTTPListener, a Backend, log *slog.Logger, lim limits) *HTTPServer {
 	g := &HTTPServer{HTTPListener: l, bodies: newBudget(lim.bodies), streams: newBudget(lim.streams), tickets: newTickets(lim.tickets, lim.ticket)}
 	g.door = newDoor(g, a, log, lim, maxHeader)
 	g.conns = newConnLimiter(l.tcp, lim.conns, &g.stats)
@@ -192,12 +192,16 @@ func (g *HTTPServer) writeFault(c *call, err error) {
 	_ = c.respond(status, f)
 }
 
-var flagsToParams = strings.NewReplacer(" --wait", " wait=true", " --topic", " topic", " --timeout", " timeout", " --reliable", " reliable=true")
+var flagsToParams = strings.NewReplacer(" --wait", " wait=true", " --topic", " topic", " --timeout", " timeout", " --reliable", " reliable=true",
+	" --owner", " owner", " --idempotency-key", " "+headerKey)
 
 // publicFault is asFault for a client that has no command line. It counts CodeBusy.
 func (g *HTTPServer) publicFault(err error, message bool) *Fault {
 	f := asFault(err, message)
-	f.Exit, f.Message = 0, flagsToParams.Replace(f.Message)
+	f.Exit = 0
+	if f.Code != CodeHandlerFailed { // that quotes the handler, and names no flag of its own
+		f.Message = flagsToParams.Replace(f.Message)
+	}
 	if !message {
 		f.Outcome = ""
 	}

@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,6 +25,8 @@ const token = "correct-horse-battery-staple"
 // puppet is an Agent that says what it is told to, and remembers what it was asked.
 // It hands events and records to one stream after the other.
 type puppet struct {
+	joining atomic.Bool
+
 	Agent   // nil: the gateway must call no other method
 	mu      sync.Mutex
 	asked   []string

@@ -8,7 +8,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 	"unicode"
 )
 
@@ -21,7 +20,9 @@ func (g *HTTPServer) guard(c *call) error {
 		return err
 	}
 	allowed := c.findRoute()
-	switch err := g.authenticate(c.w, c.r, c.route.stream); {
+	err := g.authenticate(c)
+	defer c.releaseTicket()
+	switch {
 	case err != nil:
 		c.route = route{} // the response must not reveal which paths exist
 		return err
@@ -134,15 +135,16 @@ func preflight(w http.ResponseWriter, r *http.Request) bool {
 }
 
 // authenticate requires the token, which no browser adds by itself, or a ticket for a stream.
-func (g *HTTPServer) authenticate(w http.ResponseWriter, r *http.Request, stream bool) error {
+func (g *HTTPServer) authenticate(c *call) error {
+	w, r := c.w, c.r
 	switch values := r.Header["Authorization"]; {
 	case len(values) == 1:
 		kind, token, _ := strings.Cut(values[0], " ")
 		if strings.EqualFold(kind, "Bearer") && g.secret.is(strings.TrimSpace(token)) {
 			return nil
 		}
-	case len(values) == 0 && stream:
-		if ticket := r.URL.Query().Get(paramTicket); ticket != "" && g.tickets.redeem(ticket, time.Now()) {
+	case len(values) == 0 && c.route.stream:
+		if c.redeemTicket() {
 			return nil
 		}
 	}

@@ -188,12 +188,12 @@ func TestTickets(t *testing.T) {
 	if _, _, ok := tk.issue(until); !ok {
 		t.Error("one that is too old takes a place")
 	}
-	if tk.redeem(late, now) {
+	if tk.redeem(late, "/", "", now, nil) != nil {
 		t.Error("one that was taken away is good")
 	}
 	tk = newTickets(1, time.Minute)
 	late, until, _ = tk.issue(now)
-	if tk.redeem(late, until) {
+	if tk.redeem(late, "/", "", until, nil) != nil {
 		t.Error("one that is too old is good")
 	}
 }

@@ -159,7 +159,8 @@ func (c *call) answer(ctx context.Context) (any, error) {
 	}
 	a := Answer{Reply: c.body}
 	if c.failed {
-		a = Answer{Err: cmp.Or(string(c.body[:min(len(c.body), maxReason)]), "failed without a reason"), Declined: c.params.Has(paramDeclined)}
+		a = Answer{Err: cmp.Or(string(c.body[:min(len(c.body), maxReason)]), "failed without a reason")}
+		a.Declined, a.NotStarted = c.params.Has(paramDeclined), c.params.Has(paramNotStarted)
 	}
 	return struct{}{}, c.agent.Answer(ctx, c.params.Get(paramSession), seq, a)
 }

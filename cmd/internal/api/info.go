@@ -15,6 +15,7 @@ type Info struct {
 	Encrypted bool              `json:"encrypted"` // gossip
 	Identity  *Identity         `json:"identity,omitempty"`
 	Insecure  bool              `json:"insecure,omitempty"` // other machines reach it, and nothing proves who they are
+	Members   *MemberCounts     `json:"members,omitempty"`  // nil from an agent that predates it
 	Tags      map[string]string `json:"tags"`
 	PID       int               `json:"pid"`
 	Started   time.Time         `json:"started"`
@@ -47,4 +48,11 @@ type Event struct {
 	Time   time.Time `json:"time"`
 	Member *Member   `json:"member,omitempty"`
 	Lost   int       `json:"lost,omitempty"` // lagged: how many events were missed
+}
+
+// MemberCounts are the members that an agent lists, itself included, by status.
+type MemberCounts struct {
+	Alive  int `json:"alive"`
+	Left   int `json:"left"`
+	Failed int `json:"failed"`
 }

@@ -39,13 +39,17 @@ const (
 	paramDead     = "dead"
 	paramTicket   = "ticket"
 
+	paramLastEventID = "last_event_id"
+
 	paramGroup      = "group"
 	paramOwner      = "owner"
 	paramIdempotent = "idempotent"
 	paramDeclined   = "declined"
+	paramNotStarted = "not_started"
 
-	headerTopic = "Parley-Topic"
-	headerKey   = "Idempotency-Key"
+	headerTopic       = "Parley-Topic"
+	headerKey         = "Idempotency-Key"
+	headerLastEventID = "Last-Event-ID"
 )
 
 // defaultTopic is the topic of a message that names none, as on the command line.

@@ -12,7 +12,7 @@ import (
 
 // door is what the servers of the control socket and of the gateway have in common.
 type door struct {
-	agent   Agent
+	agent   Backend
 	log     *slog.Logger
 	limits  limits
 	stats   counters
@@ -23,7 +23,7 @@ type door struct {
 	serving sync.WaitGroup
 }
 
-func newDoor(h http.Handler, a Agent, log *slog.Logger, lim limits, headerBytes int) *door {
+func newDoor(h http.Handler, a Backend, log *slog.Logger, lim limits, headerBytes int) *door {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &door{agent: a, log: log, limits: lim, ctx: ctx, stop: cancel, closing: make(chan struct{}), http: &http.Server{
 		Handler:                      h,
@@ -53,11 +53,11 @@ type Server struct {
 }
 
 // Serve starts serving a on s. The Server owns s, and restores its files if they are removed.
-func Serve(s *Socket, a Agent, log *slog.Logger) *Server {
+func Serve(s *Socket, a Backend, log *slog.Logger) *Server {
 	return serveSocket(s, a, log, defaultLimits())
 }
 
-func serveSocket(s *Socket, a Agent, log *slog.Logger, lim limits) *Server {
+func serveSocket(s *Socket, a Backend, log *slog.Logger, lim limits) *Server {
 	srv := &Server{socket: s}
 	srv.door = newDoor(srv, a, log, lim, maxLocalHeader)
 	srv.accept(ownListener{s.home.listener, log})

@@ -83,8 +83,8 @@ func streamEvents[T any](ctx context.Context, c *call, subscribe func(context.Co
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	source := subscribe(ctx)
-	s := &sse{call: c, stream: rand.Text()[:8]}
-	if s.begin(c.r.Header.Get("Last-Event-ID") != "") != nil {
+	s := &sse{call: c, stream: c.eventPrefix(rand.Text()[:8])}
+	if s.begin(c.lastPosition() != "") != nil {
 		cancel() // the loop below releases the subscription
 	}
 	keepalive.Go(func() {

@@ -1,15 +1,12 @@
 package api
 
 import (
-	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
 	"errors"
 	"fmt"
 	"os"
 	"strings"
-	"sync"
-	"time"
 )
 
 // Lengths of a token, in characters.
@@ -63,46 +60,4 @@ func writeToken(path, token string) error {
 		_ = os.Remove(path)
 	}
 	return err
-}
-
-// tickets each authenticate one stream, for a short time. Browsers cannot add a header to an
-// EventSource or a WebSocket, and the token must stay out of URLs, which are logged.
-type tickets struct {
-	max  int
-	life time.Duration
-
-	mu    sync.Mutex
-	until map[secret]time.Time
-}
-
-func newTickets(most int, life time.Duration) *tickets {
-	return &tickets{max: most, life: life, until: make(map[secret]time.Time)}
-}
-
-// issue creates a ticket. ok is false when too many are unused.
-func (t *tickets) issue(now time.Time) (ticket string, until time.Time, ok bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for s, end := range t.until {
-		if !now.Before(end) {
-			delete(t.until, s)
-		}
-	}
-	if len(t.until) >= t.max {
-		return "", time.Time{}, false
-	}
-	ticket, until = rand.Text(), now.Add(t.life)
-	t.until[newSecret(ticket)] = until
-	return ticket, until, true
-}
-
-// redeem uses a ticket up. Tickets are looked up by their hash, so the time that it
-// takes tells nothing about those that there are.
-func (t *tickets) redeem(ticket string, now time.Time) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	s := newSecret(ticket)
-	end, ok := t.until[s]
-	delete(t.until, s)
-	return ok && now.Before(end)
 }

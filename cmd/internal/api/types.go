@@ -176,6 +176,10 @@ type Answer struct {
 	// to another listener, and this one gets no further messages.
 	// A subscriber without a command may decline one message and go on.
 	Declined bool
+
+	// NotStarted, with Err, says that the command for this message could not be started.
+	// The message is rejected, and the listener goes on.
+	NotStarted bool
 }
 
 // Providers are the live nodes that offer a service, by name.

@@ -151,6 +151,11 @@ func (s *wsConn) dispatch(f clientFrame) error {
 }
 
 func (s *wsConn) call(ctx context.Context, kind string, a args, body []byte) (res serverFrame, err error) {
+	if err := s.g.awaitJoin(ctx, a.to); err != nil {
+		return res, err
+	}
+	notJoined := s.g.agent.CheckJoined()
+	defer func() { err = unlessJoining(err, notJoined) }()
 	res.Outcome = outcomeHandled
 	if a.to.Group() != "" {
 		a.to.Member = &res.Node

@@ -54,6 +54,9 @@ func (c *call) addr() error {
 				return err
 			}
 			member, err := findMember(ctx, m, node)
+			if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnknownNode {
+				member, err = findMemberAfterJoin(ctx, m, node)
+			}
 			for round := 0; round < 2 && member.Stale && member.Status == "alive"; round++ { // its services may keep changing
 				member, err = findMember(ctx, m, node)
 			}
@@ -194,4 +197,14 @@ func findMember(ctx context.Context, m api.Mail, name string) (api.Member, error
 	}
 	return api.Member{}, api.NewFault(api.CodeUnknownNode, "", sprintf("no node called %s is known here%s",
 		quote(name), nearest.Hint(name, names, "\"parley members\" lists the nodes")), errors.New("unknown node"))
+}
+
+// findMemberAfterJoin is findMember for an agent that may still be joining. Its list of members comes
+// at once, while a ping waits for the join or says that the agent is not ready.
+func findMemberAfterJoin(ctx context.Context, m api.Mail, node string) (api.Member, error) {
+	_, err := m.Ping(ctx, api.Target{Node: node})
+	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnreachable {
+		return api.Member{}, err
+	}
+	return findMember(ctx, m, node)
 }

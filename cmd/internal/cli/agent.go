@@ -68,8 +68,9 @@ The --ready-file appears when a seed has accepted the node, or when each seed of
 --retry-join was tried once and none answered. It is removed when the agent stops.
 
 An interrupt or SIGTERM makes the agent leave the cluster within --grace; a second
-one ends it at once. SIGHUP reloads the identity, and the handlers, log level and tags of
---config. With nothing to reload, or at a terminal without handlers, SIGHUP makes it leave (not under nohup).
+one ends it at once, unless it follows within a moment, as those of timeout(1) do.
+SIGHUP reloads the identity, and the handlers, log level and tags of --config. With nothing
+to reload, or at a terminal without handlers, SIGHUP makes it leave (not under nohup).
 
 Exit code 10 means that another node took the agent's name. Do not restart it then:
 the two would displace each other for ever.`,
@@ -235,7 +236,7 @@ func (c *call) catchSignals(hangupEnds bool, stderr io.Writer) signals {
 	ignoreBrokenPipe()
 	quit := make(chan struct{})
 	go func() { // ended by stop
-		var first time.Time
+		leaving := false
 		var poll <-chan time.Time
 		for {
 			select {
@@ -247,11 +248,12 @@ func (c *call) catchSignals(hangupEnds bool, stderr io.Writer) signals {
 				}
 			case s := <-ends:
 				switch {
-				case first.IsZero():
-					first = time.Now()
+				case !leaving:
+					leaving = true
 					cancel()
+					skipEchoes(s, ends, time.Tick(echoTick), quit)
 				case s == reload: // both the shell and the kernel send it when a terminal closes
-				case time.Since(first) > echo:
+				default:
 					c.say("ending at once")
 					c.exit((&signalError{signal: s}).exitCode())
 				}

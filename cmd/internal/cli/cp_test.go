@@ -19,7 +19,7 @@ import (
 )
 
 // copyBy runs parley cp at an agent, of a file with these contents.
-func copyBy(t *testing.T, a api.Agent, contents string, flags ...string) (code int, errOut string) {
+func copyBy(t *testing.T, a api.Backend, contents string, flags ...string) (code int, errOut string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "cp") // short enough for a socket
 	if err != nil {
@@ -44,9 +44,15 @@ func copyBy(t *testing.T, a api.Agent, contents string, flags ...string) (code i
 
 var errAway = api.NewFault(api.CodeNodeFailed, "", "b has failed; start it again", nil)
 
+// joinedAgent is an agent that has joined, and can do nothing else.
+type joinedAgent struct{ api.Agent }
+
+func (joinedAgent) AwaitJoin(context.Context) error { return nil }
+func (joinedAgent) CheckJoined() error              { return nil }
+
 // deserted is an agent whose peer takes a stream and goes away for good.
 type deserted struct {
-	api.Agent
+	joinedAgent
 	pipes atomic.Int32
 }
 
@@ -73,7 +79,7 @@ func TestCopyGivesUp(t *testing.T) {
 
 // interrupted is an agent whose peer goes away once, in the middle of a file, after some time.
 type interrupted struct {
-	api.Agent
+	joinedAgent
 	after time.Duration
 	got   []byte
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -28,11 +29,33 @@ func commandFunc(command string, env ...string) runFunc {
 		if m.Proven {
 			proven = "yes"
 		}
-		return answerOf(ctx, command, m.Body, api.MaxMessage, slices.Concat([]string{
+		reply, err := answerOf(ctx, command, m.Body, api.MaxMessage, slices.Concat([]string{
 			"PARLEY_FROM=" + m.From, "PARLEY_PROVEN=" + proven, "PARLEY_REMOTE=" + m.Remote, "PARLEY_TO=" + m.Group,
 			"PARLEY_TOPIC=" + m.Topic, "PARLEY_ID=" + m.ID, "PARLEY_KIND=" + m.Kind,
 		}, headerVariables(m.Headers), env)...)
+		if isCannotExecute(err) && singleProgram.MatchString(command) {
+			missing := checkCommand(ctx, command)
+			if missing != nil && ctx.Err() == nil && !errors.As(missing, new(*startError)) { // that would be the check's own
+				return nil, &startError{missing}
+			}
+		}
+		return reply, err
 	}
+}
+
+// startError says why a command was not started, so that it has not seen its message.
+type startError struct{ error }
+
+func (e *startError) Unwrap() error { return e.error }
+
+// singleProgram matches a command line that runs one program and nothing else. If that program
+// is missing, nothing has run. In other lines, something may have run before the missing one.
+var singleProgram = regexp.MustCompile("^[^;&|()`\n]*$")
+
+// isCannotExecute reports whether a shell has ended as it does when it cannot execute a program.
+func isCannotExecute(err error) bool {
+	exit, ok := errors.AsType[*exec.ExitError](err)
+	return ok && (exit.ExitCode() == 126 || exit.ExitCode() == 127)
 }
 
 // answerOf runs a shell command with body on its standard input and env in its
@@ -52,6 +75,8 @@ func answerOf(ctx context.Context, command string, body []byte, limit int, env .
 	defer runtime.UnlockOSThread()
 	err := runChild(cmd)
 	switch {
+	case cmd.Process == nil:
+		return nil, &startError{err}
 	case ctx.Err() != nil:
 		return nil, fmt.Errorf("the command was stopped: %w", context.Cause(ctx))
 	case out.over:

@@ -51,9 +51,28 @@ func (p *program) report(err error) int {
 	return 1
 }
 
-// echo is the time within which a second signal counts as the first one again:
-// timeout(1) signals the process and then its group.
-const echo = 100 * time.Millisecond
+// echoTick is the unit of the time in which a second signal counts as the first one again.
+const echoTick = 10 * time.Millisecond
+
+// skipEchoes discards the signals that follow first at once: timeout(1) signals the process and then its group.
+//
+// The time is counted in ticks, which a starved or stopped process does not get, so an echo that it
+// reads late is still one. The time is short after Ctrl-C, which a person repeats quickly.
+func skipEchoes(first os.Signal, signals <-chan os.Signal, ticks <-chan time.Time, done <-chan struct{}) {
+	left := time.Second / echoTick
+	if first == os.Interrupt {
+		left = 100 * time.Millisecond / echoTick
+	}
+	for left > 0 {
+		select {
+		case <-signals:
+		case <-ticks:
+			left--
+		case <-done:
+			return
+		}
+	}
+}
 
 // interruptible runs do with a context that the first interrupt ends; the second
 // ends the program. An error of do after an interrupt is a *signalError.
@@ -74,11 +93,7 @@ func (c *call) interruptible(do func(context.Context) error) error {
 		select {
 		case s := <-signals:
 			cancel(&signalError{signal: s})
-		case <-done:
-			return
-		}
-		select {
-		case <-time.After(echo):
+			skipEchoes(s, signals, time.Tick(echoTick), done)
 			signal.Stop(signals) // the next one ends the program
 		case <-done:
 		}

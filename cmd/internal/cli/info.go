@@ -56,7 +56,7 @@ func (c *call) info() error {
 		return c.checkReady()
 	}
 	return c.withAgent(func(ctx context.Context, a *api.Client) error {
-		info, err := a.Info(ctx)
+		info, err := infoWithMembers(ctx, a)
 		if err != nil {
 			return err
 		}
@@ -79,12 +79,19 @@ func encryptedText(info api.Info) string {
 	return "no"
 }
 
-// countMembers returns how many members have a status. Listing them would make the agent fetch all their services.
-func countMembers(info api.Info, status string) int {
-	stats, _ := info.Stats.(map[string]any)
-	cluster, _ := stats["cluster"].(map[string]any)
-	count, _ := cluster[status].(float64)
-	return int(count)
+// infoWithMembers returns the agent's info. If the agent predates Info.Members, it counts them by a further call.
+func infoWithMembers(ctx context.Context, a *api.Client) (api.Info, error) {
+	info, err := a.Info(ctx)
+	if err != nil || info.Members != nil {
+		return info, err
+	}
+	members, err := a.Members(ctx)
+	by := make(map[string]int)
+	for _, m := range members {
+		by[m.Status]++
+	}
+	info.Members = &api.MemberCounts{Alive: by["alive"], Left: by["left"], Failed: by["failed"]}
+	return info, err
 }
 
 func infoRows(info api.Info) [][]cell {
@@ -129,7 +136,7 @@ func infoRows(info api.Info) [][]cell {
 		rows = append(rows, []cell{{"seed", faint}, seedCell(s)})
 	}
 	for _, kv := range [][2]string{
-		{"members", sprintf("%d alive, %d left, %d failed", countMembers(info, "alive"), countMembers(info, "left"), countMembers(info, "failed"))},
+		{"members", sprintf("%d alive, %d left, %d failed", info.Members.Alive, info.Members.Left, info.Members.Failed)},
 		{"tags", tagText(info.Tags)},
 		{"encrypted", encryptedText(info)},
 		{"profile", info.Profile},

@@ -32,11 +32,11 @@ func (c *call) join() error {
 		if err != nil {
 			return err
 		}
-		info, err := a.Info(ctx)
+		info, err := infoWithMembers(ctx, a)
 		if err != nil {
 			return err
 		}
-		alive := countMembers(info, "alive")
+		alive := info.Members.Alive
 		if c.Bool("json") {
 			return c.line(struct {
 				Answered int `json:"answered"`

@@ -162,8 +162,13 @@ func (l *listener) handle(ctx context.Context, m api.Message) api.Answer {
 	case errors.Is(err, errUnseen):
 		return api.Answer{Err: err.Error(), Declined: true}
 	}
-	l.warn("%s from %s on %s failed: %s", m.Kind, daemon.Sender(m), quote(m.Topic), display.Line(err.Error()))
-	return api.Answer{Err: strings.ToValidUTF8(err.Error(), "\uFFFD")}
+	a := api.Answer{Err: strings.ToValidUTF8(err.Error(), "\uFFFD"), NotStarted: errors.As(err, new(*startError))}
+	what := "failed"
+	if a.NotStarted {
+		what = "was rejected, since the command could not start"
+	}
+	l.warn("%s from %s on %s %s: %s", m.Kind, daemon.Sender(m), quote(m.Topic), what, display.Line(err.Error()))
+	return a
 }
 
 // answer sends the result of a message to the agent, and retries that while the stream lasts.

@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -41,9 +42,11 @@ type restarter struct {
 
 // run restarts the command until ctx ends, or serve returns by itself with anything but a *brokenError.
 func (s *restarter) run(ctx context.Context) error {
+	output := &lineLimiter{emit: s.output}
+	defer output.reportDropped()
 	for pause := firstPause; ; pause = min(2*pause, longestPause) {
 		begun := time.Now()
-		useful, err := s.attempt(ctx)
+		useful, err := s.attempt(ctx, output.write)
 		if !errors.As(err, new(*brokenError)) {
 			return err
 		}
@@ -63,7 +66,7 @@ func (s *restarter) run(ctx context.Context) error {
 }
 
 // attempt serves until the command breaks, and reports whether it has handled a message.
-func (s *restarter) attempt(ctx context.Context) (useful bool, err error) {
+func (s *restarter) attempt(ctx context.Context, output func(line string)) (useful bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if err := checkCommand(ctx, s.spec.command); err != nil {
@@ -72,7 +75,7 @@ func (s *restarter) attempt(ctx context.Context) (useful bool, err error) {
 	broken := func(err error) { cancel(&brokenError{err}) }
 	run := watchedCommand(s.spec.command, s.env, broken)
 	if s.spec.worker {
-		w, err := startWorker(s.spec.command, s.env, s.spec.grace, s.output, broken)
+		w, err := startWorker(s.spec.command, s.env, s.spec.grace, output, broken)
 		if err != nil {
 			return false, &brokenError{err}
 		}
@@ -98,14 +101,20 @@ func watchedCommand(command string, env []string, broken func(error)) runFunc {
 	run := commandFunc(command, env...)
 	return func(ctx context.Context, m api.Message) ([]byte, error) {
 		reply, err := run(ctx, m)
-		if exit, ok := errors.AsType[*exec.ExitError](err); ok && (exit.ExitCode() == 126 || exit.ExitCode() == 127) {
-			broken(err) // the message still fails: earlier lines of a script may have run
-		} else if start, ok := errors.AsType[*fs.PathError](err); ok && start.Op == "fork/exec" {
+		switch {
+		case errors.As(err, new(*startError)) && ctx.Err() == nil && !isShortage(err):
 			broken(err)
 			return nil, errUnseen
+		case isCannotExecute(err):
+			broken(err) // the message still fails: earlier lines of a script may have run
 		}
 		return reply, err
 	}
+}
+
+// isShortage reports whether err is a lack of descriptors, processes or memory, which ends with other commands.
+func isShortage(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.ENOMEM)
 }
 
 // firstWord matches the program of a command line, if the shell takes it literally.

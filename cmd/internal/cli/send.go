@@ -31,7 +31,8 @@ delivered in order, even if both agents are killed meanwhile, until --ttl ends.
 if the first fails or is dead for a minute, unless --once forbids that.
 
 --idempotency-key makes it safe to send again after UNKNOWN: the node acknowledges a
-repeat without handling it. The outbox ignores repeats for an hour.
+repeat without handling it. The outbox ignores repeats for an hour. The same key with
+another topic or body is refused with exit code 8.
 
 The body is BODY, --file or standard input; "-" names standard input. A body that
 begins with "-" goes after "--".`,

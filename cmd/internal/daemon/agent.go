@@ -63,14 +63,15 @@ type Agent struct {
 
 	ctx     context.Context // ends when the agent begins to stop
 	cancel  context.CancelFunc
-	ready   atomic.Bool
+	ready   chan struct{} // closed by SetReady
+	hasMet  atomic.Bool   // another node was seen in the member list
 	stopped atomic.Bool   // or is stopping
 	left    chan struct{} // closed when the node has ended
 	done    chan struct{} // closed when everything has
 	err     error         // why it ended; set before left is closed
 }
 
-var _ api.Agent = (*Agent)(nil)
+var _ api.Backend = (*Agent)(nil)
 
 // Start starts the node and serves the control socket and the HTTP gateway.
 // Other nodes do not see it until [Agent.Bootstrap] or [Agent.Join].
@@ -79,7 +80,7 @@ func Start(cfg Config) (*Agent, error) {
 	a := &Agent{
 		cfg: cfg, log: cfg.Cluster.Logger.With("node", cfg.Cluster.Name),
 		leases:  leases{held: make(map[string]*lease)},
-		started: time.Now(), left: make(chan struct{}), done: make(chan struct{}),
+		started: time.Now(), ready: make(chan struct{}), left: make(chan struct{}), done: make(chan struct{}),
 	}
 	a.printer = newPrinter(cfg.Output, a.log)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
@@ -214,18 +215,6 @@ func (a *Agent) Leave(ctx context.Context) error {
 	return nil
 }
 
-// Bootstrap makes the node visible and tries each seed of Config.Cluster.RetryJoin once.
-// Seeds that do not answer are no error. All are retried in the background, also after an error.
-func (a *Agent) Bootstrap(ctx context.Context) error {
-	if err := a.parts.Join(ctx); err != nil {
-		return joinFault(ctx, a.cfg.Cluster.RetryJoin, err)
-	}
-	return nil
-}
-
-// SetReady makes Info report the agent as ready, until it stops.
-func (a *Agent) SetReady() { a.ready.Store(true) }
-
 // Forget removes members that have left or failed from this agent's list and returns their names.
 // Without names it removes all of them.
 func (a *Agent) Forget(_ context.Context, names []string) ([]string, error) {
@@ -241,15 +230,6 @@ func (a *Agent) Forget(_ context.Context, names []string) ([]string, error) {
 		code = api.CodeUnknownNode
 	}
 	return forgotten, api.NewFault(code, "", err.Error()+"; \"parley members\" shows which nodes have left or failed", err)
-}
-
-// Join contacts seeds and returns how many answered.
-func (a *Agent) Join(ctx context.Context, seeds []string) (int, error) {
-	n, err := a.Cluster.Join(ctx, seeds...)
-	if err != nil {
-		return n, joinFault(ctx, seeds, err)
-	}
-	return n, nil
 }
 
 // Tags changes the node's tags and returns all of them.
@@ -334,13 +314,7 @@ func (a *Agent) Answer(_ context.Context, session string, seq uint64, ans api.An
 		s.(*subscriber).answer(seq, ans)
 		return nil
 	}
-	var err error
-	if ans.Declined {
-		err = errDeclined
-	} else if ans.Err != "" {
-		err = errors.New(ans.Err)
-	}
-	a.hub.answer(session, seq, ans.Reply, err)
+	a.hub.answer(session, seq, ans.Reply, errorOf(ans))
 	return nil
 }
 
@@ -352,8 +326,9 @@ func (a *Agent) Info(context.Context) (api.Info, error) {
 	if profile == "" {
 		profile = cluster.LAN
 	}
+	membership := a.Cluster.Stats()
 	stats := map[string]any{
-		"cluster": snake(a.Cluster.Stats()), "unicast": snake(a.Mail.Stats()), "broadcast": snake(a.Cast.Stats()),
+		"cluster": snake(membership), "unicast": snake(a.Mail.Stats()), "broadcast": snake(a.Cast.Stats()),
 	}
 	a.boxStats(stats)
 	var http *api.Gateway
@@ -366,21 +341,11 @@ func (a *Agent) Info(context.Context) (api.Info, error) {
 		Name: m.Name, Cluster: a.cfg.Cluster.Cluster, Instance: m.Instance, Addr: a.Cluster.Addr(), BindHost: a.Cluster.BindHost(), Services: m.Services,
 		Socket: a.cfg.Socket.Current(), Profile: string(profile), Encrypted: len(a.cfg.Cluster.Key) > 0 || a.cfg.Cluster.Security != nil,
 		Identity: a.identity(), Insecure: a.insecure(),
-		Tags: m.Tags, PID: os.Getpid(), Started: a.started, Version: a.cfg.Version,
+		Members: &api.MemberCounts{Alive: membership.Alive, Left: membership.Left, Failed: membership.Failed},
+		Tags:    m.Tags, PID: os.Getpid(), Started: a.started, Version: a.cfg.Version,
 		Limits:    api.Limits{Message: api.MaxMessage, Gossip: broadcast.MaxGossip},
 		Listeners: a.hub.size(), Topics: a.hub.topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),
-		NotReady: !a.ready.Load() || a.stopped.Load(), Handlers: a.hub.handlerStates(),
+		NotReady: !a.hasJoined() || a.stopped.Load(), Handlers: a.hub.handlerStates(),
 		HTTP: http, Monitor: a.cfg.Monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Stats: stats,
 	}, nil
-}
-
-func (a *Agent) seeds() (all []api.Seed) {
-	for _, s := range a.Cluster.Seeds() {
-		seed := api.Seed{Addr: s.Seed, Tried: s.Tried, Self: errors.Is(s.Err, cluster.ErrSelf)}
-		if s.Err != nil && !seed.Self {
-			seed.Error = s.Err.Error()
-		}
-		all = append(all, seed)
-	}
-	return all
 }

@@ -89,6 +89,12 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		return api.CodeNoReply, display.Word(lookup.Node) + " has not sent its services yet", `try again, or with --wait; "parley doctor" checks its gossip port`
 	case errors.Is(err, cluster.ErrNoService):
 		return api.CodeNoService, "it is alive but has no mailbox", "it may be starting (try --wait), or run without a mailbox; \"parley addr " + display.Word(to.Node) + " --all\" shows what it offers"
+	case errors.Is(err, unicast.ErrKeyReused):
+		return api.CodeKeyReused, causeOf(err).Error(), "give each message its own --idempotency-key, and repeat a message unchanged"
+	case errors.Is(err, unicast.ErrNoResult):
+		return api.CodeNoReply, causeOf(err).Error(), "the log of " + display.Word(to.Node) + " may tell more"
+	case errors.Is(err, unicast.ErrNoListener) && strings.Contains(err.Error(), notStartedText):
+		return api.CodeNoListener, noListenerReason(to.Topic, err), "correct the command or its limits on that node, and send it again"
 	case errors.Is(err, unicast.ErrNoListener):
 		why, next = noListenerReason(to.Topic, err), "run \"parley listen\" on that node, or choose another --topic"
 		if op == kindRequest {
@@ -110,6 +116,8 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		return api.CodeRefused, reason(err), "\"parley ca show\" tells what a certificate says, and \"parley ca issue\" makes a new one"
 	case errors.Is(err, unicast.ErrWrongNode):
 		return api.CodeRefused, "another node answered at its address", "wait until the cluster knows where it is now, and try again"
+	case errors.Is(err, unicast.ErrBusy) && strings.Contains(err.Error(), errNotBegun.Error()):
+		return api.CodeTimeout, "its listeners were busy until the time was over", "give it a longer --timeout, or the listener a higher --parallel"
 	case errors.Is(err, unicast.ErrBusy), errors.Is(err, cluster.ErrGossipBusy):
 		if errors.Is(err, cluster.ErrGossipBusy) {
 			return api.CodeBusy, "the cluster's gossip has no room for it now", "try again in a moment, or use --reliable, which does not go by gossip"
@@ -137,13 +145,18 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 
 // noListenerReason returns the receiver's own text if that names the topic, since it may name near topics, too.
 func noListenerReason(topic string, err error) string {
-	if call, ok := errors.AsType[*unicast.Error](err); ok {
-		err = call.Err
-	}
-	if text := err.Error(); strings.HasPrefix(text, noListenerText) || strings.Contains(text, "did you mean") {
+	if text := causeOf(err).Error(); strings.HasPrefix(text, noListenerText) || strings.Contains(text, "did you mean") {
 		return text
 	}
 	return (&noListenerError{topic: topic}).Error()
+}
+
+// causeOf returns the cause of a call's error, or else err.
+func causeOf(err error) error {
+	if call, ok := errors.AsType[*unicast.Error](err); ok {
+		return call.Err
+	}
+	return err
 }
 
 // policyHint names the policy line that would allow the call to the node own.

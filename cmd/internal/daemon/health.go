@@ -37,7 +37,7 @@ func (a *Agent) checkReady(ctx context.Context) error {
 			return err
 		}
 	}
-	if !a.ready.Load() {
+	if !a.hasJoined() {
 		return errors.New(`the agent is still joining, or its seeds reject it; "parley info" shows each seed`)
 	}
 	return a.CheckLive(ctx)

@@ -27,8 +27,8 @@ import (
 //
 // A message waits while all slots of the answering listeners are in use. Messages of nodes
 // get a free slot before plain messages, which have the empty topic. When a listener detaches,
-// its queued messages go to another listener. Those already delivered to it fail, since it may
-// have acted on them.
+// its queued messages go to another listener. Those already delivered to it end without a result,
+// since it may have acted on them.
 //
 // The node is a member of the groups of its listeners. A message to such a group goes only to
 // the listeners that entered it. It is rejected where it would wait, since another member may be free.
@@ -73,9 +73,10 @@ const lateSlot = time.Second
 const maxRetried = 1024
 
 var (
-	errListenerGone = errors.New("the listener went away before it answered the message, and may have acted on it")
+	errListenerGone = fmt.Errorf("%w: the listener went away before it answered the message, and may have acted on it", unicast.ErrNoResult)
 	errStopping     = errors.New("the node is stopping")
 	errUnconfirmed  = errors.New("a listener has the message and has not confirmed it yet")
+	errNotBegun     = fmt.Errorf("%w: no listener was free in time", unicast.ErrBusy)
 	errLagging      = fmt.Errorf("%w: the listeners of the topic are too far behind", unicast.ErrBusy)
 )
 
@@ -166,7 +167,6 @@ func (h *Hub) deliver(ctx context.Context, m api.Message) result {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, oneWayTimeout)
 		defer cancel()
-		defer context.AfterFunc(h.draining, cancel)()
 	}
 	h.mu.Lock()
 	r, decided := h.askListeners(ctx, m, oneWay)
@@ -190,11 +190,17 @@ func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r r
 			break
 		}
 		late := time.Since(begun) > lateSlot
-		if r := h.awaitAnswer(ctx, d); r.attempted || ctx.Err() != nil {
-			if !r.attempted || late && r.err != nil && ctx.Err() != nil {
-				r = result{err: context.Cause(ctx)}
-			}
+		r := h.awaitAnswer(ctx, d)
+		if why, ok := errors.AsType[notStartedError](r.err); ok {
+			return result{err: &noListenerError{topic: m.Topic, detail: " (" + why.Error() + ")"}}, true
+		}
+		switch {
+		case r.attempted && late && r.err != nil && ctx.Err() != nil:
+			return result{err: context.Cause(ctx)}, true
+		case r.attempted:
 			return r, true
+		case ctx.Err() != nil:
+			return result{err: notBegun(ctx, m)}, true
 		}
 	}
 	if m.Kind == kindRequest {
@@ -266,14 +272,23 @@ func (h *Hub) awaitSlot(ctx context.Context, m api.Message) (*delivery, error) {
 		if m.Kind == kindOutbox && h.draining.Err() != nil {
 			return nil, errStopping
 		}
-		if err := h.awaitChange(ctx); err != nil {
-			return nil, err
+		if h.awaitChange(ctx) != nil {
+			return nil, notBegun(ctx, m)
 		}
 	}
 	if h.closed {
 		return nil, errStopping
 	}
 	return d, nil
+}
+
+// notBegun rejects m, whose time ended before an answering listener had it. A retry with the same
+// idempotency key is then handled. An outbox retries in any case.
+func notBegun(ctx context.Context, m api.Message) error {
+	if m.Kind == kindOutbox {
+		return context.Cause(ctx)
+	}
+	return fmt.Errorf("%w: %w", errNotBegun, context.Cause(ctx))
 }
 
 // assign queues m for the answering listener whose turn it is. busy means that the topic has
@@ -344,8 +359,7 @@ func (h *Hub) notify() {
 	h.changed = make(chan struct{})
 }
 
-// Drain cancels one-way messages and rejects further messages of outboxes,
-// so that neither delays the end of the agent.
+// Drain rejects further messages of outboxes. Their senders keep them, so they need not delay the end of the agent.
 func (h *Hub) Drain() {
 	h.drain()
 	h.mu.Lock()

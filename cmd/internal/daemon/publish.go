@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/pubsub"
@@ -38,10 +40,15 @@ func (n *Node) Publish(ctx context.Context, topic string, o api.PublishOptions, 
 		code, why, next := explain(ctx, n.Cluster.Name(), "publish", api.Target{Node: name, Topic: topic}, err)
 		if errors.Is(err, pubsub.ErrLagged) {
 			code, why = api.CodeBusy, reason(err)
+		} else if errors.Is(err, pubsub.ErrUnseen) {
+			code, why = api.CodeNoListener, reason(err)
 		} else if errors.Is(err, unicast.ErrForbidden) {
 			why += "; " + next
 		}
 		p.Failed[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code}
+	}
+	if err != nil && !o.Acked {
+		return p, droppedWhileStopping(p, err)
 	}
 	if r.Nodes+r.Groups == 0 {
 		// A pattern can match already: its subscriber may be denied, or have just come.
@@ -52,6 +59,23 @@ func (n *Node) Publish(ctx context.Context, topic string, o api.PublishOptions, 
 	return p, nil
 }
 
+// droppedWhileStopping is the fault of a publish without Acked that a stopping node could not deliver.
+func droppedWhileStopping(p api.Published, err error) *api.Fault {
+	reachedNone := len(p.Failed) == p.Nodes+p.Groups
+	for _, failure := range p.Failed {
+		reachedNone = reachedNone && failure.Outcome == api.NotDelivered
+	}
+	if reachedNone {
+		return stoppingFault(api.NotDelivered, err)
+	}
+	missed := strings.Join(slices.Sorted(maps.Keys(p.Failed)), ", ")
+	f := api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf(
+		"publish to %q may not have reached %s (%s): the agent is stopping; publish it again if a second copy is harmless",
+		p.Topic, missed, api.Unknown), err)
+	f.Published = &p
+	return f
+}
+
 func (n *Node) topicFault(ctx context.Context, op, outcome string, err error) *api.Fault {
 	code := api.CodeUsage
 	switch {
@@ -59,7 +83,7 @@ func (n *Node) topicFault(ctx context.Context, op, outcome string, err error) *a
 	case errors.Is(err, pubsub.ErrQuota):
 		code = api.CodeBusy
 	case errors.Is(err, pubsub.ErrClosed):
-		return stopping(err)
+		return stoppingFault(outcome, err)
 	default:
 		return fault(ctx, n.Cluster.Name(), op, api.Target{}, err)
 	}

@@ -76,8 +76,15 @@ func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) 
 	}
 }
 
-func stopping(err error) *api.Fault {
-	return api.NewFault(api.CodeUnreachable, "", "the agent is stopping; \"parley agent\" starts it again", err)
+func stopping(err error) *api.Fault { return stoppingFault("", err) }
+
+// stoppingFault is stopping for a call whose message has an outcome.
+func stoppingFault(outcome string, err error) *api.Fault {
+	what := "the agent is stopping"
+	if outcome != "" {
+		what += " (" + outcome + ")"
+	}
+	return api.NewFault(api.CodeUnreachable, outcome, what+"; \"parley agent\" starts it again", err)
 }
 
 // next returns a listener's next record, if there is one.
@@ -101,6 +108,26 @@ func (h *Hub) isClosed() bool {
 
 // errDeclined stands for api.Answer.Declined.
 var errDeclined = errors.New("the listener gave the message back")
+
+// notStartedError stands for api.Answer.NotStarted.
+type notStartedError struct{ why string }
+
+const notStartedText = "its command could not start: "
+
+func (e notStartedError) Error() string { return notStartedText + e.why }
+
+// errorOf returns the error that a listener's answer stands for, or nil.
+func errorOf(a api.Answer) error {
+	switch {
+	case a.Declined:
+		return errDeclined
+	case a.NotStarted:
+		return notStartedError{a.Err}
+	case a.Err != "":
+		return errors.New(a.Err)
+	}
+	return nil
+}
 
 // answer records a listener's answer and reports whether the listener had that message.
 // An answer to api.SeqDrain says that the listener wants no further messages.

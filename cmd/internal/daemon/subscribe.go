@@ -138,10 +138,10 @@ func (s *subscriber) result(a api.Answer) error {
 		return pubsub.ErrSkip
 	case a.Declined && !s.opts.Answer: // an event stream has stored it for its client's return
 		return pubsub.ErrDeferred
-	case a.Err != "":
-		return errors.New(a.Err)
+	case a.Declined || a.NotStarted:
+		return fmt.Errorf("%w: %s", pubsub.ErrUnseen, a.Err)
 	}
-	return nil
+	return errorOf(a)
 }
 
 // begin numbers a message. answered is nil beyond the limit.

@@ -131,6 +131,7 @@ func startAgent(t *testing.T) *Agent {
 	if err := a.Bootstrap(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	a.SetReady()
 	return a
 }
 

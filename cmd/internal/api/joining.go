@@ -1,0 +1,44 @@
+package api
+
+import (
+	"context"
+	"errors"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// Backend is an Agent as the control socket and the gateway serve it.
+//
+// An agent answers calls from its start, but until it has joined it knows no other node. Its member
+// list then proves nothing: neither that a node does not exist, nor that a message has no receivers.
+type Backend interface {
+	Agent
+
+	// AwaitJoin waits until the agent has tried its seeds. If ctx ends first, or the agent stops,
+	// the fault says so.
+	AwaitJoin(ctx context.Context) error
+	// CheckJoined returns a fault if the agent has not seen its cluster yet: it is still joining,
+	// or it is alone because none of its seeds has answered.
+	CheckJoined() error
+}
+
+// awaitJoin holds back a call that needs the member list, for most of the time of ctx. If the agent
+// is still joining then, only a call to a named receiver goes on, which may be the agent's own node.
+func (d *door) awaitJoin(ctx context.Context, to Target) error {
+	ctx, cancel := await.Share(ctx, 0.75)
+	defer cancel()
+	if err := d.agent.AwaitJoin(ctx); err != nil && to.Node == "" {
+		return err
+	}
+	return nil
+}
+
+// unlessJoining returns err, unless that denies a node or group which the agent cannot know yet.
+// notJoined is what CheckJoined returned before the call.
+func unlessJoining(err, notJoined error) error {
+	f, ok := errors.AsType[*Fault](err)
+	if ok && notJoined != nil && (f.Code == CodeUnknownNode || f.Code == CodeEmptyGroup) {
+		return notJoined
+	}
+	return err
+}

@@ -1,0 +1,118 @@
+//go:build unix
+
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/freeport"
+)
+
+func (h *host) appears(file string) {
+	h.t.Helper()
+	eventually(h.t, file+" exists", func() bool {
+		_, err := os.Stat(filepath.Join(h.dir, file))
+		return err == nil
+	})
+}
+
+func (h *host) create(file, text string) {
+	h.t.Helper()
+	if err := os.WriteFile(filepath.Join(h.dir, file), []byte(text), 0o600); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// untilGo is a command that waits for the test.
+const untilGo = "until [ -e go ]; do sleep 0.05; done"
+
+func TestJoiningAgentDeniesNothing(t *testing.T) {
+	h := newHost(t)
+	b := h.agent("b", "--group", "w")
+	b.suspend()
+	a := h.agentNotReady("a", "--retry-join", b.addr)
+	a.says("gossip")
+
+	// It is still joining, or it has given up on its first attempt and is alone.
+	for _, call := range []string{"send b x", "request @w x", "push b x", "ping b", "rtt b", "addr b"} {
+		eventually(t, call+" says that the agent is not ready", func() bool { // a starved agent may miss the timeout
+			r := h.do(append(strings.Fields(call), "--agent", "a", "--timeout", "200ms")...)
+			if r.code != 2 && r.code != 5 {
+				t.Fatalf("%s: %+v", call, r)
+			}
+			return r.code == 2 && strings.Contains(r.err, "not ready")
+		})
+	}
+	b.signal(syscall.SIGCONT)
+	h.must("send", "--agent", "a", "--wait", "b", "x")
+	h.fails(3, []string{"no node of that name"}, "send", "--agent", "a", "c", "x")
+}
+
+func TestAgentWithoutAnsweringSeedDeniesNothing(t *testing.T) {
+	h := newHost(t)
+	h.agent("a", "--retry-join", freeport.Addr(t))
+	h.fails(2, []string{"NOT DELIVERED", "none of its seeds has answered"}, "send", "--agent", "a", "b", "x")
+	h.must("send", "--agent", "a", "a", "x")
+}
+
+func TestKeyOfAnotherMessage(t *testing.T) {
+	h := newHost(t)
+	b := h.agent("b")
+	h.agent("a", "--join", b.addr, "--http", "127.0.0.1:0")
+	h.listen("b", "--exec", "tee -a seen")
+	send := []string{"send", "--agent", "a", "--idempotency-key", "k", "b"}
+	h.must(append(send, "tea")...)
+	h.must(append(send, "tea")...)
+	h.fails(8, []string{"NOT DELIVERED", "another body", "which was handled", "--idempotency-key"}, append(send, "pie")...)
+	gateway := h.httpOf("a")
+	gateway.key = "k"
+	gateway.call(200, "handled", "POST", "/v1/nodes/b/send", "tea")
+	gateway.call(422, "key_reused", "POST", "/v1/nodes/b/request", "tea")
+	gateway.call(422, "its own Idempotency-Key", "POST", "/v1/nodes/b/send?topic=other", "tea")
+	gateway.call(400, "add owner", "POST", "/v1/nodes/@w/send", "tea")
+	if seen, _ := os.ReadFile(filepath.Join(h.dir, "seen")); string(seen) != "tea" {
+		t.Errorf("the handler saw %q", seen)
+	}
+}
+
+func TestCommandThatNeverStarted(t *testing.T) {
+	h := newHost(t)
+	one, _ := h.pair()
+	h.listen("node2", "--topic", "single", "--exec", "./missing --fast")
+	h.listen("node2", "--topic", "script", "--exec", "touch ran; ./missing")
+	h.fails(7, []string{"NOT DELIVERED", "could not start", "./missing does not exist"}, "send", "--agent", "node1", "--topic", "single", "node2", "x")
+	h.fails(7, []string{"HANDLER FAILED"}, "send", "--agent", "node1", "--topic", "script", "node2", "x")
+
+	h.start("", "subscribe", "--agent", "node2", "--exec", "./missing", "news").says("subscribed")
+	if r := h.do("publish", "--agent", "node1", "--acked", "--json", "news", "x"); r.code != 6 || !strings.Contains(r.out, `"outcome":"NOT DELIVERED"`) {
+		t.Errorf("publish: %+v", r)
+	}
+
+	if err := os.WriteFile(filepath.Join(h.dir, "missing"), []byte("#!/bin/sh\necho 'try --wait' >&2; exit 127\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	h.agent("web", "--join", one.addr, "--http", "127.0.0.1:0")
+	h.httpOf("web").call(424, "try --wait", "POST", "/v1/nodes/node2/send?topic=single&wait=true", "x")
+}
+
+func TestStoppingAgentHandlesItsPushes(t *testing.T) {
+	h := newHost(t)
+	h.create("b.toml", "[[handler]]\nexec = 'touch begun; "+untilGo+"; cat >> seen'\n")
+	b := h.agent("b", "--config", "b.toml", "--grace", "2m")
+	h.agent("a", "--join", b.addr)
+	for _, body := range []string{"1", "2", "3"} {
+		h.must("push", "--agent", "a", "b", body)
+	}
+	h.appears("begun")
+	b.signal(syscall.SIGTERM)
+	b.says("leaving")
+	h.create("go", "")
+	b.ends(0)
+	if seen, _ := os.ReadFile(filepath.Join(h.dir, "seen")); string(seen) != "123" {
+		t.Errorf("the handler saw %q", seen)
+	}
+}

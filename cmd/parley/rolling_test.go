@@ -1,0 +1,198 @@
+//go:build unix
+
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// tee answers each message with itself, which a worker may do, and records it.
+const (
+	rollingConfig = `
+[[handler]]
+topic = "job"
+group = "w"
+worker = "tee -a %[1]s.jobs.handled"
+
+[[handler]]
+subscribe = "task"
+group = "t"
+worker = "tee -a %[1]s.tasks.handled"
+`
+	steadyConfig = `
+[[handler]]
+topic = "job"
+worker = "tee -a steady.jobs.handled"
+
+[[handler]]
+subscribe = "news"
+worker = "tee -a steady.news.handled"
+`
+)
+
+// rollingWays are the ways of sending. next is another of the restarting agents.
+var rollingWays = map[string]func(ctx context.Context, c *api.Client, next string, body []byte) error{
+	"send": func(ctx context.Context, c *api.Client, next string, body []byte) error {
+		return c.Send(ctx, api.Target{Node: next, Topic: "job"}, body)
+	},
+	"send-to-group": func(ctx context.Context, c *api.Client, _ string, body []byte) error {
+		return c.Send(ctx, api.Target{Node: "@w", Topic: "job"}, body)
+	},
+	"push": func(ctx context.Context, c *api.Client, _ string, body []byte) error {
+		return c.Push(ctx, api.Target{Node: "steady", Topic: "job"}, body)
+	},
+	"store": func(ctx context.Context, c *api.Client, next string, body []byte) error {
+		_, err := c.OutboxPut(ctx, api.Target{Node: next, Topic: "job"}, body)
+		return err
+	},
+	"store-for-group": func(ctx context.Context, c *api.Client, _ string, body []byte) error {
+		_, err := c.OutboxPut(ctx, api.Target{Node: "@w", Topic: "job"}, body)
+		return err
+	},
+	"publish": func(ctx context.Context, c *api.Client, _ string, body []byte) error {
+		return publishCompletely(ctx, c, "news", body)
+	},
+	"publish-to-group": func(ctx context.Context, c *api.Client, _ string, body []byte) error {
+		return publishCompletely(ctx, c, "task", body)
+	},
+}
+
+// publishCompletely fails if the receipt admits that subscribers may have been missed, as on a starved machine.
+func publishCompletely(ctx context.Context, c *api.Client, topic string, body []byte) error {
+	p, err := c.Publish(ctx, topic, api.PublishOptions{}, body)
+	if err == nil && !p.Complete {
+		return api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf("incomplete: %+v", p), nil)
+	}
+	return err
+}
+
+// TestRollingRestart restarts five agents in turn by SIGTERM, while each of them sends in every way.
+// A sixth, which stays, is the subscriber and the receiver of pushes: neither outlasts its node.
+// What was accepted must be handled once, and what was NOT DELIVERED never.
+func TestRollingRestart(t *testing.T) {
+	h := newHost(t)
+	h.create("steady.toml", steadyConfig)
+	seed := h.agent("steady", "--config", "steady.toml").addr
+	names := []string{"n1", "n2", "n3", "n4", "n5"}
+	agents, addrs := make(map[string]*node), make(map[string]string)
+	start := func(name string) {
+		agents[name] = h.agent(name, "--join", seed, "--bind", addrs[name], "--data-dir", name, "--config", name+".toml", "--grace", "2m")
+	}
+	for _, name := range names {
+		addrs[name] = freeport.Addr(t)
+		h.create(name+".toml", fmt.Sprintf(rollingConfig, name))
+		start(name)
+	}
+
+	var results sync.Map // error by body
+	var numbers atomic.Int64
+	var senders sync.WaitGroup
+	load, stop := context.WithCancel(t.Context())
+	defer senders.Wait()
+	defer stop()
+	for i, name := range names {
+		for way, send := range rollingWays {
+			senders.Go(func() {
+				c := api.NewClient(filepath.Join(h.dir, "parley", name+".sock"))
+				defer c.Close()
+				for load.Err() == nil {
+					body := fmt.Sprint(way, " ", name, " ", numbers.Add(1))
+					ctx, cancel := context.WithTimeout(t.Context(), patience)
+					results.Store(body, send(ctx, c, names[(i+1)%len(names)], []byte(body)))
+					cancel()
+					time.Sleep(testwait.Size(100*time.Millisecond, 30*time.Millisecond))
+				}
+			})
+		}
+	}
+	for round := range testwait.Size(len(names), 50) {
+		name := names[round%len(names)]
+		agents[name].signal(syscall.SIGTERM)
+		agents[name].ends(0)
+		start(name)
+	}
+	stop()
+	senders.Wait()
+	for _, name := range names {
+		eventually(t, "the outbox of "+name+" is empty", func() bool { return h.must("outbox", "ls", "--agent", name, "--json") == "" })
+	}
+	for _, name := range names { // a stop delivers what is queued
+		agents[name].signal(syscall.SIGTERM)
+		agents[name].ends(0)
+	}
+	h.must("leave", "--agent", "steady")
+	compareRolling(t, &results, h.handledBodies())
+}
+
+// handledBodies counts the bodies that the workers have recorded.
+func (h *host) handledBodies() map[string]int {
+	handled := make(map[string]int)
+	files, _ := filepath.Glob(filepath.Join(h.dir, "*.handled"))
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			h.t.Fatal(err)
+		}
+		for line := range strings.Lines(string(text)) {
+			var m struct{ Body string }
+			if err := json.Unmarshal([]byte(line), &m); err != nil {
+				h.t.Fatalf("%s: %q: %v", file, line, err)
+			}
+			handled[m.Body]++
+		}
+	}
+	return handled
+}
+
+func compareRolling(t *testing.T, results *sync.Map, handled map[string]int) {
+	type tally struct{ accepted, handled, notDelivered, unknown int }
+	tallies := make(map[string]tally)
+	for key, result := range results.Range {
+		body := key.(string)
+		way, _, _ := strings.Cut(body, " ")
+		sum, times := tallies[way], handled[body]
+		sum.handled += times
+		err, _ := result.(error)
+		fault, _ := errors.AsType[*api.Fault](err)
+		least, most := 0, 1
+		switch {
+		case err == nil:
+			sum.accepted++
+			least = 1
+		case fault != nil && fault.Outcome == api.NotDelivered:
+			sum.notDelivered++
+			most = 0
+		case fault != nil && fault.Outcome == api.Unknown:
+			sum.unknown++
+			t.Logf("%s, handled %d times: %v", body, times, err)
+		default:
+			t.Errorf("%s: %v", body, err)
+		}
+		if times < least || times > most {
+			t.Errorf("%s was handled %d times after the result %v", body, times, err)
+		}
+		tallies[way] = sum
+	}
+	for way := range rollingWays {
+		sum := tallies[way]
+		t.Logf("%s: %+v", way, sum)
+		if sum.accepted == 0 || sum.notDelivered == 0 {
+			t.Errorf("%s did not meet both a running and a stopped agent", way)
+		}
+	}
+}
