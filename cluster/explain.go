@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/sockerr"
 )
 
 const issue = `"parley ca issue NAME"`
@@ -27,7 +28,7 @@ func explainExchange(dialErr, err error) error {
 	if reason, found := strings.CutPrefix(text, "remote error: "); found {
 		return explainRejection(reason)
 	}
-	if strings.HasSuffix(text, "EOF") || strings.Contains(text, "connection reset by peer") || strings.Contains(text, "broken pipe") {
+	if strings.HasSuffix(text, "EOF") || sockerr.SaysBroken(text) {
 		return ErrHungUp
 	}
 	return fmt.Errorf("answered, but not as a node: %s", text)

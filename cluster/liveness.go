@@ -4,10 +4,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"errors"
 	"math/rand/v2"
 	"net/netip"
-	"syscall"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
@@ -15,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/sockerr"
 )
 
 // memberlist's verdict that an instance is dead may come from a peer that was cut off or stalled, or follow a lost
@@ -129,7 +128,7 @@ func (n *Node) checkLiveness(ctx context.Context, r *roster.Record, timeout time
 		if n.record(r.Key).Alive() || n.limiter.Allow("check "+r.Name, rate) {
 			n.count(&n.stats.Asked)
 			err := n.transport.Ping(ctx, r.Addr, r.Name, r.Key, time.Until(deadline))
-			if err == nil || err == mlnet.ErrOtherInstance || errors.Is(err, syscall.ECONNREFUSED) {
+			if err == nil || err == mlnet.ErrOtherInstance || sockerr.Refused(err) {
 				return err == nil
 			}
 		}

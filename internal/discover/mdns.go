@@ -107,7 +107,8 @@ func records(cluster string, instance uint64, addr netip.AddrPort) []dns.RR {
 func (r *Responder) Serve(ctx context.Context) {
 	defer r.conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = r.conn.Close() })()
-	for buf := make([]byte, maxPacket); ; {
+	// Windows reports a datagram that does not fit as an error, which would end the loop.
+	for buf := make([]byte, 1<<16); ; {
 		n, from, err := r.conn.ReadFromUDPAddrPort(buf)
 		if err != nil {
 			return

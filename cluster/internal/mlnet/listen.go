@@ -7,8 +7,9 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"syscall"
+	"runtime"
 
+	"github.com/parley-mesh/parley/internal/sockerr"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -47,7 +48,9 @@ func listenBoth(bind netip.AddrPort, network underlay.Network) (net.Listener, un
 			return tcp, udp, nil
 		}
 		_ = tcp.Close()
-		if attempt == portAttempts || bind.Port() != 0 || !errors.Is(err, syscall.EADDRINUSE) {
+		// Windows denies the UDP ports that Hyper-V has reserved.
+		taken := sockerr.InUse(err) || sockerr.Denied(err)
+		if attempt == portAttempts || bind.Port() != 0 || !taken {
 			return nil, nil, err
 		}
 	}
@@ -60,11 +63,13 @@ func explainListen(bind netip.AddrPort, err error) error {
 		network = "UDP"
 	}
 	switch err = Cause(err); {
-	case errors.Is(err, syscall.EADDRINUSE):
+	case sockerr.InUse(err):
 		return fmt.Errorf("%w: %s port %d belongs to another process; stop it, or choose another port or port 0", err, network, bind.Port())
-	case errors.Is(err, syscall.EADDRNOTAVAIL):
+	case sockerr.NotLocal(err):
 		return fmt.Errorf("%w: %v is not an address of this machine; listen on one, or on 0.0.0.0 and advertise it", err, bind.Addr())
-	case errors.Is(err, syscall.EACCES):
+	case sockerr.Denied(err) && runtime.GOOS == "windows":
+		return fmt.Errorf("%w: %s port %d is reserved, or another process has it for itself; choose another port or port 0", err, network, bind.Port())
+	case sockerr.Denied(err):
 		return fmt.Errorf("%w: ports below 1024 need privileges", err)
 	}
 	return fmt.Errorf("%s: %w", network, err)

@@ -2,8 +2,6 @@ package daemon
 
 import (
 	"errors"
-	"strings"
-	"syscall"
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/broadcast"
@@ -11,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/internal/preset"
+	"github.com/parley-mesh/parley/internal/sockerr"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -60,10 +59,7 @@ func GossipPortInUse(err error) bool {
 	return ok && start.Part == parley.PartCluster && inUse(err)
 }
 
-func inUse(err error) bool {
-	// Package syscall has no name for the error of Windows.
-	return errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), "Only one usage of each socket address")
-}
+func inUse(err error) bool { return sockerr.InUse(err) }
 
 // Close ends the node at once. Other nodes will list it as failed.
 func (n *Node) Close() error {

@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"syscall"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/sockerr"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -140,7 +140,7 @@ func (m *monitor) answersOnNewConnection(silent *Link) bool {
 	cfg.Node = node
 	conn, err := sp.DialRequestConn(ctx, ep.URL, cfg)
 	if err != nil {
-		return ctx.Err() == nil && (errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, sp.ErrHandshake))
+		return ctx.Err() == nil && (sockerr.Refused(err) || sockerr.Reset(err) || errors.Is(err, sp.ErrHandshake))
 	}
 	defer conn.Close()
 	_, err = control{m.Pool, conn, node, ep.Instance}.ping(ctx, "", nil)

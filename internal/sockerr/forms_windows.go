@@ -1,0 +1,18 @@
+package sockerr
+
+import "syscall"
+
+// winsock maps the constants of package syscall to the errors of Winsock.
+var winsock = map[syscall.Errno][]syscall.Errno{
+	syscall.EACCES:        {10013},       // WSAEACCES
+	syscall.EADDRINUSE:    {10048},       // WSAEADDRINUSE
+	syscall.EADDRNOTAVAIL: {10049},       // WSAEADDRNOTAVAIL
+	syscall.EPIPE:         {10053},       // WSAECONNABORTED
+	syscall.ECONNRESET:    {10054, 64},   // WSAECONNRESET, ERROR_NETNAME_DELETED
+	syscall.ECONNREFUSED:  {10061, 1225}, // WSAECONNREFUSED, ERROR_CONNECTION_REFUSED
+}
+
+// forms returns the numbers that errno has on this system. The simulated network uses errno itself.
+func forms(errno syscall.Errno) []syscall.Errno {
+	return append([]syscall.Errno{errno}, winsock[errno]...)
+}

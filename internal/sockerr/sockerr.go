@@ -1,0 +1,37 @@
+// Package sockerr recognises the errors of sockets on every system. On Windows the constants of
+// package syscall, such as ECONNREFUSED, are invented numbers that no socket returns.
+package sockerr
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"syscall"
+)
+
+// InUse reports whether another socket has the address.
+func InUse(err error) bool { return is(err, syscall.EADDRINUSE) }
+
+// NotLocal reports whether the address is not one of this machine.
+func NotLocal(err error) bool { return is(err, syscall.EADDRNOTAVAIL) }
+
+// Denied reports whether the system forbids the address. On Windows that means a reserved port.
+func Denied(err error) bool { return is(err, syscall.EACCES) }
+
+// Refused reports whether nothing listens at the dialed address.
+func Refused(err error) bool { return is(err, syscall.ECONNREFUSED) }
+
+// Reset reports whether the peer has reset the connection.
+func Reset(err error) bool { return is(err, syscall.ECONNRESET) }
+
+// SaysBroken reports whether text contains the error of a connection that the peer has ended. It
+// is for libraries that keep only the text of an error.
+func SaysBroken(text string) bool {
+	return slices.ContainsFunc(slices.Concat(forms(syscall.ECONNRESET), forms(syscall.EPIPE)), func(e syscall.Errno) bool {
+		return strings.Contains(text, e.Error())
+	})
+}
+
+func is(err error, errno syscall.Errno) bool {
+	return slices.ContainsFunc(forms(errno), func(e syscall.Errno) bool { return errors.Is(err, e) })
+}

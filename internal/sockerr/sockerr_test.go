@@ -1,0 +1,48 @@
+package sockerr
+
+import (
+	"net"
+	"testing"
+)
+
+func TestErrorsOfRealSockets(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	addr := l.Addr().String()
+	if _, err := net.Listen("tcp", addr); !InUse(err) || Refused(err) {
+		t.Errorf("a second listener: %v", err)
+	}
+	if other, err := net.Listen("tcp", "192.0.2.1:0"); err == nil {
+		other.Close() // the system is set to bind any address
+	} else if !NotLocal(err) {
+		t.Errorf("an address of no machine: %v", err)
+	}
+
+	client, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	server, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = server.(*net.TCPConn).SetLinger(0)
+	server.Close()
+	if _, err := client.Read(make([]byte, 1)); !Reset(err) || !SaysBroken(err.Error()) {
+		t.Errorf("after a reset: %v", err)
+	}
+
+	// The client's port is bound, so no other test listens there.
+	idle, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer idle.Close()
+	if _, err := net.Dial("tcp", idle.LocalAddr().String()); !Refused(err) {
+		t.Errorf("a port without a listener: %v", err)
+	}
+}
