@@ -39,6 +39,21 @@ func Dir() string {
 
 func tempDir() string { return filepath.Join(os.TempDir(), "parley-"+userID()) }
 
+// fallbackDir has room for the socket of every name. Verbs search it, see userDirs.
+func fallbackDir() string { return filepath.Join(systemRoot, "tmp", "parley-"+userID()) }
+
+// DefaultPath returns where the agent name creates its socket: in Dir, or in /tmp/parley-UID if the
+// path would be too long and the user has not chosen Dir.
+func DefaultPath(name string) string { return fitting(PathIn(Dir(), name)) }
+
+// fitting returns path, or its counterpart in fallbackDir if it is too long for a socket.
+func fitting(path string) string {
+	if checkLength(path) == nil || os.Getenv(EnvSocketDir) != "" || runtime.GOOS == "windows" {
+		return path
+	}
+	return filepath.Join(fallbackDir(), filepath.Base(path))
+}
+
 func loginDir(uid string) string { return filepath.Join(systemRoot, "run/user", uid, "parley") }
 
 func serviceDir() string { return filepath.Join(systemRoot, "run/parley") }
@@ -53,7 +68,7 @@ func sparePath(path string) string {
 	if os.Getenv(EnvSocketDir) != "" || dir == tempDir() || dir != Dir() && dir != loginDir(userID()) {
 		return ""
 	}
-	return filepath.Join(tempDir(), filepath.Base(path))
+	return fitting(filepath.Join(tempDir(), filepath.Base(path)))
 }
 
 // userDirs returns the existing directories that Dir yields for uid, which may be "*": in a

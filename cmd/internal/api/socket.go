@@ -60,7 +60,7 @@ func Listen(path string) (*Socket, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("control directory: %w", err)
 	}
-	s := &Socket{Path: path, home: binding{path: path, private: dir == Dir()}, spare: binding{path: sparePath(path), private: true}}
+	s := &Socket{Path: path, home: binding{path: path, private: dir == Dir() || dir == fallbackDir()}, spare: binding{path: sparePath(path), private: true}}
 	if err := s.home.bind(); err != nil {
 		return nil, err
 	}
