@@ -30,6 +30,7 @@ var doors = map[string][]string{
 	"github.com/miekg/dns":                {"internal"},
 	"golang.org/x/net/ipv4":               {"internal"},
 	"golang.org/x/term":                   {"cmd"},
+	"golang.org/x/sys/windows":            {"cmd"},
 	"golang.org/x/sys/unix":               {"cmd"},
 }
 

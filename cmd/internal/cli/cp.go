@@ -314,7 +314,8 @@ func (p *progress) show() {
 	}
 	full := int(share * width)
 	rate := float64(p.at-p.began) / max(time.Since(p.start).Seconds(), 0.001)
-	fmt.Fprintf(p.c.Stderr, "\r%s [%s%s] %3.0f%%  %s of %s  %s/s\x1b[K", display.Line(p.name), strings.Repeat("#", full), strings.Repeat(".", width-full),
+	// The fields have fixed widths, so the line covers the previous one without escape codes.
+	fmt.Fprintf(p.c.Stderr, "\r%s [%s%s] %3.0f%%  %8s of %s  %8s/s", display.Line(p.name), strings.Repeat("#", full), strings.Repeat(".", width-full),
 		100*share, amount(p.at), amount(p.total), amount(int64(rate)))
 }
 

@@ -66,7 +66,7 @@ func (p *program) colours(w io.Writer) bool {
 	if term, _ := p.env("TERM"); term == "dumb" {
 		return false
 	}
-	return display.IsTerminal(w)
+	return display.ShowsEscapes(w)
 }
 
 // cell is one field of a table.

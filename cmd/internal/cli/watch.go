@@ -42,7 +42,7 @@ func (c *call) repeat(count int, interval time.Duration, update func(context.Con
 // onScreen reports whether standard output is a terminal that can be redrawn.
 func (c *call) onScreen() bool {
 	term, _ := c.env("TERM")
-	return display.IsTerminal(c.Stdout) && term != "dumb"
+	return term != "dumb" && display.ShowsEscapes(c.Stdout)
 }
 
 // redraw replaces the screen's content by text. Other outputs get text and an empty line.

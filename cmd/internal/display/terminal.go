@@ -13,6 +13,13 @@ func IsTerminal(stream any) (is bool) {
 	return is
 }
 
+// ShowsEscapes reports whether stream leads to a terminal that interprets escape codes. On
+// Windows it turns that on.
+func ShowsEscapes(stream any) (shows bool) {
+	withDescriptor(stream, func(fd int) { shows = term.IsTerminal(fd) && enableEscapes(fd) })
+	return shows
+}
+
 // Columns returns the width of the terminal that stream leads to, or 0.
 func Columns(stream any) (n int) {
 	withDescriptor(stream, func(fd int) {
