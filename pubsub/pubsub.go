@@ -303,7 +303,7 @@ func backoff(failures int) time.Duration { return 15 * time.Millisecond << min(f
 func CheckPattern(p string) error {
 	err := cmp.Or(checkText(p), pattern.Check(p))
 	if ours := pattern.Translate(p); err == nil && ours != p {
-		err = fmt.Errorf("the only wildcard is a star, which at the end matches all the rest: write %q", ours)
+		err = fmt.Errorf("the only wildcard is a star, which at the end matches all the rest: write %q%s", ours, pattern.Widening(p))
 	}
 	if err != nil {
 		return fmt.Errorf("pattern %.80q is %w: %w", p, ErrInvalid, err)
