@@ -30,7 +30,13 @@ func TestErrorsOfRealSockets(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_ = server.(*net.TCPConn).SetLinger(0)
+	// A socket that is closed with unread bytes resets its connection.
+	if _, err := client.Write([]byte("ab")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := server.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
 	server.Close()
 	if _, err := client.Read(make([]byte, 1)); !Reset(err) || !SaysBroken(err.Error()) {
 		t.Errorf("after a reset: %v", err)

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/sockerr"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -323,7 +324,7 @@ func startFault(what string, err error) *api.Fault {
 			code, next = api.CodeTooLarge, "; shorten them or give fewer"
 		}
 		return api.NewFault(code, "", fmt.Sprintf("%s--%s: %v%s", what, flagOf(conf.Field), conf.Err, next), err)
-	case part != "" && inUse(err):
+	case part != "" && sockerr.InUse(err):
 		flags := "--bind"
 		if part == parley.PartMail {
 			flags = "--rep-port, --pull-port, --plain-rep-port or --plain-pull-port"

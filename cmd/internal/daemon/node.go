@@ -56,10 +56,8 @@ func startNode(cfg parley.Config, insecure bool) (*Node, error) {
 // GossipPortInUse reports whether a node failed to start because its gossip port is in use.
 func GossipPortInUse(err error) bool {
 	start, ok := errors.AsType[*parley.StartError](err)
-	return ok && start.Part == parley.PartCluster && inUse(err)
+	return ok && start.Part == parley.PartCluster && sockerr.InUse(err)
 }
-
-func inUse(err error) bool { return sockerr.InUse(err) }
 
 // Close ends the node at once. Other nodes will list it as failed.
 func (n *Node) Close() error {
