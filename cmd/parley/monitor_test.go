@@ -93,9 +93,9 @@ func TestSystemdNotifications(t *testing.T) {
 	_ = systemd.SetDeadline(time.Now().Add(patience))
 	expect := func(want ...string) {
 		t.Helper()
-		for buf := make([]byte, 100); len(want) > 0; {
+		for buf := make([]byte, 4096); len(want) > 0; {
 			n, _, err := systemd.ReadFrom(buf)
-			if got := string(buf[:n]); got == want[0] {
+			if got := string(buf[:n]); regexp.MustCompile("^" + want[0] + "$").MatchString(got) {
 				want = want[1:]
 			} else if got != "WATCHDOG=1" {
 				t.Fatalf("got %q, %v; want %s", got, err, want[0])
@@ -110,15 +110,26 @@ func TestSystemdNotifications(t *testing.T) {
 	n.monitored("GET /readyz", 503, "not ready: the agent is still joining")
 	n.signal(syscall.SIGHUP) // a reload must not report it as ready
 	n.says("configuration read again")
-	expect("WATCHDOG=1", "WATCHDOG=1")
+	expect("STATUS=not ready, still trying: .+", "WATCHDOG=1", "WATCHDOG=1")
 
 	h.agent("node2", "--join", n.Await(`gossip +(127\S+) `)[1])
-	expect("READY=1")
+	expect("READY=1\nSTATUS=")
 	n.monitored("GET /readyz", 200, "ready")
-	n.signal(syscall.SIGHUP)
-	expect("RELOADING=1", "READY=1")
+	reloadWith := func(content, status string) {
+		t.Helper()
+		if err := os.WriteFile(config, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		n.signal(syscall.SIGHUP)
+		expect("RELOADING=1\nMONOTONIC_USEC=[0-9]+", "READY=1\nSTATUS="+status)
+	}
+	reloadWith("not toml", "the last reload failed.*line 1.*")
+	reloadWith("[[handler]]\nexec = 'echo x$NOTIFY_SOCKET$WATCHDOG_USEC'\n", "")
+	if inherited := h.must("request", "--wait", "-a", "node1", "node1", "body"); strings.TrimSpace(inherited) != "x" {
+		t.Errorf("a handler inherits %s", inherited)
+	}
 	n.signal(syscall.SIGTERM)
-	expect("STOPPING=1")
+	expect("STOPPING=1\nSTATUS=")
 	n.ends(0)
 }
 

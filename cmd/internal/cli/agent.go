@@ -152,7 +152,7 @@ func (c *call) runAgent() error {
 	c.banner(a, log)
 	handlers := newHandlerSet(a, log)
 	handlers.apply(specs)
-	err = c.serveAgent(s, a, ready, systemd, func() { c.reload(a, handlers, level, log) })
+	err = c.serveAgent(s, a, ready, systemd, func() error { return c.reload(a, handlers, level, log) })
 	stopped := a.Stop(context.WithoutCancel(s.ctx))
 	handlers.stop()
 	switch {
@@ -170,13 +170,13 @@ func (c *call) runAgent() error {
 }
 
 // serveAgent joins the cluster, writes the ready file, and returns when the agent is to stop.
-func (c *call) serveAgent(s signals, a *daemon.Agent, ready *readyFile, systemd *supervisor, reload func()) error {
+func (c *call) serveAgent(s signals, a *daemon.Agent, ready *readyFile, systemd *supervisor, reload func() error) error {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	ctx, cancel := context.WithCancel(s.ctx)
 	defer cancel()
 	joined := make(chan error, 1)
-	tasks.Go(func() { joined <- c.joinSeeds(ctx, a) })
+	tasks.Go(func() { joined <- c.joinSeeds(ctx, a, systemd) })
 	tasks.Go(func() { systemd.feedWatchdog(ctx, a.CheckLive) })
 	for {
 		select {
@@ -290,7 +290,7 @@ func (c *call) startAgent(cfg *daemon.Config) (*daemon.Agent, error) {
 func (c *call) openAgent(cfg *daemon.Config) (*daemon.Agent, error) {
 	path := c.String("socket")
 	if path == "" {
-		path = api.PathIn(api.Dir(), cfg.Cluster.Name)
+		path = api.DefaultPath(cfg.Cluster.Name)
 	}
 	socket, err := api.Listen(path)
 	if err != nil {

@@ -108,8 +108,8 @@ func cleanName(host string) string {
 }
 
 // reload reads the configuration again: the handlers, and the log level and the tags unless flags
-// or the environment set them.
-func (c *call) reload(a *daemon.Agent, handlers *handlerSet, level *slog.LevelVar, log *slog.Logger) {
+// or the environment set them. It logs and returns the error of a file that it rejects.
+func (c *call) reload(a *daemon.Agent, handlers *handlerSet, level *slog.LevelVar, log *slog.Logger) error {
 	if a.HasIdentity() {
 		a.ReloadIdentity()
 	}
@@ -118,17 +118,17 @@ func (c *call) reload(a *daemon.Agent, handlers *handlerSet, level *slog.LevelVa
 		if !a.HasIdentity() {
 			log.Warn("nothing to read again: there is neither --config nor --identity")
 		}
-		return
+		return nil
 	}
 	const oldStays = "configuration not read again, the old one stays"
 	if err := c.rereadFile(path); err != nil {
 		log.Error(oldStays, "err", err)
-		return
+		return err
 	}
 	file, specs, err := c.configuredHandlers()
 	if err != nil {
 		log.Error(oldStays, "err", err)
-		return
+		return err
 	}
 	if c.from["log-level"] <= fromFile {
 		value := "info"
@@ -141,6 +141,9 @@ func (c *call) reload(a *daemon.Agent, handlers *handlerSet, level *slog.LevelVa
 	}
 	if c.from["tag"] <= fromFile {
 		values, _ := file.values("agent", "tag")
+		for i := range values {
+			values[i] = strings.TrimSpace(values[i]) // as the flag does at the start
+		}
 		tags, err := parseTags(values)
 		if err == nil {
 			err = a.ReplaceTags(tags)
@@ -151,6 +154,7 @@ func (c *call) reload(a *daemon.Agent, handlers *handlerSet, level *slog.LevelVa
 	}
 	handlers.apply(specs)
 	log.Info("configuration read again: handler, log-level and tag apply now, other keys after a restart", "config", path, "log-level", level.Level().String())
+	return nil
 }
 
 // plainMessages reads --plain. Plain messages are not authenticated, so a cluster with a key rejects them by default.

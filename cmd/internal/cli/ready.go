@@ -18,7 +18,7 @@ import (
 
 // joinSeeds returns nil when the agent is ready. One seed of --join must answer.
 // The seeds of --retry-join need not, but an agent that they reject waits for another node.
-func (c *call) joinSeeds(ctx context.Context, a *daemon.Agent) error {
+func (c *call) joinSeeds(ctx context.Context, a *daemon.Agent, systemd *supervisor) error {
 	seeds := c.StringSlice("join")
 	if len(seeds) > 0 {
 		c.say("joining %s", strings.Join(seeds, ", "))
@@ -31,7 +31,9 @@ func (c *call) joinSeeds(ctx context.Context, a *daemon.Agent) error {
 	if len(seeds) == 0 || a.Cluster.Stats().Alive <= 1 {
 		err := a.Bootstrap(ctx)
 		if errors.As(err, new(*cluster.JoinError)) && ctx.Err() == nil {
-			c.say("not ready, still trying: %s", display.Line(err.Error()))
+			status := "not ready, still trying: " + err.Error()
+			systemd.send(statusLine(status))
+			c.say("%s", display.Line(status))
 			err = waitForPeer(ctx, a)
 		}
 		if err != nil {

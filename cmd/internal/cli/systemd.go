@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
 // supervisor reports an agent's state to systemd, as sd_notify(3) describes. Without
@@ -27,6 +29,8 @@ const (
 	stateStopping  = "STOPPING=1"
 )
 
+// newSupervisor takes systemd's variables out of the process's environment, so that no command
+// inherits them and reports in the agent's name.
 func newSupervisor(env func(string) (string, bool), log *slog.Logger) *supervisor {
 	s := &supervisor{log: log}
 	s.socket, _ = env("NOTIFY_SOCKET")
@@ -35,27 +39,42 @@ func newSupervisor(env func(string) (string, bool), log *slog.Logger) *superviso
 	if n, err := strconv.ParseUint(usec, 10, 48); err == nil && s.socket != "" && (pid == "" || pid == strconv.Itoa(os.Getpid())) {
 		s.watchdog = time.Duration(n) * time.Microsecond
 	}
+	for _, name := range []string{"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"} {
+		_ = os.Unsetenv(name) // fails only for an invalid name
+	}
 	return s
 }
 
+// statusLine sets the text that "systemctl status" shows. An empty text clears it. systemd ignores
+// a message of over 4096 bytes, with the state in it.
+func statusLine(text string) string { return sprintf("STATUS=%.900s", display.Line(text)) }
+
 // report reports a state and returns true, unless it cannot follow the present one.
-func (s *supervisor) report(state string) bool {
+func (s *supervisor) report(state string) bool { return s.reportWith(state, statusLine("")) }
+
+// reportWith is report with one more assignment.
+func (s *supervisor) reportWith(state, assignment string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.state == stateStopping || state == stateReloading && s.state != stateReady {
 		return false
 	}
 	s.state = state
-	s.send(state)
+	s.send(state + "\n" + assignment)
 	return true
 }
 
 // reloading runs reload. An agent that is still joining does not become ready by it.
-func (s *supervisor) reloading(reload func()) {
-	if s.report(stateReloading) {
-		defer s.report(stateReady)
+func (s *supervisor) reloading(reload func() error) {
+	// By the time, a unit of Type=notify-reload tells this reload from an earlier one.
+	wasReady := s.reportWith(stateReloading, sprintf("MONOTONIC_USEC=%d", monotonicTime().Microseconds()))
+	status := ""
+	if err := reload(); err != nil {
+		status = "the last reload failed, and the old configuration stays: " + err.Error()
 	}
-	reload()
+	if wasReady {
+		s.reportWith(stateReady, statusLine(status))
+	}
 }
 
 // feedWatchdog runs check three times in each period of the watchdog, and reports each success, until ctx ends.

@@ -1,0 +1,14 @@
+package cli
+
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// monotonicTime reads CLOCK_MONOTONIC, the clock that systemd compares with its own.
+func monotonicTime() time.Duration {
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // every Linux has this clock
+	return time.Duration(now.Nano())
+}

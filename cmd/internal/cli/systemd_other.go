@@ -1,0 +1,8 @@
+//go:build !linux
+
+package cli
+
+import "time"
+
+// monotonicTime returns 0, since systemd runs only on Linux.
+func monotonicTime() time.Duration { return 0 }
