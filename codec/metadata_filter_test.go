@@ -60,7 +60,7 @@ func TestFilterTagOfAnOperator(t *testing.T) {
 
 // Peers would take such a tag for the filter, and miss the node's services.
 func TestFilterTagThatLooksReal(t *testing.T) {
-	m := Metadata{Name: "a", Instance: 1, Tags: map[string]string{filterTag: "1.2024"}}
+	m := Metadata{Name: "a", Instance: 1, Tags: map[string]string{filterTag: "1.AAAA"}}
 	if _, err := m.Append(nil); err != nil {
 		t.Errorf("without further services: %v", err)
 	}

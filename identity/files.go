@@ -68,10 +68,13 @@ func checkSecret(path string) error {
 	if err != nil {
 		return err
 	}
-	if others := info.Mode().Perm() & 0o007; others != 0 && runtime.GOOS != "windows" {
-		return fmt.Errorf("%s can be read or written by everybody on this machine (mode %#o); run: chmod 600 %s", path, info.Mode().Perm(), path)
+	switch {
+	case info.Mode().Perm()&0o007 == 0 || runtime.GOOS == "windows":
+		return nil
+	case info.IsDir() || info.Mode()&fs.ModeDevice != 0: // chmod would do harm
+		return fmt.Errorf("%s is a directory or a device; name a file that holds the key", path)
 	}
-	return nil
+	return fmt.Errorf("%s can be read or written by everybody on this machine (mode %#o); run: chmod 600 %s", path, info.Mode().Perm(), path)
 }
 
 // readSecret is read for what only its owner may see.

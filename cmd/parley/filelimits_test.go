@@ -37,6 +37,16 @@ func TestLargeFilesAreRejected(t *testing.T) {
 	}
 }
 
+// Nobody is told to change the mode of a device.
+func TestDevicesAsFiles(t *testing.T) {
+	h := newHost(t)
+	for _, flag := range []string{"--config=/dev/zero", "--key-file=/dev/zero", "--http-token-file=/dev/zero", "--http-token-file=/dev/null"} {
+		if r := h.do("agent", "--check", "--http", "127.0.0.1:0", flag); r.code != 1 || !strings.Contains(r.err, "/dev/") || strings.Contains(r.err, "chmod") {
+			t.Errorf("%s: %+v", flag, r)
+		}
+	}
+}
+
 // A pipe gives its configuration once, handlers included, and a reload keeps it.
 func TestConfigurationFromPipe(t *testing.T) {
 	h := newHost(t)
