@@ -10,6 +10,7 @@ import (
 // The limits of the files that the program reads whole. docs/limits.md lists them.
 const (
 	maxTOMLFile     = 1 * boundedfile.MiB // a configuration or a context
+	maxReadyFile    = 4 * boundedfile.KiB
 	maxTokenFile    = 64 * boundedfile.KiB
 	maxIdentityFile = 1 * boundedfile.MiB // as in package identity
 	maxPEMFile      = 4 * boundedfile.MiB // a system's bundle of authorities has about 250 KiB

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/daemon"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/boundedfile"
 	"github.com/parley-mesh/parley/internal/durable"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -95,7 +96,7 @@ func (r *readyFile) remove() {
 	if !r.written {
 		return
 	}
-	if now, err := os.ReadFile(r.path); err == nil && string(now) == r.content {
+	if now, err := boundedfile.ReadRegular(r.path, maxReadyFile); err == nil && string(now) == r.content {
 		_ = os.Remove(r.path) // the next agent removes it, or says why it cannot
 	}
 }
