@@ -94,9 +94,9 @@
 // # Disk space
 //
 // On a full disk Put fails with [ErrDiskFull]. An existing Outbox still opens, delivers and
-// removes, since it records that in free pages of its file. That does not work where overwriting
-// a block needs a new one, as on btrfs, ZFS and APFS. Many dead letters between delivered
-// messages need about 250 bytes of room each.
+// removes, since it records that in free pages of its file. Where overwriting a block needs a
+// new one, as on btrfs, ZFS and APFS, it opens but waits for room to deliver. Many dead letters
+// between delivered messages need about 250 bytes of room each.
 //
 // When two thirds of the file have been unused for about two seconds, the Outbox replaces it by a
 // compact copy. A crash leaves the old or the new file. On Linux an Outbox without waiting

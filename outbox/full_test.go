@@ -116,6 +116,35 @@ func TestDeliveryOnADiskThatOthersFill(t *testing.T) {
 	}
 }
 
+// With its unused pages given back, a file has no room for any commit, as on a file system that
+// copies on write.
+func TestOpenWithoutRoomForAnyCommit(t *testing.T) {
+	disk, w := smallDisk(t, "1m"), newNetwork()
+	o, own := w.node("node1").open(t, disk, Config{}), w.node("node1").inbox(t, disk, journal)
+	put(t, o, "node2", "1")
+	if err := errors.Join(o.Close(), own.Close()); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{fileName, inboxFileName} {
+		if err := (&store{path: filepath.Join(disk, name)}).punchUnused(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	fill(t, disk)
+	w.node("node1").inbox(t, disk, journal)
+	if err := w.node("node1").open(t, disk, Config{}).Close(); err != nil {
+		t.Error(err)
+	}
+	o = w.node("node1").open(t, disk, Config{})
+	wantStates(t, o, "node2/1")
+	if err := os.Remove(filepath.Join(disk, "filler")); err != nil {
+		t.Fatal(err)
+	}
+	b := w.node("node2").inbox(t, "", journal)
+	flush(t, o)
+	wantEffects(t, b, "1")
+}
+
 // onlyInPlace fails each commit that leaves no leftover.
 func onlyInPlace(tx *bbolt.Tx) error {
 	if tx.Bucket(bucketLeftovers) == nil {

@@ -243,7 +243,9 @@ func openTemporaryStore(parent string) (*store, error) {
 }
 
 func (b *Inbox) load(node string) error {
+	isNew := true
 	_, err := b.store.update(func(tx *bbolt.Tx) error {
+		isNew = lookup(tx.Bucket(bucketMeta), keyInbox) == nil
 		ensureBucket(tx, bucketUser)
 		meta := ensureBucket(tx, bucketMeta)
 		must(checkOwner(meta, node, b.damaged))
@@ -261,6 +263,9 @@ func (b *Inbox) load(node string) error {
 		}
 		return err
 	})
+	if errors.Is(err, ErrDiskFull) && !isNew {
+		return nil // the file has all that the Inbox needs
+	}
 	return err
 }
 

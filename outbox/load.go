@@ -24,7 +24,9 @@ func (o *Outbox) load() error {
 
 func (o *Outbox) loadOnce(inPlace bool) error {
 	var c *change
+	isNew := true
 	_, err := o.store.update(func(tx *bbolt.Tx) (err error) {
+		isNew = tx.Bucket(bucketMeta) == nil
 		for _, name := range allBuckets() {
 			ensureBucket(tx, name)
 		}
@@ -56,6 +58,10 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		}
 		return c.write()
 	})
+	// Unless it mends damage, which it logs, the commit only saves the clock.
+	if errors.Is(err, ErrDiskFull) && !isNew && len(c.lines) == 0 {
+		err = nil
+	}
 	if err == nil {
 		c.apply()
 	}

@@ -174,7 +174,11 @@ func (o *Outbox) Close() (err error) {
 		o.cancel(ErrClosed)
 		signal(o.wake)
 		o.crew.Wait()
-		err = o.commitOnce(nil, false) // it saves the clock
+		// The commit saves the clock. Without it the next Open goes on from the previous commit.
+		err = o.commitOnce(nil, false)
+		if errors.Is(err, ErrDiskFull) {
+			err = nil
+		}
 		if o.leftovers > 0 || o.pending == 0 && o.oversized() {
 			o.tidy()
 		}

@@ -52,3 +52,19 @@ func TestAgentOnAFullVolume(t *testing.T) {
 		return os.WriteFile(filepath.Join(vol, "other"), make([]byte, 1<<20), 0o600) == nil
 	})
 }
+
+func TestGatewayTokenWaitsForRoom(t *testing.T) {
+	h, vol := newHost(t), volume(t)
+	filler := filepath.Join(vol, "filler")
+	if os.WriteFile(filler, make([]byte, 5<<20), 0o600) == nil {
+		t.Fatal("the volume is not full")
+	}
+	h.agent("node1", "--socket", filepath.Join(vol, "node1.sock"), "--http", "127.0.0.1:0")
+	if err := os.Remove(filler); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the token is written", func() bool {
+		token, _ := os.ReadFile(filepath.Join(vol, "node1.token"))
+		return len(token) > 0
+	})
+}

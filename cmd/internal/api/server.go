@@ -81,7 +81,7 @@ func (s *Server) keepSocket() {
 			s.accept(ownListener{l, s.log})
 		}
 		if err != nil && !failing {
-			s.log.Error("the control socket was removed and cannot be restored; retrying", "socket", s.socket.Path, "err", err)
+			s.log.Error("the control socket or its token file is missing and cannot be restored; retrying", "socket", s.socket.Path, "err", err)
 		}
 		failing = err != nil
 	}

@@ -13,6 +13,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/durable"
 )
 
 // probeTime bounds the check whether a process listens on a socket.
@@ -78,12 +80,16 @@ func (s *Socket) Current() string {
 	return s.Path
 }
 
-// keepToken writes the token file, which then lives as long as the socket.
+// keepToken writes the token file, which then lives as long as the socket. On a full disk
+// restore writes it later.
 func (s *Socket) keepToken(token string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.token = token
-	return writeToken(tokenPath(s.Path), token)
+	if err := writeToken(tokenPath(s.Path), token); !durable.IsFull(err) {
+		return err
+	}
+	return nil
 }
 
 func tokenPath(socket string) string { return strings.TrimSuffix(socket, suffix) + ".token" }
