@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"runtime"
 	"strings"
 	"sync"
@@ -243,13 +242,14 @@ func TestOutcomesAreTrue(t *testing.T) {
 	m := w.listen(t, "node1", nil, unicast.Config{})
 
 	stop := make(chan struct{})
+	random := testwait.Rand(t.Name())
 	var killer sync.WaitGroup
 	killer.Go(func() {
 		for {
 			select {
 			case <-stop:
 				return
-			case <-time.After(time.Duration(rand.IntN(3000)) * time.Microsecond):
+			case <-time.After(time.Duration(random.IntN(3000)) * time.Microsecond):
 				p.kill()
 			}
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/fuzzing"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
@@ -169,8 +170,8 @@ func TestEmbeddingPeer(t *testing.T) {
 }
 
 func FuzzQueryReply(f *testing.F) {
-	f.Add("oders", []byte("no\x00orders\x00\x1b[2J\x00a\x00b"))
-	f.Add("", []byte("yes"))
+	fuzzing.Add(f, "oders", []byte("no\x00orders\x00\x1b[2J\x00a\x00b"))
+	fuzzing.Add(f, "", []byte("yes"))
 	f.Fuzz(func(t *testing.T, topic string, reply []byte) {
 		e := parseQueryReply(topic, reply)
 		if e == nil {
