@@ -103,7 +103,7 @@ func TestAgentIsStopped(t *testing.T) {
 	h := newHost(t)
 	one, two := h.pair()
 	one.suspend()
-	h.fails(2, []string{"does not answer", "UNKNOWN"}, "send", "--agent", "node1", "node2", "x", "--timeout", "100ms")
+	h.fails(2, []string{"does not answer", "NOT DELIVERED"}, "send", "--agent", "node1", "node2", "x", "--timeout", "100ms")
 	// It is there all the same: its name and its socket are taken.
 	second := h.agentNotReady("node1")
 	if code := second.wait(); code != 1 || !strings.Contains(second.errOut.String(), "already runs") {

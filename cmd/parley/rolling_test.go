@@ -177,7 +177,7 @@ func compareRolling(t *testing.T, results *sync.Map, handled map[string]int) {
 		case fault != nil && fault.Outcome == api.NotDelivered:
 			sum.notDelivered++
 			most = 0
-		case fault != nil && fault.Outcome == api.Unknown:
+		case fault != nil && fault.Outcome == api.Unknown && fault.Code != api.CodeUnreachable: // an agent's own end leaves no doubt
 			sum.unknown++
 			t.Logf("%s, handled %d times: %v", body, times, err)
 		default:

@@ -363,7 +363,7 @@ func TestMuteAgent(t *testing.T) {
 	defer cancel()
 	err = c.Send(ctx, Target{Node: "n"}, nil)
 	var f *Fault
-	if !errors.As(err, &f) || f.Code != CodeUnreachable || f.Outcome != Unknown {
+	if !errors.As(err, &f) || f.Code != CodeUnreachable || f.Outcome != NotDelivered { // it never asked for the body
 		t.Errorf("got %v", err)
 	}
 }

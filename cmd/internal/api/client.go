@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"math"
 	"net"
 	"net/http"
 	"net/url"
@@ -47,9 +48,10 @@ func NewClient(path string) *Client {
 			}
 			return &clientConn{Conn: conn, closed: make(chan struct{})}, nil
 		},
-		DisableCompression:  true,
-		MaxIdleConnsPerHost: 64,
-		IdleConnTimeout:     30 * time.Second,
+		ExpectContinueTimeout: math.MaxInt64, // see offeredBody; the call's context ends the wait
+		DisableCompression:    true,
+		MaxIdleConnsPerHost:   64,
+		IdleConnTimeout:       30 * time.Second,
 	}}}
 }
 
@@ -271,8 +273,19 @@ func (c *Client) call(ctx context.Context, outcome, method, path string, q url.V
 	if q != nil {
 		q[paramHeader] = headerLines(codec.HeadersFrom(ctx))
 	}
-	resp, err := c.do(ctx, method, path, q, body)
+	req, err := newRequest(ctx, method, path, q, body)
 	if err != nil {
+		return c.unreachable(ctx, err, notDeliveredIf(outcome))
+	}
+	var message *offeredBody
+	if outcome == Unknown {
+		message = offerBody(req, body)
+	}
+	resp, err := c.http.Do(req)
+	if err != nil {
+		if message != nil && message.withdraw() {
+			outcome = NotDelivered
+		}
 		return c.unreachable(ctx, err, outcome)
 	}
 	defer resp.Body.Close()
@@ -319,12 +332,20 @@ func (c *Client) stretch(ctx context.Context, q url.Values) (context.Context, co
 	return longer, func() { stop(); cancel() }, q
 }
 
-func (c *Client) do(ctx context.Context, method, path string, q url.Values, body []byte) (*http.Response, error) {
+func newRequest(ctx context.Context, method, path string, q url.Values, body []byte) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, method, "http://parley"+path+"?"+q.Encode(), bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
 	req.Header.Set("Content-Type", typeRaw)
+	return req, nil
+}
+
+func (c *Client) do(ctx context.Context, method, path string, q url.Values, body []byte) (*http.Response, error) {
+	req, err := newRequest(ctx, method, path, q, body)
+	if err != nil {
+		return nil, err
+	}
 	return c.http.Do(req)
 }
 

@@ -1,0 +1,39 @@
+package api
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"path/filepath"
+	"testing"
+)
+
+func TestMessageThatTheAgentNeverAskedFor(t *testing.T) {
+	t.Parallel()
+	l, err := net.Listen("unix", filepath.Join(shortDir(t), "a.sock"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Get(paramNode) == "reads" {
+			_, _ = io.Copy(io.Discard, r.Body)
+		}
+		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+			_ = conn.Close()
+		}
+	})}
+	go func() { _ = server.Serve(l) }()
+	defer server.Close()
+
+	c := NewClient(l.Addr().String())
+	defer c.Close()
+	for node, want := range map[string]string{"reads": Unknown, "ends": NotDelivered} {
+		for _, body := range []string{"", "x"} {
+			err := c.Send(t.Context(), Target{Node: node}, []byte(body))
+			if f, ok := errors.AsType[*Fault](err); !ok || f.Outcome != want {
+				t.Errorf("an agent that %s, body %q: %v, want %s", node, body, err, want)
+			}
+		}
+	}
+}
