@@ -81,10 +81,10 @@ func publishCompletely(ctx context.Context, c *api.Client, topic string, body []
 	return err
 }
 
-// TestRollingRestart restarts five agents in turn by SIGTERM, while each of them sends in every way.
+// TestAgentsRestartInTurn restarts five agents in turn by SIGTERM, while each of them sends in every way.
 // A sixth, which stays, is the subscriber and the receiver of pushes: neither outlasts its node.
 // What was accepted must be handled once, and what was NOT DELIVERED never.
-func TestRollingRestart(t *testing.T) {
+func TestAgentsRestartInTurn(t *testing.T) {
 	h := newHost(t)
 	h.create("steady.toml", steadyConfig)
 	seed := h.agent("steady", "--config", "steady.toml").addr
