@@ -33,8 +33,15 @@ func (id *Identity) Warnings() []Warning {
 	return all
 }
 
-// misnamed warns if the missing file name is there under a name that an editor or an unfinished copy leaves.
+// misnamed warns if the missing file name is a link that leads nowhere, or is there under a name that an editor
+// or an unfinished copy leaves.
 func misnamed(dir, name string) []Warning {
+	if target, err := os.Readlink(filepath.Join(dir, name)); err == nil {
+		return []Warning{{
+			name + " is a link to a missing file, so it does not apply",
+			fmt.Sprintf("create %s, or correct the link %s", target, filepath.Join(dir, name)),
+		}}
+	}
 	for _, other := range []string{name + ".txt", name + ".new"} {
 		if _, err := os.Stat(filepath.Join(dir, other)); err == nil {
 			return []Warning{{

@@ -143,6 +143,22 @@ func TestWarningsFollowReload(t *testing.T) {
 	expect("")
 }
 
+func TestLinkToAMissingFile(t *testing.T) {
+	for _, name := range []string{FilePolicy, FileRevoked} {
+		dir := withFile(t, "other", "").Dir()
+		if err := os.Symlink("unmounted", filepath.Join(dir, name)); err != nil {
+			t.Skip(err)
+		}
+		id, err := Load(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if w := id.Warnings(); len(w) != 1 || !strings.HasPrefix(w[0].Problem, name+" is a link") || !strings.Contains(w[0].Detail, "unmounted") {
+			t.Errorf("%s: the warnings are %q", name, w)
+		}
+	}
+}
+
 func TestRevocationsIgnoreSpelling(t *testing.T) {
 	digest := func(text string) string {
 		_, d := withFile(t, FileRevoked, text).Revocations()
