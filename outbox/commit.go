@@ -202,7 +202,7 @@ func (o *Outbox) commits() {
 		case tidyAt.IsZero():
 			tidyAt = time.Now().Add(pauses.Next())
 		case !time.Now().Before(tidyAt):
-			if progress := o.tidy(); !progress {
+			if progress := o.tidy(o.awaited); !progress {
 				tidyAt = time.Now().Add(pauses.Next())
 			}
 		}

@@ -77,6 +77,8 @@ type Outbox struct {
 	wake  chan struct{} // buffered: there are ops, or closed is set
 	swept chan struct{} // buffered: expiry has changed
 
+	tidyRounds int // belongs to the committing goroutine
+
 	mu     sync.Mutex
 	closed bool
 	ops    []*op // for commits; their messages are counted in reserved
@@ -180,7 +182,7 @@ func (o *Outbox) Close() (err error) {
 			err = nil
 		}
 		if o.leftovers > 0 || o.pending == 0 && o.oversized() {
-			o.tidy()
+			o.tidyInClose()
 		}
 		err = errors.Join(err, o.store.close())
 	})

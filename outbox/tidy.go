@@ -21,6 +21,9 @@ const (
 	// moveBytes bounds the dead letters that one commit moves, unless it is one letter. A commit
 	// cannot use the pages that it frees, so a larger step would need more room.
 	moveBytes = 64 << 10
+
+	// movesInClose bounds such commits in Close. A full outbox of dead letters takes thousands.
+	movesInClose = 16
 )
 
 // tidyPauses are the waits before the file is tidied. The first spares an outbox that is empty only
@@ -36,18 +39,21 @@ func (o *Outbox) oversized() bool {
 	return o.fileSize > 3*content+shrinkGain
 }
 
-// tidy clears leftovers away and then shrinks the file, as far as there is room for that. It
-// reports whether it made progress.
-func (o *Outbox) tidy() (progress bool) {
-	for _, node := range o.nodesWithLeftovers() {
-		progress = o.tidyStep(func(c *change) bool { return c.eraseGone(node) }) || progress
-		for o.tidyStep(func(c *change) bool { return c.moveLetters(node) }) {
-			progress = true
-			if o.hasOps() {
-				return true
-			}
-		}
+// tidy clears leftovers away and then shrinks the file, as far as there is room for that. After
+// each step that moves dead letters it asks interrupt whether to stop. It reports whether it made
+// progress and nothing failed.
+//
+// Each failed commit verifies the whole file, so erasing and moving each end at their first failure.
+func (o *Outbox) tidy(interrupt func() bool) (progress bool) {
+	nodes := o.nodesWithLeftovers()
+	if len(nodes) > 0 { // no receiver is always behind one that fails
+		o.tidyRounds++
+		first := o.tidyRounds % len(nodes)
+		nodes = slices.Concat(nodes[first:], nodes[:first])
 	}
+	erased, eraseErr := o.eraseAllGone(nodes)
+	moved, moveErr := o.moveAllLetters(nodes, interrupt)
+	progress = (erased || moved) && eraseErr == nil && moveErr == nil
 	if o.leftovers > 0 || !o.oversized() {
 		return progress
 	}
@@ -65,10 +71,53 @@ func (o *Outbox) tidy() (progress bool) {
 	return !o.oversized()
 }
 
-func (o *Outbox) hasOps() bool {
+// tidyInClose is a tidy of bounded length. The next Outbox does the rest.
+func (o *Outbox) tidyInClose() {
+	moves := 0
+	o.tidy(func() bool {
+		moves++
+		return moves == movesInClose
+	})
+	if o.leftovers > 0 {
+		o.log.Warn("the file is not yet tidied after a full disk; the next start goes on with that, but an earlier release would misread the file")
+	}
+}
+
+func (o *Outbox) eraseAllGone(nodes []string) (changed bool, err error) {
+	for _, node := range nodes {
+		erased, err := o.tidyStep(func(c *change) bool { return c.eraseGone(node) })
+		if err != nil {
+			return changed, err
+		}
+		changed = changed || erased
+	}
+	return changed, nil
+}
+
+func (o *Outbox) moveAllLetters(nodes []string, interrupt func() bool) (changed bool, err error) {
+	for _, node := range nodes {
+		for {
+			moved, err := o.tidyStep(func(c *change) bool { return c.moveLetters(node) })
+			if err != nil {
+				return changed, err
+			}
+			if !moved {
+				break
+			}
+			changed = true
+			if interrupt() {
+				return true, nil
+			}
+		}
+	}
+	return changed, nil
+}
+
+// awaited reports whether an op or Close waits for the committing goroutine.
+func (o *Outbox) awaited() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return len(o.ops) > 0
+	return len(o.ops) > 0 || o.closed
 }
 
 func (o *Outbox) nodesWithLeftovers() (nodes []string) {
@@ -83,19 +132,22 @@ func (o *Outbox) nodesWithLeftovers() (nodes []string) {
 
 var errNoWork = errors.New("nothing to tidy")
 
-// tidyStep commits what step changes, and reports whether it had work and room.
-func (o *Outbox) tidyStep(step func(*change) (changed bool)) bool {
-	err := o.commit(func(c *change) error {
+// tidyStep commits what step changes, and reports whether it had work.
+func (o *Outbox) tidyStep(step func(*change) (changed bool)) (changed bool, err error) {
+	err = o.commit(func(c *change) error {
 		c.inPlace = false
 		if !step(c) {
 			return errNoWork
 		}
 		return nil
 	})
-	if err != nil && !errors.Is(err, errNoWork) && !errors.Is(err, ErrDiskFull) {
+	if errors.Is(err, errNoWork) {
+		return false, nil
+	}
+	if err != nil && !errors.Is(err, ErrDiskFull) {
 		o.quiet.Error("writing to disk failed", slog.Any("err", err))
 	}
-	return err == nil
+	return err == nil, err
 }
 
 // eraseGone deletes the records of node that are gone.
