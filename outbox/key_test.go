@@ -3,6 +3,7 @@ package outbox
 import (
 	"errors"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -84,4 +85,34 @@ func TestKeyWithoutAFingerprint(t *testing.T) {
 		t.Errorf("repeats of %v are %v and %v", first, whileWaiting, afterwards)
 	}
 	wantEffects(t, b, "body")
+}
+
+// A caller that repeats a Put must not hear that its message is not stored, when it is.
+func TestKeyIsKnownWithoutRoom(t *testing.T) {
+	body := strings.Repeat("x", 60_000)
+	check := func(t *testing.T, o *Outbox, first ID) {
+		if again, err := o.Put(t.Context(), "node2", "topic", []byte(body), Options{Key: "k"}); again != first || err != nil {
+			t.Errorf("the repeat: %v, %v", again, err)
+		}
+		wantReused(t, o, "node2", "topic", body+"y", "node2/1, which is waiting")
+	}
+	t.Run("in the outbox", func(t *testing.T) {
+		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true, MaxBytes: 100_000, MaxMessage: 70_000})
+		check(t, o, put(t, o, "node2", body, Options{Key: "k"}))
+		if _, err := o.Put(t.Context(), "node2", "topic", []byte(body), Options{Key: "new"}); !errors.As(err, new(*FullError)) {
+			t.Errorf("a new message: %v", err)
+		}
+	})
+	// A repeat needs no room, but the Puts that share its commit do.
+	t.Run("on the disk", func(t *testing.T) {
+		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
+		first, commits := put(t, o, "node2", body, Options{Key: "k"}), 0
+		commitWith(o.store, func(tx *bbolt.Tx) error {
+			if commits++; commits%2 == 1 {
+				return syscall.ENOSPC
+			}
+			return tx.Commit()
+		})
+		check(t, o, first)
+	})
 }

@@ -92,10 +92,31 @@ func (o *Outbox) put(ctx context.Context, node, topic string, body []byte, opts 
 		}
 		return err
 	}}
-	if err := o.doOp(ctx, p); err != nil {
+	switch err := o.doOp(ctx, p); {
+	case err == nil:
+		return id, nil
+	case opts.Key != "" && (errors.As(err, new(*FullError)) || errors.Is(err, ErrDiskFull)):
+		return o.putWithoutRoom(ctx, node, opts.Key, sum, err)
+	default:
 		return ID{}, err
 	}
-	return id, nil
+}
+
+// putWithoutRoom answers a Put that was refused with full. If its key is known it needed no room,
+// and its caller must not be told that the message is not stored.
+func (o *Outbox) putWithoutRoom(ctx context.Context, node, key string, sum fingerprint, full error) (ID, error) {
+	var seq uint64
+	err := o.do(ctx, func(c *change) (err error) {
+		seq, err = c.keyed(node, key, sum)
+		return err
+	})
+	switch {
+	case err == nil && seq > 0:
+		return ID{node, seq}, nil
+	case errors.As(err, new(*KeyError)):
+		return ID{}, err
+	}
+	return ID{}, full
 }
 
 // live sets when r expires.
