@@ -29,11 +29,13 @@ func commandFunc(command string, env ...string) runFunc {
 		if m.Proven {
 			proven = "yes"
 		}
+		// A program that is there now may run, and be removed before it fails.
+		doomed := singleProgram.MatchString(command) && lacksProgram(command)
 		reply, err := answerOf(ctx, command, m.Body, api.MaxMessage, slices.Concat([]string{
 			"PARLEY_FROM=" + m.From, "PARLEY_PROVEN=" + proven, "PARLEY_REMOTE=" + m.Remote, "PARLEY_TO=" + m.Group,
 			"PARLEY_TOPIC=" + m.Topic, "PARLEY_ID=" + m.ID, "PARLEY_KIND=" + m.Kind,
 		}, headerVariables(m.Headers), env)...)
-		if isCannotExecute(err) && singleProgram.MatchString(command) {
+		if doomed && isCannotExecute(err) {
 			missing := checkCommand(ctx, command)
 			if missing != nil && ctx.Err() == nil && !errors.As(missing, new(*startError)) { // that would be the check's own
 				return nil, &startError{missing}

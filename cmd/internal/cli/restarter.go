@@ -137,6 +137,20 @@ func checkCommand(ctx context.Context, command string) error {
 	return err
 }
 
+// lacksProgram reports whether command begins with a word that is no executable file. It starts no
+// shell, so it says that of the shell's builtins too.
+func lacksProgram(command string) bool {
+	word := firstWord.FindStringSubmatch(command)
+	if word == nil {
+		return false
+	}
+	if strings.Contains(word[1], "/") {
+		return checkProgram(word[1]) != nil
+	}
+	_, err := exec.LookPath(word[1])
+	return err != nil && !errors.Is(err, exec.ErrDot)
+}
+
 func checkProgram(path string) error {
 	switch _, err := exec.LookPath(path); {
 	case errors.Is(err, fs.ErrNotExist):
