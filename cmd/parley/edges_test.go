@@ -55,7 +55,9 @@ func TestJoiningAgentDeniesNothing(t *testing.T) {
 func TestAgentWithoutAnsweringSeedDeniesNothing(t *testing.T) {
 	h := newHost(t)
 	h.agent("a", "--retry-join", freeport.Addr(t))
-	h.fails(2, []string{"NOT DELIVERED", "none of its seeds has answered"}, "send", "--agent", "a", "b", "x")
+	for _, call := range []string{"send b x", "trace b", "trace b --dry-run"} {
+		h.fails(2, []string{"NOT DELIVERED", "none of its seeds has answered"}, append(strings.Fields(call), "--agent", "a")...)
+	}
 	h.must("send", "--agent", "a", "a", "x")
 }
 
@@ -97,6 +99,18 @@ func TestCommandThatNeverStarted(t *testing.T) {
 	}
 	h.agent("web", "--join", one.addr, "--http", "127.0.0.1:0")
 	h.httpOf("web").call(424, "try --wait", "POST", "/v1/nodes/node2/send?topic=single&wait=true", "x")
+}
+
+// A deployment removes a script while it runs. It is missing afterwards, yet it has seen its message.
+func TestCommandThatVanishedHasStarted(t *testing.T) {
+	h := newHost(t)
+	h.agent("a")
+	if err := os.WriteFile(filepath.Join(h.dir, "job"), []byte("#!/bin/sh\nrm \"$0\"\n./helper\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	h.listen("a", "--exec", "./job")
+	h.fails(7, []string{"HANDLER FAILED", "helper"}, "send", "--agent", "a", "a", "x")
+	h.fails(7, []string{"NOT DELIVERED", "./job does not exist"}, "send", "--agent", "a", "a", "x")
 }
 
 func TestStoppingAgentHandlesItsPushes(t *testing.T) {

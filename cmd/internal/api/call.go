@@ -89,6 +89,9 @@ func (c *call) run() (err error) {
 	if err != nil || response == nil {
 		return unlessJoining(err, notJoined)
 	}
+	if trace, ok := response.(Trace); ok && notJoined != nil && deniesReceiver(trace.Fault) {
+		return notJoined
+	}
 	return c.respond(c.status, response)
 }
 

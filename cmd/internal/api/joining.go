@@ -36,9 +36,13 @@ func (d *door) awaitJoin(ctx context.Context, to Target) error {
 // unlessJoining returns err, unless that denies a node or group which the agent cannot know yet.
 // notJoined is what CheckJoined returned before the call.
 func unlessJoining(err, notJoined error) error {
-	f, ok := errors.AsType[*Fault](err)
-	if ok && notJoined != nil && (f.Code == CodeUnknownNode || f.Code == CodeEmptyGroup) {
+	if f, _ := errors.AsType[*Fault](err); notJoined != nil && deniesReceiver(f) {
 		return notJoined
 	}
 	return err
+}
+
+// deniesReceiver reports whether f, which may be nil, says that a node or group does not exist.
+func deniesReceiver(f *Fault) bool {
+	return f != nil && (f.Code == CodeUnknownNode || f.Code == CodeEmptyGroup)
 }
