@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -306,8 +307,11 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *call) error {
 		r.bodies = bytes.Clone(r.bodies)
 	}
 	s.lagged(int(c.number))
-	if err = s.handle(ctx, r); errors.Is(err, ErrUnseen) || errors.Is(err, ErrSkip) {
-		return unicast.ErrBusy // another member gets it
+	switch err = s.handle(ctx, r); { // after ErrBusy another member gets it
+	case err == errUnsubscribed || errors.Is(err, ErrSkip):
+		return unicast.ErrBusy
+	case errors.Is(err, ErrUnseen):
+		return fmt.Errorf("%w: %v", unicast.ErrBusy, err)
 	}
 	x.count.received.Add(1)
 	return handlerError(ctx, err)

@@ -267,9 +267,18 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byt
 		case err == nil:
 		case s.ctx.Err() != nil && errors.Is(err, context.Canceled):
 			return fmt.Errorf("%w: the subscription was closed while its handler ran", unicast.ErrNoResult)
+		case isFromReceipt(err):
+			return errors.New(err.Error())
 		default:
 			return err
 		}
 	}
 	return nil
+}
+
+// isFromReceipt reports whether a handler's error matches ErrUnseen or ErrDeferred because it is the failure
+// of the handler's own publish. The handler has then seen its message, and failed.
+func isFromReceipt(err error) bool {
+	failure, ok := errors.AsType[*unicast.Error](err)
+	return ok && (errors.Is(failure, ErrUnseen) || errors.Is(failure, ErrDeferred))
 }
