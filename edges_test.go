@@ -158,6 +158,60 @@ func TestClosedSubscriptionHasNotFailed(t *testing.T) {
 	})
 }
 
+func TestSubscriberThatCannotBegin(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b"})
+		subscribeKnown(t, b, func(context.Context, pubsub.Message) error {
+			return fmt.Errorf("%w: no such program", pubsub.ErrUnseen)
+		}, pubsub.Group("g"))
+		r, _ := a.Topics.Publish(t.Context(), "news", nil, pubsub.Acked)
+		wantOutcome(t, r.Failed["@g"], unicast.NotDelivered, nil, "no such program")
+	})
+}
+
+// A handler that returns the failure of its own publish has seen its message.
+func TestSubscriberPassesOnAFailure(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b"})
+		_, err := b.Topics.Subscribe("next", func(context.Context, pubsub.Message) error { return pubsub.ErrUnseen })
+		must(t, err)
+		var runs atomic.Int64
+		forward := func(ctx context.Context, _ pubsub.Message) error {
+			runs.Add(1)
+			r, _ := b.Topics.Publish(ctx, "next", nil, pubsub.Acked)
+			return r.Failed["b"]
+		}
+		subscribeKnown(t, b, forward)
+		subscribeKnown(t, b, forward, pubsub.Group("g"))
+		r, _ := a.Topics.Publish(t.Context(), "news", nil, pubsub.Acked)
+		wantOutcome(t, r.Failed["b"], unicast.Handled, nil, "")
+		wantOutcome(t, r.Failed["@g"], unicast.Handled, nil, "")
+		if runs.Load() != 2 {
+			t.Errorf("two handlers ran %d times", runs.Load())
+		}
+	})
+}
+
+func TestBroadcastHandlerSendsWhileStopping(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := c.Start(parley.Config{Name: "a", Handler: unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, nil })})
+		var self atomic.Pointer[parley.Node]
+		begun, sent := make(chan struct{}), make(chan error, 1)
+		b := c.Start(parley.Config{Name: "b", BroadcastHandler: broadcast.HandlerFunc(func(ctx context.Context, _ broadcast.Message) error {
+			close(begun)
+			time.Sleep(3 * time.Second)
+			sent <- self.Load().Mail.Send(ctx, "a", "done", nil)
+			return nil
+		})})
+		self.Store(b)
+		c.Converge()
+		must(t, a.Broadcast.BestEffort("job", nil))
+		<-begun
+		must(t, b.Shutdown(t.Context()))
+		must(t, <-sent)
+	})
+}
+
 // A node publishes all through its shutdown, with and without a handler that delays it.
 func TestPublishWhileStopping(t *testing.T) {
 	for _, job := range []time.Duration{0, 3 * time.Second} {

@@ -13,12 +13,13 @@ import (
 
 // Shutdown ends the node in order:
 //
-//  1. The outbox stops delivering. Subscriptions end and handle their queues.
+//  1. The outbox stops delivering. Subscriptions end and handle their queues,
+//     and the broadcasts that have arrived are handled.
 //  2. The mailbox rejects new messages. Their senders wait for the next instance.
 //  3. Running handlers, calls and streams finish. Handlers can still call other
 //     nodes and put messages into the outbox.
 //  4. The node leaves the cluster, for which a quarter of ctx's time is reserved.
-//  5. Broadcasts that came by gossip and are still queued are handled.
+//  5. Broadcasts that came by gossip meanwhile are handled. Their calls fail.
 //  6. All parts close. Messages in the outbox stay there for the next instance.
 //
 // It returns nil if all work was finished. When ctx ends first, the node closes
@@ -59,8 +60,10 @@ func (n *Node) drainAndLeave(ctx context.Context) error {
 	defer cancelTopics()
 	forMail, cancelMail := await.Share(ctx, 0.75)
 	defer cancelMail()
+	topics := n.Topics.Drain(forTopics)
+	_ = n.Broadcast.Flush(forTopics) // while their handler can call other nodes; the second Flush reports what is left
 	// The goodbye is last: streams and nested calls need the node to be a member.
-	err := errors.Join(n.Topics.Drain(forTopics), n.Mail.Shutdown(forMail), n.Cluster.Leave(ctx))
+	err := errors.Join(topics, n.Mail.Shutdown(forMail), n.Cluster.Leave(ctx))
 	// Broadcasts by gossip arrive until the node has left.
 	return errors.Join(err, n.Broadcast.Flush(ctx))
 }
