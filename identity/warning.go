@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 )
 
 // Warning describes a protection that does not work as its author probably meant it.
@@ -33,8 +34,8 @@ func (id *Identity) Warnings() []Warning {
 	return all
 }
 
-// misnamed warns if the missing file name is a link that leads nowhere, or is there under a name that an editor
-// or an unfinished copy leaves.
+// misnamed warns if the missing file name is a link that leads nowhere, or is there in capitals or under a name
+// that an editor or an unfinished copy leaves.
 func misnamed(dir, name string) []Warning {
 	if target, err := os.Readlink(filepath.Join(dir, name)); err == nil {
 		return []Warning{{
@@ -42,8 +43,10 @@ func misnamed(dir, name string) []Warning {
 			fmt.Sprintf("create %s, or correct the link %s", target, filepath.Join(dir, name)),
 		}}
 	}
-	for _, other := range []string{name + ".txt", name + ".new"} {
-		if _, err := os.Stat(filepath.Join(dir, other)); err == nil {
+	entries, _ := os.ReadDir(dir) // a directory that cannot be listed gives no warning
+	for _, entry := range entries {
+		other := entry.Name()
+		if slices.Contains([]string{name, name + ".txt", name + ".new"}, strings.ToLower(other)) && other != name {
 			return []Warning{{
 				fmt.Sprintf("%s is ignored, and there is no file %s", other, name),
 				fmt.Sprintf("rename %s to %s", filepath.Join(dir, other), name),

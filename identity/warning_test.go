@@ -175,3 +175,13 @@ func TestRevocationsIgnoreSpelling(t *testing.T) {
 		t.Error("no file differs from a file without entries")
 	}
 }
+
+func TestPolicyInCapitals(t *testing.T) {
+	id := withFile(t, "Policy", "node:a send *\n")
+	if _, err := os.Stat(filepath.Join(id.Dir(), FilePolicy)); err == nil {
+		t.Skip("this file system ignores case")
+	}
+	if w := id.Warnings(); len(w) != 1 || !strings.HasPrefix(w[0].Problem, "Policy is ignored") {
+		t.Errorf("the warnings are %q", w)
+	}
+}
