@@ -140,10 +140,11 @@ func (x *publisher) publish(ctx context.Context, h *head, body []byte, o Publish
 	// Drain sets draining before it flushes under x.mu, so either it waits for this message or Publish does.
 	awaited := o&Acked != 0 || x.draining.Load()
 	if awaited {
-		var held bool
-		if rest.release, held = x.mail.Hold(); !held {
+		release, held := x.mail.Hold()
+		if !held {
 			return rest, ErrClosed
 		}
+		rest.release = release
 	}
 	if o&Keep != 0 {
 		if err := x.keep(*h, body); err != nil {
