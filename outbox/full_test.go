@@ -252,6 +252,8 @@ func TestRunningOutboxShrinks(t *testing.T) {
 		put(t, o, "node2", strings.Repeat("x", 100_000))
 	}
 	w.node("node2").inbox(t, "", journal)
+	// The file may shrink before the last message has left.
+	testwait.For(t, "only the message for node3 waits", func() bool { return o.Stats().Pending == 1 })
 	testwait.For(t, "the file shrinks", func() bool {
 		info, err := os.Stat(filepath.Join(dir, fileName))
 		return err == nil && info.Size() <= 2*shrinkGain
