@@ -95,7 +95,8 @@ func (c *change) rekey(id ID, record []byte, seq uint64) {
 	r, _ := decodeRecord(id, record)
 	if e, _ := c.readKey(id.Node, r.key); e.seq > 0 && e.seq == id.Seq {
 		c.forgetKey(e.timeKey())
-		if e.seq = seq; seq > 0 {
+		if seq > 0 {
+			e.seq = seq
 			c.writeKey(e)
 		}
 	}

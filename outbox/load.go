@@ -90,7 +90,8 @@ func (c *change) loadQueue(node string, covered uint64) {
 	st, err := decodeState(node, c.tx.Bucket(bucketReceivers).Get([]byte(node)))
 	if err = cmp.Or(err, codec.ValidTarget(node)); err != nil {
 		c.damaged(err)
-		if st = c.rebuildState(node, covered); st.next == 0 {
+		st = c.rebuildState(node, covered)
+		if st.next == 0 {
 			return
 		}
 	}
