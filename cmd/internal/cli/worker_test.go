@@ -86,6 +86,40 @@ func TestBackOff(t *testing.T) {
 	})
 }
 
+// The limit holds across restarts, or a worker that crashes would flood the log all the same.
+func TestRestartedWorkerCannotFloodTheLog(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	const linesPerStart, starts = linesPerPeriod * 3 / 4, 2
+	var log []string
+	ended := 0
+	s := restarter{
+		spec:   handlerSpec{command: sprintf("yes noise | head -n %d >&2", linesPerStart), worker: true},
+		output: func(line string) { log = append(log, line) },
+		serve: func(ctx context.Context, _ runFunc) error {
+			<-ctx.Done()
+			return nil
+		},
+		failed: func(error, time.Duration) {
+			ended++
+			if ended == starts {
+				cancel()
+			}
+		},
+	}
+	began := time.Now()
+	if err := s.run(ctx); err != nil {
+		t.Fatal(err)
+	}
+	if time.Since(began) >= linePeriod {
+		t.Skip("the machine is too slow to write the lines within one period")
+	}
+	if last := log[len(log)-1]; len(log) != linesPerPeriod+2 || !strings.HasPrefix(last, "dropped ") {
+		t.Errorf("%d lines, the last is %q", len(log), last)
+	}
+}
+
 func TestOnlyCommandsThatCannotRunBreak(t *testing.T) {
 	for command, want := range map[string]bool{"exit 1": false, "true; ./missing": true} {
 		broke := false

@@ -1,0 +1,61 @@
+//go:build unix
+
+package cli
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// cannedAgent answers each path with its text.
+func cannedAgent(t *testing.T, answers map[string]string) *api.Client {
+	t.Helper()
+	t.Chdir(t.TempDir()) // the path of a socket is short
+	socket, err := net.Listen("unix", "agent.sock")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &httptest.Server{Listener: socket, Config: &http.Server{
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			answer, ok := answers[r.URL.Path]
+			if !ok {
+				t.Errorf("unexpected call of %s", r.URL.Path)
+			}
+			_, _ = io.WriteString(w, answer)
+		}),
+	}}
+	server.Start()
+	t.Cleanup(server.Close)
+	client := api.NewClient("agent.sock")
+	t.Cleanup(client.Close)
+	return client
+}
+
+func TestMembersAreCountedWithoutStatistics(t *testing.T) {
+	for name, answers := range map[string]map[string]string{
+		// Listing the members would make the agent fetch all their services.
+		"an agent that counts": {
+			"/v1/info": `{"members":{"alive":3,"left":2,"failed":1}}`,
+		},
+		"an older agent": {
+			"/v1/info": `{}`,
+			"/v1/members": `[{"status":"alive"},{"status":"left"},{"status":"alive"},
+				{"status":"failed"},{"status":"left"},{"status":"alive"}]`,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			info, err := infoWithMembers(t.Context(), cannedAgent(t, answers))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if want := (api.MemberCounts{Alive: 3, Left: 2, Failed: 1}); *info.Members != want {
+				t.Errorf("got %+v, want %+v", *info.Members, want)
+			}
+		})
+	}
+}
