@@ -2,7 +2,7 @@
 //
 // A release is one line in [releases] and one folder in testdata, named after its commit:
 //
-//	verbs.txt      each verb, a colon, and the flags and variables of its help
+//	verbs.txt      each verb or alias, a colon, its flags (hidden ones too) and the variables of its help
 //	openapi.json   the description that its gateway served
 //	data.tar.gz    the authority, identities and data directories that it wrote
 //	contents.json  what data.tar.gz holds; see [contents]

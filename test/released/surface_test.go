@@ -39,22 +39,35 @@ func TestExportedAPI(t *testing.T) {
 	})
 }
 
+// Flags are given to the parser, which rejects an unknown one also beside --help. The help itself
+// proves nothing about them: it omits hidden flags, and its examples may name a flag that is gone.
 func TestVerbsFlagsAndVariables(t *testing.T) {
 	t.Parallel()
-	m, word := harness.NewMachine(t), regexp.MustCompile(`[\w-]+`)
-	helps := make(map[string][]string) // the words of each verb's help
+	flags, variables := make(map[string][]string), make(map[string][]string) // by verb, of all releases
 	for _, r := range releases {
 		for line := range strings.Lines(string(r.file(t, "verbs.txt"))) {
 			verb, names, _ := strings.Cut(line, ":")
-			if helps[verb] == nil {
-				helps[verb] = word.FindAllString(m.Parley(append(strings.Fields(verb), "--help")...).End(0), -1)
-			}
+			flags[verb] = append(flags[verb], "--help")
 			for name := range strings.FieldsSeq(names) {
-				if !slices.Contains(helps[verb], name) {
-					t.Errorf("parley %s has lost %s, which %s had", verb, name, r.commit)
+				if strings.HasPrefix(name, "-") {
+					flags[verb] = append(flags[verb], name+"=1")
+				} else {
+					variables[verb] = append(variables[verb], name)
 				}
 			}
 		}
+	}
+	word := regexp.MustCompile(`\w+`)
+	for _, verb := range slices.Sorted(maps.Keys(flags)) {
+		t.Run(verb, func(t *testing.T) {
+			help := harness.NewMachine(t).Parley(append(strings.Fields(verb), flags[verb]...)...).End(0)
+			words := word.FindAllString(help, -1)
+			for _, name := range variables[verb] {
+				if !slices.Contains(words, name) {
+					t.Errorf("parley %s has lost %s", verb, name)
+				}
+			}
+		})
 	}
 }
 
