@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley"
@@ -29,6 +30,7 @@ type node struct {
 	name    string
 	process *simnet.Process
 	record  *history.Node
+	late    atomic.Int32 // handlers that still ran when the node began its goodbye
 
 	ctx  context.Context // of those who send
 	stop context.CancelFunc
@@ -125,10 +127,19 @@ func (n *node) leave() {
 		n.w.wrong("%s cannot leave: %v", n.name, err)
 	case err != nil:
 		n.w.note("%s shut down after %v: %v", n.name, time.Since(begun), err)
+	case n.late.Load() > 0:
+		// The history cannot tell: Shutdown closes the node, which ends all handlers, drained or not.
+		n.w.wrong("%s shut down well, but said goodbye while %d handlers ran", n.name, n.late.Load())
 	}
 	n.process.Kill()
 	_ = n.Close()
 	n.wg.Wait()
+}
+
+// saysGoodbye reports whether the node has begun to leave the cluster. From then on it rejects
+// every change of its offers, also one that changes nothing.
+func (n *node) saysGoodbye() bool {
+	return n.ctx.Err() != nil && n.Cluster.Withdraw("never-offered") != nil
 }
 
 // handle takes a message. What is to be done with it follows from its number.
@@ -144,6 +155,9 @@ func (n *node) handle(ctx context.Context, in unicast.Message) (reply []byte, er
 	defer func() {
 		if !n.process.Killed() {
 			h.Done(err)
+		}
+		if n.saysGoodbye() {
+			n.late.Add(1)
 		}
 	}()
 	rnd := rand.New(rand.NewPCG(n.w.seed^uint64(m.Sender), m.Seq))

@@ -143,7 +143,7 @@ func (o *outcome) judge(t *testing.T) {
 		t.Log("the plan:\n" + strings.Join(o.trace, "\n"))
 	}
 	minutes := max(1, int(o.virtual/time.Minute))
-	floor := history.Floor{Handled: 500 * minutes, OK: 300 * minutes}
+	floor := history.Floor{Handled: 500 * minutes, OK: 300 * minutes, Checked: map[history.Promise]int{history.Drained: 1}}
 	for _, short := range o.report.Short(floor) {
 		t.Errorf("the run proves nothing: %s", short)
 	}
