@@ -65,6 +65,18 @@ func TestMulticastStaysInItsNetwork(t *testing.T) {
 	}
 }
 
+// Compressed names make the parser allocate nearly 200 times the size of a packet.
+func TestOversizedQueryIsIgnored(t *testing.T) {
+	r := responder("192.0.2.1/24")
+	for size, want := range map[int]bool{maxPacket: true, maxPacket + 1: false} {
+		packet := make([]byte, size)
+		copy(packet, question())
+		if answered := r.answer(packet, r.link.Addr()) != nil; answered != want {
+			t.Errorf("that a query of %d bytes is answered is %v", size, answered)
+		}
+	}
+}
+
 func FuzzDiscovery(f *testing.F) {
 	r := responder("192.0.2.1/24")
 	fuzzing.Add(f, question())

@@ -122,7 +122,7 @@ func (r *Responder) Serve(ctx context.Context) {
 // answer returns the answer to a packet, or nil.
 func (r *Responder) answer(packet []byte, from netip.Addr) []byte {
 	var query dns.Msg
-	if !r.link.Contains(from.Unmap()) || query.Unpack(packet) != nil || query.Response || query.Opcode != dns.OpcodeQuery {
+	if len(packet) > maxPacket || !r.link.Contains(from.Unmap()) || query.Unpack(packet) != nil || query.Response || query.Opcode != dns.OpcodeQuery {
 		return nil
 	}
 	for _, q := range query.Question {
