@@ -1,6 +1,6 @@
 // Command report reads "go test -json" and prints what a person wants to see of it:
 // a line for each package, the output of what failed, and at the end each test that
-// was skipped, with its reason.
+// was skipped, with its reason. It fails if there was no test, which go test accepts.
 package main
 
 import (
@@ -24,6 +24,7 @@ var place = regexp.MustCompile(`^\s*\S+\.go:\d+: `)
 func main() {
 	output := make(map[string]map[string][]string) // by package and test, of tests that have not passed
 	var skipped []string
+	found := false
 	lines := bufio.NewScanner(os.Stdin)
 	lines.Buffer(nil, 16<<20)
 	for lines.Scan() {
@@ -43,6 +44,7 @@ func main() {
 		case "output":
 			tests[e.Test] = append(tests[e.Test], e.Output)
 		case "pass", "skip", "fail":
+			found = found || e.Test != ""
 			switch {
 			case e.Test != "" && e.Action == "skip":
 				skipped = append(skipped, fmt.Sprintf("SKIP: %s %s: %s", e.Package, e.Test, reason(tests[e.Test])))
@@ -67,6 +69,10 @@ func main() {
 	slices.Sort(skipped)
 	for _, s := range skipped {
 		fmt.Println(s)
+	}
+	if !found {
+		fmt.Fprintln(os.Stderr, "report: no test ran")
+		os.Exit(1)
 	}
 }
 
