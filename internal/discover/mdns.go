@@ -29,6 +29,9 @@ const (
 
 	queries   = 2 // one may be lost
 	queryTime = 250 * time.Millisecond
+
+	// maxDatagram is the size of a buffer to read into. Windows reports a datagram that does not fit as an error.
+	maxDatagram = 1 << 16
 )
 
 // link is an address of this machine, with its network and interface.
@@ -107,8 +110,7 @@ func records(cluster string, instance uint64, addr netip.AddrPort) []dns.RR {
 func (r *Responder) Serve(ctx context.Context) {
 	defer r.conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = r.conn.Close() })()
-	// Windows reports a datagram that does not fit as an error, which would end the loop.
-	for buf := make([]byte, 1<<16); ; {
+	for buf := make([]byte, maxDatagram); ; {
 		n, from, err := r.conn.ReadFromUDPAddrPort(buf)
 		if err != nil {
 			return
@@ -170,7 +172,7 @@ func (l link) browse(ctx context.Context, cluster string) (found []string, err e
 			return nil, err
 		}
 	}
-	buf := make([]byte, maxPacket)
+	buf := make([]byte, maxDatagram)
 	for range queries {
 		if _, err := conn.WriteToUDPAddrPort(question(), l.group()); err != nil {
 			return found, err
@@ -202,7 +204,7 @@ func (l link) parseAnswer(packet []byte, cluster string) (netip.AddrPort, bool) 
 		port   uint16
 		ours   bool
 	)
-	if answer.Unpack(packet) != nil {
+	if len(packet) > maxPacket || answer.Unpack(packet) != nil {
 		return netip.AddrPort{}, false
 	}
 	for _, record := range answer.Extra {
