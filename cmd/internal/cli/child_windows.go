@@ -44,7 +44,7 @@ func runChild(cmd *exec.Cmd) error {
 	if err := resumeIn(job, cmd.Process.Pid); err != nil {
 		_ = cmd.Cancel()
 		_ = cmd.Wait()
-		return fmt.Errorf("put the command into a job object: %w", err)
+		return &startError{fmt.Errorf("put the command into a job object: %w", err)}
 	}
 	err = cmd.Wait()
 	_ = limitJob(job, 0) // as on Unix, a program that the command left in the background runs on

@@ -35,9 +35,8 @@ func commandFunc(command string, env ...string) runFunc {
 			"PARLEY_FROM=" + m.From, "PARLEY_PROVEN=" + proven, "PARLEY_REMOTE=" + m.Remote, "PARLEY_TO=" + m.Group,
 			"PARLEY_TOPIC=" + m.Topic, "PARLEY_ID=" + m.ID, "PARLEY_KIND=" + m.Kind,
 		}, headerVariables(m.Headers), env)...)
-		if doomed && isCannotExecute(err) {
-			missing := checkCommand(ctx, command)
-			if missing != nil && ctx.Err() == nil && !errors.As(missing, new(*startError)) { // that would be the check's own
+		if doomed {
+			if missing := whyNotStarted(ctx, command, err); missing != nil {
 				return nil, &startError{missing}
 			}
 		}
@@ -79,6 +78,8 @@ func answerOf(ctx context.Context, command string, body []byte, limit int, env .
 	switch {
 	case cmd.Process == nil:
 		return nil, &startError{err}
+	case errors.As(err, new(*startError)):
+		return nil, err
 	case ctx.Err() != nil:
 		return nil, fmt.Errorf("the command was stopped: %w", context.Cause(ctx))
 	case out.over:

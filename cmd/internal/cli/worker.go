@@ -63,7 +63,7 @@ func startWorker(command string, env []string, patience time.Duration, output fu
 		err := runChild(cmd)
 		stdout.flush()
 		stderr.flush()
-		if cmd.ProcessState != nil {
+		if cmd.ProcessState != nil && !errors.As(err, new(*startError)) {
 			_ = cmd.Cancel() // its children must not pile up over restarts
 			err = fmt.Errorf("the worker ended (%v)%s", cmd.ProcessState, lastWords)
 		}

@@ -1,0 +1,83 @@
+//go:build unix
+
+package cli
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// firstWord matches the program of a command line, if the shell takes it literally.
+var firstWord = regexp.MustCompile(`^\s*(?:exec\s+)?([\w./][\w./+-]*)(?:\s*$|\s+[^\s(])`)
+
+// checkCommand finds a syntax error or a missing program without running the command.
+func checkCommand(ctx context.Context, command string) error {
+	script := `sh -n -c "$LINE"`
+	if word := firstWord.FindStringSubmatch(command); word != nil && strings.Contains(word[1], "/") {
+		if err := checkProgram(word[1]); err != nil {
+			return err
+		}
+	} else if word != nil {
+		script = sprintf(`command -v %s || { echo "%[1]s is not on the PATH" >&2; exit 127; }; %s`, word[1], script)
+	}
+	_, err := answerOf(ctx, script, nil, api.MaxMessage, "LINE="+command)
+	return err
+}
+
+// lacksProgram reports whether command begins with a word that is no executable file. It starts no
+// shell, so it says that of the shell's builtins too.
+func lacksProgram(command string) bool {
+	word := firstWord.FindStringSubmatch(command)
+	if word == nil {
+		return false
+	}
+	if strings.Contains(word[1], "/") {
+		return checkProgram(word[1]) != nil
+	}
+	_, err := exec.LookPath(word[1])
+	return err != nil && !errors.Is(err, exec.ErrDot)
+}
+
+// whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
+func whyNotStarted(ctx context.Context, command string, failure error) error {
+	if !isCannotExecute(failure) {
+		return nil
+	}
+	missing := checkCommand(ctx, command)
+	if ctx.Err() != nil || errors.As(missing, new(*startError)) { // that is the check's own
+		return nil
+	}
+	return missing
+}
+
+func checkProgram(path string) error {
+	switch _, err := exec.LookPath(path); {
+	case errors.Is(err, fs.ErrNotExist):
+		dir, _ := os.Getwd()
+		return fmt.Errorf("%s does not exist; the working directory is %s", path, dir)
+	case errors.Is(err, fs.ErrPermission):
+		return fmt.Errorf(`%s is not executable; run "chmod +x %[1]s"`, path)
+	case err != nil:
+		return err
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil // a binary need not be readable
+	}
+	defer f.Close()
+	head := make([]byte, 256)
+	n, _ := f.Read(head)
+	if line, _, _ := bytes.Cut(head[:n], []byte("\n")); bytes.HasPrefix(line, []byte("#!")) && bytes.HasSuffix(line, []byte("\r")) {
+		return fmt.Errorf("%s has CRLF line ends, so its interpreter is not found; save it with LF", path)
+	}
+	return nil
+}

@@ -1,0 +1,54 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+)
+
+// firstWord matches the program of a command line, quoted or bare, if cmd.exe takes it literally.
+var firstWord = regexp.MustCompile(`^\s*(?:"([^"]+)"|([\w.:\\-]+))(?:\s|$)`)
+
+// builtin matches a word that begins with a command of cmd.exe itself, as "echo." and "cd.." do.
+var builtin = regexp.MustCompile(`(?i)^(assoc|break|call|cd|chdir|cls|color|copy|date|del|dir|dpath|echo|endlocal|erase|exit|` +
+	`for|ftype|goto|if|keys|md|mkdir|mklink|move|path|pause|popd|prompt|pushd|rd|rem|ren|rename|rmdir|` +
+	`set|setlocal|shift|start|time|title|type|ver|verify|vol)([.:\\]|$)`)
+
+// checkCommand accepts every line, since cmd.exe cannot check one without running it.
+func checkCommand(context.Context, string) error { return nil }
+
+// lacksProgram reports whether command begins with a word that is neither a file nor a builtin.
+func lacksProgram(command string) bool { return missingProgram(command) != "" }
+
+// missingProgram returns the program of command if it certainly does not exist, or else "".
+func missingProgram(command string) string {
+	word := firstWord.FindStringSubmatch(command)
+	if word == nil || strings.Contains(command, "%") { // cmd.exe expands variables before it splits a line into commands
+		return ""
+	}
+	program := cmp.Or(word[1], word[2])
+	if builtin.MatchString(program) {
+		return ""
+	}
+	if _, err := exec.LookPath(program); errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
+		return program
+	}
+	return ""
+}
+
+// whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
+// The exit code tells nothing, since cmd.exe has none for a missing program alone.
+func whyNotStarted(_ context.Context, command string, failure error) error {
+	program := missingProgram(command)
+	if program == "" || !errors.As(failure, new(*exec.ExitError)) {
+		return nil
+	}
+	dir, _ := os.Getwd()
+	return fmt.Errorf("%s does not exist and is not on the PATH; the working directory is %s", program, dir)
+}

@@ -1,0 +1,33 @@
+package cli
+
+import (
+	"errors"
+	"os"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+func TestOnlyMissingProgramsNeverStarted(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("fails.bat", []byte("@missing\r\n@exit 1\r\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for command, unstarted := range map[string]bool{
+		`missing --fast`:                true,
+		`.\missing.bat`:                 true,
+		`"C:\No such folder\a.exe" "b"`: true,
+		`set-up-missing`:                true,
+		`fails`:                         false,
+		`".\fails.bat" x`:               false,
+		`EXIT 1`:                        false,
+		`cmd /C exit 1`:                 false,
+		`echo ran & missing`:            false,
+		`missing %PARLEY_TOPIC%`:        false,
+	} {
+		_, err := commandFunc(command)(t.Context(), api.Message{Topic: "orders"})
+		if err == nil || errors.As(err, new(*startError)) != unstarted {
+			t.Errorf("%s: got %T: %v", command, err, err)
+		}
+	}
+}
