@@ -16,9 +16,10 @@ import (
 var firstWord = regexp.MustCompile(`^\s*(?:"([^"]+)"|([\w.:\\-]+))(?:\s|$)`)
 
 // builtin matches a word that begins with a command of cmd.exe itself, as "echo." and "cd.." do.
+// Wine's cmd.exe takes even "set-up" for one.
 var builtin = regexp.MustCompile(`(?i)^(assoc|break|call|cd|chdir|cls|color|copy|date|del|dir|dpath|echo|endlocal|erase|exit|` +
 	`for|ftype|goto|if|keys|md|mkdir|mklink|move|path|pause|popd|prompt|pushd|rd|rem|ren|rename|rmdir|` +
-	`set|setlocal|shift|start|time|title|type|ver|verify|vol)([.:\\]|$)`)
+	`set|setlocal|shift|start|time|title|type|ver|verify|vol)\b`)
 
 // checkCommand accepts every line, since cmd.exe cannot check one without running it.
 func checkCommand(context.Context, string) error { return nil }
@@ -43,7 +44,7 @@ func missingProgram(command string) string {
 }
 
 // whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
-// The exit code tells nothing, since cmd.exe has none for a missing program alone.
+// The exit code tells nothing, since a program that ran can return the same one.
 func whyNotStarted(_ context.Context, command string, failure error) error {
 	program := missingProgram(command)
 	if program == "" || !errors.As(failure, new(*exec.ExitError)) {
