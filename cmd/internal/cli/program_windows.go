@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 )
@@ -37,10 +38,16 @@ func missingProgram(command string) string {
 	if builtin.MatchString(program) {
 		return ""
 	}
-	if _, err := exec.LookPath(program); errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
-		return program
+	// NoDefaultCurrentDirectoryInExePath hides the working directory from LookPath, but not from Wine's cmd.exe.
+	if !isAbsent(program) || filepath.Base(program) == program && !isAbsent(`.\`+program) {
+		return ""
 	}
-	return ""
+	return program
+}
+
+func isAbsent(program string) bool {
+	_, err := exec.LookPath(program)
+	return errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist)
 }
 
 // whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.

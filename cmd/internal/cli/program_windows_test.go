@@ -10,6 +10,7 @@ import (
 
 func TestOnlyMissingProgramsNeverStarted(t *testing.T) {
 	t.Chdir(t.TempDir())
+	t.Setenv("NoDefaultCurrentDirectoryInExePath", "1") // package exec obeys it, and Wine's cmd.exe does not
 	if err := os.WriteFile("fails.bat", []byte("@missing\r\n@exit 1\r\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
