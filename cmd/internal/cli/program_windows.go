@@ -19,7 +19,7 @@ var firstWord = regexp.MustCompile(`^\s*(?:"([^"]+)"|([\w.:\\-]+))(?:\s|$)`)
 // builtin matches a word that begins with a command of cmd.exe itself, as "echo." and "cd.." do.
 // Wine's cmd.exe takes even "set-up" for one.
 var builtin = regexp.MustCompile(`(?i)^(assoc|break|call|cd|chdir|cls|color|copy|date|del|dir|dpath|echo|endlocal|erase|exit|` +
-	`for|ftype|goto|if|keys|md|mkdir|mklink|move|path|pause|popd|prompt|pushd|rd|rem|ren|rename|rmdir|` +
+	`for|ftype|goto|if|keys|md|mkdir|mklink|more|move|path|pause|popd|prompt|pushd|rd|rem|ren|rename|rmdir|` +
 	`set|setlocal|shift|start|time|title|type|ver|verify|vol)\b`)
 
 // checkCommand accepts every line, since cmd.exe cannot check one without running it.
@@ -32,6 +32,9 @@ func lacksProgram(command string) bool { return missingProgram(command) != "" }
 func missingProgram(command string) string {
 	word := firstWord.FindStringSubmatch(command)
 	if word == nil || strings.Contains(command, "%") { // cmd.exe expands variables before it splits a line into commands
+		return ""
+	}
+	if os.Getenv("PATHEXT") == "" { // LookPath and cmd.exe need not agree on the default
 		return ""
 	}
 	program := cmp.Or(word[1], word[2])
