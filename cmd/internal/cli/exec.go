@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"regexp"
@@ -52,6 +53,12 @@ func (e *startError) Unwrap() error { return e.error }
 // singleProgram matches a command line that runs one program and nothing else. If that program
 // is missing, nothing has run. In other lines, something may have run before the missing one.
 var singleProgram = regexp.MustCompile("^[^;&|()`\n]*$")
+
+// isAbsent reports whether there is no program of that name or path.
+func isAbsent(program string) bool {
+	_, err := exec.LookPath(program)
+	return errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist)
+}
 
 // isCannotExecute reports whether a shell has ended as it does when it cannot execute a program.
 func isCannotExecute(err error) bool {

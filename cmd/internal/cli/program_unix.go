@@ -4,6 +4,7 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -79,5 +80,24 @@ func checkProgram(path string) error {
 	if line, _, _ := bytes.Cut(head[:n], []byte("\n")); bytes.HasPrefix(line, []byte("#!")) && bytes.HasSuffix(line, []byte("\r")) {
 		return fmt.Errorf("%s has CRLF line ends, so its interpreter is not found; save it with LF", path)
 	}
+	if interpreter := missingInterpreter(head[:n]); interpreter != "" {
+		return fmt.Errorf("%s needs %s, which is not found; install it, or correct the script's first line", path, interpreter)
+	}
 	return nil
+}
+
+// shebang matches the first line of a script: the name that it gives to env, or else its interpreter.
+var shebang = regexp.MustCompile(`^#![ \t]*(?:/usr/bin/env[ \t]+(\w[\w.+-]*)[ \t]*|(/[\w./+-]+)(?:[ \t].*)?)\n`)
+
+// missingInterpreter returns the interpreter that a script names in its head if that does not exist, or else "".
+func missingInterpreter(head []byte) string {
+	match := shebang.FindStringSubmatch(string(head))
+	if match == nil {
+		return ""
+	}
+	interpreter := cmp.Or(match[1], match[2])
+	if !isAbsent(interpreter) {
+		return ""
+	}
+	return interpreter
 }

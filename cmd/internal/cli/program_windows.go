@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -46,11 +45,6 @@ func missingProgram(command string) string {
 		return ""
 	}
 	return program
-}
-
-func isAbsent(program string) bool {
-	_, err := exec.LookPath(program)
-	return errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist)
 }
 
 // whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.

@@ -130,6 +130,25 @@ func TestOnlyCommandsThatCannotRunBreak(t *testing.T) {
 	}
 }
 
+func TestScriptWithoutInterpreterNeverStarted(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for firstLine, unstarted := range map[string]bool{
+		"#!/no/such/python -u":              true,
+		"#! /usr/bin/env no-such-python3.9": true,
+		"#!/bin/sh -e":                      false,
+		"#!/usr/bin/env sh":                 false,
+		"# no interpreter is named":         false,
+	} {
+		if err := os.WriteFile("script", []byte(firstLine+"\nexit 127\n"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		_, err := commandFunc("./script")(t.Context(), api.Message{})
+		if err == nil || errors.As(err, new(*startError)) != unstarted {
+			t.Errorf("%s: got %T: %v", firstLine, err, err)
+		}
+	}
+}
+
 func TestAgentCheck(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PARLEY_SOCKET_DIR", "sockets")
