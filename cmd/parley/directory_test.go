@@ -12,15 +12,15 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/daemon"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 )
 
 var (
 	_ sp.Node = (*api.Directory)(nil)
-	_ sp.Node = (*daemon.ObserverDirectory)(nil)
+	_ sp.Node = (*agent.ObserverDirectory)(nil)
 	_ sp.Node = (*cluster.Node)(nil)
 )
 

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/daemon"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/urfave/cli/v2"
@@ -170,7 +170,7 @@ func (c *call) runAgent() error {
 }
 
 // serveAgent joins the cluster, writes the ready file, and returns when the agent is to stop.
-func (c *call) serveAgent(s signals, a *daemon.Agent, ready *readyFile, systemd *supervisor, reload func() error) error {
+func (c *call) serveAgent(s signals, a *agent.Agent, ready *readyFile, systemd *supervisor, reload func() error) error {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	ctx, cancel := context.WithCancel(s.ctx)
@@ -204,7 +204,7 @@ func (c *call) serveAgent(s signals, a *daemon.Agent, ready *readyFile, systemd 
 	}
 }
 
-func nameConflict(a *daemon.Agent, err error) error {
+func nameConflict(a *agent.Agent, err error) error {
 	return api.NewFault(api.CodeNameConflict, "", fmt.Sprintf("the agent %s stopped: %v (--name)", a.Cluster.Name(), err), err)
 }
 
@@ -273,7 +273,7 @@ func (c *call) catchSignals(hangupEnds bool, stderr io.Writer) signals {
 
 // startAgent starts the agent. An agent that is named after its host keeps the host's short
 // name if its data directory belongs to that name.
-func (c *call) startAgent(cfg *daemon.Config) (*daemon.Agent, error) {
+func (c *call) startAgent(cfg *agent.Config) (*agent.Agent, error) {
 	short := *cfg
 	short.Cluster.Name, _, _ = strings.Cut(cfg.Cluster.Name, ".")
 	a, err := c.openAgent(cfg)
@@ -287,14 +287,14 @@ func (c *call) startAgent(cfg *daemon.Config) (*daemon.Agent, error) {
 }
 
 // openAgent opens the control socket and the HTTP ports, and starts the agent on them.
-func (c *call) openAgent(cfg *daemon.Config) (*daemon.Agent, error) {
+func (c *call) openAgent(cfg *agent.Config) (*agent.Agent, error) {
 	path := c.String("socket")
 	if path == "" {
 		path = api.DefaultPath(cfg.Cluster.Name)
 	}
 	socket, err := api.Listen(path)
 	if err != nil {
-		return nil, daemon.StartFault(cfg.Cluster, err)
+		return nil, agent.StartFault(cfg.Cluster, err)
 	}
 	cfg.Socket = socket
 	cfg.HTTP, err = c.listenHTTP(socket)
@@ -302,7 +302,7 @@ func (c *call) openAgent(cfg *daemon.Config) (*daemon.Agent, error) {
 		_ = socket.Close()
 		return nil, err
 	}
-	var a *daemon.Agent
+	var a *agent.Agent
 	if cfg.Monitor, err = c.listenMonitor(cfg.Cluster.Name); err == nil {
 		a, err = c.startNode(cfg)
 	}
@@ -319,7 +319,7 @@ func (c *call) openAgent(cfg *daemon.Config) (*daemon.Agent, error) {
 
 // startNode starts the agent. Without --bind it takes a free port when the default one is in use,
 // so that several agents can be tried on one machine.
-func (c *call) startNode(cfg *daemon.Config) (*daemon.Agent, error) {
+func (c *call) startNode(cfg *agent.Config) (*agent.Agent, error) {
 	// An agent that was killed left its ready file behind. It is dead, since the
 	// socket is ours.
 	if path := c.String("ready-file"); path != "" {
@@ -331,14 +331,14 @@ func (c *call) startNode(cfg *daemon.Config) (*daemon.Agent, error) {
 	if !told {
 		cfg.Cluster.Bind = fmt.Sprintf("127.0.0.1:%d", cluster.DefaultPort)
 	}
-	a, err := daemon.Start(*cfg)
-	if !told && daemon.GossipPortInUse(err) {
+	a, err := agent.Start(*cfg)
+	if !told && agent.GossipPortInUse(err) {
 		c.say("port %d is taken, so this node uses another one; --bind says which", cluster.DefaultPort)
 		cfg.Cluster.Bind = "127.0.0.1:0"
-		a, err = daemon.Start(*cfg)
+		a, err = agent.Start(*cfg)
 	}
 	if err != nil {
-		return nil, daemon.StartFault(cfg.Cluster, err)
+		return nil, agent.StartFault(cfg.Cluster, err)
 	}
 	return a, nil
 }

@@ -3,13 +3,13 @@ package cli
 import (
 	"cmp"
 
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/daemon"
 )
 
 // checkAgent checks what reading cfg has not: the tables of other verbs, the node's settings and
 // the commands of handlers. It binds and writes nothing, so it works beside the running agent.
-func (c *call) checkAgent(cfg daemon.Config, file configFile, handlers []handlerSpec) error {
+func (c *call) checkAgent(cfg agent.Config, file configFile, handlers []handlerSpec) error {
 	path := c.String("config")
 	for _, verb := range withSubverbs(c.build().Commands...) {
 		if _, err := file.parse(verbOf(verb), verb.Flags); err != nil {
@@ -17,7 +17,7 @@ func (c *call) checkAgent(cfg daemon.Config, file configFile, handlers []handler
 		}
 	}
 	if err := cfg.Check(); err != nil {
-		return daemon.StartFault(cfg.Cluster, err)
+		return agent.StartFault(cfg.Cluster, err)
 	}
 	if err := c.checkHTTP(); err != nil {
 		return err

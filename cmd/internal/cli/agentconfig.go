@@ -8,15 +8,15 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/daemon"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // agentConfig reads the flags.
-func (c *call) agentConfig(log *slog.Logger) (daemon.Config, error) {
-	var cfg daemon.Config
+func (c *call) agentConfig(log *slog.Logger) (agent.Config, error) {
+	var cfg agent.Config
 	member, err := c.member()
 	if err != nil {
 		return cfg, err
@@ -65,7 +65,7 @@ func (c *call) agentConfig(log *slog.Logger) (daemon.Config, error) {
 			return cfg, usage("--%s is %d; a port is between 1 and 65535, and 0 means any free one", port, n)
 		}
 	}
-	cfg = daemon.Config{
+	cfg = agent.Config{
 		Cluster: cluster.Config{
 			Name: name, Cluster: member.cluster, Bind: c.String("bind"), Advertise: c.String("advertise"),
 			Profile: cluster.Profile(c.String("profile")), Key: member.key, Security: member.security, Tags: tags,
@@ -109,7 +109,7 @@ func cleanName(host string) string {
 
 // reload reads the configuration again: the handlers, and the log level and the tags unless flags
 // or the environment set them. It logs and returns the error of a file that it rejects.
-func (c *call) reload(a *daemon.Agent, handlers *handlerSet, level *slog.LevelVar, log *slog.Logger) error {
+func (c *call) reload(a *agent.Agent, handlers *handlerSet, level *slog.LevelVar, log *slog.Logger) error {
 	if a.HasIdentity() {
 		a.ReloadIdentity()
 	}
@@ -169,16 +169,16 @@ func plainMessages(flag string, keyed bool) (unicast.Plain, error) {
 }
 
 // printMode reads --print.
-func printMode(flag string, terminal bool) (daemon.Print, error) {
+func printMode(flag string, terminal bool) (agent.Print, error) {
 	switch on, ok := parseSwitch(flag); {
 	case on:
-		return daemon.PrintOn, nil
+		return agent.PrintOn, nil
 	case ok:
-		return daemon.PrintOff, nil
+		return agent.PrintOff, nil
 	case flag != "auto":
 		return 0, usage("--print is %s; it can be auto, on or off", quote(flag))
 	case terminal:
-		return daemon.PrintTerminal, nil
+		return agent.PrintTerminal, nil
 	}
-	return daemon.PrintLog, nil
+	return agent.PrintLog, nil
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/daemon"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
@@ -51,7 +51,7 @@ func (w recordWriter) Write(p []byte) (int, error) {
 }
 
 // banner shows the node's name and addresses, and how another node joins it.
-func (c *call) banner(a *daemon.Agent, log *slog.Logger) {
+func (c *call) banner(a *agent.Agent, log *slog.Logger) {
 	info, err := a.Info(c.Context.Context)
 	if err != nil {
 		return

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/daemon"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -78,8 +78,8 @@ func (c *call) mail(ctx context.Context, do func(context.Context, api.Mail) erro
 }
 
 // dial starts a temporary node and joins seeds.
-func (c *call) dial(ctx context.Context, seeds []string, m membership) (*daemon.Client, error) {
-	return daemon.Dial(ctx, daemon.ClientConfig{
+func (c *call) dial(ctx context.Context, seeds []string, m membership) (*agent.Client, error) {
+	return agent.Dial(ctx, agent.ClientConfig{
 		Seeds: seeds, Cluster: m.cluster, Key: m.key, Security: m.security, Insecure: m.insecure,
 		Profile: cluster.Profile(c.String("profile")), Logger: c.verboseLog(), SeedCommand: seedCommands(seeds),
 	})

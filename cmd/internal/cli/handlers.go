@@ -11,15 +11,15 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/daemon"
 )
 
 var errRetired = errors.New("the handler was removed from the configuration")
 
 // handlerSet runs the [[handler]] tables of an agent. One goroutine calls apply and stop.
 type handlerSet struct {
-	agent *daemon.Agent
+	agent *agent.Agent
 	log   *slog.Logger
 	env   []string
 
@@ -43,7 +43,7 @@ func (s handlerSpec) initialState() api.Handler {
 
 // newHandlerSet returns an empty set. Verbs in its commands use this agent.
 // The commands do not inherit the secrets in the agent's variables.
-func newHandlerSet(a *daemon.Agent, log *slog.Logger) *handlerSet {
+func newHandlerSet(a *agent.Agent, log *slog.Logger) *handlerSet {
 	info, _ := a.Info(context.Background())
 	socket, _ := filepath.Abs(info.Socket)
 	s := &handlerSet{agent: a, log: log, env: []string{"PARLEY_SOCKET=" + socket, "PARLEY_AGENT=", "PARLEY_KEY=", envToken + "="}}
@@ -104,7 +104,7 @@ func (s *handlerSet) supervise(ctx context.Context, h *handler, opts api.ListenO
 		l := &listener{agent: sourceAt(s.agent, h.spec.subscribes), opts: opts, run: run, grace: math.MaxInt64} // messages have their own deadlines
 		l.warn = func(format string, args ...any) { log.Warn(sprintf(format, args...)) }
 		l.print = func(m api.Message) error {
-			log.Debug("handling a message", "kind", m.Kind, "from", daemon.Sender(m), "topic", m.Topic, "id", m.ID)
+			log.Debug("handling a message", "kind", m.Kind, "from", agent.Sender(m), "topic", m.Topic, "id", m.ID)
 			return nil
 		}
 		l.attached = func(string) {

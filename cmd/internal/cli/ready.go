@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/daemon"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/boundedfile"
 	"github.com/parley-mesh/parley/internal/durable"
@@ -19,7 +19,7 @@ import (
 
 // joinSeeds returns nil when the agent is ready. One seed of --join must answer.
 // The seeds of --retry-join need not, but an agent that they reject waits for another node.
-func (c *call) joinSeeds(ctx context.Context, a *daemon.Agent, systemd *supervisor) error {
+func (c *call) joinSeeds(ctx context.Context, a *agent.Agent, systemd *supervisor) error {
 	seeds := c.StringSlice("join")
 	if len(seeds) > 0 {
 		c.say("joining %s", strings.Join(seeds, ", "))
@@ -50,7 +50,7 @@ func (c *call) joinSeeds(ctx context.Context, a *daemon.Agent, systemd *supervis
 }
 
 // waitForPeer waits until another node is alive.
-func waitForPeer(ctx context.Context, a *daemon.Agent) error {
+func waitForPeer(ctx context.Context, a *agent.Agent) error {
 	for range a.Cluster.Providers(ctx, unicast.ServiceRep) {
 		if a.Cluster.Stats().Alive > 1 {
 			return nil
@@ -71,7 +71,7 @@ type readyFile struct {
 
 // write creates the file atomically. It does nothing after remove. On a full disk the file stays
 // empty, which takes no block and still tells that the agent is ready.
-func (r *readyFile) write(a *daemon.Agent) error {
+func (r *readyFile) write(a *agent.Agent) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.path == "" || r.removed {

@@ -1,0 +1,165 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// leases are the services that other processes offer through the agent. A lease ends with
+// the call that took it, so a process that dies leaves none behind.
+type leases struct {
+	mu   sync.Mutex
+	held map[string]*lease // by service
+}
+
+type lease struct {
+	session string
+	ended   chan struct{} // closed when the session has replaced it
+}
+
+// Offer makes this node offer o until ctx ends.
+func (a *Agent) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
+	return func(yield func(api.Provider, error) bool) {
+		l, err := a.lease(o)
+		if err != nil {
+			yield(api.Provider{}, offerFault(o, err))
+			return
+		}
+		defer a.release(o.Service, l)
+		me, err := a.Cluster.Lookup(a.Cluster.Name(), o.Service)
+		if err != nil {
+			yield(api.Provider{}, offerFault(o, err))
+			return
+		}
+		if !yield(provider(me), nil) {
+			return
+		}
+		select {
+		case <-ctx.Done():
+		case <-l.ended:
+			yield(api.Provider{}, api.NewFault(api.CodeCanceled, "", "the same process offers "+display.Word(o.Service)+" elsewhere now", nil))
+		case <-a.ctx.Done():
+			yield(api.Provider{}, stopping(errStopping))
+		}
+	}
+}
+
+// lease advertises o, unless another process offers the service on this node.
+func (a *Agent) lease(o api.Offer) (*lease, error) {
+	a.leases.mu.Lock()
+	defer a.leases.mu.Unlock()
+	old := a.leases.held[o.Service]
+	if old == nil || old.session != o.Session {
+		if other, err := a.Cluster.Lookup(a.Cluster.Name(), o.Service); err == nil {
+			return nil, &takenError{node: a.Cluster.Name(), url: other.URL}
+		}
+	}
+	if err := a.Cluster.Advertise(o.Service, o.Endpoint); err != nil {
+		return nil, err
+	}
+	if old != nil {
+		close(old.ended)
+	}
+	l := &lease{session: o.Session, ended: make(chan struct{})}
+	a.leases.held[o.Service] = l
+	return l, nil
+}
+
+// release withdraws the offer, unless the lease was replaced or the node is leaving anyway.
+func (a *Agent) release(service string, l *lease) {
+	a.leases.mu.Lock()
+	defer a.leases.mu.Unlock()
+	if a.leases.held[service] != l {
+		return
+	}
+	delete(a.leases.held, service)
+	if a.ctx.Err() == nil {
+		_ = a.Cluster.Withdraw(service) // the node has ended
+	}
+}
+
+// Providers yields the nodes that offer service, now and after each change.
+func (a *Agent) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
+	return func(yield func(api.Providers, error) bool) {
+		if err := codec.ValidService(service); err != nil {
+			yield(api.Providers{}, api.NewFault(api.CodeUsage, "", err.Error(), err))
+			return
+		}
+		both, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(a.ctx, cancel)()
+		for set := range a.Cluster.Providers(both, service) {
+			out := api.Providers{Providers: make(map[string]api.Provider, len(set))}
+			for node, e := range set {
+				out.Providers[node] = provider(e)
+			}
+			out.Overdue = slices.Sorted(maps.Keys(a.Cluster.Overdue(service)))
+			if !yield(out, nil) {
+				return
+			}
+		}
+		if ctx.Err() == nil {
+			yield(api.Providers{}, stopping(errStopping))
+		}
+	}
+}
+
+// Lookup says where node offers service.
+func (a *Agent) Lookup(ctx context.Context, node, service string) (api.Provider, error) {
+	e, err := await.Fetched(ctx, a.Cluster, node, func() (cluster.Endpoint, error) { return a.Cluster.Lookup(node, service) })
+	if err == nil {
+		return provider(e), nil
+	}
+	code, why, next := explain(ctx, a.Cluster.Name(), "lookup", api.Target{Node: node}, err)
+	if errors.Is(err, cluster.ErrNoService) {
+		why, next = "it is alive and does not offer that", "\"parley addr "+display.Word(node)+"\" shows what it offers"
+	}
+	return api.Provider{}, api.NewFault(code, "", fmt.Sprintf("%s at %s cannot be reached: %s; %s", display.Word(service), display.Word(node), why, next), err)
+}
+
+func provider(e cluster.Endpoint) api.Provider {
+	return api.Provider{URL: e.URL, Instance: strconv.FormatUint(e.Instance, 16)}
+}
+
+// takenError says that a service is offered already.
+type takenError struct{ node, url string }
+
+func (e *takenError) Error() string {
+	return fmt.Sprintf("%s offers it already, at %s", display.Word(e.node), display.Word(e.url))
+}
+
+// offerFault explains why o could not be offered.
+func offerFault(o api.Offer, err error) *api.Fault {
+	var (
+		taken *takenError
+		name  *codec.NameError
+		limit *codec.LimitError
+	)
+	what := "offering " + display.Word(o.Service) + " failed: "
+	switch {
+	case errors.As(err, &taken):
+		return api.NewFault(api.CodeTaken, "", what+taken.Error()+
+			"; end the program that does, offer another name, or offer it on another node", err)
+	case errors.As(err, &name):
+		return api.NewFault(api.CodeUsage, "", what+name.Error(), err)
+	case errors.As(err, &limit):
+		return api.NewFault(api.CodeTooLarge, "", fmt.Sprintf(
+			"%sthe %s would have %d bytes and the limit is %d; offer fewer or shorter names on this node, or delete tags",
+			what, limit.What, limit.Size, limit.Limit), err)
+	case errors.Is(err, cluster.ErrClosed):
+		return stopping(err)
+	}
+	return api.NewFault(api.CodeInternal, "", what+err.Error(), err)
+}

@@ -1,0 +1,350 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// fault turns the error of op into a sentence with an exit code: what was tried
+// and on whom, what became of it, why, and what to do next. own is the name of this node.
+func fault(ctx context.Context, own, op string, to api.Target, err error) *api.Fault {
+	outcome := outcomeOf(err)
+	what := op
+	if to.Node != "" {
+		what += " to " + display.Word(to.Node)
+	}
+	if member := failedMember(err); member != "" {
+		what, to.Node = what+" (member "+display.Word(member)+")", member
+	}
+	code, why, next := explain(ctx, own, op, to, err)
+	if op == "ping" {
+		// A ping carries nothing of the user's that could be delivered.
+		return api.NewFault(code, "", fmt.Sprintf("%s failed: %s; %s", what, why, next), err)
+	}
+	return api.NewFault(code, outcome, fmt.Sprintf("%s failed (%s): %s; %s", what, outcome, why, next), err)
+}
+
+// outcomeOf is what is known about a message whose call returned err.
+func outcomeOf(err error) string {
+	var ue *unicast.Error
+	if errors.As(err, &ue) {
+		return ue.Outcome.String()
+	}
+	return api.NotDelivered
+}
+
+// explain classifies err: its code, why it happened, and what to do.
+func explain(ctx context.Context, own, op string, to api.Target, err error) (code api.Code, why, next string) {
+	var (
+		remote *unicast.RemoteError
+		limit  *codec.LimitError
+		name   *codec.NameError
+	)
+	switch {
+	case errors.As(err, &name):
+		return api.CodeUsage, name.Error(), "see \"parley " + op + " --help\""
+	case errors.Is(err, unicast.ErrReservedTopic), errors.Is(err, broadcast.ErrReservedTopic):
+		return api.CodeUsage, reason(err), "choose another --topic"
+	case errors.As(err, &limit):
+		next = "send less, or in parts"
+		if op == "broadcast" && limit.Limit < api.MaxMessage {
+			next = "send less, or use --reliable, which takes up to " + fmt.Sprint(api.MaxMessage) + " bytes"
+		}
+		return api.CodeTooLarge, fmt.Sprintf("the %s has %d bytes and the limit is %d", limit.What, limit.Size, limit.Limit), next
+	case errors.Is(err, cluster.ErrEmptyGroup) && outcomeOf(err) == api.NotDelivered:
+		return explainEmptyGroup(op, err)
+	case to.Group() != "" && errors.Is(err, cluster.ErrNoService):
+		return api.CodeNoService, "all of its members are starting or stopping", "--wait waits for one"
+	case to.Group() != "" && errors.Is(err, unicast.ErrBusy):
+		return api.CodeBusy, reason(err), `give it a longer --timeout, or add members; "parley groups" shows their load`
+	case errors.Is(err, cluster.ErrUnknownNode):
+		next = "\"parley members\" lists the nodes, and --wait waits for one to join"
+		if near := similar(err); near != "" {
+			next = "did you mean " + near + "? (" + next + ")"
+		} else if to.Topic == defaultTopic && (op == kindRequest || op == kindSend && strings.Contains(to.Node, ".")) {
+			next += fmt.Sprintf(`; if it is a topic, write "parley %s --topic %s NODE" or name a @GROUP`, op, to.Node)
+		}
+		return api.CodeUnknownNode, "no node of that name is known here", next
+	case errors.Is(err, cluster.ErrLeft):
+		return api.CodeNodeLeft, "it left the cluster" + ago(err), "start it again, or wait for it with --wait"
+	case refusal(err).Node != "":
+		return api.CodeRefused, unanswered(refusal(err)), refusal(err).Remedy
+	case errors.Is(err, cluster.ErrFailed):
+		return api.CodeNodeFailed, "it has failed" + ago(err), "look at its machine and its log, or wait for it with --wait"
+	case errors.Is(err, cluster.ErrUnproven):
+		return api.CodeRefused, unproven(err), "it needs a new certificate, as \"parley ca issue " + display.Word(to.Node) + "\" makes it, unless it was revoked on purpose"
+	case errors.Is(err, cluster.ErrNotFetched):
+		lookup, _ := errors.AsType[*cluster.LookupError](err)
+		return api.CodeNoReply, display.Word(lookup.Node) + " has not sent its services yet", `try again, or with --wait; "parley doctor" checks its gossip port`
+	case errors.Is(err, cluster.ErrNoService):
+		return api.CodeNoService, "it is alive but has no mailbox", "it may be starting (try --wait), or run without a mailbox; \"parley addr " + display.Word(to.Node) + " --all\" shows what it offers"
+	case errors.Is(err, unicast.ErrKeyReused):
+		return api.CodeKeyReused, causeOf(err).Error(), "give each message its own --idempotency-key, and repeat a message unchanged"
+	case errors.Is(err, unicast.ErrNoResult):
+		return api.CodeNoReply, causeOf(err).Error(), "the log of " + display.Word(to.Node) + " may tell more"
+	case errors.Is(err, unicast.ErrNoListener) && strings.Contains(err.Error(), notStartedText):
+		return api.CodeNoListener, noListenerReason(to.Topic, err), "correct the command or its limits on that node, and send it again"
+	case errors.Is(err, unicast.ErrNoListener):
+		why, next = noListenerReason(to.Topic, err), "run \"parley listen\" on that node, or choose another --topic"
+		if op == kindRequest {
+			next = "run \"parley listen --exec COMMAND\" on that node, or choose another --topic"
+		}
+		if failedMember(err) != "" {
+			next = "run \"parley listen --group NAME --exec COMMAND\" on a member, or choose another --topic"
+		}
+		return api.CodeNoListener, why, next
+	case errors.As(err, &remote) && !errors.Is(err, context.DeadlineExceeded):
+		return api.CodeHandlerFailed, reason(remote), "what it did before it failed is in the log of " + display.Word(to.Node)
+	case errors.Is(err, unicast.ErrExpired):
+		return api.CodeTimeout, "its time to live of " + display.Duration(to.TTL) + " was over", "send it again if it is still wanted, or with a longer --ttl"
+	case errors.Is(err, unicast.ErrForgotten):
+		return api.CodeNoReply, "it was sent again after the connection broke, and " + display.Word(to.Node) + " does not remember what became of it", "its log may tell"
+	case errors.Is(err, unicast.ErrForbidden):
+		return api.CodeRefused, "its policy does not allow this node to send that", policyHint(own, op, to)
+	case errors.Is(err, unicast.ErrIdentity):
+		return api.CodeRefused, reason(err), "\"parley ca show\" tells what a certificate says, and \"parley ca issue\" makes a new one"
+	case errors.Is(err, unicast.ErrWrongNode):
+		return api.CodeRefused, "another node answered at its address", "wait until the cluster knows where it is now, and try again"
+	case errors.Is(err, unicast.ErrBusy) && strings.Contains(err.Error(), errNotBegun.Error()):
+		return api.CodeTimeout, "its listeners were busy until the time was over", "give it a longer --timeout, or the listener a higher --parallel"
+	case errors.Is(err, unicast.ErrBusy), errors.Is(err, cluster.ErrGossipBusy):
+		if errors.Is(err, cluster.ErrGossipBusy) {
+			return api.CodeBusy, "the cluster's gossip has no room for it now", "try again in a moment, or use --reliable, which does not go by gossip"
+		}
+		return api.CodeBusy, reason(err), "try again in a moment"
+	case errors.As(err, &remote):
+		return api.CodeTimeout, "its handler did not finish in time", "it may need a longer --timeout"
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(ctx.Err(), context.DeadlineExceeded):
+		if op == "ping" {
+			return api.CodeTimeout, "there was no answer in time", "it may be stopped, busy or cut off; \"parley members\" tells when the cluster notices"
+		}
+		if outcomeOf(err) == api.NotDelivered && !isOnly(err, context.DeadlineExceeded) {
+			return api.CodeTimeout, reason(err), "it may have just died or be cut off; \"parley members\" tells when the cluster notices"
+		}
+		return api.CodeTimeout, "there was no answer in time", "\"parley ping\" tells whether it is reachable; its handler may need a longer --timeout"
+	case errors.Is(err, context.Canceled):
+		return api.CodeCanceled, "interrupted", "repeat it if it is still wanted"
+	case errors.Is(err, cluster.ErrClosed), errors.Is(err, unicast.ErrClosed), errors.Is(err, broadcast.ErrClosed):
+		return api.CodeUnreachable, "this agent is stopping", "\"parley agent\" starts it again"
+	case errors.As(err, new(*unicast.Error)):
+		return api.CodeNoReply, reason(err), "it may have just died or be cut off; \"parley members\" tells when the cluster notices"
+	}
+	return api.CodeInternal, err.Error(), "the agent's log may tell more"
+}
+
+// noListenerReason returns the receiver's own text if that names the topic, since it may name near topics, too.
+func noListenerReason(topic string, err error) string {
+	if text := causeOf(err).Error(); strings.HasPrefix(text, noListenerText) || strings.Contains(text, "did you mean") {
+		return text
+	}
+	return (&noListenerError{topic: topic}).Error()
+}
+
+// causeOf returns the cause of a call's error, or else err.
+func causeOf(err error) error {
+	if call, ok := errors.AsType[*unicast.Error](err); ok {
+		return call.Err
+	}
+	return err
+}
+
+// policyHint names the policy line that would allow the call to the node own.
+func policyHint(own, op string, to api.Target) string {
+	if op == pipeVerb(to) {
+		op = "stream"
+	}
+	return "a line \"node:" + own + " " + op + " " + to.Topic + "\" in the file \"policy\" of its identity would allow it"
+}
+
+// isOnly reports whether the cause of err is target and nothing beside it.
+func isOnly(err, target error) bool {
+	var ue *unicast.Error
+	return errors.As(err, &ue) && ue.Err == target
+}
+
+// reason is the cause of err without the words that the sentence already has.
+func reason(err error) string {
+	var ue *unicast.Error
+	if !errors.As(err, &ue) || ue.Err == nil {
+		return err.Error()
+	}
+	s := ue.Err.Error()
+	if ue.URL != "" {
+		s = "at " + ue.URL + ": " + s
+	}
+	return s
+}
+
+// unproven says why a node's certificate is no longer accepted.
+func unproven(err error) string {
+	var lookup *cluster.LookupError
+	if errors.As(err, &lookup) {
+		return lookup.Reason()
+	}
+	return err.Error()
+}
+
+// refusal returns a peer's rejection of this node. Nodes listed as failed may be alive then.
+func refusal(err error) cluster.Refusal {
+	var lookup *cluster.LookupError
+	if errors.As(err, &lookup) {
+		return lookup.Refusal
+	}
+	return cluster.Refusal{}
+}
+
+// unanswered says why a node seems to have failed while others refuse this one.
+func unanswered(r cluster.Refusal) string {
+	return "it does not answer this node, and " + r.Node + " " + r.Reason
+}
+
+// similar names the nodes that were probably meant.
+func similar(err error) string {
+	var lookup *cluster.LookupError
+	if !errors.As(err, &lookup) {
+		return ""
+	}
+	return strings.Join(lookup.Similar, " or ")
+}
+
+// ago tells for how long a node has been gone.
+func ago(err error) string {
+	var lookup *cluster.LookupError
+	if errors.As(err, &lookup) && !lookup.Since.IsZero() {
+		if gone := time.Since(lookup.Since); gone >= time.Second {
+			return " (" + display.Duration(gone.Round(time.Second)) + " ago)"
+		}
+		return " (a moment ago)"
+	}
+	return ""
+}
+
+// joinFault explains why no seed let this node in.
+func joinFault(ctx context.Context, seeds []string, err error) *api.Fault {
+	var (
+		join *cluster.JoinError
+		addr *cluster.AddressError
+		cert *cluster.CertificateError
+	)
+	what := "join via " + strings.Join(seeds, ", ") + " failed: "
+	why := err.Error()
+	if errors.As(err, &join) {
+		texts := make([]string, len(join.Seeds))
+		for i, s := range join.Seeds {
+			texts[i] = s.Error()
+		}
+		why = strings.Join(texts, "; ")
+	}
+	code, next := api.CodeNoReply, "check the address, --cluster, and that a node runs there, or keep trying with \"parley agent --retry-join ADDRESS\""
+	switch {
+	case errors.As(err, &addr):
+		code, next = api.CodeUsage, "write HOST:PORT, or HOST for port 7946"
+	case errors.As(err, &cert):
+		code, next = api.CodeRefused, "\"parley ca show\" tells what a certificate says, and --identity DIRECTORY gives it to a node"
+	case errors.Is(err, cluster.ErrKeyMismatch):
+		code, next = api.CodeRefused, "give both the same --key-file, or neither one"
+	case errors.Is(err, cluster.ErrRefused):
+		code, next = api.CodeRefused, "run the same version of parley on both"
+	case errors.Is(err, cluster.ErrSelf):
+		code, next = api.CodeUsage, "name another node"
+	case errors.Is(err, cluster.ErrUnreachableFrom):
+		code, next = api.CodeUsage, "start this node with a --bind or --advertise that the seed can reach"
+	case errors.Is(err, cluster.ErrClosed):
+		code, next = api.CodeUnreachable, "\"parley agent\" starts it again"
+	case ctx.Err() != nil && !errors.Is(ctx.Err(), context.DeadlineExceeded):
+		code, next = api.CodeCanceled, "repeat it if it is still wanted"
+	case ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded):
+		code = api.CodeTimeout
+	}
+	return api.NewFault(code, "", what+why+"; "+next, err)
+}
+
+// dialFault explains why a short-lived client could not join: nothing was sent.
+func dialFault(ctx context.Context, seeds []string, err error) *api.Fault {
+	f := joinFault(ctx, seeds, err)
+	message := strings.Replace(f.Message, " failed: ", " failed ("+api.NotDelivered+"): ", 1)
+	message = strings.TrimSuffix(message, ", or keep trying with \"parley agent --retry-join ADDRESS\"")
+	return api.NewFault(f.Code, api.NotDelivered, message, err)
+}
+
+// tagFault explains why tags were rejected.
+func tagFault(err error) *api.Fault {
+	var limit *codec.LimitError
+	if errors.As(err, &limit) {
+		return api.NewFault(api.CodeTooLarge, "", fmt.Sprintf(
+			"the tags do not fit: the %s would have %d bytes and the limit is %d; shorten them or delete some", limit.What, limit.Size, limit.Limit), err)
+	}
+	var name *codec.NameError
+	if errors.As(err, &name) {
+		return api.NewFault(api.CodeUsage, "", "the tags were not changed: "+name.Error(), err)
+	}
+	return api.NewFault(api.CodeInternal, "", "the tags were not changed: "+err.Error(), err)
+}
+
+// StartFault explains why a node or an agent did not start.
+func StartFault(cfg cluster.Config, err error) *api.Fault {
+	return startFault("the agent "+display.Word(cfg.Name)+" could not start: ", err)
+}
+
+// startFault begins its sentence with what.
+func startFault(what string, err error) *api.Fault {
+	var (
+		live *api.LiveError
+		conf *cluster.ConfigError
+		part parley.Part
+		open *OpenError
+	)
+	if start, ok := errors.AsType[*parley.StartError](err); ok {
+		part, err = start.Part, start.Err
+	}
+	switch {
+	case errors.Is(err, cluster.ErrMayNotEnter):
+		return api.NewFault(api.CodeRefused, "", what+err.Error(), err)
+	case errors.As(err, &open):
+		return api.NewFault(api.CodeRefused, "", what+open.Error()+"; "+open.next(), err)
+	case part == parley.PartInbox, part == parley.PartOutbox:
+		return boxStartFault(what, part, err)
+	case errors.As(err, &live):
+		return api.NewFault(api.CodeUsage, "", what+live.Error()+"; use it, stop it with \"parley leave\", or choose another --name", err)
+	case errors.As(err, &conf):
+		code, next := api.CodeUsage, ""
+		if errors.As(err, new(*codec.LimitError)) {
+			code, next = api.CodeTooLarge, "; shorten them or give fewer"
+		}
+		return api.NewFault(code, "", fmt.Sprintf("%s--%s: %v%s", what, flagOf(conf.Field), conf.Err, next), err)
+	case part != "" && sockerr.InUse(err):
+		flags := "--bind"
+		if part == parley.PartMail {
+			flags = "--rep-port, --pull-port, --plain-rep-port or --plain-pull-port"
+		}
+		return api.NewFault(api.CodeUsage, "", fmt.Sprintf("%s%v; choose another %s, or stop the program that uses the port", what, err, flags), err)
+	}
+	return api.NewFault(api.CodeInternal, "", what+err.Error(), err)
+}
+
+// flagOf is the flag that sets a field of cluster.Config.
+func flagOf(field string) string {
+	switch field {
+	case "Tags":
+		return "tag"
+	case "RetryJoin":
+		return "retry-join"
+	case "DataDir":
+		return "data-dir"
+	case "MaxMembers":
+		return "max-members"
+	}
+	return strings.ToLower(field)
+}

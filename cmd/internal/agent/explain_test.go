@@ -1,0 +1,130 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Each way to fail gets its code, the outcome that the overlay reported, and a
+// sentence with what was tried, on whom, and what to do.
+func TestFaults(t *testing.T) { synctest.Test(t, testFaults) } // some texts have an age in seconds
+
+func testFaults(t *testing.T) {
+	wrap := func(o unicast.Outcome, err error) error {
+		return &unicast.Error{Op: "send", Node: "n2", URL: "tcp://10.0.0.2:4000", Outcome: o, Err: err}
+	}
+	lookup := func(l cluster.LookupError) error { l.Node = "n2"; return &l }
+	for _, c := range []struct {
+		name    string
+		op      string
+		err     error
+		code    api.Code
+		outcome string
+		words   []string
+	}{
+		{"unknown", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrUnknownNode, Similar: []string{"n1", "n3"}})),
+			api.CodeUnknownNode, api.NotDelivered, []string{"send to n2 failed (NOT DELIVERED)", "did you mean n1 or n3?", "--wait"}},
+		{"left", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrLeft, Since: time.Now().Add(-time.Hour)})),
+			api.CodeNodeLeft, api.NotDelivered, []string{"left", "1h0m0s ago"}},
+		{"failed", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrFailed, Since: time.Now()})),
+			api.CodeNodeFailed, api.NotDelivered, []string{"has failed"}},
+		{"unproven", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: fmt.Errorf("%w: %w", cluster.ErrUnproven, identity.ErrExpired), Since: time.Now()})),
+			api.CodeRefused, api.NotDelivered, []string{"has expired", "parley ca issue n2"}},
+		{"refused by others", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrFailed, Since: time.Now(), Refusal: cluster.Refusal{Node: "n3", Reason: "refuses this node's certificate", Remedy: "make a new one"}})),
+			api.CodeRefused, api.NotDelivered, []string{"n3 refuses this node's certificate; make a new one"}},
+		{"failed during", "send", wrap(unicast.Unknown, cluster.ErrFailed), api.CodeNodeFailed, api.Unknown, []string{"UNKNOWN"}},
+		{"no mailbox", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrNoService, Service: "unicast-rep"})),
+			api.CodeNoService, api.NotDelivered, []string{"parley addr n2"}},
+		{"no listener", "request", wrap(unicast.NotDelivered, unicast.ErrNoListener), api.CodeNoListener, api.NotDelivered, []string{"no listener for topic t", "parley listen --exec"}},
+		{"handler", "send", wrap(unicast.Handled, &unicast.RemoteError{Node: "n2", Text: "no such order"}), api.CodeHandlerFailed, api.HandlerFailed, []string{"no such order"}},
+		{"handler's panic", "send", wrap(unicast.Handled, &unicast.RemoteError{Node: "n2", Text: "nil map", Panic: true}), api.CodeHandlerFailed, api.HandlerFailed, []string{"panicked: nil map"}},
+		{"timeout", "request", wrap(unicast.Unknown, context.DeadlineExceeded), api.CodeTimeout, api.Unknown, []string{"UNKNOWN", "--timeout"}},
+		{"too large", "send", wrap(unicast.NotDelivered, &codec.LimitError{What: "body", Size: 2 << 20, Limit: 1 << 20}), api.CodeTooLarge, api.NotDelivered, []string{"2097152", "1048576"}},
+		{"too large for gossip", "broadcast", &codec.LimitError{What: "body", Size: 2000, Limit: 1024}, api.CodeTooLarge, api.NotDelivered, []string{"2000", "1024", "--reliable"}},
+		{"busy", "send", wrap(unicast.NotDelivered, unicast.ErrBusy), api.CodeBusy, api.NotDelivered, []string{"again"}},
+		{"gossip busy", "broadcast", cluster.ErrGossipBusy, api.CodeBusy, api.NotDelivered, []string{"--reliable"}},
+		{"wrong node", "send", wrap(unicast.NotDelivered, unicast.ErrWrongNode), api.CodeRefused, api.NotDelivered, []string{"another node"}},
+		{"forbidden", "send", wrap(unicast.NotDelivered, unicast.ErrForbidden), api.CodeRefused, api.NotDelivered, []string{`"node:n1 send t"`}},
+		{"forbidden stream", "pipe", wrap(unicast.NotDelivered, unicast.ErrForbidden), api.CodeRefused, api.NotDelivered, []string{`"node:n1 stream t"`}},
+		{"refused connection", "send", wrap(unicast.NotDelivered, syscall.ECONNREFUSED), api.CodeNoReply, api.NotDelivered, []string{"tcp://10.0.0.2:4000", "connection refused"}},
+		{"refused until the end", "send", wrap(unicast.NotDelivered, fmt.Errorf("%w, in the last of 9 attempts: %w", syscall.ECONNREFUSED, context.DeadlineExceeded)),
+			api.CodeTimeout, api.NotDelivered, []string{"tcp://10.0.0.2:4000", "connection refused, in the last of 9 attempts", "cut off"}},
+		{"lost connection", "send", wrap(unicast.Unknown, errors.New("connection lost")), api.CodeNoReply, api.Unknown, []string{"connection lost"}},
+		{"bad name", "send", wrap(unicast.NotDelivered, codec.ValidName("no/name")), api.CodeUsage, api.NotDelivered, []string{"no/name"}},
+		{"reserved topic", "send", wrap(unicast.NotDelivered, unicast.ErrReservedTopic), api.CodeUsage, api.NotDelivered, []string{"--topic"}},
+		{"reserved topic to all", "broadcast", broadcast.ErrReservedTopic, api.CodeUsage, api.NotDelivered, []string{"--topic"}},
+		{"closed", "send", wrap(unicast.NotDelivered, unicast.ErrClosed), api.CodeUnreachable, api.NotDelivered, []string{"stopping"}},
+		{"caller gone", "send", wrap(unicast.Unknown, context.Canceled), api.CodeCanceled, api.Unknown, []string{"interrupted"}},
+		{"ping", "ping", wrap(unicast.Unknown, context.DeadlineExceeded), api.CodeTimeout, "", []string{"ping to n2 failed: "}},
+		{"unheard of", "broadcast", os.ErrProcessDone, api.CodeInternal, api.NotDelivered, []string{"log"}},
+	} {
+		to := api.Target{Node: "n2", Topic: "t"}
+		if c.op == "broadcast" {
+			to.Node = ""
+		}
+		got := fault(t.Context(), "n1", c.op, to, c.err)
+		if got.Code != c.code || got.Outcome != c.outcome || got.Exit != api.ExitCode(c.code) {
+			t.Errorf("%s: code %s, exit %d, outcome %q", c.name, got.Code, got.Exit, got.Outcome)
+		}
+		if !errors.Is(got, c.err) {
+			t.Errorf("%s: the cause is lost", c.name)
+		}
+		for _, w := range append(c.words, c.op, "; ") {
+			if !strings.Contains(got.Message, w) {
+				t.Errorf("%s: %q is not in %q", c.name, w, got.Message)
+			}
+		}
+		if strings.Contains(got.Message, "\n") {
+			t.Errorf("%s: more than one line: %q", c.name, got.Message)
+		}
+	}
+}
+
+func TestJoinFaults(t *testing.T) {
+	seed := func(err error) error {
+		return &cluster.JoinError{Seeds: []*cluster.SeedError{{Seed: "10.0.0.9:7946", Err: err}}}
+	}
+	for _, c := range []struct {
+		err  error
+		code api.Code
+		word string
+	}{
+		{seed(syscall.ECONNREFUSED), api.CodeNoReply, "--retry-join"},
+		{seed(context.DeadlineExceeded), api.CodeTimeout, "10.0.0.9:7946"},
+		{seed(fmt.Errorf("answered but %w", cluster.ErrKeyMismatch)), api.CodeRefused, "--key-file"},
+		{seed(&cluster.CertificateError{Reason: "wants a certificate"}), api.CodeRefused, "parley ca show"},
+		{seed(cluster.ErrSelf), api.CodeUsage, "another node"},
+		{seed(cluster.ErrUnreachableFrom), api.CodeUsage, "--bind"},
+		{&cluster.AddressError{Addr: "a:b:c", Reason: "has too many colons"}, api.CodeUsage, "HOST:PORT"},
+		{cluster.ErrClosed, api.CodeUnreachable, "agent"},
+	} {
+		got := joinFault(t.Context(), []string{"10.0.0.9:7946"}, c.err)
+		if got.Code != c.code || !strings.Contains(got.Message, c.word) || !strings.HasPrefix(got.Message, "join via 10.0.0.9:7946 failed: ") {
+			t.Errorf("%v: %s %q", c.err, got.Code, got.Message)
+		}
+	}
+}
+
+func TestUnreadableOutboxNamesTheCure(t *testing.T) {
+	err := &outbox.StoreError{Path: "data/outbox.db", Err: &os.PathError{Op: "read", Path: "data/outbox.db", Err: syscall.EIO}}
+	f := boxStartFault("", parley.PartOutbox, err)
+	if f.Code != api.CodeStorage || !strings.Contains(f.Error(), "data/outbox.db") || !strings.Contains(f.Error(), "ddrescue") {
+		t.Errorf("%s: %v", f.Code, f)
+	}
+}

@@ -1,0 +1,130 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// groupQueries is how many members Groups asks at a time.
+const groupQueries = 64
+
+// Groups lists the members of one group, or of all that nodes have entered if group is empty.
+// A member that does not report its figures has an Error. So has a node that may be a member
+// and whose services are overdue; in the list of all groups its Group is "?".
+func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
+	unknown := n.fetchMembership(ctx, group)
+	groups := n.Cluster.Groups()
+	if group != "" {
+		names, err := n.Cluster.GroupMembers(group)
+		if len(names) == 0 {
+			code, why, next := explain(ctx, n.Cluster.Name(), "groups", api.Target{Node: group}, err)
+			return nil, api.NewFault(code, "", display.Word(group)+": "+why+"; "+next, err)
+		}
+		groups = map[string][]string{group: names}
+	}
+	var all []api.GroupMember
+	rows := make(map[string][]int) // by node
+	for _, group := range slices.Sorted(maps.Keys(groups)) {
+		for _, node := range groups[group] {
+			rows[node] = append(rows[node], len(all))
+			all = append(all, api.GroupMember{Group: group, Node: node})
+		}
+	}
+	timeout := queryTimeout
+	if end, ok := ctx.Deadline(); ok {
+		timeout = time.Until(end) / 2
+	}
+	var asking sync.WaitGroup
+	turns := make(chan struct{}, groupQueries)
+	for node, own := range rows {
+		turns <- struct{}{}
+		asking.Go(func() {
+			defer func() { <-turns }()
+			ctx, cancel := context.WithTimeout(ctx, timeout)
+			defer cancel()
+			stats, err := n.Mail.GroupStatsOf(ctx, node)
+			for _, i := range own {
+				all[i].GroupLoad = api.GroupLoad(stats[all[i].Group])
+				if errors.Is(err, unicast.ErrNoListener) {
+					all[i].Error = "its version reports no figures"
+				} else if err != nil {
+					_, all[i].Error, _ = explain(ctx, n.Cluster.Name(), "ping", api.Target{Node: node}, err)
+				}
+			}
+		})
+	}
+	asking.Wait()
+	for _, node := range unknown {
+		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: node, Error: "it has not sent its services yet, so its groups are unknown"})
+	}
+	return all, nil
+}
+
+// fetchMembership fetches the services of the nodes that may be in group, within half of the time that ctx has left.
+// It returns the nodes whose membership is still unknown.
+func (n *Node) fetchMembership(ctx context.Context, group string) (unknown []string) {
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	err := n.Cluster.FetchServices(ctx, group, "")
+	unknown = slices.Sorted(maps.Keys(n.Cluster.Overdue(group)))
+	if late, ok := errors.AsType[*cluster.LookupError](err); ok && ctx.Err() != nil && len(unknown) == 0 { // no fetch is due yet
+		return []string{late.Node}
+	}
+	return unknown
+}
+
+// checkGroupOptions rejects options of to that do not fit its kind of receiver.
+func checkGroupOptions(op string, to api.Target) error {
+	why := ""
+	switch group := to.Group() != ""; {
+	case !group && to.Owner != "":
+		why = "--owner chooses among the members of a group; write the group with its @, as in @workers"
+	case group && to.Key != "" && to.Owner == "":
+		why = "each member remembers only its own idempotency keys; add --owner with the same key, or name a node"
+	default:
+		return nil
+	}
+	return api.NewFault(api.CodeUsage, api.NotDelivered, op+" to "+display.Word(to.Node)+" failed ("+api.NotDelivered+"): "+why, nil)
+}
+
+// resolveOwner replaces a group by the owner of to.Owner, for the calls that take no options.
+func (n *Node) resolveOwner(ctx context.Context, to api.Target) (_ api.Target, err error) {
+	if to.Owner != "" {
+		to.Node, err = await.Fetched(ctx, n.Cluster, to.Node, func() (string, error) { return n.Mail.OwnerOf(to.Node, to.Owner) })
+	}
+	return to, err
+}
+
+// failedMember returns the member of a group at which a call failed, if there is one.
+func failedMember(err error) string {
+	if call, ok := errors.AsType[*unicast.Error](err); ok && call.Group != "" && call.Node != call.Group {
+		return call.Node
+	}
+	return ""
+}
+
+// explainEmptyGroup is explain for cluster.ErrEmptyGroup.
+func explainEmptyGroup(op string, err error) (code api.Code, why, next string) {
+	why, next = cluster.ErrEmptyGroup.Error(), `"parley groups" lists the groups`
+	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
+		why = lookup.Err.Error() // it may name the policy
+	}
+	if op != "groups" && op != kindBroadcast {
+		next += ", and --wait waits for a member"
+	}
+	if near := similar(err); near != "" {
+		next = "did you mean " + near + "? (" + next + ")"
+	}
+	return api.CodeEmptyGroup, why, next
+}

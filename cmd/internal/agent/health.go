@@ -1,0 +1,90 @@
+package agent
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+)
+
+// liveTime is how long an agent has to answer itself.
+const liveTime = 4 * time.Second
+
+// CheckLive returns nil if the agent's own mailbox answers a call, and the locks of members,
+// connections and listeners can be taken. Neither peers nor busy handlers affect it. An agent
+// that is stopping is live, so that a supervisor lets it finish.
+func (a *Agent) CheckLive(ctx context.Context) error {
+	err := a.selfCheck.run(ctx, func() error {
+		a.parts.Limits() // takes those locks
+		_, err := a.Mail.Ping(a.ctx, a.Cluster.Name())
+		return err
+	})
+	if a.stopped.Load() {
+		return nil
+	}
+	return err
+}
+
+// checkReady returns why the agent should get no work, or nil. Once it has joined, peers do not affect that.
+func (a *Agent) checkReady(ctx context.Context) error {
+	if a.stopped.Load() {
+		return errors.New("the agent is stopping")
+	}
+	if id := a.Cluster.Identity(); id != nil {
+		if err := checkValidity(id.Certificate(), time.Now()); err != nil {
+			return err
+		}
+	}
+	if !a.hasJoined() {
+		return errors.New(`the agent is still joining, or its seeds reject it; "parley info" shows each seed`)
+	}
+	return a.CheckLive(ctx)
+}
+
+func checkValidity(cert *x509.Certificate, now time.Time) error {
+	switch {
+	case now.After(cert.NotAfter):
+		return fmt.Errorf(`the certificate expired at %s; renew it with "parley ca issue"`, cert.NotAfter.UTC().Format(time.RFC3339))
+	case now.Before(cert.NotBefore):
+		return fmt.Errorf("the certificate is not valid before %s; correct the clock", cert.NotBefore.UTC().Format(time.RFC3339))
+	}
+	return nil
+}
+
+// selfCheck runs a check that may hang. Callers share the one in progress, so a deadlock costs one goroutine.
+type selfCheck struct {
+	mu      sync.Mutex
+	running *checkResult
+}
+
+type checkResult struct {
+	done chan struct{}
+	err  error
+}
+
+func (s *selfCheck) run(ctx context.Context, check func() error) error {
+	s.mu.Lock()
+	r := s.running
+	if r == nil {
+		r = &checkResult{done: make(chan struct{})}
+		s.running = r
+		go func() {
+			r.err = check()
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.running = nil
+			close(r.done)
+		}()
+	}
+	s.mu.Unlock()
+	select {
+	case <-r.done:
+		return r.err
+	case <-time.After(liveTime):
+		return fmt.Errorf("the agent did not answer itself within %v; SIGQUIT ends it and prints its goroutines", liveTime)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

@@ -1,0 +1,53 @@
+package agent
+
+import (
+	"crypto/x509"
+	"fmt"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestEveryHTTPFieldIsExported(t *testing.T) {
+	for _, row := range httpTable().Missing(nil) {
+		t.Errorf("a field of api.HTTPStats has no metric. Add this line to httpTable:\n%s", row)
+	}
+}
+
+func TestHungSelfCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s selfCheck
+		var started atomic.Int32
+		release := make(chan struct{})
+		check := func() error { started.Add(1); <-release; return nil }
+		for range 3 {
+			if err := s.run(t.Context(), check); err == nil || started.Load() != 1 {
+				t.Errorf("%v, with %d checks in progress", err, started.Load())
+			}
+		}
+		close(release)
+		synctest.Wait()
+		if err := s.run(t.Context(), check); err != nil || started.Load() != 2 {
+			t.Errorf("%v after %d checks", err, started.Load())
+		}
+	})
+}
+
+func TestReasonsNotToBeReady(t *testing.T) {
+	var a Agent
+	a.stopped.Store(true)
+	w := httptest.NewRecorder()
+	healthHandler("ready", a.checkReady)(w, httptest.NewRequest("GET", "/", nil))
+	if w.Code != 503 || w.Body.String() != "not ready: the agent is stopping\n" {
+		t.Errorf("%d %s", w.Code, w.Body)
+	}
+	cert := &x509.Certificate{NotBefore: time.Unix(10, 0), NotAfter: time.Unix(20, 0)}
+	for now, want := range map[int64]string{5: "clock", 15: "<nil>", 25: "expired"} {
+		if err := checkValidity(cert, time.Unix(now, 0)); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("at %d: %v, want %s", now, err, want)
+		}
+	}
+}

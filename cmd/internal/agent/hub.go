@@ -1,0 +1,380 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Hub delivers an agent's messages to its listeners. The first of these that exists
+// for a message's topic decides what the sender is told:
+//
+//  1. Answering listeners take turns. One of them gets the message, and its answer is the result.
+//  2. Printing listeners each get a copy. The first confirmation means that the message is handled.
+//  3. The agent prints the message itself, if its [Print] mode allows that.
+//
+// Otherwise the message is rejected with unicast.ErrNoListener. Only an answering listener
+// handles a request. Watching listeners get copies and never decide.
+//
+// A message waits while all slots of the answering listeners are in use. Messages of nodes
+// get a free slot before plain messages, which have the empty topic. When a listener detaches,
+// its queued messages go to another listener. Those already delivered to it end without a result,
+// since it may have acted on them.
+//
+// The node is a member of the groups of its listeners. A message to such a group goes only to
+// the listeners that entered it. It is rejected where it would wait, since another member may be free.
+type Hub struct {
+	mode   Print
+	print  func(context.Context, api.Message) error
+	proven bool // certificates prove the names of senders
+	member membership
+	groups []string // that the agent itself has entered
+
+	mu        sync.Mutex
+	listeners []*listener   // in the order of their turns
+	queued    int           // bytes of unconfirmed copies
+	changed   chan struct{} // closed and replaced when a listener attaches, answers or detaches
+	closed    bool
+	waiting   map[string]int     // messages of nodes that wait for a slot, by topic
+	retried   map[string]*copies // of each sender's outbox message that is not handled yet
+	patterns  []string           // that listeners have had, the latest last
+	pools     []*pool
+	handlers  []api.Handler // replaced, never changed
+
+	draining context.Context // ends with Drain
+	drain    context.CancelFunc
+}
+
+// Kinds of an api.Message.
+const (
+	kindSend      = "send"
+	kindRequest   = "request"
+	kindPush      = "push"
+	kindBroadcast = "broadcast"
+	kindOutbox    = "outbox"
+)
+
+// oneWayTimeout bounds the handling of a one-way message, which has no deadline of its own.
+const oneWayTimeout = 30 * time.Second
+
+// lateSlot is the wait for a slot beyond which running out of time is not the listener's failure.
+const lateSlot = time.Second
+
+// maxRetried bounds Hub.retried: a sender may never come back.
+const maxRetried = 1024
+
+var (
+	errListenerGone = fmt.Errorf("%w: the listener went away before it answered the message, and may have acted on it", unicast.ErrNoResult)
+	errStopping     = errors.New("the node is stopping")
+	errUnconfirmed  = errors.New("a listener has the message and has not confirmed it yet")
+	errNotBegun     = fmt.Errorf("%w: no listener was free in time", unicast.ErrBusy)
+	errLagging      = fmt.Errorf("%w: the listeners of the topic are too far behind", unicast.ErrBusy)
+)
+
+// NewHub returns a Hub that calls print for the messages that mode leaves to the agent.
+func NewHub(mode Print, print func(context.Context, api.Message) error) *Hub {
+	h := &Hub{
+		mode: mode, print: print, changed: make(chan struct{}),
+		waiting: make(map[string]int), retried: make(map[string]*copies),
+	}
+	h.draining, h.drain = context.WithCancel(context.Background())
+	return h
+}
+
+// Handle delivers a send, a request or a push.
+func (h *Hub) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
+	msg := api.Message{
+		Time: time.Now(), Kind: kindName(m.Kind), ID: m.ID.String(), From: m.From, Proven: m.Proven,
+		Topic: m.Topic, Body: m.Body, Headers: m.Headers, Plain: m.Plain, Group: m.Group,
+	}
+	if m.Remote != nil {
+		msg.Remote = m.Remote.String()
+	}
+	r := h.deliver(ctx, msg)
+	return r.reply, r.err
+}
+
+// HandleBroadcast delivers a broadcast.
+func (h *Hub) HandleBroadcast(ctx context.Context, m broadcast.Message) error {
+	return h.deliver(ctx, api.Message{
+		Time: time.Now(), Kind: kindBroadcast, ID: m.ID.String(), From: m.From, Proven: m.Proven, Topic: m.Topic, Body: m.Body, Headers: m.Headers,
+	}).err
+}
+
+// HandleOutbox delivers a message of an outbox. Listeners work outside the transaction,
+// so they may see a message twice; the repeat has the same ID.
+//
+// Only the failure of an answering listener counts as an attempt. Every other error
+// matches outbox.ErrNotNow, and the message waits in the sender's outbox.
+func (h *Hub) HandleOutbox(ctx context.Context, _ *outbox.Tx, m outbox.Message) error {
+	msg := api.Message{
+		Time: time.Now(), Kind: kindOutbox, ID: m.ID, From: m.From, Proven: h.proven, Topic: m.Topic, Body: m.Body, Headers: m.Headers, Group: m.Group,
+	}
+	r := result{err: errStopping}
+	if h.draining.Err() == nil {
+		r = h.deliver(ctx, msg)
+	}
+	switch {
+	case r.err == nil:
+		h.mu.Lock()
+		delete(h.retried, retryKey(msg))
+		h.mu.Unlock()
+	case !r.attempted || errors.Is(r.err, errStopping) && m.Group == "": // the sender to a group must know that it ran
+		return fmt.Errorf("%w: %w", outbox.ErrNotNow, r.err)
+	}
+	return r.err
+}
+
+// retryKey returns m's key in Hub.retried. An outbox has one message under way to a node, and several to a group.
+func retryKey(m api.Message) string {
+	if m.Group == "" {
+		return m.From
+	}
+	return m.From + " " + m.ID
+}
+
+func kindName(k codec.Kind) string {
+	switch k {
+	case codec.KindPush:
+		return kindPush
+	case codec.KindRequest:
+		return kindRequest
+	}
+	return kindSend
+}
+
+// result is what became of a message.
+type result struct {
+	reply     []byte
+	err       error
+	attempted bool // an answering listener had the message
+}
+
+func (h *Hub) deliver(ctx context.Context, m api.Message) result {
+	// A reliable broadcast has a deadline, one by gossip has none.
+	_, limited := ctx.Deadline()
+	oneWay := m.Kind == kindPush || m.Kind == kindBroadcast && !limited
+	if oneWay {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, oneWayTimeout)
+		defer cancel()
+	}
+	h.mu.Lock()
+	r, decided := h.askListeners(ctx, m, oneWay)
+	prints := !decided && h.prints(m.Kind, m.Group, m.Topic)
+	h.mu.Unlock()
+	if prints {
+		return result{err: h.print(ctx, m)}
+	}
+	return r
+}
+
+// askListeners offers m to the listeners. If none of them decides, the result says why.
+func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r result, decided bool) {
+	c, fresh := h.offerCopies(m)
+	for begun := time.Now(); ; {
+		d, err := h.awaitSlot(ctx, m)
+		if err != nil {
+			return result{err: err}, true
+		}
+		if d == nil {
+			break
+		}
+		late := time.Since(begun) > lateSlot
+		r := h.awaitAnswer(ctx, d)
+		if why, ok := errors.AsType[notStartedError](r.err); ok {
+			return result{err: &noListenerError{topic: m.Topic, detail: " (" + why.Error() + ")"}}, true
+		}
+		switch {
+		case r.attempted && late && r.err != nil && ctx.Err() != nil:
+			return result{err: context.Cause(ctx)}, true
+		case r.attempted:
+			return r, true
+		case ctx.Err() != nil:
+			return result{err: notBegun(ctx, m)}, true
+		}
+	}
+	if m.Kind == kindRequest {
+		return result{err: h.noListener(m.Kind, m.Group, m.Topic)}, false
+	}
+	for c.pending > 0 && !c.confirmed {
+		switch {
+		case oneWay: // a stopped listener must not hold up the next message
+			return result{}, true
+		case !fresh: // an inbox handles one message at a time, so it waits for a stopped listener only once
+			return result{err: errUnconfirmed}, true
+		}
+		if err := h.awaitChange(ctx); err != nil {
+			return result{err: err}, true
+		}
+	}
+	switch {
+	case c.confirmed:
+		return result{}, true
+	case c.err != nil:
+		return result{err: c.err}, false
+	}
+	return result{err: h.noListener(m.Kind, m.Group, m.Topic)}, false
+}
+
+// offerCopies queues m for the printing and watching listeners, and reports whether a printing
+// listener got a new copy. When an outbox retries a message, no listener gets it twice.
+func (h *Hub) offerCopies(m api.Message) (c *copies, fresh bool) {
+	c = &copies{id: m.ID, size: len(m.Body), total: &h.queued}
+	if m.Kind == kindOutbox {
+		if earlier := h.retried[retryKey(m)]; earlier != nil && earlier.id == m.ID {
+			c, earlier.err = earlier, nil
+			c.offered = slices.DeleteFunc(c.offered, func(l *listener) bool { return l.gone })
+		} else if len(h.retried) >= maxRetried {
+			clear(h.retried) // at worst a listener gets a second copy
+		}
+		h.retried[retryKey(m)] = c
+	}
+	if c.confirmed {
+		return c, false
+	}
+	pending, full := c.pending, h.queued+c.size > queuesBytes
+	for _, l := range h.listeners {
+		if !l.opts.Answer && l.wants(m.Topic) && h.serves(l, m.Group) && !slices.Contains(c.offered, l) {
+			l.offer(m, c, full)
+		}
+	}
+	return c, c.pending > pending
+}
+
+// awaitSlot queues m for an answering listener as soon as one has a free slot.
+// It returns nil, nil when the topic has no answering listener.
+func (h *Hub) awaitSlot(ctx context.Context, m api.Message) (*delivery, error) {
+	d, busy := h.assign(m)
+	// A push or an accepted message, which has no deadline, is acknowledged already.
+	if _, awaited := ctx.Deadline(); busy && awaited && m.Group != "" && m.Kind != kindPush {
+		return nil, errNoSlot
+	}
+	if busy && !m.Plain {
+		h.waiting[m.Topic]++
+		defer func() {
+			if h.waiting[m.Topic]--; h.waiting[m.Topic] == 0 {
+				delete(h.waiting, m.Topic)
+				h.notify() // plain messages may go now
+			}
+		}()
+	}
+	for ; busy; d, busy = h.assign(m) {
+		if m.Kind == kindOutbox && h.draining.Err() != nil {
+			return nil, errStopping
+		}
+		if h.awaitChange(ctx) != nil {
+			return nil, notBegun(ctx, m)
+		}
+	}
+	if h.closed {
+		return nil, errStopping
+	}
+	return d, nil
+}
+
+// notBegun rejects m, whose time ended before an answering listener had it. A retry with the same
+// idempotency key is then handled. An outbox retries in any case.
+func notBegun(ctx context.Context, m api.Message) error {
+	if m.Kind == kindOutbox {
+		return context.Cause(ctx)
+	}
+	return fmt.Errorf("%w: %w", errNotBegun, context.Cause(ctx))
+}
+
+// assign queues m for the answering listener whose turn it is. busy means that the topic has
+// answering listeners and none has a free slot.
+func (h *Hub) assign(m api.Message) (d *delivery, busy bool) {
+	for i, l := range h.listeners {
+		if !l.opts.Answer || !l.wants(m.Topic) || !h.serves(l, m.Group) {
+			continue
+		}
+		if l.load() >= l.opts.Slots || m.Plain && h.nodeWaitsFor(l) {
+			busy = true
+			continue
+		}
+		d := &delivery{to: l, msg: m, done: make(chan result, 1)}
+		if m.Group != "" {
+			d.pool = h.poolFor(m.Group, m.Topic)
+			l.jobs[d.pool]++
+		}
+		l.push(d)
+		h.resizePools()
+		h.listeners = append(slices.Delete(h.listeners, i, i+1), l)
+		return d, false
+	}
+	return nil, busy
+}
+
+// nodeWaitsFor reports whether a node's message waits for a slot that l could provide.
+func (h *Hub) nodeWaitsFor(l *listener) bool {
+	for topic := range h.waiting {
+		if l.wants(topic) {
+			return true
+		}
+	}
+	return false
+}
+
+// awaitAnswer releases h.mu until d has a result or ctx ends.
+func (h *Hub) awaitAnswer(ctx context.Context, d *delivery) result {
+	h.mu.Unlock()
+	select {
+	case r := <-d.done:
+		h.mu.Lock()
+		return r
+	case <-ctx.Done():
+		h.mu.Lock()
+		given := !slices.Contains(d.to.queue, d)
+		d.to.cancel(d)
+		h.notify()
+		return result{err: context.Cause(ctx), attempted: given}
+	}
+}
+
+// awaitChange releases h.mu until the next notify or the end of ctx.
+func (h *Hub) awaitChange(ctx context.Context) error {
+	changed := h.changed
+	h.mu.Unlock()
+	defer h.mu.Lock()
+	select {
+	case <-changed:
+	case <-ctx.Done():
+	}
+	return context.Cause(ctx)
+}
+
+func (h *Hub) notify() {
+	h.resizePools()
+	close(h.changed)
+	h.changed = make(chan struct{})
+}
+
+// Drain rejects further messages of outboxes. Their senders keep them, so they need not delay the end of the agent.
+func (h *Hub) Drain() {
+	h.drain()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.notify()
+}
+
+// Close detaches all listeners. Their unanswered messages fail.
+func (h *Hub) Close() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.closed = true
+	for _, l := range h.listeners {
+		l.abandon(errStopping)
+	}
+	h.listeners = nil
+	h.notify()
+}

@@ -1,0 +1,170 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/outbox"
+)
+
+// An outbox brings again what fails, and gives up on it after some failures, so what is no
+// fault of the message must not count as one.
+func TestOutboxMessages(t *testing.T) {
+	bring := func(ctx context.Context, h *Hub) error {
+		ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // as an Inbox does
+		defer cancel()
+		return h.HandleOutbox(ctx, nil, outbox.Message{ID: "n2/s/1", From: "n2", Seq: 1, Topic: "t", Body: []byte("x")})
+	}
+	run := func(name string, test func(*testing.T, *world, context.Context)) {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithCancel(t.Context())
+				defer synctest.Wait()
+				defer cancel()
+				test(t, newWorld(), ctx)
+			})
+		})
+	}
+	notNow := func(t *testing.T, err error) {
+		t.Helper()
+		if !errors.Is(err, outbox.ErrNotNow) {
+			t.Errorf("it says %v", err)
+		}
+	}
+	answer := func(text string) func(api.Record) *api.Answer {
+		return func(api.Record) *api.Answer { return &api.Answer{Err: text} }
+	}
+	silent := func(api.Record) *api.Answer { return nil }
+
+	run("nobody listens, with --print on", func(t *testing.T, w *world, ctx context.Context) {
+		if err := bring(ctx, w.Hub); err != nil || !slices.Equal(w.hasPrinted(), []string{"outbox x"}) {
+			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+		}
+	})
+	run("a listener answers", func(t *testing.T, w *world, ctx context.Context) {
+		w.attach(ctx, api.ListenOptions{Answer: true}, answer(""))
+		if err := bring(ctx, w.Hub); err != nil || len(w.hasPrinted()) > 0 {
+			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+		}
+	})
+	run("a listener fails", func(t *testing.T, w *world, ctx context.Context) {
+		w.attach(ctx, api.ListenOptions{Answer: true}, answer("no"))
+		if err := bring(ctx, w.Hub); err == nil || errors.Is(err, outbox.ErrNotNow) || err.Error() != "no" {
+			t.Errorf("it says %v", err)
+		}
+	})
+	run("a listener does not answer", func(t *testing.T, w *world, ctx context.Context) {
+		w.attach(ctx, api.ListenOptions{Answer: true}, silent)
+		if err := bring(ctx, w.Hub); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, outbox.ErrNotNow) {
+			t.Errorf("it says %v", err)
+		}
+		notNow(t, bring(ctx, w.Hub)) // now that it is busy
+	})
+	run("a printing listener does not confirm", func(t *testing.T, w *world, ctx context.Context) {
+		w.attach(ctx, api.ListenOptions{}, silent)
+		notNow(t, bring(ctx, w.Hub))
+	})
+	for _, limit := range []int{0, 1} {
+		run(fmt.Sprintf("a printing listener with limit %d is stopped for a while", limit), func(t *testing.T, w *world, ctx context.Context) {
+			l, err := w.Hub.attach(api.ListenOptions{Limit: limit})
+			if err != nil {
+				t.Fatal(err)
+			}
+			notNow(t, bring(ctx, w.Hub))
+			start := time.Now()
+			notNow(t, bring(ctx, w.Hub))
+			rec, _ := w.next(l)
+			notNow(t, bring(ctx, w.Hub))
+			if took := time.Since(start); took > 0 {
+				t.Errorf("what others send waits for it again, %v", took)
+			}
+			w.answer(l.session, rec.Seq, nil, nil) // between two attempts
+			if limit > 0 {
+				w.detach(l) // it has what it wanted
+			}
+			if err := bring(ctx, w.Hub); err != nil || len(w.hasPrinted()) > 0 {
+				t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+			}
+			if again, _ := w.next(l); again.Type == api.RecordMessage {
+				t.Errorf("it is told %+v, and then %+v", rec, again)
+			}
+			if len(w.retried) > 0 {
+				t.Error("what was handled is remembered")
+			}
+		})
+	}
+	run("another one comes when a printing listener is stopped", func(t *testing.T, w *world, ctx context.Context) {
+		w.attach(ctx, api.ListenOptions{}, silent)
+		synctest.Wait()
+		notNow(t, bring(ctx, w.Hub))
+		w.attach(ctx, api.ListenOptions{}, answer(""))
+		synctest.Wait()
+		if err := bring(ctx, w.Hub); err != nil || len(w.hasPrinted()) > 0 {
+			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+		}
+	})
+	run("a printing listener goes away with it", func(t *testing.T, w *world, ctx context.Context) {
+		l, err := w.Hub.attach(api.ListenOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		notNow(t, bring(ctx, w.Hub))
+		w.detach(l)
+		if err := bring(ctx, w.Hub); err != nil || !slices.Equal(w.hasPrinted(), []string{"outbox x"}) {
+			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+		}
+	})
+	run("a listener fails again and again", func(t *testing.T, w *world, ctx context.Context) {
+		heard := 0
+		w.attach(ctx, api.ListenOptions{}, func(r api.Record) *api.Answer {
+			if r.Type == api.RecordMessage {
+				heard++
+			}
+			return &api.Answer{}
+		})
+		w.attach(ctx, api.ListenOptions{Answer: true}, answer("no"))
+		synctest.Wait()
+		for range 3 {
+			if err := bring(ctx, w.Hub); err == nil || err.Error() != "no" {
+				t.Errorf("it says %v", err)
+			}
+			synctest.Wait()
+		}
+		if heard != 1 {
+			t.Errorf("one that prints heard it %d times", heard)
+		}
+		for i := range 2 * maxRetried {
+			_ = w.HandleOutbox(ctx, nil, outbox.Message{ID: fmt.Sprint("n2/s/", 2+i), From: fmt.Sprint("n", i)})
+		}
+		if n := len(w.retried); n > maxRetried {
+			t.Errorf("%d messages that failed are remembered", n)
+		}
+	})
+	run("the printer fails", func(t *testing.T, w *world, ctx context.Context) {
+		w.print = func(context.Context, api.Message) error { return errors.New("disk full") }
+		notNow(t, bring(ctx, w.Hub))
+	})
+	run("the agent stops", func(t *testing.T, w *world, ctx context.Context) {
+		w.attach(ctx, api.ListenOptions{Answer: true}, silent)
+		done := make(chan error, 2)
+		for range 2 { // the listener has one, the other waits
+			go func() { done <- bring(ctx, w.Hub) }()
+			synctest.Wait()
+		}
+		start := time.Now()
+		w.Drain()
+		notNow(t, <-done)
+		notNow(t, bring(ctx, w.Hub))
+		w.Close() // when the time for answers is over
+		notNow(t, <-done)
+		if took := time.Since(start); took > 0 {
+			t.Errorf("that took %v", took)
+		}
+	})
+}

@@ -1,0 +1,138 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func plainMessage(kind codec.Kind, body string) unicast.Message {
+	return unicast.Message{
+		Kind: kind, Plain: true, Body: []byte(body),
+		Remote: &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 4000},
+	}
+}
+
+// TestPlainMessages: they are for those who listen to everything, or to the empty topic.
+func TestPlainMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		ctx, cancel := context.WithCancel(t.Context())
+		var mu sync.Mutex
+		var heard []string
+		keep := func(r api.Record) *api.Answer {
+			if r.Message != nil {
+				mu.Lock()
+				defer mu.Unlock()
+				heard = append(heard, fmt.Sprint(r.Message.Kind, " ", r.Message.Plain, " ", r.Message.From+r.Message.Topic, r.Message.Remote))
+			}
+			return &api.Answer{}
+		}
+		orders := w.attach(ctx, api.ListenOptions{Topics: []string{"orders.*", "default"}, Answer: true}, say("never"))
+		all := w.attach(ctx, api.ListenOptions{}, keep)
+		synctest.Wait()
+		if _, err := w.Handle(ctx, plainMessage(codec.KindRequest, "x")); !errors.Is(err, unicast.ErrNoListener) {
+			t.Errorf("a request that nobody answers: %v", err)
+		}
+		empty := w.attach(ctx, api.ListenOptions{Topics: []string{""}, Answer: true}, say("yes"))
+		synctest.Wait()
+		if reply, err := w.Handle(ctx, plainMessage(codec.KindRequest, "x")); string(reply) != "yes x" || err != nil {
+			t.Errorf("%q, %v", reply, err)
+		}
+		if _, err := w.Handle(ctx, plainMessage(codec.KindPush, "x")); err != nil {
+			t.Error(err)
+		}
+		synctest.Wait()
+		cancel()
+		<-orders
+		<-all
+		<-empty
+		one := "request true 192.0.2.1:4000"
+		if want := []string{one, one, "push true 192.0.2.1:4000"}; !slices.Equal(heard, want) {
+			t.Errorf("heard %q, want %q", heard, want)
+		}
+		if len(w.hasPrinted()) > 0 {
+			t.Errorf("printed %q", w.hasPrinted())
+		}
+		if _, err := w.Handle(t.Context(), plainMessage(codec.KindPush, "x")); err != nil || len(w.hasPrinted()) != 1 {
+			t.Errorf("with no listener: %v, printed %q", err, w.hasPrinted())
+		}
+	})
+}
+
+// TestNodesGoFirst: a flood of plain messages does not keep those of nodes from the
+// listeners.
+func TestNodesGoFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		ctx, cancel := context.WithCancel(t.Context())
+		var mu sync.Mutex
+		var session string
+		var held []api.Record
+		gone := w.attach(ctx, api.ListenOptions{Answer: true}, func(r api.Record) *api.Answer {
+			mu.Lock()
+			defer mu.Unlock()
+			if r.Type == api.RecordAttached {
+				session = r.Session
+			} else {
+				held = append(held, r)
+			}
+			return nil
+		})
+		synctest.Wait()
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		const strangers, nodes = 20, 5
+		for range strangers {
+			wg.Go(func() {
+				if reply, err := w.Handle(t.Context(), plainMessage(codec.KindRequest, "stranger")); string(reply) != "ok" || err != nil {
+					t.Errorf("%q, %v", reply, err)
+				}
+			})
+		}
+		synctest.Wait()
+		for i := range nodes {
+			wg.Go(func() {
+				if reply, err := w.Handle(t.Context(), message(codec.KindRequest, fmt.Sprint(i), "node")); string(reply) != "ok" || err != nil {
+					t.Errorf("%q, %v", reply, err)
+				}
+			})
+		}
+		// One that gives up does not leave the others waiting.
+		brief, giveUp := context.WithCancel(t.Context())
+		wg.Go(func() {
+			if _, err := w.Handle(brief, message(codec.KindRequest, "brief", "node")); !errors.Is(err, context.Canceled) {
+				t.Errorf("it gave up, and got %v", err)
+			}
+		})
+		synctest.Wait()
+		giveUp()
+		var order []string
+		for range strangers + nodes {
+			synctest.Wait()
+			mu.Lock()
+			r := held[len(held)-1]
+			mu.Unlock()
+			order = append(order, string(r.Message.Body))
+			w.answer(session, r.Seq, []byte("ok"), nil)
+		}
+		for i, who := range order {
+			if want := i >= 1 && i <= nodes; want != (who == "node") {
+				t.Errorf("the messages came in this order: %q", order)
+				break
+			}
+		}
+		synctest.Wait()
+		cancel()
+		<-gone
+	})
+}

@@ -1,0 +1,159 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// entered is a membership whose policy reserves @admins.
+type entered map[string]bool
+
+func (e entered) Exit(group string) error { delete(e, group); return nil }
+
+func (e entered) Enter(group string) error {
+	if group == "@admins" {
+		return cluster.ErrMayNotEnter
+	}
+	e[group] = true
+	return nil
+}
+
+func groupHub() (*Hub, entered) {
+	h, in := newWorld().Hub, entered{}
+	h.member = in
+	return h, in
+}
+
+// oneSlot attaches an answering listener with one slot.
+func oneSlot(h *Hub, topic string, groups ...string) *listener {
+	l, _ := h.attach(api.ListenOptions{Topics: []string{topic}, Groups: groups, Answer: true})
+	return l
+}
+
+// submit delivers a send until the hub blocks. Its sender gives up after a minute.
+func submit(t *testing.T, h *Hub, group, topic string) <-chan error {
+	done := make(chan error, 1)
+	go func() {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		_, err := h.Handle(ctx, unicast.Message{Kind: codec.KindSend, Group: group, Topic: topic})
+		done <- err
+	}()
+	synctest.Wait()
+	return done
+}
+
+func TestMembershipFollowsListeners(t *testing.T) {
+	h, in := groupHub()
+	h.groups = []string{"@own"}
+	one, two := oneSlot(h, "*", "@g", "@own"), oneSlot(h, "*", "@g")
+	_, err := h.attach(api.ListenOptions{Groups: []string{"@g", "@new", "@admins"}})
+	if f, ok := errors.AsType[*api.Fault](err); !ok || f.Code != api.CodeRefused {
+		t.Errorf("a reserved group: %v", err)
+	}
+	if h.detach(one); !in["@g"] || !in["@own"] || in["@new"] {
+		t.Errorf("with one listener left the node is in %v", in)
+	}
+	if h.answer(two.session, api.SeqDrain, nil, nil); in["@g"] {
+		t.Error("a draining listener keeps the node in its group")
+	}
+}
+
+func TestJobsStayInTheirGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, _ := groupHub()
+		oneSlot(h, "a", "@g")
+		other := oneSlot(h, "*")
+		_, _ = h.attach(api.ListenOptions{})
+		for _, err := range []error{<-submit(t, h, "@g", "b"), h.CheckGroupTopic("@g", "b")} {
+			if !errors.Is(err, unicast.ErrNoListener) {
+				t.Errorf("got %v, want no listener", err)
+			}
+		}
+		if submit(t, h, "@role=web", "b"); other.load() != 1 {
+			t.Error("a message to a tag did not reach the node's listener")
+		}
+	})
+}
+
+func TestSlotsCountAllWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, _ := groupHub()
+		offers := func(topic string, want int, when string) {
+			t.Helper()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			for got := range want + 1 {
+				release, err := h.Slots("@g", topic).Acquire(ctx)
+				if (err == nil) != (got < want) {
+					t.Fatalf("%s: slot %d of topic %s: %v; want %d slots", when, got+1, topic, err, want)
+				}
+				if err == nil {
+					defer release()
+				}
+			}
+		}
+		wide := oneSlot(h, "*", "@g")
+		oneSlot(h, "a", "@g")
+		offers("a", 2, "idle")
+		for group, own := range map[string]int{"": 0, "@g": 1} { // the mailbox itself counts a job
+			done := submit(t, h, group, "b")
+			rec, _ := h.next(wide)
+			offers("a", 1, "busy")
+			offers("b", own, "busy")
+			if err := <-submit(t, h, "@g", "b"); !errors.Is(err, unicast.ErrBusy) {
+				t.Errorf("a job without a slot: %v", err)
+			}
+			<-done
+			h.next(wide)
+			offers("b", 0, "the sender gave up and the command still runs")
+			h.answer(wide.session, rec.Seq, nil, nil)
+			offers("b", 1, "answered")
+		}
+		if h.detach(wide); len(h.pools) != 0 {
+			t.Error("pools outlive their listener")
+		}
+	})
+}
+
+func TestDeclinedMessageIsNotDelivered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, in := groupHub()
+		listeners := []*listener{oneSlot(h, "*", "@g"), oneSlot(h, "*", "@g")}
+		done := submit(t, h, "@g", "t")
+		for i, l := range listeners {
+			if rec, _ := h.next(l); !h.answer(l.session, rec.Seq, nil, errDeclined) {
+				t.Fatalf("listener %d did not get the message", i)
+			}
+			synctest.Wait()
+		}
+		if err := <-done; !errors.Is(err, unicast.ErrNoListener) || in["@g"] {
+			t.Errorf("got %v, and the node is in %v", err, in)
+		}
+	})
+}
+
+func TestLateSlotCostsNoAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, _ := groupHub()
+		l := oneSlot(h, "*", "@g")
+		submit(t, h, "@g", "t")
+		job, _ := h.next(l)
+		time.AfterFunc(8*time.Second, func() { h.answer(l.session, job.Seq, nil, nil) })
+		time.AfterFunc(9*time.Second, func() { h.next(l) })
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		if err := h.HandleOutbox(ctx, nil, outbox.Message{Topic: "t"}); !errors.Is(err, outbox.ErrNotNow) {
+			t.Errorf("got %v", err)
+		}
+	})
+}

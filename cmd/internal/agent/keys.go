@@ -1,0 +1,104 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/rekey"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Keys changes the gossip keys of all nodes, or lists them.
+func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport, err error) {
+	if a.parts.Keys == nil {
+		return r, api.NewFault(api.CodeUsage, "", "changing gossip keys at run time needs identities, since the keys travel between the nodes; \"parley ca\" makes identities", nil)
+	}
+	var nodes rekey.Report
+	switch change.Do {
+	case api.KeysList:
+		nodes = a.parts.Keys.List(ctx)
+	case api.KeysAdd:
+		r.ID, nodes, err = a.parts.Keys.Add(ctx, nil)
+	case api.KeysUse:
+		nodes, err = a.parts.Keys.Use(ctx, change.ID)
+	case api.KeysRemove:
+		nodes, err = a.parts.Keys.Remove(ctx, change.ID)
+	case api.KeysRotate:
+		r.ID, nodes, err = a.parts.Keys.Rotate(ctx)
+	default:
+		return r, api.NewFault(api.CodeUsage, "", "keys can be listed, added, used, removed and rotated, and not "+display.Word(change.Do), nil)
+	}
+	if err != nil {
+		return r, keysFault(change, nodes, err)
+	}
+	for name, n := range nodes {
+		row := api.NodeKeys{Node: name, Status: string(cluster.Alive), Keys: n.IDs}
+		if n.Err != nil {
+			row.Error = reason(n.Err)
+		}
+		r.Nodes = append(r.Nodes, row)
+	}
+	for _, m := range a.Cluster.Members() {
+		if _, asked := nodes[m.Name]; !asked {
+			r.Nodes = append(r.Nodes, api.NodeKeys{Node: m.Name, Status: string(m.Status)})
+		}
+	}
+	slices.SortFunc(r.Nodes, func(a, b api.NodeKeys) int { return strings.Compare(a.Node, b.Node) })
+	r.Warnings = revocationWarnings(nodes.Revocations(), r.Nodes)
+	return r, nil
+}
+
+// revocationWarnings names the nodes through which a revoked node could get the gossip keys.
+func revocationWarnings(lists rekey.Revocations, nodes []api.NodeKeys) (warnings []string) {
+	if len(lists.Differing) > 0 {
+		warnings = append(warnings, (&rekey.RevocationError{Revocations: lists}).Error()+copyRevoked)
+	}
+	if lists.Entries == 0 {
+		return warnings
+	}
+	const risk = `; if the file "revoked" there lacks an entry, the revoked node can get the keys`
+	if len(lists.Unreported) > 0 {
+		warnings = append(warnings, "the revocation list of "+strings.Join(lists.Unreported, ", ")+" is unknown, since earlier releases do not report it"+risk)
+	}
+	if slices.ContainsFunc(nodes, func(n api.NodeKeys) bool { return n.Status != string(cluster.Alive) }) {
+		warnings = append(warnings, "the revocation lists of the nodes that are not alive were not compared"+risk+" when such a node returns")
+	}
+	return warnings
+}
+
+const copyRevoked = `; is the file "revoked" the same at every node? Copy the authority's to each identity directory`
+
+// keysFault explains why the keys were not changed, or not everywhere.
+func keysFault(change api.KeyChange, nodes rekey.Report, err error) *api.Fault {
+	what := "keys " + change.Do + " failed: " + err.Error()
+	if _, ok := errors.AsType[*rekey.RevocationError](err); ok {
+		return api.NewFault(api.CodeRefused, "", what+copyRevoked+", then rotate again", err)
+	}
+	if lockout, ok := errors.AsType[*rekey.LockoutError](err); ok {
+		apart := false // the nodes disagree about which nodes are members
+		for _, name := range lockout.Nodes {
+			if cause := nodes[name].Err; cause != nil {
+				why := reason(cause)
+				if errors.Is(cause, unicast.ErrNoListener) {
+					why = "its program embeds the library and does not answer for its keys, as rekey.Open does"
+				}
+				what += " (" + name + ": " + why + ")"
+				apart = apart || strings.Contains(why, "other nodes")
+			}
+		}
+		if apart {
+			what += "; is the file \"revoked\" the same at every node?"
+		}
+		return api.NewFault(api.CodeRefused, "", what+"; \"parley keys list\" shows what each node has", err)
+	}
+	code := api.CodeInternal
+	if errors.Is(err, rekey.ErrUnknownKey) {
+		code = api.CodeUsage
+	}
+	return api.NewFault(code, "", what+"; \"parley keys list\" shows what each node has", err)
+}

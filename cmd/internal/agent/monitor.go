@@ -1,0 +1,134 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"runtime"
+	runtimemetrics "runtime/metrics"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/statstable"
+	"github.com/parley-mesh/parley/metrics"
+	"github.com/parley-mesh/parley/status"
+)
+
+// maxScrapes bounds the concurrent scrapes of one path.
+const maxScrapes = 8
+
+// monitorRoutes returns the handler of Config.Monitor.
+func (a *Agent) monitorRoutes() http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("/metrics", a.metricsHandler(a.collectors()...))
+	mux.Handle("/metrics/peers", a.metricsHandler(metrics.PeerCollector(a.parts)))
+	mux.Handle(api.PathLive, healthHandler("live", a.CheckLive))
+	mux.Handle(api.PathReady, healthHandler("ready", a.checkReady))
+	mux.Handle("/", a.Page())
+	return mux
+}
+
+func (a *Agent) metricsHandler(all ...prometheus.Collector) http.Handler {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(all...)
+	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{
+		EnableOpenMetrics: true, MaxRequestsInFlight: maxScrapes,
+		ErrorHandling: promhttp.ContinueOnError, ErrorLog: slog.NewLogLogger(a.log.Handler(), slog.LevelDebug),
+	})
+}
+
+func healthHandler(state string, check func(context.Context) error) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if err := check(r.Context()); err != nil {
+			http.Error(w, "not "+state+": "+err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		fmt.Fprintln(w, state)
+	}
+}
+
+// collectors returns those of the node, of the process, and of what only an agent has.
+func (a *Agent) collectors() []prometheus.Collector {
+	version, _, _ := strings.Cut(a.cfg.Version, " ")
+	all := []prometheus.Collector{
+		metrics.Collector(a.parts),
+		goCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "parley_build_info", Help: "The program's version; always 1.",
+			ConstLabels: prometheus.Labels{"version": version, "go": runtime.Version()},
+		}, func() float64 { return 1 }),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "parley_listeners", Help: "Listeners attached to the agent."},
+			func() float64 { return float64(a.hub.size()) }),
+		prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "parley_monitor_rejected_total", Help: "Connections over the monitor's limit, and requests for a foreign host name.",
+		}, func() float64 { return float64(a.cfg.Monitor.Rejected()) }),
+	}
+	if a.gateway != nil {
+		table := httpTable()
+		all = append(all, prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) { table.Collect(ch, a.gateway.Stats()) }))
+	}
+	return all
+}
+
+// goCollector is client_golang's collector of the Go runtime, but valid OpenMetrics.
+//
+// There a counter's family lacks "_total", so go_memstats_alloc_bytes_total would clash with the
+// gauge go_memstats_alloc_bytes. Without a type the series keeps its name and has its own family.
+func goCollector() prometheus.Collector {
+	const name = "go_memstats_alloc_bytes_total"
+	allocated := prometheus.NewUntypedFunc(prometheus.UntypedOpts{Name: name, Help: "Bytes allocated on the heap so far, freed or not."}, func() float64 {
+		sample := []runtimemetrics.Sample{{Name: "/gc/heap/allocs:bytes"}}
+		runtimemetrics.Read(sample)
+		return float64(sample[0].Value.Uint64())
+	})
+	original := collectors.NewGoCollector()
+	return prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
+		all := make(chan prometheus.Metric)
+		go func() { // the loop below waits for its end
+			defer close(all)
+			original.Collect(all)
+		}()
+		for m := range all {
+			if !strings.Contains(m.Desc().String(), `"`+name+`"`) {
+				ch <- m
+			}
+		}
+		ch <- allocated
+	})
+}
+
+// limits returns the bounds that only an agent has.
+func (a *Agent) limits() (all []status.Limit) {
+	if a.gateway != nil {
+		all = a.gateway.Usage()
+	}
+	a.hub.mu.Lock()
+	defer a.hub.mu.Unlock()
+	var fullest int
+	for _, l := range a.hub.listeners {
+		fullest = max(fullest, l.bytes)
+	}
+	return append(all,
+		status.Limit{Name: "listener_queue_bytes", Unit: "bytes", Used: int64(fullest), Max: queueBytes},
+		status.Limit{Name: "all_listener_queues_bytes", Unit: "bytes", Used: int64(a.hub.queued), Max: queuesBytes})
+}
+
+func httpTable() *statstable.Table[api.HTTPStats] {
+	return statstable.New[api.HTTPStats]("parley_http_", []statstable.Row{
+		{"connections", "Connections", "Open connections to the gateway."},
+		{"connections_rejected_total", "ConnectionsRefused", "Connections over the limit."},
+		{"requests_total", "Requests", "Requests, including rejected ones."},
+		{"rejected_total", "{reason:HostRefused=host,OriginRefused=origin,Unauthorized,TooLarge,TooSlow,Busy}", "Requests rejected."},
+		{"streams", "Streams", "Open event streams and websockets."},
+		{"streams_rejected_total", "StreamsRefused", "Streams over the limit."},
+		{"streams_cut_off_total", "StreamsCutOff", "Streams ended because the client did not read."},
+		{"stream_messages_lost_total", "StreamsLost", "Events and messages that slow streams missed."},
+		{"panics_total", "Panics", "Panics recovered."},
+	})
+}

@@ -1,0 +1,66 @@
+package agent
+
+import (
+	"errors"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/internal/preset"
+	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Node is the part that an Agent and a Client have in common.
+// Its methods of api.Mail return *api.Fault.
+type Node struct {
+	Cluster *cluster.Node          // members and services
+	Mail    *unicast.Messenger     // messages to one node
+	Cast    *broadcast.Broadcaster // messages to all nodes
+
+	parts    *parley.Node
+	routes   routeCache
+	examiner *doctor.Examiner
+}
+
+var _ api.Mail = (*Node)(nil)
+
+// NodeConfig describes a node that only sends.
+type NodeConfig struct {
+	Cluster  cluster.Config // its membership
+	Insecure bool           // allow other machines to reach it without an identity
+}
+
+// StartNode starts a node that only sends. Other nodes do not see it until it joins.
+func StartNode(cfg NodeConfig) (*Node, error) {
+	return startNode(parley.Config{Cluster: cfg.Cluster}, cfg.Insecure)
+}
+
+// startNode starts a node with the settings of the program.
+func startNode(cfg parley.Config, insecure bool) (*Node, error) {
+	if cfg.Cluster.Security == nil && !insecure {
+		if err := checkClosed(cfg.Cluster); err != nil {
+			return nil, err
+		}
+	}
+	preset.Agent(&cfg)
+	n, err := parley.Start(cfg)
+	if err != nil {
+		return nil, err
+	}
+	return &Node{Cluster: n.Cluster, Mail: n.Mail, Cast: n.Broadcast, parts: n, examiner: doctor.NewExaminer(n, cfg.Cluster.Cluster)}, nil
+}
+
+// GossipPortInUse reports whether a node failed to start because its gossip port is in use.
+func GossipPortInUse(err error) bool {
+	start, ok := errors.AsType[*parley.StartError](err)
+	return ok && start.Part == parley.PartCluster && sockerr.InUse(err)
+}
+
+// Close ends the node at once. Other nodes will list it as failed.
+func (n *Node) Close() error {
+	n.examiner.Close()
+	return n.parts.Close()
+}

@@ -1,0 +1,20 @@
+package agent
+
+import (
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+// Directory returns the Client's view of the cluster's services.
+// A Client cannot offer any, since other nodes do not list it.
+func (c *Client) Directory() *ObserverDirectory { return &ObserverDirectory{c.Cluster} }
+
+// ObserverDirectory is the sp.Directory of a Client.
+type ObserverDirectory struct{ *cluster.Node }
+
+// Advertise always fails, and names the alternative.
+func (*ObserverDirectory) Advertise(service, _ string) error {
+	return api.NewFault(api.CodeUsage, "", "offering "+display.Word(service)+" failed: with --join this is a member for a short time that others do not see; "+
+		"a name is offered through an agent that stays, so start one here with \"parley agent --join ADDRESS\"", nil)
+}

@@ -1,0 +1,96 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+)
+
+// OpenError reports that a node without an identity would be open to other machines.
+type OpenError struct {
+	Name  string // the node's name
+	Flag  string // the flag and value that open the node; empty for a temporary node
+	Keyed bool   // the node has a gossip key
+	Short bool   // the node is temporary
+}
+
+func (e *OpenError) Error() string {
+	s := "it would talk to other machines"
+	if e.Flag != "" {
+		s = "other machines could reach it (" + e.Flag + ")"
+	}
+	s += " without authentication or encryption"
+	if e.Keyed {
+		s += ", since a gossip key protects only the member list"
+	}
+	return s
+}
+
+// next returns the advice for the user.
+func (e *OpenError) next() string {
+	const otherwise = "; or pass --insecure if you trust the whole network"
+	if e.Short {
+		return `pass an --identity, which "parley ca issue NAME" makes` + otherwise
+	}
+	return fmt.Sprintf(`run "parley ca init" and "parley ca issue %s", and then "parley agent --identity %[1]s %s"`, e.Name, e.Flag) + otherwise
+}
+
+// checkClosed returns an *OpenError if other machines could reach the node. An
+// address that is mistyped or does not resolve is a *cluster.ConfigError instead:
+// an identity would not help there.
+func checkClosed(cfg cluster.Config) error {
+	var open error
+	for _, a := range []struct {
+		field, addr string
+		check       func(string) error
+	}{{"Bind", cfg.Bind, cluster.CheckBind}, {"Advertise", cfg.Advertise, cluster.CheckAdvertise}} {
+		if a.addr == "" {
+			continue
+		}
+		if err := a.check(a.addr); err != nil {
+			return &cluster.ConfigError{Field: a.field, Err: err}
+		}
+		local, err := onlyLoopback(a.addr)
+		if err != nil {
+			return &cluster.ConfigError{Field: a.field, Err: err}
+		}
+		if !local && open == nil {
+			e := &OpenError{Name: cfg.Name, Keyed: len(cfg.Key) > 0, Short: cfg.Observer}
+			if !e.Short {
+				e.Flag = "--" + strings.ToLower(a.field) + " " + a.addr
+			}
+			open = e
+		}
+	}
+	return open
+}
+
+// lookupTime bounds the lookup of a host name.
+const lookupTime = 5 * time.Second
+
+// resolver looks up host names. Tests replace it.
+var resolver = net.DefaultResolver
+
+// onlyLoopback reports whether HOST, HOST:PORT or :PORT has only loopback addresses.
+func onlyLoopback(addr string) (bool, error) {
+	host, _, err := net.SplitHostPort(addr)
+	if err != nil {
+		host = strings.Trim(addr, "[]")
+	}
+	if host == "" {
+		return false, nil // all interfaces
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), lookupTime)
+	defer cancel()
+	ips, err := resolver.LookupNetIP(ctx, "ip", host)
+	if err != nil {
+		return false, fmt.Errorf("%w; write an IP address or a host name of this machine", err)
+	}
+	return !slices.ContainsFunc(ips, func(ip netip.Addr) bool { return !ip.Unmap().IsLoopback() }), nil
+}

@@ -1,0 +1,53 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/freeport"
+)
+
+// withoutDNS makes the lookup of every unknown host fail without any traffic.
+func withoutDNS(t *testing.T) {
+	resolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.New("no name server")
+	}}
+	t.Cleanup(func() { resolver = net.DefaultResolver })
+}
+
+func TestMistypedAddressIsNoOpenDoor(t *testing.T) {
+	withoutDNS(t)
+	for _, addr := range []string{"eth0", "30110", "tcp://127.0.0.1:1", "127.0.0.0/8", "127.0.0.1::1", `"127.0.0.1:1"`, "127.0.0.1,127.0.0.2", "lcoalhost"} {
+		for flag, cfg := range map[string]cluster.Config{"--bind": {Bind: addr}, "--advertise": {Bind: ":0", Advertise: addr}} {
+			if f := StartFault(cfg, checkClosed(cfg)); f.Exit != 1 || !strings.Contains(f.Message, flag) || strings.Contains(f.Message, "insecure") {
+				t.Errorf("%s %s: exit code %d, %v", flag, addr, f.Exit, f)
+			}
+		}
+	}
+	_, err := Dial(t.Context(), ClientConfig{Seeds: []string{"lcoalhost"}})
+	if err == nil || !strings.Contains(err.Error(), "lookup lcoalhost") || strings.Contains(err.Error(), "insecure") {
+		t.Errorf("a misspelt seed: %v", err)
+	}
+	if bind, _, err := localAddr(t.Context(), []string{"lcoalhost", freeport.Addr(t)}); bind != "127.0.0.1:0" {
+		t.Errorf("with a second seed on loopback the node binds to %q: %v", bind, err)
+	}
+}
+
+func TestOpenNodeNeedsAnIdentity(t *testing.T) {
+	for want, cfg := range map[string]cluster.Config{
+		"--identity a --bind [::]:1":        {Name: "a", Bind: "[::]:1"},
+		"--identity a --advertise 10.0.0.4": {Name: "a", Bind: "127.0.0.1", Advertise: "10.0.0.4"},
+		"pass an --identity":                {Observer: true, Bind: "0.0.0.0:0"},
+	} {
+		if f := StartFault(cfg, checkClosed(cfg)); f.Exit != 8 || !strings.Contains(f.Message, want) {
+			t.Errorf("exit code %d, %v; want %s", f.Exit, f, want)
+		}
+	}
+	if err := checkClosed(cluster.Config{Bind: "[::1]:0", Advertise: "::1"}); err != nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,370 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"log/slog"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/preset"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// dataDir returns the absolute path of the data directory, or "" if there is none.
+func (a *Agent) dataDir() string {
+	dir := a.cfg.Cluster.DataDir
+	if abs, err := filepath.Abs(dir); dir != "" && err == nil {
+		return abs
+	}
+	return dir
+}
+
+// Logger returns the agent's log.
+func (a *Agent) Logger() *slog.Logger { return a.log }
+
+// logBacklog logs how many messages remain in the outbox.
+func (a *Agent) logBacklog() {
+	if box := a.outboxInfo(); box != nil && box.Waiting > 0 {
+		a.log.Info("messages wait in the outbox for the next agent with this data directory",
+			"messages", box.Waiting, "receivers", box.Receivers)
+	}
+}
+
+func (a *Agent) boxStats(stats map[string]any) {
+	if a.parts.Outbox != nil {
+		stats["outbox"] = snake(a.parts.Outbox.Stats())
+	}
+	if a.parts.Inbox != nil {
+		stats["inbox"] = snake(a.parts.Inbox.Stats())
+	}
+}
+
+func (a *Agent) outboxInfo() *api.OutboxInfo {
+	if a.parts.Outbox == nil {
+		return nil
+	}
+	s := a.parts.Outbox.Stats()
+	return &api.OutboxInfo{Waiting: s.Pending, Receivers: s.Receivers, Bytes: s.PendingBytes, Limit: preset.OutboxBytes, SetAside: s.Dead}
+}
+
+// OutboxPut stores a message. A topic without a listener is stored with a warning, since its
+// worker may be restarting. A topic that looks misspelt is rejected unless to.Force is set:
+// the message would hold up all later ones for that node.
+func (a *Agent) OutboxPut(ctx context.Context, to api.Target, body []byte) (api.Stored, error) {
+	if a.parts.Outbox == nil {
+		return api.Stored{}, a.noOutbox(api.NotDelivered)
+	}
+	missing := a.queryReceivers(ctx, to)
+	if missing != nil && len(missing.near) > 0 && !to.Force {
+		return api.Stored{}, api.NewFault(api.CodeNoListener, api.NotDelivered, fmt.Sprintf(
+			"the message for %s was not stored (%s): %v; correct --topic, or store it all the same with --force",
+			display.Word(to.Node), api.NotDelivered, missing), missing)
+	}
+	id, err := a.parts.Outbox.Put(ctx, to.Node, to.Topic, body, outbox.Options{TTL: to.TTL, Key: to.Key, Once: to.Once})
+	if err != nil {
+		return api.Stored{}, putFault(ctx, to, err)
+	}
+	s := api.Stored{ID: id.String()}
+	if missing != nil && codec.IsGroup(to.Node) {
+		s.Warning = fmt.Sprintf("%v: this message waits until a member of %s has one", missing, display.Word(to.Node))
+	} else if missing != nil {
+		s.Warning = fmt.Sprintf("%v: this message and later ones for %s wait until there is one", missing, display.Word(to.Node))
+	}
+	s.Receiver, s.Similar = a.receiver(to.Node)
+	return s, nil
+}
+
+// queryReceivers is queryListener for a node, or for all members of a small group.
+func (a *Agent) queryReceivers(ctx context.Context, to api.Target) (missing *noListenerError) {
+	const maxQueries = 16
+	nodes := []string{to.Node}
+	if codec.IsGroup(to.Node) {
+		a.fetchServices(ctx, to.Node)
+		nodes, _ = a.Cluster.GroupMembers(to.Node)
+	}
+	if len(nodes) > maxQueries {
+		return nil
+	}
+	for _, to.Node = range nodes {
+		if missing = a.queryListener(ctx, kindOutbox, to); missing == nil {
+			break
+		}
+	}
+	return missing
+}
+
+// findReceiver returns why a node or group cannot receive messages, or nil.
+func (a *Agent) findReceiver(name string) (err error) {
+	if codec.IsGroup(name) {
+		_, err = a.Cluster.GroupMembers(name)
+	} else {
+		_, err = a.Cluster.Lookup(name, unicast.ServiceRep)
+	}
+	return err
+}
+
+// receiver returns the status of node, and similar names if it is unknown.
+func (a *Agent) receiver(node string) (status string, similar []string) {
+	err := a.findReceiver(node)
+	var lookup *cluster.LookupError
+	switch {
+	case errors.Is(err, cluster.ErrLeft):
+		return string(cluster.Left), nil
+	case errors.Is(err, cluster.ErrFailed), errors.Is(err, cluster.ErrUnproven):
+		return string(cluster.Failed), nil
+	case errors.Is(err, cluster.ErrNoService), errors.Is(err, cluster.ErrNotFetched):
+		return api.ReceiverStarting, nil
+	case errors.As(err, &lookup):
+		return api.ReceiverUnknown, lookup.Similar
+	}
+	return string(cluster.Alive), nil
+}
+
+// OutboxList yields the messages for node, or for all nodes; with dead, only those set aside.
+func (a *Agent) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {
+	const page = 256
+	return func(yield func(api.OutboxEntry, error) bool) {
+		if a.parts.Outbox == nil {
+			yield(api.OutboxEntry{}, a.noOutbox(""))
+			return
+		}
+		absent := make(map[string]string)
+		for after, more := (outbox.ID{}), true; more && ctx.Err() == nil; {
+			entries, err := a.parts.Outbox.List(node, after, page)
+			if err != nil {
+				yield(api.OutboxEntry{}, boxFault(ctx, "the outbox cannot be listed", "", err))
+				return
+			}
+			for _, e := range entries {
+				after = e.ID
+				if dead && e.Reason == 0 {
+					continue
+				}
+				if !yield(a.entry(&e, absent), nil) {
+					return
+				}
+			}
+			more = len(entries) == page
+		}
+	}
+}
+
+// OutboxShow returns a message with its body.
+func (a *Agent) OutboxShow(ctx context.Context, id string) (api.OutboxEntry, error) {
+	at, err := a.outboxID(id)
+	if err != nil {
+		return api.OutboxEntry{}, err
+	}
+	e, err := a.parts.Outbox.Show(at)
+	if err != nil {
+		return api.OutboxEntry{}, boxFault(ctx, id+" cannot be shown", id, err)
+	}
+	out := a.entry(&e, map[string]string{})
+	out.Content = e.Body
+	return out, nil
+}
+
+// OutboxRemove removes a message and returns it.
+func (a *Agent) OutboxRemove(ctx context.Context, id string) (api.OutboxEntry, error) {
+	at, err := a.outboxID(id)
+	if err != nil {
+		return api.OutboxEntry{}, err
+	}
+	e, err := a.parts.Outbox.Remove(ctx, at)
+	if err != nil {
+		return api.OutboxEntry{}, boxFault(ctx, id+" is not removed", id, err)
+	}
+	return a.entry(&e, map[string]string{}), nil
+}
+
+// OutboxRetry requeues a message and returns its ID, which may be a new one.
+func (a *Agent) OutboxRetry(ctx context.Context, id string) (string, error) {
+	at, err := a.outboxID(id)
+	if err != nil {
+		return "", err
+	}
+	now, err := a.parts.Outbox.Retry(ctx, at)
+	if err != nil {
+		return "", boxFault(ctx, id+" is not tried again", id, err)
+	}
+	return now.String(), nil
+}
+
+// outboxID reads an id for an agent that has an outbox.
+func (a *Agent) outboxID(id string) (outbox.ID, error) {
+	if a.parts.Outbox == nil {
+		return outbox.ID{}, a.noOutbox("")
+	}
+	at, err := outbox.ParseID(id)
+	if err != nil {
+		return at, api.NewFault(api.CodeUsage, "", display.Word(id)+" does not name a message; it is written NODE/NUMBER, as in node2/17", err)
+	}
+	return at, nil
+}
+
+// entry describes e. absent caches the results of absence.
+func (a *Agent) entry(e *outbox.Entry, absent map[string]string) api.OutboxEntry {
+	out := api.OutboxEntry{
+		ID: e.ID.String(), Node: e.ID.Node, Member: e.Member, State: api.StateWaiting, Topic: e.Topic, Key: e.Key, Size: e.Size,
+		Put: e.Put, TTL: e.TTL.Milliseconds(), Attempts: e.Attempts, MaybeHandled: e.MaybeHandled, Why: e.Text,
+	}
+	switch {
+	case e.Reason != 0:
+		out.State, out.SetAside = e.Reason.String(), &e.When
+		return out
+	case e.TTL > 0:
+		at := time.Now().Add(e.Left)
+		out.Expires = &at
+	}
+	if out.Why == "" && e.Member != "" {
+		out.Why = e.Member + " has it"
+	}
+	if out.Why == "" {
+		why, asked := absent[e.ID.Node]
+		if !asked {
+			why = a.absence(e.ID.Node)
+			absent[e.ID.Node] = why
+		}
+		out.Why = why
+	}
+	return out
+}
+
+// absence returns why node cannot receive messages, or "" if it can.
+func (a *Agent) absence(node string) string {
+	err := a.findReceiver(node)
+	switch {
+	case errors.Is(err, cluster.ErrEmptyGroup):
+		return cluster.ErrEmptyGroup.Error()
+	case errors.Is(err, cluster.ErrUnknownNode):
+		return "no node of that name is known here"
+	case errors.Is(err, cluster.ErrLeft):
+		return "it left the cluster" + ago(err)
+	case refusal(err).Node != "":
+		return unanswered(refusal(err))
+	case errors.Is(err, cluster.ErrFailed):
+		return "it has failed" + ago(err)
+	case errors.Is(err, cluster.ErrUnproven):
+		return unproven(err)
+	case errors.Is(err, cluster.ErrNoService):
+		return "it is alive but has no mailbox"
+	}
+	return ""
+}
+
+func (a *Agent) noOutbox(outcome string) *api.Fault {
+	said := ""
+	if outcome != "" {
+		said = " (" + outcome + ")"
+	}
+	return api.NewFault(api.CodeNoOutbox, outcome, fmt.Sprintf(
+		"the agent %s keeps no outbox%s: it was started without --data-dir DIRECTORY", display.Word(a.Cluster.Name()), said), nil)
+}
+
+// putFault explains why a message was not stored.
+func putFault(ctx context.Context, to api.Target, err error) *api.Fault {
+	outcome, state := api.NotDelivered, "is not in the outbox"
+	if errors.Is(err, outbox.ErrUncertain) {
+		outcome, state = api.Unknown, "may or may not be in the outbox"
+	}
+	f := boxFault(ctx, fmt.Sprintf("the message for %s %s (%s)", display.Word(to.Node), state, outcome), "", err)
+	if outcome == api.Unknown {
+		f.Message += "; with the same --idempotency-key it can be sent again and is stored once"
+	}
+	f.Outcome = outcome
+	return f
+}
+
+// boxFault explains an error of the outbox. what begins its sentence.
+func boxFault(ctx context.Context, what, id string, err error) *api.Fault {
+	var (
+		name    *codec.NameError
+		limit   *codec.LimitError
+		full    *outbox.FullError
+		reused  *outbox.KeyError
+		damaged *outbox.DamagedError
+		store   *outbox.StoreError
+	)
+	code, why, next := api.CodeInternal, err.Error(), "the agent's log may tell more"
+	switch {
+	case errors.Is(err, outbox.ErrNotFound):
+		code, why, next = api.CodeNoMessage, "there is no such message", "\"parley outbox ls\" lists the messages; it may have been delivered"
+	case errors.As(err, &name):
+		code, why, next = api.CodeUsage, name.Error(), "see \"parley send --help\""
+	case errors.Is(err, outbox.ErrReservedTopic):
+		code, why, next = api.CodeUsage, "topics that begin with '$' are reserved", "choose another --topic"
+	case errors.As(err, &limit):
+		code, why, next = api.CodeTooLarge, fmt.Sprintf("the %s has %d bytes and the limit is %d", limit.What, limit.Size, limit.Limit), "send less, or in parts"
+		if limit.What == "key" {
+			next = "choose a shorter --idempotency-key"
+		}
+	case errors.As(err, &reused):
+		code, why, next = api.CodeKeyReused, reused.Error(), "give each message a key of its own"
+	case errors.As(err, &full):
+		code, why, next = api.CodeBusy, full.Error(), "\"parley outbox ls\" lists its contents; it empties as messages are delivered, and \"parley outbox rm\" removes them"
+	case errors.Is(err, outbox.ErrDiskFull):
+		code, why, next = api.CodeDiskFull, "the disk is full"+where(err), "make room there and try again; what was stored before is not lost"
+	case errors.Is(err, outbox.ErrClosed):
+		code, why, next = api.CodeUnreachable, "this agent is stopping", "\"parley agent\" starts it again"
+	case errors.As(err, &damaged):
+		code, why, next = api.CodeStorage, damaged.Error(), "\"parley outbox rm\" removes it"
+		if id == "" {
+			next = "the agent's log tells more"
+		}
+	case errors.As(err, &store):
+		code, why, next = api.CodeStorage, store.Error(), "look at the disk and at the agent's log"
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(ctx.Err(), context.DeadlineExceeded):
+		code, why, next = api.CodeTimeout, "the disk did not finish in time", "it may need a longer --timeout"
+	case errors.Is(err, context.Canceled):
+		code, why, next = api.CodeCanceled, "interrupted", "repeat it if it is still wanted"
+	}
+	return api.NewFault(code, "", fmt.Sprintf("%s: %s; %s", what, why, next), err)
+}
+
+// where names the file of a *outbox.StoreError.
+func where(err error) string {
+	var store *outbox.StoreError
+	if errors.As(err, &store) {
+		return " at " + store.Path
+	}
+	return ""
+}
+
+// boxStartFault explains why the agent could not start with what is in its data directory.
+func boxStartFault(what string, part parley.Part, box error) *api.Fault {
+	var (
+		damaged *outbox.DamagedError
+		store   *outbox.StoreError
+	)
+	code, why, next := api.CodeStorage, box.Error(), "look at the directory of --data-dir"
+	switch {
+	case errors.Is(box, outbox.ErrInUse):
+		code, why, next = api.CodeUsage, "another process uses its "+string(part)+where(box), "give each agent a --data-dir of its own"
+	case errors.Is(box, outbox.ErrOtherNode):
+		code, why, next = api.CodeUsage, box.Error(), "start it with that --name, or give it another --data-dir"
+	case errors.Is(box, outbox.ErrDiskFull):
+		code, why, next = api.CodeDiskFull, "there is no room for its "+string(part)+where(box), "make room there"
+	case errors.Is(box, syscall.EIO):
+		why = "the disk cannot read or write its " + string(part) + where(box)
+		next = "check the disk; if the error stays, replace the file by a copy of its readable parts (ddrescue)"
+	case errors.As(box, &damaged):
+		why = fmt.Sprintf("its %s%s cannot be used: %s", part, where(box), damaged.Error())
+		next = "put back a copy of the file, or move it away: then messages that wait in it are not delivered"
+		if part == parley.PartInbox {
+			next = "put back a copy of the file, or move it away: then messages that were handled but not acknowledged are handled again"
+		}
+	case errors.As(box, &store):
+		code, why = api.CodeUsage, fmt.Sprintf("its %s could not be opened: %v", part, store)
+	}
+	return api.NewFault(code, "", what+why+"; "+next, box)
+}

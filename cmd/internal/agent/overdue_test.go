@@ -1,0 +1,54 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+// The lists of groups and providers name a live node whose services cannot be fetched.
+func TestListsNameOverdueNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := parleytest.New(t)
+		onDemand := cluster.Config{FetchOnDemand: true}
+		front := c.Start(parley.Config{Name: "front", Cluster: onDemand})
+		for _, name := range []string{"w1", "w2"} {
+			w := c.Start(parley.Config{Name: name, Cluster: onDemand})
+			for i := range 20 {
+				if err := w.Cluster.Advertise(fmt.Sprintf("name-%d/pub", i), ":1"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if err := w.Enter("workers"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(time.Minute)
+		c.CutLink("front", "w2")
+		a := &Agent{Node: &Node{Cluster: front.Cluster, Mail: front.Mail}, ctx: t.Context()}
+		for _, timeout := range []time.Duration{time.Second, 5 * time.Second} { // before and after the fetch is due
+			for _, group := range []string{"@workers", ""} {
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				rows, err := a.Groups(ctx, group)
+				cancel()
+				if !slices.ContainsFunc(rows, func(m api.GroupMember) bool { return m.Node == "w2" && m.Error != "" }) || len(rows) != 2 {
+					t.Errorf("%q within %v: %+v, %v", group, timeout, rows, err)
+				}
+			}
+		}
+		for set := range a.Providers(t.Context(), "name-19/pub") {
+			if len(set.Providers) != 1 || !slices.Equal(set.Overdue, []string{"w2"}) {
+				t.Errorf("providers: %+v", set)
+			}
+			break
+		}
+	})
+}

@@ -1,0 +1,203 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Pipe connects in and out to a stream, and returns when both directions have ended. With
+// to.Node it opens the stream. Without, it waits for the next incoming stream on the topic
+// until ctx ends.
+func (a *Agent) Pipe(ctx context.Context, to api.Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(a.ctx, cancel)()
+	if to.Topic == api.TopicFiles && to.Node == "" {
+		return api.NewFault(api.CodeUsage, "", "files are for \"parley agent --files\"; choose another --topic", nil)
+	}
+	if to.Node == "" {
+		return a.awaitPipe(ctx, to, in, out, begun)
+	}
+	opening, done := context.WithTimeout(ctx, within)
+	defer done()
+	if err := a.await(opening, pipeVerb(to), to, unicast.ServiceRep); err != nil {
+		return err
+	}
+	s, err := a.openStream(opening, to)
+	if err != nil {
+		return pipeFault(opening, a.Cluster.Name(), to, err)
+	}
+	to.Node = s.Node()
+	begun(s.Node())
+	return a.joined(ctx, to, join(ctx, s, in, out))
+}
+
+// openStream opens a stream. With to.Wait it also waits for a pipe to be started there.
+func (a *Agent) openStream(ctx context.Context, to api.Target) (*unicast.Stream, error) {
+	for {
+		to, err := a.resolveOwner(ctx, to)
+		if err != nil {
+			return nil, err
+		}
+		s, err := a.Mail.Stream(ctx, to.Node, to.Topic)
+		if !to.Wait || to.Topic == api.TopicFiles || !errors.Is(err, unicast.ErrNoListener) {
+			return s, err
+		}
+		select {
+		case <-time.After(100 * time.Millisecond):
+		case <-ctx.Done():
+			return nil, err
+		}
+	}
+}
+
+// awaitPipe has the next stream on the topic.
+func (a *Agent) awaitPipe(ctx context.Context, to api.Target, in io.ReadCloser, out io.Writer, begun func(node string)) error {
+	came := make(chan *unicast.Stream)
+	over := make(chan error, 1)
+	ended := make(chan struct{})
+	defer close(ended)
+	h := unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
+		select {
+		case came <- s:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-ended:
+			return errors.New("the pipe has accepted another stream, or has ended")
+		}
+		select {
+		case err := <-over:
+			return err
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	})
+	if err := a.mux.RouteStream(to.Topic, h); err != nil {
+		code, next := api.CodeUsage, "choose another --topic"
+		if codec.ValidTopic(to.Topic) == nil {
+			code = api.CodeTaken
+		}
+		return api.NewFault(code, "", fmt.Sprintf("waiting for a stream on %s failed: %v; %s", display.Word(to.Topic), err, next), err)
+	}
+	var s *unicast.Stream
+	select {
+	case s = <-came:
+		a.mux.UnrouteStream(to.Topic)
+	case <-ctx.Done():
+		a.mux.UnrouteStream(to.Topic)
+		if a.ctx.Err() != nil {
+			return stopping(errStopping)
+		}
+		return api.NewFault(api.CodeCanceled, "", "interrupted", ctx.Err())
+	}
+	to.Node = s.Node()
+	begun(s.Node())
+	err := join(ctx, s, in, out)
+	over <- err
+	return a.joined(ctx, to, err)
+}
+
+// joined explains the end of a pipe.
+func (a *Agent) joined(ctx context.Context, to api.Target, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case a.ctx.Err() != nil:
+		return stopping(err)
+	}
+	return pipeFault(ctx, a.Cluster.Name(), to, err)
+}
+
+// join carries both ways of s, and returns when both have ended well or one has failed.
+func join(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out io.Writer) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	up := make(chan error, 1)
+	go func() { // waited for below
+		_, err := io.Copy(s.Writer(ctx), in)
+		if err == nil {
+			err = s.CloseWrite(ctx)
+		} else if _, ours := errors.AsType[*unicast.StreamError](err); !ours {
+			err = fmt.Errorf("%w: %w", errInput, err) // the caller has gone in the middle
+		}
+		if err != nil {
+			cancel(err)
+		}
+		up <- err
+	}()
+	_, err := io.Copy(out, s.Reader(ctx))
+	if err != nil {
+		cancel(err)
+		_ = in.Close() // ends a Read of it
+	}
+	sent := <-up
+	if cause := context.Cause(ctx); cause != nil {
+		err = cause // the first
+	} else if err == nil {
+		err = sent
+	}
+	if err != nil {
+		s.Reset("the program at the other end has given up")
+	}
+	return err
+}
+
+// pipeVerb is what the user calls a stream.
+func pipeVerb(to api.Target) string {
+	if to.Topic == api.TopicFiles {
+		return "cp"
+	}
+	return "pipe"
+}
+
+var errInput = errors.New("the input broke off")
+
+// pipeFault turns the error of a stream into a sentence with an exit code. own is the name of this node.
+func pipeFault(ctx context.Context, own string, to api.Target, err error) *api.Fault {
+	failed, isStream := errors.AsType[*unicast.StreamError](err)
+	var remote *unicast.RemoteError
+	node := display.Word(to.Node)
+	far := ""
+	if isStream {
+		far = fmt.Sprintf(" (%d bytes were acknowledged)", failed.Bytes)
+	}
+	say := func(code api.Code, why, next string) *api.Fault {
+		return api.NewFault(code, "", fmt.Sprintf("the stream with %s failed%s: %s; %s", node, far, why, next), err)
+	}
+	switch {
+	case !isStream && errors.Is(err, unicast.ErrNoListener) && to.Topic == api.TopicFiles:
+		return say(api.CodeNoListener, "it takes no files", "start its agent with --files DIRECTORY")
+	case !isStream && errors.Is(err, unicast.ErrNoListener):
+		return say(api.CodeNoListener, fmt.Sprintf("no pipe is waiting on topic %s there", display.Word(to.Topic)),
+			"start \"parley pipe\" there first, use --wait, or choose another --topic")
+	case !isStream && errors.As(err, new(*unicast.Error)), errors.As(err, new(*cluster.LookupError)) && !isStream:
+		return fault(ctx, own, pipeVerb(to), to, err)
+	case errors.Is(err, unicast.ErrStreamLost):
+		return say(api.CodeNoReply, "the node restarted", "run the command again")
+	case errors.Is(err, unicast.ErrStreamTimeout):
+		return say(api.CodeNoReply, "it was silent for too long", "it may be stopped or cut off; \"parley members\" tells when the cluster notices")
+	case errors.Is(err, unicast.ErrStreamReset), errors.Is(err, unicast.ErrStreamClosed) && !errors.As(err, &remote):
+		return say(api.CodeHandlerFailed, "the peer aborted it", "see the output of the command there")
+	case errors.As(err, &remote) && to.Topic == api.TopicFiles:
+		return api.NewFault(api.CodeHandlerFailed, "", fmt.Sprintf("%s did not accept the file: %s; its log may tell more", node, remote.Text), err)
+	case errors.As(err, &remote):
+		return say(api.CodeHandlerFailed, remote.Error(), "the log of "+node+" may tell more")
+	case errors.Is(err, unicast.ErrClosing):
+		return say(api.CodeNodeLeft, "its node is stopping", "start it again, or wait for it with --wait")
+	case errors.Is(err, errInput), errors.Is(err, context.Canceled):
+		return say(api.CodeCanceled, "interrupted", "repeat it if it is still wanted")
+	}
+	if isStream {
+		return say(api.CodeInternal, failed.Err.Error(), "the agent's log may tell more")
+	}
+	return say(api.CodeInternal, err.Error(), "the agent's log may tell more")
+}

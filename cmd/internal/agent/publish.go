@@ -1,0 +1,107 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Publish sends to the subscribers of topic.
+func (n *Node) Publish(ctx context.Context, topic string, o api.PublishOptions, body []byte) (api.Published, error) {
+	var options pubsub.PublishOption
+	if o.Acked {
+		options |= pubsub.Acked
+	}
+	if o.Keep {
+		options |= pubsub.Keep
+	}
+	if o.Require {
+		options |= pubsub.RequireSubscribers
+	}
+	r, err := n.parts.Topics.Publish(ctx, topic, body, options)
+	if errors.Is(err, pubsub.ErrNoSubscribers) {
+		err = nil // api.Published.Check reports it
+	}
+	if err != nil && !errors.Is(err, pubsub.ErrIncomplete) {
+		return api.Published{}, n.topicFault(ctx, "publish", api.NotDelivered, err)
+	}
+	p := api.Published{
+		Topic: topic, Nodes: r.Nodes, Groups: r.Groups, Complete: r.Complete() && err == nil, Handled: r.Handled,
+		Failed: make(map[string]api.Failure), Lacking: r.Lacking, Down: r.Down, Denied: r.Denied,
+	}
+	for name, err := range r.Failed {
+		code, why, next := explain(ctx, n.Cluster.Name(), "publish", api.Target{Node: name, Topic: topic}, err)
+		if errors.Is(err, pubsub.ErrLagged) {
+			code, why = api.CodeBusy, reason(err)
+		} else if errors.Is(err, pubsub.ErrUnseen) {
+			code, why = api.CodeNoListener, reason(err)
+		} else if errors.Is(err, unicast.ErrForbidden) {
+			why += "; " + next
+		}
+		p.Failed[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code}
+	}
+	if err != nil && !o.Acked {
+		return p, droppedWhileStopping(p, err)
+	}
+	if r.Nodes+r.Groups == 0 {
+		// A pattern can match already: its subscriber may be denied, or have just come.
+		if near := nearTopics(topic, n.parts.Topics.Patterns()); len(near) > 0 && !slices.Contains(near, topic) {
+			p.Similar = near[0]
+		}
+	}
+	return p, nil
+}
+
+// droppedWhileStopping is the fault of a publish without Acked that a stopping node could not deliver.
+func droppedWhileStopping(p api.Published, err error) *api.Fault {
+	reachedNone := len(p.Failed) == p.Nodes+p.Groups
+	for _, failure := range p.Failed {
+		reachedNone = reachedNone && failure.Outcome == api.NotDelivered
+	}
+	if reachedNone {
+		return stoppingFault(api.NotDelivered, err)
+	}
+	missed := strings.Join(slices.Sorted(maps.Keys(p.Failed)), ", ")
+	f := api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf(
+		"publish to %q may not have reached %s (%s): the agent is stopping; publish it again if a second copy is harmless",
+		p.Topic, missed, api.Unknown), err)
+	f.Published = &p
+	return f
+}
+
+func (n *Node) topicFault(ctx context.Context, op, outcome string, err error) *api.Fault {
+	code := api.CodeUsage
+	switch {
+	case errors.Is(err, pubsub.ErrInvalid):
+	case errors.Is(err, pubsub.ErrQuota):
+		code = api.CodeBusy
+	case errors.Is(err, pubsub.ErrClosed):
+		return stoppingFault(outcome, err)
+	default:
+		return fault(ctx, n.Cluster.Name(), op, api.Target{}, err)
+	}
+	return api.NewFault(code, outcome, fmt.Sprintf("cannot %s: %v", op, errors.Unwrap(err)), err)
+}
+
+// Publish waits until the message has left, since the node ends after the call.
+func (c *Client) Publish(ctx context.Context, topic string, o api.PublishOptions, body []byte) (api.Published, error) {
+	if o.Keep {
+		return api.Published{}, api.NewFault(api.CodeUsage, api.NotDelivered, "--keep needs a local agent: the node of --join ends with this command", nil)
+	}
+	dropped := c.parts.Topics.Stats().Dropped
+	p, err := c.Node.Publish(ctx, topic, o, body)
+	if err != nil || o.Acked {
+		return p, err
+	}
+	if err := c.parts.Topics.Flush(ctx); err != nil || c.parts.Topics.Stats().Dropped > dropped {
+		return p, api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf("publish to %q may not have reached all subscribers (%s); --acked names them", topic, api.Unknown), err)
+	}
+	return p, nil
+}

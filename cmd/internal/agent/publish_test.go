@@ -1,0 +1,46 @@
+package agent
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// An event stream without a client declines its messages, and stores them for the client's return.
+func TestMessageForAnAbsentClientIsNotUndelivered(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan struct{})
+	defer func() { cancel(); <-done }()
+	go func() {
+		defer close(done)
+		var session string
+		for rec := range a.Subscribe(ctx, api.ListenOptions{Topics: []string{"t"}}) {
+			if rec.Type == api.RecordAttached {
+				session = rec.Session
+			} else if rec.Type == api.RecordMessage {
+				_ = a.Answer(ctx, session, rec.Seq, api.Answer{Declined: true})
+			}
+		}
+	}()
+	publish := func(o api.PublishOptions) api.Published {
+		p, err := a.Publish(ctx, "t", o, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return p
+	}
+	testwait.For(t, "the subscription counts", func() bool { return publish(api.PublishOptions{}).Nodes == 1 })
+
+	if p := publish(api.PublishOptions{Acked: true}); p.Nodes != 0 || p.Failed["agent"].Outcome != "" {
+		t.Errorf("acked: %+v", p)
+	}
+	p := publish(api.PublishOptions{Acked: true, Require: true})
+	if f := p.Failed["agent"]; p.Nodes != 1 || f.Outcome != api.Unknown || !strings.Contains(f.Error, "away") {
+		t.Errorf("acked and required: %+v", p)
+	}
+}

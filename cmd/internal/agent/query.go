@@ -1,0 +1,178 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// A listener query asks an agent whether a topic has a listener. It serves the calls that get
+// no answer of their own: a push, and storing a message in the outbox.
+//
+// The request is "KIND TOPIC". The reply is "yes", or "no" followed by the near topics, each
+// after a zero byte. Any other reply, and any error, means that the peer does not say:
+// services that embed Parley and older agents do not know the query.
+const queryTopic = "$listener"
+
+const (
+	queryTimeout = 2 * time.Second
+	queryPause   = 100 * time.Millisecond // between the queries of a call that waits for a listener
+	trustYes     = time.Second            // a stream of pushes costs one query in this time
+	trustSilence = 30 * time.Second       // a peer that does not say delays one call in this time
+	maxRoutes    = 4096
+)
+
+// answerQuery answers a listener query. A peer learns only of topics that its policy allows it.
+func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]byte, error) {
+	kind, topic, ok := strings.Cut(string(body), " ")
+	if !ok || codec.ValidTopic(topic) != nil || !a.Mail.Allows(ctx, kind, topic) {
+		return nil, nil
+	}
+	missing := a.hub.check(kind, "", topic)
+	if missing == nil {
+		return []byte("yes"), nil
+	}
+	if kind == kindPush || kind == kindOutbox { // the mailbox will not see these under their topic
+		a.parts.Status.NoListener(from, topic)
+	}
+	reply := "no"
+	for _, near := range missing.near {
+		if a.Mail.Allows(ctx, kind, near) {
+			reply += "\x00" + near
+		}
+	}
+	return []byte(reply), nil
+}
+
+// parseQueryReply returns the rejection in a reply, or nil if the reply is not "no".
+func parseQueryReply(topic string, reply []byte) *noListenerError {
+	fields := strings.SplitN(string(reply), "\x00", maxNear+2)
+	if fields[0] != "no" {
+		return nil
+	}
+	e := &noListenerError{topic: topic}
+	for _, near := range fields[1:min(len(fields), maxNear+1)] {
+		if codec.ValidTopic(near) == nil {
+			e.near = append(e.near, near)
+		}
+	}
+	return e
+}
+
+// routeCache remembers the results of listener queries. The zero value is empty.
+type routeCache struct {
+	mu     sync.Mutex
+	routes map[route]routeState
+}
+
+type route struct{ node, kind, topic string }
+
+type routeState struct {
+	instance uint64
+	until    time.Time // that instance is not asked again before
+	listened bool      // some instance had a listener
+}
+
+func (c *routeCache) get(r route) routeState {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.routes[r]
+}
+
+func (c *routeCache) set(r route, s routeState) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.routes == nil || len(c.routes) >= maxRoutes {
+		c.routes = make(map[route]routeState)
+	}
+	c.routes[r] = s
+}
+
+// queryListener returns an error if the target says that the topic has no listener. It takes
+// at most half of the time that ctx has left. A call that waits does not rely on earlier results.
+func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *noListenerError {
+	peer, err := n.Cluster.Lookup(to.Node, unicast.ServiceRep)
+	if err != nil || strings.HasPrefix(to.Topic, "$") {
+		return nil // the call itself reports these
+	}
+	r := route{to.Node, kind, to.Topic}
+	state := n.routes.get(r)
+	if !to.Wait && state.instance == peer.Instance && time.Now().Before(state.until) {
+		return nil
+	}
+	timeout := queryTimeout
+	if end, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(end)/2)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	reply, err := n.Mail.RequestReserved(ctx, to.Node, queryTopic, []byte(kind+" "+to.Topic))
+	if missing := parseQueryReply(to.Topic, reply); missing != nil {
+		if state.listened {
+			missing.near = nil // the peer has restarted and forgotten the topic
+		}
+		return missing
+	}
+	switch {
+	case string(reply) == "yes":
+		n.routes.set(r, routeState{peer.Instance, time.Now().Add(trustYes), true})
+	case errors.Is(err, context.Canceled), ctx.Err() != nil && timeout < queryTimeout:
+		// One caller's haste says nothing about the peer.
+	default:
+		n.routes.set(r, routeState{peer.Instance, time.Now().Add(trustSilence), state.listened})
+	}
+	return nil
+}
+
+// untilListened makes a call. With to.Wait it repeats a call that found no listener or member, once there may be one.
+// It waits for three quarters of the time of ctx or of the time to live, and then returns the rejection.
+func (n *Node) untilListened(ctx context.Context, kind string, to api.Target, call func(api.Target) error) error {
+	if !to.Wait {
+		return call(to)
+	}
+	begun, ttl := time.Now(), to.TTL
+	limit := cmp.Or(ttl, math.MaxInt64)
+	if end, ok := ctx.Deadline(); ok {
+		limit = min(limit, end.Sub(begun))
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit-limit/4)
+	defer cancel()
+	for {
+		err := call(to)
+		missing := errors.Is(err, unicast.ErrNoListener) || errors.Is(err, cluster.ErrEmptyGroup) || errors.Is(err, cluster.ErrNotFetched) ||
+			to.Group() != "" && errors.Is(err, cluster.ErrNoService)
+		if !missing || outcomeOf(err) != api.NotDelivered || !n.awaitListener(ctx, kind, to) {
+			return err
+		}
+		if ttl > 0 {
+			to.TTL = max(ttl-time.Since(begun), 1)
+		}
+	}
+}
+
+// awaitListener waits while the target is away or says that the topic has no listener.
+// It returns false when ctx ends first.
+func (n *Node) awaitListener(ctx context.Context, kind string, to api.Target) bool {
+	for {
+		select {
+		case <-time.After(queryPause):
+		case <-ctx.Done():
+			return false
+		}
+		if n.Cluster.WaitForNode(ctx, to.Node, unicast.ServiceRep) != nil {
+			return false
+		}
+		if n.queryListener(ctx, kind, to) == nil {
+			return ctx.Err() == nil
+		}
+	}
+}

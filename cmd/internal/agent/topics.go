@@ -1,0 +1,197 @@
+package agent
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Print says which messages an agent prints and acknowledges when no listener handles them.
+// Requests are never among them.
+type Print int
+
+// The modes of printing.
+const (
+	PrintLog      Print = iota // messages without a topic, except those of outboxes
+	PrintTerminal              // messages without a topic
+	PrintOn                    // all messages
+	PrintOff                   // no messages
+)
+
+// defaultTopic is the topic of a message that was sent without one.
+const defaultTopic = "default"
+
+func (p Print) covers(kind, topic string) bool {
+	switch {
+	case kind == kindRequest, p == PrintOff, p == PrintLog && kind == kindOutbox:
+		return false
+	}
+	return p == PrintOn || topic == "" || topic == defaultTopic
+}
+
+// String returns the value of --print that selects the mode.
+func (p Print) String() string {
+	switch p {
+	case PrintOn:
+		return "on"
+	case PrintOff:
+		return "off"
+	}
+	return "auto"
+}
+
+func matchAny(patterns []string, topic string) bool {
+	return slices.ContainsFunc(patterns, func(p string) bool { return pattern.Match(p, topic) })
+}
+
+const (
+	maxPatterns = 256 // remembered by a Hub
+	maxNear     = 3   // topics suggested in one error
+)
+
+// rememberPatterns records the topics of l, so that a worker that restarts is not taken for a typo.
+func (h *Hub) rememberPatterns(l *listener) {
+	if l.opts.Watch {
+		return
+	}
+	for _, p := range l.opts.Topics {
+		if p == "*" {
+			continue // says nothing about which topics exist
+		}
+		h.patterns = append(slices.DeleteFunc(h.patterns, func(old string) bool { return old == p }), p)
+		if len(h.patterns) > maxPatterns {
+			h.patterns = slices.Delete(h.patterns, 0, 1)
+		}
+	}
+}
+
+// topics returns the sorted patterns of the listeners that handle messages.
+func (h *Hub) topics() []string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	all := []string{}
+	for _, l := range h.listeners {
+		if !l.opts.Watch && l.accepting() {
+			all = append(all, l.opts.Topics...)
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// CheckTopic returns the error that a send to topic would meet for lack of a listener.
+// The mailbox calls it before it acknowledges a message sent as unicast.Accepted.
+func (h *Hub) CheckTopic(topic string) error { return h.CheckGroupTopic("", topic) }
+
+// CheckGroupTopic is CheckTopic for a message to a group.
+func (h *Hub) CheckGroupTopic(group, topic string) error {
+	if err := h.check(kindSend, group, topic); err != nil {
+		return err
+	}
+	return nil
+}
+
+// check returns nil if a message of that kind and topic would be delivered now.
+func (h *Hub) check(kind, group, topic string) *noListenerError {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.prints(kind, group, topic) || h.listens(kind, group, topic) {
+		return nil
+	}
+	return h.noListener(kind, group, topic)
+}
+
+// prints reports whether the agent itself handles a message that has no listener.
+func (h *Hub) prints(kind, group, topic string) bool {
+	return h.mode.covers(kind, topic) && h.meansNode(group) && !h.configured(topic)
+}
+
+func (h *Hub) listens(kind, group, topic string) bool {
+	return slices.ContainsFunc(h.listeners, func(l *listener) bool {
+		return !l.opts.Watch && (l.opts.Answer || kind != kindRequest) && l.wants(topic) && h.serves(l, group)
+	})
+}
+
+func (h *Hub) noListener(kind, group, topic string) *noListenerError {
+	e := &noListenerError{topic: topic}
+	switch {
+	case kind == kindRequest && h.listens(kindSend, group, topic):
+		e.detail = " (its listeners only print)"
+	case h.listens(kind, "", topic):
+		e.detail = " (its listeners have not entered the group)"
+	case h.configured(topic):
+		e.detail = ` (its handler cannot run; "parley info" there says why)`
+	case matchAny(h.patterns, topic):
+		e.detail = " (its listener has ended)"
+	default:
+		e.near = nearTopics(topic, h.patterns)
+	}
+	return e
+}
+
+// nearTopics returns the topics that match one of the patterns and are close to topic.
+func nearTopics(topic string, patterns []string) (near []string) {
+	tokens := strings.Split(topic, ".")
+	for _, p := range patterns {
+		// Tokens are compared one by one: a long common prefix does not make two topics close.
+		stem, wild := strings.CutSuffix(p, ".*")
+		meant := strings.Split(stem, ".")
+		for i := range min(len(meant), len(tokens)) {
+			if meant[i] == "*" {
+				meant[i] = tokens[i]
+			}
+		}
+		if wild && len(tokens) > len(meant) {
+			meant, wild = append(meant, tokens[len(meant):]...), false
+		}
+		if !wild {
+			p = strings.Join(meant, ".")
+		}
+		if slices.EqualFunc(tokens, meant, isNear) || withoutSeparators(topic) == withoutSeparators(p) {
+			near = append(near, p)
+		}
+	}
+	slices.Sort(near)
+	near = slices.Compact(near)
+	return near[:min(len(near), maxNear)]
+}
+
+// isNear reports whether a may be a typo of b. Tokens that differ only in their
+// numbers, such as shard1 and shard2, are different on purpose.
+func isNear(a, b string) bool {
+	const digits = "0123456789"
+	return a == b || strings.Trim(a, digits) != strings.Trim(b, digits) && nearest.Word(a, []string{b}) != ""
+}
+
+var withoutSeparators = strings.NewReplacer(".", "", "/", "", "-", "", "_", "", ":", "", ",", "", " ", "").Replace
+
+// noListenerError rejects a message whose topic has no listener. Its text reaches the sender.
+type noListenerError struct {
+	topic  string
+	detail string
+	near   []string // only if the topic never had a listener
+}
+
+const noListenerText = "no listener for topic "
+
+func (e *noListenerError) Error() string {
+	s := noListenerText + display.Word(e.topic) + " there" + e.detail
+	if len(e.near) == 0 {
+		return s
+	}
+	words := make([]string, len(e.near))
+	for i, topic := range e.near {
+		words[i] = display.Word(topic)
+	}
+	return s + " (did you mean " + strings.Join(words, " or ") + "?)"
+}
+
+func (e *noListenerError) Unwrap() error { return unicast.ErrNoListener }
+
+// ReplyStatus makes the rejection of a reliable broadcast NOT DELIVERED.
+func (e *noListenerError) ReplyStatus() codec.Status { return codec.StatusNoHandler }
