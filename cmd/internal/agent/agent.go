@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -31,7 +32,7 @@ type Config struct {
 	Insecure bool                    // allow other machines to reach it without an identity
 	Files    string                  // directory for received files; empty: files are rejected
 	Groups   []string                // that the node is in while it runs, as "@workers"
-	Print    Print                   // which messages the agent prints when they have no listener
+	Print    hub.Print               // which messages the agent prints when they have no listener
 	Output   func(api.Message) error // prints one; never called concurrently
 	Grace    time.Duration           // for running handlers and for leaving the cluster; default 5 s
 	Handlers []api.Handler           // until the first SetHandlers
@@ -45,7 +46,7 @@ type Config struct {
 // Agent is a long-running node. It serves its control socket and delivers messages to the listeners there.
 type Agent struct {
 	*Node
-	hub     *Hub
+	hub     *hub.Hub
 	mux     *unicast.Mux // routes all messages to the hub, and streams by topic
 	printer *printer
 	server  *api.Server
@@ -57,9 +58,8 @@ type Agent struct {
 	tagsMu   sync.Mutex     // one change of tags at a time
 	watchers sync.WaitGroup // end with ctx
 
-	leases      leases
-	selfCheck   selfCheck
-	subscribers sync.Map // *subscriber by session
+	leases    leases
+	selfCheck selfCheck
 
 	ctx     context.Context // ends when the agent begins to stop
 	cancel  context.CancelFunc
@@ -84,8 +84,8 @@ func Start(cfg Config) (*Agent, error) {
 	}
 	a.printer = newPrinter(cfg.Output, a.log)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
-	a.hub = NewHub(cfg.Print, a.printer.print)
-	a.hub.proven, a.hub.groups, a.hub.handlers = a.HasIdentity(), cfg.Groups, cfg.Handlers
+	a.hub = hub.New(hub.Config{Mode: cfg.Print, Print: a.printer.print, Proven: a.HasIdentity(), Groups: cfg.Groups})
+	a.hub.SetHandlers(cfg.Handlers)
 	a.mux = unicast.NewMux()
 	if err := a.openNode(); err != nil {
 		a.cancel()
@@ -138,8 +138,7 @@ func (a *Agent) openNode() (err error) {
 	if err != nil {
 		return err
 	}
-	a.hub.member = a.Cluster
-	if err := a.hub.enter(a.cfg.Groups); err != nil {
+	if err := a.hub.Bind(a.Cluster, a.parts.Topics); err != nil {
 		return errors.Join(err, a.Node.Close())
 	}
 	a.parts.Status.SetListening(a.listensTo)
@@ -225,7 +224,7 @@ func (a *Agent) Forget(_ context.Context, names []string) ([]string, error) {
 	code := api.CodeUsage
 	switch {
 	case errors.Is(err, cluster.ErrClosed):
-		return nil, stopping(err)
+		return nil, api.Stopping("", err)
 	case errors.Is(err, cluster.ErrUnknownNode):
 		code = api.CodeUnknownNode
 	}
@@ -298,7 +297,7 @@ func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 			}
 		}
 		if ctx.Err() == nil {
-			yield(api.Event{}, stopping(errStopping))
+			yield(api.Event{}, api.Stopping("", hub.ErrStopping))
 		}
 	}
 }
@@ -308,13 +307,17 @@ func (a *Agent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[ap
 	return a.hub.Listen(ctx, a.Cluster.Name(), opts)
 }
 
+// Subscribe attaches a subscriber.
+func (a *Agent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+	return a.hub.Subscribe(ctx, a.Cluster.Name(), opts)
+}
+
+// SetHandlers records the state of the configured handlers.
+func (a *Agent) SetHandlers(states []api.Handler) { a.hub.SetHandlers(states) }
+
 // Answer records a listener's answer. An answer that comes too late is no error.
 func (a *Agent) Answer(_ context.Context, session string, seq uint64, ans api.Answer) error {
-	if s, ok := a.subscribers.Load(session); ok {
-		s.(*subscriber).answer(seq, ans)
-		return nil
-	}
-	a.hub.answer(session, seq, ans.Reply, errorOf(ans))
+	a.hub.Answer(session, seq, ans)
 	return nil
 }
 
@@ -344,8 +347,8 @@ func (a *Agent) Info(context.Context) (api.Info, error) {
 		Members: &api.MemberCounts{Alive: membership.Alive, Left: membership.Left, Failed: membership.Failed},
 		Tags:    m.Tags, PID: os.Getpid(), Started: a.started, Version: a.cfg.Version,
 		Limits:    api.Limits{Message: api.MaxMessage, Gossip: broadcast.MaxGossip},
-		Listeners: a.hub.size(), Topics: a.hub.topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),
-		NotReady: !a.hasJoined() || a.stopped.Load(), Handlers: a.hub.handlerStates(),
+		Listeners: a.hub.Size(), Topics: a.hub.Topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),
+		NotReady: !a.hasJoined() || a.stopped.Load(), Handlers: a.hub.Handlers(),
 		HTTP: http, Monitor: a.cfg.Monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Stats: stats,
 	}, nil
 }

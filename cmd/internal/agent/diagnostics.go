@@ -22,11 +22,11 @@ func (a *Agent) Page() http.Handler { return doctor.Page(a.examiner.Examine) }
 
 // listensTo reports whether a send to topic would be handled now, or else a topic that it may be a typo of.
 func (a *Agent) listensTo(topic string) (ok bool, near string) {
-	missing := a.hub.check(kindSend, "", topic)
+	missing := a.hub.Check(api.KindSend, "", topic)
 	if missing == nil {
 		return true, ""
 	}
-	return false, cmp.Or(missing.near...)
+	return false, cmp.Or(missing.Near...)
 }
 
 // Examine diagnoses the cluster.
@@ -146,7 +146,7 @@ func (n *Node) DryRun(ctx context.Context, to api.Target) (api.Trace, error) {
 		if _, err := n.Mail.Ping(ctx, to.Node, unicast.Trace(t.step)); err != nil {
 			return "", err
 		}
-		reply, err := n.Mail.RequestReserved(ctx, to.Node, queryTopic, []byte(kindSend+" "+to.Topic))
+		reply, err := n.Mail.RequestReserved(ctx, to.Node, queryTopic, []byte(api.KindSend+" "+to.Topic))
 		detail := ""
 		switch missing := parseQueryReply(to.Topic, reply); {
 		case errors.Is(err, unicast.ErrNoListener):

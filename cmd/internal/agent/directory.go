@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 )
@@ -51,7 +52,7 @@ func (a *Agent) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, 
 		case <-l.ended:
 			yield(api.Provider{}, api.NewFault(api.CodeCanceled, "", "the same process offers "+display.Word(o.Service)+" elsewhere now", nil))
 		case <-a.ctx.Done():
-			yield(api.Provider{}, stopping(errStopping))
+			yield(api.Provider{}, api.Stopping("", hub.ErrStopping))
 		}
 	}
 }
@@ -111,7 +112,7 @@ func (a *Agent) Providers(ctx context.Context, service string) iter.Seq2[api.Pro
 			}
 		}
 		if ctx.Err() == nil {
-			yield(api.Providers{}, stopping(errStopping))
+			yield(api.Providers{}, api.Stopping("", hub.ErrStopping))
 		}
 	}
 }
@@ -159,7 +160,7 @@ func offerFault(o api.Offer, err error) *api.Fault {
 			"%sthe %s would have %d bytes and the limit is %d; offer fewer or shorter names on this node, or delete tags",
 			what, limit.What, limit.Size, limit.Limit), err)
 	case errors.Is(err, cluster.ErrClosed):
-		return stopping(err)
+		return api.Stopping("", err)
 	}
 	return api.NewFault(api.CodeInternal, "", what+err.Error(), err)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/sockerr"
 	"github.com/parley-mesh/parley/unicast"
@@ -73,7 +74,7 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		next = "\"parley members\" lists the nodes, and --wait waits for one to join"
 		if near := similar(err); near != "" {
 			next = "did you mean " + near + "? (" + next + ")"
-		} else if to.Topic == defaultTopic && (op == kindRequest || op == kindSend && strings.Contains(to.Node, ".")) {
+		} else if to.Topic == hub.DefaultTopic && (op == api.KindRequest || op == api.KindSend && strings.Contains(to.Node, ".")) {
 			next += fmt.Sprintf(`; if it is a topic, write "parley %s --topic %s NODE" or name a @GROUP`, op, to.Node)
 		}
 		return api.CodeUnknownNode, "no node of that name is known here", next
@@ -94,11 +95,11 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		return api.CodeKeyReused, causeOf(err).Error(), "give each message its own --idempotency-key, and repeat a message unchanged"
 	case errors.Is(err, unicast.ErrNoResult):
 		return api.CodeNoReply, causeOf(err).Error(), "the log of " + display.Word(to.Node) + " may tell more"
-	case errors.Is(err, unicast.ErrNoListener) && strings.Contains(err.Error(), notStartedText):
+	case errors.Is(err, unicast.ErrNoListener) && strings.Contains(err.Error(), hub.NotStartedText):
 		return api.CodeNoListener, noListenerReason(to.Topic, err), "correct the command or its limits on that node, and send it again"
 	case errors.Is(err, unicast.ErrNoListener):
 		why, next = noListenerReason(to.Topic, err), "run \"parley listen\" on that node, or choose another --topic"
-		if op == kindRequest {
+		if op == api.KindRequest {
 			next = "run \"parley listen --exec COMMAND\" on that node, or choose another --topic"
 		}
 		if failedMember(err) != "" {
@@ -117,7 +118,7 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		return api.CodeRefused, reason(err), "\"parley ca show\" tells what a certificate says, and \"parley ca issue\" makes a new one"
 	case errors.Is(err, unicast.ErrWrongNode):
 		return api.CodeRefused, "another node answered at its address", "wait until the cluster knows where it is now, and try again"
-	case errors.Is(err, unicast.ErrBusy) && strings.Contains(err.Error(), errNotBegun.Error()):
+	case errors.Is(err, unicast.ErrBusy) && strings.Contains(err.Error(), hub.ErrNotBegun.Error()):
 		return api.CodeTimeout, "its listeners were busy until the time was over", "give it a longer --timeout, or the listener a higher --parallel"
 	case errors.Is(err, unicast.ErrBusy), errors.Is(err, cluster.ErrGossipBusy):
 		if errors.Is(err, cluster.ErrGossipBusy) {
@@ -146,10 +147,10 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 
 // noListenerReason returns the receiver's own text if that names the topic, since it may name near topics, too.
 func noListenerReason(topic string, err error) string {
-	if text := causeOf(err).Error(); strings.HasPrefix(text, noListenerText) || strings.Contains(text, "did you mean") {
+	if text := causeOf(err).Error(); strings.HasPrefix(text, hub.NoListenerText) || strings.Contains(text, "did you mean") {
 		return text
 	}
-	return (&noListenerError{topic: topic}).Error()
+	return (&hub.NoListenerError{Topic: topic}).Error()
 }
 
 // causeOf returns the cause of a call's error, or else err.

@@ -120,7 +120,7 @@ func explainEmptyGroup(op string, err error) (code api.Code, why, next string) {
 	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
 		why = lookup.Err.Error() // it may name the policy
 	}
-	if op != "groups" && op != kindBroadcast {
+	if op != "groups" && op != api.KindBroadcast {
 		next += ", and --wait waits for a member"
 	}
 	if near := similar(err); near != "" {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 )
 
 // Bootstrap makes the node visible and tries each seed of Config.Cluster.RetryJoin once.
@@ -49,7 +50,7 @@ func (a *Agent) AwaitJoin(ctx context.Context) error {
 	case <-a.ready:
 		return nil
 	case <-a.ctx.Done():
-		return stoppingFault(api.NotDelivered, errStopping)
+		return api.Stopping(api.NotDelivered, hub.ErrStopping)
 	case <-ctx.Done():
 		return notReady(stillJoining)
 	}

@@ -38,7 +38,7 @@ func (n *Node) Send(ctx context.Context, to api.Target, body []byte) error {
 	if err := n.await(ctx, "send", to, unicast.ServiceRep); err != nil {
 		return err
 	}
-	err := n.untilListened(ctx, kindSend, to, func(to api.Target) error {
+	err := n.untilListened(ctx, api.KindSend, to, func(to api.Target) error {
 		return n.Mail.Send(ctx, to.Node, to.Topic, body, options(to)...)
 	})
 	if err != nil {
@@ -53,7 +53,7 @@ func (n *Node) Request(ctx context.Context, to api.Target, body []byte) ([]byte,
 		return nil, err
 	}
 	var reply []byte
-	err := n.untilListened(ctx, kindRequest, to, func(to api.Target) (err error) {
+	err := n.untilListened(ctx, api.KindRequest, to, func(to api.Target) (err error) {
 		reply, err = n.Mail.Request(ctx, to.Node, to.Topic, body, options(to)...)
 		return err
 	})
@@ -89,12 +89,12 @@ func (n *Node) Push(ctx context.Context, to api.Target, body []byte) error {
 	if err := n.await(ctx, "push", to, unicast.ServicePull); err != nil {
 		return err
 	}
-	err := n.untilListened(ctx, kindPush, to, func(to api.Target) error {
+	err := n.untilListened(ctx, api.KindPush, to, func(to api.Target) error {
 		to, err := n.resolveOwner(ctx, to)
 		if err != nil {
 			return err
 		}
-		if missing := n.queryListener(ctx, kindPush, to); missing != nil {
+		if missing := n.queryListener(ctx, api.KindPush, to); missing != nil {
 			return missing
 		}
 		return n.Mail.Push(ctx, to.Node, to.Topic, body)

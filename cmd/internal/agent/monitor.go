@@ -64,7 +64,7 @@ func (a *Agent) collectors() []prometheus.Collector {
 			ConstLabels: prometheus.Labels{"version": version, "go": runtime.Version()},
 		}, func() float64 { return 1 }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "parley_listeners", Help: "Listeners attached to the agent."},
-			func() float64 { return float64(a.hub.size()) }),
+			func() float64 { return float64(a.hub.Size()) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "parley_monitor_rejected_total", Help: "Connections over the monitor's limit, and requests for a foreign host name.",
 		}, func() float64 { return float64(a.cfg.Monitor.Rejected()) }),
@@ -108,15 +108,7 @@ func (a *Agent) limits() (all []status.Limit) {
 	if a.gateway != nil {
 		all = a.gateway.Usage()
 	}
-	a.hub.mu.Lock()
-	defer a.hub.mu.Unlock()
-	var fullest int
-	for _, l := range a.hub.listeners {
-		fullest = max(fullest, l.bytes)
-	}
-	return append(all,
-		status.Limit{Name: "listener_queue_bytes", Unit: "bytes", Used: int64(fullest), Max: queueBytes},
-		status.Limit{Name: "all_listener_queues_bytes", Unit: "bytes", Used: int64(a.hub.queued), Max: queuesBytes})
+	return append(all, a.hub.Limits()...)
 }
 
 func httpTable() *statstable.Table[api.HTTPStats] {

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/preset"
 	"github.com/parley-mesh/parley/outbox"
@@ -65,7 +66,7 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.Target, body []byte) (api.
 		return api.Stored{}, a.noOutbox(api.NotDelivered)
 	}
 	missing := a.queryReceivers(ctx, to)
-	if missing != nil && len(missing.near) > 0 && !to.Force {
+	if missing != nil && len(missing.Near) > 0 && !to.Force {
 		return api.Stored{}, api.NewFault(api.CodeNoListener, api.NotDelivered, fmt.Sprintf(
 			"the message for %s was not stored (%s): %v; correct --topic, or store it all the same with --force",
 			display.Word(to.Node), api.NotDelivered, missing), missing)
@@ -85,7 +86,7 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.Target, body []byte) (api.
 }
 
 // queryReceivers is queryListener for a node, or for all members of a small group.
-func (a *Agent) queryReceivers(ctx context.Context, to api.Target) (missing *noListenerError) {
+func (a *Agent) queryReceivers(ctx context.Context, to api.Target) (missing *hub.NoListenerError) {
 	const maxQueries = 16
 	nodes := []string{to.Node}
 	if codec.IsGroup(to.Node) {
@@ -96,7 +97,7 @@ func (a *Agent) queryReceivers(ctx context.Context, to api.Target) (missing *noL
 		return nil
 	}
 	for _, to.Node = range nodes {
-		if missing = a.queryListener(ctx, kindOutbox, to); missing == nil {
+		if missing = a.queryListener(ctx, api.KindOutbox, to); missing == nil {
 			break
 		}
 	}

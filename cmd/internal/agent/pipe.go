@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -95,7 +96,7 @@ func (a *Agent) awaitPipe(ctx context.Context, to api.Target, in io.ReadCloser, 
 	case <-ctx.Done():
 		a.mux.UnrouteStream(to.Topic)
 		if a.ctx.Err() != nil {
-			return stopping(errStopping)
+			return api.Stopping("", hub.ErrStopping)
 		}
 		return api.NewFault(api.CodeCanceled, "", "interrupted", ctx.Err())
 	}
@@ -112,7 +113,7 @@ func (a *Agent) joined(ctx context.Context, to api.Target, err error) error {
 	case err == nil:
 		return nil
 	case a.ctx.Err() != nil:
-		return stopping(err)
+		return api.Stopping("", err)
 	}
 	return pipeFault(ctx, a.Cluster.Name(), to, err)
 }

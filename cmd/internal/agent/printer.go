@@ -4,60 +4,11 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"strconv"
 	"time"
-	"unicode/utf8"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 )
-
-// shown is how many bytes of a body a line shows.
-const shown = 256
-
-// Sender returns the name of the node that sent m, or plain@ADDRESS, which is no valid node name.
-func Sender(m api.Message) string {
-	if m.Plain {
-		return "plain@" + m.Remote
-	}
-	return display.Word(m.From)
-}
-
-// Line formats a message for people: time, kind, sender, topic, size and body.
-// The body is quoted, so that it cannot control a terminal, and cut when it is long.
-func Line(m api.Message) string {
-	b := make([]byte, 0, 96+min(len(m.Body), shown))
-	b = m.Time.AppendFormat(b, "2006-01-02T15:04:05.000Z07:00")
-	b = append(b, ' ')
-	b = append(b, m.Kind...)
-	b = append(b, " from "...)
-	b = append(b, Sender(m)...)
-	b = append(b, ' ')
-	b = append(b, display.Word(m.Topic)...)
-	b = append(b, ' ')
-	b = strconv.AppendInt(b, int64(len(m.Body)), 10)
-	b = append(b, "B "...)
-	body := m.Body
-	if len(body) > shown {
-		body = body[:shown]
-		// Not in the middle of a character, if it is text.
-		for i := len(body) - 1; i >= len(body)-utf8.UTFMax; i-- {
-			if utf8.RuneStart(body[i]) {
-				if !utf8.FullRune(body[i:]) {
-					body = body[:i]
-				}
-				break
-			}
-		}
-	}
-	b = strconv.AppendQuote(b, string(body))
-	if rest := len(m.Body) - len(body); rest > 0 {
-		b = append(b, "… and "...)
-		b = strconv.AppendInt(b, int64(rest), 10)
-		b = append(b, "B more"...)
-	}
-	return string(b)
-}
 
 // printer prints messages one at a time. When its output blocks, as a stopped
 // terminal does, callers wait no longer than their contexts.
@@ -106,7 +57,7 @@ func (p *printer) print(ctx context.Context, m api.Message) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	case <-p.quit:
-		return errStopping
+		return hub.ErrStopping
 	}
 	select {
 	case err := <-l.err:

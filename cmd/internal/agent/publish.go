@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -52,7 +53,7 @@ func (n *Node) Publish(ctx context.Context, topic string, o api.PublishOptions, 
 	}
 	if r.Nodes+r.Groups == 0 {
 		// A pattern can match already: its subscriber may be denied, or have just come.
-		if near := nearTopics(topic, n.parts.Topics.Patterns()); len(near) > 0 && !slices.Contains(near, topic) {
+		if near := hub.NearTopics(topic, n.parts.Topics.Patterns()); len(near) > 0 && !slices.Contains(near, topic) {
 			p.Similar = near[0]
 		}
 	}
@@ -66,7 +67,7 @@ func droppedWhileStopping(p api.Published, err error) *api.Fault {
 		reachedNone = reachedNone && failure.Outcome == api.NotDelivered
 	}
 	if reachedNone {
-		return stoppingFault(api.NotDelivered, err)
+		return api.Stopping(api.NotDelivered, err)
 	}
 	missed := strings.Join(slices.Sorted(maps.Keys(p.Failed)), ", ")
 	f := api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf(
@@ -83,7 +84,7 @@ func (n *Node) topicFault(ctx context.Context, op, outcome string, err error) *a
 	case errors.Is(err, pubsub.ErrQuota):
 		code = api.CodeBusy
 	case errors.Is(err, pubsub.ErrClosed):
-		return stoppingFault(outcome, err)
+		return api.Stopping(outcome, err)
 	default:
 		return fault(ctx, n.Cluster.Name(), op, api.Target{}, err)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -37,15 +38,15 @@ func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]by
 	if !ok || codec.ValidTopic(topic) != nil || !a.Mail.Allows(ctx, kind, topic) {
 		return nil, nil
 	}
-	missing := a.hub.check(kind, "", topic)
+	missing := a.hub.Check(kind, "", topic)
 	if missing == nil {
 		return []byte("yes"), nil
 	}
-	if kind == kindPush || kind == kindOutbox { // the mailbox will not see these under their topic
+	if kind == api.KindPush || kind == api.KindOutbox { // the mailbox will not see these under their topic
 		a.parts.Status.NoListener(from, topic)
 	}
 	reply := "no"
-	for _, near := range missing.near {
+	for _, near := range missing.Near {
 		if a.Mail.Allows(ctx, kind, near) {
 			reply += "\x00" + near
 		}
@@ -54,15 +55,15 @@ func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]by
 }
 
 // parseQueryReply returns the rejection in a reply, or nil if the reply is not "no".
-func parseQueryReply(topic string, reply []byte) *noListenerError {
-	fields := strings.SplitN(string(reply), "\x00", maxNear+2)
+func parseQueryReply(topic string, reply []byte) *hub.NoListenerError {
+	fields := strings.SplitN(string(reply), "\x00", hub.MaxNear+2)
 	if fields[0] != "no" {
 		return nil
 	}
-	e := &noListenerError{topic: topic}
-	for _, near := range fields[1:min(len(fields), maxNear+1)] {
+	e := &hub.NoListenerError{Topic: topic}
+	for _, near := range fields[1:min(len(fields), hub.MaxNear+1)] {
 		if codec.ValidTopic(near) == nil {
-			e.near = append(e.near, near)
+			e.Near = append(e.Near, near)
 		}
 	}
 	return e
@@ -99,7 +100,7 @@ func (c *routeCache) set(r route, s routeState) {
 
 // queryListener returns an error if the target says that the topic has no listener. It takes
 // at most half of the time that ctx has left. A call that waits does not rely on earlier results.
-func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *noListenerError {
+func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *hub.NoListenerError {
 	peer, err := n.Cluster.Lookup(to.Node, unicast.ServiceRep)
 	if err != nil || strings.HasPrefix(to.Topic, "$") {
 		return nil // the call itself reports these
@@ -118,7 +119,7 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *n
 	reply, err := n.Mail.RequestReserved(ctx, to.Node, queryTopic, []byte(kind+" "+to.Topic))
 	if missing := parseQueryReply(to.Topic, reply); missing != nil {
 		if state.listened {
-			missing.near = nil // the peer has restarted and forgotten the topic
+			missing.Near = nil // the peer has restarted and forgotten the topic
 		}
 		return missing
 	}

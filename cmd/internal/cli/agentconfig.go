@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -169,16 +170,16 @@ func plainMessages(flag string, keyed bool) (unicast.Plain, error) {
 }
 
 // printMode reads --print.
-func printMode(flag string, terminal bool) (agent.Print, error) {
+func printMode(flag string, terminal bool) (hub.Print, error) {
 	switch on, ok := parseSwitch(flag); {
 	case on:
-		return agent.PrintOn, nil
+		return hub.PrintOn, nil
 	case ok:
-		return agent.PrintOff, nil
+		return hub.PrintOff, nil
 	case flag != "auto":
 		return 0, usage("--print is %s; it can be auto, on or off", quote(flag))
 	case terminal:
-		return agent.PrintTerminal, nil
+		return hub.PrintTerminal, nil
 	}
-	return agent.PrintLog, nil
+	return hub.PrintLog, nil
 }

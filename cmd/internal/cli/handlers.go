@@ -104,7 +104,7 @@ func (s *handlerSet) supervise(ctx context.Context, h *handler, opts api.ListenO
 		l := &listener{agent: sourceAt(s.agent, h.spec.subscribes), opts: opts, run: run, grace: math.MaxInt64} // messages have their own deadlines
 		l.warn = func(format string, args ...any) { log.Warn(sprintf(format, args...)) }
 		l.print = func(m api.Message) error {
-			log.Debug("handling a message", "kind", m.Kind, "from", agent.Sender(m), "topic", m.Topic, "id", m.ID)
+			log.Debug("handling a message", "kind", m.Kind, "from", m.Sender(), "topic", m.Topic, "id", m.ID)
 			return nil
 		}
 		l.attached = func(string) {

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/urfave/cli/v2"
@@ -227,7 +226,7 @@ func (c *call) messagePrinter(asJSON bool) func(api.Message) error {
 		if asJSON {
 			return c.line(m.Heard())
 		}
-		_, err := fmt.Fprintln(c.Stdout, agent.Line(m))
+		_, err := fmt.Fprintln(c.Stdout, m.Line())
 		return err
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 )
@@ -167,7 +166,7 @@ func (l *listener) handle(ctx context.Context, m api.Message) api.Answer {
 	if a.NotStarted {
 		what = "was rejected, since the command could not start"
 	}
-	l.warn("%s from %s on %s %s: %s", m.Kind, agent.Sender(m), quote(m.Topic), what, display.Line(err.Error()))
+	l.warn("%s from %s on %s %s: %s", m.Kind, m.Sender(), quote(m.Topic), what, display.Line(err.Error()))
 	return a
 }
 

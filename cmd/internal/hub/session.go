@@ -1,4 +1,4 @@
-package agent
+package hub
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/status"
 )
 
 // attach adds a listener and enters its groups. Its errors are *api.Faults.
@@ -15,7 +16,7 @@ func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.closed {
-		return nil, stopping(errStopping)
+		return nil, api.Stopping("", ErrStopping)
 	}
 	if err := h.enter(opts.Groups); err != nil {
 		return nil, err
@@ -63,7 +64,7 @@ func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) 
 					return
 				}
 			case h.isClosed():
-				yield(api.Record{}, stopping(errStopping))
+				yield(api.Record{}, api.Stopping("", ErrStopping))
 				return
 			default:
 				select {
@@ -74,17 +75,6 @@ func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) 
 			}
 		}
 	}
-}
-
-func stopping(err error) *api.Fault { return stoppingFault("", err) }
-
-// stoppingFault is stopping for a call whose message has an outcome.
-func stoppingFault(outcome string, err error) *api.Fault {
-	what := "the agent is stopping"
-	if outcome != "" {
-		what += " (" + outcome + ")"
-	}
-	return api.NewFault(api.CodeUnreachable, outcome, what+"; \"parley agent\" starts it again", err)
 }
 
 // next returns a listener's next record, if there is one.
@@ -112,9 +102,10 @@ var errDeclined = errors.New("the listener gave the message back")
 // notStartedError stands for api.Answer.NotStarted.
 type notStartedError struct{ why string }
 
-const notStartedText = "its command could not start: "
+// NotStartedText begins the detail of a NoListenerError whose command could not start.
+const NotStartedText = "its command could not start: "
 
-func (e notStartedError) Error() string { return notStartedText + e.why }
+func (e notStartedError) Error() string { return NotStartedText + e.why }
 
 // errorOf returns the error that a listener's answer stands for, or nil.
 func errorOf(a api.Answer) error {
@@ -127,6 +118,15 @@ func errorOf(a api.Answer) error {
 		return errors.New(a.Err)
 	}
 	return nil
+}
+
+// Answer records the answer of a listener or subscriber. An answer that comes too late is ignored.
+func (h *Hub) Answer(session string, seq uint64, a api.Answer) {
+	if s, ok := h.subscribers.Load(session); ok {
+		s.(*subscriber).answer(seq, a)
+		return
+	}
+	h.answer(session, seq, a.Reply, errorOf(a))
 }
 
 // answer records a listener's answer and reports whether the listener had that message.
@@ -148,9 +148,23 @@ func (h *Hub) answer(session string, seq uint64, reply []byte, err error) bool {
 	return false
 }
 
-// size returns the number of listeners.
-func (h *Hub) size() int {
+// Size returns the number of listeners.
+func (h *Hub) Size() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return len(h.listeners)
+}
+
+// Limits returns how full the queues of listeners are.
+func (h *Hub) Limits() []status.Limit {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var fullest int
+	for _, l := range h.listeners {
+		fullest = max(fullest, l.bytes)
+	}
+	return []status.Limit{
+		{Name: "listener_queue_bytes", Unit: "bytes", Used: int64(fullest), Max: queueBytes},
+		{Name: "all_listener_queues_bytes", Unit: "bytes", Used: int64(h.queued), Max: queuesBytes},
+	}
 }

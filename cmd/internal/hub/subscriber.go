@@ -1,6 +1,7 @@
-package agent
+package hub
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -16,6 +17,11 @@ import (
 
 // knownTime is how long a subscriber waits for publishers before it starts with a warning.
 const knownTime = 10 * time.Second
+
+// Topics makes subscriptions; *pubsub.Topics is one.
+type Topics interface {
+	Subscribe(pattern string, handler pubsub.Handler, opts ...pubsub.SubscribeOption) (*pubsub.Subscription, error)
+}
 
 // subscriber passes the messages of a subscription to a client, as the records of a listener.
 type subscriber struct {
@@ -34,20 +40,20 @@ type subscriber struct {
 }
 
 // Subscribe yields the records of a subscription to the one pattern of opts, in at most one group.
-func (a *Agent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOptions) iter.Seq2[api.Record, error] {
 	return func(yield func(api.Record, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		s, err := a.newSubscriber(ctx, opts)
+		s, err := h.newSubscriber(ctx, opts)
 		if err != nil {
 			yield(api.Record{}, err)
 			return
 		}
 		defer s.sub.Close()
-		a.subscribers.Store(s.session, s)
-		defer a.subscribers.Delete(s.session)
+		h.subscribers.Store(s.session, s)
+		defer h.subscribers.Delete(s.session)
 
-		rec := api.Record{Type: api.RecordAttached, Session: s.session, Agent: a.Cluster.Name()}
+		rec := api.Record{Type: api.RecordAttached, Session: s.session, Agent: agent}
 		brief, stop := context.WithTimeout(ctx, knownTime)
 		defer stop()
 		if err := s.sub.Known(brief); errors.Is(err, context.DeadlineExceeded) {
@@ -58,7 +64,7 @@ func (a *Agent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2
 			case rec = <-s.records:
 			case <-s.sub.Done():
 				if rec = (api.Record{Type: api.RecordEnd}); !s.isRetired() {
-					yield(api.Record{}, stopping(errStopping))
+					yield(api.Record{}, api.Stopping("", ErrStopping))
 					return
 				}
 			case <-ctx.Done():
@@ -68,22 +74,33 @@ func (a *Agent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2
 	}
 }
 
-func (a *Agent) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *subscriber, err error) {
+func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *subscriber, err error) {
 	if len(opts.Topics) != 1 || len(opts.Groups) > 1 || opts.Slots > api.MaxSlots {
 		return nil, api.NewFault(api.CodeUsage, "", fmt.Sprintf("a subscription has one pattern, at most one group, and at most %d slots", api.MaxSlots), nil)
 	}
 	s = &subscriber{
-		ctx: ctx, session: rand.Text(), group: strings.Join(opts.Groups, ""), proven: a.HasIdentity(), opts: opts,
+		ctx: ctx, session: rand.Text(), group: strings.Join(opts.Groups, ""), proven: h.proven, opts: opts,
 		records: make(chan api.Record), pending: make(map[uint64]chan api.Answer),
 	}
 	s.mu.Lock() // a handler may run at once
 	defer s.mu.Unlock()
-	s.sub, err = a.parts.Topics.Subscribe(opts.Topics[0], s.handle, pubsub.Group(s.group), pubsub.Parallel(max(opts.Slots, 1)),
-		pubsub.OnLagged(func(n int) { s.emit(a.ctx, api.Record{Type: api.RecordLagged, Lost: n}) }))
+	s.sub, err = h.pubsub.Subscribe(opts.Topics[0], s.handle, pubsub.Group(s.group), pubsub.Parallel(max(opts.Slots, 1)),
+		pubsub.OnLagged(func(n int) { s.emit(h.draining, api.Record{Type: api.RecordLagged, Lost: n}) }))
 	if err != nil {
-		return nil, a.topicFault(ctx, "subscribe", "", err)
+		return nil, subscribeFault(err)
 	}
 	return s, nil
+}
+
+func subscribeFault(err error) *api.Fault {
+	code := api.CodeUsage
+	switch {
+	case errors.Is(err, pubsub.ErrClosed):
+		return api.Stopping("", err)
+	case errors.Is(err, pubsub.ErrQuota):
+		code = api.CodeBusy
+	}
+	return api.NewFault(code, "", fmt.Sprintf("cannot subscribe: %v", cmp.Or(errors.Unwrap(err), err)), err)
 }
 
 func (s *subscriber) emit(ctx context.Context, rec api.Record) bool {
@@ -104,11 +121,11 @@ func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
 	}
 	defer s.answer(seq, api.Answer{}) // releases it in any case
 	msg := &api.Message{
-		Time: time.Now(), Kind: "publish", ID: fmt.Sprint(s.session[:8], "-", seq), From: m.From, Topic: m.Topic,
+		Time: time.Now(), Kind: api.KindPublish, ID: fmt.Sprint(s.session[:8], "-", seq), From: m.From, Topic: m.Topic,
 		Body: m.Body, Headers: m.Headers, Group: s.group, Proven: s.proven,
 	}
 	if m.Kept {
-		msg.Kind = "kept"
+		msg.Kind = api.KindKept
 	}
 	if !s.emit(ctx, api.Record{Type: api.RecordMessage, Seq: seq, Message: msg}) {
 		return pubsub.ErrSkip

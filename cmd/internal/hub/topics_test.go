@@ -1,22 +1,15 @@
-package agent
+package hub
 
 import (
 	"context"
 	"errors"
-	"log/slog"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 
-	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/fuzzing"
-	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -31,15 +24,15 @@ func TestPrintModes(t *testing.T) {
 		w := newWorld()
 		w.mode = mode
 		var handled []string
-		for _, topic := range []string{defaultTopic, "t"} {
-			for _, kind := range []string{kindSend, kindRequest, kindPush, kindBroadcast, kindOutbox} {
+		for _, topic := range []string{DefaultTopic, "t"} {
+			for _, kind := range []string{api.KindSend, api.KindRequest, api.KindPush, api.KindBroadcast, api.KindOutbox} {
 				err := w.deliver(t.Context(), api.Message{Kind: kind, Topic: topic, Body: []byte(topic)}).err
 				if err == nil {
 					handled = append(handled, kind+" "+topic)
 				} else if !errors.Is(err, unicast.ErrNoListener) {
 					t.Errorf("mode %d, %s %s: %v", mode, kind, topic, err)
 				}
-				if predicted := w.check(kind, "", topic); (predicted == nil) != (err == nil) {
+				if predicted := w.Check(kind, "", topic); (predicted == nil) != (err == nil) {
 					t.Errorf("mode %d, %s %s: a query says %v, the delivery %v", mode, kind, topic, predicted, err)
 				}
 			}
@@ -57,7 +50,7 @@ func TestNearTopics(t *testing.T) {
 		"alert": "alerts", "biling.paid.late": "billing.paid.late", "billing": "billing.*",
 		"orders.old": "", "region.us": "", "shard2": "", "weather": "", "": "",
 	} {
-		if got := strings.Join(nearTopics(topic, patterns), " "); got != want {
+		if got := strings.Join(NearTopics(topic, patterns), " "); got != want {
 			t.Errorf("near %q is %q, want %q", topic, got, want)
 		}
 	}
@@ -106,79 +99,6 @@ func TestReceivedCopyIsNoMissingListener(t *testing.T) {
 		})
 		if _, err := w.Handle(t.Context(), message(codec.KindSend, "t", "x")); !errors.Is(err, errListenerGone) {
 			t.Errorf("got %v", err)
-		}
-	})
-}
-
-// startAgent starts an agent on loopback that prints nothing.
-func startAgent(t *testing.T) *Agent {
-	t.Helper()
-	dir, err := os.MkdirTemp("", "pd") // short enough for a socket
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	socket, err := api.Listen(filepath.Join(dir, "s"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	a, err := Start(Config{Socket: socket, Print: PrintOff, Cluster: cluster.Config{
-		Name: "agent", Cluster: filepath.Base(dir), Bind: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler),
-	}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = a.Stop(context.Background()) })
-	if err := a.Bootstrap(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	a.SetReady()
-	return a
-}
-
-// A service that embeds Parley is told of a missing listener before its message is accepted.
-// It does not know listener queries, and gets pushes all the same.
-func TestEmbeddingPeer(t *testing.T) {
-	t.Parallel()
-	a := startAgent(t)
-	pushed := make(chan string, 1)
-	service, err := parley.Start(parley.Config{
-		Name: "service", Seeds: []string{a.Cluster.Addr()}, Cluster: a.cfg.Cluster,
-		Handler: unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
-			pushed <- m.Topic
-			return nil, nil
-		}),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer service.Shutdown(t.Context())
-	if err := errors.Join(service.Join(t.Context()), service.Cluster.WaitForNode(t.Context(), "agent", unicast.ServiceRep)); err != nil {
-		t.Fatal(err)
-	}
-	a.Listen(t.Context(), api.ListenOptions{Topics: []string{"orders.*"}})
-	err = service.Mail.Send(t.Context(), "agent", "oders.new", nil, unicast.Accepted)
-	if !errors.Is(err, unicast.ErrNoListener) || !strings.Contains(err.Error(), "did you mean orders.new?") {
-		t.Errorf("an accepted send with a typo: %v", err)
-	}
-	if err := a.Push(t.Context(), api.Target{Node: "service", Topic: "t", Wait: true}, nil); err != nil {
-		t.Fatal(err)
-	}
-	if topic := testwait.Receive(t, "the push", pushed); topic != "t" {
-		t.Errorf("the service got topic %q", topic)
-	}
-}
-
-func FuzzQueryReply(f *testing.F) {
-	fuzzing.Add(f, "oders", []byte("no\x00orders\x00\x1b[2J\x00a\x00b"))
-	fuzzing.Add(f, "", []byte("yes"))
-	f.Fuzz(func(t *testing.T, topic string, reply []byte) {
-		e := parseQueryReply(topic, reply)
-		if e == nil {
-			return
-		}
-		if len(e.near) > maxNear || len(nearTopics(topic, e.near)) > len(e.near) || strings.ContainsAny(e.Error(), "\x1b\r\n") {
-			t.Errorf("%q", e)
 		}
 	})
 }

@@ -1,4 +1,4 @@
-package agent
+package hub
 
 import (
 	"errors"
@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// membership enters and exits groups; *cluster.Node is one.
-type membership interface {
+// Membership enters and exits groups; *cluster.Node is one.
+type Membership interface {
 	Enter(group string) error
 	Exit(group string) error
 }
@@ -140,7 +140,7 @@ func enterFault(group string, err error) *api.Fault {
 	code, next := api.CodeUsage, ""
 	switch {
 	case errors.Is(err, cluster.ErrClosed):
-		return stopping(err)
+		return api.Stopping("", err)
 	case errors.Is(err, cluster.ErrMayNotEnter):
 		code, err = api.CodeRefused, cluster.ErrMayNotEnter
 	case errors.As(err, new(*codec.LimitError)):
@@ -149,15 +149,16 @@ func enterFault(group string, err error) *api.Fault {
 	return api.NewFault(code, "", fmt.Sprintf("entering %s failed: %v%s", display.Word(group), err, next), err)
 }
 
-// SetHandlers records the state of the configured handlers for Info. The agent never prints
+// SetHandlers records the state of the configured handlers for Handlers. The agent never prints
 // a message in place of one, so a handler that is out of service loses nothing.
-func (a *Agent) SetHandlers(states []api.Handler) {
-	a.hub.mu.Lock()
-	defer a.hub.mu.Unlock()
-	a.hub.handlers = states
+func (h *Hub) SetHandlers(states []api.Handler) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.handlers = states
 }
 
-func (h *Hub) handlerStates() []api.Handler {
+// Handlers returns the states of the last SetHandlers.
+func (h *Hub) Handlers() []api.Handler {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.handlers

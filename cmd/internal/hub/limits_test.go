@@ -1,4 +1,4 @@
-package agent
+package hub
 
 import (
 	"context"
@@ -356,7 +356,7 @@ func TestClose(t *testing.T) {
 		go func() { _, err := w.Handle(t.Context(), message(codec.KindRequest, "t", "x")); got <- err }()
 		synctest.Wait()
 		w.Close()
-		if err := <-got; !errors.Is(err, errStopping) {
+		if err := <-got; !errors.Is(err, ErrStopping) {
 			t.Errorf("what was under way: %v", err)
 		}
 		<-gone

@@ -1,4 +1,4 @@
-package agent
+package hub
 
 import (
 	"context"
@@ -25,12 +25,12 @@ type world struct {
 
 func newWorld() *world {
 	w := &world{}
-	w.Hub = NewHub(PrintOn, func(_ context.Context, m api.Message) error {
+	w.Hub = New(Config{Mode: PrintOn, Print: func(_ context.Context, m api.Message) error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.printed = append(w.printed, m.Kind+" "+string(m.Body))
 		return nil
-	})
+	}})
 	return w
 }
 
@@ -102,7 +102,7 @@ func TestNobodyListens(t *testing.T) {
 
 func TestPrinterFails(t *testing.T) {
 	broken := errors.New("disk full")
-	h := NewHub(PrintOn, func(context.Context, api.Message) error { return broken })
+	h := New(Config{Mode: PrintOn, Print: func(context.Context, api.Message) error { return broken }})
 	if _, err := h.Handle(t.Context(), message(codec.KindSend, "t", "x")); !errors.Is(err, broken) {
 		t.Errorf("a send that could not be printed: %v", err)
 	}

@@ -1,9 +1,10 @@
-package agent
+package hub
 
 import (
 	"slices"
 	"strings"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/nearest"
@@ -23,15 +24,15 @@ const (
 	PrintOff                   // no messages
 )
 
-// defaultTopic is the topic of a message that was sent without one.
-const defaultTopic = "default"
+// DefaultTopic is the topic of a message that was sent without one.
+const DefaultTopic = "default"
 
 func (p Print) covers(kind, topic string) bool {
 	switch {
-	case kind == kindRequest, p == PrintOff, p == PrintLog && kind == kindOutbox:
+	case kind == api.KindRequest, p == PrintOff, p == PrintLog && kind == api.KindOutbox:
 		return false
 	}
-	return p == PrintOn || topic == "" || topic == defaultTopic
+	return p == PrintOn || topic == "" || topic == DefaultTopic
 }
 
 // String returns the value of --print that selects the mode.
@@ -49,10 +50,11 @@ func matchAny(patterns []string, topic string) bool {
 	return slices.ContainsFunc(patterns, func(p string) bool { return pattern.Match(p, topic) })
 }
 
-const (
-	maxPatterns = 256 // remembered by a Hub
-	maxNear     = 3   // topics suggested in one error
-)
+// maxPatterns bounds the patterns that a Hub remembers.
+const maxPatterns = 256
+
+// MaxNear bounds the topics that one error suggests.
+const MaxNear = 3
 
 // rememberPatterns records the topics of l, so that a worker that restarts is not taken for a typo.
 func (h *Hub) rememberPatterns(l *listener) {
@@ -70,8 +72,8 @@ func (h *Hub) rememberPatterns(l *listener) {
 	}
 }
 
-// topics returns the sorted patterns of the listeners that handle messages.
-func (h *Hub) topics() []string {
+// Topics returns the sorted patterns of the listeners that handle messages.
+func (h *Hub) Topics() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	all := []string{}
@@ -90,14 +92,14 @@ func (h *Hub) CheckTopic(topic string) error { return h.CheckGroupTopic("", topi
 
 // CheckGroupTopic is CheckTopic for a message to a group.
 func (h *Hub) CheckGroupTopic(group, topic string) error {
-	if err := h.check(kindSend, group, topic); err != nil {
+	if err := h.Check(api.KindSend, group, topic); err != nil {
 		return err
 	}
 	return nil
 }
 
-// check returns nil if a message of that kind and topic would be delivered now.
-func (h *Hub) check(kind, group, topic string) *noListenerError {
+// Check returns nil if a message of that kind and topic would be delivered now.
+func (h *Hub) Check(kind, group, topic string) *NoListenerError {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.prints(kind, group, topic) || h.listens(kind, group, topic) {
@@ -113,14 +115,14 @@ func (h *Hub) prints(kind, group, topic string) bool {
 
 func (h *Hub) listens(kind, group, topic string) bool {
 	return slices.ContainsFunc(h.listeners, func(l *listener) bool {
-		return !l.opts.Watch && (l.opts.Answer || kind != kindRequest) && l.wants(topic) && h.serves(l, group)
+		return !l.opts.Watch && (l.opts.Answer || kind != api.KindRequest) && l.wants(topic) && h.serves(l, group)
 	})
 }
 
-func (h *Hub) noListener(kind, group, topic string) *noListenerError {
-	e := &noListenerError{topic: topic}
+func (h *Hub) noListener(kind, group, topic string) *NoListenerError {
+	e := &NoListenerError{Topic: topic}
 	switch {
-	case kind == kindRequest && h.listens(kindSend, group, topic):
+	case kind == api.KindRequest && h.listens(api.KindSend, group, topic):
 		e.detail = " (its listeners only print)"
 	case h.listens(kind, "", topic):
 		e.detail = " (its listeners have not entered the group)"
@@ -129,13 +131,13 @@ func (h *Hub) noListener(kind, group, topic string) *noListenerError {
 	case matchAny(h.patterns, topic):
 		e.detail = " (its listener has ended)"
 	default:
-		e.near = nearTopics(topic, h.patterns)
+		e.Near = NearTopics(topic, h.patterns)
 	}
 	return e
 }
 
-// nearTopics returns the topics that match one of the patterns and are close to topic.
-func nearTopics(topic string, patterns []string) (near []string) {
+// NearTopics returns the topics that match one of the patterns and are close to topic.
+func NearTopics(topic string, patterns []string) (near []string) {
 	tokens := strings.Split(topic, ".")
 	for _, p := range patterns {
 		// Tokens are compared one by one: a long common prefix does not make two topics close.
@@ -158,7 +160,7 @@ func nearTopics(topic string, patterns []string) (near []string) {
 	}
 	slices.Sort(near)
 	near = slices.Compact(near)
-	return near[:min(len(near), maxNear)]
+	return near[:min(len(near), MaxNear)]
 }
 
 // isNear reports whether a may be a typo of b. Tokens that differ only in their
@@ -170,28 +172,29 @@ func isNear(a, b string) bool {
 
 var withoutSeparators = strings.NewReplacer(".", "", "/", "", "-", "", "_", "", ":", "", ",", "", " ", "").Replace
 
-// noListenerError rejects a message whose topic has no listener. Its text reaches the sender.
-type noListenerError struct {
-	topic  string
+// NoListenerError rejects a message whose topic has no listener. Its text reaches the sender.
+type NoListenerError struct {
+	Topic  string
 	detail string
-	near   []string // only if the topic never had a listener
+	Near   []string // only if the topic never had a listener
 }
 
-const noListenerText = "no listener for topic "
+// NoListenerText begins the text of a NoListenerError.
+const NoListenerText = "no listener for topic "
 
-func (e *noListenerError) Error() string {
-	s := noListenerText + display.Word(e.topic) + " there" + e.detail
-	if len(e.near) == 0 {
+func (e *NoListenerError) Error() string {
+	s := NoListenerText + display.Word(e.Topic) + " there" + e.detail
+	if len(e.Near) == 0 {
 		return s
 	}
-	words := make([]string, len(e.near))
-	for i, topic := range e.near {
+	words := make([]string, len(e.Near))
+	for i, topic := range e.Near {
 		words[i] = display.Word(topic)
 	}
 	return s + " (did you mean " + strings.Join(words, " or ") + "?)"
 }
 
-func (e *noListenerError) Unwrap() error { return unicast.ErrNoListener }
+func (e *NoListenerError) Unwrap() error { return unicast.ErrNoListener }
 
 // ReplyStatus makes the rejection of a reliable broadcast NOT DELIVERED.
-func (e *noListenerError) ReplyStatus() codec.Status { return codec.StatusNoHandler }
+func (e *NoListenerError) ReplyStatus() codec.Status { return codec.StatusNoHandler }

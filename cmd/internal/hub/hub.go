@@ -1,4 +1,4 @@
-package agent
+package hub
 
 import (
 	"context"
@@ -36,7 +36,8 @@ type Hub struct {
 	mode   Print
 	print  func(context.Context, api.Message) error
 	proven bool // certificates prove the names of senders
-	member membership
+	member Membership
+	pubsub Topics
 	groups []string // that the agent itself has entered
 
 	mu        sync.Mutex
@@ -50,18 +51,11 @@ type Hub struct {
 	pools     []*pool
 	handlers  []api.Handler // replaced, never changed
 
+	subscribers sync.Map // *subscriber by session
+
 	draining context.Context // ends with Drain
 	drain    context.CancelFunc
 }
-
-// Kinds of an api.Message.
-const (
-	kindSend      = "send"
-	kindRequest   = "request"
-	kindPush      = "push"
-	kindBroadcast = "broadcast"
-	kindOutbox    = "outbox"
-)
 
 // oneWayTimeout bounds the handling of a one-way message, which has no deadline of its own.
 const oneWayTimeout = 30 * time.Second
@@ -74,20 +68,39 @@ const maxRetried = 1024
 
 var (
 	errListenerGone = fmt.Errorf("%w: the listener went away before it answered the message, and may have acted on it", unicast.ErrNoResult)
-	errStopping     = errors.New("the node is stopping")
 	errUnconfirmed  = errors.New("a listener has the message and has not confirmed it yet")
-	errNotBegun     = fmt.Errorf("%w: no listener was free in time", unicast.ErrBusy)
 	errLagging      = fmt.Errorf("%w: the listeners of the topic are too far behind", unicast.ErrBusy)
 )
 
-// NewHub returns a Hub that calls print for the messages that mode leaves to the agent.
-func NewHub(mode Print, print func(context.Context, api.Message) error) *Hub {
+// ErrStopping rejects a message or a listener because the agent stops.
+var ErrStopping = errors.New("the node is stopping")
+
+// ErrNotBegun rejects a message whose time ended before a listener was free.
+var ErrNotBegun = fmt.Errorf("%w: no listener was free in time", unicast.ErrBusy)
+
+// Config describes a Hub.
+type Config struct {
+	Mode   Print                                    // which messages go to Print
+	Print  func(context.Context, api.Message) error // handles a message that has no listener
+	Proven bool                                     // certificates prove the names of senders
+	Groups []string                                 // that the agent itself is in
+}
+
+// New returns a Hub without listeners.
+func New(cfg Config) *Hub {
 	h := &Hub{
-		mode: mode, print: print, changed: make(chan struct{}),
+		mode: cfg.Mode, print: cfg.Print, proven: cfg.Proven, groups: cfg.Groups, changed: make(chan struct{}),
 		waiting: make(map[string]int), retried: make(map[string]*copies),
 	}
 	h.draining, h.drain = context.WithCancel(context.Background())
 	return h
+}
+
+// Bind gives the hub its node, which needs the hub as its handler to start. It enters Config.Groups.
+// No listener attaches before.
+func (h *Hub) Bind(member Membership, topics Topics) error {
+	h.member, h.pubsub = member, topics
+	return h.enter(h.groups)
 }
 
 // Handle delivers a send, a request or a push.
@@ -106,7 +119,7 @@ func (h *Hub) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
 // HandleBroadcast delivers a broadcast.
 func (h *Hub) HandleBroadcast(ctx context.Context, m broadcast.Message) error {
 	return h.deliver(ctx, api.Message{
-		Time: time.Now(), Kind: kindBroadcast, ID: m.ID.String(), From: m.From, Proven: m.Proven, Topic: m.Topic, Body: m.Body, Headers: m.Headers,
+		Time: time.Now(), Kind: api.KindBroadcast, ID: m.ID.String(), From: m.From, Proven: m.Proven, Topic: m.Topic, Body: m.Body, Headers: m.Headers,
 	}).err
 }
 
@@ -117,9 +130,9 @@ func (h *Hub) HandleBroadcast(ctx context.Context, m broadcast.Message) error {
 // matches outbox.ErrNotNow, and the message waits in the sender's outbox.
 func (h *Hub) HandleOutbox(ctx context.Context, _ *outbox.Tx, m outbox.Message) error {
 	msg := api.Message{
-		Time: time.Now(), Kind: kindOutbox, ID: m.ID, From: m.From, Proven: h.proven, Topic: m.Topic, Body: m.Body, Headers: m.Headers, Group: m.Group,
+		Time: time.Now(), Kind: api.KindOutbox, ID: m.ID, From: m.From, Proven: h.proven, Topic: m.Topic, Body: m.Body, Headers: m.Headers, Group: m.Group,
 	}
-	r := result{err: errStopping}
+	r := result{err: ErrStopping}
 	if h.draining.Err() == nil {
 		r = h.deliver(ctx, msg)
 	}
@@ -128,7 +141,7 @@ func (h *Hub) HandleOutbox(ctx context.Context, _ *outbox.Tx, m outbox.Message) 
 		h.mu.Lock()
 		delete(h.retried, retryKey(msg))
 		h.mu.Unlock()
-	case !r.attempted || errors.Is(r.err, errStopping) && m.Group == "": // the sender to a group must know that it ran
+	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "": // the sender to a group must know that it ran
 		return fmt.Errorf("%w: %w", outbox.ErrNotNow, r.err)
 	}
 	return r.err
@@ -145,11 +158,11 @@ func retryKey(m api.Message) string {
 func kindName(k codec.Kind) string {
 	switch k {
 	case codec.KindPush:
-		return kindPush
+		return api.KindPush
 	case codec.KindRequest:
-		return kindRequest
+		return api.KindRequest
 	}
-	return kindSend
+	return api.KindSend
 }
 
 // result is what became of a message.
@@ -162,7 +175,7 @@ type result struct {
 func (h *Hub) deliver(ctx context.Context, m api.Message) result {
 	// A reliable broadcast has a deadline, one by gossip has none.
 	_, limited := ctx.Deadline()
-	oneWay := m.Kind == kindPush || m.Kind == kindBroadcast && !limited
+	oneWay := m.Kind == api.KindPush || m.Kind == api.KindBroadcast && !limited
 	if oneWay {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, oneWayTimeout)
@@ -192,7 +205,7 @@ func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r r
 		late := time.Since(begun) > lateSlot
 		r := h.awaitAnswer(ctx, d)
 		if why, ok := errors.AsType[notStartedError](r.err); ok {
-			return result{err: &noListenerError{topic: m.Topic, detail: " (" + why.Error() + ")"}}, true
+			return result{err: &NoListenerError{Topic: m.Topic, detail: " (" + why.Error() + ")"}}, true
 		}
 		switch {
 		case r.attempted && late && r.err != nil && ctx.Err() != nil:
@@ -203,7 +216,7 @@ func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r r
 			return result{err: notBegun(ctx, m)}, true
 		}
 	}
-	if m.Kind == kindRequest {
+	if m.Kind == api.KindRequest {
 		return result{err: h.noListener(m.Kind, m.Group, m.Topic)}, false
 	}
 	for c.pending > 0 && !c.confirmed {
@@ -230,7 +243,7 @@ func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r r
 // listener got a new copy. When an outbox retries a message, no listener gets it twice.
 func (h *Hub) offerCopies(m api.Message) (c *copies, fresh bool) {
 	c = &copies{id: m.ID, size: len(m.Body), total: &h.queued}
-	if m.Kind == kindOutbox {
+	if m.Kind == api.KindOutbox {
 		if earlier := h.retried[retryKey(m)]; earlier != nil && earlier.id == m.ID {
 			c, earlier.err = earlier, nil
 			c.offered = slices.DeleteFunc(c.offered, func(l *listener) bool { return l.gone })
@@ -256,7 +269,7 @@ func (h *Hub) offerCopies(m api.Message) (c *copies, fresh bool) {
 func (h *Hub) awaitSlot(ctx context.Context, m api.Message) (*delivery, error) {
 	d, busy := h.assign(m)
 	// A push or an accepted message, which has no deadline, is acknowledged already.
-	if _, awaited := ctx.Deadline(); busy && awaited && m.Group != "" && m.Kind != kindPush {
+	if _, awaited := ctx.Deadline(); busy && awaited && m.Group != "" && m.Kind != api.KindPush {
 		return nil, errNoSlot
 	}
 	if busy && !m.Plain {
@@ -269,15 +282,15 @@ func (h *Hub) awaitSlot(ctx context.Context, m api.Message) (*delivery, error) {
 		}()
 	}
 	for ; busy; d, busy = h.assign(m) {
-		if m.Kind == kindOutbox && h.draining.Err() != nil {
-			return nil, errStopping
+		if m.Kind == api.KindOutbox && h.draining.Err() != nil {
+			return nil, ErrStopping
 		}
 		if h.awaitChange(ctx) != nil {
 			return nil, notBegun(ctx, m)
 		}
 	}
 	if h.closed {
-		return nil, errStopping
+		return nil, ErrStopping
 	}
 	return d, nil
 }
@@ -285,10 +298,10 @@ func (h *Hub) awaitSlot(ctx context.Context, m api.Message) (*delivery, error) {
 // notBegun rejects m, whose time ended before an answering listener had it. A retry with the same
 // idempotency key is then handled. An outbox retries in any case.
 func notBegun(ctx context.Context, m api.Message) error {
-	if m.Kind == kindOutbox {
+	if m.Kind == api.KindOutbox {
 		return context.Cause(ctx)
 	}
-	return fmt.Errorf("%w: %w", errNotBegun, context.Cause(ctx))
+	return fmt.Errorf("%w: %w", ErrNotBegun, context.Cause(ctx))
 }
 
 // assign queues m for the answering listener whose turn it is. busy means that the topic has
@@ -373,7 +386,7 @@ func (h *Hub) Close() {
 	defer h.mu.Unlock()
 	h.closed = true
 	for _, l := range h.listeners {
-		l.abandon(errStopping)
+		l.abandon(ErrStopping)
 	}
 	h.listeners = nil
 	h.notify()

@@ -1,0 +1,92 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// startAgent starts an agent on loopback that prints nothing.
+func startAgent(t *testing.T) *Agent {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "pd") // short enough for a socket
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	socket, err := api.Listen(filepath.Join(dir, "s"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	a, err := Start(Config{Socket: socket, Print: hub.PrintOff, Cluster: cluster.Config{
+		Name: "agent", Cluster: filepath.Base(dir), Bind: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler),
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = a.Stop(context.Background()) })
+	if err := a.Bootstrap(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	a.SetReady()
+	return a
+}
+
+// A service that embeds Parley is told of a missing listener before its message is accepted.
+// It does not know listener queries, and gets pushes all the same.
+func TestEmbeddingPeer(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t)
+	pushed := make(chan string, 1)
+	service, err := parley.Start(parley.Config{
+		Name: "service", Seeds: []string{a.Cluster.Addr()}, Cluster: a.cfg.Cluster,
+		Handler: unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
+			pushed <- m.Topic
+			return nil, nil
+		}),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer service.Shutdown(t.Context())
+	if err := errors.Join(service.Join(t.Context()), service.Cluster.WaitForNode(t.Context(), "agent", unicast.ServiceRep)); err != nil {
+		t.Fatal(err)
+	}
+	a.Listen(t.Context(), api.ListenOptions{Topics: []string{"orders.*"}})
+	err = service.Mail.Send(t.Context(), "agent", "oders.new", nil, unicast.Accepted)
+	if !errors.Is(err, unicast.ErrNoListener) || !strings.Contains(err.Error(), "did you mean orders.new?") {
+		t.Errorf("an accepted send with a typo: %v", err)
+	}
+	if err := a.Push(t.Context(), api.Target{Node: "service", Topic: "t", Wait: true}, nil); err != nil {
+		t.Fatal(err)
+	}
+	if topic := testwait.Receive(t, "the push", pushed); topic != "t" {
+		t.Errorf("the service got topic %q", topic)
+	}
+}
+
+func FuzzQueryReply(f *testing.F) {
+	fuzzing.Add(f, "oders", []byte("no\x00orders\x00\x1b[2J\x00a\x00b"))
+	fuzzing.Add(f, "", []byte("yes"))
+	f.Fuzz(func(t *testing.T, topic string, reply []byte) {
+		e := parseQueryReply(topic, reply)
+		if e == nil {
+			return
+		}
+		if len(e.Near) > hub.MaxNear || len(hub.NearTopics(topic, e.Near)) > len(e.Near) || strings.ContainsAny(e.Error(), "\x1b\r\n") {
+			t.Errorf("%q", e)
+		}
+	})
+}
