@@ -5,6 +5,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 )
 
 // checkAgent checks what reading cfg has not: the tables of other verbs, the node's settings and
@@ -28,7 +29,7 @@ func (c *call) checkAgent(cfg agent.Config, file configFile, handlers []handlerS
 		}
 	}
 	for i, h := range handlers {
-		if err := checkCommand(c.Context.Context, h.command); err != nil {
+		if err := shell.Check(c.Context.Context, h.command); err != nil {
 			return usage("configuration file %s: %s cannot run: %v", path, handlerTable(i), err)
 		}
 	}

@@ -28,11 +28,3 @@ func withHeaders(do func(*call) error) func(*call) error {
 		return do(c)
 	}
 }
-
-// headerVariables returns h as the environment of a command.
-func headerVariables(h codec.Headers) (env []string) {
-	for name, value := range h.All() {
-		env = append(env, "PARLEY_HEADER_"+strings.NewReplacer("-", "_", ".", "_").Replace(strings.ToUpper(name))+"="+value)
-	}
-	return env
-}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/urfave/cli/v2"
 )
 
@@ -120,7 +121,7 @@ func (c *call) follow(spec handlerSpec) error {
 
 // listenWithWorkers runs n workers, until ctx ends or one of them cannot listen.
 func (c *call) listenWithWorkers(ctx context.Context, spec handlerSpec, n int, opts api.ListenOptions) error {
-	if err := checkCommand(ctx, spec.command); err != nil {
+	if err := shell.Check(ctx, spec.command); err != nil {
 		return usage("--worker: %v", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)

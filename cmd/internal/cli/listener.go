@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 )
 
 // answerTime is how long the agent has to accept an answer.
@@ -161,7 +162,7 @@ func (l *listener) handle(ctx context.Context, m api.Message) api.Answer {
 	case errors.Is(err, errUnseen):
 		return api.Answer{Err: err.Error(), Declined: true}
 	}
-	a := api.Answer{Err: strings.ToValidUTF8(err.Error(), "\uFFFD"), NotStarted: errors.As(err, new(*startError))}
+	a := api.Answer{Err: strings.ToValidUTF8(err.Error(), "\uFFFD"), NotStarted: errors.As(err, new(*shell.StartError))}
 	what := "failed"
 	if a.NotStarted {
 		what = "was rejected, since the command could not start"

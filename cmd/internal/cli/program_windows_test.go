@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 )
 
 func TestOnlyMissingProgramsNeverStarted(t *testing.T) {
@@ -28,7 +29,7 @@ func TestOnlyMissingProgramsNeverStarted(t *testing.T) {
 		`missing %PARLEY_TOPIC%`:        false,
 	} {
 		_, err := commandFunc(command)(t.Context(), api.Message{Topic: "orders"})
-		if err == nil || errors.As(err, new(*startError)) != unstarted {
+		if err == nil || errors.As(err, new(*shell.StartError)) != unstarted {
 			t.Errorf("%s: got %T: %v", command, err, err)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 )
 
 // The pause before a restart doubles from firstPause to longestPause.
@@ -61,7 +62,7 @@ func (s *restarter) run(ctx context.Context) error {
 func (s *restarter) attempt(ctx context.Context, output func(line string)) (useful bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if err := checkCommand(ctx, s.spec.command); err != nil {
+	if err := shell.Check(ctx, s.spec.command); err != nil {
 		return false, &brokenError{err}
 	}
 	broken := func(err error) { cancel(&brokenError{err}) }
@@ -94,10 +95,10 @@ func watchedCommand(command string, env []string, broken func(error)) runFunc {
 	return func(ctx context.Context, m api.Message) ([]byte, error) {
 		reply, err := run(ctx, m)
 		switch {
-		case errors.As(err, new(*startError)) && ctx.Err() == nil && !isShortage(err):
+		case errors.As(err, new(*shell.StartError)) && ctx.Err() == nil && !isShortage(err):
 			broken(err)
 			return nil, errUnseen
-		case isCannotExecute(err):
+		case shell.IsCannotExecute(err):
 			broken(err) // the message still fails: earlier lines of a script may have run
 		}
 		return reply, err

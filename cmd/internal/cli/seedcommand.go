@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/internal/discover"
 )
 
@@ -25,9 +26,9 @@ func seedCommands(seeds []string) func(context.Context, string) ([]byte, error) 
 			return nil, errors.New(`the agent runs only the commands of its own --join and --retry-join; use "parley join $(COMMAND)"`)
 		}
 		var out, errs seedOutput
-		cmd := shell(ctx, command)
+		cmd := shell.Command(ctx, command)
 		cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &out, &errs, time.Second
-		switch err := runChild(cmd); {
+		switch err := shell.Run(cmd); {
 		case len(out) > maxSeedOutput || len(errs) > maxSeedOutput:
 			return nil, errSeedOutput
 		case err != nil && len(errs) > 0:

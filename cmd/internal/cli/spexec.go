@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -30,7 +31,7 @@ func (s *spSession) answering(kind string) (func(context.Context, sp.Inbound) []
 		if command == "" {
 			return s.body
 		}
-		reply, err := answerOf(ctx, command, m.Body, s.cfg.MaxMessage,
+		reply, err := shell.Output(ctx, command, m.Body, s.cfg.MaxMessage,
 			"PARLEY_KIND="+kind, "PARLEY_REMOTE="+m.From, "PARLEY_FROM="+m.Peer)
 		if err != nil {
 			s.say("no answer to the %s of %s: %s", kind, m.From, display.Line(err.Error()))

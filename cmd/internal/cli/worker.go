@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 )
 
 const (
@@ -47,23 +48,23 @@ func startWorker(command string, env []string, patience time.Duration, output fu
 	w := &worker{patience: patience, in: in, unread: unread, kill: kill, answers: make(chan api.Answer, 1), ended: make(chan struct{})}
 	lastWords := ""
 	stdout := &lineWriter{limit: maxAnswerLine, emit: w.readAnswer}
-	stderr := &lineWriter{limit: maxText, emit: func(line []byte) {
+	stderr := &lineWriter{limit: shell.MaxText, emit: func(line []byte) {
 		lastWords = ": " + string(line)
 		output(string(line))
 	}}
-	cmd := shell(life, command)
+	cmd := shell.Command(life, command)
 	cmd.Env = append(os.Environ(), env...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = unread, stdout, stderr
 	cmd.WaitDelay = time.Second // for grandchildren that keep the pipes
 
 	go func() { // ended by stop
 		defer close(w.ended)
-		runtime.LockOSThread() // see answerOf
+		runtime.LockOSThread() // see shell.Output
 		defer runtime.UnlockOSThread()
-		err := runChild(cmd)
+		err := shell.Run(cmd)
 		stdout.flush()
 		stderr.flush()
-		if cmd.ProcessState != nil && !errors.As(err, new(*startError)) {
+		if cmd.ProcessState != nil && !errors.As(err, new(*shell.StartError)) {
 			_ = cmd.Cancel() // its children must not pile up over restarts
 			err = fmt.Errorf("the worker ended (%v)%s", cmd.ProcessState, lastWords)
 		}
@@ -168,7 +169,7 @@ func parseAnswer(line []byte) (id string, a api.Answer, err error) {
 	var text string
 	switch {
 	case fields.Error != nil:
-		a.Err = cmp.Or(strings.TrimSpace(sprintf("%.*s", maxText, *fields.Error)), "failed without a reason")
+		a.Err = cmp.Or(strings.TrimSpace(sprintf("%.*s", shell.MaxText, *fields.Error)), "failed without a reason")
 	case fields.Body == nil, string(fields.Body) == "null":
 		a.Reply = fields.Base64
 	case json.Unmarshal(fields.Body, &text) == nil:

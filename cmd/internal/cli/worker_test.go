@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
@@ -143,7 +144,7 @@ func TestScriptWithoutInterpreterNeverStarted(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := commandFunc("./script")(t.Context(), api.Message{})
-		if err == nil || errors.As(err, new(*startError)) != unstarted {
+		if err == nil || errors.As(err, new(*shell.StartError)) != unstarted {
 			t.Errorf("%s: got %T: %v", firstLine, err, err)
 		}
 	}

@@ -1,4 +1,4 @@
-package cli
+package shell
 
 import (
 	"cmp"
@@ -21,11 +21,11 @@ var builtin = regexp.MustCompile(`(?i)^(assoc|break|call|cd|chdir|cls|color|copy
 	`for|ftype|goto|if|keys|md|mkdir|mklink|more|move|path|pause|popd|prompt|pushd|rd|rem|ren|rename|rmdir|` +
 	`set|setlocal|shift|start|time|title|type|ver|verify|vol)\b`)
 
-// checkCommand accepts every line, since cmd.exe cannot check one without running it.
-func checkCommand(context.Context, string) error { return nil }
+// Check accepts every line, since cmd.exe cannot check one without running it.
+func Check(context.Context, string) error { return nil }
 
-// lacksProgram reports whether command begins with a word that is neither a file nor a builtin.
-func lacksProgram(command string) bool { return missingProgram(command) != "" }
+// LacksProgram reports whether command begins with a word that is neither a file nor a builtin.
+func LacksProgram(command string) bool { return missingProgram(command) != "" }
 
 // missingProgram returns the program of command if it certainly does not exist, or else "".
 func missingProgram(command string) string {
@@ -47,9 +47,9 @@ func missingProgram(command string) string {
 	return program
 }
 
-// whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
+// WhyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
 // The exit code tells nothing, since a program that ran can return the same one.
-func whyNotStarted(_ context.Context, command string, failure error) error {
+func WhyNotStarted(_ context.Context, command string, failure error) error {
 	program := missingProgram(command)
 	if program == "" || !errors.As(failure, new(*exec.ExitError)) {
 		return nil

@@ -1,4 +1,4 @@
-package cli
+package shell
 
 import (
 	"os"
@@ -18,8 +18,8 @@ var children = struct {
 	ended    chan os.Signal
 }{ended: make(chan os.Signal, 1)}
 
-// runChild is cmd.Run. Every child of the program must be started by it.
-func runChild(cmd *exec.Cmd) error {
+// Run is cmd.Run. Every child of the program must be started by it.
+func Run(cmd *exec.Cmd) error {
 	children.starting.RLock()
 	err := cmd.Start()
 	if err == nil {
@@ -38,9 +38,9 @@ func runChild(cmd *exec.Cmd) error {
 	return err
 }
 
-// reapOrphans makes the first process of a container collect the orphans that it
+// ReapOrphans makes the first process of a container collect the orphans that it
 // inherits, which would otherwise stay zombies.
-func reapOrphans() {
+func ReapOrphans() {
 	if os.Getpid() != 1 {
 		return
 	}

@@ -1,6 +1,6 @@
 //go:build unix
 
-package cli
+package shell
 
 import (
 	"bytes"
@@ -13,30 +13,28 @@ import (
 	"os/exec"
 	"regexp"
 	"strings"
-
-	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
 // firstWord matches the program of a command line, if the shell takes it literally.
 var firstWord = regexp.MustCompile(`^\s*(?:exec\s+)?([\w./][\w./+-]*)(?:\s*$|\s+[^\s(])`)
 
-// checkCommand finds a syntax error or a missing program without running the command.
-func checkCommand(ctx context.Context, command string) error {
+// Check finds a syntax error or a missing program without running the command.
+func Check(ctx context.Context, command string) error {
 	script := `sh -n -c "$LINE"`
 	if word := firstWord.FindStringSubmatch(command); word != nil && strings.Contains(word[1], "/") {
 		if err := checkProgram(word[1]); err != nil {
 			return err
 		}
 	} else if word != nil {
-		script = sprintf(`command -v %s || { echo "%[1]s is not on the PATH" >&2; exit 127; }; %s`, word[1], script)
+		script = fmt.Sprintf(`command -v %s || { echo "%[1]s is not on the PATH" >&2; exit 127; }; %s`, word[1], script)
 	}
-	_, err := answerOf(ctx, script, nil, api.MaxMessage, "LINE="+command)
+	_, err := Output(ctx, script, nil, MaxText, "LINE="+command)
 	return err
 }
 
-// lacksProgram reports whether command begins with a word that is no executable file. It starts no
+// LacksProgram reports whether command begins with a word that is no executable file. It starts no
 // shell, so it says that of the shell's builtins too.
-func lacksProgram(command string) bool {
+func LacksProgram(command string) bool {
 	word := firstWord.FindStringSubmatch(command)
 	if word == nil {
 		return false
@@ -48,13 +46,13 @@ func lacksProgram(command string) bool {
 	return err != nil && !errors.Is(err, exec.ErrDot)
 }
 
-// whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
-func whyNotStarted(ctx context.Context, command string, failure error) error {
-	if !isCannotExecute(failure) {
+// WhyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
+func WhyNotStarted(ctx context.Context, command string, failure error) error {
+	if !IsCannotExecute(failure) {
 		return nil
 	}
-	missing := checkCommand(ctx, command)
-	if ctx.Err() != nil || errors.As(missing, new(*startError)) { // that is the check's own
+	missing := Check(ctx, command)
+	if ctx.Err() != nil || errors.As(missing, new(*StartError)) { // that is the check's own
 		return nil
 	}
 	return missing

@@ -1,4 +1,4 @@
-package cli
+package shell
 
 import (
 	"context"
@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// shell is a command line for cmd.exe. runChild must run it.
-func shell(ctx context.Context, line string) *exec.Cmd {
+// Command is a command line for cmd.exe. Run must run it.
+func Command(ctx context.Context, line string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "cmd")
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		// cmd.exe does not undo the quoting of package exec. With /S it removes only the outer quotes.
@@ -24,9 +24,9 @@ func shell(ctx context.Context, line string) *exec.Cmd {
 	return cmd
 }
 
-// runChild is cmd.Run for a command of shell. The command and the programs that it starts end when
+// Run is cmd.Run for a command of Command. The command and the programs that it starts end when
 // its context does, or when this process ends first. Afterwards cmd.Cancel ends those that are left.
-func runChild(cmd *exec.Cmd) error {
+func Run(cmd *exec.Cmd) error {
 	job, err := windows.CreateJobObject(nil, nil)
 	if err != nil {
 		return fmt.Errorf("create a job object: %w", err)
@@ -44,7 +44,7 @@ func runChild(cmd *exec.Cmd) error {
 	if err := resumeIn(job, cmd.Process.Pid); err != nil {
 		_ = cmd.Cancel()
 		_ = cmd.Wait()
-		return &startError{fmt.Errorf("put the command into a job object: %w", err)}
+		return &StartError{fmt.Errorf("put the command into a job object: %w", err)}
 	}
 	err = cmd.Wait()
 	_ = limitJob(job, 0) // as on Unix, a program that the command left in the background runs on

@@ -1,4 +1,4 @@
-package cli
+package shell
 
 import (
 	"bufio"
@@ -20,9 +20,9 @@ func TestShellKeepsQuotes(t *testing.T) {
 	}
 	for line, want := range map[string]string{`echo "a b"`: `"a b"`, `"` + script + `" "c d"`: `got "c d"`} {
 		var out strings.Builder
-		cmd := shell(t.Context(), line)
+		cmd := Command(t.Context(), line)
 		cmd.Stdout = &out
-		if err := runChild(cmd); err != nil || strings.TrimSpace(out.String()) != want {
+		if err := Run(cmd); err != nil || strings.TrimSpace(out.String()) != want {
 			t.Errorf("%s prints %q, %v; want %q", line, &out, err, want)
 		}
 	}
@@ -43,7 +43,7 @@ func TestCancelEndsTheWholeCommand(t *testing.T) {
 	defer never.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	cmd := shell(ctx, `cmd /C "echo started& pause"`)
+	cmd := Command(ctx, `cmd /C "echo started& pause"`)
 	cmd.Stdin, cmd.Stdout = in, w
 	ended := make(chan struct{})
 	go func() {
@@ -52,7 +52,7 @@ func TestCancelEndsTheWholeCommand(t *testing.T) {
 		cancel()
 		_, _ = io.Copy(io.Discard, out)
 	}()
-	if runChild(cmd) == nil {
+	if Run(cmd) == nil {
 		t.Error("the command ended by itself")
 	}
 	w.Close()
