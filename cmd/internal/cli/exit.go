@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
 )
 
 // signalError says that a signal ended the program.
@@ -25,6 +26,11 @@ func (e *signalError) Error() string {
 	return "interrupted"
 }
 func (e *signalError) Unwrap() error { return e.err }
+
+// Is makes SIGTERM an orderly end of a listener.
+func (e *signalError) Is(target error) bool {
+	return target == runner.ErrRetired && e.signal == syscall.SIGTERM
+}
 
 // exitCode returns 128 plus the signal's number, as shells do.
 func (e *signalError) exitCode() int {

@@ -13,9 +13,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
 )
-
-var errRetired = errors.New("the handler was removed from the configuration")
 
 // handlerSet runs the [[handler]] tables of an agent. One goroutine calls apply and stop.
 type handlerSet struct {
@@ -70,7 +69,7 @@ func (s *handlerSet) apply(specs []handlerSpec) {
 	s.update(func() { s.current = next })
 	starting.Wait()
 	for _, h := range old {
-		h.retire(errRetired)
+		h.retire(runner.ErrRetired)
 	}
 }
 
@@ -90,9 +89,9 @@ func (s *handlerSet) start(spec handlerSpec, starting *sync.WaitGroup) *handler 
 func (s *handlerSet) supervise(ctx context.Context, h *handler, opts api.ListenOptions, tried func()) {
 	defer tried()
 	log := s.log.With("handler", h.spec.command)
-	r := restarter{spec: h.spec, env: s.env}
-	r.output = func(line string) { log.Info("worker output", "line", line) }
-	r.failed = func(err error, pause time.Duration) {
+	r := runner.Restarter{Command: h.spec.command, Worker: h.spec.worker, Grace: h.spec.grace, Env: s.env}
+	r.Output = func(line string) { log.Info("worker output", "line", line) }
+	r.Failed = func(err error, pause time.Duration) {
 		s.update(func() {
 			h.state.Failures++
 			h.state.Error, h.state.Retry = err.Error(), time.Now().Add(pause)
@@ -100,28 +99,28 @@ func (s *handlerSet) supervise(ctx context.Context, h *handler, opts api.ListenO
 		log.Error("handler cannot run", "err", err.Error(), "retry", pause)
 		tried()
 	}
-	r.serve = func(ctx context.Context, run runFunc) error {
-		l := &listener{agent: sourceAt(s.agent, h.spec.subscribes), opts: opts, run: run, grace: math.MaxInt64} // messages have their own deadlines
-		l.warn = func(format string, args ...any) { log.Warn(sprintf(format, args...)) }
-		l.print = func(m api.Message) error {
+	r.Serve = func(ctx context.Context, run runner.Func) error {
+		l := &runner.Listener{Agent: sourceAt(s.agent, h.spec.subscribes), Opts: opts, Run: run, Grace: math.MaxInt64} // messages have their own deadlines
+		l.Warn = func(format string, args ...any) { log.Warn(sprintf(format, args...)) }
+		l.Print = func(m api.Message) error {
 			log.Debug("handling a message", "kind", m.Kind, "from", m.Sender(), "topic", m.Topic, "id", m.ID)
 			return nil
 		}
-		l.attached = func(string) {
+		l.Attached = func(string) {
 			s.update(func() { h.state.Ready += opts.Slots })
 			log.Info("handler started", "for", scopeText(opts.Topics, opts.Groups))
 			tried()
 		}
-		err := l.serve(ctx)
-		if l.session != "" {
+		err := l.Serve(ctx)
+		if l.Session != "" {
 			s.update(func() { h.state.Ready -= opts.Slots })
 		}
 		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code != api.CodeUnreachable {
-			return &brokenError{err} // such as a group that the policy may allow later
+			return &runner.BrokenError{Err: err} // such as a group that the policy may allow later
 		}
 		return err
 	}
-	_ = r.run(ctx) // fails only because the agent stops
+	_ = r.Run(ctx) // fails only because the agent stops
 }
 
 // update makes a change and reports the new state to the agent.

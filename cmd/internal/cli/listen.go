@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/urfave/cli/v2"
 )
@@ -111,9 +112,9 @@ func (c *call) follow(spec handlerSpec) error {
 		if spec.worker {
 			return c.listenWithWorkers(ctx, spec, n, opts)
 		}
-		var run runFunc
+		var run runner.Func
 		if spec.command != "" {
-			run = commandFunc(spec.command)
+			run = runner.Exec(spec.command)
 		}
 		return (&follower{call: c, opts: opts, subscribes: spec.subscribes}).stayAttached(ctx, run)
 	})
@@ -129,16 +130,16 @@ func (c *call) listenWithWorkers(ctx context.Context, spec handlerSpec, n int, o
 	errs := make([]error, n)
 	var all sync.WaitGroup
 	for i := range n {
-		s := restarter{
-			spec: spec, serve: (&follower{call: c, opts: opts, subscribes: spec.subscribes}).stayAttached,
-			output: func(line string) { c.say("%s", line) },
-			failed: func(err error, pause time.Duration) {
+		s := runner.Restarter{
+			Command: spec.command, Worker: spec.worker, Grace: spec.grace, Serve: (&follower{call: c, opts: opts, subscribes: spec.subscribes}).stayAttached,
+			Output: func(line string) { c.say("%s", line) },
+			Failed: func(err error, pause time.Duration) {
 				c.say("%s; restarting it in %s", display.Line(err.Error()), short(pause))
 			},
 		}
 		all.Go(func() {
 			defer cancel()
-			errs[i] = s.run(ctx)
+			errs[i] = s.Run(ctx)
 		})
 	}
 	all.Wait()
@@ -156,7 +157,7 @@ type follower struct {
 }
 
 // stayAttached listens until ctx ends or the limit is reached.
-func (f *follower) stayAttached(ctx context.Context, run runFunc) error {
+func (f *follower) stayAttached(ctx context.Context, run runner.Func) error {
 	for first := true; !f.atLimit(); first = false {
 		attached, err := f.attach(ctx, run)
 		fault, _ := errors.AsType[*api.Fault](err)
@@ -198,17 +199,17 @@ func (f *follower) findAgent() (*api.Client, error) {
 }
 
 // attach listens at one instance of the agent.
-func (f *follower) attach(ctx context.Context, run runFunc) (attached bool, err error) {
+func (f *follower) attach(ctx context.Context, run runner.Func) (attached bool, err error) {
 	if f.client, err = f.findAgent(); err != nil {
 		return false, err
 	}
 	defer f.client.Close()
-	l := &listener{agent: sourceAt(f.client, f.subscribes), opts: f.opts, run: run, print: f.messagePrinter(f.Bool("json")), warn: f.say, grace: f.Duration("grace")}
+	l := &runner.Listener{Agent: sourceAt(f.client, f.subscribes), Opts: f.opts, Run: run, Print: f.messagePrinter(f.Bool("json")), Warn: f.say, Grace: f.Duration("grace")}
 	if f.Bool("raw") {
-		l.print = f.printBody
+		l.Print = f.printBody
 	}
-	l.opts.Limit = max(f.opts.Limit-f.finished, 0)
-	l.attached = func(agent string) {
+	l.Opts.Limit = max(f.opts.Limit-f.finished, 0)
+	l.Attached = func(agent string) {
 		f.name = agent
 		if f.subscribes {
 			f.say("%s", subscribedText(agent, f.opts))
@@ -216,9 +217,9 @@ func (f *follower) attach(ctx context.Context, run runFunc) (attached bool, err 
 		}
 		f.say("listening at %s to %s", agent, scopeText(f.opts.Topics, f.opts.Groups))
 	}
-	err = l.serve(ctx)
-	f.finished += int(l.finished.Load())
-	return l.session != "", err
+	err = l.Serve(ctx)
+	f.finished += int(l.Finished.Load())
+	return l.Session != "", err
 }
 
 // messagePrinter returns a function that writes a message to standard output.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/urfave/cli/v2"
 )
@@ -95,7 +96,7 @@ func (s *handlerSpec) subscribeTo(pattern string, parallelGiven bool) error {
 }
 
 // sourceAt returns the messages of a listener or a subscriber.
-func sourceAt(agent api.Agent, subscribes bool) messageSource {
+func sourceAt(agent api.Agent, subscribes bool) runner.Source {
 	if subscribes {
 		return subscriptions{agent}
 	}

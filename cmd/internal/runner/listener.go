@@ -1,13 +1,14 @@
-package cli
+// Package runner runs the commands of listeners, subscribers and configured handlers.
+package runner
 
 import (
 	"context"
 	"errors"
 	"iter"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -18,36 +19,36 @@ import (
 // answerTime is how long the agent has to accept an answer.
 const answerTime = 5 * time.Second
 
-// messageSource is an agent, in this process or behind its socket.
-type messageSource interface {
+// Source is an agent, in this process or behind its socket.
+type Source interface {
 	Listen(context.Context, api.ListenOptions) iter.Seq2[api.Record, error]
 	Answer(ctx context.Context, session string, seq uint64, a api.Answer) error
 }
 
-// runFunc handles one message and returns the reply.
-type runFunc func(context.Context, api.Message) ([]byte, error)
+// Func handles one message and returns the reply.
+type Func func(context.Context, api.Message) ([]byte, error)
 
-// listener is one attachment to an agent, for "parley listen" or for a [[handler]].
-type listener struct {
-	agent    messageSource
-	opts     api.ListenOptions
-	run      runFunc                 // nil: a printed message is handled
-	print    func(api.Message) error // called for each message
-	attached func(agent string)
-	warn     func(format string, args ...any)
-	grace    time.Duration // for running commands when the listener drains
+// Listener is one attachment to an agent, for "parley listen" or for a [[handler]].
+type Listener struct {
+	Agent    Source
+	Opts     api.ListenOptions
+	Run      Func                    // nil: a printed message is handled
+	Print    func(api.Message) error // called for each message
+	Attached func(agent string)
+	Warn     func(format string, args ...any)
+	Grace    time.Duration // for running commands when the listener drains
 
-	session  string       // empty until attached
-	finished atomic.Int64 // messages that count toward opts.Limit
+	Session  string       // empty until attached
+	Finished atomic.Int64 // messages that count toward opts.Limit
 
 	mu      sync.Mutex
 	running map[uint64]context.CancelCauseFunc
 	tasks   sync.WaitGroup
 }
 
-// serve handles messages until ctx ends, the limit is reached or the agent stops.
+// Serve handles messages until ctx ends, the limit is reached or the agent stops.
 // When ctx ends, running commands may finish, except after an interrupt.
-func (l *listener) serve(ctx context.Context) (err error) {
+func (l *Listener) Serve(ctx context.Context) (err error) {
 	l.running = make(map[uint64]context.CancelCauseFunc)
 	defer l.tasks.Wait()
 	stream, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -63,12 +64,12 @@ func (l *listener) serve(ctx context.Context) (err error) {
 		case <-stream.Done():
 		}
 	})
-	for rec, err := range l.agent.Listen(stream, l.opts) {
+	for rec, err := range l.Agent.Listen(stream, l.Opts) {
 		if err != nil {
 			return err
 		}
-		if rec.Type == api.RecordAttached && l.session == "" {
-			l.session = rec.Session
+		if rec.Type == api.RecordAttached && l.Session == "" {
+			l.Session = rec.Session
 			session <- rec.Session
 		}
 		if done, err := l.handleRecord(stream, rec); err != nil || done {
@@ -78,21 +79,21 @@ func (l *listener) serve(ctx context.Context) (err error) {
 	return nil
 }
 
+// ErrRetired, as the cause of a listener's end, lets its commands finish.
+var ErrRetired = errors.New("the handler was removed from the configuration")
+
 // drains reports whether a listener that ends for this cause lets its commands finish.
 func drains(cause error) bool {
-	if sig, ok := errors.AsType[*signalError](cause); ok {
-		return sig.signal == syscall.SIGTERM
-	}
-	return errors.Is(cause, errRetired) || errors.As(cause, new(*brokenError))
+	return errors.Is(cause, ErrRetired) || errors.As(cause, new(*BrokenError))
 }
 
 // drain asks the agent for no further messages, and waits until the agent ends the stream.
-func (l *listener) drain(stream context.Context, session <-chan string) {
-	ctx, cancel := context.WithTimeout(stream, l.grace)
+func (l *Listener) drain(stream context.Context, session <-chan string) {
+	ctx, cancel := context.WithTimeout(stream, l.Grace)
 	defer cancel()
 	select {
 	case s := <-session:
-		if l.agent.Answer(ctx, s, api.SeqDrain, api.Answer{}) != nil {
+		if l.Agent.Answer(ctx, s, api.SeqDrain, api.Answer{}) != nil {
 			return
 		}
 	case <-ctx.Done():
@@ -105,22 +106,22 @@ func (l *listener) drain(stream context.Context, session <-chan string) {
 		running := len(l.running)
 		l.mu.Unlock()
 		if running > 0 {
-			l.warn("waiting for %s to finish", counted(running, "command"))
+			l.Warn("waiting for %s to finish", display.Count(running, "command"))
 		}
 		<-ctx.Done()
 	}
 }
 
 // handleRecord handles one record of the stream. done means that it was the last.
-func (l *listener) handleRecord(ctx context.Context, rec api.Record) (done bool, err error) {
+func (l *Listener) handleRecord(ctx context.Context, rec api.Record) (done bool, err error) {
 	switch rec.Type {
 	case api.RecordAttached:
 		if rec.Warning != "" {
-			l.warn("%s", display.Line(rec.Warning))
+			l.Warn("%s", display.Line(rec.Warning))
 		}
-		l.attached(rec.Agent)
+		l.Attached(rec.Agent)
 	case api.RecordLagged:
-		l.warn("%s missed: this listener was too slow or out of reach", counted(rec.Lost, "message"))
+		l.Warn("%s missed: this listener was too slow or out of reach", display.Count(rec.Lost, "message"))
 	case api.RecordCancel:
 		l.mu.Lock()
 		if cancel := l.running[rec.Seq]; cancel != nil {
@@ -130,11 +131,11 @@ func (l *listener) handleRecord(ctx context.Context, rec api.Record) (done bool,
 	case api.RecordEnd:
 		return true, nil
 	case api.RecordMessage:
-		if err := l.print(*rec.Message); err != nil {
+		if err := l.Print(*rec.Message); err != nil {
 			l.answer(ctx, rec.Seq, api.Answer{Err: "the listener could not print it: " + err.Error()})
 			return true, err
 		}
-		if l.run == nil {
+		if l.Run == nil {
 			l.answer(ctx, rec.Seq, api.Answer{})
 			return false, nil
 		}
@@ -154,8 +155,8 @@ func (l *listener) handleRecord(ctx context.Context, rec api.Record) (done bool,
 	return false, nil
 }
 
-func (l *listener) handle(ctx context.Context, m api.Message) api.Answer {
-	reply, err := l.run(ctx, m)
+func (l *Listener) handle(ctx context.Context, m api.Message) api.Answer {
+	reply, err := l.Run(ctx, m)
 	switch {
 	case err == nil:
 		return api.Answer{Reply: reply}
@@ -167,28 +168,28 @@ func (l *listener) handle(ctx context.Context, m api.Message) api.Answer {
 	if a.NotStarted {
 		what = "was rejected, since the command could not start"
 	}
-	l.warn("%s from %s on %s %s: %s", m.Kind, m.Sender(), quote(m.Topic), what, display.Line(err.Error()))
+	l.Warn("%s from %s on %s %s: %s", m.Kind, m.Sender(), strconv.Quote(m.Topic), what, display.Line(err.Error()))
 	return a
 }
 
 // answer sends the result of a message to the agent, and retries that while the stream lasts.
-func (l *listener) answer(ctx context.Context, seq uint64, a api.Answer) {
+func (l *Listener) answer(ctx context.Context, seq uint64, a api.Answer) {
 	if ctx.Err() != nil {
 		return // the stream has ended, and the agent has failed the message
 	}
 	if !a.Declined {
-		l.finished.Add(1)
+		l.Finished.Add(1)
 	}
 	send := func() error {
 		ctx, cancel := context.WithTimeout(ctx, answerTime)
 		defer cancel()
-		return l.agent.Answer(ctx, l.session, seq, a)
+		return l.Agent.Answer(ctx, l.Session, seq, a)
 	}
 	err := send()
 	if err == nil || ctx.Err() != nil {
 		return
 	}
-	l.warn("the answer did not reach the agent: %s", display.Line(err.Error()))
+	l.Warn("the answer did not reach the Agent: %s", display.Line(err.Error()))
 	l.tasks.Go(func() { // the message keeps its slot until the agent has the answer
 		for ; err != nil; err = send() {
 			select {

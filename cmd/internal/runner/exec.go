@@ -1,4 +1,4 @@
-package cli
+package runner
 
 import (
 	"context"
@@ -13,8 +13,8 @@ import (
 
 var errNobodyWaits = errors.New("nobody waits for the answer any more")
 
-// commandFunc returns a function that runs command once for each message.
-func commandFunc(command string, env ...string) runFunc {
+// Exec returns a function that runs command once for each message.
+func Exec(command string, env ...string) Func {
 	return func(ctx context.Context, m api.Message) ([]byte, error) {
 		proven := ""
 		if m.Proven {

@@ -1,4 +1,4 @@
-package cli
+package runner
 
 import (
 	"context"
@@ -20,27 +20,31 @@ const (
 // errUnseen says that a message can go elsewhere, since no command has read it.
 var errUnseen = errors.New("the command is not running and has not read the message")
 
-// brokenError says why a command cannot handle any message until it is restarted.
-type brokenError struct{ error }
+// BrokenError says why a command cannot handle any message until it is restarted.
+type BrokenError struct{ Err error }
 
-// restarter keeps one command in service. While the command cannot run it has no
-// listener, so the messages of its groups go to other members.
-type restarter struct {
-	spec   handlerSpec
-	env    []string
-	output func(line string)                    // gets a worker's standard error
-	serve  func(context.Context, runFunc) error // listens; ends with its context
-	failed func(err error, pause time.Duration) // called before each pause
+func (e *BrokenError) Error() string { return e.Err.Error() }
+
+// Restarter keeps one command in service. While the command cannot run it has no
+// Listener, so the messages of its groups go to other members.
+type Restarter struct {
+	Command string
+	Worker  bool
+	Grace   time.Duration
+	Env     []string
+	Output  func(line string)                    // gets a worker's standard error
+	Serve   func(context.Context, Func) error    // listens; ends with its context
+	Failed  func(err error, pause time.Duration) // called before each pause
 }
 
-// run restarts the command until ctx ends, or serve returns by itself with anything but a *brokenError.
-func (s *restarter) run(ctx context.Context) error {
-	output := &lineLimiter{emit: s.output}
+// Run restarts the command until ctx ends, or serve returns by itself with anything but a *BrokenError.
+func (s *Restarter) Run(ctx context.Context) error {
+	output := &lineLimiter{emit: s.Output}
 	defer output.reportDropped()
 	for pause := firstPause; ; pause = min(2*pause, longestPause) {
 		begun := time.Now()
 		useful, err := s.attempt(ctx, output.write)
-		if !errors.As(err, new(*brokenError)) {
+		if !errors.As(err, new(*BrokenError)) {
 			return err
 		}
 		if ctx.Err() != nil {
@@ -49,7 +53,7 @@ func (s *restarter) run(ctx context.Context) error {
 		if useful || time.Since(begun) > longestPause {
 			pause = firstPause
 		}
-		s.failed(err, pause)
+		s.Failed(err, pause)
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
@@ -59,39 +63,39 @@ func (s *restarter) run(ctx context.Context) error {
 }
 
 // attempt serves until the command breaks, and reports whether it has handled a message.
-func (s *restarter) attempt(ctx context.Context, output func(line string)) (useful bool, err error) {
+func (s *Restarter) attempt(ctx context.Context, output func(line string)) (useful bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if err := shell.Check(ctx, s.spec.command); err != nil {
-		return false, &brokenError{err}
+	if err := shell.Check(ctx, s.Command); err != nil {
+		return false, &BrokenError{err}
 	}
-	broken := func(err error) { cancel(&brokenError{err}) }
-	run := watchedCommand(s.spec.command, s.env, broken)
-	if s.spec.worker {
-		w, err := startWorker(s.spec.command, s.env, s.spec.grace, output, broken)
+	broken := func(err error) { cancel(&BrokenError{err}) }
+	run := watchedCommand(s.Command, s.Env, broken)
+	if s.Worker {
+		w, err := startWorker(s.Command, s.Env, s.Grace, output, broken)
 		if err != nil {
-			return false, &brokenError{err}
+			return false, &BrokenError{err}
 		}
 		defer w.stop()
 		run = w.run
 	}
 	var handled atomic.Bool
-	err = s.serve(ctx, func(ctx context.Context, m api.Message) ([]byte, error) {
+	err = s.Serve(ctx, func(ctx context.Context, m api.Message) ([]byte, error) {
 		reply, err := run(ctx, m)
 		if err == nil {
 			handled.Store(true)
 		}
 		return reply, err
 	})
-	if cause, ok := errors.AsType[*brokenError](context.Cause(ctx)); ok && err == nil {
+	if cause, ok := errors.AsType[*BrokenError](context.Cause(ctx)); ok && err == nil {
 		err = cause
 	}
 	return handled.Load(), err
 }
 
-// watchedCommand is commandFunc that calls broken when the command cannot be executed.
-func watchedCommand(command string, env []string, broken func(error)) runFunc {
-	run := commandFunc(command, env...)
+// watchedCommand is Exec that calls broken when the command cannot be executed.
+func watchedCommand(command string, env []string, broken func(error)) Func {
+	run := Exec(command, env...)
 	return func(ctx context.Context, m api.Message) ([]byte, error) {
 		reply, err := run(ctx, m)
 		switch {

@@ -1,6 +1,11 @@
-package cli
+package runner
 
-import "time"
+import (
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
 
 // A worker may write this many lines to standard error in each period. journald has the same default.
 const (
@@ -30,14 +35,14 @@ func (l *lineLimiter) write(line string) {
 		return
 	}
 	if l.dropped == 0 {
-		l.emit(sprintf("the worker wrote over %d lines in %v; its lines of the next %s are dropped", linesPerPeriod, linePeriod, short(l.periodEnd.Sub(now))))
+		l.emit(fmt.Sprintf("the worker wrote over %d lines in %v; its lines of the next %s are dropped", linesPerPeriod, linePeriod, display.Duration(l.periodEnd.Sub(now))))
 	}
 	l.dropped++
 }
 
 func (l *lineLimiter) reportDropped() {
 	if l.dropped > 0 {
-		l.emit(sprintf("dropped %s of the worker", counted(l.dropped, "line")))
+		l.emit(fmt.Sprintf("dropped %s of the worker", display.Count(l.dropped, "line")))
 		l.dropped = 0
 	}
 }

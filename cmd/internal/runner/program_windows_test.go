@@ -1,4 +1,4 @@
-package cli
+package runner
 
 import (
 	"errors"
@@ -28,7 +28,7 @@ func TestOnlyMissingProgramsNeverStarted(t *testing.T) {
 		`echo ran & missing`:            false,
 		`missing %PARLEY_TOPIC%`:        false,
 	} {
-		_, err := commandFunc(command)(t.Context(), api.Message{Topic: "orders"})
+		_, err := Exec(command)(t.Context(), api.Message{Topic: "orders"})
 		if err == nil || errors.As(err, new(*shell.StartError)) != unstarted {
 			t.Errorf("%s: got %T: %v", command, err, err)
 		}

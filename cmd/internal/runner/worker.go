@@ -1,4 +1,4 @@
-package cli
+package runner
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
 )
 
@@ -102,7 +103,7 @@ func (w *worker) run(ctx context.Context, m api.Message) ([]byte, error) {
 				w.kill(fmt.Errorf("the worker was stopped: %v", cause))
 			}
 		case <-overdue:
-			w.kill(fmt.Errorf("the worker had not answered %s after the sender gave up; does it flush its output after each line?", short(w.patience)))
+			w.kill(fmt.Errorf("the worker had not answered %s after the sender gave up; does it flush its output after each line?", display.Duration(w.patience)))
 		case <-w.ended:
 			if len(w.answers) > 0 {
 				continue
@@ -169,7 +170,7 @@ func parseAnswer(line []byte) (id string, a api.Answer, err error) {
 	var text string
 	switch {
 	case fields.Error != nil:
-		a.Err = cmp.Or(strings.TrimSpace(sprintf("%.*s", shell.MaxText, *fields.Error)), "failed without a reason")
+		a.Err = cmp.Or(strings.TrimSpace(fmt.Sprintf("%.*s", shell.MaxText, *fields.Error)), "failed without a reason")
 	case fields.Body == nil, string(fields.Body) == "null":
 		a.Reply = fields.Base64
 	case json.Unmarshal(fields.Body, &text) == nil:
@@ -178,7 +179,7 @@ func parseAnswer(line []byte) (id string, a api.Answer, err error) {
 		a.Reply = fields.Body
 	}
 	if len(a.Reply) > api.MaxMessage {
-		a = api.Answer{Err: sprintf("the reply is over the limit of %d bytes", api.MaxMessage)}
+		a = api.Answer{Err: fmt.Sprintf("the reply is over the limit of %d bytes", api.MaxMessage)}
 	}
 	return fields.ID, a, nil
 }

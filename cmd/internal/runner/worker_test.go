@@ -1,12 +1,12 @@
 //go:build unix
 
-package cli
+package runner
 
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -80,8 +80,8 @@ func TestBackOff(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
 		var pauses []float64
-		s := restarter{spec: handlerSpec{command: "./missing"}, failed: func(_ error, d time.Duration) { pauses = append(pauses, d.Seconds()) }}
-		if err := s.run(ctx); err != nil || !slices.Equal(pauses, []float64{0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 30, 30, 30}) {
+		s := Restarter{Command: "./missing", Failed: func(_ error, d time.Duration) { pauses = append(pauses, d.Seconds()) }}
+		if err := s.Run(ctx); err != nil || !slices.Equal(pauses, []float64{0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 30, 30, 30}) {
 			t.Errorf("pauses %v, error %v", pauses, err)
 		}
 	})
@@ -95,14 +95,14 @@ func TestRestartedWorkerCannotFloodTheLog(t *testing.T) {
 	const linesPerStart, starts = linesPerPeriod * 3 / 4, 2
 	var log []string
 	ended := 0
-	s := restarter{
-		spec:   handlerSpec{command: sprintf("yes noise | head -n %d >&2", linesPerStart), worker: true},
-		output: func(line string) { log = append(log, line) },
-		serve: func(ctx context.Context, _ runFunc) error {
+	s := Restarter{
+		Command: fmt.Sprintf("yes noise | head -n %d >&2", linesPerStart), Worker: true,
+		Output: func(line string) { log = append(log, line) },
+		Serve: func(ctx context.Context, _ Func) error {
 			<-ctx.Done()
 			return nil
 		},
-		failed: func(error, time.Duration) {
+		Failed: func(error, time.Duration) {
 			ended++
 			if ended == starts {
 				cancel()
@@ -110,7 +110,7 @@ func TestRestartedWorkerCannotFloodTheLog(t *testing.T) {
 		},
 	}
 	began := time.Now()
-	if err := s.run(ctx); err != nil {
+	if err := s.Run(ctx); err != nil {
 		t.Fatal(err)
 	}
 	if time.Since(began) >= linePeriod {
@@ -143,62 +143,16 @@ func TestScriptWithoutInterpreterNeverStarted(t *testing.T) {
 		if err := os.WriteFile("script", []byte(firstLine+"\nexit 127\n"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		_, err := commandFunc("./script")(t.Context(), api.Message{})
+		_, err := Exec("./script")(t.Context(), api.Message{})
 		if err == nil || errors.As(err, new(*shell.StartError)) != unstarted {
 			t.Errorf("%s: got %T: %v", firstLine, err, err)
 		}
 	}
 }
 
-func TestAgentCheck(t *testing.T) {
-	t.Chdir(t.TempDir())
-	t.Setenv("PARLEY_SOCKET_DIR", "sockets")
-	if err := errors.Join(os.WriteFile("dos", []byte("#!/bin/sh\r\n"), 0o700), os.WriteFile("text", nil, 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	const handler = "[[handler]]\nexec = 'touch ran'\n"
-	for config, want := range map[string]string{
-		"\ufeffdata-dir = 'd'\r\n" + handler + "[[handler]]\r\nworker = 'while read m; do :; done'": "valid: node n with 2 handlers",
-
-		"[handler]\nexec = 'cat'":             "double brackets",
-		"[[handlers]]\nexec = 'cat'":          "[[handler]]",
-		handler + "[[handler]]":               "handler[2] has no command",
-		handler + "worker = 'cat'":            "give one of them",
-		handler + "topics = ['a']":            "handler.topic",
-		handler + "data-dir = 'd'":            "before the first table",
-		handler + "topic = 'a.>'":             "a.*",
-		handler + "topic = 1.10":              "in quotes",
-		handler + "group = 'role=web'":        "is a tag",
-		handler + "parallel = 'many'":         "whole number",
-		"[[handler]]\nexec = ['ls', '-l']":    "one value",
-		"[[handler]]\nexec = './dos'":         "CRLF",
-		"[[handler]]\nexec = './text x'":      "chmod +x",
-		"[[handler]]\nexec = 'no-such-tool'":  "not on the PATH",
-		"[[handler]]\nexec = 'echo \"unpair'": "cannot run",
-		"[ping]\ncount = 'x'":                 "ping.count",
-		"profile = 'lam'":                     "--profile",
-		"files = 'text'":                      "not a directory",
-		"http = '8080'":                       "HOST:PORT",
-		"monitor = 'yes'":                     "--monitor",
-		"check = true":                        "no key",
-	} {
-		if err := os.WriteFile("parley.toml", []byte(config), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		var out strings.Builder
-		code := Run(t.Context(), strings.Fields("parley agent -n n -b 127.0.0.1:0 --check --config parley.toml"), Streams{Stdout: &out, Stderr: &out})
-		if !strings.Contains(out.String(), want) || (code == 0) != strings.HasPrefix(want, "valid") {
-			t.Errorf("%q: exit code %d, want %q in: %s", config, code, want, &out)
-		}
-	}
-	if files, _ := filepath.Glob("*"); len(files) != 3 {
-		t.Errorf("the check has made files: %q", files)
-	}
-}
-
 // deafAgent fails the first two answers.
 type deafAgent struct {
-	messageSource
+	Source
 	answers int
 }
 
@@ -212,7 +166,7 @@ func (a *deafAgent) Answer(context.Context, string, uint64, api.Answer) error {
 func TestAnswerIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		agent := new(deafAgent)
-		l := &listener{agent: agent, warn: t.Logf}
+		l := &Listener{Agent: agent, Warn: t.Logf}
 		l.answer(t.Context(), 1, api.Answer{})
 		if l.tasks.Wait(); agent.answers != 3 {
 			t.Errorf("%d attempts", agent.answers)
