@@ -1,4 +1,4 @@
-// Package api is the agent's HTTP API and the client that the verbs use.
+// Package api is the agent's HTTP API and the client that the commands use.
 //
 // The API has two doors:
 //
@@ -20,18 +20,14 @@ import (
 	"io"
 	"iter"
 	"time"
-
-	"github.com/parley-mesh/parley/internal/preset"
 )
 
 // MaxMessage is the largest body of a message, in bytes.
-const MaxMessage = preset.MaxMessage
+const MaxMessage = 1 << 20
 
 // Mail has the calls that any member can serve, with or without an agent.
 // Each call ends with its context. Every error is a *Fault.
 type Mail interface {
-	Diagnostics
-
 	// Members lists the known nodes, sorted by name.
 	Members(ctx context.Context) ([]Member, error)
 	// Groups lists the members of one group, or of all if group is empty.
@@ -44,6 +40,10 @@ type Mail interface {
 	Push(ctx context.Context, to Target, body []byte) error
 	// Ping measures a round trip to a node.
 	Ping(ctx context.Context, to Target) (Pong, error)
+	// Trace sends a message and times its steps. The error of the send is in the Trace.
+	Trace(ctx context.Context, to Target, body []byte) (Trace, error)
+	// DryRun is Trace without a delivery: it pings the node and asks whether the topic has a listener.
+	DryRun(ctx context.Context, to Target) (Trace, error)
 	// Publish sends to the subscribers of topic. An error means that there is no receipt.
 	// [Published.Check] judges the receipt.
 	Publish(ctx context.Context, topic string, o PublishOptions, body []byte) (Published, error)

@@ -19,12 +19,11 @@ import (
 const (
 	typeJSON   = "application/json"
 	typeStream = "application/x-ndjson"
-	typeRaw    = "application/octet-stream"
 )
 
-// call is one request at either door.
+// call is one request at the control socket or the gateway.
 type call struct {
-	*door
+	*base
 	gateway *HTTPServer // nil at the control socket
 	w       http.ResponseWriter
 	r       *http.Request
@@ -123,7 +122,7 @@ func (c *call) respond(status int, v any) error {
 	kind := typeJSON
 	switch v := v.(type) {
 	case []byte:
-		kind, body = typeRaw, v
+		kind, body = TypeRaw, v
 	case json.RawMessage:
 		body = v
 	default:
@@ -145,16 +144,11 @@ func (c *call) respond(status int, v any) error {
 func (c *call) flush() error { return http.NewResponseController(c.w).Flush() }
 
 // extendWriteDeadline gives a client of the gateway its time to read what follows. The
-// control socket has no such limit: a verb may be suspended at its terminal.
+// control socket has no such limit: a command may be suspended at its terminal.
 func (c *call) extendWriteDeadline() {
 	if c.gateway != nil {
 		_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.limits.write))
 	}
-}
-
-// streamEnd is the last line of a stream that failed.
-type streamEnd struct {
-	Fault *Fault `json:"fault,omitempty"`
 }
 
 // streamLines writes each value of seq as a line of JSON, until seq ends or the client is gone.
@@ -165,7 +159,7 @@ func streamLines[T any](c *call, seq iter.Seq2[T, error]) (any, error) {
 	for v, err := range seq {
 		var line any = v
 		if err != nil {
-			line = streamEnd{asFault(err, false)}
+			line = StreamEnd{Fault: asFault(err, false)}
 		}
 		if enc.Encode(line) != nil || c.flush() != nil || err != nil {
 			break

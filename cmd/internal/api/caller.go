@@ -7,8 +7,10 @@ import (
 	"syscall"
 )
 
-// ownListener accepts only this process's user and root. The socket's mode has the same
-// effect, but can be changed.
+// OwnUserOnly returns a listener that accepts only this process's user and root, and logs all
+// others. The socket's mode has the same effect, but can be changed.
+func OwnUserOnly(l net.Listener, log *slog.Logger) net.Listener { return ownListener{l, log} }
+
 type ownListener struct {
 	net.Listener
 	log *slog.Logger

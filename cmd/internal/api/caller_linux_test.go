@@ -24,7 +24,7 @@ func TestStrangerCalls(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	_, _ = io.WriteString(conn, "GET "+pathInfo+" HTTP/1.0\r\n\r\n") // it may be closed already
+	_, _ = io.WriteString(conn, "GET "+PathInfo+" HTTP/1.0\r\n\r\n") // it may be closed already
 	answer, _ := io.ReadAll(conn)
 	t.Logf("answer: %q", answer)
 }
@@ -44,7 +44,7 @@ func TestOtherUsersAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	var log bytes.Buffer
-	srv := Serve(s, &scripted{}, slog.New(slog.NewTextHandler(&log, nil)))
+	srv := Serve(s, &Scripted{}, slog.New(slog.NewTextHandler(&log, nil)))
 	program := filepath.Join(dir, "program") // where the other user can run it
 	b, err := os.ReadFile(os.Args[0])
 	if err == nil {

@@ -98,7 +98,7 @@ func TestFaults(t *testing.T) {
 			r.agent.say(fmt.Errorf("wrapped: %w", NewFault(code, outcome, "what, whom\xff", errors.New("cause"))))
 			got := r.do("POST", "/v1/nodes/n/send", "x")
 			want := Fault{Code: code, Message: "what, whom\uFFFD", Outcome: outcome}
-			if f := got.fault(t); outcome == NotDelivered && got.status != table[code].http || f != want {
+			if f := got.fault(t); outcome == NotDelivered && got.status != statusOf(code) || f != want {
 				t.Errorf("%s: %d %+v", code, got.status, f)
 			}
 		}
@@ -176,7 +176,7 @@ func TestMethods(t *testing.T) {
 				continue
 			}
 			got := r.do(method, path, "")
-			if got.status != http.StatusMethodNotAllowed || method != "HEAD" && got.fault(t).Code != codeMethod {
+			if got.status != http.StatusMethodNotAllowed || method != "HEAD" && got.fault(t).Code != CodeMethod {
 				t.Errorf("%s %s: %d %s", method, path, got.status, got.body)
 			}
 			if got.header.Get("Allow") != allow {

@@ -26,7 +26,7 @@ func (l pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 // The connection has no buffer, so a write waits for its reader.
 func simulate(t *testing.T, a *puppet, request string) (*HTTPServer, net.Conn) {
 	l, err := ListenHTTP(HTTPConfig{Addr: "127.0.0.1:0", Token: token})
-	must(t, err)
+	noError(t, err)
 	l.Close() // a real Accept would stop the clock
 	g := serveGateway(l, a, slog.New(slog.DiscardHandler), defaultLimits())
 	pipes := make(pipeListener)
@@ -38,9 +38,9 @@ func simulate(t *testing.T, a *puppet, request string) (*HTTPServer, net.Conn) {
 		g.Close()
 		time.Sleep(time.Minute) // net/http lingers before it closes
 	})
-	must(t, near.SetDeadline(time.Now().Add(10*time.Minute)))
+	noError(t, near.SetDeadline(time.Now().Add(10*time.Minute)))
 	_, err = io.WriteString(near, request)
-	must(t, err)
+	noError(t, err)
 	return g, near
 }
 
@@ -48,7 +48,7 @@ func simulate(t *testing.T, a *puppet, request string) (*HTTPServer, net.Conn) {
 func untilClosed(t *testing.T, c net.Conn) string {
 	t.Helper()
 	b, err := io.ReadAll(c)
-	must(t, err)
+	noError(t, err)
 	return string(b)
 }
 

@@ -20,7 +20,7 @@ import (
 
 // registry is an Agent that keeps offers as a node does.
 type registry struct {
-	scripted
+	Scripted
 	mu      sync.Mutex
 	offers  map[string]Offer
 	others  map[string]Provider // on other nodes
@@ -160,7 +160,7 @@ func TestDirectoryKnowsOverdueNodes(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.overdue = []string{"node2"}
-	path := filepath.Join(shortDir(t), "a.sock")
+	path := filepath.Join(ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	for range d.Providers(t.Context(), "load/respondent") {
@@ -176,7 +176,7 @@ func TestDirectoryKnowsOverdueNodes(t *testing.T) {
 func TestDirectoryOffers(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(shortDir(t), "a.sock")
+	path := filepath.Join(ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	if d.BindHost() != "127.0.0.9" || d.Name() != "self" {
@@ -223,7 +223,7 @@ func TestDirectoryOffers(t *testing.T) {
 func TestDirectoryOffersAtOnce(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(shortDir(t), "a.sock")
+	path := filepath.Join(ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	var wg sync.WaitGroup
@@ -269,7 +269,7 @@ func (s *sets) names() string {
 func TestDirectoryFollows(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(shortDir(t), "a.sock")
+	path := filepath.Join(ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -299,7 +299,7 @@ func TestDirectoryFollows(t *testing.T) {
 func TestDirectoryLooksUp(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(shortDir(t), "a.sock")
+	path := filepath.Join(ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, _ := openDirectory(t, path)
@@ -307,7 +307,7 @@ func TestDirectoryLooksUp(t *testing.T) {
 		t.Errorf("got %+v, %v", e, err)
 	}
 	for code, dead := range map[Code]bool{CodeNodeFailed: true, CodeNodeLeft: false, CodeNoService: false, CodeUnknownNode: false} {
-		r.err = NewFault(code, "", "gone", nil)
+		r.Err = NewFault(code, "", "gone", nil)
 		_, err := d.Lookup("n2", "x/rep")
 		if f, ok := errors.AsType[*Fault](err); !ok || f.Code != code || f.NodeFailed() != dead {
 			t.Errorf("%s: %v", code, err)
@@ -323,7 +323,7 @@ func TestDirectoryOutlivesTheAgent(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.others["n2"] = Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
-	path := filepath.Join(shortDir(t), "a.sock")
+	path := filepath.Join(ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, said := openDirectory(t, path)
@@ -356,7 +356,7 @@ func TestDirectorySettles(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.others["n2"] = Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
-	path := filepath.Join(shortDir(t), "a.sock")
+	path := filepath.Join(ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, _ := openDirectory(t, path)
@@ -376,7 +376,7 @@ func TestDirectorySettles(t *testing.T) {
 func TestDirectoryLosesItsPlace(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(shortDir(t), "a.sock")
+	path := filepath.Join(ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, said := openDirectory(t, path)
@@ -396,7 +396,7 @@ func TestDirectoryLosesItsPlace(t *testing.T) {
 
 func TestDirectoryWithoutAgent(t *testing.T) {
 	t.Parallel()
-	c := NewClient(filepath.Join(shortDir(t), "a.sock"))
+	c := NewClient(filepath.Join(ShortDir(t), "a.sock"))
 	_, err := OpenDirectory(t.Context(), c, nil)
 	var f *Fault
 	if !errors.As(err, &f) || f.Code != CodeUnreachable {

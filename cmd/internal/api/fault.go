@@ -2,12 +2,10 @@ package api
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
 )
 
 // Code is the stable name of a way to fail. Scripts may rely on it.
@@ -41,10 +39,10 @@ const (
 	CodeDiskFull      Code = "disk_full"         // no space for the message
 	CodeStorage       Code = "storage"           // what is on disk cannot be read or written, or is damaged
 
-	codeUnauthorized Code = "unauthorized"       // gateway: no token, or a wrong one
-	codeForbidden    Code = "forbidden"          // gateway: the host name or the origin is not allowed
-	codeNoPath       Code = "no_such_path"       // gateway: no public route has the path
-	codeMethod       Code = "method_not_allowed" // gateway: the path has another method
+	CodeUnauthorized Code = "unauthorized"       // gateway: no token, or a wrong one
+	CodeForbidden    Code = "forbidden"          // gateway: the host name or the origin is not allowed
+	CodeNoPath       Code = "no_such_path"       // gateway: no public route has the path
+	CodeMethod       Code = "method_not_allowed" // gateway: the path has another method
 )
 
 // table gives each code its exit code and its HTTP status; but see statusNoRetry.
@@ -74,10 +72,10 @@ var table = map[Code]struct{ exit, http int }{
 	CodeNoMessage:     {1, http.StatusNotFound},
 	CodeDiskFull:      {8, http.StatusInsufficientStorage},
 	CodeStorage:       {1, http.StatusInternalServerError},
-	codeUnauthorized:  {8, http.StatusUnauthorized},
-	codeForbidden:     {8, http.StatusForbidden},
-	codeNoPath:        {1, http.StatusNotFound},
-	codeMethod:        {1, http.StatusMethodNotAllowed},
+	CodeUnauthorized:  {8, http.StatusUnauthorized},
+	CodeForbidden:     {8, http.StatusForbidden},
+	CodeNoPath:        {1, http.StatusNotFound},
+	CodeMethod:        {1, http.StatusMethodNotAllowed},
 }
 
 // Outcomes of a message, as an error reports them.
@@ -87,19 +85,17 @@ const (
 	HandlerFailed = "HANDLER FAILED" // the handler ran and failed
 )
 
-// Fault is the error of a call, for people and for scripts. Both doors send it as JSON.
+// Fault is the error of a call, for people and for scripts. It travels as JSON.
 type Fault struct {
 	Code    Code     `json:"code"`              // stable
-	Exit    int      `json:"exit,omitempty"`    // exit code of a verb; the gateway omits it
+	Exit    int      `json:"exit,omitempty"`    // exit code of a command; the gateway omits it
 	Message string   `json:"message"`           // one sentence: what was tried, on whom, what to do next
 	Outcome string   `json:"outcome,omitempty"` // of the message, if there was one
 	Receipt *Receipt `json:"receipt,omitempty"` // of a partial broadcast at the gateway
 
 	Published *Published `json:"published,omitempty"` // the receipt of a publish
 
-	cause    error
-	status   int  // overrides the HTTP status of Code
-	rejected bool // by the API itself, before the agent was called
+	cause error
 }
 
 // NewFault makes a Fault with the exit code that belongs to code. outcome may be
@@ -131,27 +127,6 @@ func ExitCode(c Code) int {
 // proxies and client libraries repeat 408, 429 and most of 5xx by themselves, but not this.
 const statusNoRetry = http.StatusFailedDependency
 
-func (f *Fault) httpStatus() int {
-	if f.Outcome == Unknown || f.Outcome == HandlerFailed {
-		return statusNoRetry
-	}
-	return cmp.Or(f.status, table[f.Code].http, http.StatusInternalServerError)
-}
-
-func (f *Fault) withStatus(status int) *Fault {
-	f.status = status
-	return f
-}
-
-// reject returns the fault for a call that does not reach the agent.
-func reject(code Code, format string, args ...any) *Fault {
-	f := NewFault(code, "", fmt.Sprintf(format, args...), nil)
-	f.rejected = true
-	return f
-}
-
-func usage(format string, args ...any) *Fault { return reject(CodeUsage, format, args...) }
-
 // TooLarge returns the Fault for a body over MaxMessage. size is text, such as "2000000 bytes".
 func TooLarge(what, size string) *Fault {
 	return NewFault(CodeTooLarge, NotDelivered, fmt.Sprintf(
@@ -159,18 +134,10 @@ func TooLarge(what, size string) *Fault {
 		what, NotDelivered, size, MaxMessage), nil)
 }
 
-// asFault returns a new Fault that reports err. If the call carried a message, a
-// rejection is NOT DELIVERED and an unexpected error is UNKNOWN.
-func asFault(err error, message bool) *Fault {
-	f := NewFault(CodeInternal, "", err.Error(), err)
-	if known, ok := errors.AsType[*Fault](err); ok {
-		*f = *known
-	} else if message {
-		f.Outcome = Unknown
+// HTTPStatus returns the status of a response that reports f.
+func (f *Fault) HTTPStatus() int {
+	if f.Outcome == Unknown || f.Outcome == HandlerFailed {
+		return statusNoRetry
 	}
-	if message && f.rejected {
-		f.Outcome = NotDelivered
-	}
-	f.Message = strings.ToValidUTF8(f.Message, "\uFFFD")
-	return f
+	return cmp.Or(table[f.Code].http, http.StatusInternalServerError)
 }

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"net/http"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/preset"
 )
 
 // The exit codes are a promise to scripts.
@@ -19,7 +21,7 @@ func TestExitCodes(t *testing.T) {
 		CodeRefused: 8, CodeBusy: 8, CodeTaken: 8, CodeKeyReused: 8,
 		CodeTooLarge:     9,
 		CodeNameConflict: 10,
-		codeUnauthorized: 8, codeForbidden: 8, codeNoPath: 1, codeMethod: 1,
+		CodeUnauthorized: 8, CodeForbidden: 8, CodeNoPath: 1, CodeMethod: 1,
 		CodeNoOutbox: 1, CodeNoMessage: 1, CodeStorage: 1, CodeDiskFull: 8,
 	}
 	if len(want) != len(table) {
@@ -43,5 +45,12 @@ func TestFaultUnwraps(t *testing.T) {
 	f := NewFault(CodeBusy, NotDelivered, "sentence", cause)
 	if !errors.Is(f, cause) || f.Error() != "sentence" || f.Exit != 8 {
 		t.Errorf("fault is %+v", f)
+	}
+}
+
+// The constant is repeated, so that this package does not import the node.
+func TestMaxMessageIsThatOfTheNode(t *testing.T) {
+	if MaxMessage != preset.MaxMessage {
+		t.Errorf("MaxMessage is %d, and the node's limit is %d", MaxMessage, preset.MaxMessage)
 	}
 }

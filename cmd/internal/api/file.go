@@ -131,3 +131,6 @@ func ReadLine(r *bufio.Reader, v any) error {
 	}
 	return errors.New("a line is longer than 4 KiB")
 }
+
+// TopicFiles is the topic of streams that carry files; see File.
+const TopicFiles = "parley/cp"

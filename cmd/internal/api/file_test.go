@@ -6,10 +6,13 @@ import (
 	"context"
 	"errors"
 	"io"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 // What a stranger calls a file stays in the directory, and is seen there.
@@ -73,4 +76,39 @@ func TestUntil(t *testing.T) {
 	if n, err := r.Read(make([]byte, 1)); n != 0 || err != over {
 		t.Errorf("%d bytes, %v", n, err)
 	}
+}
+
+// FuzzFile: what another node says of a file keeps it in its directory.
+func FuzzFile(f *testing.F) {
+	fuzzing.Add(f, []byte(`{"name":"a","size":7,"modified":"2026-01-02T03:04:05.000000006Z"}`+"\n"))
+	fuzzing.Add(f, []byte(`{"name":"../a","size":-1}`+"\n"))
+	fuzzing.Add(f, []byte(`{"NAME":"a\u002fb"}`+"\n"))
+	fuzzing.Add(f, []byte(`{"`+strings.Repeat("\x96", 4000)+`":1}`+"\n"))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var file File
+		var err error
+		fuzzing.LibraryAllocs(t, len(b), func() {
+			file = File{}
+			if err = ReadLine(bufio.NewReader(bytes.NewReader(b)), &file); err == nil {
+				err = file.Check()
+			}
+		})
+		if err != nil {
+			return
+		}
+		if path := filepath.Join("/files", file.Name); filepath.Dir(path) != filepath.FromSlash("/files") || filepath.Base(path) != file.Name {
+			t.Errorf("%q would be written to %s", file.Name, path)
+		}
+		if _, err := file.Modified.MarshalJSON(); err != nil {
+			return // package time reads zone offsets that it does not write
+		}
+		var line bytes.Buffer
+		var again File
+		if err := WriteLine(&line, file); err != nil {
+			t.Fatal(err)
+		}
+		if err := ReadLine(bufio.NewReader(&line), &again); err != nil || again.Name != file.Name || again.Size != file.Size || !again.Modified.Equal(file.Modified) {
+			t.Errorf("%+v, and then %+v, %v", file, again, err)
+		}
+	})
 }

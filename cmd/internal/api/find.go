@@ -12,7 +12,7 @@ import (
 )
 
 // EnvSocketDir is the variable that names the only directory for control sockets.
-// Agents create theirs in it, and verbs search no other.
+// Agents create theirs in it, and commands search no other.
 const EnvSocketDir = "PARLEY_SOCKET_DIR"
 
 const suffix = ".sock"
@@ -83,16 +83,16 @@ func userDirs(uid string) (dirs []string) {
 	return dirs
 }
 
-// trustedUsers returns the users whose agents a verb selects by itself: this one and the
+// trustedUsers returns the users whose agents a command selects by itself: this one and the
 // caller of sudo. Any other user could pose as an agent to read root's messages.
 func trustedUsers() []string {
-	if uid := os.Getenv("SUDO_UID"); os.Geteuid() == 0 && digits(uid) {
+	if uid := os.Getenv("SUDO_UID"); os.Geteuid() == 0 && uid != "" && strings.Trim(uid, "0123456789") == "" {
 		return []string{userID(), uid}
 	}
 	return []string{userID()}
 }
 
-// searchDirs returns the directories that verbs search, Dir first.
+// searchDirs returns the directories that commands search, Dir first.
 func searchDirs() []string {
 	dirs := []string{Dir()}
 	if os.Getenv(EnvSocketDir) != "" || runtime.GOOS == "windows" {
@@ -156,7 +156,7 @@ func Agents() (found []Found, err error) {
 	return found, nil
 }
 
-// Choose returns the socket that a verb uses: path, else that of the agent with the given name,
+// Choose returns the socket that a command uses: path, else that of the agent with the given name,
 // else that of the only agent. Agents in Dir take precedence. Every error is a *Fault.
 func Choose(path, agent string) (string, error) {
 	if path != "" {

@@ -31,7 +31,7 @@ func TestLongNameGetsAShortDirectory(t *testing.T) {
 	}
 	defer s.Close()
 	if path, err := Choose("", name); path != s.Path || err != nil {
-		t.Errorf("a verb finds %q, %v; want %s", path, err, s.Path)
+		t.Errorf("a command finds %q, %v; want %s", path, err, s.Path)
 	}
 	s.Close()
 	if err := os.Chmod(filepath.Dir(s.Path), 0o777); err != nil {

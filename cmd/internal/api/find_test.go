@@ -1,17 +1,11 @@
 package api
 
 import (
-	"errors"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"runtime"
 	"strings"
-	"sync"
 	"testing"
-	"time"
-
-	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // fakeMachine moves every directory that is searched below a new one, and returns that.
@@ -20,7 +14,7 @@ func fakeMachine(t *testing.T) string {
 		t.Skip("Windows has one directory for sockets")
 	}
 	t.Setenv("TMPDIR", "/tmp") // short enough for socket paths
-	root := shortDir(t)
+	root := ShortDir(t)
 	systemRoot = root
 	t.Cleanup(func() { systemRoot = "/" })
 	must(t, os.Mkdir(root+"/tmp", 0o700))
@@ -102,30 +96,23 @@ func TestSocketIsRestored(t *testing.T) {
 	must(t, os.MkdirAll(login, 0o700))
 	t.Setenv("XDG_RUNTIME_DIR", login)
 	s := listenAt(t, PathIn(Dir(), "a"))
-	must(t, s.keepToken(token))
-	lim := defaultLimits()
-	lim.restore = time.Millisecond
-	srv := serveSocket(s, newRegistry(), slog.New(slog.DiscardHandler), lim)
-	defer srv.Close()
-	c := NewClient(s.Path) // a worker that runs all the time
+	const token = "secret"
+	must(t, s.KeepToken(token))
+	dial := Dialer(s.Path) // of a worker that runs all the time
 	restoredAt := func(path string) {
 		t.Helper()
-		testwait.For(t, "the agent is at "+path, func() bool {
-			defer c.Close()
-			if missing(lockPath(path)) || s.Current() != path {
-				return false
-			}
-			chosen, _ := Choose("", "")
-			text, _ := os.ReadFile(tokenPath(path))
-			_, err := c.Info(t.Context())
-			return err == nil && chosen == path && string(text) == token+"\n"
-		})
+		_, err := s.Restore()
+		must(t, err)
+		chooses(t, "", path)
+		text, _ := os.ReadFile(tokenPath(path))
+		if missing(lockPath(path)) || s.Current() != path || string(text) != token+"\n" {
+			t.Errorf("the socket is at %s with the token %q, want it at %s", s.Current(), text, path)
+		}
+		conn, err := dial(t.Context())
+		must(t, err)
+		conn.Close()
 	}
-	remove := func(path string) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		must(t, os.RemoveAll(path))
-	}
+	remove := func(path string) { must(t, os.RemoveAll(path)) }
 	for _, path := range []string{s.Path, tokenPath(s.Path), lockPath(s.Path), Dir()} {
 		remove(path)
 		restoredAt(s.Path)
@@ -135,7 +122,7 @@ func TestSocketIsRestored(t *testing.T) {
 	must(t, os.Mkdir(login, 0o700))
 	restoredAt(s.Path)
 
-	must(t, srv.Close())
+	must(t, s.Close())
 	for _, dir := range []string{Dir(), tempDir()} {
 		if left, _ := os.ReadDir(dir); len(left) > 0 {
 			t.Errorf("left in %s: %v", dir, left)
@@ -146,37 +133,18 @@ func TestSocketIsRestored(t *testing.T) {
 func TestFilesOfTheNextAgentStay(t *testing.T) {
 	path := PathIn(fakeMachine(t)+"/sockets", "a")
 	for name, vacate := range map[string]func(*Socket) error{
-		"the gateway closes after the socket": (*Socket).Close,
-		"the directory was removed":           func(*Socket) error { return os.RemoveAll(filepath.Dir(path)) },
+		"the socket is closed twice": (*Socket).Close,
+		"the directory was removed":  func(*Socket) error { return os.RemoveAll(filepath.Dir(path)) },
 	} {
 		old := listenAt(t, path)
-		l, err := ListenHTTP(HTTPConfig{Addr: "127.0.0.1:0", Socket: old})
-		must(t, err)
-		g := ServeHTTP(l, newPuppet(), slog.New(slog.DiscardHandler))
+		must(t, old.KeepToken("old"))
 		must(t, vacate(old))
 		next := listenAt(t, path)
-		must(t, next.keepToken(token))
-		must(t, errors.Join(g.Close(), old.Close()))
+		must(t, next.KeepToken("next"))
+		must(t, old.Close())
 		if !Live(path) || missing(tokenPath(path)) || missing(lockPath(path)) {
 			t.Errorf("%s: files of the next agent are gone", name)
 		}
 		next.Close()
-	}
-}
-
-// "parley leave && parley agent" works while a stream delays the end of the old agent.
-func TestSocketIsFreeAfterWaitGone(t *testing.T) {
-	t.Parallel()
-	s := listenAt(t, PathIn(shortDir(t), "a"))
-	srv := Serve(s, &scripted{}, slog.New(slog.DiscardHandler))
-	c := NewClient(s.Path)
-	defer c.Close()
-	events := c.Events(t.Context())
-	var closing sync.WaitGroup
-	defer closing.Wait()
-	closing.Go(func() { srv.Close() })
-	must(t, c.WaitGone(t.Context()))
-	listenAt(t, s.Path)
-	for range events {
 	}
 }

@@ -139,18 +139,18 @@ func (f *clientFrame) carries() bool {
 // params returns a message's fields as the parameters of the same call over HTTP.
 func (f *clientFrame) params() url.Values {
 	p := url.Values{
-		paramTimeout: {f.Timeout}, paramKey: {f.Key}, paramWait: {strconv.FormatBool(f.Wait)},
-		paramReliable: {strconv.FormatBool(f.Reliable)}, paramAlive: {strconv.FormatBool(f.Alive)},
-		paramOwner: {f.Owner}, paramIdempotent: {strconv.FormatBool(f.Idempotent)}, paramHeader: headerLines(f.Headers),
+		ParamTimeout: {f.Timeout}, ParamKey: {f.Key}, ParamWait: {strconv.FormatBool(f.Wait)},
+		ParamReliable: {strconv.FormatBool(f.Reliable)}, ParamAlive: {strconv.FormatBool(f.Alive)},
+		ParamOwner: {f.Owner}, ParamIdempotent: {strconv.FormatBool(f.Idempotent)}, ParamHeader: HeaderLines(f.Headers),
 	}
 	if f.Type != frameBroadcast {
-		p.Set(paramNode, f.Node)
+		p.Set(ParamNode, f.Node)
 	}
 	if f.To != nil {
-		p.Set(paramTo, *f.To)
+		p.Set(ParamTo, *f.To)
 	}
 	if f.Topic != nil {
-		p.Set(paramTopic, *f.Topic)
+		p.Set(ParamTopic, *f.Topic)
 	}
 	return p
 }

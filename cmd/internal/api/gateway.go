@@ -88,7 +88,7 @@ func (l *HTTPListener) setToken(cfg HTTPConfig) error {
 			return fmt.Errorf("%s %w", cfg.Addr, ErrTokenNeeded)
 		}
 		token = rand.Text()
-		if err := cfg.Socket.keepToken(token); err != nil {
+		if err := cfg.Socket.KeepToken(token); err != nil {
 			return fmt.Errorf("the token could not be written: %w", err)
 		}
 		l.socket = cfg.Socket
@@ -109,7 +109,7 @@ func (l *HTTPListener) Info() Gateway {
 	}
 	info := Gateway{URL: "http://" + near.String(), Addr: addr.String()}
 	if l.socket != nil {
-		info.TokenFile = tokenPath(l.socket.Current())
+		info.TokenFile = l.socket.TokenFile()
 	}
 	return info
 }
@@ -119,7 +119,7 @@ func (l *HTTPListener) Close() error { return l.tcp.Close() }
 
 // HTTPServer is the gateway: it serves the public routes of an Agent over TCP.
 type HTTPServer struct {
-	*door
+	*base
 	*HTTPListener
 	conns   *connLimiter
 	bodies  *budget
@@ -128,7 +128,7 @@ type HTTPServer struct {
 	feeds   feeds
 
 	once  sync.Once
-	mu    sync.Mutex     // orders calls.Add before the closing of the door
+	mu    sync.Mutex     // orders calls.Add before the start of Close
 	calls sync.WaitGroup // in progress
 }
 
@@ -139,7 +139,7 @@ func ServeHTTP(l *HTTPListener, a Backend, log *slog.Logger) *HTTPServer {
 
 func serveGateway(l *HTTPListener, a Backend, log *slog.Logger, lim limits) *HTTPServer {
 	g := &HTTPServer{HTTPListener: l, bodies: newBudget(lim.bodies), streams: newBudget(lim.streams), tickets: newTickets(lim.tickets, lim.ticket)}
-	g.door = newDoor(g, a, log, lim, maxHeader)
+	g.base = newBase(g, a, log, lim, maxHeader)
 	g.conns = newConnLimiter(l.tcp, lim.conns, &g.stats)
 	g.accept(g.conns)
 	if !l.Loopback() {
@@ -151,7 +151,7 @@ func serveGateway(l *HTTPListener, a Backend, log *slog.Logger, lim limits) *HTT
 
 // ServeHTTP answers one request.
 func (g *HTTPServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	c := &call{door: g.door, gateway: g, w: w, r: r}
+	c := &call{base: g.base, gateway: g, w: w, r: r}
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	c.extendWriteDeadline()
@@ -180,12 +180,12 @@ func (g *HTTPServer) messageContext(client context.Context, to Target) context.C
 
 func (g *HTTPServer) writeFault(c *call, err error) {
 	f := g.publicFault(err, c.route.message)
-	h, status := c.w.Header(), f.httpStatus()
+	h, status := c.w.Header(), httpStatus(err, f)
 	if status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable {
 		h.Set("Retry-After", "1")
 	}
 	// An unauthenticated client keeps no connection, and the rest of a rejected body is not read.
-	if f.Code == codeUnauthorized || f.Code == codeForbidden || c.r.ContentLength != 0 && (f.rejected || f.Code == CodeTooLarge) {
+	if f.Code == CodeUnauthorized || f.Code == CodeForbidden || c.r.ContentLength != 0 && (isRejection(err) || f.Code == CodeTooLarge) {
 		h.Set("Connection", "close")
 	}
 	g.log.Debug("HTTP gateway: call failed", "method", c.r.Method, "path", c.r.URL.Path, "from", c.r.RemoteAddr, "status", status, "code", f.Code)

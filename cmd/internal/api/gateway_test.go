@@ -27,7 +27,7 @@ const token = "correct-horse-battery-staple"
 type puppet struct {
 	joining atomic.Bool
 
-	Agent   // nil: the gateway must call no other method
+	Backend // nil: the gateway must call no other method
 	mu      sync.Mutex
 	asked   []string
 	err     error
@@ -332,4 +332,13 @@ func (s *stream) next() (e event, ok bool) {
 		}
 	}
 	return e, false
+}
+
+func statusOf(code Code) int { return NewFault(code, "", "", nil).HTTPStatus() }
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

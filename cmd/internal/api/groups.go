@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"context"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -62,11 +61,4 @@ type GroupLoad struct {
 	Handled  uint64 `json:"handled"`
 	Failed   uint64 `json:"failed"`
 	Rejected uint64 `json:"rejected"`
-}
-
-const pathGroups = "/v1/groups"
-
-// Groups lists the members of one group, or of all if group is empty.
-func (c *Client) Groups(ctx context.Context, group string) ([]GroupMember, error) {
-	return postJSON[[]GroupMember](ctx, c, pathGroups, group)
 }

@@ -28,9 +28,9 @@ func (g *HTTPServer) guard(c *call) error {
 		return err
 	case len(allowed) > 0:
 		c.w.Header().Set("Allow", strings.Join(allowed, ", "))
-		return reject(codeMethod, "%.100q is for %s", c.r.URL.Path, strings.Join(allowed, " and "))
+		return reject(CodeMethod, "%.100q is for %s", c.r.URL.Path, strings.Join(allowed, " and "))
 	case c.route.handle == nil:
-		return reject(codeNoPath, "there is no %.100q here; /v1/openapi.json lists the paths", c.r.URL.Path)
+		return reject(CodeNoPath, "there is no %.100q here; /v1/openapi.json lists the paths", c.r.URL.Path)
 	}
 	return c.run()
 }
@@ -43,7 +43,7 @@ const maxOrigin = 300
 func (g *HTTPServer) checkHost(r *http.Request) error {
 	if !hostAllowed(r.Host, g.hosts) {
 		g.stats.hostRefused.Add(1)
-		return reject(codeForbidden,
+		return reject(CodeForbidden,
 			"the host %.100q is not this gateway's name; use its address, or allow the name with --http-host", r.Host)
 	}
 	return nil
@@ -88,14 +88,14 @@ func (g *HTTPServer) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 	} else if len(origins) == 1 && slices.Contains(g.origins, canonicalOrigin(origins[0])) {
 		h := w.Header()
 		h.Set("Access-Control-Allow-Origin", origins[0])
-		h.Set("Access-Control-Expose-Headers", headerNode)
+		h.Set("Access-Control-Expose-Headers", HeaderNode)
 		h.Set("Vary", "Origin")
 		return nil
 	} else if len(origins) == 1 && (site == "same-origin" || site == "" && sameOrigin(origins[0], r.Host)) {
 		return nil // a browser's verdict also holds behind a proxy that rewrites Host
 	}
 	g.stats.originRefused.Add(1)
-	return reject(codeForbidden,
+	return reject(CodeForbidden,
 		"a web page of %.100q may not use this gateway; --http-origin allows it to", r.Header.Get("Origin"))
 }
 
@@ -154,7 +154,7 @@ func (g *HTTPServer) authenticate(c *call) error {
 		challenge += `, error="invalid_token"`
 	}
 	w.Header().Set("WWW-Authenticate", challenge)
-	return reject(codeUnauthorized,
+	return reject(CodeUnauthorized,
 		"the gateway requires its token in the header \"Authorization: Bearer TOKEN\"; \"parley info\" on its machine says where the token is")
 }
 

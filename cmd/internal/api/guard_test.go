@@ -30,7 +30,7 @@ func TestHost(t *testing.T) {
 		if ok && got.status != 200 {
 			t.Errorf("%s: %d %s", host, got.status, got.body)
 		}
-		if !ok && got.status != 400 && (got.status != 403 || got.fault(t).Code != codeForbidden) {
+		if !ok && got.status != 400 && (got.status != 403 || got.fault(t).Code != CodeForbidden) {
 			t.Errorf("%s: %d %s", host, got.status, got.body)
 		}
 	}
@@ -70,7 +70,7 @@ func TestOrigin(t *testing.T) {
 		if ok && (got.status != 201 || got.header.Get("Access-Control-Allow-Origin") != origin || got.header.Get("Vary") != "Origin") {
 			t.Errorf("%s: %d %v", origin, got.status, got.header)
 		}
-		if !ok && (got.status != 403 || got.fault(t).Code != codeForbidden || got.header.Get("Access-Control-Allow-Origin") != "") {
+		if !ok && (got.status != 403 || got.fault(t).Code != CodeForbidden || got.header.Get("Access-Control-Allow-Origin") != "") {
 			t.Errorf("%s: %d %s %v", origin, got.status, got.body, got.header)
 		}
 	}
@@ -127,7 +127,7 @@ func TestToken(t *testing.T) {
 	} {
 		for _, path := range []string{"/v1/members", "/v1/openapi.json", "/v1/events", "/", "/nothing", "/v1/members?token=" + token, "/v1/events?ticket=" + token, "/v1/ws?access_token=" + token} {
 			got := r.do("GET", path, "", headers...)
-			if f := got.fault(t); got.status != 401 || f.Code != codeUnauthorized || strings.Contains(got.body, token) {
+			if f := got.fault(t); got.status != 401 || f.Code != CodeUnauthorized || strings.Contains(got.body, token) {
 				t.Errorf("%q %s: %d %s", headers, path, got.status, got.body)
 			}
 			if got.header.Get("WWW-Authenticate") == "" || !got.last {
@@ -209,7 +209,7 @@ func TestPaths(t *testing.T) {
 	} {
 		for _, method := range []string{"GET", "POST"} {
 			got := r.say(method + " " + path + " HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + token + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
-			if got.status != 404 || got.fault(t).Code != codeNoPath {
+			if got.status != 404 || got.fault(t).Code != CodeNoPath {
 				t.Errorf("%s %s: %d %s", method, path, got.status, got.body)
 			}
 		}
@@ -231,13 +231,15 @@ func TestPaths(t *testing.T) {
 
 func TestListen(t *testing.T) {
 	t.Parallel()
-	dir := shortDir(t)
-	socket := listenAt(t, PathIn(dir, "node1"))
+	dir := ShortDir(t)
+	control, err := Listen(PathIn(dir, "node1"))
+	noError(t, err)
+	defer control.Close()
 	file := filepath.Join(dir, "node1.token")
 	if err := os.WriteFile(file, []byte("of an agent that was killed\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	l, err := ListenHTTP(HTTPConfig{Addr: "localhost:0", Socket: socket})
+	l, err := ListenHTTP(HTTPConfig{Addr: "localhost:0", Socket: control})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -251,7 +253,7 @@ func TestListen(t *testing.T) {
 	if got := l.Info(); got.TokenFile != file || !strings.HasPrefix(got.URL, "http://") {
 		t.Errorf("info: %+v", got)
 	}
-	if err := errors.Join(l.Close(), socket.Close()); err != nil {
+	if err := errors.Join(l.Close(), control.Close()); err != nil {
 		t.Error(err)
 	}
 	if _, err := os.Stat(file); err == nil {
@@ -263,8 +265,8 @@ func TestListen(t *testing.T) {
 		words string
 	}{
 		"no port":           {HTTPConfig{Addr: "127.0.0.1"}, "HOST:PORT"},
-		"open, no token":    {HTTPConfig{Addr: "0.0.0.0:0", Socket: socket}, "other machines"},
-		"all, no token":     {HTTPConfig{Addr: ":0", Socket: socket}, "other machines"},
+		"open, no token":    {HTTPConfig{Addr: "0.0.0.0:0", Socket: control}, "other machines"},
+		"all, no token":     {HTTPConfig{Addr: ":0", Socket: control}, "other machines"},
 		"short token":       {HTTPConfig{Addr: "127.0.0.1:0", Token: "secret"}, "6 characters"},
 		"odd token":         {HTTPConfig{Addr: "127.0.0.1:0", Token: "secret secret secret"}, "letters"},
 		"nowhere to write":  {HTTPConfig{Addr: "127.0.0.1:0", Socket: &Socket{Path: filepath.Join(dir, "no", "file")}}, "token"},
@@ -295,25 +297,6 @@ func TestListen(t *testing.T) {
 		t.Errorf("0.0.0.0 is bound to %s", addr)
 	}
 	l.Close()
-}
-
-// Who planted a file or a link in place of the token's is not written to.
-func TestTokenFileIsNew(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	path, victim := filepath.Join(dir, "token"), filepath.Join(dir, "victim")
-	if err := os.WriteFile(victim, []byte("untouched"), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink(victim, path); err != nil {
-		t.Skip("no symbolic links here: ", err)
-	}
-	if err := writeToken(path, token); err != nil {
-		t.Fatal(err)
-	}
-	if b, _ := os.ReadFile(victim); string(b) != "untouched" {
-		t.Errorf("the file behind the link has %q", b)
-	}
 }
 
 func TestSecurityOrder(t *testing.T) {

@@ -16,10 +16,10 @@ import (
 )
 
 // withJSON makes a handler of a method whose argument is the request's JSON body.
-func withJSON[In, Out any](method func(Agent, context.Context, In) (Out, error)) func(*call, context.Context) (any, error) {
+func withJSON[In, Out any](method func(Backend, context.Context, In) (Out, error)) func(*call, context.Context) (any, error) {
 	return func(c *call, ctx context.Context) (any, error) {
 		var in In
-		if err := decodeStrictly(http.MaxBytesReader(c.w, c.r.Body, maxJSON), &in); err != nil {
+		if err := decodeStrictly(http.MaxBytesReader(c.w, c.r.Body, MaxJSON), &in); err != nil {
 			return nil, usage("the call's JSON could not be read: %v", err)
 		}
 		return method(c.agent, ctx, in)
@@ -43,7 +43,7 @@ func decodeStrictly(r io.Reader, v any) error {
 // withID makes a handler of a method whose argument is the ID of an outbox message.
 func withID[Out any](method func(Agent, context.Context, string) (Out, error)) func(*call, context.Context) (any, error) {
 	return func(c *call, ctx context.Context) (any, error) {
-		return method(c.agent, ctx, c.to.Node+"/"+c.params.Get(paramSeq))
+		return method(c.agent, ctx, c.to.Node+"/"+c.params.Get(ParamSeq))
 	}
 }
 
@@ -64,7 +64,7 @@ func (c *call) request(ctx context.Context) (any, error) {
 // nameReceiver tells the client which member of a group was chosen, if one was.
 func (c *call) nameReceiver() {
 	if member := c.to.Receiver(); member != c.to.Node {
-		c.w.Header().Set(headerNode, member)
+		c.w.Header().Set(HeaderNode, member)
 	}
 }
 
@@ -121,7 +121,7 @@ func checkReceipt(r Receipt, alive bool) error {
 		}
 	}
 	if noListener > 0 && noListener == r.Members {
-		f = reject(CodeNoListener, "broadcast failed (%s): no node has a listener for the topic; check it, or run \"parley listen\" on the receivers", NotDelivered)
+		f = NewFault(CodeNoListener, NotDelivered, "broadcast failed ("+NotDelivered+"): no node has a listener for the topic; check it, or run \"parley listen\" on the receivers", nil)
 	}
 	f.Receipt = &r
 	return f
@@ -150,9 +150,9 @@ func (c *call) listen(ctx context.Context) (any, error) {
 }
 
 func (c *call) answer(ctx context.Context) (any, error) {
-	seq, err := strconv.ParseUint(c.params.Get(paramSeq), 10, 64)
+	seq, err := strconv.ParseUint(c.params.Get(ParamSeq), 10, 64)
 	if err != nil {
-		return nil, usage("%.40q is not the number of a message", c.params.Get(paramSeq))
+		return nil, usage("%.40q is not the number of a message", c.params.Get(ParamSeq))
 	}
 	if err := c.readBody(); err != nil {
 		return nil, err
@@ -160,22 +160,22 @@ func (c *call) answer(ctx context.Context) (any, error) {
 	a := Answer{Reply: c.body}
 	if c.failed {
 		a = Answer{Err: cmp.Or(string(c.body[:min(len(c.body), maxReason)]), "failed without a reason")}
-		a.Declined, a.NotStarted = c.params.Has(paramDeclined), c.params.Has(paramNotStarted)
+		a.Declined, a.NotStarted = c.params.Has(ParamDeclined), c.params.Has(ParamNotStarted)
 	}
-	return struct{}{}, c.agent.Answer(ctx, c.params.Get(paramSession), seq, a)
+	return struct{}{}, c.agent.Answer(ctx, c.params.Get(ParamSession), seq, a)
 }
 
 func (c *call) providers(ctx context.Context) (any, error) {
-	return streamLines(c, c.agent.Providers(ctx, c.params.Get(paramService)))
+	return streamLines(c, c.agent.Providers(ctx, c.params.Get(ParamService)))
 }
 
 func (c *call) lookup(ctx context.Context) (any, error) {
-	return c.agent.Lookup(ctx, c.to.Node, c.params.Get(paramService))
+	return c.agent.Lookup(ctx, c.to.Node, c.params.Get(ParamService))
 }
 
 // offer ties the offer to the connection, so it is withdrawn even when the client is killed.
 func (c *call) offer(ctx context.Context) (any, error) {
-	o := Offer{Session: c.params.Get(paramSession), Service: c.params.Get(paramService), Endpoint: c.params.Get(paramEndpoint)}
+	o := Offer{Session: c.params.Get(ParamSession), Service: c.params.Get(ParamService), Endpoint: c.params.Get(ParamEndpoint)}
 	return streamLines(c, c.agent.Offer(ctx, o))
 }
 
@@ -207,3 +207,31 @@ func (c *call) ticket(context.Context) (any, error) {
 var openAPI []byte
 
 func (c *call) openapi(context.Context) (any, error) { return json.RawMessage(openAPI), nil }
+
+func (c *call) trace(ctx context.Context) (any, error)  { return c.agent.Trace(ctx, c.to, c.body) }
+func (c *call) dryRun(ctx context.Context) (any, error) { return c.agent.DryRun(ctx, c.to) }
+
+func (c *call) publish(ctx context.Context) (any, error) {
+	p, err := c.agent.Publish(ctx, c.to.Topic, c.publishing, c.body)
+	if err != nil || c.gateway == nil { // the command line judges a receipt itself
+		return p, err
+	}
+	if !c.publishing.Acked {
+		c.status = http.StatusAccepted
+	}
+	return p, p.Check(c.publishing)
+}
+
+func (c *call) subscribe(ctx context.Context) (any, error) {
+	return streamLines(c, c.agent.Subscribe(ctx, c.listener))
+}
+
+func (c *call) recipients(ctx context.Context) (any, error) { return c.agent.Recipients(ctx, c.to) }
+
+// sendBroadcast makes the broadcast that a describes.
+func (a *args) sendBroadcast(ctx context.Context, m Mail, body []byte) (Receipt, error) {
+	if a.group != "" {
+		return m.BroadcastTo(ctx, a.group, a.to.Topic, body)
+	}
+	return m.Broadcast(ctx, a.to.Topic, a.reliable, body)
+}

@@ -27,7 +27,7 @@ func TestTraceContext(t *testing.T) {
 		{nil, false},
 	} {
 		r := &http.Request{Header: http.Header{"Traceparent": row.parents, "Tracestate": {"a=1", "b=2"}}}
-		got, want := strings.Join(headerLines(withTraceContext(codec.Headers{}, r)), " "), ""
+		got, want := strings.Join(HeaderLines(withTraceContext(codec.Headers{}, r)), " "), ""
 		if row.kept {
 			want = "traceparent=" + row.parents[0] + " tracestate=a=1,b=2"
 		}
@@ -47,11 +47,11 @@ func TestMessageHeaders(t *testing.T) {
 		query, _ := url.ParseQuery(row.query)
 		a, err := parseArgs(query)
 		h := withTraceContext(a.headers, &http.Request{Header: http.Header{"Traceparent": {row.parent}}})
-		if got := strings.Join(headerLines(h), " "); err != nil || got != row.want {
+		if got := strings.Join(HeaderLines(h), " "); err != nil || got != row.want {
 			t.Errorf("%s: %q, %v", row.query, got, err)
 		}
 	}
-	if _, err := parseArgs(url.Values{paramHeader: {"name"}}); err == nil {
+	if _, err := parseArgs(url.Values{ParamHeader: {"name"}}); err == nil {
 		t.Error("a header without a value was accepted")
 	}
 }

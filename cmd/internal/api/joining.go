@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/status"
 )
 
 // Backend is an Agent as the control socket and the gateway serve it.
@@ -13,6 +15,11 @@ import (
 // list then proves nothing: neither that a node does not exist, nor that a message has no receivers.
 type Backend interface {
 	Agent
+
+	// Examine asks the nodes for their reports and diagnoses them.
+	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
+	// RoundTrip returns what the probes between two nodes have measured.
+	RoundTrip(ctx context.Context, between Pair) (status.Link, error)
 
 	// AwaitJoin waits until the agent has tried its seeds. If ctx ends first, or the agent stops,
 	// the fault says so.
@@ -24,10 +31,10 @@ type Backend interface {
 
 // awaitJoin holds back a call that needs the member list, for most of the time of ctx. If the agent
 // is still joining then, only a call to a named receiver goes on, which may be the agent's own node.
-func (d *door) awaitJoin(ctx context.Context, to Target) error {
+func (b *base) awaitJoin(ctx context.Context, to Target) error {
 	ctx, cancel := await.Share(ctx, 0.75)
 	defer cancel()
-	if err := d.agent.AwaitJoin(ctx); err != nil && to.Node == "" {
+	if err := b.agent.AwaitJoin(ctx); err != nil && to.Node == "" {
 		return err
 	}
 	return nil

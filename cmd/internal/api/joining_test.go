@@ -6,9 +6,6 @@ import (
 	"testing"
 )
 
-func (*scripted) AwaitJoin(context.Context) error { return nil }
-func (*scripted) CheckJoined() error              { return nil }
-
 var errJoining = NewFault(CodeUnreachable, NotDelivered, "still joining", nil)
 
 func (s *puppet) AwaitJoin(ctx context.Context) error {
@@ -56,7 +53,7 @@ func TestCallsOfAJoiningAgent(t *testing.T) {
 
 func TestMessagesWaitForTheJoin(t *testing.T) {
 	for _, rt := range routes {
-		if rt.message && !rt.joined && !strings.HasPrefix(rt.local, pathOutbox) {
+		if rt.message && !rt.joined && !strings.HasPrefix(rt.local, PathOutbox) {
 			t.Errorf("%s sends a message before the agent has joined", rt.local)
 		}
 	}

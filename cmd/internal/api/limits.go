@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// limits of a door. The control socket has only header, idle, and those from drain on.
+// limits of a server. The control socket has only header, idle, and those from drain on.
 type limits struct {
 	conns    int           // connections
 	streams  int           // event streams and websockets
@@ -21,7 +21,7 @@ type limits struct {
 	resume   time.Duration // that a feed waits for its client to return
 	history  int           // bytes of a feed's latest events
 
-	drain      time.Duration // for calls in progress when a door closes
+	drain      time.Duration // for calls in progress when a server closes
 	closeGrace time.Duration // for canceled calls to write their error
 	restore    time.Duration // between checks of the control socket's files
 }
@@ -37,7 +37,6 @@ func defaultLimits() limits {
 }
 
 const (
-	maxJSON        = 64 << 10        // bytes of a JSON body
 	maxLocalHeader = 64 << 10        // bytes of a header at the control socket
 	maxHeader      = 16 << 10        // bytes of a header at the gateway
 	maxTimeout     = 5 * time.Minute // that a call may ask for

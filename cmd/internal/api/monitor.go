@@ -24,7 +24,7 @@ const monitorTime = 30 * time.Second
 type Monitor struct {
 	listener HTTPListener
 	handler  http.Handler
-	door     *door // nil before Serve
+	base     *base // nil before Serve
 }
 
 // ListenMonitor binds addr: HOST:PORT, or a port alone for loopback. Requests may name an IP
@@ -77,9 +77,9 @@ func (m *Monitor) URL() string {
 // Serve starts passing the requests that only read to h.
 func (m *Monitor) Serve(h http.Handler, log *slog.Logger) {
 	m.handler = h
-	m.door = newDoor(http.HandlerFunc(m.guard), nil, log, defaultLimits(), maxHeader)
-	m.door.http.ReadTimeout, m.door.http.WriteTimeout = monitorTime, monitorTime
-	m.door.accept(newConnLimiter(m.listener.tcp, m.door.limits.conns, &m.door.stats))
+	m.base = newBase(http.HandlerFunc(m.guard), nil, log, defaultLimits(), maxHeader)
+	m.base.http.ReadTimeout, m.base.http.WriteTimeout = monitorTime, monitorTime
+	m.base.accept(newConnLimiter(m.listener.tcp, m.base.limits.conns, &m.base.stats))
 	if !m.listener.Loopback() {
 		log.Info("other machines can read the monitor: names, addresses, topics and counters", "addr", m.listener.tcp.Addr().String())
 	}
@@ -92,7 +92,7 @@ func (m *Monitor) guard(w http.ResponseWriter, r *http.Request) {
 	h.Set("Cross-Origin-Resource-Policy", "same-origin")
 	switch {
 	case r.URL.Path != PathLive && r.URL.Path != PathReady && !hostAllowed(r.Host, m.listener.hosts):
-		m.door.stats.hostRefused.Add(1)
+		m.base.stats.hostRefused.Add(1)
 		http.Error(w, fmt.Sprintf("the host %.100q is not this agent's name; use its address, or allow the name with --monitor-host", r.Host), http.StatusForbidden)
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
 		h.Set("Allow", "GET, HEAD")
@@ -104,7 +104,7 @@ func (m *Monitor) guard(w http.ResponseWriter, r *http.Request) {
 
 // Rejected returns how many connections were over the limit, plus the requests for a foreign host name.
 func (m *Monitor) Rejected() uint64 {
-	return m.door.stats.connectionsRefused.Load() + m.door.stats.hostRefused.Load()
+	return m.base.stats.connectionsRefused.Load() + m.base.stats.hostRefused.Load()
 }
 
 // Close releases the port and cuts off the requests in progress. It does nothing for a nil Monitor.
@@ -113,9 +113,9 @@ func (m *Monitor) Close() {
 		return
 	}
 	_ = m.listener.Close()
-	if m.door != nil {
-		m.door.stop()
-		_ = m.door.http.Close() // it only reports that the listener is closed
-		m.door.serving.Wait()
+	if m.base != nil {
+		m.base.stop()
+		_ = m.base.http.Close() // it only reports that the listener is closed
+		m.base.serving.Wait()
 	}
 }

@@ -253,14 +253,14 @@ func TestOpenAPIResponses(t *testing.T) {
 	// What the agent says.
 	for _, code := range Codes() {
 		a.say(NewFault(code, NotDelivered, "why", nil))
-		if foreign[code] != "" || code == codeMethod || code == CodeCanceled {
+		if foreign[code] != "" || code == CodeMethod || code == CodeCanceled {
 			continue // and of one that is canceled the caller is gone
 		}
 		for _, op := range messages {
-			if !strings.Contains(op, "{node}") && (table[code].http == 404 || table[code].http == 410 || code == CodeKeyReused) {
+			if !strings.Contains(op, "{node}") && (statusOf(code) == 404 || statusOf(code) == 410 || code == CodeKeyReused) {
 				continue // it is for nobody by name, and has no key
 			}
-			w.call(op, table[code].http, "", "x")
+			w.call(op, statusOf(code), "", "x")
 		}
 	}
 	a.say(errors.New("out of the blue"))

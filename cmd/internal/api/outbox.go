@@ -3,10 +3,6 @@ package api
 import (
 	"context"
 	"iter"
-	"net/http"
-	"net/url"
-	"strconv"
-	"strings"
 	"time"
 )
 
@@ -76,52 +72,3 @@ type OutboxEntry struct {
 
 // StateWaiting is the State of an OutboxEntry that was not set aside.
 const StateWaiting = "waiting"
-
-// OutboxPut stores a message in the agent's outbox.
-func (c *Client) OutboxPut(ctx context.Context, to Target, body []byte) (s Stored, err error) {
-	q := to.query()
-	q.Set(paramOnce, strconv.FormatBool(to.Once))
-	err = c.call(ctx, Unknown, http.MethodPost, pathOutbox, q, body, &s)
-	return s, err
-}
-
-// OutboxList yields what is in the agent's outbox.
-func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[OutboxEntry, error] {
-	entries := streamOf[OutboxEntry](ctx, c, http.MethodGet, pathOutbox, url.Values{
-		paramNode: {node}, paramDead: {strconv.FormatBool(dead)},
-	})
-	return func(yield func(OutboxEntry, error) bool) {
-		for e, err := range entries {
-			if err == nil && e.ID == "" || !yield(e, err) {
-				return
-			}
-		}
-		if ctx.Err() != nil { // which other streams may end with
-			yield(OutboxEntry{}, NewFault(CodeTimeout, "", "the list is not complete: there was no time for the rest; give it more with --timeout", ctx.Err()))
-		}
-	}
-}
-
-// messagePath returns the path of a message. The tag of a group may have any character.
-func messagePath(id string) string {
-	slash := max(strings.LastIndexByte(id, '/'), 0)
-	return pathOutbox + "/" + url.PathEscape(id[:slash]) + id[slash:]
-}
-
-// OutboxShow returns a message of the agent's outbox.
-func (c *Client) OutboxShow(ctx context.Context, id string) (e OutboxEntry, err error) {
-	err = c.call(ctx, "", http.MethodGet, messagePath(id), nil, nil, &e)
-	return e, err
-}
-
-// OutboxRemove takes a message out of the agent's outbox.
-func (c *Client) OutboxRemove(ctx context.Context, id string) (e OutboxEntry, err error) {
-	err = c.call(ctx, "", http.MethodDelete, messagePath(id), nil, nil, &e)
-	return e, err
-}
-
-// OutboxRetry has the agent try a message again.
-func (c *Client) OutboxRetry(ctx context.Context, id string) (now string, err error) {
-	err = c.call(ctx, "", http.MethodPost, messagePath(id), nil, nil, &now)
-	return now, err
-}

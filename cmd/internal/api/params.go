@@ -15,37 +15,10 @@ import (
 	"github.com/parley-mesh/parley/internal/nearest"
 )
 
-// Names of parameters and headers.
+// Parameters and headers that only the gateway has.
 const (
-	paramNode     = "node"
-	paramTopic    = "topic"
-	paramTimeout  = "timeout"
-	paramWait     = "wait"
-	paramReliable = "reliable"
-	paramAlive    = "alive"
-	paramAnswer   = "answer"
-	paramSlots    = "slots"
-	paramLimit    = "limit"
-	paramError    = "error"
-	paramService  = "service"
-	paramEndpoint = "endpoint"
-	paramSession  = "session"
-	paramSeq      = "seq"
-	paramTTL      = "ttl"
-	paramKey      = "key"
-	paramWatch    = "watch"
-	paramForce    = "force"
-	paramOnce     = "once"
-	paramDead     = "dead"
-	paramTicket   = "ticket"
-
+	paramTicket      = "ticket"
 	paramLastEventID = "last_event_id"
-
-	paramGroup      = "group"
-	paramOwner      = "owner"
-	paramIdempotent = "idempotent"
-	paramDeclined   = "declined"
-	paramNotStarted = "not_started"
 
 	headerTopic       = "Parley-Topic"
 	headerKey         = "Idempotency-Key"
@@ -70,25 +43,25 @@ type args struct {
 // parseArgs converts parameters. It ignores unknown ones, which a newer command line may send.
 func parseArgs(p url.Values) (args, error) {
 	a := args{
-		to:       Target{Node: p.Get(paramNode), Topic: p.Get(paramTopic), Key: p.Get(paramKey), Owner: p.Get(paramOwner)}.Tracked(),
+		to:       Target{Node: p.Get(ParamNode), Topic: p.Get(ParamTopic), Key: p.Get(ParamKey), Owner: p.Get(ParamOwner)}.Tracked(),
 		timeout:  callTime,
-		listener: ListenOptions{Topics: p[paramTopic], Groups: p[paramGroup]},
+		listener: ListenOptions{Topics: p[ParamTopic], Groups: p[ParamGroup]},
 	}
 	var err error
-	if a.headers, err = ParseHeaders(p[paramHeader]); err != nil {
+	if a.headers, err = ParseHeaders(p[ParamHeader]); err != nil {
 		return a, usage("%v", err)
 	}
 	err = cmp.Or(
-		parseParam(p, paramTimeout, &a.timeout), parseParam(p, paramTTL, &a.to.TTL), parseParam(p, paramWait, &a.to.Wait),
-		parseParam(p, paramReliable, &a.reliable), parseParam(p, paramAlive, &a.alive), parseParam(p, paramForce, &a.to.Force),
-		parseParam(p, paramError, &a.failed), parseParam(p, paramDead, &a.dead), parseParam(p, paramAnswer, &a.listener.Answer),
-		parseParam(p, paramSlots, &a.listener.Slots), parseParam(p, paramLimit, &a.listener.Limit), parseParam(p, paramWatch, &a.listener.Watch),
-		parseParam(p, paramAcked, &a.publishing.Acked), parseParam(p, paramKeep, &a.publishing.Keep), parseParam(p, paramRequire, &a.publishing.Require),
-		parseParam(p, paramIdempotent, &a.to.Idempotent), parseParam(p, paramOnce, &a.to.Once),
+		parseParam(p, ParamTimeout, &a.timeout), parseParam(p, ParamTTL, &a.to.TTL), parseParam(p, ParamWait, &a.to.Wait),
+		parseParam(p, ParamReliable, &a.reliable), parseParam(p, ParamAlive, &a.alive), parseParam(p, ParamForce, &a.to.Force),
+		parseParam(p, ParamError, &a.failed), parseParam(p, ParamDead, &a.dead), parseParam(p, ParamAnswer, &a.listener.Answer),
+		parseParam(p, ParamSlots, &a.listener.Slots), parseParam(p, ParamLimit, &a.listener.Limit), parseParam(p, ParamWatch, &a.listener.Watch),
+		parseParam(p, ParamAcked, &a.publishing.Acked), parseParam(p, ParamKeep, &a.publishing.Keep), parseParam(p, ParamRequire, &a.publishing.Require),
+		parseParam(p, ParamIdempotent, &a.to.Idempotent), parseParam(p, ParamOnce, &a.to.Once),
 	)
 	a.reliable = a.reliable || !a.headers.IsZero() // gossip carries no headers
-	if p.Has(paramTo) {                            // an empty one must not mean all nodes
-		a.group, a.reliable = p.Get(paramTo), true
+	if p.Has(ParamTo) {                            // an empty one must not mean all nodes
+		a.group, a.reliable = p.Get(ParamTo), true
 		if err := codec.ValidGroup(a.group); err != nil {
 			return a, usage("invalid to: %v", err)
 		}
@@ -129,13 +102,13 @@ func parsePublicMessage(p url.Values) (args, error) {
 	if a.timeout == 0 || a.timeout > maxTimeout {
 		return a, usage("timeout is %v; write a duration such as 500ms or 5s, up to %v", a.timeout, maxTimeout)
 	}
-	if !p.Has(paramTopic) {
+	if !p.Has(ParamTopic) {
 		a.to.Topic = defaultTopic
 	}
 	if err := codec.ValidTopic(a.to.Topic); err != nil {
 		return a, usage("invalid topic: %v", err)
 	}
-	if err := codec.ValidTarget(a.to.Node); err != nil && p.Has(paramNode) {
+	if err := codec.ValidTarget(a.to.Node); err != nil && p.Has(ParamNode) {
 		return a, usage("invalid node: %v", err)
 	}
 	if a.to.Key != "" && a.to.Node == "" {
@@ -174,13 +147,13 @@ func (c *call) parse() error {
 // addHeaders adds the parameters that a message carries in headers to query.
 func (c *call) addHeaders(query url.Values) error {
 	for _, topic := range c.r.Header.Values(headerTopic) {
-		if query.Add(paramTopic, topic); topic != query.Get(paramTopic) {
+		if query.Add(ParamTopic, topic); topic != query.Get(ParamTopic) {
 			return usage("the query and the header %s name more than one topic", headerTopic)
 		}
 	}
 	for _, key := range c.r.Header.Values(headerKey) {
 		key = strings.Trim(key, `"`) // clients send it with or without quotes
-		if query.Add(paramKey, key); key == "" || key != query.Get(paramKey) {
+		if query.Add(ParamKey, key); key == "" || key != query.Get(ParamKey) {
 			return usage("the header %s must have one value that is not empty, such as a UUID", headerKey)
 		}
 	}
@@ -195,7 +168,7 @@ func (rt route) checkQuery(query url.Values) error {
 			known := "this call takes " + cmp.Or(strings.Join(rt.query, ", "), "none")
 			return usage("there is no parameter %.100q here%s", name, nearest.Hint(name, rt.query, known))
 		}
-		if len(values) > 1 && name != paramHeader && (name != paramTopic || !rt.stream) {
+		if len(values) > 1 && name != ParamHeader && (name != ParamTopic || !rt.stream) {
 			return usage("%s is given %d times", name, len(values))
 		}
 	}

@@ -29,8 +29,3 @@ func CheckPattern(p string) error {
 	}
 	return fmt.Errorf("%q matches nothing; %s", p, cure)
 }
-
-// isLaterPattern reports whether p is beyond the agents of the first release, which know only "*" and a final ".*".
-func isLaterPattern(p string) bool {
-	return p != "*" && strings.Contains(strings.TrimSuffix(p, ".*"), "*")
-}

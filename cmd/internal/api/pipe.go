@@ -3,21 +3,10 @@ package api
 import (
 	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"io"
 	"net/http"
-	"net/url"
 	"strconv"
 	"time"
-)
-
-// TopicFiles is the topic of streams that carry files; see File.
-const TopicFiles = "parley/cp"
-
-const (
-	headerNode  = "Parley-Node"  // the peer of a stream, or the chosen member of a group
-	headerFault = "Parley-Fault" // in the trailer: a Fault, as JSON in quotes
 )
 
 // pipe connects the bodies of request and response to a stream, in full duplex.
@@ -31,9 +20,9 @@ func (c *call) pipe(ctx context.Context) (any, error) {
 	begun := false
 	err := c.agent.Pipe(ctx, c.to, c.timeout, &pipeBody{Reader: c.r.Body, rc: rc}, &pipeWriter{w, rc}, func(node string) {
 		begun = true
-		w.Header().Set("Content-Type", typeRaw)
-		w.Header().Set("Trailer", headerFault)
-		w.Header().Set(headerNode, node)
+		w.Header().Set("Content-Type", TypeRaw)
+		w.Header().Set("Trailer", HeaderFault)
+		w.Header().Set(HeaderNode, node)
 		w.WriteHeader(http.StatusOK)
 		_ = rc.Flush() // the first write tells if the caller is gone
 	})
@@ -41,7 +30,7 @@ func (c *call) pipe(ctx context.Context) (any, error) {
 		return nil, err
 	}
 	if text, err := json.Marshal(asFault(err, false)); err == nil {
-		w.Header().Set(headerFault, strconv.QuoteToASCII(string(text)))
+		w.Header().Set(HeaderFault, strconv.QuoteToASCII(string(text)))
 	}
 	return nil, nil
 }
@@ -64,75 +53,6 @@ func (p *pipeWriter) Write(b []byte) (int, error) {
 	n, err := p.w.Write(b)
 	if err == nil {
 		err = p.rc.Flush()
-	}
-	return n, err
-}
-
-// Pipe joins in and out to a stream. It may return while a Read of in is under way.
-func (c *Client) Pipe(ctx context.Context, to Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
-	q := to.query()
-	q.Set(paramTimeout, max(within, 0).String())
-	u := url.URL{Scheme: "http", Host: "parley", Path: pathPipe, RawQuery: q.Encode()}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // also of the half that still reads in
-	// The transport waits for a Read of the body, and one of a terminal may never end.
-	body, feed := io.Pipe()
-	defer context.AfterFunc(ctx, func() { _ = body.CloseWithError(ctx.Err()) })()
-	defer func() {
-		_ = body.CloseWithError(context.Canceled)
-		_ = in.Close()
-	}()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, u.String(), body)
-	if err != nil {
-		return err
-	}
-	go func() { // ends with in, or with its first Read after Pipe
-		_, err := io.CopyBuffer(feed, struct{ io.Reader }{in}, make([]byte, 128<<10))
-		_ = feed.CloseWithError(err)
-	}()
-	req.Header.Set("Content-Type", typeRaw)
-	req.Close = true // the agent ends a connection on which it has not read everything
-	resp, err := c.http.Do(req)
-	if err != nil {
-		return c.unreachable(ctx, err, "")
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return c.fault(resp, "")
-	}
-	begun(resp.Header.Get(headerNode))
-	if _, err := io.Copy(&pipeOut{out}, resp.Body); err != nil {
-		if failed, ok := errors.AsType[*outError](err); ok {
-			return NewFault(CodeInternal, "", "what arrived could not be written: "+failed.err.Error(), failed.err)
-		}
-		return c.unreachable(ctx, err, "")
-	}
-	quoted := resp.Trailer.Get(headerFault)
-	if quoted == "" {
-		return nil
-	}
-	f := new(Fault)
-	text, err := strconv.Unquote(quoted)
-	if err == nil {
-		err = json.Unmarshal([]byte(text), f)
-	}
-	if err != nil {
-		return NewFault(CodeInternal, "", fmt.Sprintf("the agent's response cannot be read: %v; \"parley info\" shows its version", err), err)
-	}
-	return f
-}
-
-// pipeOut marks write errors, to tell them from read errors after io.Copy.
-type pipeOut struct{ w io.Writer }
-
-type outError struct{ err error }
-
-func (e *outError) Error() string { return e.err.Error() }
-
-func (p *pipeOut) Write(b []byte) (int, error) {
-	n, err := p.w.Write(b)
-	if err != nil {
-		err = &outError{err}
 	}
 	return n, err
 }

@@ -13,26 +13,26 @@ import (
 )
 
 func TestPipe(t *testing.T) {
-	a := &scripted{}
+	a := &Scripted{}
 	c := serve(t, a)
 	to := Target{Node: "n2", Topic: "x y", Wait: true}
 	body := strings.Repeat("0123456789abcdef", 64<<10)
 	var out bytes.Buffer
 	node := ""
 	err := c.Pipe(t.Context(), to, time.Minute, io.NopCloser(strings.NewReader(body)), &out, func(n string) { node = n })
-	if err != nil || node != "n2" || out.String() != "to n2 on x y: "+body || a.asked != fmt.Sprintf("pipe %+v 1m0s", to) {
-		t.Errorf("%v, joined with %s, %d bytes came back, asked %s", err, node, out.Len(), a.asked)
+	if err != nil || node != "n2" || out.String() != "to n2 on x y: "+body || a.Asked != fmt.Sprintf("pipe %+v 1m0s", to) {
+		t.Errorf("%v, joined with %s, %d bytes came back, asked %s", err, node, out.Len(), a.Asked)
 	}
 
 	// Before it is there, and after it.
-	a.err = NewFault(CodeNoListener, "", "nobody there \u00fc", nil)
+	a.Err = NewFault(CodeNoListener, "", "nobody there \u00fc", nil)
 	for _, node := range []string{"nobody", "n2"} {
 		err := c.Pipe(t.Context(), Target{Node: node}, time.Minute, io.NopCloser(strings.NewReader("")), io.Discard, func(string) {})
 		if f, ok := err.(*Fault); !ok || f.Code != CodeNoListener || f.Message != "nobody there \u00fc" || f.Exit != 7 {
 			t.Errorf("to %s: %v", node, err)
 		}
 	}
-	a.err = nil
+	a.Err = nil
 
 	// A caller that gives up does not wait for the end of its input.
 	ctx, cancel := context.WithCancel(t.Context())
@@ -45,7 +45,7 @@ func TestPipe(t *testing.T) {
 }
 
 // hasty ends a pipe that is still being written to.
-type hasty struct{ scripted }
+type hasty struct{ Scripted }
 
 func (a *hasty) Pipe(_ context.Context, _ Target, _ time.Duration, in io.ReadCloser, _ io.Writer, begun func(string)) error {
 	begun("n2")

@@ -20,3 +20,9 @@ type Failure struct {
 	Outcome string `json:"outcome"`        // NotDelivered, Unknown or HandlerFailed
 	Code    Code   `json:"code,omitempty"` // what a send to this node alone would have failed with
 }
+
+// Recipients are the nodes that something for all members of a group has to reach.
+type Recipients struct {
+	Alive     []string           `json:"alive"`               // sorted
+	Unreached map[string]Failure `json:"unreached,omitempty"` // members that have failed or just left
+}

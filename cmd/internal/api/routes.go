@@ -6,30 +6,8 @@ import (
 	"strings"
 )
 
-// Paths at the control socket.
-const (
-	pathInfo      = "/v1/info"
-	pathMembers   = "/v1/members"
-	pathForget    = "/v1/forget"
-	pathJoin      = "/v1/join"
-	pathLeave     = "/v1/leave"
-	pathTags      = "/v1/tags"
-	pathKeys      = "/v1/keys"
-	pathSend      = "/v1/send"
-	pathRequest   = "/v1/request"
-	pathPush      = "/v1/push"
-	pathPing      = "/v1/ping"
-	pathBroadcast = "/v1/broadcast"
-	pathEvents    = "/v1/events"
-	pathListen    = "/v1/listen"
-	pathWatch     = "/v1/watch"
-	pathEnter     = "/v1/enter"
-	pathProviders = "/v1/providers"
-	pathLookup    = "/v1/lookup"
-	pathOffer     = "/v1/offer"
-	pathPipe      = "/v1/pipe"
-	pathOutbox    = "/v1/outbox"
-)
+// pathTopic is served at the gateway only.
+const pathTopic = "/v1/topics/{topic}"
 
 // route is one call of the API. A segment "{name}" of a path is the parameter name.
 type route struct {
@@ -46,67 +24,67 @@ type route struct {
 	handle func(*call, context.Context) (any, error)
 }
 
-var mailQuery = []string{paramTopic, paramTimeout, paramWait, paramOwner, paramIdempotent, paramHeader}
+var mailQuery = []string{ParamTopic, ParamTimeout, ParamWait, ParamOwner, ParamIdempotent, ParamHeader}
 
 var streamQuery = []string{paramTicket, paramLastEventID}
 
 // routes is the whole API. A public path exposes a call to every holder of the token,
 // on any machine: it must also be listed in TestPublicRoutes and in openapi.json.
 var routes = []route{
-	// Both doors.
-	{method: "POST", local: pathSend, public: "/v1/nodes/{node}/send", query: mailQuery, message: true, joined: true, handle: (*call).send},
-	{method: "POST", local: pathRequest, public: "/v1/nodes/{node}/request", query: mailQuery, message: true, joined: true, handle: (*call).request},
-	{method: "POST", local: pathBroadcast, public: pathBroadcast, message: true, joined: true, handle: (*call).broadcast,
-		query: []string{paramTopic, paramTimeout, paramReliable, paramAlive, paramTo, paramHeader}},
-	{method: "POST", local: pathPublish, public: pathTopic, message: true, joined: true, handle: (*call).publish,
-		query: []string{paramTimeout, paramAcked, paramKeep, paramRequire, paramHeader}},
-	{method: "GET", local: pathMembers, public: pathMembers, handle: (*call).members},
-	{method: "GET", local: pathEvents, public: pathEvents, query: streamQuery, stream: true, handle: (*call).events},
+	// The control socket and the gateway.
+	{method: "POST", local: PathSend, public: "/v1/nodes/{node}/send", query: mailQuery, message: true, joined: true, handle: (*call).send},
+	{method: "POST", local: PathRequest, public: "/v1/nodes/{node}/request", query: mailQuery, message: true, joined: true, handle: (*call).request},
+	{method: "POST", local: PathBroadcast, public: PathBroadcast, message: true, joined: true, handle: (*call).broadcast,
+		query: []string{ParamTopic, ParamTimeout, ParamReliable, ParamAlive, ParamTo, ParamHeader}},
+	{method: "POST", local: PathPublish, public: pathTopic, message: true, joined: true, handle: (*call).publish,
+		query: []string{ParamTimeout, ParamAcked, ParamKeep, ParamRequire, ParamHeader}},
+	{method: "GET", local: PathMembers, public: PathMembers, handle: (*call).members},
+	{method: "GET", local: PathEvents, public: PathEvents, query: streamQuery, stream: true, handle: (*call).events},
 
 	// The gateway only.
-	{method: "GET", public: "/v1/messages", query: []string{paramTopic, paramWatch, paramTicket, paramLastEventID}, stream: true, handle: (*call).messages},
+	{method: "GET", public: "/v1/messages", query: []string{ParamTopic, ParamWatch, paramTicket, paramLastEventID}, stream: true, handle: (*call).messages},
 	{method: "GET", public: pathTopic, query: streamQuery, stream: true, joined: true, handle: (*call).follow},
 	{method: "GET", public: "/v1/ws", query: []string{paramTicket}, stream: true, handle: (*call).websocket},
 	{method: "POST", public: "/v1/tickets", handle: (*call).ticket},
 	{method: "GET", public: "/v1/openapi.json", handle: (*call).openapi},
 
 	// The control socket only.
-	{method: "GET", local: pathInfo, handle: (*call).info},
-	{method: "POST", local: pathJoin, handle: withJSON(Agent.Join)},
-	{method: "POST", local: pathForget, handle: withJSON(Agent.Forget)},
-	{method: "POST", local: pathGroups, joined: true, handle: withJSON(Agent.Groups)},
-	{method: "POST", local: pathTags, handle: withJSON(Agent.Tags)},
-	{method: "POST", local: pathKeys, joined: true, handle: withJSON(Agent.Keys)},
-	{method: "POST", local: pathLeave, handle: (*call).leave},
-	{method: "POST", local: pathPush, message: true, joined: true, handle: (*call).push},
-	{method: "POST", local: pathBroadcastTo, message: true, joined: true, handle: (*call).broadcast},
-	{method: "GET", local: pathRecipients, joined: true, handle: (*call).recipients},
-	{method: "POST", local: pathPing, joined: true, handle: (*call).ping},
-	{method: "POST", local: pathExamine, handle: withJSON(Agent.Examine)},
-	{method: "POST", local: pathRoundTrip, joined: true, handle: withJSON(Agent.RoundTrip)},
-	{method: "POST", local: pathTrace, message: true, joined: true, handle: (*call).trace},
-	{method: "POST", local: pathDryRun, joined: true, handle: (*call).dryRun},
-	{method: "GET", local: pathListen, stream: true, handle: (*call).listen},
-	{method: "GET", local: pathSubscribe, stream: true, joined: true, handle: (*call).subscribe},
-	{method: "GET", local: pathWatch, stream: true, handle: (*call).listen},
-	{method: "GET", local: pathEnter, stream: true, handle: (*call).listen},
-	{method: "POST", local: pathListen + "/{session}/{seq}", handle: (*call).answer},
-	{method: "GET", local: pathProviders, stream: true, joined: true, handle: (*call).providers},
-	{method: "GET", local: pathLookup, joined: true, handle: (*call).lookup},
-	{method: "POST", local: pathOffer, stream: true, handle: (*call).offer},
-	{method: "POST", local: pathPipe, stream: true, joined: true, handle: (*call).pipe},
-	{method: "POST", local: pathOutbox, message: true, handle: (*call).outboxPut},
-	{method: "GET", local: pathOutbox, stream: true, handle: (*call).outboxList},
-	{method: "GET", local: pathOutbox + "/{node}/{seq}", handle: withID(Agent.OutboxShow)},
-	{method: "DELETE", local: pathOutbox + "/{node}/{seq}", handle: withID(Agent.OutboxRemove)},
-	{method: "POST", local: pathOutbox + "/{node}/{seq}", handle: withID(Agent.OutboxRetry)},
+	{method: "GET", local: PathInfo, handle: (*call).info},
+	{method: "POST", local: PathJoin, handle: withJSON(Backend.Join)},
+	{method: "POST", local: PathForget, handle: withJSON(Backend.Forget)},
+	{method: "POST", local: PathGroups, joined: true, handle: withJSON(Backend.Groups)},
+	{method: "POST", local: PathTags, handle: withJSON(Backend.Tags)},
+	{method: "POST", local: PathKeys, joined: true, handle: withJSON(Backend.Keys)},
+	{method: "POST", local: PathLeave, handle: (*call).leave},
+	{method: "POST", local: PathPush, message: true, joined: true, handle: (*call).push},
+	{method: "POST", local: PathBroadcastTo, message: true, joined: true, handle: (*call).broadcast},
+	{method: "GET", local: PathRecipients, joined: true, handle: (*call).recipients},
+	{method: "POST", local: PathPing, joined: true, handle: (*call).ping},
+	{method: "POST", local: PathExamine, handle: withJSON(Backend.Examine)},
+	{method: "POST", local: PathRoundTrip, joined: true, handle: withJSON(Backend.RoundTrip)},
+	{method: "POST", local: PathTrace, message: true, joined: true, handle: (*call).trace},
+	{method: "POST", local: PathDryRun, joined: true, handle: (*call).dryRun},
+	{method: "GET", local: PathListen, stream: true, handle: (*call).listen},
+	{method: "GET", local: PathSubscribe, stream: true, joined: true, handle: (*call).subscribe},
+	{method: "GET", local: PathWatch, stream: true, handle: (*call).listen},
+	{method: "GET", local: PathEnter, stream: true, handle: (*call).listen},
+	{method: "POST", local: PathListen + "/{session}/{seq}", handle: (*call).answer},
+	{method: "GET", local: PathProviders, stream: true, joined: true, handle: (*call).providers},
+	{method: "GET", local: PathLookup, joined: true, handle: (*call).lookup},
+	{method: "POST", local: PathOffer, stream: true, handle: (*call).offer},
+	{method: "POST", local: PathPipe, stream: true, joined: true, handle: (*call).pipe},
+	{method: "POST", local: PathOutbox, message: true, handle: (*call).outboxPut},
+	{method: "GET", local: PathOutbox, stream: true, handle: (*call).outboxList},
+	{method: "GET", local: PathOutbox + "/{node}/{seq}", handle: withID(Agent.OutboxShow)},
+	{method: "DELETE", local: PathOutbox + "/{node}/{seq}", handle: withID(Agent.OutboxRemove)},
+	{method: "POST", local: PathOutbox + "/{node}/{seq}", handle: withID(Agent.OutboxRetry)},
 }
 
 // maxPath exceeds the length of every valid path, in bytes.
 const maxPath = 1 << 10
 
 // findRoute sets c.route and c.params from the method and the path. Without a match it
-// returns the methods that the path has at this door.
+// returns the methods that the path has at this server.
 func (c *call) findRoute() (allowed []string) {
 	if len(c.r.URL.Path) > maxPath {
 		return nil
@@ -134,7 +112,7 @@ func (c *call) findRoute() (allowed []string) {
 // A topic at the end of a path may contain slashes, since proxies decode %2F.
 func matchPath(pattern string, segments []string) (url.Values, bool) {
 	last := strings.Count(pattern, "/")
-	if strings.HasSuffix(pattern, "/{"+paramTopic+"}") && len(segments) > last {
+	if strings.HasSuffix(pattern, "/{"+ParamTopic+"}") && len(segments) > last {
 		segments = append(segments[:last:last], strings.Join(segments[last:], "/"))
 	}
 	if pattern == "" || last+1 != len(segments) {

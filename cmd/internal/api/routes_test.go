@@ -21,7 +21,7 @@ func TestPublicRoutes(t *testing.T) {
 		"GET /v1/events", "GET /v1/messages", "GET /v1/topics/{topic}", "GET /v1/ws", "POST /v1/tickets", "GET /v1/openapi.json",
 	}
 	r := newRig(t, nil)
-	local := &Server{door: &door{}}
+	local := &Server{base: &base{}}
 	var public []string
 	for _, rt := range routes {
 		if rt.local != "" && !slices.Contains(want, rt.method+" "+rt.local) {
@@ -62,22 +62,11 @@ func TestLocalRoutesAreStable(t *testing.T) {
 		"DELETE": "outbox/n/1",
 	} {
 		for path := range strings.FieldsSeq(paths) {
-			w, srv := httptest.NewRecorder(), &Server{door: &door{agent: &scripted{}}}
+			w, srv := httptest.NewRecorder(), &Server{base: &base{agent: &Scripted{}}}
 			srv.ServeHTTP(w, httptest.NewRequestWithContext(gone, method, "/v1/"+path+"?timeout=24h&future=1", strings.NewReader("null")))
 			if w.Code != 200 {
 				t.Errorf("%s %s: %d %s", method, path, w.Code, w.Body)
 			}
-		}
-	}
-}
-
-func TestOlderAgentRejectsWatch(t *testing.T) {
-	all := routes
-	t.Cleanup(func() { routes = all })
-	routes = slices.DeleteFunc(slices.Clone(all), func(rt route) bool { return rt.local != pathListen })
-	for _, err := range serve(t, &scripted{}).Listen(t.Context(), ListenOptions{Watch: true}) {
-		if err == nil || !strings.Contains(err.Error(), "another version") {
-			t.Errorf("got %v", err)
 		}
 	}
 }

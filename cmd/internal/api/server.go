@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// door is what the servers of the control socket and of the gateway have in common.
-type door struct {
+// base is what the servers of the control socket, the gateway and the monitor have in common.
+type base struct {
 	agent   Backend
 	log     *slog.Logger
 	limits  limits
@@ -23,9 +23,9 @@ type door struct {
 	serving sync.WaitGroup
 }
 
-func newDoor(h http.Handler, a Backend, log *slog.Logger, lim limits, headerBytes int) *door {
+func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerBytes int) *base {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &door{agent: a, log: log, limits: lim, ctx: ctx, stop: cancel, closing: make(chan struct{}), http: &http.Server{
+	return &base{agent: a, log: log, limits: lim, ctx: ctx, stop: cancel, closing: make(chan struct{}), http: &http.Server{
 		Handler:                      h,
 		DisableGeneralOptionsHandler: true,
 		ReadHeaderTimeout:            lim.header, // streams have no end, so each call sets the other deadlines
@@ -36,18 +36,18 @@ func newDoor(h http.Handler, a Backend, log *slog.Logger, lim limits, headerByte
 	}}
 }
 
-// accept serves l until l or the door is closed.
-func (d *door) accept(l net.Listener) {
-	d.serving.Go(func() {
-		if err := d.http.Serve(l); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
-			d.log.Error("the API no longer accepts connections", "addr", l.Addr().String(), "err", err)
+// accept serves l until l or the server is closed.
+func (b *base) accept(l net.Listener) {
+	b.serving.Go(func() {
+		if err := b.http.Serve(l); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
+			b.log.Error("the API no longer accepts connections", "addr", l.Addr().String(), "err", err)
 		}
 	})
 }
 
 // Server serves an Agent on its control socket.
 type Server struct {
-	*door
+	*base
 	socket *Socket
 	once   sync.Once
 }
@@ -59,8 +59,8 @@ func Serve(s *Socket, a Backend, log *slog.Logger) *Server {
 
 func serveSocket(s *Socket, a Backend, log *slog.Logger, lim limits) *Server {
 	srv := &Server{socket: s}
-	srv.door = newDoor(srv, a, log, lim, maxLocalHeader)
-	srv.accept(ownListener{s.home.listener, log})
+	srv.base = newBase(srv, a, log, lim, maxLocalHeader)
+	srv.accept(OwnUserOnly(s.Listener(), log))
 	srv.serving.Go(srv.keepSocket)
 	return srv
 }
@@ -75,10 +75,10 @@ func (s *Server) keepSocket() {
 		case <-s.closing:
 			return
 		}
-		l, err := s.socket.restore()
+		l, err := s.socket.Restore()
 		if l != nil {
 			s.log.Warn("the control socket was removed; created it again", "socket", l.Addr().String())
-			s.accept(ownListener{l, s.log})
+			s.accept(OwnUserOnly(l, s.log))
 		}
 		if err != nil && !failing {
 			s.log.Error("the control socket or its token file is missing and cannot be restored; retrying", "socket", s.socket.Path, "err", err)
@@ -89,7 +89,7 @@ func (s *Server) keepSocket() {
 
 // ServeHTTP answers one request of a caller that the listener has authenticated.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	c := &call{door: s.door, w: w, r: r}
+	c := &call{base: s.base, w: w, r: r}
 	var err error
 	if c.findRoute(); c.route.handle != nil {
 		err = c.run()
@@ -98,7 +98,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil {
 		f := asFault(err, c.route.message)
-		_ = c.respond(f.httpStatus(), f)
+		_ = c.respond(httpStatus(err, f), f)
 	}
 }
 

@@ -12,13 +12,9 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"time"
 
 	"github.com/parley-mesh/parley/internal/durable"
 )
-
-// probeTime bounds the check whether a process listens on a socket.
-const probeTime = time.Second
 
 // Socket is an agent's control socket, with its lock and the gateway's token file beside it.
 type Socket struct {
@@ -80,9 +76,9 @@ func (s *Socket) Current() string {
 	return s.Path
 }
 
-// keepToken writes the token file, which then lives as long as the socket. On a full disk
-// restore writes it later.
-func (s *Socket) keepToken(token string) error {
+// KeepToken writes the token file, which then lives as long as the socket. On a full disk
+// Restore writes it later.
+func (s *Socket) KeepToken(token string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.token = token
@@ -92,13 +88,19 @@ func (s *Socket) keepToken(token string) error {
 	return nil
 }
 
+// TokenFile returns the current path of the file that KeepToken writes.
+func (s *Socket) TokenFile() string { return tokenPath(s.Current()) }
+
+// Listener returns the listener that Listen has created. Call it before Restore.
+func (s *Socket) Listener() net.Listener { return s.home.listener }
+
 func tokenPath(socket string) string { return strings.TrimSuffix(socket, suffix) + ".token" }
 
 func lockPath(socket string) string { return socket + ".lock" }
 
-// restore creates missing files again and returns the listener if it is a new one.
+// Restore creates missing files again and returns the listener if it is a new one.
 // A spare stays bound after home is back, because clients may have its path.
-func (s *Socket) restore() (net.Listener, error) {
+func (s *Socket) Restore() (net.Listener, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l, err := s.home.restore(s.token)
@@ -235,18 +237,19 @@ func checkLength(path string) error {
 	return nil
 }
 
-// Live reports whether a process listens on the socket at path.
-func Live(path string) bool {
-	c, err := net.DialTimeout("unix", path, probeTime)
-	if err != nil {
-		// A full backlog belongs to a process that lives, but may be suspended.
-		return errors.Is(err, syscall.EAGAIN) || isTimeout(err)
+// writeToken replaces path with a new file that only its owner can read.
+// It never writes through an existing file or link.
+func writeToken(path, token string) error {
+	if err := removeFile(path); err != nil {
+		return err
 	}
-	_ = c.Close()
-	return true
-}
-
-func isTimeout(err error) bool {
-	var t net.Error
-	return errors.As(err, &t) && t.Timeout()
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(token + "\n")
+	if err = errors.Join(err, f.Close()); err != nil {
+		_ = os.Remove(path)
+	}
+	return err
 }

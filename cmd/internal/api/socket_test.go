@@ -15,7 +15,7 @@ func TestSocketModes(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("Windows has no modes")
 	}
-	path := filepath.Join(shortDir(t), "new", "n.sock")
+	path := filepath.Join(ShortDir(t), "new", "n.sock")
 	s, err := Listen(path)
 	if err != nil {
 		t.Fatal(err)
@@ -33,7 +33,7 @@ func TestSocketModes(t *testing.T) {
 }
 
 func TestLiveSocketIsReported(t *testing.T) {
-	path := filepath.Join(shortDir(t), "n.sock")
+	path := filepath.Join(ShortDir(t), "n.sock")
 	s, err := Listen(path)
 	if err != nil {
 		t.Fatal(err)
@@ -65,7 +65,7 @@ func TestLiveSocketIsReported(t *testing.T) {
 
 // A process that was killed leaves its files behind, and nobody behind them.
 func TestStaleSocketIsTakenOver(t *testing.T) {
-	path := filepath.Join(shortDir(t), "n.sock")
+	path := filepath.Join(ShortDir(t), "n.sock")
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
@@ -89,7 +89,7 @@ func TestStaleSocketIsTakenOver(t *testing.T) {
 }
 
 func TestOtherProgramsSocketIsLeftAlone(t *testing.T) {
-	path := filepath.Join(shortDir(t), "n.sock")
+	path := filepath.Join(ShortDir(t), "n.sock")
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ func TestOtherProgramsSocketIsLeftAlone(t *testing.T) {
 }
 
 func TestOtherFileIsLeftAlone(t *testing.T) {
-	path := filepath.Join(shortDir(t), "n.sock")
+	path := filepath.Join(ShortDir(t), "n.sock")
 	if err := os.WriteFile(path, []byte("precious"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +119,7 @@ func TestOtherFileIsLeftAlone(t *testing.T) {
 
 // Of many that start at once with one stale socket before them, one wins.
 func TestOneWinner(t *testing.T) {
-	path := filepath.Join(shortDir(t), "n.sock")
+	path := filepath.Join(ShortDir(t), "n.sock")
 	for range 20 {
 		l, err := net.Listen("unix", path)
 		if err != nil {
@@ -159,7 +159,7 @@ func TestOneWinner(t *testing.T) {
 }
 
 func TestPathTooLong(t *testing.T) {
-	path := filepath.Join(shortDir(t), strings.Repeat("x", 120)+".sock")
+	path := filepath.Join(ShortDir(t), strings.Repeat("x", 120)+".sock")
 	_, err := Listen(path)
 	if err == nil || !strings.Contains(err.Error(), "shorter") {
 		t.Errorf("Listen: %v", err)
@@ -215,7 +215,7 @@ func TestDirOfAnotherUser(t *testing.T) {
 
 func TestDirWithoutRuntimeDir(t *testing.T) {
 	fakeMachine(t)
-	for _, xdg := range []string{"", "relative", filepath.Join(shortDir(t), "absent")} {
+	for _, xdg := range []string{"", "relative", filepath.Join(ShortDir(t), "absent")} {
 		t.Setenv("XDG_RUNTIME_DIR", xdg)
 		if got := Dir(); filepath.Dir(got) != filepath.Clean(os.TempDir()) || !strings.HasPrefix(filepath.Base(got), "parley-") {
 			t.Errorf("with XDG_RUNTIME_DIR=%q Dir() = %s", xdg, got)
@@ -271,5 +271,24 @@ func TestChoose(t *testing.T) {
 	_, err = Choose("", "")
 	if !strings.Contains(err.Error(), "n1, n2") || !strings.Contains(err.Error(), "--agent") {
 		t.Errorf("several agents: %v", err)
+	}
+}
+
+// Who planted a file or a link in place of the token's is not written to.
+func TestTokenFileIsNew(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path, victim := filepath.Join(dir, "token"), filepath.Join(dir, "victim")
+	if err := os.WriteFile(victim, []byte("untouched"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(victim, path); err != nil {
+		t.Skip("no symbolic links here: ", err)
+	}
+	if err := writeToken(path, "secret"); err != nil {
+		t.Fatal(err)
+	}
+	if b, _ := os.ReadFile(victim); string(b) != "untouched" {
+		t.Errorf("the file behind the link has %q", b)
 	}
 }

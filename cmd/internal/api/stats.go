@@ -6,24 +6,6 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// HTTPStats are a gateway's counters since it started.
-type HTTPStats struct {
-	Connections        int    // open now
-	ConnectionsRefused uint64 // over the limit for all, or for one network
-	Requests           uint64 // including rejected ones
-	HostRefused        uint64 // a host name that is not the gateway's
-	OriginRefused      uint64 // a web page that is not allowed
-	Unauthorized       uint64 // no token or ticket, or a wrong one
-	TooLarge           uint64 // bodies over the limit
-	TooSlow            uint64 // bodies that did not arrive in time
-	Busy               uint64 // calls refused because a limit was reached
-	Streams            int    // event streams and websockets, open now
-	StreamsRefused     uint64 // over the limit
-	StreamsCutOff      uint64 // ended because the client did not read, or did not answer a ping
-	StreamsLost        uint64 // events and messages that slow streams missed
-	Panics             uint64 // recovered in handlers
-}
-
 type counters struct {
 	connectionsRefused, requests, hostRefused, originRefused, unauthorized      atomic.Uint64
 	tooLarge, tooSlow, busy, streamsRefused, streamsCutOff, streamsLost, panics atomic.Uint64

@@ -5,7 +5,6 @@ import (
 	"crypto/subtle"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 )
 
@@ -44,20 +43,3 @@ func (s secret) is(token string) bool {
 
 func (secret) String() string   { return "(secret)" }
 func (secret) GoString() string { return "(secret)" }
-
-// writeToken replaces path with a new file that only its owner can read.
-// It never writes through an existing file or link.
-func writeToken(path, token string) error {
-	if err := removeFile(path); err != nil {
-		return err
-	}
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteString(token + "\n")
-	if err = errors.Join(err, f.Close()); err != nil {
-		_ = os.Remove(path)
-	}
-	return err
-}

@@ -2,23 +2,8 @@ package api
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"iter"
-	"net/http"
-	"net/url"
-	"strconv"
 	"strings"
-)
-
-const (
-	pathPublish   = "/v1/publish"
-	pathSubscribe = "/v1/subscribe"
-	pathTopic     = "/v1/topics/{topic}"
-
-	paramAcked   = "acked"
-	paramKeep    = "keep"
-	paramRequire = "require"
 )
 
 // PublishOptions are the options of pubsub.Topics.Publish.
@@ -81,32 +66,4 @@ func (p Published) whyNobody() string {
 		return `this node's policy excludes its subscribers; add a "subscribe" line to the file "policy"`
 	}
 	return "it has no subscribers" + cmp.Or(p.Hint(), `; run "parley subscribe" on any node`)
-}
-
-// Publish sends to the subscribers of topic.
-func (c *Client) Publish(ctx context.Context, topic string, o PublishOptions, body []byte) (p Published, err error) {
-	q := url.Values{paramTopic: {topic}, paramAcked: {strconv.FormatBool(o.Acked)}, paramKeep: {strconv.FormatBool(o.Keep)},
-		paramRequire: {strconv.FormatBool(o.Require)}}
-	err = c.call(ctx, Unknown, http.MethodPost, pathPublish, q, body, &p)
-	return p, err
-}
-
-// Subscribe yields the records of a subscription until ctx ends.
-func (c *Client) Subscribe(ctx context.Context, opts ListenOptions) iter.Seq2[Record, error] {
-	return c.records(ctx, pathSubscribe, opts)
-}
-
-func (c *call) publish(ctx context.Context) (any, error) {
-	p, err := c.agent.Publish(ctx, c.to.Topic, c.publishing, c.body)
-	if err != nil || c.gateway == nil { // the command line judges a receipt itself
-		return p, err
-	}
-	if !c.publishing.Acked {
-		c.status = http.StatusAccepted
-	}
-	return p, p.Check(c.publishing)
-}
-
-func (c *call) subscribe(ctx context.Context) (any, error) {
-	return streamLines(c, c.agent.Subscribe(ctx, c.listener))
 }

@@ -63,7 +63,7 @@ func (c *call) broadcast() error {
 		return usage("--to: %v", err)
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
 			start := time.Now()
 			var r api.Receipt
 			if group != "" {

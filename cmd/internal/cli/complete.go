@@ -237,7 +237,7 @@ func (p *program) completeNodes(c *cli.Context) {
 // eachMember visits the members of the cluster that the command line leads to.
 func (p *program) eachMember(parsed *cli.Context, visit func(api.Member)) {
 	p.briefly(parsed, func(ctx context.Context, c *call) {
-		_ = c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+		_ = c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
 			members, err := m.Members(ctx)
 			for _, member := range members {
 				visit(member)

@@ -46,7 +46,7 @@ func (c *call) agentWithin(ctx context.Context) (*api.Client, error) {
 }
 
 // mail runs do with the local agent or, with --join, a temporary node.
-func (c *call) mail(ctx context.Context, do func(context.Context, api.Mail) error) error {
+func (c *call) mail(ctx context.Context, do func(context.Context, api.Cluster) error) error {
 	seeds := c.StringSlice("join")
 	if len(seeds) == 0 {
 		a, err := c.agentWithin(ctx)

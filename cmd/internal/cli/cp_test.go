@@ -45,7 +45,7 @@ func copyBy(t *testing.T, a api.Backend, contents string, flags ...string) (code
 var errAway = api.NewFault(api.CodeNodeFailed, "", "b has failed; start it again", nil)
 
 // joinedAgent is an agent that has joined, and can do nothing else.
-type joinedAgent struct{ api.Agent }
+type joinedAgent struct{ api.Backend }
 
 func (joinedAgent) AwaitJoin(context.Context) error { return nil }
 func (joinedAgent) CheckJoined() error              { return nil }

@@ -39,7 +39,7 @@ $ parley doctor node2 --json --gather report.json`,
 
 func (c *call) doctor() error {
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
 			report := bugReport{Program: version()}
 			path := c.String("gather")
 			if agent, ok := m.(api.Agent); ok && path != "" {

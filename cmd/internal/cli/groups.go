@@ -40,7 +40,7 @@ func (c *call) groups() error {
 		group = "@" + strings.TrimPrefix(c.Args().First(), "@")
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
 			members, err := m.Groups(ctx, group)
 			switch {
 			case err != nil:
@@ -108,7 +108,7 @@ func serviceText(service, url string) (label, value string) {
 
 // oneNode returns target if it is a node, and a member that answers if it is a group.
 // It serves the verbs that look at a single node.
-func (c *call) oneNode(ctx context.Context, m api.Mail, target string) (string, error) {
+func (c *call) oneNode(ctx context.Context, m api.Cluster, target string) (string, error) {
 	if !codec.IsGroup(target) {
 		return target, nil
 	}

@@ -54,7 +54,7 @@ func (c *call) members() error {
 		return c.forgetMembers(keep)
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
 			all, err := m.Members(ctx)
 			if err != nil {
 				return err

@@ -51,7 +51,7 @@ func (c *call) ping() error {
 		return usage("--count must be at least 0, --interval and --timeout greater than 0")
 	}
 	return c.interruptible(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
 			if !c.Bool("json") {
 				c.say("PING %s over the overlay", to.Node)
 			}
@@ -86,7 +86,7 @@ func (c *call) ping() error {
 }
 
 // pingOnce sends one ping. It returns only errors that end the run.
-func (c *call) pingOnce(ctx context.Context, m api.Mail, to api.Target, seq int, timeout time.Duration, stats *pings) error {
+func (c *call) pingOnce(ctx context.Context, m api.Cluster, to api.Target, seq int, timeout time.Duration, stats *pings) error {
 	one, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	answer, err := m.Ping(one, to)

@@ -54,7 +54,7 @@ func (c *call) publish() error {
 		return usage("--keep gives the message to later subscribers anyway; leave out --wait")
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
 			p, err := m.Publish(ctx, topic, o, body)
 			for err == nil && c.Bool("wait") && p.Nodes+p.Groups == 0 && remaining(ctx) > 2*reattachPause {
 				time.Sleep(reattachPause)

@@ -40,7 +40,7 @@ func (c *call) push() error {
 		bodies = append(bodies, body)
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
 			start, bytes := time.Now(), 0
 			for i, body := range bodies {
 				if err := m.Push(ctx, to, body); err != nil {

@@ -41,7 +41,7 @@ func (c *call) request() error {
 		return err
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
 			reply, err := m.Request(ctx, to, body)
 			if err != nil {
 				return err

@@ -72,7 +72,7 @@ func (c *call) send() error {
 		return c.store(to, body)
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Mail) error {
+		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
 			start := time.Now()
 			if err := m.Send(ctx, to, body); err != nil {
 				return err

@@ -39,7 +39,7 @@ func (c *call) trace() error {
 		return err
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Mail) (err error) {
+		return c.mail(ctx, func(ctx context.Context, m api.Cluster) (err error) {
 			if to.Node, err = c.oneNode(ctx, m, to.Node); err != nil {
 				return err
 			}

@@ -48,19 +48,19 @@ func awaitAgent(ctx context.Context, socket, name string) (path string, err erro
 }
 
 // waitingMail is the local agent under --wait: its calls outlast a restart of the agent.
-type waitingMail struct{ api.Mail }
+type waitingMail struct{ api.Cluster }
 
 func (m waitingMail) Send(ctx context.Context, to api.Target, body []byte) error {
-	return whileAgentIsAway(ctx, func() error { return m.Mail.Send(ctx, to, body) })
+	return whileAgentIsAway(ctx, func() error { return m.Cluster.Send(ctx, to, body) })
 }
 
 func (m waitingMail) Push(ctx context.Context, to api.Target, body []byte) error {
-	return whileAgentIsAway(ctx, func() error { return m.Mail.Push(ctx, to, body) })
+	return whileAgentIsAway(ctx, func() error { return m.Cluster.Push(ctx, to, body) })
 }
 
 func (m waitingMail) Request(ctx context.Context, to api.Target, body []byte) (reply []byte, err error) {
 	err = whileAgentIsAway(ctx, func() error {
-		reply, err = m.Mail.Request(ctx, to, body)
+		reply, err = m.Cluster.Request(ctx, to, body)
 		return err
 	})
 	return reply, err
@@ -68,7 +68,7 @@ func (m waitingMail) Request(ctx context.Context, to api.Target, body []byte) (r
 
 func (m waitingMail) Ping(ctx context.Context, to api.Target) (answer api.Pong, err error) {
 	err = whileAgentIsAway(ctx, func() error {
-		answer, err = m.Mail.Ping(ctx, to)
+		answer, err = m.Cluster.Ping(ctx, to)
 		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnreachable {
 			f.Outcome = api.NotDelivered // a ping is always safe to repeat
 		}

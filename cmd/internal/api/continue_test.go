@@ -11,12 +11,12 @@ import (
 
 func TestMessageThatTheAgentNeverAskedFor(t *testing.T) {
 	t.Parallel()
-	l, err := net.Listen("unix", filepath.Join(shortDir(t), "a.sock"))
+	l, err := net.Listen("unix", filepath.Join(ShortDir(t), "a.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Query().Get(paramNode) == "reads" {
+		if r.URL.Query().Get(ParamNode) == "reads" {
 			_, _ = io.Copy(io.Discard, r.Body)
 		}
 		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {

@@ -1,0 +1,41 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/status"
+)
+
+// Cluster has the calls that work through a Client as well as through a temporary node.
+type Cluster interface {
+	Mail
+
+	// Examine asks the nodes for their reports and diagnoses them.
+	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
+	// RoundTrip returns what the probes between two nodes have measured.
+	RoundTrip(ctx context.Context, between Pair) (status.Link, error)
+}
+
+// Examine returns the agent's diagnosis of the cluster.
+func (c *Client) Examine(ctx context.Context, q doctor.Query) (doctor.View, error) {
+	return postJSON[doctor.View](ctx, c, PathExamine, q)
+}
+
+// RoundTrip returns the measured round trip between two nodes.
+func (c *Client) RoundTrip(ctx context.Context, between Pair) (status.Link, error) {
+	return postJSON[status.Link](ctx, c, PathRoundTrip, between)
+}
+
+// Trace sends a message and returns its steps.
+func (c *Client) Trace(ctx context.Context, to Target, body []byte) (t Trace, err error) {
+	err = c.call(ctx, Unknown, http.MethodPost, PathTrace, targetQuery(to), body, &t)
+	return t, err
+}
+
+// DryRun returns the steps that a message would take.
+func (c *Client) DryRun(ctx context.Context, to Target) (t Trace, err error) {
+	err = c.call(ctx, "", http.MethodPost, PathDryRun, targetQuery(to), nil, &t)
+	return t, err
+}

@@ -1,0 +1,82 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+)
+
+// Pipe joins in and out to a stream. It may return while a Read of in is under way.
+func (c *Client) Pipe(ctx context.Context, to Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
+	q := targetQuery(to)
+	q.Set(ParamTimeout, max(within, 0).String())
+	u := url.URL{Scheme: "http", Host: "parley", Path: PathPipe, RawQuery: q.Encode()}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // also of the half that still reads in
+	// The transport waits for a Read of the body, and one of a terminal may never end.
+	body, feed := io.Pipe()
+	defer context.AfterFunc(ctx, func() { _ = body.CloseWithError(ctx.Err()) })()
+	defer func() {
+		_ = body.CloseWithError(context.Canceled)
+		_ = in.Close()
+	}()
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, u.String(), body)
+	if err != nil {
+		return err
+	}
+	go func() { // ends with in, or with its first Read after Pipe
+		_, err := io.CopyBuffer(feed, struct{ io.Reader }{in}, make([]byte, 128<<10))
+		_ = feed.CloseWithError(err)
+	}()
+	req.Header.Set("Content-Type", TypeRaw)
+	req.Close = true // the agent ends a connection on which it has not read everything
+	resp, err := c.http.Do(req)
+	if err != nil {
+		return c.unreachable(ctx, err, "")
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return c.fault(resp, "")
+	}
+	begun(resp.Header.Get(HeaderNode))
+	if _, err := io.Copy(&pipeOut{out}, resp.Body); err != nil {
+		if failed, ok := errors.AsType[*outError](err); ok {
+			return NewFault(CodeInternal, "", "what arrived could not be written: "+failed.err.Error(), failed.err)
+		}
+		return c.unreachable(ctx, err, "")
+	}
+	quoted := resp.Trailer.Get(HeaderFault)
+	if quoted == "" {
+		return nil
+	}
+	f := new(Fault)
+	text, err := strconv.Unquote(quoted)
+	if err == nil {
+		err = json.Unmarshal([]byte(text), f)
+	}
+	if err != nil {
+		return NewFault(CodeInternal, "", fmt.Sprintf("the agent's response cannot be read: %v; \"parley info\" shows its version", err), err)
+	}
+	return f
+}
+
+// pipeOut marks write errors, to tell them from read errors after io.Copy.
+type pipeOut struct{ w io.Writer }
+
+type outError struct{ err error }
+
+func (e *outError) Error() string { return e.err.Error() }
+
+func (p *pipeOut) Write(b []byte) (int, error) {
+	n, err := p.w.Write(b)
+	if err != nil {
+		err = &outError{err}
+	}
+	return n, err
+}

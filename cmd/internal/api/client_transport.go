@@ -1,0 +1,244 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// clientConn lets an agent respond before it has read the whole request. The HTTP client
+// drops the response as soon as a Write fails, so a failed Write waits for Close.
+type clientConn struct {
+	net.Conn
+	once   sync.Once
+	closed chan struct{}
+}
+
+func (c *clientConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	if err != nil {
+		<-c.closed
+	}
+	return n, err
+}
+
+func (c *clientConn) Close() error {
+	c.once.Do(func() { close(c.closed) })
+	return c.Conn.Close()
+}
+
+// postJSON makes a call whose request and response are JSON.
+func postJSON[Out any](ctx context.Context, c *Client, path string, in any) (out Out, err error) {
+	body, err := json.Marshal(in)
+	if err == nil {
+		err = c.call(ctx, "", http.MethodPost, path, nil, body, &out)
+	}
+	return out, err
+}
+
+// withMember wraps the out of a call that also reports the member of a group.
+type withMember struct {
+	out    any
+	member *string // may be nil
+}
+
+// call makes one call. out is nil, a *[]byte for the raw response, or a target for JSON.
+// outcome is the message's outcome if the agent does not respond.
+func (c *Client) call(ctx context.Context, outcome, method, path string, q url.Values, body []byte, out any) error {
+	ctx, cancel, q := c.stretch(ctx, q)
+	defer cancel()
+	if q != nil {
+		q[ParamHeader] = HeaderLines(codec.HeadersFrom(ctx))
+	}
+	req, err := newRequest(ctx, method, path, q, body)
+	if err != nil {
+		return c.unreachable(ctx, err, notDeliveredIf(outcome))
+	}
+	var message *heldBody
+	if outcome == Unknown {
+		message = holdBody(req, body)
+	}
+	resp, err := c.http.Do(req)
+	if err != nil {
+		if message != nil && message.withdraw() {
+			outcome = NotDelivered
+		}
+		return c.unreachable(ctx, err, outcome)
+	}
+	defer resp.Body.Close()
+	if w, ok := out.(withMember); ok {
+		if out = w.out; w.member != nil {
+			*w.member = resp.Header.Get(HeaderNode)
+		}
+	}
+	if resp.StatusCode != http.StatusOK {
+		return c.fault(resp, outcome)
+	}
+	switch out := out.(type) {
+	case nil:
+		_, err = io.Copy(io.Discard, resp.Body)
+	case *[]byte:
+		*out, err = io.ReadAll(resp.Body)
+	default:
+		err = json.NewDecoder(resp.Body).Decode(out)
+	}
+	if err != nil {
+		return c.unreachable(ctx, err, outcome)
+	}
+	return nil
+}
+
+// stretch tells the agent the time that ctx leaves it, and gives the call grace
+// beyond that. A ctx that is cancelled ends the call at once.
+func (c *Client) stretch(ctx context.Context, q url.Values) (context.Context, context.CancelFunc, url.Values) {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		ctx, cancel := context.WithCancel(ctx)
+		return ctx, cancel, q
+	}
+	if q == nil {
+		q = url.Values{}
+	}
+	q.Set(ParamTimeout, max(time.Until(deadline), 0).String())
+	longer, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline.Add(c.grace))
+	stop := context.AfterFunc(ctx, func() {
+		if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			cancel()
+		}
+	})
+	return longer, func() { stop(); cancel() }, q
+}
+
+func newRequest(ctx context.Context, method, path string, q url.Values, body []byte) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, method, "http://parley"+path+"?"+q.Encode(), bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Content-Type", TypeRaw)
+	return req, nil
+}
+
+func (c *Client) do(ctx context.Context, method, path string, q url.Values, body []byte) (*http.Response, error) {
+	req, err := newRequest(ctx, method, path, q, body)
+	if err != nil {
+		return nil, err
+	}
+	return c.http.Do(req)
+}
+
+// unreachable says why there was no answer.
+func (c *Client) unreachable(ctx context.Context, err error, outcome string) *Fault {
+	var op *net.OpError
+	switch {
+	case errors.As(err, &op) && op.Op == "dial":
+		return NewFault(CodeUnreachable, notDeliveredIf(outcome), fmt.Sprintf(
+			"no agent answers at %s%s: %v; start one with \"parley agent\", or name another with --socket or --agent",
+			c.path, inParens(notDeliveredIf(outcome)), op.Err), err)
+	case errors.Is(ctx.Err(), context.DeadlineExceeded):
+		return NewFault(CodeUnreachable, outcome, fmt.Sprintf(
+			"the agent at %s does not answer%s: it may be stopped or overloaded; its log tells more",
+			c.path, inParens(outcome)), err)
+	case ctx.Err() != nil:
+		return NewFault(CodeCanceled, outcome, "interrupted"+inParens(outcome), ctx.Err())
+	}
+	return NewFault(CodeUnreachable, outcome, fmt.Sprintf(
+		"the agent at %s went away before it answered%s; \"parley agent\" starts it again", c.path, inParens(outcome)), err)
+}
+
+func notDeliveredIf(outcome string) string {
+	if outcome == "" {
+		return ""
+	}
+	return NotDelivered
+}
+
+func inParens(s string) string {
+	if s == "" {
+		return ""
+	}
+	return " (" + s + ")"
+}
+
+// fault reads the error of an answer.
+func (c *Client) fault(resp *http.Response, outcome string) *Fault {
+	f := &Fault{}
+	err := json.NewDecoder(io.LimitReader(resp.Body, MaxJSON)).Decode(f)
+	if err != nil || f.Message == "" {
+		return NewFault(CodeInternal, outcome, fmt.Sprintf(
+			"the program at %s answered %s and does not seem to be a parley agent; check --socket", c.path, resp.Status), err)
+	}
+	// An agent of another version may know codes that this program does not.
+	if slices.Contains(Codes(), f.Code) {
+		f.Exit = ExitCode(f.Code)
+	} else if f.Exit < 1 || f.Exit > 125 {
+		f.Exit = 1
+	}
+	return f
+}
+
+// streamOf begins a stream and yields its objects.
+func streamOf[T any](ctx context.Context, c *Client, method, path string, q url.Values) iter.Seq2[T, error] {
+	resp, err := c.do(ctx, method, path, q, nil)
+	return func(yield func(T, error) bool) {
+		var zero T
+		if err != nil {
+			if ctx.Err() == nil {
+				yield(zero, c.unreachable(ctx, err, ""))
+			}
+			return
+		}
+		defer resp.Body.Close()
+		if resp.StatusCode != http.StatusOK {
+			yield(zero, c.fault(resp, ""))
+			return
+		}
+		for dec := json.NewDecoder(resp.Body); ; {
+			v, err := decode[T](dec)
+			var f *Fault
+			switch {
+			case ctx.Err() != nil:
+				return
+			case errors.As(err, &f):
+				yield(zero, f)
+				return
+			case err != nil:
+				yield(zero, NewFault(CodeUnreachable, "", fmt.Sprintf(
+					"the agent at %s ended; \"parley agent\" starts it again", c.path), err))
+				return
+			}
+			if !yield(v, nil) {
+				return
+			}
+		}
+	}
+}
+
+// decode reads the next line of a stream. A StreamEnd is returned as its *Fault.
+func decode[T any](dec *json.Decoder) (v T, err error) {
+	var raw json.RawMessage
+	if err := dec.Decode(&raw); err != nil {
+		return v, err
+	}
+	if bytes.HasPrefix(raw, []byte(`{"fault":`)) {
+		var end StreamEnd
+		if err := json.Unmarshal(raw, &end); err == nil && end.Fault != nil {
+			return v, end.Fault
+		}
+	}
+	if err := json.Unmarshal(raw, &v); err != nil {
+		return v, NewFault(CodeInternal, "", fmt.Sprintf("the agent's response cannot be read: %v; \"parley info\" shows its version", err), err)
+	}
+	return v, nil
+}

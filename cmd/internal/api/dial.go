@@ -1,0 +1,46 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"net"
+	"path/filepath"
+	"syscall"
+	"time"
+)
+
+// Dialer returns a function that connects to the socket at path. It follows a socket that
+// has moved because a logout removed its directory.
+func Dialer(path string) func(context.Context) (net.Conn, error) {
+	spare := sparePath(path)
+	return func(ctx context.Context) (net.Conn, error) {
+		var d net.Dialer
+		conn, err := d.DialContext(ctx, "unix", path)
+		if err != nil && spare != "" && missing(filepath.Dir(path)) && checkDir(filepath.Dir(spare), userID()) == nil {
+			return d.DialContext(ctx, "unix", spare)
+		}
+		return conn, err
+	}
+}
+
+// Released reports whether the socket at path and its lock are gone, so that another agent can use the path.
+func Released(path string) bool { return missing(path) && missing(lockPath(path)) }
+
+// probeTime bounds the check whether a process listens on a socket.
+const probeTime = time.Second
+
+// Live reports whether a process listens on the socket at path.
+func Live(path string) bool {
+	c, err := net.DialTimeout("unix", path, probeTime)
+	if err != nil {
+		// A full backlog belongs to a process that lives, but may be suspended.
+		return errors.Is(err, syscall.EAGAIN) || isTimeout(err)
+	}
+	_ = c.Close()
+	return true
+}
+
+func isTimeout(err error) bool {
+	var t net.Error
+	return errors.As(err, &t) && t.Timeout()
+}

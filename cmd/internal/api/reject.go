@@ -1,0 +1,52 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// rejection is the error of a call that the server refuses before the agent sees it.
+type rejection struct {
+	*Fault
+	status int // overrides the HTTP status of the fault's code
+}
+
+func (r *rejection) Unwrap() error { return r.Fault }
+
+func reject(code Code, format string, args ...any) *rejection {
+	return &rejection{Fault: NewFault(code, "", fmt.Sprintf(format, args...), nil)}
+}
+
+func usage(format string, args ...any) *rejection { return reject(CodeUsage, format, args...) }
+
+func (r *rejection) withStatus(status int) *rejection {
+	r.status = status
+	return r
+}
+
+func isRejection(err error) bool { return errors.As(err, new(*rejection)) }
+
+// httpStatus returns the status of the response that reports err as f.
+func httpStatus(err error, f *Fault) int {
+	if r, ok := errors.AsType[*rejection](err); ok && r.status != 0 {
+		return r.status
+	}
+	return f.HTTPStatus()
+}
+
+// asFault returns a new Fault that reports err. If the call carried a message, a
+// rejection is NOT DELIVERED and an unexpected error is UNKNOWN.
+func asFault(err error, message bool) *Fault {
+	f := NewFault(CodeInternal, "", err.Error(), err)
+	if known, ok := errors.AsType[*Fault](err); ok {
+		*f = *known
+	} else if message {
+		f.Outcome = Unknown
+	}
+	if message && isRejection(err) {
+		f.Outcome = NotDelivered
+	}
+	f.Message = strings.ToValidUTF8(f.Message, "\uFFFD")
+	return f
+}

@@ -1,0 +1,88 @@
+package api
+
+// Paths at the control socket.
+const (
+	PathInfo       = "/v1/info"
+	PathMembers    = "/v1/members"
+	PathGroups     = "/v1/groups"
+	PathForget     = "/v1/forget"
+	PathJoin       = "/v1/join"
+	PathLeave      = "/v1/leave"
+	PathTags       = "/v1/tags"
+	PathKeys       = "/v1/keys"
+	PathSend       = "/v1/send"
+	PathRequest    = "/v1/request"
+	PathPush       = "/v1/push"
+	PathPing       = "/v1/ping"
+	PathBroadcast  = "/v1/broadcast"
+	PathRecipients = "/v1/recipients"
+	PathPublish    = "/v1/publish"
+	PathSubscribe  = "/v1/subscribe"
+	PathEvents     = "/v1/events"
+	PathListen     = "/v1/listen"
+	PathWatch      = "/v1/watch"
+	PathEnter      = "/v1/enter"
+	PathProviders  = "/v1/providers"
+	PathLookup     = "/v1/lookup"
+	PathOffer      = "/v1/offer"
+	PathPipe       = "/v1/pipe"
+	PathOutbox     = "/v1/outbox"
+	PathExamine    = "/v1/examine"
+	PathRoundTrip  = "/v1/rtt"
+	PathTrace      = "/v1/trace"
+	PathDryRun     = "/v1/dry-run"
+
+	// PathBroadcastTo is a path of its own, because an older agent would ignore ParamTo and send to all nodes.
+	PathBroadcastTo = PathBroadcast + "/group"
+)
+
+// Names of query parameters.
+const (
+	ParamNode       = "node"
+	ParamTopic      = "topic"
+	ParamTimeout    = "timeout"
+	ParamWait       = "wait"
+	ParamReliable   = "reliable"
+	ParamAlive      = "alive"
+	ParamTo         = "to"
+	ParamAcked      = "acked"
+	ParamKeep       = "keep"
+	ParamRequire    = "require"
+	ParamHeader     = "header"
+	ParamAnswer     = "answer"
+	ParamSlots      = "slots"
+	ParamLimit      = "limit"
+	ParamError      = "error"
+	ParamService    = "service"
+	ParamEndpoint   = "endpoint"
+	ParamSession    = "session"
+	ParamSeq        = "seq"
+	ParamTTL        = "ttl"
+	ParamKey        = "key"
+	ParamWatch      = "watch"
+	ParamForce      = "force"
+	ParamOnce       = "once"
+	ParamDead       = "dead"
+	ParamGroup      = "group"
+	ParamOwner      = "owner"
+	ParamIdempotent = "idempotent"
+	ParamDeclined   = "declined"
+	ParamNotStarted = "not_started"
+)
+
+// Names of HTTP headers.
+const (
+	HeaderNode  = "Parley-Node"  // the peer of a stream, or the chosen member of a group
+	HeaderFault = "Parley-Fault" // in the trailer: a Fault, as JSON in quotes
+)
+
+// TypeRaw is the content type of a message's body.
+const TypeRaw = "application/octet-stream"
+
+// MaxJSON is the largest JSON body of a request or a Fault, in bytes.
+const MaxJSON = 64 << 10
+
+// StreamEnd is the last line of a stream that failed.
+type StreamEnd struct {
+	Fault *Fault `json:"fault,omitempty"`
+}
