@@ -14,21 +14,22 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 )
 
 var (
-	_ sp.Node = (*api.Directory)(nil)
+	_ sp.Node = (*client.Directory)(nil)
 	_ sp.Node = (*agent.ObserverDirectory)(nil)
 	_ sp.Node = (*cluster.Node)(nil)
 )
 
 // names are the names of a cluster, as the agent of this host sees them.
-func (h *host) names(agent string) *api.Directory {
+func (h *host) names(agent string) *client.Directory {
 	h.t.Helper()
-	c := api.NewClient(filepath.Join(h.dir, "parley", agent+".sock"))
-	d, err := api.OpenDirectory(h.t.Context(), c, func(s string) { h.t.Logf("directory of %s: %s", agent, s) })
+	c := client.New(filepath.Join(h.dir, "parley", agent+".sock"))
+	d, err := client.OpenDirectory(h.t.Context(), c, func(s string) { h.t.Logf("directory of %s: %s", agent, s) })
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -37,7 +38,7 @@ func (h *host) names(agent string) *api.Directory {
 }
 
 // lookup is d.Lookup, which gives the agent one second, repeated until the agent answers.
-func (h *host) lookup(d *api.Directory, node, service string) (e codec.Endpoint, err error) {
+func (h *host) lookup(d *client.Directory, node, service string) (e codec.Endpoint, err error) {
 	h.t.Helper()
 	eventually(h.t, "the agent answers a lookup", func() bool {
 		e, err = d.Lookup(node, service)

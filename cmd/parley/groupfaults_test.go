@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/history"
 )
@@ -52,7 +53,7 @@ func recordingWorker(node string) (exitCode int) {
 }
 
 // requestUntil makes one request after the other through an agent, and records them.
-func requestUntil(stop context.Context, agent *api.Client, s *history.Sender) {
+func requestUntil(stop context.Context, agent *client.Client, s *history.Sender) {
 	defer agent.Close()
 	outcomes := map[string]history.Outcome{api.NotDelivered: history.Refused, api.Unknown: history.Unknown, api.HandlerFailed: history.Failed}
 	for stop.Err() == nil {
@@ -89,7 +90,7 @@ func TestGroupOfProcessesUnderFaults(t *testing.T) {
 	}
 	works := func(name string) { // waits until it has handled twenty more jobs
 		handled := func() uint64 {
-			agent := api.NewClient(api.PathIn(filepath.Join(h.dir, "parley"), name))
+			agent := client.New(api.PathIn(filepath.Join(h.dir, "parley"), name))
 			defer agent.Close()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // a stopped member does not report
 			defer cancel()
@@ -116,7 +117,7 @@ func TestGroupOfProcessesUnderFaults(t *testing.T) {
 	for i := range 12 {
 		front := fmt.Sprint("front", i%2)
 		s := log.Sender(history.SenderConfig{Name: fmt.Sprint(i), From: front, To: "@workers", Kind: history.Request, Repeats: i%3 == 0})
-		senders.Go(func() { requestUntil(load, api.NewClient(api.PathIn(filepath.Join(h.dir, "parley"), front)), s) })
+		senders.Go(func() { requestUntil(load, client.New(api.PathIn(filepath.Join(h.dir, "parley"), front)), s) })
 	}
 	for range 3 {
 		works("w1")

@@ -17,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/harness"
 )
@@ -266,7 +267,7 @@ func (h *host) seedLists(seed string, n *node) {
 		if text, _ := os.ReadFile(file); !slices.Contains(strings.Fields(string(text)), "addr="+seed) {
 			continue
 		}
-		c := api.NewClient(filepath.Join(h.dir, "parley", strings.TrimSuffix(filepath.Base(file), ".ready")+".sock"))
+		c := client.New(filepath.Join(h.dir, "parley", strings.TrimSuffix(filepath.Base(file), ".ready")+".sock"))
 		n.Until("its seed lists it", func() bool {
 			ctx, cancel := context.WithTimeout(h.t.Context(), patience)
 			defer cancel()

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/internal/freeport"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
@@ -46,34 +47,34 @@ worker = "tee -a steady.news.handled"
 )
 
 // rollingWays are the ways of sending. next is another of the restarting agents.
-var rollingWays = map[string]func(ctx context.Context, c *api.Client, next string, body []byte) error{
-	"send": func(ctx context.Context, c *api.Client, next string, body []byte) error {
+var rollingWays = map[string]func(ctx context.Context, c *client.Client, next string, body []byte) error{
+	"send": func(ctx context.Context, c *client.Client, next string, body []byte) error {
 		return c.Send(ctx, api.Target{Node: next, Topic: "job"}, body)
 	},
-	"send-to-group": func(ctx context.Context, c *api.Client, _ string, body []byte) error {
+	"send-to-group": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
 		return c.Send(ctx, api.Target{Node: "@w", Topic: "job"}, body)
 	},
-	"push": func(ctx context.Context, c *api.Client, _ string, body []byte) error {
+	"push": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
 		return c.Push(ctx, api.Target{Node: "steady", Topic: "job"}, body)
 	},
-	"store": func(ctx context.Context, c *api.Client, next string, body []byte) error {
+	"store": func(ctx context.Context, c *client.Client, next string, body []byte) error {
 		_, err := c.OutboxPut(ctx, api.Target{Node: next, Topic: "job"}, body)
 		return err
 	},
-	"store-for-group": func(ctx context.Context, c *api.Client, _ string, body []byte) error {
+	"store-for-group": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
 		_, err := c.OutboxPut(ctx, api.Target{Node: "@w", Topic: "job"}, body)
 		return err
 	},
-	"publish": func(ctx context.Context, c *api.Client, _ string, body []byte) error {
+	"publish": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
 		return publishCompletely(ctx, c, "news", body)
 	},
-	"publish-to-group": func(ctx context.Context, c *api.Client, _ string, body []byte) error {
+	"publish-to-group": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
 		return publishCompletely(ctx, c, "task", body)
 	},
 }
 
 // publishCompletely fails if the receipt admits that subscribers may have been missed, as on a starved machine.
-func publishCompletely(ctx context.Context, c *api.Client, topic string, body []byte) error {
+func publishCompletely(ctx context.Context, c *client.Client, topic string, body []byte) error {
 	p, err := c.Publish(ctx, topic, api.PublishOptions{}, body)
 	if err == nil && !p.Complete {
 		return api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf("incomplete: %+v", p), nil)
@@ -108,7 +109,7 @@ func TestAgentsRestartInTurn(t *testing.T) {
 	for i, name := range names {
 		for way, send := range rollingWays {
 			senders.Go(func() {
-				c := api.NewClient(filepath.Join(h.dir, "parley", name+".sock"))
+				c := client.New(filepath.Join(h.dir, "parley", name+".sock"))
 				defer c.Close()
 				for load.Err() == nil {
 					body := fmt.Sprint(way, " ", name, " ", numbers.Add(1))

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/nearest"
 	"github.com/parley-mesh/parley/unicast"
@@ -48,7 +49,7 @@ $ parley addr node2 --json`,
 func (c *call) addr() error {
 	node, name := c.Args().Get(0), c.Args().Get(1)
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			node, err := c.oneNode(ctx, m, node)
 			if err != nil {
 				return err
@@ -183,7 +184,7 @@ func findListedEndpoint(m api.Member, name string) (endpoint, error) {
 }
 
 // findMember returns the member of that name.
-func findMember(ctx context.Context, m api.Cluster, name string) (api.Member, error) {
+func findMember(ctx context.Context, m client.Cluster, name string) (api.Member, error) {
 	all, err := m.Members(ctx)
 	if err != nil {
 		return api.Member{}, err
@@ -201,7 +202,7 @@ func findMember(ctx context.Context, m api.Cluster, name string) (api.Member, er
 
 // findMemberAfterJoin is findMember for an agent that may still be joining. Its list of members comes
 // at once, while a ping waits for the join or says that the agent is not ready.
-func findMemberAfterJoin(ctx context.Context, m api.Cluster, node string) (api.Member, error) {
+func findMemberAfterJoin(ctx context.Context, m client.Cluster, node string) (api.Member, error) {
 	_, err := m.Ping(ctx, api.Target{Node: node})
 	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnreachable {
 		return api.Member{}, err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/urfave/cli/v2"
 )
@@ -63,7 +64,7 @@ func (c *call) broadcast() error {
 		return usage("--to: %v", err)
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			start := time.Now()
 			var r api.Receipt
 			if group != "" {

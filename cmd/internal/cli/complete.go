@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/urfave/cli/v2"
 )
 
@@ -202,7 +203,7 @@ func (p *program) completeArgument(c *cli.Context) {
 	case verb == "survey":
 		p.eachMember(c, func(m api.Member) { p.suggest(offeredNames(m, "respondent")...) })
 	case verb == "keys use", verb == "keys remove":
-		p.completeFrom(c, false, func(ctx context.Context, a *api.Client) {
+		p.completeFrom(c, false, func(ctx context.Context, a *client.Client) {
 			if info, err := a.Info(ctx); err == nil && info.Identity != nil {
 				p.suggest(info.Identity.Keys...)
 			}
@@ -237,7 +238,7 @@ func (p *program) completeNodes(c *cli.Context) {
 // eachMember visits the members of the cluster that the command line leads to.
 func (p *program) eachMember(parsed *cli.Context, visit func(api.Member)) {
 	p.briefly(parsed, func(ctx context.Context, c *call) {
-		_ = c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		_ = c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			members, err := m.Members(ctx)
 			for _, member := range members {
 				visit(member)
@@ -249,7 +250,7 @@ func (p *program) eachMember(parsed *cli.Context, visit func(api.Member)) {
 
 // completeFrom lets ask suggest the first argument, or each one if many, with the
 // help of the local agent.
-func (p *program) completeFrom(parsed *cli.Context, many bool, ask func(context.Context, *api.Client)) {
+func (p *program) completeFrom(parsed *cli.Context, many bool, ask func(context.Context, *client.Client)) {
 	if parsed.NArg() > 0 && !many {
 		return
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -16,10 +17,10 @@ import (
 const closeTime = time.Second
 
 // agent returns a client of the local agent. With --wait it waits for the agent, up to --timeout.
-func (c *call) agent() (*api.Client, error) { return c.agentWithin(c.Context.Context) }
+func (c *call) agent() (*client.Client, error) { return c.agentWithin(c.Context.Context) }
 
 // agentWithin is agent with a wait that also ends with ctx.
-func (c *call) agentWithin(ctx context.Context) (*api.Client, error) {
+func (c *call) agentWithin(ctx context.Context) (*client.Client, error) {
 	if len(c.selected.Join) > 0 {
 		return nil, usage("this call needs a local agent, and the context %s has only seeds; use --agent NAME instead", c.selected.Name)
 	}
@@ -42,11 +43,11 @@ func (c *call) agentWithin(ctx context.Context) (*api.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return api.NewClient(path), nil
+	return client.New(path), nil
 }
 
 // mail runs do with the local agent or, with --join, a temporary node.
-func (c *call) mail(ctx context.Context, do func(context.Context, api.Cluster) error) error {
+func (c *call) mail(ctx context.Context, do func(context.Context, client.Cluster) error) error {
 	seeds := c.StringSlice("join")
 	if len(seeds) == 0 {
 		a, err := c.agentWithin(ctx)
@@ -63,15 +64,15 @@ func (c *call) mail(ctx context.Context, do func(context.Context, api.Cluster) e
 	if err != nil {
 		return err
 	}
-	client, err := c.dial(ctx, seeds, member)
+	node, err := c.dial(ctx, seeds, member)
 	if err != nil {
 		return err
 	}
-	done := do(ctx, client)
+	done := do(ctx, node)
 	// The node leaves in good order after an interrupt, too.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), max(closeTime, remaining(ctx)))
 	defer cancel()
-	if err := client.Close(ctx); done == nil && err != nil {
+	if err := node.Close(ctx); done == nil && err != nil {
 		return api.NewFault(api.CodeNoReply, api.Unknown, "leaving the cluster failed, so some messages may be lost (UNKNOWN): "+err.Error(), err)
 	}
 	return done
@@ -101,23 +102,23 @@ func (c *call) directoryWith(ctx context.Context, member func() (membership, err
 		if err != nil {
 			return err
 		}
-		client, err := c.dial(first, seeds, m)
+		node, err := c.dial(first, seeds, m)
 		if err != nil {
 			return err
 		}
 		defer func() {
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTime)
 			defer cancel()
-			_ = client.Close(ctx) // nothing was sent through it
+			_ = node.Close(ctx) // nothing was sent through it
 		}()
-		return do(ctx, client.Directory())
+		return do(ctx, node.Directory())
 	}
 	a, err := c.agent()
 	if err != nil {
 		return err
 	}
 	defer a.Close()
-	dir, err := api.OpenDirectory(first, a, func(s string) { c.say("%s", display.Line(s)) })
+	dir, err := client.OpenDirectory(first, a, func(s string) { c.say("%s", display.Line(s)) })
 	if err != nil {
 		return err
 	}
@@ -134,7 +135,7 @@ func remaining(ctx context.Context) time.Duration {
 }
 
 // withAgent runs do with the local agent, within --timeout.
-func (c *call) withAgent(do func(context.Context, *api.Client) error) error {
+func (c *call) withAgent(do func(context.Context, *client.Client) error) error {
 	return c.timed(func(ctx context.Context) error {
 		a, err := c.agent()
 		if err != nil {

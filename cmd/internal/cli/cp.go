@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/urfave/cli/v2"
@@ -57,7 +58,7 @@ $ parley cp backup.tar node2:today.tar --retry 10m`,
 // transfer is a file on its way.
 type transfer struct {
 	*call
-	agent *api.Client
+	agent *client.Client
 	to    api.Target
 	path  string
 	file  api.File

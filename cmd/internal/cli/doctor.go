@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/urfave/cli/v2"
@@ -39,7 +40,7 @@ $ parley doctor node2 --json --gather report.json`,
 
 func (c *call) doctor() error {
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			report := bugReport{Program: version()}
 			path := c.String("gather")
 			if agent, ok := m.(api.Agent); ok && path != "" {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/urfave/cli/v2"
 )
@@ -40,7 +41,7 @@ func (c *call) groups() error {
 		group = "@" + strings.TrimPrefix(c.Args().First(), "@")
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			members, err := m.Groups(ctx, group)
 			switch {
 			case err != nil:
@@ -108,7 +109,7 @@ func serviceText(service, url string) (label, value string) {
 
 // oneNode returns target if it is a node, and a member that answers if it is a group.
 // It serves the verbs that look at a single node.
-func (c *call) oneNode(ctx context.Context, m api.Cluster, target string) (string, error) {
+func (c *call) oneNode(ctx context.Context, m client.Cluster, target string) (string, error) {
 	if !codec.IsGroup(target) {
 		return target, nil
 	}

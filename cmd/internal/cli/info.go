@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/urfave/cli/v2"
 )
@@ -32,7 +33,7 @@ $ parley info --json | jq '.stats.unicast.peers[]? | {node, pushes_lost, pushes_
 
 // checkReady fails only with exit code 1, since Docker reserves 2 in a health check.
 func (c *call) checkReady() error {
-	err := c.withAgent(func(ctx context.Context, a *api.Client) error {
+	err := c.withAgent(func(ctx context.Context, a *client.Client) error {
 		info, err := a.Info(ctx)
 		switch {
 		case err != nil:
@@ -55,7 +56,7 @@ func (c *call) info() error {
 	if c.Bool("ready") {
 		return c.checkReady()
 	}
-	return c.withAgent(func(ctx context.Context, a *api.Client) error {
+	return c.withAgent(func(ctx context.Context, a *client.Client) error {
 		info, err := infoWithMembers(ctx, a)
 		if err != nil {
 			return err
@@ -80,7 +81,7 @@ func encryptedText(info api.Info) string {
 }
 
 // infoWithMembers returns the agent's info. If the agent predates Info.Members, it counts them by a further call.
-func infoWithMembers(ctx context.Context, a *api.Client) (api.Info, error) {
+func infoWithMembers(ctx context.Context, a *client.Client) (api.Info, error) {
 	info, err := a.Info(ctx)
 	if err != nil || info.Members != nil {
 		return info, err

@@ -10,10 +10,11 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 )
 
 // cannedAgent answers each path with its text.
-func cannedAgent(t *testing.T, answers map[string]string) *api.Client {
+func cannedAgent(t *testing.T, answers map[string]string) *client.Client {
 	t.Helper()
 	t.Chdir(t.TempDir()) // the path of a socket is short
 	socket, err := net.Listen("unix", "agent.sock")
@@ -31,7 +32,7 @@ func cannedAgent(t *testing.T, answers map[string]string) *api.Client {
 	}}
 	server.Start()
 	t.Cleanup(server.Close)
-	client := api.NewClient("agent.sock")
+	client := client.New("agent.sock")
 	t.Cleanup(client.Close)
 	return client
 }

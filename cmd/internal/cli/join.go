@@ -4,7 +4,7 @@ import (
 	"context"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/urfave/cli/v2"
 )
 
@@ -27,7 +27,7 @@ func (c *call) join() error {
 	if err != nil {
 		return usage("join: %v", err)
 	}
-	return c.withAgent(func(ctx context.Context, a *api.Client) error {
+	return c.withAgent(func(ctx context.Context, a *client.Client) error {
 		n, err := a.Join(ctx, seeds)
 		if err != nil {
 			return err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
@@ -151,9 +152,9 @@ type follower struct {
 	*call
 	opts       api.ListenOptions
 	subscribes bool
-	finished   int         // messages that count toward opts.Limit
-	client     *api.Client // of the latest attachment
-	name       string      // of the agent, once attached
+	finished   int            // messages that count toward opts.Limit
+	client     *client.Client // of the latest attachment
+	name       string         // of the agent, once attached
 }
 
 // stayAttached listens until ctx ends or the limit is reached.
@@ -184,7 +185,7 @@ func (f *follower) atLimit() bool { return f.opts.Limit > 0 && f.finished >= f.o
 
 // findAgent returns the agent to attach to. After the first time that is the agent of the
 // same name, whose socket is in another directory if it was restarted from another session.
-func (f *follower) findAgent() (*api.Client, error) {
+func (f *follower) findAgent() (*client.Client, error) {
 	if f.name == "" {
 		return f.agent()
 	}
@@ -195,7 +196,7 @@ func (f *follower) findAgent() (*api.Client, error) {
 	if err != nil {
 		return f.client, nil // its socket may not be named after it
 	}
-	return api.NewClient(path), nil
+	return client.New(path), nil
 }
 
 // attach listens at one instance of the agent.

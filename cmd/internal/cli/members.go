@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/urfave/cli/v2"
 )
 
@@ -54,7 +55,7 @@ func (c *call) members() error {
 		return c.forgetMembers(keep)
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			all, err := m.Members(ctx)
 			if err != nil {
 				return err
@@ -69,7 +70,7 @@ func (c *call) forgetMembers(match func(api.Member) bool) error {
 	if len(c.StringSlice("join")) > 0 {
 		return usage("--forget and --join do not go together: each agent has its own list, so run it beside the agent")
 	}
-	return c.withAgent(func(ctx context.Context, a *api.Client) error {
+	return c.withAgent(func(ctx context.Context, a *client.Client) error {
 		members, err := a.Members(ctx)
 		if err != nil {
 			return err

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
@@ -49,7 +50,7 @@ func (c *call) checkOnce(to *api.Target) error {
 
 // store puts a message into the agent's outbox.
 func (c *call) store(to api.Target, body []byte) error {
-	return c.withAgent(func(ctx context.Context, a *api.Client) error {
+	return c.withAgent(func(ctx context.Context, a *client.Client) error {
 		start := time.Now()
 		s, err := a.OutboxPut(ctx, to, body)
 		if err != nil {
@@ -183,7 +184,7 @@ func (c *call) outboxList() error {
 			return usage("--node: %v", err)
 		}
 	}
-	return c.withAgent(func(ctx context.Context, a *api.Client) error {
+	return c.withAgent(func(ctx context.Context, a *client.Client) error {
 		var rows [][]cell
 		n := 0
 		for e, err := range a.OutboxList(ctx, node, c.Bool("dead")) {
@@ -255,7 +256,7 @@ func (c *call) outboxShow() error {
 	if err != nil {
 		return err
 	}
-	return c.withAgent(func(ctx context.Context, a *api.Client) error {
+	return c.withAgent(func(ctx context.Context, a *client.Client) error {
 		e, err := a.OutboxShow(ctx, id)
 		if err != nil {
 			return err
@@ -275,7 +276,7 @@ func (c *call) outboxShow() error {
 }
 
 func (c *call) outboxRemove() error {
-	return c.eachMessage("removed", func(ctx context.Context, a *api.Client, id string) (any, string, error) {
+	return c.eachMessage("removed", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
 		e, err := a.OutboxRemove(ctx, id)
 		text := "removed " + id
 		if e.State == api.StateWaiting && e.MaybeHandled {
@@ -286,7 +287,7 @@ func (c *call) outboxRemove() error {
 }
 
 func (c *call) outboxRetry() error {
-	return c.eachMessage("tried again", func(ctx context.Context, a *api.Client, id string) (any, string, error) {
+	return c.eachMessage("tried again", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
 		now, err := a.OutboxRetry(ctx, id)
 		text := "trying " + id + " again"
 		if now != id {
@@ -301,7 +302,7 @@ func (c *call) outboxRetry() error {
 
 // eachMessage does something with each of the messages that are named, also when it fails
 // with some.
-func (c *call) eachMessage(done string, do func(context.Context, *api.Client, string) (any, string, error)) error {
+func (c *call) eachMessage(done string, do func(context.Context, *client.Client, string) (any, string, error)) error {
 	ids := make([]string, c.NArg())
 	for i := range ids {
 		id, err := c.messageID(i)
@@ -310,7 +311,7 @@ func (c *call) eachMessage(done string, do func(context.Context, *api.Client, st
 		}
 		ids[i] = id
 	}
-	return c.withAgent(func(ctx context.Context, a *api.Client) error {
+	return c.withAgent(func(ctx context.Context, a *client.Client) error {
 		var failed error
 		good := 0
 		for _, id := range ids {
@@ -365,7 +366,7 @@ const maxCompleted = 200
 
 // completeIDs completes the name of a message, or a flag.
 func (p *program) completeIDs(c *cli.Context) {
-	p.completeFrom(c, true, func(ctx context.Context, a *api.Client) {
+	p.completeFrom(c, true, func(ctx context.Context, a *client.Client) {
 		n := 0
 		for e, err := range a.OutboxList(ctx, "", false) {
 			if err != nil || n == maxCompleted {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/urfave/cli/v2"
 )
@@ -51,7 +52,7 @@ func (c *call) ping() error {
 		return usage("--count must be at least 0, --interval and --timeout greater than 0")
 	}
 	return c.interruptible(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			if !c.Bool("json") {
 				c.say("PING %s over the overlay", to.Node)
 			}
@@ -86,7 +87,7 @@ func (c *call) ping() error {
 }
 
 // pingOnce sends one ping. It returns only errors that end the run.
-func (c *call) pingOnce(ctx context.Context, m api.Cluster, to api.Target, seq int, timeout time.Duration, stats *pings) error {
+func (c *call) pingOnce(ctx context.Context, m client.Cluster, to api.Target, seq int, timeout time.Duration, stats *pings) error {
 	one, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	answer, err := m.Ping(one, to)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/urfave/cli/v2"
 )
@@ -54,7 +55,7 @@ func (c *call) publish() error {
 		return usage("--keep gives the message to later subscribers anyway; leave out --wait")
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			p, err := m.Publish(ctx, topic, o, body)
 			for err == nil && c.Bool("wait") && p.Nodes+p.Groups == 0 && remaining(ctx) > 2*reattachPause {
 				time.Sleep(reattachPause)

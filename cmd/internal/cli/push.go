@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/urfave/cli/v2"
 )
 
@@ -40,7 +41,7 @@ func (c *call) push() error {
 		bodies = append(bodies, body)
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			start, bytes := time.Now(), 0
 			for i, body := range bodies {
 				if err := m.Push(ctx, to, body); err != nil {

@@ -3,7 +3,7 @@ package cli
 import (
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/urfave/cli/v2"
 )
 
@@ -41,7 +41,7 @@ func (c *call) request() error {
 		return err
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			reply, err := m.Request(ctx, to, body)
 			if err != nil {
 				return err

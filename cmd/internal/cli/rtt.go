@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/urfave/cli/v2"
 )
 
@@ -38,7 +39,7 @@ func (c *call) rtt() error {
 		between.From = c.Args().First()
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) (err error) {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) (err error) {
 			for _, end := range []*string{&between.From, &between.To} {
 				if *end, err = c.oneNode(ctx, m, *end); err != nil {
 					return err

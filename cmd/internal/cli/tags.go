@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/urfave/cli/v2"
 )
@@ -67,7 +68,7 @@ func parseTags(args []string) (map[string]string, error) {
 }
 
 func (c *call) tags(change api.TagChange) error {
-	return c.withAgent(func(ctx context.Context, a *api.Client) error {
+	return c.withAgent(func(ctx context.Context, a *client.Client) error {
 		tags, err := a.Tags(ctx, change)
 		if err != nil {
 			return err

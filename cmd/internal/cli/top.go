@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/urfave/cli/v2"
 )
@@ -36,7 +36,7 @@ func (c *call) top() error {
 	if count < 0 || interval <= 0 {
 		return usage("--count must be at least 0, and --interval greater than 0")
 	}
-	return c.repeat(count, interval, func(ctx context.Context, m api.Cluster) error {
+	return c.repeat(count, interval, func(ctx context.Context, m client.Cluster) error {
 		view, err := m.Examine(ctx, doctor.Query{Live: count != 1 && interval < 10*time.Second})
 		switch {
 		case err != nil:

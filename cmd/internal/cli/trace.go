@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/urfave/cli/v2"
 )
 
@@ -39,7 +40,7 @@ func (c *call) trace() error {
 		return err
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) (err error) {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) (err error) {
 			if to.Node, err = c.oneNode(ctx, m, to.Node); err != nil {
 				return err
 			}

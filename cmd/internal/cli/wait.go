@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 )
 
 // agentPoll is how often --wait looks for the local agent.
@@ -48,7 +49,7 @@ func awaitAgent(ctx context.Context, socket, name string) (path string, err erro
 }
 
 // waitingMail is the local agent under --wait: its calls outlast a restart of the agent.
-type waitingMail struct{ api.Cluster }
+type waitingMail struct{ client.Cluster }
 
 func (m waitingMail) Send(ctx context.Context, to api.Target, body []byte) error {
 	return whileAgentIsAway(ctx, func() error { return m.Cluster.Send(ctx, to, body) })

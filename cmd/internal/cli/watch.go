@@ -9,17 +9,18 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
 // repeat calls update count times, or with 0 until an interrupt. Each call has --timeout.
-func (c *call) repeat(count int, interval time.Duration, update func(context.Context, api.Cluster) error) error {
+func (c *call) repeat(count int, interval time.Duration, update func(context.Context, client.Cluster) error) error {
 	timeout := c.Duration("timeout")
 	if timeout <= 0 {
 		return usage("--timeout is %v; it must be greater than 0", timeout)
 	}
 	return c.interruptible(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m api.Cluster) error {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			tick := time.NewTicker(interval)
 			defer tick.Stop()
 			for n := 1; ctx.Err() == nil; n++ {
@@ -72,7 +73,7 @@ func screenFrame(text string, height int) string {
 // each change, and with --json the members that changed.
 func (c *call) watchMembers(keep func(api.Member) bool) error {
 	var shown map[string]api.Member
-	return c.repeat(0, 500*time.Millisecond, func(ctx context.Context, m api.Cluster) error {
+	return c.repeat(0, 500*time.Millisecond, func(ctx context.Context, m client.Cluster) error {
 		all, err := m.Members(ctx)
 		if err != nil {
 			return err

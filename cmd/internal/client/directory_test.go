@@ -1,4 +1,4 @@
-package api
+package client
 
 import (
 	"context"
@@ -14,23 +14,24 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // registry is an Agent that keeps offers as a node does.
 type registry struct {
-	Scripted
+	api.Scripted
 	mu      sync.Mutex
-	offers  map[string]Offer
-	others  map[string]Provider // on other nodes
+	offers  map[string]api.Offer
+	others  map[string]api.Provider // on other nodes
 	overdue []string
 	news    chan struct{} // closed when something changes
 	ends    chan struct{} // closed when the agent ends
 }
 
 func newRegistry() *registry {
-	return &registry{offers: map[string]Offer{}, others: map[string]Provider{}, news: make(chan struct{}), ends: make(chan struct{})}
+	return &registry{offers: map[string]api.Offer{}, others: map[string]api.Provider{}, news: make(chan struct{}), ends: make(chan struct{})}
 }
 
 func (r *registry) change(do func()) {
@@ -41,12 +42,12 @@ func (r *registry) change(do func()) {
 	r.news = make(chan struct{})
 }
 
-func (r *registry) Info(context.Context) (Info, error) {
-	return Info{Name: "self", BindHost: "127.0.0.9"}, nil
+func (r *registry) Info(context.Context) (api.Info, error) {
+	return api.Info{Name: "self", BindHost: "127.0.0.9"}, nil
 }
 
-func (r *registry) Offer(ctx context.Context, o Offer) iter.Seq2[Provider, error] {
-	return func(yield func(Provider, error) bool) {
+func (r *registry) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
+	return func(yield func(api.Provider, error) bool) {
 		taken := false
 		r.change(func() {
 			old, ok := r.offers[o.Service]
@@ -55,7 +56,7 @@ func (r *registry) Offer(ctx context.Context, o Offer) iter.Seq2[Provider, error
 			}
 		})
 		if taken {
-			yield(Provider{}, NewFault(CodeTaken, "", "somebody has it", nil))
+			yield(api.Provider{}, api.NewFault(api.CodeTaken, "", "somebody has it", nil))
 			return
 		}
 		defer r.change(func() {
@@ -63,30 +64,30 @@ func (r *registry) Offer(ctx context.Context, o Offer) iter.Seq2[Provider, error
 				delete(r.offers, o.Service)
 			}
 		})
-		if !yield(Provider{}, nil) {
+		if !yield(api.Provider{}, nil) {
 			return
 		}
 		select {
 		case <-ctx.Done():
 		case <-r.ends:
-			yield(Provider{}, NewFault(CodeUnreachable, "", "stopping", nil))
+			yield(api.Provider{}, api.NewFault(api.CodeUnreachable, "", "stopping", nil))
 		}
 	}
 }
 
-func (r *registry) Providers(ctx context.Context, service string) iter.Seq2[Providers, error] {
-	return func(yield func(Providers, error) bool) {
+func (r *registry) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
+	return func(yield func(api.Providers, error) bool) {
 		for {
 			r.mu.Lock()
 			set, overdue, news := maps.Clone(r.others), r.overdue, r.news
 			if o, ok := r.offers[service]; ok {
-				set["self"] = Provider{URL: "tcp://127.0.0.9" + o.Endpoint, Instance: "ff"}
+				set["self"] = api.Provider{URL: "tcp://127.0.0.9" + o.Endpoint, Instance: "ff"}
 			}
 			r.mu.Unlock()
 			select {
 			case <-r.ends: // set may already lack the offers that end with the agent
 			default:
-				if !yield(Providers{Providers: set, Overdue: overdue}, nil) {
+				if !yield(api.Providers{Providers: set, Overdue: overdue}, nil) {
 					return
 				}
 			}
@@ -95,7 +96,7 @@ func (r *registry) Providers(ctx context.Context, service string) iter.Seq2[Prov
 			case <-ctx.Done():
 				return
 			case <-r.ends:
-				yield(Providers{}, NewFault(CodeUnreachable, "", "stopping", nil))
+				yield(api.Providers{}, api.NewFault(api.CodeUnreachable, "", "stopping", nil))
 				return
 			}
 		}
@@ -111,11 +112,11 @@ func (r *registry) offered(service string) string {
 // start puts r behind the socket at path until stop is called.
 func (r *registry) start(t *testing.T, path string) (stop func()) {
 	t.Helper()
-	s, err := Listen(path)
+	s, err := api.Listen(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := Serve(s, r, slog.New(slog.NewTextHandler(io.Discard, nil)))
+	srv := api.Serve(s, r, slog.New(slog.NewTextHandler(io.Discard, nil)))
 	return sync.OnceFunc(func() {
 		close(r.ends)
 		if err := srv.Close(); err != nil {
@@ -145,7 +146,7 @@ func (n *notes) has(part string) bool {
 func openDirectory(t *testing.T, path string) (*Directory, *notes) {
 	t.Helper()
 	n := &notes{}
-	c := NewClient(path)
+	c := New(path)
 	c.grace = testwait.Limit
 	t.Cleanup(c.Close)
 	d, err := OpenDirectory(t.Context(), c, n.say)
@@ -160,7 +161,7 @@ func TestDirectoryKnowsOverdueNodes(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.overdue = []string{"node2"}
-	path := filepath.Join(ShortDir(t), "a.sock")
+	path := filepath.Join(api.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	for range d.Providers(t.Context(), "load/respondent") {
@@ -176,7 +177,7 @@ func TestDirectoryKnowsOverdueNodes(t *testing.T) {
 func TestDirectoryOffers(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(ShortDir(t), "a.sock")
+	path := filepath.Join(api.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	if d.BindHost() != "127.0.0.9" || d.Name() != "self" {
@@ -196,8 +197,8 @@ func TestDirectoryOffers(t *testing.T) {
 	}
 
 	other, _ := openDirectory(t, path)
-	var f *Fault
-	if err := other.Advertise("prices/pub", ":3"); !errors.As(err, &f) || f.Code != CodeTaken || f.Exit != 8 {
+	var f *api.Fault
+	if err := other.Advertise("prices/pub", ":3"); !errors.As(err, &f) || f.Code != api.CodeTaken || f.Exit != 8 {
 		t.Errorf("a second process: %v", err)
 	}
 	if err := other.Withdraw("prices/pub"); err != nil || r.offered("prices/pub") != ":2" {
@@ -214,7 +215,7 @@ func TestDirectoryOffers(t *testing.T) {
 		t.Error(err)
 	}
 	testwait.For(t, "Close withdraws", func() bool { return r.offered("prices/pub") == "" })
-	if err := other.Advertise("prices/pub", ":3"); !errors.As(err, &f) || f.Code != CodeCanceled {
+	if err := other.Advertise("prices/pub", ":3"); !errors.As(err, &f) || f.Code != api.CodeCanceled {
 		t.Errorf("after Close: %v", err)
 	}
 }
@@ -223,7 +224,7 @@ func TestDirectoryOffers(t *testing.T) {
 func TestDirectoryOffersAtOnce(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(ShortDir(t), "a.sock")
+	path := filepath.Join(api.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	var wg sync.WaitGroup
@@ -269,14 +270,14 @@ func (s *sets) names() string {
 func TestDirectoryFollows(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(ShortDir(t), "a.sock")
+	path := filepath.Join(api.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	s := read(ctx, d, "prices/pub")
 	testwait.For(t, "the first set, which is empty", func() bool { s.mu.Lock(); defer s.mu.Unlock(); return s.n == 1 })
-	r.change(func() { r.others["n2"] = Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"} })
+	r.change(func() { r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"} })
 	testwait.For(t, "n2 comes", func() bool { return s.names() == "n2" })
 	if e := s.last["n2"]; e.URL != "tcp://10.0.0.2:5" || e.Instance != 0x2a {
 		t.Errorf("n2 is at %+v", e)
@@ -299,22 +300,22 @@ func TestDirectoryFollows(t *testing.T) {
 func TestDirectoryLooksUp(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(ShortDir(t), "a.sock")
+	path := filepath.Join(api.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, _ := openDirectory(t, path)
 	if e, err := d.Lookup("n2", "x/rep"); err != nil || e != (codec.Endpoint{URL: "tcp://127.0.0.1:1", Instance: 7}) {
 		t.Errorf("got %+v, %v", e, err)
 	}
-	for code, dead := range map[Code]bool{CodeNodeFailed: true, CodeNodeLeft: false, CodeNoService: false, CodeUnknownNode: false} {
-		r.Err = NewFault(code, "", "gone", nil)
+	for code, dead := range map[api.Code]bool{api.CodeNodeFailed: true, api.CodeNodeLeft: false, api.CodeNoService: false, api.CodeUnknownNode: false} {
+		r.Err = api.NewFault(code, "", "gone", nil)
 		_, err := d.Lookup("n2", "x/rep")
-		if f, ok := errors.AsType[*Fault](err); !ok || f.Code != code || f.NodeFailed() != dead {
+		if f, ok := errors.AsType[*api.Fault](err); !ok || f.Code != code || f.NodeFailed() != dead {
 			t.Errorf("%s: %v", code, err)
 		}
 	}
 	stop()
-	if _, err := d.Lookup("n2", "x/rep"); err == nil || err.(*Fault).NodeFailed() {
+	if _, err := d.Lookup("n2", "x/rep"); err == nil || err.(*api.Fault).NodeFailed() {
 		t.Errorf("without an agent: %v", err)
 	}
 }
@@ -322,8 +323,8 @@ func TestDirectoryLooksUp(t *testing.T) {
 func TestDirectoryOutlivesTheAgent(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	r.others["n2"] = Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
-	path := filepath.Join(ShortDir(t), "a.sock")
+	r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
+	path := filepath.Join(api.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, said := openDirectory(t, path)
@@ -340,7 +341,7 @@ func TestDirectoryOutlivesTheAgent(t *testing.T) {
 		t.Errorf("without the agent the set is %q", s.names())
 	}
 	r = newRegistry()
-	r.others["n3"] = Provider{URL: "tcp://10.0.0.3:5", Instance: "3a"}
+	r.others["n3"] = api.Provider{URL: "tcp://10.0.0.3:5", Instance: "3a"}
 	stop = r.start(t, path)
 	defer stop()
 	testwait.For(t, "it is offered again", func() bool { return r.offered("prices/pub") == ":1" })
@@ -355,8 +356,8 @@ func TestDirectoryOutlivesTheAgent(t *testing.T) {
 func TestDirectorySettles(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	r.others["n2"] = Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
-	path := filepath.Join(ShortDir(t), "a.sock")
+	r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
+	path := filepath.Join(api.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, _ := openDirectory(t, path)
@@ -376,7 +377,7 @@ func TestDirectorySettles(t *testing.T) {
 func TestDirectoryLosesItsPlace(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(ShortDir(t), "a.sock")
+	path := filepath.Join(api.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, said := openDirectory(t, path)
@@ -385,7 +386,7 @@ func TestDirectoryLosesItsPlace(t *testing.T) {
 	}
 	stop()
 	r = newRegistry()
-	r.offers["prices/pub"] = Offer{Session: "another", Service: "prices/pub", Endpoint: ":9"}
+	r.offers["prices/pub"] = api.Offer{Session: "another", Service: "prices/pub", Endpoint: ":9"}
 	stop = r.start(t, path)
 	defer stop()
 	testwait.For(t, "it is said", func() bool { return said.has("somebody has it; trying again") })
@@ -396,10 +397,10 @@ func TestDirectoryLosesItsPlace(t *testing.T) {
 
 func TestDirectoryWithoutAgent(t *testing.T) {
 	t.Parallel()
-	c := NewClient(filepath.Join(ShortDir(t), "a.sock"))
+	c := New(filepath.Join(api.ShortDir(t), "a.sock"))
 	_, err := OpenDirectory(t.Context(), c, nil)
-	var f *Fault
-	if !errors.As(err, &f) || f.Code != CodeUnreachable {
+	var f *api.Fault
+	if !errors.As(err, &f) || f.Code != api.CodeUnreachable {
 		t.Errorf("got %v", err)
 	}
 }

@@ -1,4 +1,4 @@
-package api
+package client
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
@@ -66,7 +67,7 @@ func OpenDirectory(ctx context.Context, c *Client, say func(string)) (*Directory
 	d.overdue = make(map[string][]string)
 	if info.Identity != nil {
 		if d.identity, err = identity.Load(info.Identity.Dir); err != nil {
-			return nil, NewFault(CodeRefused, "", "the identity of "+info.Name+" cannot be read: "+err.Error()+"; run this command as the agent's user", err)
+			return nil, api.NewFault(api.CodeRefused, "", "the identity of "+info.Name+" cannot be read: "+err.Error()+"; run this command as the agent's user", err)
 		}
 	}
 	d.ctx, d.cancel = context.WithCancel(context.Background())
@@ -132,7 +133,7 @@ func (d *Directory) Advertise(service, endpoint string) error {
 	go func() { // ended by Withdraw and Close
 		defer d.running.Done()
 		defer close(o.done)
-		d.hold(ctx, Offer{Session: d.session, Service: service, Endpoint: endpoint}, first)
+		d.hold(ctx, api.Offer{Session: d.session, Service: service, Endpoint: endpoint}, first)
 		select {
 		case first <- withdrawn(service): // before the agent had answered
 		default:
@@ -147,14 +148,14 @@ func (d *Directory) Advertise(service, endpoint string) error {
 			return nil
 		}
 	case <-timer.C:
-		err = NewFault(CodeUnreachable, "", "offering "+strconv.Quote(service)+" failed: the agent at "+d.client.Path()+" does not answer; it may be stopped or overloaded", nil)
+		err = api.NewFault(api.CodeUnreachable, "", "offering "+strconv.Quote(service)+" failed: the agent at "+d.client.Path()+" does not answer; it may be stopped or overloaded", nil)
 	}
 	d.forget(service, o)
 	return err
 }
 
-func withdrawn(service string) *Fault {
-	return NewFault(CodeCanceled, "", "offering "+strconv.Quote(service)+" failed: it was withdrawn, or offered once more, at the same time", nil)
+func withdrawn(service string) *api.Fault {
+	return api.NewFault(api.CodeCanceled, "", "offering "+strconv.Quote(service)+" failed: it was withdrawn, or offered once more, at the same time", nil)
 }
 
 // Withdraw ends the offer of service, if there is one. It does not wait for the agent.
@@ -180,7 +181,7 @@ func (d *Directory) forget(service string, o *offering) {
 
 // hold keeps o advertised until ctx ends. first receives the result of the first attempt;
 // if that fails, hold returns.
-func (d *Directory) hold(ctx context.Context, o Offer, first chan<- error) {
+func (d *Directory) hold(ctx context.Context, o api.Offer, first chan<- error) {
 	told := false
 	d.persist(ctx, func(begun func()) (bool, error) {
 		for _, err := range d.client.Offer(ctx, o) {
@@ -272,7 +273,7 @@ func (d *Directory) Lookup(node, service string) (codec.Endpoint, error) {
 	if err != nil {
 		return codec.Endpoint{}, err
 	}
-	return at.endpoint()
+	return endpointOf(at)
 }
 
 // view is an agent's set of providers. first marks the first set of a connection.
@@ -281,10 +282,10 @@ type view struct {
 	first bool
 }
 
-func (p Provider) endpoint() (codec.Endpoint, error) {
+func endpointOf(p api.Provider) (codec.Endpoint, error) {
 	instance, err := strconv.ParseUint(p.Instance, 16, 64)
 	if err != nil {
-		return codec.Endpoint{}, NewFault(CodeInternal, "", "the agent names an instance "+strconv.Quote(p.Instance)+"; \"parley info\" tells its version", err)
+		return codec.Endpoint{}, api.NewFault(api.CodeInternal, "", "the agent names an instance "+strconv.Quote(p.Instance)+"; \"parley info\" tells its version", err)
 	}
 	return codec.Endpoint{URL: p.URL, Instance: instance}, nil
 }
@@ -300,7 +301,7 @@ func (d *Directory) follow(ctx context.Context, service string, sets chan<- view
 			begun()
 			v := view{first: first, set: make(map[string]codec.Endpoint, len(p.Providers))}
 			for node, at := range p.Providers {
-				e, err := at.endpoint()
+				e, err := endpointOf(at)
 				if err != nil {
 					return true, err
 				}
@@ -330,9 +331,9 @@ func (d *Directory) persist(ctx context.Context, do func(begun func()) (again bo
 		if !again || ctx.Err() != nil {
 			return
 		}
-		var f *Fault
+		var f *api.Fault
 		switch {
-		case errors.As(err, &f) && f.Code == CodeUnreachable:
+		case errors.As(err, &f) && f.Code == api.CodeUnreachable:
 			d.isAway(f)
 		case err != nil && !refused:
 			refused = true
@@ -351,7 +352,7 @@ func (d *Directory) persist(ctx context.Context, do func(begun func()) (again bo
 }
 
 // isAway says once that the agent is away, and isBack that it is there again.
-func (d *Directory) isAway(f *Fault) {
+func (d *Directory) isAway(f *api.Fault) {
 	d.mu.Lock()
 	said := d.away
 	d.away = true

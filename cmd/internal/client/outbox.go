@@ -1,4 +1,4 @@
-package api
+package client
 
 import (
 	"context"
@@ -7,29 +7,31 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
 // OutboxPut stores a message in the agent's outbox.
-func (c *Client) OutboxPut(ctx context.Context, to Target, body []byte) (s Stored, err error) {
+func (c *Client) OutboxPut(ctx context.Context, to api.Target, body []byte) (s api.Stored, err error) {
 	q := targetQuery(to)
-	q.Set(ParamOnce, strconv.FormatBool(to.Once))
-	err = c.call(ctx, Unknown, http.MethodPost, PathOutbox, q, body, &s)
+	q.Set(api.ParamOnce, strconv.FormatBool(to.Once))
+	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathOutbox, q, body, &s)
 	return s, err
 }
 
 // OutboxList yields what is in the agent's outbox.
-func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[OutboxEntry, error] {
-	entries := streamOf[OutboxEntry](ctx, c, http.MethodGet, PathOutbox, url.Values{
-		ParamNode: {node}, ParamDead: {strconv.FormatBool(dead)},
+func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {
+	entries := streamOf[api.OutboxEntry](ctx, c, http.MethodGet, api.PathOutbox, url.Values{
+		api.ParamNode: {node}, api.ParamDead: {strconv.FormatBool(dead)},
 	})
-	return func(yield func(OutboxEntry, error) bool) {
+	return func(yield func(api.OutboxEntry, error) bool) {
 		for e, err := range entries {
 			if err == nil && e.ID == "" || !yield(e, err) {
 				return
 			}
 		}
 		if ctx.Err() != nil { // which other streams may end with
-			yield(OutboxEntry{}, NewFault(CodeTimeout, "", "the list is not complete: there was no time for the rest; give it more with --timeout", ctx.Err()))
+			yield(api.OutboxEntry{}, api.NewFault(api.CodeTimeout, "", "the list is not complete: there was no time for the rest; give it more with --timeout", ctx.Err()))
 		}
 	}
 }
@@ -37,17 +39,17 @@ func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Se
 // messagePath returns the path of a message. The tag of a group may have any character.
 func messagePath(id string) string {
 	slash := max(strings.LastIndexByte(id, '/'), 0)
-	return PathOutbox + "/" + url.PathEscape(id[:slash]) + id[slash:]
+	return api.PathOutbox + "/" + url.PathEscape(id[:slash]) + id[slash:]
 }
 
 // OutboxShow returns a message of the agent's outbox.
-func (c *Client) OutboxShow(ctx context.Context, id string) (e OutboxEntry, err error) {
+func (c *Client) OutboxShow(ctx context.Context, id string) (e api.OutboxEntry, err error) {
 	err = c.call(ctx, "", http.MethodGet, messagePath(id), nil, nil, &e)
 	return e, err
 }
 
 // OutboxRemove takes a message out of the agent's outbox.
-func (c *Client) OutboxRemove(ctx context.Context, id string) (e OutboxEntry, err error) {
+func (c *Client) OutboxRemove(ctx context.Context, id string) (e api.OutboxEntry, err error) {
 	err = c.call(ctx, "", http.MethodDelete, messagePath(id), nil, nil, &e)
 	return e, err
 }

@@ -1,4 +1,4 @@
-package api
+package client
 
 import (
 	"context"
@@ -10,13 +10,15 @@ import (
 	"net/url"
 	"strconv"
 	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
 // Pipe joins in and out to a stream. It may return while a Read of in is under way.
-func (c *Client) Pipe(ctx context.Context, to Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
+func (c *Client) Pipe(ctx context.Context, to api.Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
 	q := targetQuery(to)
-	q.Set(ParamTimeout, max(within, 0).String())
-	u := url.URL{Scheme: "http", Host: "parley", Path: PathPipe, RawQuery: q.Encode()}
+	q.Set(api.ParamTimeout, max(within, 0).String())
+	u := url.URL{Scheme: "http", Host: "parley", Path: api.PathPipe, RawQuery: q.Encode()}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // also of the half that still reads in
 	// The transport waits for a Read of the body, and one of a terminal may never end.
@@ -34,7 +36,7 @@ func (c *Client) Pipe(ctx context.Context, to Target, within time.Duration, in i
 		_, err := io.CopyBuffer(feed, struct{ io.Reader }{in}, make([]byte, 128<<10))
 		_ = feed.CloseWithError(err)
 	}()
-	req.Header.Set("Content-Type", TypeRaw)
+	req.Header.Set("Content-Type", api.TypeRaw)
 	req.Close = true // the agent ends a connection on which it has not read everything
 	resp, err := c.http.Do(req)
 	if err != nil {
@@ -44,24 +46,24 @@ func (c *Client) Pipe(ctx context.Context, to Target, within time.Duration, in i
 	if resp.StatusCode != http.StatusOK {
 		return c.fault(resp, "")
 	}
-	begun(resp.Header.Get(HeaderNode))
+	begun(resp.Header.Get(api.HeaderNode))
 	if _, err := io.Copy(&pipeOut{out}, resp.Body); err != nil {
 		if failed, ok := errors.AsType[*outError](err); ok {
-			return NewFault(CodeInternal, "", "what arrived could not be written: "+failed.err.Error(), failed.err)
+			return api.NewFault(api.CodeInternal, "", "what arrived could not be written: "+failed.err.Error(), failed.err)
 		}
 		return c.unreachable(ctx, err, "")
 	}
-	quoted := resp.Trailer.Get(HeaderFault)
+	quoted := resp.Trailer.Get(api.HeaderFault)
 	if quoted == "" {
 		return nil
 	}
-	f := new(Fault)
+	f := new(api.Fault)
 	text, err := strconv.Unquote(quoted)
 	if err == nil {
 		err = json.Unmarshal([]byte(text), f)
 	}
 	if err != nil {
-		return NewFault(CodeInternal, "", fmt.Sprintf("the agent's response cannot be read: %v; \"parley info\" shows its version", err), err)
+		return api.NewFault(api.CodeInternal, "", fmt.Sprintf("the agent's response cannot be read: %v; \"parley info\" shows its version", err), err)
 	}
 	return f
 }

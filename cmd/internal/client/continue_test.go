@@ -1,4 +1,4 @@
-package api
+package client
 
 import (
 	"errors"
@@ -7,16 +7,18 @@ import (
 	"net/http"
 	"path/filepath"
 	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
 func TestMessageThatTheAgentNeverAskedFor(t *testing.T) {
 	t.Parallel()
-	l, err := net.Listen("unix", filepath.Join(ShortDir(t), "a.sock"))
+	l, err := net.Listen("unix", filepath.Join(api.ShortDir(t), "a.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Query().Get(ParamNode) == "reads" {
+		if r.URL.Query().Get(api.ParamNode) == "reads" {
 			_, _ = io.Copy(io.Discard, r.Body)
 		}
 		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
@@ -26,12 +28,12 @@ func TestMessageThatTheAgentNeverAskedFor(t *testing.T) {
 	go func() { _ = server.Serve(l) }()
 	defer server.Close()
 
-	c := NewClient(l.Addr().String())
+	c := New(l.Addr().String())
 	defer c.Close()
-	for node, want := range map[string]string{"reads": Unknown, "ends": NotDelivered} {
+	for node, want := range map[string]string{"reads": api.Unknown, "ends": api.NotDelivered} {
 		for _, body := range []string{"", "x"} {
-			err := c.Send(t.Context(), Target{Node: node}, []byte(body))
-			if f, ok := errors.AsType[*Fault](err); !ok || f.Outcome != want {
+			err := c.Send(t.Context(), api.Target{Node: node}, []byte(body))
+			if f, ok := errors.AsType[*api.Fault](err); !ok || f.Outcome != want {
 				t.Errorf("an agent that %s, body %q: %v, want %s", node, body, err, want)
 			}
 		}

@@ -1,4 +1,4 @@
-package api
+package client
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
 )
 
@@ -60,27 +61,27 @@ func (c *Client) call(ctx context.Context, outcome, method, path string, q url.V
 	ctx, cancel, q := c.stretch(ctx, q)
 	defer cancel()
 	if q != nil {
-		q[ParamHeader] = HeaderLines(codec.HeadersFrom(ctx))
+		q[api.ParamHeader] = api.HeaderLines(codec.HeadersFrom(ctx))
 	}
 	req, err := newRequest(ctx, method, path, q, body)
 	if err != nil {
 		return c.unreachable(ctx, err, notDeliveredIf(outcome))
 	}
 	var message *heldBody
-	if outcome == Unknown {
+	if outcome == api.Unknown {
 		message = holdBody(req, body)
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
 		if message != nil && message.withdraw() {
-			outcome = NotDelivered
+			outcome = api.NotDelivered
 		}
 		return c.unreachable(ctx, err, outcome)
 	}
 	defer resp.Body.Close()
 	if w, ok := out.(withMember); ok {
 		if out = w.out; w.member != nil {
-			*w.member = resp.Header.Get(HeaderNode)
+			*w.member = resp.Header.Get(api.HeaderNode)
 		}
 	}
 	if resp.StatusCode != http.StatusOK {
@@ -111,7 +112,7 @@ func (c *Client) stretch(ctx context.Context, q url.Values) (context.Context, co
 	if q == nil {
 		q = url.Values{}
 	}
-	q.Set(ParamTimeout, max(time.Until(deadline), 0).String())
+	q.Set(api.ParamTimeout, max(time.Until(deadline), 0).String())
 	longer, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline.Add(c.grace))
 	stop := context.AfterFunc(ctx, func() {
 		if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -126,7 +127,7 @@ func newRequest(ctx context.Context, method, path string, q url.Values, body []b
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set("Content-Type", TypeRaw)
+	req.Header.Set("Content-Type", api.TypeRaw)
 	return req, nil
 }
 
@@ -139,21 +140,21 @@ func (c *Client) do(ctx context.Context, method, path string, q url.Values, body
 }
 
 // unreachable says why there was no answer.
-func (c *Client) unreachable(ctx context.Context, err error, outcome string) *Fault {
+func (c *Client) unreachable(ctx context.Context, err error, outcome string) *api.Fault {
 	var op *net.OpError
 	switch {
 	case errors.As(err, &op) && op.Op == "dial":
-		return NewFault(CodeUnreachable, notDeliveredIf(outcome), fmt.Sprintf(
+		return api.NewFault(api.CodeUnreachable, notDeliveredIf(outcome), fmt.Sprintf(
 			"no agent answers at %s%s: %v; start one with \"parley agent\", or name another with --socket or --agent",
 			c.path, inParens(notDeliveredIf(outcome)), op.Err), err)
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return NewFault(CodeUnreachable, outcome, fmt.Sprintf(
+		return api.NewFault(api.CodeUnreachable, outcome, fmt.Sprintf(
 			"the agent at %s does not answer%s: it may be stopped or overloaded; its log tells more",
 			c.path, inParens(outcome)), err)
 	case ctx.Err() != nil:
-		return NewFault(CodeCanceled, outcome, "interrupted"+inParens(outcome), ctx.Err())
+		return api.NewFault(api.CodeCanceled, outcome, "interrupted"+inParens(outcome), ctx.Err())
 	}
-	return NewFault(CodeUnreachable, outcome, fmt.Sprintf(
+	return api.NewFault(api.CodeUnreachable, outcome, fmt.Sprintf(
 		"the agent at %s went away before it answered%s; \"parley agent\" starts it again", c.path, inParens(outcome)), err)
 }
 
@@ -161,7 +162,7 @@ func notDeliveredIf(outcome string) string {
 	if outcome == "" {
 		return ""
 	}
-	return NotDelivered
+	return api.NotDelivered
 }
 
 func inParens(s string) string {
@@ -172,16 +173,16 @@ func inParens(s string) string {
 }
 
 // fault reads the error of an answer.
-func (c *Client) fault(resp *http.Response, outcome string) *Fault {
-	f := &Fault{}
-	err := json.NewDecoder(io.LimitReader(resp.Body, MaxJSON)).Decode(f)
+func (c *Client) fault(resp *http.Response, outcome string) *api.Fault {
+	f := &api.Fault{}
+	err := json.NewDecoder(io.LimitReader(resp.Body, api.MaxJSON)).Decode(f)
 	if err != nil || f.Message == "" {
-		return NewFault(CodeInternal, outcome, fmt.Sprintf(
+		return api.NewFault(api.CodeInternal, outcome, fmt.Sprintf(
 			"the program at %s answered %s and does not seem to be a parley agent; check --socket", c.path, resp.Status), err)
 	}
 	// An agent of another version may know codes that this program does not.
-	if slices.Contains(Codes(), f.Code) {
-		f.Exit = ExitCode(f.Code)
+	if slices.Contains(api.Codes(), f.Code) {
+		f.Exit = api.ExitCode(f.Code)
 	} else if f.Exit < 1 || f.Exit > 125 {
 		f.Exit = 1
 	}
@@ -206,7 +207,7 @@ func streamOf[T any](ctx context.Context, c *Client, method, path string, q url.
 		}
 		for dec := json.NewDecoder(resp.Body); ; {
 			v, err := decode[T](dec)
-			var f *Fault
+			var f *api.Fault
 			switch {
 			case ctx.Err() != nil:
 				return
@@ -214,7 +215,7 @@ func streamOf[T any](ctx context.Context, c *Client, method, path string, q url.
 				yield(zero, f)
 				return
 			case err != nil:
-				yield(zero, NewFault(CodeUnreachable, "", fmt.Sprintf(
+				yield(zero, api.NewFault(api.CodeUnreachable, "", fmt.Sprintf(
 					"the agent at %s ended; \"parley agent\" starts it again", c.path), err))
 				return
 			}
@@ -232,13 +233,13 @@ func decode[T any](dec *json.Decoder) (v T, err error) {
 		return v, err
 	}
 	if bytes.HasPrefix(raw, []byte(`{"fault":`)) {
-		var end StreamEnd
+		var end api.StreamEnd
 		if err := json.Unmarshal(raw, &end); err == nil && end.Fault != nil {
 			return v, end.Fault
 		}
 	}
 	if err := json.Unmarshal(raw, &v); err != nil {
-		return v, NewFault(CodeInternal, "", fmt.Sprintf("the agent's response cannot be read: %v; \"parley info\" shows its version", err), err)
+		return v, api.NewFault(api.CodeInternal, "", fmt.Sprintf("the agent's response cannot be read: %v; \"parley info\" shows its version", err), err)
 	}
 	return v, nil
 }

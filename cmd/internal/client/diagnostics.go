@@ -1,41 +1,42 @@
-package api
+package client
 
 import (
 	"context"
 	"net/http"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/status"
 )
 
 // Cluster has the calls that work through a Client as well as through a temporary node.
 type Cluster interface {
-	Mail
+	api.Mail
 
 	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 	// RoundTrip returns what the probes between two nodes have measured.
-	RoundTrip(ctx context.Context, between Pair) (status.Link, error)
+	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
 }
 
 // Examine returns the agent's diagnosis of the cluster.
 func (c *Client) Examine(ctx context.Context, q doctor.Query) (doctor.View, error) {
-	return postJSON[doctor.View](ctx, c, PathExamine, q)
+	return postJSON[doctor.View](ctx, c, api.PathExamine, q)
 }
 
 // RoundTrip returns the measured round trip between two nodes.
-func (c *Client) RoundTrip(ctx context.Context, between Pair) (status.Link, error) {
-	return postJSON[status.Link](ctx, c, PathRoundTrip, between)
+func (c *Client) RoundTrip(ctx context.Context, between api.Pair) (status.Link, error) {
+	return postJSON[status.Link](ctx, c, api.PathRoundTrip, between)
 }
 
 // Trace sends a message and returns its steps.
-func (c *Client) Trace(ctx context.Context, to Target, body []byte) (t Trace, err error) {
-	err = c.call(ctx, Unknown, http.MethodPost, PathTrace, targetQuery(to), body, &t)
+func (c *Client) Trace(ctx context.Context, to api.Target, body []byte) (t api.Trace, err error) {
+	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathTrace, targetQuery(to), body, &t)
 	return t, err
 }
 
 // DryRun returns the steps that a message would take.
-func (c *Client) DryRun(ctx context.Context, to Target) (t Trace, err error) {
-	err = c.call(ctx, "", http.MethodPost, PathDryRun, targetQuery(to), nil, &t)
+func (c *Client) DryRun(ctx context.Context, to api.Target) (t api.Trace, err error) {
+	err = c.call(ctx, "", http.MethodPost, api.PathDryRun, targetQuery(to), nil, &t)
 	return t, err
 }

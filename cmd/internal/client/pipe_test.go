@@ -1,4 +1,4 @@
-package api
+package client
 
 import (
 	"bytes"
@@ -9,13 +9,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func TestPipe(t *testing.T) {
-	a := &Scripted{}
+	a := &api.Scripted{}
 	c := serve(t, a)
-	to := Target{Node: "n2", Topic: "x y", Wait: true}
+	to := api.Target{Node: "n2", Topic: "x y", Wait: true}
 	body := strings.Repeat("0123456789abcdef", 64<<10)
 	var out bytes.Buffer
 	node := ""
@@ -25,10 +26,10 @@ func TestPipe(t *testing.T) {
 	}
 
 	// Before it is there, and after it.
-	a.Err = NewFault(CodeNoListener, "", "nobody there \u00fc", nil)
+	a.Err = api.NewFault(api.CodeNoListener, "", "nobody there \u00fc", nil)
 	for _, node := range []string{"nobody", "n2"} {
-		err := c.Pipe(t.Context(), Target{Node: node}, time.Minute, io.NopCloser(strings.NewReader("")), io.Discard, func(string) {})
-		if f, ok := err.(*Fault); !ok || f.Code != CodeNoListener || f.Message != "nobody there \u00fc" || f.Exit != 7 {
+		err := c.Pipe(t.Context(), api.Target{Node: node}, time.Minute, io.NopCloser(strings.NewReader("")), io.Discard, func(string) {})
+		if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeNoListener || f.Message != "nobody there \u00fc" || f.Exit != 7 {
 			t.Errorf("to %s: %v", node, err)
 		}
 	}
@@ -39,27 +40,27 @@ func TestPipe(t *testing.T) {
 	in, feed := io.Pipe()
 	defer feed.Close()
 	err = c.Pipe(ctx, to, time.Minute, in, io.Discard, func(string) { cancel() })
-	if f, ok := err.(*Fault); !ok || f.Code != CodeCanceled {
+	if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeCanceled {
 		t.Errorf("after it was given up: %v", err)
 	}
 }
 
 // hasty ends a pipe that is still being written to.
-type hasty struct{ Scripted }
+type hasty struct{ api.Scripted }
 
-func (a *hasty) Pipe(_ context.Context, _ Target, _ time.Duration, in io.ReadCloser, _ io.Writer, begun func(string)) error {
+func (a *hasty) Pipe(_ context.Context, _ api.Target, _ time.Duration, in io.ReadCloser, _ io.Writer, begun func(string)) error {
 	begun("n2")
 	_, _ = io.CopyN(io.Discard, in, 1<<20)
 	_ = in.Close()
-	return NewFault(CodeHandlerFailed, "", "no space left", nil)
+	return api.NewFault(api.CodeHandlerFailed, "", "no space left", nil)
 }
 
 // What the agent says of a pipe's end arrives, although the caller has more to write.
 func TestPipeEndsWhileItIsWritten(t *testing.T) {
 	c := serve(t, &hasty{})
 	for range testwait.Size(40, 200) {
-		err := c.Pipe(t.Context(), Target{Node: "n2"}, time.Minute, io.NopCloser(endless{}), io.Discard, func(string) {})
-		if f, ok := err.(*Fault); !ok || f.Code != CodeHandlerFailed {
+		err := c.Pipe(t.Context(), api.Target{Node: "n2"}, time.Minute, io.NopCloser(endless{}), io.Discard, func(string) {})
+		if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeHandlerFailed {
 			t.Fatal(err)
 		}
 	}

@@ -1,0 +1,255 @@
+package client
+
+import (
+	"context"
+	"iter"
+	"math"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// grace is how long a Client waits beyond a call's deadline for the agent to report the outcome.
+const grace = time.Second
+
+// Client is an Agent at the other end of a socket. Its methods may be called
+// concurrently.
+type Client struct {
+	path  string
+	http  *http.Client
+	grace time.Duration
+}
+
+// New returns a client of the agent whose socket is at path. It connects with the
+// first call, and follows a socket that has moved after a logout.
+func New(path string) *Client {
+	dial := api.Dialer(path)
+	return &Client{path: path, grace: grace, http: &http.Client{Transport: &http.Transport{
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			conn, err := dial(ctx)
+			if err != nil {
+				return nil, err
+			}
+			return &clientConn{Conn: conn, closed: make(chan struct{})}, nil
+		},
+		ExpectContinueTimeout: math.MaxInt64, // see heldBody; the call's context ends the wait
+		DisableCompression:    true,
+		MaxIdleConnsPerHost:   64,
+		IdleConnTimeout:       30 * time.Second,
+	}}}
+}
+
+var _ api.Agent = (*Client)(nil)
+
+// Path is the socket's path.
+func (c *Client) Path() string { return c.path }
+
+// Close drops idle connections.
+func (c *Client) Close() { c.http.CloseIdleConnections() }
+
+// WaitGone waits until the agent has released its socket, so that another agent can use it.
+// It returns a *Fault if ctx ends first.
+func (c *Client) WaitGone(ctx context.Context) error {
+	c.Close() // the agent waits for idle connections
+	tick := time.NewTicker(10 * time.Millisecond)
+	defer tick.Stop()
+	for {
+		if api.Released(c.path) {
+			return nil
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return api.NewFault(api.CodeTimeout, "", "the agent has left the cluster, but is still stopping; its socket "+c.path+" is not free yet", ctx.Err())
+		}
+	}
+}
+
+// Info describes the agent.
+func (c *Client) Info(ctx context.Context) (info api.Info, err error) {
+	err = c.call(ctx, "", http.MethodGet, api.PathInfo, nil, nil, &info)
+	return info, err
+}
+
+// Members lists the nodes.
+func (c *Client) Members(ctx context.Context) (members []api.Member, err error) {
+	err = c.call(ctx, "", http.MethodGet, api.PathMembers, nil, nil, &members)
+	return members, err
+}
+
+// Join makes the agent contact seeds; it returns how many answered.
+func (c *Client) Join(ctx context.Context, seeds []string) (int, error) {
+	return postJSON[int](ctx, c, api.PathJoin, seeds)
+}
+
+// Forget removes members that left or failed from the agent's list and returns their names.
+func (c *Client) Forget(ctx context.Context, names []string) ([]string, error) {
+	return postJSON[[]string](ctx, c, api.PathForget, names)
+}
+
+// Leave makes the agent leave the cluster and end.
+func (c *Client) Leave(ctx context.Context) error {
+	return c.call(ctx, "", http.MethodPost, api.PathLeave, nil, nil, nil)
+}
+
+// Tags changes the tags of the agent's node and returns all of them.
+func (c *Client) Tags(ctx context.Context, change api.TagChange) (map[string]string, error) {
+	return postJSON[map[string]string](ctx, c, api.PathTags, change)
+}
+
+// Keys changes the gossip keys of all nodes.
+func (c *Client) Keys(ctx context.Context, change api.KeyChange) (api.KeyReport, error) {
+	return postJSON[api.KeyReport](ctx, c, api.PathKeys, change)
+}
+
+// Send returns nil when the other node has handled the message.
+func (c *Client) Send(ctx context.Context, to api.Target, body []byte) error {
+	return c.call(ctx, api.Unknown, http.MethodPost, api.PathSend, targetQuery(to), body, withMember{nil, to.Member})
+}
+
+// Request returns the other node's reply.
+func (c *Client) Request(ctx context.Context, to api.Target, body []byte) (reply []byte, err error) {
+	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathRequest, targetQuery(to), body, withMember{&reply, to.Member})
+	return reply, err
+}
+
+// Push returns nil when the message is queued at the agent.
+func (c *Client) Push(ctx context.Context, to api.Target, body []byte) error {
+	return c.call(ctx, api.Unknown, http.MethodPost, api.PathPush, targetQuery(to), body, nil)
+}
+
+// Ping returns the time of a round trip from the agent to the other node.
+func (c *Client) Ping(ctx context.Context, to api.Target) (pong api.Pong, err error) {
+	err = c.call(ctx, "", http.MethodPost, api.PathPing, targetQuery(to), nil, withMember{&pong, to.Member})
+	return pong, err
+}
+
+// Broadcast sends to all nodes.
+func (c *Client) Broadcast(ctx context.Context, topic string, reliable bool, body []byte) (r api.Receipt, err error) {
+	q := url.Values{api.ParamTopic: {topic}, api.ParamReliable: {strconv.FormatBool(reliable)}}
+	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathBroadcast, q, body, &r)
+	return r, err
+}
+
+// Events yields the changes of the cluster until ctx ends.
+func (c *Client) Events(ctx context.Context) iter.Seq2[api.Event, error] {
+	return streamOf[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)
+}
+
+// Listen attaches a listener and yields its records until ctx ends.
+func (c *Client) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+	path := api.PathListen
+	if opts.Watch {
+		path = api.PathWatch // an older agent must reject the call, not count the copies as handled
+	} else if len(opts.Groups) > 0 || slices.ContainsFunc(opts.Topics, isLaterPattern) {
+		path = api.PathEnter // nor ignore the groups, nor take a star literally
+	}
+	return c.records(ctx, path, opts)
+}
+
+func (c *Client) records(ctx context.Context, path string, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+	return streamOf[api.Record](ctx, c, http.MethodGet, path, url.Values{
+		api.ParamTopic:  opts.Topics,
+		api.ParamGroup:  opts.Groups,
+		api.ParamAnswer: {strconv.FormatBool(opts.Answer)},
+		api.ParamWatch:  {strconv.FormatBool(opts.Watch)},
+		api.ParamSlots:  {strconv.Itoa(opts.Slots)},
+		api.ParamLimit:  {strconv.Itoa(opts.Limit)},
+	})
+}
+
+// Answer acknowledges or fails message seq of a listener.
+func (c *Client) Answer(ctx context.Context, session string, seq uint64, a api.Answer) error {
+	q, body := url.Values{}, a.Reply
+	if a.Err != "" {
+		q.Set(api.ParamError, "true")
+		body = []byte(a.Err)
+	}
+	if a.Declined {
+		q.Set(api.ParamDeclined, "true")
+	}
+	if a.NotStarted {
+		q.Set(api.ParamNotStarted, "true")
+	}
+	path := api.PathListen + "/" + url.PathEscape(session) + "/" + strconv.FormatUint(seq, 10)
+	return c.call(ctx, "", http.MethodPost, path, q, body, nil)
+}
+
+// Providers yields the nodes that offer service, until ctx ends.
+func (c *Client) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
+	return streamOf[api.Providers](ctx, c, http.MethodGet, api.PathProviders, url.Values{api.ParamService: {service}})
+}
+
+// Lookup says where node offers service.
+func (c *Client) Lookup(ctx context.Context, node, service string) (at api.Provider, err error) {
+	err = c.call(ctx, "", http.MethodGet, api.PathLookup, url.Values{api.ParamNode: {node}, api.ParamService: {service}}, nil, &at)
+	return at, err
+}
+
+// Offer makes the agent's node offer o until ctx ends.
+func (c *Client) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
+	return streamOf[api.Provider](ctx, c, http.MethodPost, api.PathOffer, url.Values{
+		api.ParamSession: {o.Session}, api.ParamService: {o.Service}, api.ParamEndpoint: {o.Endpoint},
+	})
+}
+
+func targetQuery(t api.Target) url.Values {
+	q := url.Values{api.ParamNode: {t.Node}, api.ParamTopic: {t.Topic}, api.ParamWait: {strconv.FormatBool(t.Wait)}}
+	if t.TTL != 0 {
+		q.Set(api.ParamTTL, t.TTL.String())
+	}
+	if t.Force {
+		q.Set(api.ParamForce, "true")
+	}
+	if t.Idempotent {
+		q.Set(api.ParamIdempotent, "true")
+	}
+	if t.Owner != "" {
+		q.Set(api.ParamOwner, t.Owner)
+	}
+	if t.Key != "" {
+		q.Set(api.ParamKey, t.Key)
+	}
+	return q
+}
+
+// Groups lists the members of one group, or of all if group is empty.
+func (c *Client) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
+	return postJSON[[]api.GroupMember](ctx, c, api.PathGroups, group)
+}
+
+// Publish sends to the subscribers of topic.
+func (c *Client) Publish(ctx context.Context, topic string, o api.PublishOptions, body []byte) (p api.Published, err error) {
+	q := url.Values{api.ParamTopic: {topic}, api.ParamAcked: {strconv.FormatBool(o.Acked)}, api.ParamKeep: {strconv.FormatBool(o.Keep)},
+		api.ParamRequire: {strconv.FormatBool(o.Require)}}
+	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathPublish, q, body, &p)
+	return p, err
+}
+
+// Subscribe yields the records of a subscription until ctx ends.
+func (c *Client) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+	return c.records(ctx, api.PathSubscribe, opts)
+}
+
+// BroadcastTo sends to all members of a group.
+func (c *Client) BroadcastTo(ctx context.Context, group, topic string, body []byte) (r api.Receipt, err error) {
+	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathBroadcastTo, url.Values{api.ParamTo: {group}, api.ParamTopic: {topic}}, body, &r)
+	return r, err
+}
+
+// Recipients lists the members of the group to.Node.
+func (c *Client) Recipients(ctx context.Context, to api.Target) (r api.Recipients, err error) {
+	err = c.call(ctx, api.NotDelivered, http.MethodGet, api.PathRecipients, targetQuery(to), nil, &r)
+	return r, err
+}
+
+// isLaterPattern reports whether p is beyond the agents of the first release, which know only "*" and a final ".*".
+func isLaterPattern(p string) bool {
+	return p != "*" && strings.Contains(strings.TrimSuffix(p, ".*"), "*")
+}
