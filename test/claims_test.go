@@ -160,17 +160,17 @@ var securityClaims = map[string][]string{
 		"sp.TestExpiredPeersEnd", "unicast.TestRenewedInTime", "sp.TestPushesWhileReplaced",
 	},
 	"On the same machine": {
-		"cmd/internal/api.TestSocketModes", "cmd/internal/api.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
+		"cmd/internal/api.TestSocketModes", "cmd/internal/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
 	},
 	"At the monitor": {"cmd/parley.TestMonitor"},
 	"In discovery": {
 		"internal/discover.TestMulticastStaysInItsNetwork", "cluster.TestSeedCommand", "cmd/parley.TestSeedsFromACommand",
 	},
 	"At the HTTP gateway": {
-		"cmd/internal/api.TestToken", "cmd/internal/api.TestSecurityOrder", "cmd/internal/api.TestHost",
-		"cmd/internal/api.TestOrigin", "cmd/internal/api.TestPaths", "cmd/internal/api.TestTickets",
-		"cmd/internal/api.TestConnectionsAreBounded", "cmd/internal/api.TestStreamsAreBounded", "cmd/internal/api.TestBodiesAreBounded",
-		"cmd/internal/api.TestSlowRequests",
+		"cmd/internal/server.TestToken", "cmd/internal/server.TestSecurityOrder", "cmd/internal/server.TestHost",
+		"cmd/internal/server.TestOrigin", "cmd/internal/server.TestPaths", "cmd/internal/server.TestTickets",
+		"cmd/internal/server.TestConnectionsAreBounded", "cmd/internal/server.TestStreamsAreBounded", "cmd/internal/server.TestBodiesAreBounded",
+		"cmd/internal/server.TestSlowRequests",
 	},
 	"Clusters without identities": {
 		"cmd/parley.TestListenersKnowWhatIsProven", "cmd/parley.TestKeys",

@@ -4,7 +4,7 @@
 //
 //	verbs.txt      each verb or alias, a colon, its flags (hidden ones too) and the variables of its help
 //	openapi.json   the description that its gateway served
-//	socket.txt     the routes of its control socket; a test of cmd/internal/api reads them
+//	socket.txt     the routes of its control socket; a test of cmd/internal/server reads them
 //	data.tar.gz    the authority, identities and data directories that it wrote
 //	contents.json  what data.tar.gz holds; see [contents]
 //

@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -27,8 +28,8 @@ type Config struct {
 	Cluster  cluster.Config          // membership; Logger is required
 	Mail     unicast.Config          // ports of the mailbox
 	Socket   *api.Socket             // owned by the agent once Start succeeds
-	HTTP     *api.HTTPListener       // optional; owned like Socket
-	Monitor  *api.Monitor            // optional; owned like Socket
+	HTTP     *server.HTTPListener    // optional; owned like Socket
+	Monitor  *server.Monitor         // optional; owned like Socket
 	Insecure bool                    // allow other machines to reach it without an identity
 	Files    string                  // directory for received files; empty: files are rejected
 	Groups   []string                // that the node is in while it runs, as "@workers"
@@ -49,8 +50,8 @@ type Agent struct {
 	hub     *hub.Hub
 	mux     *unicast.Mux // routes all messages to the hub, and streams by topic
 	printer *printer
-	server  *api.Server
-	gateway *api.HTTPServer // may be nil
+	server  *server.Server
+	gateway *server.HTTPServer // may be nil
 	cfg     Config
 	log     *slog.Logger
 	started time.Time
@@ -71,7 +72,7 @@ type Agent struct {
 	err     error         // why it ended; set before left is closed
 }
 
-var _ api.Backend = (*Agent)(nil)
+var _ server.Backend = (*Agent)(nil)
 
 // Start starts the node and serves the control socket and the HTTP gateway.
 // Other nodes do not see it until [Agent.Bootstrap] or [Agent.Join].
@@ -93,13 +94,13 @@ func Start(cfg Config) (*Agent, error) {
 		return nil, err
 	}
 	if cfg.HTTP != nil {
-		a.gateway = api.ServeHTTP(cfg.HTTP, a, a.log)
+		a.gateway = server.ServeHTTP(cfg.HTTP, a, a.log)
 	}
 	a.parts.AddLimits(a.limits)
 	if cfg.Monitor != nil {
 		cfg.Monitor.Serve(a.monitorRoutes(), a.log)
 	}
-	a.server = api.Serve(cfg.Socket, a, a.log)
+	a.server = server.Serve(cfg.Socket, a, a.log)
 	if a.insecure() {
 		a.log.Warn("INSECURE: any host that reaches this node can read its messages and claim any name; "+
 			"make an --identity with \"parley ca init\" and \"parley ca issue "+a.Cluster.Name()+"\"",

@@ -41,7 +41,7 @@ func (a *Agent) hasJoined() bool {
 	}
 }
 
-// AwaitJoin implements api.Backend.
+// AwaitJoin implements server.Backend.
 func (a *Agent) AwaitJoin(ctx context.Context) error {
 	if a.hasJoined() {
 		return nil
@@ -56,7 +56,7 @@ func (a *Agent) AwaitJoin(ctx context.Context) error {
 	}
 }
 
-// CheckJoined implements api.Backend.
+// CheckJoined implements server.Backend.
 func (a *Agent) CheckJoined() error {
 	if !a.hasJoined() {
 		return notReady(stillJoining)

@@ -9,6 +9,7 @@ import (
 	runtimemetrics "runtime/metrics"
 	"strings"
 
+	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
@@ -27,8 +28,8 @@ func (a *Agent) monitorRoutes() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/metrics", a.metricsHandler(a.collectors()...))
 	mux.Handle("/metrics/peers", a.metricsHandler(metrics.PeerCollector(a.parts)))
-	mux.Handle(api.PathLive, healthHandler("live", a.CheckLive))
-	mux.Handle(api.PathReady, healthHandler("ready", a.checkReady))
+	mux.Handle(server.PathLive, healthHandler("live", a.CheckLive))
+	mux.Handle(server.PathReady, healthHandler("ready", a.checkReady))
 	mux.Handle("/", a.Page())
 	return mux
 }

@@ -1,18 +1,8 @@
-// Package api is the agent's HTTP API and the client that the commands use.
+// Package api declares what an agent offers: the calls ([Agent], [Mail]), their types, and the
+// codes of a [Fault]. Package server serves the calls, package client makes them, and package agent
+// implements them.
 //
-// The API has two doors:
-//
-//   - The control socket ([Listen], [Serve]) is a unix socket for the agent's user and root.
-//     [Choose] finds it, and [Client] implements [Agent] over it. Streams are lines of JSON.
-//   - The gateway ([ListenHTTP], [ServeHTTP]) is a TCP port for holders of a token. It serves
-//     only the routes with a public path. Streams are server-sent events or a websocket.
-//
-// Both share the routes (routes.go), their parameters (params.go), the handlers (handlers.go)
-// and the codes of a [Fault] (fault.go). Message bodies travel raw; all other bodies are JSON.
-//
-// At the gateway a request first passes the connection limit (conns.go) and the checks of host
-// name, origin and token (guard.go). Memory, streams and times are bounded (limits.go), and
-// [HTTPStats] counts the rejections. Tests compare openapi.json with every response of the gateway.
+// The JSON fields, paths and parameters (wire.go) are released: add to them, but change none.
 package api
 
 import (

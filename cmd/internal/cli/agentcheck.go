@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
 )
 
@@ -24,7 +24,7 @@ func (c *call) checkAgent(cfg agent.Config, file configFile, handlers []handlerS
 		return err
 	}
 	if addr := c.String("monitor"); addr != "" && addr != "off" {
-		if err := api.CheckMonitor(addr, c.StringSlice("monitor-host")); err != nil {
+		if err := server.CheckMonitor(addr, c.StringSlice("monitor-host")); err != nil {
 			return usage("--monitor: %v", err)
 		}
 	}
@@ -44,7 +44,7 @@ func (c *call) checkAgent(cfg agent.Config, file configFile, handlers []handlerS
 }
 
 func (c *call) checkHTTP() (err error) {
-	cfg := api.HTTPConfig{Addr: c.String("http"), Hosts: c.StringSlice("http-host"), Origins: c.StringSlice("http-origin")}
+	cfg := server.HTTPConfig{Addr: c.String("http"), Hosts: c.StringSlice("http-host"), Origins: c.StringSlice("http-origin")}
 	if cfg.Addr == "" {
 		return nil
 	}

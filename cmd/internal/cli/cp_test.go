@@ -16,10 +16,11 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/server"
 )
 
 // copyBy runs parley cp at an agent, of a file with these contents.
-func copyBy(t *testing.T, a api.Backend, contents string, flags ...string) (code int, errOut string) {
+func copyBy(t *testing.T, a server.Backend, contents string, flags ...string) (code int, errOut string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "cp") // short enough for a socket
 	if err != nil {
@@ -30,7 +31,7 @@ func copyBy(t *testing.T, a api.Backend, contents string, flags ...string) (code
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := api.Serve(socket, a, slog.New(slog.DiscardHandler))
+	server := server.Serve(socket, a, slog.New(slog.DiscardHandler))
 	defer server.Close()
 	file := filepath.Join(dir, "file")
 	if err := os.WriteFile(file, []byte(contents), 0o600); err != nil {
@@ -45,7 +46,7 @@ func copyBy(t *testing.T, a api.Backend, contents string, flags ...string) (code
 var errAway = api.NewFault(api.CodeNodeFailed, "", "b has failed; start it again", nil)
 
 // joinedAgent is an agent that has joined, and can do nothing else.
-type joinedAgent struct{ api.Backend }
+type joinedAgent struct{ server.Backend }
 
 func (joinedAgent) AwaitJoin(context.Context) error { return nil }
 func (joinedAgent) CheckJoined() error              { return nil }

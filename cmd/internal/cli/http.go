@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/internal/boundedfile"
 	"github.com/urfave/cli/v2"
 )
@@ -23,7 +24,7 @@ func httpFlags() []cli.Flag {
 }
 
 // listenHTTP binds the gateway's address. It returns nil without --http.
-func (c *call) listenHTTP(socket *api.Socket) (*api.HTTPListener, error) {
+func (c *call) listenHTTP(socket *api.Socket) (*server.HTTPListener, error) {
 	addr := c.String("http")
 	if addr == "" {
 		for _, name := range []string{"http-token-file", "http-host", "http-origin"} {
@@ -37,11 +38,11 @@ func (c *call) listenHTTP(socket *api.Socket) (*api.HTTPListener, error) {
 	if err != nil {
 		return nil, err
 	}
-	l, err := api.ListenHTTP(api.HTTPConfig{
+	l, err := server.ListenHTTP(server.HTTPConfig{
 		Addr: addr, Token: token, Socket: socket,
 		Hosts: c.StringSlice("http-host"), Origins: c.StringSlice("http-origin"),
 	})
-	if errors.Is(err, api.ErrTokenNeeded) {
+	if errors.Is(err, server.ErrTokenNeeded) {
 		return nil, usage("--http: %v; \"parley keygen --out FILE\" makes one, and --http-token-file FILE gives it", err)
 	}
 	if err != nil {
@@ -87,7 +88,7 @@ func (c *call) httpToken() (string, error) {
 // mark, white space and quotes. None of these can be part of one.
 func parseToken(source, text string) (string, error) {
 	token := strings.Trim(strings.TrimSpace(strings.TrimPrefix(text, "\uFEFF")), `"'`)
-	if err := api.CheckToken(token); err != nil {
+	if err := server.CheckToken(token); err != nil {
 		return "", usage("%s: %v; \"parley keygen\" makes a valid one", source, err)
 	}
 	return token, nil

@@ -1,7 +1,7 @@
 package cli
 
 import (
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/urfave/cli/v2"
 )
 
@@ -13,7 +13,7 @@ func monitorFlags() []cli.Flag {
 }
 
 // listenMonitor binds the monitor's address for the node of that name. It returns nil without --monitor.
-func (c *call) listenMonitor(node string) (*api.Monitor, error) {
+func (c *call) listenMonitor(node string) (*server.Monitor, error) {
 	addr := c.String("monitor")
 	if addr == "" || addr == "off" {
 		if c.from["monitor-host"] == fromFlag {
@@ -21,7 +21,7 @@ func (c *call) listenMonitor(node string) (*api.Monitor, error) {
 		}
 		return nil, nil
 	}
-	m, err := api.ListenMonitor(addr, append([]string{node}, c.StringSlice("monitor-host")...))
+	m, err := server.ListenMonitor(addr, append([]string{node}, c.StringSlice("monitor-host")...))
 	if err != nil {
 		return nil, usage("the monitor could not start: %v (--monitor %s)", err, addr)
 	}

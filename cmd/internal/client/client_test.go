@@ -16,15 +16,16 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
-func serve(t *testing.T, a api.Backend) *Client {
+func serve(t *testing.T, a server.Backend) *Client {
 	s, err := api.Listen(filepath.Join(api.ShortDir(t), "a.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := api.Serve(s, a, slog.New(slog.NewTextHandler(io.Discard, nil)))
+	srv := server.Serve(s, a, slog.New(slog.NewTextHandler(io.Discard, nil)))
 	c := New(s.Path)
 	c.grace = testwait.Limit
 	t.Cleanup(func() {
@@ -322,7 +323,7 @@ func TestSocketIsFreeAfterWaitGone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := api.Serve(s, &api.Scripted{}, slog.New(slog.DiscardHandler))
+	srv := server.Serve(s, &api.Scripted{}, slog.New(slog.DiscardHandler))
 	c := New(s.Path)
 	defer c.Close()
 	events := c.Events(t.Context())

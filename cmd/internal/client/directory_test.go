@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
@@ -116,7 +117,7 @@ func (r *registry) start(t *testing.T, path string) (stop func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := api.Serve(s, r, slog.New(slog.NewTextHandler(io.Discard, nil)))
+	srv := server.Serve(s, r, slog.New(slog.NewTextHandler(io.Discard, nil)))
 	return sync.OnceFunc(func() {
 		close(r.ends)
 		if err := srv.Close(); err != nil {

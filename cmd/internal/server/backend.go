@@ -1,0 +1,56 @@
+package server
+
+import (
+	"context"
+	"errors"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/status"
+)
+
+// Backend is an Agent as the control socket and the gateway serve it.
+//
+// An agent answers calls from its start, but until it has joined it knows no other node. Its member
+// list then proves nothing: neither that a node does not exist, nor that a message has no receivers.
+type Backend interface {
+	api.Agent
+
+	// Examine asks the nodes for their reports and diagnoses them.
+	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
+	// RoundTrip returns what the probes between two nodes have measured.
+	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
+
+	// AwaitJoin waits until the agent has tried its seeds. If ctx ends first, or the agent stops,
+	// the fault says so.
+	AwaitJoin(ctx context.Context) error
+	// CheckJoined returns a fault if the agent has not seen its cluster yet: it is still joining,
+	// or it is alone because none of its seeds has answered.
+	CheckJoined() error
+}
+
+// awaitJoin holds back a call that needs the member list, for most of the time of ctx. If the agent
+// is still joining then, only a call to a named receiver goes on, which may be the agent's own node.
+func (b *base) awaitJoin(ctx context.Context, to api.Target) error {
+	ctx, cancel := await.Share(ctx, 0.75)
+	defer cancel()
+	if err := b.agent.AwaitJoin(ctx); err != nil && to.Node == "" {
+		return err
+	}
+	return nil
+}
+
+// unlessJoining returns err, unless that denies a node or group which the agent cannot know yet.
+// notJoined is what CheckJoined returned before the call.
+func unlessJoining(err, notJoined error) error {
+	if f, _ := errors.AsType[*api.Fault](err); notJoined != nil && deniesReceiver(f) {
+		return notJoined
+	}
+	return err
+}
+
+// deniesReceiver reports whether f, which may be nil, says that a node or group does not exist.
+func deniesReceiver(f *api.Fault) bool {
+	return f != nil && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup)
+}

@@ -1,0 +1,45 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+)
+
+// base is what the servers of the control socket, the gateway and the monitor have in common.
+type base struct {
+	agent   Backend
+	log     *slog.Logger
+	limits  limits
+	stats   counters
+	http    *http.Server
+	ctx     context.Context    // parent of every call
+	stop    context.CancelFunc // cancels the calls in progress
+	closing chan struct{}      // closed when Close begins
+	serving sync.WaitGroup
+}
+
+func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerBytes int) *base {
+	ctx, cancel := context.WithCancel(context.Background())
+	return &base{agent: a, log: log, limits: lim, ctx: ctx, stop: cancel, closing: make(chan struct{}), http: &http.Server{
+		Handler:                      h,
+		DisableGeneralOptionsHandler: true,
+		ReadHeaderTimeout:            lim.header, // streams have no end, so each call sets the other deadlines
+		IdleTimeout:                  lim.idle,
+		MaxHeaderBytes:               headerBytes,
+		BaseContext:                  func(net.Listener) context.Context { return ctx },
+		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+	}}
+}
+
+// accept serves l until l or the server is closed.
+func (b *base) accept(l net.Listener) {
+	b.serving.Go(func() {
+		if err := b.http.Serve(l); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
+			b.log.Error("the API no longer accepts connections", "addr", l.Addr().String(), "err", err)
+		}
+	})
+}

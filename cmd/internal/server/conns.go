@@ -1,0 +1,96 @@
+package server
+
+import (
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/parley-mesh/parley/internal/places"
+)
+
+// connLimiter is a TCP listener that bounds its connections and can close them all.
+type connLimiter struct {
+	*net.TCPListener
+	stats *counters
+
+	mu     sync.Mutex
+	conns  map[*conn]struct{}
+	places places.Places
+	closed bool
+}
+
+func newConnLimiter(l *net.TCPListener, most int, stats *counters) *connLimiter {
+	return &connLimiter{
+		TCPListener: l, stats: stats,
+		conns: make(map[*conn]struct{}), places: places.New(most),
+	}
+}
+
+// Accept returns the next connection within the limit, and closes those beyond it.
+func (l *connLimiter) Accept() (net.Conn, error) {
+	for {
+		tcp, err := l.AcceptTCP()
+		if err != nil {
+			return nil, err
+		}
+		if c := l.take(tcp, places.Owner(tcp.RemoteAddr())); c != nil {
+			return c, nil
+		}
+		l.stats.connectionsRefused.Add(1)
+		_ = tcp.Close()
+	}
+}
+
+// take gives a slot to a connection from that network, or returns nil.
+func (l *connLimiter) take(tcp *net.TCPConn, from netip.Prefix) *conn {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed || !l.places.Fits(from, 1) {
+		return nil
+	}
+	c := &conn{TCPConn: tcp, from: from, in: l}
+	l.conns[c] = struct{}{}
+	l.places.Take(from, 1)
+	return c
+}
+
+func (l *connLimiter) give(c *conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if _, ok := l.conns[c]; !ok {
+		return
+	}
+	delete(l.conns, c)
+	l.places.Give(c.from, 1)
+}
+
+func (l *connLimiter) count() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.conns)
+}
+
+// closeAll closes all connections, including websockets, and rejects new ones.
+func (l *connLimiter) closeAll() {
+	l.mu.Lock()
+	l.closed = true
+	all := slices.Collect(maps.Keys(l.conns))
+	l.mu.Unlock()
+	for _, c := range all {
+		_ = c.Close()
+	}
+}
+
+// conn releases its slot when it is closed.
+type conn struct {
+	*net.TCPConn
+	from netip.Prefix
+	in   *connLimiter
+}
+
+func (c *conn) Close() error {
+	c.in.give(c)
+	return c.TCPConn.Close()
+}

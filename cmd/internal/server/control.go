@@ -1,0 +1,84 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// Server serves an Agent on its control socket.
+type Server struct {
+	*base
+	socket *api.Socket
+	once   sync.Once
+}
+
+// Serve starts serving a on s. The Server owns s, and restores its files if they are removed.
+func Serve(s *api.Socket, a Backend, log *slog.Logger) *Server {
+	return serveSocket(s, a, log, defaultLimits())
+}
+
+func serveSocket(s *api.Socket, a Backend, log *slog.Logger, lim limits) *Server {
+	srv := &Server{socket: s}
+	srv.base = newBase(srv, a, log, lim, maxLocalHeader)
+	srv.accept(api.OwnUserOnly(s.Listener(), log))
+	srv.serving.Go(srv.keepSocket)
+	return srv
+}
+
+// keepSocket restores the socket until Close. A logout or a cleaner of /tmp may remove it.
+func (s *Server) keepSocket() {
+	tick := time.NewTicker(s.limits.restore)
+	defer tick.Stop()
+	for failing := false; ; {
+		select {
+		case <-tick.C:
+		case <-s.closing:
+			return
+		}
+		l, err := s.socket.Restore()
+		if l != nil {
+			s.log.Warn("the control socket was removed; created it again", "socket", l.Addr().String())
+			s.accept(api.OwnUserOnly(l, s.log))
+		}
+		if err != nil && !failing {
+			s.log.Error("the control socket or its token file is missing and cannot be restored; retrying", "socket", s.socket.Path, "err", err)
+		}
+		failing = err != nil
+	}
+}
+
+// ServeHTTP answers one request of a caller that the listener has authenticated.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	c := &call{base: s.base, w: w, r: r}
+	var err error
+	if c.findRoute(); c.route.handle != nil {
+		err = c.run()
+	} else {
+		err = usage("the agent has no %.20s %.80s and may be of another version; compare \"parley version\" with \"parley info\"", r.Method, r.URL.Path)
+	}
+	if err != nil {
+		f := asFault(err, c.route.message)
+		_ = c.respond(httpStatus(err, f), f)
+	}
+}
+
+// Close gives calls in progress a second to finish, ends the streams and removes the socket.
+func (s *Server) Close() error {
+	s.once.Do(func() { close(s.closing) })
+	defer time.AfterFunc(s.limits.drain, s.stop).Stop()
+	ctx, cancel := context.WithTimeout(context.Background(), s.limits.drain+s.limits.closeGrace)
+	defer cancel()
+	err := s.http.Shutdown(ctx)
+	if err != nil {
+		err = s.http.Close()
+	}
+	s.stop()
+	s.serving.Wait()
+	return errors.Join(err, s.socket.Close())
+}

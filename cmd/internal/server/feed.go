@@ -1,0 +1,246 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/pubsub"
+)
+
+// feed is a subscription for server-sent events. It outlives its connection for a while, and keeps its
+// latest events for a client that returns with Last-Event-ID.
+type feed struct {
+	id, pattern string
+	cancel      context.CancelFunc
+	clients     chan feedClient
+	done        chan struct{}
+	err         error // why it ended; set before done is closed
+
+	// guarded by feeds.mu
+	users int
+	idle  time.Time // since when there are none
+
+	// owned by run
+	client  *feedClient
+	history []feedEvent
+	bytes   int
+	count   int // of all messages, missed ones included; it numbers the events
+}
+
+type feedClient struct {
+	*sse
+	ctx      context.Context
+	lost     bool // it asked for a feed that has ended
+	released chan struct{}
+}
+
+// feedEvent stands for the messages after one number and through another.
+type feedEvent struct {
+	after, through int
+	name           string
+	data           any
+	size           int
+}
+
+// feeds are the feeds of a gateway, by id. There are no more of them than streams are allowed.
+type feeds struct {
+	mu  sync.Mutex
+	all map[string]*feed
+}
+
+// follow streams the messages of a pattern. It responds once all publishers know of the subscription.
+func (c *call) follow(ctx context.Context) (any, error) {
+	if err := pubsub.CheckPattern(c.to.Topic); err != nil {
+		return nil, usage("the %v", err)
+	}
+	leave, err := c.gateway.enterStream()
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	lastID := c.lastPosition()
+	id, number, _ := strings.Cut(lastID, "-")
+	last, err := strconv.Atoi(number)
+	if err != nil || last < 0 {
+		id = ""
+	}
+	f := c.gateway.acquireFeed(id, c.to.Topic)
+	defer c.gateway.feeds.release(f)
+	if f.id != id {
+		last = 0
+	}
+	client := feedClient{&sse{call: c, stream: c.eventPrefix(f.id), n: last}, ctx, lastID != "" && f.id != id, make(chan struct{})}
+	select {
+	case f.clients <- client:
+		<-client.released
+		return nil, nil
+	case <-f.done:
+		return nil, cmp.Or[error](f.err, reject(api.CodeUnreachable, "the agent is stopping"))
+	case <-ctx.Done():
+		return nil, api.NewFault(api.CodeCanceled, "", "interrupted", ctx.Err())
+	}
+}
+
+// acquireFeed returns the feed id if it is for pattern, and otherwise a new one.
+func (g *HTTPServer) acquireFeed(id, pattern string) *feed {
+	g.feeds.mu.Lock()
+	defer g.feeds.mu.Unlock()
+	if f := g.feeds.all[id]; f != nil && f.pattern == pattern {
+		f.users++
+		return f
+	}
+	var oldest *feed
+	for _, f := range g.feeds.all {
+		if f.users == 0 && (oldest == nil || f.idle.Before(oldest.idle)) {
+			oldest = f
+		}
+	}
+	if len(g.feeds.all) >= g.limits.streams { // the caller's stream has no feed, so one is idle
+		oldest.cancel()
+		delete(g.feeds.all, oldest.id)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	f := &feed{id: rand.Text(), pattern: pattern, cancel: cancel, users: 1, clients: make(chan feedClient), done: make(chan struct{})}
+	if g.feeds.all == nil {
+		g.feeds.all = make(map[string]*feed)
+	}
+	g.feeds.all[f.id] = f
+	records := make(chan api.Record)
+	g.calls.Go(func() {
+		defer close(records)
+		for rec, err := range g.agent.Subscribe(ctx, api.ListenOptions{Topics: []string{pattern}}) {
+			if f.err = err; err != nil {
+				return
+			}
+			records <- rec
+		}
+	})
+	g.calls.Go(func() { f.run(ctx, g, records) })
+	return f
+}
+
+func (x *feeds) release(f *feed) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	f.users--
+	f.idle = time.Now()
+}
+
+// expire ends f if it has been without a client for that long.
+func (x *feeds) expire(f *feed, after time.Duration) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if f.users == 0 && time.Since(f.idle) >= after {
+		f.cancel()
+		delete(x.all, f.id)
+	}
+}
+
+// run does all the writing for f, until records is closed.
+func (f *feed) run(ctx context.Context, g *HTTPServer, records <-chan api.Record) {
+	defer f.end(g)
+	tick := time.NewTicker(g.limits.alive)
+	defer tick.Stop()
+	var clients chan feedClient // nil until the subscription is known
+	var attached api.Record
+	for closing := g.closing; ; {
+		var gone <-chan struct{}
+		if f.client != nil {
+			gone = f.client.ctx.Done()
+		}
+		select {
+		case rec, ok := <-records:
+			switch {
+			case !ok:
+				return
+			case rec.Type == api.RecordAttached:
+				attached, clients = rec, f.clients
+			case rec.Type == api.RecordLagged:
+				f.add(g, rec.Lost, feedEvent{name: rec.Type, data: g.missed(rec.Lost), size: bodyCost})
+			case rec.Type == api.RecordMessage:
+				f.add(g, 1, feedEvent{name: rec.Type, data: rec.Message, size: bodyCost + len(rec.Message.Body)})
+				_ = g.agent.Answer(ctx, attached.Session, rec.Seq, api.Answer{Declined: f.client == nil}) // it cannot fail in this process
+			}
+		case client := <-clients:
+			client.lost = client.lost || attached.Warning != "" && client.n == 0
+			f.attach(&client)
+		case <-gone:
+			f.detach()
+		case <-tick.C:
+			if f.client != nil && f.client.text(":\n\n") != nil {
+				f.detach()
+			}
+			g.feeds.expire(f, g.limits.resume)
+		case <-closing:
+			closing = nil
+			f.cancel()
+		}
+	}
+}
+
+func (f *feed) end(g *HTTPServer) {
+	f.cancel()
+	g.feeds.mu.Lock()
+	delete(g.feeds.all, f.id)
+	g.feeds.mu.Unlock()
+	if f.client != nil && f.err != nil {
+		f.write(feedEvent{through: f.count, name: "fault", data: g.publicFault(f.err, false)})
+	}
+	f.detach()
+	close(f.done)
+}
+
+// attach replaces the client, and writes what the new one has not seen.
+func (f *feed) attach(c *feedClient) {
+	f.detach()
+	f.client = c
+	last := c.n
+	if c.begin(false) != nil {
+		f.detach()
+	}
+	if c.lost {
+		f.write(feedEvent{through: last, name: api.RecordLagged, data: c.gateway.missed(0)})
+	}
+	for i, e := range f.history {
+		if i == 0 && e.after > last {
+			f.write(feedEvent{through: e.after, name: api.RecordLagged, data: c.gateway.missed(e.after - last)})
+		}
+		if e.through > last {
+			f.write(e)
+		}
+	}
+}
+
+func (f *feed) detach() {
+	if f.client != nil {
+		close(f.client.released)
+		f.client = nil
+	}
+}
+
+// add records and writes an event that stands for n messages.
+func (f *feed) add(g *HTTPServer, n int, e feedEvent) {
+	e.after, e.through = f.count, f.count+n
+	f.history, f.count, f.bytes = append(f.history, e), e.through, f.bytes+e.size
+	for f.bytes > g.limits.history && len(f.history) > 1 {
+		f.bytes -= f.history[0].size
+		f.history[0] = feedEvent{}
+		f.history = f.history[1:]
+	}
+	f.write(e)
+}
+
+func (f *feed) write(e feedEvent) {
+	if f.client == nil {
+		return
+	}
+	if f.client.n = e.through - 1; f.client.event(e.name, e.data) != nil {
+		f.detach()
+	}
+}

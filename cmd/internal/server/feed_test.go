@@ -1,0 +1,104 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+func (s *puppet) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+	return s.Listen(ctx, opts)
+}
+
+// Publish fails for the body "partial".
+func (s *puppet) Publish(ctx context.Context, topic string, o api.PublishOptions, body []byte) (api.Published, error) {
+	p := api.Published{Topic: topic, Nodes: 1, Complete: true}
+	if some := []string{"a"}; string(body) == "partial" {
+		p = api.Published{Handled: some, Lacking: some, Down: some, Denied: some, Similar: "t", Failed: map[string]api.Failure{"b": {Error: "why", Outcome: api.Unknown}}}
+	}
+	return p, s.note(ctx, "publish %s %+v %q", topic, o, body)
+}
+
+func (s *stream) expect(name, part string) (id string) {
+	s.t.Helper()
+	e, _ := s.next()
+	if e.name != name || !strings.Contains(e.data, part) {
+		s.t.Fatalf("%+v, want %s with %s", e, name, part)
+	}
+	return e.id
+}
+
+func TestTopicStreamResumes(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.history, l.resume = 3*bodyCost, time.Hour })
+	const path = "/v1/topics/orders.*"
+	publish := func(numbers ...uint64) {
+		for _, n := range numbers {
+			r.agent.records <- message(n, fmt.Sprint("m", n))
+		}
+	}
+	s := r.stream(path)
+	publish(1, 2)
+	first := s.expect("message", `"m1"`)
+	s.close()
+	publish(3)
+	s = r.stream(path, "Last-Event-ID: "+first)
+	s.expect("message", `"m2"`)
+	s.expect("message", `"m3"`)
+	publish(4, 5)
+	s.expect("message", `"m4"`)
+	s.expect("message", `"m5"`)
+
+	late := r.stream(path, "Last-Event-ID: "+first)
+	late.expect("lagged", `"lost":2`)
+	late.expect("message", `"m4"`)
+	if e, ok := s.next(); ok {
+		t.Errorf("the replaced stream got %+v", e)
+	}
+	r.stream("/v1/topics/other", "Last-Event-ID: "+first).expect("lagged", "")
+	if got := r.do("GET", "/v1/topics/orders.%3E", ""); got.status != 400 || !strings.Contains(got.body, "orders.*") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestIdleFeedsAreBounded(t *testing.T) {
+	t.Parallel()
+	for resume, want := range map[time.Duration]int{0: 0, time.Hour: 1} {
+		r := newRig(t, func(_ *HTTPConfig, l *limits) { l.streams, l.resume, l.alive = 1, resume, 5*time.Millisecond })
+		for range 3 {
+			r.stream("/v1/topics/t").close()
+			testwait.For(t, "the stream has ended", func() bool { return r.g.Stats().Streams == 0 })
+		}
+		testwait.For(t, "the feeds have ended", func() bool {
+			r.g.feeds.mu.Lock()
+			defer r.g.feeds.mu.Unlock()
+			return len(r.g.feeds.all) == want
+		})
+	}
+}
+
+// topics meets the responses and events that only topics have.
+func (w *witness) topics() {
+	const publish = "POST " + pathTopic
+	w.call(publish, 202, "?keep=true&require=true", "x")
+	w.call(publish, 200, "?acked=true", "x")
+	w.call(publish, 424, "?acked=true", "partial")
+	records := make(chan api.Record)
+	defer w.agent.feed(w.agent.feed(records))
+	s := w.watch("GET " + pathTopic)
+	defer s.close()
+	kept := message(1, "x")
+	kept.Message.Kind = "kept"
+	records <- kept
+	w.event(s, "message")
+	records <- api.Record{Type: api.RecordLagged, Lost: 1}
+	w.event(s, "lagged")
+	close(records)
+	w.event(s, "fault")
+}

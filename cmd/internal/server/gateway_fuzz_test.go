@@ -1,0 +1,129 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"net/http/httptest"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+// FuzzGatewayRequest gives the gateway requests of strangers. Nothing is done for who does
+// not name the token, and every answer is in JSON.
+func FuzzGatewayRequest(f *testing.F) {
+	for _, text := range []string{
+		"GET /v1/members HTTP/1.1\r\nHost: localhost\r\n\r\n",
+		"GET /v1/members HTTP/1.1\r\n" + auth + "\r\n",
+		"POST /v1/nodes/a%2fb/send?topic=x&topic=y HTTP/1.1\r\n" + auth + "Content-Length: 3\r\n\r\nabc",
+		"POST /v1/broadcast?reliable=true HTTP/1.1\r\n" + auth + "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
+		"GET /v1/events?ticket=abc HTTP/1.1\r\nHost: [::1]:80\r\nOrigin: null\r\n\r\n",
+		"GET /v1/ws HTTP/1.1\r\n" + auth + "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: x\r\n\r\n",
+		"POST /v1/nodes/n/send HTTP/1.1\r\n" + auth + "Origin: http://localhost:80\r\nIdempotency-Key: \"\xff\"\r\n\r\n",
+		"GET / HTTP/1.1\r\nHost: localhost\r\nOrigin: " + strings.Repeat("\xff", 8000) + "\r\n\r\n",
+		"GET / HTTP/1.1\r\nHost: " + strings.Repeat("\xff", 16000) + "\r\n\r\n",
+		"OPTIONS * HTTP/1.0\r\nHost: evil.example\r\n\r\n",
+		"CONNECT localhost:80 HTTP/1.1\r\n\r\n",
+		"GET http://localhost/v1/../v1/members HTTP/1.1\r\nAuthorization: Bearer\r\n\r\n",
+		"POST /v1/nodes/%00/request?timeout=9999h&wait=1;2 HTTP/1.1\r\n" + auth + "Parley-Topic: \xff\r\n\r\n",
+	} {
+		fuzzing.Add(f, []byte(text))
+	}
+	l, err := ListenHTTP(HTTPConfig{Addr: "127.0.0.1:0", Token: token, Hosts: []string{"gw.example.org"}})
+	if err != nil {
+		f.Fatal(err)
+	}
+	g := serveGateway(l, newPuppet(), slog.New(slog.DiscardHandler), defaultLimits())
+	f.Cleanup(func() { g.Close() })
+	gone, cancel := context.WithCancel(context.Background())
+	cancel()
+	f.Fuzz(func(t *testing.T, data []byte) {
+		request, err := fuzzing.Request(data)
+		if err != nil {
+			return
+		}
+		var a *puppet
+		var w *httptest.ResponseRecorder
+		fuzzing.LibraryAllocs(t, len(data), func() {
+			a, w = newPuppet(), httptest.NewRecorder()
+			g.agent = a
+			g.ServeHTTP(w, request().WithContext(gone)) // streams end at once
+		})
+		r := request()
+		known := strings.HasSuffix(strings.TrimSpace(r.Header.Get("Authorization")), token)
+		if !known && (w.Code < 400 && r.Method != "OPTIONS" || len(a.wasAsked()) > 0) {
+			t.Errorf("a stranger gets %d, and the agent was asked %q", w.Code, a.wasAsked())
+		}
+		if r.Host != "" && !hostAllowed(r.Host, l.hosts) && w.Code != 403 {
+			t.Errorf("at %q there is a %d", r.Host, w.Code)
+		}
+		var e api.Fault
+		if w.Code >= 400 && (json.Unmarshal(w.Body.Bytes(), &e) != nil || e.Code == "" || e.Message == "") {
+			t.Errorf("%d with %q", w.Code, w.Body)
+		}
+		if g.streams.left != g.limits.streams || g.bodies.left != g.limits.bodies {
+			t.Errorf("not given back: %d streams, %d bytes", g.limits.streams-g.streams.left, g.limits.bodies-g.bodies.left)
+		}
+	})
+}
+
+func FuzzFrame(f *testing.F) {
+	for _, frame := range []string{
+		`{"type":"send","ref":"1","node":"n","topic":"","timeout":"1s","wait":true,"body":"x"}`,
+		`{"type":"broadcast","reliable":true,"body_base64":"/w=="}`,
+		`{"type":"listen","topics":["a.*"],"answer":true,"slots":3}`,
+		`{"type":"answer","seq":18446744073709551615,"error":"no"}`,
+		`{"type":"answer","seq":-1}`, `{"TYPE":"send","type":null}`, `[]`, `{"x":` + strings.Repeat("[", 3000), `{"type":"listen","topics":[` + strings.Repeat(`"",`, 3000) + `""]}`, "{\"type\":\"send\",\"body\":\"\\ud800\xff\"}",
+	} {
+		fuzzing.Add(f, []byte(frame))
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		fuzzing.LibraryAllocs(t, len(data), func() { _, _ = readFrame(data) })
+		frame, err := readFrame(data)
+		if len(frame.Ref) > maxRef {
+			t.Errorf("a ref of %d bytes", len(frame.Ref))
+		}
+		if err != nil {
+			return
+		}
+		if _, err := frame.bytes(); err != nil {
+			return
+		}
+		again, err := json.Marshal(frame)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if second, err := readFrame(again); err != nil || !reflect.DeepEqual(normal(frame), normal(second)) {
+			t.Errorf("%s is read as %+v, and then as %+v (%v)", data, frame, second, err)
+		}
+	})
+}
+
+// normal has no lists that are there and empty.
+func normal(f clientFrame) clientFrame {
+	if len(f.Topics) == 0 {
+		f.Topics = nil
+	}
+	return f
+}
+
+func FuzzHost(f *testing.F) {
+	for _, h := range []string{"localhost", "127.0.0.1:80", "[::1]:80", "gw.example.org", "0.0.0.0", "[::", "::1%eth0", "evil.example", "LOCALHOST:", "a:b:c"} {
+		fuzzing.Add(f, h)
+	}
+	names := []string{"gw.example.org"}
+	f.Fuzz(func(t *testing.T, host string) {
+		if !hostAllowed(host, names) {
+			return
+		}
+		for _, longer := range []string{host + ".evil.example", host + ".evil.example:80", "evil." + host, "x" + host} {
+			if ip := strings.ContainsAny(host, ":["); !ip && hostAllowed(longer, names) && !digits(strings.ReplaceAll(longer, ".", "")) {
+				t.Errorf("%q is allowed, and so is %q", host, longer)
+			}
+		}
+	})
+}

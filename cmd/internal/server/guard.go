@@ -1,0 +1,192 @@
+package server
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// guard checks host name, origin and token, in that order, and then runs the call.
+func (g *HTTPServer) guard(c *call) error {
+	if err := g.checkHost(c.r); err != nil {
+		return err
+	}
+	if err := g.checkOrigin(c.w, c.r); err != nil || preflight(c.w, c.r) {
+		return err
+	}
+	allowed := c.findRoute()
+	err := g.authenticate(c)
+	defer c.releaseTicket()
+	switch {
+	case err != nil:
+		c.route = route{} // the response must not reveal which paths exist
+		return err
+	case len(allowed) > 0:
+		c.w.Header().Set("Allow", strings.Join(allowed, ", "))
+		return reject(api.CodeMethod, "%.100q is for %s", c.r.URL.Path, strings.Join(allowed, " and "))
+	case c.route.handle == nil:
+		return reject(api.CodeNoPath, "there is no %.100q here; /v1/openapi.json lists the paths", c.r.URL.Path)
+	}
+	return c.run()
+}
+
+// maxOrigin is more bytes than a scheme, a DNS name and a port can have.
+const maxOrigin = 300
+
+// checkHost rejects DNS rebinding. A page that points its own name at this machine is
+// same-origin to the browser, but its requests carry that name. An IP address cannot be rebound.
+func (g *HTTPServer) checkHost(r *http.Request) error {
+	if !hostAllowed(r.Host, g.hosts) {
+		g.stats.hostRefused.Add(1)
+		return reject(api.CodeForbidden,
+			"the host %.100q is not this gateway's name; use its address, or allow the name with --http-host", r.Host)
+	}
+	return nil
+}
+
+// hostAllowed reports whether host, with or without a port, is an IP address,
+// localhost, or one of names.
+func hostAllowed(host string, names []string) bool {
+	if len(host) > maxOrigin {
+		return false
+	}
+	name := host
+	if h, port, err := net.SplitHostPort(host); err == nil {
+		if !digits(port) {
+			return false
+		}
+		name = h
+	} else if inner, ok := strings.CutPrefix(host, "["); ok {
+		if name, ok = strings.CutSuffix(inner, "]"); !ok {
+			return false
+		}
+	}
+	if ip, err := netip.ParseAddr(name); err == nil {
+		// Some browsers let any page reach loopback as 0.0.0.0.
+		return !ip.Unmap().IsUnspecified()
+	}
+	name = strings.ToLower(name)
+	return name == "localhost" || slices.Contains(names, name)
+}
+
+func digits(s string) bool {
+	return s != "" && !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' })
+}
+
+// checkOrigin rejects web pages of foreign origins that were not allowed.
+func (g *HTTPServer) checkOrigin(w http.ResponseWriter, r *http.Request) error {
+	origins, site := r.Header["Origin"], r.Header.Get("Sec-Fetch-Site")
+	if len(origins) == 0 {
+		if site == "" || site == "none" || site == "same-origin" {
+			return nil
+		}
+	} else if len(origins) == 1 && slices.Contains(g.origins, canonicalOrigin(origins[0])) {
+		h := w.Header()
+		h.Set("Access-Control-Allow-Origin", origins[0])
+		h.Set("Access-Control-Expose-Headers", api.HeaderNode)
+		h.Set("Vary", "Origin")
+		return nil
+	} else if len(origins) == 1 && (site == "same-origin" || site == "" && sameOrigin(origins[0], r.Host)) {
+		return nil // a browser's verdict also holds behind a proxy that rewrites Host
+	}
+	g.stats.originRefused.Add(1)
+	return reject(api.CodeForbidden,
+		"a web page of %.100q may not use this gateway; --http-origin allows it to", r.Header.Get("Origin"))
+}
+
+// sameOrigin reports whether origin is the gateway's own. Many websocket libraries send it.
+// Both schemes count, because a proxy may have terminated TLS.
+func sameOrigin(origin, host string) bool {
+	origin = canonicalOrigin(origin)
+	return origin == canonicalOrigin("http://"+host) || origin == canonicalOrigin("https://"+host)
+}
+
+// canonicalOrigin spells origin as browsers do: in lower case, without the default port.
+func canonicalOrigin(origin string) string {
+	if len(origin) > maxOrigin {
+		return origin
+	}
+	origin = strings.ToLower(origin)
+	switch scheme, _, _ := strings.Cut(origin, "://"); scheme {
+	case "http":
+		return strings.TrimSuffix(origin, ":80")
+	case "https":
+		return strings.TrimSuffix(origin, ":443")
+	}
+	return origin
+}
+
+// preflight answers a CORS preflight request and reports whether r was one.
+func preflight(w http.ResponseWriter, r *http.Request) bool {
+	if r.Method != http.MethodOptions || r.Header.Get("Origin") == "" || r.Header.Get("Access-Control-Request-Method") == "" {
+		return false
+	}
+	h := w.Header()
+	h.Set("Access-Control-Allow-Methods", "GET, POST")
+	h.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID, traceparent, tracestate, "+headerTopic+", "+headerKey)
+	h.Set("Access-Control-Max-Age", "600")
+	w.WriteHeader(http.StatusNoContent)
+	return true
+}
+
+// authenticate requires the token, which no browser adds by itself, or a ticket for a stream.
+func (g *HTTPServer) authenticate(c *call) error {
+	w, r := c.w, c.r
+	switch values := r.Header["Authorization"]; {
+	case len(values) == 1:
+		kind, token, _ := strings.Cut(values[0], " ")
+		if strings.EqualFold(kind, "Bearer") && g.secret.is(strings.TrimSpace(token)) {
+			return nil
+		}
+	case len(values) == 0 && c.route.stream:
+		if c.redeemTicket() {
+			return nil
+		}
+	}
+	g.stats.unauthorized.Add(1)
+	challenge := `Bearer realm="parley"`
+	if r.Header.Get("Authorization") != "" {
+		challenge += `, error="invalid_token"`
+	}
+	w.Header().Set("WWW-Authenticate", challenge)
+	return reject(api.CodeUnauthorized,
+		"the gateway requires its token in the header \"Authorization: Bearer TOKEN\"; \"parley info\" on its machine says where the token is")
+}
+
+// cleanHosts checks names for HTTPConfig.Hosts.
+func cleanHosts(names []string) ([]string, error) {
+	out := make([]string, len(names))
+	for i, name := range names {
+		if name == "" || len(name) > 253 || strings.ContainsFunc(name, func(r rune) bool {
+			return r != '.' && r != '-' && r != '_' && (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z')
+		}) {
+			return nil, fmt.Errorf("%q is not a host name; write it without scheme and port", name)
+		}
+		out[i] = strings.ToLower(name)
+	}
+	return out, nil
+}
+
+// cleanOrigins checks origins for HTTPConfig.Origins.
+func cleanOrigins(origins []string) ([]string, error) {
+	out := make([]string, len(origins))
+	for i, o := range origins {
+		u, err := url.Parse(o)
+		if err != nil || u.Scheme == "" || u.Host == "" || u.User != nil || strings.Contains(o, "*") || strings.HasSuffix(o, ":") ||
+			!strings.EqualFold(u.Scheme+"://"+u.Host, o) {
+			return nil, fmt.Errorf("%q is not the origin of a web page; write scheme, host and, if need be, port, as https://app.example.org", o)
+		}
+		if strings.ContainsFunc(o, func(r rune) bool { return r > unicode.MaxASCII }) {
+			return nil, fmt.Errorf("the origin %q would never match; write its host in punycode (xn--...), as browsers send it", o)
+		}
+		out[i] = canonicalOrigin(o)
+	}
+	return out, nil
+}

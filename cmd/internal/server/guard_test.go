@@ -1,0 +1,345 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// A page can make its own name point at this machine; that name is refused whatever
+// else the request has.
+func TestHost(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(c *HTTPConfig, _ *limits) { c.Hosts = []string{"gw.example.org", "Node_1"} })
+	_, port, _ := strings.Cut(r.addr, ":")
+	for host, ok := range map[string]bool{
+		r.addr: true, "127.0.0.1": true, "127.0.0.1:1": true, "[::1]": true, "[::1]:" + port: true, "192.168.7.7:80": true,
+		"localhost": true, "LOCALHOST:" + port: true, "gw.example.org": true, "GW.example.org:443": true, "node_1": true,
+		"evil.example": false, "evil.example:" + port: false, "127.0.0.1.evil.example": false, "localhost.evil.example": false,
+		"gw.example.org.evil.example": false, "xgw.example.org": false, "localhost.": false, "0.0.0.0": false, "0.0.0.0:" + port: false,
+		"[::]": false, "[::ffff:0.0.0.0]": false, "2130706433": false, "0x7f.1": false, "127.1": false, "::1": true,
+		"127.0.0.1:": false, "localhost:http": false, "evil.example@127.0.0.1": false,
+	} {
+		got := r.do("GET", "/v1/members", "", "Host: "+host)
+		if ok && got.status != 200 {
+			t.Errorf("%s: %d %s", host, got.status, got.body)
+		}
+		if !ok && got.status != 400 && (got.status != 403 || got.fault(t).Code != api.CodeForbidden) {
+			t.Errorf("%s: %d %s", host, got.status, got.body)
+		}
+	}
+	if r.g.Stats().HostRefused == 0 {
+		t.Error("nothing was counted")
+	}
+	for name, text := range map[string]string{
+		"none in HTTP/1.0":  "GET /v1/members HTTP/1.0\r\n",
+		"two":               "GET /v1/members HTTP/1.1\r\nHost: localhost\r\nHost: evil.example\r\n",
+		"none":              "GET /v1/members HTTP/1.1\r\n",
+		"empty":             "GET /v1/members HTTP/1.1\r\nHost:\r\n",
+		"in the line":       "GET http://evil.example/v1/members HTTP/1.1\r\nHost: localhost\r\n",
+		"smuggled by a tab": "GET /v1/members HTTP/1.1\r\nHost: localhost\t.evil.example\r\n",
+	} {
+		got := r.say(text + "Authorization: Bearer " + token + "\r\n\r\n")
+		if got.status != 400 && got.status != 403 {
+			t.Errorf("%s: %d %s", name, got.status, got.body)
+		}
+	}
+	if asked := r.agent.wasAsked(); strings.Join(asked, "") != strings.Repeat("members", len(asked)) || len(asked) != 12 {
+		t.Errorf("the agent was asked %q", asked)
+	}
+}
+
+func TestOrigin(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(c *HTTPConfig, _ *limits) {
+		c.Origins = []string{"https://app.example.org", "http://localhost:3000"}
+	})
+	for origin, ok := range map[string]bool{
+		"https://app.example.org": true, "http://localhost:3000": true,
+		"null": false, "https://evil.example": false, "http://app.example.org": false, "https://app.example.org:444": false,
+		"https://app.example.org.evil.example": false, "http://localhost": false,
+		"https://app.example.org https://evil.example": false, "file://": false,
+	} {
+		got := r.do("POST", "/v1/tickets", "", "Origin: "+origin)
+		if ok && (got.status != 201 || got.header.Get("Access-Control-Allow-Origin") != origin || got.header.Get("Vary") != "Origin") {
+			t.Errorf("%s: %d %v", origin, got.status, got.header)
+		}
+		if !ok && (got.status != 403 || got.fault(t).Code != api.CodeForbidden || got.header.Get("Access-Control-Allow-Origin") != "") {
+			t.Errorf("%s: %d %s %v", origin, got.status, got.body, got.header)
+		}
+	}
+	if got := r.do("GET", "/v1/members", "", "Origin: https://app.example.org", "Origin: https://evil.example"); got.status != 403 {
+		t.Errorf("two origins: %d", got.status)
+	}
+	// A browser that sends no origin, as for an <img>, says where it comes from all the same.
+	for site, status := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200} {
+		if got := r.do("GET", "/v1/members", "", "Sec-Fetch-Site: "+site); got.status != status {
+			t.Errorf("Sec-Fetch-Site %s: %d", site, got.status)
+		}
+	}
+	// An allowed page without the token is nobody.
+	if got := r.do("GET", "/v1/members", "", "Origin: https://app.example.org", "Authorization"); got.status != 401 || got.header.Get("Access-Control-Allow-Origin") == "" {
+		t.Errorf("without a token: %d %v", got.status, got.header)
+	}
+}
+
+func TestPreflight(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(c *HTTPConfig, _ *limits) { c.Origins = []string{"https://app.example.org"} })
+	ask := []string{"Authorization", "Access-Control-Request-Method: POST", "Access-Control-Request-Headers: authorization"}
+	got := r.do("OPTIONS", "/v1/broadcast", "", append(ask, "Origin: https://app.example.org")...)
+	if got.status != 204 || got.header.Get("Access-Control-Allow-Origin") != "https://app.example.org" || !strings.Contains(got.header.Get("Access-Control-Allow-Headers"), "Authorization") {
+		t.Errorf("%d %v", got.status, got.header)
+	}
+	if got := r.do("OPTIONS", "/v1/broadcast", "", append(ask, "Origin: https://evil.example")...); got.status != 403 || got.header.Get("Access-Control-Allow-Methods") != "" {
+		t.Errorf("another page: %d %v", got.status, got.header)
+	}
+	if got := r.do("OPTIONS", "/v1/broadcast", "", ask...); got.status != 401 {
+		t.Errorf("no page: %d", got.status)
+	}
+	if got := r.say("OPTIONS * HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"); got.status != 401 {
+		t.Errorf("OPTIONS *: %d", got.status)
+	}
+}
+
+func TestToken(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	for _, headers := range [][]string{
+		{"Authorization"},
+		{"Authorization", "Authorization: Bearer wrong"},
+		{"Authorization", "Authorization: Bearer " + token[:len(token)-1]},
+		{"Authorization", "Authorization: Bearer " + token + "x"},
+		{"Authorization", "Authorization: Bearer " + strings.ToUpper(token)},
+		{"Authorization", "Authorization: Bearer"},
+		{"Authorization", "Authorization: " + token},
+		{"Authorization", "Authorization: Basic " + token},
+		{"Authorization", "Authorization: Bearer wrong " + token},
+		{"Authorization: Bearer wrong"}, // beside the right one
+		{"Authorization", "Cookie: token=" + token},
+		{"Authorization", "Proxy-Authorization: Bearer " + token},
+	} {
+		for _, path := range []string{"/v1/members", "/v1/openapi.json", "/v1/events", "/", "/nothing", "/v1/members?token=" + token, "/v1/events?ticket=" + token, "/v1/ws?access_token=" + token} {
+			got := r.do("GET", path, "", headers...)
+			if f := got.fault(t); got.status != 401 || f.Code != api.CodeUnauthorized || strings.Contains(got.body, token) {
+				t.Errorf("%q %s: %d %s", headers, path, got.status, got.body)
+			}
+			if got.header.Get("WWW-Authenticate") == "" || !got.last {
+				t.Errorf("%q: %v", headers, got.header)
+			}
+		}
+	}
+	if asked := r.agent.wasAsked(); len(asked) > 0 {
+		t.Errorf("the agent was asked %q", asked)
+	}
+	if r.g.Stats().Unauthorized != 12*8 {
+		t.Errorf("counted %d", r.g.Stats().Unauthorized)
+	}
+	for _, good := range []string{"bearer " + token, "Bearer  " + token} {
+		if got := r.do("GET", "/v1/members", "", "Authorization", "Authorization: "+good); got.status != 200 {
+			t.Errorf("%q: %d", good, got.status)
+		}
+	}
+	if s := fmt.Sprintf("%v %+v %#v %s", r.g.secret, r.g.secret, r.g.secret, r.g.secret); strings.Contains(s, "99") || !strings.Contains(s, "(secret)") {
+		t.Errorf("it prints itself: %s", s)
+	}
+}
+
+func TestTickets(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.tickets = 2 })
+	get := func() string {
+		t.Helper()
+		got := r.do("POST", "/v1/tickets", "")
+		if got.status != 201 {
+			t.Fatalf("%d %s", got.status, got.body)
+		}
+		_, rest, _ := strings.Cut(got.body, `"ticket":"`)
+		ticket, _, _ := strings.Cut(rest, `"`)
+		return ticket
+	}
+	one := get()
+	s := r.stream("/v1/events?ticket="+one, "Authorization")
+	s.close()
+	for name, path := range map[string]string{
+		"twice": "/v1/events?ticket=" + one, "another": "/v1/events?ticket=ABCDEFGHIJ", "empty": "/v1/events?ticket=",
+		"elsewhere": "/v1/members?ticket=" + get(),
+	} {
+		if got := r.do("GET", path, "", "Authorization"); got.status != 401 {
+			t.Errorf("%s: %d %s", name, got.status, got.body)
+		}
+	}
+	get()
+	if got := r.do("POST", "/v1/tickets", ""); got.status != 429 || got.header.Get("Retry-After") == "" {
+		t.Errorf("one too many: %d", got.status)
+	}
+	tk := newTickets(1, time.Minute)
+	now := time.Now()
+	late, until, _ := tk.issue(now)
+	if _, _, ok := tk.issue(until.Add(-1)); ok {
+		t.Error("there is a second one")
+	}
+	if _, _, ok := tk.issue(until); !ok {
+		t.Error("one that is too old takes a place")
+	}
+	if tk.redeem(late, "/", "", now, nil) != nil {
+		t.Error("one that was taken away is good")
+	}
+	tk = newTickets(1, time.Minute)
+	late, until, _ = tk.issue(now)
+	if tk.redeem(late, "/", "", until, nil) != nil {
+		t.Error("one that is too old is good")
+	}
+}
+
+// Paths are what they are, letter by letter; only the node's name may be escaped.
+func TestPaths(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	for _, path := range []string{
+		"/", "/v1", "/v1/", "/v1/members/", "//v1/members", "/v1//members", "/v1/./members", "/v1/nodes/../members", "/v1/nodes/x/../../members",
+		"/v1/%6dembers", "/v1%2fmembers", "/v1/members%00", "/v1/members;x", "/V1/members", "/v1/nodes/send", "/v1/nodes//send",
+		"/v1/nodes/a/b/send", "/v1/nodes/../send/send/..", "/v1/openapi.json/..", "/v1/members%2f..", "/v1/info", "/v1/leave", "/debug/pprof/",
+	} {
+		for _, method := range []string{"GET", "POST"} {
+			got := r.say(method + " " + path + " HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + token + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+			if got.status != 404 || got.fault(t).Code != api.CodeNoPath {
+				t.Errorf("%s %s: %d %s", method, path, got.status, got.body)
+			}
+		}
+	}
+	if asked := r.agent.wasAsked(); len(asked) > 0 {
+		t.Errorf("the agent was asked %q", asked)
+	}
+	// A name that has such things in it is no name.
+	for _, name := range []string{"a%2Fb", "..%2f..", "%2e%2e", "..", "%00", "a%0d%0aX", "a+b", "%c3%a4", "%ff", "-x", strings.Repeat("x", 300)} {
+		got := r.say("POST /v1/nodes/" + name + "/send HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + token + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+		if got.status != 400 || got.fault(t).Code != api.CodeUsage {
+			t.Errorf("%s: %d %s", name, got.status, got.body)
+		}
+	}
+	if asked := r.agent.wasAsked(); len(asked) > 0 {
+		t.Errorf("the agent was asked %q", asked)
+	}
+}
+
+func TestListen(t *testing.T) {
+	t.Parallel()
+	dir := api.ShortDir(t)
+	control, err := api.Listen(api.PathIn(dir, "node1"))
+	noError(t, err)
+	defer control.Close()
+	file := filepath.Join(dir, "node1.token")
+	if err := os.WriteFile(file, []byte("of an agent that was killed\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	l, err := ListenHTTP(HTTPConfig{Addr: "localhost:0", Socket: control})
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, err := os.ReadFile(file)
+	info, statErr := os.Stat(file)
+	if err != nil || statErr != nil || CheckToken(strings.TrimSpace(string(b))) != nil || !l.secret.is(strings.TrimSpace(string(b))) {
+		t.Errorf("the file has %q: %v", b, err)
+	} else if runtime.GOOS != "windows" && info.Mode().Perm() != 0o600 {
+		t.Errorf("its mode is %v", info.Mode())
+	}
+	if got := l.Info(); got.TokenFile != file || !strings.HasPrefix(got.URL, "http://") {
+		t.Errorf("info: %+v", got)
+	}
+	if err := errors.Join(l.Close(), control.Close()); err != nil {
+		t.Error(err)
+	}
+	if _, err := os.Stat(file); err == nil {
+		t.Error("the token is left behind")
+	}
+
+	for name, test := range map[string]struct {
+		cfg   HTTPConfig
+		words string
+	}{
+		"no port":           {HTTPConfig{Addr: "127.0.0.1"}, "HOST:PORT"},
+		"open, no token":    {HTTPConfig{Addr: "0.0.0.0:0", Socket: control}, "other machines"},
+		"all, no token":     {HTTPConfig{Addr: ":0", Socket: control}, "other machines"},
+		"short token":       {HTTPConfig{Addr: "127.0.0.1:0", Token: "secret"}, "6 characters"},
+		"odd token":         {HTTPConfig{Addr: "127.0.0.1:0", Token: "secret secret secret"}, "letters"},
+		"nowhere to write":  {HTTPConfig{Addr: "127.0.0.1:0", Socket: &api.Socket{Path: filepath.Join(dir, "no", "file")}}, "token"},
+		"bad host":          {HTTPConfig{Addr: "127.0.0.1:0", Token: token, Hosts: []string{"http://x"}}, "host name"},
+		"bad origin":        {HTTPConfig{Addr: "127.0.0.1:0", Token: token, Origins: []string{"app.example.org"}}, "https://"},
+		"any origin":        {HTTPConfig{Addr: "127.0.0.1:0", Token: token, Origins: []string{"*"}}, "https://"},
+		"any of a domain":   {HTTPConfig{Addr: "127.0.0.1:0", Token: token, Origins: []string{"https://*.example.org"}}, "https://"},
+		"origin with path":  {HTTPConfig{Addr: "127.0.0.1:0", Token: token, Origins: []string{"https://app.example.org/"}}, "https://"},
+		"unicode origin":    {HTTPConfig{Addr: "127.0.0.1:0", Token: token, Origins: []string{"https://bücher.example"}}, "punycode"},
+		"no origin":         {HTTPConfig{Addr: "127.0.0.1:0", Token: token, Origins: []string{"null"}}, "https://"},
+		"no such interface": {HTTPConfig{Addr: "192.0.2.1:0", Token: token}, "192.0.2.1"},
+	} {
+		l, err := ListenHTTP(test.cfg)
+		if err == nil {
+			l.Close()
+			t.Errorf("%s: it listens", name)
+		} else if !strings.Contains(err.Error(), test.words) || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	// With a token it may be open, and says that it is not protected.
+	l, err = ListenHTTP(HTTPConfig{Addr: "0.0.0.0:0", Token: token})
+	if err != nil {
+		t.Fatal(err)
+	}
+	// All of IPv4 is not all of IPv6.
+	if addr := l.Info().Addr; !strings.HasPrefix(addr, "0.0.0.0:") {
+		t.Errorf("0.0.0.0 is bound to %s", addr)
+	}
+	l.Close()
+}
+
+func TestSecurityOrder(t *testing.T) {
+	t.Parallel()
+	// A stranger learns nothing of what there is: every path and method is refused alike.
+	r := newRig(t, nil)
+	want := r.do("GET", "/v1/members", "", "Authorization")
+	for _, path := range []string{"/nothing", "/v1/broadcast", "/v1/members?bad=1"} {
+		if got := r.do(http.MethodPost, path, "", "Authorization"); got.status != want.status || got.body != want.body {
+			t.Errorf("%s: %d %s", path, got.status, got.body)
+		}
+	}
+}
+
+func TestOwnOrigin(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(c *HTTPConfig, _ *limits) {
+		c.Hosts, c.Origins = []string{"gw.example"}, []string{"https://App.example:443", "http://old.example:80"}
+	})
+	for _, test := range []struct {
+		host, origin, site string
+		status             int
+	}{
+		{r.addr, "http://" + r.addr, "", 201},
+		{"[::1]:8080", "http://[::1]:8080", "", 201},
+		{"GW.example:443", "https://gw.example", "", 201},
+		{r.addr, "https://proxy.example", "same-origin", 201},
+		{r.addr, "https://app.example", "cross-site", 201},
+		{r.addr, "http://old.example", "cross-site", 201},
+		{r.addr, "https://app.example:80", "", 403},
+		{"gw.example", "http://gw.example", "cross-site", 403},
+		{"gw.example:443", "http://gw.example", "", 403},
+		{"localhost:8080", "http://localhost:3000", "", 403},
+		{"rebound.example", "http://rebound.example", "same-origin", 403},
+	} {
+		if got := r.do("POST", "/v1/tickets", "", "Host: "+test.host, "Origin: "+test.origin, "Sec-Fetch-Site: "+test.site); got.status != test.status {
+			t.Errorf("%+v: %d", test, got.status)
+		}
+	}
+	got := r.do("POST", "/v1/tickets", "", "Origin: http://"+r.addr, "Authorization", "Authorization: Bearer wrong")
+	if got.status != 401 || !strings.Contains(got.header.Get("WWW-Authenticate"), "invalid_token") {
+		t.Errorf("own origin, wrong token: %d %v", got.status, got.header)
+	}
+}

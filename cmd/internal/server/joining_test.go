@@ -1,0 +1,62 @@
+package server
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+var errJoining = api.NewFault(api.CodeUnreachable, api.NotDelivered, "still joining", nil)
+
+func (s *puppet) AwaitJoin(ctx context.Context) error {
+	if s.joining.Load() {
+		<-ctx.Done()
+		return errJoining
+	}
+	return nil
+}
+
+func (s *puppet) CheckJoined() error {
+	if s.joining.Load() {
+		return errJoining
+	}
+	return nil
+}
+
+func TestCallsOfAJoiningAgent(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	r.agent.joining.Store(true)
+	wantNotReady := func(path string) {
+		t.Helper()
+		got := r.do("POST", path+"?timeout=20ms", "x")
+		if got.status != 503 || got.fault(t).Outcome != api.NotDelivered || got.header.Get("Retry-After") == "" {
+			t.Errorf("%s: %d %s", path, got.status, got.body)
+		}
+	}
+
+	// These would succeed, and reach nobody.
+	wantNotReady("/v1/broadcast")
+	wantNotReady("/v1/topics/news")
+	if asked := r.agent.wasAsked(); len(asked) > 0 {
+		t.Errorf("the agent was asked %q", asked)
+	}
+
+	if got := r.do("POST", "/v1/nodes/itself/send?timeout=20ms", "x"); got.status != 200 {
+		t.Errorf("a send that succeeds: %d %s", got.status, got.body)
+	}
+	for _, code := range []api.Code{api.CodeUnknownNode, api.CodeEmptyGroup} {
+		r.agent.say(api.NewFault(code, api.NotDelivered, "there is none", nil))
+		wantNotReady("/v1/nodes/n/request")
+	}
+}
+
+func TestMessagesWaitForTheJoin(t *testing.T) {
+	for _, rt := range routes {
+		if rt.message && !rt.joined && !strings.HasPrefix(rt.local, api.PathOutbox) {
+			t.Errorf("%s sends a message before the agent has joined", rt.local)
+		}
+	}
+}

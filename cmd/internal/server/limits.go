@@ -1,0 +1,100 @@
+package server
+
+import (
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// limits of a server. The control socket has only header, idle, and those from drain on.
+type limits struct {
+	conns    int           // connections
+	streams  int           // event streams and websockets
+	bodies   int           // bytes of bodies in memory
+	inFlight int           // calls of one websocket
+	tickets  int           // not used yet
+	header   time.Duration // for a request's header
+	body     time.Duration // for its body
+	write    time.Duration // for an answer, or one event
+	idle     time.Duration // between requests
+	alive    time.Duration // between signs of life in a stream
+	ticket   time.Duration // until a ticket is worth nothing
+	resume   time.Duration // that a feed waits for its client to return
+	history  int           // bytes of a feed's latest events
+
+	drain      time.Duration // for calls in progress when a server closes
+	closeGrace time.Duration // for canceled calls to write their error
+	restore    time.Duration // between checks of the control socket's files
+}
+
+func defaultLimits() limits {
+	return limits{
+		conns: 256, streams: 64, bodies: 64 << 20, inFlight: 32, tickets: 256,
+		header: 5 * time.Second, body: 20 * time.Second, write: 10 * time.Second,
+		idle:  90 * time.Second, // proxies reuse a connection for 60 s, and must be the side that closes it
+		alive: 15 * time.Second, ticket: 30 * time.Second, resume: 30 * time.Second, history: 2 << 20,
+		drain: 500 * time.Millisecond, closeGrace: 500 * time.Millisecond, restore: time.Second,
+	}
+}
+
+const (
+	maxLocalHeader = 64 << 10        // bytes of a header at the control socket
+	maxHeader      = 16 << 10        // bytes of a header at the gateway
+	maxTimeout     = 5 * time.Minute // that a call may ask for
+	callTime       = 5 * time.Second // of a call that asks for none
+	maxFrameSlots  = 256             // messages that a websocket answers at a time
+	maxTopics      = 64              // patterns of one listener
+	maxReason      = 4 << 10         // bytes of an answer that says why it failed
+	bodyCost       = 1 << 10         // bytes that a body costs beyond its own
+)
+
+// budget is an amount that callers share. The zero value has nothing to give.
+type budget struct {
+	mu   sync.Mutex
+	left int
+}
+
+func newBudget(n int) *budget { return &budget{left: n} }
+
+// take takes n, if there is as much.
+func (b *budget) take(n int) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.left < n {
+		return false
+	}
+	b.left -= n
+	return true
+}
+
+func (b *budget) give(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.left += n
+}
+
+// reserveBody reserves memory for a body of size bytes. A negative size is unknown.
+func (g *HTTPServer) reserveBody(size int64) (release func(), err error) {
+	if size < 0 || size > api.MaxMessage {
+		size = api.MaxMessage
+	}
+	cost := int(size) + bodyCost
+	if !g.bodies.take(cost) {
+		return nil, reject(api.CodeBusy, "the gateway has too many messages in progress; try again in a moment")
+	}
+	return func() { g.bodies.give(cost) }, nil
+}
+
+// enterStream reserves a slot for an event stream or a websocket.
+func (g *HTTPServer) enterStream() (leave func(), err error) {
+	if !g.streams.take(1) {
+		g.stats.streamsRefused.Add(1)
+		return nil, reject(api.CodeBusy, "all %d streams of the gateway are taken; close one, or try again later", g.limits.streams)
+	}
+	g.stats.streams.Add(1)
+	return func() {
+		g.streams.give(1)
+		g.stats.streams.Add(-1)
+	}, nil
+}

@@ -1,0 +1,444 @@
+package server
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// operation is what openapi.json says of a method and a path.
+type operation map[string]any
+
+// operations are all of them, by "POST /v1/broadcast".
+func (d *document) operations() map[string]operation {
+	out := make(map[string]operation)
+	for path, item := range d.at("paths").(map[string]any) {
+		for method, op := range item.(map[string]any) {
+			out[strings.ToUpper(method)+" "+path] = op.(map[string]any)
+		}
+	}
+	return out
+}
+
+// parameters are the names that an operation takes, by where they stand.
+func (d *document) parameters(op operation) map[string][]string {
+	out := make(map[string][]string)
+	for _, p := range op["parameters"].([]any) {
+		param, _ := d.follow(p.(map[string]any))
+		in := param["in"].(string)
+		out[in] = append(out[in], param["name"].(string))
+	}
+	security, _ := op["security"].([]any)
+	for _, s := range security {
+		for name := range s.(map[string]any) {
+			if scheme := d.at("components", "securitySchemes", name).(map[string]any); scheme["in"] == "query" {
+				out["query"] = append(out["query"], scheme["name"].(string))
+			}
+		}
+	}
+	return out
+}
+
+// The file has the routes that there are, and each with the parameters that it takes.
+func TestOpenAPIRoutes(t *testing.T) {
+	d := openDocument(t)
+	if d.at("openapi") != "3.1.0" {
+		t.Error("it is of another version")
+	}
+	ops := d.operations()
+	all := map[string]bool{}
+	for _, rt := range publicRoutes() {
+		for _, name := range rt.query {
+			all[name] = true
+		}
+	}
+	ids := map[string]bool{}
+	for _, rt := range publicRoutes() {
+		name := rt.method + " " + rt.public
+		op, ok := ops[name]
+		if !ok {
+			t.Errorf("%s is not described", name)
+			continue
+		}
+		delete(ops, name)
+		ids[op["operationId"].(string)] = true
+		params := d.parameters(op)
+		if has := slices.Contains(params["path"], "node"); has != strings.Contains(rt.public, "{node}") || len(params["path"]) > 1 {
+			t.Errorf("%s: parameters of the path: %v", name, params["path"])
+		}
+		if _, body := op["requestBody"]; body != rt.message {
+			t.Errorf("%s: that it has a body is %v", name, body)
+		}
+		events := strings.Contains(fmt.Sprint(op["responses"]), "text/event-stream")
+		if slices.Contains(params["header"], headerTopic) != (rt.message && rt.public != pathTopic) || slices.Contains(params["header"], "Last-Event-ID") != events {
+			t.Errorf("%s: headers: %v", name, params["header"])
+		}
+		// What it takes, it takes, and nothing else.
+		for param := range all {
+			err := rt.checkQuery(url.Values{param: {"x"}})
+			if described := slices.Contains(params["query"], param); described != (err == nil) {
+				t.Errorf("%s: that %s is described is %v, and then: %v", name, param, described, err)
+			}
+		}
+		for _, param := range params["query"] {
+			if !all[param] {
+				t.Errorf("%s: there is no %s", name, param)
+			}
+		}
+	}
+	for name := range ops {
+		t.Errorf("%s is described and not there", name)
+	}
+	if len(ids) != len(publicRoutes()) {
+		t.Errorf("ids: %v", ids)
+	}
+}
+
+// foreign are codes that no call of the gateway can have, so they are not described.
+var foreign = map[api.Code]string{
+	api.CodeAmbiguous:    "the command line chooses among agents",
+	api.CodeNameConflict: "it ends the agent",
+	api.CodeTaken:        "the gateway offers nothing",
+	api.CodeNoOutbox:     "the gateway stores nothing", api.CodeNoMessage: "the same",
+	api.CodeDiskFull: "the same", api.CodeStorage: "the same",
+}
+
+func TestOpenAPICodes(t *testing.T) {
+	d := openDocument(t)
+	var want []string
+	for _, c := range api.Codes() {
+		if foreign[c] == "" {
+			want = append(want, string(c))
+		}
+	}
+	slices.Sort(want)
+	var got []string
+	for _, c := range d.at("components", "schemas", "Error", "properties", "code", "enum").([]any) {
+		got = append(got, c.(string))
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("described are %q, and there are %q", got, want)
+	}
+	for kind, known := range map[string][]string{frameSend: nil, frameRequest: nil, frameBroadcast: nil, frameListen: nil, frameAnswer: nil} {
+		known = append(frameFields(kind), "type")
+		slices.Sort(known)
+		found := false
+		for _, s := range d.at("components", "schemas", "ClientFrame", "oneOf").([]any) {
+			properties := s.(map[string]any)["properties"].(map[string]any)
+			if properties["type"].(map[string]any)["const"] == kind {
+				found = true
+				if fields := slices.Sorted(maps.Keys(properties)); !slices.Equal(fields, known) {
+					t.Errorf("%s: described are %q, and there are %q", kind, fields, known)
+				}
+			}
+		}
+		if !found {
+			t.Errorf("a frame of type %s is not described", kind)
+		}
+	}
+}
+
+// witness checks answers against openapi.json, and remembers which it has seen.
+type witness struct {
+	*document
+	*rig
+	ops  map[string]operation
+	seen map[string]bool // "POST /v1/broadcast 200"
+}
+
+func (w *witness) response(op string, status int) map[string]any {
+	w.rig.t.Helper()
+	responses := w.ops[op]["responses"].(map[string]any)
+	resp, ok := responses[strconv.Itoa(status)].(map[string]any)
+	if !ok {
+		w.rig.t.Errorf("%s answers %d, which is not described", op, status)
+		return nil
+	}
+	w.seen[fmt.Sprint(op, " ", status)] = true
+	resp, _ = w.follow(resp)
+	return resp
+}
+
+// saw checks one answer.
+func (w *witness) saw(op string, got answer) {
+	w.rig.t.Helper()
+	resp := w.response(op, got.status)
+	content, _ := resp["content"].(map[string]any)
+	kind := got.header.Get("Content-Type")
+	media, ok := content[kind].(map[string]any)
+	if !ok {
+		w.rig.t.Errorf("%s: %d has a %s, which is not described", op, got.status, kind)
+		return
+	}
+	if kind == "application/json" {
+		for _, bad := range w.check(media["schema"].(map[string]any), decodeJSON(w.rig.t, []byte(got.body)), op, "") {
+			w.rig.t.Errorf("%s, in %.300s", bad, got.body)
+		}
+	}
+}
+
+// call makes a call and checks its answer.
+func (w *witness) call(op string, status int, query, body string, headers ...string) {
+	w.rig.t.Helper()
+	method, path, _ := strings.Cut(op, " ")
+	got := w.do(method, strings.Replace(path, "{node}", "node2", 1)+query, body, headers...)
+	if got.status != status {
+		w.rig.t.Errorf("%s%s: %d %s, want %d", op, query, got.status, got.body, status)
+	}
+	w.saw(op, got)
+}
+
+// TestOpenAPIResponses makes every operation answer with every status that is
+// described for it, and finds each answer, event and frame as it is described, and
+// nothing described that does not come.
+func TestOpenAPIResponses(t *testing.T) {
+	d := openDocument(t)
+	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.streams, l.tickets = 4, 1 })
+	hasty := newRig(t, func(_ *HTTPConfig, l *limits) { l.body = time.Millisecond })
+	w := &witness{document: d, rig: r, ops: d.operations(), seen: make(map[string]bool)}
+	a := r.agent
+	const send, request, broadcast = "POST /v1/nodes/{node}/send", "POST /v1/nodes/{node}/request", "POST /v1/broadcast"
+	messages := []string{send, request, broadcast, "POST " + pathTopic}
+
+	// What succeeds.
+	a.reply = []byte("re\xff")
+	w.call(send, 200, "?topic=t&timeout=1m&wait=true", "x")
+	w.saw(send, w.do("POST", "/v1/nodes/@workers/send?owner=k&idempotent=true", "x"))
+	w.call(request, 200, "", "x", "Parley-Topic: t")
+	a.receipt = api.Receipt{Members: 1}
+	w.call(broadcast, 202, "", "x")
+	a.receipt = api.Receipt{ID: "1", Reliable: true, Members: 2, Handled: []string{"a"}, Written: []string{"b"}}
+	w.call(broadcast, 200, "?reliable=true", "x")
+	a.receipt.Failed = map[string]api.Failure{"c": {Error: "why", Outcome: api.Unknown, Code: api.CodeTimeout}}
+	a.receipt.Unreached = a.receipt.Failed
+	w.call(broadcast, 424, "?reliable=true", "x")
+	a.receipt.Failed, a.receipt.Unreached = nil, nil
+	w.call("GET /v1/members", 200, "", "")
+	w.call("GET /v1/openapi.json", 200, "", "")
+	w.call("POST /v1/tickets", 201, "", "")
+	w.call("POST /v1/tickets", 429, "", "")
+
+	// What the gateway refuses.
+	for op := range w.ops {
+		w.call(op, 400, "?no=1", "")
+		w.call(op, 401, "", "", "Authorization")
+		w.call(op, 403, "", "", "Host: evil.example")
+		w.call(op, 403, "", "", "Origin: https://evil.example")
+	}
+	w.call("GET /v1/ws", 426, "", "")
+	for _, op := range messages {
+		_, path, _ := strings.Cut(op, " ")
+		w.saw(op, r.say("POST "+strings.Replace(path, "{node}", "n", 1)+" HTTP/1.1\r\n"+auth+"Content-Length: 2000000\r\n\r\n")) // 413
+		w.saw(op, hasty.say("POST "+strings.Replace(path, "{node}", "n", 1)+" HTTP/1.1\r\n"+auth+"Content-Length: 10\r\n\r\nx")) // 408
+		testwait.For(t, "the memory is released", func() bool { return r.g.bodies.take(r.g.limits.bodies) })
+		w.call(op, 429, "", "x")
+		r.g.bodies.give(r.g.limits.bodies)
+	}
+	// Another path or method has no place in the file but the words in front.
+	for method, path := range map[string]string{"GET": "/nothing", "PUT": "/v1/members"} {
+		d.valid("Error", []byte(r.do(method, path, "").body))
+	}
+
+	// What the agent says.
+	for _, code := range api.Codes() {
+		a.say(api.NewFault(code, api.NotDelivered, "why", nil))
+		if foreign[code] != "" || code == api.CodeMethod || code == api.CodeCanceled {
+			continue // and of one that is canceled the caller is gone
+		}
+		for _, op := range messages {
+			if !strings.Contains(op, "{node}") && (statusOf(code) == 404 || statusOf(code) == 410 || code == api.CodeKeyReused) {
+				continue // it is for nobody by name, and has no key
+			}
+			w.call(op, statusOf(code), "", "x")
+		}
+	}
+	a.say(errors.New("out of the blue"))
+	w.call("GET /v1/members", 500, "", "")
+	a.say(nil)
+
+	// Streams.
+	member := &api.Member{Name: "node2", Status: "alive", Tags: map[string]string{}, Services: map[string]string{}, Instance: "1f"}
+	stopped := api.NewFault(api.CodeUnreachable, "", "the agent is stopping", nil)
+	kinds := []string{"joined", "updated", "left", "failed", "conflict"}
+	s := w.watch("GET /v1/events")
+	for _, kind := range kinds {
+		a.events <- api.Event{Type: kind, Time: time.Now(), Member: member}
+		w.event(s, kind)
+	}
+	a.events <- api.Event{Type: "lagged", Time: time.Now(), Lost: 3}
+	w.event(s, "lagged")
+	a.ended = stopped
+	close(a.events)
+	w.event(s, "fault")
+
+	s.close()
+	w.topics()
+	testwait.For(t, "the streams have ended", func() bool { return r.g.Stats().Streams == 0 })
+	s = w.watch("GET /v1/messages")
+	w.event(s, "lagged") // resumed
+	a.records <- message(1, "text")
+	w.event(s, "message")
+	binary := message(2, "\xff")
+	binary.Message.Proven, binary.Message.Group = true, "@workers"
+	binary.Message.Headers, _ = api.ParseHeaders([]string{"a=b"})
+	a.records <- binary
+	w.event(s, "message")
+	plain := message(3, "from another program")
+	plain.Message.From, plain.Message.Plain, plain.Message.Remote = "", true, "192.0.2.1:4000"
+	a.records <- plain
+	w.event(s, "message")
+	w.frames()
+	close(a.records)
+	w.event(s, "fault")
+	s.close()
+
+	testwait.For(t, "the streams have ended", func() bool { return r.g.Stats().Streams == 0 })
+	if !r.g.streams.take(r.g.limits.streams) {
+		t.Fatal("their places are not given back")
+	}
+	for _, op := range []string{"GET /v1/events", "GET /v1/messages", "GET /v1/ws", "GET " + pathTopic} {
+		w.call(op, 429, "", "")
+	}
+
+	// A gateway that closes answers nothing else.
+	closed := newRig(t, nil)
+	if err := closed.g.Close(); err != nil {
+		t.Fatal(err)
+	}
+	for op := range w.ops {
+		method, path, _ := strings.Cut(op, " ")
+		rec := httptest.NewRecorder()
+		closed.g.ServeHTTP(rec, httptest.NewRequest(method, path, nil))
+		if rec.Code != 503 {
+			t.Errorf("%s: %d", op, rec.Code)
+		}
+		w.saw(op, answer{rec.Code, rec.Header(), rec.Body.String(), true})
+	}
+
+	for op, o := range w.ops {
+		for status, resp := range o["responses"].(map[string]any) {
+			if !w.seen[op+" "+status] {
+				t.Errorf("%s: %s is described and did not come", op, status)
+			}
+			described, _ := w.follow(resp.(map[string]any))
+			content, _ := described["content"].(map[string]any)
+			events, _ := content["text/event-stream"].(map[string]any)
+			names, _ := events["x-events"].(map[string]any)
+			for name := range names {
+				if !w.seen[op+" "+name] {
+					t.Errorf("%s: event %s is described and did not come", op, name)
+				}
+			}
+		}
+	}
+	d.allMet()
+}
+
+// seenStream is a stream of an operation.
+type seenStream struct {
+	*stream
+	op     string
+	events map[string]any // that are described
+}
+
+func (w *witness) watch(op string) seenStream {
+	w.rig.t.Helper()
+	_, path, _ := strings.Cut(op, " ")
+	var headers []string
+	if path == "/v1/messages" {
+		headers = []string{"Last-Event-ID: x"}
+	}
+	content := w.response(op, http.StatusOK)["content"].(map[string]any)
+	return seenStream{w.stream(path, headers...), op, content["text/event-stream"].(map[string]any)["x-events"].(map[string]any)}
+}
+
+func (w *witness) event(s seenStream, name string) {
+	w.rig.t.Helper()
+	e, ok := s.next()
+	schema, described := s.events[e.name].(map[string]any)
+	if !ok || !described || e.name != name || e.id == "" {
+		w.rig.t.Fatalf("%s: %+v, want %s", s.op, e, name)
+	}
+	w.seen[s.op+" "+name] = true
+	for _, bad := range w.check(schema, decodeJSON(w.rig.t, []byte(e.data)), s.op, "") {
+		w.rig.t.Errorf("%s, in %s", bad, e.data)
+	}
+}
+
+// frames has every kind of frame said and heard over a websocket.
+func (w *witness) frames() {
+	t, a := w.rig.t, w.agent
+	t.Helper()
+	resp := w.response("GET /v1/ws", http.StatusSwitchingProtocols)
+	if frames := fmt.Sprint(resp["x-frames"]); !strings.Contains(frames, "ClientFrame") || !strings.Contains(frames, "ServerFrame") {
+		t.Errorf("frames: %s", frames)
+	}
+	c := w.dial("/v1/ws")
+	say := func(frame string) {
+		t.Helper()
+		w.valid("ClientFrame", []byte(frame))
+		c.say(frame)
+	}
+	hear := func(kind string) {
+		t.Helper()
+		_, data, err := c.Read(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.valid("ServerFrame", data)
+		var f serverFrame
+		if err := json.Unmarshal(data, &f); err != nil || f.Type != kind {
+			t.Errorf("%s, want %s", data, kind)
+		}
+	}
+	for _, kind := range []string{"send", "request"} {
+		for _, body := range []string{`"body":"x"`, `"body_base64":"/w=="`} {
+			say(`{"type":"` + kind + `","ref":"1","node":"@g","owner":"o","idempotent":true,"topic":"t","headers":{"a":"b"},"timeout":"1s","wait":true,"key":"k",` + body + `}`)
+			hear("result")
+		}
+	}
+	a.reply = []byte("text")
+	say(`{"type":"request","node":"n"}`)
+	hear("result")
+	for _, body := range []string{`"body":"x"`, `"body_base64":"/w=="`} {
+		say(`{"type":"broadcast","ref":"1","topic":"t","headers":{"a":"b"},"timeout":"1s","reliable":true,"alive":true,"to":"@web",` + body + `}`)
+		hear("result")
+	}
+	a.say(api.NewFault(api.CodeNoReply, api.Unknown, "why", nil))
+	say(`{"type":"send","ref":"1","node":"n"}`)
+	hear("fault")
+	a.say(nil)
+	say(`{"type":"listen","ref":"1","topics":["t.*"],"answer":true,"watch":false,"slots":3}`)
+	hear("attached")
+	// The stream beside it takes records too, so they go to whoever is ready.
+	records := make(chan api.Record)
+	others := a.feed(records)
+	defer a.feed(others)
+	first := c
+	c = w.dial("/v1/ws")
+	say(`{"type":"listen","answer":true}`)
+	hear("attached")
+	records <- message(1, "x")
+	hear("message")
+	say(`{"type":"answer","ref":"1","seq":1,"body":"x"}`)
+	say(`{"type":"answer","seq":1,"body_base64":"/w=="}`)
+	say(`{"type":"answer","seq":1,"error":"no"}`)
+	records <- api.Record{Type: api.RecordCancel, Seq: 1}
+	hear("cancel")
+	records <- api.Record{Type: api.RecordLagged, Lost: 1}
+	hear("lagged")
+	first.CloseNow()
+	c.CloseNow()
+}

@@ -1,0 +1,136 @@
+package server
+
+import (
+	"context"
+	"net/url"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// pathTopic is served at the gateway only.
+const pathTopic = "/v1/topics/{topic}"
+
+// route is one call of the API. A segment "{name}" of a path is the parameter name.
+type route struct {
+	method  string
+	local   string   // path at the control socket; empty: not served there
+	public  string   // path at the gateway; empty: not served there
+	query   []string // parameters that the gateway accepts
+	message bool     // the body is a message, so faults report its outcome
+	joined  bool     // it needs the member list, so it waits for an agent that is joining
+	stream  bool     // runs without a timeout; the gateway accepts a ticket for it
+
+	// handle returns the response: a []byte as it is, nil if it has written the
+	// response itself, and any other value as JSON.
+	handle func(*call, context.Context) (any, error)
+}
+
+var mailQuery = []string{api.ParamTopic, api.ParamTimeout, api.ParamWait, api.ParamOwner, api.ParamIdempotent, api.ParamHeader}
+
+var streamQuery = []string{paramTicket, paramLastEventID}
+
+// routes is the whole API. A public path exposes a call to every holder of the token,
+// on any machine: it must also be listed in TestPublicRoutes and in openapi.json.
+var routes = []route{
+	// The control socket and the gateway.
+	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", query: mailQuery, message: true, joined: true, handle: (*call).send},
+	{method: "POST", local: api.PathRequest, public: "/v1/nodes/{node}/request", query: mailQuery, message: true, joined: true, handle: (*call).request},
+	{method: "POST", local: api.PathBroadcast, public: api.PathBroadcast, message: true, joined: true, handle: (*call).broadcast,
+		query: []string{api.ParamTopic, api.ParamTimeout, api.ParamReliable, api.ParamAlive, api.ParamTo, api.ParamHeader}},
+	{method: "POST", local: api.PathPublish, public: pathTopic, message: true, joined: true, handle: (*call).publish,
+		query: []string{api.ParamTimeout, api.ParamAcked, api.ParamKeep, api.ParamRequire, api.ParamHeader}},
+	{method: "GET", local: api.PathMembers, public: api.PathMembers, handle: (*call).members},
+	{method: "GET", local: api.PathEvents, public: api.PathEvents, query: streamQuery, stream: true, handle: (*call).events},
+
+	// The gateway only.
+	{method: "GET", public: "/v1/messages", query: []string{api.ParamTopic, api.ParamWatch, paramTicket, paramLastEventID}, stream: true, handle: (*call).messages},
+	{method: "GET", public: pathTopic, query: streamQuery, stream: true, joined: true, handle: (*call).follow},
+	{method: "GET", public: "/v1/ws", query: []string{paramTicket}, stream: true, handle: (*call).websocket},
+	{method: "POST", public: "/v1/tickets", handle: (*call).ticket},
+	{method: "GET", public: "/v1/openapi.json", handle: (*call).openapi},
+
+	// The control socket only.
+	{method: "GET", local: api.PathInfo, handle: (*call).info},
+	{method: "POST", local: api.PathJoin, handle: withJSON(Backend.Join)},
+	{method: "POST", local: api.PathForget, handle: withJSON(Backend.Forget)},
+	{method: "POST", local: api.PathGroups, joined: true, handle: withJSON(Backend.Groups)},
+	{method: "POST", local: api.PathTags, handle: withJSON(Backend.Tags)},
+	{method: "POST", local: api.PathKeys, joined: true, handle: withJSON(Backend.Keys)},
+	{method: "POST", local: api.PathLeave, handle: (*call).leave},
+	{method: "POST", local: api.PathPush, message: true, joined: true, handle: (*call).push},
+	{method: "POST", local: api.PathBroadcastTo, message: true, joined: true, handle: (*call).broadcast},
+	{method: "GET", local: api.PathRecipients, joined: true, handle: (*call).recipients},
+	{method: "POST", local: api.PathPing, joined: true, handle: (*call).ping},
+	{method: "POST", local: api.PathExamine, handle: withJSON(Backend.Examine)},
+	{method: "POST", local: api.PathRoundTrip, joined: true, handle: withJSON(Backend.RoundTrip)},
+	{method: "POST", local: api.PathTrace, message: true, joined: true, handle: (*call).trace},
+	{method: "POST", local: api.PathDryRun, joined: true, handle: (*call).dryRun},
+	{method: "GET", local: api.PathListen, stream: true, handle: (*call).listen},
+	{method: "GET", local: api.PathSubscribe, stream: true, joined: true, handle: (*call).subscribe},
+	{method: "GET", local: api.PathWatch, stream: true, handle: (*call).listen},
+	{method: "GET", local: api.PathEnter, stream: true, handle: (*call).listen},
+	{method: "POST", local: api.PathListen + "/{session}/{seq}", handle: (*call).answer},
+	{method: "GET", local: api.PathProviders, stream: true, joined: true, handle: (*call).providers},
+	{method: "GET", local: api.PathLookup, joined: true, handle: (*call).lookup},
+	{method: "POST", local: api.PathOffer, stream: true, handle: (*call).offer},
+	{method: "POST", local: api.PathPipe, stream: true, joined: true, handle: (*call).pipe},
+	{method: "POST", local: api.PathOutbox, message: true, handle: (*call).outboxPut},
+	{method: "GET", local: api.PathOutbox, stream: true, handle: (*call).outboxList},
+	{method: "GET", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxShow)},
+	{method: "DELETE", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxRemove)},
+	{method: "POST", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxRetry)},
+}
+
+// maxPath exceeds the length of every valid path, in bytes.
+const maxPath = 1 << 10
+
+// findRoute sets c.route and c.params from the method and the path. Without a match it
+// returns the methods that the path has at this server.
+func (c *call) findRoute() (allowed []string) {
+	if len(c.r.URL.Path) > maxPath {
+		return nil
+	}
+	segments := strings.Split(c.r.URL.EscapedPath(), "/")
+	for _, rt := range routes {
+		pattern := rt.local
+		if c.gateway != nil {
+			pattern = rt.public
+		}
+		params, ok := matchPath(pattern, segments)
+		if ok && rt.method == c.r.Method {
+			c.route, c.params = rt, params
+			return nil
+		}
+		if ok {
+			allowed = append(allowed, rt.method)
+		}
+	}
+	return allowed
+}
+
+// matchPath compares segments as they were written and unescapes only parameters. Unlike
+// with http.ServeMux, no escape, dot or doubled slash leads to a route or a redirect.
+// A topic at the end of a path may contain slashes, since proxies decode %2F.
+func matchPath(pattern string, segments []string) (url.Values, bool) {
+	last := strings.Count(pattern, "/")
+	if strings.HasSuffix(pattern, "/{"+api.ParamTopic+"}") && len(segments) > last {
+		segments = append(segments[:last:last], strings.Join(segments[last:], "/"))
+	}
+	if pattern == "" || last+1 != len(segments) {
+		return nil, false
+	}
+	params := url.Values{}
+	for i, want := range strings.Split(pattern, "/") {
+		if strings.HasPrefix(want, "{") {
+			value, err := url.PathUnescape(segments[i])
+			if err != nil || value == "" {
+				return nil, false
+			}
+			params.Set(strings.Trim(want, "{}"), value)
+		} else if want != segments[i] {
+			return nil, false
+		}
+	}
+	return params, true
+}

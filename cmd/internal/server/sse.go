@@ -1,0 +1,182 @@
+package server
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"net/http"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// lagged tells a stream that it missed something.
+type lagged struct {
+	Type string    `json:"type"`
+	Time time.Time `json:"time"`
+	Lost int       `json:"lost,omitempty"` // how many; 0 when nobody knows: the stream was resumed
+}
+
+// missed counts n events that a stream was too slow for.
+func (g *HTTPServer) missed(n int) lagged {
+	g.stats.streamsLost.Add(uint64(n))
+	return lagged{Type: api.RecordLagged, Time: time.Now(), Lost: n}
+}
+
+func (s *sse) clusterEvent(e api.Event) error {
+	if e.Member == nil {
+		return s.event(e.Type, s.gateway.missed(e.Lost))
+	}
+	return s.event(e.Type, e)
+}
+
+// messages streams the messages that arrive at the node. A message counts as handled
+// once it is written to the stream.
+func (c *call) messages(ctx context.Context) (any, error) {
+	if err := checkTopics(c.listener.Topics); err != nil {
+		return nil, err
+	}
+	listen := func(ctx context.Context) iter.Seq2[api.Record, error] { return c.agent.Listen(ctx, c.listener) }
+	session := ""
+	return nil, streamEvents(ctx, c, listen, func(s *sse, rec api.Record) error {
+		switch rec.Type {
+		case api.RecordAttached:
+			session = rec.Session
+		case api.RecordLagged:
+			return s.event(rec.Type, c.gateway.missed(rec.Lost))
+		case api.RecordMessage:
+			if err := s.event(rec.Type, rec.Message); err != nil {
+				return err
+			}
+			_ = c.agent.Answer(ctx, session, rec.Seq, api.Answer{}) // the sender may have given up
+		}
+		return nil
+	})
+}
+
+func checkTopics(topics []string) error {
+	if len(topics) > maxTopics {
+		return usage("%d topics are more than %d", len(topics), maxTopics)
+	}
+	for _, t := range topics {
+		if err := api.CheckPattern(t); err != nil {
+			return usage("the topic %v", err)
+		}
+	}
+	return nil
+}
+
+// streamEvents writes server-sent events until the source ends or the client leaves or stops
+// reading. It subscribes before it responds, so the client misses nothing after the response.
+func streamEvents[T any](ctx context.Context, c *call, subscribe func(context.Context) iter.Seq2[T, error], write func(*sse, T) error) error {
+	leave, err := c.gateway.enterStream()
+	if err != nil {
+		return err
+	}
+	defer leave()
+	var keepalive sync.WaitGroup
+	defer keepalive.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	source := subscribe(ctx)
+	s := &sse{call: c, stream: c.eventPrefix(rand.Text()[:8])}
+	if s.begin(c.lastPosition() != "") != nil {
+		cancel() // the loop below releases the subscription
+	}
+	keepalive.Go(func() {
+		defer cancel()
+		for {
+			select {
+			case <-time.After(c.limits.alive):
+				if s.text(":\n\n") != nil {
+					return
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	for v, err := range source {
+		if err != nil {
+			_ = s.event("fault", c.gateway.publicFault(err, false))
+		}
+		if err != nil || write(s, v) != nil {
+			break
+		}
+	}
+	return nil
+}
+
+// sse writes one stream of server-sent events.
+type sse struct {
+	*call
+	stream string // prefix of the event IDs
+	n      int    // number of the last event
+
+	mu  sync.Mutex // one write at a time
+	err error      // of the first write that failed
+}
+
+// begin writes the header. A stream that is resumed without a replay starts with "lagged".
+func (s *sse) begin(resumed bool) error {
+	s.w.Header().Set("Content-Type", "text/event-stream")
+	s.w.Header().Set("X-Accel-Buffering", "no") // a proxy shall not hold events back
+	s.w.WriteHeader(http.StatusOK)
+	// A client sends Last-Event-ID only after it has seen an ID. An ID alone fires no event.
+	if err := s.text(fmt.Sprintf(":\nretry: 2000\nid: %s-%d\n\n", s.stream, s.n)); err != nil || !resumed {
+		return err
+	}
+	return s.event(api.RecordLagged, lagged{Type: api.RecordLagged, Time: time.Now()})
+}
+
+func (s *sse) event(name string, data any) error {
+	s.n++
+	return s.write(func() error {
+		if _, err := fmt.Fprintf(s.w, "id: %s-%d\nevent: %s\ndata: ", s.stream, s.n, name); err != nil {
+			return err
+		}
+		if m, ok := data.(*api.Message); ok {
+			if err := m.WriteJSON(s.w); err != nil {
+				return err
+			}
+			_, err := io.WriteString(s.w, "\n\n")
+			return err
+		}
+		text, err := json.Marshal(data) // one line
+		if err != nil {
+			return err
+		}
+		_, err = s.w.Write(append(text, "\n\n"...))
+		return err
+	})
+}
+
+func (s *sse) text(text string) error {
+	return s.write(func() error {
+		_, err := io.WriteString(s.w, text)
+		return err
+	})
+}
+
+// write calls encode within the write deadline, flushes, and counts a client that was too slow.
+func (s *sse) write(encode func() error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.err != nil {
+		return s.err
+	}
+	s.extendWriteDeadline()
+	if s.err = encode(); s.err == nil {
+		s.err = s.flush()
+	}
+	if errors.Is(s.err, os.ErrDeadlineExceeded) {
+		s.stats.streamsCutOff.Add(1)
+	}
+	return s.err
+}

@@ -1,0 +1,130 @@
+package server
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+func TestEvents(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	s := r.stream("/v1/events")
+	m := api.Member{Name: "node2", Status: "alive"}
+	r.agent.events <- api.Event{Type: "joined", Time: time.Now(), Member: &m}
+	r.agent.events <- api.Event{Type: "lagged", Time: time.Now(), Lost: 7}
+	r.agent.events <- api.Event{Type: "failed", Time: time.Now(), Member: &m}
+	ids := map[string]bool{}
+	for _, want := range []string{"joined", "lagged", "failed"} {
+		e, ok := s.next()
+		if !ok || e.name != want || !strings.Contains(e.data, `"type":"`+want+`"`) {
+			t.Fatalf("%+v, want %s", e, want)
+		}
+		if want == "lagged" && (!strings.Contains(e.data, `"lost":7`) || strings.Contains(e.data, "member")) {
+			t.Errorf("%+v", e)
+		}
+		ids[e.id] = true
+	}
+	if len(ids) != 3 || r.g.Stats().StreamsLost != 7 {
+		t.Errorf("ids %v, %+v", ids, r.g.Stats())
+	}
+	r.agent.ended = api.NewFault(api.CodeUnreachable, "", "the agent is stopping", nil)
+	close(r.agent.events)
+	e, ok := s.next()
+	if !ok || e.name != "fault" || !strings.Contains(e.data, `{"code":"agent_unreachable"`) {
+		t.Errorf("at the end: %+v", e)
+	}
+	if _, ok := s.next(); ok {
+		t.Error("something follows the fault")
+	}
+}
+
+func TestMessages(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	s := r.stream("/v1/messages?topic=orders.*&topic=alerts&watch=true")
+	testwait.For(t, "it listens", func() bool { return len(r.agent.wasAsked()) == 1 })
+	if got := r.agent.wasAsked()[0]; got != "listen {Topics:[orders.* alerts] Answer:false Slots:0 Limit:0 Watch:true Groups:[]}" {
+		t.Errorf("the agent was asked %s", got)
+	}
+	for i, body := range []string{"hello\n\ndata: not ours\nid: 9", "\xff", ""} {
+		r.agent.records <- message(uint64(i+1), body)
+		e, ok := s.next()
+		var heard api.Heard
+		if err := json.Unmarshal([]byte(e.data), &heard); err != nil || !ok || e.name != "message" || heard.From != "node2" || heard.Size != len(body) {
+			t.Fatalf("%+v: %v", e, err)
+		}
+		if body == "\xff" && *heard.Base64 != "/w==" || body != "\xff" && *heard.Body != body {
+			t.Errorf("%q came as %s", body, e.data)
+		}
+		if got := <-r.agent.answers; got != strings.Replace(`session N "" ""`, "N", string(rune('1'+i)), 1) {
+			t.Errorf("it was confirmed with %s", got)
+		}
+	}
+	r.agent.records <- api.Record{Type: api.RecordCancel, Seq: 2}
+	r.agent.records <- api.Record{Type: api.RecordLagged, Lost: 3}
+	if e, _ := s.next(); e.name != "lagged" || !strings.Contains(e.data, `"lost":3`) {
+		t.Errorf("%+v", e)
+	}
+}
+
+// Who comes back is told that something may be missing.
+func TestResumedStream(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	for _, path := range []string{"/v1/events", "/v1/messages"} {
+		s := r.stream(path, "Last-Event-ID: ABCDEFGH-7")
+		if e, ok := s.next(); !ok || e.name != "lagged" || strings.Contains(e.data, "lost") || strings.HasPrefix(e.id, "ABCDEFGH") {
+			t.Errorf("%s: %+v", path, e)
+		}
+	}
+}
+
+func TestKeepalive(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.alive = 5 * time.Millisecond })
+	s := r.stream("/v1/events")
+	for n := 0; n < 5; {
+		if !s.lines.Scan() {
+			t.Fatal("the stream ended")
+		}
+		if s.lines.Text() == ":" {
+			n++
+		}
+	}
+}
+
+// A client that goes is noticed without anything to tell it.
+func TestClientGoes(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	for range 3 {
+		r.stream("/v1/events").close()
+	}
+	c := r.raw("GET /v1/messages HTTP/1.1\r\n" + auth + "\r\n")
+	testwait.For(t, "it listens", func() bool { return len(r.agent.wasAsked()) == 1 })
+	c.Close()
+	testwait.For(t, "all are gone", func() bool { return r.g.Stats().Streams == 0 })
+	if r.g.Stats().StreamsCutOff != 0 {
+		t.Errorf("%+v", r.g.Stats())
+	}
+}
+
+// Without an ID a client would reconnect as a new one, and not learn of the gap.
+func TestStreamBeginsWithAnID(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	for _, path := range []string{"/v1/events", "/v1/messages"} {
+		s, id := r.stream(path), false
+		for s.lines.Scan() && s.lines.Text() != "" {
+			id = id || strings.HasPrefix(s.lines.Text(), "id: ")
+		}
+		if !id {
+			t.Errorf("%s: the first block has no ID", path)
+		}
+	}
+}

@@ -1,0 +1,38 @@
+package server
+
+import (
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/status"
+)
+
+type counters struct {
+	connectionsRefused, requests, hostRefused, originRefused, unauthorized      atomic.Uint64
+	tooLarge, tooSlow, busy, streamsRefused, streamsCutOff, streamsLost, panics atomic.Uint64
+	streams                                                                     atomic.Int64
+}
+
+// Usage returns the gateway's limits and their use.
+func (g *HTTPServer) Usage() []status.Limit {
+	g.bodies.mu.Lock()
+	bodies := g.limits.bodies - g.bodies.left
+	g.bodies.mu.Unlock()
+	return []status.Limit{
+		{Name: "http_connections", Used: int64(g.conns.count()), Max: int64(g.limits.conns)},
+		{Name: "http_streams", Used: g.stats.streams.Load(), Max: int64(g.limits.streams)},
+		{Name: "http_body_bytes", Unit: "bytes", Used: int64(bodies), Max: int64(g.limits.bodies)},
+	}
+}
+
+// Stats returns what the gateway has counted.
+func (g *HTTPServer) Stats() api.HTTPStats {
+	c := &g.stats
+	return api.HTTPStats{
+		Connections: g.conns.count(), ConnectionsRefused: c.connectionsRefused.Load(), Requests: c.requests.Load(),
+		HostRefused: c.hostRefused.Load(), OriginRefused: c.originRefused.Load(), Unauthorized: c.unauthorized.Load(),
+		TooLarge: c.tooLarge.Load(), TooSlow: c.tooSlow.Load(), Busy: c.busy.Load(),
+		Streams: int(c.streams.Load()), StreamsRefused: c.streamsRefused.Load(), StreamsCutOff: c.streamsCutOff.Load(),
+		StreamsLost: c.streamsLost.Load(), Panics: c.panics.Load(),
+	}
+}

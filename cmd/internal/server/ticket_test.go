@@ -1,0 +1,77 @@
+package server
+
+import (
+	"encoding/json"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+)
+
+func (r *rig) ticket() string {
+	r.t.Helper()
+	var got struct{ Ticket string }
+	if err := json.Unmarshal([]byte(r.do("POST", "/v1/tickets", "").body), &got); err != nil {
+		r.t.Fatal(err)
+	}
+	return got.Ticket
+}
+
+func TestTicketResumesItsStream(t *testing.T) {
+	t.Parallel()
+	const noToken = "Authorization"
+	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.resume = time.Hour })
+	path := "/v1/topics/home/hall?ticket=" + r.ticket()
+	s := r.stream(path, noToken)
+	r.agent.records <- message(1, "one")
+	id := s.expect("message", `"one"`)
+	s.close()
+	r.agent.records <- message(2, "two")
+
+	refused := func(what, path, id string) {
+		t.Helper()
+		if got := r.do("GET", path, "", noToken, "Last-Event-ID: "+id); got.status != 401 {
+			t.Errorf("%s: %d %s", what, got.status, got.body)
+		}
+	}
+	_, position := cutPass(id)
+	refused("a reader of the logs", path, "")
+	refused("an id of a client with the token", path, position)
+	refused("another pass", path, "A"+id)
+	refused("another topic", strings.Replace(path, "hall", "safe", 1), id)
+
+	s = r.stream(path, noToken, "Last-Event-ID: "+id)
+	s.expect("message", `"two"`)
+
+	// The browser may notice a dead connection before the gateway does.
+	next := r.stream(path, noToken, "Last-Event-ID: "+id)
+	next.expect("message", `"two"`)
+	if e, ok := s.next(); ok {
+		t.Errorf("the earlier connection goes on with %+v", e)
+	}
+	next.close()
+
+	r.stream("/v1/topics/home/hall?ticket="+r.ticket()+"&last_event_id="+url.QueryEscape(id), noToken).expect("message", `"two"`)
+	refused("a pass that was in a URL", path, id)
+}
+
+func TestUsedTicketsAreBounded(t *testing.T) {
+	all, now := newTickets(2, time.Minute), time.Now()
+	var tickets, passes []string
+	for range 3 {
+		now = now.Add(time.Second)
+		ticket, _, _ := all.issue(now)
+		use := all.redeem(ticket, "/", "", now, nil)
+		all.release(use, true, now)
+		tickets, passes = append(tickets, ticket), append(passes, use.pass)
+	}
+	if all.redeem(tickets[0], "/", passes[0], now, nil) != nil {
+		t.Error("the oldest of three still resumes")
+	}
+	if all.redeem(tickets[1], "/", passes[1], now.Add(passLife), nil) != nil {
+		t.Error("an expired ticket resumes")
+	}
+	if all.redeem(tickets[2], "/", passes[2], now.Add(passLife-1), nil) == nil {
+		t.Error("a ticket does not resume within its time")
+	}
+}

@@ -1,0 +1,58 @@
+package server
+
+import (
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+)
+
+const parent = "00-0af7651916cd43dd8448eb211c80319c-00000000000000b7-01"
+
+func TestTraceContext(t *testing.T) {
+	for _, row := range []struct {
+		parents []string
+		kept    bool
+	}{
+		{[]string{parent}, true},
+		{[]string{"01" + parent[2:] + "-more"}, true},
+		{[]string{parent + "-more"}, false},
+		{[]string{"ff" + parent[2:]}, false},
+		{[]string{strings.ToUpper(parent)}, false},
+		{[]string{strings.Replace(parent, "b7", "00", 1)}, false},
+		{[]string{"garbage"}, false},
+		{[]string{parent, parent}, false},
+		{nil, false},
+	} {
+		r := &http.Request{Header: http.Header{"Traceparent": row.parents, "Tracestate": {"a=1", "b=2"}}}
+		got, want := strings.Join(api.HeaderLines(withTraceContext(codec.Headers{}, r)), " "), ""
+		if row.kept {
+			want = "traceparent=" + row.parents[0] + " tracestate=a=1,b=2"
+		}
+		if got != want {
+			t.Errorf("%q gives %q, want %q", row.parents, got, want)
+		}
+	}
+}
+
+func TestMessageHeaders(t *testing.T) {
+	for _, row := range []struct{ query, parent, want string }{
+		{"header=A%3D1%3D2&header=b:+x", "", "a=1=2 b=x"},
+		{"header=a%3D1", parent, "a=1 traceparent=" + parent},
+		{"header=traceparent%3Down", parent, "traceparent=own"},
+		{"", strings.Repeat("x", 2000), ""},
+	} {
+		query, _ := url.ParseQuery(row.query)
+		a, err := parseArgs(query)
+		h := withTraceContext(a.headers, &http.Request{Header: http.Header{"Traceparent": {row.parent}}})
+		if got := strings.Join(api.HeaderLines(h), " "); err != nil || got != row.want {
+			t.Errorf("%s: %q, %v", row.query, got, err)
+		}
+	}
+	if _, err := parseArgs(url.Values{api.ParamHeader: {"name"}}); err == nil {
+		t.Error("a header without a value was accepted")
+	}
+}

@@ -1,0 +1,294 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/coder/websocket"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// client is a websocket of a test.
+type wsClient struct {
+	*websocket.Conn
+	t *testing.T
+}
+
+func (r *rig) dial(path string, headers ...string) wsClient {
+	r.t.Helper()
+	ctx, cancel := context.WithTimeout(r.t.Context(), testwait.Limit)
+	defer cancel()
+	req := r.request("GET", path, "", headers...)
+	ws, _, err := websocket.Dial(ctx, "ws://"+r.addr+path, &websocket.DialOptions{HTTPHeader: req.Header, HTTPClient: r.client})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	ws.SetReadLimit(4 << 20)
+	r.t.Cleanup(func() { ws.CloseNow() })
+	return wsClient{ws, r.t}
+}
+
+func (c wsClient) say(text string) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), testwait.Limit)
+	defer cancel()
+	if err := c.Write(ctx, websocket.MessageText, []byte(text)); err != nil {
+		c.t.Fatalf("%.100s: %v", text, err)
+	}
+}
+
+func (c wsClient) hear() (f serverFrame) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), testwait.Limit)
+	defer cancel()
+	_, data, err := c.Read(ctx)
+	if err == nil {
+		err = json.Unmarshal(data, &f)
+	}
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return f
+}
+
+func TestWebsocketCalls(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	r.agent.reply = []byte("re")
+	r.agent.receipt = api.Receipt{ID: "1", Members: 2}
+	c := r.dial("/v1/ws")
+	for frame, want := range map[string]struct{ asked, answer string }{
+		`{"type":"send","ref":"1","node":"node2","body":"hello"}`:                                         {`send {Node:node2 Topic:default Wait:false} "hello"`, `{"type":"result","ref":"1","outcome":"handled"}`},
+		`{"type":"send","node":"node2","topic":"orders","wait":true,"timeout":"1m","body_base64":"/w=="}`: {`send {Node:node2 Topic:orders Wait:true} "\xff"`, `{"type":"result","outcome":"handled"}`},
+		`{"type":"request","ref":"2","node":"node2"}`:                                                     {`request {Node:node2 Topic:default Wait:false} ""`, `{"type":"result","ref":"2","outcome":"handled","body":"re"}`},
+		`{"type":"broadcast","ref":"3","topic":"t","body":"x"}`:                                           {`broadcast t false "x"`, `{"type":"result","ref":"3","receipt":{"id":"1","reliable":false,"members":2}}`},
+		`{"type":"broadcast","ref":"4","reliable":true}`:                                                  {`broadcast default true ""`, `{"type":"result","ref":"4","receipt":{"id":"1","reliable":false,"members":2}}`},
+		`{"type":"send","ref":"5","node":"node2","body":"` + strings.Repeat(`\u0000`, 10) + `"}`:          {`send {Node:node2 Topic:default Wait:false} "` + strings.Repeat(`\x00`, 10) + `"`, `{"type":"result","ref":"5","outcome":"handled"}`},
+	} {
+		before := len(r.agent.wasAsked())
+		c.say(frame)
+		if got, _ := json.Marshal(c.hear()); string(got) != want.answer {
+			t.Errorf("%s: %s, want %s", frame, got, want.answer)
+		}
+		if asked := r.agent.wasAsked()[before:]; len(asked) != 1 || asked[0] != want.asked {
+			t.Errorf("%s: asked %q, want %q", frame, asked, want.asked)
+		}
+	}
+	// A message of full size, as text and as bytes.
+	for _, body := range []string{`"body":"` + strings.Repeat("x", api.MaxMessage), `"body_base64":"` + strings.Repeat("AAAA", api.MaxMessage/3)} {
+		c.say(`{"type":"send","node":"node2",` + body + `"}`)
+		if got := c.hear(); got.Outcome != "handled" {
+			t.Errorf("%.30s: %+v", body, got)
+		}
+	}
+	c.say(`{"type":"send","ref":"big","node":"node2","body":"` + strings.Repeat("x", api.MaxMessage+1) + `"}`)
+	if got := c.hear(); got.Type != "fault" || got.Ref != "big" || got.Error.Code != api.CodeTooLarge || got.Error.Outcome != api.NotDelivered {
+		t.Errorf("one more byte: %+v", got)
+	}
+	r.agent.say(api.NewFault(api.CodeUnknownNode, api.NotDelivered, "no such node", nil))
+	c.say(`{"type":"send","ref":"e","node":"x"}`)
+	if got := c.hear(); got.Type != "fault" || got.Ref != "e" || *got.Error != (api.Fault{Code: api.CodeUnknownNode, Message: "no such node", Outcome: api.NotDelivered}) {
+		t.Errorf("a fault: %+v", got.Error)
+	}
+}
+
+func TestWebsocketListens(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	c := r.dial("/v1/ws")
+	c.say(`{"type":"answer","seq":1}`)
+	if got := c.hear(); got.Type != "fault" {
+		t.Errorf("an answer to nothing: %+v", got)
+	}
+	c.say(`{"type":"listen","ref":"l","topics":["orders.*"]}`)
+	if got := c.hear(); got.Type != "attached" || got.Ref != "l" || got.Node != "node1" {
+		t.Errorf("%+v", got)
+	}
+	r.agent.records <- message(1, "hello")
+	if got := c.hear(); got.Type != "message" || got.Seq != 1 || *got.Message.Body != "hello" {
+		t.Errorf("%+v", got)
+	}
+	if got := <-r.agent.answers; got != `session 1 "" ""` {
+		t.Errorf("it was confirmed with %s", got)
+	}
+	r.agent.records <- api.Record{Type: api.RecordLagged, Lost: 3}
+	if got := c.hear(); got.Type != "lagged" || got.Lost != 3 || r.g.Stats().StreamsLost != 3 {
+		t.Errorf("%+v", got)
+	}
+	for _, f := range []string{`{"type":"listen"}`, `{"type":"answer","seq":1}`} {
+		c.say(f)
+		if got := c.hear(); got.Type != "fault" || got.Error.Code != api.CodeUsage {
+			t.Errorf("%s: %+v", f, got)
+		}
+	}
+	r.agent.ended = api.NewFault(api.CodeUnreachable, "", "the agent is stopping", nil)
+	close(r.agent.records)
+	if got := c.hear(); got.Type != "fault" || got.Ref != "" || got.Error.Code != api.CodeUnreachable {
+		t.Errorf("at the end: %+v", got)
+	}
+}
+
+func TestWebsocketAnswers(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	c := r.dial("/v1/ws")
+	c.say(`{"type":"listen","answer":true,"slots":4}`)
+	c.hear()
+	if got := r.agent.wasAsked()[0]; got != "listen {Topics:[] Answer:true Slots:4 Limit:0 Watch:false Groups:[]}" {
+		t.Errorf("the agent was asked %s", got)
+	}
+	for i, test := range []struct{ frame, answer string }{
+		{`"body":"HELLO"`, `"HELLO" ""`},
+		{`"body_base64":"/w=="`, `"\xff" ""`},
+		{`"error":"no"`, `"" "no"`},
+		{`"ref":"x"`, `"" ""`},
+		{`"error":"` + strings.Repeat("x", maxReason+1) + `"`, `"" "` + strings.Repeat("x", maxReason) + `"`},
+	} {
+		r.agent.records <- message(uint64(i+1), "hello")
+		if got := c.hear(); got.Seq != uint64(i+1) {
+			t.Fatalf("%+v", got)
+		}
+		c.say(fmt.Sprintf(`{"type":"answer","seq":%d,%s}`, i+1, test.frame))
+		if got := <-r.agent.answers; got != fmt.Sprintf("session %d %s", i+1, test.answer) {
+			t.Errorf("it was answered with %s", got)
+		}
+	}
+	r.agent.records <- api.Record{Type: api.RecordCancel, Seq: 9}
+	if got := c.hear(); got.Type != "cancel" || got.Seq != 9 {
+		t.Errorf("%+v", got)
+	}
+	c.say(`{"type":"answer"}`)
+	if got := c.hear(); got.Type != "fault" {
+		t.Errorf("an answer to nothing: %+v", got)
+	}
+}
+
+// Frames that are not good are answered with what is wrong, and the websocket stays.
+func TestBadFrames(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	c := r.dial("/v1/ws")
+	for frame, words := range map[string]string{
+		`{"type":"shout","ref":"r"}`:                                           "send, request",
+		`{"type":"send","ref":"r","nod":"x"}`:                                  "nod",
+		`{"type":"send","ref":"r","node":"n","seq":1}`:                         "seq",
+		`{"type":"send","ref":"r","node":"n","reliable":true}`:                 "reliable",
+		`{"type":"send","ref":"r","NODE":"n"}`:                                 "NODE",
+		`{"type":"send","ref":"r","node":"n","body":"a","body_base64":"YQ=="}`: "both",
+		`{"type":"send","ref":"r","node":"n","body_base64":"?"}`:               "base64",
+		`{"type":"send","ref":"r","node":"n","timeout":"1h"}`:                  "5m0s",
+		`{"type":"send","node":"n"} {}`:                                        "after",
+		`{"type":"listen","ref":"r","topics":["a*b"]}`:                         "matches nothing",
+		`{"type":"listen","ref":"r","slots":1}`:                                "slots",
+		`{"type":"listen","ref":"r","answer":true,"slots":257}`:                "slots",
+		`{"type":"listen","ref":"r","answer":true,"slots":-1}`:                 "slots",
+		`[]`: "is invalid", `null`: "type", `{`: "is invalid", ``: "is invalid",
+		"{\"type\":\"send\",\"body\":\"\xff\"}":           "UTF-8",
+		`{"ref":"` + strings.Repeat("r", maxRef+1) + `"}`: "ref",
+	} {
+		c.say(frame)
+		got := c.hear()
+		if got.Type != "fault" || got.Error.Code != api.CodeUsage || !strings.Contains(got.Error.Message, words) {
+			t.Errorf("%.80s: %+v %+v", frame, got, got.Error)
+		}
+		if strings.Contains(frame, `"ref":"r",`) && got.Ref != "r" || len(got.Ref) > maxRef {
+			t.Errorf("%.80s: the ref is %.20q", frame, got.Ref)
+		}
+	}
+	if asked := r.agent.wasAsked(); len(asked) > 0 {
+		t.Errorf("the agent was asked %q", asked)
+	}
+}
+
+func TestWebsocketLimits(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.inFlight = 2; l.bodies = 3 * bodyCost })
+	r.agent.block = make(chan struct{})
+	c := r.dial("/v1/ws")
+	for range 2 {
+		c.say(`{"type":"send","ref":"w","node":"n","timeout":"1m"}`)
+	}
+	testwait.For(t, "the calls are there", func() bool { return len(r.agent.wasAsked()) == 2 })
+	c.say(`{"type":"send","ref":"x","node":"n"}`)
+	if got := c.hear(); got.Ref != "x" || got.Error == nil || got.Error.Code != api.CodeBusy {
+		t.Errorf("a third call: %+v", got)
+	}
+	other := r.dial("/v1/ws")
+	other.say(`{"type":"send","ref":"y","node":"n","body":"x"}`)
+	if got := other.hear(); got.Ref != "y" || got.Error == nil || got.Error.Code != api.CodeBusy {
+		t.Errorf("another body: %+v", got)
+	}
+	close(r.agent.block)
+	for range 2 {
+		if got := c.hear(); got.Ref != "w" || got.Outcome != "handled" {
+			t.Errorf("%+v", got)
+		}
+	}
+	testwait.For(t, "the memory is given back", func() bool { return r.g.bodies.take(3 * bodyCost) })
+	r.g.bodies.give(3 * bodyCost)
+	if r.g.Stats().Busy != 2 {
+		t.Errorf("%+v", r.g.Stats())
+	}
+
+	// More than a frame can be, or another kind of it, ends the websocket.
+	c.say(`{"type":"send","body":"` + strings.Repeat("x", maxFrame) + `"}`)
+	if _, _, err := c.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
+		t.Errorf("too big: %v", err)
+	}
+	if err := other.Write(t.Context(), websocket.MessageBinary, []byte("{}")); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := other.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusUnsupportedData {
+		t.Errorf("binary: %v", err)
+	}
+}
+
+// The end of a websocket ends its calls.
+func TestWebsocketClientGoes(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	r.agent.block = make(chan struct{})
+	c := r.dial("/v1/ws")
+	c.say(`{"type":"send","node":"n","timeout":"5m"}`)
+	testwait.For(t, "the call is there", func() bool { return len(r.agent.wasAsked()) == 1 })
+	c.CloseNow()
+	testwait.For(t, "it is gone", func() bool { return r.g.Stats().Streams == 0 })
+	if !r.g.bodies.take(r.g.limits.bodies) {
+		t.Error("its memory is not given back")
+	}
+}
+
+func TestWebsocketHandshake(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(c *HTTPConfig, _ *limits) { c.Origins = []string{"https://app.example.org"} })
+	upgrade := []string{"Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ=="}
+	for name, test := range map[string]struct {
+		headers []string
+		status  int
+	}{
+		"none":        {nil, 426},
+		"old version": {[]string{"Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 8", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ=="}, 400},
+		"no key":      {[]string{"Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13"}, 400},
+		"no token":    {append([]string{"Authorization"}, upgrade...), 401},
+		"evil page":   {append([]string{"Origin: https://evil.example"}, upgrade...), 403},
+		"other port":  {append([]string{"Origin: http://127.0.0.1:1"}, upgrade...), 403},
+	} {
+		if got := r.do("GET", "/v1/ws", "", test.headers...); got.status != test.status || got.fault(t).Message == "" {
+			t.Errorf("%s: %d %s", name, got.status, got.body)
+		}
+	}
+	r.dial("/v1/ws", "Origin: https://app.example.org")
+	r.dial("/v1/ws", "Origin: http://"+r.addr)
+	ticket := struct{ Ticket string }{}
+	if err := json.Unmarshal([]byte(r.do("POST", "/v1/tickets", "").body), &ticket); err != nil {
+		t.Fatal(err)
+	}
+	r.dial("/v1/ws?ticket="+ticket.Ticket, "Authorization")
+	if s := r.g.Stats(); s.Streams != 3 || s.OriginRefused != 2 || s.Unauthorized != 1 {
+		t.Errorf("%+v", s)
+	}
+}
