@@ -160,7 +160,7 @@ var securityClaims = map[string][]string{
 		"sp.TestExpiredPeersEnd", "unicast.TestRenewedInTime", "sp.TestPushesWhileReplaced",
 	},
 	"On the same machine": {
-		"cmd/internal/api.TestSocketModes", "cmd/internal/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
+		"cmd/internal/socket.TestSocketModes", "cmd/internal/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
 	},
 	"At the monitor": {"cmd/parley.TestMonitor"},
 	"In discovery": {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/history"
 )
@@ -90,7 +91,7 @@ func TestGroupOfProcessesUnderFaults(t *testing.T) {
 	}
 	works := func(name string) { // waits until it has handled twenty more jobs
 		handled := func() uint64 {
-			agent := client.New(api.PathIn(filepath.Join(h.dir, "parley"), name))
+			agent := client.New(socket.PathIn(filepath.Join(h.dir, "parley"), name))
 			defer agent.Close()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // a stopped member does not report
 			defer cancel()
@@ -117,7 +118,7 @@ func TestGroupOfProcessesUnderFaults(t *testing.T) {
 	for i := range 12 {
 		front := fmt.Sprint("front", i%2)
 		s := log.Sender(history.SenderConfig{Name: fmt.Sprint(i), From: front, To: "@workers", Kind: history.Request, Repeats: i%3 == 0})
-		senders.Go(func() { requestUntil(load, client.New(api.PathIn(filepath.Join(h.dir, "parley"), front)), s) })
+		senders.Go(func() { requestUntil(load, client.New(socket.PathIn(filepath.Join(h.dir, "parley"), front)), s) })
 	}
 	for range 3 {
 		works("w1")

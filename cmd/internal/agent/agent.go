@@ -19,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -27,7 +28,7 @@ import (
 type Config struct {
 	Cluster  cluster.Config          // membership; Logger is required
 	Mail     unicast.Config          // ports of the mailbox
-	Socket   *api.Socket             // owned by the agent once Start succeeds
+	Socket   *socket.Socket          // owned by the agent once Start succeeds
 	HTTP     *server.HTTPListener    // optional; owned like Socket
 	Monitor  *server.Monitor         // optional; owned like Socket
 	Insecure bool                    // allow other machines to reach it without an identity

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/sockerr"
 	"github.com/parley-mesh/parley/unicast"
@@ -302,7 +303,7 @@ func StartFault(cfg cluster.Config, err error) *api.Fault {
 // startFault begins its sentence with what.
 func startFault(what string, err error) *api.Fault {
 	var (
-		live *api.LiveError
+		live *socket.LiveError
 		conf *cluster.ConfigError
 		part parley.Part
 		open *OpenError

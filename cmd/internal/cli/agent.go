@@ -19,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/urfave/cli/v2"
 )
@@ -290,16 +291,16 @@ func (c *call) startAgent(cfg *agent.Config) (*agent.Agent, error) {
 func (c *call) openAgent(cfg *agent.Config) (*agent.Agent, error) {
 	path := c.String("socket")
 	if path == "" {
-		path = api.DefaultPath(cfg.Cluster.Name)
+		path = socket.DefaultPath(cfg.Cluster.Name)
 	}
-	socket, err := api.Listen(path)
+	control, err := socket.Listen(path)
 	if err != nil {
 		return nil, agent.StartFault(cfg.Cluster, err)
 	}
-	cfg.Socket = socket
-	cfg.HTTP, err = c.listenHTTP(socket)
+	cfg.Socket = control
+	cfg.HTTP, err = c.listenHTTP(control)
 	if err != nil {
-		_ = socket.Close()
+		_ = control.Close()
 		return nil, err
 	}
 	var a *agent.Agent
@@ -311,7 +312,7 @@ func (c *call) openAgent(cfg *agent.Config) (*agent.Agent, error) {
 		if cfg.HTTP != nil {
 			_ = cfg.HTTP.Close()
 		}
-		_ = socket.Close()
+		_ = control.Close()
 		return nil, err
 	}
 	return a, nil

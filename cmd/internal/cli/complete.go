@@ -15,6 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/urfave/cli/v2"
 )
 
@@ -134,7 +135,7 @@ var flagChoices = map[string][]string{
 func (p *program) completeLocalValue(f cli.Flag) bool {
 	switch name := f.Names()[0]; name {
 	case "agent":
-		agents, _ := api.Agents()
+		agents, _ := socket.Agents()
 		for _, a := range agents {
 			p.suggest(a.Name)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -24,21 +25,21 @@ func (c *call) agentWithin(ctx context.Context) (*client.Client, error) {
 	if len(c.selected.Join) > 0 {
 		return nil, usage("this call needs a local agent, and the context %s has only seeds; use --agent NAME instead", c.selected.Name)
 	}
-	socket, name := c.String("socket"), c.String("agent")
+	given, name := c.String("socket"), c.String("agent")
 	switch bySocket, byName := c.from["socket"], c.from["agent"]; {
-	case socket == "" || name == "":
+	case given == "" || name == "":
 	case bySocket > byName:
 		name = ""
 	case byName > bySocket:
-		socket = ""
+		given = ""
 	default:
 		return nil, usage("--socket and --agent both select an agent; give one of them")
 	}
-	path, err := api.Choose(socket, name)
+	path, err := socket.Choose(given, name)
 	if c.Bool("wait") && c.Duration("timeout") > 0 {
 		ctx, cancel := context.WithTimeout(ctx, c.Duration("timeout"))
 		defer cancel()
-		path, err = awaitAgent(ctx, socket, name)
+		path, err = awaitAgent(ctx, given, name)
 	}
 	if err != nil {
 		return nil, err

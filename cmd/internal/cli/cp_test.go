@@ -17,6 +17,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 )
 
 // copyBy runs parley cp at an agent, of a file with these contents.
@@ -27,7 +28,7 @@ func copyBy(t *testing.T, a server.Backend, contents string, flags ...string) (c
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	socket, err := api.Listen(filepath.Join(dir, "a.sock"))
+	socket, err := socket.Listen(filepath.Join(dir, "a.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/boundedfile"
 	"github.com/urfave/cli/v2"
 )
@@ -24,7 +25,7 @@ func httpFlags() []cli.Flag {
 }
 
 // listenHTTP binds the gateway's address. It returns nil without --http.
-func (c *call) listenHTTP(socket *api.Socket) (*server.HTTPListener, error) {
+func (c *call) listenHTTP(control *socket.Socket) (*server.HTTPListener, error) {
 	addr := c.String("http")
 	if addr == "" {
 		for _, name := range []string{"http-token-file", "http-host", "http-origin"} {
@@ -39,7 +40,7 @@ func (c *call) listenHTTP(socket *api.Socket) (*server.HTTPListener, error) {
 		return nil, err
 	}
 	l, err := server.ListenHTTP(server.HTTPConfig{
-		Addr: addr, Token: token, Socket: socket,
+		Addr: addr, Token: token, Socket: control,
 		Hosts: c.StringSlice("http-host"), Origins: c.StringSlice("http-origin"),
 	})
 	if errors.Is(err, server.ErrTokenNeeded) {

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/urfave/cli/v2"
 )
 
@@ -192,7 +193,7 @@ func (f *follower) findAgent() (*client.Client, error) {
 	if f.String("socket") != "" {
 		return f.client, nil
 	}
-	path, err := api.Choose("", cmp.Or(f.String("agent"), f.name))
+	path, err := socket.Choose("", cmp.Or(f.String("agent"), f.name))
 	if err != nil {
 		return f.client, nil // its socket may not be named after it
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/urfave/cli/v2"
 )
 
@@ -146,7 +146,7 @@ func reference(app *cli.App) string {
 			m.row(inCode(e.term), e.meaning)
 		}
 	}
-	return strings.ReplaceAll(m.String(), api.Dir(), "the runtime directory")
+	return strings.ReplaceAll(m.String(), socket.Dir(), "the runtime directory")
 }
 
 func hasFlag(flags []cli.Flag, f cli.Flag) bool {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 )
 
 // agentPoll is how often --wait looks for the local agent.
@@ -32,14 +33,14 @@ func whileAgentIsAway(ctx context.Context, try func() error) error {
 	}
 }
 
-// awaitAgent is api.Choose that waits until the agent accepts connections.
-func awaitAgent(ctx context.Context, socket, name string) (path string, err error) {
+// awaitAgent is socket.Choose that waits until the agent accepts connections.
+func awaitAgent(ctx context.Context, given, name string) (path string, err error) {
 	err = whileAgentIsAway(ctx, func() error {
-		path, err = api.Choose(socket, name)
+		path, err = socket.Choose(given, name)
 		if f, ok := errors.AsType[*api.Fault](err); ok {
 			return api.NewFault(f.Code, api.NotDelivered, f.Message, err)
 		}
-		if err == nil && !api.Live(path) {
+		if err == nil && !socket.Live(path) {
 			return api.NewFault(api.CodeUnreachable, api.NotDelivered,
 				sprintf(`no agent answers at %s (%s); start one with "parley agent"`, path, api.NotDelivered), nil)
 		}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 )
 
 // grace is how long a Client waits beyond a call's deadline for the agent to report the outcome.
@@ -29,7 +30,7 @@ type Client struct {
 // New returns a client of the agent whose socket is at path. It connects with the
 // first call, and follows a socket that has moved after a logout.
 func New(path string) *Client {
-	dial := api.Dialer(path)
+	dial := socket.Dialer(path)
 	return &Client{path: path, grace: grace, http: &http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			conn, err := dial(ctx)
@@ -60,7 +61,7 @@ func (c *Client) WaitGone(ctx context.Context) error {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		if api.Released(c.path) {
+		if socket.Released(c.path) {
 			return nil
 		}
 		select {

@@ -17,11 +17,12 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func serve(t *testing.T, a server.Backend) *Client {
-	s, err := api.Listen(filepath.Join(api.ShortDir(t), "a.sock"))
+	s, err := socket.Listen(filepath.Join(api.ShortDir(t), "a.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -319,7 +320,7 @@ func TestBadCalls(t *testing.T) {
 // "parley leave && parley agent" works while a stream delays the end of the old agent.
 func TestSocketIsFreeAfterWaitGone(t *testing.T) {
 	t.Parallel()
-	s, err := api.Listen(api.PathIn(api.ShortDir(t), "a"))
+	s, err := socket.Listen(socket.PathIn(api.ShortDir(t), "a"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -333,7 +334,7 @@ func TestSocketIsFreeAfterWaitGone(t *testing.T) {
 	if err := c.WaitGone(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	next, err := api.Listen(s.Path)
+	next, err := socket.Listen(s.Path)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
@@ -113,7 +114,7 @@ func (r *registry) offered(service string) string {
 // start puts r behind the socket at path until stop is called.
 func (r *registry) start(t *testing.T, path string) (stop func()) {
 	t.Helper()
-	s, err := api.Listen(path)
+	s, err := socket.Listen(path)
 	if err != nil {
 		t.Fatal(err)
 	}

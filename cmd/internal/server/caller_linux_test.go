@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 )
 
 // TestStrangerCalls is the process of another user in TestOtherUsersAreRefused.
@@ -41,7 +42,7 @@ func TestOtherUsersAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	s, err := api.Listen(filepath.Join(dir, "node1.sock"))
+	s, err := socket.Listen(filepath.Join(dir, "node1.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}

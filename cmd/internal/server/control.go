@@ -8,25 +8,25 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 )
 
 // Server serves an Agent on its control socket.
 type Server struct {
 	*base
-	socket *api.Socket
+	socket *socket.Socket
 	once   sync.Once
 }
 
 // Serve starts serving a on s. The Server owns s, and restores its files if they are removed.
-func Serve(s *api.Socket, a Backend, log *slog.Logger) *Server {
+func Serve(s *socket.Socket, a Backend, log *slog.Logger) *Server {
 	return serveSocket(s, a, log, defaultLimits())
 }
 
-func serveSocket(s *api.Socket, a Backend, log *slog.Logger, lim limits) *Server {
+func serveSocket(s *socket.Socket, a Backend, log *slog.Logger, lim limits) *Server {
 	srv := &Server{socket: s}
 	srv.base = newBase(srv, a, log, lim, maxLocalHeader)
-	srv.accept(api.OwnUserOnly(s.Listener(), log))
+	srv.accept(socket.OwnUserOnly(s.Listener(), log))
 	srv.serving.Go(srv.keepSocket)
 	return srv
 }
@@ -44,7 +44,7 @@ func (s *Server) keepSocket() {
 		l, err := s.socket.Restore()
 		if l != nil {
 			s.log.Warn("the control socket was removed; created it again", "socket", l.Addr().String())
-			s.accept(api.OwnUserOnly(l, s.log))
+			s.accept(socket.OwnUserOnly(l, s.log))
 		}
 		if err != nil && !failing {
 			s.log.Error("the control socket or its token file is missing and cannot be restored; retrying", "socket", s.socket.Path, "err", err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
@@ -17,7 +18,7 @@ func TestOlderAgentRejectsWatch(t *testing.T) {
 	all := routes
 	t.Cleanup(func() { routes = all })
 	routes = slices.DeleteFunc(slices.Clone(all), func(rt route) bool { return rt.local != api.PathListen })
-	s, err := api.Listen(api.PathIn(api.ShortDir(t), "a"))
+	s, err := socket.Listen(socket.PathIn(api.ShortDir(t), "a"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -32,7 +33,7 @@ func TestOlderAgentRejectsWatch(t *testing.T) {
 }
 
 func TestServerRestoresItsSocket(t *testing.T) {
-	s, err := api.Listen(api.PathIn(api.ShortDir(t), "a"))
+	s, err := socket.Listen(socket.PathIn(api.ShortDir(t), "a"))
 	if err != nil {
 		t.Fatal(err)
 	}

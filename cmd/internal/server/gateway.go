@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 )
 
 // HTTPConfig configures a gateway.
@@ -23,7 +24,7 @@ type HTTPConfig struct {
 	// Token authenticates callers. If it is empty, Addr must be on loopback: a random token
 	// is then kept in NAME.token beside Socket, readable by this user only.
 	Token  string
-	Socket *api.Socket
+	Socket *socket.Socket
 
 	Hosts   []string // accepted host names, beside "localhost" and IP addresses
 	Origins []string // accepted origins of web pages, such as https://app.example.org
@@ -37,7 +38,7 @@ var ErrTokenNeeded = errors.New("can be reached from other machines, so it needs
 type HTTPListener struct {
 	tcp     *net.TCPListener
 	secret  secret
-	socket  *api.Socket // keeps the token file; nil with a configured token
+	socket  *socket.Socket // keeps the token file; nil with a configured token
 	hosts   []string
 	origins []string
 }

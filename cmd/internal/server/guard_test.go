@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 )
 
 // A page can make its own name point at this machine; that name is refused whatever
@@ -234,7 +235,7 @@ func TestPaths(t *testing.T) {
 func TestListen(t *testing.T) {
 	t.Parallel()
 	dir := api.ShortDir(t)
-	control, err := api.Listen(api.PathIn(dir, "node1"))
+	control, err := socket.Listen(socket.PathIn(dir, "node1"))
 	noError(t, err)
 	defer control.Close()
 	file := filepath.Join(dir, "node1.token")
@@ -271,7 +272,7 @@ func TestListen(t *testing.T) {
 		"all, no token":     {HTTPConfig{Addr: ":0", Socket: control}, "other machines"},
 		"short token":       {HTTPConfig{Addr: "127.0.0.1:0", Token: "secret"}, "6 characters"},
 		"odd token":         {HTTPConfig{Addr: "127.0.0.1:0", Token: "secret secret secret"}, "letters"},
-		"nowhere to write":  {HTTPConfig{Addr: "127.0.0.1:0", Socket: &api.Socket{Path: filepath.Join(dir, "no", "file")}}, "token"},
+		"nowhere to write":  {HTTPConfig{Addr: "127.0.0.1:0", Socket: &socket.Socket{Path: filepath.Join(dir, "no", "file")}}, "token"},
 		"bad host":          {HTTPConfig{Addr: "127.0.0.1:0", Token: token, Hosts: []string{"http://x"}}, "host name"},
 		"bad origin":        {HTTPConfig{Addr: "127.0.0.1:0", Token: token, Origins: []string{"app.example.org"}}, "https://"},
 		"any origin":        {HTTPConfig{Addr: "127.0.0.1:0", Token: token, Origins: []string{"*"}}, "https://"},

@@ -1,4 +1,4 @@
-package api
+package socket
 
 import (
 	"errors"
@@ -9,13 +9,15 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
 func TestSocketModes(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("Windows has no modes")
 	}
-	path := filepath.Join(ShortDir(t), "new", "n.sock")
+	path := filepath.Join(api.ShortDir(t), "new", "n.sock")
 	s, err := Listen(path)
 	if err != nil {
 		t.Fatal(err)
@@ -33,7 +35,7 @@ func TestSocketModes(t *testing.T) {
 }
 
 func TestLiveSocketIsReported(t *testing.T) {
-	path := filepath.Join(ShortDir(t), "n.sock")
+	path := filepath.Join(api.ShortDir(t), "n.sock")
 	s, err := Listen(path)
 	if err != nil {
 		t.Fatal(err)
@@ -65,7 +67,7 @@ func TestLiveSocketIsReported(t *testing.T) {
 
 // A process that was killed leaves its files behind, and nobody behind them.
 func TestStaleSocketIsTakenOver(t *testing.T) {
-	path := filepath.Join(ShortDir(t), "n.sock")
+	path := filepath.Join(api.ShortDir(t), "n.sock")
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
@@ -89,7 +91,7 @@ func TestStaleSocketIsTakenOver(t *testing.T) {
 }
 
 func TestOtherProgramsSocketIsLeftAlone(t *testing.T) {
-	path := filepath.Join(ShortDir(t), "n.sock")
+	path := filepath.Join(api.ShortDir(t), "n.sock")
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
@@ -105,7 +107,7 @@ func TestOtherProgramsSocketIsLeftAlone(t *testing.T) {
 }
 
 func TestOtherFileIsLeftAlone(t *testing.T) {
-	path := filepath.Join(ShortDir(t), "n.sock")
+	path := filepath.Join(api.ShortDir(t), "n.sock")
 	if err := os.WriteFile(path, []byte("precious"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +121,7 @@ func TestOtherFileIsLeftAlone(t *testing.T) {
 
 // Of many that start at once with one stale socket before them, one wins.
 func TestOneWinner(t *testing.T) {
-	path := filepath.Join(ShortDir(t), "n.sock")
+	path := filepath.Join(api.ShortDir(t), "n.sock")
 	for range 20 {
 		l, err := net.Listen("unix", path)
 		if err != nil {
@@ -159,7 +161,7 @@ func TestOneWinner(t *testing.T) {
 }
 
 func TestPathTooLong(t *testing.T) {
-	path := filepath.Join(ShortDir(t), strings.Repeat("x", 120)+".sock")
+	path := filepath.Join(api.ShortDir(t), strings.Repeat("x", 120)+".sock")
 	_, err := Listen(path)
 	if err == nil || !strings.Contains(err.Error(), "shorter") {
 		t.Errorf("Listen: %v", err)
@@ -215,7 +217,7 @@ func TestDirOfAnotherUser(t *testing.T) {
 
 func TestDirWithoutRuntimeDir(t *testing.T) {
 	fakeMachine(t)
-	for _, xdg := range []string{"", "relative", filepath.Join(ShortDir(t), "absent")} {
+	for _, xdg := range []string{"", "relative", filepath.Join(api.ShortDir(t), "absent")} {
 		t.Setenv("XDG_RUNTIME_DIR", xdg)
 		if got := Dir(); filepath.Dir(got) != filepath.Clean(os.TempDir()) || !strings.HasPrefix(filepath.Base(got), "parley-") {
 			t.Errorf("with XDG_RUNTIME_DIR=%q Dir() = %s", xdg, got)
@@ -225,22 +227,22 @@ func TestDirWithoutRuntimeDir(t *testing.T) {
 
 func TestChoose(t *testing.T) {
 	t.Setenv("XDG_RUNTIME_DIR", fakeMachine(t))
-	code := func(path, agent string) Code {
+	code := func(path, agent string) api.Code {
 		got, err := Choose(path, agent)
-		var f *Fault
+		var f *api.Fault
 		if errors.As(err, &f) {
 			return f.Code
 		}
-		return Code(filepath.Base(got))
+		return api.Code(filepath.Base(got))
 	}
-	expect := func(path, agent string, want Code) {
+	expect := func(path, agent string, want api.Code) {
 		t.Helper()
 		if got := code(path, agent); got != want {
 			t.Errorf("Choose(%q, %q) = %s, want %s", path, agent, got, want)
 		}
 	}
-	expect("", "", CodeUnreachable)
-	expect("", "n1", CodeUnreachable)
+	expect("", "", api.CodeUnreachable)
+	expect("", "n1", api.CodeUnreachable)
 
 	one, err := Listen(PathIn(Dir(), "n1"))
 	if err != nil {
@@ -256,16 +258,16 @@ func TestChoose(t *testing.T) {
 	l.Close()
 	expect("", "", "n1.sock")
 	expect("", "n1", "n1.sock")
-	expect("", "dead", CodeUnreachable)
+	expect("", "dead", api.CodeUnreachable)
 
 	two, err := Listen(PathIn(Dir(), "n2"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer two.Close()
-	expect("", "", CodeAmbiguous)
+	expect("", "", api.CodeAmbiguous)
 	expect("", "n2", "n2.sock")
-	expect("", "n3", CodeUnreachable)
+	expect("", "n3", api.CodeUnreachable)
 	expect("/any/where.sock", "n2", "where.sock")
 
 	_, err = Choose("", "")

@@ -1,4 +1,4 @@
-package api
+package socket
 
 import (
 	"errors"
@@ -9,6 +9,8 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
 // EnvSocketDir is the variable that names the only directory for control sockets.
@@ -161,13 +163,13 @@ func Agents() (found []Found, err error) {
 func Choose(path, agent string) (string, error) {
 	if path != "" {
 		if err := checkLength(path); err != nil {
-			return "", NewFault(CodeUsage, "", err.Error(), err)
+			return "", api.NewFault(api.CodeUsage, "", err.Error(), err)
 		}
 		return path, nil
 	}
 	found, err := Agents()
 	if err != nil {
-		return "", NewFault(CodeUnreachable, "", err.Error(), err)
+		return "", api.NewFault(api.CodeUnreachable, "", err.Error(), err)
 	}
 	var names []string
 	own := 0
@@ -191,12 +193,12 @@ func Choose(path, agent string) (string, error) {
 	case len(found) == 1 || own == 1:
 		return found[0].Path, nil
 	}
-	return "", NewFault(CodeAmbiguous, "", fmt.Sprintf(
+	return "", api.NewFault(api.CodeAmbiguous, "", fmt.Sprintf(
 		"%d agents run here: %s; say which one with --agent NAME (or PARLEY_AGENT)", len(found), list), nil)
 }
 
 // notFound reports a failed search. It names a socket of another user, if this one can see any.
-func notFound(what, next string) *Fault {
+func notFound(what, next string) *api.Fault {
 	searched := searchDirs()
 	text := fmt.Sprintf("%s runs here (looked in %s); %s; for an agent of another user or directory, set --socket or PARLEY_SOCKET",
 		what, strings.Join(searched, ", "), next)
@@ -208,5 +210,5 @@ func notFound(what, next string) *Fault {
 			}
 		}
 	}
-	return NewFault(CodeUnreachable, "", text, nil)
+	return api.NewFault(api.CodeUnreachable, "", text, nil)
 }

@@ -1,4 +1,4 @@
-package api
+package socket
 
 import (
 	"os"
@@ -6,6 +6,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
 // fakeMachine moves every directory that is searched below a new one, and returns that.
@@ -14,7 +16,7 @@ func fakeMachine(t *testing.T) string {
 		t.Skip("Windows has one directory for sockets")
 	}
 	t.Setenv("TMPDIR", "/tmp") // short enough for socket paths
-	root := ShortDir(t)
+	root := api.ShortDir(t)
 	systemRoot = root
 	t.Cleanup(func() { systemRoot = "/" })
 	must(t, os.Mkdir(root+"/tmp", 0o700))
