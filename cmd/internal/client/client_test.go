@@ -16,13 +16,14 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func serve(t *testing.T, a server.Backend) *Client {
-	s, err := socket.Listen(filepath.Join(api.ShortDir(t), "a.sock"))
+	s, err := socket.Listen(filepath.Join(apitest.ShortDir(t), "a.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +40,7 @@ func serve(t *testing.T, a server.Backend) *Client {
 }
 
 func TestCallsCrossTheSocket(t *testing.T) {
-	a := &api.Scripted{}
+	a := &apitest.Scripted{}
 	c := serve(t, a)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
@@ -103,7 +104,7 @@ func TestCallsCrossTheSocket(t *testing.T) {
 
 // Every kind of fault means the same at both ends.
 func TestFaultsCrossTheSocket(t *testing.T) {
-	a := &api.Scripted{}
+	a := &apitest.Scripted{}
 	c := serve(t, a)
 	for _, code := range api.Codes() {
 		want := api.NewFault(code, api.Unknown, "what, whom, and \"what next\"", errors.New("not for the wire"))
@@ -126,7 +127,7 @@ func TestFaultsCrossTheSocket(t *testing.T) {
 }
 
 func TestBodyOverTheLimit(t *testing.T) {
-	a := &api.Scripted{}
+	a := &apitest.Scripted{}
 	c := serve(t, a)
 	if err := c.Send(t.Context(), api.Target{Node: "n"}, make([]byte, api.MaxMessage)); err != nil || len(a.Body) != api.MaxMessage {
 		t.Fatalf("a body of exactly the limit: %v, %d bytes arrived", err, len(a.Body))
@@ -144,7 +145,7 @@ func TestBodyOverTheLimit(t *testing.T) {
 
 // The agent knows best what became of a message, so the client waits for its word.
 func TestTimeoutIsTheAgentsWord(t *testing.T) {
-	c := serve(t, &api.Scripted{Block: true})
+	c := serve(t, &apitest.Scripted{Block: true})
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	err := c.Send(ctx, api.Target{Node: "n"}, nil)
@@ -155,7 +156,7 @@ func TestTimeoutIsTheAgentsWord(t *testing.T) {
 }
 
 func TestCancelEndsACall(t *testing.T) {
-	a := &api.Scripted{Block: true}
+	a := &apitest.Scripted{Block: true}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	a.Blocked = cancel
 	c := serve(t, a)
@@ -168,7 +169,7 @@ func TestCancelEndsACall(t *testing.T) {
 
 // An agent that is stopped accepts (its kernel does) and says nothing.
 func TestMuteAgent(t *testing.T) {
-	path := filepath.Join(api.ShortDir(t), "a.sock")
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
@@ -187,7 +188,7 @@ func TestMuteAgent(t *testing.T) {
 }
 
 func TestNoAgent(t *testing.T) {
-	c := New(filepath.Join(api.ShortDir(t), "a.sock"))
+	c := New(filepath.Join(apitest.ShortDir(t), "a.sock"))
 	err := c.Send(t.Context(), api.Target{Node: "n"}, nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeUnreachable || f.Outcome != api.NotDelivered {
@@ -200,7 +201,7 @@ func TestStreams(t *testing.T) {
 
 	t.Run("the reader ends it", func(t *testing.T) {
 		events := []api.Event{{Type: "joined", Member: &api.Member{Name: "n1"}}, {Type: "lagged", Lost: 3}}
-		c := serve(t, &api.Scripted{EventList: events})
+		c := serve(t, &apitest.Scripted{EventList: events})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var got []api.Event
@@ -221,7 +222,7 @@ func TestStreams(t *testing.T) {
 			{Type: api.RecordAttached, Session: "s"},
 			{Type: api.RecordMessage, Seq: 1, Message: &api.Message{From: "n2", Body: bytes.Repeat([]byte{0xff}, 300_000)}},
 		}
-		a := &api.Scripted{Records: records, Err: stopping}
+		a := &apitest.Scripted{Records: records, Err: stopping}
 		c := serve(t, a)
 		var got []api.Record
 		var last error
@@ -243,7 +244,7 @@ func TestStreams(t *testing.T) {
 		}
 	})
 	t.Run("the agent fails before the first line", func(t *testing.T) {
-		c := serve(t, &api.Scripted{Err: stopping})
+		c := serve(t, &apitest.Scripted{Err: stopping})
 		n := 0
 		for _, err := range c.Listen(t.Context(), api.ListenOptions{}) {
 			n++
@@ -257,7 +258,7 @@ func TestStreams(t *testing.T) {
 		}
 	})
 	t.Run("a list that ends", func(t *testing.T) {
-		a := &api.Scripted{Entries: []api.OutboxEntry{{ID: "n2/1", State: api.StateWaiting}, {ID: "n2/2", State: "expired"}}}
+		a := &apitest.Scripted{Entries: []api.OutboxEntry{{ID: "n2/1", State: api.StateWaiting}, {ID: "n2/2", State: "expired"}}}
 		c := serve(t, a)
 		var got []api.OutboxEntry
 		for e, err := range c.OutboxList(t.Context(), "n2", true) {
@@ -281,7 +282,7 @@ func TestStreams(t *testing.T) {
 		}
 	})
 	t.Run("the agent just ends", func(t *testing.T) {
-		c := serve(t, &api.Scripted{})
+		c := serve(t, &apitest.Scripted{})
 		n := 0
 		for _, err := range c.Listen(t.Context(), api.ListenOptions{}) {
 			n++
@@ -297,7 +298,7 @@ func TestStreams(t *testing.T) {
 }
 
 func TestBadCalls(t *testing.T) {
-	c := serve(t, &api.Scripted{})
+	c := serve(t, &apitest.Scripted{})
 	for _, path := range []string{"/v1/nothing", api.PathSend + "x", api.PathListen + "/s/notanumber"} {
 		err := c.call(t.Context(), "", "POST", path, nil, nil, nil)
 		var f *api.Fault
@@ -320,11 +321,11 @@ func TestBadCalls(t *testing.T) {
 // "parley leave && parley agent" works while a stream delays the end of the old agent.
 func TestSocketIsFreeAfterWaitGone(t *testing.T) {
 	t.Parallel()
-	s, err := socket.Listen(socket.PathIn(api.ShortDir(t), "a"))
+	s, err := socket.Listen(socket.PathIn(apitest.ShortDir(t), "a"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := server.Serve(s, &api.Scripted{}, slog.New(slog.DiscardHandler))
+	srv := server.Serve(s, &apitest.Scripted{}, slog.New(slog.DiscardHandler))
 	c := New(s.Path)
 	defer c.Close()
 	events := c.Events(t.Context())

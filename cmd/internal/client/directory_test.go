@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/codec"
@@ -23,7 +24,7 @@ import (
 
 // registry is an Agent that keeps offers as a node does.
 type registry struct {
-	api.Scripted
+	apitest.Scripted
 	mu      sync.Mutex
 	offers  map[string]api.Offer
 	others  map[string]api.Provider // on other nodes
@@ -163,7 +164,7 @@ func TestDirectoryKnowsOverdueNodes(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.overdue = []string{"node2"}
-	path := filepath.Join(api.ShortDir(t), "a.sock")
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	for range d.Providers(t.Context(), "load/respondent") {
@@ -179,7 +180,7 @@ func TestDirectoryKnowsOverdueNodes(t *testing.T) {
 func TestDirectoryOffers(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(api.ShortDir(t), "a.sock")
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	if d.BindHost() != "127.0.0.9" || d.Name() != "self" {
@@ -226,7 +227,7 @@ func TestDirectoryOffers(t *testing.T) {
 func TestDirectoryOffersAtOnce(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(api.ShortDir(t), "a.sock")
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	var wg sync.WaitGroup
@@ -272,7 +273,7 @@ func (s *sets) names() string {
 func TestDirectoryFollows(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(api.ShortDir(t), "a.sock")
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -302,7 +303,7 @@ func TestDirectoryFollows(t *testing.T) {
 func TestDirectoryLooksUp(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(api.ShortDir(t), "a.sock")
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, _ := openDirectory(t, path)
@@ -326,7 +327,7 @@ func TestDirectoryOutlivesTheAgent(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
-	path := filepath.Join(api.ShortDir(t), "a.sock")
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, said := openDirectory(t, path)
@@ -359,7 +360,7 @@ func TestDirectorySettles(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
-	path := filepath.Join(api.ShortDir(t), "a.sock")
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, _ := openDirectory(t, path)
@@ -379,7 +380,7 @@ func TestDirectorySettles(t *testing.T) {
 func TestDirectoryLosesItsPlace(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(api.ShortDir(t), "a.sock")
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, said := openDirectory(t, path)
@@ -399,7 +400,7 @@ func TestDirectoryLosesItsPlace(t *testing.T) {
 
 func TestDirectoryWithoutAgent(t *testing.T) {
 	t.Parallel()
-	c := New(filepath.Join(api.ShortDir(t), "a.sock"))
+	c := New(filepath.Join(apitest.ShortDir(t), "a.sock"))
 	_, err := OpenDirectory(t.Context(), c, nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeUnreachable {

@@ -10,11 +10,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func TestPipe(t *testing.T) {
-	a := &api.Scripted{}
+	a := &apitest.Scripted{}
 	c := serve(t, a)
 	to := api.Target{Node: "n2", Topic: "x y", Wait: true}
 	body := strings.Repeat("0123456789abcdef", 64<<10)
@@ -46,7 +47,7 @@ func TestPipe(t *testing.T) {
 }
 
 // hasty ends a pipe that is still being written to.
-type hasty struct{ api.Scripted }
+type hasty struct{ apitest.Scripted }
 
 func (a *hasty) Pipe(_ context.Context, _ api.Target, _ time.Duration, in io.ReadCloser, _ io.Writer, begun func(string)) error {
 	begun("n2")

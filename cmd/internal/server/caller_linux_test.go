@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 )
 
@@ -47,7 +48,7 @@ func TestOtherUsersAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	var log bytes.Buffer
-	srv := Serve(s, &api.Scripted{}, slog.New(slog.NewTextHandler(&log, nil)))
+	srv := Serve(s, &apitest.Scripted{}, slog.New(slog.NewTextHandler(&log, nil)))
 	program := filepath.Join(dir, "program") // where the other user can run it
 	b, err := os.ReadFile(os.Args[0])
 	if err == nil {

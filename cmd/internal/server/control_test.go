@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/testwait"
@@ -18,11 +19,11 @@ func TestOlderAgentRejectsWatch(t *testing.T) {
 	all := routes
 	t.Cleanup(func() { routes = all })
 	routes = slices.DeleteFunc(slices.Clone(all), func(rt route) bool { return rt.local != api.PathListen })
-	s, err := socket.Listen(socket.PathIn(api.ShortDir(t), "a"))
+	s, err := socket.Listen(socket.PathIn(apitest.ShortDir(t), "a"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer Serve(s, &api.Scripted{}, slog.New(slog.DiscardHandler)).Close()
+	defer Serve(s, &apitest.Scripted{}, slog.New(slog.DiscardHandler)).Close()
 	c := client.New(s.Path)
 	defer c.Close()
 	for _, err := range c.Listen(t.Context(), api.ListenOptions{Watch: true}) {
@@ -33,13 +34,13 @@ func TestOlderAgentRejectsWatch(t *testing.T) {
 }
 
 func TestServerRestoresItsSocket(t *testing.T) {
-	s, err := socket.Listen(socket.PathIn(api.ShortDir(t), "a"))
+	s, err := socket.Listen(socket.PathIn(apitest.ShortDir(t), "a"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	lim := defaultLimits()
 	lim.restore = time.Millisecond
-	defer serveSocket(s, &api.Scripted{}, slog.New(slog.DiscardHandler), lim).Close()
+	defer serveSocket(s, &apitest.Scripted{}, slog.New(slog.DiscardHandler), lim).Close()
 	if err := os.Remove(s.Path); err != nil {
 		t.Fatal(err)
 	}

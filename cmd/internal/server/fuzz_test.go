@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
@@ -44,7 +45,7 @@ func FuzzRequest(f *testing.F) {
 	fuzzing.Add(f, []byte("POST /v1"+strings.Repeat("\xab", 14_000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))
 	fuzzing.Add(f, []byte("GET /v1//outbox?dead="+strings.Repeat("\xd9", 9000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))
 	fuzzing.Add(f, []byte("GET /v1/outbox?dead="+strings.Repeat("\xd9", 9000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))
-	a := &api.Scripted{}
+	a := &apitest.Scripted{}
 	routes := &Server{base: &base{agent: a, log: slog.New(slog.DiscardHandler)}}
 	gone, cancel := context.WithCancel(context.Background())
 	cancel()

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 )
 
@@ -234,7 +235,7 @@ func TestPaths(t *testing.T) {
 
 func TestListen(t *testing.T) {
 	t.Parallel()
-	dir := api.ShortDir(t)
+	dir := apitest.ShortDir(t)
 	control, err := socket.Listen(socket.PathIn(dir, "node1"))
 	noError(t, err)
 	defer control.Close()

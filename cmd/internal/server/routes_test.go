@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 )
 
 func publicRoutes() []route {
@@ -64,7 +64,7 @@ func TestLocalRoutesAreStable(t *testing.T) {
 		"DELETE": "outbox/n/1",
 	} {
 		for path := range strings.FieldsSeq(paths) {
-			w, srv := httptest.NewRecorder(), &Server{base: &base{agent: &api.Scripted{}}}
+			w, srv := httptest.NewRecorder(), &Server{base: &base{agent: &apitest.Scripted{}}}
 			srv.ServeHTTP(w, httptest.NewRequestWithContext(gone, method, "/v1/"+path+"?timeout=24h&future=1", strings.NewReader("null")))
 			if w.Code != 200 {
 				t.Errorf("%s %s: %d %s", method, path, w.Code, w.Body)

@@ -1,0 +1,235 @@
+// Package apitest has a fake agent for the tests of the client and the server.
+package apitest
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"iter"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/status"
+)
+
+// Scripted is an Agent that returns what its fields say, and records its latest call.
+type Scripted struct {
+	api.Agent // nil: the methods that these tests do not call
+	Err       error
+	Asked     string
+	Body      []byte
+	Time      time.Duration // that the call was given
+	Block     bool          // until the context ends
+	Blocked   func()        // called when a call blocks
+	EventList []api.Event
+	Records   []api.Record
+	Sets      []map[string]api.Provider
+	Entries   []api.OutboxEntry
+}
+
+func (s *Scripted) note(ctx context.Context, format string, args ...any) error {
+	s.Asked = fmt.Sprintf(format, args...)
+	if d, ok := ctx.Deadline(); ok {
+		s.Time = time.Until(d)
+	}
+	if s.Block {
+		if s.Blocked != nil {
+			s.Blocked()
+		}
+		<-ctx.Done()
+		return api.NewFault(api.CodeTimeout, api.Unknown, "timed out at the agent", ctx.Err())
+	}
+	return s.Err
+}
+
+func (s *Scripted) Members(ctx context.Context) ([]api.Member, error) {
+	return []api.Member{{Name: "n1", Tags: map[string]string{"k": "v"}}}, s.note(ctx, "members")
+}
+
+func (s *Scripted) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
+	return nil, s.note(ctx, "groups %s", group)
+}
+
+func (s *Scripted) Publish(ctx context.Context, topic string, _ api.PublishOptions, _ []byte) (api.Published, error) {
+	return api.Published{}, s.note(ctx, "publish %s", topic)
+}
+
+func (s *Scripted) Info(ctx context.Context) (api.Info, error) {
+	return api.Info{Name: "n1", PID: 7}, s.note(ctx, "info")
+}
+
+func (s *Scripted) Send(ctx context.Context, to api.Target, body []byte) error {
+	s.Body = body
+	return s.note(ctx, "send %+v", to)
+}
+
+func (s *Scripted) Request(ctx context.Context, to api.Target, body []byte) ([]byte, error) {
+	s.Body = body
+	return append([]byte("re:"), body...), s.note(ctx, "request %+v", to)
+}
+
+func (s *Scripted) Push(ctx context.Context, to api.Target, body []byte) error {
+	s.Body = body
+	return s.note(ctx, "push %+v", to)
+}
+
+func (s *Scripted) Ping(ctx context.Context, to api.Target) (api.Pong, error) {
+	return api.Pong{Took: 123 * time.Microsecond, Via: "n3"}, s.note(ctx, "ping %+v", to)
+}
+
+func (s *Scripted) Broadcast(ctx context.Context, topic string, reliable bool, body []byte) (api.Receipt, error) {
+	s.Body = body
+	return api.Receipt{Members: 2, Handled: []string{"a"}, Failed: map[string]api.Failure{"b": {Error: "why", Outcome: api.Unknown}}}, s.note(ctx, "broadcast %s %v", topic, reliable)
+}
+
+func (s *Scripted) Join(ctx context.Context, seeds []string) (int, error) {
+	return len(seeds), s.note(ctx, "join %q", seeds)
+}
+
+func (s *Scripted) Forget(ctx context.Context, names []string) ([]string, error) {
+	return names, s.note(ctx, "forget %q", names)
+}
+
+func (s *Scripted) Leave(ctx context.Context) error { return s.note(ctx, "leave") }
+
+func (s *Scripted) Keys(ctx context.Context, c api.KeyChange) (api.KeyReport, error) {
+	return api.KeyReport{ID: "1a2b3c4d", Nodes: []api.NodeKeys{{Node: "n1", Keys: []string{"1a2b3c4d"}}}}, s.note(ctx, "keys %s %s", c.Do, c.ID)
+}
+
+func (s *Scripted) Tags(ctx context.Context, c api.TagChange) (map[string]string, error) {
+	return map[string]string{"a": "b"}, s.note(ctx, "tags %v %v", c.Set, c.Delete)
+}
+
+func (s *Scripted) Events(ctx context.Context) iter.Seq2[api.Event, error] {
+	return func(yield func(api.Event, error) bool) {
+		for _, e := range s.EventList {
+			if !yield(e, nil) {
+				return
+			}
+		}
+		if s.Err != nil {
+			yield(api.Event{}, s.Err)
+			return
+		}
+		<-ctx.Done()
+	}
+}
+
+func (s *Scripted) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+	s.Asked = fmt.Sprintf("listen %+v", opts)
+	return func(yield func(api.Record, error) bool) {
+		for _, r := range s.Records {
+			if !yield(r, nil) {
+				return
+			}
+		}
+		if s.Err != nil {
+			yield(api.Record{}, s.Err)
+		}
+	}
+}
+
+func (s *Scripted) Answer(ctx context.Context, session string, seq uint64, a api.Answer) error {
+	return s.note(ctx, "answer %s %d %q %q", session, seq, a.Reply, a.Err)
+}
+
+func (s *Scripted) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
+	s.Asked = "providers " + service
+	return func(yield func(api.Providers, error) bool) {
+		if s.Err != nil {
+			yield(api.Providers{}, s.Err)
+			return
+		}
+		for _, set := range s.Sets {
+			if !yield(api.Providers{Providers: set}, nil) {
+				return
+			}
+		}
+		<-ctx.Done()
+	}
+}
+
+func (s *Scripted) Lookup(ctx context.Context, node, service string) (api.Provider, error) {
+	return api.Provider{URL: "tcp://127.0.0.1:1", Instance: "7"}, s.note(ctx, "lookup %s %s", node, service)
+}
+
+func (s *Scripted) Pipe(ctx context.Context, to api.Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(string)) error {
+	if to.Node == "nobody" {
+		return s.note(ctx, "pipe %+v %v", to, within)
+	}
+	begun("n2")
+	fmt.Fprintf(out, "to %s on %s: ", to.Node, to.Topic)
+	if _, err := io.Copy(out, in); err != nil { // back and forth at the same time
+		return err
+	}
+	return s.note(ctx, "pipe %+v %v", to, within)
+}
+
+func (s *Scripted) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
+	s.Asked = fmt.Sprintf("offer %+v", o)
+	return func(yield func(api.Provider, error) bool) {
+		if s.Err != nil {
+			yield(api.Provider{}, s.Err)
+			return
+		}
+		if yield(api.Provider{URL: "tcp://127.0.0.1" + o.Endpoint, Instance: "7"}, nil) {
+			<-ctx.Done()
+		}
+	}
+}
+
+func (s *Scripted) OutboxPut(ctx context.Context, to api.Target, body []byte) (api.Stored, error) {
+	s.Body = body
+	return api.Stored{ID: "n2/7", Receiver: api.ReceiverUnknown, Similar: []string{"n3"}}, s.note(ctx, "outbox put %+v", to)
+}
+
+func (s *Scripted) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {
+	err := s.note(ctx, "outbox list %s %v", node, dead)
+	return func(yield func(api.OutboxEntry, error) bool) {
+		for _, e := range s.Entries {
+			if !yield(e, nil) {
+				return
+			}
+		}
+		if err != nil {
+			yield(api.OutboxEntry{}, err)
+		}
+	}
+}
+
+func (s *Scripted) OutboxShow(ctx context.Context, id string) (api.OutboxEntry, error) {
+	return api.OutboxEntry{ID: id, Content: []byte{0, 255}}, s.note(ctx, "outbox show %s", id)
+}
+
+func (s *Scripted) OutboxRemove(ctx context.Context, id string) (api.OutboxEntry, error) {
+	return api.OutboxEntry{ID: id, MaybeHandled: true}, s.note(ctx, "outbox remove %s", id)
+}
+
+func (s *Scripted) OutboxRetry(ctx context.Context, id string) (string, error) {
+	return "n2/9", s.note(ctx, "outbox retry %s", id)
+}
+
+func (s *Scripted) Examine(ctx context.Context, _ doctor.Query) (doctor.View, error) {
+	return doctor.View{}, s.note(ctx, "examine")
+}
+
+func (s *Scripted) RoundTrip(ctx context.Context, between api.Pair) (status.Link, error) {
+	return status.Link{}, s.note(ctx, "round trip %+v", between)
+}
+
+func (*Scripted) AwaitJoin(context.Context) error { return nil }
+
+func (*Scripted) CheckJoined() error { return nil }
+
+// ShortDir is a directory whose path leaves room for a socket's.
+func ShortDir(t *testing.T) string {
+	dir, err := os.MkdirTemp("", "pc")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return dir
+}
