@@ -336,6 +336,9 @@ import "encoding/binary"
 //	    40     …  ranges of items that were skipped, first (8) and last (8) of each;
 //	              ascending, without overlap
 //	     …     T  text, as in a reply; the outbox reply ends with it
+//
+// The text of an outbox reply, and of the reply to a job, may begin with an [OutboxNote]: "[never] " or
+// "[stopped] ". Any other text that begins so is sent with a blank before it.
 const Version = 1
 
 // Sizes of the formats, in bytes.

@@ -81,6 +81,7 @@ type OutboxReply struct {
 	Most    uint32        // the largest batch that the receiver accepts, in bytes; 0: not stated
 	Skipped []OutboxRange // the skipped items after Acked and up to Last, ascending
 	Text    string        // why the item after Last was not handled; cleaned and cut at Append as in Reply
+	Note    OutboxNote
 }
 
 // OutboxRange is a range of item numbers, both ends included.
@@ -267,7 +268,7 @@ func (r *OutboxReply) Append(dst []byte) ([]byte, error) {
 	if field, err := r.check(); err != nil {
 		return dst, &FormatError{What: "outbox reply", Field: field, Err: err}
 	}
-	text := wireText(r.Text)
+	text := notedText(r.Note, r.Text)
 	b := append(dst, Version, byte(r.Verdict))
 	b = binary.BigEndian.AppendUint16(b, uint16(len(text)))
 	b = append(b, r.Inbox[:]...)
@@ -313,6 +314,6 @@ func ParseOutboxReply(b []byte) (o OutboxReply, _ error) {
 		o.Skipped[i] = OutboxRange{r.uint(8), r.uint(8)}
 	}
 	r.check(o.check())
-	o.Text = r.text(text)
+	o.Note, o.Text = cutNote(r.text(text))
 	return parsed(&r, o)
 }

@@ -68,6 +68,7 @@ type OutboxResult struct {
 	State AttemptState
 	Most  uint32 // the largest job that the member accepts, in bytes; 0: not stated
 	Text  string // why the message was not handled; cleaned and cut at Append as in Reply
+	Note  OutboxNote
 }
 
 // AttemptState says what became of an OutboxJob.
@@ -83,14 +84,15 @@ const (
 
 // Append appends the encoding to dst.
 func (r OutboxResult) Append(dst []byte) []byte {
-	return append(binary.BigEndian.AppendUint32(append(dst, Version, byte(r.State)), r.Most), wireText(r.Text)...)
+	return append(binary.BigEndian.AppendUint32(append(dst, Version, byte(r.State)), r.Most), notedText(r.Note, r.Text)...)
 }
 
 // ParseOutboxResult decodes and validates untrusted input. Errors: *VersionError, *FormatError.
 func ParseOutboxResult(b []byte) (OutboxResult, error) {
 	r := newReader("outbox result", b)
 	o := OutboxResult{State: AttemptState(r.uint(1)), Most: uint32(r.uint(4))}
-	if o.Text = r.text(uint64(len(r.b))); o.State > AttemptLost {
+	o.Note, o.Text = cutNote(r.text(uint64(len(r.b))))
+	if o.State > AttemptLost {
 		r.check("", fmt.Errorf("%w %d", errVerdict, o.State))
 	}
 	return parsed(&r, o)

@@ -32,7 +32,7 @@ func TestOutboxJobBytes(t *testing.T) {
 	if got, err := ParseOutboxJob(b); err != nil || !reflect.DeepEqual(got, job) {
 		t.Errorf("%+v, %v", got, err)
 	}
-	if b := (OutboxResult{AttemptLost, 258, "no"}).Append(nil); hex.EncodeToString(b) != "0104000001026e6f" {
+	if b := (OutboxResult{State: AttemptLost, Most: 258, Text: "no"}).Append(nil); hex.EncodeToString(b) != "0104000001026e6f" {
 		t.Errorf("a result is %x", b)
 	}
 }
@@ -52,7 +52,7 @@ func FuzzParseOutboxJob(f *testing.F) {
 }
 
 func FuzzParseOutboxResult(f *testing.F) {
-	for _, seed := range []string{"", "\x01", "\x01\x02\x00\x00\x01\x00text", "\x01\x05\x00\x00\x00\x00", "\x01\x02\x00\x00\x00\x00\x1b"} {
+	for _, seed := range []string{"", "\x01", "\x01\x02\x00\x00\x01\x00text", "\x01\x05\x00\x00\x00\x00", "\x01\x02\x00\x00\x00\x00[never] x", "\x01\x04\x00\x00\x00\x00[stopped] [never] ", "\x01\x02\x00\x00\x00\x00\x1b"} {
 		fuzzing.Add(f, []byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -87,11 +87,16 @@ func (c *change) deliverable(id ID, a assignment) *record {
 	default:
 		return &r
 	}
+	c.giveUp(s, a, reason, text)
+	return nil
+}
+
+// giveUp makes a message a dead letter. Its reason is Unknown if an attempt was lost.
+func (c *change) giveUp(s stored, a assignment, reason Reason, text string) {
 	if a.doubtful {
 		reason, text = Unknown, text+"; it may have been handled"
 	}
 	c.setAside(s, reason, text)
-	return nil
 }
 
 // assign records that the message goes to member, and returns it. nil means that it has left its queue.
@@ -126,7 +131,12 @@ func (c *change) endAttempt(id ID, member string, result codec.OutboxResult) (ag
 		a.doubtful = true
 	}
 	a.member, a.text = "", member+": "+result.Text
-	if again = c.deliverable(id, a) != nil; again {
+	if result.State == codec.AttemptFailed && result.Note == codec.NoteNever {
+		c.giveUp(s, a, Failed, "its handler rejected it for good at "+a.text)
+		return false
+	}
+	again = c.deliverable(id, a) != nil
+	if again {
 		c.writeAssignment(id, a)
 	}
 	return again

@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/timeout"
 )
 
 // Config configures an Outbox. The zero value selects the defaults.
@@ -43,8 +44,8 @@ type Config struct {
 
 // InboxConfig configures an Inbox. The zero value selects the defaults.
 type InboxConfig struct {
-	// HandleTimeout is the time after which a handler's context ends. Default 10 seconds.
-	// For a message that names the node, it includes the wait for a slot of a unicast.Limit.
+	// HandleTimeout is the time after which a handler's context ends. The wait for a slot of a
+	// unicast.Limit does not count. Default 1 hour; negative: no limit.
 	HandleTimeout time.Duration
 
 	// Concurrent says that the Handler is safe for concurrent calls. Messages for groups are
@@ -53,7 +54,7 @@ type InboxConfig struct {
 	// handler returns, so a handler should do its slow work first.
 	Concurrent bool
 
-	// GroupTimeout replaces HandleTimeout for those parallel calls. Default 1 hour.
+	// GroupTimeout replaces HandleTimeout for those parallel calls. Default 1 hour; negative: no limit.
 	GroupTimeout time.Duration
 
 	// MaxWaiting limits the bytes of batches that wait for the handler. Further batches are
@@ -117,11 +118,8 @@ func (c Config) withDefaults() (Config, error) {
 }
 
 func (c InboxConfig) withDefaults() (InboxConfig, error) {
-	err := cmp.Or(
-		orDefault("HandleTimeout", &c.HandleTimeout, 10*time.Second),
-		orDefault("GroupTimeout", &c.GroupTimeout, time.Hour),
-		orDefault("MaxWaiting", &c.MaxWaiting, 16<<20),
-	)
+	err := orDefault("MaxWaiting", &c.MaxWaiting, 16<<20)
+	c.HandleTimeout, c.GroupTimeout = cmp.Or(c.HandleTimeout, timeout.Default), cmp.Or(c.GroupTimeout, timeout.Default)
 	c.maxStreams, c.Logger = cmp.Or(c.maxStreams, maxStreams), cmp.Or(c.Logger, slog.Default())
 	return c, err
 }

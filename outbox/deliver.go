@@ -106,6 +106,10 @@ func (o *Outbox) offer(q *queue) error {
 	})
 }
 
+// never is a bit of state.attempts: the handler returned ErrNever. To a release that reads the file,
+// the attempts are used up.
+const never = 1 << 31
+
 // errAnswer says that what a receiver answered cannot be.
 var errAnswer = errors.New("the receiver's answer is invalid")
 
@@ -130,6 +134,9 @@ func (c *change) applyReply(q *queue, last uint64, reply *codec.OutboxReply) err
 			c.log(o.quiet.Warn, "the receiver's handler failed", slog.String("peer", q.node), slog.Uint64("seq", st.failed), slog.String("err", reply.Text))
 		}
 		st.attempts++
+		if reply.Note == codec.NoteNever {
+			st.attempts |= never
+		}
 		st.text = reply.Text[:min(len(reply.Text), maxFailText)]
 		c.count(&o.stats.Failures, 1)
 	}
@@ -174,6 +181,8 @@ func (c *change) setAsideSkipped(s stored, st *state, peerLimit int64) {
 		c.setAside(s, Failed, fmt.Sprintf("its %d bytes are more than %s takes", len(r.body), s.Node))
 	case s.Seq != st.failed:
 		c.setAside(s, Expired, "its time to live ended before it could be handled")
+	case st.attempts&never != 0:
+		c.setAside(s, Failed, "its handler rejected it for good: "+st.text)
 	case int64(st.attempts) >= int64(c.o.cfg.MaxAttempts):
 		c.setAside(s, Failed, fmt.Sprintf("its handler failed %d times: %s", st.attempts, st.text))
 	default:

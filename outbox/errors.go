@@ -14,6 +14,10 @@ var (
 	// it, and no failure is counted.
 	ErrNotNow = errors.New("not now")
 
+	// ErrNever lets a Handler say that no attempt can succeed. The message becomes a dead letter at
+	// once. A sender whose release predates ErrNever counts an ordinary failure.
+	ErrNever = errors.New("it can never be handled")
+
 	// ErrDiskFull means that nothing was stored. A later attempt may succeed.
 	ErrDiskFull = errors.New("the disk is full")
 

@@ -190,7 +190,7 @@ func TestHandleTimeout(t *testing.T) {
 	node2.appear()
 	id := put(t, o, "node2", "1")
 	flush(t, o)
-	if e, err := o.Show(id); err != nil || e.Reason != Failed || !strings.Contains(e.Text, "deadline") {
+	if e, err := o.Show(id); err != nil || e.Reason != Failed || !strings.Contains(e.Text, "1ms (InboxConfig.HandleTimeout)") {
 		t.Errorf("%+v, %v", e, err)
 	}
 }
@@ -251,7 +251,7 @@ func TestInboxRefuses(t *testing.T) {
 	if _, err := OpenInbox("", node2, node2, nil, InboxConfig{}); err == nil {
 		t.Error("no handler")
 	}
-	for _, cfg := range []InboxConfig{{HandleTimeout: -1}, {MaxWaiting: -1}} {
+	for _, cfg := range []InboxConfig{{MaxWaiting: -1}} {
 		if _, err := OpenInbox("", node2, node2, HandlerFunc(journal), cfg); err == nil {
 			t.Errorf("%+v is accepted", cfg)
 		}

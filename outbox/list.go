@@ -166,7 +166,7 @@ func (o *Outbox) entry(tx *bbolt.Tx, s stored) Entry {
 	if q := o.queues[id.Node]; q != nil {
 		e.MaybeHandled = id.Seq <= q.state.offered
 		if id.Seq == q.state.failed {
-			e.Attempts, e.Text = int(q.state.attempts), q.state.text
+			e.Attempts, e.Text = int(q.state.attempts&^never), q.state.text
 		} else if head := (ID{id.Node, q.state.acked + 1}); id == head {
 			e.Text = q.problem
 		} else if q.problem != "" {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -120,6 +121,9 @@ func (m *member) acceptJob(ctx context.Context, from string, body []byte) ([]byt
 	}
 	switch result.State {
 	case codec.AttemptFailed: // as an error, so that senders pause a member that keeps failing
+		if result.Note == codec.NoteNever {
+			break // the message is at fault, not the member
+		}
 		return nil, &refusal{codec.StatusHandlerError, errors.New(result.Text)}
 	case codec.AttemptNotBegun: // the sender tries the other members, and then backs off
 		if result.Text == allBusy {
@@ -198,9 +202,10 @@ func (m *member) handle(call context.Context, from string, j *codec.OutboxJob) c
 	}
 	tx := m.deferredTx()
 	defer tx.rollback()
-	timeout := m.cfg.GroupTimeout
+	setting, limit := "InboxConfig.GroupTimeout", m.cfg.GroupTimeout
 	if !m.cfg.Concurrent {
-		if timeout = m.cfg.HandleTimeout; !tx.usable() {
+		setting, limit = "InboxConfig.HandleTimeout", m.cfg.HandleTimeout
+		if !tx.usable() {
 			return codec.OutboxResult{State: codec.AttemptNotBegun, Text: "the inbox is closing"}
 		}
 	}
@@ -208,9 +213,9 @@ func (m *member) handle(call context.Context, from string, j *codec.OutboxJob) c
 		m.count(&m.stats.Expired, 1)
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: "it expired before its turn"}
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(call), timeout)
-	defer cancel()
-	defer context.AfterFunc(m.ctx, cancel)()
+	ctx := timeout.Start(context.WithoutCancel(call), setting, limit)
+	defer ctx.Cancel(nil)
+	defer context.AfterFunc(m.ctx, func() { ctx.Cancel(ErrClosed) })()
 	msg := newMessage(from, j.ID, j.Seq, it)
 	msg.Group = unicast.GroupOf(call)
 	err := <-callWithTx(&tx.Tx, func(tx *Tx) error { return m.handler.Handle(ctx, tx, msg) })
@@ -224,12 +229,15 @@ func (m *member) handle(call context.Context, from string, j *codec.OutboxJob) c
 	case m.ctx.Err() != nil:
 		return codec.OutboxResult{State: codec.AttemptLost, Text: "its inbox closed while the handler ran"}
 	}
-	_, text := m.judge(from, it.Topic, err)
+	_, text := m.judge(from, it.Topic, ctx.Explain(err))
 	if errors.Is(err, ErrNotNow) {
 		if errors.Is(err, unicast.ErrBusy) {
 			text = allBusy
 		}
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: text}
+	}
+	if errors.Is(err, ErrNever) {
+		return codec.OutboxResult{State: codec.AttemptFailed, Note: codec.NoteNever, Text: text}
 	}
 	return codec.OutboxResult{State: codec.AttemptFailed, Text: text}
 }

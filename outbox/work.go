@@ -2,7 +2,6 @@ package outbox
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/timeout"
 )
 
 // Messages that are handled together share a commit, and the first of them waits for the
@@ -307,8 +307,8 @@ func (g *group) item(j *job, m *mark, seq uint64, it *codec.OutboxItem) (settled
 		m.skip(seq)
 		return true
 	}
-	ctx, cancel := context.WithTimeout(in.ctx, in.cfg.HandleTimeout)
-	defer cancel()
+	ctx := timeout.Start(in.ctx, "InboxConfig.HandleTimeout", in.cfg.HandleTimeout)
+	defer ctx.Cancel(nil)
 	msg := newMessage(j.from, j.batch.Stream, seq, it)
 	err := errForbidden
 	if !j.stranger && in.allows(j.ctx, it.Topic) {
@@ -319,7 +319,10 @@ func (g *group) item(j *job, m *mark, seq uint64, it *codec.OutboxItem) (settled
 		m.last, m.at, m.check = seq, seq, codec.OutboxCheck(it)
 		return true
 	}
-	j.reply.Verdict, j.reply.Text = in.judge(j.from, it.Topic, err)
+	j.reply.Verdict, j.reply.Text = in.judge(j.from, it.Topic, ctx.Explain(err))
+	if errors.Is(err, ErrNever) {
+		j.reply.Note = codec.NoteNever
+	}
 	return false
 }
 

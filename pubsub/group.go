@@ -4,12 +4,16 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // maxDispatchers is how many queued messages of a group are offered to its members or run there at once.
 const maxDispatchers = 128
+
+// noDeadline is the deadline of a queued message. A call without one would get the mailbox's default.
+const noDeadline = 40 * 24 * time.Hour
 
 // groupQueue is the messages for one group.
 type groupQueue struct {
@@ -75,8 +79,8 @@ func (x *publisher) dispatchWaiting(q *groupQueue) {
 		j := q.waiting[0]
 		q.waiting[0] = nil
 		q.waiting = q.waiting[1:]
-		ctx, cancel := context.WithTimeout(x.ctx, x.cfg.GroupTimeout)
-		_, err := x.dispatch(ctx, q, j)
+		ctx, cancel := context.WithTimeout(x.ctx, noDeadline)
+		_, err := x.dispatch(ctx, q, j, x.memberTimeout())
 		cancel()
 		if q.bytes -= j.cost(); err != nil && err.Outcome != unicast.Handled {
 			q.untold++
@@ -86,11 +90,20 @@ func (x *publisher) dispatchWaiting(q *groupQueue) {
 	q.dispatchers--
 }
 
+// memberTimeout returns the deadline that this publisher sets for a member's handler, or 0. It is a little
+// later than Config.GroupTimeout, so that a member with the same setting names that in its error.
+func (x *publisher) memberTimeout() time.Duration {
+	if x.cfg.GroupTimeout <= 0 {
+		return 0
+	}
+	return x.cfg.GroupTimeout + x.cfg.GroupTimeout/100
+}
+
 // await dispatches an Acked job. It locks x.mu.
 func (j *job) await(ctx context.Context) (string, error) {
 	j.x.mu.Lock()
 	defer j.x.mu.Unlock()
-	member, err := j.x.dispatch(ctx, j.x.groupQueue(j.group), j)
+	member, err := j.x.dispatch(ctx, j.x.groupQueue(j.group), j, 0)
 	if err != nil {
 		return "", err
 	}
@@ -98,7 +111,7 @@ func (j *job) await(ctx context.Context) (string, error) {
 }
 
 // dispatch has a free member handle j. It releases x.mu meanwhile.
-func (x *publisher) dispatch(ctx context.Context, q *groupQueue, j *job) (member string, failed *unicast.Error) {
+func (x *publisher) dispatch(ctx context.Context, q *groupQueue, j *job, limit time.Duration) (member string, failed *unicast.Error) {
 	q.active[j] = true
 	defer x.progress.Ring()
 	defer delete(q.active, j)
@@ -108,7 +121,7 @@ func (x *publisher) dispatch(ctx context.Context, q *groupQueue, j *job) (member
 		if spec.Members == nil || slices.Equal(spec.Members, tried) {
 			return "", failed
 		}
-		tried = spec.Members
+		tried, spec.Timeout = spec.Members, limit
 		missed := min(q.untold, maxGap)
 		q.untold -= missed
 		appendCall(j.call[:0], opJob, x.node.Instance(), 0, uint64(missed))

@@ -47,8 +47,9 @@ type Config struct {
 	// InterestWait is how long Publish waits for a member's interest. Default 1 s.
 	InterestWait time.Duration
 
-	// GroupTimeout bounds a group's message from leaving its queue until its handler returns,
-	// unless it is Acked. Default 10 min.
+	// GroupTimeout ends the context of a handler in a group. It begins when the member gets the
+	// message. A publisher that sets it also limits the members of other nodes, unless the message is
+	// Acked. Default 1 hour; negative: no limit.
 	GroupTimeout time.Duration
 
 	Logger *slog.Logger // nil: slog.Default()
@@ -100,12 +101,11 @@ const logQueueSize = 64
 // Open adds topics to a node and its mailbox. Call it once, before the node joins a cluster.
 // It causes no traffic until the node publishes or subscribes. A parley.Node has called it already.
 func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) {
-	if cfg.QueueBytes < 0 || cfg.InterestWait < 0 || cfg.GroupTimeout < 0 {
-		return nil, errors.New("pubsub: config: QueueBytes, InterestWait and GroupTimeout cannot be negative")
+	if cfg.QueueBytes < 0 || cfg.InterestWait < 0 {
+		return nil, errors.New("pubsub: config: QueueBytes and InterestWait cannot be negative")
 	}
 	cfg.QueueBytes = cmp.Or(cfg.QueueBytes, 8<<20)
 	cfg.InterestWait = cmp.Or(cfg.InterestWait, time.Second)
-	cfg.GroupTimeout = cmp.Or(cfg.GroupTimeout, 10*time.Minute)
 	lines := quiet.NewQueue(cmp.Or(cfg.Logger, slog.Default()).With("node", node.Name()), logQueueSize)
 	t := &Topics{node: node, mail: mail, cfg: cfg, opened: time.Now(), log: quiet.New(lines.Logger()), lines: lines}
 	t.ctx, t.cancel = context.WithCancel(context.Background())

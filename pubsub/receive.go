@@ -2,6 +2,7 @@ package pubsub
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -300,14 +302,15 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *call) error {
 			s.wake()
 		}
 	}()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(s.ctx, cancel)()
+	limited := timeout.Start(ctx, "pubsub.Config.GroupTimeout", cmp.Or(x.cfg.GroupTimeout, timeout.Default))
+	defer limited.Cancel(nil)
+	defer context.AfterFunc(s.ctx, func() { limited.Cancel(nil) })()
 	if !s.borrows {
 		r.bodies = bytes.Clone(r.bodies)
 	}
 	s.lagged(int(c.number))
-	switch err = s.handle(ctx, r); { // after ErrBusy another member gets it
+	err = s.handle(limited, r)
+	switch { // after ErrBusy another member gets it
 	case err == errUnsubscribed || errors.Is(err, ErrSkip):
 		return unicast.ErrBusy
 	case errors.Is(err, ErrUnseen):

@@ -99,6 +99,19 @@ func (e *entry) resize(by int) {
 	e.slots.Resize(e.capacity)
 }
 
+// resize changes the share that s has of its entry's slots.
+func (x *subscriber) resize(s *Subscription, parallel int) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.group == "" || s.withdrawn {
+		return
+	}
+	x.entries[s.selector].resize(parallel - s.parallel)
+	s.parallel = parallel
+}
+
 // withdraw stops new messages for s.
 func (x *subscriber) withdraw(s *Subscription) {
 	x.mu.Lock()

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -24,7 +25,7 @@ type Message struct {
 }
 
 // Handler handles a subscription's messages, one at a time unless it is [Parallel]. ctx ends when the
-// subscription is closed, and in a group also when the publisher stops waiting.
+// subscription is closed. In a group it also ends after Config.GroupTimeout, and when the publisher stops waiting.
 //
 // An error or a panic is logged, and reported to a publisher that uses [Acked]. The message is not repeated.
 type Handler func(ctx context.Context, m Message) error
@@ -60,7 +61,8 @@ func Group(name string) SubscribeOption {
 	}
 }
 
-// Parallel lets a member of a [Group] handle n messages at once. Default 1.
+// Parallel lets a member of a [Group] handle n messages at once. Default 1. With 0 it gets none until
+// [Subscription.Resize].
 func Parallel(n int) SubscribeOption { return func(s *Subscription) { s.parallel = n } }
 
 // Borrow lends each Body to the handler until it returns. If all subscriptions that share a message borrow it,
@@ -80,7 +82,7 @@ type Subscription struct {
 	selector
 	handler  Handler
 	onLagged func(int)
-	parallel int
+	parallel int // written with subscriber.mu and mu held
 	borrows  bool
 	revision uint64 // of the interest, when it was added
 
@@ -124,13 +126,22 @@ func (s *Subscription) check() error {
 	switch {
 	case s.handler == nil:
 		return fmt.Errorf("a nil handler is %w", ErrInvalid)
-	case s.parallel < 1 || s.parallel > 1<<16 || s.parallel > 1 && s.group == "":
-		return fmt.Errorf("parallel %d is %w: a member of a group takes 1 to 65536 messages at once, other subscriptions one", s.parallel, ErrInvalid)
+	case s.parallel < 0 || s.parallel > maxParallel || s.parallel != 1 && s.group == "":
+		return fmt.Errorf("parallel %d is %w: a member of a group takes 0 to 65536 messages at once, other subscriptions one", s.parallel, ErrInvalid)
 	case s.t.node.IsObserver():
 		return fmt.Errorf("%w for an observer, which publishers do not see; subscribe at a member", ErrInvalid)
 	}
 	return errors.Join(CheckPattern(s.pattern), checkGroup(s.group))
 }
+
+const maxParallel = 1 << 16
+
+// Resize sets how many messages a member of a [Group] handles at once, from 0 to 65536. Running handlers
+// continue. With 0 the subscription stays a member and gets nothing: messages go to other members, or wait
+// at their publishers. So does a message whose handler then returns [ErrSkip].
+//
+// A handler may call Resize. It has no effect outside of a group, or after Unsubscribe.
+func (s *Subscription) Resize(n int) { s.t.sub.resize(s, min(max(n, 0), maxParallel)) }
 
 // Missed returns how many dropped messages the subscription was told of; see [OnLagged].
 func (s *Subscription) Missed() uint64 { return s.missed.Load() }
@@ -238,7 +249,11 @@ var errUnsubscribed = fmt.Errorf("%w", ErrUnseen) // of a closed subscription; n
 // handle passes the messages of r to the handler, and returns the error of the last one.
 func (s *Subscription) handle(ctx context.Context, r *run) (err error) {
 	for rest := r.bodies; len(rest) > 0 && err != errUnsubscribed; {
-		if err = s.handleUntilError(ctx, r, &rest); err != nil && !errors.Is(err, ErrSkip) && !errors.Is(err, ErrDeferred) && s.ctx.Err() == nil {
+		err = s.handleUntilError(ctx, r, &rest)
+		if limited, ok := ctx.(*timeout.Context); ok {
+			err = limited.Explain(err)
+		}
+		if err != nil && !errors.Is(err, ErrSkip) && !errors.Is(err, ErrDeferred) && s.ctx.Err() == nil {
 			s.t.count.failed.Add(1)
 			s.t.log.Warn("a subscription's handler failed", "peer", r.from, "topic", r.topic, "err", err)
 		}

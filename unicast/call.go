@@ -42,6 +42,15 @@ func (c *call) deadline() time.Time {
 	return deadline
 }
 
+// timeout returns the time that the receiver's handler gets.
+func (c *call) timeout(now time.Time) time.Duration {
+	left := c.deadline().Sub(now)
+	if j := c.options.job; j != nil && j.Timeout > 0 {
+		left = min(left, j.Timeout)
+	}
+	return max(left, time.Millisecond)
+}
+
 // end recycles c, unless another goroutine may hold its context.
 func (m *Messenger) end(c *call) {
 	if c.ctx == &c.lazy {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -28,6 +29,11 @@ type Config struct {
 
 	// Timeout bounds calls whose context has no deadline. Default 10 s.
 	Timeout time.Duration
+
+	// HandleTimeout ends the context of a Send's or Request's handler whose caller allows more time,
+	// and of a plain request's handler. The wait for a slot of a [Limit] does not count.
+	// Default 1 hour; negative: no limit.
+	HandleTimeout time.Duration
 
 	// RestartWait is how long after a node left, failed, withdrew or began to shut down a Send or Request
 	// waits for its return. The same wait applies to a new node that has sent a message and is not yet in
@@ -133,6 +139,7 @@ func (c Config) withDefaults() (Config, error) {
 		}
 		*f.value = cmp.Or(*f.value, f.def)
 	}
+	c.HandleTimeout = cmp.Or(c.HandleTimeout, timeout.Default)
 	c.RestartWait = max(cmp.Or(c.RestartWait, 5*time.Second), 0)
 	if c.Plain > PlainOn {
 		return c, fmt.Errorf("unicast: config: Plain is %d, allowed are PlainOff and PlainOn", c.Plain)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -51,9 +52,23 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	}
 	t := &m.timings.handlers[env.Kind]
 	span := t.Start(env.ID.Seq())
-	reply, err := h.Handle(ctx, msg)
+	reply, err := m.callHandler(ctx, h, env, msg)
 	t.Stop(span)
 	return reply, err
+}
+
+// callHandler calls h within Config.HandleTimeout, if a caller waits for it.
+func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message) ([]byte, error) {
+	if env.Kind == codec.KindPush || env.Extras.Accept || !m.exceedsLimit(env.Timeout) {
+		return h.Handle(ctx, msg)
+	}
+	limited := timeout.Start(ctx, "unicast.Config.HandleTimeout", m.cfg.HandleTimeout)
+	defer limited.Cancel(nil)
+	reply, err := h.Handle(limited, msg)
+	if cause, ok := context.Cause(limited).(*timeout.Error); ok && errors.Is(err, context.DeadlineExceeded) {
+		return nil, cause
+	}
+	return reply, limited.Explain(err)
 }
 
 // fill makes the zero Message that of env. in is nil for a message of this node itself.
@@ -103,7 +118,7 @@ func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status 
 	case IsRejection(err):
 		return codec.StatusBusy
 	case errors.As(err, new(*Failure)):
-	case errors.Is(err, context.DeadlineExceeded) && errors.Is(ctx.Err(), context.DeadlineExceeded):
+	case errors.Is(err, context.DeadlineExceeded) && errors.Is(ctx.Err(), context.DeadlineExceeded), errors.As(err, new(*timeout.Error)):
 		return codec.StatusTimeout
 	case errors.Is(err, context.Canceled) && errors.Is(ctx.Err(), context.Canceled):
 		return codec.StatusForgotten

@@ -60,12 +60,17 @@ func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *onc
 	return once.Answer{Status: noReply}
 }
 
-// handlingTime returns how long a handler may take whose sender waits for timeout.
+// handlingTime returns how long a sender waits that has stated timeout.
 func (m *Messenger) handlingTime(timeout time.Duration) time.Duration {
 	if timeout <= 0 { // our own senders always say one
 		timeout = m.cfg.Timeout
 	}
-	return min(timeout, maxHandling)
+	return timeout
+}
+
+// exceedsLimit reports whether Config.HandleTimeout ends a handler before its caller's timeout does.
+func (m *Messenger) exceedsLimit(timeout time.Duration) bool {
+	return m.cfg.HandleTimeout > 0 && m.handlingTime(timeout) > m.cfg.HandleTimeout
 }
 
 // perform handles the message of e, unless the Messenger is closing, and records the answer.
@@ -105,10 +110,6 @@ func (m *Messenger) handleOrAccept(e *execution, env *codec.Envelope, in *sp.Inb
 	}
 	return m.handle(e, env, in)
 }
-
-// maxHandling bounds a handler, whatever its sender asks for. A connection that is not being read
-// breaks unnoticed, so a peer could otherwise hold handlers and slots for ever.
-const maxHandling = time.Hour
 
 func (m *Messenger) newExecution() *execution {
 	e := new(execution)

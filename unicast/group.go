@@ -240,6 +240,9 @@ type Job struct {
 	// Revision orders the values of Members. They replace none of a higher revision.
 	Revision uint64
 
+	// Timeout, if positive, is the deadline for the member's handler. It begins when the member gets the job.
+	Timeout time.Duration
+
 	// Avoid are members that get the job only if no other can.
 	Avoid []string
 }

@@ -15,6 +15,7 @@ const (
 	widenTrips  = 20 // round trips after which that number doubles
 
 	probeTime = 3 * peer.DialTimeout // enough for a dial and a relay
+	lineTime  = time.Hour            // after which a sender asks anew for its place in a line
 )
 
 // watch reschedules at the alarm and when the members change, until no job waits.
@@ -137,7 +138,7 @@ func (q *jobQueue) joinLine(w *member, now time.Time) bool {
 	a := attempt{to: w, ticket: w.ticket, route: w.route}
 	line := codec.Line{Slots: uint8(min(share+w.pinned, math.MaxUint8))}
 	return g.m.crew.Start(func() {
-		r := q.sendLine(&a, line, maxHandling)
+		r := q.sendLine(&a, line, lineTime)
 		g.linesOut.put(w.name)
 		q.answered(&a, &r)
 	})

@@ -375,7 +375,7 @@ func (q *jobQueue) insert(j *job, now time.Time) {
 	}
 	q.count(j, +1)
 	if q.alarm == nil {
-		q.alarm = time.NewTimer(maxHandling)
+		q.alarm = time.NewTimer(lineTime)
 		q.g.m.crew.Start(q.watch)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
@@ -120,6 +121,7 @@ func (s *Slots) Acquire(ctx context.Context) (release func(), err error) {
 	t, size := &ticket{granted: make(chan int, 1)}, s.size
 	s.line = append(s.line, t)
 	s.mu.Unlock()
+	defer timeout.Pause(ctx)()
 	select {
 	case <-t.granted:
 	case <-ctx.Done():

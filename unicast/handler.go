@@ -51,7 +51,8 @@ type Message struct {
 // ctx ends when the Messenger is closed. For pushes and Accepted messages it has no other end.
 // For a Send or Request it also ends:
 //
-//   - at the sender's deadline (Config.Timeout if the message has none), and after an hour at the latest;
+//   - at the sender's deadline (Config.Timeout if the message has none);
+//   - after Config.HandleTimeout;
 //   - when the caller's cancellation arrives;
 //   - when the Directory reports that the sender's instance has ended.
 //
@@ -72,7 +73,7 @@ type Message struct {
 // # Plain messages
 //
 // With [PlainOn], up to Config.InFlight plain requests and as many plain pushes run at once, over
-// all connections. The ctx of a plain request ends after a minute. Its reply is sent as it is.
+// all connections. The ctx of a plain request ends after Config.HandleTimeout. Its reply is sent as it is.
 // After an error there is no reply, since SP cannot express one. REQ sockets then repeat the request,
 // so it may be handled more than once.
 type Handler interface {

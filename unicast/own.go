@@ -43,7 +43,7 @@ func (o *own) exchange(c *call, m *Messenger, env codec.Envelope) ([]byte, *Erro
 		leave()
 		return nil, notDelivered("", ErrExpired)
 	}
-	env.Timeout = max(time.Until(c.deadline()), time.Millisecond)
+	env.Timeout = c.timeout(time.Now())
 	env.Body = copied(env.Body)
 	replies := make(chan codec.Reply, 1)
 	e := m.newExecution()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -24,9 +25,9 @@ const (
 // waiting for their turn.
 const plainBytes = 32 << 20
 
-// plainHandling is how long a plain request may take. A REQ socket that has no reply
+// plainWait is how long a plain request waits for a slot. A REQ socket that has no reply
 // asks again after this time, as mangos and NNG do by default.
-const plainHandling = time.Minute
+const plainWait = time.Minute
 
 // listenPlain opens the plain endpoints, which carry bodies only.
 func (m *Messenger) listenPlain() error {
@@ -42,9 +43,9 @@ func (m *Messenger) listenPlain() error {
 // onPlainRequest answers a plain request. SP cannot express a failure, so a request that was not
 // handled gets no reply.
 func (m *Messenger) onPlainRequest(ctx context.Context, in sp.Inbound) []byte {
-	bounded := &wait.Lazy{Parent: ctx, Until: time.Now().Add(plainHandling)}
-	defer bounded.Stop()
-	reply, ok := m.receivePlain(bounded, codec.KindRequest, m.plainRequests, &in)
+	waiting := &wait.Lazy{Parent: ctx, Until: time.Now().Add(plainWait)}
+	defer waiting.Stop()
+	reply, ok := m.receivePlain(ctx, waiting, codec.KindRequest, m.plainRequests, &in)
 	if ok && reply == nil {
 		return []byte{} // for package sp, nil is no reply
 	}
@@ -53,13 +54,13 @@ func (m *Messenger) onPlainRequest(ctx context.Context, in sp.Inbound) []byte {
 
 // onPlainPush takes what arrives at the plain PULL endpoint.
 func (m *Messenger) onPlainPush(ctx context.Context, in sp.Inbound) {
-	m.receivePlain(ctx, codec.KindPush, m.plainPushes, &in)
+	m.receivePlain(ctx, ctx, codec.KindPush, m.plainPushes, &in)
 }
 
-// receivePlain handles a body without an envelope, which its empty From marks. It waits for a slot,
-// and meanwhile the connection is read only within its limits.
-func (m *Messenger) receivePlain(ctx context.Context, kind codec.Kind, slots chan struct{}, in *sp.Inbound) ([]byte, bool) {
-	env := codec.Envelope{Kind: kind, ID: m.nextID(), To: m.name, Timeout: plainHandling}
+// receivePlain handles a body without an envelope, which its empty From marks. It waits for a slot
+// until waiting ends, and meanwhile the connection is read only within its limits.
+func (m *Messenger) receivePlain(ctx, waiting context.Context, kind codec.Kind, slots chan struct{}, in *sp.Inbound) ([]byte, bool) {
+	env := codec.Envelope{Kind: kind, ID: m.nextID(), To: m.name, Timeout: math.MaxInt64} // SP states no deadline
 	if len(in.Body) > 0 {
 		env.Body = in.Body
 	}
@@ -67,7 +68,8 @@ func (m *Messenger) receivePlain(ctx context.Context, kind codec.Kind, slots cha
 	select {
 	case slots <- struct{}{}:
 		defer func() { <-slots }()
-	case <-ctx.Done(): // admit rejects it
+	case <-waiting.Done():
+		ctx = waiting // admit rejects it
 	}
 	s, text, reply := m.admit(ctx, &env, in)
 	if s != codec.StatusOK {

@@ -89,7 +89,7 @@ func TestPlainRequest(t *testing.T) {
 	cfg := plainOn
 	cfg.MaxMessage = 100_000
 	m := w.listen(t, "node1", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
-		if d, limited := ctx.Deadline(); !limited || time.Until(d) > time.Minute {
+		if d, limited := ctx.Deadline(); !limited || time.Until(d) > time.Hour {
 			t.Errorf("the handler's deadline is %v", d)
 		}
 		got <- m

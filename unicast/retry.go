@@ -56,7 +56,7 @@ type retry struct {
 // After an error env must not be sent: it has expired, or an earlier instance may have handled it.
 func (m *Messenger) address(c *call, env *codec.Envelope, numbers *atomic.Uint64, instance uint64, now time.Time) error {
 	r, o := &c.retry, &c.options
-	env.ToInstance, env.Timeout = instance, max(c.deadline().Sub(now), time.Millisecond)
+	env.ToInstance, env.Timeout = instance, c.timeout(now)
 	if o.expired(now, env) {
 		return ErrExpired
 	}

@@ -21,7 +21,7 @@ func (m *Messenger) onRequest(ctx context.Context, in sp.Inbound) []byte {
 	}
 	for _, r := range s.calls {
 		seq, timeout, body, ok := r.template.Match(in.Body, m.cfg.MaxMessage)
-		if !ok || r.rules != m.rules() {
+		if !ok || r.rules != m.rules() || m.exceedsLimit(timeout) {
 			continue
 		}
 		id, deadline := codec.NewID(r.env.ID.Instance(), seq), in.ReadAt().Add(m.handlingTime(timeout))

@@ -2,7 +2,10 @@
 // The agent and the fault suites both take them from here, so the suites test what ships.
 package preset
 
-import "github.com/parley-mesh/parley"
+import (
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/timeout"
+)
 
 const (
 	// MaxMessage is the largest body of a message, in bytes.
@@ -20,4 +23,10 @@ func Agent(cfg *parley.Config) {
 	cfg.Outbox.MaxMessage = MaxMessage
 	cfg.Outbox.MaxBytes = OutboxBytes
 	cfg.Inbox.Concurrent = true
+
+	// The agent limits each command itself, from the moment that the command begins.
+	cfg.Mail.HandleTimeout = timeout.None
+	cfg.Topics.GroupTimeout = timeout.None
+	cfg.Inbox.HandleTimeout = timeout.None
+	cfg.Inbox.GroupTimeout = timeout.None
 }
