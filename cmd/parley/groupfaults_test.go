@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -58,12 +59,12 @@ func requestUntil(stop context.Context, agent *client.Client, s *history.Sender)
 	defer agent.Close()
 	outcomes := map[string]history.Outcome{api.NotDelivered: history.Refused, api.Unknown: history.Unknown, api.HandlerFailed: history.Failed}
 	for stop.Err() == nil {
-		to := api.Target{Node: "@workers", Topic: "job", Idempotent: s.Config().Repeats}.Tracked()
+		to := api.Target{Node: "@workers", Topic: "job", Idempotent: s.Config().Repeats}
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		m := s.Next(0, 100)
-		reply, err := agent.Request(ctx, to, m.Append(nil))
+		r, err := agent.Deliver(ctx, api.Delivery{Kind: api.KindRequest, Target: to, Body: m.Append(nil)})
 		cancel()
-		ret := history.Return{Outcome: history.OK, Reply: reply, By: to.Receiver(), Err: err}
+		ret := history.Return{Outcome: history.OK, Reply: r.Reply, By: cmp.Or(r.Member, to.Node), Err: err}
 		if f, ok := errors.AsType[*api.Fault](err); ok {
 			ret.Outcome = outcomes[f.Outcome]
 			time.Sleep(10 * time.Millisecond)

@@ -49,21 +49,19 @@ worker = "tee -a steady.news.handled"
 // rollingWays are the ways of sending. next is another of the restarting agents.
 var rollingWays = map[string]func(ctx context.Context, c *client.Client, next string, body []byte) error{
 	"send": func(ctx context.Context, c *client.Client, next string, body []byte) error {
-		return c.Send(ctx, api.Target{Node: next, Topic: "job"}, body)
+		return deliverJob(ctx, c, api.KindSend, next, body)
 	},
 	"send-to-group": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
-		return c.Send(ctx, api.Target{Node: "@w", Topic: "job"}, body)
+		return deliverJob(ctx, c, api.KindSend, "@w", body)
 	},
 	"push": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
-		return c.Push(ctx, api.Target{Node: "steady", Topic: "job"}, body)
+		return deliverJob(ctx, c, api.KindPush, "steady", body)
 	},
 	"store": func(ctx context.Context, c *client.Client, next string, body []byte) error {
-		_, err := c.OutboxPut(ctx, api.Target{Node: next, Topic: "job"}, body)
-		return err
+		return deliverJob(ctx, c, api.KindOutbox, next, body)
 	},
 	"store-for-group": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
-		_, err := c.OutboxPut(ctx, api.Target{Node: "@w", Topic: "job"}, body)
-		return err
+		return deliverJob(ctx, c, api.KindOutbox, "@w", body)
 	},
 	"publish": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
 		return publishCompletely(ctx, c, "news", body)
@@ -73,10 +71,15 @@ var rollingWays = map[string]func(ctx context.Context, c *client.Client, next st
 	},
 }
 
+func deliverJob(ctx context.Context, c *client.Client, kind, receiver string, body []byte) error {
+	_, err := c.Deliver(ctx, api.Delivery{Kind: kind, Target: api.Target{Node: receiver, Topic: "job"}, Body: body})
+	return err
+}
+
 // publishCompletely fails if the receipt admits that subscribers may have been missed, as on a starved machine.
 func publishCompletely(ctx context.Context, c *client.Client, topic string, body []byte) error {
-	p, err := c.Publish(ctx, topic, api.PublishOptions{}, body)
-	if err == nil && !p.Complete {
+	r, err := c.Deliver(ctx, api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: topic}, Body: body})
+	if p := r.Published; err == nil && !p.Complete {
 		return api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf("incomplete: %+v", p), nil)
 	}
 	return err

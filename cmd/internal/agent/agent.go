@@ -144,7 +144,7 @@ func (a *Agent) openNode() (err error) {
 		return errors.Join(err, a.Node.Close())
 	}
 	a.parts.Status.SetListening(a.listensTo)
-	if err := a.Mail.Reserve(queryTopic, a.answerQuery); err != nil {
+	if err := errors.Join(a.Mail.Reserve(queryTopic, a.answerQuery), a.Mail.Reserve(groupQueryTopic, a.answerQuery)); err != nil {
 		return errors.Join(err, a.Node.Close())
 	}
 	return nil

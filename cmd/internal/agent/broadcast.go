@@ -12,29 +12,20 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Broadcast sends to all nodes.
-func (n *Node) Broadcast(ctx context.Context, topic string, reliable bool, body []byte) (api.Receipt, error) {
-	to := api.Target{Topic: topic}
-	if !reliable {
-		if err := n.Cast.BestEffort(topic, body); err != nil {
-			return api.Receipt{}, fault(ctx, n.Cluster.Name(), "broadcast", to, err)
+// broadcast sends to all other nodes, or to all members of a group, which may include this node.
+func (n *Node) broadcast(ctx context.Context, d api.Delivery) (api.Receipt, error) {
+	switch {
+	case d.IsGossip():
+		if err := n.Cast.BestEffort(d.Topic, d.Body); err != nil {
+			return api.Receipt{}, fault(ctx, n.Cluster.Name(), "broadcast", d.Target, err)
 		}
 		return api.Receipt{Members: len(n.Cluster.Recipients(unicast.ServiceRep))}, nil
+	case d.Node == "":
+		receipt, err := n.Cast.Reliable(ctx, d.Topic, d.Body)
+		return n.receipt(ctx, d.Target, receipt, err)
 	}
-	receipt, err := n.Cast.Reliable(ctx, topic, body)
-	return n.receipt(ctx, to, receipt, err)
-}
-
-// BroadcastTo sends to all members of a group.
-func (n *Node) BroadcastTo(ctx context.Context, group, topic string, body []byte) (api.Receipt, error) {
-	receipt, err := n.Cast.To(ctx, group, topic, body)
-	return n.receipt(ctx, api.Target{Node: group, Topic: topic}, receipt, err)
-}
-
-// BroadcastTo waits briefly for a group that the seed has not told of yet.
-func (c *Client) BroadcastTo(ctx context.Context, group, topic string, body []byte) (api.Receipt, error) {
-	c.awaitTarget(ctx, api.Target{Node: group})
-	return c.Node.BroadcastTo(ctx, group, topic, body)
+	receipt, err := n.Cast.To(ctx, d.Node, d.Topic, d.Body)
+	return n.receipt(ctx, d.Target, receipt, err)
 }
 
 // Recipients lists the members of a group that a file is to be copied to.

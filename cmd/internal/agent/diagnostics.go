@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"strings"
-	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -78,88 +76,4 @@ func (n *Node) RoundTrip(ctx context.Context, between api.Pair) (status.Link, er
 		return answer.Links[0], nil
 	}
 	return status.Link{}, err
-}
-
-// tracer collects the steps of one message.
-type tracer struct {
-	begun time.Time
-	steps []api.Step
-}
-
-const maxSteps = 100 // later steps replace the last one
-
-var stepDetails = map[string]string{
-	"slot":   "its turn among the calls to this node",
-	"encode": "the envelope",
-	"reply":  "written, and answered by the node",
-}
-
-func (t *tracer) step(name, detail string, err error) {
-	if name == "relay" {
-		detail = "no direct connection, so through " + detail
-	}
-	s := api.Step{Name: name, End: time.Since(t.begun), Detail: cmp.Or(detail, stepDetails[name])}
-	if err != nil {
-		s.Error = err.Error()
-	}
-	t.steps = append(t.steps[:min(len(t.steps), maxSteps-1)], s)
-}
-
-// trace looks the target up and runs send, which returns the outcome of a success.
-func (n *Node) trace(ctx context.Context, op string, to api.Target, send func(*tracer) (string, error)) api.Trace {
-	if f, ok := errors.AsType[*api.Fault](n.await(ctx, op, to, unicast.ServiceRep)); ok {
-		return api.Trace{Fault: f}
-	}
-	found := "alive"
-	if trip, ok := n.Cluster.RoundTrips()[to.Node]; ok {
-		found += "; a probe takes " + display.Duration(trip.Median)
-	}
-	t := &tracer{begun: time.Now()}
-	_, err := n.Cluster.Lookup(to.Node, unicast.ServiceRep)
-	if err != nil {
-		found = ""
-	}
-	t.step("lookup", found, err)
-	outcome, err := send(t)
-	if err != nil {
-		f := fault(ctx, n.Cluster.Name(), op, to, err)
-		t.step("outcome", f.Outcome, errors.New(string(f.Code)))
-		return api.Trace{Steps: t.steps, Fault: f}
-	}
-	t.step("outcome", outcome, nil)
-	return api.Trace{Steps: t.steps}
-}
-
-// Trace sends a message and times its steps.
-func (n *Node) Trace(ctx context.Context, to api.Target, body []byte) (api.Trace, error) {
-	return n.trace(ctx, "send", to, func(t *tracer) (string, error) {
-		return "handled", n.Mail.Send(ctx, to.Node, to.Topic, body, unicast.Trace(t.step))
-	}), nil
-}
-
-// DryRun takes the steps of a send with a ping, and then makes a listener query.
-func (n *Node) DryRun(ctx context.Context, to api.Target) (api.Trace, error) {
-	return n.trace(ctx, "dry run", to, func(t *tracer) (string, error) {
-		if strings.HasPrefix(to.Topic, "$") {
-			return "", unicast.ErrReservedTopic
-		}
-		if _, err := n.Mail.Ping(ctx, to.Node, unicast.Trace(t.step)); err != nil {
-			return "", err
-		}
-		reply, err := n.Mail.RequestReserved(ctx, to.Node, queryTopic, []byte(api.KindSend+" "+to.Topic))
-		detail := ""
-		switch missing := parseQueryReply(to.Topic, reply); {
-		case errors.Is(err, unicast.ErrNoListener):
-			detail, err = "not known: only agents of this release tell", nil
-		case err != nil:
-		case missing != nil:
-			err = missing
-		case len(reply) == 0:
-			err = &unicast.Error{Op: "send", Node: to.Node, Err: unicast.ErrForbidden}
-		default:
-			detail = "topic " + display.Word(to.Topic) + " would be handled"
-		}
-		t.step("listener", detail, err)
-		return "dry run: nothing was delivered", err
-	}), nil
 }

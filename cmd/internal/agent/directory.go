@@ -125,7 +125,7 @@ func (a *Agent) Lookup(ctx context.Context, node, service string) (api.Provider,
 	}
 	code, why, next := explain(ctx, a.Cluster.Name(), "lookup", api.Target{Node: node}, err)
 	if errors.Is(err, cluster.ErrNoService) {
-		why, next = "it is alive and does not offer that", "\"parley addr "+display.Word(node)+"\" shows what it offers"
+		why, next = "it is alive and does not offer that", api.Advise("%s shows what it offers", api.Command("addr "+display.Word(node)))
 	}
 	return api.Provider{}, api.NewFault(code, "", fmt.Sprintf("%s at %s cannot be reached: %s; %s", display.Word(service), display.Word(node), why, next), err)
 }

@@ -33,9 +33,9 @@ func fault(ctx context.Context, own, op string, to api.Target, err error) *api.F
 	code, why, next := explain(ctx, own, op, to, err)
 	if op == "ping" {
 		// A ping carries nothing of the user's that could be delivered.
-		return api.NewFault(code, "", fmt.Sprintf("%s failed: %s; %s", what, why, next), err)
+		return api.Explain(code, "", what+" failed: "+why, next, err)
 	}
-	return api.NewFault(code, outcome, fmt.Sprintf("%s failed (%s): %s; %s", what, outcome, why, next), err)
+	return api.Explain(code, outcome, fmt.Sprintf("%s failed (%s): %s", what, outcome, why), next, err)
 }
 
 // outcomeOf is what is known about a message whose call returned err.
@@ -48,7 +48,7 @@ func outcomeOf(err error) string {
 }
 
 // explain classifies err: its code, why it happened, and what to do.
-func explain(ctx context.Context, own, op string, to api.Target, err error) (code api.Code, why, next string) {
+func explain(ctx context.Context, own, op string, to api.Target, err error) (code api.Code, why string, next api.Advice) {
 	var (
 		remote *unicast.RemoteError
 		limit  *codec.LimitError
@@ -56,99 +56,98 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 	)
 	switch {
 	case errors.As(err, &name):
-		return api.CodeUsage, name.Error(), "see \"parley " + op + " --help\""
+		return api.CodeUsage, name.Error(), api.Advise("see %s", api.Command(op+" --help"))
 	case errors.Is(err, unicast.ErrReservedTopic), errors.Is(err, broadcast.ErrReservedTopic):
-		return api.CodeUsage, reason(err), "choose another --topic"
+		return api.CodeUsage, reason(err), api.Advise("choose another %s", api.OptionTopic)
 	case errors.As(err, &limit):
-		next = "send less, or in parts"
+		next = api.Advise("send less, or in parts")
 		if op == "broadcast" && limit.Limit < api.MaxMessage {
-			next = "send less, or use --reliable, which takes up to " + fmt.Sprint(api.MaxMessage) + " bytes"
+			next = api.Advise("send less, or use %s, which takes up to %d bytes", api.OptionReliable, api.MaxMessage)
 		}
 		return api.CodeTooLarge, fmt.Sprintf("the %s has %d bytes and the limit is %d", limit.What, limit.Size, limit.Limit), next
 	case errors.Is(err, cluster.ErrEmptyGroup) && outcomeOf(err) == api.NotDelivered:
 		return explainEmptyGroup(op, err)
 	case to.Group() != "" && errors.Is(err, cluster.ErrNoService):
-		return api.CodeNoService, "all of its members are starting or stopping", "--wait waits for one"
+		return api.CodeNoService, "all of its members are starting or stopping", api.Advise("%s waits for one", api.OptionWait)
 	case to.Group() != "" && errors.Is(err, unicast.ErrBusy):
-		return api.CodeBusy, reason(err), `give it a longer --timeout, or add members; "parley groups" shows their load`
+		return api.CodeBusy, reason(err), api.Advise("give it a longer %s, or add members; %s shows their load", api.OptionTimeout, api.Command("groups"))
 	case errors.Is(err, cluster.ErrUnknownNode):
-		next = "\"parley members\" lists the nodes, and --wait waits for one to join"
+		next = api.Advise("%s lists the nodes, and %s waits for one to join", api.Command("members"), api.OptionWait)
 		if near := similar(err); near != "" {
-			next = "did you mean " + near + "? (" + next + ")"
+			next = api.Advise("did you mean %s? (%s)", near, next)
 		} else if to.Topic == hub.DefaultTopic && (op == api.KindRequest || op == api.KindSend && strings.Contains(to.Node, ".")) {
-			next += fmt.Sprintf(`; if it is a topic, write "parley %s --topic %s NODE" or name a @GROUP`, op, to.Node)
+			next = api.Advise("%s; if it is a topic, write %s or name a @GROUP", next, api.Command(op+" --topic "+to.Node+" NODE"))
 		}
 		return api.CodeUnknownNode, "no node of that name is known here", next
 	case errors.Is(err, cluster.ErrLeft):
-		return api.CodeNodeLeft, "it left the cluster" + ago(err), "start it again, or wait for it with --wait"
+		return api.CodeNodeLeft, "it left the cluster" + ago(err), api.Advise("start it again, or wait for it with %s", api.OptionWait)
 	case refusal(err).Node != "":
-		return api.CodeRefused, unanswered(refusal(err)), refusal(err).Remedy
+		return api.CodeRefused, unanswered(refusal(err)), api.Advise("%s", refusal(err).Remedy)
 	case errors.Is(err, cluster.ErrFailed):
-		return api.CodeNodeFailed, "it has failed" + ago(err), "look at its machine and its log, or wait for it with --wait"
+		return api.CodeNodeFailed, "it has failed" + ago(err), api.Advise("look at its machine and its log, or wait for it with %s", api.OptionWait)
 	case errors.Is(err, cluster.ErrUnproven):
-		return api.CodeRefused, unproven(err), "it needs a new certificate, as \"parley ca issue " + display.Word(to.Node) + "\" makes it, unless it was revoked on purpose"
+		return api.CodeRefused, unproven(err), api.Advise("it needs a new certificate, as %s makes it, unless it was revoked on purpose", api.Command("ca issue "+display.Word(to.Node)))
 	case errors.Is(err, cluster.ErrNotFetched):
 		lookup, _ := errors.AsType[*cluster.LookupError](err)
-		return api.CodeNoReply, display.Word(lookup.Node) + " has not sent its services yet", `try again, or with --wait; "parley doctor" checks its gossip port`
+		return api.CodeNoReply, display.Word(lookup.Node) + " has not sent its services yet", api.Advise("try again, or with %s; %s checks its gossip port", api.OptionWait, api.Command("doctor"))
 	case errors.Is(err, cluster.ErrNoService):
-		return api.CodeNoService, "it is alive but has no mailbox", "it may be starting (try --wait), or run without a mailbox; \"parley addr " + display.Word(to.Node) + " --all\" shows what it offers"
+		return api.CodeNoService, "it is alive but has no mailbox", api.Advise("it may be starting (try %s), or run without a mailbox; %s shows what it offers", api.OptionWait, api.Command("addr "+display.Word(to.Node)+" --all"))
 	case errors.Is(err, unicast.ErrKeyReused):
-		return api.CodeKeyReused, causeOf(err).Error(), "give each message its own --idempotency-key, and repeat a message unchanged"
+		return api.CodeKeyReused, causeOf(err).Error(), api.Advise("give each message its own %s, and repeat a message unchanged", api.OptionKey)
 	case errors.Is(err, unicast.ErrNoResult):
-		return api.CodeNoReply, causeOf(err).Error(), "the log of " + display.Word(to.Node) + " may tell more"
-	case errors.Is(err, unicast.ErrNoListener) && strings.Contains(err.Error(), hub.NotStartedText):
-		return api.CodeNoListener, noListenerReason(to.Topic, err), "correct the command or its limits on that node, and send it again"
+		return api.CodeNoReply, causeOf(err).Error(), api.Advise("the log of %s may tell more", display.Word(to.Node))
+	case errors.Is(err, unicast.ErrNoListener) && peerCouldNotStart(err):
+		return api.CodeNoListener, noListenerReason(to.Topic, err), api.Advise("correct the command or its limits on that node, and send it again")
 	case errors.Is(err, unicast.ErrNoListener):
-		why, next = noListenerReason(to.Topic, err), "run \"parley listen\" on that node, or choose another --topic"
+		why, next = noListenerReason(to.Topic, err), api.Advise("run %s on that node, or choose another %s", api.Command("listen"), api.OptionTopic)
 		if op == api.KindRequest {
-			next = "run \"parley listen --exec COMMAND\" on that node, or choose another --topic"
+			next = api.Advise("run %s on that node, or choose another %s", api.Command("listen --exec COMMAND"), api.OptionTopic)
 		}
 		if failedMember(err) != "" {
-			next = "run \"parley listen --group NAME --exec COMMAND\" on a member, or choose another --topic"
+			next = api.Advise("run %s on a member, or choose another %s", api.Command("listen --group NAME --exec COMMAND"), api.OptionTopic)
 		}
 		return api.CodeNoListener, why, next
 	case errors.As(err, &remote) && !errors.Is(err, context.DeadlineExceeded):
-		return api.CodeHandlerFailed, reason(remote), "what it did before it failed is in the log of " + display.Word(to.Node)
+		return api.CodeHandlerFailed, reason(remote), api.Advise("what it did before it failed is in the log of %s", display.Word(to.Node))
 	case errors.Is(err, unicast.ErrExpired):
-		return api.CodeTimeout, "its time to live of " + display.Duration(to.TTL) + " was over", "send it again if it is still wanted, or with a longer --ttl"
+		return api.CodeTimeout, "its time to live of " + display.Duration(to.TTL) + " was over", api.Advise("send it again if it is still wanted, or with a longer %s", api.OptionTTL)
 	case errors.Is(err, unicast.ErrForgotten):
-		return api.CodeNoReply, "it was sent again after the connection broke, and " + display.Word(to.Node) + " does not remember what became of it", "its log may tell"
+		return api.CodeNoReply, "it was sent again after the connection broke, and " + display.Word(to.Node) + " does not remember what became of it", api.Advise("its log may tell")
 	case errors.Is(err, unicast.ErrForbidden):
 		return api.CodeRefused, "its policy does not allow this node to send that", policyHint(own, op, to)
 	case errors.Is(err, unicast.ErrIdentity):
-		return api.CodeRefused, reason(err), "\"parley ca show\" tells what a certificate says, and \"parley ca issue\" makes a new one"
+		return api.CodeRefused, reason(err), api.Advise("%s tells what a certificate says, and %s makes a new one", api.Command("ca show"), api.Command("ca issue"))
 	case errors.Is(err, unicast.ErrWrongNode):
-		return api.CodeRefused, "another node answered at its address", "wait until the cluster knows where it is now, and try again"
-	case errors.Is(err, unicast.ErrBusy) && strings.Contains(err.Error(), hub.ErrNotBegun.Error()):
-		return api.CodeTimeout, "its listeners were busy until the time was over", "give it a longer --timeout, or the listener a higher --parallel"
-	case errors.Is(err, unicast.ErrBusy), errors.Is(err, cluster.ErrGossipBusy):
-		if errors.Is(err, cluster.ErrGossipBusy) {
-			return api.CodeBusy, "the cluster's gossip has no room for it now", "try again in a moment, or use --reliable, which does not go by gossip"
-		}
-		return api.CodeBusy, reason(err), "try again in a moment"
+		return api.CodeRefused, "another node answered at its address", api.Advise("wait until the cluster knows where it is now, and try again")
+	case errors.Is(err, unicast.ErrBusy) && peerHadNoFreeListener(err):
+		return api.CodeTimeout, "its listeners were busy until the time was over", api.Advise("give it a longer %s, or the listener a higher --parallel", api.OptionTimeout)
+	case errors.Is(err, cluster.ErrGossipBusy):
+		return api.CodeBusy, "the cluster's gossip has no room for it now", api.Advise("try again in a moment, or use %s, which does not go by gossip", api.OptionReliable)
+	case errors.Is(err, unicast.ErrBusy):
+		return api.CodeBusy, reason(err), api.Advise("try again in a moment")
 	case errors.As(err, &remote):
-		return api.CodeTimeout, "its handler did not finish in time", "it may need a longer --timeout"
+		return api.CodeTimeout, "its handler did not finish in time", api.Advise("it may need a longer %s", api.OptionTimeout)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(ctx.Err(), context.DeadlineExceeded):
 		if op == "ping" {
-			return api.CodeTimeout, "there was no answer in time", "it may be stopped, busy or cut off; \"parley members\" tells when the cluster notices"
+			return api.CodeTimeout, "there was no answer in time", api.Advise("it may be stopped, busy or cut off; %s tells when the cluster notices", api.Command("members"))
 		}
 		if outcomeOf(err) == api.NotDelivered && !isOnly(err, context.DeadlineExceeded) {
-			return api.CodeTimeout, reason(err), "it may have just died or be cut off; \"parley members\" tells when the cluster notices"
+			return api.CodeTimeout, reason(err), api.Advise("it may have just died or be cut off; %s tells when the cluster notices", api.Command("members"))
 		}
-		return api.CodeTimeout, "there was no answer in time", "\"parley ping\" tells whether it is reachable; its handler may need a longer --timeout"
+		return api.CodeTimeout, "there was no answer in time", api.Advise("%s tells whether it is reachable; its handler may need a longer %s", api.Command("ping"), api.OptionTimeout)
 	case errors.Is(err, context.Canceled):
-		return api.CodeCanceled, "interrupted", "repeat it if it is still wanted"
+		return api.CodeCanceled, "interrupted", api.Advise("repeat it if it is still wanted")
 	case errors.Is(err, cluster.ErrClosed), errors.Is(err, unicast.ErrClosed), errors.Is(err, broadcast.ErrClosed):
-		return api.CodeUnreachable, "this agent is stopping", "\"parley agent\" starts it again"
+		return api.CodeUnreachable, "this agent is stopping", api.Advise("%s starts it again", api.Command("agent"))
 	case errors.As(err, new(*unicast.Error)):
-		return api.CodeNoReply, reason(err), "it may have just died or be cut off; \"parley members\" tells when the cluster notices"
+		return api.CodeNoReply, reason(err), api.Advise("it may have just died or be cut off; %s tells when the cluster notices", api.Command("members"))
 	}
-	return api.CodeInternal, err.Error(), "the agent's log may tell more"
+	return api.CodeInternal, err.Error(), api.Advise("the agent's log may tell more")
 }
 
 // noListenerReason returns the receiver's own text if that names the topic, since it may name near topics, too.
 func noListenerReason(topic string, err error) string {
-	if text := causeOf(err).Error(); strings.HasPrefix(text, hub.NoListenerText) || strings.Contains(text, "did you mean") {
+	if text := causeOf(err).Error(); peerNamesTopic(text) {
 		return text
 	}
 	return (&hub.NoListenerError{Topic: topic}).Error()
@@ -163,11 +162,11 @@ func causeOf(err error) error {
 }
 
 // policyHint names the policy line that would allow the call to the node own.
-func policyHint(own, op string, to api.Target) string {
-	if op == pipeVerb(to) {
+func policyHint(own, op string, to api.Target) api.Advice {
+	if op == pipeCommand(to) {
 		op = "stream"
 	}
-	return "a line \"node:" + own + " " + op + " " + to.Topic + "\" in the file \"policy\" of its identity would allow it"
+	return api.Advise(`a line "node:%s %s %s" in the file "policy" of its identity would allow it`, own, op, to.Topic)
 }
 
 // isOnly reports whether the cause of err is target and nothing beside it.
@@ -233,15 +232,23 @@ func ago(err error) string {
 	return ""
 }
 
-// joinFault explains why no seed let this node in.
+// joinFault explains why no seed accepted the agent.
 func joinFault(ctx context.Context, seeds []string, err error) *api.Fault {
+	code, why, next := explainJoin(ctx, err)
+	if code == api.CodeNoReply || code == api.CodeTimeout {
+		next += `, or keep trying with "parley agent --retry-join ADDRESS"`
+	}
+	return api.NewFault(code, "", fmt.Sprintf("join via %s failed: %s; %s", strings.Join(seeds, ", "), why, next), err)
+}
+
+// explainJoin is explain for an error of cluster.Node.Join.
+func explainJoin(ctx context.Context, err error) (code api.Code, why, next string) {
 	var (
 		join *cluster.JoinError
 		addr *cluster.AddressError
 		cert *cluster.CertificateError
 	)
-	what := "join via " + strings.Join(seeds, ", ") + " failed: "
-	why := err.Error()
+	why = err.Error()
 	if errors.As(err, &join) {
 		texts := make([]string, len(join.Seeds))
 		for i, s := range join.Seeds {
@@ -249,7 +256,7 @@ func joinFault(ctx context.Context, seeds []string, err error) *api.Fault {
 		}
 		why = strings.Join(texts, "; ")
 	}
-	code, next := api.CodeNoReply, "check the address, --cluster, and that a node runs there, or keep trying with \"parley agent --retry-join ADDRESS\""
+	code, next = api.CodeNoReply, "check the address, --cluster, and that a node runs there"
 	switch {
 	case errors.As(err, &addr):
 		code, next = api.CodeUsage, "write HOST:PORT, or HOST for port 7946"
@@ -270,15 +277,13 @@ func joinFault(ctx context.Context, seeds []string, err error) *api.Fault {
 	case ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded):
 		code = api.CodeTimeout
 	}
-	return api.NewFault(code, "", what+why+"; "+next, err)
+	return code, why, next
 }
 
-// dialFault explains why a short-lived client could not join: nothing was sent.
+// dialFault explains why no seed accepted a temporary node.
 func dialFault(ctx context.Context, seeds []string, err error) *api.Fault {
-	f := joinFault(ctx, seeds, err)
-	message := strings.Replace(f.Message, " failed: ", " failed ("+api.NotDelivered+"): ", 1)
-	message = strings.TrimSuffix(message, ", or keep trying with \"parley agent --retry-join ADDRESS\"")
-	return api.NewFault(f.Code, api.NotDelivered, message, err)
+	code, why, next := explainJoin(ctx, err)
+	return api.NewFault(code, api.NotDelivered, fmt.Sprintf("join via %s failed (%s): %s; %s", strings.Join(seeds, ", "), api.NotDelivered, why, next), err)
 }
 
 // tagFault explains why tags were rejected.

@@ -29,7 +29,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 		names, err := n.Cluster.GroupMembers(group)
 		if len(names) == 0 {
 			code, why, next := explain(ctx, n.Cluster.Name(), "groups", api.Target{Node: group}, err)
-			return nil, api.NewFault(code, "", display.Word(group)+": "+why+"; "+next, err)
+			return nil, api.Explain(code, "", display.Word(group)+": "+why, next, err)
 		}
 		groups = map[string][]string{group: names}
 	}
@@ -86,16 +86,19 @@ func (n *Node) fetchMembership(ctx context.Context, group string) (unknown []str
 
 // checkGroupOptions rejects options of to that do not fit its kind of receiver.
 func checkGroupOptions(op string, to api.Target) error {
-	why := ""
+	var why string
+	var next api.Advice
 	switch group := to.Group() != ""; {
 	case !group && to.Owner != "":
-		why = "--owner chooses among the members of a group; write the group with its @, as in @workers"
+		why = "it is not a group"
+		next = api.Advise("%s chooses among the members of a group; write the group with its @, as in @workers", api.OptionOwner)
 	case group && to.Key != "" && to.Owner == "":
-		why = "each member remembers only its own idempotency keys; add --owner with the same key, or name a node"
+		why = "each member remembers only its own idempotency keys"
+		next = api.Advise("add %s with the same key, or name a node", api.OptionOwner)
 	default:
 		return nil
 	}
-	return api.NewFault(api.CodeUsage, api.NotDelivered, op+" to "+display.Word(to.Node)+" failed ("+api.NotDelivered+"): "+why, nil)
+	return api.Explain(api.CodeUsage, api.NotDelivered, op+" to "+display.Word(to.Node)+" failed ("+api.NotDelivered+"): "+why, next, nil)
 }
 
 // resolveOwner replaces a group by the owner of to.Owner, for the calls that take no options.
@@ -115,16 +118,16 @@ func failedMember(err error) string {
 }
 
 // explainEmptyGroup is explain for cluster.ErrEmptyGroup.
-func explainEmptyGroup(op string, err error) (code api.Code, why, next string) {
-	why, next = cluster.ErrEmptyGroup.Error(), `"parley groups" lists the groups`
+func explainEmptyGroup(op string, err error) (code api.Code, why string, next api.Advice) {
+	why, next = cluster.ErrEmptyGroup.Error(), api.Advise("%s lists the groups", api.Command("groups"))
 	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
 		why = lookup.Err.Error() // it may name the policy
 	}
 	if op != "groups" && op != api.KindBroadcast {
-		next += ", and --wait waits for a member"
+		next = api.Advise("%s, and %s waits for a member", next, api.OptionWait)
 	}
 	if near := similar(err); near != "" {
-		next = "did you mean " + near + "? (" + next + ")"
+		next = api.Advise("did you mean %s? (%s)", near, next)
 	}
 	return api.CodeEmptyGroup, why, next
 }

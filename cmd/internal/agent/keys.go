@@ -88,7 +88,7 @@ func keysFault(change api.KeyChange, nodes rekey.Report, err error) *api.Fault {
 					why = "its program embeds the library and does not answer for its keys, as rekey.Open does"
 				}
 				what += " (" + name + ": " + why + ")"
-				apart = apart || strings.Contains(why, "other nodes")
+				apart = apart || peerCountsOtherMembers(why)
 			}
 		}
 		if apart {

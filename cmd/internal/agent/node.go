@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Node is the part that an Agent and a Client have in common.
+// Node is the part that an Agent and a Temporary have in common.
 // Its methods of api.Mail return *api.Fault.
 type Node struct {
 	Cluster *cluster.Node          // members and services

@@ -6,11 +6,11 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
-// Directory returns the Client's view of the cluster's services.
-// A Client cannot offer any, since other nodes do not list it.
-func (c *Client) Directory() *ObserverDirectory { return &ObserverDirectory{c.Cluster} }
+// Directory returns the temporary node's view of the cluster's services.
+// A temporary node cannot offer any, since other nodes do not list it.
+func (c *Temporary) Directory() *ObserverDirectory { return &ObserverDirectory{c.Cluster} }
 
-// ObserverDirectory is the sp.Directory of a Client.
+// ObserverDirectory is the sp.Directory of a temporary node.
 type ObserverDirectory struct{ *cluster.Node }
 
 // Advertise always fails, and names the alternative.

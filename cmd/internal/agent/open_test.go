@@ -28,7 +28,7 @@ func TestMistypedAddressIsNoOpenDoor(t *testing.T) {
 			}
 		}
 	}
-	_, err := Dial(t.Context(), ClientConfig{Seeds: []string{"lcoalhost"}})
+	_, err := Dial(t.Context(), TemporaryConfig{Seeds: []string{"lcoalhost"}})
 	if err == nil || !strings.Contains(err.Error(), "lookup lcoalhost") || strings.Contains(err.Error(), "insecure") {
 		t.Errorf("a misspelt seed: %v", err)
 	}

@@ -30,7 +30,7 @@ func (a *Agent) Pipe(ctx context.Context, to api.Target, within time.Duration, i
 	}
 	opening, done := context.WithTimeout(ctx, within)
 	defer done()
-	if err := a.await(opening, pipeVerb(to), to, unicast.ServiceRep); err != nil {
+	if err := a.await(opening, pipeCommand(to), to, unicast.ServiceRep); err != nil {
 		return err
 	}
 	s, err := a.openStream(opening, to)
@@ -152,8 +152,8 @@ func join(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out io.Write
 	return err
 }
 
-// pipeVerb is what the user calls a stream.
-func pipeVerb(to api.Target) string {
+// pipeCommand returns the command that has opened the stream.
+func pipeCommand(to api.Target) string {
 	if to.Topic == api.TopicFiles {
 		return "cp"
 	}
@@ -172,7 +172,7 @@ func pipeFault(ctx context.Context, own string, to api.Target, err error) *api.F
 		far = fmt.Sprintf(" (%d bytes were acknowledged)", failed.Bytes)
 	}
 	say := func(code api.Code, why, next string) *api.Fault {
-		return api.NewFault(code, "", fmt.Sprintf("the stream with %s failed%s: %s; %s", node, far, why, next), err)
+		return api.Explain(code, "", fmt.Sprintf("the stream with %s failed%s: %s", node, far, why), api.Advise("%s", next), err)
 	}
 	switch {
 	case !isStream && errors.Is(err, unicast.ErrNoListener) && to.Topic == api.TopicFiles:
@@ -181,7 +181,7 @@ func pipeFault(ctx context.Context, own string, to api.Target, err error) *api.F
 		return say(api.CodeNoListener, fmt.Sprintf("no pipe is waiting on topic %s there", display.Word(to.Topic)),
 			"start \"parley pipe\" there first, use --wait, or choose another --topic")
 	case !isStream && errors.As(err, new(*unicast.Error)), errors.As(err, new(*cluster.LookupError)) && !isStream:
-		return fault(ctx, own, pipeVerb(to), to, err)
+		return fault(ctx, own, pipeCommand(to), to, err)
 	case errors.Is(err, unicast.ErrStreamLost):
 		return say(api.CodeNoReply, "the node restarted", "run the command again")
 	case errors.Is(err, unicast.ErrStreamTimeout):

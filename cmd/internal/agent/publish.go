@@ -14,21 +14,22 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Publish sends to the subscribers of topic.
-func (n *Node) Publish(ctx context.Context, topic string, o api.PublishOptions, body []byte) (api.Published, error) {
+// publish sends to the subscribers of the topic.
+func (n *Node) publish(ctx context.Context, d api.Delivery) (api.Published, error) {
+	topic := d.Topic
 	var options pubsub.PublishOption
-	if o.Acked {
+	if d.Acked {
 		options |= pubsub.Acked
 	}
-	if o.Keep {
+	if d.Keep {
 		options |= pubsub.Keep
 	}
-	if o.Require {
+	if d.Require {
 		options |= pubsub.RequireSubscribers
 	}
-	r, err := n.parts.Topics.Publish(ctx, topic, body, options)
+	r, err := n.parts.Topics.Publish(ctx, topic, d.Body, options)
 	if errors.Is(err, pubsub.ErrNoSubscribers) {
-		err = nil // api.Published.Check reports it
+		err = nil // api.Delivery.Check reports it
 	}
 	if err != nil && !errors.Is(err, pubsub.ErrIncomplete) {
 		return api.Published{}, n.topicFault(ctx, "publish", api.NotDelivered, err)
@@ -44,11 +45,11 @@ func (n *Node) Publish(ctx context.Context, topic string, o api.PublishOptions, 
 		} else if errors.Is(err, pubsub.ErrUnseen) {
 			code, why = api.CodeNoListener, reason(err)
 		} else if errors.Is(err, unicast.ErrForbidden) {
-			why += "; " + next
+			why += "; " + next.String()
 		}
 		p.Failed[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code}
 	}
-	if err != nil && !o.Acked {
+	if err != nil && !d.Acked {
 		return p, droppedWhileStopping(p, err)
 	}
 	if r.Nodes+r.Groups == 0 {
@@ -89,20 +90,4 @@ func (n *Node) topicFault(ctx context.Context, op, outcome string, err error) *a
 		return fault(ctx, n.Cluster.Name(), op, api.Target{}, err)
 	}
 	return api.NewFault(code, outcome, fmt.Sprintf("cannot %s: %v", op, errors.Unwrap(err)), err)
-}
-
-// Publish waits until the message has left, since the node ends after the call.
-func (c *Client) Publish(ctx context.Context, topic string, o api.PublishOptions, body []byte) (api.Published, error) {
-	if o.Keep {
-		return api.Published{}, api.NewFault(api.CodeUsage, api.NotDelivered, "--keep needs a local agent: the node of --join ends with this command", nil)
-	}
-	dropped := c.parts.Topics.Stats().Dropped
-	p, err := c.Node.Publish(ctx, topic, o, body)
-	if err != nil || o.Acked {
-		return p, err
-	}
-	if err := c.parts.Topics.Flush(ctx); err != nil || c.parts.Topics.Stats().Dropped > dropped {
-		return p, api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf("publish to %q may not have reached all subscribers (%s); --acked names them", topic, api.Unknown), err)
-	}
-	return p, nil
 }

@@ -27,19 +27,20 @@ func TestMessageForAnAbsentClientIsNotUndelivered(t *testing.T) {
 			}
 		}
 	}()
-	publish := func(o api.PublishOptions) api.Published {
-		p, err := a.Publish(ctx, "t", o, nil)
+	publish := func(to api.Target) api.Published {
+		to.Topic = "t"
+		r, err := a.Deliver(ctx, api.Delivery{Kind: api.KindPublish, Target: to})
 		if err != nil {
 			t.Fatal(err)
 		}
-		return p
+		return r.Published
 	}
-	testwait.For(t, "the subscription counts", func() bool { return publish(api.PublishOptions{}).Nodes == 1 })
+	testwait.For(t, "the subscription counts", func() bool { return publish(api.Target{}).Nodes == 1 })
 
-	if p := publish(api.PublishOptions{Acked: true}); p.Nodes != 0 || p.Failed["agent"].Outcome != "" {
+	if p := publish(api.Target{Acked: true}); p.Nodes != 0 || p.Failed["agent"].Outcome != "" {
 		t.Errorf("acked: %+v", p)
 	}
-	p := publish(api.PublishOptions{Acked: true, Require: true})
+	p := publish(api.Target{Acked: true, Require: true})
 	if f := p.Failed["agent"]; p.Nodes != 1 || f.Outcome != api.Unknown || !strings.Contains(f.Error, "away") {
 		t.Errorf("acked and required: %+v", p)
 	}

@@ -24,6 +24,32 @@ import (
 // services that embed Parley and older agents do not know the query.
 const queryTopic = "$listener"
 
+// groupQueryTopic is queryTopic for a message to a group, whose name follows the topic after a zero byte.
+// It is a topic of its own, so that an older agent rejects the query and does not answer for the whole node.
+const groupQueryTopic = "$listener.group"
+
+// queryFor returns the topic of the listener query for a message to group, which may be empty.
+func queryFor(group string) string {
+	if group == "" {
+		return queryTopic
+	}
+	return groupQueryTopic
+}
+
+func queryBody(kind, topic, group string) []byte {
+	if group != "" {
+		topic += "\x00" + group
+	}
+	return []byte(kind + " " + topic)
+}
+
+// parseQuery is the inverse of queryBody.
+func parseQuery(body []byte) (kind, topic, group string, ok bool) {
+	kind, topic, ok = strings.Cut(string(body), " ")
+	topic, group, hasGroup := strings.Cut(topic, "\x00")
+	return kind, topic, group, ok && codec.ValidTopic(topic) == nil && (!hasGroup || codec.ValidGroup(group) == nil)
+}
+
 const (
 	queryTimeout = 2 * time.Second
 	queryPause   = 100 * time.Millisecond // between the queries of a call that waits for a listener
@@ -34,11 +60,11 @@ const (
 
 // answerQuery answers a listener query. A peer learns only of topics that its policy allows it.
 func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]byte, error) {
-	kind, topic, ok := strings.Cut(string(body), " ")
-	if !ok || codec.ValidTopic(topic) != nil || !a.Mail.Allows(ctx, kind, topic) {
+	kind, topic, group, ok := parseQuery(body)
+	if !ok || !a.Mail.Allows(ctx, kind, topic) {
 		return nil, nil
 	}
-	missing := a.hub.Check(kind, "", topic)
+	missing := a.hub.Check(kind, group, topic)
 	if missing == nil {
 		return []byte("yes"), nil
 	}
@@ -116,7 +142,7 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *h
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	reply, err := n.Mail.RequestReserved(ctx, to.Node, queryTopic, []byte(kind+" "+to.Topic))
+	reply, err := n.Mail.RequestReserved(ctx, to.Node, queryTopic, queryBody(kind, to.Topic, ""))
 	if missing := parseQueryReply(to.Topic, reply); missing != nil {
 		if state.listened {
 			missing.Near = nil // the peer has restarted and forgotten the topic

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -70,7 +71,7 @@ func TestEmbeddingPeer(t *testing.T) {
 	if !errors.Is(err, unicast.ErrNoListener) || !strings.Contains(err.Error(), "did you mean orders.new?") {
 		t.Errorf("an accepted send with a typo: %v", err)
 	}
-	if err := a.Push(t.Context(), api.Target{Node: "service", Topic: "t", Wait: true}, nil); err != nil {
+	if _, err := a.Deliver(t.Context(), api.Delivery{Kind: api.KindPush, Target: api.Target{Node: "service", Topic: "t", Wait: true}}); err != nil {
 		t.Fatal(err)
 	}
 	if topic := testwait.Receive(t, "the push", pushed); topic != "t" {
@@ -88,6 +89,17 @@ func FuzzQueryReply(f *testing.F) {
 		}
 		if len(e.Near) > hub.MaxNear || len(hub.NearTopics(topic, e.Near)) > len(e.Near) || strings.ContainsAny(e.Error(), "\x1b\r\n") {
 			t.Errorf("%q", e)
+		}
+	})
+}
+
+func FuzzQuery(f *testing.F) {
+	fuzzing.Add(f, []byte("send a topic"))
+	fuzzing.Add(f, []byte("send t\x00@role=web"))
+	f.Fuzz(func(t *testing.T, body []byte) {
+		kind, topic, group, ok := parseQuery(body)
+		if again := queryBody(kind, topic, group); ok && !bytes.Equal(again, body) {
+			t.Errorf("%q is read as %q", body, again)
 		}
 	})
 }

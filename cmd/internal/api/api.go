@@ -22,26 +22,11 @@ type Mail interface {
 	Members(ctx context.Context) ([]Member, error)
 	// Groups lists the members of one group, or of all if group is empty.
 	Groups(ctx context.Context, group string) ([]GroupMember, error)
-	// Send returns nil when the receiver has handled the message.
-	Send(ctx context.Context, to Target, body []byte) error
-	// Request returns the receiver's reply.
-	Request(ctx context.Context, to Target, body []byte) ([]byte, error)
-	// Push returns nil when the message is queued for the receiver.
-	Push(ctx context.Context, to Target, body []byte) error
+	// Deliver sends a message of any kind. The Outcome of an error says whether the message may have been
+	// handled. [Delivery.Check] judges the receipt of a broadcast or publish.
+	Deliver(ctx context.Context, d Delivery) (Result, error)
 	// Ping measures a round trip to a node.
 	Ping(ctx context.Context, to Target) (Pong, error)
-	// Trace sends a message and times its steps. The error of the send is in the Trace.
-	Trace(ctx context.Context, to Target, body []byte) (Trace, error)
-	// DryRun is Trace without a delivery: it pings the node and asks whether the topic has a listener.
-	DryRun(ctx context.Context, to Target) (Trace, error)
-	// Publish sends to the subscribers of topic. An error means that there is no receipt.
-	// [Published.Check] judges the receipt.
-	Publish(ctx context.Context, topic string, o PublishOptions, body []byte) (Published, error)
-	// Broadcast sends to all other nodes. An error means that nothing was sent.
-	// The Receipt names the members that missed a reliable broadcast.
-	Broadcast(ctx context.Context, topic string, reliable bool, body []byte) (Receipt, error)
-	// BroadcastTo is a reliable Broadcast to the members of a group, which may include this node.
-	BroadcastTo(ctx context.Context, group, topic string, body []byte) (Receipt, error)
 }
 
 // Agent is a running node. Its sequences end without an error when ctx ends,

@@ -10,7 +10,7 @@ type Pair struct {
 	To   string `json:"to"`
 }
 
-// Trace is the course of one message.
+// Trace is the response of the control socket to a Delivery with Trace.
 type Trace struct {
 	Steps []Step `json:"steps"`
 	Fault *Fault `json:"fault,omitempty"` // why the message failed

@@ -90,12 +90,14 @@ type Fault struct {
 	Code    Code     `json:"code"`              // stable
 	Exit    int      `json:"exit,omitempty"`    // exit code of a command; the gateway omits it
 	Message string   `json:"message"`           // one sentence: what was tried, on whom, what to do next
+	Reason  string   `json:"reason,omitempty"`  // Message without its advice, if that is known; the gateway omits it
 	Outcome string   `json:"outcome,omitempty"` // of the message, if there was one
 	Receipt *Receipt `json:"receipt,omitempty"` // of a partial broadcast at the gateway
 
 	Published *Published `json:"published,omitempty"` // the receipt of a publish
 
-	cause error
+	advice *Advice
+	cause  error
 }
 
 // NewFault makes a Fault with the exit code that belongs to code. outcome may be

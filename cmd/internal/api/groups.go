@@ -1,35 +1,8 @@
 package api
 
 import (
-	"cmp"
 	"time"
-
-	"github.com/parley-mesh/parley/codec"
 )
-
-// Tracked returns t with a Member to fill in, if t is a group.
-func (t Target) Tracked() Target {
-	if t.Member == nil && codec.IsGroup(t.Node) {
-		t.Member = new(string)
-	}
-	return t
-}
-
-// Receiver returns the member that the last call chose, or else Node.
-func (t Target) Receiver() string {
-	if t.Member == nil {
-		return t.Node
-	}
-	return cmp.Or(*t.Member, t.Node)
-}
-
-// Group returns Node if it is a group, and "" otherwise.
-func (t Target) Group() string {
-	if codec.IsGroup(t.Node) {
-		return t.Node
-	}
-	return ""
-}
 
 // Handler is the state of one [[handler]] of the agent's configuration.
 type Handler struct {

@@ -9,10 +9,6 @@ import (
 // Outbox has the calls on an agent's outbox. Without a data directory they fail with
 // CodeNoOutbox. A message's ID has the form "node2/17". Every error is a *Fault.
 type Outbox interface {
-	// OutboxPut stores a message for a node that need not be there. nil means that it is
-	// on disk, and will be delivered.
-	OutboxPut(ctx context.Context, to Target, body []byte) (Stored, error)
-
 	// OutboxList yields the messages without bodies, sorted by receiver and number.
 	// node selects one receiver, and dead the messages that were set aside.
 	OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[OutboxEntry, error]
@@ -37,7 +33,7 @@ type OutboxInfo struct {
 	SetAside  uint64 `json:"set_aside"`   // messages
 }
 
-// Stored is the result of OutboxPut.
+// Stored is the result of a Delivery of KindOutbox.
 type Stored struct {
 	ID       string   `json:"id"`                // such as "node2/17"
 	Receiver string   `json:"receiver"`          // alive, left, failed, unknown, or starting: alive without a mailbox

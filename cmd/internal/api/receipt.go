@@ -1,5 +1,13 @@
 package api
 
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
 // Receipt is the result of a broadcast.
 type Receipt struct {
 	ID       string             `json:"id,omitempty"`      // of a reliable broadcast
@@ -10,7 +18,7 @@ type Receipt struct {
 	Failed   map[string]Failure `json:"failed,omitempty"`  // by node name
 
 	// Unreached has the known members that a reliable broadcast was not sent to, by name.
-	// They count as failures unless the caller asked for live members only.
+	// Missed says which of them count as failures.
 	Unreached map[string]Failure `json:"unreached,omitempty"`
 }
 
@@ -25,4 +33,46 @@ type Failure struct {
 type Recipients struct {
 	Alive     []string           `json:"alive"`               // sorted
 	Unreached map[string]Failure `json:"unreached,omitempty"` // members that have failed or just left
+}
+
+// Missed returns the unreached members that count as failures. With alive, members that are down
+// do not. A live node that has not yet said whether it is in the group always counts.
+func Missed(unreached map[string]Failure, alive bool) map[string]Failure {
+	missed := maps.Clone(unreached)
+	if alive {
+		maps.DeleteFunc(missed, func(_ string, f Failure) bool { return f.isDown() })
+	}
+	return missed
+}
+
+// isDown reports whether an unreached member has failed or left.
+func (f Failure) isDown() bool { return f.Code != CodeNoReply }
+
+// check returns CodeNoListener if no member listens to the topic, and CodePartial if any has missed the broadcast.
+func (r Receipt) check(to Target) error {
+	unreached := Missed(r.Unreached, to.Alive)
+	missed := len(r.Failed) + len(unreached)
+	if missed == 0 {
+		return nil
+	}
+	notListening := 0
+	for _, failure := range r.Failed {
+		if failure.Code == CodeNoListener {
+			notListening++
+		}
+	}
+	var f *Fault
+	if notListening > 0 && notListening == r.Members {
+		reason := fmt.Sprintf("broadcast failed (%s): no node has a listener for topic %q", NotDelivered, to.Topic)
+		f = Explain(CodeNoListener, NotDelivered, reason, Advise("check %s, or run %s on the receivers", OptionTopic, Command("listen")), nil)
+	} else {
+		next := Advise("%s reaches one of them alone", Command("send"))
+		if len(r.Failed) == 0 && slices.ContainsFunc(slices.Collect(maps.Values(unreached)), Failure.isDown) {
+			next = Advise("%s ignores members that are down, %s drops them", OptionAlive, Command("members --forget"))
+		}
+		reason := fmt.Sprintf("broadcast failed for %d of %s", missed, display.Count(r.Members+len(unreached), "node"))
+		f = Explain(CodePartial, "", reason, Advise("%s, %s", SeeReceipt{}, next), nil)
+	}
+	f.Receipt = &r
+	return f
 }

@@ -6,11 +6,6 @@ import (
 	"strings"
 )
 
-// PublishOptions are the options of pubsub.Topics.Publish.
-type PublishOptions struct {
-	Acked, Keep, Require bool
-}
-
 // Published is a pubsub.Receipt.
 type Published struct {
 	Topic    string             `json:"topic"`
@@ -36,8 +31,8 @@ func (p Published) Hint() string {
 	return fmt.Sprintf("; did you mean %q?", p.Similar)
 }
 
-// Check returns the fault that the receipt amounts to, or nil.
-func (p Published) Check(o PublishOptions) error {
+// check returns the fault that the receipt amounts to, or nil.
+func (p Published) check(o Target) error {
 	var f *Fault
 	switch {
 	case o.Acked && len(p.Failed) > 0:

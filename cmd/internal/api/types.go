@@ -53,24 +53,6 @@ type Member struct {
 	Stale    bool              `json:"stale,omitempty"` // the node has changed its services since they were fetched
 }
 
-// Target is the receiver of a message, with the options for sending it.
-type Target struct {
-	Node  string // the receiver's name, or a group: "@workers", "@role=web"
-	Topic string // selects the handler
-	Wait  bool   // wait for the node to join, until the context ends
-
-	// TTL and Key apply to Send, Request and OutboxPut.
-	TTL time.Duration // the message is not handled later than this; 0: no limit
-	Key string        // idempotency key: one message per key and receiver is handled, or stored
-
-	Force bool // OutboxPut stores the message even if the agent would advise against it
-	Once  bool // OutboxPut gives a message for a group to at most one handler
-
-	Idempotent bool    // Send and Request may repeat the message after an UNKNOWN outcome
-	Owner      string  // with a group: the member that owns this key is the receiver
-	Member     *string // with a group: if not nil, Send, Request and Ping store the member's name here
-}
-
 // SeqDrain is the seq of an Answer with which a listener asks for no further messages.
 const SeqDrain = 0
 
@@ -81,6 +63,8 @@ const MaxSlots = 1024
 type Pong struct {
 	Took time.Duration `json:"took"`          // nanoseconds
 	Via  string        `json:"via,omitempty"` // the relay, if there was one
+
+	Member string `json:"-"` // of a group, if one was pinged; it travels as HeaderNode
 }
 
 // TagChange sets and deletes tags of the agent's node.

@@ -34,6 +34,10 @@ const (
 
 	// PathBroadcastTo is a path of its own, because an older agent would ignore ParamTo and send to all nodes.
 	PathBroadcastTo = PathBroadcast + "/group"
+
+	// A trace with an owner has paths of its own, because an older agent would ignore the owner.
+	PathTraceOwner  = PathTrace + "/owner"
+	PathDryRunOwner = PathDryRun + "/owner"
 )
 
 // Names of query parameters.
@@ -41,13 +45,7 @@ const (
 	ParamNode       = "node"
 	ParamTopic      = "topic"
 	ParamTimeout    = "timeout"
-	ParamWait       = "wait"
-	ParamReliable   = "reliable"
-	ParamAlive      = "alive"
 	ParamTo         = "to"
-	ParamAcked      = "acked"
-	ParamKeep       = "keep"
-	ParamRequire    = "require"
 	ParamHeader     = "header"
 	ParamAnswer     = "answer"
 	ParamSlots      = "slots"
@@ -57,15 +55,9 @@ const (
 	ParamEndpoint   = "endpoint"
 	ParamSession    = "session"
 	ParamSeq        = "seq"
-	ParamTTL        = "ttl"
-	ParamKey        = "key"
 	ParamWatch      = "watch"
-	ParamForce      = "force"
-	ParamOnce       = "once"
 	ParamDead       = "dead"
 	ParamGroup      = "group"
-	ParamOwner      = "owner"
-	ParamIdempotent = "idempotent"
 	ParamDeclined   = "declined"
 	ParamNotStarted = "not_started"
 )

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -36,7 +35,7 @@ $ parley broadcast --reliable --alive --json "are you there?"`,
 			text("to", "", "send only to the members of `GROUP`, such as @web or @role=web", ""),
 			boolean("alive", "", "with --reliable: ignore members that have failed or just left"),
 			headerFlag(), jsonFlag())...),
-		Action: p.verb("broadcast", 0, 1, withHeaders((*call).broadcast)),
+		Action: p.verb("broadcast", 0, 1, (*call).broadcast),
 	}
 }
 
@@ -55,7 +54,7 @@ func (c *call) broadcast() error {
 	if err != nil {
 		return err
 	}
-	topic, reliable := c.String("topic"), c.Bool("reliable") || len(c.StringSlice("header")) > 0
+	topic := c.String("topic")
 	if err := codec.ValidTopic(topic); err != nil {
 		return usage("--topic: %v", err)
 	}
@@ -63,41 +62,32 @@ func (c *call) broadcast() error {
 	if err := codec.ValidGroup(group); err != nil && c.from["to"] > fromDefault {
 		return usage("--to: %v", err)
 	}
+	d, err := c.delivery(api.KindBroadcast, api.Target{Node: group, Topic: topic, Reliable: c.Bool("reliable"), Alive: c.Bool("alive")}, body)
+	if err != nil {
+		return err
+	}
 	return c.timed(func(ctx context.Context) error {
 		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			start := time.Now()
-			var r api.Receipt
-			if group != "" {
-				r, err = m.BroadcastTo(ctx, group, topic, body)
-			} else {
-				r, err = m.Broadcast(ctx, topic, reliable, body)
-			}
+			r, err := m.Deliver(ctx, d)
 			if err != nil {
 				return err
 			}
-			if !reliable && group == "" {
+			if d.IsGossip() {
 				if c.Bool("json") {
-					return c.line(r)
+					return c.line(r.Receipt)
 				}
-				c.say("gossiped; %s should hear it", counted(r.Members, "other node"))
+				c.say("gossiped; %s should hear it", counted(r.Receipt.Members, "other node"))
 				return nil
 			}
-			if c.Bool("alive") {
-				r.Unreached = withoutDown(r.Unreached)
-			}
-			return c.receipt(r, time.Since(start))
+			return c.receipt(d, r, time.Since(start))
 		})
 	})
 }
 
-// withoutDown keeps the unreached nodes that are alive and have not said whether they are in the group.
-func withoutDown(unreached map[string]api.Failure) map[string]api.Failure {
-	maps.DeleteFunc(unreached, func(_ string, f api.Failure) bool { return f.Code != api.CodeNoReply })
-	return unreached
-}
-
 // receipt prints what became of a reliable broadcast, node by node.
-func (c *call) receipt(r api.Receipt, took time.Duration) error {
+func (c *call) receipt(d api.Delivery, result api.Result, took time.Duration) error {
+	r := result.Receipt
 	var lines []receiptLine
 	for _, n := range r.Handled {
 		lines = append(lines, receiptLine{Node: n, Outcome: "handled"})
@@ -105,15 +95,15 @@ func (c *call) receipt(r api.Receipt, took time.Duration) error {
 	for _, n := range r.Written {
 		lines = append(lines, receiptLine{Node: n, Outcome: "written"})
 	}
-	if err := c.printReceipt(slices.Concat(lines, failureLines(r.Failed), failureLines(r.Unreached))); err != nil {
+	if err := c.printReceipt(slices.Concat(lines, failureLines(r.Failed), failureLines(api.Missed(r.Unreached, d.Alive)))); err != nil {
 		return err
 	}
-	if err := receiptFault(r, c.String("topic")); err != nil {
+	if err := d.Check(result); err != nil {
 		return err
 	}
 	who := counted(r.Members, "other node")
-	if group := c.String("to"); group != "" {
-		who = counted(r.Members, "member") + " of " + group
+	if d.Node != "" {
+		who = counted(r.Members, "member") + " of " + d.Node
 	}
 	if !c.Bool("json") {
 		c.say("%s in %s", who, short(took))
@@ -147,27 +137,4 @@ func (c *call) printReceipt(lines []receiptLine) error {
 	}
 	c.table(rows)
 	return nil
-}
-
-// receiptFault returns nil if the broadcast reached every member in the receipt.
-func receiptFault(r api.Receipt, topic string) error {
-	missed, deaf := len(r.Failed)+len(r.Unreached), 0
-	for _, f := range r.Failed {
-		if f.Code == api.CodeNoListener {
-			deaf++
-		}
-	}
-	next := `"parley send" reaches one of them alone`
-	switch {
-	case missed == 0:
-		return nil
-	case deaf > 0 && deaf == r.Members:
-		return api.NewFault(api.CodeNoListener, api.NotDelivered, sprintf(
-			`broadcast failed (%s): no node has a listener for topic %s; check --topic, or run "parley listen" on the receivers`,
-			api.NotDelivered, quote(topic)), nil)
-	case len(r.Failed) == 0:
-		next = `--alive ignores members that are down, "parley members --forget" drops them`
-	}
-	return api.NewFault(api.CodePartial, "", sprintf("broadcast failed for %d of %s; the lines above say why, %s",
-		missed, counted(r.Members+len(r.Unreached), "node"), next), nil)
 }

@@ -39,7 +39,7 @@ func (c *call) agentWithin(ctx context.Context) (*client.Client, error) {
 	if c.Bool("wait") && c.Duration("timeout") > 0 {
 		ctx, cancel := context.WithTimeout(ctx, c.Duration("timeout"))
 		defer cancel()
-		path, err = awaitAgent(ctx, given, name)
+		path, err = client.AwaitAgent(ctx, given, name)
 	}
 	if err != nil {
 		return nil, err
@@ -56,9 +56,6 @@ func (c *call) mail(ctx context.Context, do func(context.Context, client.Cluster
 			return err
 		}
 		defer a.Close()
-		if c.Bool("wait") {
-			return do(ctx, waitingMail{a})
-		}
 		return do(ctx, a)
 	}
 	member, err := c.member()
@@ -80,8 +77,8 @@ func (c *call) mail(ctx context.Context, do func(context.Context, client.Cluster
 }
 
 // dial starts a temporary node and joins seeds.
-func (c *call) dial(ctx context.Context, seeds []string, m membership) (*agent.Client, error) {
-	return agent.Dial(ctx, agent.ClientConfig{
+func (c *call) dial(ctx context.Context, seeds []string, m membership) (*agent.Temporary, error) {
+	return agent.Dial(ctx, agent.TemporaryConfig{
 		Seeds: seeds, Cluster: m.cluster, Key: m.key, Security: m.security, Insecure: m.insecure,
 		Profile: cluster.Profile(c.String("profile")), Logger: c.verboseLog(), SeedCommand: seedCommands(seeds),
 	})

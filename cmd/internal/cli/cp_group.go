@@ -33,10 +33,7 @@ func (t *transfer) toGroup(ctx context.Context) error {
 		})
 	}
 	transfers.Wait()
-	if t.Bool("alive") {
-		members.Unreached = withoutDown(members.Unreached)
-	}
-	lines = append(lines, failureLines(members.Unreached)...)
+	lines = append(lines, failureLines(api.Missed(members.Unreached, t.Bool("alive")))...)
 	if err := cmp.Or(t.printReceipt(lines), context.Cause(ctx)); err != nil {
 		return err
 	}

@@ -9,9 +9,9 @@
 //  2. settings.go fills in the remaining flags from the context (context.go), the
 //     environment and the configuration file (config.go).
 //  3. The verb's own file, send.go, checks its arguments and reads the body.
-//  4. connect.go provides an api.Cluster: a client of the local agent's control
+//  4. connect.go provides an client.Cluster: a client of the local agent's control
 //     socket or, with --join, a temporary node in this process.
-//  5. Package api carries the call to package agent, which passes it to package
+//  5. Packages client and server carry the api.Delivery to package agent, which passes it to package
 //     unicast. The agent turns an error into an api.Fault: a stable code, the
 //     outcome of the message, and a sentence with the next step.
 //  6. output.go writes the result, or exit.go the fault. The exit code belongs to

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -113,12 +114,13 @@ func (c *call) oneNode(ctx context.Context, m client.Cluster, target string) (st
 	if !codec.IsGroup(target) {
 		return target, nil
 	}
-	to := api.Target{Node: target}.Tracked()
-	if _, err := m.Ping(ctx, to); err != nil {
+	pong, err := m.Ping(ctx, api.Target{Node: target})
+	if err != nil {
 		return "", err
 	}
-	c.say("%s answers for %s", to.Receiver(), target)
-	return to.Receiver(), nil
+	member := cmp.Or(pong.Member, target)
+	c.say("%s answers for %s", member, target)
+	return member, nil
 }
 
 func ownerFlag() cli.Flag {

@@ -11,7 +11,7 @@ import (
 
 // target returns the node or group, and the topic of the message.
 func (c *call) target() (api.Target, error) {
-	to := api.Target{Node: c.Args().First(), Topic: c.String("topic"), Wait: c.Bool("wait")}.Tracked()
+	to := api.Target{Node: c.Args().First(), Topic: c.String("topic"), Wait: c.Bool("wait")}
 	to.Owner, to.Idempotent = c.String("owner"), c.Bool("idempotent")
 	if c.IsSet("owner") && to.Owner == "" {
 		return to, usage("--owner is empty; give a key, or leave it out for any free member")

@@ -49,14 +49,14 @@ func (c *call) checkOnce(to *api.Target) error {
 }
 
 // store puts a message into the agent's outbox.
-func (c *call) store(to api.Target, body []byte) error {
+func (c *call) store(d api.Delivery) error {
 	return c.withAgent(func(ctx context.Context, a *client.Client) error {
 		start := time.Now()
-		s, err := a.OutboxPut(ctx, to, body)
+		r, err := a.Deliver(ctx, d)
 		if err != nil {
 			return err
 		}
-		took := time.Since(start)
+		s, took := r.Stored, time.Since(start)
 		if s.Warning == "" && s.Receiver == "alive" {
 			if e, err := a.OutboxShow(ctx, s.ID); err == nil && strings.HasPrefix(e.Why, "behind ") {
 				s.Warning = "the message waits " + e.Why + `; see "parley outbox ls"`
@@ -64,11 +64,11 @@ func (c *call) store(to api.Target, body []byte) error {
 		}
 		if c.Bool("json") {
 			return c.line(struct {
-				sent
+				api.Sent
 				api.Stored
-			}{sent{Node: to.Node, Topic: to.Topic, Bytes: len(body), Outcome: "stored", Millis: millis(took)}, s})
+			}{api.Sent{Node: d.Node, Topic: d.Topic, Bytes: len(d.Body), Outcome: "stored", Millis: millis(took)}, s})
 		}
-		c.say("stored as %s%s", s.ID, display.Line(receiverText(to.Node, s)))
+		c.say("stored as %s%s", s.ID, display.Line(receiverText(d.Node, s)))
 		if s.Warning != "" {
 			c.say("%s", s.Warning)
 		}

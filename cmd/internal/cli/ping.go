@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -96,7 +97,7 @@ func (c *call) pingOnce(ctx context.Context, m client.Cluster, to api.Target, se
 		stats.add(rtt, err)
 		return nil
 	}
-	out := pong{Node: to.Receiver(), Seq: seq, Time: time.Now(), Millis: millis(rtt), Via: answer.Via}
+	out := pong{Node: cmp.Or(answer.Member, to.Node), Seq: seq, Time: time.Now(), Millis: millis(rtt), Via: answer.Via}
 	stats.add(rtt, err)
 	if err != nil {
 		var f *api.Fault
@@ -115,7 +116,7 @@ func (c *call) pingOnce(ctx context.Context, m client.Cluster, to api.Target, se
 		if answer.Via != "" {
 			way = " via " + display.Word(answer.Via)
 		}
-		_, err = c.Stdout.Write([]byte(sprintf("reply from %s%s: seq=%d time=%s\n", display.Word(to.Receiver()), way, seq, short(rtt))))
+		_, err = c.Stdout.Write([]byte(sprintf("reply from %s%s: seq=%d time=%s\n", display.Word(cmp.Or(answer.Member, to.Node)), way, seq, short(rtt))))
 		return err
 	}
 	return nil

@@ -9,9 +9,13 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/urfave/cli/v2"
 )
+
+// subscriberPoll is how often publish --wait tries again.
+const subscriberPoll = 100 * time.Millisecond
 
 func (p *program) publishCommand() *cli.Command {
 	return &cli.Command{
@@ -37,7 +41,7 @@ $ parley publish --keep price.tea 3.20`,
 			boolean("require", "", "fail if there is no subscriber"),
 			boolean("wait", "w", "wait up to --timeout for the local agent and a subscriber"),
 			headerFlag(), jsonFlag())...),
-		Action: p.verb("publish", 1, 2, withoutServer(withHeaders((*call).publish))),
+		Action: p.verb("publish", 1, 2, withoutServer((*call).publish)),
 	}
 }
 
@@ -50,28 +54,32 @@ func (c *call) publish() error {
 	if err != nil {
 		return err
 	}
-	o := api.PublishOptions{Acked: c.Bool("acked"), Keep: c.Bool("keep"), Require: c.Bool("require") || c.Bool("wait")}
+	o := api.Target{Topic: topic, Wait: c.Bool("wait"), Acked: c.Bool("acked"), Keep: c.Bool("keep"), Require: c.Bool("require") || c.Bool("wait")}
 	if o.Keep && c.Bool("wait") {
 		return usage("--keep gives the message to later subscribers anyway; leave out --wait")
 	}
+	d, err := c.delivery(api.KindPublish, o, body)
+	if err != nil {
+		return err
+	}
 	return c.timed(func(ctx context.Context) error {
 		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			p, err := m.Publish(ctx, topic, o, body)
-			for err == nil && c.Bool("wait") && p.Nodes+p.Groups == 0 && remaining(ctx) > 2*reattachPause {
-				time.Sleep(reattachPause)
-				p, err = m.Publish(ctx, topic, o, body)
+			r, err := m.Deliver(ctx, d)
+			for err == nil && d.Wait && r.Published.Nodes+r.Published.Groups == 0 && remaining(ctx) > 2*subscriberPoll {
+				await.Sleep(ctx, subscriberPoll) // after an interrupt the next call fails
+				r, err = m.Deliver(ctx, d)
 			}
 			if err != nil {
 				return err
 			}
-			return c.published(p, o, len(body) == 0)
+			return c.published(d, r)
 		})
 	})
 }
 
 // published prints a receipt and returns its fault.
-func (c *call) published(p api.Published, o api.PublishOptions, empty bool) error {
-	fault := p.Check(o)
+func (c *call) published(d api.Delivery, r api.Result) error {
+	p, fault := r.Published, d.Check(r)
 	if c.Bool("json") {
 		if err := c.line(p); err != nil {
 			return err
@@ -97,9 +105,9 @@ func (c *call) published(p api.Published, o api.PublishOptions, empty bool) erro
 		if p.Groups > 0 {
 			to = strings.TrimPrefix(to+" and ", "0 nodes and ") + counted(p.Groups, "group")
 		}
-		if o.Keep && empty {
+		if d.Keep && len(d.Body) == 0 {
 			to += ", and no longer kept"
-		} else if o.Keep {
+		} else if d.Keep {
 			to += ", and kept"
 		}
 		c.say("published to %s%s", to, p.Hint())

@@ -23,7 +23,7 @@ $ parley push node2 one two three
 $ parley push node2 --topic log --file today.log`,
 		Flags:        mailFlags(append(bodyFlags(), ownerFlag(), headerFlag(), waitFlag(), jsonFlag())...),
 		BashComplete: p.completeNodes,
-		Action:       p.verb("push", 1, -1, withHeaders((*call).push)),
+		Action:       p.verb("push", 1, -1, (*call).push),
 	}
 }
 
@@ -40,11 +40,16 @@ func (c *call) push() error {
 		}
 		bodies = append(bodies, body)
 	}
+	d, err := c.delivery(api.KindPush, to, nil)
+	if err != nil {
+		return err
+	}
 	return c.timed(func(ctx context.Context) error {
 		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			start, bytes := time.Now(), 0
 			for i, body := range bodies {
-				if err := m.Push(ctx, to, body); err != nil {
+				d.Body = body
+				if _, err := m.Deliver(ctx, d); err != nil {
 					var f *api.Fault
 					if i > 0 && errors.As(err, &f) {
 						return api.NewFault(api.CodePartial, f.Outcome, sprintf("pushed %d of %d: %s", i, len(bodies), f.Message), err)
@@ -53,7 +58,7 @@ func (c *call) push() error {
 				}
 				bytes += len(body)
 				if c.Bool("json") {
-					if err := c.line(sent{Node: to.Node, Topic: to.Topic, Bytes: len(body), Outcome: "queued", Millis: millis(time.Since(start))}); err != nil {
+					if err := c.line(api.Sent{Node: to.Node, Topic: to.Topic, Bytes: len(body), Outcome: "queued", Millis: millis(time.Since(start))}); err != nil {
 						return err
 					}
 				}

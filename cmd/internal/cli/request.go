@@ -1,8 +1,10 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/urfave/cli/v2"
 )
@@ -24,7 +26,7 @@ $ parley request node2 --topic thumbnail --file cat.jpg > cat-small.jpg
 $ parley request --join 10.0.0.5:7946 --identity alice node2 status`,
 		Flags:        mailFlags(append(bodyFlags(), append(onceFlags(), ownerFlag(), idempotentFlag(), headerFlag(), waitFlag())...)...),
 		BashComplete: p.completeNodes,
-		Action:       p.verb("request", 1, 2, withoutServer(withHeaders((*call).request))),
+		Action:       p.verb("request", 1, 2, withoutServer((*call).request)),
 	}
 }
 
@@ -40,16 +42,20 @@ func (c *call) request() error {
 	if err != nil {
 		return err
 	}
+	d, err := c.delivery(api.KindRequest, to, body)
+	if err != nil {
+		return err
+	}
 	return c.timed(func(ctx context.Context) error {
 		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			reply, err := m.Request(ctx, to, body)
+			r, err := m.Deliver(ctx, d)
 			if err != nil {
 				return err
 			}
 			if to.Group() != "" {
-				c.say("handled by %s", to.Receiver())
+				c.say("handled by %s", cmp.Or(r.Member, to.Node))
 			}
-			return c.writeBody(reply)
+			return c.writeBody(r.Reply)
 		})
 	})
 }

@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/urfave/cli/v2"
 )
@@ -52,7 +54,7 @@ $ parley send --join 10.0.0.5:7946 --identity alice node2 "without an agent"`,
 			ownerFlag(), idempotentFlag(), headerFlag(), waitFlag(), jsonFlag(),
 		})...),
 		BashComplete: p.completeNodes,
-		Action:       p.verb("send", 1, 2, withHeaders((*call).send)),
+		Action:       p.verb("send", 1, 2, (*call).send),
 	}
 }
 
@@ -68,31 +70,27 @@ func (c *call) send() error {
 	if err != nil {
 		return err
 	}
+	d, err := c.delivery(api.KindSend, to, body)
+	if err != nil {
+		return err
+	}
 	if c.Bool("outbox") {
-		return c.store(to, body)
+		d.Kind = api.KindOutbox
+		return c.store(d)
 	}
 	return c.timed(func(ctx context.Context) error {
 		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
 			start := time.Now()
-			if err := m.Send(ctx, to, body); err != nil {
+			r, err := m.Deliver(ctx, d)
+			if err != nil {
 				return err
 			}
 			took := time.Since(start)
 			if c.Bool("json") {
-				return c.line(sent{Node: to.Receiver(), Group: to.Group(), Topic: to.Topic, Bytes: len(body), Outcome: "handled", Millis: millis(took)})
+				return c.line(api.Sent{Node: cmp.Or(r.Member, to.Node), Group: to.Group(), Topic: to.Topic, Bytes: len(body), Outcome: api.OutcomeHandled, Millis: millis(took)})
 			}
-			c.say("handled by %s in %s", to.Receiver(), short(took))
+			c.say("handled by %s in %s", cmp.Or(r.Member, to.Node), short(took))
 			return nil
 		})
 	})
-}
-
-// sent is the JSON result of send and push.
-type sent struct {
-	Node    string  `json:"node"`
-	Group   string  `json:"group,omitempty"`
-	Topic   string  `json:"topic"`
-	Bytes   int     `json:"bytes"`
-	Outcome string  `json:"outcome"` // handled, or queued
-	Millis  float64 `json:"time_ms"`
 }

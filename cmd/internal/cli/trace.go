@@ -1,8 +1,8 @@
 package cli
 
 import (
+	"cmp"
 	"context"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -24,7 +24,7 @@ whether its policy and its listeners would accept the topic.`,
 $ parley trace node2 "hello"
 $ parley trace node2 --dry-run`,
 		Flags: mailFlags(append(bodyFlags(), boolean("dry-run", "", "check the way and the listener, and deliver nothing"),
-			boolean("wait", "w", "wait up to --timeout for the local agent and the node"), jsonFlag())...),
+			boolean("wait", "w", "wait up to --timeout for the local agent and the node"), ownerFlag(), jsonFlag())...),
 		BashComplete: p.completeNodes,
 		Action:       p.verb("trace", 1, 2, (*call).trace),
 	}
@@ -40,23 +40,12 @@ func (c *call) trace() error {
 		return err
 	}
 	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) (err error) {
-			if to.Node, err = c.oneNode(ctx, m, to.Node); err != nil {
+		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
+			r, err := m.Deliver(ctx, api.Delivery{Kind: api.KindSend, Target: to, Body: body, Trace: true, DryRun: c.Bool("dry-run")})
+			if len(r.Steps) == 0 {
 				return err
 			}
-			var trace api.Trace
-			if c.Bool("dry-run") {
-				trace, err = m.DryRun(ctx, to)
-			} else {
-				trace, err = m.Trace(ctx, to, body)
-			}
-			if err == nil {
-				err = c.printSteps(trace.Steps)
-			}
-			if err == nil && trace.Fault != nil {
-				return trace.Fault
-			}
-			return err
+			return cmp.Or(c.printSteps(r.Steps), err)
 		})
 	})
 }
@@ -76,8 +65,10 @@ func (c *call) printSteps(steps []api.Step) error {
 	for _, s := range steps {
 		took, detail := s.End-begun, cell{s.Detail, plain}
 		begun = s.End
-		if s.Error != "" {
-			detail = cell{strings.TrimPrefix(s.Detail+": "+s.Error, ": "), red}
+		if s.Error != "" && s.Detail != "" {
+			detail = cell{s.Detail + ": " + s.Error, red}
+		} else if s.Error != "" {
+			detail = cell{s.Error, red}
 		}
 		if !c.Bool("json") {
 			rows = append(rows, []cell{{s.Name, bold}, {short(took), plain}, {short(s.End), plain}, detail})

@@ -109,35 +109,6 @@ func (c *Client) Keys(ctx context.Context, change api.KeyChange) (api.KeyReport,
 	return postJSON[api.KeyReport](ctx, c, api.PathKeys, change)
 }
 
-// Send returns nil when the other node has handled the message.
-func (c *Client) Send(ctx context.Context, to api.Target, body []byte) error {
-	return c.call(ctx, api.Unknown, http.MethodPost, api.PathSend, targetQuery(to), body, withMember{nil, to.Member})
-}
-
-// Request returns the other node's reply.
-func (c *Client) Request(ctx context.Context, to api.Target, body []byte) (reply []byte, err error) {
-	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathRequest, targetQuery(to), body, withMember{&reply, to.Member})
-	return reply, err
-}
-
-// Push returns nil when the message is queued at the agent.
-func (c *Client) Push(ctx context.Context, to api.Target, body []byte) error {
-	return c.call(ctx, api.Unknown, http.MethodPost, api.PathPush, targetQuery(to), body, nil)
-}
-
-// Ping returns the time of a round trip from the agent to the other node.
-func (c *Client) Ping(ctx context.Context, to api.Target) (pong api.Pong, err error) {
-	err = c.call(ctx, "", http.MethodPost, api.PathPing, targetQuery(to), nil, withMember{&pong, to.Member})
-	return pong, err
-}
-
-// Broadcast sends to all nodes.
-func (c *Client) Broadcast(ctx context.Context, topic string, reliable bool, body []byte) (r api.Receipt, err error) {
-	q := url.Values{api.ParamTopic: {topic}, api.ParamReliable: {strconv.FormatBool(reliable)}}
-	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathBroadcast, q, body, &r)
-	return r, err
-}
-
 // Events yields the changes of the cluster until ctx ends.
 func (c *Client) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	return streamOf[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)
@@ -200,37 +171,9 @@ func (c *Client) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider,
 	})
 }
 
-func targetQuery(t api.Target) url.Values {
-	q := url.Values{api.ParamNode: {t.Node}, api.ParamTopic: {t.Topic}, api.ParamWait: {strconv.FormatBool(t.Wait)}}
-	if t.TTL != 0 {
-		q.Set(api.ParamTTL, t.TTL.String())
-	}
-	if t.Force {
-		q.Set(api.ParamForce, "true")
-	}
-	if t.Idempotent {
-		q.Set(api.ParamIdempotent, "true")
-	}
-	if t.Owner != "" {
-		q.Set(api.ParamOwner, t.Owner)
-	}
-	if t.Key != "" {
-		q.Set(api.ParamKey, t.Key)
-	}
-	return q
-}
-
 // Groups lists the members of one group, or of all if group is empty.
 func (c *Client) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
 	return postJSON[[]api.GroupMember](ctx, c, api.PathGroups, group)
-}
-
-// Publish sends to the subscribers of topic.
-func (c *Client) Publish(ctx context.Context, topic string, o api.PublishOptions, body []byte) (p api.Published, err error) {
-	q := url.Values{api.ParamTopic: {topic}, api.ParamAcked: {strconv.FormatBool(o.Acked)}, api.ParamKeep: {strconv.FormatBool(o.Keep)},
-		api.ParamRequire: {strconv.FormatBool(o.Require)}}
-	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathPublish, q, body, &p)
-	return p, err
 }
 
 // Subscribe yields the records of a subscription until ctx ends.
@@ -238,15 +181,9 @@ func (c *Client) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq
 	return c.records(ctx, api.PathSubscribe, opts)
 }
 
-// BroadcastTo sends to all members of a group.
-func (c *Client) BroadcastTo(ctx context.Context, group, topic string, body []byte) (r api.Receipt, err error) {
-	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathBroadcastTo, url.Values{api.ParamTo: {group}, api.ParamTopic: {topic}}, body, &r)
-	return r, err
-}
-
 // Recipients lists the members of the group to.Node.
 func (c *Client) Recipients(ctx context.Context, to api.Target) (r api.Recipients, err error) {
-	err = c.call(ctx, api.NotDelivered, http.MethodGet, api.PathRecipients, targetQuery(to), nil, &r)
+	err = c.call(ctx, api.NotDelivered, http.MethodGet, api.PathRecipients, to.Query(), nil, &r)
 	return r, err
 }
 

@@ -45,40 +45,30 @@ func TestCallsCrossTheSocket(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
 	to := api.Target{Node: "n 2&=?", Topic: "tö/pic", Wait: true, TTL: 90 * time.Second, Key: "k&=?", Force: true}
-	body := []byte{0, 1, 2, 255, '\n'}
 	for _, test := range []struct {
 		name  string
 		call  func() (any, error)
 		want  any
 		asked string
-		body  []byte
 	}{
-		{"send", func() (any, error) { return nil, c.Send(ctx, to, body) }, nil, fmt.Sprintf("send %+v", to), body},
-		{"send nothing", func() (any, error) { return nil, c.Send(ctx, to, nil) }, nil, fmt.Sprintf("send %+v", to), []byte{}},
-		{"request", func() (any, error) { return c.Request(ctx, to, body) }, append([]byte("re:"), body...), fmt.Sprintf("request %+v", to), body},
-		{"push", func() (any, error) { return nil, c.Push(ctx, to, body) }, nil, fmt.Sprintf("push %+v", to), body},
-		{"ping", func() (any, error) { return c.Ping(ctx, to) }, api.Pong{Took: 123 * time.Microsecond, Via: "n3"}, fmt.Sprintf("ping %+v", to), nil},
-		{"broadcast", func() (any, error) { return c.Broadcast(ctx, "t", true, body) },
-			api.Receipt{Members: 2, Handled: []string{"a"}, Failed: map[string]api.Failure{"b": {Error: "why", Outcome: api.Unknown}}}, "broadcast t true", body},
-		{"members", func() (any, error) { return c.Members(ctx) }, []api.Member{{Name: "n1", Tags: map[string]string{"k": "v"}}}, "members", nil},
-		{"info", func() (any, error) { return c.Info(ctx) }, api.Info{Name: "n1", PID: 7}, "info", nil},
-		{"join", func() (any, error) { return c.Join(ctx, []string{"a:1", "b"}) }, 2, `join ["a:1" "b"]`, nil},
-		{"forget", func() (any, error) { return c.Forget(ctx, []string{"a"}) }, []string{"a"}, `forget ["a"]`, nil},
-		{"leave", func() (any, error) { return nil, c.Leave(ctx) }, nil, "leave", nil},
+		{"ping", func() (any, error) { return c.Ping(ctx, to) }, api.Pong{Took: 123 * time.Microsecond, Via: "n3"}, fmt.Sprintf("ping %+v", to)},
+		{"members", func() (any, error) { return c.Members(ctx) }, []api.Member{{Name: "n1", Tags: map[string]string{"k": "v"}}}, "members"},
+		{"info", func() (any, error) { return c.Info(ctx) }, api.Info{Name: "n1", PID: 7}, "info"},
+		{"join", func() (any, error) { return c.Join(ctx, []string{"a:1", "b"}) }, 2, `join ["a:1" "b"]`},
+		{"forget", func() (any, error) { return c.Forget(ctx, []string{"a"}) }, []string{"a"}, `forget ["a"]`},
+		{"leave", func() (any, error) { return nil, c.Leave(ctx) }, nil, "leave"},
 		{"keys", func() (any, error) { return c.Keys(ctx, api.KeyChange{Do: api.KeysUse, ID: "1a2b3c4d"}) },
-			api.KeyReport{ID: "1a2b3c4d", Nodes: []api.NodeKeys{{Node: "n1", Keys: []string{"1a2b3c4d"}}}}, "keys use 1a2b3c4d", nil},
+			api.KeyReport{ID: "1a2b3c4d", Nodes: []api.NodeKeys{{Node: "n1", Keys: []string{"1a2b3c4d"}}}}, "keys use 1a2b3c4d"},
 		{"tags", func() (any, error) {
 			return c.Tags(ctx, api.TagChange{Set: map[string]string{"x": "y"}, Delete: []string{"z"}})
 		},
-			map[string]string{"a": "b"}, "tags map[x:y] [z]", nil},
-		{"lookup", func() (any, error) { return c.Lookup(ctx, "n 2", "x/rep") }, api.Provider{URL: "tcp://127.0.0.1:1", Instance: "7"}, "lookup n 2 x/rep", nil},
-		{"outbox put", func() (any, error) { return c.OutboxPut(ctx, to, body) },
-			api.Stored{ID: "n2/7", Receiver: api.ReceiverUnknown, Similar: []string{"n3"}}, fmt.Sprintf("outbox put %+v", to), body},
-		{"outbox show", func() (any, error) { return c.OutboxShow(ctx, "n2/7") }, api.OutboxEntry{ID: "n2/7", Content: []byte{0, 255}}, "outbox show n2/7", nil},
-		{"outbox remove", func() (any, error) { return c.OutboxRemove(ctx, "n2/7") }, api.OutboxEntry{ID: "n2/7", MaybeHandled: true}, "outbox remove n2/7", nil},
-		{"outbox retry", func() (any, error) { return c.OutboxRetry(ctx, "n2/7") }, "n2/9", "outbox retry n2/7", nil},
-		{"answer", func() (any, error) { return nil, c.Answer(ctx, "s/1", 9, api.Answer{Reply: []byte("r")}) }, nil, `answer s/1 9 "r" ""`, nil},
-		{"answer failed", func() (any, error) { return nil, c.Answer(ctx, "s1", 9, api.Answer{Err: "no"}) }, nil, `answer s1 9 "" "no"`, nil},
+			map[string]string{"a": "b"}, "tags map[x:y] [z]"},
+		{"lookup", func() (any, error) { return c.Lookup(ctx, "n 2", "x/rep") }, api.Provider{URL: "tcp://127.0.0.1:1", Instance: "7"}, "lookup n 2 x/rep"},
+		{"outbox show", func() (any, error) { return c.OutboxShow(ctx, "n2/7") }, api.OutboxEntry{ID: "n2/7", Content: []byte{0, 255}}, "outbox show n2/7"},
+		{"outbox remove", func() (any, error) { return c.OutboxRemove(ctx, "n2/7") }, api.OutboxEntry{ID: "n2/7", MaybeHandled: true}, "outbox remove n2/7"},
+		{"outbox retry", func() (any, error) { return c.OutboxRetry(ctx, "n2/7") }, "n2/9", "outbox retry n2/7"},
+		{"answer", func() (any, error) { return nil, c.Answer(ctx, "s/1", 9, api.Answer{Reply: []byte("r")}) }, nil, `answer s/1 9 "r" ""`},
+		{"answer failed", func() (any, error) { return nil, c.Answer(ctx, "s1", 9, api.Answer{Err: "no"}) }, nil, `answer s1 9 "" "no"`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			a.Asked, a.Body, a.Time = "", nil, 0
@@ -92,10 +82,7 @@ func TestCallsCrossTheSocket(t *testing.T) {
 			if a.Asked != test.asked {
 				t.Errorf("the agent was asked %s, want %s", a.Asked, test.asked)
 			}
-			if test.body != nil && !bytes.Equal(a.Body, test.body) {
-				t.Errorf("the agent got %q, want %q", a.Body, test.body)
-			}
-			if strings.HasPrefix(test.name, "send") && (a.Time > time.Hour || a.Time < time.Minute) {
+			if test.name == "ping" && (a.Time > time.Hour || a.Time < time.Minute) {
 				t.Errorf("the agent was given %v of an hour", a.Time)
 			}
 		})
@@ -109,7 +96,7 @@ func TestFaultsCrossTheSocket(t *testing.T) {
 	for _, code := range api.Codes() {
 		want := api.NewFault(code, api.Unknown, "what, whom, and \"what next\"", errors.New("not for the wire"))
 		a.Err = fmt.Errorf("wrapped: %w", want)
-		err := c.Send(t.Context(), api.Target{Node: "n"}, nil)
+		err := send(t.Context(), c, "n", nil)
 		var got *api.Fault
 		if !errors.As(err, &got) {
 			t.Fatalf("%s: got %T %v", code, err, err)
@@ -119,7 +106,7 @@ func TestFaultsCrossTheSocket(t *testing.T) {
 		}
 	}
 	a.Err = errors.New("no fault")
-	err := c.Send(t.Context(), api.Target{Node: "n"}, nil)
+	err := send(t.Context(), c, "n", nil)
 	var got *api.Fault
 	if !errors.As(err, &got) || got.Code != api.CodeInternal || got.Message != "no fault" {
 		t.Errorf("an error that is no fault arrives as %v", err)
@@ -129,11 +116,11 @@ func TestFaultsCrossTheSocket(t *testing.T) {
 func TestBodyOverTheLimit(t *testing.T) {
 	a := &apitest.Scripted{}
 	c := serve(t, a)
-	if err := c.Send(t.Context(), api.Target{Node: "n"}, make([]byte, api.MaxMessage)); err != nil || len(a.Body) != api.MaxMessage {
+	if err := send(t.Context(), c, "n", make([]byte, api.MaxMessage)); err != nil || len(a.Body) != api.MaxMessage {
 		t.Fatalf("a body of exactly the limit: %v, %d bytes arrived", err, len(a.Body))
 	}
 	a.Asked = ""
-	err := c.Send(t.Context(), api.Target{Node: "n"}, make([]byte, api.MaxMessage+1))
+	err := send(t.Context(), c, "n", make([]byte, api.MaxMessage+1))
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeTooLarge || f.Outcome != api.NotDelivered || !strings.Contains(f.Message, "1048577 bytes") {
 		t.Errorf("one byte more: %v", err)
@@ -148,7 +135,7 @@ func TestTimeoutIsTheAgentsWord(t *testing.T) {
 	c := serve(t, &apitest.Scripted{Block: true})
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	err := c.Send(ctx, api.Target{Node: "n"}, nil)
+	err := send(ctx, c, "n", nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeTimeout || f.Message != "timed out at the agent" {
 		t.Errorf("got %v", err)
@@ -160,7 +147,7 @@ func TestCancelEndsACall(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	a.Blocked = cancel
 	c := serve(t, a)
-	err := c.Send(ctx, api.Target{Node: "n"}, nil)
+	err := send(ctx, c, "n", nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeCanceled || f.Outcome != api.Unknown {
 		t.Errorf("got %v", err)
@@ -180,7 +167,7 @@ func TestMuteAgent(t *testing.T) {
 	c.grace = 0
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
-	err = c.Send(ctx, api.Target{Node: "n"}, nil)
+	err = send(ctx, c, "n", nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeUnreachable || f.Outcome != api.NotDelivered { // it never asked for the body
 		t.Errorf("got %v", err)
@@ -189,7 +176,7 @@ func TestMuteAgent(t *testing.T) {
 
 func TestNoAgent(t *testing.T) {
 	c := New(filepath.Join(apitest.ShortDir(t), "a.sock"))
-	err := c.Send(t.Context(), api.Target{Node: "n"}, nil)
+	err := send(t.Context(), c, "n", nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeUnreachable || f.Outcome != api.NotDelivered {
 		t.Errorf("got %v", err)
@@ -306,7 +293,7 @@ func TestBadCalls(t *testing.T) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
-	for _, q := range []map[string][]string{{api.ParamWait: {"maybe"}}, {api.ParamTimeout: {"soon"}}, {api.ParamReliable: {"2"}}} {
+	for _, q := range []map[string][]string{{api.OptionWait.Name: {"maybe"}}, {api.ParamTimeout: {"soon"}}, {api.OptionReliable.Name: {"2"}}} {
 		err := c.call(t.Context(), "", "POST", api.PathBroadcast, q, nil, nil)
 		var f *api.Fault
 		if !errors.As(err, &f) || f.Code != api.CodeUsage {

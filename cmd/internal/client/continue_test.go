@@ -33,7 +33,7 @@ func TestMessageThatTheAgentNeverAskedFor(t *testing.T) {
 	defer c.Close()
 	for node, want := range map[string]string{"reads": api.Unknown, "ends": api.NotDelivered} {
 		for _, body := range []string{"", "x"} {
-			err := c.Send(t.Context(), api.Target{Node: node}, []byte(body))
+			err := send(t.Context(), c, node, []byte(body))
 			if f, ok := errors.AsType[*api.Fault](err); !ok || f.Outcome != want {
 				t.Errorf("an agent that %s, body %q: %v, want %s", node, body, err, want)
 			}

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"net/http"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
@@ -27,16 +26,4 @@ func (c *Client) Examine(ctx context.Context, q doctor.Query) (doctor.View, erro
 // RoundTrip returns the measured round trip between two nodes.
 func (c *Client) RoundTrip(ctx context.Context, between api.Pair) (status.Link, error) {
 	return postJSON[status.Link](ctx, c, api.PathRoundTrip, between)
-}
-
-// Trace sends a message and returns its steps.
-func (c *Client) Trace(ctx context.Context, to api.Target, body []byte) (t api.Trace, err error) {
-	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathTrace, targetQuery(to), body, &t)
-	return t, err
-}
-
-// DryRun returns the steps that a message would take.
-func (c *Client) DryRun(ctx context.Context, to api.Target) (t api.Trace, err error) {
-	err = c.call(ctx, "", http.MethodPost, api.PathDryRun, targetQuery(to), nil, &t)
-	return t, err
 }

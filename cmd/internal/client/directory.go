@@ -17,11 +17,9 @@ import (
 )
 
 const (
-	offerTime  = 5 * time.Second        // that Advertise gives the agent
-	lookupTime = 1 * time.Second        // that Lookup gives it
-	retryFirst = 100 * time.Millisecond // to ask an agent again that went away; doubles
-	retryMost  = 2 * time.Second
-	rejoinTime = 10 * time.Second // that an agent which came back has to find its cluster again
+	offerTime  = 5 * time.Second  // for the agent to accept an offer
+	lookupTime = 1 * time.Second  // for the agent to answer a lookup
+	rejoinTime = 10 * time.Second // for a restarted agent to find its cluster again
 )
 
 // Directory is the sp.Node of a process that is not a node: it looks up and advertises
@@ -35,7 +33,7 @@ type Directory struct {
 	bindHost string
 	identity *identity.Identity // the agent's; nil when it has none
 	session  string
-	say      func(string)
+	report   func(string)
 	rejoin   time.Duration // rejoinTime, shorter in tests
 
 	ctx     context.Context // ends with Close
@@ -44,11 +42,11 @@ type Directory struct {
 
 	mu      sync.Mutex
 	offers  map[string]*offering
-	overdue map[string][]string // by service, as the agent last said
-	away    bool                // the agent, as far as was said
+	overdue map[string][]string // by service, from the latest set of providers
+	outage  bool                // an outage of the agent was reported, and its end was not
 }
 
-// offering is a service that is advertised.
+// offering is an advertised service and the goroutine that holds it.
 type offering struct {
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -56,14 +54,14 @@ type offering struct {
 
 // OpenDirectory returns the Directory of the agent behind c, or a *Fault. c must outlive it.
 //
-// say receives a sentence when the agent is lost, is back, or rejects a service that it
-// accepted before. say must not block.
-func OpenDirectory(ctx context.Context, c *Client, say func(string)) (*Directory, error) {
+// report receives a sentence when the agent is lost, is back, or rejects a service that it
+// accepted before. report must not block.
+func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Directory, error) {
 	info, err := c.Info(ctx)
 	if err != nil {
 		return nil, err
 	}
-	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), say: say, rejoin: rejoinTime, offers: make(map[string]*offering)}
+	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), report: report, rejoin: rejoinTime, offers: make(map[string]*offering)}
 	d.overdue = make(map[string][]string)
 	if info.Identity != nil {
 		if d.identity, err = identity.Load(info.Identity.Dir); err != nil {
@@ -77,7 +75,7 @@ func OpenDirectory(ctx context.Context, c *Client, say func(string)) (*Directory
 	return d, nil
 }
 
-// identityEvery is how often the files of the identity are looked at.
+// identityEvery is how often the identity is reloaded.
 const identityEvery = 10 * time.Second
 
 // keepIdentity reloads the identity until Close. The agent reads the same files and logs their errors.
@@ -182,18 +180,18 @@ func (d *Directory) forget(service string, o *offering) {
 // hold keeps o advertised until ctx ends. first receives the result of the first attempt;
 // if that fails, hold returns.
 func (d *Directory) hold(ctx context.Context, o api.Offer, first chan<- error) {
-	told := false
-	d.persist(ctx, func(begun func()) (bool, error) {
+	accepted := false
+	d.keepConnected(ctx, func(connected func()) (bool, error) {
 		for _, err := range d.client.Offer(ctx, o) {
 			if err != nil {
-				if !told {
+				if !accepted {
 					first <- err
 				}
-				return told, err
+				return accepted, err
 			}
-			begun()
-			if !told {
-				told = true
+			connected()
+			if !accepted {
+				accepted = true
 				first <- nil
 			}
 		}
@@ -290,15 +288,15 @@ func endpointOf(p api.Provider) (codec.Endpoint, error) {
 	return codec.Endpoint{URL: p.URL, Instance: instance}, nil
 }
 
-// follow reads the sets of one agent after the other.
+// follow sends the sets of providers to sets, across restarts of the agent.
 func (d *Directory) follow(ctx context.Context, service string, sets chan<- view) {
-	d.persist(ctx, func(begun func()) (bool, error) {
+	d.keepConnected(ctx, func(connected func()) (bool, error) {
 		first := true
 		for p, err := range d.client.Providers(ctx, service) {
 			if err != nil {
 				return true, err
 			}
-			begun()
+			connected()
 			v := view{first: first, set: make(map[string]codec.Endpoint, len(p.Providers))}
 			for node, at := range p.Providers {
 				e, err := endpointOf(at)
@@ -319,55 +317,47 @@ func (d *Directory) follow(ctx context.Context, service string, sets chan<- view
 	})
 }
 
-// persist repeats do with a growing pause, until ctx ends or do returns false.
-// do calls begun once the agent has accepted it.
-func (d *Directory) persist(ctx context.Context, do func(begun func()) (again bool, err error)) {
-	wait, refused := retryFirst, false
-	for {
-		again, err := do(func() {
-			wait, refused = retryFirst, false
-			d.isBack()
+// keepConnected is Reconnect that reports each outage of the agent, and each rejection, once.
+func (d *Directory) keepConnected(ctx context.Context, try func(connected func()) (again bool, err error)) {
+	rejectionReported := false
+	_ = Reconnect(ctx, func(connected func()) (bool, error) { // its errors are reported here
+		again, err := try(func() {
+			connected()
+			rejectionReported = false
+			d.reportRecovery()
 		})
 		if !again || ctx.Err() != nil {
-			return
+			return false, nil
 		}
-		var f *api.Fault
-		switch {
-		case errors.As(err, &f) && f.Code == api.CodeUnreachable:
-			d.isAway(f)
-		case err != nil && !refused:
-			refused = true
-			d.isBack()
-			d.say(err.Error() + "; trying again")
+		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnreachable {
+			d.reportOutage(f)
+		} else if err != nil && !rejectionReported {
+			rejectionReported = true
+			d.reportRecovery()
+			d.report(err.Error() + "; trying again")
 		}
-		timer := time.NewTimer(wait)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			return
-		}
-		wait = min(2*wait, retryMost)
+		return true, nil
+	})
+}
+
+// reportOutage reports that the agent is unreachable, unless that was reported already.
+func (d *Directory) reportOutage(f *api.Fault) {
+	d.mu.Lock()
+	reported := d.outage
+	d.outage = true
+	d.mu.Unlock()
+	if !reported {
+		d.report(f.Message + "; trying again")
 	}
 }
 
-// isAway says once that the agent is away, and isBack that it is there again.
-func (d *Directory) isAway(f *api.Fault) {
+// reportRecovery reports the end of an outage that was reported.
+func (d *Directory) reportRecovery() {
 	d.mu.Lock()
-	said := d.away
-	d.away = true
+	reported := d.outage
+	d.outage = false
 	d.mu.Unlock()
-	if !said {
-		d.say(f.Message + "; trying again")
-	}
-}
-
-func (d *Directory) isBack() {
-	d.mu.Lock()
-	away := d.away
-	d.away = false
-	d.mu.Unlock()
-	if away {
-		d.say("the agent is back")
+	if reported {
+		d.report("the agent is back")
 	}
 }

@@ -11,14 +11,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
-// OutboxPut stores a message in the agent's outbox.
-func (c *Client) OutboxPut(ctx context.Context, to api.Target, body []byte) (s api.Stored, err error) {
-	q := targetQuery(to)
-	q.Set(api.ParamOnce, strconv.FormatBool(to.Once))
-	err = c.call(ctx, api.Unknown, http.MethodPost, api.PathOutbox, q, body, &s)
-	return s, err
-}
-
 // OutboxList yields what is in the agent's outbox.
 func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {
 	entries := streamOf[api.OutboxEntry](ctx, c, http.MethodGet, api.PathOutbox, url.Values{

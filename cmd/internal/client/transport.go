@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/codec"
 )
 
 // clientConn lets an agent respond before it has read the whole request. The HTTP client
@@ -52,7 +51,7 @@ func postJSON[Out any](ctx context.Context, c *Client, path string, in any) (out
 // withMember wraps the out of a call that also reports the member of a group.
 type withMember struct {
 	out    any
-	member *string // may be nil
+	member *string
 }
 
 // call makes one call. out is nil, a *[]byte for the raw response, or a target for JSON.
@@ -60,9 +59,6 @@ type withMember struct {
 func (c *Client) call(ctx context.Context, outcome, method, path string, q url.Values, body []byte, out any) error {
 	ctx, cancel, q := c.stretch(ctx, q)
 	defer cancel()
-	if q != nil {
-		q[api.ParamHeader] = api.HeaderLines(codec.HeadersFrom(ctx))
-	}
 	req, err := newRequest(ctx, method, path, q, body)
 	if err != nil {
 		return c.unreachable(ctx, err, notDeliveredIf(outcome))
@@ -80,9 +76,8 @@ func (c *Client) call(ctx context.Context, outcome, method, path string, q url.V
 	}
 	defer resp.Body.Close()
 	if w, ok := out.(withMember); ok {
-		if out = w.out; w.member != nil {
-			*w.member = resp.Header.Get(api.HeaderNode)
-		}
+		out = w.out
+		*w.member = resp.Header.Get(api.HeaderNode)
 	}
 	if resp.StatusCode != http.StatusOK {
 		return c.fault(resp, outcome)

@@ -31,26 +31,19 @@ type Backend interface {
 }
 
 // awaitJoin holds back a call that needs the member list, for most of the time of ctx. If the agent
-// is still joining then, only a call to a named receiver goes on, which may be the agent's own node.
-func (b *base) awaitJoin(ctx context.Context, to api.Target) error {
+// is still joining then, only a call to one named receiver goes on, which may be the agent's own node.
+func (b *base) awaitJoin(ctx context.Context, toOne bool) error {
 	ctx, cancel := await.Share(ctx, 0.75)
 	defer cancel()
-	if err := b.agent.AwaitJoin(ctx); err != nil && to.Node == "" {
+	if err := b.agent.AwaitJoin(ctx); err != nil && !toOne {
 		return err
 	}
 	return nil
 }
 
-// unlessJoining returns err, unless that denies a node or group which the agent cannot know yet.
-// notJoined is what CheckJoined returned before the call.
-func unlessJoining(err, notJoined error) error {
-	if f, _ := errors.AsType[*api.Fault](err); notJoined != nil && deniesReceiver(f) {
-		return notJoined
-	}
-	return err
-}
-
-// deniesReceiver reports whether f, which may be nil, says that a node or group does not exist.
-func deniesReceiver(f *api.Fault) bool {
-	return f != nil && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup)
+// deniesReceiver reports whether err says that a node or group does not exist. An agent cannot
+// know that before it has joined.
+func deniesReceiver(err error) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup)
 }

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/codec"
 )
 
 const (
@@ -68,9 +67,6 @@ func (c *call) run() (err error) {
 	if c.gateway != nil {
 		ctx = c.gateway.messageContext(ctx, c.to)
 	}
-	if c.route.message {
-		ctx = codec.WithHeaders(ctx, withTraceContext(c.headers, c.r))
-	}
 	if !c.route.stream {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.timeout)
@@ -79,18 +75,18 @@ func (c *call) run() (err error) {
 	if c.route.joined {
 		waiting, cancel := context.WithTimeout(ctx, c.timeout) // a stream has no deadline of its own
 		defer cancel()
-		if err := c.awaitJoin(waiting, c.to); err != nil {
+		if err := c.awaitJoin(waiting, c.to.Node != ""); err != nil {
 			return err
 		}
 	}
 	c.status = http.StatusOK
 	notJoined := c.agent.CheckJoined()
 	response, err := c.route.handle(c, ctx)
-	if err != nil || response == nil {
-		return unlessJoining(err, notJoined)
-	}
-	if trace, ok := response.(api.Trace); ok && notJoined != nil && deniesReceiver(trace.Fault) {
+	if notJoined != nil && deniesReceiver(err) {
 		return notJoined
+	}
+	if err != nil || response == nil {
+		return err
 	}
 	return c.respond(c.status, response)
 }

@@ -258,3 +258,22 @@ func TestBroadcastWithUnreachedMembers(t *testing.T) {
 		}
 	}
 }
+
+// Each entry point words the advice, and none touches the reason, which may quote another program.
+func TestAdviceIsWordedByTheEntryPoint(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	const reason = "usage: tool --timeout N --wait"
+	advice := api.Advise("try %s, %s, %s or %s", api.OptionWait, api.OptionOwner, api.OptionKey, api.Command("listen --topic t"))
+	r.agent.say(api.Explain(api.CodeNoListener, api.NotDelivered, reason, advice, nil))
+
+	f := r.do("POST", "/v1/nodes/n/send", "x").fault(t)
+	if want := reason + `; try wait=true, owner, Idempotency-Key or "parley listen --topic t"`; f.Message != want || f.Reason != "" {
+		t.Errorf("the gateway says %+v, want %s", f, want)
+	}
+	c := r.dial("/v1/ws")
+	c.say(`{"type":"send","node":"n"}`)
+	if got, want := c.hear().Error.Message, reason+`; try "wait":true, "owner", "key" or "parley listen --topic t"`; got != want {
+		t.Errorf("the websocket says %s, want %s", got, want)
+	}
+}

@@ -190,7 +190,7 @@ func (f *feed) end(g *HTTPServer) {
 	delete(g.feeds.all, f.id)
 	g.feeds.mu.Unlock()
 	if f.client != nil && f.err != nil {
-		f.write(feedEvent{through: f.count, name: "fault", data: g.publicFault(f.err, false)})
+		f.write(feedEvent{through: f.count, name: "fault", data: g.publicFault(f.err, false, queryWording)})
 	}
 	f.detach()
 	close(f.done)

@@ -16,13 +16,13 @@ func (s *puppet) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq
 	return s.Listen(ctx, opts)
 }
 
-// Publish fails for the body "partial".
-func (s *puppet) Publish(ctx context.Context, topic string, o api.PublishOptions, body []byte) (api.Published, error) {
-	p := api.Published{Topic: topic, Nodes: 1, Complete: true}
-	if some := []string{"a"}; string(body) == "partial" {
+// publish fails for the body "partial".
+func (s *puppet) publish(ctx context.Context, d api.Delivery) (api.Published, error) {
+	p := api.Published{Topic: d.Topic, Nodes: 1, Complete: true}
+	if some := []string{"a"}; string(d.Body) == "partial" {
 		p = api.Published{Handled: some, Lacking: some, Down: some, Denied: some, Similar: "t", Failed: map[string]api.Failure{"b": {Error: "why", Outcome: api.Unknown}}}
 	}
-	return p, s.note(ctx, "publish %s %+v %q", topic, o, body)
+	return p, s.note(ctx, "publish %+v %q", d.Target, d.Body)
 }
 
 func (s *stream) expect(name, part string) (id string) {

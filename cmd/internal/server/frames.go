@@ -3,6 +3,7 @@ package server
 import (
 	"encoding/base64"
 	"encoding/json"
+	"maps"
 	"net/url"
 	"slices"
 	"strconv"
@@ -15,45 +16,41 @@ import (
 
 // Types of frames. Each is a text message of a websocket with one JSON object.
 const (
-	frameSend      = "send"      // client: a message to Node
-	frameRequest   = "request"   // client: the same, and the reply is wanted
-	frameBroadcast = "broadcast" // client: a message to all
-	frameListen    = "listen"    // client: what arrives at the node is wanted, once
-	frameAnswer    = "answer"    // client: what became of message Seq
+	frameSend      = api.KindSend      // client: a message to Node
+	frameRequest   = api.KindRequest   // client: a message to Node, which replies
+	frameBroadcast = api.KindBroadcast // client: a message to all
+	frameListen    = "listen"          // client: subscribes to the node's messages; at most once
+	frameAnswer    = "answer"          // client: the result of message Seq
 
 	frameResult   = "result"   // server: the call Ref is done
-	frameFault    = "fault"    // server: the call Ref failed; without Ref, what was listened to has ended
+	frameFault    = "fault"    // server: the call Ref failed; without Ref, listening has ended
 	frameAttached = "attached" // server: listening has begun
 	frameMessage  = "message"  // server: a message arrived
-	frameCancel   = "cancel"   // server: nobody waits for the answer to Seq any more
+	frameCancel   = "cancel"   // server: the sender no longer waits for the answer to Seq
 	frameLagged   = "lagged"   // server: messages were missed
 )
 
 // clientFrame is a frame from the client.
 type clientFrame struct {
-	Type     string   `json:"type"`
-	Ref      string   `json:"ref,omitempty"` // comes back with the result
-	Node     string   `json:"node,omitempty"`
-	Topic    *string  `json:"topic,omitempty"`
-	Timeout  string   `json:"timeout,omitempty"`
-	Wait     bool     `json:"wait,omitempty"`
-	Key      string   `json:"key,omitempty"` // idempotency key
-	Alive    bool     `json:"alive,omitempty"`
-	Reliable bool     `json:"reliable,omitempty"`
-	Body     *string  `json:"body,omitempty"` // text, or else Base64
-	Base64   *string  `json:"body_base64,omitempty"`
-	Topics   []string `json:"topics,omitempty"` // listen
-	Answer   bool     `json:"answer,omitempty"` // listen: this client answers what it gets
-	Watch    bool     `json:"watch,omitempty"`  // listen: copies only
-	Slots    int      `json:"slots,omitempty"`  // listen: messages that it answers at a time
-	Seq      uint64   `json:"seq,omitempty"`    // answer
-	Error    string   `json:"error,omitempty"`  // answer: it failed, and why
+	Type    string   `json:"type"`
+	Ref     string   `json:"ref,omitempty"` // comes back with the result
+	Node    string   `json:"node,omitempty"`
+	Topic   *string  `json:"topic,omitempty"`
+	Timeout string   `json:"timeout,omitempty"`
+	Body    *string  `json:"body,omitempty"` // text, or else Base64
+	Base64  *string  `json:"body_base64,omitempty"`
+	Topics  []string `json:"topics,omitempty"` // listen
+	Answer  bool     `json:"answer,omitempty"` // listen: this client answers what it gets
+	Watch   bool     `json:"watch,omitempty"`  // listen: copies only
+	Slots   int      `json:"slots,omitempty"`  // listen: messages that it answers at a time
+	Seq     uint64   `json:"seq,omitempty"`    // answer
+	Error   string   `json:"error,omitempty"`  // answer: it failed, and why
 
-	To         *string `json:"to,omitempty"` // broadcast: a group
-	Owner      string  `json:"owner,omitempty"`
-	Idempotent bool    `json:"idempotent,omitempty"`
+	To *string `json:"to,omitempty"` // broadcast: a group
 
 	Headers codec.Headers `json:"headers,omitzero"`
+
+	options url.Values // the fields that api.PublicOptions declares, as parameters
 }
 
 // serverFrame is a frame from the gateway.
@@ -79,11 +76,15 @@ const maxRef = 128
 
 // frameFields returns the fields that a frame may have beside its type. Others are rejected.
 func frameFields(kind string) []string {
+	message := []string{"ref", "topic", "timeout", "headers", "body", "body_base64"}
+	for _, o := range api.PublicOptions(kind) {
+		message = append(message, o.Name)
+	}
 	switch kind {
 	case frameSend, frameRequest:
-		return []string{"ref", "node", "topic", "timeout", "wait", "key", "owner", "idempotent", "headers", "body", "body_base64"}
+		return append(message, "node")
 	case frameBroadcast:
-		return []string{"ref", "topic", "timeout", "reliable", "alive", "to", "headers", "body", "body_base64"}
+		return append(message, "to")
 	case frameListen:
 		return []string{"ref", "topics", "answer", "watch", "slots"}
 	case frameAnswer:
@@ -112,7 +113,7 @@ func readFrame(data []byte) (f clientFrame, err error) {
 	if known == nil {
 		return f, usage("there is no frame of type %.40q; a client sends send, request, broadcast, listen or answer", f.Type)
 	}
-	var given map[string]present
+	var given map[string]json.RawMessage
 	if err := json.Unmarshal(data, &given); err != nil {
 		return f, usage("the frame is invalid: %v", err)
 	}
@@ -124,13 +125,34 @@ func readFrame(data []byte) (f clientFrame, err error) {
 	if f.Body != nil && f.Base64 != nil {
 		return f, usage("the frame has both a body and a body_base64")
 	}
-	return f, nil
+	f.options, err = frameOptions(f.Type, given)
+	return f, err
 }
 
-// present discards a field's value.
-type present struct{}
-
-func (*present) UnmarshalJSON([]byte) error { return nil }
+// frameOptions returns the options among the fields of a message's frame, as parameters.
+func frameOptions(kind string, fields map[string]json.RawMessage) (url.Values, error) {
+	p := url.Values{}
+	for _, o := range api.PublicOptions(kind) {
+		field, ok := fields[o.Name]
+		if !ok {
+			continue
+		}
+		var text string
+		var err error
+		if o.IsSwitch() {
+			var on bool
+			err = json.Unmarshal(field, &on)
+			text = strconv.FormatBool(on)
+		} else {
+			err = json.Unmarshal(field, &text)
+		}
+		if err != nil {
+			return nil, usage("the frame is invalid: %s: %v", o.Name, err)
+		}
+		p.Set(o.Name, text)
+	}
+	return p, nil
+}
 
 // carries reports whether the frame has a message for other nodes.
 func (f *clientFrame) carries() bool {
@@ -139,11 +161,8 @@ func (f *clientFrame) carries() bool {
 
 // params returns a message's fields as the parameters of the same call over HTTP.
 func (f *clientFrame) params() url.Values {
-	p := url.Values{
-		api.ParamTimeout: {f.Timeout}, api.ParamKey: {f.Key}, api.ParamWait: {strconv.FormatBool(f.Wait)},
-		api.ParamReliable: {strconv.FormatBool(f.Reliable)}, api.ParamAlive: {strconv.FormatBool(f.Alive)},
-		api.ParamOwner: {f.Owner}, api.ParamIdempotent: {strconv.FormatBool(f.Idempotent)}, api.ParamHeader: api.HeaderLines(f.Headers),
-	}
+	p := url.Values{api.ParamTimeout: {f.Timeout}, api.ParamHeader: api.HeaderLines(f.Headers)}
+	maps.Copy(p, f.options)
 	if f.Type != frameBroadcast {
 		p.Set(api.ParamNode, f.Node)
 	}

@@ -182,7 +182,7 @@ func (g *HTTPServer) messageContext(client context.Context, to api.Target) conte
 }
 
 func (g *HTTPServer) writeFault(c *call, err error) {
-	f := g.publicFault(err, c.route.message)
+	f := g.publicFault(err, c.route.message, queryWording)
 	h, status := c.w.Header(), httpStatus(err, f)
 	if status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable {
 		h.Set("Retry-After", "1")
@@ -195,16 +195,11 @@ func (g *HTTPServer) writeFault(c *call, err error) {
 	_ = c.respond(status, f)
 }
 
-var flagsToParams = strings.NewReplacer(" --wait", " wait=true", " --topic", " topic", " --timeout", " timeout", " --reliable", " reliable=true",
-	" --owner", " owner", " --idempotency-key", " "+headerKey)
-
 // publicFault is asFault for a client that has no command line. It counts CodeBusy.
-func (g *HTTPServer) publicFault(err error, message bool) *api.Fault {
+func (g *HTTPServer) publicFault(err error, message bool, w api.Wording) *api.Fault {
 	f := asFault(err, message)
-	f.Exit = 0
-	if f.Code != api.CodeHandlerFailed { // that quotes the handler, and names no flag of its own
-		f.Message = flagsToParams.Replace(f.Message)
-	}
+	f.Message = strings.ToValidUTF8(f.MessageIn(w), "\uFFFD")
+	f.Exit, f.Reason = 0, ""
 	if !message {
 		f.Outcome = ""
 	}

@@ -74,6 +74,7 @@ func FuzzGatewayRequest(f *testing.F) {
 func FuzzFrame(f *testing.F) {
 	for _, frame := range []string{
 		`{"type":"send","ref":"1","node":"n","topic":"","timeout":"1s","wait":true,"body":"x"}`,
+		`{"type":"request","wait":"yes","owner":7,"key":null}`,
 		`{"type":"broadcast","reliable":true,"body_base64":"/w=="}`,
 		`{"type":"listen","topics":["a.*"],"answer":true,"slots":3}`,
 		`{"type":"answer","seq":18446744073709551615,"error":"no"}`,
@@ -103,8 +104,9 @@ func FuzzFrame(f *testing.F) {
 	})
 }
 
-// normal has no lists that are there and empty.
+// normal drops empty lists, and the options, which json.Marshal does not write.
 func normal(f clientFrame) clientFrame {
+	f.options = nil
 	if len(f.Topics) == 0 {
 		f.Topics = nil
 	}

@@ -86,23 +86,20 @@ func (s *puppet) Members(ctx context.Context) ([]api.Member, error) {
 	}, s.note(ctx, "members")
 }
 
-func (s *puppet) Send(ctx context.Context, to api.Target, body []byte) error {
-	if to.Member != nil {
-		*to.Member = "w2"
+func (s *puppet) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
+	switch {
+	case d.Kind == api.KindPublish:
+		r.Published, err = s.publish(ctx, d)
+		return r, err
+	case d.Kind == api.KindBroadcast && d.Node != "":
+		return api.Result{Receipt: s.receipt}, s.note(ctx, "broadcast to %s %s %q", d.Node, d.Topic, d.Body)
+	case d.Kind == api.KindBroadcast:
+		return api.Result{Receipt: s.receipt}, s.note(ctx, "broadcast %s %v %q", d.Topic, !d.IsGossip(), d.Body)
+	case d.Group() != "":
+		r.Member = "w2"
 	}
-	return s.note(ctx, "send {Node:%s Topic:%s Wait:%v} %q%s", to.Node, to.Topic, to.Wait, body, to.Key)
-}
-
-func (s *puppet) Request(ctx context.Context, to api.Target, body []byte) ([]byte, error) {
-	return s.reply, s.note(ctx, "request {Node:%s Topic:%s Wait:%v} %q%s", to.Node, to.Topic, to.Wait, body, to.Key)
-}
-
-func (s *puppet) BroadcastTo(ctx context.Context, group, topic string, body []byte) (api.Receipt, error) {
-	return s.receipt, s.note(ctx, "broadcast to %s %s %q", group, topic, body)
-}
-
-func (s *puppet) Broadcast(ctx context.Context, topic string, reliable bool, body []byte) (api.Receipt, error) {
-	return s.receipt, s.note(ctx, "broadcast %s %v %q", topic, reliable, body)
+	r.Reply = s.reply
+	return r, s.note(ctx, "%s {Node:%s Topic:%s Wait:%v} %q%s", d.Kind, d.Node, d.Topic, d.Wait, d.Body, d.Key)
 }
 
 func (s *puppet) Events(ctx context.Context) iter.Seq2[api.Event, error] {

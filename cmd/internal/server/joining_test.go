@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"strings"
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -50,13 +49,5 @@ func TestCallsOfAJoiningAgent(t *testing.T) {
 	for _, code := range []api.Code{api.CodeUnknownNode, api.CodeEmptyGroup} {
 		r.agent.say(api.NewFault(code, api.NotDelivered, "there is none", nil))
 		wantNotReady("/v1/nodes/n/request")
-	}
-}
-
-func TestMessagesWaitForTheJoin(t *testing.T) {
-	for _, rt := range routes {
-		if rt.message && !rt.joined && !strings.HasPrefix(rt.local, api.PathOutbox) {
-			t.Errorf("%s sends a message before the agent has joined", rt.local)
-		}
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -22,7 +21,6 @@ const (
 	paramLastEventID = "last_event_id"
 
 	headerTopic       = "Parley-Topic"
-	headerKey         = "Idempotency-Key"
 	headerLastEventID = "Last-Event-ID"
 )
 
@@ -31,64 +29,61 @@ const defaultTopic = "default"
 
 // args are the typed parameters of a request or a websocket frame.
 type args struct {
-	to         api.Target
-	timeout    time.Duration
-	listener   api.ListenOptions
-	publishing api.PublishOptions
-	headers    codec.Headers
-	group      string // of a broadcast
+	to       api.Target
+	group    string // of a broadcast
+	headers  codec.Headers
+	timeout  time.Duration
+	listener api.ListenOptions
 
-	reliable, alive, failed, dead bool
+	failed, dead bool
+}
+
+// delivery returns the message of that kind which a describes.
+func (a args) delivery(kind string, body []byte) api.Delivery {
+	d := api.Delivery{Kind: kind, Target: a.to, Headers: a.headers, Body: body}
+	if kind == api.KindBroadcast {
+		d.Node = a.group
+	}
+	return d
 }
 
 // parseArgs converts parameters. It ignores unknown ones, which a newer command line may send.
 func parseArgs(p url.Values) (args, error) {
 	a := args{
-		to:       api.Target{Node: p.Get(api.ParamNode), Topic: p.Get(api.ParamTopic), Key: p.Get(api.ParamKey), Owner: p.Get(api.ParamOwner)}.Tracked(),
+		group:    p.Get(api.ParamTo),
 		timeout:  callTime,
 		listener: api.ListenOptions{Topics: p[api.ParamTopic], Groups: p[api.ParamGroup]},
 	}
 	var err error
-	if a.headers, err = api.ParseHeaders(p[api.ParamHeader]); err != nil {
+	a.to, err = api.ParseTarget(p)
+	if err != nil {
 		return a, usage("%v", err)
 	}
-	err = cmp.Or(
-		parseParam(p, api.ParamTimeout, &a.timeout), parseParam(p, api.ParamTTL, &a.to.TTL), parseParam(p, api.ParamWait, &a.to.Wait),
-		parseParam(p, api.ParamReliable, &a.reliable), parseParam(p, api.ParamAlive, &a.alive), parseParam(p, api.ParamForce, &a.to.Force),
-		parseParam(p, api.ParamError, &a.failed), parseParam(p, api.ParamDead, &a.dead), parseParam(p, api.ParamAnswer, &a.listener.Answer),
-		parseParam(p, api.ParamSlots, &a.listener.Slots), parseParam(p, api.ParamLimit, &a.listener.Limit), parseParam(p, api.ParamWatch, &a.listener.Watch),
-		parseParam(p, api.ParamAcked, &a.publishing.Acked), parseParam(p, api.ParamKeep, &a.publishing.Keep), parseParam(p, api.ParamRequire, &a.publishing.Require),
-		parseParam(p, api.ParamIdempotent, &a.to.Idempotent), parseParam(p, api.ParamOnce, &a.to.Once),
-	)
-	a.reliable = a.reliable || !a.headers.IsZero() // gossip carries no headers
-	if p.Has(api.ParamTo) {                        // an empty one must not mean all nodes
-		a.group, a.reliable = p.Get(api.ParamTo), true
+	a.headers, err = api.ParseHeaders(p[api.ParamHeader])
+	if err != nil {
+		return a, usage("%v", err)
+	}
+	if p.Has(api.ParamTo) { // an empty one must not mean all nodes
 		if err := codec.ValidGroup(a.group); err != nil {
 			return a, usage("invalid to: %v", err)
 		}
 	}
+	err = cmp.Or(
+		parseParam(p, api.ParamTimeout, &a.timeout),
+		parseParam(p, api.ParamError, &a.failed),
+		parseParam(p, api.ParamDead, &a.dead),
+		parseParam(p, api.ParamAnswer, &a.listener.Answer),
+		parseParam(p, api.ParamSlots, &a.listener.Slots),
+		parseParam(p, api.ParamLimit, &a.listener.Limit),
+		parseParam(p, api.ParamWatch, &a.listener.Watch),
+	)
 	return a, err
 }
 
-// parseParam stores the parameter name in into, unless it is absent or empty.
-func parseParam[T bool | int | time.Duration](p url.Values, name string, into *T) (err error) {
-	text := p.Get(name)
-	if text == "" {
-		return nil
-	}
-	switch v := any(into).(type) {
-	case *bool:
-		if *v, err = strconv.ParseBool(text); err != nil {
-			return usage("%s is %.40q, not true or false", name, text)
-		}
-	case *int:
-		if *v, err = strconv.Atoi(text); err != nil || *v < 0 {
-			return usage("%s is %.40q, not a number from 0", name, text)
-		}
-	case *time.Duration:
-		if *v, err = time.ParseDuration(text); err != nil || *v < 0 {
-			return usage("%s is %.40q; write a duration such as 500ms, 5s or 2m", name, text)
-		}
+// parseParam is api.ParseParam that rejects the call.
+func parseParam[T bool | int | time.Duration](p url.Values, name string, into *T) error {
+	if err := api.ParseParam(p, name, into); err != nil {
+		return usage("%v", err)
 	}
 	return nil
 }
@@ -113,7 +108,7 @@ func parsePublicMessage(p url.Values) (args, error) {
 		return a, usage("invalid node: %v", err)
 	}
 	if a.to.Key != "" && a.to.Node == "" {
-		return a, usage("a repeated broadcast or publish is handled again, even with an %s; remove the header, or send to each node", headerKey)
+		return a, usage("a repeated broadcast or publish is handled again, even with an %s; remove the header, or send to each node", api.OptionKey.Header)
 	}
 	if codec.ValidKey(a.to.Key) != nil { // HTTP clients make longer keys than a message can carry
 		a.to.Key = fmt.Sprintf("%x", sha256.Sum256([]byte(a.to.Key)))
@@ -148,14 +143,16 @@ func (c *call) parse() error {
 // addHeaders adds the parameters that a message carries in headers to query.
 func (c *call) addHeaders(query url.Values) error {
 	for _, topic := range c.r.Header.Values(headerTopic) {
-		if query.Add(api.ParamTopic, topic); topic != query.Get(api.ParamTopic) {
+		query.Add(api.ParamTopic, topic)
+		if topic != query.Get(api.ParamTopic) {
 			return usage("the query and the header %s name more than one topic", headerTopic)
 		}
 	}
-	for _, key := range c.r.Header.Values(headerKey) {
+	for _, key := range c.r.Header.Values(api.OptionKey.Header) {
 		key = strings.Trim(key, `"`) // clients send it with or without quotes
-		if query.Add(api.ParamKey, key); key == "" || key != query.Get(api.ParamKey) {
-			return usage("the header %s must have one value that is not empty, such as a UUID", headerKey)
+		query.Add(api.OptionKey.Name, key)
+		if key == "" || key != query.Get(api.OptionKey.Name) {
+			return usage("the header %s must have one value that is not empty, such as a UUID", api.OptionKey.Header)
 		}
 	}
 	return nil

@@ -18,7 +18,7 @@ type route struct {
 	public  string   // path at the gateway; empty: not served there
 	query   []string // parameters that the gateway accepts
 	message bool     // the body is a message, so faults report its outcome
-	joined  bool     // it needs the member list, so it waits for an agent that is joining
+	joined  bool     // it needs the member list, so it waits for an agent that is joining; see also deliver
 	stream  bool     // runs without a timeout; the gateway accepts a ticket for it
 
 	// handle returns the response: a []byte as it is, nil if it has written the
@@ -26,7 +26,19 @@ type route struct {
 	handle func(*call, context.Context) (any, error)
 }
 
-var mailQuery = []string{api.ParamTopic, api.ParamTimeout, api.ParamWait, api.ParamOwner, api.ParamIdempotent, api.ParamHeader}
+// messageQuery returns the parameters that the gateway accepts for a kind of message: the given
+// ones, the kind's options, and headers.
+func messageQuery(kind string, names ...string) []string {
+	for _, o := range api.PublicOptions(kind) {
+		if o.Header == "" {
+			names = append(names, o.Name)
+		}
+	}
+	if kind == api.KindBroadcast {
+		names = append(names, api.ParamTo)
+	}
+	return append(names, api.ParamHeader)
+}
 
 var streamQuery = []string{paramTicket, paramLastEventID}
 
@@ -34,12 +46,14 @@ var streamQuery = []string{paramTicket, paramLastEventID}
 // on any machine: it must also be listed in TestPublicRoutes and in openapi.json.
 var routes = []route{
 	// The control socket and the gateway.
-	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", query: mailQuery, message: true, joined: true, handle: (*call).send},
-	{method: "POST", local: api.PathRequest, public: "/v1/nodes/{node}/request", query: mailQuery, message: true, joined: true, handle: (*call).request},
-	{method: "POST", local: api.PathBroadcast, public: api.PathBroadcast, message: true, joined: true, handle: (*call).broadcast,
-		query: []string{api.ParamTopic, api.ParamTimeout, api.ParamReliable, api.ParamAlive, api.ParamTo, api.ParamHeader}},
-	{method: "POST", local: api.PathPublish, public: pathTopic, message: true, joined: true, handle: (*call).publish,
-		query: []string{api.ParamTimeout, api.ParamAcked, api.ParamKeep, api.ParamRequire, api.ParamHeader}},
+	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", message: true, handle: deliverAs(api.KindSend),
+		query: messageQuery(api.KindSend, api.ParamTopic, api.ParamTimeout)},
+	{method: "POST", local: api.PathRequest, public: "/v1/nodes/{node}/request", message: true, handle: deliverAs(api.KindRequest),
+		query: messageQuery(api.KindRequest, api.ParamTopic, api.ParamTimeout)},
+	{method: "POST", local: api.PathBroadcast, public: api.PathBroadcast, message: true, handle: deliverAs(api.KindBroadcast),
+		query: messageQuery(api.KindBroadcast, api.ParamTopic, api.ParamTimeout)},
+	{method: "POST", local: api.PathPublish, public: pathTopic, message: true, handle: deliverAs(api.KindPublish),
+		query: messageQuery(api.KindPublish, api.ParamTimeout)},
 	{method: "GET", local: api.PathMembers, public: api.PathMembers, handle: (*call).members},
 	{method: "GET", local: api.PathEvents, public: api.PathEvents, query: streamQuery, stream: true, handle: (*call).events},
 
@@ -58,14 +72,16 @@ var routes = []route{
 	{method: "POST", local: api.PathTags, handle: withJSON(Backend.Tags)},
 	{method: "POST", local: api.PathKeys, joined: true, handle: withJSON(Backend.Keys)},
 	{method: "POST", local: api.PathLeave, handle: (*call).leave},
-	{method: "POST", local: api.PathPush, message: true, joined: true, handle: (*call).push},
-	{method: "POST", local: api.PathBroadcastTo, message: true, joined: true, handle: (*call).broadcast},
+	{method: "POST", local: api.PathPush, message: true, handle: deliverAs(api.KindPush)},
+	{method: "POST", local: api.PathBroadcastTo, message: true, handle: deliverAs(api.KindBroadcast)},
 	{method: "GET", local: api.PathRecipients, joined: true, handle: (*call).recipients},
 	{method: "POST", local: api.PathPing, joined: true, handle: (*call).ping},
 	{method: "POST", local: api.PathExamine, handle: withJSON(Backend.Examine)},
 	{method: "POST", local: api.PathRoundTrip, joined: true, handle: withJSON(Backend.RoundTrip)},
-	{method: "POST", local: api.PathTrace, message: true, joined: true, handle: (*call).trace},
-	{method: "POST", local: api.PathDryRun, joined: true, handle: (*call).dryRun},
+	{method: "POST", local: api.PathTrace, message: true, handle: (*call).trace},
+	{method: "POST", local: api.PathTraceOwner, message: true, handle: (*call).trace},
+	{method: "POST", local: api.PathDryRun, handle: (*call).dryRun},
+	{method: "POST", local: api.PathDryRunOwner, handle: (*call).dryRun},
 	{method: "GET", local: api.PathListen, stream: true, handle: (*call).listen},
 	{method: "GET", local: api.PathSubscribe, stream: true, joined: true, handle: (*call).subscribe},
 	{method: "GET", local: api.PathWatch, stream: true, handle: (*call).listen},
@@ -75,7 +91,7 @@ var routes = []route{
 	{method: "GET", local: api.PathLookup, joined: true, handle: (*call).lookup},
 	{method: "POST", local: api.PathOffer, stream: true, handle: (*call).offer},
 	{method: "POST", local: api.PathPipe, stream: true, joined: true, handle: (*call).pipe},
-	{method: "POST", local: api.PathOutbox, message: true, handle: (*call).outboxPut},
+	{method: "POST", local: api.PathOutbox, message: true, handle: deliverAs(api.KindOutbox)},
 	{method: "GET", local: api.PathOutbox, stream: true, handle: (*call).outboxList},
 	{method: "GET", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxShow)},
 	{method: "DELETE", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxRemove)},

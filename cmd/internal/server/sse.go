@@ -104,7 +104,7 @@ func streamEvents[T any](ctx context.Context, c *call, subscribe func(context.Co
 	})
 	for v, err := range source {
 		if err != nil {
-			_ = s.event("fault", c.gateway.publicFault(err, false))
+			_ = s.event("fault", c.gateway.publicFault(err, false, queryWording))
 		}
 		if err != nil || write(s, v) != nil {
 			break

@@ -2,7 +2,6 @@ package server
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/coder/websocket"
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/codec"
 )
 
 // websocket serves the client's calls, whose results carry their ref and come in any order.
@@ -140,7 +138,7 @@ func (s *wsConn) dispatch(f clientFrame) error {
 		}()
 		ctx, cancel := context.WithTimeout(s.g.messageContext(s.ctx, a.to), a.timeout)
 		defer cancel()
-		res, err := s.call(codec.WithHeaders(ctx, a.headers), f.Type, a, body)
+		res, err := s.deliver(ctx, a.delivery(f.Type, body))
 		if err != nil {
 			s.fault(f.Ref, err, true)
 			return
@@ -151,27 +149,20 @@ func (s *wsConn) dispatch(f clientFrame) error {
 	return nil
 }
 
-func (s *wsConn) call(ctx context.Context, kind string, a args, body []byte) (res serverFrame, err error) {
-	if err := s.g.awaitJoin(ctx, a.to); err != nil {
-		return res, err
+// deliver sends a message and returns the fields of its result.
+func (s *wsConn) deliver(ctx context.Context, d api.Delivery) (serverFrame, error) {
+	r, err := s.g.deliver(ctx, d)
+	if err != nil {
+		return serverFrame{}, err
 	}
-	notJoined := s.g.agent.CheckJoined()
-	defer func() { err = unlessJoining(err, notJoined) }()
-	res.Outcome = outcomeHandled
-	if a.to.Group() != "" {
-		a.to.Member = &res.Node
+	if d.Kind == api.KindBroadcast {
+		return serverFrame{Receipt: &r.Receipt}, d.Check(r)
 	}
-	switch kind {
-	case frameSend:
-		err := s.g.agent.Send(ctx, a.to, body)
-		return res, err
-	case frameRequest:
-		reply, err := s.g.agent.Request(ctx, a.to, body)
-		res.Body, res.Base64 = api.BodyText(reply)
-		return res, err
+	result := serverFrame{Outcome: api.OutcomeHandled, Node: r.Member}
+	if d.Kind == api.KindRequest {
+		result.Body, result.Base64 = api.BodyText(r.Reply)
 	}
-	receipt, err := a.sendBroadcast(ctx, s.g.agent, body)
-	return serverFrame{Receipt: &receipt}, cmp.Or(err, checkReceipt(receipt, a.alive))
+	return result, nil
 }
 
 // listen attaches the websocket as a listener.
@@ -251,7 +242,7 @@ func (s *wsConn) answer(f clientFrame) error {
 }
 
 func (s *wsConn) fault(ref string, err error, carries bool) {
-	_ = s.write(serverFrame{Type: frameFault, Ref: ref, Error: s.g.publicFault(err, carries)})
+	_ = s.write(serverFrame{Type: frameFault, Ref: ref, Error: s.g.publicFault(err, carries, frameWording)})
 }
 
 func (s *wsConn) write(f serverFrame) error {

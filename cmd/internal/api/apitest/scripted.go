@@ -19,6 +19,7 @@ import (
 type Scripted struct {
 	api.Agent // nil: the methods that these tests do not call
 	Err       error
+	Delivery  api.Delivery
 	Asked     string
 	Body      []byte
 	Time      time.Duration // that the call was given
@@ -53,36 +54,33 @@ func (s *Scripted) Groups(ctx context.Context, group string) ([]api.GroupMember,
 	return nil, s.note(ctx, "groups %s", group)
 }
 
-func (s *Scripted) Publish(ctx context.Context, topic string, _ api.PublishOptions, _ []byte) (api.Published, error) {
-	return api.Published{}, s.note(ctx, "publish %s", topic)
-}
-
 func (s *Scripted) Info(ctx context.Context) (api.Info, error) {
 	return api.Info{Name: "n1", PID: 7}, s.note(ctx, "info")
 }
 
-func (s *Scripted) Send(ctx context.Context, to api.Target, body []byte) error {
-	s.Body = body
-	return s.note(ctx, "send %+v", to)
-}
-
-func (s *Scripted) Request(ctx context.Context, to api.Target, body []byte) ([]byte, error) {
-	s.Body = body
-	return append([]byte("re:"), body...), s.note(ctx, "request %+v", to)
-}
-
-func (s *Scripted) Push(ctx context.Context, to api.Target, body []byte) error {
-	s.Body = body
-	return s.note(ctx, "push %+v", to)
+func (s *Scripted) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
+	s.Body, s.Delivery = d.Body, d
+	switch d.Kind {
+	case api.KindRequest:
+		r.Reply = append([]byte("re:"), d.Body...)
+	case api.KindOutbox:
+		r.Stored = api.Stored{ID: "n2/7", Receiver: api.ReceiverUnknown, Similar: []string{"n3"}}
+	case api.KindBroadcast:
+		r.Receipt = api.Receipt{Members: 2, Handled: []string{"a"}, Failed: map[string]api.Failure{"b": {Error: "why", Outcome: api.Unknown}}}
+	case api.KindPublish:
+		r.Published = api.Published{Topic: d.Topic, Nodes: 1}
+	}
+	if d.Group() != "" && (d.Kind == api.KindSend || d.Kind == api.KindRequest) {
+		r.Member = "w2"
+	}
+	if d.Trace {
+		r.Steps = []api.Step{{Name: "lookup"}}
+	}
+	return r, s.note(ctx, "%s %+v", d.Kind, d.Target)
 }
 
 func (s *Scripted) Ping(ctx context.Context, to api.Target) (api.Pong, error) {
 	return api.Pong{Took: 123 * time.Microsecond, Via: "n3"}, s.note(ctx, "ping %+v", to)
-}
-
-func (s *Scripted) Broadcast(ctx context.Context, topic string, reliable bool, body []byte) (api.Receipt, error) {
-	s.Body = body
-	return api.Receipt{Members: 2, Handled: []string{"a"}, Failed: map[string]api.Failure{"b": {Error: "why", Outcome: api.Unknown}}}, s.note(ctx, "broadcast %s %v", topic, reliable)
 }
 
 func (s *Scripted) Join(ctx context.Context, seeds []string) (int, error) {
@@ -179,11 +177,6 @@ func (s *Scripted) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provide
 			<-ctx.Done()
 		}
 	}
-}
-
-func (s *Scripted) OutboxPut(ctx context.Context, to api.Target, body []byte) (api.Stored, error) {
-	s.Body = body
-	return api.Stored{ID: "n2/7", Receiver: api.ReceiverUnknown, Similar: []string{"n3"}}, s.note(ctx, "outbox put %+v", to)
 }
 
 func (s *Scripted) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -13,20 +14,21 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/discover"
 )
 
-// Client is a temporary node for one call. Members do not list it, rely on it, or
+// Temporary is a node that joins for one call. Members do not list it, rely on it, or
 // broadcast to it.
-type Client struct {
+type Temporary struct {
 	*Node
 	seeds []string
 }
 
-var _ api.Mail = (*Client)(nil)
+var _ api.Mail = (*Temporary)(nil)
 
-// ClientConfig says how a Client joins.
-type ClientConfig struct {
+// TemporaryConfig says how a temporary node joins.
+type TemporaryConfig struct {
 	Seeds    []string
 	Cluster  string
 	Key      []byte
@@ -45,8 +47,8 @@ const (
 	leaveFast = 500 * time.Millisecond // to announce the leave
 )
 
-// Dial makes a Client and joins, within ctx. Its errors are *api.Faults.
-func Dial(ctx context.Context, cfg ClientConfig) (*Client, error) {
+// Dial makes a temporary node and joins, within ctx. Its errors are *api.Faults.
+func Dial(ctx context.Context, cfg TemporaryConfig) (*Temporary, error) {
 	seeds, err := cfg.discover(ctx)
 	if err != nil {
 		return nil, dialFault(ctx, cfg.Seeds, err)
@@ -71,14 +73,14 @@ func Dial(ctx context.Context, cfg ClientConfig) (*Client, error) {
 		_ = n.Close()
 		return nil, dialFault(ctx, cfg.Seeds, err)
 	}
-	return &Client{Node: n, seeds: cfg.Seeds}, nil
+	return &Temporary{Node: n, seeds: cfg.Seeds}, nil
 }
 
-// maxDiscovered is how many addresses of one seed a Client tries.
+// maxDiscovered is how many addresses of one seed a temporary node tries.
 const maxDiscovered = 8
 
-// discover replaces the seeds that list addresses by some of those. A Client needs them to choose its own address.
-func (cfg ClientConfig) discover(ctx context.Context) (seeds []string, err error) {
+// discover replaces the seeds that list addresses by some of those. A temporary node needs them to choose its own address.
+func (cfg TemporaryConfig) discover(ctx context.Context) (seeds []string, err error) {
 	for _, seed := range cfg.Seeds {
 		found := []string{seed}
 		if source := discover.Parse(seed); source.Kind != "" {
@@ -92,7 +94,7 @@ func (cfg ClientConfig) discover(ctx context.Context) (seeds []string, err error
 	return seeds, nil
 }
 
-// localAddr returns the addresses of a Client, from the first seed that has a route.
+// localAddr returns the addresses of a temporary node, from the first seed that has a route.
 // It binds to loopback for a seed there. Otherwise it binds to all interfaces and
 // advertises the source address of the route.
 func localAddr(ctx context.Context, seeds []string) (bind, advertise string, err error) {
@@ -128,7 +130,7 @@ func sourceAddr(ctx context.Context, seed string) (netip.Addr, error) {
 }
 
 // Close writes the queued pushes and leaves the cluster.
-func (c *Client) Close(ctx context.Context) error {
+func (c *Temporary) Close(ctx context.Context) error {
 	c.examiner.Close()
 	err := c.Mail.Shutdown(ctx)
 	fast, cancel := context.WithTimeout(ctx, leaveFast)
@@ -138,53 +140,56 @@ func (c *Client) Close(ctx context.Context) error {
 	return errors.Join(err, c.Node.Close())
 }
 
-// Send waits briefly for the target to become known, then sends.
-func (c *Client) Send(ctx context.Context, to api.Target, body []byte) error {
-	c.awaitTarget(ctx, to)
-	return c.Node.Send(ctx, to, body)
+// Deliver is Node.Deliver for a node that has just joined and ends after the call. It waits
+// briefly for an unknown receiver, and until an unacknowledged broadcast or publish has left.
+func (c *Temporary) Deliver(ctx context.Context, d api.Delivery) (api.Result, error) {
+	if d.Keep {
+		return api.Result{}, api.NewFault(api.CodeUsage, api.NotDelivered, "--keep needs a local agent: the node of --join ends with this command", nil)
+	}
+	if d.Node != "" {
+		c.awaitTarget(ctx, d.Target)
+	}
+	dropped := c.parts.Topics.Stats().Dropped
+	r, err := c.Node.Deliver(ctx, d)
+	switch {
+	case err != nil:
+	case d.IsGossip():
+		c.flushGossip(ctx)
+	case d.Kind == api.KindPublish && !d.Acked:
+		err = c.flushPublished(ctx, d.Topic, dropped)
+	}
+	return r, err
 }
 
-// Request waits for the target as Send does.
-func (c *Client) Request(ctx context.Context, to api.Target, body []byte) ([]byte, error) {
-	c.awaitTarget(ctx, to)
-	return c.Node.Request(ctx, to, body)
+// flushGossip waits until the gossip queue is empty. After flushTime some members have the message, and pass it on.
+func (c *Temporary) flushGossip(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, flushTime)
+	defer cancel()
+	for c.Cluster.Stats().GossipQueued > 0 {
+		if !await.Sleep(ctx, 10*time.Millisecond) {
+			return
+		}
+	}
 }
 
-// Push waits for the target as Send does.
-func (c *Client) Push(ctx context.Context, to api.Target, body []byte) error {
-	c.awaitTarget(ctx, to)
-	return c.Node.Push(ctx, to, body)
+// flushPublished waits until a published message has left. dropped is the count of dropped messages before it.
+func (c *Temporary) flushPublished(ctx context.Context, topic string, dropped uint64) error {
+	err := c.parts.Topics.Flush(ctx)
+	if err == nil && c.parts.Topics.Stats().Dropped == dropped {
+		return nil
+	}
+	return api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf("publish to %q may not have reached all subscribers (%s); --acked names them", topic, api.Unknown), err)
 }
 
-// Ping waits for the target as Send does.
-func (c *Client) Ping(ctx context.Context, to api.Target) (api.Pong, error) {
+// Ping waits for the target as Deliver does.
+func (c *Temporary) Ping(ctx context.Context, to api.Target) (api.Pong, error) {
 	c.awaitTarget(ctx, to)
 	return c.Node.Ping(ctx, to)
 }
 
-// Broadcast waits until gossip has carried a best-effort one away.
-func (c *Client) Broadcast(ctx context.Context, topic string, reliable bool, body []byte) (api.Receipt, error) {
-	r, err := c.Node.Broadcast(ctx, topic, reliable, body)
-	if err != nil || reliable {
-		return r, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, flushTime)
-	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for c.Cluster.Stats().GossipQueued > 0 {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return r, nil // it was told to some by now
-		}
-	}
-	return r, nil
-}
-
 // awaitTarget waits briefly for an unknown target, which a seed that has just
 // started may still learn of. The call itself reports a target that stays unknown.
-func (c *Client) awaitTarget(ctx context.Context, to api.Target) {
+func (c *Temporary) awaitTarget(ctx context.Context, to api.Target) {
 	if _, ok := c.Cluster.Member(to.Node); ok || to.Wait {
 		return
 	}

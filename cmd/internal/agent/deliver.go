@@ -1,0 +1,106 @@
+package agent
+
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Deliver is Node.Deliver with an outbox.
+func (a *Agent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
+	if d.Kind != api.KindOutbox {
+		return a.Node.Deliver(ctx, d)
+	}
+	r.Stored, err = a.OutboxPut(codec.WithHeaders(ctx, d.Headers), d.Target, d.Body)
+	return r, err
+}
+
+// Deliver sends a message. Every entry point of the program ends here.
+func (n *Node) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
+	ctx = codec.WithHeaders(ctx, d.Headers) // where the library takes them from
+	switch d.Kind {
+	case api.KindSend, api.KindRequest, api.KindPush:
+		r, err = n.deliverToOne(ctx, d)
+	case api.KindBroadcast:
+		r.Receipt, err = n.broadcast(ctx, d)
+	case api.KindPublish:
+		r.Published, err = n.publish(ctx, d)
+	default:
+		err = api.UnknownKind(d.Kind)
+	}
+	return r, err
+}
+
+// deliverToOne sends to a node, or to one member of a group.
+func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, err error) {
+	op, service := d.Kind, unicast.ServiceRep
+	if d.Kind == api.KindPush {
+		service = unicast.ServicePull
+	}
+	if d.DryRun {
+		op = opDryRun
+	}
+	if err := n.await(ctx, op, d.Target, service); err != nil {
+		return r, err
+	}
+	var trace *tracer // nil records nothing
+	if d.Trace {
+		trace = n.startTrace(d.Target)
+	}
+	err = n.untilListened(ctx, d.Kind, d.Target, func(to api.Target) (err error) {
+		options := append(callOptions(to, &r.Member), trace.options()...)
+		switch {
+		case d.DryRun:
+			r.Member, err = n.dryRun(ctx, to, trace)
+		case d.Kind == api.KindSend:
+			err = n.Mail.Send(ctx, to.Node, to.Topic, d.Body, options...)
+		case d.Kind == api.KindRequest:
+			r.Reply, err = n.Mail.Request(ctx, to.Node, to.Topic, d.Body, options...)
+		default:
+			err = n.push(ctx, to, d.Body)
+		}
+		return err
+	})
+	if err != nil {
+		f := fault(ctx, n.Cluster.Name(), op, d.Target, err)
+		r.Steps = trace.failed(f)
+		return r, f
+	}
+	r.Steps = trace.succeeded(d.DryRun, r.Member)
+	return r, nil
+}
+
+// callOptions returns the library's options for to. A call to a group stores the chosen member in member.
+func callOptions(to api.Target, member *string) (all []unicast.CallOption) {
+	if to.TTL > 0 {
+		all = append(all, unicast.TTL(to.TTL))
+	}
+	if to.Key != "" {
+		all = append(all, unicast.Key(to.Key))
+	}
+	if to.Idempotent {
+		all = append(all, unicast.Idempotent)
+	}
+	if to.Owner != "" {
+		all = append(all, unicast.Owner(to.Owner))
+	}
+	if to.Group() != "" {
+		all = append(all, unicast.ReportNode(member))
+	}
+	return all
+}
+
+// push queues a message for the peer, unless the peer says that the topic has no listener.
+// A listener that ended within the last second may go unnoticed.
+func (n *Node) push(ctx context.Context, to api.Target, body []byte) error {
+	to, err := n.resolveOwner(ctx, to)
+	if err != nil {
+		return err
+	}
+	if missing := n.queryListener(ctx, api.KindPush, to); missing != nil {
+		return missing
+	}
+	return n.Mail.Push(ctx, to.Node, to.Topic, body)
+}

@@ -1,0 +1,21 @@
+package agent
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/hub"
+)
+
+// Nodes of earlier releases recognise these words too.
+func TestPeerTexts(t *testing.T) {
+	if !peerCouldNotStart(errors.New(hub.NotStartedText + "why")) {
+		t.Errorf("the hub says %q", hub.NotStartedText)
+	}
+	if !peerHadNoFreeListener(hub.ErrNotBegun) {
+		t.Errorf("the hub says %q", hub.ErrNotBegun)
+	}
+	if text := (&hub.NoListenerError{Topic: "t"}).Error(); !peerNamesTopic(text) {
+		t.Errorf("the hub says %q", text)
+	}
+}

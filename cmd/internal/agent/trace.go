@@ -1,0 +1,166 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// opDryRun names a dry run in errors.
+const opDryRun = "dry run"
+
+// tracer collects the steps of one message. A nil tracer has no options and returns no steps.
+type tracer struct {
+	begun time.Time
+	steps []api.Step
+}
+
+const maxSteps = 100 // later steps replace the last one
+
+var stepDetails = map[string]string{
+	"slot":   "its turn among the calls to this node",
+	"encode": "the envelope",
+	"reply":  "written, and answered by the node",
+}
+
+func (t *tracer) step(name, detail string, err error) {
+	if name == "relay" {
+		detail = "no direct connection, so through " + detail
+	}
+	s := api.Step{Name: name, End: time.Since(t.begun), Detail: cmp.Or(detail, stepDetails[name])}
+	if err != nil {
+		s.Error = err.Error()
+	}
+	t.steps = append(t.steps[:min(len(t.steps), maxSteps-1)], s)
+}
+
+// startTrace returns a tracer whose first step is the lookup of the receiver.
+func (n *Node) startTrace(to api.Target) *tracer {
+	t := &tracer{begun: time.Now()}
+	found, err := n.describeReceiver(to)
+	t.step("lookup", found, err)
+	return t
+}
+
+func (n *Node) describeReceiver(to api.Target) (string, error) {
+	if to.Group() != "" {
+		members, err := n.Cluster.GroupMembers(to.Node)
+		if len(members) == 0 {
+			return "", err
+		}
+		return display.Count(len(members), "member"), nil
+	}
+	if _, err := n.Cluster.Lookup(to.Node, unicast.ServiceRep); err != nil {
+		return "", err
+	}
+	if trip, ok := n.Cluster.RoundTrips()[to.Node]; ok {
+		return "alive; a probe takes " + display.Duration(trip.Median), nil
+	}
+	return "alive", nil
+}
+
+// options returns the call options that report steps to t.
+func (t *tracer) options() []unicast.CallOption {
+	if t == nil {
+		return nil
+	}
+	return []unicast.CallOption{unicast.Trace(t.step)}
+}
+
+// failed ends the trace and returns its steps.
+func (t *tracer) failed(f *api.Fault) []api.Step {
+	if t == nil {
+		return nil
+	}
+	t.step("outcome", f.Outcome, errors.New(string(f.Code)))
+	return t.steps
+}
+
+// succeeded ends the trace and returns its steps. member is empty unless the receiver is a group.
+func (t *tracer) succeeded(dryRun bool, member string) []api.Step {
+	if t == nil {
+		return nil
+	}
+	outcome := api.OutcomeHandled
+	if dryRun {
+		outcome = "dry run: nothing was delivered"
+	} else if member != "" {
+		outcome += " by " + member
+	}
+	t.step("outcome", outcome, nil)
+	return t.steps
+}
+
+// dryRun takes the steps of a send with a ping, and then makes a listener query. As a send does, it goes
+// on to the other members of a group if one rejects the topic. It returns the member that would accept it.
+func (n *Node) dryRun(ctx context.Context, to api.Target, t *tracer) (member string, err error) {
+	if strings.HasPrefix(to.Topic, "$") {
+		return "", unicast.ErrReservedTopic
+	}
+	if _, err := n.Mail.Ping(ctx, to.Node, append(callOptions(to, &member), t.options()...)...); err != nil {
+		return "", err
+	}
+	if to.Group() == "" {
+		return "", n.traceListener(ctx, to.Node, to, t)
+	}
+	candidates := []string{member}
+	if to.Owner == "" {
+		all, _ := n.Cluster.GroupMembers(to.Node) // the ping has found one
+		candidates = append(candidates, slices.DeleteFunc(slices.Clone(all), func(name string) bool { return name == member })...)
+	}
+	for _, candidate := range candidates {
+		err = n.traceListener(ctx, candidate, to, t)
+		if err == nil {
+			return candidate, nil
+		}
+		if ctx.Err() != nil {
+			break
+		}
+	}
+	return "", err
+}
+
+// traceListener asks node whether it would accept a send to the topic, and records that as a step.
+func (n *Node) traceListener(ctx context.Context, node string, to api.Target, t *tracer) error {
+	reply, err := n.Mail.RequestReserved(ctx, node, queryFor(to.Group()), queryBody(api.KindSend, to.Topic, to.Group()))
+	if to.Group() != "" && errors.Is(err, unicast.ErrNoListener) {
+		// An older agent answers only for the whole node. Its "no" holds for the group too.
+		forNode, failed := n.Mail.RequestReserved(ctx, node, queryTopic, queryBody(api.KindSend, to.Topic, ""))
+		if failed == nil && string(forNode) != "yes" {
+			reply, err = forNode, nil
+		}
+	}
+	var rejection error
+	detail := ""
+	switch missing := parseQueryReply(to.Topic, reply); {
+	case errors.Is(err, unicast.ErrNoListener):
+		detail, err = "not known: only agents of this release tell", nil
+	case err != nil:
+	case missing != nil:
+		rejection = missing
+	case len(reply) == 0:
+		rejection = unicast.ErrForbidden
+	default:
+		detail = "topic " + display.Word(to.Topic) + " would be handled"
+	}
+	if to.Group() != "" && detail == "" {
+		detail = "member " + node
+	} else if to.Group() != "" {
+		detail = "member " + node + ": " + detail
+	}
+	t.step("listener", detail, cmp.Or(rejection, err))
+	if rejection != nil {
+		return &unicast.Error{Op: api.KindSend, Node: node, Group: to.Group(), Outcome: unicast.NotDelivered, Err: rejection}
+	}
+	if call, ok := errors.AsType[*unicast.Error](err); ok {
+		call.Outcome = unicast.NotDelivered // whatever became of the query
+	}
+	return err
+}

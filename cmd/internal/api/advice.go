@@ -1,0 +1,77 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+)
+
+// Advice tells a caller what to do after a failure. It holds the options and commands that it names as
+// values, because each entry point has its own words for them.
+type Advice struct {
+	format string
+	args   []any
+}
+
+// Advise returns advice in the manner of fmt.Sprintf. Arguments of the types Option, Command and
+// SeeReceipt are worded later, by a Wording. An argument may be an Advice itself. All other
+// arguments stay as they are, so text of other programs belongs there.
+func Advise(format string, args ...any) Advice { return Advice{format, args} }
+
+// Command is a command of the program without the program's name, such as "outbox ls".
+type Command string
+
+// SeeReceipt refers the caller to the receipt that comes with a Fault.
+type SeeReceipt struct{}
+
+// Wording has the words of one entry point.
+type Wording struct {
+	Option     func(Option) string
+	Command    func(Command) string
+	SeeReceipt string
+}
+
+// CommandLine is the Wording of Fault.Message. The control socket sends it, since the commands
+// of earlier releases print the message as it is.
+var CommandLine = Wording{
+	Option:     func(o Option) string { return "--" + o.longName() },
+	Command:    func(c Command) string { return `"parley ` + string(c) + `"` },
+	SeeReceipt: "the lines above say why",
+}
+
+// In returns the advice in the words of w.
+func (a Advice) In(w Wording) string {
+	args := slices.Clone(a.args)
+	for i, arg := range args {
+		switch arg := arg.(type) {
+		case Option:
+			args[i] = w.Option(arg)
+		case Command:
+			args[i] = w.Command(arg)
+		case SeeReceipt:
+			args[i] = w.SeeReceipt
+		case Advice:
+			args[i] = arg.In(w)
+		}
+	}
+	return fmt.Sprintf(a.format, args...)
+}
+
+// String returns the advice for the command line.
+func (a Advice) String() string { return a.In(CommandLine) }
+
+// Explain makes a Fault whose reason and advice stay apart. reason says what was tried, on whom,
+// and why it failed. See NewFault for the other arguments.
+func Explain(code Code, outcome, reason string, advice Advice, cause error) *Fault {
+	f := NewFault(code, outcome, reason+"; "+advice.String(), cause)
+	f.Reason = reason
+	f.advice = &advice
+	return f
+}
+
+// MessageIn returns the message with its advice in the words of w. The advice does not cross the socket.
+func (f *Fault) MessageIn(w Wording) string {
+	if f.advice == nil {
+		return f.Message
+	}
+	return f.Reason + "; " + f.advice.In(w)
+}

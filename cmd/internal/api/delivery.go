@@ -1,0 +1,70 @@
+package api
+
+import (
+	"fmt"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Delivery is a message to be sent. Its Kind says when Mail.Deliver returns:
+//
+//	KindSend       when the receiver has handled it
+//	KindRequest    with the receiver's reply
+//	KindPush       when it is queued for the receiver
+//	KindOutbox     when it is on the agent's disk
+//	KindBroadcast  when it is queued for gossip, or else when all members have answered
+//	KindPublish    when it is queued for the subscribers, or with Acked when they have answered
+type Delivery struct {
+	Kind string
+	Target
+	Headers codec.Headers
+	Body    []byte
+
+	Trace  bool // KindSend: time the steps
+	DryRun bool // with Trace: ping the receiver and ask for its listener, but deliver nothing
+}
+
+// IsGossip reports whether d is a broadcast that travels by gossip. Gossip reaches no group and carries no headers.
+func (d Delivery) IsGossip() bool {
+	return d.Kind == KindBroadcast && !d.Reliable && d.Node == "" && d.Headers.IsZero()
+}
+
+// Result is what became of a Delivery. Member and Steps may be set beside an error.
+type Result struct {
+	Member    string    // of a group, if one has or may have handled a send or request
+	Reply     []byte    // KindRequest
+	Steps     []Step    // with Trace
+	Stored    Stored    // KindOutbox
+	Receipt   Receipt   // KindBroadcast
+	Published Published // KindPublish
+}
+
+// Check returns the fault that the receipt of a broadcast or publish amounts to, or nil.
+// Every entry point judges a Result by it. Deliver does not, since a receipt is shown in either case.
+func (d Delivery) Check(r Result) error {
+	switch d.Kind {
+	case KindBroadcast:
+		return r.Receipt.check(d.Target)
+	case KindPublish:
+		return r.Published.check(d.Target)
+	}
+	return nil
+}
+
+// OutcomeHandled is the outcome of a message that was handled.
+const OutcomeHandled = "handled"
+
+// Sent is the JSON result of a send, at the gateway and on the command line.
+type Sent struct {
+	Node    string  `json:"node"`
+	Group   string  `json:"group,omitempty"`
+	Topic   string  `json:"topic"`
+	Bytes   int     `json:"bytes"`
+	Outcome string  `json:"outcome"` // handled; on the command line also queued or stored
+	Millis  float64 `json:"time_ms"`
+}
+
+// UnknownKind returns the fault for a Delivery of a kind that cannot be sent.
+func UnknownKind(kind string) *Fault {
+	return NewFault(CodeUsage, NotDelivered, fmt.Sprintf("a message of kind %q cannot be sent from here (%s)", kind, NotDelivered), nil)
+}

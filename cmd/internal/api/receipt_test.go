@@ -1,0 +1,32 @@
+package api
+
+import (
+	"errors"
+	"strings"
+	"testing"
+)
+
+func TestVerdictOnABroadcast(t *testing.T) {
+	with := func(code Code) map[string]Failure { return map[string]Failure{"b": {Code: code}} }
+	for _, c := range []struct {
+		name    string
+		receipt Receipt
+		alive   bool
+		code    Code
+		words   string
+	}{
+		{"all handled it", Receipt{Members: 2}, false, "", ""},
+		{"one failed", Receipt{Members: 2, Failed: with(CodeHandlerFailed)}, true, CodePartial, "1 of 2 nodes"},
+		{"one has no listener", Receipt{Members: 2, Failed: with(CodeNoListener)}, false, CodePartial, "1 of 2 nodes"},
+		{"none has a listener", Receipt{Members: 1, Failed: with(CodeNoListener)}, false, CodeNoListener, "check --topic"},
+		{"one is down", Receipt{Members: 1, Unreached: with(CodeNodeFailed)}, false, CodePartial, "--alive"},
+		{"one is down, with alive", Receipt{Members: 1, Unreached: with(CodeNodeFailed)}, true, "", ""},
+		{"a live one is unreached, with alive", Receipt{Members: 1, Unreached: with(CodeNoReply)}, true, CodePartial, "reaches one of them alone"},
+	} {
+		err := Delivery{Kind: KindBroadcast, Target: Target{Alive: c.alive}}.Check(Result{Receipt: c.receipt})
+		f, failed := errors.AsType[*Fault](err)
+		if failed != (c.code != "") || failed && (f.Code != c.code || f.Receipt == nil || !strings.Contains(f.Message, c.words)) {
+			t.Errorf("%s: %v", c.name, err)
+		}
+	}
+}

@@ -1,0 +1,159 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"net/url"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Target is the receiver of a message, with the options for sending it.
+type Target struct {
+	Node  string // a node, or a group: "@workers", "@role=web". Empty for a publish, and a broadcast to all nodes
+	Topic string // selects the handler
+
+	Wait       bool          // wait for the agent, the node and its listener, until the context ends
+	TTL        time.Duration // the message is not handled later than this; 0: no limit
+	Key        string        // idempotency key: one message per key and receiver is handled, or stored
+	Owner      string        // with a group: the member that owns this key is the receiver
+	Idempotent bool          // the message may be repeated after an UNKNOWN outcome
+
+	Force bool // outbox: store the message even if the agent would advise against it
+	Once  bool // outbox: give a message for a group to at most one handler
+
+	Reliable bool // broadcast: send to each member, and wait for its acknowledgement
+	Alive    bool // broadcast: members that are down do not count as missed
+
+	Acked   bool // publish: wait until the subscribers have handled the message
+	Keep    bool // publish: keep the message for later subscribers
+	Require bool // publish: fail if there is no subscriber
+}
+
+// Option declares an option of a call. Its name is that of the query parameter and of the websocket field.
+type Option struct {
+	Name   string
+	Header string // the HTTP header that carries it at the gateway, in place of the parameter
+
+	long   string            // its name on the command line, if that differs
+	public []string          // kinds of messages for which the gateway accepts it
+	field  func(*Target) any // returns a *bool, *string or *time.Duration
+}
+
+var acknowledged = []string{KindSend, KindRequest}
+
+// Options that advice names.
+var (
+	OptionTopic   = Option{Name: ParamTopic}
+	OptionTimeout = Option{Name: ParamTimeout}
+
+	OptionWait     = Option{Name: "wait", public: acknowledged, field: func(t *Target) any { return &t.Wait }}
+	OptionTTL      = Option{Name: "ttl", field: func(t *Target) any { return &t.TTL }}
+	OptionKey      = Option{Name: "key", Header: "Idempotency-Key", long: "idempotency-key", public: acknowledged, field: func(t *Target) any { return &t.Key }}
+	OptionOwner    = Option{Name: "owner", public: acknowledged, field: func(t *Target) any { return &t.Owner }}
+	OptionReliable = Option{Name: "reliable", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Reliable }}
+	OptionAlive    = Option{Name: "alive", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Alive }}
+)
+
+// options are the options of a Target. The client, the control socket, the gateway and the websocket
+// all read this list. An agent of an earlier release ignores an option that it does not know.
+var options = []Option{
+	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive,
+	{Name: "idempotent", public: acknowledged, field: func(t *Target) any { return &t.Idempotent }},
+	{Name: "force", field: func(t *Target) any { return &t.Force }},
+	{Name: "once", field: func(t *Target) any { return &t.Once }},
+	{Name: "acked", public: []string{KindPublish}, field: func(t *Target) any { return &t.Acked }},
+	{Name: "keep", public: []string{KindPublish}, field: func(t *Target) any { return &t.Keep }},
+	{Name: "require", public: []string{KindPublish}, field: func(t *Target) any { return &t.Require }},
+}
+
+// PublicOptions returns the options that the gateway and the websocket accept for a kind of message.
+func PublicOptions(kind string) []Option {
+	return slices.DeleteFunc(slices.Clone(options), func(o Option) bool { return !slices.Contains(o.public, kind) })
+}
+
+// IsSwitch reports whether the option's value is true or false.
+func (o Option) IsSwitch() bool {
+	if o.field == nil {
+		return false
+	}
+	_, isBool := o.field(new(Target)).(*bool)
+	return isBool
+}
+
+func (o Option) longName() string { return cmp.Or(o.long, o.Name) }
+
+// Group returns Node if it is a group, and "" otherwise.
+func (t Target) Group() string {
+	if codec.IsGroup(t.Node) {
+		return t.Node
+	}
+	return ""
+}
+
+// Query returns t as parameters, without the options that are not set.
+func (t Target) Query() url.Values {
+	q := url.Values{ParamNode: {t.Node}, ParamTopic: {t.Topic}}
+	for _, o := range options {
+		switch v := o.field(&t).(type) {
+		case *bool:
+			if *v {
+				q.Set(o.Name, "true")
+			}
+		case *string:
+			if *v != "" {
+				q.Set(o.Name, *v)
+			}
+		case *time.Duration:
+			if *v != 0 {
+				q.Set(o.Name, v.String())
+			}
+		}
+	}
+	return q
+}
+
+// ParseTarget is the inverse of Target.Query. It ignores other parameters.
+func ParseTarget(q url.Values) (Target, error) {
+	t := Target{Node: q.Get(ParamNode), Topic: q.Get(ParamTopic)}
+	for _, o := range options {
+		if err := ParseParam(q, o.Name, o.field(&t)); err != nil {
+			return t, err
+		}
+	}
+	return t, nil
+}
+
+// ParseParam stores a parameter in into, a *string, *bool, *int or *time.Duration. An absent or
+// empty parameter changes nothing. Numbers and durations must not be negative.
+func ParseParam(q url.Values, name string, into any) (err error) {
+	text := q.Get(name)
+	if text == "" {
+		return nil
+	}
+	switch v := into.(type) {
+	case *string:
+		*v = text
+	case *bool:
+		*v, err = strconv.ParseBool(text)
+		if err != nil {
+			return fmt.Errorf("%s is %.40q, not true or false", name, text)
+		}
+	case *int:
+		*v, err = strconv.Atoi(text)
+		if err != nil || *v < 0 {
+			return fmt.Errorf("%s is %.40q, not a number from 0", name, text)
+		}
+	case *time.Duration:
+		*v, err = time.ParseDuration(text)
+		if err != nil || *v < 0 {
+			return fmt.Errorf("%s is %.40q; write a duration such as 500ms, 5s or 2m", name, text)
+		}
+	default:
+		panic(fmt.Sprintf("api: the parameter %s cannot be stored in a %T", name, into))
+	}
+	return nil
+}

@@ -1,0 +1,43 @@
+package api
+
+import (
+	"net/url"
+	"reflect"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+// Every field of a Target is declared as an option, and survives the query.
+func TestEveryOptionTravels(t *testing.T) {
+	for i := range reflect.TypeFor[Target]().NumField() {
+		var want Target
+		switch field := reflect.ValueOf(&want).Elem().Field(i); field.Kind() {
+		case reflect.Bool:
+			field.SetBool(true)
+		case reflect.String:
+			field.SetString("a &=?")
+		default:
+			field.SetInt(int64(time.Minute))
+		}
+		if got, err := ParseTarget(want.Query()); err != nil || got != want {
+			t.Errorf("%+v arrives as %+v, %v", want, got, err)
+		}
+	}
+}
+
+func FuzzTarget(f *testing.F) {
+	fuzzing.Add(f, "node=n&topic=t&wait=1&ttl=1m&key=k&owner=o")
+	fuzzing.Add(f, "ttl=-1s&alive=maybe")
+	f.Fuzz(func(t *testing.T, query string) {
+		q, _ := url.ParseQuery(query)
+		to, err := ParseTarget(q)
+		if err != nil {
+			return
+		}
+		if again, err := ParseTarget(to.Query()); err != nil || again != to {
+			t.Errorf("%+v, and then %+v, %v", to, again, err)
+		}
+	})
+}

@@ -1,0 +1,107 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// deliver passes a message from any route or frame to the agent.
+func (b *base) deliver(ctx context.Context, d api.Delivery) (api.Result, error) {
+	if d.Kind != api.KindOutbox { // storing needs no member list
+		toOne := d.Node != "" && d.Kind != api.KindBroadcast && d.Kind != api.KindPublish
+		if err := b.awaitJoin(ctx, toOne); err != nil {
+			return api.Result{}, err
+		}
+	}
+	notJoined := b.agent.CheckJoined()
+	r, err := b.agent.Deliver(ctx, d)
+	if notJoined != nil && deniesReceiver(err) {
+		return api.Result{}, notJoined
+	}
+	return r, err
+}
+
+// message returns the message of a request.
+func (c *call) message(kind string) api.Delivery {
+	d := c.delivery(kind, c.body)
+	if !d.IsGossip() {
+		d.Headers = withTraceContext(d.Headers, c.r)
+	}
+	return d
+}
+
+// deliverAs returns the handler for messages of one kind.
+func deliverAs(kind string) func(*call, context.Context) (any, error) {
+	return func(c *call, ctx context.Context) (any, error) {
+		d := c.message(kind)
+		start := time.Now()
+		r, err := c.deliver(ctx, d)
+		c.nameMember(r.Member)
+		if err != nil {
+			return nil, err
+		}
+		// The control socket returns every receipt as a success: the commands of all releases call Check themselves.
+		if c.gateway != nil {
+			if err := d.Check(r); err != nil {
+				return nil, err
+			}
+			if d.IsGossip() || d.Kind == api.KindPublish && !d.Acked {
+				c.status = http.StatusAccepted
+			}
+		}
+		return responseTo(d, r, time.Since(start)), nil
+	}
+}
+
+// responseTo returns the part of r that belongs to the kind of d.
+func responseTo(d api.Delivery, r api.Result, took time.Duration) any {
+	switch d.Kind {
+	case api.KindSend:
+		return api.Sent{
+			Node: cmp.Or(r.Member, d.Node), Group: d.Group(), Topic: d.Topic, Bytes: len(d.Body),
+			Outcome: api.OutcomeHandled, Millis: float64(took.Microseconds()) / 1000,
+		}
+	case api.KindRequest:
+		return r.Reply
+	case api.KindOutbox:
+		return r.Stored
+	case api.KindBroadcast:
+		return r.Receipt
+	case api.KindPublish:
+		return r.Published
+	}
+	return struct{}{}
+}
+
+func (c *call) trace(ctx context.Context) (any, error)  { return c.traceSend(ctx, false) }
+func (c *call) dryRun(ctx context.Context) (any, error) { return c.traceSend(ctx, true) }
+
+// traceSend responds with the steps of a send. Its fault is a part of that response.
+func (c *call) traceSend(ctx context.Context, dryRun bool) (any, error) {
+	d := c.message(api.KindSend)
+	d.Trace, d.DryRun = true, dryRun
+	r, err := c.deliver(ctx, d)
+	c.nameMember(r.Member)
+	if f, ok := errors.AsType[*api.Fault](err); ok {
+		return api.Trace{Steps: r.Steps, Fault: f}, nil
+	}
+	return api.Trace{Steps: r.Steps}, err
+}
+
+func (c *call) ping(ctx context.Context) (any, error) {
+	pong, err := c.agent.Ping(ctx, c.to)
+	c.nameMember(pong.Member)
+	return pong, err
+}
+
+// nameMember tells the client which member of a group was chosen, if one was.
+func (c *call) nameMember(member string) {
+	if member != "" {
+		c.w.Header().Set(api.HeaderNode, member)
+	}
+}
