@@ -10,16 +10,16 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/nearest"
 	"github.com/parley-mesh/parley/unicast"
-	"github.com/urfave/cli/v2"
 )
 
-func (p *program) addrCommand() *cli.Command {
-	return &cli.Command{
-		Name: "addr", Category: "Cluster", ArgsUsage: "NODE [NAME]",
-		Usage: "print the URLs of a node's SP endpoints",
+func addrCommand() *command.Command {
+	return &command.Command{
+		Name: "addr", Category: "Cluster", Args: "NODE [NAME]", MinArgs: 1, MaxArgs: 2,
+		Summary: "print the URLs of a node's SP endpoints",
 		Description: `Each line has a name and a URL for any SP program, such as nngcat, nanocat, pynng or
 mangos. With NAME, only its URL is printed.
 
@@ -32,7 +32,7 @@ enough if the node offers it in one role.
 
 --all adds the endpoints between nodes, which need Parley's envelope, and services that
 do not speak SP.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley addr node2
 $ nngcat --req --dial $(parley addr node2 rep) --data hello --ascii
 $ nngcat --push --dial $(parley addr node2 pull) --data hello
@@ -40,75 +40,97 @@ $ nanocat --req --connect $(parley addr node2 rep) --data hello --ascii
 $ parley sp pub --listen prices --data "gold 2412.5" --interval 200ms &
 $ nngcat --sub --dial $(parley addr node1 prices) --ascii --count 1
 $ parley addr node2 --json`,
-		Flags:        mailFlags(boolean("all", "", "also show the endpoints that other programs cannot use"), jsonFlag()),
-		BashComplete: p.completeNodes,
-		Action:       p.verb("addr", 1, 2, (*call).addr),
+		Options: command.New[addrOptions],
 	}
 }
 
-func (c *call) addr() error {
-	node, name := c.Args().Get(0), c.Args().Get(1)
-	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			node, err := c.oneNode(ctx, m, node)
-			if err != nil {
-				return err
+type addrOptions struct {
+	clusterOptions
+	all, json bool
+}
+
+func (o *addrOptions) Flags(f *command.Flags) {
+	f.Bool(&o.all, "all", "also show the endpoints that other programs cannot use")
+	f.JSON(&o.json)
+	o.clusterOptions.Flags(f)
+	f.CompleteArgs(o.complete)
+}
+
+// complete completes the node, and then the name of one of its endpoints.
+func (o *addrOptions) complete(ctx context.Context, c *command.Call) []string {
+	if len(c.Args) != 1 {
+		return o.completeNodes(ctx, c)
+	}
+	return o.fromMembers(ctx, c, func(m api.Member) (names []string) {
+		for _, e := range endpoints(m) {
+			if m.Name == c.Arg(0) && e.Role != "" {
+				names = append(names, e.Name)
 			}
-			member, err := findMember(ctx, m, node)
-			if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnknownNode {
-				member, err = findMemberAfterJoin(ctx, m, node)
-			}
-			for round := 0; round < 2 && member.Stale && member.Status == "alive"; round++ { // its services may keep changing
-				member, err = findMember(ctx, m, node)
-			}
-			if err != nil {
-				return err
-			}
-			if member.Status != "alive" {
-				code := api.CodeNodeFailed
-				if member.Status == "left" {
-					code = api.CodeNodeLeft
-				}
-				return api.NewFault(code, "", sprintf("%s has no address now: it has %s; \"parley members\" shows since when", node, member.Status), nil)
-			}
-			if name == "" {
-				return c.printEndpoints(member)
-			}
-			e, err := findEndpoint(member, name)
-			if err != nil {
-				return err
-			}
-			if c.Bool("json") {
-				return c.line(e)
-			}
-			_, err = c.Stdout.Write([]byte(display.Line(e.URL) + "\n"))
-			return err
-		})
+		}
+		return names
 	})
 }
 
-func (c *call) printEndpoints(member api.Member) error {
+func (o *addrOptions) Run(ctx context.Context, c *command.Call) error {
+	node, name := c.Arg(0), c.Arg(1)
+	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		node, err := oneNode(ctx, c, m, node)
+		if err != nil {
+			return err
+		}
+		member, err := findMember(ctx, m, node)
+		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnknownNode {
+			member, err = findMemberAfterJoin(ctx, m, node)
+		}
+		for round := 0; round < 2 && member.Stale && member.Status == "alive"; round++ { // its services may keep changing
+			member, err = findMember(ctx, m, node)
+		}
+		if err != nil {
+			return err
+		}
+		if member.Status != "alive" {
+			code := api.CodeNodeFailed
+			if member.Status == "left" {
+				code = api.CodeNodeLeft
+			}
+			return api.NewFault(code, "", sprintf("%s has no address now: it has %s; \"parley members\" shows since when", node, member.Status), nil)
+		}
+		if name == "" {
+			return o.printEndpoints(c, member)
+		}
+		e, err := findEndpoint(member, name)
+		if err != nil {
+			return err
+		}
+		if o.json {
+			return c.PrintJSON(e)
+		}
+		return c.Print(display.Line(e.URL) + "\n")
+	})
+}
+
+func (o *addrOptions) printEndpoints(c *command.Call, member api.Member) error {
 	var rows [][]cell
 	for _, e := range endpoints(member) {
-		if e.Role == "" && !c.Bool("all") {
+		if e.Role == "" && !o.all {
 			continue
 		}
-		if c.Bool("json") {
-			if err := c.line(e); err != nil {
+		if o.json {
+			if err := c.PrintJSON(e); err != nil {
 				return err
 			}
 		}
 		rows = append(rows, []cell{{e.Name, plain}, {e.URL, plain}})
 	}
 	if member.Stale {
-		c.say("%s has not sent its services yet, so this list may be outdated", member.Name)
+		c.Say("%s has not sent its services yet, so this list may be outdated", member.Name)
 	}
 	switch {
 	case len(rows) == 0 && member.Stale:
 	case len(rows) == 0:
-		c.say("%s offers nothing to plain SP programs (it has --plain off, the default with an identity or a key); --all shows its other endpoints", member.Name)
-	case !c.Bool("json"):
-		c.table(rows)
+		c.Say("%s offers nothing to plain SP programs (it has --plain off, the default with an identity or a key); --all shows its other endpoints", member.Name)
+	case !o.json:
+		printTable(c, rows)
 	}
 	return nil
 }

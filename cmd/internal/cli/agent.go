@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/outbox"
@@ -123,7 +124,7 @@ func (c *call) runAgent() error {
 	if err != nil {
 		return err
 	}
-	file, specs, err := c.configuredHandlers()
+	specs, err := configuredHandlers(c.typed)
 	if err != nil {
 		return err
 	}
@@ -136,7 +137,7 @@ func (c *call) runAgent() error {
 		cfg.Handlers = append(cfg.Handlers, spec.initialState())
 	}
 	if c.Bool("check") {
-		return c.checkAgent(cfg, file, specs)
+		return c.checkAgent(cfg, specs)
 	}
 	s := c.catchSignals(terminal && len(specs) == 0 || c.String("config") == "" && cfg.Cluster.Security == nil, stderr)
 	defer s.stop()
@@ -252,11 +253,11 @@ func (c *call) catchSignals(hangupEnds bool, stderr io.Writer) signals {
 				case !leaving:
 					leaving = true
 					cancel()
-					skipEchoes(s, ends, time.Tick(echoTick), quit)
+					command.SkipEchoes(s, ends, quit)
 				case s == reload: // both the shell and the kernel send it when a terminal closes
 				default:
 					c.say("ending at once")
-					c.exit((&signalError{signal: s}).exitCode())
+					c.exit((&command.SignalError{Signal: s}).ExitCode())
 				}
 			case <-quit:
 				return

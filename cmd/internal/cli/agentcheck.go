@@ -10,12 +10,10 @@ import (
 
 // checkAgent checks what reading cfg has not: the tables of other verbs, the node's settings and
 // the commands of handlers. It binds and writes nothing, so it works beside the running agent.
-func (c *call) checkAgent(cfg agent.Config, file configFile, handlers []handlerSpec) error {
+func (c *call) checkAgent(cfg agent.Config, handlers []handlerSpec) error {
 	path := c.String("config")
-	for _, verb := range withSubverbs(c.build().Commands...) {
-		if _, err := file.parse(verbOf(verb), verb.Flags); err != nil {
-			return usage("configuration file %s: %v", path, err)
-		}
+	if err := c.typed.CheckConfig(); err != nil {
+		return err
 	}
 	if err := cfg.Check(); err != nil {
 		return agent.StartFault(cfg.Cluster, err)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
@@ -56,7 +57,7 @@ func (c *call) agentConfig(log *slog.Logger) (agent.Config, error) {
 		return cfg, err
 	}
 	relay := unicast.RelayOn
-	if on, ok := parseSwitch(c.String("relay")); !ok {
+	if on, ok := command.ParseSwitch(c.String("relay")); !ok {
 		return cfg, usage("--relay is %s; it can be on or off", quote(c.String("relay")))
 	} else if !on {
 		relay = unicast.RelayOff
@@ -122,30 +123,24 @@ func (c *call) reload(a *agent.Agent, handlers *handlerSet, level *slog.LevelVar
 		return nil
 	}
 	const oldStays = "configuration not read again, the old one stays"
-	if err := c.rereadFile(path); err != nil {
+	again, err := c.typed.Reload(c.options)
+	if err != nil {
 		log.Error(oldStays, "err", err)
 		return err
 	}
-	file, specs, err := c.configuredHandlers()
+	specs, err := configuredHandlers(again)
 	if err != nil {
 		log.Error(oldStays, "err", err)
 		return err
 	}
 	if c.from["log-level"] <= fromFile {
-		value := "info"
-		if v, ok := file.values("agent", "log-level"); ok {
-			value = strings.Join(v, ",")
-		}
+		value := again.Settings()["log-level"].Values[0]
 		if err := level.UnmarshalText([]byte(value)); err != nil {
 			log.Error("log level not changed", "err", err)
 		}
 	}
 	if c.from["tag"] <= fromFile {
-		values, _ := file.values("agent", "tag")
-		for i := range values {
-			values[i] = strings.TrimSpace(values[i]) // as the flag does at the start
-		}
-		tags, err := parseTags(values)
+		tags, err := parseTags(again.Settings()["tag"].Values)
 		if err == nil {
 			err = a.ReplaceTags(tags)
 		}
@@ -160,7 +155,7 @@ func (c *call) reload(a *agent.Agent, handlers *handlerSet, level *slog.LevelVar
 
 // plainMessages reads --plain. Plain messages are not authenticated, so a cluster with a key rejects them by default.
 func plainMessages(flag string, keyed bool) (unicast.Plain, error) {
-	switch on, ok := parseSwitch(flag); {
+	switch on, ok := command.ParseSwitch(flag); {
 	case on, flag == "" && !keyed:
 		return unicast.PlainOn, nil
 	case ok, flag == "":
@@ -171,7 +166,7 @@ func plainMessages(flag string, keyed bool) (unicast.Plain, error) {
 
 // printMode reads --print.
 func printMode(flag string, terminal bool) (hub.Print, error) {
-	switch on, ok := parseSwitch(flag); {
+	switch on, ok := command.ParseSwitch(flag); {
 	case on:
 		return hub.PrintOn, nil
 	case ok:

@@ -2,34 +2,69 @@ package cli
 
 import (
 	"bytes"
-	"encoding/json"
+	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func testProgram() *program {
-	p := &program{Streams: Streams{Stdin: strings.NewReader(""), Stdout: &bytes.Buffer{}, Stderr: &bytes.Buffer{}}}
-	p.env = func(string) (string, bool) { return "", false }
-	p.app = p.build()
-	return p
+func testConsole(env map[string]string) *command.Console {
+	return &command.Console{
+		Stdin: strings.NewReader(""), Stdout: &bytes.Buffer{}, Stderr: &bytes.Buffer{},
+		LookupEnv: func(name string) (string, bool) {
+			value, ok := env[name]
+			return value, ok
+		},
+	}
+}
+
+// parsed returns how a command line is understood: the command, its flags by name, "--" and the arguments.
+func parsed(args ...string) ([]string, error) {
+	c, _, err := newProgram().Parse(testConsole(nil), append([]string{"parley"}, args...))
+	if err != nil {
+		return nil, err
+	}
+	line := strings.Fields(c.Command.Path())
+	for _, name := range slices.Sorted(maps.Keys(c.Settings())) {
+		setting := c.Settings()[name]
+		if !setting.From.Given() {
+			continue
+		}
+		for _, value := range setting.Values {
+			line = append(line, strings.TrimSuffix("--"+name+"="+value, "=true"))
+		}
+	}
+	return slices.Concat(line, []string{"--"}, c.Args), nil
+}
+
+// allCommands returns each command, followed by its subcommands.
+func allCommands(t *testing.T) (all []*command.Command) {
+	p := newProgram()
+	if err := p.Check(); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range p.Commands {
+		all = append(append(all, c), c.Subcommands...)
+	}
+	return all
 }
 
 func TestArrange(t *testing.T) {
 	for _, c := range []struct{ in, want string }{
-		{"", "help"},
-		{"-h", "help"},
-		{"--help", "help"},
+		{"", "help --"},
+		{"-h", "help --"},
+		{"--help", "help --"},
 		{"--version", "version --"},
 		{"-v", "version --"},
-		{"members -ja node1", "members --json --agent=node1 --"},
+		{"members -ja node1", "members --agent=node1 --json --"},
 		{"ca init --ca x", "ca init --dir=x --"},
 		{"ca issue --dir x n", "ca issue --ca=x -- n"},
 		{"help send", "help -- send"},
-		{"send -h", "help send"},
-		{"send node2 x --help", "help send"},
-		{"tags set --help", "help tags set"},
+		{"send -h", "help -- send"},
+		{"send node2 x --help", "help -- send"},
+		{"tags set --help", "help -- tags set"},
 
 		{"members", "members --"},
 		{"send node2 hello", "send -- node2 hello"},
@@ -41,7 +76,7 @@ func TestArrange(t *testing.T) {
 		{"--agent node1 send node2 hello", "send --agent=node1 -- node2 hello"},
 		{"-a node1 members --json", "members --agent=node1 --json --"},
 		{"--json members", "members --json --"},
-		{"ping node2 -c3 -i0.2s", "ping --count=3 --interval=0.2s -- node2"},
+		{"ping node2 -c3 -i0.2s", "ping --count=3 --interval=200ms -- node2"},
 		{"listen --topic a -t b --topic=c", "listen --topic=a --topic=b --topic=c --"},
 		{"listen --exec tr", "listen --exec=tr --"},
 
@@ -59,22 +94,21 @@ func TestArrange(t *testing.T) {
 		{"tags", "tags --"},
 		{"h send", "help -- send"},
 	} {
-		args := append([]string{"parley"}, strings.Fields(c.in)...)
-		got, err := arrange(testProgram().app, args)
+		got, err := parsed(strings.Fields(c.in)...)
 		if err != nil {
 			t.Errorf("%q: %v", c.in, err)
 			continue
 		}
-		if want := append([]string{"parley"}, strings.Fields(c.want)...); !slices.Equal(got, want) {
-			t.Errorf("%q became %q, want %q", c.in, got[1:], want[1:])
+		if want := strings.Fields(c.want); !slices.Equal(got, want) {
+			t.Errorf("%q became %q, want %q", c.in, got, want)
 		}
 	}
 }
 
 // An empty argument is an argument.
 func TestArrangeEmptyBody(t *testing.T) {
-	got, err := arrange(testProgram().app, []string{"parley", "send", "node2", "", "--topic", ""})
-	if want := []string{"parley", "send", "--topic=", "--", "node2", ""}; err != nil || !slices.Equal(got, want) {
+	got, err := parsed("send", "node2", "", "--topic", "")
+	if want := []string{"send", "--topic=", "--", "node2", ""}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %q, %v", got, err)
 	}
 }
@@ -91,28 +125,16 @@ func TestArrangeComplains(t *testing.T) {
 		{"--nonsense send", `there is no flag "--nonsense"`},
 		{"members --reliable", `there is no flag "--reliable"`},
 	} {
-		_, err := arrange(testProgram().app, append([]string{"parley"}, strings.Fields(c.in)...))
+		_, err := parsed(strings.Fields(c.in)...)
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%q: %v, want %s", c.in, err, c.want)
 		}
 	}
 }
 
-// No two flags of a verb share a name, and each verb's help has examples.
-func TestVerbs(t *testing.T) {
-	for _, c := range withSubverbs(testProgram().app.Commands...) {
-		seen := map[string]bool{}
-		for _, f := range c.Flags {
-			for _, name := range f.Names() {
-				if seen[name] {
-					t.Errorf("%s has two flags %s", c.Name, name)
-				}
-				seen[name] = true
-			}
-		}
-		if !strings.Contains(c.CustomHelpTemplate, "$ ") || c.Usage == "" {
-			t.Errorf("the help of %s lacks examples or a description", c.Name)
-		}
+func TestDeclarations(t *testing.T) {
+	if err := newProgram().Check(); err != nil {
+		t.Error(err)
 	}
 }
 
@@ -121,9 +143,10 @@ func TestVerbs(t *testing.T) {
 func TestCompletionRunsNothing(t *testing.T) {
 	t.Setenv("XDG_RUNTIME_DIR", t.TempDir())
 	t.Setenv("PARLEY_SOCKET_DIR", t.TempDir()) // no agent here
-	for _, verb := range (&program{}).build().Commands {
+	const completionFlag = "--generate-bash-completion"
+	for _, c := range newProgram().Commands {
 		for _, words := range [][]string{{}, {"-"}, {"--"}, {"--", ""}, {"x", "--"}, {"--", "x"}, {"x", "--", "y"}} {
-			args := append(append([]string{"parley", verb.Name}, words...), completionFlag)
+			args := append(append([]string{"parley", c.Name}, words...), completionFlag)
 			var out, errOut bytes.Buffer
 			code := Run(t.Context(), args, Streams{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &errOut})
 			if code != 0 || errOut.Len() > 0 || strings.Contains(out.String(), completionFlag) {
@@ -133,24 +156,5 @@ func TestCompletionRunsNothing(t *testing.T) {
 				t.Errorf("%q: %q", args[1:], out.String())
 			}
 		}
-	}
-}
-
-func TestJSONMovesNoCursor(t *testing.T) {
-	var out bytes.Buffer
-	p := &program{Streams: Streams{Stdout: &out}}
-	const text = "a\u009b2J\x7f\u202ebc\u2028d é 漢 \U000e0001"
-	if err := p.line(text); err != nil {
-		t.Fatal(err)
-	}
-	if strings.ContainsFunc(strings.TrimSuffix(out.String(), "\n"), func(r rune) bool { return !strconv.IsPrint(r) }) {
-		t.Errorf("%q", out.String())
-	}
-	var back string
-	if err := json.Unmarshal(out.Bytes(), &back); err != nil || back != text {
-		t.Errorf("%q became %q: %v", text, back, err)
-	}
-	if !strings.Contains(out.String(), "é 漢") {
-		t.Errorf("what can be printed is escaped: %s", out.String())
 	}
 }

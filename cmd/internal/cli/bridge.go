@@ -71,7 +71,7 @@ func (c *call) bridge() error {
 		if !slices.ContainsFunc(slices.Concat(front, back), named) {
 			return c.runBridge(ctx, nil, b, front, back)
 		}
-		return c.directoryWith(ctx, c.member, func(ctx context.Context, node sp.Node) error {
+		return c.cluster().directory(ctx, c.typed, func(ctx context.Context, node sp.Node) error {
 			if err := comesBack(front, back, node.Name()); err != nil {
 				return err
 			}

@@ -1,57 +1,47 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/urfave/cli/v2"
 )
 
 const day = 24 * time.Hour
 
-func (p *program) caCommand() *cli.Command {
-	dir := func() cli.Flag { return text("ca", "dir", "`DIRECTORY` of the authority", "ca") }
-	named := func() cli.Flag {
-		return text("cluster", "", "`NAME` of the cluster, if ca.crt comes from your own PKI and names none", "")
-	}
-	return &cli.Command{
+func caCommand() *command.Command {
+	return &command.Command{
 		Name: "ca", Category: "Security",
-		Usage: "issue and revoke the certificates of nodes",
+		Summary: "issue and revoke the certificates of nodes",
 		Description: `In a secured cluster each node has a certificate with its name, signed by the
 cluster's authority. "ca init" makes the authority, and "ca issue" a directory for
 each node, for "parley agent --identity". Nodes never need the authority's directory:
 keep it on a machine that runs none.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley ca init --cluster shop
 $ parley ca issue node1 node2 node3
 $ parley agent --identity node3 --bind 0.0.0.0:7946  # until Ctrl-C
 $ parley ca show node3`,
-		Flags: configFlags(),
-		Action: p.verb("ca", 0, 0, func(*call) error {
-			return usage("what of the authority? \"parley help ca\" lists what there is")
-		}),
-		Subcommands: []*cli.Command{
+		Options: command.New[caOptions],
+		Subcommands: []*command.Command{
 			{
-				Name: "init", Usage: "make an authority and the first gossip key",
+				Name: "init", Summary: "make an authority and the first gossip key", ArgumentFlag: "cluster",
 				Description: `The directory gets ca.crt, ca.key and gossip.key. No file is replaced.
 If the directory holds ca.crt and ca.key of your own PKI, only the gossip key is made.`,
-				CustomHelpTemplate: `
+				Examples: `
 $ parley ca init
 $ parley ca init --cluster shop --dir shop-ca`,
-				Flags: append(configFlags(),
-					text("cluster", "", "`NAME` of the cluster (default: parley)", ""),
-					withAliases(text("dir", "d", "`DIRECTORY` of the new authority", "ca"), "ca"),
-					keyTypeFlag(),
-					integer("days", "", "how many `DAYS` the authority's certificate lasts", int(identity.AuthorityLifetime/day))),
-				Action: p.verb("ca", 0, 0, (*call).caInit),
+				Options: command.New[caInitOptions],
 			},
 			{
-				Name: "issue", Usage: "make or renew the identities of nodes", ArgsUsage: "NAME...",
+				Name: "issue", Summary: "make or renew the identities of nodes", Args: "NAME...", MinArgs: 1, MaxArgs: command.Many,
 				Description: `Each NAME gets a directory with ca.crt, node.crt, node.key and gossip.key, and the
 files "policy" and "revoked" if the authority's directory has them. Copy it only to that
 node, for example with "scp -r".
@@ -59,90 +49,108 @@ node, for example with "scp -r".
 In an existing directory the certificate and its key are replaced, and missing lines are
 added to "revoked". The gossip keys and the policy stay. A running agent loads the new
 certificate within ten seconds.`,
-				CustomHelpTemplate: `
+				Examples: `
 $ parley ca issue node1 node2 node3
 $ parley ca issue --tag role=admin alice
 $ parley ca issue --days 30 --out identities node1`,
-				Flags: append(configFlags(), dir(), named(),
-					text("out", "o", "`DIRECTORY` in which to make the nodes' directories", "."),
-					list("tag", "", "a `KEY=VALUE` that the certificate proves, for policies; repeatable"),
-					integer("days", "", "how many `DAYS` the certificate lasts", int(identity.LeafLifetime/day)),
-					keyTypeFlag(),
-					boolean("init", "", "make the authority first, if there is none")),
-				Action: p.verb("ca", 1, -1, (*call).caIssue),
+				Options: command.New[caIssueOptions],
 			},
 			{
-				Name: "revoke", Usage: "revoke a node's name or one certificate", ArgsUsage: "NAME|serial:SERIAL...",
+				Name: "revoke", Summary: "revoke a node's name or one certificate", Args: "NAME|serial:SERIAL...", MinArgs: 1, MaxArgs: command.Many,
 				Description: `A revoked NAME is rejected with any certificate. If only a key was stolen, revoke the
 serial that "parley ca show" prints and issue a new certificate.
 
 The entry goes into the file "revoked" in the authority's directory. It takes effect
 at each node that gets a copy of that file.`,
-				CustomHelpTemplate: `
+				Examples: `
 $ parley ca revoke node7
 $ parley ca revoke serial:4f2ac10b93d5e677`,
-				Flags:  append(configFlags(), dir()),
-				Action: p.verb("ca", 1, -1, (*call).caRevoke),
+				Options: command.New[caRevokeOptions],
 			},
 			{
-				Name: "show", Usage: "show the names and lifetimes of certificates", ArgsUsage: "[DIRECTORY|FILE]...",
-				CustomHelpTemplate: `
+				Name: "show", Summary: "show the names and lifetimes of certificates", Args: "[DIRECTORY|FILE]...", MaxArgs: command.Many,
+				Examples: `
 $ parley ca show
 $ parley ca show node1 node2
 $ parley ca show --json node1 | jq .days_left`,
-				Flags:  append(configFlags(), jsonFlag()),
-				Action: p.verb("ca", 0, -1, (*call).caShow),
+				Options: command.New[caShowOptions],
 			},
 		},
 	}
 }
 
-func keyTypeFlag() cli.Flag {
-	return text("key-type", "", "`KIND` of private key: ed25519 or p256", string(identity.Ed25519))
+type caOptions struct{}
+
+func (*caOptions) Flags(f *command.Flags) { f.Config() }
+
+func (*caOptions) Run(context.Context, *command.Call) error {
+	return usage("what of the authority? \"parley help ca\" lists what there is")
 }
 
-// keyType reads --key-type.
-func (c *call) keyType() (identity.KeyType, error) {
-	switch t := identity.KeyType(c.String("key-type")); t {
-	case identity.Ed25519, identity.P256:
-		return t, nil
+// defaultAuthority is the default directory of the authority.
+const defaultAuthority = "ca"
+
+// authorityFlag declares --ca.
+func authorityFlag(f *command.Flags, dir *string) {
+	f.String(dir, "ca", "`DIRECTORY` of the authority").Alias("dir").Default(defaultAuthority)
+}
+
+// certificateOptions describe a new certificate.
+type certificateOptions struct {
+	keyType string
+	days    int
+}
+
+func (o *certificateOptions) keyTypeFlag(f *command.Flags) {
+	f.String(&o.keyType, "key-type", "`KIND` of private key: ed25519 or p256").Default(string(identity.Ed25519)).Choices(keyTypes...)
+}
+
+var keyTypes = []string{string(identity.Ed25519), string(identity.P256)}
+
+// read checks --key-type and --days.
+func (o *certificateOptions) read() (kind identity.KeyType, lifetime time.Duration, err error) {
+	if o.days < 1 || o.days > 36500 {
+		return "", 0, usage("--days is %d; it can be 1 to 36500", o.days)
 	}
-	return "", usage("--key-type is %s; it can be ed25519 or p256", quote(c.String("key-type")))
-}
-
-// lifetime reads --days.
-func (c *call) lifetime() (time.Duration, error) {
-	if n := c.Int("days"); n >= 1 && n <= 36500 {
-		return time.Duration(n) * day, nil
+	if !slices.Contains(keyTypes, o.keyType) {
+		return "", 0, usage("--key-type is %s; it can be ed25519 or p256", quote(o.keyType))
 	}
-	return 0, usage("--days is %d; it can be 1 to 36500", c.Int("days"))
+	return identity.KeyType(o.keyType), time.Duration(o.days) * day, nil
 }
 
-func (c *call) caInit() error {
-	lifetime, err := c.lifetime()
+type caInitOptions struct {
+	certificateOptions
+	cluster, dir string
+}
+
+func (o *caInitOptions) Flags(f *command.Flags) {
+	f.Config()
+	f.Cluster(&o.cluster, "`NAME` of the cluster (default: parley)")
+	f.String(&o.dir, "dir", "`DIRECTORY` of the new authority").Alias("d", "ca").Default(defaultAuthority)
+	o.keyTypeFlag(f)
+	f.Int(&o.days, "days", "how many `DAYS` the authority's certificate lasts").Default(int(identity.AuthorityLifetime / day))
+}
+
+func (o *caInitOptions) Run(_ context.Context, c *command.Call) error {
+	kind, lifetime, err := o.read()
 	if err != nil {
 		return err
 	}
-	kind, err := c.keyType()
-	if err != nil {
-		return err
-	}
-	dir := c.String("dir")
-	made, err := makeAuthority(dir, c.String("cluster"), identity.AuthorityConfig{Key: kind, Lifetime: lifetime})
+	made, err := makeAuthority(o.dir, o.cluster, identity.AuthorityConfig{Key: kind, Lifetime: lifetime})
 	if errors.Is(err, fs.ErrExist) {
-		return usage("%s has an authority already, and it is not replaced; \"parley ca issue --ca %s NAME\" uses it, and --dir makes another one elsewhere", dir, dir)
+		return usage("%s has an authority already, and it is not replaced; \"parley ca issue --ca %s NAME\" uses it, and --dir makes another one elsewhere", o.dir, o.dir)
 	}
 	if err != nil {
 		return err
 	}
-	c.say("%s is the authority of cluster %s; keep it where no node runs", dir, made.Cluster())
-	c.say("An identity for each node:\n  parley ca issue%s NAME...", c.caFlag(dir))
+	c.Say("%s is the authority of cluster %s; keep it where no node runs", o.dir, made.Cluster())
+	c.Say("An identity for each node:\n  parley ca issue%s NAME...", caFlag(o.dir))
 	return nil
 }
 
 // caFlag returns the --ca flag for dir, or nothing for the default.
-func (c *call) caFlag(dir string) string {
-	if dir == "ca" {
+func caFlag(dir string) string {
+	if dir == defaultAuthority {
 		return ""
 	}
 	return " --ca " + dir
@@ -192,24 +200,38 @@ func openAuthority(dir, cluster string) (*identity.Authority, error) {
 	return a, nil
 }
 
-func (c *call) caIssue() error {
-	lifetime, err := c.lifetime()
+type caIssueOptions struct {
+	certificateOptions
+	ca, cluster, out string
+	tags             []string
+	init             bool
+}
+
+func (o *caIssueOptions) Flags(f *command.Flags) {
+	f.Config()
+	authorityFlag(f, &o.ca)
+	f.Cluster(&o.cluster, "`NAME` of the cluster, if ca.crt comes from your own PKI and names none")
+	f.String(&o.out, "out", "`DIRECTORY` in which to make the nodes' directories").Alias("o").Default(".")
+	f.List(&o.tags, "tag", "a `KEY=VALUE` that the certificate proves, for policies; repeatable")
+	f.Int(&o.days, "days", "how many `DAYS` the certificate lasts").Default(int(identity.LeafLifetime / day))
+	o.keyTypeFlag(f)
+	f.Bool(&o.init, "init", "make the authority first, if there is none")
+}
+
+func (o *caIssueOptions) Run(_ context.Context, c *command.Call) error {
+	kind, lifetime, err := o.read()
 	if err != nil {
 		return err
 	}
-	kind, err := c.keyType()
+	tags, err := parseTags(o.tags)
 	if err != nil {
 		return err
 	}
-	tags, err := parseTags(c.StringSlice("tag"))
-	if err != nil {
-		return err
-	}
-	ca, out, cluster := c.String("ca"), c.String("out"), c.String("cluster")
-	if c.Bool("init") {
+	ca, out, cluster := o.ca, o.out, o.cluster
+	if o.init {
 		switch _, err := makeAuthority(ca, cluster, identity.AuthorityConfig{Key: kind}); {
 		case err == nil:
-			c.say("%s is a new authority; keep it where no node runs", ca)
+			c.Say("%s is a new authority; keep it where no node runs", ca)
 		case !errors.Is(err, fs.ErrExist):
 			return err
 		}
@@ -218,7 +240,7 @@ func (c *call) caIssue() error {
 	if err != nil {
 		return err
 	}
-	for _, name := range c.Args().Slice() { // check all before issuing any
+	for _, name := range c.Args { // check all before issuing any
 		if err := codec.ValidName(name); err != nil {
 			return usage("%s cannot name a node: %v", quote(name), err)
 		}
@@ -236,31 +258,31 @@ func (c *call) caIssue() error {
 			}
 		}
 	}
-	for _, name := range c.Args().Slice() {
+	for _, name := range c.Args {
 		dir := filepath.Join(out, name)
 		cert, err := authority.Issue(dir, name, identity.Leaf{Key: kind, Lifetime: lifetime, Tags: tags})
 		if err == nil {
-			err = c.copyClusterFiles(ca, dir)
+			err = copyClusterFiles(c, ca, dir)
 		}
 		if err == nil {
-			err = c.checkIdentity(dir)
+			err = checkIdentity(c, dir)
 		}
 		if err != nil {
 			return usage("%s got no new identity: %v", name, err)
 		}
-		c.say("%s is the identity of %s until %s: parley agent --identity %s", dir, name, cert.NotAfter.Format(time.DateOnly), dir)
+		c.Say("%s is the identity of %s until %s: parley agent --identity %s", dir, name, cert.NotAfter.Format(time.DateOnly), dir)
 	}
 	return nil
 }
 
 // checkIdentity loads an identity as its node will, and prints its warnings.
-func (c *call) checkIdentity(dir string) error {
+func checkIdentity(c *command.Call, dir string) error {
 	id, err := identity.Load(dir)
 	if err != nil {
 		return err
 	}
 	for _, w := range id.Warnings() {
-		c.say("warning: %s: %s", dir, w)
+		c.Say("warning: %s: %s", dir, w)
 	}
 	return nil
 }
@@ -274,16 +296,23 @@ func sameFile(a, b string) bool {
 	return err == nil && os.SameFile(first, second)
 }
 
-func (c *call) caRevoke() error {
-	path := filepath.Join(c.String("ca"), identity.FileRevoked)
-	if _, err := os.Stat(filepath.Join(c.String("ca"), identity.FileAuthority)); err != nil {
-		return usage("there is no authority in %s: %v; --ca says where it is", c.String("ca"), err)
+type caRevokeOptions struct{ ca string }
+
+func (o *caRevokeOptions) Flags(f *command.Flags) {
+	f.Config()
+	authorityFlag(f, &o.ca)
+}
+
+func (o *caRevokeOptions) Run(_ context.Context, c *command.Call) error {
+	path := filepath.Join(o.ca, identity.FileRevoked)
+	if _, err := os.Stat(filepath.Join(o.ca, identity.FileAuthority)); err != nil {
+		return usage("there is no authority in %s: %v; --ca says where it is", o.ca, err)
 	}
 	b, err := readIdentityFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return usage("%v", err)
 	}
-	for _, subject := range c.Args().Slice() {
+	for _, subject := range c.Args {
 		line, err := identity.RevokedLine(subject)
 		if err != nil {
 			return usage("%v; it is written NAME, or serial:SERIAL as \"parley ca show\" prints it", err)
@@ -293,7 +322,7 @@ func (c *call) caRevoke() error {
 	if err := writeIdentityFile(path, 0o644, b); err != nil {
 		return usage("nothing was revoked: %v", err)
 	}
-	c.say("copy %s to every node's identity directory under another name, then rename it to %s; agents reload it within ten seconds",
+	c.Say("copy %s to every node's identity directory under another name, then rename it to %s; agents reload it within ten seconds",
 		path, identity.FileRevoked)
 	return nil
 }

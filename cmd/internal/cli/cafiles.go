@@ -8,13 +8,14 @@ import (
 	"iter"
 	"path/filepath"
 
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/boundedfile"
 )
 
 // copyClusterFiles copies gossip keys, revocations and policy from the authority to a
 // node's directory. It keeps what the node has: rotated keys, its own policy, its revocations.
-func (c *call) copyClusterFiles(ca, dir string) error {
+func copyClusterFiles(c *command.Call, ca, dir string) error {
 	for _, f := range []struct {
 		name string
 		mode fs.FileMode
@@ -36,7 +37,7 @@ func (c *call) copyClusterFiles(ca, dir string) error {
 			b = withRevoked(own, b)
 		default:
 			if f.name == identity.FilePolicy && !bytes.Equal(own, b) {
-				c.say("kept %s, which differs from %s; to replace it, run: cp %[2]s %[1]s", to, from)
+				c.Say("kept %s, which differs from %s; to replace it, run: cp %[2]s %[1]s", to, from)
 			}
 			continue
 		}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"context"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/boundedfile"
 )
@@ -26,10 +28,17 @@ type certificate struct {
 	Tags     map[string]string `json:"tags,omitempty"`
 }
 
-func (c *call) caShow() error {
-	paths := c.Args().Slice()
+type caShowOptions struct{ json bool }
+
+func (o *caShowOptions) Flags(f *command.Flags) {
+	f.Config()
+	f.JSON(&o.json)
+}
+
+func (o *caShowOptions) Run(_ context.Context, c *command.Call) error {
+	paths := c.Args
 	if len(paths) == 0 {
-		paths = []string{"ca"}
+		paths = []string{defaultAuthority}
 	}
 	var all []certificate
 	for _, path := range paths {
@@ -39,13 +48,8 @@ func (c *call) caShow() error {
 		}
 		all = append(all, found...)
 	}
-	if c.Bool("json") {
-		for _, cert := range all {
-			if err := c.line(cert); err != nil {
-				return err
-			}
-		}
-		return nil
+	if o.json {
+		return printEach(c, all)
 	}
 	rows := [][]cell{{{"NAME", faint}, {"CLUSTER", faint}, {"SERIAL", faint}, {"FROM", faint}, {"UNTIL", faint}, {"LEFT", faint}, {"TAGS", faint}}}
 	for _, cert := range all {
@@ -59,7 +63,7 @@ func (c *call) caShow() error {
 			{cert.Until.Format(time.DateOnly), plain}, {left, colour}, {tagText(cert.Tags), plain},
 		})
 	}
-	c.table(rows)
+	printTable(c, rows)
 	return nil
 }
 

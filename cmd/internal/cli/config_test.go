@@ -8,21 +8,28 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-// setting runs a verb with an environment and returns what check sees of its flags.
-func setting(t *testing.T, env map[string]string, check func(*call), args ...string) error {
+// setting parses a command line with an environment, and passes the call to check.
+func setting(t *testing.T, env map[string]string, check func(*command.Call), args ...string) error {
 	t.Helper()
-	p := testProgram()
-	p.env = func(k string) (string, bool) { v, ok := env[k]; return v, ok }
-	for _, c := range p.app.Commands {
-		c.Action = p.verb(c.Name, 0, -1, func(c *call) error { check(c); return nil })
+	c, _, err := newProgram().Parse(testConsole(env), append([]string{"parley"}, args...))
+	if err == nil {
+		check(c)
 	}
-	args, err := arrange(p.app, append([]string{"parley"}, args...))
-	if err != nil {
-		return err
+	return err
+}
+
+// gossipOptions returns the credentials among the flags of any command.
+func gossipOptions(c *command.Call) command.GossipOptions {
+	return command.GossipOptions{
+		Identity: valueOf(c, "identity"), IdentityFrom: c.Settings()["identity"].From,
+		KeyFile: valueOf(c, "key-file"), KeyFileFrom: c.Settings()["key-file"].From,
+		Key: valueOf(c, "key"), KeyFrom: c.Settings()["key"].From,
+		Cluster: valueOf(c, "cluster"),
 	}
-	return p.app.RunContext(t.Context(), args)
 }
 
 func write(t *testing.T, text string) string {
@@ -40,19 +47,19 @@ func TestPrecedence(t *testing.T) {
 		env  map[string]string
 		args []string
 		want time.Duration
-		from source
+		from command.Source
 	}{
-		{"default", nil, nil, 5 * time.Second, fromDefault},
-		{"file", nil, []string{"--config", file}, 4 * time.Second, fromFile},
-		{"file named by the environment", map[string]string{"PARLEY_CONFIG": file}, nil, 4 * time.Second, fromFile},
-		{"environment", map[string]string{"PARLEY_TIMEOUT": "3s"}, []string{"--config", file}, 3 * time.Second, fromEnv},
-		{"empty environment", map[string]string{"PARLEY_TIMEOUT": ""}, []string{"--config", file}, 4 * time.Second, fromFile},
-		{"flag", map[string]string{"PARLEY_TIMEOUT": "3s"}, []string{"--config", file, "--timeout", "2s"}, 2 * time.Second, fromFlag},
-		{"flag by its letter", map[string]string{"PARLEY_TIMEOUT": "3s"}, []string{"--config", file, "-T", "2s"}, 2 * time.Second, fromFlag},
+		{"default", nil, nil, 5 * time.Second, command.FromDefault},
+		{"file", nil, []string{"--config", file}, 4 * time.Second, command.FromFile},
+		{"file named by the environment", map[string]string{"PARLEY_CONFIG": file}, nil, 4 * time.Second, command.FromFile},
+		{"environment", map[string]string{"PARLEY_TIMEOUT": "3s"}, []string{"--config", file}, 3 * time.Second, command.FromEnv},
+		{"empty environment", map[string]string{"PARLEY_TIMEOUT": ""}, []string{"--config", file}, 4 * time.Second, command.FromFile},
+		{"flag", map[string]string{"PARLEY_TIMEOUT": "3s"}, []string{"--config", file, "--timeout", "2s"}, 2 * time.Second, command.FromFlag},
+		{"flag by its letter", map[string]string{"PARLEY_TIMEOUT": "3s"}, []string{"--config", file, "-T", "2s"}, 2 * time.Second, command.FromFlag},
 	} {
-		err := setting(t, c.env, func(got *call) {
-			if got.Duration("timeout") != c.want || got.from["timeout"] != c.from {
-				t.Errorf("%s: %v from %v, want %v from %v", c.name, got.Duration("timeout"), got.from["timeout"], c.want, c.from)
+		err := setting(t, c.env, func(got *command.Call) {
+			if valueOf(got, "timeout") != c.want.String() || got.Settings()["timeout"].From != c.from {
+				t.Errorf("%s: %v from %v, want %v from %v", c.name, valueOf(got, "timeout"), got.Settings()["timeout"].From, c.want, c.from)
 			}
 		}, append([]string{"send", "n", "x"}, c.args...)...)
 		if err != nil {
@@ -74,9 +81,9 @@ func TestLists(t *testing.T) {
 		{"environment", map[string]string{"PARLEY_JOIN": "c:3, d:4,"}, []string{"--config", file}, []string{"c:3", "d:4"}},
 		{"flags", map[string]string{"PARLEY_JOIN": "c:3"}, []string{"--config", file, "--join", "e:5", "--join", "f:6"}, []string{"e:5", "f:6"}},
 	} {
-		err := setting(t, c.env, func(got *call) {
-			if !slices.Equal(got.StringSlice("join"), c.want) {
-				t.Errorf("%s: %q, want %q", c.name, got.StringSlice("join"), c.want)
+		err := setting(t, c.env, func(got *command.Call) {
+			if !slices.Equal(got.Settings()["join"].Values, c.want) {
+				t.Errorf("%s: %q, want %q", c.name, got.Settings()["join"].Values, c.want)
 			}
 		}, append([]string{"agent"}, c.args...)...)
 		if err != nil {
@@ -94,37 +101,37 @@ func TestAgentsSettingsAreItsOwn(t *testing.T) {
 	}
 	file := write(t, "name = \"node1\"\njoin = [\"seed\"]\ntag = [\"role=db\"]\n[members]\njson = true\n[ping]\ncount = 5\ninterval = \"1m\"\n")
 	// A shared flag is no verb's own.
-	if err := setting(t, nil, func(*call) {}, "members", "--config", file); err == nil || !strings.Contains(err.Error(), `"members.json"`) {
+	if err := setting(t, nil, func(*command.Call) {}, "members", "--config", file); err == nil || !strings.Contains(err.Error(), `"members.json"`) {
 		t.Errorf("a shared flag in a verb's table: %v", err)
 	}
 	file = write(t, "name = \"node1\"\njoin = [\"seed\"]\ntag = [\"role=db\"]\njson = true\n[ping]\ncount = 5\ninterval = \"1m\"\n")
-	if err := setting(t, env, func(c *call) {
-		if c.String("name") != "" || len(c.StringSlice("tag")) > 0 || len(c.StringSlice("join")) > 0 {
+	if err := setting(t, env, func(c *command.Call) {
+		if valueOf(c, "name") != "" || len(c.Settings()["tag"].Values) > 0 || len(c.Settings()["join"].Values) > 0 {
 			t.Error("members filters by what the agent is called")
 		}
-		if !slices.Equal(c.StringSlice("status"), []string{"alive", "left"}) || !c.Bool("json") {
-			t.Errorf("status %q, json %v", c.StringSlice("status"), c.Bool("json"))
+		if !slices.Equal(c.Settings()["status"].Values, []string{"alive", "left"}) || valueOf(c, "json") != "true" {
+			t.Errorf("status %q, json %v", c.Settings()["status"].Values, valueOf(c, "json"))
 		}
 	}, "members", "--config", file); err != nil {
 		t.Error(err)
 	}
-	if err := setting(t, env, func(c *call) {
-		if c.String("topic") != "orders" || len(c.StringSlice("join")) > 0 {
-			t.Errorf("topic %q, join %q", c.String("topic"), c.StringSlice("join"))
+	if err := setting(t, env, func(c *command.Call) {
+		if valueOf(c, "topic") != "orders" || len(c.Settings()["join"].Values) > 0 {
+			t.Errorf("topic %q, join %q", valueOf(c, "topic"), c.Settings()["join"].Values)
 		}
 	}, "send", "n", "x"); err != nil {
 		t.Error(err)
 	}
-	if err := setting(t, env, func(c *call) {
-		if c.Int("count") != 5 || c.Duration("interval") != time.Minute {
-			t.Errorf("count %d, interval %v", c.Int("count"), c.Duration("interval"))
+	if err := setting(t, env, func(c *command.Call) {
+		if valueOf(c, "count") != "5" || valueOf(c, "interval") != "1m0s" {
+			t.Errorf("count %s, interval %v", valueOf(c, "count"), valueOf(c, "interval"))
 		}
 	}, "ping", "n", "--config", file); err != nil {
 		t.Error(err)
 	}
-	if err := setting(t, env, func(c *call) {
-		if c.String("name") != "node1" || !slices.Equal(c.StringSlice("tag"), []string{"role=web"}) {
-			t.Errorf("name %q, tag %q", c.String("name"), c.StringSlice("tag"))
+	if err := setting(t, env, func(c *command.Call) {
+		if valueOf(c, "name") != "node1" || !slices.Equal(c.Settings()["tag"].Values, []string{"role=web"}) {
+			t.Errorf("name %q, tag %q", valueOf(c, "name"), c.Settings()["tag"].Values)
 		}
 	}, "agent", "--config", file); err != nil {
 		t.Error(err)
@@ -148,14 +155,14 @@ func TestBadConfiguration(t *testing.T) {
 		{"config in the file", `config = "x"`, nil, []string{`"config"`}},
 		{"bad environment", "", map[string]string{"PARLEY_TIMEOUT": "soon"}, []string{"PARLEY_TIMEOUT", `"soon"`}},
 	} {
-		err := setting(t, c.env, func(*call) { t.Errorf("%s: taken", c.name) }, "send", "n", "x", "--config", write(t, c.file))
+		err := setting(t, c.env, func(*command.Call) { t.Errorf("%s: taken", c.name) }, "send", "n", "x", "--config", write(t, c.file))
 		for _, want := range c.want {
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: %v, want %s in it", c.name, err, want)
 			}
 		}
 	}
-	if err := setting(t, nil, func(*call) {}, "send", "n", "x", "--config", "/does/not/exist"); err == nil {
+	if err := setting(t, nil, func(*command.Call) {}, "send", "n", "x", "--config", "/does/not/exist"); err == nil {
 		t.Error("a file that is not there was read")
 	}
 }
@@ -190,8 +197,8 @@ func TestKey(t *testing.T) {
 		{"empty file", nil, []string{"--key-file", file("\n")}, 0, "empty"},
 		{"no file", nil, []string{"--key-file", "/does/not/exist"}, 0, "keygen"},
 	} {
-		err := setting(t, c.env, func(got *call) {
-			key, err := got.gossipKey(got.String("key"), got.from["key"])
+		err := setting(t, c.env, func(got *command.Call) {
+			key, err := gossipKey(got, gossipOptions(got))
 			switch {
 			case c.err == "" && (err != nil || len(key) != c.size):
 				t.Errorf("%s: %d bytes, %v", c.name, len(key), err)

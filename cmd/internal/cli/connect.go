@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/sp"
@@ -17,16 +18,56 @@ import (
 // closeTime is how long a temporary node may take to leave after its call has timed out.
 const closeTime = time.Second
 
-// agent returns a client of the local agent. With --wait it waits for the agent, up to --timeout.
-func (c *call) agent() (*client.Client, error) { return c.agentWithin(c.Context.Context) }
+// localOptions are the flags of a command that calls the local agent.
+//
+// A command with another --timeout, or none, declares the flags of AgentOptions itself.
+// A command that has --wait binds it to wait.
+type localOptions struct {
+	command.AgentOptions
+	timeout time.Duration
+	wait    bool
+}
 
-// agentWithin is agent with a wait that also ends with ctx.
-func (c *call) agentWithin(ctx context.Context) (*client.Client, error) {
-	if len(c.selected.Join) > 0 {
-		return nil, usage("this call needs a local agent, and the context %s has only seeds; use --agent NAME instead", c.selected.Name)
+func (o *localOptions) Flags(f *command.Flags) {
+	f.Timeout(&o.timeout)
+	o.AgentOptions.Flags(f)
+}
+
+// clusterOptions are the flags of a command that calls the local agent or, with --join, a temporary node.
+type clusterOptions struct {
+	localOptions
+	command.JoinOptions
+}
+
+func (o *clusterOptions) Flags(f *command.Flags) {
+	o.localOptions.Flags(f)
+	o.JoinOptions.Flags(f)
+}
+
+// withAgent runs do with the local agent, within --timeout or until an interrupt.
+func (o *localOptions) withAgent(ctx context.Context, c *command.Call, do func(context.Context, *client.Client) error) error {
+	return command.Timed(ctx, o.timeout, func(ctx context.Context) error {
+		a, err := o.agent(ctx, c)
+		if err != nil {
+			return err
+		}
+		defer a.Close()
+		return do(ctx, a)
+	})
+}
+
+// withCluster is connect within --timeout or until an interrupt.
+func (o *clusterOptions) withCluster(ctx context.Context, c *command.Call, do func(context.Context, client.Cluster) error) error {
+	return command.Timed(ctx, o.timeout, func(ctx context.Context) error { return o.connect(ctx, c, do) })
+}
+
+// agent returns a client of the local agent. With --wait it waits for the agent, up to --timeout.
+func (o *localOptions) agent(ctx context.Context, c *command.Call) (*client.Client, error) {
+	if len(c.Selected.Join) > 0 {
+		return nil, usage("this call needs a local agent, and the context %s has only seeds; use --agent NAME instead", c.Selected.Name)
 	}
-	given, name := c.String("socket"), c.String("agent")
-	switch bySocket, byName := c.from["socket"], c.from["agent"]; {
+	given, name := o.Socket, o.Agent
+	switch bySocket, byName := o.SocketFrom, o.AgentFrom; {
 	case given == "" || name == "":
 	case bySocket > byName:
 		name = ""
@@ -36,8 +77,8 @@ func (c *call) agentWithin(ctx context.Context) (*client.Client, error) {
 		return nil, usage("--socket and --agent both select an agent; give one of them")
 	}
 	path, err := socket.Choose(given, name)
-	if c.Bool("wait") && c.Duration("timeout") > 0 {
-		ctx, cancel := context.WithTimeout(ctx, c.Duration("timeout"))
+	if o.wait && o.timeout > 0 {
+		ctx, cancel := context.WithTimeout(ctx, o.timeout)
 		defer cancel()
 		path, err = client.AwaitAgent(ctx, given, name)
 	}
@@ -47,22 +88,17 @@ func (c *call) agentWithin(ctx context.Context) (*client.Client, error) {
 	return client.New(path), nil
 }
 
-// mail runs do with the local agent or, with --join, a temporary node.
-func (c *call) mail(ctx context.Context, do func(context.Context, client.Cluster) error) error {
-	seeds := c.StringSlice("join")
-	if len(seeds) == 0 {
-		a, err := c.agentWithin(ctx)
+// connect runs do with the local agent or, with --join, a temporary node.
+func (o *clusterOptions) connect(ctx context.Context, c *command.Call, do func(context.Context, client.Cluster) error) error {
+	if len(o.Join) == 0 {
+		a, err := o.agent(ctx, c)
 		if err != nil {
 			return err
 		}
 		defer a.Close()
 		return do(ctx, a)
 	}
-	member, err := c.member()
-	if err != nil {
-		return err
-	}
-	node, err := c.dial(ctx, seeds, member)
+	node, err := o.dial(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -76,31 +112,26 @@ func (c *call) mail(ctx context.Context, do func(context.Context, client.Cluster
 	return done
 }
 
-// dial starts a temporary node and joins seeds.
-func (c *call) dial(ctx context.Context, seeds []string, m membership) (*agent.Temporary, error) {
+// dial starts a temporary node and joins the seeds of --join.
+func (o *clusterOptions) dial(ctx context.Context, c *command.Call) (*agent.Temporary, error) {
+	m, err := membershipOf(c, o.GossipOptions)
+	if err != nil {
+		return nil, err
+	}
 	return agent.Dial(ctx, agent.TemporaryConfig{
-		Seeds: seeds, Cluster: m.cluster, Key: m.key, Security: m.security, Insecure: m.insecure,
-		Profile: cluster.Profile(c.String("profile")), Logger: c.verboseLog(), SeedCommand: seedCommands(seeds),
+		Seeds: o.Join, Cluster: m.cluster, Key: m.key, Security: m.security, Insecure: m.insecure,
+		Profile: cluster.Profile(o.Profile), Logger: verboseLog(c, o.Verbose), SeedCommand: seedCommands(o.Join),
 	})
 }
 
 // directory runs do with the service directory of the local agent or, with --join,
 // of a temporary node. The agent offers what do advertises until do returns.
 // Connecting may take joinTime; do runs until ctx ends.
-func (c *call) directory(ctx context.Context, do func(context.Context, sp.Directory) error) error {
-	return c.directoryWith(ctx, c.member, func(ctx context.Context, node sp.Node) error { return do(ctx, node) })
-}
-
-// directoryWith is directory for a verb that reads the gossip key in its own way.
-func (c *call) directoryWith(ctx context.Context, member func() (membership, error), do func(context.Context, sp.Node) error) error {
+func (o *clusterOptions) directory(ctx context.Context, c *command.Call, do func(context.Context, sp.Node) error) error {
 	first, cancel := context.WithTimeout(ctx, joinTime)
 	defer cancel()
-	if seeds := c.StringSlice("join"); len(seeds) > 0 {
-		m, err := member()
-		if err != nil {
-			return err
-		}
-		node, err := c.dial(first, seeds, m)
+	if len(o.Join) > 0 {
+		node, err := o.dial(first, c)
 		if err != nil {
 			return err
 		}
@@ -111,12 +142,12 @@ func (c *call) directoryWith(ctx context.Context, member func() (membership, err
 		}()
 		return do(ctx, node.Directory())
 	}
-	a, err := c.agent()
+	a, err := o.agent(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer a.Close()
-	dir, err := client.OpenDirectory(first, a, func(s string) { c.say("%s", display.Line(s)) })
+	dir, err := client.OpenDirectory(first, a, func(s string) { c.Say("%s", display.Line(s)) })
 	if err != nil {
 		return err
 	}
@@ -132,21 +163,9 @@ func remaining(ctx context.Context) time.Duration {
 	return time.Until(deadline)
 }
 
-// withAgent runs do with the local agent, within --timeout.
-func (c *call) withAgent(do func(context.Context, *client.Client) error) error {
-	return c.timed(func(ctx context.Context) error {
-		a, err := c.agent()
-		if err != nil {
-			return err
-		}
-		defer a.Close()
-		return do(ctx, a)
-	})
-}
-
 // verboseLog is for what runs in this program for one call: it speaks with --verbose only.
-func (c *call) verboseLog() *slog.Logger {
-	if c.Bool("verbose") {
+func verboseLog(c *command.Call, verbose bool) *slog.Logger {
+	if verbose {
 		return slog.New(slog.NewTextHandler(c.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
 	return slog.New(slog.DiscardHandler)

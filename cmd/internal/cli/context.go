@@ -2,20 +2,18 @@ package cli
 
 import (
 	"cmp"
-	"errors"
-	"io/fs"
+	"context"
 	"os"
-	"slices"
 	"strings"
 
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) contextCommand() *cli.Command {
-	const sample = "\n$ parley context add prod --join 10.0.0.5:7946 --identity alice"
-	return &cli.Command{
+func contextCommand() *command.Command {
+	const sample = "$ parley context add prod --join 10.0.0.5:7946 --identity alice"
+	return &command.Command{
 		Name: "context", Category: "Program",
-		Usage: "save the way to a cluster under a name",
+		Summary: "save the way to a cluster under a name",
 		Description: `A context holds the flags that lead to one cluster: its seeds and your identity, or a
 local agent. Select it with --context NAME or PARLEY_CONTEXT. "parley agent" ignores contexts.
 
@@ -25,138 +23,113 @@ command line switches PARLEY_CONTEXT off for that call.
 
 Each context is a TOML file in parley/contexts of your configuration directory
 (~/.config on Linux). It holds paths, never keys.`,
-		CustomHelpTemplate: sample + `
+		Examples: sample + `
 $ parley members --context prod
 $ PARLEY_CONTEXT=prod parley send node2 "hello"`,
-		Flags:  append(configFlags(), jsonFlag()),
-		Action: p.verb("context", 0, 0, (*call).contextList),
-		Subcommands: []*cli.Command{
+		Options: command.New[contextListOptions],
+		Subcommands: []*command.Command{
 			{
-				Name: "add", Usage: "save a context", ArgsUsage: "NAME",
-				Description:        "Only the flags on the command line are saved. Paths are saved as absolute paths.",
-				CustomHelpTemplate: sample + "\n$ parley context add here --agent node1",
-				Flags:              append(contextFlags(), boolean("force", "", "replace an existing context of that name")),
-				Action:             p.verb("context", 1, 1, (*call).contextAdd),
+				Name: "add", Summary: "save a context", Args: "NAME", MinArgs: 1, MaxArgs: 1,
+				Description: "Only the flags on the command line are saved. Paths are saved as absolute paths.",
+				Examples:    sample + "\n$ parley context add here --agent node1",
+				Options:     command.New[contextAddOptions],
 			},
 			{
-				Name: "ls", Aliases: []string{"list"}, Usage: "list the contexts; a star marks that of PARLEY_CONTEXT",
-				CustomHelpTemplate: "\n$ parley context ls",
-				Flags:              append(configFlags(), jsonFlag()),
-				Action:             p.verb("context", 0, 0, (*call).contextList),
+				Name: "ls", Aliases: []string{"list"}, Summary: "list the contexts; a star marks that of PARLEY_CONTEXT",
+				Examples: "$ parley context ls",
+				Options:  command.New[contextListOptions],
 			},
 			{
-				Name: "show", Usage: "print a context, by default that of PARLEY_CONTEXT", ArgsUsage: "[NAME]",
-				CustomHelpTemplate: sample + "\n$ parley context show prod",
-				Flags:              append(configFlags(), jsonFlag()),
-				Action:             p.verb("context", 0, 1, (*call).contextShow),
+				Name: "show", Summary: "print a context, by default that of PARLEY_CONTEXT", Args: "[NAME]", MaxArgs: 1,
+				Examples: sample + "\n$ parley context show prod",
+				Options:  command.New[contextShowOptions],
 			},
 			{
-				Name: "rm", Aliases: []string{"remove", "delete"}, Usage: "remove a context; its identity and key files stay", ArgsUsage: "NAME",
-				CustomHelpTemplate: sample + "\n$ parley context rm prod",
-				Action:             p.verb("context", 1, 1, (*call).contextRemove),
+				Name: "rm", Aliases: []string{"remove", "delete"}, Summary: "remove a context; its identity and key files stay", Args: "NAME", MinArgs: 1, MaxArgs: 1,
+				Examples: sample + "\n$ parley context rm prod",
+				Options:  command.New[contextRemoveOptions],
 			},
 		},
 	}
 }
 
-// contextKeys names the flags that a context holds.
-var contextKeys = []string{"agent", "socket", "join", "identity", "cluster", "key-file", "profile", "insecure"}
-
-func contextFlags() []cli.Flag {
-	return slices.DeleteFunc(mailFlags(), func(f cli.Flag) bool { return !slices.Contains(contextKeys, f.Names()[0]) })
+type contextAddOptions struct {
+	saved command.Context
+	force bool
 }
 
-// applyContext adds the assignments of the selected context to all. It drops what
-// weaker sources say about the cluster, so that two clusters' settings never mix.
-func (c *call) applyContext(all assignments) error {
-	name, selection := all.value("context"), all["context"]
-	if name == "" || max(all["agent"].from, all["socket"].from, all["join"].from) > selection.from {
-		return nil
-	}
-	for _, rival := range []assignment{all["agent"], all["socket"]} {
-		if rival.from == selection.from {
-			return usage("%s and %s both select a cluster; give one of them", selection.origin, rival.origin)
-		}
-	}
-	saved, err := c.loadContext(name)
-	if err != nil {
-		return usage("%s: %v", selection.origin, err)
-	}
-	values := saved.values()
-	// For "parley sp" the flag also turns off the checks of TLS, which a context must not do.
-	delete(values, "insecure")
-	saved.Insecure = saved.Insecure && all["insecure"].from < selection.from
-	c.selected = saved
-	for _, key := range contextKeys {
-		if all[key].from >= selection.from {
-			continue
-		}
-		delete(all, key)
-		if len(values[key]) > 0 {
-			all[key] = assignment{values[key], selection.from, saved.File}
-		}
-	}
-	return nil
+func (o *contextAddOptions) Flags(f *command.Flags) {
+	o.saved.Flags(f)
+	f.Bool(&o.force, "force", "replace an existing context of that name").CommandLineOnly()
 }
 
-func (c *call) contextAdd() error {
-	name := c.Args().First()
-	path, err := c.contextPath(name)
+func (o *contextAddOptions) Run(_ context.Context, c *command.Call) error {
+	name := c.Arg(0)
+	path, err := c.ContextPath(name)
 	if err != nil {
 		return err
 	}
-	if _, err := os.Lstat(path); err == nil && !c.Bool("force") {
+	if _, err := os.Lstat(path); err == nil && !o.force {
 		return usage("the context %s exists; --force replaces it", name)
 	}
-	given := configFile{"join": c.StringSlice("join")}
-	for _, key := range contextKeys {
-		if key != "join" && c.IsSet(key) {
-			given[key] = []string{c.String(key)}
-		}
+	credentials := command.GossipOptions{Identity: o.saved.Identity, Cluster: o.saved.Cluster, KeyFile: o.saved.KeyFile}
+	if credentials.KeyFile != "" {
+		credentials.KeyFileFrom = command.FromFlag
 	}
-	saved, err := newContext(given, ".")
-	if err != nil {
+	if err := o.saved.Resolve("."); err != nil {
 		return usage("the context %s was not saved: %v", name, err)
 	}
-	if _, err := c.member(); err != nil {
+	if _, err := membershipOf(c, credentials); err != nil {
 		return err
 	}
-	if err := saved.save(path); err != nil {
+	if err := o.saved.Save(path); err != nil {
 		return usage("the context %s was not saved: %v", name, err)
 	}
-	c.say("saved %s; try it:\n  parley members --context %s", path, name)
+	c.Say("saved %s; try it:\n  parley members --context %s", path, name)
 	return nil
 }
 
 // currentContext returns the value of PARLEY_CONTEXT.
-func (p *program) currentContext() string {
-	name, _ := p.env(envName("", "context"))
-	return unquote(name)
+func currentContext(c *command.Call) string { return command.Unquote(c.Getenv("PARLEY_CONTEXT")) }
+
+// completeContext is a Completer for a first argument that names a context.
+func completeContext(ctx context.Context, c *command.Call) []string {
+	if len(c.Args) > 0 {
+		return nil
+	}
+	return command.CompleteContexts(ctx, c)
 }
 
-func (c *call) contextList() error {
-	all, err := c.contextNames()
+type contextListOptions struct{ json bool }
+
+func (o *contextListOptions) Flags(f *command.Flags) {
+	f.Config()
+	f.JSON(&o.json)
+}
+
+func (o *contextListOptions) Run(_ context.Context, c *command.Call) error {
+	all, err := c.ContextNames()
 	if err != nil {
 		return err
 	}
 	if len(all) == 0 {
-		c.say(`there are no contexts; "parley context add NAME --join HOST:PORT" saves one`)
+		c.Say(`there are no contexts; "parley context add NAME --join HOST:PORT" saves one`)
 		return nil
 	}
 	rows := [][]cell{{{"NAME", faint}, {"THROUGH", faint}, {"CREDENTIALS", faint}}}
 	var broken []string
 	for _, name := range all {
-		saved, err := c.loadContext(name)
+		saved, err := c.LoadContext(name)
 		if err != nil {
 			broken = append(broken, err.Error())
 			continue
 		}
-		if c.Bool("json") {
-			if err := c.line(saved); err != nil {
+		if o.json {
+			if err := c.PrintJSON(saved); err != nil {
 				return err
 			}
 		}
-		if name == c.currentContext() {
+		if name == currentContext(c) {
 			name += " *"
 		}
 		through := cmp.Or(strings.Join(saved.Join, ","), saved.Socket, "agent "+saved.Agent)
@@ -166,8 +139,8 @@ func (c *call) contextList() error {
 		}
 		rows = append(rows, []cell{{name, bold}, {through, plain}, {credentials, plain}})
 	}
-	if !c.Bool("json") {
-		c.table(rows)
+	if !o.json {
+		printTable(c, rows)
 	}
 	if len(broken) > 0 {
 		return usage("%s", strings.Join(broken, "; "))
@@ -175,40 +148,45 @@ func (c *call) contextList() error {
 	return nil
 }
 
-func (c *call) contextShow() error {
-	name := cmp.Or(c.Args().First(), c.currentContext())
+type contextShowOptions struct{ json bool }
+
+func (o *contextShowOptions) Flags(f *command.Flags) {
+	f.Config()
+	f.JSON(&o.json)
+	f.CompleteArgs(completeContext)
+}
+
+func (o *contextShowOptions) Run(_ context.Context, c *command.Call) error {
+	name := cmp.Or(c.Arg(0), currentContext(c))
 	if name == "" {
 		return usage(`context show needs a NAME, or PARLEY_CONTEXT; "parley context ls" lists them`)
 	}
-	saved, err := c.loadContext(name)
+	saved, err := c.LoadContext(name)
 	if err != nil {
 		return err
 	}
-	if c.Bool("json") {
-		return c.line(saved)
+	if o.json {
+		return c.PrintJSON(saved)
 	}
-	rows, values := [][]cell{{{"file", faint}, {saved.File, plain}}}, saved.values()
-	for _, key := range contextKeys {
-		for _, value := range values[key] {
-			rows = append(rows, []cell{{key, faint}, {value, plain}})
+	rows := [][]cell{{{"file", faint}, {saved.File, plain}}}
+	for _, key := range saved.Keys() {
+		for _, value := range key.Values {
+			rows = append(rows, []cell{{key.Name, faint}, {value, plain}})
 		}
 	}
-	c.table(rows)
+	printTable(c, rows)
 	return nil
 }
 
-func (c *call) contextRemove() error {
-	name := c.Args().First()
-	path, err := c.contextPath(name)
+type contextRemoveOptions struct{}
+
+func (*contextRemoveOptions) Flags(f *command.Flags) { f.CompleteArgs(completeContext) }
+
+func (*contextRemoveOptions) Run(_ context.Context, c *command.Call) error {
+	path, err := c.RemoveContext(c.Arg(0))
 	if err != nil {
 		return err
 	}
-	switch err := os.Remove(path); {
-	case errors.Is(err, fs.ErrNotExist):
-		return c.unknownContext(name)
-	case err != nil:
-		return usage("the context %s was not removed: %v", name, err)
-	}
-	c.say("removed %s", path)
+	c.Say("removed %s", path)
 	return nil
 }

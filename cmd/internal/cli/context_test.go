@@ -1,13 +1,12 @@
 package cli
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
 // withContexts saves the contexts prod and here in a new configuration directory,
@@ -43,13 +42,13 @@ func TestContextPrecedence(t *testing.T) {
 		{args: "agent", env: "PARLEY_CONTEXT=prod", want: "join=;cluster="},
 		{args: "sp --context prod", want: "cluster=1.10;insecure=false"}, // TLS stays checked
 	} {
-		err := setting(t, environment(c.env), func(got *call) {
+		err := setting(t, environment(c.env), func(got *command.Call) {
 			for flag, want := range environment(c.want) {
-				if v := strings.Trim(valueOf(got, flag), "[]"); v != want {
+				if v := valueOf(got, flag); v != want {
 					t.Errorf("%+v: --%s is %q", c, flag, v)
 				}
 			}
-			if m, err := got.member(); err != nil || m.insecure != (m.cluster == "1.10") {
+			if m, err := membershipOf(got, gossipOptions(got)); err != nil || m.insecure != (m.cluster == "1.10") {
 				t.Errorf("%+v: insecure is %v, %v", c, m.insecure, err)
 			}
 		}, append(strings.Fields(c.args), "--config", write(t, c.file))...)
@@ -59,7 +58,7 @@ func TestContextPrecedence(t *testing.T) {
 	}
 }
 
-func TestContextVerbs(t *testing.T) {
+func TestContextCommands(t *testing.T) {
 	dir := withContexts(t)
 	t.Setenv("PARLEY_CONTEXT", "prod")
 	if err := os.WriteFile(filepath.Join(dir, "parley", "contexts", "broken.toml"), []byte("jion = 'a'"), 0o600); err != nil {
@@ -109,18 +108,9 @@ func TestCompletionWithoutCluster(t *testing.T) {
 		"send node2 -- --to": "",
 	} {
 		i := strings.LastIndex(line, " ") + 1
-		out, said, _ := runMain(t, append([]string{completionPrefix + line[i:]}, strings.Fields(line[:i])...)...)
+		out, said, _ := runMain(t, append([]string{"__complete=" + line[i:]}, strings.Fields(line[:i])...)...)
 		if got := strings.Join(strings.Fields(out+said), " "); got != want {
 			t.Errorf("%q is completed with %q, want %q", line, got, want)
 		}
-	}
-}
-
-func TestCompletionOffersNoShellSyntax(t *testing.T) {
-	p := testProgram()
-	out := p.Stdout
-	find(p.app.Commands, "send").BashComplete = func(*cli.Context) { p.suggest("$(date)", "a b", "a;b", "\x1b[2J", "node2") }
-	if p.complete(t.Context(), []string{"send"}, ""); fmt.Sprint(out) != "node2\n" {
-		t.Errorf("the candidates are %q", out)
 	}
 }

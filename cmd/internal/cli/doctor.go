@@ -11,82 +11,91 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
-	"github.com/urfave/cli/v2"
 )
 
-func (p *program) doctorCommand() *cli.Command {
-	return &cli.Command{
-		Name: "doctor", Category: "Cluster", ArgsUsage: "[NODE]",
-		Usage: "find what is wrong in the cluster, and how to mend it",
+func doctorCommand() *command.Command {
+	return &command.Command{
+		Name: "doctor", Category: "Cluster", Args: "[NODE]", MaxArgs: 1,
+		Summary: "find what is wrong in the cluster, and how to mend it",
 		Description: `Every node reports on itself and checks the ports of its peers. Each row has a result (FAIL,
 WARN, PASS or SKIP) and a stable code. A finding also has its evidence and a command. With NODE,
 only findings that involve that node count. The exit code is 6 with findings.
 
 --gather writes all reports and the agent's counters to a file. It has names, addresses and
 topics, but no keys, tokens, tag values or message bodies.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley doctor
 $ parley doctor node2 --json --gather report.json`,
-		Flags: slices.Concat([]cli.Flag{
-			text("gather", "", "also write the evidence to `FILE`, for a bug report", ""), jsonFlag(),
-			period("timeout", "T", "wait this `TIME` for the reports", 30*time.Second),
-		}, agentAddressFlags(), joinFlags()),
-		BashComplete: p.completeNodes,
-		Action:       p.verb("doctor", 0, 1, (*call).doctor),
+		Options: command.New[doctorOptions],
 	}
 }
 
-func (c *call) doctor() error {
-	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			report := bugReport{Program: version()}
-			path := c.String("gather")
-			if agent, ok := m.(api.Agent); ok && path != "" {
-				info, err := agent.Info(ctx)
-				if err != nil {
-					return err
-				}
-				report.Profile, report.Started, report.Stats = info.Profile, info.Started, info.Stats
-			}
-			node, err := c.oneNode(ctx, m, c.Args().First())
+type doctorOptions struct {
+	clusterOptions
+	gather string
+	json   bool
+}
+
+func (o *doctorOptions) Flags(f *command.Flags) {
+	f.String(&o.gather, "gather", "also write the evidence to `FILE`, for a bug report")
+	f.JSON(&o.json)
+	f.Duration(&o.timeout, "timeout", "wait this `TIME` for the reports").Alias("T").Default(30 * time.Second).Global()
+	o.AgentOptions.Flags(f)
+	o.JoinOptions.Flags(f)
+	f.CompleteArgs(o.completeNodes)
+}
+
+func (o *doctorOptions) Run(ctx context.Context, c *command.Call) error {
+	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		report := bugReport{Program: version()}
+		path := o.gather
+		if agent, ok := m.(api.Agent); ok && path != "" {
+			info, err := agent.Info(ctx)
 			if err != nil {
 				return err
 			}
-			view, err := m.Examine(ctx, doctor.Query{Node: node, Gather: path != ""})
-			if err != nil {
-				return err
+			report.Profile, report.Started, report.Stats = info.Profile, info.Started, info.Stats
+		}
+		node, err := oneNode(ctx, c, m, c.Arg(0))
+		if err != nil {
+			return err
+		}
+		view, err := m.Examine(ctx, doctor.Query{Node: node, Gather: path != ""})
+		if err != nil {
+			return err
+		}
+		if err := o.printDiagnosis(c, view); err != nil {
+			return err
+		}
+		report.View = view
+		if path != "" {
+			if err := report.write(path); err != nil {
+				return usage("--gather: %v; name a file that can be written", err)
 			}
-			if err := c.printDiagnosis(view); err != nil {
-				return err
-			}
-			if report.View = view; path != "" {
-				if err := report.write(path); err != nil {
-					return usage("--gather: %v; name a file that can be written", err)
-				}
-				c.say("wrote %s", path)
-			}
-			switch {
-			case len(view.Findings) > 0:
-				return api.NewFault(api.CodePartial, "", counted(len(view.Findings), "finding")+". "+view.Summary, nil)
-			case view.Pending > 0:
-				return api.NewFault(api.CodeTimeout, "", counted(view.Pending, "node")+" did not report in time; give --timeout more time", nil)
-			}
-			c.say("%s. %s", doctor.Plain(view.Verdict), view.Summary)
-			return nil
-		})
+			c.Say("wrote %s", path)
+		}
+		switch {
+		case len(view.Findings) > 0:
+			return api.NewFault(api.CodePartial, "", counted(len(view.Findings), "finding")+". "+view.Summary, nil)
+		case view.Pending > 0:
+			return api.NewFault(api.CodeTimeout, "", counted(view.Pending, "node")+" did not report in time; give --timeout more time", nil)
+		}
+		c.Say("%s. %s", doctor.Plain(view.Verdict), view.Summary)
+		return nil
 	})
 }
 
 var resultColours = map[doctor.Result]string{doctor.Fail: red, doctor.Warn: yellow, doctor.Pass: green, doctor.Skip: faint}
 
 // printDiagnosis puts the findings last, where a terminal keeps them in sight.
-func (c *call) printDiagnosis(view doctor.View) error {
-	if c.Bool("json") {
+func (o *doctorOptions) printDiagnosis(c *command.Call, view doctor.View) error {
+	if o.json {
 		for _, f := range slices.Concat(view.Findings, view.Passed) {
 			f.Title, f.Why, f.Do = doctor.Plain(f.Title), doctor.Plain(f.Why), doctor.Plain(f.Do)
-			if err := c.line(f); err != nil {
+			if err := c.PrintJSON(f); err != nil {
 				return err
 			}
 		}
@@ -110,7 +119,7 @@ func (c *call) printDiagnosis(view doctor.View) error {
 			rows = append(rows, []cell{2: {"$ " + f.Command, plain}})
 		}
 	}
-	c.table(append(rows, nil))
+	printTable(c, append(rows, nil))
 	return nil
 }
 

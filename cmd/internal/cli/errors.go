@@ -5,11 +5,12 @@ import (
 	"errors"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
 // usage returns the fault for a wrong command line or setting: exit code 1.
 func usage(format string, args ...any) *api.Fault {
-	return api.NewFault(api.CodeUsage, "", sprintf(format, args...), nil)
+	return command.Usage(format, args...)
 }
 
 // refused returns the fault for a missing or invalid identity: exit code 8.
@@ -20,8 +21,8 @@ func refused(cause error, format string, args ...any) *api.Fault {
 // reportJSON writes err to standard output as {"error": FAULT} if the call has
 // --json and has written no record. Records that were written tell the result
 // themselves, and their reader expects no line of another shape after them.
-func (p *program) reportJSON(err error, exit int) {
-	if err == nil || !p.json || p.wroteJSON.Load() {
+func reportJSON(c *command.Console, err error, exit int) {
+	if err == nil || !c.AwaitsJSON() {
 		return
 	}
 	out := api.Fault{Code: api.CodeInternal, Exit: exit, Message: err.Error()}
@@ -30,7 +31,7 @@ func (p *program) reportJSON(err error, exit int) {
 	} else if errors.Is(err, context.Canceled) {
 		out.Code = api.CodeCanceled
 	}
-	_ = p.line(map[string]api.Fault{"error": out}) // standard error has it too
+	_ = c.PrintJSON(map[string]api.Fault{"error": out}) // standard error has it too
 }
 
 // exitCodes explains the exit codes, by index.

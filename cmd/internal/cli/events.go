@@ -4,13 +4,13 @@ import (
 	"context"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) eventsCommand() *cli.Command {
-	return &cli.Command{
-		Name: "events", Category: "Cluster",
-		Usage: "watch nodes join, change, leave and fail",
+func eventsCommand() *command.Command {
+	return &command.Command{
+		Name: "events", Category: "Cluster", ArgumentFlag: "agent",
+		Summary: "watch nodes join, change, leave and fail",
 		Description: `Prints one line for each event from now on, until an interrupt.
 
    joined    a node is new, or is back
@@ -19,36 +19,48 @@ func (p *program) eventsCommand() *cli.Command {
    failed    it stopped answering
    conflict  another running node has this agent's name; the older one stops
    lagged    events were missed because they were not read in time`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley events # until Ctrl-C
 $ parley events --json | jq -r 'select(.type == "failed") | .member.name' # until Ctrl-C`,
-		Flags:  append(agentAddressFlags(), integer("count", "c", "end after `N` events; 0: never", 0), jsonFlag()),
-		Action: p.verb("events", 0, 0, (*call).events),
+		Options: command.New[eventsOptions],
 	}
 }
 
-func (c *call) events() error {
-	a, err := c.agent()
+type eventsOptions struct {
+	localOptions
+	count int
+	json  bool
+}
+
+func (o *eventsOptions) Flags(f *command.Flags) {
+	o.AgentOptions.Flags(f)
+	f.Int(&o.count, "count", "end after `N` events; 0: never").Alias("c")
+	f.JSON(&o.json)
+}
+
+func (o *eventsOptions) Run(ctx context.Context, c *command.Call) error {
+	a, err := o.agent(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer a.Close()
-	if c.Int("count") < 0 {
+	if o.count < 0 {
 		return usage("--count must be at least 0")
 	}
-	return c.interruptible(func(ctx context.Context) error {
+	return command.Interruptible(ctx, func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		n, events := 0, a.Events(ctx)
-		c.say("watching the cluster; an interrupt ends it")
+		c.Say("watching the cluster; an interrupt ends it")
 		for e, err := range events {
 			if err != nil {
 				return err
 			}
-			if err := c.printEvent(e); err != nil {
+			if err := o.print(c, e); err != nil {
 				return err
 			}
-			if n++; n == c.Int("count") {
+			n++
+			if n == o.count {
 				break
 			}
 		}
@@ -56,15 +68,15 @@ func (c *call) events() error {
 	})
 }
 
-func (c *call) printEvent(e api.Event) error {
-	if c.Bool("json") {
-		return c.line(e)
+func (o *eventsOptions) print(c *command.Call, e api.Event) error {
+	if o.json {
+		return c.PrintJSON(e)
 	}
 	at := cell{e.Time.Format("2006-01-02T15:04:05.000Z07:00"), faint}
 	if e.Member == nil {
-		c.table([][]cell{{at, {e.Type, yellow}, {sprintf("%d events were missed", e.Lost), plain}}})
+		printTable(c, [][]cell{{at, {e.Type, yellow}, {sprintf("%d events were missed", e.Lost), plain}}})
 		return nil
 	}
-	c.table([][]cell{{at, {sprintf("%-7s", e.Type), statusColour(e.Type)}, {e.Member.Name, bold}, {e.Member.Addr, plain}, {tagText(e.Member.Tags), plain}}})
+	printTable(c, [][]cell{{at, {sprintf("%-7s", e.Type), statusColour(e.Type)}, {e.Member.Name, bold}, {e.Member.Addr, plain}, {tagText(e.Member.Tags), plain}}})
 	return nil
 }

@@ -1,53 +1,10 @@
 package cli
 
 import (
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
 )
-
-// globalFlags mean the same for every verb that has them.
-var globalFlags = []string{
-	"config", "context", "agent", "socket", "timeout", "json", "identity", "cluster", "key", "key-file", "profile", "log-level", "log-format",
-}
-
-// configKey returns a flag's key in the configuration file: "flag" for a global
-// flag or one of the agent, and "verb.flag" otherwise. So the join of a container's
-// agent does not make the verbs that run beside it join on their own.
-func configKey(verb, flag string) string {
-	if verb == "agent" || slices.Contains(globalFlags, flag) {
-		return flag
-	}
-	return verb + "." + flag
-}
-
-var underscores = strings.NewReplacer("-", "_", ".", "_")
-
-// envName returns a flag's environment variable.
-func envName(verb, flag string) string {
-	return "PARLEY_" + strings.ToUpper(underscores.Replace(configKey(verb, flag)))
-}
-
-// configurable reports whether a flag has a variable and a key. Those of "context
-// add" have none, so that a context holds only what was typed. Nor has "agent --check".
-func configurable(verb, flag string) bool {
-	if verb == "agent" {
-		return flag != "check"
-	}
-	return verb != "context" || flag == "json" || flag == "config"
-}
-
-func takesValue(f cli.Flag) bool {
-	d, ok := f.(cli.DocGenerationFlag)
-	return ok && d.TakesValue()
-}
-
-func isList(f cli.Flag) bool {
-	_, ok := f.(*cli.StringSliceFlag)
-	return ok
-}
 
 // Constructors of flags. The word in backquotes of a usage names the value.
 
@@ -63,11 +20,6 @@ func list(name, letter, usage string) cli.Flag {
 // verbatimList is a repeatable flag whose values keep their white space.
 func verbatimList(name, letter, usage string) cli.Flag {
 	return &cli.StringSliceFlag{Name: name, Aliases: alias(letter), Usage: usage, KeepSpace: true}
-}
-
-func isVerbatim(f cli.Flag) bool {
-	l, ok := f.(*cli.StringSliceFlag)
-	return ok && l.KeepSpace
 }
 
 func boolean(name, letter, usage string) cli.Flag {

@@ -4,12 +4,14 @@ import (
 	"os"
 	"regexp"
 	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
 // This file has what to type in place of the commands of Serf, Consul, NATS, mosquitto and scp.
 
-// foreignVerbs maps their verbs to the closest command here.
-var foreignVerbs = map[string]string{
+// foreignCommands maps their commands to the closest one here.
+var foreignCommands = map[string]string{
 	"reply": "listen --exec COMMAND --topic SUBJECT --group GROUP", "req": "request --topic SUBJECT @GROUP BODY",
 	"stream": "outbox", "consumer": "outbox", "kv": "publish --keep KEY VALUE", "object": "cp",
 	"account": "ca", "latency": "ping", "micro": "groups", "service": "groups",
@@ -20,8 +22,8 @@ var foreignVerbs = map[string]string{
 
 const noServer = "there is no server: choose a local agent with --agent, or reach any node with --join ADDRESS"
 
-// foreignFlags has advice for flags that a verb lacks. The first match counts, and no verbs mean all.
-var foreignFlags = []struct{ verbs, flags, advice string }{
+// foreignFlags has advice for flags that a command lacks. The first match counts, and no commands mean all.
+var foreignFlags = []struct{ commands, flags, advice string }{
 	{"subscribe listen", "server", `there is no server: start a local agent with "parley agent --join ADDRESS"`},
 	{"agent context", "server", "there is no server: --join takes the address of any node"},
 	{"", "server", noServer},
@@ -49,10 +51,10 @@ var foreignFlags = []struct{ verbs, flags, advice string }{
 }
 
 // foreignFlagAdvice says what replaces a flag of another system, or returns "".
-func foreignFlagAdvice(verb, flag string) string {
+func foreignFlagAdvice(name, flag string) string {
 	has := func(words, word string) bool { return strings.Contains(" "+words+" ", " "+word+" ") }
 	for _, f := range foreignFlags {
-		if (f.verbs == "" || has(f.verbs, verb)) && has(f.flags, flag) {
+		if (f.commands == "" || has(f.commands, name)) && has(f.flags, flag) {
 			return f.advice
 		}
 	}
@@ -61,14 +63,13 @@ func foreignFlagAdvice(verb, flag string) string {
 
 var serverAddress = regexp.MustCompile(`://|^[^/\\]*:[0-9]+$`)
 
-// withoutServer rejects the "-s SERVER" of NATS, which would be taken for --socket.
-func withoutServer(do func(*call) error) func(*call) error {
-	return func(c *call) error {
-		if socket := c.String("socket"); serverAddress.MatchString(socket) {
-			if _, err := os.Stat(socket); err != nil {
-				return usage("-s is the path of an agent's socket; %s", foreignFlagAdvice(verbOf(c.Command), "server"))
-			}
-		}
-		return do(c)
+// rejectServer rejects the "-s SERVER" of NATS, which would be taken for --socket.
+func rejectServer(c *command.Call, socket string) error {
+	if !serverAddress.MatchString(socket) {
+		return nil
 	}
+	if _, err := os.Stat(socket); err == nil {
+		return nil
+	}
+	return usage("-s is the path of an agent's socket; %s", foreignFlagAdvice(c.Command.Name, "server"))
 }

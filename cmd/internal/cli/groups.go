@@ -9,14 +9,14 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/urfave/cli/v2"
 )
 
-func (p *program) groupsCommand() *cli.Command {
-	return &cli.Command{
-		Name: "groups", Category: "Cluster", ArgsUsage: "[@GROUP]",
-		Usage: "list groups, their members, and how busy they are",
+func groupsCommand() *command.Command {
+	return &command.Command{
+		Name: "groups", Category: "Cluster", Args: "[@GROUP]", MaxArgs: 1,
+		Summary: "list groups, their members, and how busy they are",
 		Description: `A group stands wherever a node's name does, and one free member gets the message.
 @workers are the nodes that entered it, by "parley listen --group workers", a [[handler]]
 or "parley agent --group workers". @role=web are the nodes with that tag; such a group
@@ -24,42 +24,45 @@ is listed only when it is named.
 
 BUSY is the running commands and the slots. WAITING counts the senders in line at the
 member. HANDLED and FAILED count the group's messages since the member started.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley listen --group workers --exec 'tr a-z A-Z' &
 $ parley request --wait @workers hello
 $ parley request --owner user42 @workers "always to the same member"
 $ parley groups
 $ parley groups @workers --json`,
-		Flags:        mailFlags(jsonFlag()),
-		BashComplete: func(c *cli.Context) { p.eachMember(c, func(m api.Member) { p.suggest(groupsOf(m)...) }) },
-		Action:       p.verb("groups", 0, 1, (*call).groups),
+		Options: command.New[groupsOptions],
 	}
 }
 
-func (c *call) groups() error {
+type groupsOptions struct {
+	clusterOptions
+	json bool
+}
+
+func (o *groupsOptions) Flags(f *command.Flags) {
+	f.JSON(&o.json)
+	o.clusterOptions.Flags(f)
+	f.CompleteArgs(o.completeGroups)
+}
+
+func (o *groupsOptions) Run(ctx context.Context, c *command.Call) error {
 	group := ""
-	if c.NArg() > 0 {
-		group = "@" + strings.TrimPrefix(c.Args().First(), "@")
+	if len(c.Args) > 0 {
+		group = "@" + strings.TrimPrefix(c.Arg(0), "@")
 	}
-	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			members, err := m.Groups(ctx, group)
-			switch {
-			case err != nil:
-				return err
-			case c.Bool("json"):
-				for _, member := range members {
-					if err := c.line(member); err != nil {
-						return err
-					}
-				}
-			case len(members) == 0:
-				c.say(`no node has entered a group; "parley listen --group NAME --exec COMMAND" does`)
-			default:
-				c.table(groupRows(members))
-			}
-			return nil
-		})
+	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		members, err := m.Groups(ctx, group)
+		switch {
+		case err != nil:
+			return err
+		case o.json:
+			return printEach(c, members)
+		case len(members) == 0:
+			c.Say(`no node has entered a group; "parley listen --group NAME --exec COMMAND" does`)
+		default:
+			printTable(c, groupRows(members))
+		}
+		return nil
 	})
 }
 
@@ -109,8 +112,8 @@ func serviceText(service, url string) (label, value string) {
 }
 
 // oneNode returns target if it is a node, and a member that answers if it is a group.
-// It serves the verbs that look at a single node.
-func (c *call) oneNode(ctx context.Context, m client.Cluster, target string) (string, error) {
+// It serves the commands that look at a single node.
+func oneNode(ctx context.Context, c *command.Call, m client.Cluster, target string) (string, error) {
 	if !codec.IsGroup(target) {
 		return target, nil
 	}
@@ -119,14 +122,6 @@ func (c *call) oneNode(ctx context.Context, m client.Cluster, target string) (st
 		return "", err
 	}
 	member := cmp.Or(pong.Member, target)
-	c.say("%s answers for %s", member, target)
+	c.Say("%s answers for %s", member, target)
 	return member, nil
-}
-
-func ownerFlag() cli.Flag {
-	return text("owner", "", "with @GROUP: choose the member that owns this `KEY`, not any free one", "")
-}
-
-func idempotentFlag() cli.Flag {
-	return boolean("idempotent", "", "the message may be handled twice: after UNKNOWN, repeat it at another member or at the restarted node")
 }

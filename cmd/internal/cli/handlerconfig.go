@@ -3,14 +3,13 @@ package cli
 import (
 	"cmp"
 	"errors"
-	"flag"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/urfave/cli/v2"
 )
@@ -41,21 +40,47 @@ type handlerSpec struct {
 	grace          time.Duration // for a worker's answer after its sender has given up
 }
 
-// readHandlerSpec reads handlerFlags. Its errors begin with the name of a flag.
-func readHandlerSpec(c *cli.Context) (s handlerSpec, err error) {
+// handlerKeys are the keys of a [[handler]].
+type handlerKeys struct {
+	topics, groups              []string
+	exec, worker, subscribe     string
+	parallel                    int
+	parallelFrom, subscribeFrom command.Source
+}
+
+func (k *handlerKeys) Flags(f *command.Flags) {
+	f.List(&k.topics, "topic", "`TOPIC` or pattern to listen to")
+	f.List(&k.groups, "group", "enter this `GROUP`")
+	f.String(&k.exec, "exec", "answer with the output of this shell `COMMAND`")
+	f.String(&k.worker, "worker", "answer through this long-lived shell `COMMAND`")
+	f.Int(&k.parallel, "parallel", "run up to `N` commands at a time").Source(&k.parallelFrom)
+	f.String(&k.subscribe, "subscribe", "`PATTERN` to subscribe to, in place of topic").Source(&k.subscribeFrom)
+}
+
+// readHandlerSpec reads handlerFlags.
+func readHandlerSpec(c *cli.Context) (handlerSpec, error) {
+	k := handlerKeys{topics: c.StringSlice("topic"), groups: c.StringSlice("group"), exec: c.String("exec"), worker: c.String("worker"), parallel: c.Int("parallel")}
+	if c.IsSet("parallel") {
+		k.parallelFrom = command.FromFlag
+	}
+	return k.spec()
+}
+
+// spec checks the keys. Its errors begin with the name of a key.
+func (k *handlerKeys) spec() (s handlerSpec, err error) {
 	s = handlerSpec{
-		topics: c.StringSlice("topic"), command: cmp.Or(c.String("exec"), c.String("worker")), worker: c.String("worker") != "",
+		topics: k.topics, command: cmp.Or(k.exec, k.worker), worker: k.worker != "",
 		parallel: 4, grace: defaultGrace,
 	}
-	if c.IsSet("parallel") {
-		s.parallel = c.Int("parallel")
+	if k.parallelFrom.Given() {
+		s.parallel = k.parallel
 	} else if s.worker {
 		s.parallel = 1
 	}
 	if s.parallel < 1 || s.parallel > maxParallel {
 		return s, fmt.Errorf("parallel is %d; it must be between 1 and %d", s.parallel, maxParallel)
 	}
-	if s.worker && c.String("exec") != "" {
+	if s.worker && k.exec != "" {
 		return s, errors.New("exec starts a process for each message, and a worker handles many; give one of them")
 	}
 	for _, t := range s.topics {
@@ -63,7 +88,7 @@ func readHandlerSpec(c *cli.Context) (s handlerSpec, err error) {
 			return s, fmt.Errorf("topic %w", err)
 		}
 	}
-	s.groups, err = parseGroups(c.StringSlice("group"))
+	s.groups, err = parseGroups(k.groups)
 	return s, err
 }
 
@@ -102,78 +127,54 @@ func scopeText(topics, groups []string) string {
 	return text
 }
 
-// handlerTable returns the name under which a configFile has the i-th [[handler]], from 0.
-func handlerTable(i int) string { return sprintf("handler[%d]", i+1) }
-
-var handlerKey = regexp.MustCompile(`^handler\[\d+\]\.`)
-
-// numberHandlers replaces the array of handlers in a document by numbered tables.
-func numberHandlers(top map[string]any) error {
-	if top["handler"] == nil && top["handlers"] == nil {
-		return nil
-	}
-	tables, ok := top["handler"].([]map[string]any)
-	if !ok {
-		return errors.New("each handler begins with the line [[handler]], in double brackets")
-	}
-	delete(top, "handler")
-	for i, table := range tables {
-		if table["exec"] == nil {
-			table["exec"] = "" // marks the table, which may be empty
+// handlerTables describes the [[handler]] tables of the configuration file.
+var handlerTables = command.Table{
+	Name: "handler",
+	Keys: func() command.FlagSet { return new(handlerKeys) },
+	Advice: func(key string) string {
+		switch key {
+		case "timeout": // before the first table it would pass, and limit no handler
+			return `the sender's --timeout limits a handler, and exec = "timeout 30 COMMAND" limits its command`
+		case "context", "agent", "json":
+			return key + " is for the verbs that call an agent, and has no effect on a handler"
 		}
-		top[handlerTable(i)] = table
-	}
-	return nil
+		return ""
+	},
 }
 
-// handlers returns the file's [[handler]] tables.
-func (f configFile) handlers() (specs []handlerSpec, err error) {
-	for i := 0; ; i++ {
-		if _, ok := f.values(handlerTable(i), "exec"); !ok {
-			return specs, nil
-		}
-		var spec handlerSpec
-		c, err := f.parse(handlerTable(i), handlerKeys())
+// handlerTable returns how messages name the i-th [[handler]], from 0.
+func handlerTable(i int) string { return command.TableLabel(handlerTables.Name, i) }
+
+// configuredHandlers returns the handlers of --config.
+func configuredHandlers(c *command.Call) ([]handlerSpec, error) {
+	tables, err := command.Tables[handlerKeys](c, handlerTables.Name)
+	if err != nil {
+		return nil, err
+	}
+	var specs []handlerSpec
+	for i, keys := range tables {
+		spec, err := keys.tableSpec(handlerTable(i))
 		if err != nil {
-			return nil, err
-		}
-		if spec, err = readHandlerSpec(c); err != nil {
-			return nil, fmt.Errorf("%s.%w", handlerTable(i), err)
-		}
-		if c.IsSet("subscribe") {
-			if err := spec.subscribeTo(c.String("subscribe"), c.IsSet("parallel")); err != nil {
-				return nil, fmt.Errorf("%s: %w", handlerTable(i), err)
-			}
-		}
-		if strings.TrimSpace(spec.command) == "" {
-			return nil, fmt.Errorf(`%s has no command; add exec = "COMMAND" or worker = "COMMAND"`, handlerTable(i))
+			return nil, usage("configuration file %s: %v", c.ConfigPath, err)
 		}
 		specs = append(specs, spec)
 	}
+	return specs, nil
 }
 
-// parse returns the flags with the values of one table.
-func (f configFile) parse(table string, flags []cli.Flag) (*cli.Context, error) {
-	set := flag.NewFlagSet(table, flag.ContinueOnError)
-	c := &call{Context: cli.NewContext(nil, set, nil)}
-	for _, one := range flags {
-		values, _ := f.values(table, one.Names()[0])
-		if err := cmp.Or(one.Apply(set), c.setFlag(one, values)); err != nil {
-			return nil, fmt.Errorf("%s: %w", configKey(table, one.Names()[0]), err)
+// tableSpec is spec for a [[handler]], which errors call label.
+func (k *handlerKeys) tableSpec(label string) (handlerSpec, error) {
+	spec, err := k.spec()
+	if err != nil {
+		return spec, fmt.Errorf("%s.%w", label, err)
+	}
+	if k.subscribeFrom.Given() {
+		if err := spec.subscribeTo(k.subscribe, k.parallelFrom.Given()); err != nil {
+			return spec, fmt.Errorf("%s: %w", label, err)
 		}
 	}
-	return c.Context, nil
-}
-
-// configuredHandlers returns the handlers of --config, and the file as it was last read.
-func (c *call) configuredHandlers() (configFile, []handlerSpec, error) {
-	path := c.String("config")
-	if path == "" {
-		return nil, nil, nil
+	if strings.TrimSpace(spec.command) == "" {
+		return spec, fmt.Errorf(`%s has no command; add exec = "COMMAND" or worker = "COMMAND"`, label)
 	}
-	specs, err := c.config.handlers()
-	if err != nil {
-		return nil, nil, usage("configuration file %s: %v", path, err)
-	}
-	return c.config, specs, nil
+	return spec, nil
 }

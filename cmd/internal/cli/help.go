@@ -1,94 +1,57 @@
 package cli
 
 import (
-	"cmp"
-	"io"
 	"strconv"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) helpCommand() *cli.Command {
-	return &cli.Command{
-		Name: "help", Aliases: []string{"h"}, Category: "Program", ArgsUsage: "[VERB]",
-		Usage:              "list the verbs, or explain one",
-		CustomHelpTemplate: "\n$ parley help send\n$ parley help ca issue",
-		Action: p.verb("help", 0, -1, func(c *call) error {
-			title, page := "parley - "+p.app.Usage, programPage(p.app)
-			if c.NArg() > 0 {
-				verb, err := lookup(p.app.Commands, c.Args().Slice())
-				if err != nil {
-					return err
-				}
-				title, page = verb.HelpName+" - "+verb.Usage, verbPage(verb)
-			}
-			_, err := io.WriteString(p.Stdout, renderHelp(title, page, p.helpWidth()))
-			return err
-		}),
+// introSections begin the help of the program.
+func introSections() []command.Section {
+	return []command.Section{
+		{Title: "Usage", Code: "parley VERB [flags] [arguments]"},
+		{Prose: `Nodes find each other by gossip and talk directly, without a broker. "parley agent"
+runs a node. Most other verbs call the local agent over its control socket or, with
+--join, join the cluster for one call. "parley help VERB" explains a verb.`},
+		{Title: "Examples", Code: `$ parley demo
+$ parley agent --name node1                        # until Ctrl-C
+$ parley agent --name node2 --join 127.0.0.1:7946  # until Ctrl-C
+$ parley send --agent node1 node2 "hello"`},
 	}
 }
 
-// helpWidth returns the width of the terminal, within what reads well.
-func (p *program) helpWidth() int {
-	value, _ := p.env("COLUMNS")
-	columns, _ := strconv.Atoi(value)
-	return min(max(cmp.Or(columns, display.Columns(p.Stdout), 80), 40), 100)
+// globalFlags are the flags that the help names as global.
+var globalFlags = []string{
+	"config", "context", "agent", "socket", "timeout", "json", "identity", "cluster", "key", "key-file", "profile", "log-level", "log-format",
 }
 
-const helpIndent = "   "
-
-func renderHelp(title string, page []section, width int) string {
-	lines := display.Wrap(title, width)
-	add := func(indent string, more ...string) {
-		for _, line := range more {
-			lines = append(lines, strings.TrimRight(indent+line, " "))
-		}
+// generalSections describes what all commands have in common.
+func generalSections() []command.Section {
+	exits := command.Section{Title: "Exit codes", Prose: `Data goes to standard output, everything else to standard error. A call with --json
+that fails before its first record prints an object "error" with code, exit, message and outcome.`}
+	for code, meaning := range exitCodes {
+		exits.Entries = append(exits.Entries, command.Entry{Term: strconv.Itoa(code), Meaning: meaning})
 	}
-	column := termWidth(page, width/3)
-	for _, s := range page {
-		add("", "")
-		indent := ""
-		if s.title != "" {
-			add("", strings.ToUpper(s.title)+":")
-			indent = helpIndent
-		}
-		for _, paragraph := range paragraphs(s.prose) {
-			if verbatim(paragraph) {
-				add(indent, paragraph)
-			} else {
-				add(indent, display.Wrap(paragraph, width-len(indent))...)
-			}
-		}
-		if s.prose != "" && (s.code != "" || s.entries != nil) {
-			add("", "")
-		}
-		for _, e := range s.entries {
-			if len(e.term) > column {
-				add(indent, e.term)
-				e.term = ""
-			}
-			for _, line := range display.Wrap(e.meaning, width-len(indent)-column-2) {
-				add(indent, sprintf("%-*s  %s", column, e.term, line))
-				e.term = ""
-			}
-		}
-		if s.code != "" {
-			add(indent, strings.Split(s.code, "\n")...)
-		}
+	return []command.Section{
+		exits,
+		{Title: "Configuration", Prose: `A flag wins over its environment variable, and the variable over the configuration
+file (--config FILE, TOML). The file's keys are the names of flags. The agent's flags and
+the global ones come first; the flags of another verb go in a table of its name.
+A TIME is 500ms, 5s, 1h30m or a number of seconds.`, Code: `identity = "node3"
+bind = "0.0.0.0:7946"
+retry-join = ["10.0.0.5:7946"]
+tag = ["role=web"]
+[ping]
+count = 5`},
+		{Title: "Environment", Entries: []command.Entry{
+			{Term: "PARLEY_FLAG", Meaning: "a flag of the agent, as in PARLEY_DATA_DIR, or a global flag: " + strings.Join(globalFlags, ", ")},
+			{Term: "PARLEY_VERB_FLAG", Meaning: "any other flag, as in PARLEY_SEND_TOPIC; commas separate the values of a repeatable flag"},
+			{Term: "PARLEY_HTTP_TOKEN", Meaning: "the token of the agent's HTTP API"},
+			{Term: "PARLEY_SOCKET_DIR", Meaning: "the only directory to use for control sockets"},
+			{Term: "XDG_CONFIG_HOME", Meaning: "the directory that holds parley/contexts"},
+			{Term: "NO_COLOR", Meaning: "turns colours off"},
+			{Term: "COLUMNS", Meaning: "the width of the help"},
+		}},
 	}
-	return strings.Join(lines, "\n") + "\n"
-}
-
-// termWidth returns the width of the longest term of the page that is within limit.
-func termWidth(page []section, limit int) (width int) {
-	for _, s := range page {
-		for _, e := range s.entries {
-			if len(e.term) <= limit {
-				width = max(width, len(e.term))
-			}
-		}
-	}
-	return width
 }

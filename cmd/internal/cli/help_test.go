@@ -3,6 +3,7 @@ package cli
 import (
 	"os/exec"
 	"runtime/debug"
+	"strconv"
 	"strings"
 	"testing"
 	"unicode/utf8"
@@ -11,20 +12,15 @@ import (
 )
 
 func TestHelpFitsTheTerminal(t *testing.T) {
-	for _, c := range withSubverbs(testProgram().app.Commands...) {
+	for _, c := range allCommands(t) {
 		for _, width := range []int{60, 80} {
-			help := renderHelp(c.Usage, verbPage(c), width)
+			t.Setenv("COLUMNS", strconv.Itoa(width))
+			help, _, _ := runMain(t, strings.Fields("help "+c.Path())...)
 			for line := range strings.SplitSeq(help, "\n") {
-				fixed := strings.HasPrefix(line, "   $ ") || strings.Contains(line, synopsis(c)) || width < 80 && verbatim(line) && strings.Contains(c.Description, line)
+				verbatim := strings.HasPrefix(line, " ") && strings.Contains(c.Description, line)
+				fixed := strings.HasPrefix(line, "   $ ") || strings.HasPrefix(line, "   parley "+c.Path()) || width < 80 && verbatim
 				if utf8.RuneCountInString(line) > width && len(strings.Fields(line)) > 1 && !fixed {
-					t.Errorf("%s has a line of more than %d columns: %s", c.HelpName, width, line)
-				}
-			}
-			flags, variables, _ := strings.Cut(help, "\nENVIRONMENT:\n")
-			for _, f := range c.VisibleFlags() {
-				name := f.Names()[0]
-				if !strings.Contains(flags, flagSynopsis(f)) || configurable(verbOf(c), name) && !strings.Contains(variables, envName(verbOf(c), name)) {
-					t.Errorf("the help of %s lacks --%s or its variable", c.HelpName, name)
+					t.Errorf("%s has a line of more than %d columns: %s", c.Path(), width, line)
 				}
 			}
 		}
@@ -40,13 +36,10 @@ func TestHelpExplainsEveryExitCode(t *testing.T) {
 }
 
 func TestManual(t *testing.T) {
-	if got, want := roff(".a\n'b\\ --c é"), "\\&.a\n"+`\(aqb\e \-\-c \[u00E9]`; got != want {
-		t.Errorf("got %s, want %s", got, want)
-	}
 	page, _, _ := runMain(t, "man")
-	for _, c := range withSubverbs(testProgram().app.Commands...) {
-		if !strings.Contains(page, ".SH "+strings.ToUpper(c.HelpName)+"\n") {
-			t.Errorf("the manual lacks %s", c.HelpName)
+	for _, c := range allCommands(t) {
+		if !strings.Contains(page, ".SH "+strings.ToUpper("parley "+c.Path())+"\n") {
+			t.Errorf("the manual lacks %s", c.Path())
 		}
 	}
 	if _, err := exec.LookPath("groff"); err != nil {

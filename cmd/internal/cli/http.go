@@ -61,7 +61,7 @@ func (c *call) httpToken() (string, error) {
 		case fromFlag:
 			inline = ""
 		case fromEnv:
-			return "", usage("there is both a %s and a %s; give one of them", envToken, envName("agent", "http-token-file"))
+			return "", usage("there is both a %s and a %s; give one of them", envToken, "PARLEY_HTTP_TOKEN_FILE")
 		default:
 			file = ""
 		}

@@ -9,15 +9,9 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/urfave/cli/v2"
 )
-
-func identityFlag() cli.Flag {
-	return text("identity", "", "`DIRECTORY` from \"parley ca issue\", whose certificate proves the node's name and cluster", "")
-}
-
-func insecureFlag(usage string) cli.Flag { return boolean("insecure", "", usage) }
 
 // membership holds the cluster and the credentials that the flags name.
 type membership struct {
@@ -28,23 +22,23 @@ type membership struct {
 	insecure bool
 }
 
-// member reads the membership from the flags.
-func (c *call) member() (membership, error) { return c.membership(c.String("key"), c.from["key"]) }
-
-// membership is member for a verb whose inline gossip key does not come from --key.
-func (c *call) membership(inline string, from source) (membership, error) {
-	m := membership{cluster: c.String("cluster"), insecure: c.Bool("insecure") || c.selected.Insecure}
-	dir := c.String("identity")
+// membershipOf reads the cluster and the credentials that the flags name.
+func membershipOf(c *command.Call, o command.GossipOptions) (membership, error) {
+	m := membership{cluster: o.Cluster, insecure: o.Insecure || c.Selected.Insecure}
+	dir := o.Identity
 	if dir == "" {
 		var err error
-		m.key, err = c.gossipKey(inline, from)
+		m.key, err = gossipKey(c, o)
 		return m, err
 	}
-	if file := c.from["key-file"] > fromDefault && c.from["key-file"] >= c.from["identity"]; file || inline != "" && from >= c.from["identity"] {
+	hasKeyFile := o.KeyFileFrom.Given() && o.KeyFileFrom >= o.IdentityFrom
+	hasKey := o.Key != "" && o.KeyFrom >= o.IdentityFrom
+	if hasKeyFile || hasKey {
 		return m, usage("there is both an --identity and a gossip key; an identity has its keys in %s, so omit the key", filepath.Join(dir, identity.FileGossipKeys))
 	}
 	var err error
-	if m.security, err = cluster.LoadSecurity(dir); err != nil {
+	m.security, err = cluster.LoadSecurity(dir)
+	if err != nil {
 		return m, identityFault(dir, err)
 	}
 	id := m.security.Identity
@@ -114,24 +108,24 @@ func baseOf(dir string) string {
 	return filepath.Base(dir)
 }
 
-// gossipKey returns the key of --key-file or inline, whichever has the stronger
-// source, or nil if there is neither. from is the source of inline.
-func (c *call) gossipKey(inline string, from source) ([]byte, error) {
-	switch file := c.String("key-file"); {
-	case file != "" && (inline == "" || c.from["key-file"] > from):
-		return readKeyFile(file)
-	case file != "" && c.from["key-file"] == from:
+// gossipKey returns the key of --key-file or --key, whichever has the stronger
+// source, or nil if there is neither.
+func gossipKey(c *command.Call, o command.GossipOptions) ([]byte, error) {
+	switch {
+	case o.KeyFile != "" && (o.Key == "" || o.KeyFileFrom > o.KeyFrom):
+		return readKeyFile(o.KeyFile)
+	case o.KeyFile != "" && o.KeyFileFrom == o.KeyFrom:
 		return nil, usage("there is both a --key-file and a --key; give one of them")
-	case strings.TrimSpace(inline) == "":
+	case strings.TrimSpace(o.Key) == "":
 		return nil, nil
-	case from == fromFlag:
-		c.say("other users can see --key in the list of processes; prefer --key-file or PARLEY_KEY")
-	case from == fromFile && !isPipe(c.String("config")): // a pipe stores nothing
-		if _, err := identity.ReadSecret(c.String("config")); err != nil {
+	case o.KeyFrom == command.FromFlag:
+		c.Say("other users can see --key in the list of processes; prefer --key-file or PARLEY_KEY")
+	case o.KeyFrom == command.FromFile && !c.ConfigIsPipe(): // a pipe stores nothing
+		if _, err := identity.ReadSecret(c.ConfigPath); err != nil {
 			return nil, usage("the configuration file holds a gossip key: %v", err)
 		}
 	}
-	return decodeKey("the gossip key", inline)
+	return decodeKey("the gossip key", o.Key)
 }
 
 // readKeyFile reads a file with one gossip key. Comments begin with #.
@@ -143,7 +137,7 @@ func readKeyFile(path string) ([]byte, error) {
 	if err != nil {
 		return nil, usage("the gossip key could not be read: %v", err)
 	}
-	content, err := decodeText(b)
+	content, err := command.DecodeText(b)
 	if err != nil {
 		return nil, usage("the gossip key in %s is not base64: %v", path, err)
 	}
@@ -158,7 +152,7 @@ func readKeyFile(path string) ([]byte, error) {
 // decodeKey decodes a gossip key. Its errors begin with what and never show the key.
 func decodeKey(what, encoded string) ([]byte, error) {
 	const cure = `"parley keygen" makes a valid one`
-	key, err := base64.StdEncoding.DecodeString(unquote(encoded))
+	key, err := base64.StdEncoding.DecodeString(command.Unquote(encoded))
 	switch n := len(key); {
 	case err != nil:
 		return nil, usage("%s is not base64; %s", what, cure)

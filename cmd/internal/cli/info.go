@@ -11,62 +11,71 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/urfave/cli/v2"
 )
 
-func (p *program) infoCommand() *cli.Command {
-	return &cli.Command{
-		Name: "info", Category: "Cluster",
-		Usage:       "show the local agent: name, addresses, seeds, handlers, listeners, limits",
+func infoCommand() *command.Command {
+	return &command.Command{
+		Name: "info", Category: "Cluster", ArgumentFlag: "agent",
+		Summary:     "show the local agent: name, addresses, seeds, handlers, listeners, limits",
 		Description: `Each seed is shown with the result of the last attempt. --json adds the counters of all parts.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley info
 $ parley info --ready
 $ parley info --json | jq .stats.unicast
 $ parley info --json | jq '.stats.unicast.peers[]? | {node, pushes_lost, pushes_dropped}'`,
-		Flags: append(agentAddressFlags(), timeoutFlag(), jsonFlag(),
-			boolean("ready", "", "health check: exit code 0 if the agent is ready, and 1 in every other case")),
-		Action: p.verb("info", 0, 0, (*call).info),
+		Options: command.New[infoOptions],
 	}
 }
 
+type infoOptions struct {
+	localOptions
+	json, ready bool
+}
+
+func (o *infoOptions) Flags(f *command.Flags) {
+	o.localOptions.Flags(f)
+	f.JSON(&o.json)
+	f.Bool(&o.ready, "ready", "health check: exit code 0 if the agent is ready, and 1 in every other case")
+}
+
+func (o *infoOptions) Run(ctx context.Context, c *command.Call) error {
+	if o.ready {
+		return o.checkReady(ctx, c)
+	}
+	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+		info, err := infoWithMembers(ctx, a)
+		if err != nil {
+			return err
+		}
+		if o.json {
+			return c.PrintJSON(info)
+		}
+		printTable(c, infoRows(info))
+		return nil
+	})
+}
+
 // checkReady fails only with exit code 1, since Docker reserves 2 in a health check.
-func (c *call) checkReady() error {
-	err := c.withAgent(func(ctx context.Context, a *client.Client) error {
+func (o *infoOptions) checkReady(ctx context.Context, c *command.Call) error {
+	err := o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		info, err := a.Info(ctx)
 		switch {
 		case err != nil:
 			return err
 		case info.NotReady:
 			return api.NewFault(api.CodeUnreachable, "", info.Name+" is not ready: it is joining or stopping; \"parley info\" shows its seeds", nil)
-		case c.Bool("json"):
-			return c.line(info)
+		case o.json:
+			return c.PrintJSON(info)
 		}
-		c.say("%s is ready", info.Name)
+		c.Say("%s is ready", info.Name)
 		return nil
 	})
 	if fault, ok := errors.AsType[*api.Fault](err); ok {
 		fault.Exit = 1
 	}
 	return err
-}
-
-func (c *call) info() error {
-	if c.Bool("ready") {
-		return c.checkReady()
-	}
-	return c.withAgent(func(ctx context.Context, a *client.Client) error {
-		info, err := infoWithMembers(ctx, a)
-		if err != nil {
-			return err
-		}
-		if c.Bool("json") {
-			return c.line(info)
-		}
-		c.table(infoRows(info))
-		return nil
-	})
 }
 
 // encryptedText says what is encrypted. A gossip key does not cover messages.

@@ -5,29 +5,38 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/client"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) joinCommand() *cli.Command {
-	return &cli.Command{
-		Name: "join", Category: "Cluster", ArgsUsage: "HOST[:PORT]...",
-		Usage: "make the local agent join another node's cluster",
+func joinCommand() *command.Command {
+	return &command.Command{
+		Name: "join", Category: "Cluster", Args: "HOST[:PORT]...", MinArgs: 1, MaxArgs: command.Many,
+		Summary: "make the local agent join another node's cluster",
 		Description: `One node of the other cluster is enough: the two clusters become one. The default port
 is 7946. A host name stands for all of its addresses.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley join 10.0.0.5:7946
 $ parley join --agent node1 --timeout 30s 10.0.0.5`,
-		Flags:  append(agentAddressFlags(), timeoutFlag(), jsonFlag()),
-		Action: p.verb("join", 1, -1, (*call).join),
+		Options: command.New[joinOptions],
 	}
 }
 
-func (c *call) join() error {
-	seeds, err := parseSeeds(strings.Join(c.Args().Slice(), ","))
+type joinOptions struct {
+	localOptions
+	json bool
+}
+
+func (o *joinOptions) Flags(f *command.Flags) {
+	o.localOptions.Flags(f)
+	f.JSON(&o.json)
+}
+
+func (o *joinOptions) Run(ctx context.Context, c *command.Call) error {
+	seeds, err := command.ParseSeeds(strings.Join(c.Args, ","))
 	if err != nil {
 		return usage("join: %v", err)
 	}
-	return c.withAgent(func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		n, err := a.Join(ctx, seeds)
 		if err != nil {
 			return err
@@ -37,13 +46,13 @@ func (c *call) join() error {
 			return err
 		}
 		alive := info.Members.Alive
-		if c.Bool("json") {
-			return c.line(struct {
+		if o.json {
+			return c.PrintJSON(struct {
 				Answered int `json:"answered"`
 				Alive    int `json:"alive"`
 			}{n, alive})
 		}
-		c.say("joined: %s answered, %s alive", counted(n, "address"), counted(alive, "node"))
+		c.Say("joined: %s answered, %s alive", counted(n, "address"), counted(alive, "node"))
 		return nil
 	})
 }

@@ -1,43 +1,51 @@
 package cli
 
 import (
+	"context"
 	"crypto/rand"
 	"encoding/base64"
 	"errors"
 	"io/fs"
 	"os"
 
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) keygenCommand() *cli.Command {
-	return &cli.Command{
-		Name: "keygen", Category: "Security",
-		Usage: "make a gossip key",
+func keygenCommand() *command.Command {
+	return &command.Command{
+		Name: "keygen", Category: "Security", ArgumentFlag: "out",
+		Summary: "make a gossip key",
 		Description: `A key is 32 random bytes in base64. All nodes of a cluster need the same key to join and
 to read the gossip. Pass it with --key-file or PARLEY_KEY.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley keygen --out cluster.key
 $ parley agent --name node3 --key-file cluster.key  # until Ctrl-C
 $ export PARLEY_KEY=$(parley keygen)`,
-		Flags: append(configFlags(), text("out", "o", "write the key to a new `FILE` that only you can read", "")),
-		Action: p.verb("keygen", 0, 0, func(c *call) error {
-			out := c.String("out")
-			if out == "" {
-				_, err := c.Stdout.Write(newKey())
-				return err
-			}
-			err := writeKey(out)
-			if errors.Is(err, fs.ErrExist) {
-				return usage("%s already exists and may hold a key in use; choose another --out or remove it", out)
-			}
-			if err != nil {
-				return usage("the key could not be written: %v", err)
-			}
-			c.say("wrote %s", out)
-			return nil
-		}),
+		Options: command.New[keygenOptions],
 	}
+}
+
+type keygenOptions struct{ out string }
+
+func (o *keygenOptions) Flags(f *command.Flags) {
+	f.Config()
+	f.String(&o.out, "out", "write the key to a new `FILE` that only you can read").Alias("o")
+}
+
+func (o *keygenOptions) Run(_ context.Context, c *command.Call) error {
+	if o.out == "" {
+		_, err := c.Stdout.Write(newKey())
+		return err
+	}
+	err := writeKey(o.out)
+	if errors.Is(err, fs.ErrExist) {
+		return usage("%s already exists and may hold a key in use; choose another --out or remove it", o.out)
+	}
+	if err != nil {
+		return usage("the key could not be written: %v", err)
+	}
+	c.Say("wrote %s", o.out)
+	return nil
 }
 
 // newKey returns a new key as a line of base64.

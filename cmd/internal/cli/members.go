@@ -9,19 +9,19 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) membersCommand() *cli.Command {
-	return &cli.Command{
-		Name: "members", Category: "Cluster",
-		Usage: "list the nodes of the cluster",
+func membersCommand() *command.Command {
+	return &command.Command{
+		Name: "members", Category: "Cluster", ArgumentFlag: "name",
+		Summary: "list the nodes of the cluster",
 		Description: `A node is alive, left (it said goodbye) or failed (it did not). With several
 filters a node must match all of them; a repeated --status means either.
 
 --forget removes the matching nodes that have left or failed from the local agent's list,
 and prints them. Other agents keep their lists. A node that comes back is listed again.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley members
 $ parley members --status alive --tag role=web
 $ parley members --name 'web-*'
@@ -30,54 +30,69 @@ $ parley members --json | jq -r .name
 $ parley members --watch  # until Ctrl-C
 $ parley members --forget --status left
 $ parley members --join 10.0.0.5:7946 --identity alice`,
-		Flags: mailFlags(
-			text("name", "n", "only names that match the glob `PATTERN`, or between slashes the regular expression", ""),
-			list("status", "", "only with this `STATUS`: alive, left or failed; repeatable"),
-			list("tag", "", "only with this tag, `KEY` or KEY=VALUE (a glob); repeatable"),
-			boolean("watch", "", "keep the list up to date until an interrupt; with --json, write each member again when it changes"),
-			boolean("forget", "", "remove the matching nodes that have left or failed from the local agent's list"),
-			jsonFlag()),
-		Action: p.verb("members", 0, 0, (*call).members),
+		Options: command.New[membersOptions],
 	}
 }
 
-func (c *call) members() error {
-	keep, err := memberFilter(c.String("name"), c.StringSlice("status"), c.StringSlice("tag"))
+type membersOptions struct {
+	clusterOptions
+	name                string
+	status, tags        []string
+	watch, forget, json bool
+}
+
+func (o *membersOptions) Flags(f *command.Flags) {
+	f.String(&o.name, "name", "only names that match the glob `PATTERN`, or between slashes the regular expression").
+		Alias("n").Complete(o.completeNames)
+	f.List(&o.status, "status", "only with this `STATUS`: alive, left or failed; repeatable").Choices(memberStatuses...)
+	f.List(&o.tags, "tag", "only with this tag, `KEY` or KEY=VALUE (a glob); repeatable")
+	f.Bool(&o.watch, "watch", "keep the list up to date until an interrupt; with --json, write each member again when it changes")
+	f.Bool(&o.forget, "forget", "remove the matching nodes that have left or failed from the local agent's list")
+	f.JSON(&o.json)
+	o.clusterOptions.Flags(f)
+}
+
+var memberStatuses = []string{"alive", "left", "failed"}
+
+func (o *membersOptions) completeNames(ctx context.Context, c *command.Call) []string {
+	return o.fromMembers(ctx, c, func(m api.Member) []string { return []string{m.Name} })
+}
+
+func (o *membersOptions) Run(ctx context.Context, c *command.Call) error {
+	keep, err := memberFilter(o.name, o.status, o.tags)
 	if err != nil {
 		return err
 	}
 	switch {
-	case c.Bool("watch") && c.Bool("forget"):
+	case o.watch && o.forget:
 		return usage("--watch and --forget do not go together; give one of them")
-	case c.Bool("watch"):
-		return c.watchMembers(keep)
-	case c.Bool("forget"):
-		return c.forgetMembers(keep)
+	case o.watch:
+		return o.watchMembers(ctx, c, keep)
+	case o.forget:
+		return o.forgetMembers(ctx, c, keep)
 	}
-	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			all, err := m.Members(ctx)
-			if err != nil {
-				return err
-			}
-			return c.printMembers(slices.DeleteFunc(all, func(m api.Member) bool { return !keep(m) }))
-		})
+	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		all, err := m.Members(ctx)
+		if err != nil {
+			return err
+		}
+		return o.print(c, slices.DeleteFunc(all, func(m api.Member) bool { return !keep(m) }))
 	})
 }
 
 // forgetMembers makes the agent forget the matching members that are not alive.
-func (c *call) forgetMembers(match func(api.Member) bool) error {
-	if len(c.StringSlice("join")) > 0 {
+func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Call, match func(api.Member) bool) error {
+	if len(o.Join) > 0 {
 		return usage("--forget and --join do not go together: each agent has its own list, so run it beside the agent")
 	}
-	return c.withAgent(func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		members, err := a.Members(ctx)
 		if err != nil {
 			return err
 		}
 		members = slices.DeleteFunc(members, func(m api.Member) bool { return m.Status == "alive" || !match(m) })
 		if len(members) == 0 {
-			c.say("nothing to forget: no matching node has left or failed")
+			c.Say("nothing to forget: no matching node has left or failed")
 			return nil
 		}
 		names := make([]string, len(members))
@@ -87,29 +102,24 @@ func (c *call) forgetMembers(match func(api.Member) bool) error {
 		if _, err := a.Forget(ctx, names); err != nil {
 			return err
 		}
-		c.say("forgot %s", counted(len(names), "node"))
-		return c.printMembers(members)
+		c.Say("forgot %s", counted(len(names), "node"))
+		return o.print(c, members)
 	})
 }
 
-func (c *call) printMembers(members []api.Member) error {
-	if c.Bool("json") {
-		for _, m := range members {
-			if err := c.line(m); err != nil {
-				return err
-			}
-		}
-		return nil
+func (o *membersOptions) print(c *command.Call, members []api.Member) error {
+	if o.json {
+		return printEach(c, members)
 	}
-	c.table(c.memberRows(members))
+	printTable(c, o.rows(members))
 	return nil
 }
 
-func (c *call) memberRows(members []api.Member) [][]cell {
+func (o *membersOptions) rows(members []api.Member) [][]cell {
 	rows := [][]cell{{{"NAME", faint}, {"ADDRESS", faint}, {"STATUS", faint}, {"SINCE", faint}, {"TAGS", faint}}}
 	for _, m := range members {
 		since := age(m.Since)
-		if len(c.StringSlice("join")) > 0 {
+		if len(o.Join) > 0 {
 			since = "-" // a node that came a moment ago has not seen it
 		}
 		rows = append(rows, []cell{
@@ -139,7 +149,7 @@ func memberFilter(name string, status, tags []string) (func(api.Member) bool, er
 		return nil, err
 	}
 	for _, s := range status {
-		if s != "alive" && s != "left" && s != "failed" {
+		if !slices.Contains(memberStatuses, s) {
 			return nil, usage("--status is %s; it can be alive, left or failed", quote(s))
 		}
 	}

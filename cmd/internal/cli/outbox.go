@@ -3,113 +3,21 @@ package cli
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/urfave/cli/v2"
 )
 
-func outboxFlag() cli.Flag {
-	return boolean("outbox", "o", "store the message on the local agent's disk until the node has handled it")
-}
-
-// onceFlags are those of a message that somebody handles.
-func onceFlags() []cli.Flag {
-	return []cli.Flag{
-		period("ttl", "", "do not handle the message later than this `TIME` from now (default: no limit)", 0),
-		text("idempotency-key", "", "send at most once per `KEY`; the receiver ignores recent repeats until it restarts", ""),
-	}
-}
-
-// checkOnce reads the flags of onceFlags and outboxFlag.
-func (c *call) checkOnce(to *api.Target) error {
-	to.TTL, to.Key = c.Duration("ttl"), c.String("idempotency-key")
-	to.Force, to.Once = c.Bool("force"), c.Bool("once")
-	stored := c.Bool("outbox")
-	switch {
-	case to.TTL < 0 || c.from["ttl"] > fromDefault && to.TTL == 0:
-		return usage("--ttl is %v; it must be positive", to.TTL)
-	case to.Key != "" && len(c.StringSlice("join")) > 0:
-		return usage("--idempotency-key and --join do not go together: keys belong to the sending node, and each --join is a new node")
-	case codec.ValidKey(to.Key) != nil:
-		return usage("--idempotency-key: %v", codec.ValidKey(to.Key))
-	case to.Once && (!stored || !codec.IsGroup(to.Node) || to.Idempotent):
-		return usage("--once needs --outbox and a group such as @workers, and excludes --idempotent")
-	case stored && to.Owner != "":
-		return usage("--outbox and --owner do not go together: a stored message goes to any free member; name a node instead")
-	case stored && len(c.StringSlice("join")) > 0:
-		return usage("--outbox and --join do not go together: only an agent that runs keeps messages; start one here with --data-dir")
-	}
-	return nil
-}
-
-// store puts a message into the agent's outbox.
-func (c *call) store(d api.Delivery) error {
-	return c.withAgent(func(ctx context.Context, a *client.Client) error {
-		start := time.Now()
-		r, err := a.Deliver(ctx, d)
-		if err != nil {
-			return err
-		}
-		s, took := r.Stored, time.Since(start)
-		if s.Warning == "" && s.Receiver == "alive" {
-			if e, err := a.OutboxShow(ctx, s.ID); err == nil && strings.HasPrefix(e.Why, "behind ") {
-				s.Warning = "the message waits " + e.Why + `; see "parley outbox ls"`
-			}
-		}
-		if c.Bool("json") {
-			return c.line(struct {
-				api.Sent
-				api.Stored
-			}{api.Sent{Node: d.Node, Topic: d.Topic, Bytes: len(d.Body), Outcome: "stored", Millis: millis(took)}, s})
-		}
-		c.say("stored as %s%s", s.ID, display.Line(receiverText(d.Node, s)))
-		if s.Warning != "" {
-			c.say("%s", s.Warning)
-		}
-		return nil
-	})
-}
-
-// receiverText says what there is to say of a receiver that is not there.
-func receiverText(node string, s api.Stored) string {
-	switch s.Receiver {
-	case api.ReceiverUnknown:
-		text := sprintf("; no node called %s is known here, it is delivered when one joins", node)
-		if codec.IsGroup(node) {
-			text = sprintf("; %s has no members, it is delivered when one enters", node)
-		}
-		if len(s.Similar) > 0 {
-			text += sprintf(" (did you mean %s? then take it out with \"parley outbox rm %s\")", strings.Join(s.Similar, " or "), s.ID)
-		}
-		return text
-	case "left":
-		return sprintf("; %s has left, it is delivered when it is back and listens", node)
-	case "failed":
-		return sprintf("; %s has failed, it is delivered when it is back and listens", node)
-	}
-	return ""
-}
-
-func (p *program) outboxCommand() *cli.Command {
-	flags := func(more ...cli.Flag) []cli.Flag {
-		return append(append(more, timeoutFlag()), agentAddressFlags()...)
-	}
-	list := func() []cli.Flag {
-		return flags(
-			text("node", "n", "only messages for the node or group `NAME`", ""),
-			boolean("dead", "d", "only dead letters"),
-			jsonFlag())
-	}
+func outboxCommand() *command.Command {
 	ids := "\n" + `IDs are those that "parley send --outbox" and "parley outbox ls" print.`
-	return &cli.Command{
+	return &command.Command{
 		Name: "outbox", Category: "Messages",
-		Usage: "list, remove or retry the messages in the local agent's outbox",
+		Summary: "list, remove or retry the messages in the local agent's outbox",
 		Description: `A message of "parley send --outbox" waits in the outbox until its receiver has handled
 it. Each receiver gets its messages in order, so a message without a listener holds up the
 later ones. Start a listener for its topic, or remove it. Messages for a group have no
@@ -119,82 +27,88 @@ A message is set aside as a dead letter if it expires, fails ten times or is dam
 disk. The queue then moves on, and the dead letter is listed until it is removed or retried.
 The state "unknown" means that it was given up after it was sent to a node that never answered:
 it may have been handled.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley outbox
 $ parley outbox ls --node node2 --json
 $ parley outbox show node2/17 > body
 $ parley outbox rm node2/17
 $ parley outbox retry $(parley outbox ls --dead --json | jq -r 'select(.maybe_handled|not).id')`,
-		Flags:  list(),
-		Action: p.verb("outbox", 0, 0, (*call).outboxList),
-		Subcommands: []*cli.Command{
+		Options: command.New[outboxListOptions],
+		Subcommands: []*command.Command{
 			{
-				Name: "ls", Usage: "list waiting messages and dead letters",
+				Name: "ls", Summary: "list waiting messages and dead letters", ArgumentFlag: "node",
 				Description: `The list is sorted by receiver and number. ATTEMPTS counts the handler's failures. WHY
 gives the last error, the member of a group that has it, or the message that this one waits behind.`,
-				CustomHelpTemplate: `
+				Examples: `
 $ parley outbox ls
 $ parley outbox ls --node node2
 $ parley outbox ls --dead --json | jq -r .id`,
-				Flags:  list(),
-				Action: p.verb("outbox", 0, 0, (*call).outboxList),
+				Options: command.New[outboxListOptions],
 			},
 			{
-				Name: "show", Usage: "print the body of a message", ArgsUsage: "ID",
+				Name: "show", Summary: "print the body of a message", Args: "ID", MinArgs: 1, MaxArgs: 1,
 				Description: `Standard output gets the bytes of the body and nothing else, or, with --json, all
 that is known of the message.` + ids,
-				CustomHelpTemplate: `
+				Examples: `
 $ parley outbox show node2/17 > body
 $ parley outbox show node2/17 --json`,
-				Flags: flags(jsonFlag()), BashComplete: p.completeIDs,
-				Action: p.verb("outbox", 1, 1, (*call).outboxShow),
+				Options: command.New[outboxShowOptions],
 			},
 			{
-				Name: "rm", Usage: "remove messages", ArgsUsage: "ID...",
+				Name: "rm", Summary: "remove messages", Args: "ID...", MinArgs: 1, MaxArgs: command.Many,
 				Description: `A removed message is not delivered, unless it is already in flight.` + ids,
-				CustomHelpTemplate: `
+				Examples: `
 $ parley outbox rm node2/17
 $ parley outbox rm node2/17 node2/18`,
-				Flags: flags(jsonFlag()), BashComplete: p.completeIDs,
-				Action: p.verb("outbox", 1, -1, (*call).outboxRemove),
+				Options: command.New[outboxRemoveOptions],
 			},
 			{
-				Name: "retry", Usage: "try messages again", ArgsUsage: "ID...",
+				Name: "retry", Summary: "try messages again", Args: "ID...", MinArgs: 1, MaxArgs: command.Many,
 				Description: `A dead letter goes to the end of its queue, with a new ID and its full time to live. A
 waiting message is tried at once. An unknown or damaged message may already have been handled:
 check with its receiver first.` + ids,
-				CustomHelpTemplate: `
+				Examples: `
 $ parley outbox retry node2/17
 $ parley outbox retry $(parley outbox ls --dead --json | jq -r 'select(.maybe_handled|not).id')`,
-				Flags: flags(jsonFlag()), BashComplete: p.completeIDs,
-				Action: p.verb("outbox", 1, -1, (*call).outboxRetry),
+				Options: command.New[outboxRetryOptions],
 			},
 		},
 	}
 }
 
-// outboxRows is how many rows of the outbox are set in columns together: it may have more
-// than fit into memory.
+// outboxRows is the number of rows that are aligned together. The whole list may not fit into memory.
 const outboxRows = 1000
 
-func (c *call) outboxList() error {
-	node := c.String("node")
-	if node != "" {
-		if err := codec.ValidTarget(node); err != nil {
+type outboxListOptions struct {
+	localOptions
+	node       string
+	dead, json bool
+}
+
+func (o *outboxListOptions) Flags(f *command.Flags) {
+	f.String(&o.node, "node", "only messages for the node or group `NAME`").Alias("n").Complete(o.completeNodes)
+	f.Bool(&o.dead, "dead", "only dead letters").Alias("d")
+	f.JSON(&o.json)
+	o.localOptions.Flags(f)
+}
+
+func (o *outboxListOptions) Run(ctx context.Context, c *command.Call) error {
+	if o.node != "" {
+		if err := codec.ValidTarget(o.node); err != nil {
 			return usage("--node: %v", err)
 		}
 	}
-	return c.withAgent(func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		var rows [][]cell
 		n := 0
-		for e, err := range a.OutboxList(ctx, node, c.Bool("dead")) {
+		for e, err := range a.OutboxList(ctx, o.node, o.dead) {
 			if err != nil {
-				c.table(rows)
+				printTable(c, rows)
 				return err
 			}
 			n++
-			if c.Bool("json") {
-				if err := c.line(e); err != nil {
+			if o.json {
+				if err := c.PrintJSON(e); err != nil {
 					return err
 				}
 				continue
@@ -202,14 +116,15 @@ func (c *call) outboxList() error {
 			if n == 1 {
 				rows = append(rows, outboxHead())
 			}
-			if rows = append(rows, outboxRow(&e)); len(rows) == outboxRows {
-				c.table(rows)
+			rows = append(rows, outboxRow(&e))
+			if len(rows) == outboxRows {
+				printTable(c, rows)
 				rows = rows[:0]
 			}
 		}
-		c.table(rows)
-		if n == 0 && !c.Bool("json") {
-			c.say("nothing is there")
+		printTable(c, rows)
+		if n == 0 && !o.json {
+			c.Say("nothing is there")
 		}
 		return nil
 	})
@@ -243,7 +158,7 @@ func outboxRow(e *api.OutboxEntry) []cell {
 	}
 }
 
-// entryAge is since when a message is there, if its record can be read.
+// entryAge returns the age of a message, or "-" if its record is damaged.
 func entryAge(e *api.OutboxEntry) string {
 	if e.Put.Unix() <= 0 {
 		return "-"
@@ -251,32 +166,47 @@ func entryAge(e *api.OutboxEntry) string {
 	return age(e.Put)
 }
 
-func (c *call) outboxShow() error {
-	id, err := c.messageID(0)
-	if err != nil {
+// outboxIDOptions are the flags of the subcommands whose arguments are IDs of messages.
+type outboxIDOptions struct {
+	localOptions
+	json bool
+}
+
+func (o *outboxIDOptions) Flags(f *command.Flags) {
+	f.JSON(&o.json)
+	o.localOptions.Flags(f)
+	f.CompleteArgs(o.completeIDs)
+}
+
+type outboxShowOptions struct{ outboxIDOptions }
+
+func (o *outboxShowOptions) Run(ctx context.Context, c *command.Call) error {
+	if err := checkMessageIDs(c.Args); err != nil {
 		return err
 	}
-	return c.withAgent(func(ctx context.Context, a *client.Client) error {
-		e, err := a.OutboxShow(ctx, id)
+	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+		e, err := a.OutboxShow(ctx, c.Arg(0))
 		if err != nil {
 			return err
 		}
-		if c.Bool("json") {
+		if o.json {
 			shown := struct {
 				api.OutboxEntry
-				Content []byte  `json:"content,omitempty"` // not this way
+				Content []byte  `json:"content,omitempty"` // hides the embedded field
 				Body    *string `json:"body,omitempty"`
 				Base64  *string `json:"body_base64,omitempty"`
 			}{OutboxEntry: e}
 			shown.Body, shown.Base64 = api.BodyText(e.Content)
-			return c.line(shown)
+			return c.PrintJSON(shown)
 		}
-		return c.writeBody(e.Content)
+		return c.PrintBody(e.Content)
 	})
 }
 
-func (c *call) outboxRemove() error {
-	return c.eachMessage("removed", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
+type outboxRemoveOptions struct{ outboxIDOptions }
+
+func (o *outboxRemoveOptions) Run(ctx context.Context, c *command.Call) error {
+	return o.eachMessage(ctx, c, "removed", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
 		e, err := a.OutboxRemove(ctx, id)
 		text := "removed " + id
 		if e.State == api.StateWaiting && e.MaybeHandled {
@@ -286,8 +216,10 @@ func (c *call) outboxRemove() error {
 	})
 }
 
-func (c *call) outboxRetry() error {
-	return c.eachMessage("tried again", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
+type outboxRetryOptions struct{ outboxIDOptions }
+
+func (o *outboxRetryOptions) Run(ctx context.Context, c *command.Call) error {
+	return o.eachMessage(ctx, c, "tried again", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
 		now, err := a.OutboxRetry(ctx, id)
 		text := "trying " + id + " again"
 		if now != id {
@@ -300,54 +232,49 @@ func (c *call) outboxRetry() error {
 	})
 }
 
-// eachMessage does something with each of the messages that are named, also when it fails
-// with some.
-func (c *call) eachMessage(done string, do func(context.Context, *client.Client, string) (any, string, error)) error {
-	ids := make([]string, c.NArg())
-	for i := range ids {
-		id, err := c.messageID(i)
-		if err != nil {
-			return err
-		}
-		ids[i] = id
+// eachMessage calls do for each ID among the arguments, and goes on after a failure.
+// do returns a JSON record and a note; done names the action in a summary.
+func (o *outboxIDOptions) eachMessage(ctx context.Context, c *command.Call, done string, do func(context.Context, *client.Client, string) (any, string, error)) error {
+	if err := checkMessageIDs(c.Args); err != nil {
+		return err
 	}
-	return c.withAgent(func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		var failed error
 		good := 0
-		for _, id := range ids {
+		for _, id := range c.Args {
 			v, text, err := do(ctx, a, id)
 			if err != nil {
 				if failed == nil {
 					failed = err
 				} else {
-					c.say("%s", display.Line(err.Error()))
+					c.Say("%s", display.Line(err.Error()))
 				}
 				continue
 			}
 			good++
-			if c.Bool("json") {
-				if err := c.line(v); err != nil {
+			if o.json {
+				if err := c.PrintJSON(v); err != nil {
 					return err
 				}
 			} else {
-				c.say("%s", text)
+				c.Say("%s", text)
 			}
 		}
 		var f *api.Fault
 		if good > 0 && errors.As(failed, &f) {
-			return api.NewFault(api.CodePartial, "", sprintf("%s %d of %d: %s", done, good, len(ids), f.Message), failed)
+			return api.NewFault(api.CodePartial, "", sprintf("%s %d of %d: %s", done, good, len(c.Args), f.Message), failed)
 		}
 		return failed
 	})
 }
 
-// messageID is the argument that names a message.
-func (c *call) messageID(at int) (string, error) {
-	arg := c.Args().Get(at)
-	if _, err := outbox.ParseID(arg); err != nil {
-		return "", usage("%s does not name a message; it is written NODE/NUMBER, as in node2/17; \"parley outbox ls\" lists them", quote(arg))
+func checkMessageIDs(ids []string) error {
+	for _, id := range ids {
+		if _, err := outbox.ParseID(id); err != nil {
+			return usage("%s does not name a message; it is written NODE/NUMBER, as in node2/17; \"parley outbox ls\" lists them", quote(id))
+		}
 	}
-	return arg, nil
+	return nil
 }
 
 func outboxText(o api.OutboxInfo) string {
@@ -364,16 +291,14 @@ func outboxText(o api.OutboxInfo) string {
 // maxCompleted is how many messages are offered for completion.
 const maxCompleted = 200
 
-// completeIDs completes the name of a message, or a flag.
-func (p *program) completeIDs(c *cli.Context) {
-	p.completeFrom(c, true, func(ctx context.Context, a *client.Client) {
-		n := 0
+func (o *outboxIDOptions) completeIDs(ctx context.Context, c *command.Call) []string {
+	return o.fromAgent(ctx, c, func(a *client.Client) (ids []string) {
 		for e, err := range a.OutboxList(ctx, "", false) {
-			if err != nil || n == maxCompleted {
-				return
+			if err != nil || len(ids) == maxCompleted {
+				break
 			}
-			n++
-			p.write(e.ID + "\n")
+			ids = append(ids, e.ID)
 		}
+		return ids
 	})
 }

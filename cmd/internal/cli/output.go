@@ -1,10 +1,7 @@
 package cli
 
 import (
-	"bytes"
-	"encoding/json"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strconv"
@@ -12,40 +9,9 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 )
-
-// line writes v as one line of JSON.
-func (p *program) line(v any) error {
-	var b bytes.Buffer
-	enc := json.NewEncoder(&b)
-	enc.SetEscapeHTML(false)
-	if err := enc.Encode(v); err != nil {
-		return err
-	}
-	p.wroteJSON.Store(true)
-	_, err := p.Stdout.Write(display.JSON(b.Bytes()))
-	return err
-}
-
-// say writes a note for people to standard error, escaped except for newlines and tabs.
-func (p *program) say(format string, args ...any) {
-	_, _ = p.Stderr.Write(display.AppendText(nil, fmt.Appendf(nil, format+"\n", args...)))
-}
-
-// write writes s to standard output as it is.
-func (p *program) write(s string) { _, _ = io.WriteString(p.Stdout, s) }
-
-// writeBody writes a message's body to standard output. A file or pipe gets the
-// exact bytes. A terminal gets them escaped, and ending in a newline.
-func (p *program) writeBody(body []byte) error {
-	if display.IsTerminal(p.Stdout) && len(body) > 0 {
-		body = bytes.ReplaceAll(body, []byte("\r\n"), []byte("\n"))
-		body = append(display.AppendText(nil, bytes.TrimSuffix(body, []byte("\n"))), '\n')
-	}
-	_, err := p.Stdout.Write(body)
-	return err
-}
 
 // Colours of table cells.
 const (
@@ -58,25 +24,19 @@ const (
 	reset  = "\x1b[0m"
 )
 
-// colours reports whether output to w is coloured.
-func (p *program) colours(w io.Writer) bool {
-	if v, ok := p.env("NO_COLOR"); ok && v != "" {
-		return false
-	}
-	if term, _ := p.env("TERM"); term == "dumb" {
-		return false
-	}
-	return display.ShowsEscapes(w)
+// colours reports whether standard output is coloured.
+func colours(c *command.Call) bool {
+	return c.Getenv("NO_COLOR") == "" && c.Getenv("TERM") != "dumb" && display.ShowsEscapes(c.Stdout)
 }
 
 // cell is one field of a table.
 type cell struct{ text, colour string }
 
-// table writes rows in columns.
-func (p *program) table(rows [][]cell) { p.write(p.tableText(rows)) }
+// printTable writes rows in columns.
+func printTable(c *command.Call, rows [][]cell) { _ = c.Print(tableText(c, rows)) }
 
 // tableText lays rows out in columns. It escapes every cell.
-func (p *program) tableText(rows [][]cell) string {
+func tableText(c *command.Call, rows [][]cell) string {
 	var width []int
 	for _, row := range rows {
 		for i, c := range row {
@@ -86,17 +46,18 @@ func (p *program) tableText(rows [][]cell) string {
 			width[i] = max(width[i], utf8.RuneCountInString(display.Line(c.text)))
 		}
 	}
-	colours := p.colours(p.Stdout)
+	coloured := colours(c)
 	var all strings.Builder
 	for _, row := range rows {
 		line, pad := "", 0
 		for i, c := range row {
-			if c.text = display.Line(c.text); c.text == "" {
+			c.text = display.Line(c.text)
+			if c.text == "" {
 				pad += width[i] + 2
 				continue
 			}
 			line += strings.Repeat(" ", pad)
-			if c.colour != plain && colours {
+			if c.colour != plain && coloured {
 				line += c.colour + c.text + reset
 			} else {
 				line += c.text
@@ -135,4 +96,14 @@ func tagText(tags map[string]string) string {
 		out = append(out, k+"="+display.Line(tags[k]))
 	}
 	return strings.Join(out, ",")
+}
+
+// printEach writes each record as one line of JSON.
+func printEach[T any](c *command.Call, records []T) error {
+	for _, r := range records {
+		if err := c.PrintJSON(r); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -7,11 +7,12 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
 func TestTable(t *testing.T) {
-	p := testProgram()
-	p.table([][]cell{
+	p := &command.Call{Console: testConsole(nil)}
+	printTable(p, [][]cell{
 		{{"NAME", faint}, {"STATUS", faint}, {"WHY", plain}},
 		{{"node1", bold}, {"alive", green}, {"", plain}},
 		{{"žluť", bold}, {"failed", red}, {"gone", plain}},
@@ -35,8 +36,8 @@ func TestReport(t *testing.T) {
 		{api.NewFault(api.CodeTooLarge, "", "too \"large\"", nil), 9, "parley: too \"large\"\n"},
 		{api.NewFault(api.CodeHandlerFailed, "", "said \x1b[2J\nroot: \u009b", nil), 7, `parley: said \x1b[2J\nroot: \u009b` + "\n"},
 	} {
-		p := testProgram()
-		if got := p.report(c.err); got != c.exit {
+		p := &command.Call{Console: testConsole(nil)}
+		if got := report(p.Console, c.err); got != c.exit {
 			t.Errorf("%v: exit code %d, want %d", c.err, got, c.exit)
 		}
 		if got := p.Stderr.(*bytes.Buffer).String(); got != c.want {

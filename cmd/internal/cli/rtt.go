@@ -6,22 +6,20 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) rttCommand() *cli.Command {
-	return &cli.Command{
-		Name: "rtt", Category: "Cluster", ArgsUsage: "[NODE] NODE",
-		Usage: "show the round trip between two nodes",
+func rttCommand() *command.Command {
+	return &command.Command{
+		Name: "rtt", Category: "Cluster", Args: "[NODE] NODE", MinArgs: 1, MaxArgs: 2,
+		Summary: "show the round trip between two nodes",
 		Description: `The times are those of the UDP probes by which nodes detect failures: the median of the
 last 15, and the latest. A probe is sent only if there was none for ten seconds. With one NODE
 the other end is the local node. "parley ping" measures the connection for messages instead.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley rtt node2
 $ parley rtt node2 node1 --json`,
-		Flags:        mailFlags(jsonFlag()),
-		BashComplete: p.completeNodes,
-		Action:       p.verb("rtt", 1, 2, (*call).rtt),
+		Options: command.New[rttOptions],
 	}
 }
 
@@ -33,28 +31,37 @@ type roundTrip struct {
 	Probes int     `json:"probes"`
 }
 
-func (c *call) rtt() error {
-	between := api.Pair{To: c.Args().Get(c.NArg() - 1)}
-	if c.NArg() == 2 {
-		between.From = c.Args().First()
+type rttOptions struct {
+	clusterOptions
+	json bool
+}
+
+func (o *rttOptions) Flags(f *command.Flags) {
+	f.JSON(&o.json)
+	o.clusterOptions.Flags(f)
+	f.CompleteArgs(o.completeNodes)
+}
+
+func (o *rttOptions) Run(ctx context.Context, c *command.Call) error {
+	between := api.Pair{To: c.Arg(len(c.Args) - 1)}
+	if len(c.Args) == 2 {
+		between.From = c.Arg(0)
 	}
-	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) (err error) {
-			for _, end := range []*string{&between.From, &between.To} {
-				if *end, err = c.oneNode(ctx, m, *end); err != nil {
-					return err
-				}
-			}
-			l, err := m.RoundTrip(ctx, between)
+	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) (err error) {
+		for _, end := range []*string{&between.From, &between.To} {
+			*end, err = oneNode(ctx, c, m, *end)
 			if err != nil {
 				return err
 			}
-			if c.Bool("json") {
-				return c.line(roundTrip{between, millis(l.Median), millis(l.RTT), l.Samples})
-			}
-			c.write(sprintf("%s from %s to %s (median of %s, the latest %s)\n",
-				short(l.Median), cmp.Or(between.From, "here"), between.To, counted(l.Samples, "probe"), short(l.RTT)))
-			return nil
-		})
+		}
+		l, err := m.RoundTrip(ctx, between)
+		if err != nil {
+			return err
+		}
+		if o.json {
+			return c.PrintJSON(roundTrip{between, millis(l.Median), millis(l.RTT), l.Samples})
+		}
+		return c.Print(sprintf("%s from %s to %s (median of %s, the latest %s)\n",
+			short(l.Median), cmp.Or(between.From, "here"), between.To, counted(l.Samples, "probe"), short(l.RTT)))
 	})
 }

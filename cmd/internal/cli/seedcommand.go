@@ -15,9 +15,6 @@ import (
 // maxSeedOutput bounds each output of a seed's command, in bytes.
 const maxSeedOutput = 1 << 20
 
-// isCommandSeed reports whether a seed has the form exec:COMMAND. Such a value is never a list.
-func isCommandSeed(seed string) bool { return discover.Parse(seed).Kind == discover.Exec }
-
 // seedCommands returns a cluster.Config.SeedCommand that runs the commands among seeds and no
 // others. So a caller at the control socket cannot make the agent run one.
 func seedCommands(seeds []string) func(context.Context, string) ([]byte, error) {

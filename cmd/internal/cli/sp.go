@@ -151,14 +151,11 @@ func (c *call) sp(v *spVerb) error {
 		if !slices.ContainsFunc(s.addresses, func(a spAddress) bool { return a.url == "" }) {
 			return run(ctx, nil)
 		}
-		return c.directoryWith(ctx, s.member, run)
+		// The gossip key is that of the file or the environment: --key is nngcat's, for TLS.
+		o := c.cluster()
+		o.Key, o.KeyFrom = c.Getenv("PARLEY_KEY"), fromEnv
+		return o.directory(ctx, c.typed, run)
 	})
-}
-
-// member has the gossip key of the file or the environment: --key is nngcat's, for TLS.
-func (s *spSession) member() (membership, error) {
-	inline, _ := s.env(envName("agent", "key"))
-	return s.membership(inline, fromEnv)
 }
 
 // read reads the flags.

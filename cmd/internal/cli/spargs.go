@@ -3,8 +3,6 @@ package cli
 import (
 	"slices"
 	"strings"
-
-	"github.com/urfave/cli/v2"
 )
 
 // catNames are the long flags of nngcat and nanocat. Only these may be shortened, so a new
@@ -16,7 +14,7 @@ var catNames = strings.Fields(`ascii async bind bind-ipc bind-local bus cacert c
 
 // nngcatForms rewrites the spellings that the manuals of nngcat and nanocat teach into those
 // that scan takes: -Dpong, -vQ, --data:pong and --recv-t. Values and unknown flags stay as they are.
-func nngcatForms(args []string, known map[string]cli.Flag) []string {
+func nngcatForms(args []string, takesValue map[string]bool) []string {
 	out := make([]string, 0, len(args))
 	isValue := false
 	for i, arg := range args {
@@ -28,26 +26,26 @@ func nngcatForms(args []string, known map[string]cli.Flag) []string {
 			return append(out, args[i:]...)
 		}
 		name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-		switch {
-		case known[name] != nil:
+		switch _, known := takesValue[name]; {
+		case known:
 			out = append(out, arg)
 		case strings.HasPrefix(arg, "--"):
-			out = append(out, expandName(arg, known))
+			out = append(out, expandName(arg, takesValue))
 		default:
-			out = append(out, splitLetters(arg, known)...)
+			out = append(out, splitLetters(arg, takesValue)...)
 		}
-		isValue = takesValue(known[strings.TrimLeft(out[len(out)-1], "-")])
+		isValue = takesValue[strings.TrimLeft(out[len(out)-1], "-")]
 	}
 	return out
 }
 
 // expandName completes a shortened name and replaces the colon before a value.
-func expandName(arg string, known map[string]cli.Flag) string {
+func expandName(arg string, takesValue map[string]bool) string {
 	name, value := arg[2:], ""
 	if i := strings.IndexAny(name, ":="); i >= 0 {
 		name, value = name[:i], "="+name[i+1:]
 	}
-	if known[name] != nil {
+	if _, known := takesValue[name]; known {
 		return "--" + name + value
 	}
 	matches := slices.DeleteFunc(slices.Clone(catNames), func(full string) bool { return !strings.HasPrefix(full, name) })
@@ -58,12 +56,12 @@ func expandName(arg string, known map[string]cli.Flag) string {
 }
 
 // splitLetters separates one-letter flags. The first that takes a value takes the rest of arg.
-func splitLetters(arg string, known map[string]cli.Flag) (flags []string) {
+func splitLetters(arg string, takesValue map[string]bool) (flags []string) {
 	for rest := arg[1:]; rest != ""; rest = rest[1:] {
-		switch f := known[rest[:1]]; {
-		case f == nil:
+		switch hasValue, known := takesValue[rest[:1]]; {
+		case !known:
 			return []string{arg}
-		case takesValue(f) && len(rest) > 1:
+		case hasValue && len(rest) > 1:
 			return append(flags, "-"+rest[:1]+"="+rest[1:])
 		}
 		flags = append(flags, "-"+rest[:1])

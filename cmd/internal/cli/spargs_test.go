@@ -9,8 +9,21 @@ import (
 	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
+// spFlags returns what nngcatForms gets to know of the flags of "sp".
+func spFlags() (takesValue map[string]bool) {
+	p := newProgram()
+	for _, c := range p.Commands {
+		c.Rewrite = func(args []string, known map[string]bool) []string {
+			takesValue = known
+			return args
+		}
+	}
+	_, _, _ = p.Parse(testConsole(nil), []string{"parley", "sp"})
+	return takesValue
+}
+
 func TestNngcatForms(t *testing.T) {
-	known := flagsOf(new(program).spCommand())
+	known := spFlags()
 	for given, want := range map[string]string{ // "": unchanged
 		"rep -Dpong -F- -Da=b":            "rep -D=pong -F=- -D=a=b",
 		"-vQ -qDx -AD -Dx":                "-v -Q -q -D=x -A -D -Dx",
@@ -26,7 +39,7 @@ func TestNngcatForms(t *testing.T) {
 		}
 	}
 	for _, name := range catNames {
-		if known[name] == nil && name != "help" {
+		if _, ok := known[name]; !ok && name != "help" {
 			t.Errorf("sp has no --%s", name)
 		}
 	}
@@ -34,7 +47,7 @@ func TestNngcatForms(t *testing.T) {
 
 func FuzzNngcatForms(f *testing.F) {
 	fuzzing.Add(f, "-vDx --dat:y --recv-t -Q --- -- -F-")
-	known := flagsOf(new(program).spCommand())
+	known := spFlags()
 	f.Fuzz(func(t *testing.T, line string) {
 		once := nngcatForms(strings.Split(line, " "), known)
 		if twice := nngcatForms(once, known); !slices.Equal(once, twice) {

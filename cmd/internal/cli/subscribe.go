@@ -74,11 +74,6 @@ func isDuration(s string) bool {
 	return err == nil
 }
 
-// handlerKeys are the keys of a [[handler]].
-func handlerKeys() []cli.Flag {
-	return append(handlerFlags(), text("subscribe", "", "`PATTERN` to subscribe to, in place of topic", ""))
-}
-
 // subscribeTo makes s a subscription.
 func (s *handlerSpec) subscribeTo(pattern string, parallelGiven bool) error {
 	switch {

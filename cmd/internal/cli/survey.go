@@ -54,7 +54,7 @@ func (c *call) survey() error {
 	}
 	return c.timed(func(ctx context.Context) error {
 		return c.directory(ctx, func(ctx context.Context, dir sp.Directory) error {
-			v, err := sp.NewSurveyor(sp.Config{Logger: c.verboseLog()})
+			v, err := sp.NewSurveyor(sp.Config{Logger: verboseLog(c.typed, c.Bool("verbose"))})
 			if err != nil {
 				return err
 			}

@@ -8,51 +8,50 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/urfave/cli/v2"
 )
 
-func (p *program) tagsCommand() *cli.Command {
-	flags := func() []cli.Flag { return append(agentAddressFlags(), timeoutFlag(), jsonFlag()) }
-	return &cli.Command{
+func tagsCommand() *command.Command {
+	return &command.Command{
 		Name: "tags", Category: "Cluster",
-		Usage: "show, set or delete the local agent's tags",
+		Summary: "show, set or delete the local agent's tags",
 		Description: `Tags are KEY=VALUE pairs that every member sees; "parley members --tag"
 finds nodes by them. A change lasts until the agent ends or re-reads its
 configuration.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley tags
 $ parley tags set role=web zone=b
 $ parley tags delete zone`,
-		Flags:  flags(),
-		Action: p.verb("tags", 0, 0, func(c *call) error { return c.tags(api.TagChange{}) }),
-		Subcommands: []*cli.Command{
+		Options: tagsCall(showTags),
+		Subcommands: []*command.Command{
 			{
-				Name: "show", Usage: "show the tags", Flags: flags(),
-				CustomHelpTemplate: "\n$ parley tags show --json",
-				Action:             p.verb("tags", 0, 0, func(c *call) error { return c.tags(api.TagChange{}) }),
+				Name: "show", Summary: "show the tags",
+				Examples: "$ parley tags show --json",
+				Options:  tagsCall(showTags),
 			},
 			{
-				Name: "set", Usage: "set tags", ArgsUsage: "KEY=VALUE...", Flags: flags(),
-				CustomHelpTemplate: "\n$ parley tags set role=web zone=b",
-				Action: p.verb("tags", 1, -1, func(c *call) error {
-					set, err := parseTags(c.Args().Slice())
-					if err != nil {
-						return err
-					}
-					return c.tags(api.TagChange{Set: set})
-				}),
+				Name: "set", Summary: "set tags", Args: "KEY=VALUE...", MinArgs: 1, MaxArgs: command.Many,
+				Examples: "$ parley tags set role=web zone=b",
+				Options:  tagsCall(setTags),
 			},
 			{
-				Name: "delete", Usage: "delete tags", ArgsUsage: "KEY...", Flags: flags(),
-				CustomHelpTemplate: "\n$ parley tags delete zone",
-				Action: p.verb("tags", 1, -1, func(c *call) error {
-					return c.tags(api.TagChange{Delete: c.Args().Slice()})
-				}),
+				Name: "delete", Summary: "delete tags", Args: "KEY...", MinArgs: 1, MaxArgs: command.Many,
+				Examples: "$ parley tags delete zone",
+				Options:  tagsCall(deleteTags),
 			},
 		},
 	}
 }
+
+func showTags([]string) (api.TagChange, error) { return api.TagChange{}, nil }
+
+func setTags(args []string) (api.TagChange, error) {
+	set, err := parseTags(args)
+	return api.TagChange{Set: set}, err
+}
+
+func deleteTags(keys []string) (api.TagChange, error) { return api.TagChange{Delete: keys}, nil }
 
 // parseTags reads KEY=VALUE.
 func parseTags(args []string) (map[string]string, error) {
@@ -67,17 +66,37 @@ func parseTags(args []string) (map[string]string, error) {
 	return tags, nil
 }
 
-func (c *call) tags(change api.TagChange) error {
-	return c.withAgent(func(ctx context.Context, a *client.Client) error {
+type tagsOptions struct {
+	localOptions
+	json bool
+
+	change func(args []string) (api.TagChange, error) // of the subcommand
+}
+
+func tagsCall(change func(args []string) (api.TagChange, error)) func() command.Options {
+	return func() command.Options { return &tagsOptions{change: change} }
+}
+
+func (o *tagsOptions) Flags(f *command.Flags) {
+	o.localOptions.Flags(f)
+	f.JSON(&o.json)
+}
+
+func (o *tagsOptions) Run(ctx context.Context, c *command.Call) error {
+	change, err := o.change(c.Args)
+	if err != nil {
+		return err
+	}
+	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		tags, err := a.Tags(ctx, change)
 		if err != nil {
 			return err
 		}
-		if c.Bool("json") {
-			return c.line(tags)
+		if o.json {
+			return c.PrintJSON(tags)
 		}
 		for _, k := range slices.Sorted(maps.Keys(tags)) {
-			if _, err := c.Stdout.Write([]byte(display.Line(k+"="+tags[k]) + "\n")); err != nil {
+			if err := c.Print(display.Line(k+"="+tags[k]) + "\n"); err != nil {
 				return err
 			}
 		}

@@ -8,50 +8,59 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
-	"github.com/urfave/cli/v2"
 )
 
-func (p *program) topCommand() *cli.Command {
-	return &cli.Command{
+func topCommand() *command.Command {
+	return &command.Command{
 		Name: "top", Category: "Cluster",
-		Usage: "watch findings, round trips and traffic of all nodes",
+		Summary: "watch findings, round trips and traffic of all nodes",
 		Description: `The findings are those of "parley doctor". Nodes with a finding come first, then the busiest.
 RTT is the median round trip of the local node's probes. Rates cover the last five to ten seconds.
 LIMIT is the limit that a node is closest to. Below an --interval of 10s each update asks 16
 nodes, so in a large cluster some rows are older.
 A terminal is redrawn; a file or pipe gets one table after another.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley top --count 1
 $ parley top --interval 5s  # until Ctrl-C`,
-		Flags: mailFlags(
-			integer("count", "c", "stop after `N` updates; 0: never; 1: ask all nodes once", 0),
-			period("interval", "i", "`TIME` between updates", 2*time.Second), jsonFlag()),
-		Action: p.verb("top", 0, 0, (*call).top),
+		Options: command.New[topOptions],
 	}
 }
 
-func (c *call) top() error {
-	count, interval := c.Int("count"), c.Duration("interval")
-	if count < 0 || interval <= 0 {
+type topOptions struct {
+	clusterOptions
+	count    int
+	interval time.Duration
+	json     bool
+}
+
+func (o *topOptions) Flags(f *command.Flags) {
+	f.Int(&o.count, "count", "stop after `N` updates; 0: never; 1: ask all nodes once").Alias("c")
+	f.Duration(&o.interval, "interval", "`TIME` between updates").Alias("i").Default(2 * time.Second)
+	f.JSON(&o.json)
+	o.clusterOptions.Flags(f)
+}
+
+func (o *topOptions) Run(ctx context.Context, c *command.Call) error {
+	if o.count < 0 || o.interval <= 0 {
 		return usage("--count must be at least 0, and --interval greater than 0")
 	}
-	return c.repeat(count, interval, func(ctx context.Context, m client.Cluster) error {
-		view, err := m.Examine(ctx, doctor.Query{Live: count != 1 && interval < 10*time.Second})
+	return o.repeat(ctx, c, o.count, o.interval, func(ctx context.Context, m client.Cluster) error {
+		view, err := m.Examine(ctx, doctor.Query{Live: o.count != 1 && o.interval < 10*time.Second})
 		switch {
 		case err != nil:
 			return err
-		case c.Bool("json"):
-			return c.line(view)
-		case count == 1:
-			c.write(c.topText(view))
-			return nil
+		case o.json:
+			return c.PrintJSON(view)
+		case o.count == 1:
+			return c.Print(topText(c, view))
 		}
-		return c.redraw(c.topText(view))
+		return redraw(c, topText(c, view))
 	})
 }
 
-func (c *call) topText(view doctor.View) string {
+func topText(c *command.Call, view doctor.View) string {
 	const maxFindings = 5
 	head := [][]cell{{{view.Now.Local().Format(time.TimeOnly), faint}, {"seen from " + view.Node + ": " + view.Summary, plain}}}
 	var findings [][]cell
@@ -80,7 +89,7 @@ func (c *call) topText(view doctor.View) string {
 	for _, m := range view.Members {
 		rows = append(rows, topRow(m))
 	}
-	return c.tableText(head) + c.tableText(findings) + c.tableText([][]cell{{last}, nil}) + c.tableText(rows)
+	return tableText(c, head) + tableText(c, findings) + tableText(c, [][]cell{{last}, nil}) + tableText(c, rows)
 }
 
 func topRow(m doctor.Member) []cell {

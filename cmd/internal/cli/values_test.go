@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
 // environment parses NAME=VALUE pairs that are separated by semicolons.
@@ -22,11 +23,8 @@ func environment(pairs string) map[string]string {
 }
 
 // valueOf formats the value of a flag of any type.
-func valueOf(c *call, flag string) string {
-	if list := c.StringSlice(flag); list != nil {
-		return strings.Join(list, "|")
-	}
-	return c.String(flag)
+func valueOf(c *command.Call, flag string) string {
+	return strings.Join(c.Settings()[flag].Values, "|")
 }
 
 // runMain runs the program in this process.
@@ -60,7 +58,7 @@ func TestValuesAsPeopleTypeThem(t *testing.T) {
 		{args: "sp", file: "[sp]\ninterval = 0.50", flag: "interval", want: "0.5"},
 	} {
 		var got string
-		err := setting(t, environment(c.env), func(call *call) { got = valueOf(call, c.flag) }, append(strings.Fields(c.args), "--config", write(t, c.file))...)
+		err := setting(t, environment(c.env), func(call *command.Call) { got = valueOf(call, c.flag) }, append(strings.Fields(c.args), "--config", write(t, c.file))...)
 		if err != nil || got != c.want {
 			t.Errorf("%+v: got %q, %v", c, got, err)
 		}
@@ -94,7 +92,7 @@ func TestRejectedValuesNameTheCure(t *testing.T) {
 		{args: "ca init --out x", want: `"parley ca issue" has it`},
 		{args: "reply orders", want: "parley listen"},
 	} {
-		err := setting(t, environment(c.env), func(*call) {}, append(strings.Fields(c.args), "--config", write(t, c.file))...)
+		err := setting(t, environment(c.env), func(*command.Call) {}, append(strings.Fields(c.args), "--config", write(t, c.file))...)
 		if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%+v: %v", c, err)
 		}
@@ -108,10 +106,10 @@ func TestRejectedValuesNameTheCure(t *testing.T) {
 
 func TestKubernetesServiceLinksAreIgnored(t *testing.T) {
 	for _, flag := range []string{"rep-port", "pull-port", "plain-rep-port", "plain-pull-port"} {
-		variable := envName("agent", flag)
-		err := setting(t, environment(variable+"=tcp://127.0.0.1:5555"), func(c *call) {
-			if said := fmt.Sprint(c.Stderr); c.Int(flag) != 7000 || !strings.Contains(said, variable) || !json.Valid([]byte(said)) {
-				t.Errorf("--%s is %d, and the log has %q", flag, c.Int(flag), said)
+		variable := "PARLEY_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+		err := setting(t, environment(variable+"=tcp://127.0.0.1:5555"), func(c *command.Call) {
+			if said := fmt.Sprint(c.Stderr); valueOf(c, flag) != "7000" || !strings.Contains(said, variable) || !json.Valid([]byte(said)) {
+				t.Errorf("--%s is %s, and the log has %q", flag, valueOf(c, flag), said)
 			}
 		}, "agent", "--log-format", "json", "--config", write(t, flag+" = 7000"))
 		if err != nil {
@@ -121,14 +119,11 @@ func TestKubernetesServiceLinksAreIgnored(t *testing.T) {
 }
 
 func TestFileDashIsStandardInput(t *testing.T) {
-	err := setting(t, nil, func(c *call) {
-		c.Stdin = strings.NewReader("piped")
-		if body, err := c.body(1); err != nil || string(body) != "piped" {
-			t.Errorf("got %q, %v", body, err)
-		}
-	}, "send", "node2", "--file", "-")
-	if err != nil {
-		t.Error(err)
+	var said strings.Builder
+	tooLarge := strings.NewReader(strings.Repeat("x", api.MaxMessage+1))
+	Run(t.Context(), strings.Fields("parley send node2 --file -"), Streams{Stdin: tooLarge, Stdout: &said, Stderr: &said})
+	if !strings.Contains(said.String(), "the body from standard input") {
+		t.Error(said.String())
 	}
 }
 
@@ -155,9 +150,9 @@ func TestFailureAsJSON(t *testing.T) {
 }
 
 func TestOutputEscapesEverything(t *testing.T) {
-	p := testProgram()
-	p.table([][]cell{{{"\x1b[2J", bold}, {"a\nb", plain}, {"c", plain}}, {{"d", bold}, {"", plain}, {"e", plain}}})
-	p.say("from %s", "\x1b[2J")
+	p := &command.Call{Console: testConsole(nil)}
+	printTable(p, [][]cell{{{"\x1b[2J", bold}, {"a\nb", plain}, {"c", plain}}, {{"d", bold}, {"", plain}, {"e", plain}}})
+	p.Say("from %s", "\x1b[2J")
 	want := `\x1b[2J  a\nb  c
 d              e
 from \x1b[2J

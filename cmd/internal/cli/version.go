@@ -2,30 +2,39 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"regexp"
 	"runtime"
 	"runtime/debug"
 	"strings"
 	"time"
 
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) versionCommand() *cli.Command {
-	return &cli.Command{
+func versionCommand() *command.Command {
+	return &command.Command{
 		Name: "version", Category: "Program",
-		Usage:              "print the version of this program",
-		CustomHelpTemplate: "\n$ parley version\n$ parley version --json",
-		Flags:              append(configFlags(), jsonFlag()),
-		Action: p.verb("version", 0, 0, func(c *call) error {
-			v := version()
-			if c.Bool("json") {
-				return c.line(v)
-			}
-			_, err := c.Stdout.Write([]byte("parley " + v.String() + "\n"))
-			return err
-		}),
+		Summary:  "print the version of this program",
+		Examples: "$ parley version\n$ parley version --json",
+		Options:  command.New[versionOptions],
+
+		IgnoresBadConfig: true, // a bug report needs the version most when the configuration is broken
 	}
+}
+
+type versionOptions struct{ json bool }
+
+func (o *versionOptions) Flags(f *command.Flags) {
+	f.Config()
+	f.JSON(&o.json)
+}
+
+func (o *versionOptions) Run(_ context.Context, c *command.Call) error {
+	if o.json {
+		return c.PrintJSON(version())
+	}
+	return c.Print("parley " + version().String() + "\n")
 }
 
 // build describes the sources and the toolchain of this program.

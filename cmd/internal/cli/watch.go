@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"io"
 	"reflect"
 	"slices"
 	"strings"
@@ -10,21 +9,21 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
 // repeat calls update count times, or with 0 until an interrupt. Each call has --timeout.
-func (c *call) repeat(count int, interval time.Duration, update func(context.Context, client.Cluster) error) error {
-	timeout := c.Duration("timeout")
-	if timeout <= 0 {
-		return usage("--timeout is %v; it must be greater than 0", timeout)
+func (o *clusterOptions) repeat(ctx context.Context, c *command.Call, count int, interval time.Duration, update func(context.Context, client.Cluster) error) error {
+	if o.timeout <= 0 {
+		return usage("--timeout is %v; it must be greater than 0", o.timeout)
 	}
-	return c.interruptible(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
+	return command.Interruptible(ctx, func(ctx context.Context) error {
+		return o.connect(ctx, c, func(ctx context.Context, m client.Cluster) error {
 			tick := time.NewTicker(interval)
 			defer tick.Stop()
 			for n := 1; ctx.Err() == nil; n++ {
-				one, cancel := context.WithTimeout(ctx, timeout)
+				one, cancel := context.WithTimeout(ctx, o.timeout)
 				err := update(one, m)
 				cancel()
 				if ctx.Err() == nil && (err != nil || n == count) {
@@ -41,18 +40,16 @@ func (c *call) repeat(count int, interval time.Duration, update func(context.Con
 }
 
 // onScreen reports whether standard output is a terminal that can be redrawn.
-func (c *call) onScreen() bool {
-	term, _ := c.env("TERM")
-	return term != "dumb" && display.ShowsEscapes(c.Stdout)
+func onScreen(c *command.Call) bool {
+	return c.Getenv("TERM") != "dumb" && display.ShowsEscapes(c.Stdout)
 }
 
 // redraw replaces the screen's content by text. Other outputs get text and an empty line.
-func (c *call) redraw(text string) error {
-	if c.onScreen() {
+func redraw(c *command.Call, text string) error {
+	if onScreen(c) {
 		text = screenFrame(text, display.Rows(c.Stdout))
 	}
-	_, err := io.WriteString(c.Stdout, text+"\n")
-	return err
+	return c.Print(text + "\n")
 }
 
 // screenFrame cuts text to a screen's height, 0 if unknown, and adds the codes that draw it over the last frame.
@@ -71,9 +68,9 @@ func screenFrame(text string, height int) string {
 
 // watchMembers redraws the table on a terminal. Elsewhere it repeats the table after
 // each change, and with --json the members that changed.
-func (c *call) watchMembers(keep func(api.Member) bool) error {
+func (o *membersOptions) watchMembers(ctx context.Context, c *command.Call, keep func(api.Member) bool) error {
 	var shown map[string]api.Member
-	return c.repeat(0, 500*time.Millisecond, func(ctx context.Context, m client.Cluster) error {
+	return o.repeat(ctx, c, 0, 500*time.Millisecond, func(ctx context.Context, m client.Cluster) error {
 		all, err := m.Members(ctx)
 		if err != nil {
 			return err
@@ -91,10 +88,10 @@ func (c *call) watchMembers(keep func(api.Member) bool) error {
 			}
 		}
 		switch {
-		case c.Bool("json"):
-			return c.printMembers(changed)
-		case c.onScreen() || !reflect.DeepEqual(before, shown):
-			return c.redraw(c.tableText(c.memberRows(slices.DeleteFunc(all, func(m api.Member) bool { return !keep(m) }))))
+		case o.json:
+			return o.print(c, changed)
+		case onScreen(c) || !reflect.DeepEqual(before, shown):
+			return redraw(c, tableText(c, o.rows(slices.DeleteFunc(all, func(m api.Member) bool { return !keep(m) }))))
 		}
 		return nil
 	})

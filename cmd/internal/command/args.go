@@ -1,4 +1,4 @@
-package cli
+package command
 
 import (
 	"cmp"
@@ -7,47 +7,51 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/nearest"
-	"github.com/urfave/cli/v2"
 )
 
 var negativeNumber = regexp.MustCompile(`^-[0-9.]`)
 
-// arrange sorts the arguments into the order that the parser needs: the verb, its
+// arrange sorts the arguments into the order that the parser needs: the command, its
 // flags, "--", and the rest. Its errors suggest what was probably meant.
 //
 // An argument that begins with "-" is a flag, unless it is "-" alone, looks like
 // a negative number, is the value of a flag, or comes after "--".
-func arrange(app *cli.App, args []string) ([]string, error) {
+func (p *Program) arrange(args []string) ([]string, error) {
 	out, args := []string{"parley"}, args[min(1, len(args)):]
 	if len(args) > 0 && slices.Contains([]string{"-v", "-version", "--version"}, args[0]) {
 		args = append([]string{"version"}, args[1:]...)
 	}
-	verb, err := findVerb(app, args)
-	if verb != nil && pathOf(verb)[0] == "sp" {
-		args = nngcatForms(args, flagsOf(find(app.Commands, "sp")))
-		verb, err = findVerb(app, args) // the role may stand behind such a flag
-	}
-	if verb == nil {
-		if err != nil {
-			return nil, err
+	c, err := p.findCommand(args)
+	if c != nil && c.top().Rewrite != nil {
+		takesValue := make(map[string]bool)
+		for name, f := range allFlagsByName(c.top()) {
+			takesValue[name] = f.takesValue()
 		}
+		args = c.top().Rewrite(args, takesValue)
+		c, err = p.findCommand(args) // the subcommand may stand behind a rewritten flag
+	}
+	if err != nil {
+		return nil, err
+	}
+	if c == nil {
 		return append(out, "help"), nil
 	}
-	path := pathOf(verb)
-	words, flags, err := scan(args, ownFlags(verb))
+	path := c.words()
+	words, flags, err := scan(args, flagsByName(c))
 	if unknown, ok := errors.AsType[unknownFlag](err); ok {
-		return nil, unknown.explain(verb, find(app.Commands, path[0]))
+		return nil, p.explainUnknown(unknown, c)
 	}
 	if err != nil && err != errHelp {
 		return nil, err
 	}
 	words = words[min(len(path), len(words)):]
-	if len(words) > 0 && len(verb.Subcommands) > 0 && verb.ArgsUsage == "" {
-		return nil, usage("there is no \"parley %s %s\"%s", verb.Name, words[0],
-			nearest.Hint(words[0], names(verb.Subcommands), "\"parley help "+verb.Name+"\" lists its verbs"))
+	if len(words) > 0 && len(c.Subcommands) > 0 && c.Args == "" {
+		return nil, Usage("there is no \"parley %s %s\"%s", c.Name, words[0],
+			nearest.Hint(words[0], names(c.Subcommands), "\"parley help "+c.Name+"\" lists its verbs"))
 	}
 	if err == errHelp {
 		return slices.Concat(out, []string{"help"}, path), nil
@@ -55,8 +59,8 @@ func arrange(app *cli.App, args []string) ([]string, error) {
 	out = append(out, path...)
 	for _, f := range flags {
 		spelt, err := f.spell()
-		if advice := foreignFlagAdvice(verbOf(verb), f.typed); err != nil && advice != "" && isDirectory(f.value) {
-			return nil, usage("%s is a directory; %s", quote(f.value), advice) // as after "cp -r"
+		if advice := p.foreignFlag(c.top().Name, f.typed); err != nil && advice != "" && isDirectory(f.value) {
+			return nil, Usage("%q is a directory; %s", f.value, advice) // as after "cp -r"
 		}
 		if err != nil {
 			return nil, err
@@ -71,51 +75,52 @@ func isDirectory(path string) bool {
 	return err == nil && info.IsDir()
 }
 
-// findVerb returns the verb or subverb that args name. It returns nil, nil if they
+// findCommand returns the command or subcommand that args name. It returns nil, nil if they
 // are empty or only ask for help.
-func findVerb(app *cli.App, args []string) (*cli.Command, error) {
-	words, _, err := scan(args, flagsOf(app.Commands...))
+func (p *Program) findCommand(args []string) (*Command, error) {
+	words, _, err := scan(args, allFlagsByName(p.Commands...))
 	unknown, isUnknown := errors.AsType[unknownFlag](err)
 	switch {
 	case len(words) > 0:
 	case len(args) == 0, err == errHelp:
 		return nil, nil
 	case isUnknown:
-		return nil, usage("%v; %s", unknown, cmp.Or(foreignFlagAdvice("", unknown.name), `"parley help" lists the verbs`))
+		return nil, Usage("%v; %s", unknown, cmp.Or(p.foreignFlag("", unknown.name), `"parley help" lists the verbs`))
 	default:
-		return nil, usage("which verb? \"parley help\" lists them")
+		return nil, Usage("which verb? \"parley help\" lists them")
 	}
-	verb, err := lookup(app.Commands, words[:1])
+	c, err := p.lookup(words[:1])
 	if err != nil {
 		return nil, err
 	}
-	// Verbs disagree on which letters take a value, so scan again with this one's.
-	if words, _, _ = scan(args, flagsOf(verb)); len(words) > 1 {
-		verb = cmp.Or(find(verb.Subcommands, words[1]), verb)
+	// Commands disagree on which letters take a value, so scan again with this one's.
+	words, _, _ = scan(args, allFlagsByName(c))
+	if len(words) > 1 {
+		c = cmp.Or(find(c.Subcommands, words[1]), c)
 	}
-	return verb, nil
+	return c, nil
 }
 
 var errHelp = errors.New("help wanted")
 
-// unknownFlag is the error for a flag that the verb does not have.
+// unknownFlag is the error for a flag that the command does not have.
 type unknownFlag struct{ typed, name string }
 
-func (e unknownFlag) Error() string { return "there is no flag " + quote(e.typed) }
+func (e unknownFlag) Error() string { return "there is no flag " + strconv.Quote(e.typed) }
 
-// explain names a subverb of parent that has the flag, or a similar flag of verb.
-func (e unknownFlag) explain(verb, parent *cli.Command) error {
-	known := ownFlags(verb)
-	for _, sibling := range parent.Subcommands {
-		if ownFlags(sibling)[e.name] != nil {
-			return usage("%s has no %s; %q has it", strings.Join(pathOf(verb), " "), e.typed, sibling.HelpName)
+// explainUnknown names a related subcommand that has the flag, or a similar flag of c.
+func (p *Program) explainUnknown(e unknownFlag, c *Command) error {
+	known, top := flagsByName(c), c.top()
+	for _, sibling := range top.Subcommands {
+		if flagsByName(sibling)[e.name] != nil {
+			return Usage("%s has no %s; %q has it", c.Path(), e.typed, sibling.fullName())
 		}
 	}
-	if advice := foreignFlagAdvice(verbOf(verb), e.name); advice != "" {
-		return usage("%s has no %s; %s", verbOf(verb), e.typed, advice)
+	if advice := p.foreignFlag(top.Name, e.name); advice != "" {
+		return Usage("%s has no %s; %s", top.Name, e.typed, advice)
 	}
 	if e.name == "join" && known["agent"] != nil {
-		return usage("%s has no --join; it needs a local agent, which \"parley agent\" starts", verbOf(verb))
+		return Usage("%s has no --join; it needs a local agent, which \"parley agent\" starts", top.Name)
 	}
 	var long []string
 	for _, name := range slices.Sorted(maps.Keys(known)) {
@@ -123,12 +128,12 @@ func (e unknownFlag) explain(verb, parent *cli.Command) error {
 			long = append(long, "--"+name)
 		}
 	}
-	return usage("%v%s", e, nearest.Hint("--"+e.name, long, `an argument that begins with "-" goes after "--"`))
+	return Usage("%v%s", e, nearest.Hint("--"+e.name, long, `an argument that begins with "-" goes after "--"`))
 }
 
 // givenFlag is a flag on the command line.
 type givenFlag struct {
-	cli.Flag
+	*flag
 	typed    string // the name or letter
 	value    string
 	hasValue bool
@@ -136,16 +141,16 @@ type givenFlag struct {
 
 // spell checks the flag's value and returns the arguments for the parser.
 func (g givenFlag) spell() ([]string, error) {
-	long := "--" + g.Names()[0]
+	long := "--" + g.name
 	if !g.hasValue {
 		return []string{long}, nil
 	}
-	values, err := flagValues(g.Flag, g.value)
+	values, err := g.check(g.value)
 	if err != nil && len(g.typed) == 1 {
-		return nil, usage("%v (-%s is short for %s)", err, g.typed, long)
+		return nil, Usage("%v (-%s is short for %s)", err, g.typed, long)
 	}
 	if err != nil {
-		return nil, usage("%v", err)
+		return nil, Usage("%v", err)
 	}
 	for i, v := range values {
 		values[i] = long + "=" + v
@@ -155,7 +160,7 @@ func (g givenFlag) spell() ([]string, error) {
 
 // scan separates args into words and flags. With an error it returns those before
 // it; errHelp comes with all of them.
-func scan(args []string, known map[string]cli.Flag) (words []string, flags []givenFlag, err error) {
+func scan(args []string, known map[string]*flag) (words []string, flags []givenFlag, err error) {
 	for len(args) > 0 {
 		arg := args[0]
 		args = args[1:]
@@ -167,7 +172,7 @@ func scan(args []string, known map[string]cli.Flag) (words []string, flags []giv
 			continue
 		}
 		name, value, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-		if known[name] == nil && !hasValue && len(name) > 1 && takesValue(known[name[:1]]) && '0' <= name[1] && name[1] <= '9' {
+		if known[name] == nil && !hasValue && len(name) > 1 && known[name[:1]].takesValue() && '0' <= name[1] && name[1] <= '9' {
 			name, value, hasValue = name[:1], name[1:], true // -c3 is -c 3
 		}
 		f := known[name]
@@ -181,9 +186,9 @@ func scan(args []string, known map[string]cli.Flag) (words []string, flags []giv
 		case f == nil:
 			typed, _, _ := strings.Cut(arg, "=") // the value may be a secret
 			return words, flags, unknownFlag{typed, name}
-		case hasValue || !takesValue(f):
-		case len(args) == 0 || strings.HasPrefix(args[0], "--") && slices.Contains([]string{"NAME", "ADDRESS", "HOST:PORT", "DIRECTORY"}, placeholder(f)):
-			return words, flags, usage("the flag --%s needs a value", f.Names()[0])
+		case hasValue || !f.takesValue():
+		case len(args) == 0 || strings.HasPrefix(args[0], "--") && slices.Contains([]string{"NAME", "ADDRESS", "HOST:PORT", "DIRECTORY"}, f.placeholder()):
+			return words, flags, Usage("the flag --%s needs a value", f.name)
 		default:
 			value, hasValue, args = args[0], true, args[1:]
 		}
@@ -194,9 +199,9 @@ func scan(args []string, known map[string]cli.Flag) (words []string, flags []giv
 
 // areLetters reports whether s is several one-letter flags, of which only the last
 // may take a value.
-func areLetters(s string, known map[string]cli.Flag) bool {
+func areLetters(s string, known map[string]*flag) bool {
 	for i := range len(s) {
-		if f := known[s[i:i+1]]; f == nil || takesValue(f) && i < len(s)-1 {
+		if f := known[s[i:i+1]]; f == nil || f.takesValue() && i < len(s)-1 {
 			return false
 		}
 	}

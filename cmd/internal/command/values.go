@@ -1,4 +1,4 @@
-package cli
+package command
 
 import (
 	"errors"
@@ -11,54 +11,98 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/internal/discover"
 )
 
-// flagValues checks one value of a flag and returns it in the form that the flag
-// parser reads. A list of seeds becomes several values. The command line, the
-// environment and all files pass through here, so they accept the same forms.
-func flagValues(f cli.Flag, value string) ([]string, error) {
-	name := f.Names()[0]
-	normal, ok, cure := value, true, ""
-	switch f.(type) {
-	case *cli.BoolFlag:
-		var on bool
-		on, ok = parseSwitch(value)
-		normal, cure = strconv.FormatBool(on), "write true or false"
-	case *cli.IntFlag:
-		normal, ok = normalInteger(strings.TrimSpace(value))
-		cure = "write a whole number"
-	case *cli.DurationFlag:
-		normal, ok = normalDuration(strings.TrimSpace(value))
-		cure = "write 5s, 500ms or 1h30m"
-	default:
-		switch name {
-		case "join", "retry-join":
-			seeds, err := parseSeeds(value)
-			if err != nil {
-				return nil, fmt.Errorf("--%s: %w", name, err)
-			}
-			return seeds, nil
-		case "cluster":
-			ok, cure = value == "" || codec.ValidName(value) == nil, nameRule
-		case "plain", "relay", "print":
-			if on, known := parseSwitch(value); on {
-				normal = "on"
-			} else if known {
-				normal = "off"
+// set checks values and stores them in the flag's field. Without values the default stays.
+func (f *flag) set(values []string, from Source) error {
+	if len(values) > 1 && !f.isList() {
+		return fmt.Errorf("takes one value, not a list of %d", len(values))
+	}
+	var all []string
+	for _, value := range values {
+		normal, err := f.check(value)
+		if err != nil {
+			return err
+		}
+		all = append(all, normal...)
+	}
+	if f.source != nil {
+		*f.source = from
+	}
+	if len(all) == 0 {
+		return nil
+	}
+	return f.store(all)
+}
+
+// store stores values that check has returned.
+func (f *flag) store(values []string) (err error) {
+	switch field := f.field.(type) {
+	case *string:
+		*field = values[0]
+	case *bool:
+		*field, err = strconv.ParseBool(values[0])
+	case *int:
+		*field, err = strconv.Atoi(values[0])
+	case *time.Duration:
+		*field, err = time.ParseDuration(values[0])
+	case *[]string:
+		*field = values
+		if !f.keepSpace {
+			for i := range values {
+				values[i] = strings.TrimSpace(values[i])
 			}
 		}
 	}
+	return err
+}
+
+// check checks one value of a flag and returns it in the form that the parser
+// reads. A list of seeds becomes several values. The command line, the
+// environment and all files pass through here, so they accept the same forms.
+func (f *flag) check(value string) ([]string, error) {
+	if f.normalize != nil {
+		return f.normalize(value)
+	}
+	normal, ok, cure := value, true, ""
+	switch f.field.(type) {
+	case *bool:
+		var on bool
+		on, ok = ParseSwitch(value)
+		normal, cure = strconv.FormatBool(on), "write true or false"
+	case *int:
+		normal, ok = normalInteger(strings.TrimSpace(value))
+		cure = "write a whole number"
+	case *time.Duration:
+		normal, ok = normalDuration(strings.TrimSpace(value))
+		cure = "write 5s, 500ms or 1h30m"
+	}
 	if !ok {
-		return nil, fmt.Errorf("invalid value %s for --%s; %s", quote(value), name, cure)
+		return nil, f.invalid(value, cure)
 	}
 	return []string{normal}, nil
 }
 
-// nameRule is the advice for a name that codec.ValidName rejects.
-var nameRule = sprintf("use up to %d of a-z A-Z 0-9 . _ -, beginning with a letter or digit", codec.MaxName)
+func (f *flag) invalid(value, cure string) error {
+	return fmt.Errorf("invalid value %q for --%s; %s", value, f.name, cure)
+}
 
-func parseSwitch(s string) (on, ok bool) {
+func normalizeOnOff(value string) ([]string, error) {
+	switch on, ok := ParseSwitch(value); {
+	case on:
+		return []string{"on"}, nil
+	case ok:
+		return []string{"off"}, nil
+	}
+	return []string{value}, nil
+}
+
+// nameRule is the advice for a name that codec.ValidName rejects.
+var nameRule = fmt.Sprintf("use up to %d of a-z A-Z 0-9 . _ -, beginning with a letter or digit", codec.MaxName)
+
+// ParseSwitch reads true, yes, on and 1, and their opposites.
+func ParseSwitch(s string) (on, ok bool) {
 	switch strings.ToLower(strings.TrimSpace(s)) {
 	case "true", "t", "yes", "y", "on", "1":
 		return true, true
@@ -82,15 +126,15 @@ func normalDuration(s string) (string, bool) {
 	if n, err := strconv.ParseFloat(s, 64); err == nil {
 		s = strconv.FormatFloat(n, 'f', -1, 64) + "s"
 	} else if days, err := strconv.ParseUint(strings.TrimSuffix(s, "d"), 10, 32); err == nil {
-		s = sprintf("%dh", 24*days)
+		s = fmt.Sprintf("%dh", 24*days)
 	}
 	_, err := time.ParseDuration(s)
 	return s, err == nil
 }
 
-// parseSeeds splits a list of addresses at commas and white space, and checks
+// ParseSeeds splits a list of addresses at commas and white space, and checks
 // their form. It resolves no names.
-func parseSeeds(list string) ([]string, error) {
+func ParseSeeds(list string) ([]string, error) {
 	seeds := strings.Fields(strings.ReplaceAll(list, ",", " "))
 	if isCommandSeed(list) {
 		seeds = []string{list}
@@ -108,14 +152,13 @@ func parseSeeds(list string) ([]string, error) {
 	return seeds, nil
 }
 
+// isCommandSeed reports whether a seed has the form exec:COMMAND. Such a value is never a list.
+func isCommandSeed(seed string) bool { return discover.Parse(seed).Kind == discover.Exec }
+
 // cleanVariable removes what env files and secrets add to a value: white space at
-// both ends, and enclosing quotes. Bodies and commands stay as they are, and so
-// does the name of an existing file.
-func cleanVariable(flag, value string) string {
-	if flag == "data" || flag == "subscribe" || flag == "exec" || flag == "worker" {
-		return value
-	}
-	clean := unquote(value)
+// both ends, and enclosing quotes. The name of an existing file stays as it is.
+func cleanVariable(value string) string {
+	clean := Unquote(value)
 	if clean != value {
 		if _, err := os.Lstat(value); err == nil {
 			return value
@@ -124,8 +167,8 @@ func cleanVariable(flag, value string) string {
 	return clean
 }
 
-// unquote removes white space and one pair of quotes from around s.
-func unquote(s string) string {
+// Unquote removes white space and one pair of quotes from around s.
+func Unquote(s string) string {
 	s = strings.TrimSpace(s)
 	for _, mark := range []string{`"`, `'`} {
 		if strings.Count(s, mark) == 2 && strings.HasPrefix(s, mark) && strings.HasSuffix(s, mark) {

@@ -1,4 +1,4 @@
-package cli
+package command
 
 import (
 	"fmt"
@@ -28,7 +28,7 @@ func TestTOMLLimits(t *testing.T) {
 		manyKeys.String():                                    "line 10001: the file has more than 10000",
 		"x = [" + strings.Repeat("{},", maxTOMLKeys+1) + "]": "more than 10000",
 	} {
-		if _, err := decodeTOML(doc); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := (schema{}).decode(doc); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.40q: %.200v, want %q", doc, err, want)
 		}
 	}

@@ -1,15 +1,16 @@
-package cli
+package command
 
 import (
-	"io"
-
-	"github.com/urfave/cli/v2"
+	"context"
+	"maps"
+	"slices"
 )
 
-func (p *program) completionCommand() *cli.Command {
-	return &cli.Command{
-		Name: "completion", Category: "Program", ArgsUsage: "bash|zsh|fish|powershell",
-		Usage: "print a shell's completion script",
+// CompletionCommand returns the command "completion".
+func CompletionCommand() *Command {
+	return &Command{
+		Name: "completion", Category: "Program", Args: "bash|zsh|fish|powershell", MinArgs: 1, MaxArgs: 1,
+		Summary: "print a shell's completion script",
 		Description: `The script completes verbs, flags, agents, contexts, nodes, groups, offered names, gossip keys
 and outbox messages. Load it in your shell's startup file:
 
@@ -17,18 +18,30 @@ and outbox messages. Load it in your shell's startup file:
    zsh         source <(parley completion zsh)
    fish        parley completion fish | source
    PowerShell  parley completion powershell | Out-String | Invoke-Expression`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley completion bash > parley.bash  # for /etc/bash_completion.d
 $ parley completion fish > parley.fish  # for ~/.config/fish/completions`,
-		Action: p.verb("completion", 1, 1, func(c *call) error {
-			script, ok := completionScripts[c.Args().First()]
-			if !ok {
-				return usage("there is no completion for %s; choose bash, zsh, fish or powershell", quote(c.Args().First()))
-			}
-			_, err := io.WriteString(c.Stdout, script)
-			return err
-		}),
+		Options: New[completionOptions],
 	}
+}
+
+type completionOptions struct{}
+
+func (*completionOptions) Flags(f *Flags) {
+	f.CompleteArgs(func(_ context.Context, c *Call) []string {
+		if len(c.Args) > 0 {
+			return nil
+		}
+		return slices.Collect(maps.Keys(completionScripts))
+	})
+}
+
+func (*completionOptions) Run(_ context.Context, c *Call) error {
+	script, ok := completionScripts[c.Arg(0)]
+	if !ok {
+		return Usage("there is no completion for %q; choose bash, zsh, fish or powershell", c.Arg(0))
+	}
+	return c.Print(script)
 }
 
 // completionScripts ask the program for candidates (complete.go), and fall back

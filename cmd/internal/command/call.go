@@ -1,0 +1,40 @@
+package command
+
+// Call is one use of a command.
+type Call struct {
+	*Console
+	Command *Command
+	Args    []string
+
+	// Word is the unfinished word under the cursor, for a [Completer].
+	Word string
+
+	// ConfigPath is the value of --config.
+	ConfigPath string
+
+	// Selected is the context in use. Its Name is empty if there is none.
+	Selected Context
+
+	program  *Program
+	typed    assignments // the flags of the command line
+	file     configFile  // is read once, since it may be a pipe
+	settings map[string]Setting
+}
+
+// Arg returns the argument at index i, or "" if there is none.
+func (c *Call) Arg(i int) string {
+	if i < len(c.Args) {
+		return c.Args[i]
+	}
+	return ""
+}
+
+// Setting is the value of a flag as text, and its source.
+type Setting struct {
+	Values []string // one, unless the flag is a list
+	From   Source
+}
+
+// Settings returns all flags of the command by name. It is for code that treats
+// them all alike; a single flag is read from its field.
+func (c *Call) Settings() map[string]Setting { return c.settings }

@@ -1,0 +1,138 @@
+package command
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	// completionPrefix begins a request: "parley __complete=WORD [words before it]".
+	completionPrefix = "__complete="
+	// completionFlag ends a request of a script that an earlier version installed.
+	completionFlag = "--generate-bash-completion"
+	// completionTime bounds the wait for the agent or the cluster.
+	completionTime = 2 * time.Second
+)
+
+// completionRequest reports whether args ask for completion. It returns the
+// finished words and the word under the cursor.
+func completionRequest(args []string) (before []string, current string, ok bool) {
+	if len(args) < 2 {
+		return nil, "", false
+	}
+	if current, ok := strings.CutPrefix(args[1], completionPrefix); ok {
+		return args[2:], current, true
+	}
+	// The earlier scripts pass the word under the cursor only if it is a flag.
+	before = args[1 : len(args)-1]
+	if last := len(before) - 1; last >= 0 && strings.HasPrefix(before[last], "-") {
+		before, current = before[:last], before[last]
+	}
+	return before, current, args[len(args)-1] == completionFlag
+}
+
+// shellSafe matches what a shell takes literally. Other nodes choose the names
+// that are completed, and the shell inserts them without quotes.
+var shellSafe = regexp.MustCompile(`^[\w./:=@+-]+$`)
+
+// complete prints the candidates for current. It runs no command and reports no error.
+func (p *Program) complete(ctx context.Context, console *Console, before []string, current string) {
+	if slices.Contains(before, "--") {
+		return
+	}
+	p.prepare()
+	prefix := ""
+	if name, value, ok := strings.Cut(current, "="); ok && strings.HasPrefix(name, "-") {
+		before, prefix, current = append(slices.Clone(before), name), name+"=", value
+	}
+	silent := &Console{Stdin: console.Stdin, Stdout: io.Discard, Stderr: io.Discard, LookupEnv: console.LookupEnv}
+	candidates := p.candidates(ctx, &Call{Console: silent, Word: current, program: p, typed: make(assignments)}, before)
+	for _, candidate := range slices.Compact(slices.Sorted(slices.Values(candidates))) {
+		if strings.HasPrefix(candidate, current) && shellSafe.MatchString(candidate) {
+			fmt.Fprintln(console.Stdout, prefix+candidate)
+		}
+	}
+}
+
+// candidates returns what may follow the words before the cursor.
+func (p *Program) candidates(ctx context.Context, c *Call, before []string) []string {
+	ctx, cancel := context.WithTimeout(ctx, completionTime)
+	defer cancel()
+	c.Command, _ = p.findCommand(before)
+	known := allFlagsByName(p.Commands...)
+	if c.Command != nil {
+		known = flagsByName(c.Command)
+	}
+	var pending *flag // the flag whose value is under the cursor
+	if last := len(before) - 1; last >= 0 && strings.HasPrefix(before[last], "-") {
+		if f := known[strings.TrimLeft(before[last], "-")]; f.takesValue() {
+			pending, before = f, before[:last]
+		}
+	}
+	switch {
+	case pending != nil && pending.complete == nil:
+		return nil
+	case c.Command == nil && pending == nil:
+		return names(p.Commands)
+	case c.Command == nil:
+		cancel() // without a command there are no settings
+		return pending.complete(ctx, c)
+	case pending == nil && strings.HasPrefix(c.Word, "-"):
+		all := []string{"--help"}
+		for _, f := range c.Command.visibleFlags() {
+			all = append(all, "--"+f.name)
+		}
+		return all
+	}
+	c.readUnfinished(before, known)
+	flags := flagsOf(c.Command.Options())
+	if _, err := c.fill(flags.all); err != nil {
+		cancel()
+	}
+	switch {
+	case pending != nil:
+		return flags.all[slices.Index(c.Command.flags, pending)].complete(ctx, c)
+	case flags.completeArgs != nil:
+		return flags.completeArgs(ctx, c)
+	case len(c.Args) == 0:
+		return names(c.Command.Subcommands)
+	}
+	return nil
+}
+
+// readUnfinished stores the arguments and the valid flags of an unfinished command line.
+func (c *Call) readUnfinished(args []string, known map[string]*flag) {
+	words, flags, _ := scan(args, known)
+	c.Args = words[min(len(c.Command.words()), len(words)):]
+	for _, f := range flags {
+		value := f.value
+		if !f.hasValue {
+			value = "true"
+		}
+		values, err := f.check(value)
+		if err != nil {
+			continue
+		}
+		if f.isList() {
+			values = append(c.typed[f.name].values, values...)
+		}
+		c.typed[f.name] = assignment{values, FromFlag, "--" + f.name}
+	}
+}
+
+// completeCommands is a Completer for the path of a command.
+func completeCommands(_ context.Context, c *Call) []string {
+	if len(c.Args) == 0 {
+		return names(c.program.Commands)
+	}
+	found, err := c.program.lookup(c.Args)
+	if err != nil {
+		return nil
+	}
+	return names(found.Subcommands)
+}

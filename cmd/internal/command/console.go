@@ -1,0 +1,78 @@
+package command
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+// Console is the standard streams and the environment of one run of the program.
+// Data goes to Stdout, everything else to Stderr.
+type Console struct {
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+	LookupEnv      func(name string) (string, bool)
+
+	json      bool // the call has --json
+	wroteJSON atomic.Bool
+}
+
+// Getenv returns the value of a variable, or "".
+func (c *Console) Getenv(name string) string {
+	value, _ := c.LookupEnv(name)
+	return value
+}
+
+// Say writes a note for people to standard error, escaped except for newlines and tabs.
+func (c *Console) Say(format string, args ...any) {
+	_, _ = c.Stderr.Write(display.AppendText(nil, fmt.Appendf(nil, format+"\n", args...)))
+}
+
+// Print writes s to standard output as it is.
+func (c *Console) Print(s string) error {
+	_, err := io.WriteString(c.Stdout, s)
+	return err
+}
+
+// PrintJSON writes v to standard output as one line of JSON.
+func (c *Console) PrintJSON(v any) error {
+	var b bytes.Buffer
+	enc := json.NewEncoder(&b)
+	enc.SetEscapeHTML(false)
+	if err := enc.Encode(v); err != nil {
+		return err
+	}
+	c.wroteJSON.Store(true)
+	_, err := c.Stdout.Write(display.JSON(b.Bytes()))
+	return err
+}
+
+// PrintBody writes a message's body to standard output. A file or pipe gets the
+// exact bytes. A terminal gets them escaped, and ending in a newline.
+func (c *Console) PrintBody(body []byte) error {
+	if display.IsTerminal(c.Stdout) && len(body) > 0 {
+		body = bytes.ReplaceAll(body, []byte("\r\n"), []byte("\n"))
+		body = append(display.AppendText(nil, bytes.TrimSuffix(body, []byte("\n"))), '\n')
+	}
+	_, err := c.Stdout.Write(body)
+	return err
+}
+
+// AwaitsJSON reports whether the call has --json and has printed no record yet.
+func (c *Console) AwaitsJSON() bool { return c.json && !c.wroteJSON.Load() }
+
+// HasInput reports whether something is piped or redirected into standard input. That
+// is not so for a terminal, another device such as /dev/null, or a closed file.
+func (c *Console) HasInput() bool {
+	file, ok := c.Stdin.(*os.File)
+	if !ok {
+		return true
+	}
+	info, err := file.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice == 0
+}

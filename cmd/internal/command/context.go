@@ -1,0 +1,255 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/BurntSushi/toml"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/nearest"
+)
+
+// Context is a saved way to a cluster, as its file and --json show it.
+type Context struct {
+	Name     string   `json:"name" toml:"-"`
+	File     string   `json:"file" toml:"-"`
+	Agent    string   `json:"agent,omitempty" toml:"agent,omitempty"`
+	Socket   string   `json:"socket,omitempty" toml:"socket,omitempty"`
+	Join     []string `json:"join,omitempty" toml:"join,omitempty"`
+	Identity string   `json:"identity,omitempty" toml:"identity,omitempty"`
+	Cluster  string   `json:"cluster,omitempty" toml:"cluster,omitempty"`
+	KeyFile  string   `json:"key_file,omitempty" toml:"key-file,omitempty"`
+	Profile  string   `json:"profile,omitempty" toml:"profile,omitempty"`
+	Insecure bool     `json:"insecure,omitempty" toml:"insecure,omitempty"`
+
+	profileFrom Source
+}
+
+// Flags declares the flags that a context holds, which are also the keys of its file.
+// They have no variables, so that a context holds only what was typed.
+func (s *Context) Flags(f *Flags) {
+	f.agent(&s.Agent).CommandLineOnly()
+	f.socket(&s.Socket).CommandLineOnly()
+	f.join(&s.Join).CommandLineOnly()
+	f.insecure(&s.Insecure).CommandLineOnly()
+	f.String(&s.Identity, "identity", identityUsage).Heading(JoinHeading).CommandLineOnly()
+	f.Cluster(&s.Cluster, clusterUsage).Heading(JoinHeading).CommandLineOnly()
+	f.String(&s.KeyFile, "key-file", keyFileUsage).Alias("k").Heading(JoinHeading).CommandLineOnly()
+	f.Profile(&s.Profile, profileUsage).Heading(JoinHeading).CommandLineOnly().Source(&s.profileFrom)
+}
+
+// ContextKey is a key of a context. It has no values if it is not set.
+type ContextKey struct {
+	Name   string
+	Values []string
+}
+
+// Keys returns all keys of a context.
+func (s Context) Keys() []ContextKey {
+	one := func(value string) []string {
+		if value == "" {
+			return nil
+		}
+		return []string{value}
+	}
+	var insecure []string
+	if s.Insecure {
+		insecure = one("true")
+	}
+	return []ContextKey{
+		{"agent", one(s.Agent)}, {"socket", one(s.Socket)}, {"join", s.Join},
+		{"identity", one(s.Identity)}, {"cluster", one(s.Cluster)}, {"key-file", one(s.KeyFile)},
+		{"profile", one(s.Profile)}, {"insecure", insecure},
+	}
+}
+
+// Resolve makes the paths of a context absolute, starting at dir, and checks it.
+func (s *Context) Resolve(dir string) (err error) {
+	if !s.profileFrom.Given() {
+		s.Profile = "" // the default is not saved
+	}
+	for _, path := range []*string{&s.Socket, &s.Identity, &s.KeyFile} {
+		if *path == "" || filepath.IsAbs(*path) {
+			continue
+		}
+		*path, err = filepath.Abs(filepath.Join(dir, *path))
+		if err != nil {
+			return err
+		}
+	}
+	return s.check()
+}
+
+func (s Context) check() error {
+	switch local := s.Agent != "" || s.Socket != ""; {
+	case local == (len(s.Join) > 0), s.Agent != "" && s.Socket != "":
+		return errors.New("a context needs exactly one of --join, --agent and --socket")
+	case local && (s.Insecure || s.Identity+s.Cluster+s.KeyFile+s.Profile != ""):
+		return errors.New("a local agent has its own identity and cluster settings; give those only with --join")
+	case !slices.Contains(profiles, cmp.Or(s.Profile, "lan")):
+		return fmt.Errorf("--profile is %q; it can be lan, wan or local", s.Profile)
+	}
+	return nil
+}
+
+// Save replaces the file at path in one step.
+func (s Context) Save(path string) error {
+	b, err := toml.Marshal(s)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	return identity.Replace(path, 0o600, b)
+}
+
+// LoadContext reads the context of that name.
+func (c *Console) LoadContext(name string) (Context, error) {
+	path, err := c.ContextPath(name)
+	if err != nil {
+		return Context{}, err
+	}
+	saved := Context{Name: name, File: path}
+	switch err := saved.read(); {
+	case errors.Is(err, fs.ErrNotExist):
+		return Context{}, c.unknownContext(name)
+	case err != nil:
+		return Context{}, Usage("context file %s: %v", path, err)
+	}
+	return saved, nil
+}
+
+// read fills s from s.File.
+func (s *Context) read() error {
+	flags := flagsOf(s).all
+	keys := make(map[string]*flag)
+	for _, f := range flags {
+		keys[f.name] = f
+	}
+	file, err := schema{keys: keys}.read(s.File)
+	if err != nil {
+		return err
+	}
+	for _, f := range flags {
+		values, ok := file.values[f.name]
+		if !ok {
+			continue
+		}
+		if len(values) > 1 && !f.isList() {
+			return fmt.Errorf("%s takes one value, not a list", f.name)
+		}
+		if err := f.set(values, FromFile); err != nil {
+			return err
+		}
+	}
+	return s.Resolve(filepath.Dir(s.File))
+}
+
+// RemoveContext removes the context of that name, and returns the path that it had.
+func (c *Console) RemoveContext(name string) (string, error) {
+	path, err := c.ContextPath(name)
+	if err != nil {
+		return "", err
+	}
+	switch err := os.Remove(path); {
+	case errors.Is(err, fs.ErrNotExist):
+		return "", c.unknownContext(name)
+	case err != nil:
+		return "", Usage("the context %s was not removed: %v", name, err)
+	}
+	return path, nil
+}
+
+func (c *Console) unknownContext(name string) error {
+	dir, _ := c.contextDir()
+	all, _ := c.ContextNames()
+	return Usage("there is no context %q in %s%s", name, dir, nearest.Hint(name, all, `"parley context ls" lists them`))
+}
+
+// contextDir returns the directory of the contexts. XDG_CONFIG_HOME counts on every system.
+func (c *Console) contextDir() (dir string, err error) {
+	dir = c.Getenv("XDG_CONFIG_HOME")
+	if !filepath.IsAbs(dir) {
+		dir, err = os.UserConfigDir()
+	}
+	if err != nil {
+		return "", Usage("there is no directory for contexts: %v; set XDG_CONFIG_HOME", err)
+	}
+	return filepath.Join(dir, "parley", "contexts"), nil
+}
+
+// ContextPath returns the file of the context of that name.
+func (c *Console) ContextPath(name string) (string, error) {
+	if codec.ValidName(name) != nil {
+		return "", Usage("%q cannot name a context; %s", name, nameRule)
+	}
+	dir, err := c.contextDir()
+	return filepath.Join(dir, name+".toml"), err
+}
+
+// ContextNames returns the names of the saved contexts.
+func (c *Console) ContextNames() (all []string, err error) {
+	dir, err := c.contextDir()
+	if err != nil {
+		return nil, err
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, Usage("the contexts could not be listed: %v", err)
+	}
+	for _, e := range entries {
+		if name, ok := strings.CutSuffix(e.Name(), ".toml"); ok && codec.ValidName(name) == nil {
+			all = append(all, name)
+		}
+	}
+	return all, nil
+}
+
+// CompleteContexts is a Completer for the name of a context.
+func CompleteContexts(_ context.Context, c *Call) []string {
+	all, _ := c.ContextNames()
+	return all
+}
+
+// applyContext adds the assignments of the selected context to all. It drops what
+// weaker sources say about the cluster, so that two clusters' settings never mix.
+func (c *Call) applyContext(all assignments) error {
+	c.Selected = Context{}
+	name, selection := all.value(contextFlag), all[contextFlag]
+	if name == "" || max(all["agent"].from, all["socket"].from, all["join"].from) > selection.from {
+		return nil
+	}
+	for _, rival := range []assignment{all["agent"], all["socket"]} {
+		if rival.from == selection.from {
+			return Usage("%s and %s both select a cluster; give one of them", selection.origin, rival.origin)
+		}
+	}
+	saved, err := c.LoadContext(name)
+	if err != nil {
+		return Usage("%s: %v", selection.origin, err)
+	}
+	c.Selected = saved
+	c.Selected.Insecure = saved.Insecure && all["insecure"].from < selection.from
+	// For "parley sp" the flag also turns off the checks of TLS, which a context must not do.
+	// So the setting reaches a command only as Selected.Insecure.
+	saved.Insecure = false
+	for _, key := range saved.Keys() {
+		if all[key.Name].from >= selection.from {
+			continue
+		}
+		delete(all, key.Name)
+		if len(key.Values) > 0 {
+			all[key.Name] = assignment{key.Values, selection.from, saved.File}
+		}
+	}
+	return nil
+}

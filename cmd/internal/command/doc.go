@@ -1,0 +1,49 @@
+// Package command turns a command line into a struct of typed options, and runs it.
+// It derives variables, configuration keys, help, the manual page, the reference
+// and completion from one declaration of each flag. It is the only importer of urfave/cli.
+//
+// # Writing a command
+//
+// A [Command] holds the help. Its [Options] are a struct with a field for each flag:
+//
+//	func pingCommand() *command.Command {
+//		return &command.Command{
+//			Name: "ping", Category: "Messages", Args: "NODE", MinArgs: 1, MaxArgs: 1,
+//			Summary:  "measure the round trip to a node",
+//			Examples: "$ parley ping node2",
+//			Options:  command.New[pingOptions],
+//		}
+//	}
+//
+//	type pingOptions struct {
+//		command.AgentOptions // a shared set of flags
+//		count        int
+//		interval     time.Duration
+//		intervalFrom command.Source
+//	}
+//
+//	func (o *pingOptions) Flags(f *command.Flags) {
+//		f.Int(&o.count, "count", "stop after `N` pings").Alias("c")
+//		f.Duration(&o.interval, "interval", "`TIME` between pings").Default(time.Second).Source(&o.intervalFrom)
+//		o.AgentOptions.Flags(f)
+//		f.CompleteArgs(o.nodes)
+//	}
+//
+//	func (o *pingOptions) Run(ctx context.Context, c *command.Call) error {
+//		c.Say("pinging %s %d times", c.Arg(0), o.count)
+//		return nil
+//	}
+//
+// The help lists flags in the order of their declaration. Examples are one "$ COMMAND"
+// a line. TestHelpExamples in cmd/parley runs them and describes what they can rely on.
+//
+// # Where a value comes from
+//
+// A flag wins over its variable, and the variable over the configuration file. A saved
+// [Context] ranks like the place that selects it. [Flag.Source] records the winner.
+//
+// The flag --count of "ping" has the key ping.count and the variable PARLEY_PING_COUNT.
+// Only a flag that is declared [Flag.Global] has a key without its command's name.
+//
+// [Tables] binds each [[table]] of the file to a struct, and [Call.Reload] reads the file again.
+package command

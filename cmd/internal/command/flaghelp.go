@@ -1,0 +1,50 @@
+package command
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// defaultHeading is the heading of flags that declare none. It comes first.
+const defaultHeading = "Flags"
+
+// flagSections returns the visible flags of c under their headings.
+func (c *Command) flagSections() []Section {
+	sections := []Section{{Title: defaultHeading}}
+	for _, title := range c.Headings {
+		sections = append(sections, Section{Title: title})
+	}
+	for _, f := range c.visibleFlags() {
+		sections = addEntry(sections, cmp.Or(f.heading, defaultHeading), Entry{f.synopsis(), f.meaning()})
+	}
+	return slices.DeleteFunc(sections, func(s Section) bool { return s.Entries == nil })
+}
+
+// placeholder returns the word in backquotes of a flag's usage, such as FILE.
+func (f *flag) placeholder() string {
+	if !f.takesValue() {
+		return ""
+	}
+	_, rest, _ := strings.Cut(f.usage, "`")
+	word, _, _ := strings.Cut(rest, "`")
+	return cmp.Or(word, "VALUE")
+}
+
+// synopsis returns a flag as it is typed: "--topic, -t TOPIC".
+func (f *flag) synopsis() string {
+	var forms []string
+	for _, name := range f.names() {
+		forms = append(forms, strings.Repeat("-", min(len(name), 2))+name)
+	}
+	return strings.TrimSpace(strings.Join(forms, ", ") + " " + f.placeholder())
+}
+
+// meaning returns a flag's usage and its default.
+func (f *flag) meaning() string {
+	meaning := strings.NewReplacer(" (`"+f.placeholder()+"`)", "", "`", "").Replace(f.usage)
+	if v := f.defaultText; v != "" && v != "0" && v != "0s" {
+		meaning += " (default: " + v + ")"
+	}
+	return meaning
+}

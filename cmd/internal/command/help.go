@@ -1,0 +1,99 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+// HelpCommand returns the command "help".
+func HelpCommand() *Command {
+	return &Command{
+		Name: "help", Aliases: []string{"h"}, Category: "Program", Args: "[VERB]", MaxArgs: Many,
+		Summary:  "list the verbs, or explain one",
+		Examples: "$ parley help send\n$ parley help ca issue",
+		Options:  New[helpOptions],
+	}
+}
+
+type helpOptions struct{}
+
+func (*helpOptions) Flags(f *Flags) { f.CompleteArgs(completeCommands) }
+
+func (*helpOptions) Run(_ context.Context, c *Call) error {
+	title, page := "parley - "+c.program.Summary, c.program.page()
+	if len(c.Args) > 0 {
+		command, err := c.program.lookup(c.Args)
+		if err != nil {
+			return err
+		}
+		title, page = command.fullName()+" - "+command.Summary, command.page()
+	}
+	return c.Print(renderHelp(title, page, c.helpWidth()))
+}
+
+// helpWidth returns the width of the terminal, within what reads well.
+func (c *Console) helpWidth() int {
+	columns, _ := strconv.Atoi(c.Getenv("COLUMNS"))
+	return min(max(cmp.Or(columns, display.Columns(c.Stdout), 80), 40), 100)
+}
+
+const helpIndent = "   "
+
+func renderHelp(title string, page []Section, width int) string {
+	lines := display.Wrap(title, width)
+	add := func(indent string, more ...string) {
+		for _, line := range more {
+			lines = append(lines, strings.TrimRight(indent+line, " "))
+		}
+	}
+	column := termWidth(page, width/3)
+	for _, s := range page {
+		add("", "")
+		indent := ""
+		if s.Title != "" {
+			add("", strings.ToUpper(s.Title)+":")
+			indent = helpIndent
+		}
+		for _, paragraph := range paragraphs(s.Prose) {
+			if verbatim(paragraph) {
+				add(indent, paragraph)
+			} else {
+				add(indent, display.Wrap(paragraph, width-len(indent))...)
+			}
+		}
+		if s.Prose != "" && (s.Code != "" || s.Entries != nil) {
+			add("", "")
+		}
+		for _, e := range s.Entries {
+			if len(e.Term) > column {
+				add(indent, e.Term)
+				e.Term = ""
+			}
+			for _, line := range display.Wrap(e.Meaning, width-len(indent)-column-2) {
+				add(indent, fmt.Sprintf("%-*s  %s", column, e.Term, line))
+				e.Term = ""
+			}
+		}
+		if s.Code != "" {
+			add(indent, strings.Split(s.Code, "\n")...)
+		}
+	}
+	return strings.Join(lines, "\n") + "\n"
+}
+
+// termWidth returns the width of the longest term of the page that is within limit.
+func termWidth(page []Section, limit int) (width int) {
+	for _, s := range page {
+		for _, e := range s.Entries {
+			if len(e.Term) <= limit {
+				width = max(width, len(e.Term))
+			}
+		}
+	}
+	return width
+}

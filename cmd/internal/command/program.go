@@ -1,0 +1,166 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/nearest"
+)
+
+// Program is the set of commands, with what they have in common.
+type Program struct {
+	Summary  string
+	Commands []*Command // must include "help" and "version"
+
+	// Intro and General are the sections before and after the list of commands in the help.
+	Intro, General []Section
+
+	// Tables are the arrays of tables that the configuration file may have.
+	Tables []Table
+
+	// ForeignCommands maps the commands of other programs to the closest command line here.
+	ForeignCommands map[string]string
+
+	// ForeignFlag says what replaces a flag of another program, or returns "". It may be nil.
+	ForeignFlag func(command, flag string) string
+}
+
+// Usage returns the fault for a wrong command line or setting: exit code 1.
+func Usage(format string, args ...any) *api.Fault {
+	return api.NewFault(api.CodeUsage, "", fmt.Sprintf(format, args...), nil)
+}
+
+// Run runs a command line, or answers a request for completion. args begins with the program's name.
+func (p *Program) Run(ctx context.Context, console *Console, args []string) error {
+	if before, current, ok := completionRequest(args); ok {
+		p.complete(ctx, console, before, current)
+		return nil
+	}
+	c, options, err := p.Parse(console, args)
+	if err != nil {
+		return err
+	}
+	if err := c.checkArgs(); err != nil {
+		return err
+	}
+	return options.Run(ctx, c)
+}
+
+// Parse finds the command that args name, and fills its options from all sources.
+// It does not check the number of arguments.
+func (p *Program) Parse(console *Console, args []string) (*Call, Options, error) {
+	p.prepare()
+	console.json = asksForJSON(args)
+	args, err := p.arrange(args)
+	if err != nil {
+		return nil, nil, err
+	}
+	c, err := p.parse(console, args)
+	if err != nil {
+		return nil, nil, err
+	}
+	options := c.Command.Options()
+	flags := flagsOf(options).all
+	ignored, err := c.fill(flags)
+	if err != nil {
+		return nil, nil, err
+	}
+	console.json = slices.ContainsFunc(flags, func(f *flag) bool { return f.selectsJSON && *f.field.(*bool) })
+	c.warnOfServiceLinks(ignored)
+	return c, options, nil
+}
+
+// prepare links subcommands to their parents, and collects the flags of each command.
+func (p *Program) prepare() {
+	for _, c := range withSubcommands(p.Commands...) {
+		for _, sub := range c.Subcommands {
+			sub.parent = c
+		}
+		if c.flags == nil {
+			c.flags = flagsOf(c.Options()).all
+		}
+	}
+}
+
+// Check returns the mistakes in the declarations of the commands. It is for a test.
+func (p *Program) Check() error {
+	p.prepare()
+	var mistakes []error
+	for _, c := range withSubcommands(p.Commands...) {
+		seen := make(map[string]bool)
+		for _, f := range c.flags {
+			for _, name := range f.names() {
+				if seen[name] {
+					mistakes = append(mistakes, fmt.Errorf("%s has two flags %s", c.Path(), name))
+				}
+				seen[name] = true
+			}
+		}
+		if c.ArgumentFlag != "" && !seen[c.ArgumentFlag] {
+			mistakes = append(mistakes, fmt.Errorf("%s lacks its ArgumentFlag %s", c.Path(), c.ArgumentFlag))
+		}
+		if (c.Args == "") != (c.MaxArgs == 0) {
+			mistakes = append(mistakes, fmt.Errorf("%s has Args %q and MaxArgs %d", c.Path(), c.Args, c.MaxArgs))
+		}
+		if c.Summary == "" || !strings.Contains(c.Examples, "$ ") {
+			mistakes = append(mistakes, fmt.Errorf("%s lacks a summary or examples", c.Path()))
+		}
+	}
+	return errors.Join(mistakes...)
+}
+
+// lookup returns the command at path, such as "ca", "issue".
+func (p *Program) lookup(path []string) (c *Command, err error) {
+	commands := p.Commands
+	for i, word := range path {
+		if c = find(commands, word); c != nil {
+			commands = c.Subcommands
+			continue
+		}
+		if ours := p.ForeignCommands[word]; ours != "" && i == 0 {
+			return nil, Usage("there is no verb %q; the closest is \"parley %s\"", word, ours)
+		}
+		help := strings.Join(append([]string{"parley help"}, path[:i]...), " ")
+		return nil, Usage("there is no verb %q%s", word, nearest.Hint(word, names(commands), fmt.Sprintf("%q lists them", help)))
+	}
+	return c, nil
+}
+
+func (p *Program) foreignFlag(command, flag string) string {
+	if p.ForeignFlag == nil {
+		return ""
+	}
+	return p.ForeignFlag(command, flag)
+}
+
+// checkArgs checks the number of arguments.
+func (c *Call) checkArgs() error {
+	command := c.Command
+	name, wanted := command.Path(), cmp.Or(command.Args, "no arguments")
+	hint := fmt.Sprintf("\"parley help %s\" has examples", name)
+	if len(c.Args) < command.MinArgs {
+		return Usage("%s needs %s; %s", name, wanted, hint)
+	}
+	if command.MaxArgs == Many || len(c.Args) <= command.MaxArgs {
+		return nil
+	}
+	extra := c.Args[command.MaxArgs]
+	switch _, isSwitch := ParseSwitch(extra); {
+	case strings.Contains(wanted, "BODY"):
+		hint = "a body of several words goes in quotes"
+	case isSwitch && len(extra) > 1:
+		hint = "a switch is written --FLAG or --FLAG=false"
+	case strings.Contains(extra, ":") && flagsByName(command)["join"] != nil && cluster.CheckSeed(extra) == nil:
+		hint = fmt.Sprintf("did you mean --join %s?", extra)
+	case command.ArgumentFlag != "":
+		hint = fmt.Sprintf("did you mean --%s %s?", command.ArgumentFlag, display.Word(extra))
+	}
+	return Usage("%s takes %s, and %q is one too many; %s", name, wanted, extra, hint)
+}

@@ -1,0 +1,136 @@
+package command
+
+import (
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+)
+
+// Source is where the value of a flag came from. A greater source wins.
+type Source int
+
+// The sources. A value of a context has the source that selected the context.
+const (
+	FromDefault Source = iota
+	FromFile
+	FromEnv
+	FromFlag
+)
+
+// Given reports whether the user chose the value, in any way.
+func (s Source) Given() bool { return s > FromDefault }
+
+// assignment is what one source says about a flag.
+type assignment struct {
+	values []string
+	from   Source
+	origin string // the flag, variable or file, for errors
+}
+
+// assignments maps flag names to the assignment that wins.
+type assignments map[string]assignment
+
+// value returns the value of a flag that takes only one.
+func (a assignments) value(flag string) string { return strings.Join(a[flag].values, ",") }
+
+// Reload reads the configuration file again and fills fresh, which must be new options of the
+// same command. Flags and variables win as before. The call that it returns has the new
+// file, for [Tables]; c does not change.
+func (c *Call) Reload(fresh FlagSet) (*Call, error) {
+	if c.ConfigIsPipe() { // it would be empty by now, or block
+		return nil, Usage("configuration file %s: a pipe can be read only once; give --config a regular file", c.ConfigPath)
+	}
+	again := *c
+	if _, err := again.fill(flagsOf(fresh).all); err != nil {
+		return nil, err
+	}
+	return &again, nil
+}
+
+// ConfigIsPipe reports whether --config names a pipe.
+func (c *Call) ConfigIsPipe() bool {
+	info, err := os.Stat(c.ConfigPath)
+	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
+}
+
+// fill sets flags from the command line, the context, the environment and the
+// configuration file. It returns the variables that are not meant for Parley.
+func (c *Call) fill(flags []*flag) (ignored []string, err error) {
+	all, ignored := c.readVariables(flags)
+	c.ConfigPath = all.value(configFlag)
+	if err := c.readFile(flags, all); err != nil && !c.Command.IgnoresBadConfig {
+		return nil, err
+	}
+	if err := c.applyContext(all); err != nil {
+		return nil, err
+	}
+	c.settings = make(map[string]Setting)
+	for _, f := range flags {
+		a := all[f.name]
+		if err := f.set(a.values, a.from); err != nil {
+			return nil, Usage("%s: %v", a.origin, err)
+		}
+		c.settings[f.name] = Setting{f.values(), a.from}
+	}
+	return ignored, nil
+}
+
+// readVariables returns the assignments of the command line and the environment,
+// and the variables that are not meant for Parley. An empty variable counts as unset.
+func (c *Call) readVariables(flags []*flag) (all assignments, ignored []string) {
+	all = make(assignments)
+	for _, f := range flags {
+		variable := f.variable(c.Command.table())
+		value := c.Getenv(variable)
+		if !f.verbatim {
+			value = cleanVariable(value)
+		}
+		switch typed, isTyped := c.typed[f.name]; {
+		case isTyped:
+			all[f.name] = typed
+		case value == "" || f.commandLineOnly:
+		case isServiceLink(variable, value):
+			ignored = append(ignored, variable)
+		case !f.isList():
+			all[f.name] = assignment{[]string{value}, FromEnv, variable}
+		case f.keepSpace:
+			all[f.name] = assignment{splitVerbatim(value), FromEnv, variable}
+		default:
+			all[f.name] = assignment{splitList(value), FromEnv, variable}
+		}
+	}
+	return all, ignored
+}
+
+// readFile adds the configuration file's assignments for flags that have none.
+func (c *Call) readFile(flags []*flag, all assignments) (err error) {
+	if c.ConfigPath == "" {
+		return nil
+	}
+	c.file, err = c.program.readConfig(c.ConfigPath)
+	if err != nil {
+		return err
+	}
+	for _, f := range flags {
+		key := f.key(c.Command.table())
+		if values, ok := c.file.values[key]; ok && !all[f.name].from.Given() && !f.commandLineOnly {
+			all[f.name] = assignment{values, FromFile, fmt.Sprintf("configuration file %s: %s", c.ConfigPath, key)}
+		}
+	}
+	return nil
+}
+
+// warnOfServiceLinks reports ignored variables, as log records if the command logs JSON.
+func (c *Call) warnOfServiceLinks(ignored []string) {
+	const why = "its value is the URL that Kubernetes sets for a Service, not a port"
+	for _, variable := range ignored {
+		if slices.Contains(c.settings["log-format"].Values, "json") {
+			slog.New(slog.NewJSONHandler(c.Stderr, nil)).Warn("variable ignored: "+why, "variable", variable)
+		} else {
+			c.Say("ignoring %s: %s", variable, why)
+		}
+	}
+}

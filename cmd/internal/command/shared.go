@@ -1,0 +1,154 @@
+package command
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/codec"
+)
+
+// This file has the flags that many commands share.
+
+// Headings of the shared flags.
+const (
+	AgentHeading = "Local agent and settings"
+	JoinHeading  = "Without a local agent"
+)
+
+// Names of the flags that choose where the other values come from.
+const (
+	configFlag  = "config"
+	contextFlag = "context"
+)
+
+// Config declares --config. Its value is [Call.ConfigPath].
+func (f *Flags) Config() Flag[string] {
+	return f.String(new(string), configFlag, "TOML `FILE` with values for flags").Global()
+}
+
+// JSON declares --json. With it, a failure is printed as JSON too.
+func (f *Flags) JSON(field *bool) Flag[bool] {
+	json := f.Bool(field, "json", "write JSON, one object a line").Alias("j").Global()
+	json.d.selectsJSON = true
+	return json
+}
+
+// Timeout declares the global --timeout, which limits one call.
+func (f *Flags) Timeout(field *time.Duration) Flag[time.Duration] {
+	return f.Duration(field, "timeout", "give up after this `TIME`").Alias("T").Default(5 * time.Second).Global()
+}
+
+// Seeds declares a repeatable flag for seeds. One value may hold several.
+func (f *Flags) Seeds(field *[]string, name, usage string) Flag[[]string] {
+	seeds := f.List(field, name, usage)
+	seeds.d.normalize = func(value string) ([]string, error) {
+		all, err := ParseSeeds(value)
+		if err != nil {
+			return nil, fmt.Errorf("--%s: %w", name, err)
+		}
+		return all, nil
+	}
+	return seeds
+}
+
+// Cluster declares the global --cluster, which takes a valid name or nothing.
+func (f *Flags) Cluster(field *string, usage string) Flag[string] {
+	cluster := f.String(field, "cluster", usage).Global()
+	cluster.d.normalize = func(value string) ([]string, error) {
+		if value != "" && codec.ValidName(value) != nil {
+			return nil, cluster.d.invalid(value, nameRule)
+		}
+		return []string{value}, nil
+	}
+	return cluster
+}
+
+// Profile declares the global --profile.
+func (f *Flags) Profile(field *string, usage string) Flag[string] {
+	return f.String(field, "profile", usage).Default("lan").Choices(profiles...).Global()
+}
+
+var profiles = []string{"lan", "wan", "local"}
+
+// AgentOptions select the local agent. Their flags include --config and --context.
+type AgentOptions struct {
+	Agent, Socket         string
+	AgentFrom, SocketFrom Source
+}
+
+// Flags declares --config, --agent, --socket and --context.
+func (o *AgentOptions) Flags(f *Flags) {
+	f.Config().Heading(AgentHeading)
+	f.agent(&o.Agent).Source(&o.AgentFrom)
+	f.socket(&o.Socket).Source(&o.SocketFrom)
+	f.String(new(string), contextFlag, "use the settings that \"parley context add\" saved as `NAME`").
+		Global().Heading(AgentHeading).Complete(CompleteContexts)
+}
+
+func (f *Flags) agent(field *string) Flag[string] {
+	return f.String(field, "agent", "`NAME` of the local agent to use when several run").
+		Alias("a").Global().Heading(AgentHeading).Complete(completeAgents)
+}
+
+func (f *Flags) socket(field *string) Flag[string] {
+	return f.String(field, "socket", "`PATH` of the local agent's control socket").Alias("s").Global().Heading(AgentHeading)
+}
+
+func completeAgents(context.Context, *Call) (names []string) {
+	agents, _ := socket.Agents()
+	for _, a := range agents {
+		names = append(names, a.Name)
+	}
+	return names
+}
+
+// GossipOptions name a cluster and the credentials for it.
+type GossipOptions struct {
+	Identity, Cluster, KeyFile, Key, Profile string
+	IdentityFrom, KeyFileFrom, KeyFrom       Source
+	Insecure                                 bool // each command declares this flag in its own words
+}
+
+const (
+	identityUsage = "`DIRECTORY` from \"parley ca issue\", whose certificate proves the node's name and cluster"
+	clusterUsage  = "`NAME` of the cluster, the same on all nodes; nodes of other clusters are ignored (default: that of --identity, or none)"
+	keyFileUsage  = "`FILE` with the gossip key in base64, from \"parley keygen\", for a cluster without identities"
+	profileUsage  = "`NAME` of the gossip timing, the same on all nodes: lan, wan or local"
+)
+
+// FlagsUnder declares --identity, --key-file and --key under the first heading,
+// and --cluster and --profile under the second.
+func (o *GossipOptions) FlagsUnder(f *Flags, security, cluster string) {
+	f.String(&o.Identity, "identity", identityUsage).Global().Heading(security).Source(&o.IdentityFrom)
+	f.Cluster(&o.Cluster, clusterUsage).Heading(cluster)
+	f.String(&o.KeyFile, "key-file", keyFileUsage).Alias("k").Global().Heading(security).Source(&o.KeyFileFrom)
+	f.String(&o.Key, "key", "the gossip `KEY` itself; it shows in the process list, so prefer --key-file or PARLEY_KEY").
+		Global().Heading(security).Source(&o.KeyFrom)
+	f.Profile(&o.Profile, profileUsage).Heading(cluster)
+}
+
+// JoinOptions let a command work without a local agent, as a temporary node.
+type JoinOptions struct {
+	Join    []string // seeds; none: use the local agent
+	Verbose bool
+	GossipOptions
+}
+
+// Flags declares --join, --verbose, --insecure and the flags of GossipOptions.
+func (o *JoinOptions) Flags(f *Flags) {
+	f.join(&o.Join)
+	f.Bool(&o.Verbose, "verbose", "with --join: show the log of the temporary node")
+	f.insecure(&o.Insecure)
+	o.FlagsUnder(f, JoinHeading, JoinHeading)
+}
+
+func (f *Flags) join(field *[]string) Flag[[]string] {
+	return f.Seeds(field, "join", "join at `HOST:PORT` as a temporary node, for one call; repeatable").Heading(JoinHeading)
+}
+
+func (f *Flags) insecure(field *bool) Flag[bool] {
+	return f.Bool(field, "insecure", "join other machines without an --identity: peers are not authenticated, messages not encrypted").
+		Heading(JoinHeading)
+}

@@ -1,0 +1,147 @@
+package command
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/BurntSushi/toml"
+)
+
+// DecodeText returns the text of a file without its byte order mark.
+func DecodeText(b []byte) (string, error) {
+	if bytes.IndexByte(b, 0) >= 0 {
+		return "", errors.New("the file is binary or UTF-16; save it as UTF-8 text")
+	}
+	return strings.TrimPrefix(string(b), "\ufeff"), nil
+}
+
+// rawValues maps keys to their values as TOML decodes them. A single value is a list of one.
+type rawValues map[string][]any
+
+// document is a decoded TOML file.
+type document struct {
+	top    rawValues // by "name" or "table.name"
+	tables map[string][]rawValues
+}
+
+// decode decodes text. The table [agent] counts as the top level.
+func (s schema) decode(text string) (document, error) {
+	if err := checkTOMLLimits(text); err != nil {
+		return document{}, err
+	}
+	var top map[string]any
+	if _, err := toml.Decode(text, &top); err != nil {
+		return document{}, explainSyntax(err)
+	}
+	doc := document{top: make(rawValues), tables: make(map[string][]rawValues)}
+	for _, t := range s.tables {
+		tables, err := takeTables(top, t.Name)
+		if err != nil {
+			return document{}, err
+		}
+		doc.tables[t.Name] = tables
+	}
+	for _, name := range slices.Sorted(maps.Keys(top)) {
+		prefix := name + "."
+		table, ok := top[name].(map[string]any)
+		if !ok {
+			prefix, table = "", map[string]any{name: top[name]}
+		}
+		for key, value := range table {
+			if err := doc.top.add("", strings.TrimPrefix(prefix+key, "agent."), value); err != nil {
+				return document{}, err
+			}
+		}
+	}
+	return doc, nil
+}
+
+// takeTables removes the array of tables called name from top, and returns it.
+func takeTables(top map[string]any, name string) (all []rawValues, err error) {
+	if top[name] == nil && top[name+"s"] == nil {
+		return nil, nil
+	}
+	tables, ok := top[name].([]map[string]any)
+	if !ok {
+		return nil, fmt.Errorf("each %s begins with the line [[%[1]s]], in double brackets", name)
+	}
+	delete(top, name)
+	for i, table := range tables {
+		values := make(rawValues)
+		for key, value := range table {
+			if err := values.add(TableLabel(name, i)+".", key, value); err != nil {
+				return nil, err
+			}
+		}
+		all = append(all, values)
+	}
+	return all, nil
+}
+
+// add adds a key, whose underscores count as dashes. Messages name it with label.
+func (r rawValues) add(label, key string, value any) error {
+	key = strings.ReplaceAll(key, "_", "-")
+	if _, twice := r[key]; twice {
+		return fmt.Errorf("%q is set twice; remove one", label+key)
+	}
+	list, ok := value.([]any)
+	if !ok {
+		list = []any{value}
+	}
+	r[key] = list
+	return nil
+}
+
+func explainSyntax(err error) error {
+	bad, ok := errors.AsType[toml.ParseError](err)
+	if !ok {
+		return err
+	}
+	cure := `a line reads key = "value", with text in quotes`
+	switch {
+	case strings.TrimPrefix(bad.LastKey, "agent.") == "key":
+		bad.Message = "the gossip key cannot be read" // the parser would quote it
+	case strings.Contains(bad.Message, "escape"), strings.Contains(bad.Message, "hexadecimal digits"):
+		cure = `write a path with backslashes in single quotes: 'C:\parley'`
+	case strings.Contains(bad.Message, "already"):
+		cure = `several values are a list: ["a", "b"]`
+	case strings.Contains(bad.Message, `\u00a0`):
+		cure = "replace the no-break space by a plain one"
+	case strings.Contains(bad.Message, "0x0d"):
+		cure = "end the lines with LF or CRLF"
+	case strings.Contains(bad.Message, "UTF-8"):
+		cure = "save the file as UTF-8"
+	}
+	return fmt.Errorf("line %d: %s; %s", bad.Position.Line, bad.Message, cure)
+}
+
+var tomlToken = regexp.MustCompile(`[\w.+-]+`)
+
+// maskRespeltNumbers replaces by nan each number that prints differently from how
+// it is written, such as 1.10 or 0x10. The decoder does not keep a number's
+// spelling; decoding the masked document shows which keys would lose theirs.
+func maskRespeltNumbers(doc string) string {
+	return tomlToken.ReplaceAllStringFunc(doc, func(token string) string {
+		var number any
+		var err error
+		if number, err = strconv.ParseInt(token, 0, 64); err != nil {
+			number, err = strconv.ParseFloat(token, 64)
+		}
+		if err == nil && fmt.Sprint(number) != token {
+			return "nan"
+		}
+		return token
+	})
+}
+
+func isNaN(v any) bool {
+	f, ok := v.(float64)
+	return ok && math.IsNaN(f)
+}
