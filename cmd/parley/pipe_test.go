@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/files"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
@@ -182,7 +182,7 @@ func TestCopyBegun(t *testing.T) {
 	one := h.agent("node1")
 	h.agent("node2", "--join", one.addr, "--files", incoming)
 	begun := `{"name":"x","size":1000000}` + "\n" + "a little"
-	if r := h.feed(begun, "pipe", "--agent", "node1", "node2", "--topic", api.TopicFiles); r.code != 7 {
+	if r := h.feed(begun, "pipe", "--agent", "node1", "node2", "--topic", files.Topic); r.code != 7 {
 		t.Errorf("%+v", r)
 	}
 	if parts, _ := filepath.Glob(filepath.Join(incoming, ".*")); len(parts) != 0 {
@@ -210,13 +210,13 @@ func TestFilesOutOfReach(t *testing.T) {
 	one := h.agent("node1")
 	h.agent("node2", "--join", one.addr, "--files", incoming)
 	for _, name := range []string{".hidden", "../outside", outside, "x/../../outside", "link", "there"} {
-		file, err := json.Marshal(api.File{Name: name, Size: 6})
+		file, err := json.Marshal(files.Header{Name: name, Size: 6})
 		if err != nil {
 			t.Fatal(err)
 		}
 		// The checksum of what is there would do, if that were taken for what was sent.
 		sum := sha256.Sum256([]byte("secret"))
-		r := h.feed(string(file)+"\n"+string(sum[:]), "pipe", "--agent", "node1", "node2", "--topic", api.TopicFiles)
+		r := h.feed(string(file)+"\n"+string(sum[:]), "pipe", "--agent", "node1", "node2", "--topic", files.Topic)
 		if r.code != 7 || strings.Contains(r.out+r.err, "secret") || name != "there" && r.out != "" {
 			t.Errorf("%s: %+v", name, r)
 		}
@@ -248,8 +248,8 @@ func TestCopyAnew(t *testing.T) {
 	}
 	defer in.Close()
 	defer feed.Close()
-	hangs := h.startFrom(in, "pipe", "--agent", "node1", "node2", "--topic", api.TopicFiles)
-	if err := api.WriteLine(feed, api.File{Name: "noise", Size: info.Size(), Modified: info.ModTime().UTC()}); err != nil {
+	hangs := h.startFrom(in, "pipe", "--agent", "node1", "node2", "--topic", files.Topic)
+	if err := files.WriteLine(feed, files.Header{Name: "noise", Size: info.Size(), Modified: info.ModTime().UTC()}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := feed.Write(all[:1000]); err != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"log/slog"
 	"maps"
@@ -17,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/files"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
@@ -125,11 +127,11 @@ func (a *Agent) openNode() (err error) {
 		return err
 	}
 	if a.cfg.Files != "" {
-		f, err := newFiles(a.cfg.Files, a.log)
+		f, err := files.NewReceiver(a.cfg.Files, a.log)
 		if err != nil {
-			return err
+			return fmt.Errorf("%w; --files needs a directory that exists", err)
 		}
-		if err := a.mux.RouteStream(api.TopicFiles, f); err != nil {
+		if err := a.mux.RouteStream(files.Topic, f); err != nil {
 			return err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/files"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/unicast"
@@ -22,7 +23,7 @@ func (a *Agent) Pipe(ctx context.Context, to api.Target, within time.Duration, i
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(a.ctx, cancel)()
-	if to.Topic == api.TopicFiles && to.Node == "" {
+	if to.Topic == files.Topic && to.Node == "" {
 		return api.NewFault(api.CodeUsage, "", "files are for \"parley agent --files\"; choose another --topic", nil)
 	}
 	if to.Node == "" {
@@ -39,7 +40,7 @@ func (a *Agent) Pipe(ctx context.Context, to api.Target, within time.Duration, i
 	}
 	to.Node = s.Node()
 	begun(s.Node())
-	return a.joined(ctx, to, join(ctx, s, in, out))
+	return a.pipeError(ctx, to, copyBothWays(ctx, s, in, out))
 }
 
 // openStream opens a stream. With to.Wait it also waits for a pipe to be started there.
@@ -50,7 +51,7 @@ func (a *Agent) openStream(ctx context.Context, to api.Target) (*unicast.Stream,
 			return nil, err
 		}
 		s, err := a.Mail.Stream(ctx, to.Node, to.Topic)
-		if !to.Wait || to.Topic == api.TopicFiles || !errors.Is(err, unicast.ErrNoListener) {
+		if !to.Wait || to.Topic == files.Topic || !errors.Is(err, unicast.ErrNoListener) {
 			return s, err
 		}
 		select {
@@ -61,22 +62,22 @@ func (a *Agent) openStream(ctx context.Context, to api.Target) (*unicast.Stream,
 	}
 }
 
-// awaitPipe has the next stream on the topic.
+// awaitPipe accepts the next stream on the topic.
 func (a *Agent) awaitPipe(ctx context.Context, to api.Target, in io.ReadCloser, out io.Writer, begun func(node string)) error {
-	came := make(chan *unicast.Stream)
-	over := make(chan error, 1)
+	accepted := make(chan *unicast.Stream)
+	result := make(chan error, 1)
 	ended := make(chan struct{})
 	defer close(ended)
 	h := unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
 		select {
-		case came <- s:
+		case accepted <- s:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-ended:
 			return errors.New("the pipe has accepted another stream, or has ended")
 		}
 		select {
-		case err := <-over:
+		case err := <-result:
 			return err
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -91,7 +92,7 @@ func (a *Agent) awaitPipe(ctx context.Context, to api.Target, in io.ReadCloser, 
 	}
 	var s *unicast.Stream
 	select {
-	case s = <-came:
+	case s = <-accepted:
 		a.mux.UnrouteStream(to.Topic)
 	case <-ctx.Done():
 		a.mux.UnrouteStream(to.Topic)
@@ -102,13 +103,13 @@ func (a *Agent) awaitPipe(ctx context.Context, to api.Target, in io.ReadCloser, 
 	}
 	to.Node = s.Node()
 	begun(s.Node())
-	err := join(ctx, s, in, out)
-	over <- err
-	return a.joined(ctx, to, err)
+	err := copyBothWays(ctx, s, in, out)
+	result <- err
+	return a.pipeError(ctx, to, err)
 }
 
-// joined explains the end of a pipe.
-func (a *Agent) joined(ctx context.Context, to api.Target, err error) error {
+// pipeError returns the fault for the end of a pipe, or nil.
+func (a *Agent) pipeError(ctx context.Context, to api.Target, err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -118,8 +119,8 @@ func (a *Agent) joined(ctx context.Context, to api.Target, err error) error {
 	return pipeFault(ctx, a.Cluster.Name(), to, err)
 }
 
-// join carries both ways of s, and returns when both have ended well or one has failed.
-func join(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out io.Writer) error {
+// copyBothWays connects s to in and out. It returns when both directions have ended, or one has failed.
+func copyBothWays(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out io.Writer) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	up := make(chan error, 1)
@@ -127,8 +128,8 @@ func join(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out io.Write
 		_, err := io.Copy(s.Writer(ctx), in)
 		if err == nil {
 			err = s.CloseWrite(ctx)
-		} else if _, ours := errors.AsType[*unicast.StreamError](err); !ours {
-			err = fmt.Errorf("%w: %w", errInput, err) // the caller has gone in the middle
+		} else if _, ofStream := errors.AsType[*unicast.StreamError](err); !ofStream {
+			err = fmt.Errorf("%w: %w", errInput, err) // the caller has disconnected
 		}
 		if err != nil {
 			cancel(err)
@@ -142,7 +143,7 @@ func join(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out io.Write
 	}
 	sent := <-up
 	if cause := context.Cause(ctx); cause != nil {
-		err = cause // the first
+		err = cause // the first error of either direction
 	} else if err == nil {
 		err = sent
 	}
@@ -154,7 +155,7 @@ func join(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out io.Write
 
 // pipeCommand returns the command that has opened the stream.
 func pipeCommand(to api.Target) string {
-	if to.Topic == api.TopicFiles {
+	if to.Topic == files.Topic {
 		return "cp"
 	}
 	return "pipe"
@@ -167,15 +168,15 @@ func pipeFault(ctx context.Context, own string, to api.Target, err error) *api.F
 	failed, isStream := errors.AsType[*unicast.StreamError](err)
 	var remote *unicast.RemoteError
 	node := display.Word(to.Node)
-	far := ""
+	progress := ""
 	if isStream {
-		far = fmt.Sprintf(" (%d bytes were acknowledged)", failed.Bytes)
+		progress = fmt.Sprintf(" (%d bytes were acknowledged)", failed.Bytes)
 	}
 	say := func(code api.Code, why, next string) *api.Fault {
-		return api.Explain(code, "", fmt.Sprintf("the stream with %s failed%s: %s", node, far, why), api.Advise("%s", next), err)
+		return api.Explain(code, "", fmt.Sprintf("the stream with %s failed%s: %s", node, progress, why), api.Advise("%s", next), err)
 	}
 	switch {
-	case !isStream && errors.Is(err, unicast.ErrNoListener) && to.Topic == api.TopicFiles:
+	case !isStream && errors.Is(err, unicast.ErrNoListener) && to.Topic == files.Topic:
 		return say(api.CodeNoListener, "it takes no files", "start its agent with --files DIRECTORY")
 	case !isStream && errors.Is(err, unicast.ErrNoListener):
 		return say(api.CodeNoListener, fmt.Sprintf("no pipe is waiting on topic %s there", display.Word(to.Topic)),
@@ -188,7 +189,7 @@ func pipeFault(ctx context.Context, own string, to api.Target, err error) *api.F
 		return say(api.CodeNoReply, "it was silent for too long", "it may be stopped or cut off; \"parley members\" tells when the cluster notices")
 	case errors.Is(err, unicast.ErrStreamReset), errors.Is(err, unicast.ErrStreamClosed) && !errors.As(err, &remote):
 		return say(api.CodeHandlerFailed, "the peer aborted it", "see the output of the command there")
-	case errors.As(err, &remote) && to.Topic == api.TopicFiles:
+	case errors.As(err, &remote) && to.Topic == files.Topic:
 		return api.NewFault(api.CodeHandlerFailed, "", fmt.Sprintf("%s did not accept the file: %s; its log may tell more", node, remote.Text), err)
 	case errors.As(err, &remote):
 		return say(api.CodeHandlerFailed, remote.Error(), "the log of "+node+" may tell more")

@@ -1,30 +1,19 @@
 package cli
 
 import (
-	"bufio"
+	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
-	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/files"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/urfave/cli/v2"
-)
-
-const (
-	cpPause    = 200 * time.Millisecond // before the next attempt; doubles up to
-	cpMaxPause = 2 * time.Second
-	cpShow     = 100 * time.Millisecond // between two looks at the progress
 )
 
 func (p *program) cpCommand() *cli.Command {
@@ -55,31 +44,14 @@ $ parley cp backup.tar node2:today.tar --retry 10m`,
 	}
 }
 
-// transfer is a file on its way.
-type transfer struct {
-	*call
-	agent *client.Client
-	to    api.Target
-	path  string
-	file  api.File
-
-	parallel bool // others run beside it, so it shows no progress
-
-	best    int64 // bytes that the receiver has said that it has
-	sent    int64 // and up to which an attempt came: as many may be there now
-	resumed int
-	begun   bool // the receiver has been there
-	done    api.FileDone
-}
-
-// copied is what cp says in JSON.
+// copied is the JSON result of cp.
 type copied struct {
 	File    string  `json:"file"`
 	Node    string  `json:"node"`
-	Path    string  `json:"path"` // there
+	Path    string  `json:"path"` // at the receiver
 	Bytes   int64   `json:"bytes"`
 	SHA256  string  `json:"sha256"`
-	Resumed int     `json:"resumed"` // times that it went on where it was
+	Resumed int     `json:"resumed"` // attempts after the first
 	Millis  float64 `json:"time_ms"`
 }
 
@@ -104,237 +76,72 @@ func (c *call) cp() error {
 	if name == "" {
 		name = filepath.Base(path)
 	}
-	t := &transfer{
-		call: c, path: path,
-		to:   api.Target{Node: node, Topic: api.TopicFiles, Wait: c.Bool("wait")},
-		file: api.File{Name: name, Size: info.Size(), Modified: info.ModTime().UTC(), Mode: info.Mode().Perm(), CanCompare: true},
+	s := &files.Sender{
+		Path: path, Header: files.NewHeader(name, info),
+		Wait: c.Bool("wait"), Timeout: c.Duration("timeout"), Retry: c.Duration("retry"),
+		Retrying: func(reason string) { c.say("%s; trying again", display.Line(reason)) },
 	}
-	if runtime.GOOS == "windows" {
-		t.file.Mode = 0 // every file there claims to be readable by all
-	}
-	if err := t.file.Check(); err != nil {
+	if err := s.Header.Check(); err != nil {
 		return usage("%v; give another NAME after the colon", err)
 	}
-	if c.Duration("timeout") <= 0 || c.Duration("retry") < 0 {
+	if s.Timeout <= 0 || s.Retry < 0 {
 		return usage("--timeout must be positive, and --retry must not be negative")
 	}
-	if t.agent, err = c.agent(); err != nil {
+	a, err := c.agent()
+	if err != nil {
 		return err
 	}
-	defer t.agent.Close()
+	defer a.Close()
+	s.Agent = a
 	return c.interruptible(func(ctx context.Context) error {
 		if codec.IsGroup(node) {
-			return t.toGroup(ctx)
+			return c.copyToGroup(ctx, s, node, c.Bool("alive"))
 		}
-		start := time.Now()
-		if err := t.run(ctx); err != nil {
-			return err
-		}
-		took := time.Since(start)
-		if c.Bool("json") {
-			return c.line(copied{File: path, Node: node, Path: t.done.Path, Bytes: t.file.Size, SHA256: t.done.SHA256, Resumed: t.resumed, Millis: millis(took)})
-		}
-		c.say("%s is at %s: %s, verified, in %s", t.file.Name, node, amount(t.file.Size), short(took))
-		return nil
+		return c.copyToNode(ctx, s, node)
 	})
 }
 
-// run tries until the file is there, or no more of it gets there for the time of --retry.
-func (t *transfer) run(ctx context.Context) error {
-	pause := cpPause
-	last := time.Now() // that more of the file got there than before
-	var said api.Code
-	for {
-		best, sent := t.best, t.sent
-		err := t.attempt(ctx)
-		if err == nil {
-			return nil
+func (c *call) copyToNode(ctx context.Context, s *files.Sender, node string) error {
+	if isTerminal(c.Stderr) && !c.Bool("json") {
+		s.Progress = func(offset int64) io.WriteCloser {
+			return &progress{terminal: c.Stderr, name: s.Header.Name, first: offset, at: offset, total: s.Header.Size, start: time.Now()}
 		}
-		if t.best > best || t.sent > sent {
-			last, pause, said = time.Now(), cpPause, ""
-		}
-		code, passes := passes(err)
-		if !t.begun || !passes || ctx.Err() != nil || time.Since(last) > t.Duration("retry") {
-			return err
-		}
-		if code != said { // once, not every other second
-			why, _, _ := strings.Cut(err.Error(), "; ") // what follows is advice
-			t.say("%s; trying again", display.Line(why))
-			said = code
-		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return err
-		}
-		pause = min(2*pause, cpMaxPause)
-		t.resumed++
 	}
-}
-
-// passes reports whether what failed may be well again without anybody's doing.
-func passes(err error) (api.Code, bool) {
-	f, ok := errors.AsType[*api.Fault](err)
-	if !ok {
-		return "", false
-	}
-	switch f.Code {
-	case api.CodeNoReply, api.CodeTimeout, api.CodeNodeFailed, api.CodeNodeLeft,
-		api.CodeUnknownNode, api.CodeNoService, api.CodeNoListener, api.CodeBusy:
-		return f.Code, true
-	}
-	return f.Code, false
-}
-
-// attempt sends what the receiver has not.
-func (t *transfer) attempt(ctx context.Context) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	outgoing, in := io.Pipe()
-	out, answers := io.Pipe()
-	said := make(chan error, 1)
-	go func() { // waited for below
-		err := t.talk(ctx, in, bufio.NewReader(out))
-		_ = in.CloseWithError(err) // nil is the end
-		if err != nil {
-			cancel(err)
-		}
-		_, _ = io.Copy(io.Discard, out)
-		said <- err
-	}()
-	err := t.agent.Pipe(ctx, t.to, t.Duration("timeout"), outgoing, answers, func(string) { t.begun = true })
-	cancel(errPipeOver)
-	_ = outgoing.CloseWithError(errPipeOver)
-	_ = answers.CloseWithError(errPipeOver)
-	ours := <-said
-	switch {
-	case ours != nil && !errors.Is(ours, errPipeOver) && !errors.Is(ours, io.ErrClosedPipe) && !errors.Is(ours, io.ErrUnexpectedEOF):
-		return usage("the file could not be sent: %v", ours)
-	case err != nil:
-		return err
-	case ours != nil:
-		return api.NewFault(api.CodeNoReply, "", "the receiver ended the transfer early; its log may tell more", ours)
-	}
-	return nil
-}
-
-var errPipeOver = errors.New("the stream is over")
-
-// talk is the sender's side of the protocol described at api.File.
-func (t *transfer) talk(ctx context.Context, w io.Writer, answers *bufio.Reader) error {
-	file, err := os.Open(t.path)
+	start := time.Now()
+	r, err := s.Send(ctx, node)
 	if err != nil {
 		return err
 	}
-	defer file.Close()
-	f := api.Until(ctx, file)
-	if err := api.WriteLine(w, t.file); err != nil {
-		return err
+	took := time.Since(start)
+	if c.Bool("json") {
+		return c.line(copied{File: s.Path, Node: node, Path: r.Path, Bytes: s.Header.Size, SHA256: r.SHA256, Resumed: r.Resumed, Millis: millis(took)})
 	}
-	var at api.FileOffset
-	if err := api.ReadLine(answers, &at); err != nil {
-		return err
-	}
-	if at.Compare {
-		sum := sha256.New()
-		if _, err := io.Copy(sum, api.Until(ctx, io.NewSectionReader(file, 0, t.file.Size))); err != nil {
-			return err
-		}
-		if _, err := w.Write(sum.Sum(nil)); err != nil {
-			return err
-		}
-		if err := api.ReadLine(answers, &at); err != nil {
-			return err
-		}
-	}
-	if at.Offset < 0 || at.Offset > t.file.Size {
-		return fmt.Errorf("the receiver says that it has %d bytes of %d", at.Offset, t.file.Size)
-	}
-	t.best = max(t.best, at.Offset)
-	sum := sha256.New()
-	if _, err := io.CopyN(sum, f, at.Offset); err != nil {
-		return fmt.Errorf("%s has become shorter: %w", t.path, err)
-	}
-	show := t.progress(at.Offset)
-	buf := make([]byte, 256<<10)
-	n, err := io.CopyBuffer(io.MultiWriter(sum, show, writerOnly{w}), io.LimitReader(f, t.file.Size-at.Offset), buf)
-	show.end()
-	t.sent = max(t.sent, at.Offset+n)
-	if err != nil {
-		return err
-	}
-	if n != t.file.Size-at.Offset {
-		return fmt.Errorf("%s has become shorter while it was sent", t.path)
-	}
-	if _, err := w.Write(sum.Sum(nil)); err != nil {
-		return err
-	}
-	if err := api.ReadLine(answers, &t.done); err != nil {
-		return err
-	}
-	if want := hex.EncodeToString(sum.Sum(nil)); t.done.SHA256 != want {
-		return fmt.Errorf("the receiver has a file whose SHA-256 is %s, and this one's is %s", t.done.SHA256, want)
-	}
+	c.say("%s is at %s: %s, verified, in %s", s.Header.Name, node, amount(s.Header.Size), short(took))
 	return nil
 }
 
-// writerOnly hides what else a Writer can do from io.Copy.
-type writerOnly struct{ io.Writer }
-
-// progress shows how far it is, to a terminal.
-type progress struct {
-	c       *call
-	visible bool
-	name    string
-	at      int64
-	total   int64
-	start   time.Time
-	began   int64
-	shown   time.Time
-}
-
-func (t *transfer) progress(at int64) *progress {
-	return &progress{c: t.call, visible: isTerminal(t.Stderr) && !t.Bool("json") && !t.parallel, name: t.file.Name, at: at, began: at, total: t.file.Size, start: time.Now()}
-}
-
-// Write counts b.
-func (p *progress) Write(b []byte) (int, error) {
-	p.at += int64(len(b))
-	if now := time.Now(); p.visible && now.Sub(p.shown) >= cpShow {
-		p.shown = now
-		p.show()
+// copyToGroup prints a line for each member. With alive, members that are down do not count.
+func (c *call) copyToGroup(ctx context.Context, s *files.Sender, group string, alive bool) error {
+	start := time.Now()
+	r, err := s.SendToGroup(ctx, group)
+	if err != nil {
+		return err
 	}
-	return len(b), nil
-}
-
-func (p *progress) show() {
-	const width = 30
-	share := 1.0
-	if p.total > 0 {
-		share = float64(p.at) / float64(p.total)
+	lines := append(failureLines(r.Failed), failureLines(api.Missed(r.Unreached, alive))...)
+	missed := len(lines)
+	for member, done := range r.Copied {
+		lines = append(lines, receiptLine{Node: member, Outcome: "copied", Path: done.Path, SHA256: done.SHA256})
 	}
-	full := int(share * width)
-	rate := float64(p.at-p.began) / max(time.Since(p.start).Seconds(), 0.001)
-	// The fields have fixed widths, so the line covers the previous one without escape codes.
-	fmt.Fprintf(p.c.Stderr, "\r%s [%s%s] %3.0f%%  %8s of %s  %8s/s", display.Line(p.name), strings.Repeat("#", full), strings.Repeat(".", width-full),
-		100*share, amount(p.at), amount(p.total), amount(int64(rate)))
-}
-
-// end leaves the line.
-func (p *progress) end() {
-	if p.visible {
-		p.show()
-		fmt.Fprintln(p.c.Stderr)
+	if err := cmp.Or(c.printReceipt(lines), context.Cause(ctx)); err != nil {
+		return err
 	}
-}
-
-// amount is a number of bytes as people read it.
-func amount(n int64) string {
-	for _, unit := range []string{"B", "KiB", "MiB", "GiB"} {
-		if n < 10000 {
-			return fmt.Sprintf("%d %s", n, unit)
-		}
-		n /= 1024
+	members := counted(len(lines), "member") + " of " + group
+	if missed > 0 {
+		advice := api.Advise("%s, and %s ignores members that are down", api.SeeReceipt{}, api.OptionAlive)
+		return api.Explain(api.CodePartial, "", sprintf("cp failed for %d of %s", missed, members), advice, nil)
 	}
-	return fmt.Sprintf("%d TiB", n)
+	if !c.Bool("json") {
+		c.say("%s is at %s: %s, verified, in %s", s.Header.Name, members, amount(s.Header.Size), short(time.Since(start)))
+	}
+	return nil
 }

@@ -1,4 +1,4 @@
-package api
+package files
 
 import (
 	"bufio"
@@ -18,31 +18,26 @@ import (
 	"github.com/parley-mesh/parley/internal/jsonlimit"
 )
 
-// A file travels over a stream on TopicFiles. The types below are lines of JSON.
-//
-//  1. The sender writes File.
-//  2. The receiver writes FileOffset. If that has Compare set, the sender writes the file's
-//     SHA-256 (32 bytes), and the receiver writes another FileOffset.
-//  3. The sender writes the bytes from the offset on, then the SHA-256 of the whole file.
-//  4. The receiver verifies, syncs and renames the file, and writes FileDone.
+// Topic is the topic of the streams that carry files.
+const Topic = "parley/cp"
 
-// File announces a transfer.
-type File struct {
+// Header announces a transfer.
+type Header struct {
 	Name       string      `json:"name"`                  // at the receiver, without a path
 	Size       int64       `json:"size"`                  // in bytes
 	Modified   time.Time   `json:"modified"`              // with Name, Size and the sender, identifies a transfer to resume
 	Mode       fs.FileMode `json:"mode,omitempty"`        // permission bits; 0 means 0600
-	CanCompare bool        `json:"can_compare,omitempty"` // the sender understands FileOffset.Compare
+	CanCompare bool        `json:"can_compare,omitempty"` // the sender understands Offset.Compare
 }
 
-// FileOffset tells the sender how to go on.
-type FileOffset struct {
+// Offset tells the sender where to resume.
+type Offset struct {
 	Offset  int64 `json:"offset"`            // bytes that the receiver already has
 	Compare bool  `json:"compare,omitempty"` // the receiver may have the whole file, and wants the checksum first
 }
 
-// FileDone says that the file is complete, verified and on disk.
-type FileDone struct {
+// Done says that the file is complete, verified and on disk.
+type Done struct {
 	Path   string `json:"path"`   // at the receiver
 	SHA256 string `json:"sha256"` // in hexadecimal
 }
@@ -52,18 +47,18 @@ const maxFileName = 180
 
 // Check rejects a negative size, and a name that is hidden, could leave the directory, or is
 // invalid on this system. The error names the rule.
-func (f *File) Check() error {
+func (f *Header) Check() error {
 	if f.Size < 0 {
 		return errors.New("the file size is negative")
 	}
-	if why := nameFault(f.Name, runtime.GOOS == "windows"); why != "" {
+	if why := brokenNameRule(f.Name, runtime.GOOS == "windows"); why != "" {
 		return fmt.Errorf("%.200q cannot be the name of a file there: %s", f.Name, why)
 	}
 	return nil
 }
 
-// nameFault returns the rule that the name of a file breaks, or "".
-func nameFault(name string, windows bool) string {
+// brokenNameRule returns the rule that the name of a file breaks, or "".
+func brokenNameRule(name string, windows bool) string {
 	switch {
 	case name == "":
 		return "it is empty"
@@ -83,21 +78,6 @@ func nameFault(name string, windows bool) string {
 		return "the system reserves it"
 	}
 	return ""
-}
-
-// Until returns a reader of r that fails once ctx ends.
-func Until(ctx context.Context, r io.Reader) io.Reader { return &until{ctx, r} }
-
-type until struct {
-	ctx context.Context
-	r   io.Reader
-}
-
-func (u *until) Read(b []byte) (int, error) {
-	if u.ctx.Err() != nil {
-		return 0, context.Cause(u.ctx)
-	}
-	return u.r.Read(b)
 }
 
 // WriteLine writes v as a line of JSON, in one piece.
@@ -132,5 +112,15 @@ func ReadLine(r *bufio.Reader, v any) error {
 	return errors.New("a line is longer than 4 KiB")
 }
 
-// TopicFiles is the topic of streams that carry files; see File.
-const TopicFiles = "parley/cp"
+// contextReader is a reader that fails once ctx ends.
+type contextReader struct {
+	ctx context.Context
+	r   io.Reader
+}
+
+func (c contextReader) Read(b []byte) (int, error) {
+	if c.ctx.Err() != nil {
+		return 0, context.Cause(c.ctx)
+	}
+	return c.r.Read(b)
+}

@@ -1,4 +1,4 @@
-package api
+package files
 
 import (
 	"bufio"
@@ -22,22 +22,22 @@ func TestFileCheck(t *testing.T) {
 		"": false, ".": false, "..": false, ".hidden": false, "a/b": false, "/a": false, "../a": false,
 		"a\nb": false, "a\x1b": false, "a\x00": false, strings.Repeat("x", 181): false,
 	} {
-		f := File{Name: name, Size: 1}
+		f := Header{Name: name, Size: 1}
 		if err := f.Check(); (err == nil) != ok {
 			t.Errorf("%q: %v", name, err)
 		}
 	}
-	if f := (File{Name: "a", Size: -1}); f.Check() == nil {
+	if f := (Header{Name: "a", Size: -1}); f.Check() == nil {
 		t.Error("a file of less than nothing")
 	}
 }
 
 func TestNamesThatOnlyWindowsRejects(t *testing.T) {
 	for name, rule := range map[string]string{"c:x": ":", `a\..\..\b`: `\`, "what?": "?", "etc.": "dot or blank"} {
-		if why := nameFault(name, true); !strings.Contains(why, rule) {
+		if why := brokenNameRule(name, true); !strings.Contains(why, rule) {
 			t.Errorf("%q on Windows: %q, want a word on %s", name, why, rule)
 		}
-		if why := nameFault(name, false); why != "" && runtime.GOOS != "windows" {
+		if why := brokenNameRule(name, false); why != "" && runtime.GOOS != "windows" {
 			t.Errorf("%q: %s", name, why)
 		}
 	}
@@ -45,13 +45,13 @@ func TestNamesThatOnlyWindowsRejects(t *testing.T) {
 
 func TestLines(t *testing.T) {
 	var b bytes.Buffer
-	want := File{Name: "a\nb", Size: 7, Modified: time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)}
+	want := Header{Name: "a\nb", Size: 7, Modified: time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)}
 	if err := WriteLine(&b, want); err != nil {
 		t.Fatal(err)
 	}
 	b.WriteString("the bytes")
 	r := bufio.NewReader(&b)
-	var got File
+	var got Header
 	if err := ReadLine(r, &got); err != nil || got != want {
 		t.Errorf("%+v, %v", got, err)
 	}
@@ -65,10 +65,10 @@ func TestLines(t *testing.T) {
 	}
 }
 
-func TestUntil(t *testing.T) {
+func TestContextReader(t *testing.T) {
 	over := errors.New("over")
 	ctx, cancel := context.WithCancelCause(t.Context())
-	r := Until(ctx, strings.NewReader("ab"))
+	r := contextReader{ctx, strings.NewReader("ab")}
 	if _, err := io.ReadFull(r, make([]byte, 1)); err != nil {
 		t.Error(err)
 	}
@@ -85,10 +85,10 @@ func FuzzFile(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"NAME":"a\u002fb"}`+"\n"))
 	fuzzing.Add(f, []byte(`{"`+strings.Repeat("\x96", 4000)+`":1}`+"\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		var file File
+		var file Header
 		var err error
 		fuzzing.LibraryAllocs(t, len(b), func() {
-			file = File{}
+			file = Header{}
 			if err = ReadLine(bufio.NewReader(bytes.NewReader(b)), &file); err == nil {
 				err = file.Check()
 			}
@@ -103,7 +103,7 @@ func FuzzFile(f *testing.F) {
 			return // package time reads zone offsets that it does not write
 		}
 		var line bytes.Buffer
-		var again File
+		var again Header
 		if err := WriteLine(&line, file); err != nil {
 			t.Fatal(err)
 		}

@@ -1,4 +1,4 @@
-package agent
+package files
 
 import (
 	"bufio"
@@ -14,12 +14,9 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
-// Parts that nobody goes on with are removed when the agent starts and when another file
-// comes; whatever else is there stays.
+// Expired partial files are removed at the start and before a transfer. Other files stay.
 func TestOldParts(t *testing.T) {
 	dir := t.TempDir()
 	make := func(name string, age time.Duration) {
@@ -47,41 +44,40 @@ func TestOldParts(t *testing.T) {
 		}
 	}
 	const ancient, old, recent = ".a.0123456789abcdef.part", ".b.0123456789abcdef.part", ".c.0123456789abcdef.part"
-	make(ancient, partAge+time.Hour)
-	make(recent, partAge-time.Hour)
-	make(".theirs.part", 2*partAge)
-	make("file", 2*partAge)
-	f, err := newFiles(dir, slog.New(slog.DiscardHandler))
+	make(ancient, partRetention+time.Hour)
+	make(recent, partRetention-time.Hour)
+	make(".theirs.part", 2*partRetention)
+	make("file", 2*partRetention)
+	r, err := NewReceiver(dir, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
 	is(recent, ".theirs.part", "file")
 
-	make(ancient, partAge+time.Hour)
-	make(old, partAge+time.Hour)
-	release, err := f.claim(t.Context(), func(error) {}, filepath.Join(dir, old))
+	make(ancient, partRetention+time.Hour)
+	make(old, partRetention+time.Hour)
+	release, err := r.claim(t.Context(), func(error) {}, filepath.Join(dir, old))
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.sweep()
-	is(ancient, old, recent, ".theirs.part", "file") // it was looked for just now
-	f.swept = time.Now().Add(-2 * sweepWait)
-	f.sweep()
+	r.sweep()
+	is(ancient, old, recent, ".theirs.part", "file") // the last sweep was just now
+	r.swept = time.Now().Add(-2 * sweepInterval)
+	r.sweep()
 	is(old, recent, ".theirs.part", "file")
 	release()
-	f.sweepNow(partAge)
+	r.sweepNow(partRetention)
 	is(recent, ".theirs.part", "file")
 }
 
-// What has arrived is kept for the next attempt, also when this one ended before it had
-// been read again.
+// A partial file is kept by its size, also when the attempt ended before it had hashed the existing bytes.
 func TestPartIsKept(t *testing.T) {
 	dir := t.TempDir()
-	f, err := newFiles(dir, slog.New(slog.DiscardHandler))
+	r, err := NewReceiver(dir, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, size := range []int64{partLeast - 1, partLeast} {
+	for _, size := range []int64{minPartSize - 1, minPartSize} {
 		part := filepath.Join(dir, "part")
 		if err := os.WriteFile(part, make([]byte, size), 0o600); err != nil {
 			t.Fatal(err)
@@ -90,8 +86,8 @@ func TestPartIsKept(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		f.discard(w, part, context.Canceled)
-		if _, err := os.Stat(part); (err == nil) != (size >= partLeast) {
+		r.discard(w, part, context.Canceled)
+		if _, err := os.Stat(part); (err == nil) != (size >= minPartSize) {
 			t.Errorf("of %d bytes: %v", size, err)
 		}
 	}
@@ -99,11 +95,11 @@ func TestPartIsKept(t *testing.T) {
 
 func TestFileIsFoundAgainAndKeepsItsMode(t *testing.T) {
 	dir := t.TempDir()
-	f, err := newFiles(dir, slog.New(slog.DiscardHandler))
+	r, err := NewReceiver(dir, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	a, b := strings.Repeat("a", partLeast), strings.Repeat("b", partLeast)
+	a, b := strings.Repeat("a", minPartSize), strings.Repeat("b", minPartSize)
 	sum := func(s string) string { h := sha256.Sum256([]byte(s)); return string(h[:]) }
 	for _, step := range []struct {
 		name, peer, sent, want string
@@ -117,9 +113,9 @@ func TestFileIsFoundAgainAndKeepsItsMode(t *testing.T) {
 		{"no comparison for another node", "node2", b + sum(b), b, true, 0, 0o600},
 	} {
 		var in bytes.Buffer
-		_ = api.WriteLine(&in, api.File{Name: "f", Size: partLeast, Mode: step.mode, CanCompare: step.compare})
+		_ = WriteLine(&in, Header{Name: "f", Size: minPartSize, Mode: step.mode, CanCompare: step.compare})
 		in.WriteString(step.sent)
-		if err := f.serve(t.Context(), func(error) {}, step.peer, bufio.NewReader(&in), io.Discard); err != nil {
+		if err := r.serve(t.Context(), func(error) {}, step.peer, bufio.NewReader(&in), io.Discard); err != nil {
 			t.Fatalf("%s: %v", step.name, err)
 		}
 		path := filepath.Join(dir, "f")

@@ -1,0 +1,131 @@
+package files
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"time"
+)
+
+// Limits of partial files.
+const (
+	partRetention     = 7 * 24 * time.Hour // after the last write
+	fullDiskRetention = time.Hour          // the same, when a write has failed
+	minPartSize       = 64 << 10           // smaller ones are not kept, so that they cannot use up the inodes
+	sweepInterval     = time.Hour
+)
+
+// writer is the stream that is writing a partial file.
+type writer struct {
+	cancel context.CancelCauseFunc
+	done   chan struct{}
+}
+
+var isPart = regexp.MustCompile(`^\..+\.[0-9a-f]{16}\.part$`).MatchString
+
+// partID distinguishes the transfers of different senders and versions of a file name.
+func partID(node string, file Header) string {
+	h := sha256.New()
+	fmt.Fprintf(h, "%q %q ", node, file.Name)
+	_ = binary.Write(h, binary.BigEndian, []int64{file.Size, file.Modified.UnixNano()})
+	return hex.EncodeToString(h.Sum(nil)[:8])
+}
+
+var errSuperseded = errors.New("a newer transfer of the same file has taken over")
+
+// claim makes the caller the only writer of a partial file. It cancels an earlier stream and waits
+// for its end: the sender has started again before that stream timed out.
+func (r *Receiver) claim(ctx context.Context, cancel context.CancelCauseFunc, part string) (release func(), err error) {
+	w := &writer{cancel: cancel, done: make(chan struct{})}
+	for {
+		r.mu.Lock()
+		old := r.busy[part]
+		if old == nil {
+			r.busy[part] = w
+			r.mu.Unlock()
+			return func() {
+				r.mu.Lock()
+				defer r.mu.Unlock()
+				delete(r.busy, part)
+				close(w.done)
+			}, nil
+		}
+		r.mu.Unlock()
+		old.cancel(errSuperseded)
+		select {
+		case <-old.done:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// discard closes a partial file after err. It removes one that is corrupt, could not be written,
+// or is smaller than minPartSize.
+func (r *Receiver) discard(w *os.File, part string, err error) {
+	info, statErr := w.Stat() // the offset may be short of the size
+	_ = w.Close()
+	writeFailed := errors.As(err, new(*os.PathError))
+	if writeFailed || statErr == nil && info.Size() < minPartSize || errors.Is(err, errChecksum) {
+		_ = os.Remove(part)
+	}
+	if writeFailed {
+		r.sweepNow(fullDiskRetention) // the disk may be full: make room for the next attempt
+	}
+}
+
+// sweep removes expired partial files, at most once per sweepInterval.
+func (r *Receiver) sweep() {
+	r.mu.Lock()
+	due := time.Since(r.swept) > sweepInterval
+	r.mu.Unlock()
+	if due {
+		r.sweepNow(partRetention)
+	}
+}
+
+// sweepNow removes the partial files that were not written within age.
+func (r *Receiver) sweepNow(age time.Duration) {
+	r.mu.Lock()
+	r.swept = time.Now()
+	r.mu.Unlock()
+	dir, err := os.Open(r.dir)
+	if err != nil {
+		return // the next transfer reports it
+	}
+	defer dir.Close()
+	removed, bytes := 0, int64(0)
+	for err == nil {
+		var names []string
+		names, err = dir.Readdirnames(1024)
+		for _, name := range names {
+			if !isPart(name) {
+				continue
+			}
+			if size, ok := r.removeOld(filepath.Join(r.dir, name), age); ok {
+				removed++
+				bytes += size
+			}
+		}
+	}
+	if removed > 0 {
+		r.log.Info("removed abandoned partial files", "parts", removed, "bytes", bytes, "untouched_for", age)
+	}
+}
+
+// removeOld removes a partial file, unless it is being written or was within age.
+func (r *Receiver) removeOld(part string, age time.Duration) (size int64, removed bool) {
+	r.mu.Lock() // so that no stream claims it meanwhile
+	defer r.mu.Unlock()
+	info, err := os.Lstat(part)
+	if err != nil || r.busy[part] != nil || !info.Mode().IsRegular() || time.Since(info.ModTime()) < age {
+		return 0, false
+	}
+	return info.Size(), os.Remove(part) == nil
+}

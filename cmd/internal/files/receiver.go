@@ -1,0 +1,240 @@
+package files
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Receiver receives files into one directory. A transfer writes to a partial file, ".NAME.ID.part",
+// and renames that once the checksum matches. The partial file survives a broken stream or a crash,
+// so the sender can resume.
+type Receiver struct {
+	dir string
+	log *slog.Logger
+
+	mu       sync.Mutex
+	busy     map[string]*writer // by the path of the partial file
+	swept    time.Time
+	finished []finished // oldest first
+}
+
+// finished is a completed transfer. Its Done may have been lost.
+type finished struct {
+	part string
+	file os.FileInfo
+}
+
+const maxFinished = 1024
+
+var errChecksum = errors.New("the checksum is wrong, so it was dropped; send it again")
+
+// NewReceiver returns a Receiver for dir, which must exist. It removes expired partial files.
+func NewReceiver(dir string, log *slog.Logger) (*Receiver, error) {
+	info, err := os.Stat(dir)
+	if err == nil && !info.IsDir() {
+		err = errors.New("it is not a directory")
+	}
+	if err == nil {
+		dir, err = filepath.Abs(dir) // senders are told where their files are
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the directory for files, %s: %w", dir, err)
+	}
+	r := &Receiver{dir: dir, log: log, busy: make(map[string]*writer)}
+	r.sweepNow(partRetention)
+	return r, nil
+}
+
+// HandleStream receives one file.
+func (r *Receiver) HandleStream(ctx context.Context, s *unicast.Stream) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	return r.serve(ctx, cancel, s.Node(), bufio.NewReaderSize(s.Reader(ctx), 128<<10), s.Writer(ctx))
+}
+
+// serve is the receiver's side of the protocol. cancel ends ctx, in and out.
+func (r *Receiver) serve(ctx context.Context, cancel context.CancelCauseFunc, peer string, in *bufio.Reader, out io.Writer) error {
+	var file Header
+	if err := ReadLine(in, &file); err != nil {
+		return fmt.Errorf("the stream does not begin with a file header: %w", err)
+	}
+	if err := file.Check(); err != nil {
+		return err
+	}
+	r.sweep()
+	path := filepath.Join(r.dir, file.Name)
+	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
+		return fmt.Errorf("%s is there and is not a file", file.Name)
+	}
+	part := filepath.Join(r.dir, "."+file.Name+"."+partID(peer, file)+".part")
+	release, err := r.claim(ctx, cancel, part)
+	if err != nil {
+		return err
+	}
+	defer release()
+	sum, err := r.confirmExisting(ctx, in, out, file, part, path)
+	if err == nil && sum == "" {
+		sum, err = r.receive(ctx, in, out, file, part)
+		if err == nil {
+			err = os.Rename(part, path)
+		}
+	}
+	if err != nil {
+		if context.Cause(ctx) == errSuperseded {
+			err = errSuperseded
+		}
+		r.log.Warn("file not received", "peer", peer, "file", file.Name, "err", err)
+		return withoutPaths(err)
+	}
+	_ = durable.SyncDir(r.dir) // makes the rename durable, on the systems that can
+	r.remember(part, path)
+	r.log.Info("file received", "peer", peer, "file", file.Name, "bytes", file.Size, "sha256", sum)
+	return WriteLine(out, Done{Path: path, SHA256: sum})
+}
+
+// receivedMode is the sender's mode, but never setuid, setgid, sticky or writable by all.
+func receivedMode(file Header) os.FileMode { return cmp.Or(file.Mode&0o775, 0o600) }
+
+// confirmExisting completes the transfer without its bytes if path already has them, as
+// when only the last answer of an earlier attempt was lost. Otherwise checksum is empty.
+// Only a file that came from the same transfer is compared, so that a sender cannot test
+// guesses about other files.
+func (r *Receiver) confirmExisting(ctx context.Context, in io.Reader, out io.Writer, file Header, part, path string) (checksum string, err error) {
+	if !file.CanCompare {
+		return "", nil
+	}
+	existing, err := os.Open(path)
+	if err != nil {
+		return "", nil
+	}
+	defer existing.Close()
+	if info, err := existing.Stat(); err != nil || !r.cameFrom(part, info) {
+		return "", nil
+	}
+	if err := WriteLine(out, Offset{Compare: true}); err != nil {
+		return "", err
+	}
+	sum := sha256.New()
+	_, readErr := io.Copy(sum, contextReader{ctx, existing})
+	switch err := readChecksum(in, sum); {
+	case err != nil && err != errChecksum:
+		return "", err
+	case err != nil, readErr != nil, existing.Chmod(receivedMode(file)) != nil, os.Chtimes(path, time.Time{}, time.Now()) != nil:
+		return "", nil
+	}
+	if err := WriteLine(out, Offset{Offset: file.Size}); err != nil {
+		return "", err
+	}
+	return hex.EncodeToString(sum.Sum(nil)), readChecksum(in, sum)
+}
+
+// remember notes that part became the file at path.
+func (r *Receiver) remember(part, path string) {
+	if info, err := os.Lstat(path); err == nil {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.finished = append(r.finished[max(0, len(r.finished)+1-maxFinished):], finished{part, info})
+	}
+}
+
+// cameFrom reports whether file was made from part and has not been modified since.
+func (r *Receiver) cameFrom(part string, file os.FileInfo) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.ContainsFunc(r.finished, func(t finished) bool {
+		return t.part == part && os.SameFile(t.file, file) && t.file.ModTime().Equal(file.ModTime())
+	})
+}
+
+// readChecksum reads the sender's SHA-256 and returns errChecksum if it differs from sum.
+func readChecksum(in io.Reader, sum hash.Hash) error {
+	var want [sha256.Size]byte
+	if _, err := io.ReadFull(in, want[:]); err != nil {
+		return unexpected(err)
+	}
+	if [sha256.Size]byte(sum.Sum(nil)) != want {
+		return errChecksum
+	}
+	return nil
+}
+
+// receive completes and syncs the partial file, and returns its checksum.
+func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, file Header, part string) (checksum string, err error) {
+	_ = os.Chmod(part, 0o600) // an attempt that ended just before its rename may have left it read-only
+	w, err := os.OpenFile(part, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return "", err
+	}
+	defer func() {
+		if err != nil {
+			r.discard(w, part, err)
+		}
+	}()
+	sum := sha256.New()
+	offset, err := resume(ctx, w, sum, file.Size)
+	if err != nil {
+		return "", err
+	}
+	if err := WriteLine(out, Offset{Offset: offset}); err != nil {
+		return "", err
+	}
+	if _, err := io.CopyN(io.MultiWriter(w, sum), in, file.Size-offset); err != nil {
+		return "", unexpected(err)
+	}
+	if err := readChecksum(in, sum); err != nil {
+		return "", err
+	}
+	if err := w.Chmod(receivedMode(file)); err != nil { // not every file system has modes
+		r.log.Warn("could not set the mode of a received file", "file", file.Name, "err", err)
+	}
+	if err := errors.Join(w.Sync(), w.Close()); err != nil {
+		return "", err
+	}
+	return hex.EncodeToString(sum.Sum(nil)), nil
+}
+
+// resume hashes the existing bytes into sum, and leaves w at its end.
+func resume(ctx context.Context, w *os.File, sum hash.Hash, size int64) (offset int64, err error) {
+	info, err := w.Stat()
+	if err != nil {
+		return 0, err
+	}
+	if info.Size() > size {
+		return 0, w.Truncate(0)
+	}
+	return io.Copy(sum, contextReader{ctx, w}) // this may take minutes
+}
+
+func unexpected(err error) error {
+	if err == io.EOF {
+		return io.ErrUnexpectedEOF
+	}
+	return err
+}
+
+// withoutPaths takes this machine's paths out of an error that the sender will read.
+func withoutPaths(err error) error {
+	if p, ok := errors.AsType[*os.PathError](err); ok {
+		return fmt.Errorf("%s there: %w", p.Op, p.Err)
+	}
+	if l, ok := errors.AsType[*os.LinkError](err); ok {
+		return fmt.Errorf("%s there: %w", l.Op, l.Err)
+	}
+	return err
+}
