@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/spcat"
 )
 
 // Streams are the program's standard streams. Data goes to Stdout, everything else to Stderr.
@@ -55,7 +56,7 @@ func newProgram() *command.Program {
 			doctorCommand(), topCommand(), rttCommand(),
 			legacy((*program).traceCommand),
 
-			legacy((*program).spCommand), legacy((*program).surveyCommand), legacy((*program).exposeCommand), legacy((*program).bridgeCommand),
+			spcat.SPCommand(spHost{}), spcat.SurveyCommand(spHost{}), spcat.ExposeCommand(spHost{}), spcat.BridgeCommand(spHost{}),
 
 			caCommand(), keysCommand(), keygenCommand(),
 

@@ -1,9 +1,7 @@
 package cli
 
 import (
-	"cmp"
 	"context"
-	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
@@ -33,17 +31,22 @@ func targetsOf(m api.Member) []string { return append(groupsOf(m), m.Name) }
 
 // fromMembers returns the candidates that pick finds in the members of the cluster.
 func (o *clusterOptions) fromMembers(ctx context.Context, c *command.Call, pick func(api.Member) []string) (all []string) {
+	for _, m := range o.membersToComplete(ctx, c) {
+		all = append(all, pick(m)...)
+	}
+	return all
+}
+
+// membersToComplete returns the members of the cluster, or none if that fails.
+func (o *clusterOptions) membersToComplete(ctx context.Context, c *command.Call) (members []api.Member) {
 	if ctx.Err() != nil {
 		return nil
 	}
-	_ = o.connect(ctx, c, func(ctx context.Context, m client.Cluster) error {
-		members, err := m.Members(ctx)
-		for _, member := range members {
-			all = append(all, pick(member)...)
-		}
+	_ = o.connect(ctx, c, func(ctx context.Context, m client.Cluster) (err error) {
+		members, err = m.Members(ctx)
 		return err
 	})
-	return all
+	return members
 }
 
 // fromMembers is the same for a command that has no --join.
@@ -62,14 +65,4 @@ func (o *localOptions) fromAgent(ctx context.Context, c *command.Call, ask func(
 	}
 	defer a.Close()
 	return ask(a)
-}
-
-// offeredNames returns the names that m offers in role, or in any SP role if that is empty.
-func offeredNames(m api.Member, role string) (offered []string) {
-	for _, e := range endpoints(m) {
-		if m.Status == "alive" && e.Role != "" && e.Role == cmp.Or(role, e.Role) {
-			offered = append(offered, strings.TrimSuffix(e.Service, "/"+e.Role))
-		}
-	}
-	return offered
 }

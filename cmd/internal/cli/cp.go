@@ -102,7 +102,7 @@ func (c *call) cp() error {
 }
 
 func (c *call) copyToNode(ctx context.Context, s *files.Sender, node string) error {
-	if isTerminal(c.Stderr) && !c.Bool("json") {
+	if display.IsTerminal(c.Stderr) && !c.Bool("json") {
 		s.Progress = func(offset int64) io.WriteCloser {
 			return &progress{terminal: c.Stderr, name: s.Header.Name, first: offset, at: offset, total: s.Header.Size, start: time.Now()}
 		}

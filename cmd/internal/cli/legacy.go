@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/sp"
 	"github.com/urfave/cli/v2"
 )
 
@@ -50,9 +49,6 @@ func (p *program) convert(old *cli.Command, top string) *command.Command {
 	for _, group := range legacyHeadings(top) {
 		c.Headings = append(c.Headings, group.title)
 	}
-	if top == "sp" {
-		c.Rewrite = nngcatForms
-	}
 	for _, sub := range old.Subcommands {
 		c.Subcommands = append(c.Subcommands, p.convert(sub, top))
 	}
@@ -76,12 +72,6 @@ func legacyHeadings(top string) []flagGroup {
 			{"HTTP", "http http-token-file http-host http-origin monitor monitor-host"},
 			{"Process", "config check grace socket ready-file log-level log-format"},
 		}
-	case "sp":
-		return append([]flagGroup{
-			{"Addresses", "dial listen connect-local bind-local connect-ipc bind-ipc"},
-			{"Output", "format raw ascii quoted hex msgpack json silent verbose"},
-			{"TLS", "cacert cert tls-key insecure"},
-		}, client...)
 	}
 	return client
 }
@@ -141,9 +131,6 @@ func (o *legacyOptions) Flags(f *command.Flags) {
 			describeLegacy(o, f.Duration(new(time.Duration), old.Name, old.Usage).Default(old.Value), old, old.Hidden)
 		}
 	}
-	if o.old.Name == "sp" {
-		f.HideAll()
-	}
 	switch {
 	case o.old.BashComplete != nil:
 		f.CompleteArgs(func(ctx context.Context, c *command.Call) []string {
@@ -157,13 +144,6 @@ func (o *legacyOptions) Flags(f *command.Flags) {
 				}
 			}
 			return all
-		}))
-	case o.top == "survey":
-		f.CompleteArgs(o.fromMembers(func(c *command.Call, m api.Member) []string {
-			if len(c.Args) > 0 {
-				return nil
-			}
-			return offeredNames(m, "respondent")
 		}))
 	}
 }
@@ -207,16 +187,6 @@ func describeLegacy[T any](o *legacyOptions, f command.Flag[T], old cli.Flag, hi
 			m.Tags = nil // they cannot be entered
 			for _, group := range groupsOf(m) {
 				all = append(all, group[1:])
-			}
-			return all
-		}))
-	case "sp --dial", "sp --connect", "bridge --to":
-		f.Complete(o.fromMembers(func(c *command.Call, m api.Member) (all []string) {
-			for _, name := range offeredNames(m, "") {
-				if strings.HasPrefix(c.Word, "parley:") {
-					name = "parley://" + m.Name + "/" + name
-				}
-				all = append(all, name)
 			}
 			return all
 		}))
@@ -306,9 +276,7 @@ func (c *call) mail(ctx context.Context, do func(context.Context, client.Cluster
 	return c.cluster().connect(ctx, c.typed, do)
 }
 
-func (c *call) directory(ctx context.Context, do func(context.Context, sp.Directory) error) error {
-	return c.cluster().directory(ctx, c.typed, func(ctx context.Context, node sp.Node) error { return do(ctx, node) })
-}
+func (c *call) body(at int) ([]byte, error) { return messageBody(c.typed, at, c.String("file")) }
 
 func (c *call) member() (membership, error) { return membershipOf(c.typed, c.cluster().GossipOptions) }
 

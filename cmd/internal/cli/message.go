@@ -6,6 +6,7 @@ import (
 	"os"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
 )
 
@@ -25,11 +26,11 @@ func (c *call) target() (api.Target, error) {
 	return to, nil
 }
 
-// body returns the message's body: the argument at position at, --file, or standard
+// messageBody returns the message's body: the argument at position at, --file, or standard
 // input, which "-" names too.
-func (c *call) body(at int) ([]byte, error) {
-	arg, given := c.Args().Get(at), c.NArg() > at
-	if file := c.String("file"); file != "" {
+func messageBody(c *command.Call, at int, file string) ([]byte, error) {
+	arg, given := c.Arg(at), len(c.Args) > at
+	if file != "" {
 		if given {
 			return nil, usage("there is both a BODY and a --file; give one of them")
 		}
@@ -46,7 +47,7 @@ func (c *call) body(at int) ([]byte, error) {
 	if given && arg != "-" {
 		return checkSize([]byte(arg))
 	}
-	if !given && isTerminal(c.Stdin) {
+	if !given && !c.HasInput() {
 		return nil, usage("there is no BODY; give it as an argument, with --file, or on standard input")
 	}
 	b, err := readBody("standard input", c.Stdin)
@@ -78,18 +79,4 @@ func checkSize(b []byte) ([]byte, error) {
 		return nil, api.TooLarge("the body", fmt.Sprintf("%d bytes", len(b)))
 	}
 	return b, nil
-}
-
-// isTerminal reports whether f is a terminal, another device such as /dev/null,
-// or closed: an input that nothing was piped into. Output uses display.IsTerminal.
-func isTerminal(f any) bool {
-	file, ok := f.(*os.File)
-	if !ok {
-		return false
-	}
-	info, err := file.Stat()
-	if err != nil {
-		return true // closed: there is nothing to read
-	}
-	return info.Mode()&os.ModeCharDevice != 0
 }

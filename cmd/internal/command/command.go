@@ -69,6 +69,12 @@ func (c *Command) Path() string {
 	return c.parent.Name + " " + c.Name
 }
 
+// Subcommand returns the subcommand of that name, or nil.
+func (c *Command) Subcommand(name string) *Command { return find(c.Subcommands, name) }
+
+// HasFlag reports whether c has a flag of that name.
+func (c *Command) HasFlag(name string) bool { return flagsByName(c)[name] != nil }
+
 func (c *Command) words() []string { return strings.Fields(c.Path()) }
 
 func (c *Command) fullName() string { return "parley " + c.Path() }

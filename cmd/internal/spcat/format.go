@@ -12,19 +12,19 @@ import (
 type Format string
 
 // The formats. All but Line and JSON are nngcat's, byte for byte; ASCII and Raw add
-// nothing to a body, so that those of several messages run into each other.
+// nothing to a body, so consecutive bodies are not separated.
 const (
-	Line    Format = "line"    // as it is, and the end of a line
+	Line    Format = "line"    // unchanged, followed by a newline
 	No      Format = "no"      // not at all
-	Raw     Format = "raw"     // as it is
+	Raw     Format = "raw"     // unchanged
 	ASCII   Format = "ascii"   // bytes that are not printable ASCII as dots
 	Quoted  Format = "quoted"  // in quotes, with escapes as in C, one line each
 	Hex     Format = "hex"     // in quotes, each byte as \xhh, one line each
 	Msgpack Format = "msgpack" // as MessagePack's bin: a length, then the bytes
-	JSON    Format = "json"    // an object with what is known of the message, one line each
+	JSON    Format = "json"    // a Record, one line each
 )
 
-// ParseFormat takes what a user writes after --format.
+// ParseFormat parses the value of --format.
 func ParseFormat(s string) (Format, error) {
 	switch f := Format(s); f {
 	case Line, No, Raw, ASCII, Quoted, Hex, Msgpack, JSON:
@@ -37,7 +37,7 @@ const hexDigits = "0123456789abcdef"
 
 func printable(c byte) bool { return ' ' <= c && c <= '~' }
 
-// Append appends body to dst. JSON is not of a body alone: see Printer.
+// Append appends body to dst. JSON needs the whole message, so Printer handles it.
 func (f Format) Append(dst, body []byte) []byte {
 	switch f {
 	case Line:
@@ -93,13 +93,13 @@ func (f Format) Append(dst, body []byte) []byte {
 // Record is a message in JSON.
 type Record struct {
 	Time   time.Time `json:"time"`
-	Kind   string    `json:"kind"`           // the role that got it
+	Kind   string    `json:"kind"`           // the receiving role
 	From   string    `json:"from"`           // the peer's address
-	Node   string    `json:"node,omitempty"` // that offers the name which was followed
-	Peer   string    `json:"peer,omitempty"` // the name that it has proved to have
+	Node   string    `json:"node,omitempty"` // the provider of a followed name
+	Peer   string    `json:"peer,omitempty"` // the peer's authenticated name
 	Size   int       `json:"size"`
 	Body   *string   `json:"body,omitempty"`
-	Base64 *string   `json:"body_base64,omitempty"` // of a body that is not text
+	Base64 *string   `json:"body_base64,omitempty"` // replaces Body if that is not UTF-8
 }
 
 func newRecord(kind string, m Message) Record {

@@ -49,7 +49,7 @@ func TestFormats(t *testing.T) {
 	}
 }
 
-// nngcatBodies are what the formats are compared on.
+// nngcatBodies are the inputs of the comparison with nngcat.
 func nngcatBodies() [][]byte {
 	bodies := [][]byte{{}, everyByte(), []byte("Hello world"), []byte("\xc3\xa9\n")}
 	for i := range 256 {
@@ -61,7 +61,7 @@ func nngcatBodies() [][]byte {
 	return bodies
 }
 
-// What a format prints is what the real nngcat prints, byte for byte.
+// Each format matches the output of the real nngcat, byte for byte.
 func TestFormatsAsNngcat(t *testing.T) {
 	nngcat, err := exec.LookPath("nngcat")
 	if err != nil {

@@ -9,14 +9,15 @@ import (
 	"time"
 )
 
-// Input gives the bodies to send, one after the other, and at last io.EOF.
+// Input is a sequence of bodies to send.
 type Input interface {
+	// Next returns the next body, or io.EOF after the last.
 	Next(ctx context.Context) ([]byte, error)
 	// Unfinished reports whether bodies were left after the last call of Next.
 	Unfinished() bool
 }
 
-// TooLongError says that a line, or a file, is larger than a message may be.
+// TooLongError reports that a line or a file exceeds the limit of a message.
 type TooLongError struct {
 	What  string
 	Limit int // bytes
@@ -38,18 +39,17 @@ func ReadAll(what string, r io.Reader, limit int) ([]byte, error) {
 	return b, nil
 }
 
-// repeated is one body, again and again.
+// repeated is the Input of Repeat.
 type repeated struct {
 	body     []byte
-	count    int // 0: without end
+	count    int // 0: no limit
 	interval time.Duration
 	last     time.Time
-	given    int
+	returned int
 }
 
-// Repeat gives body count times, interval after the one before, as long as sending it
-// took no longer. A count of 0 means without end, when there is an interval, and else
-// once.
+// Repeat returns body count times, at least interval apart. A count of 0 means
+// no limit if there is an interval, and once otherwise.
 func Repeat(body []byte, count int, interval time.Duration) Input {
 	if count == 0 && interval == 0 {
 		count = 1
@@ -58,31 +58,31 @@ func Repeat(body []byte, count int, interval time.Duration) Input {
 }
 
 func (r *repeated) Next(ctx context.Context) ([]byte, error) {
-	if r.count > 0 && r.given == r.count {
+	if r.count > 0 && r.returned == r.count {
 		return nil, io.EOF
 	}
-	if r.given > 0 && r.interval > 0 && !sleep(ctx, r.interval-time.Since(r.last)) {
+	if r.returned > 0 && r.interval > 0 && !sleep(ctx, r.interval-time.Since(r.last)) {
 		return nil, context.Cause(ctx)
 	}
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	r.given++
+	r.returned++
 	r.last = time.Now()
 	return r.body, nil
 }
 
-func (r *repeated) Unfinished() bool { return r.count > 0 && r.given < r.count }
+func (r *repeated) Unfinished() bool { return r.count > 0 && r.returned < r.count }
 
-// lines are the lines of a reader.
+// lines is the Input of Lines.
 type lines struct {
 	limit    int
 	count    int // 0: all
 	interval time.Duration
 	last     time.Time
-	given    int
-	over     bool
-	idle     bool // nobody knows whether there is one more
+	returned int
+	ended    bool
+	waiting  bool // Next has not learned yet whether another line follows
 	wanted   chan struct{}
 	read     chan line
 }
@@ -92,17 +92,18 @@ type line struct {
 	err  error
 }
 
-// Lines gives the lines of r, without their ends, at most count of them (0: all) and
-// interval apart. A line over limit bytes is a *TooLongError. The goroutine that reads
-// ends with r, with the last line that is wanted, or with ctx; but a read that is under
-// way cannot be ended, so it may last as long as the process.
+// Lines returns the lines of r without their newlines, at least interval apart. It stops after
+// count lines, unless count is 0. A line of more than limit bytes is a *TooLongError.
+//
+// The reading goroutine ends with r or with ctx. A blocked read cannot be cancelled,
+// so it may last as long as the process.
 func Lines(ctx context.Context, r io.Reader, limit, count int, interval time.Duration) Input {
 	l := &lines{limit: limit, count: count, interval: interval, wanted: make(chan struct{}), read: make(chan line, 1)}
 	go l.scan(ctx, bufio.NewReaderSize(r, 64<<10))
 	return l
 }
 
-// scan reads a line whenever one is wanted.
+// scan reads one line for each call of Next.
 func (l *lines) scan(ctx context.Context, r *bufio.Reader) {
 	for {
 		select {
@@ -111,7 +112,7 @@ func (l *lines) scan(ctx context.Context, r *bufio.Reader) {
 			return
 		}
 		body, err := readLine(r, l.limit)
-		l.read <- line{body, err} // has room
+		l.read <- line{body, err} // buffered, so it never blocks
 		if err != nil {
 			return
 		}
@@ -134,7 +135,7 @@ func readLine(r *bufio.Reader, limit int) ([]byte, error) {
 			return body[:end], nil
 		case errors.Is(err, bufio.ErrBufferFull):
 		case errors.Is(err, io.EOF) && len(body) > 0:
-			return body, nil // the last line has no end
+			return body, nil // the last line has no newline
 		case errors.Is(err, io.EOF):
 			return nil, io.EOF
 		default:
@@ -144,12 +145,12 @@ func readLine(r *bufio.Reader, limit int) ([]byte, error) {
 }
 
 func (l *lines) Next(ctx context.Context) ([]byte, error) {
-	if l.over || l.count > 0 && l.given == l.count {
-		l.over = true
+	if l.ended || l.count > 0 && l.returned == l.count {
+		l.ended = true
 		return nil, io.EOF
 	}
-	l.idle = true
-	if l.given > 0 && !sleep(ctx, l.interval-time.Since(l.last)) {
+	l.waiting = true
+	if l.returned > 0 && !sleep(ctx, l.interval-time.Since(l.last)) {
 		return nil, context.Cause(ctx)
 	}
 	select {
@@ -159,12 +160,12 @@ func (l *lines) Next(ctx context.Context) ([]byte, error) {
 	}
 	select {
 	case got := <-l.read:
-		l.idle = false
+		l.waiting = false
 		if got.err != nil {
-			l.over = true
+			l.ended = true
 			return nil, got.err
 		}
-		l.given++
+		l.returned++
 		l.last = time.Now()
 		return got.body, nil
 	case <-ctx.Done():
@@ -172,4 +173,4 @@ func (l *lines) Next(ctx context.Context) ([]byte, error) {
 	}
 }
 
-func (l *lines) Unfinished() bool { return !l.over && !l.idle }
+func (l *lines) Unfinished() bool { return !l.ended && !l.waiting }

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// drain takes all that in has.
+// drain reads in to its end.
 func drain(t *testing.T, in Input) (all []string, err error) {
 	t.Helper()
 	for {
@@ -26,7 +26,7 @@ func drain(t *testing.T, in Input) (all []string, err error) {
 }
 
 func TestLines(t *testing.T) {
-	long := strings.Repeat("x", 100<<10) // longer than what is read at once
+	long := strings.Repeat("x", 100<<10) // longer than the read buffer
 	for _, test := range []struct {
 		text string
 		want []string
@@ -71,10 +71,10 @@ func TestLinesTooLong(t *testing.T) {
 	}
 }
 
-// Whoever waits for a line that does not come can leave.
+// The wait for a line ends with its context.
 func TestLinesEndWithTheContext(t *testing.T) {
 	r, w := io.Pipe()
-	defer w.Close() // ends the read that is under way
+	defer w.Close() // ends the blocked read
 	ctx, cancel := context.WithCancelCause(t.Context())
 	in := Lines(ctx, r, 10, 0, 0)
 	cause := errors.New("interrupted")
@@ -106,7 +106,7 @@ func TestRepeat(t *testing.T) {
 				t.Errorf("%+v: %d in %v, %v", test, len(got), took, err)
 			}
 		}
-		// Without a count it goes on, and the time that sending takes is part of the interval.
+		// Without a count there is no limit, and the time of sending counts toward the interval.
 		in := Repeat([]byte("x"), 0, time.Second)
 		began := time.Now()
 		for range 10 {

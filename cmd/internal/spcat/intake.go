@@ -2,28 +2,31 @@ package spcat
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
 // Intake prints incoming messages until Count have arrived. It is safe for concurrent use.
 type Intake struct {
 	Printer *Printer
-	Count   int           // messages wanted; 0: without end
-	Idle    time.Duration // that may pass without a message; 0: without end
+	Count   int           // messages to receive; 0: no limit
+	Idle    time.Duration // the longest wait for a message; 0: no limit
 
 	once     sync.Once
 	mu       sync.Mutex
 	taken    int
 	finished int
 	failed   error
-	over     chan struct{} // closed when there is enough, or printing failed
-	arrived  chan struct{} // has an element after a message
+	done     chan struct{} // closed when Count messages are handled, or printing failed
+	arrived  chan struct{} // signalled for each message
 }
 
 func (in *Intake) init() {
 	in.once.Do(func() {
-		in.over = make(chan struct{})
+		in.done = make(chan struct{})
 		in.arrived = make(chan struct{}, 1)
 	})
 }
@@ -39,7 +42,7 @@ func (in *Intake) Take(m Message) bool {
 	}
 	if err := in.Printer.Print(m); err != nil {
 		in.failed = err
-		close(in.over)
+		close(in.done)
 		return false
 	}
 	in.taken++
@@ -54,12 +57,13 @@ func (in *Intake) Take(m Message) bool {
 func (in *Intake) Finish() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.finished++; in.Count > 0 && in.finished == in.Count && in.failed == nil {
-		close(in.over)
+	in.finished++
+	if in.Count > 0 && in.finished == in.Count && in.failed == nil {
+		close(in.done)
 	}
 }
 
-// Taken is how many messages were taken.
+// Taken returns the number of messages that Take has accepted.
 func (in *Intake) Taken() int {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -79,7 +83,7 @@ func (in *Intake) Wait(ctx context.Context) error {
 	}
 	for {
 		select {
-		case <-in.over:
+		case <-in.done:
 			in.mu.Lock()
 			defer in.mu.Unlock()
 			return in.failed
@@ -88,15 +92,15 @@ func (in *Intake) Wait(ctx context.Context) error {
 				timer.Reset(in.Idle)
 			}
 		case <-idle:
-			return in.silence()
+			return in.idleError()
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// silence is what it means that nothing comes any more.
-func (in *Intake) silence() error {
+// idleError returns the result of Wait after Idle has passed without a message.
+func (in *Intake) idleError() error {
 	taken := in.Taken()
 	switch {
 	case taken > 0 && in.Count == 0:
@@ -104,10 +108,10 @@ func (in *Intake) silence() error {
 	case taken == 0:
 		return &TimeoutError{What: "no message came", Time: in.Idle}
 	}
-	return &TimeoutError{What: count(taken, "message") + " of " + number(in.Count) + " came, and no more", Time: in.Idle}
+	return &TimeoutError{What: fmt.Sprintf("%s of %d came, and no more", display.Count(taken, "message"), in.Count), Time: in.Idle}
 }
 
-// Receive has receive wait for messages until Wait would return.
+// Receive calls receive and prints its messages, until Wait returns.
 func (in *Intake) Receive(ctx context.Context, receive Receiver) error {
 	in.init()
 	reading, cancel := context.WithCancelCause(ctx)
@@ -129,7 +133,7 @@ func (in *Intake) Receive(ctx context.Context, receive Receiver) error {
 		}
 	}()
 	err := in.Wait(reading)
-	cancel(errEnough)
+	cancel(errDone)
 	<-done
 	return err
 }

@@ -4,21 +4,20 @@ import (
 	"context"
 	"errors"
 	"io"
-	"strconv"
 	"time"
 )
 
 // Times are the timeouts of the loops; 0 means none.
 type Times struct {
-	Send    time.Duration // until a message is taken by the socket, a peer waited for included
-	Receive time.Duration // until an answer, or the next message, comes
+	Send    time.Duration // for queueing one message, including the wait for a peer
+	Receive time.Duration // for an answer, or for the next message
 }
 
 // Sent counts the messages that the socket has queued.
 type Sent struct {
 	Messages int
 	Bytes    int64
-	Complete bool // all that there was to send
+	Complete bool // the input has ended
 }
 
 // Send sends all bodies of in. The count is valid with an error, too.
@@ -40,12 +39,12 @@ func Send(ctx context.Context, in Input, send Sender, t Times) (s Sent, err erro
 	}
 }
 
-func sendOne(ctx context.Context, send Sender, body []byte, patience time.Duration) error {
-	one, cancel := bounded(ctx, patience)
+func sendOne(ctx context.Context, send Sender, body []byte, timeout time.Duration) error {
+	one, cancel := withOptionalTimeout(ctx, timeout)
 	defer cancel()
 	err := send(one, body)
 	if err != nil && ctx.Err() == nil && errors.Is(one.Err(), context.DeadlineExceeded) {
-		return &TimeoutError{What: "a message was not taken", Time: patience, Err: err}
+		return &TimeoutError{What: "a message was not taken", Time: timeout, Sending: true, Err: err}
 	}
 	return err
 }
@@ -62,7 +61,7 @@ func Ask(ctx context.Context, in Input, ask Asker, p *Printer, t Times) (asked, 
 			return asked, answers, err
 		}
 		before := answers
-		one, cancel := bounded(ctx, t.Receive)
+		one, cancel := withOptionalTimeout(ctx, t.Receive)
 		err = ask(one, question, func(m Message) error {
 			if err := p.Print(m); err != nil {
 				return err
@@ -83,11 +82,11 @@ func Ask(ctx context.Context, in Input, ask Asker, p *Printer, t Times) (asked, 
 	}
 }
 
-// Talk sends the bodies of in, which may be nil, while it receives. It ends as take.Receive
+// Talk sends the bodies of in, which may be nil, while it receives. It ends as intake.Receive
 // does or, if linger is not 0, that long after the last body.
-func Talk(ctx context.Context, in Input, send Sender, receive Receiver, take *Intake, t Times, linger time.Duration) (s Sent, err error) {
+func Talk(ctx context.Context, in Input, send Sender, receive Receiver, intake *Intake, t Times, linger time.Duration) (s Sent, err error) {
 	if in == nil {
-		return Sent{Complete: true}, take.Receive(ctx, receive)
+		return Sent{Complete: true}, intake.Receive(ctx, receive)
 	}
 	talking, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -95,27 +94,18 @@ func Talk(ctx context.Context, in Input, send Sender, receive Receiver, take *In
 	go func() { // ended by the cancel below, and waited for
 		defer close(done)
 		var err error
-		if s, err = Send(talking, in, send, t); err != nil {
+		s, err = Send(talking, in, send, t)
+		if err != nil {
 			cancel(err)
 		} else if linger > 0 && sleep(talking, linger) {
-			cancel(errEnough)
+			cancel(errDone)
 		}
 	}()
-	err = take.Receive(talking, receive)
-	cancel(errEnough)
+	err = intake.Receive(talking, receive)
+	cancel(errDone)
 	<-done
-	if errors.Is(err, errEnough) {
+	if errors.Is(err, errDone) {
 		err = nil
 	}
 	return s, err
-}
-
-func number(n int) string { return strconv.Itoa(n) }
-
-// count is "1 message" or "2 messages".
-func count(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return number(n) + " " + what + "s"
 }

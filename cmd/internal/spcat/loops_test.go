@@ -18,8 +18,8 @@ type wire struct {
 	mu   sync.Mutex
 	sent []string
 	in   chan Message
-	err  error         // of send
-	slow time.Duration // that send takes
+	err  error         // returned by send
+	slow time.Duration // the duration of send
 }
 
 func newWire(bodies ...string) *wire {
@@ -137,7 +137,7 @@ func TestReceiveUntilSilence(t *testing.T) {
 	})
 }
 
-// broken cannot be written to after some bytes.
+// broken is a writer that fails after some bytes.
 type broken int
 
 func (b *broken) Write(p []byte) (int, error) {
@@ -147,8 +147,7 @@ func (b *broken) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Messages come from many goroutines, and no more are taken than were wanted, and none
-// after printing has failed.
+// Concurrent calls of Take accept at most Count messages, and none after printing has failed.
 func TestTake(t *testing.T) {
 	for _, test := range []struct {
 		room broken
@@ -181,7 +180,7 @@ func TestTake(t *testing.T) {
 	}
 }
 
-// What is taken last is answered before it is enough.
+// Wait returns only after the last message is answered.
 func TestEnoughIsWhenAllIsFinished(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in := &Intake{Printer: quoted(io.Discard), Count: 1}
@@ -255,7 +254,7 @@ func TestTalk(t *testing.T) {
 		if err != nil || s != (Sent{3, 6, true}) || out.String() != "\"a\"\n\"b\"\n" || time.Since(began) != 3*time.Second {
 			t.Errorf("%+v, %v, %q, %v", s, err, out.String(), time.Since(began))
 		}
-		// Silence ends it.
+		// The receive timeout ends it.
 		out.Reset()
 		w = newWire("a")
 		s, err = Talk(t.Context(), Repeat([]byte("hi"), 0, 0), w.send, w.receive, &Intake{Printer: quoted(&out), Idle: time.Minute}, Times{}, 0)

@@ -20,8 +20,8 @@ type Printer struct {
 	buf []byte
 }
 
-// kept is how much memory a Printer keeps for the next message, in bytes.
-const kept = 64 << 10
+// maxRetained limits the buffer that a Printer keeps for the next message, in bytes.
+const maxRetained = 64 << 10
 
 // Print prints m.
 func (p *Printer) Print(m Message) error {
@@ -41,7 +41,7 @@ func (p *Printer) Print(m Message) error {
 		p.buf = p.Format.Append(p.buf[:0], m.Body)
 	}
 	_, err := p.Out.Write(p.buf)
-	if cap(p.buf) > kept {
+	if cap(p.buf) > maxRetained {
 		p.buf = nil
 	}
 	return err

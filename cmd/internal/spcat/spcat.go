@@ -1,70 +1,61 @@
-// Package spcat has the output formats, the input readers and the loops of "parley sp". The
-// command line makes the sockets.
+// Package spcat has the commands that work with plain SP sockets: "parley sp", which
+// is compatible with nngcat and nanocat, and "survey", "expose" and "bridge".
+//
+// A run of "parley sp" is a session: a role (roles.go) opens the socket, and a loop
+// (loops.go) sends an [Input] and prints what arrives through an [Intake]. An address
+// may be a name in the cluster, which a [Host] resolves.
 package spcat
 
 import (
 	"context"
-	"errors"
-	"time"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/sp"
 )
 
-// Message is a received message.
-type Message struct {
-	Body []byte
-	From string // the peer's address
-	Node string // the provider of a followed name, or ""
-	Peer string // the peer's authenticated name, or ""
-	Time time.Time
+// Host is what the commands need from the rest of the program.
+type Host interface {
+	// Version returns the line that "parley version" prints.
+	Version() string
+
+	// WithNode runs do with the service directory of the local agent or, with --join, of
+	// a temporary node. What do advertises is offered until do returns.
+	WithNode(ctx context.Context, c *command.Call, cluster Cluster, do func(context.Context, sp.Node) error) error
+
+	// Offers returns the names that live members offer in role, or in any role if that is
+	// empty. It is for completion, and returns nothing if it fails.
+	Offers(ctx context.Context, c *command.Call, cluster Cluster, role string) []Offer
+
+	// Body returns a message's body: the argument at index at, the file, or standard input.
+	Body(c *command.Call, at int, file string) ([]byte, error)
 }
 
-// Sender sends one message. nil means at least queued.
-type Sender func(ctx context.Context, body []byte) error
-
-// Receiver waits for a message.
-type Receiver func(ctx context.Context) (Message, error)
-
-// Asker sends a question and gives each answer to answered, until there are no more.
-type Asker func(ctx context.Context, question []byte, answered func(Message) error) error
-
-// TimeoutError reports that --send-timeout or --recv-timeout has passed.
-type TimeoutError struct {
-	What string // the event that did not happen
-	Time time.Duration
-	Err  error // the known cause, or nil
+// Cluster holds the flags that lead to a cluster.
+type Cluster struct {
+	command.AgentOptions
+	command.JoinOptions
 }
 
-func (e *TimeoutError) Error() string {
-	s := e.What + " within " + e.Time.String()
-	if e.Err != nil {
-		s += ": " + e.Err.Error()
-	}
-	return s
+// Flags declares the flags of the local agent and those of --join.
+func (o *Cluster) Flags(f *command.Flags) {
+	o.AgentOptions.Flags(f)
+	o.JoinOptions.Flags(f)
 }
 
-func (e *TimeoutError) Unwrap() []error { return []error{context.DeadlineExceeded, e.Err} }
+// Offer is a name that a node offers.
+type Offer struct{ Node, Name string }
 
-// errEnough ends a loop that has all it is to have.
-var errEnough = errors.New("enough")
-
-// bounded is ctx with a time, if there is one.
-func bounded(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	if d <= 0 {
-		return context.WithCancel(ctx)
-	}
-	return context.WithTimeout(ctx, d)
-}
-
-// sleep reports whether d passed before ctx ended.
-func sleep(ctx context.Context, d time.Duration) bool {
-	if d <= 0 {
-		return ctx.Err() == nil
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
+// completeNames returns a Completer for an address that is a name in the cluster.
+func completeNames(host Host, cluster *Cluster) command.Completer {
+	return func(ctx context.Context, c *command.Call) (names []string) {
+		for _, offer := range host.Offers(ctx, c, *cluster, "") {
+			name := offer.Name
+			if strings.HasPrefix(c.Word, "parley:") {
+				name = "parley://" + offer.Node + "/" + name
+			}
+			names = append(names, name)
+		}
+		return names
 	}
 }

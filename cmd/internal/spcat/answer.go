@@ -1,4 +1,4 @@
-package cli
+package spcat
 
 import (
 	"context"
@@ -11,30 +11,30 @@ import (
 
 // answering returns the handler that replies with a fixed body or with a command's output.
 // It also applies --parallel to the socket's configuration.
-func (s *spSession) answering(kind string) (func(context.Context, sp.Inbound) []byte, error) {
-	command := s.String("exec")
-	if command != "" && s.hasBody {
+func (s *session) answering(kind string) (func(context.Context, sp.Inbound) []byte, error) {
+	line := s.opts.exec
+	if line != "" && s.hasBody {
 		return nil, errors.New("--exec cannot be combined with --data or --file")
 	}
-	if command == "" && !s.hasBody {
-		s.tell("nothing is answered: give --data, --file or --exec to reply")
+	if line == "" && !s.hasBody {
+		s.note("nothing is answered: give --data, --file or --exec to reply")
 	}
-	if command != "" {
-		s.cfg.Handling = s.Int("parallel")
+	if line != "" {
+		s.cfg.Handling = s.opts.parallel
 	}
 	return func(ctx context.Context, in sp.Inbound) []byte {
-		m := s.incoming(in)
-		if !s.take.Take(m) {
+		m := messageOf(in)
+		if !s.intake.Take(m) {
 			return nil
 		}
-		defer s.take.Finish()
-		if command == "" {
+		defer s.intake.Finish()
+		if line == "" {
 			return s.body
 		}
-		reply, err := shell.Output(ctx, command, m.Body, s.cfg.MaxMessage,
+		reply, err := shell.Output(ctx, line, m.Body, s.cfg.MaxMessage,
 			"PARLEY_KIND="+kind, "PARLEY_REMOTE="+m.From, "PARLEY_FROM="+m.Peer)
 		if err != nil {
-			s.say("no answer to the %s of %s: %s", kind, m.From, display.Line(err.Error()))
+			s.Say("no answer to the %s of %s: %s", kind, m.From, display.Line(err.Error()))
 			return nil
 		}
 		return reply

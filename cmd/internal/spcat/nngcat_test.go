@@ -1,4 +1,4 @@
-package cli
+package spcat
 
 import (
 	"cmp"
@@ -6,19 +6,19 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 // spFlags returns what nngcatForms gets to know of the flags of "sp".
 func spFlags() (takesValue map[string]bool) {
-	p := newProgram()
-	for _, c := range p.Commands {
-		c.Rewrite = func(args []string, known map[string]bool) []string {
-			takesValue = known
-			return args
-		}
+	c := SPCommand(nil)
+	c.Rewrite = func(args []string, known map[string]bool) []string {
+		takesValue = known
+		return args
 	}
-	_, _, _ = p.Parse(testConsole(nil), []string{"parley", "sp"})
+	console := &command.Console{LookupEnv: func(string) (string, bool) { return "", false }}
+	_, _, _ = (&command.Program{Commands: []*command.Command{c}}).Parse(console, []string{"parley", "sp"})
 	return takesValue
 }
 
@@ -38,7 +38,7 @@ func TestNngcatForms(t *testing.T) {
 			t.Errorf("%s became %s", given, got)
 		}
 	}
-	for _, name := range catNames {
+	for _, name := range nngcatNames {
 		if _, ok := known[name]; !ok && name != "help" {
 			t.Errorf("sp has no --%s", name)
 		}

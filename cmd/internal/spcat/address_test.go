@@ -1,4 +1,4 @@
-package cli
+package spcat
 
 import (
 	"path/filepath"
@@ -10,16 +10,16 @@ func TestSPAddresses(t *testing.T) {
 	for _, test := range []struct {
 		word   string
 		listen bool
-		want   spAddress
+		want   address
 		fails  string
 	}{
-		{word: "tcp://127.0.0.1:1", want: spAddress{url: "tcp://127.0.0.1:1"}},
-		{word: "ipc:///tmp/x", listen: true, want: spAddress{listen: true, url: "ipc:///tmp/x"}},
-		{word: "prices", want: spAddress{name: "prices"}},
-		{word: "prices", listen: true, want: spAddress{listen: true, name: "prices"}},
-		{word: "parley://prices", want: spAddress{name: "prices"}},
-		{word: "parley://prices", listen: true, want: spAddress{listen: true, name: "prices"}},
-		{word: "parley://node7/rep", want: spAddress{node: "node7", name: "rep"}},
+		{word: "tcp://127.0.0.1:1", want: address{url: "tcp://127.0.0.1:1"}},
+		{word: "ipc:///tmp/x", listen: true, want: address{listen: true, url: "ipc:///tmp/x"}},
+		{word: "prices", want: address{name: "prices"}},
+		{word: "prices", listen: true, want: address{listen: true, name: "prices"}},
+		{word: "parley://prices", want: address{name: "prices"}},
+		{word: "parley://prices", listen: true, want: address{listen: true, name: "prices"}},
+		{word: "parley://node7/rep", want: address{node: "node7", name: "rep"}},
 		{word: "parley://node7/rep", listen: true, fails: "listen on rep"},
 		{word: "parley://no de/rep", fails: "has ' '"},
 		{word: "parley://node7/", fails: "neither a URL nor a name"},
@@ -29,7 +29,7 @@ func TestSPAddresses(t *testing.T) {
 		{word: "/tmp/x", fails: "ipc://"},
 		{word: "", fails: "neither a URL nor a name"},
 	} {
-		got, err := parseSPAddress(test.word, test.listen)
+		got, err := parseAddress(test.word, test.listen)
 		switch {
 		case test.fails != "":
 			if err == nil || !strings.Contains(err.Error(), test.fails) {

@@ -1,0 +1,31 @@
+package spcat
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/sp"
+)
+
+func TestTimeoutNamesItsFlag(t *testing.T) {
+	p, err := sp.NewPusher(sp.Config{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	s := &session{sock: p.Socket}
+	blocked := func(ctx context.Context, _ []byte) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	for flag, err := range map[string]error{
+		"--send-timeout": sendOne(t.Context(), blocked, nil, time.Nanosecond),
+		"--recv-timeout": &TimeoutError{What: "no answer was taken"}, // the wording decides nothing
+	} {
+		if got := s.explain(t.Context(), err); !strings.Contains(got.Error(), "raise "+flag) {
+			t.Errorf("%v, want %s", got, flag)
+		}
+	}
+}

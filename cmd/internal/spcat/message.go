@@ -1,0 +1,69 @@
+package spcat
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// Message is a received message.
+type Message struct {
+	Body []byte
+	From string // the peer's address
+	Node string // the provider of a followed name, or ""
+	Peer string // the peer's authenticated name, or ""
+	Time time.Time
+}
+
+// Sender sends one message. It returns nil once the message is queued.
+type Sender func(ctx context.Context, body []byte) error
+
+// Receiver waits for a message.
+type Receiver func(ctx context.Context) (Message, error)
+
+// Asker sends a question and calls answered for each answer.
+type Asker func(ctx context.Context, question []byte, answered func(Message) error) error
+
+// TimeoutError reports that --send-timeout or --recv-timeout has passed.
+type TimeoutError struct {
+	What    string // the event that did not happen
+	Time    time.Duration
+	Sending bool  // the limit is --send-timeout, not --recv-timeout
+	Err     error // the known cause, or nil
+}
+
+func (e *TimeoutError) Error() string {
+	s := e.What + " within " + e.Time.String()
+	if e.Err != nil {
+		s += ": " + e.Err.Error()
+	}
+	return s
+}
+
+func (e *TimeoutError) Unwrap() []error { return []error{context.DeadlineExceeded, e.Err} }
+
+// errDone cancels the other half of a loop that has finished.
+var errDone = errors.New("done")
+
+// withOptionalTimeout is context.WithTimeout, except that 0 means no timeout.
+func withOptionalTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	if d <= 0 {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, d)
+}
+
+// sleep reports whether d passed before ctx ended.
+func sleep(ctx context.Context, d time.Duration) bool {
+	if d <= 0 {
+		return ctx.Err() == nil
+	}
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

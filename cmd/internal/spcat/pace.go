@@ -1,0 +1,51 @@
+package spcat
+
+import (
+	"context"
+	"time"
+)
+
+// A socket that sends to all peers skips the slow ones. The command can afford to wait for them.
+const (
+	paceBytes = 256 << 10              // sent between two checks of the queues
+	paceQueue = 4 << 20                // a peer with this many queued bytes is slow; half of the queue's limit
+	pacePoll  = 2 * time.Millisecond   // between checks of a slow peer
+	paceTime  = 500 * time.Millisecond // a queue that does not change for this long is stalled
+)
+
+// paced returns a Sender that waits for slow peers, but not for stalled ones.
+func (s *session) paced(send func(parts ...[]byte) error) Sender {
+	unchecked := 0
+	return func(ctx context.Context, body []byte) error {
+		unchecked += len(body) + 512
+		if unchecked > paceBytes {
+			unchecked = 0
+			if err := s.awaitSlow(ctx); err != nil {
+				return err
+			}
+		}
+		return send(body)
+	}
+}
+
+func (s *session) awaitSlow(ctx context.Context) error {
+	tick := time.NewTicker(pacePoll)
+	defer tick.Stop()
+	for longest, since := 0, time.Now(); ; {
+		queued := 0
+		for _, p := range s.sock.Peers() {
+			queued = max(queued, p.QueuedBytes)
+		}
+		if queued != longest {
+			longest, since = queued, time.Now()
+		}
+		if queued < paceQueue || time.Since(since) > paceTime {
+			return nil
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
