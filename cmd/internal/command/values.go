@@ -16,6 +16,9 @@ import (
 
 // set checks values and stores them in the flag's field. Without values the default stays.
 func (f *flag) set(values []string, from Source) error {
+	if len(values) == 0 && !f.isList() {
+		return nil
+	}
 	if len(values) > 1 && !f.isList() {
 		return fmt.Errorf("takes one value, not a list of %d", len(values))
 	}
