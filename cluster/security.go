@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/fileerr"
 )
 
 // Security holds the certificate and gossip keys of one node; nodes in one process need one each.
@@ -32,7 +33,7 @@ func LoadSecurity(dir string) (*Security, error) {
 	}
 	keys, err := LoadKeyring(filepath.Join(dir, identity.FileGossipKeys))
 	if err != nil {
-		return nil, fmt.Errorf("gossip keys: %w", err)
+		return nil, fileerr.In(identity.FileGossipKeys, fmt.Errorf("gossip keys: %w", err))
 	}
 	return &Security{Identity: id, Keys: keys}, nil
 }

@@ -11,6 +11,7 @@ import (
 	"runtime"
 
 	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/fileerr"
 )
 
 // Names of the files in an identity directory; the package comment describes them.
@@ -74,7 +75,7 @@ func checkSecret(path string) error {
 	case info.IsDir() || info.Mode()&fs.ModeDevice != 0: // chmod would do harm
 		return fmt.Errorf("%s is a directory or a device; name a file that holds the key", path)
 	}
-	return fmt.Errorf("%s can be read or written by everybody on this machine (mode %#o); run: chmod 600 %s", path, info.Mode().Perm(), path)
+	return fileerr.WithCure(fmt.Errorf("%s can be read or written by everybody on this machine (mode %#o); run: chmod 600 %s", path, info.Mode().Perm(), path))
 }
 
 // readSecret is read for what only its owner may see.

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/fileerr"
 )
 
 // Identity holds a node's certificate and key, its trusted authorities, its revocation list and
@@ -124,12 +126,12 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 		return b, err
 	}
 	fault := func(name string, err error) (*state, [sha256.Size]byte, error) {
-		return nil, [sha256.Size]byte{}, fmt.Errorf("%s: %w", filepath.Join(id.dir, name), err)
+		return nil, [sha256.Size]byte{}, fileerr.In(name, fmt.Errorf("%s: %w", filepath.Join(id.dir, name), err))
 	}
 	s := &state{roots: x509.NewCertPool(), replaced: make(chan struct{})}
 	var err error
 	if s.authorities, err = readAuthorities(id.dir); err != nil {
-		return nil, [sha256.Size]byte{}, err
+		return nil, [sha256.Size]byte{}, fileerr.In(FileAuthority, err)
 	}
 	for _, a := range s.authorities {
 		s.roots.AddCert(a)
@@ -163,7 +165,7 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 	}
 	old := id.current.Load()
 	if text, err = note(id.readList(FileRevoked, old != nil && old.revoked.isThere())); err != nil {
-		return nil, [sha256.Size]byte{}, err
+		return nil, [sha256.Size]byte{}, fileerr.In(FileRevoked, err)
 	}
 	if text == nil {
 		s.warnings = misnamed(id.dir, FileRevoked)
@@ -172,7 +174,7 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 	}
 	s.revokedDigest = s.revoked.digest()
 	if text, err = note(id.readList(FilePolicy, old != nil && old.policy != nil)); err != nil {
-		return nil, [sha256.Size]byte{}, err
+		return nil, [sha256.Size]byte{}, fileerr.In(FilePolicy, err)
 	}
 	if err := s.setPolicy(id.dir, text); err != nil {
 		return fault(FilePolicy, err)
@@ -185,6 +187,7 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 	if _, err = s.check(s.leaf, time.Now()); err != nil && !(inUse && (errors.Is(err, ErrExpired) || errors.Is(err, ErrRevoked))) {
 		if errors.Is(err, ErrStranger) && len(s.chain.Certificate) > 1 {
 			err = fmt.Errorf("%w; chains are not followed, so take the certificate of %q and append it to %s on every node", err, s.leaf.Issuer, FileAuthority)
+			err = fileerr.WithCure(err)
 		}
 		return fault(FileCertificate, err)
 	}

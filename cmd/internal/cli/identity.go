@@ -11,14 +11,15 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/fileerr"
 )
 
 // membership holds the cluster and the credentials that the flags name.
 type membership struct {
-	name     string // proven; "" without an identity
+	name     string // authenticated; "" without an identity
 	cluster  string
 	key      []byte            // of gossip, without an identity
-	security *cluster.Security // nil: names are claims
+	security *cluster.Security // nil: names are not authenticated
 	insecure bool
 }
 
@@ -53,16 +54,16 @@ func membershipOf(c *command.Call, o command.GossipOptions) (membership, error) 
 func identityFault(dir string, err error) error {
 	issue := issueAgain(dir)
 	next := sprintf("\"%s\" makes a new one", issue)
-	in := func(file string) bool { return strings.Contains(err.Error(), filepath.Join(dir, file)) }
+	file := fileerr.File(err)
 	_, noCertificate := os.Stat(filepath.Join(dir, identity.FileCertificate))
 	switch {
 	case errors.Is(err, fs.ErrPermission):
 		next = "run the agent as the user that owns the files"
-	case strings.Contains(err.Error(), "chmod 600"), strings.Contains(err.Error(), "append it to ca.crt"):
-		return refused(err, "the identity in %s cannot be used: %v", dir, err) // it names the cure
+	case fileerr.HasCure(err):
+		return refused(err, "the identity in %s cannot be used: %v", dir, err)
 	case errors.Is(err, identity.ErrStranger):
 		next = sprintf("ca.crt must hold the certificate that signed node.crt, also if that is an intermediate; \"parley ca issue %s\" writes both", nodeOf(dir))
-	case in(identity.FileGossipKeys), in(identity.FileAuthority) && noCertificate == nil: // "parley ca issue" leaves them as they are
+	case file == identity.FileGossipKeys, file == identity.FileAuthority && noCertificate == nil: // "parley ca issue" leaves them as they are
 		next = "the file is the same on all nodes, so copy it from another node"
 	case errors.Is(err, fs.ErrNotExist):
 		next = sprintf("\"%s\" makes it, after \"parley ca init\" has made an authority", issue)
@@ -72,7 +73,7 @@ func identityFault(dir string, err error) error {
 		next = "correct the clock: \"date -u\" shows it"
 	case errors.Is(err, identity.ErrRevoked):
 		next = sprintf("its name or its serial is in the file \"revoked\"; if it is the serial, \"%s\" makes a new one", issue)
-	case in(identity.FileRevoked), in(identity.FilePolicy):
+	case file == identity.FileRevoked, file == identity.FilePolicy:
 		next = "correct that file; a new certificate does not replace it"
 	}
 	return refused(err, "the identity in %s cannot be used: %v; %s", dir, err, next)

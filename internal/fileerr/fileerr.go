@@ -1,0 +1,34 @@
+// Package fileerr marks the errors of loading an identity, so that the program can
+// choose its advice without reading their text. A mark does not change the text.
+package fileerr
+
+import "errors"
+
+type inFile struct {
+	error
+	name string
+}
+
+func (e inFile) Unwrap() error { return e.error }
+
+// In marks err as a fault of the file with that base name.
+func In(name string, err error) error { return inFile{err, name} }
+
+// File returns the name that In has given err, or "".
+func File(err error) string {
+	marked, _ := errors.AsType[inFile](err)
+	return marked.name
+}
+
+type withCure struct{ error }
+
+func (e withCure) Unwrap() error { return e.error }
+
+// WithCure marks an error whose text says what to do.
+func WithCure(err error) error { return withCure{err} }
+
+// HasCure reports whether WithCure has marked err.
+func HasCure(err error) bool {
+	_, ok := errors.AsType[withCure](err)
+	return ok
+}
