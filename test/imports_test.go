@@ -15,15 +15,15 @@ import (
 
 const module = "github.com/parley-mesh/parley"
 
-// Every foreign library has one door, and its manners stop there. A library that
-// is not listed has none.
-var doors = map[string][]string{
+// importers lists, for each dependency, the directories that may import it. A dependency
+// that is not listed is forbidden.
+var importers = map[string][]string{
 	"github.com/hashicorp/memberlist":     {"cluster"},
 	"github.com/google/btree":             {"cluster"},
 	"go.nanomsg.org/mangos/v3":            {"sp"},
 	"github.com/hashicorp/go-msgpack":     {"codec"},
 	"github.com/urfave/cli/v2":            {"cmd"},
-	"github.com/BurntSushi/toml":          {"cmd"},
+	"github.com/BurntSushi/toml":          {"cmd/internal/command"},
 	"github.com/coder/websocket":          {"cmd"},
 	"go.etcd.io/bbolt":                    {"outbox"},
 	"github.com/prometheus/client_golang": {"metrics", "internal", "cmd"},
@@ -34,8 +34,11 @@ var doors = map[string][]string{
 	"golang.org/x/sys/unix":               {"cmd"},
 }
 
-// Our own packages import in one direction. What is not listed composes the house
-// (the commands, the examples, the tests) and may import all of it.
+// flagUsers are the only packages that know about flags.
+var flagUsers = []string{"cmd/internal/cli", "cmd/internal/command", "cmd/internal/spcat"}
+
+// layers lists the layers that each layer of the library may import. The others (the
+// program, the examples, the tests) may import every layer.
 var layers = map[string][]string{
 	"internal":  {},
 	"codec":     {},
@@ -50,16 +53,16 @@ var layers = map[string][]string{
 	"rekey":     {"codec", "internal"},
 }
 
-// In test files goleak, rapid and what fuzz targets share are welcome everywhere, and
-//   - an external test (package x_test, most of all examples) of a layer shows it
-//     as its users see it, and may import all of ours;
-//   - test/ may speak to our endpoints with mangos itself, to prove that it can, and measure bare memberlist.
+// Test files have three exceptions:
+//   - all may import the packages of testOnly;
+//   - an external test (package x_test) uses a layer as its users do, and may import every layer;
+//   - test/ may import the dependencies of testImporters, to test interoperability and to measure them.
 var (
-	testOnly  = []string{"go.uber.org/goleak", "pgregory.net/rapid", module + "/internal/fuzzing", module + "/internal/testwait"}
-	testDoors = map[string][]string{"go.nanomsg.org/mangos/v3": {"test"}, "github.com/miekg/dns": {"test"}, "github.com/hashicorp/memberlist": {"test"}}
+	testOnly      = []string{"go.uber.org/goleak", "pgregory.net/rapid", module + "/internal/fuzzing", module + "/internal/testwait"}
+	testImporters = map[string][]string{"go.nanomsg.org/mangos/v3": {"test"}, "github.com/miekg/dns": {"test"}, "github.com/hashicorp/memberlist": {"test"}}
 )
 
-// goFile is what the rules look at.
+// goFile holds the imports of one file.
 type goFile struct {
 	path     string // slash-separated, from the module's root
 	pkg      string // the name in its package clause
@@ -68,6 +71,11 @@ type goFile struct {
 }
 
 func (f goFile) layer() string { return layerOf(f.path) }
+
+// within reports whether the file is below one of dirs.
+func (f goFile) within(dirs []string) bool {
+	return slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(f.path, dir+"/") })
+}
 
 // layerOf returns the first element of a path. internal/preset configures a whole node, so it
 // counts as a part of the program.
@@ -78,37 +86,41 @@ func layerOf(path string) string {
 	return strings.Split(path, "/")[0]
 }
 
-// violations tells what a file imports and should not.
+// violations returns the forbidden imports of a file.
 func violations(f goFile) (bad []string) {
 	external := f.testFile && strings.HasSuffix(f.pkg, "_test")
 	for _, imp := range f.imports {
 		if f.testFile && slices.Contains(testOnly, imp) {
 			continue
 		}
+		if imp == module+"/cmd/internal/command" && !f.within(flagUsers) {
+			bad = append(bad, f.path+" imports "+imp+"; only "+strings.Join(flagUsers, ", ")+" may know about flags")
+			continue
+		}
 		if own, ok := strings.CutPrefix(imp+"/", module+"/"); ok {
 			allowed, layered := layers[f.layer()]
 			target := layerOf(own)
 			if layered && !external && target != f.layer() && !slices.Contains(allowed, target) {
-				bad = append(bad, f.path+" imports "+imp+"; "+f.layer()+" may import of ours: "+strings.Join(allowed, ", "))
+				bad = append(bad, f.path+" imports "+imp+"; "+f.layer()+" may import only "+strings.Join(allowed, ", "))
 			}
 			continue
 		}
 		if first, _, _ := strings.Cut(imp, "/"); !strings.Contains(first, ".") {
 			continue // the standard library
 		}
-		open, door := false, ""
-		for lib, rooms := range doors {
+		allowed, owners := false, ""
+		for lib, dirs := range importers {
 			if imp != lib && !strings.HasPrefix(imp, lib+"/") {
 				continue
 			}
-			door = strings.Join(rooms, ", ")
-			open = slices.Contains(rooms, f.layer()) || f.testFile && slices.Contains(testDoors[lib], f.layer())
+			owners = strings.Join(dirs, ", ")
+			allowed = f.within(dirs) || f.testFile && f.within(testImporters[lib])
 		}
 		switch {
-		case door == "":
-			bad = append(bad, f.path+" imports "+imp+", which has no door in this house")
-		case !open:
-			bad = append(bad, f.path+" imports "+imp+"; its door is "+door)
+		case owners == "":
+			bad = append(bad, f.path+" imports "+imp+", which is not a listed dependency")
+		case !allowed:
+			bad = append(bad, f.path+" imports "+imp+"; only "+owners+" may")
 		}
 	}
 	return bad
@@ -127,7 +139,7 @@ func files(t *testing.T, root string) (all []goFile) {
 				return filepath.SkipDir
 			}
 			if p == filepath.Join(root, "test", "bench") {
-				return filepath.SkipDir // a module of its own, there to import what ours do not
+				return filepath.SkipDir // a module of its own, with other dependencies
 			}
 			return nil
 		}
@@ -168,8 +180,8 @@ func TestImports(t *testing.T) {
 	used := make(map[string]bool)
 	for _, f := range files(t, root) {
 		seen[f.layer()] = true
-		for lib, rooms := range doors {
-			if slices.Contains(rooms, f.layer()) && slices.ContainsFunc(f.imports, func(imp string) bool {
+		for lib, dirs := range importers {
+			if f.within(dirs) && slices.ContainsFunc(f.imports, func(imp string) bool {
 				return imp == lib || strings.HasPrefix(imp, lib+"/")
 			}) {
 				used[lib] = true
@@ -179,20 +191,19 @@ func TestImports(t *testing.T) {
 			t.Error(v)
 		}
 	}
-	// Rules about what is not there are rules about nothing.
+	// A rule for a layer or a dependency that is gone must go too.
 	for layer := range layers {
 		if !seen[layer] {
 			t.Errorf("there is no package %s", layer)
 		}
 	}
-	for lib := range doors {
+	for lib := range importers {
 		if !used[lib] {
 			t.Errorf("nobody imports %s", lib)
 		}
 	}
 }
 
-// The rules refuse what they are there to refuse.
 func TestImportRules(t *testing.T) {
 	tests := []struct {
 		file, pkg, imports string
@@ -210,6 +221,8 @@ func TestImportRules(t *testing.T) {
 		{"codec/msgpack.go", "codec", "github.com/hashicorp/go-msgpack/v2/codec", true},
 		{"cluster/meta.go", "cluster", "github.com/hashicorp/go-msgpack/v2/codec", false},
 		{"cmd/parley/main.go", "main", "github.com/urfave/cli/v2", true},
+		{"cmd/internal/spcat/sp.go", "spcat", module + "/cmd/internal/command", true},
+		{"cmd/internal/agent/agent.go", "agent", module + "/cmd/internal/command", false},
 		{"examples/pingpong/main.go", "main", "github.com/urfave/cli/v2", false},
 		{"cluster/config.go", "cluster", "github.com/BurntSushi/toml", false},
 		{"sp/ws.go", "sp", "github.com/coder/websocket", false},
