@@ -1,0 +1,282 @@
+package cli_test
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/coder/websocket"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/cli"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// deliveryCase is a message, and what every entry point must report of it.
+type deliveryCase struct {
+	name     string
+	kind     string // default: send
+	to       api.Target
+	timeout  time.Duration // default: testwait.Limit
+	tooLarge bool
+	meantime func(m *mesh, to api.Target) // runs while the call is under way; to has a topic and group of its own
+
+	code    api.Code // empty: success
+	outcome string
+	words   string // of the error
+	ran     string // the nodes whose listeners get the message
+}
+
+func deliveryCases(m *mesh) []deliveryCase {
+	const broadcast, publish = api.KindBroadcast, api.KindPublish
+	const shortTimeout = 150 * time.Millisecond
+	listenLate := func(m *mesh, to api.Target) {
+		m.listen("c", api.ListenOptions{Topics: []string{to.Topic}, Groups: []string{to.Node}})
+	}
+	return []deliveryCase{
+		// These come first: a node that has left counts as down only within broadcast.RestartWindow.
+		{name: "broadcast with a member down", kind: broadcast, to: api.Target{Node: "@role=web", Topic: "ok"}, code: api.CodePartial, words: "1 of 2 nodes", ran: "b"},
+		{name: "broadcast with a member down, alive", kind: broadcast, to: api.Target{Node: "@role=web", Topic: "ok", Alive: true}, ran: "b"},
+
+		{name: "handled", to: api.Target{Node: "b", Topic: "ok"}, ran: "b"},
+		{name: "handled by a member", to: api.Target{Node: "@pair", Topic: "only-c"}, ran: "c"},
+		{name: "unknown node", to: api.Target{Node: "nobody", Topic: "ok"}, code: api.CodeUnknownNode, outcome: api.NotDelivered, words: "no node of that name"},
+		{name: "empty group", to: api.Target{Node: "@nobody", Topic: "ok"}, code: api.CodeEmptyGroup, outcome: api.NotDelivered},
+		{name: "no listener", to: api.Target{Node: "b", Topic: "unheard"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic unheard"},
+		{name: "listener outside the group", to: api.Target{Node: "@pair", Topic: "ok"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic ok"},
+		{name: "reserved topic", to: api.Target{Node: "b", Topic: "$x"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "reserved"},
+		{name: "handler failed", to: api.Target{Node: "b", Topic: "fails"}, code: api.CodeHandlerFailed, outcome: api.HandlerFailed, words: handlerError, ran: "b"},
+		{name: "timeout", to: api.Target{Node: "b", Topic: "hangs"}, timeout: shortTimeout, code: api.CodeTimeout, outcome: api.Unknown, ran: "b"},
+		{name: "too large", to: api.Target{Node: "b", Topic: "ok"}, tooLarge: true, code: api.CodeTooLarge, outcome: api.NotDelivered, words: "too large"},
+		{name: "owner b", to: api.Target{Node: "@pair", Topic: "job", Owner: m.keyOwnedBy("b")}, ran: "b"},
+		{name: "owner c", to: api.Target{Node: "@pair", Topic: "job", Owner: m.keyOwnedBy("c")}, ran: "c"},
+		{name: "owner without a listener", to: api.Target{Node: "@pair", Topic: "only-c", Owner: m.keyOwnedBy("b")}, code: api.CodeNoListener, outcome: api.NotDelivered},
+		{name: "owner without a group", to: api.Target{Node: "b", Topic: "ok", Owner: "k"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "not a group"},
+		{name: "wait for a member", to: api.Target{Wait: true}, meantime: listenLate, ran: "c"},
+		{name: "wait in vain", to: api.Target{Node: "nobody", Topic: "ok", Wait: true}, timeout: shortTimeout, code: api.CodeTimeout, outcome: api.NotDelivered, words: "it was not there"},
+
+		{name: "request", kind: api.KindRequest, to: api.Target{Node: "@pair", Topic: "only-c"}, ran: "c"},
+		{name: "request that fails", kind: api.KindRequest, to: api.Target{Node: "b", Topic: "fails"}, code: api.CodeHandlerFailed, outcome: api.HandlerFailed, words: handlerError, ran: "b"},
+
+		{name: "broadcast", kind: broadcast, to: api.Target{Node: "@pair", Topic: "job"}, ran: "b c"},
+		{name: "broadcast that one misses", kind: broadcast, to: api.Target{Node: "@pair", Topic: "only-c"}, code: api.CodePartial, words: "1 of 2 nodes", ran: "c"},
+		{name: "broadcast that one misses, alive", kind: broadcast, to: api.Target{Node: "@pair", Topic: "only-c", Alive: true}, code: api.CodePartial, words: "1 of 2 nodes", ran: "c"},
+		{name: "broadcast without listeners", kind: broadcast, to: api.Target{Node: "@pair", Topic: "unheard"}, code: api.CodeNoListener, outcome: api.NotDelivered},
+		{name: "broadcast to an empty group", kind: broadcast, to: api.Target{Node: "@nobody", Topic: "ok"}, code: api.CodeEmptyGroup, outcome: api.NotDelivered},
+
+		{name: "publish", kind: publish, to: api.Target{Topic: "news", Acked: true}, ran: "b"},
+		{name: "publish that fails", kind: publish, to: api.Target{Topic: "fails", Acked: true}, code: api.CodePartial, words: "1 of 1", ran: "b"},
+		{name: "publish to nobody", kind: publish, to: api.Target{Topic: "unheard"}},
+		{name: "publish that requires a subscriber", kind: publish, to: api.Target{Topic: "unheard", Require: true}, code: api.CodeNoListener, outcome: api.NotDelivered},
+	}
+}
+
+// report is what an entry point says of a message.
+type report struct {
+	exit    int
+	outcome string
+	message string
+}
+
+// entryPoint is one way into the program.
+type entryPoint struct {
+	name    string
+	kinds   []string
+	dryRun  bool
+	deliver func(d api.Delivery, timeout time.Duration) report
+}
+
+// The same message has the same outcome, and reaches the same listeners, whichever way it takes.
+func TestEntryPointsAgree(t *testing.T) {
+	m := startMesh(t)
+	all := []string{api.KindSend, api.KindRequest, api.KindBroadcast, api.KindPublish}
+	entries := []entryPoint{
+		{name: "command", kinds: all, deliver: m.command("", "--socket", m.info.Socket)},
+		{name: "join", kinds: all, deliver: m.command("", "--join", m.info.Addr)},
+		{name: "gateway", kinds: all, deliver: m.gateway},
+		{name: "websocket", kinds: all[:3], deliver: m.websocket},
+		{name: "trace", kinds: all[:1], deliver: m.command("trace", "--socket", m.info.Socket)},
+		{name: "trace-join", kinds: all[:1], deliver: m.command("trace", "--join", m.info.Addr)},
+		{name: "dry-run", kinds: all[:1], dryRun: true, deliver: m.command("trace", "--dry-run", "--socket", m.info.Socket)},
+	}
+	// The calls mostly wait, so more of them run at once than t.Parallel would allow.
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	slots := make(chan struct{}, 32)
+	for _, c := range deliveryCases(m) {
+		for _, e := range entries {
+			if !slices.Contains(e.kinds, cmp.Or(c.kind, api.KindSend)) {
+				continue
+			}
+			slots <- struct{}{}
+			calls.Go(func() {
+				defer func() { <-slots }()
+				t.Run(c.name+"/"+e.name, func(t *testing.T) { c.check(t, m, e) })
+			})
+		}
+	}
+}
+
+func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
+	d := api.Delivery{Kind: cmp.Or(c.kind, api.KindSend), Target: c.to, Body: []byte(t.Name())}
+	if c.tooLarge {
+		d.Body = make([]byte, api.MaxMessage+1)
+	}
+	if c.meantime != nil {
+		d.Node, d.Topic = "@late-"+e.name, "late-"+e.name
+		to, meantime, done := d.Target, c.meantime, make(chan struct{})
+		defer func() { <-done }()
+		time.AfterFunc(100*time.Millisecond, func() {
+			defer close(done)
+			meantime(m, to)
+		})
+	}
+	if e.dryRun && c.ran != "" { // it cannot know what the handler would do
+		c = deliveryCase{}
+	}
+	exit := 0
+	if c.code != "" {
+		exit = api.ExitCode(c.code)
+	}
+	matches := func(got report) bool {
+		return got.exit == exit && got.outcome == c.outcome && strings.Contains(got.message, c.words) && m.receivers(d.Body) == c.ran
+	}
+	timeout := cmp.Or(c.timeout, testwait.Limit)
+	got := e.deliver(d, timeout)
+	// On a starved machine a short timeout can end before the step that the case is about.
+	for c.timeout > 0 && !matches(got) && timeout < testwait.Limit/2 {
+		timeout *= 4
+		d.Body = append(d.Body, '+')
+		got = e.deliver(d, timeout)
+	}
+	if !matches(got) {
+		t.Errorf("got %+v, received by %q; want exit %d, outcome %q, %q, received by %q", got, m.receivers(d.Body), exit, c.outcome, c.words, c.ran)
+	}
+}
+
+var outcomeInText = regexp.MustCompile(api.NotDelivered + "|" + api.Unknown + "|" + api.HandlerFailed)
+
+// options returns the options of d that are set, by name.
+func options(d api.Delivery) url.Values {
+	q := d.Query()
+	q.Del(api.ParamNode)
+	q.Del(api.ParamTopic)
+	return q
+}
+
+// command returns an entry point that runs the command name, or else that of the message's kind.
+func (m *mesh) command(name string, flags ...string) func(api.Delivery, time.Duration) report {
+	return func(d api.Delivery, timeout time.Duration) report {
+		args := append([]string{"parley", cmp.Or(name, d.Kind), "--timeout", timeout.String(), "--file", "-"}, flags...)
+		for option, value := range options(d) {
+			args = append(args, "--"+option+"="+value[0])
+		}
+		switch d.Kind {
+		case api.KindPublish:
+			args = append(args, d.Topic)
+		case api.KindBroadcast:
+			args = append(args, "--topic", d.Topic, "--to", d.Node)
+		default:
+			args = append(args, "--topic", d.Topic, d.Node)
+		}
+		var stderr strings.Builder
+		exit := cli.Run(m.ctx, args, cli.Streams{Stdin: bytes.NewReader(d.Body), Stdout: io.Discard, Stderr: &stderr})
+		return report{exit, outcomeInText.FindString(stderr.String()), stderr.String()}
+	}
+}
+
+func reportOf(f *api.Fault) report {
+	if f == nil {
+		return report{}
+	}
+	return report{api.ExitCode(f.Code), f.Outcome, f.Message}
+}
+
+func brokenTest(err error) report { return report{exit: -1, message: err.Error()} }
+
+func (m *mesh) gateway(d api.Delivery, timeout time.Duration) report {
+	q := options(d)
+	q.Set("timeout", timeout.String())
+	path := "/v1/nodes/" + d.Node + "/" + d.Kind
+	switch d.Kind {
+	case api.KindPublish:
+		path = "/v1/topics/" + d.Topic
+	case api.KindBroadcast:
+		path = "/v1/broadcast"
+		q.Set("to", d.Node)
+		fallthrough
+	default:
+		q.Set("topic", d.Topic)
+	}
+	req, err := http.NewRequestWithContext(m.ctx, http.MethodPost, m.info.HTTP.URL+path+"?"+q.Encode(), bytes.NewReader(d.Body))
+	if err != nil {
+		return brokenTest(err)
+	}
+	req.Header = m.authorization()
+	req.Header.Set("Expect", "100-continue") // so that the rejection of a large body is not lost in a reset
+	resp, err := m.http.Do(req)
+	if err != nil {
+		return brokenTest(err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode/100 == 2 {
+		return report{}
+	}
+	var f api.Fault
+	if err := json.NewDecoder(resp.Body).Decode(&f); err != nil {
+		return brokenTest(fmt.Errorf("%s: %w", resp.Status, err))
+	}
+	return reportOf(&f)
+}
+
+func (m *mesh) websocket(d api.Delivery, timeout time.Duration) report {
+	frame := map[string]any{"type": d.Kind, "topic": d.Topic, "timeout": timeout.String(), "body_base64": d.Body}
+	if d.Kind == api.KindBroadcast {
+		frame["to"] = d.Node
+	} else {
+		frame["node"] = d.Node
+	}
+	for name, value := range options(d) {
+		frame[name] = value[0]
+		if value[0] == "true" {
+			frame[name] = true
+		}
+	}
+	var answer struct{ Error *api.Fault }
+	if err := m.exchangeFrame(frame, &answer); err != nil {
+		return brokenTest(err)
+	}
+	return reportOf(answer.Error)
+}
+
+func (m *mesh) exchangeFrame(frame, answer any) error {
+	ctx, cancel := context.WithTimeout(m.ctx, 2*testwait.Limit)
+	defer cancel()
+	ws, _, err := websocket.Dial(ctx, m.info.HTTP.URL+"/v1/ws", &websocket.DialOptions{HTTPClient: m.http, HTTPHeader: m.authorization()})
+	if err != nil {
+		return err
+	}
+	defer ws.CloseNow()
+	text, err := json.Marshal(frame)
+	if err != nil {
+		return err
+	}
+	if err := ws.Write(ctx, websocket.MessageText, text); err != nil {
+		return err
+	}
+	_, text, err = ws.Read(ctx)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, answer)
+}
