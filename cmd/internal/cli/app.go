@@ -35,26 +35,23 @@ func newProgram() *command.Program {
 			legacy((*program).agentCommand),
 			demoCommand(),
 
-			legacy((*program).sendCommand),
-			legacy((*program).requestCommand),
-			legacy((*program).pushCommand),
-			legacy((*program).broadcastCommand),
+			sendCommand(), requestCommand(), pushCommand(), broadcastCommand(),
 
 			legacy((*program).listenCommand),
 
-			legacy((*program).pingCommand),
-			legacy((*program).publishCommand),
+			pingCommand(),
+			publishCommand(),
 
 			legacy((*program).subscribeCommand),
 
-			legacy((*program).pipeCommand),
-			legacy((*program).cpCommand),
+			pipeCommand(),
+			cpCommand(),
 			outboxCommand(),
 
 			membersCommand(), groupsCommand(), addrCommand(), eventsCommand(), infoCommand(),
 			tagsCommand(), joinCommand(), leaveCommand(),
 			doctorCommand(), topCommand(), rttCommand(),
-			legacy((*program).traceCommand),
+			traceCommand(),
 
 			spcat.SPCommand(spHost{}), spcat.SurveyCommand(spHost{}), spcat.ExposeCommand(spHost{}), spcat.BridgeCommand(spHost{}),
 

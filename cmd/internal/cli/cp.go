@@ -10,16 +10,16 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/files"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/urfave/cli/v2"
 )
 
-func (p *program) cpCommand() *cli.Command {
-	return &cli.Command{
-		Name: "cp", Category: "Messages", ArgsUsage: "FILE NODE:[NAME]",
-		Usage: "send a file of any size to a node, or to all members of a group",
+func cpCommand() *command.Command {
+	return &command.Command{
+		Name: "cp", Category: "Messages", Args: "FILE NODE:[NAME]", MinArgs: 2, MaxArgs: 2,
+		Summary: "send a file of any size to a node, or to all members of a group",
 		Description: `The agent at NODE must run with --files DIRECTORY. The file appears there as NAME, or
 under its own name, once it is complete, verified by SHA-256 and synced: then the exit code
 is 0. Until then it is a hidden partial file. It keeps its permissions, but is never setuid
@@ -30,18 +30,38 @@ resumes it within a week, unless the file has changed or the receiver needed the
 
 With a group as NODE, such as @web, every member gets the file and has a line in the output.
 The exit code is 6 if one is missing, also if it has failed or left in the last 30 seconds.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley cp backup.tar node2:
 $ parley cp backup.tar node2:today.tar --retry 10m`,
-		Flags: append([]cli.Flag{
-			period("retry", "r", "give up an interrupted transfer after this `TIME` without progress", time.Minute),
-			boolean("wait", "w", "wait for the local agent and the node, within --timeout"),
-			boolean("alive", "", "with a group: ignore members that have failed or just left"),
-			jsonFlag(),
-			timeoutFlag(),
-		}, agentAddressFlags()...),
-		Action: p.verb("cp", 2, 2, (*call).cp),
+		Options: command.New[cpOptions],
 	}
+}
+
+type cpOptions struct {
+	localOptions
+	retry time.Duration
+	alive bool
+	json  bool
+}
+
+func (o *cpOptions) Flags(f *command.Flags) {
+	f.Duration(&o.retry, "retry", "give up an interrupted transfer after this `TIME` without progress").Alias("r").Default(time.Minute)
+	f.Bool(&o.wait, "wait", "wait for the local agent and the node, within --timeout").Alias("w")
+	f.Bool(&o.alive, "alive", "with a group: ignore members that have failed or just left")
+	f.JSON(&o.json)
+	o.localOptions.Flags(f)
+	f.CompleteArgs(o.completeDestination)
+}
+
+// completeDestination completes the second argument. The shell completes the file.
+func (o *cpOptions) completeDestination(ctx context.Context, c *command.Call) (all []string) {
+	if len(c.Args) == 0 {
+		return nil
+	}
+	for _, name := range o.fromMembers(ctx, c, targetsOf) {
+		all = append(all, name+":")
+	}
+	return all
 }
 
 // copied is the JSON result of cp.
@@ -55,14 +75,14 @@ type copied struct {
 	Millis  float64 `json:"time_ms"`
 }
 
-func (c *call) cp() error {
-	path := c.Args().Get(0)
-	node, name, ok := strings.Cut(c.Args().Get(1), ":")
+func (o *cpOptions) Run(ctx context.Context, c *command.Call) error {
+	path := c.Arg(0)
+	node, name, ok := strings.Cut(c.Arg(1), ":")
 	if !ok {
-		return usage("%s names no node; write NODE: or NODE:NAME (files are sent to a node, not fetched from one)", quote(c.Args().Get(1)))
+		return usage("%s names no node; write NODE: or NODE:NAME (files are sent to a node, not fetched from one)", quote(c.Arg(1)))
 	}
-	if err := codec.ValidTarget(node); err != nil {
-		return usage("%s cannot be the name of a node or group: %v; \"parley members\" lists the nodes", quote(node), err)
+	if err := checkReceiver(node); err != nil {
+		return err
 	}
 	info, err := os.Stat(path)
 	switch {
@@ -78,8 +98,8 @@ func (c *call) cp() error {
 	}
 	s := &files.Sender{
 		Path: path, Header: files.NewHeader(name, info),
-		Wait: c.Bool("wait"), Timeout: c.Duration("timeout"), Retry: c.Duration("retry"),
-		Retrying: func(reason string) { c.say("%s; trying again", display.Line(reason)) },
+		Wait: o.wait, Timeout: o.timeout, Retry: o.retry,
+		Retrying: func(reason string) { c.Say("%s; trying again", display.Line(reason)) },
 	}
 	if err := s.Header.Check(); err != nil {
 		return usage("%v; give another NAME after the colon", err)
@@ -87,22 +107,22 @@ func (c *call) cp() error {
 	if s.Timeout <= 0 || s.Retry < 0 {
 		return usage("--timeout must be positive, and --retry must not be negative")
 	}
-	a, err := c.agent()
+	a, err := o.agent(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer a.Close()
 	s.Agent = a
-	return c.interruptible(func(ctx context.Context) error {
+	return command.Interruptible(ctx, func(ctx context.Context) error {
 		if codec.IsGroup(node) {
-			return c.copyToGroup(ctx, s, node, c.Bool("alive"))
+			return o.copyToGroup(ctx, c, s, node)
 		}
-		return c.copyToNode(ctx, s, node)
+		return o.copyToNode(ctx, c, s, node)
 	})
 }
 
-func (c *call) copyToNode(ctx context.Context, s *files.Sender, node string) error {
-	if display.IsTerminal(c.Stderr) && !c.Bool("json") {
+func (o *cpOptions) copyToNode(ctx context.Context, c *command.Call, s *files.Sender, node string) error {
+	if display.IsTerminal(c.Stderr) && !o.json {
 		s.Progress = func(offset int64) io.WriteCloser {
 			return &progress{terminal: c.Stderr, name: s.Header.Name, first: offset, at: offset, total: s.Header.Size, start: time.Now()}
 		}
@@ -113,26 +133,26 @@ func (c *call) copyToNode(ctx context.Context, s *files.Sender, node string) err
 		return err
 	}
 	took := time.Since(start)
-	if c.Bool("json") {
-		return c.line(copied{File: s.Path, Node: node, Path: r.Path, Bytes: s.Header.Size, SHA256: r.SHA256, Resumed: r.Resumed, Millis: millis(took)})
+	if o.json {
+		return c.PrintJSON(copied{File: s.Path, Node: node, Path: r.Path, Bytes: s.Header.Size, SHA256: r.SHA256, Resumed: r.Resumed, Millis: millis(took)})
 	}
-	c.say("%s is at %s: %s, verified, in %s", s.Header.Name, node, amount(s.Header.Size), short(took))
+	c.Say("%s is at %s: %s, verified, in %s", s.Header.Name, node, amount(s.Header.Size), short(took))
 	return nil
 }
 
-// copyToGroup prints a line for each member. With alive, members that are down do not count.
-func (c *call) copyToGroup(ctx context.Context, s *files.Sender, group string, alive bool) error {
+// copyToGroup prints a line for each member.
+func (o *cpOptions) copyToGroup(ctx context.Context, c *command.Call, s *files.Sender, group string) error {
 	start := time.Now()
 	r, err := s.SendToGroup(ctx, group)
 	if err != nil {
 		return err
 	}
-	lines := append(failureLines(r.Failed), failureLines(api.Missed(r.Unreached, alive))...)
+	lines := append(failureLines(r.Failed), failureLines(api.Missed(r.Unreached, o.alive))...)
 	missed := len(lines)
 	for member, done := range r.Copied {
 		lines = append(lines, receiptLine{Node: member, Outcome: "copied", Path: done.Path, SHA256: done.SHA256})
 	}
-	if err := cmp.Or(c.printReceipt(lines), context.Cause(ctx)); err != nil {
+	if err := cmp.Or(printReceipt(c, lines, o.json), context.Cause(ctx)); err != nil {
 		return err
 	}
 	members := counted(len(lines), "member") + " of " + group
@@ -140,8 +160,8 @@ func (c *call) copyToGroup(ctx context.Context, s *files.Sender, group string, a
 		advice := api.Advise("%s, and %s ignores members that are down", api.SeeReceipt{}, api.OptionAlive)
 		return api.Explain(api.CodePartial, "", sprintf("cp failed for %d of %s", missed, members), advice, nil)
 	}
-	if !c.Bool("json") {
-		c.say("%s is at %s: %s, verified, in %s", s.Header.Name, members, amount(s.Header.Size), short(time.Since(start)))
+	if !o.json {
+		c.Say("%s is at %s: %s, verified, in %s", s.Header.Name, members, amount(s.Header.Size), short(time.Since(start)))
 	}
 	return nil
 }

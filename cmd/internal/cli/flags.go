@@ -61,8 +61,6 @@ func timeoutFlag() cli.Flag {
 
 func jsonFlag() cli.Flag { return boolean("json", "j", "write JSON, one object a line") }
 
-func topicFlag() cli.Flag { return text("topic", "t", "`TOPIC` of the message", "default") }
-
 // gossipFlags must agree on all nodes of a cluster.
 func gossipFlags() []cli.Flag {
 	return []cli.Flag{
@@ -72,32 +70,6 @@ func gossipFlags() []cli.Flag {
 		text("key", "", "the gossip `KEY` itself; it shows in the process list, so prefer --key-file or PARLEY_KEY", ""),
 		text("profile", "", "`NAME` of the gossip timing, the same on all nodes: lan, wan or local", "lan"),
 	}
-}
-
-// joinFlags are those of verbs that work without a local agent.
-func joinFlags() []cli.Flag {
-	return append([]cli.Flag{
-		list("join", "", "join at `HOST:PORT` as a temporary node, for one call; repeatable"),
-		boolean("verbose", "", "with --join: show the log of the temporary node"),
-		insecureFlag("join other machines without an --identity: peers are not authenticated, messages not encrypted"),
-	}, gossipFlags()...)
-}
-
-func mailFlags(extra ...cli.Flag) []cli.Flag {
-	flags := append(extra, timeoutFlag())
-	flags = append(flags, agentAddressFlags()...)
-	return append(flags, joinFlags()...)
-}
-
-func bodyFlags() []cli.Flag {
-	return []cli.Flag{
-		topicFlag(),
-		text("file", "f", "read the body from `FILE`, or from standard input for -", ""),
-	}
-}
-
-func waitFlag() cli.Flag {
-	return boolean("wait", "w", "wait up to --timeout for the local agent, the node or a member of the group and, for a message, its listener")
 }
 
 func withAliases(f cli.Flag, aliases ...string) cli.Flag {

@@ -29,8 +29,6 @@ func (p *program) verb(_ string, least, most int, do func(*call) error) cli.Acti
 	}
 }
 
-func (p *program) completeNodes(*cli.Context) {}
-
 func legacy(declare func(*program) *cli.Command) *command.Command {
 	p := new(program)
 	old := declare(p)
@@ -131,21 +129,6 @@ func (o *legacyOptions) Flags(f *command.Flags) {
 			describeLegacy(o, f.Duration(new(time.Duration), old.Name, old.Usage).Default(old.Value), old, old.Hidden)
 		}
 	}
-	switch {
-	case o.old.BashComplete != nil:
-		f.CompleteArgs(func(ctx context.Context, c *command.Call) []string {
-			return o.call(ctx, c).cluster().completeNodes(ctx, c)
-		})
-	case o.top == "cp":
-		f.CompleteArgs(o.fromMembers(func(c *command.Call, m api.Member) (all []string) {
-			for _, name := range targetsOf(m) {
-				if len(c.Args) > 0 {
-					all = append(all, name+":")
-				}
-			}
-			return all
-		}))
-	}
 }
 
 func (o *legacyOptions) fromMembers(pick func(*command.Call, api.Member) []string) command.Completer {
@@ -180,8 +163,6 @@ func describeLegacy[T any](o *legacyOptions, f command.Flag[T], old cli.Flag, hi
 		f.Verbatim()
 	}
 	switch o.top + " --" + name {
-	case "broadcast --to":
-		f.Complete(o.fromMembers(func(_ *command.Call, m api.Member) []string { return groupsOf(m) }))
 	case "listen --group":
 		f.Complete(o.fromMembers(func(_ *command.Call, m api.Member) (all []string) {
 			m.Tags = nil // they cannot be entered
@@ -244,10 +225,6 @@ func (c *call) interruptible(do func(context.Context) error) error {
 	return command.Interruptible(c.Context.Context, do)
 }
 
-func (c *call) timed(do func(context.Context) error) error {
-	return command.Timed(c.Context.Context, c.Duration("timeout"), do)
-}
-
 // cluster returns the shared flags of c as typed options.
 func (c *call) cluster() *clusterOptions {
 	o := new(clusterOptions)
@@ -272,17 +249,7 @@ func (c *call) withAgent(do func(context.Context, *client.Client) error) error {
 	return c.cluster().withAgent(c.Context.Context, c.typed, do)
 }
 
-func (c *call) mail(ctx context.Context, do func(context.Context, client.Cluster) error) error {
-	return c.cluster().connect(ctx, c.typed, do)
-}
-
-func (c *call) body(at int) ([]byte, error) { return messageBody(c.typed, at, c.String("file")) }
-
 func (c *call) member() (membership, error) { return membershipOf(c.typed, c.cluster().GossipOptions) }
-
-func (c *call) oneNode(ctx context.Context, m client.Cluster, target string) (string, error) {
-	return oneNode(ctx, c.typed, m, target)
-}
 
 func withoutServer(do func(*call) error) func(*call) error {
 	return func(c *call) error {
@@ -291,14 +258,6 @@ func withoutServer(do func(*call) error) func(*call) error {
 		}
 		return do(c)
 	}
-}
-
-func ownerFlag() cli.Flag {
-	return text("owner", "", "with @GROUP: choose the member that owns this `KEY`, not any free one", "")
-}
-
-func idempotentFlag() cli.Flag {
-	return boolean("idempotent", "", "the message may be handled twice: after UNKNOWN, repeat it at another member or at the restarted node")
 }
 
 func identityFlag() cli.Flag {

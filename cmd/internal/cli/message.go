@@ -1,29 +1,109 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
 )
 
-// target returns the node or group, and the topic of the message.
-func (c *call) target() (api.Target, error) {
-	to := api.Target{Node: c.Args().First(), Topic: c.String("topic"), Wait: c.Bool("wait")}
-	to.Owner, to.Idempotent = c.String("owner"), c.Bool("idempotent")
-	if c.IsSet("owner") && to.Owner == "" {
+// messageOptions are the flags of the commands that send to a receiver. Each command declares
+// those that it has, mostly bound to the fields of to.
+type messageOptions struct {
+	clusterOptions
+	to      api.Target
+	file    string
+	headers []string
+	json    bool
+
+	ownerFrom, ttlFrom command.Source
+}
+
+func (o *messageOptions) topicFlag(f *command.Flags) {
+	f.String(&o.to.Topic, "topic", "`TOPIC` of the message").Alias("t").Default("default")
+}
+
+func (o *messageOptions) fileFlag(f *command.Flags) {
+	f.String(&o.file, "file", "read the body from `FILE`, or from standard input for -").Alias("f")
+}
+
+func (o *messageOptions) headerFlag(f *command.Flags) {
+	f.List(&o.headers, "header", "add the header `NAME=VALUE`, such as a traceparent; up to 16, with 1 KiB in all").Alias("H").KeepSpace()
+}
+
+func (o *messageOptions) ttlFlag(f *command.Flags) {
+	f.Duration(&o.to.TTL, "ttl", "do not handle the message later than this `TIME` from now (default: no limit)").Source(&o.ttlFrom)
+}
+
+func (o *messageOptions) keyFlag(f *command.Flags) {
+	f.String(&o.to.Key, "idempotency-key", "send at most once per `KEY`; the receiver ignores recent repeats until it restarts")
+}
+
+func (o *messageOptions) idempotentFlag(f *command.Flags) {
+	f.Bool(&o.to.Idempotent, "idempotent", "the message may be handled twice: after UNKNOWN, repeat it at another member or at the restarted node")
+}
+
+func (o *messageOptions) ownerFlag(f *command.Flags) {
+	f.String(&o.to.Owner, "owner", "with @GROUP: choose the member that owns this `KEY`, not any free one").Source(&o.ownerFrom)
+}
+
+func (o *messageOptions) waitFlag(f *command.Flags) {
+	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent, the node or a member of the group and, for a message, its listener").Alias("w")
+}
+
+// target returns the node or group of the first argument, with the checked options.
+func (o *messageOptions) target(c *command.Call) (api.Target, error) {
+	to := o.to
+	to.Node, to.Wait = c.Arg(0), o.wait
+	if err := cmp.Or(checkReceiver(to.Node), checkTopicFlag(to.Topic)); err != nil {
+		return to, err
+	}
+	switch {
+	case o.ownerFrom.Given() && to.Owner == "":
 		return to, usage("--owner is empty; give a key, or leave it out for any free member")
+	case o.ttlFrom.Given() && to.TTL <= 0:
+		return to, usage("--ttl is %v; it must be positive", to.TTL)
+	case to.Key != "" && len(o.Join) > 0:
+		return to, usage("--idempotency-key and --join do not go together: keys belong to the sending node, and each --join is a new node")
 	}
-	if err := codec.ValidTarget(to.Node); err != nil {
-		return to, usage("%s cannot be the name of a node or group: %v; \"parley members\" lists the nodes", quote(to.Node), err)
-	}
-	if err := codec.ValidTopic(to.Topic); err != nil {
-		return to, usage("--topic: %v", err)
+	if err := codec.ValidKey(to.Key); err != nil {
+		return to, usage("--idempotency-key: %v", err)
 	}
 	return to, nil
+}
+
+func checkReceiver(name string) error {
+	if err := codec.ValidTarget(name); err != nil {
+		return usage("%s cannot be the name of a node or group: %v; \"parley members\" lists the nodes", quote(name), err)
+	}
+	return nil
+}
+
+func checkTopicFlag(topic string) error {
+	if err := codec.ValidTopic(topic); err != nil {
+		return usage("--topic: %v", err)
+	}
+	return nil
+}
+
+// message returns a message with the headers of --header. Its body is the argument at position bodyAt; see messageBody.
+func (o *messageOptions) message(c *command.Call, kind string, to api.Target, bodyAt int) (api.Delivery, error) {
+	var lines []string
+	for _, line := range o.headers {
+		// A name has no blanks, and a value no line end, such as that of a file with CRLF.
+		lines = append(lines, strings.TrimRight(strings.TrimLeft(line, " \t"), "\r\n"))
+	}
+	headers, err := api.ParseHeaders(lines)
+	if err != nil {
+		return api.Delivery{}, usage("--header: %v", err)
+	}
+	body, err := messageBody(c, bodyAt, o.file)
+	return api.Delivery{Kind: kind, Target: to, Headers: headers, Body: body}, err
 }
 
 // messageBody returns the message's body: the argument at position at, --file, or standard

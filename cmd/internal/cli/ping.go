@@ -9,28 +9,39 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/urfave/cli/v2"
 )
 
-func (p *program) pingCommand() *cli.Command {
-	return &cli.Command{
-		Name: "ping", Category: "Messages", ArgsUsage: "NODE",
-		Usage: "measure round trips to a node",
+func pingCommand() *command.Command {
+	return &command.Command{
+		Name: "ping", Category: "Messages", Args: "NODE", MinArgs: 1, MaxArgs: 1,
+		Summary: "measure round trips to a node",
 		Description: `A ping uses the same connection as messages. The node itself answers, so it needs no
 listener. A relayed ping names its relay. Pinging ends at --count or an interrupt. The
 exit code is 0 when at least one reply arrived. With @GROUP for NODE, any member answers.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley ping node2  # until Ctrl-C
 $ parley ping node2 -c 5 -i 200ms
 $ parley ping --join 10.0.0.5:7946 --identity alice node2 -c 1`,
-		Flags: mailFlags(
-			integer("count", "c", "stop after `N` pings; 0: never", 0),
-			period("interval", "i", "`TIME` between pings", time.Second),
-			ownerFlag(), waitFlag(), jsonFlag()),
-		BashComplete: p.completeNodes,
-		Action:       p.verb("ping", 1, 1, (*call).ping),
+		Options: command.New[pingOptions],
 	}
+}
+
+type pingOptions struct {
+	messageOptions
+	count    int
+	interval time.Duration
+}
+
+func (o *pingOptions) Flags(f *command.Flags) {
+	f.Int(&o.count, "count", "stop after `N` pings; 0: never").Alias("c")
+	f.Duration(&o.interval, "interval", "`TIME` between pings").Alias("i").Default(time.Second)
+	o.ownerFlag(f)
+	o.waitFlag(f)
+	f.JSON(&o.json)
+	o.clusterOptions.Flags(f)
+	f.CompleteArgs(o.completeNodes)
 }
 
 // pong is one ping, in JSON.
@@ -43,53 +54,56 @@ type pong struct {
 	Error  string    `json:"error,omitempty"`
 }
 
-func (c *call) ping() error {
-	to, err := c.target()
+func (o *pingOptions) Run(ctx context.Context, c *command.Call) error {
+	to, err := o.target(c)
 	if err != nil {
 		return err
 	}
-	count, interval, timeout := c.Int("count"), c.Duration("interval"), c.Duration("timeout")
-	if count < 0 || interval <= 0 || timeout <= 0 {
+	if o.count < 0 || o.interval <= 0 || o.timeout <= 0 {
 		return usage("--count must be at least 0, --interval and --timeout greater than 0")
 	}
-	return c.interruptible(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			if !c.Bool("json") {
-				c.say("PING %s over the overlay", to.Node)
-			}
-			var stats pings
-			start := time.Now()
-			tick := time.NewTicker(interval)
-			defer tick.Stop()
-			for seq := 1; ; seq++ {
-				err := c.pingOnce(ctx, m, to, seq, timeout, &stats)
-				if err != nil {
-					return err
-				}
-				if count > 0 && seq == count {
-					break
-				}
-				select {
-				case <-tick.C:
-					continue
-				case <-ctx.Done():
-				}
-				break
-			}
-			if !c.Bool("json") {
-				c.say("\n--- %s ping statistics ---\n%s, time %s", to.Node, stats.String(), short(time.Since(start)))
-			}
-			if stats.received == 0 {
-				return stats.last
-			}
-			return nil
-		})
+	return command.Interruptible(ctx, func(ctx context.Context) error {
+		return o.connect(ctx, c, func(ctx context.Context, m client.Cluster) error { return o.pingAll(ctx, c, m, to) })
 	})
 }
 
+// pingAll pings until --count or an interrupt, and prints the statistics.
+func (o *pingOptions) pingAll(ctx context.Context, c *command.Call, m client.Cluster, to api.Target) error {
+	if !o.json {
+		c.Say("PING %s over the overlay", to.Node)
+	}
+	var stats pings
+	start := time.Now()
+	tick := time.NewTicker(o.interval)
+	defer tick.Stop()
+	for {
+		if err := o.pingOnce(ctx, c, m, to, &stats); err != nil {
+			return err
+		}
+		if stats.sent == o.count {
+			break
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+		}
+		if ctx.Err() != nil {
+			break
+		}
+	}
+	if !o.json {
+		c.Say("\n--- %s ping statistics ---\n%s, time %s", to.Node, stats.String(), short(time.Since(start)))
+	}
+	if stats.received == 0 {
+		return stats.last
+	}
+	return nil
+}
+
 // pingOnce sends one ping. It returns only errors that end the run.
-func (c *call) pingOnce(ctx context.Context, m client.Cluster, to api.Target, seq int, timeout time.Duration, stats *pings) error {
-	one, cancel := context.WithTimeout(ctx, timeout)
+func (o *pingOptions) pingOnce(ctx context.Context, c *command.Call, m client.Cluster, to api.Target, stats *pings) error {
+	seq := stats.sent + 1
+	one, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
 	answer, err := m.Ping(one, to)
 	rtt := answer.Took
@@ -107,10 +121,10 @@ func (c *call) pingOnce(ctx context.Context, m client.Cluster, to api.Target, se
 		out.Error = err.Error()
 	}
 	switch {
-	case c.Bool("json"):
-		return c.line(out)
+	case o.json:
+		return c.PrintJSON(out)
 	case err != nil:
-		c.say("%s: seq=%d %s", to.Node, seq, display.Line(err.Error()))
+		c.Say("%s: seq=%d %s", to.Node, seq, display.Line(err.Error()))
 	default:
 		way := ""
 		if answer.Via != "" {

@@ -4,16 +4,14 @@ import (
 	"context"
 	"io"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/codec"
-	"github.com/urfave/cli/v2"
 )
 
-func (p *program) pipeCommand() *cli.Command {
-	return &cli.Command{
-		Name: "pipe", Category: "Messages", ArgsUsage: "[NODE]",
-		Usage: "connect standard input and output to a pipe at another node",
+func pipeCommand() *command.Command {
+	return &command.Command{
+		Name: "pipe", Category: "Messages", Args: "[NODE]", MaxArgs: 1,
+		Summary: "connect standard input and output to a pipe at another node",
 		Description: `Without NODE the command waits for a peer. With NODE it connects to the pipe that waits
 there on the same topic. Bytes flow both ways at once, in order and without gaps. The end of
 one side's input ends the other's output. A pipe survives broken connections of up to 30
@@ -22,40 +20,44 @@ seconds. With @GROUP for NODE, it connects to one member at which a pipe waits.
 Exit code 0 means that the peer's agent has acknowledged all input, and all output is
 written here. Only the peer's own exit code tells whether it wrote everything. "parley cp"
 confirms that for files.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley pipe --agent node2 </dev/null >received.txt &
 $ echo hello | parley pipe --wait node2`,
-		Flags: append([]cli.Flag{
-			text("topic", "t", "`TOPIC` that both ends use", "pipe"),
-			boolean("wait", "w", "wait for the local agent, the node and its pipe, within --timeout"),
-			ownerFlag(), timeoutFlag(),
-		}, agentAddressFlags()...),
-		BashComplete: p.completeNodes,
-		Action:       p.verb("pipe", 0, 1, (*call).pipe),
+		Options: command.New[pipeOptions],
 	}
 }
 
-func (c *call) pipe() error {
-	to := api.Target{Node: c.Args().First(), Topic: c.String("topic"), Wait: c.Bool("wait"), Owner: c.String("owner")}
-	if err := codec.ValidTarget(to.Node); to.Node != "" && err != nil {
-		return usage("%s cannot be the name of a node or group: %v; \"parley members\" lists the nodes", quote(to.Node), err)
+type pipeOptions struct{ messageOptions }
+
+func (o *pipeOptions) Flags(f *command.Flags) {
+	f.String(&o.to.Topic, "topic", "`TOPIC` that both ends use").Alias("t").Default("pipe")
+	f.Bool(&o.wait, "wait", "wait for the local agent, the node and its pipe, within --timeout").Alias("w")
+	o.ownerFlag(f)
+	o.localOptions.Flags(f) // a temporary node has no streams
+	f.CompleteArgs(o.completeNodes)
+}
+
+func (o *pipeOptions) Run(ctx context.Context, c *command.Call) error {
+	to := o.to
+	to.Node, to.Wait = c.Arg(0), o.wait
+	if err := checkReceiver(to.Node); err != nil && to.Node != "" {
+		return err
 	}
-	if err := codec.ValidTopic(to.Topic); err != nil {
-		return usage("--topic: %v", err)
+	if err := checkTopicFlag(to.Topic); err != nil {
+		return err
 	}
-	within := c.Duration("timeout")
-	if within <= 0 {
-		return usage("--timeout is %v; it must be positive", within)
+	if o.timeout <= 0 {
+		return usage("--timeout is %v; it must be positive", o.timeout)
 	}
-	a, err := c.agent()
+	a, err := o.agent(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer a.Close()
-	return c.interruptible(func(ctx context.Context) error {
+	return command.Interruptible(ctx, func(ctx context.Context) error {
 		if to.Node == "" {
-			c.say("waiting for a pipe on topic %s", display.Line(to.Topic))
+			c.Say("waiting for a pipe on topic %s", display.Line(to.Topic))
 		}
-		return a.Pipe(ctx, to, within, io.NopCloser(c.Stdin), c.Stdout, func(node string) { c.say("joined with %s", node) })
+		return a.Pipe(ctx, to, o.timeout, io.NopCloser(c.Stdin), c.Stdout, func(node string) { c.Say("joined with %s", node) })
 	})
 }

@@ -4,23 +4,22 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/pubsub"
-	"github.com/urfave/cli/v2"
 )
 
 // subscriberPoll is how often publish --wait tries again.
 const subscriberPoll = 100 * time.Millisecond
 
-func (p *program) publishCommand() *cli.Command {
-	return &cli.Command{
-		Name: "publish", Aliases: []string{"pub"}, Category: "Messages", ArgsUsage: "TOPIC [BODY]",
-		Usage: "send a message to the subscribers of a topic, on any node",
+func publishCommand() *command.Command {
+	return &command.Command{
+		Name: "publish", Aliases: []string{"pub"}, Category: "Messages", Args: "TOPIC [BODY]", MinArgs: 1, MaxArgs: 2,
+		Summary: "send a message to the subscribers of a topic, on any node",
 		Description: `Each node with a matching "parley subscribe" gets one copy, and so does one member of each
 group. The output says how many those are. Exit code 0 means queued, even for none.
 
@@ -31,57 +30,62 @@ With --keep the local agent gives the message to later subscribers too, until th
 on that topic or the agent's end. An empty body ends the keeping.
 
 A group's command is stopped when the publishing node ends, so --join waits for it.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley publish orders.new '{"id":7}'
 $ parley publish --acked config.new --file config.json
 $ parley publish --keep price.tea 3.20`,
-		Flags: mailFlags(append(slices.DeleteFunc(bodyFlags(), func(f cli.Flag) bool { return f.Names()[0] == "topic" }),
-			boolean("acked", "", "wait until the subscribers have handled it"),
-			boolean("keep", "", "keep it for later subscribers"),
-			boolean("require", "", "fail if there is no subscriber"),
-			boolean("wait", "w", "wait up to --timeout for the local agent and a subscriber"),
-			headerFlag(), jsonFlag())...),
-		Action: p.verb("publish", 1, 2, withoutServer((*call).publish)),
+		Options: command.New[publishOptions],
 	}
 }
 
-func (c *call) publish() error {
-	topic := c.Args().First()
-	if err := pubsub.CheckTopic(topic); err != nil {
+type publishOptions struct{ messageOptions }
+
+func (o *publishOptions) Flags(f *command.Flags) {
+	o.fileFlag(f)
+	f.Bool(&o.to.Acked, "acked", "wait until the subscribers have handled it")
+	f.Bool(&o.to.Keep, "keep", "keep it for later subscribers")
+	f.Bool(&o.to.Require, "require", "fail if there is no subscriber")
+	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent and a subscriber").Alias("w")
+	o.headerFlag(f)
+	f.JSON(&o.json)
+	o.clusterOptions.Flags(f)
+}
+
+func (o *publishOptions) Run(ctx context.Context, c *command.Call) error {
+	if err := rejectServer(c, o.Socket); err != nil {
+		return err
+	}
+	to := o.to
+	to.Topic, to.Wait = c.Arg(0), o.wait
+	to.Require = to.Require || to.Wait
+	if err := pubsub.CheckTopic(to.Topic); err != nil {
 		return usage("the %v", err)
 	}
-	body, err := c.body(1)
-	if err != nil {
-		return err
-	}
-	o := api.Target{Topic: topic, Wait: c.Bool("wait"), Acked: c.Bool("acked"), Keep: c.Bool("keep"), Require: c.Bool("require") || c.Bool("wait")}
-	if o.Keep && c.Bool("wait") {
+	if to.Keep && to.Wait {
 		return usage("--keep gives the message to later subscribers anyway; leave out --wait")
 	}
-	d, err := c.delivery(api.KindPublish, o, body)
+	d, err := o.message(c, api.KindPublish, to, 1)
 	if err != nil {
 		return err
 	}
-	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			r, err := m.Deliver(ctx, d)
-			for err == nil && d.Wait && r.Published.Nodes+r.Published.Groups == 0 && remaining(ctx) > 2*subscriberPoll {
-				await.Sleep(ctx, subscriberPoll) // after an interrupt the next call fails
-				r, err = m.Deliver(ctx, d)
-			}
-			if err != nil {
-				return err
-			}
-			return c.published(d, r)
-		})
+	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		r, err := m.Deliver(ctx, d)
+		for err == nil && d.Wait && r.Published.Nodes+r.Published.Groups == 0 && remaining(ctx) > 2*subscriberPoll {
+			await.Sleep(ctx, subscriberPoll) // after an interrupt the next call fails
+			r, err = m.Deliver(ctx, d)
+		}
+		if err != nil {
+			return err
+		}
+		return o.report(c, d, r)
 	})
 }
 
-// published prints a receipt and returns its fault.
-func (c *call) published(d api.Delivery, r api.Result) error {
+// report prints a receipt and returns its fault.
+func (o *publishOptions) report(c *command.Call, d api.Delivery, r api.Result) error {
 	p, fault := r.Published, d.Check(r)
-	if c.Bool("json") {
-		if err := c.line(p); err != nil {
+	if o.json {
+		if err := c.PrintJSON(p); err != nil {
 			return err
 		}
 		return fault
@@ -99,18 +103,20 @@ func (c *call) published(d api.Delivery, r api.Result) error {
 	add(p.Lacking, cell{"silent", yellow}, "its subscriptions are not known")
 	add(p.Down, cell{"down", yellow}, "it subscribed, and is listed as failed")
 	add(p.Denied, cell{"denied", yellow}, `this node's policy has no "subscribe" line for it`)
-	c.table(rows)
+	printTable(c, rows)
 	if fault == nil {
 		to := counted(p.Nodes, "node")
-		if p.Groups > 0 {
-			to = strings.TrimPrefix(to+" and ", "0 nodes and ") + counted(p.Groups, "group")
+		if p.Groups > 0 && p.Nodes == 0 {
+			to = counted(p.Groups, "group")
+		} else if p.Groups > 0 {
+			to += " and " + counted(p.Groups, "group")
 		}
 		if d.Keep && len(d.Body) == 0 {
 			to += ", and no longer kept"
 		} else if d.Keep {
 			to += ", and kept"
 		}
-		c.say("published to %s%s", to, p.Hint())
+		c.Say("published to %s%s", to, p.Hint())
 	}
 	return fault
 }

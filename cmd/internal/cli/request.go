@@ -6,13 +6,13 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) requestCommand() *cli.Command {
-	return &cli.Command{
-		Name: "request", Category: "Messages", ArgsUsage: "NODE [BODY]",
-		Usage: "send a message to a node and print its reply",
+func requestCommand() *command.Command {
+	return &command.Command{
+		Name: "request", Category: "Messages", Args: "NODE [BODY]", MinArgs: 1, MaxArgs: 2,
+		Summary: "send a message to a node and print its reply",
 		Description: `A file or pipe gets exactly the bytes of the reply. A terminal gets them with control
 characters escaped and a final newline.
 
@@ -20,42 +20,49 @@ The reply comes from "parley listen --exec COMMAND" at the node, or from a progr
 embeds Parley. Without either, the exit code is 7.
 
 NODE may be a group, such as @workers: one free member replies, and standard error names it.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley request node2 "what time is it?"
 $ parley request node2 --topic thumbnail --file cat.jpg > cat-small.jpg
 $ parley request --join 10.0.0.5:7946 --identity alice node2 status`,
-		Flags:        mailFlags(append(bodyFlags(), append(onceFlags(), ownerFlag(), idempotentFlag(), headerFlag(), waitFlag())...)...),
-		BashComplete: p.completeNodes,
-		Action:       p.verb("request", 1, 2, withoutServer((*call).request)),
+		Options: command.New[requestOptions],
 	}
 }
 
-func (c *call) request() error {
-	to, err := c.target()
+type requestOptions struct{ messageOptions }
+
+func (o *requestOptions) Flags(f *command.Flags) {
+	o.topicFlag(f)
+	o.fileFlag(f)
+	o.ttlFlag(f)
+	o.keyFlag(f)
+	o.ownerFlag(f)
+	o.idempotentFlag(f)
+	o.headerFlag(f)
+	o.waitFlag(f)
+	o.clusterOptions.Flags(f)
+	f.CompleteArgs(o.completeNodes)
+}
+
+func (o *requestOptions) Run(ctx context.Context, c *command.Call) error {
+	if err := rejectServer(c, o.Socket); err != nil {
+		return err
+	}
+	to, err := o.target(c)
 	if err != nil {
 		return err
 	}
-	if err := c.checkOnce(&to); err != nil {
-		return err
-	}
-	body, err := c.body(1)
+	d, err := o.message(c, api.KindRequest, to, 1)
 	if err != nil {
 		return err
 	}
-	d, err := c.delivery(api.KindRequest, to, body)
-	if err != nil {
-		return err
-	}
-	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			r, err := m.Deliver(ctx, d)
-			if err != nil {
-				return err
-			}
-			if to.Group() != "" {
-				c.say("handled by %s", cmp.Or(r.Member, to.Node))
-			}
-			return c.writeBody(r.Reply)
-		})
+	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		r, err := m.Deliver(ctx, d)
+		if err != nil {
+			return err
+		}
+		if to.Group() != "" {
+			c.Say("handled by %s", cmp.Or(r.Member, to.Node))
+		}
+		return c.PrintBody(r.Reply)
 	})
 }

@@ -3,18 +3,17 @@ package cli
 import (
 	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) sendCommand() *cli.Command {
-	return &cli.Command{
-		Name: "send", Category: "Messages", ArgsUsage: "NODE [BODY]",
-		Usage: "send a message to a node and wait until it is handled",
+func sendCommand() *command.Command {
+	return &command.Command{
+		Name: "send", Category: "Messages", Args: "NODE [BODY]", MinArgs: 1, MaxArgs: 2,
+		Summary: "send a message to a node and wait until it is handled",
 		Description: `The exit code is 0 when a listener at the node has handled the message. A topic without
 a listener is exit code 7. A message without a topic also counts as handled when the
 node's agent prints it. Every error names the outcome:
@@ -38,7 +37,7 @@ another topic or body is refused with exit code 8.
 
 The body is BODY, --file or standard input; "-" names standard input. A body that
 begins with "-" goes after "--".`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley send node2 "hello"
 $ parley send node2 --topic backup.done --file report.json
 $ date | parley send node2
@@ -48,49 +47,59 @@ $ parley send --outbox --ttl 24h node3 "for when you are back"
 $ parley send --outbox --idempotency-key order-17 node3 --file order.json
 $ parley send --outbox @workers "for a free worker"
 $ parley send --join 10.0.0.5:7946 --identity alice node2 "without an agent"`,
-		Flags: mailFlags(slices.Concat(bodyFlags(), onceFlags(), []cli.Flag{
-			outboxFlag(), boolean("force", "", "with --outbox: store the message even if its topic looks misspelt"),
-			boolean("once", "", "with --outbox and a group: set the message aside rather than run it a second time"),
-			ownerFlag(), idempotentFlag(), headerFlag(), waitFlag(), jsonFlag(),
-		})...),
-		BashComplete: p.completeNodes,
-		Action:       p.verb("send", 1, 2, (*call).send),
+		Options: command.New[sendOptions],
 	}
 }
 
-func (c *call) send() error {
-	to, err := c.target()
+type sendOptions struct {
+	messageOptions
+	outbox bool
+}
+
+func (o *sendOptions) Flags(f *command.Flags) {
+	o.topicFlag(f)
+	o.fileFlag(f)
+	o.ttlFlag(f)
+	o.keyFlag(f)
+	f.Bool(&o.outbox, "outbox", "store the message on the local agent's disk until the node has handled it").Alias("o")
+	f.Bool(&o.to.Force, "force", "with --outbox: store the message even if its topic looks misspelt")
+	f.Bool(&o.to.Once, "once", "with --outbox and a group: set the message aside rather than run it a second time")
+	o.ownerFlag(f)
+	o.idempotentFlag(f)
+	o.headerFlag(f)
+	o.waitFlag(f)
+	f.JSON(&o.json)
+	o.clusterOptions.Flags(f)
+	f.CompleteArgs(o.completeNodes)
+}
+
+func (o *sendOptions) Run(ctx context.Context, c *command.Call) error {
+	to, err := o.target(c)
 	if err != nil {
 		return err
 	}
-	if err := c.checkOnce(&to); err != nil {
+	if err := o.checkOutbox(to); err != nil {
 		return err
 	}
-	body, err := c.body(1)
+	d, err := o.message(c, api.KindSend, to, 1)
 	if err != nil {
 		return err
 	}
-	d, err := c.delivery(api.KindSend, to, body)
-	if err != nil {
-		return err
-	}
-	if c.Bool("outbox") {
+	if o.outbox {
 		d.Kind = api.KindOutbox
-		return c.store(d)
+		return o.store(ctx, c, d)
 	}
-	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			start := time.Now()
-			r, err := m.Deliver(ctx, d)
-			if err != nil {
-				return err
-			}
-			took := time.Since(start)
-			if c.Bool("json") {
-				return c.line(api.Sent{Node: cmp.Or(r.Member, to.Node), Group: to.Group(), Topic: to.Topic, Bytes: len(body), Outcome: api.OutcomeHandled, Millis: millis(took)})
-			}
-			c.say("handled by %s in %s", cmp.Or(r.Member, to.Node), short(took))
-			return nil
-		})
+	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		start := time.Now()
+		r, err := m.Deliver(ctx, d)
+		if err != nil {
+			return err
+		}
+		took, node := time.Since(start), cmp.Or(r.Member, to.Node)
+		if o.json {
+			return c.PrintJSON(api.Sent{Node: node, Group: to.Group(), Topic: to.Topic, Bytes: len(d.Body), Outcome: api.OutcomeHandled, Millis: millis(took)})
+		}
+		c.Say("handled by %s in %s", node, short(took))
+		return nil
 	})
 }

@@ -7,46 +7,60 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) traceCommand() *cli.Command {
-	return &cli.Command{
-		Name: "trace", Category: "Messages", ArgsUsage: "NODE [BODY]",
-		Usage: "send one message and show the time of each step",
+func traceCommand() *command.Command {
+	return &command.Command{
+		Name: "trace", Category: "Messages", Args: "NODE [BODY]", MinArgs: 1, MaxArgs: 2,
+		Summary: "send one message and show the time of each step",
 		Description: `The message is a real one, empty unless there is a BODY or --file, and the exit code is that
 of "parley send". Failed dials, relays and retries are steps, too. The step "reply" covers the
 network and the handler; "lookup" shows how long the network alone takes.
 
 --dry-run delivers nothing. It takes the same way with a ping, and asks the node's agent
 whether its policy and its listeners would accept the topic.`,
-		CustomHelpTemplate: `
+		Examples: `
 $ parley trace node2 "hello"
 $ parley trace node2 --dry-run`,
-		Flags: mailFlags(append(bodyFlags(), boolean("dry-run", "", "check the way and the listener, and deliver nothing"),
-			boolean("wait", "w", "wait up to --timeout for the local agent and the node"), ownerFlag(), jsonFlag())...),
-		BashComplete: p.completeNodes,
-		Action:       p.verb("trace", 1, 2, (*call).trace),
+		Options: command.New[traceOptions],
 	}
 }
 
-func (c *call) trace() error {
-	to, err := c.target()
-	var body []byte
-	if err == nil && (c.NArg() > 1 || c.String("file") != "") {
-		body, err = c.body(1)
-	}
+type traceOptions struct {
+	messageOptions
+	dryRun bool
+}
+
+func (o *traceOptions) Flags(f *command.Flags) {
+	o.topicFlag(f)
+	o.fileFlag(f)
+	f.Bool(&o.dryRun, "dry-run", "check the way and the listener, and deliver nothing")
+	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent and the node").Alias("w")
+	o.ownerFlag(f)
+	f.JSON(&o.json)
+	o.clusterOptions.Flags(f)
+	f.CompleteArgs(o.completeNodes)
+}
+
+func (o *traceOptions) Run(ctx context.Context, c *command.Call) error {
+	to, err := o.target(c)
 	if err != nil {
 		return err
 	}
-	return c.timed(func(ctx context.Context) error {
-		return c.mail(ctx, func(ctx context.Context, m client.Cluster) error {
-			r, err := m.Deliver(ctx, api.Delivery{Kind: api.KindSend, Target: to, Body: body, Trace: true, DryRun: c.Bool("dry-run")})
-			if len(r.Steps) == 0 {
-				return err
-			}
-			return cmp.Or(c.printSteps(r.Steps), err)
-		})
+	d := api.Delivery{Kind: api.KindSend, Target: to, Trace: true, DryRun: o.dryRun}
+	if len(c.Args) > 1 || o.file != "" {
+		d.Body, err = messageBody(c, 1, o.file)
+		if err != nil {
+			return err
+		}
+	}
+	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		r, err := m.Deliver(ctx, d)
+		if len(r.Steps) == 0 {
+			return err
+		}
+		return cmp.Or(o.printSteps(c, r.Steps), err)
 	})
 }
 
@@ -59,7 +73,7 @@ type tracedStep struct {
 	Error  string  `json:"error,omitempty"`
 }
 
-func (c *call) printSteps(steps []api.Step) error {
+func (o *traceOptions) printSteps(c *command.Call, steps []api.Step) error {
 	rows := [][]cell{{{"STEP", faint}, {"TOOK", faint}, {"TOTAL", faint}, {"DETAIL", faint}}}
 	var begun time.Duration
 	for _, s := range steps {
@@ -70,14 +84,14 @@ func (c *call) printSteps(steps []api.Step) error {
 		} else if s.Error != "" {
 			detail = cell{s.Error, red}
 		}
-		if !c.Bool("json") {
+		if !o.json {
 			rows = append(rows, []cell{{s.Name, bold}, {short(took), plain}, {short(s.End), plain}, detail})
-		} else if err := c.line(tracedStep{s.Name, millis(took), millis(s.End), s.Detail, s.Error}); err != nil {
+		} else if err := c.PrintJSON(tracedStep{s.Name, millis(took), millis(s.End), s.Detail, s.Error}); err != nil {
 			return err
 		}
 	}
-	if !c.Bool("json") {
-		c.table(rows)
+	if !o.json {
+		printTable(c, rows)
 	}
 	return nil
 }
