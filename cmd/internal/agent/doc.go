@@ -1,6 +1,6 @@
 // Package agent is the node behind the command line. An [Agent] is a parley.Node with a
 // control socket, an optional HTTP gateway, and a [hub.Hub] that delivers messages to listener
-// processes. A [Client] is the short-lived node of one verb with --join. Both share [Node],
+// processes. A [Temporary] is the node of one command with --join. Both share [Node],
 // which turns the library's errors into faults with an exit code and a next step.
 //
 // # Services of other processes

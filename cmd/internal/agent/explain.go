@@ -220,7 +220,7 @@ func similar(err error) string {
 	return strings.Join(lookup.Similar, " or ")
 }
 
-// ago tells for how long a node has been gone.
+// ago says how long a node has been gone.
 func ago(err error) string {
 	var lookup *cluster.LookupError
 	if errors.As(err, &lookup) && !lookup.Since.IsZero() {

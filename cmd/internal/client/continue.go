@@ -30,7 +30,7 @@ func holdBody(req *http.Request, body []byte) *heldBody {
 	return b
 }
 
-// withdraw reports whether nothing of the body has left. Then nothing ever will.
+// withdraw returns true if no byte of the body has been sent, and then prevents that.
 func (b *heldBody) withdraw() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

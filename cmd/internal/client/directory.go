@@ -64,7 +64,8 @@ func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Direct
 	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), report: report, rejoin: rejoinTime, offers: make(map[string]*offering)}
 	d.overdue = make(map[string][]string)
 	if info.Identity != nil {
-		if d.identity, err = identity.Load(info.Identity.Dir); err != nil {
+		d.identity, err = identity.Load(info.Identity.Dir)
+		if err != nil {
 			return nil, api.NewFault(api.CodeRefused, "", "the identity of "+info.Name+" cannot be read: "+err.Error()+"; run this command as the agent's user", err)
 		}
 	}

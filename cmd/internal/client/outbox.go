@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
-// OutboxList yields what is in the agent's outbox.
+// OutboxList yields the messages in the agent's outbox.
 func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {
 	entries := streamOf[api.OutboxEntry](ctx, c, http.MethodGet, api.PathOutbox, url.Values{
 		api.ParamNode: {node}, api.ParamDead: {strconv.FormatBool(dead)},
@@ -22,7 +22,7 @@ func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Se
 				return
 			}
 		}
-		if ctx.Err() != nil { // which other streams may end with
+		if ctx.Err() != nil { // the normal end of other streams, but not of a list
 			yield(api.OutboxEntry{}, api.NewFault(api.CodeTimeout, "", "the list is not complete: there was no time for the rest; give it more with --timeout", ctx.Err()))
 		}
 	}
@@ -40,13 +40,13 @@ func (c *Client) OutboxShow(ctx context.Context, id string) (e api.OutboxEntry, 
 	return e, err
 }
 
-// OutboxRemove takes a message out of the agent's outbox.
+// OutboxRemove deletes a message from the agent's outbox.
 func (c *Client) OutboxRemove(ctx context.Context, id string) (e api.OutboxEntry, err error) {
 	err = c.call(ctx, "", http.MethodDelete, messagePath(id), nil, nil, &e)
 	return e, err
 }
 
-// OutboxRetry has the agent try a message again.
+// OutboxRetry makes the agent try a message again.
 func (c *Client) OutboxRetry(ctx context.Context, id string) (now string, err error) {
 	err = c.call(ctx, "", http.MethodPost, messagePath(id), nil, nil, &now)
 	return now, err

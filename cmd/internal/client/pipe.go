@@ -20,7 +20,7 @@ func (c *Client) Pipe(ctx context.Context, to api.Target, within time.Duration, 
 	q.Set(api.ParamTimeout, max(within, 0).String())
 	u := url.URL{Scheme: "http", Host: "parley", Path: api.PathPipe, RawQuery: q.Encode()}
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // also of the half that still reads in
+	defer cancel() // also ends the direction that still reads in
 	// The transport waits for a Read of the body, and one of a terminal may never end.
 	body, feed := io.Pipe()
 	defer context.AfterFunc(ctx, func() { _ = body.CloseWithError(ctx.Err()) })()

@@ -57,7 +57,7 @@ type withMember struct {
 // call makes one call. out is nil, a *[]byte for the raw response, or a target for JSON.
 // outcome is the message's outcome if the agent does not respond.
 func (c *Client) call(ctx context.Context, outcome, method, path string, q url.Values, body []byte, out any) error {
-	ctx, cancel, q := c.stretch(ctx, q)
+	ctx, cancel, q := c.withGrace(ctx, q)
 	defer cancel()
 	req, err := newRequest(ctx, method, path, q, body)
 	if err != nil {
@@ -96,9 +96,9 @@ func (c *Client) call(ctx context.Context, outcome, method, path string, q url.V
 	return nil
 }
 
-// stretch tells the agent the time that ctx leaves it, and gives the call grace
-// beyond that. A ctx that is cancelled ends the call at once.
-func (c *Client) stretch(ctx context.Context, q url.Values) (context.Context, context.CancelFunc, url.Values) {
+// withGrace passes the deadline of ctx to the agent, and extends the call by c.grace so that the agent
+// can report the outcome. A ctx that is cancelled ends the call at once.
+func (c *Client) withGrace(ctx context.Context, q url.Values) (context.Context, context.CancelFunc, url.Values) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		ctx, cancel := context.WithCancel(ctx)
@@ -134,7 +134,7 @@ func (c *Client) do(ctx context.Context, method, path string, q url.Values, body
 	return c.http.Do(req)
 }
 
-// unreachable says why there was no answer.
+// unreachable returns the fault for a call without a response.
 func (c *Client) unreachable(ctx context.Context, err error, outcome string) *api.Fault {
 	var op *net.OpError
 	switch {
@@ -167,7 +167,7 @@ func inParens(s string) string {
 	return " (" + s + ")"
 }
 
-// fault reads the error of an answer.
+// fault reads the Fault in the body of a response.
 func (c *Client) fault(resp *http.Response, outcome string) *api.Fault {
 	f := &api.Fault{}
 	err := json.NewDecoder(io.LimitReader(resp.Body, api.MaxJSON)).Decode(f)

@@ -24,7 +24,7 @@ type feed struct {
 
 	// guarded by feeds.mu
 	users int
-	idle  time.Time // since when there are none
+	idle  time.Time // when users last fell to 0
 
 	// owned by run
 	client  *feedClient
@@ -40,7 +40,7 @@ type feedClient struct {
 	released chan struct{}
 }
 
-// feedEvent stands for the messages after one number and through another.
+// feedEvent is one event. It covers the messages numbered after+1 to through.
 type feedEvent struct {
 	after, through int
 	name           string
@@ -115,7 +115,8 @@ func (g *HTTPServer) acquireFeed(id, pattern string) *feed {
 	g.calls.Go(func() {
 		defer close(records)
 		for rec, err := range g.agent.Subscribe(ctx, api.ListenOptions{Topics: []string{pattern}}) {
-			if f.err = err; err != nil {
+			f.err = err
+			if err != nil {
 				return
 			}
 			records <- rec
@@ -240,7 +241,8 @@ func (f *feed) write(e feedEvent) {
 	if f.client == nil {
 		return
 	}
-	if f.client.n = e.through - 1; f.client.event(e.name, e.data) != nil {
+	f.client.n = e.through - 1
+	if f.client.event(e.name, e.data) != nil {
 		f.detach()
 	}
 }

@@ -154,8 +154,8 @@ func frameOptions(kind string, fields map[string]json.RawMessage) (url.Values, e
 	return p, nil
 }
 
-// carries reports whether the frame has a message for other nodes.
-func (f *clientFrame) carries() bool {
+// isMessage reports whether the frame has a message for other nodes.
+func (f *clientFrame) isMessage() bool {
 	return f.Type == frameSend || f.Type == frameRequest || f.Type == frameBroadcast
 }
 
@@ -177,7 +177,7 @@ func (f *clientFrame) params() url.Values {
 
 func clip(ref string) string { return ref[:min(len(ref), maxRef)] }
 
-// bytes is the body, within the limit of a message.
+// bytes returns the decoded body, unless it is too large for a message.
 func (f *clientFrame) bytes() ([]byte, error) {
 	var body []byte
 	switch {
@@ -185,7 +185,8 @@ func (f *clientFrame) bytes() ([]byte, error) {
 		body = []byte(*f.Body)
 	case f.Base64 != nil:
 		var err error
-		if body, err = base64.StdEncoding.DecodeString(*f.Base64); err != nil {
+		body, err = base64.StdEncoding.DecodeString(*f.Base64)
+		if err != nil {
 			return nil, usage("body_base64 is not base64: %v", err)
 		}
 	}

@@ -50,10 +50,12 @@ func ListenHTTP(cfg HTTPConfig) (*HTTPListener, error) {
 		return nil, fmt.Errorf("%q is not an address; write HOST:PORT, as 127.0.0.1:8080", cfg.Addr)
 	}
 	l := &HTTPListener{}
-	if l.hosts, err = cleanHosts(cfg.Hosts); err != nil {
+	l.hosts, err = cleanHosts(cfg.Hosts)
+	if err != nil {
 		return nil, err
 	}
-	if l.origins, err = cleanOrigins(cfg.Origins); err != nil {
+	l.origins, err = cleanOrigins(cfg.Origins)
+	if err != nil {
 		return nil, err
 	}
 	if cfg.Token != "" {
@@ -226,7 +228,8 @@ func (g *HTTPServer) Close() (err error) {
 			g.calls.Wait()
 			cancel()
 		})
-		if err = g.http.Shutdown(ctx); errors.Is(err, ctx.Err()) {
+		err = g.http.Shutdown(ctx)
+		if errors.Is(err, ctx.Err()) {
 			err = nil
 		}
 		<-ctx.Done()

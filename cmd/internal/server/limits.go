@@ -13,14 +13,14 @@ type limits struct {
 	streams  int           // event streams and websockets
 	bodies   int           // bytes of bodies in memory
 	inFlight int           // calls of one websocket
-	tickets  int           // not used yet
+	tickets  int           // unused tickets
 	header   time.Duration // for a request's header
 	body     time.Duration // for its body
-	write    time.Duration // for an answer, or one event
+	write    time.Duration // for a response, or one event
 	idle     time.Duration // between requests
-	alive    time.Duration // between signs of life in a stream
-	ticket   time.Duration // until a ticket is worth nothing
-	resume   time.Duration // that a feed waits for its client to return
+	alive    time.Duration // between keepalives of a stream
+	ticket   time.Duration // until an unused ticket expires
+	resume   time.Duration // how long a feed outlives its connection
 	history  int           // bytes of a feed's latest events
 
 	drain      time.Duration // for calls in progress when a server closes
@@ -41,15 +41,15 @@ func defaultLimits() limits {
 const (
 	maxLocalHeader = 64 << 10        // bytes of a header at the control socket
 	maxHeader      = 16 << 10        // bytes of a header at the gateway
-	maxTimeout     = 5 * time.Minute // that a call may ask for
-	callTime       = 5 * time.Second // of a call that asks for none
+	maxTimeout     = 5 * time.Minute // the longest timeout that a call may ask for
+	callTime       = 5 * time.Second // the default timeout of a call
 	maxFrameSlots  = 256             // messages that a websocket answers at a time
 	maxTopics      = 64              // patterns of one listener
-	maxReason      = 4 << 10         // bytes of an answer that says why it failed
-	bodyCost       = 1 << 10         // bytes that a body costs beyond its own
+	maxReason      = 4 << 10         // bytes of an answer's error text
+	bodyCost       = 1 << 10         // bytes of overhead that each body is charged
 )
 
-// budget is an amount that callers share. The zero value has nothing to give.
+// budget is a counting semaphore that never waits. The zero value is empty.
 type budget struct {
 	mu   sync.Mutex
 	left int
@@ -57,7 +57,7 @@ type budget struct {
 
 func newBudget(n int) *budget { return &budget{left: n} }
 
-// take takes n, if there is as much.
+// take reserves n, and reports whether that much was left.
 func (b *budget) take(n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -34,7 +34,8 @@ func ListenMonitor(addr string, hosts []string) (*Monitor, error) {
 	if err != nil {
 		return nil, err
 	}
-	if hosts, err = cleanHosts(hosts); err != nil {
+	hosts, err = cleanHosts(hosts)
+	if err != nil {
 		return nil, err
 	}
 	if machine, err := os.Hostname(); err == nil {
@@ -60,7 +61,8 @@ func monitorAddr(addr string) (host, port string, err error) {
 	if digits(addr) {
 		addr = ":" + addr
 	}
-	if host, port, err = net.SplitHostPort(addr); err != nil || !digits(port) {
+	host, port, err = net.SplitHostPort(addr)
+	if err != nil || !digits(port) {
 		return "", "", fmt.Errorf("%q is not an address; write a port, as 7949, or HOST:PORT", addr)
 	}
 	return cmp.Or(host, "127.0.0.1"), port, nil

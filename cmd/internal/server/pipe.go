@@ -26,7 +26,7 @@ func (c *call) pipe(ctx context.Context) (any, error) {
 		w.Header().Set("Trailer", api.HeaderFault)
 		w.Header().Set(api.HeaderNode, node)
 		w.WriteHeader(http.StatusOK)
-		_ = rc.Flush() // the first write tells if the caller is gone
+		_ = rc.Flush() // the first write reports a client that is gone
 	})
 	if err == nil || !begun {
 		return nil, err
@@ -45,7 +45,7 @@ type pipeBody struct {
 
 func (b *pipeBody) Close() error { return b.rc.SetReadDeadline(time.Unix(1, 0)) }
 
-// pipeWriter writes at once.
+// pipeWriter flushes after each Write.
 type pipeWriter struct {
 	w  io.Writer
 	rc *http.ResponseController

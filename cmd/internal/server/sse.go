@@ -16,11 +16,11 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
-// lagged tells a stream that it missed something.
+// lagged reports missed events to a stream.
 type lagged struct {
 	Type string    `json:"type"`
 	Time time.Time `json:"time"`
-	Lost int       `json:"lost,omitempty"` // how many; 0 when nobody knows: the stream was resumed
+	Lost int       `json:"lost,omitempty"` // how many; 0 if that is unknown because the stream was resumed
 }
 
 // missed counts n events that a stream was too slow for.
@@ -126,7 +126,7 @@ type sse struct {
 // begin writes the header. A stream that is resumed without a replay starts with "lagged".
 func (s *sse) begin(resumed bool) error {
 	s.w.Header().Set("Content-Type", "text/event-stream")
-	s.w.Header().Set("X-Accel-Buffering", "no") // a proxy shall not hold events back
+	s.w.Header().Set("X-Accel-Buffering", "no") // proxies must not buffer the events
 	s.w.WriteHeader(http.StatusOK)
 	// A client sends Last-Event-ID only after it has seen an ID. An ID alone fires no event.
 	if err := s.text(fmt.Sprintf(":\nretry: 2000\nid: %s-%d\n\n", s.stream, s.n)); err != nil || !resumed {
@@ -172,7 +172,8 @@ func (s *sse) write(encode func() error) error {
 		return s.err
 	}
 	s.extendWriteDeadline()
-	if s.err = encode(); s.err == nil {
+	s.err = encode()
+	if s.err == nil {
 		s.err = s.flush()
 	}
 	if errors.Is(s.err, os.ErrDeadlineExceeded) {

@@ -15,13 +15,13 @@ import (
 // worthless to a reader of the logs. Its event ids therefore begin with a second secret, the pass, which
 // the browser returns in the header Last-Event-ID.
 //
-// Tickets are looked up by their hash, so the time that it takes tells nothing about those that there are.
+// Tickets are looked up by their hash, so the timing of a lookup reveals nothing about valid tickets.
 type tickets struct {
 	max  int // of each: unused tickets, and used ones without a connection
 	life time.Duration
 
 	mu     sync.Mutex
-	unused map[secret]time.Time // until when
+	unused map[secret]time.Time // time of expiry
 	used   map[secret]*usedTicket
 }
 
@@ -33,7 +33,7 @@ type usedTicket struct {
 	url     string
 	pass    string
 	current *ticketUse // nil between connections
-	idle    time.Time  // since when
+	idle    time.Time  // when the last connection ended
 }
 
 // ticketUse is one connection that a ticket has authenticated.

@@ -39,7 +39,7 @@ func (c *call) websocket(ctx context.Context) (any, error) {
 	defer s.work.Wait()
 	defer func() {
 		cancel()
-		_ = ws.CloseNow() // if it was not closed, the client is gone
+		_ = ws.CloseNow() // after a close handshake this does nothing
 	}()
 	s.work.Go(s.keepAlive)
 	s.read()
@@ -73,10 +73,10 @@ func (u *upgrade) Unwrap() http.ResponseWriter { return u.ResponseWriter }
 type wsConn struct {
 	g     *HTTPServer
 	ws    *websocket.Conn
-	ctx   context.Context // ends with it
-	work  sync.WaitGroup  // everything but read
+	ctx   context.Context // ends with the websocket
+	work  sync.WaitGroup  // all goroutines except read
 	slots chan struct{}   // for calls under way
-	slow  sync.Once       // counts it once
+	slow  sync.Once       // counts the websocket as cut off at most once
 
 	mu      sync.Mutex
 	session string // of the listener
@@ -101,7 +101,7 @@ func (s *wsConn) read() {
 			err = s.dispatch(f)
 		}
 		if err != nil {
-			s.fault(f.Ref, err, f.carries())
+			s.fault(f.Ref, err, f.isMessage())
 		}
 	}
 }
@@ -217,7 +217,7 @@ func (s *wsConn) forward(rec api.Record, ref string) error {
 		session, answers := s.session, s.answers
 		s.mu.Unlock()
 		if !answers {
-			_ = s.g.agent.Answer(s.ctx, session, rec.Seq, api.Answer{}) // nobody may wait for it any more
+			_ = s.g.agent.Answer(s.ctx, session, rec.Seq, api.Answer{}) // the sender may have given up
 		}
 	}
 	return nil
@@ -241,8 +241,8 @@ func (s *wsConn) answer(f clientFrame) error {
 	return s.g.agent.Answer(s.ctx, session, f.Seq, api.Answer{Reply: body, Err: f.Error[:min(len(f.Error), maxReason)]})
 }
 
-func (s *wsConn) fault(ref string, err error, carries bool) {
-	_ = s.write(serverFrame{Type: frameFault, Ref: ref, Error: s.g.publicFault(err, carries, frameWording)})
+func (s *wsConn) fault(ref string, err error, message bool) {
+	_ = s.write(serverFrame{Type: frameFault, Ref: ref, Error: s.g.publicFault(err, message, frameWording)})
 }
 
 func (s *wsConn) write(f serverFrame) error {

@@ -41,7 +41,7 @@ func Dir() string {
 
 func tempDir() string { return filepath.Join(os.TempDir(), "parley-"+userID()) }
 
-// fallbackDir has room for the socket of every name. Verbs search it, see userDirs.
+// fallbackDir has room for the socket of every name. Commands search it, see userDirs.
 func fallbackDir() string { return filepath.Join(systemRoot, "tmp", "parley-"+userID()) }
 
 // DefaultPath returns where the agent name creates its socket: in Dir, or in /tmp/parley-UID if the
@@ -142,7 +142,8 @@ func Agents() (found []Found, err error) {
 			owners = nil // only root can create it and give it to a service
 		}
 		var entries []fs.DirEntry
-		if err = checkDir(dir, owners...); err == nil {
+		err = checkDir(dir, owners...)
+		if err == nil {
 			entries, err = os.ReadDir(dir)
 		}
 		if i == 0 && err != nil && !errors.Is(err, fs.ErrNotExist) {

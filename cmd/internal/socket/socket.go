@@ -155,7 +155,8 @@ func (b *binding) bind() error {
 	if err != nil {
 		return fmt.Errorf("control socket %s: %w", b.path, err)
 	}
-	if b.listener, err = listenUnix(b.path); err != nil {
+	b.listener, err = listenUnix(b.path)
+	if err != nil {
 		lock.release()
 		return err
 	}
@@ -225,7 +226,7 @@ func isSocket(info fs.FileInfo) bool {
 	return info.Mode()&fs.ModeSocket != 0 || runtime.GOOS == "windows" && info.Mode()&fs.ModeIrregular != 0
 }
 
-// checkLength refuses a path that the kernel would cut.
+// checkLength rejects a path that the kernel would truncate.
 func checkLength(path string) error {
 	limit := 107
 	if runtime.GOOS != "linux" && runtime.GOOS != "windows" {
@@ -248,7 +249,8 @@ func writeToken(path, token string) error {
 		return err
 	}
 	_, err = f.WriteString(token + "\n")
-	if err = errors.Join(err, f.Close()); err != nil {
+	err = errors.Join(err, f.Close())
+	if err != nil {
 		_ = os.Remove(path)
 	}
 	return err
