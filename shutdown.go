@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // Shutdown ends the node in order:
@@ -17,13 +19,15 @@ import (
 //     and the broadcasts that have arrived are handled.
 //  2. The mailbox rejects new messages. Their senders wait for the next instance.
 //  3. Running handlers, calls and streams finish. Handlers can still call other
-//     nodes and put messages into the outbox.
+//     nodes and put messages into the outbox. The senders of stored messages learn
+//     the results. Such a message that is cut off goes to another member, and uses no attempt.
 //  4. The node leaves the cluster, for which a quarter of ctx's time is reserved.
 //  5. Broadcasts that came by gossip meanwhile are handled. Their calls fail.
 //  6. All parts close. Messages in the outbox stay there for the next instance.
 //
 // It returns nil if all work was finished. When ctx ends first, the node closes
-// at once and the error says what was cut off. A further call only waits for the
+// at once and the error says what was cut off. If that includes running handlers, it
+// is a [*ShutdownError]. A further call only waits for the
 // first, within its own context, and returns its result.
 func (n *Node) Shutdown(ctx context.Context) error {
 	if n.beginShutdown(ctx) {
@@ -39,8 +43,32 @@ func (n *Node) beginShutdown(ctx context.Context) bool {
 		drain.start(func() error { return n.drainAndLeave(ctx) })
 		drained := drain.wait(ctx)
 		n.close.start(n.closeParts)
-		return errors.Join(drained, n.close.wait(ctx))
+		return countHandlers(errors.Join(drained, n.close.wait(ctx)))
 	})
+}
+
+// ShutdownError is the error of a shutdown whose time ended while handlers ran.
+type ShutdownError struct {
+	Handlers int   // that were cut off: of calls, stored messages and subscriptions
+	Err      error // all that was not finished
+}
+
+func (e *ShutdownError) Error() string { return e.Err.Error() }
+func (e *ShutdownError) Unwrap() error { return e.Err }
+
+// countHandlers returns err as a *ShutdownError if handlers were cut off.
+func countHandlers(err error) error {
+	var handlers int
+	if mail, ok := errors.AsType[*unicast.ShutdownError](err); ok {
+		handlers += mail.Handlers
+	}
+	if topics, ok := errors.AsType[*pubsub.DrainError](err); ok {
+		handlers += topics.Handlers
+	}
+	if handlers == 0 {
+		return err
+	}
+	return &ShutdownError{Handlers: handlers, Err: err}
 }
 
 // Close ends the node at once; other nodes will list it as failed. It cancels

@@ -41,5 +41,5 @@
 //
 //   - cluster: [Metadata], [Record], [ServiceQuery], [ServiceAnswer]
 //   - unicast: [StreamFrame], [StreamAck], [RelayHop], [RelayResult]
-//   - outbox: [OutboxBatch], [OutboxReply], [OutboxJob], [OutboxResult]
+//   - outbox: [OutboxBatch], [OutboxReply], [OutboxJob], [OutboxResult], [OutboxRun]
 package codec

@@ -322,6 +322,17 @@ import "encoding/binary"
 //	2     4  the largest job that the member accepts, bytes; 0: it does not say
 //	6     …  text, as in a reply
 //
+// # Outbox run
+//
+// The body of a request to "$outbox.run", and of its reply. A release that lacks it has no listener there.
+//
+//	offset  size  field
+//	     0     1  version, 1
+//	     1     1  flags: 1 cancel the handler, 2 the handler waits for a slot
+//	     2    16  stream, or id of a message for a group
+//	    18     8  number of the message; 0: any, or none
+//	    26     4  time that the handler has run, milliseconds
+//
 // # Outbox reply
 //
 //	offset  size  field
@@ -337,8 +348,8 @@ import "encoding/binary"
 //	              ascending, without overlap
 //	     …     T  text, as in a reply; the outbox reply ends with it
 //
-// The text of an outbox reply, and of the reply to a job, may begin with an [OutboxNote]: "[never] " or
-// "[stopped] ". Any other text that begins so is sent with a blank before it.
+// The text of an outbox reply, and of the reply to a job, may begin with an [OutboxNote]: "[never] ",
+// "[stopped] " or "[unheard] ". Any other text that begins so is sent with a blank before it.
 const Version = 1
 
 // Sizes of the formats, in bytes.

@@ -63,3 +63,27 @@ func FuzzParseOutboxResult(f *testing.F) {
 		}
 	})
 }
+
+func TestOutboxRunBytes(t *testing.T) {
+	run := OutboxRun{ID: [16]byte{1}, Seq: 2, Cancel: true, Queued: true, Elapsed: time.Second}
+	b := run.Append(nil)
+	if hex.EncodeToString(b) != "0103"+"01000000000000000000000000000000"+"0000000000000002"+"000003e8" {
+		t.Errorf("%x", b)
+	}
+	if got, err := ParseOutboxRun(b); err != nil || got != run {
+		t.Errorf("%+v, %v", got, err)
+	}
+}
+
+func FuzzParseOutboxRun(f *testing.F) {
+	b := OutboxRun{ID: [16]byte{1}, Seq: 2, Cancel: true, Elapsed: time.Second}.Append(nil)
+	fuzzing.Add(f, b)
+	fuzzing.Add(f, b[:9])
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if run, err := ParseOutboxRun(b); err != nil {
+			wantTyped(t, err)
+		} else if again := run.Append(nil); !bytes.Equal(again, b) {
+			t.Errorf("%x\nwas %x", again, b)
+		}
+	})
+}

@@ -8,12 +8,13 @@ import "strings"
 type OutboxNote uint8
 
 const (
-	NoteNone    OutboxNote = iota
-	NoteNever              // of a failure: no further attempt can succeed
-	NoteStopped            // of a lost attempt: a shutdown cut it off, so it says nothing about the message
+	NoteNone       OutboxNote = iota
+	NoteNever                 // of a failure: no further attempt can succeed
+	NoteStopped               // of a lost attempt: a shutdown cut it off, so it says nothing about the message
+	NoteNoListener            // of a deferred message: the receiver has no handler for its topic
 )
 
-var notePrefixes = [...]string{NoteNever: "[never] ", NoteStopped: "[stopped] "}
+var notePrefixes = [...]string{NoteNever: "[never] ", NoteStopped: "[stopped] ", NoteNoListener: "[unheard] "}
 
 // notedText returns the text on the wire. A handler's own text cannot pass for a note.
 func notedText(note OutboxNote, text string) string {

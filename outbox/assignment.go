@@ -59,7 +59,7 @@ func (c *change) writeAssignment(id ID, a assignment) {
 
 // dropAssignment is for a message that leaves the queue of a group.
 func (c *change) dropAssignment(id ID) {
-	c.then(func() { c.o.wakeTask(id) })
+	c.then(func() { c.o.forgetMessage(id) })
 	must(ensureBucket(c.tx, bucketAssignments).Delete(idKey(id)))
 }
 
@@ -77,7 +77,7 @@ func (c *change) deliverable(id ID, a assignment) *record {
 		c.damagedRecord(s, err)
 		return nil
 	case r.once && (a.doubtful || a.failures > 0):
-	case int64(a.failures) >= int64(c.o.cfg.MaxAttempts):
+	case int64(a.failures) >= c.o.cfg.groupAttempts:
 		text = fmt.Sprintf("%d attempts failed, the last at %s", a.failures, a.text)
 	case r.expires > 0 && r.expires <= c.o.clock.now():
 		reason, text = Expired, fmt.Sprintf("its time to live of %v ended while it waited for a member", r.ttl)
@@ -127,7 +127,9 @@ func (c *change) endAttempt(id ID, member string, result codec.OutboxResult) (ag
 		a.failures++
 	case codec.AttemptLost:
 		c.count(&c.o.stats.Lost, 1)
-		a.failures++ // the message may be what kills its members
+		if result.Note != codec.NoteStopped {
+			a.failures++ // the message may be what kills its members
+		}
 		a.doubtful = true
 	}
 	a.member, a.text = "", member+": "+result.Text
@@ -153,6 +155,6 @@ func (c *change) expireUnassigned(id ID) {
 func (c *change) resetFailures(id ID) {
 	a := readAssignment(c.tx, id)
 	a.failures = 0
-	c.then(func() { c.o.wakeTask(id) })
+	c.then(func() { c.o.wakeMessage(id) })
 	c.writeAssignment(id, a)
 }

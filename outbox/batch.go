@@ -119,7 +119,7 @@ func (o *Outbox) build(q *queue, withHeaders bool) (b batch, err error) {
 			b.headers = b.headers || !r.headers.IsZero()
 			it := r.item(now)
 			switch {
-			case s.Seq == st.failed && int64(st.attempts) >= int64(o.cfg.MaxAttempts), tooLarge(&it, most):
+			case s.Seq == st.failed && int64(st.attempts) >= o.cfg.nodeAttempts, tooLarge(&it, most):
 				skip(1, codec.SkipFailed)
 				continue
 			case r.expires > 0 && r.expires <= now:

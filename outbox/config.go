@@ -24,10 +24,20 @@ type Config struct {
 	// MaxDeadBytes limits the dead letters, apart from MaxBytes. Default 64 MiB.
 	MaxDeadBytes int64
 
-	// MaxAttempts is the number of handler errors that makes a message a dead letter. Default 10.
+	// RetryFor is the least time over which the attempts of a failing message for a node are spread,
+	// before it becomes a dead letter. Later messages for that node wait meanwhile. The time in
+	// handlers comes on top. Default 10 minutes.
+	RetryFor time.Duration
+
+	// GroupRetryFor is the same for a message to a group. Default 1 hour.
+	GroupRetryFor time.Duration
+
+	// MaxAttempts is the number of handler errors that makes a message a dead letter. By default it
+	// follows from RetryFor and GroupRetryFor. It is 10 if MaxBackoff is set and that time is not.
 	MaxAttempts int
 
-	// MaxBackoff is the longest pause between those attempts. Default 1 minute.
+	// MaxBackoff is the longest pause between attempts. The first is 100 ms, and they double.
+	// Default 1 minute.
 	MaxBackoff time.Duration
 
 	// FailOver is how long a member of a group may be silent before its message goes to another
@@ -36,6 +46,8 @@ type Config struct {
 
 	// Logger receives the log. Default slog.Default().
 	Logger *slog.Logger
+
+	nodeAttempts, groupAttempts int64 // failures that make a dead letter
 
 	noSync   bool          // for tests
 	maxTasks int           // for tests; default maxTasks
@@ -50,11 +62,12 @@ type InboxConfig struct {
 
 	// Concurrent says that the Handler is safe for concurrent calls. Messages for groups are
 	// then handled in parallel: as many as the mailbox's handler has slots for their topic (see
-	// unicast.Limit), or 64. Transactions stay serial, from the first use of a Tx until its
+	// unicast.Limit), or 64. So are slow messages of different senders that name the node.
+	// Transactions stay serial, from the first use of a Tx until its
 	// handler returns, so a handler should do its slow work first.
 	Concurrent bool
 
-	// GroupTimeout replaces HandleTimeout for those parallel calls. Default 1 hour; negative: no limit.
+	// GroupTimeout replaces HandleTimeout for the parallel calls of groups. Default 1 hour; negative: no limit.
 	GroupTimeout time.Duration
 
 	// MaxWaiting limits the bytes of batches that wait for the handler. Further batches are
@@ -75,7 +88,9 @@ const (
 
 	batchBytes       = 1 << 20          // of messages in a batch, or one message
 	firstBytes       = 1 << 10          // of the first batch for a receiver, whose answer says how much it takes
-	attemptTimeout   = 30 * time.Second // for a batch to be handled
+	attemptTimeout   = 30 * time.Second // for one request; a handler that takes longer goes on, and the sender asks again
+	queryHold        = 20 * time.Second // for which a request waits for a running handler; below attemptTimeout
+	firstHold        = time.Second      // after which a sender hears that a handler runs
 	maxDelivering    = 64               // receivers that are sent to at once, and batches in memory
 	maxReceivers     = 16384            // with a queue; then one that is empty gives way
 	maxStreams       = 65536            // that an Inbox knows
@@ -96,25 +111,54 @@ var (
 	whileNotNow = await.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 )
 
-func (c *Config) whileFailing() await.Backoff {
-	return await.Backoff{Min: whileNotNow.Min, Max: c.MaxBackoff}
+// backoffAfter returns the back-off after that many failures. It follows from the stored count, so a
+// restart does not shorten the time that the attempts take.
+func (c *Config) backoffAfter(failures uint32) *await.Backoff {
+	return &await.Backoff{Min: whileNotNow.Min << min(max(failures, 1)-1, 32), Max: c.MaxBackoff}
+}
+
+// attemptsWithin returns the least number of attempts whose pauses add up to spread, however jitter shortens them.
+func (c *Config) attemptsWithin(spread time.Duration) int64 {
+	attempts := int64(1)
+	for ; spread > 0; attempts++ {
+		pause := c.backoffAfter(uint32(attempts)).Pause()
+		shortest := pause - pause/4
+		if pause == c.MaxBackoff {
+			return attempts + min(int64((spread-1)/shortest)+1, never/2)
+		}
+		spread -= shortest
+	}
+	return attempts
 }
 
 func (c Config) withDefaults() (Config, error) {
 	if most := codec.MaxBody - 1<<10; c.MaxMessage < 0 || c.MaxMessage > most {
 		return c, fmt.Errorf("outbox: config: MaxMessage is %d bytes, allowed are 1 to %d", c.MaxMessage, most)
 	}
+	given := c
 	err := cmp.Or(
 		orDefault("MaxMessage", &c.MaxMessage, 1<<20),
 		orDefault("MaxBytes", &c.MaxBytes, 256<<20),
 		orDefault("MaxDeadBytes", &c.MaxDeadBytes, 64<<20),
-		orDefault("MaxAttempts", &c.MaxAttempts, 10),
+		orDefault("MaxAttempts", &c.MaxAttempts, 0),
+		orDefault("RetryFor", &c.RetryFor, 10*time.Minute),
+		orDefault("GroupRetryFor", &c.GroupRetryFor, time.Hour),
 		orDefault("MaxBackoff", &c.MaxBackoff, time.Minute),
 		orDefault("FailOver", &c.FailOver, time.Minute),
 	)
+	if err != nil {
+		return c, err
+	}
+	attempts := func(spread time.Duration, isSet bool) int64 {
+		if given.MaxAttempts == 0 && (isSet || given.MaxBackoff == 0) {
+			return c.attemptsWithin(spread)
+		}
+		return min(int64(cmp.Or(given.MaxAttempts, 10)), never-1)
+	}
+	c.nodeAttempts, c.groupAttempts = attempts(c.RetryFor, given.RetryFor != 0), attempts(c.GroupRetryFor, given.GroupRetryFor != 0)
 	c.maxTasks, c.grace = cmp.Or(c.maxTasks, maxTasks), cmp.Or(c.grace, c.MaxBackoff+attemptTimeout)
 	c.Logger = cmp.Or(c.Logger, slog.Default())
-	return c, err
+	return c, nil
 }
 
 func (c InboxConfig) withDefaults() (InboxConfig, error) {

@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"errors"
-	"slices"
 )
 
 var errRollback = errors.New("rolled back")
@@ -27,7 +26,7 @@ func (b *Inbox) deferredTx() *deferredTx {
 func (d *deferredTx) borrowWorker() error {
 	lent := make(chan *Tx)
 	d.end = make(chan error)
-	j := &job{ctx: context.Background(), urgent: true, update: func(tx *Tx) error {
+	j := &job{ctx: context.Background(), ofHandler: true, update: func(tx *Tx) error {
 		lent <- tx
 		return <-d.end
 	}}
@@ -45,16 +44,15 @@ func (d *deferredTx) borrowWorker() error {
 }
 
 // commit adds the writes of last, and waits for the disk.
-func (d *deferredTx) commit(last func(*Tx)) error {
+func (d *deferredTx) commit(last func(*Tx) error) error {
 	if d.job == nil {
 		if err := d.borrowWorker(); err != nil {
 			return err
 		}
 	}
-	last(d.lent)
 	j := d.job
 	d.job = nil
-	d.end <- nil
+	d.end <- last(d.lent)
 	<-j.done
 	return j.err
 }
@@ -65,31 +63,4 @@ func (d *deferredTx) rollback() {
 		d.job = nil
 		d.end <- errRollback
 	}
-}
-
-// runUrgent commits what g has written so far, and then runs the urgent jobs as a group of their own.
-func (g *group) runUrgent() {
-	b := g.inbox
-	g.requeue()
-	var jobs []*job
-	b.mu.Lock()
-	b.jobs = slices.DeleteFunc(b.jobs, func(j *job) bool {
-		if j.urgent {
-			jobs = append(jobs, j)
-		}
-		return j.urgent
-	})
-	b.mu.Unlock()
-	if len(jobs) == 0 {
-		return
-	}
-	g.saveMark()
-	g.partly = true
-	if err := b.commit(g.layer); err != nil {
-		b.finish(jobs, err)
-		return
-	}
-	*g.layer = *newLayer()
-	b.group(jobs)
-	signal(b.urgent) // that group may have left some
 }

@@ -7,27 +7,33 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // deliver sends what is in q, batch after batch: one is on its way at a time, so what
 // arrives is in order. It ends when there is nothing left to do.
 func (o *Outbox) deliver(q *queue) {
-	silent, failing, notNow := whileSilent, o.cfg.whileFailing(), whileNotNow
+	silent, notNow := whileSilent, whileNotNow
 	var stalled stall
 	for o.goesOn(q) {
 		before := o.stateOf(q)
 		reply, probe, err := o.attempt(q)
+		if errors.Is(err, unicast.ErrBusy) && o.followRun(q) {
+			silent = whileSilent
+			continue // the next batch gets the result
+		}
 		st, pause, why := o.stateOf(q), &silent, reply.Text
 		if st.acked > before.acked {
-			silent, failing, notNow = whileSilent, o.cfg.whileFailing(), whileNotNow
+			silent, notNow = whileSilent, whileNotNow
 		}
 		switch {
 		case err != nil:
 			why = err.Error()
-		case reply.Verdict == codec.OutboxFailed && int64(st.attempts) < int64(o.cfg.MaxAttempts):
-			silent, pause = whileSilent, &failing
+		case reply.Verdict == codec.OutboxFailed && int64(st.attempts) < o.cfg.nodeAttempts:
+			silent, pause = whileSilent, o.cfg.backoffAfter(st.attempts)
 		case reply.Verdict == codec.OutboxNotNow, reply.Verdict == codec.OutboxDamaged:
 			silent, pause = whileSilent, &notNow
 			o.warnIfStalled(q, &stalled, why)
@@ -36,8 +42,9 @@ func (o *Outbox) deliver(q *queue) {
 		default: // answered, and yet no further: a stream that begins anew, say
 			why = ""
 		}
-		if o.waitFor(q, pause.Next(), why) {
-			silent, failing, notNow = whileSilent, o.cfg.whileFailing(), whileNotNow
+		unheard := reply.Note == codec.NoteNoListener || errors.Is(err, unicast.ErrNoListener)
+		if o.waitFor(q, pause.Next(), why, unheard) {
+			silent, notNow = whileSilent, whileNotNow
 		}
 	}
 }
@@ -69,6 +76,9 @@ func (o *Outbox) attempt(q *queue) (reply codec.OutboxReply, probe bool, err err
 		return reply, false, o.do(o.ctx, func(c *change) error { c.verifyQueue(q.node); return nil })
 	}
 	o.count(&o.stats.Batches, 1)
+	o.mu.Lock()
+	q.sent = time.Now()
+	o.mu.Unlock()
 	answer, err := o.sender.RequestReserved(ctx, q.node, reservedTopic, b.body)
 	if limit, ok := errors.AsType[*codec.LimitError](err); ok && limit.Size == len(b.body) {
 		o.ownLimit.Store(int64(limit.Limit)) // for the next batch; a reply may have been too large, too
@@ -77,7 +87,9 @@ func (o *Outbox) attempt(q *queue) (reply codec.OutboxReply, probe bool, err err
 		reply, err = codec.ParseOutboxReply(answer)
 	}
 	if err != nil {
-		o.count(&o.stats.Unanswered, 1)
+		if !errors.Is(err, unicast.ErrBusy) {
+			o.count(&o.stats.Unanswered, 1)
+		}
 		return reply, false, err
 	}
 	o.mu.Lock()
@@ -183,7 +195,7 @@ func (c *change) setAsideSkipped(s stored, st *state, peerLimit int64) {
 		c.setAside(s, Expired, "its time to live ended before it could be handled")
 	case st.attempts&never != 0:
 		c.setAside(s, Failed, "its handler rejected it for good: "+st.text)
-	case int64(st.attempts) >= int64(c.o.cfg.MaxAttempts):
+	case int64(st.attempts) >= c.o.cfg.nodeAttempts:
 		c.setAside(s, Failed, fmt.Sprintf("its handler failed %d times: %s", st.attempts, st.text))
 	default:
 		c.setAside(s, Expired, "its time to live ended; its handler had failed: "+st.text)

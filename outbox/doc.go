@@ -42,9 +42,9 @@
 // # Failures and order
 //
 // After a handler error the message stays at the head of its queue. It is retried after
-// 100 ms, with the pause doubling up to Config.MaxBackoff. After Config.MaxAttempts errors
-// it becomes a dead letter, and the queue moves on. A rejection by the receiver's policy
-// (see package identity) counts as such an error.
+// 100 ms, with the pause doubling up to Config.MaxBackoff. When the attempts have spread over
+// Config.RetryFor, it becomes a dead letter, and the queue moves on. [ErrNever] does that at once.
+// A rejection by the receiver's policy (see package identity) counts as a handler error.
 //
 // [ErrNotNow] does not count. The message holds up its queue, whatever the topics behind it,
 // until it is handled, removed or expires. [Outbox.List] names it in the entries behind it,
@@ -53,20 +53,29 @@
 // Times to live ignore changes of the system clock while the process runs. Downtime is
 // measured by the system clock, but never extends a time to live.
 //
+// # Long handlers
+//
+// A handler may run for InboxConfig.HandleTimeout, however long the sender's requests last. The sender
+// asks for its state meanwhile: [Entry].Running says since when it runs, and [Outbox.Remove] cancels it.
+//
+// A node that shuts down answers those requests until its handlers have ended. It cancels them when a
+// tenth of the mailbox's time is left, at most two seconds, and reports that. Such an attempt does not count.
+//
 // # Groups
 //
 // A message for "@workers" or "@role=web" stays on disk until one member has handled it. It goes
 // to a member only when that has a free slot. Messages of a topic start oldest first, but there
 // is no order among them: one that fails is retried at another member and holds up no other.
+// Its attempts spread over Config.GroupRetryFor.
 //
 // The Outbox records the member before it sends. After a crash or a broken connection it asks
 // that member for the result, and the handler runs on meanwhile. The message goes to another
 // member, with the same Message.ID, if the first:
-//   - restarted without having committed it, or
+//   - stopped or restarted without having committed it, or
 //   - is silent for Config.FailOver.
 //
 // So a message takes effect at most once at each member, and at least once in the group. Such a
-// lost attempt counts towards Config.MaxAttempts. [Options.Once] allows no second attempt.
+// lost attempt counts as a failure, unless a shutdown cut it off. [Options.Once] allows no second attempt.
 //
 // # Concurrency
 //
@@ -84,7 +93,8 @@
 //	one batch            1 MiB or one message  smaller while the handler is slow
 //	streams of a sender  16                    the Inbox forgets the oldest
 //	streams of an Inbox  65,536                those idle for an hour go, or new senders wait
-//	attempts of a group  1,024 at once         further messages wait; of failing topics, from 512
+//	attempts of a group  1,024 at once         further messages wait
+//	slow handlers        256 senders at once   further senders wait
 //	results of a member  4,096                 the oldest of the sender with the most go
 //	receipts of a member 65,536                the oldest of the sender with the most go
 //

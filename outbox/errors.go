@@ -18,6 +18,9 @@ var (
 	// once. A sender whose release predates ErrNever counts an ordinary failure.
 	ErrNever = errors.New("it can never be handled")
 
+	// ErrRemoved is the cause of a Handler's context when the sender has removed the message.
+	ErrRemoved = errors.New("its sender has cancelled it")
+
 	// ErrDiskFull means that nothing was stored. A later attempt may succeed.
 	ErrDiskFull = errors.New("the disk is full")
 

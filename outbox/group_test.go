@@ -238,6 +238,7 @@ func TestGroupFailuresHoldUpNothing(t *testing.T) {
 				return takes(100*time.Millisecond)(ctx, m)
 			}
 		}
+		f.restartFront(outbox.Config{MaxAttempts: 10})
 		f.worker("broken", 1, fails(true))
 		f.worker("w1", 1, fails(false))
 		var typo outbox.ID
@@ -272,7 +273,7 @@ func TestGroupMemberWithoutAListenerHoldsNothing(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		all, _ := f.front.List("@workers", outbox.ID{}, 40)
 		given := slices.DeleteFunc(all, func(e outbox.Entry) bool { return !e.MaybeHandled && e.Attempts == 0 })
-		if len(given) != 1 || given[0].Member != "w1" || len(f.ran("deaf")) == 39 {
+		if len(given) != 1 || given[0].Member != "w1" || len(f.ran("deaf")) > 40 {
 			t.Errorf("after %d rejections these are at members: %+v", len(f.ran("deaf")), given)
 		}
 	})

@@ -77,19 +77,24 @@ func newMessage(from string, stream codec.OutboxStream, seq uint64, it *codec.Ou
 	}
 }
 
-// Handler handles the messages of an Inbox, one at a time and in order for each sender.
-// Messages for groups have no order, and InboxConfig.Concurrent lets them run in parallel.
+// Handler handles the messages of an Inbox, one at a time and in order for each sender. Messages
+// for groups have no order. InboxConfig.Concurrent lets them, and different senders, run in parallel.
 //
 // If Handle returns nil, its writes to tx are committed together with the mark that m was
 // handled, and m is acknowledged. After an error nothing is committed, and m is retried before
-// later messages of its sender. [ErrNotNow] does not count as a failure. A panic is recovered,
-// logged and treated as an error.
+// later messages of its sender. [ErrNotNow] does not count as a failure, and [ErrNever] makes m a
+// dead letter at once. A panic is recovered, logged and treated as an error.
 //
 // Handle runs again for the same message if the commit fails or the process dies before it.
 // Effects outside tx must therefore be safe to repeat.
 //
-// ctx ends after InboxConfig.HandleTimeout or when the Inbox closes. A slow handler delays all
-// senders. A handler must not call Update or Close of its Inbox, which wait for it.
+// ctx ends in three cases, which context.Cause tells apart:
+//   - after InboxConfig.HandleTimeout or GroupTimeout; the cause matches context.DeadlineExceeded
+//   - when the sender removes m: [ErrRemoved]
+//   - at Close, or near the end of a shutdown's time: [ErrClosed]; the attempt does not count
+//
+// A slow handler delays all senders, unless it is concurrent and has not used tx yet.
+// A handler must not call Update or Close of its Inbox, which wait for it.
 type Handler interface {
 	Handle(ctx context.Context, tx *Tx, m Message) error
 }
@@ -110,11 +115,12 @@ type Inbox struct {
 	id      [16]byte
 	ledger[InboxStats]
 
-	ctx    context.Context // ends with Close, with cause ErrClosed
-	cancel context.CancelCauseFunc
+	name string // of the node
+	runs runs
 
 	mu      sync.Mutex
 	closed  bool
+	ended   bool // and all handlers have returned
 	jobs    []*job
 	waiting int            // bytes of the batches in jobs, and of those with the worker
 	shares  map[string]int // of these, by sender
@@ -128,7 +134,6 @@ type Inbox struct {
 	views      sync.Map   // set of the open *view
 
 	wake    chan struct{} // buffered
-	urgent  chan struct{} // buffered: jobs may have an urgent one
 	worker  sync.WaitGroup
 	closing sync.Once
 }
@@ -140,7 +145,10 @@ type job struct {
 	size    int
 	arrived time.Time
 	update  func(*Tx) error // not nil: it is an Update
-	urgent  bool            // an update for a message of a group; see group.call
+
+	ofHandler  bool // the update is the transaction of a running handler
+	collecting bool // the batch only gets the result of an earlier one, and begins no handler
+	running    *run // set by the worker: the handler for this stream goes on without it
 
 	stranger bool // nothing is known of the stream, and its sender may send nothing
 
@@ -181,10 +189,10 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		return nil, errors.New("outbox: open inbox: no handler given")
 	}
 	b := &Inbox{
-		mailbox: m, handler: h, cfg: cfg,
+		mailbox: m, handler: h, cfg: cfg, name: node,
+		runs:   runs{active: make(map[string]*run), unreported: make(map[string]*run)},
 		served: make(map[string]uint64),
 		shares: make(map[string]int),
-		urgent: make(chan struct{}, 1),
 		wake:   make(chan struct{}, 1),
 	}
 	b.openLog(cfg.Logger, node, "inbox")
@@ -195,13 +203,12 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		_ = b.store.close()
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
-	b.ctx, b.cancel = context.WithCancelCause(context.Background())
 	b.worker.Go(b.work)
 	if err := m.Reserve(reservedTopic, b.accept); err != nil {
 		_ = b.end()
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
-	if err := b.serveGroups(n); err != nil {
+	if err := errors.Join(b.serveRuns(), b.serveGroups(n)); err != nil {
 		_ = b.Close()
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
@@ -292,23 +299,71 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 		b.count(&b.stats.Malformed, 1)
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
-	j := &job{from: from, batch: batch, size: len(body) + recordOverhead, arrived: time.Now(), ctx: ctx}
+	key, arrived := markKey(from, batch.Stream), time.Now()
+	active, unreported := b.runs.find(key)
+	if active == nil && unreported == nil && b.runs.isShut() {
+		return nil, &refusal{codec.StatusClosing, ErrClosed}
+	}
+	for collecting := false; ; collecting = true {
+		if active != nil {
+			if err := b.awaitRun(ctx, active); err != nil {
+				return nil, err
+			}
+		}
+		// After a wait the batch is out of date: its other messages may have been removed.
+		j := &job{from: from, batch: batch, size: len(body) + recordOverhead, arrived: arrived, collecting: collecting || active != nil}
+		active, err = b.runBatch(ctx, key, j)
+		switch {
+		case err != nil:
+			return nil, err
+		case active != nil: // the worker still has j
+		case j.running == nil:
+			b.runs.reported(ctx, key)
+			return j.reply.Append(nil)
+		case j.reply.Last > batch.Acked: // the sender learns of the earlier messages now
+			return j.reply.Append(nil)
+		default:
+			active = j.running
+		}
+	}
+}
+
+// runBatch has the worker answer j. If a handler for its stream holds up the worker, it returns that run instead.
+func (b *Inbox) runBatch(ctx context.Context, key string, j *job) (*run, error) {
+	waiting, cancel := context.WithCancel(ctx)
+	defer cancel()
+	j.ctx = waiting
 	if err := b.enqueue(j); err != nil {
 		return nil, err
 	}
-	if err := b.wait(j); err != nil && ctx.Err() != nil {
+	var slow *run
+	for slow == nil && waiting.Err() == nil {
+		select {
+		case <-j.done:
+			cancel()
+		case <-ctx.Done():
+		case <-time.After(firstHold):
+			slow, _ = b.runs.find(key)
+		}
+	}
+	cancel()
+	switch err := b.wait(j); {
+	case err == nil:
+		return nil, nil
+	case ctx.Err() != nil:
 		return nil, err
-	} else if err != nil {
+	case slow != nil:
+		return slow, nil
+	default:
 		return nil, &refusal{codec.StatusBusy, err}
 	}
-	return j.reply.Append(nil)
 }
 
 // enqueue queues j for the worker, and counts its caller among b.calls.
 func (b *Inbox) enqueue(j *job) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.closed {
+	if b.ended || b.closed && !j.ofHandler {
 		return &refusal{codec.StatusClosing, ErrClosed}
 	}
 	// An outbox sends one batch at a time. Whoever sends many has a share, and others find room.
@@ -322,9 +377,6 @@ func (b *Inbox) enqueue(j *job) error {
 	b.jobs = append(b.jobs, j)
 	b.calls.Add(1)
 	signal(b.wake)
-	if j.urgent {
-		signal(b.urgent)
-	}
 	return nil
 }
 
@@ -406,6 +458,7 @@ func (b *Inbox) Close() (err error) {
 	b.closing.Do(func() {
 		err = b.end()
 		b.stopServingGroups()
+		b.stopServingRuns()
 		_ = b.mailbox.Reserve(reservedTopic, nil)
 	})
 	return err
@@ -416,7 +469,12 @@ func (b *Inbox) end() error {
 	b.mu.Lock()
 	b.closed = true
 	b.mu.Unlock()
-	b.cancel(ErrClosed)
+	signal(b.wake)
+	b.runs.cancelAll()
+	b.runs.handlers.Wait() // they may still need the worker
+	b.mu.Lock()
+	b.ended = true
+	b.mu.Unlock()
 	signal(b.wake)
 	b.worker.Wait()
 	b.calls.Wait()

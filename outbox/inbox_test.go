@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -196,8 +197,9 @@ func TestHandleTimeout(t *testing.T) {
 }
 
 // What strangers send is refused, and what waits is bounded.
-func TestInboxRefuses(t *testing.T) {
-	t.Parallel()
+func TestInboxRefuses(t *testing.T) { synctest.Test(t, testInboxRefuses) }
+
+func testInboxRefuses(t *testing.T) {
 	w := newNetwork()
 	stuck, at := make(chan struct{}), make(chan struct{}, 10)
 	node2 := w.node("node2")
@@ -230,7 +232,7 @@ func TestInboxRefuses(t *testing.T) {
 		first <- err
 	}()
 	<-at
-	_, err = b.accept(t.Context(), "node1", body)
+	_, err = b.accept(t.Context(), "node3", body)
 	wantStatus(err, codec.StatusBusy)
 	close(stuck)
 	if err := <-first; err != nil {
@@ -516,8 +518,9 @@ func TestVolatileInbox(t *testing.T) {
 
 // Who has waited longest since its last turn comes first, so that a slow handler gets to
 // every sender, also to one that gave up waiting and came again.
-func TestSendersTakeTurns(t *testing.T) {
-	t.Parallel()
+func TestSendersTakeTurns(t *testing.T) { synctest.Test(t, testSendersTakeTurns) }
+
+func testSendersTakeTurns(t *testing.T) {
 	begun, goOn := make(chan string), make(chan struct{})
 	b := newNetwork().node("node1").inbox(t, "", func(_ context.Context, _ *Tx, m Message) error {
 		begun <- m.From
@@ -530,7 +533,7 @@ func TestSendersTakeTurns(t *testing.T) {
 	waits := func(from string) {
 		t.Helper()
 		batch := codec.OutboxBatch{
-			Stream: codec.OutboxStream{1}, Acked: next[from], First: next[from] + 1,
+			Stream: codec.OutboxStream{1, byte(next[from])}, First: 1,
 			Items: []codec.OutboxItem{{Put: time.Now(), Topic: "topic"}},
 		}
 		next[from]++

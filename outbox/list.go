@@ -32,6 +32,10 @@ type Entry struct {
 	Attempts     int    // handler errors so far
 	MaybeHandled bool   // its receiver may have seen it
 	Member       string // the member of its group that it was given to, until that has answered
+
+	Running   time.Time // since when its handler runs; zero if it does not, or the receiver does not answer
+	Behind    ID        // the message that holds it up, if Text is about that one
+	Cancelled bool      // set by Remove: the receiver has ended the context of its running handler
 }
 
 // Receiver describes the queue for one node or group.
@@ -42,6 +46,8 @@ type Receiver struct {
 	Present  bool      // the node is alive and has a mailbox, or the group has a member
 	Problem  string    // why the last attempt failed; empty if it did not, and for a group
 	RetryAt  time.Time // time of the next attempt; zero unless delivery is backing off
+	Running  int       // messages whose handlers run; see Entry.Running
+	Unheard  bool      // Problem is that the topic has no listener; an earlier release does not say so
 }
 
 // Receivers returns the nodes that have waiting messages, sorted by name.
@@ -54,7 +60,7 @@ func (o *Outbox) Receivers() []Receiver {
 		}
 		_, present := o.online[q.node]
 		all = append(all, Receiver{Node: q.node, Messages: q.state.count, Bytes: q.state.bytes, Present: present,
-			Problem: cmp.Or(q.problem, q.state.text), RetryAt: q.retryAt})
+			Problem: cmp.Or(q.problem, q.state.text), RetryAt: q.retryAt, Running: q.countRunning(), Unheard: q.unheard && q.problem != ""})
 	}
 	o.mu.Unlock()
 	for i, r := range all {
@@ -64,6 +70,21 @@ func (o *Outbox) Receivers() []Receiver {
 	}
 	slices.SortFunc(all, func(a, b Receiver) int { return cmp.Compare(a.Node, b.Node) })
 	return all
+}
+
+// countRunning returns how many handlers run for the messages of q. o.mu is held.
+func (q *queue) countRunning() (n int) {
+	if !q.handling.since.IsZero() {
+		return 1
+	}
+	if q.pool != nil {
+		for _, t := range q.pool.bound {
+			if t.isRunning() {
+				n++
+			}
+		}
+	}
+	return n
 }
 
 // List returns up to limit waiting messages and dead letters, without bodies. They are sorted
@@ -163,15 +184,29 @@ func (o *Outbox) entry(tx *bbolt.Tx, s stored) Entry {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if q := o.queues[id.Node]; q != nil {
-		e.MaybeHandled = id.Seq <= q.state.offered
-		if id.Seq == q.state.failed {
-			e.Attempts, e.Text = int(q.state.attempts&^never), q.state.text
-		} else if head := (ID{id.Node, q.state.acked + 1}); id == head {
-			e.Text = q.problem
-		} else if q.problem != "" {
-			e.Text = fmt.Sprintf("behind %v: %s", head, q.problem)
+	q := o.queues[id.Node]
+	if q == nil {
+		return e
+	}
+	e.MaybeHandled = id.Seq <= q.state.offered
+	head, problem := ID{id.Node, q.state.acked + 1}, q.problem
+	if q.handling.seq != 0 {
+		head.Seq, problem = q.handling.seq, "it is running"
+		if q.handling.since.IsZero() {
+			problem = "it waits for a free slot"
 		}
+	}
+	if id.Seq == q.handling.seq {
+		e.Running = q.handling.since
+	}
+	switch {
+	case id.Seq == q.state.failed:
+		e.Attempts, e.Text = int(q.state.attempts&^never), q.state.text
+	case !e.Running.IsZero():
+	case id == head:
+		e.Text = problem
+	case problem != "" && id.Seq > head.Seq:
+		e.Behind, e.Text = head, fmt.Sprintf("behind %v: %s", head, problem)
 	}
 	return e
 }
@@ -196,14 +231,21 @@ func (o *Outbox) describe(id ID, r *record) Entry {
 // returns the Entry without the body. If Entry.MaybeHandled is set, the message may have been
 // delivered or be in flight.
 //
+// If a handler runs for the message, Remove ends its context with the cause [ErrRemoved], and sets
+// Entry.Cancelled. It does not wait for the handler. A receiver that does not answer within two seconds,
+// or whose release predates cancelling, lets the handler run on.
+//
 // Errors:
 //   - ErrNotFound, ErrClosed, *StoreError
 //   - the error of ctx, with ErrUncertain if the message may have been removed
 func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 	var e Entry
+	var runsAt string
+	var cancel codec.OutboxRun
 	err := o.do(ctx, func(c *change) error {
 		if s := queued(c.tx, id); s.value != nil {
 			e = o.entry(c.tx, s)
+			runsAt, cancel = o.whereRunning(c.tx, s)
 			c.rekey(id, s.value, 0)
 			if st := c.state(id.Node); st != nil && id.Seq == st.acked+1 {
 				c.then(func() { // the next message need not wait out this one's back-off
@@ -226,6 +268,7 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 		return Entry{}, fmt.Errorf("outbox: remove %v: %w", id, err)
 	}
 	o.count(&o.stats.Removed, 1)
+	e.Cancelled = runsAt != "" && o.cancelRun(ctx, runsAt, cancel)
 	return e, nil
 }
 

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -17,10 +16,9 @@ const (
 	resultTopic = "$outbox.result"
 	servedTopic = "$outbox.served" // never sent to; stays reserved to show that a mailbox has had a member
 
-	defaultSlots = 64               // of a concurrent handler without a limit of its own
-	maxResults   = 4096             // of unhandled attempts that a member remembers
-	maxEvicted   = 4096             // senders in member.evicted; then all count as listed
-	queryHold    = 20 * time.Second // for which a query waits for a running handler; below attemptTimeout
+	defaultSlots = 64   // of a concurrent handler without a limit of its own
+	maxResults   = 4096 // of unhandled attempts that a member remembers
+	maxEvicted   = 4096 // senders in member.evicted; then all count as listed
 )
 
 // groupMailbox is a Mailbox that receives the jobs of groups; *unicast.Messenger is one.
@@ -107,7 +105,7 @@ func (m *member) acceptJob(ctx context.Context, from string, body []byte) ([]byt
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
 	if !m.allows(ctx, j.Item.Topic) {
-		m.judge(from, j.Item.Topic, errForbidden)
+		m.countForbidden(from, j.Item.Topic)
 		return nil, &refusal{codec.StatusForbidden, errForbidden}
 	}
 	if !m.beginCall() {
@@ -115,9 +113,16 @@ func (m *member) acceptJob(ctx context.Context, from string, body []byte) ([]byt
 	}
 	defer m.calls.Done()
 	result := codec.OutboxResult{State: codec.AttemptPending}
+	var busy bool
 	if end := m.begin(from, &j); end != nil {
-		result = m.handle(ctx, from, &j)
+		result, busy = m.handle(ctx, from, &j)
 		end(result)
+	}
+	if result.State == codec.AttemptLost && result.Note != codec.NoteStopped {
+		result.State = codec.AttemptPending // a commit that failed may be on disk all the same, which a query finds out
+	}
+	if result.State != codec.AttemptPending {
+		m.runs.reported(ctx, receiptKey(from, j.ID))
 	}
 	switch result.State {
 	case codec.AttemptFailed: // as an error, so that senders pause a member that keeps failing
@@ -126,12 +131,10 @@ func (m *member) acceptJob(ctx context.Context, from string, body []byte) ([]byt
 		}
 		return nil, &refusal{codec.StatusHandlerError, errors.New(result.Text)}
 	case codec.AttemptNotBegun: // the sender tries the other members, and then backs off
-		if result.Text == allBusy {
-			return nil, &refusal{codec.StatusBusy, errors.New(allBusy)}
+		if busy {
+			return nil, &refusal{codec.StatusBusy, errors.New("no free slot")}
 		}
 		return nil, &refusal{codec.StatusNoHandler, errors.New(result.Text)}
-	case codec.AttemptLost: // a commit that failed may be on disk all the same, which a query finds out
-		result.State = codec.AttemptPending
 	}
 	return result.Append(nil), nil
 }
@@ -190,56 +193,62 @@ func (m *member) noteEviction(sender string) {
 	}
 }
 
-// handle runs the handler, and commits its effect together with the receipt.
-func (m *member) handle(call context.Context, from string, j *codec.OutboxJob) codec.OutboxResult {
+// handle runs the handler, and commits its effect together with the receipt. busy means that the
+// handler had no slot for the message after all.
+func (m *member) handle(call context.Context, from string, j *codec.OutboxJob) (result codec.OutboxResult, busy bool) {
 	arrived, it := time.Now(), j.Item
 	switch found, err := m.hasReceipt(from, j.ID); {
 	case err != nil:
-		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}
+		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
 	case found: // the query waits until the receipt is synced
 		m.count(&m.stats.Duplicates, 1)
-		return codec.OutboxResult{State: codec.AttemptPending}
+		return codec.OutboxResult{State: codec.AttemptPending}, false
 	}
 	tx := m.deferredTx()
-	defer tx.rollback()
-	setting, limit := "InboxConfig.GroupTimeout", m.cfg.GroupTimeout
-	if !m.cfg.Concurrent {
-		setting, limit = "InboxConfig.HandleTimeout", m.cfg.HandleTimeout
-		if !tx.usable() {
-			return codec.OutboxResult{State: codec.AttemptNotBegun, Text: "the inbox is closing"}
-		}
-	}
-	if it.TTL > 0 && time.Since(arrived) >= it.TTL {
+	r := &run{key: receiptKey(from, j.ID), from: from, topic: it.Topic, seq: j.Seq, job: &attemptKey{from, j.Attempt}}
+	var err error
+	switch {
+	case !m.cfg.Concurrent && !tx.usable(): // it waits for its turn here
+		err = errInboxClosing
+	case it.TTL > 0 && time.Since(arrived) >= it.TTL:
 		m.count(&m.stats.Expired, 1)
-		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: "it expired before its turn"}
+		err = errors.New("it expired before its turn")
+	default:
+		err = m.beginRun(call, r)
 	}
-	ctx := timeout.Start(context.WithoutCancel(call), setting, limit)
-	defer ctx.Cancel(nil)
-	defer context.AfterFunc(m.ctx, func() { ctx.Cancel(ErrClosed) })()
+	if err != nil {
+		tx.rollback()
+		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
+	}
 	msg := newMessage(from, j.ID, j.Seq, it)
 	msg.Group = unicast.GroupOf(call)
-	err := <-callWithTx(&tx.Tx, func(tx *Tx) error { return m.handler.Handle(ctx, tx, msg) })
-	switch {
-	case err == nil:
-		if err := tx.commit(func(tx *Tx) { m.writeReceipt(tx, from, j) }); err != nil {
-			return codec.OutboxResult{State: codec.AttemptLost, Text: "the result could not be stored: " + err.Error()}
-		}
-		m.count(&m.stats.Handled, 1)
-		return codec.OutboxResult{State: codec.AttemptHandled}
-	case m.ctx.Err() != nil:
-		return codec.OutboxResult{State: codec.AttemptLost, Text: "its inbox closed while the handler ran"}
+	var handlerErr error
+	go func() { // counted in runs.handlers; a shutdown may give the run up before the handler returns
+		handlerErr = <-callWithTx(&tx.Tx, func(tx *Tx) error { return m.handler.Handle(r.ctx, tx, msg) })
+		m.finishRun(r, m.commitJob(r, tx, j, handlerErr))
+	}()
+	<-r.done
+	return r.result, r.result.State == codec.AttemptNotBegun && errors.Is(handlerErr, unicast.ErrBusy)
+}
+
+// commitJob ends the transaction of a handler that has returned err.
+func (m *member) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, err error) codec.OutboxResult {
+	defer tx.rollback()
+	if err != nil {
+		return m.judge(r, err)
 	}
-	_, text := m.judge(from, it.Topic, ctx.Explain(err))
-	if errors.Is(err, ErrNotNow) {
-		if errors.Is(err, unicast.ErrBusy) {
-			text = allBusy
-		}
-		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: text}
+	if !m.runs.claimCommit(r) {
+		return resultStopped
 	}
-	if errors.Is(err, ErrNever) {
-		return codec.OutboxResult{State: codec.AttemptFailed, Note: codec.NoteNever, Text: text}
+	err = tx.commit(func(tx *Tx) error {
+		m.writeReceipt(tx, r.from, j)
+		return nil
+	})
+	if err != nil {
+		return notStored(err)
 	}
-	return codec.OutboxResult{State: codec.AttemptFailed, Text: text}
+	m.count(&m.stats.Handled, 1)
+	return resultHandled
 }
 
 // answerQuery returns the result of an attempt. It waits a while for a handler that still runs.
@@ -263,19 +272,26 @@ func (m *member) answerQuery(ctx context.Context, from string, body []byte) ([]b
 			return pending, nil
 		}
 	}
-	var found bool
-	err = m.runUpdate(&job{ctx: ctx, urgent: true, update: func(tx *Tx) error { // an update, so that what it reads is synced
-		found = tx.Get(receiptBucket, []byte(receiptKey(from, j.ID))) != nil
-		return nil
-	}})
+	key := receiptKey(from, j.ID)
+	var found, stopped bool
+	if result.Note != codec.NoteStopped { // then the handler may still hold the worker
+		err = m.Update(ctx, func(tx *Tx) error { // an update, so that what it reads is synced
+			found = tx.Get(receiptBucket, []byte(key)) != nil
+			stopped = tx.Get(stoppedBucket, []byte(stoppedKey(attemptKey{from, j.Attempt}))) != nil
+			return nil
+		})
+	}
 	switch {
 	case ctx.Err() != nil:
 		return pending, nil
 	case err != nil:
 		return nil, err
 	case found:
-		result = codec.OutboxResult{State: codec.AttemptHandled}
+		result = resultHandled
+	case stopped:
+		result = resultStopped
 	}
+	m.runs.reported(ctx, key)
 	result.Most = m.most()
 	return result.Append(nil), nil
 }

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	maxTasks  = 1024 // messages of one group that are at members, in line for one, or backing off
-	laneWidth = 16   // messages of one topic that wait for a member at once
+	maxTasks  = 1024 // messages of one group that are at members or in line for one
+	laneWidth = 16   // messages of one lane that wait for a member at once
 	scanPage  = 1024 // records read in one transaction
 )
 
@@ -54,9 +54,9 @@ func (g *groups) members(group string) []string {
 	return names
 }
 
-// pool delivers the queue of a group while it has messages. Each topic has a lane, so that
-// one whose handlers are busy or missing does not hold up the others. Outbox.mu guards the
-// lanes and tasks.
+// pool delivers the queue of a group while it has messages. Each topic has a lane for new
+// messages and one for retries, so that neither busy or missing handlers nor failing messages hold
+// up the others. Outbox.mu guards the lanes and tasks.
 type pool struct {
 	o   *Outbox
 	q   *queue
@@ -64,51 +64,72 @@ type pool struct {
 
 	scanned uint64 // the messages up to this one are in a lane or have a task
 	backlog int    // messages in all lanes
-	lanes   map[string]*lane
+	lanes   map[laneKey]*lane
 	ready   []*lane // that can use another task, in the order of their turns
 	tasks   int
-	bound   map[uint64]*task // by the number of their message
+	bound   map[uint64]*task  // by the number of their message
+	retries map[uint64]*retry // likewise
 }
 
-// lane has the messages of one topic.
-type lane struct {
+type laneKey struct {
 	topic   string
-	backlog []uint64 // without a task, oldest first; some may have left the queue
+	isRetry bool
+}
+
+// lane has the new messages of one topic, or those that are due another attempt.
+type lane struct {
+	laneKey
+	backlog []uint64 // without a task, in the order of their turns; some may have left the queue
+	retries int      // entries of pool.retries that belong to it
 	tasks   []*task
 	ready   bool
-	resting bool // it backs off as a whole, and gets no task
-	rest    await.Backoff
 	problem string // why the members last rejected a message
+
+	rejections int         // in a row
+	resting    *time.Timer // not nil: it backs off as a whole, and gets no task
+	pause      await.Backoff
 }
 
 // deliverToGroup runs a pool until q is empty or delivery stops.
 func (o *Outbox) deliverToGroup(q *queue) {
 	ctx, cancel := context.WithCancel(o.delivering)
+	p := &pool{o: o, q: q, ctx: ctx, lanes: make(map[laneKey]*lane), bound: make(map[uint64]*task), retries: make(map[uint64]*retry)}
+	defer p.stopTimers()
 	defer cancel()
-	p := &pool{o: o, q: q, ctx: ctx, lanes: make(map[string]*lane), bound: make(map[uint64]*task)}
 	o.mu.Lock()
 	q.pool = p
 	o.mu.Unlock()
 	changed := o.groups.GroupsChanged()
-	present := len(o.groups.members(q.node)) > 0
+	members := o.groups.members(q.node)
 	for o.goesOn(q) {
 		var retry <-chan time.Time
 		if err := p.scan(); err != nil {
 			o.quiet.Error("the queue of a group cannot be read", slog.String("group", q.node), slog.Any("err", err))
 			retry = time.After(whileSilent.Max)
 		}
-		if present {
+		if len(members) > 0 {
 			p.startTasks()
 		}
 		select {
 		case <-changed:
 			changed = o.groups.GroupsChanged()
-			present = len(o.groups.members(q.node)) > 0
+			members = p.followMembers(members)
 		case <-q.wake:
 		case <-retry:
 		case <-ctx.Done():
 		}
 	}
+}
+
+// followMembers returns the members. If one of them is new, the messages that were put off are retried.
+func (p *pool) followMembers(known []string) []string {
+	members := p.o.groups.members(p.q.node)
+	if slices.ContainsFunc(members, func(name string) bool { return !slices.Contains(known, name) }) {
+		p.o.mu.Lock()
+		defer p.o.mu.Unlock()
+		p.resume(nil)
+	}
+	return members
 }
 
 // scan sorts a page of new messages into lanes, and resumes those that a member had before Open.
@@ -150,30 +171,36 @@ func (p *pool) scan() error {
 func (p *pool) add(seq uint64, r *record, a assignment) {
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()
-	if p.bound[seq] != nil {
-		return
+	switch known := p.retries[seq]; {
+	case p.bound[seq] != nil, known != nil && known.timer != nil:
+	case a.member != "":
+		p.bound[seq] = &task{seq: seq, at: newAttempt(seq, r, a), since: time.Now(), resumed: true}
+		p.start(p.bound[seq], p.lane(laneKey{r.topic, false}))
+	case a.text != "":
+		p.push(p.retryOf(seq, r.topic).lane, seq)
+	default:
+		p.push(p.lane(laneKey{r.topic, false}), seq)
 	}
-	l := p.lanes[r.topic]
-	if l == nil {
-		l = &lane{rest: whileNotNow, topic: r.topic}
-		p.lanes[r.topic] = l
-	}
-	if a.member == "" {
-		l.backlog = append(l.backlog, seq)
-		p.backlog++
-		p.review(l)
-		return
-	}
-	p.bound[seq] = &task{seq: seq, at: newAttempt(seq, r, a)}
-	p.start(p.bound[seq], l)
 }
 
-// crowded reports whether the remaining tasks are kept for topics that make progress. o.mu is held.
-func (p *pool) crowded() bool { return p.tasks > p.o.cfg.maxTasks/2 }
+// lane returns the lane for key, which it adds if need be. o.mu is held.
+func (p *pool) lane(key laneKey) *lane {
+	if p.lanes[key] == nil {
+		p.lanes[key] = &lane{laneKey: key, pause: whileNotNow}
+	}
+	return p.lanes[key]
+}
+
+// push adds a message to the backlog of l. o.mu is held.
+func (p *pool) push(l *lane, seq uint64) {
+	l.backlog = append(l.backlog, seq)
+	p.backlog++
+	p.review(l)
+}
 
 // needsTask reports whether l gets another task. o.mu is held.
 func (p *pool) needsTask(l *lane) bool {
-	if l.resting || p.crowded() && l.count(func(t *task) bool { return t.failed }) >= laneWidth {
+	if l.resting != nil {
 		return false
 	}
 	return len(l.backlog) > l.count(func(t *task) bool { return t.seq == 0 }) &&
@@ -192,8 +219,10 @@ func (l *lane) count(chosen func(*task) bool) (n int) {
 // review lists l as ready, or forgets it, after a change. o.mu is held.
 func (p *pool) review(l *lane) {
 	switch {
-	case len(l.tasks) == 0 && len(l.backlog) == 0 && !l.resting:
-		delete(p.lanes, l.topic)
+	case len(l.tasks) == 0 && len(l.backlog) == 0 && l.retries == 0 && l.resting == nil:
+		if p.lanes[l.laneKey] == l {
+			delete(p.lanes, l.laneKey)
+		}
 	case p.needsTask(l) && !l.ready:
 		l.ready, p.ready = true, append(p.ready, l)
 		signal(p.q.wake)
@@ -223,6 +252,13 @@ func (p *pool) start(t *task, l *lane) {
 		p.o.mu.Lock()
 		defer p.o.mu.Unlock()
 		delete(p.bound, t.seq)
+		switch {
+		case !t.again || p.ctx.Err() != nil:
+		case t.seq == 0:
+			p.rest(l)
+		default:
+			p.postpone(t)
+		}
 		p.tasks--
 		l.tasks = slices.DeleteFunc(l.tasks, func(other *task) bool { return other == t })
 		p.review(l)
@@ -238,51 +274,23 @@ func (t *task) setWaiting(waiting bool) {
 	t.review(t.lane)
 }
 
-// setFailed counts t among the failed tasks of its lane until it ends.
-func (t *task) setFailed() {
-	t.o.mu.Lock()
-	defer t.o.mu.Unlock()
-	t.failed = true
-}
-
-// giveWay reports whether t must end instead of backing off, because the pool is crowded. Its rejected
-// message then returns to the backlog, and the lane backs off, which takes no task.
-func (t *task) giveWay() bool {
-	p, l := t.pool, t.lane
-	p.o.mu.Lock()
-	defer p.o.mu.Unlock()
-	if !p.crowded() {
-		return false
-	}
-	if t.seq != 0 {
-		i, _ := slices.BinarySearch(l.backlog, t.seq)
-		l.backlog = slices.Insert(l.backlog, i, t.seq)
-		p.backlog++
-		delete(p.bound, t.seq)
-		t.seq = 0
-	}
-	if !l.resting {
-		l.resting = true
-		time.AfterFunc(l.rest.Next(), func() {
-			p.o.mu.Lock()
-			defer p.o.mu.Unlock()
-			l.resting = false
-			p.review(l)
-		})
-	}
-	return true
-}
-
 // bind gives t the oldest message of its lane. That happens only when a member has a slot for
-// it, so that messages start in their order, whichever task is served first.
+// it, so that messages start in their order, whichever task is served first. A retry is bound at
+// once, since it has members to avoid.
 func (t *task) bind() error {
 	return t.o.store.view(func(tx *bbolt.Tx) error {
 		t.o.mu.Lock()
 		defer t.o.mu.Unlock()
 		for l := t.lane; t.seq == 0 && len(l.backlog) > 0; l.backlog = l.backlog[1:] {
-			// A message that is newer than tx is not in it. One that gave way during a scan may be listed twice.
+			// A message that is newer than tx is not in it.
 			if seq := l.backlog[0]; t.bound[seq] == nil && (queued(tx, ID{t.q.node, seq}).value != nil || !storedBefore(tx, ID{t.q.node, seq})) {
 				t.seq, t.bound[seq] = seq, t
+				if r := t.retries[seq]; r != nil {
+					r.stop()
+					t.avoid = r.avoid
+				}
+			} else if t.bound[seq] == nil {
+				t.forgetRetry(seq)
 			}
 			t.backlog--
 		}
@@ -302,13 +310,6 @@ func (o *Outbox) taskOf(id ID) *task {
 		return q.pool.bound[id.Seq]
 	}
 	return nil
-}
-
-// wakeTask ends the back-off of a message. o.mu is held.
-func (o *Outbox) wakeTask(id ID) {
-	if t := o.taskOf(id); t != nil {
-		signal(t.wake)
-	}
 }
 
 // addAcks notes that member may forget its receipts for these messages. The next jobs for it

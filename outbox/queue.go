@@ -26,7 +26,10 @@ type queue struct {
 	rewound       bool      // rewindTo holds
 	peerLostState bool      // rewound, although it is the inbox that acknowledged more
 	problem       string    // why the last attempt came to nothing; empty: it did not
+	unheard       bool      // problem is that the topic has no listener
 	retryAt       time.Time // zero: it does not wait
+	sent          time.Time // of the latest batch
+	handling      running
 }
 
 // reachable reports whether delivery to node can run. That to a group waits for members itself.
@@ -89,9 +92,9 @@ func (o *Outbox) follow(d Directory) {
 
 // waitFor waits before the next attempt, until d is over or there is news of the receiver.
 // It reports whether there is: then the back-off begins anew.
-func (o *Outbox) waitFor(q *queue, d time.Duration, why string) (news bool) {
+func (o *Outbox) waitFor(q *queue, d time.Duration, why string, unheard bool) (news bool) {
 	o.mu.Lock()
-	q.problem, q.retryAt = why, time.Now().Add(d)
+	q.problem, q.unheard, q.retryAt = why, unheard, time.Now().Add(d)
 	o.mu.Unlock()
 	o.log.Debug("delivery waits", slog.String("peer", q.node), slog.Duration("for", d), slog.String("err", why))
 	select {

@@ -10,29 +10,36 @@ import (
 	"slices"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-var errGone = errors.New("the message has left its queue")
+var (
+	errGone   = errors.New("the message has left its queue")
+	errNoSlot = errors.New("no member had a free slot in time") // the message waits in line again, without a back-off
+)
 
-// task delivers one message to a group, attempt after attempt.
+// task makes one attempt to deliver a message to a group.
 type task struct {
 	*pool
 	lane *lane
-	wake chan struct{} // buffered: end the back-off
+	wake chan struct{} // buffered: the message was removed, or is to be retried at once
 
 	// Written with Outbox.mu held.
-	seq     uint64 // 0: see bind
-	waiting bool   // no member has accepted its message
-	failed  bool   // its message has had a failed or lost attempt
-	problem string // why the member's result is not known
+	seq     uint64    // 0: see bind
+	waiting bool      // no member has accepted its message
+	since   time.Time // when a member got it; zero: none has it
+	problem string    // why the member's result is not known
 
-	at    *attempt // nil: no member has the message
-	avoid []string // members at which it has failed
+	at      *attempt // nil: no member has the message
+	avoid   []string // members at which it has not succeeded
+	resumed bool     // the member got it before Open, and has not said when
+
+	// What the task leaves to its pool.
+	again  bool // the message needs another attempt
+	putOff bool // it was rejected or put off
+	pause  time.Duration
 }
 
 // attempt is a message at a member.
@@ -54,39 +61,40 @@ func newAttempt(seq uint64, r *record, a assignment) *attempt {
 
 func (t *task) id() ID { return ID{t.q.node, t.seq} }
 
-// run returns when the message has left its queue or given way, or the pool has ended.
+// run returns when a member has had the message, none takes it, or the pool has ended.
 func (t *task) run() {
-	failing, rejected := t.o.cfg.whileFailing(), whileNotNow
-	for t.ctx.Err() == nil {
-		result := codec.OutboxResult{State: codec.AttemptPending}
-		if t.at == nil {
-			var err error
-			if result, err = t.dispatch(); errors.Is(err, errGone) {
-				return
-			}
+	if t.lane.isRetry && t.bind() == nil && t.seq == 0 {
+		return
+	}
+	result := codec.OutboxResult{State: codec.AttemptPending}
+	if t.at == nil {
+		var err error
+		result, err = t.dispatch()
+		for err == errNoSlot && t.ctx.Err() == nil {
+			t.avoid = nil // better a member that has failed than none
+			result, err = t.dispatch()
 		}
-		if result.State == codec.AttemptPending {
-			result = t.awaitResult()
-		}
-		if result.State == codec.AttemptPending || t.at != nil && !t.record(result) {
+		if errors.Is(err, errGone) {
+			t.again = false
 			return
 		}
-		t.setWaiting(result.State == codec.AttemptNotBegun)
-		switch {
-		case result.State != codec.AttemptNotBegun:
-			t.setFailed()
-			t.sleep(failing.Next(), nil)
-		case result.Text != allBusy:
-			if t.giveWay() {
-				return
-			}
-			t.sleepUntilNewMember(rejected.Next())
-		}
+	}
+	if result.State == codec.AttemptPending {
+		result = t.awaitResult()
+	}
+	switch {
+	case result.State == codec.AttemptPending:
+		t.again = false
+	case t.at != nil:
+		t.record(result)
+	default: // the next attempt finds out if the message has left its queue
+		t.again = true
+	}
+	t.putOff = result.State == codec.AttemptNotBegun
+	if t.putOff && (t.avoid == nil || !t.hasMemberBeside(t.avoid...)) {
+		t.pause = whileNotNow.Min
 	}
 }
-
-// allBusy is the result of a job that found no slot. It waits in line again, without a back-off.
-const allBusy = "no free slot"
 
 // dispatch waits for a free member and sends it the message. It returns the result and, for
 // a job that was not delivered, the cause.
@@ -100,6 +108,10 @@ func (t *task) dispatch() (codec.OutboxResult, error) {
 			rejected = &attempt{member: t.at.member}
 			t.setWaiting(true)
 			t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: cause.Error()})
+			if errors.Is(cause, unicast.ErrNoListener) && !t.lane.isRetry { // it goes on waiting as a retry
+				t.avoidMember(rejected.member)
+				cancel()
+			}
 		},
 	})
 	if err == nil {
@@ -118,9 +130,10 @@ func (t *task) dispatch() (codec.OutboxResult, error) {
 	switch {
 	case ctx.Err() == nil && isPermanent(err):
 		t.at, result.State = cmp.Or(t.at, rejected), codec.AttemptFailed // so that it is set aside in the end
-	case ctx.Err() != nil && errors.Is(err, unicast.ErrBusy):
-		result.Text = allBusy
-	case !errors.Is(err, errGone):
+	case errors.Is(ctx.Err(), context.Canceled), errors.Is(err, errGone):
+	case ctx.Err() != nil && errors.Is(err, unicast.ErrBusy) && t.at == nil:
+		err = errNoSlot
+	default:
 		t.o.mu.Lock()
 		t.lane.problem = result.Text
 		t.o.mu.Unlock()
@@ -158,6 +171,7 @@ func (t *task) prepare(member string) ([]byte, error) {
 		return nil, errGone
 	}
 	t.setWaiting(false)
+	t.setSince(time.Now())
 	t.at = newAttempt(t.seq, r, a)
 	job := t.at.query
 	job.Item, job.Acks = new(r.item(o.clock.now())), o.takeAcks(member, codec.MaxOutboxAcks)
@@ -173,14 +187,17 @@ func (t *task) awaitResult() codec.OutboxResult {
 	defer t.setProblem("")
 	silent := whileSilent
 	var since time.Time // of the first unanswered query, so that a pause of this process does not count
-	for t.ctx.Err() == nil && !t.removed() {
+	for t.ctx.Err() == nil && !t.o.removed(t.id()) {
+		if t.resumed {
+			t.askSince()
+		}
 		t.setProblem("") // a member that is back holds the query while its handler runs
 		result, err := t.query()
 		switch {
 		case t.ctx.Err() != nil && err != nil:
 		case errors.Is(err, unicast.ErrBusy): // at a limit, not dead
 			since = time.Time{}
-			t.sleep(silent.Next(), nil)
+			t.sleep(silent.Next())
 		case err != nil:
 			t.o.count(&t.o.stats.Unanswered, 1)
 			since = cmp.Or(since, time.Now())
@@ -188,10 +205,10 @@ func (t *task) awaitResult() codec.OutboxResult {
 				return codec.OutboxResult{State: codec.AttemptLost, Text: fmt.Sprintf("no answer for %v", time.Since(since).Round(time.Second))}
 			}
 			t.setProblem(fmt.Sprintf("%s has it and does not answer; it has %v to return", t.at.member, t.o.cfg.FailOver))
-			t.sleep(silent.Next(), nil)
+			t.sleep(silent.Next())
 		case result.State == codec.AttemptPending:
 			since, silent = time.Time{}, whileSilent
-			t.sleep(whileSilent.Min, nil)
+			t.sleep(whileSilent.Min)
 		case result.State == codec.AttemptNotBegun && result.Most > 0 && int64(t.at.size) > int64(result.Most):
 			return codec.OutboxResult{State: codec.AttemptFailed, Text: fmt.Sprintf("%d bytes are over its limit", t.at.size)}
 		default:
@@ -200,6 +217,24 @@ func (t *task) awaitResult() codec.OutboxResult {
 	}
 	return codec.OutboxResult{State: codec.AttemptPending}
 }
+
+// askSince asks the member since when its handler runs, which a new Outbox does not know.
+func (t *task) askSince() {
+	answer, err := t.o.askRun(t.ctx, askTime, t.at.member, codec.OutboxRun{ID: t.at.query.ID})
+	t.resumed = err != nil && !errors.Is(err, unicast.ErrNoListener)
+	if err == nil && answer.Seq != 0 {
+		t.setSince(time.Now().Add(-answer.Elapsed))
+	}
+}
+
+func (t *task) setSince(since time.Time) {
+	t.o.mu.Lock()
+	defer t.o.mu.Unlock()
+	t.since = since
+}
+
+// isRunning reports whether a member has the message and answers. o.mu is held.
+func (t *task) isRunning() bool { return !t.since.IsZero() && t.problem == "" }
 
 func (t *task) query() (codec.OutboxResult, error) {
 	ctx, cancel := context.WithTimeout(t.ctx, attemptTimeout)
@@ -224,68 +259,62 @@ func (t *task) hasMemberBeside(names ...string) bool {
 	return slices.ContainsFunc(t.o.groups.members(t.q.node), func(name string) bool { return !slices.Contains(names, name) })
 }
 
-func (t *task) removed() (gone bool) {
-	_ = t.o.store.view(func(tx *bbolt.Tx) error { // after an error it counts as present
-		gone = queued(tx, t.id()).value == nil
-		return nil
-	})
-	return gone
-}
-
 func (t *task) setProblem(text string) {
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
 	t.problem = text
 }
 
-// record stores the result of the attempt, and reports whether the message needs another.
-func (t *task) record(result codec.OutboxResult) (again bool) {
+// record stores the result of the attempt, and notes whether and when the message needs another.
+func (t *task) record(result codec.OutboxResult) {
 	o, at := t.o, t.at
+	var again bool
+	var failures uint32
 	for o.do(context.Background(), func(c *change) error {
 		again = c.endAttempt(t.id(), at.member, result)
-		if result.State != codec.AttemptNotBegun {
-			c.then(func() { t.lane.problem, t.lane.rest = "", whileNotNow })
-		}
+		failures = readAssignment(c.tx, t.id()).failures
+		c.then(func() {
+			t.since = time.Time{}
+			if result.State != codec.AttemptNotBegun {
+				t.progressed(t.lane.topic)
+			}
+		})
 		return nil
 	}) != nil {
 		if !await.Sleep(t.ctx, time.Second) { // the error is logged
-			return false
+			t.again = false
+			return
 		}
 	}
-	t.at = nil
+	t.at, t.again = nil, again
 	switch result.State {
 	case codec.AttemptHandled:
 		at.acks = [][16]byte{at.query.ID}
 	case codec.AttemptFailed, codec.AttemptLost:
 		o.quiet.Warn("an attempt at a member of a group failed", slog.String("id", t.id().String()),
 			slog.String("peer", at.member), slog.String("err", result.Text))
-		if t.avoid = append(t.avoid, at.member); !t.hasMemberBeside(t.avoid...) {
-			t.avoid = []string{at.member} // a member that fails at once would otherwise get every attempt
+		t.avoidMember(at.member)
+		if result.Note != codec.NoteStopped {
+			t.pause = o.cfg.backoffAfter(failures).Next()
 		}
 	}
 	o.addAcks(at.member, at.acks...)
-	return again
 }
 
-// sleep waits for d, and reports whether news ended that.
-func (t *task) sleep(d time.Duration, news <-chan struct{}) bool {
+// avoidMember makes the next attempt go to another member, if one can take it.
+func (t *task) avoidMember(name string) {
+	t.avoid = append(t.avoid, name)
+	if !t.hasMemberBeside(t.avoid...) {
+		t.avoid = []string{name} // a member that fails at once would otherwise get every attempt
+	}
+}
+
+// sleep waits for d, or until the message is removed or retried.
+func (t *task) sleep(d time.Duration) {
 	select {
-	case <-news:
-		return true
 	case <-time.After(d):
 	case <-t.wake:
 	case <-t.ctx.Done():
-	}
-	return false
-}
-
-// sleepUntilNewMember waits for d, or until a node enters the group.
-func (t *task) sleepUntilNewMember(d time.Duration) {
-	end, news := time.Now().Add(d), t.o.groups.GroupsChanged()
-	for known := t.o.groups.members(t.q.node); t.sleep(time.Until(end), news); {
-		if news = t.o.groups.GroupsChanged(); t.hasMemberBeside(known...) {
-			return
-		}
 	}
 }
 
@@ -297,9 +326,12 @@ func (o *Outbox) describeAttempt(e *Entry, a assignment) {
 	switch q, t := o.queues[e.ID.Node], o.taskOf(e.ID); {
 	case a.member != "" && t != nil:
 		e.Text = t.problem
+		if t.isRunning() {
+			e.Running = t.since
+		}
 	case a.text != "":
 		e.Text = a.text
-	case q != nil && q.pool != nil && q.pool.lanes[e.Topic] != nil:
-		e.Text = q.pool.lanes[e.Topic].problem
+	case q != nil && q.pool != nil && q.pool.lanes[laneKey{topic: e.Topic}] != nil:
+		e.Text = q.pool.lanes[laneKey{topic: e.Topic}].problem
 	}
 }

@@ -3,19 +3,15 @@ package outbox
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
-	"runtime/debug"
 	"slices"
-	"strings"
 	"time"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/timeout"
 )
 
 // Messages that are handled together share a commit, and the first of them waits for the
@@ -30,12 +26,14 @@ const (
 func (b *Inbox) work() {
 	for {
 		b.mu.Lock()
-		jobs, closed := b.jobs, b.closed
+		jobs, closed, ended := b.jobs, b.closed, b.ended
 		b.jobs = nil
 		b.mu.Unlock()
+		if closed {
+			jobs = b.rejectNew(jobs)
+		}
 		switch {
-		case closed:
-			b.finish(jobs, ErrClosed)
+		case len(jobs) == 0 && ended:
 			return
 		case len(jobs) == 0:
 			<-b.wake
@@ -43,6 +41,18 @@ func (b *Inbox) work() {
 			b.group(jobs)
 		}
 	}
+}
+
+// rejectNew fails all jobs but the transactions of running handlers, which it returns.
+func (b *Inbox) rejectNew(jobs []*job) (rest []*job) {
+	for _, j := range jobs {
+		if j.ofHandler {
+			rest = append(rest, j)
+		} else {
+			b.finish([]*job{j}, ErrClosed)
+		}
+	}
+	return rest
 }
 
 // finish gives jobs their end.
@@ -68,21 +78,20 @@ func (b *Inbox) line(jobs []*job) {
 func (b *Inbox) group(jobs []*job) {
 	g := &group{inbox: b, layer: newLayer(), base: &view{store: b.store, undo: newLayer()}, tally: make(map[*uint64]uint64), end: time.Now().Add(groupTime)}
 	b.line(jobs)
-	n, urgent := 0, false
-	for g.rest = jobs; len(g.rest) > 0 && (n == 0 || !g.over()); n++ {
-		if urgent = urgent || jobs[n].urgent; urgent && jobs[n].update == nil {
-			break // the owner of an urgent job keeps its slot until the commit, and this batch may wait for that slot
+	n, awaited := 0, false
+	for ; n < len(jobs) && (n == 0 || !g.over()); n++ {
+		if jobs[n].update == nil && awaited {
+			break // a handler keeps its slot until the commit, and this batch may take long
 		}
+		awaited = awaited || jobs[n].ofHandler
 		b.turn++
 		b.served[jobs[n].from] = b.turn
-		g.rest = g.rest[1:]
 		g.run(jobs[n])
 	}
-	g.requeue()
+	b.mu.Lock()
+	b.jobs = slices.Concat(jobs[n:], b.jobs)
+	b.mu.Unlock()
 	err := b.commit(g.layer)
-	if err != nil && g.partly && !errors.Is(err, ErrUncertain) {
-		err = fmt.Errorf("%w: %w", ErrUncertain, err)
-	}
 	if err == nil || errors.Is(err, ErrUncertain) { // readers see it either way
 		for field, n := range g.tally {
 			b.count(field, n)
@@ -137,18 +146,6 @@ type group struct {
 
 	tally   map[*uint64]uint64 // what its commit adds to each counter
 	streams int                // that are new, less those forgotten
-
-	rest     []*job // not begun
-	saveMark func() // adds the progress of the present batch to layer
-	partly   bool   // some of it may have been committed early
-}
-
-// requeue returns the jobs that g has not begun to the Inbox.
-func (g *group) requeue() {
-	b := g.inbox
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.jobs, g.rest = slices.Concat(g.rest, b.jobs), nil
 }
 
 func (g *group) over() bool {
@@ -161,69 +158,30 @@ func (g *group) run(j *job) {
 	case j.ctx.Err() != nil:
 		j.err = await.Cause(j.ctx) // its caller has gone
 	case j.update != nil:
-		j.err = g.call(j.update, false)
+		j.err = g.update(j.update)
 	default:
 		g.batch(j)
 	}
 }
 
-// call runs fn with a Tx, and takes over its writes if it succeeds.
-//
-// With yield, the worker serves urgent jobs until fn uses its Tx. A concurrent handler may be
-// waiting for a slot that one of them holds.
-func (g *group) call(fn func(*Tx) error, yield bool) error {
+// update runs fn with a Tx, and takes over its writes if it succeeds.
+func (g *group) update(fn func(*Tx) error) error {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}}
-	var urgent, begun chan struct{}
-	if yield {
-		urgent, begun = g.inbox.urgent, make(chan struct{})
-		tx.begin = func() error {
-			begun <- struct{}{}
-			return nil
-		}
+	err := <-callWithTx(tx, fn)
+	if err == nil {
+		g.layer.merge(tx.layers[1])
 	}
-	for done := callWithTx(tx, fn); ; {
-		select {
-		case <-urgent:
-			g.runUrgent()
-		case <-begun:
-			urgent = nil
-		case err := <-done:
-			if err == nil {
-				g.layer.merge(tx.layers[1])
-			}
-			return err
-		}
-	}
+	return err
 }
-
-// callWithTx runs fn in a goroutine of its own, which fn may end (runtime.Goexit), and then ends tx.
-// The caller waits for the result.
-func callWithTx(tx *Tx, fn func(*Tx) error) <-chan error {
-	done := make(chan error, 1)
-	go func() {
-		err := errors.New("the handler ended its goroutine")
-		defer func() {
-			if v := recover(); v != nil {
-				err = &panicError{fmt.Sprint(v), string(debug.Stack())}
-			}
-			if tx.over = true; err == nil {
-				err = tx.err
-			}
-			done <- err
-		}()
-		err = fn(tx)
-	}()
-	return done
-}
-
-type panicError struct{ text, stack string }
-
-func (e *panicError) Error() string { return "the handler panicked: " + e.text }
 
 // batch handles the items of a batch, until one fails or the group is over.
 func (g *group) batch(j *job) {
 	in, batch := g.inbox, &j.batch
 	key := markKey(j.from, batch.Stream)
+	j.running, _ = in.runs.find(key)
+	if j.running != nil {
+		return
+	}
 	m, found, err := g.mark(key)
 	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.most()}
 	if err != nil {
@@ -257,18 +215,6 @@ func (g *group) batch(j *job) {
 		return
 	}
 	saved := m.last
-	g.saveMark = func() {
-		if m.last == saved || j.stranger {
-			return
-		}
-		m.used = time.Now()
-		g.layer.put(markBucket, key, m.encode(key))
-		if !found {
-			g.streams++
-			g.forget(oldest)
-		}
-		saved, found = m.last, true
-	}
 	m.forget(batch.Acked)
 	seq := batch.First
 	for i := range batch.Items {
@@ -278,7 +224,15 @@ func (g *group) batch(j *job) {
 		}
 		seq += max(it.Skip, 1)
 	}
-	g.saveMark()
+	if j.stranger || m.last == saved && (found || j.running == nil) { // a handler that goes on needs a mark to commit
+		return
+	}
+	m.used = time.Now()
+	g.layer.put(markBucket, key, m.encode(key))
+	if !found {
+		g.streams++
+		g.forget(oldest)
+	}
 }
 
 // item settles the item of that number, or says in j.reply why not.
@@ -307,45 +261,16 @@ func (g *group) item(j *job, m *mark, seq uint64, it *codec.OutboxItem) (settled
 		m.skip(seq)
 		return true
 	}
-	ctx := timeout.Start(in.ctx, "InboxConfig.HandleTimeout", in.cfg.HandleTimeout)
-	defer ctx.Cancel(nil)
-	msg := newMessage(j.from, j.batch.Stream, seq, it)
-	err := errForbidden
-	if !j.stranger && in.allows(j.ctx, it.Topic) {
-		err = g.call(func(tx *Tx) error { return in.handler.Handle(ctx, tx, msg) }, in.cfg.Concurrent)
+	if j.stranger || !in.allows(j.ctx, it.Topic) {
+		// It counts as a failure, so that it is set aside in the end and holds up no other.
+		in.countForbidden(j.from, it.Topic)
+		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, errForbidden.Error()
+		return false
 	}
-	if err == nil {
-		g.tally[&in.stats.Handled]++
-		m.last, m.at, m.check = seq, seq, codec.OutboxCheck(it)
-		return true
+	if !g.handle(j, seq, it) {
+		return false
 	}
-	j.reply.Verdict, j.reply.Text = in.judge(j.from, it.Topic, ctx.Explain(err))
-	if errors.Is(err, ErrNever) {
-		j.reply.Note = codec.NoteNever
-	}
-	return false
-}
-
-// judge counts and logs why a message was not handled, and returns what its sender is told.
-func (b *Inbox) judge(from, topic string, err error) (codec.OutboxVerdict, string) {
-	text := strings.ToValidUTF8(err.Error(), "\ufffd")
-	switch {
-	case err == errForbidden: // as a failure, so that it is set aside in the end and holds up nobody
-		b.count(&b.stats.Forbidden, 1)
-		b.quiet.Warn("message rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
-		return codec.OutboxFailed, text
-	case errors.Is(err, ErrNotNow):
-		b.count(&b.stats.NotNow, 1)
-		return codec.OutboxNotNow, text
-	case b.ctx.Err() != nil:
-		// It was interrupted: that says nothing of the message.
-		return codec.OutboxNotNow, "the inbox is closing"
-	default:
-		b.count(&b.stats.Failures, 1)
-		if p, ok := err.(*panicError); ok {
-			b.quiet.Error("handler panicked", slog.String("peer", from), slog.String("topic", topic),
-				slog.String("err", p.text), slog.String("stack", p.stack))
-		}
-		return codec.OutboxFailed, text
-	}
+	g.tally[&in.stats.Handled]++
+	m.last, m.at, m.check = seq, seq, codec.OutboxCheck(it)
+	return true
 }

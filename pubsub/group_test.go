@@ -55,3 +55,39 @@ func TestGroupTimeoutBeginsAtTheMember(t *testing.T) {
 		}
 	})
 }
+
+func TestGroupBacklogOutlastsItsOnlyMember(t *testing.T) {
+	for name, c := range map[string]struct {
+		away       time.Duration
+		stop, lost bool
+	}{
+		"subscribes anew": {away: 200 * time.Millisecond},
+		"restarts":        {away: 10 * time.Second, stop: true},
+		"stays away":      {away: time.Minute, stop: true, lost: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				front, a := w.node("front"), w.node("a")
+				var got recorder
+				s := w.subscribe(a, "job", got.after(10*time.Millisecond), pubsub.Group("workers"))
+				for i := range 200 {
+					w.publish(front, "job", fmt.Sprint(i))
+				}
+				settle()
+				w.must(s.Drain(w.within(time.Second)))
+				if c.stop {
+					w.Stop("a")
+				}
+				time.Sleep(c.away)
+				if c.stop {
+					a = w.node("a")
+				}
+				s = w.subscribe(a, "job", got.after(10*time.Millisecond), pubsub.Group("workers"))
+				w.must(front.Topics.Flush(w.within(time.Minute)))
+				settle()
+				w.equal("handled and missed", len(got.all())+int(s.Missed()), 200)
+				w.equal("some were missed", s.Missed() > 0, c.lost)
+			})
+		})
+	}
+}

@@ -188,7 +188,7 @@ func (x *publisher) publish(ctx context.Context, h *head, body []byte, o Publish
 		p.noteGap(h.topic, 1)
 	}
 	for _, name := range route.downGroups {
-		x.groupQueue(name).untold++
+		x.groupQueue(name).miss(h.topic)
 	}
 	return rest, nil
 }

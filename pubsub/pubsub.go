@@ -52,6 +52,10 @@ type Config struct {
 	// Acked. Default 1 hour; negative: no limit.
 	GroupTimeout time.Duration
 
+	// GroupWait is how long the queued messages of a group wait when its last member has gone.
+	// Then they are dropped, and reported to the next member. Default 30 s; negative: no wait.
+	GroupWait time.Duration
+
 	Logger *slog.Logger // nil: slog.Default()
 }
 
@@ -106,6 +110,7 @@ func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) 
 	}
 	cfg.QueueBytes = cmp.Or(cfg.QueueBytes, 8<<20)
 	cfg.InterestWait = cmp.Or(cfg.InterestWait, time.Second)
+	cfg.GroupWait = cmp.Or(cfg.GroupWait, 30*time.Second)
 	lines := quiet.NewQueue(cmp.Or(cfg.Logger, slog.Default()).With("node", node.Name()), logQueueSize)
 	t := &Topics{node: node, mail: mail, cfg: cfg, opened: time.Now(), log: quiet.New(lines.Logger()), lines: lines}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
@@ -125,8 +130,15 @@ func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) 
 func (t *Topics) Drain(ctx context.Context) error {
 	defer t.sub.stopNotifying()
 	var err error
+	var first *DrainError
 	for _, s := range t.sub.withdrawAll() {
-		err = cmp.Or(err, s.Drain(ctx))
+		switch cut := s.drain(ctx); {
+		case cut == nil:
+		case first == nil:
+			first, err = cut, cut
+		default:
+			first.Handlers += cut.Handlers
+		}
 	}
 	t.pub.draining.Store(true)
 	return errors.Join(err, t.Flush(ctx))

@@ -309,6 +309,9 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *call) error {
 		r.bodies = bytes.Clone(r.bodies)
 	}
 	s.lagged(int(c.number))
+	if r.kind == runGap {
+		return nil
+	}
 	err = s.handle(limited, r)
 	switch { // after ErrBusy another member gets it
 	case err == errUnsubscribed || errors.Is(err, ErrSkip):

@@ -70,7 +70,7 @@ func Parallel(n int) SubscribeOption { return func(s *Subscription) { s.parallel
 func Borrow() SubscribeOption { return func(s *Subscription) { s.borrows = true } }
 
 // OnLagged has f called with the number of messages that were dropped, before the handler gets a later one.
-// f runs in place of a handler. In a group, the member that gets the publisher's next message is told.
+// f runs in place of a handler. In a group, one member is told.
 //
 // The number can be too high if a publisher dropped messages from before the subscription, or of more than
 // 1,024 topics.
@@ -95,8 +95,9 @@ type Subscription struct {
 	mu        sync.Mutex
 	queue     []*run
 	bytes     int
-	untold    int // dropped from the head of the queue
-	running   int // a group's messages
+	untold    int  // dropped from the head of the queue
+	running   int  // a group's messages
+	busy      bool // with a run of its queue
 	withdrawn bool
 }
 
@@ -160,17 +161,47 @@ func (s *Subscription) Close() {
 func (s *Subscription) Unsubscribe() { s.t.sub.withdraw(s) }
 
 // Drain calls Unsubscribe and waits for the end. If ctx ends first, it closes
-// the subscription and returns an error. A handler must not call it.
+// the subscription and returns a [*DrainError]. A handler must not call it.
 func (s *Subscription) Drain(ctx context.Context) error {
+	if cut := s.drain(ctx); cut != nil {
+		return cut
+	}
+	return nil
+}
+
+func (s *Subscription) drain(ctx context.Context) *DrainError {
 	s.Unsubscribe()
 	select {
 	case <-s.done:
 		return nil
 	case <-ctx.Done():
-		s.cancel()
-		return fmt.Errorf("pubsub: drain %q: its handler has not finished: %w", s.pattern, context.Cause(ctx))
 	}
+	s.mu.Lock()
+	handlers := s.running
+	if s.group == "" && s.busy {
+		handlers = 1
+	}
+	queued := len(s.queue) > 0
+	s.mu.Unlock()
+	s.cancel()
+	if handlers == 0 && !queued {
+		return nil
+	}
+	return &DrainError{Pattern: s.pattern, Handlers: handlers, Err: context.Cause(ctx)}
 }
+
+// DrainError means that the time of a Drain ended before the handlers did.
+type DrainError struct {
+	Pattern  string // of the first such subscription
+	Handlers int    // running handlers that were cut off
+	Err      error  // the cause of the context
+}
+
+func (e *DrainError) Error() string {
+	return fmt.Sprintf("pubsub: drain %q: its handler has not finished: %v", e.Pattern, e.Err)
+}
+
+func (e *DrainError) Unwrap() error { return e.Err }
 
 func (s *Subscription) wake() {
 	select {
@@ -216,7 +247,7 @@ func (s *Subscription) work() {
 	for {
 		s.mu.Lock()
 		r, missed, over := s.pop(), s.untold, s.withdrawn && s.running == 0
-		s.untold = 0
+		s.untold, s.busy = 0, r != nil
 		s.mu.Unlock()
 		switch {
 		case r == nil && over:

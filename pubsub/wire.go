@@ -30,7 +30,7 @@ const (
 	opNotify           // number is a revision; the reply follows when the publisher has it
 	opBatch            // number grows with each batch; the reply is a topic that the policy rejected, if any
 	opCollect          // number is an ack; the reply is one of the results below
-	opJob              // one message for a group; number counts those dropped before it
+	opJob              // one message for a group, or only a runGap; number counts those dropped before it
 )
 
 const (
@@ -153,7 +153,7 @@ func parseCall(b []byte) (call, error) {
 		c.runs = append(c.runs, r.run())
 	}
 	if c.op == opJob {
-		r.require(len(c.runs) == 1 && c.runs[0].kind == runLive && c.runs[0].count == 1 && c.number <= maxGap)
+		r.require(len(c.runs) == 1 && c.runs[0].kind != runReplay && c.runs[0].topic != "" && c.runs[0].count == 1 && c.number <= maxGap)
 	} else {
 		r.require(c.op < opJob && (c.op == opBatch || c.runs == nil))
 	}

@@ -158,7 +158,7 @@ func (r *Reporter) waiting() (all []Waiting) {
 		switch {
 		case !q.Present:
 			w.Why = "the receiver is away"
-		case strings.Contains(q.Problem, unicast.ErrNoListener.Error()):
+		case q.Unheard:
 			w.Why = "the topic has no listener"
 		case w.Stuck:
 			w.Why = "the last attempt failed"

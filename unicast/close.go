@@ -21,7 +21,8 @@ import (
 //
 //  1. It rejects new streams, sends and requests. Their senders get [ErrClosing], on which
 //     they wait up to Config.RestartWait for this node's next instance.
-//  2. It waits for open streams, for up to half of ctx's time, and withdraws the endpoints.
+//  2. It waits for open streams, for up to half of ctx's time, and for the handlers of messages from
+//     outboxes, whose senders it still answers. Then it withdraws the endpoints.
 //  3. It waits for calls in flight and for running handlers.
 //  4. It waits for peers to disconnect, for up to two seconds or half of the remaining time.
 //     A call that is cut off would be Unknown, while a rejected one can be retried.
@@ -34,7 +35,8 @@ import (
 // Call Shutdown before the node leaves the cluster, since streams and handlers need their peers.
 // Keep part of the time for leaving: Shutdown may use all of ctx.
 //
-// When ctx ends, the rest is cut off as by Close; the error counts it and wraps the cause of ctx.
+// When ctx ends, the rest is cut off as by Close; the error is a [*ShutdownError], which counts it and
+// wraps the cause of ctx.
 // Pushes lost with their connection or node give [ErrPushesLost]; their bytes include envelopes.
 // So do incoming pushes that a slow handler leaves unread for a second of step 5.
 // nil means that nothing was left or lost, or that the Messenger was already closed.
@@ -45,7 +47,11 @@ func (m *Messenger) Shutdown(ctx context.Context) error {
 	m.calls.Shut()
 	m.handlers.Shut()
 	m.groups.stopServing()
-	left.streams = m.streams.drain(ctx, false) // first, since peers must find this node for that
+	// These two come first, since peers must find this node for them.
+	var lingering sync.WaitGroup
+	lingering.Go(func() { left.stopped = m.drainLingerer(ctx) })
+	left.streams = m.streams.drain(ctx, false)
+	lingering.Wait()
 	m.withdraw()
 
 	left.calls = m.calls.Wait(ctx)
@@ -124,6 +130,7 @@ func (m *Messenger) enterHandler(in *sp.Inbound) *wait.Gate {
 type leftover struct {
 	calls, handlers, received, replies int
 	streams                            int
+	stopped                            int // handlers that the Lingerer has cut off
 	pushes, bytes                      int // not written
 	unread                             int // endpoints that closed before their pushes were read
 }
@@ -135,7 +142,7 @@ func (l *leftover) err(ctx context.Context) error {
 		text string
 	}{
 		{l.calls, fmt.Sprintf("%d calls in flight", l.calls)},
-		{l.handlers, fmt.Sprintf("%d handlers running", l.handlers)},
+		{l.handlers + l.stopped, fmt.Sprintf("%d handlers running", l.handlers+l.stopped)},
 		{l.streams, fmt.Sprintf("%d streams unfinished", l.streams)},
 		{l.received, fmt.Sprintf("%d received pushes not handled", l.received)},
 		{l.unread, "incoming pushes left unread"},
@@ -152,11 +159,22 @@ func (l *leftover) err(ctx context.Context) error {
 		return nil
 	case ctx.Err() != nil:
 		cause = await.Cause(ctx)
+	case l.stopped > 0: // shortly before the deadline
+		cause = context.DeadlineExceeded
 	case l.pushes+l.unread == 0:
 		cause = ErrClosed // Close was quicker
 	}
-	return fmt.Errorf("unicast: shutdown: %s: %w", strings.Join(parts, ", "), cause)
+	return &ShutdownError{Handlers: l.handlers + l.stopped, Err: fmt.Errorf("%s: %w", strings.Join(parts, ", "), cause)}
 }
+
+// ShutdownError reports the work that [Messenger.Shutdown] could not finish.
+type ShutdownError struct {
+	Handlers int   // running handlers that were cut off
+	Err      error // lists all unfinished work, and wraps the cause
+}
+
+func (e *ShutdownError) Error() string { return "unicast: shutdown: " + e.Err.Error() }
+func (e *ShutdownError) Unwrap() error { return e.Err }
 
 // shutdownListeners ends the endpoints within ctx, and adds their unfinished work to left.
 func (m *Messenger) shutdownListeners(ctx context.Context, left *leftover) {
@@ -210,6 +228,7 @@ func (m *Messenger) startClose() {
 		m.holds.Shut()
 		m.lateCalls.Shut()
 		m.lateHandlers.Shut()
+		m.lingering.Shut()
 		m.own.pushing.Shut()
 		m.cancel(ErrClosed)
 		m.crew.Dismiss()

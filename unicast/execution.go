@@ -81,6 +81,9 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 	}
 	g := m.enterHandler(in)
 	if g == nil {
+		g = m.enterLingering(env.Topic)
+	}
+	if g == nil {
 		return m.countResult(env, codec.StatusClosing), "", nil
 	}
 	defer g.Leave()

@@ -70,6 +70,8 @@ type Messenger struct {
 	handlers     wait.Gate // messages that arrived and are being handled
 	holds        wait.Gate // see Hold
 	lateCalls    wait.Gate // calls that began during Shutdown
+	lingering    wait.Gate // calls that a closing mailbox still serves
+	lingerer     atomic.Pointer[Lingerer]
 	lateHandlers wait.Gate // messages of this node to itself that are handled during Shutdown
 	crew         wait.Crew // goroutines of its own, but for the pool's
 	closing      sync.Once

@@ -193,7 +193,7 @@ func (m *Messenger) noteHandler() {
 }
 
 func (m *Messenger) handlerRuns() bool {
-	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0
+	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0 || m.lingererRuns()
 }
 
 // pause waits before the next attempt, or until the Directory's entry for node changes. An error ends

@@ -30,6 +30,7 @@ import (
 type Config struct {
 	Cluster  cluster.Config          // membership; Logger is required
 	Mail     unicast.Config          // ports of the mailbox
+	Outbox   outbox.Config           // retries of stored messages
 	Socket   *socket.Socket          // owned by the agent once Start succeeds
 	HTTP     *server.HTTPListener    // optional; owned like Socket
 	Monitor  *server.Monitor         // optional; owned like Socket
@@ -136,7 +137,7 @@ func (a *Agent) openNode() (err error) {
 		}
 	}
 	a.Node, err = startNode(parley.Config{
-		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail,
+		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail, Outbox: a.cfg.Outbox,
 		Handler: a.mux, BroadcastHandler: a.hub, InboxHandler: outbox.HandlerFunc(a.hub.HandleOutbox),
 	}, a.cfg.Insecure)
 	if err != nil {

@@ -217,7 +217,13 @@ func (a *Agent) outboxID(id string) (outbox.ID, error) {
 func (a *Agent) entry(e *outbox.Entry, absent map[string]string) api.OutboxEntry {
 	out := api.OutboxEntry{
 		ID: e.ID.String(), Node: e.ID.Node, Member: e.Member, State: api.StateWaiting, Topic: e.Topic, Key: e.Key, Size: e.Size,
-		Put: e.Put, TTL: e.TTL.Milliseconds(), Attempts: e.Attempts, MaybeHandled: e.MaybeHandled, Why: e.Text,
+		Put: e.Put, TTL: e.TTL.Milliseconds(), Attempts: e.Attempts, MaybeHandled: e.MaybeHandled, Why: e.Text, Cancelled: e.Cancelled,
+	}
+	if e.Behind != (outbox.ID{}) {
+		out.Behind = e.Behind.String()
+	}
+	if !e.Running.IsZero() {
+		out.RunningSince = &e.Running
 	}
 	switch {
 	case e.Reason != 0:
@@ -230,7 +236,7 @@ func (a *Agent) entry(e *outbox.Entry, absent map[string]string) api.OutboxEntry
 	if out.Why == "" && e.Member != "" {
 		out.Why = e.Member + " has it"
 	}
-	if out.Why == "" {
+	if out.Why == "" && out.RunningSince == nil {
 		why, asked := absent[e.ID.Node]
 		if !asked {
 			why = a.absence(e.ID.Node)

@@ -49,21 +49,24 @@ const (
 
 // OutboxEntry is a message in an outbox.
 type OutboxEntry struct {
-	ID           string     `json:"id"`                  // such as "node2/17"
-	Node         string     `json:"node"`                // the receiver: a node or a group
-	Member       string     `json:"member,omitempty"`    // of that group, while it has the message
-	State        string     `json:"state"`               // waiting, or why it was set aside: expired, failed, damaged, unknown
-	Topic        string     `json:"topic"`               // as sent
-	Key          string     `json:"key,omitempty"`       // idempotency key
-	Size         int        `json:"size"`                // of the body, in bytes
-	Put          time.Time  `json:"put"`                 // when it was stored
-	TTL          int64      `json:"ttl_ms,omitempty"`    // milliseconds; 0: no limit
-	Expires      *time.Time `json:"expires,omitempty"`   // while it waits
-	SetAside     *time.Time `json:"set_aside,omitempty"` // when delivery was given up
-	Attempts     int        `json:"attempts"`            // failures of its handler
-	MaybeHandled bool       `json:"maybe_handled"`       // its receiver may have seen it
-	Why          string     `json:"why,omitempty"`       // the reason for State
-	Content      []byte     `json:"content,omitempty"`   // the body; OutboxShow only
+	ID           string     `json:"id"`                      // such as "node2/17"
+	Node         string     `json:"node"`                    // the receiver: a node or a group
+	Member       string     `json:"member,omitempty"`        // of that group, while it has the message
+	State        string     `json:"state"`                   // waiting, or why it was set aside: expired, failed, damaged, unknown
+	Topic        string     `json:"topic"`                   // as sent
+	Key          string     `json:"key,omitempty"`           // idempotency key
+	Size         int        `json:"size"`                    // of the body, in bytes
+	Put          time.Time  `json:"put"`                     // when it was stored
+	TTL          int64      `json:"ttl_ms,omitempty"`        // milliseconds; 0: no limit
+	Expires      *time.Time `json:"expires,omitempty"`       // while it waits
+	SetAside     *time.Time `json:"set_aside,omitempty"`     // when delivery was given up
+	Attempts     int        `json:"attempts"`                // failures of its handler
+	MaybeHandled bool       `json:"maybe_handled"`           // its receiver may have seen it
+	Why          string     `json:"why,omitempty"`           // the reason for State
+	RunningSince *time.Time `json:"running_since,omitempty"` // while its handler runs; State is then waiting
+	Behind       string     `json:"behind,omitempty"`        // the ID of the message that holds it up
+	Cancelled    bool       `json:"cancelled,omitempty"`     // OutboxRemove only: its running handler was told to end
+	Content      []byte     `json:"content,omitempty"`       // the body; OutboxShow only
 }
 
 // StateWaiting is the State of an OutboxEntry that was not set aside.

@@ -95,6 +95,8 @@ $ parley agent --bind 0.0.0.0:7946 --identity node3 --retry-join 10.0.0.5:7946 #
 			period("grace", "", "`TIME` to stop in; running messages get three quarters of it (default: 5s, and 40s if it starts with a [[handler]])", 0),
 			boolean("check", "", "check the flags and all of --config, and start nothing"),
 			text("data-dir", "", "`DIRECTORY` of this node alone, for its outbox, its inbox and its epoch, by which the newest instance wins even with a wrong clock", ""),
+			period("retry-for", "", "least `TIME` for which a failing message of the outbox is tried, before it becomes a dead letter; later ones for its node wait (default: 10m)", 0),
+			period("group-retry-for", "", "the same `TIME` for a message to a group, which holds up no other (default: 1h)", 0),
 			integer("rep-port", "", "TCP `PORT` for sends and requests; 0: any free one", 0),
 			integer("pull-port", "", "TCP `PORT` for pushes; 0: any free one", 0),
 			text("plain", "", "accept unauthenticated messages of programs that speak SP: `on|off` (default: on, and off with an --identity or a key)", ""),

@@ -82,6 +82,10 @@ func (c *call) agentConfig(log *slog.Logger) (agent.Config, error) {
 		Insecure: member.insecure, Files: c.String("files"),
 		Print: mode, Output: c.messagePrinter(c.logsJSON()), Version: version().String(),
 	}
+	cfg.Outbox.RetryFor, cfg.Outbox.GroupRetryFor = c.Duration("retry-for"), c.Duration("group-retry-for")
+	if cfg.Outbox.RetryFor < 0 || cfg.Outbox.GroupRetryFor < 0 {
+		return cfg, usage("--retry-for and --group-retry-for cannot be negative")
+	}
 	if cfg.Groups, err = parseGroups(c.StringSlice("group")); err != nil {
 		return cfg, usage("--%v", err)
 	}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -23,8 +24,10 @@ it. Each receiver gets its messages in order, so a message without a listener ho
 later ones. Start a listener for its topic, or remove it. Messages for a group have no
 order: each goes to a free member, and to another if that one is dead for a minute.
 
-A message is set aside as a dead letter if it expires, fails ten times or is damaged on
+A message is set aside as a dead letter if it expires, keeps failing or is damaged on
 disk. The queue then moves on, and the dead letter is listed until it is removed or retried.
+A failing message is tried for ten minutes, or for an hour in a group; see the agent's
+--retry-for and --group-retry-for.
 The state "unknown" means that it was given up after it was sent to a node that never answered:
 it may have been handled.`,
 		Examples: `
@@ -38,7 +41,9 @@ $ parley outbox retry $(parley outbox ls --dead --json | jq -r 'select(.maybe_ha
 			{
 				Name: "ls", Summary: "list waiting messages and dead letters", ArgumentFlag: "node",
 				Description: `The list is sorted by receiver and number. ATTEMPTS counts the handler's failures. WHY
-gives the last error, the member of a group that has it, or the message that this one waits behind.`,
+gives the last error, the member of a group that has it, or the message that this one waits behind.
+The STATE is running while a handler has the message, and WHY says where and for how long.
+With --json such a message has running_since, and its state is waiting.`,
 				Examples: `
 $ parley outbox ls
 $ parley outbox ls --node node2
@@ -56,7 +61,8 @@ $ parley outbox show node2/17 --json`,
 			},
 			{
 				Name: "rm", Summary: "remove messages", Args: "ID...", MinArgs: 1, MaxArgs: command.Many,
-				Description: `A removed message is not delivered, unless it is already in flight.` + ids,
+				Description: `A removed message is not delivered, unless it is already in flight. If its handler is
+running, the receiver ends that, and the note says so.` + ids,
 				Examples: `
 $ parley outbox rm node2/17
 $ parley outbox rm node2/17 node2/18`,
@@ -138,7 +144,7 @@ func outboxHead() (row []cell) {
 }
 
 func outboxRow(e *api.OutboxEntry) []cell {
-	colour, expires, why := plain, "-", "-"
+	state, colour, expires, why := e.State, plain, "-", "-"
 	if e.State != api.StateWaiting {
 		colour = red
 	}
@@ -148,14 +154,22 @@ func outboxRow(e *api.OutboxEntry) []cell {
 	if e.Why != "" {
 		why = e.Why
 	}
+	if e.RunningSince != nil {
+		state, colour, why = "running", green, runningText(e)
+	}
 	topic := "-" // of a record that is damaged
 	if e.Topic != "" {
 		topic = e.Topic
 	}
 	return []cell{
-		{e.ID, bold}, {e.State, colour}, {topic, plain}, {sprintf("%d", e.Size), plain},
+		{e.ID, bold}, {state, colour}, {topic, plain}, {sprintf("%d", e.Size), plain},
 		{entryAge(e), plain}, {expires, plain}, {sprintf("%d", e.Attempts), plain}, {why, plain},
 	}
+}
+
+// runningText says where and for how long the handler of e has run.
+func runningText(e *api.OutboxEntry) string {
+	return sprintf("%s has run it for %s", cmp.Or(e.Member, e.Node), age(*e.RunningSince))
 }
 
 // entryAge returns the age of a message, or "-" if its record is damaged.
@@ -199,6 +213,9 @@ func (o *outboxShowOptions) Run(ctx context.Context, c *command.Call) error {
 			shown.Body, shown.Base64 = api.BodyText(e.Content)
 			return c.PrintJSON(shown)
 		}
+		if e.RunningSince != nil {
+			c.Say("%s is running: %s", e.ID, runningText(&e))
+		}
 		return c.PrintBody(e.Content)
 	})
 }
@@ -208,12 +225,22 @@ type outboxRemoveOptions struct{ outboxIDOptions }
 func (o *outboxRemoveOptions) Run(ctx context.Context, c *command.Call) error {
 	return o.eachMessage(ctx, c, "removed", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
 		e, err := a.OutboxRemove(ctx, id)
-		text := "removed " + id
-		if e.State == api.StateWaiting && e.MaybeHandled {
-			text += "; " + e.Node + " may have handled it"
-		}
-		return e, text, err
+		return e, removedText(id, &e), err
 	})
+}
+
+// removedText says what became of a removed message, and of its handler.
+func removedText(id string, e *api.OutboxEntry) string {
+	text, node := "removed "+id, cmp.Or(e.Member, e.Node)
+	switch {
+	case e.Cancelled:
+		return text + " and cancelled its handler at " + node + ", which may have done a part of it"
+	case e.RunningSince != nil:
+		return text + "; its handler could not be cancelled, so " + node + " may still handle it"
+	case e.State == api.StateWaiting && e.MaybeHandled:
+		return text + "; " + e.Node + " may have handled it"
+	}
+	return text
 }
 
 type outboxRetryOptions struct{ outboxIDOptions }

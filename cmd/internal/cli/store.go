@@ -35,7 +35,7 @@ func (o *sendOptions) store(ctx context.Context, c *command.Call, d api.Delivery
 		}
 		s, took := r.Stored, time.Since(start)
 		if s.Warning == "" && s.Receiver == "alive" {
-			if e, err := a.OutboxShow(ctx, s.ID); err == nil && strings.HasPrefix(e.Why, "behind ") {
+			if e, err := a.OutboxShow(ctx, s.ID); err == nil && e.Behind != "" {
 				s.Warning = "the message waits " + e.Why + `; see "parley outbox ls"`
 			}
 		}

@@ -1,0 +1,48 @@
+package codec
+
+import (
+	"encoding/binary"
+	"time"
+)
+
+// OutboxRun asks a receiver whether its handler runs for a message of the asking outbox, or cancels that
+// handler. The answer is an OutboxRun too.
+type OutboxRun struct {
+	ID     [16]byte // the stream of a message for a node, or OutboxJob.ID
+	Seq    uint64   // of the message; in a request 0 stands for any, in an answer for none
+	Cancel bool     // of a request: end the handler of Seq
+	Queued bool     // of an answer: the handler waits for a slot
+
+	// Elapsed is how long the handler has run, rounded up to milliseconds on the wire.
+	Elapsed time.Duration
+}
+
+const (
+	runCancel = 1 << iota
+	runQueued
+)
+
+// Append appends the encoding to dst.
+func (r OutboxRun) Append(dst []byte) []byte {
+	var flags byte
+	if r.Cancel {
+		flags |= runCancel
+	}
+	if r.Queued {
+		flags |= runQueued
+	}
+	b := append64(append(append(dst, Version, flags), r.ID[:]...), r.Seq)
+	return binary.BigEndian.AppendUint32(b, wireTimeout(r.Elapsed))
+}
+
+// ParseOutboxRun decodes and validates untrusted input. Errors: *VersionError, *FormatError.
+func ParseOutboxRun(b []byte) (OutboxRun, error) {
+	r := newReader("outbox run", b)
+	flags := r.uint(1)
+	if flags > runCancel|runQueued {
+		r.check("", ErrFlags)
+	}
+	run := OutboxRun{Cancel: flags&runCancel != 0, Queued: flags&runQueued != 0, ID: r.id(), Seq: r.uint(8)}
+	run.Elapsed = time.Duration(r.uint(4)) * time.Millisecond
+	return parsed(&r, run)
+}

@@ -1,0 +1,162 @@
+package outbox
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const (
+	// reportWait is how long a stopping Inbox keeps a result for its sender, which asks at least every 2 s.
+	reportWait = 3 * time.Second
+
+	// maxReserve is the most of a shutdown's time that handlers do not get, because it is kept for reports.
+	maxReserve = 2 * time.Second
+
+	// stoppedBucket has the attempts that the latest shutdown has cut off: stoppedKey → nothing.
+	stoppedBucket = "\x00stopped"
+)
+
+// lingeringMailbox is a Mailbox whose shutdown waits for an Inbox; *unicast.Messenger is one.
+type lingeringMailbox interface{ Linger(unicast.Lingerer) }
+
+// serveRuns lets senders ask about running handlers, also while the mailbox shuts down.
+func (b *Inbox) serveRuns() error {
+	m, ok := b.mailbox.(lingeringMailbox)
+	if !ok {
+		return nil
+	}
+	m.Linger(lingerer{b})
+	return b.mailbox.Reserve(runTopic, b.answerRun)
+}
+
+// stopServingRuns undoes serveRuns.
+func (b *Inbox) stopServingRuns() {
+	if m, ok := b.mailbox.(lingeringMailbox); ok {
+		m.Linger(nil)
+		_ = b.mailbox.Reserve(runTopic, nil)
+	}
+}
+
+// lingerer implements unicast.Lingerer.
+type lingerer struct{ *Inbox }
+
+func (lingerer) Topics() []string { return []string{reservedTopic, resultTopic, runTopic} }
+
+func (b lingerer) Running() bool {
+	b.runs.mu.Lock()
+	defer b.runs.mu.Unlock()
+	return len(b.runs.active) > 0
+}
+
+// Drain lets the running handlers finish, and waits until their senders have the results. Shortly
+// before ctx ends it cancels the handlers, so that their messages can go to other members at once.
+func (b lingerer) Drain(ctx context.Context) (cutOff int) {
+	x := &b.runs
+	x.mu.Lock()
+	x.shut = true
+	x.mu.Unlock()
+
+	working, reserve := ctx, time.Duration(0)
+	if deadline, limited := ctx.Deadline(); limited {
+		reserve = min(time.Until(deadline)/10, maxReserve)
+		var cancel context.CancelFunc
+		working, cancel = context.WithDeadline(ctx, deadline.Add(-reserve))
+		defer cancel()
+	}
+	x.awaitIdle(working)
+
+	cancelled := x.cancelAll()
+	ending, cancel := context.WithTimeout(ctx, reserve/2)
+	defer cancel()
+	x.awaitIdle(ending)
+	stopped := x.giveUp(cancelled)
+	b.recordStopped(ctx, stopped)
+	x.awaitReports(ctx, b.name)
+	return len(stopped)
+}
+
+func (x *runs) awaitIdle(ctx context.Context) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.changed.Await(&x.mu, ctx.Done(), nil, func() bool { return len(x.active) == 0 })
+}
+
+// giveUp ends the runs whose handlers have not returned in spite of their cancellation.
+// It returns all of cancelled that the shutdown has cut off.
+func (x *runs) giveUp(cancelled []*run) (stopped []*run) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, r := range cancelled {
+		if !r.committing {
+			x.end(r, resultStopped)
+		}
+		if r.result == resultStopped {
+			stopped = append(stopped, r)
+		}
+	}
+	return stopped
+}
+
+// awaitReports waits until each recent result has been collected. The outbox of this node itself
+// has stopped, and asks the next instance.
+func (x *runs) awaitReports(ctx context.Context, self string) {
+	for ctx.Err() == nil {
+		x.mu.Lock()
+		news, left := x.changed.Next(), time.Duration(0)
+		if len(x.active) > 0 { // a commit is under way
+			left = reportWait
+		}
+		for _, r := range x.unreported {
+			if r.from != self {
+				left = max(left, reportWait-time.Since(r.ended))
+			}
+		}
+		x.mu.Unlock()
+		if left == 0 {
+			return
+		}
+		select {
+		case <-news:
+		case <-ctx.Done():
+		case <-time.After(left):
+		}
+	}
+}
+
+func stoppedKey(a attemptKey) string {
+	return string(binary.BigEndian.AppendUint64([]byte(a.from+"\x00"), a.attempt))
+}
+
+// recordStopped stores which jobs were cut off, for senders that only the next instance can tell.
+// Without the record such a job merely uses an attempt.
+func (b *Inbox) recordStopped(ctx context.Context, stopped []*run) {
+	var keys []string
+	for _, r := range stopped {
+		if r.job != nil {
+			keys = append(keys, stoppedKey(*r.job))
+		}
+	}
+	if keys == nil {
+		return
+	}
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	err := b.Update(ctx, func(tx *Tx) error {
+		top := tx.layers[len(tx.layers)-1]
+		for old := range tx.Range(stoppedBucket, nil) {
+			top.put(stoppedBucket, string(old), nil)
+		}
+		for _, key := range keys {
+			top.put(stoppedBucket, key, []byte{})
+		}
+		return nil
+	})
+	if err != nil && !errors.Is(err, ErrClosed) {
+		b.log.Debug("the stopped jobs were not recorded", "err", err)
+	}
+}

@@ -1,0 +1,250 @@
+package outbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const (
+	runTopic = "$outbox.run"
+
+	maxNamedRuns  = 256  // handlers that run at once for messages that name the node
+	maxUnreported = 4096 // results that wait for their senders
+)
+
+// run is one call of the handler, from its start until its result is known.
+type run struct {
+	key   string // markKey of its stream, or receiptKey of its job
+	from  string
+	topic string
+	seq   uint64
+	job   *attemptKey // nil: the message names this node
+
+	ctx    *timeout.Context
+	done   chan struct{} // closed when result is set
+	result codec.OutboxResult
+
+	// Guarded by runs.mu.
+	ended      time.Time
+	committing bool // its effect is being written, so it cannot be given up
+	refusals   int  // batches that found it running
+}
+
+// runs has the calls of an Inbox's handler. They outlast the requests that began them, so senders ask
+// for their state and their results.
+type runs struct {
+	mu         sync.Mutex
+	shut       bool // no run begins any more
+	active     map[string]*run
+	named      int             // of the active ones
+	unreported map[string]*run // ended, and no answer has said so yet
+	changed    await.Bell
+
+	handlers sync.WaitGroup // until the handler has returned, which may be after its run was given up
+}
+
+var (
+	errInboxClosing = errors.New("the inbox is closing")
+	errTooManyRuns  = fmt.Errorf("the handler runs for %d other senders", maxNamedRuns)
+)
+
+// beginRun registers r and gives it a context with the values of parent. finishRun must follow.
+func (b *Inbox) beginRun(parent context.Context, r *run) error {
+	setting, limit := "InboxConfig.HandleTimeout", b.cfg.HandleTimeout
+	if r.job != nil && b.cfg.Concurrent {
+		setting, limit = "InboxConfig.GroupTimeout", b.cfg.GroupTimeout
+	}
+	x := &b.runs
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	switch {
+	case x.shut || x.active[r.key] != nil:
+		return errInboxClosing
+	case r.job == nil && x.named == maxNamedRuns:
+		return errTooManyRuns
+	case r.job == nil:
+		x.named++
+	}
+	r.ctx, r.done = timeout.Start(context.WithoutCancel(parent), setting, limit), make(chan struct{})
+	x.active[r.key] = r
+	x.handlers.Add(1)
+	return nil
+}
+
+// finishRun is called when the handler has returned and its transaction is over.
+func (b *Inbox) finishRun(r *run, result codec.OutboxResult) {
+	r.ctx.Cancel(nil)
+	b.runs.mu.Lock()
+	b.runs.end(r, result)
+	b.runs.mu.Unlock()
+	b.runs.handlers.Done()
+}
+
+// end sets the result of r, unless it has one. x.mu is held.
+func (x *runs) end(r *run, result codec.OutboxResult) {
+	if !r.ended.IsZero() {
+		return
+	}
+	r.result, r.ended = result, time.Now()
+	delete(x.active, r.key)
+	if r.job == nil {
+		x.named--
+	}
+	if len(x.unreported) == maxUnreported {
+		maps.DeleteFunc(x.unreported, func(_ string, old *run) bool { return time.Since(old.ended) > attemptTimeout })
+	}
+	if len(x.unreported) < maxUnreported {
+		x.unreported[r.key] = r
+	}
+	close(r.done)
+	x.changed.Ring()
+}
+
+// find returns the active run with that key and the unreported one. Each may be nil.
+func (x *runs) find(key string) (active, unreported *run) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.active[key], x.unreported[key]
+}
+
+// reported notes that an answer with the result for key is on its way, if the caller still waits for it.
+func (x *runs) reported(call context.Context, key string) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if call.Err() == nil {
+		delete(x.unreported, key)
+		x.changed.Ring()
+	}
+}
+
+// claimCommit reports whether r may still take effect.
+func (x *runs) claimCommit(r *run) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	r.committing = r.ended.IsZero()
+	return r.committing
+}
+
+func (x *runs) isShut() bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.shut
+}
+
+// cancelAll lets no run begin any more, ends the contexts of the active ones and returns them.
+func (x *runs) cancelAll() (cancelled []*run) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.shut = true
+	for _, r := range x.active {
+		r.ctx.Cancel(ErrClosed)
+		cancelled = append(cancelled, r)
+	}
+	return cancelled
+}
+
+var (
+	resultHandled = codec.OutboxResult{State: codec.AttemptHandled}
+	resultStopped = codec.OutboxResult{State: codec.AttemptLost, Note: codec.NoteStopped, Text: "it stopped while the handler ran"}
+)
+
+func notStored(err error) codec.OutboxResult {
+	return codec.OutboxResult{State: codec.AttemptLost, Text: "the result could not be stored: " + err.Error()}
+}
+
+// judge counts and logs the error of a handler, and returns the result for its sender.
+func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
+	result := codec.OutboxResult{State: codec.AttemptFailed, Text: strings.ToValidUTF8(r.ctx.Explain(err).Error(), "\ufffd")}
+	interrupted := errors.Is(err, unicast.ErrNoResult) || errors.Is(err, context.Canceled)
+	switch cause := context.Cause(r.ctx); {
+	case cause == ErrClosed, interrupted && b.runs.isShut():
+		return resultStopped
+	case cause == ErrRemoved:
+		return result
+	case errors.Is(err, ErrNotNow):
+		b.count(&b.stats.NotNow, 1)
+		result.State = codec.AttemptNotBegun
+		if errors.Is(err, unicast.ErrNoListener) {
+			result.Note = codec.NoteNoListener
+		}
+		return result
+	case errors.Is(err, ErrNever):
+		result.Note = codec.NoteNever
+	}
+	b.count(&b.stats.Failures, 1)
+	if p, ok := err.(*panicError); ok {
+		b.quiet.Error("handler panicked", slog.String("peer", r.from), slog.String("topic", r.topic),
+			slog.String("err", p.text), slog.String("stack", p.stack))
+	}
+	return result
+}
+
+// countForbidden counts and logs a message that the policy rejects.
+func (b *Inbox) countForbidden(from, topic string) {
+	b.count(&b.stats.Forbidden, 1)
+	b.quiet.Warn("message rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
+}
+
+// awaitRun holds a batch until the handler for its stream has ended, or rejects it as busy. The first
+// rejection comes soon, and makes the sender ask at runTopic. A sender whose release cannot do that
+// repeats its batch, and is held longer each time.
+func (b *Inbox) awaitRun(ctx context.Context, r *run) error {
+	b.runs.mu.Lock()
+	hold := min(firstHold<<min(r.refusals, 8), queryHold)
+	r.refusals++
+	b.runs.mu.Unlock()
+	select {
+	case <-r.done:
+		return nil
+	case <-ctx.Done():
+	case <-time.After(hold):
+	}
+	elapsed, _ := r.ctx.Elapsed()
+	return &refusal{codec.StatusBusy, fmt.Errorf("%w: its handler has run for %v", unicast.ErrBusy, elapsed.Round(time.Second))}
+}
+
+// answerRun says which message of the asking outbox is being handled, and cancels that on request.
+// If the sender knows the answer already, it is held until the handler ends, for up to queryHold.
+func (b *Inbox) answerRun(ctx context.Context, from string, body []byte) ([]byte, error) {
+	asked, err := codec.ParseOutboxRun(body)
+	if err != nil {
+		b.count(&b.stats.Malformed, 1)
+		return nil, &refusal{codec.StatusMalformed, err}
+	}
+	if !b.allowsSome(ctx) {
+		return nil, &refusal{codec.StatusForbidden, errForbidden}
+	}
+	none := codec.OutboxRun{ID: asked.ID}.Append(nil)
+	r, _ := b.runs.find(markKey(from, asked.ID))
+	switch {
+	case r == nil:
+		return none, nil
+	case r.seq != asked.Seq:
+	case asked.Cancel:
+		r.ctx.Cancel(ErrRemoved)
+	default:
+		hold := queryHold
+		if asked.Queued {
+			hold = firstHold // nothing signals the end of that wait
+		}
+		select {
+		case <-r.done:
+			return none, nil
+		case <-ctx.Done():
+		case <-time.After(hold):
+		}
+	}
+	elapsed, queued := r.ctx.Elapsed()
+	return codec.OutboxRun{ID: asked.ID, Seq: r.seq, Queued: queued, Elapsed: elapsed}.Append(nil), nil
+}
