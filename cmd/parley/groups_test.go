@@ -108,8 +108,7 @@ exec = "./process old"
 	n.says("handler[2].parallel is 0")
 	h.script("parley.toml", strings.Replace(config, "old", "new", 1))
 	n.signal(syscall.SIGHUP)
-	n.says("waiting for 1 command")
-	h.shows(`new`, "request", "@workers", "x")
+	h.comesToShow(`new`, "request", "@workers", "x")
 	h.shows(`^2$`, "request", "-t", "count", "w1", "x")
 
 	h.fails(7, []string{"HANDLER FAILED", "out of luck"}, "request", "-t", "count", "w1", "crash")

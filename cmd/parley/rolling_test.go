@@ -152,7 +152,7 @@ func (h *host) handledBodies() map[string]int {
 		if err != nil {
 			h.t.Fatal(err)
 		}
-		for line := range strings.Lines(string(text)) {
+		for line := range strings.Lines(strings.TrimSpace(string(text))) {
 			var m struct{ Body string }
 			if err := json.Unmarshal([]byte(line), &m); err != nil {
 				h.t.Fatalf("%s: %q: %v", file, line, err)

@@ -50,9 +50,4 @@ func TestAdviceLeadsToTheGoal(t *testing.T) {
 	h.fails(1, []string{"is a directory", "tar c"}, "cp", "-r", h.dir, "node1:")
 	h.fails(1, []string{"--retry", "write 5s"}, "cp", "-r", "soon", "file", "node1:")
 	h.fails(1, []string{"matches more", `"home.*.temp"`}, "subscribe", "home/+/temp")
-	config := filepath.Join(h.dir, "agent.toml")
-	if err := os.WriteFile(config, []byte("[[handler]]\nexec = 'cat'\ntimeout = '30s'\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	h.fails(1, []string{"handler.timeout", "the sender's --timeout"}, "agent", "--check", "--config", config)
 }

@@ -1,10 +1,8 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 	"log/slog"
 	"maps"
@@ -13,40 +11,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/cmd/internal/files"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/server"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
-	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
-
-// Config describes an Agent.
-type Config struct {
-	Cluster  cluster.Config          // membership; Logger is required
-	Mail     unicast.Config          // ports of the mailbox
-	Outbox   outbox.Config           // retries of stored messages
-	Socket   *socket.Socket          // owned by the agent once Start succeeds
-	HTTP     *server.HTTPListener    // optional; owned like Socket
-	Monitor  *server.Monitor         // optional; owned like Socket
-	Insecure bool                    // allow other machines to reach it without an identity
-	Files    string                  // directory for received files; empty: files are rejected
-	Groups   []string                // that the node is in while it runs, as "@workers"
-	Print    hub.Print               // which messages the agent prints when they have no listener
-	Output   func(api.Message) error // prints one; never called concurrently
-	Grace    time.Duration           // for running handlers and for leaving the cluster; default 5 s
-	Handlers []api.Handler           // until the first SetHandlers
-	Version  string                  // of the program
-
-	// Stopping, if set, is called when the agent begins to stop. The control socket
-	// is still held then, so no later agent can have started with it.
-	Stopping func()
-}
 
 // Agent is a long-running node. It serves its control socket and delivers messages to the listeners there.
 type Agent struct {
@@ -54,11 +26,19 @@ type Agent struct {
 	hub     *hub.Hub
 	mux     *unicast.Mux // routes all messages to the hub, and streams by topic
 	printer *printer
+	ports   ports
 	server  *server.Server
 	gateway *server.HTTPServer // may be nil
 	cfg     Config
 	log     *slog.Logger
 	started time.Time
+
+	handlers  handlerSet
+	readyFile readyFile
+	systemd   *supervisor
+
+	reloading sync.Mutex                 // one reload at a time, and none before the start is over
+	reloaded  atomic.Pointer[api.Reload] // the latest
 
 	tagsMu   sync.Mutex     // one change of tags at a time
 	watchers sync.WaitGroup // end with ctx
@@ -68,7 +48,7 @@ type Agent struct {
 
 	ctx     context.Context // ends when the agent begins to stop
 	cancel  context.CancelFunc
-	ready   chan struct{} // closed by SetReady
+	ready   chan struct{} // closed when the join at the start is over
 	hasMet  atomic.Bool   // another node was seen in the member list
 	stopped atomic.Bool   // or is stopping
 	left    chan struct{} // closed when the node has ended
@@ -77,147 +57,6 @@ type Agent struct {
 }
 
 var _ server.Backend = (*Agent)(nil)
-
-// Start starts the node and serves the control socket and the HTTP gateway.
-// Other nodes do not see it until [Agent.Bootstrap] or [Agent.Join].
-func Start(cfg Config) (*Agent, error) {
-	cfg.Grace = cmp.Or(cfg.Grace, leaveTime)
-	a := &Agent{
-		cfg: cfg, log: cfg.Cluster.Logger.With("node", cfg.Cluster.Name),
-		leases:  leases{held: make(map[string]*lease)},
-		started: time.Now(), ready: make(chan struct{}), left: make(chan struct{}), done: make(chan struct{}),
-	}
-	a.printer = newPrinter(cfg.Output, a.log)
-	a.ctx, a.cancel = context.WithCancel(context.Background())
-	a.hub = hub.New(hub.Config{Mode: cfg.Print, Print: a.printer.print, Proven: a.HasIdentity(), Groups: cfg.Groups})
-	a.hub.SetHandlers(cfg.Handlers)
-	a.mux = unicast.NewMux()
-	if err := a.openNode(); err != nil {
-		a.cancel()
-		a.printer.close()
-		return nil, err
-	}
-	if cfg.HTTP != nil {
-		a.gateway = server.ServeHTTP(cfg.HTTP, a, a.log)
-	}
-	a.parts.AddLimits(a.limits)
-	if cfg.Monitor != nil {
-		cfg.Monitor.Serve(a.monitorRoutes(), a.log)
-	}
-	a.server = server.Serve(cfg.Socket, a, a.log)
-	if a.insecure() {
-		a.log.Warn("INSECURE: any host that reaches this node can read its messages and claim any name; "+
-			"make an --identity with \"parley ca init\" and \"parley ca issue "+a.Cluster.Name()+"\"",
-			"bind", cfg.Cluster.Bind)
-	}
-	if cfg.Cluster.Security != nil {
-		a.watchers.Go(a.watchExpiry)
-	}
-	go func() { // ended by Stop, or when the node ends by itself
-		select {
-		case <-a.Cluster.Done():
-			a.stop(context.Background())
-		case <-a.ctx.Done():
-		}
-	}()
-	return a, nil
-}
-
-func (a *Agent) openNode() (err error) {
-	if err := a.mux.Route("*", a.hub); err != nil {
-		return err
-	}
-	if a.cfg.Files != "" {
-		f, err := files.NewReceiver(a.cfg.Files, a.log)
-		if err != nil {
-			return fmt.Errorf("%w; --files needs a directory that exists", err)
-		}
-		if err := a.mux.RouteStream(files.Topic, f); err != nil {
-			return err
-		}
-	}
-	a.Node, err = startNode(parley.Config{
-		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail, Outbox: a.cfg.Outbox,
-		Handler: a.mux, BroadcastHandler: a.hub, InboxHandler: outbox.HandlerFunc(a.hub.HandleOutbox),
-	}, a.cfg.Insecure)
-	if err != nil {
-		return err
-	}
-	if err := a.hub.Bind(a.Cluster, a.parts.Topics); err != nil {
-		return errors.Join(err, a.Node.Close())
-	}
-	a.parts.Status.SetListening(a.listensTo)
-	if err := errors.Join(a.Mail.Reserve(queryTopic, a.answerQuery), a.Mail.Reserve(groupQueryTopic, a.answerQuery)); err != nil {
-		return errors.Join(err, a.Node.Close())
-	}
-	return nil
-}
-
-// Done is closed when the agent has ended: by Stop, by Leave, or because another node took its name.
-func (a *Agent) Done() <-chan struct{} { return a.done }
-
-// Err waits for Done and returns why the agent ended; nil after a clean leave.
-func (a *Agent) Err() error {
-	<-a.done
-	return a.err
-}
-
-// leaveTime is the default of Config.Grace.
-const leaveTime = 5 * time.Second
-
-// Stop rejects new messages, lets listeners answer those under way, leaves the cluster
-// and ends the agent. Work that outlasts ctx or Config.Grace is cut off and named in the error.
-func (a *Agent) Stop(ctx context.Context) error {
-	a.stop(ctx)
-	return a.Err()
-}
-
-func (a *Agent) stop(ctx context.Context) {
-	if a.stopped.Swap(true) {
-		return
-	}
-	defer close(a.done)
-	ctx, cancel := context.WithTimeout(ctx, a.cfg.Grace)
-	defer cancel()
-	if a.cfg.Stopping != nil {
-		a.cfg.Stopping()
-	}
-	a.cancel()
-	a.watchers.Wait()
-	a.examiner.Close()
-	a.hub.Drain()
-	a.err = errors.Join(a.Cluster.Err(), a.parts.Shutdown(ctx))
-	a.hub.Close()
-	_ = a.parts.Close() // waits until the data directory is free, which Shutdown does only within ctx
-	a.logBacklog()
-	close(a.left)
-	if a.gateway != nil {
-		if err := a.gateway.Close(); err != nil {
-			a.log.Warn("HTTP gateway not closed cleanly", "err", err)
-		}
-	}
-	a.cfg.Monitor.Close()
-	// The control socket goes last: the next agent may start as soon as it is free.
-	if err := a.server.Close(); err != nil {
-		a.log.Warn("control socket not closed cleanly", "err", err)
-	}
-	a.printer.close()
-}
-
-// Leave is Stop for a caller at the control socket. It returns when the node has
-// left, and the agent ends soon after.
-func (a *Agent) Leave(ctx context.Context) error {
-	go a.stop(context.WithoutCancel(ctx)) // closes Done
-	select {
-	case <-a.left:
-	case <-ctx.Done():
-		return api.NewFault(api.CodeTimeout, "", "the agent is still leaving; it ends within "+display.Duration(a.cfg.Grace), ctx.Err())
-	}
-	if a.err != nil {
-		return api.NewFault(api.CodeInternal, "", "the agent has ended, but its leave was not clean: "+a.err.Error(), a.err)
-	}
-	return nil
-}
 
 // Forget removes members that have left or failed from this agent's list and returns their names.
 // Without names it removes all of them.
@@ -257,8 +96,8 @@ func (a *Agent) Tags(_ context.Context, change api.TagChange) (map[string]string
 	return tags, nil
 }
 
-// ReplaceTags replaces all tags of the node.
-func (a *Agent) ReplaceTags(tags map[string]string) error {
+// replaceTags replaces all tags of the node.
+func (a *Agent) replaceTags(tags map[string]string) error {
 	a.tagsMu.Lock()
 	defer a.tagsMu.Unlock()
 	if maps.Equal(tags, a.tags()) {
@@ -317,13 +156,15 @@ func (a *Agent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2
 	return a.hub.Subscribe(ctx, a.Cluster.Name(), opts)
 }
 
-// SetHandlers records the state of the configured handlers.
-func (a *Agent) SetHandlers(states []api.Handler) { a.hub.SetHandlers(states) }
-
 // Answer records a listener's answer. An answer that comes too late is no error.
 func (a *Agent) Answer(_ context.Context, session string, seq uint64, ans api.Answer) error {
 	a.hub.Answer(session, seq, ans)
 	return nil
+}
+
+// Report records the slots and the state of a listener.
+func (a *Agent) Report(_ context.Context, session string, r api.ListenerReport) error {
+	return a.hub.Report(session, r)
 }
 
 // Info describes the agent.
@@ -345,15 +186,16 @@ func (a *Agent) Info(context.Context) (api.Info, error) {
 		http = &where
 		stats["http"] = snake(a.gateway.Stats())
 	}
+	configured, attached := a.describeHandlers()
 	return api.Info{
 		Name: m.Name, Cluster: a.cfg.Cluster.Cluster, Instance: m.Instance, Addr: a.Cluster.Addr(), BindHost: a.Cluster.BindHost(), Services: m.Services,
-		Socket: a.cfg.Socket.Current(), Profile: string(profile), Encrypted: len(a.cfg.Cluster.Key) > 0 || a.cfg.Cluster.Security != nil,
+		Socket: a.ports.control.Current(), Profile: string(profile), Encrypted: len(a.cfg.Cluster.Key) > 0 || a.cfg.Cluster.Security != nil,
 		Identity: a.identity(), Insecure: a.insecure(),
 		Members: &api.MemberCounts{Alive: membership.Alive, Left: membership.Left, Failed: membership.Failed},
 		Tags:    m.Tags, PID: os.Getpid(), Started: a.started, Version: a.cfg.Version,
 		Limits:    api.Limits{Message: api.MaxMessage, Gossip: broadcast.MaxGossip},
 		Listeners: a.hub.Size(), Topics: a.hub.Topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),
-		NotReady: !a.hasJoined() || a.stopped.Load(), Handlers: a.hub.Handlers(),
-		HTTP: http, Monitor: a.cfg.Monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Stats: stats,
+		NotReady: !a.hasJoined() || a.stopped.Load(), Handlers: configured, Attached: attached, Reload: a.lastReload(),
+		HTTP: http, Monitor: a.ports.monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Stats: stats,
 	}, nil
 }

@@ -56,13 +56,6 @@ func dueWarnings(left time.Duration) (n int) {
 // HasIdentity reports whether the node's name is proven.
 func (a *Agent) HasIdentity() bool { return a.cfg.Cluster.Security != nil }
 
-// ReloadIdentity reads the node's identity files now. The node also does so every ten seconds.
-func (a *Agent) ReloadIdentity() {
-	if err := a.Cluster.ReloadIdentity(); err != nil {
-		a.log.Error("the identity was not read again, and the old one stays", "identity", a.cfg.Cluster.Security.Identity.Dir(), "err", err)
-	}
-}
-
 func serial(id *identity.Identity) string { return id.Certificate().SerialNumber.Text(16) }
 
 // identity describes the node's identity, or returns nil if it has none.

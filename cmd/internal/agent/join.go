@@ -1,18 +1,68 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/unicast"
 )
 
-// Bootstrap makes the node visible and tries each seed of Config.Cluster.RetryJoin once.
+// JoinTime is how long the seeds of --join have to answer.
+const JoinTime = 10 * time.Second
+
+// joinSeeds returns nil when the agent is ready. One seed of --join must answer.
+// The seeds of --retry-join need not, but an agent that they reject waits for another node.
+func (a *Agent) joinSeeds(ctx context.Context) error {
+	seeds := a.cfg.Join
+	if len(seeds) > 0 {
+		a.cfg.Say("joining %s", strings.Join(seeds, ", "))
+		bounded, cancel := context.WithTimeout(ctx, JoinTime)
+		defer cancel()
+		if _, err := a.Join(bounded, seeds); err != nil && !errors.Is(err, cluster.ErrSelf) {
+			return err
+		}
+	}
+	if len(seeds) == 0 || a.Cluster.Stats().Alive <= 1 {
+		err := a.bootstrap(ctx)
+		if errors.As(err, new(*cluster.JoinError)) && ctx.Err() == nil {
+			status := "not ready, still trying: " + err.Error()
+			a.systemd.send(statusLine(status))
+			a.cfg.Say("%s", display.Line(status))
+			err = a.waitForPeer(ctx)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if alive := a.Cluster.Stats().Alive; alive > 1 {
+		a.cfg.Say("joined: %s alive", display.Count(alive, "node"))
+	} else if len(seeds)+len(a.cfg.Cluster.RetryJoin) > 0 {
+		a.cfg.Say("alone so far: no other seed has answered; \"parley info\" shows each seed")
+	}
+	return nil
+}
+
+// waitForPeer waits until another node is alive.
+func (a *Agent) waitForPeer(ctx context.Context) error {
+	for range a.Cluster.Providers(ctx, unicast.ServiceRep) {
+		if a.Cluster.Stats().Alive > 1 {
+			return nil
+		}
+	}
+	return cmp.Or(ctx.Err(), cluster.ErrClosed)
+}
+
+// bootstrap makes the node visible and tries each seed of Config.Cluster.RetryJoin once.
 // Seeds that do not answer are no error. All are retried in the background, also after an error.
-func (a *Agent) Bootstrap(ctx context.Context) error {
+func (a *Agent) bootstrap(ctx context.Context) error {
 	if err := a.parts.Join(ctx); err != nil {
 		return joinFault(ctx, a.cfg.Cluster.RetryJoin, err)
 	}
@@ -27,10 +77,6 @@ func (a *Agent) Join(ctx context.Context, seeds []string) (int, error) {
 	}
 	return n, nil
 }
-
-// SetReady declares the join at the agent's start to be over. Calls that need the member list wait
-// for that, and Info reports the agent as ready until it stops. It is called once.
-func (a *Agent) SetReady() { close(a.ready) }
 
 func (a *Agent) hasJoined() bool {
 	select {

@@ -68,7 +68,7 @@ func (a *Agent) collectors() []prometheus.Collector {
 			func() float64 { return float64(a.hub.Size()) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "parley_monitor_rejected_total", Help: "Connections over the monitor's limit, and requests for a foreign host name.",
-		}, func() float64 { return float64(a.cfg.Monitor.Rejected()) }),
+		}, func() float64 { return float64(a.ports.monitor.Rejected()) }),
 	}
 	if a.gateway != nil {
 		table := httpTable()

@@ -53,8 +53,8 @@ func startNode(cfg parley.Config, insecure bool) (*Node, error) {
 	return &Node{Cluster: n.Cluster, Mail: n.Mail, Cast: n.Broadcast, parts: n, examiner: doctor.NewExaminer(n, cfg.Cluster.Cluster)}, nil
 }
 
-// GossipPortInUse reports whether a node failed to start because its gossip port is in use.
-func GossipPortInUse(err error) bool {
+// gossipPortInUse reports whether a node failed to start because its gossip port is in use.
+func gossipPortInUse(err error) bool {
 	start, ok := errors.AsType[*parley.StartError](err)
 	return ok && start.Part == parley.PartCluster && sockerr.InUse(err)
 }

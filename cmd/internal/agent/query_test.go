@@ -8,13 +8,13 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/fuzzing"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
@@ -28,21 +28,18 @@ func startAgent(t *testing.T) *Agent {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	socket, err := socket.Listen(filepath.Join(dir, "s"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	a, err := Start(Config{Socket: socket, Print: hub.PrintOff, Cluster: cluster.Config{
+	a, err := Start(Config{Socket: filepath.Join(dir, "s"), Print: hub.PrintOff, Say: t.Logf, Cluster: cluster.Config{
 		Name: "agent", Cluster: filepath.Base(dir), Bind: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler),
 	}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = a.Stop(context.Background()) })
-	if err := a.Bootstrap(t.Context()); err != nil {
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() { _ = a.Run(t.Context(), nil) })
+	if err := a.AwaitJoin(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	a.SetReady()
 	return a
 }
 

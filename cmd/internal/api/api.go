@@ -45,6 +45,8 @@ type Agent interface {
 	Forget(ctx context.Context, names []string) ([]string, error)
 	// Leave leaves the cluster and stops the agent.
 	Leave(ctx context.Context) error
+	// Reload reads the identity and the configuration again, and waits until new handlers serve.
+	Reload(ctx context.Context, opts ReloadOptions) (Reload, error)
 	// Tags changes the node's tags and returns all of them.
 	Tags(ctx context.Context, change TagChange) (map[string]string, error)
 	// Keys changes or lists the gossip keys of all nodes.
@@ -59,6 +61,8 @@ type Agent interface {
 	Subscribe(ctx context.Context, opts ListenOptions) iter.Seq2[Record, error]
 	// Answer acknowledges or fails message seq of a listener.
 	Answer(ctx context.Context, session string, seq uint64, a Answer) error
+	// Report changes the slots and the state of a listener whose first record has Reports set.
+	Report(ctx context.Context, session string, r ListenerReport) error
 
 	// Providers yields all nodes that offer service, this one included, now and after each change.
 	Providers(ctx context.Context, service string) iter.Seq2[Providers, error]

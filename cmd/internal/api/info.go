@@ -25,7 +25,9 @@ type Info struct {
 	Topics    []string          `json:"topics,omitempty"`    // patterns of the listeners, sorted
 	NotReady  bool              `json:"not_ready,omitempty"` // the agent is still joining, or is stopping
 	Print     string            `json:"print,omitempty"`     // the value of --print
-	Handlers  []Handler         `json:"handlers,omitempty"`
+	Handlers  []Handler         `json:"handlers,omitempty"`  // of the configuration
+	Attached  []Handler         `json:"attached,omitempty"`  // the other listeners and subscribers that answer
+	Reload    *Reload           `json:"reload,omitempty"`    // the latest
 	Seeds     []Seed            `json:"seeds,omitempty"`
 	HTTP      *Gateway          `json:"http,omitempty"`
 	Monitor   string            `json:"monitor,omitempty"` // URL of the page

@@ -8,6 +8,7 @@ const (
 	PathForget     = "/v1/forget"
 	PathJoin       = "/v1/join"
 	PathLeave      = "/v1/leave"
+	PathReload     = "/v1/reload"
 	PathTags       = "/v1/tags"
 	PathKeys       = "/v1/keys"
 	PathSend       = "/v1/send"
@@ -60,6 +61,10 @@ const (
 	ParamGroup      = "group"
 	ParamDeclined   = "declined"
 	ParamNotStarted = "not_started"
+	ParamReturned   = "returned"
+	ParamNotNow     = "not_now"
+	ParamNever      = "never"
+	ParamPaused     = "paused"
 )
 
 // Names of HTTP headers.

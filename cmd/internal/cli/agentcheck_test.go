@@ -29,6 +29,7 @@ func TestAgentCheck(t *testing.T) {
 		handler + "topic = 'a.>'":             "a.*",
 		handler + "topic = 1.10":              "in quotes",
 		handler + "group = 'role=web'":        "is a tag",
+		handler + "timeout = '-1s'":           "handler[1].timeout",
 		handler + "parallel = 'many'":         "whole number",
 		"[[handler]]\nexec = ['ls', '-l']":    "one value",
 		"[[handler]]\nexec = './dos'":         "CRLF",

@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"os"
 	"slices"
@@ -9,94 +11,142 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// agentConfig reads the flags.
-func (c *call) agentConfig(log *slog.Logger) (agent.Config, error) {
-	var cfg agent.Config
-	member, err := c.member()
+// agentConfig checks the flags and the handlers of the configuration file.
+func (o *agentOptions) agentConfig(c *command.Call) (cfg agent.Config, err error) {
+	cfg = agent.Config{
+		Join: o.join, Version: version().String(), Socket: o.socket, ReadyFile: o.readyFile, Files: o.files,
+		Output: messagePrinter(c, o.logsJSON()), Grace: o.grace, Say: c.Say, LogLevel: new(slog.LevelVar),
+	}
+	log, err := o.agentLog(c, cfg.LogLevel)
 	if err != nil {
 		return cfg, err
 	}
-	name := c.String("name")
+	cfg.Started = func(info api.Info) { o.banner(c, info, log) }
+	if err := o.readCluster(c, &cfg, log); err != nil {
+		return cfg, err
+	}
+	if err := o.readMail(&cfg); err != nil {
+		return cfg, err
+	}
+	cfg.Print, err = printMode(o.print, display.IsTerminal(c.Stdout))
+	if err != nil {
+		return cfg, err
+	}
+	cfg.Groups, err = parseGroups(o.group)
+	if err != nil {
+		return cfg, usage("--%v", err)
+	}
+	cfg.Handlers, err = configuredHandlers(c)
+	if err != nil {
+		return cfg, err
+	}
+	if o.graceFrom.Given() && o.grace <= 0 {
+		return cfg, usage("--grace is %v; it must be positive", o.grace)
+	}
+	if o.retryFor < 0 || o.groupRetryFor < 0 {
+		return cfg, usage("--retry-for and --group-retry-for cannot be negative")
+	}
+	cfg.Outbox = outbox.Config{RetryFor: o.retryFor, GroupRetryFor: o.groupRetryFor}
+	if c.ConfigPath != "" {
+		cfg.Reread = func() (agent.Settings, error) { return rereadConfig(c) }
+	}
+	return cfg, o.readHTTP(c, &cfg)
+}
+
+// readCluster sets the node's name, credentials and membership.
+func (o *agentOptions) readCluster(c *command.Call, cfg *agent.Config, log *slog.Logger) error {
+	member, err := membershipOf(c, o.GossipOptions)
+	if err != nil {
+		return err
+	}
+	name, err := o.nodeName(member)
+	if err != nil {
+		return err
+	}
+	tags, err := parseTags(o.tag)
+	if err != nil {
+		return err
+	}
+	cfg.Insecure, cfg.HostNamed = member.insecure, o.name == "" && member.security == nil
+	cfg.Cluster = cluster.Config{
+		Name: name, Cluster: member.cluster, Bind: o.bind, Advertise: o.advertise,
+		Profile: cluster.Profile(o.Profile), Key: member.key, Security: member.security, Tags: tags,
+		RetryJoin: o.retryJoin, DataDir: o.dataDir, Logger: log,
+		SeedCommand: seedCommands(slices.Concat(o.join, o.retryJoin)),
+	}
+	for _, network := range o.endpoints {
+		prefix, err := netip.ParsePrefix(network)
+		if err != nil {
+			return usage("--endpoints %s: it is written ADDRESS/BITS, such as 10.1.0.0/16", quote(network))
+		}
+		cfg.Cluster.Endpoints = append(cfg.Cluster.Endpoints, prefix)
+	}
+	return nil
+}
+
+// nodeName returns the name of the identity, of --name, or of the host.
+func (o *agentOptions) nodeName(member membership) (string, error) {
+	name := o.name
 	switch {
 	case member.security == nil:
 	case name != "" && name != member.name:
-		return cfg, refused(nil, "--name is %s, and the identity in %s is for %s; omit --name, or give it an identity of its own: \"parley ca issue %s\"",
-			quote(name), c.String("identity"), member.name, name)
+		return "", refused(nil, "--name is %s, and the identity in %s is for %s; omit --name, or give it an identity of its own: \"parley ca issue %s\"",
+			quote(name), o.Identity, member.name, name)
 	default:
 		name = member.name
 	}
 	if name == "" {
 		host, err := os.Hostname()
 		if err != nil {
-			return cfg, usage("the host's name could not be read: %v; give one with --name", err)
+			return "", usage("the host's name could not be read: %v; give one with --name", err)
 		}
-		if name = cleanName(host); name == "" {
-			return cfg, usage("the host's name %s cannot name a node; give one with --name", quote(host))
+		name = cleanName(host)
+		if name == "" {
+			return "", usage("the host's name %s cannot name a node; give one with --name", quote(host))
 		}
 	}
 	if err := codec.ValidName(name); err != nil {
-		return cfg, usage("--name: %v", err)
+		return "", usage("--name: %v", err)
 	}
-	tags, err := parseTags(c.StringSlice("tag"))
+	return name, nil
+}
+
+// readMail sets the mailbox. cfg has its credentials.
+func (o *agentOptions) readMail(cfg *agent.Config) error {
+	plain, err := plainMessages(o.plain, cfg.Cluster.Key != nil || cfg.Cluster.Security != nil)
 	if err != nil {
-		return cfg, err
-	}
-	mode, err := printMode(c.String("print"), display.IsTerminal(c.Stdout))
-	if err != nil {
-		return cfg, err
-	}
-	plain, err := plainMessages(c.String("plain"), member.key != nil || member.security != nil)
-	if err != nil {
-		return cfg, err
+		return err
 	}
 	relay := unicast.RelayOn
-	if on, ok := command.ParseSwitch(c.String("relay")); !ok {
-		return cfg, usage("--relay is %s; it can be on or off", quote(c.String("relay")))
+	if on, ok := command.ParseSwitch(o.relay); !ok {
+		return usage("--relay is %s; it can be on or off", quote(o.relay))
 	} else if !on {
 		relay = unicast.RelayOff
 	}
-	for _, port := range []string{"rep-port", "pull-port", "plain-rep-port", "plain-pull-port"} {
-		if n := c.Int(port); n < 0 || n > 65535 {
-			return cfg, usage("--%s is %d; a port is between 1 and 65535, and 0 means any free one", port, n)
-		}
+	cfg.Mail = unicast.Config{
+		RepPort: o.repPort, PullPort: o.pullPort, Relay: relay,
+		Plain: plain, PlainRepPort: o.plainRepPort, PlainPullPort: o.plainPullPort,
 	}
-	cfg = agent.Config{
-		Cluster: cluster.Config{
-			Name: name, Cluster: member.cluster, Bind: c.String("bind"), Advertise: c.String("advertise"),
-			Profile: cluster.Profile(c.String("profile")), Key: member.key, Security: member.security, Tags: tags,
-			RetryJoin: c.StringSlice("retry-join"), DataDir: c.String("data-dir"), Logger: log,
-			SeedCommand: seedCommands(slices.Concat(c.StringSlice("join"), c.StringSlice("retry-join"))),
-		},
-		Mail: unicast.Config{
-			RepPort: c.Int("rep-port"), PullPort: c.Int("pull-port"),
-			Plain: plain, PlainRepPort: c.Int("plain-rep-port"), PlainPullPort: c.Int("plain-pull-port"),
-			Relay: relay,
-		},
-		Insecure: member.insecure, Files: c.String("files"),
-		Print: mode, Output: c.messagePrinter(c.logsJSON()), Version: version().String(),
+	return cmp.Or(
+		checkPort("rep-port", o.repPort), checkPort("pull-port", o.pullPort),
+		checkPort("plain-rep-port", o.plainRepPort), checkPort("plain-pull-port", o.plainPullPort),
+	)
+}
+
+func checkPort(flag string, port int) error {
+	if port < 0 || port > 65535 {
+		return usage("--%s is %d; a port is between 1 and 65535, and 0 means any free one", flag, port)
 	}
-	cfg.Outbox.RetryFor, cfg.Outbox.GroupRetryFor = c.Duration("retry-for"), c.Duration("group-retry-for")
-	if cfg.Outbox.RetryFor < 0 || cfg.Outbox.GroupRetryFor < 0 {
-		return cfg, usage("--retry-for and --group-retry-for cannot be negative")
-	}
-	if cfg.Groups, err = parseGroups(c.StringSlice("group")); err != nil {
-		return cfg, usage("--%v", err)
-	}
-	for _, network := range c.StringSlice("endpoints") {
-		prefix, err := netip.ParsePrefix(network)
-		if err != nil {
-			return cfg, usage("--endpoints %s: it is written ADDRESS/BITS, such as 10.1.0.0/16", quote(network))
-		}
-		cfg.Cluster.Endpoints = append(cfg.Cluster.Endpoints, prefix)
-	}
-	return cfg, nil
+	return nil
 }
 
 // cleanName turns a host's name into a valid node name. The domain stays:
@@ -113,48 +163,37 @@ func cleanName(host string) string {
 	return name[:min(len(name), codec.MaxName)]
 }
 
-// reload reads the configuration again: the handlers, and the log level and the tags unless flags
-// or the environment set them. It logs and returns the error of a file that it rejects.
-func (c *call) reload(a *agent.Agent, handlers *handlerSet, level *slog.LevelVar, log *slog.Logger) error {
-	if a.HasIdentity() {
-		a.ReloadIdentity()
-	}
-	path := c.String("config")
-	if path == "" {
-		if !a.HasIdentity() {
-			log.Warn("nothing to read again: there is neither --config nor --identity")
-		}
-		return nil
-	}
-	const oldStays = "configuration not read again, the old one stays"
-	again, err := c.typed.Reload(c.options)
+// rereadConfig reads the configuration file of the agent that c has started. Flags and variables win as before.
+func rereadConfig(c *command.Call) (s agent.Settings, err error) {
+	var fresh agentOptions
+	again, err := c.Reload(&fresh)
 	if err != nil {
-		log.Error(oldStays, "err", err)
-		return err
+		return s, err
 	}
-	specs, err := configuredHandlers(again)
+	s.Handlers, err = configuredHandlers(again)
 	if err != nil {
-		log.Error(oldStays, "err", err)
-		return err
+		return s, err
 	}
-	if c.from["log-level"] <= fromFile {
-		value := again.Settings()["log-level"].Values[0]
-		if err := level.UnmarshalText([]byte(value)); err != nil {
-			log.Error("log level not changed", "err", err)
-		}
+	s.LogLevel, err = parseLogLevel(fresh.logLevel)
+	if err != nil {
+		return s, err
 	}
-	if c.from["tag"] <= fromFile {
-		tags, err := parseTags(again.Settings()["tag"].Values)
-		if err == nil {
-			err = a.ReplaceTags(tags)
-		}
+	if fresh.tagFrom <= command.FromFile { // otherwise those of "parley tags" stay
+		tags, err := parseTags(fresh.tag)
 		if err != nil {
-			log.Error("tags not changed", "err", err)
+			return s, err
+		}
+		s.Tags = make(map[string]string)
+		maps.Copy(s.Tags, tags)
+	}
+	atStart := c.Settings()
+	for key, now := range again.Settings() {
+		if key != "log-level" && key != "tag" && !slices.Equal(now.Values, atStart[key].Values) {
+			s.NeedRestart = append(s.NeedRestart, key)
 		}
 	}
-	handlers.apply(specs)
-	log.Info("configuration read again: handler, log-level and tag apply now, other keys after a restart", "config", path, "log-level", level.Level().String())
-	return nil
+	slices.Sort(s.NeedRestart)
+	return s, nil
 }
 
 // plainMessages reads --plain. Plain messages are not authenticated, so a cluster with a key rejects them by default.

@@ -11,19 +11,20 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/agent"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
 const insecureText = "any host that reaches this node can read its messages and claim any name"
 
-func (c *call) logsJSON() bool { return c.String("log-format") == "json" }
+func (o *agentOptions) logsJSON() bool { return o.logFormat == "json" }
 
 // agentLog returns the agent's logger. With --log-format json, all further
 // lines on standard error become log records, whatever the log level.
-func (c *call) agentLog(level *slog.LevelVar) (log *slog.Logger, err error) {
+func (o *agentOptions) agentLog(c *command.Call, level *slog.LevelVar) (log *slog.Logger, err error) {
 	opts := &slog.HandlerOptions{Level: level}
-	switch format := c.String("log-format"); format {
+	switch format := o.logFormat; format {
 	case "text":
 		log = slog.New(slog.NewTextHandler(c.Stderr, opts))
 	case "json":
@@ -32,10 +33,16 @@ func (c *call) agentLog(level *slog.LevelVar) (log *slog.Logger, err error) {
 	default:
 		return nil, usage("--log-format is %s; it can be text or json", quote(format))
 	}
-	if err := level.UnmarshalText([]byte(c.String("log-level"))); err != nil {
-		return nil, usage("--log-level is %s; it can be debug, info, warn or error", quote(c.String("log-level")))
+	initial, err := parseLogLevel(o.logLevel)
+	level.Set(initial)
+	return log, err
+}
+
+func parseLogLevel(text string) (level slog.Level, err error) {
+	if level.UnmarshalText([]byte(text)) != nil {
+		return level, usage("--log-level is %s; it can be debug, info, warn or error", quote(text))
 	}
-	return log, nil
+	return level, nil
 }
 
 // recordWriter turns each write into a log record. The program's final error gets the level ERROR.
@@ -51,12 +58,8 @@ func (w recordWriter) Write(p []byte) (int, error) {
 }
 
 // banner shows the node's name and addresses, and how another node joins it.
-func (c *call) banner(a *agent.Agent, log *slog.Logger) {
-	info, err := a.Info(c.Context.Context)
-	if err != nil {
-		return
-	}
-	if c.logsJSON() {
+func (o *agentOptions) banner(c *command.Call, info api.Info, log *slog.Logger) {
+	if o.logsJSON() {
 		info.Stats = nil
 		log.Info("agent started", "node", info.Name, "agent", info)
 		return

@@ -32,24 +32,24 @@ func newProgram() *command.Program {
 	return &command.Program{
 		Summary: "a gossip cluster whose nodes send messages to each other by name",
 		Commands: []*command.Command{
-			legacy((*program).agentCommand),
+			agentCommand(),
 			demoCommand(),
 
 			sendCommand(), requestCommand(), pushCommand(), broadcastCommand(),
 
-			legacy((*program).listenCommand),
+			listenCommand(),
 
 			pingCommand(),
 			publishCommand(),
 
-			legacy((*program).subscribeCommand),
+			subscribeCommand(),
 
 			pipeCommand(),
 			cpCommand(),
 			outboxCommand(),
 
 			membersCommand(), groupsCommand(), addrCommand(), eventsCommand(), infoCommand(),
-			tagsCommand(), joinCommand(), leaveCommand(),
+			tagsCommand(), joinCommand(), leaveCommand(), reloadCommand(),
 			doctorCommand(), topCommand(), rttCommand(),
 			traceCommand(),
 

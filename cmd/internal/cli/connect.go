@@ -126,9 +126,9 @@ func (o *clusterOptions) dial(ctx context.Context, c *command.Call) (*agent.Temp
 
 // directory runs do with the service directory of the local agent or, with --join,
 // of a temporary node. The agent offers what do advertises until do returns.
-// Connecting may take joinTime; do runs until ctx ends.
+// Connecting may take agent.JoinTime; do runs until ctx ends.
 func (o *clusterOptions) directory(ctx context.Context, c *command.Call, do func(context.Context, sp.Node) error) error {
-	first, cancel := context.WithTimeout(ctx, joinTime)
+	first, cancel := context.WithTimeout(ctx, agent.JoinTime)
 	defer cancel()
 	if len(o.Join) > 0 {
 		node, err := o.dial(first, c)

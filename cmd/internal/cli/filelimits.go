@@ -4,7 +4,6 @@ import "github.com/parley-mesh/parley/internal/boundedfile"
 
 // The limits of the files that the program reads whole. docs/limits.md lists them.
 const (
-	maxReadyFile    = 4 * boundedfile.KiB
 	maxTokenFile    = 64 * boundedfile.KiB
 	maxIdentityFile = 1 * boundedfile.MiB // as in package identity
 	maxPEMFile      = 4 * boundedfile.MiB // a system's bundle of authorities has about 250 KiB

@@ -34,7 +34,6 @@ var foreignFlags = []struct{ commands, flags, advice string }{
 	{"publish", "q quiet", "the summary goes to standard error; --json prints the receipt instead"},
 	{"publish", "send-on", `for one message a line: while read -r line; do parley publish TOPIC "$line"; done`},
 	{"publish", "group queue", `subscribers choose their group, with "parley subscribe --group GROUP"`},
-	{"subscribe", "timeout", `to end after a time write "timeout 5s parley subscribe PATTERN"`},
 	{"subscribe", "I ignore-subject report-subjects report-subscriptions report-top graph delta-time timestamp", "--json prints each message's topic and time, which a command can filter or count"},
 	{"publish request", "force-stdin", `give "-" as the BODY`},
 	{"publish subscribe", "reply match-replies inbox", `for a reply use "parley request --topic TOPIC @GROUP" and "parley listen --group GROUP --exec COMMAND"`},

@@ -10,86 +10,75 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/pubsub"
 )
 
-// handlerFlags are flags of "parley listen", and keys of a [[handler]].
-func handlerFlags() []cli.Flag {
-	return []cli.Flag{
-		list("topic", "t", "`TOPIC` or pattern to listen to; repeatable"),
-		list("group", "g", "enter this `GROUP` and handle its messages too; repeatable"),
-		text("exec", "e", "answer with the output of this shell `COMMAND`", ""),
-		text("worker", "", "answer through this long-lived shell `COMMAND`, which reads and writes lines of JSON", ""),
-		integer("parallel", "p", "run up to `N` commands at a time (default: 4, and 1 with --worker)", 0),
-	}
-}
-
-const (
-	maxParallel  = 256
-	defaultGrace = 8 * time.Second // "docker stop" allows 10 s
-)
-
-// handlerSpec says which messages a listener gets and how it handles them.
-type handlerSpec struct {
+// handlerOptions say which messages a listener, a subscriber or a [[handler]] gets, and how it handles them.
+// Each of the three declares the flags in its own words.
+type handlerOptions struct {
 	topics, groups []string
-	command        string // empty: messages are only printed
-	worker         bool   // the command is long-lived
-	subscribes     bool   // topics is the pattern of a subscription
+	exec, worker   string
 	parallel       int
-	grace          time.Duration // for a worker's answer after its sender has given up
+	parallelFrom   command.Source
+	timeout        time.Duration
+	timeoutFrom    command.Source
 }
 
-// handlerKeys are the keys of a [[handler]].
-type handlerKeys struct {
-	topics, groups              []string
-	exec, worker, subscribe     string
-	parallel                    int
-	parallelFrom, subscribeFrom command.Source
+// timeoutFlag declares the limit of one message. It is not the global --timeout, which limits a caller.
+func (o *handlerOptions) timeoutFlag(f *command.Flags) {
+	f.Duration(&o.timeout, "timeout", "stop a command that has run for this `TIME` on one message; 0: never").
+		Default(runner.DefaultTimeout).Source(&o.timeoutFrom)
 }
 
-func (k *handlerKeys) Flags(f *command.Flags) {
-	f.List(&k.topics, "topic", "`TOPIC` or pattern to listen to")
-	f.List(&k.groups, "group", "enter this `GROUP`")
-	f.String(&k.exec, "exec", "answer with the output of this shell `COMMAND`")
-	f.String(&k.worker, "worker", "answer through this long-lived shell `COMMAND`")
-	f.Int(&k.parallel, "parallel", "run up to `N` commands at a time").Source(&k.parallelFrom)
-	f.String(&k.subscribe, "subscribe", "`PATTERN` to subscribe to, in place of topic").Source(&k.subscribeFrom)
+// limitsNoCommand reports whether --timeout was typed without a command, probably to end the listener.
+func (o *handlerOptions) limitsNoCommand() bool {
+	return o.timeoutFrom == command.FromFlag && o.exec == "" && o.worker == ""
 }
 
-// readHandlerSpec reads handlerFlags.
-func readHandlerSpec(c *cli.Context) (handlerSpec, error) {
-	k := handlerKeys{topics: c.StringSlice("topic"), groups: c.StringSlice("group"), exec: c.String("exec"), worker: c.String("worker"), parallel: c.Int("parallel")}
-	if c.IsSet("parallel") {
-		k.parallelFrom = command.FromFlag
+// spec checks the options. Its errors begin with the name of a flag.
+func (o *handlerOptions) spec() (s runner.Spec, err error) {
+	s.Topics = o.topics
+	s.Command = runner.Command{
+		Line: cmp.Or(o.exec, o.worker), Worker: o.worker != "", Parallel: 4, Timeout: o.timeout, Patience: runner.DefaultPatience,
 	}
-	return k.spec()
-}
-
-// spec checks the keys. Its errors begin with the name of a key.
-func (k *handlerKeys) spec() (s handlerSpec, err error) {
-	s = handlerSpec{
-		topics: k.topics, command: cmp.Or(k.exec, k.worker), worker: k.worker != "",
-		parallel: 4, grace: defaultGrace,
+	if o.parallelFrom.Given() {
+		s.Parallel = o.parallel
+	} else if s.Worker {
+		s.Parallel = 1
 	}
-	if k.parallelFrom.Given() {
-		s.parallel = k.parallel
-	} else if s.worker {
-		s.parallel = 1
-	}
-	if s.parallel < 1 || s.parallel > maxParallel {
-		return s, fmt.Errorf("parallel is %d; it must be between 1 and %d", s.parallel, maxParallel)
-	}
-	if s.worker && k.exec != "" {
+	switch {
+	case s.Parallel < 1 || s.Parallel > runner.MaxParallel:
+		return s, fmt.Errorf("parallel is %d; it must be between 1 and %d", s.Parallel, runner.MaxParallel)
+	case s.Worker && o.exec != "":
 		return s, errors.New("exec starts a process for each message, and a worker handles many; give one of them")
+	case s.Timeout < 0:
+		return s, fmt.Errorf("timeout is %v; give a time such as 2h, or 0 for no limit", s.Timeout)
 	}
-	for _, t := range s.topics {
+	for _, t := range s.Topics {
 		if err := api.CheckPattern(t); err != nil {
 			return s, fmt.Errorf("topic %w", err)
 		}
 	}
-	s.groups, err = parseGroups(k.groups)
+	s.Groups, err = parseGroups(o.groups)
 	return s, err
+}
+
+// subscribeTo makes s a subscription.
+func (o *handlerOptions) subscribeTo(s *runner.Spec, pattern string) error {
+	switch {
+	case len(s.Topics) > 0:
+		return errors.New("topic is for messages sent to this node, subscribe for published ones; write a handler for each")
+	case len(s.Groups) > 1:
+		return errors.New("a subscription has at most one group")
+	case len(s.Groups) == 0 && o.parallelFrom.Given() && s.Parallel > 1:
+		return errors.New("parallel needs a group; without one, messages are handled in order")
+	case len(s.Groups) == 0:
+		s.Parallel = 1
+	}
+	s.Topics, s.Subscribes = []string{pattern}, true
+	return pubsub.CheckPattern(pattern)
 }
 
 // parseGroups returns groups to enter, sorted and with their '@'.
@@ -108,23 +97,21 @@ func parseGroups(names []string) (groups []string, err error) {
 	return slices.Compact(groups), nil
 }
 
-// listeners returns how many listeners s needs, and their options. Each process of
-// a worker has its own, so that one that ends takes only its slot out of service.
-func (s handlerSpec) listeners() (n int, opts api.ListenOptions) {
-	opts = api.ListenOptions{Topics: s.topics, Groups: s.groups, Answer: s.command != "", Slots: s.parallel}
-	if s.worker {
-		opts.Slots = 1
-	}
-	return s.parallel / opts.Slots, opts
+// handlerKeys are the keys of a [[handler]].
+type handlerKeys struct {
+	handlerOptions
+	subscribe     string
+	subscribeFrom command.Source
 }
 
-// scopeText names the messages of a listener.
-func scopeText(topics, groups []string) string {
-	text := cmp.Or(strings.Join(topics, ", "), "all topics")
-	if len(groups) > 0 {
-		text += " in " + strings.Join(groups, ", ")
-	}
-	return text
+func (k *handlerKeys) Flags(f *command.Flags) {
+	f.List(&k.topics, "topic", "`TOPIC` or pattern to listen to")
+	f.List(&k.groups, "group", "enter this `GROUP`")
+	f.String(&k.exec, "exec", "answer with the output of this shell `COMMAND`")
+	f.String(&k.worker, "worker", "answer through this long-lived shell `COMMAND`")
+	f.Int(&k.parallel, "parallel", "run up to `N` commands at a time").Source(&k.parallelFrom)
+	k.timeoutFlag(f)
+	f.String(&k.subscribe, "subscribe", "`PATTERN` to subscribe to, in place of topic").Source(&k.subscribeFrom)
 }
 
 // handlerTables describes the [[handler]] tables of the configuration file.
@@ -132,10 +119,7 @@ var handlerTables = command.Table{
 	Name: "handler",
 	Keys: func() command.FlagSet { return new(handlerKeys) },
 	Advice: func(key string) string {
-		switch key {
-		case "timeout": // before the first table it would pass, and limit no handler
-			return `the sender's --timeout limits a handler, and exec = "timeout 30 COMMAND" limits its command`
-		case "context", "agent", "json":
+		if slices.Contains([]string{"context", "agent", "json"}, key) {
 			return key + " is for the verbs that call an agent, and has no effect on a handler"
 		}
 		return ""
@@ -146,12 +130,12 @@ var handlerTables = command.Table{
 func handlerTable(i int) string { return command.TableLabel(handlerTables.Name, i) }
 
 // configuredHandlers returns the handlers of --config.
-func configuredHandlers(c *command.Call) ([]handlerSpec, error) {
+func configuredHandlers(c *command.Call) ([]runner.Spec, error) {
 	tables, err := command.Tables[handlerKeys](c, handlerTables.Name)
 	if err != nil {
 		return nil, err
 	}
-	var specs []handlerSpec
+	var specs []runner.Spec
 	for i, keys := range tables {
 		spec, err := keys.tableSpec(handlerTable(i))
 		if err != nil {
@@ -163,17 +147,17 @@ func configuredHandlers(c *command.Call) ([]handlerSpec, error) {
 }
 
 // tableSpec is spec for a [[handler]], which errors call label.
-func (k *handlerKeys) tableSpec(label string) (handlerSpec, error) {
+func (k *handlerKeys) tableSpec(label string) (runner.Spec, error) {
 	spec, err := k.spec()
 	if err != nil {
 		return spec, fmt.Errorf("%s.%w", label, err)
 	}
 	if k.subscribeFrom.Given() {
-		if err := spec.subscribeTo(k.subscribe, k.parallelFrom.Given()); err != nil {
+		if err := k.subscribeTo(&spec, k.subscribe); err != nil {
 			return spec, fmt.Errorf("%s: %w", label, err)
 		}
 	}
-	if strings.TrimSpace(spec.command) == "" {
+	if strings.TrimSpace(spec.Line) == "" {
 		return spec, fmt.Errorf(`%s has no command; add exec = "COMMAND" or worker = "COMMAND"`, label)
 	}
 	return spec, nil

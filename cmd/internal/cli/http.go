@@ -5,63 +5,73 @@ import (
 	"io/fs"
 	"strings"
 
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/server"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/boundedfile"
-	"github.com/urfave/cli/v2"
 )
 
-// envToken holds the gateway's token. There is no such flag, because all users can read command lines.
-const envToken = "PARLEY_HTTP_TOKEN"
+// httpOptions are the agent's flags for its gateway and its monitor.
+type httpOptions struct {
+	http, tokenFile, monitor string
+	hosts, origins           []string
+	monitorHosts             []string
 
-func httpFlags() []cli.Flag {
-	return []cli.Flag{
-		text("http", "", "serve the HTTP gateway at `ADDRESS`, such as 127.0.0.1:8080; callers need the token (default: off)", ""),
-		text("http-token-file", "", "read the gateway's token from `FILE` (default: "+envToken+"; else, on loopback, a new token in NAME.token beside the control socket)", ""),
-		list("http-host", "", "accept this host `NAME` in URLs, beside localhost and IP addresses; repeatable"),
-		list("http-origin", "", "accept web pages of this `ORIGIN`, such as https://app.example.org; repeatable"),
-	}
+	tokenFileFrom, hostsFrom, originsFrom, monitorHostsFrom command.Source
 }
 
-// listenHTTP binds the gateway's address. It returns nil without --http.
-func (c *call) listenHTTP(control *socket.Socket) (*server.HTTPListener, error) {
-	addr := c.String("http")
-	if addr == "" {
-		for _, name := range []string{"http-token-file", "http-host", "http-origin"} {
-			if c.from[name] == fromFlag {
-				return nil, usage("--%s is for the HTTP gateway, and there is none; --http 127.0.0.1:8080 switches it on", name)
-			}
+func (o *httpOptions) Flags(f *command.Flags) {
+	const heading = "HTTP"
+	f.String(&o.http, "http", "serve the HTTP gateway at `ADDRESS`, such as 127.0.0.1:8080; callers need the token (default: off)").
+		Heading(heading)
+	f.String(&o.tokenFile, "http-token-file", "read the gateway's token from `FILE` (default: "+agent.EnvToken+"; else, on loopback, a new token in NAME.token beside the control socket)").
+		Heading(heading).Source(&o.tokenFileFrom)
+	f.List(&o.hosts, "http-host", "accept this host `NAME` in URLs, beside localhost and IP addresses; repeatable").
+		Heading(heading).Source(&o.hostsFrom)
+	f.List(&o.origins, "http-origin", "accept web pages of this `ORIGIN`, such as https://app.example.org; repeatable").
+		Heading(heading).Source(&o.originsFrom)
+	f.String(&o.monitor, "monitor", "serve /metrics, /livez, /readyz and a live page at `ADDRESS`, without a token; a port alone, such as 7949, is on loopback (default: off)").
+		Heading(heading)
+	f.List(&o.monitorHosts, "monitor-host", "accept this host `NAME` in the monitor's URLs, beside IP addresses, localhost and the names of node and machine; repeatable").
+		Heading(heading).Source(&o.monitorHostsFrom)
+}
+
+// readHTTP sets the gateway and the monitor. A file or a variable may have their settings while they are off.
+func (o *httpOptions) readHTTP(c *command.Call, cfg *agent.Config) error {
+	const noGateway = "--%s is for the HTTP gateway, and there is none; --http 127.0.0.1:8080 switches it on"
+	switch {
+	case o.http != "":
+		token, err := o.token(c)
+		if err != nil {
+			return err
 		}
-		return nil, nil
+		cfg.HTTP = server.HTTPConfig{Addr: o.http, Token: token, Hosts: o.hosts, Origins: o.origins}
+	case o.tokenFileFrom == command.FromFlag:
+		return usage(noGateway, "http-token-file")
+	case o.hostsFrom == command.FromFlag:
+		return usage(noGateway, "http-host")
+	case o.originsFrom == command.FromFlag:
+		return usage(noGateway, "http-origin")
 	}
-	token, err := c.httpToken()
-	if err != nil {
-		return nil, err
+	switch {
+	case o.monitor != "" && o.monitor != "off":
+		cfg.Monitor, cfg.MonitorHosts = o.monitor, o.monitorHosts
+	case o.monitorHostsFrom == command.FromFlag:
+		return usage("--monitor-host is for the monitor, and there is none; --monitor 7949 switches it on")
 	}
-	l, err := server.ListenHTTP(server.HTTPConfig{
-		Addr: addr, Token: token, Socket: control,
-		Hosts: c.StringSlice("http-host"), Origins: c.StringSlice("http-origin"),
-	})
-	if errors.Is(err, server.ErrTokenNeeded) {
-		return nil, usage("--http: %v; \"parley keygen --out FILE\" makes one, and --http-token-file FILE gives it", err)
-	}
-	if err != nil {
-		return nil, usage("the HTTP gateway could not start: %v (--http %s)", err, addr)
-	}
-	return l, nil
+	return nil
 }
 
-// httpToken is the token that the flags or the environment name, if they do.
-func (c *call) httpToken() (string, error) {
-	file := c.String("http-token-file")
-	inline, _ := c.env(envToken)
+// token returns the gateway's token if the flags or the environment name one.
+func (o *httpOptions) token(c *command.Call) (string, error) {
+	file, inline := o.tokenFile, c.Getenv(agent.EnvToken)
 	if file != "" && inline != "" {
-		switch c.from["http-token-file"] {
-		case fromFlag:
+		switch o.tokenFileFrom {
+		case command.FromFlag:
 			inline = ""
-		case fromEnv:
-			return "", usage("there is both a %s and a %s; give one of them", envToken, "PARLEY_HTTP_TOKEN_FILE")
+		case command.FromEnv:
+			return "", usage("there is both a %s and a %s; give one of them", agent.EnvToken, "PARLEY_HTTP_TOKEN_FILE")
 		default:
 			file = ""
 		}
@@ -70,7 +80,7 @@ func (c *call) httpToken() (string, error) {
 		return "", nil
 	}
 	if file == "" {
-		return parseToken(envToken, inline)
+		return parseToken(agent.EnvToken, inline)
 	}
 	b, err := boundedfile.Read(file, maxTokenFile)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -80,7 +90,7 @@ func (c *call) httpToken() (string, error) {
 		return "", usage("the HTTP token could not be read: %v; give --http-token-file a readable file that holds only the token", err)
 	}
 	if openToAll(file) {
-		c.say("everybody on this machine can read the HTTP token in %s; \"chmod 600 %s\" ends that", file, file)
+		c.Say("everybody on this machine can read the HTTP token in %s; \"chmod 600 %s\" ends that", file, file)
 	}
 	return parseToken(file, string(b))
 }

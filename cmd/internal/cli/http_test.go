@@ -3,17 +3,19 @@ package cli
 import (
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 )
 
 func TestTokenAsToolsWriteIt(t *testing.T) {
 	const token = "0123456789abcdef"
 	for _, text := range []string{token, token + "\n", "\uFEFF" + token + "\r\n", ` "` + token + "\"\r", "'" + token + "'"} {
-		if got, err := parseToken(envToken, text); got != token {
+		if got, err := parseToken(agent.EnvToken, text); got != token {
 			t.Errorf("%q: %q, %v", text, got, err)
 		}
 	}
 	for _, text := range []string{"\n", `""`, token + "\n" + token} {
-		if _, err := parseToken(envToken, text); err == nil || !strings.Contains(err.Error(), envToken) || strings.Contains(err.Error(), token) {
+		if _, err := parseToken(agent.EnvToken, text); err == nil || !strings.Contains(err.Error(), agent.EnvToken) || strings.Contains(err.Error(), token) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}

@@ -66,6 +66,8 @@ func (o *infoOptions) checkReady(ctx context.Context, c *command.Call) error {
 			return err
 		case info.NotReady:
 			return api.NewFault(api.CodeUnreachable, "", info.Name+" is not ready: it is joining or stopping; \"parley info\" shows its seeds", nil)
+		case checkHandlersUp(info) != nil:
+			return checkHandlersUp(info)
 		case o.json:
 			return c.PrintJSON(info)
 		}
@@ -141,6 +143,9 @@ func infoRows(info api.Info) [][]cell {
 	}
 	for _, h := range info.Handlers {
 		rows = append(rows, []cell{{"handler", faint}, handlerCell(h)})
+	}
+	for _, h := range info.Attached {
+		rows = append(rows, []cell{{"listener", faint}, handlerCell(h)})
 	}
 	for _, s := range info.Seeds {
 		rows = append(rows, []cell{{"seed", faint}, seedCell(s)})

@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// reload is the signal that makes an agent read its configuration again.
-var reload os.Signal = syscall.SIGHUP
+// reloadSignal is the signal that makes an agent read its configuration again.
+var reloadSignal os.Signal = syscall.SIGHUP
 
 // ignoreBrokenPipe turns the signal of a write to a pipe that nobody reads into
 // an error of the write. The signal is caught, since commands would inherit an ignored one.

@@ -3,7 +3,7 @@ package cli
 import "os"
 
 // There is no signal for it on Windows.
-var reload os.Signal
+var reloadSignal os.Signal
 
 func ignoreBrokenPipe() {}
 

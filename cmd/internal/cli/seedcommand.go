@@ -3,16 +3,13 @@ package cli
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/internal/discover"
 )
 
-// maxSeedOutput bounds each output of a seed's command, in bytes.
+// maxSeedOutput bounds the output of a seed's command, in bytes.
 const maxSeedOutput = 1 << 20
 
 // seedCommands returns a cluster.Config.SeedCommand that runs the commands among seeds and no
@@ -22,27 +19,6 @@ func seedCommands(seeds []string) func(context.Context, string) ([]byte, error) 
 		if !slices.Contains(seeds, discover.Exec+command) {
 			return nil, errors.New(`the agent runs only the commands of its own --join and --retry-join; use "parley join $(COMMAND)"`)
 		}
-		var out, errs seedOutput
-		cmd := shell.Command(ctx, command)
-		cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &out, &errs, time.Second
-		switch err := shell.Run(cmd); {
-		case len(out) > maxSeedOutput || len(errs) > maxSeedOutput:
-			return nil, errSeedOutput
-		case err != nil && len(errs) > 0:
-			return nil, fmt.Errorf("%w: %.300q", err, strings.TrimSpace(string(errs)))
-		default:
-			return out, err
-		}
+		return shell.Output(ctx, command, nil, maxSeedOutput)
 	}
-}
-
-var errSeedOutput = errors.New("the command printed more than 1 MiB")
-
-type seedOutput []byte
-
-func (o *seedOutput) Write(p []byte) (int, error) {
-	if *o = append(*o, p...); len(*o) > maxSeedOutput {
-		return 0, errSeedOutput
-	}
-	return len(p), nil
 }

@@ -2,23 +2,18 @@ package cli
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"iter"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/runner"
-	"github.com/parley-mesh/parley/pubsub"
-	"github.com/urfave/cli/v2"
+	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-func (p *program) subscribeCommand() *cli.Command {
-	return &cli.Command{
-		Name: "subscribe", Aliases: []string{"sub"}, Category: "Messages", ArgsUsage: "PATTERN",
-		Usage: "print or handle what any node publishes on matching topics",
+func subscribeCommand() *command.Command {
+	return &command.Command{
+		Name: "subscribe", Aliases: []string{"sub"}, Category: "Messages", Args: "PATTERN", MinArgs: 1, MaxArgs: command.Many,
+		Summary: "print or handle what any node publishes on matching topics",
 		Description: `A final star matches the rest of a topic, like > in NATS: 'orders.*'. Any other star matches
 one token: 'orders.*.new'. Quote the pattern, or the shell may expand it.
 
@@ -28,89 +23,71 @@ subscriber that is 8 MiB behind loses the oldest, and is told how many.
 With --group, each message goes to one member of the group that is free.
 
 --exec, --worker and signals work as for "parley listen", but there is no reply. PARLEY_KIND
-is publish, or kept for an earlier message of "parley publish --keep". When the agent or a
-worker restarts, a new subscription begins, without the messages in between.`,
-		CustomHelpTemplate: `
+is publish, or kept for an earlier message of "parley publish --keep". Messages wait while a
+worker restarts. When the agent restarts, a new subscription begins, without the messages
+in between.`,
+		Examples: `
 $ parley subscribe 'orders.*' # until Ctrl-C
 $ parley subscribe 'orders.*.new' --json # until Ctrl-C
 $ parley subscribe orders.new --group billing --exec 'cat >> orders.log' &`,
-		Flags: slices.Concat([]cli.Flag{
-			withAliases(list("group", "g", "share the messages with the other subscribers in this `GROUP`"), "queue"),
-			text("exec", "e", "run this shell `COMMAND` for each message", ""),
-			text("worker", "", "pass the messages to this long-lived shell `COMMAND` as lines of JSON", ""),
-			integer("parallel", "p", "with --group: run up to `N` commands at a time (default: 4, and 1 with --worker)", 0),
-			integer("count", "c", "end after `N` messages; 0: never", 0),
-			period("grace", "", "after SIGTERM, handle the queued messages within this `TIME`", defaultGrace),
-			boolean("raw", "r", "print only the bodies, each followed by a newline"),
-			boolean("wait", "w", "if the agent does not run yet, wait for it"),
-			jsonFlag(),
-		}, agentAddressFlags()),
-		Action: p.verb("subscribe", 1, -1, withoutServer((*call).subscribe)),
+		Options: command.New[subscribeOptions],
 	}
 }
 
-func (c *call) subscribe() error {
-	if c.NArg() > 1 && c.Bool("wait") && slices.ContainsFunc(c.Args().Slice(), isDuration) {
-		return usage(`--wait takes no time, it waits for the agent; to end after a time write "timeout 5s parley subscribe PATTERN"`)
+type subscribeOptions struct {
+	followOptions
+	raw bool
+}
+
+func (o *subscribeOptions) Flags(f *command.Flags) {
+	f.List(&o.groups, "group", "share the messages with the other subscribers in this `GROUP`").Alias("g", "queue")
+	f.String(&o.exec, "exec", "run this shell `COMMAND` for each message").Alias("e").Verbatim()
+	f.String(&o.worker, "worker", "pass the messages to this long-lived shell `COMMAND` as lines of JSON").Verbatim()
+	f.Int(&o.parallel, "parallel", "with --group: run up to `N` commands at a time (default: 4, and 1 with --worker)").
+		Alias("p").Source(&o.parallelFrom)
+	o.timeoutFlag(f)
+	f.Int(&o.count, "count", "end after `N` messages; 0: never").Alias("c")
+	f.Duration(&o.grace, "grace", "after SIGTERM, handle the queued messages within this `TIME`").Default(defaultGrace)
+	f.Bool(&o.raw, "raw", "print only the bodies, each followed by a newline").Alias("r")
+	o.followOptions.Flags(f)
+}
+
+func (o *subscribeOptions) Run(ctx context.Context, c *command.Call) error {
+	if err := rejectServer(c, o.Socket); err != nil {
+		return err
 	}
-	if c.NArg() > 1 {
-		return usage("subscribe takes one PATTERN and got %d; put a star in quotes, and run one subscribe for each pattern", c.NArg())
-	}
-	if c.Bool("raw") && c.Bool("json") {
+	const endAfter = `to end after a time write "timeout 5s parley subscribe PATTERN"`
+	switch {
+	case len(c.Args) > 1 && o.wait && slices.ContainsFunc(c.Args, isDuration):
+		return usage("--wait takes no time, it waits for the agent; %s", endAfter)
+	case len(c.Args) > 1:
+		return usage("subscribe takes one PATTERN and got %d; put a star in quotes, and run one subscribe for each pattern", len(c.Args))
+	case o.raw && o.json:
 		return usage("--raw and --json are two formats; give one of them")
+	case o.limitsNoCommand():
+		return usage("--timeout limits the command of --exec or --worker, and there is none; %s", endAfter)
 	}
-	spec, err := readHandlerSpec(c.Context)
+	spec, err := o.spec()
 	if err != nil {
 		return usage("--%v", err)
 	}
-	if err := spec.subscribeTo(c.Args().First(), c.IsSet("parallel")); err != nil {
+	if err := o.subscribeTo(&spec, c.Arg(0)); err != nil {
 		return usage("%v", err)
 	}
-	return c.follow(spec)
+	print := messagePrinter(c, o.json)
+	if o.raw {
+		print = func(m api.Message) error { return c.PrintBody(append(m.Body, '\n')) }
+	}
+	return o.follow(ctx, c, spec, print, func(agent string) {
+		note := ""
+		if strings.HasSuffix(spec.Topics[0], "*") { // in NATS it is one token
+			note = " (the final * matches dots too)"
+		}
+		c.Say("subscribed at %s to %s%s", agent, spec.Scope, note)
+	})
 }
 
 func isDuration(s string) bool {
 	_, err := time.ParseDuration(s)
 	return err == nil
 }
-
-// subscribeTo makes s a subscription.
-func (s *handlerSpec) subscribeTo(pattern string, parallelGiven bool) error {
-	switch {
-	case len(s.topics) > 0:
-		return errors.New("topic is for messages sent to this node, subscribe for published ones; write a handler for each")
-	case len(s.groups) > 1:
-		return errors.New("a subscription has at most one group")
-	case len(s.groups) == 0 && parallelGiven && s.parallel > 1:
-		return errors.New("parallel needs a group; without one, messages are handled in order")
-	case len(s.groups) == 0:
-		s.parallel = 1
-	}
-	s.topics, s.subscribes = []string{pattern}, true
-	return pubsub.CheckPattern(pattern)
-}
-
-// sourceAt returns the messages of a listener or a subscriber.
-func sourceAt(agent api.Agent, subscribes bool) runner.Source {
-	if subscribes {
-		return subscriptions{agent}
-	}
-	return agent
-}
-
-type subscriptions struct{ api.Agent }
-
-func (s subscriptions) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
-	return s.Subscribe(ctx, opts)
-}
-
-// subscribedText announces a subscription. It explains a final star, which is one token in NATS.
-func subscribedText(agent string, opts api.ListenOptions) string {
-	text := fmt.Sprintf("subscribed at %s to %s", agent, scopeText(opts.Topics, opts.Groups))
-	if strings.HasSuffix(opts.Topics[0], "*") {
-		text += " (the final * matches dots too)"
-	}
-	return text
-}
-
-func (c *call) printBody(m api.Message) error { return c.writeBody(append(m.Body, '\n')) }

@@ -7,8 +7,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -94,6 +92,11 @@ func (c *Client) Forget(ctx context.Context, names []string) ([]string, error) {
 	return postJSON[[]string](ctx, c, api.PathForget, names)
 }
 
+// Reload makes the agent read its files again, and waits until new handlers serve.
+func (c *Client) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload, error) {
+	return postJSON[api.Reload](ctx, c, api.PathReload, opts)
+}
+
 // Leave makes the agent leave the cluster and end.
 func (c *Client) Leave(ctx context.Context) error {
 	return c.call(ctx, "", http.MethodPost, api.PathLeave, nil, nil, nil)
@@ -112,45 +115,6 @@ func (c *Client) Keys(ctx context.Context, change api.KeyChange) (api.KeyReport,
 // Events yields the changes of the cluster until ctx ends.
 func (c *Client) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	return streamOf[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)
-}
-
-// Listen attaches a listener and yields its records until ctx ends.
-func (c *Client) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
-	path := api.PathListen
-	if opts.Watch {
-		path = api.PathWatch // an older agent must reject the call, not count the copies as handled
-	} else if len(opts.Groups) > 0 || slices.ContainsFunc(opts.Topics, isLaterPattern) {
-		path = api.PathEnter // nor ignore the groups, nor take a star literally
-	}
-	return c.records(ctx, path, opts)
-}
-
-func (c *Client) records(ctx context.Context, path string, opts api.ListenOptions) iter.Seq2[api.Record, error] {
-	return streamOf[api.Record](ctx, c, http.MethodGet, path, url.Values{
-		api.ParamTopic:  opts.Topics,
-		api.ParamGroup:  opts.Groups,
-		api.ParamAnswer: {strconv.FormatBool(opts.Answer)},
-		api.ParamWatch:  {strconv.FormatBool(opts.Watch)},
-		api.ParamSlots:  {strconv.Itoa(opts.Slots)},
-		api.ParamLimit:  {strconv.Itoa(opts.Limit)},
-	})
-}
-
-// Answer acknowledges or fails message seq of a listener.
-func (c *Client) Answer(ctx context.Context, session string, seq uint64, a api.Answer) error {
-	q, body := url.Values{}, a.Reply
-	if a.Err != "" {
-		q.Set(api.ParamError, "true")
-		body = []byte(a.Err)
-	}
-	if a.Declined {
-		q.Set(api.ParamDeclined, "true")
-	}
-	if a.NotStarted {
-		q.Set(api.ParamNotStarted, "true")
-	}
-	path := api.PathListen + "/" + url.PathEscape(session) + "/" + strconv.FormatUint(seq, 10)
-	return c.call(ctx, "", http.MethodPost, path, q, body, nil)
 }
 
 // Providers yields the nodes that offer service, until ctx ends.

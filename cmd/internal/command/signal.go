@@ -7,8 +7,6 @@ import (
 	"os/signal"
 	"syscall"
 	"time"
-
-	"github.com/parley-mesh/parley/cmd/internal/runner"
 )
 
 // SignalError says that a signal ended the program.
@@ -24,11 +22,6 @@ func (e *SignalError) Error() string {
 	return "interrupted"
 }
 func (e *SignalError) Unwrap() error { return e.err }
-
-// Is makes SIGTERM an orderly end of a listener.
-func (e *SignalError) Is(target error) bool {
-	return target == runner.ErrRetired && e.Signal == syscall.SIGTERM
-}
 
 // ExitCode returns 128 plus the signal's number, as shells do.
 func (e *SignalError) ExitCode() int {

@@ -32,7 +32,7 @@ type pool struct {
 func (p *pool) resize() {
 	size := 0
 	for _, l := range p.listeners {
-		size += l.opts.Slots - l.load() + l.jobs[p]
+		size += max(l.slots-l.load(), 0) + l.jobs[p]
 	}
 	p.slots.Resize(size)
 }
@@ -73,7 +73,7 @@ func (h *Hub) poolFor(group, topic string) *pool {
 // resizePools brings all pools up to date, and discards those that have lost a listener.
 func (h *Hub) resizePools() {
 	h.pools = slices.DeleteFunc(h.pools, func(p *pool) bool {
-		if slices.ContainsFunc(p.listeners, func(l *listener) bool { return l.gone || !l.accepting() }) {
+		if slices.ContainsFunc(p.listeners, func(l *listener) bool { return l.gone || !l.accepting() || l.command.Down }) {
 			return true
 		}
 		p.resize()
@@ -85,10 +85,10 @@ func (h *Hub) resizePools() {
 func (h *Hub) GroupLoad(group string) (slots, running int, lines []*unicast.Slots) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	serves := func(l *listener) bool { return l.opts.Answer && l.accepting() && h.serves(l, group) }
+	serves := func(l *listener) bool { return l.opts.Answer && l.accepting() && !l.command.Down && h.serves(l, group) }
 	for _, l := range h.listeners {
 		if serves(l) {
-			slots, running = slots+l.opts.Slots, running+l.load()
+			slots, running = slots+l.command.Parallel, running+l.load()
 		}
 	}
 	for _, p := range h.pools {
@@ -129,7 +129,7 @@ func (h *Hub) enter(groups []string) error {
 // keeps its groups, so that a broadcast to them names it as missing.
 func (h *Hub) exitUnserved(groups []string) {
 	for _, group := range groups {
-		needs := func(l *listener) bool { return !l.draining && slices.Contains(l.opts.Groups, group) }
+		needs := func(l *listener) bool { return !l.draining && !l.command.Down && slices.Contains(l.opts.Groups, group) }
 		if h.draining.Err() == nil && !h.meansNode(group) && !slices.ContainsFunc(h.listeners, needs) {
 			_ = h.member.Exit(group) // fails only when the node has ended
 		}
@@ -147,26 +147,4 @@ func enterFault(group string, err error) *api.Fault {
 		code, next = api.CodeTooLarge, "; enter fewer groups"
 	}
 	return api.NewFault(code, "", fmt.Sprintf("entering %s failed: %v%s", display.Word(group), err, next), err)
-}
-
-// SetHandlers records the state of the configured handlers for Handlers. The agent never prints
-// a message in place of one, so a handler that is out of service loses nothing.
-func (h *Hub) SetHandlers(states []api.Handler) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.handlers = states
-}
-
-// Handlers returns the states of the last SetHandlers.
-func (h *Hub) Handlers() []api.Handler {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.handlers
-}
-
-// configured reports whether topic belongs to a configured handler.
-func (h *Hub) configured(topic string) bool {
-	return slices.ContainsFunc(h.handlers, func(c api.Handler) bool {
-		return !c.Subscribes && (len(c.Topics) == 0 || matchAny(c.Topics, topic))
-	})
 }

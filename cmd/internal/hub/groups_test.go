@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -63,7 +62,7 @@ func TestMembershipFollowsListeners(t *testing.T) {
 	if h.detach(one); !in["@g"] || !in["@own"] || in["@new"] {
 		t.Errorf("with one listener left the node is in %v", in)
 	}
-	if h.answer(two.session, api.SeqDrain, nil, nil); in["@g"] {
+	if h.Answer(two.session, api.SeqDrain, api.Answer{}); in["@g"] {
 		t.Error("a draining listener keeps the node in its group")
 	}
 }
@@ -116,7 +115,7 @@ func TestSlotsCountAllWork(t *testing.T) {
 			<-done
 			h.next(wide)
 			offers("b", 0, "the sender gave up and the command still runs")
-			h.answer(wide.session, rec.Seq, nil, nil)
+			h.Answer(wide.session, rec.Seq, api.Answer{})
 			offers("b", 1, "answered")
 		}
 		if h.detach(wide); len(h.pools) != 0 {
@@ -131,29 +130,15 @@ func TestDeclinedMessageIsNotDelivered(t *testing.T) {
 		listeners := []*listener{oneSlot(h, "*", "@g"), oneSlot(h, "*", "@g")}
 		done := submit(t, h, "@g", "t")
 		for i, l := range listeners {
-			if rec, _ := h.next(l); !h.answer(l.session, rec.Seq, nil, errDeclined) {
+			rec, ok := h.next(l)
+			if !ok {
 				t.Fatalf("listener %d did not get the message", i)
 			}
+			h.Answer(l.session, rec.Seq, api.Answer{Err: "broken", Declined: true})
 			synctest.Wait()
 		}
 		if err := <-done; !errors.Is(err, unicast.ErrNoListener) || in["@g"] {
 			t.Errorf("got %v, and the node is in %v", err, in)
-		}
-	})
-}
-
-func TestLateSlotCostsNoAttempt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h, _ := groupHub()
-		l := oneSlot(h, "*", "@g")
-		submit(t, h, "@g", "t")
-		job, _ := h.next(l)
-		time.AfterFunc(8*time.Second, func() { h.answer(l.session, job.Seq, nil, nil) })
-		time.AfterFunc(9*time.Second, func() { h.next(l) })
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
-		if err := h.HandleOutbox(ctx, nil, outbox.Message{Topic: "t"}); !errors.Is(err, outbox.ErrNotNow) {
-			t.Errorf("got %v", err)
 		}
 	})
 }

@@ -10,8 +10,10 @@ import (
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -37,7 +39,7 @@ type Hub struct {
 	print  func(context.Context, api.Message) error
 	proven bool // certificates prove the names of senders
 	member Membership
-	pubsub Topics
+	pubsub *pubsub.Topics
 	groups []string // that the agent itself has entered
 
 	mu        sync.Mutex
@@ -49,7 +51,7 @@ type Hub struct {
 	retried   map[string]*copies // of each sender's outbox message that is not handled yet
 	patterns  []string           // that listeners have had, the latest last
 	pools     []*pool
-	handlers  []api.Handler // replaced, never changed
+	reserved  [][]string // patterns of each configured handler; none means all
 
 	subscribers sync.Map // *subscriber by session
 
@@ -57,11 +59,13 @@ type Hub struct {
 	drain    context.CancelFunc
 }
 
-// oneWayTimeout bounds the handling of a one-way message, which has no deadline of its own.
-const oneWayTimeout = 30 * time.Second
+// confirmTime is how long a message of an outbox waits for a printing listener before its outbox
+// is told to try again. The listener keeps its copy.
+const confirmTime = 10 * time.Second
 
-// lateSlot is the wait for a slot beyond which running out of time is not the listener's failure.
-const lateSlot = time.Second
+// stopTime is how long a cancelled job of an outbox waits for its command to end, so that its next
+// attempt does not run beside it. A command is killed sooner.
+const stopTime = shell.KillAfter + time.Second
 
 // maxRetried bounds Hub.retried: a sender may never come back.
 const maxRetried = 1024
@@ -98,7 +102,7 @@ func New(cfg Config) *Hub {
 
 // Bind gives the hub its node, which needs the hub as its handler to start. It enters Config.Groups.
 // No listener attaches before.
-func (h *Hub) Bind(member Membership, topics Topics) error {
+func (h *Hub) Bind(member Membership, topics *pubsub.Topics) error {
 	h.member, h.pubsub = member, topics
 	return h.enter(h.groups)
 }
@@ -126,8 +130,8 @@ func (h *Hub) HandleBroadcast(ctx context.Context, m broadcast.Message) error {
 // HandleOutbox delivers a message of an outbox. Listeners work outside the transaction,
 // so they may see a message twice; the repeat has the same ID.
 //
-// Only the failure of an answering listener counts as an attempt. Every other error
-// matches outbox.ErrNotNow, and the message waits in the sender's outbox.
+// Only the failure of an answering listener counts as an attempt, unless it says "not now".
+// Every other error matches outbox.ErrNotNow, and the message waits in the sender's outbox.
 func (h *Hub) HandleOutbox(ctx context.Context, _ *outbox.Tx, m outbox.Message) error {
 	msg := api.Message{
 		Time: time.Now(), Kind: api.KindOutbox, ID: m.ID, From: m.From, Proven: h.proven, Topic: m.Topic, Body: m.Body, Headers: m.Headers, Group: m.Group,
@@ -141,6 +145,7 @@ func (h *Hub) HandleOutbox(ctx context.Context, _ *outbox.Tx, m outbox.Message) 
 		h.mu.Lock()
 		delete(h.retried, retryKey(msg))
 		h.mu.Unlock()
+	case errors.Is(r.err, outbox.ErrNotNow):
 	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "": // the sender to a group must know that it ran
 		return fmt.Errorf("%w: %w", outbox.ErrNotNow, r.err)
 	}
@@ -176,11 +181,6 @@ func (h *Hub) deliver(ctx context.Context, m api.Message) result {
 	// A reliable broadcast has a deadline, one by gossip has none.
 	_, limited := ctx.Deadline()
 	oneWay := m.Kind == api.KindPush || m.Kind == api.KindBroadcast && !limited
-	if oneWay {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, oneWayTimeout)
-		defer cancel()
-	}
 	h.mu.Lock()
 	r, decided := h.askListeners(ctx, m, oneWay)
 	prints := !decided && h.prints(m.Kind, m.Group, m.Topic)
@@ -194,7 +194,7 @@ func (h *Hub) deliver(ctx context.Context, m api.Message) result {
 // askListeners offers m to the listeners. If none of them decides, the result says why.
 func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r result, decided bool) {
 	c, fresh := h.offerCopies(m)
-	for begun := time.Now(); ; {
+	for {
 		d, err := h.awaitSlot(ctx, m)
 		if err != nil {
 			return result{err: err}, true
@@ -202,14 +202,11 @@ func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r r
 		if d == nil {
 			break
 		}
-		late := time.Since(begun) > lateSlot
 		r := h.awaitAnswer(ctx, d)
 		if why, ok := errors.AsType[notStartedError](r.err); ok {
 			return result{err: &NoListenerError{Topic: m.Topic, detail: " (" + why.Error() + ")"}}, true
 		}
 		switch {
-		case r.attempted && late && r.err != nil && ctx.Err() != nil:
-			return result{err: context.Cause(ctx)}, true
 		case r.attempted:
 			return r, true
 		case ctx.Err() != nil:
@@ -219,11 +216,16 @@ func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r r
 	if m.Kind == api.KindRequest {
 		return result{err: h.noListener(m.Kind, m.Group, m.Topic)}, false
 	}
+	if m.Kind == api.KindOutbox {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, confirmTime, errUnconfirmed)
+		defer cancel()
+	}
 	for c.pending > 0 && !c.confirmed {
 		switch {
 		case oneWay: // a stopped listener must not hold up the next message
 			return result{}, true
-		case !fresh: // an inbox handles one message at a time, so it waits for a stopped listener only once
+		case !fresh: // a retry does not wait for a stopped listener again
 			return result{err: errUnconfirmed}, true
 		}
 		if err := h.awaitChange(ctx); err != nil {
@@ -268,8 +270,7 @@ func (h *Hub) offerCopies(m api.Message) (c *copies, fresh bool) {
 // It returns nil, nil when the topic has no answering listener.
 func (h *Hub) awaitSlot(ctx context.Context, m api.Message) (*delivery, error) {
 	d, busy := h.assign(m)
-	// A push or an accepted message, which has no deadline, is acknowledged already.
-	if _, awaited := ctx.Deadline(); busy && awaited && m.Group != "" && m.Kind != api.KindPush {
+	if busy && canGoElsewhere(ctx, m) {
 		return nil, errNoSlot
 	}
 	if busy && !m.Plain {
@@ -295,6 +296,13 @@ func (h *Hub) awaitSlot(ctx context.Context, m api.Message) (*delivery, error) {
 	return d, nil
 }
 
+// canGoElsewhere reports whether the sender of m would give it to another member of its group.
+// A push or an accepted message, which has no deadline, is acknowledged already.
+func canGoElsewhere(ctx context.Context, m api.Message) bool {
+	_, awaited := ctx.Deadline()
+	return m.Group != "" && (m.Kind == api.KindOutbox || awaited && m.Kind != api.KindPush)
+}
+
 // notBegun rejects m, whose time ended before an answering listener had it. A retry with the same
 // idempotency key is then handled. An outbox retries in any case.
 func notBegun(ctx context.Context, m api.Message) error {
@@ -311,7 +319,7 @@ func (h *Hub) assign(m api.Message) (d *delivery, busy bool) {
 		if !l.opts.Answer || !l.wants(m.Topic) || !h.serves(l, m.Group) {
 			continue
 		}
-		if l.load() >= l.opts.Slots || m.Plain && h.nodeWaitsFor(l) {
+		if l.load() >= l.slots || m.Plain && h.nodeWaitsFor(l) {
 			busy = true
 			continue
 		}
@@ -346,12 +354,29 @@ func (h *Hub) awaitAnswer(ctx context.Context, d *delivery) result {
 		h.mu.Lock()
 		return r
 	case <-ctx.Done():
-		h.mu.Lock()
-		given := !slices.Contains(d.to.queue, d)
-		d.to.cancel(d)
+	}
+	h.mu.Lock()
+	if len(d.done) > 0 {
+		return <-d.done
+	}
+	if d.msg.Kind != api.KindOutbox {
+		given := d.to.cancel(d, "")
 		h.notify()
 		return result{err: context.Cause(ctx), attempted: given}
 	}
+	given := d.to.cancel(d, context.Cause(ctx).Error())
+	h.notify()
+	h.mu.Unlock()
+	defer h.mu.Lock()
+	select {
+	case r := <-d.done:
+		if r.err == nil && r.attempted { // it had finished, and must not run again
+			return r
+		}
+		given = r.attempted
+	case <-time.After(stopTime):
+	}
+	return result{err: context.Cause(ctx), attempted: given}
 }
 
 // awaitChange releases h.mu until the next notify or the end of ctx.

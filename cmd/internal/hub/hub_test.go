@@ -56,11 +56,7 @@ func (w *world) attach(ctx context.Context, opts api.ListenOptions, fn func(api.
 				session = rec.Session
 			}
 			if a := fn(rec); a != nil && rec.Type == api.RecordMessage {
-				var err error
-				if a.Err != "" {
-					err = errors.New(a.Err)
-				}
-				w.answer(session, rec.Seq, a.Reply, err)
+				w.Answer(session, rec.Seq, *a)
 			}
 		}
 	}()

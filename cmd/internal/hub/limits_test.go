@@ -53,9 +53,7 @@ func TestSlots(t *testing.T) {
 			}
 			seq := given[done].Seq
 			mu.Unlock()
-			if !w.answer(session, seq, nil, nil) {
-				t.Fatalf("answer %d was for nobody", done)
-			}
+			w.Answer(session, seq, api.Answer{})
 			if err := <-results; err != nil {
 				t.Error(err)
 			}
@@ -365,9 +363,7 @@ func TestClose(t *testing.T) {
 				t.Error("a closed hub takes listeners")
 			}
 		}
-		if w.answer("nobody", 1, nil, nil) {
-			t.Error("an answer of nobody was taken")
-		}
+		w.Answer("nobody", 1, api.Answer{}) // a late answer is ignored
 	})
 }
 

@@ -15,14 +15,15 @@ const (
 
 // listener is the Hub's side of an attached listener. The Hub's mutex guards it.
 type listener struct {
-	session  string
-	opts     api.ListenOptions
+	session string
+	opts    api.ListenOptions
+	activity
 	seq      uint64
 	queue    []*delivery          // not delivered yet
 	given    map[uint64]*delivery // delivered, not answered
 	jobs     map[*pool]int        // how many of queue and given hold a slot of each pool
 	bytes    int                  // of queue and given
-	cancels  []uint64             // given messages whose senders gave up
+	cancels  []api.Record         // for given messages whose senders gave up
 	taken    int                  // messages that count toward opts.Limit
 	lost     int                  // copies missed since the last RecordLagged
 	draining bool
@@ -90,7 +91,7 @@ func newListener(session string, opts api.ListenOptions) *listener {
 	if len(opts.Topics) == 0 {
 		opts.Topics = []string{"*"}
 	}
-	return &listener{session: session, opts: opts, jobs: make(map[*pool]int), given: make(map[uint64]*delivery), wake: make(chan struct{}, 1)}
+	return &listener{session: session, opts: opts, activity: newActivity(opts), jobs: make(map[*pool]int), given: make(map[uint64]*delivery), wake: make(chan struct{}, 1)}
 }
 
 // accepting reports whether the listener accepts further messages.
@@ -99,7 +100,9 @@ func (l *listener) accepting() bool {
 }
 
 // wants reports whether the listener accepts a message of topic.
-func (l *listener) wants(topic string) bool { return l.accepting() && matchAny(l.opts.Topics, topic) }
+func (l *listener) wants(topic string) bool {
+	return l.accepting() && !l.command.Down && matchAny(l.opts.Topics, topic)
+}
 
 // load returns the number of unanswered messages.
 func (l *listener) load() int { return len(l.queue) + len(l.given) }
@@ -135,7 +138,7 @@ func (l *listener) push(d *delivery) {
 // pop removes and returns the listener's next record.
 func (l *listener) pop() (rec api.Record, ok bool) {
 	if len(l.cancels) > 0 {
-		rec.Type, rec.Seq = api.RecordCancel, l.cancels[0]
+		rec = l.cancels[0]
 		l.cancels = l.cancels[1:]
 		return rec, true
 	}
@@ -160,6 +163,9 @@ func (l *listener) answer(seq uint64, r result) bool {
 	d, ok := l.given[seq]
 	if ok {
 		delete(l.given, seq)
+		if !r.attempted {
+			l.taken--
+		}
 		l.finish(d, r)
 	}
 	return ok
@@ -187,17 +193,19 @@ func (l *listener) leavePool(d *delivery) {
 	d.pool = nil
 }
 
-// cancel withdraws d, whose sender gave up. A delivered message keeps its slot until it is answered.
-func (l *listener) cancel(d *delivery) {
+// cancel withdraws d, whose sender gave up, and reports whether the listener has it. It then keeps
+// its slot until it is answered. A reason tells the listener to stop the work at once.
+func (l *listener) cancel(d *delivery, reason string) (given bool) {
 	l.leavePool(d)
 	if i := slices.Index(l.queue, d); i >= 0 {
 		l.queue = slices.Delete(l.queue, i, i+1)
 		l.taken--
 		l.finish(d, result{})
-	} else if l.given[d.seq] != nil {
-		l.cancels = append(l.cancels, d.seq)
-		l.signal()
+		return false
 	}
+	l.cancels = append(l.cancels, api.Record{Type: api.RecordCancel, Seq: d.seq, Reason: reason})
+	l.signal()
+	return true
 }
 
 // drain makes the listener accept no further messages.

@@ -84,7 +84,7 @@ func TestOutboxMessages(t *testing.T) {
 			if took := time.Since(start); took > 0 {
 				t.Errorf("what others send waits for it again, %v", took)
 			}
-			w.answer(l.session, rec.Seq, nil, nil) // between two attempts
+			w.Answer(l.session, rec.Seq, api.Answer{}) // between two attempts
 			if limit > 0 {
 				w.detach(l) // it has what it wanted
 			}

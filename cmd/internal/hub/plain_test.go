@@ -123,7 +123,7 @@ func TestNodesGoFirst(t *testing.T) {
 			r := held[len(held)-1]
 			mu.Unlock()
 			order = append(order, string(r.Message.Body))
-			w.answer(session, r.Seq, []byte("ok"), nil)
+			w.Answer(session, r.Seq, api.Answer{Reply: []byte("ok")})
 		}
 		for i, who := range order {
 			if want := i >= 1 && i <= nodes; want != (who == "node") {

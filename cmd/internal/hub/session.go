@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -50,7 +51,7 @@ func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) 
 			return
 		}
 		defer h.detach(l)
-		if !yield(api.Record{Type: api.RecordAttached, Session: l.session, Agent: agent}, nil) {
+		if !yield(api.Record{Type: api.RecordAttached, Session: l.session, Agent: agent, Reports: true}, nil) {
 			return
 		}
 		for {
@@ -96,8 +97,8 @@ func (h *Hub) isClosed() bool {
 	return h.closed
 }
 
-// errDeclined stands for api.Answer.Declined.
-var errDeclined = errors.New("the listener gave the message back")
+// errUnseen is the result of a message that a listener gave back.
+var errUnseen = errors.New("the listener gave the message back")
 
 // notStartedError stands for api.Answer.NotStarted.
 type notStartedError struct{ why string }
@@ -107,13 +108,26 @@ const NotStartedText = "its command could not start: "
 
 func (e notStartedError) Error() string { return NotStartedText + e.why }
 
+// verdictError is a listener's failure that tells an outbox what to do next.
+type verdictError struct {
+	text    string
+	verdict error // outbox.ErrNotNow or outbox.ErrNever
+}
+
+func (e verdictError) Error() string { return e.text }
+func (e verdictError) Unwrap() error { return e.verdict }
+
 // errorOf returns the error that a listener's answer stands for, or nil.
 func errorOf(a api.Answer) error {
 	switch {
-	case a.Declined:
-		return errDeclined
+	case a.Declined, a.Returned:
+		return errUnseen
 	case a.NotStarted:
 		return notStartedError{a.Err}
+	case a.NotNow:
+		return verdictError{a.Err, outbox.ErrNotNow}
+	case a.Never:
+		return verdictError{a.Err, outbox.ErrNever}
 	case a.Err != "":
 		return errors.New(a.Err)
 	}
@@ -121,31 +135,63 @@ func errorOf(a api.Answer) error {
 }
 
 // Answer records the answer of a listener or subscriber. An answer that comes too late is ignored.
+// An answer to api.SeqDrain says that the listener wants no further messages.
 func (h *Hub) Answer(session string, seq uint64, a api.Answer) {
 	if s, ok := h.subscribers.Load(session); ok {
 		s.(*subscriber).answer(seq, a)
 		return
 	}
-	h.answer(session, seq, a.Reply, errorOf(a))
-}
-
-// answer records a listener's answer and reports whether the listener had that message.
-// An answer to api.SeqDrain says that the listener wants no further messages.
-func (h *Hub) answer(session string, seq uint64, reply []byte, err error) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, l := range h.listeners {
-		if l.session == session {
-			if seq == api.SeqDrain || err == errDeclined {
-				l.drain()
-				h.exitUnserved(l.opts.Groups)
-			}
-			found := l.answer(seq, result{reply: reply, err: err, attempted: err != errDeclined})
-			h.notify()
-			return found
+	l := h.find(session)
+	if l == nil {
+		return
+	}
+	if seq == api.SeqDrain || a.Declined {
+		l.drain()
+		h.exitUnserved(l.opts.Groups)
+	}
+	err := errorOf(a)
+	if l.answer(seq, result{reply: a.Reply, err: err, attempted: err != errUnseen}) {
+		l.count(a)
+	}
+	h.notify()
+}
+
+// Report changes the slots and the state of a listener or subscriber. While the command of a
+// listener is down, the node is out of its groups. The error says that it cannot enter them again.
+func (h *Hub) Report(session string, r api.ListenerReport) error {
+	if s, ok := h.subscribers.Load(session); ok {
+		s.(*subscriber).report(r)
+		return nil
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	l := h.find(session)
+	if l == nil {
+		return nil
+	}
+	if l.command.Down && !r.Down && !l.draining {
+		if err := h.enter(l.opts.Groups); err != nil {
+			return err
 		}
 	}
-	return false
+	l.apply(r)
+	if r.Down {
+		h.exitUnserved(l.opts.Groups)
+	}
+	h.notify()
+	return nil
+}
+
+// find returns the listener of a session, or nil.
+func (h *Hub) find(session string) *listener {
+	for _, l := range h.listeners {
+		if l.session == session {
+			return l
+		}
+	}
+	return nil
 }
 
 // Size returns the number of listeners.

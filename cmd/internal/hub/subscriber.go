@@ -12,29 +12,30 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
 // knownTime is how long a subscriber waits for publishers before it starts with a warning.
 const knownTime = 10 * time.Second
 
-// Topics makes subscriptions; *pubsub.Topics is one.
-type Topics interface {
-	Subscribe(pattern string, handler pubsub.Handler, opts ...pubsub.SubscribeOption) (*pubsub.Subscription, error)
-}
-
 // subscriber passes the messages of a subscription to a client, as the records of a listener.
+// The subscription lasts as long as the client's session, whatever becomes of its commands.
 type subscriber struct {
-	ctx     context.Context // of the client
-	session string
-	group   string
-	proven  bool
-	opts    api.ListenOptions
-	records chan api.Record
+	ctx      context.Context // of the client
+	stopping <-chan struct{} // closed when the agent begins to stop
+	session  string
+	group    string
+	proven   bool
+	opts     api.ListenOptions
+	records  chan api.Record
+	changed  await.Bell // rung after a report and after retire
 
-	mu      sync.Mutex
+	mu sync.Mutex
+	activity
 	sub     *pubsub.Subscription
 	seq     uint64
+	taken   int // messages that count toward opts.Limit
 	pending map[uint64]chan api.Answer
 	retired bool // by the client or its limit
 }
@@ -53,7 +54,7 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 		h.subscribers.Store(s.session, s)
 		defer h.subscribers.Delete(s.session)
 
-		rec := api.Record{Type: api.RecordAttached, Session: s.session, Agent: agent}
+		rec := api.Record{Type: api.RecordAttached, Session: s.session, Agent: agent, Reports: true}
 		brief, stop := context.WithTimeout(ctx, knownTime)
 		defer stop()
 		if err := s.sub.Known(brief); errors.Is(err, context.DeadlineExceeded) {
@@ -80,11 +81,16 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 	}
 	s = &subscriber{
 		ctx: ctx, session: rand.Text(), group: strings.Join(opts.Groups, ""), proven: h.proven, opts: opts,
+		stopping: h.draining.Done(), activity: newActivity(opts),
 		records: make(chan api.Record), pending: make(map[uint64]chan api.Answer),
+	}
+	parallel := s.slots
+	if s.group == "" {
+		parallel = max(parallel, 1) // it waits for its slot in handle
 	}
 	s.mu.Lock() // a handler may run at once
 	defer s.mu.Unlock()
-	s.sub, err = h.pubsub.Subscribe(opts.Topics[0], s.handle, pubsub.Group(s.group), pubsub.Parallel(max(opts.Slots, 1)),
+	s.sub, err = h.pubsub.Subscribe(opts.Topics[0], s.handle, pubsub.Group(s.group), pubsub.Parallel(parallel),
 		pubsub.OnLagged(func(n int) { s.emit(h.draining, api.Record{Type: api.RecordLagged, Lost: n}) }))
 	if err != nil {
 		return nil, subscribeFault(err)
@@ -113,13 +119,55 @@ func (s *subscriber) emit(ctx context.Context, rec api.Record) bool {
 	return false
 }
 
-// handle gives a message to the client and waits for its answer.
+// handle gives a message to the client and waits for its answer. A message that the client returns
+// goes to another member of the group. Without a group it waits here, which keeps the order.
 func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
+	for {
+		if err := s.awaitSlot(ctx); err != nil {
+			return err
+		}
+		a, err := s.offer(ctx, m)
+		if err != nil {
+			return err
+		}
+		if !a.Returned || s.group != "" {
+			return s.result(a)
+		}
+	}
+}
+
+// awaitSlot waits until a subscriber without a group has its slot. A subscription that is to end
+// does not wait for a command that is down.
+func (s *subscriber) awaitSlot(ctx context.Context) error {
+	stopping, stopped := s.stopping, false
+	for {
+		changed := s.changed.Next()
+		s.mu.Lock()
+		free, command, ending := s.slots > 0 || s.group != "", s.command, s.retired || stopped
+		s.mu.Unlock()
+		switch {
+		case free:
+			return nil
+		case command.Down && ending:
+			return fmt.Errorf("%w: its handler cannot run: %s", pubsub.ErrUnseen, command.Error)
+		}
+		select {
+		case <-changed:
+		case <-stopping:
+			stopping, stopped = nil, true
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", pubsub.ErrUnseen, context.Cause(ctx))
+		}
+	}
+}
+
+// offer gives m to the client once.
+func (s *subscriber) offer(ctx context.Context, m pubsub.Message) (api.Answer, error) {
 	seq, answered := s.begin()
 	if answered == nil {
-		return pubsub.ErrSkip
+		return api.Answer{}, pubsub.ErrSkip
 	}
-	defer s.answer(seq, api.Answer{}) // releases it in any case
+	defer s.forget(seq)
 	msg := &api.Message{
 		Time: time.Now(), Kind: api.KindPublish, ID: fmt.Sprint(s.session[:8], "-", seq), From: m.From, Topic: m.Topic,
 		Body: m.Body, Headers: m.Headers, Group: s.group, Proven: s.proven,
@@ -128,30 +176,31 @@ func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
 		msg.Kind = api.KindKept
 	}
 	if !s.emit(ctx, api.Record{Type: api.RecordMessage, Seq: seq, Message: msg}) {
-		return pubsub.ErrSkip
+		return api.Answer{}, pubsub.ErrSkip
 	}
 	select {
 	case a := <-answered:
-		return s.result(a)
+		return a, nil
 	case <-ctx.Done():
 	}
-	// The command keeps its slot for the moment that it takes to end.
-	brief, cancel := context.WithTimeout(s.ctx, time.Second)
+	// The command keeps its slot until it has ended, unless the agent stops.
+	brief, cancel := context.WithTimeout(s.ctx, stopTime)
 	defer cancel()
 	s.emit(brief, api.Record{Type: api.RecordCancel, Seq: seq})
 	select {
 	case <-answered:
+	case <-s.stopping:
 	case <-brief.Done():
 	}
 	if s.ctx.Err() != nil {
-		return errListenerGone
+		return api.Answer{}, errListenerGone
 	}
-	return ctx.Err()
+	return api.Answer{}, ctx.Err()
 }
 
 func (s *subscriber) result(a api.Answer) error {
 	switch {
-	case a.Declined && s.group != "":
+	case (a.Declined || a.Returned) && s.group != "":
 		return pubsub.ErrSkip
 	case a.Declined && !s.opts.Answer: // an event stream has stored it for its client's return
 		return pubsub.ErrDeferred
@@ -165,15 +214,26 @@ func (s *subscriber) result(a api.Answer) error {
 func (s *subscriber) begin() (seq uint64, answered chan api.Answer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	limit := uint64(s.opts.Limit)
-	if limit > 0 && s.seq == limit {
+	if s.opts.Limit > 0 && s.taken == s.opts.Limit {
 		return 0, nil
 	}
-	if s.seq++; s.seq == limit {
+	s.seq++
+	s.taken++
+	s.pending[s.seq] = make(chan api.Answer, 1)
+	if s.taken == s.opts.Limit {
+		s.resize()
+	}
+	return s.seq, s.pending[s.seq]
+}
+
+// forget ends the wait for the answer to seq, and the subscription after its last message.
+func (s *subscriber) forget(seq uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.pending, seq)
+	if s.opts.Limit > 0 && s.taken == s.opts.Limit && len(s.pending) == 0 {
 		s.retire()
 	}
-	s.pending[s.seq] = make(chan api.Answer, 1)
-	return s.seq, s.pending[s.seq]
 }
 
 func (s *subscriber) answer(seq uint64, a api.Answer) {
@@ -182,9 +242,33 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 	if seq == api.SeqDrain || a.Declined && s.opts.Answer {
 		s.retire()
 	}
-	if answered := s.pending[seq]; answered != nil {
-		answered <- a
-		delete(s.pending, seq)
+	answered := s.pending[seq]
+	if answered == nil {
+		return
+	}
+	delete(s.pending, seq)
+	if a.Returned {
+		s.taken--
+		s.resize()
+	}
+	s.count(a)
+	answered <- a
+}
+
+func (s *subscriber) report(r api.ListenerReport) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.apply(r)
+	s.resize()
+	s.changed.Ring()
+}
+
+// resize offers the client's slots to its group, until it has all messages of its limit. s.mu is held.
+func (s *subscriber) resize() {
+	if s.opts.Limit > 0 && s.taken == s.opts.Limit {
+		s.sub.Resize(0)
+	} else {
+		s.sub.Resize(s.slots)
 	}
 }
 
@@ -192,10 +276,19 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 func (s *subscriber) retire() {
 	s.retired = true
 	s.sub.Unsubscribe()
+	s.changed.Ring()
 }
 
 func (s *subscriber) isRetired() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.retired
+}
+
+func (s *subscriber) describe() Handler {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	h := s.activity.describe(s.session, s.opts, len(s.pending))
+	h.Subscribes = true
+	return h
 }

@@ -110,7 +110,30 @@ func (h *Hub) Check(kind, group, topic string) *NoListenerError {
 
 // prints reports whether the agent itself handles a message that has no listener.
 func (h *Hub) prints(kind, group, topic string) bool {
-	return h.mode.covers(kind, topic) && h.meansNode(group) && !h.configured(topic)
+	return h.mode.covers(kind, topic) && h.meansNode(group) && !h.configured(topic) && h.downListener(topic) == nil
+}
+
+// Reserve names the patterns of each configured handler; none means all topics. The agent never
+// prints a message in place of one, so a handler that is not attached loses nothing.
+func (h *Hub) Reserve(patterns [][]string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.reserved = patterns
+}
+
+// configured reports whether topic belongs to a configured handler.
+func (h *Hub) configured(topic string) bool {
+	return slices.ContainsFunc(h.reserved, func(patterns []string) bool { return len(patterns) == 0 || matchAny(patterns, topic) })
+}
+
+// downListener returns a listener of topic whose command is down, or nil.
+func (h *Hub) downListener(topic string) *listener {
+	for _, l := range h.listeners {
+		if l.command.Down && l.accepting() && matchAny(l.opts.Topics, topic) {
+			return l
+		}
+	}
+	return nil
 }
 
 func (h *Hub) listens(kind, group, topic string) bool {
@@ -121,7 +144,10 @@ func (h *Hub) listens(kind, group, topic string) bool {
 
 func (h *Hub) noListener(kind, group, topic string) *NoListenerError {
 	e := &NoListenerError{Topic: topic}
+	down := h.downListener(topic)
 	switch {
+	case down != nil:
+		e.detail = down.whyDown()
 	case kind == api.KindRequest && h.listens(api.KindSend, group, topic):
 		e.detail = " (its listeners only print)"
 	case h.listens(kind, "", topic):

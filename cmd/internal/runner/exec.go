@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -8,37 +9,79 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
-	"github.com/parley-mesh/parley/codec"
 )
 
-var errNobodyWaits = errors.New("nobody waits for the answer any more")
+// spawner is the executor that starts a process for each message. It stops when the shell cannot
+// execute a program, which leaves the running processes alone.
+type spawner struct {
+	line string
+	env  []string
+	log  func(line string)
 
-// Exec returns a function that runs command once for each message.
-func Exec(command string, env ...string) Func {
-	return func(ctx context.Context, m api.Message) ([]byte, error) {
-		proven := ""
-		if m.Proven {
-			proven = "yes"
-		}
-		// A program that is there now may run, and be removed before it fails.
-		doomed := shell.SingleProgram.MatchString(command) && shell.LacksProgram(command)
-		reply, err := shell.Output(ctx, command, m.Body, api.MaxMessage, slices.Concat([]string{
-			"PARLEY_FROM=" + m.From, "PARLEY_PROVEN=" + proven, "PARLEY_REMOTE=" + m.Remote, "PARLEY_TO=" + m.Group,
-			"PARLEY_TOPIC=" + m.Topic, "PARLEY_ID=" + m.ID, "PARLEY_KIND=" + m.Kind,
-		}, headerVariables(m.Headers), env)...)
-		if doomed {
-			if missing := shell.WhyNotStarted(ctx, command, err); missing != nil {
-				return nil, &shell.StartError{Err: missing}
-			}
-		}
-		return reply, err
-	}
+	life context.Context
+	stop context.CancelCauseFunc
 }
 
-// headerVariables returns h as the environment of a command.
-func headerVariables(h codec.Headers) (env []string) {
-	for name, value := range h.All() {
-		env = append(env, "PARLEY_HEADER_"+strings.NewReplacer("-", "_", ".", "_").Replace(strings.ToUpper(name))+"="+value)
+func newSpawner(line string, env []string, log func(string)) *spawner {
+	s := &spawner{line: line, env: env, log: log}
+	s.life, s.stop = context.WithCancelCause(context.Background())
+	return s
+}
+
+func (s *spawner) awaitReady(context.Context) bool { return true }
+func (s *spawner) stopped() <-chan struct{}        { return s.life.Done() }
+func (s *spawner) retire()                         {}
+func (s *spawner) close() (bool, error)            { return true, context.Cause(s.life) }
+
+func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	defer context.AfterFunc(m.sender, func() { stop(errNobodyWaits) })()
+	var stdout shell.Tail
+	stderr := newLogWriter(s.log)
+	command := shell.Command{
+		Line: s.line, Env: slices.Concat(variables(m.Message), s.env), Stdin: bytes.NewReader(m.Body),
+		Stdout: &stdout, Stderr: stderr, LateStderr: newLogWriter(s.log),
+	}
+	if m.Kind == api.KindRequest {
+		reply, err = command.Output(ctx, api.MaxMessage)
+	} else {
+		err = command.Explain(ctx)
+	}
+	stderr.flush()
+	if err == nil {
+		return reply, nil
+	}
+
+	// Many programs explain a failure on standard output.
+	for line := range strings.Lines(stdout.String()) {
+		s.log(strings.TrimRight(line, "\r\n"))
+	}
+	start, unstarted := errors.AsType[*shell.StartError](err)
+	switch {
+	case unstarted && start.Missing:
+		s.stop(err)
+		return nil, errUnseen
+	case !unstarted && shell.CannotExecute(err):
+		s.stop(err) // the message still fails: earlier lines of a script may have run
+	}
+	return nil, err
+}
+
+var variableName = strings.NewReplacer("-", "_", ".", "_")
+
+// variables returns the environment that describes m to a command.
+func variables(m api.Message) []string {
+	proven := ""
+	if m.Proven {
+		proven = "yes"
+	}
+	env := []string{
+		"PARLEY_FROM=" + m.From, "PARLEY_PROVEN=" + proven, "PARLEY_REMOTE=" + m.Remote, "PARLEY_TO=" + m.Group,
+		"PARLEY_TOPIC=" + m.Topic, "PARLEY_ID=" + m.ID, "PARLEY_KIND=" + m.Kind,
+	}
+	for name, value := range m.Headers.All() {
+		env = append(env, "PARLEY_HEADER_"+variableName.Replace(strings.ToUpper(name))+"="+value)
 	}
 	return env
 }

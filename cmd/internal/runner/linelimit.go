@@ -2,47 +2,69 @@ package runner
 
 import (
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
-// A worker may write this many lines to standard error in each period. journald has the same default.
+// The commands of a Runner may log this many lines in each period. journald has the same default.
 const (
 	linesPerPeriod = 10_000
 	linePeriod     = 30 * time.Second
 )
 
-// lineLimiter passes on the lines of a worker, and counts those that would flood the log.
-// Its methods are not called concurrently.
+// lineLimiter passes on the lines of commands, and counts those that would flood the log.
 type lineLimiter struct {
 	emit func(line string)
 
+	mu        sync.Mutex
 	periodEnd time.Time
 	passed    int
 	dropped   int
 }
 
 func (l *lineLimiter) write(line string) {
+	for _, text := range l.admit(line) {
+		l.emit(text)
+	}
+}
+
+// admit returns what to log for line.
+func (l *lineLimiter) admit(line string) (texts []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	now := time.Now()
 	if !now.Before(l.periodEnd) {
-		l.reportDropped()
+		texts = l.takeDropped()
 		l.periodEnd, l.passed = now.Add(linePeriod), 0
 	}
 	if l.passed < linesPerPeriod {
 		l.passed++
-		l.emit(line)
-		return
-	}
-	if l.dropped == 0 {
-		l.emit(fmt.Sprintf("the worker wrote over %d lines in %v; its lines of the next %s are dropped", linesPerPeriod, linePeriod, display.Duration(l.periodEnd.Sub(now))))
+		return append(texts, line)
 	}
 	l.dropped++
+	if l.dropped > 1 {
+		return nil
+	}
+	return []string{fmt.Sprintf("the command wrote over %d lines in %v; its lines of the next %s are dropped",
+		linesPerPeriod, linePeriod, display.Duration(l.periodEnd.Sub(now)))}
 }
 
+// reportDropped logs how many lines were dropped since the last such note.
 func (l *lineLimiter) reportDropped() {
+	l.mu.Lock()
+	notes := l.takeDropped()
+	l.mu.Unlock()
+	for _, note := range notes {
+		l.emit(note)
+	}
+}
+
+func (l *lineLimiter) takeDropped() (notes []string) {
 	if l.dropped > 0 {
-		l.emit(fmt.Sprintf("dropped %s of the worker", display.Count(l.dropped, "line")))
+		notes = append(notes, fmt.Sprintf("dropped %s of the command", display.Count(l.dropped, "line")))
 		l.dropped = 0
 	}
+	return notes
 }

@@ -1,16 +1,12 @@
 package runner
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"runtime"
-	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,188 +17,199 @@ import (
 
 const (
 	maxAnswerLine = 6*api.MaxMessage + 64<<10 // JSON may spell one byte as six
-	workerExit    = 2 * time.Second           // for a worker to end after its input has
+	workerExit    = 2 * time.Second           // for a worker to end after its input has, before SIGTERM
 )
 
-// worker is a long-lived command. It reads one message at a time as a line of
-// JSON, and writes one line in answer.
+// worker is the executor with one long-lived process. That reads one message at a time as a line
+// of JSON, and writes one line in answer.
 type worker struct {
-	patience time.Duration // for an answer whose sender has given up
-	in       *os.File      // writes to its standard input
-	unread   *os.File      // the other end, to see what it left there
-	kill     context.CancelCauseFunc
-	awaited  atomic.Pointer[string] // id of the unanswered message
-	answers  chan api.Answer        // holds the answer to that message
+	patience  time.Duration
+	log       func(line string)
+	warn      func(text string)
+	input     *input
+	lastWords lastWords
+
+	life context.Context // ends when the process is to end, or has
+	kill context.CancelCauseFunc
+
+	awaited    atomic.Pointer[string] // id of the unanswered message
+	answers    chan answer            // holds the answer to that message
+	muted      atomic.Bool            // its output is not logged
+	retiring   chan struct{}
+	retireOnce sync.Once
+
+	mu       sync.Mutex // held by run
+	ready    bool
+	used     bool // it has read a message
+	answered bool // it has answered one
 
 	ended chan struct{}
-	err   error // why; set before ended is closed
+	exit  error // why it ended by itself; set before ended is closed
 }
 
-// startWorker starts the command. It calls output with each line of the command's
-// standard error, and ending when the command has ended.
-func startWorker(command string, env []string, patience time.Duration, output func(string), ending func(error)) (*worker, error) {
-	unread, in, err := os.Pipe()
+// errExited is the end of a worker with exit code 0.
+var errExited = errors.New("the worker ended (exit status 0)")
+
+// startWorker starts the process. With probe, the worker is ready when it reads; otherwise at once.
+func startWorker(c Command, env []string, probe bool, log, warn func(string)) (*worker, error) {
+	in, err := newInput(probe)
 	if err != nil {
 		return nil, err
 	}
-	life, kill := context.WithCancelCause(context.Background())
-	w := &worker{patience: patience, in: in, unread: unread, kill: kill, answers: make(chan api.Answer, 1), ended: make(chan struct{})}
-	lastWords := ""
-	stdout := &lineWriter{limit: maxAnswerLine, emit: w.readAnswer}
-	stderr := &lineWriter{limit: shell.MaxText, emit: func(line []byte) {
-		lastWords = ": " + string(line)
-		output(string(line))
-	}}
-	cmd := shell.Command(life, command)
-	cmd.Env = append(os.Environ(), env...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = unread, stdout, stderr
-	cmd.WaitDelay = time.Second // for grandchildren that keep the pipes
-
-	go func() { // ended by stop
-		defer close(w.ended)
-		runtime.LockOSThread() // see shell.Output
-		defer runtime.UnlockOSThread()
-		err := shell.Run(cmd)
-		stdout.flush()
-		stderr.flush()
-		if cmd.ProcessState != nil && !errors.As(err, new(*shell.StartError)) {
-			_ = cmd.Cancel() // its children must not pile up over restarts
-			err = fmt.Errorf("the worker ended (%v)%s", cmd.ProcessState, lastWords)
+	w := &worker{
+		patience: c.Patience, warn: warn, input: in,
+		answers: make(chan answer, 1), retiring: make(chan struct{}), ended: make(chan struct{}),
+	}
+	w.log = func(line string) {
+		if !w.muted.Load() {
+			log(line)
 		}
-		kill(err)
-		w.err = context.Cause(life)
-		ending(w.err)
-	}()
+	}
+	w.life, w.kill = context.WithCancelCause(context.Background())
+	go w.runProcess(c.Line, env) // ended by close
 	return w, nil
 }
 
-// run passes m to the worker and waits for the answer. It is not called concurrently.
-// The error is errUnseen if the worker ended without reading any of m.
-func (w *worker) run(ctx context.Context, m api.Message) ([]byte, error) {
+func (w *worker) runProcess(line string, env []string) {
+	defer close(w.ended)
+	stdout := &lineWriter{limit: maxAnswerLine, emit: w.readLine}
+	stderr := newLogWriter(w.log)
+	err := shell.Command{
+		Line: line, Env: env, Stdin: w.input.readEnd, Stdout: stdout, Stderr: io.MultiWriter(stderr, &w.lastWords),
+		EndChildren: true, // they must not pile up over restarts
+	}.Run(w.life)
+	stdout.flush()
+	stderr.flush()
+
+	switch {
+	case w.life.Err() != nil:
+		err = context.Cause(w.life)
+	case errors.As(err, new(*shell.StartError)):
+	case err == nil:
+		err = errExited
+	default:
+		err = fmt.Errorf("the worker ended (%w)", err)
+	}
+	if words := w.lastWords.take(); words != "" && w.life.Err() == nil {
+		err = fmt.Errorf("%w: %s", err, words)
+	}
+	w.exit = err
+	w.kill(err)
+}
+
+// readLine accepts a line of the worker's standard output. An answer that is not the awaited one
+// ends the worker, since its message would never get another.
+func (w *worker) readLine(line []byte) {
+	id := ""
+	if awaited := w.awaited.Load(); awaited != nil {
+		id = *awaited
+	}
+	a, err := parseAnswer(line, id)
+	switch {
+	case err == nil:
+		w.awaited.Store(nil)
+		w.answers <- a
+	case errors.Is(err, errNoAnswer):
+		w.log(string(line[:min(len(line), maxLogLine)]))
+	default:
+		w.kill(fmt.Errorf(`the worker's line %.80q is no answer: %v; write {"id":ID,"body":TEXT} or {"id":ID,"error":TEXT}, and log to standard error`, line, err))
+	}
+}
+
+func (w *worker) awaitReady(ctx context.Context) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(w.life, cancel)()
+	ready := w.input.awaitRead(ctx)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.ready = ready
+	return ready
+}
+
+func (w *worker) stopped() <-chan struct{} { return w.life.Done() }
+
+func (w *worker) retire() { w.retireOnce.Do(func() { close(w.retiring) }) }
+
+// run passes m to the worker and waits for the answer.
+func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
 	line, err := json.Marshal(m.Heard())
 	if err != nil {
 		return nil, err
 	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.life.Err() != nil {
+		return nil, errUnseen
+	}
+	w.lastWords.take() // those about other messages are not for this sender
 	w.awaited.Store(&m.ID)
-	written := make(chan int, 1)
-	go func() { // ends when the worker or leftUnread has read the line, or with stop
-		n, _ := w.in.Write(append(line, '\n'))
-		written <- n
-	}()
+	written := w.input.write(append(line, '\n'))
+	a, answered := w.awaitAnswer(ctx, m.sender)
+	if !answered && w.input.leftUnread(written) && ctx.Err() == nil {
+		return nil, errUnseen
+	}
+	w.used = true
+	if !answered {
+		return nil, w.exit
+	}
+	w.answered = true
+	if m.Kind != api.KindRequest {
+		return nil, a.err
+	}
+	return a.reply, errors.Join(a.err, a.badReply)
+}
+
+// awaitAnswer waits for the answer or for the end of the process, which it brings about when ctx ends.
+// A worker outlives a sender that has given up, since its start may have been expensive.
+func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bool) {
+	const flush = "does it flush its output after each line?"
+	defer context.AfterFunc(ctx, func() { w.kill(fmt.Errorf("the worker was stopped: %v", context.Cause(ctx))) })()
+	abandoned := sender.Done()
 	var overdue <-chan time.Time
-	for abandoned := ctx.Done(); ; {
+	var retiring <-chan struct{}
+	for {
 		select {
 		case a := <-w.answers:
-			if a.Err != "" {
-				return nil, errors.New(a.Err)
+			return a, true
+		case <-w.ended:
+			if len(w.answers) == 0 {
+				return answer{}, false
 			}
-			return a.Reply, nil
 		case <-abandoned:
 			abandoned, overdue = nil, time.After(w.patience)
-			if cause := context.Cause(ctx); cause != errNobodyWaits {
-				w.kill(fmt.Errorf("the worker was stopped: %v", cause))
-			}
 		case <-overdue:
-			w.kill(fmt.Errorf("the worker had not answered %s after the sender gave up; does it flush its output after each line?", display.Duration(w.patience)))
-		case <-w.ended:
-			if len(w.answers) > 0 {
-				continue
+			if w.answered {
+				w.kill(fmt.Errorf("the worker had not answered %s after the sender gave up; %s", display.Duration(w.patience), flush))
+			} else if w.life.Err() == nil {
+				// Behind "docker run -i" or ssh, its input is read while it is still starting.
+				w.warn("the worker has not answered its first message, whose sender gave up; unless it is still starting, " + flush)
+				retiring = w.retiring
 			}
-			if w.leftUnread(written) {
-				return nil, errUnseen
-			}
-			return nil, w.err
+		case <-retiring:
+			retiring = nil
+			w.kill(errors.New("the worker was replaced, and had answered no message"))
 		}
 	}
 }
 
-// leftUnread reports whether all of the last line is still in the input of the ended worker.
-func (w *worker) leftUnread(written <-chan int) bool {
-	left := make(chan int64)
-	go func() { // ends with the Close below
-		n, _ := io.Copy(io.Discard, w.unread)
-		left <- n
-	}()
-	n := <-written
-	_ = w.in.Close()
-	return <-left >= int64(n)
-}
-
-// readAnswer accepts a line of the worker's output. Any line but the awaited answer
-// ends the worker, so that no request gets the reply to another.
-func (w *worker) readAnswer(line []byte) {
-	id, a, err := parseAnswer(line)
-	if awaited := w.awaited.Swap(nil); err == nil && (awaited == nil || *awaited != id) {
-		err = errors.New(`its "id" is not that of an unanswered message`)
+// close ends the worker by the end of its input. One that is starting or does not end soon gets SIGTERM.
+func (w *worker) close() (used bool, err error) {
+	stoppedItself := w.life.Err() != nil
+	w.mu.Lock() // a stopped worker's message has its result soon
+	defer w.mu.Unlock()
+	if !w.ready {
+		w.kill(nil)
+	} else if !w.used && !stoppedItself {
+		w.muted.Store(w.input.probed) // it may take the probe for a last line, and complain
 	}
-	if err != nil {
-		w.kill(fmt.Errorf(`the worker's line %.80q is no answer: %v; write {"id":ID,"body":TEXT} or {"id":ID,"error":TEXT}, and log to standard error`, line, err))
-		return
-	}
-	w.answers <- a
-}
-
-// stop closes the worker's input, and kills it unless it ends soon.
-func (w *worker) stop() {
-	defer time.AfterFunc(workerExit, func() { w.kill(nil) }).Stop()
-	_ = w.in.Close()
+	w.input.closeWriteEnd()
+	patience := time.AfterFunc(workerExit, func() { w.kill(nil) })
+	defer patience.Stop()
 	<-w.ended
-	_ = w.unread.Close()
-}
-
-// parseAnswer reads a worker's answer. It ignores the other keys of a message, so a
-// worker may change the object that it got. A body that is no string is replied as JSON.
-func parseAnswer(line []byte) (id string, a api.Answer, err error) {
-	var fields struct {
-		api.Heard
-		Body   json.RawMessage `json:"body"`
-		Base64 []byte          `json:"body_base64"`
-		Error  *string         `json:"error"`
+	w.input.close()
+	if !stoppedItself || w.answered && errors.Is(w.exit, errExited) {
+		return w.used, nil
 	}
-	dec := json.NewDecoder(bytes.NewReader(line))
-	dec.DisallowUnknownFields()
-	if err := dec.Decode(&fields); err != nil {
-		return "", a, err
-	}
-	if len(bytes.TrimSpace(line[dec.InputOffset():])) > 0 {
-		return "", a, errors.New("text follows the object")
-	}
-	var text string
-	switch {
-	case fields.Error != nil:
-		a.Err = cmp.Or(strings.TrimSpace(fmt.Sprintf("%.*s", shell.MaxText, *fields.Error)), "failed without a reason")
-	case fields.Body == nil, string(fields.Body) == "null":
-		a.Reply = fields.Base64
-	case json.Unmarshal(fields.Body, &text) == nil:
-		a.Reply = []byte(text)
-	default:
-		a.Reply = fields.Body
-	}
-	if len(a.Reply) > api.MaxMessage {
-		a = api.Answer{Err: fmt.Sprintf("the reply is over the limit of %d bytes", api.MaxMessage)}
-	}
-	return fields.ID, a, nil
-}
-
-// lineWriter calls emit with each line that is not blank. It splits a line at limit bytes.
-type lineWriter struct {
-	limit int
-	emit  func([]byte)
-	line  []byte
-}
-
-func (w *lineWriter) Write(p []byte) (int, error) {
-	for _, b := range p {
-		if w.line = append(w.line, b); b == '\n' || len(w.line) >= w.limit {
-			w.flush()
-		}
-	}
-	return len(p), nil
-}
-
-func (w *lineWriter) flush() {
-	if line := bytes.TrimRight(bytes.TrimPrefix(w.line, []byte("\ufeff")), " \t\r\n"); len(line) > 0 {
-		w.emit(line)
-	}
-	w.line = w.line[:0]
+	return w.used, w.exit
 }

@@ -2,13 +2,11 @@ package server
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	_ "embed"
 	"encoding/json"
 	"io"
 	"net/http"
-	"strconv"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -64,29 +62,6 @@ func (c *call) events(ctx context.Context) (any, error) {
 		return nil, streamEvents(ctx, c, c.agent.Events, (*sse).clusterEvent)
 	}
 	return streamLines(c, c.agent.Events(ctx))
-}
-
-func (c *call) listen(ctx context.Context) (any, error) {
-	if c.listener.Slots > api.MaxSlots {
-		return nil, usage("a listener answers at most %d messages at a time", api.MaxSlots)
-	}
-	return streamLines(c, c.agent.Listen(ctx, c.listener))
-}
-
-func (c *call) answer(ctx context.Context) (any, error) {
-	seq, err := strconv.ParseUint(c.params.Get(api.ParamSeq), 10, 64)
-	if err != nil {
-		return nil, usage("%.40q is not the number of a message", c.params.Get(api.ParamSeq))
-	}
-	if err := c.readBody(); err != nil {
-		return nil, err
-	}
-	a := api.Answer{Reply: c.body}
-	if c.failed {
-		a = api.Answer{Err: cmp.Or(string(c.body[:min(len(c.body), maxReason)]), "failed without a reason")}
-		a.Declined, a.NotStarted = c.params.Has(api.ParamDeclined), c.params.Has(api.ParamNotStarted)
-	}
-	return struct{}{}, c.agent.Answer(ctx, c.params.Get(api.ParamSession), seq, a)
 }
 
 func (c *call) providers(ctx context.Context) (any, error) {

@@ -73,6 +73,7 @@ func parseArgs(p url.Values) (args, error) {
 		parseParam(p, api.ParamError, &a.failed),
 		parseParam(p, api.ParamDead, &a.dead),
 		parseParam(p, api.ParamAnswer, &a.listener.Answer),
+		parseParam(p, api.ParamPaused, &a.listener.Paused),
 		parseParam(p, api.ParamSlots, &a.listener.Slots),
 		parseParam(p, api.ParamLimit, &a.listener.Limit),
 		parseParam(p, api.ParamWatch, &a.listener.Watch),

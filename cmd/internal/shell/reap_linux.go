@@ -18,18 +18,19 @@ var children = struct {
 	ended    chan os.Signal
 }{ended: make(chan os.Signal, 1)}
 
-// Run is cmd.Run. Every child of the program must be started by it.
-func Run(cmd *exec.Cmd) error {
+// startChild is cmd.Start. waitChild must follow if it succeeds.
+func startChild(cmd *exec.Cmd) error {
 	children.starting.RLock()
-	err := cmd.Start()
-	if err == nil {
-		children.pids.Store(cmd.Process.Pid, cmd)
-	}
-	children.starting.RUnlock()
-	if err != nil {
+	defer children.starting.RUnlock()
+	if err := cmd.Start(); err != nil {
 		return err
 	}
-	err = cmd.Wait()
+	children.pids.Store(cmd.Process.Pid, cmd)
+	return nil
+}
+
+func waitChild(cmd *exec.Cmd) error {
+	err := cmd.Wait()
 	children.pids.CompareAndDelete(cmd.Process.Pid, cmd)
 	select {
 	case children.ended <- unix.SIGCHLD: // orphans may have been hidden behind this child

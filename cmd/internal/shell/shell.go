@@ -1,98 +1,126 @@
-// Package shell runs command lines with the system's shell, and ends them with all that they started.
+// Package shell runs command lines with sh, or with cmd.exe on Windows.
+//
+// A [Command] ends together with the programs that it has started: they get SIGTERM, and SIGKILL
+// after [KillAfter]. On Windows they are in a job object, which is terminated at once. [Check]
+// finds a missing program without running the line. Every child of the program is started here,
+// so that [ReapOrphans] can tell orphans from children.
 package shell
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
+	"io"
 	"os"
 	"os/exec"
-	"regexp"
 	"runtime"
-	"strings"
 	"time"
 )
 
-// MaxText is how much of what a command writes to standard error becomes the
-// error's text, in bytes.
-const MaxText = 1024
+// KillAfter is the time that a command has to end after SIGTERM.
+const KillAfter = 5 * time.Second
 
-// StartError says why a command was not started, so that it has not seen its message.
-type StartError struct{ Err error }
+// Command is a command line with its environment and standard streams.
+type Command struct {
+	Line  string
+	Env   []string  // in addition to the environment of this process
+	Stdin io.Reader // nil: empty
+
+	// Stdout and Stderr get the output until Run returns; nil discards it. Their errors are ignored.
+	Stdout, Stderr io.Writer
+
+	// LateStderr gets what a program that the command left running writes to standard error after
+	// Run has returned. Its standard output is discarded. Both are read, or a write would kill it.
+	LateStderr io.Writer
+
+	// EndChildren also ends the programs that the command leaves running when it exits.
+	EndChildren bool
+}
+
+// StartError says why a command was not started. None of it has run.
+type StartError struct {
+	Err     error
+	Missing bool // the program is absent or cannot be executed, so the next start would fail too
+}
 
 func (e *StartError) Error() string { return e.Err.Error() }
-
 func (e *StartError) Unwrap() error { return e.Err }
 
-// SingleProgram matches a command line that runs one program and nothing else. If that program
-// is missing, nothing has run. In other lines, something may have run before the missing one.
-var SingleProgram = regexp.MustCompile("^[^;&|()`\n]*$")
-
-// isAbsent reports whether there is no program of that name or path.
-func isAbsent(program string) bool {
-	_, err := exec.LookPath(program)
-	return errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist)
+// Run runs the command and waits for it. When ctx ends first, Run ends the command and returns an
+// error that wraps the cause of ctx. Other errors are a *StartError or an *exec.ExitError.
+func (c Command) Run(ctx context.Context) error {
+	// A program that exists now may run, and be removed before it fails.
+	doomed := singleProgram.MatchString(c.Line) && lacksProgram(c.Line)
+	err := c.run(ctx)
+	if doomed {
+		if missing := whyNotStarted(ctx, c.Line, err); missing != nil {
+			return &StartError{Err: missing, Missing: true}
+		}
+	}
+	return err
 }
 
-// IsCannotExecute reports whether a shell has ended as it does when it cannot execute a program.
-func IsCannotExecute(err error) bool {
-	exit, ok := errors.AsType[*exec.ExitError](err)
-	return ok && (exit.ExitCode() == 126 || exit.ExitCode() == 127)
-}
+func (c Command) run(ctx context.Context) error {
+	stdout, err := newOutput(c.Stdout)
+	if err != nil {
+		return &StartError{Err: err}
+	}
+	defer stdout.redirect(nil)
+	stderr, err := newOutput(c.Stderr)
+	if err != nil {
+		stdout.closeWriteEnd()
+		return &StartError{Err: err}
+	}
+	defer stderr.redirect(c.LateStderr)
 
-// Output runs a shell command with body on its standard input and env in its
-// environment. Its standard output is the answer, which is never nil and has at most
-// limit bytes; what it writes to standard error is part of the error.
-func Output(ctx context.Context, command string, body []byte, limit int, env ...string) ([]byte, error) {
-	out := &bounded{buf: *bytes.NewBuffer([]byte{}), limit: limit}
-	text := &bounded{limit: MaxText, cut: true}
-	cmd := Command(ctx, command)
-	cmd.Env = append(os.Environ(), env...)
-	cmd.Stdin = bytes.NewReader(body)
-	cmd.Stdout, cmd.Stderr = out, text
-	cmd.WaitDelay = time.Second // for grandchildren that keep the pipes
-	// Linux ends the command with the thread that started it (see endWithUs), so that
-	// thread is kept until the command has ended. It would wait for it in any case.
+	// Linux ends the command with the thread that started it, so that thread is kept until then.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	err := Run(cmd)
-	switch {
-	case cmd.Process == nil:
-		return nil, &StartError{err}
-	case errors.As(err, new(*StartError)):
-		return nil, err
-	case ctx.Err() != nil:
-		return nil, fmt.Errorf("the command was stopped: %w", context.Cause(ctx))
-	case out.over:
-		return nil, fmt.Errorf("the reply is over the limit of %d bytes", limit)
-	case err != nil && !errors.Is(err, exec.ErrWaitDelay):
-		if s := strings.TrimSpace(text.buf.String()); s != "" {
-			err = fmt.Errorf("%s (%w)", s, err)
-		}
-		return nil, err
+	cmd := shellCommand(c.Line)
+	cmd.Env = append(os.Environ(), c.Env...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = c.Stdin, stdout.writeEnd, stderr.writeEnd
+	cmd.WaitDelay = time.Second // for a program in the background that keeps the input open
+	p, err := start(cmd)
+	stdout.closeWriteEnd()
+	stderr.closeWriteEnd()
+	if err != nil {
+		return &StartError{Err: err}
 	}
-	return out.buf.Bytes(), nil
+	defer p.release()
+
+	err = await(ctx, p, c.EndChildren)
+	awaitOutputs(stdout, stderr)
+	return err
 }
 
-// bounded is a buffer with a limit. Writes beyond it fail, or are discarded if cut is set.
-type bounded struct {
-	buf   bytes.Buffer
-	limit int
-	cut   bool
-	over  bool
+// await waits until p exits, or ends it with ctx.
+func await(ctx context.Context, p *process, endChildren bool) error {
+	terminated := make(chan struct{})
+	keep := context.AfterFunc(ctx, func() {
+		defer close(terminated)
+		p.terminate()
+	})
+	err := p.wait()
+	if !keep() {
+		<-terminated
+		return fmt.Errorf("the command was stopped: %w", context.Cause(ctx))
+	}
+	if endChildren {
+		p.terminate()
+	}
+	if errors.Is(err, exec.ErrWaitDelay) {
+		return nil
+	}
+	return err
 }
 
-func (b *bounded) Write(p []byte) (int, error) {
-	room := b.limit - b.buf.Len()
-	if len(p) <= room {
-		return b.buf.Write(p)
+// ExitCode returns the exit code of a command that failed by itself, and -1 for any other error.
+func ExitCode(err error) int {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		return exit.ExitCode()
 	}
-	b.over = true
-	b.buf.Write(p[:room])
-	if b.cut {
-		return len(p), nil
-	}
-	return room, errors.New("too much output")
+	return -1
 }
+
+// CannotExecute reports whether a shell has ended as it does when it cannot execute a program.
+func CannotExecute(err error) bool { return ExitCode(err) == 126 || ExitCode(err) == 127 }

@@ -65,6 +65,15 @@ func Listen(path string) (*Socket, error) {
 	return s, nil
 }
 
+// CheckPath returns the error that Listen would return for a path that is too long.
+func CheckPath(path string) error {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return fmt.Errorf("control socket: %w", err)
+	}
+	return checkLength(path)
+}
+
 // Current returns the path at which the socket is reachable now. It differs from Path
 // while a logout has removed the runtime directory.
 func (s *Socket) Current() string {

@@ -1,7 +1,8 @@
-package cli
+package agent
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"os"
@@ -47,7 +48,7 @@ func newSupervisor(env func(string) (string, bool), log *slog.Logger) *superviso
 
 // statusLine sets the text that "systemctl status" shows. An empty text clears it. systemd ignores
 // a message of over 4096 bytes, with the state in it.
-func statusLine(text string) string { return sprintf("STATUS=%.900s", display.Line(text)) }
+func statusLine(text string) string { return fmt.Sprintf("STATUS=%.900s", display.Line(text)) }
 
 // report reports a state and returns true, unless it cannot follow the present one.
 func (s *supervisor) report(state string) bool { return s.reportWith(state, statusLine("")) }
@@ -67,10 +68,10 @@ func (s *supervisor) reportWith(state, assignment string) bool {
 // reloading runs reload. An agent that is still joining does not become ready by it.
 func (s *supervisor) reloading(reload func() error) {
 	// By the time, a unit of Type=notify-reload tells this reload from an earlier one.
-	wasReady := s.reportWith(stateReloading, sprintf("MONOTONIC_USEC=%d", monotonicTime().Microseconds()))
+	wasReady := s.reportWith(stateReloading, fmt.Sprintf("MONOTONIC_USEC=%d", monotonicTime().Microseconds()))
 	status := ""
 	if err := reload(); err != nil {
-		status = "the last reload failed, and the old configuration stays: " + err.Error()
+		status = "the last reload failed, and " + err.Error()
 	}
 	if wasReady {
 		s.reportWith(stateReady, statusLine(status))

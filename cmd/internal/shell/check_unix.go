@@ -28,13 +28,17 @@ func Check(ctx context.Context, command string) error {
 	} else if word != nil {
 		script = fmt.Sprintf(`command -v %s || { echo "%[1]s is not on the PATH" >&2; exit 127; }; %s`, word[1], script)
 	}
-	_, err := Output(ctx, script, nil, MaxText, "LINE="+command)
+	var stderr Tail
+	err := Command{Line: script, Env: []string{"LINE=" + command}, Stderr: &stderr}.run(ctx)
+	if ExitCode(err) > 0 && stderr.String() != "" {
+		return errors.New(stderr.String())
+	}
 	return err
 }
 
-// LacksProgram reports whether command begins with a word that is no executable file. It starts no
+// lacksProgram reports whether command begins with a word that is no executable file. It starts no
 // shell, so it says that of the shell's builtins too.
-func LacksProgram(command string) bool {
+func lacksProgram(command string) bool {
 	word := firstWord.FindStringSubmatch(command)
 	if word == nil {
 		return false
@@ -46,9 +50,9 @@ func LacksProgram(command string) bool {
 	return err != nil && !errors.Is(err, exec.ErrDot)
 }
 
-// WhyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
-func WhyNotStarted(ctx context.Context, command string, failure error) error {
-	if !IsCannotExecute(failure) {
+// whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
+func whyNotStarted(ctx context.Context, command string, failure error) error {
+	if !CannotExecute(failure) {
 		return nil
 	}
 	missing := Check(ctx, command)

@@ -21,11 +21,19 @@ var builtin = regexp.MustCompile(`(?i)^(assoc|break|call|cd|chdir|cls|color|copy
 	`for|ftype|goto|if|keys|md|mkdir|mklink|more|move|path|pause|popd|prompt|pushd|rd|rem|ren|rename|rmdir|` +
 	`set|setlocal|shift|start|time|title|type|ver|verify|vol)\b`)
 
-// Check accepts every line, since cmd.exe cannot check one without running it.
-func Check(context.Context, string) error { return nil }
+// Check finds a missing program in a line that runs only one. cmd.exe cannot check the syntax of
+// a line without running it.
+func Check(_ context.Context, command string) error {
+	program := missingProgram(command)
+	if program == "" || !singleProgram.MatchString(command) {
+		return nil
+	}
+	dir, _ := os.Getwd()
+	return fmt.Errorf("%s does not exist and is not on the PATH; the working directory is %s", program, dir)
+}
 
-// LacksProgram reports whether command begins with a word that is neither a file nor a builtin.
-func LacksProgram(command string) bool { return missingProgram(command) != "" }
+// lacksProgram reports whether command begins with a word that is neither a file nor a builtin.
+func lacksProgram(command string) bool { return missingProgram(command) != "" }
 
 // missingProgram returns the program of command if it certainly does not exist, or else "".
 func missingProgram(command string) string {
@@ -47,13 +55,11 @@ func missingProgram(command string) string {
 	return program
 }
 
-// WhyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
+// whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
 // The exit code tells nothing, since a program that ran can return the same one.
-func WhyNotStarted(_ context.Context, command string, failure error) error {
-	program := missingProgram(command)
-	if program == "" || !errors.As(failure, new(*exec.ExitError)) {
+func whyNotStarted(ctx context.Context, command string, failure error) error {
+	if !errors.As(failure, new(*exec.ExitError)) {
 		return nil
 	}
-	dir, _ := os.Getwd()
-	return fmt.Errorf("%s does not exist and is not on the PATH; the working directory is %s", program, dir)
+	return Check(ctx, command)
 }

@@ -1,7 +1,6 @@
 package shell
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os/exec"
@@ -12,44 +11,51 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// Command is a command line for cmd.exe. Run must run it.
-func Command(ctx context.Context, line string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, "cmd")
+func shellCommand(line string) *exec.Cmd {
+	cmd := exec.Command("cmd")
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		// cmd.exe does not undo the quoting of package exec. With /S it removes only the outer quotes.
 		CmdLine: `cmd /S /C "` + line + `"`,
-		// It must not start a program before it is in its job.
-		CreationFlags: windows.CREATE_SUSPENDED,
+		// It must not start a program before it is in its job. In a group of its own it ignores
+		// Ctrl-C at the console, so the agent's --grace applies.
+		CreationFlags: windows.CREATE_SUSPENDED | windows.CREATE_NEW_PROCESS_GROUP,
 	}
 	return cmd
 }
 
-// Run is cmd.Run for a command of Command. The command and the programs that it starts end when
-// its context does, or when this process ends first. Afterwards cmd.Cancel ends those that are left.
-func Run(cmd *exec.Cmd) error {
+// process is a started command with its job object. The job ends with this process.
+type process struct {
+	cmd *exec.Cmd
+	job windows.Handle
+}
+
+func start(cmd *exec.Cmd) (*process, error) {
 	job, err := windows.CreateJobObject(nil, nil)
 	if err != nil {
-		return fmt.Errorf("create a job object: %w", err)
+		return nil, fmt.Errorf("create a job object: %w", err)
 	}
-	runtime.AddCleanup(cmd, func(job windows.Handle) { _ = windows.CloseHandle(job) }, job)
-	cmd.Cancel = func() error {
-		defer runtime.KeepAlive(cmd)
-		err := cmd.Process.Kill() // it may not be in the job yet
-		_ = windows.TerminateJobObject(job, 1)
-		return err
-	}
+	p := &process{cmd, job}
 	if err := cmd.Start(); err != nil {
-		return err
+		p.release()
+		return nil, err
 	}
 	if err := resumeIn(job, cmd.Process.Pid); err != nil {
-		_ = cmd.Cancel()
+		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
-		return &StartError{fmt.Errorf("put the command into a job object: %w", err)}
+		p.release()
+		return nil, fmt.Errorf("put the command into a job object: %w", err)
 	}
-	err = cmd.Wait()
-	_ = limitJob(job, 0) // as on Unix, a program that the command left in the background runs on
-	runtime.KeepAlive(cmd)
-	return err
+	return p, nil
+}
+
+func (p *process) wait() error { return p.cmd.Wait() }
+
+func (p *process) terminate() { _ = windows.TerminateJobObject(p.job, 1) }
+
+// release closes the job. As on Unix, a program that the command left in the background runs on.
+func (p *process) release() {
+	_ = limitJob(p.job, 0)
+	_ = windows.CloseHandle(p.job)
 }
 
 // ntResumeProcess takes a process, where ResumeThread needs a handle that package os has closed.

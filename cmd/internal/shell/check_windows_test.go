@@ -1,12 +1,9 @@
-package runner
+package shell
 
 import (
 	"errors"
 	"os"
 	"testing"
-
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/shell"
 )
 
 func TestOnlyMissingProgramsNeverStarted(t *testing.T) {
@@ -28,8 +25,8 @@ func TestOnlyMissingProgramsNeverStarted(t *testing.T) {
 		`echo ran & missing`:            false,
 		`missing %PARLEY_TOPIC%`:        false,
 	} {
-		_, err := Exec(command)(t.Context(), api.Message{Topic: "orders"})
-		if err == nil || errors.As(err, new(*shell.StartError)) != unstarted {
+		err := Command{Line: command, Env: []string{"PARLEY_TOPIC=orders"}}.Run(t.Context())
+		if err == nil || errors.As(err, new(*StartError)) != unstarted {
 			t.Errorf("%s: got %T: %v", command, err, err)
 		}
 	}

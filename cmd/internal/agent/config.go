@@ -1,0 +1,141 @@
+package agent
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Config describes an Agent.
+type Config struct {
+	Cluster   cluster.Config // membership; Logger is required, and an empty Bind means a port on loopback
+	Mail      unicast.Config // ports of the mailbox
+	Outbox    outbox.Config  // retries of stored messages
+	Join      []string       // seeds, of which one must answer
+	HostNamed bool           // Cluster.Name is that of the host, not the user's choice
+	Insecure  bool           // allow other machines to reach it without an identity
+	Groups    []string       // that the node is in while it runs, as "@workers"
+	Version   string         // of the program
+
+	Socket       string            // path of the control socket; empty: the default for the node's name
+	HTTP         server.HTTPConfig // of the gateway; without Addr there is none
+	Monitor      string            // address of the monitor; empty: there is none
+	MonitorHosts []string          // host names that the monitor accepts
+	ReadyFile    string            // empty: there is none
+	Files        string            // directory for received files; empty: files are rejected
+
+	Handlers []runner.Spec
+	Print    hub.Print               // which messages the agent prints when they have no listener
+	Output   func(api.Message) error // prints one; never called concurrently
+
+	// Grace is the time for running handlers and for leaving the cluster. Default 5 s, and 40 s
+	// while the agent has Handlers.
+	Grace time.Duration
+
+	// Reread reads the configuration file again. It is nil if there is none.
+	Reread   func() (Settings, error)
+	LogLevel *slog.LevelVar // of Cluster.Logger; required with Reread
+
+	Say     func(format string, args ...any) // writes a note for people; required
+	Started func(api.Info)                   // optional; called when the node runs, before its handlers do
+}
+
+// Settings are the part of a Config that a reload changes.
+type Settings struct {
+	Handlers []runner.Spec
+	LogLevel slog.Level
+	Tags     map[string]string // nil: the file does not decide them
+
+	NeedRestart []string // other keys that have changed
+}
+
+// Check returns the fault that Start would return for a wrong setting. It is the first step of
+// Start, binds no port and changes no file.
+func (cfg Config) Check() error {
+	if err := cmp.Or(socket.CheckPath(cfg.socketPath()), cfg.checkNode()); err != nil {
+		return StartFault(cfg.Cluster, err)
+	}
+	if cfg.HTTP.Addr != "" {
+		if err := cfg.HTTP.Check(); err != nil {
+			return gatewayFault(cfg.HTTP.Addr, err)
+		}
+	}
+	if cfg.Monitor != "" {
+		if err := server.CheckMonitor(cfg.Monitor, cfg.MonitorHosts); err != nil {
+			return monitorFault(cfg.Monitor, err)
+		}
+	}
+	return cfg.checkReadyFile()
+}
+
+func (cfg Config) socketPath() string {
+	return cmp.Or(cfg.Socket, socket.DefaultPath(cfg.Cluster.Name))
+}
+
+func (cfg Config) checkNode() error {
+	if cfg.Cluster.Security == nil && !cfg.Insecure {
+		if err := checkClosed(cfg.Cluster); err != nil {
+			return err
+		}
+	}
+	if info, err := os.Stat(cfg.Files); cfg.Files != "" && (err != nil || !info.IsDir()) {
+		return fmt.Errorf("the directory for files, %s, is not a directory; --files needs one that exists", cfg.Files)
+	}
+	if info, err := os.Stat(cfg.Cluster.DataDir); err == nil && !info.IsDir() {
+		return fmt.Errorf("--data-dir: %s is not a directory", cfg.Cluster.DataDir)
+	}
+	return cfg.Cluster.Check()
+}
+
+// checkReadyFile accepts a file whose directory exists, or is one that Start creates.
+func (cfg Config) checkReadyFile() error {
+	if cfg.ReadyFile == "" {
+		return nil
+	}
+	dir := filepath.Dir(cfg.ReadyFile)
+	info, err := os.Stat(dir)
+	switch {
+	case err == nil && info.IsDir():
+		return nil
+	case err == nil:
+		err = fmt.Errorf("%s is not a directory", dir)
+	case contains(dir, filepath.Dir(cfg.socketPath())), cfg.Cluster.DataDir != "" && contains(dir, cfg.Cluster.DataDir):
+		return nil
+	}
+	return readyFileFault(cfg.ReadyFile, err)
+}
+
+// contains reports whether path is dir or lies in it.
+func contains(dir, path string) bool {
+	dir, _ = filepath.Abs(dir) // an empty result is related to nothing
+	path, _ = filepath.Abs(path)
+	relative, err := filepath.Rel(dir, path)
+	return err == nil && filepath.IsLocal(relative)
+}
+
+// Warnings returns the protections that would not work, as far as the settings and files show them.
+func (cfg Config) Warnings() (all []string) {
+	if cfg.Cluster.Security != nil {
+		for _, w := range cfg.Cluster.Security.Identity.Warnings() {
+			all = append(all, w.String())
+		}
+		return all
+	}
+	if open, ok := errors.AsType[*OpenError](checkClosed(cfg.Cluster)); ok {
+		all = append(all, fmt.Sprintf(`%v; "parley ca issue --init %s" makes an --identity`, open, open.Name))
+	}
+	return all
+}

@@ -1,0 +1,255 @@
+package agent
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// EnvToken is the variable with the gateway's token. There is no such flag, because all users can read command lines.
+const EnvToken = "PARLEY_HTTP_TOKEN"
+
+// handlerSet runs the [[handler]] tables of an agent, each by a runner that is attached to the hub.
+type handlerSet struct {
+	agent *Agent
+	log   *slog.Logger
+	env   []string
+
+	ctx    context.Context // ends with close
+	cancel context.CancelFunc
+	tasks  sync.WaitGroup
+
+	mu      sync.Mutex
+	current []*handler // in the order of the file; replaced, never changed
+	running int        // also those that a reload has removed, and that still finish their messages
+}
+
+type handler struct {
+	*runner.Runner
+	retire   context.CancelCauseFunc
+	tried    chan struct{}         // closed when it has attached, or failed to
+	rejected atomic.Pointer[error] // why the agent does not let it attach; nil if it does
+}
+
+// init prepares the set. Parley commands within handlers use this agent, and do not inherit its secrets.
+func (s *handlerSet) init(a *Agent, log *slog.Logger, socket string) {
+	s.agent, s.log = a, log
+	s.env = []string{"PARLEY_SOCKET=" + socket, "PARLEY_AGENT=", "PARLEY_KEY=", EnvToken + "="}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+}
+
+// listenedTopics returns the patterns of each handler that is no subscription.
+func listenedTopics(specs []runner.Spec) (all [][]string) {
+	for _, spec := range specs {
+		if !spec.Subscribes {
+			all = append(all, spec.Topics)
+		}
+	}
+	return all
+}
+
+// apply makes specs the agent's handlers, and returns those that are not in service yet. A handler
+// whose scope stays keeps its subscription or its place in groups, and at most its command changes.
+// New handlers attach before removed ones drain, so no message meets a gap. Calls do not overlap.
+func (s *handlerSet) apply(ctx context.Context, specs []runner.Spec, freshWorkers bool) (result api.Reload, started []*handler) {
+	next, removed := match(s.list(), specs)
+	for i, spec := range specs {
+		h := next[i]
+		switch {
+		case h == nil:
+			h = s.start(spec)
+			if h == nil {
+				return result, nil
+			}
+			next[i] = h
+			result.Added++
+		case h.Update(spec.Command, freshWorkers):
+			result.Replaced++
+		default:
+			result.Unchanged++
+			if state := h.state(); !state.Down && state.Outdated == 0 {
+				continue
+			}
+		}
+		started = append(started, h)
+	}
+	s.mu.Lock()
+	s.current = next
+	s.mu.Unlock()
+	s.agent.hub.Reserve(listenedTopics(specs))
+
+	for _, h := range next {
+		select {
+		case <-h.tried:
+		case <-ctx.Done():
+		}
+	}
+	for _, h := range removed {
+		h.retire(runner.ErrDrain)
+	}
+	result.Removed = len(removed)
+	return result, started
+}
+
+// match returns for each spec the handler with the same scope, or nil, and the remaining handlers.
+// Of several with one scope, a spec gets the one that runs its command.
+func match(handlers []*handler, specs []runner.Spec) (matched, rest []*handler) {
+	matched, rest = make([]*handler, len(specs)), slices.Clone(handlers)
+	for _, anyCommand := range []bool{false, true} {
+		for i, spec := range specs {
+			j := slices.IndexFunc(rest, func(h *handler) bool {
+				return h.Scope().Equal(spec.Scope) && (anyCommand || h.Command().Line == spec.Line)
+			})
+			if matched[i] == nil && j >= 0 {
+				matched[i] = rest[j]
+				rest = slices.Delete(rest, j, j+1)
+			}
+		}
+	}
+	return matched, rest
+}
+
+// start starts a handler. It returns nil after close.
+func (s *handlerSet) start(spec runner.Spec) *handler {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx.Err() != nil {
+		return nil
+	}
+	ctx, retire := context.WithCancelCause(s.ctx)
+	h := &handler{retire: retire, tried: make(chan struct{})}
+	tried := sync.OnceFunc(func() { close(h.tried) })
+	created := make(chan struct{})
+	log := func(level slog.Level, msg string, args ...any) {
+		<-created // a command can fail before Start returns
+		s.log.Log(ctx, level, msg, append(args, "handler", h.Command().Line)...)
+	}
+	h.Runner = runner.Start(spec, runner.Config{
+		Env: s.env, Configured: true,
+		Attached: func(string) {
+			h.rejected.Store(nil)
+			log(slog.LevelInfo, "handler started", "for", spec.Scope.String())
+			tried()
+		},
+		Print: func(m api.Message) error {
+			log(slog.LevelDebug, "handling a message", "kind", m.Kind, "from", m.Sender(), "topic", m.Topic, "id", m.ID)
+			return nil
+		},
+		Output: func(line string) {
+			<-created
+			if h.Command().Worker {
+				log(slog.LevelInfo, "worker output", "line", line)
+			} else {
+				log(slog.LevelInfo, "command output", "line", line)
+			}
+		},
+		Failed: func(err error, pause time.Duration) {
+			log(slog.LevelError, "handler cannot run", "err", err.Error(), "retry", pause)
+		},
+		Warn: func(text string) { log(slog.LevelWarn, text) },
+	})
+	close(created)
+
+	s.running++
+	s.tasks.Go(func() {
+		defer retire(nil)
+		defer tried()
+		s.keepAttached(ctx, h, func(err error, pause time.Duration) {
+			h.rejected.Store(&err)
+			log(slog.LevelError, "handler cannot run", "err", err.Error(), "retry", pause)
+			tried()
+		})
+		h.Close()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.running--
+	})
+	return h
+}
+
+// keepAttached serves h until ctx ends or the agent stops. It tries again after a rejection,
+// such as that of a group which the policy may allow later.
+func (s *handlerSet) keepAttached(ctx context.Context, h *handler, rejected func(err error, pause time.Duration)) {
+	backoff := await.Backoff{Min: 100 * time.Millisecond, Max: 30 * time.Second}
+	for {
+		err := h.Serve(ctx, s.agent)
+		if err == nil || s.agent.stopped.Load() {
+			return
+		}
+		pause := backoff.Next()
+		rejected(err, pause)
+		if !await.Sleep(ctx, pause) {
+			return
+		}
+	}
+}
+
+// awaitService waits until the handler's present command serves in all slots, or has failed.
+func (h *handler) awaitService(ctx context.Context) error {
+	if err := h.rejected.Load(); err != nil {
+		return *err
+	}
+	return h.Settled(ctx)
+}
+
+func (h *handler) state() api.CommandState {
+	state := h.State()
+	if err := h.rejected.Load(); err != nil {
+		state.Ready, state.Starting, state.CameUp, state.Down, state.Error = 0, 0, false, true, (*err).Error()
+	}
+	return state
+}
+
+func (s *handlerSet) list() []*handler {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.current
+}
+
+// any reports whether a handler runs.
+func (s *handlerSet) any() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.running > 0
+}
+
+// close ends all commands. The hub is closed.
+func (s *handlerSet) close() {
+	s.mu.Lock()
+	s.cancel()
+	s.mu.Unlock()
+	s.tasks.Wait()
+}
+
+// describeHandlers returns the states of the configured handlers, and of the other listeners and
+// subscribers that answer messages.
+func (a *Agent) describeHandlers() (configured, attached []api.Handler) {
+	counts := make(map[string]api.HandlerCounts)
+	for _, h := range a.hub.Handlers() {
+		counts[h.Session] = h.HandlerCounts
+		if !h.Configured {
+			attached = append(attached, h.Handler)
+		}
+	}
+	for _, h := range a.handlers.list() {
+		scope := h.Scope()
+		configured = append(configured, api.Handler{
+			Subscribes: scope.Subscribes, Topics: scope.Topics, Groups: scope.Groups,
+			CommandState: h.state(), HandlerCounts: counts[h.Session()],
+		})
+	}
+	return configured, attached
+}
+
+// handlerStates returns the states of all handlers, the configured ones first.
+func (a *Agent) handlerStates() []api.Handler {
+	configured, attached := a.describeHandlers()
+	return append(configured, attached...)
+}

@@ -1,0 +1,55 @@
+package agent
+
+import (
+	"fmt"
+	"os"
+	"sync"
+
+	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/durable"
+)
+
+// maxReadyFile bounds what is read of a ready file.
+const maxReadyFile = 4 * boundedfile.KiB
+
+// readyFile is the file of --ready-file. It has the node's name, address and process id, one a line.
+type readyFile struct {
+	path string // empty: there is none
+
+	mu      sync.Mutex
+	written bool
+	content string // as written
+	removed bool
+}
+
+// write creates the file atomically. It does nothing after remove. On a full disk the file stays
+// empty, which takes no block and still tells that the agent is ready.
+func (r *readyFile) write(a *Agent) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.path == "" || r.removed {
+		return nil
+	}
+	r.content = fmt.Sprintf("name=%s\naddr=%s\npid=%d\n", a.Cluster.Name(), a.Cluster.Addr(), os.Getpid())
+	err := durable.WriteFile(r.path, 0o644, []byte(r.content))
+	if durable.IsFull(err) {
+		a.log.Warn("the disk is full, so the ready file is empty", "file", r.path)
+		r.content = ""
+		err = durable.WriteFile(r.path, 0o644, nil)
+	}
+	r.written = err == nil
+	return err
+}
+
+// remove removes the file, unless another agent has replaced it.
+func (r *readyFile) remove() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.removed = true
+	if !r.written {
+		return
+	}
+	if now, err := boundedfile.ReadRegular(r.path, maxReadyFile); err == nil && string(now) == r.content {
+		_ = os.Remove(r.path) // the next agent removes it, or says why it cannot
+	}
+}

@@ -1,0 +1,104 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
+)
+
+// Reload reads the identity and the configuration file again, and waits until the handlers that it
+// has started are in service. They go on starting if ctx ends first.
+func (a *Agent) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(a.ctx, cancel)()
+	result, started := a.reload(a.ctx, opts)
+	var problems []string
+	if result.Error != "" {
+		problems = append(problems, result.Error)
+	}
+	for _, h := range started {
+		err := h.awaitService(ctx)
+		switch {
+		case a.ctx.Err() != nil:
+			return result, api.Stopping("", hub.ErrStopping)
+		case ctx.Err() != nil:
+			return result, api.NewFault(api.CodeCanceled, "", "the caller has stopped waiting, and the reload goes on", ctx.Err())
+		case err != nil:
+			problems = append(problems, fmt.Sprintf("the handler %q cannot run: %v", h.Command().Line, err))
+		}
+	}
+	if len(problems) > 0 {
+		return result, settingFault(nil, "the reload of %s failed: %s", a.Cluster.Name(), strings.Join(problems, "; "))
+	}
+	return result, nil
+}
+
+// lastReload returns the result of the latest reload, or nil. Its Error does not cover commands that
+// cannot run, which the states of the handlers show for as long as that lasts.
+func (a *Agent) lastReload() *api.Reload { return a.reloaded.Load() }
+
+// reload applies the files, and returns the handlers that it has started or replaced.
+func (a *Agent) reload(ctx context.Context, opts api.ReloadOptions) (result api.Reload, started []*handler) {
+	a.reloading.Lock()
+	defer a.reloading.Unlock()
+	a.systemd.reloading(func() error {
+		identity := a.reloadIdentity()
+		var file error
+		result, started, file = a.reloadFile(ctx, opts)
+		err := errors.Join(identity, file)
+		if err != nil {
+			result.Error = strings.ReplaceAll(err.Error(), "\n", "; ")
+		}
+		return err
+	})
+	result.Time = time.Now()
+	a.reloaded.Store(new(result))
+	return result, started
+}
+
+// reloadIdentity reads the node's identity files now. The node also does so every ten seconds.
+func (a *Agent) reloadIdentity() error {
+	if !a.HasIdentity() {
+		return nil
+	}
+	const oldStays = "the identity was not read again, and the old one stays"
+	err := a.Cluster.ReloadIdentity()
+	if err != nil {
+		a.log.Error(oldStays, "identity", a.cfg.Cluster.Security.Identity.Dir(), "err", err)
+		return fmt.Errorf("%s: %w", oldStays, err)
+	}
+	return nil
+}
+
+// reloadFile applies the configuration file. A file that is wrong anywhere changes nothing.
+func (a *Agent) reloadFile(ctx context.Context, opts api.ReloadOptions) (api.Reload, []*handler, error) {
+	log := a.cfg.Cluster.Logger
+	if a.cfg.Reread == nil {
+		if !a.HasIdentity() {
+			log.Warn("nothing to read again: there is neither --config nor --identity")
+		}
+		return api.Reload{}, nil, nil
+	}
+	s, err := a.cfg.Reread()
+	if err == nil && s.Tags != nil {
+		err = a.replaceTags(s.Tags)
+	}
+	if err != nil {
+		log.Error("configuration not read again, the old one stays", "err", err)
+		return api.Reload{}, nil, fmt.Errorf("the old configuration stays: %w", err)
+	}
+	a.cfg.LogLevel.Set(s.LogLevel)
+	result, started := a.handlers.apply(ctx, s.Handlers, opts.Workers)
+	result.NeedRestart = s.NeedRestart
+	log.Info("configuration read again: handler, log-level and tag apply now, other keys after a restart", "log-level", s.LogLevel.String())
+	if len(s.NeedRestart) > 0 {
+		log.Warn("changed keys wait for a restart", "keys", strings.Join(s.NeedRestart, ","))
+	}
+	return result, started, nil
+}

@@ -1,0 +1,137 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+// Defaults of Config.Grace.
+const (
+	defaultGrace  = 5 * time.Second
+	handlersGrace = 40 * time.Second
+)
+
+// Run joins the cluster, declares the agent ready, and reloads it for each signal on reloads. It stops
+// the agent when ctx ends, after Leave, or when another node takes its name. Errors are faults.
+func (a *Agent) Run(ctx context.Context, reloads <-chan os.Signal) error {
+	err := a.runUntilStop(ctx, reloads)
+	a.stop()
+	<-a.done
+	switch {
+	case errors.Is(a.err, cluster.ErrNameTaken):
+		return a.nameConflict(a.Cluster.Err())
+	case errors.Is(err, cluster.ErrNameTaken):
+		return a.nameConflict(errors.Unwrap(err))
+	case err != nil:
+		return err
+	case a.err != nil:
+		return api.NewFault(api.CodeInternal, "", fmt.Sprintf("the agent %s did not end cleanly: %v", a.Cluster.Name(), a.err), a.err)
+	}
+	a.cfg.Say("left")
+	return nil
+}
+
+func (a *Agent) runUntilStop(ctx context.Context, reloads <-chan os.Signal) error {
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	joined := make(chan error, 1)
+	tasks.Go(func() { joined <- a.joinSeeds(ctx) })
+	tasks.Go(func() { a.systemd.feedWatchdog(ctx, a.CheckLive) })
+	for {
+		select {
+		case <-reloads:
+			a.reload(ctx, api.ReloadOptions{})
+		case err := <-joined:
+			if ctx.Err() != nil || errors.Is(err, cluster.ErrClosed) {
+				continue // told to stop while it joined
+			}
+			if err != nil {
+				return err
+			}
+			close(a.ready)
+			if err := a.readyFile.write(a); err != nil {
+				return readyFileFault(a.cfg.ReadyFile, err)
+			}
+			a.systemd.report(stateReady)
+		case <-a.Cluster.Done():
+			return nil
+		case <-ctx.Done():
+			a.readyFile.remove()
+			a.cfg.Say("leaving")
+			return nil
+		}
+	}
+}
+
+func (a *Agent) nameConflict(err error) error {
+	return api.NewFault(api.CodeNameConflict, "", fmt.Sprintf("the agent %s stopped: %v (--name)", a.Cluster.Name(), err), err)
+}
+
+// grace returns the time that a stop has now.
+func (a *Agent) grace() time.Duration {
+	if a.handlers.any() {
+		return cmp.Or(a.cfg.Grace, handlersGrace)
+	}
+	return cmp.Or(a.cfg.Grace, defaultGrace)
+}
+
+// stop rejects new messages, lets listeners answer those under way, leaves the cluster and ends the
+// agent. Work that outlasts the grace is cut off. A second call returns at once.
+func (a *Agent) stop() {
+	if a.stopped.Swap(true) {
+		return
+	}
+	defer close(a.done)
+	ctx, cancel := context.WithTimeout(context.Background(), a.grace())
+	defer cancel()
+	// The control socket is still held, so no later agent can have written the ready file.
+	a.systemd.report(stateStopping)
+	a.readyFile.remove()
+	a.cancel()
+	a.watchers.Wait()
+	a.examiner.Close()
+	a.hub.Drain()
+	a.err = errors.Join(a.Cluster.Err(), a.parts.Shutdown(ctx))
+	a.hub.Close()
+	_ = a.parts.Close() // waits until the data directory is free, which Shutdown does only within ctx
+	a.logBacklog()
+	close(a.left)
+	if a.gateway != nil {
+		if err := a.gateway.Close(); err != nil {
+			a.log.Warn("HTTP gateway not closed cleanly", "err", err)
+		}
+	}
+	a.ports.monitor.Close()
+	// The control socket goes last: the next agent may start as soon as it is free.
+	if err := a.server.Close(); err != nil {
+		a.log.Warn("control socket not closed cleanly", "err", err)
+	}
+	a.handlers.close()
+	a.printer.close()
+}
+
+// Leave stops the agent for a caller at the control socket. It returns when the node has left,
+// and the agent ends soon after.
+func (a *Agent) Leave(ctx context.Context) error {
+	go a.stop() // Run waits for it
+	select {
+	case <-a.left:
+	case <-ctx.Done():
+		return api.NewFault(api.CodeTimeout, "", "the agent is still leaving; it ends within "+display.Duration(a.grace()), ctx.Err())
+	}
+	if a.err != nil {
+		return api.NewFault(api.CodeInternal, "", "the agent has ended, but its leave was not clean: "+a.err.Error(), a.err)
+	}
+	return nil
+}

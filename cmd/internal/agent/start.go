@@ -1,0 +1,150 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/files"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Start starts the node and its handlers, and serves the control socket, the gateway and the monitor.
+// Other nodes do not see the node before [Agent.Run], which must follow. Errors are faults.
+func Start(cfg Config) (*Agent, error) {
+	if err := cfg.Check(); err != nil {
+		return nil, err
+	}
+	a, err := open(cfg)
+	// An agent that is named after its host keeps the short name if its data directory belongs to that.
+	short := cfg
+	short.Cluster.Name, _, _ = strings.Cut(cfg.Cluster.Name, ".")
+	if errors.Is(err, outbox.ErrOtherNode) && cfg.HostNamed && short.Cluster.Name != cfg.Cluster.Name {
+		if renamed, shortErr := open(short); shortErr == nil {
+			cfg.Say("this node is called %s, not %s: its data directory belongs to that name", short.Cluster.Name, cfg.Cluster.Name)
+			a, err = renamed, nil
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	a.serve()
+	return a, nil
+}
+
+// open binds the ports and starts the node. Without an address for gossip it takes a free port when
+// the default one is in use, so that several agents can be tried on one machine.
+func open(cfg Config) (*Agent, error) {
+	ports, err := openPorts(cfg)
+	if err != nil {
+		return nil, err
+	}
+	// An agent that was killed left its ready file behind. It is dead, since the socket is ours.
+	if cfg.ReadyFile != "" {
+		if err := os.Remove(cfg.ReadyFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			ports.close()
+			return nil, settingFault(err, "the ready file that was left behind could not be removed: %v", err)
+		}
+	}
+	anyPort := cfg.Cluster.Bind == ""
+	if anyPort {
+		cfg.Cluster.Bind = fmt.Sprintf("127.0.0.1:%d", cluster.DefaultPort)
+	}
+	a, err := newAgent(cfg, ports)
+	if anyPort && gossipPortInUse(err) {
+		cfg.Say("port %d is taken, so this node uses another one; --bind says which", cluster.DefaultPort)
+		cfg.Cluster.Bind = "127.0.0.1:0"
+		a, err = newAgent(cfg, ports)
+	}
+	if err != nil {
+		ports.close()
+		return nil, StartFault(cfg.Cluster, err)
+	}
+	return a, nil
+}
+
+func newAgent(cfg Config, ports ports) (*Agent, error) {
+	a := &Agent{
+		cfg: cfg, ports: ports, log: cfg.Cluster.Logger.With("node", cfg.Cluster.Name),
+		mux: unicast.NewMux(), leases: leases{held: make(map[string]*lease)}, readyFile: readyFile{path: cfg.ReadyFile},
+		started: time.Now(), ready: make(chan struct{}), left: make(chan struct{}), done: make(chan struct{}),
+	}
+	a.printer = newPrinter(cfg.Output, a.log)
+	a.ctx, a.cancel = context.WithCancel(context.Background())
+	a.hub = hub.New(hub.Config{Mode: cfg.Print, Print: a.printer.print, Proven: a.HasIdentity(), Groups: cfg.Groups})
+	a.hub.Reserve(listenedTopics(cfg.Handlers))
+	if err := a.openNode(); err != nil {
+		a.cancel()
+		a.printer.close()
+		return nil, err
+	}
+	return a, nil
+}
+
+func (a *Agent) openNode() (err error) {
+	if err := a.mux.Route("*", a.hub); err != nil {
+		return err
+	}
+	if a.cfg.Files != "" {
+		f, err := files.NewReceiver(a.cfg.Files, a.log)
+		if err != nil {
+			return fmt.Errorf("%w; --files needs a directory that exists", err)
+		}
+		if err := a.mux.RouteStream(files.Topic, f); err != nil {
+			return err
+		}
+	}
+	a.Node, err = startNode(parley.Config{
+		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail, Outbox: a.cfg.Outbox,
+		Handler: a.mux, BroadcastHandler: a.hub, InboxHandler: outbox.HandlerFunc(a.hub.HandleOutbox),
+	}, a.cfg.Insecure)
+	if err != nil {
+		return err
+	}
+	if err := a.hub.Bind(a.Cluster, a.parts.Topics); err != nil {
+		return errors.Join(err, a.Node.Close())
+	}
+	a.parts.Status.SetListening(a.listensTo)
+	if err := errors.Join(a.Mail.Reserve(queryTopic, a.answerQuery), a.Mail.Reserve(groupQueryTopic, a.answerQuery)); err != nil {
+		return errors.Join(err, a.Node.Close())
+	}
+	return nil
+}
+
+// serve serves the ports and starts the handlers.
+func (a *Agent) serve() {
+	a.reloading.Lock()
+	defer a.reloading.Unlock()
+	a.systemd = newSupervisor(os.LookupEnv, a.cfg.Cluster.Logger)
+	a.handlers.init(a, a.cfg.Cluster.Logger, a.ports.control.Current())
+	a.parts.AddLimits(a.limits)
+	if a.ports.gateway != nil {
+		a.gateway = server.ServeHTTP(a.ports.gateway, a, a.log)
+	}
+	if a.ports.monitor != nil {
+		a.ports.monitor.Serve(a.monitorRoutes(), a.log)
+	}
+	a.server = server.Serve(a.ports.control, a, a.log)
+	if a.insecure() {
+		a.log.Warn("INSECURE: any host that reaches this node can read its messages and claim any name; "+
+			"make an --identity with \"parley ca init\" and \"parley ca issue "+a.Cluster.Name()+"\"",
+			"bind", a.cfg.Cluster.Bind)
+	}
+	if a.HasIdentity() {
+		a.watchers.Go(a.watchExpiry)
+	}
+	if a.cfg.Started != nil {
+		info, _ := a.Info(a.ctx) // it cannot fail
+		a.cfg.Started(info)
+	}
+	a.handlers.apply(a.ctx, a.cfg.Handlers, false)
+}

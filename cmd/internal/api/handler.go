@@ -1,0 +1,67 @@
+package api
+
+import "time"
+
+// Handler is the state of a [[handler]] of the agent's configuration, or of an attached listener
+// or subscriber that answers messages.
+type Handler struct {
+	Subscribes bool     `json:"subscribes,omitempty"` // Topics are subscriptions
+	Topics     []string `json:"topics"`
+	Groups     []string `json:"groups,omitempty"`
+	CommandState
+	HandlerCounts
+}
+
+// CommandState says whether the command of a Handler can take messages. For a listener that
+// does not report, as one at a websocket, it has no Command and all slots are ready.
+type CommandState struct {
+	Command    string        `json:"command"`
+	Worker     bool          `json:"worker,omitempty"`     // the command is long-lived and speaks JSON lines
+	Configured bool          `json:"configured,omitempty"` // it is a [[handler]]
+	Timeout    time.Duration `json:"timeout,omitempty"`    // for one message, in nanoseconds; 0: none
+	Parallel   int           `json:"parallel"`             // configured slots
+	Ready      int           `json:"ready"`                // slots that are in service
+	Starting   int           `json:"starting,omitempty"`   // workers that run and have not read their input yet
+	Outdated   int           `json:"outdated,omitempty"`   // slots of Ready that a reload is still to replace
+	CameUp     bool          `json:"came_up"`              // a slot has been in service
+	Down       bool          `json:"down,omitempty"`       // the command cannot run or keeps ending, so messages are rejected
+
+	Failures       int       `json:"failures"`                    // how often the command could not run, or a worker failed
+	FailuresInARow int       `json:"failures_in_a_row,omitempty"` // of one worker, since it last answered or stayed up
+	Error          string    `json:"error,omitempty"`             // the latest of these failures
+	Retry          time.Time `json:"retry,omitzero"`              // when the start after it is due
+}
+
+// HandlerCounts says what became of the messages of a Handler.
+type HandlerCounts struct {
+	Running int    `json:"running"`
+	Handled uint64 `json:"handled"`
+	Failed  uint64 `json:"failed"` // without those that were put off with "not now"
+
+	// A handled message resets these.
+	FailedInARow int       `json:"failed_in_a_row,omitempty"` // without those that can never be handled
+	NotNowInARow int       `json:"not_now_in_a_row,omitempty"`
+	FailingSince time.Time `json:"failing_since,omitzero"` // the first message of the two counts
+
+	LastFailure   string    `json:"last_failure,omitempty"` // the error of the latest message that failed or was put off
+	LastFailureAt time.Time `json:"last_failure_at,omitzero"`
+}
+
+// ReloadOptions are the options of a reload.
+type ReloadOptions struct {
+	Workers bool `json:"workers,omitempty"` // also replace the workers of unchanged handlers
+}
+
+// Reload is the result of an agent's reload.
+type Reload struct {
+	Time  time.Time `json:"time"`
+	Error string    `json:"error,omitempty"` // why all or a part of it did not take effect
+
+	// Numbers of handlers.
+	Added     int `json:"added"`
+	Replaced  int `json:"replaced"`
+	Removed   int `json:"removed"`
+	Unchanged int `json:"unchanged"`
+
+	NeedRestart []string `json:"need_restart,omitempty"` // changed keys that apply only after a restart
+}

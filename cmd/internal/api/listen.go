@@ -1,0 +1,92 @@
+package api
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// SeqDrain is the seq of an Answer with which a listener asks for no further messages.
+const SeqDrain = 0
+
+// MaxSlots bounds how many messages one listener answers at a time.
+const MaxSlots = 1024
+
+// ListenOptions configures a listener.
+type ListenOptions struct {
+	Topics []string // patterns of unicast.Mux; none means all
+	Answer bool     // the listener answers messages; such listeners share them
+	Slots  int      // answering: messages at a time; at least 1
+	Paused bool     // answering: it gets no message before its first ListenerReport
+	Limit  int      // messages in all; 0: no limit
+	Watch  bool     // the listener gets copies, which never count as handled
+	Groups []string // as "@workers"; the node is a member while the listener is attached
+}
+
+// Record is one line of a listener's stream.
+type Record struct {
+	Type    string   `json:"type"`              // attached, message, cancel, lagged, end
+	Session string   `json:"session,omitempty"` // attached: identifies the listener in Answer
+	Agent   string   `json:"agent,omitempty"`   // attached: the node's name
+	Warning string   `json:"warning,omitempty"` // attached: a publisher has not confirmed the subscription
+	Reports bool     `json:"reports,omitempty"` // attached: the agent knows ListenerReport and Answer.Returned
+	Reason  string   `json:"reason,omitempty"`  // cancel: why the work is to stop at once; empty if only its sender gave up
+	Seq     uint64   `json:"seq,omitempty"`     // of the message, for Answer
+	Message *Message `json:"message,omitempty"` // set for RecordMessage
+	Lost    int      `json:"lost,omitempty"`    // lagged: messages this listener missed
+}
+
+// Types of Record.
+const (
+	RecordAttached = "attached" // first; has Session and Agent
+	RecordMessage  = "message"  // to be answered with Seq
+	RecordCancel   = "cancel"   // the sender no longer waits for the answer to Seq
+	RecordLagged   = "lagged"   // messages were missed because the listener was slow
+	RecordEnd      = "end"      // the limit was reached; nothing follows
+)
+
+// Message is a message that has arrived at the agent.
+type Message struct {
+	Time  time.Time `json:"time"`  // of arrival
+	Kind  string    `json:"kind"`  // push, send, request, broadcast, outbox, publish, kept
+	ID    string    `json:"id"`    // identifies the message
+	From  string    `json:"from"`  // empty when Plain
+	Topic string    `json:"topic"` // as sent
+	Body  []byte    `json:"body"`  // shared by all listeners: read only
+
+	Group  string `json:"group,omitempty"`  // the group that it was sent to
+	Proven bool   `json:"proven,omitempty"` // a certificate authenticates From
+	Plain  bool   `json:"plain,omitempty"`  // the sender is an SP program, not a node
+	Remote string `json:"remote,omitempty"` // the sender's address; empty for local messages and broadcasts
+
+	Headers codec.Headers `json:"headers,omitzero"` // as sent
+}
+
+// Answer is a listener's result for a message. An empty Err means that it was handled.
+type Answer struct {
+	Reply []byte // to a request
+	Err   string // why handling failed
+
+	// Declined, with Err, says that no command has seen the message. The message goes
+	// to another listener, and this one gets no further messages.
+	// A subscriber without a command may decline one message and go on.
+	Declined bool
+
+	// NotStarted, with Err, says that the command for this message could not be started.
+	// The message is rejected, and the listener goes on.
+	NotStarted bool
+
+	// Returned, with Err, says that no command has seen the message. It goes to another listener
+	// or member, or waits until this listener reports a free slot.
+	Returned bool
+
+	// NotNow and Never, with Err, tell an outbox to try again without counting an attempt, or to
+	// give up. For other messages they are ordinary failures.
+	NotNow, Never bool
+}
+
+// ListenerReport is what a listener that runs commands tells its agent after each change.
+type ListenerReport struct {
+	Slots int `json:"slots"` // messages that it can have now, those that it has included
+	CommandState
+}

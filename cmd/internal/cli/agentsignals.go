@@ -1,0 +1,76 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+// signals of an agent. The first interrupt ends ctx, the second the process.
+type signals struct {
+	ctx    context.Context
+	reload chan os.Signal
+	stop   func()
+}
+
+// catchSignals handles the agent's signals. SIGHUP ends it if hangupEnds is set, and reloads otherwise.
+// An agent that reloads at a terminal still ends if that terminal closes after a SIGHUP.
+func catchSignals(ctx context.Context, c *command.Call, hangupEnds bool, stderr io.Writer) signals {
+	ctx, cancel := context.WithCancel(ctx)
+	ends, reloads := make(chan os.Signal, 2), make(chan os.Signal, 1)
+	signal.Notify(ends, os.Interrupt, syscall.SIGTERM)
+	hangups := make(chan os.Signal, 1)
+	switch {
+	case reloadSignal == nil:
+	case hangupEnds && !signal.Ignored(reloadSignal): // nohup ignores it
+		signal.Notify(ends, reloadSignal)
+	default:
+		if !signal.Ignored(reloadSignal) && display.IsTerminal(stderr) {
+			signal.Notify(hangups, reloadSignal)
+		}
+		signal.Notify(reloads, reloadSignal)
+	}
+	// The agent outlives the reader of its output.
+	ignoreBrokenPipe()
+	quit := make(chan struct{})
+	go func() { // ended by stop
+		leaving := false
+		var poll <-chan time.Time
+		for {
+			select {
+			case <-hangups:
+				poll = time.Tick(200 * time.Millisecond)
+			case <-poll:
+				if !display.IsTerminal(stderr) {
+					cancel()
+				}
+			case s := <-ends:
+				switch {
+				case !leaving:
+					leaving = true
+					cancel()
+					command.SkipEchoes(s, ends, quit)
+				case s == reloadSignal: // both the shell and the kernel send it when a terminal closes
+				default:
+					c.Say("ending at once")
+					os.Exit((&command.SignalError{Signal: s}).ExitCode())
+				}
+			case <-quit:
+				return
+			}
+		}
+	}()
+	return signals{ctx: ctx, reload: reloads, stop: func() {
+		signal.Stop(ends)
+		signal.Stop(reloads)
+		signal.Stop(hangups)
+		cancel()
+		close(quit)
+	}}
+}

@@ -1,0 +1,170 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
+)
+
+// defaultGrace is the default --grace of a listener. "docker stop" allows 10 s.
+const defaultGrace = 8 * time.Second
+
+// followOptions are what "listen" and "subscribe" have in common.
+type followOptions struct {
+	handlerOptions
+	command.AgentOptions
+	count      int
+	grace      time.Duration
+	wait, json bool
+}
+
+// Flags declares the flags that both commands word alike.
+func (o *followOptions) Flags(f *command.Flags) {
+	f.Bool(&o.wait, "wait", "if the agent does not run yet, wait for it").Alias("w")
+	f.JSON(&o.json)
+	o.AgentOptions.Flags(f)
+}
+
+// follow runs spec at each instance of the local agent, until a signal or the end of --count.
+func (o *followOptions) follow(ctx context.Context, c *command.Call, spec runner.Spec, print func(api.Message) error, announce func(agent string)) error {
+	if o.count < 0 {
+		return usage("--count must be at least 0")
+	}
+	spec.Limit, spec.Patience = o.count, o.grace
+	return command.Interruptible(ctx, func(ctx context.Context) error {
+		if spec.Worker {
+			if err := shell.Check(ctx, spec.Line); err != nil {
+				return usage("--worker: %v", err)
+			}
+		}
+		f := &follower{followOptions: o, call: c}
+		r := runner.Start(spec, runner.Config{
+			Env: o.agentVariables(c), Grace: max(o.grace, 1), Print: print,
+			Attached: func(agent string) {
+				f.name, f.attached = agent, true
+				announce(agent)
+			},
+			Output: func(line string) { c.Say("%s", line) },
+			Warn:   func(text string) { c.Say("%s", text) },
+			Failed: func(err error, pause time.Duration) {
+				c.Say("%s; restarting it in %s", display.Line(err.Error()), short(pause))
+			},
+		})
+		defer r.Close()
+		ctx, stop := drainOnSIGTERM(ctx)
+		defer stop()
+		return f.stayAttached(ctx, r)
+	})
+}
+
+// agentVariables makes a Parley command within a handler use the listener's agent, unless the
+// environment selects one.
+func (o *followOptions) agentVariables(c *command.Call) []string {
+	switch {
+	case c.Getenv("PARLEY_AGENT") != "", c.Getenv("PARLEY_SOCKET") != "", c.Getenv("PARLEY_CONTEXT") != "":
+		return nil
+	case o.SocketFrom == command.FromFlag:
+		path, _ := filepath.Abs(o.Socket) // the command may change its directory
+		return []string{"PARLEY_SOCKET=" + path}
+	case o.AgentFrom == command.FromFlag:
+		return []string{"PARLEY_AGENT=" + o.Agent}
+	}
+	return nil
+}
+
+// drainOnSIGTERM returns a context that ends with ctx. After SIGTERM its cause is runner.ErrDrain.
+func drainOnSIGTERM(ctx context.Context) (context.Context, func()) {
+	draining, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() {
+		cause := context.Cause(ctx)
+		if sig, ok := errors.AsType[*command.SignalError](cause); ok && sig.Signal == syscall.SIGTERM {
+			cause = runner.ErrDrain
+		}
+		cancel(cause)
+	})
+	return draining, func() {
+		stop()
+		cancel(nil)
+	}
+}
+
+// follower attaches a runner to each instance of the local agent.
+type follower struct {
+	*followOptions
+	call     *command.Call
+	path     string // of the agent's socket at the latest attempt
+	name     string // of the agent, once attached
+	attached bool   // in the latest attempt
+}
+
+// stayAttached serves r until ctx ends or r is done.
+func (f *follower) stayAttached(ctx context.Context, r *runner.Runner) error {
+	first := true
+	var result error
+	_ = client.Reconnect(ctx, func(connected func()) (again bool, _ error) {
+		f.attached = false
+		err := f.attach(ctx, r)
+		fault, _ := errors.AsType[*api.Fault](err)
+		switch {
+		case fault == nil || fault.Code != api.CodeUnreachable || f.name == "" && !f.wait:
+			result = err
+			return false, nil
+		case ctx.Err() != nil, r.Done():
+			return false, nil
+		case f.attached:
+			connected()
+			f.call.Say("the agent %s has stopped; waiting for it to start again", f.name)
+		case first:
+			f.call.Say("waiting for the agent to start")
+		}
+		first = false
+		return true, nil
+	})
+	return result
+}
+
+// attach serves r at one instance of the agent.
+func (f *follower) attach(ctx context.Context, r *runner.Runner) error {
+	agent, err := f.findAgent(ctx)
+	if err != nil {
+		return err
+	}
+	defer agent.Close()
+	f.path = agent.Path()
+	return r.Serve(ctx, agent)
+}
+
+// findAgent returns the agent to attach to. After the first time that is the agent of the
+// same name, whose socket is in another directory if it was restarted from another session.
+func (f *follower) findAgent(ctx context.Context) (*client.Client, error) {
+	if f.name == "" {
+		return (&localOptions{AgentOptions: f.AgentOptions}).agent(ctx, f.call)
+	}
+	if f.Socket == "" {
+		if path, err := socket.Choose("", cmp.Or(f.Agent, f.name)); err == nil { // its socket may not be named after it
+			return client.New(path), nil
+		}
+	}
+	return client.New(f.path), nil
+}
+
+// messagePrinter returns a function that writes a message to standard output.
+func messagePrinter(c *command.Call, asJSON bool) func(api.Message) error {
+	return func(m api.Message) error {
+		if asJSON {
+			return c.PrintJSON(m.Heard())
+		}
+		return c.Print(m.Line() + "\n")
+	}
+}

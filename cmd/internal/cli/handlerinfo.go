@@ -1,0 +1,47 @@
+package cli
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
+)
+
+// handlerCell describes a handler for "parley info".
+func handlerCell(h api.Handler) cell {
+	name := "a program"
+	if h.Command != "" {
+		name = quote(h.Command)
+	}
+	scope := runner.Scope{Topics: h.Topics, Groups: h.Groups}
+	text := sprintf("%s for %s, %d of %s ready", name, scope, h.Ready, counted(h.Parallel, "slot"))
+	for _, part := range []struct {
+		n    int
+		what string
+	}{{h.Starting, "starting"}, {h.Outdated, "to be replaced"}, {h.Running, "running"}} {
+		if part.n > 0 {
+			text += sprintf(", %d %s", part.n, part.what)
+		}
+	}
+	switch failing := h.FailedInARow + h.NotNowInARow; {
+	case h.Error != "" && time.Now().Before(h.Retry):
+		return cell{sprintf("%s; next attempt in %s: %s", text, short(time.Until(h.Retry)), h.Error), red}
+	case h.Down:
+		return cell{sprintf("%s; it cannot run: %s", text, h.Error), red}
+	case failing > 0:
+		return cell{sprintf("%s; %s in a row not handled, the last: %s", text, counted(failing, "message"), h.LastFailure), yellow}
+	case h.Error != "":
+		return cell{sprintf("%s; %s, the last after: %s", text, counted(h.Failures, "restart"), h.Error), yellow}
+	}
+	return cell{text, plain}
+}
+
+// checkHandlersUp returns a fault if a configured handler has never been in service.
+func checkHandlersUp(info api.Info) error {
+	for _, h := range info.Handlers {
+		if h.Configured && !h.CameUp { // an agent that predates Configured does not tell
+			return api.NewFault(api.CodeUnreachable, "", sprintf("%s is not ready: a handler has not come up: %s", info.Name, handlerCell(h).text), nil)
+		}
+	}
+	return nil
+}

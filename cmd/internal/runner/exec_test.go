@@ -1,0 +1,72 @@
+//go:build unix
+
+package runner
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox"
+)
+
+// serveScripts serves a command that runs each body as a shell script.
+func serveScripts(t *testing.T) (*testAgent, *Runner) {
+	a := newTestAgent()
+	return a, a.serve(t, Spec{Command: Command{Line: `eval "$(cat)"`, Parallel: 2}}, nil)
+}
+
+func TestExitCodesOfStoredJobs(t *testing.T) {
+	t.Parallel()
+	a, _ := serveScripts(t)
+	for script, want := range map[string]struct{ failed, notNow, never bool }{
+		"seq 300000": {},
+		"exit 1":     {failed: true},
+		"exit 75":    {failed: true, notNow: true},
+		"exit 65":    {failed: true, never: true},
+	} {
+		err := a.hub.HandleOutbox(t.Context(), nil, outbox.Message{Body: []byte(script)})
+		if (err != nil) != want.failed || errors.Is(err, outbox.ErrNotNow) != want.notNow || errors.Is(err, outbox.ErrNever) != want.never {
+			t.Errorf("%s: got %v", script, err)
+		}
+	}
+	if counts := a.hub.Handlers()[0].HandlerCounts; counts.Handled != 1 || counts.Failed != 2 {
+		t.Errorf("%+v", counts)
+	}
+}
+
+func TestOutputOfCommandsIsLogged(t *testing.T) {
+	t.Parallel()
+	a, _ := serveScripts(t)
+	if reply, err := a.request(t.Context(), "echo nearly full >&2; echo reply"); reply != "reply\n" || !a.hasLogged("nearly full") || a.hasLogged("reply") {
+		t.Errorf("got %q, %v and the log %q", reply, err, a.lines)
+	}
+	_, err := a.request(t.Context(), "seq 1000 >&2; echo the cause >&2; echo table missing; exit 3")
+	if err == nil || !strings.HasSuffix(err.Error(), "the cause (exit status 3)") || !a.hasLogged("table missing") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestMissingToolDoesNotWaitForOtherJobs(t *testing.T) {
+	t.Parallel()
+	a, r := serveScripts(t)
+	release := filepath.Join(t.TempDir(), "release")
+	long := make(chan error, 1)
+	go func() {
+		_, err := a.request(t.Context(), "echo begun >&2; until [ -e "+release+" ]; do sleep 0.01; done")
+		long <- err
+	}()
+	testwait.For(t, "the long job", func() bool { return a.hasLogged("begun") })
+	if _, err := a.request(t.Context(), "./no-such-tool"); err == nil {
+		t.Error("a missing tool is no failure")
+	}
+	if reply, err := a.request(t.Context(), "echo next"); reply != "next\n" || r.State().Failures != 1 {
+		t.Errorf("got %q, %v in the state %+v", reply, err, r.State())
+	}
+	if err := errors.Join(os.WriteFile(release, nil, 0o600), <-long); err != nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,73 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
+)
+
+// executor is one start of a command: a worker's process, or the right to start a process for each message.
+type executor interface {
+	// awaitReady waits until the executor can take messages. It returns false if that has stopped or ctx has ended.
+	awaitReady(ctx context.Context) bool
+	// run handles a message, and stops that when ctx ends. The error is errUnseen if no process has read any of it.
+	run(ctx context.Context, j job) ([]byte, error)
+	// stopped is closed when the executor takes no further messages.
+	stopped() <-chan struct{}
+	// retire announces that no further messages come.
+	retire()
+	// close ends the executor, and reports whether it has begun a message. The error says why it had
+	// stopped by itself, unless that was a worker's orderly exit.
+	close() (used bool, err error)
+}
+
+// job is a message for a command.
+type job struct {
+	api.Message
+	sender context.Context // ends when nobody waits for the answer any more
+}
+
+var (
+	// errUnseen says that a message can go elsewhere, since no command has read it.
+	errUnseen = errors.New("the command is not running and has not read the message")
+
+	// errNobodyWaits stops a command whose sender has given up.
+	errNobodyWaits = errors.New("nobody waits for the answer any more")
+)
+
+// exitError is the failure of a message for which a worker has named an exit code.
+type exitError struct {
+	text string
+	code int
+}
+
+func (e *exitError) Error() string { return e.text }
+
+// exitCode returns the exit code of a message's failure, or -1.
+func exitCode(err error) int {
+	if e, ok := errors.AsType[*exitError](err); ok {
+		return e.code
+	}
+	return shell.ExitCode(err)
+}
+
+// timeoutError returns the cause that ends a message after the timeout of c.
+func timeoutError(c Command, configured bool) error {
+	setting := "--timeout"
+	if configured {
+		setting = `"timeout" in its [[handler]]`
+	}
+	return fmt.Errorf("it ran for longer than its timeout of %v, which %s sets at the receiver", c.Timeout, setting)
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,71 @@
+package runner
+
+import (
+	"context"
+	"io"
+	"os"
+	"sync"
+)
+
+// probe is written to a worker before any message. The worker is ready when it has read that,
+// which is the only sign that every program gives. It becomes the beginning of the first line,
+// where JSON allows white space.
+const probe = " "
+
+// input is the pipe to a worker's standard input. Its reading end stays open here, to see what
+// the worker has left unread.
+type input struct {
+	readEnd, writeEnd *os.File
+	probed            bool
+	tasks             sync.WaitGroup // end with close
+}
+
+func newInput(probed bool) (*input, error) {
+	readEnd, writeEnd, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	in := &input{readEnd: readEnd, writeEnd: writeEnd, probed: probed}
+	if probed {
+		if _, err := writeEnd.WriteString(probe); err != nil {
+			in.close()
+			return nil, err
+		}
+	}
+	return in, nil
+}
+
+// awaitRead waits until the probe is read, and returns false if ctx ends first.
+func (in *input) awaitRead(ctx context.Context) bool {
+	return !in.probed || in.awaitEmpty(ctx)
+}
+
+// write writes a line in the background. The channel gets the number of bytes written.
+func (in *input) write(line []byte) <-chan int {
+	written := make(chan int, 1)
+	in.tasks.Go(func() {
+		n, _ := in.writeEnd.Write(line)
+		written <- n
+	})
+	return written
+}
+
+// leftUnread reports whether all of the last line is still in the pipe. The worker has ended.
+func (in *input) leftUnread(written <-chan int) bool {
+	left := make(chan int64, 1)
+	in.tasks.Go(func() { // ends with the writing end, which is closed below
+		n, _ := io.Copy(io.Discard, in.readEnd)
+		left <- n
+	})
+	n := <-written
+	in.closeWriteEnd()
+	return <-left >= int64(n)
+}
+
+func (in *input) closeWriteEnd() { _ = in.writeEnd.Close() }
+
+func (in *input) close() {
+	in.closeWriteEnd()
+	_ = in.readEnd.Close()
+	in.tasks.Wait()
+}

@@ -1,0 +1,35 @@
+//go:build unix
+
+package runner
+
+import (
+	"context"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// awaitEmpty waits until the pipe is empty, and returns false if ctx ends first. No event tells that.
+func (in *input) awaitEmpty(ctx context.Context) bool {
+	pause := await.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
+	for pause.Sleep(ctx) {
+		if in.isEmpty() {
+			return true
+		}
+	}
+	return in.isEmpty() // a worker may read, and end, within one pause
+}
+
+func (in *input) isEmpty() (empty bool) {
+	conn, err := in.readEnd.SyscallConn()
+	if err != nil {
+		return false
+	}
+	_ = conn.Control(func(fd uintptr) {
+		readable, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+		empty = err == nil && readable == 0
+	})
+	return empty
+}

@@ -1,0 +1,18 @@
+package runner
+
+import "context"
+
+// awaitEmpty waits until the pipe is empty, and returns false if ctx ends first.
+func (in *input) awaitEmpty(ctx context.Context) bool {
+	empty := make(chan struct{})
+	in.tasks.Go(func() { // at the latest it ends with the reading end
+		defer close(empty)
+		_ = in.writeEnd.Sync() // FlushFileBuffers waits until a pipe's bytes are read
+	})
+	select {
+	case <-empty:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

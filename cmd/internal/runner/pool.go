@@ -1,0 +1,274 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// maxReportedLine bounds the command line in a report, in bytes.
+const maxReportedLine = 4 << 10
+
+// pool keeps the units of a command in service. An update begins a new generation of units, which
+// take over from the older ones as they become ready.
+type pool struct {
+	cfg     Config
+	start   startFunc
+	output  *lineLimiter
+	changed await.Bell // rung after each change
+
+	ctx   context.Context // ends with close
+	stop  context.CancelFunc
+	tasks sync.WaitGroup
+
+	mu         sync.Mutex
+	command    Command
+	generation int
+	units      []*unit
+	state      api.CommandState // only what outlasts the units: CameUp, Failures, Error and Retry
+}
+
+// startFunc starts an executor. probed says whether a worker gets the probe.
+type startFunc func(ctx context.Context, c Command, probed bool) (executor, error)
+
+func newPool(cfg Config, start startFunc) *pool {
+	p := &pool{cfg: cfg, start: start, output: &lineLimiter{emit: cfg.Output}}
+	if start == nil {
+		p.start = p.startExecutor
+	}
+	p.ctx, p.stop = context.WithCancel(context.Background())
+	return p
+}
+
+func (p *pool) close() {
+	p.change(p.stop)
+	p.tasks.Wait()
+	p.output.reportDropped()
+}
+
+// change makes a change under the lock, and starts and retires units as it requires.
+func (p *pool) change(do func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	do()
+	p.retireOutdated()
+	p.startMissing()
+	p.changed.Ring()
+}
+
+func (p *pool) wanted() Command {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.command
+}
+
+func (p *pool) update(c Command, fresh bool) (replaces bool) {
+	p.change(func() {
+		old := p.command
+		p.command = c
+		replaces = c.Line != old.Line || c.Worker != old.Worker || c.Parallel != old.Parallel || fresh && c.Worker
+		if replaces {
+			p.generation++
+		}
+		for _, u := range p.units {
+			u.failure, u.cameUp = nil, u.cameUp && u.ready()
+			if u.phase == pausing {
+				u.phase = checking
+				select {
+				case u.wake <- struct{}{}:
+				default:
+				}
+			}
+		}
+	})
+	return replaces
+}
+
+func (p *pool) isCurrent(u *unit) bool { return u.generation == p.generation }
+
+// unitsWanted returns the number of units in a generation.
+func (p *pool) unitsWanted() int {
+	if p.command.Worker {
+		return p.command.Parallel
+	}
+	return 1
+}
+
+// capacityOf adds up the capacity of the units that match.
+func (p *pool) capacityOf(match func(*unit) bool) (n int) {
+	for _, u := range p.units {
+		if match(u) {
+			n += u.capacity()
+		}
+	}
+	return n
+}
+
+// retireOutdated retires the units of older generations that can be spared. A busy worker stays
+// until the new generation is complete, so that its long job does not hold up the replacement of others.
+func (p *pool) retireOutdated() {
+	complete := p.capacityOf(func(u *unit) bool { return p.isCurrent(u) && u.ready() && u.cameUp }) >= p.command.Parallel
+	spare := p.capacityOf(func(u *unit) bool { return u.ready() && (u.cameUp || !p.isCurrent(u)) }) - p.command.Parallel
+	for _, u := range p.units {
+		switch {
+		case p.isCurrent(u), u.retired:
+		case complete, !u.ready():
+			u.retired = true
+		case u.running == 0 && u.capacity() <= spare:
+			spare -= u.capacity()
+			u.retired = true
+		}
+		if u.retired && u.executor != nil {
+			u.executor.retire()
+		}
+		if u.retired && u.running == 0 {
+			u.end()
+		}
+	}
+}
+
+// startMissing starts the units that the current generation lacks. Workers can be large, so there
+// is at most one more than configured.
+func (p *pool) startMissing() {
+	current := 0
+	for _, u := range p.units {
+		if p.isCurrent(u) {
+			current++
+		}
+	}
+	for ; current < p.unitsWanted() && p.ctx.Err() == nil; current++ {
+		if p.command.Worker && p.capacityOf(func(u *unit) bool { return u.command.Worker }) > p.command.Parallel {
+			return
+		}
+		ctx, end := context.WithCancel(p.ctx)
+		u := &unit{command: p.command, generation: p.generation, end: end, wake: make(chan struct{}, 1)}
+		p.units = append(p.units, u)
+		p.tasks.Go(func() { p.supervise(ctx, u) })
+	}
+}
+
+func (p *pool) remove(u *unit) {
+	p.units = slices.DeleteFunc(p.units, func(other *unit) bool { return other == u })
+}
+
+// slot is the room for one message at an executor.
+type slot struct {
+	unit     *unit
+	executor executor
+	command  Command // as it is now, with its timeout
+}
+
+// take reserves a slot, of the newest unit that has one. run must follow.
+func (p *pool) take() (s slot, ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.takeLocked()
+}
+
+func (p *pool) takeLocked() (s slot, ok bool) {
+	for _, u := range slices.Backward(p.units) {
+		if u.ready() && u.running < u.capacity() {
+			u.running++
+			return slot{u, u.executor, p.command}, true
+		}
+	}
+	return slot{}, false
+}
+
+// awaitSlot is take that waits until ctx or sender ends.
+func (p *pool) awaitSlot(ctx, sender context.Context) (s slot, ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.changed.Await(&p.mu, ctx.Done(), sender.Done(), func() bool {
+		s, ok = p.takeLocked()
+		return ok
+	})
+	return s, ok
+}
+
+// run handles j in a slot, and frees that.
+func (p *pool) run(ctx context.Context, s slot, j job) ([]byte, error) {
+	if s.command.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, s.command.Timeout, timeoutError(s.command, p.cfg.Configured))
+		defer cancel()
+	}
+	reply, err := s.executor.run(ctx, j)
+	p.change(func() {
+		s.unit.running--
+		if err == nil {
+			p.recordSuccess(s.unit)
+		}
+	})
+	return reply, err
+}
+
+// release frees a slot that was not used.
+func (p *pool) release(s slot) { p.change(func() { s.unit.running-- }) }
+
+// report returns the state for the agent.
+func (p *pool) report() api.ListenerReport {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c := p.command
+	r := api.ListenerReport{CommandState: p.state}
+	r.Command = strings.ToValidUTF8(c.Line[:min(len(c.Line), maxReportedLine)], "")
+	r.Worker, r.Configured, r.Timeout, r.Parallel = c.Worker, p.cfg.Configured, c.Timeout, c.Parallel
+	r.Down = slices.ContainsFunc(p.units, p.isCurrent)
+	for _, u := range p.units {
+		if u.ready() {
+			r.Slots += u.capacity()
+			r.Ready += u.capacity()
+		} else {
+			r.Slots += u.running
+		}
+		switch {
+		case u.retired:
+			continue
+		case u.ready() && !p.isCurrent(u):
+			r.Outdated += u.capacity()
+		case u.phase == starting:
+			r.Starting++
+		}
+		r.Down = r.Down && u.down
+		r.FailuresInARow = max(r.FailuresInARow, u.failures)
+	}
+	r.Slots, r.Ready, r.Outdated = min(r.Slots, c.Parallel), min(r.Ready, c.Parallel), min(r.Outdated, c.Parallel)
+	return r
+}
+
+// awaitCheck waits until it is known whether the command can run.
+func (p *pool) awaitCheck(ctx context.Context) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.changed.Await(&p.mu, ctx.Done(), nil, func() bool {
+		return !slices.ContainsFunc(p.units, func(u *unit) bool { return u.phase == checking })
+	})
+}
+
+func (p *pool) awaitSettled(ctx context.Context) (err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	settled := p.changed.Await(&p.mu, ctx.Done(), p.ctx.Done(), func() bool {
+		for _, u := range p.units {
+			if p.isCurrent(u) && u.failure != nil {
+				err = u.failure
+				return true
+			}
+		}
+		return p.capacityOf(func(u *unit) bool { return p.isCurrent(u) && u.cameUp }) >= p.command.Parallel
+	})
+	switch {
+	case !settled:
+		return errors.Join(context.Cause(ctx), p.ctx.Err())
+	case err != nil && slices.ContainsFunc(p.units, func(u *unit) bool { return u.ready() && !p.isCurrent(u) }):
+		return fmt.Errorf("%w; the previous command serves until this one can", err)
+	}
+	return err
+}

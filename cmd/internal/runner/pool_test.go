@@ -1,0 +1,328 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// farm starts workers in simulated time. A worker replies with its command line. A body is the
+// time that its job takes, or "crash". The line "broken" ends before it reads.
+type farm struct {
+	startTime time.Duration
+	lifetime  int // messages, after which a worker ends; 0: no limit
+
+	mu         sync.Mutex
+	live, most int
+	done       []string // topic and body of each handled message
+}
+
+type fakeWorker struct {
+	*farm
+	line string
+	life context.Context
+	end  context.CancelCauseFunc
+	read int
+}
+
+func (f *farm) start(_ context.Context, c Command, _ bool) (executor, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.live++
+	f.most = max(f.most, f.live)
+	w := &fakeWorker{farm: f, line: c.Line}
+	w.life, w.end = context.WithCancelCause(context.Background())
+	return w, nil
+}
+
+func (f *farm) handled() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.done)
+}
+
+func (w *fakeWorker) awaitReady(ctx context.Context) bool {
+	if w.line == "broken" {
+		w.end(errors.New("no such module"))
+		return false
+	}
+	select {
+	case <-time.After(w.startTime):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (w *fakeWorker) run(ctx context.Context, j job) ([]byte, error) {
+	w.mu.Lock()
+	w.read++
+	over := w.lifetime > 0 && w.read > w.lifetime
+	w.mu.Unlock()
+	if over { // the runner learns of its end only when it has written the next message
+		w.end(errExited)
+		return nil, errUnseen
+	}
+	if string(j.Body) == "crash" {
+		w.end(errors.New("crashed"))
+		return nil, context.Cause(w.life)
+	}
+	work, _ := time.ParseDuration(string(j.Body))
+	select {
+	case <-time.After(work):
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.done = append(w.done, string(j.Body))
+	return []byte(w.line), nil
+}
+
+func (w *fakeWorker) stopped() <-chan struct{} { return w.life.Done() }
+func (w *fakeWorker) retire()                  {}
+
+func (w *fakeWorker) close() (bool, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.live--
+	if err := context.Cause(w.life); err != errExited {
+		return w.read > 0, err
+	}
+	return true, nil
+}
+
+func workers(line string, n int) Command {
+	return Command{Line: line, Worker: true, Parallel: n, Timeout: DefaultTimeout}
+}
+
+func TestSlowStartIsWaitedFor(t *testing.T) {
+	for _, old := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			a, f := newTestAgent(), &farm{startTime: 3 * time.Hour, lifetime: 1}
+			a.old = old
+			r := a.serve(t, Spec{Command: workers("v1", 1)}, f.start)
+			if s := r.State(); s.Starting != 1 || s.CameUp || s.Down {
+				t.Errorf("while it starts: %+v", s)
+			}
+			for range 2 { // the second meets a worker that has ended
+				if reply, err := a.request(t.Context(), "59m"); reply != "v1" || err != nil {
+					t.Errorf("with an old agent %v: got %q, %v", old, reply, err)
+				}
+			}
+			if s := r.State(); s.Failures != 0 {
+				t.Errorf("an orderly end counts as a failure: %+v", s)
+			}
+		})
+	}
+}
+
+func TestStartingWorkerTakesNoMessageFromAReadyOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newTestAgent()
+		a.serve(t, Spec{Command: workers("cold", 1)}, (&farm{startTime: time.Hour}).start)
+		a.serve(t, Spec{Command: workers("warm", 1)}, new(farm).start)
+		for range 4 {
+			if reply, err := a.request(t.Context(), "1s"); reply != "warm" {
+				t.Errorf("got %q, %v", reply, err)
+			}
+		}
+	})
+}
+
+func TestTimeoutCountsOnlyTheWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newTestAgent()
+		a.serve(t, Spec{Command: workers("v1", 1)}, new(farm).start)
+		var senders sync.WaitGroup
+		for range 3 {
+			senders.Go(func() {
+				if err := a.hub.HandleOutbox(t.Context(), nil, outbox.Message{Body: []byte("50m")}); err != nil {
+					t.Errorf("a job that waited for its slot: %v", err)
+				}
+			})
+		}
+		senders.Wait()
+		if _, err := a.request(t.Context(), "61m"); err == nil || !strings.Contains(err.Error(), "timeout of 1h0m0s, which --timeout sets") {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
+func TestCancelledJobIsStopped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newTestAgent()
+		a.serve(t, Spec{Command: workers("v1", 1)}, new(farm).start)
+		removed := errors.New("it was removed")
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Minute, removed)
+		defer cancel()
+		began := time.Now()
+		err := a.hub.HandleOutbox(ctx, nil, outbox.Message{Body: []byte("30m")})
+		if !errors.Is(err, removed) || !a.hasLogged("it was removed") || time.Since(began) != time.Minute {
+			t.Errorf("got %v after %v, and the log %q", err, time.Since(began), a.lines)
+		}
+	})
+}
+
+func TestBrokenCommandBacksOffAndRejects(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newTestAgent()
+		r := a.serve(t, Spec{Command: workers("broken", 1)}, new(farm).start)
+		time.Sleep(2 * time.Minute)
+		synctest.Wait()
+		if got := fmt.Sprint(a.pauses); got != "[100ms 200ms 400ms 800ms 1.6s 3.2s 6.4s 12.8s 25.6s 30s 30s 30s]" {
+			t.Errorf("pauses %s", got)
+		}
+		if _, err := a.request(t.Context(), ""); !errors.Is(err, unicast.ErrNoListener) || !strings.Contains(err.Error(), "no such module") {
+			t.Errorf("got %v", err)
+		}
+		if s := r.State(); s.CameUp || !s.Down || s.FailuresInARow != 12 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestWorkersAreReplacedOneByOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, f := newTestAgent(), &farm{startTime: 20 * time.Second}
+		r := a.serve(t, Spec{Command: workers("v1", 3)}, f.start)
+		if err := r.Settled(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		long := make(chan string, 1)
+		go func() {
+			reply, _ := a.request(t.Context(), "15m")
+			long <- reply
+		}()
+		synctest.Wait()
+
+		began := time.Now()
+		r.Update(workers("v2", 3), false)
+		for time.Since(began) < 70*time.Second {
+			sent := time.Now()
+			if _, err := a.request(t.Context(), "1s"); err != nil || time.Since(sent) > time.Second {
+				t.Fatalf("during the replacement a request took %v: %v", time.Since(sent), err)
+			}
+		}
+		if err := r.Settled(t.Context()); err != nil || time.Since(began) > 70*time.Second {
+			t.Errorf("the long job held up the replacement for %v: %v", time.Since(began), err)
+		}
+		if reply, _ := a.request(t.Context(), ""); reply != "v2" {
+			t.Errorf("afterwards %q answers", reply)
+		}
+		if reply := <-long; reply != "v1" {
+			t.Errorf("the running job got %q", reply)
+		}
+		if synctest.Wait(); f.most != 4 || f.live != 3 {
+			t.Errorf("%d workers ran at once, and %d are left", f.most, f.live)
+		}
+	})
+}
+
+func TestOldCommandServesWhileTheNewOneCannotRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newTestAgent()
+		r := a.serve(t, Spec{Command: workers("v1", 2)}, new(farm).start)
+		_ = r.Settled(t.Context())
+		r.Update(workers("broken", 2), false)
+		if err := r.Settled(t.Context()); err == nil || !strings.Contains(err.Error(), "no such module; the previous command serves") {
+			t.Errorf("got %v", err)
+		}
+		time.Sleep(time.Hour)
+		if reply, err := a.request(t.Context(), ""); reply != "v1" || r.State().Outdated != 2 {
+			t.Errorf("got %q, %v in the state %+v", reply, err, r.State())
+		}
+		r.Update(workers("v3", 2), false)
+		err := r.Settled(t.Context())
+		if reply, _ := a.request(t.Context(), ""); reply != "v3" || err != nil {
+			t.Errorf("after the mend: %q, %v", reply, err)
+		}
+	})
+}
+
+func TestOnlyAChangedCommandIsReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := workers("v1", 1)
+		r := newTestAgent().serve(t, Spec{Command: c}, new(farm).start)
+		c.Timeout = time.Minute
+		if r.Update(c, false) || r.State().Timeout != time.Minute {
+			t.Error("a new timeout restarts the worker, or does not apply")
+		}
+		if !r.Update(c, true) {
+			t.Error("the worker was not replaced on demand")
+		}
+	})
+}
+
+// Workers end after five messages, one crashes, and the command is replaced, all with a backlog.
+func TestSubscriptionOutlivesItsWorkers(t *testing.T) {
+	for _, groups := range [][]string{nil, {"@g"}} {
+		synctest.Test(t, func(t *testing.T) {
+			c := parleytest.New(t)
+			publisher, node := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b"})
+			a, f := newTestAgent(), &farm{startTime: 20 * time.Second, lifetime: 5}
+			if err := a.hub.Bind(node.Cluster, node.Topics); err != nil {
+				t.Fatal(err)
+			}
+			r := a.serve(t, Spec{Scope{Topics: []string{"t"}, Groups: groups, Subscribes: true}, workers("v1", 1)}, f.start)
+			var want []string
+			for i := range 20 {
+				body := fmt.Sprint(1000+i, "ms")
+				if i == 2 {
+					body = "crash"
+				} else {
+					want = append(want, body)
+				}
+				if _, err := publisher.Topics.Publish(t.Context(), "t", []byte(body)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			time.Sleep(time.Minute)
+			r.Update(workers("v2", 1), false)
+			time.Sleep(5 * time.Minute)
+			got := f.handled()
+			if groups != nil {
+				slices.Sort(got)
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("in the groups %q it handled %q", groups, got)
+			}
+		})
+	}
+}
+
+// deafAgent fails the first two answers.
+type deafAgent struct {
+	Source
+	answers int
+}
+
+func (a *deafAgent) Answer(context.Context, string, uint64, api.Answer) error {
+	a.answers++
+	if a.answers <= 2 {
+		return errors.New("too many open files")
+	}
+	return nil
+}
+
+func TestAnswerIsRetried(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		agent := new(deafAgent)
+		newSession(Start(Spec{}, Config{Warn: func(string) {}}), agent).answer(t.Context(), 1, api.Answer{})
+		if agent.answers != 3 {
+			t.Errorf("%d attempts", agent.answers)
+		}
+	})
+}

@@ -1,0 +1,114 @@
+// Package runner runs the commands of "parley listen", "parley subscribe" and [[handler]].
+//
+// A [Runner] has one session at an agent, which holds its subscription or its place in groups,
+// and a pool of commands that come and go. It reports to the agent how many messages the pool can
+// take, so a worker that starts, restarts or is replaced gets none. A message that no command has
+// read is returned to the agent. Without a command, a Runner only prints messages.
+package runner
+
+import (
+	"context"
+	"iter"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// Source is an agent, in this process or behind its socket.
+type Source interface {
+	Listen(context.Context, api.ListenOptions) iter.Seq2[api.Record, error]
+	Subscribe(context.Context, api.ListenOptions) iter.Seq2[api.Record, error]
+	Answer(ctx context.Context, session string, seq uint64, a api.Answer) error
+	Report(ctx context.Context, session string, r api.ListenerReport) error
+}
+
+// Config has the settings that last as long as a Runner. All functions are required, and may be
+// called concurrently.
+type Config struct {
+	Env        []string      // for commands, in addition to the environment of this process
+	Configured bool          // it is a [[handler]]
+	Grace      time.Duration // for running commands after ErrDrain; 0: until they end
+
+	Attached func(agent string)                   // a session has begun
+	Print    func(api.Message) error              // before each message is handled; an error ends Serve
+	Output   func(line string)                    // a line that a command has logged
+	Failed   func(err error, pause time.Duration) // a command cannot run or a worker has failed, and is started again after pause
+	Warn     func(text string)
+}
+
+// Runner handles the messages of one Spec.
+type Runner struct {
+	cfg      Config
+	scope    Scope
+	pool     *pool        // nil without a command
+	finished atomic.Int64 // messages that count toward Scope.Limit
+	session  atomic.Pointer[string]
+}
+
+// Start starts the commands of spec. The caller must call Close.
+func Start(spec Spec, cfg Config) *Runner { return newRunner(spec, cfg, nil) }
+
+// newRunner is Start with a replacement for the starting of processes, unless start is nil.
+func newRunner(spec Spec, cfg Config, start startFunc) *Runner {
+	r := &Runner{cfg: cfg, scope: spec.Scope}
+	if spec.Line != "" {
+		r.pool = newPool(cfg, start)
+		r.pool.update(spec.Command, false)
+	}
+	return r
+}
+
+// Serve handles the messages of one session at source. It returns when ctx ends, the limit is reached
+// or the agent stops, and can then be called again. Running commands are stopped, unless the cause
+// of ctx is ErrDrain.
+func (r *Runner) Serve(ctx context.Context, source Source) error {
+	opts := api.ListenOptions{Topics: r.scope.Topics, Groups: r.scope.Groups, Watch: r.scope.Watch, Slots: 1}
+	opts.Limit = max(r.scope.Limit-int(r.finished.Load()), 0)
+	if r.pool != nil {
+		r.pool.awaitCheck(ctx)
+		opts.Answer, opts.Paused, opts.Slots = true, true, r.State().Parallel
+	}
+	defer r.session.Store(nil)
+	return newSession(r, source).serve(ctx, opts)
+}
+
+// Done reports whether the Runner has had all messages of its limit.
+func (r *Runner) Done() bool { return r.scope.Limit > 0 && r.finished.Load() >= int64(r.scope.Limit) }
+
+// Session returns the agent's name for the present session, or "" if there is none.
+func (r *Runner) Session() string {
+	if name := r.session.Load(); name != nil {
+		return *name
+	}
+	return ""
+}
+
+// Scope returns the messages that the Runner gets.
+func (r *Runner) Scope() Scope { return r.scope }
+
+// Close ends the commands and waits for them. Serve must have returned.
+func (r *Runner) Close() {
+	if r.pool != nil {
+		r.pool.close()
+	}
+}
+
+// The remaining methods need a Runner with a command.
+
+// State describes the commands.
+func (r *Runner) State() api.CommandState { return r.pool.report().CommandState }
+
+// Command returns the command that is to run.
+func (r *Runner) Command() Command { return r.pool.wanted() }
+
+// Update makes c the command, and reports whether that replaces the present one. With fresh, the
+// workers of an unchanged command are replaced too. A command that waits for a restart is tried at once.
+//
+// Workers are replaced one by one: an old one ends when a new one is ready and it has answered
+// its message. While the new command cannot run, the old one serves.
+func (r *Runner) Update(c Command, fresh bool) (replaces bool) { return r.pool.update(c, fresh) }
+
+// Settled waits until the command of the last Update serves in all slots. It returns the first
+// failure of that command, which is tried again all the same.
+func (r *Runner) Settled(ctx context.Context) error { return r.pool.awaitSettled(ctx) }

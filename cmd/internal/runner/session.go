@@ -1,0 +1,297 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// ErrDrain, as the cause of the context of Serve, lets running commands finish.
+var ErrDrain = errors.New("the listener was told to stop")
+
+// callTime is how long the agent has to accept an answer or a report, before that is sent again.
+const callTime = 5 * time.Second
+
+// session is one attachment of a Runner to an agent.
+type session struct {
+	*Runner
+	source   Source
+	attached chan struct{} // closed when name and reports are set
+	name     string
+	reports  bool // the agent knows reports; with an older one, messages wait here for a slot
+	tasks    sync.WaitGroup
+
+	reporting sync.Mutex // keeps the reports in order
+	reported  *api.ListenerReport
+
+	mu      sync.Mutex
+	running map[uint64]task
+}
+
+// task is a message whose command runs.
+type task struct {
+	abandon context.CancelFunc
+	stop    context.CancelCauseFunc
+}
+
+func newSession(r *Runner, source Source) *session {
+	return &session{Runner: r, source: source, attached: make(chan struct{}), running: make(map[uint64]task)}
+}
+
+func (s *session) serve(ctx context.Context, opts api.ListenOptions) (err error) {
+	defer s.tasks.Wait()
+	stream, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer func() { cancel(err) }()
+	s.tasks.Go(func() {
+		select {
+		case <-ctx.Done():
+			if errors.Is(context.Cause(ctx), ErrDrain) {
+				s.drain(stream)
+			}
+			cancel(context.Cause(ctx))
+		case <-stream.Done():
+		}
+	})
+	attach := s.source.Listen
+	if s.scope.Subscribes {
+		attach = s.source.Subscribe
+	}
+	for rec, err := range attach(stream, opts) {
+		if err != nil || rec.Type == api.RecordEnd {
+			return err
+		}
+		if err := s.handleRecord(stream, rec); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// drain asks the agent for no further messages, and waits until the agent ends the stream.
+func (s *session) drain(ctx context.Context) {
+	if s.cfg.Grace > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, s.cfg.Grace)
+		defer cancel()
+	}
+	select {
+	case <-s.attached:
+	case <-ctx.Done():
+		return
+	}
+	if s.source.Answer(ctx, s.name, api.SeqDrain, api.Answer{}) != nil {
+		return
+	}
+	if !await.Sleep(ctx, 100*time.Millisecond) { // a shorter wait is not worth a note
+		return
+	}
+	if n := s.commands(); n > 0 {
+		s.warn("waiting for %s to finish", display.Count(n, "command"))
+	}
+	<-ctx.Done()
+	if n := s.commands(); n > 0 && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		s.warn("stopping %s, since --grace (%s) is over", display.Count(n, "command"), display.Duration(s.cfg.Grace))
+	}
+}
+
+func (s *session) commands() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.running)
+}
+
+func (s *session) warn(format string, args ...any) { s.cfg.Warn(fmt.Sprintf(format, args...)) }
+
+func (s *session) handleRecord(ctx context.Context, rec api.Record) error {
+	switch {
+	case rec.Type == api.RecordAttached && !isClosed(s.attached):
+		s.begin(ctx, rec)
+	case rec.Type == api.RecordLagged:
+		s.warn("%s missed: this listener was too slow or out of reach", display.Count(rec.Lost, "message"))
+	case rec.Type == api.RecordCancel:
+		s.cancel(rec)
+	case rec.Type == api.RecordMessage:
+		return s.accept(ctx, rec.Seq, *rec.Message)
+	}
+	return nil
+}
+
+func (s *session) begin(ctx context.Context, rec api.Record) {
+	s.name, s.reports = rec.Session, rec.Reports && s.pool != nil
+	close(s.attached)
+	if s.reports {
+		_ = s.report(ctx) // keepReporting tries again
+		s.tasks.Go(func() { s.keepReporting(ctx) })
+	}
+	s.session.Store(&s.name)
+	if rec.Warning != "" {
+		s.warn("%s", display.Line(rec.Warning))
+	}
+	s.cfg.Attached(rec.Agent)
+}
+
+// keepReporting tells the agent of each change of the pool, until ctx ends.
+func (s *session) keepReporting(ctx context.Context) {
+	for ctx.Err() == nil {
+		changed := s.pool.changed.Next()
+		s.retry(ctx, "the state of the command", s.report)
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// report sends the state of the pool, unless the agent has it.
+func (s *session) report(ctx context.Context) error {
+	if !s.reports {
+		return nil
+	}
+	s.reporting.Lock()
+	defer s.reporting.Unlock()
+	r := s.pool.report()
+	if s.reported != nil && *s.reported == r {
+		return nil
+	}
+	s.reported = nil // after an error the agent may have either
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	if err := s.source.Report(ctx, s.name, r); err != nil {
+		return err
+	}
+	s.reported = &r
+	return nil
+}
+
+// retry repeats a call to the agent until it succeeds or ctx ends.
+func (s *session) retry(ctx context.Context, what string, call func(context.Context) error) {
+	err := call(ctx)
+	if err != nil && ctx.Err() == nil {
+		s.warn("%s did not reach the agent: %s", what, display.Line(err.Error()))
+	}
+	for err != nil && await.Sleep(ctx, time.Second) {
+		err = call(ctx)
+	}
+}
+
+func (s *session) cancel(rec api.Record) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t, ok := s.running[rec.Seq]
+	switch {
+	case !ok:
+	case rec.Reason == "":
+		t.abandon()
+	default:
+		t.stop(errors.New(rec.Reason))
+	}
+}
+
+// accept prints a message and begins to handle it. The error says that it could not be printed.
+func (s *session) accept(ctx context.Context, seq uint64, m api.Message) error {
+	var room slot
+	var reserved bool
+	if s.pool != nil {
+		room, reserved = s.pool.take()
+	}
+	if s.reports && !reserved { // the last report is still on its way
+		s.tasks.Go(func() { s.answer(ctx, seq, s.answerFor(m, nil, errUnseen)) })
+		return nil
+	}
+	if err := s.cfg.Print(m); err != nil {
+		if reserved {
+			s.pool.release(room)
+		}
+		_ = s.send(ctx, seq, api.Answer{Err: "the listener could not print it: " + err.Error()}) // the stream ends
+		return err
+	}
+	if s.pool == nil {
+		s.answer(ctx, seq, api.Answer{})
+		return nil
+	}
+
+	work, stop := context.WithCancelCause(ctx)
+	sender, abandon := context.WithCancel(context.Background())
+	s.mu.Lock()
+	s.running[seq] = task{abandon, stop}
+	s.mu.Unlock()
+	s.tasks.Go(func() { // at most one for each reported slot; ends with ctx
+		defer stop(nil)
+		defer abandon()
+		reply, err := s.handle(work, room, reserved, job{m, sender})
+		s.mu.Lock()
+		delete(s.running, seq)
+		s.mu.Unlock()
+		s.answer(ctx, seq, s.answerFor(m, reply, err))
+	})
+	return nil
+}
+
+// handle runs j in its slot. A message that an older agent cannot take back waits for the next one.
+func (s *session) handle(ctx context.Context, room slot, reserved bool, j job) ([]byte, error) {
+	for {
+		if reserved {
+			reply, err := s.pool.run(ctx, room, j)
+			if s.reports || !errors.Is(err, errUnseen) {
+				return reply, err
+			}
+		}
+		room, reserved = s.pool.awaitSlot(ctx, j.sender)
+		if !reserved {
+			return nil, &shell.StartError{Err: errUnseen}
+		}
+	}
+}
+
+// answerFor turns the result of a command into the answer for the agent, and logs a failure.
+func (s *session) answerFor(m api.Message, reply []byte, err error) api.Answer {
+	switch {
+	case err == nil:
+		return api.Answer{Reply: reply}
+	case errors.Is(err, errUnseen) && s.reports:
+		return api.Answer{Err: err.Error(), Returned: true}
+	}
+	a := api.Answer{Err: strings.ToValidUTF8(err.Error(), "\uFFFD")}
+	what := "failed"
+	switch {
+	case errors.As(err, new(*shell.StartError)):
+		a.NotStarted, what = true, "was rejected, since the command could not start"
+	case m.Kind != api.KindOutbox:
+	case exitCode(err) == exitNotNow:
+		a.NotNow, what = true, "was put off"
+	case exitCode(err) == exitNever:
+		a.Never, what = true, "failed for good"
+	}
+	s.warn("%s from %s on %q %s: %s", m.Kind, m.Sender(), m.Topic, what, display.Line(err.Error()))
+	return a
+}
+
+// answer sends the result of a message to the agent, and retries that while the stream lasts.
+// The message keeps its slot until then.
+func (s *session) answer(ctx context.Context, seq uint64, a api.Answer) {
+	if ctx.Err() != nil {
+		return // the stream has ended, and the agent has failed the message
+	}
+	if !a.Returned {
+		s.finished.Add(1)
+	}
+	s.retry(ctx, "the answer", func(ctx context.Context) error { return s.send(ctx, seq, a) })
+}
+
+// send reports before it answers, so that the agent does not fill the slot of a worker that has ended.
+func (s *session) send(ctx context.Context, seq uint64, a api.Answer) error {
+	if err := s.report(ctx); err != nil && a.Returned {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	return s.source.Answer(ctx, s.name, seq, a)
+}

@@ -1,0 +1,54 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"strconv"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/jsonlimit"
+)
+
+func (c *call) listen(ctx context.Context) (any, error) {
+	if c.listener.Slots > api.MaxSlots {
+		return nil, usage("a listener answers at most %d messages at a time", api.MaxSlots)
+	}
+	return streamLines(c, c.agent.Listen(ctx, c.listener))
+}
+
+func (c *call) answer(ctx context.Context) (any, error) {
+	seq, err := strconv.ParseUint(c.params.Get(api.ParamSeq), 10, 64)
+	if err != nil {
+		return nil, usage("%.40q is not the number of a message", c.params.Get(api.ParamSeq))
+	}
+	if err := c.readBody(); err != nil {
+		return nil, err
+	}
+	a := api.Answer{Reply: c.body}
+	if c.failed {
+		a = api.Answer{Err: cmp.Or(string(c.body[:min(len(c.body), maxReason)]), "failed without a reason")}
+		a.Declined, a.NotStarted = c.params.Has(api.ParamDeclined), c.params.Has(api.ParamNotStarted)
+		a.Returned = c.params.Has(api.ParamReturned)
+		a.NotNow, a.Never = c.params.Has(api.ParamNotNow), c.params.Has(api.ParamNever)
+	}
+	return struct{}{}, c.agent.Answer(ctx, c.params.Get(api.ParamSession), seq, a)
+}
+
+// report ignores unknown fields, since a listener may be newer than its agent.
+func (c *call) report(ctx context.Context) (any, error) {
+	data, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, api.MaxJSON))
+	var r api.ListenerReport
+	if err == nil {
+		err = jsonlimit.Check(data)
+	}
+	if err == nil {
+		err = json.Unmarshal(data, &r)
+	}
+	if err != nil {
+		return nil, usage("the listener's report could not be read: %v", err)
+	}
+	return struct{}{}, c.agent.Report(ctx, c.params.Get(api.ParamSession), r)
+}

@@ -1,0 +1,48 @@
+//go:build unix
+
+package shell
+
+import (
+	"os/exec"
+	"syscall"
+	"time"
+)
+
+// shellCommand has a process group of its own, so that all of the command can be signalled, and
+// Ctrl-C at a terminal reaches only this process.
+func shellCommand(line string) *exec.Cmd {
+	cmd := exec.Command("sh", "-c", line)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	endWithParent(cmd.SysProcAttr)
+	return cmd
+}
+
+// process is a started command with its process group.
+type process struct{ cmd *exec.Cmd }
+
+func start(cmd *exec.Cmd) (*process, error) { return &process{cmd}, startChild(cmd) }
+
+func (p *process) wait() error { return waitChild(p.cmd) }
+
+func (p *process) release() {}
+
+// terminate ends the process group. It waits for the whole group, since the shell exits at SIGTERM
+// while the program that it started still cleans up.
+func (p *process) terminate() {
+	group := p.cmd.Process.Pid
+	if syscall.Kill(-group, syscall.SIGTERM) != nil {
+		return
+	}
+	_ = syscall.Kill(-group, syscall.SIGCONT) // a stopped process does not act on SIGTERM
+	deadline := time.Now().Add(KillAfter)
+	for pause := time.Millisecond; time.Now().Before(deadline); pause = min(2*pause, 100*time.Millisecond) {
+		time.Sleep(pause)
+		if syscall.Kill(-group, 0) != nil {
+			return
+		}
+		if onlyZombies(group) {
+			break
+		}
+	}
+	_ = syscall.Kill(-group, syscall.SIGKILL)
+}

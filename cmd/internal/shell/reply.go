@@ -1,0 +1,102 @@
+package shell
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os/exec"
+	"strings"
+)
+
+// Output runs a command line with input on its standard input. It returns the standard output,
+// which is not nil and has at most limit bytes. An error includes the end of standard error.
+func Output(ctx context.Context, line string, input []byte, limit int, env ...string) ([]byte, error) {
+	return Command{Line: line, Env: env, Stdin: bytes.NewReader(input)}.Output(ctx, limit)
+}
+
+// Output is Explain that also returns the standard output, which is not nil. A command that
+// writes over limit bytes is stopped.
+func (c Command) Output(ctx context.Context, limit int) ([]byte, error) {
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	out := &limitedBuffer{bytes: []byte{}, limit: limit, stop: stop}
+	c.Stdout = tee(out, c.Stdout)
+	err := c.Explain(ctx)
+	if out.err != nil {
+		return nil, out.err
+	}
+	if err != nil {
+		return nil, err
+	}
+	return out.bytes, nil
+}
+
+// Explain is Run with the end of standard error in the error of a command that fails.
+func (c Command) Explain(ctx context.Context) error {
+	var stderr Tail
+	c.Stderr = tee(&stderr, c.Stderr)
+	err := c.Run(ctx)
+	if errors.As(err, new(*exec.ExitError)) && !errors.As(err, new(*StartError)) && stderr.String() != "" {
+		return fmt.Errorf("%s (%w)", &stderr, err)
+	}
+	return err
+}
+
+func tee(first, optional io.Writer) io.Writer {
+	if optional == nil {
+		return first
+	}
+	return io.MultiWriter(first, optional)
+}
+
+// limitedBuffer calls stop when it gets more than limit bytes.
+type limitedBuffer struct {
+	bytes []byte
+	limit int
+	stop  context.CancelCauseFunc
+	err   error
+}
+
+func (b *limitedBuffer) Write(p []byte) (int, error) {
+	switch {
+	case b.err != nil:
+	case len(b.bytes)+len(p) > b.limit:
+		b.err = fmt.Errorf("the output is over the limit of %d bytes", b.limit)
+		b.stop(b.err)
+	default:
+		b.bytes = append(b.bytes, p...)
+	}
+	return len(p), nil
+}
+
+// TailBytes is how much a Tail keeps.
+const TailBytes = 1024
+
+// Tail is a writer that keeps the end of its text, where programs name the cause of a failure.
+// The zero value is empty.
+type Tail struct {
+	bytes []byte
+	cut   bool
+}
+
+func (t *Tail) Write(p []byte) (int, error) {
+	t.cut = t.cut || len(t.bytes)+len(p) > TailBytes
+	t.bytes = append(t.bytes, p[max(len(p)-TailBytes, 0):]...)
+	t.bytes = t.bytes[max(len(t.bytes)-TailBytes, 0):]
+	return len(p), nil
+}
+
+// String returns the end as valid UTF-8. If text is missing, it begins with "…" and, where
+// possible, a whole line.
+func (t *Tail) String() string {
+	text := strings.TrimSpace(strings.ToValidUTF8(string(t.bytes), "\uFFFD"))
+	if !t.cut {
+		return text
+	}
+	if _, wholeLines, ok := strings.Cut(text, "\n"); ok && len(wholeLines) > TailBytes/4 {
+		text = wholeLines
+	}
+	return "…" + text
+}
