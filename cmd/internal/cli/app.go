@@ -32,31 +32,14 @@ func newProgram() *command.Program {
 	return &command.Program{
 		Summary: "a gossip cluster whose nodes send messages to each other by name",
 		Commands: []*command.Command{
-			agentCommand(),
-			demoCommand(),
-
-			sendCommand(), requestCommand(), pushCommand(), broadcastCommand(),
-
-			listenCommand(),
-
-			pingCommand(),
-			publishCommand(),
-
-			subscribeCommand(),
-
-			pipeCommand(),
-			cpCommand(),
-			outboxCommand(),
-
+			agentCommand(), demoCommand(),
+			sendCommand(), requestCommand(), pushCommand(), broadcastCommand(), listenCommand(), pingCommand(),
+			publishCommand(), subscribeCommand(), pipeCommand(), cpCommand(), outboxCommand(),
 			membersCommand(), groupsCommand(), addrCommand(), eventsCommand(), infoCommand(),
 			tagsCommand(), joinCommand(), leaveCommand(), reloadCommand(),
-			doctorCommand(), topCommand(), rttCommand(),
-			traceCommand(),
-
+			doctorCommand(), topCommand(), rttCommand(), traceCommand(),
 			spcat.SPCommand(spHost{}), spcat.SurveyCommand(spHost{}), spcat.ExposeCommand(spHost{}), spcat.BridgeCommand(spHost{}),
-
 			caCommand(), keysCommand(), keygenCommand(),
-
 			contextCommand(), versionCommand(),
 			command.CompletionCommand(), command.ManCommand(v.Version, date), command.HelpCommand(),
 		},

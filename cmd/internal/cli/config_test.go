@@ -92,7 +92,7 @@ func TestLists(t *testing.T) {
 	}
 }
 
-// What the environment of a container says to its agent is not for the verbs
+// What the environment of a container says to its agent is not for the commands
 // that somebody runs in there.
 func TestAgentsSettingsAreItsOwn(t *testing.T) {
 	env := map[string]string{
@@ -100,7 +100,7 @@ func TestAgentsSettingsAreItsOwn(t *testing.T) {
 		"PARLEY_SEND_TOPIC": "orders", "PARLEY_MEMBERS_STATUS": "alive,left",
 	}
 	file := write(t, "name = \"node1\"\njoin = [\"seed\"]\ntag = [\"role=db\"]\n[members]\njson = true\n[ping]\ncount = 5\ninterval = \"1m\"\n")
-	// A shared flag is no verb's own.
+	// A shared flag is no command's own.
 	if err := setting(t, nil, func(*command.Call) {}, "members", "--config", file); err == nil || !strings.Contains(err.Error(), `"members.json"`) {
 		t.Errorf("a shared flag in a verb's table: %v", err)
 	}

@@ -3,6 +3,7 @@ package cli
 import (
 	"os/exec"
 	"runtime/debug"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -22,6 +23,27 @@ func TestHelpFitsTheTerminal(t *testing.T) {
 				if utf8.RuneCountInString(line) > width && len(strings.Fields(line)) > 1 && !fixed {
 					t.Errorf("%s has a line of more than %d columns: %s", c.Path(), width, line)
 				}
+			}
+		}
+	}
+}
+
+// A flag has a variable without its command's name exactly if the help names it as global.
+func TestHelpNamesTheGlobalFlags(t *testing.T) {
+	notGlobal := []string{"listen timeout", "subscribe timeout", "reload timeout"} // they limit a handler or a reload, not a call
+	for _, c := range allCommands(t) {
+		if c.TopLevel {
+			continue
+		}
+		help, _, _ := runMain(t, strings.Fields("help "+c.Path())...)
+		_, variables, _ := strings.Cut(help, "\nENVIRONMENT:\n")
+		top := strings.Fields(c.Path())[0]
+		for variable := range strings.FieldsSeq(strings.ReplaceAll(variables, ",", "")) {
+			key := strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(variable, "PARLEY_")), "_", "-")
+			name, own := strings.CutPrefix(key, top+"-")
+			global := slices.Contains(globalFlags, name) && !slices.Contains(notGlobal, top+" "+name)
+			if own == global {
+				t.Errorf("%s has the variable %s", c.Path(), variable)
 			}
 		}
 	}
