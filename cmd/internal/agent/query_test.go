@@ -21,16 +21,21 @@ import (
 )
 
 // startAgent starts an agent on loopback that prints nothing.
-func startAgent(t *testing.T) *Agent {
+func startAgent(t *testing.T) *Agent { return startAgentWith(t, Config{}) }
+
+func startAgentWith(t *testing.T, cfg Config) *Agent {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "pd") // short enough for a socket
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	a, err := Start(Config{Socket: filepath.Join(dir, "s"), Print: hub.PrintOff, Say: t.Logf, Cluster: cluster.Config{
-		Name: "agent", Cluster: filepath.Base(dir), Bind: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler),
-	}})
+	cfg.Socket, cfg.Print = filepath.Join(dir, "s"), hub.PrintOff
+	cfg.Cluster = cluster.Config{Name: "agent", Cluster: filepath.Base(dir), Bind: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)}
+	if cfg.Say == nil {
+		cfg.Say = t.Logf
+	}
+	a, err := Start(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,9 +9,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/pubsub"
 )
 
 // Defaults of Config.Grace.
@@ -93,7 +95,8 @@ func (a *Agent) stop() {
 		return
 	}
 	defer close(a.done)
-	ctx, cancel := context.WithTimeout(context.Background(), a.grace())
+	grace := a.grace()
+	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
 	// The control socket is still held, so no later agent can have written the ready file.
 	a.systemd.report(stateStopping)
@@ -102,7 +105,7 @@ func (a *Agent) stop() {
 	a.watchers.Wait()
 	a.examiner.Close()
 	a.hub.Drain()
-	a.err = errors.Join(a.Cluster.Err(), a.parts.Shutdown(ctx))
+	a.err = errors.Join(a.Cluster.Err(), a.shutDownNode(ctx, grace))
 	a.hub.Close()
 	_ = a.parts.Close() // waits until the data directory is free, which Shutdown does only within ctx
 	a.logBacklog()
@@ -119,6 +122,23 @@ func (a *Agent) stop() {
 	}
 	a.handlers.close()
 	a.printer.close()
+}
+
+// shutDownNode ends the node in order. To cut off jobs after the grace is part of that order, since their
+// senders learn of it. The end of a subscription's queue is an error, since its publishers do not.
+func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
+	err := a.parts.Shutdown(ctx)
+	cut, ok := errors.AsType[*parley.ShutdownError](err)
+	if !ok {
+		return err
+	}
+	a.cfg.Say("stopped %s that had not finished within --grace (%s); stored jobs will run again, and a longer --grace lets jobs finish",
+		display.Count(cut.Handlers, "job"), display.Duration(grace))
+	if errors.As(err, new(*pubsub.DrainError)) {
+		return err
+	}
+	a.log.Warn("work was cut off by the stop", "err", err)
+	return nil
 }
 
 // Leave stops the agent for a caller at the control socket. It returns when the node has left,

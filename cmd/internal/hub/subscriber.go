@@ -58,7 +58,7 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 		brief, stop := context.WithTimeout(ctx, knownTime)
 		defer stop()
 		if err := s.sub.Known(brief); errors.Is(err, context.DeadlineExceeded) {
-			rec.Warning = fmt.Sprintf(`messages may be missed: %s; run "parley doctor"`, strings.TrimPrefix(err.Error(), "pubsub: "))
+			rec.Warning = fmt.Sprintf(`messages may be missed: %v; run "parley doctor"`, err)
 		}
 		for yield(rec, nil) && rec.Type != api.RecordEnd {
 			select {

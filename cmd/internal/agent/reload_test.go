@@ -1,0 +1,146 @@
+//go:build unix
+
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// configFile stands in for the configuration file of an agent.
+type configFile struct {
+	handlers []runner.Spec
+	err      error
+}
+
+func (f *configFile) start(t *testing.T) *Agent {
+	return startAgentWith(t, Config{
+		Handlers: f.handlers, LogLevel: new(slog.LevelVar),
+		Reread: func() (Settings, error) { return Settings{Handlers: f.handlers}, f.err },
+	})
+}
+
+func handlerOf(topic, line string, worker bool) runner.Spec {
+	return runner.Spec{Scope: runner.Scope{Topics: []string{topic}}, Command: runner.Command{Line: line, Worker: worker, Parallel: 1}}
+}
+
+func ask(t *testing.T, a *Agent, topic string) string {
+	t.Helper()
+	reply, err := a.Mail.Request(t.Context(), "agent", topic, nil)
+	if err != nil {
+		t.Errorf("request to %s: %v", topic, err)
+	}
+	return strings.TrimSpace(string(reply))
+}
+
+func TestReloadSaysWhatItDid(t *testing.T) {
+	t.Parallel()
+	file := &configFile{}
+	a := file.start(t)
+	reload := func(want string, handlers ...runner.Spec) {
+		t.Helper()
+		file.handlers = handlers
+		r, err := a.Reload(t.Context(), api.ReloadOptions{})
+		got := fmt.Sprintf("+%d ~%d -%d =%d %v", r.Added, r.Replaced, r.Removed, r.Unchanged, err)
+		if !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	reload("+2 ~0 -0 =0 <nil>", handlerOf("a", "echo 1", false), handlerOf("b", "echo b", false))
+	if a.grace() != handlersGrace {
+		t.Errorf("with handlers of a reload the grace is %v", a.grace())
+	}
+	reload("+0 ~1 -0 =1 <nil>", handlerOf("b", "echo b", false), handlerOf("a", "echo 2", false))
+	reload("./missing does not exist", handlerOf("a", "./missing", false))
+
+	file.err = errors.New("line 3 is wrong")
+	reload("the old configuration stays: line 3 is wrong")
+	if got := ask(t, a, "a"); got != "2" || a.lastReload().Error == "" {
+		t.Errorf("after two failed reloads the reply is %q, and the last reload %+v", got, a.lastReload())
+	}
+	file.err = nil
+	reload("+0 ~0 -1 =0 <nil>")
+	if a.lastReload().Error != "" {
+		t.Errorf("the refusal outlasts its cause: %+v", a.lastReload())
+	}
+}
+
+func TestReloadReplacesWorkersOnDemand(t *testing.T) {
+	t.Parallel()
+	script := filepath.Join(t.TempDir(), "code")
+	deploy := func(version string) {
+		if err := os.WriteFile(script, []byte(version), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	deploy("v1")
+	worker := `v=$(cat ` + script + `); while read -r m; do id=${m#*'"id":'}; echo "{\"id\":${id%%,*},\"body\":\"$v\"}"; done`
+	a := (&configFile{handlers: []runner.Spec{handlerOf("t", worker, true)}}).start(t)
+	ask(t, a, "t")
+	deploy("v2")
+	for _, step := range []struct {
+		workers bool
+		want    string
+	}{{false, "v1"}, {true, "v2"}} {
+		_, err := a.Reload(t.Context(), api.ReloadOptions{Workers: step.workers})
+		if got := ask(t, a, "t"); got != step.want || err != nil {
+			t.Errorf("with Workers %v: got %q, %v", step.workers, got, err)
+		}
+	}
+}
+
+func TestAgentIsNotReadyBeforeItsHandlers(t *testing.T) {
+	t.Parallel()
+	file := &configFile{handlers: []runner.Spec{handlerOf("t", "echo no module >&2; exit 1", true)}}
+	a := file.start(t)
+	testwait.For(t, "two failures", func() bool { return a.handlerStates()[0].Failures >= 2 })
+	if err := a.checkReady(t.Context()); err == nil || !strings.Contains(err.Error(), "has not come up") {
+		t.Errorf("got %v", err)
+	}
+	file.handlers = []runner.Spec{handlerOf("t", "cat", false)}
+	if _, err := a.Reload(t.Context(), api.ReloadOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	testwait.For(t, "the agent is ready", func() bool { return a.checkReady(t.Context()) == nil })
+}
+
+func TestStopAfterGraceIsNoFailure(t *testing.T) {
+	t.Parallel()
+	begun := filepath.Join(t.TempDir(), "begun")
+	said := make(chan string, 10)
+	a := startAgentWith(t, Config{
+		Handlers: []runner.Spec{handlerOf("t", ": >"+begun+"; sleep 3600", false)}, Grace: 2 * time.Second,
+		Say: func(format string, args ...any) { said <- fmt.Sprintf(format, args...) },
+	})
+	var sender sync.WaitGroup
+	defer sender.Wait()
+	sender.Go(func() {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		if a.Mail.Send(ctx, "agent", "t", nil) == nil {
+			t.Error("the job counts as handled")
+		}
+	})
+	testwait.For(t, "the job", func() bool {
+		_, err := os.Stat(begun)
+		return err == nil
+	})
+	if err := a.Leave(t.Context()); err != nil {
+		t.Error(err)
+	}
+	if got := testwait.Receive(t, "a note", said); !strings.HasPrefix(got, "stopped 1 job that had not finished within --grace") {
+		t.Errorf("it says %q", got)
+	}
+}
