@@ -7,10 +7,8 @@ import (
 	"iter"
 	"log/slog"
 	"path/filepath"
-	"syscall"
 	"time"
 
-	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
@@ -67,9 +65,9 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.Target, body []byte) (api.
 	}
 	missing := a.queryReceivers(ctx, to)
 	if missing != nil && len(missing.Near) > 0 && !to.Force {
-		return api.Stored{}, api.NewFault(api.CodeNoListener, api.NotDelivered, fmt.Sprintf(
-			"the message for %s was not stored (%s): %v; correct --topic, or store it all the same with --force",
-			display.Word(to.Node), api.NotDelivered, missing), missing)
+		reason := fmt.Sprintf("the message for %s was not stored (%s): %v", display.Word(to.Node), api.NotDelivered, missing)
+		next := api.Advise("correct %s, or store it all the same with %s", api.OptionTopic, api.OptionForce)
+		return api.Stored{}, api.Explain(api.CodeNoListener, api.NotDelivered, reason, next, missing)
 	}
 	id, err := a.parts.Outbox.Put(ctx, to.Node, to.Topic, body, outbox.Options{TTL: to.TTL, Key: to.Key, Once: to.Once})
 	if err != nil {
@@ -267,111 +265,4 @@ func (a *Agent) absence(node string) string {
 		return "it is alive but has no mailbox"
 	}
 	return ""
-}
-
-func (a *Agent) noOutbox(outcome string) *api.Fault {
-	said := ""
-	if outcome != "" {
-		said = " (" + outcome + ")"
-	}
-	return api.NewFault(api.CodeNoOutbox, outcome, fmt.Sprintf(
-		"the agent %s keeps no outbox%s: it was started without --data-dir DIRECTORY", display.Word(a.Cluster.Name()), said), nil)
-}
-
-// putFault explains why a message was not stored.
-func putFault(ctx context.Context, to api.Target, err error) *api.Fault {
-	outcome, state := api.NotDelivered, "is not in the outbox"
-	if errors.Is(err, outbox.ErrUncertain) {
-		outcome, state = api.Unknown, "may or may not be in the outbox"
-	}
-	f := boxFault(ctx, fmt.Sprintf("the message for %s %s (%s)", display.Word(to.Node), state, outcome), "", err)
-	if outcome == api.Unknown {
-		f.Message += "; with the same --idempotency-key it can be sent again and is stored once"
-	}
-	f.Outcome = outcome
-	return f
-}
-
-// boxFault explains an error of the outbox. what begins its sentence.
-func boxFault(ctx context.Context, what, id string, err error) *api.Fault {
-	var (
-		name    *codec.NameError
-		limit   *codec.LimitError
-		full    *outbox.FullError
-		reused  *outbox.KeyError
-		damaged *outbox.DamagedError
-		store   *outbox.StoreError
-	)
-	code, why, next := api.CodeInternal, err.Error(), "the agent's log may tell more"
-	switch {
-	case errors.Is(err, outbox.ErrNotFound):
-		code, why, next = api.CodeNoMessage, "there is no such message", "\"parley outbox ls\" lists the messages; it may have been delivered"
-	case errors.As(err, &name):
-		code, why, next = api.CodeUsage, name.Error(), "see \"parley send --help\""
-	case errors.Is(err, outbox.ErrReservedTopic):
-		code, why, next = api.CodeUsage, "topics that begin with '$' are reserved", "choose another --topic"
-	case errors.As(err, &limit):
-		code, why, next = api.CodeTooLarge, fmt.Sprintf("the %s has %d bytes and the limit is %d", limit.What, limit.Size, limit.Limit), "send less, or in parts"
-		if limit.What == "key" {
-			next = "choose a shorter --idempotency-key"
-		}
-	case errors.As(err, &reused):
-		code, why, next = api.CodeKeyReused, reused.Error(), "give each message a key of its own"
-	case errors.As(err, &full):
-		code, why, next = api.CodeBusy, full.Error(), "\"parley outbox ls\" lists its contents; it empties as messages are delivered, and \"parley outbox rm\" removes them"
-	case errors.Is(err, outbox.ErrDiskFull):
-		code, why, next = api.CodeDiskFull, "the disk is full"+where(err), "make room there and try again; what was stored before is not lost"
-	case errors.Is(err, outbox.ErrClosed):
-		code, why, next = api.CodeUnreachable, "this agent is stopping", "\"parley agent\" starts it again"
-	case errors.As(err, &damaged):
-		code, why, next = api.CodeStorage, damaged.Error(), "\"parley outbox rm\" removes it"
-		if id == "" {
-			next = "the agent's log tells more"
-		}
-	case errors.As(err, &store):
-		code, why, next = api.CodeStorage, store.Error(), "look at the disk and at the agent's log"
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(ctx.Err(), context.DeadlineExceeded):
-		code, why, next = api.CodeTimeout, "the disk did not finish in time", "it may need a longer --timeout"
-	case errors.Is(err, context.Canceled):
-		code, why, next = api.CodeCanceled, "interrupted", "repeat it if it is still wanted"
-	}
-	return api.NewFault(code, "", fmt.Sprintf("%s: %s; %s", what, why, next), err)
-}
-
-// where names the file of a *outbox.StoreError.
-func where(err error) string {
-	var store *outbox.StoreError
-	if errors.As(err, &store) {
-		return " at " + store.Path
-	}
-	return ""
-}
-
-// boxStartFault explains why the agent could not start with what is in its data directory.
-func boxStartFault(what string, part parley.Part, box error) *api.Fault {
-	var (
-		damaged *outbox.DamagedError
-		store   *outbox.StoreError
-	)
-	code, why, next := api.CodeStorage, box.Error(), "look at the directory of --data-dir"
-	switch {
-	case errors.Is(box, outbox.ErrInUse):
-		code, why, next = api.CodeUsage, "another process uses its "+string(part)+where(box), "give each agent a --data-dir of its own"
-	case errors.Is(box, outbox.ErrOtherNode):
-		code, why, next = api.CodeUsage, box.Error(), "start it with that --name, or give it another --data-dir"
-	case errors.Is(box, outbox.ErrDiskFull):
-		code, why, next = api.CodeDiskFull, "there is no room for its "+string(part)+where(box), "make room there"
-	case errors.Is(box, syscall.EIO):
-		why = "the disk cannot read or write its " + string(part) + where(box)
-		next = "check the disk; if the error stays, replace the file by a copy of its readable parts (ddrescue)"
-	case errors.As(box, &damaged):
-		why = fmt.Sprintf("its %s%s cannot be used: %s", part, where(box), damaged.Error())
-		next = "put back a copy of the file, or move it away: then messages that wait in it are not delivered"
-		if part == parley.PartInbox {
-			next = "put back a copy of the file, or move it away: then messages that were handled but not acknowledged are handled again"
-		}
-	case errors.As(box, &store):
-		code, why = api.CodeUsage, fmt.Sprintf("its %s could not be opened: %v", part, store)
-	}
-	return api.NewFault(code, "", what+why+"; "+next, box)
 }

@@ -24,7 +24,7 @@ func (a *Agent) Pipe(ctx context.Context, to api.Target, within time.Duration, i
 	defer cancel()
 	defer context.AfterFunc(a.ctx, cancel)()
 	if to.Topic == files.Topic && to.Node == "" {
-		return api.NewFault(api.CodeUsage, "", "files are for \"parley agent --files\"; choose another --topic", nil)
+		return api.Explain(api.CodeUsage, "", `files are for "parley agent --files"`, anotherTopic, nil)
 	}
 	if to.Node == "" {
 		return a.awaitPipe(ctx, to, in, out, begun)
@@ -84,11 +84,11 @@ func (a *Agent) awaitPipe(ctx context.Context, to api.Target, in io.ReadCloser, 
 		}
 	})
 	if err := a.mux.RouteStream(to.Topic, h); err != nil {
-		code, next := api.CodeUsage, "choose another --topic"
+		code := api.CodeUsage
 		if codec.ValidTopic(to.Topic) == nil {
 			code = api.CodeTaken
 		}
-		return api.NewFault(code, "", fmt.Sprintf("waiting for a stream on %s failed: %v; %s", display.Word(to.Topic), err, next), err)
+		return api.Explain(code, "", fmt.Sprintf("waiting for a stream on %s failed: %v", display.Word(to.Topic), err), anotherTopic, err)
 	}
 	var s *unicast.Stream
 	select {
@@ -161,6 +161,8 @@ func pipeCommand(to api.Target) string {
 	return "pipe"
 }
 
+var anotherTopic = api.Advise("choose another %s", api.OptionTopic)
+
 var errInput = errors.New("the input broke off")
 
 // pipeFault turns the error of a stream into a sentence with an exit code. own is the name of this node.
@@ -172,34 +174,34 @@ func pipeFault(ctx context.Context, own string, to api.Target, err error) *api.F
 	if isStream {
 		progress = fmt.Sprintf(" (%d bytes were acknowledged)", failed.Bytes)
 	}
-	say := func(code api.Code, why, next string) *api.Fault {
-		return api.Explain(code, "", fmt.Sprintf("the stream with %s failed%s: %s", node, progress, why), api.Advise("%s", next), err)
+	say := func(code api.Code, why string, next api.Advice) *api.Fault {
+		return api.Explain(code, "", fmt.Sprintf("the stream with %s failed%s: %s", node, progress, why), next, err)
 	}
 	switch {
 	case !isStream && errors.Is(err, unicast.ErrNoListener) && to.Topic == files.Topic:
-		return say(api.CodeNoListener, "it takes no files", "start its agent with --files DIRECTORY")
+		return say(api.CodeNoListener, "it takes no files", api.Advise("start its agent with --files DIRECTORY"))
 	case !isStream && errors.Is(err, unicast.ErrNoListener):
 		return say(api.CodeNoListener, fmt.Sprintf("no pipe is waiting on topic %s there", display.Word(to.Topic)),
-			"start \"parley pipe\" there first, use --wait, or choose another --topic")
+			api.Advise("start %s there first, use %s, or choose another %s", api.Command("pipe"), api.OptionWait, api.OptionTopic))
 	case !isStream && errors.As(err, new(*unicast.Error)), errors.As(err, new(*cluster.LookupError)) && !isStream:
 		return fault(ctx, own, pipeCommand(to), to, err)
 	case errors.Is(err, unicast.ErrStreamLost):
-		return say(api.CodeNoReply, "the node restarted", "run the command again")
+		return say(api.CodeNoReply, "the node restarted", api.Advise("run the command again"))
 	case errors.Is(err, unicast.ErrStreamTimeout):
-		return say(api.CodeNoReply, "it was silent for too long", "it may be stopped or cut off; \"parley members\" tells when the cluster notices")
+		return say(api.CodeNoReply, "it was silent for too long", api.Advise("it may be stopped or cut off; %s tells when the cluster notices", api.Command("members")))
 	case errors.Is(err, unicast.ErrStreamReset), errors.Is(err, unicast.ErrStreamClosed) && !errors.As(err, &remote):
-		return say(api.CodeHandlerFailed, "the peer aborted it", "see the output of the command there")
+		return say(api.CodeHandlerFailed, "the peer aborted it", api.Advise("see the output of the command there"))
 	case errors.As(err, &remote) && to.Topic == files.Topic:
 		return api.NewFault(api.CodeHandlerFailed, "", fmt.Sprintf("%s did not accept the file: %s; its log may tell more", node, remote.Text), err)
 	case errors.As(err, &remote):
-		return say(api.CodeHandlerFailed, remote.Error(), "the log of "+node+" may tell more")
+		return say(api.CodeHandlerFailed, remote.Error(), api.Advise("the log of %s may tell more", node))
 	case errors.Is(err, unicast.ErrClosing):
-		return say(api.CodeNodeLeft, "its node is stopping", "start it again, or wait for it with --wait")
+		return say(api.CodeNodeLeft, "its node is stopping", api.Advise("start it again, or wait for it with %s", api.OptionWait))
 	case errors.Is(err, errInput), errors.Is(err, context.Canceled):
-		return say(api.CodeCanceled, "interrupted", "repeat it if it is still wanted")
+		return say(api.CodeCanceled, "interrupted", api.Advise("repeat it if it is still wanted"))
 	}
 	if isStream {
-		return say(api.CodeInternal, failed.Err.Error(), "the agent's log may tell more")
+		return say(api.CodeInternal, failed.Err.Error(), api.Advise("the agent's log may tell more"))
 	}
-	return say(api.CodeInternal, err.Error(), "the agent's log may tell more")
+	return say(api.CodeInternal, err.Error(), api.Advise("the agent's log may tell more"))
 }

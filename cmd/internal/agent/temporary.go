@@ -178,7 +178,8 @@ func (c *Temporary) flushPublished(ctx context.Context, topic string, dropped ui
 	if err == nil && c.parts.Topics.Stats().Dropped == dropped {
 		return nil
 	}
-	return api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf("publish to %q may not have reached all subscribers (%s); --acked names them", topic, api.Unknown), err)
+	return api.Explain(api.CodePartial, api.Unknown, fmt.Sprintf("publish to %q may not have reached all subscribers (%s)", topic, api.Unknown),
+		api.Advise("%s names them", api.OptionAcked), err)
 }
 
 // Ping waits for the target as Deliver does.

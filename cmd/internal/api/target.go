@@ -55,17 +55,17 @@ var (
 	OptionKey      = Option{Name: "key", Header: "Idempotency-Key", long: "idempotency-key", public: acknowledged, field: func(t *Target) any { return &t.Key }}
 	OptionOwner    = Option{Name: "owner", public: acknowledged, field: func(t *Target) any { return &t.Owner }}
 	OptionReliable = Option{Name: "reliable", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Reliable }}
+	OptionForce    = Option{Name: "force", field: func(t *Target) any { return &t.Force }}
+	OptionAcked    = Option{Name: "acked", public: []string{KindPublish}, field: func(t *Target) any { return &t.Acked }}
 	OptionAlive    = Option{Name: "alive", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Alive }}
 )
 
 // options are the options of a Target. The client, the control socket, the gateway and the websocket
 // all read this list. An agent of an earlier release ignores an option that it does not know.
 var options = []Option{
-	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive,
+	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive, OptionForce, OptionAcked,
 	{Name: "idempotent", public: acknowledged, field: func(t *Target) any { return &t.Idempotent }},
-	{Name: "force", field: func(t *Target) any { return &t.Force }},
 	{Name: "once", field: func(t *Target) any { return &t.Once }},
-	{Name: "acked", public: []string{KindPublish}, field: func(t *Target) any { return &t.Acked }},
 	{Name: "keep", public: []string{KindPublish}, field: func(t *Target) any { return &t.Keep }},
 	{Name: "require", public: []string{KindPublish}, field: func(t *Target) any { return &t.Require }},
 }
