@@ -157,7 +157,7 @@ func (n *Node) openOutbox() (err error) {
 }
 
 func (n *Node) openStatus() (err error) {
-	n.Status, err = status.Start(status.Parts{Cluster: n.Cluster, Mail: n.Mail, Broadcast: n.Broadcast, Outbox: n.Outbox, Limits: n.Limits})
+	n.Status, err = status.Start(status.Parts{Cluster: n.Cluster, Mail: n.Mail, Broadcast: n.Broadcast, Outbox: n.Outbox, Limits: n.Limits, DataDir: n.cfg.Cluster.DataDir})
 	return err
 }
 

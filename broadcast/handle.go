@@ -48,6 +48,7 @@ func (b *Broadcaster) handle(j *job) {
 	if err != nil {
 		b.count(&b.stats.HandlerErrors, 1)
 	}
+	b.noteResult(j.msg.Topic, err)
 	if j.out != nil {
 		j.out.err = err
 		close(j.out.done)
@@ -55,6 +56,19 @@ func (b *Broadcaster) handle(j *job) {
 	if _, panicked := err.(*refusal); err != nil && j.ctx == nil && !panicked { // a panic was logged with its stack
 		b.log.Warn("broadcast handler failed", slog.String("peer", j.msg.From),
 			slog.String("topic", j.msg.Topic), slog.Any("err", err))
+	}
+}
+
+// observedSender is a Sender that collects what a node's status report says of its handlers and
+// its policy; *unicast.Messenger is one.
+type observedSender interface {
+	NoteForbidden(from, kind, topic string)
+	NoteHandled(topic string, err error)
+}
+
+func (b *Broadcaster) noteResult(topic string, err error) {
+	if m, ok := b.sender.(observedSender); ok {
+		m.NoteHandled(topic, err)
 	}
 }
 

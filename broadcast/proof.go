@@ -115,5 +115,8 @@ func (b *Broadcaster) mayHear(l *letter) bool {
 
 func (b *Broadcaster) forbidden(from, topic string) {
 	b.count(&b.stats.Forbidden, 1)
+	if m, ok := b.sender.(observedSender); ok {
+		m.NoteForbidden(from, "broadcast", topic)
+	}
 	b.log.Warn("broadcast rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
 }

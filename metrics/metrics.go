@@ -25,6 +25,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -35,6 +36,7 @@ func Collector(node *parley.Node) prometheus.Collector {
 	c.addCluster(node.Cluster)
 	c.addMail(node.Mail)
 	c.addLimits(node)
+	c.addStatus(node.Status)
 	addStats(c, "parley_broadcast_", broadcastRows, node.Broadcast.Stats)
 	addStats(c, "parley_topic_", topicRows, node.Topics.Stats)
 	if node.Outbox != nil {
@@ -129,6 +131,25 @@ func (c *collector) addLimits(node *parley.Node) {
 		for _, l := range node.Limits() {
 			most(ch, float64(l.Max), l.Name)
 			used(ch, float64(l.Used), l.Name)
+		}
+	})
+}
+
+func (c *collector) addStatus(reporter *status.Reporter) {
+	troubled := c.gauge("parley_handlers_troubled", "Handlers that keep crashing, fail or put off all their messages, or are starting.", "trouble")
+	free := c.gauge("parley_disk_free_bytes", "Free space on the volume of the data directory.")
+	size := c.gauge("parley_disk_size_bytes", "Size of the volume of the data directory.")
+	c.add(func(ch sink) {
+		counts := make(map[status.Trouble]float64)
+		for _, h := range reporter.Handlers() {
+			counts[h.Trouble]++
+		}
+		for _, trouble := range status.Troubles() {
+			troubled(ch, counts[trouble], string(trouble))
+		}
+		if disk := reporter.Disk(); disk.Size > 0 {
+			free(ch, float64(disk.Free))
+			size(ch, float64(disk.Size))
 		}
 	})
 }

@@ -110,6 +110,12 @@ func TestCollector(t *testing.T) {
 			t.Errorf("zero counters of a peer are exported:\n%s", text)
 		}
 
+		_ = mux.Func("broken", func(context.Context, unicast.Message) ([]byte, error) { return nil, os.ErrNotExist })
+		for range 5 {
+			_ = a.Mail.Send(ctx, "b", "broken", nil)
+		}
+		atB(`parley_handlers_troubled{trouble="failing"} 1`, `parley_handlers_troubled{trouble="crashing"} 0`)
+
 		c.Kill("b")
 		for range 2 {
 			if _, err := a.Outbox.Put(ctx, "b", "slow", nil, outbox.Options{}); err != nil {

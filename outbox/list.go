@@ -44,7 +44,7 @@ type Receiver struct {
 	Messages uint64    // waiting messages
 	Bytes    uint64    // their share of Config.MaxBytes
 	Present  bool      // the node is alive and has a mailbox, or the group has a member
-	Problem  string    // why the last attempt failed; empty if it did not, and for a group
+	Problem  string    // why the last attempt failed; empty if it did not. For a group: that no member takes a topic
 	RetryAt  time.Time // time of the next attempt; zero unless delivery is backing off
 	Running  int       // messages whose handlers run; see Entry.Running
 	Unheard  bool      // Problem is that the topic has no listener; an earlier release does not say so
@@ -59,8 +59,12 @@ func (o *Outbox) Receivers() []Receiver {
 			continue
 		}
 		_, present := o.online[q.node]
+		problem := cmp.Or(q.problem, q.state.text)
+		if q.pool != nil && q.pool.isPutOff() {
+			problem = "no member takes the messages of a topic"
+		}
 		all = append(all, Receiver{Node: q.node, Messages: q.state.count, Bytes: q.state.bytes, Present: present,
-			Problem: cmp.Or(q.problem, q.state.text), RetryAt: q.retryAt, Running: q.countRunning(), Unheard: q.unheard && q.problem != ""})
+			Problem: problem, RetryAt: q.retryAt, Running: q.countRunning(), Unheard: q.unheard && q.problem != ""})
 	}
 	o.mu.Unlock()
 	for i, r := range all {

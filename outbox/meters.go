@@ -9,14 +9,17 @@ import (
 	"github.com/parley-mesh/parley/internal/meter"
 )
 
-// Oldest returns when the oldest message at the head of a queue was put,
-// or the zero time if no message waits.
+// Oldest returns when the oldest message at the head of a queue was put, or the zero time if no
+// message waits. Messages whose handlers run do not count.
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) Oldest() (put time.Time, err error) {
 	err = o.store.view(func(tx *bbolt.Tx) error {
 		for node := range pairs(tx.Bucket(bucketQueues), nil) {
 			for s := range records(tx, string(node), nil) {
+				if o.isRunning(s.ID) {
+					continue
+				}
 				// Delivery sets a damaged record aside.
 				if r, err := s.decode(); err == nil && (put.IsZero() || r.put.Before(put)) {
 					put = r.put

@@ -85,6 +85,7 @@ type lane struct {
 	ready   bool
 	problem string // why the members last rejected a message
 
+	putOffAt   time.Time   // when all members last rejected a message
 	rejections int         // in a row
 	resting    *time.Timer // not nil: it backs off as a whole, and gets no task
 	pause      await.Backoff

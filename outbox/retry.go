@@ -57,6 +57,7 @@ func (p *pool) postpone(t *task) {
 		pause = r.notNow.Next()
 		// When many in a row are put off, the cause is the topic's. A few retries are then enough to see it end.
 		r.lane.rejections++
+		r.lane.putOffAt = time.Now()
 		if r.lane.rejections > laneWidth {
 			p.rest(r.lane)
 		}
@@ -115,7 +116,7 @@ func (p *pool) progressed(topic string) {
 		if l.pause.Pause() == l.pause.Max { // an outage has ended
 			p.resume(l)
 		}
-		l.problem, l.rejections, l.pause = "", 0, whileNotNow
+		l.problem, l.rejections, l.putOffAt, l.pause = "", 0, time.Time{}, whileNotNow
 		p.endRest(l)
 	}
 }
@@ -134,6 +135,16 @@ func (p *pool) resume(l *lane) {
 			p.endRest(other)
 		}
 	}
+}
+
+// isPutOff reports whether no member takes the messages of some topic. o.mu is held.
+func (p *pool) isPutOff() bool {
+	for _, l := range p.lanes {
+		if l.retries > 0 && time.Since(l.putOffAt) < attemptTimeout {
+			return true
+		}
+	}
+	return false
 }
 
 // stopTimers is for a pool that has ended.

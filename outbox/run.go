@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -85,6 +86,9 @@ func (b *Inbox) beginRun(parent context.Context, r *run) error {
 // finishRun is called when the handler has returned and its transaction is over.
 func (b *Inbox) finishRun(r *run, result codec.OutboxResult) {
 	r.ctx.Cancel(nil)
+	if result == resultHandled {
+		b.failing().Handled(r.topic)
+	}
 	b.runs.mu.Lock()
 	b.runs.end(r, result)
 	b.runs.mu.Unlock()
@@ -177,10 +181,14 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 		result.State = codec.AttemptNotBegun
 		if errors.Is(err, unicast.ErrNoListener) {
 			result.Note = codec.NoteNoListener
+		} else if !errors.Is(err, unicast.ErrBusy) {
+			b.failing().Failed(r.topic, result.Text, true)
 		}
 		return result
 	case errors.Is(err, ErrNever):
 		result.Note = codec.NoteNever
+	default:
+		b.failing().Failed(r.topic, result.Text, false)
 	}
 	b.count(&b.stats.Failures, 1)
 	if p, ok := err.(*panicError); ok {
@@ -190,9 +198,27 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 	return result
 }
 
+// observedMailbox is a Mailbox that collects what a node's status report says of its handlers and
+// its policy; *unicast.Messenger is one.
+type observedMailbox interface {
+	Failing() *failing.Table
+	NoteForbidden(from, kind, topic string)
+}
+
+// failing returns the mailbox's table, or nil.
+func (b *Inbox) failing() *failing.Table {
+	if m, ok := b.mailbox.(observedMailbox); ok {
+		return m.Failing()
+	}
+	return nil
+}
+
 // countForbidden counts and logs a message that the policy rejects.
 func (b *Inbox) countForbidden(from, topic string) {
 	b.count(&b.stats.Forbidden, 1)
+	if m, ok := b.mailbox.(observedMailbox); ok {
+		m.NoteForbidden(from, "outbox", topic)
+	}
 	b.quiet.Warn("message rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
 }
 

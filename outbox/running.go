@@ -106,3 +106,14 @@ func (o *Outbox) cancelRun(ctx context.Context, node string, cancel codec.Outbox
 	answer, err := o.askRun(ctx, askTime, node, cancel)
 	return err == nil && answer.Seq == cancel.Seq
 }
+
+// isRunning reports whether a handler is known to run for a message.
+func (o *Outbox) isRunning(id ID) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if t := o.taskOf(id); t != nil {
+		return t.isRunning()
+	}
+	q := o.queues[id.Node]
+	return q != nil && q.handling.seq == id.Seq && !q.handling.since.IsZero()
+}

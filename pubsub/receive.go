@@ -143,6 +143,7 @@ func (x *subscriber) allows(ctx context.Context, r *run) bool {
 	if x.node.Identity() == nil || x.mail.Allows(ctx, "publish", r.topic) || r.topic == "" && x.mail.AllowsSome(ctx, "publish") {
 		return true
 	}
+	x.mail.NoteForbidden(r.from, "publish", r.topic)
 	x.log.Warn("message rejected by the policy", "peer", r.from, "kind", "publish", "topic", r.topic)
 	return false
 }

@@ -286,6 +286,7 @@ func (s *Subscription) handle(ctx context.Context, r *run) (err error) {
 		}
 		if err != nil && !errors.Is(err, ErrSkip) && !errors.Is(err, ErrDeferred) && s.ctx.Err() == nil {
 			s.t.count.failed.Add(1)
+			s.t.mail.Failing().Failed(r.topic, err.Error(), false)
 			s.t.log.Warn("a subscription's handler failed", "peer", r.from, "topic", r.topic, "err", err)
 		}
 	}
@@ -296,6 +297,9 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byt
 	var handled uint64
 	defer func() {
 		s.t.count.handled.Add(handled)
+		if handled > 0 {
+			s.t.mail.Failing().Handled(r.topic)
+		}
 		if v := recover(); v != nil {
 			err = fmt.Errorf("panic: %v", v)
 			s.t.log.Error("a subscription's handler panicked", "topic", r.topic, "err", err, "stack", string(debug.Stack()))

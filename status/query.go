@@ -62,17 +62,23 @@ func (r *Reporter) Ask(ctx context.Context, node string, q Query) (Answer, error
 	return Answer{Report: report, Ahead: report.Begun.Sub(sent.Add(oneWay)), Margin: oneWay}, nil
 }
 
-func (r *Reporter) answer(ctx context.Context, _ string, body []byte) ([]byte, error) {
+func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte, error) {
 	var q Query
 	if len(body) > maxQuery || json.Unmarshal(body, &q) != nil {
 		return nil, errors.New("the status query is malformed")
 	}
-	report, err := r.Report(ctx, q)
+	hidden := func(topic string) bool {
+		return !slices.ContainsFunc([]string{"send", "request", "push", "outbox", "publish"}, func(kind string) bool { return r.parts.Mail.Allows(ctx, kind, topic) })
+	}
+	report, err := r.report(ctx, q, hidden)
 	if err != nil {
 		return nil, err
 	}
-	hidden := func(topic string) bool {
-		return !slices.ContainsFunc([]string{"send", "request", "push"}, func(kind string) bool { return r.parts.Mail.Allows(ctx, kind, topic) })
+	report.Reload.Error = ""
+	for i, f := range report.Forbidden {
+		if f.From != from && hidden(f.Topic) {
+			report.Forbidden[i].Topic = ""
+		}
 	}
 	report.Unheard = slices.DeleteFunc(report.Unheard, func(u Unheard) bool { return hidden(u.Topic) })
 	for i, u := range report.Unheard {
@@ -80,5 +86,18 @@ func (r *Reporter) answer(ctx context.Context, _ string, body []byte) ([]byte, e
 			report.Unheard[i].Near = ""
 		}
 	}
-	return json.Marshal(report)
+	return encodeWithin(min(maxReport, r.parts.Mail.MaxReserved()), report)
+}
+
+// encodeWithin leaves out handlers, those without trouble first, until the report fits.
+func encodeWithin(limit int, report *Report) ([]byte, error) {
+	for {
+		b, err := json.Marshal(report)
+		if len(b) <= limit || len(report.Handlers) == 0 {
+			return b, err
+		}
+		keep := len(report.Handlers) / 2
+		report.MoreHandlers += len(report.Handlers) - keep
+		report.Handlers = report.Handlers[:keep]
+	}
 }

@@ -22,6 +22,14 @@ type Report struct {
 	Rejections []Rejection `json:"rejections,omitempty"` // within Recent
 	Unheard    []Unheard   `json:"unheard,omitempty"`    // within Recent
 	Waiting    []Waiting   `json:"waiting,omitempty"`    // the longest queues of the outbox
+	Forbidden  []Forbidden `json:"forbidden,omitempty"`  // within Recent
+
+	// Earlier releases report none of these.
+	Handlers     []Handler `json:"handlers,omitempty"`      // those with the worst Trouble first
+	MoreHandlers int       `json:"more_handlers,omitempty"` // that did not fit
+	Reload       Reload    `json:"reload,omitzero"`
+	DeadLetters  uint64    `json:"dead_letters,omitempty"` // in the outbox
+	Disk         Disk      `json:"disk,omitzero"`
 
 	Expires  time.Time `json:"expires,omitzero"`  // the end of the certificate, if the node has one
 	Conflict Conflict  `json:"conflict,omitzero"` // the latest, within the last 15 minutes
@@ -138,8 +146,11 @@ func parseReport(b []byte) (*Report, error) {
 	if err := json.Unmarshal(b, r); err != nil {
 		return nil, fmt.Errorf("the report is malformed: %w", err)
 	}
-	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting), len(r.Warnings)); n > maxList {
+	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting), len(r.Warnings), len(r.Forbidden), len(r.Handlers)); n > maxList {
 		return nil, fmt.Errorf("the report has a list of %d entries, the limit is %d", n, maxList)
+	}
+	for i, h := range r.Handlers {
+		r.Handlers[i].Topics, r.Handlers[i].Groups = first(maxScope, h.Topics), first(maxScope, h.Groups)
 	}
 	// Values that decode but do not encode, such as a zone of +24:00, would spoil what the caller writes.
 	if _, err := json.Marshal(r); err != nil {

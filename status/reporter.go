@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -23,6 +24,7 @@ type Parts struct {
 	Mail      *unicast.Messenger     // required
 	Broadcast *broadcast.Broadcaster // required
 	Outbox    *outbox.Outbox         // may be nil
+	DataDir   string                 // may be empty
 	Limits    func() []Limit         // may be nil
 }
 
@@ -43,6 +45,10 @@ type Reporter struct {
 	unheard  []Unheard // the most recent last
 	listens  func(topic string) (ok bool, near string)
 	round    *round // the latest check of links
+
+	forbidden    []Forbidden // the most recent last
+	readHandlers func() []Handler
+	readReload   func() Reload
 }
 
 // Start starts a Reporter. Package parley does so for each node. It fails if the mailbox already has one.
@@ -56,6 +62,7 @@ func Start(parts Parts) (*Reporter, error) {
 		return nil, fmt.Errorf("status: %w", err)
 	}
 	parts.Mail.OnNoListener(r.NoListener)
+	parts.Mail.OnForbidden(r.noteForbidden)
 	events := parts.Cluster.Events(r.ctx)
 	r.wg.Go(func() { r.recordEvents(events) })
 	r.wg.Go(r.recordTraffic)
@@ -73,7 +80,12 @@ func (r *Reporter) Close() error {
 
 // Report returns this node's report. It takes two seconds when a port is silent.
 // It fails only when ctx ends or the Reporter is closed.
-func (r *Reporter) Report(ctx context.Context, q Query) (_ *Report, err error) {
+func (r *Reporter) Report(ctx context.Context, q Query) (*Report, error) {
+	return r.report(ctx, q, func(string) bool { return false })
+}
+
+// report returns the report for a reader that may not know the hidden topics of handlers.
+func (r *Reporter) report(ctx context.Context, q Query, hidden func(topic string) bool) (_ *Report, err error) {
 	out := &Report{Version: version(), Begun: time.Now()}
 	if q.Peer != "" {
 		out.Links = r.roundTrip(ctx, q.Peer)
@@ -82,6 +94,15 @@ func (r *Reporter) Report(ctx context.Context, q Query) (_ *Report, err error) {
 	}
 	out.Rates, out.Files, out.Unheard = r.rates(), files(), r.recentUnheard()
 	out.Seeds, out.Rejections, out.Waiting = r.seeds(), r.rejections(), r.waiting()
+	out.Forbidden, out.Reload, out.Disk = r.recentForbidden(), r.reload(), r.Disk()
+	handlers := r.Handlers()
+	for _, h := range first(maxHandlers, handlers) {
+		out.Handlers = append(out.Handlers, h.forReport(hidden))
+	}
+	out.MoreHandlers = len(handlers) - len(out.Handlers)
+	if r.parts.Outbox != nil {
+		out.DeadLetters = r.parts.Outbox.Stats().Dead
+	}
 	if r.parts.Limits != nil {
 		out.Limits = first(maxList, r.parts.Limits())
 	}
@@ -154,14 +175,18 @@ func (r *Reporter) waiting() (all []Waiting) {
 	queues := r.parts.Outbox.Receivers()
 	slices.SortStableFunc(queues, func(a, b outbox.Receiver) int { return cmp.Compare(b.Messages, a.Messages) })
 	for _, q := range first(maxWaiting, queues) {
-		w := Waiting{Node: q.Node, Messages: q.Messages, Why: "being delivered", Stuck: !q.Present || q.Problem != ""}
+		w := Waiting{Node: q.Node, Messages: q.Messages, Why: "being delivered", Stuck: !q.Present || q.Problem != "" && q.Running == 0}
 		switch {
 		case !q.Present:
 			w.Why = "the receiver is away"
 		case q.Unheard:
 			w.Why = "the topic has no listener"
+		case w.Stuck && codec.IsGroup(q.Node):
+			w.Why = "no member takes its messages"
 		case w.Stuck:
 			w.Why = "the last attempt failed"
+		case q.Running > 0:
+			w.Why = fmt.Sprint(q.Running, " running")
 		}
 		for _, limit := range []int{1, 16} { // listing reads whole records, and dead letters may come first
 			entries, _ := r.parts.Outbox.List(q.Node, outbox.ID{}, limit)

@@ -3,7 +3,9 @@ package status
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/fuzzing"
@@ -38,9 +40,53 @@ func TestUnheardTopicsAreBounded(t *testing.T) {
 	}
 }
 
+func TestTrouble(t *testing.T) {
+	streak := func(failed, notNow int, lasted, quiet time.Duration) Handler {
+		last := time.Now().Add(-quiet)
+		return Handler{FailedInARow: failed, NotNowInARow: notNow, FailingSince: last.Add(-lasted), LastFailureAt: last}
+	}
+	running := streak(9, 0, time.Minute, 2*time.Minute)
+	running.Running = 1
+	for name, c := range map[string]struct {
+		h    Handler
+		want Trouble
+	}{
+		"new":                   {Handler{}, ""},
+		"a few failures":        {streak(4, 0, time.Second, 0), ""},
+		"many failures":         {streak(5, 0, 0, 0), Failing},
+		"slow failures":         {streak(3, 0, time.Minute, 2*time.Minute), Failing},
+		"old failures":          {streak(9, 0, time.Minute, Recent), ""},
+		"a long job since then": {running, ""},
+		"not now for a moment":  {streak(0, 50, time.Second, 0), ""},
+		"not now for a while":   {streak(1, 5, time.Minute, 0), NotNow},
+		"not now no more":       {streak(0, 50, time.Minute, time.Minute), ""},
+		"one crash":             {Handler{Crashes: 9, CrashesInARow: 1, Starting: 1}, Starting},
+		"many crashes":          {Handler{CrashesInARow: 3, Starting: 1}, Crashing},
+	} {
+		if got := c.h.trouble(); got != c.want {
+			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestLongestReportFits(t *testing.T) {
+	long := strings.Repeat("<", 255)
+	h := Handler{Topics: []string{long, long, long, long, long}, Trouble: Failing, LastFailure: strings.Repeat(long, 20) + " the cause"}
+	var r Report
+	for range maxHandlers {
+		r.Handlers = append(r.Handlers, h.forReport(func(string) bool { return false }))
+	}
+	b, _ := encodeWithin(maxReport, &r)
+	got, err := parseReport(b)
+	if err != nil || len(got.Handlers)+got.MoreHandlers != maxHandlers || !strings.HasSuffix(got.Handlers[0].LastFailure, "the cause") {
+		t.Errorf("%d bytes: %v", len(b), err)
+	}
+}
+
 func FuzzReport(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"version":"v1.0.0","begun":"2026-01-02T03:04:05Z","links":[{"peer":"a","instance":"7","udp":"open"}],"later":1}`))
 	fuzzing.Add(f, []byte(`{"begun":"2026-01-02T03:04:05+24:00"}`))
+	fuzzing.Add(f, []byte(`{"handlers":[{"topics":["a"],"trouble":"later","failing_since":"2026-01-02T03:04:05Z"}],"disk":{"free":1},"reload":{"refused":true}}`))
 	fuzzing.Add(f, []byte(`null`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, err := parseReport(b)

@@ -92,6 +92,7 @@ func (m *Messenger) reportPanic(env *codec.Envelope, in *sp.Inbound, v any) stri
 		v = endedGoroutine
 	}
 	text := fmt.Sprint(v)
+	m.noteResult(env.Topic, codec.StatusHandlerError, errors.New("panic: "+text))
 	m.quiet.Error("handler panicked", slog.String("peer", cmp.Or(env.From, remoteOf(in))),
 		slog.String("topic", env.Topic), slog.String("err", text), slog.String("stack", string(debug.Stack())))
 	return text

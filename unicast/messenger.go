@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
@@ -60,6 +61,8 @@ type Messenger struct {
 
 	idleCalls sync.Pool // of *call
 
+	failing      failing.Table
+	onForbidden  atomic.Pointer[func(from, kind, topic string)]
 	onNoListener atomic.Pointer[func(from, topic string)]
 
 	reserved sync.Map // reservation by topic

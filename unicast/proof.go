@@ -44,6 +44,7 @@ func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, st
 		return codec.StatusOK, ""
 	}
 	m.countArrival(env)
+	m.NoteForbidden(env.From, env.Kind.String(), env.Topic)
 	m.quiet.Warn("message rejected by the policy", slog.String("peer", env.From),
 		slog.String("kind", env.Kind.String()), slog.String("topic", env.Topic))
 	return m.countResult(env, codec.StatusForbidden), ""

@@ -88,6 +88,7 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 	default:
 		body = reply
 	}
+	m.noteResult(env.Topic, s, err)
 	return s, text, body
 }
 

@@ -75,6 +75,7 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 		if first, status, err = x.accept(key, &f, env.Headers, in); err != nil {
 			x.count(func(n *StreamStats) { n.Refused++ })
 			if status == codec.StatusForbidden {
+				m.NoteForbidden(env.From, "stream", f.Text)
 				m.quiet.Warn("stream rejected by the policy", slog.String("peer", env.From), slog.String("topic", f.Text))
 			}
 			return status, err.Error() + m.topicHint(err, "stream", in), nil

@@ -1,6 +1,12 @@
 package unicast
 
-import "github.com/parley-mesh/parley/codec"
+import (
+	"errors"
+	"fmt"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/failing"
+)
 
 // Trace is a [CallOption] for Send, Request and Ping. The function is called on the caller's
 // goroutine as each step of the call ends, with the step's error if it failed:
@@ -40,5 +46,43 @@ func (m *Messenger) OnNoListener(f func(from, topic string)) { m.onNoListener.St
 func (m *Messenger) noteNoListener(env *codec.Envelope) {
 	if f := m.onNoListener.Load(); f != nil && env.From != "" && !reservedTopic(env.Topic) {
 		(*f)(env.From, env.Topic)
+	}
+}
+
+// OnForbidden sets a function that is called for each message that the policy rejects.
+// The function must not block or keep its arguments.
+// It is for Parley's own packages.
+func (m *Messenger) OnForbidden(f func(from, kind, topic string)) { m.onForbidden.Store(&f) }
+
+// NoteForbidden calls the function of OnForbidden. It is for Parley's own packages.
+func (m *Messenger) NoteForbidden(from, kind, topic string) {
+	if f := m.onForbidden.Load(); f != nil {
+		(*f)(from, kind, topic)
+	}
+}
+
+// Failing returns the table in which all parts of the node record the results of their handlers.
+// It is for Parley's own packages.
+func (m *Messenger) Failing() *failing.Table { return &m.failing }
+
+// NoteHandled records the result of a handler that another part has called. A rejection does not count.
+// It is for Parley's own packages.
+func (m *Messenger) NoteHandled(topic string, err error) {
+	switch {
+	case err == nil:
+		m.failing.Handled(topic)
+	case !IsRejection(err):
+		m.noteResult(topic, codec.StatusHandlerError, err)
+	}
+}
+
+// noteResult records the result of the Handler. A Failure is an answer, such as "not found".
+func (m *Messenger) noteResult(topic string, s codec.Status, err error) {
+	switch {
+	case reservedTopic(topic):
+	case s == codec.StatusOK || errors.As(err, new(*Failure)):
+		m.failing.Handled(topic)
+	case s == codec.StatusHandlerError, s == codec.StatusTimeout:
+		m.failing.Failed(topic, fmt.Sprint(err), false)
 	}
 }

@@ -110,3 +110,55 @@ groups:
         annotations:
           summary: "the certificate of {{ $labels.instance }} expires within a week"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleycertificateexpiring
+
+      - alert: ParleyHandlerCrashing
+        expr: max by (job, instance) (parley_handlers_troubled{trouble="crashing"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "a handler of {{ $labels.instance }} cannot start or keeps crashing"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyhandlercrashing
+
+      - alert: ParleyHandlerStuck
+        expr: max by (job, instance) (parley_handlers_troubled{trouble=~"failing|not_now"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "a handler of {{ $labels.instance }} fails or puts off every message"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyhandlerstuck
+
+      - alert: ParleyDeadLetters
+        expr: max by (job, instance) (parley_outbox_messages{state="dead"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "the outbox of {{ $labels.instance }} has dead letters"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleydeadletters
+
+      - alert: ParleyDiskNearlyFull
+        expr: parley_disk_free_bytes < 2^30 and parley_disk_free_bytes < parley_disk_size_bytes / 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the data directory of {{ $labels.instance }} is nearly full"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleydisknearlyfull
+
+      - alert: ParleyReloadRefused
+        expr: parley_reload_refused > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} runs with an old configuration, because it refused the new one"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyreloadrefused
+
+      - alert: ParleyPolicyRejecting
+        expr: |
+          sum by (job, instance) (rate(parley_received_total{result="forbidden"}[5m])) > 0
+          or sum by (job, instance) (rate(parley_inbox_received_total{result="forbidden"}[5m])) > 0
+          or sum by (job, instance) (rate(parley_topic_received_total{result="forbidden"}[5m])) > 0
+          or sum by (job, instance) (rate(parley_broadcast_unhandled_total{reason="forbidden"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "the policy of {{ $labels.instance }} keeps rejecting messages"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleypolicyrejecting

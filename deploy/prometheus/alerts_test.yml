@@ -201,3 +201,83 @@ tests:
             exp_annotations:
               summary: the certificate of bad expires within a week
               runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleycertificateexpiring
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_handlers_troubled{trouble="crashing",job="parley",instance="bad"}', values: 1x30}
+      - {series: 'parley_handlers_troubled{trouble="crashing",job="parley",instance="good"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyHandlerCrashing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: parley, instance: bad}
+            exp_annotations:
+              summary: a handler of bad cannot start or keeps crashing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyhandlercrashing
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_handlers_troubled{trouble="not_now",job="parley",instance="bad"}', values: 1x30}
+      - {series: 'parley_handlers_troubled{trouble="not_now",job="parley",instance="good"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyHandlerStuck
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: a handler of bad fails or puts off every message
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyhandlerstuck
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_outbox_messages{state="dead",job="parley",instance="bad"}', values: 3x30}
+      - {series: 'parley_outbox_messages{state="dead",job="parley",instance="good"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyDeadLetters
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: the outbox of bad has dead letters
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleydeadletters
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_disk_free_bytes{job="parley",instance="bad"}', values: 1000000x30}
+      - {series: 'parley_disk_free_bytes{job="parley",instance="good"}', values: 900000000x30}
+      - {series: 'parley_disk_size_bytes{job="parley",instance="bad"}', values: 1000000000x30}
+      - {series: 'parley_disk_size_bytes{job="parley",instance="good"}', values: 1000000000x30}
+    alert_rule_test:
+      - alertname: ParleyDiskNearlyFull
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: the data directory of bad is nearly full
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleydisknearlyfull
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_reload_refused{job="parley",instance="bad"}', values: 1x30}
+      - {series: 'parley_reload_refused{job="parley",instance="good"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyReloadRefused
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: bad runs with an old configuration, because it refused the new one
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyreloadrefused
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_inbox_received_total{result="forbidden",job="parley",instance="bad"}', values: 0+2x30}
+      - {series: 'parley_inbox_received_total{result="forbidden",job="parley",instance="good"}', values: 7x30}
+    alert_rule_test:
+      - alertname: ParleyPolicyRejecting
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: the policy of bad keeps rejecting messages
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleypolicyrejecting

@@ -29,10 +29,28 @@ func (a *Agent) listensTo(topic string) (ok bool, near string) {
 
 // Examine diagnoses the cluster.
 func (n *Node) Examine(ctx context.Context, q doctor.Query) (doctor.View, error) {
+	if q.Report {
+		return n.reportOf(ctx, q.Node)
+	}
 	view := n.examiner.Examine(ctx, q)
 	// A node that cannot join is no member, yet it may have findings.
 	if _, listed := n.Cluster.Member(q.Node); q.Node != "" && !listed && len(view.Findings) == 0 {
 		return view, n.checkAlive("examine", q.Node)
+	}
+	return view, nil
+}
+
+// reportOf returns a View with the status report of one node.
+func (n *Node) reportOf(ctx context.Context, node string) (doctor.View, error) {
+	if err := n.checkAlive("ask", node); err != nil {
+		return doctor.View{}, err
+	}
+	view, err := n.examiner.Report(ctx, node)
+	switch {
+	case errors.Is(err, status.ErrUnsupported):
+		return view, api.NewFault(api.CodeNoService, "", display.Word(node)+` runs an earlier release, which sends no reports; run "parley info" on its machine`, err)
+	case err != nil:
+		return view, fault(ctx, n.Cluster.Name(), "status query", api.Target{Node: node}, err)
 	}
 	return view, nil
 }

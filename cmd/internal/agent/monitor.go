@@ -66,6 +66,15 @@ func (a *Agent) collectors() []prometheus.Collector {
 		}, func() float64 { return 1 }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "parley_listeners", Help: "Listeners attached to the agent."},
 			func() float64 { return float64(a.hub.Size()) }),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "parley_handler_restarts", Help: "How often the processes of the present handlers have failed or could not start.",
+		}, a.countRestarts),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "parley_reload_refused", Help: "1 if the last reload failed, else 0."}, func() float64 {
+			if last := a.lastReload(); last != nil && last.Error != "" {
+				return 1
+			}
+			return 0
+		}),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "parley_monitor_rejected_total", Help: "Connections over the monitor's limit, and requests for a foreign host name.",
 		}, func() float64 { return float64(a.ports.monitor.Rejected()) }),
@@ -75,6 +84,13 @@ func (a *Agent) collectors() []prometheus.Collector {
 		all = append(all, prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) { table.Collect(ch, a.gateway.Stats()) }))
 	}
 	return all
+}
+
+func (a *Agent) countRestarts() (n float64) {
+	for _, h := range a.handlerStates() {
+		n += float64(h.Failures)
+	}
+	return n
 }
 
 // goCollector is client_golang's collector of the Go runtime, but valid OpenMetrics.

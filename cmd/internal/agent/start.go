@@ -80,7 +80,7 @@ func newAgent(cfg Config, ports ports) (*Agent, error) {
 	}
 	a.printer = newPrinter(cfg.Output, a.log)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
-	a.hub = hub.New(hub.Config{Mode: cfg.Print, Print: a.printer.print, Proven: a.HasIdentity(), Groups: cfg.Groups})
+	a.hub = hub.New(hub.Config{Node: cfg.Cluster.Name, Mode: cfg.Print, Print: a.printer.print, Proven: a.HasIdentity(), Groups: cfg.Groups})
 	a.hub.Reserve(listenedTopics(cfg.Handlers))
 	if err := a.openNode(); err != nil {
 		a.cancel()
@@ -113,7 +113,7 @@ func (a *Agent) openNode() (err error) {
 	if err := a.hub.Bind(a.Cluster, a.parts.Topics); err != nil {
 		return errors.Join(err, a.Node.Close())
 	}
-	a.parts.Status.SetListening(a.listensTo)
+	a.feedReports()
 	if err := errors.Join(a.Mail.Reserve(queryTopic, a.answerQuery), a.Mail.Reserve(groupQueryTopic, a.answerQuery)); err != nil {
 		return errors.Join(err, a.Node.Close())
 	}

@@ -23,9 +23,11 @@ func doctorCommand() *command.Command {
 		Description: `Every node reports on itself and checks the ports of its peers. Each row has a result (FAIL,
 WARN, PASS or SKIP) and a stable code. A finding also has its evidence and a command. With NODE,
 only findings that involve that node count. The exit code is 6 with findings.
+A NOTE, such as a worker that is still starting, is no finding.
 
 --gather writes all reports and the agent's counters to a file. It has names, addresses and
-topics, but no keys, tokens, tag values or message bodies.`,
+topics, but no keys, tokens, tag values or message bodies.
+With it, the errors of handlers and reloads are left out.`,
 		Examples: `
 $ parley doctor
 $ parley doctor node2 --json --gather report.json`,
@@ -88,12 +90,12 @@ func (o *doctorOptions) Run(ctx context.Context, c *command.Call) error {
 	})
 }
 
-var resultColours = map[doctor.Result]string{doctor.Fail: red, doctor.Warn: yellow, doctor.Pass: green, doctor.Skip: faint}
+var resultColours = map[doctor.Result]string{doctor.Fail: red, doctor.Warn: yellow, doctor.Note: plain, doctor.Pass: green, doctor.Skip: faint}
 
 // printDiagnosis puts the findings last, where a terminal keeps them in sight.
 func (o *doctorOptions) printDiagnosis(c *command.Call, view doctor.View) error {
 	if o.json {
-		for _, f := range slices.Concat(view.Findings, view.Passed) {
+		for _, f := range slices.Concat(view.Findings, view.Notes, view.Passed) {
 			f.Title, f.Why, f.Do = doctor.Plain(f.Title), doctor.Plain(f.Why), doctor.Plain(f.Do)
 			if err := c.PrintJSON(f); err != nil {
 				return err
@@ -107,7 +109,7 @@ func (o *doctorOptions) printDiagnosis(c *command.Call, view doctor.View) error 
 	for _, f := range view.Passed {
 		rows = append(rows, findingRow(f, faint))
 	}
-	for _, f := range view.Findings {
+	for _, f := range slices.Concat(view.Notes, view.Findings) {
 		rows = append(rows, nil, findingRow(f, bold))
 		if !f.Since.IsZero() {
 			f.Why += " First seen " + age(f.Since) + " ago."

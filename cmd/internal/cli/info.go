@@ -17,11 +17,15 @@ import (
 
 func infoCommand() *command.Command {
 	return &command.Command{
-		Name: "info", Category: "Cluster", ArgumentFlag: "agent",
-		Summary:     "show the local agent: name, addresses, seeds, handlers, listeners, limits",
-		Description: `Each seed is shown with the result of the last attempt. --json adds the counters of all parts.`,
+		Name: "info", Category: "Cluster", Args: "[NODE]", MaxArgs: 1,
+		Summary: "show the local agent: name, addresses, seeds, handlers, listeners, limits",
+		Description: `Each seed is shown with the result of the last attempt. --json adds the counters of all parts.
+
+With NODE it shows the status report of that node instead: its handlers with their errors, its
+last reload, its outbox and its disk. A report has no command lines.`,
 		Examples: `
 $ parley info
+$ parley info node2
 $ parley info --ready
 $ parley info --json | jq .stats.unicast
 $ parley info --json | jq '.stats.unicast.peers[]? | {node, pushes_lost, pushes_dropped}'`,
@@ -38,9 +42,13 @@ func (o *infoOptions) Flags(f *command.Flags) {
 	o.localOptions.Flags(f)
 	f.JSON(&o.json)
 	f.Bool(&o.ready, "ready", "health check: exit code 0 if the agent is ready, and 1 in every other case")
+	f.CompleteArgs(o.completeNodes)
 }
 
 func (o *infoOptions) Run(ctx context.Context, c *command.Call) error {
+	if len(c.Args) > 0 {
+		return o.showNode(ctx, c, c.Arg(0))
+	}
 	if o.ready {
 		return o.checkReady(ctx, c)
 	}

@@ -64,11 +64,12 @@ func topText(c *command.Call, view doctor.View) string {
 	const maxFindings = 5
 	head := [][]cell{{{view.Now.Local().Format(time.TimeOnly), faint}, {"seen from " + view.Node + ": " + view.Summary, plain}}}
 	var findings [][]cell
-	for _, f := range view.Findings[:min(len(view.Findings), maxFindings)] {
+	all := slices.Concat(view.Findings, view.Notes)
+	for _, f := range all[:min(len(all), maxFindings)] {
 		findings = append(findings, findingRow(f, bold))
 	}
 	last := cell{doctor.Plain(view.Verdict), green}
-	if len(findings) > 0 {
+	if len(view.Findings) > 0 {
 		last = cell{counted(len(view.Findings), "finding") + `; "parley doctor" says what to do`, faint}
 	}
 

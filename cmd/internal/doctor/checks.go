@@ -16,6 +16,7 @@ type Result string
 const (
 	Fail Result = "FAIL" // messages or nodes are affected now
 	Warn Result = "WARN" // needs attention soon
+	Note Result = "NOTE" // worth knowing, and no fault
 	Pass Result = "PASS" // nothing was found
 	Skip Result = "SKIP" // the check had nothing to look at
 )
@@ -54,8 +55,16 @@ var checks = []check{
 	{"no_report", "No report is missing without a known cause", missingReports, nil},
 	{"revocation", "No reported revocation lists differ", differingRevocations, hasCertificates},
 	{"protection", "No node reports a protection that cannot work", idleProtections, nil},
+	{"policy", "No policy rejects messages", policyRejections, hasCertificates},
+	{"disk", "No data directory is short of room", fullDisks, hasDisks},
+	{"reload", "No reload was refused", refusedReloads, nil},
+	{"handler_crashing", "No handler keeps crashing", crashingHandlers, nil},
+	{"handler_failing", "No handler fails every message", failingHandlers, nil},
+	{"handler_not_now", "No handler keeps putting messages off", deferringHandlers, nil},
+	{"handler_starting", "No worker is starting", startingWorkers, nil},
 	{"no_listener", "Every recent message found a listener", unheardTopics, nil},
 	{"outbox_stuck", "No outbox is stuck", stuckOutboxes, nil},
+	{"dead_letters", "No outbox has dead letters", deadLetters, nil},
 	{"certificate_expiry", "No certificate ends within 30 days", endingCertificates, hasCertificates},
 	{"clock", "The clocks agree within 5 seconds", clocksApart, hasLinks},
 	{"seed", "No seed fails to answer", silentSeeds, nil},
@@ -74,7 +83,7 @@ func hasCertificates(e *evidence) bool {
 const maxFindings = 8
 
 // diagnose runs all checks. If only is a name, it keeps the findings that involve that node.
-func (e *evidence) diagnose(only string) (findings, passed []Finding) {
+func (e *evidence) diagnose(only string) (findings, notes, passed []Finding) {
 	for _, c := range checks {
 		if c.applies != nil && !c.applies(e) {
 			passed = append(passed, Finding{Code: c.code, Result: Skip, Title: "Nothing to check"})
@@ -88,11 +97,15 @@ func (e *evidence) diagnose(only string) (findings, passed []Finding) {
 		}
 		for _, f := range bounded(found) {
 			f.Code, f.Nodes, f.Peers = c.code, distinct(f.Nodes), distinct(f.Peers)
-			findings = append(findings, f)
+			if f.Result == Note {
+				notes = append(notes, f)
+			} else {
+				findings = append(findings, f)
+			}
 		}
 	}
 	slices.SortStableFunc(findings, bySeverity)
-	return findings, passed
+	return findings, notes, passed
 }
 
 // bySeverity puts FAIL before WARN, as the alphabet does.

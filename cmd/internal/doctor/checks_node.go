@@ -12,6 +12,9 @@ func unheardTopics(e *evidence) (found []Finding) {
 	messages, last := make(map[string]uint64), make(map[string]time.Time)
 	for n := range e.reporters {
 		for _, u := range n.Unheard {
+			if n.crashesOn(u.Topic) { // that has its own finding
+				continue
+			}
 			f := topics[u.Topic]
 			f.Nodes, f.Peers, f.Since = append(f.Nodes, n.Name), append(f.Peers, u.From), earlier(f.Since, e.local(n, u.First))
 			if u.Near != "" {

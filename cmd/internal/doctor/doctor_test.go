@@ -145,6 +145,37 @@ var faults = []struct {
 	}, `FAIL no_listener The topic oders has no listener on node4 . 2 .* from node2.* --topic oders`},
 	{"limit", 0, func(s *site) { fillOutbox(s, 2) }, `WARN limit node3 is at 8\d % of its limit outbox_bytes .* parley outbox ls`},
 	{"outbox", 0, func(s *site) { fillOutbox(s, 1); time.Sleep(stuckTime) }, `WARN outbox_stuck .* node3 cannot deliver to archive`},
+	{"outbox, for a group", 0, func(s *site) {
+		s.up(3, stores(s, 1), on(3, func(c *parley.Config) { c.Handler = unicast.NewMux() }))
+		s.check(s.nodes[3].Enter("pool"))
+		s.put("@pool", outbox.Options{})
+		time.Sleep(stuckTime)
+	}, `WARN outbox_stuck .* node1 cannot deliver to @pool .* no member takes.* --node @pool`},
+	{"dead letter", 0, func(s *site) {
+		s.up(3, stores(s, 1))
+		s.put("archive", outbox.Options{TTL: time.Second})
+	}, `WARN dead_letters The outbox of node1 has 1 dead letter .* --dead`},
+	{"failing handler", 0, failingPool, `FAIL handler_failing The handler for job on node2 and node3 fails .* 10 attempts .* no database\. .* parley info node2`},
+	{"not now", 0, func(s *site) {
+		s.up(3, stores(s, 1), handles(func() error { return fmt.Errorf("no database: %w", outbox.ErrNotNow) }))
+		s.put("node3", outbox.Options{})
+		time.Sleep(15 * time.Second)
+	}, `WARN handler_not_now The handler for job on node3 .* no database`},
+	{"crashing worker", 0, func(s *site) {
+		s.up(3)
+		s.reportHandler(3, status.Handler{Worker: true, Topics: []string{"job"}, Groups: []string{"@pool"}, Down: true, LastCrash: "Traceback:\n  no module"})
+		s.nodes[3].Status.NoListener("node1", "job")
+	}, `FAIL handler_crashing The worker for job in @pool on node3 keeps crashing .* Traceback: no module`},
+	{"starting worker", 0, func(s *site) {
+		s.up(3)
+		s.reportHandler(3, status.Handler{Worker: true, Topics: []string{"job"}, Starting: 2})
+	}, `NOTE handler_starting The worker for job on node3 is starting`},
+	{"refused reload", 0, func(s *site) {
+		s.up(3)
+		s.nodes[3].Status.SetReload(func() status.Reload { return status.Reload{Time: time.Now(), Refused: true, Error: "a secret"} })
+	}, `WARN reload node3 has refused .* new one\. \| .* parley reload`},
+	{"policy", 0, forbiddenSend, `WARN policy The policy of node2 rejects the kind send from node1 on payroll .* node:node1 send payroll`},
+	{"disk", 0, altered(func(r *status.Report) { r.Disk = status.Disk{Free: 50 << 20, Size: 1 << 30} }), `WARN disk .* node3 is nearly full .* 50 of 1024 MiB`},
 	{"descriptors", 0, altered(func(r *status.Report) { r.Files = status.Files{Open: 900, Max: 1024} }), `FAIL file_descriptors node3 .* 900 of 1024`},
 	{"versions", 0, altered(func(r *status.Report) { r.Version = "v9.0.0" }), `WARN versions node3 runs another version .* node3 runs v9.0.0`},
 	{"earlier release", 0, func(s *site) { s.up(5); s.check(s.nodes[3].Mail.Reserve("$status", nil)) }, `WARN versions .* node3 runs an earlier release`},
@@ -156,7 +187,7 @@ func shift(d time.Duration) func(*status.Report) {
 }
 
 func rows(v View) (all string) {
-	for _, f := range v.Findings {
+	for _, f := range slices.Concat(v.Findings, v.Notes) {
 		all += Plain(fmt.Sprintln(f.Result, f.Code, f.Title, "|", f.Why, "|", f.Do, "|", f.Command))
 	}
 	return all
@@ -170,7 +201,7 @@ func TestPlantedFaults(t *testing.T) {
 				fault.plant(s)
 				time.Sleep(2 * time.Second)
 				v := s.examine(cmp.Or(fault.from, 1), Query{})
-				if len(v.Findings) != 1 || v.Findings[0].Command == "" || !regexp.MustCompile("^"+fault.want).MatchString(rows(v)) {
+				if all := slices.Concat(v.Findings, v.Notes); len(all) != 1 || all[0].Command == "" || !regexp.MustCompile("^"+fault.want).MatchString(rows(v)) {
 					s.Errorf("got\n%swant only %s", rows(v), fault.want)
 				}
 			})
@@ -327,6 +358,8 @@ func hostileReport(r *status.Report) {
 	r.Version = hostile
 	r.Unheard = []status.Unheard{{Topic: hostile, From: hostile, Messages: 2, Last: r.Begun}}
 	r.Seeds = []status.Seed{{Addr: hostile, Error: hostile}, {Addr: "exec:reboot"}}
+	r.Handlers = []status.Handler{{Topics: []string{hostile}, Groups: []string{hostile}, Trouble: status.Failing, LastFailure: hostile}}
+	r.Forbidden = []status.Forbidden{{From: hostile, Kind: hostile, Topic: hostile}}
 	r.Rejections = []status.Rejection{{Name: hostile, Cause: "certificate", Reason: hostile}}
 }
 
@@ -339,7 +372,7 @@ func TestTextOfOthersStaysText(t *testing.T) {
 				s.Errorf("%+q", f)
 			}
 		}
-		if len(v.Findings) != 5 {
+		if len(v.Findings) != 6 {
 			s.Errorf("%q", rows(v))
 		}
 	})

@@ -21,6 +21,13 @@ type Query struct {
 
 	Node   string `json:"node,omitempty"`   // only findings that involve this node
 	Gather bool   `json:"gather,omitempty"` // for a bug report: with the reports themselves, and without tags
+
+	// Report asks for the report of Node alone, in place of a diagnosis; see Examiner.Report.
+	Report bool `json:"report,omitempty"`
+
+	// Public is for readers who have not authenticated. Like Gather, it leaves out the errors of
+	// handlers and reloads, which may quote bodies and files.
+	Public bool `json:"-"`
 }
 
 const (
@@ -105,6 +112,9 @@ func (x *Examiner) Examine(ctx context.Context, q Query) View {
 		if q.Gather {
 			n.Tags = nil
 		}
+		if (q.Gather || q.Public) && n.Report != nil {
+			n.Report = withoutErrors(n.Report)
+		}
 		e.nodes = append(e.nodes, n)
 	}
 	x.mu.Unlock()
@@ -112,6 +122,20 @@ func (x *Examiner) Examine(ctx context.Context, q Query) View {
 	v := e.view(q)
 	v.Cluster, v.Flows = x.cluster, x.node.Status.Flows()
 	return v
+}
+
+// Report asks one node, and returns a View that has only this member and its report.
+// The errors are those of status.Reporter.Ask.
+func (x *Examiner) Report(ctx context.Context, name string) (View, error) {
+	answer, err := x.node.Status.Ask(ctx, name, status.Query{})
+	if err != nil {
+		return View{}, err
+	}
+	m, _ := x.node.Cluster.Member(name)
+	return View{
+		Now: time.Now(), Node: x.node.Name(), Cluster: x.cluster, Reports: map[string]status.Answer{name: answer},
+		Members: []Member{{Name: name, Addr: m.Addr, Status: m.Status, Since: m.Since, Tags: m.Tags}},
+	}, nil
 }
 
 // renew starts the queries that are due, and returns channels that are closed as they end.

@@ -34,7 +34,7 @@ func Page(examine func(context.Context, Query) View) http.Handler {
 		})
 	}
 	mux.HandleFunc("GET /status.json", func(w http.ResponseWriter, r *http.Request) {
-		view := examine(r.Context(), Query{Live: true})
+		view := examine(r.Context(), Query{Live: true, Public: true})
 		w.Header().Set("Content-Type", "application/json")
 		out := io.Writer(w)
 		if len(view.Members) > 32 && strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {

@@ -24,21 +24,23 @@ type View struct {
 	Now      time.Time `json:"now"`
 	Node     string    `json:"node"`
 	Cluster  string    `json:"cluster,omitempty"`
-	Verdict  string    `json:"verdict"`  // the title of the first finding, if there is one
-	Summary  string    `json:"summary"`  // how many nodes were examined
-	Pending  int       `json:"pending"`  // live members whose answer is still to come
-	Findings []Finding `json:"findings"` // the most severe first
-	Passed   []Finding `json:"passed"`   // a row for each check without a finding
+	Verdict  string    `json:"verdict"`         // the title of the first finding, if there is one
+	Summary  string    `json:"summary"`         // how many nodes were examined
+	Pending  int       `json:"pending"`         // live members whose answer is still to come
+	Findings []Finding `json:"findings"`        // the most severe first
+	Notes    []Finding `json:"notes,omitempty"` // they count neither for the verdict nor for the exit code
+	Passed   []Finding `json:"passed"`          // a row for each check without a finding
 	Members  []Member  `json:"members"`
 	Reach    *Reach    `json:"reach"` // nil if every node reaches every other
 
 	// Of Node itself.
-	Flows   []status.Flow    `json:"flows"`
-	Waiting []status.Waiting `json:"waiting"`
-	Limits  []status.Limit   `json:"limits"`
-	Events  []Event          `json:"events"` // the latest first
+	Flows       []status.Flow    `json:"flows"`
+	Waiting     []status.Waiting `json:"waiting"`
+	DeadLetters uint64           `json:"dead_letters,omitempty"`
+	Limits      []status.Limit   `json:"limits"`
+	Events      []Event          `json:"events"` // the latest first
 
-	Reports map[string]status.Answer `json:"reports,omitempty"` // with Query.Gather
+	Reports map[string]status.Answer `json:"reports,omitempty"` // with Query.Gather or Query.Report
 }
 
 // Member is one node in a View.
@@ -72,7 +74,7 @@ type Event struct {
 // view diagnoses the evidence. With q.Node, only findings that involve that node count.
 func (e *evidence) view(q Query) View {
 	v := View{Now: e.now, Node: e.self, Reach: e.reach(), Events: e.history()}
-	v.Findings, v.Passed = e.diagnose(q.Node)
+	v.Findings, v.Notes, v.Passed = e.diagnose(q.Node)
 	worst := make(map[string]Finding)
 	for _, f := range slices.Backward(v.Findings) {
 		for _, name := range f.Nodes {
@@ -89,7 +91,7 @@ func (e *evidence) view(q Query) View {
 		case n.Report != nil:
 			reported++
 			if m.Self {
-				v.Waiting, v.Limits = n.Waiting, n.Limits
+				v.Waiting, v.DeadLetters, v.Limits = n.Waiting, n.DeadLetters, n.Limits
 			}
 		case n.alive() && n.err == nil:
 			v.Pending++

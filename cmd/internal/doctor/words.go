@@ -47,7 +47,7 @@ func subject(all []string, singular, plural string) string {
 
 func distinct(all []string) []string { return slices.Compact(slices.Sorted(slices.Values(all))) }
 
-var plainWord = regexp.MustCompile(`^\w[\w.:,/-]*$`)
+var plainWord = regexp.MustCompile(`^@?\w[\w.:,/=-]*$`)
 
 // command fills arguments into a command line. An argument that a shell or a
 // program could read as more than a plain word becomes the placeholder VALUE.

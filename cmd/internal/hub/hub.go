@@ -35,6 +35,7 @@ import (
 // The node is a member of the groups of its listeners. A message to such a group goes only to
 // the listeners that entered it. It is rejected where it would wait, since another member may be free.
 type Hub struct {
+	node   string
 	mode   Print
 	print  func(context.Context, api.Message) error
 	proven bool // certificates prove the names of senders
@@ -84,6 +85,7 @@ var ErrNotBegun = fmt.Errorf("%w: no listener was free in time", unicast.ErrBusy
 
 // Config describes a Hub.
 type Config struct {
+	Node   string                                   // the name of this node, for advice to senders
 	Mode   Print                                    // which messages go to Print
 	Print  func(context.Context, api.Message) error // handles a message that has no listener
 	Proven bool                                     // certificates prove the names of senders
@@ -93,7 +95,7 @@ type Config struct {
 // New returns a Hub without listeners.
 func New(cfg Config) *Hub {
 	h := &Hub{
-		mode: cfg.Mode, print: cfg.Print, proven: cfg.Proven, groups: cfg.Groups, changed: make(chan struct{}),
+		node: cfg.Node, mode: cfg.Mode, print: cfg.Print, proven: cfg.Proven, groups: cfg.Groups, changed: make(chan struct{}),
 		waiting: make(map[string]int), retried: make(map[string]*copies),
 	}
 	h.draining, h.drain = context.WithCancel(context.Background())

@@ -153,7 +153,7 @@ func (h *Hub) noListener(kind, group, topic string) *NoListenerError {
 	case h.listens(kind, "", topic):
 		e.detail = " (its listeners have not entered the group)"
 	case h.configured(topic):
-		e.detail = ` (its handler cannot run; "parley info" there says why)`
+		e.detail = ` (its handler cannot run; "parley info ` + h.node + `" says why)`
 	case matchAny(h.patterns, topic):
 		e.detail = " (its listener has ended)"
 	default:

@@ -45,8 +45,9 @@ function drawVerdict() {
   } else if (!rows.length && view.members.length === 1) {
     rows = [{why: 'It has met no other node yet.', do: 'Start a second one:', command: `parley agent --name NAME --join '${view.members[0].addr}'`}];
   }
+  if (!lost) rows = [...rows, ...view.notes];
   put('todo', rows.map((f, i) => html('li', {},
-    html('div', {}, i > 0 && html('h3', {}, mark(f.result), ' ', sentence(f.title)), html('p', {}, sentence(f.why)),
+    html('div', {}, (i > 0 || f.result === 'NOTE') && html('h3', {}, mark(kinds[f.result] ? f.result : 'lost'), ' ', sentence(f.title)), html('p', {}, sentence(f.why)),
       dim(f.code && html('code', {}, f.code), f.code && f.since && ' · ', f.since && `since ${clock(f.since)}, ${ago(f.since)} ago`)),
     html('div', {}, html('p', {}, sentence(f.do)),
       f.command && html('div', {class: 'cmd'}, html('code', {}, f.command.split(' ').map((word, i) => [i > 0 && ' ', html('span', {}, word)])), html('button', {onclick: copy}, 'Copy'))))));
@@ -150,7 +151,8 @@ function gauge(above, kind, part, below) {
 function drawOutbox() {
   const most = Math.max(...view.waiting.map(w => w.messages));
   put('waits', heading('Outbox'), !view.waiting.length && dim('No message waits.'), view.waiting.map(w =>
-    gauge([['for ', name(w.node)], count(w.messages, 'message')], w.stuck ? 'FAIL' : 'well', w.messages / most, [w.why, w.oldest && `oldest ${ago(w.oldest)}`])));
+    gauge([['for ', name(w.node)], count(w.messages, 'message')], w.stuck ? 'FAIL' : 'well', w.messages / most, [w.why, w.oldest && `oldest ${ago(w.oldest)}`])),
+    view.dead_letters > 0 && html('p', {class: 'WARN'}, mark('WARN'), ' ', count(view.dead_letters, 'dead letter')));
 }
 
 function drawLimits() {
@@ -173,7 +175,7 @@ async function refresh() {
     const response = await fetch('status.json', {signal: AbortSignal.timeout(timeout)});
     if (!response.ok) throw new Error(response.statusText);
     view = await response.json();
-    for (const list of ['findings', 'passed', 'members', 'flows', 'waiting', 'limits', 'events']) view[list] ??= [];
+    for (const list of ['findings', 'notes', 'passed', 'members', 'flows', 'waiting', 'limits', 'events']) view[list] ??= [];
     setNow(view.now);
     lost = false;
   } catch {

@@ -1,0 +1,49 @@
+package agent
+
+import (
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/status"
+)
+
+// feedReports adds to the node's status reports what only the agent knows.
+func (a *Agent) feedReports() {
+	a.parts.Status.SetListening(a.listensTo)
+	a.parts.Status.SetHandlers(func() (all []status.Handler) {
+		for _, h := range a.handlerStates() {
+			all = append(all, reportedHandler(h))
+		}
+		return all
+	})
+	a.parts.Status.SetReload(func() status.Reload {
+		last := a.lastReload()
+		if last == nil {
+			return status.Reload{}
+		}
+		return status.Reload{Time: last.Time, Refused: last.Error != "", Error: last.Error}
+	})
+}
+
+// reportedHandler describes h for other nodes, which do not learn its command line.
+func reportedHandler(h api.Handler) status.Handler {
+	topics := h.Topics
+	if len(topics) == 0 {
+		topics = []string{"*"}
+	}
+	return status.Handler{
+		Topics: topics, Groups: h.Groups, Subscribes: h.Subscribes, Worker: h.Worker,
+		Slots: h.Parallel, Ready: h.Ready, Starting: h.Starting, Running: h.Running, Handled: h.Handled, Failed: h.Failed,
+		Down: h.Down, Crashes: h.Failures, CrashesInARow: h.FailuresInARow, LastCrash: withoutCommand(h.Error, h.Command),
+		FailedInARow: h.FailedInARow, NotNowInARow: h.NotNowInARow, FailingSince: h.FailingSince,
+		LastFailure: withoutCommand(h.LastFailure, h.Command), LastFailureAt: h.LastFailureAt,
+	}
+}
+
+// withoutCommand removes a command line with arguments from an error that quotes it, as a shell's may.
+func withoutCommand(text, command string) string {
+	if !strings.Contains(command, " ") {
+		return text
+	}
+	return strings.ReplaceAll(text, command, "COMMAND")
+}

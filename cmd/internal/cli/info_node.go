@@ -1,0 +1,135 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/status"
+)
+
+// nodeInfo is what "parley info NODE" shows.
+type nodeInfo struct {
+	Name string            `json:"name"`
+	Addr string            `json:"addr"`
+	Tags map[string]string `json:"tags,omitempty"`
+	status.Answer
+}
+
+// showNode prints the status report of a node, or of one member of a group.
+func (o *infoOptions) showNode(ctx context.Context, c *command.Call, target string) error {
+	if o.ready {
+		return usage("--ready checks the local agent and takes no NODE; choose among local agents with --agent")
+	}
+	if err := codec.ValidTarget(target); err != nil {
+		return usage("%v", err)
+	}
+	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+		node, err := oneNode(ctx, c, a, target)
+		if err != nil {
+			return err
+		}
+		view, err := a.Examine(ctx, doctor.Query{Node: node, Report: true})
+		if err != nil {
+			return err
+		}
+		info := nodeInfo{Name: node, Answer: view.Reports[node]}
+		if info.Report == nil {
+			return api.NewFault(api.CodeNoService, "", `the local agent is too old to show another node; upgrade it, or run "parley info" on `+display.Word(node), nil)
+		}
+		if i := slices.IndexFunc(view.Members, func(m doctor.Member) bool { return m.Name == node }); i >= 0 {
+			info.Addr, info.Tags = view.Members[i].Addr, view.Members[i].Tags
+		}
+		if o.json {
+			return c.PrintJSON(info)
+		}
+		printTable(c, nodeRows(info))
+		return nil
+	})
+}
+
+// nodeRows describes a node. printTable escapes the texts of its report.
+func nodeRows(n nodeInfo) (rows [][]cell) {
+	add := func(label, colour, format string, args ...any) {
+		rows = append(rows, []cell{{label, faint}, {sprintf(format, args...), colour}})
+	}
+	ago := func(t time.Time) string { return age(t.Add(-n.Ahead)) }
+	add("name", bold, "%s", n.Name)
+	add("gossip", plain, "%s", n.Addr)
+	for _, h := range n.Handlers {
+		rows = append(rows, []cell{{"handler", faint}, reportedHandlerCell(h)})
+	}
+	if n.MoreHandlers > 0 {
+		add("handler", plain, "and %d more", n.MoreHandlers)
+	}
+	if n.Reload.Refused {
+		add("reload", red, "refused %s ago: %s", ago(n.Reload.Time), cmp.Or(n.Reload.Error, `"parley reload" on that node says why`))
+	} else if !n.Reload.Time.IsZero() {
+		add("reload", plain, "%s ago", ago(n.Reload.Time))
+	}
+	for _, w := range n.Waiting {
+		add("outbox", colourIf(w.Stuck, yellow), "%s for %s: %s", counted(int(w.Messages), "message"), w.Node, w.Why)
+	}
+	if n.DeadLetters > 0 {
+		add("outbox", yellow, "%s", counted(int(n.DeadLetters), "dead letter"))
+	}
+	if n.Disk.Size > 0 {
+		add("disk", colourIf(n.Disk.NearlyFull(), red), "%d of %d MiB free", n.Disk.Free>>20, n.Disk.Size>>20)
+	}
+	for _, u := range n.Unheard {
+		add("no listener", yellow, "for %s: %s, the last from %s", u.Topic, counted(int(u.Messages), "attempt"), u.From)
+	}
+	for _, f := range n.Forbidden {
+		add("policy", yellow, "rejected %s from %s on %s: %s", f.Kind, f.From, cmp.Or(f.Topic, "a topic"), counted(int(f.Messages), "attempt"))
+	}
+	for _, s := range n.Seeds {
+		add("seed", red, "%s failed: %s", s.Addr, s.Error)
+	}
+	if !n.Expires.IsZero() {
+		left, colour := lifeLeft(n.Expires)
+		add("identity", colour, "certificate until %s (%s)", n.Expires.Format(time.DateOnly), left)
+	}
+	add("tags", plain, "%s", tagText(n.Tags))
+	add("messages", plain, "%.1f sent, %.1f received and %.1f failed a second", n.Rates.Sent, n.Rates.Received, n.Rates.Failed)
+	add("version", plain, "%s", n.Version)
+	return rows
+}
+
+func colourIf(marked bool, colour string) string {
+	if marked {
+		return colour
+	}
+	return plain
+}
+
+// reportedHandlerCell is handlerCell for a handler of another node.
+func reportedHandlerCell(h status.Handler) cell {
+	text := "for " + cmp.Or(strings.Join(h.Topics, " "), "topics that this node may not use")
+	if len(h.Groups) > 0 {
+		text += " in " + strings.Join(h.Groups, " ")
+	}
+	if h.Slots > 0 {
+		text += sprintf(", %d of %s ready, %d running, %d handled, %d failed", h.Ready, counted(h.Slots, "slot"), h.Running, h.Handled, h.Failed)
+	}
+	if h.Starting > 0 {
+		text += sprintf(", %d starting", h.Starting)
+	}
+	const withheld = "the node's log has the error"
+	switch streak := h.FailedInARow + h.NotNowInARow; {
+	case h.Trouble == status.Crashing:
+		return cell{sprintf("%s; it cannot run: %s", text, cmp.Or(h.LastCrash, withheld)), red}
+	case h.Trouble == status.Failing, h.Trouble == status.NotNow:
+		return cell{sprintf("%s; %s in a row not handled: %s", text, counted(streak, "message"), cmp.Or(h.LastFailure, withheld)), yellow}
+	case streak > 0:
+		text += sprintf("; %s in a row not handled", counted(streak, "message"))
+	}
+	return cell{text, plain}
+}

@@ -1,0 +1,220 @@
+package doctor
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/status"
+)
+
+// troubled is a handler that has the same trouble on one or more nodes, as in a pool of workers.
+type troubled struct {
+	status.Handler        // on the first of the nodes
+	Finding               // with Nodes and Since
+	first          string // that node
+	messages       int    // not handled, on all of them
+	starting       int
+}
+
+// troubledHandlers returns the handlers with that trouble. Those for the same topics and groups count as one.
+func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubled) {
+	byScope := make(map[string]*troubled)
+	for n := range e.reporters {
+		for _, h := range n.Handlers {
+			if h.Trouble != trouble {
+				continue
+			}
+			scope := handlerName(h)
+			if byScope[scope] == nil {
+				byScope[scope] = &troubled{Handler: h, first: n.Name}
+			}
+			t := byScope[scope]
+			t.Nodes = append(t.Nodes, n.Name)
+			t.messages += h.FailedInARow + h.NotNowInARow
+			t.starting += h.Starting
+			if trouble == status.Failing || trouble == status.NotNow {
+				t.Since = earlier(t.Since, e.local(n, h.FailingSince))
+			}
+		}
+	}
+	for _, scope := range slices.Sorted(maps.Keys(byScope)) {
+		all = append(all, byScope[scope])
+	}
+	return all
+}
+
+// handlerName names a handler by its topics and groups: "worker for `resize` in `@pool`".
+func handlerName(h status.Handler) string {
+	noun := "handler"
+	switch {
+	case h.Worker:
+		noun = "worker"
+	case h.Subscribes:
+		noun = "subscriber"
+	}
+	if len(h.Topics) > 0 {
+		noun += " for " + names(h.Topics)
+	}
+	if len(h.Groups) > 0 {
+		noun += " in " + names(h.Groups)
+	}
+	return noun
+}
+
+func (t *troubled) subject() string { return "The " + handlerName(t.Handler) + " on " + names(t.Nodes) }
+
+// quote returns a sentence with an error of another program, or none if that is withheld.
+func quote(lead, err string) string {
+	if err == "" {
+		return ""
+	}
+	return " " + lead + ": " + strings.TrimRight(text(err), ".") + "."
+}
+
+// showNode ends a remedy with the command that shows the node's handlers.
+func (t *troubled) showNode(do string) {
+	t.Do, t.Command = do+" To see its state and last error:", command("parley info %s", t.first)
+}
+
+func crashingHandlers(e *evidence) (found []Finding) {
+	for _, t := range e.troubledHandlers(status.Crashing) {
+		t.Result, t.Title = Fail, t.subject()+" keeps crashing"
+		if !t.Worker {
+			t.Title = t.subject() + " cannot run"
+		}
+		t.Why = fmt.Sprintf("On %s it has failed %s, and has %d of %s in service.", name(t.first), display.Count(t.Crashes, "time"), t.Ready, display.Count(t.Slots, "slot")) +
+			quote("The last error", t.LastCrash)
+		t.showNode("Mend the command or what it needs; it is started again by itself. The node's log has its standard error.")
+		found = append(found, t.Finding)
+	}
+	return found
+}
+
+// crashesOn reports whether a handler of n for topic keeps crashing.
+func (n *node) crashesOn(topic string) bool {
+	return slices.ContainsFunc(n.Handlers, func(h status.Handler) bool {
+		return h.Trouble == status.Crashing && !h.Subscribes && slices.ContainsFunc(h.Topics, func(p string) bool { return pattern.Match(p, topic) })
+	})
+}
+
+func failingHandlers(e *evidence) (found []Finding) {
+	for _, t := range e.troubledHandlers(status.Failing) {
+		t.Result, t.Title = Fail, t.subject()+" fails every message"
+		t.Why = display.Count(t.messages, "attempt") + " in a row did not succeed." + quote("The last error", t.LastFailure)
+		t.showNode("Mend the handler or the service behind it. Stored messages are retried for a while, and then become dead letters.")
+		found = append(found, t.Finding)
+	}
+	return found
+}
+
+func deferringHandlers(e *evidence) (found []Finding) {
+	for _, t := range e.troubledHandlers(status.NotNow) {
+		t.Result, t.Title = Warn, t.subject()+` answers "not now"`
+		t.Why = display.Count(t.messages, "attempt") + " in a row did not succeed." + quote("The last reason", t.LastFailure)
+		t.showNode("Bring back what the handler waits for. Stored messages use no attempt meanwhile, and then go on by themselves.")
+		found = append(found, t.Finding)
+	}
+	return found
+}
+
+func startingWorkers(e *evidence) (found []Finding) {
+	for _, t := range e.troubledHandlers(status.Starting) {
+		t.Result, t.Title = Note, t.subject()+" is starting"
+		t.Why = "Workers that have not read their input yet: " + fmt.Sprint(t.starting) + ". Messages go to other workers, or wait."
+		t.Do, t.Command = "If that lasts, check that the program reads its standard input. To see its slots:", command("parley info %s", t.first)
+		found = append(found, t.Finding)
+	}
+	return found
+}
+
+func refusedReloads(e *evidence) (found []Finding) {
+	for n := range e.reporters {
+		if n.Reload.Refused {
+			found = append(found, Finding{
+				Result: Warn, Nodes: []string{n.Name}, Since: e.local(n, n.Reload.Time), Title: name(n.Name) + " has refused its last reload",
+				Why: "It runs with the old configuration, and may not start again with the new one." + quote("The error", n.Reload.Error),
+				Do:  "Correct the file and reload on " + name(n.Name) + ", which also shows the error:", Command: command("parley reload --agent %s", n.Name),
+			})
+		}
+	}
+	return found
+}
+
+func policyRejections(e *evidence) (found []Finding) {
+	rules, messages := make(map[string]Finding), make(map[string]uint64)
+	for n := range e.reporters {
+		for _, r := range n.Forbidden {
+			what := "the kind " + name(r.Kind) + " from " + name(r.From)
+			rule := name("node:" + r.From + " " + r.Kind + " TOPIC")
+			if r.Topic != "" {
+				what, rule = what+" on "+name(r.Topic), name("node:"+r.From+" "+r.Kind+" "+r.Topic)
+			}
+			f := rules[what]
+			f.Nodes, f.Peers, f.Since = append(f.Nodes, n.Name), []string{r.From}, earlier(f.Since, e.local(n, r.First))
+			f.Do = "Stop the sender. Or, if it is meant to send this, add the line " + rule + " to the file `policy` there, and check it:"
+			rules[what] = f
+			messages[what] += r.Messages
+		}
+	}
+	for what, f := range sorted(rules) {
+		f.Result, f.Title = Warn, "The policy of "+names(f.Nodes)+" rejects "+what
+		f.Why = fmt.Sprintf("Attempts that were rejected: %d.", messages[what])
+		f.Command = "parley agent --check --identity DIRECTORY"
+		found = append(found, f)
+	}
+	return found
+}
+
+func deadLetters(e *evidence) (found []Finding) {
+	for n := range e.reporters {
+		if n.DeadLetters > 0 {
+			found = append(found, Finding{
+				Result: Warn, Nodes: []string{n.Name},
+				Title:   "The outbox of " + name(n.Name) + " has " + display.Count(int(min(n.DeadLetters, 1<<30)), "dead letter"),
+				Why:     "These messages expired, kept failing or are damaged. They stay on disk, and nothing delivers them.",
+				Do:      "Send them again with `parley outbox retry`, or remove them with `parley outbox rm`. To list them with their reasons, on " + name(n.Name) + ":",
+				Command: command("parley outbox ls --agent %s --dead", n.Name),
+			})
+		}
+	}
+	return found
+}
+
+// fullDisk is the free space below which writes to an outbox or inbox fail, or are about to.
+const fullDisk = 1 << 20
+
+func hasDisks(e *evidence) bool {
+	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Report != nil && n.Disk.Size > 0 })
+}
+
+func fullDisks(e *evidence) (found []Finding) {
+	for n := range e.reporters {
+		if !n.Disk.NearlyFull() {
+			continue
+		}
+		f := Finding{
+			Result: Warn, Nodes: []string{n.Name}, Title: "The disk of " + name(n.Name) + " is nearly full",
+			Why: fmt.Sprintf("The volume of its data directory has %d of %d MiB free. When it is full, the node stores no messages and records none as handled.", n.Disk.Free>>20, n.Disk.Size>>20),
+			Do:  "Make room or enlarge the volume; no restart is needed. To find the directory, on " + name(n.Name) + ":", Command: command("parley info --agent %s", n.Name),
+		}
+		if n.Disk.Free < fullDisk {
+			f.Result, f.Title = Fail, "The disk of "+name(n.Name)+" is full"
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// withoutErrors returns a copy of r without the errors of handlers and reloads, which may quote bodies and files.
+func withoutErrors(r *status.Report) *status.Report {
+	bare := *r
+	bare.Reload.Error, bare.Handlers = "", slices.Clone(r.Handlers)
+	for i := range bare.Handlers {
+		bare.Handlers[i].LastCrash, bare.Handlers[i].LastFailure = "", ""
+	}
+	return &bare
+}

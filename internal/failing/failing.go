@@ -1,0 +1,113 @@
+// Package failing remembers the topics whose handlers have not succeeded lately, for a node's status report.
+package failing
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	maxTopics = 16
+	maxText   = 1 << 10 // runes of an error
+
+	// Memory is the time after its last message for which a Streak counts.
+	Memory = 5 * time.Minute
+)
+
+// Streak is the messages of one topic that were not handled, since the last one that was.
+type Streak struct {
+	Topic          string
+	Failed, NotNow int
+	First, Last    time.Time
+	Error          string // the latest
+}
+
+// Table has the streaks of a node. The zero value is empty, and its methods may be called concurrently.
+// They do nothing on a nil Table.
+type Table struct {
+	mu sync.Mutex // of writers
+
+	// streaks is replaced when a topic is added or removed, so that a success takes no lock. mu guards its values.
+	streaks atomic.Pointer[map[string]*Streak]
+}
+
+// Handled ends the streak of topic.
+func (t *Table) Handled(topic string) {
+	if t == nil {
+		return
+	}
+	if all := t.streaks.Load(); all != nil && (*all)[topic] != nil {
+		t.remove(topic)
+	}
+}
+
+func (t *Table) remove(topic string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	all := t.clone()
+	delete(all, topic)
+	t.streaks.Store(&all)
+}
+
+func (t *Table) load() map[string]*Streak {
+	if all := t.streaks.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+func (t *Table) clone() map[string]*Streak {
+	all := make(map[string]*Streak)
+	maps.Copy(all, t.load())
+	return all
+}
+
+// Failed adds a message to the streak of topic. notNow means that its handler has put it off.
+func (t *Table) Failed(topic, text string, notNow bool) {
+	if t == nil {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	s := t.load()[topic]
+	if s == nil || now.Sub(s.Last) > Memory {
+		s = t.add(strings.Clone(topic), now)
+	}
+	s.Last, s.Error = now, fmt.Sprintf("%.*s", maxText, text)
+	if notNow {
+		s.NotNow++
+	} else {
+		s.Failed++
+	}
+}
+
+// add begins a streak. In a full table it replaces the one that has rested longest. t.mu is held.
+func (t *Table) add(topic string, now time.Time) *Streak {
+	all := t.clone()
+	if len(all) == maxTopics && all[topic] == nil {
+		oldest := slices.MinFunc(slices.Collect(maps.Values(all)), func(a, b *Streak) int { return a.Last.Compare(b.Last) })
+		delete(all, oldest.Topic)
+	}
+	all[topic] = &Streak{Topic: topic, First: now}
+	t.streaks.Store(&all)
+	return all[topic]
+}
+
+// Streaks returns those within Memory, sorted by topic.
+func (t *Table) Streaks() (recent []Streak) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, s := range t.load() {
+		if time.Since(s.Last) <= Memory {
+			recent = append(recent, *s)
+		}
+	}
+	slices.SortFunc(recent, func(a, b Streak) int { return strings.Compare(a.Topic, b.Topic) })
+	return recent
+}

@@ -1,0 +1,45 @@
+package status
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+const maxForbidden = 16
+
+// Forbidden counts the messages of one sender, kind and topic that the node's policy has rejected.
+type Forbidden struct {
+	From     string    `json:"from"`
+	Kind     string    `json:"kind"`            // as in a policy, such as "send"
+	Topic    string    `json:"topic,omitempty"` // empty if the reader is not the sender and may not use it
+	Messages uint64    `json:"messages"`        // since First
+	First    time.Time `json:"first"`
+	Last     time.Time `json:"last"`
+}
+
+// noteForbidden records a rejection by the policy.
+func (r *Reporter) noteForbidden(from, kind, topic string) {
+	now := time.Now()
+	f := Forbidden{From: strings.Clone(from), Kind: kind, Topic: strings.Clone(topic), Messages: 1, First: now, Last: now}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	i := slices.IndexFunc(r.forbidden, func(old Forbidden) bool { return old.From == from && old.Kind == kind && old.Topic == topic })
+	if i >= 0 {
+		if old := r.forbidden[i]; now.Sub(old.Last) < Recent {
+			f.First, f.Messages = old.First, old.Messages+1
+		}
+		r.forbidden = slices.Delete(r.forbidden, i, i+1)
+	}
+	r.forbidden = appendBounded(r.forbidden, f, maxForbidden)
+}
+
+// recentForbidden returns the rejections within Recent that the policy would still make.
+func (r *Reporter) recentForbidden() []Forbidden {
+	r.mu.Lock()
+	all := slices.Clone(r.forbidden)
+	r.mu.Unlock()
+	return slices.DeleteFunc(all, func(f Forbidden) bool {
+		return time.Since(f.Last) >= Recent || r.parts.Cluster.AllowsMember(f.From, f.Kind, f.Topic)
+	})
+}
