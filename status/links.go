@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/sockerr"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -119,7 +120,7 @@ func portOf(err error) Port {
 		return Open
 	case gone, errors.Is(err, net.ErrClosed), errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE):
 		return "" // says nothing about the network
-	case strings.Contains(err.Error(), "refused"): // package syscall has no name for the error of Windows
+	case sockerr.Refused(err):
 		return Refused
 	}
 	return Silent

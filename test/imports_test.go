@@ -48,7 +48,7 @@ var layers = map[string][]string{
 	"unicast":   {"identity", "sp", "codec", "internal"},
 	"broadcast": {"identity", "codec", "internal"},
 	"outbox":    {"unicast", "codec", "internal"},
-	"status":    {"cluster", "unicast", "broadcast", "outbox"},
+	"status":    {"cluster", "unicast", "broadcast", "outbox", "internal"},
 	"pubsub":    {"cluster", "unicast", "identity", "codec", "internal"},
 	"rekey":     {"codec", "internal"},
 }

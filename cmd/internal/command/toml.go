@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/BurntSushi/toml"
 )
@@ -38,7 +39,7 @@ func (s schema) decode(text string) (document, error) {
 	}
 	var top map[string]any
 	if _, err := toml.Decode(text, &top); err != nil {
-		return document{}, explainSyntax(err)
+		return document{}, explainSyntax(text, err)
 	}
 	doc := document{top: make(rawValues), tables: make(map[string][]rawValues)}
 	for _, t := range s.tables {
@@ -99,27 +100,52 @@ func (r rawValues) add(label, key string, value any) error {
 	return nil
 }
 
-func explainSyntax(err error) error {
+// explainSyntax adds a cure to the parser's error about text.
+func explainSyntax(text string, err error) error {
 	bad, ok := errors.AsType[toml.ParseError](err)
 	if !ok {
 		return err
 	}
-	cure := `a line reads key = "value", with text in quotes`
-	switch {
-	case strings.TrimPrefix(bad.LastKey, "agent.") == "key":
+	if strings.TrimPrefix(bad.LastKey, "agent.") == "key" {
 		bad.Message = "the gossip key cannot be read" // the parser would quote it
-	case strings.Contains(bad.Message, "escape"), strings.Contains(bad.Message, "hexadecimal digits"):
-		cure = `write a path with backslashes in single quotes: 'C:\parley'`
-	case strings.Contains(bad.Message, "already"):
-		cure = `several values are a list: ["a", "b"]`
-	case strings.Contains(bad.Message, `\u00a0`):
-		cure = "replace the no-break space by a plain one"
-	case strings.Contains(bad.Message, "0x0d"):
-		cure = "end the lines with LF or CRLF"
-	case strings.Contains(bad.Message, "UTF-8"):
-		cure = "save the file as UTF-8"
 	}
-	return fmt.Errorf("line %d: %s; %s", bad.Position.Line, bad.Message, cure)
+	lines := strings.Split(strings.ReplaceAll(text, "\r\n", "\n"), "\n")
+	at := min(max(bad.Position.Line, 1), len(lines)) - 1
+	return fmt.Errorf("line %d: %s; %s", bad.Position.Line, bad.Message, cureForLine(lines[at], lines[:at]))
+}
+
+// windowsPath matches a value in double quotes with a backslash that escapes no quote.
+var windowsPath = regexp.MustCompile(`=[^'"]*"[^"]*\\[^"]`)
+
+// cureForLine guesses what is wrong with a line that the parser has rejected.
+func cureForLine(line string, before []string) string {
+	switch {
+	case !utf8.ValidString(line):
+		return "save the file as UTF-8"
+	case strings.Contains(line, "\r"):
+		return "end the lines with LF or CRLF"
+	case strings.Contains(line, "\u00a0"):
+		return "replace the no-break space by a plain one"
+	case repeatsKey(line, before):
+		return `several values are a list: ["a", "b"]`
+	case windowsPath.MatchString(line):
+		return `write a path with backslashes in single quotes: 'C:\parley'`
+	}
+	return `a line reads key = "value", with text in quotes`
+}
+
+// repeatsKey reports whether an earlier line of the same table sets the key of line.
+func repeatsKey(line string, before []string) bool {
+	key, _, assigns := strings.Cut(line, "=")
+	for _, earlier := range slices.Backward(before) {
+		if strings.HasPrefix(strings.TrimSpace(earlier), "[") {
+			break
+		}
+		if other, _, _ := strings.Cut(earlier, "="); assigns && strings.TrimSpace(other) == strings.TrimSpace(key) {
+			return true
+		}
+	}
+	return false
 }
 
 var tomlToken = regexp.MustCompile(`[\w.+-]+`)
