@@ -406,3 +406,24 @@ func TestNestedRefusalsAreFailures(t *testing.T) {
 		wantFailure(t, m.Send(within(t), "node1", "", nil), unicast.Handled)
 	}
 }
+
+func TestHandleTimeoutIsNamedAndCanBeRaised(t *testing.T) {
+	for limit, want := range map[time.Duration]string{time.Second: "1s (unicast.Config.HandleTimeout)", -1: "<nil>"} {
+		simulated(t, func(t *testing.T) {
+			w := newWorld()
+			w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+				if deadline, _ := ctx.Deadline(); time.Until(deadline) > 2*time.Hour {
+					return nil, nil
+				}
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}), unicast.Config{HandleTimeout: limit})
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Hour)
+			defer cancel()
+			err := w.listen(t, "node1", nil, unicast.Config{}).Send(ctx, "node2", "", nil)
+			if !strings.Contains(fmt.Sprint(err), want) || err != nil && !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("with a limit of %v: %v", limit, err)
+			}
+		})
+	}
+}

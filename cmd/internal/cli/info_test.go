@@ -7,10 +7,13 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/status"
 )
 
 // cannedAgent answers each path with its text.
@@ -58,5 +61,28 @@ func TestMembersAreCountedWithoutStatistics(t *testing.T) {
 				t.Errorf("got %+v, want %+v", *info.Members, want)
 			}
 		})
+	}
+}
+
+func TestInfoOfAnotherNode(t *testing.T) {
+	report := &status.Report{
+		Handlers: []status.Handler{
+			{Topics: []string{"job"}, Groups: []string{"@pool"}, Slots: 4, Ready: 4, Trouble: status.NotNow, NotNowInARow: 7, LastFailure: "no database"},
+			{Trouble: status.Crashing},
+		},
+		Reload:      status.Reload{Time: time.Now(), Refused: true},
+		DeadLetters: 2,
+	}
+	var text strings.Builder
+	for _, row := range nodeRows(nodeInfo{Name: "node2", Answer: status.Answer{Report: report}}) {
+		text.WriteString(row[0].text + ": " + row[1].text + "\n")
+	}
+	for _, want := range []string{
+		"handler: for job in @pool, 4 of 4 slots ready", "7 messages in a row not handled: no database",
+		"it cannot run: the node's log has the error", "reload: refused", "outbox: 2 dead letters",
+	} {
+		if !strings.Contains(text.String(), want) {
+			t.Errorf("no %q in\n%s", want, &text)
+		}
 	}
 }
