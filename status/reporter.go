@@ -13,7 +13,6 @@ import (
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -181,7 +180,7 @@ func (r *Reporter) waiting() (all []Waiting) {
 			w.Why = "the receiver is away"
 		case q.Unheard:
 			w.Why = "the topic has no listener"
-		case w.Stuck && codec.IsGroup(q.Node):
+		case w.Stuck && strings.HasPrefix(q.Node, "@"):
 			w.Why = "no member takes its messages"
 		case w.Stuck:
 			w.Why = "the last attempt failed"
