@@ -14,7 +14,7 @@ import (
 // Otherwise j has the verdict, or the run that goes on without the worker.
 func (g *group) handle(j *job, seq uint64, it *codec.OutboxItem) (handled bool) {
 	b := g.inbox
-	r := &run{key: markKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq}
+	r := &run{key: markKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived)}
 	if _, last := b.runs.find(r.key); last != nil && last.seq == seq && last.result != resultHandled {
 		j.setVerdict(last.result) // the request that began it had ended
 		return false

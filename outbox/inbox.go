@@ -93,6 +93,8 @@ func newMessage(from string, stream codec.OutboxStream, seq uint64, it *codec.Ou
 //   - when the sender removes m: [ErrRemoved]
 //   - at Close, or near the end of a shutdown's time: [ErrClosed]; the attempt does not count
 //
+// It also ends if the time to live of m is over while Handle waits for a slot of a unicast.Limit.
+//
 // A slow handler delays all senders, unless it is concurrent and has not used tx yet.
 // A handler must not call Update or Close of its Inbox, which wait for it.
 type Handler interface {

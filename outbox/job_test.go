@@ -153,6 +153,23 @@ func TestWaitForASlotDoesNotCount(t *testing.T) {
 	})
 }
 
+func TestTTLEndsTheWaitForASlot(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("w1", 1, takes(20*time.Second))
+		f.put("@workers", "job", "begun in time", outbox.Options{TTL: 5 * time.Second})
+		time.Sleep(time.Second)
+		late := f.put("w1", "job", "late", outbox.Options{TTL: 5 * time.Second})
+		time.Sleep(7 * time.Second)
+		if e := f.show(late); e.Reason != outbox.Expired {
+			t.Errorf("%+v", e)
+		}
+		f.flush(time.Minute)
+		if s := f.front.Stats(); s.Delivered != 1 || s.Failures != 0 || len(f.ran("")) != 1 {
+			t.Errorf("%v, %+v", f.ran(""), s)
+		}
+	})
+}
+
 func TestRemoveCancelsTheHandler(t *testing.T) {
 	for _, concurrent := range []bool{false, true} {
 		for _, after := range []time.Duration{100 * time.Millisecond, 40 * time.Second} {

@@ -205,14 +205,14 @@ func (m *member) handle(call context.Context, from string, j *codec.OutboxJob) (
 		return codec.OutboxResult{State: codec.AttemptPending}, false
 	}
 	tx := m.deferredTx()
-	r := &run{key: receiptKey(from, j.ID), from: from, topic: it.Topic, seq: j.Seq, job: &attemptKey{from, j.Attempt}}
+	r := &run{key: receiptKey(from, j.ID), from: from, topic: it.Topic, seq: j.Seq, job: &attemptKey{from, j.Attempt}, expires: expiryOf(it, arrived)}
 	var err error
 	switch {
 	case !m.cfg.Concurrent && !tx.usable(): // it waits for its turn here
 		err = errInboxClosing
 	case it.TTL > 0 && time.Since(arrived) >= it.TTL:
 		m.count(&m.stats.Expired, 1)
-		err = errors.New("it expired before its turn")
+		err = errExpired
 	default:
 		err = m.beginRun(call, r)
 	}

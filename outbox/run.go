@@ -32,6 +32,8 @@ type run struct {
 	seq   uint64
 	job   *attemptKey // nil: the message names this node
 
+	expires time.Time // the end of its time to live; zero: none
+
 	ctx    *timeout.Context
 	done   chan struct{} // closed when result is set
 	result codec.OutboxResult
@@ -57,8 +59,17 @@ type runs struct {
 
 var (
 	errInboxClosing = errors.New("the inbox is closing")
+	errExpired      = errors.New("it expired before its turn")
 	errTooManyRuns  = fmt.Errorf("the handler runs for %d other senders", maxNamedRuns)
 )
+
+// expiryOf returns when the time to live of an item ends, or the zero time.
+func expiryOf(it *codec.OutboxItem, arrived time.Time) time.Time {
+	if it.TTL <= 0 {
+		return time.Time{}
+	}
+	return arrived.Add(it.TTL)
+}
 
 // beginRun registers r and gives it a context with the values of parent. finishRun must follow.
 func (b *Inbox) beginRun(parent context.Context, r *run) error {
@@ -78,6 +89,7 @@ func (b *Inbox) beginRun(parent context.Context, r *run) error {
 		x.named++
 	}
 	r.ctx, r.done = timeout.Start(context.WithoutCancel(parent), setting, limit), make(chan struct{})
+	r.ctx.LimitWait(r.expires, errExpired)
 	x.active[r.key] = r
 	x.handlers.Add(1)
 	return nil
@@ -176,6 +188,8 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 		return resultStopped
 	case cause == ErrRemoved:
 		return result
+	case cause == errExpired: // its sender sets it aside
+		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: errExpired.Error()}
 	case errors.Is(err, ErrNotNow):
 		b.count(&b.stats.NotNow, 1)
 		result.State = codec.AttemptNotBegun

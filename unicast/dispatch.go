@@ -57,13 +57,18 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	return reply, err
 }
 
-// callHandler calls h within Config.HandleTimeout, if a caller waits for it.
+// callHandler calls h within Config.HandleTimeout and the message's TTL, if a caller waits for it.
 func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message) ([]byte, error) {
-	if env.Kind == codec.KindPush || env.Extras.Accept || !m.exceedsLimit(env.Timeout) {
+	limit := timeout.None
+	if m.exceedsLimit(env.Timeout) {
+		limit = m.cfg.HandleTimeout
+	}
+	if env.Kind == codec.KindPush || env.Extras.Accept || limit == timeout.None && msg.Expires.IsZero() {
 		return h.Handle(ctx, msg)
 	}
-	limited := timeout.Start(ctx, "unicast.Config.HandleTimeout", m.cfg.HandleTimeout)
+	limited := timeout.Start(ctx, "unicast.Config.HandleTimeout", limit)
 	defer limited.Cancel(nil)
+	limited.LimitWait(msg.Expires, ErrExpired)
 	reply, err := h.Handle(limited, msg)
 	if cause, ok := context.Cause(limited).(*timeout.Error); ok && errors.Is(err, context.DeadlineExceeded) {
 		return nil, cause

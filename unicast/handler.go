@@ -53,6 +53,7 @@ type Message struct {
 //
 //   - at the sender's deadline (Config.Timeout if the message has none);
 //   - after Config.HandleTimeout;
+//   - when its [TTL] is over while it waits for a slot;
 //   - when the caller's cancellation arrives;
 //   - when the Directory reports that the sender's instance has ended.
 //

@@ -80,9 +80,9 @@ func Key(k string) CallOption {
 
 // TTL forbids the handler to begin later than d after the call.
 //
-// A message that expires at the sender fails with [ErrExpired]. One that expires in a queue of the
-// receiver is dropped and counted there. The time between writing and reading the message does not
-// count, even behind slow handlers, because the nodes share no clock.
+// A message that expires at the sender, or while its caller waits for a slot of a [Limit], fails with
+// [ErrExpired]. One that expires in a queue of the receiver is dropped and counted there. The time between
+// writing and reading the message does not count, even behind slow handlers, because the nodes share no clock.
 func TTL(d time.Duration) CallOption {
 	return option(func(o *callOptions) { o.ttl, o.hasTTL = d, true })
 }
@@ -125,6 +125,14 @@ func (o *callOptions) expired(now time.Time, env *codec.Envelope) bool {
 	}
 	env.Extras.TTL = o.expires.Sub(now)
 	return env.Extras.TTL <= 0
+}
+
+// markExpired adds ErrExpired to the failure of a message that was rejected as busy after its time to live.
+// The receiver has no status for that.
+func (o *callOptions) markExpired(failure *Error) {
+	if failure != nil && o.hasTTL && errors.Is(failure, ErrBusy) && failure.Outcome == NotDelivered && !time.Now().Before(o.expires) {
+		failure.Err = &refusal{failure.Err.Error(), errors.Join(failure.Err, ErrExpired)}
+	}
 }
 
 // waiting is the context for what a call waits for before its message is written: that of

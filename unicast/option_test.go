@@ -307,6 +307,25 @@ func TestTTLWhileWaiting(t *testing.T) {
 	})
 }
 
+func TestTTLWhileWaitingForASlot(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		h := newBlock()
+		there := w.listen(t, "node2", unicast.Limit(1, h), unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		first := make(chan error, 1)
+		go func() { first <- m.Send(within(t), "node2", "", nil, unicast.TTL(soon)) }()
+		testwait.Receive(t, "the first is at the handler", h.arrived)
+		for _, from := range []*unicast.Messenger{m, there} {
+			wantFailure(t, from.Send(within(t), "node2", "", nil, unicast.TTL(soon)), unicast.NotDelivered, unicast.ErrExpired)
+		}
+		h.let <- struct{}{}
+		if err := <-first; err != nil {
+			t.Errorf("a handler that had begun in time: %v", err)
+		}
+	})
+}
+
 // TestTTLOfAccepted: the time that an accepted message waits is of its time to live.
 func TestTTLOfAccepted(t *testing.T) {
 	simulated(t, func(t *testing.T) {

@@ -67,6 +67,7 @@ func (o *own) exchange(c *call, m *Messenger, env codec.Envelope) ([]byte, *Erro
 	select {
 	case reply := <-replies:
 		body, failure := outcome(&env, &reply)
+		c.options.markExpired(failure)
 		return copied(body), failure
 	case <-ctx.Done():
 		if ctx.Err() == context.Canceled { // the handler has the deadline itself

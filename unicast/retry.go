@@ -115,6 +115,7 @@ func (m *Messenger) awaitRetry(c *call, env *codec.Envelope, f retryClass, failu
 	if m.pool.IsClosing() && !errors.Is(failure, ErrClosed) {
 		failure.Err = fmt.Errorf("%w: %w", ErrClosed, failure.Err)
 	}
+	c.options.markExpired(failure)
 	// An oversized reply ends the connection, and would again.
 	if f == final || c.ctx.Err() != nil || m.pool.IsClosing() || errors.Is(failure, sp.ErrOversized) || errors.Is(failure, ErrExpired) {
 		return r.finalError(c.ctx, failure)

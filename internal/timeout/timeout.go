@@ -1,5 +1,5 @@
 // Package timeout limits the time of a handler. The time that the handler waits for a slot does not
-// count, and the error names the setting.
+// count, and the error names the setting. The message's time to live limits that wait instead.
 package timeout
 
 import (
@@ -45,6 +45,10 @@ type Context struct {
 	begun    time.Time   // moved by the pauses
 	pauses   int
 	pausedAt time.Time
+
+	waitUntil time.Time // see LimitWait; zero: no limit
+	waitCause error
+	waitTimer *time.Timer // of the present pause, or nil
 }
 
 type contextKey struct{}
@@ -60,6 +64,21 @@ func Start(parent context.Context, setting string, limit time.Duration) *Context
 		c.timer = time.AfterFunc(limit, func() { c.cancel(&c.limit) })
 	}
 	return c
+}
+
+// LimitWait ends c with cause if the handler waits for a slot at until, or later.
+// A handler that has begun is not affected. Call it before the handler.
+func (c *Context) LimitWait(until time.Time, cause error) {
+	c.waitUntil = until
+	c.waitCause = cause
+}
+
+func (c *Context) endWait() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pauses > 0 {
+		c.cancel(c.waitCause)
+	}
 }
 
 // Cancel ends c with cause, unless it has ended.
@@ -144,6 +163,9 @@ func Pause(ctx context.Context) (resume func()) {
 		if c.timer != nil {
 			c.timer.Stop()
 		}
+		if !c.waitUntil.IsZero() {
+			c.waitTimer = time.AfterFunc(time.Until(c.waitUntil), c.endWait)
+		}
 	}
 	return c.resume
 }
@@ -154,6 +176,9 @@ func (c *Context) resume() {
 	c.pauses--
 	if c.pauses > 0 {
 		return
+	}
+	if c.waitTimer != nil {
+		c.waitTimer.Stop()
 	}
 	c.begun = c.begun.Add(time.Since(c.pausedAt))
 	if c.timer != nil && c.ended.Err() == nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
@@ -274,6 +275,9 @@ func (h *Hub) awaitSlot(ctx context.Context, m api.Message) (*delivery, error) {
 	d, busy := h.assign(m)
 	if busy && canGoElsewhere(ctx, m) {
 		return nil, errNoSlot
+	}
+	if busy {
+		defer timeout.Pause(ctx)() // it counts as waiting, not as running
 	}
 	if busy && !m.Plain {
 		h.waiting[m.Topic]++

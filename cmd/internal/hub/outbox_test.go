@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/outbox"
 )
 
@@ -145,6 +146,18 @@ func TestOutboxMessages(t *testing.T) {
 		if n := len(w.retried); n > maxRetried {
 			t.Errorf("%d messages that failed are remembered", n)
 		}
+	})
+	run("it waits for a free listener", func(t *testing.T, w *world, ctx context.Context) {
+		w.attach(ctx, api.ListenOptions{Answer: true}, silent)
+		for _, waits := range []bool{false, true} { // the listener has the first
+			limited := timeout.Start(ctx, "", timeout.None)
+			go bring(limited, w.Hub)
+			synctest.Wait()
+			if _, paused := limited.Elapsed(); paused != waits {
+				t.Errorf("the inbox sees it waiting: %v", paused)
+			}
+		}
+		w.Close()
 	})
 	run("the printer fails", func(t *testing.T, w *world, ctx context.Context) {
 		w.print = func(context.Context, api.Message) error { return errors.New("disk full") }
