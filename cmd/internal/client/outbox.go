@@ -37,7 +37,21 @@ func messagePath(id string) string {
 // OutboxShow returns a message of the agent's outbox.
 func (c *Client) OutboxShow(ctx context.Context, id string) (e api.OutboxEntry, err error) {
 	err = c.call(ctx, "", http.MethodGet, messagePath(id), nil, nil, &e)
+	if e.Behind == "" {
+		e.Behind = releasedBehind(e)
+	}
 	return e, err
+}
+
+// releasedBehind returns the message that holds up e, for an agent of a release without the field Behind.
+// Such an agent says it only in Why, as "behind node2/17: REASON".
+func releasedBehind(e api.OutboxEntry) string {
+	rest, found := strings.CutPrefix(e.Why, "behind ")
+	id, _, _ := strings.Cut(rest, ": ")
+	if !found || e.Attempts > 0 || !strings.HasPrefix(id, e.Node+"/") { // after an attempt Why is the handler's text
+		return ""
+	}
+	return id
 }
 
 // OutboxRemove deletes a message from the agent's outbox.
