@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -260,6 +261,24 @@ func TestStoppingNodeReportsItsJob(t *testing.T) {
 		}
 		if s := f.front.Stats(); s.Delivered != 1 || len(f.ran("")) != 1 {
 			t.Errorf("%v, %+v", f.ran(""), s)
+		}
+	})
+}
+
+func TestStoppingNodeTakesNoPushesWhileItsJobRuns(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		pusher := f.Start(f.config("pusher"))
+		w1 := f.worker("w1", 2, takes(20*time.Second))
+		f.put("w1", "job", "job", outbox.Options{})
+		time.Sleep(time.Second)
+		stopped := make(chan error)
+		go func() { stopped <- shutdown(t, w1, 30*time.Second) }()
+		time.Sleep(10 * time.Second)
+		if err := pusher.Mail.Push(t.Context(), "w1", "job", []byte("too late")); !errors.Is(err, cluster.ErrNoService) {
+			t.Errorf("push: %v", err)
+		}
+		if err := <-stopped; err != nil || f.front.Stats().Delivered != 1 {
+			t.Errorf("%v, %+v", err, f.front.Stats())
 		}
 	})
 }

@@ -21,8 +21,8 @@ import (
 //
 //  1. It rejects new streams, sends and requests. Their senders get [ErrClosing], on which
 //     they wait up to Config.RestartWait for this node's next instance.
-//  2. It waits for open streams, for up to half of ctx's time, and for the handlers of messages from
-//     outboxes, whose senders it still answers. Then it withdraws the endpoints.
+//  2. It waits for open streams, for up to half of ctx's time, and withdraws the endpoints. [ServiceRep]
+//     stays until the handlers of messages from outboxes have ended, since their senders ask for the results.
 //  3. It waits for calls in flight and for running handlers.
 //  4. It waits for peers to disconnect, for up to two seconds or half of the remaining time.
 //     A call that is cut off would be Unknown, while a rejected one can be retried.
@@ -51,6 +51,9 @@ func (m *Messenger) Shutdown(ctx context.Context) error {
 	var lingering sync.WaitGroup
 	lingering.Go(func() { left.stopped = m.drainLingerer(ctx) })
 	left.streams = m.streams.drain(ctx, false)
+	if m.lingererRuns() {
+		m.withdrawAllButCalls()
+	}
 	lingering.Wait()
 	m.withdraw()
 
@@ -245,6 +248,16 @@ func (m *Messenger) startClose() {
 			m.pool.FlushLog()
 		}()
 	})
+}
+
+// withdrawAllButCalls leaves only the endpoint that a Lingerer needs. Pushes cannot be rejected, so their
+// senders would otherwise go on until no time is left to handle them.
+func (m *Messenger) withdrawAllButCalls() {
+	for _, service := range m.advertised {
+		if service != ServiceRep && m.ctx.Err() == nil {
+			_ = m.dir.Withdraw(service) // withdraw tries again, and logs a failure
+		}
+	}
 }
 
 // withdraw takes the endpoints out of the Directory.

@@ -51,6 +51,8 @@ func testFaults(t *testing.T) {
 		{"failed during", "send", wrap(unicast.Unknown, cluster.ErrFailed), api.CodeNodeFailed, api.Unknown, []string{"UNKNOWN"}},
 		{"no mailbox", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrNoService, Service: "unicast-rep"})),
 			api.CodeNoService, api.NotDelivered, []string{"parley addr n2"}},
+		{"stopping", "send", wrap(unicast.NotDelivered, fmt.Errorf("%w: %w", unicast.ErrClosing, context.DeadlineExceeded)),
+			api.CodeNoService, api.NotDelivered, []string{"it is stopping"}},
 		{"no listener", "request", wrap(unicast.NotDelivered, unicast.ErrNoListener), api.CodeNoListener, api.NotDelivered, []string{"no listener for topic t", "parley listen --exec"}},
 		{"handler", "send", wrap(unicast.Handled, &unicast.RemoteError{Node: "n2", Text: "no such order"}), api.CodeHandlerFailed, api.HandlerFailed, []string{"no such order"}},
 		{"handler's panic", "send", wrap(unicast.Handled, &unicast.RemoteError{Node: "n2", Text: "nil map", Panic: true}), api.CodeHandlerFailed, api.HandlerFailed, []string{"panicked: nil map"}},

@@ -160,7 +160,8 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *h
 	return nil
 }
 
-// untilListened makes a call. With to.Wait it repeats a call that found no listener or member, once there may be one.
+// untilListened makes a call. With to.Wait it repeats a call that found no listener or member, or a node
+// that is stopping, once there may be one.
 // It waits for three quarters of the time of ctx or of the time to live, and then returns the rejection.
 func (n *Node) untilListened(ctx context.Context, kind string, to api.Target, call func(api.Target) error) error {
 	if !to.Wait {
@@ -175,9 +176,10 @@ func (n *Node) untilListened(ctx context.Context, kind string, to api.Target, ca
 	defer cancel()
 	for {
 		err := call(to)
-		missing := errors.Is(err, unicast.ErrNoListener) || errors.Is(err, cluster.ErrEmptyGroup) || errors.Is(err, cluster.ErrNotFetched) ||
-			to.Group() != "" && errors.Is(err, cluster.ErrNoService)
-		if !missing || outcomeOf(err) != api.NotDelivered || !n.awaitListener(ctx, kind, to) {
+		missing := errors.Is(err, unicast.ErrNoListener) || errors.Is(err, cluster.ErrEmptyGroup) || errors.Is(err, cluster.ErrNotFetched)
+		// A node rejects calls while its stored jobs finish, then withdraws its mailbox, and then leaves.
+		stopping := errors.Is(err, unicast.ErrClosing) || errors.Is(err, cluster.ErrNoService) || errors.Is(err, cluster.ErrLeft)
+		if !missing && !stopping || outcomeOf(err) != api.NotDelivered || !n.awaitListener(ctx, kind, to) {
 			return err
 		}
 		if ttl > 0 {

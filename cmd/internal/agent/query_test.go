@@ -81,6 +81,24 @@ func TestEmbeddingPeer(t *testing.T) {
 	}
 }
 
+func TestWaitOutlastsAStoppingNode(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t)
+	a.Listen(t.Context(), api.ListenOptions{Topics: []string{"t"}})
+	steps := []error{unicast.ErrClosing, cluster.ErrNoService, cluster.ErrLeft}
+	err := a.untilListened(t.Context(), api.KindSend, api.Target{Node: "agent", Topic: "t", Wait: true}, func(api.Target) error {
+		if len(steps) == 0 {
+			return nil
+		}
+		rejection := &unicast.Error{Outcome: unicast.NotDelivered, Err: steps[0]}
+		steps = steps[1:]
+		return rejection
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 func FuzzQueryReply(f *testing.F) {
 	fuzzing.Add(f, "oders", []byte("no\x00orders\x00\x1b[2J\x00a\x00b"))
 	fuzzing.Add(f, "", []byte("yes"))
