@@ -20,7 +20,7 @@ type executor interface {
 	// retire announces that no further messages come.
 	retire()
 	// close ends the executor, and reports whether it has begun a message. The error says why it had
-	// stopped by itself, unless that was a worker's orderly exit.
+	// stopped by itself, unless that was a worker's orderly exit or a cancellation.
 	close() (used bool, err error)
 }
 

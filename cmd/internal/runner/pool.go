@@ -77,7 +77,9 @@ func (p *pool) update(c Command, fresh bool) (replaces bool) {
 			p.generation++
 		}
 		for _, u := range p.units {
-			u.failure, u.cameUp = nil, u.cameUp && u.ready()
+			if p.isCurrent(u) {
+				u.failure, u.cameUp = nil, u.cameUp && u.ready()
+			}
 			if u.phase == pausing {
 				u.phase = checking
 				select {
@@ -113,13 +115,15 @@ func (p *pool) capacityOf(match func(*unit) bool) (n int) {
 // retireOutdated retires the units of older generations that can be spared. A busy worker stays
 // until the new generation is complete, so that its long job does not hold up the replacement of others.
 func (p *pool) retireOutdated() {
-	complete := p.capacityOf(func(u *unit) bool { return p.isCurrent(u) && u.ready() && u.cameUp }) >= p.command.Parallel
-	spare := p.capacityOf(func(u *unit) bool { return u.ready() && (u.cameUp || !p.isCurrent(u)) }) - p.command.Parallel
+	replaced := p.capacityOf(func(u *unit) bool { return p.isCurrent(u) && u.ready() && u.cameUp })
+	spare := p.capacityOf(func(u *unit) bool { return u.ready() && u.cameUp }) - p.command.Parallel
 	for _, u := range p.units {
 		switch {
 		case p.isCurrent(u), u.retired:
-		case complete, !u.ready():
+		case replaced >= p.command.Parallel:
 			u.retired = true
+		case !u.ready():
+			u.retired = replaced > 0 || !p.isFallback(u)
 		case u.running == 0 && u.capacity() <= spare:
 			spare -= u.capacity()
 			u.retired = true
@@ -131,6 +135,14 @@ func (p *pool) retireOutdated() {
 			u.end()
 		}
 	}
+}
+
+// isFallback reports whether the outdated unit u is worth a restart while no new unit has come up.
+// It must leave room for a new worker to start.
+func (p *pool) isFallback(u *unit) bool {
+	differs := u.command.Line != p.command.Line || u.command.Worker != p.command.Worker
+	outdated := p.capacityOf(func(u *unit) bool { return u.command.Worker && !u.retired && !p.isCurrent(u) })
+	return differs && u.cameUp && !u.down && outdated <= p.command.Parallel
 }
 
 // startMissing starts the units that the current generation lacks. Workers can be large, so there
@@ -267,7 +279,7 @@ func (p *pool) awaitSettled(ctx context.Context) (err error) {
 	switch {
 	case !settled:
 		return errors.Join(context.Cause(ctx), p.ctx.Err())
-	case err != nil && slices.ContainsFunc(p.units, func(u *unit) bool { return u.ready() && !p.isCurrent(u) }):
+	case err != nil && slices.ContainsFunc(p.units, func(u *unit) bool { return !u.retired && !p.isCurrent(u) }):
 		return fmt.Errorf("%w; the previous command serves until this one can", err)
 	}
 	return err

@@ -19,7 +19,8 @@ import (
 )
 
 // farm starts workers in simulated time. A worker replies with its command line. A body is the
-// time that its job takes, or "crash". The line "broken" ends before it reads.
+// time that its job takes, or "crash". The line "broken" ends before it reads, "picky" dies of the probe,
+// "doomed" fails soon after it has read, and "idle" exits when it has waited for ten seconds.
 type farm struct {
 	startTime time.Duration
 	lifetime  int // messages, after which a worker ends; 0: no limit
@@ -31,18 +32,19 @@ type farm struct {
 
 type fakeWorker struct {
 	*farm
-	line string
-	life context.Context
-	end  context.CancelCauseFunc
-	read int
+	line   string
+	probed bool
+	life   context.Context
+	end    context.CancelCauseFunc
+	read   int
 }
 
-func (f *farm) start(_ context.Context, c Command, _ bool) (executor, error) {
+func (f *farm) start(_ context.Context, c Command, probed bool) (executor, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.live++
 	f.most = max(f.most, f.live)
-	w := &fakeWorker{farm: f, line: c.Line}
+	w := &fakeWorker{farm: f, line: c.Line, probed: probed}
 	w.life, w.end = context.WithCancelCause(context.Background())
 	return w, nil
 }
@@ -57,6 +59,15 @@ func (w *fakeWorker) awaitReady(ctx context.Context) bool {
 	if w.line == "broken" {
 		w.end(errors.New("no such module"))
 		return false
+	}
+	switch {
+	case w.line == "picky" && w.probed, w.line == "doomed":
+		time.AfterFunc(w.startTime+proofTime/2, func() { w.end(errors.New("crashed")) })
+	case w.line == "idle":
+		time.AfterFunc(w.startTime+10*time.Second, func() { w.end(errExited) })
+	}
+	if !w.probed {
+		return true
 	}
 	select {
 	case <-time.After(w.startTime):
@@ -98,7 +109,7 @@ func (w *fakeWorker) close() (bool, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.live--
-	if err := context.Cause(w.life); err != errExited {
+	if err := context.Cause(w.life); err != errExited || w.read == 0 {
 		return w.read > 0, err
 	}
 	return true, nil
@@ -248,6 +259,51 @@ func TestOldCommandServesWhileTheNewOneCannotRun(t *testing.T) {
 		err := r.Settled(t.Context())
 		if reply, _ := a.request(t.Context(), ""); reply != "v3" || err != nil {
 			t.Errorf("after the mend: %q, %v", reply, err)
+		}
+	})
+}
+
+func TestOldWorkerIsRestartedWhileTheNewOneCannotRun(t *testing.T) {
+	for _, line := range []string{"broken", "doomed"} {
+		synctest.Test(t, func(t *testing.T) {
+			a, f := newTestAgent(), &farm{startTime: 20 * time.Second, lifetime: 1}
+			r := a.serve(t, Spec{Command: workers("v1", 1)}, f.start)
+			_ = r.Settled(t.Context())
+			r.Update(workers(line, 1), false)
+			if err := r.Settled(t.Context()); err == nil {
+				t.Errorf("the %s command has come up", line)
+			}
+			for range 3 {
+				if reply, err := a.request(t.Context(), "crash"); errors.Is(err, unicast.ErrNoListener) {
+					t.Errorf("beside the %s command: got %q, %v", line, reply, err)
+				}
+			}
+			r.Update(workers("v3", 1), false)
+			err := r.Settled(t.Context())
+			if synctest.Wait(); err != nil || f.live != 1 || f.most != 2 {
+				t.Errorf("after the mend: %v; %d workers are left of %d", err, f.live, f.most)
+			}
+		})
+	}
+}
+
+func TestWorkerThatDiesOfTheProbeComesUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		r := newTestAgent().serve(t, Spec{Command: workers("picky", 1)}, (&farm{startTime: time.Second}).start)
+		err := r.Settled(t.Context())
+		if s := r.State(); err != nil || s.Failures != 0 || time.Since(began) > 5*time.Second {
+			t.Errorf("got %v after %v in the state %+v", err, time.Since(began), s)
+		}
+	})
+}
+
+func TestIdleWorkerMayExit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestAgent().serve(t, Spec{Command: workers("idle", 1)}, new(farm).start)
+		time.Sleep(time.Hour)
+		if s := r.State(); s.Failures != 0 {
+			t.Errorf("%+v", s)
 		}
 	})
 }

@@ -2,6 +2,7 @@ package runner
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/shell"
@@ -33,7 +34,7 @@ type unit struct {
 	executor executor // in service, or nil
 	running  int      // messages
 	retired  bool     // it gets no further messages
-	cameUp   bool     // since the last update
+	cameUp   bool     // since the last update that kept its generation
 	failure  error    // why it was down, since the last update
 	failures int      // in a row
 	down     bool     // its last start came to nothing, or it keeps failing
@@ -60,32 +61,51 @@ func (u *unit) ready() bool {
 	return u.executor != nil && !u.retired && !isClosed(u.executor.stopped())
 }
 
+// startMode says how a start of a worker is seen to be over.
+type startMode struct {
+	probed   bool          // by the probe
+	loadTime time.Duration // otherwise by the time that the worker once took to read the probe
+}
+
+// outcome is what became of one start of a command.
+type outcome struct {
+	read     bool          // it became ready
+	loadTime time.Duration // until then
+	worked   bool          // it came up or began a message
+	err      error         // why it failed; nil after an orderly end
+}
+
 // supervise keeps u in service until ctx ends.
 func (p *pool) supervise(ctx context.Context, u *unit) {
 	defer p.change(func() { p.remove(u) })
-	for probed := true; ; {
-		worked, diedReading, err := p.serveOnce(ctx, u, probed)
+	for mode := (startMode{probed: true}); ; {
+		o := p.serveOnce(ctx, u, mode)
 		// A worker that parses whatever one read returns dies of the probe, so it gets a start
 		// without one. If that comes to nothing too, the probe was not the cause.
-		if !worked {
-			probed = !probed || !diedReading
+		diedOfProbe := mode.probed && o.read && !o.worked
+		if !o.worked {
+			mode = startMode{probed: !diedOfProbe, loadTime: o.loadTime}
 		}
 		var pause time.Duration
 		var retired bool
 		p.change(func() {
 			u.executor, retired = nil, u.retired
-			if err != nil && !retired {
-				pause = p.recordFailure(u, err, worked)
+			excused := diedOfProbe && u.failures == 0
+			if o.err != nil && !retired && !excused {
+				pause = p.recordFailure(u, o.err, o.worked)
 			}
 		})
-		if retired || ctx.Err() != nil {
+		switch {
+		case retired || ctx.Err() != nil:
 			<-ctx.Done() // its last messages have their results
 			return
-		}
-		if err == nil {
+		case o.err == nil:
+			continue
+		case pause == 0:
+			p.cfg.Warn("the worker ended after it had read only the space that precedes its first line; starting it without that")
 			continue
 		}
-		p.cfg.Failed(err, pause)
+		p.cfg.Failed(o.err, pause)
 		select {
 		case <-time.After(pause):
 		case <-u.wake:
@@ -95,20 +115,21 @@ func (p *pool) supervise(ctx context.Context, u *unit) {
 	}
 }
 
-// serveOnce starts the command and keeps it in service until it stops or ctx ends. It reports whether
-// the command came up or began a message, and else whether it had read. The error says why it stopped.
-func (p *pool) serveOnce(ctx context.Context, u *unit, probed bool) (worked, read bool, err error) {
-	e, err := p.start(ctx, u.command, probed)
+// serveOnce starts the command and keeps it in service until it stops or ctx ends.
+func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
+	e, err := p.start(ctx, u.command, mode.probed)
 	if err != nil {
-		return false, false, err
+		return outcome{err: err}
 	}
 	if u.command.Worker {
 		p.change(func() { u.phase = starting })
 	}
-	if !e.awaitReady(ctx) {
+	began := time.Now()
+	if !e.awaitReady(ctx) || !mode.probed && !outlasts(ctx, e, mode.loadTime) {
 		_, err := e.close()
-		return false, false, err
+		return outcome{err: err}
 	}
+	o := outcome{read: true, loadTime: time.Since(began)}
 	p.change(func() {
 		u.phase, u.executor, u.down = serving, e, false
 		if !u.command.Worker {
@@ -116,24 +137,38 @@ func (p *pool) serveOnce(ctx context.Context, u *unit, probed bool) (worked, rea
 		}
 	})
 
-	var proof <-chan time.Time
-	if probed {
-		proof = time.After(proofTime)
+	proof := proofTime
+	if !mode.probed {
+		proof += mode.loadTime // this start may be slower
 	}
-	for steady := time.After(longestPause); ctx.Err() == nil && !isClosed(e.stopped()); {
-		select {
-		case <-proof:
-			worked = true
-			p.change(func() { p.recordUp(u) })
-		case <-steady:
-			worked = true
-			p.change(func() { p.recordSuccess(u) })
-		case <-e.stopped():
-		case <-ctx.Done():
-		}
+	cameUp := outlasts(ctx, e, proof)
+	if cameUp {
+		p.change(func() { p.recordUp(u) })
+	}
+	if outlasts(ctx, e, longestPause) {
+		p.change(func() { p.recordSuccess(u) })
+	}
+	select {
+	case <-e.stopped():
+	case <-ctx.Done():
 	}
 	used, err := e.close()
-	return worked || used, true, err
+	o.worked = cameUp || used
+	if endedIdle := cameUp && !used && errors.Is(err, errExited); !endedIdle {
+		o.err = err
+	}
+	return o
+}
+
+// outlasts waits for d, and returns false if e stops or ctx ends first.
+func outlasts(ctx context.Context, e executor, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return !isClosed(e.stopped())
+	case <-e.stopped():
+	case <-ctx.Done():
+	}
+	return false
 }
 
 func (p *pool) startExecutor(ctx context.Context, c Command, probed bool) (executor, error) {

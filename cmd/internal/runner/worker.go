@@ -35,6 +35,7 @@ type worker struct {
 	awaited    atomic.Pointer[string] // id of the unanswered message
 	answers    chan answer            // holds the answer to that message
 	muted      atomic.Bool            // its output is not logged
+	cancelled  atomic.Bool            // it was stopped to cancel its message, which is not its failure
 	retiring   chan struct{}
 	retireOnce sync.Once
 
@@ -164,7 +165,10 @@ func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
 // A worker outlives a sender that has given up, since its start may have been expensive.
 func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bool) {
 	const flush = "does it flush its output after each line?"
-	defer context.AfterFunc(ctx, func() { w.kill(fmt.Errorf("the worker was stopped: %v", context.Cause(ctx))) })()
+	defer context.AfterFunc(ctx, func() {
+		w.cancelled.Store(w.life.Err() == nil && errors.Is(ctx.Err(), context.Canceled))
+		w.kill(fmt.Errorf("the worker was stopped: %v", context.Cause(ctx)))
+	})()
 	abandoned := sender.Done()
 	var overdue <-chan time.Time
 	var retiring <-chan struct{}
@@ -208,7 +212,7 @@ func (w *worker) close() (used bool, err error) {
 	defer patience.Stop()
 	<-w.ended
 	w.input.close()
-	if !stoppedItself || w.answered && errors.Is(w.exit, errExited) {
+	if !stoppedItself || w.cancelled.Load() || w.answered && errors.Is(w.exit, errExited) {
 		return w.used, nil
 	}
 	return w.used, w.exit

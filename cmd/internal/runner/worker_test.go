@@ -116,10 +116,25 @@ func TestWorkerIsStartingUntilItReads(t *testing.T) {
 func TestWorkerThatParsesEachRead(t *testing.T) {
 	t.Parallel()
 	a := newTestAgent()
-	r := a.serve(t, Spec{Command: workers(`m=$(dd bs=4096 count=1 2>/dev/null); case $m in {*) echo "$m"; cat;; *) exit 1; esac`, 1)}, nil)
-	testwait.For(t, "its second start", func() bool { return r.State().Failures == 1 && a.hub.CheckTopic("t") == nil })
+	a.serve(t, Spec{Command: workers(`m=$(dd bs=4096 count=1 2>/dev/null); case $m in {*) echo "$m"; cat;; *) exit 1; esac`, 1)}, nil)
+	testwait.For(t, "its second start", func() bool { return a.hasLogged("starting it without") })
 	if reply, err := a.request(t.Context(), "x"); reply != "x" {
 		t.Errorf("got %q, %v", reply, err)
+	}
+}
+
+func TestCancellationIsNoFailureOfTheWorker(t *testing.T) {
+	t.Parallel()
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	timedOut, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	for ctx, fails := range map[context.Context]bool{cancelled: false, timedOut: true} {
+		w := quietWorker(t, "cat >/dev/null", time.Hour)
+		_, _ = w.run(ctx, request(t.Context(), ""))
+		if _, err := w.close(); (err != nil) != fails {
+			t.Errorf("after %q: got %v", ctx.Err(), err)
+		}
 	}
 }
 
