@@ -5,29 +5,48 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"sync"
 	"syscall"
+	"time"
 )
 
 // endWithParent has the kernel kill a command when this process is gone, however it ended.
 // The programs that the command has started are not killed.
 func endWithParent(attr *syscall.SysProcAttr) { attr.Pdeathsig = syscall.SIGKILL }
 
+// processTable is the latest reading of /proc. Commands that are stopped together share one.
+var processTable struct {
+	sync.Mutex
+	began time.Time
+	alive map[int]bool // by process group: whether a member has not exited
+}
+
 // onlyZombies reports whether all members of a process group have exited. In a container whose
 // first process collects no orphans, they stay in their group for ever.
 func onlyZombies(group int) bool {
+	asked := time.Now()
+	processTable.Lock()
+	defer processTable.Unlock()
+	if !processTable.began.After(asked) {
+		processTable.began = time.Now()
+		processTable.alive = readGroups()
+	}
+	alive, found := processTable.alive[group]
+	return found && !alive
+}
+
+func readGroups() (alive map[int]bool) {
+	alive = make(map[int]bool)
 	files, _ := filepath.Glob("/proc/[0-9]*/stat")
-	found := false
 	for _, file := range files {
 		stat, _ := os.ReadFile(file)
 		// The fields after the name, which may contain anything, are state, parent and group.
 		fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-		if len(fields) < 3 || string(fields[2]) != strconv.Itoa(group) {
+		if len(fields) < 3 {
 			continue
 		}
-		if string(fields[0]) != "Z" {
-			return false
-		}
-		found = true
+		group, _ := strconv.Atoi(string(fields[2]))
+		alive[group] = alive[group] || string(fields[0]) != "Z"
 	}
-	return found
+	return alive
 }
