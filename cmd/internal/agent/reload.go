@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,6 +15,9 @@ import (
 // Reload reads the identity and the configuration file again, and waits until the handlers that it
 // has started are in service. They go on starting if ctx ends first.
 func (a *Agent) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload, error) {
+	if a.stopped.Load() {
+		return api.Reload{}, api.Stopping("", hub.ErrStopping)
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(a.ctx, cancel)()
@@ -29,6 +33,7 @@ func (a *Agent) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload,
 			return result, api.Stopping("", hub.ErrStopping)
 		case ctx.Err() != nil:
 			return result, api.NewFault(api.CodeCanceled, "", "the caller has stopped waiting, and the reload goes on", ctx.Err())
+		case !slices.Contains(a.handlers.list(), h): // a later reload has removed it
 		case err != nil:
 			problems = append(problems, fmt.Sprintf("the handler %q cannot run: %v", h.Command().Line, err))
 		}

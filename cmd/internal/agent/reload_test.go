@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
@@ -142,5 +143,34 @@ func TestStopAfterGraceIsNoFailure(t *testing.T) {
 	}
 	if got := testwait.Receive(t, "a note", said); !strings.HasPrefix(got, "stopped 1 job that had not finished within --grace") {
 		t.Errorf("it says %q", got)
+	}
+}
+
+func TestStoppingAgentRefusesAReload(t *testing.T) {
+	t.Parallel()
+	a := new(configFile).start(t)
+	if err := a.Leave(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := a.Reload(t.Context(), api.ReloadOptions{}); !errors.Is(err, hub.ErrStopping) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestReloadIgnoresAHandlerThatALaterOneRemoves(t *testing.T) {
+	t.Parallel()
+	file := new(configFile)
+	a := file.start(t)
+	file.handlers = []runner.Spec{handlerOf("t", "sleep 3600", true)}
+	first := make(chan error, 1)
+	go func() {
+		_, err := a.Reload(t.Context(), api.ReloadOptions{})
+		first <- err
+	}()
+	testwait.For(t, "the first reload", func() bool { return a.lastReload() != nil })
+	file.handlers = nil
+	_, err := a.Reload(t.Context(), api.ReloadOptions{})
+	if err := errors.Join(err, <-first); err != nil {
+		t.Error(err)
 	}
 }
