@@ -15,6 +15,8 @@ type activity struct {
 	slots    int              // messages that it can have now
 	command  api.CommandState // as last reported
 	counts   api.HandlerCounts
+
+	outageBegan time.Time // when the command went down, unless it has worked since
 }
 
 func newActivity(opts api.ListenOptions) activity {
@@ -28,6 +30,12 @@ func newActivity(opts api.ListenOptions) activity {
 func (a *activity) apply(r api.ListenerReport) {
 	a.slots = min(max(r.Slots, 0), api.MaxSlots)
 	a.command = r.CommandState
+	switch {
+	case !r.Down && r.FailuresInARow == 0:
+		a.outageBegan = time.Time{}
+	case r.Down && a.outageBegan.IsZero():
+		a.outageBegan = time.Now()
+	}
 }
 
 // count records the answer to a message.

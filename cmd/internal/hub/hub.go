@@ -203,6 +203,10 @@ func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r r
 			return result{err: err}, true
 		}
 		if d == nil {
+			recovering := h.awaitRecovery(ctx, m)
+			if recovering {
+				continue
+			}
 			break
 		}
 		r := h.awaitAnswer(ctx, d)
@@ -352,8 +356,10 @@ func (h *Hub) nodeWaitsFor(l *listener) bool {
 	return false
 }
 
-// awaitAnswer releases h.mu until d has a result or ctx ends.
+// awaitAnswer releases h.mu until d has a result, ctx ends, or the answer is overdue.
 func (h *Hub) awaitAnswer(ctx context.Context, d *delivery) result {
+	ctx, cancel := d.to.limitAnswer(ctx)
+	defer cancel()
 	h.mu.Unlock()
 	select {
 	case r := <-d.done:

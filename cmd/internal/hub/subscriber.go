@@ -9,6 +9,7 @@ import (
 	"iter"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -29,7 +30,8 @@ type subscriber struct {
 	proven   bool
 	opts     api.ListenOptions
 	records  chan api.Record
-	changed  await.Bell // rung after a report and after retire
+	changed  await.Bell    // rung after a report and after retire
+	messages atomic.Uint64 // numbers their IDs
 
 	mu sync.Mutex
 	activity
@@ -122,11 +124,11 @@ func (s *subscriber) emit(ctx context.Context, rec api.Record) bool {
 // handle gives a message to the client and waits for its answer. A message that the client returns
 // goes to another member of the group. Without a group it waits here, which keeps the order.
 func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
-	for {
+	for id := fmt.Sprint(s.session[:8], "-", s.messages.Add(1)); ; {
 		if err := s.awaitSlot(ctx); err != nil {
 			return err
 		}
-		a, err := s.offer(ctx, m)
+		a, err := s.offer(ctx, id, m)
 		if err != nil {
 			return err
 		}
@@ -162,14 +164,14 @@ func (s *subscriber) awaitSlot(ctx context.Context) error {
 }
 
 // offer gives m to the client once.
-func (s *subscriber) offer(ctx context.Context, m pubsub.Message) (api.Answer, error) {
+func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (api.Answer, error) {
 	seq, answered := s.begin()
 	if answered == nil {
 		return api.Answer{}, pubsub.ErrSkip
 	}
 	defer s.forget(seq)
 	msg := &api.Message{
-		Time: time.Now(), Kind: api.KindPublish, ID: fmt.Sprint(s.session[:8], "-", seq), From: m.From, Topic: m.Topic,
+		Time: time.Now(), Kind: api.KindPublish, ID: id, From: m.From, Topic: m.Topic,
 		Body: m.Body, Headers: m.Headers, Group: s.group, Proven: s.proven,
 	}
 	if m.Kept {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,9 +25,10 @@ type testAgent struct {
 	hub *hub.Hub
 	old bool // it predates reports
 
-	mu     sync.Mutex
-	lines  []string
-	pauses []time.Duration
+	mu      sync.Mutex
+	lines   []string
+	pauses  []time.Duration
+	printed atomic.Int32
 }
 
 func newTestAgent() *testAgent { return &testAgent{hub: hub.New(hub.Config{Mode: hub.PrintOff})} }
@@ -74,8 +76,11 @@ func (a *testAgent) serve(t *testing.T, spec Spec, start startFunc) *Runner {
 	attached := make(chan struct{})
 	r := newRunner(spec, Config{
 		Attached: func(string) { close(attached) },
-		Print:    func(api.Message) error { return nil },
-		Output:   a.log, Warn: a.log,
+		Print: func(api.Message) error {
+			a.printed.Add(1)
+			return nil
+		},
+		Output: a.log, Warn: a.log,
 		Failed: func(err error, pause time.Duration) {
 			a.log(err.Error())
 			a.mu.Lock()

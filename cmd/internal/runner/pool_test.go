@@ -133,6 +133,9 @@ func TestSlowStartIsWaitedFor(t *testing.T) {
 					t.Errorf("with an old agent %v: got %q, %v", old, reply, err)
 				}
 			}
+			if n := a.printed.Load(); n != 2 {
+				t.Errorf("two messages were printed %d times", n)
+			}
 			if s := r.State(); s.Failures != 0 {
 				t.Errorf("an orderly end counts as a failure: %+v", s)
 			}
@@ -349,6 +352,9 @@ func TestSubscriptionOutlivesItsWorkers(t *testing.T) {
 			r.Update(workers("v2", 1), false)
 			time.Sleep(5 * time.Minute)
 			got := f.handled()
+			if n := a.printed.Load(); groups == nil && n != 20 {
+				t.Errorf("20 messages were printed %d times", n)
+			}
 			if groups != nil {
 				slices.Sort(got)
 			}
@@ -357,6 +363,30 @@ func TestSubscriptionOutlivesItsWorkers(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestEndOfGraceNamesTheLostQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, a := parleytest.New(t).Start(parley.Config{Name: "a"}), newTestAgent()
+		if err := a.hub.Bind(node.Cluster, node.Topics); err != nil {
+			t.Fatal(err)
+		}
+		ctx, stop := context.WithCancelCause(t.Context())
+		r := newRunner(Spec{Scope{Topics: []string{"t"}, Subscribes: true}, workers("v1", 1)}, Config{
+			Grace: time.Second, Warn: a.log,
+			Attached: func(string) {
+				if _, err := node.Topics.Publish(ctx, "t", nil); err != nil {
+					t.Error(err)
+				}
+				time.Sleep(time.Minute) // it arrives
+				stop(ErrDrain)
+			},
+		}, (&farm{startTime: time.Hour}).start)
+		defer r.Close()
+		if err := r.Serve(ctx, a); err != nil || !a.hasLogged("are lost") {
+			t.Errorf("got %v and the log %q", err, a.lines)
+		}
+	})
 }
 
 // deafAgent fails the first two answers.

@@ -34,6 +34,7 @@ type session struct {
 
 	mu      sync.Mutex
 	running map[uint64]task
+	printed map[string]bool // IDs of the printed messages that were returned, and may come again
 }
 
 // task is a message whose command runs.
@@ -43,7 +44,7 @@ type task struct {
 }
 
 func newSession(r *Runner, source Source) *session {
-	return &session{Runner: r, source: source, attached: make(chan struct{}), running: make(map[uint64]task)}
+	return &session{Runner: r, source: source, attached: make(chan struct{}), running: make(map[uint64]task), printed: make(map[string]bool)}
 }
 
 func (s *session) serve(ctx context.Context, opts api.ListenOptions) (err error) {
@@ -97,8 +98,14 @@ func (s *session) drain(ctx context.Context) {
 		s.warn("waiting for %s to finish", display.Count(n, "command"))
 	}
 	<-ctx.Done()
-	if n := s.commands(); n > 0 && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return
+	}
+	if n := s.commands(); n > 0 {
 		s.warn("stopping %s, since --grace (%s) is over", display.Count(n, "command"), display.Duration(s.cfg.Grace))
+	}
+	if s.scope.Subscribes && len(s.scope.Groups) == 0 {
+		s.warn("published messages that still wait are lost; a longer --grace than %s lets them be handled", display.Duration(s.cfg.Grace))
 	}
 }
 
@@ -206,7 +213,7 @@ func (s *session) accept(ctx context.Context, seq uint64, m api.Message) error {
 		s.tasks.Go(func() { s.answer(ctx, seq, s.answerFor(m, nil, errUnseen)) })
 		return nil
 	}
-	if err := s.cfg.Print(m); err != nil {
+	if err := s.printOnce(m); err != nil {
 		if reserved {
 			s.pool.release(room)
 		}
@@ -227,12 +234,35 @@ func (s *session) accept(ctx context.Context, seq uint64, m api.Message) error {
 		defer stop(nil)
 		defer abandon()
 		reply, err := s.handle(work, room, reserved, job{m, sender})
-		s.mu.Lock()
-		delete(s.running, seq)
-		s.mu.Unlock()
-		s.answer(ctx, seq, s.answerFor(m, reply, err))
+		a := s.answerFor(m, reply, err)
+		s.endTask(seq, m, a)
+		s.answer(ctx, seq, a)
 	})
 	return nil
+}
+
+// printOnce prints m, unless that was done before m was returned.
+func (s *session) printOnce(m api.Message) error {
+	s.mu.Lock()
+	printed := s.printed[m.ID]
+	delete(s.printed, m.ID)
+	s.mu.Unlock()
+	if printed {
+		return nil
+	}
+	return s.cfg.Print(m)
+}
+
+func (s *session) endTask(seq uint64, m api.Message, a api.Answer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.running, seq)
+	if len(s.printed) > MaxParallel {
+		clear(s.printed) // most have gone elsewhere
+	}
+	if a.Returned {
+		s.printed[m.ID] = true
+	}
 }
 
 // handle runs j in its slot. A message that an older agent cannot take back waits for the next one.
@@ -264,7 +294,7 @@ func (s *session) answerFor(m api.Message, reply []byte, err error) api.Answer {
 	switch {
 	case errors.As(err, new(*shell.StartError)):
 		a.NotStarted, what = true, "was rejected, since the command could not start"
-	case m.Kind != api.KindOutbox:
+	case m.Kind != api.KindOutbox, !s.reports: // an older agent counts both exit codes as failures
 	case exitCode(err) == exitNotNow:
 		a.NotNow, what = true, "was put off"
 	case exitCode(err) == exitNever:
