@@ -37,7 +37,7 @@ USER 65532:65532
 EXPOSE 7946/tcp 7946/udp
 # Healthy means ready: the agent has joined, or has tried every seed once. --ready exits
 # with 0 or 1 only; Docker reserves 2.
-HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["parley", "info", "--ready"]
+HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["parley", "info", "--ready", "--handlers"]
 # SIGTERM, docker stop's signal, lets the agent say goodbye: others see it left, not failed.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["parley"]

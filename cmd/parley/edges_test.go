@@ -86,7 +86,7 @@ func TestCommandThatNeverStarted(t *testing.T) {
 	one, _ := h.pair()
 	h.listen("node2", "--topic", "single", "--exec", "./missing --fast")
 	h.listen("node2", "--topic", "script", "--exec", "touch ran; ./missing")
-	h.fails(7, []string{"NOT DELIVERED", "cannot run", "./missing does not exist"}, "send", "--agent", "node1", "--topic", "single", "node2", "x")
+	h.fails(7, []string{"NOT DELIVERED", "cannot run", "./missing does not exist", "correct the command"}, "send", "--agent", "node1", "--topic", "single", "node2", "x")
 	h.fails(7, []string{"HANDLER FAILED"}, "send", "--agent", "node1", "--topic", "script", "node2", "x")
 
 	if err := os.WriteFile(filepath.Join(h.dir, "missing"), []byte("#!/bin/sh\necho 'try --wait' >&2; exit 127\n"), 0o700); err != nil {

@@ -10,7 +10,8 @@ import "strings"
 
 // peerCouldNotStart reports whether a rejection for lack of a listener means that its command could not start.
 func peerCouldNotStart(err error) bool {
-	return strings.Contains(causeOf(err).Error(), "its command could not start: ")
+	text := causeOf(err).Error()
+	return strings.Contains(text, "its command could not start: ") || strings.Contains(text, "(its handler cannot run")
 }
 
 // peerHadNoFreeListener reports whether a rejection as busy means that the message's time ended in the queue.

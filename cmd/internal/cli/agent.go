@@ -45,7 +45,7 @@ the flags topic, group, exec, worker, parallel and timeout of "parley listen":
 
 A command that cannot run is tried again after a pause that grows to 30 seconds.
 Meanwhile it gets no messages, and "parley info" says why. Until each handler has come
-up once, /readyz and "parley info --ready" fail.
+up once, /readyz and "parley info --ready --handlers" fail.
 
 The --ready-file appears when a seed has accepted the node, or when each seed of
 --retry-join was tried once and none answered. It is removed when the agent stops.

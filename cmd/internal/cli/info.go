@@ -27,6 +27,7 @@ last reload, its outbox and its disk. A report has no command lines.`,
 $ parley info
 $ parley info node2
 $ parley info --ready
+$ parley info --ready --handlers
 $ parley info --json | jq .stats.unicast
 $ parley info --json | jq '.stats.unicast.peers[]? | {node, pushes_lost, pushes_dropped}'`,
 		Options: command.New[infoOptions],
@@ -35,13 +36,14 @@ $ parley info --json | jq '.stats.unicast.peers[]? | {node, pushes_lost, pushes_
 
 type infoOptions struct {
 	localOptions
-	json, ready bool
+	json, ready, handlers bool
 }
 
 func (o *infoOptions) Flags(f *command.Flags) {
 	o.localOptions.Flags(f)
 	f.JSON(&o.json)
 	f.Bool(&o.ready, "ready", "health check: exit code 0 if the agent is ready, and 1 in every other case")
+	f.Bool(&o.handlers, "handlers", "with --ready: also fail until each [[handler]] has come up, as /readyz does")
 	f.CompleteArgs(o.completeNodes)
 }
 
@@ -51,6 +53,9 @@ func (o *infoOptions) Run(ctx context.Context, c *command.Call) error {
 	}
 	if o.ready {
 		return o.checkReady(ctx, c)
+	}
+	if o.handlers {
+		return usage("--handlers is for --ready; without it, info always shows the handlers")
 	}
 	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		info, err := infoWithMembers(ctx, a)
@@ -74,9 +79,11 @@ func (o *infoOptions) checkReady(ctx context.Context, c *command.Call) error {
 			return err
 		case info.NotReady:
 			return api.NewFault(api.CodeUnreachable, "", info.Name+" is not ready: it is joining or stopping; \"parley info\" shows its seeds", nil)
-		case checkHandlersUp(info) != nil:
-			return checkHandlersUp(info)
-		case o.json:
+		}
+		if err := checkHandlersUp(info); o.handlers && err != nil {
+			return err
+		}
+		if o.json {
 			return c.PrintJSON(info)
 		}
 		c.Say("%s is ready", info.Name)
