@@ -39,6 +39,13 @@ func TestKilledLeavesNoCommand(t *testing.T) {
 	listener.kill()
 	ended(pid)
 
+	// A second signal also ends the programs that the command has started.
+	listener = h.listen("node1", "--exec", "trap '' TERM; sh -c '"+command+"'; true")
+	h.must("push", "node1", "x")
+	pid = runs()
+	eventually(t, "the listener has ended", func() bool { return listener.cmd.Process.Signal(os.Interrupt) != nil })
+	ended(pid)
+
 	rep := h.start("", "sp", "rep", "--listen", h.ipc("rep"), "--exec", command)
 	h.start("", "sp", "req", "--dial", h.ipc("rep"), "--data", "x")
 	pid = runs()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 )
 
 // signals of an agent. The first interrupt ends ctx, the second the process.
@@ -59,7 +60,7 @@ func catchSignals(ctx context.Context, c *command.Call, hangupEnds bool, stderr 
 				case s == reloadSignal: // both the shell and the kernel send it when a terminal closes
 				default:
 					c.Say("ending at once")
-					os.Exit((&command.SignalError{Signal: s}).ExitCode())
+					exitAtOnce(s)
 				}
 			case <-quit:
 				return
@@ -73,4 +74,10 @@ func catchSignals(ctx context.Context, c *command.Call, hangupEnds bool, stderr 
 		cancel()
 		close(quit)
 	}}
+}
+
+// exitAtOnce ends the process for a second signal. No job may run on, since its sender will repeat it.
+func exitAtOnce(s os.Signal) {
+	shell.KillAll()
+	os.Exit((&command.SignalError{Signal: s}).ExitCode())
 }

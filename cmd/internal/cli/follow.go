@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"os"
+	"os/signal"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -47,6 +49,9 @@ func (o *followOptions) follow(ctx context.Context, c *command.Call, spec runner
 			if err := shell.Check(ctx, spec.Line); err != nil {
 				return usage("--worker: %v", err)
 			}
+		}
+		if spec.Line != "" {
+			defer exitAtSecondSignal(ctx)()
 		}
 		f := &follower{followOptions: o, call: c}
 		r := runner.Start(spec, runner.Config{
@@ -96,6 +101,30 @@ func drainOnSIGTERM(ctx context.Context) (context.Context, func()) {
 	return draining, func() {
 		stop()
 		cancel(nil)
+	}
+}
+
+// exitAtSecondSignal calls exitAtOnce for a signal after the one that has ended ctx, until stop is called.
+func exitAtSecondSignal(ctx context.Context) (stop func()) {
+	done := make(chan struct{})
+	unwatch := context.AfterFunc(ctx, func() {
+		first, ok := errors.AsType[*command.SignalError](context.Cause(ctx))
+		if !ok {
+			return
+		}
+		signals := make(chan os.Signal, 1)
+		signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+		defer signal.Stop(signals)
+		command.SkipEchoes(first.Signal, signals, done)
+		select {
+		case s := <-signals:
+			exitAtOnce(s)
+		case <-done:
+		}
+	})
+	return func() {
+		unwatch()
+		close(done)
 	}
 }
 

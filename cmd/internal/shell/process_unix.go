@@ -4,6 +4,7 @@ package shell
 
 import (
 	"os/exec"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -20,11 +21,28 @@ func shellCommand(line string) *exec.Cmd {
 // process is a started command with its process group.
 type process struct{ cmd *exec.Cmd }
 
-func start(cmd *exec.Cmd) (*process, error) { return &process{cmd}, startChild(cmd) }
+// running has each *process from start to release as a key.
+var running sync.Map
+
+func start(cmd *exec.Cmd) (*process, error) {
+	if err := startChild(cmd); err != nil {
+		return nil, err
+	}
+	p := &process{cmd}
+	running.Store(p, nil)
+	return p, nil
+}
+
+// KillAll kills the running commands with their process groups, before this process exits without waiting for them.
+func KillAll() {
+	for p := range running.Range {
+		_ = syscall.Kill(-p.(*process).cmd.Process.Pid, syscall.SIGKILL)
+	}
+}
 
 func (p *process) wait() error { return waitChild(p.cmd) }
 
-func (p *process) release() {}
+func (p *process) release() { running.Delete(p) }
 
 // terminate ends the process group. It waits for the whole group, since the shell exits at SIGTERM
 // while the program that it started still cleans up.

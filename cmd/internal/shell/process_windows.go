@@ -48,6 +48,9 @@ func start(cmd *exec.Cmd) (*process, error) {
 	return p, nil
 }
 
+// KillAll does nothing, since the job objects end with this process.
+func KillAll() {}
+
 func (p *process) wait() error { return p.cmd.Wait() }
 
 func (p *process) terminate() { _ = windows.TerminateJobObject(p.job, 1) }
