@@ -38,7 +38,11 @@ func (n *Node) Ping(ctx context.Context, to api.Target) (pong api.Pong, err erro
 	if err := n.await(ctx, "ping", to, unicast.ServiceRep); err != nil {
 		return pong, err
 	}
-	pong.Took, err = n.Mail.Ping(ctx, to.Node, append(callOptions(to, &pong.Member), unicast.ReportVia(&pong.Via))...)
+	options := append(callOptions(to, &pong.Member), unicast.ReportVia(&pong.Via))
+	pong.Took, err = n.Mail.Ping(ctx, to.Node, options...)
+	for to.Wait && isStopping(err) && await.Sleep(ctx, queryPause) {
+		pong.Took, err = n.Mail.Ping(ctx, to.Node, options...)
+	}
 	if err != nil {
 		return pong, fault(ctx, n.Cluster.Name(), "ping", to, err)
 	}

@@ -43,7 +43,8 @@ func (a *Agent) Pipe(ctx context.Context, to api.Target, within time.Duration, i
 	return a.pipeError(ctx, to, copyBothWays(ctx, s, in, out))
 }
 
-// openStream opens a stream. With to.Wait it also waits for a pipe to be started there.
+// openStream opens a stream. With to.Wait it also waits for a pipe to be started there, and for the
+// next instance of a node that is stopping.
 func (a *Agent) openStream(ctx context.Context, to api.Target) (*unicast.Stream, error) {
 	for {
 		to, err := a.resolveOwner(ctx, to)
@@ -51,7 +52,8 @@ func (a *Agent) openStream(ctx context.Context, to api.Target) (*unicast.Stream,
 			return nil, err
 		}
 		s, err := a.Mail.Stream(ctx, to.Node, to.Topic)
-		if !to.Wait || to.Topic == files.Topic || !errors.Is(err, unicast.ErrNoListener) {
+		noPipe := to.Topic != files.Topic && errors.Is(err, unicast.ErrNoListener)
+		if !to.Wait || !noPipe && !isStopping(err) {
 			return s, err
 		}
 		select {

@@ -177,15 +177,19 @@ func (n *Node) untilListened(ctx context.Context, kind string, to api.Target, ca
 	for {
 		err := call(to)
 		missing := errors.Is(err, unicast.ErrNoListener) || errors.Is(err, cluster.ErrEmptyGroup) || errors.Is(err, cluster.ErrNotFetched)
-		// A node rejects calls while its stored jobs finish, then withdraws its mailbox, and then leaves.
-		stopping := errors.Is(err, unicast.ErrClosing) || errors.Is(err, cluster.ErrNoService) || errors.Is(err, cluster.ErrLeft)
-		if !missing && !stopping || outcomeOf(err) != api.NotDelivered || !n.awaitListener(ctx, kind, to) {
+		if !missing && !isStopping(err) || outcomeOf(err) != api.NotDelivered || !n.awaitListener(ctx, kind, to) {
 			return err
 		}
 		if ttl > 0 {
 			to.TTL = max(ttl-time.Since(begun), 1)
 		}
 	}
+}
+
+// isStopping reports whether a call has failed at one of the steps of a node's stop: the node rejects
+// calls while its stored jobs finish, then withdraws its mailbox, and then leaves.
+func isStopping(err error) bool {
+	return errors.Is(err, unicast.ErrClosing) || errors.Is(err, cluster.ErrNoService) || errors.Is(err, cluster.ErrLeft)
 }
 
 // awaitListener waits while the target is away or says that the topic has no listener.

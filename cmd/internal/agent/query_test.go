@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
@@ -96,6 +97,44 @@ func TestWaitOutlastsAStoppingNode(t *testing.T) {
 	})
 	if err != nil {
 		t.Error(err)
+	}
+}
+
+// lingerer keeps a mailbox listed during its shutdown, as a running stored job does.
+type lingerer struct{ draining, release chan struct{} }
+
+func (lingerer) Topics() []string { return nil }
+func (lingerer) Running() bool    { return true }
+
+func (l lingerer) Drain(context.Context) int {
+	close(l.draining)
+	<-l.release
+	return 0
+}
+
+func TestPingWaitsWhileTheNodeStops(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t)
+	service, err := parley.Start(parley.Config{Name: "service", Seeds: []string{a.Cluster.Addr()}, Cluster: a.cfg.Cluster, Handler: unicast.NewMux()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer service.Close()
+	if err := errors.Join(service.Join(t.Context()), a.Cluster.WaitForNode(t.Context(), "service", unicast.ServiceRep)); err != nil {
+		t.Fatal(err)
+	}
+	l := lingerer{make(chan struct{}), make(chan struct{})}
+	service.Mail.Linger(l)
+	var stopping sync.WaitGroup
+	defer stopping.Wait()
+	defer close(l.release)
+	stopping.Go(func() { _ = service.Shutdown(t.Context()) })
+	<-l.draining
+
+	ctx, cancel := context.WithCancel(t.Context())
+	time.AfterFunc(200*time.Millisecond, cancel)
+	if _, err := a.Ping(ctx, api.Target{Node: "service", Wait: true}); ctx.Err() == nil {
+		t.Errorf("it did not wait: %v", err)
 	}
 }
 
