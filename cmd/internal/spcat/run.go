@@ -24,6 +24,9 @@ func (s *session) run(ctx context.Context, node sp.Node) error {
 		return command.Usage("%v", err)
 	}
 	defer s.sock.Close()
+	if s.ask == nil && s.send == nil {
+		s.intake.Count = s.opts.count // now, since a handler can get a message as soon as the socket is attached
+	}
 	for _, a := range s.addresses {
 		if !a.listen && s.formsMesh(a.name) {
 			continue // the --listen of the same name follows it too
@@ -233,7 +236,6 @@ func (s *session) undelivered(what string, drainErr, err error) error {
 }
 
 func (s *session) runReceive(ctx context.Context) error {
-	s.intake.Count = s.opts.count
 	var err error
 	if s.receive != nil {
 		err = s.intake.Receive(ctx, s.receive)
