@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/pattern"
@@ -18,6 +19,7 @@ type troubled struct {
 	first          string // that node
 	messages       int    // not handled, on all of them
 	starting       int
+	lastFailure    time.Time // on any of them, by this node's clock
 }
 
 // troubledHandlers returns the handlers with that trouble. Those for the same topics and groups count as one.
@@ -38,6 +40,9 @@ func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubled) {
 			t.starting += h.Starting
 			if trouble == status.Failing || trouble == status.NotNow {
 				t.Since = earlier(t.Since, e.local(n, h.FailingSince))
+			}
+			if at := e.local(n, h.LastFailureAt); at.After(t.lastFailure) {
+				t.lastFailure = at
 			}
 		}
 	}
@@ -105,6 +110,9 @@ func failingHandlers(e *evidence) (found []Finding) {
 	for _, t := range e.troubledHandlers(status.Failing) {
 		t.Result, t.Title = Fail, t.subject()+" fails every message"
 		t.Why = display.Count(t.messages, "attempt") + " in a row did not succeed." + quote("The last error", t.LastFailure)
+		if quiet := e.now.Sub(t.lastFailure); quiet > 10*time.Second && !t.lastFailure.IsZero() {
+			t.Why += " That was " + display.Duration(quiet.Round(time.Second)) + " ago; the next message will show whether it has recovered."
+		}
 		t.showNode("Mend the handler or the service behind it. Stored messages are retried for a while, and then become dead letters.")
 		found = append(found, t.Finding)
 	}
