@@ -86,6 +86,7 @@ type agentOptions struct {
 	retryFor, groupRetryFor           time.Duration
 	grace                             time.Duration
 	graceFrom                         command.Source
+	retryForFrom, groupRetryForFrom   command.Source
 	check                             bool
 }
 
@@ -106,8 +107,10 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Source(&o.graceFrom).Heading("Process")
 	f.Bool(&o.check, "check", "check the flags and all of --config, and start nothing").CommandLineOnly().Heading("Process")
 	f.String(&o.dataDir, "data-dir", "`DIRECTORY` of this node alone, for its outbox, its inbox and its epoch, by which the newest instance wins even with a wrong clock")
-	f.Duration(&o.retryFor, "retry-for", "least `TIME` for which a failing message of the outbox is tried, before it becomes a dead letter; later ones for its node wait (default: 10m)")
-	f.Duration(&o.groupRetryFor, "group-retry-for", "the same `TIME` for a message to a group, which holds up no other (default: 1h)")
+	f.Duration(&o.retryFor, "retry-for", "least `TIME` for which a failing message of the outbox is tried, before it becomes a dead letter; later ones for its node wait (default: 10m)").
+		Source(&o.retryForFrom)
+	f.Duration(&o.groupRetryFor, "group-retry-for", "the same `TIME` for a message to a group, which holds up no other (default: 1h)").
+		Source(&o.groupRetryForFrom)
 	f.Int(&o.repPort, "rep-port", "TCP `PORT` for sends and requests; 0: any free one").Heading("Network")
 	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for pushes; 0: any free one").Heading("Network")
 	f.String(&o.plain, "plain", "accept unauthenticated messages of programs that speak SP: `on|off` (default: on, and off with an --identity or a key)").

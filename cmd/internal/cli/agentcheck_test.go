@@ -37,6 +37,8 @@ func TestAgentCheck(t *testing.T) {
 		"[[handler]]\nexec = 'no-such-tool'":  "not on the PATH",
 		"[[handler]]\nexec = 'echo \"unpair'": "cannot run",
 		"[ping]\ncount = 'x'":                 "ping.count",
+		"retry-for = '0s'":                    "must be positive",
+		"group-retry-for = '0s'":              "must be positive",
 		"profile = 'lam'":                     "--profile",
 		"files = 'text'":                      "not a directory",
 		"http = '8080'":                       "HOST:PORT",

@@ -52,8 +52,8 @@ func (o *agentOptions) agentConfig(c *command.Call) (cfg agent.Config, err error
 	if o.graceFrom.Given() && o.grace <= 0 {
 		return cfg, usage("--grace is %v; it must be positive", o.grace)
 	}
-	if o.retryFor < 0 || o.groupRetryFor < 0 {
-		return cfg, usage("--retry-for and --group-retry-for cannot be negative")
+	if o.retryForFrom.Given() && o.retryFor <= 0 || o.groupRetryForFrom.Given() && o.groupRetryFor <= 0 {
+		return cfg, usage("--retry-for and --group-retry-for must be positive; with 1ms a failing message gets two attempts")
 	}
 	cfg.Outbox = outbox.Config{RetryFor: o.retryFor, GroupRetryFor: o.groupRetryFor}
 	if c.ConfigPath != "" {
