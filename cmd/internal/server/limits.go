@@ -41,7 +41,7 @@ func defaultLimits() limits {
 const (
 	maxLocalHeader = 64 << 10        // bytes of a header at the control socket
 	maxHeader      = 16 << 10        // bytes of a header at the gateway
-	maxTimeout     = 5 * time.Minute // the longest timeout that a call may ask for
+	maxTimeout     = 24 * time.Hour  // the longest timeout that a call may ask for
 	callTime       = 5 * time.Second // the default timeout of a call
 	maxFrameSlots  = 256             // messages that a websocket answers at a time
 	maxTopics      = 64              // patterns of one listener

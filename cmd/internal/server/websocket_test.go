@@ -180,7 +180,7 @@ func TestBadFrames(t *testing.T) {
 		`{"type":"send","ref":"r","NODE":"n"}`:                                 "NODE",
 		`{"type":"send","ref":"r","node":"n","body":"a","body_base64":"YQ=="}`: "both",
 		`{"type":"send","ref":"r","node":"n","body_base64":"?"}`:               "base64",
-		`{"type":"send","ref":"r","node":"n","timeout":"1h"}`:                  "5m0s",
+		`{"type":"send","ref":"r","node":"n","timeout":"25h"}`:                 "24h0m0s",
 		`{"type":"send","node":"n"} {}`:                                        "after",
 		`{"type":"listen","ref":"r","topics":["a*b"]}`:                         "matches nothing",
 		`{"type":"listen","ref":"r","slots":1}`:                                "slots",
