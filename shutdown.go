@@ -50,6 +50,7 @@ func (n *Node) beginShutdown(ctx context.Context) bool {
 // ShutdownError is the error of a shutdown whose time ended while handlers ran.
 type ShutdownError struct {
 	Handlers int   // that were cut off: of calls, stored messages and subscriptions
+	Lost     bool  // pushes, published messages or broadcasts were dropped too, whose senders do not learn of it
 	Err      error // all that was not finished
 }
 
@@ -58,9 +59,10 @@ func (e *ShutdownError) Unwrap() error { return e.Err }
 
 // countHandlers returns err as a *ShutdownError if handlers were cut off.
 func countHandlers(err error) error {
-	var handlers int
+	handlers, lost := 0, errors.As(err, new(unflushedError))
 	if mail, ok := errors.AsType[*unicast.ShutdownError](err); ok {
 		handlers += mail.Handlers
+		lost = lost || mail.Lost
 	}
 	if topics, ok := errors.AsType[*pubsub.DrainError](err); ok {
 		handlers += topics.Handlers
@@ -68,7 +70,7 @@ func countHandlers(err error) error {
 	if handlers == 0 {
 		return err
 	}
-	return &ShutdownError{Handlers: handlers, Err: err}
+	return &ShutdownError{Handlers: handlers, Lost: lost, Err: err}
 }
 
 // Close ends the node at once; other nodes will list it as failed. It cancels
@@ -91,9 +93,21 @@ func (n *Node) drainAndLeave(ctx context.Context) error {
 	topics := n.Topics.Drain(forTopics)
 	_ = n.Broadcast.Flush(forTopics) // while their handler can call other nodes; the second Flush reports what is left
 	// The goodbye is last: streams and nested calls need the node to be a member.
-	err := errors.Join(topics, n.Mail.Shutdown(forMail), n.Cluster.Leave(ctx))
+	err := errors.Join(n.Mail.Shutdown(forMail), n.Cluster.Leave(ctx))
 	// Broadcasts by gossip arrive until the node has left.
-	return errors.Join(err, n.Broadcast.Flush(ctx))
+	return errors.Join(unflushed(topics), err, unflushed(n.Broadcast.Flush(ctx)))
+}
+
+// unflushedError marks the error of a part that had to drop messages.
+type unflushedError struct{ error }
+
+func (e unflushedError) Unwrap() error { return e.error }
+
+func unflushed(err error) error {
+	if err == nil {
+		return nil
+	}
+	return unflushedError{err}
 }
 
 // closeParts closes the parts that are open.

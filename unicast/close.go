@@ -167,12 +167,16 @@ func (l *leftover) err(ctx context.Context) error {
 	case l.pushes+l.unread == 0:
 		cause = ErrClosed // Close was quicker
 	}
-	return &ShutdownError{Handlers: l.handlers + l.stopped, Err: fmt.Errorf("%s: %w", strings.Join(parts, ", "), cause)}
+	return &ShutdownError{
+		Handlers: l.handlers + l.stopped, Lost: l.received+l.unread+l.pushes > 0,
+		Err: fmt.Errorf("%s: %w", strings.Join(parts, ", "), cause),
+	}
 }
 
 // ShutdownError reports the work that [Messenger.Shutdown] could not finish.
 type ShutdownError struct {
 	Handlers int   // running handlers that were cut off
+	Lost     bool  // pushes are among the work, so no caller has got an error for them
 	Err      error // lists all unfinished work, and wraps the cause
 }
 

@@ -174,3 +174,17 @@ func TestReloadIgnoresAHandlerThatALaterOneRemoves(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestStopThatDropsPushesIsAFailure(t *testing.T) {
+	t.Parallel()
+	a := startAgentWith(t, Config{Handlers: []runner.Spec{handlerOf("t", "sleep 3600", false)}, Grace: 2 * time.Second})
+	for range 3 {
+		if err := a.Mail.Push(t.Context(), "agent", "t", nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	testwait.For(t, "the first job", func() bool { return a.handlerStates()[0].Running == 1 })
+	if err := a.Leave(t.Context()); err == nil {
+		t.Error("the stop counts as clean")
+	}
+}

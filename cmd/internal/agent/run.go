@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/pubsub"
 )
 
 // Defaults of Config.Grace.
@@ -125,7 +124,7 @@ func (a *Agent) stop() {
 }
 
 // shutDownNode ends the node in order. To cut off jobs after the grace is part of that order, since their
-// senders learn of it. The end of a subscription's queue is an error, since its publishers do not.
+// senders learn of it. To drop pushes or published messages is an error, since their senders do not.
 func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	err := a.parts.Shutdown(ctx)
 	cut, ok := errors.AsType[*parley.ShutdownError](err)
@@ -134,7 +133,7 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	}
 	a.cfg.Say("stopped %s that had not finished within --grace (%s); stored jobs will run again, and a longer --grace lets jobs finish",
 		display.Count(cut.Handlers, "job"), display.Duration(grace))
-	if errors.As(err, new(*pubsub.DrainError)) {
+	if cut.Lost {
 		return err
 	}
 	a.log.Warn("work was cut off by the stop", "err", err)

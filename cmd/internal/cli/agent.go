@@ -103,7 +103,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Heading("Network")
 	f.List(&o.tag, "tag", "a `KEY=VALUE` that all nodes know about this one; repeatable").Source(&o.tagFrom)
 	f.List(&o.group, "group", "be a member of this `GROUP` while the agent runs, with all its listeners; repeatable")
-	f.Duration(&o.grace, "grace", "`TIME` to stop in; running messages get three quarters of it (default: 5s, and 40s with a [[handler]])").
+	f.Duration(&o.grace, "grace", "`TIME` to stop in; running messages get three quarters of it, subscriptions half (default: 5s, and 40s with a [[handler]])").
 		Source(&o.graceFrom).Heading("Process")
 	f.Bool(&o.check, "check", "check the flags and all of --config, and start nothing").CommandLineOnly().Heading("Process")
 	f.String(&o.dataDir, "data-dir", "`DIRECTORY` of this node alone, for its outbox, its inbox and its epoch, by which the newest instance wins even with a wrong clock")
