@@ -16,8 +16,9 @@ import (
 // The programs that the command has started are not killed.
 func endWithParent(attr *syscall.SysProcAttr) { attr.Pdeathsig = syscall.SIGKILL }
 
-// alsoBuiltin are programs in whose place a shell runs its own, slightly different code.
-var alsoBuiltin = []string{"echo", "printf", "test", "true", "false", "pwd", "kill", "time"}
+// needShell are programs that would behave differently in the shell's place. For most, a shell runs its
+// own code. setsid, as the leader of a process group, would fork and report success at once.
+var needShell = []string{"echo", "printf", "test", "true", "false", "pwd", "kill", "time", "setsid"}
 
 // withoutShell makes the shell replace itself by the program, if line runs only one. endWithParent then
 // kills that program, where it would kill a shell that waits for it.
@@ -26,7 +27,7 @@ func withoutShell(line string) string {
 	if word == nil || !singleProgram.MatchString(line) || strings.Fields(line)[0] == "exec" {
 		return line
 	}
-	if slices.Contains(alsoBuiltin, word[1]) || lacksProgram(line) {
+	if slices.Contains(needShell, filepath.Base(word[1])) || lacksProgram(line) {
 		return line
 	}
 	return "exec " + line

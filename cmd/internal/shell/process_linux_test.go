@@ -17,3 +17,10 @@ func TestSingleProgramIsADirectChild(t *testing.T) {
 		}
 	}
 }
+
+func TestSetsidKeepsItsShell(t *testing.T) {
+	t.Parallel()
+	if got := withoutShell("setsid ./job"); got != "setsid ./job" {
+		t.Errorf("got %q, which ends before the job does", got)
+	}
+}
