@@ -31,6 +31,7 @@ type pool struct {
 	command    Command
 	generation int
 	units      []*unit
+	fatalJobs  []string         // stored jobs that have ended a worker, the latest last
 	state      api.CommandState // only what outlasts the units: CameUp, Failures, Error and Retry
 }
 
@@ -211,9 +212,17 @@ func (p *pool) run(ctx context.Context, s slot, j job) ([]byte, error) {
 		ctx, cancel = context.WithTimeoutCause(ctx, s.command.Timeout, timeoutError(s.command, p.cfg.Configured))
 		defer cancel()
 	}
+	if s.unit.command.Worker && j.Kind == api.KindOutbox {
+		p.mu.Lock()
+		s.unit.job = j.From + " " + j.ID
+		p.mu.Unlock()
+	}
 	reply, err := s.executor.run(ctx, j)
 	p.change(func() {
 		s.unit.running--
+		if !isClosed(s.executor.stopped()) || errors.Is(err, errUnseen) {
+			s.unit.job = ""
+		}
 		if err == nil {
 			p.recordSuccess(s.unit)
 		}

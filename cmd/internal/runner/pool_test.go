@@ -412,3 +412,29 @@ func TestAnswerIsRetried(t *testing.T) {
 		}
 	})
 }
+
+func TestRetriesOfOneFatalJobLeaveTheWorkerInService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newTestAgent()
+		r := a.serve(t, Spec{Command: workers("v1", 1)}, new(farm).start)
+		crash := func(id string) {
+			time.Sleep(2 * time.Second)
+			if err := a.hub.HandleOutbox(t.Context(), nil, outbox.Message{ID: id, Topic: "t", Body: []byte("crash")}); err == nil {
+				t.Errorf("job %s is handled", id)
+			}
+			synctest.Wait()
+		}
+		for range 10 {
+			crash("bad")
+		}
+		if s := r.State(); s.Down || s.FailuresInARow != 1 || s.Failures != 10 {
+			t.Errorf("after one job: %+v", s)
+		}
+		for i := range downAfter - 1 {
+			crash(fmt.Sprint(i))
+		}
+		if s := r.State(); !s.Down {
+			t.Errorf("after %d jobs: %+v", downAfter, s)
+		}
+	})
+}

@@ -3,6 +3,7 @@ package runner
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/shell"
@@ -22,6 +23,9 @@ const proofTime = time.Second
 // downAfter is the number of failures in a row after which a command that does come up counts as down.
 const downAfter = 4
 
+// maxFatalJobs bounds the stored jobs that are remembered for having ended a worker.
+const maxFatalJobs = 256
+
 // unit is the part of a pool that is restarted together: one worker, or all slots of a command
 // that starts a process for each message. The pool's mutex guards it.
 type unit struct {
@@ -38,6 +42,7 @@ type unit struct {
 	failure  error    // why it was down, since the last update
 	failures int      // in a row
 	down     bool     // its last start came to nothing, or it keeps failing
+	job      string   // the stored job that its worker has, or ended with
 }
 
 type phase int
@@ -94,6 +99,7 @@ func (p *pool) supervise(ctx context.Context, u *unit) {
 			if o.err != nil && !retired && !excused {
 				pause = p.recordFailure(u, o.err, o.worked)
 			}
+			u.job = ""
 		})
 		switch {
 		case retired || ctx.Err() != nil:
@@ -189,10 +195,19 @@ func (p *pool) recordSuccess(u *unit) {
 }
 
 // recordFailure takes u out of service and returns the pause before its next start.
+//
+// A stored job that ends a worker counts only once. Otherwise the retries of one bad job would
+// take a sound worker away from all other messages.
 func (p *pool) recordFailure(u *unit, err error, worked bool) time.Duration {
-	pause := min(firstPause<<min(u.failures, 16), longestPause)
+	switch {
+	case !worked || u.job == "":
+		u.failures++
+	case !slices.Contains(p.fatalJobs, u.job):
+		u.failures++
+		p.fatalJobs = append(p.fatalJobs[max(len(p.fatalJobs)+1-maxFatalJobs, 0):], u.job)
+	}
+	pause := min(firstPause<<min(max(u.failures-1, 0), 16), longestPause)
 	u.phase = pausing
-	u.failures++
 	u.down = !worked || u.failures >= downAfter
 	if u.down {
 		u.failure = err
