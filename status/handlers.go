@@ -34,6 +34,7 @@ type Handler struct {
 	FailedInARow  int       `json:"failed_in_a_row,omitempty"`
 	NotNowInARow  int       `json:"not_now_in_a_row,omitempty"`
 	FailingSince  time.Time `json:"failing_since,omitzero"`
+	FewJobs       bool      `json:"few_jobs,omitempty"`     // FailedInARow are all attempts of one or two stored jobs of groups
 	LastFailure   string    `json:"last_failure,omitempty"` // the error
 	LastFailureAt time.Time `json:"last_failure_at,omitzero"`
 }
@@ -46,11 +47,12 @@ const (
 	Crashing Trouble = "crashing" // its process cannot start, or keeps ending
 	Failing  Trouble = "failing"  // all its recent messages have failed
 	NotNow   Trouble = "not_now"  // it has put off all its recent messages
+	Retrying Trouble = "retrying" // like Failing, but its messages were one or two jobs, which may be at fault themselves
 	Starting Trouble = "starting" // a worker has not read its input yet, which is no fault
 )
 
 // Troubles returns all kinds of Trouble, the worst first.
-func Troubles() []Trouble { return []Trouble{Crashing, Failing, NotNow, Starting} }
+func Troubles() []Trouble { return []Trouble{Crashing, Failing, NotNow, Retrying, Starting} }
 
 const (
 	crashStreak   = 3
@@ -66,10 +68,13 @@ func (h *Handler) trouble() Trouble {
 	quiet := time.Since(h.LastFailureAt)
 	lasts := h.FailedInARow+h.NotNowInARow >= slowStreak && h.LastFailureAt.Sub(h.FailingSince) >= streakTime
 	mostlyFailed := h.FailedInARow >= h.NotNowInARow
+	failing := mostlyFailed && (lasts || h.FailedInARow >= failStreak) && quiet < h.failureMemory()
 	switch {
 	case h.Down || h.CrashesInARow >= crashStreak:
 		return Crashing
-	case mostlyFailed && (lasts || h.FailedInARow >= failStreak) && quiet < Recent && (h.Running == 0 || quiet < runningMemory):
+	case failing && h.FewJobs:
+		return Retrying
+	case failing:
 		return Failing
 	case !mostlyFailed && lasts && quiet < notNowMemory:
 		return NotNow
@@ -77,6 +82,16 @@ func (h *Handler) trouble() Trouble {
 		return Starting
 	}
 	return ""
+}
+
+// failureMemory returns for how long after the last failure the streak counts. Jobs that take long to
+// fail keep it until the next is due.
+func (h *Handler) failureMemory() time.Duration {
+	if h.Running == 0 {
+		return Recent
+	}
+	gaps := max(h.FailedInARow+h.NotNowInARow-1, 1)
+	return max(runningMemory, h.LastFailureAt.Sub(h.FailingSince)/time.Duration(gaps)*2)
 }
 
 // SetHandlers sets the function that describes the node's handlers. It may be called concurrently, and
@@ -132,7 +147,7 @@ func (h Handler) forReport(hidden func(topic string) bool) Handler {
 	if !quotable || h.Trouble != Crashing {
 		h.LastCrash = ""
 	}
-	if !quotable || h.Trouble != Failing && h.Trouble != NotNow {
+	if !quotable || !slices.Contains([]Trouble{Failing, NotNow, Retrying}, h.Trouble) {
 		h.LastFailure = ""
 	}
 	return h

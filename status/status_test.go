@@ -46,22 +46,25 @@ func TestTrouble(t *testing.T) {
 		return Handler{FailedInARow: failed, NotNowInARow: notNow, FailingSince: last.Add(-lasted), LastFailureAt: last}
 	}
 	running := streak(9, 0, time.Minute, 2*time.Minute)
-	running.Running = 1
+	slow, oneJob := streak(3, 0, 2*time.Hour, 59*time.Minute), streak(9, 0, time.Minute, 0)
+	running.Running, slow.Running, oneJob.FewJobs = 1, 1, true
 	for name, c := range map[string]struct {
 		h    Handler
 		want Trouble
 	}{
-		"new":                   {Handler{}, ""},
-		"a few failures":        {streak(4, 0, time.Second, 0), ""},
-		"many failures":         {streak(5, 0, 0, 0), Failing},
-		"slow failures":         {streak(3, 0, time.Minute, 2*time.Minute), Failing},
-		"old failures":          {streak(9, 0, time.Minute, Recent), ""},
-		"a long job since then": {running, ""},
-		"not now for a moment":  {streak(0, 50, time.Second, 0), ""},
-		"not now for a while":   {streak(1, 5, time.Minute, 0), NotNow},
-		"not now no more":       {streak(0, 50, time.Minute, time.Minute), ""},
-		"one crash":             {Handler{Crashes: 9, CrashesInARow: 1, Starting: 1}, Starting},
-		"many crashes":          {Handler{CrashesInARow: 3, Starting: 1}, Crashing},
+		"new":                      {Handler{}, ""},
+		"a few failures":           {streak(4, 0, time.Second, 0), ""},
+		"many failures":            {streak(5, 0, 0, 0), Failing},
+		"slow failures":            {streak(3, 0, time.Minute, 2*time.Minute), Failing},
+		"old failures":             {streak(9, 0, time.Minute, Recent), ""},
+		"a long job since then":    {running, ""},
+		"an hour for each failure": {slow, Failing},
+		"retries of one job":       {oneJob, Retrying},
+		"not now for a moment":     {streak(0, 50, time.Second, 0), ""},
+		"not now for a while":      {streak(1, 5, time.Minute, 0), NotNow},
+		"not now no more":          {streak(0, 50, time.Minute, time.Minute), ""},
+		"one crash":                {Handler{Crashes: 9, CrashesInARow: 1, Starting: 1}, Starting},
+		"many crashes":             {Handler{CrashesInARow: 3, Starting: 1}, Crashing},
 	} {
 		if got := c.h.trouble(); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)

@@ -347,7 +347,7 @@ func TestSPPubSub(t *testing.T) {
 	some.prints("gold 1\nzinc 3\n")
 }
 
-// Who sends to all does not run away from who is slower.
+// A sender to all peers waits for the slowest.
 func TestSPPubIsPatient(t *testing.T) {
 	testwait.LongOnly(t) // a busy machine stalls the subscriber
 	h := newHost(t)

@@ -35,7 +35,7 @@ func reportedHandler(h api.Handler) status.Handler {
 		Topics: topics, Groups: h.Groups, Subscribes: h.Subscribes, Worker: h.Worker,
 		Slots: h.Parallel, Ready: h.Ready, Starting: h.Starting, Running: h.Running, Handled: h.Handled, Failed: h.Failed,
 		Down: h.Down, Crashes: h.Failures, CrashesInARow: h.FailuresInARow, LastCrash: withoutCommand(h.Error, h.Command),
-		FailedInARow: h.FailedInARow, NotNowInARow: h.NotNowInARow, FailingSince: h.FailingSince,
+		FailedInARow: h.FailedInARow, NotNowInARow: h.NotNowInARow, FailingSince: h.FailingSince, FewJobs: h.FewJobs,
 		LastFailure: withoutCommand(h.LastFailure, h.Command), LastFailureAt: h.LastFailureAt,
 	}
 }

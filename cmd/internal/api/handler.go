@@ -39,9 +39,10 @@ type HandlerCounts struct {
 	Failed  uint64 `json:"failed"` // without those that were put off with "not now"
 
 	// A handled message resets these.
-	FailedInARow int       `json:"failed_in_a_row,omitempty"` // without those that can never be handled
+	FailedInARow int       `json:"failed_in_a_row,omitempty"` // without stored jobs that can never be handled
 	NotNowInARow int       `json:"not_now_in_a_row,omitempty"`
 	FailingSince time.Time `json:"failing_since,omitzero"` // the first message of the two counts
+	FewJobs      bool      `json:"few_jobs,omitempty"`     // FailedInARow are all attempts of one or two stored jobs of groups
 
 	LastFailure   string    `json:"last_failure,omitempty"` // the error of the latest message that failed or was put off
 	LastFailureAt time.Time `json:"last_failure_at,omitzero"`

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -37,16 +38,9 @@ func (o *infoOptions) showNode(ctx context.Context, c *command.Call, target stri
 		if err != nil {
 			return err
 		}
-		view, err := a.Examine(ctx, doctor.Query{Node: node, Report: true})
+		info, err := askNode(ctx, a, node)
 		if err != nil {
 			return err
-		}
-		info := nodeInfo{Name: node, Answer: view.Reports[node]}
-		if info.Report == nil {
-			return api.NewFault(api.CodeNoService, "", `the local agent is too old to show another node; upgrade it, or run "parley info" on `+display.Word(node), nil)
-		}
-		if i := slices.IndexFunc(view.Members, func(m doctor.Member) bool { return m.Name == node }); i >= 0 {
-			info.Addr, info.Tags = view.Members[i].Addr, view.Members[i].Tags
 		}
 		if o.json {
 			return c.PrintJSON(info)
@@ -54,6 +48,23 @@ func (o *infoOptions) showNode(ctx context.Context, c *command.Call, target stri
 		printTable(c, nodeRows(info))
 		return nil
 	})
+}
+
+// askNode returns the report of a node with a valid name.
+func askNode(ctx context.Context, a *client.Client, node string) (nodeInfo, error) {
+	view, err := a.Examine(ctx, doctor.Query{Node: node, Report: true})
+	// An agent of an earlier release rejects the field Report.
+	if f, ok := errors.AsType[*api.Fault](err); err != nil && (!ok || f.Code != api.CodeUsage) {
+		return nodeInfo{}, err
+	}
+	info := nodeInfo{Name: node, Answer: view.Reports[node]}
+	if info.Report == nil {
+		return info, api.NewFault(api.CodeNoService, "", `the local agent is too old to show another node; upgrade it, or run "parley info" on `+display.Word(node), nil)
+	}
+	if i := slices.IndexFunc(view.Members, func(m doctor.Member) bool { return m.Name == node }); i >= 0 {
+		info.Addr, info.Tags = view.Members[i].Addr, view.Members[i].Tags
+	}
+	return info, nil
 }
 
 // nodeRows describes a node. printTable escapes the texts of its report.
@@ -124,9 +135,11 @@ func reportedHandlerCell(h status.Handler) cell {
 	}
 	const withheld = "the node's log has the error"
 	switch streak := h.FailedInARow + h.NotNowInARow; {
+	case h.Trouble == status.Crashing && h.Worker && !h.Down:
+		return cell{sprintf("%s; it keeps crashing: %s", text, cmp.Or(h.LastCrash, withheld)), red}
 	case h.Trouble == status.Crashing:
 		return cell{sprintf("%s; it cannot run: %s", text, cmp.Or(h.LastCrash, withheld)), red}
-	case h.Trouble == status.Failing, h.Trouble == status.NotNow:
+	case h.Trouble == status.Failing, h.Trouble == status.NotNow, h.Trouble == status.Retrying:
 		return cell{sprintf("%s; %s in a row not handled: %s", text, counted(streak, "message"), cmp.Or(h.LastFailure, withheld)), yellow}
 	case streak > 0:
 		text += sprintf("; %s in a row not handled", counted(streak, "message"))

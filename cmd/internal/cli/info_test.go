@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// cannedAgent answers each path with its text.
+// cannedAgent answers each path with its text, which may be a fault.
 func cannedAgent(t *testing.T, answers map[string]string) *client.Client {
 	t.Helper()
 	t.Chdir(t.TempDir()) // the path of a socket is short
@@ -29,6 +29,9 @@ func cannedAgent(t *testing.T, answers map[string]string) *client.Client {
 			answer, ok := answers[r.URL.Path]
 			if !ok {
 				t.Errorf("unexpected call of %s", r.URL.Path)
+			}
+			if strings.HasPrefix(answer, `{"code":`) {
+				w.WriteHeader(http.StatusBadRequest)
 			}
 			_, _ = io.WriteString(w, answer)
 		}),
@@ -69,6 +72,7 @@ func TestInfoOfAnotherNode(t *testing.T) {
 		Handlers: []status.Handler{
 			{Topics: []string{"job"}, Groups: []string{"@pool"}, Slots: 4, Ready: 4, Trouble: status.NotNow, NotNowInARow: 7, LastFailure: "no database"},
 			{Trouble: status.Crashing},
+			{Trouble: status.Crashing, Worker: true, LastCrash: "no memory"},
 		},
 		Reload:      status.Reload{Time: time.Now(), Refused: true},
 		DeadLetters: 2,
@@ -79,10 +83,19 @@ func TestInfoOfAnotherNode(t *testing.T) {
 	}
 	for _, want := range []string{
 		"handler: for job in @pool, 4 of 4 slots ready", "7 messages in a row not handled: no database",
-		"it cannot run: the node's log has the error", "reload: refused", "outbox: 2 dead letters",
+		"it cannot run: the node's log has the error", "it keeps crashing: no memory", "reload: refused", "outbox: 2 dead letters",
 	} {
 		if !strings.Contains(text.String(), want) {
 			t.Errorf("no %q in\n%s", want, &text)
 		}
+	}
+}
+
+func TestInfoOfAnotherNodeThroughAReleasedAgent(t *testing.T) {
+	agent := cannedAgent(t, map[string]string{
+		api.PathExamine: `{"code":"usage","exit":1,"message":"the call's JSON could not be read: json: unknown field \"report\""}`,
+	})
+	if _, err := askNode(t.Context(), agent, "node2"); err == nil || !strings.Contains(err.Error(), "too old") {
+		t.Errorf("got %v", err)
 	}
 }

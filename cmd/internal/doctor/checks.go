@@ -61,6 +61,7 @@ var checks = []check{
 	{"handler_crashing", "No handler keeps crashing", crashingHandlers, nil},
 	{"handler_failing", "No handler fails every message", failingHandlers, nil},
 	{"handler_not_now", "No handler keeps putting messages off", deferringHandlers, nil},
+	{"job_failing", "No stored job keeps failing", failingJobs, nil},
 	{"handler_starting", "No worker is starting", startingWorkers, nil},
 	{"no_listener", "Every recent message found a listener", unheardTopics, nil},
 	{"outbox_stuck", "No outbox is stuck", stuckOutboxes, nil},

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/pattern"
@@ -38,7 +39,7 @@ func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubled) {
 			t.Nodes = append(t.Nodes, n.Name)
 			t.messages += h.FailedInARow + h.NotNowInARow
 			t.starting += h.Starting
-			if trouble == status.Failing || trouble == status.NotNow {
+			if trouble != status.Crashing && trouble != status.Starting {
 				t.Since = earlier(t.Since, e.local(n, h.FailingSince))
 			}
 			if at := e.local(n, h.LastFailureAt); at.After(t.lastFailure) {
@@ -129,6 +130,18 @@ func deferringHandlers(e *evidence) (found []Finding) {
 	return found
 }
 
+func failingJobs(e *evidence) (found []Finding) {
+	for _, t := range e.troubledHandlers(status.Retrying) {
+		t.Result, t.Title = Warn, t.subject()+" keeps failing a stored job"
+		t.Why = display.Count(t.messages, "attempt") + " in a row did not succeed, of one or two jobs. Either they or the handler may be at fault." +
+			quote("The last error", t.LastFailure)
+		t.Do = "Mend the cause, or remove the job with `parley outbox rm`; otherwise it becomes a dead letter. To find it, on its sender:"
+		t.Command = "parley outbox ls"
+		found = append(found, t.Finding)
+	}
+	return found
+}
+
 func startingWorkers(e *evidence) (found []Finding) {
 	for _, t := range e.troubledHandlers(status.Starting) {
 		t.Result, t.Title = Note, t.subject()+" is starting"
@@ -157,10 +170,10 @@ func policyRejections(e *evidence) (found []Finding) {
 	for n := range e.reporters {
 		for _, r := range n.Forbidden {
 			what := "the kind " + name(r.Kind) + " from " + name(r.From)
-			rule := name("node:" + r.From + " " + r.Kind + " TOPIC")
 			if r.Topic != "" {
-				what, rule = what+" on "+name(r.Topic), name("node:"+r.From+" "+r.Kind+" "+r.Topic)
+				what += " on " + name(r.Topic)
 			}
+			rule := name("node:" + policyWord(r.From, "NAME") + " " + policyWord(r.Kind, "KIND") + " " + policyWord(r.Topic, "TOPIC"))
 			f := rules[what]
 			f.Nodes, f.Peers, f.Since = append(f.Nodes, n.Name), []string{r.From}, earlier(f.Since, e.local(n, r.First))
 			f.Do = "Stop the sender. Or, if it is meant to send this, add the line " + rule + " to the file `policy` there, and check it:"
@@ -175,6 +188,15 @@ func policyRejections(e *evidence) (found []Finding) {
 		found = append(found, f)
 	}
 	return found
+}
+
+// policyWord returns s if a policy reads it as that one name, and otherwise the placeholder.
+// The rejected sender chooses the topic, and must not get a wider rule proposed.
+func policyWord(s, placeholder string) string {
+	if s == "" || strings.ContainsAny(s, "*#,`") || strings.ContainsFunc(s, unicode.IsSpace) {
+		return placeholder
+	}
+	return s
 }
 
 func deadLetters(e *evidence) (found []Finding) {

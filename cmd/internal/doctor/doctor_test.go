@@ -157,6 +157,10 @@ var faults = []struct {
 	}, `WARN dead_letters The outbox of node1 has 1 dead letter .* --dead`},
 	{"failing handler", 0, failingPool, `FAIL handler_failing The handler for job on node2 and node3 fails .* 10 attempts .* no database\. .* parley info node2`},
 	{"failing handler, idle since", 0, func(s *site) { failingPool(s); time.Sleep(time.Minute) }, `FAIL handler_failing .* That was 1m.* ago`},
+	{"failing job", 0, func(s *site) {
+		s.up(3)
+		s.reportHandler(2, status.Handler{Topics: []string{"job"}, FailedInARow: 9, FewJobs: true, LastFailure: "bad input", LastFailureAt: time.Now()})
+	}, `WARN job_failing The handler for job on node2 keeps failing a stored job .* bad input\. .* parley outbox ls`},
 	{"not now", 0, func(s *site) {
 		s.up(3, stores(s, 1), handles(func() error { return fmt.Errorf("no database: %w", outbox.ErrNotNow) }))
 		s.put("node3", outbox.Options{})

@@ -115,3 +115,16 @@ func TestErrorsOfHandlersStayPrivate(t *testing.T) {
 		}
 	})
 }
+
+func TestProposedRuleAllowsOneTopic(t *testing.T) {
+	simulate(t, func(s *site) {
+		forbiddenSend(s)
+		for _, topic := range []string{"*", "x payroll"} {
+			_ = s.nodes[1].Mail.Send(s.Context(), "node2", topic, nil)
+		}
+		got := rows(s.examine(1, Query{}))
+		if strings.Count(got, "node:node1 send TOPIC") != 2 || !strings.Contains(got, "node:node1 send payroll") {
+			s.Errorf("got:\n%s", got)
+		}
+	})
+}

@@ -2,7 +2,6 @@ package hub
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -17,7 +16,11 @@ type activity struct {
 	counts   api.HandlerCounts
 
 	outageBegan time.Time // when the command went down, unless it has worked since
+	failedJobs  []string  // the different stored jobs of groups among the failures in a row, while they are few
 }
+
+// fewJobs is the most jobs whose failures are taken for their own fault, not for the handler's.
+const fewJobs = 2
 
 func newActivity(opts api.ListenOptions) activity {
 	slots := max(opts.Slots, 1)
@@ -38,33 +41,47 @@ func (a *activity) apply(r api.ListenerReport) {
 	}
 }
 
-// count records the answer to a message.
-func (a *activity) count(answer api.Answer) {
+// count records the answer to m.
+func (a *activity) count(m api.Message, answer api.Answer) {
 	c := &a.counts
+	never := answer.Never && m.Kind == api.KindOutbox // it shows as a dead letter
 	switch {
 	case answer.Declined, answer.Returned:
 		return
 	case answer.Err == "":
 		c.Handled++
 		c.FailedInARow, c.NotNowInARow, c.FailingSince = 0, 0, time.Time{}
+		c.FewJobs, a.failedJobs = false, nil
 		return
-	case answer.Never:
+	case never:
 		c.Failed++
 	case answer.NotNow:
 		c.NotNowInARow++
 	default:
-		c.Failed++
-		c.FailedInARow++
+		a.countFailure(m)
 	}
 	c.LastFailure, c.LastFailureAt = answer.Err, time.Now()
-	if c.FailingSince.IsZero() && !answer.Never {
+	if c.FailingSince.IsZero() && !never {
 		c.FailingSince = c.LastFailureAt
 	}
 }
 
-// whyDown is the detail of a rejection by a listener whose command is down.
-func (a *activity) whyDown() string {
-	return fmt.Sprintf(" (its handler cannot run: %s)", a.command.Error)
+// countFailure adds m to the failures in a row. A group's stored job is retried for an hour and holds
+// up no other, so its failures alone say little about the handler.
+func (a *activity) countFailure(m api.Message) {
+	c := &a.counts
+	c.FewJobs = (c.FewJobs || c.FailedInARow == 0) && m.Kind == api.KindOutbox && m.Group != ""
+	if job := m.From + " " + m.ID; c.FewJobs && !slices.Contains(a.failedJobs, job) {
+		a.failedJobs = append(a.failedJobs, job)
+		c.FewJobs = len(a.failedJobs) <= fewJobs
+	}
+	c.Failed++
+	c.FailedInARow++
+}
+
+// mayQuoteMessage reports whether the command's error can have a part of a message, as a traceback may.
+func (a *activity) mayQuoteMessage() bool {
+	return a.counts.Handled > 0 || !a.counts.LastFailureAt.IsZero()
 }
 
 // Handler is the state of one attached listener or subscriber that answers messages.

@@ -152,8 +152,9 @@ func (h *Hub) Answer(session string, seq uint64, a api.Answer) {
 		h.exitUnserved(l.opts.Groups)
 	}
 	err := errorOf(a)
+	d := l.given[seq]
 	if l.answer(seq, result{reply: a.Reply, err: err, attempted: err != errUnseen}) {
-		l.count(a)
+		l.count(d.msg, a)
 	}
 	h.notify()
 }

@@ -253,7 +253,7 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 		s.taken--
 		s.resize()
 	}
-	s.count(a)
+	s.count(api.Message{Kind: api.KindPublish}, a)
 	answered <- a
 }
 

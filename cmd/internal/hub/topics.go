@@ -146,20 +146,27 @@ func (h *Hub) noListener(kind, group, topic string) *NoListenerError {
 	e := &NoListenerError{Topic: topic}
 	down := h.downListener(topic)
 	switch {
+	case down != nil && down.mayQuoteMessage(): // which may be another sender's
+		e.detail = h.cannotRun()
 	case down != nil:
-		e.detail = down.whyDown()
+		e.detail = " (its handler cannot run: " + down.command.Error + ")"
 	case kind == api.KindRequest && h.listens(api.KindSend, group, topic):
 		e.detail = " (its listeners only print)"
 	case h.listens(kind, "", topic):
 		e.detail = " (its listeners have not entered the group)"
 	case h.configured(topic):
-		e.detail = ` (its handler cannot run; "parley info ` + h.node + `" says why)`
+		e.detail = h.cannotRun()
 	case matchAny(h.patterns, topic):
 		e.detail = " (its listener has ended)"
 	default:
 		e.Near = NearTopics(topic, h.patterns)
 	}
 	return e
+}
+
+// cannotRun is the detail of a rejection that leaves the error to a status report, where the policy applies.
+func (h *Hub) cannotRun() string {
+	return ` (its handler cannot run; "parley info ` + h.node + `" says why)`
 }
 
 // NearTopics returns the topics that match one of the patterns and are close to topic.

@@ -1,0 +1,59 @@
+package hub
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+)
+
+func TestFailuresInARow(t *testing.T) {
+	job := func(id string) api.Message { return api.Message{Kind: api.KindOutbox, Group: "@pool", ID: id} }
+	direct, request := api.Message{Kind: api.KindOutbox, ID: "a"}, api.Message{Kind: api.KindRequest}
+	for name, c := range map[string]struct {
+		failed []api.Message
+		never  bool
+		inARow int
+		few    bool
+	}{
+		"retries of two jobs":  {failed: []api.Message{job("a"), job("b"), job("a"), job("b")}, inARow: 4, few: true},
+		"three jobs":           {failed: []api.Message{job("a"), job("b"), job("c"), job("a")}, inARow: 4},
+		"a request among them": {failed: []api.Message{job("a"), request, job("a")}, inARow: 3},
+		"the head of a queue":  {failed: []api.Message{direct, direct}, inARow: 2},
+		"never, for a job":     {failed: []api.Message{direct}, never: true},
+		"never, for any other": {failed: []api.Message{request}, never: true, inARow: 1},
+	} {
+		var a activity
+		a.count(job("earlier"), api.Answer{Err: "failed"})
+		a.count(request, api.Answer{})
+		for _, m := range c.failed {
+			a.count(m, api.Answer{Err: "failed", Never: c.never})
+		}
+		if a.counts.FailedInARow != c.inARow || a.counts.FewJobs != c.few {
+			t.Errorf("%s: got %+v", name, a.counts)
+		}
+	}
+}
+
+func TestRejectionDoesNotQuoteAnotherMessage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		report := w.attachReporting(t, func(api.Record) *api.Answer { return &api.Answer{Err: "crashed"} })
+		send := func() string {
+			_, err := w.Handle(t.Context(), message(codec.KindRequest, "t", "a salary"))
+			return err.Error()
+		}
+		report(0, api.CommandState{Down: true, Error: "no such module"})
+		if got := send(); !strings.Contains(got, "no such module") {
+			t.Errorf("before any message: %s", got)
+		}
+		report(1, api.CommandState{})
+		send()
+		report(0, api.CommandState{Down: true, Error: "ValueError: a salary"})
+		if got := send(); strings.Contains(got, "salary") || !strings.Contains(got, "cannot run") {
+			t.Errorf("after a crash: %s", got)
+		}
+	})
+}
