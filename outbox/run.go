@@ -202,7 +202,7 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 	case errors.Is(err, ErrNever):
 		result.Note = codec.NoteNever
 	default:
-		b.failing().Failed(r.topic, result.Text, false)
+		b.failing().FailedJob(r.topic, r.jobID(), result.Text, false)
 	}
 	b.count(&b.stats.Failures, 1)
 	if p, ok := err.(*panicError); ok {
@@ -210,6 +210,14 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 			slog.String("err", p.text), slog.String("stack", p.stack))
 	}
 	return result
+}
+
+// jobID identifies the job of a group over all its attempts. It is empty for a message that names this node.
+func (r *run) jobID() string {
+	if r.job == nil {
+		return ""
+	}
+	return r.key
 }
 
 // observedMailbox is a Mailbox that collects what a node's status report says of its handlers and

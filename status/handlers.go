@@ -125,7 +125,7 @@ func (r *Reporter) Handlers() []Handler {
 func (r *Reporter) failingTopics() (all []Handler) {
 	for _, s := range r.parts.Mail.Failing().Streaks() {
 		all = append(all, Handler{
-			Topics: []string{s.Topic}, FailedInARow: s.Failed, NotNowInARow: s.NotNow,
+			Topics: []string{s.Topic}, FailedInARow: s.Failed, NotNowInARow: s.NotNow, FewJobs: s.Jobs.Few(),
 			FailingSince: s.First, LastFailure: s.Error, LastFailureAt: s.Last,
 		})
 	}

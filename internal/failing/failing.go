@@ -23,12 +23,13 @@ const (
 type Streak struct {
 	Topic          string
 	Failed, NotNow int
+	Jobs           Jobs // among Failed
 	First, Last    time.Time
 	Error          string // the latest
 }
 
 // Table has the streaks of a node. The zero value is empty, and its methods may be called concurrently.
-// They do nothing on a nil Table.
+// Those that record a result do nothing on a nil Table.
 type Table struct {
 	mu sync.Mutex // of writers
 
@@ -68,7 +69,10 @@ func (t *Table) clone() map[string]*Streak {
 }
 
 // Failed adds a message to the streak of topic. notNow means that its handler has put it off.
-func (t *Table) Failed(topic, text string, notNow bool) {
+func (t *Table) Failed(topic, text string, notNow bool) { t.FailedJob(topic, "", text, notNow) }
+
+// FailedJob is Failed for a message that may be a stored job of a group; see [Jobs.Add].
+func (t *Table) FailedJob(topic, id, text string, notNow bool) {
 	if t == nil {
 		return
 	}
@@ -84,6 +88,7 @@ func (t *Table) Failed(topic, text string, notNow bool) {
 		s.NotNow++
 	} else {
 		s.Failed++
+		s.Jobs.Add(id)
 	}
 }
 

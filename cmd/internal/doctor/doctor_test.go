@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"regexp"
@@ -158,8 +159,10 @@ var faults = []struct {
 	{"failing handler", 0, failingPool, `FAIL handler_failing The handler for job on node2 and node3 fails .* 10 attempts .* no database\. .* parley info node2`},
 	{"failing handler, idle since", 0, func(s *site) { failingPool(s); time.Sleep(time.Minute) }, `FAIL handler_failing .* That was 1m.* ago`},
 	{"failing job", 0, func(s *site) {
-		s.up(3)
-		s.reportHandler(2, status.Handler{Topics: []string{"job"}, FailedInARow: 9, FewJobs: true, LastFailure: "bad input", LastFailureAt: time.Now()})
+		s.up(3, stores(s, 1), handles(func() error { return errors.New("bad input") }))
+		s.check(s.nodes[2].Enter("pool"))
+		s.put("@pool", outbox.Options{})
+		time.Sleep(20 * time.Second)
 	}, `WARN job_failing The handler for job on node2 keeps failing a stored job .* bad input\. .* parley outbox ls`},
 	{"not now", 0, func(s *site) {
 		s.up(3, stores(s, 1), handles(func() error { return fmt.Errorf("no database: %w", outbox.ErrNotNow) }))

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/failing"
 )
 
 // activity is what the hub knows of the work of a listener or subscriber.
@@ -15,12 +16,9 @@ type activity struct {
 	command  api.CommandState // as last reported
 	counts   api.HandlerCounts
 
-	outageBegan time.Time // when the command went down, unless it has worked since
-	failedJobs  []string  // the different stored jobs of groups among the failures in a row, while they are few
+	outageBegan time.Time    // when the command went down, unless it has worked since
+	failedJobs  failing.Jobs // among the failures in a row
 }
-
-// fewJobs is the most jobs whose failures are taken for their own fault, not for the handler's.
-const fewJobs = 2
 
 func newActivity(opts api.ListenOptions) activity {
 	slots := max(opts.Slots, 1)
@@ -51,14 +49,17 @@ func (a *activity) count(m api.Message, answer api.Answer) {
 	case answer.Err == "":
 		c.Handled++
 		c.FailedInARow, c.NotNowInARow, c.FailingSince = 0, 0, time.Time{}
-		c.FewJobs, a.failedJobs = false, nil
+		c.FewJobs, a.failedJobs = false, failing.Jobs{}
 		return
 	case never:
 		c.Failed++
 	case answer.NotNow:
 		c.NotNowInARow++
 	default:
-		a.countFailure(m)
+		c.Failed++
+		c.FailedInARow++
+		a.failedJobs.Add(jobID(m))
+		c.FewJobs = a.failedJobs.Few()
 	}
 	c.LastFailure, c.LastFailureAt = answer.Err, time.Now()
 	if c.FailingSince.IsZero() && !never {
@@ -66,17 +67,12 @@ func (a *activity) count(m api.Message, answer api.Answer) {
 	}
 }
 
-// countFailure adds m to the failures in a row. A group's stored job is retried for an hour and holds
-// up no other, so its failures alone say little about the handler.
-func (a *activity) countFailure(m api.Message) {
-	c := &a.counts
-	c.FewJobs = (c.FewJobs || c.FailedInARow == 0) && m.Kind == api.KindOutbox && m.Group != ""
-	if job := m.From + " " + m.ID; c.FewJobs && !slices.Contains(a.failedJobs, job) {
-		a.failedJobs = append(a.failedJobs, job)
-		c.FewJobs = len(a.failedJobs) <= fewJobs
+// jobID identifies a stored job of a group, and is empty for any other message.
+func jobID(m api.Message) string {
+	if m.Kind != api.KindOutbox || m.Group == "" {
+		return ""
 	}
-	c.Failed++
-	c.FailedInARow++
+	return m.From + " " + m.ID
 }
 
 // mayQuoteMessage reports whether the command's error can have a part of a message, as a traceback may.
