@@ -30,6 +30,7 @@ type CommandState struct {
 	FailuresInARow int       `json:"failures_in_a_row,omitempty"` // of one worker, since it last answered or stayed up
 	Error          string    `json:"error,omitempty"`             // the latest of these failures
 	Retry          time.Time `json:"retry,omitzero"`              // when the start after it is due
+	AtStart        bool      `json:"at_start,omitempty"`          // Error came before any message was read, so it quotes none
 }
 
 // HandlerCounts says what became of the messages of a Handler.

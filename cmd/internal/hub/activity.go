@@ -75,11 +75,6 @@ func jobID(m api.Message) string {
 	return m.From + " " + m.ID
 }
 
-// mayQuoteMessage reports whether the command's error can have a part of a message, as a traceback may.
-func (a *activity) mayQuoteMessage() bool {
-	return a.counts.Handled > 0 || !a.counts.LastFailureAt.IsZero()
-}
-
 // Handler is the state of one attached listener or subscriber that answers messages.
 type Handler struct {
 	Session string

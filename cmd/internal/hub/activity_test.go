@@ -40,17 +40,15 @@ func TestFailuresInARow(t *testing.T) {
 func TestRejectionDoesNotQuoteAnotherMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
-		report := w.attachReporting(t, func(api.Record) *api.Answer { return &api.Answer{Err: "crashed"} })
+		report := w.attachReporting(t, say("ok"))
 		send := func() string {
 			_, err := w.Handle(t.Context(), message(codec.KindRequest, "t", "a salary"))
 			return err.Error()
 		}
-		report(0, api.CommandState{Down: true, Error: "no such module"})
+		report(0, api.CommandState{Down: true, Error: "no such module", AtStart: true})
 		if got := send(); !strings.Contains(got, "no such module") {
 			t.Errorf("before any message: %s", got)
 		}
-		report(1, api.CommandState{})
-		send()
 		report(0, api.CommandState{Down: true, Error: "ValueError: a salary"})
 		if got := send(); strings.Contains(got, "salary") || !strings.Contains(got, "cannot run") {
 			t.Errorf("after a crash: %s", got)

@@ -146,7 +146,7 @@ func (h *Hub) noListener(kind, group, topic string) *NoListenerError {
 	e := &NoListenerError{Topic: topic}
 	down := h.downListener(topic)
 	switch {
-	case down != nil && down.mayQuoteMessage(): // which may be another sender's
+	case down != nil && !down.command.AtStart: // a traceback may quote the message of another sender
 		e.detail = h.cannotRun()
 	case down != nil:
 		e.detail = " (its handler cannot run: " + down.command.Error + ")"

@@ -32,7 +32,7 @@ type pool struct {
 	generation int
 	units      []*unit
 	fatalJobs  []string         // stored jobs that have ended a worker, the latest last
-	state      api.CommandState // only what outlasts the units: CameUp, Failures, Error and Retry
+	state      api.CommandState // only what outlasts the units: CameUp, Failures, Error, AtStart and Retry
 }
 
 // startFunc starts an executor. probed says whether a worker gets the probe.

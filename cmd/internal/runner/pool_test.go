@@ -433,7 +433,7 @@ func TestRetriesOfOneFatalJobLeaveTheWorkerInService(t *testing.T) {
 		for i := range downAfter - 1 {
 			crash(fmt.Sprint(i))
 		}
-		if s := r.State(); !s.Down {
+		if s := r.State(); !s.Down || s.AtStart {
 			t.Errorf("after %d jobs: %+v", downAfter, s)
 		}
 	})

@@ -213,6 +213,6 @@ func (p *pool) recordFailure(u *unit, err error, worked bool) time.Duration {
 		u.failure = err
 	}
 	p.state.Failures++
-	p.state.Error, p.state.Retry = err.Error(), time.Now().Add(pause)
+	p.state.Error, p.state.AtStart, p.state.Retry = err.Error(), !worked, time.Now().Add(pause)
 	return pause
 }
