@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -15,23 +13,6 @@ import (
 // endWithParent has the kernel kill a command when this process is gone, however it ended.
 // The programs that the command has started are not killed.
 func endWithParent(attr *syscall.SysProcAttr) { attr.Pdeathsig = syscall.SIGKILL }
-
-// needShell are programs that would behave differently in the shell's place. For most, a shell runs its
-// own code. setsid, as the leader of a process group, would fork and report success at once.
-var needShell = []string{"echo", "printf", "test", "true", "false", "pwd", "kill", "time", "setsid"}
-
-// withoutShell makes the shell replace itself by the program, if line runs only one. endWithParent then
-// kills that program, where it would kill a shell that waits for it.
-func withoutShell(line string) string {
-	word := firstWord.FindStringSubmatch(line)
-	if word == nil || !singleProgram.MatchString(line) || strings.Fields(line)[0] == "exec" {
-		return line
-	}
-	if slices.Contains(needShell, filepath.Base(word[1])) || lacksProgram(line) {
-		return line
-	}
-	return "exec " + line
-}
 
 // processTable is the latest reading of /proc. Commands that are stopped together share one.
 var processTable struct {

@@ -11,9 +11,6 @@ import (
 // standard input, and an error when it writes.
 func endWithParent(*syscall.SysProcAttr) {}
 
-// withoutShell returns line as it is, since nothing here depends on which process is the command.
-func withoutShell(line string) string { return line }
-
 // onlyZombies returns false, since the system collects orphans.
 func onlyZombies(int) bool { return false }
 

@@ -12,7 +12,7 @@ import (
 // shellCommand has a process group of its own, so that all of the command can be signalled, and
 // Ctrl-C at a terminal reaches only this process.
 func shellCommand(line string) *exec.Cmd {
-	cmd := exec.Command("sh", "-c", withoutShell(line))
+	cmd := exec.Command("sh", "-c", line)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	endWithParent(cmd.SysProcAttr)
 	return cmd
