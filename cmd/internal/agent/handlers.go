@@ -213,8 +213,8 @@ func (s *handlerSet) list() []*handler {
 	return s.current
 }
 
-// any reports whether a handler runs.
-func (s *handlerSet) any() bool {
+// anyRunning reports whether a handler runs.
+func (s *handlerSet) anyRunning() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.running > 0

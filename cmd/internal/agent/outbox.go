@@ -95,7 +95,8 @@ func (a *Agent) queryReceivers(ctx context.Context, to api.Target) (missing *hub
 		return nil
 	}
 	for _, to.Node = range nodes {
-		if missing = a.queryListener(ctx, api.KindOutbox, to); missing == nil {
+		missing = a.queryListener(ctx, api.KindOutbox, to)
+		if missing == nil {
 			break
 		}
 	}

@@ -81,7 +81,7 @@ func (a *Agent) nameConflict(err error) error {
 
 // grace returns the time that a stop has now.
 func (a *Agent) grace() time.Duration {
-	if a.handlers.any() {
+	if a.handlers.anyRunning() {
 		return cmp.Or(a.cfg.Grace, handlersGrace)
 	}
 	return cmp.Or(a.cfg.Grace, defaultGrace)

@@ -55,7 +55,8 @@ func (o *followOptions) follow(ctx context.Context, c *command.Call, spec runner
 		}
 		f := &follower{followOptions: o, call: c}
 		r := runner.Start(spec, runner.Config{
-			Env: o.agentVariables(c), Grace: max(o.grace, 1), Print: print,
+			Env: o.agentVariables(c), Print: print,
+			Grace: max(o.grace, time.Nanosecond), // to the runner, 0 means no limit
 			Attached: func(agent string) {
 				f.name, f.attached = agent, true
 				announce(agent)

@@ -120,7 +120,8 @@ func (p *Program) Check() error {
 func (p *Program) lookup(path []string) (c *Command, err error) {
 	commands := p.Commands
 	for i, word := range path {
-		if c = find(commands, word); c != nil {
+		c = find(commands, word)
+		if c != nil {
 			commands = c.Subcommands
 			continue
 		}

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // shellCommand has a process group of its own, so that all of the command can be signalled, and
@@ -53,8 +55,9 @@ func (p *process) terminate() {
 	}
 	_ = syscall.Kill(-group, syscall.SIGCONT) // a stopped process does not act on SIGTERM
 	deadline := time.Now().Add(KillAfter)
-	for pause := time.Millisecond; time.Now().Before(deadline); pause = min(2*pause, 100*time.Millisecond) {
-		time.Sleep(pause)
+	pause := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+	for time.Now().Before(deadline) {
+		time.Sleep(pause.Next())
 		if syscall.Kill(-group, 0) != nil {
 			return
 		}

@@ -88,13 +88,13 @@ func (c Command) run(ctx context.Context) error {
 	}
 	defer p.release()
 
-	err = await(ctx, p, c.EndChildren)
+	err = awaitExit(ctx, p, c.EndChildren)
 	awaitOutputs(stdout, stderr)
 	return err
 }
 
-// await waits until p exits, or ends it with ctx.
-func await(ctx context.Context, p *process, endChildren bool) error {
+// awaitExit waits until p exits, or ends it with ctx.
+func awaitExit(ctx context.Context, p *process, endChildren bool) error {
 	terminated := make(chan struct{})
 	keep := context.AfterFunc(ctx, func() {
 		defer close(terminated)
