@@ -25,7 +25,7 @@ type messageEnd struct {
 }
 
 // nextBudget returns the size of the next batch, given that the receiver got as far as
-// message last of this one. An inbox answers after groupTime and discards the rest of a batch.
+// message last of this one. An inbox answers after shareTime and discards the rest of a batch.
 // So a partial answer shrinks the budget to a little more than was used, and a full one
 // doubles it.
 func (b *batch) nextBudget(budget int, last uint64) int {

@@ -12,7 +12,7 @@ var errRollback = errors.New("rolled back")
 type deferredTx struct {
 	Tx
 	inbox *Inbox
-	job   *job       // nil: not begun, or ended
+	op    *inboxOp   // nil: not begun, or ended
 	lent  *Tx        // the worker's, with the same layers
 	end   chan error // takes the result of the transaction to the worker
 }
@@ -26,7 +26,7 @@ func (b *Inbox) deferredTx() *deferredTx {
 func (d *deferredTx) borrowWorker() error {
 	lent := make(chan *Tx)
 	d.end = make(chan error)
-	j := &job{ctx: context.Background(), ofHandler: true, update: func(tx *Tx) error {
+	j := &inboxOp{ctx: context.Background(), ofHandler: true, update: func(tx *Tx) error {
 		lent <- tx
 		return <-d.end
 	}}
@@ -36,7 +36,7 @@ func (d *deferredTx) borrowWorker() error {
 	defer d.inbox.calls.Done() // the owner of d is counted itself
 	select {
 	case d.lent = <-lent:
-		d.job, d.base, d.layers = j, d.lent.base, d.lent.layers
+		d.op, d.base, d.layers = j, d.lent.base, d.lent.layers
 		return nil
 	case <-j.done:
 		return j.err
@@ -45,13 +45,13 @@ func (d *deferredTx) borrowWorker() error {
 
 // commit adds the writes of last, and waits for the disk.
 func (d *deferredTx) commit(last func(*Tx) error) error {
-	if d.job == nil {
+	if d.op == nil {
 		if err := d.borrowWorker(); err != nil {
 			return err
 		}
 	}
-	j := d.job
-	d.job = nil
+	j := d.op
+	d.op = nil
 	d.end <- last(d.lent)
 	<-j.done
 	return j.err
@@ -59,8 +59,8 @@ func (d *deferredTx) commit(last func(*Tx) error) error {
 
 // rollback discards the writes, unless they are committed.
 func (d *deferredTx) rollback() {
-	if d.job != nil {
-		d.job = nil
+	if d.op != nil {
+		d.op = nil
 		d.end <- errRollback
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 // handle runs the handler for a message that names this node, and reports whether it has succeeded.
 // Otherwise j has the verdict, or the run that goes on without the worker.
-func (g *group) handle(j *job, seq uint64, it *codec.OutboxItem) (handled bool) {
+func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (handled bool) {
 	b := g.inbox
 	r := &run{key: markKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived)}
 	if _, last := b.runs.find(r.key); last != nil && last.seq == seq && last.result != resultHandled {
@@ -41,7 +41,7 @@ func (g *group) handle(j *job, seq uint64, it *codec.OutboxItem) (handled bool) 
 	}
 	var slow <-chan time.Time
 	if b.cfg.Concurrent {
-		slow = time.After(groupTime)
+		slow = time.After(shareTime)
 	}
 	msg := newMessage(j.from, j.batch.Stream, seq, it)
 	returned := callWithTx(&tx.Tx, func(tx *Tx) error { return b.handler.Handle(r.ctx, tx, msg) })
@@ -70,7 +70,7 @@ func (g *group) handle(j *job, seq uint64, it *codec.OutboxItem) (handled bool) 
 }
 
 // setVerdict puts the result of a handler that has not succeeded into the reply.
-func (j *job) setVerdict(result codec.OutboxResult) {
+func (j *inboxOp) setVerdict(result codec.OutboxResult) {
 	j.reply.Verdict, j.reply.Note, j.reply.Text = codec.OutboxNotNow, result.Note, result.Text
 	if result.State == codec.AttemptFailed {
 		j.reply.Verdict = codec.OutboxFailed

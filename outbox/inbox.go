@@ -123,8 +123,8 @@ type Inbox struct {
 	mu      sync.Mutex
 	closed  bool
 	ended   bool // and all handlers have returned
-	jobs    []*job
-	waiting int            // bytes of the batches in jobs, and of those with the worker
+	ops     []*inboxOp
+	waiting int            // bytes of the batches in ops, and of those with the worker
 	shares  map[string]int // of these, by sender
 	streams int
 	served  map[string]uint64 // senders, by when their turn was last: the worker's alone
@@ -140,8 +140,8 @@ type Inbox struct {
 	closing sync.Once
 }
 
-// job is a batch, or an Update.
-type job struct {
+// inboxOp is a batch, or an Update.
+type inboxOp struct {
 	from    string
 	batch   codec.OutboxBatch
 	size    int
@@ -313,7 +313,7 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 			}
 		}
 		// After a wait the batch is out of date: its other messages may have been removed.
-		j := &job{from: from, batch: batch, size: len(body) + recordOverhead, arrived: arrived, collecting: collecting || active != nil}
+		j := &inboxOp{from: from, batch: batch, size: len(body) + recordOverhead, arrived: arrived, collecting: collecting || active != nil}
 		active, err = b.runBatch(ctx, key, j)
 		switch {
 		case err != nil:
@@ -331,7 +331,7 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 }
 
 // runBatch has the worker answer j. If a handler for its stream holds up the worker, it returns that run instead.
-func (b *Inbox) runBatch(ctx context.Context, key string, j *job) (*run, error) {
+func (b *Inbox) runBatch(ctx context.Context, key string, j *inboxOp) (*run, error) {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	j.ctx = waiting
@@ -362,7 +362,7 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *job) (*run, error) 
 }
 
 // enqueue queues j for the worker, and counts its caller among b.calls.
-func (b *Inbox) enqueue(j *job) error {
+func (b *Inbox) enqueue(j *inboxOp) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.ended || b.closed && !j.ofHandler {
@@ -376,7 +376,7 @@ func (b *Inbox) enqueue(j *job) error {
 	}
 	j.done = make(chan struct{})
 	b.waits(j, j.size)
-	b.jobs = append(b.jobs, j)
+	b.ops = append(b.ops, j)
 	b.calls.Add(1)
 	signal(b.wake)
 	return nil
@@ -393,7 +393,7 @@ func (b *Inbox) beginCall() bool {
 }
 
 // waits counts the bytes of j among those that wait, or, below zero, not any more. b.mu is held.
-func (b *Inbox) waits(j *job, bytes int) {
+func (b *Inbox) waits(j *inboxOp, bytes int) {
 	b.waiting += bytes
 	if b.shares[j.from] += bytes; b.shares[j.from] == 0 {
 		delete(b.shares, j.from)
@@ -408,10 +408,10 @@ func (b *Inbox) waits(j *job, bytes int) {
 //   - the error of ctx, with ErrUncertain if fn had begun
 //   - ErrClosed, *StoreError
 func (b *Inbox) Update(ctx context.Context, fn func(*Tx) error) error {
-	return b.runUpdate(&job{update: fn, ctx: ctx})
+	return b.runUpdate(&inboxOp{update: fn, ctx: ctx})
 }
 
-func (b *Inbox) runUpdate(j *job) error {
+func (b *Inbox) runUpdate(j *inboxOp) error {
 	if b.enqueue(j) != nil {
 		return ErrClosed
 	}
@@ -419,14 +419,14 @@ func (b *Inbox) runUpdate(j *job) error {
 }
 
 // wait returns the result of a queued job, and ends its caller's count among b.calls.
-func (b *Inbox) wait(j *job) error {
+func (b *Inbox) wait(j *inboxOp) error {
 	defer b.calls.Done()
 	return j.wait(j.ctx, func() bool {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		i := slices.Index(b.jobs, j)
+		i := slices.Index(b.ops, j)
 		if i >= 0 {
-			b.jobs = slices.Delete(b.jobs, i, i+1)
+			b.ops = slices.Delete(b.ops, i, i+1)
 			b.waits(j, -j.size)
 		}
 		return i >= 0

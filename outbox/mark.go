@@ -100,7 +100,7 @@ func (m *mark) skip(last uint64) {
 }
 
 // mark returns what is remembered of a stream.
-func (g *group) mark(key string) (m mark, found bool, err error) {
+func (g *sharedCommit) mark(key string) (m mark, found bool, err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
 	v := tx.Get(markBucket, []byte(key))
 	if v == nil {
@@ -113,7 +113,7 @@ func (g *group) mark(key string) (m mark, found bool, err error) {
 // claimSlot finds a slot for one more stream of a sender, and returns the streams that are to
 // give way for it. Each sender has a few slots and gives way to itself, so it takes none of
 // the others': an outbox has one stream for each receiver, and the oldest are of those that are gone.
-func (g *group) claimSlot(from string) (oldest []stream, err error) {
+func (g *sharedCommit) claimSlot(from string) (oldest []stream, err error) {
 	own, err := g.listStreams(from + "\x00")
 	if err != nil {
 		return nil, err
@@ -134,7 +134,7 @@ func (g *group) claimSlot(from string) (oldest []stream, err error) {
 }
 
 // full reports whether all slots are taken.
-func (g *group) full() bool {
+func (g *sharedCommit) full() bool {
 	in := g.inbox
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -143,7 +143,7 @@ func (g *group) full() bool {
 
 // sweep frees some of the slots of streams that have not been used for streamMemory, the
 // oldest first. It reads all marks, so it does nothing when it has just done so.
-func (g *group) sweep() error {
+func (g *sharedCommit) sweep() error {
 	in := g.inbox
 	if time.Since(in.swept) < sweepInterval {
 		return nil
@@ -169,7 +169,7 @@ type stream struct {
 
 // listStreams returns those whose key begins with prefix, the one that was not used for longest
 // first. Those with a damaged mark are not among them: what becomes of them is for the owner to say.
-func (g *group) listStreams(prefix string) (all []stream, err error) {
+func (g *sharedCommit) listStreams(prefix string) (all []stream, err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
 	for k, v := range tx.Range(markBucket, []byte(prefix)) {
 		if m, err := decodeMark(string(k), v); err == nil {
@@ -181,7 +181,7 @@ func (g *group) listStreams(prefix string) (all []stream, err error) {
 }
 
 // forget removes the marks of streams.
-func (g *group) forget(all []stream) {
+func (g *sharedCommit) forget(all []stream) {
 	for _, s := range all {
 		g.layer.put(markBucket, s.key, nil)
 	}

@@ -15,51 +15,51 @@ import (
 )
 
 // Messages that are handled together share a commit, and the first of them waits for the
-// last. So a group ends when it has lasted so long, or has written so much.
+// last. So a commit is begun when they have lasted so long, or have written so much.
 const (
-	groupTime  = 20 * time.Millisecond
-	groupBytes = 4 << 20
+	shareTime  = 20 * time.Millisecond
+	shareBytes = 4 << 20
 )
 
-// work runs the jobs until the Inbox is closed. Those that come together are one
+// work runs the ops until the Inbox is closed. Those that come together are one
 // transaction: group commit.
 func (b *Inbox) work() {
 	for {
 		b.mu.Lock()
-		jobs, closed, ended := b.jobs, b.closed, b.ended
-		b.jobs = nil
+		ops, closed, ended := b.ops, b.closed, b.ended
+		b.ops = nil
 		b.mu.Unlock()
 		if closed {
-			jobs = b.rejectNew(jobs)
+			ops = b.rejectNew(ops)
 		}
 		switch {
-		case len(jobs) == 0 && ended:
+		case len(ops) == 0 && ended:
 			return
-		case len(jobs) == 0:
+		case len(ops) == 0:
 			<-b.wake
 		default:
-			b.group(jobs)
+			b.commitSome(ops)
 		}
 	}
 }
 
-// rejectNew fails all jobs but the transactions of running handlers, which it returns.
-func (b *Inbox) rejectNew(jobs []*job) (rest []*job) {
-	for _, j := range jobs {
+// rejectNew fails all ops but the transactions of running handlers, which it returns.
+func (b *Inbox) rejectNew(ops []*inboxOp) (rest []*inboxOp) {
+	for _, j := range ops {
 		if j.ofHandler {
 			rest = append(rest, j)
 		} else {
-			b.finish([]*job{j}, ErrClosed)
+			b.finish([]*inboxOp{j}, ErrClosed)
 		}
 	}
 	return rest
 }
 
-// finish gives jobs their end.
-func (b *Inbox) finish(jobs []*job, err error) {
+// finish gives ops their end.
+func (b *Inbox) finish(ops []*inboxOp, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, j := range jobs {
+	for _, j := range ops {
 		b.waits(j, -j.size)
 		j.finish(err)
 	}
@@ -67,29 +67,29 @@ func (b *Inbox) finish(jobs []*job, err error) {
 
 // line puts those first whose turn is longest ago. A sender waits for attemptTimeout and then
 // comes again: were it at the end of the line again, a slow handler would never get to it.
-func (b *Inbox) line(jobs []*job) {
+func (b *Inbox) line(ops []*inboxOp) {
 	if len(b.served) > maxReceivers {
 		clear(b.served)
 	}
-	slices.SortStableFunc(jobs, func(a, c *job) int { return cmp.Compare(b.served[a.from], b.served[c.from]) })
+	slices.SortStableFunc(ops, func(a, c *inboxOp) int { return cmp.Compare(b.served[a.from], b.served[c.from]) })
 }
 
-// group runs as many of jobs as shall share a commit, commits, and puts the rest back.
-func (b *Inbox) group(jobs []*job) {
-	g := &group{inbox: b, layer: newLayer(), base: &view{store: b.store, undo: newLayer()}, tally: make(map[*uint64]uint64), end: time.Now().Add(groupTime)}
-	b.line(jobs)
+// commitSome runs as many of ops as shall share a commit, commits, and puts the rest back.
+func (b *Inbox) commitSome(ops []*inboxOp) {
+	g := &sharedCommit{inbox: b, layer: newLayer(), base: &view{store: b.store, undo: newLayer()}, tally: make(map[*uint64]uint64), end: time.Now().Add(shareTime)}
+	b.line(ops)
 	n, awaited := 0, false
-	for ; n < len(jobs) && (n == 0 || !g.over()); n++ {
-		if jobs[n].update == nil && awaited {
+	for ; n < len(ops) && (n == 0 || !g.over()); n++ {
+		if ops[n].update == nil && awaited {
 			break // a handler keeps its slot until the commit, and this batch may take long
 		}
-		awaited = awaited || jobs[n].ofHandler
+		awaited = awaited || ops[n].ofHandler
 		b.turn++
-		b.served[jobs[n].from] = b.turn
-		g.run(jobs[n])
+		b.served[ops[n].from] = b.turn
+		g.run(ops[n])
 	}
 	b.mu.Lock()
-	b.jobs = slices.Concat(jobs[n:], b.jobs)
+	b.ops = slices.Concat(ops[n:], b.ops)
 	b.mu.Unlock()
 	err := b.commit(g.layer)
 	if err == nil || errors.Is(err, ErrUncertain) { // readers see it either way
@@ -100,10 +100,10 @@ func (b *Inbox) group(jobs []*job) {
 		b.streams += g.streams
 		b.mu.Unlock()
 	}
-	b.finish(jobs[:n], err)
+	b.finish(ops[:n], err)
 }
 
-// commit writes what was written in a group.
+// commit writes what was written for a sharedCommit.
 func (b *Inbox) commit(l *layer) error {
 	if len(l.buckets) == 0 {
 		return b.store.makeDurable() // the answers rest on earlier commits
@@ -137,8 +137,8 @@ func (b *Inbox) commit(l *layer) error {
 	return err
 }
 
-// group is a transaction on its way.
-type group struct {
+// sharedCommit is the transaction of the operations that are committed together.
+type sharedCommit struct {
 	inbox *Inbox
 	layer *layer // what is to be committed
 	base  *view  // what is committed
@@ -148,12 +148,12 @@ type group struct {
 	streams int                // that are new, less those forgotten
 }
 
-func (g *group) over() bool {
-	return g.layer.bytes > groupBytes || !time.Now().Before(g.end)
+func (g *sharedCommit) over() bool {
+	return g.layer.bytes > shareBytes || !time.Now().Before(g.end)
 }
 
-// run does one job. What it writes goes into g.layer when it succeeds.
-func (g *group) run(j *job) {
+// run does one operation. What it writes goes into g.layer when it succeeds.
+func (g *sharedCommit) run(j *inboxOp) {
 	switch {
 	case j.ctx.Err() != nil:
 		j.err = await.Cause(j.ctx) // its caller has gone
@@ -165,7 +165,7 @@ func (g *group) run(j *job) {
 }
 
 // update runs fn with a Tx, and takes over its writes if it succeeds.
-func (g *group) update(fn func(*Tx) error) error {
+func (g *sharedCommit) update(fn func(*Tx) error) error {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}}
 	err := <-callWithTx(tx, fn)
 	if err == nil {
@@ -174,8 +174,8 @@ func (g *group) update(fn func(*Tx) error) error {
 	return err
 }
 
-// batch handles the items of a batch, until one fails or the group is over.
-func (g *group) batch(j *job) {
+// batch handles the items of a batch, until one fails or the commit is due.
+func (g *sharedCommit) batch(j *inboxOp) {
 	in, batch := g.inbox, &j.batch
 	key := markKey(j.from, batch.Stream)
 	j.running, _ = in.runs.find(key)
@@ -236,7 +236,7 @@ func (g *group) batch(j *job) {
 }
 
 // item settles the item of that number, or says in j.reply why not.
-func (g *group) item(j *job, m *mark, seq uint64, it *codec.OutboxItem) (settled bool) {
+func (g *sharedCommit) item(j *inboxOp, m *mark, seq uint64, it *codec.OutboxItem) (settled bool) {
 	in := g.inbox
 	if it.Skip > 0 {
 		last := seq + it.Skip - 1

@@ -8,17 +8,17 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-func testMember(t *testing.T, w *network) *member {
+func testMember(t *testing.T, w *network) *groupMember {
 	node := w.node("w1")
 	b, err := OpenInbox("", node, node, HandlerFunc(func(context.Context, *Tx, Message) error { return nil }), InboxConfig{Logger: silent, maxStreams: 16})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { b.Close() })
-	return newMember(b, nil, 0)
+	return newGroupMember(b, nil, 0)
 }
 
-func stateAt(t *testing.T, m *member, from string, j codec.OutboxJob) codec.AttemptState {
+func stateAt(t *testing.T, m *groupMember, from string, j codec.OutboxJob) codec.AttemptState {
 	t.Helper()
 	query, _ := j.Append(nil)
 	reply, err := m.answerQuery(t.Context(), from, query)

@@ -20,13 +20,13 @@ const (
 
 func receiptKey(from string, id [16]byte) string { return markKey(from, id) }
 
-func (m *member) hasReceipt(from string, id [16]byte) (bool, error) {
+func (m *groupMember) hasReceipt(from string, id [16]byte) (bool, error) {
 	value, err := m.store.get(receiptBucket, []byte(receiptKey(from, id)))
 	return value != nil, err
 }
 
 // writeReceipt adds the receipt for j, and deletes those that j acknowledges.
-func (m *member) writeReceipt(tx *Tx, from string, j *codec.OutboxJob) {
+func (m *groupMember) writeReceipt(tx *Tx, from string, j *codec.OutboxJob) {
 	top := tx.layers[len(tx.layers)-1]
 	count, _ := binary.Varint(tx.Get(receiptBucket, []byte(receiptCount)))
 	for _, id := range j.Acks {
@@ -43,7 +43,7 @@ func (m *member) writeReceipt(tx *Tx, from string, j *codec.OutboxJob) {
 }
 
 // evictReceipts deletes a sixteenth of the receipts and returns the number that is left.
-func (m *member) evictReceipts(tx *Tx) int64 {
+func (m *groupMember) evictReceipts(tx *Tx) int64 {
 	times := make(map[string]string)
 	for k, v := range tx.Range(receiptBucket, nil) {
 		times[string(k)] = string(v)

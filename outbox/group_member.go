@@ -18,7 +18,7 @@ const (
 
 	defaultSlots = 64   // of a concurrent handler without a limit of its own
 	maxResults   = 4096 // of unhandled attempts that a member remembers
-	maxEvicted   = 4096 // senders in member.evicted; then all count as listed
+	maxEvicted   = 4096 // senders in groupMember.evicted; then all count as listed
 )
 
 // groupMailbox is a Mailbox that receives the jobs of groups; *unicast.Messenger is one.
@@ -27,11 +27,11 @@ type groupMailbox interface {
 	ReserveSlots(topic string, l unicast.Limiter)
 }
 
-// member is the part of an Inbox that handles messages for groups.
+// groupMember is the part of an Inbox that handles messages for groups.
 //
 // A handled message leaves a receipt on disk. All other results are kept in memory only: a job is
 // addressed to one instance, so no late copy reaches the next.
-type member struct {
+type groupMember struct {
 	*Inbox
 	limits   groupMailbox
 	instance uint64
@@ -50,8 +50,8 @@ type attemptKey struct {
 	attempt uint64
 }
 
-func newMember(b *Inbox, limits groupMailbox, instance uint64) *member {
-	return &member{
+func newGroupMember(b *Inbox, limits groupMailbox, instance uint64) *groupMember {
+	return &groupMember{
 		Inbox: b, limits: limits, instance: instance, slots: unicast.NewSlots(1),
 		running: make(map[string]chan struct{}), results: make(map[attemptKey]codec.OutboxResult),
 		order: make(map[string][]attemptKey), evicted: make(map[string]bool),
@@ -65,7 +65,7 @@ func (b *Inbox) serveGroups(n Named) error {
 	if !ok || !numbered {
 		return nil
 	}
-	m := newMember(b, limits, node.Instance())
+	m := newGroupMember(b, limits, node.Instance())
 	if b.cfg.Concurrent {
 		m.slots.Resize(defaultSlots)
 	}
@@ -86,7 +86,7 @@ func (b *Inbox) stopServingGroups() {
 }
 
 // Slots implements unicast.Limiter.
-func (m *member) Slots(group, topic string) *unicast.Slots {
+func (m *groupMember) Slots(group, topic string) *unicast.Slots {
 	if s := m.limits.Slots(group, topic); s != nil && m.cfg.Concurrent {
 		return s
 	}
@@ -95,7 +95,7 @@ func (m *member) Slots(group, topic string) *unicast.Slots {
 
 // acceptJob handles a message in the slot that the mailbox holds for it. It goes on when ctx
 // ends, since the sender will query the result.
-func (m *member) acceptJob(ctx context.Context, from string, body []byte) ([]byte, error) {
+func (m *groupMember) acceptJob(ctx context.Context, from string, body []byte) ([]byte, error) {
 	j, err := codec.ParseOutboxJob(body)
 	if err == nil && (j.Item == nil || unicast.GroupOf(ctx) == "") {
 		err = errors.New("a job needs a message and a group")
@@ -141,7 +141,7 @@ func (m *member) acceptJob(ctx context.Context, from string, body []byte) ([]byt
 
 // begin registers a job and returns the function that ends it. It returns nil if the message is
 // being handled, or if a query has overtaken the job.
-func (m *member) begin(from string, j *codec.OutboxJob) (end func(codec.OutboxResult)) {
+func (m *groupMember) begin(from string, j *codec.OutboxJob) (end func(codec.OutboxResult)) {
 	key, attempt := receiptKey(from, j.ID), attemptKey{from, j.Attempt}
 	m.attempts.Lock()
 	defer m.attempts.Unlock()
@@ -162,7 +162,7 @@ func (m *member) begin(from string, j *codec.OutboxJob) (end func(codec.OutboxRe
 }
 
 // remember keeps the result of an attempt. m.attempts is held.
-func (m *member) remember(attempt attemptKey, result codec.OutboxResult) {
+func (m *groupMember) remember(attempt attemptKey, result codec.OutboxResult) {
 	if len(m.results) == maxResults {
 		m.evictResult()
 	}
@@ -171,7 +171,7 @@ func (m *member) remember(attempt attemptKey, result codec.OutboxResult) {
 }
 
 // evictResult deletes the oldest result of the sender that has the most. m.attempts is held.
-func (m *member) evictResult() {
+func (m *groupMember) evictResult() {
 	var most []attemptKey
 	for _, keys := range m.order {
 		if len(keys) > len(most) {
@@ -187,7 +187,7 @@ func (m *member) evictResult() {
 }
 
 // noteEviction records that sender has lost a result or receipt. m.attempts is held.
-func (m *member) noteEviction(sender string) {
+func (m *groupMember) noteEviction(sender string) {
 	if len(m.evicted) < maxEvicted {
 		m.evicted[sender] = true
 	}
@@ -195,7 +195,7 @@ func (m *member) noteEviction(sender string) {
 
 // handle runs the handler, and commits its effect together with the receipt. busy means that the
 // handler had no slot for the message after all.
-func (m *member) handle(call context.Context, from string, j *codec.OutboxJob) (result codec.OutboxResult, busy bool) {
+func (m *groupMember) handle(call context.Context, from string, j *codec.OutboxJob) (result codec.OutboxResult, busy bool) {
 	arrived, it := time.Now(), j.Item
 	switch found, err := m.hasReceipt(from, j.ID); {
 	case err != nil:
@@ -232,7 +232,7 @@ func (m *member) handle(call context.Context, from string, j *codec.OutboxJob) (
 }
 
 // commitJob ends the transaction of a handler that has returned err.
-func (m *member) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, err error) codec.OutboxResult {
+func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, err error) codec.OutboxResult {
 	defer tx.rollback()
 	if err != nil {
 		return m.judge(r, err)
@@ -252,7 +252,7 @@ func (m *member) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, err error
 }
 
 // answerQuery returns the result of an attempt. It waits a while for a handler that still runs.
-func (m *member) answerQuery(ctx context.Context, from string, body []byte) ([]byte, error) {
+func (m *groupMember) answerQuery(ctx context.Context, from string, body []byte) ([]byte, error) {
 	j, err := codec.ParseOutboxJob(body)
 	if err != nil {
 		m.count(&m.stats.Malformed, 1)
@@ -298,7 +298,7 @@ func (m *member) answerQuery(ctx context.Context, from string, body []byte) ([]b
 
 // closeAttempt returns the result of an attempt that left no receipt, and keeps its job from
 // beginning later. While the message is being handled, it returns a channel to wait for instead.
-func (m *member) closeAttempt(from string, j *codec.OutboxJob) (codec.OutboxResult, <-chan struct{}) {
+func (m *groupMember) closeAttempt(from string, j *codec.OutboxJob) (codec.OutboxResult, <-chan struct{}) {
 	m.attempts.Lock()
 	defer m.attempts.Unlock()
 	attempt := attemptKey{from, j.Attempt}
