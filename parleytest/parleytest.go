@@ -1,7 +1,7 @@
 // Package parleytest runs a Parley cluster in the memory of a test.
 //
 // The nodes are real; only the network is simulated, so a test can kill nodes
-// and cut links without ports or privileges. Inside a [testing/synctest] bubble
+// and cut or slow down links without ports or privileges. Inside a [testing/synctest] bubble
 // time is simulated, too, and waiting for a failure to be detected costs nothing:
 //
 //	synctest.Test(t, func(t *testing.T) {
@@ -43,6 +43,7 @@ type Cluster struct {
 	log   *slog.Logger
 	hosts map[string]*host // by the name of the node
 	cuts  []cut
+	links map[[2]string]func() // undoes SetLink for a pair of names
 }
 
 type host struct {
@@ -84,7 +85,7 @@ func New(t testing.TB) *Cluster {
 		}
 	})
 	log := slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelWarn}))
-	return &Cluster{t: t, net: simnet.New(1), log: log, hosts: make(map[string]*host)}
+	return &Cluster{t: t, net: simnet.New(1), log: log, hosts: make(map[string]*host), links: make(map[[2]string]func())}
 }
 
 // Start starts a node and returns when it and the nodes that it can reach know

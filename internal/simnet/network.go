@@ -3,7 +3,8 @@
 //
 // Streams behave like TCP. A lost segment arrives late and delays those behind it. A stream across a partition
 // is silent until a retransmission gets through, or fails after half a minute. A host closes the streams of a
-// dead process; a host without power sends nothing.
+// dead process; a host without power sends nothing. A [Fault] with a rate makes a link thin: streams fill its
+// buffer and share it fairly, without a slow start.
 //
 // All randomness comes from the seed. The fate of the n-th packet or segment between two hosts does not depend
 // on other traffic. Goroutine scheduling still varies, so two runs with one seed are similar but not identical.
@@ -36,6 +37,12 @@ type Fault struct {
 	Loss    float64       // of packets and segments
 	Latency time.Duration // more, one way
 	Jitter  time.Duration // up to so much more for each packet
+
+	// Rate is the bits per second from one host to another; 0: no limit. The lowest of concurrent rates counts.
+	Rate int64
+
+	// Buffer is how long bytes wait in front of a link with a Rate, while a stream fills it.
+	Buffer time.Duration
 }
 
 // Network connects hosts. All methods may be called concurrently.
@@ -67,6 +74,7 @@ type path struct {
 	broken   time.Time // since when one of the hosts does not hear the other; zero: both do
 	packets  rand.PCG
 	segments rand.PCG
+	bottleneck
 }
 
 // host is a machine, or where none is yet.
@@ -170,6 +178,9 @@ func (n *Network) recompute() {
 	for key, p := range n.paths {
 		n.refresh(key, p, now)
 	}
+	for _, p := range n.paths {
+		n.fill(p) // its rate may have changed
+	}
 	time.AfterFunc(giveUp, func() { n.giveUp(now) })
 }
 
@@ -192,6 +203,9 @@ func (n *Network) sum(key pair) Fault {
 		s.Loss = 1 - (1-s.Loss)*(1-f.Loss)
 		s.Latency += f.Latency
 		s.Jitter += f.Jitter
+		if f.Rate > 0 && (s.Rate == 0 || f.Rate < s.Rate) {
+			s.Rate, s.Buffer = f.Rate, f.Buffer
+		}
 	}
 	s.Cut = s.Cut || n.host(key.from).off || n.host(key.to).off
 	return s
@@ -213,7 +227,7 @@ func (n *Network) giveUp(since time.Time) {
 // delay draws how long a packet takes and whether it is lost.
 func (p *path) delay(source *rand.PCG) (d time.Duration, lost bool) {
 	rnd := rand.New(source)
-	d = latency + p.now.Latency + time.Duration(rnd.Float64()*float64(jitter+p.now.Jitter))
+	d = latency + p.now.Latency + p.backlog() + time.Duration(rnd.Float64()*float64(jitter+p.now.Jitter))
 	return d, rnd.Float64() < p.now.Loss
 }
 

@@ -59,6 +59,7 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 	n.counts.Packets++
 	n.counts.Bytes += len(b)
 	way := n.path(c.at.Addr(), to.Addr())
+	way.occupy(len(b))
 	d, lost := way.delay(&way.packets)
 	if lost || way.now.Cut {
 		n.counts.PacketsLost++

@@ -167,8 +167,19 @@ func (p *Process) dial(ctx context.Context, to netip.AddrPort) (*stream, error) 
 			}
 			return nil, late
 		}
+		if s != nil {
+			s.noteHandshake(there + back)
+		}
 		return s, err
 	}
+}
+
+// noteHandshake gives both ends their first round trip.
+func (s *stream) noteHandshake(roundTrip time.Duration) {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	s.measure(roundTrip)
+	s.peer.measure(roundTrip)
 }
 
 // handshake draws what becomes of the packets that make a stream.

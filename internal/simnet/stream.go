@@ -37,6 +37,11 @@ type stream struct {
 	writable      sync.Cond
 
 	// Guarded by n.mu.
+	unsent      []segment // written, and waiting for a path with a rate
+	unsentBytes int
+	written     uint64
+	acks
+
 	queue    []segment   // sent and not arrived
 	queued   int         // bytes of it
 	timer    *time.Timer // for the first of it
@@ -54,6 +59,7 @@ type stream struct {
 type segment struct {
 	data  []byte
 	fin   bool
+	sent  time.Time
 	due   time.Time     // when it arrives, or is sent again
 	again time.Duration // 0, or it was lost, and if that happens again, this is the next wait
 }
@@ -110,8 +116,8 @@ func (s *stream) Write(b []byte) (written int, err error) {
 			return written, s.opError("write", s.err)
 		case s.finished:
 			return written, s.opError("write", errPipe)
-		case s.queued < window:
-			size := min(len(b), window-s.queued, segmentMax)
+		case s.room() > 0:
+			size := min(len(b), s.room(), segmentMax)
 			s.push(segment{data: slices.Clone(b[:size])})
 			b = b[size:]
 			written += size
@@ -122,16 +128,46 @@ func (s *stream) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// push puts a segment on its way. Those before it arrive before it.
+// way returns the path of what s sends.
+func (s *stream) way() *path { return s.n.path(s.local.Addr(), s.remote.Addr()) }
+
+// room returns how many bytes s accepts now.
+func (s *stream) room() int {
+	if s.way().now.Rate > 0 {
+		return unsentMax - s.unsentBytes
+	}
+	return window - s.queued - s.unsentBytes
+}
+
+// push accepts a segment. Those before it arrive before it.
 func (s *stream) push(g segment) {
+	s.written += uint64(len(g.data))
+	if s.way().now.Rate == 0 && len(s.unsent) == 0 {
+		s.transmit(g)
+		return
+	}
+	s.unsent = append(s.unsent, g)
+	s.unsentBytes += len(g.data)
+	s.n.offer(s)
+}
+
+// transmit puts a segment on its way.
+func (s *stream) transmit(g segment) {
 	s.n.counts.Segments++
 	s.n.counts.Bytes += len(g.data)
-	way := s.n.path(s.local.Addr(), s.remote.Addr())
+	way := s.way()
+	way.occupy(len(g.data))
 	took, lost := way.delay(&way.segments)
-	if lost {
+	switch {
+	case lost && way.now.Rate > 0 && len(s.unsent) > 0:
+		// The segments behind it reveal the loss, so it is repeated after a round trip.
+		s.n.counts.Repeated++
+		took += 2 * (latency + way.now.Latency)
+	case lost:
 		took, g.again = repeatMin, 2*repeatMin
 	}
-	g.due = time.Now().Add(took)
+	g.sent = time.Now()
+	g.due = g.sent.Add(took)
 	if last := len(s.queue) - 1; last >= 0 && g.due.Before(s.queue[last].due) {
 		g.due = s.queue[last].due
 	}
@@ -155,6 +191,7 @@ func (s *stream) send(d time.Duration) {
 func (s *stream) deliver() {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
+	defer s.n.offer(s)
 	now := time.Now()
 	for len(s.queue) > 0 && s.err == nil {
 		g := s.queue[0]
@@ -163,7 +200,7 @@ func (s *stream) deliver() {
 		case g.due.After(now):
 			s.send(g.due.Sub(now))
 			return
-		case s.n.path(s.local.Addr(), s.remote.Addr()).now.Cut, answered && s.n.path(s.remote.Addr(), s.local.Addr()).now.Cut:
+		case s.way().now.Cut, answered && s.peer.way().now.Cut:
 			s.n.counts.Repeated++
 			s.send(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait is as long as all before it
 			return
@@ -179,12 +216,15 @@ func (s *stream) deliver() {
 		}
 		s.queue = s.queue[1:]
 		s.queued -= len(g.data)
+		s.expectAck(g, now)
 		if !s.peer.closed {
 			s.peer.buf = append(s.peer.buf, g.data...)
 			s.peer.eof = s.peer.eof || g.fin
 			s.peer.readable.Broadcast()
 		}
-		s.writable.Broadcast()
+		if s.unsentBytes == 0 {
+			s.writable.Broadcast()
+		}
 	}
 	s.n.tidy(s)
 }
@@ -192,7 +232,7 @@ func (s *stream) deliver() {
 // resend sends the first segment again, which was lost, by the way as it is now.
 func (s *stream) resend(g *segment, now time.Time) {
 	s.n.counts.Repeated++
-	way := s.n.path(s.local.Addr(), s.remote.Addr())
+	way := s.way()
 	took, lost := way.delay(&way.segments)
 	if lost {
 		took, g.again = g.again, min(2*g.again, repeatMax)
@@ -218,6 +258,7 @@ func (s *stream) fail(err error) {
 	}
 	s.err = err
 	s.queue, s.queued = nil, 0
+	s.unsent, s.unsentBytes = nil, 0
 	if s.timer != nil {
 		s.timer.Stop()
 	}
@@ -228,7 +269,7 @@ func (s *stream) fail(err error) {
 
 // tidy forgets a stream that is over at both ends.
 func (n *Network) tidy(s *stream) {
-	over := func(s *stream) bool { return s.err != nil || s.closed && len(s.queue) == 0 }
+	over := func(s *stream) bool { return s.err != nil || s.closed && len(s.queue)+len(s.unsent) == 0 }
 	if !over(s) || !over(s.peer) {
 		return
 	}
@@ -274,7 +315,7 @@ func (s *stream) shut() {
 
 // abort ends the stream with a reset, which may get lost.
 func (s *stream) abort() {
-	way := s.n.path(s.local.Addr(), s.remote.Addr())
+	way := s.way()
 	took, lost := way.delay(&way.segments)
 	if s.err == nil && !lost && !way.now.Cut {
 		time.AfterFunc(took, func() {

@@ -11,6 +11,7 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"time"
 )
 
 // Network gives what package net gives of the system's network, with its errors. Its
@@ -25,6 +26,19 @@ type Network interface {
 
 	// DialContext makes a stream. It returns when ctx ends.
 	DialContext(ctx context.Context, address string) (net.Conn, error)
+}
+
+// Progress is what the kernel knows about the bytes that were written to a stream.
+type Progress struct {
+	Acknowledged uint64        // by the peer's kernel; only its growth has a meaning
+	Pending      int           // written, and not yet acknowledged
+	RoundTrip    time.Duration // smoothed, queues on the way included; 0: unknown
+	MinRoundTrip time.Duration // 0: unknown
+}
+
+// ProgressConn is a stream of a Network that can tell its Progress.
+type ProgressConn interface {
+	Progress() Progress
 }
 
 // PacketConn is the part of *net.UDPConn that gossip needs.

@@ -1,0 +1,60 @@
+package simnet
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// acks is what a stream has learnt about its bytes. Acknowledgements need no timers: they count when somebody asks.
+type acks struct {
+	returning []ack // in the order of their arrival
+	progress  underlay.Progress
+}
+
+type ack struct {
+	due       time.Time
+	bytes     int
+	roundTrip time.Duration
+}
+
+// expectAck sends the acknowledgement of a segment that has just arrived.
+func (s *stream) expectAck(g segment, now time.Time) {
+	s.countAcks(now)
+	back := s.peer.way()
+	due := now.Add(latency + back.now.Latency + back.backlog())
+	s.returning = append(s.returning, ack{due, len(g.data), due.Sub(g.sent)})
+}
+
+// countAcks takes in the acknowledgements that have arrived by now.
+func (s *stream) countAcks(now time.Time) {
+	if s.peer.way().now.Cut {
+		return
+	}
+	for len(s.returning) > 0 && !s.returning[0].due.After(now) {
+		a := s.returning[0]
+		s.returning = s.returning[1:]
+		s.progress.Acknowledged += uint64(a.bytes)
+		s.measure(a.roundTrip)
+	}
+}
+
+// measure adds a sample to the round trips, with the weight that TCP gives it (RFC 6298).
+func (s *stream) measure(roundTrip time.Duration) {
+	p := &s.progress
+	if p.RoundTrip == 0 {
+		p.RoundTrip, p.MinRoundTrip = roundTrip, roundTrip
+	}
+	p.RoundTrip += (roundTrip - p.RoundTrip) / 8
+	p.MinRoundTrip = min(p.MinRoundTrip, roundTrip)
+}
+
+// Progress implements underlay.ProgressConn.
+func (s *stream) Progress() underlay.Progress {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	s.countAcks(time.Now())
+	p := s.progress
+	p.Pending = int(s.written - p.Acknowledged)
+	return p
+}
