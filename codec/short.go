@@ -3,8 +3,9 @@ package codec
 import "encoding/binary"
 
 // Protocol is the level of the mailbox protocol that this release speaks; see [Version].
-// Level 2 adds headers, short frames and splices.
-const Protocol = 2
+// Level 2 adds headers, short frames and splices. Level 3 adds bulk connections, and the formats that keep
+// long and thin links full.
+const Protocol = 3
 
 const (
 	defineMagic  = 'D'

@@ -60,6 +60,10 @@ type Config struct {
 	// for unread replies; at the limit reading pauses. Default 8 MiB.
 	QueueBytes int
 
+	// MemoryBytes is the memory for all windows and queues of the node's streams, topics and batches together.
+	// None of them gets more than what is still free, so slow peers leave room for the others. Default 512 MiB.
+	MemoryBytes int
+
 	// Relay says whether this node uses relays and serves as one. Default RelayOn.
 	Relay Relay
 
@@ -114,6 +118,7 @@ func (c Config) withDefaults() (Config, error) {
 		{"InFlight", &c.InFlight, 256, 1 << 16},
 		{"MaxConnections", &c.MaxConnections, 4096, 1 << 20},
 		{"QueueBytes", &c.QueueBytes, 8 << 20, 1 << 30},
+		{"MemoryBytes", &c.MemoryBytes, 512 << 20, min(1<<40, math.MaxInt)},
 		{"StreamWindow", &c.StreamWindow, 1 << 20, 1 << 30},
 		{"StreamBytes", &c.StreamBytes, 256 << 20, min(1<<40, math.MaxInt)},
 		{"MaxStreams", &c.MaxStreams, 1024, 1 << 20},

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/sp"
@@ -42,6 +44,7 @@ type Messenger struct {
 	counters  counters
 	timings   timings
 	pool      *peer.Pool
+	budget    *budget.Budget
 	listeners map[string]*sp.Socket // by service; none: sends only
 	own       own
 	seen      once.Seen
@@ -75,8 +78,8 @@ type Messenger struct {
 	lateCalls    wait.Gate // calls that began during Shutdown
 	lingering    wait.Gate // calls that a closing mailbox still serves
 	lingerer     atomic.Pointer[Lingerer]
-	lateHandlers wait.Gate // messages of this node to itself that are handled during Shutdown
-	crew         wait.Crew // goroutines of its own, but for the pool's
+	lateHandlers wait.Gate  // messages of this node to itself that are handled during Shutdown
+	crew         await.Crew // the Messenger's goroutines; the pool has a crew of its own
 	closing      sync.Once
 	withdrawn    sync.Once
 	advertised   []string      // services, that withdraw takes back
@@ -104,6 +107,7 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 		started:   time.Now(),
 		handler:   h,
 		parser:    codec.NewParser(),
+		budget:    budget.New(cfg.MemoryBytes),
 		listeners: make(map[string]*sp.Socket),
 		done:      make(chan struct{}),
 		watch:     make(chan struct{}, 1),

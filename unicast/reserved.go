@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -69,6 +70,10 @@ func (m *Messenger) RequestReserved(ctx context.Context, node, topic string, bod
 // MaxReserved returns the largest body for a reserved topic: Config.MaxMessage plus about 2 KiB, at most 16 MiB.
 // It is for Parley's own packages.
 func (m *Messenger) MaxReserved() int { return m.cfg.maxReserved() }
+
+// Budget returns the node's memory, Config.MemoryBytes.
+// It is for Parley's own packages.
+func (m *Messenger) Budget() *budget.Budget { return m.budget }
 
 func checkReserved(topic string) error {
 	if !reservedTopic(topic) {

@@ -1,4 +1,4 @@
-// Package await has the ways to wait that all layers share: for a change, for a time, and before a retry.
+// Package await has the ways to wait that all layers share: for a change, for a time, before a retry, and for goroutines.
 package await
 
 import (

@@ -1,9 +1,8 @@
-// Package wait has the small tools with which a mailbox waits, and counts work in progress.
-package wait
+package await
 
 import "sync"
 
-// Crew owns goroutines: it starts them until it is dismissed, and waits for all.
+// Crew owns goroutines: it starts them until it is dismissed, and waits for all. The zero value is ready to use.
 type Crew struct {
 	mu        sync.Mutex
 	dismissed bool
@@ -21,7 +20,21 @@ func (c *Crew) Start(fn func()) bool {
 	return true
 }
 
-// Dismiss makes Start fail from now on.
+// Enter is Start for work on the caller's goroutine. If it returns true, Leave must follow.
+func (c *Crew) Enter() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.dismissed {
+		return false
+	}
+	c.wg.Add(1)
+	return true
+}
+
+// Leave ends the work of Enter.
+func (c *Crew) Leave() { c.wg.Done() }
+
+// Dismiss makes Start and Enter fail from now on.
 func (c *Crew) Dismiss() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

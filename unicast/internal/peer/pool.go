@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
-	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
 // Directory is the part of unicast.Directory that a Pool reads.
@@ -54,7 +53,7 @@ type Pool struct {
 	draining atomic.Bool     // a Shutdown bounds how long links drain
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
-	crew     wait.Crew
+	crew     await.Crew
 	log      *quiet.Log
 	logSlots chan struct{} // a token for each line being written
 	logging  sync.WaitGroup

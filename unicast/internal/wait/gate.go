@@ -1,3 +1,4 @@
+// Package wait has the small tools with which a mailbox waits, and counts work in progress.
 package wait
 
 import (
