@@ -138,7 +138,7 @@ func files(t *testing.T, root string) (all []goFile) {
 			if p != root && (strings.HasPrefix(name, ".") || name == "testdata" || name == "bin") {
 				return filepath.SkipDir
 			}
-			if p == filepath.Join(root, "test", "bench") {
+			if p == filepath.Join(root, "test", "bench") || p == filepath.Join(root, "test", "lab") {
 				return filepath.SkipDir // a module of its own, with other dependencies
 			}
 			return nil

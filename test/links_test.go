@@ -13,7 +13,7 @@ var link = regexp.MustCompile(`\]\(([^)\s]+)[)]`)
 // Every link to a file, in every page, leads to one.
 func TestLinksLeadSomewhere(t *testing.T) {
 	var pages []string
-	for _, pattern := range []string{"*.md", "docs/*.md", "examples/*.md", "test/bench/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "examples/*.md", "test/bench/*.md", "test/lab/*.md"} {
 		found, err := filepath.Glob(filepath.Join("..", filepath.FromSlash(pattern)))
 		if err != nil || len(found) == 0 {
 			t.Fatalf("%s: %v, %v", pattern, found, err)

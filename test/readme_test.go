@@ -31,7 +31,7 @@ var tours = []struct {
 }
 
 // runElsewhere matches the commands that test/embed (go install), test/compose and .ci/run execute.
-var runElsewhere = regexp.MustCompile(`^(go (install|test|run -C test/bench)|docker compose|bash \.ci/run|make\b|go run \./cmd/parley demo$)`)
+var runElsewhere = regexp.MustCompile(`^(go (install|test|run -C test/(bench|lab))|docker compose|bash \.ci/run|make\b|go run \./cmd/parley demo$)`)
 
 // foreground matches the commands that keep their terminal.
 var foreground = regexp.MustCompile(`^(parley (agent|listen|subscribe|events|sp (rep|pull|respondent)|expose|bridge|pipe --agent)|nngcat --rep|curl -N)\b`)
