@@ -41,5 +41,6 @@
 //
 //   - cluster: [Metadata], [Record], [ServiceQuery], [ServiceAnswer]
 //   - unicast: [StreamFrame], [StreamAck], [RelayHop], [RelayResult]
+//   - pubsub: [TopicCall], [TopicRun], [TopicInterest], [TopicPublishers], [TopicResults], each with its layout
 //   - outbox: [OutboxBatch], [OutboxReply], [OutboxJob], [OutboxResult], [OutboxRun]
 package codec

@@ -2,6 +2,7 @@ package codec
 
 import (
 	"cmp"
+	"encoding/binary"
 	"fmt"
 )
 
@@ -71,6 +72,27 @@ func (r *reader) uint(size uint64) (n uint64) {
 		n = n<<8 | uint64(c)
 	}
 	return n
+}
+
+// uvarint reads an integer in the form of binary.AppendUvarint.
+func (r *reader) uvarint() uint64 {
+	n, size := binary.Uvarint(r.b)
+	if size <= 0 {
+		r.check("", ErrTruncated)
+		return 0
+	}
+	r.b = r.b[size:]
+	return n
+}
+
+// shortText reads one byte of length and that many bytes, which the caller validates.
+func (r *reader) shortText() string { return string(r.bytes(r.uint(1))) }
+
+// atMost fails r if the count or size n is over limit.
+func (r *reader) atMost(field string, n uint64, limit int) {
+	if n > uint64(limit) {
+		r.check(field, fmt.Errorf("%d is over the limit of %d", n, limit))
+	}
 }
 
 func (r *reader) id() (id [16]byte) {

@@ -51,9 +51,9 @@ type job struct {
 
 func (j *job) cost() int { return 128 + len(j.call) }
 
-func (x *publisher) newJob(group string, h *head, body []byte) *job {
-	call := make([]byte, callSize, callSize+h.size()+len(body))
-	return &job{x: x, number: x.nextNumber(), group: group, topic: h.topic, call: appendBody(h.append(call, 1), body)}
+func (x *publisher) newJob(group string, h *codec.TopicHead, body []byte) *job {
+	call := make([]byte, codec.TopicCallSize, codec.TopicCallSize+h.Size()+len(body))
+	return &job{x: x, number: x.nextNumber(), group: group, topic: h.Topic, call: codec.AppendTopicBody(h.Append(call, 1), body)}
 }
 
 func (x *publisher) groupQueue(group string) *groupQueue {
@@ -148,8 +148,8 @@ func (x *publisher) queueNotice(group string, q *groupQueue) {
 	if q.untold == 0 || q.untoldTopic == "" || q.dispatchers > 0 {
 		return
 	}
-	h := head{kind: runGap, topic: q.untoldTopic}
-	j := &job{x: x, number: x.nextNumber(), group: group, topic: h.topic, call: h.append(make([]byte, callSize), 1), notice: true}
+	h := codec.TopicHead{Kind: codec.TopicGap, Topic: q.untoldTopic}
+	j := &job{x: x, number: x.nextNumber(), group: group, topic: h.Topic, call: h.Append(make([]byte, codec.TopicCallSize), 1), notice: true}
 	if x.specOf(j).Members != nil {
 		q.untoldTopic = ""
 		x.queueJob(j)
@@ -188,9 +188,9 @@ func (x *publisher) dispatch(ctx context.Context, q *groupQueue, j *job, limit t
 			return "", failed
 		}
 		tried, spec.Timeout = spec.Members, limit
-		missed := min(q.untold, maxGap)
+		missed := min(q.untold, codec.MaxTopicCount)
 		q.untold -= missed
-		appendCall(j.call[:0], opJob, x.node.Instance(), 0, uint64(missed))
+		codec.TopicCall{Op: codec.TopicJob, From: x.node.Instance(), Number: uint64(missed)}.Append(j.call[:0])
 		x.mu.Unlock()
 		_, member, err := x.mail.Dispatch(ctx, spec)
 		x.mu.Lock()

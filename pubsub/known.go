@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -88,10 +89,10 @@ func (x *subscriber) unconfirmed(revision uint64) (names []string, news <-chan s
 func (x *subscriber) serveFetch(from instance, observer, withNewcomers bool) ([]byte, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	in := interest{revision: x.revision, maxCall: x.mail.MaxReserved(), selectors: make(map[selector]uint64, len(x.entries))}
+	in := codec.TopicInterest{Revision: x.revision, MaxCall: x.mail.MaxReserved()}
 	if withNewcomers {
 		x.sweep()
-		in.newcomers = x.testify(slices.Collect(maps.Values(x.newcomers)))
+		in.Newcomers = x.testify(slices.Collect(maps.Values(x.newcomers)))
 	}
 	if observer {
 		x.leasedUntil = x.addLease(x.revision, leaseTime)
@@ -99,9 +100,9 @@ func (x *subscriber) serveFetch(from instance, observer, withNewcomers bool) ([]
 		return nil, notListed(from)
 	}
 	for s, e := range x.entries {
-		in.selectors[s] = e.revision
+		in.Selectors = append(in.Selectors, codec.TopicSelector{Pattern: s.pattern, Group: s.group, Revision: e.revision})
 	}
-	return in.encode(), nil
+	return in.Append(nil), nil
 }
 
 func notListed(i instance) error {
@@ -184,7 +185,7 @@ func (x *subscriber) notify(w *watcher) {
 
 func (x *subscriber) confirm(w *watcher, revision uint64) bool {
 	x.count.notified.Add(1)
-	if _, err := x.call(x.notifying, w.instance, opNotify, revision); err != nil && !errors.Is(err, unicast.ErrNoListener) {
+	if _, err := x.call(x.notifying, w.instance, codec.TopicNotify, revision); err != nil && !errors.Is(err, unicast.ErrNoListener) {
 		return false
 	}
 	x.mu.Lock()

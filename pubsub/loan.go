@@ -29,17 +29,17 @@ func loanClass(n int) (class, size int) {
 // copyFor moves the bodies out of the connection's memory. Each of subs must call finish.
 func (r *run) copyFor(subs []*Subscription) {
 	switch {
-	case len(subs) == 0 || len(r.bodies) == 0:
-		r.bodies = nil
+	case len(subs) == 0 || len(r.Bodies) == 0:
+		r.Bodies = nil
 	case !r.suitsLoan(subs):
-		r.bodies = bytes.Clone(r.bodies)
+		r.Bodies = bytes.Clone(r.Bodies)
 	default:
-		class, size := loanClass(len(r.bodies))
+		class, size := loanClass(len(r.Bodies))
 		if r.loan, _ = loans[class].Get().(*loan); r.loan == nil {
 			r.loan = &loan{buf: make([]byte, 0, size)}
 		}
 		r.loan.borrowers.Store(int32(len(subs)))
-		r.bodies = append(r.loan.buf, r.bodies...)
+		r.Bodies = append(r.loan.buf, r.Bodies...)
 	}
 }
 
@@ -52,7 +52,7 @@ func (r *run) suitsLoan(subs []*Subscription) bool {
 			owners++
 		}
 	}
-	return owners == 0 && len(r.bodies) >= minLoan || owners == 1 && r.count > 1 && len(r.bodies)/r.count >= minLoan
+	return owners == 0 && len(r.Bodies) >= minLoan || owners == 1 && r.Count > 1 && len(r.Bodies)/r.Count >= minLoan
 }
 
 // finish ends one subscription's use of r, and records its result.

@@ -84,7 +84,7 @@ func (t *Topics) Publish(ctx context.Context, topic string, body []byte, options
 	for _, option := range options {
 		o |= option
 	}
-	h := head{topic: topic, headers: codec.HeadersFrom(ctx)}
+	h := codec.TopicHead{Topic: topic, Headers: codec.HeadersFrom(ctx)}
 	pending, err := t.pub.publish(ctx, &h, body, o, &r)
 	awaited := pending.release != nil
 	if awaited {
@@ -127,13 +127,13 @@ type outcome struct {
 // mailboxOverhead is what unicast.Messenger.MaxReserved adds to the message limit. It holds any head.
 const mailboxOverhead = 1<<10 + codec.HeadersOverhead
 
-func (x *publisher) publish(ctx context.Context, h *head, body []byte, o PublishOption, r *Receipt) (rest pending, err error) {
+func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte, o PublishOption, r *Receipt) (rest pending, err error) {
 	if limit := x.maxCall - mailboxOverhead; len(body) > limit {
 		return rest, &codec.LimitError{What: "body", Size: len(body), Limit: limit}
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	route, err := x.awaitRoute(ctx, h.topic, len(body))
+	route, err := x.awaitRoute(ctx, h.Topic, len(body))
 	if err != nil {
 		return rest, err
 	}
@@ -169,26 +169,26 @@ func (x *publisher) publish(ctx context.Context, h *head, body []byte, o Publish
 		}
 	}
 	if o&Acked != 0 {
-		h.ack = x.nextNumber()
+		h.Ack = x.nextNumber()
 	}
 	for _, p := range route.peers {
 		if o&Keep != 0 {
-			h.through = p.have
+			h.Through = p.have
 		}
 		if b, err := x.queue(p, h, body); err != nil {
 			r.fail(p.name, failure(p.name, unicast.NotDelivered, err))
 		} else if awaited {
-			rest.outcomes = append(rest.outcomes, x.outcomeAt(p, b, h.ack))
+			rest.outcomes = append(rest.outcomes, x.outcomeAt(p, b, h.Ack))
 		}
 	}
 	if o&(RequireSubscribers|Keep) == RequireSubscribers && r.Nodes+r.Groups == 0 {
 		return rest, nil // the caller is told that it failed, so no subscriber has missed it
 	}
 	for _, p := range route.down {
-		p.noteGap(h.topic, 1)
+		p.noteGap(h.Topic, 1)
 	}
 	for _, name := range route.downGroups {
-		x.groupQueue(name).miss(h.topic)
+		x.groupQueue(name).miss(h.Topic)
 	}
 	return rest, nil
 }
@@ -292,13 +292,13 @@ func gather(ctx context.Context, outcomes []outcome, r Receipt) (_ Receipt, defe
 }
 
 type keptMessage struct {
-	head
+	codec.TopicHead
 	body []byte
 }
 
 // keep replaces the kept message of a topic. x.mu is held.
-func (x *publisher) keep(h head, body []byte) error {
-	size, i := x.stats.KeptBytes+len(body), slices.IndexFunc(x.kept, func(k keptMessage) bool { return k.topic == h.topic })
+func (x *publisher) keep(h codec.TopicHead, body []byte) error {
+	size, i := x.stats.KeptBytes+len(body), slices.IndexFunc(x.kept, func(k keptMessage) bool { return k.Topic == h.Topic })
 	if i >= 0 {
 		size -= len(x.kept[i].body)
 	}
@@ -308,7 +308,7 @@ func (x *publisher) keep(h head, body []byte) error {
 	if i >= 0 {
 		x.kept = slices.Delete(x.kept, i, i+1)
 	}
-	if h.kind = runReplay; len(body) > 0 {
+	if h.Kind = codec.TopicReplay; len(body) > 0 {
 		x.kept = append(x.kept, keptMessage{h, bytes.Clone(body)})
 	}
 	x.stats.KeptBytes = size

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/unicast"
@@ -238,9 +239,9 @@ func (x *publisher) serveNotify(ctx context.Context, from instance, revision uin
 
 // fetch runs until the interest of p is up to date, or p is not alive. It locks x.mu.
 func (x *publisher) fetch(p *peer) {
-	op := byte(opFetch)
+	op := codec.TopicFetch
 	if x.node.IsObserver() {
-		op = opLease
+		op = codec.TopicLease
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -252,7 +253,7 @@ func (x *publisher) fetch(p *peer) {
 		p.expired, p.want = false, 0 // the reply is newer than all earlier notifications
 		x.stats.Fetches++
 		x.mu.Unlock()
-		var in interest
+		var in codec.TopicInterest
 		reply, err := x.call(p.ctx, p.instance, op, withNewcomers)
 		if err == nil {
 			in, err = parseInterest(reply)
@@ -277,27 +278,30 @@ func (x *publisher) fetch(p *peer) {
 }
 
 // install replaces the interest of p, and replays kept messages for its new subscriptions.
-func (x *publisher) install(p *peer, in interest) {
-	for _, i := range in.newcomers.named {
-		x.peer(i)
+func (x *publisher) install(p *peer, in codec.TopicInterest) {
+	for _, i := range in.Newcomers.Named {
+		x.peer(instance{i.Name, i.ID})
 	}
-	if in.newcomers.doubts&doubtCut != 0 {
+	if in.Newcomers.Cut {
 		x.addPeers(unicast.ServiceRep)
-	} else if in.newcomers.doubts != 0 && p.have == 0 {
+	} else if in.Newcomers.Unsteady && p.have == 0 {
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 	had := p.have
-	p.noTopics = in.revision == 0
-	p.maxCall = min(in.maxCall, x.maxCall)
-	p.have, p.selectors, p.index = in.revision, in.selectors, pattern.Index[selector]{}
+	p.noTopics = in.Revision == 0
+	p.maxCall = min(in.MaxCall, x.maxCall)
+	p.have, p.selectors, p.index = in.Revision, make(map[selector]uint64), pattern.Index[selector]{}
+	for _, s := range in.Selectors {
+		p.selectors[selector{s.Pattern, s.Group}] = s.Revision
+	}
 	for s := range p.selectors {
 		p.index.Add(s.pattern, s)
 	}
 	for _, k := range x.kept {
-		for s := range p.index.Matching(k.topic) {
-			if s.group == "" && p.selectors[s] > had && x.mayReceive(p, "", k.topic) {
-				k.after, k.through = had, p.have
-				_, _ = x.queue(p, &k.head, k.body) // a failure is a gap
+		for s := range p.index.Matching(k.Topic) {
+			if s.group == "" && p.selectors[s] > had && x.mayReceive(p, "", k.Topic) {
+				k.After, k.Through = had, p.have
+				_, _ = x.queue(p, &k.TopicHead, k.body) // a failure is a gap
 				break
 			}
 		}

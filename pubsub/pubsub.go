@@ -176,24 +176,25 @@ func (t *Topics) serve(ctx context.Context, from string, body []byte) ([]byte, e
 		return nil, err
 	case t.ctx.Err() != nil:
 		return nil, unicast.ErrNoListener
-	case c.op != opJob && c.to != t.node.Instance():
+	case c.Op != codec.TopicJob && c.To != t.node.Instance():
 		return nil, fmt.Errorf("%w: the node has restarted", unicast.ErrBusy)
 	}
-	peer := instance{from, c.from}
-	switch c.op {
-	case opFetch, opLease:
-		return t.sub.serveFetch(peer, c.op == opLease, c.number != 0)
-	case opIntroduce:
+	peer := instance{from, c.From}
+	switch c.Op {
+	case codec.TopicFetch, codec.TopicLease:
+		return t.sub.serveFetch(peer, c.Op == codec.TopicLease, c.Number != 0)
+	case codec.TopicIntroduce:
 		return t.sub.serveIntroduce(peer)
-	case opNotify:
-		return nil, t.pub.serveNotify(ctx, peer, c.number)
-	case opBatch:
+	case codec.TopicNotify:
+		return nil, t.pub.serveNotify(ctx, peer, c.Number)
+	case codec.TopicBatch:
 		return t.sub.serveBatch(ctx, peer, &c), nil
-	case opCollect:
-		return t.sub.serveCollect(ctx, ackID{peer, c.number})
-	default:
+	case codec.TopicCollect:
+		return t.sub.serveCollect(ctx, ackID{peer, c.Number})
+	case codec.TopicJob:
 		return nil, t.sub.serveJob(ctx, from, &c)
 	}
+	return nil, errMalformed
 }
 
 // instance is one run of a node.
@@ -204,8 +205,8 @@ type instance struct {
 
 func (t *Topics) self() instance { return instance{t.node.Name(), t.node.Instance()} }
 
-func (t *Topics) call(ctx context.Context, to instance, op byte, number uint64) ([]byte, error) {
-	return t.mail.RequestReserved(ctx, to.name, reservedTopic, appendCall(nil, op, t.node.Instance(), to.id, number))
+func (t *Topics) call(ctx context.Context, to instance, op codec.TopicOp, number uint64) ([]byte, error) {
+	return t.mail.RequestReserved(ctx, to.name, reservedTopic, codec.TopicCall{Op: op, From: t.node.Instance(), To: to.id, Number: number}.Append(nil))
 }
 
 // presence is what the member list says of an instance.

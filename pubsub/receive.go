@@ -42,7 +42,7 @@ type ackID struct {
 // result is what this node's subscriptions made of an Acked message.
 type result struct {
 	arrived time.Time
-	code    byte
+	code    codec.TopicOutcome
 	done    chan struct{}
 
 	mu       sync.Mutex
@@ -80,25 +80,25 @@ func (r *result) finish(err error) {
 func (x *subscriber) serveBatch(ctx context.Context, from instance, c *call) (forbidden []byte) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if !x.advance(from, c.number) {
+	if !x.advance(from, c.Number) {
 		return nil
 	}
 	subs := make([]*Subscription, 0, 64)
 	for _, r := range c.runs {
 		r.from, subs = from.name, subs[:0]
-		code, counter := byte(resultHandled), &x.count.received
+		code, counter := codec.TopicHandled, &x.count.received
 		if !x.allows(ctx, r) {
-			code, counter, forbidden = resultForbidden, &x.count.forbidden, []byte(r.topic)
+			code, counter, forbidden = codec.TopicForbidden, &x.count.forbidden, []byte(r.Topic)
 		} else if subs = x.appendMatching(subs, r); len(subs) == 0 {
-			code, counter = resultUnmatched, &x.count.unmatched
+			code, counter = codec.TopicUnmatched, &x.count.unmatched
 		}
-		if r.kind != runGap {
-			counter.Add(uint64(r.count))
+		if r.Kind != codec.TopicGap {
+			counter.Add(uint64(r.Count))
 		}
 		r.copyFor(subs)
-		if r.ack != 0 {
+		if r.Ack != 0 {
 			r.result = &result{arrived: time.Now(), code: code, pending: len(subs), done: make(chan struct{})}
-			x.remember(ackID{from, r.ack}, r.result)
+			x.remember(ackID{from, r.Ack}, r.result)
 		}
 		for _, s := range subs {
 			s.push(r)
@@ -140,11 +140,11 @@ func (x *subscriber) forgetSources() {
 }
 
 func (x *subscriber) allows(ctx context.Context, r *run) bool {
-	if x.node.Identity() == nil || x.mail.Allows(ctx, "publish", r.topic) || r.topic == "" && x.mail.AllowsSome(ctx, "publish") {
+	if x.node.Identity() == nil || x.mail.Allows(ctx, "publish", r.Topic) || r.Topic == "" && x.mail.AllowsSome(ctx, "publish") {
 		return true
 	}
-	x.mail.NoteForbidden(r.from, "publish", r.topic)
-	x.log.Warn("message rejected by the policy", "peer", r.from, "kind", "publish", "topic", r.topic)
+	x.mail.NoteForbidden(r.from, "publish", r.Topic)
+	x.log.Warn("message rejected by the policy", "peer", r.from, "kind", "publish", "topic", r.Topic)
 	return false
 }
 
@@ -152,18 +152,18 @@ func (x *subscriber) allows(ctx context.Context, r *run) bool {
 func (x *subscriber) appendMatching(subs []*Subscription, r *run) []*Subscription {
 	add := func(e *entry) {
 		for _, s := range e.subs {
-			if e.group == "" && (r.through == 0 || r.after < s.revision && s.revision <= r.through) {
+			if e.group == "" && (r.Through == 0 || r.After < s.revision && s.revision <= r.Through) {
 				subs = append(subs, s)
 			}
 		}
 	}
-	if r.topic == "" {
+	if r.Topic == "" {
 		for _, e := range x.entries {
 			add(e)
 		}
 		return subs
 	}
-	for e := range x.index.Matching(r.topic) {
+	for e := range x.index.Matching(r.Topic) {
 		add(e)
 	}
 	return subs
@@ -197,8 +197,8 @@ func (x *subscriber) serveCollect(ctx context.Context, id ackID) ([]byte, error)
 	if r == nil {
 		return nil, nil
 	}
-	if r.code != resultHandled {
-		return []byte{r.code}, nil
+	if r.code != codec.TopicHandled {
+		return []byte{byte(r.code)}, nil
 	}
 	select {
 	case <-r.done:
@@ -207,17 +207,17 @@ func (x *subscriber) serveCollect(ctx context.Context, id ackID) ([]byte, error)
 	}
 	switch {
 	case r.unseen && !r.touched && !r.deferred:
-		return []byte{resultUnseen}, nil
+		return []byte{byte(codec.TopicUnseen)}, nil
 	case r.unseen && r.err == nil:
-		return []byte{resultPartlyUnseen}, nil
+		return []byte{byte(codec.TopicPartlyUnseen)}, nil
 	case !r.touched && r.deferred:
-		return []byte{resultDeferred}, nil
+		return []byte{byte(codec.TopicDeferred)}, nil
 	case !r.touched:
-		return []byte{resultUnmatched}, nil
+		return []byte{byte(codec.TopicUnmatched)}, nil
 	case r.err == errLaggedHere:
-		return []byte{resultLagged}, nil
+		return []byte{byte(codec.TopicLagged)}, nil
 	}
-	return []byte{resultHandled}, handlerError(ctx, r.err)
+	return []byte{byte(codec.TopicHandled)}, handlerError(ctx, r.err)
 }
 
 // statusError chooses the status of a reply.
@@ -292,7 +292,7 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *call) error {
 		x.count.forbidden.Add(1)
 		return statusError{unicast.ErrForbidden, codec.StatusForbidden}
 	}
-	s, err := x.occupy(unicast.GroupOf(ctx), r.topic)
+	s, err := x.occupy(unicast.GroupOf(ctx), r.Topic)
 	if err != nil {
 		return err
 	}
@@ -307,10 +307,10 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *call) error {
 	defer limited.Cancel(nil)
 	defer context.AfterFunc(s.ctx, func() { limited.Cancel(nil) })()
 	if !s.borrows {
-		r.bodies = bytes.Clone(r.bodies)
+		r.Bodies = bytes.Clone(r.Bodies)
 	}
-	s.lagged(int(c.number))
-	if r.kind == runGap {
+	s.lagged(int(c.Number))
+	if r.Kind == codec.TopicGap {
 		return nil
 	}
 	err = s.handle(limited, r)

@@ -35,9 +35,9 @@ type batch struct {
 	number   uint64
 	buf      *[]byte
 	messages int
-	last     head // of the last run
-	countAt  int  // where its count is
-	sealed   bool // it has been sent, and cannot grow
+	last     codec.TopicHead // of the last run
+	countAt  int             // where its count is
+	sealed   bool            // it has been sent, and cannot grow
 
 	done chan struct{} // closed when it leaves the queue or its peer is down; nil unless it is awaited
 	err  error
@@ -52,14 +52,14 @@ func (x *publisher) hasRoom(p *peer, size int) bool {
 }
 
 // queue adds a message to the queue of p and returns its batch. With an error, the message is a gap.
-func (x *publisher) queue(p *peer, h *head, body []byte) (b *batch, err error) {
+func (x *publisher) queue(p *peer, h *codec.TopicHead, body []byte) (b *batch, err error) {
 	if limit := p.maxCall - mailboxOverhead; len(body) > limit {
 		err = &codec.LimitError{What: "body", Size: len(body), Limit: limit}
 	} else if !x.hasRoom(p, len(body)) {
 		err = ErrLagged
 	}
 	if err != nil {
-		p.noteGap(h.topic, 1)
+		p.noteGap(h.Topic, 1)
 		x.dropped(p.name, 1, err)
 		x.startSending(p)
 		return nil, err
@@ -67,18 +67,18 @@ func (x *publisher) queue(p *peer, h *head, body []byte) (b *batch, err error) {
 	if p.gaps != nil {
 		x.queueGaps(p)
 	}
-	size := h.size() + len(body)
+	size := h.Size() + len(body)
 	b = x.tail(p, size)
 	buf := *b.buf
 	if need := len(buf) + size; need > cap(buf) { // append would grow a large batch in many small steps
 		buf = append(make([]byte, 0, max(need, min(8*need, batchBytes))), buf...)
 	}
 	if b.last != *h {
-		buf = h.append(buf, 0)
+		buf = h.Append(buf, 0)
 		b.last, b.countAt = *h, len(buf)-4
 	}
 	binary.BigEndian.PutUint32(buf[b.countAt:], binary.BigEndian.Uint32(buf[b.countAt:])+1)
-	p.grow(b, appendBody(buf, body))
+	p.grow(b, codec.AppendTopicBody(buf, body))
 	b.messages++
 	return b, nil
 }
@@ -97,7 +97,7 @@ func (x *publisher) tail(p *peer, size int) *batch {
 	}
 	b := &batch{number: x.nextNumber(), buf: buffers.Get().(*[]byte)}
 	*b.buf = (*b.buf)[:0]
-	p.grow(b, appendCall(*b.buf, opBatch, x.node.Instance(), p.id, b.number))
+	p.grow(b, codec.TopicCall{Op: codec.TopicBatch, From: x.node.Instance(), To: p.id, Number: b.number}.Append(*b.buf))
 	p.batches = append(p.batches, b)
 	x.startSending(p)
 	return b
@@ -110,16 +110,16 @@ func (q *sendQueue) noteGap(topic string, count int) {
 	if q.gaps[topic] == 0 && len(q.gaps) >= maxGapTopics {
 		topic = ""
 	}
-	q.gaps[topic] += min(count, maxGap-q.gaps[topic])
+	q.gaps[topic] += min(count, codec.MaxTopicCount-q.gaps[topic])
 }
 
 func (x *publisher) queueGaps(p *peer) {
 	for topic, count := range p.gaps {
 		if topic == "" || x.mayReceive(p, "", topic) {
-			h := head{kind: runGap, topic: topic}
-			b := x.tail(p, h.size())
+			h := codec.TopicHead{Kind: codec.TopicGap, Topic: topic}
+			b := x.tail(p, h.Size())
 			b.last = h
-			p.grow(b, h.append(*b.buf, count))
+			p.grow(b, h.Append(*b.buf, count))
 		}
 	}
 	p.gaps = nil
@@ -146,7 +146,7 @@ func (x *publisher) dropQueue(p *peer, keep int) {
 		if i >= keep {
 			c, _ := parseCall(*b.buf)
 			for _, r := range c.runs {
-				p.noteGap(r.topic, r.count)
+				p.noteGap(r.Topic, r.Count)
 			}
 			p.bytes -= len(*b.buf)
 			count += b.messages
@@ -259,7 +259,7 @@ func (x *publisher) collect(ctx context.Context, p *peer, ack uint64) (handledBy
 		return "", failure(p.name, unicast.Unknown, ctx.Err())
 	}
 	defer p.collecting.release()
-	reply, err := x.call(ctx, p.instance, opCollect, ack)
+	reply, err := x.call(ctx, p.instance, codec.TopicCollect, ack)
 	if e, ok := errors.AsType[*unicast.Error](err); ok {
 		if errors.Is(e, context.DeadlineExceeded) { // the handler runs on
 			return "", failure(p.name, unicast.Unknown, context.DeadlineExceeded)
@@ -267,20 +267,20 @@ func (x *publisher) collect(ctx context.Context, p *peer, ack uint64) (handledBy
 		return "", failure(p.name, max(e.Outcome, unicast.Unknown), e.Err)
 	}
 	if len(reply) == 1 {
-		switch reply[0] {
-		case resultHandled:
+		switch codec.TopicOutcome(reply[0]) {
+		case codec.TopicHandled:
 			return p.name, nil
-		case resultUnmatched:
+		case codec.TopicUnmatched:
 			return "", nil
-		case resultDeferred:
+		case codec.TopicDeferred:
 			return "", ErrDeferred
-		case resultForbidden:
+		case codec.TopicForbidden:
 			return "", failure(p.name, unicast.NotDelivered, unicast.ErrForbidden)
-		case resultUnseen:
+		case codec.TopicUnseen:
 			return "", failure(p.name, unicast.NotDelivered, ErrUnseen)
-		case resultPartlyUnseen:
+		case codec.TopicPartlyUnseen:
 			return "", failure(p.name, unicast.Unknown, ErrUnseen)
-		case resultLagged: // other subscriptions there may have handled it
+		case codec.TopicLagged: // other subscriptions there may have handled it
 			return "", failure(p.name, unicast.Unknown, ErrLagged)
 		}
 	}

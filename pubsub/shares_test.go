@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -25,15 +26,15 @@ func TestOneNameGetsOnlyItsShare(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer topics.Close()
-	call := func(name string, id uint64, op byte) error {
-		b := appendCall(nil, op, id, node.Instance(), 1)
-		for ack := uint64(1); op == opBatch && ack <= 50; ack++ {
-			b = appendBody((&head{topic: "t", ack: ack}).append(b, 1), nil)
+	call := func(name string, id uint64, op codec.TopicOp) error {
+		b := codec.TopicCall{Op: op, From: id, To: node.Instance(), Number: 1}.Append(nil)
+		for ack := uint64(1); op == codec.TopicBatch && ack <= 50; ack++ {
+			b = codec.AppendTopicBody((&codec.TopicHead{Topic: "t", Ack: ack}).Append(b, 1), nil)
 		}
 		_, err := topics.serve(t.Context(), name, b)
 		return err
 	}
-	for _, op := range []byte{opFetch, opIntroduce, opBatch} {
+	for _, op := range []codec.TopicOp{codec.TopicFetch, codec.TopicIntroduce, codec.TopicBatch} {
 		for id := range uint64(100) {
 			_ = call("greedy", id, op)
 		}

@@ -211,14 +211,14 @@ func (s *Subscription) wake() {
 }
 
 // cost is the memory of a queued run.
-func (r *run) cost() int { return 128 + r.size() + cap(r.bodies) }
+func (r *run) cost() int { return 128 + r.Size() + cap(r.Bodies) }
 
 // push queues r, and drops the oldest runs to make room for it.
 func (s *Subscription) push(r *run) {
 	s.mu.Lock()
 	for len(s.queue) > 0 && s.bytes+r.cost() > s.t.cfg.QueueBytes {
 		old := s.pop()
-		s.untold += old.count
+		s.untold += old.Count
 		old.finish(errLaggedHere)
 	}
 	s.queue, s.bytes = append(s.queue, r), s.bytes+r.cost()
@@ -254,8 +254,8 @@ func (s *Subscription) work() {
 			return
 		case r == nil:
 			<-s.wakeUp
-		case r.kind == runGap:
-			s.lagged(missed + r.count)
+		case r.Kind == codec.TopicGap:
+			s.lagged(missed + r.Count)
 		default:
 			s.lagged(missed)
 			r.finish(s.handle(s.ctx, r))
@@ -279,15 +279,15 @@ var errUnsubscribed = fmt.Errorf("%w", ErrUnseen) // of a closed subscription; n
 
 // handle passes the messages of r to the handler, and returns the error of the last one.
 func (s *Subscription) handle(ctx context.Context, r *run) (err error) {
-	for rest := r.bodies; len(rest) > 0 && err != errUnsubscribed; {
+	for rest := r.Bodies; len(rest) > 0 && err != errUnsubscribed; {
 		err = s.handleUntilError(ctx, r, &rest)
 		if limited, ok := ctx.(*timeout.Context); ok {
 			err = limited.Explain(err)
 		}
 		if err != nil && !errors.Is(err, ErrSkip) && !errors.Is(err, ErrDeferred) && s.ctx.Err() == nil {
 			s.t.count.failed.Add(1)
-			s.t.mail.Failing().Failed(r.topic, err.Error(), false)
-			s.t.log.Warn("a subscription's handler failed", "peer", r.from, "topic", r.topic, "err", err)
+			s.t.mail.Failing().Failed(r.Topic, err.Error(), false)
+			s.t.log.Warn("a subscription's handler failed", "peer", r.from, "topic", r.Topic, "err", err)
 		}
 	}
 	return err
@@ -298,19 +298,19 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byt
 	defer func() {
 		s.t.count.handled.Add(handled)
 		if handled > 0 {
-			s.t.mail.Failing().Handled(r.topic)
+			s.t.mail.Failing().Handled(r.Topic)
 		}
 		if v := recover(); v != nil {
 			err = fmt.Errorf("panic: %v", v)
-			s.t.log.Error("a subscription's handler panicked", "topic", r.topic, "err", err, "stack", string(debug.Stack()))
+			s.t.log.Error("a subscription's handler panicked", "topic", r.Topic, "err", err, "stack", string(debug.Stack()))
 		}
 	}()
-	m := Message{From: r.from, Topic: r.topic, Headers: r.headers, Kept: r.kind == runReplay}
+	m := Message{From: r.from, Topic: r.Topic, Headers: r.Headers, Kept: r.Kind == codec.TopicReplay}
 	for ; len(*rest) > 0; handled++ {
 		if s.ctx.Err() != nil {
 			return errUnsubscribed
 		}
-		if m.Body, *rest = cutBody(*rest); r.loan != nil && !s.borrows {
+		if m.Body, *rest = codec.CutTopicBody(*rest); r.loan != nil && !s.borrows {
 			m.Body = bytes.Clone(m.Body)
 		}
 		switch err := s.handler(ctx, m); {

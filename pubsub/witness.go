@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -232,23 +233,23 @@ func (x *subscriber) introduceTo(ctx context.Context, members []instance, enough
 // learnPublishers introduces this node to a witness, and registers the publishers that it names.
 func (x *subscriber) learnPublishers(ctx context.Context, witness instance) (sure bool, err error) {
 	x.count.notified.Add(1)
-	reply, err := x.call(ctx, witness, opIntroduce, 0)
+	reply, err := x.call(ctx, witness, codec.TopicIntroduce, 0)
 	if err != nil {
 		return false, err
 	}
-	leased, publishers, err := parsePublishers(reply)
+	answer, err := codec.ParseTopicPublishers(reply)
 	if err != nil {
 		return false, err
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, p := range publishers.named {
-		x.watch(p)
+	for _, p := range answer.Publishers.Named {
+		x.watch(instance{p.Name, p.ID})
 	}
-	if leased > 0 {
-		x.addLease(0, leased) // an observer has none of this node's revisions
+	if answer.Leased > 0 {
+		x.addLease(0, min(answer.Leased, leaseTime)) // an observer has none of this node's revisions
 	}
-	return publishers.doubts == 0, nil
+	return !answer.Publishers.Cut && !answer.Publishers.Unsteady, nil
 }
 
 // serveIntroduce notes a new subscriber for later publishers, and names the present ones.
@@ -263,19 +264,20 @@ func (x *subscriber) serveIntroduce(from instance) ([]byte, error) {
 	for _, w := range x.watchers {
 		publishers = append(publishers, &w.contact)
 	}
-	return encodePublishers(time.Until(x.leasedUntil), x.testify(publishers), x.mail.MaxReserved()), nil
+	answer := codec.TopicPublishers{Leased: time.Until(x.leasedUntil), Publishers: x.testify(publishers)}
+	return answer.Append(nil, x.mail.MaxReserved()), nil
 }
 
 // testify names the contacts that may be alive. The latest come first: a node that gets a cut list calls
 // all members, and may not list those yet. x.mu is held.
-func (x *subscriber) testify(contacts []*contact) (t testimony) {
+func (x *subscriber) testify(contacts []*contact) (t codec.TopicInstances) {
 	if !x.witnesses()[x.self()] {
-		t.doubts = doubtUnsteady
+		t.Unsteady = true
 	}
 	slices.SortFunc(contacts, func(a, b *contact) int { return b.heard.Compare(a.heard) })
 	for _, c := range contacts {
 		if x.locate(c) <= alive {
-			t.named = append(t.named, c.instance)
+			t.Named = append(t.Named, codec.TopicInstance{Name: c.name, ID: c.id})
 		}
 	}
 	return t

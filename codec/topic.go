@@ -1,0 +1,235 @@
+package codec
+
+import (
+	"encoding/binary"
+	"errors"
+	"time"
+)
+
+// TopicOp is what a [TopicCall] asks for.
+type TopicOp uint8
+
+// The numbers are those on the wire. A publisher uses the operations from TopicChainedBatch on, and a
+// [TopicHead].Stamp, only toward a node that has answered a fetch with [TopicInterest].Extended.
+const (
+	// TopicFetch registers a publisher. Number is one of TopicFetchPlain, TopicFetchNewcomers and
+	// TopicFetchExtended. The reply is a [TopicInterest].
+	TopicFetch TopicOp = iota
+
+	// TopicLease is TopicFetch by an observer, which cannot be notified.
+	TopicLease
+
+	// TopicIntroduce tells a witness of a new subscriber. The reply is a [TopicPublishers].
+	TopicIntroduce
+
+	// TopicNotify tells a publisher of the revision Number. The empty reply follows when it has that revision.
+	TopicNotify
+
+	// TopicBatch has runs of messages. Number grows with each batch, and one batch is in flight.
+	// The reply is a topic that the receiver's policy has rejected, if any.
+	TopicBatch
+
+	// TopicCollect asks for the result of the message whose Ack is Number. The reply is one [TopicOutcome],
+	// or empty if the result is forgotten. A handler's error is the error of the call.
+	TopicCollect
+
+	// TopicJob has one run for a group: one message, or a gap. Number counts the messages dropped before it.
+	TopicJob
+
+	// TopicChainedBatch is a TopicBatch that waits for the batch Previous, so several can be in flight.
+	// The results of its messages are for TopicAwaitResults.
+	TopicChainedBatch
+
+	// TopicAwaitResults confirms the first Number results, and waits for more. The reply is a [TopicResults].
+	TopicAwaitResults
+
+	// TopicFetchChanges is a fetch by a publisher that has the revision Number.
+	TopicFetchChanges
+)
+
+// The values of Number in TopicFetch and TopicLease. A release without the extended formats takes
+// TopicFetchExtended for TopicFetchNewcomers, so the reply shows what the receiver reads.
+const (
+	TopicFetchPlain     = iota // the interest alone
+	TopicFetchNewcomers        // with the new subscribers that the receiver is a witness of
+	TopicFetchExtended         // the same, and the sender reads the extended formats
+)
+
+// Limits of the formats of topics.
+const (
+	TopicCallSize = 26      // the head of a call up to Number
+	MaxTopicCount = 1 << 30 // messages in one run or gap
+
+	topicRunOverhead = 2 + 4*binary.MaxVarintLen64 + 8 + 4 // beside topic, headers and the first body
+	topicStamped     = 0x80                                // in the kind of a run
+)
+
+// TopicCall is a request of package pubsub. Fixed numbers are big endian, v is a uvarint, and a text is one
+// byte of length and the bytes:
+//
+//	call  version:1 op:1 from:8 to:8 number:8, and for
+//	      TopicBatch, TopicJob  run*
+//	      TopicChainedBatch     previous:8 run*
+//	      TopicFetchChanges     newcomers:1 lease-ms:4
+//	run   kind:1 topic:text headers ack:v after:v through:v [stamp:8] count:4 (length:v body)*
+//
+// The bit 0x80 of kind says that a stamp is present. A gap has no bodies.
+type TopicCall struct {
+	Op       TopicOp
+	From, To uint64 // instances; To is 0 in a job
+	Number   uint64 // see the operations
+
+	Previous  uint64        // of a chained batch; 0 if all earlier batches have been answered
+	Newcomers bool          // of TopicFetchChanges: as with TopicFetchNewcomers
+	Lease     time.Duration // of TopicFetchChanges: how long an observer will use the reply; 0 for a member
+
+	Runs []byte // of a batch or job; see CutTopicRun
+}
+
+// Append appends the encoding to dst. Further runs can be appended to the result.
+func (c TopicCall) Append(dst []byte) []byte {
+	dst = append64(append(dst, Version, byte(c.Op)), c.From, c.To, c.Number)
+	switch c.Op {
+	case TopicChainedBatch:
+		dst = append64(dst, c.Previous)
+	case TopicFetchChanges:
+		dst = append(dst, flagIf(c.Newcomers, 1))
+		dst = binary.BigEndian.AppendUint32(dst, wireTimeout(c.Lease))
+	}
+	return append(dst, c.Runs...)
+}
+
+// ParseTopicCall decodes b up to its runs, which alias b. Errors: *VersionError, *FormatError.
+func ParseTopicCall(b []byte) (TopicCall, error) {
+	r := newReader("topic call", b)
+	c := TopicCall{Op: TopicOp(r.uint(1)), From: r.uint(8), To: r.uint(8), Number: r.uint(8)}
+	switch c.Op {
+	case TopicFetch, TopicLease, TopicIntroduce, TopicNotify, TopicCollect, TopicAwaitResults:
+	case TopicBatch, TopicJob:
+		c.Runs = r.rest()
+	case TopicChainedBatch:
+		c.Previous = r.uint(8)
+		c.Runs = r.rest()
+	case TopicFetchChanges:
+		c.Newcomers = r.flags("newcomers", r.uint(1), 1) != 0
+		c.Lease = time.Duration(r.uint(4)) * time.Millisecond
+	default:
+		r.check("operation", ErrKind)
+	}
+	return parsed(&r, c)
+}
+
+// TopicRunKind says what a [TopicRun] carries.
+type TopicRunKind uint8
+
+// The numbers are those on the wire.
+const (
+	TopicLive   TopicRunKind = iota // messages as they are published
+	TopicReplay                     // a kept message; with a Stamp and an empty body, only that Stamp
+	TopicGap                        // Count messages were dropped; the empty topic stands for any
+)
+
+// TopicHead is what the messages of a run share. It is comparable.
+type TopicHead struct {
+	Kind    TopicRunKind
+	Topic   string
+	Headers Headers
+	Ack     uint64 // the number under which the publisher expects a result; 0 for none
+
+	// Unless Through is 0, the run is only for subscriptions whose revision is above After and at most Through.
+	// That gives each subscription a kept message either live or replayed, never both.
+	After, Through uint64
+
+	// Stamp is when a kept message was published, in nanoseconds since 1970. It is 0 for other messages.
+	Stamp uint64
+}
+
+// Size returns the most that h and the length of one body take.
+func (h *TopicHead) Size() int { return topicRunOverhead + len(h.Topic) + h.Headers.Size() }
+
+// Append appends the start of a run of count messages to dst. Its last four bytes are the count.
+// The bodies follow by [AppendTopicBody].
+func (h *TopicHead) Append(dst []byte, count int) []byte {
+	dst = append(dst, byte(h.Kind)|flagIf(h.Stamp != 0, topicStamped))
+	dst = h.Headers.Append(appendShortText(dst, h.Topic))
+	dst = appendUvarints(dst, h.Ack, h.After, h.Through)
+	if h.Stamp != 0 {
+		dst = append64(dst, h.Stamp)
+	}
+	return binary.BigEndian.AppendUint32(dst, uint32(count))
+}
+
+// AppendTopicBody appends one message of a run to dst.
+func AppendTopicBody(dst, body []byte) []byte {
+	return append(binary.AppendUvarint(dst, uint64(len(body))), body...)
+}
+
+// TopicRun is consecutive messages of one publisher and topic.
+type TopicRun struct {
+	TopicHead
+	Count  int
+	Bodies []byte // still encoded; see CutTopicBody
+}
+
+var errTopicRun = errors.New("its fields do not go together")
+
+// CutTopicRun decodes the first run of b, and returns the bytes after it. Bodies aliases b.
+// Errors: *FormatError.
+func CutTopicRun(b []byte) (run TopicRun, rest []byte, err error) {
+	r := reader{b: b, what: "topic run"}
+	kind := r.uint(1)
+	run.Kind = TopicRunKind(kind &^ topicStamped)
+	run.Topic = r.shortText()
+	run.Headers = r.headers()
+	run.Ack, run.After, run.Through = r.uvarint(), r.uvarint(), r.uvarint()
+	stamped := kind&topicStamped != 0
+	if stamped {
+		run.Stamp = r.uint(8)
+	}
+	count := r.uint(4)
+
+	r.check("topic", ValidTopic(run.Topic))
+	single := count == 1 && run.Kind != TopicGap
+	switch {
+	case run.Kind > TopicGap:
+		r.check("kind", ErrKind)
+	case count == 0 || count > MaxTopicCount:
+		r.check("count", errTopicRun)
+	case run.Topic == "" && run.Kind != TopicGap:
+		r.check("topic", errTopicRun)
+	case run.Ack != 0 && (!single || run.Kind != TopicLive):
+		r.check("ack", errTopicRun)
+	case stamped && (!single || run.Stamp == 0):
+		r.check("stamp", errTopicRun)
+	}
+	run.Count = int(count)
+
+	bodies := r.b
+	if run.Kind != TopicGap {
+		for i := 0; i < run.Count && r.err == nil; i++ {
+			r.bytes(r.uvarint())
+		}
+	}
+	if r.err != nil {
+		return TopicRun{}, nil, r.err
+	}
+	run.Bodies = bodies[:len(bodies)-len(r.b)]
+	return run, r.b, nil
+}
+
+// CutTopicBody returns the first message of the Bodies of a decoded run, and the others.
+func CutTopicBody(bodies []byte) (body, rest []byte) {
+	size, n := binary.Uvarint(bodies)
+	end := n + int(size)
+	return bodies[n:end:end], bodies[end:]
+}
+
+// appendShortText appends a text of at most 255 bytes.
+func appendShortText(dst []byte, s string) []byte { return append(append(dst, byte(len(s))), s...) }
+
+func appendUvarints(dst []byte, numbers ...uint64) []byte {
+	for _, n := range numbers {
+		dst = binary.AppendUvarint(dst, n)
+	}
+	return dst
+}

@@ -1,0 +1,144 @@
+package codec
+
+import (
+	"encoding/binary"
+	"time"
+)
+
+// Limits of the replies about interest.
+const (
+	MaxTopicSelectors = 4096 // in one interest
+	MaxTopicInstances = 8192 // in one TopicInstances
+)
+
+// TopicInterest is the patterns that a node subscribes to: the reply to a fetch. In the notation of [TopicCall]:
+//
+//	interest   [0:1 since:v] revision:v max-call:v count:v (pattern:text group:text revision:v)* instances
+//	instances  doubts:1 (name:text instance:8)*
+//
+// Revisions begin at 1, so a first byte of 0 marks the extended form.
+type TopicInterest struct {
+	Extended  bool   // the node reads the extended formats; only in reply to a publisher that does
+	Since     uint64 // if not 0, Selectors has only the changes after this revision; needs Extended
+	Revision  uint64
+	MaxCall   int // the largest call that the node accepts, and the limit of this reply
+	Selectors []TopicSelector
+	Newcomers TopicInstances
+}
+
+// TopicSelector is one entry of an interest. Package pubsub validates Pattern and Group.
+type TopicSelector struct {
+	Pattern  string
+	Group    string // with its '@'; empty outside of groups
+	Revision uint64 // of the latest subscription; among changes, 0 says that the last one has ended
+}
+
+// Size returns the most that s takes in an interest.
+func (s TopicSelector) Size() int { return 2 + len(s.Pattern) + len(s.Group) + binary.MaxVarintLen64 }
+
+// Append appends the encoding to dst. It leaves out the newcomers that would exceed MaxCall.
+func (in TopicInterest) Append(dst []byte) []byte {
+	limit := len(dst) + in.MaxCall
+	if in.Extended {
+		dst = appendUvarints(dst, 0, in.Since)
+	}
+	dst = appendUvarints(dst, in.Revision, uint64(in.MaxCall), uint64(len(in.Selectors)))
+	for _, s := range in.Selectors {
+		dst = appendShortText(dst, s.Pattern)
+		dst = appendShortText(dst, s.Group)
+		dst = appendUvarints(dst, s.Revision)
+	}
+	return in.Newcomers.append(dst, limit)
+}
+
+// ParseTopicInterest decodes b. Errors: *FormatError.
+func ParseTopicInterest(b []byte) (TopicInterest, error) {
+	r := reader{b: b, what: "topic interest"}
+	in := TopicInterest{Revision: r.uvarint()}
+	if in.Revision == 0 {
+		in.Extended = true
+		in.Since, in.Revision = r.uvarint(), r.uvarint()
+	}
+	in.MaxCall = int(min(r.uvarint(), MaxBody))
+	r.atMost("size", uint64(len(b)), in.MaxCall)
+
+	count := r.uvarint()
+	r.atMost("selectors", count, MaxTopicSelectors)
+	if r.has(count, "selectors", 3) {
+		in.Selectors = make([]TopicSelector, count)
+	}
+	for i := range in.Selectors {
+		in.Selectors[i] = TopicSelector{Pattern: r.shortText(), Group: r.shortText(), Revision: r.uvarint()}
+	}
+	in.Newcomers = r.topicInstances()
+	return parsed(&r, in)
+}
+
+// TopicPublishers is the reply to TopicIntroduce:
+//
+//	publishers  leased-ns:v instances
+type TopicPublishers struct {
+	Leased     time.Duration // how long observers still use what they have fetched from the witness
+	Publishers TopicInstances
+}
+
+// Append appends the encoding to dst. It leaves out the publishers that would exceed limit bytes.
+func (p TopicPublishers) Append(dst []byte, limit int) []byte {
+	limit += len(dst)
+	dst = appendUvarints(dst, uint64(max(p.Leased, 0)))
+	return p.Publishers.append(dst, limit)
+}
+
+// ParseTopicPublishers decodes b. Errors: *FormatError.
+func ParseTopicPublishers(b []byte) (TopicPublishers, error) {
+	r := reader{b: b, what: "topic publishers"}
+	leased := time.Duration(min(r.uvarint(), uint64(time.Hour)))
+	p := TopicPublishers{Leased: leased, Publishers: r.topicInstances()}
+	return parsed(&r, p)
+}
+
+// TopicInstances is the publishers or the new subscribers that a witness names.
+type TopicInstances struct {
+	Cut      bool // more did not fit
+	Unsteady bool // the node does not count itself as a steady witness, so it may not have heard of all
+	Named    []TopicInstance
+}
+
+// TopicInstance is one run of a node.
+type TopicInstance struct {
+	Name string
+	ID   uint64
+}
+
+// The bits of doubts.
+const (
+	topicCut = 1 << iota
+	topicUnsteady
+)
+
+// append appends as many instances as keep dst within limit bytes.
+func (list TopicInstances) append(dst []byte, limit int) []byte {
+	doubtsAt := len(dst)
+	dst = append(dst, flagIf(list.Cut, topicCut)|flagIf(list.Unsteady, topicUnsteady))
+	for n, i := range list.Named {
+		if n == MaxTopicInstances || len(dst)+1+len(i.Name)+8 > limit {
+			dst[doubtsAt] |= topicCut
+			break
+		}
+		dst = append64(appendShortText(dst, i.Name), i.ID)
+	}
+	return dst
+}
+
+// topicInstances reads to the end of the input.
+func (r *reader) topicInstances() TopicInstances {
+	doubts := r.flags("doubts", r.uint(1), topicCut|topicUnsteady)
+	list := TopicInstances{Cut: doubts&topicCut != 0, Unsteady: doubts&topicUnsteady != 0}
+	for len(r.b) > 0 {
+		i := TopicInstance{Name: r.shortText(), ID: r.uint(8)}
+		r.check("name", ValidName(i.Name))
+		list.Named = append(list.Named, i)
+		r.atMost("instances", uint64(len(list.Named)), MaxTopicInstances)
+	}
+	return list
+}

@@ -1,0 +1,82 @@
+package pubsub
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// reservedTopic is where all calls of this package go. See codec.TopicCall for their formats.
+const reservedTopic = "$topics"
+
+var errMalformed = errors.New("malformed message about topics")
+
+// run is consecutive messages of one publisher. Subscriptions share it and decode it as they go.
+type run struct {
+	codec.TopicRun
+	from   string
+	result *result // if Acked
+	loan   *loan   // nil: the bodies are left to the garbage collector
+}
+
+// call is a request of a peer, with its runs decoded.
+type call struct {
+	codec.TopicCall
+	runs []*run
+}
+
+// parseCall checks a whole call. The bodies alias b.
+func parseCall(b []byte) (c call, err error) {
+	c.TopicCall, err = codec.ParseTopicCall(b)
+	if err != nil {
+		return c, err
+	}
+	for rest := c.Runs; len(rest) > 0; {
+		r := new(run)
+		r.TopicRun, rest, err = codec.CutTopicRun(rest)
+		if err == nil && r.Topic != "" {
+			err = CheckTopic(r.Topic)
+		}
+		if err != nil {
+			return c, err
+		}
+		c.runs = append(c.runs, r)
+	}
+	if c.Op == codec.TopicJob && !c.isValidJob() {
+		return c, fmt.Errorf("%w: a job is one message or one gap", errMalformed)
+	}
+	return c, nil
+}
+
+func (c *call) isValidJob() bool {
+	if len(c.runs) != 1 || c.Number > codec.MaxTopicCount {
+		return false
+	}
+	r := c.runs[0]
+	return r.Kind != codec.TopicReplay && r.Topic != "" && r.Count == 1
+}
+
+// selector is one entry of a node's interest.
+type selector struct{ pattern, group string }
+
+func (s selector) size() int { return codec.TopicSelector{Pattern: s.pattern, Group: s.group}.Size() }
+
+// parseInterest checks the reply to a fetch.
+func parseInterest(b []byte) (codec.TopicInterest, error) {
+	in, err := codec.ParseTopicInterest(b)
+	if err != nil {
+		return in, err
+	}
+	size := 0
+	for _, s := range in.Selectors {
+		if err := errors.Join(CheckPattern(s.Pattern), checkGroup(s.Group)); err != nil {
+			return in, err
+		}
+		size += s.Size()
+	}
+	if size > maxInterestBytes {
+		return in, fmt.Errorf("%w: patterns of %d bytes", errMalformed, size)
+	}
+	return in, nil
+}

@@ -1,0 +1,67 @@
+package pubsub
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/pattern"
+)
+
+// FuzzCall checks what this package demands beyond the formats: valid topics and patterns, and jobs of one run.
+func FuzzCall(f *testing.F) {
+	for _, op := range []codec.TopicOp{codec.TopicBatch, codec.TopicJob} {
+		head := codec.TopicHead{Topic: "a.b"}
+		fuzzing.Add(f, codec.AppendTopicBody(head.Append(codec.TopicCall{Op: op}.Append(nil), 1), []byte("hi")))
+	}
+	fuzzing.Add(f, codec.TopicInterest{Revision: 9, MaxCall: 100, Selectors: []codec.TopicSelector{{Pattern: "a.*", Group: "@g"}}}.Append(nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if in, err := parseInterest(b); err == nil {
+			var index pattern.Index[int]
+			for _, s := range in.Selectors {
+				index.Add(s.Pattern, 0)
+			}
+		}
+		c, err := parseCall(b)
+		if err != nil {
+			return
+		}
+		if c.Op == codec.TopicJob && len(c.runs) != 1 {
+			t.Errorf("a job of %d runs", len(c.runs))
+		}
+		for _, r := range c.runs {
+			if strings.HasPrefix(r.Topic, "$") {
+				t.Errorf("the reserved topic %q", r.Topic)
+			}
+		}
+	})
+}
+
+func FuzzPattern(f *testing.F) {
+	for _, p := range []string{"*", "a.*", "a*", "a.*.c", "*.*", "*.b.*", "a.b", "a.>", "a.+.c", "a/+/c"} {
+		for _, topic := range []string{"a", "a.b", "a..c", "a.b.c", "a.b.b.c"} {
+			fuzzing.Add(f, p, topic)
+		}
+	}
+	f.Fuzz(func(t *testing.T, p, topic string) {
+		if checkText(p) != nil || pattern.Check(p) != nil || checkText(topic) != nil {
+			return
+		}
+		if err := CheckPattern(pattern.Translate(p)); err != nil {
+			t.Errorf("the advice for %q: %v", p, err)
+		}
+		head, open := strings.CutSuffix(p, "*")
+		expr := "^" + strings.ReplaceAll(regexp.QuoteMeta(head), `\*`, `[^.]*`)
+		if !open {
+			expr += "$"
+		}
+		var index pattern.Index[int]
+		index.Add(p, 1)
+		if got := len(slices.Collect(index.Matching(topic))) == 1; got != regexp.MustCompile(expr).MatchString(topic) {
+			t.Errorf("%q matches %q: %v", p, topic, got)
+		}
+	})
+}
