@@ -4,7 +4,7 @@ import "encoding/binary"
 
 // RelayHop is the leg of a message that goes through a third node, the relay.
 //
-// The message travels as the body of a request, first to the relay and then to the receiver.
+// Only earlier releases relay in this way; today's splice connections. The message travels as the body of a request, first to the relay and then to the receiver.
 // That body is one byte, the hop, and the unchanged envelope. There is no third hop, so nothing loops.
 //
 // Nodes with certificates use the signed hops. The receiver's freshness token (8 bytes) then

@@ -7,7 +7,7 @@
 //
 //	id, err := identity.Load("node1")
 //	config := id.TLS()                    // mutual TLS, for connections
-//	seal, err := id.Seal("purpose", body) // a signature, for relayed messages
+//	seal, err := id.Seal("purpose", body) // a signature, for messages that others pass on
 //
 // # Certificates
 //

@@ -138,7 +138,7 @@ var securityClaims = map[string][]string{
 		"outbox.TestForbiddenSender",
 	},
 	"Relays": {
-		"unicast.TestLyingRelay", "unicast.TestKeptByRelay", "unicast/internal/once.TestOldTokens",
+		"unicast.TestRelayCannotDowngrade",
 		"unicast.TestNoRelayHelps", "unicast.TestSplicedRelay", "unicast.TestSplicesAreBounded",
 	},
 	"Malformed input": {

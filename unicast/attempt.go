@@ -110,11 +110,9 @@ func (m *Messenger) exchange(c *call, env *codec.Envelope) ([]byte, *Error) {
 // attempt tries once to send env to its node.
 func (m *Messenger) attempt(c *call, env *codec.Envelope) (reply []byte, failure *Error, class retryClass) {
 	c.via = ""
-	l := m.pool.Enter(peer.Calls, env.To)
-	if l == nil {
-		if l, reply, failure, class = m.connectOrRelay(c, env); l == nil {
-			return reply, failure, class
-		}
+	l, failure := m.linkFor(c, env)
+	if failure != nil {
+		return nil, failure, classOf(failure, env.To)
 	}
 	defer l.Release()
 	if l.Via != "" {
@@ -125,10 +123,27 @@ func (m *Messenger) attempt(c *call, env *codec.Envelope) (reply []byte, failure
 	return m.exchangeOn(c, l, env)
 }
 
+// linkFor returns an open link to the node of env. Its Release must follow.
+func (m *Messenger) linkFor(c *call, env *codec.Envelope) (*peer.Link, *Error) {
+	if l := m.pool.Enter(peer.Calls, env.To); l != nil {
+		return l, nil
+	}
+	patience := peer.UntilOpen
+	if env.Kind == codec.KindPing { // it reports a failed dial, and does not wait for a better one
+		patience = peer.FirstDial
+	}
+	waiting, stop := c.waiting()
+	defer stop()
+	l, failure := m.connect(waiting, peer.Calls, env.To, patience)
+	if failure != nil && failure.URL != "" {
+		c.step("connect", failure.URL, failure)
+	}
+	return l, failure
+}
+
 // exchangeOn writes env to l and waits for the reply.
 func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]byte, *Error, retryClass) {
 	url := l.Endpoint.URL
-	c.answered = false
 	if env.Kind != codec.KindPing { // a ping reports on the node, however busy its handler is
 		waiting, stop := c.waiting()
 		err := l.TakeSlot(waiting)
@@ -162,7 +177,7 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 	if err := l.Conn.Do(ctx, &x); err != nil {
 		return m.notAnswered(c.ctx, l, begun, peer.Cause(err))
 	}
-	if c.answered = true; !c.used && env.Kind != codec.KindPing && !reservedTopic(env.Topic) {
+	if !c.used && env.Kind != codec.KindPing && !reservedTopic(env.Topic) {
 		l.Prepare(env)
 	}
 	return m.decodeReply(c, l, env, x.Reply)

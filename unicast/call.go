@@ -16,12 +16,11 @@ type call struct {
 	ack     [replyHead]byte // reused for acknowledgements
 	into    []byte          // the memory of RequestInto
 
-	answered bool   // the last attempt got a reply
-	via      string // its relay
-	options  callOptions
-	retry    retry
-	note     replyNote
-	used     bool // options or retry need a reset
+	via     string // the relay of the last attempt
+	options callOptions
+	retry   retry
+	note    replyNote
+	used    bool // options or retry need a reset
 }
 
 func (m *Messenger) begin(ctx context.Context) *call {

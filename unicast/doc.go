@@ -121,9 +121,7 @@
 // over when it works. [ReportVia] and [Message].Via name the relay, and [RelayOff] turns relaying off.
 //
 // With certificates, TLS runs from end to end, so the relay can only delay or cut the connection.
-//
-// If no relay splices, a relay of the first release forwards single calls and frames of streams. With
-// certificates they are signed: that relay can read or drop them, but not forge, change or replay them.
+// A node of the first release can be reached through a relay, but serves as none.
 //
 // # For Parley's own packages
 //

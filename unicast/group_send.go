@@ -197,8 +197,7 @@ func (g *groups) send(c *call, env *codec.Envelope, r *result) {
 	}
 }
 
-// sendOnce is one exchange with a member. A job waits only briefly for a connection, and then
-// tries one round of relays if the member is known to need them.
+// sendOnce is one exchange with a member. A job waits only briefly for a connection.
 func (g *groups) sendOnce(c *call, env *codec.Envelope, r *result) (f retryClass) {
 	m := g.m
 	c.note = replyNote{}
@@ -206,10 +205,6 @@ func (g *groups) sendOnce(c *call, env *codec.Envelope, r *result) (f retryClass
 		r.body, r.failure, f = m.attempt(c, env)
 	} else if l, failure := g.connect(c.ctx, env.To); failure != nil {
 		r.failure, f = failure, classOf(failure, env.To)
-		if r.relayed && f == noLink && peer.MayRelay(failure) && m.relay.wants(env) {
-			m.pool.KeepDialing(env.To, 2*peer.RelayPause)
-			r.body, r.failure, f = m.relay.send(c, env, failure)
-		}
 	} else {
 		r.body, r.failure, f = m.exchangeOn(c, l, env)
 		if r.rtt == 0 {

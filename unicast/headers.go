@@ -16,7 +16,7 @@ import (
 // The handler finds them in [Message].Headers or [Stream.Headers]. Its context has none, so
 // headers travel further only if the handler passes them on.
 //
-// A receiver or relay whose release has no headers gets the message without them; [Stats] counts that.
+// A receiver whose release has no headers gets the message without them; [Stats] counts that.
 func WithHeaders(ctx context.Context, h codec.Headers) context.Context {
 	return codec.WithHeaders(ctx, h)
 }

@@ -52,7 +52,6 @@ type Messenger struct {
 	handling  atomic.Int64
 	keys      once.Keys
 	accepted  backlogs
-	relay     relay
 	order     order
 	groups    groups
 	watch     chan struct{} // buffered: a check by cancelOrphans is due
@@ -135,7 +134,6 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	m.own.slots = make(chan struct{}, cfg.InFlight)
 	m.own.pushes = backlogs{m: m, senders: make(map[string]*backlog)}
 	m.accepted = backlogs{m: m, senders: make(map[string]*backlog)}
-	m.relay.m = m
 	m.streams.init(m)
 	m.groups.init(m)
 

@@ -2,7 +2,6 @@ package unicast
 
 import (
 	"context"
-	"encoding/binary"
 	"io"
 	"log/slog"
 	"net"
@@ -23,13 +22,13 @@ type certified struct {
 
 func (c certified) Identity() *identity.Identity { return c.id }
 
-// FuzzProven gives a Messenger what a node with a certificate, x, may send to it. Whatever that is, who is
-// told to the handler as its sender is x, or has signed it.
+// FuzzProven gives a Messenger what a node with a certificate, x, may send to it. Whatever that is, the handler
+// sees x as its sender.
 func FuzzProven(f *testing.F) {
 	ids := make(map[string]*identity.Identity)
 	dir, made := fuzzing.Dir(f)
 	a, err := identity.NewAuthority("shop", identity.AuthorityConfig{})
-	for _, name := range []string{"node1", "x", "y"} {
+	for _, name := range []string{"node1", "x"} {
 		if made && err == nil {
 			_, err = a.Issue(filepath.Join(dir, name), name, identity.Leaf{})
 		}
@@ -45,13 +44,11 @@ func FuzzProven(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Cleanup(func() { m.Close() })
-	m.seen.Salt = 1 // in all processes
 	_, peer, err := identity.PeerOf(ids["x"].Certificate())
 	if err != nil {
 		f.Fatal(err)
 	}
 
-	const signed = "signed by y"
 	encode := func(e codec.Envelope) []byte {
 		b, err := e.Append(nil)
 		if err != nil {
@@ -60,17 +57,8 @@ func FuzzProven(f *testing.F) {
 		return b
 	}
 	for i, name := range []string{"x", "y"} {
-		e := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, uint64(i)), From: name, To: "node1", ToInstance: 42, Topic: "a", Body: []byte(signed)}
+		e := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, uint64(i)), From: name, To: "node1", ToInstance: 42, Topic: "a", Body: []byte("hello")}
 		fuzzing.Add(f, encode(e))
-		word := append(binary.BigEndian.AppendUint64(nil, m.seen.Token()), encode(e)...)
-		seal, err := ids[name].Seal(relayedMessage, word)
-		if err != nil {
-			f.Fatal(err)
-		}
-		for _, hop := range []codec.RelayHop{codec.HopSignedToReceiver, codec.HopSignedToRelay, codec.HopToReceiver} {
-			body := codec.AppendSealed([]byte{byte(hop)}, seal, word)
-			fuzzing.Add(f, encode(codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(8+uint64(i), uint64(hop)), From: "x", To: "node1", Topic: relayTopic, Body: body}))
-		}
 	}
 	var handled []Message
 	m.handler = HandlerFunc(func(_ context.Context, msg Message) ([]byte, error) {
@@ -85,7 +73,7 @@ func FuzzProven(f *testing.F) {
 			m.onPush(context.Background(), in)
 		})
 		for _, msg := range handled {
-			if !msg.Proven || msg.From != "x" && (msg.From != "y" || string(msg.Body) != signed) {
+			if !msg.Proven || msg.From != "x" {
 				t.Errorf("x sent %x, and the handler saw %+v", b, msg)
 			}
 		}

@@ -194,6 +194,12 @@ func (m *Messenger) onControl(ctx context.Context, s *session, env *codec.Envelo
 	return codec.StatusOK, "", body
 }
 
+// passedOn is the address of a connection that a relay splices.
+type passedOn struct {
+	net.Addr
+	via string
+}
+
 // hello records the relay that env names.
 func (s *session) hello(env *codec.Envelope, in *sp.Inbound) {
 	if via := string(env.Body); codec.ValidName(via) == nil {

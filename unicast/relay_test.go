@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -54,15 +53,14 @@ func noted(came chan unicast.Message) unicast.Handler {
 func TestRelay(t *testing.T) {
 	for _, name := range []string{"refused", "mute", "refused, signed", "mute, signed"} {
 		runSimulated(t, name, func(t *testing.T) {
-			secured, pings := newSecured(t), uint64(0)
+			secured, signed := newSecured(t), strings.HasSuffix(name, "signed")
 			w, node := secured.world, secured.world.node
-			if strings.HasSuffix(name, "signed") {
+			if signed {
 				node = func(name string) *directory { return secured.node(t, name) }
-				pings = 1 // before the relay gets anything to read
 			}
 			came := make(chan unicast.Message, 100)
 			there := listen(t, node("node2"), noted(came), unicast.Config{})
-			third := listen(t, node("node3"), deaf, unicast.Level1(unicast.Config{}))
+			third := listen(t, node("node3"), deaf, unicast.Config{})
 			way := newProxy(t, tcp(w.url("node2", unicast.ServiceRep)))
 			way.pause()
 			dir := &detour{directory: node("node1"), way: way.addr}
@@ -87,7 +85,7 @@ func TestRelay(t *testing.T) {
 					t.Errorf("%d bytes: %d bytes, %v, via %q", len(body), len(reply), err, via)
 				}
 				got := testwait.Receive(t, "it arrives", came)
-				if got.From != "node1" || got.Via != "node3" || got.Topic != "orders" || got.Kind != codec.KindRequest || got.Remote == nil || got.Proven != (pings > 0) {
+				if got.From != "node1" || got.Via != "node3" || got.Topic != "orders" || got.Kind != codec.KindRequest || got.Remote == nil || got.Proven != signed {
 					t.Errorf("%+v", got)
 				}
 			}
@@ -104,10 +102,10 @@ func TestRelay(t *testing.T) {
 			if s := m.Stats().Relay; s.Sent != 7 || s.Arrived+s.PassedOn+s.Refused != 0 {
 				t.Errorf("here: %+v", s)
 			}
-			if s := third.Stats().Relay; s.PassedOn != 7+pings || s.Sent+s.Arrived+s.Refused != 0 {
+			if s := third.Stats().Relay; s.PassedOn == 0 || s.Sent+s.Arrived+s.Refused != 0 {
 				t.Errorf("in between: %+v", s)
 			}
-			if s := there.Stats(); s.Relay.Arrived != 7+pings || s.Send.Received != 3 || s.Ping.Received == 0 {
+			if s := there.Stats(); s.Relay.Arrived != 7 || s.Send.Received != 3 || s.Ping.Received == 0 {
 				t.Errorf("there: %+v", s)
 			}
 
@@ -233,143 +231,16 @@ func TestNoRelayHelps(t *testing.T) {
 	})
 }
 
-// TestRelayIsBounded: a relay carries so much at once, for one sender half of that and for
-// others a quarter each, and says that it is busy; those who ask get through in the end.
-func TestRelayIsBounded(t *testing.T) {
+// TestRelayCannotDowngrade: a member that poses as the first release is sent no message to pass on.
+func TestRelayCannotDowngrade(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
-		h := newBlock()
-		w.listen(t, "node2", h, unicast.Config{})
+		w.listen(t, "node2", echo, unicast.Config{})
 		third := w.listen(t, "node3", echo, unicast.Level1(unicast.Config{}))
-		results := make(chan error, 100)
-		sent := 0
-		for i, places := range []int{32, 16, 16, 0} {
-			name := fmt.Sprint("sender", i)
-			m := listen(t, &detour{directory: w.node(name), way: refusing}, nil, unicast.Config{})
-			send := func() {
-				sent++
-				go func() { results <- m.Send(within(t), "node2", "", nil) }()
-			}
-			for range places {
-				send()
-			}
-			for range places {
-				testwait.Receive(t, "a message arrives", h.arrived)
-			}
-			testwait.For(t, fmt.Sprintf("%s has %d places and no more", name, places), func() bool {
-				_, err := m.Ping(within(t), "node2") // tells at once, and perhaps before it knows of a relay
-				return wantFailure(t, err, unicast.NotDelivered) != nil && strings.Contains(err.Error(), "via node3: busy")
-			})
-			send()
-		}
-		testwait.For(t, "those beyond are refused", func() bool { return third.Stats().Relay.Refused >= 8 })
-		if len(h.arrived) > 0 {
-			t.Error("more came than the relay has places for")
-		}
-		close(h.let)
-		for range sent {
-			if err := testwait.Receive(t, "a call ends", results); err != nil {
-				t.Error(err)
-			}
-		}
-	})
-}
-
-// TestForgedRelay: frames that no sender of ours makes.
-func TestForgedRelay(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		w := newWorld()
-		var handled atomic.Int32
-		count := on(func(context.Context, unicast.Message) ([]byte, error) {
-			handled.Add(1)
-			return nil, nil
-		})
-		there := w.listen(t, "node2", count, unicast.Config{})
-		third := w.listen(t, "node3", count, unicast.Config{})
-		m := w.listen(t, "node1", count, unicast.Config{})
-		frame := func(hop codec.RelayHop, edit func(*codec.Envelope)) []byte {
-			env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(3, 1), From: "node1", To: "node2", Topic: "x", Timeout: time.Second}
-			if edit != nil {
-				edit(&env)
-			}
-			b, err := env.Append([]byte{byte(hop)})
-			if err != nil {
-				t.Fatal(err)
-			}
-			return b
-		}
-		for name, body := range map[string][]byte{
-			"nothing":           nil,
-			"no hop":            []byte("hello"),
-			"unknown hop":       frame(5, nil),
-			"signed":            frame(codec.HopSignedToRelay, nil),
-			"no envelope":       {byte(codec.HopToRelay), 1, 2, 3},
-			"cut off":           frame(codec.HopToRelay, nil)[:30],
-			"another's name":    frame(codec.HopToRelay, func(e *codec.Envelope) { e.From = "node4" }),
-			"relayed again":     frame(codec.HopToRelay, func(e *codec.Envelope) { e.Topic = "$relay" }),
-			"a push":            frame(codec.HopToRelay, func(e *codec.Envelope) { e.Kind = codec.KindPush }),
-			"for the relay":     frame(codec.HopToRelay, func(e *codec.Envelope) { e.To = "node3" }),
-			"for nobody":        frame(codec.HopToRelay, func(e *codec.Envelope) { e.To = "nobody" }),
-			"another start":     frame(codec.HopToRelay, func(e *codec.Envelope) { e.ToInstance = 99 }),
-			"for someone else":  frame(codec.HopToReceiver, nil),
-			"last hop, again":   frame(codec.HopToReceiver, func(e *codec.Envelope) { e.To, e.Topic = "node3", "$relay" }),
-			"last hop, a push":  frame(codec.HopToReceiver, func(e *codec.Envelope) { e.To, e.Kind = "node3", codec.KindPush }),
-			"too large a claim": frame(codec.HopToRelay, func(e *codec.Envelope) { e.Body = make([]byte, 1<<20) })[:1000],
-		} {
-			if err := m.SendReserved(within(t), "node3", "$relay", body); err != nil {
-				t.Errorf("%s: %v", name, err) // the answer says what became of it
-			}
-			if n := handled.Load(); n != 0 {
-				t.Fatalf("%s: it was handled", name)
-			}
-		}
-		if s := third.Stats(); s.Relay.PassedOn != 0 || s.Relay.Refused != 15 || s.Relay.Arrived != 1 {
-			t.Errorf("in between: %+v", s.Relay)
-		}
-		if s := there.Stats(); s.Relay.Arrived != 0 || s.Send.Received != 0 {
-			t.Errorf("there: %+v", s)
-		}
-		// And one that is right.
-		if err := m.SendReserved(within(t), "node3", "$relay", frame(codec.HopToRelay, nil)); err != nil || handled.Load() != 1 {
-			t.Errorf("%v, handled %d times", err, handled.Load())
-		}
-	})
-}
-
-// TestWayOpensWhileARelayIsSilent: a message that a relay has passed on over a connection
-// that turned silent goes directly as soon as that can be, and is handled once.
-func TestWayOpensWhileARelayIsSilent(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		w := newWorld()
-		came := make(chan unicast.Message, 100)
-		there := w.listen(t, "node2", noted(came), unicast.Config{})
-		ways := make(map[string]*proxy)
-		mail := make(map[string]*unicast.Messenger)
-		for _, name := range []string{"node1", "node3"} {
-			way := newProxy(t, tcp(w.url("node2", unicast.ServiceRep)))
-			ways[name] = way
-			// Nobody gives up a silent connection by himself.
-			mail[name] = listen(t, &detour{directory: w.node(name), way: way.addr}, deaf, unicast.Level1(unicast.Config{Heartbeat: time.Hour}))
-		}
-		ways["node1"].pause()
-		via := "?"
-		if err := mail["node1"].Send(within(t), "node2", "", nil, unicast.ReportVia(&via)); err != nil || via != "node3" {
-			t.Fatalf("%v, via %q", err, via)
-		}
-		testwait.Receive(t, "it arrives", came)
-		ways["node3"].pause()
-		sent := make(chan error)
-		go func() { sent <- mail["node1"].Send(within(t), "node2", "", []byte("again"), unicast.ReportVia(&via)) }()
-		testwait.For(t, "the relay has it", func() bool { return mail["node3"].Stats().Request.Received == 2 })
-		ways["node1"].resume()
-		if err := testwait.Receive(t, "it goes directly", sent); err != nil || via != "" {
-			t.Errorf("%v, via %q", err, via)
-		}
-		testwait.Receive(t, "it arrives", came)
-		ways["node3"].resume()
-		testwait.For(t, "what the relay had comes, too", func() bool { return there.Stats().Relay.Arrived == 2 })
-		if len(came) != 0 {
-			t.Error("it was handled twice")
+		m := listen(t, &detour{directory: w.node("node1"), way: refusing}, nil, unicast.Config{})
+		wantFailure(t, m.Send(t.Context(), "node2", "", []byte("secret")), unicast.NotDelivered, context.DeadlineExceeded)
+		if s := third.Stats(); s.Ping.Received == 0 || s.Send.Received+s.Request.Received > 0 {
+			t.Errorf("want a request to splice, and no message: %+v", s)
 		}
 	})
 }

@@ -83,9 +83,6 @@ func checkReserved(topic string) error {
 }
 
 func (m *Messenger) routeReserved(ctx context.Context, env *codec.Envelope, in *sp.Inbound) ([]byte, error) {
-	if env.Topic == relayTopic {
-		return m.relay.handle(ctx, env, in)
-	}
 	found, _ := m.reserved.Load(env.Topic)
 	r, ok := found.(reservation)
 	if !ok {

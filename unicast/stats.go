@@ -28,7 +28,7 @@ type Stats struct {
 	AcceptedLost  uint64 // Accepted messages still queued at Close
 	CancelsUnsent uint64 // cancellations that did not reach the peer
 
-	HeadersDropped uint64 // attempts sent without their headers, because the release of the receiver or relay has none
+	HeadersDropped uint64 // attempts sent without their headers, because the release of the receiver has none
 
 	InFlight int // calls in progress here
 	Handling int // running handlers
@@ -117,7 +117,7 @@ type DroppedPushes struct {
 // RelayStats count messages that went through a third node.
 type RelayStats struct {
 	Sent     uint64 // by this node: answered calls, and queued pushes
-	PassedOn uint64 // for other nodes: spliced connections, and single messages of older releases
+	PassedOn uint64 // connections spliced for other nodes
 	Refused  uint64 // not forwarded: rejected, or the receiver was unreachable
 	Arrived  uint64 // received through a relay
 }

@@ -4,7 +4,6 @@ package once
 
 import (
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -45,7 +44,6 @@ type Seen struct {
 	gone    map[string]time.Time // by name, the last use of its evicted windows
 	others  time.Time            // the same for names that are not in gone
 	late    recent.Map[lateKey, struct{}]
-	Salt    uint64 // see token
 
 	Reopened bool                        // an earlier Messenger of this instance may have handled messages
 	contacts recent.Map[string, Contact] // by name
@@ -241,7 +239,6 @@ type numbers uint8
 const (
 	ofCalls  numbers = iota
 	ofPushes         // with PushSeq
-	ofFrames         // of streams; only those that another node passed on are remembered
 )
 
 func keyOf(from string, id codec.ID) windowKey {
@@ -252,22 +249,7 @@ func keyOf(from string, id codec.ID) windowKey {
 const MaxTransit = 5 * time.Second
 
 // Start begins the time that is remembered.
-func (s *Seen) Start(now time.Time) { s.opened, s.Salt = now, rand.Uint64() }
-
-// TokenAge is how long a freshness token is valid.
-const TokenAge = 2 * time.Minute
-
-// Token returns a freshness token: the current time, in a form that only this Messenger can read.
-func (s *Seen) Token() uint64 { return s.Salt + uint64(time.Since(s.opened)) }
-
-// IsFreshToken reports whether token was given out lately, and all that came from a sender since
-// then is still remembered.
-func (s *Seen) IsFreshToken(from string, token uint64) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	age := s.Token() - token
-	return age <= uint64(TokenAge) && time.Duration(age) < time.Since(s.forgotten(from))
-}
+func (s *Seen) Start(now time.Time) { s.opened = now }
 
 // First reports whether the push id of a sender was not seen recently, and remembers it.
 func (s *Seen) First(from string, id codec.ID) bool {
@@ -409,13 +391,6 @@ func (w *window) forget() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.answers.forget()
-}
-
-// FirstFrame reports whether the frame of a stream, which another node passed on, did
-// not come before. A stream that is over may not be remembered as long as its frames.
-func (s *Seen) FirstFrame(from string, id codec.ID) bool {
-	first, _ := s.of(windowKey{from, id.Instance(), ofFrames}).first(id.Seq())
-	return first
 }
 
 // StopOrphans ends the runs of senders that have failed or restarted, and returns their names.

@@ -130,7 +130,6 @@ func TestStartsOfOthers(t *testing.T) {
 		var s Seen
 		s.Start(time.Now())
 		time.Sleep(time.Minute)
-		word := s.Token()
 		s.First("node1", codec.NewID(1, 1))
 		for instance := range uint64(5 * seenSenders) {
 			s.First("mallory", codec.NewID(instance, 1))
@@ -145,9 +144,6 @@ func TestStartsOfOthers(t *testing.T) {
 			e := codec.Envelope{From: row.from, ID: codec.NewID(1, 2), Extras: codec.Extras{Resent: true, Age: time.Second}}
 			if progress, _, _ := s.Begin(new(Run), &e); (progress == IsNew) != row.want {
 				t.Errorf("a message that %s sent again: %d", row.from, progress)
-			}
-			if got := s.IsFreshToken(row.from, word); got != row.want {
-				t.Errorf("the word is good for %s: %v", row.from, got)
 			}
 		}
 	})
@@ -166,26 +162,6 @@ func TestBusyNodesAreRemembered(t *testing.T) {
 			if progress, _, _ := s.Begin(new(Run), &e); progress != IsNew {
 				t.Fatalf("call %d is %d", i, progress)
 			}
-		}
-	})
-}
-
-// TestOldTokens: a relay that keeps a message cannot deliver it much later.
-func TestOldTokens(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var s Seen
-		s.Start(time.Now())
-		given := s.Token()
-		time.Sleep(TokenAge)
-		if !s.IsFreshToken("node1", given) {
-			t.Error("a token is refused too early")
-		}
-		time.Sleep(time.Nanosecond)
-		if s.IsFreshToken("node1", given) {
-			t.Error("an old token is good")
-		}
-		if s.IsFreshToken("node1", s.Token()+1) {
-			t.Error("a token that was not given out is good")
 		}
 	})
 }

@@ -1,7 +1,6 @@
 package peer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -121,8 +120,8 @@ func (l *Link) dial(after []*Link) (connection, error) {
 			if splicing = false; d.err != errNoRelay {
 				relayErr, relayed = d.err, time.Now()
 			}
-			if directErr != nil || l.kind == Calls && len(p.OldRelays(l.peer.name)) > 0 {
-				l.noteFailure(cmp.Or(directErr, errUnresponsive), relayErr, true)
+			if directErr != nil {
+				l.noteFailure(directErr, relayErr, true)
 			}
 		case <-l.ctx.Done():
 			return nil, l.Err()
@@ -202,7 +201,7 @@ func (l *Link) noteFailure(err, relayErr error, final bool) {
 
 // abandonIfUnwanted ends a dial for which nothing waits. pool.mu is held.
 func (l *Link) abandonIfUnwanted() {
-	if !l.isOpen() && l.users.Count() == 0 && (l.kind == Calls || l.peer.carried == nil) && !time.Now().Before(l.dialUntil) {
+	if !l.isOpen() && l.users.Count() == 0 && (l.kind == Calls || l.peer.carried == nil) {
 		l.retireLocked(context.Canceled)
 	}
 }
@@ -246,18 +245,4 @@ func (p *Pool) DialError(node string) error {
 		}
 	}
 	return nil
-}
-
-// KeepDialing dials node for calls during d, even if no call waits for the link.
-func (p *Pool) KeepDialing(node string, d time.Duration) {
-	ep, err := p.Directory.Lookup(node, ServiceCalls)
-	if err != nil {
-		return
-	}
-	if l, _, err := p.join(Calls, node, ep, true); err == nil {
-		p.mu.Lock()
-		l.dialUntil = time.Now().Add(d)
-		p.mu.Unlock()
-		l.Release()
-	}
 }

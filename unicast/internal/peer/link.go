@@ -59,7 +59,6 @@ type Link struct {
 	dialErr   error      // of the last attempt
 	hasFailed bool       // an attempt has failed, and so have the relays
 	failed    await.Bell // that has happened again
-	dialUntil time.Time  // see KeepDialing
 	stall     stall      // of the carried pushes that it took over
 }
 

@@ -31,11 +31,8 @@ var (
 	errOldRelay = errors.New("its release does not splice connections")
 )
 
-// OldRelays returns the relays to try for node that are known to forward single messages only.
-func (p *Pool) OldRelays(node string) []string { return p.relays(node, true) }
-
 // relays returns the relay that last reached node, then recently heard peers, then others, at random.
-func (p *Pool) relays(node string, old bool) []string {
+func (p *Pool) relays(node string) []string {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	var ranks [3][]string
@@ -43,7 +40,7 @@ func (p *Pool) relays(node string, old bool) []string {
 	for name, ep := range p.listed {
 		rank := 2
 		switch n := p.peers[name]; {
-		case name == node || name == p.name || (n.protocolFor(ep.Instance) == 1) != old:
+		case name == node || name == p.name || n.protocolFor(ep.Instance) == 1: // level 1 cannot splice
 			continue
 		case n != nil && (now.Before(n.avoid[node]) || now.Before(n.avoid[""])):
 			continue
@@ -82,7 +79,7 @@ func (l *Link) dialRelays(ctx context.Context) dialed {
 	p, node := l.pool, l.peer.name
 	r := newRace(ctx)
 	defer r.end()
-	results, relays, last := make(chan dialed), p.relays(node, false), errNoRelay
+	results, relays, last := make(chan dialed), p.relays(node), errNoRelay
 	for pending := 0; pending+len(relays) > 0 && ctx.Err() == nil; {
 		if len(relays) > 0 {
 			relay := relays[0]
