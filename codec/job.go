@@ -81,14 +81,15 @@ func (j *Job) parseHeader(r *reader) (group, topic uint64) {
 // member, or releases them. The envelope's [Job] names the group, the topic and the ticket.
 //
 //	offset  size  field
-//	     0     1  1 wait, 2 release
+//	     0     1  1 wait, 2 release, 3 wait or share (Protocol 3)
 //	     1     1  kind of the jobs, 1 to 3
 //	     2     1  slots
 //	     3     …  reserved topic, to the end
 //
-// A wait is answered when the member has reserved slots. The reply is one byte: their number.
+// A wait is answered when the member has reserved slots; see [LineAnswer].
 type Line struct {
 	Release  bool   // leave the line, and free Slots of those reserved for the ticket
+	MayShare bool   // do not wait if another ticket of this sender waits for the same slots; not with Release
 	Kind     Kind   // of the jobs that wait
 	Slots    uint8  // wanted, or released
 	Reserved string // the reserved topic that the jobs go to; empty for a user's messages
@@ -97,6 +98,7 @@ type Line struct {
 const (
 	lineWait    = 1
 	lineRelease = 2
+	lineShare   = 3
 )
 
 // Append appends the encoding to dst and returns the extended slice.
@@ -104,6 +106,8 @@ func (l *Line) Append(dst []byte) []byte {
 	op := byte(lineWait)
 	if l.Release {
 		op = lineRelease
+	} else if l.MayShare {
+		op = lineShare
 	}
 	return append(append(dst, op, byte(l.Kind), l.Slots), l.Reserved...)
 }
@@ -112,13 +116,44 @@ func (l *Line) Append(dst []byte) []byte {
 func ParseLine(b []byte) (Line, error) {
 	r := reader{b: b, what: "line request"}
 	op := r.uint(1)
-	l := Line{Release: op == lineRelease, Kind: Kind(r.uint(1)), Slots: uint8(r.uint(1)), Reserved: string(r.rest())}
+	l := Line{Release: op == lineRelease, MayShare: op == lineShare, Kind: Kind(r.uint(1)), Slots: uint8(r.uint(1)), Reserved: string(r.rest())}
 	switch {
-	case op != lineWait && op != lineRelease:
+	case op < lineWait || op > lineShare:
 		r.check("", fmt.Errorf("%w %#x", ErrFlags, op))
 	case l.Kind < KindPush || l.Kind > KindRequest:
 		r.check("", fmt.Errorf("%w %d", ErrKind, uint8(l.Kind)))
 	}
 	r.check("", ValidTopic(l.Reserved))
 	return parsed(&r, l)
+}
+
+// LineAnswer is the body of the reply to a [Line] that waits.
+//
+//	offset  size  field
+//	     0     1  slots
+//	     1     4  the shared ticket, not 0; only for "wait or share", and only with no slots
+type LineAnswer struct {
+	Slots  uint8  // reserved for the ticket; 0: the ticket has left the line
+	Shared uint32 // the sender's ticket that waits for the same slots; 0: none
+}
+
+// Append appends the encoding to dst and returns the extended slice.
+func (a LineAnswer) Append(dst []byte) []byte {
+	if a.Shared == 0 {
+		return append(dst, a.Slots)
+	}
+	return binary.BigEndian.AppendUint32(append(dst, 0), a.Shared)
+}
+
+// ParseLineAnswer decodes untrusted input. Its error is a *FormatError.
+func ParseLineAnswer(b []byte) (LineAnswer, error) {
+	r := reader{b: b, what: "line answer"}
+	a := LineAnswer{Slots: uint8(r.uint(1))}
+	if a.Slots == 0 && len(r.b) > 0 {
+		a.Shared = uint32(r.uint(4))
+		if a.Shared == 0 {
+			r.check("", fmt.Errorf("%w: no ticket", ErrFlags))
+		}
+	}
+	return parsed(&r, a)
 }

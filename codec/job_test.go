@@ -38,8 +38,25 @@ func TestGoldenLine(t *testing.T) {
 	if got, err := ParseLine(b); err != nil || got != want {
 		t.Errorf("%+v, %v", got, err)
 	}
-	for bad, reason := range map[string]error{"": ErrTruncated, "\x01\x01": ErrTruncated, "\x03\x01\x01": ErrFlags, "\x01\x04\x01": ErrKind} {
+	for bad, reason := range map[string]error{"": ErrTruncated, "\x01\x01": ErrTruncated, "\x04\x01\x01": ErrFlags, "\x01\x04\x01": ErrKind} {
 		if _, err := ParseLine([]byte(bad)); !errors.Is(err, reason) {
+			t.Errorf("%q: %v", bad, err)
+		}
+	}
+}
+
+func TestGoldenSharedLine(t *testing.T) {
+	line := Line{MayShare: true, Kind: KindSend, Slots: 2}
+	if got, err := ParseLine(golden(t, "line-share", line.Append(nil))); err != nil || got != line {
+		t.Errorf("%+v, %v", got, err)
+	}
+	for name, want := range map[string]LineAnswer{"lineanswer-slots": {Slots: 7}, "lineanswer-shared": {Shared: 0x01020304}} {
+		if got, err := ParseLineAnswer(golden(t, name, want.Append(nil))); err != nil || got != want {
+			t.Errorf("%s: %+v, %v", name, got, err)
+		}
+	}
+	for bad, reason := range map[string]error{"": ErrTruncated, "\x00\x01": ErrTruncated, "\x01\x00": ErrTrailing, "\x00\x00\x00\x00\x00": ErrFlags} {
+		if _, err := ParseLineAnswer([]byte(bad)); !errors.Is(err, reason) {
 			t.Errorf("%q: %v", bad, err)
 		}
 	}
@@ -62,7 +79,11 @@ func FuzzJob(f *testing.F) {
 	job, _ := (&Envelope{Kind: KindSend, From: "a", To: "b", Extras: Extras{Job: Job{Group: "@g", Topic: "t"}}}).Append(nil)
 	fuzzing.Add(f, job)
 	fuzzing.Add(f, (&Line{Kind: KindRequest, Slots: 3, Reserved: "$x"}).Append(nil))
+	fuzzing.Add(f, LineAnswer{Shared: 9}.Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
+		if a, err := ParseLineAnswer(b); err == nil && !bytes.Equal(a.Append(nil), b) {
+			t.Errorf("%q became %+v", b, a)
+		}
 		if l, err := ParseLine(b); err == nil && !bytes.Equal(l.Append(nil), b) {
 			t.Errorf("%q became %+v", b, l)
 		}

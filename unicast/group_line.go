@@ -2,231 +2,199 @@ package unicast
 
 import (
 	"context"
-	"math"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
-const (
-	linesPerJob = 3  // members at which a sender first stands in line for a rejected job
-	widenTrips  = 20 // round trips after which that number doubles
+// lineTopic is where senders wait for slots and release them; see codec.Line.
+const lineTopic = "$line"
 
-	probeTime = 3 * peer.DialTimeout // enough for a dial and a relay
-	lineTime  = time.Hour            // after which a sender asks anew for its place in a line
-)
+// groupHost implements jobs.Host.
+type groupHost struct{ *groups }
 
-// watch reschedules at the alarm and when the members change, until no job waits.
-func (q *jobQueue) watch() {
-	closed := q.g.m.ctx
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for q.waiting.Len() > 0 && closed.Err() == nil {
-		alarm, news := q.alarm.C, q.news
-		q.mu.Unlock()
-		select {
-		case <-alarm:
-		case <-news:
-		case <-closed.Done():
-		}
-		q.mu.Lock()
-		now := time.Now()
-		q.alarmAt = time.Time{}
-		q.refresh(now)
-		q.schedule(now)
+func (g groupHost) Members(group string, names []string) (listed jobs.Membership) {
+	if g.dir != nil {
+		listed.Changed = g.dir.GroupsChanged() // before the list, or a change in between would be missed
 	}
-	q.alarm.Stop()
-	q.alarm, q.alarmAt = nil, time.Time{}
+	listed.Members, listed.Err = g.list(group, names)
+	if len(names) == 0 {
+		listed.Overdue = await.Overdue(g.dir, group)
+	}
+	return listed
 }
 
-// setAlarm has watch run no later than at, unless that is past. q.mu is held.
-func (q *jobQueue) setAlarm(at, now time.Time) {
-	if q.alarm != nil && !at.Before(now) && (q.alarmAt.IsZero() || at.Before(q.alarmAt)) {
-		q.alarmAt = at
-		q.alarm.Reset(at.Sub(now))
-	}
+func (g groupHost) FetchMembers(ctx context.Context, group string) {
+	_, _ = g.awaitList(ctx, group) // Members returns the result
 }
 
-// schedule joins the lines that the waiting jobs need and leaves the others. q.mu is held.
-func (q *jobQueue) schedule(now time.Time) {
-	if q.empty != nil {
-		q.expire(now)
+// Probe has no clock of its own: a dial gives up, and a silent connection is closed.
+func (g groupHost) Probe(member string) jobs.Result {
+	m := g.m
+	ctx, cancel := context.WithTimeout(m.ctx, jobs.LineTime)
+	defer cancel()
+	c := m.begin(ctx)
+	defer m.end(c)
+	_, failure := m.exchange(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: member})
+	if failure == nil || isFinal(failure, member) { // a job will get the same answer, and report it
+		return jobs.Result{Verdict: jobs.Answered}
 	}
-	q.reviewAvoided(now)
-	var candidates []*member
-	standing := 0
-	for _, w := range q.members {
-		switch {
-		case q.demand(w, now) == 0:
-		case w.ticket != 0:
-			standing++
-		case q.usable(w, now):
-			candidates = append(candidates, w)
-		}
-	}
-	if len(candidates) > 0 {
-		slices.SortFunc(candidates, q.compare)
-		missing := q.width(boundRTT(candidates[0].rtt), now) - standing
-		for _, w := range candidates {
-			if (missing > 0 || w.pinned > 0) && q.demand(w, now) > 0 && q.joinLine(w, now) {
-				missing--
-			}
-		}
-	}
-	for _, w := range q.members {
-		if q.demand(w, now) == 0 {
-			q.leaveLine(w)
-		}
-		if w.rest > 0 && w.restUntil.After(now) {
-			q.setAlarm(w.restUntil, now)
-		}
-		if w.pause > 0 && w.pauseUntil.After(now) {
-			q.setAlarm(w.pauseUntil, now)
-		}
-	}
-	if q.waiting.Len() == 0 {
-		q.setAlarm(now, now)
-	}
+	return jobs.Result{Verdict: jobs.Unreachable, Err: failure.Err}
 }
 
-// expire fails the jobs that have waited long enough for an empty group to get a member again.
-func (q *jobQueue) expire(now time.Time) {
-	for j := range q.each {
-		if until := q.emptied.Add(j.grace); until.After(now) {
-			q.setAlarm(until, now)
-		} else {
-			q.fail(j, notDelivered("", q.empty))
-		}
-	}
-}
-
-// width returns at how many members to stand in line, and sets the alarm for when that grows.
-func (q *jobQueue) width(rtt time.Duration, now time.Time) int {
-	oldest, n := q.waiting.Front().Value.(*job), q.waiting.Len()
-	if !oldest.asks {
-		n *= linesPerJob
-	}
-	for at := oldest.since; n < len(q.members); n *= 2 {
-		if at = at.Add(widenTrips * rtt); at.After(now) {
-			q.setAlarm(at, now)
-			break
-		}
-	}
-	return n
-}
-
-// joinLine stands in line at w. Where that is impossible, it tries waiting jobs themselves and returns false.
-func (q *jobQueue) joinLine(w *member, now time.Time) bool {
-	g := q.g
-	if w.legacy {
-		q.assignWaiting(w, assumedRoom-w.inFlight, 0, now)
-		return false
-	}
-	if w.poll || !g.linesOut.take(w.name) {
-		w.poll = false
-		q.assignWaiting(w, 1, 0, now)
-		w.restLonger(now)
-		return false
-	}
-	for w.ticket == 0 {
-		w.ticket = g.tickets.Add(1)
-	}
-	// It asks for the member's share only, or the first to answer would get all the jobs.
-	share := (q.demand(w, now) - w.pinned + len(q.members) - 1) / len(q.members)
-	a := attempt{to: w, ticket: w.ticket, route: w.route}
-	line := codec.Line{Slots: uint8(min(share+w.pinned, math.MaxUint8))}
-	return g.m.crew.Start(func() {
-		r := q.sendLine(&a, line, lineTime)
-		g.linesOut.put(w.name)
-		q.answered(&a, &r)
-	})
-}
-
-// answered assigns jobs to the slots that a member has reserved, and releases the rest.
-// A ticket that was released is answered too, so slots that crossed the release are not lost.
-func (q *jobQueue) answered(a *attempt, r *result) {
-	now, w := time.Now(), a.to
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.refresh(now)
-	w.ticket, w.leaving, w.route = 0, false, r.route
-	switch {
-	case r.legacy:
-	case r.failure != nil:
-		w.backOff(r, now)
-		w.poll = !r.unreachable
-		if r.failure.Outcome == Unknown && !r.unreachable {
-			q.release(w, a.ticket, math.MaxUint8)
-		}
-	case len(r.body) == 1 && r.body[0] > 0:
-		unused := int(r.body[0])
-		if slices.Contains(q.members, w) {
-			unused -= q.assignWaiting(w, unused, a.ticket, now)
-		}
-		if unused > 0 {
-			w.room = unused
-			q.release(w, a.ticket, unused)
-		}
-	}
-	q.schedule(now)
-}
-
-func (q *jobQueue) leaveLine(w *member) {
-	if w.ticket != 0 && !w.leaving {
-		w.leaving = true
-		q.release(w, w.ticket, 0)
-	}
-}
-
-// release takes a ticket, if there is one, out of w's line and frees n of its slots.
-// If the request is lost, the slots lapse after holdTime. q.mu is held.
-func (q *jobQueue) release(w *member, ticket uint32, n int) {
-	if ticket != 0 {
-		a := attempt{to: w, ticket: ticket, route: w.route}
-		q.g.m.crew.Start(func() { q.sendLine(&a, codec.Line{Release: true, Slots: uint8(n)}, holdTime) })
-	}
-}
-
-// sendLine makes one request to lineTopic.
-func (q *jobQueue) sendLine(a *attempt, line codec.Line, limit time.Duration) result {
-	m := q.g.m
-	line.Kind, line.Reserved = q.kind, q.reserved
-	env := codec.Envelope{Kind: codec.KindRequest, From: m.name, To: a.to.name, Topic: lineTopic, Body: line.Append(nil)}
-	env.Extras.Job = codec.Job{Group: q.group, Topic: q.topic, RTT: a.rtt, Ticket: a.ticket, Unlisted: q.unlisted}
-	r := result{route: a.route}
-	if q.g.isSelf(env.To) {
+func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line codec.Line) (codec.LineAnswer, jobs.Result) {
+	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: lineTopic, Extras: codec.Extras{Job: job}}
+	r := memberCall{Route: route}
+	if g.isSelf(member) {
 		var reply codec.Reply
-		reply.Status, reply.Text, reply.Body = q.g.serveLine(m.ctx, &env, nil)
+		env.Body = line.Append(nil)
+		reply.Status, reply.Text, reply.Body = g.serveLine(g.m.ctx, &env, nil)
 		r.body, r.failure = outcome(&env, &reply)
-		return r
+	} else {
+		g.sendLine(&env, line, &r)
 	}
-	ctx, cancel := context.WithTimeout(m.ctx, limit)
-	defer cancel()
-	c := m.begin(ctx)
-	defer m.end(c)
-	q.g.sendOnce(c, &env, &r)
-	return r
+
+	result := jobs.Result{Route: r.Route, Verdict: jobs.Answered}
+	switch {
+	case r.failure == nil:
+		answer, _ := codec.ParseLineAnswer(r.body) // an unreadable one has no slots, and a release has none
+		return answer, result
+	case r.unreachable:
+		result.Verdict = jobs.Unreachable // its slots are freed with the connection
+	default:
+		result.Verdict = jobs.Rejected
+		result.SlotUnused = r.failure.Outcome == Unknown
+	}
+	result.Err = r.failure.Err
+	return codec.LineAnswer{}, result
 }
 
-// probe pings an unreachable member, so that no job has to wait for that dial.
-func (q *jobQueue) probe(w *member) {
-	m := q.g.m
-	ctx, cancel := context.WithTimeout(m.ctx, probeTime)
+// sendLine sends env with line as its body.
+func (g *groups) sendLine(env *codec.Envelope, line codec.Line, r *memberCall) {
+	m := g.m
+	ctx, cancel := context.WithTimeout(m.ctx, jobs.LineTime)
 	defer cancel()
 	c := m.begin(ctx)
 	defer m.end(c)
-	_, failure := m.exchange(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: w.name})
-
-	now := time.Now()
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	w.probing = false
-	if failure == nil || isFinal(failure, w.name) { // a job will get the same answer, and report it
-		w.down, w.trouble, w.room, w.relayed = false, nil, 1, c.via != ""
-	} else {
-		w.backOff(&result{failure: failure}, now)
+	l, failure := g.connect(ctx, env.To)
+	if failure != nil {
+		r.failure, r.unreachable = failure, classOf(failure, env.To) != final
+		return
 	}
-	q.schedule(now)
+	defer l.Release()
+	if line.MayShare {
+		level, _ := l.Protocol(ctx) // after an error the request fails too
+		line.MayShare = level >= 3
+	}
+	env.Body = line.Append(nil)
+	g.exchangeOn(c, l, env, r)
+}
+
+// serveLine answers a request to lineTopic. ctx ends with the sender's connection.
+func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
+	m, j := g.m, &env.Extras.Job
+	if !m.isReceiver(env) {
+		return codec.StatusWrongNode, "it is " + m.name, nil
+	}
+	line, err := codec.ParseLine(env.Body)
+	if err != nil {
+		return codec.StatusMalformed, err.Error(), nil
+	}
+	topic := j.Topic
+	if reservedTopic(line.Reserved) {
+		topic = line.Reserved
+	}
+	id := jobs.TicketID{From: env.From, Number: j.Ticket}
+	slots := g.slotsFor(j, topic)
+	switch {
+	case line.Release:
+		if slots != nil {
+			slots.Release(id, int(line.Slots))
+		}
+		return codec.StatusOK, "", nil
+	case g.serving.Err() != nil:
+		return codec.StatusClosing, "", nil
+	case !g.serves(j, topic):
+		return codec.StatusBusy, notAMember(j.Group), nil
+	case slots == nil || !g.mayReserve(in, &line, j.Topic):
+		// Nothing is reserved. Without a limit the jobs need nothing, and forbidden ones get the reason themselves.
+		return codec.StatusOK, "", codec.LineAnswer{Slots: line.Slots}.Append(nil)
+	case !g.tickets.add(env.From):
+		return codec.StatusBusy, "this sender waits for too many topics", nil
+	}
+	defer g.tickets.remove(env.From)
+
+	t := &jobs.Ticket{TicketID: id, Group: j.Group, Want: int(line.Slots), RTT: j.RTT, Sender: ctx, MayShare: line.MayShare}
+	answer := codec.LineAnswer{Shared: slots.Enqueue(t)}
+	if answer.Shared == 0 {
+		if len(t.Granted()) == 0 {
+			detach(in)
+		}
+		answer.Slots = uint8(g.awaitGrant(ctx, slots, t, j, topic))
+	}
+	return codec.StatusOK, "", answer.Append(nil)
+}
+
+// awaitGrant returns the number of slots that t gets. With none, its sender asks again or turns to another member.
+func (g *groups) awaitGrant(ctx context.Context, slots *jobs.Slots, t *jobs.Ticket, j *codec.Job, topic string) int {
+	recheck := time.NewTicker(recheckSlots)
+	defer recheck.Stop()
+	for {
+		select {
+		case n := <-t.Granted():
+			return n
+		case <-recheck.C:
+			if g.slotsFor(j, topic) == slots {
+				continue
+			}
+		case <-ctx.Done():
+		case <-g.serving.Done():
+		}
+		return slots.Withdraw(t)
+	}
+}
+
+// mayReserve reports whether the policy could allow the jobs that a sender wants slots for.
+func (g *groups) mayReserve(in *sp.Inbound, line *codec.Line, topic string) bool {
+	kinds := []string{line.Kind.String()}
+	if line.Reserved != "" {
+		kinds = []string{"outbox", "publish"}
+	}
+	return in == nil || slices.ContainsFunc(kinds, func(kind string) bool { return g.m.allows(in.Peer, kind, topic) })
+}
+
+// ticketCount bounds the tickets that each sender has at this member.
+type ticketCount struct {
+	each int
+
+	mu       sync.Mutex
+	bySender map[string]int
+}
+
+// add reports whether sender may have one more ticket. Then remove must follow.
+func (c *ticketCount) add(sender string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.bySender[sender] >= c.each {
+		return false
+	}
+	if c.bySender == nil {
+		c.bySender = make(map[string]int)
+	}
+	c.bySender[sender]++
+	return true
+}
+
+func (c *ticketCount) remove(sender string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.bySender[sender]--
+	if c.bySender[sender] == 0 {
+		delete(c.bySender, sender)
+	}
 }

@@ -3,18 +3,15 @@ package unicast
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
-// lineTopic is where senders wait for slots and release them; see codec.Line.
-const lineTopic = "$line"
-
-// recheckSlots is how often a ticket in line checks that the Limiter still has the same Slots for it.
+// recheckSlots is how often a waiting ticket or job checks that the Limiter still has the same Slots for it.
 const recheckSlots = 250 * time.Millisecond
 
 func isJob(env *codec.Envelope) bool { return env.Extras.Job.Group != "" }
@@ -22,7 +19,7 @@ func isJob(env *codec.Envelope) bool { return env.Extras.Job.Group != "" }
 // runningJob is what the context of a handler knows about its group.
 type runningJob struct {
 	group string
-	slots *Slots // of which it holds one
+	slots *jobs.Slots // of which it holds one
 }
 
 type jobKey struct{}
@@ -74,15 +71,15 @@ func (m *Messenger) ReserveSlots(topic string, l Limiter) {
 	}
 }
 
-// slotsFor returns the slots of a job whose envelope has that topic.
-func (g *groups) slotsFor(j *codec.Job, topic string) *Slots {
+// slotsFor returns the slots of a job whose envelope has that topic, or nil for no limit.
+func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
 	if !reservedTopic(topic) {
-		return g.m.Slots(j.Group, topic)
+		return g.m.Slots(j.Group, topic).unwrap()
 	}
 	if l, ok := g.limiters.Load(topic); ok {
-		return l.(Limiter).Slots(j.Group, j.Topic)
+		return l.(Limiter).Slots(j.Group, j.Topic).unwrap()
 	}
-	return g.m.Slots(j.Group, j.Topic)
+	return g.m.Slots(j.Group, j.Topic).unwrap()
 }
 
 // serves reports whether this node is a member for a job whose envelope has that topic.
@@ -98,7 +95,7 @@ func (g *groups) room(env *codec.Envelope) uint16 {
 	if j.Group == "" || env.Topic == lineTopic {
 		return 0
 	}
-	return uint16(1 + g.slotsFor(j, env.Topic).room(boundRTT(j.RTT)))
+	return uint16(1 + g.slotsFor(j, env.Topic).Room(j.RTT))
 }
 
 // handle runs the handler for a group's message if a slot is free, and rejects the message otherwise.
@@ -120,22 +117,102 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 		if _, queues := h.(*Inbox); queues {
 			background = false
 		} else if job.slots == nil {
-			job.slots = g.background
+			job.slots = g.background.unwrap()
 		}
 	}
 	var begun time.Time
 	if job.slots != nil {
-		var ok bool
-		if begun, ok = job.slots.begin(ticketID{env.From, j.Ticket}, boundRTT(j.RTT), func() { detach(in) }); !ok {
+		if s, text := g.takeSlot(e, job.slots, env, in); s != codec.StatusOK {
 			count.rejected.Add(1)
-			return m.countResult(env, codec.StatusBusy), "", nil
+			return m.countResult(env, s), text, nil
 		}
+		begun = time.Now()
 	}
 	if background {
 		return g.runInBackground(job, begun, count, newPending(env, in, m.enterHandler(in))), "", nil
 	}
 	e.job = job
 	return g.run(e, job, begun, count, env, in)
+}
+
+// takeSlot takes one of slots for a job, or returns why the job is rejected.
+func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
+	j := &env.Extras.Job
+	a, admitted := slots.Admit(jobs.TicketID{From: env.From, Number: j.Ticket}, j.RTT)
+	if !admitted {
+		return codec.StatusBusy, ""
+	}
+	if !a.Quick {
+		detach(in)
+	}
+	if a.Turn == nil {
+		return codec.StatusOK, ""
+	}
+	return g.awaitTurn(e, slots, a, env)
+}
+
+// awaitTurn waits for the slot of a job that was admitted ahead. A job that cannot begin is rejected as soon as
+// that is known, so that its sender gives it to another member or reports it as not delivered.
+func (g *groups) awaitTurn(e *execution, slots *jobs.Slots, a jobs.Admission, env *codec.Envelope) (codec.Status, string) {
+	arrived := time.Now()
+	until := arrived.Add(waitLimit(env, a, e.Until.Sub(arrived)))
+	check := time.NewTimer(min(until.Sub(arrived), recheckSlots))
+	defer check.Stop()
+	for {
+		select {
+		case <-a.Turn:
+		case <-check.C:
+		case <-g.serving.Done():
+		}
+		s, text := g.mayStillBegin(e, env, arrived)
+		select {
+		case <-a.Turn:
+			if s != codec.StatusOK {
+				slots.Finish(0)
+			} else if env.Extras.TTL > 0 {
+				env.Extras.TTL = max(env.Extras.TTL-time.Since(arrived), 1)
+			}
+			return s, text
+		default:
+		}
+		if s == codec.StatusOK && (time.Until(until) <= 0 || g.slotsReplaced(slots, env)) {
+			s = codec.StatusBusy
+		}
+		if s != codec.StatusOK && slots.GiveUp(a) {
+			return s, text
+		}
+		check.Reset(min(time.Until(until), recheckSlots))
+	}
+}
+
+// waitLimit returns how long a job waits for its turn. left is the time until its caller gives up.
+func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.Duration {
+	rtt := jobs.BoundRTT(env.Extras.Job.RTT)
+	limit := left - 2*rtt // then the rejection still reaches the caller, who would otherwise not know the outcome
+	if env.Extras.TTL > 0 {
+		limit = min(limit, env.Extras.TTL)
+	}
+	if a.Late && len(env.Body) > jobs.LargeJob {
+		return limit // it would be just as late the next time
+	}
+	return min(limit, jobs.Patience(rtt))
+}
+
+// mayStillBegin returns StatusOK, or why a job that has waited must not begin.
+func (g *groups) mayStillBegin(e *execution, env *codec.Envelope, arrived time.Time) (codec.Status, string) {
+	switch j := &env.Extras.Job; {
+	case g.serving.Err() != nil:
+		return codec.StatusClosing, ""
+	case !g.serves(j, env.Topic):
+		return codec.StatusBusy, notAMember(j.Group)
+	case e.Err() != nil, env.Extras.TTL > 0 && time.Since(arrived) >= env.Extras.TTL:
+		return codec.StatusBusy, "not begun in time"
+	}
+	return codec.StatusOK, ""
+}
+
+func (g *groups) slotsReplaced(slots *jobs.Slots, env *codec.Envelope) bool {
+	return slots != g.background.unwrap() && slots != g.slotsFor(&env.Extras.Job, env.Topic)
 }
 
 // run calls the handler, counts the result and frees the slot.
@@ -155,7 +232,7 @@ func (g *groups) run(ctx context.Context, job *runningJob, begun time.Time, coun
 			count.failed.Add(1)
 		}
 		if job.slots != nil {
-			job.slots.finish(took)
+			job.slots.Finish(took)
 		}
 	}()
 	return g.m.handle(ctx, env, in)
@@ -179,74 +256,8 @@ func (g *groups) runInBackground(job *runningJob, begun time.Time, count *groupC
 		}
 		leave()
 	}
-	job.slots.finish(0)
+	job.slots.Finish(0)
 	return m.countResult(&p.env, codec.StatusClosing)
-}
-
-// serveLine answers a request to lineTopic. ctx ends with the sender's connection.
-func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
-	m, j := g.m, &env.Extras.Job
-	if !m.isReceiver(env) {
-		return codec.StatusWrongNode, "it is " + m.name, nil
-	}
-	line, err := codec.ParseLine(env.Body)
-	if err != nil {
-		return codec.StatusMalformed, err.Error(), nil
-	}
-	topic := j.Topic
-	if reservedTopic(line.Reserved) {
-		topic = line.Reserved
-	}
-	id, slots := ticketID{env.From, j.Ticket}, g.slotsFor(j, topic)
-	switch {
-	case line.Release:
-		if slots != nil {
-			slots.release(id, int(line.Slots))
-		}
-		return codec.StatusOK, "", nil
-	case g.serving.Err() != nil:
-		return codec.StatusClosing, "", nil
-	case !g.serves(j, topic):
-		return codec.StatusBusy, notAMember(j.Group), nil
-	case slots == nil || !g.mayReserve(in, &line, j.Topic): // then the job itself gets the reason
-		return codec.StatusOK, "", []byte{line.Slots}
-	case !g.linesIn.take(env.From):
-		return codec.StatusBusy, "this sender waits for too many topics", nil
-	}
-	defer g.linesIn.put(env.From)
-	t := &ticket{id, int(line.Slots), boundRTT(j.RTT), ctx, make(chan int, 1)}
-	if in != nil {
-		if _, relayed := in.Remote.(passedOn); relayed {
-			t.sender = m.ctx // ctx ends with this answer
-		}
-	}
-	if slots.enqueue(t); len(t.granted) == 0 {
-		detach(in)
-	}
-	recheck := time.NewTicker(recheckSlots)
-	defer recheck.Stop()
-	for {
-		select {
-		case n := <-t.granted:
-			return codec.StatusOK, "", []byte{byte(n)}
-		case <-recheck.C:
-			if g.slotsFor(j, topic) == slots {
-				continue
-			}
-		case <-ctx.Done():
-		case <-g.serving.Done():
-		}
-		return codec.StatusOK, "", []byte{byte(slots.withdraw(t))}
-	}
-}
-
-// mayReserve reports whether the policy could allow the jobs that a sender wants slots for.
-func (g *groups) mayReserve(in *sp.Inbound, line *codec.Line, topic string) bool {
-	kinds := []string{line.Kind.String()}
-	if line.Reserved != "" {
-		kinds = []string{"outbox", "publish"}
-	}
-	return in == nil || slices.ContainsFunc(kinds, func(kind string) bool { return g.m.allows(in.Peer, kind, topic) })
 }
 
 // detach lets the connection be read on while the present request takes its time.
@@ -260,10 +271,9 @@ func detach(in *sp.Inbound) {
 // Call it after the node has left the group, and not from such a handler.
 func (m *Messenger) DrainGroup(ctx context.Context, group string) error {
 	count := m.groups.countersOf(&codec.Job{Group: group})
-	for pause := minRest; count.active.Load() > 0; pause = min(2*pause, maxRest) {
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+	pause := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+	for count.active.Load() > 0 {
+		if !pause.Sleep(ctx) {
 			return fmt.Errorf("unicast: drain %s: %d handlers still run: %w", group, count.active.Load(), await.Cause(ctx))
 		}
 	}

@@ -4,17 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/jobs"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 const (
-	askFrom     = 64 << 10               // bytes of a body that is only sent for a reserved slot
 	connectWait = 200 * time.Millisecond // for a connection, before the job goes to another member
 
 	// maxUnknown is how many members may vanish with one Idempotent job. The job may be what kills them.
@@ -23,16 +22,58 @@ const (
 
 var errSlowConnect = fmt.Errorf("no connection within %v", connectWait)
 
-// result is what came of one attempt at one member.
-type result struct {
-	body    []byte
-	failure *Error
-	route
+// afterLoss says what happens to a job whose connection breaks after it was written.
+type afterLoss uint8
+
+const (
+	askUntilAnswered afterLoss = iota // the same instance gets copies until it answers or has ended
+	askOnce                           // it gets one copy, since the job may go on to another member
+	askNever                          // the outcome is Unknown at once
+)
+
+// memberCall is one attempt at one member, and what came of it.
+type memberCall struct {
+	jobs.Route
+	afterLoss afterLoss
+
+	body        []byte
+	failure     *Error
 	room        int  // -1: not reported
 	unreachable bool // the failure is not the answer of the member's handler or limits
 	unsent      bool // the failure is the caller's, and the member was not involved
-	keyed       bool // the job has an idempotency key
-	idempotent  bool // the job may go on to another member after Unknown
+}
+
+// verdict returns what the attempt says about its member. before is the route that it began with.
+func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
+	switch failure := r.failure; {
+	case r.unsent:
+		return jobs.Unsent
+	case failure == nil:
+		return jobs.Answered
+	case failure.Outcome == Handled && errors.As(failure, new(*Failure)):
+		return jobs.Answered // such as "not found"
+	case failure.Outcome == Handled, errors.Is(failure, ErrNoResult):
+		return jobs.Failed
+	case r.Legacy != before.Legacy, errors.Is(failure, ErrKeyReused):
+		return jobs.Blameless
+	case r.unreachable:
+		return jobs.Unreachable
+	case failure.Err == ErrBusy:
+		return jobs.Full
+	case failure.Outcome == NotDelivered:
+		return jobs.Rejected
+	}
+	return jobs.Blameless
+}
+
+// result returns what the job's queue learns from the attempt a.
+func (r *memberCall) result(a *jobs.Attempt) jobs.Result {
+	result := jobs.Result{Route: r.Route, Verdict: r.verdict(a.Route), Room: r.room}
+	if r.failure != nil {
+		result.Err = r.failure.Err
+		result.SlotUnused = r.failure.Outcome == NotDelivered
+	}
+	return result
 }
 
 // replyNote is what judge keeps of a reply for the sender of a job.
@@ -47,9 +88,12 @@ func (g *groups) isSelf(node string) bool { return node == g.m.name && g.m.handl
 func (g *groups) call(c *call, env codec.Envelope) (reply []byte, failure *Error) {
 	c.used = true
 	group := env.To
-	if env.Kind == codec.KindPing {
+	switch {
+	case env.Kind == codec.KindPing:
 		failure = g.ping(c, &env)
-	} else {
+	case c.options.claim != nil:
+		reply, failure = c.options.claim.send(c, &env)
+	default:
 		reply, failure = g.dispatch(c, &env)
 	}
 	if failure != nil {
@@ -72,67 +116,95 @@ func (g *groups) dispatch(c *call, env *codec.Envelope) ([]byte, *Error) {
 	if o.extras.Key != "" && !o.owned {
 		return nil, notDelivered("", errKeyNeedsNode)
 	}
-	key, spec := queueKey{group: env.To, topic: env.Topic, kind: env.Kind}, o.job
+	key := jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind}
+	spec := o.job
 	if spec == nil {
-		spec = &Job{}
+		spec = &Job{Group: env.To}
+	} else {
+		key = spec.key()
 	}
-	if reservedTopic(env.Topic) {
-		key.topic, key.reserved, key.unlisted = spec.Topic, env.Topic, len(spec.Members) > 0
+	q := g.sender.Queue(key)
+	defer q.Release()
+	if key.Unlisted {
+		q.SetMembers(spec.Members, spec.Revision)
 	}
-	q := g.queue(key)
-	defer q.calls.Add(-1)
-	j := job{key: o.owner, owned: o.owned, avoid: spec.Avoid, grace: o.restartWait,
-		asks: spec.Prepare != nil || len(env.Body) > askFrom}
+	j := jobs.Job{OwnerKey: o.owner, Owned: o.owned, Size: len(env.Body), Costly: spec.Prepare != nil, Grace: o.restartWait, Avoid: spec.Avoid}
+	loss := askUntilAnswered
+	if o.idempotent {
+		loss = askOnce
+	}
 	// An attempt concerns one instance of one member. Only this loop goes on to another.
-	idempotent := o.idempotent
 	o.idempotent, o.restartWait = false, 0
 
 	var unknown []*Error
 	for {
-		if failure := q.next(c, &j, spec); failure != nil {
-			return nil, afterUnknown(unknown, failure)
+		if err := q.Next(&j, c.waiting); err != nil {
+			return nil, afterUnknown(unknown, waitFailure(err))
 		}
-		a := &j.attempt
-		env.To, env.Extras = a.to.name, o.extras
-		if !a.legacy {
-			env.Extras.Job = codec.Job{Group: key.group, Topic: spec.Topic, RTT: a.rtt, Ticket: a.ticket, Unlisted: key.unlisted}
-		}
-		r := result{route: a.route, room: -1, keyed: o.extras.Key != "", idempotent: idempotent}
-		if err := g.prepare(c, env, spec); err != nil {
-			r.failure, r.unsent = notDelivered("", err), true
-		} else {
-			g.send(c, env, &r)
-		}
-		q.finish(&j, &r)
+		a := &j.Attempt
+		r := memberCall{afterLoss: loss}
+		g.attempt(c, env, spec, a, &r)
+		result := r.result(a)
+		result.SlotUnused = result.SlotUnused || o.extras.Key != "" // a repeated key is answered without a slot
+		q.Finish(a, &result)
+
 		failure := r.failure
-		if failure == nil {
-			return r.body, nil
-		}
-		failure.Node = env.To
 		switch {
+		case failure == nil:
+			return r.body, nil
 		case failure.Outcome == Handled:
 			return nil, failure
-		case errors.Is(failure, ErrKeyReused):
+		case errors.Is(failure, ErrKeyReused), r.unsent:
 			return nil, afterUnknown(unknown, failure)
 		case failure.Outcome == Unknown:
-			if unknown = append(unknown, failure); !idempotent || !r.unreachable || c.ctx.Err() != nil {
+			if loss != askOnce || !r.unreachable || c.ctx.Err() != nil {
 				return nil, failure
 			}
+			unknown = append(unknown, failure)
 			if len(unknown) == maxUnknown {
 				failure.Err = fmt.Errorf("%w; %s was lost with this message too, so no further member gets it", failure.Err, unknown[0].Node)
 				return nil, failure
 			}
-		case r.unsent:
-			return nil, afterUnknown(unknown, failure)
-		case r.legacy != a.legacy:
-			j.tries--
+		case r.Legacy != a.Legacy:
+			j.Discount() // the member could not read it, and gets it again in a plain envelope
 		case isFinal(failure, env.To):
-			j.excluded, j.last = append(j.excluded, env.To), failure
+			j.Exclude(env.To, failure)
 		}
 		if spec.Rejected != nil && failure.Outcome == NotDelivered {
 			spec.Rejected(failure.Err)
 		}
 	}
+}
+
+// attempt sends env to the member of a, and fills r.
+func (g *groups) attempt(c *call, env *codec.Envelope, spec *Job, a *jobs.Attempt, r *memberCall) {
+	r.Route, r.room = a.Route, -1
+	env.To, env.Extras = a.Member(), c.options.extras
+	if !a.Legacy {
+		env.Extras.Job = codec.Job{Group: spec.Group, Topic: spec.Topic, RTT: a.RTT, Ticket: a.Ticket(), Unlisted: len(spec.Members) > 0}
+	}
+	if err := g.prepare(c, env, spec); err != nil {
+		r.failure, r.unsent = notDelivered("", err), true
+	} else {
+		g.send(c, env, r)
+	}
+	if r.failure != nil {
+		r.failure.Node = env.To
+	}
+}
+
+// waitFailure returns the failure of a job for which its queue has no member.
+func waitFailure(err error) *Error {
+	if rejection, ok := err.(*Error); ok { // of the last member that was excluded
+		return rejection
+	}
+	return notDelivered("", err)
+}
+
+// isFinal reports whether a member would reject the same message again.
+func isFinal(failure *Error, member string) bool {
+	return errors.Is(failure, ErrNoListener) || errors.Is(failure, ErrForbidden) ||
+		errors.Is(failure, ErrNotUnderstood) || isDistrust(failure, member)
 }
 
 // afterUnknown returns the failure of a call whose last attempt was not delivered.
@@ -164,59 +236,74 @@ func (g *groups) prepare(c *call, env *codec.Envelope, spec *Job) (err error) {
 	return err
 }
 
-// send delivers env to one member. If the connection breaks after the write, it asks the same instance
-// again: until that answers or has ended, or only once if the job may go to another member.
-func (g *groups) send(c *call, env *codec.Envelope, r *result) {
+// send delivers env to one member.
+func (g *groups) send(c *call, env *codec.Envelope, r *memberCall) {
 	m := g.m
 	c.retry, c.via = retry{}, ""
-	if g.isSelf(env.To) {
+	switch {
+	case g.isSelf(env.To):
 		r.body, r.failure = m.own.exchange(c, m, *env)
 		r.room = int(g.room(env)) - 1
 		return
-	}
-	if r.legacy && env.Kind == codec.KindPush {
+	case r.Legacy && env.Kind == codec.KindPush:
 		r.failure = m.push(c, env)
 		r.unreachable = r.failure != nil
 		return
 	}
-	if g.sendOnce(c, env, r) == lost && env.Kind != codec.KindPing {
-		if r.failure = m.awaitRetry(c, env, lost, r.failure); r.failure == nil && !r.idempotent {
-			r.body, r.failure = m.exchange(c, env)
-			r.unreachable = r.failure != nil && r.failure.Outcome == Unknown
-			return
-		}
-		if r.failure == nil {
-			if g.sendOnce(c, env, r); r.failure != nil {
-				r.failure = c.retry.finalError(c.ctx, r.failure)
-				r.unreachable = r.unreachable || r.failure.Outcome == Unknown
-			}
-		}
+	class := g.sendOnce(c, env, r)
+	if class == lost && env.Kind != codec.KindPing && r.afterLoss != askNever {
+		g.askAgain(c, env, r)
 	}
 	if r.failure != nil && r.failure.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
 		m.pool.Cancel(env.To, env.ID)
 	}
 }
 
-// sendOnce is one exchange with a member. A job waits only briefly for a connection.
-func (g *groups) sendOnce(c *call, env *codec.Envelope, r *result) (f retryClass) {
-	m := g.m
-	c.note = replyNote{}
-	if r.relayed && env.Kind == codec.KindPing {
-		r.body, r.failure, f = m.attempt(c, env)
-	} else if l, failure := g.connect(c.ctx, env.To); failure != nil {
-		r.failure, f = failure, classOf(failure, env.To)
-	} else {
-		r.body, r.failure, f = m.exchangeOn(c, l, env)
-		if r.rtt == 0 {
-			r.rtt = boundRTT(l.Conn.RTT())
-		}
-		r.relayed = false // there is a connection, if only through a relay
-		l.Release()
+// askAgain sends copies of a job whose connection has broken. Only the same instance knows what became of it.
+func (g *groups) askAgain(c *call, env *codec.Envelope, r *memberCall) {
+	r.failure = g.m.awaitRetry(c, env, lost, r.failure)
+	if r.failure != nil {
+		return
 	}
-	r.room, r.unreachable = int(c.note.room)-1, f != final
-	r.legacy = r.legacy || c.note.unknownVersion
+	if r.afterLoss == askUntilAnswered {
+		r.body, r.failure = g.m.exchange(c, env)
+		r.unreachable = r.failure != nil && r.failure.Outcome == Unknown
+		return
+	}
+	g.sendOnce(c, env, r)
+	if r.failure != nil {
+		r.failure = c.retry.finalError(c.ctx, r.failure)
+		r.unreachable = r.unreachable || r.failure.Outcome == Unknown
+	}
+}
+
+// sendOnce is one exchange with a member. A job waits only briefly for a connection.
+func (g *groups) sendOnce(c *call, env *codec.Envelope, r *memberCall) retryClass {
+	l, failure := g.connect(c.ctx, env.To)
+	if failure != nil {
+		class := classOf(failure, env.To)
+		r.failure, r.unreachable = failure, class != final
+		return class
+	}
+	defer l.Release()
+	return g.exchangeOn(c, l, env, r)
+}
+
+// exchangeOn is sendOnce over l.
+func (g *groups) exchangeOn(c *call, l *peer.Link, env *codec.Envelope, r *memberCall) (class retryClass) {
+	if r.RTT == 0 {
+		r.RTT = jobs.BoundRTT(l.Conn.RTT())
+	}
+	if isJob(env) {
+		env.Extras.Job.RTT = r.RTT
+	}
+	c.note = replyNote{}
+	r.body, r.failure, class = g.m.exchangeOn(c, l, env)
+	r.room = int(c.note.room) - 1
+	r.unreachable = class != final
+	r.Legacy = r.Legacy || c.note.unknownVersion
 	r.unsent = r.failure != nil && r.failure.Outcome == NotDelivered && errors.Is(r.failure, sp.ErrTooLarge)
-	return f
+	return class
 }
 
 // connect returns a connection to node within connectWait. Release must follow.
@@ -231,83 +318,4 @@ func (g *groups) connect(ctx context.Context, node string) (*peer.Link, *Error) 
 		failure.Err = errSlowConnect
 	}
 	return l, failure
-}
-
-// ping pings members in random order until one answers, and leaves it in env.To.
-// A second round waits for slow connections and uses relays.
-func (g *groups) ping(c *call, env *codec.Envelope) (failure *Error) {
-	members, err := g.awaitList(c.ctx, env.To)
-	if err != nil {
-		return notDelivered("", err)
-	}
-	if o := &c.options; o.owned {
-		members = []*member{ownerAmong(members, o.owner)}
-	}
-	for i, w := range slices.Concat(members, members) {
-		env.To = w.name
-		r := result{route: route{relayed: i >= len(members)}}
-		if g.send(c, env, &r); r.failure == nil {
-			return nil
-		}
-		failure, r.failure.Node = r.failure, w.name
-		if c.ctx.Err() != nil {
-			break
-		}
-	}
-	return failure
-}
-
-// openStream opens a stream at the member with which this node has the fewest.
-// It tries the next member after NotDelivered, and all again while some may still accept.
-func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream, failure *Error) {
-	m := g.m
-	defer func() {
-		if failure != nil {
-			failure.Group = group
-		}
-	}()
-	c := m.begin(ctx)
-	defer m.end(c)
-	c.used = true
-	for pause, patient := streamBackoff, false; ; patient = true {
-		members, err := g.awaitList(c.ctx, group)
-		if err != nil {
-			return nil, notDelivered("", err)
-		}
-		m.streams.sortByStreams(members)
-		hopeless := true
-		for _, w := range members {
-			// Opening retries a lost frame and is then Unknown, so a ping finds out dead members first.
-			r := result{route: route{relayed: patient}}
-			if g.send(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: w.name}, &r); r.failure != nil {
-				failure = notDelivered(r.failure.URL, r.failure.Err)
-			} else if s, failure = m.streams.open(c.ctx, w.name, topic, 0); failure == nil {
-				return s, nil
-			}
-			if failure.Node = w.name; failure.Outcome != NotDelivered || ctx.Err() != nil || errors.Is(failure, ErrClosed) {
-				return nil, failure
-			}
-			hopeless = hopeless && !r.unreachable && !errors.Is(failure, ErrBusy)
-		}
-		if hopeless {
-			return nil, failure
-		}
-		if !pause.Sleep(c.ctx) {
-			failure.Err = fmt.Errorf("%w: %w", failure.Err, await.Cause(c.ctx))
-			return nil, failure
-		}
-	}
-}
-
-// sortByStreams puts the members first with which this node has the fewest streams.
-func (x *streams) sortByStreams(members []*member) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	open := func(w *member) int {
-		if p := x.peers[w.name]; p != nil {
-			return p.streams
-		}
-		return 0
-	}
-	slices.SortStableFunc(members, func(a, b *member) int { return open(a) - open(b) })
 }

@@ -74,10 +74,9 @@ func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool
 			return 0
 		}
 		counted[s] = true
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		st.Waiting += len(s.line)
-		return s.size
+		size, waiting := s.state.Load()
+		st.Waiting += waiting
+		return size
 	}
 	switch x := h.(type) {
 	case *limited:
@@ -86,7 +85,8 @@ func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool
 		GroupLoad(group string) (slots, running int, lines []*Slots)
 	}:
 		slots, running, lines := x.GroupLoad(group)
-		st.Slots, st.Running = st.Slots+slots, max(st.Running, running)
+		st.Slots += slots
+		st.Running = max(st.Running, running)
 		for _, s := range lines {
 			addLine(s)
 		}

@@ -25,7 +25,8 @@ type callOptions struct {
 	node        *string // of ReportNode, or nil
 	owner       string  // the key of Owner
 	owned       bool
-	job         *Job // see Dispatch
+	job         *Job   // see Dispatch
+	claim       *Claim // see Claim.Send
 	trace       Trace
 }
 

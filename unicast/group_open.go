@@ -1,0 +1,108 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast/internal/jobs"
+)
+
+// pingMember pings one member. Unless it is patient, it waits only briefly for a connection.
+func (g *groups) pingMember(c *call, env *codec.Envelope, patient bool) (r memberCall) {
+	if !patient || g.isSelf(env.To) {
+		g.send(c, env, &r)
+		return r
+	}
+	var class retryClass
+	c.retry = retry{}
+	_, r.failure, class = g.m.attempt(c, env)
+	r.unreachable = class != final
+	return r
+}
+
+// ping pings members in random order until one answers, and leaves it in env.To.
+// A second round waits for slow connections and uses relays.
+func (g *groups) ping(c *call, env *codec.Envelope) (failure *Error) {
+	members, err := g.awaitList(c.ctx, env.To)
+	if err != nil {
+		return notDelivered("", err)
+	}
+	if o := &c.options; o.owned {
+		members = []jobs.Member{members[jobs.Owner(members, o.owner)]}
+	}
+	for i, w := range slices.Concat(members, members) {
+		env.To = w.Name
+		failure = g.pingMember(c, env, i >= len(members)).failure
+		if failure == nil {
+			return nil
+		}
+		failure.Node = w.Name
+		if c.ctx.Err() != nil {
+			break
+		}
+	}
+	return failure
+}
+
+// openStream opens a stream at the member with which this node has the fewest.
+// It tries the next member after NotDelivered, and all again while some may still accept.
+func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream, failure *Error) {
+	m := g.m
+	defer func() {
+		if failure != nil {
+			failure.Group = group
+		}
+	}()
+	c := m.begin(ctx)
+	defer m.end(c)
+	c.used = true
+	for pause, patient := streamBackoff, false; ; patient = true {
+		members, err := g.awaitList(c.ctx, group)
+		if err != nil {
+			return nil, notDelivered("", err)
+		}
+		m.streams.sortByStreams(members)
+		hopeless := true
+		for _, w := range members {
+			// Opening retries a lost frame and is then Unknown, so a ping finds out dead members first.
+			r := g.pingMember(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: w.Name}, patient)
+			if r.failure != nil {
+				failure = notDelivered(r.failure.URL, r.failure.Err)
+			} else {
+				s, failure = m.streams.open(c.ctx, w.Name, topic, 0)
+			}
+			if failure == nil {
+				return s, nil
+			}
+			failure.Node = w.Name
+			if failure.Outcome != NotDelivered || ctx.Err() != nil || errors.Is(failure, ErrClosed) {
+				return nil, failure
+			}
+			hopeless = hopeless && !r.unreachable && !errors.Is(failure, ErrBusy)
+		}
+		if hopeless {
+			return nil, failure
+		}
+		if !pause.Sleep(c.ctx) {
+			failure.Err = fmt.Errorf("%w: %w", failure.Err, await.Cause(c.ctx))
+			return nil, failure
+		}
+	}
+}
+
+// sortByStreams puts the members first with which this node has the fewest streams.
+func (x *streams) sortByStreams(members []jobs.Member) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	open := func(w jobs.Member) int {
+		if p := x.peers[w.Name]; p != nil {
+			return p.streams
+		}
+		return 0
+	}
+	slices.SortStableFunc(members, func(a, b jobs.Member) int { return open(a) - open(b) })
+}

@@ -1,0 +1,269 @@
+package jobs
+
+import (
+	"cmp"
+	"math/bits"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+const (
+	assumedRoom = 64  // jobs, of a member that has not reported its room
+	staleTrips  = 100 // round trips for which "no room" is believed
+
+	// A member whose handler fails at once is always free, and would attract most jobs.
+	pauseAfter = 5 // failures in a row
+	minPause   = time.Second
+	maxPause   = 30 * time.Second
+
+	// A slow member is chosen last among the free ones.
+	slowFactor = 4  // times the typical answer
+	slowAfter  = 3  // such answers in a row
+	slowRounds = 50 // jobs for each member, after which it gets one again
+
+	// A rapid series of tiny jobs goes to each member in runs, which share system calls.
+	rapid    = time.Millisecond // an answer that takes less says nothing about a member's speed
+	maxRun   = 128              // jobs
+	runShare = 32               // a run is at most this fraction of a member's jobs so far, so that shares stay even
+)
+
+// A member that cannot be waited for in line rests: it gets nothing for a time that doubles.
+const (
+	minRest     = time.Millisecond
+	maxRest     = 100 * time.Millisecond
+	maxDownRest = time.Second // while it is unreachable
+)
+
+// Route is how a member is reached.
+type Route struct {
+	RTT    time.Duration // 0: not measured yet
+	Legacy bool          // its release predates groups, so it gets plain envelopes
+}
+
+// Verdict is what an attempt says about its member.
+type Verdict uint8
+
+const (
+	Unsent      Verdict = iota // the member was not involved
+	Answered                   // its handler has returned an answer, be that "not found"
+	Failed                     // its handler has failed
+	Full                       // it had no free slot
+	Rejected                   // it has rejected the job for another reason
+	Unreachable                // no answer came, and the connection is at fault
+	Blameless                  // the member is not at fault, as when the caller's time has run out
+)
+
+// Result is what came of one attempt at one member.
+type Result struct {
+	Route
+	Verdict    Verdict
+	Err        error // the cause, for Full, Rejected and Unreachable
+	Room       int   // as the member reported it; -1: not reported
+	SlotUnused bool  // a slot that was reserved for the attempt may still be
+}
+
+// memberView is what a Queue knows about one instance of a member. s.mu guards all but Name and Instance.
+type memberView struct {
+	Name     string
+	Instance uint64
+	Route
+	queue *Queue
+	gone  bool // it is no member any more
+
+	inFlight int
+	turn     uint64    // Queue.turns at its last job
+	room     int       // as last reported, less the jobs sent since
+	heard    time.Time // when that was
+
+	pinned int // waiting jobs that it owns
+	barred int // waiting jobs without an owner that it must not get
+
+	line        *line     // in which the queue stands at this member; nil: none
+	sharesUntil time.Time // then it asks again whether the shared line is still the right one
+	alone       bool      // its next ticket must not be shared
+	awaitsQuota bool      // it is in quota.waiting
+	poll        bool      // it rejected the last ticket, so the next job goes without one
+
+	trouble   error // why it rejected the last job or ticket
+	down      bool  // unreachable, until a probe is answered
+	probing   bool
+	rests     await.Backoff
+	restUntil time.Time // zero: it has handled a job since its last rest
+
+	failures   uint8 // a bit for each of its last results, the latest lowest
+	pause      time.Duration
+	pauseUntil time.Time
+	slow       int       // slow answers in a row
+	slowAt     time.Time // of the last one
+}
+
+func newMemberView(q *Queue, m Member) *memberView {
+	return &memberView{Name: m.Name, Instance: m.Instance, Route: Route{RTT: m.RTT}, queue: q, room: assumedRoom}
+}
+
+func (w *memberView) name() string { return w.Name }
+
+func (w *memberView) believedFree(now time.Time) bool {
+	if w.Legacy {
+		return w.inFlight < assumedRoom
+	}
+	return w.room > 0 || w.inFlight == 0 && now.Sub(w.heard) > staleTrips*BoundRTT(w.RTT)
+}
+
+func (w *memberView) resting(now time.Time) bool {
+	return !w.restUntil.IsZero() && now.Before(w.restUntil)
+}
+
+// usable reports whether w can be sent to now. It has an unreachable member probed.
+func (q *Queue) usable(w *memberView, now time.Time) bool {
+	if w.resting(now) {
+		return false
+	}
+	if w.down && !w.probing {
+		w.probing = q.s.cfg.Go(func() { q.probe(w) })
+	}
+	return !w.down
+}
+
+// probe pings an unreachable member, so that no job has to wait for that dial. It locks s.mu.
+func (q *Queue) probe(w *memberView) {
+	r := q.s.cfg.Host.Probe(w.Name)
+	q.s.mu.Lock()
+	defer q.s.mu.Unlock()
+	now := time.Now()
+	w.probing = false
+	if r.Verdict == Answered {
+		w.down = false
+		w.trouble = nil
+		w.room = 1
+		w.RTT = r.RTT
+	} else {
+		w.backOff(&r, now)
+	}
+	q.schedule(now)
+}
+
+// compare ranks members, the best first. Room is no criterion: all senders would run to the same member.
+func (q *Queue) compare(a, b *memberView) int {
+	switch slow := q.isSlow(a); {
+	case slow == q.isSlow(b):
+		return cmp.Or(a.inFlight-b.inFlight, cmp.Compare(a.turn, b.turn))
+	case slow:
+		return 1
+	}
+	return -1
+}
+
+// continuesRun reports whether the member of the last job should get the next one, too.
+func (q *Queue) continuesRun(now time.Time) bool {
+	w := q.latest
+	switch {
+	case w == nil || q.run >= min(maxRun, q.turns/uint64(runShare*len(q.members))):
+		return false
+	case q.typical >= rapid || now.Sub(q.answeredAt) >= rapid:
+		return false
+	case w.failures != 0 || w.slow != 0:
+		return false
+	}
+	// A member without a limit reports more than maxRoom, which says nothing about its speed.
+	return w.inFlight == 0 || w.room >= maxRun && w.room <= maxRoom
+}
+
+func (q *Queue) isSlow(w *memberView) bool {
+	return w.slow >= slowAfter && q.turns-w.turn < uint64(slowRounds*len(q.members))
+}
+
+// paused reports whether w gets no jobs because its handler keeps failing. That needs another
+// member which does well, or bad messages could close the whole group.
+func (q *Queue) paused(w *memberView, now time.Time) bool {
+	return w.pause > 0 && now.Before(w.pauseUntil) && slices.ContainsFunc(q.members, func(other *memberView) bool {
+		return bits.OnesCount8(other.failures) <= 1 && (other.trouble == nil || other.trouble == peer.ErrBusy)
+	})
+}
+
+// learn updates the view of a member from the result of an attempt.
+func (q *Queue) learn(a *Attempt, r *Result, now time.Time) {
+	w := a.to
+	w.Route = r.Route
+	w.room, w.heard = max(r.Room, 0), now
+	switch r.Verdict {
+	case Answered, Failed:
+		w.trouble = nil
+		w.restUntil = time.Time{}
+		w.rests.Reset()
+		if r.Room < 0 {
+			w.room = 1 // the answer has freed one slot at least
+		}
+		w.failures <<= 1
+		if r.Verdict == Failed {
+			q.learnFailure(w, now)
+		} else {
+			q.learnSpeed(w, now.Sub(a.begun), now)
+		}
+	case Full:
+		// Its line will tell when it is free. That is no help if it rejects jobs although it reports room or has
+		// reserved a slot: its handler is what rejects them.
+		if r.Room == 0 && a.ticket.number == 0 && w.restUntil.IsZero() {
+			w.trouble = peer.ErrBusy
+		} else {
+			w.backOff(r, now)
+		}
+	case Rejected, Unreachable:
+		w.backOff(r, now)
+	}
+}
+
+// backOff makes w rest after a failure.
+func (w *memberView) backOff(r *Result, now time.Time) {
+	w.trouble = r.Err
+	w.down = w.down || r.Verdict == Unreachable
+	w.rest(now)
+}
+
+func (w *memberView) rest(now time.Time) {
+	if w.resting(now) {
+		return // the jobs that were in flight together count once
+	}
+	w.rests.Min, w.rests.Max = minRest, maxRest
+	if w.down {
+		w.rests.Max = maxDownRest
+	}
+	w.restUntil = now.Add(w.rests.Next())
+}
+
+// learnFailure pauses w once its handler has failed pauseAfter times in a row.
+func (q *Queue) learnFailure(w *memberView, now time.Time) {
+	w.failures |= 1
+	inRow := bits.TrailingZeros8(^w.failures)
+	if inRow < pauseAfter || w.pause > 0 && now.Before(w.pauseUntil) {
+		return
+	}
+	w.pause = min(max(2*w.pause, minPause), maxPause)
+	w.pauseUntil = now.Add(w.pause)
+	if q.paused(w, now) {
+		q.warnPaused(w)
+	}
+}
+
+// learnSpeed records how long a successful answer of w took.
+func (q *Queue) learnSpeed(w *memberView, took time.Duration, now time.Time) {
+	w.pause = 0
+	q.answeredAt = now
+	switch {
+	case q.typical == 0:
+		q.typical = took
+	case took > q.typical:
+		q.typical += q.typical/8 + 1
+	default:
+		q.typical -= q.typical / 9
+	}
+	if took <= slowFactor*q.typical+rapid {
+		w.slow = 0
+	} else if took <= now.Sub(w.slowAt) { // one stall delays all jobs in flight, and counts once
+		w.slow++
+		w.slowAt = now
+	}
+}

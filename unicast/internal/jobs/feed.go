@@ -1,0 +1,164 @@
+package jobs
+
+import "time"
+
+const (
+	// maxPulled is how many jobs of one Feed are at members at once. Each has a goroutine.
+	maxPulled = 1024
+
+	// avoidTime is how long a Feed waits for other members before it takes the ones that it avoids.
+	avoidTime = 30 * time.Second
+)
+
+// Feed stands in a Queue for a backlog of jobs, which their owner keeps. The Feeds of one Queue take turns.
+// A Feed waits for as long as it takes, also while the group has no members.
+type Feed struct {
+	q    *Queue
+	pull func(Attempt)
+	idle chan Attempt // to the goroutines that have finished a job; closed by Close
+
+	// Guarded by s.mu.
+	job     Job // stands for those of the offered jobs that maxPulled allows
+	offered int
+	pulled  int
+	closed  bool
+}
+
+// Feed returns an empty Feed whose jobs are like j. It takes over the caller's use of q.
+//
+// pull is called in a goroutine of the Feed for each offered job, when a member is chosen for it. [Feed.Finish] must follow.
+func (q *Queue) Feed(j Job, pull func(Attempt)) *Feed {
+	f := &Feed{q: q, pull: pull, idle: make(chan Attempt), job: j}
+	f.job.feed = f
+	return f
+}
+
+// Offer adds n jobs of about size bytes each. A negative n takes back jobs that are not pulled yet.
+// Offer returns the change that it made.
+func (f *Feed) Offer(n, size int) int {
+	f.q.s.mu.Lock()
+	defer f.q.s.mu.Unlock()
+	n = max(n, -f.offered)
+	if f.closed || n == 0 {
+		return 0
+	}
+	f.offered += n
+	f.job.Size = size
+	f.update(time.Now())
+	return n
+}
+
+// Finish records the result of a pulled job's attempt.
+func (f *Feed) Finish(a *Attempt, r *Result) {
+	f.q.s.mu.Lock()
+	defer f.q.s.mu.Unlock()
+	now := time.Now()
+	f.pulled--
+	f.q.finish(a, r, now)
+	f.update(now)
+}
+
+// Why returns the reason that the offered jobs wait.
+func (f *Feed) Why() error {
+	f.q.s.mu.Lock()
+	defer f.q.s.mu.Unlock()
+	return f.q.whyWaiting(&f.job, time.Now())
+}
+
+// Close takes back all jobs. It does not wait for the calls of pull, of which some may be about to begin.
+func (f *Feed) Close() {
+	f.q.s.mu.Lock()
+	defer f.q.s.mu.Unlock()
+	if f.closed {
+		return
+	}
+	f.closed = true
+	f.offered = 0
+	f.update(time.Now())
+	close(f.idle)
+	f.q.Release()
+}
+
+// due returns how many jobs may be pulled now.
+func (f *Feed) due() int { return min(f.offered, maxPulled-f.pulled) }
+
+// update makes the Feed's entry in the queue stand for the jobs that are due.
+func (f *Feed) update(now time.Time) {
+	q, j := f.q, &f.job
+	if j.entry == nil {
+		f.start(now)
+		return
+	}
+	before := j.copies
+	if f.due() == 0 {
+		q.remove(j)
+		q.schedule(now)
+		return
+	}
+	j.copies = f.due()
+	q.count(j, j.copies-before)
+	if j.copies > before && before < len(q.members) { // with more, it stands in every line already
+		q.schedule(now)
+	}
+}
+
+// start sends jobs to the members that are believed free, and makes the others wait.
+func (f *Feed) start(now time.Time) {
+	q, j := f.q, &f.job
+	if f.due() == 0 {
+		return
+	}
+	q.refresh(now)
+	j.impatient = false
+	_ = q.constrain(j, now) // a Feed excludes no member, so this cannot fail
+	for f.due() > 0 {
+		w := q.findFree(j, now)
+		if w == nil {
+			j.number, j.copies, j.since = q.s.tick(), f.due(), now
+			q.insert(j, now)
+			q.schedule(now)
+			return
+		}
+		f.handOver(q.begin(w, ticket{}, now))
+	}
+}
+
+// serveWaiting pulls a job of a Feed that waits, and moves the Feed behind the other waiting jobs.
+func (f *Feed) serveWaiting(a Attempt, now time.Time) {
+	q, j := f.q, &f.job
+	f.handOver(a)
+	j.copies--
+	q.count(j, -1)
+	if j.copies == 0 {
+		q.remove(j)
+		return
+	}
+	j.number, j.since = q.s.tick(), now
+	q.waiting.MoveToBack(j.entry)
+	if len(j.Avoid) > 0 {
+		q.reconsider(j, now) // a member that was down may be back
+	}
+}
+
+// handOver has pull called. It prefers a goroutine that has run a job before, whose stack has grown already.
+func (f *Feed) handOver(a Attempt) {
+	f.offered--
+	f.pulled++
+	select {
+	case f.idle <- a:
+	default:
+		f.q.s.cfg.Go(func() { f.work(a) })
+	}
+}
+
+// work pulls jobs until the Feed or the mailbox is closed.
+func (f *Feed) work(a Attempt) {
+	for open := true; open; {
+		f.pull(a)
+		select {
+		case a, open = <-f.idle:
+		case <-f.q.s.cfg.Done:
+			return
+		}
+	}
+}

@@ -1,0 +1,185 @@
+package jobs
+
+import (
+	"container/list"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// LargeJob is the size in bytes above which a job is only sent for a reserved slot, since a rejection would waste much.
+const LargeJob = 64 << 10
+
+// Job is one call to a group. Its caller sets the exported fields before the first [Queue.Next].
+type Job struct {
+	OwnerKey string // with Owned, the job goes to the member that this key belongs to
+	Owned    bool
+	Size     int           // in bytes
+	Costly   bool          // an attempt is expensive whatever the size, so it needs a reserved slot
+	Grace    time.Duration // how long it waits when the last member has gone
+	Avoid    []string      // members that get it only if no other can
+
+	// Attempt is set by Next.
+	Attempt Attempt
+
+	number    uint64 // its rank among the waiting jobs
+	copies    int    // the jobs that it stands for: one, or those of its feed
+	feed      *Feed
+	tries     int
+	avoiding  bool     // Avoid is in force
+	impatient bool     // it has waited too long for the other members
+	excluded  []string // members that must not get it again
+	rejection error    // why the last of them was excluded
+
+	entry *list.Element // nil: it does not wait
+	owner *memberView
+	since time.Time
+	ready chan struct{} // closed when Attempt or err is set
+	err   error
+}
+
+// Attempt is a job's assignment to a member.
+type Attempt struct {
+	Route
+	to     *memberView
+	ticket ticket
+	begun  time.Time
+}
+
+// Member returns the name of the member.
+func (a *Attempt) Member() string { return a.to.Name }
+
+// Ticket returns the number under which the member has reserved a slot, or 0.
+func (a *Attempt) Ticket() uint32 { return a.ticket.number }
+
+// Exclude keeps j from a member that would reject it again. When no member is left, Next returns rejection.
+func (j *Job) Exclude(member string, rejection error) {
+	j.excluded = append(j.excluded, member)
+	j.rejection = rejection
+}
+
+// Discount keeps the last attempt from counting as one of the job's direct tries.
+func (j *Job) Discount() { j.tries-- }
+
+func (j *Job) needsTicket() bool { return j.Costly || j.Size > LargeJob }
+
+// fits reports whether w may get j.
+func (j *Job) fits(w *memberView) bool {
+	switch {
+	case j.Owned && j.owner != w:
+		return false
+	case j.avoiding && slices.Contains(j.Avoid, w.Name):
+		return false
+	}
+	return !slices.Contains(j.excluded, w.Name)
+}
+
+func (j *Job) assign(a Attempt) {
+	j.tries++
+	j.Attempt = a
+}
+
+// WaitFunc returns the context for a wait. Most jobs never wait, and a context would cost them an allocation.
+type WaitFunc func() (context.Context, context.CancelFunc)
+
+// Next sets j.Attempt, at once if a member is believed free. Finish must follow unless Next fails.
+func (q *Queue) Next(j *Job, wait WaitFunc) error {
+	q.s.mu.Lock()
+	defer q.s.mu.Unlock()
+	now := time.Now()
+	q.refresh(now)
+	first := j.number == 0
+	if first {
+		j.number, j.copies = q.s.tick(), 1
+	}
+	if first && q.partial {
+		q.fetchMembers(wait)
+		now = time.Now()
+	}
+	if j.Owned && len(q.overdue) > 0 {
+		if err := q.awaitOwner(j.OwnerKey, wait); err != nil {
+			return err
+		}
+		now = time.Now()
+	}
+	if first && q.empty != nil {
+		return q.empty // only a job that has seen members waits for their return
+	}
+	if err := q.constrain(j, now); err != nil {
+		return err
+	}
+	if w := q.findFree(j, now); w != nil {
+		j.assign(q.begin(w, ticket{}, now))
+		return nil
+	}
+	waiter := *j // so that j needs no allocation unless it waits
+	q.await(&waiter, wait, now)
+	*j = waiter
+	return j.err
+}
+
+// fetchMembers waits for the members that the Directory is fetching. It releases s.mu meanwhile.
+func (q *Queue) fetchMembers(wait WaitFunc) {
+	q.s.mu.Unlock()
+	ctx, stop := wait()
+	q.s.cfg.Host.FetchMembers(ctx, q.key.Group)
+	stop()
+	q.s.mu.Lock()
+	q.news = nil
+	q.refresh(time.Now())
+}
+
+// awaitOwner waits until no overdue node could own key. It releases s.mu meanwhile.
+func (q *Queue) awaitOwner(key string, wait WaitFunc) error {
+	ctx, stop := wait()
+	defer stop()
+	for len(q.members) > 0 {
+		doubt := OwnerInDoubt(q.ownerOf(key).Name, q.overdue, key)
+		switch {
+		case doubt == nil:
+			return nil
+		case q.s.closed():
+			return peer.ErrClosed
+		case ctx.Err() != nil:
+			return fmt.Errorf("%w: %w", doubt, await.Cause(ctx))
+		}
+		q.sleep(ctx, q.news)
+		q.refresh(time.Now())
+	}
+	return nil
+}
+
+// await makes j wait until it is assigned or has failed. It releases s.mu meanwhile.
+func (q *Queue) await(j *Job, wait WaitFunc, now time.Time) {
+	ctx, stop := wait()
+	defer stop()
+	j.ready = make(chan struct{})
+	q.insert(j, now)
+	q.schedule(now)
+	q.sleep(ctx, j.ready)
+	if j.entry == nil {
+		return
+	}
+	now = time.Now()
+	if ctx.Err() == nil {
+		q.fail(j, peer.ErrClosed)
+	} else {
+		q.fail(j, fmt.Errorf("%w: %w", q.whyWaiting(j, now), await.Cause(ctx)))
+	}
+	q.schedule(now)
+}
+
+// sleep releases s.mu until event is closed, ctx ends or the mailbox closes.
+func (q *Queue) sleep(ctx context.Context, event <-chan struct{}) {
+	q.s.mu.Unlock()
+	defer q.s.mu.Lock()
+	select {
+	case <-event:
+	case <-ctx.Done():
+	case <-q.s.cfg.Done:
+	}
+}

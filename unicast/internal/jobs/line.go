@@ -1,0 +1,309 @@
+package jobs
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+const (
+	// ticketBytes bounds the jobs that one ticket asks slots for. They cannot go to another member
+	// while they cross a thin link.
+	ticketBytes = 4 << 20
+
+	// minSharing is the least time for which a queue trusts that it shares a line.
+	minSharing = time.Second
+)
+
+// line is this node's place in the line of one Slots of a member. It has one ticket out at a time, on behalf of
+// all queues that the member has said use those Slots. s.mu guards it.
+type line struct {
+	views    []*memberView // one for each queue
+	ticket   ticket
+	previous uint32 // the ticket before; an answer that names it may still be on its way
+	ending   bool   // the ticket is released or answered
+}
+
+// ticket is a request for slots, as its sender knows it.
+type ticket struct {
+	number uint32 // 0: there is none
+	key    *Key   // whose topic it named, by which the member finds the Slots again
+}
+
+// quota counts the tickets at one member.
+type quota struct {
+	used    int
+	waiting []*memberView // for a ticket, oldest first
+
+	// flowsUntil is how long a ticket can be expected to become free. Most are answered at once, because slots
+	// are free or the line is shared. When all of them stay in line, waiting for one would let busy topics
+	// block an idle one.
+	flowsUntil time.Time
+}
+
+// promptly returns the time within which a member answers a ticket that does not wait.
+func promptly(rtt time.Duration) time.Duration { return maxRest + 4*BoundRTT(rtt) }
+
+// joinLine stands in line at w, or waits to do so. Where that is impossible, it tries waiting jobs themselves
+// and returns false.
+func (q *Queue) joinLine(w *memberView, now time.Time) bool {
+	s := q.s
+	if w.Legacy { // it has no line, and queues what it gets
+		q.assignWaiting(w, assumedRoom-w.inFlight, ticket{}, false, now)
+		return false
+	}
+	if !w.poll && s.hasQuota(w.Name) {
+		w.line = &line{views: []*memberView{w}}
+		s.sendTicket(w.line, now)
+		return true
+	}
+	if at := s.quotas[w.Name]; !w.poll && at != nil && now.Before(at.flowsUntil) {
+		if !w.awaitsQuota {
+			w.awaitsQuota = true
+			at.waiting = append(at.waiting, w)
+		}
+		q.setAlarm(at.flowsUntil, now)
+		return true
+	}
+	w.poll = false
+	q.assignWaiting(w, 1, ticket{}, false, now)
+	w.rest(now)
+	return false
+}
+
+func (s *Sender) hasQuota(member string) bool {
+	if at := s.quotas[member]; at != nil {
+		return at.used < s.cfg.Tickets
+	}
+	return s.cfg.Tickets > 0 && len(s.quotas) < s.cfg.TicketPeers
+}
+
+// sendTicket asks the member for slots on behalf of all queues of l.
+func (s *Sender) sendTicket(l *line, now time.Time) {
+	w := l.views[0]
+	at := s.quotas[w.Name]
+	if at == nil {
+		at = new(quota)
+		s.quotas[w.Name] = at
+	}
+	if at.used < max(s.cfg.Tickets/2, 1) {
+		at.flowsUntil = now.Add(promptly(w.RTT))
+	}
+	request := codec.Line{Slots: l.want(now), MayShare: at.used > 0 && !w.alone}
+	w.alone = false
+	at.used++
+
+	s.lastTicket = max(s.lastTicket+1, 1)
+	delete(s.lines, l.previous)
+	l.previous = l.ticket.number
+	l.ticket = ticket{s.lastTicket, &w.queue.key}
+	l.ending = false
+	s.lines[l.ticket.number] = l
+
+	t, route := l.ticket, w.Route
+	s.cfg.Go(func() {
+		answer, r := s.callLine(w.Name, route, t, request)
+		s.answered(l, w, answer, &r, now)
+	})
+}
+
+func (s *Sender) callLine(member string, route Route, t ticket, request codec.Line) (codec.LineAnswer, Result) {
+	request.Kind, request.Reserved = t.key.Kind, t.key.Reserved
+	job := codec.Job{Group: t.key.Group, Topic: t.key.Topic, RTT: route.RTT, Ticket: t.number, Unlisted: t.key.Unlisted}
+	return s.cfg.Host.CallLine(member, route, job, request)
+}
+
+// want returns how many slots to ask for.
+func (l *line) want(now time.Time) uint8 {
+	want, bytes := 0, 0
+	for _, w := range l.views {
+		share := w.queue.share(w, now)
+		if share == 0 {
+			continue
+		}
+		size := max(w.queue.oldest().Size, 1)
+		share = min(share, (ticketBytes-bytes)/size)
+		want += share
+		bytes += share * size
+		if want >= math.MaxUint8 {
+			return math.MaxUint8
+		}
+	}
+	return uint8(max(want, 1))
+}
+
+// answered acts on the answer to the ticket of l, which was sent for the view asker. It locks s.mu.
+func (s *Sender) answered(l *line, asker *memberView, answer codec.LineAnswer, r *Result, sent time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := time.Now()
+	l.ending = true
+	asker.Route = r.Route
+	at := s.quotas[asker.Name]
+	at.used--
+	if r.Verdict == Answered && (answer.Shared != 0 || now.Sub(sent) < promptly(r.RTT)) {
+		at.flowsUntil = now.Add(promptly(r.RTT))
+	}
+
+	switch {
+	case r.Verdict != Answered:
+		s.ticketFailed(l, asker, r, now)
+	case answer.Shared != 0:
+		s.merge(l, s.lines[answer.Shared], now)
+	case answer.Slots > 0:
+		s.deal(l, asker, int(answer.Slots), now)
+	default: // the ticket was released, or the member's slots were replaced
+		s.dissolve(l, now)
+	}
+	s.passQuotaOn(asker.Name, now)
+}
+
+func (s *Sender) ticketFailed(l *line, asker *memberView, r *Result, now time.Time) {
+	for _, w := range l.views {
+		w.Route = r.Route
+		if !r.Legacy {
+			w.backOff(r, now)
+			w.poll = r.Verdict != Unreachable // a job gets a better reason than a ticket, and reports it
+		}
+	}
+	if r.SlotUnused {
+		s.release(asker, l.ticket, math.MaxUint8)
+	}
+	s.dissolve(l, now)
+}
+
+// merge moves the queues of l to the line whose ticket waits for the same slots.
+func (s *Sender) merge(l, into *line, now time.Time) {
+	if into == nil || into == l || into.views[0].Name != l.views[0].Name {
+		// That ticket has ended meanwhile, or belongs to another mailbox with this node's name.
+		for _, w := range l.views {
+			w.alone = true
+		}
+		s.dissolve(l, now)
+		return
+	}
+	views := l.views
+	s.forget(l)
+	for _, w := range views {
+		w.line = into
+		w.sharesUntil = time.Time{}
+	}
+	if len(into.views) == 1 {
+		into.views[0].sharesUntil = time.Time{}
+	}
+	into.views = append(into.views, views...)
+	for _, w := range views {
+		w.queue.schedule(now)
+	}
+}
+
+// deal assigns jobs to the slots that the member has reserved, and releases the rest. The queues take turns.
+// A ticket that was released is answered too, so slots that crossed the release are not lost.
+func (s *Sender) deal(l *line, asker *memberView, slots int, now time.Time) {
+	for slots > 0 {
+		w := l.nextInTurn(now)
+		if w == nil {
+			asker.room = slots
+			s.release(asker, l.ticket, slots)
+			break
+		}
+		q := w.queue
+		q.refresh(now)
+		if len(l.views) == 1 {
+			slots -= q.assignWaiting(w, slots, l.ticket, false, now)
+		} else {
+			slots -= q.assignWaiting(w, 1, l.ticket, false, now)
+			q.schedule(now)
+		}
+	}
+	if len(l.views) > 1 && s.hasQuota(asker.Name) {
+		s.sendTicket(l, now) // so the queues need not find out again that they share
+	} else {
+		s.dissolve(l, now)
+	}
+}
+
+// nextInTurn returns the view of the queue that has waited longest for a slot, or nil.
+func (l *line) nextInTurn(now time.Time) (next *memberView) {
+	for _, w := range l.views {
+		if (next == nil || w.queue.rank < next.queue.rank) && w.queue.demand(w, now) > 0 {
+			next = w
+		}
+	}
+	return next
+}
+
+// dissolve ends a line that has no ticket out. Each of its queues decides anew where to stand.
+func (s *Sender) dissolve(l *line, now time.Time) {
+	views := l.views
+	s.forget(l)
+	for _, w := range views {
+		w.queue.refresh(now)
+		w.queue.schedule(now)
+	}
+}
+
+func (s *Sender) forget(l *line) {
+	delete(s.lines, l.previous)
+	delete(s.lines, l.ticket.number)
+	for _, w := range l.views {
+		w.line = nil
+	}
+	l.views = nil
+}
+
+// passQuotaOn gives the free tickets of a member to the queues that wait for one.
+func (s *Sender) passQuotaOn(member string, now time.Time) {
+	at := s.quotas[member]
+	for len(at.waiting) > 0 && at.used < s.cfg.Tickets {
+		w := at.waiting[0]
+		at.waiting = at.waiting[1:]
+		w.awaitsQuota = false
+		w.queue.schedule(now)
+	}
+	if at.used == 0 {
+		delete(s.quotas, member)
+	}
+}
+
+// reviewSharing takes w out of a shared line when it must rest, or should ask the member again. A topic can get
+// slots of its own at any time, as when a listener starts. The longer its jobs wait, the less often it asks.
+func (q *Queue) reviewSharing(w *memberView, now time.Time) {
+	if w.line == nil || len(w.line.views) == 1 {
+		return
+	}
+	if w.sharesUntil.IsZero() {
+		w.sharesUntil = now.Add(max(minSharing+widenTrips*w.RTT, 4*now.Sub(q.oldest().since)))
+	}
+	if w.resting(now) || !now.Before(w.sharesUntil) {
+		q.s.leaveLine(w)
+	} else {
+		q.setAlarm(w.sharesUntil, now)
+	}
+}
+
+// leaveLine takes w out of its line, if it stands in one. The last to leave releases the ticket. That view stays
+// until the answer comes, so that it sends no further ticket meanwhile.
+func (s *Sender) leaveLine(w *memberView) {
+	switch l := w.line; {
+	case l == nil:
+	case len(l.views) > 1:
+		l.views = slices.DeleteFunc(l.views, func(other *memberView) bool { return other == w })
+		w.line = nil
+	case !l.ending:
+		l.ending = true
+		s.release(w, l.ticket, 0)
+	}
+}
+
+// release takes a ticket, if there is one, out of w's line and frees n of its slots.
+// If the request is lost, the slots lapse after holdTime.
+func (s *Sender) release(w *memberView, t ticket, n int) {
+	if t.number == 0 {
+		return
+	}
+	route := w.Route
+	s.cfg.Go(func() { s.callLine(w.Name, route, t, codec.Line{Release: true, Slots: uint8(n)}) })
+}

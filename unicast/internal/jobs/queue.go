@@ -1,0 +1,390 @@
+package jobs
+
+import (
+	"container/list"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// directTries is the number of members that a job is sent to before it waits.
+const directTries = 2
+
+// Queue is a sender's state for one Key: its view of the members, and the jobs that wait.
+// While jobs wait, the goroutine watch follows time and membership. Unexported methods need s.mu held.
+type Queue struct {
+	key   Key
+	s     *Sender
+	users atomic.Int64
+
+	news     <-chan struct{} // closed when members may be out of date
+	names    []string        // replace the Directory's members
+	revision uint64          // of names
+	members  []*memberView
+	empty    error            // why there are none
+	emptied  time.Time        // since when
+	partial  bool             // the Directory is fetching services that may add members
+	overdue  map[string]error // see Membership
+
+	turns      uint64        // counts attempts
+	typical    time.Duration // moving median of the time to a successful answer
+	answeredAt time.Time     // of the last one
+	latest     *memberView   // that got the last job; nil if it has gone
+	run        uint64        // jobs that it got in a row
+
+	waiting list.List   // of *Job, oldest first
+	total   int         // waiting jobs; the entry of a Feed stands for many
+	shared  int         // those without an owner
+	rank    uint64      // when it began to wait or was last served; the lowest gets the next slot of a shared line
+	alarm   *time.Timer // wakes watch; nil while that does not run
+	alarmAt time.Time   // zero: it is not set
+}
+
+// Release ends a use of q that Sender.Queue has begun.
+func (q *Queue) Release() { q.users.Add(-1) }
+
+// SetMembers replaces the Directory's members by names, unless names of a higher revision are known.
+func (q *Queue) SetMembers(names []string, revision uint64) {
+	q.s.mu.Lock()
+	defer q.s.mu.Unlock()
+	if revision < q.revision {
+		return
+	}
+	q.revision = revision
+	if slices.Equal(names, q.names) {
+		return
+	}
+	q.names = slices.Clone(names)
+	q.news = nil
+	now := time.Now()
+	q.refresh(now)
+	q.schedule(now)
+}
+
+// refresh brings the members up to date.
+func (q *Queue) refresh(now time.Time) {
+	select {
+	case <-q.news:
+	default:
+		if q.news != nil {
+			return
+		}
+	}
+	gone := make(map[string]*memberView, len(q.members))
+	for _, w := range q.members {
+		gone[w.Name] = w
+		q.emptied = now
+	}
+	listed := q.s.cfg.Host.Members(q.key.Group, q.names)
+	q.news, q.overdue = listed.Changed, listed.Overdue
+	q.partial = errors.Is(listed.Err, await.ErrNotFetched)
+	q.empty = nil
+	if len(listed.Members) == 0 {
+		q.empty = listed.Err
+	}
+
+	changed := false
+	q.members = make([]*memberView, len(listed.Members))
+	for i, m := range listed.Members {
+		w := gone[m.Name]
+		if w != nil && w.Instance == m.Instance {
+			delete(gone, m.Name)
+		} else {
+			w = newMemberView(q, m)
+			changed = true
+		}
+		q.members[i] = w
+	}
+	for _, w := range gone {
+		w.gone = true
+		q.s.leaveLine(w)
+	}
+	if changed || len(gone) > 0 {
+		q.latest = nil
+		q.recount(now)
+	}
+}
+
+// recount decides anew where the waiting jobs may go.
+func (q *Queue) recount(now time.Time) {
+	q.total, q.shared = 0, 0
+	for _, w := range q.members {
+		w.pinned, w.barred = 0, 0
+	}
+	for j := range q.each {
+		err := q.constrain(j, now)
+		q.count(j, j.copies)
+		if err != nil {
+			q.fail(j, err)
+		}
+	}
+	q.setAlarm(now, now)
+}
+
+// each yields the waiting jobs, oldest first. The yielded job may be removed.
+func (q *Queue) each(yield func(*Job) bool) {
+	for e := q.waiting.Front(); e != nil; {
+		j := e.Value.(*Job)
+		e = e.Next()
+		if !yield(j) {
+			return
+		}
+	}
+}
+
+// oldest returns the first waiting job. There must be one.
+func (q *Queue) oldest() *Job { return q.waiting.Front().Value.(*Job) }
+
+// constrain finds j's owner, and gives up its wish to avoid members if it must.
+// It returns the job's last rejection if there are members and none may get it.
+func (q *Queue) constrain(j *Job, now time.Time) error {
+	if j.Owned {
+		j.owner = q.ownerOf(j.OwnerKey)
+	}
+	j.avoiding = len(j.Avoid) > 0 && !j.impatient
+	if j.avoiding {
+		j.avoiding = slices.ContainsFunc(q.members, func(w *memberView) bool { return j.fits(w) && !w.down && !q.paused(w, now) })
+	}
+	if j.rejection == nil || len(q.members) == 0 || slices.ContainsFunc(q.members, j.fits) {
+		return nil
+	}
+	return j.rejection
+}
+
+func (q *Queue) ownerOf(key string) *memberView {
+	if len(q.members) == 0 {
+		return nil
+	}
+	return q.members[Owner(q.members, key)]
+}
+
+// reconsider is constrain for a job that waits, while the members are the same.
+func (q *Queue) reconsider(j *Job, now time.Time) {
+	q.count(j, -j.copies)
+	_ = q.constrain(j, now) // only other members could make it fail
+	q.count(j, j.copies)
+}
+
+// reviewAvoided lets waiting jobs go to the members that they avoid, once all others are down or paused,
+// or have been busy for avoidTime.
+func (q *Queue) reviewAvoided(now time.Time) {
+	if !slices.ContainsFunc(q.members, func(w *memberView) bool { return w.barred > 0 }) {
+		return
+	}
+	troubled := slices.ContainsFunc(q.members, func(w *memberView) bool { return w.down || q.paused(w, now) })
+	for j := range q.each {
+		if !j.avoiding {
+			continue
+		}
+		if j.feed != nil {
+			until := j.since.Add(avoidTime)
+			j.impatient = !now.Before(until)
+			q.setAlarm(until, now)
+		}
+		if troubled || j.impatient {
+			q.reconsider(j, now)
+		}
+	}
+}
+
+// count adds n waiting jobs like j to the members' demand. n may be negative.
+func (q *Queue) count(j *Job, n int) {
+	q.total += n
+	if j.Owned {
+		if j.owner != nil {
+			j.owner.pinned += n
+		}
+		return
+	}
+	q.shared += n
+	if len(j.excluded) == 0 && !j.avoiding {
+		return
+	}
+	for _, w := range q.members {
+		if !j.fits(w) {
+			w.barred += n
+		}
+	}
+}
+
+// demand returns how many of the waiting jobs w may get.
+func (q *Queue) demand(w *memberView, now time.Time) int {
+	switch {
+	case w.gone:
+		return 0
+	case q.paused(w, now):
+		return w.pinned
+	}
+	return w.pinned + q.shared - w.barred
+}
+
+// share returns how many of the waiting jobs w should get at once.
+// With more, the first member to answer would get all of them.
+func (q *Queue) share(w *memberView, now time.Time) int {
+	demand := q.demand(w, now)
+	if demand == 0 {
+		return 0
+	}
+	return w.pinned + (demand-w.pinned+len(q.members)-1)/len(q.members)
+}
+
+// findFree returns the best member for j that is believed free and has no older job waiting for it, or nil.
+func (q *Queue) findFree(j *Job, now time.Time) *memberView {
+	if j.needsTicket() || j.tries >= directTries {
+		return nil
+	}
+	free := func(w *memberView) bool {
+		return w.believedFree(now) && j.fits(w) && (j.Owned || !q.paused(w, now)) && q.demand(w, now) == 0
+	}
+	if q.continuesRun(now) && q.usable(q.latest, now) && free(q.latest) {
+		return q.latest
+	}
+	var best *memberView
+	for _, w := range q.members {
+		if q.usable(w, now) && (best == nil || q.compare(w, best) < 0) && free(w) {
+			best = w
+		}
+	}
+	return best
+}
+
+// begin counts one more job as sent to w.
+func (q *Queue) begin(w *memberView, t ticket, now time.Time) Attempt {
+	if q.latest != w {
+		q.latest, q.run = w, 0
+	}
+	q.run++
+	q.turns++
+	w.turn = q.turns
+	w.inFlight++
+	w.room--
+	return Attempt{Route: w.Route, to: w, ticket: t, begun: now}
+}
+
+// assignWaiting assigns up to n waiting jobs to w, and returns how many. With onCredit it stops at a job that needs a ticket.
+func (q *Queue) assignWaiting(w *memberView, n int, t ticket, onCredit bool, now time.Time) (assigned int) {
+	n = min(n, q.demand(w, now))
+	paused := q.paused(w, now)
+	for e := q.waiting.Front(); e != nil && assigned < n; {
+		j := e.Value.(*Job)
+		next := e.Next()
+		if !j.fits(w) || paused && !j.Owned {
+			e = next
+			continue
+		}
+		if onCredit && j.needsTicket() {
+			break // later jobs must not overtake it for ever
+		}
+		assigned++
+		if j.feed != nil {
+			j.feed.serveWaiting(q.begin(w, t, now), now)
+		} else {
+			j.assign(q.begin(w, t, now))
+			q.remove(j)
+		}
+		if next != nil || j.feed == nil || j.entry == nil { // a Feed that is last gets the next slot too
+			e = next
+		}
+	}
+	if assigned > 0 {
+		q.rank = q.s.tick()
+	}
+	return assigned
+}
+
+// insert makes j wait. A job that comes back keeps its rank.
+func (q *Queue) insert(j *Job, now time.Time) {
+	if j.since.IsZero() {
+		j.since = now
+	}
+	if q.waiting.Len() == 0 {
+		q.rank = q.s.tick()
+	}
+	before := q.waiting.Back()
+	for before != nil && before.Value.(*Job).number > j.number {
+		before = before.Prev()
+	}
+	if before == nil {
+		j.entry = q.waiting.PushFront(j)
+	} else {
+		j.entry = q.waiting.InsertAfter(j, before)
+	}
+	q.count(j, j.copies)
+	if q.alarm == nil {
+		q.alarm = time.NewTimer(LineTime)
+		q.s.cfg.Go(q.watch)
+	}
+}
+
+// remove ends j's wait.
+func (q *Queue) remove(j *Job) {
+	q.count(j, -j.copies)
+	q.waiting.Remove(j.entry)
+	j.entry = nil
+	if j.feed == nil {
+		close(j.ready)
+	}
+}
+
+func (q *Queue) fail(j *Job, err error) {
+	j.err = err
+	q.remove(j)
+}
+
+// whyWaiting returns the reason that no member has got j.
+func (q *Queue) whyWaiting(j *Job, now time.Time) error {
+	full, why := 0, q.empty
+	for _, w := range q.members {
+		switch {
+		case !j.fits(w):
+		case q.paused(w, now) && !j.Owned:
+			why = fmt.Errorf("%s is paused because its handler keeps failing", w.Name)
+		case w.trouble == nil || w.trouble == peer.ErrBusy:
+			full++
+		default:
+			why = fmt.Errorf("%s: %w", w.Name, w.trouble)
+		}
+	}
+	switch {
+	case full > 0 && j.Owned:
+		return fmt.Errorf("%w: the key's owner %s has no free slot", peer.ErrBusy, j.owner.Name)
+	case why == nil:
+		return fmt.Errorf("%w: no free slot at %d of %d members", peer.ErrBusy, full, len(q.members))
+	case full > 0:
+		return fmt.Errorf("%w: no free slot at %d of %d members; %v", peer.ErrBusy, full, len(q.members), why)
+	}
+	return why
+}
+
+// Finish records the result of an attempt. It locks s.mu.
+func (q *Queue) Finish(a *Attempt, r *Result) {
+	q.s.mu.Lock()
+	defer q.s.mu.Unlock()
+	q.finish(a, r, time.Now())
+}
+
+func (q *Queue) finish(a *Attempt, r *Result, now time.Time) {
+	w := a.to
+	w.inFlight--
+	if r.Verdict != Unsent {
+		q.learn(a, r, now)
+	}
+	if r.SlotUnused {
+		q.s.release(w, a.ticket, 1)
+	}
+	if q.waiting.Len() == 0 {
+		return
+	}
+	if (r.Verdict == Answered || r.Verdict == Failed) && q.usable(w, now) {
+		// The room is a credit for the waiting jobs, which saves them the round trip of a ticket. The member
+		// had not seen the jobs that are on their way. Since nobody knows which those are, all in flight count.
+		credit := min(w.room-w.inFlight, q.share(w, now))
+		q.assignWaiting(w, credit, ticket{}, true, now)
+	}
+	q.schedule(now)
+}

@@ -1,0 +1,127 @@
+package jobs
+
+import (
+	"slices"
+	"time"
+)
+
+const (
+	linesPerJob = 3  // members at which a sender first stands in line for a rejected job
+	widenTrips  = 20 // round trips after which that number doubles
+	maxWidening = time.Second
+)
+
+// watch reschedules at the alarm and when the members change, until no job waits. It locks s.mu.
+func (q *Queue) watch() {
+	q.s.mu.Lock()
+	defer q.s.mu.Unlock()
+	for q.waiting.Len() > 0 && !q.s.closed() {
+		alarm, news := q.alarm.C, q.news
+		q.s.mu.Unlock()
+		select {
+		case <-alarm:
+		case <-news:
+		case <-q.s.cfg.Done:
+		}
+		q.s.mu.Lock()
+		now := time.Now()
+		q.alarmAt = time.Time{}
+		q.refresh(now)
+		q.schedule(now)
+	}
+	q.alarm.Stop()
+	q.alarm, q.alarmAt = nil, time.Time{}
+}
+
+// setAlarm has watch run no later than at, unless that is past.
+func (q *Queue) setAlarm(at, now time.Time) {
+	if q.alarm != nil && !at.Before(now) && (q.alarmAt.IsZero() || at.Before(q.alarmAt)) {
+		q.alarmAt = at
+		q.alarm.Reset(at.Sub(now))
+	}
+}
+
+// schedule joins the lines that the waiting jobs need and leaves the others.
+func (q *Queue) schedule(now time.Time) {
+	if q.empty != nil {
+		q.expire(now)
+	}
+	q.reviewAvoided(now)
+	q.joinLines(now)
+	for _, w := range q.members {
+		if q.demand(w, now) == 0 {
+			q.s.leaveLine(w)
+		}
+		if w.resting(now) {
+			q.setAlarm(w.restUntil, now)
+		}
+		if w.pause > 0 && w.pauseUntil.After(now) {
+			q.setAlarm(w.pauseUntil, now)
+		}
+	}
+	if q.waiting.Len() == 0 {
+		q.setAlarm(now, now) // watch ends
+	}
+}
+
+// joinLines stands in line at the best members, and at each that owns a waiting job.
+func (q *Queue) joinLines(now time.Time) {
+	var candidates []*memberView
+	standing := 0
+	for _, w := range q.members {
+		if q.demand(w, now) == 0 {
+			continue
+		}
+		q.reviewSharing(w, now)
+		if w.line != nil {
+			standing++
+		} else if q.usable(w, now) {
+			candidates = append(candidates, w)
+		}
+	}
+	if len(candidates) == 0 {
+		return
+	}
+	slices.SortFunc(candidates, q.compare)
+	missing := q.width(BoundRTT(candidates[0].RTT), now) - standing
+	for _, w := range candidates {
+		if (missing <= 0 && w.pinned == 0) || q.demand(w, now) == 0 {
+			continue
+		}
+		if q.joinLine(w, now) {
+			missing--
+		}
+	}
+}
+
+// expire fails the calls that have waited long enough for an empty group to get a member again.
+func (q *Queue) expire(now time.Time) {
+	for j := range q.each {
+		switch until := q.emptied.Add(j.Grace); {
+		case j.feed != nil:
+		case until.After(now):
+			q.setAlarm(until, now)
+		default:
+			q.fail(j, q.empty)
+		}
+	}
+}
+
+// width returns at how many members to stand in line, and sets the alarm for when that grows.
+func (q *Queue) width(rtt time.Duration, now time.Time) int {
+	oldest := q.oldest()
+	n := q.total
+	if !oldest.needsTicket() { // then it was rejected, so the members are probably busy
+		n *= linesPerJob
+	}
+	// On a far link the wait for an answer is long enough to tell that a member is busy.
+	step := min(widenTrips*rtt, max(maxWidening, 2*rtt))
+	for at := oldest.since.Add(step); n < len(q.members); at = at.Add(step) {
+		if at.After(now) {
+			q.setAlarm(at, now)
+			break
+		}
+		n *= 2
+	}
+	return n
+}

@@ -1,0 +1,139 @@
+package jobs
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// keptQueues is the number of queues at which the unused ones are dropped.
+const keptQueues = 1024
+
+// Host is what a Sender needs of its mailbox.
+type Host interface {
+	// Members returns the members of group, or of names if there are any. It does not wait.
+	Members(group string, names []string) Membership
+
+	// FetchMembers waits until the Directory has fetched what Members lacks.
+	FetchMembers(ctx context.Context, group string)
+
+	// CallLine sends one request to a member's line and waits for the answer.
+	CallLine(member string, route Route, job codec.Job, line codec.Line) (codec.LineAnswer, Result)
+
+	// Probe pings a member. The Verdict is Answered if a job can reach it.
+	Probe(member string) Result
+}
+
+// Membership is the members of a group at one moment.
+type Membership struct {
+	Members []Member         // in random order
+	Err     error            // why there are none; await.ErrNotFetched: there may be more
+	Overdue map[string]error // live nodes that have not said in time whether they are members
+	Changed <-chan struct{}  // closed when all this may be out of date; nil: at any time
+}
+
+// Member is one instance of a member.
+type Member struct {
+	Name     string
+	Instance uint64
+	RTT      time.Duration // 0: not measured yet
+}
+
+func (m Member) name() string { return m.Name }
+
+// Config configures a Sender. All fields are required.
+type Config struct {
+	Host Host
+	Done <-chan struct{}   // closed when the mailbox closes
+	Go   func(func()) bool // starts a goroutine that the mailbox waits for, unless it is closed
+	Warn func(msg string, attrs ...any)
+
+	// Tickets and TicketPeers bound the tickets at one member, and the members that have any.
+	// Each ticket is an open call. Beyond the bounds, jobs poll.
+	Tickets, TicketPeers int
+}
+
+// Sender is the queues of one node. Methods of the Sender, its Queues and its Feeds may be called concurrently.
+type Sender struct {
+	cfg Config
+
+	// mu guards all queues too, since they share lines. It is not held across a call to a member.
+	mu         sync.Mutex
+	queues     map[Key]*Queue
+	sweepAt    int    // the number of queues at which the unused ones are dropped
+	clock      uint64 // orders jobs and the turns of queues
+	lastTicket uint32
+	lines      map[uint32]*line  // by their present ticket and the one before
+	quotas     map[string]*quota // by member
+}
+
+// NewSender returns a Sender without queues. It ends with cfg.Done.
+func NewSender(cfg Config) *Sender {
+	return &Sender{
+		cfg: cfg, lastTicket: rand.Uint32(),
+		queues: make(map[Key]*Queue), lines: make(map[uint32]*line), quotas: make(map[string]*quota),
+	}
+}
+
+// Key is what jobs have in common that every member treats alike.
+type Key struct {
+	Group    string
+	Topic    string // the user's
+	Reserved string // the reserved topic that the jobs go to; empty for a user's messages
+	Kind     codec.Kind
+	Unlisted bool // the members are named by the jobs, not by the Directory
+
+	// Class, if set, stands for several topics that use the same slots at each member. Topic is any one of them.
+	Class string
+}
+
+// Queue returns the queue for key. Its Release must follow.
+func (s *Sender) Queue(key Key) *Queue {
+	id := key
+	if key.Class != "" {
+		id.Topic = ""
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	q := s.queues[id]
+	if q == nil {
+		s.sweep()
+		q = &Queue{key: key, s: s}
+		s.queues[id] = q
+	}
+	q.users.Add(1)
+	return q
+}
+
+// sweep drops the unused queues once there are many. s.mu is held.
+func (s *Sender) sweep() {
+	if len(s.queues) >= s.sweepAt {
+		maps.DeleteFunc(s.queues, func(_ Key, q *Queue) bool { return q.users.Load() == 0 })
+		s.sweepAt = max(keptQueues, 2*len(s.queues))
+	}
+}
+
+// tick returns a number that is higher than all before. s.mu is held.
+func (s *Sender) tick() uint64 {
+	s.clock++
+	return s.clock
+}
+
+func (s *Sender) closed() bool {
+	select {
+	case <-s.cfg.Done:
+		return true
+	default:
+		return false
+	}
+}
+
+func (q *Queue) warnPaused(w *memberView) {
+	q.s.cfg.Warn("member is paused because its handler keeps failing", slog.String("peer", w.Name),
+		slog.String("group", q.key.Group), slog.String("topic", q.key.Topic), slog.Duration("for", w.pause))
+}

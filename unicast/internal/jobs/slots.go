@@ -1,0 +1,202 @@
+package jobs
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+const (
+	maxRoom = 1024   // jobs that a member admits beyond its slots
+	anyRoom = 60_000 // the room of a member without a limit
+)
+
+// Slots bounds how many handlers a member runs at once, and decides whose turn is next.
+// The zero value has no slots. Methods may be called concurrently.
+type Slots struct {
+	mu       sync.Mutex
+	size     int
+	running  int
+	reserved int // sum of the holds that have not lapsed
+	holds    map[TicketID]*hold
+	ahead    []chan struct{} // jobs that were admitted before a slot is free; closed to begin
+	line     []*Ticket
+
+	mean      time.Duration // of the jobs' handlers; 0: unknown
+	lastBegun time.Time     // of a job
+	contended bool          // the line was not empty when a slot was last freed
+}
+
+// Resize sets the number of slots, which may be 0. Running handlers continue.
+func (s *Slots) Resize(n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.size = max(n, 0)
+	s.advance()
+}
+
+// Load returns the number of slots, and of the tickets in line.
+func (s *Slots) Load() (size, waiting int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.size, len(s.line)
+}
+
+// Acquire waits for a slot, in turn with the senders in line. Finish must follow, unless ctx has ended first.
+func (s *Slots) Acquire(ctx context.Context) error {
+	s.mu.Lock()
+	if len(s.line) == 0 && s.taken() < s.size {
+		s.running++
+		s.mu.Unlock()
+		return nil
+	}
+	t := &Ticket{local: true, granted: make(chan int, 1)}
+	size := s.size
+	s.line = append(s.line, t)
+	s.mu.Unlock()
+
+	defer timeout.Pause(ctx)()
+	select {
+	case <-t.granted:
+	case <-ctx.Done():
+		if s.Withdraw(t) == 0 {
+			return peer.Busy(ctx, size, "slots taken")
+		}
+	}
+	return nil
+}
+
+// taken counts the jobs that run or are about to. s.mu is held.
+func (s *Slots) taken() int { return s.running + s.reserved + len(s.ahead) }
+
+// admits returns how many more jobs would begin within the horizon of a sender. That is the free slots for
+// long jobs, and more for short ones. s.mu is held.
+func (s *Slots) admits(within time.Duration) int {
+	most := min(s.size, s.taken()+maxRoom)
+	if s.quickerThan(within) {
+		begun := float64(s.size) * float64(within) / float64(s.mean)
+		most = max(most, int(min(begun, maxRoom)))
+	}
+	return max(0, most-s.taken())
+}
+
+// quickerThan reports whether jobs take less than d, and the running ones are no exception. s.mu is held.
+func (s *Slots) quickerThan(d time.Duration) bool {
+	return s.mean > 0 && s.mean < d && (s.running < s.size || time.Since(s.lastBegun) < d)
+}
+
+// Room returns how many jobs without a ticket would be admitted now. A nil s has no limit.
+func (s *Slots) Room(rtt time.Duration) int {
+	if s == nil {
+		return anyRoom
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.line) > 0 {
+		return 0 // or a sender that never pauses would starve those in line
+	}
+	return s.admits(horizon(rtt))
+}
+
+// Admission is a job's right to a slot.
+type Admission struct {
+	// Turn is closed when the job has its slot. It is nil if the job has one already.
+	Turn chan struct{}
+
+	Quick bool // the handler is known to take microseconds
+	Late  bool // the job's reserved slot has gone to others, because the job took too long to arrive
+}
+
+// Admit gives a job a slot or the right to one, or reports that the member is busy.
+// Finish must follow, unless GiveUp succeeds.
+func (s *Slots) Admit(id TicketID, rtt time.Duration) (a Admission, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if h := s.holds[id]; h != nil {
+		a.Late = h.lapsed
+		s.unreserve(id, 1)
+	} else if len(s.line) > 0 || s.admits(horizon(rtt)) == 0 {
+		return a, false
+	}
+	if s.running < s.size {
+		a.Quick = s.quickerThan(minRTT)
+		s.running++
+		s.lastBegun = time.Now()
+		return a, true
+	}
+	a.Turn = make(chan struct{})
+	s.ahead = append(s.ahead, a.Turn)
+	return a, true
+}
+
+// GiveUp ends a job's wait for its turn. It returns false if the job has just got its slot.
+func (s *Slots) GiveUp(a Admission) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i := slices.Index(s.ahead, a.Turn)
+	if i < 0 {
+		return false
+	}
+	s.ahead = slices.Delete(s.ahead, i, i+1)
+	s.advance()
+	return true
+}
+
+// Finish frees a slot. took is the time of its job, or 0 if that is not to be counted.
+func (s *Slots) Finish(took time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mean == 0 {
+		s.mean = took
+	} else if took > 0 {
+		s.mean += (min(took, 16*s.mean) - s.mean) / 8 // one stall must not make short jobs look long
+	}
+	s.running--
+	s.contended = len(s.line) > 0
+	s.advance()
+}
+
+// advance gives free slots to admitted jobs, and then to the line. s.mu is held.
+func (s *Slots) advance() {
+	for len(s.ahead) > 0 && s.running < s.size {
+		close(s.ahead[0])
+		s.ahead = s.ahead[1:]
+		s.running++
+		s.lastBegun = time.Now()
+	}
+	for len(s.line) > 0 {
+		t := s.line[0]
+		n := s.offer(t)
+		if n == 0 {
+			return
+		}
+		s.line = slices.Delete(s.line, 0, 1)
+		if t.local {
+			s.running++
+		} else {
+			s.reserve(t, n)
+		}
+		s.moveBack(t.From)
+		t.granted <- n
+	}
+}
+
+// offer returns how many slots the first ticket in line gets now. s.mu is held.
+func (s *Slots) offer(t *Ticket) int {
+	if t.local { // its handler begins at once, so it needs a slot that is really free
+		return min(max(s.size-s.taken(), 0), 1)
+	}
+	if n := s.admits(horizon(t.RTT)); n > 0 {
+		return max(1, min(t.Want, n/len(s.line)))
+	}
+	// Jobs that are a little too long for a credit are called one for each slot, or the slot would be idle for a
+	// round trip after each. That needs a line that has lasted, since otherwise another member is probably free.
+	if s.contended && s.quickerThan(Patience(t.RTT)) && s.taken()/2 < s.size {
+		return 1
+	}
+	return 0
+}

@@ -1,0 +1,147 @@
+package jobs
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+)
+
+// TicketID identifies a sender's request for slots.
+type TicketID struct {
+	From   string
+	Number uint32
+}
+
+// Ticket is a sender's place in the line of [Slots].
+type Ticket struct {
+	TicketID
+	Group  string
+	Want   int
+	RTT    time.Duration
+	Sender context.Context // ends when the sender is known to be gone
+
+	// MayShare says that the sender can use another ticket of its own instead.
+	MayShare bool
+
+	local   bool     // it is a call of Acquire
+	granted chan int // receives the number of slots, once
+}
+
+// Granted receives the number of slots that are reserved for t, once. It is valid after Enqueue.
+func (t *Ticket) Granted() <-chan int { return t.granted }
+
+// hold is the slots that are reserved for a ticket.
+type hold struct {
+	slots   int
+	lapsed  bool // others may use the slots; the jobs still get the next ones
+	timer   *time.Timer
+	unwatch func() bool
+}
+
+// Enqueue puts t in line. If its sender stands there already for the same group and t may share,
+// Enqueue returns the number of that ticket instead.
+func (s *Slots) Enqueue(t *Ticket) (shared uint32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t.MayShare {
+		for _, other := range s.line {
+			if other.From == t.From && other.Group == t.Group {
+				return other.Number
+			}
+		}
+	}
+	t.granted = make(chan int, 1)
+	s.line = append(s.line, t)
+	s.advance()
+	return 0
+}
+
+// Withdraw takes t out of the line, and returns the slots that it got just before, if any.
+func (s *Slots) Withdraw(t *Ticket) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dismiss(func(other *Ticket) bool { return other == t })
+	s.advance()
+	return <-t.granted
+}
+
+// Release takes a ticket out of the line, and frees n of the slots reserved for it.
+func (s *Slots) Release(id TicketID, n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dismiss(func(t *Ticket) bool { return t.TicketID == id })
+	s.unreserve(id, n)
+	s.advance()
+}
+
+// dismiss answers the chosen tickets with no slots. s.mu is held.
+func (s *Slots) dismiss(chosen func(*Ticket) bool) {
+	s.line = slices.DeleteFunc(s.line, func(t *Ticket) bool {
+		if !chosen(t) {
+			return false
+		}
+		t.granted <- 0
+		return true
+	})
+}
+
+// moveBack puts a sender's tickets at the end of the line, so that more tickets give it no more turns. s.mu is held.
+func (s *Slots) moveBack(from string) {
+	var own []*Ticket
+	others := slices.DeleteFunc(s.line, func(t *Ticket) bool {
+		if t.From == from {
+			own = append(own, t)
+		}
+		return t.From == from
+	})
+	s.line = append(others, own...)
+}
+
+// reserve keeps n slots for the jobs of t. s.mu is held.
+func (s *Slots) reserve(t *Ticket, n int) {
+	s.unreserve(t.TicketID, math.MaxInt) // in case the sender repeats a number
+	if s.holds == nil {
+		s.holds = make(map[TicketID]*hold)
+	}
+	h := &hold{slots: n}
+	h.timer = time.AfterFunc(holdTime(t.RTT), func() { s.lapse(t.TicketID, h) })
+	h.unwatch = context.AfterFunc(t.Sender, func() { s.Release(t.TicketID, n) })
+	s.holds[t.TicketID] = h
+	s.reserved += n
+}
+
+// lapse lets others use the slots of a hold, so that a thin link or a vanished sender leaves none idle.
+// The hold is remembered for LineTime: a large job that arrives late must not have to cross its link again.
+func (s *Slots) lapse(id TicketID, h *hold) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.holds[id] != h:
+	case h.lapsed || len(s.holds) > maxRoom:
+		s.unreserve(id, h.slots)
+	default:
+		h.lapsed = true
+		s.reserved -= h.slots
+		h.timer.Reset(LineTime)
+	}
+	s.advance()
+}
+
+// unreserve removes up to n slots from a ticket's hold. s.mu is held.
+func (s *Slots) unreserve(id TicketID, n int) {
+	h := s.holds[id]
+	if h == nil {
+		return
+	}
+	n = min(n, h.slots)
+	h.slots -= n
+	if !h.lapsed {
+		s.reserved -= n
+	}
+	if h.slots == 0 {
+		h.timer.Stop()
+		h.unwatch()
+		delete(s.holds, id)
+	}
+}
