@@ -55,6 +55,13 @@ const (
 	TopicFetchExtended         // the same, and the sender reads the extended formats
 )
 
+// A job whose To is TopicJobReportsSkip needs [Protocol] 3. A member that has taken note of the dropped messages
+// and then skips the job's message does not reject such a job, but replies with the one byte TopicJobSkipped.
+const (
+	TopicJobReportsSkip = 1
+	TopicJobSkipped     = 1
+)
+
 // Limits of the formats of topics.
 const (
 	TopicCallSize = 26      // the head of a call up to Number
@@ -76,7 +83,7 @@ const (
 // The bit 0x80 of kind says that a stamp is present. A gap has no bodies.
 type TopicCall struct {
 	Op       TopicOp
-	From, To uint64 // instances; To is 0 in a job
+	From, To uint64 // instances; in a job To is 0 or TopicJobReportsSkip
 	Number   uint64 // see the operations
 
 	Previous  uint64        // of a chained batch; 0 if all earlier batches have been answered

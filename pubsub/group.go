@@ -1,37 +1,67 @@
 package pubsub
 
 import (
+	"container/list"
 	"context"
 	"errors"
-	"slices"
+	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// maxDispatchers is how many queued messages of a group are offered to its members or run there at once.
-const maxDispatchers = 128
-
-// noDeadline is the deadline of a queued message. A call without one would get the mailbox's default.
-const noDeadline = 40 * 24 * time.Hour
-
-// presentTime is how long a job must have waited in a member's line for that member to count as present.
-const presentTime = 5 * time.Second
-
-// groupQueue is the messages for one group.
+// groupQueue is a publisher's messages for one group. Each waits in the backlog of the members that may get it,
+// so a topic whose members are busy delays no other. x.mu guards it.
 type groupQueue struct {
-	waiting     []*job
-	active      map[*job]bool // those of dispatchers, and Acked ones
-	bytes       int
-	dispatchers int
-	untold      int // dropped, and not yet reported to a member
+	name       string
+	unfinished list.List // of *groupJob, by number; they wait or are at a member
+	backlogs   map[backlogKey]*groupBacklog
+	interest   uint64 // digest of the group's subscriptions when the jobs were sorted into backlogs
 
-	// untoldTopic is that of the latest drop, unless a notice has been queued for it.
-	untoldTopic string
+	expiry   *time.Timer // drops the jobs that have had no member for Config.GroupWait; nil: not set
+	expiryAt time.Time
 
-	// away says since when the jobs of a topic have found no member.
-	away map[string]time.Time
+	untold      int    // dropped, and not yet reported to a member
+	untoldTopic string // of the latest drop, unless a notice has been queued for it
+}
+
+// groupJob is a group's copy of a message.
+type groupJob struct {
+	queue  *groupQueue
+	number uint64
+	topic  string
+	call   []byte
+	size   int  // of the body
+	notice bool // it has no message, and only reports the dropped ones
+
+	// Set for a job that Publish waits for.
+	ctx     context.Context
+	done    chan struct{} // closed when member and failure are final
+	member  string
+	failure *unicast.Error // also the latest rejection of a job that still waits
+
+	excluded []string  // members that would reject it again
+	away     time.Time // since when it has found no subscriber; zero: it has one
+
+	backlog *groupBacklog // that holds its memory
+	waiting *list.Element // in that backlog; nil: it is at a member
+	entry   *list.Element // in queue.unfinished
+}
+
+func (j *groupJob) cost() int { return 256 + len(j.call) }
+
+func newJob(h *codec.TopicHead, body []byte) *groupJob {
+	call := make([]byte, codec.TopicCallSize, codec.TopicCallSize+h.Size()+len(body))
+	return &groupJob{topic: h.Topic, size: len(body), call: codec.AppendTopicBody(h.Append(call, 1), body)}
+}
+
+func (x *publisher) groupQueue(group string) *groupQueue {
+	if x.groups[group] == nil {
+		x.groups[group] = &groupQueue{name: group, backlogs: make(map[backlogKey]*groupBacklog)}
+	}
+	return x.groups[group]
 }
 
 // miss counts a dropped message.
@@ -40,120 +70,133 @@ func (q *groupQueue) miss(topic string) {
 	q.untoldTopic = topic
 }
 
-// job is a group's copy of a message.
-type job struct {
-	x            *publisher
-	number       uint64
-	group, topic string
-	call         []byte
-	notice       bool // it has no message, and only reports the dropped ones
-}
-
-func (j *job) cost() int { return 128 + len(j.call) }
-
-func (x *publisher) newJob(group string, h *codec.TopicHead, body []byte) *job {
-	call := make([]byte, codec.TopicCallSize, codec.TopicCallSize+h.Size()+len(body))
-	return &job{x: x, number: x.nextNumber(), group: group, topic: h.Topic, call: codec.AppendTopicBody(h.Append(call, 1), body)}
-}
-
-func (x *publisher) groupQueue(group string) *groupQueue {
-	if x.groups[group] == nil {
-		x.groups[group] = &groupQueue{active: make(map[*job]bool), away: make(map[string]time.Time)}
-	}
-	return x.groups[group]
-}
-
 // holds reports whether a job up to that number is unfinished.
 func (q *groupQueue) holds(number uint64) bool {
-	for j := range q.active {
-		if j.number <= number {
-			return true
-		}
-	}
-	return len(q.waiting) > 0 && q.waiting[0].number <= number
+	oldest := q.unfinished.Front()
+	return oldest != nil && oldest.Value.(*groupJob).number <= number
 }
 
-// queueJob reports whether there was room for j.
-func (x *publisher) queueJob(j *job) bool {
-	q := x.groupQueue(j.group)
-	if q.bytes > 0 && q.bytes+j.cost() > x.cfg.QueueBytes {
+// queueJob queues j for a group, or drops it and returns why.
+func (x *publisher) queueJob(g *groupRoute, j *groupJob) error {
+	q := x.groupQueue(g.name)
+	key, members, err := g.backlogFor(j)
+	if b := q.backlogs[key]; err == nil && b != nil && !b.memory.Fits(j.cost()) {
+		err = ErrLagged
+	}
+	if err != nil {
 		q.miss(j.topic)
-		x.dropped(j.group, 1, ErrLagged)
-		return false
+		x.dropped(q.name, 1, err)
+		x.queueNotice(q)
+		return err
 	}
-	q.waiting, q.bytes = append(q.waiting, j), q.bytes+j.cost()
-	if q.dispatchers < maxDispatchers && x.spawn(func() { x.dispatchWaiting(j.group, q) }) {
-		q.dispatchers++
-	}
-	return true
+	x.register(q, j)
+	x.enqueue(j, key, members)
+	return nil
 }
 
-// dispatchWaiting runs until no job of q waits. It locks x.mu.
-func (x *publisher) dispatchWaiting(group string, q *groupQueue) {
+// register makes j the newest unfinished job of q.
+func (x *publisher) register(q *groupQueue, j *groupJob) {
+	if q.unfinished.Len() == 0 {
+		q.interest = 0 // changes were not followed while it was empty
+	}
+	j.queue, j.number = q, x.nextNumber()
+	j.entry = q.unfinished.PushBack(j)
+}
+
+// awaitJob returns the outcome of j at a group, for a Publish that waits. Its await locks x.mu.
+func (x *publisher) awaitJob(group string, j *groupJob) outcome {
+	return outcome{group, func(ctx context.Context) (string, error) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(x.ctx, cancel)()
+		j.ctx, j.done = ctx, make(chan struct{})
+		x.mu.Lock()
+		x.register(x.groupQueue(group), j)
+		x.place(j)
+		x.mu.Unlock()
+
+		select {
+		case <-j.done:
+		case <-ctx.Done():
+			x.withdrawJob(j)
+			<-j.done // a job that is at a member ends with ctx
+		}
+		if j.failure != nil {
+			return "", j.failure
+		}
+		return j.member + group, nil
+	}}
+}
+
+// withdrawJob fails a job that still waits when its context has ended. It locks x.mu.
+func (x *publisher) withdrawJob(j *groupJob) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for len(q.waiting) > 0 {
-		j := q.waiting[0]
-		q.waiting[0] = nil
-		q.waiting = q.waiting[1:]
-		err := x.dispatchQueued(q, j)
-		q.bytes -= j.cost()
-		if err != nil && err.Outcome != unicast.Handled && !j.notice {
-			q.miss(j.topic)
-			x.dropped(j.group, 1, err)
-		}
-	}
-	q.dispatchers--
-	if q.dispatchers == 0 {
-		clear(q.away)
-		x.queueNotice(group, q)
+	switch {
+	case j.waiting == nil:
+	case x.ctx.Err() != nil:
+		x.abandon(j, ErrClosed)
+	default:
+		x.abandon(j, fmt.Errorf("%w: %w", j.backlog.feed.Why(), await.Cause(j.ctx)))
 	}
 }
 
-// dispatchQueued is dispatch, and waits up to Config.GroupWait for a group that has lost its members.
-func (x *publisher) dispatchQueued(q *groupQueue, j *job) *unicast.Error {
-	ctx, cancel := context.WithTimeout(x.ctx, noDeadline)
-	defer cancel()
-	for failures := 0; ; failures++ {
-		begun := time.Now()
-		_, err := x.dispatch(ctx, q, j, x.memberTimeout())
-		if !mayReturn(err) || time.Since(begun) > presentTime || len(q.away) > maxRoutes {
-			delete(q.away, j.topic) // it had a member
-		}
-		if !mayReturn(err) || j.notice || ctx.Err() != nil {
-			return err
-		}
-		if q.away[j.topic].IsZero() {
-			q.away[j.topic] = time.Now()
-		}
-		left := x.cfg.GroupWait - time.Since(q.away[j.topic])
-		if left <= 0 {
-			return err
-		}
-		q.active[j] = true // for Flush
-		x.mu.Unlock()
-		wait(ctx, nil, min(left, backoff(failures)))
-		x.mu.Lock()
-	}
-}
-
-// mayReturn reports whether a job has failed only because no member is there.
-func mayReturn(err *unicast.Error) bool {
-	return err != nil && err.Outcome == unicast.NotDelivered && !errors.Is(err, unicast.ErrClosed) &&
-		!errors.Is(err, unicast.ErrForbidden) && !errors.Is(err, unicast.ErrNotUnderstood) && !errors.As(err, new(*codec.LimitError))
-}
-
-// queueNotice tells a member of the dropped messages, if no other message is there to do that.
-func (x *publisher) queueNotice(group string, q *groupQueue) {
-	if q.untold == 0 || q.untoldTopic == "" || q.dispatchers > 0 {
+// pull sends the oldest job of b to a member that is free. It locks x.mu.
+func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
+	if !x.pulls.Enter() {
 		return
 	}
-	h := codec.TopicHead{Kind: codec.TopicGap, Topic: q.untoldTopic}
-	j := &job{x: x, number: x.nextNumber(), group: group, topic: h.Topic, call: h.Append(make([]byte, codec.TopicCallSize), 1), notice: true}
-	if x.specOf(j).Members != nil {
-		q.untoldTopic = ""
-		x.queueJob(j)
+	defer x.pulls.Leave()
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	j := x.takeOldest(b)
+	if j == nil {
+		return
 	}
+	q := j.queue
+	missed := min(q.untold, codec.MaxTopicCount)
+	q.untold -= missed
+	x.mu.Unlock()
+	reply, failure := x.sendJob(claim, j, missed)
+	x.mu.Lock()
+
+	j.member, j.failure = claim.Member(), failure
+	if failure != nil {
+		failure.Op = "publish"
+	}
+	handled := failure == nil || failure.Outcome == unicast.Handled
+	if !handled || j.notice && failure != nil { // a release without notices fails one; the next message reports them
+		q.untold += missed
+	}
+	switch {
+	case len(reply) > 0: // the member was told of the gap, and has skipped the message
+		j.failure = &unicast.Error{Op: "publish", Node: j.member, Group: q.name, Outcome: unicast.NotDelivered, Err: unicast.ErrBusy}
+		x.place(j)
+	case handled:
+		if !j.notice {
+			x.stats.Sent++
+		}
+		x.finishJob(j)
+	case failure.Outcome == unicast.Unknown:
+		x.dropJob(j)
+	default:
+		x.rejected(j, claim)
+	}
+}
+
+// sendJob sends j, and tells the member that missed messages were dropped before it. x.mu is not held.
+func (x *publisher) sendJob(claim *unicast.Claim, j *groupJob, missed int) ([]byte, *unicast.Error) {
+	ctx, limit := j.ctx, time.Duration(0)
+	if ctx == nil {
+		ctx, limit = x.ctx, x.memberTimeout()
+	}
+	call := codec.TopicCall{Op: codec.TopicJob, From: x.node.Instance(), Number: uint64(missed)}
+	if missed > 0 && claim.Protocol(ctx) >= 3 {
+		// A plain rejection would not say whether the member was told, and the gap would be reported twice.
+		call.To = codec.TopicJobReportsSkip
+	}
+	call.Append(j.call[:0])
+	return claim.Send(ctx, j.topic, j.call, limit)
 }
 
 // memberTimeout returns the deadline that this publisher sets for a member's handler, or 0. It is a little
@@ -165,77 +208,96 @@ func (x *publisher) memberTimeout() time.Duration {
 	return x.cfg.GroupTimeout + x.cfg.GroupTimeout/100
 }
 
-// await dispatches an Acked job. It locks x.mu.
-func (j *job) await(ctx context.Context) (string, error) {
-	j.x.mu.Lock()
-	defer j.x.mu.Unlock()
-	member, err := j.x.dispatch(ctx, j.x.groupQueue(j.group), j, 0)
-	if err != nil {
-		return "", err
+// rejected decides what becomes of a job that was not delivered.
+func (x *publisher) rejected(j *groupJob, claim *unicast.Claim) {
+	switch {
+	case errors.Is(j.failure, unicast.ErrClosed), errors.As(j.failure, new(*codec.LimitError)):
+		x.dropJob(j)
+		return
+	case errors.Is(j.failure, unicast.ErrNoListener) && j.done == nil:
+		// The subscription has ended, and the news is on its way. The member may subscribe again before it arrives.
+		if x.isOverdue(j) {
+			x.dropJob(j)
+			return
+		}
+	case claim.Final():
+		j.excluded = append(j.excluded, claim.Member())
+	default:
+		j.away = time.Time{}
 	}
-	return member + j.group, nil
+	x.place(j)
 }
 
-// dispatch has a free member handle j. It releases x.mu meanwhile.
-func (x *publisher) dispatch(ctx context.Context, q *groupQueue, j *job, limit time.Duration) (member string, failed *unicast.Error) {
-	q.active[j] = true
-	defer x.progress.Ring()
-	defer delete(q.active, j)
-	failed = &unicast.Error{Op: "publish", Node: j.group, Group: j.group, Err: ErrNoSubscribers}
-	for tried := []string(nil); ; {
-		spec := x.specOf(j)
-		if spec.Members == nil || slices.Equal(spec.Members, tried) {
-			return "", failed
-		}
-		tried, spec.Timeout = spec.Members, limit
-		missed := min(q.untold, codec.MaxTopicCount)
-		q.untold -= missed
-		codec.TopicCall{Op: codec.TopicJob, From: x.node.Instance(), Number: uint64(missed)}.Append(j.call[:0])
-		x.mu.Unlock()
-		_, member, err := x.mail.Dispatch(ctx, spec)
-		x.mu.Lock()
-		if failed, _ = errors.AsType[*unicast.Error](err); failed != nil {
-			failed.Op = "publish"
-		}
-		if j.notice {
-			if failed != nil { // as at a release without notices; the next message reports them
-				q.untold += missed
-			}
-			return member, nil
-		}
-		if failed == nil || failed.Outcome == unicast.Handled {
-			x.stats.Sent++
-			return member, failed
-		}
-		q.untold += missed
-		if failed.Outcome == unicast.Unknown {
-			return member, failed
-		}
+// isOverdue notes that j has found no subscriber, and reports whether that has lasted for Config.GroupWait.
+func (x *publisher) isOverdue(j *groupJob) bool {
+	if j.away.IsZero() {
+		j.away = time.Now()
 	}
+	return time.Since(j.away) >= x.cfg.GroupWait
 }
 
-// specOf returns j with the present members of its group.
-func (x *publisher) specOf(j *job) unicast.Job {
-	spec := unicast.Job{Group: j.group, Topic: j.topic, Reserved: reservedTopic, Body: j.call, Revision: x.revision}
-	for _, g := range x.route(j.topic).groups {
-		if g.name == j.group {
-			spec.Members = g.members
-		}
-	}
-	return spec
+// abandon drops a job that no member has.
+func (x *publisher) abandon(j *groupJob, why error) {
+	group := j.queue.name
+	j.failure = &unicast.Error{Op: "publish", Node: group, Group: group, Outcome: unicast.NotDelivered, Err: why}
+	x.dropJob(j)
 }
 
-// updateGroups offers the jobs that wait for a free member to new members, and forgets idle groups.
+// dropJob ends a job that has failed. Unless Publish reports that, it counts as missed.
+func (x *publisher) dropJob(j *groupJob) {
+	if j.done == nil && !j.notice {
+		j.queue.miss(j.topic)
+		x.dropped(j.queue.name, 1, j.failure)
+	}
+	x.finishJob(j)
+}
+
+func (x *publisher) finishJob(j *groupJob) {
+	q := j.queue
+	x.leaveBacklog(j)
+	q.unfinished.Remove(j.entry)
+	if j.done != nil {
+		close(j.done)
+	}
+	x.queueNotice(q)
+	x.progress.Ring()
+}
+
+// queueNotice tells a member of the dropped messages, if no other message is there to do that.
+func (x *publisher) queueNotice(q *groupQueue) {
+	if q.untold == 0 || q.untoldTopic == "" || q.unfinished.Len() > 0 || x.closed {
+		return
+	}
+	h := codec.TopicHead{Kind: codec.TopicGap, Topic: q.untoldTopic}
+	if x.route(h.Topic).group(q.name) == nil {
+		return
+	}
+	q.untoldTopic = ""
+	j := &groupJob{topic: h.Topic, call: h.Append(make([]byte, codec.TopicCallSize), 1), notice: true}
+	x.register(q, j)
+	x.place(j)
+}
+
+// updateGroups follows a change of the routes, and forgets idle groups.
 func (x *publisher) updateGroups() {
 	for name, q := range x.groups {
-		for j := range q.active {
-			if spec := x.specOf(j); spec.Members != nil {
-				x.mail.UpdateMembers(spec)
-			}
+		if q.unfinished.Len() > 0 && x.needsSorting(q) {
+			x.sortJobs(q)
 		}
-		x.queueNotice(name, q)
-		if len(q.active)+q.dispatchers == 0 && (q.untold == 0 || len(x.groups) > MaxPatterns) {
+		x.queueNotice(q)
+		if q.unfinished.Len() == 0 && (q.untold == 0 || len(x.groups) > MaxPatterns) {
 			delete(x.groups, name)
 		}
 	}
+}
+
+// closeGroups drops the waiting jobs, and waits for those at members. x.ctx has ended. It locks x.mu.
+func (x *publisher) closeGroups() {
+	x.pulls.Dismiss()
+	x.mu.Lock()
+	for _, q := range x.groups {
+		x.sortJobs(q)
+	}
+	x.mu.Unlock()
+	x.pulls.Wait()
 }

@@ -2,13 +2,19 @@ package pubsub_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 func TestResize(t *testing.T) {
@@ -90,4 +96,155 @@ func TestGroupBacklogOutlastsItsOnlyMember(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestGroupTopicsDoNotBlockEachOther(t *testing.T) {
+	for name, sameMember := range map[string]bool{"two members": false, "one member": true} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				w.limits.QueueBytes = 100 << 10
+				front, a, b := w.node("front"), w.node("a"), w.node("b")
+				if sameMember {
+					b = a
+				}
+				var videos, mails recorder
+				w.subscribe(a, "video", videos.after(time.Second), pubsub.Group("workers"))
+				w.subscribe(b, "mail", mails.handle, pubsub.Group("workers"))
+				for range 500 {
+					w.publish(front, "video", "")
+				}
+				if front.Topics.Stats().Dropped == 0 {
+					w.Error("the queue of the videos is not full")
+				}
+				w.publish(front, "mail", "hello")
+				settle()
+				w.equal("mails", mails.all(), "[hello]")
+			})
+		})
+	}
+}
+
+func TestGroupTopicsWithAnIDShareABacklog(t *testing.T) {
+	simulate(t, func(w *world) {
+		front := w.node("front")
+		var mu sync.Mutex
+		begun, overtaken := 0, 0
+		for i := range 4 {
+			w.subscribe(w.node(fmt.Sprint("w", i)), "orders.*", func(_ context.Context, m pubsub.Message) error {
+				number, _ := strconv.Atoi(string(m.Body))
+				mu.Lock()
+				overtaken = max(overtaken, begun-number)
+				begun++
+				mu.Unlock()
+				time.Sleep(50 * time.Millisecond)
+				return nil
+			}, pubsub.Group("workers"))
+		}
+		const jobs = 1000
+		for i := range jobs {
+			w.publish(front, fmt.Sprint("orders.", i), fmt.Sprint(i))
+		}
+		w.must(front.Topics.Flush(w.within(14 * time.Second)))
+		// At first each member is believed free, and rejects what it cannot take.
+		if sent := front.Mail.Stats().Request.Sent; begun != jobs || sent > jobs+300 || overtaken > 20 {
+			w.Errorf("%d jobs took %d requests, and one was overtaken by %d", begun, sent, overtaken)
+		}
+	})
+}
+
+func TestGroupBacklogReachesAMemberForOneOfItsTopics(t *testing.T) {
+	simulate(t, func(w *world) {
+		front, a, b := w.node("front"), w.node("a"), w.node("b")
+		var slow, urgent recorder
+		w.subscribe(a, "orders.*", slow.after(time.Hour), pubsub.Group("workers"))
+		for range 100 {
+			w.publish(front, "orders.plain", "")
+		}
+		settle()
+		w.publish(front, "orders.urgent", "now")
+		w.subscribe(b, "orders.urgent", urgent.handle, pubsub.Group("workers"))
+		settle()
+		w.equal("urgent", urgent.all(), "[now]")
+	})
+}
+
+func TestGroupGapIsReportedOnce(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 4096
+		front, a := w.node("front"), w.node("a")
+		var skips atomic.Int32
+		s := w.subscribe(a, "job", func(context.Context, pubsub.Message) error {
+			if skips.Add(1) < 20 {
+				return pubsub.ErrSkip
+			}
+			return nil
+		}, pubsub.Group("workers"))
+		for range 6 {
+			w.publish(front, "job", strings.Repeat("x", 3000))
+		}
+		w.must(front.Topics.Flush(w.within(time.Minute)))
+		settle()
+		w.equal("dropped, missed, calls", fmt.Sprint(front.Topics.Stats().Dropped, s.Missed(), skips.Load()), "5 5 20")
+	})
+}
+
+func TestGroupJobOverItsMembersLimit(t *testing.T) {
+	simulate(t, func(w *world) {
+		front, small := w.node("front"), w.config("small")
+		small.Mail.MaxMessage = 1 << 10
+		var atSmall, atLarge recorder
+		s := w.subscribe(w.Start(small), "job", atSmall.handle, pubsub.Group("workers"))
+		body := strings.Repeat("x", 100<<10)
+		before := w.Traffic()
+		r := w.publish(front, "job", body)
+		if err := r.Failed["@workers"]; !errors.As(err, new(*codec.LimitError)) {
+			w.Errorf("%+v", r)
+		}
+		r, _ = front.Topics.Publish(w.Context(), "job", []byte(body), pubsub.Acked)
+		if err := r.Failed["@workers"]; !errors.As(err, new(*codec.LimitError)) {
+			w.Errorf("with Acked: %+v", r)
+		}
+		time.Sleep(5 * time.Second)
+		if sent := w.Traffic() - before; sent > len(body) || s.Missed() != 1 {
+			w.Errorf("%d bytes were sent, and %d messages reported as missed", sent, s.Missed())
+		}
+
+		w.subscribe(w.node("large"), "job", atLarge.after(time.Second), pubsub.Group("workers"))
+		for range 3 {
+			w.publish(front, "job", body)
+		}
+		w.must(front.Topics.Flush(w.within(4 * time.Second)))
+		w.equal("handled by each", fmt.Sprint(len(atSmall.all()), len(atLarge.all())), "0 3")
+	})
+}
+
+func TestGroupAckedDoesNotWaitBehindTheBacklog(t *testing.T) {
+	simulate(t, func(w *world) {
+		front, a := w.node("front"), w.node("a")
+		var got recorder
+		w.subscribe(a, "job", got.after(time.Second), pubsub.Group("workers"))
+		for range 100 {
+			w.publish(front, "job", "")
+		}
+		settle()
+		r, err := front.Topics.Publish(w.within(100*time.Millisecond), "job", nil, pubsub.Acked)
+		if failed := r.Failed["@workers"]; !errors.Is(failed, unicast.ErrBusy) || !strings.Contains(failed.Error(), "NOT DELIVERED") {
+			w.Errorf("%+v, %v", r, err)
+		}
+		r, err = front.Topics.Publish(w.within(4*time.Second), "job", nil, pubsub.Acked)
+		w.equal("handled", fmt.Sprint(r.Handled, err), "[a@workers] <nil>")
+	})
+}
+
+func TestGroupFillsTheSlotsOfAFarMember(t *testing.T) {
+	simulate(t, func(w *world) {
+		front, a := w.node("front"), w.node("a")
+		w.SetLink("front", "a", parleytest.Link{RoundTrip: 120 * time.Millisecond})
+		var got recorder
+		w.subscribe(a, "job", got.after(10*time.Millisecond), pubsub.Group("workers"), pubsub.Parallel(4))
+		for range 1600 {
+			w.publish(front, "job", "")
+		}
+		w.must(front.Topics.Flush(w.within(5 * time.Second))) // 4 s of work
+	})
 }

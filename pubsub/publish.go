@@ -161,11 +161,11 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 		slices.Sort(r.Lacking)
 	}
 	for _, g := range route.groups {
-		j := x.newJob(g.name, h, body)
+		j := newJob(h, body)
 		if awaited {
-			rest.outcomes = append(rest.outcomes, outcome{g.name, j.await})
-		} else if !x.queueJob(j) {
-			r.fail(g.name, failure(g.name, unicast.NotDelivered, ErrLagged))
+			rest.outcomes = append(rest.outcomes, x.awaitJob(g.name, j))
+		} else if err := x.queueJob(g, j); err != nil {
+			r.fail(g.name, failure(g.name, unicast.NotDelivered, err))
 		}
 	}
 	if o&Acked != 0 {

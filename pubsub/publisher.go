@@ -23,6 +23,7 @@ type publisher struct {
 	*Topics
 	maxCall  int
 	draining atomic.Bool
+	pulls    await.Crew // the jobs of groups that are at members
 
 	mu       sync.Mutex
 	closed   bool
@@ -31,7 +32,6 @@ type publisher struct {
 	peers    map[instance]*peer
 	lacking  map[*peer]time.Time // since when
 	routes   map[string]*route
-	revision uint64 // of the routes; a job may reach the mailbox after newer members of its group
 	groups   map[string]*groupQueue
 	kept     []keptMessage // oldest first
 	number   uint64        // of the latest batch, job or ack
@@ -64,14 +64,9 @@ type peer struct {
 // route is where the messages of one topic go.
 type route struct {
 	peers, down       []*peer
-	groups            []groupRoute
+	groups            []*groupRoute
 	downNames, denied []string
 	downGroups        []string // all their members are down
-}
-
-type groupRoute struct {
-	name    string
-	members []string
 }
 
 func (x *publisher) init(t *Topics) {
@@ -83,6 +78,7 @@ func (x *publisher) init(t *Topics) {
 }
 
 func (x *publisher) close() {
+	defer x.closeGroups()
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.closed = true
@@ -314,7 +310,6 @@ func (x *publisher) routesChanged() {
 		x.relyOn(x.relied)
 	}
 	clear(x.routes)
-	x.revision++
 	x.updateGroups()
 	x.progress.Ring()
 }
@@ -329,7 +324,7 @@ func (x *publisher) route(topic string) *route {
 	if r := x.routes[topic]; r != nil {
 		return r
 	}
-	r, groups := new(route), make(map[string][]string)
+	r, groups := new(route), make(map[string]*groupRoute)
 	for _, p := range x.peers {
 		for s := range p.index.Matching(topic) {
 			switch {
@@ -344,13 +339,15 @@ func (x *publisher) route(topic string) *route {
 			case s.group == "":
 				r.peers = appendOnce(r.peers, p)
 			default:
-				groups[s.group] = appendOnce(groups[s.group], p.name)
+				if groups[s.group] == nil {
+					groups[s.group] = &groupRoute{name: s.group}
+				}
+				groups[s.group].add(p, s.pattern)
 			}
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(groups)) {
-		slices.Sort(groups[name])
-		r.groups = append(r.groups, groupRoute{name, groups[name]})
+		r.groups = append(r.groups, groups[name])
 	}
 	slices.Sort(r.downGroups)
 	r.downGroups = slices.DeleteFunc(slices.Compact(r.downGroups), func(name string) bool { return groups[name] != nil })

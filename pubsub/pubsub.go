@@ -192,7 +192,7 @@ func (t *Topics) serve(ctx context.Context, from string, body []byte) ([]byte, e
 	case codec.TopicCollect:
 		return t.sub.serveCollect(ctx, ackID{peer, c.Number})
 	case codec.TopicJob:
-		return nil, t.sub.serveJob(ctx, from, &c)
+		return t.sub.serveJob(ctx, from, &c)
 	}
 	return nil, errMalformed
 }

@@ -68,7 +68,7 @@ func (t *Topics) Usage() []meter.Limit {
 		fullest = max(fullest, p.bytes)
 	}
 	for _, q := range t.pub.groups {
-		fullest = max(fullest, q.bytes)
+		fullest = max(fullest, q.fullest())
 	}
 	return []meter.Limit{
 		meter.Count("topic_patterns", len(t.sub.entries), MaxPatterns, ""),

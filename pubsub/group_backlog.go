@@ -1,0 +1,314 @@
+package pubsub
+
+import (
+	"container/list"
+	"fmt"
+	"hash/maphash"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// largeJob is the size in bytes above which a job is only sent for a reserved slot.
+const largeJob = 64 << 10
+
+// groupRoute is where the messages of one topic go within a group.
+type groupRoute struct {
+	name     string
+	members  []*peer
+	smallest int // of the members' limits for a body
+
+	// class is a digest of the members and their matching patterns. Topics of one class use the same
+	// slots at each member, so "orders.17" and "orders.18" wait in one backlog.
+	class uint64
+}
+
+var classSeed = maphash.MakeSeed()
+
+// digestOf returns the share that one subscription has in a digest. Shares are added, so their order does not matter.
+func digestOf(p *peer, pattern string) uint64 {
+	type subscription struct {
+		node, pattern string
+		limit         int
+	}
+	return maphash.Comparable(classSeed, subscription{p.name, pattern, p.maxBody()})
+}
+
+func (p *peer) maxBody() int { return p.maxCall - mailboxOverhead }
+
+// add adds a member's matching pattern. The patterns of one member come in a row.
+func (g *groupRoute) add(p *peer, pattern string) {
+	if len(g.members) == 0 || p.maxBody() < g.smallest {
+		g.smallest = p.maxBody()
+	}
+	g.members = appendOnce(g.members, p)
+	g.class += digestOf(p, pattern)
+}
+
+// group returns the route within a group, or nil if that has no live member for the topic.
+func (r *route) group(name string) *groupRoute {
+	for _, g := range r.groups {
+		if g.name == name {
+			return g
+		}
+	}
+	return nil
+}
+
+// backlogKey is what the jobs of one backlog have in common. The zero value is for jobs without a subscriber.
+type backlogKey struct {
+	class   uint64 // see groupRoute; it also covers the members that are left out
+	large   bool   // such jobs are sent in another way
+	awaited bool   // Publish waits for them, so they take turns with a backlog and do not wait behind it
+}
+
+// backlogFor returns the backlog of j and the members that may get it, or why none may.
+func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, err error) {
+	key = backlogKey{class: g.class, large: len(j.call) > largeJob, awaited: j.done != nil}
+	if j.size <= g.smallest && j.excluded == nil {
+		return key, g.members, nil
+	}
+	limit := 0
+	for _, p := range g.members {
+		limit = max(limit, p.maxBody())
+		if j.size <= p.maxBody() && !slices.Contains(j.excluded, p.name) {
+			members = append(members, p)
+		} else {
+			key.class += digestOf(p, "")
+		}
+	}
+	switch {
+	case members != nil:
+		return key, members, nil
+	case j.size > limit || j.failure == nil:
+		return key, nil, &codec.LimitError{What: "body", Size: j.size, Limit: limit}
+	}
+	return key, nil, j.failure
+}
+
+// groupBacklog is the jobs that wait for the same slots of the same members. The mailbox pulls them.
+type groupBacklog struct {
+	key     backlogKey
+	waiting list.List     // of *groupJob, by number
+	bytes   int           // of their calls
+	feed    *unicast.Feed // nil: they have no subscriber
+	offered int           // jobs that feed was told of and has not pulled
+
+	jobs   int            // those that wait, and those at members
+	memory budget.Account // of these jobs, unless Publish waits for them
+}
+
+// place makes j wait for the members that may get it now, or drops it.
+func (x *publisher) place(j *groupJob) {
+	if x.closed {
+		x.abandon(j, ErrClosed)
+		return
+	}
+	if j.done != nil && j.ctx.Err() != nil && j.failure != nil {
+		x.dropJob(j) // nobody would withdraw it any more
+		return
+	}
+	g := x.route(j.topic).group(j.queue.name)
+	if g == nil {
+		x.awaitSubscriber(j)
+		return
+	}
+	if j.backlog != nil && j.backlog.feed == nil {
+		j.away = time.Time{}
+	}
+	switch key, members, err := g.backlogFor(j); {
+	case err == nil:
+		x.enqueue(j, key, members)
+	case err == error(j.failure):
+		x.dropJob(j)
+	default:
+		x.abandon(j, err)
+	}
+}
+
+// awaitSubscriber keeps a job for Config.GroupWait after the last member for its topic has gone.
+func (x *publisher) awaitSubscriber(j *groupJob) {
+	if j.done != nil || j.notice || x.isOverdue(j) {
+		x.abandon(j, ErrNoSubscribers)
+		return
+	}
+	x.enqueue(j, backlogKey{}, nil)
+	q, at := j.queue, j.away.Add(x.cfg.GroupWait)
+	if q.expiry != nil && !at.Before(q.expiryAt) {
+		return
+	}
+	q.stopExpiry()
+	q.expiryAt = at
+	q.expiry = time.AfterFunc(time.Until(at), func() {
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		x.sortJobs(q)
+	})
+}
+
+func (q *groupQueue) stopExpiry() {
+	if q.expiry != nil {
+		q.expiry.Stop()
+		q.expiry = nil
+	}
+}
+
+// enqueue makes j wait in the backlog with that key.
+func (x *publisher) enqueue(j *groupJob, key backlogKey, members []*peer) {
+	if j.backlog == nil || j.backlog.key != key {
+		x.leaveBacklog(j)
+		j.backlog = x.backlog(j, key, members)
+		j.backlog.jobs++
+		if !key.awaited {
+			j.backlog.memory.Force(j.cost())
+		}
+	}
+	if j.waiting != nil {
+		return
+	}
+	b := j.backlog
+	if last := b.waiting.Back(); last == nil || last.Value.(*groupJob).number < j.number {
+		j.waiting = b.waiting.PushBack(j)
+	} else { // it comes back, and so is among the oldest
+		later := b.waiting.Front()
+		for later.Value.(*groupJob).number < j.number {
+			later = later.Next()
+		}
+		j.waiting = b.waiting.InsertBefore(j, later)
+	}
+	b.bytes += len(j.call)
+	b.offer()
+}
+
+// backlog returns the backlog with that key, which it adds for j if need be.
+func (x *publisher) backlog(j *groupJob, key backlogKey, members []*peer) *groupBacklog {
+	q := j.queue
+	if b := q.backlogs[key]; b != nil {
+		return b
+	}
+	b := &groupBacklog{key: key, memory: (*budget.Budget)(nil).Account(x.cfg.QueueBytes)}
+	q.backlogs[key] = b
+	if members == nil {
+		return b
+	}
+	var names []string
+	for _, p := range members {
+		names = append(names, p.name)
+	}
+	slices.Sort(names)
+	b.feed = x.mail.Feed(unicast.FeedConfig{
+		Group: q.name, Topic: j.topic, Reserved: reservedTopic, Members: slices.Compact(names), Class: fmt.Sprint(key.class),
+		Pull: func(claim *unicast.Claim) { x.pull(b, claim) },
+	})
+	return b
+}
+
+// offer tells the feed how many jobs wait.
+func (b *groupBacklog) offer() {
+	if n := b.waiting.Len(); b.feed != nil && n != b.offered {
+		b.offered += b.feed.Offer(n-b.offered, b.bytes/max(n, 1))
+	}
+}
+
+// takeOldest returns the job for a slot that the feed of b has found, or nil if its jobs have gone elsewhere.
+func (x *publisher) takeOldest(b *groupBacklog) *groupJob {
+	b.offered--
+	defer b.offer()
+	for b.waiting.Len() > 0 {
+		j := b.waiting.Front().Value.(*groupJob)
+		if x.node.Identity() != nil {
+			x.place(j) // a new policy may treat its topic differently from the others of its class
+		}
+		if j.backlog == b {
+			b.remove(j)
+			return j
+		}
+	}
+	return nil
+}
+
+func (b *groupBacklog) remove(j *groupJob) {
+	b.waiting.Remove(j.waiting)
+	j.waiting = nil
+	b.bytes -= len(j.call)
+}
+
+// leaveBacklog takes j out of its backlog, if it has one, and ends a backlog that is empty then.
+func (x *publisher) leaveBacklog(j *groupJob) {
+	b := j.backlog
+	if b == nil {
+		return
+	}
+	if j.waiting != nil {
+		b.remove(j)
+		b.offer()
+	}
+	if !b.key.awaited {
+		b.memory.Give(j.cost())
+	}
+	j.backlog = nil
+	b.jobs--
+	if b.jobs > 0 {
+		return
+	}
+	delete(j.queue.backlogs, b.key)
+	if b.feed != nil {
+		b.feed.Close()
+	} else {
+		j.queue.stopExpiry()
+	}
+}
+
+// needsSorting reports whether a change of the routes may concern the jobs of q. Most changes concern other
+// subscriptions, and sorting a long backlog for each would hold up Publish.
+func (x *publisher) needsSorting(q *groupQueue) bool {
+	before := q.interest
+	q.interest = 1 // so it differs from the 0 of jobs that were never sorted
+	for _, p := range x.peers {
+		for s := range p.selectors {
+			if s.group == q.name && p.presence == alive {
+				q.interest += digestOf(p, s.pattern)
+			}
+		}
+	}
+	if q.interest != before {
+		return true
+	}
+	for key, b := range q.backlogs { // the policy may have changed
+		if b.waiting.Len() == 0 {
+			continue
+		}
+		j := b.waiting.Front().Value.(*groupJob)
+		var now backlogKey
+		if g := x.route(j.topic).group(q.name); g != nil {
+			now, _, _ = g.backlogFor(j)
+		}
+		if now != key {
+			return true
+		}
+	}
+	return false
+}
+
+// sortJobs moves each waiting job of q to its present backlog, and drops those that have none.
+func (x *publisher) sortJobs(q *groupQueue) {
+	q.stopExpiry()
+	for e := q.unfinished.Front(); e != nil; {
+		j := e.Value.(*groupJob)
+		e = e.Next()
+		if j.waiting != nil {
+			x.place(j)
+		}
+	}
+}
+
+// fullest returns the bytes in the fullest backlog of q.
+func (q *groupQueue) fullest() (bytes int) {
+	for _, b := range q.backlogs {
+		bytes = max(bytes, b.memory.Held())
+	}
+	return bytes
+}

@@ -1,0 +1,102 @@
+package pubsub
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// groupEntry returns the most specific entry of group for topic, or nil. x.mu is held.
+func (x *subscriber) groupEntry(group, topic string) (best *entry) {
+	for e := range x.index.Matching(topic) {
+		if group != "" && e.group == group && (best == nil || pattern.Compare(e.pattern, best.pattern) < 0) {
+			best = e
+		}
+	}
+	return best
+}
+
+// Slots implements unicast.Limiter.
+func (x *subscriber) Slots(group, topic string) *unicast.Slots {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if e := x.groupEntry(group, topic); e != nil {
+		return e.slots
+	}
+	return nil
+}
+
+// occupy returns a free member of group, and counts one more message as running there.
+func (x *subscriber) occupy(group, topic string) (*Subscription, error) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	e := x.groupEntry(group, topic)
+	if e == nil {
+		return nil, unicast.ErrNoListener
+	}
+	for range e.subs {
+		e.turn = (e.turn + 1) % len(e.subs)
+		s := e.subs[e.turn]
+		s.mu.Lock()
+		free := s.running < s.parallel
+		if free {
+			s.running++
+		}
+		s.mu.Unlock()
+		if free {
+			return s, nil
+		}
+	}
+	return nil, unicast.ErrBusy
+}
+
+// serveJob runs a handler of the group in the slot that the mailbox holds for the job.
+func (x *subscriber) serveJob(ctx context.Context, from string, c *call) ([]byte, error) {
+	r := c.runs[0]
+	r.from = from
+	if !x.allows(ctx, r) {
+		x.count.forbidden.Add(1)
+		return nil, statusError{unicast.ErrForbidden, codec.StatusForbidden}
+	}
+	s, err := x.occupy(unicast.GroupOf(ctx), r.Topic)
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.running--
+		if s.withdrawn {
+			s.wake() // Drain waits for the last handler
+		}
+	}()
+	limited := timeout.Start(ctx, "pubsub.Config.GroupTimeout", cmp.Or(x.cfg.GroupTimeout, timeout.Default))
+	defer limited.Cancel(nil)
+	defer context.AfterFunc(s.ctx, func() { limited.Cancel(nil) })()
+	if !s.borrows {
+		r.Bodies = bytes.Clone(r.Bodies)
+	}
+	s.lagged(int(c.Number))
+	if r.Kind == codec.TopicGap {
+		return nil, nil
+	}
+	err = s.handle(limited, r)
+	skipped := errors.Is(err, ErrSkip) || errors.Is(err, ErrUnseen)
+	switch { // another member gets a skipped message
+	case skipped && c.To == codec.TopicJobReportsSkip:
+		return []byte{codec.TopicJobSkipped}, nil
+	case err == errUnsubscribed || errors.Is(err, ErrSkip):
+		return nil, unicast.ErrBusy
+	case skipped:
+		return nil, fmt.Errorf("%w: %v", unicast.ErrBusy, err)
+	}
+	x.count.received.Add(1)
+	return nil, handlerError(ctx, err)
+}
