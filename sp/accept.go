@@ -88,7 +88,8 @@ func (l *listener) accept(conn net.Conn) {
 		stop := context.AfterFunc(l.ctx, func() { _ = conn.Close() })
 		p, err := l.handshake(conn)
 		stop()
-		if l.endHandshake(conn, err); err != nil {
+		l.endHandshake(conn, err)
+		if err != nil {
 			_ = conn.Close()
 			return
 		}
@@ -105,8 +106,13 @@ func (l *listener) beginHandshake(conn net.Conn) bool {
 }
 
 // handshake runs the listener's handshake and takes a slot for the connection.
-func (l *listener) handshake(conn net.Conn) (*pipe, error) {
-	secured, peer, err := l.set.handshake(l.ctx, conn, "", false)
+func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
+	secured, peer, err := l.set.handshake(l.ctx, conn, "", false, roundTripOf(conn, 0))
+	defer func() {
+		if err != nil && secured != nil {
+			_ = secured.Close() // TLS' own end tells an early dialer that none of its requests was read
+		}
+	}()
 	if err != nil {
 		return nil, err
 	}

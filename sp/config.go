@@ -88,8 +88,8 @@ type Config struct {
 	// before its dead connections are noticed.
 	MaxPerPeer int
 
-	// HandshakeTimeout bounds TLS, the SP handshake and Identify together, on both sides. Default
-	// 5 s.
+	// HandshakeTimeout bounds TLS, the SP handshake and Identify together, on both sides. Three of the
+	// connection's round trips come on top. Default 5 s.
 	HandshakeTimeout time.Duration
 
 	// StallTimeout disconnects a peer that stalls. An idle connection is not stalled. Default 10
@@ -97,7 +97,8 @@ type Config struct {
 	//
 	// Within a message a peer has this long to send each 64 KiB. A peer that connected to a
 	// listener also has this long to read each 64 KiB. For all queued bytes it has twice as long,
-	// and once more for each MiB.
+	// and once more for each MiB. An authenticated peer only has to move 16 KiB in each such time, so that
+	// several connections can share a thin link.
 	//
 	// Dialed peers, and all peers of a Requester, Pusher, Pair or Bridge, may stop reading for any
 	// time: that is back-pressure.
@@ -147,6 +148,7 @@ type Config struct {
 	Logger *slog.Logger
 
 	network underlay.Network // nil: the system's
+	overlay Overlay
 
 	// For the policy; else "".
 	offered  string // the name that a listener is offered under
@@ -218,7 +220,11 @@ func newSettings(cfg Config, info wire.Protocol, maxFrame int, stats *counters, 
 // socketOptions returns the options of TCP sockets at addr.
 func (set *settings) socketOptions(addr address) tcp.Options {
 	o := tcp.Options{Network: set.network, Family: addr.family, KeepAlive: set.keepAlive}
-	if !set.backPressure {
+	switch {
+	case set.backPressure:
+	case set.overlay.AnyPace:
+		o.UserTimeout = max(tcp.VanishTime, set.StallTimeout)
+	default:
 		o.UserTimeout = max(tcp.VanishTime, 3*set.StallTimeout)
 	}
 	return o

@@ -22,6 +22,7 @@ func (set *settings) connect(ctx context.Context, addr address) (_ *pipe, err er
 	if ctx.Err() != nil {
 		return nil, await.Cause(ctx)
 	}
+	begun := time.Now()
 	if addr.foreign {
 		conn, err = dialForeign(ctx, addr, set)
 	} else if conn, err = set.socketOptions(addr).Dial(ctx, addr.rest); err != nil {
@@ -30,17 +31,21 @@ func (set *settings) connect(ctx context.Context, addr address) (_ *pipe, err er
 	if err != nil {
 		return nil, err
 	}
-	return set.dialedPipe(ctx, conn, addr.rest)
+	roundTrip := roundTripOf(conn, time.Since(begun))
+	if set.overlay.Connected != nil {
+		set.overlay.Connected(roundTrip)
+	}
+	return set.dialedPipe(ctx, conn, addr.rest, roundTrip)
 }
 
 // dialedPipe runs the dialer's handshake. It closes conn if that fails.
-func (set *settings) dialedPipe(ctx context.Context, conn net.Conn, hostport string) (*pipe, error) {
+func (set *settings) dialedPipe(ctx context.Context, conn net.Conn, hostport string, roundTrip time.Duration) (*pipe, error) {
 	var own *x509.Certificate
 	if set.Identity != nil {
 		own = set.Identity.Certificate() // first: the handshake may show a newer one, never an older one
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	secured, peer, err := set.handshake(ctx, conn, hostport, true)
+	secured, peer, err := set.handshake(ctx, conn, hostport, true, roundTrip)
 	if !stop() || err != nil {
 		_ = conn.Close()
 		return nil, explain(ctx, err, fmt.Errorf("%w: not complete within %v", ErrHandshake, set.HandshakeTimeout))
@@ -52,13 +57,16 @@ func (set *settings) dialedPipe(ctx context.Context, conn net.Conn, hostport str
 	return newPipe(secured, peer, set, nil), nil
 }
 
+// handshakeTrips is the most round trips of a handshake: two for TLS, and one for the SP headers.
+const handshakeTrips = 3
+
 // handshake runs TLS, reads the peer's SP header and authenticates the peer. It leaves the
 // deadline of HandshakeTimeout on conn.
 //
 // The dialer sends its header first. The listener sends its own afterwards, once the peer has a
 // slot, so a rejected dial fails instead of yielding a connection that breaks.
-func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport string, dialed bool) (_ net.Conn, peer peerInfo, err error) {
-	deadline := time.Now().Add(set.HandshakeTimeout)
+func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport string, dialed bool, roundTrip time.Duration) (_ net.Conn, peer peerInfo, err error) {
+	deadline := time.Now().Add(set.HandshakeTimeout + handshakeTrips*roundTrip)
 	if c, ok := conn.(*foreignConn); ok { // its transport has done the rest
 		peer, err = set.authenticate(ctx, conn, c.tls, dialed, deadline)
 		return conn, peer, err
@@ -80,6 +88,11 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 			return nil, peer, err
 		}
 	}
+	if dialed && set.overlay.Early && set.info == wire.Req && state != nil && roundTrip >= earlyRoundTrip {
+		peer, err = set.authenticate(ctx, conn, state, dialed, deadline)
+		peer.handshakeRTT, peer.headerDue = roundTrip, deadline
+		return conn, peer, err
+	}
 	if err := wire.ReadHeader(conn, set.info); err != nil {
 		if dialed && (err == wire.ErrHungUp || errors.Is(err, stream.ErrTruncated)) {
 			err = errDialRejected
@@ -89,7 +102,8 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 		return nil, peer, err
 	}
 	took := time.Since(began)
-	if peer, err = set.authenticate(ctx, conn, state, dialed, deadline); dialed {
+	peer, err = set.authenticate(ctx, conn, state, dialed, deadline)
+	if dialed {
 		peer.handshakeRTT = took
 	}
 	peer.succeeds = succeeds

@@ -32,6 +32,8 @@ type peerInfo struct {
 	tls          *tls.ConnectionState // nil without TLS
 	handshakeRTT time.Duration        // between the two SP headers; 0: unknown
 
+	headerDue time.Time // when the listener's SP header must have arrived; zero: it has. See Overlay.Early
+
 	succeeds []byte    // the id of the connection that an accepted one replaces; see succession
 	renew    time.Time // when to replace a dialed connection; zero: never
 	renewBy  time.Time // when it is retired even without a successor

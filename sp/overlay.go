@@ -69,3 +69,24 @@ func (in *Inbound) Detach() {
 
 // RTT returns the round trip to the peer, as [PeerInfo].RTT.
 func (r *RequestConn) RTT() time.Duration { return r.c.pipe.rtt() }
+
+// Overlay holds the settings of a mailbox's sockets.
+// It is for Parley's own packages.
+type Overlay struct {
+	// AnyPace treats all peers as StallTimeout treats authenticated ones.
+	AnyPace bool
+
+	// Early lets DialRequestConn return a round trip before a far listener has admitted the connection, if TLS
+	// has authenticated it. See [RequestConn.Admitted].
+	Early bool
+
+	// Connected, if not nil, is called during a dial when TCP's handshake is done.
+	Connected func(roundTrip time.Duration)
+}
+
+// WithOverlay returns cfg with o.
+// It is for Parley's own packages.
+func (cfg Config) WithOverlay(o Overlay) Config {
+	cfg.overlay = o
+	return cfg
+}

@@ -43,6 +43,14 @@ func newPipe(conn net.Conn, peer peerInfo, set *settings, freeSlot func()) *pipe
 	}
 	p.in = stream.NewReader(conn, raw, set.maxFrame, set.StallTimeout, set.Poll, &set.stats.traffic)
 	p.out = stream.NewWriter(conn, raw, set.QueueBytes, stall, &set.stats.traffic, p.broken)
+	p.out.Acknowledged = func() uint64 {
+		progress, _ := tcp.Progress(stream.Underlying(conn))
+		return progress.Acknowledged
+	}
+	if set.overlay.AnyPace || peer.name != "" {
+		p.in.AllowSlowPeer()
+		p.out.AllowSlowPeer()
+	}
 	if set.Identity != nil {
 		p.guard.Go(p.reauthenticate)
 	}
@@ -105,7 +113,9 @@ func (p *pipe) hasEnded() bool { return p.cause.Load() != nil }
 
 // rtt returns PeerInfo.RTT.
 func (p *pipe) rtt() time.Duration {
-	return cmp.Or(tcp.RoundTrip(stream.Underlying(p.conn)), p.peer.handshakeRTT)
+	// The mean would include the handler's time, because acknowledgements travel with replies.
+	progress, _ := tcp.Progress(stream.Underlying(p.conn))
+	return cmp.Or(progress.MinRoundTrip, p.peer.handshakeRTT)
 }
 
 // lingerTime is how long an orderly end waits for the peer.

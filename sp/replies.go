@@ -108,6 +108,11 @@ func (r *RequestConn) checkIdle() {
 		return
 	}
 	r.idleArmed.Store(false)
+	r.wakeReader()
+}
+
+// wakeReader passes the token to the background reader, unless a goroutine holds it.
+func (r *RequestConn) wakeReader() {
 	r.mu.Lock()
 	free := !r.reading
 	r.reading = true
@@ -120,6 +125,7 @@ func (r *RequestConn) checkIdle() {
 // read is the background reader. It ends with the connection and fails the outstanding calls.
 func (r *RequestConn) read() {
 	defer r.failOutstanding()
+	r.readLateHeader()
 	for {
 		select {
 		case <-r.readToken:
@@ -219,7 +225,7 @@ func (r *RequestConn) complete(id uint32, reply []byte, own, chained bool) (kept
 	} else {
 		c.reply = append(c.reply, reply...)
 	}
-	if chained && !own && c.endOffset.Load() != 0 { // a caller that is still writing would hold up the chain
+	if chained && !own && !c.unattended && c.endOffset.Load() != 0 { // a caller that is still writing would hold up the chain
 		r.chain.add(c)
 	} else {
 		r.finish(c, nil)

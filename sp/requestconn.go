@@ -40,6 +40,9 @@ type RequestConn struct {
 	expiry   *time.Timer          // runs at due; nil: not yet made
 	due      int64                // the earliest deadline, or earlier; in nanoseconds after began
 	began    time.Time
+	sampler  sampler
+
+	admitted, rejected atomic.Bool // by the listener; see Overlay.Early
 
 	chain      wakeChain
 	readToken  chan struct{} // passes the token to the background reader
@@ -64,6 +67,9 @@ type call struct {
 	endOffset  atomic.Uint64 // where it ends in the stream; 0: it is not in there yet
 	deadline   time.Time     // zero: none
 	due        int64         // the same, in nanoseconds after RequestConn.began
+	patience   time.Duration // see Exchange.Patience
+	sampled    bool          // the sampler has seen it
+	unattended bool          // of Start: done is closed, since no caller need be waiting
 	reply      []byte
 	err        error
 	done       chan struct{} // holds one when reply and err are set
@@ -109,6 +115,10 @@ type Exchange struct {
 	// error matches context.DeadlineExceeded; zero means ctx alone.
 	Deadline time.Time
 
+	// Patience, if not 0, moves Deadline while a slow link carries the request or a large reply: Do then
+	// gives up no sooner than Patience after the last such byte. It is for Parley's own packages.
+	Patience time.Duration
+
 	// A successful Do sets these.
 	Node   string   // the node that answered; see Inbound.Node
 	Remote net.Addr // its address
@@ -139,16 +149,14 @@ func (r *RequestConn) Do(ctx context.Context, x *Exchange) error {
 
 // do registers a call, queues its request and waits. declinable lets a busy Replier reject it; see announceID.
 func (r *RequestConn) do(ctx context.Context, x *Exchange, declinable bool) error {
-	if err := r.c.stats.checkSize(len(x.Head)+len(x.Body), r.c.cfg.MaxMessage); err != nil {
+	if err := r.check(ctx, x); err != nil {
 		return err
-	}
-	if r.c.ended() || ctx.Err() != nil {
-		return r.c.unsent(ctx)
 	}
 	c := r.idleCalls.Get().(*call)
 	defer r.putBack(c)
 	c.reply, c.deadline, c.due = x.Reply, x.Deadline, math.MaxInt64
 	c.declinable = declinable
+	c.patience, c.sampled = x.Patience, false
 	c.endOffset.Store(0)
 	if !x.Deadline.IsZero() {
 		c.due = int64(x.Deadline.Sub(r.began))
@@ -172,6 +180,17 @@ func (r *RequestConn) do(ctx context.Context, x *Exchange, declinable bool) erro
 		return err
 	}
 	x.Reply, x.Node, x.Remote = c.reply, r.c.pipe.peer.node, r.c.pipe.remote
+	return nil
+}
+
+// check returns why x cannot be sent, if that is clear at once.
+func (r *RequestConn) check(ctx context.Context, x *Exchange) error {
+	if err := r.c.stats.checkSize(len(x.Head)+len(x.Body), r.c.cfg.MaxMessage); err != nil {
+		return err
+	}
+	if r.c.ended() || ctx.Err() != nil {
+		return r.c.unsent(ctx)
+	}
 	return nil
 }
 
@@ -213,6 +232,9 @@ func (r *RequestConn) open(ctx context.Context, c *call) (alone bool, err error)
 	r.calls[c.id&mask] = c
 	if c.due < r.due {
 		r.expireAt(c.due)
+	}
+	if c.patience > 0 {
+		r.startSampling()
 	}
 	return r.inFlight == 1, nil
 }
@@ -366,6 +388,9 @@ func (r *RequestConn) failOutstanding() {
 	if r.expiry != nil {
 		r.expiry.Stop()
 	}
+	if r.sampler.timer != nil {
+		r.sampler.timer.Stop()
+	}
 	r.unwatchContext()
 	r.idle.Stop()
 	for _, c := range r.calls {
@@ -380,7 +405,7 @@ func (r *RequestConn) failOutstanding() {
 // lossError is the error of a request whose connection has ended.
 func (r *RequestConn) lossError(c *call) error {
 	cause := r.c.pipe.endedBy()
-	if !r.c.pipe.out.IsWritten(c.endOffset.Load()) {
+	if r.rejected.Load() || !r.c.pipe.out.IsWritten(c.endOffset.Load()) {
 		return notSent(cause)
 	}
 	return fmt.Errorf("%w: %w", ErrConnectionLost, cause)
@@ -389,6 +414,10 @@ func (r *RequestConn) lossError(c *call) error {
 // finish wakes the caller of a removed call.
 func (r *RequestConn) finish(c *call, err error) {
 	c.err = err
+	if c.unattended {
+		close(c.done)
+		return
+	}
 	c.done <- struct{}{}
 }
 

@@ -321,7 +321,7 @@ func dialStranger(t *testing.T, c *strangerConn, info wire.Protocol, room int) (
 		t.Fatal(err)
 	}
 	cl := &client{url: "tcp://stranger", cfg: cfg, stats: new(counters), log: quiet.New(cfg.Logger), done: make(chan struct{})}
-	cl.pipe, err = newSettings(cfg, info, cfg.MaxMessage+room, cl.stats, cl.log).dialedPipe(t.Context(), c, "")
+	cl.pipe, err = newSettings(cfg, info, cfg.MaxMessage+room, cl.stats, cl.log).dialedPipe(t.Context(), c, "", 0)
 	if err != nil {
 		return nil, err
 	}

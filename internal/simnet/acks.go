@@ -50,11 +50,11 @@ func (s *stream) measure(roundTrip time.Duration) {
 }
 
 // Progress implements underlay.ProgressConn.
-func (s *stream) Progress() underlay.Progress {
+func (s *stream) Progress() (_ underlay.Progress, known bool) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
 	s.countAcks(time.Now())
 	p := s.progress
 	p.Pending = int(s.written - p.Acknowledged)
-	return p
+	return p, true
 }

@@ -67,7 +67,7 @@ func TestProgressFollowsTheAcknowledgements(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second) // one of them for the round trip
-		p := w.x.(underlay.ProgressConn).Progress()
+		p, _ := w.x.(underlay.ProgressConn).Progress()
 		if p.Acknowledged < 95_000 || p.Acknowledged > 100_000 || p.Pending != 200_000-int(p.Acknowledged) || !near(p.RoundTrip, time.Second) {
 			t.Errorf("%+v, want half of the bytes and a round trip of a second", p)
 		}

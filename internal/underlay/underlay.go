@@ -38,7 +38,7 @@ type Progress struct {
 
 // ProgressConn is a stream of a Network that can tell its Progress.
 type ProgressConn interface {
-	Progress() Progress
+	Progress() (_ Progress, known bool)
 }
 
 // PacketConn is the part of *net.UDPConn that gossip needs.

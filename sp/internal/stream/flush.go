@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"errors"
 	"math"
 	"os"
 	"runtime"
@@ -16,14 +17,9 @@ func (w *Writer) spawn() {
 func (w *Writer) flusher() {
 	defer w.wg.Done()
 	runtime.Gosched() // others may have more to add
-	var err error
-	switch {
-	case w.sealer != nil:
-		err = w.writeSealed(true)
-	case w.raw != nil:
-		err = w.raw.Write(w.drainer)
-	default:
-		err = w.writePlain()
+	err := w.writeQueue()
+	for errors.Is(err, os.ErrDeadlineExceeded) && w.kernelSawAStep() {
+		err = w.writeQueue()
 	}
 	w.mu.Lock()
 	w.fail(err)
@@ -31,6 +27,17 @@ func (w *Writer) flusher() {
 		w.becomeIdle()
 	}
 	w.mu.Unlock()
+}
+
+// writeQueue writes until the queue is empty.
+func (w *Writer) writeQueue() error {
+	switch {
+	case w.sealer != nil:
+		return w.writeSealed(true)
+	case w.raw != nil:
+		return w.raw.Write(w.drainer)
+	}
+	return w.writePlain()
 }
 
 // writeAll writes the queue as a callback of RawConn.Write. It returns false to wait for the socket.
@@ -183,31 +190,3 @@ func (w *Writer) writePlain() error {
 		}
 	}
 }
-
-// watchStall sets the write deadline: the earlier of that for the next StallStep and that for the
-// whole queue.
-func (w *Writer) watchStall() {
-	if w.stall == 0 {
-		return
-	}
-	now := time.Now()
-	whole, step := !w.stalling || w.written >= w.wholeAt, !w.stalling || w.written-w.stallAt >= StallStep
-	if whole {
-		w.wholeAt, w.wholeDue = w.accepted, now.Add(w.stall*time.Duration(2+w.queued()/WholeStep))
-	}
-	if step {
-		w.stallAt, w.stallDue = w.written, now.Add(w.stall)
-	}
-	w.stalling = true
-	due := w.stallDue
-	if w.wholeDue.Before(due) {
-		due = w.wholeDue
-	}
-	_ = w.conn.SetWriteDeadline(due)
-}
-
-// The units of the stall timeout.
-const (
-	StallStep = 64 << 10 // must move within one timeout
-	WholeStep = 1 << 20  // of all that waits; each gives it another StallTimeout in all
-)

@@ -25,6 +25,7 @@ type Reader struct {
 	tls   *tlsConn        // nil: without TLS, or only conn.Read
 	max   int             // of a message, bytes
 	stall time.Duration
+	step  int // bytes that must arrive within stall
 	stats *Counters
 
 	chunk       *Chunk
@@ -59,7 +60,7 @@ var ErrInterrupted = errors.New("interrupted")
 
 // NewReader returns a reader of messages up to limit bytes. raw may be nil.
 func NewReader(conn net.Conn, raw syscall.RawConn, limit int, stall, poll time.Duration, stats *Counters) *Reader {
-	r := &Reader{conn: conn, raw: raw, max: limit, stall: stall, stats: stats, begun: time.Now()}
+	r := &Reader{conn: conn, raw: raw, max: limit, stall: stall, step: StallStep, stats: stats, begun: time.Now()}
 	r.poll.limit = poll
 	if c, ok := conn.(*tlsConn); ok && raw != nil {
 		r.tls = c
@@ -230,7 +231,7 @@ func (r *Reader) endError(err error) error {
 	return err
 }
 
-// read waits for bytes. Within a message, each StallStep must arrive within the stall timeout.
+// read waits for bytes. Within a message, each step must arrive within the stall timeout.
 func (r *Reader) read() (int, error) {
 	if r.hasDeadline { // it may have passed during a handler
 		r.setDeadline(time.Time{})
@@ -243,7 +244,8 @@ func (r *Reader) read() (int, error) {
 	n, err := r.n, r.err
 	r.burst = 0
 	if n > 0 {
-		if r.since += n; r.since >= StallStep || !r.midway {
+		r.since += n
+		if r.since >= r.step || !r.midway {
 			r.since, r.due = 0, time.Time{}
 		}
 		r.ReadAt = time.Now()

@@ -82,9 +82,7 @@ func (s *sealer) flush(wait bool) (n int, err error) {
 		err = s.err
 	}
 	u.writing.Add(-1)
-	if err != nil {
-		u.broken.Store(true)
-	}
+	u.broken.Store(err != nil)       // a write that goes on after its deadline mends it
 	taken, done := u.held.written, 0 // only this goroutine advances it
 	for ; done < len(s.records) && s.records[done].end <= taken; done++ {
 		n += s.records[done].size

@@ -60,7 +60,6 @@ type Writer struct {
 	raw       syscall.RawConn // nil: only the blocking conn.Write
 	sealer    *sealer         // nil: without TLS
 	limit     int             // of queued bytes
-	stall     time.Duration   // how long the peer may take none of them; 0: for ever
 	onError   func(error)     // called with the socket's first error
 	stats     *Counters
 	sink      func(uintptr) bool // write what the socket takes now
@@ -96,20 +95,16 @@ type Writer struct {
 	idleSince    time.Duration      // when the queue of a writer that streams was last empty
 	noPauseUntil time.Time          // see gather; only the goroutine that writes uses it
 	streams      bool               // a Streaming message was sent
-	stallAt      uint64             // when so much was written, the next step was given its time
-	stallDue     time.Time          // until then
-	stalling     bool               // a deadline is set
-	wholeAt      uint64             // all up to here must be written
-	wholeDue     time.Time          // until then
-	vector       [maxVector][]byte
-	wg           sync.WaitGroup
+	stallWatch
+	vector [maxVector][]byte
+	wg     sync.WaitGroup
 
 	offered, offeredBytes uint64 // see Offered
 }
 
 // NewWriter returns a writer that queues up to limit bytes. raw may be nil.
 func NewWriter(conn net.Conn, raw syscall.RawConn, limit int, stall time.Duration, stats *Counters, ended func(error)) *Writer {
-	w := &Writer{conn: conn, raw: raw, limit: limit, stall: stall, stats: stats, onError: ended, OnWritten: func(int) {}}
+	w := &Writer{conn: conn, raw: raw, limit: limit, stallWatch: stallWatch{stall: stall, step: StallStep}, stats: stats, onError: ended, OnWritten: func(int) {}}
 	if c, ok := conn.(*tlsConn); ok {
 		w.sealer = newSealer(c, raw)
 	}
@@ -199,6 +194,13 @@ func (w *Writer) Restore(messages [][]byte) {
 }
 
 func (w *Writer) queued() int { return int(w.accepted - w.written) }
+
+// Offsets returns how far the stream is written, and where it ends.
+func (w *Writer) Offsets() (written, end uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.written, w.accepted
+}
 
 func (w *Writer) fits(size int) bool {
 	q := w.queued() + w.reserved

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 	"unsafe"
+
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // Socket options that package syscall lacks.
@@ -41,8 +43,8 @@ type tcpInfo struct {
 	_, _, _, _                            uint32
 	_, _, _, _, _                         uint32
 	_, _, _, sinceAck/* in milliseconds */ uint32
-	_, _, _, _, _, _, _, _, _, _, _ uint32
-	_, _, _, _                      uint64
+	_, _, rtt /* in microseconds */, _, _, _, _, _, _, _, _ uint32
+	_, _, bytesAcked, _                                     uint64
 	_, _, _, minRTT/* in microseconds */ uint32
 }
 
@@ -78,12 +80,28 @@ func unanswered(conn net.Conn) time.Duration {
 	return time.Duration(info.sinceAck) * time.Millisecond
 }
 
-// RoundTrip returns the kernel's shortest recent round trip, or 0. The mean would include the
-// handler's time, because acknowledgements travel with replies.
-func RoundTrip(conn net.Conn) time.Duration {
+// kernelProgress returns what the kernel knows about a connection's bytes. Linux has all of it since 4.6.
+func kernelProgress(conn net.Conn) (p underlay.Progress, known bool) {
 	info, size := kernelInfo(conn)
-	if size <= unsafe.Offsetof(info.minRTT) || info.minRTT == math.MaxUint32 {
-		return 0
+	if size <= unsafe.Offsetof(info.minRTT) {
+		return p, false
 	}
-	return time.Duration(info.minRTT) * time.Microsecond
+	p.Acknowledged = info.bytesAcked
+	p.Pending = sendQueue(conn.(*net.TCPConn))
+	p.RoundTrip = time.Duration(info.rtt) * time.Microsecond
+	if info.minRTT != math.MaxUint32 {
+		p.MinRoundTrip = time.Duration(info.minRTT) * time.Microsecond
+	}
+	return p, true
+}
+
+// sendQueue returns the bytes that were written and are not acknowledged (SIOCOUTQ; see tcp(7)).
+func sendQueue(conn *net.TCPConn) int {
+	var bytes int32
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			_, _, _ = syscall.Syscall(syscall.SYS_IOCTL, fd, syscall.TIOCOUTQ, uintptr(unsafe.Pointer(&bytes)))
+		})
+	}
+	return int(bytes)
 }

@@ -6,13 +6,15 @@ import (
 	"net"
 	"syscall"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // socketOptions keeps the operating system's defaults.
 func socketOptions(time.Duration) func(network, address string, c syscall.RawConn) error { return nil }
 
-// RoundTrip is not known here.
-func RoundTrip(net.Conn) time.Duration { return 0 }
+// kernelProgress is not known here.
+func kernelProgress(net.Conn) (underlay.Progress, bool) { return underlay.Progress{}, false }
 
 // unanswered is not known here.
 func unanswered(net.Conn) time.Duration { return 0 }

@@ -40,6 +40,14 @@ func Watch(conn net.Conn, limit time.Duration, vanished func()) (stop func()) {
 	return func() { stopped.Store(true); timer.Stop() }
 }
 
+// Progress returns what is known about the bytes that were written to conn.
+func Progress(conn net.Conn) (_ underlay.Progress, known bool) {
+	if c, ok := conn.(underlay.ProgressConn); ok {
+		return c.Progress()
+	}
+	return kernelProgress(conn)
+}
+
 // ConnectTimeout bounds every dial; the kernel's own limit is over two minutes.
 const ConnectTimeout = 10 * time.Second
 

@@ -1,0 +1,109 @@
+package sp
+
+import (
+	"net"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/tcp"
+)
+
+// Progress says how far the bytes of a connection have got. It is for Parley's own packages.
+//
+// Acknowledged grows when the peer's kernel acknowledges bytes; where that is unknown, when this node's kernel
+// accepts them. Pending counts the bytes that were queued and are not acknowledged.
+type Progress = underlay.Progress
+
+// Progress returns the state of the requests' bytes.
+// It is for Parley's own packages.
+func (r *RequestConn) Progress() Progress { return r.c.pipe.progress() }
+
+// Progress returns the state of the pushes' bytes.
+// It is for Parley's own packages.
+func (p *PushConn) Progress() Progress { return p.c.pipe.progress() }
+
+func (p *pipe) progress() Progress {
+	progress, _ := p.progressAndEnd()
+	return progress
+}
+
+// progressAndEnd also returns the offset at which the pending bytes end.
+func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
+	written, end := p.out.Offsets()
+	progress, known := tcp.Progress(stream.Underlying(p.conn))
+	if !known {
+		progress = Progress{Acknowledged: written, RoundTrip: p.peer.handshakeRTT, MinRoundTrip: p.peer.handshakeRTT}
+	}
+	progress.Pending += int(end - written)
+	return progress, end
+}
+
+// maxRoundTrip bounds the round trip that lengthens a handshake, since a peer can feign any.
+const maxRoundTrip = 5 * time.Second
+
+// roundTripOf returns the round trip of a new connection. took is how long its dial took, or 0.
+func roundTripOf(conn net.Conn, took time.Duration) time.Duration {
+	if progress, known := tcp.Progress(conn); known && progress.RoundTrip > 0 {
+		took = progress.RoundTrip
+	}
+	return min(took, maxRoundTrip)
+}
+
+// samplePeriod is how often a RequestConn looks for progress while requests with Exchange.Patience are outstanding.
+const samplePeriod = 500 * time.Millisecond
+
+// sampler moves the deadlines of patient requests. RequestConn.mu guards it.
+type sampler struct {
+	timer   *time.Timer // nil: not yet made
+	running bool
+	last    sample
+}
+
+// sample is the state of a connection at one time.
+type sample struct {
+	acknowledged uint64
+	replies      uint64 // that were read completely
+	read         time.Time
+}
+
+// startSampling starts the sampler, unless it runs. The caller holds mu.
+func (r *RequestConn) startSampling() {
+	s := &r.sampler
+	switch {
+	case s.running:
+	case s.timer == nil:
+		s.timer = time.AfterFunc(samplePeriod, r.extendDeadlines)
+	default:
+		s.timer.Reset(samplePeriod)
+	}
+	s.running = true
+}
+
+// extendDeadlines starts the time of each patient request anew if the link has kept it waiting since the last sample.
+func (r *RequestConn) extendDeadlines() {
+	progress, end := r.c.pipe.progressAndEnd()
+	now := sample{progress.Acknowledged, r.c.stats.traffic.MessagesIn.Load(), r.LastRead()}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	before := r.sampler.last
+	r.sampler.last, r.sampler.running = now, false
+
+	// Bytes without a whole reply are part of a large one, and any request may be behind it. Whole
+	// replies prove nothing: on a busy connection they would keep a forgotten request waiting for ever.
+	receiving := now.read.After(before.read) && now.replies == before.replies
+	sending := now.acknowledged > before.acknowledged
+	for _, c := range r.calls {
+		if c == nil || c.patience == 0 {
+			continue
+		}
+		hasLeft := end-min(c.endOffset.Load(), end) >= uint64(progress.Pending)
+		if c.sampled && (receiving || sending && !hasLeft) {
+			c.due = max(c.due, int64(time.Since(r.began)+c.patience))
+		}
+		c.sampled = true
+		if !r.ended.Load() {
+			r.startSampling()
+		}
+	}
+}
