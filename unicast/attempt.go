@@ -25,7 +25,8 @@ func (m *Messenger) resume(ctx context.Context, t *peer.Target, kind codec.Kind,
 	} else {
 		reply, failure, class = m.decodeReply(c, l, env, x.Reply)
 	}
-	if l.Release(); failure == nil {
+	l.Release()
+	if failure == nil {
 		return reply, nil
 	}
 	return m.retryAfter(c, env, class, failure)
@@ -141,19 +142,26 @@ func (m *Messenger) linkFor(c *call, env *codec.Envelope) (*peer.Link, *Error) {
 	return l, failure
 }
 
-// exchangeOn writes env to l and waits for the reply.
+// exchangeOn writes env to l, or to the bulk connection beside it, and waits for the reply.
 func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]byte, *Error, retryClass) {
 	url := l.Endpoint.URL
 	if env.Kind != codec.KindPing { // a ping reports on the node, however busy its handler is
+		class := peer.ClassOf(env.Topic, isJob(env))
 		waiting, stop := c.waiting()
-		err := l.TakeSlot(waiting)
-		if stop(); err == sp.ErrConnectionLost {
+		defer stop()
+		if err := l.TakeSlot(waiting, class, len(env.Body)); err == sp.ErrConnectionLost {
 			return nil, notDelivered(url, err), notSent
 		} else if err != nil {
 			return nil, notDelivered(url, err), final
 		}
-		defer l.ReleaseSlot()
+		defer l.ReleaseSlot(class)
 		c.step("slot", "", nil)
+		if l.WantsBulk(class, env.Topic, len(env.Body)) {
+			if bulk := l.Bulk(waiting, class); bulk != nil {
+				defer bulk.Release()
+				l = bulk
+			}
+		}
 	}
 	level := codec.Protocol
 	if !env.Headers.IsZero() {
@@ -172,11 +180,12 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 		x.Reply = c.ack[:0]
 	}
 	if ctx == &c.lazy {
-		ctx, x.Deadline = c.lazy.Parent, c.lazy.Until
+		ctx, x.Deadline, x.Patience = c.lazy.Parent, c.lazy.Until, m.cfg.Timeout
 	}
 	if err := l.Conn.Do(ctx, &x); err != nil {
 		return m.notAnswered(c.ctx, l, begun, peer.Cause(err))
 	}
+	l.NoteReply(env.Topic, len(x.Reply))
 	if !c.used && env.Kind != codec.KindPing && !reservedTopic(env.Topic) {
 		l.Prepare(env)
 	}
@@ -185,7 +194,7 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 
 // encodeHead gives env its id and remaining time, and encodes its head for a peer of that protocol level.
 func (m *Messenger) encodeHead(c *call, l *peer.Link, env *codec.Envelope, level int, now time.Time) error {
-	if err := m.address(c, env, l.Numbers, l.Endpoint.Instance, now); err != nil {
+	if err := m.address(c, env, l, now); err != nil {
 		return err
 	}
 	if level < 2 {

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 // Config configures a Messenger. The zero value works. All nodes of a cluster should have the
@@ -27,7 +28,8 @@ type Config struct {
 	// MaxMessage is the largest body of a message or reply, in bytes. Default 1 MiB, at most 16 MiB.
 	MaxMessage int
 
-	// Timeout bounds calls whose context has no deadline. Default 10 s.
+	// Timeout bounds calls whose context has no deadline. It begins anew while a slow link carries the
+	// call or a large reply. Default 10 s.
 	Timeout time.Duration
 
 	// HandleTimeout ends the context of a Send's or Request's handler whose caller allows more time,
@@ -40,8 +42,9 @@ type Config struct {
 	// the Directory. Default 5 s; negative: no wait.
 	RestartWait time.Duration
 
-	// InFlight limits the calls outstanding per peer, and the handlers running per connection. Default
-	// 256.
+	// InFlight limits the sends and requests outstanding per peer, and their handlers running per
+	// connection. Jobs for groups and each kind of Parley's own calls have as many slots of their own.
+	// Default 256; then a far peer gets up to 4,096 calls, as many as are needed to fill the link.
 	InFlight int
 
 	// MaxConnections limits the outgoing connections. Default 4096.
@@ -52,7 +55,7 @@ type Config struct {
 	IdleTimeout time.Duration
 
 	// Heartbeat is the silence after which a connected peer gets a liveness check. After three heartbeats
-	// it counts as unresponsive. Default 2 s.
+	// it counts as unresponsive; on a far or full link, after a few round trips. Default 2 s.
 	Heartbeat time.Duration
 
 	// QueueBytes limits the memory of one connection, envelopes included. Outgoing, it bounds the
@@ -87,9 +90,10 @@ type Config struct {
 
 	Logger *slog.Logger // nil: slog.Default()
 
-	identity *identity.Identity // the Directory's; nil: names are claims
-	network  underlay.Network   // nil: the system's
-	level1   bool               // answer as a release of protocol level 1, for tests
+	identity  *identity.Identity // the Directory's; nil: names are claims
+	network   underlay.Network   // nil: the system's
+	fitWindow bool               // InFlight was not set
+	level1    bool               // answer as a release of protocol level 1, for tests
 }
 
 // A simulation is outside of this package.
@@ -104,6 +108,7 @@ const reservedOverhead = 1<<10 + codec.HeadersOverhead
 
 // withDefaults returns c with its defaults filled in, or what is wrong with it.
 func (c Config) withDefaults() (Config, error) {
+	c.fitWindow = c.InFlight == 0
 	for _, f := range []struct {
 		name  string
 		value *int
@@ -170,18 +175,26 @@ func (c *Config) maxReply(topic string) int {
 // sp is the configuration of every socket.
 func (c *Config) sp() sp.Config {
 	cfg := sp.Config{
-		MaxMessage: max(c.maxReserved()+codec.EnvelopeOverhead+codec.HeadersOverhead+codec.DefinitionOverhead, codec.ReplyOverhead),
-		QueueBytes: c.QueueBytes,
-		InFlight:   c.InFlight + 2, // a ping and a heartbeat go past those of users
-		MaxPipes:   maxIncoming,
-		MaxPending: maxHandshakes,
-		Poll:       c.Poll,
-		Identity:   c.identity,
-		Logger:     c.Logger,
+		MaxMessage:   max(c.maxReserved()+codec.EnvelopeOverhead+codec.HeadersOverhead+codec.DefinitionOverhead, codec.ReplyOverhead),
+		QueueBytes:   c.QueueBytes,
+		InFlight:     c.callsPerConnection(),
+		StallTimeout: stallTimeout,
+		MaxPipes:     maxIncoming,
+		MaxPending:   maxHandshakes,
+		Poll:         c.Poll,
+		Identity:     c.identity,
+		Logger:       c.Logger,
 	}
 	underlay.SP(&cfg, c.network)
-	return cfg
+	return cfg.WithOverlay(sp.Overlay{AnyPace: true})
 }
+
+// stallTimeout is how long a peer may pause within a message. TCP can need that on a full link with large buffers.
+const stallTimeout = 30 * time.Second
+
+// callsPerConnection is how many calls a connection carries at once: the slots of all classes, and the
+// windows that the user's calls and jobs get on a far link. So a receiver reads on while one class is stuck.
+func (c *Config) callsPerConnection() int { return peer.Classes*c.InFlight + 2*peer.MaxWindow }
 
 // Relay says whether a Messenger takes part in relaying.
 type Relay uint8

@@ -136,7 +136,7 @@ func TestBusyPeerIsNotUnresponsive(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		h := newBlock()
-		w.listen(t, "node2", h, unicast.Config{InFlight: 1})
+		w.listen(t, "node2", h, unicast.Config{QueueBytes: 1 << 10})
 		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat})
 		const n = 10
 		results := make(chan error, n)

@@ -121,7 +121,7 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	m.log = cfg.Logger
 	m.quiet = quiet.New(cfg.Logger)
 	m.pool = peer.NewPool(peer.Config{
-		Directory: dir, SP: cfg.sp(), Network: cfg.network, Relay: cfg.Relay == RelayOn,
+		Directory: dir, SP: cfg.sp(), Network: cfg.network, Relay: cfg.Relay == RelayOn, FitWindow: cfg.fitWindow,
 		MaxMessage: cfg.MaxMessage, InFlight: cfg.InFlight, MaxConnections: cfg.MaxConnections,
 		IdleTimeout: cfg.IdleTimeout, Heartbeat: cfg.Heartbeat, RestartWait: cfg.RestartWait,
 		NextID: m.nextID, NextPushID: m.nextPushID, CallNumbers: m.shared.callNumbers, Lost: m.counters.losses.lost,

@@ -95,7 +95,8 @@ func (o *own) push(ctx context.Context, m *Messenger, env *codec.Envelope) *Erro
 	if err == nil {
 		return nil
 	}
-	if o.pushing.Leave(); err == ErrBusy {
+	o.pushing.Leave()
+	if err == ErrBusy {
 		err = peer.Busy(ctx, m.cfg.QueueBytes, "bytes of pushes queued")
 	}
 	return notDelivered("", err)

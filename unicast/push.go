@@ -48,7 +48,8 @@ func (m *Messenger) push(c *call, env *codec.Envelope) (failure *Error) {
 		}
 		var class retryClass
 		failure, class = m.pushOn(c, l, env)
-		if l.Release(); class != notSent {
+		l.Release()
+		if class != notSent {
 			break
 		}
 	}

@@ -28,13 +28,21 @@ func (m *Messenger) receiveCall(ctx context.Context, s *session, in *sp.Inbound)
 		return encode(in, &codec.Reply{ID: id, Status: codec.StatusMalformed, Text: err.Error()})
 	}
 	r, rules := codec.Reply{ID: env.ID}, m.rules()
-	switch r.Status, r.Text = m.prove(&env, in); {
+	r.Status, r.Text = m.prove(&env, in)
+	switch {
 	case r.Status != codec.StatusOK:
 	case m.isControl(&env):
 		r.Status, r.Text, r.Body = m.onControl(ctx, s, &env, in)
 	default:
 		m.noteRelay(s, in)
-		if r.Status, r.Text, r.Body = m.receive(ctx, &env, in); r.Status == noReply {
+		if env.Kind != codec.KindPing && peer.ClassOf(env.Topic, isJob(&env)) == peer.User {
+			if !m.awaitTurn(ctx, s, &env, in) {
+				return nil // not "busy": this may be the copy of a call that was handled
+			}
+			defer s.endTurn()
+		}
+		r.Status, r.Text, r.Body = m.receive(ctx, &env, in)
+		if r.Status == noReply {
 			return nil
 		}
 		if r.Status == codec.StatusOK && in.IsInline() {
@@ -182,7 +190,8 @@ func (m *Messenger) onControl(ctx context.Context, s *session, env *codec.Envelo
 		return codec.StatusMalformed, err.Error(), nil
 	}
 	in.Detach()
-	if body, err = m.pool.ServeSplice(ctx, &s.splice, env.From, f); err != nil {
+	body, err = m.pool.ServeSplice(ctx, &s.splice, env.From, f)
+	if err != nil {
 		if f.Opens() {
 			m.counters.relayRefused.Add(1)
 		}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -54,8 +53,8 @@ type retry struct {
 // since an old one may have left the receiver's window.
 //
 // After an error env must not be sent: it has expired, or an earlier instance may have handled it.
-func (m *Messenger) address(c *call, env *codec.Envelope, numbers *atomic.Uint64, instance uint64, now time.Time) error {
-	r, o := &c.retry, &c.options
+func (m *Messenger) address(c *call, env *codec.Envelope, l *peer.Link, now time.Time) error {
+	r, o, instance := &c.retry, &c.options, l.Endpoint.Instance
 	env.ToInstance, env.Timeout = instance, c.timeout(now)
 	if o.expired(now, env) {
 		return ErrExpired
@@ -71,7 +70,7 @@ func (m *Messenger) address(c *call, env *codec.Envelope, numbers *atomic.Uint64
 		}
 	}
 	if !r.mayBeHandled && env.Topic != streamTopic { // frames have their own numbers
-		env.ID, r.first = codec.NewID(m.instance, numbers.Add(1)), now
+		env.ID, r.first = codec.NewID(m.instance, l.NextNumber()), now
 	}
 	if r.attempts > 0 {
 		env.Extras.Resent, env.Extras.Age = r.mayBeHandled, 0

@@ -63,7 +63,7 @@ const replyHead = 32
 // Ping returns the round-trip time to the Messenger of node, including any time to connect.
 // The Handler is not called.
 //
-// Config.InFlight does not limit pings: they share two extra slots with heartbeats and cancellations.
+// Config.InFlight does not limit pings.
 // Ping does not wait for a node that is gone and is not retried once sent.
 // Its only options are [ReportVia] and [Trace]. Its errors are those of [Messenger.Send].
 func (m *Messenger) Ping(ctx context.Context, node string, options ...CallOption) (time.Duration, error) {
@@ -81,7 +81,8 @@ func (m *Messenger) Ping(ctx context.Context, node string, options ...CallOption
 func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, options []CallOption) ([]byte, error) {
 	var t *peer.Target
 	if len(options) == 0 && len(body) <= m.cfg.MaxMessage && ctx.Err() == nil && codec.HeadersFrom(ctx).IsZero() && m.calls.Enter() {
-		if t = m.pool.TryCall(node, topic); t == nil {
+		t = m.pool.TryCall(node, topic, len(body))
+		if t == nil {
 			m.calls.Leave()
 		}
 	}
@@ -98,15 +99,16 @@ func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic strin
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = max(deadline.Sub(m.started)-begun, time.Millisecond)
 	} else {
-		x.Deadline = m.started.Add(begun + timeout)
+		x.Deadline, x.Patience = m.started.Add(begun+timeout), timeout
 	}
-	seq := t.Link.Numbers.Add(1)
+	seq := t.Link.NextNumber()
 	span := m.timings.calls[kind].Start(seq)
 	c.encoder.Head = t.Template.AppendHead(c.encoder.Head[:0], kind, seq, timeout, len(body))
 	x.Head = c.encoder.Head
 
 	err := t.Link.Conn.Do(ctx, &x) // writes the call and waits for the reply
-	t.Link.ReleaseSlot()
+	t.Link.ReleaseSlot(peer.User)
+	t.Link.NoteReply(topic, len(x.Reply))
 
 	var failure *Error
 	id := codec.NewID(m.instance, seq)

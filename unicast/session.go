@@ -1,9 +1,12 @@
 package unicast
 
 import (
+	"context"
 	"net"
 	"slices"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
@@ -16,6 +19,9 @@ import (
 type session struct {
 	relayed atomic.Pointer[net.Addr] // a passedOn, if a relay splices the connection
 	splice  peer.Splice              // if this node is the relay
+
+	handlers     chan struct{} // a token for each of the user's calls at its handler; see awaitTurn
+	makeHandlers sync.Once
 
 	// Only the goroutine that reads the connection uses these. If another takes over from a slow
 	// handler, it runs no call inline until that handler has returned.
@@ -40,6 +46,32 @@ func sessionOf(in *sp.Inbound) *session {
 	v.CompareAndSwap(nil, new(session))
 	return v.Load().(*session)
 }
+
+// awaitTurn waits until fewer than Config.InFlight calls of the connection are at the user's handler.
+// Only the call waits, so the connection is read on and other classes of traffic pass it. The wait counts
+// against the time of env. After true, endTurn must follow.
+func (m *Messenger) awaitTurn(ctx context.Context, s *session, env *codec.Envelope, in *sp.Inbound) bool {
+	s.makeHandlers.Do(func() { s.handlers = make(chan struct{}, m.cfg.InFlight) })
+	select {
+	case s.handlers <- struct{}{}:
+		return true
+	default:
+	}
+	in.Detach()
+	due := time.Now().Add(m.handlingTime(env.Timeout))
+	expiry := time.NewTimer(time.Until(due))
+	defer expiry.Stop()
+	select {
+	case s.handlers <- struct{}{}:
+		env.Timeout = max(time.Until(due), time.Millisecond)
+		return true
+	case <-expiry.C:
+	case <-ctx.Done():
+	}
+	return false
+}
+
+func (s *session) endTurn() { <-s.handlers }
 
 // knownRoute is what a connection's messages of one kind and topic have in common. While its rules are
 // in force, they need no check of certificate, policy or receiver, and no search for their handler.
@@ -89,7 +121,8 @@ func (m *Messenger) addCallRoute(s *session, env *codec.Envelope, in *sp.Inbound
 // resolve completes r, whose message has passed all checks since checked was read.
 func (m *Messenger) resolve(r *knownRoute, in *sp.Inbound, checked rules) {
 	r.env.Body = nil
-	if r.msg.fill(&r.env, in); r.msg.Via == "" { // the general way counts relayed messages
+	r.msg.fill(&r.env, in)
+	if r.msg.Via == "" { // the general way counts relayed messages
 		r.rules = checked
 	}
 	h, borrows := find(m.handler, r.env.Topic)

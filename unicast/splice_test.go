@@ -167,7 +167,7 @@ func TestSplicedRelay(t *testing.T) {
 			if err := testwait.Receive(t, "the handler ends", ended); err != context.Canceled {
 				t.Errorf("the handler ended with %v", err)
 			}
-			if err := relay.Shutdown(within(t)); err != nil || relay.Stats().Relay.PassedOn != 2 {
+			if err := relay.Shutdown(within(t)); err != nil || relay.Stats().Relay.PassedOn != 4 { // calls, large calls, frames, pushes
 				t.Errorf("%v, %+v", err, relay.Stats().Relay)
 			}
 			if readable := bytes.Contains(wire.seen, []byte("a secret")); readable == proven || len(wire.seen) < 5*len(body) {

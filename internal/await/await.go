@@ -65,6 +65,15 @@ func (b *Backoff) Next() time.Duration {
 	return d - rand.N(d/4+1)
 }
 
+// After returns the pause that follows so many earlier ones, and leaves b as it is.
+func (b Backoff) After(earlier int) time.Duration {
+	b.pause = 0
+	for ; earlier > 0 && b.Pause() < b.Max; earlier-- {
+		b.Next()
+	}
+	return b.Next()
+}
+
 // Reset returns to the shortest pause.
 func (b *Backoff) Reset() { b.pause = 0 }
 

@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// A receiver remembers the last 32,768 ids of each of 1024 sender instances; one that pushes and calls
-// counts twice. Of pushes behind their window it remembers the last 512. That is about 9 MiB without
+// A receiver remembers the last 32,768 ids of each of 1024 sender instances; pushes and each bulk
+// connection count as further senders. Of pushes behind their window it remembers the last 512. That is about 9 MiB without
 // the answers. Names with the most instances lose their oldest first, so a node that restarts often
 // evicts only itself.
 const (
@@ -27,6 +27,10 @@ const (
 // PushSeq is set in the sequence numbers of pushes. They have a space of their own, so
 // that many of them, which are quick, do not make a call seem late.
 const PushSeq = 1 << 63
+
+// BulkSeq returns the sequence number of call n on a bulk connection. Each of up to eight lanes has a space of
+// its own, so that a call on a slow connection does not seem late. Receivers know these from protocol level 3.
+func BulkSeq(lane uint8, n uint64) uint64 { return 1<<63 | uint64(lane)<<60 | n&(1<<60-1) }
 
 // Seen records recent messages, so that none reaches the handler twice, and their
 // answers, so that a further copy is answered alike: the completion
@@ -112,7 +116,7 @@ const (
 // BeginNew records that e handles the first copy of a call with the sender and kind of like; Finish must follow.
 // False means that the id is not new, and nothing was recorded.
 func (s *Seen) BeginNew(e *Run, like *codec.Envelope, seq uint64, size int) bool {
-	w := s.of(windowKey{like.From, like.ID.Instance(), numbers(seq >> 63)})
+	w := s.of(windowKey{like.From, like.ID.Instance(), callSpace(seq)})
 	w.mu.Lock()
 	first, _ := w.mark(seq)
 	if first {
@@ -162,7 +166,8 @@ func (s *Seen) Finish(e *Run, a Answer, lent bool) {
 		}
 	}
 	if t := &w.tally[e.tallied]; e.tallied != 0 {
-		if t.Running--; a.Status == codec.StatusOK {
+		t.Running--
+		if a.Status == codec.StatusOK {
 			t.Handled++
 		}
 	}
@@ -241,8 +246,17 @@ const (
 	ofPushes         // with PushSeq
 )
 
+// callSpace returns the space of a call's number: ofCalls, or a lane of BulkSeq as 8 to 15.
+func callSpace(seq uint64) numbers {
+	if seq>>63 == 0 {
+		return ofCalls
+	}
+	return numbers(seq >> 60)
+}
+
+// keyOf returns the window of a call.
 func keyOf(from string, id codec.ID) windowKey {
-	return windowKey{from, id.Instance(), numbers(id.Seq() >> 63)}
+	return windowKey{from, id.Instance(), callSpace(id.Seq())}
 }
 
 // MaxTransit is how long a copy of a message may travel. The age that it states is too low by that much.
@@ -253,7 +267,7 @@ func (s *Seen) Start(now time.Time) { s.opened = now }
 
 // First reports whether the push id of a sender was not seen recently, and remembers it.
 func (s *Seen) First(from string, id codec.ID) bool {
-	first, late := s.of(keyOf(from, id)).first(id.Seq())
+	first, late := s.of(windowKey{from, id.Instance(), numbers(id.Seq() >> 63)}).first(id.Seq())
 	if !late {
 		return first
 	}

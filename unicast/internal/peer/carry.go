@@ -141,7 +141,7 @@ func (p *Pool) redialForCarried(n *peer) {
 		default:
 			if err := p.startLink(n, Pushes, ep); err != nil {
 				c.tries, c.err = c.tries+1, err
-				pause := redialWait(c.tries)
+				pause := redial.After(c.tries)
 				p.mu.Unlock()
 				await.Sleep(p.ctx, pause)
 				p.mu.Lock()

@@ -58,7 +58,8 @@ func (c control) hello(ctx context.Context, via string) (level int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if level = 1; len(reply.Body) > 0 {
+	level = 1
+	if len(reply.Body) > 0 {
 		level = max(1, int(reply.Body[0]))
 	}
 	if reply.Status == codec.StatusOK || reply.Status == codec.StatusClosing { // else another node may have answered
@@ -98,12 +99,30 @@ func (l *Link) KnownProtocol() int {
 	return level
 }
 
+// protocolSoon is KnownProtocol. If the peer has not been asked, a goroutine does that, unless it would evict a connection.
+func (l *Link) protocolSoon() int {
+	p, level := l.pool, l.KnownProtocol()
+	if level == 0 && !l.probing.Swap(true) {
+		p.crew.Start(func() {
+			defer l.probing.Store(false)
+			if p.hasSlotForCalls(l.peer) {
+				ctx, cancel := context.WithTimeout(l.ctx, p.TimeFor(l.peer.name, 5, DialTimeout))
+				defer cancel()
+				_, _ = p.Protocol(ctx, l.peer.name) // without an answer, a later call asks again
+			}
+		})
+	}
+	return level
+}
+
 // Protocol returns the protocol of the peer, which it asks once for each instance. l is for Calls.
 func (l *Link) Protocol(ctx context.Context) (int, error) {
 	if level := l.KnownProtocol(); level != 0 {
 		return level, nil
 	}
-	return l.control().hello(ctx, l.Via)
+	level, err := l.control().hello(ctx, l.Via)
+	l.KnownProtocol() // caches it
+	return level, err
 }
 
 // Protocol returns the protocol of node, and connects if it has to ask.
@@ -127,7 +146,7 @@ func (p *Pool) Protocol(ctx context.Context, node string) (int, *Failure) {
 
 const (
 	maxCancels = 256         // that wait to be reported to one peer
-	cancelTime = time.Second // to report them
+	cancelTime = time.Second // to report them, on a near link
 )
 
 // Cancel reports to node that the caller of id has given up. It is best effort: handlers also have a deadline.
@@ -157,7 +176,7 @@ func (p *Pool) takeCancels(n *peer) (batch []byte) {
 }
 
 func (p *Pool) sendCancels(node string, batch []byte) bool {
-	ctx, cancel := context.WithTimeout(p.ctx, cancelTime)
+	ctx, cancel := context.WithTimeout(p.ctx, p.TimeFor(node, 5, cancelTime))
 	defer cancel()
 	l, failure := p.Connect(ctx, Calls, node, UntilOpen)
 	if failure != nil {

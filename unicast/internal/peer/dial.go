@@ -4,33 +4,34 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"strings"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
 )
 
 // Pauses count from the start of a dial. The kernel repeats its SYN after a second, so a peer
 // that becomes reachable is found within about two seconds.
+//
+// DialTimeout holds for a near peer. A far one gets dialTrips round trips, once one has been measured.
 const (
 	DialTimeout = 2 * time.Second
+	dialTrips   = 4
 	redialMin   = 100 * time.Millisecond // doubles
 	redialMax   = 2 * time.Second
 )
 
-func redialWait(tries int) time.Duration {
-	d := min(redialMin<<min(tries, 10), redialMax)
-	return d - rand.N(d/4)
-}
+// redial spaces the dials of one link. Each user has a copy.
+var redial = await.Backoff{Min: redialMin, Max: redialMax}
 
 // dialed is the result of an attempt to connect.
 type dialed struct {
 	conn connection
 	via  string
+	trip time.Duration // the round trip through that relay
 	err  error
 }
 
@@ -39,6 +40,8 @@ type race struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
+
+	lingering atomic.Bool // see startDirect
 }
 
 func newRace(ctx context.Context) *race {
@@ -47,18 +50,20 @@ func newRace(ctx context.Context) *race {
 	return r
 }
 
-// start runs attempt and sends its result to results, which must be unbuffered.
+// start runs attempt and reports its result.
 func (r *race) start(results chan<- dialed, attempt func(context.Context) dialed) {
-	r.wg.Go(func() {
-		d := attempt(r.ctx)
-		select {
-		case results <- d:
-		case <-r.ctx.Done():
-			if d.err == nil {
-				d.conn.Close()
-			}
+	r.wg.Go(func() { r.report(results, attempt(r.ctx)) })
+}
+
+// report sends d to results, which must be unbuffered. It closes a connection that comes too late.
+func (r *race) report(results chan<- dialed, d dialed) {
+	select {
+	case results <- d:
+	case <-r.ctx.Done():
+		if d.err == nil {
+			d.conn.Close()
 		}
-	})
+	}
 }
 
 // end cancels the remaining attempts and closes their connections.
@@ -77,10 +82,10 @@ func (l *Link) dial(after []*Link) (connection, error) {
 			return nil, l.Err()
 		}
 	}
-	var redial, tryRelays <-chan time.Time
+	var nextDial, tryRelays <-chan time.Time
 	stalls, troubled := l.history()
 	if stalls > 0 {
-		await.Sleep(l.ctx, redialWait(stalls-1))
+		await.Sleep(l.ctx, redial.After(stalls-1))
 	}
 	if troubled && p.Relay {
 		tryRelays = time.After(redialMin) // a direct path that works again should win
@@ -88,15 +93,21 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	r := newRace(l.ctx)
 	defer r.end()
 	direct, spliced := make(chan dialed), make(chan dialed)
-	r.start(direct, l.dialDirect)
-	var directErr, relayErr error
-	var relayed time.Time // when the last round of relays ended
-	for tries, begun, splicing := 0, time.Now(), false; ; {
+	l.startDirect(r, direct)
+	var (
+		directErr, relayErr error
+		begun               = time.Now() // the latest direct attempt
+		pauses              = redial
+		splicing            bool      // a round of relays runs
+		relayed             time.Time // when the last one ended
+	)
+	for {
 		select {
-		case <-redial:
-			if l.reconcile(); l.ctx.Err() == nil {
+		case <-nextDial:
+			l.reconcile() // the node may have moved
+			if l.ctx.Err() == nil {
 				begun = time.Now()
-				r.start(direct, l.dialDirect)
+				l.startDirect(r, direct)
 			}
 		case <-tryRelays:
 			splicing = true
@@ -105,8 +116,8 @@ func (l *Link) dial(after []*Link) (connection, error) {
 			if d.err == nil {
 				return d.conn, nil
 			}
-			directErr, redial, tryRelays = d.err, time.After(redialWait(tries)-time.Since(begun)), nil
-			tries++
+			directErr, tryRelays = d.err, nil
+			nextDial = time.After(pauses.Next() - time.Since(begun))
 			if p.Relay && MayRelay(d.err) && !splicing && time.Since(relayed) >= RelayPause {
 				splicing = true
 				r.start(spliced, l.dialRelays)
@@ -114,10 +125,11 @@ func (l *Link) dial(after []*Link) (connection, error) {
 			l.noteFailure(directErr, relayErr, !splicing || !MayRelay(d.err))
 		case d := <-spliced:
 			if d.err == nil {
-				l.Via = d.via
+				l.Via, l.relayTrip = d.via, d.trip
 				return d.conn, nil
 			}
-			if splicing = false; d.err != errNoRelay {
+			splicing = false
+			if d.err != errNoRelay {
 				relayErr, relayed = d.err, time.Now()
 			}
 			if directErr != nil {
@@ -129,6 +141,34 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	}
 }
 
+// startDirect starts a direct attempt, which sends one failure at most to results.
+//
+// An attempt that is overdue counts as failed, so that relays and a fresh SYN get their turn. But the peer may
+// only be farther away than was known. So one such attempt at a time goes on, and still wins if it connects.
+func (l *Link) startDirect(r *race, results chan<- dialed) {
+	r.wg.Go(func() {
+		ctx, cancel := context.WithCancel(r.ctx)
+		defer cancel()
+		overdue, done := make(chan struct{}), make(chan dialed, 1)
+		r.wg.Go(func() { done <- l.dialDirect(ctx, true, func() { close(overdue) }) })
+		select {
+		case d := <-done:
+			r.report(results, d)
+			return
+		case <-overdue:
+		}
+		r.report(results, dialed{err: errNoConnection})
+		if r.lingering.CompareAndSwap(false, true) {
+			defer r.lingering.Store(false)
+		} else {
+			cancel()
+		}
+		if d := <-done; d.err == nil {
+			r.report(results, d)
+		}
+	})
+}
+
 // history returns how many links in a row wrote none of the carried pushes, and whether the
 // direct path to the peer is known to be in trouble.
 func (l *Link) history() (stalls int, troubled bool) {
@@ -138,42 +178,39 @@ func (l *Link) history() (stalls int, troubled bool) {
 	if l.kind == Pushes && n.carried != nil {
 		stalls = n.carried.tries
 	}
-	other := n.current[1-l.kind]
-	return stalls, !n.silent.IsZero() || other != nil && other.isOpen() && other.Via != ""
+	isRelayed := func(other *Link) bool { return other != nil && other.isOpen() && other.Via != "" }
+	return stalls, !n.silent.IsZero() || slices.ContainsFunc(n.current[:], isRelayed)
 }
 
-func (l *Link) dialDirect(ctx context.Context) dialed {
-	p := l.pool
+// dialDirect is one attempt without a relay. forUse says that calls will follow. See handshake for overdue.
+func (l *Link) dialDirect(ctx context.Context, forUse bool, overdue func()) dialed {
+	p, n := l.pool, l.peer
 	p.Counters.Dials.Add(1)
-	conn, err := p.handshake(ctx, l.kind, l.peer.name, l.Endpoint, p.SP)
+	p.mu.RLock()
+	early := forUse && !n.cautious
+	p.mu.RUnlock()
+	var counted atomic.Bool
+	fail := func() {
+		if !counted.Swap(true) {
+			p.Counters.DialFailures.Add(1)
+		}
+	}
+	h := handshake{kind: l.kind, node: n.name, ep: l.Endpoint, early: early}
+	if overdue != nil {
+		h.overdue = func() {
+			fail()
+			overdue()
+		}
+	}
+	conn, err := p.handshake(ctx, h)
 	if err != nil {
-		p.Counters.DialFailures.Add(1)
+		fail()
+	} else if !early {
+		p.mu.Lock()
+		n.cautious = false
+		p.mu.Unlock()
 	}
 	return dialed{conn: conn, err: err}
-}
-
-// handshake connects to node over the network of cfg. Both nodes have certificates, or neither.
-func (p *Pool) handshake(ctx context.Context, kind Kind, node string, ep codec.Endpoint, cfg sp.Config) (conn connection, err error) {
-	switch secure := strings.HasPrefix(ep.URL, "tls+tcp://"); {
-	case secure && cfg.Identity == nil:
-		return nil, fmt.Errorf("%w: the peer requires a certificate, and this node has none", sp.ErrIdentity)
-	case !secure && cfg.Identity != nil:
-		return nil, fmt.Errorf("%w: the peer's endpoint has no TLS", sp.ErrIdentity)
-	}
-	ctx, cancel := context.WithTimeout(ctx, DialTimeout)
-	defer cancel()
-	if cfg.Node = node; kind == Calls {
-		conn, err = sp.DialRequestConn(ctx, ep.URL, cfg)
-	} else {
-		conn, err = sp.DialPushConn(ctx, ep.URL, cfg)
-	}
-	switch {
-	case err == nil:
-		return conn, nil
-	case ctx.Err() != nil:
-		return nil, errNoConnection
-	}
-	return nil, Cause(err)
 }
 
 // noteFailure records a failed attempt. A final one, with no relay left to wait for, wakes the users.
@@ -187,12 +224,14 @@ func (l *Link) noteFailure(err, relayErr error, final bool) {
 	if l.isRetired {
 		return
 	}
-	if l.dialErr = err; final {
+	l.dialErr = err
+	if final {
 		l.hasFailed = true
 		l.failed.Ring()
 	}
 	if c := n.carried; c != nil && l.kind == Pushes {
-		if c.url, c.err = l.Endpoint.URL, err; time.Since(c.since) > p.IdleTimeout {
+		c.url, c.err = l.Endpoint.URL, err
+		if time.Since(c.since) > p.IdleTimeout {
 			p.loseCarried(n, err)
 		}
 	}
@@ -201,7 +240,7 @@ func (l *Link) noteFailure(err, relayErr error, final bool) {
 
 // abandonIfUnwanted ends a dial for which nothing waits. pool.mu is held.
 func (l *Link) abandonIfUnwanted() {
-	if !l.isOpen() && l.users.Count() == 0 && (l.kind == Calls || l.peer.carried == nil) {
+	if !l.isOpen() && l.users.Count() == 0 && (l.kind != Pushes || l.peer.carried == nil) {
 		l.retireLocked(context.Canceled)
 	}
 }

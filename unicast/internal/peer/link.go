@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	drainTimeout   = 5 * time.Second // for the pushes of a retired link
+	drainTimeout   = 5 * time.Second // without progress, for the pushes of a retired link
 	reconcileEvery = time.Second     // while a retired link has users
 	idleChecks     = 4               // in one IdleTimeout
 )
@@ -25,19 +25,22 @@ const (
 // retired with a cause.
 type Link struct {
 	Endpoint codec.Endpoint
-	Numbers  *atomic.Uint64 // of the calls to the peer
 
 	// Constant once the link is open.
 	Via       string          // the relay that splices it, or ""
-	Conn      *sp.RequestConn // for Calls
+	Conn      *sp.RequestConn // for all kinds but Pushes
 	out       *sp.PushConn    // for Pushes
+	relayTrip time.Duration   // the round trip through that relay
 	greetings uint64          // messages on out that were no pushes
 
-	pool   *Pool
-	peer   *peer
-	kind   Kind
-	target Target
-	topics topics
+	pool    *Pool
+	peer    *peer
+	kind    Kind
+	numbers *atomic.Uint64  // of the calls to the peer
+	slots   *[Classes]slots // shared by the links to this endpoint
+	motion  motion
+	target  Target
+	topics  topics
 
 	ctx     context.Context // its cause says why the link was cut off
 	cancel  context.CancelCauseFunc
@@ -47,8 +50,6 @@ type Link struct {
 
 	open     atomic.Bool   // written under pool.mu
 	users    wait.Gate     // calls that use it or wait for it; shut when it is retired
-	calls    atomic.Int64  // in flight, or waiting for a slot
-	freed    chan struct{} // passes slots to waiting calls
 	used     atomic.Uint64 // see touch
 	probing  atomic.Bool   // a goroutine of Suspect or learnProtocol runs
 	protocol atomic.Int32  // see KnownProtocol
@@ -62,14 +63,18 @@ type Link struct {
 	stall     stall      // of the carried pushes that it took over
 }
 
+// newLink returns a link that is not yet dialed. p.mu is held.
 func newLink(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
 	l := &Link{
 		Endpoint: ep, pool: p, peer: n, kind: kind,
 		opened: make(chan struct{}), retired: make(chan struct{}), closed: make(chan struct{}),
 	}
 	l.target = Target{Node: n.name, Topic: anyTopic, kind: kind, Link: l}
-	if kind == Calls {
-		l.freed, l.Numbers = make(chan struct{}, p.InFlight), p.CallNumbers(n.name)
+	if kind != Pushes {
+		if n.slots == nil || n.slotsAt != ep {
+			n.slots, n.slotsAt = new([Classes]slots), ep
+		}
+		l.numbers, l.slots = p.CallNumbers(n.name), n.slots
 	}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	return l
@@ -100,7 +105,8 @@ func (l *Link) Err() error { return context.Cause(l.ctx) }
 func (l *Link) run(after []*Link) {
 	conn, err := l.dial(after)
 	l.Conn, _ = conn.(*sp.RequestConn)
-	if l.out, _ = conn.(*sp.PushConn); l.out != nil {
+	l.out, _ = conn.(*sp.PushConn)
+	if l.out != nil {
 		err = l.sendCarried()
 	}
 	if err == nil {
@@ -164,10 +170,12 @@ func (l *Link) serve(conn connection) error {
 		case <-renew:
 			l.Retire(nil)
 		case <-idle.C:
-			if checks++; l.used.Load() >= epoch || !l.idle() {
+			checks++
+			if l.used.Load() >= epoch || !l.idle() {
 				checks = 0
 			}
-			if epoch = p.epoch.Add(1); checks >= idleChecks {
+			epoch = p.epoch.Add(1)
+			if checks >= idleChecks {
 				l.retireIfIdle()
 			}
 		}
@@ -198,11 +206,13 @@ func (l *Link) drain(conn connection) (broke bool) {
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
-	defer time.AfterFunc(drainTimeout, func() {
+	moving, stop := l.whileMoving(ctx, drainTimeout)
+	defer stop()
+	defer context.AfterFunc(moving, func() {
 		if !l.pool.draining.Load() {
 			cancel()
 		}
-	}).Stop()
+	})()
 	return l.out.Shutdown(ctx) != nil && ctx.Err() == nil
 }
 
@@ -241,15 +251,22 @@ func (l *Link) retireLocked(cause error) {
 	}
 	if !l.isRetired {
 		l.isRetired, l.peer.current[l.kind] = true, nil
+		if l.isOpen() && l.Conn != nil && isDone(l.Conn) && !l.Conn.Admitted() {
+			l.peer.cautious = true
+		}
 		l.users.Shut()
 		close(l.retired)
 	}
 }
 
-// replace retires l, and cuts it off after grace, because its path may be silent.
+// replace retires l, and cuts it off after grace, because its path may be silent. The time runs only
+// while no bytes move. Calls that still wait for their handlers then ask again over the next link.
 func (l *Link) replace(grace time.Duration) {
 	l.Retire(nil)
-	if await.Sleep(l.ctx, grace) {
+	moving, stop := l.whileMoving(l.ctx, grace)
+	defer stop()
+	<-moving.Done()
+	if l.ctx.Err() == nil {
 		l.Retire(sp.ErrConnectionLost)
 	}
 }

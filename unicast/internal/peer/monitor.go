@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -19,6 +21,9 @@ import (
 //   - No answer: the peer is unresponsive, and all its links are cut off.
 //   - An answer: only the link is silent, perhaps because a firewall forgot it. It is replaced.
 //     The peer may also have paused reading under load, so that happens once a minute at most.
+//
+// Slow is not silent. Each step gets a few round trips if those are longer than a Heartbeat, and any byte from
+// the peer ends the check. So does a transfer that crawls: see watchTransfers.
 type monitor struct {
 	*Pool
 	ctx   context.Context
@@ -51,39 +56,73 @@ func (m *monitor) run() {
 func (m *monitor) lastHeard() time.Time {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	if read := m.peer.lastRead(); read.After(m.since) {
-		return read
-	}
-	return m.since
+	return slices.MaxFunc([]time.Time{m.since, m.peer.lastRead(), m.peer.crawled}, time.Time.Compare)
 }
 
 // errNoCheck means that a peer cannot be checked, for reasons that say nothing about it.
 var errNoCheck = errors.New("no liveness check is possible")
 
 func (m *monitor) check() {
+	ctx, cancel := context.WithCancel(m.ctx)
+	var watch sync.WaitGroup
+	watch.Go(func() { m.watchTransfers(ctx, cancel) })
+	defer watch.Wait()
+	defer cancel()
+
 	began := time.Now()
-	l, err := m.pingOverLink()
+	isMoot := func() bool { return ctx.Err() != nil || m.lastHeard().After(began) }
+	l, err := m.pingOverLink(ctx)
 	switch {
 	case err == nil:
 		m.since = time.Now()
 		m.mu.Lock()
 		m.peer.replaced = time.Time{}
 		m.mu.Unlock()
-	case m.ctx.Err() != nil || m.lastHeard().After(began):
+		return
+	case isMoot():
+		return
 	case err == errNoCheck || l != nil && isDone(l.Conn):
 		m.since = began
-	case m.answersOnNewConnection(l):
-		if m.since = time.Now(); l != nil {
+		return
+	}
+	answers := m.answersOnNewConnection(ctx, l)
+	switch {
+	case isMoot(): // the first ping may have been answered late
+	case answers:
+		m.since = time.Now()
+		if l != nil {
 			m.replaceSilentLink(l)
 		}
-	case m.ctx.Err() == nil && !m.lastHeard().After(began):
+	default:
 		m.declareUnresponsive()
+	}
+}
+
+// watchTransfers calls found when a link to the peer crawls: the peer's kernel acknowledges its bytes, but more
+// slowly than they were queued. A ping then waits in the network's buffers, and its silence says nothing.
+//
+// Acknowledgements alone would not do. The kernel of a frozen process gives them too, but at once.
+func (m *monitor) watchTransfers(ctx context.Context, found func()) {
+	before := make(map[*Link]sp.Progress)
+	for await.Sleep(ctx, m.Heartbeat/4) { // most checks have ended by then
+		for _, l := range m.openLinks(m.peer.name) {
+			then, sampled := before[l]
+			now := l.Progress()
+			before[l] = now
+			if moved := now.Acknowledged - then.Acknowledged; sampled && moved > 0 && moved < uint64(then.Pending) {
+				m.mu.Lock()
+				m.peer.crawled = time.Now()
+				m.mu.Unlock()
+				found()
+				return
+			}
+		}
 	}
 }
 
 // pingOverLink returns the link that it tried, if any. A ping keeps that link from becoming idle
 // only while there is a link for pushes.
-func (m *monitor) pingOverLink() (*Link, error) {
+func (m *monitor) pingOverLink(ctx context.Context) (*Link, error) {
 	m.mu.RLock()
 	l, pushing := m.peer.current[Calls], m.peer.current[Pushes] != nil
 	m.mu.RUnlock()
@@ -91,18 +130,19 @@ func (m *monitor) pingOverLink() (*Link, error) {
 		if !m.hasSlotForCalls(m.peer) {
 			return nil, errNoCheck
 		}
-		ctx, cancel := context.WithTimeout(m.ctx, m.Heartbeat)
+		dialing, cancel := context.WithTimeout(ctx, m.TimeFor(m.peer.name, dialTrips, m.Heartbeat))
 		defer cancel()
 		var failure *Failure
-		if l, failure = m.Connect(ctx, Calls, m.peer.name, UntilOpen); failure != nil {
-			if ctx.Err() == nil {
+		l, failure = m.Connect(dialing, Calls, m.peer.name, UntilOpen)
+		if failure != nil {
+			if dialing.Err() == nil {
 				return nil, errNoCheck
 			}
 			return nil, failure.Err
 		}
 		defer l.Release()
 	}
-	return l, l.ping(m.ctx, m.Heartbeat)
+	return l, l.ping(ctx, m.TimeFor(m.peer.name, 2, m.Heartbeat))
 }
 
 func (p *Pool) hasSlotForCalls(n *peer) bool {
@@ -120,22 +160,24 @@ func (l *Link) ping(ctx context.Context, timeout time.Duration) error {
 }
 
 // answersOnNewConnection pings over the path of the silent link, if any. A rejection is an answer too.
-func (m *monitor) answersOnNewConnection(silent *Link) bool {
+func (m *monitor) answersOnNewConnection(ctx context.Context, silent *Link) bool {
 	node := m.peer.name
 	ep, err := m.Directory.Lookup(node, ServiceCalls)
 	if err != nil {
 		return true // links follow the Directory
 	}
-	ctx, cancel := context.WithTimeout(m.ctx, m.Heartbeat)
-	defer cancel()
 	if silent != nil && silent.Via != "" {
-		conn, err := m.dialThrough(ctx, silent.Via, Calls, node, ep)
-		if err == nil {
-			conn.Close()
+		ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, 3*dialTrips, m.Heartbeat))
+		defer cancel()
+		d := m.dialThrough(ctx, silent.Via, Calls, node, ep)
+		if d.err == nil {
+			d.conn.Close()
 		}
-		m.NoteRelay(silent.Via, node, err == nil)
-		return err == nil
+		m.NoteRelay(silent.Via, node, d.err == nil)
+		return d.err == nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, dialTrips+1, m.Heartbeat))
+	defer cancel()
 	cfg := m.SP
 	cfg.Node = node
 	conn, err := sp.DialRequestConn(ctx, ep.URL, cfg)
@@ -176,6 +218,12 @@ func (m *monitor) replaceSilentLink(l *Link) {
 		m.peer.replaced = time.Now()
 		l.retireLocked(errUnresponsive)
 	}
+	// What has made one connection silent has probably hit the others, which no ping travels on.
+	for _, bulk := range m.peer.links {
+		if bulk.IsBulk() && bulk.isOpen() {
+			m.crew.Start(func() { bulk.replace(m.Heartbeat / 4) })
+		}
+	}
 }
 
 // Suspect handles a link that was silent for the whole time of a call. The handler may be slow, or
@@ -183,6 +231,12 @@ func (m *monitor) replaceSilentLink(l *Link) {
 // be answered. A ping decides instead if the call was short or the link is spliced, since a new
 // link would then cost as much as the call.
 func (l *Link) Suspect(silence time.Duration) {
+	l.pool.mu.RLock()
+	crawled := l.peer.crawled
+	l.pool.mu.RUnlock()
+	if time.Since(crawled) < silence || silence < 2*l.Progress().RoundTrip {
+		return // the call's time was too short for the link
+	}
 	if silence >= suspectTime && l.Via == "" {
 		l.Retire(nil)
 	} else if !l.probing.Swap(true) {

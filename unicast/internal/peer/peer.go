@@ -2,7 +2,7 @@
 //
 // A [Pool] has one peer for each node that it talks to. The peer holds all state about that node:
 // connections, unwritten pushes, liveness, presence, protocol level and relays. One lock, the
-// Pool's, guards all peers. A message on an open connection takes no lock of this package.
+// Pool's, guards all peers but for their slots. A message on an open connection takes no lock of this package.
 //
 // A [Link] is one connection, direct or spliced through a relay. One goroutine owns it from
 // before the dial until it is closed.
@@ -11,34 +11,55 @@ package peer
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Kind selects one of a peer's two connections.
+// Kind selects one of a peer's connections.
 type Kind uint8
 
 const (
-	Calls  Kind = iota // SP REQ
-	Pushes             // SP PUSH
+	Calls     Kind = iota // SP REQ
+	Pushes                // SP PUSH
+	firstBulk             // SP REQ; one follows for each Class
+
+	kinds = int(firstBulk) + Classes
 )
 
-// Services of the two kinds.
+// Services of the peer's two endpoints.
 const (
 	ServiceCalls  = "unicast-rep"
 	ServicePushes = "unicast-pull"
 )
 
-func (k Kind) service() string { return [...]string{ServiceCalls, ServicePushes}[k] }
+// endpoint returns the kind whose endpoint k connects to: Calls or Pushes.
+func (k Kind) endpoint() Kind {
+	if k == Pushes {
+		return Pushes
+	}
+	return Calls
+}
+
+func (k Kind) service() string { return [...]string{ServiceCalls, ServicePushes}[k.endpoint()] }
 
 // peer is the state about one node.
 type peer struct {
 	name    string
-	current [2]*Link // by Kind: the links that admit new users
-	links   []*Link  // those, and the retired ones that are not yet closed
-	carried *carried // pushes without a connection
+	current [kinds]*Link // by Kind: the links that admit new users
+	links   []*Link      // those, and the retired ones that are not yet closed
+	carried *carried     // pushes without a connection
+
+	slots        *[Classes]slots // nil: it has had no link for calls
+	slotsAt      codec.Endpoint  // calls that wait at an earlier endpoint hold no slots of this one
+	largeReplies atomic.Uint64   // see NoteReply
+	noBulkUntil  time.Time       // see Link.Bulk
+
+	lastTrip time.Duration // the round trip of the latest connection
+	cautious bool          // it has not admitted the latest connection, so the next dial waits for that
+	crawled  time.Time     // when a liveness check last found a slow transfer
 
 	stopMonitor context.CancelFunc // nil: no link is open
 	silent      time.Time          // since when it fails liveness checks; a direct connection resets it
@@ -76,7 +97,7 @@ func (n *peer) lastRead() (last time.Time) {
 	return last
 }
 
-// Follow keeps the links of one kind in step with the Directory, until ctx ends.
+// Follow keeps the links to the endpoint of one kind in step with the Directory, until ctx ends.
 func (p *Pool) Follow(ctx context.Context, kind Kind) {
 	for set := range p.Directory.Providers(ctx, kind.service()) {
 		if kind == Calls {

@@ -30,6 +30,7 @@ type Config struct {
 	SP        sp.Config
 	Network   underlay.Network // nil: the system's
 	Relay     bool
+	FitWindow bool // InFlight is only the least number of slots
 
 	MaxMessage, InFlight, MaxConnections int
 	IdleTimeout, Heartbeat, RestartWait  time.Duration
@@ -123,7 +124,8 @@ func (p *Pool) Connect(ctx context.Context, kind Kind, node string, patience Pat
 		}
 		l, failed, err := p.join(kind, node, ep, sure)
 		if l != nil {
-			if err = l.awaitOpen(ctx, patience, failed); err == nil {
+			err = l.awaitOpen(ctx, patience, failed)
+			if err == nil {
 				return l, nil
 			}
 			l.Release()
@@ -218,13 +220,14 @@ func (p *Pool) leastRecentlyUsed() (victim *Link) {
 	return victim
 }
 
+// currentLinks returns the links to the endpoint of one kind that admit users.
 func (p *Pool) currentLinks(kind Kind) []*Link {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
-	return slices.DeleteFunc(slices.Collect(p.links), func(l *Link) bool { return l != l.peer.current[kind] })
+	return slices.DeleteFunc(slices.Collect(p.links), func(l *Link) bool { return l.kind.endpoint() != kind || l != l.peer.current[l.kind] })
 }
 
-// RetireAll closes the current links of one kind as soon as their users have finished.
+// RetireAll closes the current links to the endpoint of one kind as soon as their users have finished.
 func (p *Pool) RetireAll(kind Kind) {
 	for _, l := range p.currentLinks(kind) {
 		l.Retire(nil)

@@ -44,7 +44,8 @@ func (l *Link) Push(ctx context.Context, env *codec.Envelope, e *Encoder) error 
 	p := l.pool
 	t := l.shortTarget(env)
 	env.ToInstance, env.ID = l.Endpoint.Instance, p.NextPushID()
-	switch e.Head = e.Head[:0]; {
+	e.Head = e.Head[:0]
+	switch {
 	case t != nil && t.defined.Load():
 		head := codec.ShortHead(t.index)
 		e.Head = append(e.Head, head[:]...)
@@ -84,8 +85,8 @@ func (l *Link) shortTarget(env *codec.Envelope) *Target {
 	p, s := l.pool, &l.topics
 	level := l.KnownProtocol()
 	if level == 0 {
-		if n := s.whole.Add(1); n >= shortAfter && n&(n-1) == 0 && !l.probing.Swap(true) {
-			p.crew.Start(l.learnProtocol)
+		if n := s.whole.Add(1); n >= shortAfter && n&(n-1) == 0 {
+			l.protocolSoon()
 		}
 	}
 	if level < 2 || !env.Headers.IsZero() || strings.HasPrefix(env.Topic, "$") {
@@ -94,20 +95,11 @@ func (l *Link) shortTarget(env *codec.Envelope) *Target {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.base == 0 {
-		// Each short frame of an earlier link has advanced one of the two terms.
+		// The numbers must lie above those of all earlier links. A short frame from Link.Push has taken a
+		// push id, and one from TryPush is counted in Pushed, so their sum is beyond them all.
 		p.mu.RLock()
 		s.base = (p.NextPushID().Seq() + p.closed.Pushed) | shortNumbers
 		p.mu.RUnlock()
 	}
 	return l.targetFor(env)
-}
-
-// learnProtocol asks for the peer's protocol, unless that would evict a connection.
-func (l *Link) learnProtocol() {
-	defer l.probing.Store(false)
-	if p := l.pool; p.hasSlotForCalls(l.peer) {
-		ctx, cancel := context.WithTimeout(l.ctx, DialTimeout)
-		defer cancel()
-		_, _ = p.Protocol(ctx, l.peer.name) // without an answer, pushes stay whole
-	}
 }

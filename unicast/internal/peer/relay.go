@@ -12,7 +12,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -85,8 +84,7 @@ func (l *Link) dialRelays(ctx context.Context) dialed {
 			relay := relays[0]
 			relays, pending = relays[1:], pending+1
 			r.start(results, func(ctx context.Context) dialed {
-				conn, err := p.dialThrough(ctx, relay, l.kind, node, l.Endpoint)
-				return dialed{conn, relay, err}
+				return p.dialThrough(ctx, relay, l.kind, node, l.Endpoint)
 			})
 		}
 		select {
@@ -95,7 +93,8 @@ func (l *Link) dialRelays(ctx context.Context) dialed {
 				p.NoteRelay(d.via, node, true)
 				return d
 			}
-			if pending--; d.err != errOldRelay && ctx.Err() == nil {
+			pending--
+			if d.err != errOldRelay && ctx.Err() == nil {
 				p.NoteRelay(d.via, node, false)
 				last = fmt.Errorf("via %s: %w", d.via, d.err)
 			}
@@ -106,53 +105,65 @@ func (l *Link) dialRelays(ctx context.Context) dialed {
 	return dialed{err: last}
 }
 
-// dialThrough connects to node through relay, with the usual handshake from end to end.
-func (p *Pool) dialThrough(ctx context.Context, relay string, kind Kind, node string, ep codec.Endpoint) (connection, error) {
-	ctx, cancel := context.WithTimeout(ctx, 3*DialTimeout)
-	defer cancel()
+// dialThrough connects to node through relay, with the usual handshake from end to end. Each step has its own time.
+func (p *Pool) dialThrough(ctx context.Context, relay string, kind Kind, node string, ep codec.Endpoint) dialed {
 	if kind == Pushes && p.knownProtocol(node, ep.Instance) == 0 { // only a connection for calls can ask
-		calls, err := p.dialThrough(ctx, relay, Calls, node, ep)
-		if err != nil {
-			return nil, err
+		calls := p.dialThrough(ctx, relay, Calls, node, ep)
+		if calls.err != nil {
+			return calls
 		}
-		calls.Close()
+		calls.conn.Close()
 	}
-	t, err := p.openTunnel(ctx, relay, kind, node, ep.Instance)
+	t, err := p.openTunnel(ctx, relay, kind.endpoint(), node, ep.Instance)
 	if err != nil {
-		return nil, err
+		return dialed{via: relay, err: err}
 	}
-	cfg := p.SP
-	underlay.SP(&cfg, tunnelNetwork{tunnel: t})
-	conn, err := p.handshake(ctx, kind, node, ep, cfg)
+	conn, err := p.handshake(ctx, handshake{kind: kind, node: node, ep: ep, network: tunnelNetwork{tunnel: t}})
 	if err != nil {
 		t.Close()
-		return nil, err
+		return dialed{via: relay, err: err}
 	}
-	c := control{pool: p, node: node, instance: ep.Instance}
-	if out, pushes := conn.(*sp.PushConn); !pushes {
-		c.conn = conn.(*sp.RequestConn)
-		_, err = c.hello(ctx, relay)
-	} else if p.knownProtocol(node, ep.Instance) >= 2 {
-		hello, _ := c.envelope(codec.KindPing, HelloTopic, []byte(relay)).Append(nil) // the names have been used before
-		err = cmp.Or(out.Send(ctx, hello), out.Drain(ctx))
-	}
-	if err != nil {
+	begun := time.Now()
+	if err := p.greet(ctx, conn, relay, node, ep.Instance); err != nil {
 		conn.Close()
-		return nil, err
+		return dialed{via: relay, err: err}
 	}
-	return conn, nil
+	return dialed{conn: conn, via: relay, trip: time.Since(begun)}
+}
+
+// greet names the relay to the peer of a spliced connection.
+func (p *Pool) greet(ctx context.Context, conn connection, relay, node string, instance uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(node, dialTrips, DialTimeout))
+	defer cancel()
+	c := control{pool: p, node: node, instance: instance}
+	out, pushes := conn.(*sp.PushConn)
+	if !pushes {
+		c.conn = conn.(*sp.RequestConn)
+		_, err := c.hello(ctx, relay)
+		return err
+	}
+	if p.knownProtocol(node, instance) < 2 {
+		return nil
+	}
+	hello, _ := c.envelope(codec.KindPing, HelloTopic, []byte(relay)).Append(nil) // the names have been used before
+	return cmp.Or(out.Send(ctx, hello), out.Drain(ctx))
 }
 
 // awaitDirectPath dials the peer of a spliced link, and replaces the link when that succeeds.
 func (l *Link) awaitDirectPath() {
-	for tries, begun := 0, time.Now(); await.Sleep(l.ctx, redialWait(tries)-time.Since(begun)); tries++ {
+	pauses, begun := redial, time.Now()
+	for await.Sleep(l.ctx, pauses.Next()-time.Since(begun)) {
 		begun = time.Now()
-		if d := l.dialDirect(l.ctx); d.err == nil {
+		if d := l.dialDirect(l.ctx, false, nil); d.err == nil {
 			d.conn.Close()
 			l.pool.mu.Lock()
 			l.peer.silent = time.Time{}
 			l.pool.mu.Unlock()
-			l.replace([...]time.Duration{Calls: callGrace, Pushes: drainTimeout}[l.kind])
+			if l.kind == Calls {
+				l.replace(callGrace)
+			} else {
+				l.replace(drainTimeout)
+			}
 			return
 		}
 	}
@@ -171,8 +182,8 @@ func (l *Link) watchRelay() {
 		if monitored || err != nil || l.users.IsShut() {
 			continue
 		}
-		if conn, err := p.dialThrough(l.ctx, l.Via, Calls, n.name, ep); err == nil {
-			conn.Close()
+		if d := p.dialThrough(l.ctx, l.Via, Calls, n.name, ep); d.err == nil {
+			d.conn.Close()
 		} else if l.ctx.Err() == nil {
 			p.NoteRelay(l.Via, n.name, false)
 			l.replace(p.Heartbeat)

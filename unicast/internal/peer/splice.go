@@ -83,12 +83,12 @@ func (p *Pool) openSplice(ctx context.Context, s *Splice, from string, f codec.S
 	}
 	context.AfterFunc(ctx, func() { p.closeSplices(func(other *Splice) bool { return other == s }) })
 	// A member can advertise the port of another program. Only a mailbox passes this node's own handshake.
-	probe, err := p.handshake(ctx, kind, node, ep, p.SP)
+	probe, err := p.handshake(ctx, handshake{kind: kind, node: node, ep: ep})
 	if err != nil {
 		return err
 	}
 	probe.Close()
-	conn, err := p.dialTCP(ctx, ep.URL)
+	conn, err := p.dialTCP(ctx, node, ep.URL)
 	if err != nil {
 		return err
 	}
@@ -123,8 +123,8 @@ func (p *Pool) admitSplice(s *Splice, from string) error {
 	return nil
 }
 
-func (p *Pool) dialTCP(ctx context.Context, url string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, DialTimeout)
+func (p *Pool) dialTCP(ctx context.Context, node, url string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(node, dialTrips, DialTimeout))
 	defer cancel()
 	_, address, _ := strings.Cut(url, "://")
 	if p.Network != nil {
@@ -141,7 +141,8 @@ func (p *Pool) closeSplices(chosen func(*Splice) bool) {
 	defer p.mu.Unlock()
 	for s := range p.splices {
 		if chosen(s) {
-			if delete(p.splices, s); s.conn != nil {
+			delete(p.splices, s)
+			if s.conn != nil {
 				s.conn.Close()
 			}
 		}

@@ -15,7 +15,7 @@ type Counters struct {
 type Usage struct {
 	Connections, Splices int
 	Queued, QueuedBytes  int     // unwritten pushes
-	MostCalls, MostBytes int     // of the fullest connection
+	MostCalls, MostBytes int     // of the fullest peer
 	Pushed, PushedBytes  uint64  // by TryPush, since the start
 	Peers                []State // those that are connected or unresponsive
 }
@@ -47,15 +47,18 @@ func (p *Pool) Usage() Usage {
 				continue
 			}
 			conn := l.Conn.Stats()
-			u.MostCalls = max(u.MostCalls, conn.Handling)
 			if conn.MessagesIn > 0 && l.Conn.LastRead().After(s.Heard) {
 				s.Heard = l.Conn.LastRead()
 			}
 		}
+		if n.slots != nil {
+			u.MostCalls = max(u.MostCalls, int(n.slots[User].taken.Load()), int(n.slots[Jobs].taken.Load()))
+		}
 		if c := n.carried; c != nil {
 			u.Queued, u.QueuedBytes = u.Queued+len(c.pushes), u.QueuedBytes+c.bytes
 		}
-		if u.Connections += s.Connections; s.Connections > 0 || !n.silent.IsZero() {
+		u.Connections += s.Connections
+		if s.Connections > 0 || !n.silent.IsZero() {
 			u.Peers = append(u.Peers, s)
 		}
 	}

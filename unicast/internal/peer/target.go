@@ -1,10 +1,8 @@
 package peer
 
 import (
-	"context"
 	"hash/maphash"
 	"math"
-	"runtime"
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
@@ -28,14 +26,20 @@ type Target struct {
 // anyTopic is the topic of a link's own target. No valid topic has a control character.
 const anyTopic = "\x00"
 
-// TryCall returns the target for a call, if an earlier call has prepared it and its link has a free slot.
+// TryCall returns the target for a call of the class User, if an earlier call has prepared it and a slot is free.
 // Then the link's ReleaseSlot and Release must follow. Otherwise it returns nil.
-func (p *Pool) TryCall(node, topic string) *Target {
+func (p *Pool) TryCall(node, topic string, size int) *Target {
 	t := p.cached(Calls, node, topic)
-	if t == nil || topic == anyTopic || !t.Link.users.Enter() {
+	if t == nil || t.Link.WantsBulk(User, topic, size) {
+		t = p.cached(bulkKind(User), node, topic)
+		if t == nil || !t.Link.WantsBulk(User, topic, size) {
+			return nil
+		}
+	}
+	if topic == anyTopic || !t.Link.users.Enter() {
 		return nil
 	}
-	if n := t.Link.calls.Load(); n >= int64(p.InFlight) || !t.Link.calls.CompareAndSwap(n, n+1) {
+	if !t.Link.tryTakeSlot(User, size) {
 		t.Link.Release()
 		return nil
 	}
@@ -46,7 +50,8 @@ func (p *Pool) TryCall(node, topic string) *Target {
 func (p *Pool) cached(kind Kind, node, topic string) *Target {
 	t := p.quickCell(kind, node, topic).Load()
 	if !t.is(kind, node, topic) {
-		if t = p.hashedCell(kind, node, topic).Load(); !t.is(kind, node, topic) {
+		t = p.hashedCell(kind, node, topic).Load()
+		if !t.is(kind, node, topic) {
 			return nil
 		}
 	}
@@ -62,7 +67,7 @@ func (t *Target) is(kind Kind, node, topic string) bool {
 
 // quickCell tells most names apart by their length and last byte. The others have their hashedCell.
 func (p *Pool) quickCell(kind Kind, node, topic string) *atomic.Pointer[Target] {
-	return &p.targets[(uint(kind)+2*ending(node)+86*ending(topic))%uint(len(p.targets))]
+	return &p.targets[(331*uint(kind)+2*ending(node)+86*ending(topic))%uint(len(p.targets))]
 }
 
 func ending(s string) uint {
@@ -76,12 +81,8 @@ func (p *Pool) hashedCell(kind Kind, node, topic string) *atomic.Pointer[Target]
 	return &p.targets[(uint64(kind)+maphash.String(p.seed, node)+3*maphash.String(p.seed, topic))%uint64(len(p.targets))]
 }
 
-// ReleaseSlot frees a call's slot, or passes it to a waiting call.
-func (l *Link) ReleaseSlot() {
-	if l.calls.Add(-1) >= int64(l.pool.InFlight) {
-		l.freed <- struct{}{}
-	}
-}
+// Join makes the caller a further user of l, unless l is retired. Release must follow.
+func (l *Link) Join() bool { return l.users.Enter() }
 
 // Release ends the caller's use of l. A dial ends with its last user.
 func (l *Link) Release() {
@@ -104,7 +105,7 @@ func (l *Link) touch() {
 // Prepare makes the target for calls like env, which has been answered over l.
 func (l *Link) Prepare(env *codec.Envelope) {
 	p, s := l.pool, &l.topics
-	if p.generation == nil || l.Via != "" || p.cached(Calls, env.To, env.Topic) != nil {
+	if p.generation == nil || l.Via != "" || p.cached(l.kind, env.To, env.Topic) != nil {
 		return
 	}
 	s.mu.Lock()
@@ -123,7 +124,7 @@ func (l *Link) targetFor(env *codec.Envelope) *Target {
 		return t
 	}
 	t = &Target{Node: l.peer.name, Topic: env.Topic, kind: l.kind, Link: l, out: l.out, index: uint8(len(s.byIndex))}
-	if l.kind == Calls {
+	if l.kind != Pushes {
 		t.Template, _ = codec.NewTemplate(*env) // it has been encoded before
 	}
 	if s.byTopic == nil {
@@ -150,40 +151,6 @@ func (p *Pool) Enter(kind Kind, node string) *Link {
 		return nil
 	}
 	return t.Link
-}
-
-// TakeSlot waits until one more call may be in flight on l. ReleaseSlot must follow.
-// It fails with sp.ErrConnectionLost if l was retired meanwhile, and with ErrBusy when ctx ends.
-func (l *Link) TakeSlot(ctx context.Context) error {
-	if l.calls.Add(1) > int64(l.pool.InFlight) {
-		select {
-		case <-l.freed:
-		case <-l.retired:
-			l.leaveLine()
-			return sp.ErrConnectionLost
-		case <-ctx.Done():
-			l.leaveLine()
-			return Busy(ctx, l.pool.InFlight, "requests in flight")
-		}
-	}
-	if l.users.IsShut() {
-		l.ReleaseSlot()
-		return sp.ErrConnectionLost
-	}
-	return nil
-}
-
-// leaveLine ends a wait for a slot. If every waiter is being passed one, it releases its own.
-func (l *Link) leaveLine() {
-	for n := l.calls.Load(); n <= int64(l.pool.InFlight) || !l.calls.CompareAndSwap(n, n-1); n = l.calls.Load() {
-		select {
-		case <-l.freed:
-			l.ReleaseSlot()
-			return
-		default:
-			runtime.Gosched()
-		}
-	}
 }
 
 // validate reports whether the Directory lists the endpoint of t, and caches t if so.

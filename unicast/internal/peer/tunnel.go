@@ -42,11 +42,13 @@ func (p *Pool) openTunnel(ctx context.Context, relay string, kind Kind, node str
 	if err != nil {
 		return nil, err
 	}
-	conn, err := p.handshake(ctx, Calls, relay, ep, p.SP)
+	conn, err := p.handshake(ctx, handshake{kind: Calls, node: relay, ep: ep})
 	if err != nil {
 		return nil, err
 	}
 	t := &tunnel{relay: control{p, conn.(*sp.RequestConn), relay, ep.Instance}}
+	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(relay, 2*dialTrips, 3*DialTimeout))
+	defer cancel()
 	opened, err := t.exchange(ctx, codec.SpliceFrame{
 		Op: codec.SpliceCalls + codec.SpliceOp(kind), Chunk: p.spliceChunk(math.MaxUint32), Instance: instance, Data: []byte(node),
 	})

@@ -1,0 +1,92 @@
+package peer
+
+import (
+	"context"
+	"time"
+
+	"github.com/parley-mesh/parley/unicast/internal/once"
+)
+
+// TCP delivers a connection's bytes in order, so a small call waits for all that was written before it. Bulk
+// therefore leaves the connection for calls: each class opens one of its own when it first has any.
+const (
+	largeCall  = 16 << 10 // a call or reply above this is bulk
+	mediumCall = 2 << 10  // calls above this are bulk when they add up to manyBytes
+	manyBytes  = 64 << 10
+
+	noBulkTime = 5 * time.Second // after a failed dial, bulk shares the connection for calls
+)
+
+// bulkKind returns the kind of a class's bulk connection.
+func bulkKind(class Class) Kind { return firstBulk + Kind(class) }
+
+// IsBulk reports whether l is a bulk connection.
+func (l *Link) IsBulk() bool { return l.kind >= firstBulk }
+
+// NextNumber returns the sequence number for a call on l.
+func (l *Link) NextNumber() uint64 {
+	n := l.numbers.Add(1)
+	if l.IsBulk() {
+		// Any number of small calls may overtake this one, and would push it out of the receiver's window.
+		return once.BulkSeq(uint8(l.kind-firstBulk), n)
+	}
+	return n
+}
+
+// WantsBulk reports whether a call of size bytes, which is about to take or has taken a slot, belongs on a bulk connection.
+func (l *Link) WantsBulk(class Class, topic string, size int) bool {
+	n := l.peer
+	bulk := size > largeCall ||
+		size > mediumCall && int64(size)*l.slots[class].taken.Load() > manyBytes ||
+		n.largeReplies.Load()&topicBit(topic) != 0
+	if !bulk {
+		return false
+	}
+	level := l.protocol.Load()
+	return level == 0 || level >= 3
+}
+
+// NoteReply remembers whether the replies to a topic are bulk. Its next call then takes the bulk connection,
+// since a reply returns the way that its call came.
+func (l *Link) NoteReply(topic string, size int) {
+	if size > largeCall {
+		l.peer.largeReplies.Or(topicBit(topic))
+	} else if l.IsBulk() {
+		l.peer.largeReplies.And(^topicBit(topic))
+	}
+}
+
+// topicBit is a quick hash. Topics that share one only take the other connection more often than they need.
+func topicBit(topic string) uint64 { return 1 << (ending(topic) % 64) }
+
+// Bulk returns the open bulk connection of a class to the instance at the end of l, the link for calls. Its
+// Release must follow. The result is nil if there can be none: the peer's release has none, this node is at
+// Config.MaxConnections, or the dial has failed.
+func (l *Link) Bulk(ctx context.Context, class Class) *Link {
+	p, n, kind := l.pool, l.peer, bulkKind(class)
+	bulk := p.Enter(kind, n.name)
+	if bulk == nil {
+		if level, _ := l.Protocol(ctx); level < 3 || !l.MayGetBulk(class) {
+			return nil
+		}
+		bulk, _ = p.Connect(ctx, kind, n.name, NextDial)
+	}
+	switch {
+	case bulk == nil && ctx.Err() == nil:
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		n.noBulkUntil = time.Now().Add(noBulkTime)
+	case bulk != nil && bulk.Endpoint != l.Endpoint: // the node has just restarted, perhaps as another release
+		bulk.Release()
+		return nil
+	}
+	return bulk
+}
+
+// MayGetBulk reports whether this node has, or may try to make, a bulk connection of a class to the peer of l.
+func (l *Link) MayGetBulk(class Class) bool {
+	p, n := l.pool, l.peer
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	return n.current[bulkKind(class)] != nil || p.used < p.MaxConnections && time.Now().After(n.noBulkUntil)
+}

@@ -1,0 +1,42 @@
+package peer
+
+import "strings"
+
+// Class is a kind of traffic. Each has slots of its own at a peer, and a bulk connection of its own when it
+// needs one, so that no class waits for another.
+type Class uint8
+
+const (
+	User      Class = iota // Send and Request
+	Jobs                   // for groups
+	Lines                  // requests that wait for a member's slot
+	Streams                // frames
+	Topics                 // package pubsub
+	Outbox                 // package outbox
+	Broadcast              // package broadcast
+	Own                    // all other reserved topics
+
+	Classes = int(Own) + 1
+)
+
+// ClassOf returns the class of a call. job says that it is for a group.
+func ClassOf(topic string, job bool) Class {
+	family, _, _ := strings.Cut(topic, ".")
+	switch {
+	case family == "$line":
+		return Lines
+	case job:
+		return Jobs
+	case !strings.HasPrefix(topic, "$"):
+		return User
+	case family == "$stream":
+		return Streams
+	case family == "$topics":
+		return Topics
+	case family == "$outbox":
+		return Outbox
+	case family == "$broadcast":
+		return Broadcast
+	}
+	return Own
+}

@@ -1,0 +1,78 @@
+package peer
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// handshake describes one attempt to connect.
+type handshake struct {
+	kind    Kind
+	node    string
+	ep      codec.Endpoint
+	network underlay.Network // nil: the Pool's
+	early   bool             // see sp.Overlay
+
+	// overdue, if not nil, is called when the time of the attempt is up, and the attempt goes on within the
+	// limits of package sp. Otherwise it ends then.
+	overdue func()
+}
+
+// handshake connects to a node's endpoint. Both nodes have certificates, or neither.
+func (p *Pool) handshake(ctx context.Context, h handshake) (conn connection, err error) {
+	err = p.withinDialTime(ctx, h, func(ctx context.Context, cfg sp.Config) error {
+		if h.kind == Pushes {
+			conn, err = sp.DialPushConn(ctx, h.ep.URL, cfg)
+		} else {
+			conn, err = sp.DialRequestConn(ctx, h.ep.URL, cfg)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return conn, nil
+}
+
+// withinDialTime runs dial with the settings and the time for h.
+func (p *Pool) withinDialTime(ctx context.Context, h handshake, dial func(context.Context, sp.Config) error) error {
+	cfg := p.SP
+	switch secure := strings.HasPrefix(h.ep.URL, "tls+tcp://"); {
+	case secure && cfg.Identity == nil:
+		return fmt.Errorf("%w: the peer requires a certificate, and this node has none", sp.ErrIdentity)
+	case !secure && cfg.Identity != nil:
+		return fmt.Errorf("%w: the peer's endpoint has no TLS", sp.ErrIdentity)
+	}
+	cfg.Node = h.node
+	if h.network != nil {
+		underlay.SP(&cfg, h.network)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if h.overdue == nil {
+		h.overdue = cancel
+	}
+	limit := p.TimeFor(h.node, dialTrips, DialTimeout)
+	due, timer := time.Now().Add(limit), time.AfterFunc(limit, sync.OnceFunc(h.overdue))
+	defer timer.Stop()
+
+	// TCP's handshake is the first measure of the round trip, and the rest of the dial gets its time from that.
+	connected := func(roundTrip time.Duration) {
+		timer.Reset(max(time.Until(due), dialTrips*roundTrip))
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.peer(h.node).lastTrip = roundTrip
+	}
+	err := dial(ctx, cfg.WithOverlay(sp.Overlay{AnyPace: true, Early: h.early, Connected: connected}))
+	if err != nil && ctx.Err() != nil {
+		return errNoConnection
+	}
+	return Cause(err)
+}

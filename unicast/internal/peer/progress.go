@@ -1,0 +1,127 @@
+package peer
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// motion remembers when the peer last acknowledged bytes of a link. The kernel only has a counter, so
+// the time is that of the look which found it changed.
+type motion struct {
+	mu           sync.Mutex
+	acknowledged uint64
+	at           time.Time
+}
+
+// Progress returns the state of the bytes of an open link.
+func (l *Link) Progress() sp.Progress {
+	var p sp.Progress
+	if l.out != nil {
+		p = l.out.Progress()
+	} else {
+		p = l.Conn.Progress()
+	}
+	// The kernel knows only the way to the relay.
+	p.RoundTrip = max(p.RoundTrip, l.relayTrip)
+	p.MinRoundTrip = max(p.MinRoundTrip, l.relayTrip)
+	return p
+}
+
+// LastProgress returns when bytes last moved on an open link, in either direction.
+func (l *Link) LastProgress() time.Time {
+	m := &l.motion
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if acknowledged := l.Progress().Acknowledged; acknowledged != m.acknowledged {
+		m.acknowledged, m.at = acknowledged, time.Now()
+	}
+	if l.Conn != nil && l.Conn.LastRead().After(m.at) {
+		return l.Conn.LastRead()
+	}
+	return m.at
+}
+
+// whileMoving returns a context that ends when no bytes have moved on l for silence and a few round trips.
+// stop must follow.
+func (l *Link) whileMoving(ctx context.Context, silence time.Duration) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var watch sync.WaitGroup
+	watch.Go(func() {
+		defer cancel()
+		begun := time.Now()
+		l.LastProgress() // so that earlier bytes do not count later
+		for await.Sleep(ctx, silence/4) {
+			still := min(time.Since(l.LastProgress()), time.Since(begun))
+			if still >= max(silence, 3*l.Progress().RoundTrip) {
+				return
+			}
+		}
+	})
+	return ctx, func() {
+		cancel()
+		watch.Wait()
+	}
+}
+
+// openLinks returns the open links to node.
+func (p *Pool) openLinks(node string) []*Link {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	n := p.peers[node]
+	if n == nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(n.links), func(l *Link) bool { return !l.isOpen() })
+}
+
+// LastProgress returns when bytes last moved on any link to node, or the zero time without a link.
+func (p *Pool) LastProgress(node string) (last time.Time) {
+	for _, l := range p.openLinks(node) {
+		if at := l.LastProgress(); at.After(last) {
+			last = at
+		}
+	}
+	return last
+}
+
+// LastProgressOf is LastProgress for the bulk connection of a class, if that is in use.
+func (p *Pool) LastProgressOf(node string, class Class) time.Time {
+	for _, l := range p.openLinks(node) {
+		if l.kind == bulkKind(class) && l.users.Count() > 0 {
+			return l.LastProgress()
+		}
+	}
+	return p.LastProgress(node)
+}
+
+// RoundTrip returns the present round trip to node, queues on the way included, or 0 if it is unknown.
+func (p *Pool) RoundTrip(node string) time.Duration {
+	var busy, idle time.Duration
+	for _, l := range p.openLinks(node) {
+		// The estimate of an idle link dates from its last use. Pings keep that of the link for calls fresh.
+		if progress := l.Progress(); progress.Pending > 0 || l.kind == Calls {
+			busy = max(busy, progress.RoundTrip)
+		} else {
+			idle = max(idle, progress.MinRoundTrip)
+		}
+	}
+	if measured := max(busy, idle); measured > 0 {
+		return measured
+	}
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	if n := p.peers[node]; n != nil {
+		return n.lastTrip
+	}
+	return 0
+}
+
+// TimeFor returns the time for something that takes the given round trips to node, and at least floor.
+func (p *Pool) TimeFor(node string, roundTrips int, floor time.Duration) time.Duration {
+	return max(floor, time.Duration(roundTrips)*p.RoundTrip(node))
+}

@@ -1,0 +1,332 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/window"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/wait"
+)
+
+// Pipeline sends requests on one reserved topic to one instance of a node, in order and several at a time.
+// Its window follows the link. One goroutine at a time may use it, and Close must follow.
+// It is for Parley's own packages.
+//
+// A Pipeline has no clock and repeats nothing. When its connection ends, the calls in flight fail and so do all
+// later ones. The owner then opens another, and goes back to its first unanswered request.
+//
+// The receiver reads the requests in order, but may run their ReservedFuncs concurrently. A request that must
+// follow another names it, and can wait for it there: it has been read. The ReservedFunc's context has no
+// deadline to speak of; Close cancels it on a best-effort basis.
+//
+// An idle Pipeline holds no connection. Small requests share the connection for calls, and volume moves to a
+// bulk connection. Each request costs a call, so an owner with a choice sends a batch below BatchSize only
+// while few are in flight.
+type Pipeline struct {
+	m        *Messenger
+	node     string
+	topic    string
+	class    peer.Class
+	instance uint64
+	protocol int
+
+	window  window.Window
+	flying  []*pipelined
+	link    *peer.Link // of the latest call; nil: none yet, or it goes to this node itself
+	fitted  time.Time  // when window learnt the link's round trip
+	encoder peer.Encoder
+	broken  *Error // why no further request is sent
+}
+
+// pipelined is a call of a Pipeline, from Send to Receive.
+type pipelined struct {
+	env  codec.Envelope
+	mark window.Mark
+	gate *wait.Gate // of the Messenger; nil for a frame of a stream
+	done <-chan struct{}
+
+	link    *peer.Link // nil: it goes to this node itself
+	pending *sp.Pending
+
+	// Of a call to this node itself.
+	cancel  context.CancelFunc
+	reply   []byte
+	failure *Error
+}
+
+const (
+	// maxPipelined bounds the calls in flight of a Pipeline, since each may have a goroutine at the receiver.
+	maxPipelined = 128
+
+	// sharedBytes is how much a Pipeline may have in flight on the connection for calls.
+	sharedBytes = 32 << 10
+
+	// unbounded is the time that a receiver gives a pipelined call. The wire has room for 49 days.
+	unbounded = 40 * 24 * time.Hour
+)
+
+// Pipeline connects to node and asks for its protocol, within ctx or else Config.Timeout. It gives up after one
+// failed dial and the relays, and does not wait for a node that is gone. Its error is an [*Error].
+// It is for Parley's own packages.
+func (m *Messenger) Pipeline(ctx context.Context, node, topic string) (*Pipeline, error) {
+	p := &Pipeline{m: m, node: node, topic: topic, class: peer.ClassOf(topic, false), instance: m.instance, protocol: codec.Protocol}
+	if err := checkReserved(topic); err != nil {
+		return nil, p.named(notDelivered("", err))
+	}
+	if p.isOwn() {
+		return p, nil
+	}
+	c := m.begin(ctx)
+	defer m.end(c)
+	l, failure := m.connect(c.ctx, peer.Calls, node, peer.NextDial)
+	if failure != nil {
+		return nil, p.named(failure)
+	}
+	defer l.Release()
+	level, err := l.Protocol(c.ctx)
+	if err != nil {
+		return nil, p.named(notDelivered(l.Endpoint.URL, err))
+	}
+	p.instance, p.protocol, p.link = l.Endpoint.Instance, level, l
+	return p, nil
+}
+
+func (p *Pipeline) isOwn() bool { return p.node == p.m.name && p.m.handler != nil }
+
+func (p *Pipeline) named(failure *Error) *Error {
+	named := *failure
+	named.Op, named.Node = codec.KindRequest.String(), p.node
+	return &named
+}
+
+// Instance returns the instance of the node that the requests go to.
+func (p *Pipeline) Instance() uint64 { return p.instance }
+
+// Protocol returns the level of that instance; see codec.Protocol.
+func (p *Pipeline) Protocol() int { return p.protocol }
+
+// InFlight returns the number of requests between Send and Receive.
+func (p *Pipeline) InFlight() int { return len(p.flying) }
+
+// HasRoom reports whether the window admits another request. Only Receive makes room.
+func (p *Pipeline) HasRoom() bool {
+	if p.isOwn() {
+		return len(p.flying) == 0 // nothing else would keep the order
+	}
+	return len(p.flying) < maxPipelined && p.window.HasRoom()
+}
+
+// Window returns how many bytes the link should have in flight.
+func (p *Pipeline) Window() int { return p.window.Size() }
+
+// BatchSize returns the size of requests that suits the link. Larger ones are allowed, up to MaxReserved.
+func (p *Pipeline) BatchSize() int {
+	if p.isOwn() || p.protocol < 3 { // one at a time, so only a large one fills the link
+		return window.MaxBatch
+	}
+	return p.window.BatchSize()
+}
+
+// Send queues a request and does not wait for its answer. body must not change until Receive or Close.
+// Send does not check HasRoom.
+//
+// It may wait, within ctx only, for room on the connection. When the Pipeline changes its connection, Send also
+// waits for the earlier answers and for a dial. After an error, an [*Error], the request was not sent,
+// and no further one is.
+func (p *Pipeline) Send(ctx context.Context, body []byte) error {
+	call := &pipelined{env: codec.Envelope{
+		Kind: codec.KindRequest, From: p.m.name, To: p.node, ToInstance: p.instance, Topic: p.topic, Timeout: unbounded, Body: body,
+	}}
+	if p.broken == nil {
+		p.broken = p.start(ctx, call)
+	}
+	if p.broken != nil {
+		_, err := p.finish(call, nil, notDelivered(p.broken.URL, p.broken.Err))
+		return err
+	}
+	p.flying = append(p.flying, call)
+	return nil
+}
+
+func (p *Pipeline) start(ctx context.Context, call *pipelined) *Error {
+	m, size := p.m, len(call.env.Body)
+	if limit := m.cfg.maxReserved(); size > limit {
+		return notDelivered("", &codec.LimitError{What: "body", Size: size, Limit: limit})
+	}
+	if p.class != peer.Streams { // Shutdown drains streams by their own rules
+		call.gate = m.enterCall()
+		if call.gate == nil {
+			return notDelivered("", ErrClosed)
+		}
+	}
+	if p.isOwn() {
+		return p.startOwn(call)
+	}
+	l, failure := p.linkFor(ctx, size)
+	if failure != nil {
+		return failure
+	}
+	call.link, p.link = l, l
+	if p.class == peer.Streams { // frames have their own numbers
+		call.env.ID = m.nextID()
+	} else {
+		call.env.ID = codec.NewID(m.instance, l.NextNumber())
+	}
+	p.encoder.Head = p.encoder.Head[:0]
+	err := p.encoder.Append(&call.env)
+	if err == nil {
+		call.pending, err = l.Conn.Start(ctx, p.encoder.Head, call.env.Body)
+	}
+	if err != nil {
+		_, failure, _ = m.notAnswered(ctx, l, time.Now(), peer.Cause(err))
+		return failure
+	}
+	call.done, call.mark = call.pending.Done(), p.window.Sent(size)
+	return nil
+}
+
+// startOwn runs a call to this node itself.
+func (p *Pipeline) startOwn(call *pipelined) *Error {
+	m, done := p.m, make(chan struct{})
+	ctx, cancel := context.WithTimeout(context.Background(), unbounded)
+	started := m.crew.Start(func() {
+		defer close(done)
+		c := m.begin(ctx)
+		defer m.end(c)
+		call.reply, call.failure = m.own.exchange(c, m, call.env)
+	})
+	if !started {
+		cancel()
+		return notDelivered("", ErrClosed)
+	}
+	call.done, call.cancel, call.mark = done, cancel, p.window.Sent(len(call.env.Body))
+	return nil
+}
+
+// linkFor returns the link for the next request. Its Release must follow.
+func (p *Pipeline) linkFor(ctx context.Context, size int) (*peer.Link, *Error) {
+	bulk := p.protocol >= 3 && (size > window.MinBatch || p.window.InFlight()+size > sharedBytes)
+	if len(p.flying) > 0 && (!bulk || p.link.IsBulk() || !p.link.MayGetBulk(p.class)) && p.link.Join() {
+		return p.link, nil
+	}
+	// Only one connection keeps the order, so the next begins when this one has nothing in flight.
+	for _, earlier := range p.flying {
+		select {
+		case <-earlier.done:
+		case <-ctx.Done():
+			return nil, notDelivered("", await.Cause(ctx))
+		}
+		if earlier.pending.Failed() {
+			return nil, notDelivered(earlier.link.Endpoint.URL, sp.ErrConnectionLost)
+		}
+	}
+	l, failure := p.m.connect(ctx, peer.Calls, p.node, peer.NextDial)
+	if failure != nil {
+		return nil, failure
+	}
+	if l.Endpoint.Instance != p.instance {
+		l.Release()
+		return nil, notDelivered(l.Endpoint.URL, peer.ErrReplaced)
+	}
+	if bulk {
+		if own := l.Bulk(ctx, p.class); own != nil {
+			l.Release()
+			return own, nil
+		}
+	}
+	return l, nil
+}
+
+// Ready returns a channel that is closed when Receive has a result, or nil while nothing is in flight.
+func (p *Pipeline) Ready() <-chan struct{} {
+	if len(p.flying) == 0 {
+		return nil
+	}
+	return p.flying[0].done
+}
+
+// Receive waits for Ready, and returns the result of the oldest request in flight as RequestReserved would.
+// An error that the peer has answered leaves the Pipeline usable.
+func (p *Pipeline) Receive() ([]byte, error) {
+	<-p.flying[0].done
+	return p.takeOldest()
+}
+
+// takeOldest ends the oldest call. It abandons one that is not done.
+func (p *Pipeline) takeOldest() ([]byte, error) {
+	call := p.flying[0]
+	p.flying[0] = nil
+	p.flying = p.flying[1:]
+	if call.link == nil {
+		call.cancel()
+		<-call.done
+		p.window.Lost(call.mark)
+		return p.finish(call, call.reply, call.failure)
+	}
+	m, l := p.m, call.link
+	frame, err := call.pending.Result()
+	if err != nil {
+		p.window.Lost(call.mark)
+		if errors.Is(err, context.Canceled) && p.class != peer.Streams {
+			m.pool.Cancel(p.node, call.env.ID)
+		}
+		_, p.broken, _ = m.notAnswered(context.Background(), l, time.Now(), peer.Cause(err))
+		return p.finish(call, nil, p.named(p.broken))
+	}
+	if time.Since(p.fitted) > 100*time.Millisecond { // it takes a system call
+		p.fitted = time.Now()
+		p.window.SetRoundTrip(l.Progress().RoundTrip)
+	}
+	p.window.Answered(call.mark)
+	c := m.begin(context.Background())
+	defer m.end(c)
+	reply, failure, _ := m.decodeReply(c, l, &call.env, frame)
+	return p.finish(call, reply, failure)
+}
+
+// finish releases what call holds, and counts it.
+func (p *Pipeline) finish(call *pipelined, reply []byte, failure *Error) ([]byte, error) {
+	if call.link != nil {
+		call.link.Release()
+	}
+	if call.gate != nil {
+		call.gate.Leave()
+	}
+	switch {
+	case p.class != peer.Streams:
+		return p.m.account(codec.KindRequest, p.node, call.env.Body, reply, failure)
+	case failure != nil:
+		return nil, p.named(failure)
+	}
+	return reply, nil
+}
+
+// Close abandons the requests in flight. Those that were queued still reach the peer.
+func (p *Pipeline) Close() {
+	for len(p.flying) > 0 {
+		_, _ = p.takeOldest()
+	}
+	p.broken = notDelivered("", ErrClosed)
+}
+
+// RoundTrip returns the present round trip to node, queues on the way included. It is 0 before the first connection.
+// It is for Parley's own packages.
+func (m *Messenger) RoundTrip(node string) time.Duration { return m.pool.RoundTrip(node) }
+
+// LastProgress returns when bytes last moved on this node's connections to node, or the zero time without any.
+// The kernel only counts the bytes that it sent, so their time is that of the first call that finds more.
+// Liveness checks count, too. It takes system calls.
+// It is for Parley's own packages.
+func (m *Messenger) LastProgress(node string) time.Time { return m.pool.LastProgress(node) }
+
+// LastProgressOf is LastProgress for the bulk connection of a reserved topic, if there is one. Other traffic
+// and liveness checks then do not count.
+// It is for Parley's own packages.
+func (m *Messenger) LastProgressOf(node, topic string) time.Time {
+	return m.pool.LastProgressOf(node, peer.ClassOf(topic, false))
+}
