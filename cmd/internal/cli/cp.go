@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -25,6 +24,9 @@ under its own name, once it is complete, verified by SHA-256 and synced: then th
 is 0. Until then it is a hidden partial file. It keeps its permissions, but is never setuid
 or writable by all.
 
+A terminal shows the rate and the remaining time. However slow the link is, the transfer
+goes on while the receiver reports progress.
+
 An interrupted transfer resumes if the node returns within --retry. The same command also
 resumes it within a week, unless the file has changed or the receiver needed the disk space.
 
@@ -45,7 +47,7 @@ type cpOptions struct {
 }
 
 func (o *cpOptions) Flags(f *command.Flags) {
-	f.Duration(&o.retry, "retry", "give up an interrupted transfer after this `TIME` without progress").Alias("r").Default(time.Minute)
+	f.Duration(&o.retry, "retry", "give up after this `TIME` without progress").Alias("r").Default(time.Minute)
 	f.Bool(&o.wait, "wait", "wait for the local agent and the node, within --timeout").Alias("w")
 	f.Bool(&o.alive, "alive", "with a group: ignore members that have failed or just left")
 	f.JSON(&o.json)
@@ -99,7 +101,6 @@ func (o *cpOptions) Run(ctx context.Context, c *command.Call) error {
 	s := &files.Sender{
 		Path: path, Header: files.NewHeader(name, info),
 		Wait: o.wait, Timeout: o.timeout, Retry: o.retry,
-		Retrying: func(reason string) { c.Say("%s; trying again", display.Line(reason)) },
 	}
 	if err := s.Header.Check(); err != nil {
 		return usage("%v; give another NAME after the colon", err)
@@ -113,22 +114,30 @@ func (o *cpOptions) Run(ctx context.Context, c *command.Call) error {
 	}
 	defer a.Close()
 	s.Agent = a
+	line := o.showProgress(c, s)
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		if codec.IsGroup(node) {
-			return o.copyToGroup(ctx, c, s, node)
+			return o.copyToGroup(ctx, c, s, line, node)
 		}
-		return o.copyToNode(ctx, c, s, node)
+		return o.copyToNode(ctx, c, s, line, node)
 	})
 }
 
-func (o *cpOptions) copyToNode(ctx context.Context, c *command.Call, s *files.Sender, node string) error {
+// showProgress makes s say why it waits or retries. It returns the line that a terminal also gets, or nil.
+func (o *cpOptions) showProgress(c *command.Call, s *files.Sender) (line *progressLine) {
 	if display.IsTerminal(c.Stderr) && !o.json {
-		s.Progress = func(offset int64) io.WriteCloser {
-			return &progress{terminal: c.Stderr, name: s.Header.Name, first: offset, at: offset, total: s.Header.Size, start: time.Now()}
-		}
+		line = newProgressLine(c.Stderr, s.Header.Name, s.Header.Size)
+		s.Progress = line.update
 	}
+	s.Retrying = func(reason string) { line.without(func() { c.Say("%s; trying again", display.Line(reason)) }) }
+	s.Waiting = func(reason string) { line.without(func() { c.Say("%s; still waiting", display.Line(reason)) }) }
+	return line
+}
+
+func (o *cpOptions) copyToNode(ctx context.Context, c *command.Call, s *files.Sender, line *progressLine, node string) error {
 	start := time.Now()
 	r, err := s.Send(ctx, node)
+	line.erase()
 	if err != nil {
 		return err
 	}
@@ -141,9 +150,10 @@ func (o *cpOptions) copyToNode(ctx context.Context, c *command.Call, s *files.Se
 }
 
 // copyToGroup prints a line for each member.
-func (o *cpOptions) copyToGroup(ctx context.Context, c *command.Call, s *files.Sender, group string) error {
+func (o *cpOptions) copyToGroup(ctx context.Context, c *command.Call, s *files.Sender, line *progressLine, group string) error {
 	start := time.Now()
 	r, err := s.SendToGroup(ctx, group)
+	line.erase()
 	if err != nil {
 		return err
 	}

@@ -4,54 +4,125 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/files"
 )
 
-// progressInterval is the shortest time between two updates of a progress bar.
-const progressInterval = 100 * time.Millisecond
+const (
+	rateSpan  = 5 * time.Second // the rate is that of this time
+	idleShown = 3 * time.Second // without progress, until the line says so
+)
 
-// progress draws a bar for the bytes that are written to it.
-type progress struct {
+// progressLine keeps one line of a terminal up to date with the transfers of a file.
+// Its methods may be called concurrently. A nil progressLine shows nothing.
+type progressLine struct {
 	terminal io.Writer
 	name     string
-	first    int64 // offset at start
-	at       int64
-	total    int64
-	start    time.Time
-	shown    time.Time
+	size     int64 // of the file
+
+	mu      sync.Mutex
+	nodes   int                       // that get the file
+	latest  map[string]files.Progress // by node
+	has     map[string]int64          // bytes, by node
+	copied  int64                     // bytes in this run, without those that were resumed
+	samples []progressSample          // of the last rateSpan
+	width   int                       // of the line on the terminal; 0: there is none
 }
 
-// Write counts b.
-func (p *progress) Write(b []byte) (int, error) {
-	p.at += int64(len(b))
-	if now := time.Now(); now.Sub(p.shown) >= progressInterval {
-		p.shown = now
-		p.show()
+type progressSample struct {
+	at     time.Time
+	copied int64
+}
+
+func newProgressLine(terminal io.Writer, name string, size int64) *progressLine {
+	return &progressLine{
+		terminal: terminal, name: display.Line(name), size: size,
+		latest: make(map[string]files.Progress), has: make(map[string]int64),
 	}
-	return len(b), nil
 }
 
-// Close draws the bar once more and ends its line.
-func (p *progress) Close() error {
-	p.show()
-	_, err := fmt.Fprintln(p.terminal)
-	return err
-}
-
-func (p *progress) show() {
-	const width = 30
-	share := 1.0
-	if p.total > 0 {
-		share = float64(p.at) / float64(p.total)
+// update shows the progress of one transfer.
+func (l *progressLine) update(p files.Progress) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.nodes = max(p.Nodes, 1)
+	if p.Step == files.StepCopying {
+		if l.latest[p.Node].Step == files.StepCopying {
+			l.copied += max(p.Bytes-l.has[p.Node], 0)
+		}
+		l.has[p.Node] = p.Bytes
 	}
-	full := int(share * width)
-	rate := float64(p.at-p.first) / max(time.Since(p.start).Seconds(), 0.001)
-	// The fields have fixed widths, so the line covers the previous one without escape codes.
-	fmt.Fprintf(p.terminal, "\r%s [%s%s] %3.0f%%  %8s of %s  %8s/s", display.Line(p.name), strings.Repeat("#", full), strings.Repeat(".", width-full),
-		100*share, amount(p.at), amount(p.total), amount(int64(rate)))
+	l.latest[p.Node] = p
+
+	now := time.Now()
+	for len(l.samples) > 1 && now.Sub(l.samples[1].at) >= rateSpan {
+		l.samples = l.samples[1:]
+	}
+	l.samples = append(l.samples, progressSample{now, l.copied})
+	l.draw(l.text(p))
 }
+
+func (l *progressLine) text(p files.Progress) string {
+	const barWidth = 12
+	var done int64
+	for _, bytes := range l.has {
+		done += bytes
+	}
+	total := l.size * int64(l.nodes)
+	share := float64(done) / float64(max(total, 1))
+	full := int(share * barWidth)
+	return fmt.Sprintf("%s [%s%s] %3d%% of %s  %s", l.name, strings.Repeat("#", full), strings.Repeat(".", barWidth-full),
+		int(100*share), amount(total), l.outlook(p, total-done))
+}
+
+// outlook says how long the missing bytes will take, or why that is not known.
+func (l *progressLine) outlook(p files.Progress, missing int64) string {
+	if l.nodes == 1 {
+		switch {
+		case p.Step == files.StepWaiting, missing == 0:
+			return "waiting for " + display.Word(p.Node)
+		case p.Idle >= idleShown && !p.Unconfirmed:
+			return fmt.Sprintf("no progress for %v", p.Idle.Truncate(time.Second))
+		case p.Step == files.StepChecking:
+			return "checking what is there: " + amount(p.Bytes)
+		}
+	}
+	first, last := l.samples[0], l.samples[len(l.samples)-1]
+	if last.copied == first.copied || !last.at.After(first.at) {
+		return ""
+	}
+	rate := float64(last.copied-first.copied) / last.at.Sub(first.at).Seconds()
+	left := time.Duration(min(float64(missing)/rate+1, 1e9)) * time.Second
+	return fmt.Sprintf("%s/s  %v left", amount(int64(rate)), left)
+}
+
+// draw replaces the line without escape codes. l.mu is held.
+func (l *progressLine) draw(text string) {
+	line := []rune(text)
+	if columns := display.Columns(l.terminal); columns > 1 && len(line) >= columns {
+		line = line[len(line)-columns+1:] // a line that wraps cannot be replaced; the name is what goes
+	}
+	fmt.Fprintf(l.terminal, "\r%-*s", l.width, string(line))
+	l.width = len(line)
+}
+
+// without erases the line and calls print, which may write to the terminal.
+func (l *progressLine) without(print func()) {
+	if l != nil {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if l.width > 0 {
+			l.draw("")
+			fmt.Fprint(l.terminal, "\r")
+		}
+	}
+	print()
+}
+
+func (l *progressLine) erase() { l.without(func() {}) }
 
 // amount formats a number of bytes.
 func amount(n int64) string {

@@ -9,5 +9,7 @@
 //  3. The sender writes the bytes from the offset on, then the SHA-256 of the whole file.
 //  4. The receiver verifies, syncs and renames the file, and writes [Done].
 //
+// If the Header asks for it, the receiver also writes a [Report] twice a second while it works.
+//
 // After a broken stream the sender begins again at step 1, and the receiver's offset resumes the transfer.
 package files

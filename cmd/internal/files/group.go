@@ -26,8 +26,6 @@ func (s *Sender) SendToGroup(ctx context.Context, group string) (GroupResult, er
 	if err != nil {
 		return GroupResult{}, err
 	}
-	quiet := *s
-	quiet.Progress = nil
 	all := GroupResult{Copied: make(map[string]Done), Failed: make(map[string]api.Failure), Unreached: members.Unreached}
 	var (
 		mu        sync.Mutex
@@ -38,7 +36,7 @@ func (s *Sender) SendToGroup(ctx context.Context, group string) (GroupResult, er
 		slots <- struct{}{}
 		transfers.Go(func() {
 			defer func() { <-slots }()
-			r, err := quiet.Send(ctx, member)
+			r, err := s.send(ctx, member, len(members.Alive))
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {

@@ -28,12 +28,42 @@ type Header struct {
 	Modified   time.Time   `json:"modified"`              // with Name, Size and the sender, identifies a transfer to resume
 	Mode       fs.FileMode `json:"mode,omitempty"`        // permission bits; 0 means 0600
 	CanCompare bool        `json:"can_compare,omitempty"` // the sender understands Offset.Compare
+
+	WantsReports bool `json:"wants_reports,omitempty"` // receivers of earlier releases ignore it
 }
 
 // Offset tells the sender where to resume.
 type Offset struct {
 	Offset  int64 `json:"offset"`            // bytes that the receiver already has
 	Compare bool  `json:"compare,omitempty"` // the receiver may have the whole file, and wants the checksum first
+	Reports bool  `json:"reports,omitempty"` // the receiver writes Reports
+}
+
+// Report says how far a step of the transfer is.
+type Report struct {
+	Step  Step  `json:"step"`
+	Bytes int64 `json:"bytes"` // from the beginning of the file
+}
+
+// Step is a part of a transfer that takes time.
+type Step string
+
+const (
+	StepWaiting  Step = ""         // for the receiver's first line
+	StepChecking Step = "checking" // hashing the bytes that the receiver already has
+	StepCopying  Step = "copying"
+)
+
+// reportLine tells a Report from the other lines.
+type reportLine struct {
+	Report *Report `json:"report"`
+}
+
+// answer is any line of the receiver.
+type answer struct {
+	reportLine
+	Offset
+	Done
 }
 
 // Done says that the file is complete, verified and on disk.

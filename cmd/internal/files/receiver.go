@@ -127,18 +127,19 @@ func (r *Receiver) confirmExisting(ctx context.Context, in io.Reader, out io.Wri
 	if info, err := existing.Stat(); err != nil || !r.cameFrom(part, info) {
 		return "", nil
 	}
-	if err := WriteLine(out, Offset{Compare: true}); err != nil {
+	if err := WriteLine(out, Offset{Compare: true, Reports: file.WantsReports}); err != nil {
 		return "", err
 	}
 	sum := sha256.New()
-	_, readErr := io.Copy(sum, contextReader{ctx, existing})
+	checked := newReporter(out, file, Report{Step: StepChecking})
+	_, readErr := io.Copy(io.MultiWriter(sum, checked), contextReader{ctx, existing})
 	switch err := readChecksum(in, sum); {
 	case err != nil && err != errChecksum:
 		return "", err
 	case err != nil, readErr != nil, existing.Chmod(receivedMode(file)) != nil, os.Chtimes(path, time.Time{}, time.Now()) != nil:
 		return "", nil
 	}
-	if err := WriteLine(out, Offset{Offset: file.Size}); err != nil {
+	if err := WriteLine(out, Offset{Offset: file.Size, Reports: file.WantsReports}); err != nil {
 		return "", err
 	}
 	return hex.EncodeToString(sum.Sum(nil)), readChecksum(in, sum)
@@ -187,15 +188,19 @@ func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, fil
 		}
 	}()
 	sum := sha256.New()
-	offset, err := resume(ctx, w, sum, file.Size)
+	checked := newReporter(out, file, Report{Step: StepChecking})
+	offset, err := resume(ctx, w, io.MultiWriter(sum, checked), file.Size)
 	if err != nil {
 		return "", err
 	}
-	if err := WriteLine(out, Offset{Offset: offset}); err != nil {
+	if err := WriteLine(out, Offset{Offset: offset, Reports: file.WantsReports}); err != nil {
 		return "", err
 	}
-	if _, err := io.CopyN(io.MultiWriter(w, sum), in, file.Size-offset); err != nil {
-		return "", unexpected(err)
+	disk := &writeback{file: w}
+	copied := newReporter(out, file, Report{Step: StepCopying, Bytes: offset})
+	_, err = io.CopyN(io.MultiWriter(disk, sum, copied), in, file.Size-offset)
+	if err := cmp.Or(disk.wait(), unexpected(err)); err != nil {
+		return "", err
 	}
 	if err := readChecksum(in, sum); err != nil {
 		return "", err
@@ -210,7 +215,7 @@ func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, fil
 }
 
 // resume hashes the existing bytes into sum, and leaves w at its end.
-func resume(ctx context.Context, w *os.File, sum hash.Hash, size int64) (offset int64, err error) {
+func resume(ctx context.Context, w *os.File, sum io.Writer, size int64) (offset int64, err error) {
 	info, err := w.Stat()
 	if err != nil {
 		return 0, err

@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"os"
 	"runtime"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -32,19 +33,21 @@ type Sender struct {
 
 	Wait    bool          // wait for the receiver to join, within Timeout
 	Timeout time.Duration // for opening a stream
-	Retry   time.Duration // an interrupted transfer is given up after this long without progress
+	Retry   time.Duration // a transfer is given up after this long without progress
 
-	// Retrying, if not nil, is called when an attempt has failed for a new reason and another will follow.
-	// SendToGroup calls it concurrently.
+	// The callbacks may be nil. SendToGroup calls them concurrently.
+
+	// Retrying is called when an attempt has failed for a new reason and another will follow.
 	Retrying func(reason string)
-	// Progress, if not nil, is called when an attempt begins to send at offset. Its result gets a copy
-	// of the bytes, and is closed when the attempt ends. SendToGroup does not call it.
-	Progress func(offset int64) io.WriteCloser
+	// Waiting is called when an attempt has shown no progress for ten seconds, and goes on.
+	Waiting func(reason string)
+	// Progress is called five times a second while a stream is open, and when the transfer has succeeded.
+	Progress func(Progress)
 }
 
 // NewHeader returns the Header for a file that is to be called name at the receiver.
 func NewHeader(name string, info fs.FileInfo) Header {
-	h := Header{Name: name, Size: info.Size(), Modified: info.ModTime().UTC(), Mode: info.Mode().Perm(), CanCompare: true}
+	h := Header{Name: name, Size: info.Size(), Modified: info.ModTime().UTC(), Mode: info.Mode().Perm(), CanCompare: true, WantsReports: true}
 	if runtime.GOOS == "windows" {
 		h.Mode = 0 // every file there claims to be readable by all
 	}
@@ -68,31 +71,33 @@ const (
 type transfer struct {
 	*Sender
 	Result
-	node      string
-	confirmed int64 // highest offset that the receiver has reported
-	sent      int64 // highest offset sent
+	node    string
+	tracker *tracker
 }
 
 // Send returns nil when node has the file, verified and on disk. It resumes a transfer that has begun,
 // until there was no progress for s.Retry. Every error is an *api.Fault.
-func (s *Sender) Send(ctx context.Context, node string) (Result, error) {
-	t := &transfer{Sender: s, node: node}
+func (s *Sender) Send(ctx context.Context, node string) (Result, error) { return s.send(ctx, node, 1) }
+
+// send is Send to one of so many nodes.
+func (s *Sender) send(ctx context.Context, node string, nodes int) (Result, error) {
+	t := &transfer{Sender: s, node: node, tracker: newTracker(node, nodes)}
 	pause := await.Backoff{Min: minPause, Max: maxPause}
-	lastProgress := time.Now()
 	var reported api.Code
 	for {
-		confirmed, sent := t.confirmed, t.sent
+		began := time.Now()
 		err := t.attempt(ctx)
 		if err == nil {
+			t.reportDone()
 			return t.Result, nil
 		}
-		if t.confirmed > confirmed || t.sent > sent {
-			lastProgress = time.Now()
+		advanced := t.tracker.end(began)
+		if advanced.After(began) {
 			reported = ""
 			pause.Reset()
 		}
 		f, ok := errors.AsType[*api.Fault](err)
-		if !ok || !retryable(f.Code) || !t.Begun || ctx.Err() != nil || time.Since(lastProgress) > s.Retry {
+		if !ok || !retryable(f.Code) || !t.Begun || ctx.Err() != nil || time.Since(advanced) > s.Retry {
 			return t.Result, err
 		}
 		if f.Code != reported && s.Retrying != nil {
@@ -103,6 +108,13 @@ func (s *Sender) Send(ctx context.Context, node string) (Result, error) {
 			return t.Result, err
 		}
 		t.Resumed++
+	}
+}
+
+func (t *transfer) reportDone() {
+	if t.Progress != nil {
+		t.tracker.note(Report{StepCopying, t.Header.Size})
+		t.Progress(t.tracker.progress())
 	}
 }
 
@@ -122,111 +134,177 @@ var errStreamEnded = errors.New("the stream has ended")
 func (t *transfer) attempt(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	t.tracker.begin()
 	outgoing, toReceiver := io.Pipe()
 	fromReceiver, incoming := io.Pipe()
-	exchanged := make(chan error, 1)
-	go func() { // waited for below
-		err := t.exchange(ctx, toReceiver, bufio.NewReader(fromReceiver))
-		_ = toReceiver.CloseWithError(err) // nil is EOF
-		if err != nil {
-			cancel(err)
+
+	// These goroutines end with the stream, and are waited for below.
+	var helpers sync.WaitGroup
+	var exchangeErr, idleErr error
+	answers := &answers{lines: make(chan answer, maxAnswers)}
+	helpers.Go(func() { answers.read(fromReceiver, t.tracker, t.Header.Size) })
+	helpers.Go(func() {
+		exchangeErr = t.exchange(ctx, toReceiver, answers)
+		if exchangeErr != nil {
+			_ = toReceiver.CloseWithError(exchangeErr)
+			cancel(exchangeErr)
 		}
-		_, _ = io.Copy(io.Discard, fromReceiver)
-		exchanged <- err
-	}()
+	})
+	begun := func(string) {
+		t.Begun = true
+		helpers.Go(func() {
+			idleErr = t.supervise(ctx)
+			if idleErr != nil {
+				cancel(errStreamEnded)
+				_ = outgoing.CloseWithError(errStreamEnded)
+			}
+		})
+	}
+
 	to := api.Target{Node: t.node, Topic: Topic, Wait: t.Wait}
-	streamErr := t.Agent.Pipe(ctx, to, t.Timeout, outgoing, incoming, func(string) { t.Begun = true })
+	streamErr := t.Agent.Pipe(ctx, to, t.Timeout, outgoing, incoming, begun)
 	cancel(errStreamEnded)
 	_ = outgoing.CloseWithError(errStreamEnded)
 	_ = incoming.CloseWithError(errStreamEnded)
+	helpers.Wait()
 
-	err := <-exchanged
-	cutOff := errors.Is(err, errStreamEnded) || errors.Is(err, io.ErrClosedPipe) || errors.Is(err, io.ErrUnexpectedEOF)
+	cutOff := errors.Is(exchangeErr, errStreamEnded) || errors.Is(exchangeErr, io.ErrClosedPipe) || errors.Is(exchangeErr, io.ErrUnexpectedEOF)
 	switch {
-	case err != nil && !cutOff:
-		return api.NewFault(api.CodeUsage, "", "the file could not be sent: "+err.Error(), nil)
+	case exchangeErr == nil:
+		return nil // the receiver has confirmed the file, whatever became of the stream after that
+	case !cutOff:
+		return api.NewFault(api.CodeUsage, "", "the file could not be sent: "+exchangeErr.Error(), nil)
+	case idleErr != nil:
+		return idleErr
 	case streamErr != nil:
 		return streamErr
-	case err != nil:
-		return api.NewFault(api.CodeNoReply, "", "the receiver ended the transfer early; its log may tell more", err)
 	}
-	return nil
+	return api.NewFault(api.CodeNoReply, "", "the receiver ended the transfer early; its log may tell more", exchangeErr)
 }
 
-// exchange is the sender's side of the protocol.
-func (t *transfer) exchange(ctx context.Context, w io.Writer, answers *bufio.Reader) error {
+// maxAnswers is how many lines a receiver writes beside its Reports: two Offsets and Done.
+const maxAnswers = 3
+
+// answers are the receiver's lines. They are read all the time, since Reports arrive while the sender writes.
+type answers struct {
+	lines chan answer // without Reports; closed after err is set
+	err   error
+}
+
+// read runs until r ends.
+func (a *answers) read(r io.Reader, t *tracker, size int64) {
+	lines := bufio.NewReader(r)
+	for a.err == nil {
+		var line answer
+		a.err = ReadLine(lines, &line)
+		switch {
+		case a.err != nil:
+		case line.Report != nil:
+			t.note(Report{line.Report.Step, min(max(line.Report.Bytes, 0), size)})
+		case len(a.lines) == cap(a.lines):
+			a.err = errors.New("the receiver writes more than the protocol allows")
+		default:
+			a.lines <- line
+		}
+	}
+	close(a.lines)
+	_, _ = io.Copy(io.Discard, r) // the stream ends only when all of it was read
+}
+
+func (a *answers) next() (answer, error) {
+	line, ok := <-a.lines
+	if !ok {
+		return line, a.err
+	}
+	return line, nil
+}
+
+// exchange is the sender's side of the protocol. It closes w after the last byte.
+func (t *transfer) exchange(ctx context.Context, w io.WriteCloser, answers *answers) error {
 	file, err := os.Open(t.Sender.Path)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	offset, err := t.negotiateOffset(ctx, file, w, answers)
+	at, err := t.negotiateOffset(ctx, file, w, answers)
 	if err != nil {
 		return err
 	}
-	t.confirmed = max(t.confirmed, offset)
 
 	// The checksum covers the bytes that the receiver already has, too.
 	sum, in := sha256.New(), contextReader{ctx, file}
-	if _, err := io.CopyN(sum, in, offset); err == io.EOF {
+	if _, err := io.CopyN(t.checking(sum), in, at.Offset); err == io.EOF {
 		return fmt.Errorf("%s has become shorter: %w", file.Name(), err)
 	} else if err != nil {
 		return err
 	}
-	n, err := t.sendRest(io.MultiWriter(sum, w), in, offset)
-	t.sent = max(t.sent, offset+n)
-	if err != nil {
+	if err := t.sendRest(io.MultiWriter(sum, w), in, at); err != nil {
 		return err
 	}
-	if offset+n != t.Header.Size {
-		return fmt.Errorf("%s has become shorter while it was sent", file.Name())
-	}
-
 	if _, err := w.Write(sum.Sum(nil)); err != nil {
 		return err
 	}
-	if err := ReadLine(answers, &t.Done); err != nil {
+	_ = w.Close() // before the answer, so that the stream's end costs no further round trip
+
+	last, err := answers.next()
+	if err != nil {
 		return err
 	}
-	if want := hex.EncodeToString(sum.Sum(nil)); t.SHA256 != want {
-		return fmt.Errorf("the receiver has a file whose SHA-256 is %s, and this one's is %s", t.SHA256, want)
+	if want := hex.EncodeToString(sum.Sum(nil)); last.SHA256 != want {
+		return fmt.Errorf("the receiver has a file whose SHA-256 is %s, and this one's is %s", last.SHA256, want)
 	}
+	t.Done = last.Done
 	return nil
 }
 
-// negotiateOffset announces the file and returns how many of its bytes the receiver has.
-func (t *transfer) negotiateOffset(ctx context.Context, file io.ReaderAt, w io.Writer, answers *bufio.Reader) (int64, error) {
-	if err := WriteLine(w, t.Header); err != nil {
-		return 0, err
-	}
-	var at Offset
-	if err := ReadLine(answers, &at); err != nil {
-		return 0, err
-	}
-	if at.Compare {
-		sum := sha256.New()
-		if _, err := io.Copy(sum, contextReader{ctx, io.NewSectionReader(file, 0, t.Header.Size)}); err != nil {
-			return 0, err
-		}
-		if _, err := w.Write(sum.Sum(nil)); err != nil {
-			return 0, err
-		}
-		if err := ReadLine(answers, &at); err != nil {
-			return 0, err
-		}
-	}
-	if at.Offset < 0 || at.Offset > t.Header.Size {
-		return 0, fmt.Errorf("the receiver says that it has %d bytes of %d", at.Offset, t.Header.Size)
-	}
-	return at.Offset, nil
+// checking returns a writer to sum whose bytes count as progress, since hashing a large file takes minutes.
+func (t *transfer) checking(sum io.Writer) io.Writer {
+	return io.MultiWriter(sum, &counter{t.tracker, Report{Step: StepChecking}})
 }
 
-// sendRest copies the bytes after offset from in to w, and reports the progress.
-func (t *transfer) sendRest(w io.Writer, in io.Reader, offset int64) (int64, error) {
-	if t.Progress != nil {
-		progress := t.Progress(offset)
-		defer progress.Close()
-		w = io.MultiWriter(progress, w)
+// negotiateOffset announces the file and returns how many of its bytes the receiver has.
+func (t *transfer) negotiateOffset(ctx context.Context, file io.ReaderAt, w io.Writer, answers *answers) (Offset, error) {
+	if err := WriteLine(w, t.Header); err != nil {
+		return Offset{}, err
 	}
-	return io.CopyBuffer(w, io.LimitReader(in, t.Header.Size-offset), make([]byte, 256<<10))
+	line, err := answers.next()
+	if err != nil {
+		return Offset{}, err
+	}
+	if !line.Reports {
+		t.tracker.setUnconfirmed()
+	}
+	if line.Compare {
+		sum := sha256.New()
+		if _, err := io.Copy(t.checking(sum), contextReader{ctx, io.NewSectionReader(file, 0, t.Header.Size)}); err != nil {
+			return Offset{}, err
+		}
+		if _, err := w.Write(sum.Sum(nil)); err != nil {
+			return Offset{}, err
+		}
+		line, err = answers.next()
+		if err != nil {
+			return Offset{}, err
+		}
+	}
+	at := line.Offset
+	if at.Offset < 0 || at.Offset > t.Header.Size {
+		return Offset{}, fmt.Errorf("the receiver says that it has %d bytes of %d", at.Offset, t.Header.Size)
+	}
+	return at, nil
+}
+
+// sendRest copies the bytes after the offset from in to w.
+func (t *transfer) sendRest(w io.Writer, in io.Reader, at Offset) error {
+	start := Report{StepCopying, at.Offset}
+	t.tracker.note(start)
+	if !at.Reports {
+		w = io.MultiWriter(w, &counter{t.tracker, start})
+	}
+	rest := t.Header.Size - at.Offset
+	n, err := io.CopyBuffer(w, io.LimitReader(in, rest), make([]byte, 256<<10))
+	if err == nil && n < rest {
+		return fmt.Errorf("%s has become shorter while it was sent", t.Sender.Path)
+	}
+	return err
 }

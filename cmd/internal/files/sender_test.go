@@ -2,6 +2,7 @@ package files
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"io"
 	"log/slog"
@@ -23,7 +24,13 @@ type link struct {
 	receiver *Receiver
 	breaks   []int64       // each stream in turn breaks after so many bytes; -1: it is not accepted
 	delay    time.Duration // before a break is noticed
-	offsets  []int64       // at which the attempts began to send
+	rate     int           // bytes a second; 0: no limit
+	stallAt  int64         // not 0: nothing moves after so many bytes
+	earlier  bool          // the receiver is of a release without Reports
+	mute     bool          // nothing of the receiver arrives
+	carried  int64         // bytes, in all streams
+	progress []Progress    // given to Progress
+	notices  []string      // given to Waiting
 	reasons  []string      // given to Retrying
 }
 
@@ -36,18 +43,42 @@ func (l *link) Pipe(ctx context.Context, to api.Target, _ time.Duration, in io.R
 		return errAway
 	}
 	begun(to.Node)
-	if len(l.breaks) == 0 {
-		return l.receiver.serve(ctx, func(error) {}, "a", bufio.NewReader(in), out)
+	defer context.AfterFunc(ctx, func() { in.Close() })()
+	var r io.Reader = &linkReader{l, ctx, bufio.NewReaderSize(in, 1<<20)} // an agent buffers that much
+	if l.mute {
+		out = io.Discard
 	}
-	_ = l.receiver.serve(ctx, func(error) {}, "a", bufio.NewReader(io.LimitReader(in, l.breaks[0])), out)
+	if len(l.breaks) == 0 {
+		return l.receiver.serve(ctx, func(error) {}, "a", bufio.NewReader(r), out)
+	}
+	_ = l.receiver.serve(ctx, func(error) {}, "a", bufio.NewReader(io.LimitReader(r, l.breaks[0])), out)
 	l.breaks = l.breaks[1:]
 	time.Sleep(l.delay)
 	return errAway
 }
 
-type noProgress struct{ io.Writer }
+// linkReader is the way to the receiver.
+type linkReader struct {
+	*link
+	ctx context.Context
+	r   io.Reader
+}
 
-func (noProgress) Close() error { return nil }
+func (l *linkReader) Read(b []byte) (int, error) {
+	if l.stallAt > 0 && l.carried >= l.stallAt {
+		<-l.ctx.Done()
+		return 0, l.ctx.Err()
+	}
+	n, err := l.r.Read(b[:min(len(b), 8<<10)])
+	if l.earlier {
+		copy(b, bytes.Replace(b[:n], []byte("wants_reports"), []byte("unknown_field"), 1))
+	}
+	if l.rate > 0 {
+		time.Sleep(time.Duration(n) * time.Second / time.Duration(l.rate))
+	}
+	l.carried += int64(n)
+	return n, err
+}
 
 var contents = strings.Repeat("0123456789", 100_000)
 
@@ -69,10 +100,8 @@ func newSender(t *testing.T, l *link) *Sender {
 	return &Sender{
 		Agent: l, Path: path, Header: NewHeader("copy", info), Timeout: time.Second, Retry: time.Minute,
 		Retrying: func(reason string) { l.reasons = append(l.reasons, reason) },
-		Progress: func(offset int64) io.WriteCloser {
-			l.offsets = append(l.offsets, offset)
-			return noProgress{io.Discard}
-		},
+		Waiting:  func(reason string) { l.notices = append(l.notices, reason) },
+		Progress: func(p Progress) { l.progress = append(l.progress, p) },
 	}
 }
 
@@ -86,16 +115,67 @@ func wantCopy(t *testing.T, done Done) {
 // Retry counts from the last progress, so a transfer may take longer than that.
 func TestSendResumes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &link{breaks: []int64{300_000, 300_000}, delay: time.Hour}
+		l := &link{breaks: []int64{300_000, 300_000}, rate: 10_000, delay: 40 * time.Second}
 		r, err := newSender(t, l).Send(t.Context(), "b")
 		if err != nil || r.Resumed != 2 {
 			t.Fatalf("%+v, %v", r, err)
 		}
 		wantCopy(t, r.Done)
-		if len(l.offsets) != 3 || l.offsets[1] < 290_000 || l.offsets[2] < 590_000 {
-			t.Errorf("the attempts began at %v", l.offsets)
+		if l.carried > int64(len(contents))+20_000 {
+			t.Errorf("%d bytes were sent for %d", l.carried, len(contents))
 		}
 	})
+}
+
+// At 200 kbit/s the agent's buffer holds 40 s of the file. Progress is what the receiver has.
+func TestSlowTransferShowsProgressAndGoesOn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &link{rate: 25_000}
+		s := newSender(t, l)
+		s.Retry = 2 * time.Second
+		r, err := s.Send(t.Context(), "b")
+		if err != nil || r.Resumed != 0 || len(l.notices) != 0 {
+			t.Fatalf("%+v, %v, %q", r, err, l.notices)
+		}
+		wantCopy(t, r.Done)
+		for i, p := range l.progress {
+			arrived := int64(i+1) * int64(l.rate) / int64(time.Second/progressInterval)
+			if p.Bytes > arrived+1000 || p.Bytes < arrived-int64(l.rate) || p.Idle > time.Second {
+				t.Fatalf("%+v when %d bytes had arrived", p, arrived)
+			}
+		}
+	})
+}
+
+func TestReceiverWithoutReportsIsNotTakenForStalled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &link{rate: 10_000, earlier: true}
+		s := newSender(t, l)
+		s.Retry = 2 * time.Second
+		r, err := s.Send(t.Context(), "b")
+		if err != nil || len(l.notices) == 0 || !strings.Contains(l.notices[0], "b runs an earlier release") {
+			t.Fatalf("%v, %q", err, l.notices)
+		}
+		wantCopy(t, r.Done)
+	})
+}
+
+func TestRetryBoundsAnAttemptWithoutProgress(t *testing.T) {
+	for reason, l := range map[string]*link{
+		"b has reported no progress for":                        {rate: 100_000, stallAt: 100_000},
+		"b has accepted the transfer, but has not answered for": {mute: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s, start := newSender(t, l), time.Now()
+			_, err := s.Send(t.Context(), "b")
+			if took := time.Since(start); err == nil || !strings.Contains(err.Error(), reason+" 1m0s") || took > s.Retry+2*time.Second {
+				t.Errorf("after %v: %v", took, err)
+			}
+			if want := []string{reason + " 10s"}; !slices.Equal(l.notices, want) {
+				t.Errorf("the notices are %q, want %q", l.notices, want)
+			}
+		})
+	}
 }
 
 func TestSendGivesUpWithoutProgress(t *testing.T) {
@@ -125,8 +205,8 @@ func TestFileThatShrinksIsNotRetried(t *testing.T) {
 func TestSendToGroup(t *testing.T) {
 	l := &link{}
 	r, err := newSender(t, l).SendToGroup(t.Context(), "@g")
-	if err != nil || len(r.Copied) != 1 || len(r.Unreached) != 1 || len(l.offsets) != 0 {
-		t.Fatalf("%+v, %v; progress at %v", r, err, l.offsets)
+	if err != nil || len(r.Copied) != 1 || len(r.Unreached) != 1 || l.progress[0].Nodes != 2 {
+		t.Fatalf("%+v, %v; progress %v", r, err, l.progress)
 	}
 	wantCopy(t, r.Copied["b"])
 	if f := r.Failed["away"]; f.Outcome != api.NotDelivered || f.Code != api.CodeNodeFailed {
