@@ -1,6 +1,7 @@
 package unicast
 
 import (
+	"context"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -106,6 +107,25 @@ func handlerError(node, topic, text string) *RemoteError {
 		e.cause = f
 	}
 	return e
+}
+
+// EncodeHandlerError returns the status and the text with which a reply would report a handler's error.
+// A rejection counts as a failure. It is for Parley's own packages that report many results in one reply.
+func EncodeHandlerError(err error) (codec.Status, string) {
+	if IsRejection(err) || !errors.Is(err, ErrNoResult) {
+		return codec.StatusHandlerError, errorText(err)
+	}
+	return statusOf(context.Background(), new(codec.Envelope), err), errorText(err)
+}
+
+// DecodeHandlerError returns the outcome and the cause that [EncodeHandlerError] has encoded on node.
+// It is for Parley's own packages.
+func DecodeHandlerError(node, topic string, status codec.Status, text string) (Outcome, error) {
+	if status != codec.StatusHandlerError && status != codec.StatusTimeout {
+		status = codec.StatusForgotten // the handler has seen the message, so no status may say NOT DELIVERED
+	}
+	_, e := outcome(&codec.Envelope{To: node, Topic: topic}, &codec.Reply{Status: status, Text: text})
+	return e.Outcome, e.Err
 }
 
 // printable replaces what package codec does not let travel as text, and cuts s at limit bytes.
