@@ -3,6 +3,7 @@ package pubsub
 import (
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
 )
@@ -17,7 +18,27 @@ type run struct {
 	codec.TopicRun
 	from   string
 	result *result // if Acked
-	loan   *loan   // nil: the bodies are left to the garbage collector
+
+	// See memory.go.
+	loan    *loan // nil: the bodies are left to the garbage collector
+	memory  *queueMemory
+	holders atomic.Int32 // the subscriptions that have not finished it
+}
+
+// isStampOnly reports whether r only says when its topic was last kept or released; see kept.go.
+func (r *run) isStampOnly() bool { return r.Kind == codec.TopicReplay && r.Stamp != 0 && r.isEmpty() }
+
+// isEmpty reports whether r is a single message without a body.
+func (r *run) isEmpty() bool { return len(r.Bodies) == 1 }
+
+func (r *run) hasMessages() bool { return r.Kind != codec.TopicGap && !r.isStampOnly() }
+
+// lost returns how many messages a subscription misses if r is dropped.
+func (r *run) lost() int {
+	if r.isStampOnly() {
+		return 0
+	}
+	return r.Count
 }
 
 // call is a request of a peer, with its runs decoded.
@@ -68,15 +89,10 @@ func parseInterest(b []byte) (codec.TopicInterest, error) {
 	if err != nil {
 		return in, err
 	}
-	size := 0
 	for _, s := range in.Selectors {
 		if err := errors.Join(CheckPattern(s.Pattern), checkGroup(s.Group)); err != nil {
 			return in, err
 		}
-		size += s.Size()
-	}
-	if size > maxInterestBytes {
-		return in, fmt.Errorf("%w: patterns of %d bytes", errMalformed, size)
 	}
 	return in, nil
 }

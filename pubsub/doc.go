@@ -17,13 +17,15 @@
 // when a queue is full or a node is listed as failed, and [OnLagged] tells the subscriber how many.
 // Queues are in memory: what a crashed publisher had not sent is lost without a report.
 //
+// A slow link slows its publisher; a slow handler does not. [Topics.Publish] says when it stops waiting for a node.
+//
 // Each [Group] gets one more copy, at a member that is free. Those copies have no order.
 //
 // # Interest
 //
 // A node's interest is the set of its patterns, with a revision. Its metadata says only that it has one; see
 // [Service]. A node that publishes fetches the interest of those members, which registers it there. They notify
-// it of new revisions, and it fetches again. So a change costs two calls for each publisher, and no gossip.
+// it of new revisions, and it fetches the changes. So a change costs two calls for each publisher, and no gossip.
 // In a cluster of up to 16 members, a publisher registers with all.
 //
 // Gossip cannot tell when all publishers have heard of a new subscriber. Therefore publishers also register with
@@ -31,7 +33,8 @@
 // calls the witnesses. They name the publishers, and name the subscriber to those that register later.
 // If nearly all witnesses have just failed, appeared or lack this package, a node calls all members instead.
 //
-// An observer cannot be notified. It uses fetched interest for one second, which Known waits out.
+// An observer cannot be notified. It uses fetched interest for a second, or for four round trips if that
+// is longer. Known waits that out.
 //
 // # Policy
 //

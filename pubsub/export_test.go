@@ -1,5 +1,7 @@
 package pubsub
 
+import "slices"
+
 // Witnesses returns the names of the members that are witnesses in this node's view.
 func (t *Topics) Witnesses() (names []string) {
 	for i := range t.witnesses() {
@@ -11,10 +13,21 @@ func (t *Topics) Witnesses() (names []string) {
 // Crowd makes this node a witness of more publishers and new subscribers than a small reply holds.
 // They are other instances of name.
 func (t *Topics) Crowd(name string) {
-	t.sub.mu.Lock()
-	defer t.sub.mu.Unlock()
+	t.interest.mu.Lock()
+	defer t.interest.mu.Unlock()
 	for id := range uint64(4000) {
 		c := t.hearOf(instance{name, 2 + id})
-		t.sub.watchers[c.instance], t.sub.newcomers[c.instance] = &watcher{contact: c}, &c
+		t.interest.watchers[c.instance], t.interest.newcomers[c.instance] = &watcher{contact: c}, &c
 	}
+}
+
+// OwnPatterns returns the sorted patterns that this node subscribes to.
+func (t *Topics) OwnPatterns() (all []string) {
+	t.interest.mu.Lock()
+	defer t.interest.mu.Unlock()
+	for s := range t.interest.selectors {
+		all = append(all, s.pattern)
+	}
+	slices.Sort(all)
+	return all
 }

@@ -69,12 +69,14 @@ func TestSilentMemberDelaysPublishOnceAndIsNamed(t *testing.T) {
 	simulate(t, func(w *world) {
 		a, b := w.node("a"), w.node("b")
 		w.publish(b, "t", "")
+		w.subscribe(b, "other", ignore)
+		w.Converge()
 		w.Cut("b")
 		began := time.Now()
 		for range 3 {
 			w.equal("lacking", w.publish(a, "t", "").Lacking, "[b]")
 		}
-		w.equal("waited", time.Since(began), time.Second)
+		w.equal("waited", time.Since(began), 2*time.Second) // a has no connection to b, so b may be far away
 		_, err := a.Topics.Publish(w.Context(), "t", nil, pubsub.Acked)
 		w.equal("incomplete", errors.Is(err, pubsub.ErrIncomplete), true)
 

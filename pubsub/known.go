@@ -6,20 +6,21 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 const (
-	leaseTime = time.Second // for which an observer uses fetched interest
-
 	// The changes within a gap are gathered. It grows with the publishers, so that a node sends
 	// fewer than 2,000 notifications a second.
 	minGap          = 10 * time.Millisecond
 	gapPerPublisher = 500 * time.Microsecond
+
+	maxLapsed = 1024
 )
 
 // watcher is a publisher that is notified of this node's changes.
@@ -27,12 +28,6 @@ type watcher struct {
 	contact
 	confirmed uint64 // the revision that it is known to have
 	notifying bool
-}
-
-// lease is the time until which an observer may use a revision.
-type lease struct {
-	revision uint64
-	until    time.Time
 }
 
 // Known returns nil once all publishers among the live members send to the subscription. That includes
@@ -43,39 +38,36 @@ type lease struct {
 // and in the first 40 s of this node also for a crashed witness.
 // If ctx ends first, the error names the nodes that have not answered, and the subscription goes on.
 func (s *Subscription) Known(ctx context.Context) error {
-	x := &s.t.sub
+	x := &s.t.interest
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.ctx, func() { cancel(ErrClosed) })()
-	for round := 0; s.ctx.Err() == nil; round++ {
+
+	// Nothing announces the end of a lease or the failure of a publisher, so it also looks by itself.
+	poll := await.Backoff{Min: 15 * time.Millisecond, Max: 120 * time.Millisecond}
+	for s.ctx.Err() == nil {
 		var news <-chan struct{}
 		missing := x.introduce(ctx)
 		if missing == nil {
-			if missing, news = x.unconfirmed(s.revision); missing == nil {
-				return nil
-			}
+			missing, news = x.unconfirmed(s.revision)
 		}
-		if !wait(ctx, news, backoff(min(round, 3))) {
+		if missing == nil {
+			return nil
+		}
+		if !wait(ctx, news, poll.Next()) {
 			return fmt.Errorf("pubsub: the subscription to %q is not confirmed by %s: %w", s.pattern, nameSome(missing), context.Cause(ctx))
 		}
 	}
 	return fmt.Errorf("pubsub: the subscription to %q is %w", s.pattern, ErrClosed)
 }
 
-func nameSome(names []string) string {
-	const most = 5
-	if names = slices.Sorted(slices.Values(names)); len(names) > most {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
-	}
-	return strings.Join(names, ", ")
-}
-
 // unconfirmed returns the publishers that may lack revision.
-func (x *subscriber) unconfirmed(revision uint64) (names []string, news <-chan struct{}) {
+func (x *interest) unconfirmed(revision uint64) (names []string, news <-chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	x.reviveLapsed()
 	for _, w := range x.watchers {
-		if w.confirmed < revision && x.locate(&w.contact) <= alive {
+		if w.confirmed < revision && x.locate(&w.contact).mayBeAlive() {
 			names = append(names, w.name)
 		}
 	}
@@ -85,51 +77,8 @@ func (x *subscriber) unconfirmed(revision uint64) (names []string, news <-chan s
 	return names, x.progress.Next()
 }
 
-// serveFetch registers a publisher or grants an observer a lease, and returns the interest.
-func (x *subscriber) serveFetch(from instance, observer, withNewcomers bool) ([]byte, error) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	in := codec.TopicInterest{Revision: x.revision, MaxCall: x.mail.MaxReserved()}
-	if withNewcomers {
-		x.sweep()
-		in.Newcomers = x.testify(slices.Collect(maps.Values(x.newcomers)))
-	}
-	if observer {
-		x.leasedUntil = x.addLease(x.revision, leaseTime)
-	} else if !x.watch(from) {
-		return nil, notListed(from)
-	}
-	for s, e := range x.entries {
-		in.Selectors = append(in.Selectors, codec.TopicSelector{Pattern: s.pattern, Group: s.group, Revision: e.revision})
-	}
-	return in.Append(nil), nil
-}
-
-func notListed(i instance) error {
-	return fmt.Errorf("%w: this instance of %s is not listed as a member", unicast.ErrBusy, i.name)
-}
-
-// addLease notes that an observer may use revision for d, and returns the end of that. x.mu is held.
-func (x *subscriber) addLease(revision uint64, d time.Duration) time.Time {
-	now := time.Now()
-	until := now.Add(d)
-	x.leases = slices.DeleteFunc(x.leases, func(l lease) bool { return l.revision == revision && !l.until.After(until) || now.After(l.until) })
-	x.leases = append(x.leases, lease{revision, until})
-	return until
-}
-
-// sweep forgets ended publishers, and newcomers that have gone or that gossip has spread. x.mu is held.
-func (x *subscriber) sweep() {
-	if time.Since(x.swept) < time.Second {
-		return
-	}
-	x.swept = time.Now()
-	maps.DeleteFunc(x.watchers, func(_ instance, w *watcher) bool { return x.locate(&w.contact) == left })
-	maps.DeleteFunc(x.newcomers, func(_ instance, n *contact) bool { return time.Since(n.heard) > newcomerTime || x.locate(n) == left })
-}
-
 // watch registers a publisher, if there is room. x.mu is held.
-func (x *subscriber) watch(publisher instance) bool {
+func (x *interest) watch(publisher instance) bool {
 	if x.watchers[publisher] != nil {
 		return true
 	}
@@ -138,54 +87,135 @@ func (x *subscriber) watch(publisher instance) bool {
 	}
 	w := &watcher{contact: x.hearOf(publisher)}
 	x.watchers[publisher] = w
-	if len(x.entries) > 0 {
+	if len(x.selectors) > 0 {
 		x.startNotifying(w)
 	}
 	return true
 }
 
-// changed begins a new revision. x.mu is held.
-func (x *subscriber) changed() {
-	x.revision++
-	x.pub.announce(x.self(), x.revision)
+// sweep retires the publishers that are gone, and forgets newcomers that are gone or that gossip has spread.
+// x.mu is held.
+func (x *interest) sweep() {
+	if time.Since(x.swept) < time.Second {
+		return
+	}
+	x.swept = time.Now()
 	for _, w := range x.watchers {
-		x.startNotifying(w)
+		if x.locate(&w.contact) == left {
+			x.retire(w)
+		}
 	}
+	maps.DeleteFunc(x.newcomers, func(_ instance, n *contact) bool {
+		return time.Since(n.heard) > newcomerTime || x.locate(n) == left
+	})
 }
 
-func (x *subscriber) startNotifying(w *watcher) {
-	if !w.notifying {
-		w.notifying = x.spawn(func() { x.notify(w) })
+// retire stops notifying a publisher that counts as left. x.mu is held.
+//
+// One that this node has only forgotten, or never listed, may still run, as a laptop does after a long sleep.
+// It has seen no fault and relies on being notified. So it becomes lapsed: it is watched again once it is listed.
+func (x *interest) retire(w *watcher) {
+	if x.watchers[w.instance] != w {
+		return
 	}
+	delete(x.watchers, w.instance)
+	if x.hasEnded(w.contact) {
+		return
+	}
+	if x.lapsed == nil {
+		x.lapsed = make(map[string]contact)
+		x.crew.Start(x.awaitLapsed)
+	}
+	if len(x.lapsed) >= maxLapsed {
+		oldest := slices.MinFunc(slices.Collect(maps.Values(x.lapsed)), func(a, b contact) int { return a.heard.Compare(b.heard) })
+		delete(x.lapsed, oldest.name)
+	}
+	w.heard = time.Now()
+	x.lapsed[w.name] = w.contact
 }
 
-// notify runs until w has the latest revision or has ended.
-func (x *subscriber) notify(w *watcher) {
-	for failures := 0; ; {
+// hasEnded reports whether c has said goodbye, or has been replaced by another instance.
+func (x *interest) hasEnded(c contact) bool {
+	m, ok := x.node.Member(c.name)
+	if m.Instance == c.id {
+		return ok && m.Status == cluster.Left
+	}
+	return ok && c.listed
+}
+
+// awaitLapsed follows the members until no publisher is lapsed.
+func (x *interest) awaitLapsed() {
+	for await.Sleep(x.notifying, 10*minGap) {
+		news := x.node.GroupsChanged()
 		x.mu.Lock()
-		revision, presence := x.revision, x.locate(&w.contact)
-		pause := minGap + time.Duration(len(x.watchers))*gapPerPublisher
-		if presence == left || w.confirmed == revision {
-			w.notifying = false
+		x.reviveLapsed()
+		if len(x.lapsed) == 0 {
+			x.lapsed = nil
 			x.mu.Unlock()
 			return
 		}
 		x.mu.Unlock()
-		if presence == alive && x.confirm(w, revision) {
-			failures = 0
-		} else {
-			pause = backoff(failures)
-			failures++
+		select {
+		case <-news:
+		case <-x.notifying.Done():
 		}
-		if !wait(x.notifying, nil, pause) {
+	}
+}
+
+// reviveLapsed watches the lapsed publishers that are listed as alive. x.mu is held.
+func (x *interest) reviveLapsed() {
+	for name, c := range x.lapsed {
+		if x.presenceOf(c.instance) == alive {
+			x.watch(c.instance)
+			x.startNotifying(x.watchers[c.instance]) // also of the end of the last subscription
+			delete(x.lapsed, name)
+		} else if x.hasEnded(c) {
+			delete(x.lapsed, name)
+		}
+	}
+}
+
+// startNotifying needs x.mu.
+func (x *interest) startNotifying(w *watcher) {
+	if !w.notifying {
+		w.notifying = x.crew.Start(func() { x.notify(w) })
+	}
+}
+
+// notify runs until w has the latest revision or is retired.
+func (x *interest) notify(w *watcher) {
+	retry := newBackoff()
+	for {
+		x.mu.Lock()
+		revision := x.revision
+		presence := x.locate(&w.contact)
+		pause := minGap + time.Duration(len(x.watchers))*gapPerPublisher
+		if presence == left {
+			x.retire(w)
+		}
+		w.notifying = presence != left && w.confirmed < revision
+		done := !w.notifying
+		x.mu.Unlock()
+		if done {
+			return
+		}
+
+		if presence == alive && x.confirm(w, revision) {
+			retry.Reset()
+		} else {
+			pause = retry.Next()
+		}
+		if !await.Sleep(x.notifying, pause) {
 			return
 		}
 	}
 }
 
-func (x *subscriber) confirm(w *watcher, revision uint64) bool {
+// confirm tells w of a revision, and reports whether w has fetched it.
+func (x *interest) confirm(w *watcher, revision uint64) bool {
 	x.count.notified.Add(1)
-	if _, err := x.call(x.notifying, w.instance, codec.TopicNotify, revision); err != nil && !errors.Is(err, unicast.ErrNoListener) {
+	_, err := x.call(x.notifying, w.instance, codec.TopicCall{Op: codec.TopicNotify, Number: revision})
+	if err != nil && !errors.Is(err, unicast.ErrNoListener) { // a node that has closed its topics publishes no more
 		return false
 	}
 	x.mu.Lock()

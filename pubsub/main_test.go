@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/pubsub"
@@ -33,6 +34,7 @@ type world struct {
 	limits pubsub.Config // of the nodes that start from now on
 
 	// Of the nodes without gossip.
+	network    *simnet.Network
 	maxMessage int
 	patience   time.Duration // for Known and Publish
 }

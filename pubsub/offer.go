@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -15,44 +16,53 @@ const Service = "parley-topics"
 // offerLinger keeps short-lived subscriptions from changing the node's metadata each time.
 const offerLinger = time.Minute
 
-// offerAndAdd adds s, after offering Service if need be.
-func (x *subscriber) offerAndAdd(s *Subscription) error {
+// whileOffered offers Service if need be, and calls add before the offer can be withdrawn.
+func (x *interest) whileOffered(add func() error) error {
 	if x.ctx.Err() != nil || !x.offering.acquire(x.ctx) {
 		return ErrClosed
 	}
 	defer x.offering.release()
 	if !x.offered {
-		mailbox, err := x.node.Lookup(x.node.Name(), unicast.ServiceRep)
-		if err == nil {
-			err = x.node.Advertise(Service, mailbox.URL[strings.LastIndexByte(mailbox.URL, ':'):])
-		}
-		if err != nil {
-			x.mu.Lock()
-			defer x.mu.Unlock()
-			if x.ended {
-				return ErrClosed
-			}
+		if err := x.advertise(); err != nil {
 			return fmt.Errorf("cannot tell the cluster that %s subscribes: %w", x.node.Name(), err)
 		}
-		x.offered = x.spawn(x.keepOffer)
+		x.offered = x.crew.Start(x.keepOffer)
 	}
-	return x.add(s)
+	return add()
+}
+
+func (x *interest) advertise() error {
+	mailbox, err := x.node.Lookup(x.node.Name(), unicast.ServiceRep)
+	if err != nil {
+		return err
+	}
+	port := mailbox.URL[strings.LastIndexByte(mailbox.URL, ':'):]
+	return x.node.Advertise(Service, port)
 }
 
 // keepOffer withdraws Service at Close, or once the interest has been empty from one look to the next.
-func (x *subscriber) keepOffer() {
-	for seen, over := uint64(0), false; !over; {
-		closed := !wait(x.ctx, nil, offerLinger/2)
+func (x *interest) keepOffer() {
+	var seen uint64 // the revision at the last look
+	for over := false; !over; {
+		closed := !await.Sleep(x.ctx, offerLinger/2)
 		x.offering <- struct{}{}
 		x.mu.Lock()
-		seen, over = x.revision, closed || len(x.entries) == 0 && x.revision == seen
+		over = closed || len(x.selectors) == 0 && x.revision == seen
+		seen = x.revision
 		x.mu.Unlock()
 		if over {
-			x.introducing <- struct{}{} // Known ends with its subscription
-			x.offered, x.introduction = false, introduction{}
-			x.introducing.release()
-			_ = x.node.Withdraw(Service) // fails only if the node has stopped
+			x.withdrawOffer()
 		}
 		x.offering.release()
 	}
+}
+
+// withdrawOffer needs x.offering. Later publishers will not hear of this node, so the next subscription
+// has to meet the witnesses again.
+func (x *interest) withdrawOffer() {
+	x.introducing <- struct{}{} // a Known that holds it ends with its subscription
+	x.introduction = introduction{}
+	x.introducing.release()
+	x.offered = false
+	_ = x.node.Withdraw(Service) // fails only if the node has stopped
 }

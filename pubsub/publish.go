@@ -1,7 +1,6 @@
 package pubsub
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -23,8 +22,11 @@ const (
 	Acked PublishOption = 1 << iota
 
 	// Keep makes this node keep the message for later subscriptions outside of groups, in place of the one
-	// that it kept for the topic. An empty body is published and ends the keeping. Kept messages end with
-	// the node. A subscription gets one from each publisher, possibly after newer messages without Keep.
+	// that was kept for the topic. An empty body is published and ends the keeping. Kept messages end with
+	// their node. A subscription may get one after newer messages without Keep.
+	//
+	// If several nodes keep one topic, the latest message by their clocks wins. A subscription never gets
+	// an older one after it; if that was on its way, it counts as missed.
 	Keep
 
 	// RequireSubscribers makes Publish fail with [ErrNoSubscribers] if no node or group subscribes.
@@ -47,9 +49,13 @@ type Receipt struct {
 	// Without Acked, only a full queue or a smaller message limit is known in time.
 	Failed map[string]error
 
-	Lacking []string // members whose latest interest did not arrive in time; they may have subscribers, or know of new ones
-	Down    []string // subscribers that are listed as failed; they learn how much they missed if they return, a group with its next message
-	Denied  []string // subscribers that this node's policy excludes
+	Lacking []string // members whose interest did not arrive in time; they may have subscribers, or know of new ones
+
+	// Down lists the subscribers that are listed as failed. They learn how much they missed if they return.
+	// It includes those that failed before this node had fetched their patterns, whatever the topic.
+	Down []string
+
+	Denied []string // subscribers that this node's policy excludes
 }
 
 // Complete reports whether Failed and Lacking are empty.
@@ -69,8 +75,13 @@ func failure(target string, outcome unicast.Outcome, err error) error {
 // Publish queues a message for all subscribers of topic, on this node too. body has at most the mailbox's
 // MaxMessage bytes, and is not used after Publish returns. The headers of ctx go with it; see codec.WithHeaders.
 //
-// Publish waits up to Config.InterestWait for interest that it knows to lack. It also waits for room in the
-// queue for a node, unless that node has been silent for a second. Only with [Acked] does it wait for handlers.
+// Publish waits up to Config.InterestWait for the interest of members that are new to it. Only with [Acked]
+// does it wait for handlers.
+//
+// While the queue for a subscriber's node is full, Publish waits for room, in the order of the calls.
+// It drops the copy for that node instead, and the subscribers there learn of it, in two cases:
+//   - No bytes have moved to the node for a second and three round trips.
+//   - The node is more than Config.MaxLag behind, and another receiver of the message keeps up.
 //
 // After [Topics.Drain] a queued message could be lost with the node. Publish then waits as [Topics.Flush] does,
 // and fails with [ErrIncomplete] if the message was dropped. Once the mailbox accepts no further calls, it fails
@@ -127,13 +138,14 @@ type outcome struct {
 // mailboxOverhead is what unicast.Messenger.MaxReserved adds to the message limit. It holds any head.
 const mailboxOverhead = 1<<10 + codec.HeadersOverhead
 
+// publish queues a message for all its receivers. It locks x.mu.
 func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte, o PublishOption, r *Receipt) (rest pending, err error) {
-	if limit := x.maxCall - mailboxOverhead; len(body) > limit {
-		return rest, &codec.LimitError{What: "body", Size: len(body), Limit: limit}
+	if err := checkSize(body, x.maxCall); err != nil {
+		return rest, err
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	route, err := x.awaitRoute(ctx, h.Topic, len(body))
+	route, err := x.awaitRoute(ctx, h.Topic, h.Size()+len(body))
 	if err != nil {
 		return rest, err
 	}
@@ -146,8 +158,10 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 		}
 		rest.release = release
 	}
+	var kept *keptMessage
 	if o&Keep != 0 {
-		if err := x.keep(*h, body); err != nil {
+		kept, err = x.keep(*h, body, route)
+		if err != nil {
 			return rest, err
 		}
 	}
@@ -172,13 +186,11 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 		h.Ack = x.nextNumber()
 	}
 	for _, p := range route.peers {
-		if o&Keep != 0 {
-			h.Through = p.have
-		}
-		if b, err := x.queue(p, h, body); err != nil {
+		b, err := x.queue(p, h, body, kept)
+		if err != nil {
 			r.fail(p.name, failure(p.name, unicast.NotDelivered, err))
 		} else if awaited {
-			rest.outcomes = append(rest.outcomes, x.outcomeAt(p, b, h.Ack))
+			rest.outcomes = append(rest.outcomes, x.outcomeAt(p, b, h))
 		}
 	}
 	if o&(RequireSubscribers|Keep) == RequireSubscribers && r.Nodes+r.Groups == 0 {
@@ -193,47 +205,12 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	return rest, nil
 }
 
-// awaitRoute returns the route of topic when there is nothing more to wait for. It releases x.mu while it waits.
-func (x *publisher) awaitRoute(ctx context.Context, topic string, size int) (*route, error) {
-	if x.routes[topic] == nil {
-		if err := CheckTopic(topic); err != nil {
-			return nil, err
-		}
+// checkSize returns an error if a message with body does not fit a call of maxCall bytes.
+func checkSize(body []byte, maxCall int) error {
+	if limit := maxCall - mailboxOverhead; len(body) > limit {
+		return &codec.LimitError{What: "body", Size: len(body), Limit: limit}
 	}
-	x.renewLease()
-	for began := (time.Time{}); ; {
-		if x.closed {
-			return nil, ErrClosed
-		}
-		if err := ctx.Err(); err != nil {
-			return nil, err
-		}
-		x.followMembers()
-		var pause time.Duration
-		if len(x.lacking) > 0 {
-			if began.IsZero() {
-				began = time.Now()
-			}
-			// A silent member delays the messages of one second, not each message by a second.
-			for _, since := range x.lacking {
-				if pause = x.cfg.InterestWait - max(time.Since(since), time.Since(began)); pause > 0 {
-					break
-				}
-			}
-		}
-		if pause <= 0 {
-			route := x.route(topic)
-			for _, p := range route.peers {
-				if !x.hasRoom(p, size) {
-					pause = max(pause, stallTime-time.Since(p.busySince))
-				}
-			}
-			if pause <= 0 {
-				return route, nil
-			}
-		}
-		x.await(ctx, pause)
-	}
+	return nil
 }
 
 // gatherDelivered adds to r the receivers that a message without Acked may not have reached.
@@ -291,30 +268,6 @@ func gather(ctx context.Context, outcomes []outcome, r Receipt) (_ Receipt, defe
 	return r, deferred
 }
 
-type keptMessage struct {
-	codec.TopicHead
-	body []byte
-}
-
-// keep replaces the kept message of a topic. x.mu is held.
-func (x *publisher) keep(h codec.TopicHead, body []byte) error {
-	size, i := x.stats.KeptBytes+len(body), slices.IndexFunc(x.kept, func(k keptMessage) bool { return k.Topic == h.Topic })
-	if i >= 0 {
-		size -= len(x.kept[i].body)
-	}
-	if size > MaxKeptBytes || i < 0 && len(body) > 0 && len(x.kept) == MaxKept {
-		return fmt.Errorf("%w: a node keeps at most %d topics and %d bytes; keep an empty body to release a topic", ErrQuota, MaxKept, MaxKeptBytes)
-	}
-	if i >= 0 {
-		x.kept = slices.Delete(x.kept, i, i+1)
-	}
-	if h.Kind = codec.TopicReplay; len(body) > 0 {
-		x.kept = append(x.kept, keptMessage{h, bytes.Clone(body)})
-	}
-	x.stats.KeptBytes = size
-	return nil
-}
-
 // Flush waits until the messages published so far have left their queues: delivered to their nodes, handled by
 // their groups, or dropped. It does not wait for nodes that are listed as failed.
 // If ctx ends or [Topics.Close] comes first, the error names the nodes and groups that remain.
@@ -323,13 +276,14 @@ func (t *Topics) Flush(ctx context.Context) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	var waiting []string
-	for last := x.number; ; x.await(ctx, time.Minute) {
+	last := x.number
+	for {
 		if x.closed && waiting != nil {
 			return fmt.Errorf("pubsub: flush: messages for %s were dropped: %w", nameSome(waiting), ErrClosed)
 		}
 		waiting = nil
 		for _, p := range x.peers {
-			if p.presence == alive && len(p.batches) > 0 && p.batches[0].number <= last {
+			if p.presence == alive && p.holds(last) {
 				waiting = append(waiting, p.name)
 			}
 		}
@@ -344,5 +298,6 @@ func (t *Topics) Flush(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return fmt.Errorf("pubsub: flush: messages for %s are still queued: %w", nameSome(waiting), context.Cause(ctx))
 		}
+		x.await(ctx, time.Minute)
 	}
 }

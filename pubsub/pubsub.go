@@ -6,14 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -41,10 +39,17 @@ type Directory interface {
 // Config configures [Topics]. The zero value works.
 type Config struct {
 	// QueueBytes bounds each queue: of a subscription, and at the publisher that for a node or a group.
-	// One larger message may exceed it. Default 8 MiB.
+	// One message may exceed it, and so may those on their way to a node. All queues also share the
+	// memory of the mailbox. Default 8 MiB.
 	QueueBytes int
 
-	// InterestWait is how long Publish waits for a member's interest. Default 1 s.
+	// MaxLag is how far a node with a full queue may fall behind before Publish stops waiting for it,
+	// so that other nodes are not held up. Four round trips are added. Publish always waits if no other
+	// receiver of the message keeps up. Default 2 s; negative: no limit.
+	MaxLag time.Duration
+
+	// InterestWait is how long Publish waits for a member's interest, beyond the round trips
+	// that fetching it takes. Default 1 s.
 	InterestWait time.Duration
 
 	// GroupTimeout ends the context of a handler in a group. It begins when the member gets the
@@ -66,7 +71,7 @@ const (
 	MaxKeptBytes = 4 << 20 // of all kept bodies
 
 	maxInterestBytes = 256 << 10
-	maxPeers         = 8192 // entries of each table that peers can add to
+	maxPeers         = codec.MaxTopicInstances // entries of each table that peers can add to
 )
 
 // Causes, for errors.Is.
@@ -88,15 +93,15 @@ type Topics struct {
 	lines  *quiet.Queue
 	opened time.Time
 
-	// A goroutine that locks both locks sub first.
-	sub subscriber
-	pub publisher
+	// Each of the three has a lock. A goroutine takes them in this order.
+	sub      subscriber
+	interest interest
+	pub      publisher
 
-	ctx     context.Context // ends with Close
-	cancel  context.CancelFunc
-	spawnMu sync.Mutex
-	workers sync.WaitGroup
-	count   counters
+	ctx    context.Context // ends with Close
+	cancel context.CancelFunc
+	crew   await.Crew // all goroutines; Close waits for them
+	count  counters
 }
 
 // logQueueSize is how many lines wait for Config.Logger. More are dropped and counted.
@@ -109,12 +114,14 @@ func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) 
 		return nil, errors.New("pubsub: config: QueueBytes and InterestWait cannot be negative")
 	}
 	cfg.QueueBytes = cmp.Or(cfg.QueueBytes, 8<<20)
+	cfg.MaxLag = cmp.Or(cfg.MaxLag, 2*time.Second)
 	cfg.InterestWait = cmp.Or(cfg.InterestWait, time.Second)
 	cfg.GroupWait = cmp.Or(cfg.GroupWait, 30*time.Second)
 	lines := quiet.NewQueue(cmp.Or(cfg.Logger, slog.Default()).With("node", node.Name()), logQueueSize)
 	t := &Topics{node: node, mail: mail, cfg: cfg, opened: time.Now(), log: quiet.New(lines.Logger()), lines: lines}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.sub.init(t)
+	t.interest.init(t)
 	t.pub.init(t)
 	if err := mail.ReserveBorrowing(reservedTopic, t.serve); err != nil {
 		t.cancel()
@@ -128,18 +135,8 @@ func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) 
 // Drain prepares the end of the node; call it before the mailbox shuts down. It drains all subscriptions
 // and then calls [Topics.Flush]. Afterwards Subscribe fails, and each Publish waits for its message to leave.
 func (t *Topics) Drain(ctx context.Context) error {
-	defer t.sub.stopNotifying()
-	var err error
-	var first *DrainError
-	for _, s := range t.sub.withdrawAll() {
-		switch cut := s.drain(ctx); {
-		case cut == nil:
-		case first == nil:
-			first, err = cut, cut
-		default:
-			first.Handlers += cut.Handlers
-		}
-	}
+	defer t.interest.stopNotifying()
+	err := t.sub.drain(ctx)
 	t.pub.draining.Store(true)
 	return errors.Join(err, t.Flush(ctx))
 }
@@ -147,25 +144,14 @@ func (t *Topics) Drain(ctx context.Context) error {
 // Close drops what is queued, cancels the contexts of handlers and waits for them.
 // It may be called more than once, but not by a handler. It returns nil.
 func (t *Topics) Close() error {
-	t.spawnMu.Lock()
+	t.crew.Dismiss()
 	t.cancel()
-	t.spawnMu.Unlock()
 	t.pub.close()
 	t.sub.withdrawAll()
-	t.workers.Wait()
+	t.crew.Wait()
+	t.sub.close()
 	t.lines.Close()
 	return nil
-}
-
-// spawn runs f in a goroutine that Close waits for, unless Close has begun.
-func (t *Topics) spawn(f func()) bool {
-	t.spawnMu.Lock()
-	defer t.spawnMu.Unlock()
-	if t.ctx.Err() != nil {
-		return false
-	}
-	t.workers.Go(f)
-	return true
 }
 
 // serve answers the calls of peers. body is valid until it returns.
@@ -177,18 +163,21 @@ func (t *Topics) serve(ctx context.Context, from string, body []byte) ([]byte, e
 	case t.ctx.Err() != nil:
 		return nil, unicast.ErrNoListener
 	case c.Op != codec.TopicJob && c.To != t.node.Instance():
+		// Revisions and numbers belong to one instance. Only a job suits whichever has the name.
 		return nil, fmt.Errorf("%w: the node has restarted", unicast.ErrBusy)
 	}
 	peer := instance{from, c.From}
 	switch c.Op {
-	case codec.TopicFetch, codec.TopicLease:
-		return t.sub.serveFetch(peer, c.Op == codec.TopicLease, c.Number != 0)
+	case codec.TopicFetch, codec.TopicLease, codec.TopicFetchChanges:
+		return t.interest.serveFetch(peer, c.TopicCall)
 	case codec.TopicIntroduce:
-		return t.sub.serveIntroduce(peer)
+		return t.interest.serveIntroduce(peer)
 	case codec.TopicNotify:
 		return nil, t.pub.serveNotify(ctx, peer, c.Number)
-	case codec.TopicBatch:
-		return t.sub.serveBatch(ctx, peer, &c), nil
+	case codec.TopicBatch, codec.TopicChainedBatch:
+		return t.sub.serveBatch(ctx, peer, &c)
+	case codec.TopicAwaitResults:
+		return t.sub.serveResults(ctx, peer, c.Number)
 	case codec.TopicCollect:
 		return t.sub.serveCollect(ctx, ackID{peer, c.Number})
 	case codec.TopicJob:
@@ -197,167 +186,8 @@ func (t *Topics) serve(ctx context.Context, from string, body []byte) ([]byte, e
 	return nil, errMalformed
 }
 
-// instance is one run of a node.
-type instance struct {
-	name string
-	id   uint64
-}
-
-func (t *Topics) self() instance { return instance{t.node.Name(), t.node.Instance()} }
-
-func (t *Topics) call(ctx context.Context, to instance, op codec.TopicOp, number uint64) ([]byte, error) {
-	return t.mail.RequestReserved(ctx, to.name, reservedTopic, codec.TopicCall{Op: op, From: t.node.Instance(), To: to.id, Number: number}.Append(nil))
-}
-
-// presence is what the member list says of an instance.
-type presence int
-
-const (
-	unlisted presence = iota // gossip may still bring it
-	alive
-	down // it has failed or has no mailbox, and may return
-	left
-)
-
-// gossipTime is how long an unlisted instance is expected to appear.
-const gossipTime = 10 * time.Second
-
-func (t *Topics) presenceOf(i instance) presence {
-	if ep, err := t.node.Lookup(i.name, unicast.ServiceRep); err == nil && ep.Instance == i.id {
-		return alive
-	}
-	switch m, ok := t.node.Member(i.name); {
-	case !ok || m.Instance != i.id:
-		return unlisted
-	case m.Status == cluster.Left:
-		return left
-	}
-	return down
-}
-
-// contact is an instance that this node has heard of, perhaps ahead of gossip.
-type contact struct {
-	instance
-	heard  time.Time
-	listed bool // at some time
-}
-
-func (t *Topics) hearOf(i instance) contact {
-	return contact{i, time.Now(), t.presenceOf(i) != unlisted}
-}
-
-// admits reports whether a table has room for i. Listed instances always fit. Other instance numbers are
-// only claims, of which a name gets a few.
-func admits[V any](t *Topics, table map[instance]V, i instance) bool {
-	if t.presenceOf(i) != unlisted {
-		return true
-	}
-	if len(table) >= maxPeers {
-		return false
-	}
-	const maxPerName = 4
-	n := 0
-	for other := range table {
-		if other.name == i.name {
-			n++
-		}
-	}
-	return n < maxPerName
-}
-
-// locate returns the presence of c. One that was replaced, or never appeared, has left.
-func (t *Topics) locate(c *contact) presence {
-	p := t.presenceOf(c.instance)
-	if p != unlisted {
-		c.listed = true
-	} else if c.listed || time.Since(c.heard) > gossipTime {
-		return left
-	}
-	return p
-}
-
-// semaphore has as many slots as its capacity.
-type semaphore chan struct{}
-
-// acquire takes a slot. It returns false if ctx ends while none is free.
-func (s semaphore) acquire(ctx context.Context) bool {
-	select {
-	case s <- struct{}{}:
-		return true
-	default:
-	}
-	select {
-	case s <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
-func (s semaphore) release() { <-s }
-
-// wait waits for news, which may be nil, for at most d. It reports whether ctx is still live.
-func wait(ctx context.Context, news <-chan struct{}, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-news:
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
-}
-
-// backoff returns the pause after that many failures in a row.
-func backoff(failures int) time.Duration { return 15 * time.Millisecond << min(failures, 6) }
-
-// CheckPattern returns the error that Subscribe has for an invalid pattern. It matches [ErrInvalid].
-// For a wildcard of NATS, MQTT or AMQP it names the pattern to use.
-func CheckPattern(p string) error {
-	err := cmp.Or(checkText(p), pattern.Check(p))
-	if ours := pattern.Translate(p); err == nil && ours != p {
-		err = fmt.Errorf("the only wildcard is a star, which at the end matches all the rest: write %q%s", ours, pattern.Widening(p))
-	}
-	if err != nil {
-		return fmt.Errorf("pattern %.80q is %w: %w", p, ErrInvalid, err)
-	}
-	return nil
-}
-
-// CheckTopic returns the error that Publish has for an invalid topic. It matches [ErrInvalid].
-func CheckTopic(topic string) error {
-	err := checkText(topic)
-	if err == nil && strings.ContainsAny(topic, "*>#+") && strings.Contains(pattern.Translate(topic), "*") {
-		err = errors.New("wildcards are for subscribers; publish to one whole topic")
-	}
-	if err != nil {
-		return fmt.Errorf("topic %.80q is %w: %w", topic, ErrInvalid, err)
-	}
-	return nil
-}
-
-func checkText(s string) error {
-	switch {
-	case s == "":
-		return errors.New("it is empty")
-	case s[0] == '$':
-		return unicast.ErrReservedTopic
-	case strings.TrimSpace(s) != s:
-		return errors.New("remove the blanks around it")
-	}
-	return codec.ValidTopic(s)
-}
-
-// checkGroup accepts "@" and a name, and "" for no group.
-func checkGroup(group string) error {
-	if group == "" {
-		return nil
-	}
-	if strings.Contains(group, "=") {
-		return fmt.Errorf("group %.80q is %w: give a name, not a tag", group, ErrInvalid)
-	}
-	if err := codec.ValidGroup(group); err != nil {
-		return fmt.Errorf("the group is %w: %w", ErrInvalid, err)
-	}
-	return nil
+// call sends c to one instance and returns the reply.
+func (t *Topics) call(ctx context.Context, to instance, c codec.TopicCall) ([]byte, error) {
+	c.From, c.To = t.node.Instance(), to.id
+	return t.mail.RequestReserved(ctx, to.name, reservedTopic, c.Append(nil))
 }

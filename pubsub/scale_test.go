@@ -2,6 +2,7 @@ package pubsub_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"log/slog"
@@ -15,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/pubsub"
@@ -28,30 +30,37 @@ type roster struct {
 	name             string
 	observer         bool
 
-	mu      sync.Mutex
-	members []cluster.Member
+	mu        sync.Mutex
+	members   []cluster.Member
+	forgotten string
+	changed   await.Bell // only by forget
 }
 
-func (r *roster) Name() string                 { return r.name }
-func (r *roster) BindHost() string             { return r.name }
-func (r *roster) IsObserver() bool             { return r.observer }
-func (*roster) Instance() uint64               { return 1 }
-func (*roster) Done() <-chan struct{}          { return nil }
-func (*roster) GroupsChanged() <-chan struct{} { return make(chan struct{}) }
-func (*roster) Identity() *identity.Identity   { return nil }
-func (*roster) Advertise(_, _ string) error    { return nil }
-func (*roster) Withdraw(string) error          { return nil }
+func (r *roster) Name() string                   { return r.name }
+func (r *roster) BindHost() string               { return r.name }
+func (r *roster) IsObserver() bool               { return r.observer }
+func (*roster) Instance() uint64                 { return 1 }
+func (*roster) Done() <-chan struct{}            { return nil }
+func (r *roster) GroupsChanged() <-chan struct{} { return r.changed.Next() }
+func (*roster) Identity() *identity.Identity     { return nil }
+func (*roster) Advertise(_, _ string) error      { return nil }
+func (*roster) Withdraw(string) error            { return nil }
 
 func (r *roster) Members() []cluster.Member {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Clone(r.members)
+	return slices.DeleteFunc(slices.Clone(r.members), func(m cluster.Member) bool { return m.Name == r.forgotten })
 }
 
 // Member is called only for instances that Lookup does not return. They are unlisted.
 func (*roster) Member(string) (cluster.Member, bool) { return cluster.Member{}, false }
 
-func (*roster) Lookup(node, _ string) (codec.Endpoint, error) {
+func (r *roster) Lookup(node, _ string) (codec.Endpoint, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if node == r.forgotten {
+		return codec.Endpoint{}, errors.New("no such member")
+	}
 	return codec.Endpoint{URL: "tcp://" + node + ":7000", Instance: 1}, nil
 }
 
@@ -80,6 +89,14 @@ func (r *roster) set(names []string, status cluster.Status, since time.Time) {
 	}
 }
 
+// forget takes one member off the list, in place of the one that it took off before.
+func (r *roster) forget(name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.forgotten = name
+	r.changed.Ring()
+}
+
 type rosterNode struct {
 	*pubsub.Topics
 	list    *roster
@@ -92,11 +109,11 @@ func (w *world) withoutGossip(n int) (witnesses, others []rosterNode, observer r
 	for i := range members {
 		members[i] = cluster.Member{Name: fmt.Sprintf("127.2.%d.%d", i/250, 1+i%250), Status: cluster.Alive, Instance: 1, Epoch: uint64(i)}
 	}
-	network := simnet.New(1)
+	w.network = simnet.New(1)
 	start := func(name string, observer bool) rosterNode {
 		list := &roster{name: name, observer: observer, members: slices.Clone(members)}
 		cfg := unicast.Config{RepPort: 7000, MaxMessage: w.maxMessage, Logger: slog.New(slog.DiscardHandler)}
-		process := network.Start(netip.MustParseAddr(name))
+		process := w.network.Start(netip.MustParseAddr(name))
 		underlay.Unicast(&cfg, process)
 		mail, err := unicast.Listen(list, unicast.NewMux(), cfg)
 		w.must(err)
@@ -116,6 +133,11 @@ func (w *world) withoutGossip(n int) (witnesses, others []rosterNode, observer r
 		}
 	}
 	return witnesses, others, observer
+}
+
+// slowDown makes all links of the nodes without gossip far, and thin unless rate is 0.
+func (w *world) slowDown(roundTrip time.Duration, rate int64) {
+	w.network.Add(simnet.Fault{Hits: func(from, to netip.Addr) bool { return from != to }, Latency: roundTrip / 2, Rate: rate})
 }
 
 // reaches checks how many nodes handle a message.

@@ -36,7 +36,7 @@ type counters struct {
 func (t *Topics) Stats() Stats {
 	t.pub.mu.Lock()
 	s := t.pub.stats
-	s.Kept = len(t.pub.kept)
+	s.Kept, s.KeptBytes = t.pub.kept.count, t.pub.kept.bytes
 	t.pub.mu.Unlock()
 	c := &t.count
 	s.Notified, s.Received, s.Unmatched, s.Forbidden = c.notified.Load(), c.received.Load(), c.unmatched.Load(), c.forbidden.Load()
@@ -52,29 +52,23 @@ func (t *Topics) Stats() Stats {
 
 // Usage returns the bounds and their use; of the queues, that of the fullest. It is for Parley's own packages.
 func (t *Topics) Usage() []meter.Limit {
+	_, patternBytes := t.interest.size()
 	t.sub.mu.Lock()
 	defer t.sub.mu.Unlock()
 	t.pub.mu.Lock()
 	defer t.pub.mu.Unlock()
-	fullest := 0
-	for _, e := range t.sub.entries {
-		for _, s := range e.subs {
-			s.mu.Lock()
-			fullest = max(fullest, s.bytes)
-			s.mu.Unlock()
-		}
-	}
+	_, fullest := t.sub.fullest()
 	for _, p := range t.pub.peers {
-		fullest = max(fullest, p.bytes)
+		fullest = max(fullest, p.unsentBytes)
 	}
 	for _, q := range t.pub.groups {
 		fullest = max(fullest, q.fullest())
 	}
 	return []meter.Limit{
 		meter.Count("topic_patterns", len(t.sub.entries), MaxPatterns, ""),
-		meter.Bytes("topic_pattern_bytes", t.sub.bytes, t.sub.maxBytes(), ""),
-		meter.Count("topic_kept", len(t.pub.kept), MaxKept, ""),
-		meter.Bytes("topic_kept_bytes", t.pub.stats.KeptBytes, MaxKeptBytes, ""),
+		meter.Bytes("topic_pattern_bytes", patternBytes, t.interest.maxBytes(), ""),
+		meter.Count("topic_kept", t.pub.kept.count, MaxKept, ""),
+		meter.Bytes("topic_kept_bytes", t.pub.kept.bytes, MaxKeptBytes, ""),
 		meter.Bytes("topic_queue_bytes", fullest, t.cfg.QueueBytes, ""),
 	}
 }

@@ -2,7 +2,6 @@ package pubsub
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -12,85 +11,76 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// subscriber is the receiving half of a node.
+// subscriber is the receiving half of a node: its subscriptions, and what it remembers of its publishers.
 type subscriber struct {
 	*Topics
+	memory queueMemory
 
-	notifying     context.Context // ends with Drain, or a silent publisher would hold up the mailbox
-	stopNotifying context.CancelFunc
+	// finishing ends when Drain has stopped waiting for the handlers; see serveResults.
+	finishing context.Context
+	finish    context.CancelFunc
 
-	// These two are held across timers and calls, in this order and before mu.
-	offering     semaphore // guards offered
-	offered      bool
-	introducing  semaphore // guards introduction
-	introduction introduction
+	mu      sync.Mutex
+	ended   bool
+	entries map[selector]*entry
+	index   pattern.Index[*entry]
 
-	mu       sync.Mutex
-	ended    bool
-	revision uint64
-	entries  map[selector]*entry
-	index    pattern.Index[*entry]
-	bytes    int // of the entries on the wire
-
-	// known.go, witness.go
-	watchers    map[instance]*watcher
-	newcomers   map[instance]*contact
-	swept       time.Time
-	leasedUntil time.Time  // by this node itself
-	leases      []lease    // by revision
-	progress    await.Bell // of a watcher
-
-	// receive.go
-	sources map[string]*source
-	batches uint64
-	acks    uint64
-	results int // of all sources
+	sources     map[string]*source
+	batches     uint64     // counts the uses of sources
+	advanced    await.Bell // a batch has been queued
+	collectable int        // the sum of len(source.order)
+	swept       time.Time  // see sweepResults
 }
 
 // entry is the subscriptions with one selector.
 type entry struct {
 	selector
 	subs     []*Subscription
-	revision uint64         // of the latest subscription
 	slots    *unicast.Slots // of a group
 	capacity int
 	turn     int
 }
 
 func (x *subscriber) init(t *Topics) {
-	x.Topics, x.revision = t, 1
-	x.notifying, x.stopNotifying = context.WithCancel(t.ctx)
-	x.offering, x.introducing = make(semaphore, 1), make(semaphore, 1)
+	x.Topics = t
+	x.memory.account = t.mail.Budget().Account(0)
+	x.finishing, x.finish = context.WithCancel(t.ctx)
 	x.entries = make(map[selector]*entry)
-	x.watchers = make(map[instance]*watcher)
-	x.newcomers = make(map[instance]*contact)
 	x.sources = make(map[string]*source)
 }
 
-// maxBytes is the quota for the entries, which must fit into one reply.
-func (x *subscriber) maxBytes() int { return min(maxInterestBytes, x.mail.MaxReserved()/2) }
+// subscribe adds s while the node offers Service.
+func (x *subscriber) subscribe(s *Subscription) error {
+	err := x.interest.whileOffered(func() error { return x.add(s) })
+	if err == nil {
+		return nil
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.ended {
+		return ErrClosed // which is also why a stopping node cannot offer Service
+	}
+	return err
+}
 
 func (x *subscriber) add(s *Subscription) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	e := x.entries[s.selector]
-	if e == nil && (len(x.entries) == MaxPatterns || x.bytes+s.size() > x.maxBytes()) {
-		return fmt.Errorf(`%w: %s has %d of %d patterns, in %d of %d bytes; subscribe to a prefix such as "orders.*" instead`,
-			ErrQuota, x.node.Name(), len(x.entries), MaxPatterns, x.bytes, x.maxBytes())
+	if err := x.interest.checkQuota(s.selector); err != nil {
+		return err
 	}
-	if x.ended || !x.spawn(s.work) {
+	if x.ended || !x.crew.Start(s.work) {
 		return ErrClosed
 	}
+	e := x.entries[s.selector]
 	if e == nil {
 		e = &entry{selector: s.selector, slots: unicast.NewSlots(0)}
 		x.entries[s.selector] = e
 		x.index.Add(s.pattern, e)
-		x.bytes += s.size()
 	}
 	e.subs = append(e.subs, s)
 	e.resize(s.parallel)
-	x.changed() // also for a known pattern, since publishers may keep messages for it
-	s.revision, e.revision = x.revision, x.revision
+	s.revision = x.interest.add(s.selector)
 	return nil
 }
 
@@ -126,11 +116,11 @@ func (x *subscriber) withdraw(s *Subscription) {
 	s.wake()
 	e := x.entries[s.selector]
 	e.subs = slices.DeleteFunc(e.subs, func(other *Subscription) bool { return other == s })
-	if e.resize(-s.parallel); len(e.subs) == 0 {
+	e.resize(-s.parallel)
+	if len(e.subs) == 0 {
 		delete(x.entries, s.selector)
 		x.index.Remove(s.pattern, e)
-		x.bytes -= s.size()
-		x.changed()
+		x.interest.remove(s.selector)
 	}
 }
 
@@ -146,4 +136,41 @@ func (x *subscriber) withdrawAll() (all []*Subscription) {
 		x.withdraw(s)
 	}
 	return all
+}
+
+// drain ends all subscriptions, and lets their publishers learn the results. Its error is a *DrainError.
+func (x *subscriber) drain(ctx context.Context) error {
+	all := x.withdrawAll()
+	for _, s := range all {
+		select {
+		case <-s.done:
+		case <-ctx.Done():
+		}
+	}
+	x.finish()
+
+	var first *DrainError
+	for _, s := range all {
+		switch cut := s.drain(ctx); {
+		case cut == nil:
+		case first == nil:
+			first = cut
+		default:
+			first.Handlers += cut.Handlers
+		}
+	}
+	x.awaitResultsTaken(ctx)
+	if first != nil {
+		return first
+	}
+	return nil
+}
+
+// close gives back the memory of the results.
+func (x *subscriber) close() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for name, s := range x.sources {
+		x.forgetSource(name, s)
+	}
 }

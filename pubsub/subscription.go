@@ -21,7 +21,7 @@ type Message struct {
 	Topic   string        // as published
 	Body    []byte        // shared by this node's subscriptions: a handler must not change it, and may keep it unless it uses Borrow
 	Headers codec.Headers // those of the publisher's context
-	Kept    bool          // it was published before the publisher knew of the subscription; see Keep
+	Kept    bool          // it is replayed: the publisher did not know of the subscription, or could not reach it; see Keep
 }
 
 // Handler handles a subscription's messages, one at a time unless it is [Parallel]. ctx ends when the
@@ -70,7 +70,7 @@ func Parallel(n int) SubscribeOption { return func(s *Subscription) { s.parallel
 func Borrow() SubscribeOption { return func(s *Subscription) { s.borrows = true } }
 
 // OnLagged has f called with the number of messages that were dropped, before the handler gets a later one.
-// f runs in place of a handler. In a group, one member is told.
+// f runs in place of a handler, and a panic in it is logged. In a group, one member is told.
 //
 // The number can be too high if a publisher dropped messages from before the subscription, or of more than
 // 1,024 topics.
@@ -91,6 +91,7 @@ type Subscription struct {
 	done   chan struct{}
 	wakeUp chan struct{} // buffered
 	missed atomic.Uint64
+	values latestValues // only its own goroutine uses them
 
 	mu        sync.Mutex
 	queue     []*run
@@ -114,7 +115,7 @@ func (t *Topics) Subscribe(pattern string, h Handler, options ...SubscribeOption
 	s.ctx, s.cancel = context.WithCancel(t.ctx)
 	err := s.check()
 	if err == nil {
-		err = t.sub.offerAndAdd(s)
+		err = t.sub.subscribe(s)
 	}
 	if err != nil {
 		s.cancel()
@@ -210,29 +211,34 @@ func (s *Subscription) wake() {
 	}
 }
 
-// cost is the memory of a queued run.
-func (r *run) cost() int { return 128 + r.Size() + cap(r.Bodies) }
-
 // push queues r, and drops the oldest runs to make room for it.
 func (s *Subscription) push(r *run) {
 	s.mu.Lock()
-	for len(s.queue) > 0 && s.bytes+r.cost() > s.t.cfg.QueueBytes {
-		old := s.pop()
-		s.untold += old.Count
-		old.finish(errLaggedHere)
-	}
-	s.queue, s.bytes = append(s.queue, r), s.bytes+r.cost()
+	s.shrink(s.t.cfg.QueueBytes - r.cost())
+	s.queue = append(s.queue, r)
+	s.bytes += r.cost()
 	s.mu.Unlock()
 	s.wake()
 }
 
+// shrink drops the oldest runs until the queue has at most that many bytes. s.mu is held.
+func (s *Subscription) shrink(bytes int) {
+	for len(s.queue) > 0 && s.bytes > bytes {
+		old := s.pop()
+		s.untold += old.lost()
+		old.finish(errLaggedHere)
+	}
+}
+
 // pop returns the oldest run, or nil. s.mu is held.
-func (s *Subscription) pop() (r *run) {
+func (s *Subscription) pop() *run {
 	if len(s.queue) == 0 {
 		return nil
 	}
-	r, s.queue[0] = s.queue[0], nil
-	if s.bytes -= r.cost(); len(s.queue) == 1 {
+	r := s.queue[0]
+	s.queue[0] = nil
+	s.bytes -= r.cost()
+	if len(s.queue) == 1 {
 		s.queue = s.queue[:0] // keeps the memory
 	} else {
 		s.queue = s.queue[1:]
@@ -242,25 +248,59 @@ func (s *Subscription) pop() (r *run) {
 
 // work handles the queue until the subscription is withdrawn and idle.
 func (s *Subscription) work() {
+	var r *run
 	defer close(s.done)
-	defer s.Close() // also if a handler ends the goroutine
+	defer func() { s.end(r) }()
 	for {
 		s.mu.Lock()
-		r, missed, over := s.pop(), s.untold, s.withdrawn && s.running == 0
-		s.untold, s.busy = 0, r != nil
+		r = s.pop()
+		missed := s.untold
+		over := s.withdrawn && s.running == 0
+		s.untold = 0
+		s.busy = r != nil
 		s.mu.Unlock()
+
 		switch {
-		case r == nil && over:
-			return
-		case r == nil:
-			<-s.wakeUp
-		case r.Kind == codec.TopicGap:
-			s.lagged(missed + r.Count)
-		default:
+		case r != nil:
+			r.finish(s.take(r, missed))
+		case missed > 0:
 			s.lagged(missed)
-			r.finish(s.handle(s.ctx, r))
+		case over:
+			return
+		default:
+			<-s.wakeUp
 		}
 	}
+}
+
+// end closes the subscription. Runs are left only if a handler has ended the goroutine, during current.
+func (s *Subscription) end(current *run) {
+	s.Close()
+	if current != nil {
+		current.finish(fmt.Errorf("%w: the handler ended its goroutine", unicast.ErrNoResult))
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for len(s.queue) > 0 {
+		s.pop().finish(errUnsubscribed)
+	}
+}
+
+// take reports the messages that were dropped before r, and handles r.
+func (s *Subscription) take(r *run, missed int) error {
+	if r.Kind == codec.TopicGap {
+		s.lagged(missed + r.Count)
+		return nil
+	}
+	if r.Stamp != 0 && !s.values.admit(r) {
+		if r.Kind == codec.TopicLive {
+			missed++
+		}
+		s.lagged(missed)
+		return ErrSkip
+	}
+	s.lagged(missed)
+	return s.handle(s.ctx, r)
 }
 
 func (s *Subscription) lagged(missed int) {
@@ -270,9 +310,15 @@ func (s *Subscription) lagged(missed int) {
 	s.missed.Add(uint64(missed))
 	s.t.count.missed.Add(uint64(missed))
 	s.t.log.Warn("a subscription missed messages", "pattern", s.pattern, "missed", missed)
-	if s.onLagged != nil {
-		s.onLagged(missed)
+	if s.onLagged == nil {
+		return
 	}
+	defer func() {
+		if v := recover(); v != nil {
+			s.t.log.Error("a subscription's OnLagged panicked", "pattern", s.pattern, "err", fmt.Sprint(v), "stack", string(debug.Stack()))
+		}
+	}()
+	s.onLagged(missed)
 }
 
 var errUnsubscribed = fmt.Errorf("%w", ErrUnseen) // of a closed subscription; no handler can return it
@@ -310,7 +356,8 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byt
 		if s.ctx.Err() != nil {
 			return errUnsubscribed
 		}
-		if m.Body, *rest = codec.CutTopicBody(*rest); r.loan != nil && !s.borrows {
+		m.Body, *rest = codec.CutTopicBody(*rest)
+		if r.loan != nil && !s.borrows {
 			m.Body = bytes.Clone(m.Body)
 		}
 		switch err := s.handler(ctx, m); {

@@ -25,9 +25,6 @@ const (
 	steadyTime       = 30 * time.Second       // after which all nodes have seen a member come or go
 	newcomerTime     = 5 * time.Minute        // for which a witness names a new subscriber
 	maxIntroductions = 64                     // at once
-
-	// Up to this many members, a publisher fetches from all. It then needs no gossip to hear of a subscription.
-	smallCluster = 16
 )
 
 const (
@@ -80,8 +77,10 @@ func (t *Topics) witnesses() (steady map[instance]bool) {
 			if i == self && by == byHash {
 				appeared = recent || justJoined
 			}
-			steady[i] = steady[i] || !appeared && live+departed < witnessesPerRank
-			if live++; live == witnessesPerRank {
+			succeeds := live+departed >= witnessesPerRank // a node that lists the departed has other witnesses
+			steady[i] = steady[i] || !appeared && !succeeds
+			live++
+			if live == witnessesPerRank {
 				break
 			}
 		}
@@ -102,58 +101,27 @@ func (t *Topics) mailboxes(service string) (all []instance) {
 	return all
 }
 
-// findPeers adds the members that subscribe, and the witnesses. x.mu is held.
-func (x *publisher) findPeers(departures bool) {
-	live := x.node.Recipients(Service)
-	if len(live) < smallCluster {
-		x.addPeers(unicast.ServiceRep)
-		return
-	}
-	x.addPeers(Service)
-	var digest uint64
-	for name := range live {
-		digest += hashOf(name)
-	}
-	if x.started && !departures && digest == x.digest {
-		return // the witnesses are the same, and choosing them copies the member list
-	}
-	x.digest = digest
-	var steady []*peer
-	for i, isSteady := range x.witnesses() {
-		if p := x.peer(i); p != nil && isSteady {
-			steady = append(steady, p)
-		}
-	}
-	if !x.started {
-		x.started = true
-		x.relyOn(steady)
-	}
-}
-
-func (x *publisher) addPeers(service string) {
-	for _, i := range x.mailboxes(service) {
-		x.peer(i)
-	}
-}
-
-// relyOn keeps the witnesses that have named their new subscribers, or may still do so. Without a quorum of
-// those it fetches from all members. x.mu is held.
-func (x *publisher) relyOn(witnesses []*peer) {
-	x.relied = slices.DeleteFunc(witnesses, func(p *peer) bool { return p.have == 0 && (p.presence != alive || p.noTopics) })
-	if len(x.relied) < quorum {
-		x.relied = nil
-		x.addPeers(unicast.ServiceRep)
-	}
-}
-
-// introduction is a subscriber's search for the publishers. Its owner holds subscriber.introducing.
+// introduction is a subscriber's search for the publishers. Its owner holds interest.introducing.
 type introduction struct {
 	complete bool
 	reliable map[instance]bool // the members that have answered; true if with topics and without doubts
 }
 
+// tally counts the witnesses that have answered reliably, and those that have not answered yet.
+func (in *introduction) tally(witnesses []instance) (reliable, open int) {
+	for _, i := range witnesses {
+		isReliable, answered := in.reliable[i]
+		if isReliable {
+			reliable++
+		} else if !answered {
+			open++
+		}
+	}
+	return reliable, open
+}
+
 // introduce learns the publishers, once for each offer of Service. It returns members that must still answer.
-func (x *subscriber) introduce(ctx context.Context) (missing []string) {
+func (x *interest) introduce(ctx context.Context) (missing []string) {
 	if !x.introducing.acquire(ctx) {
 		return []string{"the witnesses"}
 	}
@@ -167,29 +135,28 @@ func (x *subscriber) introduce(ctx context.Context) (missing []string) {
 	}
 	var witnesses, steady []instance
 	for i, isSteady := range x.witnesses() {
-		if x.presenceOf(i) == alive {
-			if witnesses = append(witnesses, i); isSteady {
-				steady = append(steady, i)
-			}
+		if x.presenceOf(i) != alive {
+			continue
+		}
+		witnesses = append(witnesses, i)
+		if isSteady {
+			steady = append(steady, i)
 		}
 	}
-	count := func() (answered, possible int) {
-		for _, i := range steady {
-			if reliable, replied := in.reliable[i]; reliable {
-				answered++
-			} else if !replied {
-				possible++
-			}
-		}
-		return answered, answered + possible
-	}
+
 	// A new node waits for all witnesses: in a new cluster, a publisher may know only one of them.
 	isNew := time.Since(x.opened) < gossipTime+steadyTime
-	enough := func() bool { answered, _ := count(); return answered >= quorum && !isNew }
+	enough := func() bool {
+		reliable, _ := in.tally(steady)
+		return reliable >= quorum && !isNew
+	}
 	missing = x.introduceTo(ctx, witnesses, enough)
-	if _, possible := count(); enough() {
+	reliable, open := in.tally(steady)
+	switch {
+	case enough():
 		missing = nil
-	} else if possible < quorum {
+	case reliable+open < quorum:
+		// Publishers may have registered with other witnesses, so each member is asked itself.
 		missing = x.introduceTo(ctx, x.mailboxes(unicast.ServiceRep), func() bool { return false })
 	}
 	if missing == nil {
@@ -199,18 +166,22 @@ func (x *subscriber) introduce(ctx context.Context) (missing []string) {
 }
 
 // introduceTo calls the members that have not answered yet, and returns those that fail to.
-// Once there are enough answers, the others have stragglerTime.
-func (x *subscriber) introduceTo(ctx context.Context, members []instance, enough func() bool) (missing []string) {
+// Once there are enough answers, the others have stragglerTime beyond their round trips.
+func (x *interest) introduceTo(ctx context.Context, members []instance, enough func() bool) (missing []string) {
+	reliable := x.introduction.reliable
+	members = slices.DeleteFunc(members, func(i instance) bool {
+		_, answered := reliable[i]
+		return answered
+	})
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	reliable := x.introduction.reliable
 	var (
 		mu    sync.Mutex
 		calls sync.WaitGroup
 		timer *time.Timer
 	)
 	slots := make(semaphore, maxIntroductions)
-	for _, m := range slices.DeleteFunc(members, func(i instance) bool { _, replied := reliable[i]; return replied }) {
+	for _, m := range members {
 		slots <- struct{}{}
 		calls.Go(func() {
 			defer slots.release()
@@ -219,21 +190,32 @@ func (x *subscriber) introduceTo(ctx context.Context, members []instance, enough
 			defer mu.Unlock()
 			if err != nil && !errors.Is(err, unicast.ErrNoListener) {
 				missing = append(missing, m.name)
-			} else if reliable[m] = sure; timer == nil && enough() {
-				timer = time.AfterFunc(stragglerTime, cancel)
+				return
+			}
+			reliable[m] = sure
+			if timer == nil && enough() {
+				timer = time.AfterFunc(stragglerTime+x.longestFirstCall(members), cancel)
 			}
 		})
 	}
-	if calls.Wait(); timer != nil {
+	calls.Wait()
+	if timer != nil {
 		timer.Stop()
 	}
 	return missing
 }
 
+func (x *interest) longestFirstCall(members []instance) (longest time.Duration) {
+	for _, m := range members {
+		longest = max(longest, x.firstCallTime(m.name))
+	}
+	return longest
+}
+
 // learnPublishers introduces this node to a witness, and registers the publishers that it names.
-func (x *subscriber) learnPublishers(ctx context.Context, witness instance) (sure bool, err error) {
+func (x *interest) learnPublishers(ctx context.Context, witness instance) (sure bool, err error) {
 	x.count.notified.Add(1)
-	reply, err := x.call(ctx, witness, codec.TopicIntroduce, 0)
+	reply, err := x.call(ctx, witness, codec.TopicCall{Op: codec.TopicIntroduce})
 	if err != nil {
 		return false, err
 	}
@@ -247,16 +229,17 @@ func (x *subscriber) learnPublishers(ctx context.Context, witness instance) (sur
 		x.watch(instance{p.Name, p.ID})
 	}
 	if answer.Leased > 0 {
-		x.addLease(0, min(answer.Leased, leaseTime)) // an observer has none of this node's revisions
+		x.addLease(0, min(answer.Leased, maxLease)) // an observer has none of this node's revisions
 	}
 	return !answer.Publishers.Cut && !answer.Publishers.Unsteady, nil
 }
 
 // serveIntroduce notes a new subscriber for later publishers, and names the present ones.
-func (x *subscriber) serveIntroduce(from instance) ([]byte, error) {
+func (x *interest) serveIntroduce(from instance) ([]byte, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.sweep(); x.newcomers[from] == nil && !admits(x.Topics, x.newcomers, from) {
+	x.sweep()
+	if x.newcomers[from] == nil && !admits(x.Topics, x.newcomers, from) {
 		return nil, notListed(from)
 	}
 	x.newcomers[from] = new(x.hearOf(from))
@@ -270,13 +253,11 @@ func (x *subscriber) serveIntroduce(from instance) ([]byte, error) {
 
 // testify names the contacts that may be alive. The latest come first: a node that gets a cut list calls
 // all members, and may not list those yet. x.mu is held.
-func (x *subscriber) testify(contacts []*contact) (t codec.TopicInstances) {
-	if !x.witnesses()[x.self()] {
-		t.Unsteady = true
-	}
+func (x *interest) testify(contacts []*contact) (t codec.TopicInstances) {
+	t.Unsteady = !x.witnesses()[x.self()]
 	slices.SortFunc(contacts, func(a, b *contact) int { return b.heard.Compare(a.heard) })
 	for _, c := range contacts {
-		if x.locate(c) <= alive {
+		if x.locate(c).mayBeAlive() {
 			t.Named = append(t.Named, codec.TopicInstance{Name: c.name, ID: c.id})
 		}
 	}

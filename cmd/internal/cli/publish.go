@@ -27,7 +27,7 @@ With --acked the output has a line for each receiver, and the exit code is 6 if 
 handle the message. With --require or --wait the exit code is 7 if there is no subscriber.
 
 With --keep the local agent gives the message to later subscribers too, until the next --keep
-on that topic or the agent's end. An empty body ends the keeping.
+on that topic at any node, or the agent's end. An empty body ends the keeping.
 
 A group's command is stopped when the publishing node ends, so --join waits for it.`,
 		Examples: `

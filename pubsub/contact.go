@@ -1,0 +1,114 @@
+package pubsub
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// instance is one run of a node.
+type instance struct {
+	name string
+	id   uint64
+}
+
+func (t *Topics) self() instance { return instance{t.node.Name(), t.node.Instance()} }
+
+// firstCallTime returns how long the network alone may take for a call to node that has to connect first.
+func (t *Topics) firstCallTime(node string) time.Duration {
+	const roundTrips = 5 // TCP, TLS, SP's header, the call, and one to spare
+
+	// With this guess, the TCP handshake of a node that is up to 2 s away ends in time to replace it.
+	const unknownRoundTrip = 200 * time.Millisecond
+	return roundTrips * cmp.Or(t.mail.RoundTrip(node), unknownRoundTrip)
+}
+
+// presence is what the member list says of an instance.
+type presence int
+
+const (
+	unlisted presence = iota // gossip may still bring it
+	alive
+	down // it has failed or has no mailbox, and may return
+	left
+)
+
+func (p presence) mayBeAlive() bool { return p == unlisted || p == alive }
+
+// gossipTime is how long gossip may take to bring an instance, or its offer of Service.
+const gossipTime = 10 * time.Second
+
+func (t *Topics) presenceOf(i instance) presence {
+	if ep, err := t.node.Lookup(i.name, unicast.ServiceRep); err == nil && ep.Instance == i.id {
+		return alive
+	}
+	switch m, ok := t.node.Member(i.name); {
+	case !ok || m.Instance != i.id:
+		return unlisted
+	case m.Status == cluster.Left:
+		return left
+	}
+	return down
+}
+
+// contact is an instance that this node has heard of, perhaps ahead of gossip.
+type contact struct {
+	instance
+	heard  time.Time
+	listed bool // at some time
+}
+
+func (t *Topics) hearOf(i instance) contact {
+	return contact{i, time.Now(), t.presenceOf(i) != unlisted}
+}
+
+// locate returns the presence of c. One that was replaced or forgotten, or never appeared, counts as left.
+func (t *Topics) locate(c *contact) presence {
+	p := t.presenceOf(c.instance)
+	if p != unlisted {
+		c.listed = true
+		return p
+	}
+	if c.listed || time.Since(c.heard) > gossipTime {
+		return left
+	}
+	return unlisted
+}
+
+// admits reports whether a table has room for i. Listed instances always fit. Other instance numbers are
+// only claims, of which a name gets a few.
+func admits[V any](t *Topics, table map[instance]V, i instance) bool {
+	if t.presenceOf(i) != unlisted {
+		return true
+	}
+	if len(table) >= maxPeers {
+		return false
+	}
+	const maxPerName = 4
+	n := 0
+	for other := range table {
+		if other.name == i.name {
+			n++
+		}
+	}
+	return n < maxPerName
+}
+
+func notListed(i instance) error {
+	return fmt.Errorf("%w: this instance of %s is not listed as a member", unicast.ErrBusy, i.name)
+}
+
+// nameSome returns the first few names, for an error or a log line.
+func nameSome(names []string) string {
+	const most = 5
+	names = slices.Sorted(slices.Values(names))
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	}
+	return strings.Join(names, ", ")
+}

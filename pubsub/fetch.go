@@ -1,0 +1,340 @@
+package pubsub
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// peerInterest is a publisher's copy of the interest of one peer.
+type peerInterest struct {
+	have, want    uint64 // revisions; have is 0 before the first fetch
+	selectors     map[selector]uint64
+	index         pattern.Index[selector]
+	selectorBytes int
+	extended      bool // it reads the extended formats
+	noTopics      bool // it has not opened this package
+
+	fetching bool
+	expired  bool // changes may have been missed, and the fetch for that has not begun yet
+
+	// Signs of subscriptions, for a peer that does not answer; see excuse.
+	offers  bool // its metadata has Service; of a peer that is down, the last known
+	named   bool // a witness has named it, or it has notified this node
+	excused bool
+
+	// Of an observer.
+	renewing     bool      // the next lease is due, and its fetch has not begun yet
+	renewAt      time.Time // half way through the lease
+	leaseEnd     time.Time
+	nextLeaseEnd time.Time // of the fetch that is running
+}
+
+func (p *peer) needsFetch() bool { return p.expired || p.renewing || p.want > p.have }
+
+// subscribesTo reports whether p has a subscription outside of groups that matches topic and is newer than revision.
+func (p *peer) subscribesTo(topic string, revision uint64) bool {
+	for s := range p.index.Matching(topic) {
+		if s.group == "" && p.selectors[s] > revision {
+			return true
+		}
+	}
+	return false
+}
+
+// expire has the interest of p fetched whatever its revision, and makes Publish wait for it.
+func (x *publisher) expire(p *peer) {
+	p.expired = true
+	x.lack(p)
+	x.startFetching(p)
+}
+
+// lack makes Publish wait for the interest of p.
+func (x *publisher) lack(p *peer) {
+	if _, lacks := x.lacking[p]; !lacks && p.presence != down && !p.excused {
+		x.lacking[p] = time.Now()
+	}
+}
+
+func (x *publisher) startFetching(p *peer) {
+	if !p.fetching && p.presence == alive {
+		p.fetching = x.crew.Start(func() { x.fetch(p) })
+	}
+}
+
+// renewLeases fetches the interest that an observer may not use much longer. It does so early enough that
+// a steady publisher never waits.
+func (x *publisher) renewLeases() {
+	now := time.Now()
+	for _, p := range x.peers {
+		renewalRuns := now.Before(p.nextLeaseEnd)
+		switch {
+		case now.Before(p.renewAt):
+		case now.Before(p.leaseEnd):
+			p.renewing = !renewalRuns
+			x.startFetching(p)
+		case renewalRuns:
+			x.lack(p)
+		default:
+			x.expire(p)
+		}
+	}
+}
+
+// interestPause returns how much longer a Publish that began then waits for lacking interest.
+// The time of a peer runs only once, so a silent one does not delay each message anew.
+func (x *publisher) interestPause(began time.Time) (pause time.Duration) {
+	for p, since := range x.lacking {
+		waited := max(time.Since(since), time.Since(began))
+		if waited < x.cfg.InterestWait {
+			return x.cfg.InterestWait - waited
+		}
+		pause = max(pause, x.cfg.InterestWait+x.firstCallTime(p.name)-waited)
+	}
+	return pause
+}
+
+// excuse stops counting silent peers as lacking if they cannot be hiding a subscriber. Otherwise one member
+// that cannot be reached would make every receipt incomplete. The fetches go on.
+func (x *publisher) excuse() {
+	// A subscriber has met two witnesses before Known returns. If one peer alone is silent, the other has named it.
+	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
+	for p, since := range x.lacking {
+		if p.offers || len(p.selectors) > 0 || p.presence != alive || p.instance == x.self() {
+			continue
+		}
+		// Later, gossip has brought the offer of any subscriber.
+		if isAlone && !p.named || time.Since(since) > gossipTime {
+			p.excused = true
+			delete(x.lacking, p)
+		}
+	}
+}
+
+// noteOffer records whether a live peer offers Service.
+func (x *publisher) noteOffer(p *peer, offers bool) {
+	p.offers = offers
+	if offers {
+		x.endExcuse(p)
+	}
+}
+
+// noteNamed records that p subscribes, ahead of gossip.
+func (x *publisher) noteNamed(p *peer) {
+	if !p.named {
+		p.named = true
+		x.endExcuse(p)
+	}
+}
+
+func (x *publisher) endExcuse(p *peer) {
+	if p.excused {
+		p.excused = false
+		x.lack(p)
+	}
+}
+
+// announce notes that i has a revision. It returns nil if this node does not publish to i. It locks x.mu.
+func (x *publisher) announce(i instance, revision uint64) *peer {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.members == nil {
+		return nil
+	}
+	p := x.peer(i)
+	if p == nil || revision <= p.have {
+		return p
+	}
+	p.want = max(p.want, revision)
+	x.noteNamed(p)
+	// Another node's Known waits for the fetch, so Publish need not. A subscription of this node
+	// gets what the node publishes as soon as Subscribe has returned.
+	if i == x.self() {
+		x.lack(p)
+	}
+	x.startFetching(p)
+	return p
+}
+
+// serveNotify returns nil once messages follow that revision of a peer. It locks x.mu.
+func (x *publisher) serveNotify(ctx context.Context, from instance, revision uint64) error {
+	p := x.announce(from, revision)
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.members == nil {
+		return nil // the first Publish fetches
+	}
+	for p != nil && p.presence != left && ctx.Err() == nil && !x.draining.Load() {
+		if p.presence == alive && p.have >= revision {
+			return nil
+		}
+		x.await(ctx, 100*time.Millisecond) // nothing announces draining
+	}
+	return unicast.ErrBusy
+}
+
+// fetch runs until the interest of p is up to date, or p is not alive. It locks x.mu.
+func (x *publisher) fetch(p *peer) {
+	retry := newBackoff()
+	failures := 0
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for p.presence == alive && p.ctx.Err() == nil && p.needsFetch() {
+		err := x.fetchOnce(p)
+		if err == nil {
+			retry.Reset()
+			failures = 0
+			continue
+		}
+		failures++
+		if failures == attemptsPerWarning {
+			x.log.Warn("cannot fetch a member's subscriptions; still trying", "peer", p.name, "err", err)
+		}
+		x.mu.Unlock()
+		retry.Sleep(p.ctx)
+		x.mu.Lock()
+	}
+	p.fetching = false
+}
+
+// fetchOnce fetches and installs the interest of p. It releases x.mu during the call.
+func (x *publisher) fetchOnce(p *peer) error {
+	c, lease := x.fetchCall(p)
+	wasExpired, wanted := p.expired, p.want
+	// The reply will be newer than all notifications so far.
+	p.expired, p.renewing, p.want = false, false, 0
+	p.nextLeaseEnd = time.Now().Add(lease) // it begins later at the peer, so it ends later there
+	x.stats.Fetches++
+
+	x.mu.Unlock()
+	in, err := x.requestInterest(p, c)
+	x.mu.Lock()
+
+	leaseEnd := p.nextLeaseEnd
+	p.nextLeaseEnd = time.Time{}
+	if err == nil && p.presence != alive {
+		err = errPeerGone
+	}
+	if err == nil {
+		err = x.install(p, in)
+	}
+	if err != nil {
+		p.expired = p.expired || wasExpired || lease > 0
+		p.want = max(p.want, wanted)
+		return err
+	}
+	p.leaseEnd, p.renewAt = leaseEnd, leaseEnd.Add(-lease/2)
+	p.excused = false
+	awaitsOwnChange := p.instance == x.self() && p.want > p.have
+	if !p.expired && !awaitsOwnChange {
+		delete(x.lacking, p)
+	}
+	x.routesChanged()
+	return nil
+}
+
+// fetchCall returns the call for the next fetch from p, and for an observer how long its reply is valid.
+func (x *publisher) fetchCall(p *peer) (c codec.TopicCall, lease time.Duration) {
+	c.Op = codec.TopicFetch
+	if x.node.IsObserver() {
+		c.Op = codec.TopicLease
+		lease = minLease
+	}
+	// Newcomers matter only if this node was not registered all the time; otherwise they notify it.
+	withNewcomers := p.expired || p.have == 0 || lease > 0
+	switch {
+	case p.extended:
+		if lease > 0 {
+			lease = min(max(4*x.roundTripTo(p), minLease), maxLease)
+		}
+		c = codec.TopicCall{Op: codec.TopicFetchChanges, Number: p.have, Newcomers: withNewcomers, Lease: lease}
+	case withNewcomers:
+		c.Number = codec.TopicFetchExtended
+	}
+	return c, lease
+}
+
+// requestInterest returns the zero interest for a peer without topics. It does not need x.mu.
+func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInterest, error) {
+	reply, err := x.call(p.ctx, p.instance, c)
+	if errors.Is(err, unicast.ErrNoListener) {
+		return codec.TopicInterest{}, nil
+	}
+	if err != nil {
+		return codec.TopicInterest{}, err
+	}
+	return parseInterest(reply)
+}
+
+// install updates the interest of p, and sends it what its new subscriptions need.
+func (x *publisher) install(p *peer, in codec.TopicInterest) error {
+	had := p.have
+	if err := p.apply(in); err != nil {
+		return err
+	}
+	if p.maxCall == 0 && !p.noTopics { // both hold for the life of an instance, and queued batches rely on that
+		p.extended = in.Extended
+		p.maxCall = min(in.MaxCall, x.maxCall)
+	}
+
+	for _, i := range in.Newcomers.Named {
+		if newcomer := x.peer(instance{i.Name, i.ID}); newcomer != nil {
+			x.noteNamed(newcomer)
+		}
+	}
+	if in.Newcomers.Cut {
+		x.addPeers(unicast.ServiceRep)
+	} else if in.Newcomers.Unsteady && had == 0 {
+		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
+	}
+
+	if had == 0 { // its gaps were noted for all topics
+		maps.DeleteFunc(p.gaps, func(topic string, _ int) bool { return topic != "" && !p.subscribesTo(topic, 0) })
+		x.queueGaps(p)
+	}
+	x.replayKept(p, had)
+	return nil
+}
+
+// apply replaces or changes the selectors. After an error there are none, so the next fetch gets all.
+func (p *peerInterest) apply(in codec.TopicInterest) error {
+	follows := in.Since == 0 || in.Since == p.have
+	if in.Since == 0 || !follows {
+		p.clearSelectors()
+	}
+	for _, change := range in.Selectors {
+		s := selector{change.Pattern, change.Group}
+		if p.selectors[s] != 0 {
+			delete(p.selectors, s)
+			p.index.Remove(s.pattern, s)
+			p.selectorBytes -= s.size()
+		}
+		if change.Revision != 0 {
+			p.selectors[s] = change.Revision
+			p.index.Add(s.pattern, s)
+			p.selectorBytes += s.size()
+		}
+	}
+	if !follows || len(p.selectors) > MaxPatterns || p.selectorBytes > maxInterestBytes {
+		p.clearSelectors()
+		p.expired = true
+		return fmt.Errorf("%w: the interest is over the quotas, or does not follow the last one", errMalformed)
+	}
+	p.have = in.Revision
+	p.noTopics = in.Revision == 0
+	return nil
+}
+
+func (p *peerInterest) clearSelectors() {
+	p.have = 0
+	p.selectors = make(map[selector]uint64)
+	p.index = pattern.Index[selector]{}
+	p.selectorBytes = 0
+}

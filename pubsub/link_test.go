@@ -1,0 +1,295 @@
+package pubsub_test
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/pubsub"
+)
+
+// sequence checks that a subscription gets the numbers of one publisher in order, or is told of the gaps.
+type sequence struct {
+	w               *world
+	handled, missed atomic.Int64
+}
+
+func (w *world) follow(n *pubsub.Topics, topic string) *sequence {
+	w.Helper()
+	q := &sequence{w: w}
+	s, err := n.Subscribe(topic, q.handle, pubsub.Borrow(), pubsub.OnLagged(func(n int) { q.missed.Add(int64(n)) }))
+	w.must(err)
+	w.must(s.Known(w.within(time.Minute)))
+	return q
+}
+
+func (q *sequence) handle(_ context.Context, m pubsub.Message) error {
+	want := q.handled.Add(1) - 1 + q.missed.Load()
+	if got := int64(binary.BigEndian.Uint64(m.Body)); got != want {
+		q.w.Errorf("got message %d, want %d", got, want)
+		q.missed.Add(got - want)
+	}
+	return nil
+}
+
+func (q *sequence) String() string {
+	return fmt.Sprint(q.handled.Load(), " handled, ", q.missed.Load(), " missed")
+}
+
+// flood publishes numbered messages of 1 KiB until it has published count or ctx ends, and returns how many.
+func flood(ctx context.Context, from *pubsub.Topics, topic string, count int, pause time.Duration) int {
+	body := make([]byte, 1<<10)
+	for n := range count {
+		binary.BigEndian.PutUint64(body, uint64(n))
+		if _, err := from.Publish(ctx, topic, body); err != nil {
+			return n
+		}
+		time.Sleep(pause)
+	}
+	return count
+}
+
+// floodInBackground floods until the test ends.
+func (w *world) floodInBackground(from *parley.Node, topic string) {
+	var wg sync.WaitGroup
+	ctx, cancel := context.WithCancel(w.Context())
+	wg.Go(func() { flood(ctx, from.Topics, topic, 1<<30, 0) })
+	w.Cleanup(func() {
+		cancel()
+		wg.Wait()
+	})
+}
+
+func TestPublishFillsAFarLink(t *testing.T) {
+	rate := int64(size(40, 500, 500)) * 1e6
+	for _, link := range []parleytest.Link{
+		{RoundTrip: 30 * time.Millisecond, Rate: rate},
+		{RoundTrip: 120 * time.Millisecond, Rate: rate},
+		{RoundTrip: 30 * time.Millisecond, Rate: rate, Loss: 0.01},
+	} {
+		t.Run(fmt.Sprint(link), func(t *testing.T) {
+			simulate(t, func(w *world) {
+				a, b := w.node("a"), w.node("b")
+				got := w.follow(b.Topics, "t")
+				w.SetLink("a", "b", link)
+				w.floodInBackground(a, "t")
+				time.Sleep(500*time.Millisecond + 12*link.RoundTrip)
+				before := got.handled.Load()
+				time.Sleep(2 * time.Second)
+				share := float64(got.handled.Load()-before) * 1024 * 8 / 2 / float64(rate)
+				w.Logf("%.2f of the link; %v", share, got)
+				least := 0.95
+				if link.Loss > 0 {
+					least = 0.7 // the simulation makes each lost answer wait 200 ms, which TCP does not
+				}
+				if share < least || got.missed.Load() > 0 {
+					w.Fail()
+				}
+			})
+		})
+	}
+}
+
+var thinLink = parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 200_000, Buffer: 2 * time.Second}
+
+func TestPublisherOnAThinLinkWaitsAndSendsNothingTwice(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 256 << 10
+		a, b := w.node("a"), w.node("b")
+		own, got := w.follow(a.Topics, "t"), w.follow(b.Topics, "t")
+		var large recorder
+		w.subscribe(b, "large", large.handle)
+		w.SetLink("a", "b", thinLink)
+		before := w.Traffic()
+		w.publish(a, "large", string(make([]byte, 500<<10))) // one batch of 20 s
+		flood(w.Context(), a.Topics, "t", 1000, time.Millisecond)
+		w.must(a.Topics.Flush(w.Context()))
+		w.equal("far, own, large", []any{got, own, len(large.all())}, "[1000 handled, 0 missed 1000 handled, 0 missed 1]")
+		if share := float64(w.Traffic()-before) / (1500 << 10); share > 1.1 {
+			w.Errorf("%.2f times the payload was sent", share)
+		}
+	})
+}
+
+func TestSlowMemberHoldsUpNoOther(t *testing.T) {
+	for _, maxLag := range []time.Duration{0, -1} {
+		t.Run(fmt.Sprint("MaxLag ", maxLag), func(t *testing.T) {
+			simulate(t, func(w *world) {
+				w.limits = pubsub.Config{QueueBytes: 256 << 10, MaxLag: maxLag}
+				a := w.node("a")
+				fast, slow := w.follow(w.node("fast").Topics, "t"), w.follow(w.node("slow").Topics, "t")
+				w.SetLink("a", "slow", parleytest.Link{RoundTrip: 30 * time.Millisecond, Rate: 400_000})
+				began := time.Now()
+				flood(w.Context(), a.Topics, "t", 2000, 5*time.Millisecond) // 10 s, and 41 s for the slow link
+				took := time.Since(began)
+				time.Sleep(30 * time.Second)
+
+				w.equal("fast", fast, "2000 handled, 0 missed")
+				w.equal("handled or missed at slow", slow.handled.Load()+slow.missed.Load(), 2000)
+				isLimited := maxLag == 0
+				w.equal("slow has missed some", slow.missed.Load() > 0, isLimited)
+				w.equal(fmt.Sprint("on time after ", took), took < 12*time.Second, isLimited)
+			})
+		})
+	}
+}
+
+func TestEquallySlowMembersLoseNothing(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 256 << 10
+		a := w.node("a")
+		b, c := w.follow(w.node("b").Topics, "t"), w.follow(w.node("c").Topics, "t")
+		w.SetLinks(parleytest.Link{RoundTrip: 30 * time.Millisecond, Rate: 400_000})
+		flood(w.Context(), a.Topics, "t", 1000, 0)
+		w.must(a.Topics.Flush(w.Context()))
+		w.equal("b, c", []any{b, c}, "[1000 handled, 0 missed 1000 handled, 0 missed]")
+	})
+}
+
+func TestFullQueueOfOneMemberDelaysNoOtherTopic(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 64 << 10
+		a := w.node("a")
+		w.follow(w.node("slow").Topics, "bulk")
+		w.subscribe(w.node("fast"), "ping", ignore)
+		w.SetLink("a", "slow", thinLink)
+		w.floodInBackground(a, "bulk")
+		time.Sleep(5 * time.Second)
+		_, err := a.Topics.Publish(w.within(20*time.Millisecond), "ping", nil, pubsub.Acked)
+		w.must(err)
+	})
+}
+
+func TestPublishStopsWaitingForASilentMember(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 64 << 10
+		a := w.node("a")
+		got := w.follow(w.node("b").Topics, "t")
+		w.publish(a, "other", "")
+		w.Cut("b")
+		began := time.Now()
+		flood(w.Context(), a.Topics, "t", 500, 0)
+		if took := time.Since(began); took < time.Second || took > 2*time.Second {
+			w.Errorf("Publish waited %v", took)
+		}
+		w.Heal()
+		time.Sleep(20 * time.Second)
+		w.equal("some missed, all counted", []any{got.missed.Load() > 0, got.handled.Load() + got.missed.Load()}, "[true 500]")
+	})
+}
+
+func TestLargeMessageGetsItsTurnAmongSmallOnes(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 512 << 10
+		a, b := w.node("a"), w.node("b")
+		w.follow(b.Topics, "small")
+		w.subscribe(b, "large", ignore)
+		w.SetLink("a", "b", parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 10e6})
+		w.floodInBackground(a, "small")
+		time.Sleep(time.Second)
+		r, err := a.Topics.Publish(w.within(time.Second), "large", make([]byte, 1<<20))
+		w.must(err)
+		w.equal("failed", r.Failed, "map[]")
+	})
+}
+
+func TestWaitingMessagesAreQueuedInTheOrderOfTheirCalls(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 1 << 10
+		a, b := w.node("a"), w.node("b")
+		got := w.follow(b.Topics, "t")
+		w.publish(a, "other", "")
+		w.SetLink("a", "b", parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 1e6})
+		var wg sync.WaitGroup
+		for n := range uint64(40) {
+			wg.Go(func() { w.publish(a, "t", string(binary.BigEndian.AppendUint64(nil, n))+string(make([]byte, 4<<10))) })
+			time.Sleep(time.Millisecond)
+		}
+		wg.Wait()
+		w.must(a.Topics.Flush(w.Context()))
+		w.equal("b", got, "40 handled, 0 missed")
+	})
+}
+
+func TestBrokenConnectionsLoseNoBatchAndNoResult(t *testing.T) {
+	simulate(t, func(w *world) {
+		nodes, _, _ := w.withoutGossip(2)
+		a, b := nodes[0], nodes[1]
+		got := w.follow(b.Topics, "bulk")
+		w.known(b.Topics)
+		w.reaches(a.Topics, 1)
+		w.slowDown(30*time.Millisecond, 20e6)
+
+		var wg sync.WaitGroup
+		wg.Go(func() { flood(w.Context(), a.Topics, "bulk", 3000, time.Millisecond) })
+		for range 4 {
+			wg.Go(func() {
+				for range 20 {
+					w.reaches(a.Topics, 1)
+				}
+			})
+		}
+		random := testwait.Rand(w.Name())
+		for range 20 {
+			time.Sleep(time.Duration(random.IntN(400)) * time.Millisecond)
+			w.network.Reset(random)
+		}
+		wg.Wait()
+		w.must(a.Flush(w.Context()))
+		settle()
+		w.equal("b", got, "3000 handled, 0 missed")
+	})
+}
+
+func TestQueuesShareTheMemoryOfTheirNode(t *testing.T) {
+	simulate(t, func(w *world) {
+		const memory = 1 << 20
+		start := func(name string) *parley.Node {
+			cfg := w.config(name)
+			cfg.Mail.MemoryBytes = memory
+			return w.Start(cfg)
+		}
+		a, b := start("a"), start("b")
+		quick := w.follow(b.Topics, "t")
+		var stuck []*pubsub.Subscription
+		for range 3 {
+			stuck = append(stuck, w.subscribe(b, "t", new(recorder).after(time.Hour)))
+		}
+		w.SetLink("a", "b", parleytest.Link{RoundTrip: 10 * time.Millisecond, Rate: 20e6})
+		flood(w.Context(), a.Topics, "t", 4000, 0)
+		for _, n := range []*parley.Node{a, b} {
+			if used := n.Mail.Budget().Used(); used < memory/8 || used > memory {
+				w.Errorf("%s uses %d bytes", n.Name(), used)
+			}
+		}
+		w.must(a.Topics.Flush(w.Context()))
+		for _, s := range stuck {
+			s.Close()
+		}
+		settle()
+		w.equal("quick", quick, "4000 handled, 0 missed")
+		w.equal("used in the end", a.Mail.Budget().Used()+b.Mail.Budget().Used(), 0)
+	})
+}
+
+func TestPublishThatWaitsEndsWithItsContext(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 1 << 10
+		a := w.node("a")
+		w.subscribe(w.node("b"), "t", ignore)
+		w.SetLink("a", "b", thinLink)
+		for range 3 {
+			w.publish(a, "t", string(make([]byte, 100<<10)))
+		}
+		_, err := a.Topics.Publish(w.within(time.Second), "t", nil)
+		w.equal("timed out, published", []any{errors.Is(err, context.DeadlineExceeded), a.Topics.Stats().Published}, "[true 3]")
+	})
+}

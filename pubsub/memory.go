@@ -1,0 +1,151 @@
+package pubsub
+
+import (
+	"bytes"
+	"math/bits"
+	"sync"
+
+	"github.com/parley-mesh/parley/internal/budget"
+)
+
+// loan is reusable memory: for a batch, or for the bodies of a run. A subscription without Borrow copies
+// each body out of it.
+type loan struct{ buf []byte }
+
+// minLoan is the size below which an allocation is as cheap as a loan.
+const minLoan = 512
+
+// loans has the idle ones by class.
+var loans [4 * 32]sync.Pool
+
+// loanClass rounds n up by at most a quarter, since the unused part counts against the queues.
+func loanClass(n int) (class, size int) {
+	shift := bits.Len(uint(n-1)) - 3
+	quarters := (n-1)>>shift + 1 // 5 to 8
+	return 4*shift + quarters - 5, quarters << shift
+}
+
+// newLoan returns an empty loan with room for n bytes.
+func newLoan(n int) *loan {
+	class, size := loanClass(max(n, minLoan))
+	if l, ok := loans[class].Get().(*loan); ok {
+		return l
+	}
+	return &loan{buf: make([]byte, 0, size)}
+}
+
+// release ends the use of l.
+func (l *loan) release() {
+	class, _ := loanClass(cap(l.buf))
+	l.buf = l.buf[:0]
+	loans[class].Put(l)
+}
+
+// queueMemory is what the queues of all subscriptions take from the node's budget. They have one account,
+// since they share their runs. Its lock comes after all others.
+type queueMemory struct {
+	mu      sync.Mutex
+	account budget.Account
+}
+
+// take adds bytes to the account if they fit, or if force is set.
+func (m *queueMemory) take(bytes int, force bool) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !force && !m.account.Fits(bytes) {
+		return false
+	}
+	m.account.Force(bytes)
+	return true
+}
+
+func (m *queueMemory) give(bytes int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.account.Give(bytes)
+}
+
+// cost is the memory of a queued run.
+func (r *run) cost() int { return 128 + r.Size() + cap(r.Bodies) }
+
+// share queues r for subs, each of which calls finish. x.mu is held.
+func (x *subscriber) share(r *run, subs []*Subscription) {
+	if len(subs) == 0 {
+		return
+	}
+	r.copyFor(subs)
+	r.memory = &x.memory
+	r.holders.Store(int32(len(subs)))
+	force := false
+	for !x.memory.take(r.cost(), force) {
+		force = !x.shrinkFullest() // with all queues empty, only running handlers hold memory
+	}
+	for _, s := range subs {
+		s.push(r)
+	}
+}
+
+// shrinkFullest drops an eighth of the longest queue, so that the slowest subscription pays for the lack
+// of memory. It reports whether any queue had a run. x.mu is held.
+func (x *subscriber) shrinkFullest() bool {
+	s, bytes := x.fullest()
+	if s == nil {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.shrink(bytes * 7 / 8)
+	return true
+}
+
+// fullest returns the subscription with the longest queue, or nil if all are empty. x.mu is held.
+func (x *subscriber) fullest() (fullest *Subscription, bytes int) {
+	for _, e := range x.entries {
+		for _, s := range e.subs {
+			s.mu.Lock()
+			if s.bytes > bytes {
+				fullest, bytes = s, s.bytes
+			}
+			s.mu.Unlock()
+		}
+	}
+	return fullest, bytes
+}
+
+// copyFor moves the bodies out of the connection's memory.
+func (r *run) copyFor(subs []*Subscription) {
+	switch {
+	case len(r.Bodies) == 0:
+		r.Bodies = nil
+	case r.suitsLoan(subs):
+		r.loan = newLoan(len(r.Bodies))
+		r.Bodies = append(r.loan.buf, r.Bodies...)
+	default:
+		r.Bodies = bytes.Clone(r.Bodies)
+	}
+}
+
+// suitsLoan reports whether a loan is cheaper than one copy that all of subs may keep. That includes a single
+// owner of several large bodies, which then allocates while the connection reads the next batch.
+func (r *run) suitsLoan(subs []*Subscription) bool {
+	owners := 0
+	for _, s := range subs {
+		if !s.borrows {
+			owners++
+		}
+	}
+	return owners == 0 && len(r.Bodies) >= minLoan || owners == 1 && r.Count > 1 && len(r.Bodies)/r.Count >= minLoan
+}
+
+// finish ends one subscription's use of r, and records its result.
+func (r *run) finish(err error) {
+	if r.holders.Add(-1) == 0 {
+		r.memory.give(r.cost())
+		if r.loan != nil {
+			r.loan.release()
+		}
+	}
+	if r.result != nil {
+		r.result.finish(err)
+	}
+}

@@ -1,0 +1,291 @@
+package pubsub
+
+import (
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/window"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const maxGapTopics = 1024
+
+// sendQueue is the messages for one peer, in batches. A batch stays until it is answered.
+type sendQueue struct {
+	batches     []*batch       // oldest first
+	sent        int            // how many of them have been sent, and cannot grow
+	unsentBytes int            // of the others
+	memory      budget.Account // of all
+	gaps        map[string]int // by topic: dropped after all that is queued
+
+	maxCall   int // the smaller limit of both nodes
+	batchSize int // that suits the link; 0 until the sender knows
+
+	// See room.go.
+	line          []*waiter
+	waitingBytes  int
+	moved         time.Time // when bytes last moved, or the queue began to fill
+	failing       bool      // the latest attempt has failed
+	progressRead  time.Time
+	roundTrip     time.Duration
+	roundTripRead time.Time
+
+	wakeUp chan struct{} // buffered; nil until the sender runs
+}
+
+type batch struct {
+	*loan    // the encoded call
+	number   uint64
+	begun    time.Time
+	messages int
+	hasGaps  bool
+	hasAcks  bool
+	kept     []*keptMessage // whose copies or stamps it has
+
+	runsAt  int             // where its runs begin
+	last    codec.TopicHead // of the last run
+	countAt int             // where the count of that run is
+
+	arrivals []*arrival // of this batch and those that it has absorbed, as far as they are awaited
+}
+
+// arrival tells the callers that wait for a batch what became of it.
+type arrival struct {
+	done chan struct{} // closed when the batch is answered or given up
+	err  error
+}
+
+// lag returns how long the oldest unanswered message has been queued.
+func (q *sendQueue) lag() time.Duration {
+	if len(q.batches) == 0 {
+		return 0
+	}
+	return time.Since(q.batches[0].begun)
+}
+
+// holds reports whether a batch up to that number has something that subscribers wait for.
+func (q *sendQueue) holds(number uint64) bool {
+	return slices.ContainsFunc(q.batches, func(b *batch) bool { return b.number <= number && (b.messages > 0 || b.hasGaps) })
+}
+
+// queue adds a message to the queue of p and returns its batch. With an error, the message is a gap.
+// kept is nil unless the message is kept.
+func (x *publisher) queue(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) (*batch, error) {
+	err := checkSize(body, p.maxCall)
+	if err == nil && !x.hasRoom(p, 0) {
+		err = ErrLagged
+		kept.owe(p)
+	}
+	if err != nil {
+		p.noteGap(h.Topic, 1)
+		x.dropped(p.name, 1, err)
+		x.startSending(p)
+		return nil, err
+	}
+	// Subscribers learn of a gap before they get a later message.
+	x.queueGaps(p)
+	if kept != nil {
+		h = kept.headFor(p, *h)
+	}
+	b := x.appendMessage(p, h, body, kept)
+	b.messages++
+	return b, nil
+}
+
+// appendMessage adds a message to the last batch, or to a new one.
+func (x *publisher) appendMessage(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) *batch {
+	b := x.tail(p, h.Size()+len(body))
+	buf := b.buf
+	if b.last != *h || h.Stamp != 0 {
+		buf = h.Append(buf, 0)
+		b.last = *h
+		b.countAt = len(buf) - 4
+	}
+	count := buf[b.countAt:]
+	binary.BigEndian.PutUint32(count, binary.BigEndian.Uint32(count)+1)
+	p.extend(b, codec.AppendTopicBody(buf, body))
+	if h.Ack != 0 {
+		b.hasAcks = true
+	}
+	if kept != nil {
+		b.kept = append(b.kept, kept)
+	}
+	return b
+}
+
+// extend gives an unsent batch the length of buf, which is its own memory.
+func (q *sendQueue) extend(b *batch, buf []byte) {
+	q.unsentBytes += len(buf) - len(b.buf)
+	b.buf = buf
+}
+
+// batchLimit returns the size up to which a batch for p is filled.
+func (x *publisher) batchLimit(p *peer) int {
+	return min(max(p.batchSize, window.MinBatch), p.maxCall, x.cfg.QueueBytes/4)
+}
+
+// tail returns a batch at the end of the queue whose memory has room for size more bytes.
+func (x *publisher) tail(p *peer, size int) *batch {
+	limit := x.batchLimit(p)
+	if len(p.batches) == p.sent {
+		return x.newBatch(p, size)
+	}
+	b := p.batches[len(p.batches)-1]
+	need := len(b.buf) + size
+	if need > limit {
+		return x.newBatch(p, max(size, limit-maxBatchHead)) // the next one is likely to fill too
+	}
+	if need > cap(b.buf) {
+		p.move(b, min(8*need, limit)).release() // few large steps copy less than those of append
+	}
+	return b
+}
+
+// maxBatchHead is the size of a batch without runs.
+const maxBatchHead = codec.TopicCallSize + 8
+
+func (x *publisher) newBatch(p *peer, size int) *batch {
+	b := &batch{loan: newLoan(maxBatchHead + size), number: x.nextNumber(), begun: time.Now()}
+	p.memory.Force(cap(b.buf))
+	p.extend(b, x.batchCall(p, b, 0).Append(b.buf))
+	b.runsAt = len(b.buf)
+	if len(p.batches) == 0 {
+		p.moved = b.begun
+	}
+	p.batches = append(p.batches, b)
+	x.startSending(p)
+	return b
+}
+
+// batchCall returns the head of b.
+func (x *publisher) batchCall(p *peer, b *batch, previous uint64) codec.TopicCall {
+	c := codec.TopicCall{Op: codec.TopicBatch, From: x.node.Instance(), To: p.id, Number: b.number}
+	if p.extended {
+		c.Op = codec.TopicChainedBatch
+		c.Previous = previous
+	}
+	return c
+}
+
+// move copies b into new memory of at least size bytes, and returns the old one.
+func (q *sendQueue) move(b *batch, size int) *loan {
+	old := b.loan
+	b.loan = newLoan(size)
+	b.buf = append(b.buf, old.buf...)
+	q.memory.Give(cap(old.buf))
+	q.memory.Force(cap(b.buf))
+	return old
+}
+
+// merge lets the first unsent batch absorb those behind it, up to limit bytes. A backlog is formed before the
+// link has shown its rate, and its small batches would not fill a fast one.
+func (q *sendQueue) merge(limit int) {
+	b, rest := q.batches[q.sent], q.batches[q.sent+1:]
+	size, n := len(b.buf), 0
+	for n < len(rest) && size+len(rest[n].buf) <= limit {
+		size += len(rest[n].buf)
+		n++
+	}
+	if n == 0 {
+		return
+	}
+	q.move(b, size).release()
+	for _, next := range rest[:n] {
+		q.unsentBytes -= len(next.buf)
+		q.extend(b, append(b.buf, next.buf[next.runsAt:]...))
+		b.messages += next.messages
+		b.hasGaps = b.hasGaps || next.hasGaps
+		b.hasAcks = b.hasAcks || next.hasAcks
+		b.kept = append(b.kept, next.kept...)
+		b.arrivals = append(b.arrivals, next.arrivals...)
+		q.memory.Give(cap(next.buf))
+		next.release()
+	}
+	q.batches = slices.Delete(q.batches, q.sent+1, q.sent+1+n)
+}
+
+func (q *sendQueue) noteGap(topic string, count int) {
+	if q.gaps == nil {
+		q.gaps = make(map[string]int)
+	}
+	if q.gaps[topic] == 0 && len(q.gaps) >= maxGapTopics {
+		topic = ""
+	}
+	q.gaps[topic] += min(count, codec.MaxTopicCount-q.gaps[topic])
+}
+
+// queueGaps queues what p has to learn about dropped messages: their counts, and then the kept ones among them.
+func (x *publisher) queueGaps(p *peer) {
+	if p.gaps == nil || p.have == 0 { // without a fetch, its formats and its limit are unknown
+		return
+	}
+	gaps := p.gaps
+	p.gaps = nil
+	for topic, count := range gaps {
+		if count == 0 || topic != "" && !x.mayReceive(p, "", topic) {
+			continue
+		}
+		h := codec.TopicHead{Kind: codec.TopicGap, Topic: topic}
+		b := x.tail(p, h.Size())
+		b.last = h
+		b.hasGaps = true
+		p.extend(b, h.Append(b.buf, count))
+	}
+	x.replayOwed(p)
+}
+
+func (x *publisher) dropped(target string, count int, why error) {
+	x.stats.Dropped += uint64(count)
+	x.log.Warn("published messages dropped", "peer", target, "messages", count, "err", why)
+}
+
+// dropQueue turns the batches of p into gaps. A peer that may return keeps those that were sent:
+// only repeating them tells whether they have arrived.
+func (x *publisher) dropQueue(p *peer, why error) {
+	for i, b := range p.batches {
+		outcome := unicast.NotDelivered
+		if i < p.sent {
+			outcome = unicast.Unknown
+		}
+		b.finish(failure(p.name, outcome, why))
+	}
+	if p.presence == left {
+		p.sent = 0
+	}
+	count := 0
+	for _, b := range p.batches[p.sent:] {
+		c, _ := parseCall(b.buf)
+		for _, r := range c.runs {
+			p.noteGap(r.Topic, r.lost())
+		}
+		for _, k := range b.kept {
+			k.owe(p)
+		}
+		count += b.messages
+		p.memory.Give(cap(b.buf))
+	}
+	p.batches = slices.Delete(p.batches, p.sent, len(p.batches))
+	p.unsentBytes = 0
+	if count > 0 {
+		x.dropped(p.name, count, why)
+	}
+}
+
+// arrival returns what a caller waits for whose message was just added to b.
+func (b *batch) arrival() *arrival {
+	if len(b.arrivals) == 0 {
+		b.arrivals = append(b.arrivals, &arrival{done: make(chan struct{})})
+	}
+	return b.arrivals[0]
+}
+
+func (b *batch) finish(err error) {
+	for _, a := range b.arrivals {
+		a.err = err
+		close(a.done)
+	}
+	b.arrivals = nil
+}

@@ -1,0 +1,134 @@
+package pubsub
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"testing"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// loneNode is a node whose calls come from the test.
+type loneNode struct {
+	*Topics
+	t *testing.T
+}
+
+func startLoneNode(t *testing.T) loneNode {
+	log := slog.New(slog.DiscardHandler)
+	node, err := cluster.Start(cluster.Config{Name: "a", Bind: "127.0.0.1:0", Logger: log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = node.Close() })
+	mail, err := unicast.Listen(node, unicast.NewMux(), unicast.Config{Logger: log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = mail.Close() })
+	topics, err := Open(node, mail, Config{Logger: log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = topics.Close() })
+	return loneNode{topics, t}
+}
+
+// ask serves c, with a message for each of acks.
+func (n loneNode) ask(from string, c codec.TopicCall, acks ...uint64) ([]byte, error) {
+	c.To = n.node.Instance()
+	b := c.Append(nil)
+	for _, ack := range acks {
+		head := codec.TopicHead{Topic: "t", Ack: ack}
+		b = codec.AppendTopicBody(head.Append(b, 1), fmt.Append(nil, ack))
+	}
+	return n.serve(n.t.Context(), from, b)
+}
+
+func upTo(n uint64) (numbers []uint64) {
+	for i := range n {
+		numbers = append(numbers, i+1)
+	}
+	return numbers
+}
+
+func TestOneNameGetsOnlyItsShare(t *testing.T) {
+	n := startLoneNode(t)
+	for _, op := range []codec.TopicOp{codec.TopicFetch, codec.TopicIntroduce, codec.TopicBatch} {
+		var acks []uint64
+		if op == codec.TopicBatch {
+			acks = upTo(50)
+		}
+		for id := range uint64(100) {
+			_, _ = n.ask("greedy", codec.TopicCall{Op: op, From: id, Number: 1}, acks...)
+		}
+		if _, err := n.ask("modest", codec.TopicCall{Op: op, From: 1, Number: 1}, acks...); err != nil {
+			t.Error(err)
+		}
+	}
+	watchers, newcomers := len(n.interest.watchers), len(n.interest.newcomers)
+	greedy, modest := n.sub.sources["greedy"], n.sub.sources["modest"]
+	if watchers > 5 || newcomers > 5 || len(greedy.feeds) > maxFeeds || len(greedy.results) > maxCollectable/16 || len(modest.results) != 50 {
+		t.Errorf("%d watchers, %d newcomers, %d feeds, %d and %d results", watchers, newcomers, len(greedy.feeds), len(greedy.results), len(modest.results))
+	}
+}
+
+func TestUncollectedResultsOfAReleasedPublisherMakeWayForNewOnes(t *testing.T) {
+	n := startLoneNode(t)
+	const last = maxCollectable/16 + 1
+	if _, err := n.ask("old", codec.TopicCall{Op: codec.TopicBatch, Number: 1}, upTo(last)...); err != nil {
+		t.Fatal(err)
+	}
+	for ack, want := range map[uint64]string{1: "", last: string(rune(codec.TopicUnmatched))} {
+		if got, err := n.ask("old", codec.TopicCall{Op: codec.TopicCollect, Number: ack}); string(got) != want || err != nil {
+			t.Errorf("result %d: got %q, %v; want %q", ack, got, err, want)
+		}
+	}
+}
+
+func TestResultsAreRepeatedUntilTheyAreConfirmed(t *testing.T) {
+	n := startLoneNode(t)
+	if _, err := n.ask("p", codec.TopicCall{Op: codec.TopicChainedBatch, Number: 1}, 7, 8, 9); err != nil {
+		t.Fatal(err)
+	}
+	// The first number is from before this node forgot the publisher, and confirms nothing.
+	for _, c := range []struct{ confirmed, first, count uint64 }{{2, 0, 3}, {0, 0, 3}, {2, 2, 1}} {
+		reply, err := n.ask("p", codec.TopicCall{Op: codec.TopicAwaitResults, Number: c.confirmed})
+		got, malformed := codec.ParseTopicResults(reply)
+		if err := errors.Join(err, malformed); err != nil || got.First != c.first || uint64(len(got.Results)) != c.count {
+			t.Errorf("%+v: got %+v, %v", c, got, err)
+		}
+	}
+}
+
+func TestBatchesAreQueuedInTheOrderOfTheirChain(t *testing.T) {
+	n := startLoneNode(t)
+	var got []string
+	s, err := n.Subscribe("t", func(_ context.Context, m Message) error {
+		got = append(got, string(m.Body))
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var wg sync.WaitGroup
+	for _, number := range []uint64{5, 3, 4, 3, 2, 1, 5} {
+		wg.Go(func() {
+			c := codec.TopicCall{Op: codec.TopicChainedBatch, Number: number, Previous: number - 1}
+			for { // a starved machine makes a batch give up its wait
+				if _, err := n.ask("p", c, number); !errors.Is(err, unicast.ErrBusy) {
+					return
+				}
+			}
+		})
+	}
+	wg.Wait()
+	if err := s.Drain(t.Context()); err != nil || fmt.Sprint(got) != "[1 2 3 4 5]" {
+		t.Errorf("got %v, %v", got, err)
+	}
+}

@@ -1,0 +1,379 @@
+package pubsub
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const (
+	maxResultBytes = 4 << 20         // of the ready results for one instance; beyond that the oldest are forgotten
+	resultWait     = 5 * time.Second // for which a call waits for results; its caller may have stopped listening
+	resultTime     = time.Minute     // after which a result may be forgotten
+
+	// maxCollectable is how many results are kept for released publishers. A name gets a sixteenth.
+	maxCollectable = 1 << 16
+)
+
+// result is what this node's subscriptions make of an Acked message.
+type result struct {
+	ack uint64
+
+	// The publisher gets it from queue. A released one asks for it alone, and that call waits for done.
+	queue *resultQueue
+	done  chan struct{}
+
+	mu        sync.Mutex
+	pending   int   // subscriptions
+	forbidden bool  // by the policy, so no subscription has it
+	touched   bool  // by a subscription that did not skip or defer it
+	deferred  bool  // by any subscription
+	unseen    bool  // by a subscription that should have handled it
+	err       error // the first
+}
+
+// errLaggedHere differs from ErrLagged, which a handler could return.
+var errLaggedHere = errors.New("lagged")
+
+// newResult begins the result of a message that came by op and goes to that many subscriptions. x.mu is held.
+func (x *subscriber) newResult(from instance, f *feed, op codec.TopicOp, ack uint64, forbidden bool, subscriptions int) *result {
+	r := &result{ack: ack, forbidden: forbidden, pending: subscriptions}
+	if op == codec.TopicChainedBatch {
+		r.queue = &f.results
+		r.queue.expect()
+	} else {
+		r.done = make(chan struct{})
+		x.keepCollectable(ackID{from, ack}, r)
+	}
+	if subscriptions == 0 {
+		r.complete()
+	}
+	return r
+}
+
+// finish records the result of one subscription.
+func (r *result) finish(err error) {
+	r.mu.Lock()
+	switch {
+	case errors.Is(err, ErrDeferred):
+		r.deferred = true
+	case errors.Is(err, ErrUnseen):
+		r.unseen = true
+	case r.err == nil && !errors.Is(err, ErrSkip):
+		r.err = err
+		r.touched = true
+	}
+	r.pending--
+	isLast := r.pending == 0
+	r.mu.Unlock()
+	if isLast {
+		r.complete()
+	}
+}
+
+func (r *result) complete() {
+	if r.queue == nil {
+		close(r.done)
+		return
+	}
+	ready := codec.TopicResult{Ack: r.ack, Outcome: r.outcome()}
+	if ready.Outcome == codec.TopicFailed {
+		ready.Status, ready.Text = unicast.EncodeHandlerError(r.err)
+	}
+	r.queue.add(ready)
+}
+
+// outcome sums up a complete result.
+func (r *result) outcome() codec.TopicOutcome {
+	switch {
+	case r.forbidden:
+		return codec.TopicForbidden
+	case r.unseen && !r.touched && !r.deferred:
+		return codec.TopicUnseen
+	case r.unseen && r.err == nil:
+		return codec.TopicPartlyUnseen
+	case !r.touched && r.deferred:
+		return codec.TopicDeferred
+	case !r.touched:
+		return codec.TopicUnmatched
+	case r.err == errLaggedHere:
+		return codec.TopicLagged
+	case r.err != nil:
+		return codec.TopicFailed
+	}
+	return codec.TopicHandled
+}
+
+// resultQueue is the results for one publisher, from when they are ready until it confirms them.
+// They are numbered in that order. Its lock comes after all others.
+type resultQueue struct {
+	mu      sync.Mutex
+	pending int // results that are not ready yet
+	ready   []codec.TopicResult
+	first   uint64 // the number of ready[0]
+	handed  uint64 // the results below this number have been in a reply
+	memory  budget.Account
+	closed  bool
+
+	calls   uint64    // counts them; only the latest waits
+	active  time.Time // when the publisher last sent an Acked message or got a reply
+	changed await.Bell
+
+	// A publisher with further results to wait for calls again as soon as it has a reply.
+	replied    time.Time     // zero unless such a call is due
+	turnaround time.Duration // how long the latest one took to come
+}
+
+func resultCost(r codec.TopicResult) int { return 32 + len(r.Text) }
+
+func (q *resultQueue) expect() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.pending++
+	q.active = time.Now()
+}
+
+func (q *resultQueue) add(r codec.TopicResult) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.pending--
+	if q.closed {
+		return
+	}
+	// The callers of the oldest results are the most likely to have given up.
+	for !q.memory.Take(resultCost(r)) {
+		q.forgetBelow(q.first + 1)
+	}
+	q.ready = append(q.ready, r)
+	q.changed.Ring()
+}
+
+// forgetBelow removes the results below a number. q.mu is held.
+func (q *resultQueue) forgetBelow(number uint64) {
+	for q.first < number && len(q.ready) > 0 {
+		q.memory.Give(resultCost(q.ready[0]))
+		q.ready[0] = codec.TopicResult{}
+		q.ready = q.ready[1:]
+		q.first++
+	}
+}
+
+// expire forgets the results of a publisher that has stopped asking.
+func (q *resultQueue) expire() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if time.Since(q.active) > resultTime {
+		q.forgetBelow(math.MaxUint64)
+	}
+}
+
+func (q *resultQueue) close() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.closed = true
+	q.forgetBelow(math.MaxUint64)
+	q.changed.Ring()
+}
+
+// serveResults waits until results for a publisher are ready, and returns them.
+func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed uint64) ([]byte, error) {
+	x.mu.Lock()
+	q := &x.feedOf(from).results
+	x.mu.Unlock()
+
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if confirmed <= q.handed { // a higher number belongs to a feed that this node has forgotten
+		q.forgetBelow(confirmed)
+	}
+	if !q.replied.IsZero() {
+		q.turnaround = min(time.Since(q.replied), resultWait)
+		q.replied = time.Time{}
+	}
+	q.calls++
+	call := q.calls
+	q.changed.Ring()
+	isReplaced := func() bool { return q.calls != call || q.closed }
+
+	if len(q.ready) == 0 || x.finishing.Err() != nil {
+		ctx, cancel := context.WithTimeout(ctx, resultWait)
+		defer cancel()
+		q.changed.Await(&q.mu, ctx.Done(), x.finishing.Done(), func() bool { return len(q.ready) > 0 || isReplaced() })
+		if x.finishing.Err() != nil {
+			// The mailbox is about to reject calls, so this one waits for all that is left.
+			q.changed.Await(&q.mu, ctx.Done(), nil, func() bool { return q.pending == 0 || isReplaced() })
+			if len(q.ready) == 0 {
+				return nil, fmt.Errorf("%w: its subscriptions have ended", unicast.ErrBusy)
+			}
+		}
+	}
+	return q.reply(x.mail.MaxReserved()), nil
+}
+
+// reply returns as many ready results as fit limit bytes. q.mu is held.
+func (q *resultQueue) reply(limit int) []byte {
+	all := codec.TopicResults{First: q.first}
+	room := limit - binary.MaxVarintLen64
+	for _, r := range q.ready[:min(len(q.ready), codec.MaxTopicResults)] {
+		if r.Size() > room && len(all.Results) > 0 {
+			break
+		}
+		if r.Size() > room {
+			r.Text = r.Text[:min(len(r.Text), room/4)] // a tiny limit must not stop all results
+		}
+		all.Results = append(all.Results, r)
+		room -= r.Size()
+	}
+	q.handed = max(q.handed, q.first+uint64(len(all.Results)))
+	q.active = time.Now()
+	if q.pending > 0 {
+		q.replied = q.active
+	}
+	q.changed.Ring()
+	return all.Append(nil)
+}
+
+// awaitResultsTaken gives the publishers time to fetch the last results, before the mailbox rejects their calls.
+func (x *subscriber) awaitResultsTaken(ctx context.Context) {
+	names := make(map[*resultQueue]string)
+	x.mu.Lock()
+	for name, s := range x.sources {
+		for _, f := range s.feeds {
+			names[&f.results] = name
+		}
+	}
+	x.mu.Unlock()
+	for q, name := range names {
+		q.awaitTaken(ctx, x.mail.RoundTrip(name))
+	}
+}
+
+// awaitTaken waits until all ready results have been in a reply. A publisher that wants them calls within
+// a round trip of its last activity, or is waiting already.
+func (q *resultQueue) awaitTaken(ctx context.Context, roundTrip time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	patience := 100*time.Millisecond + 2*max(roundTrip, q.turnaround)
+	ctx, cancel := context.WithDeadline(ctx, q.active.Add(patience))
+	defer cancel()
+	q.changed.Await(&q.mu, ctx.Done(), nil, func() bool { return len(q.ready) == 0 || q.handed >= q.first+uint64(len(q.ready)) })
+}
+
+// sweepResults forgets the results that nobody has asked for. x.mu is held.
+func (x *subscriber) sweepResults() {
+	if time.Since(x.swept) < resultTime {
+		return
+	}
+	x.swept = time.Now()
+	for _, s := range x.sources {
+		for _, f := range s.feeds {
+			f.results.expire()
+		}
+		for len(s.order) > 0 && time.Since(s.order[0].arrived) > resultTime {
+			x.forgetOldest(&s.collectable)
+		}
+	}
+}
+
+// collectable is the results for the released publishers of one name, which ask for each by a call of its own.
+type collectable struct {
+	results map[ackID]*result
+	order   []collectableID // oldest first; also has some that were collected
+}
+
+type ackID struct {
+	instance
+	number uint64
+}
+
+type collectableID struct {
+	id      ackID
+	arrived time.Time
+}
+
+// keepCollectable keeps a result until it is asked for. It replaces the oldest if there is no room, since
+// results that nobody asks for must not keep out new ones. x.mu is held.
+func (x *subscriber) keepCollectable(id ackID, r *result) {
+	c := &x.sources[id.name].collectable
+	isFull := len(c.order) >= maxCollectable/16 || x.collectable >= maxCollectable
+	if isFull && len(c.order) > 0 {
+		x.forgetOldest(c)
+	}
+	if c.results == nil {
+		c.results = make(map[ackID]*result)
+	}
+	c.results[id] = r
+	c.order = append(c.order, collectableID{id, time.Now()})
+	x.collectable++
+}
+
+func (x *subscriber) forgetOldest(c *collectable) {
+	delete(c.results, c.order[0].id)
+	c.order = c.order[1:]
+	x.collectable--
+}
+
+// takeCollectable removes and returns a result, or nil.
+func (x *subscriber) takeCollectable(id ackID) *result {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	s := x.sources[id.name]
+	if s == nil {
+		return nil
+	}
+	r := s.results[id]
+	delete(s.results, id)
+	for len(s.order) > 0 && s.results[s.order[0].id] == nil {
+		x.forgetOldest(&s.collectable)
+	}
+	return r
+}
+
+// serveCollect waits for the handlers of one Acked message. The empty reply means that it is forgotten.
+func (x *subscriber) serveCollect(ctx context.Context, id ackID) ([]byte, error) {
+	r := x.takeCollectable(id)
+	if r == nil {
+		return nil, nil
+	}
+	select {
+	case <-r.done:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	outcome := r.outcome()
+	if outcome == codec.TopicFailed {
+		return nil, handlerError(ctx, r.err)
+	}
+	return []byte{byte(outcome)}, nil
+}
+
+// statusError chooses the status of a reply.
+type statusError struct {
+	error
+	status codec.Status
+}
+
+func (e statusError) ReplyStatus() codec.Status { return e.status }
+func (e statusError) Unwrap() error             { return e.error }
+
+// handlerError keeps a handler's error from passing for a rejection, after which a message is sent again.
+// An error that leaves the result open is returned as it is, and the mailbox reports it as UNKNOWN.
+func handlerError(ctx context.Context, err error) error {
+	if err == nil {
+		return nil
+	}
+	open := errors.Is(err, unicast.ErrNoResult) || ctx.Err() != nil && errors.Is(err, ctx.Err())
+	if open && !unicast.IsRejection(err) {
+		return err
+	}
+	return statusError{err, codec.StatusHandlerError}
+}

@@ -1,0 +1,113 @@
+package pubsub
+
+import (
+	"maps"
+	"slices"
+)
+
+const maxRoutes = 4096 // cached topics
+
+// route is where the messages of one topic go.
+type route struct {
+	peers, down       []*peer
+	groups            []*groupRoute
+	downNames, denied []string
+	downGroups        []string // all their members are down
+}
+
+// routesChanged follows a change of members, interest or policy.
+func (x *publisher) routesChanged() {
+	if x.relied != nil {
+		x.relyOn(x.relied)
+	}
+	clear(x.routes)
+	x.updateGroups()
+	x.progress.Ring()
+}
+
+// mayReceive reports whether this node's policy lets p subscribe to topic, in group unless that is empty.
+func (x *publisher) mayReceive(p *peer, group, topic string) bool {
+	if x.node.Identity() == nil || p.name == x.node.Name() {
+		return true
+	}
+	return x.node.AllowsMember(p.name, "subscribe", topic) && (group == "" || x.node.MayEnter(p.name, group))
+}
+
+// route returns the route of a valid topic.
+func (x *publisher) route(topic string) *route {
+	if r := x.routes[topic]; r != nil {
+		return r
+	}
+	r := x.newRoute(topic)
+	if r.denied != nil {
+		x.log.Warn("subscribers excluded by the policy", "peers", nameSome(r.denied), "kind", "subscribe", "topic", topic)
+	}
+	if len(x.routes) == maxRoutes {
+		clear(x.routes)
+	}
+	x.routes[topic] = r
+	return r
+}
+
+func (x *publisher) newRoute(topic string) *route {
+	r := new(route)
+	groups := make(map[string]*groupRoute)
+	for _, p := range x.peers {
+		if p.presence == down && p.have == 0 && p.offers {
+			// It subscribes to something. The gaps are compared with its patterns when it returns.
+			r.down = append(r.down, p)
+			r.downNames = append(r.downNames, p.name)
+		}
+		for s := range p.index.Matching(topic) {
+			switch {
+			case p.presence != alive && s.group == "":
+				r.downNames = appendOnce(r.downNames, p.name)
+				r.down = appendOnce(r.down, p)
+			case p.presence != alive:
+				r.downNames = appendOnce(r.downNames, p.name)
+				r.downGroups = append(r.downGroups, s.group)
+			case !x.mayReceive(p, s.group, topic):
+				r.denied = appendOnce(r.denied, p.name)
+			case s.group == "":
+				r.peers = appendOnce(r.peers, p)
+			default:
+				if groups[s.group] == nil {
+					groups[s.group] = &groupRoute{name: s.group}
+				}
+				groups[s.group].add(p, s.pattern)
+			}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(groups)) {
+		r.groups = append(r.groups, groups[name])
+	}
+	slices.Sort(r.downGroups)
+	r.downGroups = slices.DeleteFunc(slices.Compact(r.downGroups), func(name string) bool { return groups[name] != nil })
+	slices.Sort(r.downNames)
+	slices.Sort(r.denied)
+	return r
+}
+
+// appendOnce appends v unless it is the last element.
+func appendOnce[T comparable](s []T, v T) []T {
+	if len(s) > 0 && s[len(s)-1] == v {
+		return s
+	}
+	return append(s, v)
+}
+
+// Patterns returns the sorted patterns that live members subscribe to, as far as this node has fetched them.
+// It knows none before its first Publish.
+func (t *Topics) Patterns() (all []string) {
+	t.pub.mu.Lock()
+	for _, p := range t.pub.peers {
+		for s := range p.selectors {
+			if p.presence == alive {
+				all = append(all, s.pattern)
+			}
+		}
+	}
+	t.pub.mu.Unlock()
+	slices.Sort(all)
+	return slices.Compact(all)
+}

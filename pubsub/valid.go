@@ -1,0 +1,64 @@
+package pubsub
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// CheckPattern returns the error that Subscribe has for an invalid pattern. It matches [ErrInvalid].
+// For a wildcard of NATS, MQTT or AMQP it names the pattern to use.
+func CheckPattern(p string) error {
+	err := cmp.Or(checkText(p), pattern.Check(p))
+	ours := pattern.Translate(p)
+	if err == nil && ours != p {
+		err = fmt.Errorf("the only wildcard is a star, which at the end matches all the rest: write %q%s", ours, pattern.Widening(p))
+	}
+	if err != nil {
+		return fmt.Errorf("pattern %.80q is %w: %w", p, ErrInvalid, err)
+	}
+	return nil
+}
+
+// CheckTopic returns the error that Publish has for an invalid topic. It matches [ErrInvalid].
+func CheckTopic(topic string) error {
+	err := checkText(topic)
+	if err == nil && strings.ContainsAny(topic, "*>#+") && strings.Contains(pattern.Translate(topic), "*") {
+		err = errors.New("wildcards are for subscribers; publish to one whole topic")
+	}
+	if err != nil {
+		return fmt.Errorf("topic %.80q is %w: %w", topic, ErrInvalid, err)
+	}
+	return nil
+}
+
+func checkText(s string) error {
+	switch {
+	case s == "":
+		return errors.New("it is empty")
+	case s[0] == '$':
+		return unicast.ErrReservedTopic
+	case strings.TrimSpace(s) != s:
+		return errors.New("remove the blanks around it")
+	}
+	return codec.ValidTopic(s)
+}
+
+// checkGroup accepts "@" and a name, and "" for no group.
+func checkGroup(group string) error {
+	if group == "" {
+		return nil
+	}
+	if strings.Contains(group, "=") {
+		return fmt.Errorf("group %.80q is %w: give a name, not a tag", group, ErrInvalid)
+	}
+	if err := codec.ValidGroup(group); err != nil {
+		return fmt.Errorf("the group is %w: %w", ErrInvalid, err)
+	}
+	return nil
+}
