@@ -11,6 +11,9 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
+// exchangeTrips bounds the round trips of exchange: up to three streams of three each, and some to spare.
+const exchangeTrips = 12
+
 // exchange swaps states with the node at addr, which memberlist calls both a join and a push/pull.
 // After a nil error this node has the peer's list, and the peer lists this node unless it is very slow.
 func (n *Node) exchange(ctx context.Context, addr netip.AddrPort) error {

@@ -46,10 +46,12 @@ func (n *Node) sayGoodbye(ctx context.Context) bool {
 			_ = n.sendPacket(r, goodbye)
 		}
 	}
-	if !n.settings.Observer { // no member lists an observer, so its end is enough
-		n.flush()
-		await.Sleep(ctx, metadataIntervals*n.config.GossipInterval)
+	if n.settings.Observer {
+		// No member lists an observer. Each that gets the packet gossips its end, so there is nothing to wait for.
+		return true
 	}
+	n.flush()
+	await.Sleep(ctx, metadataIntervals*n.config.GossipInterval)
 	_ = n.ml.Leave(time.Nanosecond) // only queues the message; its own wait cannot be interrupted
 	return await.Sleep(ctx, leaveIntervals*n.config.GossipInterval)
 }

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -48,6 +48,8 @@ const (
 //	for the other seeds, once one has answered            1 s   3 s
 //	for a newer instance of this name to show it is live  5 s   15 s
 //
+// A far seed gets twelve round trips, if that is longer.
+//
 // Errors:
 //   - [*JoinError] if no seed admitted this node. It has a [*SeedError] for each seed, and the cause of ctx.
 //   - [*AddressError] for a malformed seed, before anything is dialled.
@@ -73,7 +75,8 @@ func (n *Node) JoinWait(ctx context.Context, seeds ...string) error {
 	}
 	p := n.settings.profile
 	var last *JoinError
-	for pause := p.rejoinMin / 4; ; pause = min(2*pause, p.rejoinMax/4) {
+	retry := await.Backoff{Min: p.rejoinMin / 4, Max: p.rejoinMax / 4}
+	for {
 		_, err := n.join(ctx, parsed)
 		failed, ok := errors.AsType[*JoinError](err)
 		switch {
@@ -91,7 +94,7 @@ func (n *Node) JoinWait(ctx context.Context, seeds ...string) error {
 		}
 		last = failed
 		select {
-		case <-time.After(pace.Jitter(pause)):
+		case <-time.After(retry.Next()):
 		case <-ctx.Done():
 			return &JoinError{Seeds: last.Seeds, Cause: context.Cause(ctx)}
 		case <-n.ctx.Done():
@@ -217,7 +220,8 @@ func (n *Node) staggered(ctx context.Context, count int, grace time.Duration, tr
 			started *= 2
 		}
 		wg.Go(func() {
-			if errs[i] = try(ctx, i); errs[i] == nil {
+			errs[i] = try(ctx, i)
+			if errs[i] == nil {
 				end()
 				timer := time.AfterFunc(grace, func() { cancel(errors.New("other seeds answered sooner")) })
 				context.AfterFunc(ctx, func() { timer.Stop() })
@@ -236,7 +240,7 @@ func (n *Node) trySeed(ctx context.Context, s seed, slots chan struct{}) error {
 	if err != nil {
 		return err
 	}
-	ctx, stop := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
+	ctx, stop := mlnet.WithinTrips(ctx, limit, exchangeTrips)
 	defer stop()
 	var listed atomic.Pointer[map[netip.AddrPort]bool]
 	errs := n.staggered(ctx, len(addrs), grace, func(ctx context.Context, i int) error {
@@ -264,10 +268,10 @@ func (n *Node) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan s
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	pause := n.settings.profile.rejoinMin / 4
+	pause := await.Backoff{Min: n.settings.profile.rejoinMin / 4, Max: n.settings.profile.rejoinMax}
 	for retry := 0; ; retry++ {
 		err := n.exchange(ctx, addr)
-		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !await.Sleep(ctx, pace.Jitter(pause<<retry)) {
+		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !pause.Sleep(ctx) {
 			return err
 		}
 	}

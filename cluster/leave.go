@@ -10,8 +10,8 @@ import (
 // Leave says goodbye and closes the node. The members list it as [Left] at once. Shut the mailbox down first
 // (unicast.Messenger.Shutdown), since calls under way need the cluster.
 //
-// Leave takes five gossip intervals: 1 s with LAN, 2.5 s with WAN, 0.5 s with Local. It returns at once if no
-// other member is alive. Calling it again, or after Close, is no error.
+// Leave takes five gossip intervals: 1 s with LAN, 2.5 s with WAN, 0.5 s with Local. It returns at once for an
+// observer, and if no other member is alive. Calling it again, or after Close, is no error.
 // In the first seconds after a restart from a crash, Leave takes up to twice as long.
 //
 // Close or the end of ctx cuts the goodbye short; in the latter case Leave returns the cause of ctx. The node is
@@ -69,10 +69,10 @@ func (n *Node) surrender(cause error) {
 func (n *Node) stop(cause error) bool {
 	n.mu.Lock() // no updateSelf follows
 	defer n.mu.Unlock()
-	n.spawning.Lock()
-	defer n.spawning.Unlock()
-	defer n.cancel(cause)
-	return !n.stopping()
+	first := !n.stopping()
+	n.cancel(cause)
+	n.crew.Dismiss()
+	return first
 }
 
 func (n *Node) stopping() bool { return n.ctx.Err() != nil }
@@ -87,18 +87,10 @@ func (n *Node) tearDown() {
 	if c := n.consumer.Load(); c != nil {
 		c.detach()
 	}
-	n.wg.Wait()
+	n.crew.Wait()
 	n.logQueue.Close()
 	close(n.done)
 }
 
 // spawn runs f on a goroutine that the node waits for, unless it is stopping. n.mu may be held.
-func (n *Node) spawn(f func()) bool {
-	n.spawning.Lock()
-	defer n.spawning.Unlock()
-	if n.stopping() {
-		return false
-	}
-	n.wg.Go(f)
-	return true
-}
+func (n *Node) spawn(f func()) bool { return n.crew.Start(f) }

@@ -25,6 +25,8 @@ type logAdapter struct {
 	log   *slog.Logger
 	quiet *quiet.Log  // of warnings
 	muted atomic.Bool // memberlist's goroutines outlive it by seconds
+
+	lateAck atomic.Pointer[time.Time] // when the ack of a probe last came too late for memberlist
 }
 
 func newLogAdapter(log *slog.Logger) *logAdapter {
@@ -78,6 +80,9 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 		level, text = slog.LevelWarn, line
 	}
 	text = instanceSuffix.ReplaceAllString(strings.TrimPrefix(text, "memberlist: "), "")
+	if late := a.lateAck.Load(); late != nil && time.Since(*late) < logInterval && strings.Contains(text, blamesNetwork) {
+		return len(p), nil // UDP works, and is only slow
+	}
 	text = strings.Replace(text, blamesNetwork, blamesKeys, 1)
 	for _, rule := range memberlistLevels {
 		if level > slog.LevelDebug && strings.HasPrefix(text, rule.prefix) {

@@ -56,8 +56,7 @@ type Node struct {
 	cancel     context.CancelCauseFunc
 	goodbye    context.Context // ends when the goodbye is cut short
 	cutGoodbye context.CancelFunc
-	spawning   sync.Mutex
-	wg         sync.WaitGroup
+	crew       await.Crew
 	done       chan struct{}
 	ended      atomic.Bool // the goodbye is over, and lookups fail
 
@@ -177,7 +176,7 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.self = s.metadata
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
 	n.goodbye, n.cutGoodbye = context.WithCancel(context.Background())
-	n.fetcher = &servicesync.Fetcher{Send: n.sendQuery, Store: n.storeAnswer, Spawn: n.spawn, Timeout: s.profile.answer}
+	n.fetcher = &servicesync.Fetcher{Send: n.sendQuery, Store: n.storeAnswer, Spawn: n.spawn, Timeout: n.answerTime}
 	n.config = n.memberlistConfig()
 	n.untuned = *n.config
 	_ = n.seeds.Add(s.seeds) // check has bounded them
@@ -191,6 +190,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		Security:  mlnet.Security{Identity: s.identity, Keys: s.keys.all},
 		Advertise: advertise, Label: s.Cluster, StreamTimeout: n.config.TCPTimeout, Log: n.log,
 		Name: n.key, ProbeTimeout: n.config.ProbeInterval - n.config.ProbeTimeout, Patience: n.patience,
+		AckTimeout: n.config.ProbeTimeout, OnLateAck: n.noteLateAck,
 		IsMember: n.isMember, OnReject: n.noteRejection, Network: s.hooks.network,
 	})
 	if err != nil {

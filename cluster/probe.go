@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -34,6 +35,21 @@ func (n *Node) noteRoundTrip(key string, took time.Duration) {
 	n.trips[key] = tripSamples{slices.Delete(all, 0, max(0, len(all)-15)), time.Now()}
 }
 
+// noteLateAck records a probe whose ack came after memberlist had stopped waiting for it.
+func (n *Node) noteLateAck(key string, took time.Duration) {
+	n.adapter.lateAck.Store(new(time.Now()))
+	n.noteRoundTrip(key, took)
+}
+
+// answerTime returns how long an instance may take to answer a packet. r may be nil.
+func (n *Node) answerTime(r *roster.Record) time.Duration {
+	var roundTrip time.Duration
+	if r != nil && r.Key != n.key {
+		roundTrip, _ = n.transport.RoundTrip(r.Key)
+	}
+	return max(n.settings.profile.answer, 2*roundTrip)
+}
+
 // RoundTrips returns the round trips to live members, by name. They come from the probes of failure
 // detection and cost no traffic. A node probes about one member a second, so a new member may be missing.
 func (n *Node) RoundTrips() map[string]RoundTrip {
@@ -56,10 +72,14 @@ const probePause = 50 * time.Millisecond
 //
 // Errors: [*LookupError], [ErrClosed], the cause of ctx.
 func (n *Node) ProbeUDP(ctx context.Context, name string) error {
+	begun := time.Now()
 	for !n.stopping() {
 		r, err := n.liveMember(name)
 		if err != nil {
 			return err
+		}
+		if _, sent := n.transport.RoundTrip(r.Key); !sent.Before(begun) {
+			return nil // an earlier round's ack has come late
 		}
 		result := make(chan error, 1)
 		go func() { // memberlist takes no context; its probe timeout ends this

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
@@ -12,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 )
@@ -199,7 +199,7 @@ func (n *Node) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
 	limit := n.scaled(n.settings.profile.retryDial)
 	return n.staggered(ctx, len(addrs), limit, func(ctx context.Context, i int) error {
 		n.count(&n.stats.RejoinAttempts)
-		ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
+		ctx, cancel := mlnet.WithinTrips(ctx, limit, exchangeTrips)
 		defer cancel()
 		err := n.exchange(ctx, addrs[i])
 		if err == nil {

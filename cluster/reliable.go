@@ -20,7 +20,7 @@ const reliableTimeout = 30 * time.Second
 // the bytes were written, not that they were delivered or handled. A payload for this node is delivered
 // directly.
 //
-// A ctx without a deadline gets 30 s. The receiver allows 10 s for each MiB (30 s with WAN).
+// A ctx without a deadline gets 30 s. The receiver allows 10 s for each 64 KiB (30 s with WAN).
 //
 // Errors:
 //   - [*LookupError], [*codec.LimitError] above [MaxReliable], [ErrEmpty], [ErrClosed].

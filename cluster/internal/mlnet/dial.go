@@ -51,7 +51,10 @@ func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	call, ok := t.calls.Load(a.Name)
 	if !ok && timeout != t.StreamTimeout { // a probe, with the rest of its interval
-		s, err := t.openProbe(t.ctx, a.Addr, timeout)
+		if conn := t.awaitLateAck(a.Name); conn != nil {
+			return conn, nil
+		}
+		s, err := t.openProbe(t.ctx, a.Addr, a.Name, timeout)
 		return probeConn{s}, err
 	}
 	if !ok {
@@ -67,9 +70,13 @@ func (t *Transport) open(ctx context.Context, addr string, timeout time.Duration
 	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	defer context.AfterFunc(t.ctx, cancel)()
+	begun := time.Now()
 	raw, err := t.Network.DialContext(dialing, addr)
 	if err != nil {
 		return nil, err
+	}
+	if connected, ok := ctx.Value(connectedKey{}).(func(time.Duration)); ok {
+		connected(time.Since(begun))
 	}
 	conn, err := t.Client(dialing, raw, protocols...)
 	if err != nil {

@@ -27,15 +27,16 @@ var (
 // queue thousands.
 func (t *Transport) readPackets() {
 	buf := make([]byte, maxDatagram)
-	for pause := time.Duration(0); ; {
+	retry := await.Backoff{Min: time.Millisecond, Max: time.Second}
+	for {
 		size, from, err := t.udp.ReadFromUDPAddrPort(buf)
 		if err != nil {
-			if pause = min(max(2*pause, time.Millisecond), time.Second); !await.Sleep(t.ctx, pause) {
+			if !retry.Sleep(t.ctx) {
 				return
 			}
 			continue // some systems report here that an earlier packet was refused
 		}
-		pause = 0
+		retry.Reset()
 		if size == 0 || t.Hidden.Load() {
 			continue
 		}
@@ -48,7 +49,11 @@ func (t *Transport) readPackets() {
 			t.OnReject(net.UDPAddrFromAddrPort(from), err)
 			continue
 		}
-		if packet = t.echoes.strip(packet, time.Now()); packet == nil {
+		if p := t.distances.noteReceived(packet, from); p != nil && t.OnLateAck != nil && time.Since(p.sent) > t.AckTimeout {
+			t.OnLateAck(p.key, time.Since(p.sent))
+		}
+		packet = t.echoes.strip(packet, time.Now())
+		if packet == nil {
 			continue
 		}
 		t.sources.Store(&[2]netip.AddrPort{t.sources.Load()[1], from}) // for checkProbe
@@ -82,6 +87,7 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 		return time.Now(), nil
 	}
 	t.echoes.note(packet, time.Now())
+	t.distances.noteSent(packet, a.Name, to)
 	_, err = t.udp.WriteToUDPAddrPort(t.Keys().Encrypt(packet), to)
 	if t.skipsProbe(packet) {
 		err = errOverloaded

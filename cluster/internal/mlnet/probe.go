@@ -30,25 +30,33 @@ func (t *Transport) skipsProbe(packet []byte) bool {
 	return false
 }
 
+// probeTrips is the round trips of a probe over a stream: TCP, TLS, the probe, and one to spare.
+const probeTrips = 4
+
 // openProbe opens a stream for a probe. memberlist suspects a node only after this stream has failed, however
 // long that takes, and the node answers on it without memberlist's locks. So its time limit decides who is suspected:
 //   - A refused connection fails at once: the process is gone.
-//   - A host that does not answer has timeout.
+//   - A host that does not answer has timeout, or two round trips if the instance key is known to be far.
 //   - An accepted connection has Config.Patience more: the process exists, and may be short of CPU.
-func (t *Transport) openProbe(ctx context.Context, addr string, timeout time.Duration) (*stream, error) {
+//     On a far link it gets probeTrips round trips instead of timeout.
+func (t *Transport) openProbe(ctx context.Context, addr, key string, timeout time.Duration) (*stream, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	var accepted atomic.Bool
-	go func() { // ends with the stream
+	begun := time.Now()
+	known, _ := t.RoundTrip(key)
+	var connectTime atomic.Int64 // 0: not accepted
+	go func() {                  // ends with the stream
 		defer cancel()
 		defer context.AfterFunc(t.ctx, cancel)()
-		if sleepAwake(ctx, max(timeout, t.ProbeTimeout)); accepted.Load() {
-			sleepAwake(ctx, t.Patience())
+		timeout := max(timeout, t.ProbeTimeout, 2*known)
+		sleepAwake(ctx, timeout)
+		if took := time.Duration(connectTime.Load()); took > 0 {
+			sleepAwake(ctx, t.Patience()+max(probeTrips*max(took, known)-timeout, 0))
 		}
 	}()
 	raw, err := t.Network.DialContext(ctx, addr)
 	conn := raw
 	if err == nil {
-		accepted.Store(true)
+		connectTime.Store(int64(max(time.Since(begun), 1)))
 		conn, err = t.Client(ctx, raw)
 	}
 	if err != nil {
@@ -80,7 +88,7 @@ var ErrOtherInstance = errors.New("another node or instance has the address")
 // Ping sends memberlist's own probe over a stream, and returns nil if the instance key acknowledges it. memberlist
 // hangs up on a probe for another instance. With certificates, the peer must also prove the name.
 func (t *Transport) Ping(ctx context.Context, addr netip.AddrPort, name, key string, timeout time.Duration) error {
-	s, err := t.openProbe(ctx, addr.String(), timeout)
+	s, err := t.openProbe(ctx, addr.String(), key, timeout)
 	if err != nil {
 		return err
 	}

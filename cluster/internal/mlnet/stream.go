@@ -36,7 +36,7 @@ const (
 
 	// renewAfter is how many bytes earn a stream a new deadline. memberlist sets one deadline for a
 	// whole message, which a large message on a slow link would miss.
-	renewAfter = 1 << 20
+	renewAfter = 64 << 10
 )
 
 // Reasons for closing an inbound connection.
@@ -80,23 +80,25 @@ func (s *Slots) Used() int {
 
 // acceptStreams runs the handshake of each connection on its own goroutine.
 func (t *Transport) acceptStreams() {
-	for pause := time.Duration(0); ; {
+	retry := await.Backoff{Min: 5 * time.Millisecond, Max: time.Second}
+	for {
 		conn, err := t.tcp.Accept()
 		if err != nil {
-			if pause = min(max(2*pause, 5*time.Millisecond), time.Second); !await.Sleep(t.ctx, pause) {
+			if !retry.Sleep(t.ctx) {
 				return
 			}
 			t.Log.Warn("cannot accept gossip streams", "err", err)
 			continue
 		}
-		pause = 0
+		retry.Reset()
 		ctx, cancel := context.WithTimeout(t.ctx, HandshakeTime)
 		switch {
 		case t.Hidden.Load():
 		case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
 			t.wg.Go(func() {
 				s := t.authenticate(ctx, conn)
-				if cancel(); s != nil {
+				cancel()
+				if s != nil {
 					t.serve(s)
 				}
 			})
@@ -200,7 +202,8 @@ func (s *stream) Read(b []byte) (int, error) {
 	s.left -= n
 	s.checked -= n
 	s.head = append(s.head, b[:min(n, wire.RequestHead-len(s.head))]...)
-	if s.progress += n; s.progress >= renewAfter {
+	s.progress += n
+	if s.progress >= renewAfter {
 		s.progress = 0
 		_ = s.SetDeadline(time.Now().Add(s.t.StreamTimeout))
 	}

@@ -30,6 +30,7 @@ type Config struct {
 	Label         string         // memberlist's Label
 	StreamTimeout time.Duration  // memberlist's TCPTimeout
 	ProbeTimeout  time.Duration  // the least time for a probe over TCP
+	AckTimeout    time.Duration  // memberlist's ProbeTimeout
 	Log           *slog.Logger
 
 	// IsMember reports whether memberlist's node of that name is a member at addr.
@@ -37,6 +38,9 @@ type Config struct {
 
 	// Patience returns the extra time for a probe whose connection was accepted.
 	Patience func() time.Duration
+
+	// OnLateAck, if not nil, is told of each ack that took longer than AckTimeout.
+	OnLateAck func(key string, took time.Duration)
 
 	// OnReject is told of each packet or stream that is dropped. It must not block.
 	// A failed handshake is a *HandshakeError.
@@ -57,11 +61,12 @@ type Transport struct {
 	Memory     Slots // bytes that large streams have announced
 	Answers    Slots // bytes of the outbound streams that answer service queries
 
-	tcp     net.Listener
-	udp     underlay.PacketConn
-	packets chan *memberlist.Packet
-	streams chan net.Conn
-	echoes  echoes
+	tcp       net.Listener
+	udp       underlay.PacketConn
+	packets   chan *memberlist.Packet
+	streams   chan net.Conn
+	echoes    echoes
+	distances distances
 
 	// sources are those of the packet that memberlist handles and of the next one. memberlist answers a
 	// probe before it takes another packet.
@@ -98,6 +103,7 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 		packets:    make(chan *memberlist.Packet),
 		streams:    make(chan net.Conn),
 	}
+	t.distances.byKey = make(map[string]*distance)
 	t.echoes.seed = maphash.MakeSeed()
 	t.sources.Store(new([2]netip.AddrPort))
 	t.ctx, t.cancel = context.WithCancel(context.Background())

@@ -30,7 +30,7 @@ type Fetcher struct {
 	Send    func(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) // fills in the sender
 	Store   func(owner *roster.Record, a *Answer) error                           // leads to Update; a is nil after a timeout
 	Spawn   func(func()) bool
-	Timeout time.Duration // for the answer to a packet; four times as long after a stream
+	Timeout func(owner *roster.Record) time.Duration // for the answer to a packet; four times as long after a stream. owner may be nil
 
 	answers sync.Map // chan *Answer, by the token of the query
 	slots   chan struct{}
@@ -57,7 +57,7 @@ func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, mem
 		f.fetches, f.slots = make(map[string]*fetch), make(chan struct{}, maxQueries)
 	}
 	delay := rand.N(time.Duration(members)*spread + 1)
-	due = time.Now().Add(delay + 2*f.Timeout)
+	due = time.Now().Add(delay + 2*f.Timeout(r))
 	if running := f.fetches[name]; running != nil {
 		if r.Alive() && r.Key == running.owner.Key {
 			if !running.owner.Behind() {
@@ -82,7 +82,7 @@ func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, mem
 func (f *Fetcher) run(ctx context.Context, name string, pause time.Duration) {
 	var a *Answer
 	var err error
-	backoff := await.Backoff{Min: f.Timeout / 4, Max: maxPause}
+	backoff := await.Backoff{Min: f.Timeout(nil) / 4, Max: maxPause}
 	for await.Sleep(ctx, pause) {
 		owner := f.ownerIfBehind(ctx, name)
 		if owner == nil {
@@ -92,10 +92,13 @@ func (f *Fetcher) run(ctx context.Context, name string, pause time.Duration) {
 		if err != nil && a != nil {
 			q.Since = 0 // the changes did not fit
 		}
-		if a = f.query(ctx, owner, q); a == nil && ctx.Err() != nil {
+		a = f.query(ctx, owner, q)
+		if a == nil && ctx.Err() != nil {
 			return
 		}
-		if pause, err = backoff.Next(), f.Store(owner, a); err == nil {
+		pause = backoff.Next()
+		err = f.Store(owner, a)
+		if err == nil {
 			pause = queryGap
 			backoff.Reset()
 		}
@@ -126,7 +129,7 @@ func (f *Fetcher) query(ctx context.Context, owner *roster.Record, q codec.Servi
 	case <-ctx.Done():
 		return nil
 	}
-	timeout := f.Timeout
+	timeout := f.Timeout(owner)
 	if q.Stream {
 		timeout *= 4
 	}

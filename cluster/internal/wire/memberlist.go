@@ -83,6 +83,25 @@ func Messages(packet []byte) iter.Seq[[]byte] {
 	}
 }
 
+// ProbeNumber returns the sequence number of the ping or ack that a packet begins with, if it is of that kind.
+func ProbeNumber(packet []byte, kind byte) (number uint32, ok bool) {
+	var r reader
+	Messages(packet)(func(first []byte) bool {
+		r.b = first
+		return false
+	})
+	if !r.skip(kind) {
+		return 0, false
+	}
+	for range (r.number(1) ^ 0x80) & 15 {
+		field, _ := r.value()
+		if _, value := r.value(); string(field) == "SeqNo" {
+			return uint32(value), !r.truncated && !r.malformed
+		}
+	}
+	return 0, false
+}
+
 // Without returns a packet without the messages that drop selects, or nil if none is left. A packet with a wrong
 // checksum stays as it is, for memberlist to reject.
 func Without(packet []byte, drop func(message []byte) bool) []byte {

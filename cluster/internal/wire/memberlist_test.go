@@ -58,6 +58,7 @@ func FuzzHeaders(f *testing.F) {
 	fuzzing.Add(f, []byte("\x06\x81\xa5Nodes\xcd\x01\x00"))
 	fuzzing.Add(f, []byte{KindLabel, 2, 'a', 'b', KindUser, 0x81})
 	fuzzing.Add(f, []byte{KindCompound, 1, 0, 1, KindPing})
+	fuzzing.Add(f, Message(KindPing, "Node", "a", "SeqNo", uint32(7)))
 	fuzzing.Add(f, Request{Number: 1, Seal: []byte("seal"), Body: []byte("body")}.Payload())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		memory, size, err := StreamSize(b)
@@ -70,6 +71,7 @@ func FuzzHeaders(f *testing.F) {
 		fuzzing.Allocs(t, len(b), func() {
 			_, _, _ = StreamSize(b)
 			_ = CheckPacket(b)
+			_, _ = ProbeNumber(b, KindPing)
 		})
 	})
 }

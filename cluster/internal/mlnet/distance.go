@@ -1,0 +1,165 @@
+package mlnet
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// memberlist has one timeout for all probes, and forgets a probe when that has passed. On a far link, or one whose
+// buffers a transfer has filled, every ack then comes too late. So the Transport times the probes itself, late ones
+// too, and gives each instance the time that its round trip needs. A near instance gets no more than before.
+
+const (
+	// maxRoundTrip bounds what is believed, since a process that was stopped also answers late.
+	maxRoundTrip = 5 * time.Second
+
+	// forgetTrip is the age at which a round trip is dropped. Even in a large cluster each member is probed by then.
+	forgetTrip = time.Hour
+)
+
+// distances are the round trips to instances.
+type distances struct {
+	mu     sync.Mutex
+	probes [256]*probe // the latest, each at its number modulo the length
+	byKey  map[string]*distance
+	pruned time.Time
+}
+
+// probe is a ping that this node has sent as a packet.
+type probe struct {
+	number uint32
+	key    string
+	to     netip.AddrPort
+	sent   time.Time
+	acked  chan struct{} // closed by its ack
+}
+
+// distance is what is known about the way to one instance.
+type distance struct {
+	latest    *probe        // that was sent
+	roundTrip time.Duration // 0: unknown
+	measured  time.Time     // when the probe was sent that took roundTrip
+}
+
+// noteSent records the probe that an outgoing packet begins with, if any.
+func (d *distances) noteSent(packet []byte, key string, to netip.AddrPort) {
+	number, ok := wire.ProbeNumber(packet, wire.KindPing)
+	if !ok {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	p := &probe{number: number, key: key, to: to, sent: time.Now(), acked: make(chan struct{})}
+	d.probes[number%uint32(len(d.probes))] = p
+	if time.Since(d.pruned) > time.Minute {
+		d.pruned = p.sent
+		maps.DeleteFunc(d.byKey, func(_ string, old *distance) bool { return time.Since(old.latest.sent) > forgetTrip })
+	}
+	if d.byKey[key] == nil {
+		d.byKey[key] = new(distance)
+	}
+	d.byKey[key].latest = p
+}
+
+// noteReceived returns the probe that an incoming packet acknowledges, or nil. An ack that another member passes on
+// does not count: it says nothing about the direct way.
+func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
+	number, ok := wire.ProbeNumber(packet, wire.KindAck)
+	if !ok {
+		return nil
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	slot := &d.probes[number%uint32(len(d.probes))]
+	p := *slot
+	if p == nil || p.number != number || p.to != from {
+		return nil
+	}
+	*slot = nil
+	close(p.acked)
+	if way := d.byKey[p.key]; way != nil && !p.sent.Before(way.measured) {
+		way.roundTrip, way.measured = min(time.Since(p.sent), maxRoundTrip), p.sent
+	}
+	return p
+}
+
+func (d *distances) get(key string) distance {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if way := d.byKey[key]; way != nil {
+		return *way
+	}
+	return distance{}
+}
+
+// RoundTrip returns the latest round trip of a probe to the instance key, and when that probe was sent; or zeros.
+func (t *Transport) RoundTrip(key string) (time.Duration, time.Time) {
+	way := t.distances.get(key)
+	return way.roundTrip, way.measured
+}
+
+// awaitLateAck waits for the ack of the latest probe to a far instance. It then returns a connection that repeats
+// the ack to memberlist, or else nil. That saves a TLS handshake for each probe, which a thin link would feel.
+func (t *Transport) awaitLateAck(key string) net.Conn {
+	way := t.distances.get(key)
+	if way.roundTrip < t.AckTimeout/2 {
+		return nil
+	}
+	patience := time.NewTimer(time.Until(way.latest.sent.Add(way.roundTrip * 3 / 2)))
+	defer patience.Stop()
+	select {
+	case <-way.latest.acked:
+		return ackConn{ack: bytes.NewReader(wire.Message(wire.KindAck, "SeqNo", way.latest.number))}
+	case <-patience.C:
+	case <-t.ctx.Done():
+	}
+	return nil
+}
+
+// ackConn takes memberlist's probe, and answers with an ack that has arrived as a packet.
+type ackConn struct {
+	net.Conn // nil: memberlist calls no other method for a probe that succeeds
+	ack      *bytes.Reader
+}
+
+func (c ackConn) Read(b []byte) (int, error) { return c.ack.Read(b) }
+func (ackConn) Write(b []byte) (int, error)  { return len(b), nil }
+func (ackConn) SetDeadline(time.Time) error  { return nil }
+func (ackConn) RemoteAddr() net.Addr         { return &net.TCPAddr{} }
+func (ackConn) Close() error                 { return nil }
+
+// connectedKey is the key of a context's func(time.Duration), which is told how long each TCP handshake took.
+type connectedKey struct{}
+
+// WithinTrips returns a context that ends after limit, or after so many round trips of a stream that it has
+// dialed, whichever is later. Its cause says so.
+func WithinTrips(ctx context.Context, limit time.Duration, trips int) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var mu sync.Mutex
+	begun := time.Now()
+	timer := time.AfterFunc(limit, func() {
+		mu.Lock()
+		defer mu.Unlock()
+		cancel(fmt.Errorf("no answer within %v", limit))
+	})
+	connected := func(took time.Duration) {
+		mu.Lock()
+		defer mu.Unlock()
+		if needed := (time.Duration(trips) * min(took, maxRoundTrip)).Round(100 * time.Millisecond); needed > limit {
+			limit = needed
+			timer.Reset(limit - time.Since(begun))
+		}
+	}
+	return context.WithValue(ctx, connectedKey{}, connected), func() {
+		timer.Stop()
+		cancel(nil)
+	}
+}
