@@ -62,7 +62,7 @@ import "encoding/binary"
 // A reply without a body means level 1.
 //
 // On a spliced connection the hello comes first, and its body is the relay's name. On a connection
-// for pushes it has no reply, and goes only to a receiver of level 2.
+// for pushes it has no reply, and goes only to a receiver of level 2 or later.
 //
 // # Cancellation
 //
@@ -79,6 +79,17 @@ import "encoding/binary"
 //	     2     4  operations 1 and 2: the most data in a frame, 512 to 65,536; else ignored
 //	     6     8  operations 1 and 2: instance of the receiver; else ignored
 //	    14     …  data, to the end
+//
+// # Tunnel
+//
+// At a relay of level 3 a splice needs no frames. The sender connects to the relay's endpoint for calls, and both
+// name protocol 0xfff0 in their SP headers. Then come the ping that opens the splice and its reply, each behind its
+// length in 2 bytes. After a successful reply the relay copies the bytes of both directions.
+//
+// # Bulk connections
+//
+// A sender may open further connections for calls to a receiver of level 3. Sequence numbers of calls on those have
+// bit 63 set, and bits 60 to 62 name one of eight spaces. The receiver keeps a window of numbers for each space.
 //
 // # Headers
 //

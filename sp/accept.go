@@ -93,7 +93,9 @@ func (l *listener) accept(conn net.Conn) {
 			_ = conn.Close()
 			return
 		}
-		l.deliver(p)
+		if p != nil {
+			l.deliver(p)
+		}
 	})
 	if l.foreign { // its peers count as connected already, so MaxPending must not reject them
 		l.handshakes.Wait()
@@ -106,6 +108,7 @@ func (l *listener) beginHandshake(conn net.Conn) bool {
 }
 
 // handshake runs the listener's handshake and takes a slot for the connection.
+// It returns no pipe for a tunnel, which it passes to Overlay.OnTunnel.
 func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
 	secured, peer, err := l.set.handshake(l.ctx, conn, "", false, roundTripOf(conn, 0))
 	defer func() {
@@ -121,14 +124,22 @@ func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
 		return nil, errRejected
 	}
 	free := func() { l.slots.Release(remote, peer.name) }
+	info := l.set.info
+	if peer.tunnel {
+		info = wire.Tunnel
+	}
 	if !l.foreign {
-		if err := wire.WriteHeader(secured, l.set.info); err != nil {
+		if err := wire.WriteHeader(secured, info); err != nil {
 			free()
 			return nil, err
 		}
 	}
 	_ = conn.SetDeadline(time.Time{})
 	l.set.stats.accepted.Add(1)
+	if peer.tunnel {
+		l.set.overlay.OnTunnel(newTunnel(secured, peer, l.set, free))
+		return nil, nil
+	}
 	return newPipe(secured, peer, l.set, free), nil
 }
 

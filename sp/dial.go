@@ -17,44 +17,64 @@ import (
 )
 
 // connect makes one connection, with its handshake, within ctx.
-func (set *settings) connect(ctx context.Context, addr address) (_ *pipe, err error) {
-	var conn net.Conn
-	if ctx.Err() != nil {
-		return nil, await.Cause(ctx)
-	}
-	begun := time.Now()
-	if addr.foreign {
-		conn, err = dialForeign(ctx, addr, set)
-	} else if conn, err = set.socketOptions(addr).Dial(ctx, addr.rest); err != nil {
-		err = explain(ctx, err, fmt.Errorf("no connection within %v", tcp.ConnectTimeout))
-	}
+func (set *settings) connect(ctx context.Context, addr address) (*pipe, error) {
+	conn, roundTrip, err := set.dialConn(ctx, addr)
 	if err != nil {
 		return nil, err
-	}
-	roundTrip := roundTripOf(conn, time.Since(begun))
-	if set.overlay.Connected != nil {
-		set.overlay.Connected(roundTrip)
 	}
 	return set.dialedPipe(ctx, conn, addr.rest, roundTrip)
 }
 
-// dialedPipe runs the dialer's handshake. It closes conn if that fails.
+// dialConn connects within ctx, and measures the round trip.
+func (set *settings) dialConn(ctx context.Context, addr address) (conn net.Conn, roundTrip time.Duration, err error) {
+	if ctx.Err() != nil {
+		return nil, 0, await.Cause(ctx)
+	}
+	begun := time.Now()
+	if addr.foreign {
+		conn, err = dialForeign(ctx, addr, set)
+	} else {
+		conn, err = set.socketOptions(addr).Dial(ctx, addr.rest)
+		if err != nil {
+			err = explain(ctx, err, fmt.Errorf("no connection within %v", tcp.ConnectTimeout))
+		}
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	roundTrip = roundTripOf(conn, time.Since(begun))
+	if set.overlay.Connected != nil {
+		set.overlay.Connected(roundTrip)
+	}
+	return conn, roundTrip, nil
+}
+
+// dialedPipe makes a pipe of a dialed connection. It closes conn if the handshake fails.
 func (set *settings) dialedPipe(ctx context.Context, conn net.Conn, hostport string, roundTrip time.Duration) (*pipe, error) {
 	var own *x509.Certificate
 	if set.Identity != nil {
 		own = set.Identity.Certificate() // first: the handshake may show a newer one, never an older one
 	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	secured, peer, err := set.handshake(ctx, conn, hostport, true, roundTrip)
-	if !stop() || err != nil {
-		_ = conn.Close()
-		return nil, explain(ctx, err, fmt.Errorf("%w: not complete within %v", ErrHandshake, set.HandshakeTimeout))
+	secured, peer, err := set.dialedHandshake(ctx, conn, hostport, roundTrip)
+	if err != nil {
+		return nil, err
 	}
-	_ = conn.SetDeadline(time.Time{})
 	if own != nil {
 		peer.renew, peer.renewBy = renewal(own, peer.tls.PeerCertificates[0])
 	}
 	return newPipe(secured, peer, set, nil), nil
+}
+
+// dialedHandshake runs the dialer's handshake within ctx. It closes conn if that fails.
+func (set *settings) dialedHandshake(ctx context.Context, conn net.Conn, hostport string, roundTrip time.Duration) (net.Conn, peerInfo, error) {
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	secured, peer, err := set.handshake(ctx, conn, hostport, true, roundTrip)
+	if !stop() || err != nil {
+		_ = conn.Close()
+		return nil, peer, explain(ctx, err, fmt.Errorf("%w: not complete within %v", ErrHandshake, set.HandshakeTimeout))
+	}
+	_ = conn.SetDeadline(time.Time{})
+	return secured, peer, nil
 }
 
 // handshakeTrips is the most round trips of a handshake: two for TLS, and one for the SP headers.
@@ -93,7 +113,8 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 		peer.handshakeRTT, peer.headerDue = roundTrip, deadline
 		return conn, peer, err
 	}
-	if err := wire.ReadHeader(conn, set.info); err != nil {
+	tunnel, err := wire.ReadHeaderOrTunnel(conn, set.info, !dialed && set.overlay.OnTunnel != nil)
+	if err != nil {
 		if dialed && (err == wire.ErrHungUp || errors.Is(err, stream.ErrTruncated)) {
 			err = errDialRejected
 		} else if !dialed && errors.Is(err, ErrHandshake) {
@@ -106,7 +127,7 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 	if dialed {
 		peer.handshakeRTT = took
 	}
-	peer.succeeds = succeeds
+	peer.succeeds, peer.tunnel = succeeds, tunnel
 	return conn, peer, err
 }
 

@@ -32,6 +32,7 @@ type peerInfo struct {
 	tls          *tls.ConnectionState // nil without TLS
 	handshakeRTT time.Duration        // between the two SP headers; 0: unknown
 
+	tunnel    bool      // the dialer wants a Tunnel
 	headerDue time.Time // when the listener's SP header must have arrived; zero: it has. See Overlay.Early
 
 	succeeds []byte    // the id of the connection that an accepted one replaces; see succession
@@ -146,25 +147,31 @@ func Advertised(dir Directory, bound string) string {
 	return scheme + "://" + net.JoinHostPort(host, port)
 }
 
-// reauthenticate ends the connection when its peer is revoked, expires, loses its authority or
-// is forbidden by the policy. It also checks once a minute, because the clock may be set.
+// reauthenticate ends the connection when its peer is no longer trusted.
 func (p *pipe) reauthenticate() {
+	if err := p.set.awaitDistrust(p.peer.tls, p.closed); err != nil {
+		p.broken(&unidentified{err})
+	}
+}
+
+// awaitDistrust returns an error when a peer is revoked, expires, loses its authority or is forbidden by the
+// policy, and nil after closed. It also checks once a minute, because the clock may be set.
+func (set *settings) awaitDistrust(state *tls.ConnectionState, closed <-chan struct{}) error {
 	for {
-		changed := p.set.Identity.Changed()
-		peer, err := p.set.Identity.Peer(p.peer.tls)
+		changed := set.Identity.Changed()
+		peer, err := set.Identity.Peer(state)
 		if err == nil {
-			err = p.set.checkPolicy(peer)
+			err = set.checkPolicy(peer)
 		}
 		if err != nil {
-			p.broken(&unidentified{err})
-			return
+			return err
 		}
-		left := time.Until(p.peer.tls.PeerCertificates[0].NotAfter)
+		left := time.Until(state.PeerCertificates[0].NotAfter)
 		select {
 		case <-changed:
 		case <-time.After(min(max(left, 0)+time.Millisecond, time.Minute)):
-		case <-p.closed:
-			return
+		case <-closed:
+			return nil
 		}
 	}
 }

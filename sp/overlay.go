@@ -82,6 +82,9 @@ type Overlay struct {
 
 	// Connected, if not nil, is called during a dial when TCP's handshake is done.
 	Connected func(roundTrip time.Duration)
+
+	// OnTunnel, if not nil, makes a listener accept [DialTunnel]. It owns the Tunnel, and must not block.
+	OnTunnel func(*Tunnel)
 }
 
 // WithOverlay returns cfg with o.

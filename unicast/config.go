@@ -93,7 +93,7 @@ type Config struct {
 	identity  *identity.Identity // the Directory's; nil: names are claims
 	network   underlay.Network   // nil: the system's
 	fitWindow bool               // InFlight was not set
-	level1    bool               // answer as a release of protocol level 1, for tests
+	level     int                // the protocol level to answer with; tests pose as earlier releases
 }
 
 // A simulation is outside of this package.
@@ -109,6 +109,7 @@ const reservedOverhead = 1<<10 + codec.HeadersOverhead
 // withDefaults returns c with its defaults filled in, or what is wrong with it.
 func (c Config) withDefaults() (Config, error) {
 	c.fitWindow = c.InFlight == 0
+	c.level = cmp.Or(c.level, codec.Protocol)
 	for _, f := range []struct {
 		name  string
 		value *int

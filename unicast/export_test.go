@@ -2,6 +2,12 @@ package unicast
 
 // Level1 configures a node that answers as the first release does: no headers, short frames or splices.
 func Level1(cfg Config) Config {
-	cfg.level1 = true
+	cfg.level = 1
+	return cfg
+}
+
+// Level2 configures a node that answers as the second release does: no bulk connections, and splices in frames.
+func Level2(cfg Config) Config {
+	cfg.level = 2
 	return cfg
 }

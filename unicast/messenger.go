@@ -159,8 +159,11 @@ func (m *Messenger) listen() error {
 		m.warnOfForeignWildcards(x)
 	}
 	cfg := m.cfg.sp()
-	rep, _ := sp.NewReplier(m.onRequest, cfg) // cfg has been checked
-	pull, _ := sp.NewPuller(m.onPush, cfg)
+	pull, _ := sp.NewPuller(m.onPush, cfg) // cfg has been checked
+	if m.cfg.level >= 3 {
+		cfg = cfg.WithOverlay(sp.Overlay{AnyPace: true, OnTunnel: m.onTunnel})
+	}
+	rep, _ := sp.NewReplier(m.onRequest, cfg)
 	err := cmp.Or(m.listenAt(ServiceRep, "requests", rep.Socket, m.cfg.RepPort), m.listenAt(ServicePull, "pushes", pull.Socket, m.cfg.PullPort))
 	if err == nil && m.cfg.Plain == PlainOn {
 		err = m.listenPlain()

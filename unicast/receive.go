@@ -175,51 +175,14 @@ func encode(in *sp.Inbound, r *codec.Reply) (frame []byte) {
 
 // isControl reports whether env is about its connection.
 func (m *Messenger) isControl(env *codec.Envelope) bool {
-	return env.Kind == codec.KindPing && (env.Topic == peer.HelloTopic || env.Topic == peer.SpliceTopic) && m.isReceiver(env) && !m.cfg.level1
+	return env.Kind == codec.KindPing && (env.Topic == peer.HelloTopic || env.Topic == peer.SpliceTopic) && m.isReceiver(env) && m.cfg.level > 1
 }
 
 // onControl answers a hello or a frame of a splice. ctx is that of the connection.
 func (m *Messenger) onControl(ctx context.Context, s *session, env *codec.Envelope, in *sp.Inbound) (_ codec.Status, text string, body []byte) {
 	if env.Topic == peer.HelloTopic {
 		s.hello(env, in)
-		return codec.StatusOK, "", []byte{codec.Protocol}
+		return codec.StatusOK, "", []byte{byte(m.cfg.level)}
 	}
-	f, err := codec.ParseSpliceFrame(env.Body)
-	if err != nil {
-		m.countUnread(in.Remote, err)
-		return codec.StatusMalformed, err.Error(), nil
-	}
-	in.Detach()
-	body, err = m.pool.ServeSplice(ctx, &s.splice, env.From, f)
-	if err != nil {
-		if f.Opens() {
-			m.counters.relayRefused.Add(1)
-		}
-		return codec.StatusHandlerError, reason(err), nil
-	}
-	if f.Opens() {
-		m.counters.relayPassedOn.Add(1)
-	}
-	return codec.StatusOK, "", body
-}
-
-// passedOn is the address of a connection that a relay splices.
-type passedOn struct {
-	net.Addr
-	via string
-}
-
-// hello records the relay that env names.
-func (s *session) hello(env *codec.Envelope, in *sp.Inbound) {
-	if via := string(env.Body); codec.ValidName(via) == nil {
-		s.relayed.Store(new(net.Addr(passedOn{in.Remote, via})))
-	}
-}
-
-// noteRelay marks and counts a message that came through a relay.
-func (m *Messenger) noteRelay(s *session, in *sp.Inbound) {
-	if from := s.relayed.Load(); from != nil {
-		in.Remote = *from
-		m.counters.relayArrived.Add(1)
-	}
+	return m.onSplice(ctx, s, env, in)
 }

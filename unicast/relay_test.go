@@ -240,7 +240,7 @@ func TestRelayCannotDowngrade(t *testing.T) {
 		m := listen(t, &detour{directory: w.node("node1"), way: refusing}, nil, unicast.Config{})
 		wantFailure(t, m.Send(t.Context(), "node2", "", []byte("secret")), unicast.NotDelivered, context.DeadlineExceeded)
 		if s := third.Stats(); s.Ping.Received == 0 || s.Send.Received+s.Request.Received > 0 {
-			t.Errorf("want a request to splice, and no message: %+v", s)
+			t.Errorf("want a hello, and no message: %+v", s)
 		}
 	})
 }

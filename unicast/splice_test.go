@@ -130,9 +130,17 @@ func TestHeadersOnEveryKind(t *testing.T) {
 
 // Every kind of message passes a relay with its headers. With certificates the relay sees only ciphertext.
 func TestSplicedRelay(t *testing.T) {
-	for _, proven := range []bool{false, true} {
-		runSimulated(t, fmt.Sprint("certificates: ", proven), func(t *testing.T) {
-			w := newSecured(t)
+	for name, c := range map[string]struct {
+		proven bool
+		relay  unicast.Config
+	}{
+		"plain":                   {},
+		"certificates":            {proven: true},
+		"plain, in frames":        {relay: unicast.Level2(unicast.Config{})},
+		"certificates, in frames": {proven: true, relay: unicast.Level2(unicast.Config{})},
+	} {
+		runSimulated(t, name, func(t *testing.T) {
+			w, proven := newSecured(t), c.proven
 			node := w.world.node
 			if proven {
 				node = func(name string) *directory { return w.node(t, name) }
@@ -150,7 +158,7 @@ func TestSplicedRelay(t *testing.T) {
 			m := listen(t, wall(t, node("node1")), deaf, unicast.Config{})
 			wire := &tap{Network: networkOf(t)}
 			networks.Store(t, wire)
-			relay := listen(t, node("node3"), deaf, unicast.Config{})
+			relay := listen(t, node("node3"), deaf, c.relay)
 
 			ctx, h := traced(t)
 			body := bytes.Repeat([]byte("a secret "), 10_000)

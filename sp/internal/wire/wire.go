@@ -23,6 +23,9 @@ var (
 	Pull       = Protocol{Self: 0x51, Peer: 0x50, SelfName: "pull", PeerName: "push"}
 )
 
+// Tunnel is no protocol of SP. After this header a connection between two nodes carries bare bytes.
+var Tunnel = Protocol{Self: 0xfff0, Peer: 0xfff0, SelfName: "tunnel", PeerName: "tunnel"}
+
 // Protocol names the two sides of an SP pattern. It converts to and from the ProtocolInfo of mangos.
 type Protocol struct {
 	Self, Peer         uint16
@@ -51,14 +54,23 @@ func WriteHeader(c io.Writer, info Protocol) error {
 
 // ReadHeader reads and checks the peer's handshake header, and nothing beyond it.
 func ReadHeader(c io.Reader, info Protocol) error {
+	_, err := ReadHeaderOrTunnel(c, info, false)
+	return err
+}
+
+// ReadHeaderOrTunnel is ReadHeader. If tunnels are allowed, it also accepts and reports the header of Tunnel.
+func ReadHeaderOrTunnel(c io.Reader, info Protocol, allowed bool) (tunnel bool, err error) {
 	var b [HeaderSize]byte
 	if n, err := io.ReadFull(c, b[:]); err != nil {
 		if IsTLS(b[:n]) { // an alert is shorter than a header
-			return errSpeaksTLS
+			return false, errSpeaksTLS
 		}
-		return HandshakeError(err)
+		return false, HandshakeError(err)
 	}
-	return checkHeader(b, info)
+	if allowed && b == Header(Tunnel.Peer) {
+		return true, nil
+	}
+	return false, checkHeader(b, info)
 }
 
 var errSpeaksTLS = fmt.Errorf("%w: the peer speaks TLS (use tls+tcp)", ErrHandshake)

@@ -1,8 +1,10 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"time"
@@ -14,11 +16,12 @@ import (
 
 // handshake describes one attempt to connect.
 type handshake struct {
-	kind    Kind
-	node    string
-	ep      codec.Endpoint
-	network underlay.Network // nil: the Pool's
-	early   bool             // see sp.Overlay
+	kind   Kind
+	node   string
+	ep     codec.Endpoint
+	tunnel net.Conn      // nil: it dials
+	limit  time.Duration // 0: by the round trip
+	early  bool          // see sp.Overlay
 
 	// overdue, if not nil, is called when the time of the attempt is up, and the attempt goes on within the
 	// limits of package sp. Otherwise it ends then.
@@ -51,15 +54,15 @@ func (p *Pool) withinDialTime(ctx context.Context, h handshake, dial func(contex
 		return fmt.Errorf("%w: the peer's endpoint has no TLS", sp.ErrIdentity)
 	}
 	cfg.Node = h.node
-	if h.network != nil {
-		underlay.SP(&cfg, h.network)
+	if h.tunnel != nil {
+		underlay.SP(&cfg, tunnelNetwork{tunnel: h.tunnel})
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if h.overdue == nil {
 		h.overdue = cancel
 	}
-	limit := p.TimeFor(h.node, dialTrips, DialTimeout)
+	limit := cmp.Or(h.limit, p.TimeFor(h.node, dialTrips, DialTimeout))
 	due, timer := time.Now().Add(limit), time.AfterFunc(limit, sync.OnceFunc(h.overdue))
 	defer timer.Stop()
 
@@ -68,7 +71,9 @@ func (p *Pool) withinDialTime(ctx context.Context, h handshake, dial func(contex
 		timer.Reset(max(time.Until(due), dialTrips*roundTrip))
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.peer(h.node).lastTrip = roundTrip
+		if h.tunnel == nil {
+			p.peer(h.node).lastTrip = roundTrip
+		}
 	}
 	err := dial(ctx, cfg.WithOverlay(sp.Overlay{AnyPace: true, Early: h.early, Connected: connected}))
 	if err != nil && ctx.Err() != nil {

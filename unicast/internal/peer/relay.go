@@ -114,16 +114,21 @@ func (p *Pool) dialThrough(ctx context.Context, relay string, kind Kind, node st
 		}
 		calls.conn.Close()
 	}
+	begun := time.Now()
 	t, err := p.openTunnel(ctx, relay, kind.endpoint(), node, ep.Instance)
 	if err != nil {
 		return dialed{via: relay, err: err}
 	}
-	conn, err := p.handshake(ctx, handshake{kind: kind, node: node, ep: ep, network: tunnelNetwork{tunnel: t}})
+	// The opening has crossed both legs several times, so the steps from end to end need no longer.
+	limit := p.TimeFor(node, dialTrips, max(DialTimeout, time.Since(begun)))
+	conn, err := p.handshake(ctx, handshake{kind: kind, node: node, ep: ep, tunnel: t, limit: limit})
 	if err != nil {
 		t.Close()
 		return dialed{via: relay, err: err}
 	}
-	begun := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	begun = time.Now()
 	if err := p.greet(ctx, conn, relay, node, ep.Instance); err != nil {
 		conn.Close()
 		return dialed{via: relay, err: err}
@@ -133,8 +138,6 @@ func (p *Pool) dialThrough(ctx context.Context, relay string, kind Kind, node st
 
 // greet names the relay to the peer of a spliced connection.
 func (p *Pool) greet(ctx context.Context, conn connection, relay, node string, instance uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(node, dialTrips, DialTimeout))
-	defer cancel()
 	c := control{pool: p, node: node, instance: instance}
 	out, pushes := conn.(*sp.PushConn)
 	if !pushes {

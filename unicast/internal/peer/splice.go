@@ -24,7 +24,7 @@ func (p *Pool) spliceChunk(other uint32) uint32 {
 }
 
 // Splice is the relay's side of one inbound connection. The zero value is not open.
-// It copies bytes between the sender's frames and a TCP connection to the receiver.
+// It copies bytes between the sender's tunnel or frames and a TCP connection to the receiver.
 type Splice struct {
 	// Pool.mu guards these.
 	from string // "": not opened

@@ -3,12 +3,12 @@ package peer
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
 	"math"
 	"net"
-	"slices"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -16,120 +16,153 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// tunnel is the sender's end of a splice: a net.Conn whose bytes travel as requests to the relay.
-//
-// It has a connection of its own to the relay's endpoint for calls. So a splice needs no further
-// port, is authenticated like any call, and ends with that connection.
-type tunnel struct {
-	net.Conn // a pipe that receive fills; it supplies Read and its deadline
+// A tunnel is a connection of its own to the relay's endpoint for calls. So a splice needs no further port, is
+// authenticated like any call, and ends with that connection. After one request and its reply the relay only
+// copies bytes, and the windows of TCP are the only ones.
 
-	relay    control
-	chunk    int                       // the most data in one frame
-	deadline atomic.Pointer[time.Time] // of writes
-}
+const (
+	openingTime = 30 * time.Second // for the request that a tunnel begins with
+	copyBytes   = 64 << 10         // what a relay holds for each direction
+)
 
 // tunnelNetwork makes package sp dial into a tunnel.
 type tunnelNetwork struct {
 	underlay.Network // nil: a dial does not listen
-	tunnel           *tunnel
+	tunnel           net.Conn
 }
 
 func (n tunnelNetwork) DialContext(context.Context, string) (net.Conn, error) { return n.tunnel, nil }
 
 // openTunnel asks relay to connect to one endpoint of node.
-func (p *Pool) openTunnel(ctx context.Context, relay string, kind Kind, node string, instance uint64) (*tunnel, error) {
+func (p *Pool) openTunnel(ctx context.Context, relay string, kind Kind, node string, instance uint64) (net.Conn, error) {
+	// This node dials the relay twice, and so does the relay with the node.
+	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(relay, 2*dialTrips, DialTimeout)+p.TimeFor(node, 2*dialTrips, 2*DialTimeout))
+	defer cancel()
 	ep, err := p.Directory.Lookup(relay, ServiceCalls)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := p.handshake(ctx, handshake{kind: Calls, node: relay, ep: ep})
+	level, err := p.relayProtocol(ctx, relay, ep)
 	if err != nil {
 		return nil, err
 	}
-	t := &tunnel{relay: control{p, conn.(*sp.RequestConn), relay, ep.Instance}}
-	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(relay, 2*dialTrips, 3*DialTimeout))
-	defer cancel()
-	opened, err := t.exchange(ctx, codec.SpliceFrame{
-		Op: codec.SpliceCalls + codec.SpliceOp(kind), Chunk: p.spliceChunk(math.MaxUint32), Instance: instance, Data: []byte(node),
+	open := codec.SpliceFrame{Op: codec.SpliceCalls + codec.SpliceOp(kind), Chunk: p.spliceChunk(math.MaxUint32), Instance: instance, Data: []byte(node)}
+	switch level {
+	case 1:
+		return nil, errOldRelay
+	case 2:
+		return p.openFramedTunnel(ctx, relay, ep, open)
+	}
+	var t *sp.Tunnel
+	err = p.withinDialTime(ctx, handshake{node: relay, ep: ep}, func(ctx context.Context, cfg sp.Config) (err error) {
+		t, err = sp.DialTunnel(ctx, ep.URL, cfg)
+		return err
 	})
-	if err == errOldRelay {
-		t.relay.noteProtocol(1)
-	}
-	near, far := net.Pipe()
-	t.Conn, t.chunk = near, int(p.spliceChunk(opened.Chunk))
-	if err == nil && !p.crew.Start(func() { t.receive(far) }) {
-		err = ErrClosed
-	}
 	if err != nil {
-		t.Close()
 		return nil, err
+	}
+	stop := context.AfterFunc(ctx, func() { t.Close() })
+	env := control{pool: p, node: relay, instance: ep.Instance}.envelope(codec.KindPing, SpliceTopic, open.Append(nil))
+	_, err = spliceAnswer(exchangeOnTunnel(t, env))
+	if !stop() || err != nil {
+		t.Close()
+		return nil, cmp.Or(ctx.Err(), err)
 	}
 	return t, nil
 }
 
-func (t *tunnel) exchange(ctx context.Context, f codec.SpliceFrame) (codec.SpliceFrame, error) {
-	reply, err := t.relay.ping(ctx, SpliceTopic, f.Append(nil))
+// relayProtocol returns the protocol of relay. If it has to ask, it connects directly, since a relay that can
+// only be reached through another is of no use.
+func (p *Pool) relayProtocol(ctx context.Context, relay string, ep codec.Endpoint) (int, error) {
+	if level := p.knownProtocol(relay, ep.Instance); level != 0 {
+		return level, nil
+	}
+	conn, err := p.handshake(ctx, handshake{kind: Calls, node: relay, ep: ep})
+	if err != nil {
+		return 0, err
+	}
+	defer conn.Close()
+	level, err := control{p, conn.(*sp.RequestConn), relay, ep.Instance}.hello(ctx, "")
+	if err != nil {
+		return 0, errors.New(err.Error()) // see spliceAnswer
+	}
+	return level, nil
+}
+
+// exchangeOnTunnel sends the request that a tunnel begins with, and returns its reply.
+func exchangeOnTunnel(t *sp.Tunnel, env *codec.Envelope) (codec.Reply, error) {
+	request, err := env.Append(nil)
+	if err == nil {
+		err = writeSized(t, request)
+	}
+	if err != nil {
+		return codec.Reply{}, err
+	}
+	frame, err := readSized(t)
+	if err != nil {
+		return codec.Reply{}, err
+	}
+	return codec.ParseReply(frame, codec.MaxBody)
+}
+
+// spliceAnswer returns the frame in a relay's reply.
+func spliceAnswer(reply codec.Reply, err error) (codec.SpliceFrame, error) {
 	switch {
 	case err != nil:
 		// Only the text: ErrNotSent of this connection says nothing about a message inside.
 		return codec.SpliceFrame{}, errors.New(err.Error())
 	case reply.Status != codec.StatusOK:
 		return codec.SpliceFrame{}, errors.New(cmp.Or(reply.Text, reply.Status.String()))
-	case reply.Body == nil:
-		return codec.SpliceFrame{}, errOldRelay
 	}
 	return codec.ParseSpliceFrame(reply.Body)
 }
 
-// receive copies the peer's bytes to pipe, until either side closes.
-func (t *tunnel) receive(pipe net.Conn) {
-	defer pipe.Close()
-	for {
-		f, err := t.exchange(context.Background(), codec.SpliceFrame{Op: codec.SpliceRead})
-		if err != nil || len(f.Data) == 0 {
+// ServeTunnel is the relay's side of t. answer replies to the first request, and opens s if it agrees.
+// ServeTunnel then copies bytes until both directions have ended, or one has failed. The caller closes t.
+func (p *Pool) ServeTunnel(t *sp.Tunnel, s *Splice, answer func(request []byte) []byte) {
+	_ = t.SetReadDeadline(time.Now().Add(openingTime))
+	request, err := readSized(t)
+	if err != nil || writeSized(t, answer(request)) != nil {
+		return
+	}
+	_ = t.SetReadDeadline(time.Time{})
+	p.mu.RLock()
+	receiver := s.conn
+	p.mu.RUnlock()
+	if receiver == nil {
+		return
+	}
+	pass := func(to, from net.Conn) {
+		// The structs hide ReadFrom and WriteTo, which would not use the buffer.
+		_, err := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, copyBytes))
+		if half, ok := to.(interface{ CloseWrite() error }); ok && err == nil {
+			_ = half.CloseWrite() // a node that pushes waits for the other direction to end, too
 			return
 		}
-		if _, err := pipe.Write(f.Data); err != nil {
-			return
-		}
+		to.Close()
+		from.Close()
 	}
+	var back sync.WaitGroup
+	back.Go(func() { pass(t, receiver) })
+	pass(receiver, t)
+	back.Wait()
 }
 
-// Write returns when the relay's kernel has accepted b. A failed chunk counts as written,
-// whatever the relay claims: it may have been forwarded.
-func (t *tunnel) Write(b []byte) (n int, err error) {
-	ctx := context.Background()
-	if deadline := t.deadline.Load(); deadline != nil && !deadline.IsZero() {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, *deadline)
-		defer cancel()
+// writeSized writes a request or reply behind its length. Both are far shorter than two bytes can say.
+func writeSized(w io.Writer, frame []byte) error {
+	if len(frame) > math.MaxUint16 {
+		return &codec.LimitError{What: "frame", Size: len(frame), Limit: math.MaxUint16}
 	}
-	for chunk := range slices.Chunk(b, t.chunk) {
-		if isDone(t.relay.conn) {
-			return n, io.ErrClosedPipe
-		}
-		n += len(chunk)
-		if _, err := t.exchange(ctx, codec.SpliceFrame{Op: codec.SpliceWrite, Data: chunk}); err != nil {
-			return n, err
-		}
+	_, err := w.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(frame))), frame...))
+	return err
+}
+
+func readSized(r io.Reader) ([]byte, error) {
+	var size [2]byte
+	if _, err := io.ReadFull(r, size[:]); err != nil {
+		return nil, err
 	}
-	return n, nil
-}
-
-// CloseWrite ends the sending direction, without waiting for the relay.
-func (t *tunnel) CloseWrite() error {
-	t.relay.pool.crew.Start(func() { _, _ = t.exchange(context.Background(), codec.SpliceFrame{Op: codec.SpliceEnd}) })
-	return nil
-}
-
-func (t *tunnel) Close() error { return errors.Join(t.Conn.Close(), t.relay.conn.Close()) }
-
-func (t *tunnel) SetDeadline(at time.Time) error {
-	t.deadline.Store(&at)
-	return t.SetReadDeadline(at)
-}
-
-func (t *tunnel) SetWriteDeadline(at time.Time) error {
-	t.deadline.Store(&at)
-	return nil
+	frame := make([]byte, binary.BigEndian.Uint16(size[:]))
+	_, err := io.ReadFull(r, frame)
+	return frame, err
 }

@@ -1,0 +1,84 @@
+package sp
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+
+	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/tcp"
+	"github.com/parley-mesh/parley/sp/internal/wire"
+)
+
+// Tunnel is a connection that has passed a listener's handshake and then carries bare bytes, not messages.
+// Like any connection it counts against the listener's limits, and ends when its peer is revoked.
+// It is for Parley's own packages.
+type Tunnel struct {
+	net.Conn
+	Peer, Node string // as in Inbound
+
+	closed  chan struct{}
+	closing sync.Once
+	guard   sync.WaitGroup
+	release func() // the listener's slot, or the dialer's watch
+}
+
+// DialTunnel connects to a listener that has Overlay.OnTunnel. Time limits and errors are those of [DialRequestConn].
+// It is for Parley's own packages.
+func DialTunnel(ctx context.Context, url string, cfg Config) (*Tunnel, error) {
+	cfg, err := cfg.normalized()
+	if err != nil {
+		return nil, err
+	}
+	addr, err := parseURL(url, false, cfg.TLS)
+	if err != nil {
+		return nil, fmt.Errorf("sp: dial: %w", err)
+	}
+	set := newSettings(cfg, wire.Tunnel, 0, new(counters), quiet.New(cfg.Logger))
+	conn, roundTrip, err := set.dialConn(ctx, addr)
+	if err != nil {
+		return nil, &callError{"dial", url, err}
+	}
+	secured, peer, err := set.dialedHandshake(ctx, conn, addr.rest, roundTrip)
+	if err != nil {
+		return nil, &callError{"dial", url, err}
+	}
+	unwatch := tcp.Watch(conn, set.vanishTime, func() { _ = conn.Close() })
+	return newTunnel(secured, peer, set, unwatch), nil
+}
+
+func newTunnel(conn net.Conn, peer peerInfo, set *settings, release func()) *Tunnel {
+	t := &Tunnel{Conn: conn, Peer: peer.name, Node: peer.node, closed: make(chan struct{}), release: release}
+	if set.Identity != nil {
+		t.guard.Go(func() {
+			if set.awaitDistrust(peer.tls, t.closed) != nil {
+				_ = conn.Close()
+			}
+		})
+	}
+	return t
+}
+
+// Progress returns the state of the bytes that were written.
+func (t *Tunnel) Progress() (_ Progress, known bool) { return tcp.Progress(stream.Underlying(t.Conn)) }
+
+// CloseWrite ends the sending direction.
+func (t *Tunnel) CloseWrite() error {
+	if half, ok := t.Conn.(interface{ CloseWrite() error }); ok {
+		return half.CloseWrite()
+	}
+	return nil
+}
+
+// Close ends the connection. It returns nil and may be called again.
+func (t *Tunnel) Close() error {
+	t.closing.Do(func() {
+		_ = t.Conn.Close()
+		close(t.closed)
+		t.guard.Wait()
+		t.release()
+	})
+	return nil
+}
