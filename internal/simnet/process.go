@@ -160,26 +160,15 @@ func (p *Process) dial(ctx context.Context, to netip.AddrPort) (*stream, error) 
 		if err := sleep(ctx, there); err != nil {
 			return nil, err
 		}
-		s, err := p.connect(to)
+		s, err := p.connect(to, there+back)
 		if late := sleep(ctx, back); late != nil {
 			if s != nil {
 				_ = s.Close()
 			}
 			return nil, late
 		}
-		if s != nil {
-			s.noteHandshake(there + back)
-		}
 		return s, err
 	}
-}
-
-// noteHandshake gives both ends their first round trip.
-func (s *stream) noteHandshake(roundTrip time.Duration) {
-	s.n.mu.Lock()
-	defer s.n.mu.Unlock()
-	s.measure(roundTrip)
-	s.peer.measure(roundTrip)
 }
 
 // handshake draws what becomes of the packets that make a stream.
@@ -199,7 +188,7 @@ func (p *Process) handshake(to netip.AddrPort) (there, back time.Duration, arriv
 }
 
 // connect makes the stream, if somebody listens.
-func (p *Process) connect(to netip.AddrPort) (*stream, error) {
+func (p *Process) connect(to netip.AddrPort, roundTrip time.Duration) (*stream, error) {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
 	if p.killed {
@@ -214,6 +203,8 @@ func (p *Process) connect(to netip.AddrPort) (*stream, error) {
 	near, far := newStream(p, from, to), newStream(l.p, to, from)
 	near.peer, far.peer = far, near
 	near.dialed = true
+	near.measure(roundTrip)
+	far.measure(roundTrip)
 	p.n.streams = append(p.n.streams, near)
 	l.queue = append(l.queue, far)
 	l.came.Signal()

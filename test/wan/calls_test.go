@@ -1,0 +1,189 @@
+package wan
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// sized answers the topic "download" with the largest reply, and all others with none.
+func sized(_ context.Context, m unicast.Message) ([]byte, error) {
+	if m.Topic == "download" {
+		return make([]byte, largest), nil
+	}
+	return nil, nil
+}
+
+// The calls have no deadline, so this also shows that the default timeout does not run while bytes move.
+func TestLargeCallIsSentOnceOnAThinLink(t *testing.T) {
+	for topic, body := range map[string][]byte{"upload": make([]byte, largest), "download": nil} {
+		t.Run(topic, func(t *testing.T) {
+			onThinLinks(t, func(t *testing.T, w *world, link parleytest.Link) {
+				a, b := w.node("a", nil), w.node("b", sized)
+				w.wantNoFailure(a, b)
+				w.SetLinks(link)
+				before := w.Traffic()
+				took := timed(func() {
+					_, err := a.Mail.Request(t.Context(), "b", topic, body)
+					must(t, err)
+				})
+				if tcp, bytes := tcpTime(link, largest), w.Traffic()-before; took > tcp*13/10 || bytes > largest*115/100 {
+					t.Errorf("%d bytes in %v; TCP: %d in %v", bytes, took, largest, tcp)
+				}
+			})
+		})
+	}
+}
+
+// flood keeps callers calling until the test ends, and counts their answers.
+func flood(t *testing.T, from *parley.Node, callers int, topic string, body []byte) *atomic.Int64 {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+	var answered atomic.Int64
+	var wg sync.WaitGroup
+	t.Cleanup(func() {
+		cancel()
+		wg.Wait()
+	})
+	for range callers {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				if _, err := from.Mail.Request(ctx, "b", topic, body); err == nil {
+					answered.Add(1)
+				} else if ctx.Err() == nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	return &answered
+}
+
+func TestFullLinkFailsNoNode(t *testing.T) {
+	onThinLinks(t, func(t *testing.T, w *world, link parleytest.Link) {
+		a, b, c := w.node("a", nil), w.node("b", sized), w.node("c", nil)
+		w.wantNoFailure(a, b, c)
+		w.SetLinks(link)
+		flood(t, a, 1, "upload", make([]byte, largest))
+		if link.Rate < mbit { // both buffers are full then, and the test stays cheap
+			flood(t, a, 1, "download", nil)
+		}
+		time.Sleep(90 * time.Second)
+		if s := a.Mail.Stats(); s.Unresponsive+s.SilentLinks+s.Lost+s.Request.Resent > 0 {
+			t.Errorf("%d unresponsive, %d silent, %d lost, %d resent", s.Unresponsive, s.SilentLinks, s.Lost, s.Request.Resent)
+		}
+	})
+}
+
+func TestSmallCallPassesBulk(t *testing.T) {
+	for topic, body := range map[string][]byte{"upload": make([]byte, largest), "download": nil, "medium": make([]byte, 10<<10)} {
+		t.Run(topic, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				a, _ := w.node("a", nil), w.node("b", sized)
+				link := parleytest.Link{Rate: 10 * mbit, RoundTrip: 30 * time.Millisecond, Buffer: 50 * time.Millisecond}
+				w.SetLinks(link)
+				_, err := a.Mail.Request(t.Context(), "b", topic, body) // shows the size of its replies
+				must(t, err)
+				flood(t, a, map[string]int{"upload": 8, "download": 8, "medium": 100}[topic], topic, body)
+				for range 5 {
+					time.Sleep(500 * time.Millisecond)
+					took := timed(func() { must(t, a.Mail.Send(t.Context(), "b", "small", nil)) })
+					if besideTCP := link.RoundTrip + link.Buffer; took > 2*besideTCP {
+						t.Errorf("took %v, and would take %v beside another TCP stream", took, besideTCP)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestManyCallersFillAFarLink(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a, _ := w.node("a", nil), w.node("b", acknowledge)
+		link := parleytest.Link{Rate: 20 * mbit, RoundTrip: 300 * time.Millisecond, Buffer: 50 * time.Millisecond}
+		w.SetLinks(link) // it holds 730 calls
+		answered := flood(t, a, 1200, "", make([]byte, 1<<10))
+		time.Sleep(10 * link.RoundTrip)
+		before := answered.Load()
+		time.Sleep(5 * link.RoundTrip)
+		rate := float64(answered.Load()-before) * (8 << 10) / (5 * link.RoundTrip).Seconds()
+		if share := rate / float64(link.Rate); share < 0.85 {
+			t.Errorf("the calls use %.2f of the link", share)
+		}
+	})
+}
+
+func TestSlowHandlersKeepTheWindowShut(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		var begun atomic.Int32
+		a := w.node("a", nil)
+		w.node("b", func(ctx context.Context, _ unicast.Message) ([]byte, error) {
+			begun.Add(1)
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
+		flood(t, a, 256, "", nil)
+		time.Sleep(time.Second)
+		err := a.Mail.Send(t.Context(), "b", "", nil)
+		wantOutcome(t, err, unicast.NotDelivered)
+		if !errors.Is(err, unicast.ErrBusy) || begun.Load() != 256 {
+			t.Errorf("%d handlers run, and a further call gets %v", begun.Load(), err)
+		}
+	})
+}
+
+func TestSlowRequestsStopNoOtherTraffic(t *testing.T) {
+	for name, inFlight := range map[string]int{"same limit": 0, "lower limit at the receiver": 4} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				var running atomic.Int32
+				stuck := unicast.HandlerFunc(func(ctx context.Context, _ unicast.Message) ([]byte, error) {
+					running.Add(1)
+					<-ctx.Done()
+					return nil, ctx.Err()
+				})
+				a := w.node("a", nil)
+				b := w.Start(w.secured(parley.Config{Name: "b", Handler: stuck, Mail: unicast.Config{InFlight: inFlight}}))
+				flood(t, a, 300, "", nil)
+				time.Sleep(time.Second)
+				for _, topic := range []string{"$topics.test", "$outbox.test", "$stream.test", "$test"} {
+					must(t, b.Mail.Reserve(topic, func(context.Context, string, []byte) ([]byte, error) { return nil, nil }))
+					if took := timed(func() { must(t, a.Mail.SendReserved(t.Context(), "b", topic, nil)) }); took > 50*time.Millisecond {
+						t.Errorf("%s took %v", topic, took)
+					}
+				}
+				if inFlight > 0 && int(running.Load()) != inFlight {
+					t.Errorf("%d handlers run, want %d", running.Load(), inFlight)
+				}
+			})
+		})
+	}
+}
+
+func TestFirstCallTakesThreeRoundTrips(t *testing.T) {
+	for _, roundTrip := range []time.Duration{120 * time.Millisecond, 1500 * time.Millisecond, 2500 * time.Millisecond} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				a, b := w.node("a", nil), w.node("b", acknowledge)
+				w.wantNoFailure(a, b)
+				w.SetLinks(parleytest.Link{RoundTrip: roundTrip})
+				took := timed(func() { must(t, a.Mail.Send(t.Context(), "b", "", nil)) })
+				if trips := took.Seconds() / roundTrip.Seconds(); trips > 3.1 {
+					t.Errorf("took %.1f round trips", trips)
+				}
+				time.Sleep(time.Minute)
+				if s := a.Mail.Stats(); s.Unresponsive+s.SilentLinks+s.Lost > 0 {
+					t.Errorf("%d unresponsive, %d silent, %d lost", s.Unresponsive, s.SilentLinks, s.Lost)
+				}
+			})
+		})
+	}
+}

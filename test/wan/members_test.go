@@ -1,0 +1,103 @@
+package wan
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func TestFarNodeJoinsWithTheDefaultProfile(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a := w.node("a", acknowledge)
+		w.SetLinks(parleytest.Link{RoundTrip: 2 * time.Second})
+		b := w.node("b", nil)
+		w.wantNoFailure(a, b)
+		must(t, b.Mail.Send(t.Context(), "a", "", nil))
+		time.Sleep(time.Minute)
+		must(t, a.Cluster.ProbeUDP(t.Context(), "b"))
+		if got := a.Cluster.RoundTrips()["b"].Median; got.Round(100*time.Millisecond) != 2*time.Second {
+			t.Errorf("the probes took %v", got)
+		}
+	})
+}
+
+// A probe over TCP costs a TLS handshake, which is a quarter of a second of the thinnest link.
+func TestProbesOfAFarNodeNeedNoConnections(t *testing.T) {
+	idleTraffic := func(roundTrip time.Duration) (bytes int) {
+		simulate(t, func(_ *testing.T, w *world) {
+			w.node("a", nil)
+			w.node("b", nil)
+			w.SetLinks(parleytest.Link{RoundTrip: roundTrip})
+			time.Sleep(10 * time.Second)
+			bytes = -w.Traffic()
+			time.Sleep(time.Minute)
+			bytes += w.Traffic()
+		})
+		return bytes
+	}
+	if near, far := idleTraffic(0), idleTraffic(1500*time.Millisecond); far > near*12/10 {
+		t.Errorf("idle nodes send %d bytes a minute if they are far apart, and %d if they are near", far, near)
+	}
+}
+
+func TestSilentPeerIsNoticed(t *testing.T) {
+	for roundTrip, within := range map[time.Duration]time.Duration{
+		120 * time.Millisecond:  6500 * time.Millisecond, // three heartbeats, as on loopback
+		1500 * time.Millisecond: 14 * time.Second,
+	} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				a, _ := w.node("a", nil), w.node("b", acknowledge)
+				w.SetLinks(parleytest.Link{RoundTrip: roundTrip, Rate: mbit})
+				must(t, a.Mail.Send(t.Context(), "b", "", nil))
+				time.Sleep(5 * time.Second)
+				w.Cut("b")
+				time.Sleep(within)
+				if s := a.Mail.Stats(); s.Connections > 0 {
+					t.Errorf("%d connections are still open", s.Connections)
+				}
+				time.Sleep(within + 10*time.Second)
+				if m, _ := a.Cluster.Member("b"); m.Status != cluster.Failed {
+					t.Errorf("b is %v", m.Status)
+				}
+			})
+		})
+	}
+}
+
+func TestObserverLeavesAtOnce(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.node("a", acknowledge)
+		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
+		cfg := w.secured(parley.Config{Name: "visitor"})
+		cfg.Cluster.Observer = true
+		visitor := w.Start(cfg)
+		must(t, visitor.Mail.Send(t.Context(), "a", "", nil))
+		if took := timed(func() { w.Stop("visitor") }); took > 0 {
+			t.Errorf("took %v", took)
+		}
+	})
+}
+
+// A far dialer sends its first call before it knows that it is admitted.
+func TestRejectedFirstCallIsNotDelivered(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a, b := w.node("a", nil), w.node("b", acknowledge)
+		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
+		id := b.Cluster.Identity()
+		must(t, os.WriteFile(filepath.Join(id.Dir(), identity.FileRevoked), []byte("node:a\n"), 0o600))
+		_, err := id.Reload()
+		must(t, err)
+		wantOutcome(t, a.Mail.Send(t.Context(), "b", "", nil), unicast.NotDelivered)
+		if n := a.Mail.Stats().Dials; n > 20 {
+			t.Errorf("%d dials", n)
+		}
+	})
+}

@@ -1,0 +1,146 @@
+package wan
+
+import (
+	"context"
+	"encoding/binary"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const pipedTopic = "$test"
+
+// pipelineTo returns a pipeline from a to b, whose requests handle gets.
+func pipelineTo(t *testing.T, a, b *parley.Node, handle unicast.ReservedFunc) *unicast.Pipeline {
+	t.Helper()
+	must(t, b.Mail.Reserve(pipedTopic, handle))
+	p, err := a.Mail.Pipeline(t.Context(), b.Name(), pipedTopic)
+	must(t, err)
+	t.Cleanup(p.Close)
+	return p
+}
+
+// pump sends numbered batches until size bytes are answered, and checks the order of the answers.
+func pump(t *testing.T, p *unicast.Pipeline, size int) {
+	t.Helper()
+	var sent, answered uint64
+	for size > 0 || p.InFlight() > 0 {
+		if size > 0 && p.HasRoom() {
+			batch := make([]byte, p.BatchSize())
+			binary.BigEndian.PutUint64(batch, sent)
+			must(t, p.Send(t.Context(), batch))
+			sent++
+			size -= len(batch)
+			continue
+		}
+		reply, err := p.Receive()
+		must(t, err)
+		if got := binary.BigEndian.Uint64(reply); got != answered {
+			t.Fatalf("answer %d is for request %d", answered, got)
+		}
+		answered++
+	}
+}
+
+func numberOf(_ context.Context, _ string, body []byte) ([]byte, error) { return body[:8], nil }
+
+func TestPipelineFillsAFarLink(t *testing.T) {
+	for name, link := range map[string]parleytest.Link{
+		"far":   {Rate: 20 * mbit, RoundTrip: 120 * time.Millisecond, Buffer: 50 * time.Millisecond},
+		"lossy": {Rate: 20 * mbit, RoundTrip: 30 * time.Millisecond, Loss: 0.01, Buffer: 50 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				a, b := w.node("a", nil), w.node("b", nil)
+				w.SetLinks(link)
+				p := pipelineTo(t, a, b, numberOf)
+				pump(t, p, 1<<20)
+				const size = 8 << 20
+				if took, tcp := timed(func() { pump(t, p, size) }), tcpTime(link, size); took > tcp*10/9 {
+					t.Errorf("took %v, TCP %v", took, tcp)
+				}
+			})
+		})
+	}
+}
+
+func TestRelayCarriesWhatTheLinkDoes(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a, b := w.node("a", nil), w.node("b", nil)
+		w.node("relay", nil)
+		link := parleytest.Link{Rate: 40 * mbit, RoundTrip: 100 * time.Millisecond, Buffer: 50 * time.Millisecond}
+		w.SetLink("a", "relay", link)
+		w.CutLink("a", "b")
+		p := pipelineTo(t, a, b, numberOf)
+		pump(t, p, 2<<20)
+		const size = 8 << 20
+		if took, tcp := timed(func() { pump(t, p, size) }), tcpTime(link, size); took > tcp*10/8 || a.Mail.Stats().Relay.Sent == 0 {
+			t.Errorf("took %v, TCP %v; %+v", took, tcp, a.Mail.Stats().Relay)
+		}
+	})
+}
+
+func TestPipelineSendsOnceOnAThinLink(t *testing.T) {
+	onThinLinks(t, func(t *testing.T, w *world, link parleytest.Link) {
+		a, b := w.node("a", nil), w.node("b", nil)
+		w.SetLinks(link)
+		p := pipelineTo(t, a, b, numberOf)
+		const size = 2 << 20
+		before := w.Traffic()
+		took := timed(func() { pump(t, p, size) })
+		if tcp, bytes := tcpTime(link, size), w.Traffic()-before; took > tcp*13/10 || bytes > size*115/100 {
+			t.Errorf("%d bytes in %v; TCP: %d in %v", bytes, took, size, tcp)
+		}
+	})
+}
+
+func TestPipelineStaysBrokenAfterALoss(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a, b := w.node("a", nil), w.node("b", nil)
+		var arrived atomic.Int32
+		p := pipelineTo(t, a, b, func(context.Context, string, []byte) ([]byte, error) {
+			arrived.Add(1)
+			return nil, nil
+		})
+		w.Cut("b")
+		must(t, p.Send(t.Context(), nil))
+		<-p.Ready()
+		w.Heal()
+		w.Converge()
+		// A later request must not arrive without the first.
+		wantOutcome(t, p.Send(t.Context(), nil), unicast.NotDelivered)
+		_, err := p.Receive()
+		wantOutcome(t, err, unicast.Unknown)
+		time.Sleep(time.Minute)
+		if arrived.Load() > 1 {
+			t.Errorf("%d requests arrived", arrived.Load())
+		}
+	})
+}
+
+func TestClosingAPipelineEndsItsHandlers(t *testing.T) {
+	for _, receiver := range []string{"a", "b"} {
+		t.Run("to "+receiver, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				nodes := map[string]*parley.Node{"a": w.node("a", nil), "b": w.node("b", nil)}
+				ended := make(chan time.Time)
+				p := pipelineTo(t, nodes["a"], nodes[receiver], func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
+					<-ctx.Done()
+					ended <- time.Now()
+					return nil, ctx.Err()
+				})
+				must(t, p.Send(t.Context(), make([]byte, 100<<10)))
+				time.Sleep(2 * time.Minute) // no clock ends it
+				closed := time.Now()
+				p.Close()
+				if after := (<-ended).Sub(closed); after < 0 || after > time.Second {
+					t.Errorf("the handler ended %v after Close", after)
+				}
+			})
+		})
+	}
+}
