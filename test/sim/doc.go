@@ -6,7 +6,8 @@
 // testing/synctest bubble, so a suspicion of six seconds or a partition of a minute costs only
 // what is computed in it.
 //
-// A seed gives the plan: in rounds, links are cut, lossy, slow and reset, and nodes
+// A seed gives the plan: the nodes stand at up to three sites with far links between them.
+// In rounds, links are cut, lossy, slow, thin and reset, and nodes
 // are killed, lose their power, leave, and come back, at the same address or at another.
 // All that time they send to each other. Each round ends with a calm, in which all live
 // nodes must list exactly the live ones within fifteen seconds (P14), and the validators

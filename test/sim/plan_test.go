@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -29,7 +30,7 @@ var kinds = []struct {
 	weight int
 	begin  func(*world, *rand.Rand) (what string, lasts time.Duration, end func())
 }{
-	{4, cutPair}, {3, cutOneWay}, {3, isolate}, {3, split}, {3, lossy}, {2, slow}, {3, resets},
+	{4, cutPair}, {3, cutOneWay}, {3, isolate}, {3, split}, {3, lossy}, {2, slow}, {3, thin}, {3, resets},
 	{6, kill}, {3, powerOff}, {3, leave},
 }
 
@@ -61,7 +62,8 @@ func choose(rnd *rand.Rand) int {
 	}
 	c := rnd.IntN(sum)
 	for i, k := range kinds {
-		if c -= k.weight; c < 0 {
+		c -= k.weight
+		if c < 0 {
 			return i
 		}
 	}
@@ -195,6 +197,25 @@ func slow(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	f := simnet.Fault{Latency: upTo(rnd, 400*time.Millisecond), Jitter: upTo(rnd, 200*time.Millisecond)}
 	return w.onLinks(rnd, fmt.Sprintf("slow is %s, by %v to %v", w.slots[a].name, f.Latency, f.Latency+f.Jitter), f,
 		func(from, to int) bool { return from == a || to == a })
+}
+
+// thin puts one node behind a link from 200 kbit/s to 2 Mbit/s, with buffers up to 2 s and a round trip up to 1.5 s.
+func thin(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
+	a := rnd.IntN(nodes)
+	f := simnet.Fault{Rate: 200_000 + rnd.Int64N(1_800_000), Buffer: upTo(rnd, 2*time.Second), Latency: upTo(rnd, 750*time.Millisecond)}
+	return w.onLinks(rnd, fmt.Sprintf("thin is %s: %d kbit/s, %v one way, a buffer of %v", w.slots[a].name, f.Rate/1000, f.Latency, f.Buffer), f,
+		func(from, to int) bool { return from == a || to == a })
+}
+
+// placeSites spreads the slots over one to three sites. The links between sites are far for the whole run, and
+// count as no fault: all promises hold on them.
+func (w *world) placeSites() {
+	rnd := w.chance("sites")
+	sites := 1 + rnd.IntN(3)
+	f := simnet.Fault{Rate: 2_000_000 << rnd.IntN(8), Buffer: upTo(rnd, 100*time.Millisecond), Latency: upTo(rnd, 60*time.Millisecond)}
+	f.Hits = func(from, to netip.Addr) bool { return slotOf(from)%sites != slotOf(to)%sites }
+	w.net.Add(f)
+	w.note("%d sites: %d Mbit/s, %v one way, a buffer of %v", sites, f.Rate/1_000_000, f.Latency, f.Buffer)
 }
 
 func resets(w *world, rnd *rand.Rand) (string, time.Duration, func()) {

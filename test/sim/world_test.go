@@ -79,6 +79,7 @@ func newWorld(seed uint64, log *slog.Logger) *world {
 	for i := range w.slots {
 		w.slots[i].name = fmt.Sprintf("node%d", i+1)
 	}
+	w.placeSites()
 	return w
 }
 
