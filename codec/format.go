@@ -244,7 +244,7 @@ import "encoding/binary"
 //	              16 fetch (Protocol 2)
 //	     2     1  reset: 0, or why the stream is over, 1 to 5, in the order of the
 //	              StreamReset constants
-//	     3     1  reserved, 0
+//	     3     1  window, 0 to 30; not 0 from Protocol 3 on
 //	     4    16  id: the instance that opened the stream (8), a random number (8)
 //	    20     8  instance of the receiver that is meant, not 0
 //	    28     8  offset of the data in its direction
@@ -263,10 +263,15 @@ import "encoding/binary"
 // length (unsigned LEB128, the shortest form) and its body. Frames divide them
 // anywhere. A frame that is sent again has the same offset and the same data.
 //
+// A frame with data and a window of W asks the receiver for a window of 2^W bytes; the limit in its
+// acks shows what it grants. A frame without data and with any window but 0 gives up the credit beyond its
+// offset, and the receiver returns to its first window. At most 32 frames are unanswered, and 128 toward Protocol 3.
+//
 // An opener that cannot be dialed sets "fetch" beside "open", and then fetches its peer's
 // frames one by one. A fetch is a frame with the flags 1 and 16 whose offset counts the fetches.
 // Its data are the ack to the frame that the last fetch brought, if any. Its reply is the next
 // frame, or empty after a second at most. The status "no handler" ends the fetching.
+// Toward Protocol 3 every opener fetches, and the peer ends that once it has a connection to the opener.
 //
 // # Stream ack
 //

@@ -16,6 +16,7 @@ type StreamFrame struct {
 	Fin        bool        // Offset+len(Data) is where this direction ends
 	Fetch      bool        // with Open: the opener will fetch the frames for it; else this is such a fetch
 	Reset      StreamReset // not 0: the stream is over, and why; Text says more
+	Window     uint8       // not 0 (Protocol 3): with Data, asks for a window of 2^Window bytes; without, gives up the credit beyond Offset
 	ToInstance uint64      // instance of the receiver that is meant, not 0
 	Offset     uint64      // of Data in its direction
 	Sum        uint32      // CRC-32C of the direction from its beginning to the end of Data
@@ -101,7 +102,7 @@ func (f *StreamFrame) AppendHead(dst []byte) ([]byte, error) {
 	}
 	flags := flagIf(f.Opener, streamOpener) | flagIf(f.Open, streamOpen) | flagIf(f.Fin, streamFin) |
 		flagIf(f.Credit.Stopped, streamStopped) | flagIf(f.Fetch, streamFetch)
-	dst = append(dst, Version, flags, byte(f.Reset), 0)
+	dst = append(dst, Version, flags, byte(f.Reset), f.Window)
 	dst = append(dst, f.ID[:]...)
 	dst = append64(dst, f.ToInstance, f.Offset)
 	dst = binary.BigEndian.AppendUint32(dst, f.Sum)
@@ -117,13 +118,15 @@ func (f *StreamFrame) Append(dst []byte) ([]byte, error) {
 	return append(b, f.Data...), nil
 }
 
-// check holds both directions to the same rules. It returns the field at fault.
+// check validates a frame for both encoding and decoding. It returns the field at fault.
 func (f *StreamFrame) check() (field string, err error) {
 	switch {
 	case f.ToInstance == 0:
 		return "instance", errZero
 	case f.Reset > StreamResetClosing:
 		return "reset", fmt.Errorf("%w %d", ErrStatus, uint8(f.Reset))
+	case f.Window > maxStreamWindow:
+		return "window", &LimitError{What: "exponent", Size: int(f.Window), Limit: maxStreamWindow}
 	case f.Open && (!f.Opener || f.Fin || f.Reset != StreamResetNone || f.Offset != 0 || f.Sum != 0):
 		return "flags", fmt.Errorf("%w beside open", ErrFlags)
 	case f.Reset != StreamResetNone && f.Fin:
@@ -143,9 +146,11 @@ func (f *StreamFrame) check() (field string, err error) {
 	return f.Credit.check()
 }
 
-// maxStream is the most bytes that a direction of a stream has: so many that nobody
-// gets there, and few enough that offsets can be added without a second thought.
+// maxStream bounds the offsets of a stream, so that their sums cannot overflow.
 const maxStream = 1 << 62
+
+// maxStreamWindow bounds StreamFrame.Window, so that the window fits an int on all platforms.
+const maxStreamWindow = 30
 
 func (c *StreamCredit) check() (field string, err error) {
 	if c.Consumed > c.Limit || c.Limit > maxStream || c.Bytes > c.Consumed || c.Messages > c.Consumed {
@@ -161,7 +166,7 @@ func ParseStreamFrame(b []byte) (StreamFrame, error) {
 	flags := r.flags("flags", r.uint(1), streamFlags)
 	f := StreamFrame{Opener: flags&streamOpener != 0, Open: flags&streamOpen != 0, Fin: flags&streamFin != 0, Fetch: flags&streamFetch != 0}
 	f.Reset = StreamReset(r.uint(1))
-	r.reserved(1)
+	f.Window = uint8(r.uint(1))
 	f.ID, f.ToInstance, f.Offset, f.Sum = r.id(), r.uint(8), r.uint(8), uint32(r.uint(4))
 	f.Credit, f.Text = r.streamTail(flags)
 	f.Data = r.rest()

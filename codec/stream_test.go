@@ -11,10 +11,11 @@ import (
 )
 
 var goldenStreamFrames = map[string]StreamFrame{
-	"stream-frame-open":  {ID: NewID(7, 0xfeed), Opener: true, Open: true, ToInstance: 9, Credit: StreamCredit{Limit: 1 << 20}, Text: "files.put"},
-	"stream-frame-data":  {ID: NewID(7, 0xfeed), Opener: true, ToInstance: 9, Offset: 0x0102030405, Sum: 0xa0b0c0d0, Credit: StreamCredit{Consumed: 300, Limit: 1 << 20, Bytes: 290, Messages: 5}, Data: []byte("\x05hello")},
-	"stream-frame-fin":   {ID: NewID(7, 0xfeed), Fin: true, ToInstance: 9, Offset: 6, Sum: 1, Credit: StreamCredit{Stopped: true, Consumed: 6, Limit: 6}},
-	"stream-frame-reset": {ID: NewID(7, 0xfeed), ToInstance: math.MaxUint64, Reset: StreamResetHandler, Text: "no space left\n\ton device"},
+	"stream-frame-open":   {ID: NewID(7, 0xfeed), Opener: true, Open: true, ToInstance: 9, Credit: StreamCredit{Limit: 1 << 20}, Text: "files.put"},
+	"stream-frame-data":   {ID: NewID(7, 0xfeed), Opener: true, ToInstance: 9, Offset: 0x0102030405, Sum: 0xa0b0c0d0, Credit: StreamCredit{Consumed: 300, Limit: 1 << 20, Bytes: 290, Messages: 5}, Data: []byte("\x05hello")},
+	"stream-frame-window": {ID: NewID(7, 0xfeed), Opener: true, Window: 22, ToInstance: 9, Offset: 6, Sum: 1, Credit: StreamCredit{Limit: 1 << 20}, Data: []byte("\x05hello")},
+	"stream-frame-fin":    {ID: NewID(7, 0xfeed), Fin: true, ToInstance: 9, Offset: 6, Sum: 1, Credit: StreamCredit{Stopped: true, Consumed: 6, Limit: 6}},
+	"stream-frame-reset":  {ID: NewID(7, 0xfeed), ToInstance: math.MaxUint64, Reset: StreamResetHandler, Text: "no space left\n\ton device"},
 }
 
 var goldenStreamAcks = map[string]StreamAck{
@@ -68,6 +69,7 @@ func TestStreamFrameRefuses(t *testing.T) {
 		"reset with data":      {func(f *StreamFrame) { f.Reset = StreamResetProgram }, ErrTrailing},
 		"reset and fin":        {func(f *StreamFrame) { f.Reset, f.Fin, f.Data = StreamResetProgram, true, nil }, ErrFlags},
 		"unknown reset":        {func(f *StreamFrame) { f.Reset, f.Data = StreamResetClosing+1, nil }, ErrStatus},
+		"window":               {func(f *StreamFrame) { f.Window = maxStreamWindow + 1 }, new(*LimitError)},
 		"text":                 {func(f *StreamFrame) { f.Text = "x" }, ErrTrailing},
 		"offset":               {func(f *StreamFrame) { f.Offset = maxStream + 1 }, new(*LimitError)},
 		"offset that overflow": {func(f *StreamFrame) { f.Offset = math.MaxUint64 }, new(*LimitError)},

@@ -36,19 +36,19 @@ var deliveryClaims = map[string][4]string{
 	"the receiver is killed while handling": {
 		"unicast.TestPushesThatCannotGoOn",
 		"unicast.TestEarlierStartMayHaveHandledIt test/faults.TestKill",
-		"unicast.TestStreamsOfARestartedNodeAreLost cmd/parley.TestCopy",
+		"unicast.TestStreamsOfARestartedNodeAreLost unicast.TestStreamEndsWhenPeerIsKilled cmd/parley.TestCopy",
 		"outbox.TestKill cmd/parley.TestOutboxListener",
 	},
 	"the sender is killed": {
 		noPromise,
 		"unicast.TestHandlersOfTheDeadEnd",
-		"unicast.TestStreamTimeout",
+		"unicast.TestStreamEndsWhenPeerIsKilled",
 		"outbox.TestKill",
 	},
 	"a cable is cut and mended": {
 		"unicast.TestUnresponsivePeerOfPushes",
 		"unicast.TestUnresponsivePeer test/faults.TestPartition unicast.TestMutePeers",
-		"unicast.TestStreamOutlivesItsConnections unicast.TestStreamTimeout",
+		"unicast.TestStreamOutlivesItsConnections unicast.TestStreamOutlivesAFailureThatIsRefuted unicast.TestStreamTimeout",
 		"outbox.TestMachine",
 	},
 	"only these two nodes are cut off from each other": {
@@ -84,7 +84,7 @@ var deliveryClaims = map[string][4]string{
 	"the sender shuts down": {
 		"unicast.TestShutdownDrainsPushes unicast.TestShutdownTellsOfLostPushes",
 		"unicast.TestShutdownFinishesWhatWasBegun unicast.TestShutdownSaysWhatIsLeft",
-		"unicast.TestStreamsAndShutdown",
+		"unicast.TestStreamsAndShutdown unicast.TestIdleStreamsDoNotHoldShutdown",
 		"cmd/parley.TestOutboxOutlivesItsNodes",
 	},
 	"the disk is full or damaged": {

@@ -21,8 +21,9 @@ import (
 //
 //  1. It rejects new streams, sends and requests. Their senders get [ErrClosing], on which
 //     they wait up to Config.RestartWait for this node's next instance.
-//  2. It waits for open streams, for up to half of ctx's time, and withdraws the endpoints. [ServiceRep]
-//     stays until the handlers of messages from outboxes have ended, since their senders ask for the results.
+//  2. It waits for open streams, for up to half of ctx's time, and aborts the idle ones (see [Stream]). Then it
+//     withdraws the endpoints. [ServiceRep] stays until the handlers of messages from outboxes have ended, since
+//     their senders ask for the results.
 //  3. It waits for calls in flight and for running handlers.
 //  4. It waits for peers to disconnect, for up to two seconds or half of the remaining time.
 //     A call that is cut off would be Unknown, while a rejected one can be retried.

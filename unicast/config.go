@@ -70,15 +70,15 @@ type Config struct {
 	// Relay says whether this node uses relays and serves as one. Default RelayOn.
 	Relay Relay
 
-	// StreamTimeout ends a stream whose peer is silent for this long. Default 30 s.
+	// StreamTimeout ends a stream whose peer is silent for this long, while none of its frames move. Default 30 s.
 	StreamTimeout time.Duration
 
 	// StreamWindow is the size of each stream's send buffer and of its receive buffer, in bytes. One
-	// larger message may exceed it. Default 1 MiB.
+	// larger message may exceed it. By default they have 1 MiB, and grow up to 16 MiB while a far link needs it.
 	StreamWindow int
 
-	// StreamBytes is the memory for all streams together. When it runs out, new streams get smaller
-	// windows, then ErrBusy. A quarter is reserved for receiving messages larger than a quarter of their
+	// StreamBytes is the memory for all streams together. When it runs out, windows stop growing and new streams
+	// get smaller ones, then ErrBusy. A quarter is reserved for receiving messages larger than a quarter of their
 	// window. Default 256 MiB.
 	StreamBytes int
 
@@ -90,10 +90,11 @@ type Config struct {
 
 	Logger *slog.Logger // nil: slog.Default()
 
-	identity  *identity.Identity // the Directory's; nil: names are claims
-	network   underlay.Network   // nil: the system's
-	fitWindow bool               // InFlight was not set
-	level     int                // the protocol level to answer with; tests pose as earlier releases
+	identity        *identity.Identity // the Directory's; nil: names are claims
+	network         underlay.Network   // nil: the system's
+	fitWindow       bool               // InFlight was not set
+	fitStreamWindow bool               // StreamWindow was not set
+	level           int                // the protocol level to answer with; tests pose as earlier releases
 }
 
 // A simulation is outside of this package.
@@ -109,6 +110,7 @@ const reservedOverhead = 1<<10 + codec.HeadersOverhead
 // withDefaults returns c with its defaults filled in, or what is wrong with it.
 func (c Config) withDefaults() (Config, error) {
 	c.fitWindow = c.InFlight == 0
+	c.fitStreamWindow = c.StreamWindow == 0
 	c.level = cmp.Or(c.level, codec.Protocol)
 	for _, f := range []struct {
 		name  string

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -17,14 +18,20 @@ import (
 // of messages, or a body of any size, in order, without gaps and exactly once. It survives broken
 // connections. [Messenger.Stream] opens one, and a [StreamHandler] gets the other end.
 //
-// Each side buffers up to Config.StreamWindow per direction; sending waits while the buffers are full.
+// Each side has a window of memory for each direction, and sending waits while those are full. They grow
+// when the link needs it; see Config.StreamWindow.
 // Every frame carries a CRC-32C of the direction so far. Data that fails it is never returned.
 //
 // CloseWrite ends the sending direction. Recv returns io.EOF after the peer has called CloseWrite
 // or its handler has returned nil. Close aborts an unfinished stream.
 //
-// A stream fails when its peer is silent for Config.StreamTimeout ([ErrStreamTimeout]) or has
-// restarted ([ErrStreamLost]). Every error but io.EOF is a [*StreamError].
+// A stream fails with [ErrStreamLost] when its peer has restarted, or is listed as failed and its host refuses
+// connections. It fails with [ErrStreamTimeout] after Config.StreamTimeout in which nothing moved; a slow link
+// is no failure. Every error but io.EOF is a [*StreamError].
+//
+// [Messenger.Shutdown] waits for streams, but aborts the idle ones. A stream is idle if both directions are open,
+// all data was read, none has moved for a second, and its handler, if that runs at this node, waits in a read.
+// If the last data came from the opener, an answer may be due, and the second becomes Config.Timeout.
 //
 // All methods may be called concurrently. Messages are never interleaved, and each goes to one
 // of the receiving goroutines.
@@ -34,28 +41,43 @@ type Stream struct {
 	instance uint64 // of the node at the other end
 	topic    string
 	headers  codec.Headers
-	slots    chan struct{} // a token for each frame in flight to the peer
-	owner    netip.Prefix  // the address of an unauthenticated opener, or trusted
-	late     bool          // it was opened during Shutdown
-	pickup   *pickup       // not nil: the peer fetches its frames
+	owner    netip.Prefix // the address of an unauthenticated opener, or trusted
+	late     bool         // it was opened during Shutdown
+	pickup   *pickup      // nil at the opener
+	peer     *streamPeer  // nil once it no longer counts there; set.mu guards it
+
+	// predecessor is the opener's earlier instance, while the Directory still lists that one; else 0.
+	predecessor atomic.Uint64
 
 	ctx     context.Context // ends with the Stream: its cause is the failure, or errStreamOver
 	cancel  context.CancelCauseFunc
 	turn    chan struct{} // held by the goroutine that sends
-	removed chan struct{} // closed when its slot is free
+	wake    chan struct{} // tells the pump that a frame is due
+	removed chan struct{} // closed when its place is free
 
 	mu       sync.Mutex
 	out      flow.Out
 	in       flow.In
+	windows  streamWindows
+	claim    *flow.Claim     // to memory for the message being received; nil: it needs none
+	progress await.Bell      // rings when out changes
+	arrived  await.Bell      // rings when in changes
 	reset    codec.StreamAck // why this side aborted it; zero: it did not
 	handling bool            // its handler runs
-	holders  int             // goroutines that keep its slot, see hold
-	update   *flow.Chunk     // the frame without data that is in flight, or nil
-	checkDue bool            // one is due as a liveness check
-	heard    time.Time       // when the peer last sent or answered
-	claim    *flow.Claim     // to memory for the message being received; nil: it needs none
-	progress await.Bell      // of out
-	arrived  await.Bell      // of in
+	holders  int             // goroutines that keep its place, see hold
+
+	// The state of the pump.
+	pumping       bool        // it was started
+	update        *flow.Chunk // the frame without data that is in flight, or nil
+	checkDue      bool        // any frame is due, for the sake of its acknowledgement
+	congested     bool        // the carrier has no room, so new data need not wake the pump
+	awaitsAck     bool        // the carrier has frames in flight
+	carrierFailed bool        // since heard
+
+	heard    time.Time // when the peer last sent or answered
+	dataAt   time.Time // when data last moved, or the Stream was opened
+	dataWent direction
+	readers  int // goroutines that wait for data
 }
 
 // streamKey identifies one end of a stream. It has the peer's name, so that a node which has seen the
@@ -101,7 +123,7 @@ func (s *Stream) Send(ctx context.Context, msg []byte) error {
 		case s.out.Credit.Stopped:
 			return false, errNotRead
 		case ctx.Err() != nil || !s.out.Fits(len(msg)):
-			return false, nil
+			return false, nil // await returns the error of ctx
 		}
 		s.out.Write(msg)
 		s.advance()
@@ -111,34 +133,42 @@ func (s *Stream) Send(ctx context.Context, msg []byte) error {
 	})
 }
 
-// await calls try under mu, whenever bell rings, until it is done or fails. It must do one of
+// await calls try under mu, whenever bell rings, until try is done or fails. try must do one of
 // the two once the Stream has ended.
 func (s *Stream) await(ctx context.Context, op string, bell *await.Bell, try func() (done bool, err error)) error {
-	for {
-		s.mu.Lock()
-		done, err := try()
-		var changed, granted <-chan struct{}
-		if !done {
-			changed = bell.Next()
-		}
-		if bell == &s.arrived && s.claim != nil && !s.in.Room {
-			granted = s.claim.Granted
+	reads := bell == &s.arrived
+	s.mu.Lock()
+	done, err := try()
+	for !done && err == nil {
+		changed := bell.Next()
+		var granted <-chan struct{}
+		if reads {
+			s.readers++
+			if s.claim != nil && !s.in.Room {
+				granted = s.claim.Granted
+			}
 		}
 		s.mu.Unlock()
-		if done || err == io.EOF {
-			return err
-		}
-		if err != nil {
-			return s.failed(op, err)
-		}
 		select {
 		case <-changed:
 		case <-granted:
 		case <-s.ctx.Done():
 		case <-ctx.Done():
-			return s.failed(op, await.Cause(ctx))
+			err = await.Cause(ctx)
+		}
+		s.mu.Lock()
+		if reads {
+			s.readers--
+		}
+		if err == nil {
+			done, err = try()
 		}
 	}
+	s.mu.Unlock()
+	if done || err == io.EOF {
+		return err
+	}
+	return s.failed(op, err)
 }
 
 // Recv returns the next message, or io.EOF after the last. It waits within ctx.
@@ -159,7 +189,7 @@ func (s *Stream) Recv(ctx context.Context) (msg []byte, err error) {
 	return msg, err
 }
 
-// read waits until from, which runs under mu, has data or fails. whole says that it returns whole messages.
+// read waits until from, which runs under mu, has data or fails. whole says that from returns whole messages.
 func (s *Stream) read(ctx context.Context, whole bool, from func() (bool, error)) error {
 	return s.await(ctx, "receive", &s.arrived, func() (bool, error) {
 		if s.failure() != nil || s.in.Stopped {
@@ -195,7 +225,8 @@ func (s *Stream) claimRoom(whole bool) {
 func (s *Stream) CloseWrite(ctx context.Context) error {
 	return s.await(ctx, "close", &s.progress, func() (bool, error) {
 		s.out.End()
-		switch s.advance(); {
+		s.advance()
+		switch {
 		case s.out.Consumed():
 			return true, nil
 		case s.out.Over():
@@ -260,7 +291,7 @@ func (s *Stream) failure() error {
 	return context.Cause(s.ctx)
 }
 
-// failed makes an error of a call.
+// failed returns the error of a call that has failed with err.
 func (s *Stream) failed(op string, err error) error {
 	e := &StreamError{Op: op, Node: s.node, Topic: s.topic, Err: err}
 	e.Messages, e.Bytes = s.Acked()

@@ -55,7 +55,7 @@ func findStream(h any, topic string) (StreamHandler, error) {
 // receive answers a frame; in is nil for one of this node itself. Frames pass until the Messenger is closed.
 func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Status, text string, body []byte) {
 	m := x.m
-	x.count(func(n *StreamStats) { n.FramesReceived++ })
+	x.framesReceived.Add(1)
 	f, err := codec.ParseStreamFrame(env.Body)
 	if err == nil && env.Kind != codec.KindRequest {
 		err = fmt.Errorf("a %v is not accepted on %s", env.Kind, streamTopic)
@@ -71,36 +71,46 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 	case m.ctx.Err() != nil:
 		return codec.StatusClosing, "", nil
 	case f.Open && f.ToInstance == m.instance:
-		var first *codec.StreamAck
-		if first, status, err = x.accept(key, &f, env.Headers, in); err != nil {
-			x.count(func(n *StreamStats) { n.Refused++ })
-			if status == codec.StatusForbidden {
-				m.NoteForbidden(env.From, "stream", f.Text)
-				m.quiet.Warn("stream rejected by the policy", slog.String("peer", env.From), slog.String("topic", f.Text))
-			}
+		first, status, err := x.accept(key, &f, env.Headers, in)
+		if err != nil {
+			x.noteRejection(env.From, f.Text, status)
 			return status, err.Error() + m.topicHint(err, "stream", in), nil
 		}
 		if first != nil {
-			body, _ = first.Append(nil)
-			return codec.StatusOK, "", body
+			return acknowledge(first)
 		}
+		// A copy of the open frame is answered as any other frame.
 	}
-	s, ack := x.find(key)
+
+	s, final := x.find(key)
 	switch {
 	case f.Fetch && !f.Open:
 		return s.serveFetch(&f, in)
-	case f.ToInstance != m.instance || s == nil && ack == nil:
+	case f.ToInstance != m.instance || s == nil && final == nil:
 		x.count(func(n *StreamStats) { n.FramesUnknown++ })
-		ack = &codec.StreamAck{State: codec.StreamUnknown}
-	case s != nil:
-		owned := in == nil || len(f.Data) >= takeFrom
-		if owned {
-			f.Data = taken(in, f.Data)
-		}
-		ack = new(s.receive(&f, owned))
+		return acknowledge(&codec.StreamAck{State: codec.StreamUnknown})
+	case s == nil:
+		return acknowledge(final)
 	}
-	body, _ = ack.Append(nil) // this node's own state is valid
+	// A large frame came in a buffer of its own, which the Stream can keep.
+	owned := in == nil || len(f.Data) >= takeFrom
+	if owned {
+		f.Data = taken(in, f.Data)
+	}
+	return acknowledge(new(s.receive(&f, owned)))
+}
+
+func acknowledge(ack *codec.StreamAck) (codec.Status, string, []byte) {
+	body, _ := ack.Append(nil) // this node's own state is valid
 	return codec.StatusOK, "", body
+}
+
+func (x *streams) noteRejection(node, topic string, status codec.Status) {
+	x.count(func(n *StreamStats) { n.Refused++ })
+	if status == codec.StatusForbidden {
+		x.m.NoteForbidden(node, "stream", topic)
+		x.m.quiet.Warn("stream rejected by the policy", slog.String("peer", node), slog.String("topic", topic))
+	}
 }
 
 // accept makes the Stream that an open frame asks for and starts its handler, unless a copy of the
@@ -112,8 +122,8 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	h, err := findStream(x.m.handler, f.Text)
 	x.accepting.Lock()
 	defer x.accepting.Unlock()
-	switch s, last := x.find(key); {
-	case s != nil || last != nil:
+	switch s, final := x.find(key); {
+	case s != nil || final != nil:
 		return nil, codec.StatusOK, nil
 	case err != nil || reservedTopic(f.Text):
 		return nil, codec.StatusNoHandler, cmp.Or(err, noListener(f.Text))
@@ -122,49 +132,33 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	case f.ID.Instance() == 0:
 		return nil, codec.StatusMalformed, errors.New("the stream's id names no instance")
 	}
-	s := &Stream{streamKey: key, instance: f.ID.Instance(), topic: f.Text, headers: headers, owner: trusted, handling: true}
-	if in != nil && in.Peer == "" {
-		s.owner = places.Owner(in.Remote) // all that other nodes pass on have one together
+	s := &Stream{
+		streamKey: key, instance: f.ID.Instance(), topic: f.Text, headers: headers,
+		owner: trusted, pickup: newPickup(f.Fetch), handling: true,
 	}
-	if f.Fetch {
-		s.pickup, s.slots = &pickup{parcels: make(chan parcel)}, make(chan struct{}, 1)
+	authenticated := in != nil && in.Peer != ""
+	if in != nil && !authenticated {
+		s.owner = places.Owner(in.Remote) // all relayed streams have one owner together
 	}
+	// A node that has restarted can call before gossip announces it.
+	if listed, _ := x.m.listedInstance(key.node); listed != s.instance {
+		s.predecessor.Store(listed)
+	}
+	x.makeRoomFor(key.node, s.instance, authenticated)
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := x.add(s, in == nil); err == ErrClosed {
+	switch err := x.add(s, in == nil); {
+	case err == ErrClosed:
 		return nil, codec.StatusClosing, err
-	} else if err != nil {
+	case err != nil:
 		return nil, codec.StatusBusy, err
 	}
-	if s.begin(codec.StreamAck{Credit: f.Credit}) {
-		x.count(func(n *StreamStats) { n.Accepted++ })
-		s.hold(func() { s.handle(h) })
+	if !s.begin(codec.StreamAck{Credit: f.Credit}) || !s.hold(func() { s.handle(h) }) {
+		return nil, codec.StatusOK, nil // the Stream's final acknowledgement says why
 	}
-	if s.holders > 0 {
-		return &codec.StreamAck{Credit: s.in.Credit()}, codec.StatusOK, nil
-	}
-	return nil, codec.StatusOK, nil
-}
-
-// receive applies a frame of this Stream and returns its acknowledgement.
-func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.applyAck(codec.StreamAck{Credit: f.Credit, Reset: f.Reset, Text: f.Text}) {
-		return s.finalAck()
-	}
-	state, err := s.in.Accept(f, owned)
-	switch {
-	case err != nil:
-		s.damaged(err)
-		return s.finalAck()
-	case s.in.Fresh:
-		s.arrived.Ring()
-	case state == codec.StreamTaken && f.Data != nil && !s.in.Stopped:
-		s.set.count(func(n *StreamStats) { n.FramesAgain++ })
-	}
-	defer s.advance() // after the acknowledgement has taken the window update
-	return codec.StreamAck{State: state, Credit: s.in.AckCredit()}
+	x.count(func(n *StreamStats) { n.Accepted++ })
+	return &codec.StreamAck{Credit: s.in.Credit()}, codec.StatusOK, nil
 }
 
 // handle runs the handler, and ends the Stream with its result.
@@ -172,7 +166,7 @@ func (s *Stream) handle(h StreamHandler) {
 	s.set.m.noteHandler()
 	s.set.handling.Add(1)
 	defer s.set.handling.Add(-1)
-	reset, text := codec.StreamResetPanic, ""
+	reset, text := codec.StreamResetPanic, "" // unless the handler returns
 	defer func() {
 		if reset == codec.StreamResetPanic {
 			text = fmt.Sprint(cmp.Or(recover(), any(endedGoroutine)))
@@ -181,7 +175,8 @@ func (s *Stream) handle(h StreamHandler) {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.handling = false; reset == codec.StreamResetNone {
+		s.handling = false
+		if reset == codec.StreamResetNone {
 			s.finish()
 		} else {
 			s.abort(ErrStreamClosed, reset, text)

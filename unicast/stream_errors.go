@@ -30,7 +30,7 @@ func (e *StreamError) Unwrap() error { return e.Err }
 // Causes of a StreamError, for errors.Is. A failed handler is a *RemoteError.
 // A Messenger that shuts down gives ErrClosed at its own end and ErrClosing at the peer.
 var (
-	ErrStreamLost    = errors.New("the peer does not know the stream") // it restarted, or had ended the stream
+	ErrStreamLost    = errors.New("the peer does not know the stream") // it is gone, has restarted, or had ended the stream
 	ErrStreamTimeout = errors.New("the peer did not answer")           // for Config.StreamTimeout
 	ErrStreamClosed  = errors.New("stream closed")                     // by this side, or the peer has stopped reading
 	ErrStreamReset   = errors.New("the peer aborted the stream")       // by Reset or an early Close; the reason follows
@@ -39,13 +39,13 @@ var (
 
 var errNotRead = fmt.Errorf("%w: the peer has stopped reading", ErrStreamClosed)
 
-// errNoRoom ends a Stream with a large message that takes others' room for too long.
+// errNoRoom ends a Stream whose large message keeps memory from other streams for too long.
 var errNoRoom = fmt.Errorf("%w: a message did not arrive in time, and other streams wait for its memory", ErrBusy)
 
 // errStreamOver ends the context of a Stream that has come to its end.
 var errStreamOver = errors.New("the stream has come to its end")
 
-// resetError is what a reset by the peer means here.
+// resetError returns the failure of a Stream that its peer has reset.
 func resetError(node, topic string, reset codec.StreamReset, text string) error {
 	switch reset {
 	case codec.StreamResetHandler:

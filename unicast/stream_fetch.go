@@ -2,82 +2,226 @@ package unicast
 
 import (
 	"context"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// A node that shuts down has withdrawn its endpoints, so the peer of a stream that it opens cannot
-// dial it. The opener fetches the peer's frames instead, one for each round trip. See codec.Version.
+// Each side of a stream sends its frames over a connection that it has dialed. Some openers cannot be dialed:
+// a node behind a NAT, or one that shuts down and has withdrawn its endpoints. They fetch the peer's frames instead,
+// one for each round trip. See codec.Version.
+//
+// An opener cannot tell whether it is behind a NAT, so it always begins to fetch. The peer ends that as soon as it
+// has a connection of its own. That also spares the peer's first frames the wait for its dial.
 
-// fetchFrames runs at the opener, until the Stream has ended and its last frame is acknowledged.
-// It gives up on that acknowledgement when the back-off has reached its limit.
-func (s *Stream) fetchFrames() {
-	var ack []byte
-	for n, pause := uint64(1), streamBackoff; s.ctx.Err() == nil || ack != nil && pause.Pause() < pause.Max; {
-		fetch := s.encode(nil, codec.StreamFrame{Fetch: true, Offset: n, Data: ack})
-		reply, failure := s.request(s.set.m.ctx, fetch, codec.Headers{}, streamTry)
-		if s.fatalError(failure) != nil {
-			return // the next liveness check finds the cause
+// fetchWait is how long a fetch waits at the peer for a frame.
+const fetchWait = time.Second
+
+// fetchFrames runs at the opener, until the peer ends the fetching, or the Stream has ended and its last frame
+// is acknowledged. required says that the open frame has announced the fetches; only then does level 2 serve them.
+func (s *Stream) fetchFrames(required bool) {
+	m := s.set.m
+	ctx, cancel := context.WithCancel(m.ctx)
+	defer cancel()
+	var pipeline *Pipeline
+	defer func() {
+		if pipeline != nil {
+			pipeline.Close()
 		}
-		if failure == nil { // else the same fetch is repeated
-			n, ack, pause = n+1, nil, streamBackoff
+	}()
+
+	number := uint64(1)
+	var ack []byte // to the frame that the last fetch has brought
+	pause := streamBackoff
+	for s.ctx.Err() == nil || ack != nil && pause.Pause() < pause.Max {
+		if pipeline == nil {
+			pipeline = s.dial(ctx).pipeline
 		}
-		if f, err := codec.ParseStreamFrame(reply); err == nil && s.failure() == nil {
-			ack, _ = new(s.receive(&f, true)).Append(nil)
+		if pipeline == nil {
+			pause.Sleep(ctx)
+			continue
+		}
+		if !required && pipeline.Protocol() < 3 {
+			return
+		}
+		fetch := s.encode(nil, codec.StreamFrame{Fetch: true, Offset: number, Data: ack})
+		reply, err := exchangeFrame(ctx, pipeline, fetch)
+		if s.fatalError(err) != nil {
+			return // the peer has ended the fetching, or the next liveness check finds the cause
+		}
+		if err != nil { // the same fetch is repeated, so that the peer repeats its frame
+			pipeline.Close()
+			pipeline = nil
+			pause.Sleep(ctx)
+			continue
+		}
+		number++
+		ack = nil
+		pause.Reset()
+		if f, err := codec.ParseStreamFrame(reply); err == nil {
+			ack, _ = new(s.receive(&f, true)).Append(nil) // this node's own state is valid
 		} else {
-			pause.Sleep(s.set.m.ctx)
+			pause.Sleep(ctx)
 		}
 	}
 }
 
-// pickup is where the peer's frames wait for a fetch.
+// pickup is the carrier whose frames the opener fetches. Each accepted stream has one.
 type pickup struct {
-	parcels chan parcel
-	fetched atomic.Pointer[parcel] // the last one, until the next fetch
+	oneAtATime      // the pump writes it, under mu
+	required   bool // the opener has said that it cannot be dialed
+
+	mu      sync.Mutex
+	fetches uint64        // the number of the latest fetch
+	first   chan struct{} // closed at the first fetch
+	ended   bool          // the peer has a connection of its own
+	changed await.Bell
+
+	frame     []byte // that is offered or fetched, and not acknowledged
+	fetchedBy uint64 // the fetch that has taken it, or 0
+	ack       []byte
 }
 
-// parcel is one attempt to send a frame.
-type parcel struct {
-	frame []byte
-	ack   chan []byte // buffered
-	fetch uint64      // the number of the fetch that took it
+func newPickup(required bool) *pickup { return &pickup{required: required, first: make(chan struct{})} }
+
+// wanted returns a channel that is closed while the opener fetches. p may be nil.
+func (p *pickup) wanted() <-chan struct{} {
+	if p == nil {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.ended {
+		return nil
+	}
+	return p.first
 }
 
-// offer waits until frame is fetched, and returns its acknowledgement.
-func (p *pickup) offer(ctx context.Context, frame []byte) ([]byte, *Error) {
-	one := parcel{frame: copied(frame), ack: make(chan []byte, 1)}
-	for parcels := p.parcels; ; parcels = nil {
-		select {
-		case parcels <- one:
-		case ack := <-one.ack:
-			return ack, nil
-		case <-ctx.Done():
-			return nil, &Error{Outcome: Unknown, Err: await.Cause(ctx)}
-		}
+// inUse reports whether the opener fetches, and so may be alive although it refuses connections. p may be nil.
+func (p *pickup) inUse() bool {
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.required || p.fetches > 0 && !p.ended
+}
+
+// end ends the fetching.
+func (p *pickup) end() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.ended = true
+	p.changed.Ring()
+}
+
+// endIfUnfetched is end, unless the opener has fetched the frame in flight.
+func (p *pickup) endIfUnfetched() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.answered != nil && p.fetchedBy != 0 {
+		return false
+	}
+	p.ended = true
+	p.changed.Ring()
+	return true
+}
+
+func (p *pickup) Send(_ context.Context, frame []byte) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.frame, p.fetchedBy = copied(frame), 0 // the reply to a fetch may outlive the pump's buffer
+	p.answered = make(chan struct{})
+	p.changed.Ring()
+	return nil
+}
+
+func (p *pickup) Receive() ([]byte, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.answered = nil
+	return p.ack, nil
+}
+
+func (p *pickup) Close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.frame, p.answered = nil, nil
+}
+
+// noteFetch passes on the acknowledgement in a fetch. connected says that this node has a connection to the opener.
+func (p *pickup) noteFetch(f *codec.StreamFrame, connected bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case f.Offset <= p.fetches:
+		return // repeated after its connection broke
+	case p.fetches > 0:
+		// From here on only the pump ends the fetching.
+	case connected && !p.required:
+		p.ended = true
+		return
+	default:
+		close(p.first)
+	}
+	p.fetches = f.Offset
+	if p.frame != nil && p.fetchedBy != 0 && p.fetchedBy+1 == f.Offset && f.Data != nil {
+		p.frame, p.ack = nil, copied(f.Data)
+		close(p.answered)
 	}
 }
 
-// serveFetch passes on the acknowledgement in f, and answers with the next frame. s may be nil.
+// take returns the frame for a fetch. Without one it returns a channel that is closed when there may be one,
+// or nil if the fetching has ended.
+func (p *pickup) take(fetch uint64) (frame []byte, changed <-chan struct{}) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.ended:
+		return nil, nil
+	case p.frame == nil || fetch != p.fetches:
+		return nil, p.changed.Next()
+	}
+	p.fetchedBy = fetch
+	return p.frame, nil
+}
+
+// serveFetch answers a fetch with the next frame. s may be nil.
 func (s *Stream) serveFetch(f *codec.StreamFrame, in *sp.Inbound) (codec.Status, string, []byte) {
 	if s == nil || s.pickup == nil || in == nil {
 		return codec.StatusNoHandler, "", nil
 	}
-	if last := s.pickup.fetched.Swap(nil); last != nil && last.fetch+1 == f.Offset && f.Data != nil {
-		last.ack <- copied(f.Data)
+	m := s.set.m
+	l := m.pool.Enter(peer.Calls, s.node)
+	connected := l != nil && l.Endpoint.Instance == s.instance
+	if l != nil {
+		l.Release()
 	}
-	in.Detach()
-	select {
-	case next := <-s.pickup.parcels:
-		next.fetch = f.Offset
-		s.pickup.fetched.Store(&next)
-		return codec.StatusOK, "", next.frame
-	case <-time.After(s.set.frameTimeout() / 5):
-	case <-s.removed:
-	case <-s.set.m.ctx.Done():
+	s.pickup.noteFetch(f, connected)
+
+	var timeout <-chan time.Time
+	for {
+		frame, changed := s.pickup.take(f.Offset)
+		switch {
+		case frame != nil:
+			return codec.StatusOK, "", frame
+		case changed == nil:
+			return codec.StatusNoHandler, "", nil
+		case timeout == nil:
+			in.Detach()
+			timeout = time.After(min(fetchWait, m.cfg.StreamTimeout/20))
+		}
+		select {
+		case <-changed:
+			continue
+		case <-timeout:
+		case <-s.removed:
+		case <-m.ctx.Done():
+		}
+		return codec.StatusOK, "", nil
 	}
-	return codec.StatusOK, "", nil
 }

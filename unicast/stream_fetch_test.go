@@ -114,9 +114,41 @@ func TestHandlersOpenStreamsDuringShutdown(t *testing.T) {
 		})
 	})
 	runSimulated(t, "left open", func(t *testing.T) {
-		err := duringShutdown(t, echoBytes, func(w *world, m *unicast.Messenger) { m.Stream(t.Context(), "node3", "s") })
+		err := duringShutdown(t, echoBytes, func(w *world, m *unicast.Messenger) {
+			openStream(t, m, "node3", "s").Send(t.Context(), []byte("its echo is never read"))
+		})
 		if err == nil || !strings.Contains(err.Error(), "shutdown: 1 streams unfinished:") {
 			t.Errorf("Shutdown says %v", err)
+		}
+	})
+}
+
+// node1 is behind a NAT: nobody can dial the address that it advertises.
+func TestStreamFromNodeThatCannotBeDialed(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		there := w.listen(t, "node2", streaming("s", echoBytes), unicast.Config{})
+		m := w.listen(t, "node1", echo, unicast.Config{})
+		w.change("node1", func(p *place) { p.services[unicast.ServiceRep] = "tcp://127.0.0.9:1" })
+		ctx, sent := t.Context(), bytes.Repeat([]byte("0123456"), 30_000)
+		s := openStream(t, m, "node2", "s")
+		for _, pause := range []time.Duration{0, time.Minute} {
+			time.Sleep(pause)
+			began, got := time.Now(), make([]byte, len(sent))
+			s.Writer(ctx).Write(sent)
+			if _, err := io.ReadFull(s.Reader(within(t)), got); err != nil || !bytes.Equal(got, sent) || time.Since(began) > time.Second {
+				t.Fatalf("after %v: %v", time.Since(began), err)
+			}
+		}
+		if err := s.CloseWrite(within(t)); err != nil {
+			t.Error(err)
+		}
+		if _, err := s.Recv(within(t)); err != io.EOF {
+			t.Error(err)
+		}
+		noStreams(t, m, there)
+		if st := there.Stats().Streams; st.Finished != 1 || st.FramesResent != 0 {
+			t.Errorf("%+v", st)
 		}
 	})
 }

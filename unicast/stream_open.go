@@ -29,6 +29,13 @@ func (m *Messenger) Stream(ctx context.Context, node, topic string) (*Stream, er
 	return s, nil
 }
 
+// openRoundTrips is how many round trips an opening can take, with its dial.
+const openRoundTrips = 4
+
+// minStreamFrame is the smallest frame size that a peer's window may impose. A waiting frame takes
+// about 150 bytes beside its data.
+const minStreamFrame = 256
+
 var errSendsOnly = errors.New("a mailbox without a handler has no streams")
 
 func (x *streams) open(ctx context.Context, node, topic string, restartWait time.Duration) (*Stream, *Error) {
@@ -49,14 +56,21 @@ func (x *streams) open(ctx context.Context, node, topic string, restartWait time
 	}
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, m.cfg.Timeout)
+		ctx, cancel = context.WithTimeout(ctx, m.cfg.Timeout+openRoundTrips*m.RoundTrip(node))
 		defer cancel()
 	}
 	if codec.IsGroup(node) {
 		return m.groups.openStream(ctx, node, topic)
 	}
-	mayBeOpen := false // at an earlier instance of the node
-	for begun, pause := time.Now(), streamBackoff; ; {
+	return x.openAtNode(ctx, node, topic, restartWait)
+}
+
+// openAtNode opens a Stream, and follows a node that restarts meanwhile to its next instance.
+func (x *streams) openAtNode(ctx context.Context, node, topic string, restartWait time.Duration) (*Stream, *Error) {
+	m := x.m
+	begun, pause := time.Now(), streamBackoff
+	mayBeOpen := false // an earlier instance may have started its handler
+	for {
 		s, failure, restarted := x.openAtInstance(ctx, node, topic)
 		if failure == nil {
 			x.count(func(n *StreamStats) { n.Opened++ })
@@ -69,7 +83,8 @@ func (x *streams) open(ctx context.Context, node, topic string, restartWait time
 			until = begun.Add(restartWait)
 		}
 		again := restarted || failure.Outcome == NotDelivered && time.Now().Before(until)
-		if mayBeOpen = mayBeOpen || failure.Outcome != NotDelivered; mayBeOpen {
+		mayBeOpen = mayBeOpen || failure.Outcome != NotDelivered
+		if mayBeOpen {
 			failure.Outcome = Unknown
 		}
 		if !again || m.ctx.Err() != nil || !pause.Sleep(ctx) {
@@ -87,50 +102,60 @@ func (x *streams) openAtInstance(ctx context.Context, node, topic string) (s *St
 	id := codec.NewID(x.m.instance, 0)
 	rand.Read(id[8:])
 	s = &Stream{streamKey: streamKey{node, id, true}, instance: instance, topic: topic, headers: codec.HeadersFrom(ctx), owner: trusted}
+	x.makeRoomFor(node, instance, false)
 	if err := x.add(s, true); err != nil {
 		return s, notDelivered("", err), false
 	}
-	fetch := s.late && node != x.m.name
-	ack, failure := s.sendOpen(ctx, fetch)
+	remote := node != x.m.name
+	mustFetch := s.late && remote // this node has withdrawn its endpoints, or is about to
+	ack, failure := s.sendOpen(ctx, mustFetch)
 	restarted = failure != nil && s.peerRestarted()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case failure != nil && (restarted || failure.Outcome == NotDelivered):
 		s.end(failure.Err)
-	case failure != nil:
+	case failure != nil: // the peer may have started its handler
 		s.abort(failure.Err, codec.StreamResetProgram, "cancelled while opening")
-	case ack.State == codec.StreamUnknown && s.ctx.Err() == nil:
+	case ack.State == codec.StreamUnknown && s.ctx.Err() == nil: // another instance has answered
 		s.end(ErrStreamLost)
 		return s, notDelivered("", ErrWrongNode), true
 	case !s.begin(ack):
 		failure = &Error{Outcome: Unknown, Err: s.failure()}
-	case fetch:
-		s.hold(s.fetchFrames)
+	case remote:
+		s.hold(func() { s.fetchFrames(mustFetch) })
 	}
 	return s, failure, restarted
 }
 
 // sendOpen sends the open frame until it is answered or no retry can help.
-func (s *Stream) sendOpen(ctx context.Context, fetch bool) (codec.StreamAck, *Error) {
-	if fetch {
-		if level, failure := s.set.m.pool.Protocol(ctx, s.node); failure != nil {
+func (s *Stream) sendOpen(ctx context.Context, mustFetch bool) (codec.StreamAck, *Error) {
+	if mustFetch {
+		level, failure := s.set.m.pool.Protocol(ctx, s.node)
+		if failure != nil {
 			return codec.StreamAck{}, notDelivered(failure.URL, failure.Err)
-		} else if level < 2 {
+		}
+		if level < 2 {
 			return codec.StreamAck{}, notDelivered("", fmt.Errorf("%w, and the peer's release cannot serve a stream then", ErrClosed))
 		}
 	}
-	frame := s.encode(nil, codec.StreamFrame{Open: true, Fetch: fetch, Text: s.topic, Credit: codec.StreamCredit{Limit: uint64(s.in.Window)}})
-	for pause, mayBeOpen := streamBackoff, false; ; {
-		ack, failure := s.exchange(ctx, frame, s.headers, streamTry)
+	credit := codec.StreamCredit{Limit: uint64(s.windows.firstIn)}
+	frame := s.encode(nil, codec.StreamFrame{Open: true, Fetch: mustFetch, Text: s.topic, Credit: credit})
+	pause := streamBackoff
+	mayBeOpen := false // an earlier copy may have arrived
+	for {
+		ack, failure := s.attemptOpen(ctx, frame)
 		if failure == nil && ack.State == codec.StreamUnknown && mayBeOpen { // it has ended there meanwhile
 			failure = &Error{Outcome: Unknown, Err: ErrStreamLost}
 		}
 		if failure == nil {
 			return ack, nil
 		}
-		final := s.fatalError(failure) != nil || errors.Is(failure, ErrBusy) || errors.Is(failure, ErrForbidden) || failure.URL == ""
-		if mayBeOpen = mayBeOpen || failure.Outcome != NotDelivered; mayBeOpen {
+		notListed := failure.URL == ""
+		final := notListed || s.fatalError(failure) != nil || errors.Is(failure, ErrBusy) || errors.Is(failure, ErrForbidden)
+		mayBeOpen = mayBeOpen || failure.Outcome != NotDelivered
+		if mayBeOpen {
 			failure.Outcome = Unknown
 		}
 		if final || !pause.Sleep(ctx) {
@@ -139,13 +164,40 @@ func (s *Stream) sendOpen(ctx context.Context, fetch bool) (codec.StreamAck, *Er
 	}
 }
 
-// begin applies the peer's first credit, and reports whether the Stream is open. It rejects a window
-// so small that frames would be mostly overhead. The caller holds mu.
+// attemptOpen sends the open frame once. Unlike later frames it is an ordinary call, which can have headers.
+func (s *Stream) attemptOpen(ctx context.Context, frame []byte) (codec.StreamAck, *Error) {
+	x, m := s.set, s.set.m
+	x.framesSent.Add(1)
+	var reply []byte
+	var failure *Error
+	if s.node == m.name {
+		reply, failure = x.receiveOwn(frame, s.headers)
+	} else {
+		c := m.begin(ctx)
+		defer m.end(c)
+		c.retry = retry{addressed: true, instance: s.instance}
+		env := codec.Envelope{Kind: codec.KindRequest, ID: m.nextID(), From: m.name, To: s.node, Topic: streamTopic, Body: frame, Headers: s.headers}
+		reply, failure, _ = m.attempt(c, &env)
+	}
+	if failure != nil {
+		return codec.StreamAck{}, failure
+	}
+	ack, err := codec.ParseStreamAck(reply)
+	if err != nil {
+		return ack, &Error{Outcome: Unknown, Err: err}
+	}
+	return ack, nil
+}
+
+// begin applies the peer's first credit and starts the pump. It reports whether the Stream is open.
+// It rejects a window so small that frames would be mostly overhead. The caller holds mu.
 func (s *Stream) begin(first codec.StreamAck) bool {
+	s.windows.peerFirst = int(min(first.Credit.Limit-first.Credit.Consumed, 1<<30))
 	most := min(s.out.Window/4, flow.MaxFrame, s.set.m.cfg.MaxMessage)
-	s.out.Frame = max(1, int(min((first.Credit.Limit-first.Credit.Consumed)/4, uint64(most))))
+	s.out.Frame = max(1, min(s.windows.peerFirst/4, most))
 	if s.applyAck(first) && s.out.Frame < min(most, minStreamFrame) {
 		s.damaged(errSmallWindow)
 	}
-	return s.ctx.Err() == nil && s.set.m.crew.Start(s.watch)
+	s.startPump()
+	return s.ctx.Err() == nil && s.pumping
 }

@@ -58,6 +58,7 @@ func (x *streams) stats() (s StreamStats) {
 	x.count(func(n *StreamStats) { s = *n })
 	s.MessagesSent, s.BytesSent = x.messagesSent.Load(), x.bytesSent.Load()
 	s.MessagesReceived, s.BytesReceived = x.messagesReceived.Load(), x.bytesReceived.Load()
+	s.FramesSent, s.FramesResent, s.FramesReceived = x.framesSent.Load(), x.framesResent.Load(), x.framesReceived.Load()
 	for _, stream := range x.all() {
 		stream.mu.Lock()
 		s.Open++

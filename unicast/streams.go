@@ -21,41 +21,36 @@ const (
 	// streamsOfPeer is the share of Config.MaxStreams that streams with one node have.
 	streamsOfPeer = 8
 
-	// streamSlots is the share of Config.InFlight for frames to one node. The rest is left to messages.
-	streamSlots = 4
-
 	// maxEnded is how many ended streams are remembered at least, to answer repeated frames.
 	maxEnded = 4096
-
-	minStreamWindow = 16 << 10 // bytes
 )
-
-// roomShare is the share of Config.StreamBytes that large messages have while they arrive;
-// the rest is for windows.
-const roomShare = 4
 
 // streams are all Streams of a Messenger.
 //
-// Each direction of a stream is a flow.Out and a flow.In, which are state without I/O. Either
-// side sends its frames as requests to streamTopic and retries each until it is answered. Offsets
-// identify duplicates, so frames bypass seen. The answer carries the receiver's credit; credit that
-// arises later travels in a frame without data.
+// Each direction of a stream is a flow.Out and a flow.In, which are state without I/O. At either
+// end a pump sends the frames as requests to streamTopic. Offsets identify copies, so frames bypass seen.
+// The answer carries the receiver's credit; credit that arises later travels in a frame without data.
+//
+// A Stream's lock comes before mu.
 type streams struct {
 	m         *Messenger
-	frames    atomic.Uint64 // number of the last frame
-	handling  atomic.Int64  // handlers that run
-	accepting sync.Mutex    // of copies of an open frame, one makes the Stream
+	handling  atomic.Int64 // handlers that run
+	accepting sync.Mutex   // lets only one copy of an open frame make the Stream
 	room      flow.Room
 
-	messagesSent, bytesSent, messagesReceived, bytesReceived atomic.Uint64 // too frequent for counts
+	// These change too often for counts and its lock.
+	messagesSent, bytesSent, messagesReceived, bytesReceived atomic.Uint64
+	framesSent, framesResent, framesReceived                 atomic.Uint64
 
-	mu      sync.Mutex
-	counts  StreamStats
-	live    map[streamKey]*Stream
-	peers   map[string]*streamPeer
-	owners  places.Places // the live streams by address: names can be invented, addresses cannot
-	granted int           // bytes of windows
-	ended   recent.Map[streamKey, *codec.StreamAck]
+	mu       sync.Mutex
+	counts   StreamStats
+	live     map[streamKey]*Stream
+	peers    map[string]*streamPeer
+	owners   places.Places // the live streams by address: names can be invented, addresses cannot
+	granted  int           // bytes of all windows
+	grown    int           // the part of those beyond the first windows
+	watching bool          // watch runs
+	ended    recent.Map[streamKey, *codec.StreamAck]
 }
 
 // trusted is the owner of the streams that this node or an authenticated peer has opened.
@@ -63,8 +58,9 @@ var trusted = netip.MustParsePrefix("::/0")
 
 // streamPeer is what the streams with one node share.
 type streamPeer struct {
-	streams int
-	slots   chan struct{}
+	streams  int
+	endpoint codec.Endpoint // where the Directory last listed the node
+	probing  bool           // a probe runs
 }
 
 func (x *streams) init(m *Messenger) {
@@ -73,7 +69,6 @@ func (x *streams) init(m *Messenger) {
 	x.peers = make(map[string]*streamPeer)
 	x.owners = places.New(m.cfg.MaxStreams)
 	x.room.Max = m.cfg.StreamBytes / roomShare
-	x.frames.Store(uint64(time.Now().UnixNano())) // as for messages
 }
 
 // instanceOf returns the instance of node that accepts streams.
@@ -85,64 +80,74 @@ func (x *streams) instanceOf(node string) (uint64, error) {
 	return ep.Instance, err
 }
 
-// frameTimeout is the time for the first attempt of a frame.
-func (x *streams) frameTimeout() time.Duration { return min(streamTry, x.m.cfg.StreamTimeout/4) }
+func (x *streams) maxOfPeer() int { return max(1, x.m.cfg.MaxStreams/streamsOfPeer) }
 
-// add gives s a slot and its windows. During Shutdown it admits only streams that this node opens (own).
+// add gives s a place and its windows. During Shutdown it admits only streams that this node opens (own).
 func (x *streams) add(s *Stream, own bool) error {
-	cfg, key := &x.m.cfg, s.streamKey
+	m, cfg := x.m, &x.m.cfg
+	endpoint, _ := m.dir.Lookup(s.node, ServiceRep) // a node that is not listed has none
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	peer := x.peers[key.node]
-	if peer == nil {
-		peer = &streamPeer{slots: make(chan struct{}, max(1, cfg.InFlight/streamSlots))}
-	}
-	room := cfg.StreamBytes - x.room.Max - x.granted
-	// What is not set aside for those that may come, with the smallest window, is shared
-	// out in parts that become smaller and smaller in the end.
-	spare := room - 2*minStreamWindow*(cfg.MaxStreams-len(x.live))
-	window := min(cfg.StreamWindow, max(spare/16, minStreamWindow))
-	s.late = x.m.handlers.IsShut()
-	switch most := max(1, cfg.MaxStreams/streamsOfPeer); {
+	peer := cmp.Or(x.peers[s.node], new(streamPeer))
+	window, fits := x.firstWindow()
+	s.late = m.handlers.IsShut()
+	switch {
 	case s.late && !own:
 		return ErrClosed
 	case len(x.live) >= cfg.MaxStreams:
 		return fmt.Errorf("%w: %d streams", ErrBusy, cfg.MaxStreams)
-	case peer.streams >= most:
-		return fmt.Errorf("%w: %d streams with %s", ErrBusy, most, key.node)
+	case peer.streams >= x.maxOfPeer():
+		return fmt.Errorf("%w: %d streams with %s", ErrBusy, x.maxOfPeer(), s.node)
 	case s.owner != trusted && !x.owners.Fits(s.owner, 1):
 		return fmt.Errorf("%w: too many streams from one address", ErrBusy)
-	case room < 2*window:
+	case !fits:
 		return fmt.Errorf("%w: %d bytes of streams", ErrBusy, cfg.StreamBytes)
 	}
-	s.set, s.slots = x, cmp.Or(s.slots, peer.slots)
-	s.turn, s.removed = make(chan struct{}, 1), make(chan struct{})
-	s.out = flow.Out{Window: window, Frame: 1}
-	// A frame has a quarter of the window at most, and must not be over MaxMessage.
-	s.in = flow.In{Window: min(window, 4*cfg.MaxMessage), MaxMessage: cfg.MaxMessage, MaxEarly: flow.MaxFlying}
-	s.in.TakeWindowUpdate() // the open frame or its acknowledgement carries it
-	s.ctx, s.cancel = context.WithCancelCause(x.m.ctx)
+
+	s.set, s.peer, s.dataAt = x, peer, time.Now()
+	s.turn = make(chan struct{}, 1)
+	s.wake = make(chan struct{}, 1)
+	s.removed = make(chan struct{})
+	s.ctx, s.cancel = context.WithCancelCause(m.ctx)
+	s.setFirstWindows(window)
+
 	peer.streams++
-	x.peers[key.node] = peer
+	peer.endpoint = cmp.Or(endpoint, peer.endpoint)
+	x.peers[s.node] = peer
 	x.owners.Take(s.owner, 1)
-	x.live[key] = s
+	x.live[s.streamKey] = s
 	x.granted += 2 * window
+	if !x.watching {
+		x.watching = m.crew.Start(x.watch)
+	}
 	return nil
 }
 
-// remove frees the slot of s, whose lock the caller holds.
+// remove frees the place and the memory of s, whose lock the caller holds.
 func (x *streams) remove(s *Stream) {
+	x.leavePeer(s)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	delete(x.live, s.streamKey)
-	x.granted -= 2 * s.out.Window
-	peer := x.peers[s.node]
-	if peer.streams--; peer.streams == 0 {
-		delete(x.peers, s.node)
-	}
+	x.giveBack(&s.windows, s.windows.extra.Held())
+	x.granted -= 2 * s.windows.first
 	x.owners.Give(s.owner, 1)
 	x.ended.Put(s.streamKey, new(s.finalAck()), maxEnded)
 	close(s.removed)
+}
+
+// leavePeer takes s out of the streams that count for its peer.
+func (x *streams) leavePeer(s *Stream) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if s.peer == nil {
+		return
+	}
+	s.peer.streams--
+	if s.peer.streams == 0 {
+		delete(x.peers, s.node)
+	}
+	s.peer = nil
 }
 
 // find returns the Stream of key, or its final acknowledgement, or neither.
@@ -157,4 +162,10 @@ func (x *streams) all() []*Stream {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return slices.Collect(maps.Values(x.live))
+}
+
+func (x *streams) allPeers() map[string]*streamPeer {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return maps.Clone(x.peers)
 }

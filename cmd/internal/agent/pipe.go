@@ -188,7 +188,7 @@ func pipeFault(ctx context.Context, own string, to api.Target, err error) *api.F
 	case !isStream && errors.As(err, new(*unicast.Error)), errors.As(err, new(*cluster.LookupError)) && !isStream:
 		return fault(ctx, own, pipeCommand(to), to, err)
 	case errors.Is(err, unicast.ErrStreamLost):
-		return say(api.CodeNoReply, "the node restarted", api.Advise("run the command again"))
+		return say(api.CodeNoReply, "the node has died or restarted", api.Advise("run the command again"))
 	case errors.Is(err, unicast.ErrStreamTimeout):
 		return say(api.CodeNoReply, "it was silent for too long", api.Advise("it may be stopped or cut off; %s tells when the cluster notices", api.Command("members")))
 	case errors.Is(err, unicast.ErrStreamReset), errors.Is(err, unicast.ErrStreamClosed) && !errors.As(err, &remote):

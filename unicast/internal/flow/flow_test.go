@@ -48,7 +48,7 @@ const (
 )
 
 func newFlows(window, peerWindow, frame int) *flows {
-	m := &flows{out: Out{Window: window, Frame: frame}, in: In{Window: peerWindow, MaxMessage: flowMessage, MaxEarly: flowFlying}}
+	m := &flows{out: Out{Window: window, Frame: frame, MaxFlying: flowFlying}, in: In{Window: peerWindow, MaxMessage: flowMessage, MaxEarly: flowFlying}}
 	m.out.Credit = m.in.TakeWindowUpdate()
 	return m
 }
@@ -67,9 +67,16 @@ func (m *flows) write(t *rapid.T, n int) {
 }
 
 func (m *flows) cut() {
-	if c := m.out.Next(flowFlying, 2); c != nil {
+	if c := m.out.Next(); c != nil {
 		m.asked = append(m.asked, c)
 		m.frames = append(m.frames, c)
+	}
+}
+
+// giveUp returns both ends to the first window, as a stream does when nothing is in flight.
+func (m *flows) giveUp(window int) {
+	if len(m.asked)+len(m.frames)+len(m.answers)+len(m.credits) == 0 {
+		m.in.Shrink(window, m.out.GiveUpCredit(window))
 	}
 }
 
@@ -192,7 +199,7 @@ func (m *flows) read(t *rapid.T, n int) {
 		}
 		m.sent = m.sent[1:]
 	}
-	m.inTheMid = m.in.body
+	m.inTheMid = m.in.inBody
 	if err == io.EOF {
 		m.ended(t)
 	}
@@ -221,7 +228,7 @@ func (m *flows) check(t *rapid.T) {
 	if most := max(m.out.Window, flowMessage+lengthSize); kept > most {
 		t.Fatalf("the sender keeps %d bytes of %d", kept, most)
 	}
-	if n := m.in.Waiting(); n > m.in.Window || len(m.in.early) > flowFlying {
+	if n := m.in.Waiting(); n > m.in.Extent() || len(m.in.early) > flowFlying {
 		t.Fatalf("the receiver keeps %d bytes of %d, %d frames early", n, m.in.Window, len(m.in.early))
 	}
 	if len(m.in.Part) > 0 && !m.in.Room {
@@ -233,7 +240,7 @@ func (m *flows) check(t *rapid.T) {
 	if m.out.cut > m.out.Credit.Limit {
 		t.Fatalf("%d were sent on a credit of %d", m.out.cut, m.out.Credit.Limit)
 	}
-	if m.out.Consumed() && (m.in.consumed != m.out.written || !m.in.ends) {
+	if m.out.Consumed() && (m.in.consumed != m.out.written || !m.in.endKnown) {
 		t.Fatalf("the sender says that all was taken: %d of %d", m.in.consumed, m.out.written)
 	}
 }
@@ -278,13 +285,17 @@ func (m *flows) finish(t *rapid.T, whole bool) {
 func TestFlows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		frame := rapid.IntRange(1, 60).Draw(t, "frame")
-		m := newFlows(rapid.IntRange(1, 400).Draw(t, "window"), rapid.IntRange(4*frame, 400).Draw(t, "peer's window"), frame)
+		peerWindow := rapid.IntRange(4*frame, 400).Draw(t, "peer's window")
+		m := newFlows(rapid.IntRange(1, 400).Draw(t, "window"), peerWindow, frame)
 		index := rapid.IntRange(0, 1000)
 		truth := rapid.Bool()
 		t.Repeat(map[string]func(*rapid.T){
 			"write":       func(t *rapid.T) { m.write(t, rapid.IntRange(0, flowMessage).Draw(t, "size")) },
 			"write small": func(t *rapid.T) { m.write(t, rapid.IntRange(0, 3).Draw(t, "size")) },
 			"cut":         func(*rapid.T) { m.cut() },
+			"batch":       func(t *rapid.T) { m.out.Batch = rapid.IntRange(0, 2*frame).Draw(t, "size") },
+			"grow":        func(t *rapid.T) { m.in.Window += rapid.IntRange(0, 50).Draw(t, "bytes") },
+			"give up":     func(t *rapid.T) { m.giveUp(peerWindow) },
 			"resend":      func(t *rapid.T) { m.resend(index.Draw(t, "i")) },
 			"arrive":      func(t *rapid.T) { m.arrive(t, index.Draw(t, "i"), truth.Draw(t, "again"), truth.Draw(t, "owned")) },
 			"lose":        func(t *rapid.T) { m.lose(index.Draw(t, "i")) },

@@ -1,5 +1,3 @@
-// Package flow is the state of the two directions of a stream, and of the memory that streams
-// share for large messages. It does no I/O.
 package flow
 
 import (
@@ -12,57 +10,42 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-const (
-	// MaxFrame is the most data in a frame, in bytes. Such a frame is read into memory of its own, and
-	// delays other messages on the connection only briefly.
-	MaxFrame = 64 << 10
-
-	// SmallFlying is how many frames may be under way while one that is not full goes
-	// out, too. What is written meanwhile is gathered in the next one, much as Nagle
-	// has it (RFC 896), but with one more under way, so that the peer has
-	// something to do while the acknowledgement of the first travels.
-	SmallFlying = 2
-
-	// MaxFlying is how many frames are cut at most from the oldest one that is not
-	// answered on, that one included: so the peer never has to keep more that
-	// came before their turn. It keeps so many.
-	MaxFlying = 32
-
-	smallData = 2 << 10 // bytes; smaller pieces share memory
-)
-
-// In is the receiving direction of a stream: the data that has arrived and was not read. It has no
-// lock and no clock. Its errors are protocol violations by the peer.
+// In is the receiving direction of a stream: the data that has arrived and was not read.
+// Its errors are protocol violations by the peer.
 type In struct {
-	Window     int // bytes kept at most
+	Window     int // bytes beyond those read that the peer may send; see Shrink
 	MaxMessage int // bytes
-	MaxEarly   int // frames kept that came before their turn
+	MaxEarly   int // frames that may wait for an earlier one
 
-	pieces   [][]byte // in order; the first is what is left of it
-	next     uint64   // offset: everything before has arrived
-	consumed uint64   // offset: everything before was read
-	sum      uint32   // up to next
-	early    []early  // what came before its turn, by offset
-	ends     bool     // end is known
-	end      uint64   // offset
-	Stopped  bool     // nothing more will be read
+	Stopped bool // the reader has given up, and data is dropped
+	Fresh   bool // the last frame brought data or an end that had not arrived before
 
-	length   uint64 // of the message that is being read, as far as that is known
-	shift    uint   // bits of length that are known
-	body     bool   // length is known
-	left     int    // bytes of it that are missing
-	Part     []byte // what recv has of it, if there is room for that
-	Room     bool   // beside the window, for what is missing of it
-	bytes    uint64
-	messages uint64
+	// The offsets are in the order consumed <= next <= end.
+	consumed uint64 // all before it was read
+	next     uint64 // all before it has arrived
+	end      uint64 // of the direction
+	endKnown bool
 
-	advertised    uint64 // limit that the peer was told
-	advertisedEnd bool   // and that all was read, or nothing will be
+	pieces [][]byte // the data from consumed to next
+	sum    uint32   // of the data before next
+	early  []early  // frames beyond next, by offset
 
-	Fresh bool // there was something new in the last frame
+	// The message that is being read.
+	length   uint64 // as far as its bytes have arrived
+	shift    uint   // the bits of length that have arrived
+	inBody   bool   // length is complete
+	left     int    // bytes of the body that are still to be read
+	Part     []byte // the beginning of the body, which Recv has moved out of the window
+	Room     bool   // the stream has memory for the whole body beside the window
+	bytes    uint64 // of all bodies that were read
+	messages uint64 // that were read
+
+	promised      uint64 // a limit from before Shrink, which stays valid
+	advertised    uint64 // the limit that the peer is sure to learn
+	advertisedEnd bool   // the peer is also sure to learn that reading is over
 }
 
-// early is a frame that came before its turn.
+// early is a frame that has overtaken an earlier one.
 type early struct {
 	offset uint64
 	sum    uint32
@@ -83,48 +66,64 @@ var (
 func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error) {
 	in.Fresh = false
 	if len(f.Data) == 0 && !f.Fin {
-		return codec.StreamTaken, nil // it came for the credit in it, or to be answered
+		return codec.StreamTaken, nil // a window update or a liveness check
 	}
 	end := f.Offset + uint64(len(f.Data))
-	if in.ends && (end > in.end || f.Fin && end != in.end) {
+	if in.endKnown && (end > in.end || f.Fin && end != in.end) {
 		return 0, errBadEnd
 	}
 	if in.Stopped {
+		// The data is dropped, but the stream is over only when the sender has ended too.
 		if f.Fin {
-			in.ends, in.end = true, end
+			in.endKnown, in.end = true, end
 		}
 		return codec.StreamTaken, nil
 	}
-	if end > in.consumed+uint64(in.Window) {
+	if end > in.limit() {
 		return codec.StreamFull, nil
 	}
-	if f.Fin && !in.ends {
-		if end < in.next || len(in.early) > 0 && end < in.early[len(in.early)-1].end() {
+	if f.Fin && !in.endKnown {
+		if end < in.furthest() {
 			return 0, errBadEnd
 		}
-		in.ends, in.end, in.Fresh = true, end, true
+		in.endKnown, in.end = true, end
+		in.Fresh = true
 	}
 	switch {
 	case end <= in.next && (len(f.Data) > 0 || f.Offset != in.next):
-		return codec.StreamTaken, nil
+		return codec.StreamTaken, nil // a copy, sent after its acknowledgement was lost
 	case f.Offset <= in.next:
 		return codec.StreamTaken, in.advance(f, owned)
-	case len(f.Data) == 0: // the end, and nothing else
-		return codec.StreamTaken, nil
+	case len(f.Data) == 0:
+		return codec.StreamTaken, nil // an early end, which is recorded above
 	}
 	return in.keep(f, owned)
 }
 
-// advance appends the frame whose turn it is, and those that were waiting for it.
-func (in *In) advance(f *codec.StreamFrame, owned bool) error {
-	err := in.append(early{f.Offset, f.Sum, f.Data}, owned)
-	for ; err == nil && len(in.early) > 0 && in.early[0].offset <= in.next; in.early = slices.Delete(in.early, 0, 1) {
-		err = in.append(in.early[0], true)
+// furthest returns the offset at which the data that has arrived ends, gaps included.
+func (in *In) furthest() uint64 {
+	if len(in.early) > 0 {
+		return in.early[len(in.early)-1].end()
 	}
-	return err
+	return in.next
 }
 
-// keep holds a frame until its turn comes.
+// advance appends the frame that begins at next, and the early ones that follow it.
+func (in *In) advance(f *codec.StreamFrame, owned bool) error {
+	if err := in.append(early{f.Offset, f.Sum, f.Data}, owned); err != nil {
+		return err
+	}
+	for len(in.early) > 0 && in.early[0].offset <= in.next {
+		waiting := in.early[0]
+		in.early = slices.Delete(in.early, 0, 1)
+		if err := in.append(waiting, true); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keep holds a frame until the data before it has arrived.
 func (in *In) keep(f *codec.StreamFrame, owned bool) (codec.StreamState, error) {
 	e := early{f.Offset, f.Sum, f.Data}
 	i, found := slices.BinarySearchFunc(in.early, e, func(a, b early) int { return cmp.Compare(a.offset, b.offset) })
@@ -150,13 +149,16 @@ func (in *In) append(e early, owned bool) error {
 		return errOverlap
 	}
 	in.Fresh = in.Fresh || len(e.data) > 0
-	if in.sum = crc32.Update(in.sum, Castagnoli, e.data); in.sum != e.sum {
+	in.sum = crc32.Update(in.sum, Castagnoli, e.data)
+	if in.sum != e.sum {
 		return errChecksum
 	}
 	in.next = e.end()
 	switch last := len(in.pieces) - 1; {
 	case len(e.data) == 0:
+		// The frame has only the end.
 	case len(e.data) < smallData && last >= 0 && len(in.pieces[last]) < smallData:
+		// Tiny frames share a piece, or their slices would take more memory than the window.
 		in.pieces[last] = append(in.pieces[last], e.data...)
 	case owned:
 		in.pieces = append(in.pieces, slices.Clip(e.data))
@@ -167,14 +169,13 @@ func (in *In) append(e early, owned bool) error {
 }
 
 // Recv returns the next message once all of it has arrived, nil before that, and io.EOF
-// after the last. A message of which something is missing waits in the window, unless it
-// has room.
+// after the last. An incomplete message stays in the window, unless Room is set.
 func (in *In) Recv() ([]byte, error) {
-	if err := in.begin(); err != nil || !in.body {
+	if err := in.begin(); err != nil || !in.inBody {
 		return nil, err
 	}
 	switch {
-	case in.ends && in.consumed+uint64(in.left) > in.end:
+	case in.endKnown && in.consumed+uint64(in.left) > in.end:
 		return nil, errCutShort
 	case in.incomplete() && !in.Room:
 		return nil, nil
@@ -182,7 +183,8 @@ func (in *In) Recv() ([]byte, error) {
 	// Allocate for the data that has arrived, not for the announced length.
 	have, n := len(in.Part), min(in.left, int(in.next-in.consumed))
 	in.Part = slices.Grow(in.Part, n)[:have+n]
-	if in.readBody(in.Part[have:]); in.left > 0 {
+	in.readBody(in.Part[have:])
+	if in.left > 0 {
 		return nil, nil
 	}
 	msg := in.Part
@@ -196,7 +198,8 @@ func (in *In) Recv() ([]byte, error) {
 
 // readBody moves what has arrived of the current message to p.
 func (in *In) readBody(p []byte) (n int) {
-	for p = p[:min(len(p), in.left)]; n < len(p) && len(in.pieces) > 0; {
+	p = p[:min(len(p), in.left)]
+	for n < len(p) && len(in.pieces) > 0 {
 		k := copy(p[n:], in.pieces[0])
 		in.drop(k)
 		n += k
@@ -205,8 +208,8 @@ func (in *In) readBody(p []byte) (n int) {
 	return n
 }
 
-// incomplete reports whether something is missing of the message that is being read.
-func (in *In) incomplete() bool { return in.body && in.left > int(in.next-in.consumed) }
+// incomplete reports whether the current message has not wholly arrived.
+func (in *In) incomplete() bool { return in.inBody && in.left > int(in.next-in.consumed) }
 
 // Lacks returns how many bytes the current message needs beside the window. A message of up to a
 // quarter of the window needs none: the peer always has credit for half of it, and a frame has another
@@ -218,16 +221,17 @@ func (in *In) Lacks() int {
 	return in.left
 }
 
-// Read copies what has arrived of message bodies to p; 0 when nothing has, io.EOF after
-// the last.
+// Read copies message bodies to p. It returns 0 if no byte has arrived, and io.EOF after the last.
 func (in *In) Read(p []byte) (n int, err error) {
 	for n < len(p) {
-		if err := in.begin(); n > 0 && err == io.EOF {
-			break
-		} else if err != nil || !in.body {
+		err := in.begin()
+		if n > 0 && err == io.EOF {
+			break // the next call returns it
+		}
+		if err != nil || !in.inBody {
 			return n, err
 		}
-		moved := copy(p[n:], in.Part) // of a recv that was given up
+		moved := copy(p[n:], in.Part) // left by a Recv that was cancelled
 		in.Part = in.Part[moved:]
 		moved += in.readBody(p[n+moved:])
 		n += moved
@@ -240,13 +244,13 @@ func (in *In) Read(p []byte) (n int, err error) {
 	return n, nil
 }
 
-// begin reads the length of the next message, as far as it has arrived. io.EOF says
-// that there is none.
+// begin reads the length of the next message, as far as it has arrived. It returns io.EOF
+// after the last message.
 func (in *In) begin() error {
-	for !in.body {
+	for !in.inBody {
 		if len(in.pieces) == 0 {
 			switch {
-			case !in.ends || in.consumed < in.end:
+			case !in.endKnown || in.consumed < in.end:
 				return nil
 			case in.shift > 0:
 				return errCutShort
@@ -266,9 +270,9 @@ func (in *In) begin() error {
 		if b == 0 && in.shift > 7 {
 			return errLength
 		}
-		in.body, in.left = true, int(in.length)
+		in.inBody, in.left = true, int(in.length)
 	}
-	if in.left > 0 && in.ends && in.consumed == in.end {
+	if in.left > 0 && in.endKnown && in.consumed == in.end {
 		return errCutShort
 	}
 	return nil
@@ -277,59 +281,39 @@ func (in *In) begin() error {
 // done ends a message.
 func (in *In) done() {
 	in.messages++
-	in.length, in.shift, in.body, in.left, in.Part, in.Room = 0, 0, false, 0, nil, false
+	in.length, in.shift = 0, 0
+	in.inBody, in.left = false, 0
+	in.Part, in.Room = nil, false
 }
 
 // drop takes n bytes off the first piece.
 func (in *In) drop(n int) {
 	in.consumed += uint64(n)
-	if in.pieces[0] = in.pieces[0][n:]; len(in.pieces[0]) == 0 {
-		in.pieces[0], in.pieces = nil, in.pieces[1:]
+	in.pieces[0] = in.pieces[0][n:]
+	if len(in.pieces[0]) == 0 {
+		in.pieces[0] = nil // frees its memory
+		in.pieces = in.pieces[1:]
 	}
 }
 
-// Stop says that nothing more will be read, and forgets what is there.
+// Stop ends the reading, and drops the unread data.
 func (in *In) Stop() {
 	in.Stopped, in.Room = true, false
 	in.pieces, in.early, in.Part = nil, nil, nil
 }
 
-// Credit is what the peer is to be told.
-func (in *In) Credit() codec.StreamCredit {
-	return codec.StreamCredit{Stopped: in.Stopped, Consumed: in.consumed, Limit: in.consumed + uint64(in.Window), Bytes: in.bytes, Messages: in.messages}
-}
-
-// TakeWindowUpdate is credit, and notes that the peer will know: it is in what is repeated
-// until it has arrived. An answer is, as long as its frame is new. That to a frame that
-// has come before is not, as the peer may have had one and wait for no other.
-func (in *In) TakeWindowUpdate() codec.StreamCredit {
-	c := in.Credit()
-	in.advertised, in.advertisedEnd = c.Limit, in.Stopped || in.AllRead()
-	return c
-}
-
-// AckCredit is what is said to the frame that was accepted last.
-func (in *In) AckCredit() codec.StreamCredit {
-	if in.Fresh {
-		return in.TakeWindowUpdate()
-	}
-	return in.Credit()
-}
-
-// NeedsWindowUpdate reports whether the peer should be told, though it did not ask: it may be
-// waiting for room, or for the end.
-func (in *In) NeedsWindowUpdate() bool {
-	return !in.advertisedEnd && (in.Stopped || in.AllRead()) ||
-		!in.Stopped && !in.ends && in.consumed+uint64(in.Window)-in.advertised >= uint64(in.Window+1)/2
-}
-
-// AllRead reports whether all was read.
-func (in *In) AllRead() bool { return in.ends && in.consumed == in.end }
+// AllRead reports whether the direction was read to its end.
+func (in *In) AllRead() bool { return in.endKnown && in.consumed == in.end }
 
 // Over reports whether no wanted data is still to come.
-func (in *In) Over() bool { return in.AllRead() || in.Stopped && in.ends }
+func (in *In) Over() bool { return in.AllRead() || in.Stopped && in.endKnown }
 
-// Waiting is what has arrived in the window and was not read, in bytes.
+// BetweenMessages reports whether the direction is open, and all that has arrived was read as whole messages.
+func (in *In) BetweenMessages() bool {
+	return !in.endKnown && !in.Stopped && in.shift == 0 && in.consumed == in.furthest()
+}
+
+// Waiting returns the bytes in the window that have arrived and were not read.
 func (in *In) Waiting() (bytes int) {
 	for i := range in.early {
 		bytes += len(in.early[i].data)

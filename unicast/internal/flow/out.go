@@ -10,21 +10,22 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Castagnoli is the table of CRC-32C. It finds faults of memory and software outside the checks of TCP
-// and TLS, at one instruction for eight bytes. Only TLS protects against forgery.
-var Castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
-// Chunk is a piece of a direction in memory, that becomes a frame: its head, then data.
+// Chunk is the memory of a frame: room for its head, then its data.
 type Chunk struct {
 	Buf    []byte // begins with codec.StreamOverhead bytes for the head
 	Offset uint64
-	Sum    uint32 // of the direction up to its end
+	Sum    uint32 // of the direction up to the end of the data
 	Fin    bool   // the direction ends with it
-	number uint64 // of the frame
+	number uint64 // counts the frames
 }
 
+// NewEmptyChunk returns the memory of a frame without data.
+func NewEmptyChunk() *Chunk { return &Chunk{Buf: make([]byte, codec.StreamOverhead)} }
+
 func (c *Chunk) data() []byte { return c.Buf[codec.StreamOverhead:] }
-func (c *Chunk) Size() int    { return len(c.Buf) - codec.StreamOverhead }
+
+// Size returns the bytes of data.
+func (c *Chunk) Size() int { return len(c.Buf) - codec.StreamOverhead }
 
 type fullBuffer [codec.StreamOverhead + MaxFrame]byte
 
@@ -38,34 +39,34 @@ func newBuffer(size int) []byte {
 	return buffers.Get().(*fullBuffer)[:codec.StreamOverhead]
 }
 
-// Out is the direction of a stream that is sent: what was written and what the
-// other side has said of it. It is nothing but state: no lock, no clock, no network.
+// Out is the sending direction of a stream: the data that is not yet acknowledged, and the peer's credit.
 type Out struct {
-	Window int // bytes kept at most, of what is not known to have arrived
-	Frame  int // the most data in a frame; at most half of the peer's window
+	Window    int // bounds Kept
+	Frame     int // the most data in a frame; at most a quarter of the peer's first window
+	Batch     int // if it is below Frame, the data in a frame that suits the link at present
+	MaxFlying int // frames that the peer keeps; see the constant
 
-	Chunks  []*Chunk // not cut yet; the last one may grow
-	written uint64   // offset
-	cut     uint64   // offset: frames were made of everything before
-	sum     uint32   // up to written
-	Kept    int      // bytes: written and not known to have arrived
-	Flying  []*Chunk // frames that were cut and not answered, oldest first
-	frames  uint64   // that were cut
+	Chunks []*Chunk // written and in no frame yet; the last one may grow
+	Flying []*Chunk // frames that are not acknowledged, oldest first
+	Kept   int      // bytes of data in both
 
-	Credit   codec.StreamCredit // the latest of everything that was said
+	written    uint64 // offset after the last byte written
+	writtenSum uint32 // of the data before it
+	cut        uint64 // offset after the last byte in a frame
+	cutSum     uint32 // of the data before it
+	frames     uint64 // number of the next frame
+
+	Credit   codec.StreamCredit // the highest values that the peer has reported
 	Fin      bool               // nothing more will be written
-	finCut   bool               // it is in a frame
-	finAcked bool               // which has arrived
+	finCut   bool               // a frame says so
+	finAcked bool               // that frame has arrived
 	dropped  bool               // data was discarded because the peer stopped reading
 }
 
 var errFalseCredit = errors.New("the peer acknowledged data that was not sent")
 
-// lengthSize is how many bytes the length of a message takes at most.
-const lengthSize = 4
-
-// Fits reports whether a message of n bytes may be written now. One larger than the
-// window may when nothing else is kept, so that it is not refused for ever.
+// Fits reports whether a message of n bytes may be written now. A message that is larger than the
+// window fits when nothing is kept.
 func (o *Out) Fits(n int) bool { return o.Kept == 0 || o.Kept+n+lengthSize <= o.Window }
 
 // Write adds a message. The caller has asked whether it fits.
@@ -86,71 +87,95 @@ func (o *Out) add(b []byte, more int) {
 			o.Chunks = append(o.Chunks, last)
 		}
 		n := min(len(b), o.Frame-last.Size())
-		if len(last.Buf)+n > cap(last.Buf) { // it becomes a full one, most likely
+		if len(last.Buf)+n > cap(last.Buf) { // a chunk that outgrows a small buffer will probably fill up
 			last.Buf = append(newBuffer(o.Frame), last.data()...)
 		}
 		last.Buf = append(last.Buf, b[:n]...)
-		o.sum = crc32.Update(o.sum, Castagnoli, b[:n])
-		last.Sum = o.sum
+		o.writtenSum = crc32.Update(o.writtenSum, Castagnoli, b[:n])
+		last.Sum = o.writtenSum
 		o.written += uint64(n)
 		o.Kept += n
 		b = b[n:]
 	}
 }
 
-// End says that nothing more will be written.
+// End closes the direction for writing.
 func (o *Out) End() { o.Fin = true }
 
-// Next cuts the next frame, or returns nil when there is none to be sent now: nothing
-// is there, there is no credit for it, or it is a small one and most frames are out,
-// one of whose answers will see to it; together with what is written meanwhile.
-func (o *Out) Next(maxFlying, maxSmall int) *Chunk {
-	if len(o.Flying) > 0 && o.frames-o.Flying[0].number >= uint64(maxFlying) {
-		return nil // the peer keeps so many, and no more, until the oldest comes
+// Sent returns the offset up to which data is in frames.
+func (o *Out) Sent() uint64 { return o.cut }
+
+func (o *Out) fullSize() int {
+	if o.Batch > 0 {
+		return min(o.Batch, o.Frame)
 	}
-	if o.finCut || !o.Fin && (o.Credit.Stopped || len(o.Chunks) == 0) {
+	return o.Frame
+}
+
+// Due reports whether Next would return a frame.
+func (o *Out) Due() bool {
+	switch {
+	case o.finCut:
+		return false
+	case len(o.Flying) > 0 && o.frames-o.Flying[0].number >= uint64(o.MaxFlying):
+		return false
+	case o.Credit.Stopped || len(o.Chunks) == 0:
+		return o.Fin // only the end is left to send
+	}
+	size := min(o.Chunks[0].Size(), o.fullSize())
+	if o.cut+uint64(size) > o.Credit.Limit {
+		return false
+	}
+	// A frame that can still grow waits for an acknowledgement, unless few are in flight.
+	canGrow := size < o.fullSize() && len(o.Chunks) == 1 && !o.Fin
+	return !canGrow || len(o.Flying) < smallFlying
+}
+
+// Next cuts the next frame, or returns nil if none is due.
+func (o *Out) Next() *Chunk {
+	if !o.Due() {
 		return nil
 	}
 	if o.Credit.Stopped {
 		o.drop()
 	}
-	if len(o.Chunks) == 0 {
-		o.finCut = true
-		return o.fly(&Chunk{Buf: make([]byte, codec.StreamOverhead), Offset: o.written, Sum: o.sum, Fin: true})
+	c := o.take()
+	if len(o.Chunks) == 0 && o.Fin {
+		c.Fin, o.finCut = true, true
 	}
-	c := o.Chunks[0]
-	if c.Offset+uint64(c.Size()) > o.Credit.Limit {
-		return nil
-	}
-	if c.Size() < o.Frame && !o.Fin && len(o.Flying) >= maxSmall {
-		return nil
-	}
-	o.Chunks[0] = nil
-	o.Chunks = o.Chunks[1:]
-	if len(o.Chunks) == 0 {
-		o.Chunks = nil
-		c.Fin, o.finCut = o.Fin, o.Fin
-	}
-	o.cut = c.Offset + uint64(c.Size())
-	return o.fly(c)
-}
-
-func (o *Out) fly(c *Chunk) *Chunk {
+	o.cut, o.cutSum = c.Offset+uint64(c.Size()), c.Sum
 	c.number = o.frames
 	o.frames++
 	o.Flying = append(o.Flying, c)
 	return c
 }
 
+// take removes the data of one frame from Chunks.
+func (o *Out) take() *Chunk {
+	if len(o.Chunks) == 0 {
+		return &Chunk{Buf: make([]byte, codec.StreamOverhead), Offset: o.cut, Sum: o.cutSum}
+	}
+	first, size := o.Chunks[0], o.fullSize()
+	if first.Size() <= size {
+		o.Chunks[0] = nil
+		o.Chunks = o.Chunks[1:]
+		return first
+	}
+	// The link is thin, so a copy costs little. The bytes before the rest become the room for its head.
+	part := &Chunk{Buf: slices.Clone(first.Buf[:codec.StreamOverhead+size]), Offset: first.Offset}
+	part.Sum = crc32.Update(o.cutSum, Castagnoli, part.data())
+	first.Buf = first.Buf[size:]
+	first.Offset += uint64(size)
+	return part
+}
+
 // drop discards the data that is in no frame yet. The direction ends with the last frame.
 func (o *Out) drop() {
 	for _, c := range o.Chunks {
 		o.Kept -= c.Size()
+		o.dropped = true
 	}
-	if len(o.Chunks) > 0 {
-		first := o.Chunks[0]
-		o.written, o.Chunks, o.dropped = first.Offset, nil, true
-	}
+	o.Chunks, o.written = nil, o.cut
 }
 
 // Arrived records that the peer has acknowledged a frame, whose memory is then reused.
@@ -177,10 +202,19 @@ func (o *Out) Learn(c codec.StreamCredit) error {
 	return nil
 }
 
-// Consumed reports whether the peer has read everything, and knows that it is all.
-func (o *Out) Consumed() bool { return o.finAcked && o.Credit.Consumed == o.written && !o.dropped }
+// GiveUpCredit keeps only so much credit as a peer with the given window would grant, and returns the new limit.
+func (o *Out) GiveUpCredit(window int) uint64 {
+	o.Credit.Limit = min(o.Credit.Limit, max(o.Credit.Consumed+uint64(window), o.cut))
+	return o.Credit.Limit
+}
 
-// Over reports whether there is nothing left to be done.
+// CaughtUp reports whether the peer is known to have read all that was written so far.
+func (o *Out) CaughtUp() bool { return o.Credit.Consumed == o.written && !o.dropped }
+
+// Consumed reports whether the peer has read all data, and has received the end.
+func (o *Out) Consumed() bool { return o.finAcked && o.CaughtUp() }
+
+// Over reports whether the direction needs no further frame or credit.
 func (o *Out) Over() bool {
 	return o.Consumed() || o.finAcked && o.Credit.Stopped && len(o.Flying) == 0
 }

@@ -16,17 +16,17 @@ type Room struct {
 
 	mu    sync.Mutex
 	taken int
-	queue []*Claim // that have none yet, oldest first
+	queue []*Claim // not yet granted, oldest first
 }
 
-// Claim is that of one message.
+// Claim is the request of one message for its memory.
 type Claim struct {
 	size    int
-	Granted chan struct{} // closed when it has its room
-	since   time.Time     // and since when it has
+	Granted chan struct{} // closed when it is granted
+	since   time.Time     // when it was granted
 }
 
-// IsGranted reports whether there is room.
+// IsGranted reports whether the message has its memory. c may be nil.
 func (c *Claim) IsGranted() bool {
 	if c == nil {
 		return false
@@ -39,16 +39,17 @@ func (c *Claim) IsGranted() bool {
 	}
 }
 
+// Claim asks for size bytes. Leave must follow.
 func (r *Room) Claim(size int) *Claim {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c := &Claim{size: size, Granted: make(chan struct{})}
 	r.queue = append(r.queue, c)
-	r.next()
+	r.grant()
 	return c
 }
 
-// Leave ends a claim, whether it has room or not.
+// Leave ends a claim, granted or not.
 func (r *Room) Leave(c *Claim) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -57,11 +58,11 @@ func (r *Room) Leave(c *Claim) {
 	} else {
 		r.taken -= c.size
 	}
-	r.next()
+	r.grant()
 }
 
-// next gives room to those whose turn it is. mu is held.
-func (r *Room) next() {
+// grant grants the oldest claims, as far as they fit. mu is held.
+func (r *Room) grant() {
 	for len(r.queue) > 0 && (r.taken == 0 || r.taken+r.queue[0].size <= r.Max) {
 		c := r.queue[0]
 		r.queue = slices.Delete(r.queue, 0, 1)
@@ -71,8 +72,7 @@ func (r *Room) next() {
 	}
 }
 
-// Overdue reports whether others wait, and a message of which so many bytes are there has
-// taken too long.
+// Overdue reports whether a message arrives too slowly while other claims wait. bytes of it have arrived.
 func (r *Room) Overdue(c *Claim, bytes int, timeout time.Duration) bool {
 	if !c.IsGranted() || time.Since(c.since) <= timeout*time.Duration(1+bytes/MaxFrame) {
 		return false

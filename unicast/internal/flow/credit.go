@@ -1,0 +1,57 @@
+package flow
+
+import "github.com/parley-mesh/parley/codec"
+
+// limit returns the offset up to which the peer may send.
+func (in *In) limit() uint64 { return max(in.consumed+uint64(in.Window), in.promised) }
+
+// Extent returns the most bytes that can be waiting. It exceeds Window only after Shrink.
+func (in *In) Extent() int { return int(in.limit() - in.consumed) }
+
+// KeepsUp reports whether the reader is fast enough that a larger window could help.
+func (in *In) KeepsUp() bool { return in.consumed > 0 && in.Waiting() <= in.Window/2 }
+
+// Shrink lowers the window, because the peer has given up its credit beyond offset.
+// Credit up to there stays valid, as does the data that has arrived.
+func (in *In) Shrink(window int, offset uint64) {
+	in.promised = max(min(offset, in.limit()), in.furthest())
+	in.advertised = min(in.advertised, offset)
+	in.Window = window
+}
+
+// Credit returns how much was read, and how much more the peer may send.
+func (in *In) Credit() codec.StreamCredit {
+	return codec.StreamCredit{Stopped: in.Stopped, Consumed: in.consumed, Limit: in.limit(), Bytes: in.bytes, Messages: in.messages}
+}
+
+// TakeWindowUpdate returns the Credit, and records that the peer will learn it. The caller must put it into a
+// frame, since frames are repeated until they are acknowledged.
+func (in *In) TakeWindowUpdate() codec.StreamCredit {
+	c := in.Credit()
+	in.advertised = c.Limit
+	in.advertisedEnd = in.Stopped || in.AllRead()
+	return c
+}
+
+// AckCredit returns the Credit for the acknowledgement of the last frame.
+//
+// The acknowledgement of a fresh frame counts as a window update: if it is lost, the peer repeats the frame and
+// gets another. That of a copy does not count, since the peer may have got the first and ignore this one.
+func (in *In) AckCredit() codec.StreamCredit {
+	if in.Fresh {
+		return in.TakeWindowUpdate()
+	}
+	return in.Credit()
+}
+
+// NeedsWindowUpdate reports whether the peer may be waiting for credit that no acknowledgement will bring:
+// reading is over, or half a window was read since the last update.
+func (in *In) NeedsWindowUpdate() bool {
+	switch {
+	case in.Stopped || in.AllRead():
+		return !in.advertisedEnd
+	case in.endKnown:
+		return false // the peer has nothing more to send
+	}
+	return in.limit()-in.advertised >= uint64(in.Window+1)/2
+}

@@ -1,0 +1,345 @@
+package unicast_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// streamPair is two whole nodes, a and b, with a link between them.
+type streamPair struct {
+	*parleytest.Cluster
+	t        *testing.T
+	cfg      unicast.Config
+	a, b     *parley.Node
+	received atomic.Int64 // bytes on the topic "sink"
+}
+
+func withStreamPair(t *testing.T, link parleytest.Link, cfg unicast.Config, test func(*testing.T, *streamPair)) {
+	synctest.Test(t, func(t *testing.T) {
+		p := &streamPair{Cluster: parleytest.New(t), t: t, cfg: cfg}
+		p.a, p.b = p.start("a"), p.start("b")
+		p.Converge()
+		p.SetLinks(link)
+		test(t, p)
+	})
+}
+
+func (p *streamPair) start(name string) *parley.Node {
+	mux := streaming("echo", echoStream)
+	mux.Route("ping", echo)
+	mux.RouteStream("sink", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
+		_, err := io.Copy(p, s.Reader(ctx))
+		return err
+	}))
+	mux.RouteStream("slow", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
+		msg, err := s.Recv(ctx)
+		if err != nil {
+			return err
+		}
+		time.Sleep(3 * time.Second)
+		if err := s.Send(ctx, msg); err != nil {
+			return err
+		}
+		return echoStream(ctx, s)
+	}))
+	return p.Start(parley.Config{Name: name, Handler: mux, Mail: p.cfg, IgnoreSignals: true, Logger: silent})
+}
+
+func (p *streamPair) Write(b []byte) (int, error) {
+	p.received.Add(int64(len(b)))
+	return len(b), nil
+}
+
+// open opens a stream from a to b.
+func (p *streamPair) open(topic string) *unicast.Stream {
+	p.t.Helper()
+	s, err := p.a.Mail.Stream(p.t.Context(), "b", topic)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	p.t.Cleanup(func() { s.Close() })
+	return s
+}
+
+// flood writes to a new stream until stop is called.
+func (p *streamPair) flood() (s *unicast.Stream, stop func()) {
+	s = p.open("sink")
+	ctx, cancel := context.WithCancel(p.t.Context())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for block := make([]byte, 64<<10); s.Send(ctx, block) == nil; {
+		}
+	}()
+	return s, func() {
+		cancel()
+		<-done
+	}
+}
+
+// share returns the part of a rate, in bits a second, that arrives during d.
+func (p *streamPair) share(rate int64, d time.Duration) float64 {
+	before := p.received.Load()
+	time.Sleep(d)
+	return float64(p.received.Load()-before) * 8 / d.Seconds() / float64(rate)
+}
+
+// windowBytes returns the memory of a node's windows.
+func windowBytes(n *parley.Node) int64 {
+	for _, limit := range n.Limits() {
+		if limit.Name == "stream_window_bytes" {
+			return limit.Used
+		}
+	}
+	panic("there is no such limit")
+}
+
+func roundTripOn(t *testing.T, s *unicast.Stream) time.Duration {
+	t.Helper()
+	began := time.Now()
+	if err := s.Send(t.Context(), []byte("x")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.Recv(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return time.Since(began)
+}
+
+var (
+	thinStreamLink = parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 200_000, Buffer: 2 * time.Second}
+
+	// It holds 1.5 MB, which is more than the first windows.
+	farStreamLink = parleytest.Link{RoundTrip: 600 * time.Millisecond, Rate: 20_000_000, Buffer: 100 * time.Millisecond}
+)
+
+func TestStreamOnThinLinkSendsNothingTwice(t *testing.T) {
+	withStreamPair(t, thinStreamLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
+		const size = 1 << 20
+		began, traffic := time.Now(), p.Traffic()
+		s := p.open("sink")
+		if err := errors.Join(s.Send(t.Context(), make([]byte, size)), s.CloseWrite(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+		bytes := float64(p.Traffic()-traffic) / size
+		took := time.Since(began).Seconds() / (size * 8 / float64(thinStreamLink.Rate))
+		t.Logf("%.2f times the bytes, %.2f times the link's time", bytes, took)
+		if resent := p.a.Mail.Stats().Streams.FramesResent; bytes > 1.15 || took > 1.3 || resent > 0 {
+			t.Errorf("too much; %d frames were sent again", resent)
+		}
+	})
+}
+
+// Each stream's first frames wait behind those of the others for longer than StreamTimeout.
+func TestStreamTimeoutCountsOnlySilence(t *testing.T) {
+	link := parleytest.Link{Rate: 200_000, Buffer: 200 * time.Millisecond}
+	withStreamPair(t, link, unicast.Config{StreamTimeout: 3 * time.Second}, func(t *testing.T, p *streamPair) {
+		var streams []*unicast.Stream
+		for range 8 {
+			streams = append(streams, p.open("sink"))
+		}
+		for _, s := range streams {
+			s.Send(t.Context(), make([]byte, 64<<10))
+		}
+		for _, s := range streams {
+			if err := s.CloseWrite(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
+}
+
+func TestStreamWindowsFollowTheLink(t *testing.T) {
+	withStreamPair(t, farStreamLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
+		s, stop := p.flood()
+		first := windowBytes(p.b)
+		time.Sleep(8 * time.Second)
+		if share := p.share(farStreamLink.Rate, 3*time.Second); share < 0.9 {
+			t.Errorf("the stream has %.2f of the link", share)
+		}
+		stop()
+		if a, b := windowBytes(p.a), windowBytes(p.b); a <= first || b <= first {
+			t.Errorf("the windows have %d and %d bytes, and had %d", a, b, first)
+		}
+
+		// An idle stream gives the memory back, and its next burst stays within the smaller window.
+		time.Sleep(15 * time.Second)
+		if a, b := windowBytes(p.a), windowBytes(p.b); a != first || b != first || p.a.Mail.Budget().Used()+p.b.Mail.Budget().Used() != 0 {
+			t.Errorf("the windows still have %d and %d bytes, and had %d", a, b, first)
+		}
+		if _, err := s.Writer(t.Context()).Write(make([]byte, 3<<20)); err != nil {
+			t.Fatal(err)
+		}
+		if err := s.CloseWrite(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if resent := p.a.Mail.Stats().Streams.FramesResent; resent > 0 {
+			t.Errorf("%d frames were sent again", resent)
+		}
+	})
+}
+
+func TestStreamWindowsKeepTheirLimits(t *testing.T) {
+	for name, row := range map[string]struct {
+		cfg  unicast.Config
+		most int64 // for both windows of a node
+	}{
+		"StreamWindow": {unicast.Config{StreamWindow: 256 << 10}, 512 << 10},
+		"StreamBytes":  {unicast.Config{StreamBytes: 2 << 20, MaxStreams: 8}, 1 << 20},
+		"MemoryBytes":  {unicast.Config{MemoryBytes: 256 << 10}, 2<<20 + 256<<10},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withStreamPair(t, farStreamLink, row.cfg, func(t *testing.T, p *streamPair) {
+				_, stop := p.flood()
+				defer stop()
+				time.Sleep(8 * time.Second)
+				if a, b := windowBytes(p.a), windowBytes(p.b); max(a, b) > row.most || p.received.Load() == 0 {
+					t.Errorf("the windows have %d and %d bytes, and %d have arrived", a, b, p.received.Load())
+				}
+			})
+		})
+	}
+}
+
+func TestSmallMessagesPassTheBulkOfAStream(t *testing.T) {
+	link := parleytest.Link{RoundTrip: 30 * time.Millisecond, Rate: 2_000_000, Buffer: 50 * time.Millisecond}
+	withStreamPair(t, link, unicast.Config{}, func(t *testing.T, p *streamPair) {
+		small := p.open("echo")
+		_, stop := p.flood()
+		defer stop()
+		time.Sleep(2 * time.Second)
+		var took []time.Duration
+		for range 5 {
+			began := time.Now()
+			if _, err := p.a.Mail.Request(t.Context(), "b", "ping", nil); err != nil {
+				t.Fatal(err)
+			}
+			took = append(took, time.Since(began), roundTripOn(t, small))
+		}
+		if slices.Max(took) > 2*(link.RoundTrip+link.Buffer) {
+			t.Errorf("requests and messages of another stream took %v", took)
+		}
+	})
+}
+
+func TestStreamEndsWhenPeerIsKilled(t *testing.T) {
+	withStreamPair(t, parleytest.Link{}, unicast.Config{}, func(t *testing.T, p *streamPair) {
+		idle, busy := p.open("echo"), p.open("echo")
+		accepted := openStream(t, p.b.Mail, "a", "echo")
+		roundTripOn(t, accepted)
+		p.Kill("b")
+		began := time.Now()
+		busy.Send(t.Context(), []byte("x"))
+		for _, s := range []*unicast.Stream{idle, busy} {
+			_, err := s.Recv(t.Context())
+			wantStreamFailure(t, err, unicast.ErrStreamLost)
+		}
+		noStreams(t, p.a.Mail)
+		if took := time.Since(began); took > 12*time.Second {
+			t.Errorf("the streams ended after %v", took)
+		}
+	})
+}
+
+// A peer that is listed as failed may only be cut off.
+func TestStreamOutlivesAFailureThatIsRefuted(t *testing.T) {
+	withStreamPair(t, parleytest.Link{}, unicast.Config{}, func(t *testing.T, p *streamPair) {
+		s := p.open("echo")
+		roundTripOn(t, s)
+		p.Cut("b")
+		time.Sleep(15 * time.Second)
+		if _, err := p.a.Cluster.Lookup("b", unicast.ServiceRep); err == nil {
+			t.Fatal("b is still listed")
+		}
+		p.Heal()
+		roundTripOn(t, s)
+	})
+}
+
+func TestStreamEndsWhenPeerHasRestarted(t *testing.T) {
+	withStreamPair(t, parleytest.Link{}, unicast.Config{}, func(t *testing.T, p *streamPair) {
+		s := p.open("echo")
+		p.Kill("b")
+		p.start("b")
+		began := time.Now()
+		_, err := s.Recv(t.Context())
+		wantStreamFailure(t, err, unicast.ErrStreamLost)
+		if time.Since(began) > time.Second {
+			t.Errorf("the stream ended after %v", time.Since(began))
+		}
+	})
+}
+
+func TestRestartedOpenerGetsStreams(t *testing.T) {
+	const ofPeer = 4
+	withStreamPair(t, parleytest.Link{}, unicast.Config{MaxStreams: 8 * ofPeer}, func(t *testing.T, p *streamPair) {
+		for range ofPeer {
+			p.open("slow").Send(t.Context(), nil) // its handler outlasts the stream
+		}
+		time.Sleep(100 * time.Millisecond)
+		p.Kill("a")
+		p.a = p.start("a")
+		for range ofPeer {
+			roundTripOn(t, p.open("echo"))
+		}
+	})
+}
+
+func TestIdleStreamsDoNotHoldShutdown(t *testing.T) {
+	for _, side := range []string{"opener", "handler"} {
+		t.Run(side, func(t *testing.T) {
+			withStreamPair(t, parleytest.Link{}, unicast.Config{}, func(t *testing.T, p *streamPair) {
+				unused, used, asking := p.open("echo"), p.open("echo"), p.open("slow")
+				roundTripOn(t, used)
+				asking.Send(t.Context(), []byte("question"))
+				answered := make(chan error, 1)
+				go func() {
+					_, err := asking.Recv(t.Context())
+					answered <- err
+				}()
+
+				node, want := p.a, unicast.ErrClosed
+				if side == "handler" {
+					node, want = p.b, unicast.ErrClosing
+				}
+				began := time.Now()
+				if err := node.Shutdown(context.Background()); err != nil || time.Since(began) > 6*time.Second {
+					t.Errorf("Shutdown after %v: %v", time.Since(began), err)
+				}
+				if err := <-answered; err != nil {
+					t.Errorf("the answer that was in the making: %v", err)
+				}
+				for _, s := range []*unicast.Stream{unused, used, asking} {
+					_, err := s.Recv(t.Context())
+					wantStreamFailure(t, err, want)
+				}
+			})
+		})
+	}
+}
+
+func TestShutdownWaitsUntilThePeerHasRead(t *testing.T) {
+	withStreamPair(t, parleytest.Link{}, unicast.Config{}, func(t *testing.T, p *streamPair) {
+		s := p.open("echo")
+		s.Send(t.Context(), []byte("x"))
+		down := make(chan error)
+		go func() { down <- p.b.Shutdown(context.Background()) }()
+		time.Sleep(20 * time.Second)
+		if _, err := s.Recv(t.Context()); err != nil {
+			t.Error(err)
+		}
+		if err := <-down; err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -1,0 +1,243 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast/internal/flow"
+)
+
+// A carrier brings frames to the peer in order, and returns their acknowledgements in that order.
+// [Pipeline] is the usual one, and documents the methods. The others take one frame at a time.
+type carrier interface {
+	Protocol() int
+	Window() int
+	BatchSize() int
+	InFlight() int
+	HasRoom() bool
+	Send(ctx context.Context, frame []byte) error
+	Ready() <-chan struct{}
+	Receive() ([]byte, error)
+	Close()
+}
+
+// exchangeFrame sends one frame over a carrier that has none in flight, and returns the reply.
+func exchangeFrame(ctx context.Context, c carrier, frame []byte) ([]byte, error) {
+	if err := c.Send(ctx, frame); err != nil {
+		return nil, err
+	}
+	select {
+	case <-c.Ready():
+		return c.Receive()
+	case <-ctx.Done():
+		return nil, await.Cause(ctx)
+	}
+}
+
+// route chooses the carrier for a pump: a Pipeline if the peer can be dialed. Until such a dial succeeds,
+// an opener that fetches gets its frames from the pickup.
+type route struct {
+	s       *Stream
+	carrier carrier // nil: none is open
+
+	dialing  chan dialResult // nil: no dial runs
+	stopDial context.CancelFunc
+	dialed   *Pipeline // open, and waiting to replace the pickup
+}
+
+type dialResult struct {
+	pipeline *Pipeline
+	err      error
+}
+
+// redialPause spaces the dials to an opener that fetches. It may be behind a NAT for good.
+const redialPause = 10 * time.Second
+
+var errOtherInstance = errors.New("another instance of the node is listed")
+
+// open sets the carrier. After an error it may be called again.
+func (r *route) open(ctx context.Context) error {
+	s := r.s
+	switch {
+	case s.node == s.set.m.name:
+		r.carrier = &ownCarrier{set: s.set}
+	case s.pickup == nil:
+		return r.use(s.dial(ctx))
+	case s.pickup.required:
+		r.carrier = s.pickup
+	case r.dialed != nil:
+		s.pickup.end()
+		r.carrier, r.dialed = r.dialed, nil
+	default:
+		return r.dialOrPickup(ctx)
+	}
+	return nil
+}
+
+func (r *route) use(result dialResult) error {
+	if result.err == nil {
+		r.carrier = result.pipeline
+	}
+	return result.err
+}
+
+// dialOrPickup takes whichever comes first: a connection to the opener, or a fetch from it.
+func (r *route) dialOrPickup(ctx context.Context) error {
+	pickup := r.s.pickup
+	if r.dialing == nil {
+		r.startDial(0)
+	}
+	select {
+	case result := <-r.dialing:
+		r.dialing = nil
+		if result.err == nil {
+			pickup.end()
+		}
+		return r.use(result)
+	case <-pickup.wanted():
+		r.carrier = pickup
+		return nil
+	case <-ctx.Done():
+		return await.Cause(ctx)
+	}
+}
+
+// startDial dials in a goroutine, whose result dialOrPickup, the pump or close takes.
+func (r *route) startDial(delay time.Duration) {
+	if r.stopDial != nil {
+		r.stopDial()
+	}
+	ctx, cancel := context.WithCancel(r.s.set.m.ctx)
+	result := make(chan dialResult, 1)
+	r.dialing, r.stopDial = result, cancel
+	go func() {
+		await.Sleep(ctx, delay)
+		result <- r.s.dial(ctx)
+	}()
+}
+
+// dialEnded takes the result of a dial that has run beside the pickup.
+func (r *route) dialEnded(result dialResult) {
+	r.dialing, r.dialed = nil, result.pipeline
+	if result.err != nil {
+		r.startDial(redialPause)
+	}
+}
+
+// upgrade replaces the pickup by a Pipeline, unless the opener has a frame whose acknowledgement is due.
+func (r *route) upgrade() bool {
+	if r.dialed == nil || !r.s.pickup.endIfUnfetched() {
+		return false
+	}
+	r.carrier.Close()
+	r.carrier, r.dialed = r.dialed, nil
+	return true
+}
+
+// deliver sends the last frame of a stream. The opener may have stopped fetching by now, so a dial that
+// succeeds meanwhile takes over.
+func (r *route) deliver(ctx context.Context, frame []byte) error {
+	if err := r.carrier.Send(ctx, frame); err != nil {
+		return err
+	}
+	for r.dialed == nil {
+		select {
+		case <-r.carrier.Ready():
+			_, err := r.carrier.Receive()
+			return err
+		case result := <-r.dialing:
+			r.dialEnded(result)
+		case <-ctx.Done():
+			return await.Cause(ctx)
+		}
+	}
+	_, err := exchangeFrame(ctx, r.dialed, frame)
+	return err
+}
+
+func (r *route) dropCarrier() {
+	if r.carrier != nil {
+		r.carrier.Close()
+		r.carrier = nil
+	}
+}
+
+func (r *route) close() {
+	r.dropCarrier()
+	if r.stopDial != nil {
+		r.stopDial()
+	}
+	if r.dialing != nil {
+		r.dialed = (<-r.dialing).pipeline
+	}
+	if r.dialed != nil {
+		r.dialed.Close()
+	}
+}
+
+// dial opens a Pipeline to the instance at the other end.
+func (s *Stream) dial(ctx context.Context) dialResult {
+	p, err := s.set.m.Pipeline(ctx, s.node, streamTopic)
+	if err != nil {
+		return dialResult{err: err}
+	}
+	if p.Instance() != s.instance {
+		p.Close()
+		return dialResult{err: errOtherInstance}
+	}
+	return dialResult{pipeline: p}
+}
+
+// oneAtATime has the methods that the carriers without a window share.
+type oneAtATime struct {
+	answered chan struct{} // nil: no frame is in flight
+}
+
+func (*oneAtATime) Protocol() int            { return 2 } // larger windows would not help
+func (*oneAtATime) Window() int              { return 0 }
+func (*oneAtATime) BatchSize() int           { return flow.MaxFrame }
+func (c *oneAtATime) HasRoom() bool          { return c.answered == nil }
+func (c *oneAtATime) Ready() <-chan struct{} { return c.answered }
+
+func (c *oneAtATime) InFlight() int {
+	if c.answered == nil {
+		return 0
+	}
+	return 1
+}
+
+// ownCarrier is the carrier of a stream whose ends are both at this node.
+type ownCarrier struct {
+	oneAtATime
+	set     *streams
+	reply   []byte
+	failure *Error
+}
+
+func (c *ownCarrier) Send(_ context.Context, frame []byte) error {
+	c.reply, c.failure = c.set.receiveOwn(frame, codec.Headers{})
+	c.answered = make(chan struct{})
+	close(c.answered)
+	return nil
+}
+
+func (c *ownCarrier) Receive() ([]byte, error) {
+	c.answered = nil
+	if c.failure != nil {
+		return nil, c.failure
+	}
+	return c.reply, nil
+}
+
+func (c *ownCarrier) Close() {}
+
+// receiveOwn answers a frame of this node to itself.
+func (x *streams) receiveOwn(frame []byte, headers codec.Headers) ([]byte, *Error) {
+	name := x.m.name
+	env := codec.Envelope{Kind: codec.KindRequest, From: name, To: name, Topic: streamTopic, Body: copied(frame), Headers: headers}
+	status, text, reply := x.receive(&env, nil)
+	return outcome(&env, &codec.Reply{Status: status, Text: text, Body: reply})
+}
