@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/internal/quiet"
 )
 
@@ -82,6 +83,9 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 	text = instanceSuffix.ReplaceAllString(strings.TrimPrefix(text, "memberlist: "), "")
 	if late := a.lateAck.Load(); late != nil && time.Since(*late) < logInterval && strings.Contains(text, blamesNetwork) {
 		return len(p), nil // UDP works, and is only slow
+	}
+	if strings.HasSuffix(text, mlnet.ErrLinkFull.Error()) {
+		level = slog.LevelDebug
 	}
 	text = strings.Replace(text, blamesNetwork, blamesKeys, 1)
 	for _, rule := range memberlistLevels {

@@ -57,6 +57,9 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		s, err := t.openProbe(t.ctx, a.Addr, a.Name, timeout)
 		return probeConn{s}, err
 	}
+	if !ok && !t.distances.allowExchange(a.Name) {
+		return nil, ErrLinkFull
+	}
 	if !ok {
 		return t.DialTimeout(a.Addr, timeout)
 	}

@@ -2,7 +2,9 @@ package mlnet
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -23,6 +25,13 @@ const (
 
 	// forgetTrip is the age at which a round trip is dropped. Even in a large cluster each member is probed by then.
 	forgetTrip = time.Hour
+
+	// queueTime is by how much a round trip exceeds the shortest one on a full link.
+	queueTime = 50 * time.Millisecond
+
+	// fullExchangeGap is the least time between two routine state exchanges over a full link. At the usual five
+	// seconds their TLS handshakes would take a tenth of 200 kbit/s.
+	fullExchangeGap = 30 * time.Second
 )
 
 // distances are the round trips to instances.
@@ -46,7 +55,9 @@ type probe struct {
 type distance struct {
 	latest    *probe        // that was sent
 	roundTrip time.Duration // 0: unknown
-	measured  time.Time     // when the probe was sent that took roundTrip
+	shortest  time.Duration
+	measured  time.Time // when the probe was sent that took roundTrip
+	exchanged time.Time // when memberlist last began a routine state exchange
 }
 
 // noteSent records the probe that an outgoing packet begins with, if any.
@@ -87,8 +98,27 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	close(p.acked)
 	if way := d.byKey[p.key]; way != nil && !p.sent.Before(way.measured) {
 		way.roundTrip, way.measured = min(time.Since(p.sent), maxRoundTrip), p.sent
+		way.shortest = min(cmp.Or(way.shortest, way.roundTrip), way.roundTrip)
 	}
 	return p
+}
+
+// ErrLinkFull is why a routine state exchange is left out. Those that repair a difference are not.
+var ErrLinkFull = errors.New("left out, because the link is full")
+
+// allowExchange reports whether memberlist may begin a routine state exchange with an instance.
+func (d *distances) allowExchange(key string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	way := d.byKey[key]
+	if way == nil {
+		return true
+	}
+	if way.roundTrip > way.shortest+queueTime && time.Since(way.exchanged) < fullExchangeGap {
+		return false
+	}
+	way.exchanged = time.Now()
+	return true
 }
 
 func (d *distances) get(key string) distance {
