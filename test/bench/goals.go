@@ -42,24 +42,23 @@ var goals = []goal{
 	{"unicast", "oneway", 64 << 10, rate, "sp", 0.9, false, ""},
 	{"unicast", "many", 64, allocs, "", 1, true, perMessage},
 	{"unicast", "first", 64, p50, "sp", 1.5, true, ""},
-	{"unicast-tls", "many", 64, rate, "unicast", 0.6, false, ""},
-	{"unicast-tls", "oneway", 64, rate, "unicast", 0.6, false, ""},
+	{"unicast-tls", "rtt-pinned", 64, p50, "raw-tls", 1 / 0.8, true, ""},
+	{"unicast-tls", "many", 64, rate, "raw-tls", 0.8, false, ""},
+	{"unicast-tls", "many", 1 << 10, rate, "raw-tls", 0.8, false, ""},
+	{"unicast-tls", "many", 64 << 10, rate, "raw-tls", 0.8, false, ""},
+	{"unicast-tls", "oneway", 64, rate, "raw-tls", 0.8, false, ""},
+	{"unicast-tls", "oneway", 1 << 10, rate, "raw-tls", 0.8, false, ""},
+	{"unicast-tls", "oneway", 64 << 10, rate, "raw-tls", 0.8, false, ""},
 	{"unicast-20to1", "many", 64, rate, "unicast", 0.8, false, ""},
 	{"unicast-20to1", "oneway", 64, rate, "unicast", 0.8, false, ""},
 	{"unicast-1to20", "many", 64, rate, "unicast", 0.8, false, ""},
 	{"unicast-1to20", "oneway", 64, rate, "unicast", 0.8, false, ""},
-	{"unicast-own", "many", 64, rate, "unicast", 2.0 / 3, false, ""},
-	{"unicast-own", "many", 1 << 10, rate, "unicast", 2.0 / 3, false, ""},
-	{"unicast-own", "many", 64 << 10, rate, "unicast", 2.0 / 3, false, ""},
-	{"unicast-own", "oneway", 64, rate, "unicast", 2.0 / 3, false, ""},
-	{"unicast-own", "oneway", 1 << 10, rate, "unicast", 2.0 / 3, false, ""},
-	{"unicast-own", "oneway", 64 << 10, rate, "unicast", 2.0 / 3, false, ""},
-
-	// No goals: what allocation alone costs.
-	{"raw-own", "many", 64 << 10, rate, "raw", 0, false, ""},
-	{"raw-own", "oneway", 64, rate, "raw", 0, false, ""},
-	{"raw-own", "oneway", 1 << 10, rate, "raw", 0, false, ""},
-	{"raw-own", "oneway", 64 << 10, rate, "raw", 0, false, ""},
+	{"unicast-own", "many", 64, rate, "raw-own", 0.8, false, ""},
+	{"unicast-own", "many", 1 << 10, rate, "raw-own", 0.8, false, ""},
+	{"unicast-own", "many", 64 << 10, rate, "raw-own", 0.8, false, ""},
+	{"unicast-own", "oneway", 64, rate, "raw-own", 0.8, false, ""},
+	{"unicast-own", "oneway", 1 << 10, rate, "raw-own", 0.8, false, ""},
+	{"unicast-own", "oneway", 64 << 10, rate, "raw-own", 0.8, false, ""},
 }
 
 // perMessage is the unit of allocations here.
@@ -103,12 +102,8 @@ func (b *bench) goals(w io.Writer) {
 		if g.unit == perMessage {
 			met = x <= g.limit+noise
 		}
-		want, verdict := sign+" "+short(g.limit), mark(x, met)
-		if g.limit == 0 && !g.most {
-			want, verdict = "none,", ""
-		}
 		fmt.Fprintf(w, "| %s | %s, %s | %s %s | %s | %s |\n", titles[g.peer], g.test, bytesOf(g.size),
-			want, unit, spread(xs), verdict)
+			sign+" "+short(g.limit), unit, spread(xs), mark(x, met))
 	}
 }
 

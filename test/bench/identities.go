@@ -59,7 +59,7 @@ func (b *bench) identities(w io.Writer) {
 	var columns []column
 	for _, open := range []string{"sp", "unicast"} {
 		of := func(k key, peer string, f func(sample) float64) []float64 {
-			if k.test == "first" && open == "unicast" && peer != "nats"+secured {
+			if k.test == "first" && strings.HasPrefix(peer, "unicast") {
 				k.nodes = firstCluster
 			}
 			k.peer = peer
@@ -74,6 +74,7 @@ func (b *bench) identities(w io.Writer) {
 			column{titles[open], func(k key) string { return short(median(measured(of(k, open+secured, figure(k))))) }},
 			than("× open", open, figure),
 			than("CPU × open", open, func(key) func(sample) float64 { return cpu }),
+			than("× raw TLS", "raw"+secured, figure),
 			than("× NATS", "nats"+secured, figure))
 	}
 	var rows []key
@@ -86,7 +87,7 @@ func (b *bench) identities(w io.Writer) {
 		return
 	}
 	fmt.Fprint(w, "\n## What identity costs\n\nBoth with Identity: µs (p50) of round trips and first messages, and requests or messages a second of\n"+
-		"many and oneway; × open beside the same without, and × NATS beside NATS core with mutual TLS.\n")
+		"many and oneway; × open beside the same without, × raw TLS beside crypto/tls alone, and × NATS beside NATS core with mutual TLS.\n")
 	b.table(w, "test", func(k key) string { return k.test + ", " + bytesOf(k.size) }, columns, rows)
 }
 

@@ -91,6 +91,7 @@ func ours(id *identity.Identity) map[string]peer {
 	return map[string]peer{
 		"raw":           raw{},
 		"raw-own":       raw{own: true},
+		"raw-tls":       raw{identity: id},
 		"raw-1":         rawPipeline{},
 		"mangos":        mangosPeer{scheme: "tcp"},
 		"mangos-sp":     mangosPeer{scheme: sp.Scheme},

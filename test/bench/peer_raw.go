@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -10,6 +11,8 @@ import (
 	"runtime"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/identity"
 )
 
 // raw is TCP and nothing else: an 8-byte length before each body, as SP has it. It
@@ -21,7 +24,19 @@ import (
 // write (rawQueue). One-way messages go through a buffer of 64 KiB.
 //
 // With own, the receiver copies each body into new memory. That shows what allocation alone costs.
-type raw struct{ own bool }
+//
+// With an identity it is crypto/tls and nothing else, which is the limit for secured nodes.
+type raw struct {
+	own      bool
+	identity *identity.Identity // nil: plain TCP
+}
+
+// tls returns the settings of Parley's own connections.
+func (p raw) tls() *tls.Config {
+	cfg := p.identity.TLS()
+	cfg.DynamicRecordSizingDisabled = true
+	return cfg
+}
 
 // rawOwned keeps the last copy, so that it is allocated.
 var rawOwned []byte
@@ -35,6 +50,9 @@ func (p raw) receive(t task, s *sink) (string, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return "", err
+	}
+	if p.identity != nil {
+		l = tls.NewListener(l, p.tls())
 	}
 	go func() {
 		for {
@@ -135,10 +153,13 @@ func rawEcho(conn net.Conn, own bool) {
 	}
 }
 
-func (raw) connect(t task) (sender, error) {
+func (p raw) connect(t task) (sender, error) {
 	conn, err := net.Dial("tcp", t.receiver)
 	if err != nil {
 		return nil, err
+	}
+	if p.identity != nil {
+		conn = tls.Client(conn, p.tls())
 	}
 	switch {
 	case t.kind == oneWay:
