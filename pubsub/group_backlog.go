@@ -189,7 +189,7 @@ func (x *publisher) backlog(j *groupJob, key backlogKey, members []*peer) *group
 	if b := q.backlogs[key]; b != nil {
 		return b
 	}
-	b := &groupBacklog{key: key, memory: (*budget.Budget)(nil).Account(x.cfg.QueueBytes)}
+	b := &groupBacklog{key: key, memory: x.mail.Budget().Account(x.cfg.QueueBytes)}
 	q.backlogs[key] = b
 	if members == nil {
 		return b

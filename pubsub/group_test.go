@@ -168,6 +168,27 @@ func TestGroupBacklogReachesAMemberForOneOfItsTopics(t *testing.T) {
 	})
 }
 
+func TestGroupJobsLeaveRoomForOthers(t *testing.T) {
+	simulate(t, func(w *world) {
+		front, a := w.node("front"), w.node("a")
+		var uploads, prices recorder
+		w.subscribe(a, "prices", prices.handle)
+		for _, group := range []string{"index", "scan"} {
+			w.subscribe(a, "upload", uploads.after(time.Minute), pubsub.Group(group), pubsub.Parallel(128))
+		}
+		w.subscribe(a, "mail", prices.handle, pubsub.Group("mailers"))
+		for range 128 {
+			w.publish(front, "upload", "")
+		}
+		time.Sleep(5 * time.Second)
+		w.publish(front, "prices", "price")
+		settle()
+		w.publish(front, "mail", "mail")
+		settle()
+		w.equal("handled beside 256 long jobs", prices.all(), "[price mail]")
+	})
+}
+
 func TestGroupGapIsReportedOnce(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.QueueBytes = 4096

@@ -38,7 +38,8 @@ type Directory interface {
 
 // Config configures [Topics]. The zero value works.
 type Config struct {
-	// QueueBytes bounds each queue: of a subscription, and at the publisher that for a node or a group.
+	// QueueBytes bounds each queue: of a subscription, and at the publisher that for a node, or for
+	// the topics that the same members of a group subscribe to alike.
 	// One message may exceed it, and so may those on their way to a node. All queues also share the
 	// memory of the mailbox. Default 8 MiB.
 	QueueBytes int

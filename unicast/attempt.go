@@ -149,12 +149,14 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 		class := peer.ClassOf(env.Topic, isJob(env))
 		waiting, stop := c.waiting()
 		defer stop()
-		if err := l.TakeSlot(waiting, class, len(env.Body)); err == sp.ErrConnectionLost {
-			return nil, notDelivered(url, err), notSent
-		} else if err != nil {
-			return nil, notDelivered(url, err), final
+		if c.options.claim == nil || l.NeedsSlot(waiting) {
+			if err := l.TakeSlot(waiting, class, len(env.Body)); err == sp.ErrConnectionLost {
+				return nil, notDelivered(url, err), notSent
+			} else if err != nil {
+				return nil, notDelivered(url, err), final
+			}
+			defer l.ReleaseSlot(class)
 		}
-		defer l.ReleaseSlot(class)
 		c.step("slot", "", nil)
 		if l.WantsBulk(class, env.Topic, len(env.Body)) {
 			if bulk := l.Bulk(waiting, class); bulk != nil {

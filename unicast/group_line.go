@@ -10,10 +10,14 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 // lineTopic is where senders wait for slots and release them; see codec.Line.
 const lineTopic = "$line"
+
+// queuedJobBytes is how much may be on its way to a member when it is asked for more slots.
+const queuedJobBytes = 256 << 10
 
 // groupHost implements jobs.Host.
 type groupHost struct{ *groups }
@@ -87,6 +91,11 @@ func (g *groups) sendLine(env *codec.Envelope, line codec.Line, r *memberCall) {
 		return
 	}
 	defer l.Release()
+	if !line.Release {
+		// A job that is queued on a thin link can go to no other member, so the earlier ones leave first.
+		l.AwaitBulk(ctx, peer.Jobs, queuedJobBytes)
+		r.RTT = 0 // each ticket measures it anew
+	}
 	if line.MayShare {
 		level, _ := l.Protocol(ctx) // after an error the request fails too
 		line.MayShare = level >= 3

@@ -18,8 +18,9 @@ func isJob(env *codec.Envelope) bool { return env.Extras.Job.Group != "" }
 
 // runningJob is what the context of a handler knows about its group.
 type runningJob struct {
-	group string
-	slots *jobs.Slots // of which it holds one
+	group     string
+	roundTrip time.Duration // as its sender has measured it
+	slots     *jobs.Slots   // of which it holds one
 }
 
 type jobKey struct{}
@@ -41,6 +42,10 @@ func jobOf(ctx context.Context) runningJob {
 
 // GroupOf returns the group that a handler's message was sent to, or "". It is for Parley's own packages.
 func GroupOf(ctx context.Context) string { return jobOf(ctx).group }
+
+// RoundTripOf returns the round trip to the sender of a handler's job, or 0 if the message was not sent to a group.
+// It is for Parley's own packages.
+func RoundTripOf(ctx context.Context) time.Duration { return jobOf(ctx).roundTrip }
 
 // Slots returns the Handler's slots for a message on topic to group, or nil. It is for Parley's own packages.
 func (m *Messenger) Slots(group, topic string) *Slots {
@@ -107,7 +112,7 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 	if !g.serves(j, env.Topic) {
 		return m.countResult(env, codec.StatusBusy), notAMember(j.Group), nil
 	}
-	job := &runningJob{j.Group, g.slotsFor(j, env.Topic)}
+	job := &runningJob{j.Group, jobs.BoundRTT(j.RTT), g.slotsFor(j, env.Topic)}
 	background := env.Kind == codec.KindPush || env.Extras.Accept
 	if background {
 		h, s, text := m.checkTopic(env, in)

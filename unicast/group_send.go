@@ -292,7 +292,7 @@ func (g *groups) sendOnce(c *call, env *codec.Envelope, r *memberCall) retryClas
 // exchangeOn is sendOnce over l.
 func (g *groups) exchangeOn(c *call, l *peer.Link, env *codec.Envelope, r *memberCall) (class retryClass) {
 	if r.RTT == 0 {
-		r.RTT = jobs.BoundRTT(l.Conn.RTT())
+		r.RTT = roundTripOf(l)
 	}
 	if isJob(env) {
 		env.Extras.Job.RTT = r.RTT
@@ -304,6 +304,14 @@ func (g *groups) exchangeOn(c *call, l *peer.Link, env *codec.Envelope, r *membe
 	r.Legacy = r.Legacy || c.note.unknownVersion
 	r.unsent = r.failure != nil && r.failure.Outcome == NotDelivered && errors.Is(r.failure, sp.ErrTooLarge)
 	return class
+}
+
+// roundTripOf returns the round trip by which a member admits jobs ahead and holds slots. It is the shortest that
+// was measured, since delayed acknowledgements would make a near member seem far. Only full buffers count on top.
+func roundTripOf(l *peer.Link) time.Duration {
+	const ackDelay = 200 * time.Millisecond // at most
+	progress := l.Progress()
+	return jobs.BoundRTT(max(progress.MinRoundTrip, progress.RoundTrip-ackDelay))
 }
 
 // connect returns a connection to node within connectWait. Release must follow.

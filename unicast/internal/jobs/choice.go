@@ -101,7 +101,7 @@ type memberView struct {
 }
 
 func newMemberView(q *Queue, m Member) *memberView {
-	return &memberView{Name: m.Name, Instance: m.Instance, Route: Route{RTT: m.RTT}, queue: q, room: assumedRoom}
+	return &memberView{Name: m.Name, Instance: m.Instance, queue: q, room: assumedRoom}
 }
 
 func (w *memberView) name() string { return w.Name }
@@ -139,7 +139,6 @@ func (q *Queue) probe(w *memberView) {
 		w.down = false
 		w.trouble = nil
 		w.room = 1
-		w.RTT = r.RTT
 	} else {
 		w.backOff(&r, now)
 	}

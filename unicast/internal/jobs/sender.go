@@ -6,7 +6,6 @@ import (
 	"maps"
 	"math/rand/v2"
 	"sync"
-	"time"
 
 	"github.com/parley-mesh/parley/codec"
 )
@@ -41,7 +40,6 @@ type Membership struct {
 type Member struct {
 	Name     string
 	Instance uint64
-	RTT      time.Duration // 0: not measured yet
 }
 
 func (m Member) name() string { return m.Name }

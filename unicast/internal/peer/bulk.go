@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 )
 
@@ -81,6 +82,22 @@ func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 		return nil
 	}
 	return bulk
+}
+
+// AwaitBulk waits until the peer of l has acknowledged the bytes that are queued now on the bulk connection
+// of a class, but for the last spare ones. It also returns when that connection or ctx ends.
+func (l *Link) AwaitBulk(ctx context.Context, class Class, spare int) {
+	bulk := l.pool.Enter(bulkKind(class), l.peer.name)
+	if bulk == nil {
+		return
+	}
+	defer bulk.Release()
+	progress := bulk.Progress()
+	enough := progress.Acknowledged + uint64(max(progress.Pending-spare, 0))
+	pause := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+	for progress.Acknowledged < enough && progress.Pending > spare && !isDone(bulk.Conn) && pause.Sleep(ctx) {
+		progress = bulk.Progress()
+	}
 }
 
 // MayGetBulk reports whether this node has, or may try to make, a bulk connection of a class to the peer of l.

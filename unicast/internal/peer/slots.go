@@ -59,6 +59,17 @@ func (l *Link) tryTakeSlot(class Class, size int) bool {
 	return s.taken.CompareAndSwap(taken, taken+1)
 }
 
+// NeedsSlot reports whether a job that its member limits must take a slot too. Such jobs may run for hours, and
+// would keep the jobs of idle groups from the peer. So they take only half of the slots, and then go without,
+// unless the user has set Config.InFlight or the peer's release stops reading at that limit.
+func (l *Link) NeedsSlot(ctx context.Context) bool {
+	if !l.pool.FitWindow || 2*l.slots[Jobs].taken.Load() < int64(l.pool.InFlight) {
+		return true
+	}
+	level, _ := l.Protocol(ctx)
+	return level < 3
+}
+
 // TakeSlot waits until one more call of a class may be in flight to the peer. ReleaseSlot must follow.
 // It fails with sp.ErrConnectionLost if l was retired meanwhile, and with ErrBusy when ctx ends.
 func (l *Link) TakeSlot(ctx context.Context, class Class, size int) error {
