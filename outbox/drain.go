@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -12,9 +14,12 @@ import (
 
 const (
 	// reportWait is how long a stopping Inbox keeps a result for its sender, which asks at least every 2 s.
-	reportWait = 3 * time.Second
+	// reportTrips come on top: a sender may need a new connection.
+	reportWait  = 3 * time.Second
+	reportTrips = 4
 
 	// maxReserve is the most of a shutdown's time that handlers do not get, because it is kept for reports.
+	// reportTrips come on top here too.
 	maxReserve = 2 * time.Second
 
 	// stoppedBucket has the attempts that the latest shutdown has cut off: stoppedKey → nothing.
@@ -22,7 +27,10 @@ const (
 )
 
 // lingeringMailbox is a Mailbox whose shutdown waits for an Inbox; *unicast.Messenger is one.
-type lingeringMailbox interface{ Linger(unicast.Lingerer) }
+type lingeringMailbox interface {
+	Linger(unicast.Lingerer)
+	RoundTrip(node string) time.Duration
+}
 
 // serveRuns lets senders ask about running handlers, also while the mailbox shuts down.
 func (b *Inbox) serveRuns() error {
@@ -30,7 +38,7 @@ func (b *Inbox) serveRuns() error {
 	if !ok {
 		return nil
 	}
-	m.Linger(lingerer{b})
+	m.Linger(lingerer{b, m})
 	return b.mailbox.Reserve(runTopic, b.answerRun)
 }
 
@@ -43,7 +51,10 @@ func (b *Inbox) stopServingRuns() {
 }
 
 // lingerer implements unicast.Lingerer.
-type lingerer struct{ *Inbox }
+type lingerer struct {
+	*Inbox
+	links lingeringMailbox
+}
 
 func (lingerer) Topics() []string { return []string{reservedTopic, resultTopic, runTopic} }
 
@@ -59,25 +70,37 @@ func (b lingerer) Drain(ctx context.Context) (cutOff int) {
 	x := &b.runs
 	x.mu.Lock()
 	x.shut = true
+	active := slices.Collect(maps.Values(x.active))
 	x.mu.Unlock()
+	var farthest time.Duration
+	for _, r := range active {
+		farthest = max(farthest, b.tripTime(r))
+	}
 
 	working, reserve := ctx, time.Duration(0)
 	if deadline, limited := ctx.Deadline(); limited {
-		reserve = min(time.Until(deadline)/10, maxReserve)
+		left := time.Until(deadline)
+		reserve = min(left/10, maxReserve) + min(left/4, farthest)
 		var cancel context.CancelFunc
 		working, cancel = context.WithDeadline(ctx, deadline.Add(-reserve))
 		defer cancel()
 	}
 	x.awaitIdle(working)
 
+	// Half of the reserve is for handlers that heed their context, and half for the way to their senders.
 	cancelled := x.cancelAll()
 	ending, cancel := context.WithTimeout(ctx, reserve/2)
 	defer cancel()
 	x.awaitIdle(ending)
 	stopped := x.giveUp(cancelled)
 	b.recordStopped(ctx, stopped)
-	x.awaitReports(ctx, b.name)
+	b.awaitReports(ctx)
 	return len(stopped)
+}
+
+// tripTime returns the time that the link to the sender of r adds to a report.
+func (b lingerer) tripTime(r *run) time.Duration {
+	return reportTrips * max(r.roundTrip, b.links.RoundTrip(r.from))
 }
 
 func (x *runs) awaitIdle(ctx context.Context) {
@@ -104,19 +127,24 @@ func (x *runs) giveUp(cancelled []*run) (stopped []*run) {
 
 // awaitReports waits until each recent result has been collected. The outbox of this node itself
 // has stopped, and asks the next instance.
-func (x *runs) awaitReports(ctx context.Context, self string) {
+func (b lingerer) awaitReports(ctx context.Context) {
+	x := &b.runs
 	for ctx.Err() == nil {
 		x.mu.Lock()
-		news, left := x.changed.Next(), time.Duration(0)
-		if len(x.active) > 0 { // a commit is under way
+		news := x.changed.Next()
+		committing := len(x.active) > 0
+		unreported := slices.Collect(maps.Values(x.unreported))
+		x.mu.Unlock()
+
+		var left time.Duration
+		if committing {
 			left = reportWait
 		}
-		for _, r := range x.unreported {
-			if r.from != self {
-				left = max(left, reportWait-time.Since(r.ended))
+		for _, r := range unreported {
+			if r.from != b.name {
+				left = max(left, reportWait+b.tripTime(r)-time.Since(r.ended))
 			}
 		}
-		x.mu.Unlock()
 		if left == 0 {
 			return
 		}

@@ -21,6 +21,8 @@ const (
 	maxEvicted   = 4096 // senders in groupMember.evicted; then all count as listed
 )
 
+var errNoFreeSlot = errors.New("no free slot")
+
 // groupMailbox is a Mailbox that receives the jobs of groups; *unicast.Messenger is one.
 type groupMailbox interface {
 	Slots(group, topic string) *unicast.Slots
@@ -39,10 +41,16 @@ type groupMember struct {
 	reopened bool           // an earlier Inbox of this instance may have begun jobs
 
 	attempts sync.Mutex
-	running  map[string]chan struct{} // by receiptKey; closed when the job has ended
+	running  map[string]*activeJob // by receiptKey
 	results  map[attemptKey]codec.OutboxResult
 	order    map[string][]attemptKey // of results, by sender, oldest first
 	evicted  map[string]bool         // senders that lost results or receipts, so that a missing one proves nothing
+}
+
+// activeJob is a job that is being handled.
+type activeJob struct {
+	done    chan struct{} // closed when it has ended
+	queried bool          // its sender has asked for the result, so it no longer listens to the job's own call
 }
 
 type attemptKey struct {
@@ -53,7 +61,7 @@ type attemptKey struct {
 func newGroupMember(b *Inbox, limits groupMailbox, instance uint64) *groupMember {
 	return &groupMember{
 		Inbox: b, limits: limits, instance: instance, slots: unicast.NewSlots(1),
-		running: make(map[string]chan struct{}), results: make(map[attemptKey]codec.OutboxResult),
+		running: make(map[string]*activeJob), results: make(map[attemptKey]codec.OutboxResult),
 		order: make(map[string][]attemptKey), evicted: make(map[string]bool),
 	}
 }
@@ -69,9 +77,10 @@ func (b *Inbox) serveGroups(n Named) error {
 	if b.cfg.Concurrent {
 		m.slots.Resize(defaultSlots)
 	}
-	m.reopened = b.mailbox.Reserve(servedTopic, func(context.Context, string, []byte) ([]byte, error) {
+	err := b.mailbox.Reserve(servedTopic, func(context.Context, string, []byte) ([]byte, error) {
 		return nil, &refusal{codec.StatusNoHandler, unicast.ErrNoListener}
-	}) != nil
+	})
+	m.reopened = err != nil
 	limits.ReserveSlots(jobTopic, m)
 	return errors.Join(b.mailbox.Reserve(resultTopic, m.answerQuery), b.mailbox.Reserve(jobTopic, m.acceptJob))
 }
@@ -113,15 +122,15 @@ func (m *groupMember) acceptJob(ctx context.Context, from string, body []byte) (
 	}
 	defer m.calls.Done()
 	result := codec.OutboxResult{State: codec.AttemptPending}
-	var busy bool
-	if end := m.begin(from, &j); end != nil {
+	var busy, queried bool
+	if m.begin(from, &j) {
 		result, busy = m.handle(ctx, from, &j)
-		end(result)
+		queried = m.end(from, &j, result)
 	}
 	if result.State == codec.AttemptLost && result.Note != codec.NoteStopped {
 		result.State = codec.AttemptPending // a commit that failed may be on disk all the same, which a query finds out
 	}
-	if result.State != codec.AttemptPending {
+	if result.State != codec.AttemptPending && !queried {
 		m.runs.reported(ctx, receiptKey(from, j.ID))
 	}
 	switch result.State {
@@ -132,33 +141,40 @@ func (m *groupMember) acceptJob(ctx context.Context, from string, body []byte) (
 		return nil, &refusal{codec.StatusHandlerError, errors.New(result.Text)}
 	case codec.AttemptNotBegun: // the sender tries the other members, and then backs off
 		if busy {
-			return nil, &refusal{codec.StatusBusy, errors.New("no free slot")}
+			return nil, &refusal{codec.StatusBusy, errNoFreeSlot}
 		}
 		return nil, &refusal{codec.StatusNoHandler, errors.New(result.Text)}
 	}
 	return result.Append(nil), nil
 }
 
-// begin registers a job and returns the function that ends it. It returns nil if the message is
-// being handled, or if a query has overtaken the job.
-func (m *groupMember) begin(from string, j *codec.OutboxJob) (end func(codec.OutboxResult)) {
-	key, attempt := receiptKey(from, j.ID), attemptKey{from, j.Attempt}
+// begin registers a job; end must follow. It returns false if the message is being handled, or if a query has
+// overtaken the job. The sender was then told that this attempt never begins.
+func (m *groupMember) begin(from string, j *codec.OutboxJob) bool {
+	key := receiptKey(from, j.ID)
 	m.attempts.Lock()
 	defer m.attempts.Unlock()
-	if _, over := m.results[attempt]; over || m.running[key] != nil {
+	_, closed := m.results[attemptKey{from, j.Attempt}]
+	if closed || m.running[key] != nil {
 		m.count(&m.stats.Duplicates, 1)
-		return nil
+		return false
 	}
-	m.running[key] = make(chan struct{})
-	return func(result codec.OutboxResult) {
-		m.attempts.Lock()
-		defer m.attempts.Unlock()
-		if result.State == codec.AttemptFailed || result.State == codec.AttemptLost {
-			m.remember(attempt, result)
-		}
-		close(m.running[key])
-		delete(m.running, key)
+	m.running[key] = &activeJob{done: make(chan struct{})}
+	return true
+}
+
+// end keeps a result that leaves no receipt for later queries. It reports whether a query has found the job running.
+func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxResult) (queried bool) {
+	key := receiptKey(from, j.ID)
+	m.attempts.Lock()
+	defer m.attempts.Unlock()
+	if result.State == codec.AttemptFailed || result.State == codec.AttemptLost {
+		m.remember(attemptKey{from, j.Attempt}, result)
 	}
+	active := m.running[key]
+	delete(m.running, key)
+	close(active.done)
+	return active.queried
 }
 
 // remember keeps the result of an attempt. m.attempts is held.
@@ -167,7 +183,8 @@ func (m *groupMember) remember(attempt attemptKey, result codec.OutboxResult) {
 		m.evictResult()
 	}
 	result.Text = fmt.Sprintf("%.*s", maxFailText, result.Text)
-	m.results[attempt], m.order[attempt.from] = result, append(m.order[attempt.from], attempt)
+	m.results[attempt] = result
+	m.order[attempt.from] = append(m.order[attempt.from], attempt)
 }
 
 // evictResult deletes the oldest result of the sender that has the most. m.attempts is held.
@@ -180,7 +197,8 @@ func (m *groupMember) evictResult() {
 	}
 	oldest := most[0]
 	delete(m.results, oldest)
-	if m.order[oldest.from] = most[1:]; len(most) == 1 {
+	m.order[oldest.from] = most[1:]
+	if len(most) == 1 {
 		delete(m.order, oldest.from)
 	}
 	m.noteEviction(oldest.from)
@@ -265,12 +283,13 @@ func (m *groupMember) answerQuery(ctx context.Context, from string, body []byte)
 	defer cancel()
 	pending := codec.OutboxResult{State: codec.AttemptPending}.Append(nil)
 	result, running := m.closeAttempt(from, &j)
-	for ; running != nil; result, running = m.closeAttempt(from, &j) {
+	for running != nil {
 		select {
 		case <-running:
 		case <-ctx.Done():
-			return pending, nil
+			return pending, nil // so that the sender sees that this member is alive
 		}
+		result, running = m.closeAttempt(from, &j)
 	}
 	key := receiptKey(from, j.ID)
 	var found, stopped bool
@@ -304,8 +323,11 @@ func (m *groupMember) closeAttempt(from string, j *codec.OutboxJob) (codec.Outbo
 	attempt := attemptKey{from, j.Attempt}
 	result, known := m.results[attempt]
 	switch running := m.running[receiptKey(from, j.ID)]; {
-	case running != nil || known:
-		return result, running
+	case running != nil:
+		running.queried = true
+		return result, running.done
+	case known:
+		return result, nil
 	case j.Instance != m.instance:
 		result = codec.OutboxResult{State: codec.AttemptLost, Text: "it restarted and has no record of the message"}
 	case m.reopened || m.evicted[from] || len(m.evicted) == maxEvicted:

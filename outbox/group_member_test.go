@@ -33,10 +33,10 @@ func TestQueryOvertakesItsJob(t *testing.T) {
 	w := newNetwork()
 	m := testMember(t, w)
 	job := codec.OutboxJob{ID: [16]byte{1}, Attempt: 7}
-	if state := stateAt(t, m, "front", job); state != codec.AttemptNotBegun || m.begin("front", &job) != nil {
+	if state := stateAt(t, m, "front", job); state != codec.AttemptNotBegun || m.begin("front", &job) {
 		t.Errorf("the state is %d, or the job began after all", state)
 	}
-	if m.begin("other", &job) == nil {
+	if !m.begin("other", &job) {
 		t.Error("one sender's query closed the attempt of another")
 	}
 	w.policy = func(string, string) bool { return false }
@@ -70,7 +70,9 @@ func TestReceiptsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 func TestResultsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 	m := testMember(t, newNetwork())
 	fail := func(from string, attempt uint64) {
-		m.begin(from, &codec.OutboxJob{Attempt: attempt})(codec.OutboxResult{State: codec.AttemptFailed})
+		job := &codec.OutboxJob{Attempt: attempt}
+		m.begin(from, job)
+		m.end(from, job, codec.OutboxResult{State: codec.AttemptFailed})
 	}
 	fail("quiet", 0)
 	for attempt := range uint64(maxResults + 1) {

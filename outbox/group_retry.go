@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -10,20 +11,21 @@ import (
 // retry is what a pool remembers of a message between its attempts. Such a message has no task, so any
 // number of them holds up no other. Outbox.mu guards it, unless a task has the message.
 type retry struct {
-	lane   *lane       // of its topic's retries
-	timer  *time.Timer // nil: it is in the lane's backlog, or has a task
-	putOff bool        // its last attempt was rejected or put off, and has not failed
-	notNow await.Backoff
-	avoid  []string // members at which it has not succeeded
+	message dueMessage
+	pace    *pace       // of its topic's retries
+	timer   *time.Timer // nil: it is in a backlog, or has a task
+	putOff  bool        // its last attempt was rejected or put off, and has not failed
+	notNow  await.Backoff
+	avoid   []string // members at which it has not succeeded
 }
 
 // retryOf returns the retry of a message, which it adds if need be. o.mu is held.
-func (p *pool) retryOf(seq uint64, topic string) *retry {
-	r := p.retries[seq]
+func (p *pool) retryOf(m dueMessage, topic string) *retry {
+	r := p.retries[m.seq]
 	if r == nil {
-		r = &retry{lane: p.lane(laneKey{topic, true}), notNow: whileNotNow}
-		r.lane.retries++
-		p.retries[seq] = r
+		r = &retry{message: m, pace: p.paceOf(paceKey{topic, true}), notNow: whileNotNow}
+		r.pace.retries++
+		p.retries[m.seq] = r
 	}
 	return r
 }
@@ -33,8 +35,8 @@ func (p *pool) forgetRetry(seq uint64) {
 	if r := p.retries[seq]; r != nil {
 		r.stop()
 		delete(p.retries, seq)
-		r.lane.retries--
-		p.review(r.lane)
+		r.pace.retries--
+		p.review(r.pace)
 	}
 }
 
@@ -47,19 +49,19 @@ func (r *retry) stop() {
 
 // postpone arranges the next attempt for the message of t, which has ended. o.mu is held.
 func (p *pool) postpone(t *task) {
-	r := p.retryOf(t.seq, t.lane.topic)
-	r.avoid, r.putOff = t.avoid, t.putOff
+	r := p.retryOf(t.dueMessage, t.pace.topic)
+	r.avoid, r.putOff = t.avoid, t.next == afterPutOff
 	pause := t.pause
 	switch {
-	case len(t.wake) > 0:
+	case len(t.wake) > 0: // Retry was called during the attempt
 		pause = 0
-	case t.putOff && t.lane == r.lane:
+	case r.putOff && t.pace == r.pace:
 		pause = r.notNow.Next()
 		// When many in a row are put off, the cause is the topic's. A few retries are then enough to see it end.
-		r.lane.rejections++
-		r.lane.putOffAt = time.Now()
-		if r.lane.rejections > laneWidth {
-			p.rest(r.lane)
+		r.pace.rejections++
+		r.pace.putOffAt = time.Now()
+		if r.pace.rejections > probes {
+			p.rest(r.pace)
 		}
 	}
 	var timer *time.Timer
@@ -67,96 +69,90 @@ func (p *pool) postpone(t *task) {
 		p.o.mu.Lock()
 		defer p.o.mu.Unlock()
 		if r.timer == timer {
-			p.makeDue(t.seq, r)
+			p.makeDue(r)
 		}
 	})
 	r.timer = timer
 }
 
 // makeDue ends the pause of a message. o.mu is held.
-func (p *pool) makeDue(seq uint64, r *retry) {
+func (p *pool) makeDue(r *retry) {
 	if r.timer != nil {
 		r.stop()
-		p.push(r.lane, seq)
+		p.push(r.pace.backlogOf(r.avoid), r.message)
 	}
 }
 
-// rest keeps l from getting tasks for a while. o.mu is held.
-func (p *pool) rest(l *lane) {
-	if l.resting != nil {
+// rest keeps the messages of pc from being sent for a while. o.mu is held.
+func (p *pool) rest(pc *pace) {
+	if pc.resting != nil || p.ended {
 		return
 	}
 	var timer *time.Timer
-	timer = time.AfterFunc(l.pause.Next(), func() {
+	timer = time.AfterFunc(pc.pause.Next(), func() {
 		p.o.mu.Lock()
 		defer p.o.mu.Unlock()
-		if l.resting == timer {
-			p.endRest(l)
+		if pc.resting == timer {
+			p.endRest(pc)
 		}
 	})
-	l.resting = timer
+	pc.resting = timer
+	p.review(pc)
 }
 
-// endRest lets l get tasks again. o.mu is held.
-func (p *pool) endRest(l *lane) {
-	if l.resting != nil {
-		l.resting.Stop()
-		l.resting = nil
-		p.review(l)
+// endRest lets the messages of pc be sent again. o.mu is held.
+func (p *pool) endRest(pc *pace) {
+	if pc.resting != nil {
+		pc.resting.Stop()
+		pc.resting = nil
+		p.review(pc)
 	}
 }
 
 // progressed notes that a member has accepted a message of topic. o.mu is held.
 func (p *pool) progressed(topic string) {
-	for _, retries := range []bool{false, true} {
-		l := p.lanes[laneKey{topic, retries}]
-		if l == nil {
+	for _, isRetry := range []bool{false, true} {
+		pc := p.paces[paceKey{topic, isRetry}]
+		if pc == nil {
 			continue
 		}
-		if l.pause.Pause() == l.pause.Max { // an outage has ended
-			p.resume(l)
+		if pc.pause.Pause() == pc.pause.Max { // an outage has ended
+			p.resume(pc)
 		}
-		l.problem, l.rejections, l.putOffAt, l.pause = "", 0, time.Time{}, whileNotNow
-		p.endRest(l)
+		pc.problem = ""
+		pc.rejections, pc.putOffAt = 0, time.Time{}
+		pc.pause.Reset()
+		p.endRest(pc)
 	}
 }
 
-// resume retries the messages that were put off at once, oldest first. A nil l stands for all lanes.
+// resume retries the messages that were put off at once, oldest first. A nil pc stands for all paces.
 // o.mu is held.
-func (p *pool) resume(l *lane) {
-	for seq, r := range p.retries {
-		if r.putOff && (l == nil || r.lane == l) {
-			p.makeDue(seq, r)
+func (p *pool) resume(pc *pace) {
+	for _, r := range p.retries {
+		if r.putOff && (pc == nil || r.pace == pc) {
+			p.makeDue(r)
 		}
 	}
-	for _, other := range p.lanes {
-		if l == nil || other == l {
-			slices.Sort(other.backlog)
-			p.endRest(other)
+	for _, other := range p.paces {
+		if pc != nil && other != pc {
+			continue
 		}
+		for _, b := range other.backlogs {
+			slices.SortFunc(b.messages, func(x, y dueMessage) int { return cmp.Compare(x.seq, y.seq) })
+		}
+		p.endRest(other)
 	}
 }
 
 // isPutOff reports whether no member takes the messages of some topic. o.mu is held.
 func (p *pool) isPutOff() bool {
-	for _, l := range p.lanes {
-		if l.retries > 0 && time.Since(l.putOffAt) < attemptTimeout {
+	for _, pc := range p.paces {
+		if pc.retries > 0 && time.Since(pc.putOffAt) < attemptTimeout {
 			return true
 		}
 	}
 	return false
-}
-
-// stopTimers is for a pool that has ended.
-func (p *pool) stopTimers() {
-	p.o.mu.Lock()
-	defer p.o.mu.Unlock()
-	for _, r := range p.retries {
-		r.stop()
-	}
-	for _, l := range p.lanes {
-		p.endRest(l)
-	}
 }
 
 // wakeMessage ends the back-off of a message for a group. o.mu is held.
@@ -168,8 +164,8 @@ func (o *Outbox) wakeMessage(id ID) {
 	if t := q.pool.bound[id.Seq]; t != nil {
 		signal(t.wake)
 	} else if r := q.pool.retries[id.Seq]; r != nil {
-		q.pool.makeDue(id.Seq, r)
-		q.pool.endRest(r.lane)
+		q.pool.makeDue(r)
+		q.pool.endRest(r.pace)
 	}
 }
 

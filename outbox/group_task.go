@@ -15,20 +15,16 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-var (
-	errGone   = errors.New("the message has left its queue")
-	errNoSlot = errors.New("no member had a free slot in time") // the message waits in line again, without a back-off
-)
+var errGone = errors.New("the message has left its queue")
 
-// task makes one attempt to deliver a message to a group.
+// task is one attempt to deliver a message to a group, from the choice of a member until the result is on disk.
 type task struct {
 	*pool
-	lane *lane
+	dueMessage
+	pace *pace
 	wake chan struct{} // buffered: the message was removed, or is to be retried at once
 
 	// Written with Outbox.mu held.
-	seq     uint64    // 0: see bind
-	waiting bool      // no member has accepted its message
 	since   time.Time // when a member got it; zero: none has it
 	problem string    // why the member's result is not known
 
@@ -37,10 +33,19 @@ type task struct {
 	resumed bool     // the member got it before Open, and has not said when
 
 	// What the task leaves to its pool.
-	again  bool // the message needs another attempt
-	putOff bool // it was rejected or put off
-	pause  time.Duration
+	next  nextStep
+	pause time.Duration
 }
+
+// nextStep is when a message gets its next attempt.
+type nextStep uint8
+
+const (
+	noAttempt   nextStep = iota // it has left its queue, or delivery stops
+	inItsPlace                  // its member was busy or out of reach, which says nothing about the message
+	afterPause                  // it has failed, or another member shall try
+	afterPutOff                 // no member takes it now; the pauses grow, and it uses no attempts
+)
 
 // attempt is a message at a member.
 type attempt struct {
@@ -61,84 +66,119 @@ func newAttempt(seq uint64, r *record, a assignment) *attempt {
 
 func (t *task) id() ID { return ID{t.q.node, t.seq} }
 
-// run returns when a member has had the message, none takes it, or the pool has ended.
-func (t *task) run() {
-	if t.lane.isRetry && t.bind() == nil && t.seq == 0 {
+// newTask counts a task for a message. Its end must follow. o.mu is held.
+func (p *pool) newTask(m dueMessage, pc *pace) *task {
+	t := &task{pool: p, dueMessage: m, pace: pc, wake: make(chan struct{}, 1)}
+	p.bound[m.seq] = t
+	p.tasks++
+	pc.tasks++
+	return t
+}
+
+// end gives the message of t back to the pool, if it needs another attempt.
+func (t *task) end() {
+	t.o.mu.Lock()
+	defer t.o.mu.Unlock()
+	delete(t.bound, t.seq)
+	t.tasks--
+	t.pace.tasks--
+	switch {
+	case t.next == noAttempt || t.ctx.Err() != nil:
+	case t.next == inItsPlace:
+		t.putBack(t.pace.backlogOf(t.avoid), t.dueMessage)
+	default:
+		t.postpone(t)
+	}
+	t.review(t.pace)
+}
+
+// send makes the attempt at the member of claim, and returns the function that waits for its result and records it.
+//
+// The call has no clock: it stays open while the job crosses a thin link and while its handler runs. If the
+// connection breaks, the job is not sent again; the member is asked.
+func (t *task) send(claim *unicast.Claim) (finish func()) {
+	body, err := t.prepare(claim.Member())
+	if err != nil {
+		return func() { t.notSent(err) }
+	}
+	reply, failure := claim.Send(t.ctx, t.pace.topic, body, 0)
+	final := claim.Final()
+	return func() { t.answered(reply, failure, final) }
+}
+
+// answered acts on the end of the job's call. final says that the member would reject the job again.
+func (t *task) answered(reply []byte, failure *unicast.Error, final bool) {
+	if failure == nil {
+		result, _ := codec.ParseOutboxResult(reply) // an unreadable one is pending
+		t.conclude(result)
 		return
 	}
-	result := codec.OutboxResult{State: codec.AttemptPending}
-	if t.at == nil {
-		var err error
-		result, err = t.dispatch()
-		for err == errNoSlot && t.ctx.Err() == nil {
-			t.avoid = nil // better a member that has failed than none
-			result, err = t.dispatch()
-		}
-		if errors.Is(err, errGone) {
-			t.again = false
-			return
-		}
-	}
-	if result.State == codec.AttemptPending {
-		result = t.awaitResult()
-	}
+	remote, handlerFailed := errors.AsType[*unicast.RemoteError](failure)
 	switch {
-	case result.State == codec.AttemptPending:
-		t.again = false
-	case t.at != nil:
-		t.record(result)
-	default: // the next attempt finds out if the message has left its queue
-		t.again = true
-	}
-	t.putOff = result.State == codec.AttemptNotBegun
-	if t.putOff && (t.avoid == nil || !t.hasMemberBeside(t.avoid...)) {
-		t.pause = whileNotNow.Min
+	case handlerFailed && !errors.Is(failure, context.DeadlineExceeded):
+		t.conclude(codec.OutboxResult{State: codec.AttemptFailed, Text: remote.Text})
+	case failure.Outcome != unicast.NotDelivered:
+		t.conclude(codec.OutboxResult{State: codec.AttemptPending})
+	case final || isPermanent(failure):
+		t.rejected(failure.Err)
+	case errors.Is(failure, unicast.ErrClosed):
+		t.notSent(failure.Err)
+	default: // the mailbox spares that member for a while
+		t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: failure.Err.Error()}, inItsPlace)
 	}
 }
 
-// dispatch waits for a free member and sends it the message. It returns the result and, for
-// a job that was not delivered, the cause.
-func (t *task) dispatch() (codec.OutboxResult, error) {
-	ctx, cancel := context.WithTimeout(t.ctx, attemptTimeout)
-	defer cancel()
-	var rejected *attempt
-	reply, _, err := t.o.groups.Dispatch(ctx, unicast.Job{
-		Group: t.q.node, Topic: t.lane.topic, Reserved: jobTopic, Prepare: t.prepare, Avoid: t.avoid,
-		Rejected: func(cause error) { // the wait for the next member may be long
-			rejected = &attempt{member: t.at.member}
-			t.setWaiting(true)
-			t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: cause.Error()})
-			if errors.Is(cause, unicast.ErrNoListener) && !t.lane.isRetry { // it goes on waiting as a retry
-				t.avoidMember(rejected.member)
-				cancel()
-			}
-		},
-	})
-	if err == nil {
-		result, _ := codec.ParseOutboxResult(reply) // an unreadable one is pending
-		return result, nil
+// notSent ends an attempt that has failed on this node. The next message would fare no better, so its topic rests.
+func (t *task) notSent(cause error) {
+	if errors.Is(cause, errGone) {
+		return
 	}
-	if remote, ok := errors.AsType[*unicast.RemoteError](err); ok && !errors.Is(err, context.DeadlineExceeded) {
-		return codec.OutboxResult{State: codec.AttemptFailed, Text: remote.Text}, nil
+	t.next = inItsPlace
+	if t.at != nil {
+		t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: cause.Error()}, inItsPlace)
 	}
-	if failure, ok := errors.AsType[*unicast.Error](err); ok && failure.Outcome == unicast.NotDelivered {
-		err = failure.Err
-	} else if t.at != nil {
-		return codec.OutboxResult{State: codec.AttemptPending}, nil
+	t.o.mu.Lock()
+	defer t.o.mu.Unlock()
+	t.pace.problem = cause.Error()
+	t.rest(t.pace)
+}
+
+// rejected ends an attempt at a member that would reject the message again. The other members get it in turn.
+func (t *task) rejected(cause error) {
+	result := codec.OutboxResult{State: codec.AttemptNotBegun, Text: cause.Error()}
+	repeated := slices.Contains(t.avoid, t.at.member) // the others were busy or out of reach
+	if !repeated {
+		t.avoid = append(slices.Clip(t.avoid), t.at.member)
 	}
-	result := codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}
+	othersLeft := t.hasMemberBeside(t.avoid...)
+	if !othersLeft {
+		t.avoid = nil // the next round begins with all members
+	}
 	switch {
-	case ctx.Err() == nil && isPermanent(err):
-		t.at, result.State = cmp.Or(t.at, rejected), codec.AttemptFailed // so that it is set aside in the end
-	case errors.Is(ctx.Err(), context.Canceled), errors.Is(err, errGone):
-	case ctx.Err() != nil && errors.Is(err, unicast.ErrBusy) && t.at == nil:
-		err = errNoSlot
+	case othersLeft && !repeated:
+		t.record(result, afterPause)
+	case !othersLeft && isPermanent(cause):
+		result.State = codec.AttemptFailed // so that it is set aside in the end
+		t.record(result, afterPause)
 	default:
-		t.o.mu.Lock()
-		t.lane.problem = result.Text
-		t.o.mu.Unlock()
+		t.pause = whileNotNow.Min
+		t.record(result, afterPutOff)
 	}
-	return result, err
+}
+
+// conclude records the result of an attempt that the member may have begun. It waits for one that is pending.
+func (t *task) conclude(result codec.OutboxResult) {
+	if result.State == codec.AttemptPending {
+		result = t.awaitResult()
+	}
+	switch result.State {
+	case codec.AttemptPending: // the assignment stays on disk, so the next Outbox asks again
+	case codec.AttemptNotBegun:
+		t.pause = whileNotNow.Min
+		t.record(result, afterPutOff)
+	default:
+		t.record(result, afterPause)
+	}
 }
 
 // isPermanent reports whether a message would be rejected again.
@@ -146,35 +186,29 @@ func isPermanent(err error) bool {
 	return errors.Is(err, unicast.ErrForbidden) || errors.Is(err, unicast.ErrNotUnderstood) || errors.As(err, new(*codec.LimitError))
 }
 
-// prepare records that member gets the message, and returns the job.
+// prepare records that member gets the message, and returns the job. The record comes first, so that after a
+// crash the Outbox asks that member instead of giving the message to a second one.
 func (t *task) prepare(member string) ([]byte, error) {
 	o := t.o
-	if t.seq == 0 {
-		if err := t.bind(); err != nil {
-			return nil, err
-		}
-		if t.seq == 0 {
-			return nil, errGone
-		}
-	}
 	o.mu.Lock()
 	a := assignment{member: member, instance: o.online[member].Instance, attempt: rand.Uint64()}
 	o.mu.Unlock()
 	var r *record
-	if err := o.do(context.Background(), func(c *change) error {
+	err := o.do(context.Background(), func(c *change) error {
 		r = c.assign(t.id(), member, a.instance, a.attempt)
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	if r == nil {
 		return nil, errGone
 	}
-	t.setWaiting(false)
 	t.setSince(time.Now())
 	t.at = newAttempt(t.seq, r, a)
 	job := t.at.query
-	job.Item, job.Acks = new(r.item(o.clock.now())), o.takeAcks(member, codec.MaxOutboxAcks)
+	job.Item = new(r.item(o.clock.now()))
+	job.Acks = o.takeAcks(member, codec.MaxOutboxAcks)
 	body, err := job.Append(nil)
 	t.at.acks, t.at.size = job.Acks, len(body)
 	o.count(&o.stats.Batches, 1)
@@ -192,10 +226,10 @@ func (t *task) awaitResult() codec.OutboxResult {
 			t.askSince()
 		}
 		t.setProblem("") // a member that is back holds the query while its handler runs
-		result, err := t.query()
+		result, err := t.o.queryResult(t.ctx, attemptTimeout, t.at)
 		switch {
 		case t.ctx.Err() != nil && err != nil:
-		case errors.Is(err, unicast.ErrBusy): // at a limit, not dead
+		case errors.Is(err, unicast.ErrBusy), t.isMerelySlow(err):
 			since = time.Time{}
 			t.sleep(silent.Next())
 		case err != nil:
@@ -218,9 +252,15 @@ func (t *task) awaitResult() codec.OutboxResult {
 	return codec.OutboxResult{State: codec.AttemptPending}
 }
 
+// isMerelySlow reports whether a query has timed out behind other bytes on a thin link.
+func (t *task) isMerelySlow(err error) bool {
+	recently := time.Now().Add(-t.o.groups.answerTime(t.at.member))
+	return errors.Is(err, context.DeadlineExceeded) && t.o.groups.LastProgress(t.at.member).After(recently)
+}
+
 // askSince asks the member since when its handler runs, which a new Outbox does not know.
 func (t *task) askSince() {
-	answer, err := t.o.askRun(t.ctx, askTime, t.at.member, codec.OutboxRun{ID: t.at.query.ID})
+	answer, err := t.o.askRun(t.ctx, t.o.groups.answerTime(t.at.member), t.at.member, codec.OutboxRun{ID: t.at.query.ID})
 	t.resumed = err != nil && !errors.Is(err, unicast.ErrNoListener)
 	if err == nil && answer.Seq != 0 {
 		t.setSince(time.Now().Add(-answer.Elapsed))
@@ -236,12 +276,14 @@ func (t *task) setSince(since time.Time) {
 // isRunning reports whether a member has the message and answers. o.mu is held.
 func (t *task) isRunning() bool { return !t.since.IsZero() && t.problem == "" }
 
-func (t *task) query() (codec.OutboxResult, error) {
-	ctx, cancel := context.WithTimeout(t.ctx, attemptTimeout)
+// queryResult asks the member for the result of an attempt. The member holds the query while its handler runs.
+// An attempt that has not begun there never will.
+func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attempt) (codec.OutboxResult, error) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	body, err := t.at.query.Append(nil)
+	body, err := at.query.Append(nil)
 	if err == nil {
-		body, err = t.o.sender.RequestReserved(ctx, t.at.member, resultTopic, body)
+		body, err = o.sender.RequestReserved(ctx, at.member, resultTopic, body)
 	}
 	if err != nil {
 		return codec.OutboxResult{}, err
@@ -265,28 +307,33 @@ func (t *task) setProblem(text string) {
 	t.problem = text
 }
 
-// record stores the result of the attempt, and notes whether and when the message needs another.
-func (t *task) record(result codec.OutboxResult) {
+// record stores the result of the attempt. next applies if the message needs another.
+func (t *task) record(result codec.OutboxResult, next nextStep) {
 	o, at := t.o, t.at
 	var again bool
 	var failures uint32
-	for o.do(context.Background(), func(c *change) error {
+	store := func(c *change) error {
 		again = c.endAttempt(t.id(), at.member, result)
 		failures = readAssignment(c.tx, t.id()).failures
 		c.then(func() {
 			t.since = time.Time{}
 			if result.State != codec.AttemptNotBegun {
-				t.progressed(t.lane.topic)
+				t.progressed(t.pace.topic)
 			}
 		})
 		return nil
-	}) != nil {
-		if !await.Sleep(t.ctx, time.Second) { // the error is logged
-			t.again = false
+	}
+	t.next = noAttempt
+	for o.do(context.Background(), store) != nil { // the error is logged
+		if !await.Sleep(t.ctx, time.Second) {
 			return
 		}
 	}
-	t.at, t.again = nil, again
+	t.at = nil
+	if again {
+		t.next = next
+	}
+	// Only a handled job's acknowledgements were committed at the member. The others go with a later job.
 	switch result.State {
 	case codec.AttemptHandled:
 		at.acks = [][16]byte{at.query.ID}
@@ -303,7 +350,9 @@ func (t *task) record(result codec.OutboxResult) {
 
 // avoidMember makes the next attempt go to another member, if one can take it.
 func (t *task) avoidMember(name string) {
-	t.avoid = append(t.avoid, name)
+	if !slices.Contains(t.avoid, name) {
+		t.avoid = append(slices.Clip(t.avoid), name)
+	}
 	if !t.hasMemberBeside(t.avoid...) {
 		t.avoid = []string{name} // a member that fails at once would otherwise get every attempt
 	}
@@ -320,7 +369,8 @@ func (t *task) sleep(d time.Duration) {
 
 // describeAttempt completes the entry of a message that waits for a group.
 func (o *Outbox) describeAttempt(e *Entry, a assignment) {
-	e.Member, e.Attempts, e.MaybeHandled = a.member, int(a.failures), a.member != "" || a.doubtful
+	e.Member, e.Attempts = a.member, int(a.failures)
+	e.MaybeHandled = a.member != "" || a.doubtful
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	switch q, t := o.queues[e.ID.Node], o.taskOf(e.ID); {
@@ -331,7 +381,7 @@ func (o *Outbox) describeAttempt(e *Entry, a assignment) {
 		}
 	case a.text != "":
 		e.Text = a.text
-	case q != nil && q.pool != nil && q.pool.lanes[laneKey{topic: e.Topic}] != nil:
-		e.Text = q.pool.lanes[laneKey{topic: e.Topic}].problem
+	case q != nil && q.pool != nil:
+		e.Text = q.pool.whyWaiting(e.Topic)
 	}
 }

@@ -76,8 +76,8 @@ func (f *farm) worker(name string, slots int, w work) *parley.Node {
 		if err := w(ctx, m); err != nil {
 			return nil, err
 		}
-		tx := parley.Durable(ctx)
-		return nil, tx.Put("effects", m.Body, append(tx.Get("effects", m.Body), 1))
+		tx, key := parley.Durable(ctx), m.Body[:min(len(m.Body), 100)]
+		return nil, tx.Put("effects", key, append(tx.Get("effects", key), 1))
 	}))
 	return f.enter(cfg)
 }

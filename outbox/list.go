@@ -237,7 +237,8 @@ func (o *Outbox) describe(id ID, r *record) Entry {
 //
 // If a handler runs for the message, Remove ends its context with the cause [ErrRemoved], and sets
 // Entry.Cancelled. It does not wait for the handler. A receiver that does not answer within two seconds,
-// or whose release predates cancelling, lets the handler run on.
+// or whose release predates cancelling, lets the handler run on. The member of a group is asked again in the
+// background until it answers, for as long as this Outbox delivers.
 //
 // Errors:
 //   - ErrNotFound, ErrClosed, *StoreError
@@ -246,10 +247,12 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 	var e Entry
 	var runsAt string
 	var cancel codec.OutboxRun
+	var job *attempt
 	err := o.do(ctx, func(c *change) error {
 		if s := queued(c.tx, id); s.value != nil {
 			e = o.entry(c.tx, s)
 			runsAt, cancel = o.whereRunning(c.tx, s)
+			job = attemptAt(c.tx, s)
 			c.rekey(id, s.value, 0)
 			if st := c.state(id.Node); st != nil && id.Seq == st.acked+1 {
 				c.then(func() { // the next message need not wait out this one's back-off
@@ -272,7 +275,11 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 		return Entry{}, fmt.Errorf("outbox: remove %v: %w", id, err)
 	}
 	o.count(&o.stats.Removed, 1)
-	e.Cancelled = runsAt != "" && o.cancelRun(ctx, runsAt, cancel)
+	if job != nil {
+		e.Cancelled = o.cancelJob(ctx, job)
+	} else if runsAt != "" {
+		e.Cancelled = o.cancelRun(ctx, runsAt, cancel)
+	}
 	return e, nil
 }
 

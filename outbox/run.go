@@ -32,7 +32,8 @@ type run struct {
 	seq   uint64
 	job   *attemptKey // nil: the message names this node
 
-	expires time.Time // the end of its time to live; zero: none
+	expires   time.Time     // the end of its time to live; zero: none
+	roundTrip time.Duration // to its sender; 0: unknown
 
 	ctx    *timeout.Context
 	done   chan struct{} // closed when result is set
@@ -77,6 +78,7 @@ func (b *Inbox) beginRun(parent context.Context, r *run) error {
 	if r.job != nil && b.cfg.Concurrent {
 		setting, limit = "InboxConfig.GroupTimeout", b.cfg.GroupTimeout
 	}
+	r.roundTrip = unicast.RoundTripOf(parent)
 	x := &b.runs
 	x.mu.Lock()
 	defer x.mu.Unlock()

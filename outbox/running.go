@@ -81,9 +81,7 @@ func (o *Outbox) removed(id ID) (gone bool) {
 func (o *Outbox) whereRunning(tx *bbolt.Tx, s stored) (node string, cancel codec.OutboxRun) {
 	cancel = codec.OutboxRun{Seq: s.Seq, Cancel: true}
 	if codec.IsGroup(s.Node) {
-		r, _ := s.decode()
-		cancel.ID = r.stream
-		return readAssignment(tx, s.ID).member, cancel
+		return "", cancel // see cancelJob
 	}
 	var oldest uint64
 	for first := range records(tx, s.Node, nil) {

@@ -1,0 +1,251 @@
+package outbox
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const (
+	maxFeeds = 1024 // backlogs of one group that wait for a member at once; others wait for their turn
+	probes   = 16   // messages in a row that show that their topic is put off, and that then try whether it still is
+)
+
+// pace is the state of a topic's new messages, or of its retries. They are kept apart so that failing messages
+// hold up no new ones. Outbox.mu guards it.
+type pace struct {
+	paceKey
+	backlogs map[string]*backlog // by the members that their messages avoid
+	retries  int                 // entries of pool.retries that belong to it
+	tasks    int
+	problem  string // why this node could not send a message
+
+	putOffAt   time.Time   // when all members last rejected a message
+	rejections int         // in a row
+	resting    *time.Timer // not nil: it backs off as a whole
+	pause      await.Backoff
+}
+
+type paceKey struct {
+	topic   string
+	isRetry bool
+}
+
+// backlog is the messages of one pace that are due and avoid the same members. The mailbox pulls them one by one.
+// Outbox.mu guards it.
+type backlog struct {
+	pace     *pace
+	avoid    []string
+	messages []dueMessage // in the order of their turns; some may have left the queue
+	bytes    int
+	supply   *supply // nil: none of them is offered
+	blocked  bool    // it is in pool.blocked
+}
+
+type dueMessage struct {
+	seq  uint64
+	size int
+}
+
+// supply is an open feed of a backlog.
+type supply struct {
+	feed    *unicast.Feed
+	offered int // messages that the feed was told of and has not pulled
+}
+
+// paceOf returns the pace for key, which it adds if need be. o.mu is held.
+func (p *pool) paceOf(key paceKey) *pace {
+	if p.paces[key] == nil {
+		p.paces[key] = &pace{paceKey: key, backlogs: make(map[string]*backlog), pause: whileNotNow}
+	}
+	return p.paces[key]
+}
+
+func avoidKey(avoid []string) string { return strings.Join(slices.Sorted(slices.Values(avoid)), " ") }
+
+// backlogOf returns the backlog of pc whose messages avoid those members, which it adds if need be.
+func (pc *pace) backlogOf(avoid []string) *backlog {
+	key := avoidKey(avoid)
+	if pc.backlogs[key] == nil {
+		pc.backlogs[key] = &backlog{pace: pc, avoid: slices.Clone(avoid)}
+	}
+	return pc.backlogs[key]
+}
+
+// push adds a message to the end of b. o.mu is held.
+func (p *pool) push(b *backlog, m dueMessage) { p.insert(b, len(b.messages), m) }
+
+// putBack returns a message that a busy member has rejected to its place. o.mu is held.
+func (p *pool) putBack(b *backlog, m dueMessage) {
+	at := 0
+	for at < len(b.messages) && b.messages[at].seq < m.seq {
+		at++
+	}
+	p.insert(b, at, m)
+}
+
+func (p *pool) insert(b *backlog, at int, m dueMessage) {
+	b.messages = slices.Insert(b.messages, at, m)
+	b.bytes += m.size
+	p.due++
+	p.offer(b)
+}
+
+// offer tells the feed of b how many of its messages may be sent now. It opens and closes that feed, and forgets
+// a backlog that is empty. o.mu is held.
+func (p *pool) offer(b *backlog) {
+	pc := b.pace
+	due := len(b.messages)
+	if pc.resting != nil || p.ended {
+		due = 0
+	} else if pc.rejections > probes {
+		due = min(due, probes-pc.tasks)
+	}
+	allowed := min(due, p.o.cfg.maxTasks-p.tasks)
+	if b.supply == nil && (p.feeds == maxFeeds || b.blocked) {
+		allowed = 0
+	}
+	if allowed > 0 {
+		p.openFeed(b)
+		b.supply.offered += b.supply.feed.Offer(allowed-b.supply.offered, b.bytes/len(b.messages))
+		return
+	}
+	p.closeFeed(b)
+	if due > 0 && !b.blocked {
+		b.blocked = true
+		p.blocked = append(p.blocked, b)
+	}
+	if key := avoidKey(b.avoid); len(b.messages) == 0 && pc.backlogs[key] == b {
+		delete(pc.backlogs, key)
+	}
+}
+
+func (p *pool) openFeed(b *backlog) {
+	if b.supply != nil {
+		return
+	}
+	s := new(supply)
+	s.feed = p.o.groups.Feed(unicast.FeedConfig{
+		Group: p.q.node, Topic: b.pace.topic, Reserved: jobTopic, Avoid: b.avoid, Stored: true,
+		Pull: func(claim *unicast.Claim) { p.pull(b, s, claim) },
+	})
+	b.supply = s
+	p.feeds++
+}
+
+func (p *pool) closeFeed(b *backlog) {
+	if b.supply != nil {
+		b.supply.feed.Close()
+		b.supply = nil
+		p.feeds--
+	}
+}
+
+// review offers the messages of pc anew after a change, and forgets a pace that has none. Then it gives the
+// tasks and feeds that are free to the blocked backlogs. o.mu is held.
+func (p *pool) review(pc *pace) {
+	for _, b := range pc.backlogs {
+		p.offer(b)
+	}
+	if len(pc.backlogs)+pc.tasks+pc.retries == 0 && pc.resting == nil && p.paces[pc.paceKey] == pc {
+		delete(p.paces, pc.paceKey)
+	}
+	for len(p.blocked) > 0 && p.tasks < p.o.cfg.maxTasks && p.feeds < maxFeeds {
+		b := p.blocked[0]
+		p.blocked = p.blocked[1:]
+		b.blocked = false
+		p.offer(b)
+	}
+}
+
+// pull gives the oldest message of b to a member that has reserved a slot. It is chosen only now, so that
+// messages start in their order, whichever member is free first.
+func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
+	o := p.o
+	o.mu.Lock()
+	if p.ended {
+		o.mu.Unlock()
+		return
+	}
+	o.crew.Add(1) // the pool's own goroutine still counts, so Close has not finished waiting
+	o.mu.Unlock()
+	defer o.crew.Done()
+
+	var t *task
+	err := o.store.view(func(tx *bbolt.Tx) error {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		s.offered--
+		if p.tasks < o.cfg.maxTasks {
+			t = p.bindOldest(tx, b)
+		}
+		p.review(b.pace)
+		return nil
+	})
+	if err != nil && t == nil {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		b.pace.problem = err.Error()
+		p.rest(b.pace) // that closes the feed, whose count is wrong now
+	}
+	if t == nil {
+		return
+	}
+	finish := t.send(claim)
+	o.crew.Go(func() { // not in the mailbox's goroutine, since the mailbox may close first
+		finish()
+		t.end()
+	})
+}
+
+// bindOldest returns a task for the first message of b that is still in its queue, or nil. o.mu is held.
+func (p *pool) bindOldest(tx *bbolt.Tx, b *backlog) *task {
+	for len(b.messages) > 0 {
+		m := b.messages[0]
+		id := ID{p.q.node, m.seq}
+		gone := queued(tx, id).value == nil && storedBefore(tx, id) // a message that is newer than tx is not in it
+		b.messages = b.messages[1:]
+		b.bytes -= m.size
+		p.due--
+		switch {
+		case p.bound[m.seq] != nil:
+		case gone:
+			p.forgetRetry(m.seq)
+		default:
+			t := p.newTask(m, b.pace)
+			if r := p.retries[m.seq]; r != nil {
+				r.stop()
+				t.avoid = r.avoid
+			}
+			return t
+		}
+	}
+	return nil
+}
+
+// storedBefore reports whether the message was put before tx began.
+func storedBefore(tx *bbolt.Tx, id ID) bool {
+	st, _ := decodeState(id.Node, tx.Bucket(bucketReceivers).Get([]byte(id.Node)))
+	return id.Seq < st.next
+}
+
+// whyWaiting returns what keeps the new messages of topic from being sent, or "" if members are merely busy
+// or there are none. o.mu is held.
+func (p *pool) whyWaiting(topic string) string {
+	pc := p.paces[paceKey{topic: topic}]
+	if pc == nil {
+		return ""
+	}
+	if b := pc.backlogs[""]; b != nil && b.supply != nil && p.hasMembers {
+		if why := b.supply.feed.Why(); !errors.Is(why, unicast.ErrBusy) {
+			return why.Error()
+		}
+	}
+	return pc.problem
+}

@@ -1,0 +1,86 @@
+package outbox
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// attemptAt returns the attempt of a message for a group that a member has, or nil.
+func attemptAt(tx *bbolt.Tx, s stored) *attempt {
+	if !codec.IsGroup(s.Node) {
+		return nil
+	}
+	a := readAssignment(tx, s.ID)
+	if a.member == "" {
+		return nil
+	}
+	r, _ := s.decode()
+	return newAttempt(s.Seq, &r, a)
+}
+
+// cancelJob ends the handler of a removed message, or keeps it from beginning. It reports whether the member
+// has ended a running handler. If that takes too long, the cancellation goes on in the background.
+func (o *Outbox) cancelJob(ctx context.Context, at *attempt) bool {
+	cancelled := make(chan bool, 1)
+	o.mu.Lock()
+	inBackground := !o.closed && o.groups != nil && o.delivering.Err() == nil
+	if inBackground {
+		o.crew.Go(func() { cancelled <- o.repeatCancel(at) })
+	}
+	o.mu.Unlock()
+	if !inBackground {
+		return o.cancelRun(ctx, at.member, at.cancellation())
+	}
+	select {
+	case ended := <-cancelled:
+		return ended
+	case <-time.After(2 * o.groups.answerTime(at.member)):
+	case <-ctx.Done():
+	}
+	return false
+}
+
+func (at *attempt) cancellation() codec.OutboxRun {
+	return codec.OutboxRun{ID: at.query.ID, Seq: at.query.Seq, Cancel: true}
+}
+
+// repeatCancel asks the member until it is certain that no handler runs for the attempt or will begin.
+// It gives up when delivery stops, when the member has restarted, and when a handler would have timed out.
+func (o *Outbox) repeatCancel(at *attempt) (endedHandler bool) {
+	ctx, cancel := context.WithTimeout(o.delivering, timeout.Default)
+	defer cancel()
+	pause := whileSilent
+	for !o.hasRestarted(at) {
+		answer, err := o.askRun(ctx, attemptTimeout, at.member, at.cancellation())
+		if err == nil && answer.Seq == at.query.Seq {
+			return true
+		}
+		cannotCancel := errors.Is(err, unicast.ErrNoListener) // its release predates cancelling
+		if err == nil || cannotCancel {
+			// The job may still be on its way, or wait for a slot. A query closes an attempt that has not begun.
+			result, err := o.queryResult(ctx, o.groups.answerTime(at.member), at)
+			if cannotCancel || err == nil && result.State != codec.AttemptPending {
+				return false
+			}
+		}
+		if isPermanent(err) || !pause.Sleep(ctx) {
+			return false
+		}
+	}
+	return false
+}
+
+// hasRestarted reports whether another instance has taken the place of the one that got the attempt.
+func (o *Outbox) hasRestarted(at *attempt) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	now, online := o.online[at.member]
+	return online && at.query.Instance != 0 && now.Instance != at.query.Instance
+}

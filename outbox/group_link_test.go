@@ -1,0 +1,228 @@
+package outbox_test
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+var (
+	thinLink    = parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 200_000, Buffer: 2 * time.Second}
+	distantLink = parleytest.Link{RoundTrip: 1500 * time.Millisecond}
+)
+
+func TestGroupFillsTheSlotsOfAFarMember(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("w1", 4, takes(10*time.Millisecond))
+		f.SetLink("front", "w1", parleytest.Link{RoundTrip: 120 * time.Millisecond})
+		f.putJobs(600)
+		time.Sleep(time.Second) // for the connection, and for the member to time its jobs
+		before := len(f.ran(""))
+		time.Sleep(time.Second / 2)
+		if rate := 2 * (len(f.ran("")) - before); rate < 350 {
+			t.Errorf("%d jobs in a second, of a possible 400", rate)
+		}
+		f.flush(2 * time.Second)
+		if s := f.front.Stats(); s.Batches != 600 {
+			t.Errorf("600 jobs took %d attempts", s.Batches)
+		}
+	})
+}
+
+func TestGroupTopicsWithAnIDNeedNoPolling(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("w1", 1, takes(50*time.Millisecond))
+		const jobs = 200
+		for i := range jobs {
+			f.put("@workers", fmt.Sprint("orders.", i), fmt.Sprint(i), outbox.Options{})
+		}
+		f.flush(11 * time.Second)
+		overtaken := 0
+		for at, r := range f.ran("") {
+			number, _ := strconv.Atoi(r.body)
+			overtaken = max(overtaken, at-number)
+		}
+		if s := f.front.Stats(); s.Batches != jobs || s.Commits > 3*jobs+10 || overtaken > 10 {
+			t.Errorf("%d attempts and %d commits; one job was overtaken by %d", s.Batches, s.Commits, overtaken)
+		}
+	})
+}
+
+func TestGroupBusyTopicsDelayNoOther(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		mux, cfg := unicast.NewMux(), f.config("w1")
+		for pattern, d := range map[string]time.Duration{"video.*": time.Hour, "mail": 0} {
+			mux.Route(pattern, unicast.Limit(1, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+				return nil, takes(d)(ctx, m)
+			})))
+		}
+		cfg.Handler = mux
+		f.enter(cfg)
+		for i := range 200 {
+			f.put("@workers", fmt.Sprint("video.", i), "", outbox.Options{})
+		}
+		f.put("@workers", "mail", "", outbox.Options{})
+		time.Sleep(100 * time.Millisecond)
+		if s := f.front.Stats(); s.Delivered != 1 || s.Batches != 2 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+// A near sender keeps the member busy, so the slots that it reserves lapse while the jobs are on their way.
+func TestGroupJobsCrossAThinLinkOnce(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("w1", 1, takes(2*time.Second))
+		near := f.Start(f.config("near"))
+		f.SetLink("front", "w1", thinLink)
+		ctx, stop := context.WithCancel(t.Context())
+		var load sync.WaitGroup
+		for range 2 {
+			load.Go(func() {
+				for ctx.Err() == nil {
+					_, _ = near.Outbox.Put(ctx, "@workers", "job", []byte("near"), outbox.Options{}) // it fails when ctx ends
+					time.Sleep(3 * time.Second)
+				}
+			})
+		}
+		const jobs, size = 2, 1 << 20
+		before := f.Traffic()
+		for i := range jobs {
+			f.put("@workers", "job", fmt.Sprint(i)+strings.Repeat("x", size-1), outbox.Options{})
+		}
+		begun := time.Now()
+		f.flush(jobs * 55 * time.Second) // the link needs 42 s for each
+		took := time.Since(begun)
+		stop()
+		load.Wait()
+		if s, sent := f.front.Stats(), f.Traffic()-before; s.Batches != jobs || s.Delivered != jobs || sent > jobs*size*115/100 {
+			t.Errorf("%d bytes were sent: %+v", sent, s)
+		}
+		if worked := time.Duration(len(f.ran("near"))) * 2 * time.Second; worked < took*7/10 {
+			t.Errorf("in %v the member worked for the near sender for only %v", took, worked)
+		}
+	})
+}
+
+func TestGroupSparesAMemberBehindAThinLink(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("thin", 1, takes(0))
+		f.worker("near", 1, takes(time.Second))
+		f.SetLink("front", "thin", thinLink)
+		for i := range 20 {
+			f.put("@workers", "job", fmt.Sprintf("%03d", i)+strings.Repeat("x", 400<<10), outbox.Options{})
+		}
+		f.flush(2 * time.Minute)
+		if n := len(f.ran("thin")); n > 4 {
+			t.Errorf("%d of 20 jobs took the thin link", n)
+		}
+	})
+}
+
+func TestGroupServesADistantMember(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		w1 := f.worker("w1", 2, takes(40*time.Second))
+		f.SetLink("front", "w1", distantLink)
+		f.putJobs(4)
+		time.Sleep(70 * time.Second)
+		if err := shutdown(t, w1, time.Minute); err != nil {
+			t.Error(err)
+		}
+		if s := f.front.Stats(); s.Delivered != 4 || s.Batches != 4 || len(f.ran("")) != 4 {
+			t.Errorf("%d runs: %+v", len(f.ran("")), s)
+		}
+	})
+}
+
+func TestGroupMemberReportsACutOffJobFromAfar(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		w1 := f.worker("w1", 1, takes(time.Hour))
+		f.SetLink("front", "w1", distantLink)
+		f.putJobs(1)
+		time.Sleep(15 * time.Second)
+		f.worker("w2", 1, takes(0))
+		_ = shutdown(t, w1, 5*time.Second)
+		f.Kill("w1")
+		f.flush(time.Second)
+	})
+}
+
+func TestRemoveReachesTheMemberOfAGroup(t *testing.T) {
+	for name, c := range map[string]struct {
+		link     parleytest.Link
+		cut      time.Duration
+		reported bool
+	}{
+		"distant": {link: distantLink, reported: true},
+		"cut off": {cut: 20 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onFarm(t, func(t *testing.T, f *farm) {
+				causes := make(chan error, 1)
+				f.worker("w1", 1, func(ctx context.Context, _ unicast.Message) error {
+					<-ctx.Done()
+					causes <- context.Cause(ctx)
+					return ctx.Err()
+				})
+				f.SetLink("front", "w1", c.link)
+				id := f.put("@workers", "job", "", outbox.Options{})
+				time.Sleep(20 * time.Second)
+				if c.cut > 0 {
+					f.Cut("w1")
+				}
+				if e, err := f.front.Remove(t.Context(), id); err != nil || e.Cancelled != c.reported {
+					t.Errorf("%+v, %v", e, err)
+				}
+				time.Sleep(c.cut)
+				f.Heal()
+				time.Sleep(30 * time.Second)
+				if len(causes) == 0 || <-causes != outbox.ErrRemoved {
+					t.Error("the handler was not cancelled")
+				}
+			})
+		})
+	}
+}
+
+func TestRemoveStopsAJobThatIsOnItsWay(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("w1", 1, takes(0))
+		f.SetLink("front", "w1", thinLink)
+		id := f.put("@workers", "job", strings.Repeat("x", 500<<10), outbox.Options{})
+		time.Sleep(5 * time.Second)
+		f.put("@workers", "job", strings.Repeat("y", 100<<10), outbox.Options{})
+		if e, err := f.front.Remove(t.Context(), id); err != nil || e.Member != "w1" {
+			t.Errorf("%+v, %v", e, err)
+		}
+		f.flush(time.Minute)
+		if runs := f.ran(""); len(runs) != 1 || runs[0].body[0] != 'y' {
+			t.Errorf("%d runs", len(runs))
+		}
+	})
+}
+
+func TestGroupJobsThatWaitAtAStoppingMemberMoveOn(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.restartFront(outbox.Config{MaxAttempts: 1})
+		f.worker("w1", 2, takes(20*time.Millisecond))
+		f.worker("w2", 2, takes(20*time.Millisecond))
+		f.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
+		for i := range 400 {
+			f.put("@workers", "job", fmt.Sprint(i), outbox.Options{Once: true})
+		}
+		time.Sleep(1500 * time.Millisecond)
+		f.Stop("w1")
+		f.flush(5 * time.Second)
+		if s := f.front.Stats(); s.Delivered != 400 || len(f.ran("")) != 400 || s.Batches == 400 {
+			t.Errorf("%d runs: %+v", len(f.ran("")), s)
+		}
+	})
+}
