@@ -54,6 +54,8 @@ func (e *VersionError) Error() string {
 		reads = fmt.Sprintf("versions %d to %d", Version, headersVersion)
 	case "reply":
 		reads = fmt.Sprintf("versions %d and %d", Version, roomVersion)
+	case "outbox batch":
+		reads = fmt.Sprintf("versions %d and %d", Version, streamedVersion)
 	}
 	return fmt.Sprintf("%s has format version %d, this release reads %s", e.What, e.Version, reads)
 }

@@ -3,7 +3,8 @@ package codec
 import "encoding/binary"
 
 // Version is the version of the formats below, with these exceptions. An envelope has version 2
-// with [Extras], 3 with a [Job] and 4 with [Headers]. A reply has version 2 with [Reply].Room.
+// with [Extras], 3 with a [Job] and 4 with [Headers]. A reply has version 2 with [Reply].Room, and so has a
+// streamed [OutboxBatch].
 // A release that does not know a version rejects it, so the sender finds out.
 //
 // # Compatibility
@@ -292,12 +293,12 @@ import "encoding/binary"
 // The body of a request to the reserved topic "$outbox".
 //
 //	offset  size  field
-//	     0     1  version, 1
+//	     0     1  version, 1; 2 if it is streamed, for a receiver of Protocol 3
 //	     1     1  flags, 0
 //	     2     2  reserved, 0
 //	     4    16  stream, not 0: random
 //	    20     8  acked: the sender knows what became of all items up to this one
-//	    28     8  number of the first item: acked and 1
+//	    28     8  number of the first item: acked and 1; in version 2 at least that
 //	    36     4  number of items, at most 1,024
 //	    40     …  the items, numbered one by one; the batch ends with them
 //

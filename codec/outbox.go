@@ -23,6 +23,8 @@ const (
 )
 
 const (
+	streamedVersion = 2
+
 	outboxMessageHeader = 19
 	outboxSkipSize      = 10
 	outboxRangeSize     = 16
@@ -35,8 +37,12 @@ type OutboxStream [16]byte
 type OutboxBatch struct {
 	Stream OutboxStream
 	Acked  uint64 // the sender knows what became of all items up to this one
-	First  uint64 // number of the first item, Acked+1; the others follow without a gap
+	First  uint64 // number of the first item, Acked+1 unless Streamed; the others follow without a gap
 	Items  []OutboxItem
+
+	// Streamed says that further batches may be in flight. The receiver lets this one wait for those before it,
+	// and goes on with it over several commits. It is only for a receiver of Protocol 3.
+	Streamed bool
 }
 
 // OutboxItem is a message, or says that some messages are not to be delivered.
@@ -144,7 +150,11 @@ func (o *OutboxBatch) Append(dst []byte) ([]byte, error) {
 		size += o.Items[i].Size()
 	}
 	b := slices.Grow(dst, size)
-	b = append(b, Version, 0, 0, 0)
+	version := byte(Version)
+	if o.Streamed {
+		version = streamedVersion
+	}
+	b = append(b, version, 0, 0, 0)
 	b = append(b, o.Stream[:]...)
 	b = append64(b, o.Acked, o.First)
 	b = binary.BigEndian.AppendUint32(b, uint32(len(o.Items)))
@@ -188,7 +198,7 @@ func (o *OutboxBatch) checkHead(items int) (field string, err error) {
 	switch {
 	case o.Stream == OutboxStream{}:
 		return "stream", errStream
-	case o.Acked >= math.MaxUint64-1 || o.First != o.Acked+1:
+	case o.First == math.MaxUint64 || o.First <= o.Acked || o.First != o.Acked+1 && !o.Streamed:
 		return "first", fmt.Errorf("%w: %d after %d", errSequence, o.First, o.Acked)
 	case items > MaxOutboxItems:
 		return "items", &LimitError{What: "batch", Unit: "items", Size: items, Limit: MaxOutboxItems}
@@ -225,9 +235,13 @@ func (it *OutboxItem) check(next *uint64) error {
 // Errors: *VersionError; *FormatError for everything else, with the field and the reason
 // inside: ErrTruncated, ErrTrailing, ErrFlags, a *LimitError or a *NameError among them.
 func ParseOutboxBatch(b []byte) (OutboxBatch, error) {
-	r := newReader("outbox batch", b)
+	r := reader{b: b, what: "outbox batch"}
+	version := r.uint(1)
+	if version != streamedVersion {
+		r.version(version)
+	}
 	r.reserved(3)
-	o := OutboxBatch{Stream: r.id(), Acked: r.uint(8), First: r.uint(8)}
+	o := OutboxBatch{Stream: r.id(), Acked: r.uint(8), First: r.uint(8), Streamed: version == streamedVersion}
 	items := r.uint(4)
 	r.check(o.checkHead(int(min(items, MaxOutboxItems+1))))
 	if r.field = "items"; r.has(items, "items", outboxSkipSize) {

@@ -21,7 +21,8 @@ var (
 		"outbox-batch-empty": {Stream: someStream, First: 1},
 		"outbox-batch-one": {Stream: someStream, Acked: 41, First: 42, Items: []OutboxItem{
 			{Put: time.UnixMilli(1_760_000_000_123), Topic: "orders", Body: []byte("hello")}}},
-		"outbox-batch-headers": {Stream: someStream, First: 1, Items: []OutboxItem{*sampleOutboxJob().Item}},
+		"outbox-batch-streamed": {Stream: someStream, Acked: 41, First: 90, Streamed: true, Items: []OutboxItem{{Skip: 1, Reason: SkipGone}}},
+		"outbox-batch-headers":  {Stream: someStream, First: 1, Items: []OutboxItem{*sampleOutboxJob().Item}},
 		"outbox-batch-mixed": {Stream: someStream, Acked: 7, First: 8, Items: []OutboxItem{
 			{Skip: 3, Reason: SkipExpired},
 			{TTL: 1500 * time.Millisecond, Put: time.UnixMilli(1), Topic: "ü", Key: "order-17", Body: []byte{0, 0xff}},
@@ -91,7 +92,7 @@ func TestOutboxRefusals(t *testing.T) {
 		}
 	}
 	if b := goldenFiles(t, "outbox-batch-one")[0]; true {
-		b[0]++
+		b[0] = streamedVersion + 1
 		if _, err := ParseOutboxBatch(b); !errors.As(err, new(*VersionError)) {
 			t.Errorf("another version: %v", err)
 		}

@@ -2,20 +2,26 @@ package outbox
 
 import (
 	"context"
+	"errors"
+	"time"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
 )
 
-// batch is what is sent.
+// batch is consecutive items of a queue, encoded for its receiver.
 type batch struct {
-	body    []byte         // nil: the next record is damaged or missing
+	body    []byte // counted in Outbox.memory; nil: there is no next record, or it is damaged
+	stream  codec.OutboxStream
 	at      codec.Endpoint // of the receiver
 	probe   bool           // the first for that endpoint: at most firstBytes, even if that leaves no items
 	last    uint64         // number of its last item
 	headers bool           // a message had headers
 	ends    []messageEnd
+
+	sent           time.Time
+	answeredBefore int // flight.answered at that time
 }
 
 // messageEnd is the size of a batch up to and including one of its messages.
@@ -42,109 +48,185 @@ func (b *batch) nextBudget(budget int, last uint64) int {
 	return max(budget, 2*used+firstBytes)
 }
 
+// batchSpec says which batch to build.
+type batchSpec struct {
+	after     *batch // nil: it follows the acknowledged messages
+	limit     int    // in bytes, unless one message is larger; 0: only the fixed limits
+	streamed  bool
+	empty     bool // it only asks how far the receiver is
+	noHeaders bool
+}
+
+// errNoMemory says that too many bytes are in flight to other receivers.
+var errNoMemory = errors.New("no memory for a batch")
+
 // headerSender is a Sender that knows whether a node's release reads headers; *unicast.Messenger is one.
 type headerSender interface {
 	ReadsHeaders(ctx context.Context, node string) (bool, error)
 }
 
 // nextBatch is build, without headers for a receiver that would reject them.
-func (o *Outbox) nextBatch(ctx context.Context, q *queue) (batch, error) {
-	b, err := o.build(q, true)
-	s, ok := o.sender.(headerSender)
-	if err != nil || !b.headers || !ok {
+func (o *Outbox) nextBatch(q *queue, spec batchSpec) (*batch, error) {
+	b, err := o.build(q, spec)
+	s, canAsk := o.sender.(headerSender)
+	if err != nil || !b.headers || !canAsk || spec.streamed {
 		return b, err
 	}
-	if reads, err := s.ReadsHeaders(ctx, q.node); reads || err != nil {
-		return b, err
+	ctx, cancel := context.WithTimeout(o.delivering, o.timeFor(q.node, attemptTimeout))
+	defer cancel()
+	reads, err := s.ReadsHeaders(ctx, q.node)
+	if reads && err == nil {
+		return b, nil
 	}
-	return o.build(q, false)
+	o.memory.give(len(b.body))
+	if err != nil {
+		return nil, err
+	}
+	spec.noHeaders = true
+	return o.build(q, spec)
 }
 
-// build reads the next batch for q. The first batch for an instance is a probe of at most
-// firstBytes: a batch over the receiver's limit would break the connection, and only its answer
-// states that limit.
-func (o *Outbox) build(q *queue, withHeaders bool) (b batch, err error) {
-	o.mu.Lock()
-	st, base, reason := q.state, q.state.acked, codec.SkipElsewhere
-	if q.rewound && q.rewindTo < base {
-		base = q.rewindTo
-	}
-	if q.peerLostState {
-		reason = codec.SkipLost
-	}
-	b.at = o.online[q.node]
-	b.probe = q.peerLimit == 0 || q.limitOf != b.at
-	most, budget := o.ownLimit.Load(), q.budget
-	if !b.probe {
-		most = min(most, q.peerLimit)
-	}
-	o.mu.Unlock()
-	w := codec.OutboxBatch{Stream: st.stream, Acked: base, First: base + 1}
-	now, size, seq := o.clock.now(), codec.OutboxBatchSize, st.acked+1
-	if base < st.acked {
-		w.Items = append(w.Items, codec.OutboxItem{Skip: st.acked - base, Reason: reason})
-		size += w.Items[0].Size()
-	}
-	limit := min(codec.OutboxOverhead+min(o.cfg.MaxMessage, batchBytes), int(most))
-	if b.probe {
-		limit = min(limit, firstBytes)
-	} else if budget > 0 {
-		limit = min(limit, budget)
-	}
-	skip := func(n uint64, reason codec.SkipReason) {
-		if last := len(w.Items) - 1; last >= 0 && w.Items[last].Reason == reason {
-			w.Items[last].Skip += n
-		} else {
-			w.Items = append(w.Items, codec.OutboxItem{Skip: n, Reason: reason})
-			size += w.Items[last+1].Size()
+// builder gathers the items of a batch.
+type builder struct {
+	batch
+	spec  batchSpec
+	state state
+	wire  codec.OutboxBatch
+	next  uint64 // the number of the next item
+	size  int    // of the encoding so far
+	limit int
+	most  int64 // the largest batch that both nodes take
+}
+
+// build reads the next batch for q.
+func (o *Outbox) build(q *queue, spec batchSpec) (*batch, error) {
+	b, isOnline := o.newBuilder(q, spec)
+	if spec.after != nil {
+		// A new stream or a new instance of the receiver needs a flight of its own.
+		continues := isOnline && b.stream == spec.after.stream && b.at == spec.after.at
+		if !continues || b.next > b.state.offered {
+			return &b.batch, nil
 		}
-		seq += n
 	}
-	err = o.store.view(func(tx *bbolt.Tx) error {
-		skips := 2 * (&codec.OutboxItem{Skip: 1}).Size() // a round adds two at most, beside a message that fits
-		for s := range records(tx, q.node, seqKey(seq)) {
-			if s.Seq > st.offered || len(w.Items) >= codec.MaxOutboxItems-2 || size+skips > limit {
+	err := o.store.view(func(tx *bbolt.Tx) (err error) {
+		now := o.clock.now()
+		for s := range records(tx, q.node, seqKey(b.next)) {
+			if spec.empty || !b.add(s, now, o.cfg.nodeAttempts) {
 				break
 			}
-			r, err := s.decode()
-			if err != nil {
-				break
-			}
-			if s.Seq > seq {
-				skip(s.Seq-seq, codec.SkipGone)
-			}
-			if !withHeaders {
-				r.headers = codec.Headers{}
-			}
-			b.headers = b.headers || !r.headers.IsZero()
-			it := r.item(now)
-			switch {
-			case s.Seq == st.failed && int64(st.attempts) >= o.cfg.nodeAttempts, tooLarge(&it, most):
-				skip(1, codec.SkipFailed)
-				continue
-			case r.expires > 0 && r.expires <= now:
-				skip(1, codec.SkipExpired)
-				continue
-			}
-			if size += it.Size(); size > limit && (len(w.Items) > 0 || b.probe) {
-				break // no more is accepted; but any message alone, after the first batch
-			}
-			b.ends = append(b.ends, messageEnd{seq, size})
-			w.Items = append(w.Items, it)
-			seq++
 		}
-		b.last = seq - 1
-		if len(w.Items) == 0 && !b.probe {
+		b.last = b.next - 1
+		if len(b.wire.Items) == 0 && !b.probe && !spec.empty {
 			return nil
 		}
-		b.body, err = w.Append(nil) // now, while the bodies are there
+		if !o.memory.take(b.size) {
+			return errNoMemory
+		}
+		b.body, err = b.wire.Append(nil) // now, while the bodies are there
+		if err != nil {
+			o.memory.give(b.size)
+		}
 		return err
 	})
-	return b, err
+	if errors.Is(err, errNoMemory) {
+		return nil, errNoMemory
+	}
+	return new(b.batch), err
 }
 
-// tooLarge reports whether a batch of it alone has more than most bytes: the Sender may have taken more
-// when it was put, and the receiver may take less. That is told to skip it, and so says if it had it already.
+func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	st := q.state
+	b = &builder{spec: spec, state: st, next: st.acked + 1, size: codec.OutboxBatchSize, most: o.ownLimit.Load()}
+	b.stream = st.stream
+	b.at, isOnline = o.online[q.node]
+
+	// The first batch for an instance is a small probe: a batch over the receiver's limit would break
+	// the connection, and only its answer states that limit.
+	b.probe = q.peerLimit == 0 || q.limitOf != b.at
+	b.limit = codec.OutboxOverhead + min(o.cfg.MaxMessage, batchBytes)
+	if b.probe {
+		b.limit = min(b.limit, firstBytes)
+	} else {
+		b.most = min(b.most, q.peerLimit)
+	}
+	if spec.limit > 0 {
+		b.limit = min(b.limit, max(spec.limit, firstBytes))
+	}
+	b.limit = min(b.limit, int(b.most))
+
+	b.wire = codec.OutboxBatch{Stream: st.stream, Acked: st.acked, Streamed: spec.streamed}
+	switch {
+	case spec.after != nil:
+		b.next = max(b.next, spec.after.last+1)
+	case q.rewound && q.rewindTo < st.acked:
+		// The receiver knows less than it has acknowledged. Those messages are gone, so it skips them.
+		reason := codec.SkipElsewhere
+		if q.peerLostState {
+			reason = codec.SkipLost
+		}
+		b.wire.Acked, b.wire.First = q.rewindTo, q.rewindTo+1
+		b.next = b.wire.First
+		b.skip(st.acked-q.rewindTo, reason)
+		return b, isOnline
+	}
+	b.wire.First = b.next
+	return b, isOnline
+}
+
+// add adds the item for a record, and reports whether another may follow.
+func (b *builder) add(s stored, now instant, maxAttempts int64) bool {
+	skips := 2 * (&codec.OutboxItem{Skip: 1}).Size() // a record adds two at most, beside a message that fits
+	if s.Seq > b.state.offered || len(b.wire.Items) >= codec.MaxOutboxItems-2 || b.size+skips > b.limit {
+		return false
+	}
+	r, err := s.decode()
+	if err != nil {
+		return false
+	}
+	if s.Seq > b.next {
+		b.skip(s.Seq-b.next, codec.SkipGone)
+	}
+	if b.spec.noHeaders {
+		r.headers = codec.Headers{}
+	}
+	b.headers = b.headers || !r.headers.IsZero()
+
+	it := r.item(now)
+	hasFailed := s.Seq == b.state.failed && int64(b.state.attempts) >= maxAttempts
+	mayExceed := len(b.wire.Items) == 0 && !b.probe // any message travels alone
+	switch {
+	case hasFailed || tooLarge(&it, b.most):
+		b.skip(1, codec.SkipFailed)
+	case r.expires > 0 && r.expires <= now:
+		b.skip(1, codec.SkipExpired)
+	case b.size+it.Size() > b.limit && !mayExceed:
+		return false
+	default:
+		b.size += it.Size()
+		b.ends = append(b.ends, messageEnd{b.next, b.size})
+		b.wire.Items = append(b.wire.Items, it)
+		b.next++
+	}
+	return true
+}
+
+// skip adds an item that tells the receiver not to handle the next n messages.
+func (b *builder) skip(n uint64, reason codec.SkipReason) {
+	b.next += n
+	if last := len(b.wire.Items) - 1; last >= 0 && b.wire.Items[last].Reason == reason {
+		b.wire.Items[last].Skip += n
+		return
+	}
+	it := codec.OutboxItem{Skip: n, Reason: reason}
+	b.wire.Items = append(b.wire.Items, it)
+	b.size += it.Size()
+}
+
+// tooLarge reports whether a batch of it alone has more than most bytes. The Sender may have taken more
+// when it was put, or the receiver may take less. The receiver is told to skip such a message, and its
+// answer shows whether it had handled it before.
 func tooLarge(it *codec.OutboxItem, most int64) bool {
 	return int64(codec.OutboxBatchSize+it.Size()) > most
 }

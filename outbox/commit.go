@@ -138,7 +138,7 @@ func (c *change) apply() {
 		} else if q := o.queues[node]; q != nil {
 			q.state = *st
 		} else {
-			o.queues[node] = &queue{node: node, state: *st, wake: make(chan struct{}, 1)}
+			o.queues[node] = newQueue(node, *st)
 		}
 	}
 	if c.expiry != o.expiry {
@@ -164,20 +164,31 @@ func (o *Outbox) do(ctx context.Context, apply func(*change) error) error {
 }
 
 func (o *Outbox) doOp(ctx context.Context, p *op) error {
+	if err := o.submit(p); err != nil {
+		return err
+	}
+	return o.awaitOp(ctx, p)
+}
+
+// submit queues p for the next commit. Errors: ErrClosed, *FullError.
+func (o *Outbox) submit(p *op) error {
 	p.done = make(chan struct{})
 	o.mu.Lock()
+	defer o.mu.Unlock()
 	if o.closed {
-		o.mu.Unlock()
 		return ErrClosed
 	}
 	if p.size > 0 && o.used+o.reserved+p.size > o.cfg.MaxBytes {
-		defer o.mu.Unlock()
 		return &FullError{What: "messages", Used: o.used + o.reserved, Size: p.size, Limit: o.cfg.MaxBytes}
 	}
 	o.reserved += p.size
 	o.ops = append(o.ops, p)
-	o.mu.Unlock()
 	signal(o.wake)
+	return nil
+}
+
+// awaitOp returns the result of a submitted op. When ctx ends, it withdraws the op unless its commit has begun.
+func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
 	return p.wait(ctx, func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()

@@ -88,10 +88,10 @@ const (
 
 	batchBytes       = 1 << 20          // of messages in a batch, or one message
 	firstBytes       = 1 << 10          // of the first batch for a receiver, whose answer says how much it takes
-	attemptTimeout   = 30 * time.Second // for one request; a handler that takes longer goes on, and the sender asks again
+	attemptTimeout   = 30 * time.Second // for a request that nothing else ends; a handler that takes longer goes on, and the sender asks again
 	queryHold        = 20 * time.Second // for which a request waits for a running handler; below attemptTimeout
+	freshTime        = firstHold        // for which a streamed batch is handled; later its messages may have been removed
 	firstHold        = time.Second      // after which a sender hears that a handler runs
-	maxDelivering    = 64               // receivers that are sent to at once, and batches in memory
 	maxReceivers     = 16384            // with a queue; then one that is empty gives way
 	maxStreams       = 65536            // that an Inbox knows
 	streamMemory     = time.Hour        // for which it certainly does, unless their sender has begun others

@@ -29,6 +29,7 @@
 // # Limits of the guarantees
 //
 //   - Effects outside the Tx may happen twice. Message.ID identifies a redelivery.
+//   - The time that a batch spends on the wire does not count against a time to live.
 //   - A message that expires in flight becomes [Unknown] if its receiver stays away for
 //     some minutes. It may have been handled.
 //   - An Inbox in a new directory gets again what the old one had not acknowledged.
@@ -52,6 +53,12 @@
 //
 // Times to live ignore changes of the system clock while the process runs. Downtime is
 // measured by the system clock, but never extends a time to live.
+//
+// # Links
+//
+// Several batches are in flight to a node, and their size follows the link and the handler. No time limit
+// ends a batch that is moving. A batch is repeated after a broken connection, or when the receiver has not
+// taken all of it. A node of an earlier release gets one batch at a time.
 //
 // # Long handlers
 //
@@ -89,8 +96,8 @@
 //	waiting messages     Config.MaxBytes       Put returns *FullError
 //	receivers            16,384                Put returns *FullError
 //	dead letters         Config.MaxDeadBytes   the oldest are dropped, counted and logged
-//	batches in flight    64, for 30 s each     other receivers wait
-//	one batch            1 MiB or one message  smaller while the handler is slow
+//	in flight to a node  7 MiB or one message  less on a thin link, or while the handler is slow
+//	in flight in all     the mailbox's memory  other receivers wait
 //	streams of a sender  16                    the Inbox forgets the oldest
 //	streams of an Inbox  65,536                those idle for an hour go, or new senders wait
 //	attempts of a group  1,024 at once         further messages wait
@@ -99,7 +106,7 @@
 //	receipts of a member 65,536                the oldest of the sender with the most go
 //
 // An Outbox uses one stream for each receiver, so a node should have at most 16 Outboxes for
-// one receiver. If a forgotten stream returns, its unacknowledged batch is handled again.
+// one receiver. If a forgotten stream returns, its unacknowledged batches are handled again.
 //
 // # Disk space
 //

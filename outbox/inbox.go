@@ -15,6 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // Mailbox delivers batches to an Inbox; *unicast.Messenger implements it.
@@ -148,6 +149,10 @@ type inboxOp struct {
 	arrived time.Time
 	update  func(*Tx) error // not nil: it is an Update
 
+	// Of a streamed batch. The worker sets them, and keeps such an op in its line.
+	unfinished bool // its commit was due before its last item; batch has the rest
+	parked     bool // it waits for the batch before it
+
 	ofHandler  bool // the update is the transaction of a running handler
 	collecting bool // the batch only gets the result of an earlier one, and begins no handler
 	running    *run // set by the worker: the handler for this stream goes on without it
@@ -198,7 +203,8 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		wake:   make(chan struct{}, 1),
 	}
 	b.openLog(cfg.Logger, node, "inbox")
-	if b.store, err = openInboxStore(dir, !cfg.noSync); err != nil {
+	b.store, err = openInboxStore(dir, !cfg.noSync)
+	if err != nil {
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
 	if err := b.load(node); err != nil {
@@ -306,23 +312,28 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 	if active == nil && unreported == nil && b.runs.isShut() {
 		return nil, &refusal{codec.StatusClosing, ErrClosed}
 	}
-	for collecting := false; ; collecting = true {
+	if batch.Streamed {
+		active = nil // the handler is at an earlier batch, and is likely to be quick
+	}
+	for {
 		if active != nil {
 			if err := b.awaitRun(ctx, active); err != nil {
 				return nil, err
 			}
 		}
 		// After a wait the batch is out of date: its other messages may have been removed.
-		j := &inboxOp{from: from, batch: batch, size: len(body) + recordOverhead, arrived: arrived, collecting: collecting || active != nil}
+		j := &inboxOp{from: from, batch: batch, size: len(body) + recordOverhead, arrived: arrived, collecting: active != nil}
 		active, err = b.runBatch(ctx, key, j)
 		switch {
 		case err != nil:
 			return nil, err
 		case active != nil: // the worker still has j
 		case j.running == nil:
-			b.runs.reported(ctx, key)
+			if j.reports(unreported) {
+				b.runs.reported(ctx, key)
+			}
 			return j.reply.Append(nil)
-		case j.reply.Last > batch.Acked: // the sender learns of the earlier messages now
+		case j.reply.Last >= batch.First: // the sender learns of the earlier messages now
 			return j.reply.Append(nil)
 		default:
 			active = j.running
@@ -330,7 +341,17 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 	}
 }
 
+// reports reports whether the reply to j tells its sender the result of an ended run, which may be nil.
+// A failure is told only in answer to its message.
+func (j *inboxOp) reports(ended *run) bool {
+	if j.reply.Verdict == codec.OutboxGap {
+		return false
+	}
+	return ended == nil || ended.result == resultHandled || len(j.batch.Items) > 0
+}
+
 // runBatch has the worker answer j. If a handler for its stream holds up the worker, it returns that run instead.
+// It rejects j if other senders hold up the worker for queryHold, since the batch would be out of date.
 func (b *Inbox) runBatch(ctx context.Context, key string, j *inboxOp) (*run, error) {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -338,14 +359,21 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *inboxOp) (*run, err
 	if err := b.enqueue(j); err != nil {
 		return nil, err
 	}
+	look := time.NewTicker(firstHold)
+	defer look.Stop()
 	var slow *run
-	for slow == nil && waiting.Err() == nil {
+	for looks := 1; slow == nil && waiting.Err() == nil; looks++ {
 		select {
 		case <-j.done:
 			cancel()
 		case <-ctx.Done():
-		case <-time.After(firstHold):
+		case <-look.C:
+			signal(b.wake) // a parked batch has waited long enough
 			slow, _ = b.runs.find(key)
+			if slow == nil && looks >= int(queryHold/firstHold) && b.withdraw(j) {
+				b.calls.Done()
+				return nil, &refusal{codec.StatusBusy, fmt.Errorf("%w: its handler is at the messages of other senders", unicast.ErrBusy)}
+			}
 		}
 	}
 	cancel()
@@ -368,9 +396,13 @@ func (b *Inbox) enqueue(j *inboxOp) error {
 	if b.ended || b.closed && !j.ofHandler {
 		return &refusal{codec.StatusClosing, ErrClosed}
 	}
-	// An outbox sends one batch at a time. Whoever sends many has a share, and others find room.
-	share := b.shares[j.from]
-	if j.update == nil && (b.waiting > 0 && b.waiting+j.size > b.cfg.MaxWaiting || share > 0 && share+j.size > b.cfg.MaxWaiting/4) {
+	// Each sender has a share, so that the others find room.
+	share, maxShare := b.shares[j.from], b.cfg.MaxWaiting/4
+	if j.batch.Streamed {
+		maxShare = b.cfg.MaxWaiting / 2
+	}
+	isFull := b.waiting > 0 && b.waiting+j.size > b.cfg.MaxWaiting || share > 0 && share+j.size > maxShare
+	if j.update == nil && isFull {
 		b.count(&b.stats.Busy, 1)
 		return &refusal{codec.StatusBusy, fmt.Errorf("%d bytes wait for the handler, %d of them are of this node", b.waiting, share)}
 	}
@@ -392,10 +424,11 @@ func (b *Inbox) beginCall() bool {
 	return !b.closed
 }
 
-// waits counts the bytes of j among those that wait, or, below zero, not any more. b.mu is held.
+// waits adds bytes, which may be negative, to those that wait for the sender of j. b.mu is held.
 func (b *Inbox) waits(j *inboxOp, bytes int) {
 	b.waiting += bytes
-	if b.shares[j.from] += bytes; b.shares[j.from] == 0 {
+	b.shares[j.from] += bytes
+	if b.shares[j.from] == 0 {
 		delete(b.shares, j.from)
 	}
 }
@@ -421,16 +454,19 @@ func (b *Inbox) runUpdate(j *inboxOp) error {
 // wait returns the result of a queued job, and ends its caller's count among b.calls.
 func (b *Inbox) wait(j *inboxOp) error {
 	defer b.calls.Done()
-	return j.wait(j.ctx, func() bool {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		i := slices.Index(b.ops, j)
-		if i >= 0 {
-			b.ops = slices.Delete(b.ops, i, i+1)
-			b.waits(j, -j.size)
-		}
-		return i >= 0
-	})
+	return j.wait(j.ctx, func() bool { return b.withdraw(j) })
+}
+
+// withdraw takes j out of the line, and reports whether it was there.
+func (b *Inbox) withdraw(j *inboxOp) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	i := slices.Index(b.ops, j)
+	if i >= 0 {
+		b.ops = slices.Delete(b.ops, i, i+1)
+		b.waits(j, -j.size)
+	}
+	return i >= 0
 }
 
 // Forget removes the marks of a sender that is gone for good, or whose marks are damaged.

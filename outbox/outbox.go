@@ -13,9 +13,13 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast"
 )
 
-// Sender carries an Outbox's batches; *unicast.Messenger implements it.
+// Sender carries an Outbox's batches; *unicast.Messenger implements it, and has several in flight.
+//
+// Any other Sender gets one batch at a time for each receiver. Its context ends after 30 s, and that
+// time doubles whenever it was too short.
 type Sender interface {
 	// RequestReserved sends body and returns the reply. After an error the peer may have seen the
 	// body, unless the error is a *codec.LimitError with the body's size. Later batches then keep
@@ -58,7 +62,8 @@ func ParseID(s string) (ID, error) {
 // context.
 type Outbox struct {
 	sender Sender
-	groups *groups // nil: not supported
+	mail   *unicast.Messenger // the sender, if it is one
+	groups *groups            // nil: not supported
 	name   string
 	cfg    Config
 	store  *store
@@ -68,8 +73,8 @@ type Outbox struct {
 	ctx      context.Context // ends with Close, with cause ErrClosed
 	cancel   context.CancelCauseFunc
 	crew     sync.WaitGroup // commits, follow, sweep, and the deliveries
-	slots    chan struct{}  // a token for each batch in memory
-	ownLimit atomic.Int64   // bytes of a batch that sender takes, as far as it is known
+	memory   batchMemory
+	ownLimit atomic.Int64 // bytes of a batch that sender takes, as far as it is known
 
 	delivering   context.Context // ends with StopDelivery or Close
 	stopDelivery context.CancelFunc
@@ -130,8 +135,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 		return nil, err
 	}
 	o := &Outbox{
-		sender: s, groups: groupsOf(s, d), name: d.Name(), cfg: cfg,
-		slots:  make(chan struct{}, maxDelivering),
+		sender: s, mail: messengerOf(s), groups: groupsOf(s, d), name: d.Name(), cfg: cfg,
 		wake:   make(chan struct{}, 1),
 		swept:  make(chan struct{}, 1),
 		queues: make(map[string]*queue),
@@ -139,6 +143,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 	}
 	o.openLog(cfg.Logger, o.name, "outbox")
 	o.ownLimit.Store(codec.MaxBody)
+	o.memory.open(o.mail)
 	if o.store, err = openStore(dir, fileName, !cfg.noSync); err == nil {
 		err = o.load()
 	}

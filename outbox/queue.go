@@ -13,14 +13,14 @@ type queue struct {
 	node  string
 	state state // as it is on disk
 
-	running bool          // a deliver is at it
+	running bool          // a goroutine delivers it
 	pool    *pool         // of a group, while running
-	ended   time.Time     // when the last one was not any more
+	ended   time.Time     // when the latest delivery ended
 	wake    chan struct{} // buffered: do not wait any longer before the next attempt
+	grown   chan struct{} // buffered: it may have more messages
 
 	peerLimit int64          // the largest batch that the receiver takes, in bytes; 0: it was not asked yet
 	limitOf   codec.Endpoint // where it was asked: once started anew it may take less
-	budget    int            // bytes of the next batch, see nextBudget; 0: no limit
 
 	rewindTo      uint64    // what the receiver says is its last, when that is below state.acked
 	rewound       bool      // rewindTo holds
@@ -28,8 +28,15 @@ type queue struct {
 	problem       string    // why the last attempt came to nothing; empty: it did not
 	unheard       bool      // problem is that the topic has no listener
 	retryAt       time.Time // zero: it does not wait
-	sent          time.Time // of the latest batch
+	flying        bool      // batches are in flight
+	landed        time.Time // when that last changed
 	handling      running
+
+	linkState // not guarded
+}
+
+func newQueue(node string, st state) *queue {
+	return &queue{node: node, state: st, wake: make(chan struct{}, 1), grown: make(chan struct{}, 1)}
 }
 
 // reachable reports whether delivery to node can run. That to a group waits for members itself.
@@ -45,6 +52,9 @@ func (o *Outbox) kick(node string) {
 	q := o.queues[node]
 	if q != nil && q.pool != nil {
 		signal(q.wake)
+	}
+	if q != nil && q.flying {
+		signal(q.grown)
 	}
 	if q == nil || q.running || o.closed || q.state.count == 0 || !o.reachable(node) {
 		return

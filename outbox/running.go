@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// askTime bounds a request to runTopic that the receiver answers at once.
+// askTime bounds a request to runTopic that the receiver answers at once. The round trips come on top.
 const askTime = 2 * time.Second
 
 // running is the message of a queue that its receiver handles now.
@@ -19,7 +19,7 @@ type running struct {
 }
 
 func (o *Outbox) askRun(ctx context.Context, limit time.Duration, node string, asked codec.OutboxRun) (codec.OutboxRun, error) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(ctx, o.timeFor(node, limit))
 	defer cancel()
 	answer, err := o.sender.RequestReserved(ctx, node, runTopic, asked.Append(nil))
 	if err != nil {
@@ -91,8 +91,12 @@ func (o *Outbox) whereRunning(tx *bbolt.Tx, s stored) (node string, cancel codec
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	q := o.queues[s.Node]
-	// A receiver takes up to two holds to say that its handler runs.
-	if q == nil || q.handling.seq != s.Seq && (s.Seq != oldest || time.Since(q.sent) > 3*firstHold) {
+	if q == nil {
+		return "", cancel
+	}
+	// The handler of the oldest message may run before the receiver has said so.
+	wasSent := s.Seq == oldest && (q.flying || time.Since(q.landed) <= 3*firstHold)
+	if q.handling.seq != s.Seq && !wasSent {
 		return "", cancel
 	}
 	cancel.ID = q.state.stream

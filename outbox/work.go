@@ -35,12 +35,26 @@ func (b *Inbox) work() {
 		switch {
 		case len(ops) == 0 && ended:
 			return
-		case len(ops) == 0:
+		case !slices.ContainsFunc(ops, (*inboxOp).isDue):
+			b.putBack(ops)
 			<-b.wake
 		default:
 			b.commitSome(ops)
 		}
 	}
+}
+
+// isDue reports whether the worker has something to do for j, even if no other op comes.
+func (j *inboxOp) isDue() bool { return !j.parked || !j.isFresh() || j.ctx.Err() != nil }
+
+// isFresh reports whether j is a streamed batch that may still wait, or go on after a commit.
+func (j *inboxOp) isFresh() bool { return j.batch.Streamed && time.Since(j.arrived) < freshTime }
+
+// putBack puts ops at the head of the line.
+func (b *Inbox) putBack(ops []*inboxOp) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.ops = slices.Concat(ops, b.ops)
 }
 
 // rejectNew fails all ops but the transactions of running handlers, which it returns.
@@ -55,7 +69,7 @@ func (b *Inbox) rejectNew(ops []*inboxOp) (rest []*inboxOp) {
 	return rest
 }
 
-// finish gives ops their end.
+// finish ends ops with the error of their commit, which may be nil.
 func (b *Inbox) finish(ops []*inboxOp, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -65,32 +79,70 @@ func (b *Inbox) finish(ops []*inboxOp, err error) {
 	}
 }
 
-// line puts those first whose turn is longest ago. A sender waits for attemptTimeout and then
-// comes again: were it at the end of the line again, a slow handler would never get to it.
+// line puts the senders first whose turn is longest ago. A sender that is rejected after queryHold comes
+// again, and at the end of the line a slow handler would never get to it.
+//
+// The mailbox may pass on the batches of one sender in any order, so they are sorted too.
 func (b *Inbox) line(ops []*inboxOp) {
 	if len(b.served) > maxReceivers {
 		clear(b.served)
 	}
-	slices.SortStableFunc(ops, func(a, c *inboxOp) int { return cmp.Compare(b.served[a.from], b.served[c.from]) })
+	slices.SortStableFunc(ops, func(x, y *inboxOp) int { return cmp.Compare(b.served[x.from], b.served[y.from]) })
+
+	// Senders that have had no turn yet are mixed, so each sender's batches trade only their own places.
+	var places map[string][]int
+	for i, j := range ops {
+		if j.batch.Streamed {
+			if places == nil {
+				places = make(map[string][]int)
+			}
+			places[j.from] = append(places[j.from], i)
+		}
+	}
+	for _, own := range places {
+		sorted := make([]*inboxOp, len(own))
+		for n, i := range own {
+			sorted[n] = ops[i]
+		}
+		slices.SortStableFunc(sorted, func(x, y *inboxOp) int { return cmp.Compare(x.batch.First, y.batch.First) })
+		for n, i := range own {
+			ops[i] = sorted[n]
+		}
+	}
 }
 
 // commitSome runs as many of ops as shall share a commit, commits, and puts the rest back.
 func (b *Inbox) commitSome(ops []*inboxOp) {
-	g := &sharedCommit{inbox: b, layer: newLayer(), base: &view{store: b.store, undo: newLayer()}, tally: make(map[*uint64]uint64), end: time.Now().Add(shareTime)}
+	g := &sharedCommit{
+		inbox: b, layer: newLayer(), base: &view{store: b.store, undo: newLayer()},
+		tally: make(map[*uint64]uint64), end: time.Now().Add(shareTime),
+	}
 	b.line(ops)
-	n, awaited := 0, false
-	for ; n < len(ops) && (n == 0 || !g.over()); n++ {
-		if ops[n].update == nil && awaited {
+	var ran, parked []*inboxOp
+	awaited := false
+	for len(ops) > 0 && (len(ran) == 0 || !g.over()) {
+		j := ops[0]
+		if j.update == nil && awaited {
 			break // a handler keeps its slot until the commit, and this batch may take long
 		}
-		awaited = awaited || ops[n].ofHandler
+		ops = ops[1:]
+		awaited = awaited || j.ofHandler
+		g.run(j)
+		if j.parked {
+			parked = append(parked, j)
+			continue
+		}
+		ran = append(ran, j)
 		b.turn++
-		b.served[ops[n].from] = b.turn
-		g.run(ops[n])
+		b.served[j.from] = b.turn
 	}
-	b.mu.Lock()
-	b.ops = slices.Concat(ops[n:], b.ops)
-	b.mu.Unlock()
+	if len(ran) > 0 {
+		for _, j := range ops {
+			j.parked = false // what it waits for may have come
+		}
+	}
+	b.putBack(slices.Concat(parked, ops))
+
 	err := b.commit(g.layer)
 	if err == nil || errors.Is(err, ErrUncertain) { // readers see it either way
 		for field, n := range g.tally {
@@ -100,7 +152,11 @@ func (b *Inbox) commitSome(ops []*inboxOp) {
 		b.streams += g.streams
 		b.mu.Unlock()
 	}
-	b.finish(ops[:n], err)
+	if last := len(ran) - 1; last >= 0 && ran[last].unfinished && err == nil {
+		b.putBack(ran[last:])
+		ran = ran[:last]
+	}
+	b.finish(ran, err)
 }
 
 // commit writes what was written for a sharedCommit.
@@ -146,6 +202,7 @@ type sharedCommit struct {
 
 	tally   map[*uint64]uint64 // what its commit adds to each counter
 	streams int                // that are new, less those forgotten
+	stopped []string           // the keys of streams whose streamed batch was not taken whole
 }
 
 func (g *sharedCommit) over() bool {
@@ -154,6 +211,7 @@ func (g *sharedCommit) over() bool {
 
 // run does one operation. What it writes goes into g.layer when it succeeds.
 func (g *sharedCommit) run(j *inboxOp) {
+	j.parked, j.unfinished = false, false
 	switch {
 	case j.ctx.Err() != nil:
 		j.err = await.Cause(j.ctx) // its caller has gone
@@ -161,6 +219,9 @@ func (g *sharedCommit) run(j *inboxOp) {
 		j.err = g.update(j.update)
 	default:
 		g.batch(j)
+		if j.batch.Streamed && !j.parked && j.reply.Verdict != codec.OutboxTaken {
+			g.stopped = append(g.stopped, markKey(j.from, j.batch.Stream))
+		}
 	}
 }
 
@@ -196,18 +257,20 @@ func (g *sharedCommit) batch(j *inboxOp) {
 	switch {
 	case found:
 	case !in.allowsSome(j.ctx):
-		// Nothing of it will be handled, so there is nothing to remember: what it says of itself
-		// is enough for an answer, by which it gets rid of its messages.
+		// The policy lets this sender send nothing, so it gets no mark. Its batch alone is enough
+		// for an answer, after which it sets its messages aside.
 		j.stranger = true
 		m.last, j.reply.Inbox = batch.First-1, [16]byte{}
 	default:
-		if oldest, j.err = g.claimSlot(j.from); j.err != nil {
+		oldest, j.err = g.claimSlot(j.from)
+		if j.err != nil {
 			return
 		}
 	}
 	defer m.answer(&j.reply)
 	if batch.First > m.last+1 {
 		j.reply.Verdict = codec.OutboxGap
+		j.parked = j.isFresh() && !slices.Contains(g.stopped, key)
 		return
 	}
 	if !m.knows(batch) {
@@ -216,14 +279,7 @@ func (g *sharedCommit) batch(j *inboxOp) {
 	}
 	saved := m.last
 	m.forget(batch.Acked)
-	seq := batch.First
-	for i := range batch.Items {
-		it := &batch.Items[i]
-		if i > 0 && g.over() || len(m.skipped) >= codec.MaxOutboxItems || !g.item(j, &m, seq, it) {
-			break // the sender sends the rest again
-		}
-		seq += max(it.Skip, 1)
-	}
+	g.items(j, &m)
 	if j.stranger || m.last == saved && (found || j.running == nil) { // a handler that goes on needs a mark to commit
 		return
 	}
@@ -232,6 +288,27 @@ func (g *sharedCommit) batch(j *inboxOp) {
 	if !found {
 		g.streams++
 		g.forget(oldest)
+	}
+}
+
+// items settles the items of a batch. The sender repeats those that are left, except that a fresh
+// streamed batch goes on after the commit.
+func (g *sharedCommit) items(j *inboxOp, m *mark) {
+	batch := &j.batch
+	seq := batch.First
+	for i := range batch.Items {
+		if i > 0 && g.over() {
+			if j.isFresh() && !j.stranger {
+				j.unfinished = true
+				batch.First, batch.Items = seq, batch.Items[i:]
+			}
+			return
+		}
+		it := &batch.Items[i]
+		if len(m.skipped) >= codec.MaxOutboxItems || !g.item(j, m, seq, it) {
+			return
+		}
+		seq += max(it.Skip, 1)
 	}
 }
 

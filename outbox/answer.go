@@ -1,0 +1,150 @@
+package outbox
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// answer is the reply to a batch.
+type answer struct {
+	codec.OutboxReply
+	stream codec.OutboxStream
+	last   uint64 // the number of the batch's last item
+	probe  bool
+}
+
+func (a *answer) isComplete() bool { return a.Verdict == codec.OutboxTaken && a.Last >= a.last }
+
+// never is a bit of state.attempts: the handler returned ErrNever. To a release that reads the file,
+// the attempts are used up.
+const never = 1 << 31
+
+// errAnswer says that what a receiver answered cannot be.
+var errAnswer = errors.New("the receiver's answer is invalid")
+
+// applyReply records the results that an answer gives.
+func (c *change) applyReply(q *queue, a *answer) error {
+	o, st, reply := c.o, c.state(q.node), &a.OutboxReply
+	switch {
+	case a.stream != st.stream:
+		return nil // an earlier answer has ended the stream that these numbers belong to
+	case c.diverged(q.node, st, reply):
+		c.newStream(q, st)
+		return nil
+	case reply.Last < st.acked:
+		return c.fellBehind(q, st, reply)
+	case reply.Verdict == codec.OutboxGap:
+		return fmt.Errorf("%w: a gap after %d, and it was sent what follows %d", errAnswer, reply.Last, st.acked)
+	}
+	c.dequeueUpTo(q.node, st, reply)
+	st.inbox = reply.Inbox
+	st.offered = max(st.offered, st.next-1)
+	if reply.Verdict == codec.OutboxFailed && reply.Last+1 <= a.last {
+		if st.failed != reply.Last+1 {
+			st.failed, st.attempts = reply.Last+1, 0
+			c.log(o.quiet.Warn, "the receiver's handler failed", slog.String("peer", q.node), slog.Uint64("seq", st.failed), slog.String("err", reply.Text))
+		}
+		st.attempts++
+		if reply.Note == codec.NoteNever {
+			st.attempts |= never
+		}
+		st.text = reply.Text[:min(len(reply.Text), maxFailText)]
+		c.count(&o.stats.Failures, 1)
+	}
+	c.then(func() {
+		q.rewound, q.peerLostState = false, false
+		if reply.Verdict == codec.OutboxTaken {
+			q.problem = ""
+		}
+	})
+	return nil
+}
+
+// dequeueUpTo removes the messages that the receiver has handled or skipped.
+func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
+	var all []stored
+	for s := range records(c.tx, node, seqKey(st.acked+1)) {
+		if s.Seq == 0 || s.Seq > reply.Last {
+			break
+		}
+		all = append(all, s)
+	}
+	for _, s := range all {
+		if slices.ContainsFunc(reply.Skipped, func(r codec.OutboxRange) bool { return r.From <= s.Seq && s.Seq <= r.To }) {
+			c.setAsideSkipped(s, st, int64(reply.Most))
+		} else {
+			c.dequeue(s)
+			c.count(&c.o.stats.Delivered, 1)
+		}
+	}
+	st.acked = reply.Last
+	if st.failed <= st.acked {
+		st.failed, st.attempts, st.text = 0, 0, ""
+	}
+}
+
+// setAsideSkipped finds out why a message was skipped, and makes it a dead letter.
+func (c *change) setAsideSkipped(s stored, st *state, peerLimit int64) {
+	r, _ := s.decode()
+	switch it := r.item(0); {
+	case tooLarge(&it, c.o.ownLimit.Load()):
+		c.setAside(s, Failed, fmt.Sprintf("its %d bytes are more than this node sends now", len(r.body)))
+	case peerLimit > 0 && tooLarge(&it, peerLimit):
+		c.setAside(s, Failed, fmt.Sprintf("its %d bytes are more than %s takes", len(r.body), s.Node))
+	case s.Seq != st.failed:
+		c.setAside(s, Expired, "its time to live ended before it could be handled")
+	case st.attempts&never != 0:
+		c.setAside(s, Failed, "its handler rejected it for good: "+st.text)
+	case int64(st.attempts) >= c.o.cfg.nodeAttempts:
+		c.setAside(s, Failed, fmt.Sprintf("its handler failed %d times: %s", st.attempts, st.text))
+	default:
+		c.setAside(s, Expired, "its time to live ended; its handler had failed: "+st.text)
+	}
+}
+
+// diverged reports whether the receiver has had another message under a number of this
+// stream: then the file here is an older copy that has been written to since.
+func (c *change) diverged(node string, st *state, reply *codec.OutboxReply) bool {
+	if reply.Last > st.offered || reply.Verdict == codec.OutboxDiverged {
+		return true
+	}
+	r, err := queued(c.tx, ID{node, reply.Last}).decode()
+	return err == nil && reply.Check != 0 && reply.Check != codec.OutboxCheck(new(r.item(0)))
+}
+
+// newStream begins a stream anew, with what is in the queue.
+func (c *change) newStream(q *queue, st *state) {
+	st.stream = newStream()
+	st.failed, st.attempts, st.text = 0, 0, ""
+	st.inbox = [16]byte{} // which has acknowledged nothing of this stream
+	c.then(func() { q.rewound, q.peerLostState, q.rewindTo = true, false, 0 })
+	c.count(&c.o.stats.Diverged, 1)
+	c.log(c.o.quiet.Error, "this outbox is an older copy of what the receiver knows; messages that were delivered since it was made are delivered again",
+		slog.String("peer", q.node))
+}
+
+// fellBehind is for a receiver that knows less than it has acknowledged.
+func (c *change) fellBehind(q *queue, st *state, reply *codec.OutboxReply) error {
+	if q.rewound && q.rewindTo == reply.Last {
+		if reply.Verdict != codec.OutboxGap {
+			return nil // its commit was due before it came to the skip, which the next batch repeats
+		}
+		return fmt.Errorf("%w: it knows of %d, and was told to skip what follows", errAnswer, reply.Last)
+	}
+	// state.inbox changes only when a batch is taken. Otherwise the next process would mistake
+	// a new inbox for one that has lost messages.
+	lost := st.inbox == reply.Inbox
+	c.then(func() { q.rewound, q.peerLostState, q.rewindTo = true, lost, reply.Last })
+	if missing := st.acked - reply.Last; lost {
+		c.count(&c.o.stats.Missed, missing)
+		c.log(c.o.quiet.Error, "the receiver has lost messages that it had acknowledged: its file was replaced by an older one, or it has forgotten this node",
+			slog.String("peer", q.node), slog.Uint64("messages", missing))
+	} else {
+		c.log(c.o.quiet.Warn, "the receiver has a new inbox", slog.String("peer", q.node))
+	}
+	return nil
+}

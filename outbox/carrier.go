@@ -1,0 +1,130 @@
+package outbox
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// carrier takes batches to one receiver, and returns their answers in order. *unicast.Pipeline is one,
+// and documents the methods.
+type carrier interface {
+	Protocol() int
+	HasRoom() bool
+	BatchSize() int
+	Send(ctx context.Context, body []byte) error
+	Ready() <-chan struct{}
+	Receive() ([]byte, error)
+	Close()
+}
+
+// messengerOf returns s if it is a Messenger. A type that only embeds one may have a RequestReserved
+// of its own, which a pipeline would bypass.
+func messengerOf(s Sender) *unicast.Messenger {
+	m, _ := s.(*unicast.Messenger)
+	return m
+}
+
+// openCarrier returns a carrier to the receiver of q.
+func (o *Outbox) openCarrier(q *queue) (carrier, error) {
+	if o.mail == nil {
+		return &plainCarrier{sender: o.sender, q: q}, nil
+	}
+	p, err := o.mail.Pipeline(o.delivering, q.node, reservedTopic)
+	if err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// timeFor returns the limit for a small request that node holds for up to d.
+func (o *Outbox) timeFor(node string, d time.Duration) time.Duration {
+	if o.mail == nil {
+		return d
+	}
+	const roundTrips = 5 // it may have to connect first
+	return d + roundTrips*o.mail.RoundTrip(node)
+}
+
+// plainCarrier carries one batch at a time by any Sender.
+//
+// A Sender does not say whether a request is moving or stuck. So each request has a time limit,
+// which doubles whenever it ends one.
+type plainCarrier struct {
+	sender Sender
+	q      *queue
+
+	answer []byte
+	err    error
+}
+
+func (*plainCarrier) Protocol() int  { return 0 }
+func (*plainCarrier) HasRoom() bool  { return false }
+func (*plainCarrier) BatchSize() int { return batchBytes }
+func (*plainCarrier) Close()         {}
+
+// Send waits for the answer, and keeps it for Receive.
+func (c *plainCarrier) Send(ctx context.Context, body []byte) error {
+	const maxDoublings = 7 // about an hour
+	limit := attemptTimeout << c.q.timeouts
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	began := time.Now()
+	c.answer, c.err = c.sender.RequestReserved(ctx, c.q.node, reservedTopic, body)
+	switch {
+	case c.err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
+		c.q.timeouts = min(c.q.timeouts+1, maxDoublings)
+	case c.err == nil && time.Since(began) < limit/4:
+		c.q.timeouts = max(c.q.timeouts-1, 0)
+	}
+	return nil
+}
+
+var alwaysReady = func() chan struct{} {
+	c := make(chan struct{})
+	close(c)
+	return c
+}()
+
+func (*plainCarrier) Ready() <-chan struct{}     { return alwaysReady }
+func (c *plainCarrier) Receive() ([]byte, error) { return c.answer, c.err }
+
+// batchMemory is the memory of all batches in flight.
+type batchMemory struct {
+	mu      sync.Mutex
+	account budget.Account
+	freed   await.Bell
+}
+
+// open makes the batches a part of the node's budget. Without a Messenger they have a fixed limit.
+func (m *batchMemory) open(mail *unicast.Messenger) {
+	if mail != nil {
+		m.account = mail.Budget().Account(0)
+	} else {
+		m.account = (*budget.Budget)(nil).Account(64 * batchBytes)
+	}
+}
+
+// take reports whether there is room for a batch. A small one always fits, so that large batches
+// to slow receivers hold up no probe and no short message.
+func (m *batchMemory) take(bytes int) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if bytes > firstBytes && !m.account.Fits(bytes) {
+		return false
+	}
+	m.account.Force(bytes)
+	return true
+}
+
+func (m *batchMemory) give(bytes int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.account.Give(bytes)
+	m.freed.Ring()
+}

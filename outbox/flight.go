@@ -1,0 +1,355 @@
+package outbox
+
+import (
+	"cmp"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const (
+	// streamingProtocol is the level from which a receiver reads streamed batches; see codec.OutboxBatch.
+	streamingProtocol = 3
+
+	// maxFlightBytes is below the share that an Inbox of the default size has for one sender.
+	maxFlightBytes = 7 << 20
+
+	// leadTime is how much work may wait at the receiver. It is well below freshTime, after which the receiver discards it.
+	leadTime = freshTime / 4
+)
+
+// linkState is what the deliveries of a queue have learnt about the way to its receiver.
+// The goroutine that delivers owns it.
+type linkState struct {
+	carrier   carrier        // nil: the last one has failed; an idle one holds no connection
+	carrierAt codec.Endpoint // of the receiver, when the carrier was opened
+
+	// steady says that the receiver has taken all of the latest batch. Only then are batches streamed,
+	// since those behind one that is not taken are wasted.
+	steady bool
+
+	budget   int // bytes of the next batch, or of all in flight while they are streamed; 0: no limit
+	withheld int // of maxFlightBytes, after the receiver has had no room
+	timeouts int // see plainCarrier
+
+	roundTrip     time.Duration
+	roundTripRead time.Time
+}
+
+// flight is one attempt to deliver: a single batch, or streamed batches for as long as the receiver takes
+// all of each. The next ones travel while the receiver commits one, and while this node records the answer.
+type flight struct {
+	*Outbox
+	q        *queue
+	streamed bool
+
+	batches  []*batch // in flight, oldest first
+	bytes    int      // of these
+	latest   *batch   // that was sent
+	answered int      // bytes
+
+	// An answer covers all earlier ones, so only the latest waits for the commit that is under way.
+	recording  *op
+	unrecorded *answer
+}
+
+// attempt sends batches, records their answers and returns the last one.
+// With collect it only asks for the result of a handler that has ended.
+func (o *Outbox) attempt(q *queue, collect bool) (last answer, err error) {
+	if err := o.offer(q); err != nil {
+		return last, err
+	}
+	if err := o.connect(q); err != nil {
+		o.countUnanswered(err)
+		return last, err
+	}
+	f := &flight{Outbox: o, q: q, streamed: q.steady && q.carrier.Protocol() >= streamingProtocol}
+	first, err := f.firstBatch(collect)
+	if err != nil {
+		return last, err
+	}
+	if first.body == nil {
+		return last, o.do(o.ctx, func(c *change) error { c.verifyQueue(q.node); return nil })
+	}
+	o.setFlying(q, true)
+	defer o.setFlying(q, false)
+
+	last, err = f.run(first)
+	f.land(err)
+	q.steady = err == nil && last.isComplete() && !collect && last.Inbox != [16]byte{}
+
+	// The complete answers are recorded first, since an incomplete one is judged by what they have acknowledged.
+	recordErr := f.finishRecording()
+	switch {
+	case err != nil || recordErr != nil:
+		q.steady = false
+		return last, cmp.Or(err, recordErr)
+	case last.isComplete():
+		return last, nil
+	case last.Verdict == codec.OutboxDamaged:
+		o.quiet.Error("the receiver's mark of this outbox is damaged", slog.String("peer", q.node))
+		last.Text = "the receiver's mark of this outbox is damaged; Inbox.Forget there resets it"
+		return last, nil
+	}
+	f.unrecorded = new(last)
+	return last, f.finishRecording()
+}
+
+// connect gives q a carrier to the present instance of its receiver.
+func (o *Outbox) connect(q *queue) (err error) {
+	o.mu.Lock()
+	at, rewound := o.online[q.node], q.rewound
+	o.mu.Unlock()
+	if at != q.carrierAt {
+		q.carrier, q.carrierAt = nil, at
+		q.steady = false
+	}
+	q.steady = q.steady && !rewound
+	if q.carrier == nil {
+		q.carrier, err = o.openCarrier(q)
+	}
+	return err
+}
+
+func (o *Outbox) setFlying(q *queue, flying bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	q.flying, q.landed = flying, time.Now()
+}
+
+func (o *Outbox) countUnanswered(err error) {
+	if !errors.Is(err, unicast.ErrBusy) {
+		o.count(&o.stats.Unanswered, 1)
+	}
+}
+
+// firstBatch builds the batch that follows the acknowledged messages. It waits for memory.
+func (f *flight) firstBatch(collect bool) (*batch, error) {
+	spec := f.spec()
+	// A released receiver would take a failure for reported when it has answered an empty batch.
+	spec.empty = collect && f.q.carrier.Protocol() >= streamingProtocol
+	for {
+		freed := f.memory.freed.Next()
+		b, err := f.nextBatch(f.q, spec)
+		if err != errNoMemory {
+			return b, err
+		}
+		select {
+		case <-freed:
+		case <-f.delivering.Done():
+			return nil, f.delivering.Err()
+		}
+	}
+}
+
+// spec describes the next batch.
+func (f *flight) spec() batchSpec {
+	q := f.q
+	spec := batchSpec{streamed: f.streamed, after: f.latest, limit: q.budget}
+	if f.streamed {
+		spec.limit = max(f.window()/2, firstBytes)
+	}
+	if q.carrier.Protocol() >= streamingProtocol {
+		spec.limit = min(cmp.Or(spec.limit, batchBytes), q.carrier.BatchSize())
+	}
+	return spec
+}
+
+// window returns how many bytes the receiver's handler and memory allow in flight. The carrier judges the link.
+func (f *flight) window() int {
+	return min(cmp.Or(f.q.budget, maxFlightBytes), maxFlightBytes-f.q.withheld)
+}
+
+// run sends first and the batches behind it. It returns when all are answered, or at the first
+// answer that is not complete.
+func (f *flight) run(first *batch) (last answer, err error) {
+	if err := f.send(first); err != nil {
+		return last, err
+	}
+	for len(f.batches) > 0 || f.recording != nil {
+		var answered, recorded <-chan struct{}
+		if len(f.batches) > 0 {
+			answered = f.q.carrier.Ready()
+		}
+		if f.recording != nil {
+			recorded = f.recording.done
+		}
+		// Answers come before further batches, since the pace is measured by when they are taken.
+		if !isClosed(answered) && !isClosed(recorded) {
+			sent, err := f.sendAhead()
+			if err != nil {
+				return last, err
+			}
+			if sent {
+				continue
+			}
+		}
+
+		select {
+		case <-answered:
+			last, err = f.receive()
+			if err != nil || !last.isComplete() {
+				return last, err
+			}
+			f.unrecorded = new(last)
+		case <-recorded:
+			if err := f.endRecording(); err != nil {
+				return last, err
+			}
+		case <-f.q.grown:
+		case <-f.delivering.Done():
+			return last, f.delivering.Err()
+		}
+		if err := f.startRecording(); err != nil {
+			return last, err
+		}
+	}
+	return last, nil
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// sendAhead sends one more streamed batch, if there are messages and room for it.
+func (f *flight) sendAhead() (sent bool, err error) {
+	if !f.streamed || !f.hasRoom() {
+		return false, nil
+	}
+	b, err := f.nextBatch(f.q, f.spec())
+	if err != nil || b.body == nil {
+		return false, nil // the first batch of the next flight meets what is wrong
+	}
+	return true, f.send(b)
+}
+
+func (f *flight) hasRoom() bool {
+	switch {
+	case len(f.batches) == 0:
+		return true
+	case !f.q.carrier.HasRoom():
+		return false
+	case len(f.batches) == 1 && f.q.withheld == 0:
+		return f.bytes <= maxFlightBytes/2 // the link has work while one is answered, whatever the budget
+	}
+	return f.bytes+f.spec().limit <= f.window()
+}
+
+func (f *flight) send(b *batch) error {
+	f.count(&f.stats.Batches, 1)
+	b.sent, b.answeredBefore = time.Now(), f.answered
+	f.batches = append(f.batches, b)
+	f.bytes += len(b.body)
+	f.latest = b
+	return f.noteFailure(b, f.q.carrier.Send(f.delivering, b.body))
+}
+
+// noteFailure counts err, which may be nil, and returns it.
+func (f *flight) noteFailure(b *batch, err error) error {
+	if err == nil {
+		return nil
+	}
+	if limit, ok := errors.AsType[*codec.LimitError](err); ok && limit.Size == len(b.body) {
+		f.ownLimit.Store(int64(limit.Limit)) // for the next batch; a reply may have been too large, too
+	}
+	f.countUnanswered(err)
+	return err
+}
+
+// receive takes the answer to the oldest batch, and learns the pace from it.
+func (f *flight) receive() (a answer, err error) {
+	q, b := f.q, f.batches[0]
+	reply, err := q.carrier.Receive()
+	if err == nil {
+		a.OutboxReply, err = codec.ParseOutboxReply(reply)
+	}
+	if err != nil {
+		return answer{}, f.noteFailure(b, err)
+	}
+	a.stream, a.last, a.probe = b.stream, b.last, b.probe
+
+	f.batches[0] = nil
+	f.batches = f.batches[1:]
+	f.bytes -= len(b.body)
+	f.answered += len(b.body)
+	f.memory.give(len(b.body))
+	f.mu.Lock()
+	q.peerLimit, q.limitOf = cmp.Or(int64(a.Most), codec.MaxBody), b.at
+	f.mu.Unlock()
+
+	if !a.isComplete() || q.carrier.Protocol() < streamingProtocol {
+		q.budget = b.nextBudget(q.budget, a.Last)
+		return a, nil
+	}
+	// What the receiver gets through in two round trips keeps the link busy, and a little more keeps its handler busy.
+	rate := float64(f.answered-b.answeredBefore) / max(time.Since(b.sent), time.Microsecond).Seconds()
+	span := 2*f.roundTrip() + leadTime
+	q.budget = int(min(max(rate*span.Seconds(), firstBytes), maxFlightBytes))
+	q.withheld = max(q.withheld-len(b.body)/16, 0)
+	return a, nil
+}
+
+// roundTrip returns the round trip to the receiver. Asking takes system calls, so the answer lasts a while.
+func (f *flight) roundTrip() time.Duration {
+	q := f.q
+	if time.Since(q.roundTripRead) > 100*time.Millisecond {
+		q.roundTrip, q.roundTripRead = f.mail.RoundTrip(q.node), time.Now()
+	}
+	return q.roundTrip
+}
+
+// land abandons the batches that are still in flight. The receiver may get them, and takes them for late copies.
+func (f *flight) land(err error) {
+	q := f.q
+	if errors.Is(err, unicast.ErrBusy) && len(f.batches) > 1 {
+		q.withheld = max(q.withheld, maxFlightBytes-f.bytes/2)
+	}
+	if err != nil || len(f.batches) > 0 {
+		q.carrier.Close()
+		q.carrier = nil
+	}
+	f.memory.give(f.bytes)
+}
+
+// startRecording begins the commit of the latest answer, unless one is under way.
+func (f *flight) startRecording() error {
+	a := f.unrecorded
+	if a == nil || f.recording != nil {
+		return nil
+	}
+	f.unrecorded = nil
+	p := &op{apply: func(c *change) error { return c.applyReply(f.q, a) }}
+	if err := f.submit(p); err != nil {
+		return err
+	}
+	f.recording = p
+	return nil
+}
+
+// endRecording waits for the commit that is under way.
+func (f *flight) endRecording() error {
+	p := f.recording
+	f.recording = nil
+	return f.awaitOp(f.ctx, p)
+}
+
+// finishRecording returns when all answers so far are on disk.
+func (f *flight) finishRecording() error {
+	for f.recording != nil || f.unrecorded != nil {
+		if err := f.startRecording(); err != nil {
+			return err
+		}
+		if err := f.endRecording(); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,292 @@
+package outbox_test
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// pair is an outbox at "a" and its receiver "b". The receiver's effect checks that messages come in order, each once.
+type pair struct {
+	*parleytest.Cluster
+	t       *testing.T
+	dirs    map[string]string
+	inbox   outbox.InboxConfig
+	work    func(ctx context.Context, m outbox.Message) error // before the effect; may be nil
+	out     *outbox.Outbox
+	in      *outbox.Inbox
+	mail    *unicast.Messenger // of a
+	handled atomic.Int64       // calls of the handler that succeeded
+}
+
+func onPair(t *testing.T, test func(*testing.T, *pair)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		p := &pair{Cluster: parleytest.New(t), t: t, dirs: map[string]string{"a": t.TempDir(), "b": t.TempDir()}}
+		p.start("a")
+		test(t, p)
+	})
+}
+
+func (p *pair) start(name string) {
+	cfg := parley.Config{Name: name, DataDir: p.dirs[name], Inbox: p.inbox, Logger: slog.New(slog.DiscardHandler)}
+	outbox.WithoutSync(&cfg.Outbox, &cfg.Inbox)
+	if name == "a" {
+		n := p.Start(cfg)
+		p.out, p.mail = n.Outbox, n.Mail
+		return
+	}
+	cfg.InboxHandler = outbox.HandlerFunc(p.handle)
+	p.in = p.Start(cfg).Inbox
+}
+
+func (p *pair) handle(ctx context.Context, tx *outbox.Tx, m outbox.Message) error {
+	if p.work != nil {
+		if err := p.work(ctx, m); err != nil {
+			return err
+		}
+	}
+	last, count := effectOf(tx)
+	if m.Seq <= last {
+		p.t.Errorf("message %d after %d", m.Seq, last)
+	}
+	p.handled.Add(1)
+	return tx.Put("effects", []byte("all"), binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, m.Seq), count+1))
+}
+
+func effectOf(tx *outbox.Tx) (last, count uint64) {
+	if v := tx.Get("effects", []byte("all")); v != nil {
+		return binary.BigEndian.Uint64(v), binary.BigEndian.Uint64(v[8:])
+	}
+	return 0, 0
+}
+
+// put stores messages for b. Many callers share their commits.
+func (p *pair) put(count, size int) {
+	var wg sync.WaitGroup
+	body := make([]byte, size)
+	for range count {
+		wg.Go(func() {
+			if _, err := p.out.Put(p.t.Context(), "b", "t", body, outbox.Options{}); err != nil {
+				p.t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// flush waits for the delivery, and checks the number of effects.
+func (p *pair) flush(effects int) {
+	p.t.Helper()
+	ctx, cancel := context.WithTimeout(p.t.Context(), time.Hour)
+	defer cancel()
+	if err := p.out.Flush(ctx); err != nil {
+		p.t.Fatalf("%v; %+v", err, p.out.Receivers())
+	}
+	_ = p.in.View(func(tx *outbox.Tx) error {
+		if _, count := effectOf(tx); count != uint64(effects) {
+			p.t.Errorf("%d effects, want %d", count, effects)
+		}
+		return nil
+	})
+	synctest.Wait()
+	if used := p.mail.Budget().Used(); used != 0 {
+		p.t.Errorf("%d bytes of the budget are still taken", used)
+	}
+}
+
+// deliver delivers a backlog over link. It returns the time, and the traffic as a multiple of the payload.
+func (p *pair) deliver(link parleytest.Link, count, size int) (took time.Duration, traffic float64) {
+	p.t.Helper()
+	p.start("b")
+	p.SetLink("a", "b", link)
+	began, before := time.Now(), p.Traffic()
+	p.put(count, size)
+	p.flush(count)
+	took, traffic = time.Since(began), float64(p.Traffic()-before)/float64(count*size)
+	p.t.Logf("%v, %.2f times the bytes, %d batches", took, traffic, p.out.Stats().Batches)
+	return took, traffic
+}
+
+func timeOnLink(link parleytest.Link, bytes int) time.Duration {
+	return time.Duration(float64(8*bytes) / float64(link.Rate) * float64(time.Second))
+}
+
+func TestBacklogFillsAFarLink(t *testing.T) {
+	for _, roundTrip := range []time.Duration{30 * time.Millisecond, 120 * time.Millisecond} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			onPair(t, func(t *testing.T, p *pair) {
+				const count, size = 2000, 4 << 10
+				link := parleytest.Link{RoundTrip: roundTrip, Rate: 40e6}
+				took, traffic := p.deliver(link, count, size)
+				if took > timeOnLink(link, count*size)*11/10+14*roundTrip || traffic > 1.05 {
+					t.Fail()
+				}
+			})
+		})
+	}
+}
+
+func TestBacklogCrossesAThinLinkOnce(t *testing.T) {
+	for _, c := range []struct{ count, size int }{{40, 60 << 10}, {2, 1 << 20}, {1000, 1 << 10}} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			onPair(t, func(t *testing.T, p *pair) {
+				took, traffic := p.deliver(thinLink, c.count, c.size)
+				if took > timeOnLink(thinLink, c.count*c.size)*13/10 || traffic > 1.15 {
+					t.Fail()
+				}
+			})
+		})
+	}
+}
+
+func TestSlowHandlerGetsFewMessagesTwice(t *testing.T) {
+	for _, c := range []struct {
+		each        time.Duration
+		count, size int
+	}{{time.Millisecond, 2000, 1 << 10}, {50 * time.Millisecond, 100, 4 << 10}, {5 * time.Second, 5, 200 << 10}} {
+		t.Run(c.each.String(), func(t *testing.T) {
+			onPair(t, func(t *testing.T, p *pair) {
+				p.work = func(context.Context, outbox.Message) error {
+					time.Sleep(c.each)
+					return nil
+				}
+				took, traffic := p.deliver(parleytest.Link{RoundTrip: 120 * time.Millisecond}, c.count, c.size)
+				if took > time.Duration(c.count)*c.each*12/10+2*time.Second || traffic > 1.3 {
+					t.Fail()
+				}
+			})
+		})
+	}
+}
+
+func TestFailureAmongStreamedBatchesKeepsTheOrder(t *testing.T) {
+	onPair(t, func(t *testing.T, p *pair) {
+		calls := make(map[uint64]int)
+		p.work = func(_ context.Context, m outbox.Message) error {
+			calls[m.Seq]++
+			switch {
+			case m.Seq == 300 && calls[m.Seq] < 3:
+				return errors.New("not yet")
+			case m.Seq == 600:
+				return outbox.ErrNever
+			}
+			return nil
+		}
+		p.start("b")
+		p.SetLink("a", "b", parleytest.Link{RoundTrip: 50 * time.Millisecond, Rate: 20e6})
+		p.put(1000, 1<<10)
+		p.flush(999)
+		if st := p.out.Stats(); st.Failures != 3 || st.Delivered != 999 || calls[300] != 3 || calls[600] != 1 {
+			t.Errorf("%d and %d calls; %+v", calls[300], calls[600], st)
+		}
+	})
+}
+
+func TestMessageRemovedBehindAStuckOneIsNotHandled(t *testing.T) {
+	for _, concurrent := range []bool{false, true} {
+		t.Run(fmt.Sprint("concurrent ", concurrent), func(t *testing.T) {
+			onPair(t, func(t *testing.T, p *pair) {
+				p.inbox.Concurrent = concurrent
+				p.work = func(_ context.Context, m outbox.Message) error {
+					if m.Seq == 300 {
+						time.Sleep(time.Minute)
+					}
+					return nil
+				}
+				p.start("b")
+				p.SetLink("a", "b", parleytest.Link{RoundTrip: 50 * time.Millisecond})
+				p.put(500, 1<<10)
+				time.Sleep(30 * time.Second)
+				for _, seq := range []uint64{301, 400} {
+					if _, err := p.out.Remove(t.Context(), outbox.ID{Node: "b", Seq: seq}); err != nil {
+						t.Fatal(err)
+					}
+				}
+				p.flush(498)
+			})
+		})
+	}
+}
+
+func TestSmallInboxSlowsAStreamingSender(t *testing.T) {
+	onPair(t, func(t *testing.T, p *pair) {
+		p.inbox.MaxWaiting = 128 << 10
+		p.work = func(context.Context, outbox.Message) error {
+			time.Sleep(time.Millisecond)
+			return nil
+		}
+		if _, traffic := p.deliver(parleytest.Link{RoundTrip: 50 * time.Millisecond}, 1500, 4<<10); traffic > 1.5 {
+			t.Fail()
+		}
+	})
+}
+
+func TestKillsAmongStreamedBatchesLoseAndRepeatNoEffect(t *testing.T) {
+	onPair(t, func(t *testing.T, p *pair) {
+		const count = 3000
+		p.work = func(context.Context, outbox.Message) error {
+			time.Sleep(time.Millisecond / 2)
+			return nil
+		}
+		p.SetLinks(parleytest.Link{RoundTrip: 30 * time.Millisecond, Rate: 20e6})
+		p.put(count, 1<<10)
+		p.start("b")
+		random := testwait.Rand(t.Name())
+		for round := range int64(6) {
+			for until := 400*round + random.Int64N(400); p.handled.Load() < until; {
+				time.Sleep(time.Millisecond)
+			}
+			name := []string{"a", "b"}[random.IntN(2)]
+			p.Kill(name)
+			p.start(name)
+		}
+		p.flush(count)
+	})
+}
+
+// wrapped is a program's own Sender around a Messenger.
+type wrapped struct {
+	*unicast.Messenger
+	calls atomic.Int64
+}
+
+func (w *wrapped) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
+	w.calls.Add(1)
+	return w.Messenger.RequestReserved(ctx, node, topic, body)
+}
+
+func TestOwnSenderGetsAllBatchesAndTimeForThem(t *testing.T) {
+	onPair(t, func(t *testing.T, p *pair) {
+		n := p.Start(parley.Config{Name: "own", Logger: slog.New(slog.DiscardHandler)})
+		sender := &wrapped{Messenger: n.Mail}
+		cfg := outbox.Config{Logger: slog.New(slog.DiscardHandler)}
+		outbox.WithoutSync(&cfg, new(outbox.InboxConfig))
+		out, err := outbox.Open(t.TempDir(), sender, n.Cluster, cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer out.Close()
+		p.out = out
+		p.start("b")
+		p.SetLink("own", "b", thinLink)
+		p.put(2, 1<<20) // each takes over 40 s
+		p.flush(2)
+		if calls, batches := sender.calls.Load(), out.Stats().Batches; calls != int64(batches) || calls > 6 {
+			t.Errorf("%d calls for %d batches", calls, batches)
+		}
+	})
+}
