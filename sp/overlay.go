@@ -3,6 +3,8 @@ package sp
 import (
 	"sync/atomic"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/budget"
 )
 
 // Offer queues head and body as one message, if that needs no waiting and the message is small.
@@ -75,6 +77,9 @@ func (r *RequestConn) RTT() time.Duration { return r.c.pipe.rtt() }
 type Overlay struct {
 	// AnyPace treats all peers as StallTimeout treats authenticated ones.
 	AnyPace bool
+
+	// Budget, if not nil, is the parent of the queues for sending. QueueBytes stays the limit of each.
+	Budget *budget.Budget
 
 	// Early lets DialRequestConn return a round trip before a far listener has admitted the connection, if TLS
 	// has authenticated it. See [RequestConn.Admitted].

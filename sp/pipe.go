@@ -47,6 +47,9 @@ func newPipe(conn net.Conn, peer peerInfo, set *settings, freeSlot func()) *pipe
 		progress, _ := tcp.Progress(stream.Underlying(conn))
 		return progress.Acknowledged
 	}
+	if set.overlay.Budget != nil {
+		p.out.Share(set.overlay.Budget)
+	}
 	if set.overlay.AnyPace || peer.name != "" {
 		p.in.AllowSlowPeer()
 		p.out.AllowSlowPeer()

@@ -1,6 +1,9 @@
 package sp
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"net"
 	"time"
 
@@ -37,6 +40,22 @@ func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
 	}
 	progress.Pending += int(end - written)
 	return progress, end
+}
+
+// ErrInTransit is part of the error of a large request whose time ended while the link had not yet carried all of
+// it. The link is slow or cut. The rest may still arrive, and the request be handled.
+var ErrInTransit = errors.New("still on its way")
+
+// withTransit adds ErrInTransit to the error of a request of size bytes that was given up, if that applies.
+func (r *RequestConn) withTransit(err error, c *call, size int) error {
+	if size <= stream.InPlace || !errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	progress, end := r.c.pipe.progressAndEnd()
+	if missing := min(progress.Pending-int(end-c.endOffset.Load()), size); missing > 0 {
+		return fmt.Errorf("%w with %d %% of the request %w", err, max(100*missing/size, 1), ErrInTransit)
+	}
+	return err
 }
 
 // maxRoundTrip bounds the round trip that lengthens a handshake, since a peer can feign any.

@@ -177,7 +177,7 @@ func (r *RequestConn) do(ctx context.Context, x *Exchange, declinable bool) erro
 		r.c.pipe.out.Reclaim(c.endOffset.Load(), 0)
 	}
 	if err != nil {
-		return err
+		return r.withTransit(err, c, len(x.Body))
 	}
 	x.Reply, x.Node, x.Remote = c.reply, r.c.pipe.peer.node, r.c.pipe.remote
 	return nil

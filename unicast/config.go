@@ -63,7 +63,7 @@ type Config struct {
 	// for unread replies; at the limit reading pauses. Default 8 MiB.
 	QueueBytes int
 
-	// MemoryBytes is the memory for all windows and queues of the node's streams, topics and batches together.
+	// MemoryBytes is the memory for all windows and queues of the node's connections, streams, topics and outbox.
 	// None of them gets more than what is still free, so slow peers leave room for the others. Default 512 MiB.
 	MemoryBytes int
 
@@ -189,7 +189,7 @@ func (c *Config) sp() sp.Config {
 		Logger:       c.Logger,
 	}
 	underlay.SP(&cfg, c.network)
-	return cfg.WithOverlay(sp.Overlay{AnyPace: true})
+	return cfg
 }
 
 // stallTimeout is how long a peer may pause within a message. TCP can need that on a full link with large buffers.

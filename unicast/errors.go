@@ -110,6 +110,10 @@ var (
 	// The Outcome is [Unknown].
 	ErrNoResult = errors.New("no result")
 
+	// ErrInTransit means that a call's time ended while the link had not yet carried all of its large body. The link is
+	// slow or cut. The Outcome is [Unknown], since the rest may still arrive.
+	ErrInTransit = sp.ErrInTransit
+
 	// ErrIdentity means that the peer failed to authenticate as the node, or rejected this
 	// node's certificate. Nothing was sent. The cause may be an *identity.PeerError.
 	ErrIdentity = sp.ErrIdentity

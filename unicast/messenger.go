@@ -121,7 +121,7 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	m.log = cfg.Logger
 	m.quiet = quiet.New(cfg.Logger)
 	m.pool = peer.NewPool(peer.Config{
-		Directory: dir, SP: cfg.sp(), Network: cfg.network, Relay: cfg.Relay == RelayOn, FitWindow: cfg.fitWindow,
+		Directory: dir, SP: cfg.sp(), Overlay: m.overlay(), Network: cfg.network, Relay: cfg.Relay == RelayOn, FitWindow: cfg.fitWindow,
 		MaxMessage: cfg.MaxMessage, InFlight: cfg.InFlight, MaxConnections: cfg.MaxConnections,
 		IdleTimeout: cfg.IdleTimeout, Heartbeat: cfg.Heartbeat, RestartWait: cfg.RestartWait,
 		NextID: m.nextID, NextPushID: m.nextPushID, CallNumbers: m.shared.callNumbers, Lost: m.counters.losses.lost,
@@ -158,12 +158,12 @@ func (m *Messenger) listen() error {
 	if x, ok := m.handler.(*Mux); ok {
 		m.warnOfForeignWildcards(x)
 	}
-	cfg := m.cfg.sp()
-	pull, _ := sp.NewPuller(m.onPush, cfg) // cfg has been checked
+	cfg, overlay := m.cfg.sp(), m.overlay()
+	pull, _ := sp.NewPuller(m.onPush, cfg.WithOverlay(overlay)) // cfg has been checked
 	if m.cfg.level >= 3 {
-		cfg = cfg.WithOverlay(sp.Overlay{AnyPace: true, OnTunnel: m.onTunnel})
+		overlay.OnTunnel = m.onTunnel
 	}
-	rep, _ := sp.NewReplier(m.onRequest, cfg)
+	rep, _ := sp.NewReplier(m.onRequest, cfg.WithOverlay(overlay))
 	err := cmp.Or(m.listenAt(ServiceRep, "requests", rep.Socket, m.cfg.RepPort), m.listenAt(ServicePull, "pushes", pull.Socket, m.cfg.PullPort))
 	if err == nil && m.cfg.Plain == PlainOn {
 		err = m.listenPlain()
@@ -180,6 +180,9 @@ func (m *Messenger) listen() error {
 	}
 	return nil
 }
+
+// overlay returns what all connections between nodes have in common.
+func (m *Messenger) overlay() sp.Overlay { return sp.Overlay{AnyPace: true, Budget: m.budget} }
 
 // listenAt makes s the endpoint of a service. Close closes s, also after an error.
 func (m *Messenger) listenAt(service, what string, s *sp.Socket, port int) error {

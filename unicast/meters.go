@@ -33,6 +33,7 @@ func (m *Messenger) Usage() []meter.Limit {
 	streams, windows := len(m.streams.live), m.streams.granted
 	m.streams.mu.Unlock()
 	return []meter.Limit{
+		meter.Bytes("memory_bytes", m.budget.Used(), m.budget.Limit(), "Config.Mail.MemoryBytes"),
 		meter.Count("outgoing_connections", u.Connections, m.cfg.MaxConnections, "Config.Mail.MaxConnections"),
 		meter.Count("incoming_connections", incoming, maxIncoming, ""),
 		meter.Count("relayed_connections", u.Splices, peer.MaxSplices, ""),

@@ -31,7 +31,7 @@ const plainWait = time.Minute
 
 // listenPlain opens the plain endpoints, which carry bodies only.
 func (m *Messenger) listenPlain() error {
-	cfg := m.cfg.sp().WithOverlay(sp.Overlay{})
+	cfg := m.cfg.sp()
 	cfg.StallTimeout = 0 // strangers must keep the usual pace
 	cfg.MaxMessage, cfg.InFlight, cfg.TotalBytes = m.cfg.MaxMessage, m.cfg.InFlight, plainBytes
 	cfg.Identity = nil // such programs have no certificates

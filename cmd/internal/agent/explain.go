@@ -127,6 +127,8 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		return api.CodeBusy, "the cluster's gossip has no room for it now", api.Advise("try again in a moment, or use %s, which does not go by gossip", api.OptionReliable)
 	case errors.Is(err, unicast.ErrBusy):
 		return api.CodeBusy, reason(err), api.Advise("try again in a moment")
+	case errors.Is(err, unicast.ErrInTransit):
+		return api.CodeTimeout, "the message was still on its way when the time was over", api.Advise("the link is slow or cut; give it a longer %s, or use %s", api.OptionTimeout, api.Command("cp"))
 	case errors.As(err, &remote):
 		return api.CodeTimeout, "its handler did not finish in time", api.Advise("it may need a longer %s", api.OptionTimeout)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(ctx.Err(), context.DeadlineExceeded):

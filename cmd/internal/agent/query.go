@@ -52,6 +52,7 @@ func parseQuery(body []byte) (kind, topic, group string, ok bool) {
 
 const (
 	queryTimeout = 2 * time.Second
+	queryTrips   = 4                      // a far peer gets so many round trips, enough for a new connection
 	queryPause   = 100 * time.Millisecond // between the queries of a call that waits for a listener
 	trustYes     = time.Second            // a stream of pushes costs one query in this time
 	trustSilence = 30 * time.Second       // a peer that does not say delays one call in this time
@@ -136,7 +137,8 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *h
 	if !to.Wait && state.instance == peer.Instance && time.Now().Before(state.until) {
 		return nil
 	}
-	timeout := queryTimeout
+	full := max(queryTimeout, queryTrips*n.Mail.RoundTrip(to.Node))
+	timeout := full
 	if end, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(end)/2)
 	}
@@ -152,7 +154,7 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *h
 	switch {
 	case string(reply) == "yes":
 		n.routes.set(r, routeState{peer.Instance, time.Now().Add(trustYes), true})
-	case errors.Is(err, context.Canceled), ctx.Err() != nil && timeout < queryTimeout:
+	case errors.Is(err, context.Canceled), ctx.Err() != nil && timeout < full:
 		// One caller's haste says nothing about the peer.
 	default:
 		n.routes.set(r, routeState{peer.Instance, time.Now().Add(trustSilence), state.listened})

@@ -11,6 +11,7 @@ import (
 )
 
 func (w *Writer) wake() {
+	w.shrink()
 	for len(w.waits) > 0 && (w.waits[0].Value <= w.written || w.err != nil) {
 		w.waits.Grant()
 	}

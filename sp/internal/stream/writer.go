@@ -59,7 +59,6 @@ type Writer struct {
 	conn      net.Conn
 	raw       syscall.RawConn // nil: only the blocking conn.Write
 	sealer    *sealer         // nil: without TLS
-	limit     int             // of queued bytes
 	onError   func(error)     // called with the socket's first error
 	stats     *Counters
 	sink      func(uintptr) bool // write what the socket takes now
@@ -96,6 +95,7 @@ type Writer struct {
 	noPauseUntil time.Time          // see gather; only the goroutine that writes uses it
 	streams      bool               // a Streaming message was sent
 	stallWatch
+	room
 	vector [maxVector][]byte
 	wg     sync.WaitGroup
 
@@ -104,7 +104,7 @@ type Writer struct {
 
 // NewWriter returns a writer that queues up to limit bytes. raw may be nil.
 func NewWriter(conn net.Conn, raw syscall.RawConn, limit int, stall time.Duration, stats *Counters, ended func(error)) *Writer {
-	w := &Writer{conn: conn, raw: raw, limit: limit, stallWatch: stallWatch{stall: stall, step: StallStep}, stats: stats, onError: ended, OnWritten: func(int) {}}
+	w := &Writer{conn: conn, raw: raw, room: room{limit: limit, allowed: limit}, stallWatch: stallWatch{stall: stall, step: StallStep}, stats: stats, onError: ended, OnWritten: func(int) {}}
 	if c, ok := conn.(*tlsConn); ok {
 		w.sealer = newSealer(c, raw)
 	}
@@ -200,11 +200,6 @@ func (w *Writer) Offsets() (written, end uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.written, w.accepted
-}
-
-func (w *Writer) fits(size int) bool {
-	q := w.queued() + w.reserved
-	return q == 0 || q+size <= w.limit
 }
 
 // begin starts writing on an idle Writer. The caller holds mu.

@@ -75,7 +75,9 @@ func (p *Pool) withinDialTime(ctx context.Context, h handshake, dial func(contex
 			p.peer(h.node).lastTrip = roundTrip
 		}
 	}
-	err := dial(ctx, cfg.WithOverlay(sp.Overlay{AnyPace: true, Early: h.early, Connected: connected}))
+	overlay := p.Overlay
+	overlay.Early, overlay.Connected = h.early, connected
+	err := dial(ctx, cfg.WithOverlay(overlay))
 	if err != nil && ctx.Err() != nil {
 		return errNoConnection
 	}

@@ -28,6 +28,7 @@ type Directory interface {
 type Config struct {
 	Directory Directory
 	SP        sp.Config
+	Overlay   sp.Overlay       // of all dials
 	Network   underlay.Network // nil: the system's
 	Relay     bool
 	FitWindow bool // InFlight is only the least number of slots

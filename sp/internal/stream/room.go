@@ -1,0 +1,50 @@
+package stream
+
+import "github.com/parley-mesh/parley/internal/budget"
+
+// roomStep is the unit in which a Writer's queue takes memory from a budget. The first step is free, so a
+// connection with little traffic never touches the budget.
+const roomStep = 64 << 10
+
+// room is how many bytes a Writer may queue. Writer.mu guards it.
+type room struct {
+	limit   int // never more
+	allowed int // at present; with a budget, roomStep and what account holds
+	account budget.Account
+}
+
+// Share makes the queue take its memory from b. Call it before the first message.
+func (w *Writer) Share(b *budget.Budget) {
+	w.account, w.allowed = b.Account(0), min(w.limit, roomStep)
+}
+
+// fits reports whether size more bytes may be queued. An empty queue admits any message. The caller holds mu.
+func (w *Writer) fits(size int) bool {
+	queued := w.queued() + w.reserved
+	return queued == 0 || queued+size <= w.allowed || w.grow(queued+size)
+}
+
+// grow takes memory for a queue of total bytes, if limit and budget allow that.
+func (w *Writer) grow(total int) bool {
+	if total > w.limit || w.err != nil {
+		return false
+	}
+	more := min(total+roomStep, w.limit) - w.allowed
+	if !w.account.Take(more) {
+		return false
+	}
+	w.allowed += more
+	return true
+}
+
+// shrink returns the memory that the queue no longer needs. The caller holds mu.
+func (w *Writer) shrink() {
+	spare := w.account.Held()
+	if queued := w.queued() + w.reserved; queued > 0 && w.err == nil {
+		spare = min(spare, w.allowed-queued-2*roomStep)
+	}
+	if spare > 0 {
+		w.account.Give(spare)
+		w.allowed -= spare
+	}
+}
