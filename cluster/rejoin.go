@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
-	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // What one round of rejoin may cost.
@@ -35,13 +35,14 @@ const (
 func (n *Node) rejoin() {
 	p := n.settings.profile
 	var others int // live peers in the latest round
-	pause, next := p.rejoinMin, time.Now().Add(pace.Jitter(p.rejoinMin))
+	pauses := await.Backoff{Min: p.rejoinMin, Max: p.rejoinMax}
+	next := time.Now().Add(pauses.Next())
 	for {
 		select {
 		case <-time.After(p.rejoinMin):
 		case <-n.rejoinNow:
-			pause = n.scaled(p.rejoinMin)
-			if soon := time.Now().Add(pace.Jitter(pause)); soon.Before(next) {
+			pauses = await.Backoff{Min: n.scaled(p.rejoinMin), Max: p.rejoinMax}
+			if soon := time.Now().Add(pauses.Next()); soon.Before(next) {
 				next = soon
 			}
 		case addr := <-n.exchangeNow:
@@ -64,12 +65,10 @@ func (n *Node) rejoin() {
 		}
 		others = peers
 		missing := n.dialMissing(n.ctx, failed, alive, others)
-		if missing || others > smallCluster { // a large census is costly, and a failure rings rejoinNow
-			pause = min(2*pause, p.rejoinMax)
-		} else {
-			pause = p.rejoinMin
+		if !missing && others <= smallCluster { // a large census is costly, and a failure rings rejoinNow
+			pauses.Reset()
 		}
-		next = time.Now().Add(pace.Jitter(pause))
+		next = time.Now().Add(pauses.Next())
 	}
 }
 

@@ -1,6 +1,10 @@
 package rekey
 
-import "time"
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
 
 const (
 	// keepEvery is how often a node looks whether it may have missed a key.
@@ -21,9 +25,9 @@ func (k *Keys) keep() {
 	defer look.Stop()
 	var (
 		alone  = true
-		unread uint64      // packets, when the others answered last
-		rested time.Time   // until when they are not asked again
-		pause  = keepEvery // after a question that nobody answers
+		unread uint64                                         // packets, when the others answered last
+		rested time.Time                                      // until when they are not asked again
+		pauses = await.Backoff{Min: keepEvery, Max: keepRest} // after a question that nobody answers
 	)
 	for {
 		select {
@@ -37,7 +41,8 @@ func (k *Keys) keep() {
 			alone, every = true, keepSoon
 		case alone: // the others have just begun to send
 			alone, every = false, keepSoon
-			rested, pause = time.Time{}, keepEvery
+			rested = time.Time{}
+			pauses.Reset()
 		case time.Now().Before(rested) || now == unread && !k.isBetween():
 		default:
 			changes, err := k.catchUp()
@@ -45,12 +50,13 @@ func (k *Keys) keep() {
 			case k.ctx.Err() != nil:
 				return
 			case err != nil: // they may have no mailbox yet, so once is nothing to speak of
-				if pause > keepEvery {
+				if pauses.Pause() > keepEvery {
 					k.log.Warn("members may use another gossip key, and do not answer key requests", "err", err)
 				}
-				rested, pause = time.Now().Add(pause), min(2*pause, keepRest)
+				rested = time.Now().Add(pauses.Next())
 			default:
-				unread, pause = now, keepEvery
+				unread = now
+				pauses.Reset()
 				if !changes { // strangers, perhaps, or a change that is under way
 					rested = time.Now().Add(keepRest)
 				}

@@ -168,7 +168,8 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 	level := codec.Protocol
 	if !env.Headers.IsZero() {
 		var err error
-		if level, err = l.Protocol(c.ctx); err != nil {
+		level, err = l.Protocol(c.ctx)
+		if err != nil {
 			return nil, notDelivered(url, err), notSent
 		}
 	}

@@ -43,7 +43,8 @@ type pending struct {
 // newPending returns env with a body of its own, so that it outlasts the call that brought it.
 func newPending(env *codec.Envelope, in *sp.Inbound, gate *wait.Gate) pending {
 	p := pending{env: *env, gate: gate, arrived: time.Now()}
-	if p.env.Body = taken(in, env.Body); in != nil {
+	p.env.Body = taken(in, env.Body)
+	if in != nil {
 		p.in = &sp.Inbound{Remote: in.Remote, Peer: in.Peer}
 	}
 	return p
@@ -61,11 +62,14 @@ func (x *backlogs) add(p pending) error {
 	if x.m.ctx.Err() != nil {
 		return ErrClosed
 	}
-	if x.bytes > 0 && (x.bytes+size-1)/acceptedInAll >= limit || b != nil && b.bytes > 0 && b.bytes+size > limit {
+	allFull := x.bytes > 0 && (x.bytes+size-1)/acceptedInAll >= limit // a product could overflow
+	senderFull := b != nil && b.bytes > 0 && b.bytes+size > limit
+	if allFull || senderFull {
 		return ErrBusy
 	}
 	if b == nil {
-		if b = new(backlog); !x.m.crew.Start(func() { x.work(from) }) {
+		b = new(backlog)
+		if !x.m.crew.Start(func() { x.work(from) }) {
 			return ErrClosed
 		}
 		x.senders[from] = b
@@ -98,7 +102,8 @@ func (x *backlogs) work(from string) {
 		if !more {
 			return
 		}
-		if p.gate.Leave(); !x.m.crew.Start(func() { x.work(from) }) {
+		p.gate.Leave()
+		if !x.m.crew.Start(func() { x.work(from) }) {
 			x.work(from) // after Close it runs no handler
 		}
 	}()
@@ -162,7 +167,8 @@ func (m *Messenger) handlePending(p *pending) {
 		m.countArrival(env)
 	}
 	if env.Extras.TTL > 0 {
-		if env.Extras.TTL -= time.Since(p.arrived); env.Extras.TTL <= 0 {
+		env.Extras.TTL -= time.Since(p.arrived)
+		if env.Extras.TTL <= 0 {
 			m.counters.of(env).expired.Add(1)
 			m.quiet.Warn("accepted message was not handled in time", slog.String("peer", env.From), slog.String("topic", env.Topic))
 			return

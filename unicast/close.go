@@ -198,7 +198,10 @@ func (m *Messenger) shutdownListeners(ctx context.Context, left *leftover) {
 			defer mu.Unlock()
 			if service == ServiceRep || service == ServicePlainRep {
 				left.replies += int(handling.Load())
-			} else if left.received += int(handling.Load()); errors.Is(err, sp.ErrConnectionLost) {
+				return
+			}
+			left.received += int(handling.Load())
+			if errors.Is(err, sp.ErrConnectionLost) {
 				left.unread++
 			}
 		})

@@ -80,7 +80,8 @@ func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envel
 func (msg *Message) fill(env *codec.Envelope, in *sp.Inbound) {
 	msg.ID, msg.Kind, msg.From, msg.Plain = env.ID, env.Kind, env.From, env.From == ""
 	msg.Topic, msg.Group, msg.Headers, msg.Body = env.Topic, env.Extras.Job.Group, env.Headers, env.Body
-	if msg.Proven = in == nil || in.Peer != ""; in != nil {
+	msg.Proven = in == nil || in.Peer != ""
+	if in != nil {
 		msg.Remote = in.Remote
 		if from, ok := in.Remote.(passedOn); ok {
 			msg.Remote, msg.Via = from.Addr, from.via

@@ -104,14 +104,16 @@
 // # Connections
 //
 // A Messenger advertises [ServiceRep] and [ServicePull] in its Directory and finds its peers there.
-// It keeps at most one connection of each kind per peer, dialed at first use. The connection is
-// closed when it is idle, or when the peer is gone or has moved.
+// It keeps one connection of each kind per peer, dialed at first use. Large messages, streams and the
+// batches of other packages each get a further one, so that small calls do not wait behind them.
+// A connection is closed when it is idle, or when the peer is gone or has moved.
 //
 // A failed dial is retried after 100 ms, doubling up to 2 s, while a Send or Request waits and the
 // Directory lists the peer. Push and Ping end when one dial and the relays have failed.
 //
 // A silent peer gets a liveness check after [Config].Heartbeat. After three heartbeats its connections
 // are closed and their calls retried, because TCP can take minutes to notice a vanished host.
+// A peer is not silent while a slow link carries bytes to it, and a far one gets a few round trips for each step.
 //
 // # Relays
 //
@@ -127,6 +129,7 @@
 //
 // Packages broadcast, outbox and rekey use topics that begin with '$'. These names are exported
 // for them: [ReservedFunc], [Messenger.Reserve], [Messenger.SendReserved], [Messenger.RequestReserved],
+// [Messenger.Pipeline], [Messenger.Budget], [Messenger.RoundTrip], [Messenger.LastProgress],
 // [Messenger.MaxReserved], [Messenger.ReadsHeaders], [Messenger.Allows] and [Messenger.AllowsSome].
 // For groups there are [Job], [GroupOf], [Messenger.Dispatch], [Messenger.Slots] and [Messenger.ReserveSlots].
 package unicast

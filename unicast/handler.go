@@ -41,7 +41,7 @@ type Message struct {
 // # Concurrency and order
 //
 //   - Sends and requests run concurrently, up to Config.InFlight per connection. A peer keeps one
-//     connection; messages received on a broken one run beside those of the next.
+//     connection, and a second for large messages. Those received on a broken one run beside those of the next.
 //   - One sender's pushes run one at a time, in order, also across connections. A push that arrives
 //     too late for that is dropped and counted.
 //   - One sender's [Accepted] messages run one at a time, in order.

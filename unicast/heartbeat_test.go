@@ -1,6 +1,7 @@
 package unicast_test
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 	"testing"
@@ -126,6 +127,27 @@ func TestUnresponsivePeerOfPushes(t *testing.T) {
 		}
 		if l := m.Stats().PushesLost; l != (unicast.LostPushes{}) {
 			t.Errorf("lost: %+v", l)
+		}
+	})
+}
+
+// The kernel of a frozen process goes on acknowledging bytes, which must not count as life.
+func TestFrozenPeerIsNoticedUnderATrickle(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", echo, unicast.Config{})
+		rep, pull := w.behind(t, "node2", unicast.ServiceRep), w.behind(t, "node2", unicast.ServicePull)
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		if err := cmp.Or(m.Push(t.Context(), "node2", "", nil), m.Send(t.Context(), "node2", "", nil)); err != nil {
+			t.Fatal(err)
+		}
+		rep.pause()
+		pull.pause()
+		for frozen := time.Now(); m.Stats().Unresponsive == 0; time.Sleep(10 * time.Millisecond) {
+			if time.Since(frozen) > 6600*time.Millisecond { // the monitor looks four times in a heartbeat
+				t.Fatal("not noticed within three heartbeats")
+			}
+			_ = m.Push(t.Context(), "node2", "", nil) // the last one may meet the end of its connection
 		}
 	})
 }

@@ -61,7 +61,8 @@ func (b *Inbox) Recv(ctx context.Context) (Message, error) {
 		}
 		m := b.messages[0]
 		b.messages[0], b.messages = Message{}, b.messages[1:]
-		if b.bytes -= len(m.Body) + headerBytes(m.Headers); m.Expires.IsZero() || time.Now().Before(m.Expires) {
+		b.bytes -= len(m.Body) + headerBytes(m.Headers)
+		if m.Expires.IsZero() || time.Now().Before(m.Expires) {
 			return m, nil
 		}
 		b.expired.Add(1)

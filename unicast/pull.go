@@ -134,7 +134,8 @@ func (m *Messenger) handleRun(ctx context.Context, s *session, r *knownRoute, in
 		binary.BigEndian.PutUint64(id[8:], s.base+s.shorts+1) // early: copying it right after this store would stall
 		span := timing.Start(s.shorts)
 		_, err := r.handle(ctx, msg)
-		if timing.Stop(span); err == nil {
+		timing.Stop(span)
+		if err == nil {
 			handled++
 		} else {
 			m.notHandled(&r.env, m.countResult(&r.env, statusOf(ctx, &r.env, err)), errorText(err))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -14,11 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// Pauses between the attempts of a call. The first retry after a broken connection has none.
-const (
-	retryWait = 20 * time.Millisecond // doubles
-	retryMost = time.Second
-)
+// retryPauses spaces the attempts of a call. The first retry after a broken connection has no pause.
+var retryPauses = await.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
 
 // pingAttempts bounds the attempts of a ping whose connections break before it is written.
 const pingAttempts = 3
@@ -38,14 +34,15 @@ const (
 // retry is the state of a call between its attempts.
 type retry struct {
 	attempts            int
-	wait                time.Duration // before the next attempt
-	addressed           bool          // the message has an id
-	instance            uint64        // the receiver for which the id is valid
-	first               time.Time     // when it was first written there, or about to be
-	mayBeHandled        bool          // that instance may have handled it
-	mayBeHandledEarlier bool          // an earlier one may have
-	lostBecause         *Error        // the failure that left the outcome unknown
-	rejectedSince       time.Time     // when that instance first rejected the call
+	pauses              int // so far
+	hasRetried          bool
+	addressed           bool      // the message has an id
+	instance            uint64    // the receiver for which the id is valid
+	first               time.Time // when it was first written there, or about to be
+	mayBeHandled        bool      // that instance may have handled it
+	mayBeHandledEarlier bool      // an earlier one may have
+	lostBecause         *Error    // the failure that left the outcome unknown
+	rejectedSince       time.Time // when that instance first rejected the call
 }
 
 // address gives env its id and remaining time for the next attempt. Once the instance may have handled
@@ -201,20 +198,20 @@ func (m *Messenger) handlerRuns() bool {
 func (m *Messenger) pause(c *call, node string, f retryClass, until time.Time) error {
 	r := &c.retry
 	before, beforeErr := m.dir.Lookup(node, ServiceRep)
-	delay := r.wait
+	var delay time.Duration
 	switch {
 	case f == absent:
 		if beforeErr == nil {
 			return nil // it has come back meanwhile
 		}
 		delay = time.Until(until)
-	case delay == 0 && (f == notSent || f == lost):
-		r.wait = retryWait
+	case !r.hasRetried && (f == notSent || f == lost):
+		r.hasRetried = true // the connection has just broken, and a new one may well work
 		return nil
 	default:
-		delay = max(delay, retryWait)
-		r.wait = min(2*delay, retryMost)
-		delay = delay/2 + rand.N(delay)
+		delay = retryPauses.After(r.pauses)
+		r.pauses++
+		r.hasRetried = true
 	}
 	if c.options.hasTTL {
 		delay = min(delay, time.Until(c.options.expires)+time.Millisecond)

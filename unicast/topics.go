@@ -40,7 +40,8 @@ func destination(h Handler, group, topic string) (Handler, error) {
 		}
 		switch x := h.(type) {
 		case *Mux:
-			if h = x.handlers.find(topic); h == nil {
+			h = x.handlers.find(topic)
+			if h == nil {
 				return nil, x.handlers.noRoute(topic)
 			}
 		case wrapper:

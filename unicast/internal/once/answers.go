@@ -64,13 +64,15 @@ func (r *answers) add(seq uint64, a *Answer, lent bool) {
 	}
 	size, b := recordHeader+len(text)+len(body), log.last()
 	if b == nil || kept != nil || b.body != nil || size > cap(b.records)-len(b.records) {
-		if b = r.extend(log, limit, size, kept); b == nil {
+		b = r.extend(log, limit, size, kept)
+		if b == nil {
 			return
 		}
 	}
 	record := b.records[len(b.records):][:size]
 	binary.BigEndian.PutUint64(record, seq)
-	if record[8], record[9] = byte(a.Status), 0; a.Body != nil {
+	record[8], record[9] = byte(a.Status), 0
+	if a.Body != nil {
 		record[9] = 1
 	}
 	binary.BigEndian.PutUint16(record[10:], uint16(len(text)))

@@ -52,18 +52,18 @@ type Keyed struct {
 	used   time.Time // when it was asked for or answered last
 }
 
-// Begin returns what became of the first message with a key, or is to become of it.
-// mine says that the caller has the first one, whose content is c; Finish must follow.
+// Begin returns the record of the first message with a key, which may still be running.
+// mine says that the caller's message, with content c, is the first; Finish must then follow.
 func (x *Keys) Begin(from, key string, c Content) (one *Keyed, mine bool) {
 	k := senderKey{from, key}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if one = x.running[k]; one != nil {
-		return one, false
+	if running := x.running[k]; running != nil {
+		return running, false
 	}
-	if one = x.known[k]; one != nil {
-		one.used = time.Now()
-		return one, false
+	if known := x.known[k]; known != nil {
+		known.used = time.Now()
+		return known, false
 	}
 	one = &Keyed{senderKey: k, Content: c, Done: make(chan struct{}), bytes: keyBytes}
 	if x.running == nil {
@@ -88,15 +88,16 @@ func (x *Keys) Finish(one *Keyed, a Answer) {
 	}
 }
 
-// keep makes one what is known of its key. When there is too much, an eighth is forgotten,
-// so that it is not to be chosen for each key anew.
+// keep stores the record of a finished message. At the limit it evicts an eighth of the records at once,
+// because choosing them takes a sort.
 func (x *Keys) keep(one *Keyed) {
 	if x.known == nil {
 		x.known = make(map[senderKey]*Keyed)
 	}
 	one.used = time.Now()
 	x.known[one.senderKey] = one
-	if x.bytes += one.bytes; x.bytes <= keptKeyBytes {
+	x.bytes += one.bytes
+	if x.bytes <= keptKeyBytes {
 		return
 	}
 	for _, old := range excess(maps.Values(x.known), keptKeyBytes/8*7, func(one *Keyed) share {

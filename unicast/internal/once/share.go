@@ -35,7 +35,8 @@ func excess[V any](all iter.Seq[V], limit int, of func(V) share) (oldest []V) {
 	}
 	slices.SortStableFunc(ones, func(a, b *one) int { return cmp.Compare(a.sum, b.sum) })
 	for _, o := range ones {
-		if limit -= o.size; limit < 0 {
+		limit -= o.size
+		if limit < 0 {
 			oldest = append(oldest, o.v)
 		}
 	}

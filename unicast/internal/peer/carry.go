@@ -75,7 +75,9 @@ func (l *Link) carryUnwritten(err error) {
 	}
 	c.pushes, c.bytes = append(unwritten, c.pushes...), c.bytes+size
 	c.sending, c.url, c.err = false, l.Endpoint.URL, err
-	if c.tries++; l.out.Stats().MessagesOut > l.greetings || c.since.IsZero() {
+	c.tries++
+	// A link that wrote some pushes has made progress, so the time for giving up begins anew.
+	if l.out.Stats().MessagesOut > l.greetings || c.since.IsZero() {
 		c.stall = stall{since: time.Now()}
 	}
 }

@@ -59,7 +59,8 @@ func (c *Lazy) context() *realContext {
 			return old
 		}
 		r := new(realContext)
-		if r.Context, r.cancel = context.WithDeadline(c.Parent, c.Until); old == stopped {
+		r.Context, r.cancel = context.WithDeadline(c.Parent, c.Until)
+		if old == stopped {
 			r.cancel()
 		}
 		if !c.real.CompareAndSwap(old, r) {
