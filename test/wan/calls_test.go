@@ -187,3 +187,67 @@ func TestFirstCallTakesThreeRoundTrips(t *testing.T) {
 		})
 	}
 }
+
+func TestDeadlineOnAThinLinkNamesTheLink(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a, _ := w.node("a", nil), w.node("b", acknowledge)
+		w.SetLinks(thinLinks["1 Mbit, 1 s"])
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		err := a.Mail.Send(ctx, "b", "", make([]byte, largest))
+		wantOutcome(t, err, unicast.Unknown)
+		if !errors.Is(err, unicast.ErrInTransit) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
+// More small calls overtake the large one than the receiver remembers numbers.
+func TestOvertakenLargeCallIsHandled(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		release := make(chan struct{})
+		handle := unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
+			if m.Topic == "large" {
+				<-release
+			}
+			return nil, nil
+		})
+		a := w.node("a", nil)
+		// The first large call fills the receiver's memory for its connection, so the others stay unread.
+		w.Start(w.secured(parley.Config{Name: "b", Handler: handle, Mail: unicast.Config{QueueBytes: 64 << 10}}))
+		flood(t, a, 4, "large", make([]byte, 100<<10))
+		time.Sleep(time.Second)
+		small := flood(t, a, 200, "small", nil)
+		for small.Load() < 34_000 {
+			time.Sleep(5 * time.Millisecond)
+		}
+		close(release)
+		time.Sleep(20 * time.Millisecond) // flood reports a failure
+	})
+}
+
+func TestStuckPeersShareTheNodesMemory(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		const memory = 4 << 20
+		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{MemoryBytes: memory}}))
+		for _, name := range []string{"b", "c", "d"} {
+			w.node(name, func(ctx context.Context, _ unicast.Message) ([]byte, error) {
+				<-ctx.Done()
+				return nil, nil
+			})
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			for a.Mail.Push(ctx, name, "", make([]byte, 8<<10)) == nil {
+			}
+			cancel()
+		}
+		if queued := a.Mail.Stats().PushesQueuedBytes; queued < memory/2 || queued > memory {
+			t.Errorf("%d bytes are queued, want most of %d", queued, memory)
+		}
+		w.node("e", acknowledge)
+		must(t, a.Mail.Send(t.Context(), "e", "", make([]byte, largest)))
+		w.Kill("a")
+		if used := a.Mail.Budget().Used(); used != 0 {
+			t.Errorf("%d bytes stay in use", used)
+		}
+	})
+}
