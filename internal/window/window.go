@@ -45,7 +45,9 @@ type Mark struct {
 
 // Size returns the present window, in bytes.
 func (w *Window) Size() int {
-	span := roundTrips*max(w.answer, w.path) + slack
+	// The path's round trip includes this sender's own queue. A multiple of it would never limit that queue,
+	// and TCP's slow start would overflow the link's buffer. A quarter more still gains a share from other traffic.
+	span := max(roundTrips*w.answer, w.path*5/4) + slack
 	return int(min(max(w.rate*span.Seconds(), Min), Max))
 }
 

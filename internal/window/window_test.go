@@ -58,6 +58,19 @@ func TestWindowFillsTheLinkAndNoMore(t *testing.T) {
 	}
 }
 
+func TestOwnQueueWidensTheWindowSlowly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var w Window
+		l := link{rate: 1e6, roundTrip: 30 * time.Millisecond}
+		l.run(&w, time.Second)
+		before := w.Size()
+		w.SetRoundTrip(time.Duration(float64(before) / l.rate * float64(time.Second)))
+		if after := w.Size(); after <= before || after > before*3/2 {
+			t.Errorf("a window of %d became %d", before, after)
+		}
+	})
+}
+
 func TestWindowShrinksWithTheLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var w Window
