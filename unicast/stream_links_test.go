@@ -211,6 +211,28 @@ func TestStreamWindowsKeepTheirLimits(t *testing.T) {
 	}
 }
 
+// An earlier release rejects a frame that asks for a window.
+func TestStreamToEarlierRelease(t *testing.T) {
+	withStreamPair(t, farStreamLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
+		p.Stop("b")
+		p.cfg = unicast.Level2(p.cfg)
+		p.b = p.start("b")
+		s, stop := p.flood()
+		first := windowBytes(p.b)
+		time.Sleep(6 * time.Second)
+		stop()
+		if now := windowBytes(p.b); now != first {
+			t.Errorf("the windows have %d bytes, and had %d", now, first)
+		}
+		if err := s.CloseWrite(t.Context()); err != nil {
+			t.Error(err)
+		}
+		if resent := p.a.Mail.Stats().Streams.FramesResent; resent > 0 || p.received.Load() < 3<<20 {
+			t.Errorf("%d bytes have arrived, and %d frames were sent again", p.received.Load(), resent)
+		}
+	})
+}
+
 func TestSmallMessagesPassTheBulkOfAStream(t *testing.T) {
 	link := parleytest.Link{RoundTrip: 30 * time.Millisecond, Rate: 2_000_000, Buffer: 50 * time.Millisecond}
 	withStreamPair(t, link, unicast.Config{}, func(t *testing.T, p *streamPair) {

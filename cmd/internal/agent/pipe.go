@@ -127,7 +127,7 @@ func copyBothWays(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out 
 	defer cancel(nil)
 	up := make(chan error, 1)
 	go func() { // waited for below
-		_, err := io.Copy(s.Writer(ctx), in)
+		_, err := io.CopyBuffer(s.Writer(ctx), in, make([]byte, 128<<10))
 		if err == nil {
 			err = s.CloseWrite(ctx)
 		} else if _, ofStream := errors.AsType[*unicast.StreamError](err); !ofStream {

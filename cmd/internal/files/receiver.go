@@ -65,7 +65,7 @@ func NewReceiver(dir string, log *slog.Logger) (*Receiver, error) {
 func (r *Receiver) HandleStream(ctx context.Context, s *unicast.Stream) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	return r.serve(ctx, cancel, s.Node(), bufio.NewReaderSize(s.Reader(ctx), 128<<10), s.Writer(ctx))
+	return r.serve(ctx, cancel, s.Node(), bufio.NewReader(s.Reader(ctx)), s.Writer(ctx))
 }
 
 // serve is the receiver's side of the protocol. cancel ends ctx, in and out.
@@ -198,8 +198,12 @@ func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, fil
 	}
 	disk := &writeback{file: w}
 	copied := newReporter(out, file, Report{Step: StepCopying, Bytes: offset})
-	_, err = io.CopyN(io.MultiWriter(disk, sum, copied), in, file.Size-offset)
-	if err := cmp.Or(disk.wait(), unexpected(err)); err != nil {
+	rest := file.Size - offset
+	n, err := io.CopyBuffer(io.MultiWriter(disk, sum, copied), io.LimitReader(in, rest), make([]byte, 128<<10))
+	if err == nil && n < rest {
+		err = io.ErrUnexpectedEOF
+	}
+	if err := cmp.Or(disk.wait(), err); err != nil {
 		return "", err
 	}
 	if err := readChecksum(in, sum); err != nil {
