@@ -206,10 +206,11 @@ func (p *pump) recover(err error) {
 	s := p.s
 	p.route.dropCarrier()
 	p.carried = 0
+	fatal := s.fatalError(err)
 
 	s.mu.Lock()
 	s.awaitsAck, s.carrierFailed = false, true
-	if fatal := s.fatalError(err); fatal != nil {
+	if fatal != nil {
 		s.end(fatal)
 	}
 	s.congested = false

@@ -72,7 +72,10 @@ func (s *Stream) check() {
 // Only a connection that has stood since the peer was last heard counts. The kernel of a stopped process
 // accepts the bytes of each new one.
 func (s *Stream) framesMove(within time.Duration) bool {
-	return s.awaitsAck && !s.carrierFailed && !s.pickup.inUse() && time.Since(s.set.m.LastProgress(s.node)) < within
+	if !s.awaitsAck || s.carrierFailed || s.pickup.inUse() {
+		return false
+	}
+	return time.Since(s.set.m.LastProgressOf(s.node, streamTopic)) < within
 }
 
 // peerRestarted reports whether the Directory lists a later instance than the one at the other end.
