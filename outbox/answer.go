@@ -23,7 +23,7 @@ func (a *answer) isComplete() bool { return a.Verdict == codec.OutboxTaken && a.
 // the attempts are used up.
 const never = 1 << 31
 
-// errAnswer says that what a receiver answered cannot be.
+// errAnswer says that a receiver's answer contradicts its batch.
 var errAnswer = errors.New("the receiver's answer is invalid")
 
 // applyReply records the results that an answer gives.
@@ -116,7 +116,7 @@ func (c *change) diverged(node string, st *state, reply *codec.OutboxReply) bool
 	return err == nil && reply.Check != 0 && reply.Check != codec.OutboxCheck(new(r.item(0)))
 }
 
-// newStream begins a stream anew, with what is in the queue.
+// newStream gives the queued messages a new stream, whose numbers the receiver has never seen.
 func (c *change) newStream(q *queue, st *state) {
 	st.stream = newStream()
 	st.failed, st.attempts, st.text = 0, 0, ""
@@ -127,7 +127,7 @@ func (c *change) newStream(q *queue, st *state) {
 		slog.String("peer", q.node))
 }
 
-// fellBehind is for a receiver that knows less than it has acknowledged.
+// fellBehind records that the receiver knows less than was acknowledged. The next batch tells it to skip the difference.
 func (c *change) fellBehind(q *queue, st *state, reply *codec.OutboxReply) error {
 	if q.rewound && q.rewindTo == reply.Last {
 		if reply.Verdict != codec.OutboxGap {

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // Reason says why a message became a dead letter.
@@ -54,14 +55,14 @@ func (c *change) setAside(s stored, reason Reason, text string) {
 func (c *change) storeLetter(id ID, a aside) ID {
 	o, dead, order := c.o, c.tx.Bucket(bucketAside), c.tx.Bucket(bucketOrder)
 	number, err := order.NextSequence()
-	must(err)
+	store.Must(err)
 	for n := uint64(1); dead.Get(idKey(id)) != nil; n++ {
 		id.Seq = number<<32 + n // a damaged key, under which there is another already
 	}
 	a.order = number
 	v := a.encode(id)
-	must(dead.Put(idKey(id), v))
-	must(order.Put(seqKey(number), idKey(id)))
+	store.Must(dead.Put(idKey(id), v))
+	store.Must(order.Put(seqKey(number), idKey(id)))
 	c.deadSize += cost(len(v))
 	for k, v := order.Cursor().First(); k != nil && c.deadSize > o.cfg.MaxDeadBytes; k, v = order.Cursor().First() {
 		oldest, _ := parseIDKey(v)
@@ -75,7 +76,7 @@ func (c *change) storeLetter(id ID, a aside) ID {
 // dropAside removes a dead letter, its place in the order, and its idempotency key: what
 // is put with that again is stored.
 func (c *change) dropAside(id ID, order []byte) {
-	must(c.tx.Bucket(bucketOrder).Delete(order))
+	store.Must(c.tx.Bucket(bucketOrder).Delete(order))
 	if l, left := leftoverOf(c.tx, id); left {
 		if l.reason != 0 {
 			c.dead--
@@ -97,15 +98,15 @@ func (c *change) dropAside(id ID, order []byte) {
 	if st := c.state(id.Node); c.inPlace && st != nil && id.Seq < st.next {
 		c.leave(id, 0, "")
 	} else {
-		must(dead.Delete(idKey(id)))
+		store.Must(dead.Delete(idKey(id)))
 	}
 }
 
 // dequeue takes a message out of its queue.
 func (c *change) dequeue(s stored) {
 	st := c.state(s.Node)
-	if st == nil || lookup(queueOf(c.tx, s.Node), s.key) == nil { // a cursor has found it, and a search does not
-		must(&DamagedError{"queue of receiver " + s.Node, "its keys are out of order"})
+	if st == nil || store.Lookup(queueOf(c.tx, s.Node), s.key) == nil { // a cursor has found it, and a search does not
+		store.Must(&DamagedError{"queue of receiver " + s.Node, "its keys are out of order"})
 	}
 	c.resize(st, -1, -cost(len(s.value)))
 	if codec.IsGroup(s.Node) {
@@ -122,9 +123,9 @@ func (c *change) dequeue(s stored) {
 func (c *change) erase(s stored) {
 	if c.expiry > 0 { // no quota would bound the entry until its time
 		r, _ := s.decode()
-		must(c.tx.Bucket(bucketExpiry).Delete(timeKey(r.expires, s.ID)))
+		store.Must(c.tx.Bucket(bucketExpiry).Delete(timeKey(r.expires, s.ID)))
 	}
-	must(queueOf(c.tx, s.Node).Delete(s.key))
+	store.Must(queueOf(c.tx, s.Node).Delete(s.key))
 }
 
 // damagedRecord sets aside a record that is not what was written.
@@ -136,7 +137,7 @@ func (c *change) damagedRecord(s stored, err error) {
 // storedLetters yields the keys and values of bucketAside from first on, without those that are gone.
 func storedLetters(tx *bbolt.Tx, first []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {
-		for k, v := range pairs(tx.Bucket(bucketAside), first) {
+		for k, v := range store.Pairs(tx.Bucket(bucketAside), first) {
 			id, _ := parseIDKey(k)
 			if _, left := leftoverOf(tx, id); !left && !yield(k, v) {
 				return
@@ -162,7 +163,7 @@ func findAside(tx *bbolt.Tx, id ID) (a aside, order []byte, err error) {
 	if damaged == nil {
 		return a, seqKey(a.order), nil
 	}
-	for k, v := range pairs(tx.Bucket(bucketOrder), nil) {
+	for k, v := range store.Pairs(tx.Bucket(bucketOrder), nil) {
 		if bytes.Equal(v, idKey(id)) {
 			return a, k, nil
 		}

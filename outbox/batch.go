@@ -108,7 +108,7 @@ func (o *Outbox) build(q *queue, spec batchSpec) (*batch, error) {
 			return &b.batch, nil
 		}
 	}
-	err := o.store.view(func(tx *bbolt.Tx) (err error) {
+	err := o.store.View(func(tx *bbolt.Tx) (err error) {
 		now := o.clock.now()
 		for s := range records(tx, q.node, seqKey(b.next)) {
 			if spec.empty || !b.add(s, now, o.cfg.nodeAttempts) {

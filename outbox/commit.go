@@ -12,9 +12,10 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// op is one change of the file. Those that come together are one transaction: group commit.
+// op is one change of the file. Ops that wait at the same time share a transaction, and its sync.
 type op struct {
 	result
 	size  int64                 // bytes of the quota that are reserved for it
@@ -51,7 +52,7 @@ func (r *result) wait(ctx context.Context, withdraw func() bool) error {
 	}
 }
 
-// change is a transaction on its way. It works on copies of the states and totals until it is committed.
+// change is a running transaction. It works on copies of the states and totals until it is committed.
 type change struct {
 	o  *Outbox
 	tx *bbolt.Tx
@@ -111,16 +112,16 @@ func (c *change) resize(st *state, messages, size int64) {
 func (c *change) write() error {
 	for node, st := range c.states {
 		if st != nil {
-			must(c.tx.Bucket(bucketReceivers).Put([]byte(node), st.encode(node)))
+			store.Must(c.tx.Bucket(bucketReceivers).Put([]byte(node), st.encode(node)))
 			continue
 		}
-		must(c.tx.Bucket(bucketReceivers).Delete([]byte(node)))
+		store.Must(c.tx.Bucket(bucketReceivers).Delete([]byte(node)))
 		if queueOf(c.tx, node) != nil {
-			must(c.tx.Bucket(bucketQueues).DeleteBucket([]byte(node)))
+			store.Must(c.tx.Bucket(bucketQueues).DeleteBucket([]byte(node)))
 		}
 	}
 	if c.leftovers == 0 && c.tx.Bucket(bucketLeftovers) != nil {
-		must(c.tx.DeleteBucket(bucketLeftovers))
+		store.Must(c.tx.DeleteBucket(bucketLeftovers))
 	}
 	c.fileSize = c.tx.Size()
 	first, _ := c.tx.Bucket(bucketExpiry).Cursor().First()
@@ -128,7 +129,7 @@ func (c *change) write() error {
 	return c.tx.Bucket(bucketMeta).Put(keyClock, c.o.clock.save(time.Now()))
 }
 
-// apply makes what was committed true in memory.
+// apply updates the memory after the commit.
 func (c *change) apply() {
 	o := c.o
 	o.mu.Lock()
@@ -217,11 +218,11 @@ func (o *Outbox) commits() {
 				tidyAt = time.Now().Add(pauses.Next())
 			}
 		}
-		group, closed := o.takeOps()
+		ops, closed := o.takeOps()
 		switch {
-		case len(group) > 0:
+		case len(ops) > 0:
 			waited := o.pending > 0
-			o.commitGroup(group)
+			o.commitTogether(ops)
 			if waited && o.pending == 0 && pauses.Pause() > 2*tidyPauses.Min { // what failed may succeed now
 				tidyAt, pauses = time.Time{}, tidyPauses
 			}
@@ -238,8 +239,8 @@ func (o *Outbox) commits() {
 	}
 }
 
-// takeOps takes the oldest ops, as many as shall share a transaction.
-func (o *Outbox) takeOps() (group []*op, closed bool) {
+// takeOps takes the oldest ops, as many as may share a transaction.
+func (o *Outbox) takeOps() (ops []*op, closed bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	n, size := 0, int64(0)
@@ -247,55 +248,56 @@ func (o *Outbox) takeOps() (group []*op, closed bool) {
 		size += o.ops[n].size
 		n++
 	}
-	group = o.ops[:n:n]
-	if o.ops = o.ops[n:]; len(o.ops) == 0 {
+	ops = o.ops[:n:n]
+	o.ops = o.ops[n:]
+	if len(o.ops) == 0 {
 		o.ops = nil
 	}
-	return group, o.closed
+	return ops, o.closed
 }
 
-func (o *Outbox) commitGroup(group []*op) {
-	err := o.commitOnce(group, false)
+func (o *Outbox) commitTogether(ops []*op) {
+	err := o.commitOnce(ops, false)
 	if errors.Is(err, ErrDiskFull) {
 		// New messages are refused. The other changes deliver and remove, and need almost no room in place.
-		puts := slices.DeleteFunc(slices.Clone(group), func(p *op) bool { return p.size == 0 })
-		group = slices.DeleteFunc(group, func(p *op) bool { return p.size > 0 })
+		puts := slices.DeleteFunc(slices.Clone(ops), func(p *op) bool { return p.size == 0 })
+		ops = slices.DeleteFunc(ops, func(p *op) bool { return p.size > 0 })
 		if len(puts) > 0 {
 			o.finish(puts, err)
 		}
-		if len(group) == 0 {
+		if len(ops) == 0 {
 			return
 		}
-		err = o.commitOnce(group, true)
+		err = o.commitOnce(ops, true)
 	}
-	if len(group) > 1 && isDamage(err) && !errors.Is(err, ErrUncertain) {
-		// One of them met a damaged page. It shall not be the others' fault.
-		for _, p := range group {
+	if len(ops) > 1 && isDamage(err) && !errors.Is(err, ErrUncertain) {
+		// One op has met a damaged page. Each is tried alone, so that the others succeed.
+		for _, p := range ops {
 			o.finish([]*op{p}, o.commitOnce([]*op{p}, false))
 		}
 		return
 	}
-	o.finish(group, err)
+	o.finish(ops, err)
 }
 
-func (o *Outbox) finish(group []*op, err error) {
+func (o *Outbox) finish(ops []*op, err error) {
 	if err != nil {
 		o.count(&o.stats.CommitsFailed, 1)
-		o.log.Error("writing to disk failed", slog.Int("changes", len(group)), slog.Any("err", err))
+		o.log.Error("writing to disk failed", slog.Int("changes", len(ops)), slog.Any("err", err))
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for _, p := range group {
+	for _, p := range ops {
 		o.reserved -= p.size
 		p.finish(err)
 	}
 }
 
-// commitOnce does all of group in one transaction. With inPlace it deletes and moves no record.
-func (o *Outbox) commitOnce(group []*op, inPlace bool) error {
+// commitOnce applies ops in one transaction. With inPlace it deletes and moves no record.
+func (o *Outbox) commitOnce(ops []*op, inPlace bool) error {
 	return o.commit(func(c *change) error {
 		c.inPlace = c.inPlace || inPlace
-		for _, p := range group {
+		for _, p := range ops {
 			p.err = p.apply(c)
 		}
 		return nil
@@ -305,9 +307,9 @@ func (o *Outbox) commitOnce(group []*op, inPlace bool) error {
 // commit makes a transaction of what fn changes, unless fn returns an error.
 func (o *Outbox) commit(fn func(*change) error) error {
 	var c *change
-	committed, err := o.store.update(func(tx *bbolt.Tx) error {
+	committed, err := o.store.Update(func(tx *bbolt.Tx) error {
 		c = o.newChange(tx)
-		must(fn(c))
+		store.Must(fn(c))
 		return c.write()
 	})
 	if committed {

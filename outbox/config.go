@@ -170,7 +170,8 @@ func (c InboxConfig) withDefaults() (InboxConfig, error) {
 
 // orDefault replaces a zero field by its default, and rejects a negative one.
 func orDefault[T int | ~int64](name string, field *T, def T) error {
-	if *field = cmp.Or(*field, def); *field < 0 {
+	*field = cmp.Or(*field, def)
+	if *field < 0 {
 		return fmt.Errorf("outbox: config: %s is %v, it cannot be negative", name, *field)
 	}
 	return nil

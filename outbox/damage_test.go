@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // spoil changes a byte in a file at the end of the first, or last, occurrence of text.
@@ -134,14 +135,14 @@ func TestDamagedState(t *testing.T) {
 // edit changes the file of an Outbox that is closed.
 func edit(t *testing.T, dir string, fn func(*bbolt.Tx) error) {
 	t.Helper()
-	s, err := openStore(dir, fileName, false)
+	s, err := store.Open(dir, fileName, false, wrapStoreError)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.update(fn); err != nil {
+	if _, err := s.Update(fn); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.close(); err != nil {
+	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -321,24 +322,24 @@ func TestCommitFails(t *testing.T) {
 	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	put(t, o, "node2", "1")
-	commitWith(o.store, func(*bbolt.Tx) error { return &os.PathError{Op: "write", Path: "x", Err: syscall.ENOSPC} })
+	o.store.SetCommit(func(*bbolt.Tx) error { return &os.PathError{Op: "write", Path: "x", Err: syscall.ENOSPC} })
 	_, err := o.Put(t.Context(), "node2", "topic", []byte("2"), Options{})
 	if !errors.Is(err, ErrDiskFull) || errors.Is(err, ErrUncertain) || !errors.As(err, new(*StoreError)) {
 		t.Fatal(err)
 	}
 	b := w.node("node2").inbox(t, t.TempDir(), journal)
-	commitWith(o.store, (*bbolt.Tx).Commit)
+	o.store.SetCommit((*bbolt.Tx).Commit)
 	put(t, o, "node2", "3")
 	flush(t, o)
 	wantEffects(t, b, "1", "3")
 
 	// The last sync fails: the message may be on disk or not, and Put says so.
-	commitWith(o.store, func(tx *bbolt.Tx) error { return errors.Join(tx.Commit(), syscall.EIO) })
+	o.store.SetCommit(func(tx *bbolt.Tx) error { return errors.Join(tx.Commit(), syscall.EIO) })
 	_, err = o.Put(t.Context(), "node2", "topic", []byte("4"), Options{})
 	if !errors.Is(err, ErrUncertain) || !errors.Is(err, syscall.EIO) {
 		t.Fatal(err)
 	}
-	commitWith(o.store, (*bbolt.Tx).Commit)
+	o.store.SetCommit((*bbolt.Tx).Commit)
 	flush(t, o)
 	wantEffects(t, b, "1", "3", "4")
 	if s := o.Stats(); s.CommitsFailed == 0 || s.PendingBytes != 0 {
@@ -346,19 +347,13 @@ func TestCommitFails(t *testing.T) {
 	}
 
 	// The inbox has no room: the handler's effect is not there, and then once.
-	commitWith(b.store, func(*bbolt.Tx) error { return syscall.ENOSPC })
+	b.store.SetCommit(func(*bbolt.Tx) error { return syscall.ENOSPC })
 	put(t, o, "node2", "5")
 	testwait.For(t, "commits fail", func() bool { return b.Stats().CommitsFailed > 1 })
 	wantEffects(t, b, "1", "3", "4")
-	commitWith(b.store, (*bbolt.Tx).Commit)
+	b.store.SetCommit((*bbolt.Tx).Commit)
 	flush(t, o)
 	wantEffects(t, b, "1", "3", "4", "5")
-}
-
-func commitWith(s *store, commit func(*bbolt.Tx) error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.commit = commit
 }
 
 // A Put whose context ends while the disk is busy returns at once, and says what is known.
@@ -367,7 +362,7 @@ func TestPutWhileDiskIsBusy(t *testing.T) {
 	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	busy, free := make(chan struct{}, 10), make(chan struct{})
-	commitWith(o.store, func(tx *bbolt.Tx) error {
+	o.store.SetCommit(func(tx *bbolt.Tx) error {
 		busy <- struct{}{}
 		<-free
 		return tx.Commit()

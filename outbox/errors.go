@@ -3,8 +3,8 @@ package outbox
 import (
 	"errors"
 	"fmt"
-	"net"
 
+	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -22,17 +22,17 @@ var (
 	ErrRemoved = errors.New("its sender has cancelled it")
 
 	// ErrDiskFull means that nothing was stored. A later attempt may succeed.
-	ErrDiskFull = errors.New("the disk is full")
+	ErrDiskFull = store.ErrDiskFull
 
 	// ErrUncertain means that a change may or may not be on disk: the context ended during the
 	// write, or the final sync failed.
-	ErrUncertain = errors.New("it is not known whether it was stored")
+	ErrUncertain = store.ErrUncertain
 
 	// ErrNotFound means that the outbox has no message with that ID.
 	ErrNotFound = errors.New("no such message")
 
 	// ErrInUse means that another process has the directory open.
-	ErrInUse = errors.New("another process uses the directory")
+	ErrInUse = store.ErrInUse
 
 	// ErrOtherNode means that the directory was created under another node name.
 	ErrOtherNode = errors.New("the directory belongs to a node with another name")
@@ -52,13 +52,8 @@ var (
 	errForbidden = errors.New("its policy does not allow this node to send that") // said by an Inbox
 
 	// ErrClosed means that the Outbox or Inbox is closed. It also matches net.ErrClosed.
-	ErrClosed error = closedError{}
+	ErrClosed = store.ErrClosed
 )
-
-type closedError struct{}
-
-func (closedError) Error() string        { return "closed" }
-func (closedError) Is(target error) bool { return target == net.ErrClosed }
 
 // FullError reports the limit that a Put would exceed. Nothing was stored.
 type FullError struct {
@@ -118,3 +113,33 @@ type DamagedError struct {
 
 // Error names the damaged part and the symptom.
 func (e *DamagedError) Error() string { return e.What + " is damaged: " + e.Text }
+
+// wrapStoreError is the store.Wrap of this package.
+func wrapStoreError(path string, err error) error {
+	if errors.As(err, new(*StoreError)) {
+		return err
+	}
+	if cause, ok := errors.AsType[*store.DamagedError](err); ok {
+		damage := brokenStructure(cause.Text)
+		if err == error(cause) {
+			err = damage
+		} else {
+			err = alsoDamaged{err, damage}
+		}
+	}
+	return &StoreError{Path: path, Err: err}
+}
+
+// alsoDamaged is an error with several causes, one of which is damage.
+type alsoDamaged struct {
+	error
+	damage *DamagedError
+}
+
+func (e alsoDamaged) Unwrap() []error { return []error{e.error, e.damage} }
+
+func brokenStructure(text string) *DamagedError {
+	return &DamagedError{What: "file structure", Text: text}
+}
+
+func isDamage(err error) bool { return errors.As(err, new(*DamagedError)) }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // sweep sets aside what expires, until the Outbox is closed.
@@ -53,7 +54,7 @@ func (c *change) expire() error {
 		if k == nil || at > c.o.clock.now() {
 			break
 		}
-		must(expiry.Delete(k))
+		store.Must(expiry.Delete(k))
 		if s := queued(c.tx, id); ok && s.value != nil {
 			c.expireOne(at, s)
 		}
@@ -86,7 +87,7 @@ func (c *change) expireOne(at instant, s stored) {
 }
 
 func (c *change) expireAt(at instant, id ID) {
-	must(c.tx.Bucket(bucketExpiry).Put(timeKey(at, id), nil))
+	store.Must(c.tx.Bucket(bucketExpiry).Put(timeKey(at, id), nil))
 }
 
 // mayAnswer reports whether node is being asked, or may be again soon: it has just gone, or this

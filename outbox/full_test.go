@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/durable"
 	"github.com/parley-mesh/parley/internal/fuzzing"
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // fill takes all free room of a small disk, as another program would, and returns how much that was.
@@ -126,7 +127,7 @@ func TestOpenWithoutRoomForAnyCommit(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{fileName, inboxFileName} {
-		if err := (&store{path: filepath.Join(disk, name)}).punchUnused(); err != nil {
+		if err := store.PunchUnused(filepath.Join(disk, name)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -157,7 +158,7 @@ func onlyInPlace(tx *bbolt.Tx) error {
 func crashCopy(t *testing.T, o *Outbox) string {
 	t.Helper()
 	dir := t.TempDir()
-	if err := o.store.view(func(tx *bbolt.Tx) error { return tx.CopyFile(filepath.Join(dir, fileName), 0o600) }); err != nil {
+	if err := o.store.View(func(tx *bbolt.Tx) error { return tx.CopyFile(filepath.Join(dir, fileName), 0o600) }); err != nil {
 		t.Fatal(err)
 	}
 	return dir
@@ -172,7 +173,7 @@ func TestLeftoversBehaveLikeDeletions(t *testing.T) {
 	for i := 2; i <= 7; i++ {
 		put(t, o, "node2", fmt.Sprint(i), Options{Key: fmt.Sprint(i)})
 	}
-	commitWith(o.store, onlyInPlace)
+	o.store.SetCommit(onlyInPlace)
 	remove(t, o, ID{"node2", 1})
 	remove(t, o, ID{"node2", 2})
 	if err := o.do(t.Context(), func(c *change) error {
@@ -229,7 +230,7 @@ func TestLeftoverOutlivesADamagedState(t *testing.T) {
 	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{noSync: true})
 	id := put(t, o, "node2", "removed")
-	commitWith(o.store, onlyInPlace)
+	o.store.SetCommit(onlyInPlace)
 	remove(t, o, id)
 	dir := crashCopy(t, o)
 	o.Close()

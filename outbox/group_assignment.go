@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // bucketAssignments maps idKey to assignment. It is created with the first message for a group.
@@ -38,7 +39,7 @@ func (a *assignment) encode(id ID) []byte {
 // readAssignment returns the zero assignment for a message that has none, and a doubtful one
 // in place of a damaged one.
 func readAssignment(tx *bbolt.Tx, id ID) assignment {
-	value := lookup(tx.Bucket(bucketAssignments), idKey(id))
+	value := store.Lookup(tx.Bucket(bucketAssignments), idKey(id))
 	if value == nil {
 		return assignment{}
 	}
@@ -54,13 +55,13 @@ func readAssignment(tx *bbolt.Tx, id ID) assignment {
 }
 
 func (c *change) writeAssignment(id ID, a assignment) {
-	must(ensureBucket(c.tx, bucketAssignments).Put(idKey(id), a.encode(id)))
+	store.Must(store.EnsureBucket(c.tx, bucketAssignments).Put(idKey(id), a.encode(id)))
 }
 
 // dropAssignment is for a message that leaves the queue of a group.
 func (c *change) dropAssignment(id ID) {
 	c.then(func() { c.o.forgetMessage(id) })
-	must(ensureBucket(c.tx, bucketAssignments).Delete(idKey(id)))
+	store.Must(store.EnsureBucket(c.tx, bucketAssignments).Delete(idKey(id)))
 }
 
 // deliverable returns a copy of a message that no member has, if it is due another attempt.

@@ -178,7 +178,7 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 	defer o.crew.Done()
 
 	var t *task
-	err := o.store.view(func(tx *bbolt.Tx) error {
+	err := o.store.View(func(tx *bbolt.Tx) error {
 		o.mu.Lock()
 		defer o.mu.Unlock()
 		s.offered--

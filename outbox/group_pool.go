@@ -146,7 +146,7 @@ func (p *pool) scan() error {
 	if p.scanned == last {
 		return nil
 	}
-	return o.store.view(func(tx *bbolt.Tx) error {
+	return o.store.View(func(tx *bbolt.Tx) error {
 		n := 0
 		for s := range records(tx, p.q.node, seqKey(p.scanned+1)) {
 			id := s.ID

@@ -21,7 +21,7 @@ const (
 func receiptKey(from string, id [16]byte) string { return markKey(from, id) }
 
 func (m *groupMember) hasReceipt(from string, id [16]byte) (bool, error) {
-	value, err := m.store.get(receiptBucket, []byte(receiptKey(from, id)))
+	value, err := readCommitted(m.store, receiptBucket, []byte(receiptKey(from, id)))
 	return value != nil, err
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -45,7 +46,7 @@ func (b *Inbox) allowsSome(ctx context.Context) bool {
 	return !ok || p.AllowsSome(ctx, "outbox")
 }
 
-// most is the largest batch that gets through the mailbox, in bytes; 0: it does not say.
+// most returns the largest batch that the mailbox accepts, in bytes, or 0 if it does not say.
 func (b *Inbox) most() uint32 {
 	if m, ok := b.mailbox.(interface{ MaxReserved() int }); ok {
 		return uint32(m.MaxReserved())
@@ -114,7 +115,7 @@ type Inbox struct {
 	mailbox Mailbox
 	handler Handler
 	cfg     InboxConfig
-	store   *store
+	store   *store.Store
 	id      [16]byte
 	ledger[InboxStats]
 
@@ -128,9 +129,9 @@ type Inbox struct {
 	waiting int            // bytes of the batches in ops, and of those with the worker
 	shares  map[string]int // of these, by sender
 	streams int
-	served  map[string]uint64 // senders, by when their turn was last: the worker's alone
+	served  map[string]uint64 // the latest turn of each sender; only the worker uses it
 	turn    uint64
-	swept   time.Time      // when room was last made among the streams: the worker's alone
+	swept   time.Time      // when streams were last forgotten; only the worker uses it
 	calls   sync.WaitGroup // running calls of accept, acceptJob, Update and View
 
 	committing sync.Mutex // held during a commit, and to add to views
@@ -159,15 +160,15 @@ type inboxOp struct {
 
 	stranger bool // nothing is known of the stream, and its sender may send nothing
 
-	ctx   context.Context // of the one who waits; it is not begun when it has ended
+	ctx   context.Context // of its caller; once it has ended, the op is not begun
 	reply codec.OutboxReply
 	result
 }
 
 // Buckets of the file.
 var (
-	bucketUser  = []byte("user")  // bucket of the program's buckets
-	bucketMarks = []byte("marks") // sender, 0, stream → mark
+	bucketUser  = []byte(store.UserBucket) // bucket of the program's buckets
+	bucketMarks = []byte("marks")          // sender, 0, stream → mark
 
 	keyInbox = []byte("inbox")
 )
@@ -208,7 +209,7 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
 	if err := b.load(node); err != nil {
-		_ = b.store.close()
+		_ = b.store.Close()
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
 	b.worker.Go(b.work)
@@ -223,54 +224,35 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 	return b, nil
 }
 
-// openInboxStore opens the file in dir, or with "" one that goes when it is closed.
-func openInboxStore(dir string, sync bool) (*store, error) {
+// openInboxStore opens the file in dir, or with "" a temporary one.
+func openInboxStore(dir string, sync bool) (*store.Store, error) {
 	if dir != "" {
-		return openStore(dir, inboxFileName, sync)
+		return store.Open(dir, inboxFileName, sync, wrapStoreError)
 	}
-	s, err := openTemporaryStore(os.TempDir())
+	s, err := store.OpenTemporary(os.TempDir(), inboxFileName, wrapStoreError)
 	if durable.IsFull(err) {
 		// Most Linux systems have a file system in memory there.
-		if s, err := openTemporaryStore("/dev/shm"); err == nil {
+		if s, err := store.OpenTemporary("/dev/shm", inboxFileName, wrapStoreError); err == nil {
 			return s, nil
 		}
 	}
 	return s, err
 }
 
-// openTemporaryStore opens a file in a new directory below parent.
-func openTemporaryStore(parent string) (*store, error) {
-	dir, err := os.MkdirTemp(parent, "parley-inbox-")
-	if err != nil {
-		return nil, err
-	}
-	s, err := openStore(dir, inboxFileName, false)
-	if err != nil {
-		_ = os.RemoveAll(dir)
-		return nil, err
-	}
-	// Where a file that is open can be without a name it is from now on: then nothing is left
-	// behind by a process that is killed.
-	if os.RemoveAll(dir) != nil {
-		s.removeDir = dir
-	}
-	return s, nil
-}
-
 func (b *Inbox) load(node string) error {
 	isNew := true
-	_, err := b.store.update(func(tx *bbolt.Tx) error {
-		isNew = lookup(tx.Bucket(bucketMeta), keyInbox) == nil
-		ensureBucket(tx, bucketUser)
-		meta := ensureBucket(tx, bucketMeta)
-		must(checkOwner(meta, node, b.damaged))
+	_, err := b.store.Update(func(tx *bbolt.Tx) error {
+		isNew = store.Lookup(tx.Bucket(bucketMeta), keyInbox) == nil
+		store.EnsureBucket(tx, bucketUser)
+		meta := store.EnsureBucket(tx, bucketMeta)
+		store.Must(checkOwner(meta, node, b.damaged))
 		if meta.Get(keyInbox) == nil {
 			rand.Read(b.id[:])
-			must(meta.Put(keyInbox, seal("inbox", append(make([]byte, sealSize), b.id[:]...))))
+			store.Must(meta.Put(keyInbox, seal("inbox", append(make([]byte, sealSize), b.id[:]...))))
 		}
 		id, err := unseal("number of the inbox", "inbox", meta.Get(keyInbox), 16)
 		copy(b.id[:], id)
-		for k, v := range pairs(ensureBucket(tx, bucketMarks), nil) {
+		for k, v := range store.Pairs(store.EnsureBucket(tx, bucketMarks), nil) {
 			if _, err := decodeMark(string(k), v); err != nil {
 				b.damaged(err) // its sender is rejected, others are not
 			}
@@ -289,7 +271,7 @@ func (b *Inbox) damaged(err error) {
 	b.log.Error("damage on disk", slog.Any("err", err))
 }
 
-// refusal is an answer to a sender. The overlay reads the status and answers with it.
+// refusal is an error that the mailbox answers with its status.
 type refusal struct {
 	status codec.Status
 	err    error
@@ -299,8 +281,8 @@ func (r *refusal) Error() string             { return r.err.Error() }
 func (r *refusal) Unwrap() error             { return r.err }
 func (r *refusal) ReplyStatus() codec.Status { return r.status }
 
-// accept takes a batch from the overlay and answers what became of it. When ctx ends first
-// and the worker has not begun with it, nothing becomes of it.
+// accept takes a batch from the mailbox and answers what became of it. If ctx ends before the worker
+// has begun with the batch, it has no effect.
 func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, error) {
 	batch, err := codec.ParseOutboxBatch(body)
 	if err != nil {
@@ -451,7 +433,7 @@ func (b *Inbox) runUpdate(j *inboxOp) error {
 	return b.wait(j)
 }
 
-// wait returns the result of a queued job, and ends its caller's count among b.calls.
+// wait returns the result of a queued op, and ends its caller's count among b.calls.
 func (b *Inbox) wait(j *inboxOp) error {
 	defer b.calls.Done()
 	return j.wait(j.ctx, func() bool { return b.withdraw(j) })
@@ -516,5 +498,5 @@ func (b *Inbox) end() error {
 	signal(b.wake)
 	b.worker.Wait()
 	b.calls.Wait()
-	return b.store.close()
+	return b.store.Close()
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // A Tx reads what it has written, what others of its group have, and what is committed; an
@@ -426,11 +427,11 @@ func TestDamagedMark(t *testing.T) {
 	put(t, o, "node2", "1")
 	flush(t, o)
 	b.Close()
-	s, err := openStore(dir, inboxFileName, true)
+	s, err := store.Open(dir, inboxFileName, true, wrapStoreError)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.update(func(tx *bbolt.Tx) error {
+	if _, err := s.Update(func(tx *bbolt.Tx) error {
 		k, v := tx.Bucket(bucketMarks).Cursor().First()
 		v = bytes.Clone(v)
 		v[len(v)-1] ^= 1
@@ -438,7 +439,7 @@ func TestDamagedMark(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	s.close()
+	s.Close()
 	b = w.node("node2").inbox(t, dir, journal)
 	put(t, o, "node2", "2")
 	put(t, other, "node2", "of another")

@@ -3,6 +3,8 @@ package outbox
 import (
 	"crypto/sha256"
 	"encoding/binary"
+
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // fingerprint tells a repeated message from another one with the same idempotency key.
@@ -43,14 +45,14 @@ func (c *change) readKey(node, key string) (keyEntry, error) {
 
 func (c *change) writeKey(e keyEntry) {
 	value := append(append64(make([]byte, sealSize), e.seq, uint64(e.until)), e.sum[:]...)
-	must(c.tx.Bucket(bucketKeys).Put(e.key, seal("key "+string(e.key), value)))
-	must(c.tx.Bucket(bucketKeyTimes).Put(e.timeKey(), nil))
+	store.Must(c.tx.Bucket(bucketKeys).Put(e.key, seal("key "+string(e.key), value)))
+	store.Must(c.tx.Bucket(bucketKeyTimes).Put(e.timeKey(), nil))
 	c.keys++
 }
 
 func (c *change) forgetKey(timeKey []byte) {
-	must(c.tx.Bucket(bucketKeys).Delete(timeKey[8:]))
-	must(c.tx.Bucket(bucketKeyTimes).Delete(timeKey))
+	store.Must(c.tx.Bucket(bucketKeys).Delete(timeKey[8:]))
+	store.Must(c.tx.Bucket(bucketKeyTimes).Delete(timeKey))
 	c.keys--
 }
 

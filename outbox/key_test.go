@@ -107,7 +107,7 @@ func TestKeyIsKnownWithoutRoom(t *testing.T) {
 	t.Run("on the disk", func(t *testing.T) {
 		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
 		first, commits := put(t, o, "node2", body, Options{Key: "k"}), 0
-		commitWith(o.store, func(tx *bbolt.Tx) error {
+		o.store.SetCommit(func(tx *bbolt.Tx) error {
 			if commits++; commits%2 == 1 {
 				return syscall.ENOSPC
 			}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // bucketLeftovers maps the idKey of a leftover's last message to the leftover. The bucket exists
@@ -76,7 +78,7 @@ func (l leftover) records(tx *bbolt.Tx) iter.Seq[stored] {
 // leftovers yields the undamaged leftovers of all receivers that end at from or later.
 func leftovers(tx *bbolt.Tx, from ID) iter.Seq[leftover] {
 	return func(yield func(leftover) bool) {
-		for k, v := range pairs(tx.Bucket(bucketLeftovers), idKey(from)) {
+		for k, v := range store.Pairs(tx.Bucket(bucketLeftovers), idKey(from)) {
 			if l, err := decodeLeftover(k, v); err == nil && !yield(l) {
 				return
 			}
@@ -143,12 +145,12 @@ func (c *change) uncover(id ID) {
 }
 
 func (c *change) writeLeftover(l leftover) {
-	must(ensureBucket(c.tx, bucketLeftovers).Put(l.key(), l.encode()))
+	store.Must(store.EnsureBucket(c.tx, bucketLeftovers).Put(l.key(), l.encode()))
 	c.leftovers++
 }
 
 func (c *change) deleteLeftover(l leftover) {
-	must(c.tx.Bucket(bucketLeftovers).Delete(l.key()))
+	store.Must(c.tx.Bucket(bucketLeftovers).Delete(l.key()))
 	c.leftovers--
 }
 
@@ -158,7 +160,7 @@ func (c *change) deleteLeftover(l leftover) {
 func (c *change) loadLeftovers() (last map[string]uint64) {
 	last = make(map[string]uint64)
 	var damaged [][]byte
-	for k, v := range pairs(c.tx.Bucket(bucketLeftovers), nil) {
+	for k, v := range store.Pairs(c.tx.Bucket(bucketLeftovers), nil) {
 		l, err := decodeLeftover(k, v)
 		if err != nil {
 			c.damaged(err)
@@ -169,7 +171,7 @@ func (c *change) loadLeftovers() (last map[string]uint64) {
 		last[l.node] = l.last
 	}
 	for _, k := range damaged {
-		must(c.tx.Bucket(bucketLeftovers).Delete(k))
+		store.Must(c.tx.Bucket(bucketLeftovers).Delete(k))
 	}
 	for range lettersInPlace(c.tx, ID{}) {
 		c.dead++

@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // Entry describes a waiting message or a dead letter.
@@ -97,12 +98,12 @@ func (q *queue) countRunning() (n int) {
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 	var waiting, dead, inPlace []Entry
-	err := o.store.view(func(tx *bbolt.Tx) error {
+	err := o.store.View(func(tx *bbolt.Tx) error {
 		start := ID{Node: node}
 		if after.Node >= node && after != (ID{}) {
 			start = ID{after.Node, after.Seq + 1}
 		}
-		for name := range pairs(tx.Bucket(bucketQueues), []byte(start.Node)) {
+		for name := range store.Pairs(tx.Bucket(bucketQueues), []byte(start.Node)) {
 			var first []byte
 			if string(name) == start.Node {
 				first = seqKey(start.Seq)
@@ -111,7 +112,8 @@ func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 				break
 			}
 			for s := range records(tx, string(name), first) {
-				if waiting = append(waiting, o.entry(tx, s)); len(waiting) == limit {
+				waiting = append(waiting, o.entry(tx, s))
+				if len(waiting) == limit {
 					break
 				}
 			}
@@ -149,7 +151,7 @@ func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 // Other errors: ErrNotFound, ErrClosed, *StoreError.
 func (o *Outbox) Show(id ID) (Entry, error) {
 	var e Entry
-	err := o.store.view(func(tx *bbolt.Tx) error {
+	err := o.store.View(func(tx *bbolt.Tx) error {
 		s := queued(tx, id)
 		if s.value != nil {
 			e = o.entry(tx, s)
@@ -319,7 +321,8 @@ func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
 		if used+cost(len(value)) > o.cfg.MaxBytes {
 			return &FullError{What: "messages", Used: used, Size: cost(len(value)), Limit: o.cfg.MaxBytes}
 		}
-		if now.Seq, err = c.enqueue(id.Node, r.expires, value); err == nil {
+		now.Seq, err = c.enqueue(id.Node, r.expires, value)
+		if err == nil {
 			c.rekey(id, a.value, now.Seq)
 			c.dropAside(id, order)
 		}

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // load verifies the file, mends what can be mended, and fills in what is kept in memory.
@@ -25,24 +26,24 @@ func (o *Outbox) load() error {
 func (o *Outbox) loadOnce(inPlace bool) error {
 	var c *change
 	isNew := true
-	_, err := o.store.update(func(tx *bbolt.Tx) (err error) {
+	_, err := o.store.Update(func(tx *bbolt.Tx) (err error) {
 		isNew = tx.Bucket(bucketMeta) == nil
 		for _, name := range allBuckets() {
-			ensureBucket(tx, name)
+			store.EnsureBucket(tx, name)
 		}
 		c = o.newChange(tx)
 		c.inPlace = inPlace
-		must(checkOwner(tx.Bucket(bucketMeta), o.name, c.damaged))
+		store.Must(checkOwner(tx.Bucket(bucketMeta), o.name, c.damaged))
 		covered := c.loadLeftovers()
 		for _, v := range storedLetters(tx, nil) {
 			c.dead++
 			c.deadSize += cost(len(v))
 		}
-		for range pairs(tx.Bucket(bucketKeyTimes), nil) {
+		for range store.Pairs(tx.Bucket(bucketKeyTimes), nil) {
 			c.keys++
 		}
 		for _, bucket := range [][]byte{bucketReceivers, bucketQueues} {
-			for node := range pairs(tx.Bucket(bucket), nil) {
+			for node := range store.Pairs(tx.Bucket(bucket), nil) {
 				c.states[string(node)] = nil
 			}
 		}
@@ -52,7 +53,8 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		for node := range c.states {
 			c.loadQueue(node, covered[node])
 		}
-		if o.clock, err = startClock(tx.Bucket(bucketMeta).Get(keyClock), time.Now()); err != nil {
+		o.clock, err = startClock(tx.Bucket(bucketMeta).Get(keyClock), time.Now())
+		if err != nil {
 			c.damaged(err)
 			c.restartExpiry()
 		}
@@ -88,7 +90,8 @@ func checkOwner(meta *bbolt.Bucket, name string, damaged func(error)) error {
 // covered is the last number that a leftover of the receiver covers, or 0.
 func (c *change) loadQueue(node string, covered uint64) {
 	st, err := decodeState(node, c.tx.Bucket(bucketReceivers).Get([]byte(node)))
-	if err = cmp.Or(err, codec.ValidTarget(node)); err != nil {
+	err = cmp.Or(err, codec.ValidTarget(node))
+	if err != nil {
 		c.damaged(err)
 		st = c.rebuildState(node, covered)
 		if st.next == 0 {
@@ -109,7 +112,7 @@ func (c *change) verifyQueue(node string) {
 		_, err := s.decode()
 		if s.Seq <= st.acked || s.Seq >= st.next {
 			if c.o.counted().Salvaged == 0 && c.o.ctx == nil { // a page is in the place of another, so Open must make a new file
-				must(brokenPage("the queue of %s has key %.64x", node, s.key))
+				store.Must(brokenStructure(fmt.Sprintf("the queue of %s has key %.64x", node, s.key)))
 			}
 			err = cmp.Or(err, error(&DamagedError{"a record for " + node, fmt.Sprintf("its key is %x", s.key)}))
 		}
@@ -148,13 +151,13 @@ func (c *change) rebuildState(node string, covered uint64) (st state) {
 
 // restartExpiry gives all messages their whole time to live. Without the clock none is known to be over.
 func (c *change) restartExpiry() {
-	must(c.tx.DeleteBucket(bucketExpiry))
-	ensureBucket(c.tx, bucketExpiry)
+	store.Must(c.tx.DeleteBucket(bucketExpiry))
+	store.EnsureBucket(c.tx, bucketExpiry)
 	for node := range c.states {
 		for _, s := range slices.Collect(records(c.tx, node, nil)) {
 			if r, _ := s.decode(); r.ttl > 0 {
 				r.live(r.ttl, c.o.clock.now())
-				must(queueOf(c.tx, node).Put(s.key, r.encode(s.ID)))
+				store.Must(queueOf(c.tx, node).Put(s.key, r.encode(s.ID)))
 				c.expireAt(r.expires, s.ID)
 			}
 		}
@@ -165,4 +168,37 @@ func (c *change) restartExpiry() {
 func (o *Outbox) damaged(err error) {
 	o.count(&o.stats.Damaged, 1)
 	o.log.Error("damage on disk", slog.Any("err", err))
+}
+
+// openFile opens and loads the file in dir. If its structure is damaged, it salvages the file first;
+// load then finds out what is missing.
+func (o *Outbox) openFile(dir string) (err error) {
+	o.store, err = store.Open(dir, fileName, !o.cfg.noSync, wrapStoreError)
+	if err == nil {
+		err = o.load()
+	}
+	if !isDamage(err) {
+		return err
+	}
+
+	damage := err
+	if o.store != nil {
+		err := o.store.Close()
+		if err != nil && !isDamage(err) {
+			return err
+		}
+		o.store = nil
+	}
+	kept, count, err := store.Salvage(dir, fileName, damage, wrapStoreError)
+	if err != nil {
+		return err
+	}
+	o.count(&o.stats.Salvaged, 1)
+	o.damaged(damage)
+	o.log.Error("a damaged file was replaced by what could be read of it", slog.String("kept", kept), slog.Int("entries", count))
+	o.store, err = store.Open(dir, fileName, true, wrapStoreError) // which syncs the directory
+	if err != nil {
+		return err
+	}
+	return o.load()
 }

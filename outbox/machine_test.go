@@ -18,6 +18,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // longTime is how long the long form of a test runs, or 0.
@@ -153,14 +154,12 @@ func (m *machine) newDir() string {
 
 // crash copies the file of a store as kill -9 would leave it between two commits, and
 // returns the directory that it is in.
-func (m *machine) crash(s *store) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (m *machine) crash(s *store.Store) string {
 	dir := m.newDir()
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		m.rt.Fatal(err)
 	}
-	copyFile(m.rt, s.path, filepath.Join(dir, filepath.Base(s.path)))
+	s.WhileIdle(func() { copyFile(m.rt, s.Path(), filepath.Join(dir, filepath.Base(s.Path()))) })
 	return dir
 }
 

@@ -10,19 +10,19 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// mark is what an Inbox remembers of a stream, on disk.
+// mark is what an Inbox stores for a stream: how far it is settled, which is handled or skipped.
 type mark struct {
-	last    uint64 // all up to this one are settled
-	at      uint64 // the last one that was handled; 0: none was
-	check   uint32 // of that one
-	skipped []codec.OutboxRange
-	used    time.Time // when it was written, by the machine's clock; zero in older files
+	last    uint64              // all items up to this one are settled
+	at      uint64              // the last item that was handled; 0: none
+	check   uint32              // of that item; see codec.OutboxCheck
+	skipped []codec.OutboxRange // that the sender may not know of yet
+	used    time.Time           // when it was written, by the machine's clock; zero in older files
 }
 
 const markSize = 8 + 8 + 4
 
-// knows reports whether the batch can be of the stream that this is the mark of: the last
-// message that was handled, if it is there again, must be the same.
+// knows reports whether b agrees with the mark. If b has the number of the last handled message, it must
+// have that message. Otherwise the sender's file is an older copy that has used the number again.
 func (m *mark) knows(b *codec.OutboxBatch) bool {
 	seq := b.First
 	for i := range b.Items {
@@ -30,14 +30,15 @@ func (m *mark) knows(b *codec.OutboxBatch) bool {
 		if it.Skip == 0 && seq == m.at {
 			return codec.OutboxCheck(it) == m.check
 		}
-		if seq += max(it.Skip, 1); seq > m.at {
+		seq += max(it.Skip, 1)
+		if seq > m.at {
 			break
 		}
 	}
 	return true
 }
 
-// answer tells what is settled.
+// answer enters what is settled into r.
 func (m *mark) answer(r *codec.OutboxReply) {
 	r.Last, r.Skipped = m.last, m.skipped
 	if m.at == m.last {
@@ -60,7 +61,7 @@ func (m *mark) encode(key string) []byte {
 	return seal("mark "+key, binary.BigEndian.AppendUint64(b, uint64(m.used.UnixNano())))
 }
 
-// decodeMark: errors are *DamagedErrors.
+// decodeMark decodes a stored mark. Its error is a *DamagedError.
 func decodeMark(key string, value []byte) (m mark, err error) {
 	sender := key[:max(len(key)-17, 0)]
 	b, err := unseal("mark of "+shown(sender), "mark "+key, value, markSize)
@@ -81,7 +82,8 @@ func decodeMark(key string, value []byte) (m mark, err error) {
 func (m *mark) forget(acked uint64) {
 	kept := m.skipped[:0:0]
 	for _, r := range m.skipped {
-		if r.From = max(r.From, acked+1); r.From <= r.To {
+		r.From = max(r.From, acked+1)
+		if r.From <= r.To {
 			kept = append(kept, r)
 		}
 	}
@@ -110,9 +112,9 @@ func (g *sharedCommit) mark(key string) (m mark, found bool, err error) {
 	return m, true, err
 }
 
-// claimSlot finds a slot for one more stream of a sender, and returns the streams that are to
-// give way for it. Each sender has a few slots and gives way to itself, so it takes none of
-// the others': an outbox has one stream for each receiver, and the oldest are of those that are gone.
+// claimSlot finds a slot for one more stream of a sender, and returns the streams to forget for it.
+// A sender that has all of its few slots gives up its own oldest stream, so it displaces no other sender.
+// An outbox has one stream for each receiver, so the oldest most likely belongs to an outbox that is gone.
 func (g *sharedCommit) claimSlot(from string) (oldest []stream, err error) {
 	own, err := g.listStreams(from + "\x00")
 	if err != nil {
@@ -161,14 +163,14 @@ func (g *sharedCommit) sweep() error {
 	return nil
 }
 
-// stream is one that there is a mark of.
+// stream is a stream that has a mark.
 type stream struct {
 	key  string // of the mark
 	used time.Time
 }
 
-// listStreams returns those whose key begins with prefix, the one that was not used for longest
-// first. Those with a damaged mark are not among them: what becomes of them is for the owner to say.
+// listStreams returns the streams whose key begins with prefix, least recently used first.
+// It leaves out damaged marks, which only Inbox.Forget removes.
 func (g *sharedCommit) listStreams(prefix string) (all []stream, err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
 	for k, v := range tx.Range(markBucket, []byte(prefix)) {

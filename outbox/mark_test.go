@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // offers brings a batch of a stream to b, as an outbox of that node does. The numbers of the
@@ -107,11 +108,11 @@ func TestQuietStreamsGiveWay(t *testing.T) {
 	}
 	b.Close()
 
-	s, err := openStore(dir, inboxFileName, false)
+	s, err := store.Open(dir, inboxFileName, false, wrapStoreError)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = s.update(func(tx *bbolt.Tx) error {
+	_, err = s.Update(func(tx *bbolt.Tx) error {
 		for i, quiet := range []time.Duration{3 * streamMemory, 5 * streamMemory, 4 * streamMemory, 2 * streamMemory} {
 			key := markKey(fmt.Sprint("node", i), streams[i])
 			m, err := decodeMark(key, tx.Bucket(bucketMarks).Get([]byte(key)))
@@ -128,7 +129,7 @@ func TestQuietStreamsGiveWay(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.close()
+	s.Close()
 
 	b = small(t, dir, places)
 	if _, err := offers(t, b, "new", newStream(), message("new")); err != nil {

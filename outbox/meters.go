@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // Oldest returns when the oldest message at the head of a queue was put, or the zero time if no
@@ -14,8 +15,8 @@ import (
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) Oldest() (put time.Time, err error) {
-	err = o.store.view(func(tx *bbolt.Tx) error {
-		for node := range pairs(tx.Bucket(bucketQueues), nil) {
+	err = o.store.View(func(tx *bbolt.Tx) error {
+		for node := range store.Pairs(tx.Bucket(bucketQueues), nil) {
 			for s := range records(tx, string(node), nil) {
 				if o.isRunning(s.ID) {
 					continue

@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -66,7 +67,7 @@ type Outbox struct {
 	groups *groups            // nil: not supported
 	name   string
 	cfg    Config
-	store  *store
+	store  *store.Store
 	clock  clock
 	ledger[Stats]
 
@@ -99,14 +100,14 @@ type Outbox struct {
 
 // Buckets of the file.
 var (
-	bucketMeta      = []byte("meta")      // "node": the name; "clock"
-	bucketReceivers = []byte("receivers") // node → state
-	bucketQueues    = []byte("queues")    // node → bucket of seqKey → record
-	bucketExpiry    = []byte("expiry")    // timeKey → nothing: messages with a time to live
-	bucketAside     = []byte("aside")     // idKey → aside
-	bucketOrder     = []byte("order")     // number, growing → idKey of one set aside
-	bucketKeys      = []byte("keys")      // node, 0, idempotency key → keyEntry
-	bucketKeyTimes  = []byte("keytimes")  // instant, key in bucketKeys → nothing
+	bucketMeta      = []byte("meta")             // "node": the name; "clock"
+	bucketReceivers = []byte("receivers")        // node → state
+	bucketQueues    = []byte(store.QueuesBucket) // node → bucket of seqKey → record
+	bucketExpiry    = []byte("expiry")           // timeKey → nothing: messages with a time to live
+	bucketAside     = []byte("aside")            // idKey → aside
+	bucketOrder     = []byte("order")            // number, growing → idKey of one set aside
+	bucketKeys      = []byte("keys")             // node, 0, idempotency key → keyEntry
+	bucketKeyTimes  = []byte("keytimes")         // instant, key in bucketKeys → nothing
 
 	keyNode  = []byte("node")
 	keyClock = []byte("clock")
@@ -144,17 +145,9 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 	o.openLog(cfg.Logger, o.name, "outbox")
 	o.ownLimit.Store(codec.MaxBody)
 	o.memory.open(o.mail)
-	if o.store, err = openStore(dir, fileName, !cfg.noSync); err == nil {
-		err = o.load()
-	}
-	if isDamage(err) {
-		if err = o.salvage(dir, err); err == nil {
-			err = o.load()
-		}
-	}
-	if err != nil {
+	if err := o.openFile(dir); err != nil {
 		if o.store != nil {
-			_ = o.store.close()
+			_ = o.store.Close()
 		}
 		return nil, fmt.Errorf("outbox: open: %w", err)
 	}
@@ -189,7 +182,7 @@ func (o *Outbox) Close() (err error) {
 		if o.leftovers > 0 || o.pending == 0 && o.oversized() {
 			o.tidyInClose()
 		}
-		err = errors.Join(err, o.store.close())
+		err = errors.Join(err, o.store.Close())
 	})
 	return err
 }

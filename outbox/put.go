@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // Options modify one Put. All are optional.
@@ -84,10 +85,12 @@ func (o *Outbox) put(ctx context.Context, node, topic string, body []byte, opts 
 	}
 	p := &op{size: cost(len(value)), apply: func(c *change) (err error) {
 		// After a damaged key nothing is stored: the message may be there already.
-		if id.Seq, err = c.keyed(node, opts.Key, sum); id.Seq > 0 || err != nil {
+		id.Seq, err = c.keyed(node, opts.Key, sum)
+		if id.Seq > 0 || err != nil {
 			return err
 		}
-		if id.Seq, err = c.enqueue(node, expires, value); err == nil && opts.Key != "" {
+		id.Seq, err = c.enqueue(node, expires, value)
+		if err == nil && opts.Key != "" {
 			c.remember(id, opts.Key, sum)
 		}
 		return err
@@ -133,14 +136,14 @@ func (c *change) enqueue(node string, expires instant, value []byte) (seq uint64
 	if c.state(node) == nil && !c.addReceiver(node) {
 		return 0, &FullError{What: "receivers", Used: maxReceivers, Size: 1, Limit: maxReceivers}
 	}
-	st, queue := c.state(node), ensureBucket(c.tx.Bucket(bucketQueues), []byte(node))
+	st, queue := c.state(node), store.EnsureBucket(c.tx.Bucket(bucketQueues), []byte(node))
 	queue.FillPercent = 0.9 // it grows at its end
 	id, stream := ID{node, st.next}, st.stream
 	if codec.IsGroup(node) {
 		stream = newStream() // a restored file uses numbers again, which members could not detect
 	}
 	copy(value[sealSize:], stream[:])
-	must(queue.Put(seqKey(id.Seq), seal(id.sealKey(value), value)))
+	store.Must(queue.Put(seqKey(id.Seq), seal(id.sealKey(value), value)))
 	if expires > 0 {
 		c.expireAt(expires, id)
 	}

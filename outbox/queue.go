@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// queue is what is kept in memory of a receiver. Outbox.mu guards it.
+// queue is the state of one receiver in memory. Outbox.mu guards it.
 type queue struct {
 	node  string
 	state state // as it is on disk
@@ -19,13 +19,13 @@ type queue struct {
 	wake    chan struct{} // buffered: do not wait any longer before the next attempt
 	grown   chan struct{} // buffered: it may have more messages
 
-	peerLimit int64          // the largest batch that the receiver takes, in bytes; 0: it was not asked yet
-	limitOf   codec.Endpoint // where it was asked: once started anew it may take less
+	peerLimit int64          // the largest batch that the receiver takes, in bytes; 0: not known yet
+	limitOf   codec.Endpoint // the instance that stated it; the next one may take less
 
-	rewindTo      uint64    // what the receiver says is its last, when that is below state.acked
-	rewound       bool      // rewindTo holds
-	peerLostState bool      // rewound, although it is the inbox that acknowledged more
-	problem       string    // why the last attempt came to nothing; empty: it did not
+	rewindTo      uint64    // the receiver's last item, when that is below state.acked
+	rewound       bool      // rewindTo is valid
+	peerLostState bool      // the same inbox has acknowledged more, so it has lost messages
+	problem       string    // why the latest attempt failed; empty after a success
 	unheard       bool      // problem is that the topic has no listener
 	retryAt       time.Time // zero: it does not wait
 	flying        bool      // batches are in flight
@@ -39,7 +39,7 @@ func newQueue(node string, st state) *queue {
 	return &queue{node: node, state: st, wake: make(chan struct{}, 1), grown: make(chan struct{}, 1)}
 }
 
-// reachable reports whether delivery to node can run. That to a group waits for members itself.
+// reachable reports whether a delivery to node can run. A delivery to a group waits for members by itself.
 // o.mu is held.
 func (o *Outbox) reachable(node string) bool {
 	_, online := o.online[node]
@@ -67,7 +67,7 @@ func (o *Outbox) kick(node string) {
 	o.crew.Go(func() { deliver(q) }) // ended by an empty queue, an absent receiver, or Close, which waits
 }
 
-// goesOn reports whether there is something to deliver; else the delivery ends.
+// goesOn reports whether there is something to deliver. If not, it records the end of the delivery.
 func (o *Outbox) goesOn(q *queue) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -79,7 +79,7 @@ func (o *Outbox) goesOn(q *queue) bool {
 	return true
 }
 
-// follow keeps online, until the Outbox is closed.
+// follow keeps o.online up to date, until the Outbox is closed.
 func (o *Outbox) follow(d Directory) {
 	for set := range d.Providers(o.ctx, mailboxService) {
 		o.mu.Lock()
@@ -100,8 +100,8 @@ func (o *Outbox) follow(d Directory) {
 	}
 }
 
-// waitFor waits before the next attempt, until d is over or there is news of the receiver.
-// It reports whether there is: then the back-off begins anew.
+// waitFor waits d before the next attempt. News of the receiver ends the wait early and is reported,
+// so that the back-off begins anew.
 func (o *Outbox) waitFor(q *queue, d time.Duration, why string, unheard bool) (news bool) {
 	o.mu.Lock()
 	q.problem, q.unheard, q.retryAt = why, unheard, time.Now().Add(d)

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // Every value that this package writes begins with a format version and a CRC-32C of its
@@ -122,14 +123,16 @@ func decodeRecord(id ID, value []byte) (record, error) {
 		expires: instant(binary.BigEndian.Uint64(b[32:])),
 	}
 	topic, key, extended := int(b[40]), int(b[41]&^recordExtended), b[41]&recordExtended != 0
-	if b = b[42:]; len(b) < topic+key || extended && len(b) == topic+key {
+	b = b[42:]
+	if len(b) < topic+key || extended && len(b) == topic+key {
 		return record{}, &DamagedError{what, "it is too short"}
 	}
 	text := string(b[:topic+key])
 	r.topic, r.key, r.body = text[:topic], text[topic:], b[topic+key:]
 	if extended {
 		r.once = r.body[0] != 0
-		if r.headers, r.body, err = codec.CutHeaders(r.body[1:]); err != nil {
+		r.headers, r.body, err = codec.CutHeaders(r.body[1:])
+		if err != nil {
 			return record{}, &DamagedError{what, err.Error()}
 		}
 	}
@@ -159,7 +162,7 @@ func queued(tx *bbolt.Tx, id ID) stored {
 
 // recordInFile is queued, but also finds a record that a leftover covers.
 func recordInFile(tx *bbolt.Tx, id ID) stored {
-	return stored{id, seqKey(id.Seq), lookup(queueOf(tx, id.Node), seqKey(id.Seq))}
+	return stored{id, seqKey(id.Seq), store.Lookup(queueOf(tx, id.Node), seqKey(id.Seq))}
 }
 
 // records yields the waiting messages of node from the key first on.
@@ -179,7 +182,7 @@ func records(tx *bbolt.Tx, node string, first []byte) iter.Seq[stored] {
 // recordsInFile is records, with those that leftovers cover.
 func recordsInFile(tx *bbolt.Tx, node string, first []byte) iter.Seq[stored] {
 	return func(yield func(stored) bool) {
-		for k, v := range pairs(queueOf(tx, node), first) {
+		for k, v := range store.Pairs(queueOf(tx, node), first) {
 			s := stored{ID{Node: node}, k, v}
 			if len(k) == 8 {
 				s.Seq = binary.BigEndian.Uint64(k)

@@ -69,7 +69,7 @@ func (o *Outbox) setRunning(q *queue, answer codec.OutboxRun) {
 
 // removed reports whether a message has left its queue.
 func (o *Outbox) removed(id ID) (gone bool) {
-	_ = o.store.view(func(tx *bbolt.Tx) error { // after an error it counts as present
+	_ = o.store.View(func(tx *bbolt.Tx) error { // after an error it counts as present
 		gone = queued(tx, id).value == nil
 		return nil
 	})

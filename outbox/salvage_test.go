@@ -1,7 +1,6 @@
 package outbox
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -9,6 +8,8 @@ import (
 	"testing"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // closedOutbox returns the directory of an outbox with n messages for node2.
@@ -46,7 +47,7 @@ func TestSalvageMisplacedBucket(t *testing.T) {
 	t.Parallel()
 	dir := closedOutbox(t, 3)
 	edit(t, dir, func(tx *bbolt.Tx) error {
-		return ensureBucket(tx.Bucket(bucketKeys), []byte("misplaced")).Put([]byte("k"), []byte("v"))
+		return store.EnsureBucket(tx.Bucket(bucketKeys), []byte("misplaced")).Put([]byte("k"), []byte("v"))
 	})
 	o := newNetwork().node("node1").open(t, dir, Config{noSync: true})
 	if s := o.Stats(); s.Salvaged != 1 || s.Pending != 3 {
@@ -64,28 +65,4 @@ func TestSalvageDamagedBucketName(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	flush(t, o)
-}
-
-// A read that fails says nothing about the file. Salvage would drop the messages that it could not read.
-func TestReadErrorIsNoDamage(t *testing.T) {
-	t.Parallel()
-	path := filepath.Join(closedOutbox(t, 10), fileName)
-	wantSystemError := func(what string, err error) {
-		if !errors.As(err, new(*os.PathError)) || errors.As(err, new(*DamagedError)) {
-			t.Errorf("%s: %v", what, err)
-		}
-	}
-	unreadable, err := os.OpenFile(path, os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer unreadable.Close()
-	wantSystemError("the first read of a verification", verifyPages(unreadable))
-
-	salvage := &pages{damaged: func(error) error { return nil }}
-	salvage.pair = func([][]byte, []byte, []byte, uint64) error {
-		salvage.file.Close()
-		return nil
-	}
-	wantSystemError("a later read of a salvage", salvage.walk(path))
 }

@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 type writeAt = func([]byte, int64) (int, error)
@@ -30,17 +31,17 @@ func internals(db *bbolt.DB) (write *writeAt, file **os.File) {
 
 // failMetaSync fails the system call that syncs the meta page of the next commit.
 // The function it returns reports whether that file has been written to since.
-func failMetaSync(t *testing.T, s *store) (written func() bool) {
-	closed, err := os.Open(s.path)
+func failMetaSync(t *testing.T, s *store.Store) (written func() bool) {
+	closed, err := os.Open(s.Path())
 	if err != nil || closed.Close() != nil {
 		t.Fatal(err)
 	}
-	alias := s.path + ".alias"
-	if err := os.Link(s.path, alias); err != nil {
+	alias := s.Path() + ".alias"
+	if err := os.Link(s.Path(), alias); err != nil {
 		t.Skip(err)
 	}
 	var then []byte
-	commitWith(s, func(tx *bbolt.Tx) error {
+	s.SetCommit(func(tx *bbolt.Tx) error {
 		if then != nil {
 			return tx.Commit()
 		}
@@ -64,11 +65,11 @@ func failMetaSync(t *testing.T, s *store) (written func() bool) {
 }
 
 // blockCopy keeps the store from making a new file until unblock is called.
-func blockCopy(t *testing.T, s *store) (unblock func()) {
-	if err := os.MkdirAll(filepath.Join(s.path+".new", "x"), 0o700); err != nil {
+func blockCopy(t *testing.T, s *store.Store) (unblock func()) {
+	if err := os.MkdirAll(filepath.Join(s.Path()+".new", "x"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	return func() { os.RemoveAll(s.path + ".new") }
+	return func() { os.RemoveAll(s.Path() + ".new") }
 }
 
 func TestNoWriteAfterFailedSync(t *testing.T) {
@@ -114,11 +115,11 @@ func TestNoAcknowledgementAfterFailedSync(t *testing.T) {
 }
 
 // loseMapping leaves s as a shortage of memory does.
-func loseMapping(t *testing.T, s *store) {
+func loseMapping(t *testing.T, s *store.Store) {
 	if runtime.GOOS != "linux" {
 		t.Skip("relies on Linux rejecting unknown mmap flags")
 	}
-	_, err := s.update(func(tx *bbolt.Tx) error {
+	_, err := s.Update(func(tx *bbolt.Tx) error {
 		tx.DB().MmapFlags = 0xf
 		return tx.Bucket(bucketMeta).Put([]byte("large"), make([]byte, 1<<20))
 	})
@@ -133,7 +134,7 @@ func TestReopenIsTriedAgain(t *testing.T) {
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	put(t, o, "node2", "1")
 	loseMapping(t, o.store)
-	path := o.store.path
+	path := o.store.Path()
 	if err := errors.Join(os.Rename(path, path+".away"), os.Mkdir(path, 0o700)); err != nil {
 		t.Fatal(err)
 	}
@@ -173,7 +174,7 @@ func TestOtherPageSizes(t *testing.T) {
 		if err := os.Truncate(path, int64(2*size-1)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := openStore(dir, inboxFileName, false); !errors.As(err, new(*DamagedError)) {
+		if _, err := store.Open(dir, inboxFileName, false, wrapStoreError); !errors.As(err, new(*DamagedError)) {
 			t.Errorf("less than two pages of %d bytes: %v", size, err)
 		}
 	}
@@ -183,12 +184,12 @@ func TestFailedCommitMeetsDamagedPage(t *testing.T) {
 	t.Parallel()
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{})
 	put(t, o, "node3", string(make([]byte, 64<<10)))
-	commitWith(o.store, func(tx *bbolt.Tx) error {
+	o.store.SetCommit(func(tx *bbolt.Tx) error {
 		write, _ := internals(tx.DB())
 		realWrite := *write
 		defer func() { *write = realWrite }()
 		page := int64(tx.Bucket(bucketQueues).Bucket([]byte("node3")).Root())
-		if _, err := realWrite(bytes.Repeat([]byte{0xff}, pageHeader), page*int64(tx.DB().Info().PageSize)); err != nil {
+		if _, err := realWrite(bytes.Repeat([]byte{0xff}, 16), page*int64(tx.DB().Info().PageSize)); err != nil {
 			t.Error(err)
 		}
 		*write = func([]byte, int64) (int, error) { return 0, syscall.ENOSPC }
@@ -198,47 +199,8 @@ func TestFailedCommitMeetsDamagedPage(t *testing.T) {
 	if !errors.As(err, new(*DamagedError)) || !errors.Is(err, ErrDiskFull) {
 		t.Errorf("the error should name both causes: %v", err)
 	}
-	commitWith(o.store, (*bbolt.Tx).Commit)
+	o.store.SetCommit((*bbolt.Tx).Commit)
 	put(t, o, "node2", "other queues still work")
-}
-
-// A process that loses the race to create the file must not replace the winner's.
-func TestCreationKeepsAnOpenFile(t *testing.T) {
-	s, err := openStore(t.TempDir(), fileName, false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.close()
-	before, _ := os.Stat(s.path)
-	err = createFile(s.path, false)
-	if after, _ := os.Stat(s.path); err != nil || !os.SameFile(before, after) {
-		t.Errorf("the file was replaced: %v", err)
-	}
-}
-
-func TestCreationsAtOnce(t *testing.T) {
-	dir := t.TempDir()
-	path := filepath.Join(dir, fileName)
-	if err := os.WriteFile(path+emptySuffix+"CRASHED", nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	results := make(chan error, 8)
-	for range cap(results) {
-		go func() { results <- createFile(path, false) }()
-	}
-	for range cap(results) {
-		if err := <-results; err != nil {
-			t.Error(err)
-		}
-	}
-	s, err := openStore(dir, fileName, false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.close()
-	if files, _ := os.ReadDir(dir); len(files) != 1 {
-		t.Errorf("the directory holds %v", files)
-	}
 }
 
 // No quota counts the index of times to live, so it must shrink with the queues.
@@ -248,7 +210,7 @@ func TestExpiryLeavesWithItsMessage(t *testing.T) {
 	if err == nil {
 		_, err = o.Remove(t.Context(), id)
 	}
-	if err = errors.Join(err, o.store.view(func(tx *bbolt.Tx) error {
+	if err = errors.Join(err, o.store.View(func(tx *bbolt.Tx) error {
 		return tx.Bucket(bucketExpiry).ForEach(func(k, _ []byte) error { return fmt.Errorf("%q is left", k) })
 	})); err != nil {
 		t.Error(err)

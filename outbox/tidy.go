@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 const (
@@ -59,7 +60,7 @@ func (o *Outbox) tidy(interrupt func() bool) (progress bool) {
 	}
 	// Once its unused pages are given back, the file needs room for each commit. Another writer
 	// may take that room first, so this is risked only when no delivery depends on it.
-	size, err := o.store.shrink(o.pending == 0)
+	size, err := o.store.Shrink(o.pending == 0)
 	if err != nil {
 		o.quiet.Warn("the file keeps its size for now", slog.Any("err", err))
 		return progress
@@ -121,7 +122,7 @@ func (o *Outbox) awaited() bool {
 }
 
 func (o *Outbox) nodesWithLeftovers() (nodes []string) {
-	_ = o.store.view(func(tx *bbolt.Tx) error { // the next commit reports the error
+	_ = o.store.View(func(tx *bbolt.Tx) error { // the next commit reports the error
 		for l := range leftovers(tx, ID{}) {
 			nodes = append(nodes, l.node)
 		}
@@ -167,14 +168,14 @@ func (c *change) eraseGone(node string) (changed bool) {
 			c.erase(s)
 		}
 		var letters [][]byte
-		for k := range pairs(dead, idKey(ID{node, l.first})) {
+		for k := range store.Pairs(dead, idKey(ID{node, l.first})) {
 			if id, _ := parseIDKey(k); id.Node != node || id.Seq > l.last {
 				break
 			}
 			letters = append(letters, k)
 		}
 		for _, k := range letters {
-			must(dead.Delete(k))
+			store.Must(dead.Delete(k))
 		}
 		c.deleteLeftover(l)
 	}

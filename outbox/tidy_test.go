@@ -39,7 +39,7 @@ func TestTidyingDoesNotFailOnceForEachReceiver(t *testing.T) {
 		ids = append(ids, put(t, o, fmt.Sprint("receiver", i), "dies"))
 	}
 	var failedInClose atomic.Int64
-	commitWith(o.store, func(tx *bbolt.Tx) error {
+	o.store.SetCommit(func(tx *bbolt.Tx) error {
 		if !movesLetters(tx) {
 			return tx.Commit()
 		}
@@ -66,7 +66,7 @@ func TestCloseLeavesManyLettersToTheNextOutbox(t *testing.T) {
 		ids = append(ids, put(t, o, "node2", strings.Repeat("x", moveBytes)))
 	}
 	var moves atomic.Int64
-	commitWith(o.store, func(tx *bbolt.Tx) error {
+	o.store.SetCommit(func(tx *bbolt.Tx) error {
 		if movesLetters(tx) {
 			if o.ctx.Err() == nil { // there is room only from Close on
 				return syscall.ENOSPC

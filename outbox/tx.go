@@ -143,7 +143,8 @@ func (tx *Tx) Range(bucket string, prefix []byte) iter.Seq2[[]byte, []byte] {
 		}
 		for limit, next := 4, written.prefix; tx.usable(); limit = min(4*limit, chunkPairs) { // most ranges are short
 			c := chunk{bucket: bucket, prefix: written.prefix, first: next, pairs: make(map[string][]byte)}
-			if tx.err = cmp.Or(tx.err, tx.base.fill(&c, limit)); tx.err != nil {
+			tx.err = cmp.Or(tx.err, tx.base.fill(&c, limit))
+			if tx.err != nil {
 				return
 			}
 			c.overlay(written.pairs)
@@ -152,7 +153,8 @@ func (tx *Tx) Range(bucket string, prefix []byte) iter.Seq2[[]byte, []byte] {
 					return
 				}
 			}
-			if next = c.next; next == "" {
+			next = c.next
+			if next == "" {
 				return
 			}
 		}

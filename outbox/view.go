@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 const (
@@ -50,7 +51,7 @@ func (b *Inbox) View(fn func(*Tx) error) error {
 // A view in Inbox.views is a snapshot. Before each commit the writer saves the values it replaces in
 // undo. A reader consults the file first and undo second, and so misses no commit.
 type view struct {
-	store *store
+	store *store.Store
 
 	mu   sync.Mutex
 	undo *layer
@@ -67,8 +68,9 @@ func (v *view) preserve(l *layer) {
 				continue
 			}
 			var old []byte
-			old, v.err = v.store.get(bucket, []byte(key))
-			if v.undo.put(bucket, key, old); v.undo.bytes > maxUndoBytes {
+			old, v.err = readCommitted(v.store, bucket, []byte(key))
+			v.undo.put(bucket, key, old)
+			if v.undo.bytes > maxUndoBytes {
 				v.err = &codec.LimitError{What: "data overwritten during a View", Size: v.undo.bytes, Limit: maxUndoBytes}
 				v.undo = newLayer()
 			}
@@ -77,7 +79,7 @@ func (v *view) preserve(l *layer) {
 }
 
 func (v *view) get(bucket string, key []byte) ([]byte, error) {
-	value, err := v.store.get(bucket, key)
+	value, err := readCommitted(v.store, bucket, key)
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.err != nil {
@@ -97,10 +99,10 @@ func bucketOf(tx *bbolt.Tx, name string) *bbolt.Bucket {
 	return tx.Bucket(bucketUser).Bucket([]byte(name))
 }
 
-// get returns a copy of a committed value of an inbox, or nil.
-func (s *store) get(bucket string, key []byte) (value []byte, err error) {
-	err = s.view(func(tx *bbolt.Tx) error {
-		value = bytes.Clone(lookup(bucketOf(tx, bucket), key))
+// readCommitted returns a copy of a committed value of an inbox, or nil.
+func readCommitted(s *store.Store, bucket string, key []byte) (value []byte, err error) {
+	err = s.View(func(tx *bbolt.Tx) error {
+		value = bytes.Clone(store.Lookup(bucketOf(tx, bucket), key))
 		return nil
 	})
 	return value, err
@@ -115,9 +117,9 @@ type chunk struct {
 
 // fill reads up to limit pairs of the file into c, and sets c.next.
 func (v *view) fill(c *chunk, limit int) error {
-	err := v.store.view(func(tx *bbolt.Tx) error {
+	err := v.store.View(func(tx *bbolt.Tx) error {
 		size := 0
-		for k, value := range pairs(bucketOf(tx, c.bucket), []byte(c.first)) {
+		for k, value := range store.Pairs(bucketOf(tx, c.bucket), []byte(c.first)) {
 			key := string(k)
 			if !strings.HasPrefix(key, c.prefix) {
 				break

@@ -12,17 +12,17 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// Messages that are handled together share a commit, and the first of them waits for the
-// last. So a commit is begun when they have lasted so long, or have written so much.
+// Messages that are handled together share a commit, so the first one waits for the last.
+// The commit therefore begins when their handlers have taken shareTime, or have written shareBytes.
 const (
 	shareTime  = 20 * time.Millisecond
 	shareBytes = 4 << 20
 )
 
-// work runs the ops until the Inbox is closed. Those that come together are one
-// transaction: group commit.
+// work runs the ops until the Inbox is closed. Ops that wait at the same time share a commit.
 func (b *Inbox) work() {
 	for {
 		b.mu.Lock()
@@ -111,7 +111,7 @@ func (b *Inbox) line(ops []*inboxOp) {
 	}
 }
 
-// commitSome runs as many of ops as shall share a commit, commits, and puts the rest back.
+// commitSome runs as many of ops as may share a commit, commits, and puts the rest back.
 func (b *Inbox) commitSome(ops []*inboxOp) {
 	g := &sharedCommit{
 		inbox: b, layer: newLayer(), base: &view{store: b.store, undo: newLayer()},
@@ -159,26 +159,26 @@ func (b *Inbox) commitSome(ops []*inboxOp) {
 	b.finish(ran, err)
 }
 
-// commit writes what was written for a sharedCommit.
+// commit writes the changes of a sharedCommit to the file.
 func (b *Inbox) commit(l *layer) error {
 	if len(l.buckets) == 0 {
-		return b.store.makeDurable() // the answers rest on earlier commits
+		return b.store.MakeDurable() // the answers rest on earlier commits
 	}
 	b.committing.Lock()
 	for v := range b.views.Range {
 		v.(*view).preserve(l)
 	}
-	_, err := b.store.update(func(tx *bbolt.Tx) error {
+	_, err := b.store.Update(func(tx *bbolt.Tx) error {
 		for name, written := range l.buckets {
 			to := bucketOf(tx, name)
 			if to == nil {
-				to = ensureBucket(tx.Bucket(bucketUser), []byte(name))
+				to = store.EnsureBucket(tx.Bucket(bucketUser), []byte(name))
 			}
 			for _, k := range slices.Sorted(maps.Keys(written)) { // the order of the file
 				if v := written[k]; v == nil {
-					must(to.Delete([]byte(k)))
+					store.Must(to.Delete([]byte(k)))
 				} else {
-					must(to.Put([]byte(k), v))
+					store.Must(to.Put([]byte(k), v))
 				}
 			}
 		}

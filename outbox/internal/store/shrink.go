@@ -1,4 +1,4 @@
-package outbox
+package store
 
 import (
 	"errors"
@@ -7,21 +7,28 @@ import (
 	"go.etcd.io/bbolt"
 )
 
+// compactBytes is the size of the transactions that write a compact copy.
+const compactBytes = 4 << 20
+
 // spareBytes are free pages in a shrunk file. Small commits use them when the disk is full.
 const spareBytes = 64 << 10
 
-// shrink replaces the file by a copy without its unused pages, and returns the bytes of that
+// Shrink replaces the file by a copy without its unused pages, and returns the bytes of that
 // copy. The copy is synced before it gets the name, so a crash leaves one whole file or the other.
 //
 // If there is no room for the copy and mayPunch is set, the unused pages are first given back to
 // the file system.
-func (s *store) shrink(mayPunch bool) (size int64, err error) {
-	if err := s.makeDurable(); err != nil {
+func (s *Store) Shrink(mayPunch bool) (size int64, err error) {
+	if err := s.MakeDurable(); err != nil {
 		return 0, err
 	}
 	size, err = s.writeCompact()
-	if errors.Is(err, ErrDiskFull) && mayPunch && s.punchUnused() == nil {
-		size, err = s.writeCompact()
+	if errors.Is(err, ErrDiskFull) && mayPunch {
+		var punchErr error
+		s.WhileIdle(func() { punchErr = PunchUnused(s.path) }) // a reader may use the pages of an earlier commit
+		if punchErr == nil {
+			size, err = s.writeCompact()
+		}
 	}
 	if err != nil {
 		return 0, err
@@ -35,7 +42,7 @@ func (s *store) shrink(mayPunch bool) (size int64, err error) {
 
 // dropCopy lets the store go on with its file if that could not be replaced, as on Windows while
 // another program reads it.
-func (s *store) dropCopy() {
+func (s *Store) dropCopy() {
 	s.reopening.Lock()
 	defer s.reopening.Unlock()
 	if s.copied {
@@ -45,19 +52,19 @@ func (s *store) dropCopy() {
 }
 
 // writeCompact writes the contents to a new file beside the store.
-func (s *store) writeCompact() (size int64, err error) {
+func (s *Store) writeCompact() (size int64, err error) {
 	path := s.path + newSuffix
 	_ = os.Remove(path)
-	err = s.view(func(from *bbolt.Tx) (err error) {
+	err = s.View(func(from *bbolt.Tx) (err error) {
 		to, err := openRaw(path, &bbolt.Options{NoSync: true}, os.OpenFile)
 		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, to.Close()) }()
-		must(bbolt.Compact(to, from.DB(), commitBytes))
+		Must(bbolt.Compact(to, from.DB(), compactBytes))
 		spare := []byte("spare")
-		must(to.Update(func(tx *bbolt.Tx) error { return ensureBucket(tx, spare).Put(spare, make([]byte, spareBytes)) }))
-		must(to.Update(func(tx *bbolt.Tx) error {
+		Must(to.Update(func(tx *bbolt.Tx) error { return EnsureBucket(tx, spare).Put(spare, make([]byte, spareBytes)) }))
+		Must(to.Update(func(tx *bbolt.Tx) error {
 			size = tx.Size()
 			return tx.DeleteBucket(spare)
 		}))
@@ -72,12 +79,10 @@ func (s *store) writeCompact() (size int64, err error) {
 	return size, err
 }
 
-// punchUnused frees the blocks of the pages that the last commit does not use. bbolt may
-// overwrite those at any time, so no recovery from a crash needs them.
-func (s *store) punchUnused() error {
-	s.mu.Lock() // a reader may still use the pages of an earlier commit
-	defer s.mu.Unlock()
-	file, err := os.OpenFile(s.path, os.O_RDWR, 0)
+// PunchUnused frees the blocks of the pages that the last commit does not use. bbolt may
+// overwrite those at any time, so no recovery from a crash needs them. No transaction may be open.
+func PunchUnused(path string) error {
+	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}

@@ -1,19 +1,16 @@
-package outbox
+package store
 
 import (
 	"bytes"
 	"encoding/binary"
-	"errors"
-	"fmt"
 	"hash/fnv"
 	"io"
 	"os"
 )
 
-// bbolt takes what is in a file for true: with a damaged one it panics, also in goroutines
-// of its own, where nobody can catch it, or writes over what is in use. So a file is read
-// here first, by the layout that bbolt has had since its beginning (its internal/common has it), with
-// every number checked.
+// bbolt trusts its file. With a damaged one it overwrites pages that are in use, or it panics, also in
+// goroutines of its own where nothing can recover. So a file is first read here, with every number checked.
+// The layout is the one that bbolt has always had; see its internal/common.
 //
 // Numbers are in the machine's byte order. A page begins with its number (8), kind (2),
 // number of elements (2), and how many more pages it takes (4). An element of a branch is a position (4),
@@ -46,15 +43,15 @@ type pages struct {
 	txid     uint64
 	seen     []bool // pages that were read
 
-	// pair is called for each key and value, and with a nil value for each bucket, before
-	// what is in it. path is where it is. Nothing may be kept.
+	// pair is called for each key and value, and with a nil value for each bucket before its
+	// contents. path has the names of the enclosing buckets. It must not keep its arguments.
 	pair func(path [][]byte, k, v []byte, sequence uint64) error
-	// damaged is called for what is wrong. With nil it is passed over, as much as must be.
+	// damaged is called for each fault. If it returns nil, the walk skips the damaged part and goes on.
 	damaged func(err error) error
 }
 
-// walk reads a whole file. Errors: those of pair and damaged; *DamagedError when there is no
-// beginning; the system's.
+// walk reads a whole file. Errors: those of pair and damaged; *DamagedError without a valid
+// meta page; the system's.
 func (p *pages) walk(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -75,23 +72,17 @@ func (p *pages) walkFile(file *os.File) error {
 	return p.page(nil, p.root, nil, nil, 0)
 }
 
-func brokenPage(format string, args ...any) error {
-	return &DamagedError{What: "file structure", Text: fmt.Sprintf(format, args...)}
-}
-
-func isDamage(err error) bool { return errors.As(err, new(*DamagedError)) }
-
 // readAt fills b. A file that ends too early is damaged. Any other error is the system's, and says
 // nothing about the contents.
 func (p *pages) readAt(b []byte, offset int64) error {
 	_, err := p.file.ReadAt(b, offset)
 	if err == io.EOF {
-		return brokenPage("it ends before byte %d", offset+int64(len(b)))
+		return brokenStructure("it ends before byte %d", offset+int64(len(b)))
 	}
 	return err
 }
 
-// begin finds the page that says where the others are: the valid one of the later transaction.
+// begin reads the valid meta page of the later transaction, which names the root.
 func (p *pages) begin(file *os.File) error {
 	info, err := file.Stat()
 	if err != nil {
@@ -99,7 +90,7 @@ func (p *pages) begin(file *os.File) error {
 	}
 	p.file, p.size = file, info.Size()
 	err = p.meta(0)
-	// The second is where the size of a page says; when the first is damaged, that is not known.
+	// The second meta page follows the first. If the first is damaged, each page size is tried.
 	for size := int64(1024); err == nil && size <= maxPageSize && size < p.size; size *= 2 {
 		if p.pageSize == 0 || p.pageSize == size {
 			err = p.meta(size)
@@ -109,14 +100,14 @@ func (p *pages) begin(file *os.File) error {
 	case err != nil:
 		return err
 	case p.pageSize == 0:
-		return brokenPage("neither of the two first pages is valid")
+		return brokenStructure("neither of the two first pages is valid")
 	case p.high < 2 || p.high > uint64(p.size/p.pageSize):
-		return brokenPage("it has %d pages in %d bytes", p.high, p.size)
+		return brokenStructure("it has %d pages in %d bytes", p.high, p.size)
 	}
 	return nil
 }
 
-// meta takes over what is said at an offset, if it is valid and newer. Its errors are the system's.
+// meta adopts the meta page at an offset, if it is valid and newer. Its errors are the system's.
 func (p *pages) meta(offset int64) error {
 	b := make([]byte, pageHeader+metaSize)
 	if err := p.readAt(b, offset); isDamage(err) {
@@ -143,7 +134,7 @@ func (p *pages) meta(offset int64) error {
 // are not nil.
 func (p *pages) page(path [][]byte, id uint64, low, high []byte, depth int) error {
 	if depth > maxDepth {
-		return p.damaged(brokenPage("page %d is too deep", id))
+		return p.damaged(brokenStructure("page %d is too deep", id))
 	}
 	b, err := p.read(id)
 	if isDamage(err) {
@@ -157,7 +148,7 @@ func (p *pages) page(path [][]byte, id uint64, low, high []byte, depth int) erro
 // read returns the bytes of a page that was not read yet.
 func (p *pages) read(id uint64) ([]byte, error) {
 	if id < 2 || id >= p.high {
-		return nil, brokenPage("there is no page %d", id)
+		return nil, brokenStructure("there is no page %d", id)
 	}
 	head := make([]byte, pageHeader)
 	if err := p.readAt(head, int64(id)*p.pageSize); err != nil {
@@ -165,11 +156,11 @@ func (p *pages) read(id uint64) ([]byte, error) {
 	}
 	last := id + uint64(binary.NativeEndian.Uint32(head[12:]))
 	if binary.NativeEndian.Uint64(head) != id || last >= p.high {
-		return nil, brokenPage("page %d says that it is %d and ends with %d", id, binary.NativeEndian.Uint64(head), last)
+		return nil, brokenStructure("page %d says that it is %d and ends with %d", id, binary.NativeEndian.Uint64(head), last)
 	}
 	for n := id; n <= last; n++ {
 		if p.seen[n] {
-			return nil, brokenPage("page %d is there twice", n)
+			return nil, brokenStructure("page %d is there twice", n)
 		}
 	}
 	for n := id; n <= last; n++ {
@@ -185,23 +176,25 @@ func (p *pages) elements(path [][]byte, id uint64, b, low, high []byte, depth in
 	branch := kind == pageBranch
 	switch {
 	case !branch && kind != pageLeaf:
-		return p.damaged(brokenPage("page %d is of kind %#x", id, kind))
+		return p.damaged(brokenStructure("page %d is of kind %#x", id, kind))
 	case branch && count == 0 || pageHeader+count*elementSize > len(b):
-		return p.damaged(brokenPage("page %d has %d elements", id, count))
+		return p.damaged(brokenStructure("page %d has %d elements", id, count))
 	}
 	var all []element
 	last := low
 	for i := range count {
 		e, err := parseElement(b, pageHeader+i*elementSize, branch)
-		if err == nil && (last != nil && bytes.Compare(e.key, last) < 0 || i > 0 && bytes.Equal(e.key, last) || high != nil && bytes.Compare(e.key, high) >= 0) {
-			err = brokenPage("key %.64x is out of order", e.key)
+		tooLow := last != nil && bytes.Compare(e.key, last) < 0 || i > 0 && bytes.Equal(e.key, last)
+		tooHigh := high != nil && bytes.Compare(e.key, high) >= 0
+		if err == nil && (tooLow || tooHigh) {
+			err = brokenStructure("key %.64x is out of order", e.key)
 		}
 		if err == nil {
 			last = e.key
 		} else if err := p.damaged(err); err != nil {
 			return err
 		}
-		if e.key != nil { // what is out of order may be whole
+		if e.key != nil { // an element that is out of order may still be intact
 			all = append(all, e)
 		}
 	}
@@ -223,13 +216,13 @@ func (p *pages) elements(path [][]byte, id uint64, b, low, high []byte, depth in
 	return nil
 }
 
-// leaf hands out an element of a leaf, and reads the bucket that it may be.
+// leaf passes an element of a leaf to p.pair. If it is a bucket, its contents follow.
 func (p *pages) leaf(path [][]byte, id uint64, e element, depth int) error {
 	if e.flags == 0 {
 		return p.pair(path, e.key, e.value, 0)
 	}
 	if e.flags != leafBucket || len(e.value) < bucketHeader {
-		return p.damaged(brokenPage("key %.64x of page %d has flags %#x and %d bytes", e.key, id, e.flags, len(e.value)))
+		return p.damaged(brokenStructure("key %.64x of page %d has flags %#x and %d bytes", e.key, id, e.flags, len(e.value)))
 	}
 	if err := p.pair(path, e.key, nil, binary.NativeEndian.Uint64(e.value[8:])); err != nil {
 		return err
@@ -241,14 +234,14 @@ func (p *pages) leaf(path [][]byte, id uint64, e element, depth int) error {
 	page := e.value[bucketHeader:]
 	if len(page) < pageHeader || depth >= maxDepth || binary.NativeEndian.Uint64(page) != 0 ||
 		binary.NativeEndian.Uint16(page[8:]) != pageLeaf || binary.NativeEndian.Uint32(page[12:]) != 0 {
-		return p.damaged(brokenPage("bucket %.64x in page %d has no leaf", e.key, id))
+		return p.damaged(brokenStructure("bucket %.64x in page %d has no leaf", e.key, id))
 	}
 	return p.elements(inner, id, page, nil, nil, depth+1)
 }
 
-// element is one of a page.
+// element is one entry of a page.
 type element struct {
-	key   []byte // nil: it is nowhere
+	key   []byte // nil: it lies outside of the page
 	value []byte // of a leaf; not nil
 	flags uint32
 	page  uint64 // of a branch
@@ -265,7 +258,7 @@ func parseElement(b []byte, at int, branch bool) (element, error) {
 	key := uint64(at) + pos
 	value := key + keySize
 	if keySize == 0 || keySize > maxKeySize || value+valueSize > uint64(len(b)) {
-		return element{}, brokenPage("a key of %d bytes with a value of %d at %d", keySize, valueSize, key)
+		return element{}, brokenStructure("a key of %d bytes with a value of %d at %d", keySize, valueSize, key)
 	}
 	e.key = b[key:value:value]
 	e.value = b[value : value+valueSize : value+valueSize]

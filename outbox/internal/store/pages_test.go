@@ -1,4 +1,4 @@
-package outbox
+package store
 
 import (
 	"bytes"
@@ -19,12 +19,12 @@ import (
 func soundFile(t testing.TB) []byte {
 	t.Helper()
 	dir := t.TempDir()
-	s, err := openStore(dir, fileName, false)
+	s, err := Open(dir, fileName, false, unwrapped)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for range 2 { // so that there are pages that were in use
-		if _, err := s.update(func(tx *bbolt.Tx) error {
+		if _, err := s.Update(func(tx *bbolt.Tx) error {
 			for _, name := range []string{"queues", "user"} {
 				b, err := tx.CreateBucketIfNotExists([]byte(name))
 				if err != nil {
@@ -55,7 +55,7 @@ func soundFile(t testing.TB) []byte {
 			t.Fatal(err)
 		}
 	}
-	if err := s.close(); err != nil {
+	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 	b, err := os.ReadFile(filepath.Join(dir, fileName))
@@ -150,11 +150,11 @@ func FuzzPages(f *testing.F) {
 // A store whose mapping was lost is opened again.
 func TestReopen(t *testing.T) {
 	t.Parallel()
-	s, err := openStore(t.TempDir(), fileName, false)
+	s, err := Open(t.TempDir(), fileName, false, unwrapped)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer s.close()
+	defer s.Close()
 	write := func(tx *bbolt.Tx) error {
 		b, err := tx.CreateBucketIfNotExists([]byte("b"))
 		if err != nil {
@@ -162,16 +162,16 @@ func TestReopen(t *testing.T) {
 		}
 		return b.Put([]byte("k"), []byte("v"))
 	}
-	if _, err := s.update(write); err != nil {
+	if _, err := s.Update(write); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.reopen(s.db); err != nil {
 		t.Fatal(err)
 	}
-	if committed, err := s.update(write); err != nil || !committed {
+	if committed, err := s.Update(write); err != nil || !committed {
 		t.Fatal(committed, err)
 	}
-	if err := s.view(func(tx *bbolt.Tx) error {
+	if err := s.View(func(tx *bbolt.Tx) error {
 		if string(tx.Bucket([]byte("b")).Get([]byte("k"))) != "v" {
 			t.Error("it is gone")
 		}

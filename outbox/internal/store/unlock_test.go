@@ -1,4 +1,4 @@
-package outbox
+package store
 
 import (
 	"context"
@@ -33,11 +33,11 @@ func TestOpenWhileProcessesStart(t *testing.T) {
 	defer wait()
 	synctest.Test(t, func(t *testing.T) {
 		for i := 0; i < 2000 && starting.Err() == nil; i++ {
-			s, err := openStore(dir, inboxFileName, false)
+			s, err := Open(dir, fileName, false, unwrapped)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := s.close(); err != nil {
+			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -1,4 +1,4 @@
-package outbox
+package store
 
 import (
 	"errors"
@@ -15,7 +15,7 @@ import (
 
 // reopen verifies and opens the file, if stale is still the store's database. stale is nil at first and
 // after a failed attempt. It never creates a file: an empty one would hide the loss.
-func (s *store) reopen(stale *bbolt.DB) error {
+func (s *Store) reopen(stale *bbolt.DB) error {
 	s.reopening.Lock()
 	defer s.reopening.Unlock()
 	if s.closed {
@@ -50,13 +50,13 @@ func (s *store) reopen(stale *bbolt.DB) error {
 	return s.error(err)
 }
 
-// makeDurable moves the contents to a new file if the last commit's final sync failed.
+// MakeDurable moves the contents to a new file if the last commit's final sync failed.
 // It returns nil when all that readers see is on disk.
 //
 // After that failure the disk may still have the previous meta page, while bbolt already
 // treats the previous tree as free space. Another write could destroy the only durable
 // tree. A second sync proves nothing, since Linux marks the failed page clean.
-func (s *store) makeDurable() error {
+func (s *Store) MakeDurable() error {
 	if s.unsynced == nil {
 		return nil
 	}
@@ -69,7 +69,7 @@ func (s *store) makeDurable() error {
 }
 
 // switchToCopy replaces the file by its complete copy. After an error the next transaction tries again.
-func (s *store) switchToCopy() error {
+func (s *Store) switchToCopy() error {
 	s.reopening.Lock()
 	s.copied = true
 	old := s.db
@@ -84,7 +84,8 @@ func copyTo(path string, from io.WriterTo) error {
 		return err
 	}
 	_, err = from.WriteTo(f)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+	err = errors.Join(err, f.Sync(), f.Close())
+	if err != nil {
 		_ = os.Remove(path)
 	}
 	return err
@@ -109,6 +110,6 @@ func (g *rollbackGuard) Errorf(format string, args ...any) {
 		return
 	}
 	if err := verifyPages(g.file); err != nil {
-		must(fmt.Errorf("%w; found after: %s", err, fmt.Sprintf(format, args...)))
+		Must(fmt.Errorf("%w; found after: %s", err, fmt.Sprintf(format, args...)))
 	}
 }

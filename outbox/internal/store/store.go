@@ -1,0 +1,170 @@
+// Package store is the file of an outbox or an inbox: a bbolt database that is verified before bbolt reads it,
+// and that survives a failed sync, a full disk and a lost mapping. It knows nothing of messages.
+package store
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+
+	"go.etcd.io/bbolt"
+	bolterrors "go.etcd.io/bbolt/errors"
+
+	"github.com/parley-mesh/parley/internal/durable"
+)
+
+// Store is a bbolt file whose damage and I/O failures become errors, never a crash. Reads may
+// run concurrently; Update, MakeDurable, Shrink and Close belong to one writer.
+type Store struct {
+	path      string
+	sync      bool
+	wrap      Wrap
+	removeDir string // that Close removes; "": none
+
+	// db changes under both locks. mu is write-locked only once that is certain, because a
+	// waiting writer would block a reader that holds it already.
+	reopening sync.Mutex
+	mu        sync.RWMutex // read-locked by each transaction
+	db        *bbolt.DB    // nil after close and after a failed reopen
+	closed    bool         // guarded by reopening
+	copied    bool         // guarded by reopening: a complete copy waits to replace the file
+
+	unsynced *bbolt.Tx // pins a commit whose last sync failed, see MakeDurable
+
+	commit func(*bbolt.Tx) error // (*bbolt.Tx).Commit, or what a test makes of it
+}
+
+// View runs fn in a read transaction. What fn reads is valid until it returns.
+func (s *Store) View(fn func(*bbolt.Tx) error) error {
+	tx, err := s.lockAndBegin(false)
+	if err != nil {
+		return err
+	}
+	defer s.mu.RUnlock()
+	return s.error(guarded(func() error {
+		defer tx.Rollback()
+		return fn(tx)
+	}))
+}
+
+// lockAndBegin starts a transaction and leaves s.mu read-locked. It reopens the file if
+// needed: bbolt does not recover by itself from a failure to map it, as when memory is short.
+func (s *Store) lockAndBegin(writable bool) (tx *bbolt.Tx, err error) {
+	for reopened := false; ; reopened = true {
+		s.mu.RLock()
+		db := s.db
+		err = bolterrors.ErrInvalidMapping
+		if db != nil {
+			err = guarded(func() (err error) {
+				tx, err = db.Begin(writable)
+				return err
+			})
+		}
+		if err == nil {
+			return tx, nil
+		}
+		s.mu.RUnlock()
+		if reopened || !errors.Is(err, bolterrors.ErrInvalidMapping) {
+			return nil, s.error(err)
+		}
+		if err := s.reopen(db); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// Update runs fn in a transaction and commits it. An error
+// means that nothing changed, unless committed is true. Then
+// it wraps ErrUncertain: readers see the change, but it may not be on disk.
+func (s *Store) Update(fn func(*bbolt.Tx) error) (committed bool, err error) {
+	if err := s.MakeDurable(); err != nil {
+		return false, err
+	}
+	committed, err = s.write(fn)
+	// At once, since the next process could not tell that a sync failed. The next update
+	// repeats it and reports its error.
+	_ = s.MakeDurable()
+	return committed, err
+}
+
+func (s *Store) write(fn func(*bbolt.Tx) error) (committed bool, err error) {
+	tx, err := s.lockAndBegin(true)
+	if err != nil {
+		return false, err
+	}
+	defer s.mu.RUnlock()
+	id := tx.ID()
+	err = guarded(func() error {
+		defer tx.Rollback()
+		Must(fn(tx))
+		return s.commit(tx)
+	})
+	if err == nil {
+		return true, nil
+	}
+	// Did the commit get as far as its meta page?
+	_ = guarded(func() error {
+		tx, err := s.db.Begin(false)
+		if err != nil {
+			return err
+		}
+		committed = tx.ID() == id
+		if committed && s.sync {
+			s.unsynced = tx
+			return nil
+		}
+		return tx.Rollback()
+	})
+	if committed {
+		err = fmt.Errorf("%w: %w", ErrUncertain, err)
+	}
+	return committed, s.error(err)
+}
+
+// Close makes the file durable and closes it.
+func (s *Store) Close() error {
+	err := s.MakeDurable()
+	if s.unsynced != nil {
+		_ = guarded(s.unsynced.Rollback)
+		s.unsynced = nil
+	}
+	s.reopening.Lock()
+	defer s.reopening.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.db != nil {
+		err = errors.Join(err, guarded(s.db.Close))
+	}
+	s.db, s.closed = nil, true
+	if s.removeDir != "" {
+		err = errors.Join(err, os.RemoveAll(s.removeDir))
+	}
+	return s.error(err)
+}
+
+// Path returns the path of the file.
+func (s *Store) Path() string { return s.path }
+
+// WhileIdle calls fn while no transaction is open.
+func (s *Store) WhileIdle(fn func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	fn()
+}
+
+// SetCommit replaces (*bbolt.Tx).Commit, so that a test can make commits fail.
+func (s *Store) SetCommit(commit func(*bbolt.Tx) error) {
+	s.WhileIdle(func() { s.commit = commit })
+}
+
+// error returns what the Store reports for err, which may be nil.
+func (s *Store) error(err error) error {
+	if err == nil {
+		return nil
+	}
+	if durable.IsFull(err) && !errors.Is(err, ErrUncertain) && !errors.Is(err, ErrDiskFull) {
+		err = fmt.Errorf("%w: %w", ErrDiskFull, err)
+	}
+	return s.wrap(s.path, err)
+}
