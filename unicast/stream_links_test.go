@@ -144,6 +144,9 @@ func TestStreamOnThinLinkSendsNothingTwice(t *testing.T) {
 func TestStreamTimeoutCountsOnlySilence(t *testing.T) {
 	link := parleytest.Link{Rate: 200_000, Buffer: 200 * time.Millisecond}
 	withStreamPair(t, link, unicast.Config{StreamTimeout: 3 * time.Second}, func(t *testing.T, p *streamPair) {
+		p.Stop("b")
+		p.cfg.StreamTimeout = time.Hour // so that no liveness check of b breaks the silence
+		p.b = p.start("b")
 		var streams []*unicast.Stream
 		for range 8 {
 			streams = append(streams, p.open("sink"))
