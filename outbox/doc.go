@@ -71,8 +71,9 @@
 // # Groups
 //
 // A message for "@workers" or "@role=web" stays on disk until one member has handled it. It goes
-// to a member only when that has a free slot. Messages of a topic start oldest first, but there
-// is no order among them: one that fails is retried at another member and holds up no other.
+// to a member only when that has a free slot, or expects one within a few round trips. Messages
+// of a topic start oldest first, but there is no order among them: one that fails is retried at
+// another member and holds up no other.
 // Its attempts spread over Config.GroupRetryFor.
 //
 // The Outbox records the member before it sends. After a crash or a broken connection it asks

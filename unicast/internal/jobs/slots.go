@@ -78,8 +78,8 @@ func (s *Slots) taken() int { return s.running + s.reserved + len(s.ahead) }
 func (s *Slots) admits(within time.Duration) int {
 	most := min(s.size, s.taken()+maxRoom)
 	if s.quickerThan(within) {
-		begun := float64(s.size) * float64(within) / float64(s.mean)
-		most = max(most, int(min(begun, maxRoom)))
+		ahead := float64(s.size) * float64(within) / float64(s.mean)
+		most = max(most, int(min(float64(s.size)+ahead, maxRoom)))
 	}
 	return max(0, most-s.taken())
 }
@@ -190,13 +190,14 @@ func (s *Slots) offer(t *Ticket) int {
 	if t.local { // its handler begins at once, so it needs a slot that is really free
 		return min(max(s.size-s.taken(), 0), 1)
 	}
-	if n := s.admits(horizon(t.RTT)); n > 0 {
-		return max(1, min(t.Want, n/len(s.line)))
+	n := s.admits(horizon(t.RTT))
+	if n == 0 && s.contended && s.quickerThan(Patience(t.RTT)) {
+		// Jobs that are a little too long for a credit are called one for each slot, or the slot would be idle for a
+		// round trip after each. That needs a line that has lasted, since otherwise another member is probably free.
+		n = s.size - (s.taken() - s.size)
 	}
-	// Jobs that are a little too long for a credit are called one for each slot, or the slot would be idle for a
-	// round trip after each. That needs a line that has lasted, since otherwise another member is probably free.
-	if s.contended && s.quickerThan(Patience(t.RTT)) && s.taken()/2 < s.size {
-		return 1
+	if n <= 0 {
+		return 0
 	}
-	return 0
+	return max(1, min(t.Want, n/len(s.line)))
 }

@@ -13,11 +13,11 @@ func BoundRTT(d time.Duration) time.Duration { return min(max(d, minRTT), maxRTT
 
 // horizon returns the time within which a job must be expected to begin, for a member to admit it.
 //
-// One round trip of work is on its way while another is done, and the third absorbs jitter. Near nodes get
-// ten round trips, since scheduling and system calls take longer than their network.
+// One round trip of work is on its way while another is done, and the third absorbs jitter. Scheduling and system
+// calls add some milliseconds, but near nodes get no more than ten round trips.
 func horizon(rtt time.Duration) time.Duration {
 	rtt = BoundRTT(rtt)
-	return min(10*rtt, 3*rtt+7*time.Millisecond)
+	return min(10*rtt, 3*rtt+21*time.Millisecond)
 }
 
 // Patience returns how long a job that was admitted ahead of a free slot waits at the member.
