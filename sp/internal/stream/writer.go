@@ -208,8 +208,9 @@ func (w *Writer) begin(u Urgency) {
 		return
 	}
 	w.busy = true
-	// Each record of TLS costs, so that it is worth a wait to have more messages in it.
-	several := w.sealer != nil && (u == Together || w.frames > 1)
+	// Each record of TLS costs, so it is worth a wait to have more messages in it.
+	// A Flush has its batch complete, and another goroutine would only delay it.
+	several := w.sealer != nil && (u == Together || u != AtOnce && w.frames > 1)
 	if w.raw == nil || u == Background || several {
 		w.spawn()
 		return
