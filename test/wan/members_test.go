@@ -1,8 +1,11 @@
 package wan
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -100,4 +103,42 @@ func TestRejectedFirstCallIsNotDelivered(t *testing.T) {
 			t.Errorf("%d dials", n)
 		}
 	})
+}
+
+func TestFarMembersSuspectNobody(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		var log syncBuffer
+		for _, name := range []string{"a", "b", "c", "d"} {
+			w.Start(w.secured(parley.Config{Name: name, Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))}))
+		}
+		w.SetLinks(parleytest.Link{RoundTrip: 1500 * time.Millisecond})
+		time.Sleep(30 * time.Second) // each has measured all others
+		log.take()
+		time.Sleep(time.Minute)
+		for line := range strings.Lines(log.take()) {
+			if strings.Contains(line, "Suspect") || strings.Contains(line, "level=WARN") {
+				t.Error(line)
+			}
+		}
+	})
+}
+
+type syncBuffer struct {
+	mu   sync.Mutex
+	text []byte
+}
+
+func (b *syncBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.text = append(b.text, p...)
+	return len(p), nil
+}
+
+func (b *syncBuffer) take() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	text := string(b.text)
+	b.text = nil
+	return text
 }

@@ -136,8 +136,8 @@ func (t *Transport) RoundTrip(key string) (time.Duration, time.Time) {
 	return way.roundTrip, way.measured
 }
 
-// awaitLateAck waits for the ack of the latest probe to a far instance. It then returns a connection that repeats
-// the ack to memberlist, or else nil. That saves a TLS handshake for each probe, which a thin link would feel.
+// awaitLateAck waits for the ack of the latest probe to a far instance. It then returns a connection that tells
+// memberlist of the ack, or else nil. That saves a TLS handshake for each probe, which a thin link would feel.
 func (t *Transport) awaitLateAck(key string) net.Conn {
 	way := t.distances.get(key)
 	if way.roundTrip < t.AckTimeout/2 {
@@ -147,24 +147,31 @@ func (t *Transport) awaitLateAck(key string) net.Conn {
 	defer patience.Stop()
 	select {
 	case <-way.latest.acked:
-		return ackConn{ack: bytes.NewReader(wire.Message(wire.KindAck, "SeqNo", way.latest.number))}
+		return new(ackConn)
 	case <-patience.C:
 	case <-t.ctx.Done():
 	}
 	return nil
 }
 
-// ackConn takes memberlist's probe, and answers with an ack that has arrived as a packet.
+// ackConn acknowledges memberlist's probe in the name of an instance whose ack has arrived as a packet.
 type ackConn struct {
 	net.Conn // nil: memberlist calls no other method for a probe that succeeds
-	ack      *bytes.Reader
+	ack      bytes.Reader
 }
 
-func (c ackConn) Read(b []byte) (int, error) { return c.ack.Read(b) }
-func (ackConn) Write(b []byte) (int, error)  { return len(b), nil }
-func (ackConn) SetDeadline(time.Time) error  { return nil }
-func (ackConn) RemoteAddr() net.Addr         { return &net.TCPAddr{} }
-func (ackConn) Close() error                 { return nil }
+// Write takes the number from the probe, since the packet may have answered one that was made for another member.
+func (c *ackConn) Write(b []byte) (int, error) {
+	if number, ok := wire.ProbeNumber(b, wire.KindPing); ok {
+		c.ack.Reset(wire.Message(wire.KindAck, "SeqNo", number))
+	}
+	return len(b), nil
+}
+
+func (c *ackConn) Read(b []byte) (int, error) { return c.ack.Read(b) }
+func (*ackConn) SetDeadline(time.Time) error  { return nil }
+func (*ackConn) RemoteAddr() net.Addr         { return &net.TCPAddr{} }
+func (*ackConn) Close() error                 { return nil }
 
 // connectedKey is the key of a context's func(time.Duration), which is told how long each TCP handshake took.
 type connectedKey struct{}

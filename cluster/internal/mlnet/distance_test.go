@@ -1,0 +1,46 @@
+package mlnet
+
+import (
+	"io"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// Far members also probe for each other, so the latest probe to an instance need not be the one that memberlist asks about.
+func TestLateAckAnswersTheProbeThatIsAsked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		far, other := netip.MustParseAddrPort("127.0.0.2:7946"), netip.MustParseAddrPort("127.0.0.3:7946")
+		tr := &Transport{Config: Config{AckTimeout: 500 * time.Millisecond}, ctx: t.Context()}
+		d := &tr.distances
+		d.byKey = make(map[string]*distance)
+		ping := func(number uint32) []byte { return wire.Message(wire.KindPing, "Node", "far", "SeqNo", number) }
+		ack := func(number uint32) []byte { return wire.Message(wire.KindAck, "SeqNo", number) }
+
+		d.noteSent(ping(1), "far", far)
+		time.Sleep(time.Second)
+		if d.noteReceived(ack(1), other) != nil || d.noteReceived(ack(1), far) == nil || d.noteReceived(ack(1), far) != nil {
+			t.Fatal("an ack counts once, and only from the address that was probed")
+		}
+		d.noteSent(ping(2), "far", far)
+		if tr.awaitLateAck("far") != nil {
+			t.Fatal("a probe without an ack has succeeded")
+		}
+		d.noteSent(ping(3), "far", far)
+		d.noteSent(ping(4), "far", far)
+		time.AfterFunc(time.Second, func() { d.noteReceived(ack(4), far) })
+		conn := tr.awaitLateAck("far")
+		if conn == nil {
+			t.Fatal("the late ack was not awaited")
+		}
+		_, _ = conn.Write(wire.Labeled("cluster", nil))
+		_, _ = conn.Write(ping(3))
+		answer, _ := io.ReadAll(conn)
+		if number, ok := wire.ProbeNumber(answer, wire.KindAck); !ok || number != 3 {
+			t.Errorf("the answer is %x", answer)
+		}
+	})
+}
