@@ -255,12 +255,15 @@ func (x *publisher) dropJob(j *groupJob) {
 func (x *publisher) finishJob(j *groupJob) {
 	q := j.queue
 	x.leaveBacklog(j)
+	wasOldest := q.unfinished.Front() == j.entry
 	q.unfinished.Remove(j.entry)
 	if j.done != nil {
 		close(j.done)
 	}
 	x.queueNotice(q)
-	x.progress.Ring()
+	if wasOldest { // Flush waits for nothing else
+		x.progress.Ring()
+	}
 }
 
 // queueNotice tells a member of the dropped messages, if no other message is there to do that.

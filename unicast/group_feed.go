@@ -31,7 +31,8 @@ type FeedConfig struct {
 	Stored bool
 
 	// Pull is called for each offered job when a member is chosen for it, concurrently, in goroutines of the Feed.
-	// It sends the owner's oldest job with the Claim. If it sends none, the member's slot is released.
+	// It sends the owner's oldest job with the Claim, and then returns soon: the next job may be waiting for its
+	// goroutine. If it sends none, the member's slot is released.
 	Pull func(*Claim)
 }
 
@@ -104,11 +105,6 @@ func (c *Claim) Protocol(ctx context.Context) int {
 // for the member's handler. It begins when the member gets the job.
 func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime time.Duration) ([]byte, *Error) {
 	m, cfg := c.feed.m, &c.feed.cfg
-	if _, limited := ctx.Deadline(); !limited {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, noDeadline)
-		defer cancel()
-	}
 	c.spec = Job{Group: cfg.Group, Topic: topic, Members: cfg.Members, Timeout: handlerTime}
 	claimed := option(func(o *callOptions) { o.job, o.claim = &c.spec, c })
 	reply, err := m.callUnchecked(ctx, codec.KindRequest, cfg.Group, cfg.Reserved, body, nil, m.cfg.maxReserved(), 0, []CallOption{claimed})
@@ -121,6 +117,9 @@ func (c *Claim) Final() bool { return c.final }
 
 // send is the part of Send that follows the checks of every call.
 func (c *Claim) send(call *call, env *codec.Envelope) ([]byte, *Error) {
+	if call.ctx == &call.lazy { // Send's context has no deadline
+		call.lazy.Until = call.lazy.Until.Add(noDeadline)
+	}
 	var r memberCall
 	if c.feed.cfg.Stored {
 		r.afterLoss = askNever

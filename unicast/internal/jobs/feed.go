@@ -6,6 +6,11 @@ const (
 	// maxPulled is how many jobs of one Feed are at members at once. Each has a goroutine.
 	maxPulled = 1024
 
+	// While answers come within quickAnswer, maxQuick jobs keep the members busy. More would only cost goroutines.
+	quickAnswer = 20 * time.Millisecond
+	maxQuick    = 128
+	jobOverhead = 50 * time.Microsecond // by which each job in flight delays the answers to the others
+
 	// avoidTime is how long a Feed waits for other members before it takes the ones that it avoids.
 	avoidTime = 30 * time.Second
 )
@@ -21,12 +26,19 @@ type Feed struct {
 	job     Job // stands for those of the offered jobs that maxPulled allows
 	offered int
 	pulled  int
+	quick   int // answers in a row
 	closed  bool
+
+	finishing *worker // that is in Finish, and takes the first job that is pulled meanwhile
 }
+
+// worker is a goroutine of a Feed.
+type worker struct{ next Attempt }
 
 // Feed returns an empty Feed whose jobs are like j. It takes over the caller's use of q.
 //
-// pull is called in a goroutine of the Feed for each offered job, when a member is chosen for it. [Feed.Finish] must follow.
+// pull is called in a goroutine of the Feed for each offered job, when a member is chosen for it. It calls
+// [Feed.Finish] and then returns soon, since that goroutine may have been given the next job.
 func (q *Queue) Feed(j Job, pull func(Attempt)) *Feed {
 	f := &Feed{q: q, pull: pull, idle: make(chan Attempt), job: j}
 	f.job.feed = f
@@ -54,8 +66,15 @@ func (f *Feed) Finish(a *Attempt, r *Result) {
 	defer f.q.s.mu.Unlock()
 	now := time.Now()
 	f.pulled--
+	if now.Sub(a.begun) >= quickAnswer+time.Duration(f.pulled)*jobOverhead {
+		f.quick = 0
+	} else if r.Verdict == Answered {
+		f.quick++
+	}
+	f.finishing = a.worker
 	f.q.finish(a, r, now)
 	f.update(now)
+	f.finishing = nil
 }
 
 // Why returns the reason that the offered jobs wait.
@@ -80,7 +99,13 @@ func (f *Feed) Close() {
 }
 
 // due returns how many jobs may be pulled now.
-func (f *Feed) due() int { return min(f.offered, maxPulled-f.pulled) }
+func (f *Feed) due() int {
+	most := maxPulled
+	if f.quick >= maxQuick {
+		most = maxQuick
+	}
+	return min(f.offered, max(most-f.pulled, 0))
+}
 
 // update makes the Feed's entry in the queue stand for the jobs that are due.
 func (f *Feed) update(now time.Time) {
@@ -140,10 +165,15 @@ func (f *Feed) serveWaiting(a Attempt, now time.Time) {
 	}
 }
 
-// handOver has pull called. It prefers a goroutine that has run a job before, whose stack has grown already.
+// handOver has pull called. It prefers the goroutine that is running anyway, and then one whose stack has grown already.
 func (f *Feed) handOver(a Attempt) {
 	f.offered--
 	f.pulled++
+	if f.finishing != nil {
+		f.finishing.next = a
+		f.finishing = nil
+		return
+	}
 	select {
 	case f.idle <- a:
 	default:
@@ -153,8 +183,14 @@ func (f *Feed) handOver(a Attempt) {
 
 // work pulls jobs until the Feed or the mailbox is closed.
 func (f *Feed) work(a Attempt) {
+	w := new(worker)
 	for open := true; open; {
+		a.worker, w.next = w, Attempt{}
 		f.pull(a)
+		if w.next.to != nil {
+			a = w.next
+			continue
+		}
 		select {
 		case a, open = <-f.idle:
 		case <-f.q.s.cfg.Done:

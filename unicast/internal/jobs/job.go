@@ -48,6 +48,7 @@ type Attempt struct {
 	to     *memberView
 	ticket ticket
 	begun  time.Time
+	worker *worker // that runs it, if a Feed has pulled it
 }
 
 // Member returns the name of the member.
