@@ -57,6 +57,7 @@ type distance struct {
 	roundTrip time.Duration // 0: unknown
 	shortest  time.Duration
 	measured  time.Time // when the probe was sent that took roundTrip
+	full      time.Time // when a probe last met a queue
 	exchanged time.Time // when memberlist last began a routine state exchange
 }
 
@@ -99,6 +100,9 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	if way := d.byKey[p.key]; way != nil && !p.sent.Before(way.measured) {
 		way.roundTrip, way.measured = min(time.Since(p.sent), maxRoundTrip), p.sent
 		way.shortest = min(cmp.Or(way.shortest, way.roundTrip), way.roundTrip)
+		if way.roundTrip > way.shortest+queueTime {
+			way.full = p.sent
+		}
 	}
 	return p
 }
@@ -114,7 +118,8 @@ func (d *distances) allowExchange(key string) bool {
 	if way == nil {
 		return true
 	}
-	if way.roundTrip > way.shortest+queueTime && time.Since(way.exchanged) < fullExchangeGap {
+	// TCP empties a small buffer again and again, so a single quick probe does not mean that the link is free.
+	if time.Since(way.full) < fullExchangeGap/3 && time.Since(way.exchanged) < fullExchangeGap {
 		return false
 	}
 	way.exchanged = time.Now()
