@@ -3,11 +3,14 @@ package unicast_test
 import (
 	"cmp"
 	"context"
+	"net"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -148,6 +151,58 @@ func TestFrozenPeerIsNoticedUnderATrickle(t *testing.T) {
 				t.Fatal("not noticed within three heartbeats")
 			}
 			_ = m.Push(t.Context(), "node2", "", nil) // the last one may meet the end of its connection
+		}
+	})
+}
+
+// losingNetwork is a network that loses one connection: the first on which more than 16 KiB are written at once.
+type losingNetwork struct {
+	underlay.Network
+	done atomic.Bool
+}
+
+type lostConn struct {
+	net.Conn
+	network *losingNetwork
+	since   atomic.Pointer[time.Time] // nil: it works
+}
+
+func (n *losingNetwork) DialContext(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := n.Network.DialContext(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	return &lostConn{Conn: conn, network: n}, nil
+}
+
+func (c *lostConn) Write(b []byte) (int, error) {
+	if len(b) > 16<<10 && !c.network.done.Swap(true) {
+		c.since.Store(new(time.Now()))
+	}
+	if c.since.Load() != nil {
+		return len(b), nil
+	}
+	return c.Conn.Write(b)
+}
+
+func (c *lostConn) Progress() (underlay.Progress, bool) {
+	progress, known := c.Conn.(underlay.ProgressConn).Progress()
+	if since := c.since.Load(); since != nil {
+		progress.Unanswered = time.Since(*since)
+	}
+	return progress, known
+}
+
+func TestLostBulkConnectionIsReplaced(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", echo, unicast.Config{})
+		networks.Store(t, &losingNetwork{Network: networkOf(t)})
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		begun := time.Now()
+		err := m.Send(within(t), "node2", "", make([]byte, 100<<10))
+		if took, s := time.Since(begun), m.Stats(); err != nil || took > 9*time.Second || s.SilentLinks != 1 || s.Unresponsive != 0 {
+			t.Errorf("%v after %v; %d silent, %d unresponsive", err, took, s.SilentLinks, s.Unresponsive)
 		}
 	})
 }

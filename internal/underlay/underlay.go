@@ -34,6 +34,10 @@ type Progress struct {
 	Pending      int           // written, and not yet acknowledged
 	RoundTrip    time.Duration // smoothed, queues on the way included; 0: unknown
 	MinRoundTrip time.Duration // 0: unknown
+
+	// Unanswered is the time since the last acknowledgement, once several retransmissions have got none; else 0.
+	// A peer that only does not read still acknowledges.
+	Unanswered time.Duration
 }
 
 // ProgressConn is a stream of a Network that can tell its Progress.

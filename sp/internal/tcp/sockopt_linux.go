@@ -74,7 +74,14 @@ func kernelInfo(conn net.Conn) (info tcpInfo, size uintptr) {
 // or window probes, and else 0. A live peer that does not read answers the probes.
 func unanswered(conn net.Conn) time.Duration {
 	info, size := kernelInfo(conn)
-	if size <= unsafe.Offsetof(info.sinceAck) || max(info.retransmits, info.probes) < 3 {
+	if size <= unsafe.Offsetof(info.sinceAck) {
+		return 0
+	}
+	return info.unanswered()
+}
+
+func (info *tcpInfo) unanswered() time.Duration {
+	if max(info.retransmits, info.probes) < 3 {
 		return 0
 	}
 	return time.Duration(info.sinceAck) * time.Millisecond
@@ -86,7 +93,7 @@ func kernelProgress(conn net.Conn) (p underlay.Progress, known bool) {
 	if size <= unsafe.Offsetof(info.minRTT) {
 		return p, false
 	}
-	p.Acknowledged = info.bytesAcked
+	p.Acknowledged, p.Unanswered = info.bytesAcked, info.unanswered()
 	p.Pending = sendQueue(conn.(*net.TCPConn))
 	p.RoundTrip = time.Duration(info.rtt) * time.Microsecond
 	if info.minRTT != math.MaxUint32 {

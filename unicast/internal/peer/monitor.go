@@ -50,6 +50,31 @@ func (m *monitor) run() {
 		if time.Since(m.lastHeard()) >= m.Heartbeat {
 			m.check()
 		}
+		m.replaceLostLinks()
+	}
+}
+
+// replaceLostLinks cuts off a link whose bytes get no acknowledgement while the peer is heard on another. A firewall
+// or a route has lost that connection alone, and no ping would show it.
+func (m *monitor) replaceLostLinks() {
+	links := m.openLinks(m.peer.name)
+	if len(links) < 2 {
+		return
+	}
+	m.mu.RLock()
+	heard, crawled := m.peer.lastRead(), m.peer.crawled
+	m.mu.RUnlock()
+	for _, l := range links {
+		progress := l.Progress()
+		limit := max(3*m.Heartbeat, 8*progress.RoundTrip)
+		// On a full link, other connections can crowd out several retransmissions in a row.
+		if progress.Unanswered < limit || time.Since(heard) > limit/2 || time.Since(crawled) < limit {
+			continue
+		}
+		m.Counters.SilentLinks.Add(1)
+		m.Warn("replacing a silent connection to a live peer", slog.String("peer", m.peer.name),
+			slog.String("url", l.Endpoint.URL), slog.Int("calls", l.users.Count()))
+		l.Retire(errUnresponsive)
 	}
 }
 
