@@ -2,10 +2,14 @@ package codec
 
 import "encoding/binary"
 
-// Protocol is the level of the mailbox protocol that this release speaks; see [Version].
-// Level 2 adds headers, short frames and splices. Level 3 adds bulk connections, and the formats that keep
-// long and thin links full.
-const Protocol = 3
+// Levels of the mailbox protocol; see [Version]. This release speaks LinksProtocol.
+const (
+	// Protocol adds headers, short frames and splices to the first level.
+	Protocol = 2
+
+	// LinksProtocol adds bulk connections, tunnels, and the formats that keep far and thin links full.
+	LinksProtocol = 3
+)
 
 const (
 	defineMagic  = 'D'

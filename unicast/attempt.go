@@ -165,7 +165,7 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 			}
 		}
 	}
-	level := codec.Protocol
+	level := codec.LinksProtocol
 	if !env.Headers.IsZero() {
 		var err error
 		level, err = l.Protocol(c.ctx)

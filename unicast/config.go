@@ -111,7 +111,7 @@ const reservedOverhead = 1<<10 + codec.HeadersOverhead
 func (c Config) withDefaults() (Config, error) {
 	c.fitWindow = c.InFlight == 0
 	c.fitStreamWindow = c.StreamWindow == 0
-	c.level = cmp.Or(c.level, codec.Protocol)
+	c.level = cmp.Or(c.level, codec.LinksProtocol)
 	for _, f := range []struct {
 		name  string
 		value *int

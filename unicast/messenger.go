@@ -160,7 +160,7 @@ func (m *Messenger) listen() error {
 	}
 	cfg, overlay := m.cfg.sp(), m.overlay()
 	pull, _ := sp.NewPuller(m.onPush, cfg.WithOverlay(overlay)) // cfg has been checked
-	if m.cfg.level >= 3 {
+	if m.cfg.level >= codec.LinksProtocol {
 		overlay.OnTunnel = m.onTunnel
 	}
 	rep, _ := sp.NewReplier(m.onRequest, cfg.WithOverlay(overlay))

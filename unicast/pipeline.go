@@ -74,7 +74,7 @@ const (
 // failed dial and the relays, and does not wait for a node that is gone. Its error is an [*Error].
 // It is for Parley's own packages.
 func (m *Messenger) Pipeline(ctx context.Context, node, topic string) (*Pipeline, error) {
-	p := &Pipeline{m: m, node: node, topic: topic, class: peer.ClassOf(topic, false), instance: m.instance, protocol: codec.Protocol}
+	p := &Pipeline{m: m, node: node, topic: topic, class: peer.ClassOf(topic, false), instance: m.instance, protocol: codec.LinksProtocol}
 	if err := checkReserved(topic); err != nil {
 		return nil, p.named(notDelivered("", err))
 	}
@@ -126,7 +126,7 @@ func (p *Pipeline) Window() int { return p.window.Size() }
 
 // BatchSize returns the size of requests that suits the link. Larger ones are allowed, up to MaxReserved.
 func (p *Pipeline) BatchSize() int {
-	if p.isOwn() || p.protocol < 3 { // one at a time, so only a large one fills the link
+	if p.isOwn() || p.protocol < codec.LinksProtocol { // one at a time, so only a large one fills the link
 		return window.MaxBatch
 	}
 	return p.window.BatchSize()
@@ -210,7 +210,7 @@ func (p *Pipeline) startOwn(call *pipelined) *Error {
 
 // linkFor returns the link for the next request. Its Release must follow.
 func (p *Pipeline) linkFor(ctx context.Context, size int) (*peer.Link, *Error) {
-	bulk := p.protocol >= 3 && (size > window.MinBatch || p.window.InFlight()+size > sharedBytes)
+	bulk := p.protocol >= codec.LinksProtocol && (size > window.MinBatch || p.window.InFlight()+size > sharedBytes)
 	if len(p.flying) > 0 && (!bulk || p.link.IsBulk() || !p.link.MayGetBulk(p.class)) && p.link.Join() {
 		return p.link, nil
 	}

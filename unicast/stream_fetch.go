@@ -45,7 +45,7 @@ func (s *Stream) fetchFrames(required bool) {
 			pause.Sleep(ctx)
 			continue
 		}
-		if !required && pipeline.Protocol() < 3 {
+		if !required && pipeline.Protocol() < codec.LinksProtocol {
 			return
 		}
 		fetch := s.encode(nil, codec.StreamFrame{Fetch: true, Offset: number, Data: ack})

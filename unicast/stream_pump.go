@@ -142,7 +142,7 @@ func (p *pump) addFrame(c carrier) bool {
 	s := p.s
 	s.out.Batch = c.BatchSize()
 	s.out.MaxFlying = flow.MaxFlyingBefore3
-	if c.Protocol() >= 3 {
+	if c.Protocol() >= codec.LinksProtocol {
 		s.out.MaxFlying = flow.MaxFlying
 	}
 	var frame sentFrame

@@ -99,7 +99,7 @@ func (s *Stream) fitWindows(c carrier) uint8 {
 		s.out.Window = grown
 		s.progress.Ring()
 	}
-	if c.Protocol() < 3 || peerWindow >= 1<<exponent {
+	if c.Protocol() < codec.LinksProtocol || peerWindow >= 1<<exponent {
 		return 0
 	}
 	return uint8(exponent)
@@ -119,7 +119,7 @@ func (s *Stream) releaseWindows(c carrier) (window uint8, offset uint64) {
 	s.windows.asked = false
 	s.out.Window = s.windows.first
 	s.returnMemory()
-	if c.Protocol() < 3 {
+	if c.Protocol() < codec.LinksProtocol {
 		return 0, 0
 	}
 	return 1, s.out.GiveUpCredit(s.windows.peerFirst)

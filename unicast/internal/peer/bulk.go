@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 )
@@ -44,7 +45,7 @@ func (l *Link) WantsBulk(class Class, topic string, size int) bool {
 		return false
 	}
 	level := l.protocol.Load()
-	return level == 0 || level >= 3
+	return level == 0 || level >= codec.LinksProtocol
 }
 
 // NoteReply remembers whether the replies to a topic are bulk. Its next call then takes the bulk connection,
@@ -67,7 +68,7 @@ func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 	p, n, kind := l.pool, l.peer, bulkKind(class)
 	bulk := p.Enter(kind, n.name)
 	if bulk == nil {
-		if level, _ := l.Protocol(ctx); level < 3 || !l.MayGetBulk(class) {
+		if level, _ := l.Protocol(ctx); level < codec.LinksProtocol || !l.MayGetBulk(class) {
 			return nil
 		}
 		bulk, _ = p.Connect(ctx, kind, n.name, NextDial)

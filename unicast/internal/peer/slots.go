@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -67,7 +68,7 @@ func (l *Link) NeedsSlot(ctx context.Context) bool {
 		return true
 	}
 	level, _ := l.Protocol(ctx)
-	return level < 3
+	return level < codec.LinksProtocol
 }
 
 // TakeSlot waits until one more call of a class may be in flight to the peer. ReleaseSlot must follow.
@@ -159,7 +160,7 @@ func (s *slots) fit(l *Link, now time.Time) {
 	s.fitted, s.nextFit = now, now.Add(max(roundTrip, 10*time.Millisecond))
 
 	// An older receiver stops reading at Config.InFlight, which would hold up the other classes.
-	if roundTrip < nearby || l.protocolSoon() < 3 {
+	if roundTrip < nearby || l.protocolSoon() < codec.LinksProtocol {
 		s.window = 0
 		return
 	}
