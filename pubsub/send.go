@@ -19,6 +19,8 @@ type sender struct {
 	flying   int       // the first batches of the queue that are in flight on pipe
 	lastSent time.Time // on pipe
 	repeats  int       // the first batches that were sent before, on a pipeline that failed
+
+	wasNearby bool // see isNearby
 }
 
 // startSending wakes the sender of p, if there is something to send.
@@ -155,7 +157,7 @@ func (s *sender) next() (_ outgoing, pause time.Duration, isAlive bool) {
 		return outgoing{}, 0, false
 	}
 	p.batchSize = s.pipe.BatchSize()
-	hasRoom := s.flying == 0 || p.extended && s.pipe.HasRoom()
+	hasRoom := s.flying == 0 || p.extended && !s.isNearby() && s.pipe.HasRoom()
 	if hasRoom && s.flying == len(p.batches) {
 		s.queueGaps(p)
 	}
@@ -166,6 +168,17 @@ func (s *sender) next() (_ outgoing, pause time.Duration, isAlive bool) {
 		return outgoing{}, pause, true
 	}
 	return s.launch(), 0, true
+}
+
+// isNearby reports whether the peer is so close that one batch at a time is best. On one machine, more in
+// flight took 40 % more processor time, all of it in the kernel.
+func (s *sender) isNearby() bool {
+	roundTrip := s.roundTripTo(s.peer)
+	if roundTrip > 0 && roundTrip < 250*time.Microsecond {
+		s.wasNearby = true
+	}
+	// Under load a round trip also has the time for which the processes wait for a processor.
+	return s.wasNearby && roundTrip < 10*time.Millisecond
 }
 
 // fillPause returns how long the next batch may still wait for more messages. A batch that is not full leaves
