@@ -175,6 +175,7 @@ func TestSlowHandlerGetsFewMessagesTwice(t *testing.T) {
 
 func TestFailureAmongStreamedBatchesKeepsTheOrder(t *testing.T) {
 	onPair(t, func(t *testing.T, p *pair) {
+		p.inbox.Concurrent = true
 		calls := make(map[uint64]int)
 		p.work = func(_ context.Context, m outbox.Message) error {
 			calls[m.Seq]++
@@ -182,6 +183,7 @@ func TestFailureAmongStreamedBatchesKeepsTheOrder(t *testing.T) {
 			case m.Seq == 300 && calls[m.Seq] < 3:
 				return errors.New("not yet")
 			case m.Seq == 600:
+				time.Sleep(30 * time.Millisecond) // it fails after it has left the worker
 				return outbox.ErrNever
 			}
 			return nil
@@ -220,6 +222,23 @@ func TestMessageRemovedBehindAStuckOneIsNotHandled(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Such a handler leaves the worker of a concurrent Inbox.
+func TestHandlerThatIsSlowNowAndThenRepeatsNoBatch(t *testing.T) {
+	onPair(t, func(t *testing.T, p *pair) {
+		p.inbox.Concurrent = true
+		p.work = func(_ context.Context, m outbox.Message) error {
+			if m.Seq%100 == 0 {
+				time.Sleep(30 * time.Millisecond)
+			}
+			return nil
+		}
+		_, traffic := p.deliver(parleytest.Link{RoundTrip: 50 * time.Millisecond, Rate: 20e6}, 1000, 2<<10)
+		if duplicates := p.in.Stats().Duplicates; traffic > 1.05 || duplicates > 0 {
+			t.Errorf("%d duplicates", duplicates)
+		}
+	})
 }
 
 func TestSmallInboxSlowsAStreamingSender(t *testing.T) {

@@ -52,8 +52,15 @@ func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (han
 		case <-slow:
 			close(left)
 			j.running = r
+			r.left = time.Now()
 			check := codec.OutboxCheck(it)
-			go func() { b.finishRun(r, b.commitAlone(r, tx, check, <-returned)) }() // counted in runs.handlers
+			go func() { // counted in runs.handlers
+				// Streamed batches that are parked for r go on at its end, or are answered after leadTime.
+				overdue := time.AfterFunc(leadTime, func() { signal(b.wake) })
+				b.finishRun(r, b.commitAlone(r, tx, check, <-returned))
+				overdue.Stop()
+				signal(b.wake)
+			}()
 			return false
 		case err := <-returned:
 			if err != nil {

@@ -151,8 +151,8 @@ type inboxOp struct {
 	update  func(*Tx) error // not nil: it is an Update
 
 	// Of a streamed batch. The worker sets them, and keeps such an op in its line.
-	unfinished bool // its commit was due before its last item; batch has the rest
-	parked     bool // it waits for the batch before it
+	unfinished bool // its commit was due, or its handler left the worker, before its last item; batch has the rest
+	parked     bool // it waits for the batch before it, or for running
 
 	ofHandler  bool // the update is the transaction of a running handler
 	collecting bool // the batch only gets the result of an earlier one, and begins no handler

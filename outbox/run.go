@@ -33,6 +33,7 @@ type run struct {
 	job   *attemptKey // nil: the message names this node
 
 	expires   time.Time     // the end of its time to live; zero: none
+	left      time.Time     // when it left the worker, if it has; only the worker uses it
 	roundTrip time.Duration // to its sender; 0: unknown
 
 	ctx    *timeout.Context

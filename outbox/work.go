@@ -45,7 +45,16 @@ func (b *Inbox) work() {
 }
 
 // isDue reports whether the worker has something to do for j, even if no other op comes.
-func (j *inboxOp) isDue() bool { return !j.parked || !j.isFresh() || j.ctx.Err() != nil }
+func (j *inboxOp) isDue() bool {
+	if !j.parked || !j.isFresh() || j.ctx.Err() != nil {
+		return true
+	}
+	return j.running != nil && (isClosed(j.running.done) || !j.mayAwaitRun())
+}
+
+// mayAwaitRun reports whether j waits for j.running instead of being answered. On a busy machine a quick
+// handler is slow now and then, and an answer would make the sender repeat all that it has in flight.
+func (j *inboxOp) mayAwaitRun() bool { return j.isFresh() && time.Since(j.running.left) < leadTime }
 
 // isFresh reports whether j is a streamed batch that may still wait, or go on after a commit.
 func (j *inboxOp) isFresh() bool { return j.batch.Streamed && time.Since(j.arrived) < freshTime }
@@ -128,7 +137,7 @@ func (b *Inbox) commitSome(ops []*inboxOp) {
 		ops = ops[1:]
 		awaited = awaited || j.ofHandler
 		g.run(j)
-		if j.parked {
+		if j.parked && !j.unfinished { // it has done nothing that needs this commit
 			parked = append(parked, j)
 			continue
 		}
@@ -152,11 +161,15 @@ func (b *Inbox) commitSome(ops []*inboxOp) {
 		b.streams += g.streams
 		b.mu.Unlock()
 	}
-	if last := len(ran) - 1; last >= 0 && ran[last].unfinished && err == nil {
-		b.putBack(ran[last:])
-		ran = ran[:last]
+	var answered []*inboxOp
+	for _, j := range ran {
+		if j.unfinished && err == nil {
+			b.putBack([]*inboxOp{j})
+		} else {
+			answered = append(answered, j)
+		}
 	}
-	b.finish(ran, err)
+	b.finish(answered, err)
 }
 
 // commit writes the changes of a sharedCommit to the file.
@@ -239,9 +252,14 @@ func (g *sharedCommit) update(fn func(*Tx) error) error {
 func (g *sharedCommit) batch(j *inboxOp) {
 	in, batch := g.inbox, &j.batch
 	key := markKey(j.from, batch.Stream)
+	awaited := j.running
 	j.running, _ = in.runs.find(key)
 	if j.running != nil {
+		j.parked = j.mayAwaitRun()
 		return
+	}
+	if awaited != nil && awaited.seq == batch.First && awaited.result == resultHandled && len(batch.Items) > 0 {
+		batch.First, batch.Items = batch.First+1, batch.Items[1:] // that message is no duplicate
 	}
 	m, found, err := g.mark(key)
 	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.most()}
@@ -306,6 +324,10 @@ func (g *sharedCommit) items(j *inboxOp, m *mark) {
 		}
 		it := &batch.Items[i]
 		if len(m.skipped) >= codec.MaxOutboxItems || !g.item(j, m, seq, it) {
+			if j.running != nil && j.mayAwaitRun() {
+				j.unfinished, j.parked = true, true
+				batch.First, batch.Items = seq, batch.Items[i:]
+			}
 			return
 		}
 		seq += max(it.Skip, 1)
