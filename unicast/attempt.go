@@ -182,8 +182,13 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 	if env.Kind != codec.KindRequest {
 		x.Reply = c.ack[:0]
 	}
+	var unseen time.Duration
+	if l.Via != "" {
+		unseen = l.EnterRelay(len(env.Body))
+		defer l.LeaveRelay(len(env.Body))
+	}
 	if ctx == &c.lazy {
-		ctx, x.Deadline, x.Patience = c.lazy.Parent, c.lazy.Until, m.cfg.Timeout
+		ctx, x.Deadline, x.Patience = c.lazy.Parent, c.lazy.Until.Add(unseen), m.cfg.Timeout+unseen
 	}
 	if err := l.Conn.Do(ctx, &x); err != nil {
 		return m.notAnswered(c.ctx, l, begun, peer.Cause(err))

@@ -53,6 +53,7 @@ type Link struct {
 	used     atomic.Uint64 // see touch
 	probing  atomic.Bool   // a goroutine of Suspect or learnProtocol runs
 	protocol atomic.Int32  // see KnownProtocol
+	relaying atomic.Int64  // bytes; see EnterRelay
 
 	// pool.mu guards these.
 	isRetired bool

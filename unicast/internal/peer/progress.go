@@ -46,6 +46,23 @@ func (l *Link) LastProgress() time.Time {
 	return m.at
 }
 
+const (
+	relayBuffers = 8 << 20 // bytes that the kernel of a relay may hold for one connection
+	slowestRate  = 12_500  // bytes a second: half of 200 kbit/s, since other connections share the link
+)
+
+// EnterRelay records a call of size bytes on a spliced link. LeaveRelay must follow.
+//
+// The relay acknowledges bytes long before a thin link has carried them on, so their progress cannot be seen.
+// The result is how long that may take for this call and those before it. Small calls need no such time.
+func (l *Link) EnterRelay(size int) time.Duration {
+	unanswered := min(l.relaying.Add(int64(size)), relayBuffers)
+	return time.Duration(max(unanswered-largeCall, 0)) * time.Second / slowestRate
+}
+
+// LeaveRelay records the end of a call of size bytes.
+func (l *Link) LeaveRelay(size int) { l.relaying.Add(-int64(size)) }
+
 // whileMoving returns a context that ends when no bytes have moved on l for silence and a few round trips.
 // stop must follow.
 func (l *Link) whileMoving(ctx context.Context, silence time.Duration) (_ context.Context, stop func()) {
