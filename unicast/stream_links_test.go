@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -188,6 +189,36 @@ func TestStreamWindowsFollowTheLink(t *testing.T) {
 		}
 		if resent := p.a.Mail.Stats().Streams.FramesResent; resent > 0 {
 			t.Errorf("%d frames were sent again", resent)
+		}
+	})
+}
+
+// The peer's own frames cross the one that gives up the grown window, and still offer its credit.
+func TestStreamIgnoresCreditThatItHasGivenUp(t *testing.T) {
+	withStreamPair(t, farStreamLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
+		const burst = 12 << 20
+		mux := unicast.NewMux()
+		mux.RouteStream("stall", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
+			_, err := io.CopyN(io.Discard, s.Reader(ctx), burst)
+			for err == nil && await.Sleep(ctx, 200*time.Millisecond) {
+				err = s.Send(ctx, []byte("report"))
+			}
+			return err
+		}))
+		p.Start(parley.Config{Name: "c", Handler: mux, IgnoreSignals: true, Logger: silent})
+		s, err := p.a.Mail.Stream(t.Context(), "c", "stall")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		for _, size := range []int{burst, 2 << 20} {
+			if _, err := s.Writer(t.Context()).Write(make([]byte, size)); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(20 * time.Second)
+		}
+		if resent := p.a.Mail.Stats().Streams.FramesResent; resent > 0 {
+			t.Errorf("%d frames were sent again to a peer that does not read", resent)
 		}
 	})
 }

@@ -90,6 +90,7 @@ func (s *Stream) fitWindows(c carrier) uint8 {
 	}
 	if !w.asked {
 		w.asked, w.busyAt = true, s.dataAt
+		s.out.AllowGrowth()
 	}
 	exponent := bits.Len(uint(want - 1))
 

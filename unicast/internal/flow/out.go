@@ -60,6 +60,7 @@ type Out struct {
 	Fin      bool               // nothing more will be written
 	finCut   bool               // a frame says so
 	finAcked bool               // that frame has arrived
+	ceiling  uint64             // if not 0, the most credit that Learn believes; see GiveUpCredit
 	dropped  bool               // data was discarded because the peer stopped reading
 }
 
@@ -194,6 +195,9 @@ func (o *Out) Learn(c codec.StreamCredit) error {
 	if c.Consumed > o.cut {
 		return errFalseCredit
 	}
+	if o.ceiling > 0 {
+		c.Limit = min(c.Limit, c.Consumed+o.ceiling)
+	}
 	o.Credit.Stopped = o.Credit.Stopped || c.Stopped
 	o.Credit.Consumed = max(o.Credit.Consumed, c.Consumed)
 	o.Credit.Limit = max(o.Credit.Limit, c.Limit)
@@ -203,10 +207,15 @@ func (o *Out) Learn(c codec.StreamCredit) error {
 }
 
 // GiveUpCredit keeps only so much credit as a peer with the given window would grant, and returns the new limit.
+// Updates that are under way still offer more, which the peer would reject. So that window holds until AllowGrowth.
 func (o *Out) GiveUpCredit(window int) uint64 {
+	o.ceiling = uint64(window)
 	o.Credit.Limit = min(o.Credit.Limit, max(o.Credit.Consumed+uint64(window), o.cut))
 	return o.Credit.Limit
 }
+
+// AllowGrowth makes Learn believe any credit again.
+func (o *Out) AllowGrowth() { o.ceiling = 0 }
 
 // CaughtUp reports whether the peer is known to have read all that was written so far.
 func (o *Out) CaughtUp() bool { return o.Credit.Consumed == o.written && !o.dropped }
