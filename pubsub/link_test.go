@@ -142,6 +142,50 @@ func TestSlowMemberHoldsUpNoOther(t *testing.T) {
 	}
 }
 
+func TestSlowMemberHoldsUpNoGroup(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 256 << 10
+		a, worker := w.node("a"), w.node("worker")
+		w.subscribe(worker, "t", ignore, pubsub.Group("g"))
+		w.follow(w.node("slow").Topics, "t")
+		w.SetLink("a", "slow", parleytest.Link{RoundTrip: 30 * time.Millisecond, Rate: 400_000})
+		flood(w.within(12*time.Second), a.Topics, "t", 1000, 10*time.Millisecond)
+		settle()
+		w.equal("handled by the group", worker.Topics.Stats().Handled, 1000)
+	})
+}
+
+func TestPublisherOnAThinLinkWaitsAlsoAfterAReset(t *testing.T) {
+	simulate(t, func(w *world) {
+		nodes, _, _ := w.withoutGossip(2)
+		a, b := nodes[0], nodes[1]
+		w.known(b.Topics)
+		w.slowDown(100*time.Millisecond, 1e6)
+		random := testwait.Rand(w.Name())
+		time.AfterFunc(4*time.Second, func() {
+			for range 10 {
+				w.network.Reset(random)
+			}
+		})
+		for range 12 {
+			r, err := a.Publish(w.Context(), "t", make([]byte, 1<<20))
+			w.must(err)
+			w.equal("failed", r.Failed, "map[]")
+		}
+	})
+}
+
+func TestPublishStopsWaitingForAMemberThatRejectsItsBatches(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 16 << 10
+		a, b := w.node("a"), w.node("b")
+		w.subscribe(b, "t", ignore)
+		w.reaches(a.Topics, 1)
+		w.must(b.Mail.Reserve("$topics", nil))
+		w.equal("published", flood(w.within(3*time.Second), a.Topics, "t", 200, 0), 200)
+	})
+}
+
 func TestEquallySlowMembersLoseNothing(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.QueueBytes = 256 << 10

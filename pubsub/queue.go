@@ -28,7 +28,7 @@ type sendQueue struct {
 	line          []*waiter
 	waitingBytes  int
 	moved         time.Time // when bytes last moved, or the queue began to fill
-	failing       bool      // the latest attempt has failed
+	failingUntil  time.Time // several attempts in a row have failed lately
 	progressRead  time.Time
 	roundTrip     time.Duration
 	roundTripRead time.Time

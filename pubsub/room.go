@@ -139,8 +139,8 @@ func (x *publisher) patience(p *peer, route *route) time.Duration {
 	stall := stallTime + 3*roundTrip
 
 	// On a thin link one batch can take many seconds, so moving bytes count as much as an answer.
-	// They do not while the batches fail: then they are other traffic.
-	if time.Since(p.moved) > stall/2 && time.Since(p.progressRead) >= measureEvery && !p.failing {
+	// They do not while the batches keep failing: then they are other traffic.
+	if time.Since(p.moved) > stall/2 && time.Since(p.progressRead) >= measureEvery && time.Now().After(p.failingUntil) {
 		p.progressRead = time.Now()
 		p.moved = later(p.moved, x.mail.LastProgressOf(p.name, reservedTopic))
 	}
@@ -166,10 +166,20 @@ func (x *publisher) roundTripTo(p *peer) time.Duration {
 	return p.roundTrip
 }
 
-// anotherKeepsUp reports whether waiting for slow would hold up another node of route.
+// anotherKeepsUp reports whether waiting for slow would hold up another node or a group of route.
 // This node's own subscriptions do not count, or a thin link would never slow its publisher.
 func (x *publisher) anotherKeepsUp(slow *peer, route *route) bool {
-	return slices.ContainsFunc(route.peers, func(p *peer) bool {
-		return p != slow && p.instance != x.self() && p.lag() < x.cfg.MaxLag/2 && x.hasRoom(p, 0)
-	})
+	isRemote := func(p *peer) bool { return p != slow && p.instance != x.self() }
+	for _, p := range route.peers {
+		if isRemote(p) && p.lag() < x.cfg.MaxLag/2 && x.hasRoom(p, 0) {
+			return true
+		}
+	}
+	for _, g := range route.groups {
+		q := x.groups[g.name]
+		if slices.ContainsFunc(g.members, isRemote) && (q == nil || q.fullest() < x.cfg.QueueBytes/8) {
+			return true
+		}
+	}
+	return false
 }

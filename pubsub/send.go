@@ -56,10 +56,12 @@ func (s *sender) run() {
 		if err == nil {
 			continue
 		}
-		s.mu.Lock()
-		p.failing = true
-		s.mu.Unlock()
 		failures++
+		if failures > 2 { // fewer are a broken connection, after which bytes move again
+			s.mu.Lock()
+			p.failingUntil = time.Now().Add(2*retry.Max + 3*s.roundTripTo(p))
+			s.mu.Unlock()
+		}
 		if retry.Sleep(p.ctx) && failures%attemptsPerWarning == 0 {
 			s.log.Warn("cannot deliver published messages; still trying", "peer", p.name, "err", err)
 		}
@@ -251,7 +253,7 @@ func (s *sender) receive() error {
 	s.repeats = max(s.repeats-1, 0)
 
 	p.moved = time.Now()
-	p.failing = false
+	p.failingUntil = time.Time{}
 	p.memory.Give(cap(b.buf))
 	s.stats.Sent += uint64(b.messages)
 	b.finish(nil)
