@@ -269,3 +269,24 @@ func TestGroupFillsTheSlotsOfAFarMember(t *testing.T) {
 		w.must(front.Topics.Flush(w.within(5 * time.Second))) // 4 s of work
 	})
 }
+
+func TestGroupTimeoutOmitsTheWaitAtAFarMember(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.GroupTimeout = time.Second
+		front, a := w.node("front"), w.node("a")
+		w.SetLink("front", "a", parleytest.Link{RoundTrip: 120 * time.Millisecond})
+		var finished atomic.Int32
+		w.subscribe(a, "job", func(ctx context.Context, _ pubsub.Message) error {
+			time.Sleep(700 * time.Millisecond)
+			if ctx.Err() == nil {
+				finished.Add(1)
+			}
+			return ctx.Err()
+		}, pubsub.Group("workers"))
+		for range 10 {
+			w.publish(front, "job", "")
+		}
+		w.must(front.Topics.Flush(w.within(time.Minute)))
+		w.equal("finished in time", int(finished.Load()), 10)
+	})
+}

@@ -53,9 +53,9 @@ type Config struct {
 	// that fetching it takes. Default 1 s.
 	InterestWait time.Duration
 
-	// GroupTimeout ends the context of a handler in a group. It begins when the member gets the
-	// message. A publisher that sets it also limits the members of other nodes, unless the message is
-	// Acked. Default 1 hour; negative: no limit.
+	// GroupTimeout ends the context of a handler in a group. It begins with the handler. A publisher
+	// that sets it also limits the members of other nodes, to that and about twelve round trips, unless
+	// the message is Acked. Default 1 hour; negative: no limit.
 	GroupTimeout time.Duration
 
 	// GroupWait is how long the queued messages of a group wait when its last member has gone.

@@ -1,6 +1,7 @@
 package unicast
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -101,10 +102,13 @@ func (c *Claim) Protocol(ctx context.Context) int {
 
 // Send sends the job and waits for the reply. It may be called once, and tries no other member.
 //
-// Only ctx and the end of the member limit the call, not Config.Timeout. handlerTime, if positive, is the deadline
-// for the member's handler. It begins when the member gets the job.
+// Only ctx and the end of the member limit the call, not Config.Timeout. handlerTime, if positive, limits the
+// member's handler. The time that the job may wait there for its slot is added.
 func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime time.Duration) ([]byte, *Error) {
 	m, cfg := c.feed.m, &c.feed.cfg
+	if handlerTime > 0 {
+		handlerTime += jobs.Patience(cmp.Or(c.attempt.RTT, m.RoundTrip(c.Member())))
+	}
 	c.spec = Job{Group: cfg.Group, Topic: topic, Members: cfg.Members, Timeout: handlerTime}
 	claimed := option(func(o *callOptions) { o.job, o.claim = &c.spec, c })
 	reply, err := m.callUnchecked(ctx, codec.KindRequest, cfg.Group, cfg.Reserved, body, nil, m.cfg.maxReserved(), 0, []CallOption{claimed})
