@@ -21,8 +21,8 @@ const (
 // hold up no new ones. Outbox.mu guards it.
 type pace struct {
 	paceKey
-	backlogs map[string]*backlog // by the members that their messages avoid
-	retries  int                 // entries of pool.retries that belong to it
+	backlogs map[backlogKey]*backlog
+	retries  int // entries of pool.retries that belong to it
 	tasks    int
 	problem  string // why this node could not send a message
 
@@ -37,9 +37,16 @@ type paceKey struct {
 	isRetry bool
 }
 
-// backlog is the messages of one pace that are due and avoid the same members. The mailbox pulls them one by one.
+// backlogKey is what the messages of one backlog have in common.
+type backlogKey struct {
+	avoid string // the members that they avoid, sorted
+	once  bool   // they must not wait at a member, whose crash would make them dead letters
+}
+
+// backlog is the messages of one pace that are due and are sent alike. The mailbox pulls them one by one.
 // Outbox.mu guards it.
 type backlog struct {
+	key      backlogKey
 	pace     *pace
 	avoid    []string
 	messages []dueMessage // in the order of their turns; some may have left the queue
@@ -51,6 +58,7 @@ type backlog struct {
 type dueMessage struct {
 	seq  uint64
 	size int
+	once bool
 }
 
 // supply is an open feed of a backlog.
@@ -62,18 +70,16 @@ type supply struct {
 // paceOf returns the pace for key, which it adds if need be. o.mu is held.
 func (p *pool) paceOf(key paceKey) *pace {
 	if p.paces[key] == nil {
-		p.paces[key] = &pace{paceKey: key, backlogs: make(map[string]*backlog), pause: whileNotNow}
+		p.paces[key] = &pace{paceKey: key, backlogs: make(map[backlogKey]*backlog), pause: whileNotNow}
 	}
 	return p.paces[key]
 }
 
-func avoidKey(avoid []string) string { return strings.Join(slices.Sorted(slices.Values(avoid)), " ") }
-
-// backlogOf returns the backlog of pc whose messages avoid those members, which it adds if need be.
-func (pc *pace) backlogOf(avoid []string) *backlog {
-	key := avoidKey(avoid)
+// backlogOf returns the backlog of pc for m, which avoids those members. It adds it if need be.
+func (pc *pace) backlogOf(m dueMessage, avoid []string) *backlog {
+	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.once}
 	if pc.backlogs[key] == nil {
-		pc.backlogs[key] = &backlog{pace: pc, avoid: slices.Clone(avoid)}
+		pc.backlogs[key] = &backlog{key: key, pace: pc, avoid: slices.Clone(avoid)}
 	}
 	return pc.backlogs[key]
 }
@@ -121,8 +127,8 @@ func (p *pool) offer(b *backlog) {
 		b.blocked = true
 		p.blocked = append(p.blocked, b)
 	}
-	if key := avoidKey(b.avoid); len(b.messages) == 0 && pc.backlogs[key] == b {
-		delete(pc.backlogs, key)
+	if len(b.messages) == 0 && pc.backlogs[b.key] == b {
+		delete(pc.backlogs, b.key)
 	}
 }
 
@@ -132,7 +138,7 @@ func (p *pool) openFeed(b *backlog) {
 	}
 	s := new(supply)
 	s.feed = p.o.groups.Feed(unicast.FeedConfig{
-		Group: p.q.node, Topic: b.pace.topic, Reserved: jobTopic, Avoid: b.avoid, Stored: true,
+		Group: p.q.node, Topic: b.pace.topic, Reserved: jobTopic, Avoid: b.avoid, Stored: true, NotAhead: b.key.once,
 		Pull: func(claim *unicast.Claim) { p.pull(b, s, claim) },
 	})
 	b.supply = s
@@ -242,7 +248,10 @@ func (p *pool) whyWaiting(topic string) string {
 	if pc == nil {
 		return ""
 	}
-	if b := pc.backlogs[""]; b != nil && b.supply != nil && p.hasMembers {
+	for key, b := range pc.backlogs {
+		if key.avoid != "" || b.supply == nil || !p.hasMembers {
+			continue
+		}
 		if why := b.supply.feed.Why(); !errors.Is(why, unicast.ErrBusy) {
 			return why.Error()
 		}

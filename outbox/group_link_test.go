@@ -215,9 +215,7 @@ func TestGroupJobsThatWaitAtAStoppingMemberMoveOn(t *testing.T) {
 		f.worker("w1", 2, takes(20*time.Millisecond))
 		f.worker("w2", 2, takes(20*time.Millisecond))
 		f.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
-		for i := range 400 {
-			f.put("@workers", "job", fmt.Sprint(i), outbox.Options{Once: true})
-		}
+		f.putJobs(400)
 		time.Sleep(1500 * time.Millisecond)
 		f.Stop("w1")
 		f.flush(5 * time.Second)
@@ -225,4 +223,30 @@ func TestGroupJobsThatWaitAtAStoppingMemberMoveOn(t *testing.T) {
 			t.Errorf("%d runs: %+v", len(f.ran("")), s)
 		}
 	})
+}
+
+// A job that a member may have begun is not repeated, so a crash must find few of them there.
+func TestOnceJobsWaitAtTheirSender(t *testing.T) {
+	for name, others := range map[string]int{"alone": 0, "among other jobs": 1} {
+		t.Run(name, func(t *testing.T) {
+			onFarm(t, func(t *testing.T, f *farm) {
+				const slots, jobs = 2, 100
+				f.worker("w1", slots, takes(20*time.Millisecond))
+				f.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
+				for i := range jobs {
+					f.put("@workers", "job", fmt.Sprint(i), outbox.Options{Once: true})
+					for range others {
+						f.put("@workers", "job", "other", outbox.Options{})
+					}
+				}
+				time.Sleep(1500 * time.Millisecond)
+				f.Kill("w1")
+				f.worker("w2", slots, takes(0))
+				f.flush(5 * time.Minute)
+				if begun := len(f.ran("")) - len(f.ran("other")); begun < jobs-slots {
+					t.Errorf("%d of %d jobs have begun", begun, jobs)
+				}
+			})
+		})
+	}
 }

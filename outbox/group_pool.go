@@ -159,7 +159,7 @@ func (p *pool) scan() error {
 			}
 			n++
 			r, _ := s.decode() // its task sets a damaged one aside
-			p.add(dueMessage{id.Seq, len(s.value)}, &r, readAssignment(tx, id))
+			p.add(dueMessage{id.Seq, len(s.value), r.once}, &r, readAssignment(tx, id))
 			p.scanned = id.Seq
 		}
 		p.scanned = last
@@ -194,9 +194,9 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 		})
 	case a.text != "": // an attempt has ended
 		retry := p.retryOf(m, r.topic)
-		p.push(retry.pace.backlogOf(retry.avoid), m)
+		p.push(retry.pace.backlogOf(m, retry.avoid), m)
 	default:
-		p.push(p.paceOf(paceKey{r.topic, false}).backlogOf(nil), m)
+		p.push(p.paceOf(paceKey{r.topic, false}).backlogOf(m, nil), m)
 	}
 }
 

@@ -79,7 +79,7 @@ func (p *pool) postpone(t *task) {
 func (p *pool) makeDue(r *retry) {
 	if r.timer != nil {
 		r.stop()
-		p.push(r.pace.backlogOf(r.avoid), r.message)
+		p.push(r.pace.backlogOf(r.message, r.avoid), r.message)
 	}
 }
 

@@ -85,7 +85,7 @@ func (t *task) end() {
 	switch {
 	case t.next == noAttempt || t.ctx.Err() != nil:
 	case t.next == inItsPlace:
-		t.putBack(t.pace.backlogOf(t.avoid), t.dueMessage)
+		t.putBack(t.pace.backlogOf(t.dueMessage, t.avoid), t.dueMessage)
 	default:
 		t.postpone(t)
 	}

@@ -31,6 +31,10 @@ type FeedConfig struct {
 	// sent again after a broken connection: the owner asks the member for the result.
 	Stored bool
 
+	// NotAhead, with Stored, has members reserve only slots that are free. The jobs then wait here and not at a
+	// member that may crash, and each slot is idle for a round trip after each of them.
+	NotAhead bool
+
 	// Pull is called for each offered job when a member is chosen for it, concurrently, in goroutines of the Feed.
 	// It sends the owner's oldest job with the Claim, and then returns soon: the next job may be waiting for its
 	// goroutine. If it sends none, the member's slot is released.
@@ -52,7 +56,7 @@ type Feed struct {
 func (m *Messenger) Feed(cfg FeedConfig) *Feed {
 	spec := Job{Group: cfg.Group, Topic: cfg.Topic, Reserved: cfg.Reserved, Members: cfg.Members}
 	key := spec.key()
-	key.Class = cfg.Class
+	key.Class, key.NotAhead = cfg.Class, cfg.NotAhead
 	q := m.groups.sender.Queue(key)
 	if key.Unlisted {
 		q.SetMembers(cfg.Members, 0)

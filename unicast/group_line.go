@@ -51,9 +51,9 @@ func (g groupHost) Probe(member string) jobs.Result {
 	return jobs.Result{Verdict: jobs.Unreachable, Err: failure.Err}
 }
 
-func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line codec.Line) (codec.LineAnswer, jobs.Result) {
+func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line codec.Line, notAhead bool) (codec.LineAnswer, jobs.Result) {
 	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: lineTopic, Extras: codec.Extras{Job: job}}
-	r := memberCall{Route: route}
+	r := memberCall{Route: route, notAhead: notAhead}
 	if g.isSelf(member) {
 		var reply codec.Reply
 		env.Body = line.Append(nil)

@@ -35,6 +35,7 @@ const (
 type memberCall struct {
 	jobs.Route
 	afterLoss afterLoss
+	notAhead  bool // it is a ticket that states no round trip
 
 	body        []byte
 	failure     *Error
@@ -294,7 +295,9 @@ func (g *groups) exchangeOn(c *call, l *peer.Link, env *codec.Envelope, r *membe
 	if r.RTT == 0 {
 		r.RTT = roundTripOf(l)
 	}
-	if isJob(env) {
+	if r.notAhead {
+		env.Extras.Job.RTT = 0
+	} else if isJob(env) {
 		env.Extras.Job.RTT = r.RTT
 	}
 	c.note = replyNote{}

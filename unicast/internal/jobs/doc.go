@@ -18,7 +18,7 @@
 // A slot would be idle for a round trip after each job. So a member also admits the jobs that it expects to begin
 // within a few round trips, judging by how long its jobs take. For long jobs that is none. For short jobs from far
 // away it is a credit of rate × round trip. A job that waits at the member goes back to its sender if it has not
-// begun in time.
+// begun in time. For jobs that a crash of the member must not take along, tickets state no round trip.
 //
 // # Feeds
 //

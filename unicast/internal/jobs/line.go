@@ -112,7 +112,7 @@ func (s *Sender) sendTicket(l *line, now time.Time) {
 func (s *Sender) callLine(member string, route Route, t ticket, request codec.Line) (codec.LineAnswer, Result) {
 	request.Kind, request.Reserved = t.key.Kind, t.key.Reserved
 	job := codec.Job{Group: t.key.Group, Topic: t.key.Topic, RTT: route.RTT, Ticket: t.number, Unlisted: t.key.Unlisted}
-	return s.cfg.Host.CallLine(member, route, job, request)
+	return s.cfg.Host.CallLine(member, route, job, request, t.key.NotAhead)
 }
 
 // want returns how many slots to ask for.
@@ -176,8 +176,8 @@ func (s *Sender) ticketFailed(l *line, asker *memberView, r *Result, now time.Ti
 
 // merge moves the queues of l to the line whose ticket waits for the same slots.
 func (s *Sender) merge(l, into *line, now time.Time) {
-	if into == nil || into == l || into.views[0].Name != l.views[0].Name {
-		// That ticket has ended meanwhile, or belongs to another mailbox with this node's name.
+	if into == nil || into == l || into.views[0].Name != l.views[0].Name || into.ticket.key.NotAhead != l.ticket.key.NotAhead {
+		// That ticket has ended meanwhile, belongs to another mailbox with this node's name, or asks on other terms.
 		for _, w := range l.views {
 			w.alone = true
 		}

@@ -22,7 +22,8 @@ type Host interface {
 	FetchMembers(ctx context.Context, group string)
 
 	// CallLine sends one request to a member's line and waits for the answer.
-	CallLine(member string, route Route, job codec.Job, line codec.Line) (codec.LineAnswer, Result)
+	// With notAhead the request states no round trip, so the member reserves no slot that is still taken.
+	CallLine(member string, route Route, job codec.Job, line codec.Line, notAhead bool) (codec.LineAnswer, Result)
 
 	// Probe pings a member. The Verdict is Answered if a job can reach it.
 	Probe(member string) Result
@@ -85,6 +86,7 @@ type Key struct {
 	Reserved string // the reserved topic that the jobs go to; empty for a user's messages
 	Kind     codec.Kind
 	Unlisted bool // the members are named by the jobs, not by the Directory
+	NotAhead bool // tickets ask only for slots that are free
 
 	// Class, if set, stands for several topics that use the same slots at each member. Topic is any one of them.
 	Class string
