@@ -159,6 +159,9 @@ func TestFrozenPeerIsNoticedUnderATrickle(t *testing.T) {
 type losingNetwork struct {
 	underlay.Network
 	done atomic.Bool
+
+	// If delay is not 0, that connection works. It only reports no acknowledgement for so long, after it was idle.
+	delay, idle time.Duration
 }
 
 type lostConn struct {
@@ -179,7 +182,7 @@ func (c *lostConn) Write(b []byte) (int, error) {
 	if len(b) > 16<<10 && !c.network.done.Swap(true) {
 		c.since.Store(new(time.Now()))
 	}
-	if c.since.Load() != nil {
+	if c.since.Load() != nil && c.network.delay == 0 {
 		return len(b), nil
 	}
 	return c.Conn.Write(b)
@@ -187,8 +190,8 @@ func (c *lostConn) Write(b []byte) (int, error) {
 
 func (c *lostConn) Progress() (underlay.Progress, bool) {
 	progress, known := c.Conn.(underlay.ProgressConn).Progress()
-	if since := c.since.Load(); since != nil {
-		progress.Unanswered = time.Since(*since)
+	if since, n := c.since.Load(), c.network; since != nil && (n.delay == 0 || time.Since(*since) < n.delay) {
+		progress.Unanswered = n.idle + time.Since(*since)
 	}
 	return progress, known
 }
@@ -203,6 +206,21 @@ func TestLostBulkConnectionIsReplaced(t *testing.T) {
 		err := m.Send(within(t), "node2", "", make([]byte, 100<<10))
 		if took, s := time.Since(begun), m.Stats(); err != nil || took > 9*time.Second || s.SilentLinks != 1 || s.Unresponsive != 0 {
 			t.Errorf("%v after %v; %d silent, %d unresponsive", err, took, s.SilentLinks, s.Unresponsive)
+		}
+	})
+}
+
+// On a link that has filled meanwhile, the first bytes of an idle connection are retransmitted several times.
+func TestIdleTimeIsNoSilenceOfAConnection(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", echo, unicast.Config{})
+		networks.Store(t, &losingNetwork{Network: networkOf(t), idle: 12 * time.Second, delay: 4 * time.Second})
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		err := m.Send(within(t), "node2", "", make([]byte, 100<<10))
+		time.Sleep(10 * time.Second)
+		if silent := m.Stats().SilentLinks; err != nil || silent != 0 {
+			t.Errorf("%v; %d silent", err, silent)
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -29,6 +30,8 @@ type monitor struct {
 	ctx   context.Context
 	peer  *peer
 	since time.Time // when a check last ended
+
+	unanswered map[*Link]time.Time // since when replaceLostLinks has found a link without acknowledgements
 }
 
 const (
@@ -57,18 +60,27 @@ func (m *monitor) run() {
 // replaceLostLinks cuts off a link whose bytes get no acknowledgement while the peer is heard on another. A firewall
 // or a route has lost that connection alone, and no ping would show it.
 func (m *monitor) replaceLostLinks() {
-	links := m.openLinks(m.peer.name)
+	links, before := m.openLinks(m.peer.name), m.unanswered
+	m.unanswered = nil
 	if len(links) < 2 {
 		return
 	}
+	m.unanswered = make(map[*Link]time.Time)
 	m.mu.RLock()
 	heard, crawled := m.peer.lastRead(), m.peer.crawled
 	m.mu.RUnlock()
 	for _, l := range links {
 		progress := l.Progress()
+		if progress.Unanswered == 0 {
+			continue
+		}
+		// The kernel's time includes that in which the link was idle, and had nothing to be acknowledged.
+		m.unanswered[l] = cmp.Or(before[l], time.Now())
+		silence := min(progress.Unanswered, time.Since(m.unanswered[l]))
+
 		limit := max(3*m.Heartbeat, 8*progress.RoundTrip)
 		// On a full link, other connections can crowd out several retransmissions in a row.
-		if progress.Unanswered < limit || time.Since(heard) > limit/2 || time.Since(crawled) < limit {
+		if silence < limit || time.Since(heard) > limit/2 || time.Since(crawled) < limit {
 			continue
 		}
 		m.Counters.SilentLinks.Add(1)
