@@ -98,6 +98,14 @@ func testFaults(t *testing.T) {
 	}
 }
 
+func TestStreamOfARevokedNodeIsRefused(t *testing.T) {
+	cause := &unicast.Error{Op: "request", Node: "n2", Outcome: unicast.NotDelivered, Err: unicast.ErrIdentity}
+	got := pipeFault(t.Context(), "n1", api.Target{Node: "n2"}, &unicast.StreamError{Bytes: 100, Err: cause})
+	if got.Code != api.CodeRefused || strings.Contains(got.Message, api.NotDelivered) {
+		t.Errorf("%s: %s", got.Code, got.Message)
+	}
+}
+
 func TestJoinFaults(t *testing.T) {
 	seed := func(err error) error {
 		return &cluster.JoinError{Seeds: []*cluster.SeedError{{Seed: "10.0.0.9:7946", Err: err}}}

@@ -197,6 +197,8 @@ func pipeFault(ctx context.Context, own string, to api.Target, err error) *api.F
 		return api.NewFault(api.CodeHandlerFailed, "", fmt.Sprintf("%s did not accept the file: %s; its log may tell more", node, remote.Text), err)
 	case errors.As(err, &remote):
 		return say(api.CodeHandlerFailed, remote.Error(), api.Advise("the log of %s may tell more", node))
+	case errors.Is(err, unicast.ErrIdentity):
+		return say(api.CodeRefused, "a certificate is no longer accepted", api.Advise("the logs of both nodes say why"))
 	case errors.Is(err, unicast.ErrClosing):
 		return say(api.CodeNodeLeft, "its node is stopping", api.Advise("start it again, or wait for it with %s", api.OptionWait))
 	case errors.Is(err, errInput), errors.Is(err, context.Canceled):
