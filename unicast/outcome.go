@@ -26,7 +26,8 @@ func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Ti
 	case errors.Is(err, sp.ErrTooLarge):
 		return nil, notDelivered(l.Endpoint.URL, text), final
 	case errors.Is(err, sp.ErrNotSent):
-		if ctx.Err() == nil {
+		// The connection has a timer of its own for the call's deadline, which may fire before that of ctx.
+		if ctx.Err() == nil && !errors.Is(err, context.DeadlineExceeded) {
 			l.Retire(sp.ErrConnectionLost)
 			f = notSent
 		}

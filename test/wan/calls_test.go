@@ -42,6 +42,30 @@ func TestLargeCallIsSentOnceOnAThinLink(t *testing.T) {
 	}
 }
 
+func TestCallThatFindsNoRoomEndsNoOther(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{QueueBytes: 64 << 10}}))
+		w.node("b", acknowledge)
+		w.SetLinks(thinLinks["200 kbit, 2 s"])
+		var callers sync.WaitGroup
+		var handled atomic.Int32
+		body := make([]byte, largest)
+		for range 32 {
+			callers.Go(func() {
+				if err := a.Mail.Send(t.Context(), "b", "", body); err != nil {
+					wantOutcome(t, err, unicast.NotDelivered)
+				} else {
+					handled.Add(1)
+				}
+			})
+		}
+		callers.Wait()
+		if handled.Load() == 0 {
+			t.Error("the call that was on its way has ended with those that waited")
+		}
+	})
+}
+
 // flood keeps callers calling until the test ends, and counts their answers.
 func flood(t *testing.T, from *parley.Node, callers int, topic string, body []byte) *atomic.Int64 {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
