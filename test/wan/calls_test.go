@@ -66,6 +66,18 @@ func TestCallThatFindsNoRoomEndsNoOther(t *testing.T) {
 	})
 }
 
+func TestLargeCallWithLittleTimeTakesTheOpenConnection(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a, _ := w.node("a", nil), w.node("b", acknowledge)
+		const roundTrip = 300 * time.Millisecond
+		w.SetLinks(parleytest.Link{RoundTrip: roundTrip})
+		must(t, a.Mail.Send(t.Context(), "b", "", nil))
+		ctx, cancel := context.WithTimeout(t.Context(), 2*roundTrip)
+		defer cancel()
+		must(t, a.Mail.Send(ctx, "b", "", make([]byte, 20<<10)))
+	})
+}
+
 // flood keeps callers calling until the test ends, and counts their answers.
 func flood(t *testing.T, from *parley.Node, callers int, topic string, body []byte) *atomic.Int64 {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)

@@ -17,6 +17,7 @@ const (
 	manyBytes  = 64 << 10
 
 	noBulkTime = 5 * time.Second // after a failed dial, bulk shares the connection for calls
+	bulkTrips  = 4               // of a call that opens a bulk connection: the peer's protocol, two for the dial, and its own
 )
 
 // bulkKind returns the kind of a class's bulk connection.
@@ -63,11 +64,14 @@ func topicBit(topic string) uint64 { return 1 << (ending(topic) % 64) }
 
 // Bulk returns the open bulk connection of a class to the instance at the end of l, the link for calls. Its
 // Release must follow. The result is nil if there can be none: the peer's release has none, this node is at
-// Config.MaxConnections, or the dial has failed.
+// Config.MaxConnections, the dial has failed, or ctx has no time for one.
 func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 	p, n, kind := l.pool, l.peer, bulkKind(class)
 	bulk := p.Enter(kind, n.name)
 	if bulk == nil {
+		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < bulkTrips*l.Progress().RoundTrip {
+			return nil
+		}
 		if level, _ := l.Protocol(ctx); level < codec.LinksProtocol || !l.MayGetBulk(class) {
 			return nil
 		}
