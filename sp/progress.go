@@ -116,7 +116,9 @@ func (r *RequestConn) extendDeadlines() {
 		if c == nil || c.patience == 0 {
 			continue
 		}
-		hasLeft := end-min(c.endOffset.Load(), end) >= uint64(progress.Pending)
+		// A request that waits for room has no offset. That wait keeps its first deadline, but it may end just before.
+		offset := c.endOffset.Load()
+		hasLeft := offset != 0 && end-min(offset, end) >= uint64(progress.Pending)
 		if c.sampled && (receiving || sending && !hasLeft) {
 			c.due = max(c.due, int64(time.Since(r.began)+c.patience))
 		}

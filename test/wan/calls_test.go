@@ -66,6 +66,25 @@ func TestCallThatFindsNoRoomEndsNoOther(t *testing.T) {
 	})
 }
 
+// A call that is queued just before its time ends is on its way like any other.
+func TestCallThatFindsRoomLateIsCompleted(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{QueueBytes: 64 << 10}}))
+		w.node("b", acknowledge)
+		w.SetLinks(thinLinks["2 Mbit, 2 s"])
+		var callers sync.WaitGroup
+		body := make([]byte, 40<<10)
+		for range 200 {
+			callers.Go(func() {
+				if err := a.Mail.Send(t.Context(), "b", "", body); err != nil {
+					wantOutcome(t, err, unicast.NotDelivered)
+				}
+			})
+		}
+		callers.Wait()
+	})
+}
+
 func TestLargeCallWithLittleTimeTakesTheOpenConnection(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, _ := w.node("a", nil), w.node("b", acknowledge)
