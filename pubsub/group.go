@@ -50,7 +50,10 @@ type groupJob struct {
 	entry   *list.Element // in queue.unfinished
 }
 
-func (j *groupJob) cost() int { return 256 + len(j.call) }
+// jobOverhead is the memory of a groupJob beside its call.
+const jobOverhead = 256
+
+func (j *groupJob) cost() int { return jobOverhead + len(j.call) }
 
 func newJob(h *codec.TopicHead, body []byte) *groupJob {
 	call := make([]byte, codec.TopicCallSize, codec.TopicCallSize+h.Size()+len(body))

@@ -312,3 +312,13 @@ func (q *groupQueue) fullest() (bytes int) {
 	}
 	return bytes
 }
+
+// isFullFor reports whether a message of size bytes, its head included, would not fit its backlog on g. q may be nil.
+func (q *groupQueue) isFullFor(g *groupRoute, size int) bool {
+	if q == nil {
+		return false
+	}
+	call := codec.TopicCallSize + size
+	b := q.backlogs[backlogKey{class: g.class, large: call > largeJob}]
+	return b != nil && !b.memory.Fits(jobOverhead+call)
+}

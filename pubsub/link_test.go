@@ -119,6 +119,35 @@ func TestPublisherOnAThinLinkWaitsAndSendsNothingTwice(t *testing.T) {
 	})
 }
 
+func TestFullGroupWaitsForTheLinkAndNotForItsMembers(t *testing.T) {
+	for name, c := range map[string]struct {
+		link     parleytest.Link
+		job      time.Duration
+		wantDrop bool
+	}{
+		"thin link":    {link: thinLink},
+		"small buffer": {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 250_000, Buffer: 200 * time.Millisecond}},
+		"slow member":  {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 100e6}, job: 100 * time.Millisecond, wantDrop: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				w.limits.QueueBytes = 256 << 10
+				a, b := w.node("a"), w.node("b")
+				var got recorder
+				w.subscribe(b, "t", got.after(c.job), pubsub.Group("workers"))
+				w.SetLink("a", "b", c.link)
+				begun := time.Now()
+				flood(w.Context(), a.Topics, "t", 600, 10*time.Millisecond)
+				took := time.Since(begun)
+				w.must(a.Topics.Flush(w.Context()))
+				if dropped := a.Topics.Stats().Dropped; c.wantDrop != (dropped > 0) || c.wantDrop && took > 7*time.Second {
+					w.Errorf("%d handled and %d dropped; publishing took %v", len(got.all()), dropped, took)
+				}
+			})
+		})
+	}
+}
+
 func TestSlowMemberHoldsUpNoOther(t *testing.T) {
 	for _, maxLag := range []time.Duration{0, -1} {
 		t.Run(fmt.Sprint("MaxLag ", maxLag), func(t *testing.T) {

@@ -83,6 +83,8 @@ func failure(target string, outcome unicast.Outcome, err error) error {
 //   - No bytes have moved to the node for a second and three round trips.
 //   - The node is more than Config.MaxLag behind, and another receiver of the message keeps up.
 //
+// While the queue of a group is full, Publish waits only if the links to all receivers of the message are full.
+//
 // After [Topics.Drain] a queued message could be lost with the node. Publish then waits as [Topics.Flush] does,
 // and fails with [ErrIncomplete] if the message was dropped. Once the mailbox accepts no further calls, it fails
 // with [ErrClosed].

@@ -32,6 +32,8 @@ type sendQueue struct {
 	progressRead  time.Time
 	roundTrip     time.Duration
 	roundTripRead time.Time
+	full          time.Time // when its link was last seen full
+	fullRead      time.Time
 
 	wakeUp chan struct{} // buffered; nil until the sender runs
 }

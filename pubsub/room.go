@@ -75,6 +75,9 @@ func (x *publisher) awaitRoute(ctx context.Context, topic string, size int) (*ro
 			w.enter(p)
 			pause = max(pause, patience)
 		}
+		if x.groupWaitsForLink(route, size) {
+			pause = measureEvery // a group's jobs end in any order, and announce no room
+		}
 		if pause == 0 {
 			w.leave()
 			return route, nil
@@ -182,4 +185,31 @@ func (x *publisher) anotherKeepsUp(slow *peer, route *route) bool {
 		}
 	}
 	return false
+}
+
+// groupWaitsForLink reports whether a message of size bytes would be dropped for a group only because this node's
+// link is too thin. A group whose members are slow drops at once, as a slow subscription does. So does one
+// whose wait would hold up a receiver with a free link.
+func (x *publisher) groupWaitsForLink(route *route, size int) bool {
+	isFull := func(g *groupRoute) bool { return x.groups[g.name].isFullFor(g, size) }
+	if !slices.ContainsFunc(route.groups, isFull) {
+		return false
+	}
+	receivers := slices.Clone(route.peers)
+	for _, g := range route.groups {
+		receivers = append(receivers, g.members...)
+	}
+	receivers = slices.DeleteFunc(receivers, func(p *peer) bool { return p.instance == x.self() })
+	return len(receivers) > 0 && !slices.ContainsFunc(receivers, func(p *peer) bool { return !x.linkIsFull(p) })
+}
+
+// linkIsFull reports whether the link to p was full lately. TCP empties it now and then.
+func (x *publisher) linkIsFull(p *peer) bool {
+	if time.Since(p.fullRead) >= measureEvery {
+		p.fullRead = time.Now()
+		if x.mail.LinkIsFull(p.name) {
+			p.full = p.fullRead
+		}
+	}
+	return time.Since(p.full) < stallTime+3*x.roundTripTo(p)
 }

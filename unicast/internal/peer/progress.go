@@ -138,6 +138,21 @@ func (p *Pool) RoundTrip(node string) time.Duration {
 	return 0
 }
 
+// IsFull reports whether the link to node limits what is sent there: bytes wait in the network or in this
+// node's queues, and have moved lately.
+func (p *Pool) IsFull(node string) bool {
+	const (
+		delayedAck = 50 * time.Millisecond // lengthens the round trip of an empty link, too
+		backlog    = 32 << 10
+	)
+	return slices.ContainsFunc(p.openLinks(node), func(l *Link) bool {
+		progress := l.Progress()
+		queued := progress.Pending > 0 && progress.RoundTrip > progress.MinRoundTrip+delayedAck ||
+			progress.Pending > backlog && progress.MinRoundTrip >= nearby
+		return queued && time.Since(l.LastProgress()) < time.Second+3*progress.RoundTrip
+	})
+}
+
 // TimeFor returns the time for something that takes the given round trips to node, and at least floor.
 func (p *Pool) TimeFor(node string, roundTrips int, floor time.Duration) time.Duration {
 	return max(floor, time.Duration(roundTrips)*p.RoundTrip(node))
