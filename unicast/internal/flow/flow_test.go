@@ -152,6 +152,12 @@ func (m *flows) tell(t *rapid.T) {
 	}
 }
 
+// grow enlarges the receiver's window, which happens only when the sender asks for it.
+func (m *flows) grow(bytes int) {
+	m.out.AllowGrowth()
+	m.in.Window += bytes
+}
+
 func (m *flows) recv(t *rapid.T) {
 	if m.in.Stopped || m.inTheMid {
 		return
@@ -294,7 +300,7 @@ func TestFlows(t *testing.T) {
 			"write small": func(t *rapid.T) { m.write(t, rapid.IntRange(0, 3).Draw(t, "size")) },
 			"cut":         func(*rapid.T) { m.cut() },
 			"batch":       func(t *rapid.T) { m.out.Batch = rapid.IntRange(0, 2*frame).Draw(t, "size") },
-			"grow":        func(t *rapid.T) { m.in.Window += rapid.IntRange(0, 50).Draw(t, "bytes") },
+			"grow":        func(t *rapid.T) { m.grow(rapid.IntRange(0, 50).Draw(t, "bytes")) },
 			"give up":     func(t *rapid.T) { m.giveUp(peerWindow) },
 			"resend":      func(t *rapid.T) { m.resend(index.Draw(t, "i")) },
 			"arrive":      func(t *rapid.T) { m.arrive(t, index.Draw(t, "i"), truth.Draw(t, "again"), truth.Draw(t, "owned")) },
