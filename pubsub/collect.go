@@ -30,7 +30,7 @@ type awaitedResult struct {
 }
 
 // outcomeAt returns the outcome of the message h in b: that it has arrived or, with an ack, that it was handled.
-func (x *publisher) outcomeAt(p *peer, b *batch, h *codec.TopicHead) outcome {
+func (x *publisher) outcomeAt(p *peer, b *batch, h *codec.TopicHead, isKept bool) outcome {
 	arrival, ack, topic := b.arrival(), h.Ack, h.Topic
 	var a *awaitedResult
 	switch {
@@ -50,6 +50,8 @@ func (x *publisher) outcomeAt(p *peer, b *batch, h *codec.TopicHead) outcome {
 			return "", failure(p.name, unicast.Unknown, ctx.Err())
 		}
 		switch {
+		case isKept && errors.Is(arrival.err, errPeerGone): // it follows if the peer returns
+			return "", failure(p.name, unicast.Unknown, errPeerGone)
 		case arrival.err != nil:
 			return "", arrival.err
 		case ack == 0:

@@ -39,9 +39,27 @@ func TestKeptMessageThatFindsTheQueueFullFollows(t *testing.T) {
 		w.publish(a, "lamp", "on", pubsub.Keep, pubsub.Acked)
 		w.Cut("b")
 		flood(w.Context(), a.Topics, "bulk", 100, 0)
-		w.equal("failed", outcomes(w.publish(a, "lamp", "off", pubsub.Keep)), "map[b:NOT DELIVERED]")
+		w.equal("failed", outcomes(w.publish(a, "lamp", "off", pubsub.Keep)), "map[b:UNKNOWN]")
 		w.Heal()
 		time.Sleep(20 * time.Second)
+		w.equal("bodies", got.all(), "[on kept:off]")
+	})
+}
+
+func TestKeptMessageThatIsDroppedWithItsQueueFollows(t *testing.T) {
+	simulate(t, func(w *world) {
+		a, b, _ := w.node("a"), w.node("b"), w.node("c")
+		var got recorder
+		w.subscribe(b, "lamp", got.handle)
+		w.subscribe(b, "bulk", ignore)
+		w.publish(a, "lamp", "on", pubsub.Keep, pubsub.Acked)
+		w.Cut("b")
+		flood(w.Context(), a.Topics, "bulk", 2000, 0) // more than can be in flight
+		r, _ := a.Topics.Publish(w.within(time.Minute), "lamp", []byte("off"), pubsub.Keep, pubsub.Acked)
+		w.equal("failed", outcomes(r), "map[b:UNKNOWN]")
+		w.Heal()
+		w.Converge()
+		time.Sleep(5 * time.Second)
 		w.equal("bodies", got.all(), "[on kept:off]")
 	})
 }

@@ -23,7 +23,8 @@ const (
 
 	// Keep makes this node keep the message for later subscriptions outside of groups, in place of the one
 	// that was kept for the topic. An empty body is published and ends the keeping. Kept messages end with
-	// their node. A subscription may get one after newer messages without Keep.
+	// their node. A subscription may get one after newer messages without Keep. A node that misses the message
+	// gets it later if it is still kept, so its outcome in the receipt is UNKNOWN.
 	//
 	// If several nodes keep one topic, the latest message by their clocks wins. A subscription never gets
 	// an older one after it; if that was on its way, it counts as missed.
@@ -189,10 +190,13 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	}
 	for _, p := range route.peers {
 		b, err := x.queue(p, h, body, kept)
-		if err != nil {
+		switch {
+		case err == ErrLagged && kept != nil: // it follows when there is room, unless it is replaced by then
+			r.fail(p.name, failure(p.name, unicast.Unknown, err))
+		case err != nil:
 			r.fail(p.name, failure(p.name, unicast.NotDelivered, err))
-		} else if awaited {
-			rest.outcomes = append(rest.outcomes, x.outcomeAt(p, b, h))
+		case awaited:
+			rest.outcomes = append(rest.outcomes, x.outcomeAt(p, b, h, kept != nil))
 		}
 	}
 	if o&(RequireSubscribers|Keep) == RequireSubscribers && r.Nodes+r.Groups == 0 {
