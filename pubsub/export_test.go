@@ -1,6 +1,9 @@
 package pubsub
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 // Witnesses returns the names of the members that are witnesses in this node's view.
 func (t *Topics) Witnesses() (names []string) {
@@ -30,4 +33,11 @@ func (t *Topics) OwnPatterns() (all []string) {
 	}
 	slices.Sort(all)
 	return all
+}
+
+// AdvanceStamps stamps kept messages as if this node's clock were ahead by d.
+func (t *Topics) AdvanceStamps(d time.Duration) {
+	t.pub.mu.Lock()
+	defer t.pub.mu.Unlock()
+	t.pub.kept.stamp = uint64(time.Now().Add(d).UnixNano())
 }

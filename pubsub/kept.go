@@ -204,6 +204,7 @@ const maxValues = 16 * MaxKept
 type latestValues map[string]latestValue
 
 type latestValue struct {
+	from     string
 	stamp    uint64
 	released bool
 }
@@ -214,7 +215,10 @@ func (v *latestValues) admit(r *run) bool {
 		*v = make(latestValues)
 	}
 	last, known := (*v)[r.Topic]
-	if r.Stamp < last.stamp || r.Stamp == last.stamp && r.Kind == codec.TopicReplay {
+	// The stamps of one instance only grow. A lower one from the same node comes from its next instance,
+	// whose clock is behind, and what the earlier one kept has ended with it.
+	isOvertaken := r.Stamp < last.stamp && r.from != last.from
+	if isOvertaken || r.Stamp == last.stamp && r.Kind == codec.TopicReplay {
 		return false
 	}
 	if !known && len(*v) == maxValues {
@@ -223,7 +227,7 @@ func (v *latestValues) admit(r *run) bool {
 			break
 		}
 	}
-	(*v)[r.Topic] = latestValue{stamp: r.Stamp, released: r.isEmpty()}
+	(*v)[r.Topic] = latestValue{from: r.from, stamp: r.Stamp, released: r.isEmpty()}
 	// A replayed release is news only to a handler that has had a value.
 	return !r.isStampOnly() || known && !last.released
 }

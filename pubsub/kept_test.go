@@ -143,3 +143,16 @@ func TestReleasesDoNotCountAgainstTheQuota(t *testing.T) {
 		w.equal("kept, bytes", []int{a.Topics.Stats().Kept, a.Topics.Stats().KeptBytes}, "[0 0]")
 	})
 }
+
+func TestNodeThatRestartsWithAnEarlierClockReplacesItsKeptMessage(t *testing.T) {
+	simulate(t, func(w *world) {
+		a, b := w.node("a"), w.node("b")
+		var got recorder
+		s := w.subscribe(b, "lamp", got.handle)
+		a.Topics.AdvanceStamps(time.Hour)
+		w.publish(a, "lamp", "on", pubsub.Keep, pubsub.Acked)
+		w.Kill("a")
+		w.publish(w.node("a"), "lamp", "off", pubsub.Keep, pubsub.Acked)
+		w.equal("bodies, missed", []any{got.all(), s.Missed()}, "[[on off] 0]")
+	})
+}
