@@ -311,9 +311,7 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 			return nil, err
 		case active != nil: // the worker still has j
 		case j.running == nil:
-			if j.reports(unreported) {
-				b.runs.reported(ctx, key)
-			}
+			b.runs.answered(ctx, key, &j.reply)
 			return j.reply.Append(nil)
 		case j.reply.Last >= batch.First: // the sender learns of the earlier messages now
 			return j.reply.Append(nil)
@@ -321,15 +319,6 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 			active = j.running
 		}
 	}
-}
-
-// reports reports whether the reply to j tells its sender the result of an ended run, which may be nil.
-// A failure is told only in answer to its message.
-func (j *inboxOp) reports(ended *run) bool {
-	if j.reply.Verdict == codec.OutboxGap {
-		return false
-	}
-	return ended == nil || ended.result == resultHandled || len(j.batch.Items) > 0
 }
 
 // runBatch has the worker answer j. If a handler for its stream holds up the worker, it returns that run instead.

@@ -147,6 +147,22 @@ func (x *runs) reported(call context.Context, key string) {
 	}
 }
 
+// answered is reported for the reply to a batch, if that tells the result. A reply that ends before the
+// run's message does not: its batch was empty, or an earlier one of those in flight.
+func (x *runs) answered(call context.Context, key string, reply *codec.OutboxReply) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	r := x.unreported[key]
+	if r == nil || call.Err() != nil {
+		return
+	}
+	endsBefore := reply.Verdict == codec.OutboxGap || reply.Verdict == codec.OutboxTaken && reply.Last < r.seq
+	if !endsBefore {
+		delete(x.unreported, key)
+		x.changed.Ring()
+	}
+}
+
 // claimCommit reports whether r may still take effect.
 func (x *runs) claimCommit(r *run) bool {
 	x.mu.Lock()
