@@ -306,3 +306,15 @@ func TestStuckPeersShareTheNodesMemory(t *testing.T) {
 		}
 	})
 }
+
+func TestBulkLeavesConnectionsToOtherPeers(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{MaxConnections: 2}}))
+		w.node("b", acknowledge)
+		w.node("c", acknowledge)
+		w.SetLink("a", "b", thinLinks["1 Mbit, 1 s"])
+		flood(t, a, 1, "upload", make([]byte, largest))
+		time.Sleep(time.Second)
+		must(t, a.Mail.Send(t.Context(), "c", "", nil))
+	})
+}

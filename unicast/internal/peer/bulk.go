@@ -63,7 +63,7 @@ func (l *Link) NoteReply(topic string, size int) {
 func topicBit(topic string) uint64 { return 1 << (ending(topic) % 64) }
 
 // Bulk returns the open bulk connection of a class to the instance at the end of l, the link for calls. Its
-// Release must follow. The result is nil if there can be none: the peer's release has none, this node is at
+// Release must follow. The result is nil if there can be none: the peer's release has none, this node is near
 // Config.MaxConnections, the dial has failed, or ctx has no time for one.
 func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 	p, n, kind := l.pool, l.peer, bulkKind(class)
@@ -110,5 +110,7 @@ func (l *Link) MayGetBulk(class Class) bool {
 	p, n := l.pool, l.peer
 	p.mu.RLock()
 	defer p.mu.RUnlock()
-	return n.current[bulkKind(class)] != nil || p.used < p.MaxConnections && time.Now().After(n.noBulkUntil)
+	// The last quarter of the connections is left to peers that have none.
+	spare := 4*(p.used+1) <= 3*p.MaxConnections
+	return n.current[bulkKind(class)] != nil || spare && time.Now().After(n.noBulkUntil)
 }
