@@ -26,6 +26,13 @@ func (r *RequestConn) Progress() Progress { return r.c.pipe.progress() }
 // It is for Parley's own packages.
 func (p *PushConn) Progress() Progress { return p.c.pipe.progress() }
 
+// ProgressOf returns the state of the bytes of a TCP connection, or the zero value if that is unknown.
+// It is for Parley's own packages.
+func ProgressOf(conn net.Conn) Progress {
+	progress, _ := tcp.Progress(conn)
+	return progress
+}
+
 func (p *pipe) progress() Progress {
 	progress, _ := p.progressAndEnd()
 	return progress

@@ -1,6 +1,7 @@
 package wan
 
 import (
+	"context"
 	"testing"
 	"time"
 )
@@ -21,4 +22,28 @@ func TestLargeCallCrossesAThinLinkBehindARelay(t *testing.T) {
 			t.Errorf("took %v; TCP: %v", took.Round(time.Second), tcp)
 		}
 	})
+}
+
+func TestFullRelayTakesFurtherConnections(t *testing.T) {
+	for _, thinTo := range []string{"a", "b"} {
+		t.Run("thin between the relay and "+thinTo, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				a, _ := w.node("a", nil), w.node("b", acknowledge)
+				w.node("relay", nil)
+				w.SetLink(thinTo, "relay", thinLinks["2 Mbit, 2 s"])
+				w.CutLink("a", "b")
+				flood(t, a, 2, "upload", make([]byte, largest))
+				time.Sleep(15 * time.Second)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				for range 100 {
+					must(t, a.Mail.Push(ctx, "b", "", make([]byte, 32<<10)))
+				}
+				time.Sleep(30 * time.Second)
+				if s := a.Mail.Stats(); s.Unresponsive+s.SilentLinks+s.Lost > 0 {
+					t.Errorf("%d unresponsive, %d silent, %d lost", s.Unresponsive, s.SilentLinks, s.Lost)
+				}
+			})
+		})
+	}
 }

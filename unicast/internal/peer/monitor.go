@@ -206,11 +206,14 @@ func (m *monitor) answersOnNewConnection(ctx context.Context, silent *Link) bool
 	if silent != nil && silent.Via != "" {
 		ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, 3*dialTrips, m.Heartbeat))
 		defer cancel()
-		d := m.dialThrough(ctx, silent.Via, Calls, node, ep)
+		begun := time.Now()
+		d := m.dialThrough(ctx, silent.Via, Calls, node, ep, 0)
 		if d.err == nil {
 			d.conn.Close()
 		}
-		m.NoteRelay(silent.Via, node, d.err == nil)
+		if d.err == nil || !silent.Conn.LastRead().After(begun) { // a late answer acquits the relay
+			m.NoteRelay(silent.Via, node, d.err == nil)
+		}
 		return d.err == nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, dialTrips+1, m.Heartbeat))

@@ -7,8 +7,10 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/sp"
 )
 
 const (
@@ -29,6 +31,7 @@ type Splice struct {
 	// Pool.mu guards these.
 	from string // "": not opened
 	conn net.Conn
+	to   uint64 // the instance at the end of conn
 	buf  []byte
 
 	reading sync.Mutex // for the content of buf
@@ -82,13 +85,14 @@ func (p *Pool) openSplice(ctx context.Context, s *Splice, from string, f codec.S
 		return err
 	}
 	context.AfterFunc(ctx, func() { p.closeSplices(func(other *Splice) bool { return other == s }) })
+	limit := p.TimeFor(node, dialTrips, max(DialTimeout, dialTrips*p.splicedRoundTrip(ep.Instance)))
 	// A member can advertise the port of another program. Only a mailbox passes this node's own handshake.
-	probe, err := p.handshake(ctx, handshake{kind: kind, node: node, ep: ep})
+	probe, err := p.handshake(ctx, handshake{kind: kind, node: node, ep: ep, limit: limit})
 	if err != nil {
 		return err
 	}
 	probe.Close()
-	conn, err := p.dialTCP(ctx, node, ep.URL)
+	conn, err := p.dialTCP(ctx, ep.URL, limit)
 	if err != nil {
 		return err
 	}
@@ -98,7 +102,7 @@ func (p *Pool) openSplice(ctx context.Context, s *Splice, from string, f codec.S
 		conn.Close()
 		return ErrClosed
 	}
-	s.conn, s.buf = conn, make([]byte, p.spliceChunk(f.Chunk))
+	s.conn, s.to, s.buf = conn, ep.Instance, make([]byte, p.spliceChunk(f.Chunk))
 	return nil
 }
 
@@ -123,8 +127,21 @@ func (p *Pool) admitSplice(s *Splice, from string) error {
 	return nil
 }
 
-func (p *Pool) dialTCP(ctx context.Context, node, url string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(node, dialTrips, DialTimeout))
+// splicedRoundTrip returns the longest round trip of the connections that this node relays to an instance, or 0.
+// They may have filled the link.
+func (p *Pool) splicedRoundTrip(instance uint64) (longest time.Duration) {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	for s := range p.splices {
+		if s.conn != nil && s.to == instance {
+			longest = max(longest, sp.ProgressOf(s.conn).RoundTrip)
+		}
+	}
+	return longest
+}
+
+func (p *Pool) dialTCP(ctx context.Context, url string, limit time.Duration) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	_, address, _ := strings.Cut(url, "://")
 	if p.Network != nil {

@@ -34,9 +34,9 @@ type tunnelNetwork struct {
 func (n tunnelNetwork) DialContext(context.Context, string) (net.Conn, error) { return n.tunnel, nil }
 
 // openTunnel asks relay to connect to one endpoint of node.
-func (p *Pool) openTunnel(ctx context.Context, relay string, kind Kind, node string, instance uint64) (net.Conn, error) {
+func (p *Pool) openTunnel(ctx context.Context, relay string, kind Kind, node string, instance uint64, extra time.Duration) (net.Conn, error) {
 	// This node dials the relay twice, and so does the relay with the node.
-	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(relay, 2*dialTrips, DialTimeout)+p.TimeFor(node, 2*dialTrips, 2*DialTimeout))
+	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(relay, 2*dialTrips, DialTimeout)+p.TimeFor(node, 2*dialTrips, 2*DialTimeout)+extra)
 	defer cancel()
 	ep, err := p.Directory.Lookup(relay, ServiceCalls)
 	if err != nil {
@@ -53,8 +53,10 @@ func (p *Pool) openTunnel(ctx context.Context, relay string, kind Kind, node str
 	case 2:
 		return p.openFramedTunnel(ctx, relay, ep, open)
 	}
+	// Earlier splices to node may have filled the way to the relay, and then know its round trip best.
+	limit := p.TimeFor(node, dialTrips, p.TimeFor(relay, dialTrips, DialTimeout))
 	var t *sp.Tunnel
-	err = p.withinDialTime(ctx, handshake{node: relay, ep: ep}, func(ctx context.Context, cfg sp.Config) (err error) {
+	err = p.withinDialTime(ctx, handshake{node: relay, ep: ep, limit: limit}, func(ctx context.Context, cfg sp.Config) (err error) {
 		t, err = sp.DialTunnel(ctx, ep.URL, cfg)
 		return err
 	})
