@@ -98,7 +98,8 @@ func TestLengthWithoutABody(t *testing.T) {
 				t.Skip("this machine is too slow to look before the first is disconnected")
 			}
 			t.Logf("%d bytes held for each", held)
-			if most := tt.most + 32<<10; held > most { // with what a connection costs
+			// On top come what a connection costs, and a share for the noise of a heap. A second copy would double it.
+			if most := tt.most + 32<<10 + tt.most/16; held > most {
 				t.Errorf("%d bytes held for each, want at most %d", held, most)
 			}
 			for _, c := range conns {
