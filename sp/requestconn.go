@@ -119,6 +119,9 @@ type Exchange struct {
 	// gives up no sooner than Patience after the last such byte. It is for Parley's own packages.
 	Patience time.Duration
 
+	// Extended is set by a failed Do if Patience had moved the deadline. It is for Parley's own packages.
+	Extended bool
+
 	// A successful Do sets these.
 	Node   string   // the node that answered; see Inbound.Node
 	Remote net.Addr // its address
@@ -161,6 +164,7 @@ func (r *RequestConn) do(ctx context.Context, x *Exchange, declinable bool) erro
 	if !x.Deadline.IsZero() {
 		c.due = int64(x.Deadline.Sub(r.began))
 	}
+	due := c.due
 	alone, err := r.open(ctx, c)
 	if err != nil {
 		return err
@@ -177,6 +181,7 @@ func (r *RequestConn) do(ctx context.Context, x *Exchange, declinable bool) erro
 		r.c.pipe.out.Reclaim(c.endOffset.Load(), 0)
 	}
 	if err != nil {
+		x.Extended = c.due > due
 		return r.withTransit(err, c, len(x.Body))
 	}
 	x.Reply, x.Node, x.Remote = c.reply, r.c.pipe.peer.node, r.c.pipe.remote

@@ -20,6 +20,9 @@ func (m *Messenger) resume(ctx context.Context, t *peer.Target, kind codec.Kind,
 	c.retry = retry{addressed: true, instance: l.Endpoint.Instance, first: begun}
 	c.lazy.Until, c.options.restartWait, c.used = x.Deadline, m.cfg.RestartWait, true
 	var class retryClass
+	if x.Extended {
+		m.renewTimeout(c, err)
+	}
 	if err != nil {
 		_, failure, class = m.notAnswered(c.ctx, l, begun, peer.Cause(err))
 	} else {
@@ -187,10 +190,13 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 		unseen = l.EnterRelay(len(env.Body))
 		defer l.LeaveRelay(len(env.Body))
 	}
-	if ctx == &c.lazy {
-		ctx, x.Deadline, x.Patience = c.lazy.Parent, c.lazy.Until.Add(unseen), m.cfg.Timeout+unseen
+	if c.limit != nil {
+		ctx, x.Deadline, x.Patience = c.limit.Parent, c.limit.Until.Add(unseen), m.cfg.Timeout+unseen
 	}
 	if err := l.Conn.Do(ctx, &x); err != nil {
+		if x.Extended || unseen > 0 {
+			m.renewTimeout(c, err)
+		}
 		return m.notAnswered(c.ctx, l, begun, peer.Cause(err))
 	}
 	l.NoteReply(env.Topic, len(x.Reply))

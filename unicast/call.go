@@ -2,6 +2,7 @@ package unicast
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -10,8 +11,11 @@ import (
 
 // call is the reusable state of one call.
 type call struct {
-	ctx     context.Context // the caller's, or lazy around it when that has no deadline
-	lazy    wait.Lazy
+	ctx      context.Context // the caller's, or limit
+	limit    *wait.Lazy      // Config.Timeout around the caller's context; nil if that has a deadline
+	lazy     wait.Lazy       // the memory of the first limit
+	renewals int             // of limit
+
 	encoder peer.Encoder
 	ack     [replyHead]byte // reused for acknowledgements
 	into    []byte          // the memory of RequestInto
@@ -28,9 +32,26 @@ func (m *Messenger) begin(ctx context.Context) *call {
 	c.ctx = ctx
 	if _, ok := ctx.Deadline(); !ok {
 		c.lazy.Parent, c.lazy.Until = ctx, m.now().Add(m.cfg.Timeout)
-		c.ctx = &c.lazy
+		c.ctx, c.limit = &c.lazy, &c.lazy
 	}
 	return c
+}
+
+// maxRenewals bounds a call on a link that always breaks before it has carried the whole message.
+const maxRenewals = 3
+
+// renewTimeout starts Config.Timeout anew, after a slow link has used up the time of an attempt that failed
+// with err. A retry would find none left.
+func (m *Messenger) renewTimeout(c *call, err error) {
+	if c.limit == nil || c.renewals == maxRenewals || errors.Is(err, context.DeadlineExceeded) {
+		return
+	}
+	if until := m.now().Add(m.cfg.Timeout); until.After(c.limit.Until) {
+		c.limit.Stop()
+		c.limit = &wait.Lazy{Parent: c.limit.Parent, Until: until}
+		c.ctx = c.limit
+		c.renewals++
+	}
 }
 
 // now costs half as much as time.Now.
@@ -52,12 +73,12 @@ func (c *call) timeout(now time.Time) time.Duration {
 
 // end recycles c, unless another goroutine may hold its context.
 func (m *Messenger) end(c *call) {
-	if c.ctx == &c.lazy {
-		if c.lazy.IsReal() {
-			c.lazy.Stop()
+	if c.limit != nil {
+		if c.lazy.IsReal() { // as after a renewal, which has stopped it
+			c.limit.Stop()
 			return
 		}
-		c.lazy.Parent = nil
+		c.limit, c.lazy.Parent = nil, nil
 	}
 	c.ctx, c.into = nil, nil
 	c.retry.addressed = false

@@ -125,8 +125,8 @@ func (c *Claim) Final() bool { return c.final }
 
 // send is the part of Send that follows the checks of every call.
 func (c *Claim) send(call *call, env *codec.Envelope) ([]byte, *Error) {
-	if call.ctx == &call.lazy { // Send's context has no deadline
-		call.lazy.Until = call.lazy.Until.Add(noDeadline)
+	if call.limit != nil { // Send's context has no deadline
+		call.limit.Until = call.limit.Until.Add(noDeadline)
 	}
 	var r memberCall
 	if c.feed.cfg.Stored {

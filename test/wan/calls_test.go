@@ -42,6 +42,59 @@ func TestLargeCallIsSentOnceOnAThinLink(t *testing.T) {
 	}
 }
 
+// The time in which bytes moved is no part of the default timeout, so it is left for the retry.
+func TestLargeCallIsRetriedAfterALateCut(t *testing.T) {
+	for topic, body := range map[string][]byte{"upload": make([]byte, largest), "download": nil} {
+		t.Run(topic, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				var handled atomic.Int32
+				a := w.node("a", nil)
+				w.node("b", func(ctx context.Context, m unicast.Message) ([]byte, error) {
+					handled.Add(1)
+					return sized(ctx, m)
+				})
+				w.node("relay", nil)
+				link := parleytest.Link{Rate: 250 * kbit, RoundTrip: 100 * time.Millisecond, Buffer: 200 * time.Millisecond}
+				w.SetLink("a", "b", link)
+				cut := time.AfterFunc(tcpTime(link, largest)*2/3, func() { w.CutLink("a", "b") })
+				defer cut.Stop()
+				_, err := a.Mail.Request(t.Context(), "b", topic, body)
+				must(t, err)
+				if relayed := a.Mail.Stats().Relay.Sent; relayed == 0 || handled.Load() != 1 {
+					t.Errorf("%d calls were relayed, and the handler ran %d times", relayed, handled.Load())
+				}
+			})
+		})
+	}
+}
+
+// Each attempt makes progress, and none is completed.
+func TestLargeCallEndsOnALinkThatKeepsBreaking(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{Relay: unicast.RelayOff}}))
+		w.node("b", acknowledge)
+		w.node("witness", nil) // keeps b in the list
+		w.SetLink("a", "b", parleytest.Link{Rate: 250 * kbit, RoundTrip: 100 * time.Millisecond, Buffer: 200 * time.Millisecond})
+		ended := make(chan error, 1)
+		go func() { ended <- a.Mail.Send(t.Context(), "b", "", make([]byte, largest)) }()
+		for range 10 {
+			select {
+			case err := <-ended:
+				wantOutcome(t, err, unicast.Unknown)
+				if retried := a.Mail.Stats().Send.Retried; retried < 3 {
+					t.Errorf("%d retries before %v", retried, err)
+				}
+				return
+			case <-time.After(15 * time.Second):
+			}
+			w.CutLink("a", "b")
+			time.Sleep(8 * time.Second)
+			w.Heal()
+		}
+		t.Error("the call is still being retried")
+	})
+}
+
 func TestCallThatFindsNoRoomEndsNoOther(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{QueueBytes: 64 << 10}}))
