@@ -257,7 +257,7 @@ func (b *bench) measure(k key) sample {
 	if _, ok := ours(nil)[k.peer].(crowdPeer); ok {
 		t.outstanding *= crowd
 	}
-	_, helped := ours(nil)[k.peer].(helper)
+	_, helped := ours(nil)[strings.TrimSuffix(k.peer, before)].(helper)
 	helped = helped && (!strings.HasPrefix(k.peer, "unicast") || nodes > 2)
 	g, err := startGroup(b.commands[k.peer], helped,
 		task{peer: strings.TrimSuffix(k.peer, before), kind: t.kind, size: k.size, outstanding: t.outstanding, nodes: nodes}, t.place)
