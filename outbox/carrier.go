@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -96,35 +95,30 @@ func (c *plainCarrier) Receive() ([]byte, error) { return c.answer, c.err }
 
 // batchMemory is the memory of all batches in flight.
 type batchMemory struct {
-	mu      sync.Mutex
-	account budget.Account
+	account *budget.Shared
 	freed   await.Bell
 }
 
 // open makes the batches a part of the node's budget. Without a Messenger they have a fixed limit.
 func (m *batchMemory) open(mail *unicast.Messenger) {
 	if mail != nil {
-		m.account = mail.Budget().Account(0)
+		m.account = mail.Budget().Shared(0)
 	} else {
-		m.account = (*budget.Budget)(nil).Account(64 * batchBytes)
+		m.account = (*budget.Budget)(nil).Shared(64 * batchBytes)
 	}
 }
 
 // take reports whether there is room for a batch. A small one always fits, so that large batches
 // to slow receivers hold up no probe and no short message.
 func (m *batchMemory) take(bytes int) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if bytes > firstBytes && !m.account.Fits(bytes) {
-		return false
+	if bytes > firstBytes {
+		return m.account.Take(bytes)
 	}
 	m.account.Force(bytes)
 	return true
 }
 
 func (m *batchMemory) give(bytes int) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	m.account.Give(bytes)
 	m.freed.Ring()
 }

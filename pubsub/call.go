@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/budget"
 )
 
 // reservedTopic is where all calls of this package go. See codec.TopicCall for their formats.
@@ -21,7 +22,7 @@ type run struct {
 
 	// See memory.go.
 	loan    *loan // nil: the bodies are left to the garbage collector
-	memory  *queueMemory
+	memory  *budget.Shared
 	holders atomic.Int32 // the subscriptions that have not finished it
 }
 

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"math/bits"
 	"sync"
-
-	"github.com/parley-mesh/parley/internal/budget"
 )
 
 // loan is reusable memory: for a batch, or for the bodies of a run. A subscription without Borrow copies
@@ -41,30 +39,6 @@ func (l *loan) release() {
 	loans[class].Put(l)
 }
 
-// queueMemory is what the queues of all subscriptions take from the node's budget. They have one account,
-// since they share their runs. Its lock comes after all others.
-type queueMemory struct {
-	mu      sync.Mutex
-	account budget.Account
-}
-
-// take adds bytes to the account if they fit, or if force is set.
-func (m *queueMemory) take(bytes int, force bool) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if !force && !m.account.Fits(bytes) {
-		return false
-	}
-	m.account.Force(bytes)
-	return true
-}
-
-func (m *queueMemory) give(bytes int) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.account.Give(bytes)
-}
-
 // cost is the memory of a queued run.
 func (r *run) cost() int { return 128 + r.Size() + cap(r.Bodies) }
 
@@ -74,11 +48,13 @@ func (x *subscriber) share(r *run, subs []*Subscription) {
 		return
 	}
 	r.copyFor(subs)
-	r.memory = &x.memory
+	r.memory = x.memory
 	r.holders.Store(int32(len(subs)))
-	force := false
-	for !x.memory.take(r.cost(), force) {
-		force = !x.shrinkFullest() // with all queues empty, only running handlers hold memory
+	for !x.memory.Take(r.cost()) {
+		if !x.shrinkFullest() { // with all queues empty, only running handlers hold memory
+			x.memory.Force(r.cost())
+			break
+		}
 	}
 	for _, s := range subs {
 		s.push(r)
@@ -140,7 +116,7 @@ func (r *run) suitsLoan(subs []*Subscription) bool {
 // finish ends one subscription's use of r, and records its result.
 func (r *run) finish(err error) {
 	if r.holders.Add(-1) == 0 {
-		r.memory.give(r.cost())
+		r.memory.Give(r.cost())
 		if r.loan != nil {
 			r.loan.release()
 		}

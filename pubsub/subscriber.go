@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -14,7 +15,7 @@ import (
 // subscriber is the receiving half of a node: its subscriptions, and what it remembers of its publishers.
 type subscriber struct {
 	*Topics
-	memory queueMemory
+	memory *budget.Shared // of the queues of all subscriptions, which share their runs
 
 	// finishing ends when Drain has stopped waiting for the handlers; see serveResults.
 	finishing context.Context
@@ -43,7 +44,7 @@ type entry struct {
 
 func (x *subscriber) init(t *Topics) {
 	x.Topics = t
-	x.memory.account = t.mail.Budget().Account(0)
+	x.memory = t.mail.Budget().Shared(0)
 	x.finishing, x.finish = context.WithCancel(t.ctx)
 	x.entries = make(map[selector]*entry)
 	x.sources = make(map[string]*source)
