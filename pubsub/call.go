@@ -18,6 +18,7 @@ var errMalformed = errors.New("malformed message about topics")
 type run struct {
 	codec.TopicRun
 	from   string
+	since  uint64  // see feed
 	result *result // if Acked
 
 	// See memory.go.

@@ -205,6 +205,7 @@ type latestValues map[string]latestValue
 
 type latestValue struct {
 	from     string
+	since    uint64 // see feed
 	stamp    uint64
 	released bool
 }
@@ -215,9 +216,10 @@ func (v *latestValues) admit(r *run) bool {
 		*v = make(latestValues)
 	}
 	last, known := (*v)[r.Topic]
-	// The stamps of one instance only grow. A lower one from the same node comes from its next instance,
-	// whose clock is behind, and what the earlier one kept has ended with it.
-	isOvertaken := r.Stamp < last.stamp && r.from != last.from
+	// What an instance kept has ended with it, so its successor wins even with a clock that is behind.
+	// The name alone does not tell: a thin link still brings the last batches of a process that was killed.
+	isSuccessor := r.from == last.from && r.since > last.since
+	isOvertaken := r.Stamp < last.stamp && !isSuccessor
 	if isOvertaken || r.Stamp == last.stamp && r.Kind == codec.TopicReplay {
 		return false
 	}
@@ -227,7 +229,7 @@ func (v *latestValues) admit(r *run) bool {
 			break
 		}
 	}
-	(*v)[r.Topic] = latestValue{from: r.from, stamp: r.Stamp, released: r.isEmpty()}
+	(*v)[r.Topic] = latestValue{from: r.from, since: r.since, stamp: r.Stamp, released: r.isEmpty()}
 	// A replayed release is news only to a handler that has had a value.
 	return !r.isStampOnly() || known && !last.released
 }

@@ -27,6 +27,7 @@ type source struct {
 // feed is what this node remembers of one instance that publishes to it.
 type feed struct {
 	id      uint64
+	since   uint64 // subscriber.batches at its first batch, which orders the instances of a name
 	latest  uint64 // the number of its latest batch
 	results resultQueue
 }
@@ -47,7 +48,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *call) (fo
 
 	subs := make([]*Subscription, 0, 64)
 	for _, r := range c.runs {
-		r.from = from.name
+		r.from, r.since = from.name, f.since
 		subs = subs[:0]
 		allowed := x.allows(ctx, r)
 		switch {
@@ -108,7 +109,7 @@ func (x *subscriber) feedOf(from instance) *feed {
 		f = s.feeds[i]
 		s.feeds = slices.Delete(s.feeds, i, i+1)
 	} else {
-		f = &feed{id: from.id}
+		f = &feed{id: from.id, since: x.batches}
 		f.results.memory = x.mail.Budget().Account(maxResultBytes)
 	}
 	if len(s.feeds) == maxFeeds {

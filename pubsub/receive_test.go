@@ -132,3 +132,30 @@ func TestBatchesAreQueuedInTheOrderOfTheirChain(t *testing.T) {
 		t.Errorf("got %v, %v", got, err)
 	}
 }
+
+// The kernel goes on sending for a process that was killed, so on a thin link its successor can overtake it.
+func TestLateKeptMessageOfAnEarlierInstanceIsMissed(t *testing.T) {
+	n := startLoneNode(t)
+	var got []string
+	s, err := n.Subscribe("t", func(_ context.Context, m Message) error {
+		got = append(got, string(m.Body))
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range []struct {
+		instance, stamp uint64
+		body            string
+	}{{7, 1, "first"}, {5, 3, "newest"}, {7, 2, "late"}} {
+		c := codec.TopicCall{Op: codec.TopicChainedBatch, From: m.instance, To: n.node.Instance(), Number: m.stamp}
+		head := codec.TopicHead{Topic: "t", Stamp: m.stamp}
+		batch := codec.AppendTopicBody(head.Append(c.Append(nil), 1), []byte(m.body))
+		if _, err := n.serve(t.Context(), "p", batch); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := s.Drain(t.Context()); err != nil || fmt.Sprint(got) != "[first newest]" || s.Missed() != 1 {
+		t.Errorf("got %v and missed %d; %v", got, s.Missed(), err)
+	}
+}
