@@ -34,6 +34,7 @@ type groupJob struct {
 	topic  string
 	call   []byte
 	size   int  // of the body
+	large  bool // see isLarge
 	notice bool // it has no message, and only reports the dropped ones
 
 	// Set for a job that Publish waits for.
@@ -57,7 +58,8 @@ func (j *groupJob) cost() int { return jobOverhead + len(j.call) }
 
 func newJob(h *codec.TopicHead, body []byte) *groupJob {
 	call := make([]byte, codec.TopicCallSize, codec.TopicCallSize+h.Size()+len(body))
-	return &groupJob{topic: h.Topic, size: len(body), call: codec.AppendTopicBody(h.Append(call, 1), body)}
+	call = codec.AppendTopicBody(h.Append(call, 1), body)
+	return &groupJob{topic: h.Topic, call: call, size: len(body), large: isLarge(h, len(body))}
 }
 
 func (x *publisher) groupQueue(group string) *groupQueue {
@@ -80,10 +82,10 @@ func (q *groupQueue) holds(number uint64) bool {
 }
 
 // queueJob queues j for a group, or drops it and returns why.
-func (x *publisher) queueJob(g *groupRoute, j *groupJob) error {
+func (x *publisher) queueJob(g *groupRoute, j *groupJob, isFull bool) error {
 	q := x.groupQueue(g.name)
 	key, members, err := g.backlogFor(j)
-	if b := q.backlogs[key]; err == nil && b != nil && !b.memory.Fits(j.cost()) {
+	if err == nil && isFull {
 		err = ErrLagged
 	}
 	if err != nil {

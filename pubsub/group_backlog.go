@@ -65,25 +65,37 @@ type backlogKey struct {
 	awaited bool   // Publish waits for them, so they take turns with a backlog and do not wait behind it
 }
 
+// isLarge reports whether the job for a message with size bytes of body is over largeJob.
+func isLarge(h *codec.TopicHead, size int) bool { return codec.TopicCallSize+h.Size()+size > largeJob }
+
+// takers returns the members that may get a body of size bytes, and the class of its backlog.
+func (g *groupRoute) takers(size int, excluded []string) (class uint64, members []*peer) {
+	if size <= g.smallest && excluded == nil {
+		return g.class, g.members
+	}
+	class = g.class
+	for _, p := range g.members {
+		if size <= p.maxBody() && !slices.Contains(excluded, p.name) {
+			members = append(members, p)
+		} else {
+			class += digestOf(p, "")
+		}
+	}
+	return class, members
+}
+
 // backlogFor returns the backlog of j and the members that may get it, or why none may.
 func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, err error) {
-	key = backlogKey{class: g.class, large: len(j.call) > largeJob, awaited: j.done != nil}
-	if j.size <= g.smallest && j.excluded == nil {
-		return key, g.members, nil
+	key = backlogKey{large: j.large, awaited: j.done != nil}
+	key.class, members = g.takers(j.size, j.excluded)
+	if members != nil {
+		return key, members, nil
 	}
 	limit := 0
 	for _, p := range g.members {
 		limit = max(limit, p.maxBody())
-		if j.size <= p.maxBody() && !slices.Contains(j.excluded, p.name) {
-			members = append(members, p)
-		} else {
-			key.class += digestOf(p, "")
-		}
 	}
-	switch {
-	case members != nil:
-		return key, members, nil
-	case j.size > limit || j.failure == nil:
+	if j.size > limit || j.failure == nil {
 		return key, nil, &codec.LimitError{What: "body", Size: j.size, Limit: limit}
 	}
 	return key, nil, j.failure
@@ -99,6 +111,7 @@ type groupBacklog struct {
 
 	jobs   int            // those that wait, and those at members
 	memory budget.Account // of these jobs, unless Publish waits for them
+	line   line           // see room.go
 }
 
 // place makes j wait for the members that may get it now, or drops it.
@@ -189,7 +202,7 @@ func (x *publisher) backlog(j *groupJob, key backlogKey, members []*peer) *group
 	if b := q.backlogs[key]; b != nil {
 		return b
 	}
-	b := &groupBacklog{key: key, memory: x.mail.Budget().Account(x.cfg.QueueBytes)}
+	b := &groupBacklog{key: key, memory: x.mail.Budget().Account(0)}
 	q.backlogs[key] = b
 	if members == nil {
 		return b
@@ -313,12 +326,12 @@ func (q *groupQueue) fullest() (bytes int) {
 	return bytes
 }
 
-// isFullFor reports whether a message of size bytes, its head included, would not fit its backlog on g. q may be nil.
-func (q *groupQueue) isFullFor(g *groupRoute, size int) bool {
+// backlogOf returns the backlog on g for a message with size bytes of body that is not awaited, or nil if there
+// is none. q may be nil.
+func (q *groupQueue) backlogOf(g *groupRoute, h *codec.TopicHead, size int) *groupBacklog {
 	if q == nil {
-		return false
+		return nil
 	}
-	call := codec.TopicCallSize + size
-	b := q.backlogs[backlogKey{class: g.class, large: call > largeJob}]
-	return b != nil && !b.memory.Fits(jobOverhead+call)
+	class, _ := g.takers(size, nil)
+	return q.backlogs[backlogKey{class: class, large: isLarge(h, size)}]
 }

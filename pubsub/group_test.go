@@ -201,7 +201,7 @@ func TestGroupGapIsReportedOnce(t *testing.T) {
 			return nil
 		}, pubsub.Group("workers"))
 		for range 6 {
-			w.publish(front, "job", strings.Repeat("x", 3000))
+			w.publish(front, "job", strings.Repeat("x", 4000))
 		}
 		w.must(front.Topics.Flush(w.within(time.Minute)))
 		settle()

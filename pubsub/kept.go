@@ -151,7 +151,7 @@ func (x *publisher) replayKept(p *peer, had uint64) {
 			if x.mayReceive(p, "", m.head.Topic) {
 				h := m.head
 				h.After = had
-				_, _ = x.queue(p, &h, m.body, m) // a failure is a gap
+				_, _ = x.queue(p, &h, m.body, m, !x.hasRoom(p, 0)) // a failure is a gap
 			}
 		case isWanted || had == 0:
 			x.queueStamp(p, m, had)

@@ -274,6 +274,29 @@ func TestLargeMessageGetsItsTurnAmongSmallOnes(t *testing.T) {
 	})
 }
 
+func TestMessageForAFullGroupGetsItsTurnAmongSmallOnes(t *testing.T) {
+	for name, options := range map[string]pubsub.PublishOption{"plain": 0, "acked": pubsub.Acked} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				w.limits.QueueBytes = 256 << 10
+				a, b := w.node("a"), w.node("b")
+				w.subscribe(b, "t", ignore, pubsub.Group("workers"))
+				w.SetLink("a", "b", thinLink)
+				flood(w.Context(), a.Topics, "t", 100, 20*time.Millisecond) // so that the link is known to be full
+				w.floodInBackground(a, "t")
+				time.Sleep(20 * time.Second)
+				limit := 2 * time.Second
+				if options == pubsub.Acked {
+					limit = 15 * time.Second // it crosses the link behind the jobs that are on their way
+				}
+				_, err := a.Topics.Publish(w.within(limit), "t", make([]byte, 32<<10), options)
+				w.must(err)
+				w.equal("dropped", a.Topics.Stats().Dropped, 0)
+			})
+		})
+	}
+}
+
 func TestWaitingMessagesAreQueuedInTheOrderOfTheirCalls(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.QueueBytes = 1 << 10
@@ -322,15 +345,34 @@ func TestBrokenConnectionsLoseNoBatchAndNoResult(t *testing.T) {
 	})
 }
 
+func (w *world) nodeWithMemory(name string, bytes int) *parley.Node {
+	cfg := w.config(name)
+	cfg.Mail.MemoryBytes = bytes
+	return w.Start(cfg)
+}
+
+func TestCopyForOneNodeTakesNoRoomFromThatForAnother(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.MaxLag = -1
+		a := w.nodeWithMemory("a", 1<<20)
+		var got []*sequence
+		for _, name := range []string{"b", "c", "d"} {
+			got = append(got, w.follow(w.node(name).Topics, "t"))
+		}
+		w.SetLinks(parleytest.Link{RoundTrip: 30 * time.Millisecond, Rate: 10e6})
+		flood(w.Context(), a.Topics, "t", 3000, 0)
+		w.must(a.Topics.Flush(w.Context()))
+		settle()
+		for _, q := range got {
+			w.equal("subscriber", q, "3000 handled, 0 missed")
+		}
+	})
+}
+
 func TestQueuesShareTheMemoryOfTheirNode(t *testing.T) {
 	simulate(t, func(w *world) {
 		const memory = 1 << 20
-		start := func(name string) *parley.Node {
-			cfg := w.config(name)
-			cfg.Mail.MemoryBytes = memory
-			return w.Start(cfg)
-		}
-		a, b := start("a"), start("b")
+		a, b := w.nodeWithMemory("a", memory), w.nodeWithMemory("b", memory)
 		quick := w.follow(b.Topics, "t")
 		var stuck []*pubsub.Subscription
 		for range 3 {

@@ -84,7 +84,8 @@ func failure(target string, outcome unicast.Outcome, err error) error {
 //   - No bytes have moved to the node for a second and three round trips.
 //   - The node is more than Config.MaxLag behind, and another receiver of the message keeps up.
 //
-// While the queue of a group is full, Publish waits only if the links to all receivers of the message are full.
+// While the queue of a group is full, Publish waits in the same way, but only if the links to all receivers of
+// the message are full. An Acked message needs no room in that queue.
 //
 // After [Topics.Drain] a queued message could be lost with the node. Publish then waits as [Topics.Flush] does,
 // and fails with [ErrIncomplete] if the message was dropped. Once the mailbox accepts no further calls, it fails
@@ -148,7 +149,7 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	route, err := x.awaitRoute(ctx, h.Topic, h.Size()+len(body))
+	to, err := x.awaitPlan(ctx, h, len(body), o&Acked != 0)
 	if err != nil {
 		return rest, err
 	}
@@ -163,13 +164,13 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	}
 	var kept *keptMessage
 	if o&Keep != 0 {
-		kept, err = x.keep(*h, body, route)
+		kept, err = x.keep(*h, body, to.route)
 		if err != nil {
 			return rest, err
 		}
 	}
 	x.stats.Published++
-	r.Nodes, r.Groups, r.Down, r.Denied = len(route.peers), len(route.groups), route.downNames, route.denied
+	r.Nodes, r.Groups, r.Down, r.Denied = len(to.peers), len(to.groups), to.downNames, to.denied
 	if len(x.lacking) > 0 {
 		x.stats.Incomplete++
 		for p := range x.lacking {
@@ -177,19 +178,19 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 		}
 		slices.Sort(r.Lacking)
 	}
-	for _, g := range route.groups {
+	for _, g := range to.groups {
 		j := newJob(h, body)
 		if awaited {
 			rest.outcomes = append(rest.outcomes, x.awaitJob(g.name, j))
-		} else if err := x.queueJob(g, j); err != nil {
+		} else if err := x.queueJob(g, j, slices.Contains(to.fullGroups, g)); err != nil {
 			r.fail(g.name, failure(g.name, unicast.NotDelivered, err))
 		}
 	}
 	if o&Acked != 0 {
 		h.Ack = x.nextNumber()
 	}
-	for _, p := range route.peers {
-		b, err := x.queue(p, h, body, kept)
+	for _, p := range to.peers {
+		b, err := x.queue(p, h, body, kept, slices.Contains(to.fullPeers, p))
 		switch {
 		case err == ErrLagged && kept != nil: // it follows when there is room, unless it is replaced by then
 			r.fail(p.name, failure(p.name, unicast.Unknown, err))
@@ -202,10 +203,10 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	if o&(RequireSubscribers|Keep) == RequireSubscribers && r.Nodes+r.Groups == 0 {
 		return rest, nil // the caller is told that it failed, so no subscriber has missed it
 	}
-	for _, p := range route.down {
+	for _, p := range to.down {
 		p.noteGap(h.Topic, 1)
 	}
-	for _, name := range route.downGroups {
+	for _, name := range to.downGroups {
 		x.groupQueue(name).miss(h.Topic)
 	}
 	return rest, nil

@@ -25,8 +25,7 @@ type sendQueue struct {
 	batchSize int // that suits the link; 0 until the sender knows
 
 	// See room.go.
-	line          []*waiter
-	waitingBytes  int
+	line          line
 	moved         time.Time // when bytes last moved, or the queue began to fill
 	failingUntil  time.Time // several attempts in a row have failed lately
 	progressRead  time.Time
@@ -75,9 +74,9 @@ func (q *sendQueue) holds(number uint64) bool {
 
 // queue adds a message to the queue of p and returns its batch. With an error, the message is a gap.
 // kept is nil unless the message is kept.
-func (x *publisher) queue(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) (*batch, error) {
+func (x *publisher) queue(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage, isFull bool) (*batch, error) {
 	err := checkSize(body, p.maxCall)
-	if err == nil && !x.hasRoom(p, 0) {
+	if err == nil && isFull {
 		err = ErrLagged
 		kept.owe(p)
 	}

@@ -5,6 +5,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"github.com/parley-mesh/parley/codec"
 )
 
 const (
@@ -13,22 +15,42 @@ const (
 
 	// measureEvery is how often the mailbox is asked about a peer, which takes system calls.
 	measureEvery = 100 * time.Millisecond
+
+	// spareBytes must be free in the budget for a queue to have room. It is more than an account reserves
+	// ahead, which always fits.
+	spareBytes = 80 << 10
 )
 
-// waiter is a Publish that waits for room. It stands in line at each peer that has had no room for it.
+// waiter is a Publish that waits for room. It stands in line at each queue that has had no room for it.
 // Later messages leave room for it there, so small ones cannot keep a large one out.
 type waiter struct {
 	number uint64 // lines are sorted by it
 	size   int
-	lines  []*peer
+	lines  []*line
 }
 
-// awaitRoute returns the route of topic when there is nothing more to wait for: neither interest,
-// nor room for size bytes. It releases x.mu while it waits.
-func (x *publisher) awaitRoute(ctx context.Context, topic string, size int) (*route, error) {
-	if x.routes[topic] == nil {
-		if err := CheckTopic(topic); err != nil {
-			return nil, err
+// line is the waiters at the queue of a peer, or at a backlog of a group.
+type line struct {
+	waiters []*waiter
+	bytes   int // of their messages
+}
+
+// plan is the route of one message, and the receivers whose copies are dropped.
+//
+// Room is judged once, with the decision to wait no longer. All queues share the node's budget, so at a second
+// look the copy for one receiver could have taken the room that was awaited for the next.
+type plan struct {
+	*route
+	fullPeers  []*peer
+	fullGroups []*groupRoute
+}
+
+// awaitPlan returns the plan for a message with size bytes of body when there is nothing more to wait for:
+// neither interest, nor room. It releases x.mu while it waits.
+func (x *publisher) awaitPlan(ctx context.Context, h *codec.TopicHead, size int, isAcked bool) (plan, error) {
+	if x.routes[h.Topic] == nil {
+		if err := CheckTopic(h.Topic); err != nil {
+			return plan{}, err
 		}
 	}
 	if x.node.IsObserver() {
@@ -44,7 +66,7 @@ func (x *publisher) awaitRoute(ctx context.Context, topic string, size int) (*ro
 		if err != nil {
 			w.leave()
 			x.progress.Ring() // the room that was left for it is free
-			return nil, err
+			return plan{}, err
 		}
 		x.followMembers()
 
@@ -59,28 +81,36 @@ func (x *publisher) awaitRoute(ctx context.Context, topic string, size int) (*ro
 			x.excuse()
 		}
 
-		route := x.route(topic)
+		to := plan{route: x.route(h.Topic)}
 		var pause time.Duration
-		for _, p := range route.peers {
+		for _, p := range to.peers {
 			if x.hasRoom(p, x.bytesAhead(p, w)) {
 				continue
 			}
-			patience := x.patience(p, route)
+			patience := x.patience(p, to.route)
 			if patience <= 0 {
+				if !x.hasRoom(p, 0) {
+					to.fullPeers = append(to.fullPeers, p)
+				}
 				continue
 			}
-			if w == nil {
-				w = &waiter{number: x.nextNumber(), size: size}
-			}
-			w.enter(p)
+			w = x.standIn(&p.line, w, h.Size()+size)
 			pause = max(pause, patience)
 		}
-		if x.groupWaitsForLink(route, size) {
-			pause = measureEvery // a group's jobs end in any order, and announce no room
+		for _, g := range to.groups {
+			switch b := x.groups[g.name].backlogOf(g, h, size); {
+			case b == nil || isAcked: // Acked messages have a backlog of their own, without a limit
+			case x.backlogHasRoom(b, b.line.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
+			case x.linksAreFull(to.route):
+				w = x.standIn(&b.line, w, h.Size()+size)
+				pause = measureEvery // a group's jobs end in any order, and announce no room
+			case !x.backlogHasRoom(b, 0):
+				to.fullGroups = append(to.fullGroups, g)
+			}
 		}
 		if pause == 0 {
 			w.leave()
-			return route, nil
+			return to, nil
 		}
 		x.await(ctx, pause)
 	}
@@ -88,8 +118,7 @@ func (x *publisher) awaitRoute(ctx context.Context, topic string, size int) (*ro
 
 // hasRoom reports whether the queue of p takes a message of any size, beside the bytes of earlier waiters.
 func (x *publisher) hasRoom(p *peer, ahead int) bool {
-	const spare = 80 << 10 // more than an account reserves ahead, which always fits
-	return p.unsentBytes+ahead < x.cfg.QueueBytes && p.memory.Fits(ahead+spare)
+	return p.unsentBytes+ahead < x.cfg.QueueBytes && p.memory.Fits(ahead+spareBytes)
 }
 
 // bytesAhead returns the size of the messages that wait at p before w, or before a new one if w is nil.
@@ -97,31 +126,57 @@ func (x *publisher) hasRoom(p *peer, ahead int) bool {
 func (x *publisher) bytesAhead(p *peer, w *waiter) (bytes int) {
 	isIdle := p.unsentBytes == 0
 	if w == nil && !isIdle {
-		return p.waitingBytes
+		return p.line.bytes
 	}
-	for _, other := range p.line {
+	for _, other := range p.line.waiters {
 		if w != nil && other.number >= w.number || p.unsentBytes+bytes >= x.cfg.QueueBytes {
 			break
 		}
 		if isIdle && len(other.lines) > 1 {
-			continue // it may wait for another peer, and must not leave this one without work
+			continue // it may wait for another queue, and must not leave this one without work
 		}
 		bytes += other.size
 	}
 	return bytes
 }
 
-func (w *waiter) place(p *peer) (i int, found bool) {
-	return slices.BinarySearchFunc(p.line, w.number, func(other *waiter, number uint64) int { return cmp.Compare(other.number, number) })
+// backlogHasRoom is hasRoom for a backlog of a group.
+func (x *publisher) backlogHasRoom(b *groupBacklog, ahead int) bool {
+	return b.memory.Held()+ahead < x.cfg.QueueBytes && b.memory.Fits(ahead+spareBytes)
 }
 
-// enter puts w into the line at p, unless it stands there.
-func (w *waiter) enter(p *peer) {
-	if i, found := w.place(p); !found {
-		p.line = slices.Insert(p.line, i, w)
-		p.waitingBytes += w.size
-		w.lines = append(w.lines, p)
+// place returns where w stands in l, or would stand.
+func (l *line) place(w *waiter) (i int, found bool) {
+	return slices.BinarySearchFunc(l.waiters, w.number, func(other *waiter, number uint64) int { return cmp.Compare(other.number, number) })
+}
+
+// bytesBefore returns the size of the messages that wait in l before w, or before a new one if w is nil.
+// It may stop counting at enough.
+func (l *line) bytesBefore(w *waiter, enough int) (bytes int) {
+	if w == nil {
+		return l.bytes
 	}
+	i, _ := l.place(w)
+	for _, other := range l.waiters[:i] {
+		if bytes >= enough {
+			break
+		}
+		bytes += other.size
+	}
+	return bytes
+}
+
+// standIn puts w into l unless it stands there, and returns it. If w is nil, it makes one for size bytes.
+func (x *publisher) standIn(l *line, w *waiter, size int) *waiter {
+	if w == nil {
+		w = &waiter{number: x.nextNumber(), size: size}
+	}
+	if i, found := l.place(w); !found {
+		l.waiters = slices.Insert(l.waiters, i, w)
+		l.bytes += w.size
+		w.lines = append(w.lines, l)
+	}
+	return w
 }
 
 // leave takes w out of all lines. w may be nil.
@@ -129,10 +184,10 @@ func (w *waiter) leave() {
 	if w == nil {
 		return
 	}
-	for _, p := range w.lines {
-		i, _ := w.place(p)
-		p.line = slices.Delete(p.line, i, i+1)
-		p.waitingBytes -= w.size
+	for _, l := range w.lines {
+		i, _ := l.place(w)
+		l.waiters = slices.Delete(l.waiters, i, i+1)
+		l.bytes -= w.size
 	}
 }
 
@@ -187,14 +242,10 @@ func (x *publisher) anotherKeepsUp(slow *peer, route *route) bool {
 	return false
 }
 
-// groupWaitsForLink reports whether a message of size bytes would be dropped for a group only because this node's
-// link is too thin. A group whose members are slow drops at once, as a slow subscription does. So does one
+// linksAreFull reports whether the links to all remote receivers of route are full, so that a message waits for
+// a group's full backlog. A group whose members are slow drops at once, as a slow subscription does. So does one
 // whose wait would hold up a receiver with a free link.
-func (x *publisher) groupWaitsForLink(route *route, size int) bool {
-	isFull := func(g *groupRoute) bool { return x.groups[g.name].isFullFor(g, size) }
-	if !slices.ContainsFunc(route.groups, isFull) {
-		return false
-	}
+func (x *publisher) linksAreFull(route *route) bool {
 	receivers := slices.Clone(route.peers)
 	for _, g := range route.groups {
 		receivers = append(receivers, g.members...)
