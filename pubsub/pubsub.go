@@ -41,7 +41,8 @@ type Config struct {
 	// QueueBytes bounds each queue: of a subscription, and at the publisher that for a node, or for
 	// the topics that the same members of a group subscribe to alike.
 	// One message may exceed it, and so may those on their way to a node. All queues also share the
-	// memory of the mailbox. Default 8 MiB.
+	// memory of the mailbox, and those of subscriptions get at most half of it. A subscription's queue must
+	// hold a burst of its link, or even a quick handler misses messages. Default 8 MiB.
 	QueueBytes int
 
 	// MaxLag is how far a node with a full queue may fall behind before Publish stops waiting for it,

@@ -73,7 +73,7 @@ func Borrow() SubscribeOption { return func(s *Subscription) { s.borrows = true 
 // f runs in place of a handler, and a panic in it is logged. In a group, one member is told.
 //
 // The number can be too high if a publisher dropped messages from before the subscription, or of more than
-// 1,024 topics.
+// 1,024 topics. In a group it includes those whose outcome is unknown.
 func OnLagged(f func(missed int)) SubscribeOption { return func(s *Subscription) { s.onLagged = f } }
 
 // Subscription is a handler's interest in a pattern. All methods may be called concurrently.
