@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
@@ -129,6 +131,46 @@ func TestOpenPlainStreamIsNotMute(t *testing.T) {
 		must(t, err)
 		time.Sleep(2 * mlnet.HandshakeTime)
 		if s := n.Stats().Strangers; s != (Strangers{PlainStreams: 1}) {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+// On a full link TCP loses segments, and repeats them only after several round trips.
+func TestHandshakeTimeFollowsTheRoundTrip(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a := start(t, "a", withKey(testKey))
+		b := start(t, "b", withKey(testKey), withBind("127.0.0.2:0"))
+		join(t, b, a)
+		network(t).Add(simnet.Fault{Latency: 500 * time.Millisecond, Hits: func(_, _ netip.Addr) bool { return true }})
+		time.Sleep(10 * time.Second)
+		dial := func(from string) net.Conn {
+			conn, err := process(t, from).DialContext(t.Context(), a.Addr())
+			must(t, err)
+			t.Cleanup(func() { _ = conn.Close() })
+			return conn
+		}
+
+		conn := dial(b.Addr())
+		time.Sleep(9 * time.Second)
+		_, err := b.transport.Client(t.Context(), conn)
+		must(t, err)
+		time.Sleep(time.Second)
+		if s := a.Stats().Strangers; s != (Strangers{}) {
+			t.Errorf("a member counts as %+v", s)
+		}
+
+		for from, limit := range map[string]time.Duration{
+			"127.0.0.3:0": mlnet.HandshakeTime, // a stranger, as far away as the member
+			b.Addr():      mlnet.HandshakeTime + 10*time.Second,
+		} {
+			conn, begun := dial(from), time.Now()
+			_, _ = conn.Read(make([]byte, 1))
+			if took := time.Since(begun); took < limit || took > limit+1500*time.Millisecond {
+				t.Errorf("a mute stream from %s was dropped after %v, want %v", from, took, limit)
+			}
+		}
+		if s := a.Stats().Strangers; s != (Strangers{MuteStreams: 2}) {
 			t.Errorf("%+v", s)
 		}
 	})

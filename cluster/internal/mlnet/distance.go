@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // memberlist has one timeout for all probes, and forgets a probe when that has passed. On a far link, or one whose
@@ -32,6 +33,10 @@ const (
 	// fullExchangeGap is the least time between two routine state exchanges over a full link. At the usual five
 	// seconds their TLS handshakes would take a tenth of 200 kbit/s.
 	fullExchangeGap = 30 * time.Second
+
+	// handshakeTrips is the round trips of an inbound handshake on a full link: one for TLS, and three and six
+	// for TCP to repeat a lost segment twice.
+	handshakeTrips = 10
 )
 
 // distances are the round trips to instances.
@@ -133,6 +138,37 @@ func (d *distances) get(key string) distance {
 		return *way
 	}
 	return distance{}
+}
+
+// roundTripAt returns the latest round trip to any instance on a host, or 0.
+func (d *distances) roundTripAt(host netip.Addr) time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	var latest distance
+	for _, way := range d.byKey {
+		if way.latest.to.Addr() == host && way.measured.After(latest.measured) {
+			latest = *way
+		}
+	}
+	return latest.roundTrip
+}
+
+// withinHandshakeTime returns the context for the handshake of an inbound stream. Only a host that has answered
+// probes gets more than HandshakeTime, so a stranger cannot earn any by being slow.
+//
+// The round trip is read when HandshakeTime is up, since the link may have filled after the stream was accepted.
+func (t *Transport) withinHandshakeTime(peer net.Addr) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(t.ctx)
+	timer := time.AfterFunc(HandshakeTime, func() {
+		defer cancel()
+		if tcp, ok := peer.(*net.TCPAddr); ok {
+			await.Sleep(ctx, handshakeTrips*t.distances.roundTripAt(tcp.AddrPort().Addr().Unmap()))
+		}
+	})
+	return ctx, func() {
+		timer.Stop()
+		cancel()
+	}
 }
 
 // RoundTrip returns the latest round trip of a probe to the instance key, and when that probe was sent; or zeros.

@@ -20,7 +20,7 @@ import (
 // Limits of inbound connections. Source addresses share the slots; see package places.
 const (
 	MaxHandshakes = 256
-	HandshakeTime = 5 * time.Second
+	HandshakeTime = 5 * time.Second // a far member's address gets handshakeTrips round trips more
 	MaxStreams    = 512
 )
 
@@ -42,7 +42,7 @@ const (
 // Reasons for closing an inbound connection.
 var (
 	ErrHandshakes = errors.New("too many handshakes at once")
-	ErrMute       = fmt.Errorf("the peer did not complete the handshake within %v", HandshakeTime)
+	ErrMute       = errors.New("the peer did not complete the handshake in time")
 	errStreams    = errors.New("too many streams")
 	errMemory     = errors.New("the open streams together announce too many bytes")
 	errLonger     = errors.New("the stream is longer than announced")
@@ -91,7 +91,7 @@ func (t *Transport) acceptStreams() {
 			continue
 		}
 		retry.Reset()
-		ctx, cancel := context.WithTimeout(t.ctx, HandshakeTime)
+		ctx, cancel := t.withinHandshakeTime(conn.RemoteAddr())
 		switch {
 		case t.Hidden.Load():
 		case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
