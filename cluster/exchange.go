@@ -106,6 +106,7 @@ func (n *Node) mergeState(b []byte) {
 		n.selfExchanges.Add(1)
 		return
 	}
+	n.transport.NoteExchange(roster.Key(s.From.Name, s.From.ID))
 	n.lastRefusal.Store(nil) // the peer has accepted this node's certificate
 	for _, id := range s.Departed {
 		n.applyGoodbye(roster.Key(id.Name, id.ID))

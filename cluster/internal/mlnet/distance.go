@@ -30,7 +30,7 @@ const (
 	// queueTime is by how much a round trip exceeds the shortest one on a full link.
 	queueTime = 50 * time.Millisecond
 
-	// fullExchangeGap is the least time between two routine state exchanges over a full link. At the usual five
+	// fullExchangeGap is the least time before a routine state exchange over a full link. At the usual five
 	// seconds their TLS handshakes would take a tenth of 200 kbit/s.
 	fullExchangeGap = 30 * time.Second
 
@@ -45,6 +45,8 @@ type distances struct {
 	probes [256]*probe // the latest, each at its number modulo the length
 	byKey  map[string]*distance
 	pruned time.Time
+
+	exchanged time.Time // when states were last exchanged over a full link
 }
 
 // probe is a ping that this node has sent as a packet.
@@ -63,7 +65,7 @@ type distance struct {
 	shortest  time.Duration
 	measured  time.Time // when the probe was sent that took roundTrip
 	full      time.Time // when a probe last met a queue
-	exchanged time.Time // when memberlist last began a routine state exchange
+	exchanged time.Time // when states were last exchanged with it
 }
 
 // noteSent records the probe that an outgoing packet begins with, if any.
@@ -115,7 +117,14 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 // ErrLinkFull is why a routine state exchange is left out. Those that repair a difference are not.
 var ErrLinkFull = errors.New("left out, because the link is full")
 
+// isFull reports whether a probe has met a queue lately. TCP empties a small buffer again and again, so a single
+// quick probe does not mean that the link is free.
+func (way *distance) isFull() bool { return time.Since(way.full) < fullExchangeGap/3 }
+
 // allowExchange reports whether memberlist may begin a routine state exchange with an instance.
+//
+// The full link is usually the same for all instances behind it, so they share one gap. Exchanges over free links
+// do not count, or two sites would never exchange with each other.
 func (d *distances) allowExchange(key string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -123,12 +132,29 @@ func (d *distances) allowExchange(key string) bool {
 	if way == nil {
 		return true
 	}
-	// TCP empties a small buffer again and again, so a single quick probe does not mean that the link is free.
-	if time.Since(way.full) < fullExchangeGap/3 && time.Since(way.exchanged) < fullExchangeGap {
+	if way.isFull() && min(time.Since(way.exchanged), time.Since(d.exchanged)) < fullExchangeGap {
 		return false
 	}
-	way.exchanged = time.Now()
+	d.noteExchange(way)
 	return true
+}
+
+// noteExchange records a state exchange. d.mu is held.
+func (d *distances) noteExchange(way *distance) {
+	way.exchanged = time.Now()
+	if way.isFull() {
+		d.exchanged = way.exchanged
+	}
+}
+
+// NoteExchange records that the state of the instance key has arrived. An exchange serves both nodes, whichever began it.
+func (t *Transport) NoteExchange(key string) {
+	d := &t.distances
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if way := d.byKey[key]; way != nil {
+		d.noteExchange(way)
+	}
 }
 
 func (d *distances) get(key string) distance {

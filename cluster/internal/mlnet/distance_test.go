@@ -44,3 +44,34 @@ func TestLateAckAnswersTheProbeThatIsAsked(t *testing.T) {
 		}
 	})
 }
+
+func TestInstancesBehindFullLinksShareOneExchangeGap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr := new(Transport)
+		d := &tr.distances
+		d.byKey = map[string]*distance{"free": {}, "a": {}, "b": {}}
+		stayFull := func(span time.Duration) {
+			time.Sleep(span)
+			d.byKey["a"].full, d.byKey["b"].full = time.Now(), time.Now()
+		}
+		want := func(key string, allowed bool, when string) {
+			t.Helper()
+			if d.allowExchange(key) != allowed {
+				t.Errorf("%s: an exchange with %s is allowed: %v", when, key, !allowed)
+			}
+		}
+
+		stayFull(0)
+		want("free", true, "at first")
+		want("a", true, "after one over a free link")
+		want("b", false, "after one over a full link")
+		want("free", true, "after one over a full link")
+		stayFull(fullExchangeGap)
+		tr.NoteExchange("a")
+		want("b", false, "after one that a peer began")
+		stayFull(fullExchangeGap)
+		want("b", true, "after the gap")
+		time.Sleep(fullExchangeGap / 3)
+		want("b", true, "when the link is free again")
+	})
+}
