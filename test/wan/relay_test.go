@@ -4,6 +4,8 @@ import (
 	"context"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/parleytest"
 )
 
 // The relay takes the whole call at once, so the sender sees no bytes move while the thin link carries them.
@@ -43,6 +45,35 @@ func TestFullRelayTakesFurtherConnections(t *testing.T) {
 				if s := a.Mail.Stats(); s.Unresponsive+s.SilentLinks+s.Lost > 0 {
 					t.Errorf("%d unresponsive, %d silent, %d lost", s.Unresponsive, s.SilentLinks, s.Lost)
 				}
+			})
+		})
+	}
+}
+
+// The dial through a far relay takes longer than any one call waits for it.
+func TestRepeatedCallsGetThroughAFarRelay(t *testing.T) {
+	for name, known := range map[string]bool{"first contact": false, "known to be far": true} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				a := w.node("a", nil)
+				w.node("b", acknowledge)
+				w.node("relay", acknowledge)
+				w.Converge()
+				far := parleytest.Link{RoundTrip: 1500 * time.Millisecond}
+				w.SetLink("a", "relay", far)
+				w.SetLink("a", "b", far)
+				if known {
+					must(t, a.Mail.Send(t.Context(), "b", "", nil))
+				}
+				time.Sleep(2 * time.Minute) // the connection is idle, and closes
+				w.CutLink("a", "b")
+				var err error
+				for range 8 {
+					if err = a.Mail.Send(t.Context(), "b", "", nil); err == nil {
+						return
+					}
+				}
+				t.Error(err)
 			})
 		})
 	}

@@ -110,7 +110,9 @@ func (l *Link) MayGetBulk(class Class) bool {
 	p, n := l.pool, l.peer
 	p.mu.RLock()
 	defer p.mu.RUnlock()
-	// The last quarter of the connections is left to peers that have none.
-	spare := 4*(p.used+1) <= 3*p.MaxConnections
-	return n.current[bulkKind(class)] != nil || spare && time.Now().After(n.noBulkUntil)
+	return n.current[bulkKind(class)] != nil || p.hasSpareConnection() && time.Now().After(n.noBulkUntil)
 }
+
+// hasSpareConnection reports whether a further connection would leave the last quarter to peers that have none.
+// p.mu is held.
+func (p *Pool) hasSpareConnection() bool { return 4*(p.used+1) <= 3*p.MaxConnections }

@@ -239,8 +239,14 @@ func (l *Link) noteFailure(err, relayErr error, final bool) {
 }
 
 // abandonIfUnwanted ends a dial for which nothing waits. pool.mu is held.
+//
+// A dial to a far peer or through a relay can take longer than any call waits, and each further call would begin
+// anew. So while connections are spare, such a dial goes on until the direct path and the relays have failed once.
 func (l *Link) abandonIfUnwanted() {
-	if !l.isOpen() && l.users.Count() == 0 && (l.kind != Pushes || l.peer.carried == nil) {
+	wanted := l.users.Count() > 0 || l.kind == Pushes && l.peer.carried != nil
+	far, triesRelays := dialTrips*l.peer.lastTrip > DialTimeout, l.dialErr != nil
+	mayFinish := (far || triesRelays) && !l.hasFailed && l.pool.hasSpareConnection()
+	if !l.isOpen() && !wanted && !mayFinish {
 		l.retireLocked(context.Canceled)
 	}
 }
