@@ -78,3 +78,23 @@ func TestRepeatedCallsGetThroughAFarRelay(t *testing.T) {
 		})
 	}
 }
+
+// Neither leg has been measured when a node first asks a relay.
+func TestFirstCallThroughAFarRelay(t *testing.T) {
+	for _, farFrom := range []string{"a", "b"} {
+		t.Run("the relay is far from "+farFrom, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				a := w.node("a", nil)
+				w.node("b", acknowledge)
+				w.node("relay", acknowledge)
+				w.Converge()
+				w.SetLink(farFrom, "relay", parleytest.Link{RoundTrip: 1600 * time.Millisecond})
+				time.Sleep(10 * time.Second)
+				w.CutLink("a", "b")
+				ctx, cancel := context.WithTimeout(t.Context(), 22*time.Second)
+				defer cancel()
+				must(t, a.Mail.Send(ctx, "b", "", nil))
+			})
+		})
+	}
+}

@@ -207,7 +207,7 @@ func (m *monitor) answersOnNewConnection(ctx context.Context, silent *Link) bool
 		ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, 3*dialTrips, m.Heartbeat))
 		defer cancel()
 		begun := time.Now()
-		d := m.dialThrough(ctx, silent.Via, Calls, node, ep, 0)
+		d := m.dialThrough(ctx, silent.Via, Calls, node, ep)
 		if d.err == nil {
 			d.conn.Close()
 		}

@@ -22,7 +22,6 @@ const (
 	relaysTried  = 3                      // in one round
 	relayStagger = 250 * time.Millisecond // until the next relay of a round is tried beside a slow one
 	avoidTime    = 5 * time.Second        // for a relay that did not help
-	fullLegTime  = 10 * time.Second       // for a relay to dial twice through 2 s of buffer
 	callGrace    = 250 * time.Millisecond // for the calls on a spliced link, once the direct path works
 )
 
@@ -85,11 +84,7 @@ func (l *Link) dialRelays(ctx context.Context) dialed {
 			relay := relays[0]
 			relays, pending = relays[1:], pending+1
 			r.start(results, func(ctx context.Context) dialed {
-				var extra time.Duration
-				if slices.ContainsFunc(p.openLinks(node), func(other *Link) bool { return other.Via == relay }) {
-					extra = fullLegTime // it works, and that link may have filled the way behind it
-				}
-				return p.dialThrough(ctx, relay, l.kind, node, l.Endpoint, extra)
+				return p.dialThrough(ctx, relay, l.kind, node, l.Endpoint)
 			})
 		}
 		select {
@@ -110,18 +105,17 @@ func (l *Link) dialRelays(ctx context.Context) dialed {
 	return dialed{err: last}
 }
 
-// dialThrough connects to node through relay, with the usual handshake from end to end. Each step has its own time,
-// and the relay gets extra on top of its own.
-func (p *Pool) dialThrough(ctx context.Context, relay string, kind Kind, node string, ep codec.Endpoint, extra time.Duration) dialed {
+// dialThrough connects to node through relay, with the usual handshake from end to end. Each step has its own time.
+func (p *Pool) dialThrough(ctx context.Context, relay string, kind Kind, node string, ep codec.Endpoint) dialed {
 	if kind == Pushes && p.knownProtocol(node, ep.Instance) == 0 { // only a connection for calls can ask
-		calls := p.dialThrough(ctx, relay, Calls, node, ep, extra)
+		calls := p.dialThrough(ctx, relay, Calls, node, ep)
 		if calls.err != nil {
 			return calls
 		}
 		calls.conn.Close()
 	}
 	begun := time.Now()
-	t, err := p.openTunnel(ctx, relay, kind.endpoint(), node, ep.Instance, extra)
+	t, err := p.openTunnel(ctx, relay, kind.endpoint(), node, ep.Instance)
 	if err != nil {
 		return dialed{via: relay, err: err}
 	}
@@ -191,7 +185,7 @@ func (l *Link) watchRelay() {
 		if monitored || err != nil || l.users.IsShut() {
 			continue
 		}
-		if d := p.dialThrough(l.ctx, l.Via, Calls, n.name, ep, 0); d.err == nil {
+		if d := p.dialThrough(l.ctx, l.Via, Calls, n.name, ep); d.err == nil {
 			d.conn.Close()
 		} else if l.ctx.Err() == nil {
 			p.NoteRelay(l.Via, n.name, false)

@@ -22,6 +22,7 @@ import (
 
 const (
 	openingTime = 30 * time.Second // for the request that a tunnel begins with
+	unseenTime  = 10 * time.Second // for two dials over a leg that is far or full, and that this node has not measured
 	copyBytes   = 64 << 10         // what a relay holds for each direction
 )
 
@@ -34,9 +35,10 @@ type tunnelNetwork struct {
 func (n tunnelNetwork) DialContext(context.Context, string) (net.Conn, error) { return n.tunnel, nil }
 
 // openTunnel asks relay to connect to one endpoint of node.
-func (p *Pool) openTunnel(ctx context.Context, relay string, kind Kind, node string, instance uint64, extra time.Duration) (net.Conn, error) {
-	// This node dials the relay twice, and so does the relay with the node.
-	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(relay, 2*dialTrips, DialTimeout)+p.TimeFor(node, 2*dialTrips, 2*DialTimeout)+extra)
+func (p *Pool) openTunnel(ctx context.Context, relay string, kind Kind, node string, instance uint64) (net.Conn, error) {
+	// This node dials the relay twice, and so does the relay with the node. The time can be generous: each dial has
+	// a limit of its own, and a relay answers when its dial has failed.
+	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(relay, 2*dialTrips, DialTimeout)+p.TimeFor(node, 2*dialTrips, 2*DialTimeout)+unseenTime)
 	defer cancel()
 	ep, err := p.Directory.Lookup(relay, ServiceCalls)
 	if err != nil {
