@@ -5,7 +5,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // The relay takes the whole call at once, so the sender sees no bytes move while the thin link carries them.
@@ -50,15 +53,24 @@ func TestFullRelayTakesFurtherConnections(t *testing.T) {
 	}
 }
 
+// startFarRelay starts a, b and relay, and returns a. They have the profile wan, since with another
+// a probe through a far member comes too late, and a and b would at times list each other as failed.
+func startFarRelay(w *world) (a *parley.Node) {
+	for _, name := range []string{"relay", "b", "a"} {
+		cfg := parley.Config{Name: name, Handler: unicast.HandlerFunc(acknowledge)}
+		cfg.Cluster.Profile = cluster.WAN
+		a = w.Start(w.secured(cfg))
+	}
+	w.Converge()
+	return a
+}
+
 // The dial through a far relay takes longer than any one call waits for it.
 func TestRepeatedCallsGetThroughAFarRelay(t *testing.T) {
 	for name, known := range map[string]bool{"first contact": false, "known to be far": true} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
-				a := w.node("a", nil)
-				w.node("b", acknowledge)
-				w.node("relay", acknowledge)
-				w.Converge()
+				a := startFarRelay(w)
 				far := parleytest.Link{RoundTrip: 1500 * time.Millisecond}
 				w.SetLink("a", "relay", far)
 				w.SetLink("a", "b", far)
@@ -84,10 +96,7 @@ func TestFirstCallThroughAFarRelay(t *testing.T) {
 	for _, farFrom := range []string{"a", "b"} {
 		t.Run("the relay is far from "+farFrom, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
-				a := w.node("a", nil)
-				w.node("b", acknowledge)
-				w.node("relay", acknowledge)
-				w.Converge()
+				a := startFarRelay(w)
 				w.SetLink(farFrom, "relay", parleytest.Link{RoundTrip: 1600 * time.Millisecond})
 				time.Sleep(10 * time.Second)
 				w.CutLink("a", "b")
