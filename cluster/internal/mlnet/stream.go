@@ -215,6 +215,9 @@ func (s *stream) checkHeader() error {
 	memory, size, err := wire.StreamSize(nil)
 	for n := 1; err == io.ErrUnexpectedEOF; n++ { // byte by byte: the peer may be waiting for a reply
 		header, broken := s.in.Peek(n)
+		if broken == io.EOF && n == 1 && !s.dialed.IsValid() {
+			broken = io.ErrUnexpectedEOF // memberlist would take an empty stream for one of another cluster
+		}
 		if broken != nil {
 			s.err = broken
 			return nil
