@@ -18,43 +18,59 @@ type Pending struct {
 // for room. The body must not change until Result. An error matches ErrNotSent.
 // It is for Parley's own packages.
 func (r *RequestConn) Start(ctx context.Context, head, body []byte) (*Pending, error) {
-	p := &Pending{conn: r, call: call{due: math.MaxInt64, done: make(chan struct{}), unattended: true}}
-	if err := p.start(ctx, &Exchange{Head: head, Body: body}); err != nil {
+	p, _, err := r.start(ctx, &Exchange{Head: head, Body: body})
+	if err != nil {
 		return nil, &callError{"request to", r.c.url, err}
+	}
+	r.wakeReader() // no caller waits that could read the reply
+	return p, nil
+}
+
+// Run is Start, but returns only when the request is done or ctx has ended. The caller of a lone request
+// reads the reply itself, which saves a wake-up.
+// It is for Parley's own packages.
+func (r *RequestConn) Run(ctx context.Context, head, body []byte) (*Pending, error) {
+	p, alone, err := r.start(ctx, &Exchange{Head: head, Body: body})
+	if err != nil {
+		return nil, &callError{"request to", r.c.url, err}
+	}
+	if err := r.await(ctx, &p.call, alone); !p.isDone() {
+		r.finish(&p.call, err) // await has abandoned it
 	}
 	return p, nil
 }
 
-func (p *Pending) start(ctx context.Context, x *Exchange) error {
-	r, c := p.conn, &p.call
+func (r *RequestConn) start(ctx context.Context, x *Exchange) (p *Pending, alone bool, err error) {
 	if err := r.check(ctx, x); err != nil {
-		return err
+		return nil, false, err
 	}
-	alone, err := r.open(ctx, c)
+	p = &Pending{conn: r, call: call{due: math.MaxInt64, done: make(chan struct{}), unattended: true}}
+	alone, err = r.open(ctx, &p.call)
 	if err != nil {
-		return err
+		return nil, false, err
 	}
-	p.lent, err = r.write(ctx, c, x, alone)
+	p.lent, err = r.write(ctx, &p.call, x, alone)
 	if err != nil {
-		r.forget(c)
-		return err
+		r.forget(&p.call)
+		return nil, false, err
 	}
-	r.wakeReader() // no caller waits that could read the reply
-	return nil
+	return p, alone, nil
 }
 
 // Done is closed when the reply has arrived or the connection has ended.
 func (p *Pending) Done() <-chan struct{} { return p.call.done }
 
-// Failed reports whether the connection has ended without a reply.
-func (p *Pending) Failed() bool {
+func (p *Pending) isDone() bool {
 	select {
 	case <-p.call.done:
-		return p.call.err != nil
+		return true
 	default:
 		return false
 	}
 }
+
+// Failed reports whether the request has ended without a reply.
+func (p *Pending) Failed() bool { return p.isDone() && p.call.err != nil }
 
 // Result returns the reply, or an error of [RequestConn.Request]. Before Done it abandons the request, and
 // returns context.Canceled.

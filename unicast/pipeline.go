@@ -139,11 +139,24 @@ func (p *Pipeline) BatchSize() int {
 // waits for the earlier answers and for a dial. After an error, an [*Error], the request was not sent,
 // and no further one is.
 func (p *Pipeline) Send(ctx context.Context, body []byte) error {
+	return p.send(ctx, body, (*sp.RequestConn).Start)
+}
+
+// SendAlone is Send for an owner that sends nothing more before the answer, and is quicker then. It may wait for
+// that answer, and abandons the request if ctx ends first. Receive has the result in either case.
+func (p *Pipeline) SendAlone(ctx context.Context, body []byte) error {
+	return p.send(ctx, body, (*sp.RequestConn).Run)
+}
+
+// writeFunc hands a request to a connection.
+type writeFunc func(conn *sp.RequestConn, ctx context.Context, head, body []byte) (*sp.Pending, error)
+
+func (p *Pipeline) send(ctx context.Context, body []byte, write writeFunc) error {
 	call := &pipelined{env: codec.Envelope{
 		Kind: codec.KindRequest, From: p.m.name, To: p.node, ToInstance: p.instance, Topic: p.topic, Timeout: unbounded, Body: body,
 	}}
 	if p.broken == nil {
-		p.broken = p.start(ctx, call)
+		p.broken = p.start(ctx, call, write)
 	}
 	if p.broken != nil {
 		_, err := p.finish(call, nil, notDelivered(p.broken.URL, p.broken.Err))
@@ -153,7 +166,7 @@ func (p *Pipeline) Send(ctx context.Context, body []byte) error {
 	return nil
 }
 
-func (p *Pipeline) start(ctx context.Context, call *pipelined) *Error {
+func (p *Pipeline) start(ctx context.Context, call *pipelined, write writeFunc) *Error {
 	m, size := p.m, len(call.env.Body)
 	if limit := m.cfg.maxReserved(); size > limit {
 		return notDelivered("", &codec.LimitError{What: "body", Size: size, Limit: limit})
@@ -178,15 +191,17 @@ func (p *Pipeline) start(ctx context.Context, call *pipelined) *Error {
 		call.env.ID = codec.NewID(m.instance, l.NextNumber())
 	}
 	p.encoder.Head = p.encoder.Head[:0]
+	call.mark = p.window.Sent(size)
 	err := p.encoder.Append(&call.env)
 	if err == nil {
-		call.pending, err = l.Conn.Start(ctx, p.encoder.Head, call.env.Body)
+		call.pending, err = write(l.Conn, ctx, p.encoder.Head, call.env.Body)
 	}
 	if err != nil {
+		p.window.Lost(call.mark)
 		_, failure, _ = m.notAnswered(ctx, l, time.Now(), peer.Cause(err))
 		return failure
 	}
-	call.done, call.mark = call.pending.Done(), p.window.Sent(size)
+	call.done = call.pending.Done()
 	return nil
 }
 
