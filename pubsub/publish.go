@@ -189,7 +189,11 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	if o&Acked != 0 {
 		h.Ack = x.nextNumber()
 	}
+	isPlain := kept == nil && !awaited && to.fullPeers == nil
 	for _, p := range to.peers {
+		if isPlain && x.joinRun(p, h, body) {
+			continue
+		}
 		b, err := x.queue(p, h, body, kept, slices.Contains(to.fullPeers, p))
 		switch {
 		case err == ErrLagged && kept != nil: // it follows when there is room, unless it is replaced by then

@@ -96,18 +96,31 @@ func (x *publisher) queue(p *peer, h *codec.TopicHead, body []byte, kept *keptMe
 	return b, nil
 }
 
+// joinRun is the quick way of queue, for most messages of a flood. It adds a message to the last run of p
+// if that has the same head and needs no more memory, and reports whether it did.
+func (x *publisher) joinRun(p *peer, h *codec.TopicHead, body []byte) bool {
+	if len(p.batches) == p.sent || p.gaps != nil || checkSize(body, p.maxCall) != nil {
+		return false
+	}
+	b := p.batches[len(p.batches)-1]
+	need := len(b.buf) + binary.MaxVarintLen32 + len(body)
+	if need > cap(b.buf) || need > x.batchLimit(p) || b.last != *h {
+		return false
+	}
+	p.addBody(b, body)
+	b.messages++
+	return true
+}
+
 // appendMessage adds a message to the last batch, or to a new one.
 func (x *publisher) appendMessage(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) *batch {
 	b := x.tail(p, h.Size()+len(body))
-	buf := b.buf
 	if b.last != *h || h.Stamp != 0 {
-		buf = h.Append(buf, 0)
+		p.extend(b, h.Append(b.buf, 0))
 		b.last = *h
-		b.countAt = len(buf) - 4
+		b.countAt = len(b.buf) - 4
 	}
-	count := buf[b.countAt:]
-	binary.BigEndian.PutUint32(count, binary.BigEndian.Uint32(count)+1)
-	p.extend(b, codec.AppendTopicBody(buf, body))
+	p.addBody(b, body)
 	if h.Ack != 0 {
 		b.hasAcks = true
 	}
@@ -115,6 +128,13 @@ func (x *publisher) appendMessage(p *peer, h *codec.TopicHead, body []byte, kept
 		b.kept = append(b.kept, kept)
 	}
 	return b
+}
+
+// addBody adds a message to the last run of an unsent batch.
+func (q *sendQueue) addBody(b *batch, body []byte) {
+	count := b.buf[b.countAt:]
+	binary.BigEndian.PutUint32(count, binary.BigEndian.Uint32(count)+1)
+	q.extend(b, codec.AppendTopicBody(b.buf, body))
 }
 
 // extend gives an unsent batch the length of buf, which is its own memory.
@@ -131,18 +151,28 @@ func (x *publisher) batchLimit(p *peer) int {
 // tail returns a batch at the end of the queue whose memory has room for size more bytes.
 func (x *publisher) tail(p *peer, size int) *batch {
 	limit := x.batchLimit(p)
-	if len(p.batches) == p.sent {
+	if len(p.batches) == 0 {
 		return x.newBatch(p, size)
 	}
 	b := p.batches[len(p.batches)-1]
 	need := len(b.buf) + size
-	if need > limit {
-		return x.newBatch(p, max(size, limit-maxBatchHead)) // the next one is likely to fill too
+	if len(p.batches) == p.sent || need > limit {
+		return x.newBatch(p, max(size, roomFor(need, limit)-maxBatchHead)) // it is likely to grow as far as the last
 	}
 	if need > cap(b.buf) {
-		p.move(b, min(8*need, limit)).release() // few large steps copy less than those of append
+		p.move(b, roomFor(need, limit)).release()
 	}
 	return b
+}
+
+// roomFor returns the memory for a batch that has need bytes and may grow to limit. There are few such sizes,
+// so that batches are seldom copied, and find an idle loan that is still in the processor's cache.
+func roomFor(need, limit int) int {
+	size := minLoan
+	for size < 2*need {
+		size *= 4
+	}
+	return min(size, limit)
 }
 
 // maxBatchHead is the size of a batch without runs.

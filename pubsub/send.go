@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/window"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -104,17 +105,19 @@ func (s *sender) usePipeline() (answered bool, err error) {
 
 	for {
 		// Answers come first: the pipeline measures the link by when they are taken.
-		select {
-		case <-s.pipe.Ready():
-			if err := s.receive(); err != nil {
-				return answered, err
-			}
-			answered = true
-			continue
-		default:
-		}
+		answers, err := s.receive()
+		answered = answered || answers > 0
 
+		// Publish holds the lock nearly all the time during a flood, so each turn of it costs a wake-up.
+		s.mu.Lock()
+		s.removeAnswered(answers)
+		if err != nil {
+			s.mu.Unlock()
+			return answered, err
+		}
 		b, pause, isAlive := s.next()
+		s.mu.Unlock()
+
 		switch {
 		case !isAlive:
 			return answered, nil
@@ -148,18 +151,21 @@ func (s *sender) rest(pause time.Duration) {
 type outgoing struct {
 	body    []byte
 	hasAcks bool
+	alone   bool // no other follows before its answer
 }
 
-// next returns the batch to send now. Without one, pause is when one may be due without further news.
+// next returns the batch to send now. Without one, pause is when one may be due without further news. s.mu is held.
 func (s *sender) next() (_ outgoing, pause time.Duration, isAlive bool) {
 	p := s.peer
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	if p.presence != alive || p.ctx.Err() != nil {
 		return outgoing{}, 0, false
 	}
+	oneAtATime := !p.extended || s.isNearby()
 	p.batchSize = s.pipe.BatchSize()
-	hasRoom := s.flying == 0 || p.extended && !s.isNearby() && s.pipe.HasRoom()
+	if oneAtATime {
+		p.batchSize = window.MaxBatch
+	}
+	hasRoom := s.flying == 0 || !oneAtATime && s.pipe.HasRoom()
 	if hasRoom && s.flying == len(p.batches) {
 		s.queueGaps(p)
 	}
@@ -169,7 +175,9 @@ func (s *sender) next() (_ outgoing, pause time.Duration, isAlive bool) {
 	if pause := s.fillPause(); pause > 0 {
 		return outgoing{}, pause, true
 	}
-	return s.launch(), 0, true
+	b := s.launch()
+	b.alone = oneAtATime
+	return b, 0, true
 }
 
 // isNearby reports whether the peer is so close that one batch at a time is best. On one machine, more in
@@ -213,10 +221,13 @@ func (s *sender) launch() outgoing {
 	s.batchCall(p, b, previous).Append(b.buf[:0])
 	s.flying++
 	s.lastSent = time.Now()
-	return outgoing{b.buf, b.hasAcks}
+	return outgoing{body: b.buf, hasAcks: b.hasAcks}
 }
 
 func (s *sender) send(b outgoing) error {
+	if b.alone && !b.hasAcks {
+		return s.pipe.SendAlone(s.peer.ctx, b.body)
+	}
 	if err := s.pipe.Send(s.peer.ctx, b.body); err != nil {
 		return err
 	}
@@ -229,35 +240,45 @@ func (s *sender) send(b outgoing) error {
 	return nil
 }
 
-// receive takes the answer to the oldest batch, and removes that from the queue.
-func (s *sender) receive() error {
+// receive takes the answers that have arrived, up to the first failure, and returns their number.
+func (s *sender) receive() (answers int, err error) {
+	for {
+		select {
+		case <-s.pipe.Ready():
+		default:
+			return answers, nil
+		}
+		forbidden, err := s.pipe.Receive()
+		if err != nil {
+			return answers, err
+		}
+		answers++
+		if len(forbidden) > 0 {
+			topic := string(forbidden[:min(len(forbidden), codec.MaxTopic)])
+			s.log.Warn("a subscriber's policy rejects what this node publishes", "peer", s.peer.name, "topic", topic)
+		}
+	}
+}
+
+// removeAnswered removes the n oldest batches from the queue. s.mu is held.
+func (s *sender) removeAnswered(n int) {
 	p := s.peer
-	forbidden, err := s.pipe.Receive()
-	if err != nil {
-		return err
+	if n == 0 || p.presence == left { // the queue of such a peer is gone
+		return
 	}
-	if len(forbidden) > 0 {
-		topic := string(forbidden[:min(len(forbidden), codec.MaxTopic)])
-		s.log.Warn("a subscriber's policy rejects what this node publishes", "peer", p.name, "topic", topic)
+	for _, b := range p.batches[:n] {
+		p.memory.Give(cap(b.buf))
+		s.stats.Sent += uint64(b.messages)
+		b.finish(nil)
+		b.release()
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if p.presence == left {
-		return nil // its queue is gone
-	}
-	b := p.batches[0]
-	p.batches[0] = nil
-	p.batches = p.batches[1:]
-	p.sent--
-	s.flying--
-	s.repeats = max(s.repeats-1, 0)
+	clear(p.batches[:n])
+	p.batches = p.batches[n:]
+	p.sent -= n
+	s.flying -= n
+	s.repeats = max(s.repeats-n, 0)
 
 	p.moved = time.Now()
 	p.failingUntil = time.Time{}
-	p.memory.Give(cap(b.buf))
-	s.stats.Sent += uint64(b.messages)
-	b.finish(nil)
-	b.release()
 	s.progress.Ring()
-	return nil
 }
