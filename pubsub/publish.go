@@ -149,8 +149,8 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	to, err := x.awaitPlan(ctx, h, len(body), o&Acked != 0)
-	if err != nil {
+	var to plan
+	if err := x.awaitPlan(ctx, &to, h, len(body), o&Acked != 0); err != nil {
 		return rest, err
 	}
 	// Drain sets draining before it flushes under x.mu, so either it waits for this message or Publish does.

@@ -39,6 +39,7 @@ type publisher struct {
 	peers    map[instance]*peer
 	lacking  map[*peer]time.Time // since when Publish waits for the interest of each
 	routes   map[string]*route
+	latest   *route // of routes, or nil
 	groups   map[string]*groupQueue
 	kept     keptMessages
 	number   uint64     // of the latest batch, job, ack or waiter

@@ -45,12 +45,12 @@ type plan struct {
 	fullGroups []*groupRoute
 }
 
-// awaitPlan returns the plan for a message with size bytes of body when there is nothing more to wait for:
-// neither interest, nor room. It releases x.mu while it waits.
-func (x *publisher) awaitPlan(ctx context.Context, h *codec.TopicHead, size int, isAcked bool) (plan, error) {
-	if x.routes[h.Topic] == nil {
+// awaitPlan fills the plan for a message with size bytes of body when there is nothing more to wait for:
+// neither interest, nor room. It releases x.mu while it waits. To return the plan would cost a tenth of a Publish.
+func (x *publisher) awaitPlan(ctx context.Context, to *plan, h *codec.TopicHead, size int, isAcked bool) error {
+	if x.knownRoute(h.Topic) == nil {
 		if err := CheckTopic(h.Topic); err != nil {
-			return plan{}, err
+			return err
 		}
 	}
 	if x.node.IsObserver() {
@@ -66,7 +66,7 @@ func (x *publisher) awaitPlan(ctx context.Context, h *codec.TopicHead, size int,
 		if err != nil {
 			w.leave()
 			x.progress.Ring() // the room that was left for it is free
-			return plan{}, err
+			return err
 		}
 		x.followMembers()
 
@@ -81,7 +81,7 @@ func (x *publisher) awaitPlan(ctx context.Context, h *codec.TopicHead, size int,
 			x.excuse()
 		}
 
-		to := plan{route: x.route(h.Topic)}
+		to.route, to.fullPeers, to.fullGroups = x.route(h.Topic), nil, nil
 		var pause time.Duration
 		for _, p := range to.peers {
 			if x.hasRoom(p, x.bytesAhead(p, w)) {
@@ -110,7 +110,7 @@ func (x *publisher) awaitPlan(ctx context.Context, h *codec.TopicHead, size int,
 		}
 		if pause == 0 {
 			w.leave()
-			return to, nil
+			return nil
 		}
 		x.await(ctx, pause)
 	}

@@ -9,6 +9,7 @@ const maxRoutes = 4096 // cached topics
 
 // route is where the messages of one topic go.
 type route struct {
+	topic             string
 	peers, down       []*peer
 	groups            []*groupRoute
 	downNames, denied []string
@@ -21,6 +22,7 @@ func (x *publisher) routesChanged() {
 		x.relyOn(x.relied)
 	}
 	clear(x.routes)
+	x.latest = nil
 	x.updateGroups()
 	x.progress.Ring()
 }
@@ -33,9 +35,17 @@ func (x *publisher) mayReceive(p *peer, group, topic string) bool {
 	return x.node.AllowsMember(p.name, "subscribe", topic) && (group == "" || x.node.MayEnter(p.name, group))
 }
 
+// knownRoute returns the cached route of topic, or nil. Most messages have the topic of the one before.
+func (x *publisher) knownRoute(topic string) *route {
+	if x.latest == nil || x.latest.topic != topic {
+		x.latest = x.routes[topic]
+	}
+	return x.latest
+}
+
 // route returns the route of a valid topic.
 func (x *publisher) route(topic string) *route {
-	if r := x.routes[topic]; r != nil {
+	if r := x.knownRoute(topic); r != nil {
 		return r
 	}
 	r := x.newRoute(topic)
@@ -50,7 +60,7 @@ func (x *publisher) route(topic string) *route {
 }
 
 func (x *publisher) newRoute(topic string) *route {
-	r := new(route)
+	r := &route{topic: topic}
 	groups := make(map[string]*groupRoute)
 	for _, p := range x.peers {
 		if p.presence == down && p.have == 0 && p.offers {
