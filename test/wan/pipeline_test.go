@@ -144,3 +144,50 @@ func TestClosingAPipelineEndsItsHandlers(t *testing.T) {
 		})
 	}
 }
+
+func TestLoneRequestOfAPipeline(t *testing.T) {
+	// stuck makes a pipeline whose handler waits unless the body is empty.
+	stuck := func(t *testing.T, w *world) (p *unicast.Pipeline, running *atomic.Int32) {
+		a, b := w.node("a", nil), w.node("b", nil)
+		running = new(atomic.Int32)
+		p = pipelineTo(t, a, b, func(ctx context.Context, _ string, body []byte) ([]byte, error) {
+			running.Add(1)
+			defer running.Add(-1)
+			if len(body) > 0 {
+				<-ctx.Done()
+			}
+			return []byte("done"), nil
+		})
+		for range 3 { // the later ones read their own answers
+			must(t, p.SendAlone(t.Context(), nil))
+			if reply, err := p.Receive(); err != nil || string(reply) != "done" {
+				t.Fatalf("got %q, %v", reply, err)
+			}
+		}
+		return p, running
+	}
+	t.Run("ends with its context", func(t *testing.T) {
+		simulate(t, func(t *testing.T, w *world) {
+			p, running := stuck(t, w)
+			ctx, cancel := context.WithCancel(t.Context())
+			time.AfterFunc(2*time.Minute, cancel) // no clock ends it
+			must(t, p.SendAlone(ctx, []byte("wait")))
+			_, err := p.Receive()
+			wantOutcome(t, err, unicast.Unknown)
+			time.Sleep(time.Second)
+			if running.Load() != 0 {
+				t.Error("the handler still runs")
+			}
+		})
+	})
+	t.Run("ends with its peer", func(t *testing.T) {
+		simulate(t, func(t *testing.T, w *world) {
+			p, _ := stuck(t, w)
+			time.AfterFunc(time.Second, func() { w.Cut("b") })
+			must(t, p.SendAlone(t.Context(), []byte("wait")))
+			_, err := p.Receive()
+			wantOutcome(t, err, unicast.Unknown)
+			wantOutcome(t, p.SendAlone(t.Context(), nil), unicast.NotDelivered)
+		})
+	})
+}

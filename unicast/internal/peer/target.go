@@ -84,7 +84,7 @@ func (p *Pool) hashedCell(kind Kind, node, topic string) *atomic.Pointer[Target]
 // Join makes the caller a further user of l, unless l is retired. Release must follow.
 func (l *Link) Join() bool { return l.users.Enter() }
 
-// Release ends the caller's use of l. A dial ends with its last user.
+// Release ends the caller's use of l. A dial may end with its last user.
 func (l *Link) Release() {
 	l.touch()
 	if l.users.Leave() && !l.isOpen() {
