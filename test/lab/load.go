@@ -72,7 +72,7 @@ func (s *Station) newLoad(name string) (load, error) {
 			return err
 		}}, nil
 	case "request":
-		return load{2048, request("far", "count", small)}, nil
+		return load{4096, request("far", "count", small)}, nil
 	case "huge":
 		return load{8, request("far", "count", make([]byte, hugeBody))}, nil
 	case "outbox":
@@ -84,7 +84,7 @@ func (s *Station) newLoad(name string) (load, error) {
 	case "nats-publish":
 		return load{1, func() error { return s.nats.Publish("count", small) }}, nil
 	case "nats-request":
-		return load{2048, natsRequest("count")}, nil
+		return load{4096, natsRequest("count")}, nil
 	case "nats-jobs":
 		return load{64, natsRequest("job")}, nil
 	}
