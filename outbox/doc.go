@@ -58,7 +58,8 @@
 //
 // Several batches are in flight to a node, and their size follows the link and the handler. No time limit
 // ends a batch that is moving. A batch is repeated after a broken connection, or when the receiver has not
-// taken all of it. A node of an earlier release gets one batch at a time.
+// taken all of it: a batch that has waited there for a second is discarded, since its messages may have been
+// removed. A node of an earlier release gets one batch at a time.
 //
 // # Long handlers
 //

@@ -241,6 +241,59 @@ func TestHandlerThatIsSlowNowAndThenRepeatsNoBatch(t *testing.T) {
 	})
 }
 
+func TestSlowHandlerBehindAThinLinkGetsFewMessagesTwice(t *testing.T) {
+	const count = 16
+	for _, c := range []struct {
+		takes   time.Duration
+		every   uint64 // so many messages, the handler takes that long
+		repeats float64
+	}{
+		{300 * time.Millisecond, 10, 0},
+		{900 * time.Millisecond, 10, 0},
+		{300 * time.Millisecond, 1, 0},
+		{900 * time.Millisecond, 1, 0},
+		{1500 * time.Millisecond, 1, 3}, // those of the first flight go stale, and the rest come one at a time
+	} {
+		for _, concurrent := range []bool{false, true} {
+			t.Run(fmt.Sprint(c.takes, " every ", c.every, " concurrent ", concurrent), func(t *testing.T) {
+				onPair(t, func(t *testing.T, p *pair) {
+					p.inbox.Concurrent = concurrent
+					p.work = func(_ context.Context, m outbox.Message) error {
+						if m.Seq%c.every == 0 {
+							time.Sleep(c.takes)
+						}
+						return nil
+					}
+					link := parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 2e6, Buffer: 2 * time.Second}
+					if _, traffic := p.deliver(link, count, 64<<10); traffic*count > count+c.repeats+0.9 {
+						t.Fail()
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestMessagesBeforeALongOneInItsBatchAreAcknowledged(t *testing.T) {
+	onPair(t, func(t *testing.T, p *pair) {
+		p.inbox.Concurrent = true
+		p.work = func(_ context.Context, m outbox.Message) error {
+			if m.Seq == 300 {
+				time.Sleep(time.Minute)
+			}
+			return nil
+		}
+		p.start("b")
+		p.SetLink("a", "b", parleytest.Link{RoundTrip: 50 * time.Millisecond})
+		p.put(500, 1<<10)
+		time.Sleep(30 * time.Second)
+		if delivered := p.out.Stats().Delivered; delivered != 299 {
+			t.Errorf("%d are delivered", delivered)
+		}
+		p.flush(500)
+	})
+}
+
 func TestSmallInboxSlowsAStreamingSender(t *testing.T) {
 	onPair(t, func(t *testing.T, p *pair) {
 		p.inbox.MaxWaiting = 128 << 10

@@ -52,14 +52,11 @@ func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (han
 		case <-slow:
 			close(left)
 			j.running = r
-			r.left = time.Now()
+			r.hasLeft.Store(true)
 			check := codec.OutboxCheck(it)
 			go func() { // counted in runs.handlers
-				// Streamed batches that are parked for r go on at its end, or are answered after leadTime.
-				overdue := time.AfterFunc(leadTime, func() { signal(b.wake) })
 				b.finishRun(r, b.commitAlone(r, tx, check, <-returned))
-				overdue.Stop()
-				signal(b.wake)
+				signal(b.wake) // for the streamed batches that are parked for r
 			}()
 			return false
 		case err := <-returned:

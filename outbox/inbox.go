@@ -299,7 +299,7 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 	}
 	for {
 		if active != nil {
-			if err := b.awaitRun(ctx, active); err != nil {
+			if err := b.awaitRun(ctx, active, batch.Streamed); err != nil {
 				return nil, err
 			}
 		}
@@ -341,6 +341,9 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *inboxOp) (*run, err
 		case <-look.C:
 			signal(b.wake) // a parked batch has waited long enough
 			slow, _ = b.runs.find(key)
+			if slow != nil && slow.hasLeft.Load() && looks == 1 {
+				slow = nil // the worker answers now, and can tell of the messages before that one
+			}
 			if slow == nil && looks >= int(queryHold/firstHold) && b.withdraw(j) {
 				b.calls.Done()
 				return nil, &refusal{codec.StatusBusy, fmt.Errorf("%w: its handler is at the messages of other senders", unicast.ErrBusy)}

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -33,7 +34,7 @@ type run struct {
 	job   *attemptKey // nil: the message names this node
 
 	expires   time.Time     // the end of its time to live; zero: none
-	left      time.Time     // when it left the worker, if it has; only the worker uses it
+	hasLeft   atomic.Bool   // it goes on without the worker
 	roundTrip time.Duration // to its sender; 0: unknown
 
 	ctx    *timeout.Context
@@ -266,9 +267,14 @@ func (b *Inbox) countForbidden(from, topic string) {
 // awaitRun holds a batch until the handler for its stream has ended, or rejects it as busy. The first
 // rejection comes soon, and makes the sender ask at runTopic. A sender whose release cannot do that
 // repeats its batch, and is held longer each time.
-func (b *Inbox) awaitRun(ctx context.Context, r *run) error {
+func (b *Inbox) awaitRun(ctx context.Context, r *run, streamed bool) error {
 	b.runs.mu.Lock()
 	hold := min(firstHold<<min(r.refusals, 8), queryHold)
+	if r.refusals == 0 && !streamed {
+		// A complete answer makes the sender stream, and no batch stays fresh behind a handler as slow as this.
+		elapsed, _ := r.ctx.Elapsed()
+		hold -= elapsed
+	}
 	r.refusals++
 	b.runs.mu.Unlock()
 	select {

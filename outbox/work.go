@@ -49,14 +49,11 @@ func (j *inboxOp) isDue() bool {
 	if !j.parked || !j.isFresh() || j.ctx.Err() != nil {
 		return true
 	}
-	return j.running != nil && (isClosed(j.running.done) || !j.mayAwaitRun())
+	return j.running != nil && isClosed(j.running.done)
 }
 
-// mayAwaitRun reports whether j waits for j.running instead of being answered. On a busy machine a quick
-// handler is slow now and then, and an answer would make the sender repeat all that it has in flight.
-func (j *inboxOp) mayAwaitRun() bool { return j.isFresh() && time.Since(j.running.left) < leadTime }
-
 // isFresh reports whether j is a streamed batch that may still wait, or go on after a commit.
+// An answer before its last item would make the sender repeat all that it has in flight.
 func (j *inboxOp) isFresh() bool { return j.batch.Streamed && time.Since(j.arrived) < freshTime }
 
 // putBack puts ops at the head of the line.
@@ -255,7 +252,7 @@ func (g *sharedCommit) batch(j *inboxOp) {
 	awaited := j.running
 	j.running, _ = in.runs.find(key)
 	if j.running != nil {
-		j.parked = j.mayAwaitRun()
+		j.parked = j.isFresh()
 		return
 	}
 	if awaited != nil && awaited.seq == batch.First && awaited.result == resultHandled && len(batch.Items) > 0 {
@@ -324,7 +321,7 @@ func (g *sharedCommit) items(j *inboxOp, m *mark) {
 		}
 		it := &batch.Items[i]
 		if len(m.skipped) >= codec.MaxOutboxItems || !g.item(j, m, seq, it) {
-			if j.running != nil && j.mayAwaitRun() {
+			if j.running != nil && j.isFresh() {
 				j.unfinished, j.parked = true, true
 				batch.First, batch.Items = seq, batch.Items[i:]
 			}
