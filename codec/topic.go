@@ -81,6 +81,7 @@ const (
 //	run   kind:1 topic:text headers ack:v after:v through:v [stamp:8] count:4 (length:v body)*
 //
 // The bit 0x80 of kind says that a stamp is present. A gap has no bodies.
+// A job has timeout-ms:4 to:4 in place of to:8. Members below [Protocol] 3 ignore both.
 type TopicCall struct {
 	Op       TopicOp
 	From, To uint64 // instances; in a job To is 0 or TopicJobReportsSkip
@@ -89,12 +90,16 @@ type TopicCall struct {
 	Previous  uint64        // of a chained batch; 0 if all earlier batches have been answered
 	Newcomers bool          // of TopicFetchChanges: as with TopicFetchNewcomers
 	Lease     time.Duration // of TopicFetchChanges: how long an observer will use the reply; 0 for a member
+	Timeout   time.Duration // of a job: the time of its handler, from when that begins; 0 leaves it to the member
 
 	Runs []byte // of a batch or job; see CutTopicRun
 }
 
 // Append appends the encoding to dst. Further runs can be appended to the result.
 func (c TopicCall) Append(dst []byte) []byte {
+	if c.Op == TopicJob {
+		c.To |= uint64(wireTimeout(c.Timeout)) << 32
+	}
 	dst = append64(append(dst, Version, byte(c.Op)), c.From, c.To, c.Number)
 	switch c.Op {
 	case TopicChainedBatch:
@@ -112,7 +117,11 @@ func ParseTopicCall(b []byte) (TopicCall, error) {
 	c := TopicCall{Op: TopicOp(r.uint(1)), From: r.uint(8), To: r.uint(8), Number: r.uint(8)}
 	switch c.Op {
 	case TopicFetch, TopicLease, TopicIntroduce, TopicNotify, TopicCollect, TopicAwaitResults:
-	case TopicBatch, TopicJob:
+	case TopicBatch:
+		c.Runs = r.rest()
+	case TopicJob:
+		c.Timeout = time.Duration(c.To>>32) * time.Millisecond
+		c.To = uint64(uint32(c.To))
 		c.Runs = r.rest()
 	case TopicChainedBatch:
 		c.Previous = r.uint(8)

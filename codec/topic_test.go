@@ -37,6 +37,7 @@ func TestGoldenTopics(t *testing.T) {
 		"topic-call-batch":   {Op: TopicBatch, From: 1, To: 2, Number: 3, Runs: encodeRuns(ackedRun, gapRun)},
 		"topic-call-chained": {Op: TopicChainedBatch, From: 1, To: 2, Number: 9, Previous: 3, Runs: encodeRuns(stampedRun)},
 		"topic-call-changes": {Op: TopicFetchChanges, From: 1, To: 2, Number: 9, Newcomers: true, Lease: 6 * time.Second},
+		"topic-call-job":     {Op: TopicJob, From: 1, To: TopicJobReportsSkip, Number: 3, Timeout: time.Minute, Runs: encodeRuns(gapRun)},
 		"topic-call-fetch":   {Op: TopicFetch, From: 1, To: 2, Number: TopicFetchExtended},
 	} {
 		checkGolden(t, name, c, c.Append(nil), ParseTopicCall)

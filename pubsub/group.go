@@ -200,6 +200,10 @@ func (x *publisher) sendJob(claim *unicast.Claim, j *groupJob, missed int) ([]by
 		// A plain rejection would not say whether the member was told, and the gap would be reported twice.
 		call.To = codec.TopicJobReportsSkip
 	}
+	if limit > 0 && j.large && claim.Protocol(ctx) >= 3 {
+		// A large job that arrives late waits at the member for any length of time, which a deadline would count.
+		call.Timeout, limit = x.cfg.GroupTimeout, 0
+	}
 	call.Append(j.call[:0])
 	return claim.Send(ctx, j.topic, j.call, limit)
 }

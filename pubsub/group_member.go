@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/pattern"
@@ -57,6 +58,15 @@ func (x *subscriber) occupy(group, topic string) (*Subscription, error) {
 	return nil, unicast.ErrBusy
 }
 
+// limitHandler returns the context of a handler that begins now. asked is the limit of the job's publisher, or 0.
+func (x *subscriber) limitHandler(ctx context.Context, asked time.Duration) *timeout.Context {
+	own := cmp.Or(x.cfg.GroupTimeout, timeout.Default)
+	if asked > 0 && (own < 0 || asked < own) {
+		return timeout.Start(ctx, "the publisher's pubsub.Config.GroupTimeout", asked)
+	}
+	return timeout.Start(ctx, "pubsub.Config.GroupTimeout", own)
+}
+
 // serveJob runs a handler of the group in the slot that the mailbox holds for the job.
 func (x *subscriber) serveJob(ctx context.Context, from string, c *call) ([]byte, error) {
 	r := c.runs[0]
@@ -77,7 +87,7 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *call) ([]byte
 			s.wake() // Drain waits for the last handler
 		}
 	}()
-	limited := timeout.Start(ctx, "pubsub.Config.GroupTimeout", cmp.Or(x.cfg.GroupTimeout, timeout.Default))
+	limited := x.limitHandler(ctx, c.Timeout)
 	defer limited.Cancel(nil)
 	defer context.AfterFunc(s.ctx, func() { limited.Cancel(nil) })()
 	if !s.borrows {

@@ -290,3 +290,39 @@ func TestGroupTimeoutOmitsTheWaitAtAFarMember(t *testing.T) {
 		w.equal("finished in time", int(finished.Load()), 10)
 	})
 }
+
+// The slot that was reserved for the job goes to another publisher while the job crosses its link.
+func TestGroupTimeoutOmitsTheWaitOfALateLargeJob(t *testing.T) {
+	for name, busy := range map[string]time.Duration{"most of the limit": 20 * time.Second, "beyond the limit": time.Minute} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				near, member := w.node("near"), w.node("member")
+				w.limits.GroupTimeout = 20 * time.Second
+				far := w.node("far")
+				w.SetLink("far", "member", parleytest.Link{RoundTrip: 20 * time.Millisecond, Rate: 250_000})
+				var allowed []time.Duration
+				w.subscribe(member, "job", func(ctx context.Context, m pubsub.Message) error {
+					if m.From == "near" {
+						time.Sleep(busy)
+						return nil
+					}
+					began := time.Now()
+					<-ctx.Done()
+					allowed = append(allowed, time.Since(began).Round(time.Second))
+					return nil
+				}, pubsub.Group("workers"))
+
+				const size = 128 << 10
+				before := w.Traffic()
+				w.publish(far, "job", strings.Repeat("x", size))
+				time.Sleep(3 * time.Second)
+				w.publish(near, "job", "")
+				w.must(far.Topics.Flush(w.within(5 * time.Minute)))
+				w.equal("time of the handler", fmt.Sprint(allowed), "[20s]")
+				if traffic := w.Traffic() - before; traffic > 2*size {
+					t.Errorf("%d bytes for a job of %d", traffic, size)
+				}
+			})
+		})
+	}
+}
