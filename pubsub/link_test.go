@@ -408,3 +408,61 @@ func TestPublishThatWaitsEndsWithItsContext(t *testing.T) {
 		w.equal("timed out, published", []any{errors.Is(err, context.DeadlineExceeded), a.Topics.Stats().Published}, "[true 3]")
 	})
 }
+
+// The sender for a nearby node waits on the connection for each answer, where no news of its queue reaches it.
+func TestSenderThatAwaitsALoneAnswerFollowsFaults(t *testing.T) {
+	const count = 100
+	awaitingAnswer := func(t *testing.T, test func(w *world, a *parley.Node, got *sequence)) {
+		simulate(t, func(w *world) {
+			a, b := w.node("a"), w.node("b")
+			w.SetLinks(parleytest.Link{RoundTrip: -980 * time.Microsecond}) // it is added to a millisecond
+			got := w.follow(b.Topics, "t")
+			w.publish(a, "t", string(make([]byte, 8)))
+			settle()
+			w.Cut("b")
+			for n := uint64(1); n < count; n++ {
+				w.publish(a, "t", string(binary.BigEndian.AppendUint64(nil, n)))
+				time.Sleep(time.Millisecond)
+			}
+			test(w, a, got)
+		})
+	}
+	t.Run("the subscriber fails and returns", func(t *testing.T) {
+		awaitingAnswer(t, func(w *world, a *parley.Node, got *sequence) {
+			w.Converge()
+			w.must(a.Topics.Flush(w.within(time.Second)))
+			w.Heal()
+			w.Converge()
+			time.Sleep(5 * time.Second)
+			w.equal("handled or missed", got.handled.Load()+got.missed.Load(), int64(count))
+		})
+	})
+	t.Run("the subscriber restarts", func(t *testing.T) {
+		awaitingAnswer(t, func(w *world, a *parley.Node, _ *sequence) {
+			w.Kill("b")
+			w.Heal()
+			got := w.follow(w.node("b").Topics, "u")
+			flood(w.Context(), a.Topics, "u", count, 0)
+			w.must(a.Topics.Flush(w.within(time.Second)))
+			settle()
+			w.equal("subscriber", got, "100 handled, 0 missed")
+			w.equal("memory in use", a.Mail.Budget().Used(), 0)
+		})
+	})
+	t.Run("the publisher drains", func(t *testing.T) {
+		awaitingAnswer(t, func(w *world, a *parley.Node, got *sequence) {
+			time.AfterFunc(time.Second, w.Heal)
+			w.must(a.Topics.Drain(w.within(5 * time.Second)))
+			settle()
+			w.equal("subscriber", got, "100 handled, 0 missed")
+		})
+	})
+	t.Run("the publisher closes", func(t *testing.T) {
+		awaitingAnswer(t, func(w *world, a *parley.Node, _ *sequence) {
+			began := time.Now()
+			w.must(a.Topics.Close())
+			w.equal("time to close", time.Since(began), time.Duration(0))
+			w.equal("memory in use", a.Mail.Budget().Used(), 0)
+		})
+	})
+}

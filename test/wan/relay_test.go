@@ -107,3 +107,41 @@ func TestFirstCallThroughAFarRelay(t *testing.T) {
 		})
 	}
 }
+
+// Both the direct path and the way to the relay swallow packets, so the dial takes its longest.
+func TestDialThatOutlastsItsCallEnds(t *testing.T) {
+	abandonDial := func(t *testing.T, w *world) *parley.Node {
+		a := w.node("a", nil)
+		w.node("b", acknowledge)
+		w.node("relay", nil)
+		w.Start(w.secured(parley.Config{Name: "witness", Mail: unicast.Config{Relay: unicast.RelayOff}})) // keeps both in the list
+		w.Converge()
+		w.CutLink("a", "b")
+		w.CutLink("a", "relay")
+		ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
+		defer cancel()
+		wantOutcome(t, a.Mail.Send(ctx, "b", "", nil), unicast.NotDelivered)
+		return a
+	}
+	t.Run("by itself", func(t *testing.T) {
+		simulate(t, func(t *testing.T, w *world) {
+			a := abandonDial(t, w)
+			time.Sleep(30 * time.Second)
+			before := a.Mail.Stats().Dials
+			time.Sleep(time.Minute)
+			if more := a.Mail.Stats().Dials - before; more > 0 {
+				t.Errorf("%d more dials", more)
+			}
+		})
+	})
+	t.Run("at Close", func(t *testing.T) {
+		simulate(t, func(t *testing.T, w *world) {
+			a := abandonDial(t, w)
+			began := time.Now()
+			must(t, a.Mail.Close())
+			if took := time.Since(began); took > time.Millisecond {
+				t.Errorf("Close took %v", took)
+			}
+		})
+	})
+}
