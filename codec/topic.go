@@ -55,7 +55,7 @@ const (
 	TopicFetchExtended         // the same, and the sender reads the extended formats
 )
 
-// A job whose To is TopicJobReportsSkip needs [Protocol] 3. A member that has taken note of the dropped messages
+// A job whose To is TopicJobReportsSkip needs [LinksProtocol]. A member that has taken note of the dropped messages
 // and then skips the job's message does not reject such a job, but replies with the one byte TopicJobSkipped.
 const (
 	TopicJobReportsSkip = 1
@@ -81,7 +81,7 @@ const (
 //	run   kind:1 topic:text headers ack:v after:v through:v [stamp:8] count:4 (length:v body)*
 //
 // The bit 0x80 of kind says that a stamp is present. A gap has no bodies.
-// A job has timeout-ms:4 to:4 in place of to:8. Members below [Protocol] 3 ignore both.
+// A job has timeout-ms:4 to:4 in place of to:8. Members below [LinksProtocol] ignore both.
 type TopicCall struct {
 	Op       TopicOp
 	From, To uint64 // instances; in a job To is 0 or TopicJobReportsSkip

@@ -196,11 +196,11 @@ func (x *publisher) sendJob(claim *unicast.Claim, j *groupJob, missed int) ([]by
 		ctx, limit = x.ctx, x.memberTimeout()
 	}
 	call := codec.TopicCall{Op: codec.TopicJob, From: x.node.Instance(), Number: uint64(missed)}
-	if missed > 0 && claim.Protocol(ctx) >= 3 {
+	if missed > 0 && claim.Protocol(ctx) >= codec.LinksProtocol {
 		// A plain rejection would not say whether the member was told, and the gap would be reported twice.
 		call.To = codec.TopicJobReportsSkip
 	}
-	if limit > 0 && j.large && claim.Protocol(ctx) >= 3 {
+	if limit > 0 && j.large && claim.Protocol(ctx) >= codec.LinksProtocol {
 		// A large job that arrives late waits at the member for any length of time, which a deadline would count.
 		call.Timeout, limit = x.cfg.GroupTimeout, 0
 	}
