@@ -54,8 +54,9 @@ func TestLargeCallIsRetriedAfterALateCut(t *testing.T) {
 					return sized(ctx, m)
 				})
 				w.node("relay", nil)
-				link := parleytest.Link{Rate: 250 * kbit, RoundTrip: 100 * time.Millisecond, Buffer: 200 * time.Millisecond}
+				link := thinLinks["250 kbit, 200 ms"]
 				w.SetLink("a", "b", link)
+				w.SetLink("a", "relay", link)
 				cut := time.AfterFunc(tcpTime(link, largest)*2/3, func() { w.CutLink("a", "b") })
 				defer cut.Stop()
 				_, err := a.Mail.Request(t.Context(), "b", topic, body)
