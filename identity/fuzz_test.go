@@ -194,14 +194,18 @@ func FuzzParsePolicy(f *testing.F) {
 	fuzzing.Add(f, strings.Repeat("node:a/ * a,\n", 1000), "b", "a")
 	fuzzing.Add(f, "node:a enter,offer 'g',h.> role=a,b x.#\nnode:* send *tag:a=b offer h", "b", "g")
 	fuzzing.Add(f, "node:bank-* offer payments\nnode:b offer,sp pay*", "bank-1", "payments")
+	fuzzing.Add(f, "node:hub-* home *\ntag:role=edge home,push *", "hub-1", "t")
+	fuzzing.Add(f, "node:* send home *tag:role=a home *\nnode:b home", "a", "home")
+	fuzzing.Add(f, strings.Repeat("node:a * home *\n", 1000), "b", "home")
+	fuzzing.Add(f, strings.Repeat("node:a home *\n", 1000), "b", "t")
 	fuzzing.Add(f, "node:"+strings.Repeat("*", 60)+"a * *", strings.Repeat("a", 60), "")
 	f.Fuzz(func(t *testing.T, text, node, topic string) {
 		// A rule takes more in memory than in its line, up to 28 times that while their list grows, and there
 		// are at most maxRules. Who writes the file is the node's own operator.
-		// A misspelt enter or offer line is kept a second time, as guesses for each kind.
+		// A misspelt enter, offer or home line is kept a second time, as guesses for each kind.
 		p, err := parsePolicy(strings.NewReader(text))
 		factor := 32
-		if (err != nil || len(p.warnings) > 0) && (strings.Contains(text, enter) || strings.Contains(text, offer)) {
+		if (err != nil || len(p.warnings) > 0) && (strings.Contains(text, enter) || strings.Contains(text, offer) || strings.Contains(text, home)) {
 			factor = 512
 		}
 		fuzzing.AllocsWithin(t, 64<<10+factor*len(text), func() { _, _ = parsePolicy(strings.NewReader(text)) })
@@ -225,11 +229,14 @@ func FuzzParsePolicy(f *testing.F) {
 		if want := admit(p.offers) && (slices.ContainsFunc(p.offers, about) || admit(p.guessedOffers)); p.mayOffer(peer, topic) != want {
 			t.Errorf("%q: that %q offers %q is believed: %v", text, node, topic, !want)
 		}
-		if len(p.guessedOffers)+len(p.guessedGroups) > 0 && len(p.warnings) == 0 || len(p.warnings) > maxWarnings {
+		if want := admit(p.homes) && (len(p.homes) > 0 || admit(p.guessedHomes)); p.mayBeHome(peer) != want {
+			t.Errorf("%q: %q may be a home: %v", text, node, !want)
+		}
+		if len(p.guessedOffers)+len(p.guessedGroups)+len(p.guessedHomes) > 0 && len(p.warnings) == 0 || len(p.warnings) > maxWarnings {
 			t.Errorf("%q has %d warnings", text, len(p.warnings))
 		}
 		for _, kind := range append(kinds, "other") {
-			want := len(p.rules) == 0 && len(p.offers)+len(p.groups) > 0 || slices.ContainsFunc(p.rules, func(r rule) bool {
+			want := len(p.rules) == 0 && len(p.offers)+len(p.groups)+len(p.homes) > 0 || slices.ContainsFunc(p.rules, func(r rule) bool {
 				return who(r) && (r.kinds == nil || slices.Contains(r.kinds, kind)) && about(r)
 			})
 			if want && !p.allowsSome(peer, kind) {

@@ -12,7 +12,7 @@ import (
 
 // kinds are the kinds of message that a policy tells apart. Pings are always allowed. With sp it is about
 // the names that package sp offers, which stand where topics do.
-var kinds = []string{"push", "send", "request", "stream", "broadcast", "outbox", "sp", offer, enter, "publish", "subscribe"}
+var kinds = []string{"push", "send", "request", "stream", "broadcast", "outbox", "sp", offer, enter, "publish", "subscribe", home}
 
 // offer is the kind of lines that say who else may offer a name, see MayOffer.
 const offer = "offer"
@@ -20,16 +20,21 @@ const offer = "offer"
 // enter is the kind of lines that say which nodes may be members of a group, see MayEnter.
 const enter = "enter"
 
+// home is the kind of lines that say which nodes may be homes of leaves, see MayBeHome.
+const home = "home"
+
 // policy says who may send what to a node, and who may offer what it looks for. There is no order in it: what any line allows
 // is allowed, and nothing else.
 type policy struct {
 	rules  []rule
 	offers []rule // see MayOffer
 	groups []rule // see MayEnter
+	homes  []rule // see MayBeHome
 
 	// See policy_mistakes.go.
 	guessedOffers []rule
 	guessedGroups []rule
+	guessedHomes  []rule
 	warnings      []Warning
 }
 
@@ -53,6 +58,7 @@ const maxRules = 1024
 //	node:*          push           metrics
 //	node:bank-*     offer          payments
 //	node:w-*        enter          workers role=web
+//	node:hub-*      home           *
 func parsePolicy(r io.Reader) (*policy, error) {
 	p := &policy{}
 	lines := bufio.NewScanner(r)
@@ -81,10 +87,14 @@ func parsePolicy(r io.Reader) (*policy, error) {
 			p.groups = append(p.groups, members)
 			rule.kinds = slices.DeleteFunc(rule.kinds, func(kind string) bool { return kind == enter })
 		}
+		if slices.Contains(rule.kinds, home) {
+			p.homes = append(p.homes, rule)
+			rule.kinds = slices.DeleteFunc(rule.kinds, func(kind string) bool { return kind == home })
+		}
 		if rule.kinds == nil || len(rule.kinds) > 0 {
 			p.rules = append(p.rules, rule)
 		}
-		if max(len(p.rules), len(p.offers), len(p.groups)) > maxRules {
+		if max(len(p.rules), len(p.offers), len(p.groups), len(p.homes)) > maxRules {
 			return nil, fmt.Errorf("it has more than %d lines", maxRules)
 		}
 	}
@@ -92,6 +102,9 @@ func parsePolicy(r io.Reader) (*policy, error) {
 }
 
 func parseRule(fields []string) (rule, error) {
+	if len(fields) > 1 && slices.Contains(strings.Split(fields[1], ","), home) && !slices.Equal(fields[2:], []string{"*"}) {
+		return rule{}, fmt.Errorf("%.80q must end in a single *, as in \"node:hub-* home *\": a home serves all leaves", strings.Join(fields, " "))
+	}
 	if len(fields) < 3 {
 		return rule{}, fmt.Errorf("%.80q needs three fields: sender, kinds, topics", strings.Join(fields, " "))
 	}
@@ -143,8 +156,10 @@ func (p *policy) allowsSome(peer *Peer, kind string) bool {
 	return p.isOpen() || slices.ContainsFunc(p.rules, func(r rule) bool { return r.isFor(peer, kind) })
 }
 
-// isOpen reports whether all that there is to say is about offers and groups, which leaves messages to everybody.
-func (p *policy) isOpen() bool { return len(p.rules) == 0 && len(p.offers)+len(p.groups) > 0 }
+// isOpen reports whether all that there is to say is about offers, groups and homes, which leaves messages to everybody.
+func (p *policy) isOpen() bool {
+	return len(p.rules) == 0 && len(p.offers)+len(p.groups)+len(p.homes) > 0
+}
 
 // MayOffer reports whether p may offer name in package sp. Any node may, unless the policy has
 // offer rules for that name; then only the nodes they match. This keeps a compromised node from
@@ -167,6 +182,17 @@ func (id *Identity) MayEnter(p *Peer, group string) bool {
 
 func (p *policy) mayEnter(peer *Peer, group string) bool {
 	return mayClaim(peer, strings.TrimPrefix(group, "@"), p.groups, p.guessedGroups)
+}
+
+// MayBeHome reports whether p may be a home of leaves. Any node may, unless the policy has home
+// rules; then only the nodes they match.
+func (id *Identity) MayBeHome(p *Peer) bool {
+	policy := id.current.Load().policy
+	return policy == nil || policy.mayBeHome(p)
+}
+
+func (p *policy) mayBeHome(peer *Peer) bool {
+	return mayClaim(peer, "", p.homes, p.guessedHomes) // their only name is *
 }
 
 // mayClaim reports whether one of the rules about name matches peer, or there is none.

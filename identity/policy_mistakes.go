@@ -14,6 +14,7 @@ import (
 // mistake allows too little, so a warning is enough. In an enter or offer line it would leave a name open to
 // all nodes, so the policy also reserves what the line probably meant. Such a guess counts only for names
 // that no correct line mentions: it never admits a node that the literal policy keeps out.
+// A malformed home line is an error instead, because no release loaded one.
 
 const (
 	separators       = ",;|"
@@ -33,6 +34,7 @@ func (p *policy) review(line int, r rule, comment bool) {
 	forMessages := r.kinds == nil
 	for i, kind := range r.kinds {
 		switch {
+		case kind == home: // parseRule has checked its name
 		case kind != enter && kind != offer:
 			forMessages = true
 		case slices.Index(r.kinds, kind) == i:
@@ -47,6 +49,7 @@ func (p *policy) review(line int, r rule, comment bool) {
 			p.reviewStrayKind(line, r, i)
 		}
 	}
+	p.reviewStrayHome(line, r)
 }
 
 // reviewNames reserves what the misspelt names of an enter or offer line probably mean.
@@ -91,13 +94,7 @@ func (p *policy) reviewTopics(line int, r rule) {
 // reviewStrayKind handles enter or offer as topic i. That comes of "send enter workers", and of a missing line break.
 func (p *policy) reviewStrayKind(line int, r rule, i int) {
 	kind := r.topics[i]
-	if i > 0 {
-		before := r.topics[i-1]
-		if at := max(strings.LastIndex(before, "node:"), strings.LastIndex(before, "tag:")); at >= 0 {
-			sender, _ := parseRule([]string{before[at:], "*", "*"}) // a malformed sender matches no node
-			r.nodes, r.key, r.value = sender.nodes, sender.key, sender.value
-		}
-	}
+	r = withSenderBefore(r, i)
 	words := r.topics[i+1:]
 	r.topics = nil
 	for _, word := range words {
@@ -106,6 +103,34 @@ func (p *policy) reviewStrayKind(line int, r rule, i int) {
 	p.guess(kind, r)
 	p.warn(line, "has "+kind+" among its topics",
 		"to be safe, the names after it are reserved; join kinds by commas, give each rule a line, or write the topic %q last", kind)
+}
+
+// reviewStrayHome handles "home *" among the topics. Without the star, home is an ordinary topic.
+func (p *policy) reviewStrayHome(line int, r rule) {
+	for i := range len(r.topics) - 1 {
+		if r.topics[i] != home || r.topics[i+1] != "*" {
+			continue
+		}
+		r = withSenderBefore(r, i)
+		r.topics = []string{"*"}
+		p.guessedHomes = append(p.guessedHomes, r)
+		p.warn(line, "has home among its topics",
+			"to be safe, it counts as a home line if there is no other; join kinds by commas, give each rule a line, or write the topic %q last", home)
+		return
+	}
+}
+
+// withSenderBefore returns r with the sender that ends the word before topic i, if a line break is missing there.
+func withSenderBefore(r rule, i int) rule {
+	if i == 0 {
+		return r
+	}
+	before := r.topics[i-1]
+	if at := max(strings.LastIndex(before, "node:"), strings.LastIndex(before, "tag:")); at >= 0 {
+		sender, _ := parseRule([]string{before[at:], "*", "*"}) // a malformed sender matches no node
+		r.nodes, r.key, r.value = sender.nodes, sender.key, sender.value
+	}
+	return r
 }
 
 func (p *policy) guess(kind string, r rule) {

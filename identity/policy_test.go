@@ -26,3 +26,49 @@ func TestAllowsSome(t *testing.T) {
 		}
 	}
 }
+
+func TestMayBeHome(t *testing.T) {
+	hub, laptop := &Peer{Name: "hub-1", Tags: map[string]string{"role": "server"}}, &Peer{Name: "laptop"}
+	for _, c := range []struct {
+		policy              string
+		hub, laptop, warned bool
+	}{
+		{policy: "# nothing is allowed", hub: true, laptop: true},
+		{policy: "node:hub-* * *", hub: true, laptop: true},
+		{policy: "node:hub-* send home office", hub: true, laptop: true},
+		{policy: "node:hub-* home *", hub: true},
+		{policy: "tag:role=server home *\nnode:* * *", hub: true},
+		{policy: "node:hub-* push,home *", hub: true},
+		{policy: "node:hub-* home *\nnode:laptop home *", hub: true, laptop: true},
+		{policy: "node:nobody home *"},
+		{policy: "node:hub-* send home *", hub: true, warned: true},
+		{policy: "node:* send *node:hub-* home *", hub: true, warned: true},
+		{policy: "node:hub-* home *\nnode:laptop send home *", hub: true, warned: true},
+	} {
+		id := withFile(t, FilePolicy, c.policy)
+		if id.MayBeHome(hub) != c.hub || id.MayBeHome(laptop) != c.laptop || len(id.Warnings()) > 0 != c.warned {
+			t.Errorf("%q: hub %v, laptop %v, warnings %q", c.policy, id.MayBeHome(hub), id.MayBeHome(laptop), id.Warnings())
+		}
+	}
+	if !withFile(t, "other", "").MayBeHome(laptop) {
+		t.Error("without a policy a node may not be a home")
+	}
+}
+
+func TestHomeLinesAreNotAboutMessages(t *testing.T) {
+	hub := &Peer{Name: "hub"}
+	if !withFile(t, FilePolicy, "node:other home *").Allows(hub, "send", "orders") {
+		t.Error("a home line alone forbids messages")
+	}
+	if withFile(t, FilePolicy, "node:hub home *\nnode:other send *").Allows(hub, "send", "orders") {
+		t.Error("a home line allows messages")
+	}
+}
+
+func TestHomeLineNamesNoLeaves(t *testing.T) {
+	for _, line := range []string{"node:hub home", "node:hub home laptop-*", "node:hub send,home orders", "node:hub home *node:* * *"} {
+		if _, err := parsePolicy(strings.NewReader(line)); err == nil || !strings.Contains(err.Error(), `"node:hub-* home *"`) {
+			t.Errorf("%q: %v", line, err)
+		}
+	}
+}
