@@ -6,6 +6,8 @@
 // dead process; a host without power sends nothing. A [Fault] with a rate makes a link thin: streams fill its
 // buffer and share it fairly, without a slow start.
 //
+// A host can stand behind a [Network.Firewall], and take another address by [Process.Move].
+//
 // All randomness comes from the seed. The fate of the n-th packet or segment between two hosts does not depend
 // on other traffic. Goroutine scheduling still varies, so two runs with one seed are similar but not identical.
 package simnet
@@ -77,15 +79,6 @@ type path struct {
 	bottleneck
 }
 
-// host is a machine, or where none is yet.
-type host struct {
-	ip      netip.Addr
-	off     bool
-	port    uint16 // the last that was given out
-	listens map[uint16]*listener
-	packets map[uint16]*packetConn
-}
-
 // New returns a network without hosts.
 func New(seed uint64) *Network {
 	return &Network{seed: seed, hosts: make(map[netip.Addr]*host), paths: make(map[pair]*path)}
@@ -144,15 +137,6 @@ func (n *Network) Reset(rnd *rand.Rand) bool {
 	return true
 }
 
-func (n *Network) host(ip netip.Addr) *host {
-	h := n.hosts[ip]
-	if h == nil {
-		h = &host{ip: ip, port: 32768, listens: make(map[uint16]*listener), packets: make(map[uint16]*packetConn)}
-		n.hosts[ip] = h
-	}
-	return h
-}
-
 // path is made when it is first used.
 func (n *Network) path(from, to netip.Addr) *path {
 	key := pair{from, to}
@@ -207,7 +191,7 @@ func (n *Network) sum(key pair) Fault {
 			s.Rate, s.Buffer = f.Rate, f.Buffer
 		}
 	}
-	s.Cut = s.Cut || n.host(key.from).off || n.host(key.to).off
+	s.Cut = s.Cut || n.host(key.from).silent() || n.host(key.to).silent()
 	return s
 }
 

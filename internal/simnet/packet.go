@@ -3,8 +3,10 @@ package simnet
 import (
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -56,16 +58,20 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 	if c.closed {
 		return 0, net.ErrClosed
 	}
+	if !c.p.host.answersAt(c.at.Addr()) {
+		return 0, os.NewSyscallError("sendto", syscall.ENETUNREACH)
+	}
+	from := netip.AddrPortFrom(c.p.host.ip, c.at.Port())
 	n.counts.Packets++
 	n.counts.Bytes += len(b)
-	way := n.path(c.at.Addr(), to.Addr())
+	way := n.path(from.Addr(), to.Addr())
 	way.occupy(len(b))
 	d, lost := way.delay(&way.packets)
 	if lost || way.now.Cut {
 		n.counts.PacketsLost++
 		return len(b), nil
 	}
-	p := packet{c.at, slices.Clone(b)}
+	p := packet{from, slices.Clone(b)}
 	time.AfterFunc(d, func() { n.arrive(to, p) })
 	return len(b), nil
 }
@@ -76,7 +82,8 @@ func (n *Network) arrive(to netip.AddrPort, p packet) {
 	defer n.mu.Unlock()
 	h := n.host(to.Addr())
 	c := h.packets[to.Port()]
-	if h.off || c == nil || len(c.queue) >= packetQueue {
+	listening := c != nil && h.answersAt(c.at.Addr())
+	if h.off || !listening || !h.admits(p.from.Addr(), to.Port(), true) || len(c.queue) >= packetQueue {
 		n.counts.PacketsLost++
 		return
 	}

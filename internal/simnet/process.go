@@ -2,6 +2,7 @@ package simnet
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"os"
@@ -34,7 +35,12 @@ type socket interface {
 func (n *Network) Start(ip netip.Addr) *Process {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return &Process{n: n, host: n.host(ip), sockets: make(map[socket]struct{})}
+	h := n.host(ip)
+	h.started = true
+	if h.vacant {
+		n.takeAddress(h)
+	}
+	return &Process{n: n, host: h, sockets: make(map[socket]struct{})}
 }
 
 // Kill ends the process as kill -9 does: from now on it has no sockets, and gets no new
@@ -108,25 +114,12 @@ func (p *Process) may(at netip.AddrPort, taken bool) error {
 	switch {
 	case p.killed:
 		return net.ErrClosed
-	case at.Addr() != p.host.ip:
+	case !p.host.answersAt(at.Addr()):
 		return os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)
 	case taken:
 		return os.NewSyscallError("bind", syscall.EADDRINUSE)
 	}
 	return nil
-}
-
-// freePort returns a port that was not used lately.
-func (h *host) freePort() uint16 {
-	for {
-		h.port++
-		if h.port < 32768 {
-			h.port = 32768
-		}
-		if h.listens[h.port] == nil && h.packets[h.port] == nil {
-			return h.port
-		}
-	}
 }
 
 // synRepeat is how long the system waits before it asks again for a stream; then twice as
@@ -161,6 +154,9 @@ func (p *Process) dial(ctx context.Context, to netip.AddrPort) (*stream, error) 
 			return nil, err
 		}
 		s, err := p.connect(to, there+back)
+		if errors.Is(err, errMovedAway) {
+			continue
+		}
 		if late := sleep(ctx, back); late != nil {
 			if s != nil {
 				_ = s.Close()
@@ -182,10 +178,13 @@ func (p *Process) handshake(to netip.AddrPort) (there, back time.Duration, arriv
 	out, in := p.n.path(p.host.ip, to.Addr()), p.n.path(to.Addr(), p.host.ip)
 	there, lostOut := out.delay(&out.segments)
 	back, lostIn := in.delay(&in.segments)
-	_, known := p.n.hosts[to.Addr()]
-	arrives = known && !lostOut && !lostIn && !out.now.Cut && !in.now.Cut
+	admitted := p.n.host(to.Addr()).admits(p.host.ip, to.Port(), false)
+	arrives = admitted && !lostOut && !lostIn && !out.now.Cut && !in.now.Cut
 	return there, back, arrives, nil
 }
+
+// errMovedAway means that the host left its address while the first packet of a dial was on its way.
+var errMovedAway = errors.New("simnet: the host has moved away")
 
 // connect makes the stream, if somebody listens.
 func (p *Process) connect(to netip.AddrPort, roundTrip time.Duration) (*stream, error) {
@@ -194,8 +193,12 @@ func (p *Process) connect(to netip.AddrPort, roundTrip time.Duration) (*stream, 
 	if p.killed {
 		return nil, net.ErrClosed
 	}
-	l := p.n.host(to.Addr()).listens[to.Port()]
-	if l == nil || len(l.queue) >= backlog {
+	h := p.n.host(to.Addr())
+	if h.vacant {
+		return nil, errMovedAway
+	}
+	l := h.listens[to.Port()]
+	if l == nil || !h.answersAt(l.at.Addr()) || len(l.queue) >= backlog {
 		p.n.counts.Refused++
 		return nil, os.NewSyscallError("connect", syscall.ECONNREFUSED)
 	}

@@ -293,6 +293,13 @@ func (s *stream) Close() error {
 	return nil
 }
 
+// IsClosed reports whether the stream was closed at this end.
+func (s *stream) IsClosed() bool {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	return s.closed
+}
+
 func (s *stream) wake() { s.readable.Broadcast() }
 
 // shut implements socket.
