@@ -27,8 +27,9 @@ or writable by all.
 A terminal shows the rate and the remaining time. However slow the link is, the transfer
 goes on while the receiver reports progress.
 
-An interrupted transfer resumes if the node returns within --retry. The same command also
-resumes it within a week, unless the file has changed or the receiver needed the disk space.
+An interrupted transfer resumes if the node returns within --retry, also with another address.
+Time in which this machine sleeps does not count. The same command also resumes it within
+a week, unless the file has changed or the receiver needed the disk space.
 
 With a group as NODE, such as @web, every member gets the file and has a line in the output.
 The exit code is 6 if one is missing, also if it has failed or left in the last 30 seconds.`,
@@ -47,7 +48,7 @@ type cpOptions struct {
 }
 
 func (o *cpOptions) Flags(f *command.Flags) {
-	f.Duration(&o.retry, "retry", "give up after this `TIME` without progress").Alias("r").Default(time.Minute)
+	f.Duration(&o.retry, "retry", "give up after this `TIME` without progress").Alias("r").Default(5 * time.Minute)
 	f.Bool(&o.wait, "wait", "wait for the local agent and the node, within --timeout").Alias("w")
 	f.Bool(&o.alive, "alive", "with a group: ignore members that have failed or just left")
 	f.JSON(&o.json)
@@ -129,7 +130,9 @@ func (o *cpOptions) showProgress(c *command.Call, s *files.Sender) (line *progre
 		line = newProgressLine(c.Stderr, s.Header.Name, s.Header.Size)
 		s.Progress = line.update
 	}
-	s.Retrying = func(reason string) { line.without(func() { c.Say("%s; trying again", display.Line(reason)) }) }
+	s.Retrying = func(reason string, left time.Duration) {
+		line.without(func() { c.Say("%s; trying again for up to %v", display.Line(reason), left.Round(time.Second)) })
+	}
 	s.Waiting = func(reason string) { line.without(func() { c.Say("%s; still waiting", display.Line(reason)) }) }
 	return line
 }

@@ -27,19 +27,42 @@ type Progress struct {
 const (
 	progressInterval = 200 * time.Millisecond // between two calls of Sender.Progress
 	idleNotice       = 10 * time.Second       // without progress, until Sender.Waiting is called
+	retryNotice      = 30 * time.Second       // until Sender.Retrying is called again for the same reason
+	agentGrace       = 5 * time.Second        // for the local agent to report that it could not open a stream
+
+	// sleepGap exceeds every pause between two uses of a tracker while this process runs.
+	sleepGap = 5 * time.Second
 )
 
 // tracker follows a transfer through all its attempts. Its methods may be called concurrently.
+//
+// Its times leave out those in which this process was suspended, since the receiver is not to blame for them.
 type tracker struct {
 	mu       sync.Mutex
 	now      Progress
 	moved    time.Time // when either side last reported work, such as checking a partial file
 	furthest int64     // the most bytes that the receiver has had
 	advanced time.Time // when that last grew; an attempt that only repeats work does not count
+	began    time.Time // when the attempt began, and again when its stream was opened
+	open     bool      // the attempt has a stream
+	used     time.Time // see skipSleep
 }
 
 func newTracker(node string, nodes int) *tracker {
-	return &tracker{now: Progress{Node: node, Nodes: nodes}, moved: time.Now(), advanced: time.Now()}
+	now := time.Now()
+	return &tracker{now: Progress{Node: node, Nodes: nodes}, moved: now, advanced: now, began: now, used: now}
+}
+
+// skipSleep advances the times by a suspension of this process, and returns the present. The caller holds mu.
+func (t *tracker) skipSleep() time.Time {
+	now := time.Now()
+	if gap := now.Sub(t.used); gap > sleepGap {
+		t.moved = t.moved.Add(gap)
+		t.advanced = t.advanced.Add(gap)
+		t.began = t.began.Add(gap)
+	}
+	t.used = now
+	return now
 }
 
 // begin starts an attempt.
@@ -48,6 +71,24 @@ func (t *tracker) begin() {
 	defer t.mu.Unlock()
 	t.now.Report = Report{Step: StepWaiting}
 	t.now.Unconfirmed = false
+	t.began = t.skipSleep()
+	t.open = false
+}
+
+// opened records that the receiver has accepted the attempt's stream.
+func (t *tracker) opened() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.began = t.skipSleep()
+	t.open = true
+}
+
+// phase reports whether the attempt has a stream, and for how long it has had one or has waited for one.
+func (t *tracker) phase() (open bool, age time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := t.skipSleep()
+	return t.open, now.Sub(t.began)
 }
 
 // note records work of either side.
@@ -55,7 +96,7 @@ func (t *tracker) note(r Report) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.now.Report = r
-	t.moved = time.Now()
+	t.moved = t.skipSleep()
 	if r.Step == StepCopying && r.Bytes > t.furthest {
 		t.furthest, t.advanced = r.Bytes, t.moved
 	}
@@ -67,22 +108,24 @@ func (t *tracker) setUnconfirmed() {
 	t.now.Unconfirmed = true
 }
 
-// end ends an attempt, and returns when the transfer last advanced. Without reports, bytes that were
-// handed over since began may have moved until now.
-func (t *tracker) end(began time.Time) time.Time {
+// end ends an attempt. It reports whether that has advanced the transfer, and the time since the last advance.
+// Without reports, bytes that the attempt has handed over may have moved until now.
+func (t *tracker) end() (advanced bool, stuck time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.now.Unconfirmed && !t.advanced.Before(began) {
-		t.advanced, t.moved = time.Now(), time.Now()
+	now := t.skipSleep()
+	if t.now.Unconfirmed && !t.advanced.Before(t.began) {
+		t.advanced, t.moved = now, now
 	}
-	return t.advanced
+	return t.advanced.After(t.began), now.Sub(t.advanced)
 }
 
 func (t *tracker) progress() Progress {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.now
-	p.Idle = time.Since(t.moved)
+	now := t.skipSleep()
+	p.Idle = now.Sub(t.moved)
 	return p
 }
 
@@ -98,10 +141,31 @@ func (c *counter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+// superviseOpening reports on an attempt that has no stream yet. It returns nil when it has one or ctx ends,
+// and a fault when the local agent does not answer.
+func (t *transfer) superviseOpening(ctx context.Context) error {
+	told := false
+	for {
+		open, age := t.tracker.phase()
+		switch {
+		case open:
+			return nil
+		case (age-agentGrace)/2 > t.Timeout: // an agent that is joining takes up to Timeout for that, too
+			return api.NewFault(api.CodeUnreachable, "", "cp failed: the local agent does not answer; "+
+				"it may be stopped or overloaded, and the same command resumes the transfer", nil)
+		case age >= idleNotice && !told && t.Waiting != nil:
+			told = true
+			t.Waiting(fmt.Sprintf("no stream to %s has opened for %v", display.Word(t.node), idleNotice))
+		}
+		if !await.Sleep(ctx, progressInterval) {
+			return nil
+		}
+	}
+}
+
 // supervise reports on an attempt whose stream is open. It returns nil when ctx ends, and a fault
 // when the attempt has not moved for too long.
 func (t *transfer) supervise(ctx context.Context) error {
-	opened := time.Now()
 	told := false
 	for await.Sleep(ctx, progressInterval) {
 		p := t.tracker.progress()
@@ -109,7 +173,8 @@ func (t *transfer) supervise(ctx context.Context) error {
 			t.Progress(p)
 		}
 		// Timeout is the least that an attempt gets, however short Retry is or much of it is used up.
-		idle := min(p.Idle, time.Since(opened))
+		_, age := t.tracker.phase()
+		idle := min(p.Idle, age)
 		switch {
 		case !p.Unconfirmed && p.Idle > t.Retry && idle > t.Timeout:
 			return idleFault(p)

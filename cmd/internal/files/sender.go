@@ -33,12 +33,13 @@ type Sender struct {
 
 	Wait    bool          // wait for the receiver to join, within Timeout
 	Timeout time.Duration // for opening a stream
-	Retry   time.Duration // a transfer is given up after this long without progress
+	Retry   time.Duration // a transfer is given up after this long without progress; time in which this process is suspended does not count
 
 	// The callbacks may be nil. SendToGroup calls them concurrently.
 
-	// Retrying is called when an attempt has failed for a new reason and another will follow.
-	Retrying func(reason string)
+	// Retrying is called when an attempt has failed and another will follow: for each new reason, and
+	// every 30 seconds for the same one. left is what remains of Retry.
+	Retrying func(reason string, left time.Duration)
 	// Waiting is called when an attempt has shown no progress for ten seconds, and goes on.
 	Waiting func(reason string)
 	// Progress is called five times a second while a stream is open, and when the transfer has succeeded.
@@ -84,26 +85,26 @@ func (s *Sender) send(ctx context.Context, node string, nodes int) (Result, erro
 	t := &transfer{Sender: s, node: node, tracker: newTracker(node, nodes)}
 	pause := await.Backoff{Min: minPause, Max: maxPause}
 	var reported api.Code
+	var reportedAt time.Time
 	for {
-		began := time.Now()
 		err := t.attempt(ctx)
 		if err == nil {
 			t.reportDone()
 			return t.Result, nil
 		}
-		advanced := t.tracker.end(began)
-		if advanced.After(began) {
+		advanced, stuck := t.tracker.end()
+		if advanced {
 			reported = ""
 			pause.Reset()
 		}
 		f, ok := errors.AsType[*api.Fault](err)
-		if !ok || !retryable(f.Code) || !t.Begun || ctx.Err() != nil || time.Since(advanced) > s.Retry {
+		if !ok || !retryable(f.Code) || !t.Begun || ctx.Err() != nil || stuck > s.Retry {
 			return t.Result, err
 		}
-		if f.Code != reported && s.Retrying != nil {
-			s.Retrying(cmp.Or(f.Reason, f.Message)) // agents of earlier releases send no Reason
+		if s.Retrying != nil && (f.Code != reported || time.Since(reportedAt) >= retryNotice) {
+			s.Retrying(cmp.Or(f.Reason, f.Message), s.Retry-stuck) // agents of earlier releases send no Reason
+			reported, reportedAt = f.Code, time.Now()
 		}
-		reported = f.Code
 		if !pause.Sleep(ctx) {
 			return t.Result, err
 		}
@@ -140,7 +141,7 @@ func (t *transfer) attempt(ctx context.Context) error {
 
 	// These goroutines end with the stream, and are waited for below.
 	var helpers sync.WaitGroup
-	var exchangeErr, idleErr error
+	var exchangeErr, openErr, idleErr error
 	answers := &answers{lines: make(chan answer, maxAnswers)}
 	helpers.Go(func() { answers.read(fromReceiver, t.tracker, t.Header.Size) })
 	helpers.Go(func() {
@@ -150,8 +151,15 @@ func (t *transfer) attempt(ctx context.Context) error {
 			cancel(exchangeErr)
 		}
 	})
+	helpers.Go(func() {
+		openErr = t.superviseOpening(ctx)
+		if openErr != nil {
+			cancel(errStreamEnded)
+		}
+	})
 	begun := func(string) {
 		t.Begun = true
+		t.tracker.opened()
 		helpers.Go(func() {
 			idleErr = t.supervise(ctx)
 			if idleErr != nil {
@@ -174,6 +182,8 @@ func (t *transfer) attempt(ctx context.Context) error {
 		return nil // the receiver has confirmed the file, whatever became of the stream after that
 	case !cutOff:
 		return api.NewFault(api.CodeUsage, "", "the file could not be sent: "+exchangeErr.Error(), nil)
+	case openErr != nil:
+		return openErr
 	case idleErr != nil:
 		return idleErr
 	case streamErr != nil:

@@ -99,7 +99,7 @@ func newSender(t *testing.T, l *link) *Sender {
 	}
 	return &Sender{
 		Agent: l, Path: path, Header: NewHeader("copy", info), Timeout: time.Second, Retry: time.Minute,
-		Retrying: func(reason string) { l.reasons = append(l.reasons, reason) },
+		Retrying: func(reason string, _ time.Duration) { l.reasons = append(l.reasons, reason) },
 		Waiting:  func(reason string) { l.notices = append(l.notices, reason) },
 		Progress: func(p Progress) { l.progress = append(l.progress, p) },
 	}
@@ -186,8 +186,53 @@ func TestSendGivesUpWithoutProgress(t *testing.T) {
 		if took := time.Since(start); err != errAway || !r.Begun || took < s.Retry || took > s.Retry+maxPause {
 			t.Errorf("after %v: %+v, %v", took, r, err)
 		}
-		if want := []string{errAway.Reason}; !slices.Equal(l.reasons, want) {
+		if want := []string{errAway.Reason, errAway.Reason}; !slices.Equal(l.reasons, want) {
 			t.Errorf("reported %q, want %q", l.reasons, want)
+		}
+	})
+}
+
+// The sender's own sleep is not the receiver's silence. A callback that blocks stands for the suspension.
+func TestSleepOfTheSenderDoesNotCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &link{breaks: []int64{300_000, -1}}
+		s := newSender(t, l)
+		slept := false
+		s.Retrying = func(string, time.Duration) {
+			if slept {
+				l.breaks = nil // the receiver is back
+				return
+			}
+			time.Sleep(time.Hour)
+			slept = true
+		}
+		r, err := s.Send(t.Context(), "b")
+		if err != nil || !slept {
+			t.Fatalf("%+v, %v", r, err)
+		}
+		wantCopy(t, r.Done)
+	})
+}
+
+// stoppedAgent never answers.
+type stoppedAgent struct{ Agent }
+
+func (stoppedAgent) Pipe(ctx context.Context, _ api.Target, _ time.Duration, _ io.ReadCloser, _ io.Writer, _ func(string)) error {
+	<-ctx.Done()
+	return api.NewFault(api.CodeCanceled, "", "interrupted", ctx.Err())
+}
+
+func TestStoppedAgentEndsTheTransfer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &link{}
+		s, start := newSender(t, l), time.Now()
+		s.Agent, s.Timeout = stoppedAgent{}, 5*time.Second
+		_, err := s.Send(t.Context(), "b")
+		if took := time.Since(start); err == nil || !strings.Contains(err.Error(), "the local agent does not answer") || took > 16*time.Second {
+			t.Errorf("after %v: %v", took, err)
+		}
+		if want := []string{"no stream to b has opened for 10s"}; !slices.Equal(l.notices, want) {
+			t.Errorf("the notices are %q, want %q", l.notices, want)
 		}
 	})
 }
