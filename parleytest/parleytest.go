@@ -12,6 +12,8 @@
 //		c.Converge()
 //		err := shop.Mail.Send(t.Context(), "billing", "invoice", nil) // matches cluster.ErrFailed
 //	})
+//
+// The nodes of [NewSecured] have identities, and [Cluster.SetDialable] puts one behind NAT.
 package parleytest
 
 import (
@@ -44,12 +46,16 @@ type Cluster struct {
 	hosts map[string]*host // by the name of the node
 	cuts  []cut
 	links map[[2]string]func() // undoes SetLink for a pair of names
+
+	authority *authority // nil unless NewSecured made the cluster
 }
 
 type host struct {
 	ip      netip.Addr
 	process *simnet.Process
 	node    *parley.Node // the latest instance that Start made
+
+	endFirewall func() // nil: it can be dialed
 }
 
 func (h *host) gossipAddr() string { return netip.AddrPortFrom(h.ip, cluster.DefaultPort).String() }
@@ -64,6 +70,11 @@ func (h *host) running() bool {
 	default:
 		return true
 	}
+}
+
+// mayRun is like running, but also true for a node of Config that was not killed.
+func (h *host) mayRun() bool {
+	return h.process != nil && !h.process.Killed() && (h.node == nil || h.running())
 }
 
 type cut struct {
@@ -118,16 +129,19 @@ func (c *Cluster) Start(cfg parley.Config) *parley.Node {
 // on such a node, but Converge does not wait for it.
 func (c *Cluster) Config(cfg parley.Config) parley.Config {
 	c.t.Helper()
-	h := c.hosts[cfg.Name]
-	switch {
-	case cfg.Name == "":
+	if cfg.Name == "" {
 		c.t.Fatal("parleytest: Config.Name is required, also with an identity")
-	case h == nil:
-		i := len(c.hosts) + 1
-		h = &host{ip: netip.AddrFrom4([4]byte{127, 1, byte(i >> 8), byte(i)})}
-		c.hosts[cfg.Name] = h
-	case h.running():
+	}
+	h := c.placeHost(cfg.Name)
+	if h.running() {
 		c.t.Fatalf("parleytest: %s is running; Kill or Stop it first", cfg.Name)
+	}
+	if c.authority != nil && cfg.Identity == "" && cfg.Cluster.Security == nil {
+		dir, err := c.authority.identityOf(cfg.Name)
+		if err != nil {
+			c.t.Fatalf("parleytest: issue the identity of %s: %v", cfg.Name, err)
+		}
+		cfg.Identity = dir
 	}
 	h.process, h.node = c.net.Start(h.ip), nil
 	cfg.Bind, cfg.Seeds = h.gossipAddr(), c.seedsFor(h)
@@ -140,20 +154,33 @@ func (c *Cluster) Config(cfg parley.Config) parley.Config {
 	return cfg
 }
 
+// placeHost returns the host of a node, and makes it at the first call.
+func (c *Cluster) placeHost(name string) *host {
+	if c.hosts[name] == nil {
+		network := byte(127) // only a secured node may listen beyond loopback
+		if c.authority != nil {
+			network = 10
+		}
+		i := len(c.hosts) + 1
+		c.hosts[name] = &host{ip: netip.AddrFrom4([4]byte{network, 1, byte(i >> 8), byte(i)})}
+	}
+	return c.hosts[name]
+}
+
 // SP returns cfg placed on the host of the named node, for sockets of package sp.
 func (c *Cluster) SP(name string, cfg sp.Config) sp.Config {
 	c.t.Helper()
-	underlay.SP(&cfg, c.host(name).process)
+	underlay.SP(&cfg, c.startedHost(name).process)
 	return cfg
 }
 
-// seedsFor returns a few other hosts on each side of the partitions.
+// seedsFor returns a few other dialable hosts on each side of the partitions.
 func (c *Cluster) seedsFor(h *host) (seeds []string) {
 	const perSide = 3
 	taken := make(map[bool]int)
 	for _, name := range c.names() {
 		other := c.hosts[name]
-		if other == h || other.process.Killed() || other.node != nil && !other.running() {
+		if other == h || !other.mayRun() || !other.dialable() {
 			continue
 		}
 		side := c.partitioned(h, other)
@@ -169,7 +196,7 @@ func (c *Cluster) seedsFor(h *host) (seeds []string) {
 // handlers, whose contexts it cancels.
 func (c *Cluster) Kill(name string) {
 	c.t.Helper()
-	h := c.host(name)
+	h := c.startedHost(name)
 	h.process.Kill()
 	if h.node != nil {
 		_ = h.node.Close() // reported at the end of the test
@@ -266,7 +293,9 @@ func (c *Cluster) wrongView(chosen func(a, b *host) bool) string {
 	return ""
 }
 
-func (c *Cluster) reaches(a, b *host) bool { return b.running() && !c.partitioned(a, b) }
+func (c *Cluster) reaches(a, b *host) bool {
+	return b.running() && !c.partitioned(a, b) && c.hasHome(b)
+}
 
 func (c *Cluster) partitioned(a, b *host) bool {
 	return slices.ContainsFunc(c.cuts, func(cut cut) bool { return cut.partition && cut.separates(a.ip, b.ip) })
@@ -279,6 +308,16 @@ func (c *Cluster) host(name string) *host {
 	h := c.hosts[name]
 	if h == nil {
 		c.t.Fatalf("parleytest: there is no node %q, only %q", name, c.names())
+	}
+	return h
+}
+
+// startedHost is like host, but rejects a name that only SetDialable has seen.
+func (c *Cluster) startedHost(name string) *host {
+	c.t.Helper()
+	h := c.host(name)
+	if h.process == nil {
+		c.t.Fatalf("parleytest: %s was never started; call Start or Config first", name)
 	}
 	return h
 }

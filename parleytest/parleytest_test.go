@@ -3,6 +3,7 @@ package parleytest_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -41,6 +42,23 @@ func TestFaults(t *testing.T) {
 			if err := a.Mail.Send(t.Context(), "b", "t", nil, unicast.ReportVia(&via)); !errors.Is(err, step.want) || via != step.via {
 				t.Fatalf("after %s: %v via %q, want %v via %q", step.name, err, via, step.want, step.via)
 			}
+		}
+	})
+}
+
+func TestSecured(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := parleytest.NewSecured(t)
+		a := c.Start(parley.Config{Name: "a"})
+		for range 2 {
+			c.Start(parley.Config{Name: "b", Handler: accept})
+			if err := a.Mail.Send(t.Context(), "b", "t", nil); err != nil {
+				t.Fatal(err)
+			}
+			if e, err := a.Cluster.Lookup("b", unicast.ServiceRep); err != nil || !strings.HasPrefix(e.URL, "tls+tcp://") {
+				t.Fatalf("b is at %q (%v), want TLS", e.URL, err)
+			}
+			c.Kill("b")
 		}
 	})
 }

@@ -1,0 +1,47 @@
+package parleytest
+
+import (
+	"crypto/rand"
+	"encoding/base64"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/parley-mesh/parley/identity"
+)
+
+// NewSecured is like [New], but gives an identity to each node whose Config has none.
+// A node keeps its identity when it restarts.
+func NewSecured(t testing.TB) *Cluster {
+	t.Helper()
+	signer, err := identity.NewAuthority("parleytest", identity.AuthorityConfig{})
+	if err != nil {
+		t.Fatalf("parleytest: make an authority: %v", err)
+	}
+	key := make([]byte, 32)
+	rand.Read(key)
+	dir := t.TempDir()
+	c := New(t)
+	c.authority = &authority{signer: signer, gossipKey: key, dir: dir}
+	return c
+}
+
+// authority issues the identities of a secured cluster.
+type authority struct {
+	signer    *identity.Authority
+	gossipKey []byte
+	dir       string
+}
+
+// identityOf returns the identity directory of a node, and creates it at the first call.
+func (a *authority) identityOf(name string) (dir string, err error) {
+	dir = filepath.Join(a.dir, name)
+	keys := filepath.Join(dir, identity.FileGossipKeys)
+	if _, err := os.Stat(keys); err == nil {
+		return dir, nil
+	}
+	if _, err := a.signer.Issue(dir, name, identity.Leaf{}); err != nil {
+		return "", err
+	}
+	return dir, os.WriteFile(keys, []byte(base64.StdEncoding.EncodeToString(a.gossipKey)+"\n"), 0o600)
+}
