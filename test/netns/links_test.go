@@ -15,19 +15,15 @@ import (
 	"github.com/parley-mesh/parley/test/harness"
 )
 
-// drop has host h drop, without a word, what it sends to other over TCP, gossip
-// excepted; only what begins a connection, when syn is true.
+// drop has host h silently drop the TCP that it sends to other; with syn only the packets that begin a
+// connection. Gossip goes on over UDP.
 func (h *host) drop(t *testing.T, other *host, syn bool) {
 	t.Helper()
-	h.iptables(t, append([]string{"-A", "OUTPUT", "-d", other.IP, "-p", "tcp"}, rule(syn)...)...)
-}
-
-func rule(syn bool) []string {
-	args := []string{"-m", "multiport", "!", "--ports", "7946", "-j", "DROP"}
+	rule := []string{"-A", "OUTPUT", "-d", other.IP, "-p", "tcp"}
 	if syn {
-		args = append([]string{"--syn"}, args...)
+		rule = append(rule, "--syn")
 	}
-	return args
+	h.iptables(t, append(rule, "-j", "DROP")...)
 }
 
 // heal ends all that drop began.
