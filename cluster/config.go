@@ -207,7 +207,7 @@ func (c Config) check() (*settings, error) {
 		return fault("RetryJoin", err)
 	}
 	// Start sets the epoch; none has a longer encoding.
-	s.metadata = codec.Metadata{Name: s.Name, Instance: wire.RandomID(), Epoch: maxEpoch, Observer: c.Observer, Tags: s.Tags, Services: map[string]string{}}
+	s.metadata = codec.Metadata{Name: s.Name, Instance: wire.NewInstance(), Epoch: maxEpoch, Observer: c.Observer, Tags: s.Tags, Services: map[string]string{}}
 	if _, err := s.metadata.Append(nil); err != nil {
 		return fault("Tags", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 )
 
@@ -43,6 +44,7 @@ type Member struct {
 	Instance uint64              // random; identifies one run of the node
 	Epoch    uint64              // higher for each new instance
 	Observer bool
+	OnePort  bool      // its release takes all traffic at the gossip port, and knows leaves
 	Since    time.Time // when Status began, by the local clock
 }
 
@@ -59,6 +61,7 @@ func newMember(r *roster.Record) Member {
 		Instance: r.Instance,
 		Epoch:    r.Epoch,
 		Observer: r.Observer,
+		OnePort:  wire.HasOnePort(r.Instance),
 		Since:    r.Since,
 	}
 	for service := range r.ServiceNames {

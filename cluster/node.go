@@ -16,6 +16,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/ports"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	servicesync "github.com/parley-mesh/parley/cluster/internal/sync"
@@ -104,6 +105,8 @@ type Node struct {
 	requestsSent atomic.Uint64
 	limiter      pace.Limiter // all rate limits; a key begins with its purpose
 
+	ports ports.Table // see oneport.go
+
 	offeredOpenly atomic.Bool // see warnOfKeyAlone
 
 	// Reports.
@@ -191,7 +194,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		Advertise: advertise, Label: s.Cluster, StreamTimeout: n.config.TCPTimeout, Log: n.log,
 		Name: n.key, ProbeTimeout: n.config.ProbeInterval - n.config.ProbeTimeout, Patience: n.patience,
 		AckTimeout: n.config.ProbeTimeout, OnLateAck: n.noteLateAck,
-		IsMember: n.isMember, OnReject: n.noteRejection, Network: s.hooks.network,
+		IsMember: n.isMember, OnReject: n.noteRejection, OnPreamble: n.handlePreamble, Network: s.hooks.network,
 	})
 	if err != nil {
 		return err

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -103,24 +102,26 @@ func (n *Node) ProbeUDP(ctx context.Context, name string) error {
 	return n.closedError("probe " + name)
 }
 
-// ProbeTCP connects to a service of a member and hangs up, as a health check does. The empty service is
-// the gossip port, which can also be tried for a member that has failed.
+// ProbeTCP connects to a service of a member and hangs up, as a health check does. It takes the way of
+// [Node.DialService]. The empty service is the gossip port, which can also be tried for a member that has failed.
 //
 // Errors: [*LookupError], network errors.
 func (n *Node) ProbeTCP(ctx context.Context, name, service string) error {
+	conn, err := n.dialForProbe(ctx, name, service)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return err
+}
+
+func (n *Node) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
 	m, listed := n.Member(name)
-	addr := m.Addr
 	if service != "" || !listed {
-		e, err := n.Lookup(name, service)
-		if err != nil {
-			return err
-		}
-		_, addr, _ = strings.Cut(e.URL, "://")
+		return n.DialService(ctx, name, service)
 	}
-	conn, err := n.transport.Network.DialContext(ctx, addr)
+	conn, err := n.transport.Network.DialContext(ctx, m.Addr)
 	if err != nil {
-		return fmt.Errorf("cluster: probe %s: %w", name, err)
+		return nil, fmt.Errorf("cluster: probe %s: %w", name, err)
 	}
-	_ = conn.Close()
-	return nil
+	return conn, nil
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/tcp"
 	"github.com/parley-mesh/parley/sp/internal/wire"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // listener accepts connections. Handshakes run beside the accept loop, so a silent peer delays no other.
@@ -113,7 +114,10 @@ func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
 	secured, peer, err := l.set.handshake(l.ctx, conn, "", false, roundTripOf(conn, 0))
 	defer func() {
 		if err != nil && secured != nil {
-			_ = secured.Close() // TLS' own end tells an early dialer that none of its requests was read
+			_ = underlay.CloseWrite(secured) // TLS' own end tells an early dialer that none of its requests was read
+		}
+		if err == errRejected || errors.Is(err, ErrHandshake) {
+			l.set.discardEarlyRequests(conn)
 		}
 	}()
 	if err != nil {

@@ -150,6 +150,10 @@ type Config struct {
 	network underlay.Network // nil: the system's
 	overlay Overlay
 
+	// See WithRouter.
+	router  underlay.Router
+	service string
+
 	// For the policy; else "".
 	offered  string // the name that a listener is offered under
 	followed string // the name that a dialer looks for
@@ -220,6 +224,7 @@ func newSettings(cfg Config, info wire.Protocol, maxFrame int, stats *counters, 
 // socketOptions returns the options of TCP sockets at addr.
 func (set *settings) socketOptions(addr address) tcp.Options {
 	o := tcp.Options{Network: set.network, Family: addr.family, KeepAlive: set.keepAlive}
+	o.Router, o.Node, o.Service = set.router, set.Node, set.service
 	switch {
 	case set.backPressure:
 	case set.overlay.AnyPace:

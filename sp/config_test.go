@@ -81,7 +81,7 @@ func TestDirectoryIdentityUsesFullRecords(t *testing.T) {
 	if err != nil || loadErr != nil {
 		t.Fatal(err, loadErr)
 	}
-	if !(Config{}).withIdentityOf(identifiedDirectory{id: id}).TLS.DynamicRecordSizingDisabled {
+	if !(Config{}).withNodeOf(identifiedDirectory{id: id}).TLS.DynamicRecordSizingDisabled {
 		t.Error("TLS records start small")
 	}
 }

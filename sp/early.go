@@ -19,6 +19,19 @@ import (
 // earlyRoundTrip is the least round trip that is worth that doubt.
 const earlyRoundTrip = 5 * time.Millisecond
 
+// discardEarlyRequests precedes the close of a rejected connection. Requests that arrived after the close would cause
+// a reset, which can overtake the rejection.
+func (set *settings) discardEarlyRequests(conn net.Conn) {
+	const (
+		behindTime  = 100 * time.Millisecond // they travel right behind the handshake
+		behindBytes = 1 << 20
+	)
+	if set.overlay.AnyPace && set.TLS != nil && roundTripOf(conn, 0) >= earlyRoundTrip {
+		_ = conn.SetReadDeadline(time.Now().Add(behindTime))
+		_, _ = io.CopyN(io.Discard, conn, behindBytes)
+	}
+}
+
 // readLateHeader completes the handshake of an early connection. The background reader calls it before any reply.
 func (r *RequestConn) readLateHeader() {
 	p := r.c.pipe

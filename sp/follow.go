@@ -53,8 +53,8 @@ func (s *Socket) follow(dir Directory, node, after, name string) error {
 	if s.isDraining() {
 		return &callError{"follow", service, ErrClosed}
 	}
-	cfg := s.cfg.withIdentityOf(dir)
-	cfg.followed = name
+	cfg := s.cfg.withNodeOf(dir)
+	cfg.followed, cfg.service = name, service
 	f := &following{s: s, dir: dir, cfg: cfg, service: service, node: node, after: after}
 	f.ctx, f.end = context.WithCancelCause(s.dialCtx)
 	s.mu.Lock()
@@ -183,7 +183,7 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 	if err != nil {
 		return "", err
 	}
-	cfg := s.cfg.withIdentityOf(dir)
+	cfg := s.cfg.withNodeOf(dir)
 	cfg.offered = name
 	url := cfg.scheme() + "://" + net.JoinHostPort(dir.BindHost(), "0")
 	addr, err := parseURL(url, true, cfg.TLS)

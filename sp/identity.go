@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
@@ -100,11 +101,15 @@ func (set *settings) callIdentify(ctx context.Context, c ConnInfo) (name string,
 // identified is a Directory of a node that can prove its name; *cluster.Node is one.
 type identified interface{ Identity() *identity.Identity }
 
-// withIdentityOf returns cfg with the identity of dir's node, unless cfg has its own authentication or
-// is Plain.
-func (cfg Config) withIdentityOf(dir Directory) Config {
+// withNodeOf returns cfg with the router of dir's node and, unless cfg has its own authentication, its identity.
+// A Plain cfg gets neither: a firewall may be all that protects such a port.
+func (cfg Config) withNodeOf(dir Directory) Config {
+	if cfg.Plain {
+		return cfg
+	}
+	cfg.router = underlay.RouterOf(dir)
 	d, ok := dir.(identified)
-	if ok && !cfg.Plain && cfg.TLS == nil && cfg.Identify == nil && d.Identity() != nil {
+	if ok && cfg.TLS == nil && cfg.Identify == nil && d.Identity() != nil {
 		cfg.Identity = d.Identity()
 		cfg.TLS = stream.PrepareTLS(cfg.Identity.TLS())
 	}

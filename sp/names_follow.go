@@ -148,7 +148,7 @@ func (f *followedName) connect(ctx context.Context, node string, at codec.Endpoi
 	if err != nil {
 		return nil, err
 	}
-	set.Node, set.followed = node, f.root.name
+	set.Node, set.followed, set.service = node, f.root.name, f.service
 	addr, err := parseURL(at.URL, false, set.TLS)
 	if err != nil {
 		return nil, err

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // Offer queues head and body as one message, if that needs no waiting and the message is small.
@@ -96,5 +97,13 @@ type Overlay struct {
 // It is for Parley's own packages.
 func (cfg Config) WithOverlay(o Overlay) Config {
 	cfg.overlay = o
+	return cfg
+}
+
+// WithRouter returns cfg for a listener that router shares, or for a dial of the service of cfg.Node. A nil router
+// means the address alone.
+// It is for Parley's own packages.
+func (cfg Config) WithRouter(router underlay.Router, service string) Config {
+	cfg.router, cfg.service = router, service
 	return cfg
 }

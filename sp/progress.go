@@ -43,7 +43,7 @@ func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
 	written, end := p.out.Offsets()
 	progress, known := tcp.Progress(stream.Underlying(p.conn))
 	if !known {
-		progress = Progress{Acknowledged: written, RoundTrip: p.peer.handshakeRTT, MinRoundTrip: p.peer.handshakeRTT}
+		progress = Progress{Acknowledged: written, RoundTrip: p.peer.handshakeRTT, MinRoundTrip: p.peer.handshakeRTT, Spliced: progress.Spliced}
 	}
 	progress.Pending += int(end - written)
 	return progress, end

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -121,7 +122,8 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	m.log = cfg.Logger
 	m.quiet = quiet.New(cfg.Logger)
 	m.pool = peer.NewPool(peer.Config{
-		Directory: dir, SP: cfg.sp(), Overlay: m.overlay(), Network: cfg.network, Relay: cfg.Relay == RelayOn, FitWindow: cfg.fitWindow,
+		Directory: dir, SP: cfg.sp(), Overlay: m.overlay(), Network: cfg.network, Router: underlay.RouterOf(dir),
+		Relay: cfg.Relay == RelayOn, FitWindow: cfg.fitWindow,
 		MaxMessage: cfg.MaxMessage, InFlight: cfg.InFlight, MaxConnections: cfg.MaxConnections,
 		IdleTimeout: cfg.IdleTimeout, Heartbeat: cfg.Heartbeat, RestartWait: cfg.RestartWait,
 		NextID: m.nextID, NextPushID: m.nextPushID, CallNumbers: m.shared.callNumbers, Lost: m.counters.losses.lost,
@@ -158,7 +160,7 @@ func (m *Messenger) listen() error {
 	if x, ok := m.handler.(*Mux); ok {
 		m.warnOfForeignWildcards(x)
 	}
-	cfg, overlay := m.cfg.sp(), m.overlay()
+	cfg, overlay := m.cfg.sp().WithRouter(m.pool.Router, ""), m.overlay()
 	pull, _ := sp.NewPuller(m.onPush, cfg.WithOverlay(overlay)) // cfg has been checked
 	if m.cfg.level >= codec.LinksProtocol {
 		overlay.OnTunnel = m.onTunnel

@@ -164,9 +164,7 @@ func (x *streams) probe(node string, p *streamPeer, ep codec.Endpoint) {
 	m := x.m
 	ctx, cancel := context.WithTimeout(m.ctx, m.pool.TimeFor(node, 2, m.cfg.Heartbeat))
 	defer cancel()
-	cfg := m.cfg.sp()
-	cfg.Node = node
-	conn, err := sp.DialRequestConn(ctx, ep.URL, cfg)
+	conn, err := sp.DialRequestConn(ctx, ep.URL, m.pool.DialConfig(node, peer.Calls))
 	if err == nil {
 		conn.Close()
 	}

@@ -38,6 +38,9 @@ type Progress struct {
 	// Unanswered is the time since the last acknowledgement, once several retransmissions have got none; else 0.
 	// A peer that only does not read still acknowledges.
 	Unanswered time.Duration
+
+	// Spliced says that a third node acknowledges the bytes, long before they have arrived.
+	Spliced bool
 }
 
 // ProgressConn is a stream of a Network that can tell its Progress.

@@ -21,6 +21,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -280,19 +281,46 @@ func TestAnothersName(t *testing.T) {
 	}
 }
 
+func takeAddress(t *testing.T, at string) net.Listener {
+	there, err := net.Listen("tcp", at)
+	if errors.Is(err, syscall.EADDRINUSE) {
+		t.Skip("another process has got the port")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = there.Close() })
+	return there
+}
+
+// passMailboxDials connects whoever asks ln for a port to the mailbox, whichever instance is meant.
+func passMailboxDials(ln net.Listener, mailbox string) {
+	for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
+		go func() {
+			defer conn.Close()
+			var preamble [14]byte
+			if _, err := io.ReadFull(conn, preamble[:]); err != nil || preamble[0] != 0xb0 {
+				return
+			}
+			if inner, err := net.Dial("tcp", mailbox); err == nil {
+				defer inner.Close()
+				underlay.Splice(conn, inner, io.Copy)
+			}
+		}()
+	}
+}
+
 // Somebody takes the address of a node that has just died. It is asked, told nothing, and holds up nobody.
 func TestWrongNodeAtTheAddress(t *testing.T) {
 	t.Parallel()
 	for name, listen := range map[string]func(t *testing.T, w *securedCluster, at string) (asked func() bool){
 		"a member": func(t *testing.T, w *securedCluster, at string) func() bool {
-			there, err := sp.ListenReplier("tls+tcp://"+at, func(context.Context, sp.Inbound) []byte { return nil },
+			there, err := sp.ListenReplier("tls+tcp://127.0.0.1:0", func(context.Context, sp.Inbound) []byte { return nil },
 				sp.Config{Identity: newMember(w).id, Logger: slog.New(slog.DiscardHandler)})
-			if errors.Is(err, syscall.EADDRINUSE) {
-				t.Skip("another process has got the port")
-			}
 			if err != nil {
 				t.Fatal(err)
 			}
+			go passMailboxDials(takeAddress(t, at), hostport(there.URL()))
 			t.Cleanup(func() {
 				if s := there.Stats(); s.MessagesIn > 0 {
 					t.Errorf("it got a message: %+v", s)
@@ -302,14 +330,7 @@ func TestWrongNodeAtTheAddress(t *testing.T) {
 			return func() bool { s := there.Stats(); return s.Accepted+s.HandshakeFailed > 0 }
 		},
 		"somebody who says nothing": func(t *testing.T, _ *securedCluster, at string) func() bool {
-			there, err := net.Listen("tcp", at)
-			if errors.Is(err, syscall.EADDRINUSE) {
-				t.Skip("another process has got the port")
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(func() { _ = there.Close() })
+			there := takeAddress(t, at)
 			_ = there.(*net.TCPListener).SetDeadline(time.Now().Add(soon))
 			return func() bool {
 				c, err := there.Accept()
@@ -324,7 +345,7 @@ func TestWrongNodeAtTheAddress(t *testing.T) {
 			t.Parallel()
 			w := newCluster(t)
 			victim, honest := w.pair()
-			at := honest.service(unicast.ServiceRep)
+			at := honest.addr()
 			honest.kill()
 			asked := listen(t, w, at)
 			s := victim.do(cmdSend, "honest", 2*time.Second)

@@ -21,7 +21,11 @@ const (
 // system is the operating system's network.
 type system struct{}
 
-func (system) Listen(addr string) (net.Listener, error) { return net.Listen("tcp", addr) }
+func (system) Listen(addr string) (net.Listener, error) {
+	var lc net.ListenConfig
+	lc.SetMultipathTCP(false) // such sockets lack the options that package sp sets on the connections it is given
+	return lc.Listen(context.Background(), "tcp", addr)
+}
 
 func (system) DialContext(ctx context.Context, addr string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, "tcp", addr)

@@ -22,6 +22,7 @@ const (
 	MaxHandshakes = 256
 	HandshakeTime = 5 * time.Second // a far member's address gets handshakeTrips round trips more
 	MaxStreams    = 512
+	MaxForwards   = 4096
 )
 
 const (
@@ -76,57 +77,6 @@ func (s *Slots) Used() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.shares.Taken()
-}
-
-// acceptStreams runs the handshake of each connection on its own goroutine.
-func (t *Transport) acceptStreams() {
-	retry := await.Backoff{Min: 5 * time.Millisecond, Max: time.Second}
-	for {
-		conn, err := t.tcp.Accept()
-		if err != nil {
-			if !retry.Sleep(t.ctx) {
-				return
-			}
-			t.Log.Warn("cannot accept gossip streams", "err", err)
-			continue
-		}
-		retry.Reset()
-		ctx, cancel := t.withinHandshakeTime(conn.RemoteAddr())
-		switch {
-		case t.Hidden.Load():
-		case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
-			t.wg.Go(func() {
-				s := t.authenticate(ctx, conn)
-				cancel()
-				if s != nil {
-					t.serve(s)
-				}
-			})
-			continue
-		default:
-			t.OnReject(conn.RemoteAddr(), ErrHandshakes)
-		}
-		cancel()
-		_ = conn.Close()
-	}
-}
-
-// authenticate runs the handshake of an inbound connection. After a failure it closes raw and returns nil.
-func (t *Transport) authenticate(ctx context.Context, raw net.Conn) *stream {
-	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
-	conn, err := t.Server(ctx, raw)
-	late := !stop() || ctx.Err() != nil
-	switch peer := raw.RemoteAddr(); {
-	case t.ctx.Err() != nil:
-	case late && (err == nil || HungUp(err) || errors.Is(err, ctx.Err())): // a rejected peer keeps its reason
-		t.OnReject(peer, ErrMute)
-	case err == nil:
-		return t.newStream(t.ctx, conn, raw)
-	default:
-		t.OnReject(peer, &HandshakeError{err})
-	}
-	_ = raw.Close()
-	return nil
 }
 
 // serve hands an authenticated stream to memberlist, or answers its request for certificates.

@@ -46,6 +46,9 @@ type Config struct {
 	// A failed handshake is a *HandshakeError.
 	OnReject func(peer net.Addr, err error)
 
+	// OnPreamble takes over a connection that has begun with a preamble. It may wait until ctx ends, with Shutdown.
+	OnPreamble func(ctx context.Context, conn net.Conn, kind byte, body []byte)
+
 	Network underlay.Network // nil: the system's
 }
 
@@ -60,6 +63,8 @@ type Transport struct {
 	Streams    Slots // inbound, authenticated
 	Memory     Slots // bytes that large streams have announced
 	Answers    Slots // bytes of the outbound streams that answer service queries
+	Forwards   Slots // inbound, copied to another process
+	surplus    Slots // inbound, beyond Handshakes
 
 	tcp       net.Listener
 	udp       underlay.PacketConn
@@ -100,6 +105,8 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 		Streams:    Slots{shares: places.New(MaxStreams)},
 		Memory:     Slots{shares: places.New(maxMemory)},
 		Answers:    Slots{shares: places.New(maxMemory / 2)},
+		Forwards:   Slots{shares: places.New(MaxForwards)},
+		surplus:    Slots{shares: places.New(maxSurplus)},
 		packets:    make(chan *memberlist.Packet),
 		streams:    make(chan net.Conn),
 	}

@@ -50,8 +50,8 @@ type tcpInfo struct {
 
 // kernelInfo returns a connection's TCP_INFO and the number of valid bytes in it.
 func kernelInfo(conn net.Conn) (info tcpInfo, size uintptr) {
-	c, ok := conn.(*net.TCPConn)
-	if !ok {
+	c := socketOf(conn)
+	if c == nil {
 		return info, 0
 	}
 	raw, err := c.SyscallConn()
@@ -94,7 +94,7 @@ func kernelProgress(conn net.Conn) (p underlay.Progress, known bool) {
 		return p, false
 	}
 	p.Acknowledged, p.Unanswered = info.bytesAcked, info.unanswered()
-	p.Pending = sendQueue(conn.(*net.TCPConn))
+	p.Pending = sendQueue(socketOf(conn))
 	p.RoundTrip = time.Duration(info.rtt) * time.Microsecond
 	if info.minRTT != math.MaxUint32 {
 		p.MinRoundTrip = time.Duration(info.minRTT) * time.Microsecond

@@ -42,10 +42,26 @@ func Watch(conn net.Conn, limit time.Duration, vanished func()) (stop func()) {
 
 // Progress returns what is known about the bytes that were written to conn.
 func Progress(conn net.Conn) (_ underlay.Progress, known bool) {
-	if c, ok := conn.(underlay.ProgressConn); ok {
+	switch c := conn.(type) {
+	case *underlay.Spliced:
+		p, known := Progress(c.Conn)
+		p.RoundTrip += c.Beyond
+		p.MinRoundTrip += c.Beyond
+		p.Spliced = true
+		return p, known
+	case underlay.ProgressConn:
 		return c.Progress()
 	}
 	return kernelProgress(conn)
+}
+
+// socketOf returns the system's socket under conn, or nil.
+func socketOf(conn net.Conn) *net.TCPConn {
+	if s, ok := conn.(*underlay.Spliced); ok {
+		conn = s.Conn
+	}
+	socket, _ := conn.(*net.TCPConn)
+	return socket
 }
 
 // ConnectTimeout bounds every dial; the kernel's own limit is over two minutes.
@@ -57,10 +73,22 @@ type Options struct {
 	Family      string           // "4" or "6" for one IP version only
 	KeepAlive   net.KeepAliveConfig
 	UserTimeout time.Duration // TCP_USER_TIMEOUT of accepted connections; 0: none
+
+	// Router, if not nil, shares what listens, and dials the Service of the Node.
+	Router        underlay.Router
+	Node, Service string
 }
 
 // Listen opens hostport.
 func (o Options) Listen(hostport string) (net.Listener, error) {
+	ln, err := o.listenDirectly(hostport)
+	if err != nil || o.Router == nil {
+		return ln, err
+	}
+	return sharedListener{o.Router.Share(ln), o}, nil
+}
+
+func (o Options) listenDirectly(hostport string) (net.Listener, error) {
 	if o.Network != nil {
 		return o.Network.Listen(hostport)
 	}
@@ -70,13 +98,49 @@ func (o Options) Listen(hostport string) (net.Listener, error) {
 	return lc.Listen(context.Background(), "tcp"+o.Family, hostport)
 }
 
+// sharedListener sets the options on connections, which may have come through another port.
+type sharedListener struct {
+	net.Listener
+	options Options
+}
+
+func (l sharedListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err == nil {
+		l.options.apply(conn, l.options.UserTimeout)
+	}
+	return conn, err
+}
+
 // Dial connects to hostport within ctx and ConnectTimeout.
 func (o Options) Dial(ctx context.Context, hostport string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
 	defer cancel()
+	if o.Router != nil {
+		conn, err := o.Router.Dial(ctx, o.Node, o.Service, hostport)
+		if err == nil {
+			o.apply(conn, 0)
+		}
+		if !errors.Is(err, underlay.ErrDirect) {
+			return conn, err
+		}
+	}
 	if o.Network != nil {
 		return o.Network.DialContext(ctx, hostport)
 	}
 	nd := net.Dialer{KeepAlive: -1, KeepAliveConfig: o.KeepAlive, Control: socketOptions(0)}
 	return nd.DialContext(ctx, "tcp"+o.Family, hostport)
+}
+
+// apply sets the options on a connection that a Router has made. Those that fail keep their values.
+func (o Options) apply(conn net.Conn, userTimeout time.Duration) {
+	socket := socketOf(conn)
+	if socket == nil {
+		return
+	}
+	_ = socket.SetKeepAliveConfig(o.KeepAlive)
+	raw, err := socket.SyscallConn()
+	if control := socketOptions(userTimeout); err == nil && control != nil {
+		_ = control("", "", raw)
+	}
 }

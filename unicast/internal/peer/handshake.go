@@ -44,17 +44,24 @@ func (p *Pool) handshake(ctx context.Context, h handshake) (conn connection, err
 	return conn, nil
 }
 
+// DialConfig returns the settings for a connection to one endpoint of node.
+func (p *Pool) DialConfig(node string, kind Kind) sp.Config {
+	cfg := p.SP.WithRouter(p.Router, kind.service())
+	cfg.Node = node
+	return cfg
+}
+
 // withinDialTime runs dial with the settings and the time for h.
 func (p *Pool) withinDialTime(ctx context.Context, h handshake, dial func(context.Context, sp.Config) error) error {
-	cfg := p.SP
+	cfg := p.DialConfig(h.node, h.kind)
 	switch secure := strings.HasPrefix(h.ep.URL, "tls+tcp://"); {
 	case secure && cfg.Identity == nil:
 		return fmt.Errorf("%w: the peer requires a certificate, and this node has none", sp.ErrIdentity)
 	case !secure && cfg.Identity != nil:
 		return fmt.Errorf("%w: the peer's endpoint has no TLS", sp.ErrIdentity)
 	}
-	cfg.Node = h.node
 	if h.tunnel != nil {
+		cfg = cfg.WithRouter(nil, "")
 		underlay.SP(&cfg, tunnelNetwork{tunnel: h.tunnel})
 	}
 	ctx, cancel := context.WithCancel(ctx)

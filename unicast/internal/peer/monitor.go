@@ -218,9 +218,7 @@ func (m *monitor) answersOnNewConnection(ctx context.Context, silent *Link) bool
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, dialTrips+1, m.Heartbeat))
 	defer cancel()
-	cfg := m.SP
-	cfg.Node = node
-	conn, err := sp.DialRequestConn(ctx, ep.URL, cfg)
+	conn, err := sp.DialRequestConn(ctx, ep.URL, m.DialConfig(node, Calls))
 	if err != nil {
 		return ctx.Err() == nil && (sockerr.Refused(err) || sockerr.Reset(err) || errors.Is(err, sp.ErrHandshake))
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -31,8 +32,8 @@ const (
 
 // Services of the peer's two endpoints.
 const (
-	ServiceCalls  = "unicast-rep"
-	ServicePushes = "unicast-pull"
+	ServiceCalls  = underlay.ServiceCalls
+	ServicePushes = underlay.ServicePushes
 )
 
 // endpoint returns the kind whose endpoint k connects to: Calls or Pushes.

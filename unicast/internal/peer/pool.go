@@ -30,6 +30,7 @@ type Config struct {
 	SP        sp.Config
 	Overlay   sp.Overlay       // of all dials
 	Network   underlay.Network // nil: the system's
+	Router    underlay.Router  // nil: endpoints are dialed at their own ports
 	Relay     bool
 	FitWindow bool // InFlight is only the least number of slots
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -54,9 +55,7 @@ func (p *Pool) ServeSplice(ctx context.Context, s *Splice, from string, f codec.
 	case f.Op == codec.SpliceWrite:
 		_, err = conn.Write(f.Data)
 	case f.Op == codec.SpliceEnd:
-		if half, ok := conn.(interface{ CloseWrite() error }); ok {
-			err = half.CloseWrite()
-		}
+		err = underlay.CloseWrite(conn)
 	case s.reading.TryLock():
 		defer s.reading.Unlock()
 		n, _ := conn.Read(buf) // no data means the end
@@ -92,7 +91,7 @@ func (p *Pool) openSplice(ctx context.Context, s *Splice, from string, f codec.S
 		return err
 	}
 	probe.Close()
-	conn, err := p.dialTCP(ctx, ep.URL, limit)
+	conn, err := p.dialTCP(ctx, node, kind, ep.URL, limit)
 	if err != nil {
 		return err
 	}
@@ -140,10 +139,16 @@ func (p *Pool) splicedRoundTrip(instance uint64) (longest time.Duration) {
 	return longest
 }
 
-func (p *Pool) dialTCP(ctx context.Context, url string, limit time.Duration) (net.Conn, error) {
+func (p *Pool) dialTCP(ctx context.Context, node string, kind Kind, url string, limit time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	_, address, _ := strings.Cut(url, "://")
+	if p.Router != nil {
+		conn, err := p.Router.Dial(ctx, node, kind.service(), address)
+		if !errors.Is(err, underlay.ErrDirect) {
+			return conn, err
+		}
+	}
 	if p.Network != nil {
 		return p.Network.DialContext(ctx, address)
 	}

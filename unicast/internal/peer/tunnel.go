@@ -8,7 +8,6 @@ import (
 	"io"
 	"math"
 	"net"
-	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -136,20 +135,10 @@ func (p *Pool) ServeTunnel(t *sp.Tunnel, s *Splice, answer func(request []byte) 
 	if receiver == nil {
 		return
 	}
-	pass := func(to, from net.Conn) {
+	underlay.Splice(t, receiver, func(to io.Writer, from io.Reader) (int64, error) {
 		// The structs hide ReadFrom and WriteTo, which would not use the buffer.
-		_, err := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, copyBytes))
-		if half, ok := to.(interface{ CloseWrite() error }); ok && err == nil {
-			_ = half.CloseWrite() // a node that pushes waits for the other direction to end, too
-			return
-		}
-		to.Close()
-		from.Close()
-	}
-	var back sync.WaitGroup
-	back.Go(func() { pass(t, receiver) })
-	pass(receiver, t)
-	back.Wait()
+		return io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, copyBytes))
+	})
 }
 
 // writeSized writes a request or reply behind its length. Both are far shorter than two bytes can say.

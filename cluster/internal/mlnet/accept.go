@@ -1,0 +1,125 @@
+package mlnet
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// This file follows a connection from the gossip port to memberlist, or to Config.OnPreamble.
+
+// While all slots for handshakes are taken, a connection still gets a moment to show a preamble. Otherwise a crowd
+// that joins, or of mute strangers, would keep every mailbox from connecting.
+const (
+	maxSurplus  = 1024
+	surplusTime = 250 * time.Millisecond
+)
+
+// acceptStreams runs the opening of each connection on its own goroutine.
+func (t *Transport) acceptStreams() {
+	retry := await.Backoff{Min: 5 * time.Millisecond, Max: time.Second}
+	for {
+		conn, err := t.tcp.Accept()
+		if err != nil {
+			if !retry.Sleep(t.ctx) {
+				return
+			}
+			t.Log.Warn("cannot accept gossip streams", "err", err)
+			continue
+		}
+		retry.Reset()
+		ctx, release := t.withinHandshakeTime(conn.RemoteAddr())
+		switch {
+		case t.Hidden.Load():
+		case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
+			t.wg.Go(func() { t.admit(ctx, release, conn) })
+			continue
+		case t.surplus.Acquire(ctx, conn.RemoteAddr(), 1):
+			t.wg.Go(func() { t.admitSurplus(ctx, release, conn) })
+			continue
+		default:
+			t.OnReject(conn.RemoteAddr(), ErrHandshakes)
+		}
+		release()
+		_ = conn.Close()
+	}
+}
+
+// opening is what a connection begins with.
+type opening struct {
+	first    byte
+	preamble []byte // its body; nil for gossip
+}
+
+func readOpening(conn net.Conn) (o opening, err error) {
+	var first [1]byte
+	if _, err := io.ReadFull(conn, first[:]); err != nil {
+		return o, err
+	}
+	if o.first = first[0]; wire.IsPreamble(o.first) {
+		o.preamble, err = wire.ReadPreamble(conn)
+	}
+	return o, err
+}
+
+// admit reads a preamble or runs the handshake within ctx, which release ends, and then passes raw on.
+func (t *Transport) admit(ctx context.Context, release func(), raw net.Conn) {
+	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
+	var conn net.Conn
+	o, err := readOpening(raw)
+	if err == nil && o.preamble == nil {
+		conn, err = t.Server(ctx, &rewoundConn{Conn: raw, read: []byte{o.first}})
+	}
+	late := !stop() || ctx.Err() != nil
+	release()
+	switch peer := raw.RemoteAddr(); {
+	case t.ctx.Err() != nil:
+	case late && (err == nil || HungUp(err) || errors.Is(err, ctx.Err())): // a rejected peer keeps its reason
+		t.OnReject(peer, ErrMute)
+	case err != nil:
+		t.OnReject(peer, &HandshakeError{err})
+	case o.preamble != nil:
+		t.OnPreamble(t.ctx, raw, o.first, o.preamble)
+		return
+	default:
+		t.serve(t.newStream(t.ctx, conn, raw))
+		return
+	}
+	_ = raw.Close()
+}
+
+// admitSurplus is admit for a connection that has found no slot for a handshake.
+func (t *Transport) admitSurplus(ctx context.Context, release func(), raw net.Conn) {
+	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
+	timer := time.AfterFunc(surplusTime, release)
+	o, err := readOpening(raw)
+	inTime := stop()
+	timer.Stop()
+	release()
+	if inTime && err == nil && o.preamble != nil {
+		t.OnPreamble(t.ctx, raw, o.first, o.preamble)
+		return
+	}
+	t.OnReject(raw.RemoteAddr(), ErrHandshakes)
+	_ = raw.Close()
+}
+
+// rewoundConn returns some bytes that were read already, and then the rest.
+type rewoundConn struct {
+	net.Conn
+	read []byte
+}
+
+func (c *rewoundConn) Read(b []byte) (int, error) {
+	if len(c.read) == 0 {
+		return c.Conn.Read(b)
+	}
+	n := copy(b, c.read)
+	c.read = c.read[n:]
+	return n, nil
+}

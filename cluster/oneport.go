@@ -1,0 +1,203 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// This file carries the connections to services through the gossip port. A dial names the instance and the
+// advertised port in a preamble. The mailbox is always shared, so its dials wait for no answer and cost no round trip.
+
+// DialService connects to a service of a live member by the best way: through its gossip port, by a call-back
+// if it is a leaf, or else at the advertised address. The result carries the service's bare bytes; TLS and SP are up to
+// the caller. ctx bounds only the dial.
+//
+// Errors: [*LookupError], [ErrClosed], network errors, the cause of ctx.
+func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn, error) {
+	at, err := await.Fetched(ctx, n, node, func() (Endpoint, error) { return n.Lookup(node, service) })
+	if err != nil {
+		return nil, err
+	}
+	conn, err := router{n}.Dial(ctx, node, service, hostPortOf(at.URL))
+	if err == underlay.ErrDirect {
+		conn, err = n.transport.Network.DialContext(ctx, hostPortOf(at.URL))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cluster: dial %s of %s: %w", service, node, err)
+	}
+	return conn, nil
+}
+
+// SharePort lets other nodes reach a port of this host through the gossip port, until stop is called. It is for
+// services that another process serves at [Node.BindHost]; sockets of package sp share what they offer by themselves.
+//
+// A firewall that hides the port does not protect it any more, so share only services that authenticate their peers.
+func (n *Node) SharePort(port uint16) (stop func()) { return n.ports.ShareForeign(port) }
+
+// Router returns the ways to the services of other nodes. It is for Parley's own packages.
+func (n *Node) Router() underlay.Router { return router{n} }
+
+type router struct{ n *Node }
+
+func (x router) Share(ln net.Listener) net.Listener { return x.n.ports.Share(ln) }
+
+func (x router) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
+	n := x.n
+	n.mu.RLock()
+	r := n.find(node)
+	n.mu.RUnlock()
+	to, _ := netip.ParseAddrPort(address)
+	if r == nil || !wire.HasOnePort(r.Instance) || to.Addr() != r.Addr.Addr() {
+		return nil, underlay.ErrDirect
+	}
+	if url := r.Endpoint(service).URL; url != "" && hostPortOf(url) != address {
+		return nil, underlay.ErrDirect // a Directory around this node has its own idea
+	}
+	if r.Key == n.key {
+		return n.dialOwnPort(ctx, to.Port())
+	}
+	return n.dialPort(ctx, r, wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: !isMailbox(service)})
+}
+
+func isMailbox(service string) bool {
+	return service == underlay.ServiceCalls || service == underlay.ServicePushes
+}
+
+func hostPortOf(url string) string {
+	_, hostport, _ := strings.Cut(url, "://")
+	return hostport
+}
+
+// dialPort connects to a port of another instance.
+func (n *Node) dialPort(ctx context.Context, r *roster.Record, port wire.Port) (net.Conn, error) {
+	conn, err := n.dialWithPreamble(ctx, r.Addr, wire.Preamble(wire.PreamblePort, port.Append(nil)))
+	if err != nil || !port.Confirm {
+		return conn, err
+	}
+	if err := awaitAccepted(ctx, conn); err != nil {
+		return nil, err
+	}
+	return conn, nil
+}
+
+// dialWithPreamble connects to a gossip address, and waits for no answer.
+func (n *Node) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamble []byte) (net.Conn, error) {
+	conn, err := n.transport.Network.DialContext(ctx, addr.String())
+	if err != nil {
+		return nil, err
+	}
+	if _, err := conn.Write(preamble); err != nil {
+		_ = conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+var errPortHungUp = errors.New("the gossip port hung up: the node has restarted, is starting, or is overloaded")
+
+// awaitAccepted reads the answer to a wire.Port. It closes conn after an error.
+func awaitAccepted(ctx context.Context, conn net.Conn) error {
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	var answer [1]byte
+	_, err := io.ReadFull(conn, answer[:])
+	switch {
+	case !stop():
+		err = context.Cause(ctx)
+	case err == nil && answer[0] == wire.Accepted:
+		return nil
+	case err == nil && answer[0] == wire.NotShared:
+		err = underlay.ErrDirect
+	default:
+		err = errPortHungUp
+	}
+	_ = conn.Close()
+	return err
+}
+
+// dialOwnPort connects to a port of this host. The advertised address may lead there only from outside.
+func (n *Node) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {
+	host := n.transport.Bound.Addr()
+	if host.IsUnspecified() {
+		host = netip.AddrFrom4([4]byte{127, 0, 0, 1}) // a wildcard of IPv6 takes IPv4 too
+	}
+	return n.transport.Network.DialContext(ctx, netip.AddrPortFrom(host, port).String())
+}
+
+// handlePreamble takes a connection to the gossip port that is not for gossip. ctx ends with the transport.
+func (n *Node) handlePreamble(ctx context.Context, conn net.Conn, kind byte, body []byte) {
+	port, err := wire.ParsePort(body)
+	if kind != wire.PreamblePort || err != nil {
+		n.count(&n.stats.StreamsRefused)
+		_ = conn.Close()
+		return
+	}
+	n.servePort(ctx, conn, port)
+}
+
+// servePort passes conn to a shared port of this node, or closes it.
+func (n *Node) servePort(ctx context.Context, conn net.Conn, port wire.Port) {
+	if port.Instance != n.instance { // for an earlier instance at this address
+		_ = conn.Close()
+		return
+	}
+	listener, foreign := n.ports.Find(port.Number)
+	shared := listener != nil || foreign || n.isMailboxPort(port.Number)
+	if port.Confirm {
+		answer := byte(wire.NotShared)
+		if shared {
+			answer = wire.Accepted
+		}
+		_, _ = conn.Write([]byte{answer}) // a failure shows at the next read
+	}
+	switch {
+	case listener != nil:
+		listener.Give(conn, ctx.Done())
+	case shared:
+		n.forward(ctx, conn, port.Number)
+	default:
+		_ = conn.Close()
+	}
+}
+
+// isMailboxPort reports whether the mailbox is advertised at a port of this host. A mailbox whose Directory hides
+// Node.Router has not shared it, and peers come through the gossip port all the same.
+func (n *Node) isMailboxPort(port uint16) bool {
+	own := n.record(n.key)
+	at := netip.AddrPortFrom(own.Addr.Addr(), port).String()
+	return hostPortOf(own.Endpoint(underlay.ServiceCalls).URL) == at || hostPortOf(own.Endpoint(underlay.ServicePushes).URL) == at
+}
+
+// forwardTime bounds the dial of a port on this host.
+const forwardTime = 10 * time.Second
+
+// forward copies between conn and a port that another process serves, until either ends. It closes conn.
+func (n *Node) forward(ctx context.Context, conn net.Conn, port uint16) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(ctx, func() { _ = conn.Close() })
+	if !n.transport.Forwards.Acquire(ctx, conn.RemoteAddr(), 1) {
+		n.quiet.Warn("rejected a connection for another process: too many pass through the gossip port", "limit", mlnet.MaxForwards)
+		return
+	}
+	dialing, stop := context.WithTimeout(ctx, forwardTime)
+	defer stop()
+	local, err := n.dialOwnPort(dialing, port)
+	if err != nil {
+		n.quiet.Warn("cannot pass a connection on to a shared port", "port", port, "err", err)
+		return
+	}
+	context.AfterFunc(ctx, func() { _ = local.Close() })
+	underlay.Splice(conn, local, io.Copy)
+}

@@ -1,0 +1,67 @@
+package underlay
+
+import (
+	"context"
+	"errors"
+	"net"
+	"syscall"
+	"time"
+)
+
+// The services of a node's mailbox. Every node that has one port takes them there.
+const (
+	ServiceCalls  = "unicast-rep"
+	ServicePushes = "unicast-pull"
+)
+
+// Router carries the connections to services through the gossip port, and to nodes that cannot be dialed.
+type Router interface {
+	// Dial connects to a service that node has advertised at address, which is "ip:port". After ErrDirect the
+	// caller dials address itself.
+	Dial(ctx context.Context, node, service, address string) (net.Conn, error)
+
+	// Share returns a listener that also accepts the connections for ln's port that come by those ways.
+	// Closing it closes ln.
+	Share(ln net.Listener) net.Listener
+}
+
+// ErrDirect means that a service is reached only at its own port.
+var ErrDirect = errors.New("the service is not shared through the gossip port")
+
+// RouterOf returns the Router of a directory, or nil.
+func RouterOf(directory any) Router {
+	if d, ok := directory.(interface{ Router() Router }); ok {
+		return d.Router()
+	}
+	return nil
+}
+
+// Spliced is a connection that ends at a third node, which copies its bytes.
+type Spliced struct {
+	net.Conn
+	Beyond time.Duration // the round trip from there on, which the kernel does not see
+}
+
+// CloseWrite ends the sending direction.
+func (s *Spliced) CloseWrite() error { return CloseWrite(s.Conn) }
+
+// CloseWrite ends the sending direction of conn, or else returns errors.ErrUnsupported.
+func CloseWrite(conn net.Conn) error {
+	if half, ok := conn.(interface{ CloseWrite() error }); ok {
+		return half.CloseWrite()
+	}
+	return errors.ErrUnsupported
+}
+
+// IsClosed reports whether this end has closed a connection that a Network made.
+// A connection that cannot tell counts as closed.
+func IsClosed(conn net.Conn) bool {
+	switch c := conn.(type) {
+	case interface{ IsClosed() bool }:
+		return c.IsClosed()
+	case syscall.Conn:
+		raw, err := c.SyscallConn()
+		return err != nil || raw.Control(func(uintptr) {}) != nil
+	}
+	return true
+}
