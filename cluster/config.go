@@ -55,6 +55,10 @@ type Config struct {
 	// Profile fits the timing to the network. Default LAN.
 	Profile Profile
 
+	// MTU limits gossip to IP packets of so many bytes, at least MinMTU. Set it on all nodes if a path between
+	// them has a small MTU and drops fragments. It also lowers Node.MaxGossip. Default: packets of up to 1,453 bytes.
+	MTU int
+
 	// Key encrypts and authenticates gossip: 16, 24 or 32 random bytes, the same on all nodes. Without it, any host
 	// that can send a packet can forge gossip. Node.Keys changes it while nodes run.
 	//
@@ -190,6 +194,9 @@ func (c Config) check() (*settings, error) {
 	var ok bool
 	if s.profile, ok = profiles(c.Profile); !ok {
 		return fault("Profile", fmt.Errorf("%q is none of %q, %q and %q", c.Profile, LAN, WAN, Local))
+	}
+	if c.MTU != 0 && c.MTU < MinMTU {
+		return fault("MTU", fmt.Errorf("is %d; gossip needs at least %d bytes", c.MTU, MinMTU))
 	}
 	if c.MaxMembers < 0 || c.MaxMembers == 1 {
 		return fault("MaxMembers", fmt.Errorf("is %d; a cluster needs at least 2", c.MaxMembers))

@@ -282,6 +282,7 @@ func (n *Node) memberlistConfig() *memberlist.Config {
 		n.settings.hooks.memberlist(c)
 	}
 	c.Name, c.Label, c.ProtocolVersion = n.key, n.settings.Cluster, memberlistProtocol
+	c.UDPBufferSize = n.settings.fitMTU(c.UDPBufferSize)
 	if n.Keys() != nil {
 		c.UDPBufferSize -= mlnet.EncryptionOverhead
 	}

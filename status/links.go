@@ -21,7 +21,7 @@ const (
 
 	maxProbing = 4 // probes on request, so that queries cannot multiply into packets
 
-	portTimeout = 2 * time.Second // allows for one lost SYN
+	portTimeout = 2 * time.Second // allows for one lost SYN; a far member gets two round trips more
 	freshRound  = time.Second
 	staleRound  = 10 * time.Second
 )
@@ -73,28 +73,48 @@ func (r *Reporter) checkLinks() []Link {
 	node := r.parts.Cluster
 	members := node.Members()
 	peers := append(choose(members, node.Name(), cluster.Alive, maxAlive), choose(members, node.Name(), cluster.Failed, maxFailed)...)
-	ctx, cancel := context.WithTimeout(r.ctx, portTimeout)
-	defer cancel()
+	trips := node.RoundTrips()
 	links := make([]Link, len(peers))
 	var wg sync.WaitGroup
 	for i, m := range peers {
-		l := &links[i]
-		*l = Link{Peer: m.Name, Addr: m.Addr, Instance: m.Instance}
-		wg.Go(func() { l.Gossip = portOf(node.ProbeTCP(ctx, m.Name, "")) })
-		if m.Status == cluster.Failed {
-			l.Failed = m.Since
-			continue
-		}
-		wg.Go(func() { l.UDP = portOf(node.ProbeUDP(ctx, m.Name)) })
-		wg.Go(func() { l.Rep = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServiceRep)) })
-		wg.Go(func() { l.Pull = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServicePull)) })
+		wg.Go(func() { links[i] = r.checkLink(m, trips[m.Name]) })
 	}
 	wg.Wait()
-	trips := node.RoundTrips()
+	trips = node.RoundTrips()
 	for i := range links {
 		links[i].setRoundTrip(trips[links[i].Peer])
 	}
 	return links
+}
+
+// checkLink checks the ports of a member. known is its round trip so far.
+func (r *Reporter) checkLink(m cluster.Member, known cluster.RoundTrip) Link {
+	node := r.parts.Cluster
+	ctx, cancel := context.WithTimeout(r.ctx, portTimeout+2*known.Median)
+	defer cancel()
+	l := Link{Peer: m.Name, Addr: m.Addr, Instance: m.Instance}
+	var wg sync.WaitGroup
+	wg.Go(func() { l.Gossip = portOf(node.ProbeTCP(ctx, m.Name, "")) })
+	if m.Status == cluster.Failed {
+		l.Failed = m.Since
+	} else {
+		wg.Go(func() { l.Rep = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServiceRep)) })
+		wg.Go(func() { l.Pull = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServicePull)) })
+		l.UDP = portOf(node.ProbeUDP(ctx, m.Name))
+	}
+	if l.UDP == Open {
+		l.MTU, _ = node.ProbeMTU(r.ctx, m.Name) // an error says nothing about sizes
+	}
+	wg.Wait()
+	return l
+}
+
+// LongestRoundTrip returns the median round trip to the farthest member that has one.
+func (r *Reporter) LongestRoundTrip() (longest time.Duration) {
+	for _, trip := range r.parts.Cluster.RoundTrips() {
+		longest = max(longest, trip.Median)
+	}
+	return longest
 }
 
 func (l *Link) setRoundTrip(t cluster.RoundTrip) {

@@ -85,6 +85,10 @@ type Link struct {
 	Rep    Port `json:"rep,omitempty"`    // the port for sends and requests
 	Pull   Port `json:"pull,omitempty"`   // the port for pushes
 
+	// MTU is set if small UDP packets reach the member and full ones do not. It is the size
+	// of the largest IP packet that has arrived, in bytes.
+	MTU int `json:"mtu,omitempty"`
+
 	RTT     time.Duration `json:"rtt_ns,omitempty"`    // of the latest probe
 	Median  time.Duration `json:"median_ns,omitempty"` // of the latest probes
 	Samples int           `json:"samples,omitempty"`   // probes in Median

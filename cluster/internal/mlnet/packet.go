@@ -52,6 +52,7 @@ func (t *Transport) readPackets() {
 		if p := t.distances.noteReceived(packet, from); p != nil && t.OnLateAck != nil && time.Since(p.sent) > t.AckTimeout {
 			t.OnLateAck(p.key, time.Since(p.sent))
 		}
+		t.padded.noteReceived(packet, from)
 		packet = t.echoes.strip(packet, time.Now())
 		if packet == nil {
 			continue

@@ -72,6 +72,7 @@ type Transport struct {
 	streams   chan net.Conn
 	echoes    echoes
 	distances distances
+	padded    paddedProbes
 
 	// sources are those of the packet that memberlist handles and of the next one. memberlist answers a
 	// probe before it takes another packet.

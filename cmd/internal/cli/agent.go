@@ -77,6 +77,7 @@ type agentOptions struct {
 	join, retryJoin, endpoints []string
 	tag, group                 []string
 	tagFrom                    command.Source
+	mtu                        int
 
 	repPort, pullPort, plainRepPort, plainPullPort int
 	plain, relay, print                            string
@@ -95,6 +96,8 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.String(&o.bind, "bind", "`ADDRESS` to listen on for gossip, TCP and UDP (default: 127.0.0.1:7946, or a free port there if that one is taken)").
 		Alias("b").Heading("Network")
 	f.String(&o.advertise, "advertise", "`ADDRESS` that other nodes connect to (default: that of --bind, or of the default route)").
+		Heading("Network")
+	f.Int(&o.mtu, "mtu", "limit gossip to IP packets of so many `BYTES`, for a tunnel that drops fragments; give it to all nodes (default: 1453)").
 		Heading("Network")
 	f.Bool(&o.Insecure, "insecure", "allow other machines without an --identity: any of them can read messages and claim any name").Heading("Security")
 	f.Seeds(&o.join, "join", "join the cluster at `HOST:PORT`, and fail if no seed answers; repeatable").Heading("Cluster")

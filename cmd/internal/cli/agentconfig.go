@@ -78,7 +78,7 @@ func (o *agentOptions) readCluster(c *command.Call, cfg *agent.Config, log *slog
 	}
 	cfg.Insecure, cfg.HostNamed = member.insecure, o.name == "" && member.security == nil
 	cfg.Cluster = cluster.Config{
-		Name: name, Cluster: member.cluster, Bind: o.bind, Advertise: o.advertise,
+		Name: name, Cluster: member.cluster, Bind: o.bind, Advertise: o.advertise, MTU: o.mtu,
 		Profile: cluster.Profile(o.Profile), Key: member.key, Security: member.security, Tags: tags,
 		RetryJoin: o.retryJoin, DataDir: o.dataDir, Logger: log,
 		SeedCommand: seedCommands(slices.Concat(o.join, o.retryJoin)),

@@ -52,6 +52,8 @@ var checks = []check{
 	{"data_port", "The data ports are open", closedDataPorts, hasLinks},
 	{"gossip_udp", "UDP gets through", closedUDP, hasLinks},
 	{"gossip_tcp", "The gossip ports accept TCP", closedGossipPorts, hasLinks},
+	{"mtu", "Full packets get through", smallMTUs, hasLinks},
+	{"long_link", "No round trip is over 400 ms", longLinks, hasLinks},
 	{"no_report", "No report is missing without a known cause", missingReports, nil},
 	{"revocation", "No reported revocation lists differ", differingRevocations, hasCertificates},
 	{"protection", "No node reports a protection that cannot work", idleProtections, nil},

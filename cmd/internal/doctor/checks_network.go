@@ -122,6 +122,20 @@ func (e *evidence) blame(broken func(link) bool) (all []blockage) {
 	return all
 }
 
+// links returns the broken links in both directions.
+func (b blockage) links() []link { return slices.Concat(b.in, b.out) }
+
+// peers returns the nodes at the other ends of the broken links.
+func (b blockage) peers() (all []*node) {
+	for _, l := range b.in {
+		all = append(all, l.from)
+	}
+	for _, l := range b.out {
+		all = append(all, l.to)
+	}
+	return all
+}
+
 // finding says that what is blocked, and in which direction. ports returns the closed ports of a link.
 func (b blockage) finding(result Result, what, protocol string, ports func(link) []string) Finding {
 	f := Finding{Result: result, Nodes: []string{b.Name}}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
@@ -29,6 +30,13 @@ func altered(change func(*status.Report)) func(*site) {
 	return func(s *site) {
 		s.up(5)
 		s.alter(3, change)
+	}
+}
+
+func far(roundTrip time.Duration) func(*site) {
+	return func(s *site) {
+		s.degrade(3, simnet.Fault{Latency: roundTrip / 2})
+		s.up(3, s.secured)
 	}
 }
 
@@ -75,6 +83,20 @@ var faults = []struct {
 		`FAIL gossip_udp .* between node4 and node1, node2, node3 and node5 .* -p udp .* 7946`},
 	{"gossip by TCP", 0, firewall(func(_, to int, port string) bool { return to == 4 && port == "gossip" }), `WARN gossip_tcp .* to node4 `},
 	{"one link", 0, firewall(func(from, to int, _ string) bool { return from*to == 10 }), `FAIL cut_off .* between node2 and node5 `},
+	{"small MTU", 0, func(s *site) { s.up(5, s.secured); s.narrow.Store(4) },
+		`WARN mtu Packets over 1280 bytes are lost between node4 and node1, node2, node3 and node5 .* --mtu 1280`},
+	{"small MTU, and TCP stalls", 0, func(s *site) { s.up(5); s.narrow.Store(4); s.mute(4) },
+		`FAIL mtu Packets over 1280 bytes .* between node4 .* interface on node4.* ip link set dev DEVICE mtu 1280`},
+	{"long link", 0, far(600 * time.Millisecond), `NOTE long_link node3 is far from node1 and node2: a round trip takes 600ms .* PARLEY_TIMEOUT=17s`},
+	{"very long link", 0, far(1500 * time.Millisecond), `NOTE long_link node3 is far .* 1.5s`},
+	{"very long link, from inside", 3, far(1500 * time.Millisecond), `NOTE long_link node3 is far .* 1.5s`},
+	{"very long link, to a temporary node", 4, func(s *site) {
+		s.up(3, s.secured)
+		s.degrade(4, simnet.Fault{Latency: 750 * time.Millisecond})
+		s.start(4, s.secured, on(4, func(c *parley.Config) { c.Cluster.Observer = true }))
+		s.kill(3)
+		time.Sleep(time.Second)
+	}, `FAIL node_failed node3 has failed`},
 	{"just killed", 0, func(s *site) { s.up(5); s.kill(4) }, `FAIL node_failed node4 has failed .* the process has ended`},
 	{"killed, seen by a temporary node", 6, func(s *site) {
 		s.up(5)
@@ -256,6 +278,27 @@ func TestNoFalseFindings(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		if v := s.wantWell("after a leave and a move"); len(v.Flows) > 0 {
 			s.Errorf("status queries show as traffic: %v", v.Flows)
+		}
+	})
+}
+
+func TestMendedMTU(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.narrow.Store(2)
+		s.up(3, s.secured, func(_ int, c *parley.Config) { c.Cluster.MTU = tunnelMTU })
+		s.wantWell("with smaller packets")
+	})
+}
+
+func TestLossIsNoSmallMTU(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(5)
+		s.degrade(3, simnet.Fault{Loss: 0.05})
+		for range 20 {
+			time.Sleep(2 * time.Second)
+			if found := rows(s.examine(1, Query{})); strings.Contains(found, " mtu ") {
+				s.Fatal(found)
+			}
 		}
 	})
 }

@@ -34,6 +34,11 @@ const (
 	askTimeout = 7 * time.Second // a dial that times out, a relay, and the peer's check of silent ports
 	maxAsking  = 64              // queries under way
 
+	// A query gets askTrips of the longest round trip beyond askTimeout: for its connection, and for the
+	// peer's checks. maxAskTime bounds the sum.
+	askTrips   = 10
+	maxAskTime = 25 * time.Second
+
 	// However many viewers there are, live views ask liveBatch nodes per liveInterval.
 	liveBatch    = 16
 	liveInterval = 1500 * time.Millisecond
@@ -70,6 +75,9 @@ type result struct {
 	err error
 	via string
 }
+
+// timedOut reports whether the query got no answer.
+func (r result) timedOut() bool { return errors.Is(r.err, context.DeadlineExceeded) }
 
 // NewExaminer returns an Examiner that asks through node, a member of the named cluster.
 func NewExaminer(node *parley.Node, cluster string) *Examiner {
@@ -181,12 +189,29 @@ func (x *Examiner) renew(live bool) (waits []chan struct{}) {
 	return waits
 }
 
-func (x *Examiner) ask(name string, q status.Query) (r result) {
+func (x *Examiner) ask(name string, q status.Query) result {
 	x.slots <- struct{}{}
 	defer func() { <-x.slots }()
-	ctx, cancel := context.WithTimeout(x.ctx, askTimeout)
+	limit := x.askTime()
+	r := x.askWithin(limit, name, q)
+
+	// A node that has just joined learns only now that members are far.
+	if longer := x.askTime(); r.timedOut() && longer > limit+askTrips*longTrip {
+		r = x.askWithin(longer, name, q)
+	}
+	return r
+}
+
+// askTime returns the time that a query gets.
+func (x *Examiner) askTime() time.Duration {
+	return min(askTimeout+askTrips*x.node.Status.LongestRoundTrip(), maxAskTime)
+}
+
+func (x *Examiner) askWithin(limit time.Duration, name string, q status.Query) (r result) {
+	ctx, cancel := context.WithTimeout(x.ctx, limit)
 	defer cancel()
-	if r.Answer, r.err = x.node.Status.Ask(ctx, name, q); r.err == nil {
+	r.Answer, r.err = x.node.Status.Ask(ctx, name, q)
+	if r.err == nil {
 		_, _ = x.node.Mail.Ping(ctx, name, unicast.ReportVia(&r.via))
 	}
 	return r

@@ -31,6 +31,7 @@ type site struct {
 	nodes     map[int]*parley.Node
 	hosts     map[int]host
 	firewall  atomic.Pointer[rule]
+	narrow    atomic.Int32 // the host to and from which UDP packets over tunnelMTU are dropped
 	authority *identity.Authority
 }
 
@@ -65,13 +66,18 @@ func (h host) ListenPacket(addr netip.AddrPort) (underlay.PacketConn, error) {
 	return filteredConn{conn, h}, err
 }
 
+const tunnelMTU = 1280
+
 type filteredConn struct {
 	underlay.PacketConn
 	host host
 }
 
 func (c filteredConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
-	if c.host.drops(to, "udp") {
+	const headers = 28
+	narrow := int(c.host.site.narrow.Load())
+	tunnelled := narrow == c.host.id || narrow == int(to.Addr().As4()[3])
+	if c.host.drops(to, "udp") || tunnelled && len(b)+headers > tunnelMTU {
 		return len(b), nil
 	}
 	return c.PacketConn.WriteToUDPAddrPort(b, to)
@@ -142,6 +148,12 @@ func (s *site) cut(i byte) {
 	time.Sleep(time.Minute)
 }
 
+// degrade applies a fault to all traffic to and from node i.
+func (s *site) degrade(i byte, f simnet.Fault) {
+	f.Hits = func(a, b netip.Addr) bool { return a != b && (a.As4()[3] == i || b.As4()[3] == i) }
+	s.net.Add(f)
+}
+
 func key(b byte) []byte { return bytes.Repeat([]byte{b}, 32) }
 
 func keyed(_ int, cfg *parley.Config) { cfg.Cluster.Key = key(1) }
@@ -180,6 +192,15 @@ func (s *site) alter(i int, change func(*status.Report)) {
 		}
 		change(r)
 		return json.Marshal(r)
+	}))
+}
+
+// mute makes the status queries to node i hang.
+func (s *site) mute(i int) {
+	s.check(s.nodes[i].Mail.Reserve("$status", nil))
+	s.check(s.nodes[i].Mail.Reserve("$status", func(context.Context, string, []byte) ([]byte, error) {
+		<-s.Context().Done()
+		return nil, s.Context().Err()
 	}))
 }
 

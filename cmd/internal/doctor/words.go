@@ -37,6 +37,13 @@ func names(all []string) string {
 	return strings.Join(all, "")
 }
 
+func namesOf(nodes []*node) (all []string) {
+	for _, n := range nodes {
+		all = append(all, n.Name)
+	}
+	return all
+}
+
 // subject returns the names and the form of a verb that agrees with them.
 func subject(all []string, singular, plural string) string {
 	if len(distinct(all)) == 1 {

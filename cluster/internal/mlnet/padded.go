@@ -1,0 +1,58 @@
+package mlnet
+
+import (
+	"net/netip"
+	"strings"
+	"sync"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// paddedProbes are the latest probes of SendPadded, each at its number modulo the length.
+type paddedProbes struct {
+	mu     sync.Mutex
+	count  uint32
+	probes [256]*probe
+}
+
+// SendPadded sends the instance key a probe that has size bytes before encryption. Its ack closes the result.
+//
+// The peer's memberlist skips the padding as an unknown field, and the local one ignores the ack. The probe does not
+// count as a round trip, since a thin link needs longer for it.
+func (t *Transport) SendPadded(key string, to netip.AddrPort, size int) (acked <-chan struct{}) {
+	p := t.padded.add(to)
+	ping := func(padding int) []byte {
+		return wire.Labeled(t.Label, wire.Message(wire.KindPing, "SeqNo", p.number, "Node", key, "Pad", strings.Repeat(" ", padding)))
+	}
+	const least = 32 // shorter strings have a shorter header
+	packet := ping(least + size - len(ping(least)))
+	_, _ = t.udp.WriteToUDPAddrPort(t.Keys().Encrypt(packet), to) // an error is a lost probe
+	return p.acked
+}
+
+// paddedBit keeps the numbers of padded probes far from memberlist's.
+const paddedBit = 1 << 31
+
+func (s *paddedProbes) add(to netip.AddrPort) *probe {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.count++
+	p := &probe{number: s.count | paddedBit, to: to, acked: make(chan struct{})}
+	s.probes[p.number%uint32(len(s.probes))] = p
+	return p
+}
+
+// noteReceived ends the probe that an incoming packet acknowledges, if any.
+func (s *paddedProbes) noteReceived(packet []byte, from netip.AddrPort) {
+	number, ok := wire.ProbeNumber(packet, wire.KindAck)
+	if !ok || number&paddedBit == 0 {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	slot := &s.probes[number%uint32(len(s.probes))]
+	if p := *slot; p != nil && p.number == number && p.to == from {
+		*slot = nil
+		close(p.acked)
+	}
+}

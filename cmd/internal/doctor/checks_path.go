@@ -1,0 +1,82 @@
+package doctor
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+// This file has the checks of paths that are open, but narrow or long.
+
+// smallMTUs finds paths that lose full UDP packets. If a status query has stalled there, too, TCP is affected as well.
+func smallMTUs(e *evidence) (found []Finding) {
+	for _, b := range e.blame(func(l link) bool { return l.MTU > 0 }) {
+		mtu := max(cluster.MinMTU, slices.MinFunc(b.links(), func(a, b link) int { return a.MTU - b.MTU }).MTU)
+		peers := namesOf(b.peers())
+		f := Finding{
+			Result: Warn, Nodes: []string{b.Name}, Peers: peers,
+			Title: fmt.Sprintf("Packets over %d bytes are lost between %s and %s", mtu, name(b.Name), names(peers)),
+			Why: "Smaller UDP probes are answered and full ones are not: the path has a small MTU, as a tunnel does, and drops fragments. " +
+				"Large best-effort broadcasts and bursts of changes arrive seconds late.",
+			Do:      "Let fragments pass, or restart every agent with smaller packets:",
+			Command: fmt.Sprintf("parley agent --mtu %d", mtu),
+		}
+		stalled := []*node{b.node}
+		if b.self {
+			stalled = b.peers()
+		}
+		for _, n := range stalled {
+			if !n.timedOut() {
+				continue
+			}
+			e.explained[n.Name] = true
+			f.Result = Fail
+			f.Why = "Smaller UDP probes are answered and full ones are not, and the status query has stalled: the path has a small MTU, " +
+				"and TCP is not told of it. Handshakes and large messages hang, while the nodes are listed as alive."
+			f.Do = fmt.Sprintf("Lower the MTU of the network interface on %s. Gossip may also need --mtu %d on every agent.", name(b.Name), mtu)
+			f.Command = fmt.Sprintf("ip link set dev DEVICE mtu %d", mtu)
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+const (
+	// longTrip is the round trip from which silent peers are noticed later than on a LAN.
+	longTrip = 400 * time.Millisecond
+
+	// Round trips until the first answer: from an agent, and from a command that joins first.
+	firstCallTrips = 4
+	joinCallTrips  = 12
+
+	defaultTimeout = 5 * time.Second // of the commands
+)
+
+// distance is the round trip of a link. One slow probe does not make it long.
+func (l link) distance() time.Duration { return min(l.RTT, l.Median) }
+
+// longLinks notes far nodes. Nodes adapt to them, but the timeouts of callers do not.
+func longLinks(e *evidence) []Finding {
+	var longest time.Duration
+	f := Finding{Result: Note}
+	for _, b := range e.blame(func(l link) bool { return l.distance() >= longTrip }) {
+		f.Nodes, f.Peers = append(f.Nodes, b.Name), append(f.Peers, namesOf(b.peers())...)
+		for _, l := range b.links() {
+			longest = max(longest, min(l.distance(), time.Minute))
+		}
+	}
+	if len(f.Nodes) == 0 {
+		return nil
+	}
+	longest = longest.Round(50 * time.Millisecond)
+	f.Title = fmt.Sprintf("%s far from %s: a round trip takes %s", subject(f.Nodes, "is", "are"), names(f.Peers), display.Duration(longest))
+	f.Why = fmt.Sprintf("The link is long, or a transfer has filled it. Nodes adapt to that, but a first request takes %s, "+
+		"a command with --join up to %s, and the default timeout is %s.",
+		display.Duration(firstCallTrips*longest), display.Duration(joinCallTrips*longest), display.Duration(defaultTimeout))
+	f.Do = "Give commands that cross this link more time:"
+	f.Command = fmt.Sprintf("export PARLEY_TIMEOUT=%.0fs", (2*defaultTimeout + joinCallTrips*longest).Seconds())
+	return []Finding{f}
+}
