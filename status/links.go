@@ -98,8 +98,10 @@ func (r *Reporter) checkLink(m cluster.Member, known cluster.RoundTrip) Link {
 	if m.Status == cluster.Failed {
 		l.Failed = m.Since
 	} else {
-		wg.Go(func() { l.Rep = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServiceRep)) })
-		wg.Go(func() { l.Pull = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServicePull)) })
+		if !m.OnePort {
+			wg.Go(func() { l.Rep = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServiceRep)) })
+			wg.Go(func() { l.Pull = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServicePull)) })
+		}
 		l.UDP = portOf(node.ProbeUDP(ctx, m.Name))
 	}
 	if l.UDP == Open {

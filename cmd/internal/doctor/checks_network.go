@@ -13,6 +13,9 @@ import (
 
 func (l link) dataClosed() bool { return l.Rep.Closed() || l.Pull.Closed() }
 
+// onePort reports whether all traffic of the link goes to the gossip port.
+func (l link) onePort() bool { return l.from.OnePort && l.to.OnePort }
+
 // cut reports whether no port answers.
 func (l link) cut() bool {
 	return l.Gossip.Closed() && l.UDP != status.Open && l.Rep != status.Open && l.Pull != status.Open
@@ -68,6 +71,12 @@ func failedNodes(e *evidence) (found []Finding) {
 			}
 			f.Why = "Neither UDP nor TCP gets any answer from " + names(addrs) + ". The other side may still be running." + e.sharedTag(group)
 			f.Do, f.Command = "Check power, routes and firewalls. The nodes rejoin by themselves.", command("traceroute %s", hostOf(addrs[0]))
+			if len(group) == 1 && group[0].alive() {
+				f.Title = name(f.Nodes[0]) + " is listed as alive, and cannot be dialed"
+				f.Why = "Neither UDP nor TCP gets any answer from " + names(addrs) + ". If it stays listed, it runs and makes connections of its own: " +
+					"a firewall or NAT hides it, or its address has changed. Otherwise it has just been cut off or powered down."
+				f.Do, f.Command = "Only that host can tell which. Run on "+name(f.Nodes[0])+":", command("parley doctor --agent %s", f.Nodes[0])
+			}
 		}
 		found = append(found, f)
 	}
@@ -204,7 +213,7 @@ func closedDataPorts(e *evidence) (found []Finding) {
 	for _, b := range e.blame(func(l link) bool { return l.dataClosed() && !l.cut() }) {
 		f := b.finding(Fail, "Data ports are", "tcp", dataPorts)
 		f.Why = "Gossip gets through, so the nodes are listed as alive. Their messages need a third node as a relay. " +
-			"The ports change with each restart unless --rep-port and --pull-port fix them."
+			"Only an earlier release needs these ports. They change with each restart unless --rep-port and --pull-port fix them."
 		found = append(found, f)
 	}
 	return found
@@ -212,10 +221,12 @@ func closedDataPorts(e *evidence) (found []Finding) {
 
 func closedUDP(e *evidence) (found []Finding) {
 	for _, b := range e.blame(func(l link) bool { return l.UDP.Closed() && !l.cut() }) {
-		f := b.finding(Fail, "UDP is", "udp", gossipPorts)
-		f.Why = "TCP connects, but UDP probes or their answers are lost. Changes and best-effort broadcasts arrive late, and nodes can be taken for failed."
+		f := b.finding(Warn, "UDP is", "udp", gossipPorts)
+		f.Why = "TCP connects, but UDP probes or their answers are lost. Messages are not affected. Changes and best-effort broadcasts " +
+			"arrive seconds late, and each probe costs a TCP connection."
 		if b.Report == nil && b.version() == "" {
-			f.Why += " The node has not reported either, so its process may be suspended."
+			f.Result = Fail
+			f.Why = "TCP connects, but UDP probes or their answers are lost. The node has not reported either, so its process may be suspended."
 		}
 		found = append(found, f)
 	}
@@ -226,6 +237,10 @@ func closedGossipPorts(e *evidence) (found []Finding) {
 	for _, b := range e.blame(func(l link) bool { return l.Gossip.Closed() && !l.cut() }) {
 		f := b.finding(Warn, "Gossip by TCP is", "tcp", gossipPorts)
 		f.Why = "Joins and repairs of the member list need TCP on the gossip port."
+		if slices.ContainsFunc(b.links(), link.onePort) {
+			f = b.finding(Fail, "TCP is", "tcp", gossipPorts)
+			f.Why = "UDP gets through, so the nodes are listed as alive. But all messages go to the gossip port by TCP, and need a third node as a relay now."
+		}
 		found = append(found, f)
 	}
 	return found
@@ -234,7 +249,7 @@ func closedGossipPorts(e *evidence) (found []Finding) {
 // missingReports finds the failed queries that no closed port explains.
 func missingReports(e *evidence) (found []Finding) {
 	for _, n := range e.nodes {
-		blocked := slices.ContainsFunc(n.seen, func(l link) bool { return l.Rep.Closed() || l.cut() })
+		blocked := slices.ContainsFunc(n.seen, func(l link) bool { return l.Rep.Closed() || l.cut() || l.onePort() && l.Gossip.Closed() })
 		noMailbox := errors.Is(n.err, cluster.ErrNoService) || errors.Is(n.err, unicast.ErrClosing)
 		if n.err == nil || errors.Is(n.err, status.ErrUnsupported) || noMailbox || blocked || e.explained[n.Name] || e.explained[e.self] {
 			continue

@@ -71,17 +71,20 @@ var faults = []struct {
 	plant func(*site)
 	want  string
 }{
-	{"data port, one way", 0, firewall(func(from, to int, port string) bool { return from == 2 && to == 4 && port == "data" }),
-		`FAIL data_port .* from node2 to node4 .* INPUT -s 127.1.0.2 -p tcp .* 7947,7948`},
-	{"data port, both ways", 0, firewall(func(from, to int, port string) bool { return from*to == 3 && port == "data" }),
-		`FAIL data_port .* between node1 and node3 `},
-	{"data port, from all", 0, firewall(func(_, to int, port string) bool { return to == 4 && port == "data" }),
-		`FAIL data_port .* from node1, node2, node3 and node5 to node4 `},
-	{"data port, to all", 0, firewall(func(from, _ int, port string) bool { return from == 1 && port == "data" }),
-		`FAIL data_port .* from node1 to node2, node3, node4 and node5 .* OUTPUT`},
+	{"data port of an earlier release", 0, func(s *site) {
+		s.up(5)
+		s.alter(2, func(r *status.Report) { r.Links[1].Rep, r.Links[1].Pull = status.Silent, status.Refused })
+	}, `FAIL data_port .* from node2 to node4 .* INPUT -s 127.1.0.2 -p tcp .* 7947,7948`},
+	{"TCP, one way", 0, firewall(func(from, to int, port string) bool { return from == 2 && to == 4 && port == "gossip" }),
+		`FAIL gossip_tcp .* from node2 to node4 .* INPUT -s 127.1.0.2 -p tcp .* 7946`},
+	{"TCP, both ways", 0, firewall(func(from, to int, port string) bool { return from*to == 3 && port == "gossip" }),
+		`FAIL gossip_tcp .* between node1 and node3 `},
+	{"TCP, from all", 0, firewall(func(_, to int, port string) bool { return to == 4 && port == "gossip" }),
+		`FAIL gossip_tcp .* from node1, node2, node3 and node5 to node4 .* INPUT`},
+	{"TCP, to all", 0, firewall(func(from, _ int, port string) bool { return from == 1 && port == "gossip" }),
+		`FAIL gossip_tcp .* from node1 to node2, node3, node4 and node5 .* OUTPUT`},
 	{"UDP", 0, firewall(func(_, to int, port string) bool { return to == 4 && port == "udp" }),
-		`FAIL gossip_udp .* between node4 and node1, node2, node3 and node5 .* -p udp .* 7946`},
-	{"gossip by TCP", 0, firewall(func(_, to int, port string) bool { return to == 4 && port == "gossip" }), `WARN gossip_tcp .* to node4 `},
+		`WARN gossip_udp .* between node4 and node1, node2, node3 and node5 .* seconds late.* -p udp .* 7946`},
 	{"one link", 0, firewall(func(from, to int, _ string) bool { return from*to == 10 }), `FAIL cut_off .* between node2 and node5 `},
 	{"small MTU", 0, func(s *site) { s.up(5, s.secured); s.narrow.Store(4) },
 		`WARN mtu Packets over 1280 bytes are lost between node4 and node1, node2, node3 and node5 .* --mtu 1280`},
@@ -282,6 +285,14 @@ func TestNoFalseFindings(t *testing.T) {
 	})
 }
 
+func TestOnePortIsEnough(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.drop(func(_, _ int, port string) bool { return port == "data" })
+		s.up(3)
+		s.wantWell("with only the gossip port open")
+	})
+}
+
 func TestMendedMTU(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.narrow.Store(2)
@@ -327,7 +338,7 @@ func TestForgottenAfterRevocation(t *testing.T) {
 func TestReachAndFocus(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(5)
-		s.drop(func(from, to int, port string) bool { return from == 1 && to == 5 && port == "data" })
+		s.drop(func(from, to int, port string) bool { return from == 1 && to == 5 && port == "gossip" })
 		v := s.examine(1, Query{Node: "node5"})
 		const want = "&{[[node1] [node2 node3 node4] [node5]] [[unknown direct no_data] [direct direct direct] [direct direct unknown]]}"
 		if fmt.Sprint(v.Reach) != want || len(v.Findings) != 1 || v.Members[4].Via == "" {

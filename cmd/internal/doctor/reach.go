@@ -23,7 +23,7 @@ func (l link) state() string {
 	switch {
 	case l.cut(), !l.Failed.IsZero(), !l.to.alive():
 		return "none"
-	case l.dataClosed():
+	case l.dataClosed(), l.onePort() && l.Gossip.Closed():
 		return "no_data"
 	case l.UDP.Closed():
 		return "no_udp"

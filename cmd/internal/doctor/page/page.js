@@ -104,7 +104,7 @@ function nodeRow(m) {
 
 const linkStates = {
   direct: ['well', 'reach'], unknown: ['lost', 'not known'], none: ['failed', 'no contact'],
-  no_data: ['FAIL', 'data port closed'], no_udp: ['FAIL', 'no UDP'], no_tcp: ['WARN', 'no gossip by TCP'],
+  no_data: ['FAIL', 'data port closed'], no_udp: ['WARN', 'no UDP'], no_tcp: ['WARN', 'no gossip by TCP'],
 };
 
 function drawReach() {
