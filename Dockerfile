@@ -5,6 +5,10 @@
 #     parley ca issue --init --ca /identity/ca --out /identity node1
 #   docker run --rm -it --name node1 -v node1:/identity parley agent --identity /identity
 #   docker exec node1 parley info
+#
+# For nodes on other machines, publish the one port and advertise where it is:
+#
+#   docker run -p 7946:7946 -p 7946:7946/udp ... parley agent --identity /identity --advertise HOST:7946
 
 FROM golang:1.26 AS build
 ENV CGO_ENABLED=0
@@ -33,7 +37,7 @@ ENV PATH=/usr/local/bin \
     XDG_RUNTIME_DIR=/run \
     PARLEY_BIND=0.0.0.0:7946
 USER 65532:65532
-# Gossip. The overlay's endpoints take a free port each and travel in the gossip.
+# The one port of a node: TCP carries everything, and gossip uses UDP where that passes.
 EXPOSE 7946/tcp 7946/udp
 # Healthy means ready: the agent has joined, or has tried every seed once. --ready exits
 # with 0 or 1 only; Docker reserves 2.

@@ -6,8 +6,10 @@
 #   docker compose exec node1 parley send node3 "hello"
 #   docker compose logs node3
 #
-# The containers publish no ports. One node more: a service like node3 with a volume of its own,
-# its name in the command and the volumes of "identities", and its directory in the Dockerfile.
+# The nodes need only the port 7946 of each other, and publish none.
+#
+# One node more: a service like node3 with a volume of its own, its name in the command and the
+# volumes of "identities", and its directory in the Dockerfile.
 
 x-program: &program
   build: .

@@ -71,8 +71,6 @@ spec:
             - --data-dir=/data/parley
             - --retry-join=parley.$(POD_NAMESPACE).svc
             - --bind=$(POD_IP)
-            - --rep-port=7947
-            - --pull-port=7948
             - --monitor=[::]:7949
             - --log-format=json
           env:
@@ -81,10 +79,8 @@ spec:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: GOMEMLIMIT, value: 900MiB}
           ports:
-            - {name: gossip, containerPort: 7946}
-            - {name: gossip-udp, containerPort: 7946, protocol: UDP}
-            - {name: rep, containerPort: 7947}
-            - {name: pull, containerPort: 7948}
+            - {name: gossip, containerPort: 7946} # all traffic between nodes
+            - {name: gossip-udp, containerPort: 7946, protocol: UDP} # optional
             - {name: monitor, containerPort: 7949}
           startupProbe: # the agent verifies its outbox before it answers
             httpGet: {path: /livez, port: monitor}

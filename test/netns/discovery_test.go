@@ -69,7 +69,7 @@ func serveHeadless(pods []string) error {
 	}))
 }
 
-// The pods have the arguments, identity files and probes of deploy/kubernetes.
+// The pods have the arguments, ports, identity files and probes of deploy/kubernetes.
 func TestFourPodsThatMeetInPairs(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -86,10 +86,12 @@ func TestFourPodsThatMeetInPairs(t *testing.T) {
 		t.Skipf("a process cannot have a resolv.conf of its own here: %v: %s", err, out)
 	}
 	var agents []*harness.Process
+	var machines []*harness.Machine
 	for i, pod := range pods {
 		m := newMachine(t)
 		m.Host, m.Env = pod, append(m.Env, "PARLEY_PROFILE=lan", "GODEBUG=netdns=go")
 		own := strings.NewReplacer("$(POD_NAME)", fmt.Sprint("parley-", i), "$(POD_NAMESPACE)", "shop", "$(POD_IP)", pod.IP, "=/", "="+m.Dir+"/").Replace(manifest)
+		admitOnly(t, pod, manifest)
 		if i < 2 { // one pair uses the SRV records
 			own = strings.Replace(own, "--retry-join=", "--retry-join=dns+srv://_gossip._tcp.", 1)
 		}
@@ -101,6 +103,7 @@ func TestFourPodsThatMeetInPairs(t *testing.T) {
 			args = append(args, arg[1])
 		}
 		agents = append(agents, m.Start("unshare", args...))
+		machines = append(machines, m)
 	}
 	get := browser(t, server)
 	allAnswer := func(path, want string) {
@@ -115,6 +118,17 @@ func TestFourPodsThatMeetInPairs(t *testing.T) {
 	}
 	names.EndOfInput()
 	allAnswer("/metrics", `parley_members{status="alive"} 4`)
+	machines[0].Parley("send", "parley-3", "through the one port").End(0)
+}
+
+// admitOnly closes all TCP ports of a pod that the manifest does not list.
+func admitOnly(t *testing.T, pod *harness.Host, manifest string) {
+	t.Helper()
+	h := &host{Host: pod}
+	for _, port := range regexp.MustCompile(`containerPort: (\d+)\}`).FindAllStringSubmatch(manifest, -1) {
+		h.iptables(t, "-A", "INPUT", "-p", "tcp", "--dport", port[1], "-j", "ACCEPT")
+	}
+	h.iptables(t, "-A", "INPUT", "-i", "eth0", "-p", "tcp", "--syn", "-j", "DROP")
 }
 
 func TestMulticastDiscovery(t *testing.T) {
