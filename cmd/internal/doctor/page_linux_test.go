@@ -48,7 +48,7 @@ func story(t *testing.T) map[string]View {
 		views["well"] = s.examine(1, Query{})
 
 		s.kill(4)
-		s.drop(func(from, to int, port string) bool { return from == 2 && to == 3 && port == "data" })
+		s.drop(func(from, to int, port string) bool { return from == 2 && to == 3 && port == "gossip" })
 		_, err := s.nodes[1].Outbox.Put(s.Context(), "node4", "logs", make([]byte, 60_000), outbox.Options{})
 		s.check(err)
 		work(45)
