@@ -16,6 +16,9 @@ const (
 	// witnesses is how many nodes are asked what the keys are.
 	witnesses = 5
 
+	// leastWitnesses is the number up to which leaves are asked, too. With fewer, one node alone would be a majority.
+	leastWitnesses = 3
+
 	// witnessing is how long they have.
 	witnessing = 3 * time.Second
 
@@ -26,21 +29,39 @@ const (
 	maxAhead = 5 * time.Minute
 )
 
+// leafKnower is a Directory that tells leaves from members; *cluster.Node is one.
+type leafKnower interface{ IsLeaf(name string) bool }
+
+// chooseWitnesses returns some nodes with a mailbox, other than but. Members come before leaves, which may be asleep
+// or on a metered link, and which another leaf reaches only through a home.
+func (k *Keys) chooseWitnesses(but string) []string {
+	var members, leaves []string
+	dir, knowsLeaves := k.dir.(leafKnower)
+	for name, can := range k.dir.Recipients(service) { // in no order
+		switch {
+		case !can || name == but:
+		case knowsLeaves && dir.IsLeaf(name):
+			leaves = append(leaves, name)
+		default:
+			members = append(members, name)
+		}
+	}
+	if len(members) >= leastWitnesses {
+		return members[:min(len(members), witnesses)]
+	}
+	return append(members, leaves[:min(len(leaves), leastWitnesses-len(members))]...)
+}
+
 // witness asks some nodes what their keys are, all but one. The error is that of who did not say, and is still there.
 func (k *Keys) witness(ctx context.Context, but string) (answers []answer, err error) {
 	ctx, cancel := context.WithTimeout(ctx, witnessing)
 	defer cancel()
 	var (
-		mu    sync.Mutex
-		wg    sync.WaitGroup
-		asked int
+		mu sync.Mutex
+		wg sync.WaitGroup
 	)
 	silent := make(map[string]error)
-	for name, can := range k.dir.Recipients(service) { // in no order
-		if !can || name == but || asked == witnesses {
-			continue
-		}
-		asked++
+	for _, name := range k.chooseWitnesses(but) {
 		wg.Go(func() {
 			a, failed := k.ask(ctx, name, call{Op: opFetch})
 			mu.Lock()

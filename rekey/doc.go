@@ -20,4 +20,7 @@
 // A node that was down during a rotation rejoins by its certificate and fetches the keys by
 // itself. Every node needs a Keys, embedded ones too: a live node that does not answer blocks
 // all rotations. Package parley opens one.
+//
+// Leaves take part like members, and may start a rotation. They are asked as witnesses only where
+// there are fewer than three other members.
 package rekey

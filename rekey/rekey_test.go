@@ -41,6 +41,8 @@ type node struct {
 
 	foreign uint64 // packets that it could not read
 
+	fetched int // how often it was asked for its keys
+
 	strict bool // its policy allows nothing
 
 	refuses string // the node that was revoked when the files were read
@@ -90,6 +92,8 @@ func (n *node) Recipients(string) map[string]bool {
 	return out
 }
 
+func (n *node) IsLeaf(name string) bool { return strings.HasPrefix(name, "leaf") }
+
 func (n *node) ReloadIdentity() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -128,6 +132,9 @@ func (n *node) RequestReserved(ctx context.Context, to, _ string, body []byte) (
 	n.mu.Lock()
 	other := n.nodes[to]
 	fn, mute := other.fn, other.mute || other.gone
+	if bytes.Contains(body, []byte(`"fetch"`)) {
+		other.fetched++
+	}
 	if other.gone {
 		n.unaware = false
 	}

@@ -1,0 +1,37 @@
+package rekey_test
+
+import (
+	"testing"
+	"testing/synctest"
+)
+
+func TestLeavesAreWitnessesOnlyForLackOfMembers(t *testing.T) {
+	for _, c := range []struct {
+		members     []string
+		askedLeaves int
+	}{
+		{[]string{"a", "b", "c"}, 0},
+		{[]string{"a", "b"}, 1},
+		{[]string{"a"}, 2},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			leaves := []string{"leaf1", "leaf2", "leaf3", "leaf4", "leaf5", "leaf6"}
+			w := newWorld(t, append(c.members, leaves...)...)
+			if _, err := w.nodes["leaf1"].keys.CatchUp(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			asked := 0
+			for _, name := range leaves {
+				asked += w.nodes[name].fetched
+			}
+			if asked != c.askedLeaves {
+				t.Errorf("beside %v, %d leaves were asked, want %d", c.members, asked, c.askedLeaves)
+			}
+			id, _, err := w.nodes["leaf1"].keys.Rotate(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			w.want(t, []string{id}, append(c.members, leaves...)...)
+		})
+	}
+}
