@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 
 	"github.com/parley-mesh/parley/cluster"
@@ -16,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // leases are the services that other processes offer through the agent. A lease ends with
@@ -33,6 +35,9 @@ type lease struct {
 // Offer makes this node offer o until ctx ends.
 func (a *Agent) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
 	return func(yield func(api.Provider, error) bool) {
+		if o.Shared { // first, so that no peer finds the name before its way
+			defer a.share(o.Endpoint)()
+		}
 		l, err := a.lease(o)
 		if err != nil {
 			yield(api.Provider{}, offerFault(o, err))
@@ -56,6 +61,18 @@ func (a *Agent) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, 
 		}
 	}
 }
+
+// share lets the port of an endpoint be reached through the gossip port, until stop is called.
+func (a *Agent) share(endpoint string) (stop func()) {
+	port, err := strconv.ParseUint(endpoint[strings.LastIndexByte(endpoint, ':')+1:], 10, 16)
+	if err != nil {
+		return func() {} // Advertise rejects it
+	}
+	return a.Cluster.SharePort(uint16(port))
+}
+
+// Router returns the node's ways to other nodes, which the control socket lends to other processes.
+func (a *Agent) Router() underlay.Router { return a.Cluster.Router() }
 
 // lease advertises o, unless another process offers the service on this node.
 func (a *Agent) lease(o api.Offer) (*lease, error) {

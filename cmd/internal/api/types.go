@@ -113,4 +113,5 @@ type Offer struct {
 	Session  string // identifies the process, which may replace its own offers
 	Service  string // the service's name
 	Endpoint string // ":PORT" of the agent's host, or a URL
+	Shared   bool   // it may be reached through the gossip port; never a plain endpoint
 }

@@ -39,6 +39,18 @@ const (
 	// A trace with an owner has paths of its own, because an older agent would ignore the owner.
 	PathTraceOwner  = PathTrace + "/owner"
 	PathDryRunOwner = PathDryRun + "/owner"
+
+	// PathDial connects the caller to a service of a node, and PathAccept passes it the connections that come
+	// to the gossip port for its own port. Both answer 101 with the protocol that follows, or 200 if the caller
+	// is to do without the agent. After 101 the agent waits for one byte, so that no reader of HTTP takes what follows.
+	PathDial   = "/v1/dial"
+	PathAccept = "/v1/accept"
+)
+
+// The protocols after PathDial and PathAccept.
+const (
+	UpgradeDescriptors = "parley-descriptors" // see socket.Pass
+	UpgradeBytes       = "parley-bytes"       // those of one connection, which the agent copies
 )
 
 // Names of query parameters.
@@ -54,6 +66,8 @@ const (
 	ParamError      = "error"
 	ParamService    = "service"
 	ParamEndpoint   = "endpoint"
+	ParamShared     = "shared"
+	ParamPort       = "port"
 	ParamSession    = "session"
 	ParamSeq        = "seq"
 	ParamWatch      = "watch"
@@ -69,8 +83,9 @@ const (
 
 // Names of HTTP headers.
 const (
-	HeaderNode  = "Parley-Node"  // the peer of a stream, or the chosen member of a group
-	HeaderFault = "Parley-Fault" // in the trailer: a Fault, as JSON in quotes
+	HeaderNode   = "Parley-Node"   // the peer of a stream, or the chosen member of a group
+	HeaderRemote = "Parley-Remote" // the address at the other end of a dialed connection
+	HeaderFault  = "Parley-Fault"  // in the trailer: a Fault, as JSON in quotes
 )
 
 // TypeRaw is the content type of a message's body.

@@ -21,6 +21,7 @@ const grace = time.Second
 // concurrently.
 type Client struct {
 	path  string
+	dial  func(context.Context) (net.Conn, error)
 	http  *http.Client
 	grace time.Duration
 }
@@ -29,7 +30,7 @@ type Client struct {
 // first call, and follows a socket that has moved after a logout.
 func New(path string) *Client {
 	dial := socket.Dialer(path)
-	return &Client{path: path, grace: grace, http: &http.Client{Transport: &http.Transport{
+	return &Client{path: path, dial: dial, grace: grace, http: &http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			conn, err := dial(ctx)
 			if err != nil {
@@ -130,9 +131,11 @@ func (c *Client) Lookup(ctx context.Context, node, service string) (at api.Provi
 
 // Offer makes the agent's node offer o until ctx ends.
 func (c *Client) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
-	return streamOf[api.Provider](ctx, c, http.MethodPost, api.PathOffer, url.Values{
-		api.ParamSession: {o.Session}, api.ParamService: {o.Service}, api.ParamEndpoint: {o.Endpoint},
-	})
+	q := url.Values{api.ParamSession: {o.Session}, api.ParamService: {o.Service}, api.ParamEndpoint: {o.Endpoint}}
+	if o.Shared {
+		q.Set(api.ParamShared, "true")
+	}
+	return streamOf[api.Provider](ctx, c, http.MethodPost, api.PathOffer, q)
 }
 
 // Groups lists the members of one group, or of all if group is empty.

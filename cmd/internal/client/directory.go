@@ -40,6 +40,8 @@ type Directory struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
+	shared sync.Map // *sharedListener by port
+
 	mu      sync.Mutex
 	offers  map[string]*offering
 	overdue map[string][]string // by service, from the latest set of providers
@@ -132,7 +134,7 @@ func (d *Directory) Advertise(service, endpoint string) error {
 	go func() { // ended by Withdraw and Close
 		defer d.running.Done()
 		defer close(o.done)
-		d.hold(ctx, api.Offer{Session: d.session, Service: service, Endpoint: endpoint}, first)
+		d.hold(ctx, api.Offer{Session: d.session, Service: service, Endpoint: endpoint, Shared: d.isShared(endpoint)}, first)
 		select {
 		case first <- withdrawn(service): // before the agent had answered
 		default:

@@ -75,6 +75,7 @@ func (c *call) lookup(ctx context.Context) (any, error) {
 // offer ties the offer to the connection, so it is withdrawn even when the client is killed.
 func (c *call) offer(ctx context.Context) (any, error) {
 	o := api.Offer{Session: c.params.Get(api.ParamSession), Service: c.params.Get(api.ParamService), Endpoint: c.params.Get(api.ParamEndpoint)}
+	o.Shared = c.params.Has(api.ParamShared)
 	return streamLines(c, c.agent.Offer(ctx, o))
 }
 

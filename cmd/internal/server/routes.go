@@ -92,6 +92,8 @@ var routes = []route{
 	{method: "GET", local: api.PathProviders, stream: true, joined: true, handle: (*call).providers},
 	{method: "GET", local: api.PathLookup, joined: true, handle: (*call).lookup},
 	{method: "POST", local: api.PathOffer, stream: true, handle: (*call).offer},
+	{method: "POST", local: api.PathDial, stream: true, joined: true, handle: (*call).dial},
+	{method: "POST", local: api.PathAccept, stream: true, handle: (*call).acceptFor},
 	{method: "POST", local: api.PathPipe, stream: true, joined: true, handle: (*call).pipe},
 	{method: "POST", local: api.PathOutbox, message: true, handle: deliverAs(api.KindOutbox)},
 	{method: "GET", local: api.PathOutbox, stream: true, handle: (*call).outboxList},

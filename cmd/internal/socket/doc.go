@@ -4,4 +4,6 @@
 // creates the files again after a logout or a cleaner of /tmp has removed them. A command calls
 // [Choose] to select one of the agents on this machine. It trusts only directories that no other
 // user can write.
+//
+// [Pass] and [Take] hand a TCP connection from one process to the other over such a socket.
 package socket

@@ -1,0 +1,121 @@
+package client
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// Router lets the sockets of this process reach, and be reached by, leaves and nodes with one open port.
+// The agent makes and accepts those connections, and passes them on.
+func (d *Directory) Router() underlay.Router { return router{d} }
+
+type router struct{ d *Directory }
+
+// Dial returns underlay.ErrDirect also if the agent is away, or is of a release that does not dial for others.
+func (r router) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
+	q := url.Values{api.ParamNode: {node}, api.ParamService: {service}, api.ParamEndpoint: {address}}
+	if deadline, ok := ctx.Deadline(); ok {
+		q.Set(api.ParamTimeout, max(time.Until(deadline), 0).String())
+	}
+	if !socket.PassesDescriptors {
+		return r.d.client.dialService(ctx, q, api.UpgradeBytes)
+	}
+	conn, err := r.d.client.dialService(ctx, q, api.UpgradeDescriptors)
+	if errors.Is(err, socket.ErrNoDescriptor) {
+		return r.d.client.dialService(ctx, q, api.UpgradeBytes)
+	}
+	return conn, err
+}
+
+func (c *Client) dialService(ctx context.Context, q url.Values, protocol string) (net.Conn, error) {
+	control, header, err := c.upgrade(ctx, api.PathDial, q, protocol)
+	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeNoReply {
+		return nil, errors.New(f.Message) // the provider's fault, not the agent's
+	}
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return nil, context.Cause(ctx)
+	case err != nil:
+		return nil, underlay.ErrDirect
+	case header.Get("Upgrade") == api.UpgradeBytes:
+		remote, _ := netip.ParseAddrPort(header.Get(api.HeaderRemote))
+		return &copiedConn{control, net.TCPAddrFromAddrPort(remote)}, nil
+	}
+	defer control.Close()
+	defer context.AfterFunc(ctx, func() { _ = control.Close() })()
+	conn, err := socket.Take(control)
+	if err != nil {
+		return nil, fmt.Errorf("taking the connection from the agent at %s: %w", c.path, err)
+	}
+	return conn, nil
+}
+
+// copiedConn is a connection to a peer whose bytes the agent copies.
+type copiedConn struct {
+	*net.UnixConn
+	remote net.Addr
+}
+
+func (c *copiedConn) RemoteAddr() net.Addr { return c.remote }
+
+// errNoUpgrade is the answer of an agent that has no connection to give.
+var errNoUpgrade = errors.New("the agent has answered without an upgrade")
+
+// upgrade makes a call that leaves HTTP; see api.PathDial. ctx bounds only the call.
+//
+// Errors: errNoUpgrade, *api.Fault.
+func (c *Client) upgrade(ctx context.Context, path string, q url.Values, protocol string) (*net.UnixConn, http.Header, error) {
+	control, err := c.dial(ctx)
+	if err != nil {
+		return nil, nil, c.unreachable(ctx, err, "")
+	}
+	stop := context.AfterFunc(ctx, func() { _ = control.Close() })
+	header, err := c.requestUpgrade(ctx, control, path, q, protocol)
+	if !stop() {
+		err = c.unreachable(ctx, ctx.Err(), "")
+	}
+	if err != nil {
+		_ = control.Close()
+		return nil, nil, err
+	}
+	return control.(*net.UnixConn), header, nil
+}
+
+func (c *Client) requestUpgrade(ctx context.Context, control net.Conn, path string, q url.Values, protocol string) (http.Header, error) {
+	req, err := newRequest(ctx, http.MethodPost, path, q, nil)
+	if err != nil {
+		return nil, c.unreachable(ctx, err, "")
+	}
+	req.Header.Set("Connection", "Upgrade")
+	req.Header.Set("Upgrade", protocol)
+	if err := req.Write(control); err != nil {
+		return nil, c.unreachable(ctx, err, "")
+	}
+	resp, err := http.ReadResponse(bufio.NewReader(control), req)
+	if err != nil {
+		return nil, c.unreachable(ctx, err, "")
+	}
+	defer resp.Body.Close()
+	switch resp.StatusCode {
+	case http.StatusSwitchingProtocols:
+	case http.StatusOK:
+		return nil, errNoUpgrade
+	default:
+		return nil, c.fault(resp, "")
+	}
+	if _, err := control.Write([]byte{0}); err != nil {
+		return nil, c.unreachable(ctx, err, "")
+	}
+	return resp.Header, nil
+}

@@ -1,0 +1,116 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
+)
+
+// shareTime is how long Share waits for the agent. Until that has answered, it copies the bytes of connections.
+const shareTime = time.Second
+
+// Share makes the offers at ln's port reachable through the agent's gossip port. Where the system can, the agent
+// passes those connections to the result. Otherwise it connects to ln and copies their bytes.
+func (r router) Share(ln net.Listener) net.Listener {
+	l := &sharedListener{Listener: ln, d: r.d, port: strconv.Itoa(ln.Addr().(*net.TCPAddr).Port), accepted: make(chan accepted)}
+	l.ctx, l.cancel = context.WithCancel(context.Background())
+	r.d.shared.Store(l.port, l)
+	l.running.Go(l.acceptOwn)
+	if socket.PassesDescriptors {
+		answered := make(chan struct{})
+		l.running.Go(func() { l.acceptPassed(sync.OnceFunc(func() { close(answered) })) })
+		select {
+		case <-answered:
+		case <-time.After(shareTime):
+		}
+	}
+	return l
+}
+
+// isShared reports whether an endpoint is at a listener that was given to Share.
+func (d *Directory) isShared(endpoint string) bool {
+	_, shared := d.shared.Load(endpoint[strings.LastIndexByte(endpoint, ':')+1:])
+	return shared
+}
+
+// sharedListener accepts the connections of its own port, and those that the agent passes.
+type sharedListener struct {
+	net.Listener
+	d        *Directory
+	port     string
+	accepted chan accepted
+
+	ctx     context.Context // ends with Close
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+}
+
+type accepted struct {
+	conn net.Conn
+	err  error
+}
+
+// acceptOwn passes errors on too. The caller of Accept pauses after one, and thereby this loop.
+func (l *sharedListener) acceptOwn() {
+	for l.ctx.Err() == nil {
+		l.give(l.Listener.Accept())
+	}
+}
+
+// acceptPassed takes connections from the agent, across its restarts. It returns at Close, or if the agent passes none.
+func (l *sharedListener) acceptPassed(answered func()) {
+	_ = Reconnect(l.ctx, func(connected func()) (again bool, _ error) { // the offer reports an agent that is away
+		control, _, err := l.d.client.upgrade(l.ctx, api.PathAccept, url.Values{api.ParamPort: {l.port}}, api.UpgradeDescriptors)
+		answered()
+		if err != nil {
+			f, ok := errors.AsType[*api.Fault](err)
+			return ok && f.Code == api.CodeUnreachable, nil
+		}
+		connected()
+		defer control.Close()
+		defer context.AfterFunc(l.ctx, func() { _ = control.Close() })()
+		for {
+			conn, err := socket.Take(control)
+			if err != nil {
+				return !errors.Is(err, socket.ErrNoDescriptor), nil
+			}
+			l.give(conn, nil)
+		}
+	})
+}
+
+// give waits for Accept or Close.
+func (l *sharedListener) give(conn net.Conn, err error) {
+	select {
+	case l.accepted <- accepted{conn, err}:
+	case <-l.ctx.Done():
+		if err == nil {
+			_ = conn.Close()
+		}
+	}
+}
+
+func (l *sharedListener) Accept() (net.Conn, error) {
+	select {
+	case a := <-l.accepted:
+		return a.conn, a.err
+	case <-l.ctx.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+func (l *sharedListener) Close() error {
+	l.d.shared.CompareAndDelete(l.port, l)
+	l.cancel()
+	err := l.Listener.Close()
+	l.running.Wait()
+	return err
+}

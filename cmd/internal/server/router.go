@@ -1,0 +1,131 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// These calls lend the node's underlay.Router to the SP sockets of other processes. The agent neither sees their keys nor
+// reads their messages. api.PathDial has the protocol.
+
+// passTime is how long a process may leave its control connection full before a connection for it is dropped.
+const passTime = 10 * time.Second
+
+// dial connects the caller to a service of another node.
+func (c *call) dial(ctx context.Context) (any, error) {
+	router := underlay.RouterOf(c.agent)
+	if router == nil {
+		return struct{}{}, nil
+	}
+	dialing, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	conn, err := router.Dial(dialing, c.to.Node, c.params.Get(api.ParamService), c.params.Get(api.ParamEndpoint))
+	if errors.Is(err, underlay.ErrDirect) {
+		return struct{}{}, nil
+	}
+	if err != nil {
+		return nil, api.NewFault(api.CodeNoReply, "", err.Error(), err)
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+
+	header := http.Header{"Upgrade": {api.UpgradeBytes}, api.HeaderRemote: {conn.RemoteAddr().String()}}
+	if c.r.Header.Get("Upgrade") == api.UpgradeDescriptors && socket.CanPass(conn) {
+		header.Set("Upgrade", api.UpgradeDescriptors)
+		return nil, c.upgrade(ctx, header, func(control net.Conn) {
+			_ = socket.Pass(control, conn) // the caller sees the failure
+		})
+	}
+	return nil, c.upgrade(ctx, header, func(control net.Conn) { underlay.Splice(control, conn, io.Copy) })
+}
+
+// acceptFor passes the caller the connections that come to the gossip port for a port of the caller's, until it hangs up.
+func (c *call) acceptFor(ctx context.Context) (any, error) {
+	router := underlay.RouterOf(c.agent)
+	if router == nil || !socket.PassesDescriptors {
+		return struct{}{}, nil
+	}
+	port, err := strconv.ParseUint(c.params.Get(api.ParamPort), 10, 16)
+	if err != nil || port == 0 {
+		return nil, usage("%.40q is not a port from 1 to 65535", c.params.Get(api.ParamPort))
+	}
+	shared := router.Share(&foreignPort{port: int(port), closed: make(chan struct{})})
+	defer shared.Close()
+	return nil, c.upgrade(ctx, http.Header{"Upgrade": {api.UpgradeDescriptors}}, func(control net.Conn) {
+		c.serving.Go(func() { // ends with control, which upgrade closes
+			_, _ = io.Copy(io.Discard, control)
+			_ = shared.Close()
+		})
+		c.passAll(control, shared)
+	})
+}
+
+// passAll runs until shared is closed.
+func (c *call) passAll(control net.Conn, shared net.Listener) {
+	for failing := false; ; {
+		conn, err := shared.Accept()
+		if err != nil {
+			return
+		}
+		_ = control.SetWriteDeadline(time.Now().Add(passTime))
+		err = socket.Pass(control, conn)
+		_ = conn.Close()
+		if err != nil && !failing {
+			c.log.Warn("dropped a connection for a process that offers a name; it may be stopped or overloaded", "port", c.params.Get(api.ParamPort), "err", err)
+		}
+		failing = err != nil
+	}
+}
+
+// upgrade leaves HTTP, and calls use once the caller has read the response. It closes the connection when use
+// returns or ctx ends.
+func (c *call) upgrade(ctx context.Context, header http.Header, use func(control net.Conn)) error {
+	c.serving.Add(1) // package http does not wait for a hijacked connection
+	defer c.serving.Done()
+	control, buffered, err := http.NewResponseController(c.w).Hijack()
+	if err != nil {
+		return fmt.Errorf("the connection cannot leave HTTP: %w", err)
+	}
+	defer control.Close()
+	defer context.AfterFunc(ctx, func() { _ = control.Close() })()
+	header.Set("Connection", "Upgrade")
+	response := http.Response{StatusCode: http.StatusSwitchingProtocols, ProtoMajor: 1, ProtoMinor: 1, Header: header}
+	if response.Write(buffered) != nil || buffered.Flush() != nil {
+		return nil // the caller is gone
+	}
+	var ready [1]byte
+	if _, err := io.ReadFull(control, ready[:]); err == nil {
+		use(control)
+	}
+	return nil
+}
+
+// foreignPort stands for the listener of another process. It accepts nothing.
+type foreignPort struct {
+	port   int
+	once   sync.Once
+	closed chan struct{}
+}
+
+func (p *foreignPort) Addr() net.Addr { return &net.TCPAddr{Port: p.port} }
+
+func (p *foreignPort) Accept() (net.Conn, error) {
+	<-p.closed
+	return nil, net.ErrClosed
+}
+
+func (p *foreignPort) Close() error {
+	p.once.Do(func() { close(p.closed) })
+	return nil
+}

@@ -1,0 +1,13 @@
+package socket
+
+import (
+	"errors"
+	"net"
+)
+
+// PassesDescriptors says whether this system can give a connection to another process.
+const PassesDescriptors = false
+
+func writeSocket(*net.UnixConn, []byte, *net.TCPConn) error { return errors.ErrUnsupported }
+
+func readSocket(*net.UnixConn, []byte) (net.Conn, error) { return nil, errors.ErrUnsupported }

@@ -1,0 +1,76 @@
+//go:build linux
+
+package netns
+
+import (
+	"strings"
+	"testing"
+)
+
+// openOnly makes the host's firewall drop new connections and datagrams from other hosts, except to these ports.
+func openOnly(t *testing.T, h *host, ports ...string) {
+	t.Helper()
+	rules := []string{"-i lo -j ACCEPT", "-m conntrack --ctstate ESTABLISHED -j ACCEPT"}
+	for _, port := range ports {
+		rules = append(rules, "-p tcp --dport "+port+" -j ACCEPT", "-p udp --dport "+port+" -j ACCEPT")
+	}
+	for _, rule := range append(rules, "-j DROP") {
+		if out, err := h.Command("iptables", strings.Fields("-w -A INPUT "+rule)...).CombinedOutput(); err != nil {
+			t.Skipf("no such firewall here: %v: %s", err, out)
+		}
+	}
+}
+
+// The commands for SP sockets run beside their agents, and still need no port but the agent's.
+func TestSPCommandsBehindFirewalls(t *testing.T) {
+	t.Parallel()
+	for name, open := range map[string][][]string{ // the open ports of each host
+		"one port": {{"7946"}, {"7946"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var agents []*agent
+			hosts := newNetwork(t, len(open))
+			for i, h := range hosts {
+				openOnly(t, h, open[i]...)
+				flags := []string{"--bind", "0.0.0.0:7946"}
+				if i > 0 {
+					flags = append(flags, "--join", hosts[0].IP)
+				}
+				agents = append(agents, h.start(t, h.Name, flags...))
+			}
+			useSPCommands(t, agents)
+		})
+	}
+}
+
+func useSPCommands(t *testing.T, agents []*agent) {
+	const program, bridge = "tcp://127.0.0.1:5555", "tcp://127.0.0.1:7000"
+	for _, a := range agents {
+		a.sees(t, "alive", agents...)
+		a.Parley("sp", "rep", "--listen", "who", "--data", "offered by "+a.Name)
+		a.Parley("sp", "respondent", "--listen", "all", "--data", "answer of "+a.Name)
+		a.Parley("sp", "rep", "--listen", program, "--data", "exposed by "+a.Name)
+		a.Parley("expose", "program", "--pattern", "rep", "--listen", program, "--interval", "100ms").Await("offering")
+	}
+	ask := func(from *agent, address, want string) {
+		t.Helper()
+		if got := from.Parley("sp", "req", "--dial", address, "--data", "?", "--recv-timeout", "1m").End(0); !strings.Contains(got, want) {
+			t.Errorf("%s asked %s and got %q, want %q", from.Name, address, got, want)
+		}
+	}
+	for _, from := range agents {
+		for _, to := range agents {
+			ask(from, "parley://"+to.Name+"/who", "offered by "+to.Name)
+			ask(from, "parley://"+to.Name+"/program", "exposed by "+to.Name)
+			b := from.Parley("bridge", "--pattern", "rep", "--listen", bridge, "--to", "parley://"+to.Name+"/who")
+			b.Await(bridge)
+			ask(from, bridge, "offered by "+to.Name)
+			b.Kill()
+		}
+		answers := from.Parley("survey", "all", "?").End(0)
+		if got := strings.Count(answers, "answer of"); got != len(agents) {
+			t.Errorf("the survey of %s has %d answers:\n%s", from.Name, got, answers)
+		}
+	}
+}
