@@ -74,7 +74,7 @@ func (n *Node) spreadCertificate() {
 
 // sendCertificate sends the certificate to r, if the node uses short seals.
 func (n *Node) sendCertificate(r *roster.Record) {
-	if p := n.certificatePacket.Load(); p != nil {
+	if p := n.certificatePacket.Load(); p != nil && !r.Leaf { // a home sends it with the record
 		_ = n.sendPacket(r, p.frame)
 	}
 }

@@ -46,10 +46,11 @@ type Config struct {
 	Bind string
 
 	// Advertise is the address that peers dial, "host" or "host:port". Start resolves a host name once. Set it
-	// behind NAT and on hosts with several networks.
+	// on hosts with several networks, and where a router or a container publishes the gossip port.
 	//
 	// The default is Bind. For all interfaces it is the source address of the default route. Without such a route it
 	// is the first address of an interface that is up, private before public and IPv4 before IPv6.
+	// When the host loses such an address, the node takes its new one.
 	Advertise string
 
 	// Profile fits the timing to the network. Default LAN.
@@ -108,6 +109,14 @@ type Config struct {
 	// Gossip goes to 64 new observers of one name in a burst, then to two a second. Further observers
 	// work, but see changes only at their next state exchange.
 	Observer bool
+
+	// Leaf says whether the node is a leaf: a member that cannot be dialed, as behind NAT, and that keeps connections to
+	// two other members, its homes. By default a seed dials back at the join. If that fails, a node with Security
+	// becomes a leaf until it can be dialed, and the join of any other fails with a [*DialBackError].
+	Leaf LeafMode
+
+	// MaxLeaves limits the leaves that this node is a home to. Default 1024; negative: none.
+	MaxLeaves int
 
 	// Logger receives the lines of the node and of memberlist. It is never called under a lock of the node. While it
 	// blocks, up to 4,096 lines wait; more are dropped and counted. Default slog.Default().
@@ -201,6 +210,13 @@ func (c Config) check() (*settings, error) {
 	if c.MaxMembers < 0 || c.MaxMembers == 1 {
 		return fault("MaxMembers", fmt.Errorf("is %d; a cluster needs at least 2", c.MaxMembers))
 	}
+	if c.Leaf > LeafNever {
+		return fault("Leaf", fmt.Errorf("is %d; allowed are LeafAuto, LeafAlways and LeafNever", c.Leaf))
+	}
+	if c.Leaf == LeafAlways && s.identity == nil {
+		return fault("Leaf", fmt.Errorf("%w; %s", ErrLeafNeedsIdentity, adviceIdentity))
+	}
+	s.MaxLeaves = cmp.Or(c.MaxLeaves, DefaultMaxLeaves)
 	s.MaxMembers = cmp.Or(c.MaxMembers, DefaultMaxMembers)
 	if s.bind, err = seeds.ParseHostPort(cmp.Or(c.Bind, "127.0.0.1"), DefaultPort); err != nil {
 		return fault("Bind", addressError(c.Bind, err))
@@ -215,6 +231,7 @@ func (c Config) check() (*settings, error) {
 	}
 	// Start sets the epoch; none has a longer encoding.
 	s.metadata = codec.Metadata{Name: s.Name, Instance: wire.NewInstance(), Epoch: maxEpoch, Observer: c.Observer, Tags: s.Tags, Services: map[string]string{}}
+	s.metadata.Leaf = c.Leaf == LeafAlways
 	if _, err := s.metadata.Append(nil); err != nil {
 		return fault("Tags", err)
 	}
@@ -240,6 +257,9 @@ func (s *settings) addresses(ctx context.Context) (bind, advertise netip.AddrPor
 		return bind, advertise, "", &ConfigError{Field: "Bind", Err: err}
 	}
 	bind = netip.AddrPortFrom(ips[0], uint16(s.bind.Port))
+	if host, simulated := s.hooks.network.(underlay.Host); simulated && s.advertise.Host == "" && bind.Addr().IsUnspecified() {
+		return bind, netip.AddrPortFrom(host.Addr(), 0), seeds.DefaultRoute, nil
+	}
 	if s.advertise.Host == "" {
 		ip, guess := seeds.AdvertiseAddr(bind.Addr())
 		return bind, netip.AddrPortFrom(ip, 0), guess, nil

@@ -59,7 +59,7 @@ func (n *Node) resolveConflicts(ctx context.Context) error {
 		if other.Outranks(n.record(n.key)) {
 			timeout = n.settings.profile.dial // if it is only slow, it would lose its name
 		}
-		running := other.Alive() && !n.isSelf(other.Addr) && n.checkLiveness(ctx, other, timeout)
+		running := other.Alive() && (other.Leaf || !n.isSelf(other.Addr)) && n.checkLiveness(ctx, other, timeout)
 		if ctx.Err() != nil {
 			return context.Cause(ctx) // watchConflicts will decide
 		}

@@ -19,17 +19,17 @@ func onDemand(c *Config) { c.FetchOnDemand = true }
 // further is a service of advertiseMany(20) that does not fit the metadata, at port 20019.
 const further = "name-0019/pub"
 
-// follower records the sets of Providers, each as "node1:4000 node2:4001".
-type follower struct {
+// providerLog records the sets of Providers, each as "node1:4000 node2:4001".
+type providerLog struct {
 	stop func()
 	mu   sync.Mutex
 	sets []string
 }
 
-func follow(t *testing.T, n *Node, service string) *follower {
+func follow(t *testing.T, n *Node, service string) *providerLog {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	f := &follower{stop: func() { cancel(); running.Wait() }}
+	f := &providerLog{stop: func() { cancel(); running.Wait() }}
 	running.Go(func() {
 		for set := range n.Providers(ctx, service) {
 			var all []string
@@ -47,7 +47,7 @@ func follow(t *testing.T, n *Node, service string) *follower {
 }
 
 // expect lets some time pass, checks the latest set, and returns all sets so far.
-func (f *follower) expect(t *testing.T, after time.Duration, want string) []string {
+func (f *providerLog) expect(t *testing.T, after time.Duration, want string) []string {
 	t.Helper()
 	time.Sleep(after)
 	synctest.Wait()
@@ -128,7 +128,7 @@ func TestOnlyFollowersFetch(t *testing.T) {
 	}
 }
 
-// The owner has no filter, so a fetch begins. The follower need not wait for it.
+// The owner has no filter, so a fetch begins. The providerLog need not wait for it.
 func TestWithdrawalFromMetadataNeedsNoFetch(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		owner, n := start(t, "owner"), start(t, "node", onDemand)

@@ -49,8 +49,8 @@ var (
 	// ErrSelf means that a seed is this node itself.
 	ErrSelf = seeds.ErrSelf
 
-	// ErrUnreachableFrom says that this node advertises a loopback address, so
-	// a seed on another host could never answer it.
+	// ErrUnreachableFrom says that a seed cannot dial this node, which does not become a leaf either: it advertises
+	// a loopback address, or see DialBackError.
 	ErrUnreachableFrom = errors.New("cannot reach this node")
 
 	// ErrGossipBusy means that the cluster's gossip budget is spent; see GossipBusyError.

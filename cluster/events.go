@@ -131,7 +131,7 @@ func (n *Node) logEvent(kind EventType, r *roster.Record) {
 	case r.Key == n.key:
 	case kind == EventJoined:
 		line(slog.LevelInfo, "member joined")
-		if r.Addr.Addr().IsLoopback() && !n.transport.Advertise.Addr().IsLoopback() {
+		if r.Addr.Addr().IsLoopback() && !r.Leaf && !n.transport.Advertise.Addr().IsLoopback() {
 			line(slog.LevelWarn, "member advertises a loopback address, which only its own host can reach")
 		}
 	case kind == EventLeft:

@@ -34,7 +34,7 @@ func (n *Node) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	if err == nil {
 		// memberlist replies first, then merges, then closes the connection.
 		c.AwaitClose(n.settings.profile.retryDial)
-		if n.selfExchanges.Load() != withSelf && n.members.Load() < 2 {
+		if n.selfExchanges.Load() != withSelf && n.isAlone() {
 			return ErrSelf // addr is an alias, such as a forwarded port
 		}
 		return nil
@@ -69,6 +69,9 @@ func (n *Node) localState() []byte {
 	n.mu.RLock()
 	records := []*roster.Record{n.table.Get(n.key)}
 	for r := range n.table.Listed() {
+		if r.Leaf {
+			continue // homes tell of them, and earlier releases would reject their records
+		}
 		if r.Status == roster.Left {
 			left = append(left, r)
 		} else if s.Signed && r.Alive() && r.Key != n.key && r.Stamp > n.table.InMemberlist[r.Key] {

@@ -16,7 +16,7 @@ type fetchCost struct{ queries, answered, bytes int }
 // the next node offers.
 func measureFetching(t *testing.T, size, services int, options ...option) (started, changed, idle fetchCost) {
 	var nodes []*Node
-	var followers []*follower
+	var followers []*providerLog
 	serviceOf := func(node, i int) string { return fmt.Sprintf("n%04d-%03d/pub", node, i) }
 	var before fetchCost
 	after := func(d time.Duration) fetchCost {

@@ -3,9 +3,11 @@ package cluster
 import (
 	"context"
 	"encoding/binary"
+	"net"
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
@@ -46,6 +48,8 @@ func (n *Node) handleFrame(frame []byte) {
 		n.handleQuery(wire.CutSized(payload))
 	case wire.FrameAnswer:
 		n.handleAnswer(payload)
+	case wire.FrameCall:
+		n.handleCall(payload)
 	default:
 		n.count(&n.stats.Malformed)
 	}
@@ -53,14 +57,25 @@ func (n *Node) handleFrame(frame []byte) {
 
 // sendPacket sends a frame in one packet, which may get lost. It does not wait.
 func (n *Node) sendPacket(r *roster.Record, frame []byte) error {
+	if r.Leaf || n.isLeaf() {
+		return n.sendByHome(r, frame)
+	}
 	to := &memberlist.Node{Name: r.Key, Addr: r.Addr.Addr().AsSlice(), Port: r.Addr.Port()}
 	return n.ml.SendBestEffort(to, frame)
 }
 
 // sendStream writes a frame over a new connection, which ends with ctx.
 func (n *Node) sendStream(ctx context.Context, r *roster.Record, frame []byte) error {
-	c, end := n.transport.Begin(ctx)
+	c, end := n.transport.Begin(n.withDialOf(ctx, r))
 	defer end()
 	to := &memberlist.Node{Name: c.Name, Addr: r.Addr.Addr().AsSlice(), Port: r.Addr.Port()}
 	return n.explainHandshake(n.ml.SendReliable(to, frame))
+}
+
+// withDialOf returns a context whose streams reach r also if it is a leaf.
+func (n *Node) withDialOf(ctx context.Context, r *roster.Record) context.Context {
+	if !r.Leaf {
+		return ctx
+	}
+	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return n.dialLeaf(ctx, r, 0) })
 }

@@ -33,6 +33,9 @@ func (n *Node) sayGoodbye(ctx context.Context) bool {
 		n.log.Error("cannot sign the goodbye; the members will list this node as failed", "err", err)
 	}
 	n.mu.Unlock()
+	if n.isLeaf() {
+		return n.sayGoodbyeToHomes(ctx)
+	}
 	goodbye := wire.Goodbye(n.name, n.instance)
 	if n.identity != nil {
 		goodbye = wire.Frame(wire.FrameRecord, n.record(n.key).Raw)
@@ -42,7 +45,7 @@ func (n *Node) sayGoodbye(ctx context.Context) bool {
 		return true
 	}
 	for i, r := range peers {
-		if i < hastyGoodbyes || ctx.Err() == nil {
+		if !r.Leaf && (i < hastyGoodbyes || ctx.Err() == nil) { // homes tell the leaves
 			_ = n.sendPacket(r, goodbye)
 		}
 	}

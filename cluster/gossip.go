@@ -67,9 +67,9 @@ func (g *gossip) perPacket(size int) int {
 	return max(1, g.packet/(size+wire.FrameHeader+messageHeader))
 }
 
-// enqueue queues payload if the budget and the queue allow. A relay is never rejected: it takes what is left of the
-// budget, and in a full queue it replaces the message transmitted most often.
-func (g *gossip) enqueue(payload []byte, relay bool, now time.Time) (dropped bool, busy *GossipBusyError) {
+// enqueue charges payload to the budget and, if transmit is set, queues it. A relay is never rejected: it takes what
+// is left of the budget, and in a full queue it replaces the message transmitted most often.
+func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (dropped bool, busy *GossipBusyError) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	members, full := g.queue.NumNodes(), g.queue.NumQueued() >= gossipQueue
@@ -84,7 +84,11 @@ func (g *gossip) enqueue(payload []byte, relay bool, now time.Time) (dropped boo
 		wait := max(time.Millisecond, time.Duration(missing/rate*float64(time.Second)))
 		return false, &GossipBusyError{Size: len(payload), Rate: rate / cost, Members: members, RetryAfter: wait}
 	}
-	if g.tokens = max(0, g.tokens-cost); full {
+	g.tokens = max(0, g.tokens-cost)
+	if !transmit {
+		return false, nil
+	}
+	if full {
 		g.queue.Prune(gossipQueue - 1)
 	}
 	g.queue.QueueBroadcast(frame(wire.Frame(wire.FrameGossip, payload)))
@@ -118,13 +122,20 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 		return fmt.Errorf("cluster: gossip: %w", ErrEmpty)
 	case len(payload) > g.limit():
 		return fmt.Errorf("cluster: gossip: %w", &codec.LimitError{What: "gossip payload", Size: len(payload), Limit: g.limit()})
-	case n.members.Load() < 2:
+	case n.isAlone():
 		n.count(&n.stats.GossipAlone)
 		return nil
 	}
-	dropped, busy := g.enqueue(payload, relay, time.Now())
+	dropped, busy := g.enqueue(payload, relay, !n.isLeaf() && n.members.Load() > 1, time.Now())
 	if busy != nil {
 		return n.counted(&n.stats.GossipBusy, busy)
+	}
+	if !relay {
+		n.gossipToHomes(wire.Frame(wire.FrameGossip, payload))
+	}
+	if missed := n.gossipToGuests(wire.Frame(wire.FrameGossip, payload)); missed > 0 {
+		n.count(&n.stats.GossipDropped)
+		n.quiet.Warn("gossip not passed on to some leaves: their connections are full", "leaves", missed)
 	}
 	if dropped {
 		n.count(&n.stats.GossipDropped)

@@ -119,7 +119,7 @@ func TestGossipBudget(t *testing.T) {
 	now := time.Now()
 	payload := make([]byte, 200-wire.FrameHeader)
 	send := func(relay bool) *GossipBusyError {
-		_, busy := g.enqueue(payload, relay, now)
+		_, busy := g.enqueue(payload, relay, true, now)
 		return busy
 	}
 	burst := 0
@@ -167,7 +167,7 @@ func TestGossipQueueIsBounded(t *testing.T) {
 	now := time.Now()
 	dropped := 0
 	for range gossipQueue + 100 {
-		if cut, _ := g.enqueue([]byte("relayed"), true, now); cut {
+		if cut, _ := g.enqueue([]byte("relayed"), true, true, now); cut {
 			dropped++
 		}
 	}
@@ -175,7 +175,7 @@ func TestGossipQueueIsBounded(t *testing.T) {
 		t.Errorf("%d queued, %d dropped", queued, dropped)
 	}
 	now = now.Add(time.Hour)
-	if _, busy := g.enqueue([]byte("own"), false, now); busy == nil || busy.RetryAfter <= 0 {
+	if _, busy := g.enqueue([]byte("own"), false, true, now); busy == nil || busy.RetryAfter <= 0 {
 		t.Errorf("an own message in a full queue: %v", busy)
 	}
 }

@@ -158,7 +158,7 @@ func (n *Node) prepareJoin(seeds []string) ([]seed, error) {
 // ErrRefused do not: a seed that is starting or leaving causes them.
 func permanent(err error) bool {
 	_, certificate := errors.AsType[*CertificateError](err)
-	return certificate || errors.Is(err, ErrKeyMismatch) || errors.Is(err, ErrUnreachableFrom)
+	return certificate || errors.Is(err, ErrNeedsUpgrade) || errors.Is(err, ErrKeyMismatch) || errors.Is(err, ErrUnreachableFrom)
 }
 
 func (n *Node) join(ctx context.Context, seeds []seed) (joined int, err error) {
@@ -180,7 +180,7 @@ func (n *Node) join(ctx context.Context, seeds []seed) (joined int, err error) {
 	var failed []*SeedError
 	for i, s := range seeds {
 		err := errs[i]
-		if err == nil && n.members.Load() < 2 {
+		if err == nil && n.isAlone() {
 			err = ErrRefused // the seed answered and is not listed
 		}
 		if err == nil {
@@ -270,7 +270,7 @@ func (n *Node) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan s
 	}
 	pause := await.Backoff{Min: n.settings.profile.rejoinMin / 4, Max: n.settings.profile.rejoinMax}
 	for retry := 0; ; retry++ {
-		err := n.exchange(ctx, addr)
+		err := n.joinAt(ctx, addr)
 		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !pause.Sleep(ctx) {
 			return err
 		}

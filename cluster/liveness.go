@@ -52,7 +52,7 @@ type checkKey struct {
 // startChecks reports whether the instance gets liveness checks from now on. Only the newest instance of a name does,
 // so a restart causes none. n.mu is held.
 func (n *Node) startChecks(r *roster.Record) bool {
-	if r.Observer || n.isReplaced(r) {
+	if r.Observer || n.isReplaced(r) || n.isVouchedFor(r) {
 		return false
 	}
 	key := checkKey{r.Name, n.table.Get(r.Key).Alive()}
@@ -127,7 +127,10 @@ func (n *Node) checkLiveness(ctx context.Context, r *roster.Record, timeout time
 	for deadline := time.Now().Add(timeout); ; {
 		if n.record(r.Key).Alive() || n.limiter.Allow("check "+r.Name, rate) {
 			n.count(&n.stats.Asked)
-			err := n.transport.Ping(ctx, r.Addr, r.Name, r.Key, time.Until(deadline))
+			if known := n.record(r.Key); known != nil && known.Stamp >= r.Stamp {
+				r = known // it may have moved
+			}
+			err := n.transport.Ping(n.withDialOf(ctx, r), r.Addr, r.Name, r.Key, time.Until(deadline))
 			if err == nil || err == mlnet.ErrOtherInstance || sockerr.Refused(err) {
 				return err == nil
 			}
@@ -174,11 +177,7 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
-	if ownName && r.Outranks(cmp.Or(n.conflicts.highest, n.table.Get(n.key))) {
-		n.conflicts.highest = r
-		n.conflicts.seen.Ring()
-	}
+	ownName := n.noteOwnName(r)
 	switch known := n.table.Get(r.Key); {
 	case known.Alive(), known != nil && r.Leaving:
 		n.apply(r)
@@ -191,6 +190,17 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 		n.startChecks(r) // the record alone could be a replay
 	}
 	return r
+}
+
+// noteOwnName reports whether a signed record is of another instance of this node's name, and remembers the highest.
+// n.mu is held.
+func (n *Node) noteOwnName(r *roster.Record) bool {
+	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
+	if ownName && r.Outranks(cmp.Or(n.conflicts.highest, n.table.Get(n.key))) {
+		n.conflicts.highest = r
+		n.conflicts.seen.Ring()
+	}
+	return ownName
 }
 
 // handleCheck answers the signed packet that nodes of the first release send as their liveness check.

@@ -84,7 +84,7 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 	if late := a.lateAck.Load(); late != nil && time.Since(*late) < logInterval && strings.Contains(text, blamesNetwork) {
 		return len(p), nil // UDP works, and is only slow
 	}
-	if strings.HasSuffix(text, mlnet.ErrLinkFull.Error()) {
+	if strings.HasSuffix(text, mlnet.ErrLinkFull.Error()) || strings.HasSuffix(text, mlnet.ErrLeaf.Error()) {
 		level = slog.LevelDebug
 	}
 	text = strings.Replace(text, blamesNetwork, blamesKeys, 1)

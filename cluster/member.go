@@ -44,6 +44,8 @@ type Member struct {
 	Instance uint64              // random; identifies one run of the node
 	Epoch    uint64              // higher for each new instance
 	Observer bool
+	Leaf     bool      // it cannot be dialed; Addr and the hosts of its services are those of its own network
+	Homes    []string  // of a leaf: the members that it keeps connections to, sorted
 	OnePort  bool      // its release takes all traffic at the gossip port, and knows leaves
 	Since    time.Time // when Status began, by the local clock
 }
@@ -61,6 +63,8 @@ func newMember(r *roster.Record) Member {
 		Instance: r.Instance,
 		Epoch:    r.Epoch,
 		Observer: r.Observer,
+		Leaf:     r.Leaf,
+		Homes:    slices.Clone(r.Stay.Homes),
 		OnePort:  wire.HasOnePort(r.Instance),
 		Since:    r.Since,
 	}

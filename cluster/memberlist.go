@@ -45,7 +45,7 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 		err = n.admit(d.admitted)
 		n.tellRejected(d.admitted, err)
 	}
-	if err != nil && err != errDeparted && !isUnknownCertificate(err) {
+	if err != nil && err != errDeparted && err != errLeafRecord && !isUnknownCertificate(err) {
 		n.quiet.Warn("rejected a member", "peer", fmt.Sprintf("%.80q", peer.Name), "addr", peerAddr(peer).String(), "err", err)
 	}
 	return err
@@ -55,7 +55,7 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 func (n *Node) parseAlive(peer *memberlist.Node) (*roster.Record, error) {
 	addr, rejected := peerAddr(peer), &n.stats.Rejected
 	r, err := n.record(peer.Name), error(nil) // most messages repeat the stored record
-	if unchanged := r.Alive() && r.Addr == addr && bytes.Equal(r.Raw, peer.Meta); !unchanged {
+	if unchanged := r.Alive() && r.FirstAddr == addr && bytes.Equal(r.Raw, peer.Meta); !unchanged {
 		r, err = n.parseRecord(peer.Meta, addr) // signed.go, for unsigned records too
 	}
 	switch {
@@ -63,8 +63,8 @@ func (n *Node) parseAlive(peer *memberlist.Node) (*roster.Record, error) {
 		return nil, err
 	case r.Key != peer.Name:
 		return nil, n.counted(&rejected.Name, fmt.Errorf("metadata is that of %s", r.Key))
-	case r.Addr != addr:
-		return nil, n.counted(&rejected.Address, fmt.Errorf("the gossiped address %v differs from the signed one, %v", addr, r.Addr))
+	case r.FirstAddr != addr:
+		return nil, n.counted(&rejected.Address, fmt.Errorf("the gossiped address %v differs from the signed one, %v", addr, r.FirstAddr))
 	case peer.PCur != memberlistProtocol || peer.PMin > peer.PCur || peer.PMax < peer.PCur || peer.DMin != 0 || peer.DCur != 0:
 		return nil, n.counted(&rejected.Protocol, fmt.Errorf("memberlist protocol %d (%d to %d), delegate protocol %d (%d to %d)",
 			peer.PCur, peer.PMin, peer.PMax, peer.DCur, peer.DMin, peer.DMax))
@@ -88,6 +88,9 @@ func (n *Node) admit(r *roster.Record) error {
 	defer n.mu.Unlock()
 	n.tune() // a change of n.overloaded can be applied only under the node lock
 	known, rejected := n.table.Get(r.Key), &n.stats.Rejected
+	if n.isVouchedFor(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
+		return errLeafRecord
+	}
 	if known != nil && r.Leaving {
 		n.apply(r)
 	}
@@ -107,10 +110,11 @@ func (n *Node) admit(r *roster.Record) error {
 }
 
 var (
-	errDeparted  = errors.New("the instance has left")
-	errStale     = errors.New("a newer instance of the node is known")
-	errFull      = errors.New("the member limit is reached")
-	errInstances = errors.New("the name has too many live or recent instances")
+	errDeparted   = errors.New("the instance has left")
+	errLeafRecord = errors.New("memberlist has nothing to do with leaves")
+	errStale      = errors.New("a newer instance of the node is known")
+	errFull       = errors.New("the member limit is reached")
+	errInstances  = errors.New("the name has too many live or recent instances")
 )
 
 // instanceRate limits the new instances of one name, and separately its new observers. memberlist keeps a dead
@@ -127,7 +131,7 @@ func (n *Node) isStale(r *roster.Record) bool {
 
 // tellRejected sends an instance the reason why admit rejected it, where that helps.
 func (n *Node) tellRejected(r *roster.Record, err error) {
-	if err == nil || err == errDeparted || !n.limiter.Allow("rejected "+r.Name, replyRate) {
+	if err == nil || err == errDeparted || err == errLeafRecord || !n.limiter.Allow("rejected "+r.Name, replyRate) {
 		return
 	}
 	switch current := n.current(r.Name); {
@@ -165,7 +169,8 @@ func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 
 // apply combines a peer's valid record with what is known about the instance, and stores the result. n.mu is held.
 func (n *Node) apply(r *roster.Record) {
-	switch known := n.table.Get(r.Key); {
+	known := n.table.Get(r.Key)
+	switch {
 	case known == nil: // its first record
 	case known.Status == roster.Left, r.Contradicts(known):
 		return // only a new instance can come back or move
@@ -190,6 +195,12 @@ func (n *Node) apply(r *roster.Record) {
 		r = n.withInvalidCertificate(r, err)
 	}
 	n.store(r)
+	if n.isVouchedFor(r) {
+		n.stopChecks(r)
+		n.failUnlessVouched(r.Key)
+	} else if known != nil && known.Leaf {
+		n.checkOrFail(r.Key)
+	}
 	if r.Alive() && r.Name == n.name {
 		n.conflicts.seen.Ring()
 	}
@@ -198,11 +209,18 @@ func (n *Node) apply(r *roster.Record) {
 // store puts a record into the table. If its name then stands for another record, store emits the event and wakes
 // the watchers. Every change of the member list, expiry aside, passes through here. n.mu is held.
 func (n *Node) store(r *roster.Record) {
+	previous := n.table.Get(r.Key)
 	before, after := n.table.Put(r)
+	n.tellGuests(previous, r)
+	n.updateWatch(r)
+	n.closeStranded(previous, r)
+	if n.self.Leaf && r.Status == roster.Left {
+		trySend(n.homes.wake, struct{}{}) // it may be a home
+	}
 	if r.Observer && !r.Alive() && r.Key != n.key {
 		n.table.Remove(r.Key)
 	}
-	n.members.Store(int64(n.table.Live))
+	n.countMembers()
 	n.generation.Add(1)
 	if before == after {
 		return
@@ -228,6 +246,15 @@ func (n *Node) store(r *roster.Record) {
 	}
 }
 
+// countMembers updates the counts that need no lock. n.mu is held.
+func (n *Node) countMembers() {
+	n.members.Store(int64(max(n.table.Gossiping(), 1)))
+	n.alive.Store(int64(n.table.Live))
+}
+
+// isAlone reports whether no other instance is alive.
+func (n *Node) isAlone() bool { return n.alive.Load() < 2 }
+
 // NotifyLeave is memberlist's verdict that an instance is gone, after a goodbye and after a crash alike. A goodbye
 // has already changed the record, or will correct it. So a live instance has failed, unless it passes liveness checks.
 func (d *delegate) NotifyLeave(peer *memberlist.Node) {
@@ -241,14 +268,14 @@ func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 
 // checkOrFail starts the liveness checks of a live peer that memberlist does not hold, or else fails it. n.mu is held.
 func (n *Node) checkOrFail(key string) {
-	if r := n.table.Get(key); r.Alive() && key != n.key && !n.table.MemberlistHolds(key) && !n.startChecks(r) {
+	if r := n.table.Get(key); r.Alive() && key != n.key && !n.isVouchedFor(r) && !n.table.MemberlistHolds(key) && !n.startChecks(r) {
 		n.markFailed(key)
 	}
 }
 
 // markFailed lists a live instance as failed, unless memberlist holds it alive. n.mu is held.
 func (n *Node) markFailed(key string) {
-	if r := n.table.Get(key); r.Alive() && !n.table.MemberlistHolds(key) {
+	if r := n.table.Get(key); r.Alive() && (n.isVouchedFor(r) || !n.table.MemberlistHolds(key)) {
 		n.store(r.With(roster.Failed))
 		n.wakeRejoin()
 	}

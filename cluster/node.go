@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/ports"
@@ -75,8 +76,28 @@ type Node struct {
 	subscribers  map[*subscription]struct{}
 	watchers     map[*watcher]struct{}
 
+	// Leaves and homes; reach.go is the map. mu guards this block, too.
+	reach     reachState
+	homes     homes
+	guests    guests
+	splices   splices
+	sources   []*source
+	watches   map[string]*homeWatch // by the home's key
+	unvouched map[string]int        // the instances in their grace time, and how many steps of it have passed
+	failing   bool                  // failUnvouched runs
+
+	// Connections of mailboxes and sockets.
+	ports     ports.Table
+	conns     conns.Open
+	expected  conns.Expected
+	callsSeen callsSeen
+	callBacks chan struct{} // a token for each that is being dialed
+	guards    sync.Map      // func() error by *tether.Conn
+	moved     await.Bell
+
 	// Views of the table that need no lock.
-	members    atomic.Int64  // live instances
+	members    atomic.Int64  // live instances that gossip
+	alive      atomic.Int64  // those and the leaves
 	generation atomic.Uint64 // see Generation
 	changed    await.Bell    // see GroupsChanged
 
@@ -104,8 +125,6 @@ type Node struct {
 	fetcher      *servicesync.Fetcher
 	requestsSent atomic.Uint64
 	limiter      pace.Limiter // all rate limits; a key begins with its purpose
-
-	ports ports.Table // see oneport.go
 
 	offeredOpenly atomic.Bool // see warnOfKeyAlone
 
@@ -149,6 +168,10 @@ func Start(cfg Config) (*Node, error) {
 	n.spawn(n.watchLoad)
 	if n.identity != nil {
 		n.spawn(n.watchIdentity)
+		n.spawn(n.keepHomes)
+	}
+	if guess != "" {
+		n.spawn(n.watchAddress)
 	}
 	return n, nil
 }
@@ -174,6 +197,14 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 		conflicts:    conflicts{resolving: make(chan struct{}, 1), resolved: make(map[string]uint64)},
 		checkSlots:   make(chan struct{}, maxChecks),
 	}
+	n.homes = homes{tried: make(map[string]*trial), places: make(map[string]place), wake: make(chan struct{}, 1)}
+	n.guests = guests{byKey: make(map[string]*follower), watchers: make(map[string]*follower)}
+	n.splices.byName = make(map[string]int)
+	n.watches, n.unvouched = make(map[string]*homeWatch), make(map[string]int)
+	n.callBacks = make(chan struct{}, maxCallBacks)
+	if s.Leaf == LeafAlways {
+		n.reach.reason = "it is configured to be one"
+	}
 	n.key = roster.Key(n.name, n.instance)
 	n.table = roster.NewTable(n.key, s.MaxMembers)
 	n.self = s.metadata
@@ -194,11 +225,13 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		Advertise: advertise, Label: s.Cluster, StreamTimeout: n.config.TCPTimeout, Log: n.log,
 		Name: n.key, ProbeTimeout: n.config.ProbeInterval - n.config.ProbeTimeout, Patience: n.patience,
 		AckTimeout: n.config.ProbeTimeout, OnLateAck: n.noteLateAck,
-		IsMember: n.isMember, OnReject: n.noteRejection, OnPreamble: n.handlePreamble, Network: s.hooks.network,
+		IsMember: n.isMember, OnReject: n.noteRejection, Network: s.hooks.network,
+		OnPreamble: n.handlePreamble, OnTether: n.serveTether, Locate: n.locate,
 	})
 	if err != nil {
 		return err
 	}
+	n.transport.Leaf.Store(n.self.Leaf)
 	if err := n.fitSelf(func(*codec.Metadata) {}); err != nil { // no lock: n is not shared yet
 		_ = n.transport.Shutdown()
 		return &ConfigError{Field: "Tags", Err: err}
@@ -224,6 +257,8 @@ func (n *Node) logStart(guess string) {
 	}
 	loopback := advertise.Addr().IsLoopback()
 	switch {
+	case n.isLeaf():
+		log.Info("this node is a leaf: " + n.reach.reason)
 	case guess != "" && loopback:
 		log.Warn("other hosts cannot reach this node: "+guess+"; set the address to advertise", "advertise", advertise.String())
 	case guess != "":
@@ -252,8 +287,8 @@ func (n *Node) Keys() *Keyring { return n.settings.keys }
 // IsObserver reports whether the node was started with Config.Observer.
 func (n *Node) IsObserver() bool { return n.settings.Observer }
 
-// Addr returns the advertised gossip address as ip:port.
-func (n *Node) Addr() string { return n.transport.Advertise.String() }
+// Addr returns the advertised gossip address as ip:port. It changes if the host loses an address that was guessed.
+func (n *Node) Addr() string { return n.address().String() }
 
 // BindHost returns the IP address, or wildcard, on which the node's services should listen.
 func (n *Node) BindHost() string { return n.transport.Bound.Addr().String() }
@@ -286,7 +321,7 @@ func (n *Node) closedError(op string) error {
 // isSelf reports whether addr is where this node listens.
 func (n *Node) isSelf(addr netip.AddrPort) bool {
 	bound := n.transport.Bound
-	if addr == n.transport.Advertise || addr == bound {
+	if addr == n.address() || addr == bound {
 		return true
 	}
 	return bound.Addr().IsUnspecified() && addr.Port() == bound.Port() &&

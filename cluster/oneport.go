@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -82,9 +83,16 @@ func hostPortOf(url string) string {
 
 // dialPort connects to a port of another instance.
 func (n *Node) dialPort(ctx context.Context, r *roster.Record, port wire.Port) (net.Conn, error) {
+	if r.Leaf {
+		return n.dialLeaf(ctx, r, port.Number)
+	}
 	conn, err := n.dialWithPreamble(ctx, r.Addr, wire.Preamble(wire.PreamblePort, port.Append(nil)))
-	if err != nil || !port.Confirm {
-		return conn, err
+	if err != nil {
+		return nil, err
+	}
+	n.conns.Add(conn, conns.Way{Peer: r.Name})
+	if !port.Confirm {
+		return conn, nil
 	}
 	if err := awaitAccepted(ctx, conn); err != nil {
 		return nil, err
@@ -119,6 +127,10 @@ func awaitAccepted(ctx context.Context, conn net.Conn) error {
 		return nil
 	case err == nil && answer[0] == wire.NotShared:
 		err = underlay.ErrDirect
+	case err == nil && answer[0] == wire.NoWay:
+		err = errNoWay
+	case err == nil && answer[0] == wire.HomeBusy:
+		err = errHomeBusy
 	default:
 		err = errPortHungUp
 	}
@@ -137,13 +149,23 @@ func (n *Node) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {
 
 // handlePreamble takes a connection to the gossip port that is not for gossip. ctx ends with the transport.
 func (n *Node) handlePreamble(ctx context.Context, conn net.Conn, kind byte, body []byte) {
-	port, err := wire.ParsePort(body)
-	if kind != wire.PreamblePort || err != nil {
-		n.count(&n.stats.StreamsRefused)
-		_ = conn.Close()
+	switch kind {
+	case wire.PreambleSplice:
+		n.serveSplice(ctx, conn, body)
 		return
+	case wire.PreambleToken:
+		if n.expected.Arrive(body, conn) {
+			return
+		}
+	case wire.PreamblePort:
+		if port, err := wire.ParsePort(body); err == nil {
+			n.conns.Add(conn, conns.Way{})
+			n.servePort(ctx, conn, port)
+			return
+		}
+		n.count(&n.stats.StreamsRefused)
 	}
-	n.servePort(ctx, conn, port)
+	_ = conn.Close()
 }
 
 // servePort passes conn to a shared port of this node, or closes it.

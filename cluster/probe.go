@@ -77,6 +77,9 @@ func (n *Node) ProbeUDP(ctx context.Context, name string) error {
 		if err != nil {
 			return err
 		}
+		if r.Leaf || n.isLeaf() {
+			return fmt.Errorf("cluster: probe %s: a leaf sends and gets no UDP packets", name)
+		}
 		if _, sent := n.transport.RoundTrip(r.Key); !sent.Before(begun) {
 			return nil // an earlier round's ack has come late
 		}
@@ -115,11 +118,19 @@ func (n *Node) ProbeTCP(ctx context.Context, name, service string) error {
 }
 
 func (n *Node) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
-	m, listed := n.Member(name)
-	if service != "" || !listed {
+	n.mu.RLock()
+	r := n.find(name)
+	n.mu.RUnlock()
+	if service != "" || r == nil {
 		return n.DialService(ctx, name, service)
 	}
-	conn, err := n.transport.Network.DialContext(ctx, m.Addr)
+	var conn net.Conn
+	var err error
+	if r.Leaf && r.Key != n.key {
+		conn, err = n.dialLeaf(ctx, r, 0)
+	} else {
+		conn, err = n.transport.Network.DialContext(ctx, r.Addr.String())
+	}
 	if err != nil {
 		return nil, fmt.Errorf("cluster: probe %s: %w", name, err)
 	}

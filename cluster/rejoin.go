@@ -148,13 +148,16 @@ func (n *Node) census() (failed map[netip.AddrPort]*roster.Record, alive map[net
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	for r := range n.table.Listed() {
+		if r.Leaf && r.Key != n.key {
+			continue // it is not dialed, and its address may be that of another node
+		}
 		if r.Alive() {
 			alive[r.Addr] = true
 			if r.Key != n.key {
 				others++
 			}
 			delete(failed, r.Addr)
-		} else if r.Status == roster.Failed && r.CertificateErr == nil && !alive[r.Addr] {
+		} else if r.Status == roster.Failed && r.CertificateErr == nil && !alive[r.Addr] && !n.self.Leaf {
 			failed[r.Addr] = r
 		}
 	}
@@ -200,7 +203,7 @@ func (n *Node) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
 		n.count(&n.stats.RejoinAttempts)
 		ctx, cancel := mlnet.WithinTrips(ctx, limit, exchangeTrips)
 		defer cancel()
-		err := n.exchange(ctx, addrs[i])
+		err := n.joinAt(ctx, addrs[i])
 		if err == nil {
 			n.count(&n.stats.RejoinSuccesses)
 		}

@@ -66,10 +66,10 @@ func (n *Node) tune() {
 	case n.overloaded.Load():
 		// SuspicionMult stays the profile's: each further confirmation would be gossip that adds to the load.
 		unconfirmed, fanout = 2*unconfirmed, 1
-	case n.table.Live > smallCluster:
+	case n.table.Gossiping() > smallCluster:
 		// The probe has been patient, and each confirmation is news for all.
 		suspicion, unconfirmed = suspicion-1, 2
-		if n.table.Live > 2*largeCluster {
+		if n.table.Gossiping() > 2*largeCluster {
 			fanout++
 		}
 	case !n.hasProbers(suspicion - 1):

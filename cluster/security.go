@@ -51,6 +51,7 @@ func (n *Node) watchIdentity() {
 			n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 		}
 		n.checkCertificates()
+		n.retireAsHome()
 		select {
 		case <-reloaded: // reloaded by another caller
 		case <-ticker.C:
@@ -113,6 +114,7 @@ func (n *Node) certificateError(r *roster.Record) (err error) {
 // valid again.
 func (n *Node) checkCertificates() {
 	n.changed.Ring() // the policy may have changed
+	n.checkGuards()
 	for _, r := range n.collect(n.table.All) {
 		err := n.certificateError(r) // slow after a change
 		switch {
@@ -129,6 +131,9 @@ func (n *Node) checkCertificates() {
 			case err == nil && now.CertificateErr != nil:
 				n.store(now.With(roster.Failed))
 				n.startChecks(now) // valid again, and perhaps still running
+				if n.hasVoucher(now.Key) {
+					n.vouch(n.table.Get(now.Key))
+				}
 			}
 			n.mu.Unlock()
 		}

@@ -82,12 +82,12 @@ func (c *Config) parseSeeds(texts []string) (parsed []seed, err error) {
 
 // resolveSeed returns the addresses of s, without those of this node and those that could not answer it.
 func (n *Node) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error) {
-	if s.Source.Kind == discover.MDNS && !n.settings.Observer {
+	if s.Source.Kind == discover.MDNS && !n.settings.Observer && !n.isLeaf() {
 		if err := n.answerMulticast(s.Source.Arg); err != nil {
 			return nil, err
 		}
 	}
-	finder := discover.Finder{From: n.transport.Advertise.Addr(), Run: n.settings.SeedCommand}
+	finder := discover.Finder{From: n.address().Addr(), Run: n.settings.SeedCommand}
 	addrs, err := s.Addresses(ctx, n.settings.hooks.lookup, finder, func(err error) {
 		n.quiet.Warn("skipped the malformed words in a seed's list", "seed", s.Text, "first", err)
 	})
@@ -96,7 +96,7 @@ func (n *Node) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error
 		switch {
 		case n.isSelf(addr):
 			err = ErrSelf
-		case n.transport.Advertise.Addr().IsLoopback() && !addr.Addr().IsLoopback():
+		case n.advertisesLoopbackTo(addr) && n.whyNoLeaf() != nil:
 			err = fmt.Errorf("%w, which advertises %s; give it an address of this host to bind or to advertise", ErrUnreachableFrom, n.Addr())
 		default:
 			usable = append(usable, addr)
@@ -117,7 +117,7 @@ func (n *Node) answerMulticast(name string) error {
 	opened := make(chan error, 1)
 	if !n.spawn(func() {
 		defer n.responders.Delete(name)
-		r, err := discover.Listen(name, n.instance, n.transport.Advertise)
+		r, err := discover.Listen(name, n.instance, n.address())
 		if opened <- err; err == nil {
 			r.Serve(n.ctx)
 		}

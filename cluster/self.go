@@ -36,7 +36,7 @@ func (n *Node) updateSelf(op string, change func() error) (err error) {
 		return err
 	}
 	n.spreadCertificate()
-	if n.members.Load() < 2 || n.limiter.Allow("publish", pace.Rate{Every: n.scaled(n.settings.profile.publishGap), Burst: publishBurst}) {
+	if n.isAlone() || n.limiter.Allow("publish", pace.Rate{Every: n.scaled(n.settings.profile.publishGap), Burst: publishBurst}) {
 		n.flush()
 	} else {
 		n.flushLater()
@@ -132,7 +132,8 @@ func (n *Node) sign(encoded []byte, hasRevision bool, lastStamp uint64) ([]byte,
 	return r.Append(nil)
 }
 
-// flush hands changed metadata to memberlist. It precedes a state exchange, which carries memberlist's copy.
+// flush hands changed metadata to memberlist, and to the homes of a leaf.
+// It precedes a state exchange, which carries memberlist's copy.
 //
 // The lock is a channel because flush waits for a timer, and simulated time stands still while a goroutine waits
 // for a mutex.
@@ -142,6 +143,7 @@ func (n *Node) flush() {
 	if n.isPublished() {
 		return
 	}
+	n.tellHomes()
 	// UpdateNode queues the news and then waits for their last transmission,
 	// which is of no interest; only a timeout above 0 ends that.
 	_ = n.ml.UpdateNode(time.Nanosecond)

@@ -27,6 +27,8 @@ func (n *Node) sendQuery(ctx context.Context, owner *roster.Record, q codec.Serv
 	}
 	switch {
 	case err != nil:
+	case !q.Stream && owner.Leaf: // it does not list observers
+		err = n.sendPacket(owner, wire.Frame(wire.FrameGuestQuery, wire.Sized(n.record(n.key).Raw), payload))
 	case !q.Stream:
 		err = n.sendPacket(owner, wire.Frame(wire.FrameQuery, payload))
 	case n.identity == nil:
@@ -44,7 +46,7 @@ func (n *Node) sendQuery(ctx context.Context, owner *roster.Record, q codec.Serv
 func (n *Node) handleQuery(guest, payload []byte) {
 	request := n.parseRequest(wire.FrameQuery, payload)
 	q, err := codec.ParseServiceQuery(request.Body)
-	if err != nil || guest != nil && !q.Stream { // a packet would go wherever the record says
+	if err != nil || guest != nil && !q.Stream && !n.isLeaf() { // a packet would go wherever the record says; a home knows better
 		n.count(&n.stats.Malformed)
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"strings"
 
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 )
 
@@ -27,15 +28,16 @@ import (
 //   - [ErrClosed].
 func (n *Node) Advertise(service, endpoint string) error {
 	n.warnOfKeyAlone()
-	return n.updateSelf("advertise "+service, func() error { return n.offer(service, n.atOwnAddress(endpoint)) })
+	endpoint = n.atOwnAddress(endpoint)
+	return n.updateSelf("advertise "+service, func() error { return n.offer(service, endpoint) })
 }
 
 // atOwnAddress replaces the host 0.0.0.0 or [::] with this node's address.
 func (n *Node) atOwnAddress(endpoint string) string {
 	scheme, hostport, _ := strings.Cut(endpoint, "://")
 	at, err := netip.ParseAddrPort(hostport)
-	if err != nil || !at.Addr().IsUnspecified() {
-		return endpoint
+	if err != nil || !at.Addr().IsUnspecified() { // the first address stands for the present one
+		return roster.Rehost(endpoint, n.address().Addr(), n.transport.Advertise.Addr())
 	}
 	if n.identity == nil && scheme == "tcp" {
 		return fmt.Sprint(":", at.Port())

@@ -26,6 +26,8 @@ const (
 	purposeServices = "services"
 	purposeRequest  = "question"
 	purposeAlive    = "alive"
+	purposeStay     = "stay"
+	purposeCall     = "call"
 )
 
 // certificate returns this node's current certificate, or nil.
@@ -50,13 +52,15 @@ func (n *Node) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, e
 		envelope, err = codec.ParseRecord(raw)
 	}
 	md, invalid := codec.ParseMetadata(envelope.Metadata)
-	switch fault := seeds.CheckHost(envelope.Addr.Addr()); {
+	switch fault := cmp.Or(seeds.CheckHost(envelope.Addr.Addr()), seeds.CheckHost(cmp.Or(md.At, envelope.Addr.Addr()))); {
 	case signed && n.identity == nil:
 		return nil, n.counted(&rejected.Unsigned, errSigned)
 	case err != nil || invalid != nil:
 		return nil, n.counted(&rejected.Metadata, cmp.Or(err, invalid))
 	case !signed && n.identity != nil:
 		return nil, n.counted(&rejected.Unsigned, errUnsigned)
+	case !signed && md.Leaf:
+		return nil, n.counted(&rejected.Unsigned, ErrLeafNeedsIdentity)
 	case md.Epoch > maxEpoch:
 		return nil, n.counted(&rejected.Metadata, fmt.Errorf("epoch %d is over the highest, %d", md.Epoch, uint64(maxEpoch)))
 	case fault != nil || envelope.Addr.Port() == 0:

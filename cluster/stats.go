@@ -53,6 +53,20 @@ type Stats struct {
 	Refusal   Refusal // the latest rejection of this node's certificate, until a peer accepts it
 
 	Services ServiceStats
+	Leaves   LeafStats
+}
+
+// LeafStats has the figures of leaves and homes.
+type LeafStats struct {
+	Alive   int // live leaves, observers included
+	Homes   int // that this leaf is connected to
+	Guests  int // leaves that this node is a home to
+	Spliced int // connections between leaves that this home copies
+
+	CallBacks     uint64 // connections that this leaf has made for callers
+	CallsRejected uint64 // requests for such a connection that were forged, stale or over a limit
+	Refused       uint64 // leaves and watching members that this node has not admitted
+	Moves         uint64 // changes of this node's address, or of its router's
 }
 
 // Strangers counts traffic that failed authentication and never reached memberlist. Rate-limited log lines name
@@ -140,6 +154,8 @@ func (n *Node) Stats() Stats {
 	defer n.mu.RUnlock()
 	s.MetadataBytes = len(n.table.Get(n.key).Raw)
 	s.Observers = n.table.Observers
+	s.Leaves.Alive, s.Leaves.Homes, s.Leaves.Guests = n.table.Leaves, len(n.homes.lodgings), len(n.guests.byKey)
+	s.Leaves.Spliced, s.Leaves.Moves = n.splices.all, uint64(n.reach.moves)
 	s.Services.Own = len(n.self.Services) + n.own.Len()
 	s.Services.Known, s.Services.Bytes = n.table.Fetched, n.table.Weight
 	for r := range n.table.Listed() {
@@ -163,9 +179,12 @@ func (n *Node) GossipAges() meter.Reading { return n.gossipAges.Read() }
 func (n *Node) Usage() []meter.Limit {
 	n.mu.RLock()
 	members, services, fetched := n.table.Used(), n.own.Len(), n.table.Weight
+	guests, spliced := len(n.guests.byKey), n.splices.all
 	n.mu.RUnlock()
 	return []meter.Limit{
 		meter.Count("members", members, n.settings.MaxMembers, "Config.Cluster.MaxMembers"),
+		meter.Count("leaves", guests, max(n.settings.MaxLeaves, 1), "Config.Cluster.MaxLeaves"),
+		meter.Count("leaf_splices", spliced, maxSplices, ""),
 		meter.Count("services", services, codec.MaxServices, ""),
 		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),
 		meter.Count("gossip_queue", n.gossip.queue.NumQueued(), gossipQueue, ""),

@@ -83,7 +83,7 @@ func BenchmarkThousandJoin(b *testing.B) {
 func BenchmarkThousandAdvertise(b *testing.B) {
 	var called, known []time.Duration
 	for range b.N {
-		owner, n := start(b, "owner", lan), start(b, "follower", lan)
+		owner, n := start(b, "owner", lan), start(b, "providerLog", lan)
 		join(b, n, owner)
 		began := time.Now()
 		advertiseThousand(b, owner)
@@ -144,7 +144,7 @@ func loopbackBytes() float64 {
 }
 
 // BenchmarkThousandMemory: what the thousand names take at the owner and at a
-// follower, for each name. The owner's are the caller's strings, too.
+// providerLog, for each name. The owner's are the caller's strings, too.
 func BenchmarkThousandMemory(b *testing.B) {
 	const followers = 8
 	for range b.N {
@@ -163,7 +163,7 @@ func BenchmarkThousandMemory(b *testing.B) {
 		time.Sleep(2 * time.Second) // for what is still queued
 		all := heap()
 		b.ReportMetric(float64(atOwner-before)/thousand, "heap-B/name-owner")
-		b.ReportMetric(float64(all-atOwner)/followers/thousand, "heap-B/name-follower")
+		b.ReportMetric(float64(all-atOwner)/followers/thousand, "heap-B/name-providerLog")
 		b.ReportMetric(float64(owner.Stats().MetadataBytes), "B/metadata")
 		_ = owner.Close()
 		for _, n := range nodes {
@@ -177,7 +177,7 @@ func BenchmarkThousandMemory(b *testing.B) {
 func BenchmarkThousandChange(b *testing.B) {
 	for _, watchers := range []int{1, thousand} {
 		b.Run(fmt.Sprintf("watchers=%d", watchers), func(b *testing.B) {
-			owner, n := start(b, "owner", lan), start(b, "follower", lan)
+			owner, n := start(b, "owner", lan), start(b, "providerLog", lan)
 			advertiseThousand(b, owner)
 			join(b, n, owner)
 			sinceKnown(b, n, owner, time.Now())

@@ -151,7 +151,7 @@ import "encoding/binary"
 // One msgpack array of seven elements, 512 bytes at most:
 //
 //	0  version, 1
-//	1  flags: 1 leaving, 2 observer, added up
+//	1  flags: 1 leaving, 2 observer, 4 leaf, added up
 //	2  name, a string
 //	3  instance, an integer from 1 to 2^64-1
 //	4  epoch, an integer from 0 to 2^64-1
@@ -177,6 +177,10 @@ import "encoding/binary"
 // SHA-256, each modulo 8N. Bit i has the value 2^(i mod 8) in byte i/8. Without a filter
 // the rest may have any name. A value of another form is an ordinary tag, and so is
 // every value to a node of the first release.
+//
+// The tag "parley/home" with the value "leaves" marks a home. The tag "parley/at" has the IP
+// address of a node that has moved, in the form of RFC 5952; its gossip keeps the first
+// address as a name. Other values are ordinary tags.
 //
 // # Record
 //

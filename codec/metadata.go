@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/netip"
 	"strconv"
 )
 
@@ -21,6 +22,10 @@ type Metadata struct {
 	Services map[string]string // service name -> ":PORT" (host is the member's own) or a URL; nil when empty, after ParseMetadata
 	Revision uint64            // of the further services, which a ServiceQuery fetches; 0: there are none
 	Filter   ServiceFilter     // of their names; left out without a Revision, or if Tags has its key
+
+	Leaf bool       // cannot be dialed. Releases without leaves reject the flag, so they never probe such a node
+	Home bool       // has leaves
+	At   netip.Addr // where the node is now, if that is not the address that it began with
 }
 
 // revisionTag carries Revision; format.go has the layout.
@@ -29,7 +34,8 @@ const revisionTag = "parley/services"
 const (
 	flagLeaving  = 1 << 0
 	flagObserver = 1 << 1
-	flagsKnown   = flagLeaving | flagObserver
+	flagLeaf     = 1 << 2
+	flagsKnown   = flagLeaving | flagObserver | flagLeaf
 )
 
 // metadataElements is the length of the array; see Version.
@@ -43,8 +49,8 @@ var errZero = errors.New("must not be 0")
 //
 // Errors: *LimitError when the encoding is over MaxMetadata, with size and
 // limit; *NameError for a name, tag or endpoint that is not valid, or the tag
-// "parley/services", which is reserved, or a tag "parley/filter" that peers would
-// take for Filter; *FormatError when Instance is 0.
+// "parley/services", which is reserved, or a tag that peers would
+// take for Filter, Home or At; *FormatError when Instance is 0.
 func (m *Metadata) Append(dst []byte) ([]byte, error) {
 	if err := ValidName(m.Name); err != nil {
 		return dst, err
@@ -71,6 +77,9 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 			tags[filterTag] = m.Filter.tagValue()
 		}
 	}
+	if err := m.putPlace(tags); err != nil {
+		return dst, err
+	}
 	if size := len(tags[filterTag]); size > MaxTagValue {
 		return dst, &LimitError{What: "service filter", Size: size, Limit: MaxTagValue}
 	}
@@ -85,7 +94,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 			services[name] = endpoint
 		}
 	}
-	flags := flagIf(m.Leaving, flagLeaving) | flagIf(m.Observer, flagObserver)
+	flags := flagIf(m.Leaving, flagLeaving) | flagIf(m.Observer, flagObserver) | flagIf(m.Leaf, flagLeaf)
 	b, err := marshalMsgpack([metadataElements]any{uint8(Version), flags, m.Name, m.Instance, m.Epoch, tags, services})
 	if err != nil {
 		return dst, &FormatError{What: "metadata", Err: err}
@@ -115,13 +124,15 @@ func ParseMetadata(b []byte) (Metadata, error) {
 		r.check("array", fmt.Errorf("%d elements instead of %d", n, metadataElements))
 	}
 	flags := r.flags("flags", r.msgpack("flags", mpUint), flagsKnown)
-	m := Metadata{Leaving: flags&flagLeaving != 0, Observer: flags&flagObserver != 0, Name: r.msgpackString("name")}
+	m := Metadata{Leaving: flags&flagLeaving != 0, Observer: flags&flagObserver != 0, Leaf: flags&flagLeaf != 0}
+	m.Name = r.msgpackString("name")
 	r.check("", ValidName(m.Name))
 	if m.Instance = r.msgpack("instance", mpUint); m.Instance == 0 {
 		r.check("", errZero)
 	}
 	m.Epoch = r.msgpack("epoch", mpUint)
 	m.Tags = r.msgpackMap("tags", r.tagValue)
+	m.takePlace()
 	r.check("revision", m.takeRevision())
 	m.Services = r.msgpackMap("services", r.serviceValue)
 	return parsed(&r, m)

@@ -164,7 +164,7 @@ func TestParseMetadataRefuses(t *testing.T) {
 		"six elements":         {fromHex(t, "96 01 00 a16e 01 00 80"), new(*FormatError), "6 elements instead of 7"},
 		"eight elements":       {fromHex(t, "98 01 00 a16e 01 00 80 80 80"), new(*FormatError), "8 elements instead of 7"},
 		"huge array":           {fromHex(t, "dd ffffffff 01"), new(*FormatError), "4294967295 elements"},
-		"flags":                {fromHex(t, "97 01 04 a16e 01 00 80 80"), ErrFlags, "unknown flags 0x4"},
+		"flags":                {fromHex(t, "97 01 08 a16e 01 00 80 80"), ErrFlags, "unknown flags 0x8"},
 		"flags are a bool":     {fromHex(t, "97 01 c3 a16e 01 00 80 80"), ErrType, "flags"},
 		"name":                 {fromHex(t, "97 01 00 a120 01 00 80 80"), new(*NameError), "name: node name"},
 		"name is bin":          {fromHex(t, "97 01 00 c4016e 01 00 80 80"), ErrType, "instead of a string"},

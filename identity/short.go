@@ -60,6 +60,14 @@ func (id *Identity) Remembered(f Fingerprint) []byte {
 	return slices.Clone(der)
 }
 
+// CertificateOf returns the certificate in DER that a short seal names, or nil for a full seal or an unknown one.
+func (id *Identity) CertificateOf(seal []byte) []byte {
+	if !isShort(seal) {
+		return nil
+	}
+	return id.Remembered(Fingerprint(seal[1:shortHead]))
+}
+
 func isShort(seal []byte) bool { return len(seal) >= shortHead && seal[0] == shortVersion }
 
 // verifyFingerprint is verifyDER for a remembered certificate.

@@ -186,7 +186,7 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 		x.Reply = c.ack[:0]
 	}
 	var unseen time.Duration
-	if l.Via != "" {
+	if l.Via != "" || l.Spliced {
 		unseen = l.EnterRelay(len(env.Body))
 		defer l.LeaveRelay(len(env.Body))
 	}

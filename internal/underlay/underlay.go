@@ -28,6 +28,11 @@ type Network interface {
 	DialContext(ctx context.Context, address string) (net.Conn, error)
 }
 
+// Host is a Network whose machine can change its address.
+type Host interface {
+	Addr() netip.Addr // the present one, which a wildcard stands for
+}
+
 // Progress is what the kernel knows about the bytes that were written to a stream.
 type Progress struct {
 	Acknowledged uint64        // by the peer's kernel; only its growth has a meaning

@@ -33,18 +33,24 @@ func (t *Transport) acceptStreams() {
 			continue
 		}
 		retry.Reset()
-		ctx, release := t.withinHandshakeTime(conn.RemoteAddr())
-		switch {
-		case t.Hidden.Load():
-		case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
-			t.wg.Go(func() { t.admit(ctx, release, conn) })
-			continue
-		case t.surplus.Acquire(ctx, conn.RemoteAddr(), 1):
-			t.wg.Go(func() { t.admitSurplus(ctx, release, conn) })
-			continue
-		default:
-			t.OnReject(conn.RemoteAddr(), ErrHandshakes)
-		}
+		t.Accept(conn)
+	}
+}
+
+// Accept takes a connection as if it had arrived at the gossip port. It does not wait.
+func (t *Transport) Accept(conn net.Conn) {
+	ctx, release := t.withinHandshakeTime(conn.RemoteAddr())
+	admitting := false
+	switch {
+	case t.Hidden.Load():
+	case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
+		admitting = t.crew.Start(func() { t.admit(ctx, release, conn) })
+	case t.surplus.Acquire(ctx, conn.RemoteAddr(), 1):
+		admitting = t.crew.Start(func() { t.admitSurplus(ctx, release, conn) })
+	default:
+		t.OnReject(conn.RemoteAddr(), ErrHandshakes)
+	}
+	if !admitting {
 		release()
 		_ = conn.Close()
 	}

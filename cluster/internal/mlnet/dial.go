@@ -50,6 +50,10 @@ func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 // DialAddressTimeout opens an authenticated stream for memberlist.
 func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	call, ok := t.calls.Load(a.Name)
+	if !ok && t.Leaf.Load() {
+		return nil, ErrLeaf
+	}
+	a.Addr = t.Locate(a.Name, a.Addr)
 	if !ok && timeout != t.StreamTimeout { // a probe, with the rest of its interval
 		if conn := t.awaitLateAck(a.Name); conn != nil {
 			return conn, nil
@@ -70,22 +74,43 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 
 // open dials and authenticates within timeout. The stream ends with ctx.
 func (t *Transport) open(ctx context.Context, addr string, timeout time.Duration, protocols ...string) (*stream, error) {
-	dialing, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	defer context.AfterFunc(t.ctx, cancel)()
-	begun := time.Now()
-	raw, err := t.Network.DialContext(dialing, addr)
-	if err != nil {
-		return nil, err
-	}
-	if connected, ok := ctx.Value(connectedKey{}).(func(time.Duration)); ok {
-		connected(time.Since(begun))
-	}
-	conn, err := t.Client(dialing, raw, protocols...)
+	conn, raw, err := t.connect(ctx, addr, timeout, func(time.Duration) {}, protocols...)
 	if err != nil {
 		return nil, err
 	}
 	s := t.newStream(ctx, conn, raw)
 	s.dialed, _ = netip.ParseAddrPort(addr)
 	return s, nil
+}
+
+// connect dials and authenticates within timeout. connected is told how long TCP's handshake took.
+func (t *Transport) connect(ctx context.Context, addr string, timeout time.Duration, connected func(time.Duration), protocols ...string) (conn, raw net.Conn, err error) {
+	dialing, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	defer context.AfterFunc(t.ctx, cancel)()
+	begun := time.Now()
+	if raw, err = t.dial(dialing, addr); err != nil {
+		return nil, nil, err
+	}
+	connected(time.Since(begun))
+	if l, ok := ctx.Value(limitKey{}).(*timeLimit); ok {
+		l.fitTrips(time.Since(begun))
+	}
+	conn, err = t.Client(dialing, raw, protocols...)
+	return conn, raw, err
+}
+
+// dialKey is the key of the function that WithDial puts into a context.
+type dialKey struct{}
+
+// WithDial returns a context whose streams are made by dial, and not to their address.
+func WithDial(ctx context.Context, dial func(context.Context) (net.Conn, error)) context.Context {
+	return context.WithValue(ctx, dialKey{}, dial)
+}
+
+func (t *Transport) dial(ctx context.Context, addr string) (net.Conn, error) {
+	if dial, ok := ctx.Value(dialKey{}).(func(context.Context) (net.Conn, error)); ok {
+		return dial(ctx)
+	}
+	return t.Network.DialContext(ctx, addr)
 }

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"net"
 	"net/netip"
@@ -239,31 +238,3 @@ func (c *ackConn) Read(b []byte) (int, error) { return c.ack.Read(b) }
 func (*ackConn) SetDeadline(time.Time) error  { return nil }
 func (*ackConn) RemoteAddr() net.Addr         { return &net.TCPAddr{} }
 func (*ackConn) Close() error                 { return nil }
-
-// connectedKey is the key of a context's func(time.Duration), which is told how long each TCP handshake took.
-type connectedKey struct{}
-
-// WithinTrips returns a context that ends after limit, or after so many round trips of a stream that it has
-// dialed, whichever is later. Its cause says so.
-func WithinTrips(ctx context.Context, limit time.Duration, trips int) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	var mu sync.Mutex
-	begun := time.Now()
-	timer := time.AfterFunc(limit, func() {
-		mu.Lock()
-		defer mu.Unlock()
-		cancel(fmt.Errorf("no answer within %v", limit))
-	})
-	connected := func(took time.Duration) {
-		mu.Lock()
-		defer mu.Unlock()
-		if needed := (time.Duration(trips) * min(took, maxRoundTrip)).Round(100 * time.Millisecond); needed > limit {
-			limit = needed
-			timer.Reset(limit - time.Since(begun))
-		}
-	}
-	return context.WithValue(ctx, connectedKey{}, connected), func() {
-		timer.Stop()
-		cancel(nil)
-	}
-}

@@ -37,7 +37,7 @@ func (t *Transport) readPackets() {
 			continue // some systems report here that an earlier packet was refused
 		}
 		retry.Reset()
-		if size == 0 || t.Hidden.Load() {
+		if size == 0 || t.Hidden.Load() || t.Leaf.Load() {
 			continue
 		}
 		from = netip.AddrPortFrom(from.Addr().Unmap(), from.Port())
@@ -79,7 +79,10 @@ func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 
 // WriteToAddress encrypts and sends a packet.
 func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Time, error) {
-	to, err := netip.ParseAddrPort(a.Addr)
+	if t.Leaf.Load() {
+		return time.Now(), ErrLeaf
+	}
+	to, err := netip.ParseAddrPort(t.Locate(a.Name, a.Addr))
 	if err != nil {
 		return time.Now(), err
 	}

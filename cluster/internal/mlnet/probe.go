@@ -53,7 +53,7 @@ func (t *Transport) openProbe(ctx context.Context, addr, key string, timeout tim
 			sleepAwake(ctx, t.Patience()+max(probeTrips*max(took, known)-timeout, 0))
 		}
 	}()
-	raw, err := t.Network.DialContext(ctx, addr)
+	raw, err := t.dial(ctx, addr)
 	conn := raw
 	if err == nil {
 		connectTime.Store(int64(max(time.Since(begun), 1)))

@@ -47,6 +47,8 @@ var (
 	errStreams    = errors.New("too many streams")
 	errMemory     = errors.New("the open streams together announce too many bytes")
 	errLonger     = errors.New("the stream is longer than announced")
+
+	errLeafExchange = errors.New("this node is a leaf, and cannot be a seed")
 )
 
 // Slots is a limit that source addresses share.
@@ -79,24 +81,41 @@ func (s *Slots) Used() int {
 	return s.shares.Taken()
 }
 
-// serve hands an authenticated stream to memberlist, or answers its request for certificates.
+// serve hands an authenticated stream to memberlist or to OnTether, or answers its request for certificates.
 func (t *Transport) serve(s *stream) {
-	switch {
-	case !t.Streams.Acquire(s.ctx, s.RemoteAddr(), 1):
+	slot, release := context.WithCancel(s.ctx)
+	if !t.Streams.Acquire(slot, s.RemoteAddr(), 1) {
 		t.OnReject(s.RemoteAddr(), errStreams)
-	case isCertificateStream(s.Conn):
+	} else if t.dispatch(s, release) {
+		context.AfterFunc(s.ctx, release)
+		return
+	}
+	release()
+	_ = s.Close()
+}
+
+// dispatch reports whether memberlist has taken the stream. Otherwise it has been served.
+func (t *Transport) dispatch(s *stream, release func()) (taken bool) {
+	if isCertificateStream(s.Conn) {
 		_ = s.SetDeadline(time.Now().Add(t.StreamTimeout))
 		if err := serveCertificates(s.Conn, t.Identity); err != nil {
 			t.Log.Debug("certificates not sent", "to", s.RemoteAddr().String(), "err", err)
 		}
-	default:
-		select {
-		case t.streams <- s:
-			return
-		case <-t.ctx.Done():
-		}
+		return false
 	}
-	_ = s.Close()
+	switch isTether, err := s.beginsTether(); {
+	case err != nil:
+		return false
+	case isTether:
+		t.OnTether(newTether(s), release)
+		return false
+	}
+	select {
+	case t.streams <- s:
+		return true
+	case <-t.ctx.Done():
+		return false
+	}
 }
 
 // stream is an authenticated connection that lets memberlist read no more than its header announces,
@@ -110,7 +129,8 @@ type stream struct {
 	dialed netip.AddrPort // zero for an inbound stream and for a probe
 	head   []byte         // the first bytes read
 
-	in       *bufio.Reader // from the first Read on
+	in       *bufio.Reader // from the first Read on, or from beginsTether
+	begun    bool          // Read has checked the header
 	left     int           // bytes that the message may still have
 	entries  int           // of a state exchange, still to be checked
 	checked  int           // bytes that may be read before the next of them
@@ -134,6 +154,9 @@ func (t *Transport) newStream(ctx context.Context, conn, raw net.Conn) *stream {
 func (s *stream) Read(b []byte) (int, error) {
 	if s.in == nil {
 		s.in = bufio.NewReaderSize(s.Conn, wire.RequestHead) // the longest header or entry fits
+	}
+	if !s.begun {
+		s.begun = true
 		s.reject(s.checkHeader())
 	}
 	if s.left == 0 {
@@ -176,6 +199,9 @@ func (s *stream) checkHeader() error {
 		if err == nil {
 			s.checked, s.entries = wire.ExchangeHeader(header)
 		}
+	}
+	if s.entries > 0 && s.t.Leaf.Load() {
+		return errLeafExchange
 	}
 	s.left = size + smallStream
 	for began := time.Now(); memory > smallStream && !s.t.Memory.Acquire(s.ctx, s.RemoteAddr(), memory); {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/places"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
@@ -49,6 +50,12 @@ type Config struct {
 	// OnPreamble takes over a connection that has begun with a preamble. It may wait until ctx ends, with Shutdown.
 	OnPreamble func(ctx context.Context, conn net.Conn, kind byte, body []byte)
 
+	// OnTether serves an inbound tether, which is closed afterwards. Until release it counts against MaxStreams.
+	OnTether func(t *Tether, release func())
+
+	// Locate returns the present address of memberlist's node of that name, which memberlist knows at addr.
+	Locate func(key, addr string) string
+
 	Network underlay.Network // nil: the system's
 }
 
@@ -57,6 +64,7 @@ type Transport struct {
 	Config
 	Bound  netip.AddrPort
 	Hidden atomic.Bool // while set, inbound packets and streams are dropped
+	Leaf   atomic.Bool // while set, memberlist neither sends nor receives by itself
 	Late   atomic.Bool // while set, most probes are skipped
 
 	Handshakes Slots // inbound, not yet authenticated
@@ -83,7 +91,7 @@ type Transport struct {
 
 	ctx    context.Context // ends with Shutdown
 	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	crew   await.Crew
 }
 
 var _ memberlist.NodeAwareTransport = (*Transport)(nil)
@@ -92,6 +100,9 @@ var _ memberlist.NodeAwareTransport = (*Transport)(nil)
 func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 	if cfg.Network == nil {
 		cfg.Network = system{}
+	}
+	if cfg.Locate == nil {
+		cfg.Locate = func(_, addr string) string { return addr }
 	}
 	tcp, udp, err := listenBoth(bind, cfg.Network)
 	if err != nil {
@@ -120,8 +131,8 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 
 // Start begins to deliver packets and streams.
 func (t *Transport) Start() {
-	t.wg.Go(t.acceptStreams)
-	t.wg.Go(t.readPackets)
+	t.crew.Start(t.acceptStreams)
+	t.crew.Start(t.readPackets)
 }
 
 // Shutdown closes the ports, ends all streams and waits for the goroutines. It may be called twice.
@@ -129,9 +140,16 @@ func (t *Transport) Shutdown() error {
 	t.cancel()
 	_ = t.tcp.Close()
 	_ = t.udp.Close()
-	t.wg.Wait()
+	t.crew.Dismiss()
+	t.crew.Wait()
 	return nil
 }
+
+// Context returns a context that ends with Shutdown.
+func (t *Transport) Context() context.Context { return t.ctx }
+
+// Go runs f on a goroutine that Shutdown waits for, and reports false after Shutdown.
+func (t *Transport) Go(f func()) bool { return t.crew.Start(f) }
 
 // FinalAdvertiseAddr ignores the addresses in memberlist's configuration.
 func (t *Transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {

@@ -20,6 +20,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 )
 
@@ -41,10 +42,11 @@ type Record struct {
 	// What the instance says about itself.
 	codec.Metadata // its Services have full URLs here
 	Key            string
-	Addr           netip.AddrPort
-	Raw            []byte // as gossiped: the encoded Metadata, or a signed codec.Record around it
-	Stamp          uint64 // when it was signed, in Unix milliseconds; 0 if unsigned
-	Seal           []byte // the end of Raw; nil if unsigned
+	Addr           netip.AddrPort // where it is now
+	FirstAddr      netip.AddrPort // where it began, and memberlist still knows it
+	Raw            []byte         // as gossiped: the encoded Metadata, or a signed codec.Record around it
+	Stamp          uint64         // when it was signed, in Unix milliseconds; 0 if unsigned
+	Seal           []byte         // the end of Raw; nil if unsigned
 
 	// What this node has found out. Inherit carries it over to the next record of the instance.
 	Status         Status
@@ -52,13 +54,17 @@ type Record struct {
 	Fetched        Services  // those outside the metadata; out of date while its Revision is below the record's
 	CertificateErr error     // set if the Status is Failed because the certificate is no longer valid
 	Forgotten      bool      // see cluster.Node.Forget
+	Stay           wire.Stay // of a leaf: the newest. A leaf knows only the Homes of others
 
 	networks []netip.Prefix // the allowed hosts of services, beside Addr
 }
 
 // New returns the record of an instance that is alive, or is leaving. md is the parsed form of raw.
 func New(addr netip.AddrPort, raw []byte, md codec.Metadata, networks []netip.Prefix) *Record {
-	r := &Record{Metadata: md, Key: Key(md.Name, md.Instance), Addr: addr, Raw: raw, Status: Alive, Since: time.Now(), networks: networks}
+	r := &Record{Metadata: md, Key: Key(md.Name, md.Instance), Addr: addr, FirstAddr: addr, Raw: raw, Status: Alive, Since: time.Now(), networks: networks}
+	if md.At.IsValid() {
+		r.Addr = netip.AddrPortFrom(md.At, addr.Port())
+	}
 	if codec.IsRecord(raw) {
 		signed, _ := codec.ParseRecord(raw)
 		r.Stamp, r.Seal = signed.Stamp, signed.Seal
@@ -89,7 +95,7 @@ func (r *Record) Outranks(other *Record) bool {
 
 // Contradicts reports whether a signed record changes what is fixed for the life of an instance. known may be nil.
 func (r *Record) Contradicts(known *Record) bool {
-	return r.Signed() && known != nil && (r.Addr != known.Addr || r.Observer != known.Observer)
+	return r.Signed() && known != nil && (r.FirstAddr != known.FirstAddr || r.Observer != known.Observer)
 }
 
 // With returns a copy of r that has the status from now on.
@@ -99,12 +105,23 @@ func (r Record) With(status Status) *Record {
 	return &r
 }
 
+// WithStay returns a copy of r that has the Stay, if r is a leaf.
+func (r Record) WithStay(stay wire.Stay) *Record {
+	if r.Leaf {
+		r.Stay = stay
+	}
+	return &r
+}
+
 // Inherit returns a copy of r with the local knowledge of the instance's previous record.
 func (r Record) Inherit(previous *Record) *Record {
 	if r.Status == previous.Status {
 		r.Since = previous.Since
 	}
 	r.Forgotten = previous.Forgotten && r.Status != Alive
+	if r.Leaf && previous.Leaf {
+		r.Stay = previous.Stay
+	}
 	if r.Revision != 0 {
 		r.Fetched = previous.Fetched
 	}
@@ -114,7 +131,7 @@ func (r Record) Inherit(previous *Record) *Record {
 // Digest is the record's part of Table.Digest. It excludes the seal, which has several valid encodings.
 func (r *Record) Digest() uint64 {
 	b := append(append(make([]byte, 0, 1024), r.Key...), 0)
-	b = append(r.Addr.AppendTo(b), 0)
+	b = append(r.FirstAddr.AppendTo(b), 0)
 	sum := sha256.Sum256(append(b, r.Raw[:len(r.Raw)-len(r.Seal)]...))
 	return binary.BigEndian.Uint64(sum[:])
 }
@@ -165,17 +182,28 @@ func (r *Record) Allows(endpoint string) bool {
 	}
 	at, _ := netip.ParseAddrPort(hostport)
 	host := at.Addr().Unmap()
-	return host == r.Addr.Addr() || slices.ContainsFunc(r.networks, func(p netip.Prefix) bool { return p.Contains(host) })
+	return host == r.FirstAddr.Addr() || host == r.Addr.Addr() || slices.ContainsFunc(r.networks, func(p netip.Prefix) bool { return p.Contains(host) })
 }
 
-// url completes ":PORT" with the instance's host. An instance that signs its record listens with TLS.
+// url completes ":PORT" with the instance's present host. An instance that signs its record listens with TLS.
 func (r *Record) url(endpoint string) string {
 	port, own := strings.CutPrefix(endpoint, ":")
 	switch {
+	case !own && r.Addr != r.FirstAddr:
+		return Rehost(endpoint, r.FirstAddr.Addr(), r.Addr.Addr())
 	case !own:
 		return endpoint
 	case r.Signed():
 		return "tls+tcp://" + net.JoinHostPort(r.Addr.Addr().String(), port)
 	}
 	return "tcp://" + net.JoinHostPort(r.Addr.Addr().String(), port)
+}
+
+// Rehost returns the endpoint with another host, if it is a URL at from.
+func Rehost(endpoint string, from, to netip.Addr) string {
+	scheme, hostport, _ := strings.Cut(endpoint, "://")
+	if at, err := netip.ParseAddrPort(hostport); err == nil && at.Addr() == from {
+		return scheme + "://" + netip.AddrPortFrom(to, at.Port()).String()
+	}
+	return endpoint
 }

@@ -22,7 +22,8 @@ type Table struct {
 	// Sums over the records; read only.
 	Live      int    // live instances, observers included
 	Observers int    // live observers
-	Digest    uint64 // exclusive or of the live instances' digests, so their order does not matter
+	Leaves    int    // live leaves, observers included
+	Digest    uint64 // exclusive or of the other live instances' digests, so their order does not matter
 	Fetched   int    // the peers' fetched services
 	Weight    int    // of those
 
@@ -86,6 +87,9 @@ func (t *Table) MemberlistHolds(key string) bool {
 	return held
 }
 
+// Gossiping returns the number of live instances that are no leaves.
+func (t *Table) Gossiping() int { return t.Live - t.Leaves }
+
 // Used returns the number of instances that count against the member limit.
 func (t *Table) Used() int { return max(t.Live, len(t.InMemberlist)+1) }
 
@@ -131,7 +135,11 @@ func (t *Table) Remove(key string) {
 func (t *Table) sum(r *Record, sign int) {
 	if r.Alive() {
 		t.Live += sign
-		t.Digest ^= r.Digest()
+	}
+	if r.Alive() && r.Leaf {
+		t.Leaves += sign
+	} else if r.Alive() {
+		t.Digest ^= r.Digest() // state exchanges, which a difference causes, do not carry leaves
 	}
 	if r.Observer {
 		t.Observers += sign

@@ -206,7 +206,7 @@ func TestDigest(t *testing.T) {
 	failed := records[0].With(Failed)
 	change("a failure", failed)
 	moved := *records[0]
-	moved.Addr = netip.MustParseAddrPort("10.0.0.99:1")
+	moved.FirstAddr = netip.MustParseAddrPort("10.0.0.99:1")
 	change("an address", &moved)
 	updated := *records[0]
 	updated.Raw = []byte("x")

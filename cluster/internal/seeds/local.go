@@ -24,6 +24,9 @@ func (h HostPort) CheckNotInterface() error {
 	return errors.New(reason)
 }
 
+// DefaultRoute is the best guess of AdvertiseAddr.
+const DefaultRoute = "the address of the default route"
+
 // AdvertiseAddr returns the default address to advertise for bind. For a wildcard, guess says how it was chosen.
 func AdvertiseAddr(bind netip.Addr) (ip netip.Addr, guess string) {
 	if !bind.IsUnspecified() {
@@ -39,7 +42,7 @@ func AdvertiseAddr(bind netip.Addr) (ip netip.Addr, guess string) {
 		local := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().WithZone("")
 		_ = conn.Close()
 		if local.IsGlobalUnicast() {
-			return local, "the address of the default route"
+			return local, DefaultRoute
 		}
 	}
 	if best := firstAddress(LocalAddrs()); best.IsValid() {

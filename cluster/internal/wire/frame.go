@@ -30,6 +30,7 @@ const (
 	FrameFull        = 9  // FullCluster or FullName
 	FrameGuestQuery  = 10 // the sender's record, sized, then the payload of a FrameQuery
 	FrameCertificate = 11 // a full seal, which includes the certificate
+	FrameCall        = 12 // a Call; only to leaves
 )
 
 // The limits that a FrameFull names.

@@ -62,6 +62,17 @@ func Message(kind byte, fields ...any) []byte {
 	return b
 }
 
+// ErrorText returns the text in a message of KindError, or as much of it as b has.
+func ErrorText(b []byte) string {
+	r := reader{b: b}
+	r.bytes(2) // the kind, and the head of the map
+	r.value()  // the name of the field
+	if r.number(1) == 0xda {
+		r.bytes(2)
+	}
+	return string(r.b)
+}
+
 // Messages yields the non-empty messages of a packet. A probe or its reply comes first, piggybacked gossip after it.
 func Messages(packet []byte) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {

@@ -46,10 +46,12 @@ type Port struct {
 	Confirm  bool   // the node first sends Accepted or NotShared
 }
 
-// The answers to a Port.
+// The answers to a Port. A home that does not splice gives one of the last two.
 const (
 	Accepted  = 1
 	NotShared = 2
+	NoWay     = 3
+	HomeBusy  = 4
 )
 
 // Append appends the encoding of p.

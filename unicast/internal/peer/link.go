@@ -28,6 +28,7 @@ type Link struct {
 
 	// Constant once the link is open.
 	Via       string          // the relay that splices it, or ""
+	Spliced   bool            // by the home of a leaf, which is none of this package's business otherwise
 	Conn      *sp.RequestConn // for all kinds but Pushes
 	out       *sp.PushConn    // for Pushes
 	relayTrip time.Duration   // the round trip through that relay
@@ -136,6 +137,7 @@ func (l *Link) admitUsers() {
 		l.stall = n.carried.stall
 		n.endCarried()
 	}
+	l.Spliced = l.Progress().Spliced
 	l.used.Store(p.epoch.Add(1))
 	l.open.Store(true)
 	close(l.opened)

@@ -275,7 +275,7 @@ func (l *Link) Suspect(silence time.Duration) {
 	if time.Since(crawled) < silence || silence < 2*l.Progress().RoundTrip {
 		return // the call's time was too short for the link
 	}
-	if silence >= suspectTime && l.Via == "" {
+	if silence >= suspectTime && l.Via == "" && !l.Spliced {
 		l.Retire(nil)
 	} else if !l.probing.Swap(true) {
 		l.pool.crew.Start(func() {

@@ -41,6 +41,8 @@ func (p *Pool) relays(node string) []string {
 		switch n := p.peers[name]; {
 		case name == node || name == p.name || n.protocolFor(ep.Instance) == 1: // level 1 cannot splice
 			continue
+		case p.isLeaf(name): // probably a laptop on a thin link
+			continue
 		case n != nil && (now.Before(n.avoid[node]) || now.Before(n.avoid[""])):
 			continue
 		case to != nil && to.relay == name:
@@ -55,6 +57,11 @@ func (p *Pool) relays(node string) []string {
 	}
 	all := slices.Concat(ranks[:]...)
 	return all[:min(len(all), relaysTried)]
+}
+
+func (p *Pool) isLeaf(node string) bool {
+	d, ok := p.Directory.(interface{ IsLeaf(string) bool })
+	return ok && d.IsLeaf(node)
 }
 
 // NoteRelay records whether relay reached node. An empty node means that the relay itself failed.

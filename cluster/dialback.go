@@ -1,0 +1,227 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/sockerr"
+)
+
+// To learn whether it can be dialed, a node asks a member to connect to its address and write the proof of a token.
+// The node believes only the connection that arrives.
+
+// The time that a dial back gets, beside three round trips. TCP repeats a lost SYN after one second and after three.
+const (
+	quickDialBack   = 1500 * time.Millisecond // a mistake only makes a leaf for a moment
+	patientDialBack = 3500 * time.Millisecond // a mistake fails the join
+	maxDialBack     = 20 * time.Second
+)
+
+// dialBackRate limits the dials to one host, which a node could have named to trouble it.
+var dialBackRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 64}
+
+// Why a dial back has failed.
+var (
+	errNoAnswer    = errors.New("no answer")
+	errPortRefused = errors.New("the connection is refused")
+	errOtherAnswer = errors.New("another program answers there")
+	errLoopback    = errors.New("only this host can reach that address")
+	errNotTried    = errors.New("not tried")
+)
+
+// DialBackError reports that this node cannot be dialed, and why it has not become a leaf. It wraps
+// [ErrUnreachableFrom] and NoLeaf.
+type DialBackError struct {
+	Member string         // that has tried
+	Addr   netip.AddrPort // this node's advertised address
+	SeenAs netip.Addr     // where Member saw this node's connection come from; behind NAT another address than Addr's
+	Cause  error          // of the failed dial
+	NoLeaf error          // ErrLeafForbidden, ErrLeafNeedsIdentity, ErrNeedsUpgrade with the member's name, or why no home takes it
+}
+
+func (e *DialBackError) Error() string {
+	advice := "open that TCP port and advertise the address that leads to it"
+	if e.NoLeaf == ErrLeafNeedsIdentity {
+		advice += ", or " + adviceIdentity
+	}
+	return fmt.Sprintf("%v %s, and %v; %s", ErrUnreachableFrom, e.where(), e.NoLeaf, advice)
+}
+
+func (e *DialBackError) Unwrap() []error { return []error{ErrUnreachableFrom, e.NoLeaf} }
+
+// Reason returns what was found, such as "hub cannot dial it at 192.168.1.2:7946 (no answer)".
+func (e *DialBackError) Reason() string {
+	if e.Member == "" {
+		return "it cannot be dialed " + e.where()
+	}
+	return e.Member + " cannot dial it " + e.where()
+}
+
+func (e *DialBackError) where() string {
+	if e.Cause != errLoopback && e.SeenAs.IsValid() && e.SeenAs != e.Addr.Addr() {
+		return fmt.Sprintf("at %v (it is behind NAT, and its connections come from %v)", e.Addr, e.SeenAs)
+	}
+	return fmt.Sprintf("at %v (%v)", e.Addr, e.Cause)
+}
+
+// DialBack is the result of [Node.CheckDialBack].
+type DialBack struct {
+	Err    error      // nil: the member has reached this very node
+	SeenAs netip.Addr // where this node's connection came from, as the member saw it
+}
+
+// CheckDialBack has a member dial this node at addr, or at its advertised address if addr is zero. The member must
+// have [Member.OnePort], and be no leaf. A silent address takes about two seconds. The check changes nothing.
+//
+// Errors, which mean that the member could not be asked: [*LookupError], [ErrHungUp], network errors, the cause of ctx.
+func (n *Node) CheckDialBack(ctx context.Context, member string, addr netip.AddrPort) (DialBack, error) {
+	r, err := n.liveMember(member)
+	if err != nil {
+		return DialBack{}, err
+	}
+	if r.Leaf || !wire.HasOnePort(r.Instance) {
+		return DialBack{}, fmt.Errorf("cluster: %s cannot dial back: it is a leaf, or of an earlier release; ask another member", member)
+	}
+	if !addr.IsValid() {
+		addr = n.address()
+	}
+	verdict, err := n.checkDialBack(ctx, r.Addr, addr, quickDialBack)
+	if err != nil {
+		return DialBack{}, fmt.Errorf("cluster: ask %s to dial back: %w", member, err)
+	}
+	return DialBack{Err: verdict.Cause, SeenAs: verdict.SeenAs}, nil
+}
+
+func (n *Node) dialBackPatience() time.Duration {
+	if n.whyNoLeaf() != nil {
+		return patientDialBack
+	}
+	return quickDialBack
+}
+
+// advertisesLoopbackTo reports whether the node at addr is on another host, and this node's address is of no use there.
+func (n *Node) advertisesLoopbackTo(addr netip.AddrPort) bool {
+	return n.address().Addr().IsLoopback() && !addr.Addr().IsLoopback()
+}
+
+// checkDialBack has the node at member dial own, if that is not zero. The Cause of the verdict is nil after a success.
+// A member that is a leaf names others, which are then asked.
+func (n *Node) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (verdict *DialBackError, err error) {
+	err = tryWithOthers(ctx, member, func(addr netip.AddrPort) (err error) {
+		verdict, err = n.askToDialBack(ctx, addr, own, patience)
+		return err
+	})
+	return verdict, err
+}
+
+func (n *Node) askToDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*DialBackError, error) {
+	conn, _, err := n.openTether(ctx, member, func() {})
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, conn.Close)()
+	verdict := &DialBackError{Addr: own}
+	check := wire.Check{Addr: own, Token: wire.NewToken(), Patience: patience + 3*conn.RoundTrip()}
+	if own.Addr().IsLoopback() && !member.Addr().IsLoopback() {
+		check.Addr, verdict.Cause = netip.AddrPort{}, errLoopback
+	}
+	arrived, done := n.expected.Expect(check.Token)
+	defer done()
+	mlnet.Prolong(ctx, check.Patience+n.settings.profile.dial)
+	conn.SetBeat(check.Patience + n.beat()) // no beats flow, so this is the time for the answer
+	body, err := n.greet(ctx, conn, member, wire.NoteCheck, check.Append(nil), wire.NoteChecked)
+	if err != nil {
+		return nil, err
+	}
+	checked, err := wire.ParseChecked(body)
+	if err != nil {
+		return nil, fmt.Errorf("answered, but not as a node: %w", err)
+	}
+	verdict.Member, verdict.SeenAs = checked.Member, checked.SeenAs.Addr()
+	switch {
+	case !check.Addr.IsValid():
+	case checked.Outcome == wire.PortRefused:
+		verdict.Cause = errPortRefused
+	case checked.Outcome != wire.Connected:
+		verdict.Cause = errNoAnswer
+	case !awaitArrival(ctx, arrived, check.Patience):
+		verdict.Cause = errOtherAnswer
+	}
+	return verdict, context.Cause(ctx)
+}
+
+// awaitArrival reports whether a dial back arrives within d, and closes it.
+func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration) bool {
+	mlnet.Prolong(ctx, 2*d)
+	select {
+	case conn := <-arrived:
+		_ = conn.Close()
+		return true
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return false
+}
+
+// checkOverTether reports whether a home can dial this leaf.
+func (n *Node) checkOverTether(home *tether.Conn) bool {
+	check := wire.Check{Addr: n.address(), Token: wire.NewToken(), Patience: quickDialBack + 3*home.RoundTrip()}
+	arrived, done := n.expected.Expect(check.Token)
+	defer done()
+	return home.Send(wire.NoteCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Patience+2*home.RoundTrip())
+}
+
+// serveCheck answers a stream that begins with a NoteCheck.
+func (n *Node) serveCheck(conn *tether.Conn, body []byte) error {
+	check, err := wire.ParseCheck(body)
+	if err != nil {
+		return err
+	}
+	if n.isLeaf() {
+		return n.refuse(conn, wire.RefusedForGood, "it is a leaf")
+	}
+	outcome, allowed := n.dialBack(check, addrPortOf(conn.RemoteAddr()).Addr())
+	if !allowed {
+		return n.refuse(conn, wire.RefusedForNow, "too many nodes ask it to dial that host")
+	}
+	return conn.Write(wire.NoteChecked, wire.Checked{Member: n.name, SeenAs: addrPortOf(conn.RemoteAddr()), Outcome: outcome}.Append(nil))
+}
+
+// dialBack executes the check of a node at the host from.
+func (n *Node) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowed bool) {
+	host := check.Addr.Addr()
+	if seeds.CheckHost(host) != nil || host.IsLoopback() && !from.IsLoopback() {
+		return wire.NoAnswer, true
+	}
+	if !n.limiter.Allow("dial back "+host.String(), dialBackRate) {
+		return 0, false
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, min(check.Patience, maxDialBack))
+	defer cancel()
+	proof := check.Token.Proof()
+	conn, err := n.dialWithPreamble(ctx, check.Addr, wire.Preamble(wire.PreambleToken, proof[:]))
+	switch {
+	case err == nil:
+		_ = conn.Close()
+		return wire.Connected, true
+	case sockerr.Refused(err):
+		return wire.PortRefused, true
+	}
+	return wire.NoAnswer, true
+}
+
+func addrPortOf(addr net.Addr) netip.AddrPort {
+	tcp, _ := addr.(*net.TCPAddr)
+	at := tcp.AddrPort()
+	return netip.AddrPortFrom(at.Addr().Unmap().WithZone(""), at.Port())
+}

@@ -1,0 +1,220 @@
+package cluster
+
+import (
+	"hash/crc32"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// A home feeds its leaves the member list, and the members that watch it its leaves. No entry is queued. The home
+// notes which instances have changed, and writes their present state when the tether has room. So a slow follower
+// costs bounded memory, and a failure that is over by then costs nothing.
+
+const (
+	// feedBatch is how many bytes of entries are written at once. Calls and echoes go between two batches.
+	feedBatch = 8 << 10
+
+	// When many leaves were cut off together, the first to return would be told of all others' failure, and then of
+	// their return. So news of more than crowd failed leaves waits for holdBeats after a leaf's return.
+	crowd     = 16
+	holdBeats = 8
+)
+
+// follower is a leaf or a watcher at a home. Node.mu guards its fields, but for the first three.
+type follower struct {
+	conn   *tether.Conn
+	record *roster.Record // of its hello
+	merged bool           // its consumer's state was merged
+
+	latest  *roster.Record // of a leaf, if it has sent another
+	vouched bool           // it is a leaf, and has named this node as a home
+
+	pending map[string]told // the changed instances; nil before its NoteFollow
+	held    map[string]told // see crowd
+	listed  []byte          // the NoteListed that is due when nothing is pending
+}
+
+// told is what a leaf believes about an instance. The zero value means nothing.
+type told struct {
+	stamp uint64
+	alive bool
+	homes string
+}
+
+func toldOf(r *roster.Record) told {
+	if r == nil {
+		return told{}
+	}
+	return told{r.Stamp, r.Alive(), strings.Join(r.Stay.Homes, " ")}
+}
+
+func bucketOf(r *roster.Record) int { return int(r.Instance % wire.Buckets) }
+
+// isFed reports whether a record is part of the member list that a home and the leaf key compare.
+func isFed(r *roster.Record, key string) bool { return !r.Observer && !r.Forgotten && r.Key != key }
+
+// sums returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
+// n.mu is held.
+func (n *Node) sums(key string) (sums [wire.Buckets]wire.Sum) {
+	for r := range n.table.All() {
+		if isFed(r, key) && r.Status != roster.Left {
+			sum := &sums[bucketOf(r)]
+			sum.Records ^= r.Digest()
+			sum.Homes += crc32.ChecksumIEEE([]byte(r.Key + toldOf(r).homes))
+		}
+	}
+	return sums
+}
+
+// startFeed finds out what a follower lacks.
+func (n *Node) startFeed(f *follower, follow *wire.Follow) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if f.pending != nil {
+		return
+	}
+	defer f.conn.Wake()
+	f.pending = make(map[string]told)
+	if !f.record.Leaf {
+		for key := range n.guests.byKey {
+			f.pending[key] = told{}
+		}
+		f.listed = wire.Listed(0)
+		return
+	}
+	sums, failed := n.sums(f.record.Key), make(map[uint64]bool)
+	for _, instance := range follow.Failed {
+		failed[instance] = true
+	}
+	var equal uint64
+	for i, sum := range sums {
+		if sum.Records == follow.Sums[i].Records {
+			equal |= 1 << i
+		}
+	}
+	f.listed = wire.Listed(equal)
+	absent := make(map[string]told)
+	for r := range n.table.All() {
+		bucket, believed := bucketOf(r), toldOf(r)
+		believed.alive = !failed[r.Instance]
+		if sums[bucket].Homes != follow.Sums[bucket].Homes && r.Leaf {
+			believed.homes = "?"
+		}
+		switch {
+		case !isFed(r, f.record.Key):
+		case equal&(1<<bucket) == 0:
+			f.pending[r.Key] = told{}
+		case r.Status == roster.Left, believed == toldOf(r):
+		case r.Leaf && believed.alive && !r.Alive():
+			absent[r.Key] = believed
+		default:
+			f.pending[r.Key] = believed
+		}
+	}
+	if f.held = absent; len(absent) <= crowd {
+		f.release()
+		return
+	}
+	n.spawn(func() {
+		await.Sleep(n.ctx, holdBeats*n.beat())
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		f.release()
+	})
+}
+
+// release ends the wait of the held news. Node.mu is held.
+func (f *follower) release() {
+	for key, believed := range f.held {
+		f.pending[key] = believed
+	}
+	f.held = nil
+	f.conn.Wake()
+}
+
+// tellGuests follows each change of the table. previous is the instance's record before r, or nil. n.mu is held.
+func (n *Node) tellGuests(previous, r *roster.Record) {
+	if len(n.guests.byKey) == 0 || r.Observer {
+		return
+	}
+	before, now := toldOf(previous), toldOf(r)
+	if before == now {
+		return
+	}
+	for key, f := range n.guests.byKey {
+		if believed, isHeld := f.held[r.Key]; isHeld && before.stamp != now.stamp {
+			f.pending[r.Key] = believed
+			delete(f.held, r.Key)
+		} else if _, noted := f.pending[r.Key]; isHeld || noted || f.pending == nil || key == r.Key {
+			continue
+		} else {
+			f.pending[r.Key] = before
+		}
+		f.conn.Wake()
+	}
+}
+
+// tellWatchers follows a change of a guest. n.mu is held.
+func (n *Node) tellWatchers(key string) {
+	for _, f := range n.guests.watchers {
+		if f.pending != nil {
+			f.pending[key] = told{}
+			f.conn.Wake()
+		}
+	}
+}
+
+// appendEntries appends the next batch for a follower.
+func (n *Node) appendEntries(b []byte, f *follower) []byte {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for key, believed := range f.pending {
+		if len(b) >= feedBatch {
+			return b
+		}
+		delete(f.pending, key)
+		entry, isNews := n.entryForWatcher(key), true
+		if f.record.Leaf {
+			entry, isNews = n.entryForLeaf(key, believed)
+		}
+		if isNews {
+			b = tether.AppendNote(b, wire.NoteEntry, entry.Append(nil))
+		}
+	}
+	if f.listed != nil {
+		b = tether.AppendNote(b, wire.NoteListed, f.listed)
+		f.listed, f.pending = nil, make(map[string]told) // a map keeps the room of the whole list
+	}
+	return b
+}
+
+// entryForLeaf returns what a leaf lacks about an instance, if anything. n.mu is held.
+func (n *Node) entryForLeaf(key string, believed told) (_ wire.Entry, isNews bool) {
+	r := n.table.Get(key)
+	if r == nil { // a newer instance has replaced it
+		return wire.Entry{Key: key}, believed.alive
+	}
+	entry := wire.Entry{Key: key, Alive: r.Alive(), Homes: r.Stay.Homes}
+	if r.Stamp != believed.stamp {
+		entry.Record, entry.Certificate = r.Raw, n.identity.CertificateOf(r.Seal)
+	}
+	return entry, believed != toldOf(r)
+}
+
+// entryForWatcher returns the whole state of a present or former guest. n.mu is held.
+func (n *Node) entryForWatcher(key string) wire.Entry {
+	r, guest := n.table.Get(key), n.guests.byKey[key]
+	entry := wire.Entry{Key: key, Alive: r.Alive() && guest != nil && guest.vouched && slices.Contains(r.Stay.Homes, n.name)}
+	if entry.Alive || r != nil && r.Status == roster.Left {
+		entry.Record, entry.Certificate = r.Raw, n.identity.CertificateOf(r.Seal)
+	}
+	if entry.Alive {
+		entry.Stay = r.Stay.Append(nil)
+	}
+	return entry
+}

@@ -1,0 +1,396 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// This file is a home's side of its tethers: those of its leaves, the guests, and those of the members that watch it.
+
+// DefaultMaxLeaves is Config.MaxLeaves when it is 0.
+const DefaultMaxLeaves = 1024
+
+const (
+	// The tethers of one name. Observers share names, and a restart leaves a silent tether behind.
+	maxTethersOfName     = 4
+	maxTethersOfObserver = 64
+
+	// The beats that a dialer may announce. A longer one would keep a dead leaf listed.
+	minBeat = 100 * time.Millisecond
+	maxBeat = 30 * time.Second
+
+	// homeLinger is how long a node says that it is a home after its last leaf has gone.
+	homeLinger = 10 * time.Minute
+)
+
+// What one tether may send. Beyond that its notes wait, and so only it is slowed.
+var (
+	frameRate = pace.Rate{Every: 2 * time.Millisecond, Burst: 1024}
+	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
+)
+
+// guests is a home's side. Node.mu guards it.
+type guests struct {
+	byKey    map[string]*follower // its leaves
+	watchers map[string]*follower
+	left     time.Time // when a leaf last went
+}
+
+// serveTether takes an inbound tether, and returns when it has ended.
+func (n *Node) serveTether(stream *mlnet.Tether, release func()) {
+	conn := tether.New(stream, stream.End, n.untuned.TCPTimeout/2, 0)
+	kind, body, err := conn.Read()
+	switch {
+	case err != nil:
+	case kind == wire.NoteCheck:
+		err = n.serveCheck(conn, body)
+	case kind == wire.NoteHello && n.identity != nil:
+		err = n.serveHello(conn, stream, body, release)
+	default:
+		err = errors.New("it begins with no check, and with no hello of a node that has a certificate")
+	}
+	if err != nil && !mlnet.HungUp(err) && !errors.Is(err, tether.ErrSilent) && !n.stopping() {
+		n.count(&n.stats.StreamsRefused)
+		n.quiet.Warn("closed the connection of a leaf, or of a member that watches leaves", "from", stream.RemoteAddr().String(), "err", err)
+	}
+}
+
+// serveHello admits a leaf or a watcher, and serves it.
+func (n *Node) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte, release func()) error {
+	hello, err := wire.ParseHello(body)
+	if err != nil {
+		return err
+	}
+	r, err := n.parseRecord(hello.Record, netip.AddrPort{})
+	if err != nil {
+		return err
+	}
+	checkPeer := func() error {
+		peer, err := n.identity.Peer(stream.TLS)
+		if err == nil && peer.Name != r.Name {
+			return fmt.Errorf("%s shows the record of %s", peer.Name, r.Name)
+		}
+		return err
+	}
+	if err := checkPeer(); err != nil {
+		return err
+	}
+	f := &follower{conn: conn, record: r}
+	if refusal := n.admitFollower(f); refusal != nil {
+		return n.refuseHello(conn, r, refusal)
+	}
+	defer n.dropFollower(f)
+	release()
+	n.guard(conn, stream, func() error { return cmp.Or(checkPeer(), n.checkOwnRole()) })
+	conn.SetBeat(min(max(hello.Beat, minBeat), maxBeat))
+	welcome := wire.Welcome{SeenAs: addrPortOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
+	if err := conn.Write(wire.NoteWelcome, welcome.Append(nil)); err != nil {
+		return err
+	}
+	err = conn.Run(tether.Handler{
+		Note: func(kind byte, body []byte) error { return n.handleNoteOfFollower(stream.Context, f, kind, body) },
+		More: func(b []byte) []byte { return n.appendEntries(b, f) },
+	})
+	if err == errGuestLeft {
+		return nil
+	}
+	return err
+}
+
+// checkOwnRole returns why this node may not be a home, or nil.
+func (n *Node) checkOwnRole() error {
+	switch own := n.record(n.key); {
+	case own.Leaf:
+		return errors.New("it is a leaf")
+	case own.Observer:
+		return errors.New("it is an observer")
+	case n.settings.MaxLeaves < 0:
+		return errors.New("it is configured to take no leaves")
+	case !n.mayBeHome(own):
+		return errors.New(`its policy has no "home" line for it`)
+	}
+	return nil
+}
+
+// admitFollower registers f, in place of an earlier tether of its instance, or returns why not.
+func (n *Node) admitFollower(f *follower) *wire.Refusal {
+	forNow := func(text string) *wire.Refusal { return &wire.Refusal{Cause: wire.RefusedForNow, Text: text} }
+	if err := n.checkOwnRole(); err != nil {
+		return &wire.Refusal{Cause: wire.RefusedForGood, Text: err.Error()}
+	}
+	r := f.record
+	if !n.limiter.Allow("hello "+r.Name, instanceRate) {
+		return forNow("that name connects too often")
+	}
+	if refusal := n.checkReleases(r); refusal != nil {
+		return refusal
+	}
+	if r.Leaf {
+		if err := n.becomeHome(); err != nil {
+			return forNow(err.Error())
+		}
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	all, limit := n.guests.watchers, n.settings.MaxMembers
+	if r.Leaf {
+		all, limit = n.guests.byKey, n.settings.MaxLeaves
+	}
+	earlier := all[r.Key]
+	switch {
+	case n.stopping() || n.self.Leaf:
+		return forNow("it is leaving")
+	case n.table.HasLeft(r.Key):
+		return forNow(errDeparted.Error())
+	case r.Leaf && n.table.Get(r.Key) == nil && n.isStale(r):
+		return forNow(errStale.Error())
+	case earlier != nil:
+		earlier.conn.Close()
+	case len(all) >= limit:
+		return forNow(fmt.Sprintf("it has %d already, which is its limit", limit))
+	case r.Leaf && !n.table.MayList(r.Name):
+		return forNow(errFull.Error())
+	case countTethers(all, r) >= tethersAllowed(r):
+		return forNow(errInstances.Error())
+	}
+	all[r.Key] = f
+	f.vouched = earlier != nil && earlier.vouched
+	return nil
+}
+
+func countTethers(all map[string]*follower, like *roster.Record) (count int) {
+	for _, f := range all {
+		if f.record.Name == like.Name && f.record.Observer == like.Observer {
+			count++
+		}
+	}
+	return count
+}
+
+func tethersAllowed(r *roster.Record) int {
+	if r.Observer {
+		return maxTethersOfObserver
+	}
+	return maxTethersOfName
+}
+
+// checkReleases refuses a new leaf while a member could not list it. Leaves that were there first stay.
+func (n *Node) checkReleases(leaf *roster.Record) *wire.Refusal {
+	if known := n.record(leaf.Key); !leaf.Leaf || known != nil && known.Leaf {
+		return nil
+	}
+	for _, r := range n.records() {
+		if r.Alive() && !wire.HasOnePort(r.Instance) {
+			return &wire.Refusal{Cause: wire.RefusedForRelease, Text: r.Name}
+		}
+	}
+	return nil
+}
+
+// refuseHello tells a leaf why it is not admitted. A stale one may have a clock that went back, and then raises its epoch.
+func (n *Node) refuseHello(conn *tether.Conn, r *roster.Record, refusal *wire.Refusal) error {
+	n.count(&n.stats.Leaves.Refused)
+	if current := n.current(r.Name); refusal.Text == errStale.Error() && current != nil {
+		_ = conn.Write(wire.NoteRecord, current.Raw) // the refusal fails too
+	}
+	if refusal.Cause == wire.RefusedForRelease {
+		n.quiet.Warn("refused a leaf: a member is of an earlier release; upgrade it", "peer", r.Name, "member", refusal.Text)
+		return conn.Write(wire.NoteRefusal, refusal.Append(nil))
+	}
+	if refusal.Cause == wire.RefusedForNow {
+		n.quiet.Warn("refused a leaf, or a member that watches leaves", "peer", r.Name, "reason", refusal.Text)
+	}
+	return n.refuse(conn, refusal.Cause, refusal.Text)
+}
+
+// refuse sends a refusal that names other members.
+func (n *Node) refuse(conn *tether.Conn, cause byte, reason string) error {
+	refusal := wire.Refusal{Cause: cause, Text: n.name + ": " + reason}
+	if n.identity != nil {
+		others := slices.DeleteFunc(n.homeCandidates(), func(r *roster.Record) bool { return !r.Alive() })
+		pool := others[:min(len(others), 2*homePool)]
+		rand.Shuffle(len(pool), func(i, j int) { pool[i], pool[j] = pool[j], pool[i] })
+		for _, r := range pool[:min(len(pool), wire.MaxOthers)] {
+			refusal.Others = append(refusal.Others, r.Addr)
+		}
+	}
+	return conn.Write(wire.NoteRefusal, refusal.Append(nil))
+}
+
+// becomeHome tells the members, once, that they have to watch this node.
+func (n *Node) becomeHome() error {
+	n.mu.Lock()
+	n.guests.left = time.Now() // keeps retireAsHome away
+	was := n.self.Home
+	n.mu.Unlock()
+	if was {
+		return nil
+	}
+	err := n.updateSelf("become a home", func() error { return n.fitSelf(func(md *codec.Metadata) { md.Home = !md.Leaf }) })
+	if err == nil {
+		n.announceRecord()
+	}
+	return err
+}
+
+// retireAsHome lets the members end their watches when no leaf has come for a while.
+func (n *Node) retireAsHome() {
+	_ = n.updateSelf("cease to be a home", func() error { // after an error it stays one
+		if !n.self.Home || len(n.guests.byKey) > 0 || time.Since(n.guests.left) < homeLinger {
+			return nil
+		}
+		return n.setSelf(n.own, func(md *codec.Metadata) { md.Home = false })
+	})
+}
+
+// dropFollower forgets f after its tether has ended, unless a newer one has taken its place.
+func (n *Node) dropFollower(f *follower) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch key := f.record.Key; f {
+	case n.guests.watchers[key]:
+		delete(n.guests.watchers, key)
+	case n.guests.byKey[key]:
+		delete(n.guests.byKey, key)
+		n.guests.left = time.Now()
+		n.tellWatchers(key)
+		n.failUnlessVouched(key)
+	}
+}
+
+// dropGuests closes the tethers to this node. n.mu is held.
+func (n *Node) dropGuests() {
+	for _, all := range []map[string]*follower{n.guests.byKey, n.guests.watchers} {
+		for _, f := range all {
+			f.conn.Close()
+		}
+	}
+}
+
+// errGuestLeft ends the tether of a leaf that has said goodbye, which tells it that it was heard.
+var errGuestLeft = errors.New("the leaf has left")
+
+// handleNoteOfFollower takes a note from a leaf or a watcher. ctx ends with the tether.
+func (n *Node) handleNoteOfFollower(ctx context.Context, f *follower, kind byte, body []byte) error {
+	limit, rate := "notes "+f.record.Key, otherRate
+	if kind == wire.NoteFrame {
+		limit, rate = "frames "+f.record.Key, frameRate
+	}
+	for !n.limiter.Allow(limit, rate) && await.Sleep(ctx, rate.Every) {
+	}
+	switch {
+	case kind == wire.NoteFrame:
+		n.passFrameOn(f, body)
+	case kind == wire.NoteFollow:
+		follow, err := wire.ParseFollow(body)
+		if err != nil {
+			return err
+		}
+		n.startFeed(f, follow)
+	case !f.record.Leaf:
+	case kind == wire.NoteRecord:
+		return n.takeGuestRecord(f, body)
+	case kind == wire.NoteStay:
+		return n.takeGuestStay(f, body)
+	case kind == wire.NoteState && len(body) <= MaxGossipState && !f.merged:
+		f.merged = true
+		f.conn.Send(wire.NoteState, n.consumerState())
+		n.mergeConsumerState(body)
+	case kind == wire.NoteCheck:
+		check, err := wire.ParseCheck(body)
+		if err == nil && n.limiter.Allow("check "+f.record.Key, pace.Rate{Every: recheckMin / 2, Burst: 2}) {
+			n.spawn(func() { n.dialBack(check, addrPortOf(f.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
+		}
+		return err
+	}
+	return nil
+}
+
+// takeGuestRecord applies a leaf's new record.
+func (n *Node) takeGuestRecord(f *follower, raw []byte) error {
+	r, err := n.parseRecord(raw, netip.AddrPort{})
+	if isUnknownCertificate(err) { // it was renewed; the handshake of the next tether brings it
+		return errGuestLeft
+	}
+	if err != nil || r.Key != f.record.Key {
+		return cmp.Or(err, errors.New("it has sent the record of another instance"))
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if f.latest = r; f.vouched {
+		n.vouch(r)
+		n.tellWatchers(r.Key)
+	}
+	if r.Leaving {
+		return errGuestLeft
+	}
+	return nil
+}
+
+// takeGuestStay begins to vouch for a leaf that has named this node as a home.
+func (n *Node) takeGuestStay(f *follower, body []byte) error {
+	stay, err := n.parseStay(f.record, body)
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(stay.Homes, n.name) {
+		return errors.New("it does not name this node as a home")
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	r := cmp.Or(f.latest, f.record)
+	f.vouched = true
+	n.vouch(r.WithStay(stay))
+	n.applyStay(r.Key, stay)
+	n.tellWatchers(r.Key)
+	return nil
+}
+
+// passFrameOn takes a NoteFrame one step further. A leaf's goes to any live instance, and a watcher's only to a guest.
+func (n *Node) passFrameOn(from *follower, body []byte) {
+	key, frame := wire.CutAddressed(body)
+	if key == n.key {
+		n.handleFrame(frame)
+		return
+	}
+	n.mu.RLock()
+	to, next := n.table.Get(key), n.guests.byKey[key]
+	if next == nil && from.record.Leaf {
+		next = n.guests.watchers[key]
+	}
+	n.mu.RUnlock()
+	switch {
+	case len(frame) > wire.MaxPacket:
+		n.count(&n.stats.Malformed)
+	case next != nil:
+		next.conn.Send(wire.NoteFrame, body)
+	case from.record.Leaf && to.Alive():
+		_ = n.sendPacket(to, frame)
+	}
+}
+
+// gossipToGuests passes a payload of Gossip on to this home's leaves, and reports how many could not take it.
+func (n *Node) gossipToGuests(frame []byte) (dropped int) {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for key, f := range n.guests.byKey {
+		if !f.record.Observer && !f.conn.Send(wire.NoteFrame, wire.Addressed(key, frame)) {
+			dropped++
+		}
+	}
+	return dropped
+}

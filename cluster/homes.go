@@ -1,0 +1,322 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/sockerr"
+)
+
+// This file decides where a leaf lodges. It prefers the homes that it had: then neither its return from a sleep nor
+// that of a thousand leaves changes what the others know about it.
+
+const (
+	wantedHomes = 2
+
+	// homePool is how many members all leaves choose from while those have room. Every member watches every home.
+	homePool = 16
+
+	// attemptGap is how long an unanswered attempt keeps others from starting. The kernel repeats a SYN after ever
+	// longer pauses, so a fresh one finds sooner that the network is back.
+	attemptGap    = time.Second
+	maxAttemptGap = 16 * time.Second
+	attemptTime   = 3 * time.Second // for a dial, beside its round trips
+)
+
+// attemptRate bounds the attempts while every one fails at once, as without a route.
+var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
+
+// homes is a leaf's side. Node.mu guards it.
+type homes struct {
+	lodgings []*lodging
+	tried    map[string]*trial // by the member's name
+	places   map[string]place  // where each home has last seen this leaf
+	lastWord map[string]bool   // the instances that were alive when the last home was lost
+	skew     time.Duration     // of the homes' clock against this node's
+	lodged   bool              // a home has taken this node since it became a leaf
+	changed  await.Bell        // a lodging has begun, progressed or ended
+	wake     chan struct{}     // buffered: wakes keepHomes
+}
+
+// trial holds the attempts to lodge at one member.
+type trial struct {
+	next     time.Time // not before
+	failures int
+	begun    time.Time // of the latest attempt that has no TCP connection yet
+	greeting int       // attempts that have one
+	giveUp   bool      // an attempt has failed while another home was reachable
+}
+
+func (t *trial) isUnderWay() bool { return t.greeting > 0 || time.Since(t.begun) < attemptGap }
+
+func (n *Node) hasBeenLodged() bool {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.homes.lodged
+}
+
+func (n *Node) homesWanted() int {
+	if n.settings.Observer {
+		return 1
+	}
+	return wantedHomes
+}
+
+// lodgeAtSeed is a leaf's state exchange. It returns when the leaf has the member list.
+func (n *Node) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
+	candidates := n.homeCandidates()
+	if n.hasBeenLodged() && slices.ContainsFunc(candidates, func(r *roster.Record) bool { return r.Addr == seed }) {
+		return n.awaitList(ctx, nil) // keepHomes dials it, when its turn has come
+	}
+	var l *lodging
+	err := tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
+		mlnet.Prolong(ctx, attemptTime)
+		l, err = n.lodge(ctx, addr, func() {})
+		return err
+	})
+	if errors.Is(err, ErrHungUp) {
+		return errSeedKnowsNoLeaves
+	}
+	if err == nil {
+		err = n.awaitList(ctx, l)
+	}
+	if err == nil {
+		n.spreadFromSeed(l)
+	}
+	return err
+}
+
+var errSeedKnowsNoLeaves = &hungUpError{"hung up on a leaf: if it is of an earlier release, upgrade all members; else it belongs to another cluster, or is still starting"}
+
+// hungUpError is ErrHungUp in other words.
+type hungUpError struct{ text string }
+
+func (e *hungUpError) Error() string { return e.text }
+func (e *hungUpError) Unwrap() error { return ErrHungUp }
+
+// awaitList waits until some home has sent the whole member list, and for as long as the list of l keeps coming.
+func (n *Node) awaitList(ctx context.Context, l *lodging) error {
+	for {
+		n.mu.RLock()
+		changed := n.homes.changed.Next()
+		listed := slices.ContainsFunc(n.homes.lodgings, func(l *lodging) bool { return l.listed })
+		lost := l != nil && len(n.homes.lodgings) == 0
+		n.mu.RUnlock()
+		switch {
+		case listed:
+			return nil
+		case lost:
+			return ErrHungUp
+		case l != nil: // its tether ends if nothing arrives
+			mlnet.Prolong(ctx, 2*attemptGap)
+		}
+		select {
+		case <-changed:
+		case <-time.After(attemptGap):
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// spreadFromSeed marks the lodging at a seed for replacement, unless the leaf would have chosen it anyway. Otherwise
+// the seed would be a home of all leaves.
+func (n *Node) spreadFromSeed(l *lodging) {
+	candidates := slices.DeleteFunc(n.homeCandidates(), func(r *roster.Record) bool { return !r.Alive() })
+	rank := slices.IndexFunc(candidates, func(r *roster.Record) bool { return r.Name == l.name })
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	l.makeshift = rank >= wantedHomes && !n.settings.Observer
+	n.homes.lodged = true
+	trySend(n.homes.wake, struct{}{})
+}
+
+// homeCandidates returns the members that may be homes, in the order of this node's preference: the live ones of the
+// pool, the other live ones, and the failed ones.
+func (n *Node) homeCandidates() []*roster.Record {
+	candidates := slices.DeleteFunc(n.collect(n.table.Listed), func(r *roster.Record) bool {
+		return r.Leaf || r.Key == n.key || r.Status == roster.Left || !wire.HasOnePort(r.Instance) || !n.mayBeHome(r)
+	})
+	sortByHash(candidates, "")
+	slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return cmp.Compare(a.Status, b.Status) }) // alive, failed
+	alive := slices.IndexFunc(append(candidates, nil), func(r *roster.Record) bool { return !r.Alive() })
+	sortByHash(candidates[:min(alive, homePool)], n.name)
+	return candidates
+}
+
+// sortByHash puts records into an order that depends only on their names and on salt.
+func sortByHash(records []*roster.Record, salt string) {
+	hashes := make(map[*roster.Record]uint64, len(records))
+	for _, r := range records {
+		sum := sha256.Sum256([]byte(salt + " " + r.Name))
+		hashes[r] = binary.BigEndian.Uint64(sum[:])
+	}
+	slices.SortFunc(records, func(a, b *roster.Record) int { return cmp.Compare(hashes[a], hashes[b]) })
+}
+
+// mayBeHome may verify a certificate, so n.mu is not held.
+func (n *Node) mayBeHome(r *roster.Record) bool {
+	p, err := n.identity.Sealer(r.Seal)
+	return err == nil && n.identity.MayBeHome(p)
+}
+
+// keepHomes replaces the homes that are lost or late, until the node stops.
+func (n *Node) keepHomes() {
+	for {
+		n.seekHomes()
+		select {
+		case <-n.homes.wake:
+		case <-n.ctx.Done():
+			return
+		}
+	}
+}
+
+// seekHomes makes attempts for as long as homes are lacking.
+func (n *Node) seekHomes() {
+	attempts, cancel := context.WithCancel(n.ctx)
+	defer cancel() // a late home may have answered after all
+	for round := 0; n.lacksHomes() && !n.stopping(); {
+		if n.startAttempts(attempts, round) {
+			round++
+		}
+		select {
+		case <-time.After(attemptRate.Every):
+		case <-n.homes.wake:
+		case <-n.ctx.Done():
+		}
+	}
+}
+
+// lacksHomes reports whether this node is a leaf with too few good homes. With enough, it leaves the others.
+func (n *Node) lacksHomes() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.self.Leaf || !n.homes.lodged {
+		return false
+	}
+	kept := slices.DeleteFunc(slices.Clone(n.homes.lodgings), func(l *lodging) bool { return !n.isGood(l) || !l.listed })
+	if len(kept) < n.homesWanted() {
+		return true
+	}
+	for _, l := range n.homes.lodgings {
+		if !slices.Contains(kept[:n.homesWanted()], l) {
+			l.conn.Close()
+		}
+	}
+	clear(n.homes.tried)
+	return false
+}
+
+// isGood reports whether the leaf is content with a lodging. n.mu is held.
+func (n *Node) isGood(l *lodging) bool {
+	home := n.table.Current(l.name)
+	return !l.makeshift && !l.conn.IsLate() && (home == nil || home.Status != roster.Left)
+}
+
+// startAttempts dials as many candidates as homes are missing, and reports whether it has dialed one.
+func (n *Node) startAttempts(ctx context.Context, round int) (started bool) {
+	candidates := n.homeCandidates()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	h, missing, connected := &n.homes, n.homesWanted(), make(map[string]bool)
+	for _, l := range h.lodgings {
+		if connected[l.name] = !l.conn.IsLate(); n.isGood(l) {
+			missing--
+		}
+	}
+	online := slices.Contains(slices.Collect(maps.Values(connected)), true)
+	maps.DeleteFunc(h.tried, func(name string, _ *trial) bool { return n.table.Current(name) == nil })
+	for _, t := range h.tried {
+		if t.isUnderWay() {
+			missing--
+		}
+	}
+	// Without any home, the network is the likely cause. But both homes may have gone, so others get some rounds.
+	othersFirst := !online && isOthersRound(round)
+	former := n.table.Get(n.key).Stay.Homes
+	slices.SortStableFunc(candidates, func(a, b *roster.Record) int {
+		return compareBool(slices.Contains(former, a.Name) == othersFirst, slices.Contains(former, b.Name) == othersFirst)
+	})
+	for _, r := range candidates {
+		t := cmp.Or(h.tried[r.Name], new(trial))
+		if missing <= 0 || connected[r.Name] || t.isUnderWay() || time.Now().Before(t.next) {
+			continue
+		}
+		if !n.limiter.Allow("lodge", attemptRate) {
+			break
+		}
+		h.tried[r.Name], t.begun = t, time.Now()
+		if online { // so the next turn is another member's
+			t.next = time.Now().Add(2 * attemptGap)
+		}
+		n.spawn(func() { n.tryHome(ctx, r, t) })
+		missing, started = missing-1, true
+	}
+	return started
+}
+
+// isOthersRound is true for the rounds 2, 4, 8 and 16, and then for every 16th.
+func isOthersRound(round int) bool { return round > 1 && (round&(round-1) == 0 || round%16 == 0) }
+
+// compareBool sorts false before true.
+func compareBool(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return 1
+	}
+	return -1
+}
+
+// tryHome makes one attempt to lodge at r, and records its result in t.
+func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial) {
+	dialing, cancel := mlnet.WithinTrips(ctx, attemptTime, exchangeTrips)
+	defer cancel()
+	connected := false
+	_, err := n.lodge(dialing, r.Addr, func() {
+		mlnet.Prolong(dialing, n.untuned.TCPTimeout)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		connected, t.begun = true, time.Time{}
+		t.greeting++
+	})
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	defer trySend(n.homes.wake, struct{}{})
+	if connected {
+		t.greeting--
+	}
+	if err == nil || ctx.Err() != nil {
+		t.next = time.Now().Add(attemptGap) // should the home hang up at once
+		return
+	}
+	answered := connected || sockerr.Refused(err)
+	online := slices.ContainsFunc(n.homes.lodgings, func(l *lodging) bool { return !l.conn.IsLate() })
+	if answered {
+		t.begun = time.Time{}
+	}
+	if answered || online {
+		t.next = time.Now().Add(await.Backoff{Min: attemptGap, Max: maxAttemptGap}.After(t.failures))
+		t.failures++
+		t.giveUp = true
+		n.updateStay(false)
+	}
+	if connected {
+		n.rejoinLog.Line("home "+r.Name, slog.LevelInfo, "a member is no home for this leaf; retrying", "peer", r.Name, "err", err)
+	}
+}

@@ -1,0 +1,102 @@
+// Package conns remembers the connections that a node has made for others, and those that it waits for.
+package conns
+
+import (
+	"maps"
+	"net"
+	"sync"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// Way names the nodes that a connection depends on. Either may be empty.
+type Way struct {
+	Peer string // at the far end
+	Home string // that splices it
+}
+
+// Open holds connections until their users have closed them. When an address changes, nothing tells the kernel, and
+// the users would wait for their own timeouts. The zero value is ready for concurrent use.
+//
+// The connections are not wrapped, so that package sp keeps its direct access to the socket.
+type Open struct {
+	mu      sync.Mutex
+	ways    map[net.Conn]Way
+	pruneAt int
+}
+
+// Add remembers conn.
+func (o *Open) Add(conn net.Conn, way Way) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.ways == nil {
+		o.ways = make(map[net.Conn]Way)
+	}
+	if len(o.ways) >= o.pruneAt {
+		maps.DeleteFunc(o.ways, func(conn net.Conn, _ Way) bool { return underlay.IsClosed(conn) })
+		o.pruneAt = 2*len(o.ways) + 16
+	}
+	o.ways[conn] = way
+}
+
+// Take forgets and returns the connections whose way is chosen.
+func (o *Open) Take(chosen func(Way) bool) (taken []net.Conn) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for conn, way := range o.ways {
+		if chosen(way) {
+			taken = append(taken, conn)
+			delete(o.ways, conn)
+		}
+	}
+	return taken
+}
+
+// Expected pairs arriving connections with the tokens that they prove. The zero value is ready for concurrent use.
+type Expected struct {
+	mu      sync.Mutex
+	waiting map[wire.Token]chan net.Conn
+}
+
+// Expect returns where the connection for token arrives, or nil if it is expected already. The caller must call
+// done, which closes a connection that was not received.
+func (e *Expected) Expect(token wire.Token) (_ <-chan net.Conn, done func()) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	proof, arrived := token.Proof(), make(chan net.Conn, 1)
+	if e.waiting[proof] != nil {
+		return nil, func() {}
+	}
+	if e.waiting == nil {
+		e.waiting = make(map[wire.Token]chan net.Conn)
+	}
+	e.waiting[proof] = arrived
+	return arrived, func() {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		if e.waiting[proof] == arrived {
+			delete(e.waiting, proof)
+		}
+		select {
+		case conn := <-arrived:
+			_ = conn.Close()
+		default:
+		}
+	}
+}
+
+// Arrive passes on a connection that has shown proof. It reports false if none is expected.
+func (e *Expected) Arrive(proof []byte, conn net.Conn) bool {
+	if len(proof) != len(wire.Token{}) {
+		return false
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	arrived := e.waiting[wire.Token(proof)]
+	if arrived != nil {
+		delete(e.waiting, wire.Token(proof))
+		arrived <- conn
+	}
+	return arrived != nil
+}

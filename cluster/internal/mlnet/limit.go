@@ -1,0 +1,72 @@
+package mlnet
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+)
+
+// timeLimit is the time of a context of WithinTrips.
+type timeLimit struct {
+	trips int
+	begun time.Time
+
+	mu    sync.Mutex
+	timer *time.Timer
+	limit time.Duration // from begun on
+	trip  time.Duration // of the latest stream
+}
+
+type limitKey struct{}
+
+// WithinTrips returns a context that ends after limit, or after so many round trips of a stream that it has
+// dialed, whichever is later. Its cause says so.
+func WithinTrips(ctx context.Context, limit time.Duration, trips int) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	l := &timeLimit{trips: trips, begun: time.Now(), limit: limit}
+	l.timer = time.AfterFunc(limit, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		cancel(fmt.Errorf("no answer within %v", l.limit.Round(100*time.Millisecond)))
+	})
+	return context.WithValue(ctx, limitKey{}, l), func() {
+		l.timer.Stop()
+		cancel(nil)
+	}
+}
+
+// Prolong lets a context of WithinTrips last for at least d from now on. It is for work that progresses.
+func Prolong(ctx context.Context, d time.Duration) {
+	if l, ok := ctx.Value(limitKey{}).(*timeLimit); ok {
+		l.raise(time.Since(l.begun) + d)
+	}
+}
+
+// RoundTripOf returns the round trip of the latest stream that a context of WithinTrips has dialed, or 0.
+func RoundTripOf(ctx context.Context) time.Duration {
+	l, ok := ctx.Value(limitKey{}).(*timeLimit)
+	if !ok {
+		return 0
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.trip
+}
+
+// fitTrips takes the round trip of a stream.
+func (l *timeLimit) fitTrips(took time.Duration) {
+	l.mu.Lock()
+	l.trip = min(took, maxRoundTrip)
+	l.mu.Unlock()
+	l.raise((time.Duration(l.trips) * min(took, maxRoundTrip)).Round(100 * time.Millisecond))
+}
+
+func (l *timeLimit) raise(limit time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if limit > l.limit {
+		l.limit = limit
+		l.timer.Reset(limit - time.Since(l.begun))
+	}
+}

@@ -1,0 +1,80 @@
+package mlnet
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// ErrLeaf is why memberlist gets nothing sent while the node is a leaf. It suspects nobody after a local error.
+var ErrLeaf = errors.New("left out, because this node is a leaf")
+
+// Tether is an authenticated stream that memberlist does not see. It ends with Shutdown at the latest.
+type Tether struct {
+	net.Conn
+	TLS       *tls.ConnectionState // nil without a gossip key
+	Context   context.Context      // ends with it
+	End       func()               // closes it, and does not wait
+	RoundTrip time.Duration        // of TCP's handshake; 0 if it was accepted
+
+	in *bufio.Reader // nil: Conn
+}
+
+func (t *Tether) Read(b []byte) (int, error) {
+	if t.in != nil && t.in.Buffered() > 0 {
+		return t.in.Read(b)
+	}
+	t.in = nil
+	return t.Conn.Read(b)
+}
+
+func newTether(s *stream) *Tether {
+	t := &Tether{Conn: s.Conn, Context: s.ctx, End: s.cancel, in: s.in}
+	if c, ok := s.Conn.(*tls.Conn); ok {
+		t.TLS = new(c.ConnectionState())
+	}
+	return t
+}
+
+// OpenTether connects to addr within ctx, and calls connected after TCP's handshake. The result outlasts ctx.
+func (t *Transport) OpenTether(ctx context.Context, addr netip.AddrPort, connected func()) (*Tether, error) {
+	var roundTrip time.Duration
+	conn, raw, err := t.connect(ctx, addr.String(), t.StreamTimeout, func(took time.Duration) {
+		roundTrip = took
+		connected()
+	})
+	if err != nil {
+		return nil, err
+	}
+	tether := newTether(t.newStream(t.ctx, conn, raw))
+	tether.RoundTrip = roundTrip
+	_, _ = conn.Write(wire.TetherOpening(t.Label)) // a failure shows at the first read, which may also have the reason
+	return tether, nil
+}
+
+// beginsTether reports whether an inbound stream begins with wire.TetherOpening, which it then consumes.
+func (s *stream) beginsTether() (bool, error) {
+	opening := wire.TetherOpening(s.t.Label)
+	s.in = bufio.NewReaderSize(s.Conn, wire.RequestHead)
+	_ = s.SetReadDeadline(time.Now().Add(s.t.StreamTimeout))
+	defer s.SetReadDeadline(time.Time{})
+	for n := 1; n <= len(opening); n++ { // byte by byte: the peer may be waiting for a reply
+		begun, err := s.in.Peek(n)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return false, err
+		}
+		if !bytes.Equal(begun, opening[:n]) {
+			return false, nil
+		}
+	}
+	_, err := s.in.Discard(len(opening))
+	return true, err
+}

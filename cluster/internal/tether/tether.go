@@ -1,0 +1,278 @@
+// Package tether runs the connections that leaves and members keep to homes: notes in both directions, and beats
+// that show whether the other end is still there. Package wire has the bytes.
+package tether
+
+import (
+	"bufio"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+const (
+	// maxQueued bounds the bytes that wait to be written. Further notes are dropped, as packets would be.
+	maxQueued = 1 << 20
+
+	// maxRoundTrip bounds the round trip that lengthens the limits, since a peer can claim any.
+	maxRoundTrip = 5 * time.Second
+
+	noteHeader = 4 + 1
+)
+
+// ErrSilent ends a connection whose peer has missed its beats.
+var ErrSilent = errors.New("it has gone silent")
+
+// RejectedError is memberlist's error message in place of a note: the peer rejects this node's handshake.
+type RejectedError struct{ Text string }
+
+func (e *RejectedError) Error() string { return e.Text }
+
+// Conn is one end of a tether. One goroutine calls Write and Read for the first notes, and then Run.
+// The other methods may be called concurrently.
+type Conn struct {
+	conn  net.Conn
+	in    *bufio.Reader
+	close func() // does not wait
+	wake  chan struct{}
+
+	mu        sync.Mutex
+	beat      time.Duration
+	roundTrip time.Duration
+	asked     time.Time // when the beat was sent that has no echo yet
+	heard     time.Time // when bytes last arrived
+	queue     []byte
+	echo      bool // one is due
+}
+
+// New returns the end of a tether on conn. Closing calls close, which must make conn's reads and writes fail.
+func New(conn net.Conn, close func(), beat, roundTrip time.Duration) *Conn {
+	c := &Conn{conn: conn, close: close, wake: make(chan struct{}, 1), beat: beat, roundTrip: min(roundTrip, maxRoundTrip)}
+	c.in = bufio.NewReaderSize(patientReader{c}, 512)
+	return c
+}
+
+// patientReader fails only after a silence, however long a whole note takes.
+type patientReader struct{ c *Conn }
+
+func (r patientReader) Read(b []byte) (int, error) {
+	c := r.c
+	c.mu.Lock()
+	silence := 5*c.beat/2 + 4*c.roundTrip
+	c.mu.Unlock()
+	_ = c.conn.SetReadDeadline(time.Now().Add(silence))
+	n, err := c.conn.Read(b)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return n, fmt.Errorf("%w for %v", ErrSilent, silence.Round(100*time.Millisecond))
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.heard = time.Now()
+	return n, err
+}
+
+// SetBeat sets the time between the peer's beats.
+func (c *Conn) SetBeat(beat time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.beat = beat
+}
+
+// Close ends the connection. It does not wait, and may be called again.
+func (c *Conn) Close() { c.close() }
+
+// LocalAddr and RemoteAddr return the ends of the connection.
+func (c *Conn) LocalAddr() net.Addr  { return c.conn.LocalAddr() }
+func (c *Conn) RemoteAddr() net.Addr { return c.conn.RemoteAddr() }
+
+// RoundTrip returns the recent round trip, queues on the way included.
+func (c *Conn) RoundTrip() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.roundTrip
+}
+
+// IsLate reports whether the echo of this end's beat is overdue. The way may be full, or gone.
+func (c *Conn) IsLate() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !c.asked.IsZero() && min(time.Since(c.asked), time.Since(c.heard)) >= c.echoTime()
+}
+
+// echoTime is how long an echo may take. c.mu is held.
+func (c *Conn) echoTime() time.Duration { return c.beat/4 + 3*c.roundTrip }
+
+// AppendNote appends the encoding of a note.
+func AppendNote(b []byte, kind byte, body []byte) []byte {
+	return append(append(binary.BigEndian.AppendUint32(b, uint32(len(body))), kind), body...)
+}
+
+// Write writes a note at once. It must not be called after Run.
+func (c *Conn) Write(kind byte, body []byte) error {
+	_, err := c.conn.Write(AppendNote(nil, kind, body))
+	return err
+}
+
+// Read returns the next note. The caller owns the body.
+func (c *Conn) Read() (kind byte, body []byte, err error) {
+	first, err := c.in.Peek(1)
+	if err != nil {
+		return 0, nil, err
+	}
+	if first[0] == wire.KindError { // no length begins with it
+		text, _ := c.in.Peek(c.in.Buffered())
+		return 0, nil, &RejectedError{string(text)}
+	}
+	var header [noteHeader]byte
+	if _, err := io.ReadFull(c.in, header[:]); err != nil {
+		return 0, nil, err
+	}
+	size := binary.BigEndian.Uint32(header[:])
+	if size > wire.MaxNote {
+		return 0, nil, fmt.Errorf("a note of %d bytes is too large", size)
+	}
+	body = make([]byte, size)
+	_, err = io.ReadFull(c.in, body)
+	return header[noteHeader-1], body, err
+}
+
+// Send queues a note, and reports false if the queue is full. It does not wait.
+func (c *Conn) Send(kind byte, body []byte) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.queue) >= maxQueued {
+		return false
+	}
+	c.queue = AppendNote(c.queue, kind, body)
+	c.Wake()
+	return true
+}
+
+// Wake makes Run call Handler.More.
+func (c *Conn) Wake() {
+	select {
+	case c.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Handler is what an end does with its connection.
+type Handler struct {
+	// Note takes each note but for beats and echoes. An error ends the connection.
+	Note func(kind byte, body []byte) error
+
+	// More, if not nil, appends some notes whenever the connection can take them. So what is to be told waits
+	// as state at its owner, where changes merge, and not in a queue.
+	More func(b []byte) []byte
+
+	// Late makes this the end that beats. It is called when IsLate may have become true.
+	Late func()
+}
+
+// Run serves the connection until it ends, closes it, and returns why.
+func (c *Conn) Run(h Handler) error {
+	var writing sync.WaitGroup
+	defer writing.Wait()
+	defer c.Close()
+	ended := make(chan struct{})
+	defer close(ended)
+	writing.Go(func() { c.write(h.More, ended) })
+	if h.Late != nil {
+		writing.Go(func() { c.sendBeats(h.Late, ended) })
+	}
+	for {
+		kind, body, err := c.Read()
+		switch {
+		case err != nil:
+		case kind == wire.NoteBeat:
+			c.noteBeat(wire.ParseBeat(body))
+		case kind == wire.NoteEcho:
+			c.noteEcho()
+		default:
+			err = h.Note(kind, body)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func (c *Conn) write(more func([]byte) []byte, ended <-chan struct{}) {
+	for {
+		c.mu.Lock()
+		b := c.queue
+		if c.echo {
+			b = AppendNote(b, wire.NoteEcho, nil)
+		}
+		c.queue, c.echo = nil, false
+		c.mu.Unlock()
+		if more != nil {
+			b = more(b)
+		}
+		if len(b) > 0 {
+			if _, err := c.conn.Write(b); err != nil {
+				c.Close()
+				return
+			}
+			continue
+		}
+		select {
+		case <-c.wake:
+		case <-ended:
+			return
+		}
+	}
+}
+
+// sendBeats sends a beat at once, which tells the peer the round trip, and then regularly.
+func (c *Conn) sendBeats(late func(), ended <-chan struct{}) {
+	sleep := func(d time.Duration) bool {
+		select {
+		case <-time.After(d):
+			return true
+		case <-ended:
+			return false
+		}
+	}
+	for {
+		c.mu.Lock()
+		c.asked = cmp.Or(c.asked, time.Now())
+		c.queue = AppendNote(c.queue, wire.NoteBeat, wire.Beat(c.roundTrip))
+		beat, echoTime := c.beat, min(c.echoTime(), c.beat)
+		c.mu.Unlock()
+		c.Wake()
+		if !sleep(echoTime) {
+			return
+		}
+		if c.IsLate() {
+			late()
+		}
+		if !sleep(beat - echoTime) {
+			return
+		}
+	}
+}
+
+func (c *Conn) noteBeat(roundTrip time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.roundTrip, c.echo = min(roundTrip, maxRoundTrip), true
+	c.Wake()
+}
+
+// noteEcho takes a longer round trip at once, and a shorter one slowly: a full link empties now and then.
+func (c *Conn) noteEcho() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.asked.IsZero() {
+		c.roundTrip = min(max(time.Since(c.asked), c.roundTrip*3/4), maxRoundTrip)
+		c.asked = time.Time{}
+	}
+}

@@ -1,0 +1,60 @@
+package wire
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
+	"time"
+)
+
+// Token pairs a connection with the request that has asked for it.
+type Token [16]byte
+
+// NewToken returns an unpredictable Token.
+func NewToken() (t Token) {
+	_, _ = rand.Read(t[:]) // never fails
+	return t
+}
+
+// Proof returns the body of the PreambleToken that answers t. It is a hash, so whoever asks for a connection
+// cannot choose a byte of what is written to it.
+func (t Token) Proof() Token {
+	sum := sha256.Sum256(t[:])
+	return Token(sum[:len(t)])
+}
+
+func (r *reader) token() (t Token) {
+	copy(t[:], r.bytes(uint64(len(t))))
+	return t
+}
+
+// Call asks a leaf to connect: the leaf's short name, a Port, the short names of From and Meet, token, time in Unix
+// milliseconds (8), and a sized seal. It names no address. The leaf dials the one in Meet's signed record.
+type Call struct {
+	Leaf  string
+	Port  Port   // number 0 is gossip
+	From  string // the caller, which has sealed the call
+	Meet  string // the caller if it can be dialed, else the home that splices
+	Token Token
+	Time  time.Time
+	Seal  []byte // over Signed
+}
+
+// Signed returns the bytes in front of the seal.
+func (c Call) Signed() []byte {
+	b := c.Port.Append(appendShort(nil, c.Leaf))
+	b = append(appendShort(appendShort(b, c.From), c.Meet), c.Token[:]...)
+	return binary.BigEndian.AppendUint64(b, uint64(c.Time.UnixMilli()))
+}
+
+// Append appends the encoding of c.
+func (c Call) Append(b []byte) []byte { return append(append(b, c.Signed()...), Sized(c.Seal)...) }
+
+// ParseCall decodes a Call. The result aliases b.
+func ParseCall(b []byte) (Call, error) {
+	r := &reader{b: b}
+	return result(r, Call{
+		Leaf: r.name(), Port: r.port(), From: r.name(), Meet: r.name(),
+		Token: r.token(), Time: time.UnixMilli(int64(r.number(8))), Seal: r.sized(2),
+	})
+}

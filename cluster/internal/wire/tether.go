@@ -1,0 +1,331 @@
+package wire
+
+import (
+	"encoding/binary"
+	"errors"
+	"net/netip"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// A tether is a gossip stream that stays open: from a leaf to a home, or from a member that watches a home's leaves.
+// It begins with TetherOpening. Notes follow in both directions: length (4 bytes), kind, body.
+//
+//	dialer                        home
+//	NoteHello                     NoteWelcome, or NoteRefusal
+//	NoteStay (a leaf), NoteFollow NoteEntry …, NoteListed, and a NoteEntry for each later change
+//
+// A stream that begins with NoteCheck instead gets NoteChecked, and ends. Readers ignore unknown kinds, and bytes
+// behind the fields they know. A "short" field has its length in front, in 1 byte.
+const (
+	NoteBeat    = 1  // the dialer's round trip in milliseconds (2)
+	NoteEcho    = 2  // empty; answers a beat
+	NoteCheck   = 3  // a Check
+	NoteChecked = 4  // a Checked
+	NoteHello   = 5  // a Hello
+	NoteWelcome = 6  // a Welcome
+	NoteRefusal = 7  // a Refusal
+	NoteStay    = 8  // a Stay
+	NoteFollow  = 9  // a Follow
+	NoteEntry   = 10 // an Entry
+	NoteListed  = 11 // the buckets whose records the follower had right, a bit each (8)
+	NoteRecord  = 12 // the leaf's new record
+	NoteFrame   = 13 // the short key of the receiver, then a frame
+	NoteState   = 14 // the state of the gossip consumer
+)
+
+// MaxNote limits the body of a note.
+const MaxNote = maxState
+
+// TetherOpening returns the first bytes of a tether. It is a probe for a node that cannot exist, so an earlier
+// release hangs up without a warning.
+func TetherOpening(label string) []byte {
+	return Labeled(label, Message(KindPing, "Node", "parley/tether"))
+}
+
+var errNote = errors.New("the note is malformed")
+
+// result returns what r has read, unless it was malformed.
+func result[T any](r *reader, value T) (T, error) {
+	if r.truncated || r.malformed {
+		return *new(T), errNote
+	}
+	return value, nil
+}
+
+func appendShort(b []byte, text string) []byte { return append(append(b, byte(len(text))), text...) }
+
+func (r *reader) name() string {
+	name := string(r.sized(1))
+	r.malformed = r.malformed || codec.ValidName(name) != nil
+	return name
+}
+
+// MaxHomes limits a list of homes. A leaf has more than two only while it changes them.
+const MaxHomes = 8
+
+func appendHomes(b []byte, homes []string) []byte {
+	b = append(b, byte(len(homes)))
+	for _, name := range homes {
+		b = appendShort(b, name)
+	}
+	return b
+}
+
+func (r *reader) homes() (homes []string) {
+	count := r.number(1)
+	r.malformed = r.malformed || count > MaxHomes
+	for range min(count, MaxHomes) {
+		homes = append(homes, r.name())
+	}
+	return homes
+}
+
+// An address is a short IP address, empty if there is none, and the port (2).
+func appendAddr(b []byte, addr netip.AddrPort) []byte {
+	return binary.BigEndian.AppendUint16(appendShort(b, string(addr.Addr().AsSlice())), addr.Port())
+}
+
+func (r *reader) addr() netip.AddrPort {
+	ip, _ := netip.AddrFromSlice(r.sized(1))
+	return netip.AddrPortFrom(ip.Unmap(), uint16(r.number(2)))
+}
+
+func appendMillis(b []byte, d time.Duration) []byte {
+	return binary.BigEndian.AppendUint16(b, uint16(min(d.Milliseconds(), 1<<16-1)))
+}
+
+func (r *reader) millis() time.Duration { return time.Duration(r.number(2)) * time.Millisecond }
+
+// Beat returns the body of a NoteBeat.
+func Beat(roundTrip time.Duration) []byte { return appendMillis(nil, roundTrip) }
+
+// ParseBeat returns the round trip in a NoteBeat, or 0.
+func ParseBeat(b []byte) time.Duration { return (&reader{b: b}).millis() }
+
+// Check asks a member to dial an address and write a PreambleToken: address, token, patience in milliseconds (2).
+type Check struct {
+	Addr     netip.AddrPort // none: only Checked.SeenAs is wanted
+	Token    Token
+	Patience time.Duration // for the connection
+}
+
+// Append appends the encoding of c.
+func (c Check) Append(b []byte) []byte {
+	return appendMillis(append(appendAddr(b, c.Addr), c.Token[:]...), c.Patience)
+}
+
+// ParseCheck decodes a Check.
+func ParseCheck(b []byte) (Check, error) {
+	r := &reader{b: b}
+	return result(r, Check{Addr: r.addr(), Token: r.token(), Patience: r.millis()})
+}
+
+// Checked is the result of a Check: the member's short name, an address, and the outcome.
+type Checked struct {
+	Member  string
+	SeenAs  netip.AddrPort // the source of the stream that has brought the Check
+	Outcome byte
+}
+
+// The outcomes of a Check.
+const (
+	Connected   = 1
+	NoAnswer    = 2
+	PortRefused = 3
+)
+
+// Append appends the encoding of c.
+func (c Checked) Append(b []byte) []byte {
+	return append(appendAddr(appendShort(b, c.Member), c.SeenAs), c.Outcome)
+}
+
+// ParseChecked decodes a Checked.
+func ParseChecked(b []byte) (Checked, error) {
+	r := &reader{b: b}
+	return result(r, Checked{Member: r.name(), SeenAs: r.addr(), Outcome: byte(r.number(1))})
+}
+
+// Hello begins a tether: the time between beats in milliseconds (2), and the dialer's sized record.
+type Hello struct {
+	Beat   time.Duration
+	Record []byte // that of a leaf asks for a home, any other for the home's leaves
+}
+
+// Append appends the encoding of h.
+func (h Hello) Append(b []byte) []byte { return append(appendMillis(b, h.Beat), Sized(h.Record)...) }
+
+// ParseHello decodes a Hello. The result aliases b.
+func ParseHello(b []byte) (Hello, error) {
+	r := &reader{b: b}
+	return result(r, Hello{Beat: r.millis(), Record: r.sized(2)})
+}
+
+// Welcome accepts a Hello: an address, the time in Unix milliseconds (8), and the short ID of the gossip key in use.
+type Welcome struct {
+	SeenAs netip.AddrPort
+	Time   time.Time
+	KeyID  string
+}
+
+// Append appends the encoding of w.
+func (w Welcome) Append(b []byte) []byte {
+	return appendShort(binary.BigEndian.AppendUint64(appendAddr(b, w.SeenAs), uint64(w.Time.UnixMilli())), w.KeyID)
+}
+
+// ParseWelcome decodes a Welcome.
+func ParseWelcome(b []byte) (Welcome, error) {
+	r := &reader{b: b}
+	return result(r, Welcome{SeenAs: r.addr(), Time: time.UnixMilli(int64(r.number(8))), KeyID: string(r.sized(1))})
+}
+
+// Refusal rejects a Hello or a Check: the cause, a sized text, a count (1), and that many addresses.
+type Refusal struct {
+	Cause  byte
+	Text   string           // with RefusedForRelease the name of the member, else the reason
+	Others []netip.AddrPort // of members to try instead
+}
+
+// The causes of a Refusal.
+const (
+	RefusedForNow     = 1 // a limit is reached, or the node is leaving
+	RefusedForGood    = 2 // by this node's configuration or policy
+	RefusedForRelease = 3 // a member does not know leaves
+)
+
+// MaxOthers limits Refusal.Others.
+const MaxOthers = 8
+
+// Append appends the encoding of f.
+func (f Refusal) Append(b []byte) []byte {
+	b = append(append(b, f.Cause), Sized([]byte(f.Text))...)
+	b = append(b, byte(len(f.Others)))
+	for _, addr := range f.Others {
+		b = appendAddr(b, addr)
+	}
+	return b
+}
+
+// ParseRefusal decodes a Refusal.
+func ParseRefusal(b []byte) (Refusal, error) {
+	r := &reader{b: b}
+	f := Refusal{Cause: byte(r.number(1)), Text: string(r.sized(2))}
+	for range min(r.number(1), MaxOthers) {
+		f.Others = append(f.Others, r.addr())
+	}
+	return result(r, f)
+}
+
+// Stay is what a leaf signs about its homes: number (8), moves (4), count (1) and short names, sized seal.
+// It is no part of the record, so that a change of homes is not copied to every other leaf in full.
+type Stay struct {
+	Number uint64 // grows with each Stay of an instance
+	Moves  uint32 // grows when the leaf's connections have become useless
+	Homes  []string
+	Seal   []byte // over Signed and the leaf's key
+}
+
+// Signed returns the bytes in front of the seal.
+func (s Stay) Signed() []byte {
+	b := binary.BigEndian.AppendUint64(nil, s.Number)
+	return appendHomes(binary.BigEndian.AppendUint32(b, s.Moves), s.Homes)
+}
+
+// Append appends the encoding of s.
+func (s Stay) Append(b []byte) []byte { return append(append(b, s.Signed()...), Sized(s.Seal)...) }
+
+// ParseStay decodes a Stay. The result aliases b.
+func ParseStay(b []byte) (Stay, error) {
+	r := &reader{b: b}
+	return result(r, Stay{Number: r.number(8), Moves: uint32(r.number(4)), Homes: r.homes(), Seal: r.sized(2)})
+}
+
+// Buckets is into how many parts a Follow divides the member list.
+const Buckets = 64
+
+// Sum describes the instances of one bucket, whether they are alive or failed.
+type Sum struct {
+	Records uint64
+	Homes   uint32
+}
+
+// Follow asks for the member list and its changes. An empty body means that the follower knows nothing. Else it has
+// a Sum (8 and 4 bytes) for each bucket, a count (2), and that many instances (8 each).
+type Follow struct {
+	Sums   [Buckets]Sum
+	Failed []uint64 // the instances in Sums that the follower was told have failed
+}
+
+// Append appends the encoding of f.
+func (f *Follow) Append(b []byte) []byte {
+	if f.Sums == [Buckets]Sum{} {
+		return b
+	}
+	for _, sum := range f.Sums {
+		b = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(b, sum.Records), sum.Homes)
+	}
+	b = binary.BigEndian.AppendUint16(b, uint16(len(f.Failed)))
+	for _, instance := range f.Failed {
+		b = binary.BigEndian.AppendUint64(b, instance)
+	}
+	return b
+}
+
+// ParseFollow decodes a Follow.
+func ParseFollow(b []byte) (*Follow, error) {
+	r, f := &reader{b: b}, new(Follow)
+	if len(b) == 0 {
+		return f, nil
+	}
+	for i := range f.Sums {
+		f.Sums[i] = Sum{Records: r.number(8), Homes: uint32(r.number(4))}
+	}
+	for failed := (reader{b: r.bytes(8 * r.number(2))}); len(failed.b) > 0; {
+		f.Failed = append(f.Failed, failed.number(8))
+	}
+	return result(r, f)
+}
+
+// Entry is a home's word about an instance: short key, 1 if alive, homes as in a Stay, and three sized fields.
+type Entry struct {
+	Key         string
+	Alive       bool
+	Homes       []string // of a leaf; only to leaves
+	Record      []byte   // empty: unchanged
+	Certificate []byte   // in DER, if the record's seal only names it
+	Stay        []byte   // only to members
+}
+
+// Append appends the encoding of e.
+func (e Entry) Append(b []byte) []byte {
+	b = appendHomes(appendBool(appendShort(b, e.Key), e.Alive), e.Homes)
+	for _, field := range [][]byte{e.Record, e.Certificate, e.Stay} {
+		b = append(b, Sized(field)...)
+	}
+	return b
+}
+
+// ParseEntry decodes an Entry. The result aliases b.
+func ParseEntry(b []byte) (Entry, error) {
+	r := &reader{b: b}
+	return result(r, Entry{
+		Key: string(r.sized(1)), Alive: r.number(1) == 1, Homes: r.homes(),
+		Record: r.sized(2), Certificate: r.sized(2), Stay: r.sized(2),
+	})
+}
+
+// Addressed returns the body of a NoteFrame.
+func Addressed(key string, frame []byte) []byte { return append(appendShort(nil, key), frame...) }
+
+// CutAddressed splits the body of a NoteFrame. Both results are empty if it is truncated.
+func CutAddressed(b []byte) (key string, frame []byte) {
+	r := reader{b: b}
+	return string(r.sized(1)), r.b
+}
+
+// Listed returns the body of a NoteListed.
+func Listed(equal uint64) []byte { return binary.BigEndian.AppendUint64(nil, equal) }
+
+// ParseListed returns the buckets in a NoteListed.
+func ParseListed(b []byte) (equal uint64) { return (&reader{b: b}).number(8) }

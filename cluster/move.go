@@ -1,0 +1,134 @@
+package cluster
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// A node whose address was guessed follows its host to another one, and stays the same instance: calls in flight are
+// retried and handled once. memberlist cannot change the address of a live node, so there the first address remains
+// as a name, and the transport sends to the one in the record.
+
+// addressPoll is how often the address is looked at. That usually takes one lookup of a route.
+const addressPoll = 500 * time.Millisecond
+
+// address returns where this node is dialed now.
+func (n *Node) address() netip.AddrPort { return n.record(n.key).Addr }
+
+// locate translates memberlist's address of an instance.
+func (n *Node) locate(key, addr string) string {
+	if r := n.record(key); r != nil && r.Addr != r.FirstAddr && addr == r.FirstAddr.String() {
+		return r.Addr.String()
+	}
+	return addr
+}
+
+// watchAddress runs while the node does.
+func (n *Node) watchAddress() {
+	for await.Sleep(n.ctx, addressPoll) {
+		if ip, moved := n.newAddress(); moved {
+			n.moveTo(ip)
+		}
+	}
+}
+
+// newAddress returns the address that the node should have in place of its present one, if any.
+func (n *Node) newAddress() (_ netip.Addr, moved bool) {
+	own := n.record(n.key)
+	present := own.Addr.Addr()
+	if host, simulated := n.transport.Network.(underlay.Host); simulated {
+		return host.Addr(), host.Addr() != present
+	}
+	ip, guess := seeds.AdvertiseAddr(n.transport.Bound.Addr())
+	switch {
+	case ip == present || ip.IsLoopback():
+		return ip, false // or the host is offline, and may get the same address again
+	case present.IsLoopback(), own.At.IsValid() && guess == seeds.DefaultRoute:
+		return ip, true // the present one was a stopgap, such as that of a bridge while the cable was out
+	}
+	return ip, !slices.Contains(seeds.LocalAddrs(), present) // a VPN that takes the default route moves nothing
+}
+
+// moveTo makes ip this node's address.
+func (n *Node) moveTo(ip netip.Addr) {
+	from := n.address()
+	err := n.updateSelf("move", func() error {
+		at := ip
+		if ip == n.transport.Advertise.Addr() {
+			at = netip.Addr{}
+		}
+		if err := n.fitSelf(func(md *codec.Metadata) { md.At = at }); err != nil {
+			return err
+		}
+		n.reach.dialable = false
+		n.dropGuests()
+		for _, s := range n.sources {
+			s.conn.Close()
+		}
+		clear(n.homes.tried)
+		if !n.self.Leaf { // a leaf does so when a home has confirmed it
+			n.noteMove()
+		}
+		return nil
+	})
+	if err != nil {
+		n.quiet.Warn("this node's address is gone, and it cannot announce the new one; restart it", "addr", from.String(), "new", ip.String(), "err", err)
+		return
+	}
+	if n.isLeaf() {
+		return
+	}
+	n.log.Info("this node has another address", "advertise", n.Addr(), "before", from.String())
+	n.announceRecord()
+	n.wakeRejoin()
+	n.spawn(func() {
+		if err := n.checkAtMember(n.ctx); err != nil && !n.stopping() {
+			n.log.Warn("this node receives nothing at its new address", "err", err)
+		}
+	})
+}
+
+// noteMove closes this node's connections, which all come from an address that it has lost. n.mu is held.
+func (n *Node) noteMove() {
+	n.reach.moves++
+	n.moved.Ring()
+	n.closeConns(func(conns.Way) bool { return true })
+}
+
+// closeStranded closes the connections to an instance that has moved, and those of a leaf that has failed.
+// previous is the instance's record before r, or nil. n.mu is held.
+func (n *Node) closeStranded(previous, r *roster.Record) {
+	if previous == nil || r.Key == n.key || r.Observer || n.isReplaced(r) {
+		return
+	}
+	moved := !r.Leaf && r.Addr != previous.Addr
+	lostLeaf := r.Leaf && !n.self.Leaf && previous.Alive() && r.Status == roster.Failed
+	if !moved && !lostLeaf {
+		return
+	}
+	n.closeConns(func(way conns.Way) bool { return way.Peer == r.Name || way.Home == r.Name })
+	for _, s := range n.sources {
+		if s.name == r.Name {
+			s.conn.Close()
+		}
+	}
+}
+
+// closeConns closes the chosen connections of mailboxes and sockets, whose users then dial again. n.mu may be held.
+func (n *Node) closeConns(chosen func(conns.Way) bool) {
+	if taken := n.conns.Take(chosen); len(taken) > 0 {
+		n.spawn(func() { // Close waits for reads and writes under way
+			for _, conn := range taken {
+				_ = conn.Close()
+			}
+		})
+	}
+}

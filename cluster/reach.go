@@ -1,0 +1,348 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// A node that cannot be dialed is a leaf. It is in every member list and in no memberlist, whose probes and gossip
+// a crowd of absent leaves would use up. It keeps a tether to two homes instead. These files have the parts:
+//
+//	reach.go     whether this node is a leaf, and the change in both directions
+//	dialback.go  the check that decides it
+//	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them
+//	guests.go    a home admits and serves its leaves
+//	feed.go      a home tells its leaves the member list, and the members its leaves
+//	vouching.go  what a node makes of that; watching.go connects a member to the homes
+//	callback.go  connections to a leaf
+//	move.go      a change of address, of a leaf or a member
+
+// LeafMode says whether a node is a leaf: a member that only dials, as behind NAT.
+type LeafMode uint8
+
+const (
+	LeafAuto   LeafMode = iota // a leaf while it cannot be dialed, if it has an identity
+	LeafAlways                 // a leaf from its start
+	LeafNever                  // if it cannot be dialed, its join fails
+)
+
+// Reasons why a node that cannot be dialed does not become a leaf; see [DialBackError].
+var (
+	ErrLeafForbidden     = errors.New("it is configured never to be a leaf")
+	ErrLeafNeedsIdentity = errors.New("only a node with an identity can be a leaf")
+	ErrNeedsUpgrade      = errors.New("leaves need all members upgraded")
+)
+
+// Reach says how other nodes reach this one.
+type Reach struct {
+	Leaf   bool
+	Forced bool     // by LeafAlways
+	Reason string   // why it is a leaf
+	Homes  []string // that it is connected to now
+	Guests int      // leaves that this node is a home to
+	Bound  string   // the ip:port that it listens on
+	Moves  int      // changes of its address, or of its router's
+}
+
+// reachState is guarded by Node.mu.
+type reachState struct {
+	dialable bool   // a member has dialed back since the latest move
+	reason   string // why the node is a leaf
+	judge    string // the member that could not dial back
+	moves    int
+}
+
+// Reach returns how other nodes reach this one.
+func (n *Node) Reach() Reach {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	r := Reach{
+		Leaf: n.self.Leaf, Forced: n.settings.Leaf == LeafAlways, Reason: n.reach.reason,
+		Guests: len(n.guests.byKey), Bound: n.transport.Bound.String(), Moves: n.reach.moves,
+	}
+	for _, l := range n.homes.lodgings {
+		r.Homes = append(r.Homes, l.name)
+	}
+	slices.Sort(r.Homes)
+	return r
+}
+
+// IsLeaf reports whether the member of that name is a leaf.
+func (n *Node) IsLeaf(name string) bool {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	r := n.find(name)
+	return r != nil && r.Leaf
+}
+
+func (n *Node) isLeaf() bool { return n.transport.Leaf.Load() }
+
+// isVouchedFor reports whether homes tell this node if r is alive, and not memberlist and liveness checks.
+// n.mu is held.
+func (n *Node) isVouchedFor(r *roster.Record) bool { return (r.Leaf || n.self.Leaf) && r.Key != n.key }
+
+// whyNoLeaf returns why this node's configuration keeps it from being a leaf, or nil.
+func (n *Node) whyNoLeaf() error {
+	switch {
+	case n.settings.Leaf == LeafNever:
+		return ErrLeafForbidden
+	case n.identity == nil:
+		return ErrLeafNeedsIdentity
+	}
+	return nil
+}
+
+// joinAt joins the cluster of the node at addr: as a leaf if this node is one or turns out to be one, else by a
+// state exchange.
+func (n *Node) joinAt(ctx context.Context, addr netip.AddrPort) error {
+	switch {
+	case n.isLeaf():
+		return n.lodgeAtSeed(ctx, addr)
+	case !n.needsCheck(addr):
+		return n.exchangeAndAwaitLeaves(ctx, addr)
+	case n.settings.Observer:
+		return n.joinAsObserver(ctx, addr)
+	}
+	verdict, err := n.checkDialBack(ctx, addr, n.address(), n.dialBackPatience())
+	if errors.Is(err, ErrHungUp) { // as an earlier release does
+		return n.joinUnchecked(ctx, addr)
+	}
+	if err == nil {
+		err = n.applyVerdict(ctx, addr, verdict)
+	}
+	if err != nil || n.isLeaf() {
+		return err
+	}
+	return n.exchangeAndAwaitLeaves(ctx, addr)
+}
+
+// needsCheck reports whether it is still open if the node at addr can dial this one.
+func (n *Node) needsCheck(addr netip.AddrPort) bool {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	sameHost := addr.Addr() == n.table.Get(n.key).Addr.Addr()
+	return !n.reach.dialable && !sameHost && (n.table.Live < 2 || n.reach.moves > 0)
+}
+
+func (n *Node) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort) error {
+	err := n.exchange(ctx, addr)
+	if err == nil {
+		n.awaitWatches(ctx)
+	}
+	return err
+}
+
+// joinUnchecked joins at a seed that makes no check, and then asks a member that does, if there is one.
+func (n *Node) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
+	if n.advertisesLoopbackTo(seed) {
+		return fmt.Errorf("%w, which advertises %s, and makes no leaf of it; upgrade the seed, or give this node an address of this host to bind", ErrUnreachableFrom, n.Addr())
+	}
+	if err := n.exchangeAndAwaitLeaves(ctx, seed); err != nil {
+		return err
+	}
+	return n.checkAtMember(ctx)
+}
+
+// checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
+func (n *Node) checkAtMember(ctx context.Context) error {
+	for _, addr := range pick(n.checkers(), 3) {
+		if !n.needsCheckAgain(addr) {
+			continue
+		}
+		if verdict, err := n.checkDialBack(ctx, addr, n.address(), n.dialBackPatience()); err == nil {
+			return n.applyVerdict(ctx, addr, verdict)
+		}
+	}
+	return nil
+}
+
+func (n *Node) needsCheckAgain(addr netip.AddrPort) bool {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return !n.reach.dialable && !n.self.Leaf && addr.Addr() != n.table.Get(n.key).Addr.Addr()
+}
+
+// checkers returns the addresses of the live members that can dial back.
+func (n *Node) checkers() (addrs []netip.AddrPort) {
+	for _, r := range n.live() {
+		if r.Key != n.key && !r.Leaf && wire.HasOnePort(r.Instance) {
+			addrs = append(addrs, r.Addr)
+		}
+	}
+	return addrs
+}
+
+// joinAsObserver spends no time on a dial back, since an observer is dialed only for the answers to its queries.
+// It asks beside the exchange where it is seen, and becomes a leaf behind NAT.
+func (n *Node) joinAsObserver(ctx context.Context, addr netip.AddrPort) error {
+	if n.advertisesLoopbackTo(addr) {
+		return n.applyVerdict(ctx, addr, &DialBackError{Addr: n.address(), Cause: errLoopback})
+	}
+	if n.whyNoLeaf() != nil {
+		return n.exchangeAndAwaitLeaves(ctx, addr)
+	}
+	checked := make(chan *DialBackError, 1)
+	go func() { // received below
+		verdict, _ := n.checkDialBack(ctx, addr, netip.AddrPort{}, 0)
+		checked <- verdict
+	}()
+	err := n.exchangeAndAwaitLeaves(ctx, addr)
+	if verdict := <-checked; err == nil && verdict != nil && verdict.SeenAs != n.address().Addr() {
+		verdict.Addr, verdict.Cause = n.address(), errNotTried
+		_ = n.applyVerdict(ctx, addr, verdict) // it can send without a home, too
+	}
+	return err
+}
+
+// applyVerdict acts on the result of a check at addr. It returns the verdict if the node neither can be dialed nor
+// has become a leaf.
+func (n *Node) applyVerdict(ctx context.Context, addr netip.AddrPort, verdict *DialBackError) error {
+	n.mu.Lock()
+	n.reach.dialable = n.reach.dialable || verdict.Cause == nil
+	dialable := n.reach.dialable // also if another seed has got through meanwhile
+	n.mu.Unlock()
+	if dialable {
+		return nil
+	}
+	if verdict.NoLeaf = n.whyNoLeaf(); verdict.NoLeaf != nil {
+		return verdict
+	}
+	if err := n.setLeaf(true); err != nil {
+		return err
+	}
+	err := n.lodgeAtSeed(ctx, addr)
+	if err == nil {
+		n.noteLeaf(verdict)
+		return nil
+	}
+	if !n.hasBeenLodged() {
+		_ = n.setLeaf(false) // the next attempt begins with a check again
+	}
+	if refused, ok := errors.AsType[*refusedError](err); ok && refused.isLasting() {
+		verdict.NoLeaf = refused
+		return verdict
+	}
+	return err
+}
+
+// noteLeaf says once that the node has become a leaf, and starts the checks that may end that.
+func (n *Node) noteLeaf(verdict *DialBackError) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.reach.reason != "" || !n.self.Leaf {
+		return
+	}
+	n.reach.reason, n.reach.judge = verdict.Reason(), verdict.Member
+	if n.settings.Observer {
+		n.log.Debug("this node is a leaf: " + n.reach.reason)
+		return
+	}
+	n.log.Info("this node is a leaf: " + n.reach.reason + "; it sends and receives everything through connections of its own")
+	n.spawn(n.awaitDialable)
+}
+
+// setLeaf changes this node's record, and hands the question of who is alive to the homes or to memberlist.
+func (n *Node) setLeaf(leaf bool) error {
+	return n.updateSelf("change between leaf and member", func() error {
+		if n.self.Leaf == leaf {
+			return nil
+		}
+		if err := n.fitSelf(func(md *codec.Metadata) { md.Leaf, md.Home = leaf, false }); err != nil {
+			return err
+		}
+		n.transport.Leaf.Store(leaf)
+		n.reach.reason, n.homes.lodged = "", false
+		n.dropGuests()
+		n.dropSources()
+		for _, r := range slices.Collect(n.table.All()) {
+			n.updateWatch(r)
+			if n.isVouchedFor(r) {
+				n.stopChecks(r)
+				n.failUnlessVouched(r.Key)
+			} else {
+				n.checkOrFail(r.Key)
+			}
+		}
+		trySend(n.homes.wake, struct{}{})
+		return nil
+	})
+}
+
+// The pauses between the checks of a leaf. The first is short, since a busy moment may have made it one.
+const (
+	recheckMin = 2 * time.Second
+	recheckMax = 10 * time.Minute
+)
+
+// awaitDialable makes a member of this leaf when it can be dialed.
+func (n *Node) awaitDialable() {
+	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
+	for {
+		select {
+		case <-time.After(pauses.Next()):
+		case <-n.moved.Next():
+			pauses.Reset()
+			continue
+		case <-n.ctx.Done():
+			return
+		}
+		if home, ok := n.isDialableAgain(); ok {
+			n.becomeMember(home)
+			return
+		}
+	}
+}
+
+// isDialableAgain reports whether all homes can dial this leaf, and also the member that could not. A home may be
+// in the same network as the leaf. It returns the address of a home.
+func (n *Node) isDialableAgain() (home netip.AddrPort, ok bool) {
+	n.mu.RLock()
+	lodgings, judge := slices.Clone(n.homes.lodgings), n.table.Current(n.reach.judge)
+	n.mu.RUnlock()
+	for _, l := range lodgings {
+		if n.advertisesLoopbackTo(l.addr) || !n.checkOverTether(l.conn) {
+			return home, false
+		}
+		home = l.addr
+	}
+	if !home.IsValid() || !judge.Alive() || slices.ContainsFunc(lodgings, func(l *lodging) bool { return l.name == judge.Name }) {
+		return home, home.IsValid()
+	}
+	verdict, err := n.checkDialBack(n.ctx, judge.Addr, n.address(), n.dialBackPatience())
+	return home, err == nil && verdict.Cause == nil
+}
+
+func (n *Node) becomeMember(home netip.AddrPort) {
+	n.mu.Lock()
+	n.reach.dialable = true
+	n.mu.Unlock()
+	if err := n.setLeaf(false); err != nil {
+		return // the node is stopping
+	}
+	n.log.Info("this node can be dialed now, and is no longer a leaf")
+	n.announceRecord()
+	_ = n.attempt(n.ctx, home) // after a failure, liveness checks ask for further exchanges
+}
+
+// announceRecord sends this node's record to all members, for news that should not wait for gossip.
+func (n *Node) announceRecord() {
+	n.flush()
+	if n.identity == nil { // only memberlist orders unsigned records
+		return
+	}
+	frame := wire.Frame(wire.FrameRecord, n.record(n.key).Raw)
+	for _, r := range n.livePeers() {
+		if !r.Leaf {
+			_ = n.sendPacket(r, frame)
+		}
+	}
+}

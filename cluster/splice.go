@@ -1,0 +1,92 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+
+	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// Between two nodes that cannot be dialed, a home copies the bytes. TLS runs from end to end, so it reads nothing.
+
+// The connections that a home copies at once.
+const (
+	maxSplices       = 4096
+	maxSplicesOfName = 256
+)
+
+// splices counts them. Node.mu guards it.
+type splices struct {
+	all    int
+	byName map[string]int // of the caller
+}
+
+// serveSplice answers a wire.PreambleSplice. It closes conn, with ctx at the latest.
+func (n *Node) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(ctx, func() { _ = conn.Close() })
+	plain, err := n.transport.Keys().Decrypt(sealed)
+	call, malformed := wire.ParseCall(plain)
+	if err != nil || malformed != nil || n.identity == nil {
+		n.count(&n.stats.StreamsRefused)
+		return
+	}
+	release, err := n.admitSplice(call)
+	if err != nil {
+		n.rejectCall(call, err)
+		_, _ = conn.Write([]byte{wire.HomeBusy})
+		return
+	}
+	defer release()
+	leaf := n.record(roster.Key(call.Leaf, call.Port.Instance))
+	if leaf == nil || !leaf.Leaf {
+		_, _ = conn.Write([]byte{wire.NoWay})
+		return
+	}
+	n.conns.Add(conn, conns.Way{Peer: call.From})
+	waiting, stop := context.WithTimeout(ctx, callTime)
+	defer stop()
+	back, err := n.awaitCallBack(waiting, leaf, call)
+	if err != nil {
+		_, _ = conn.Write([]byte{wire.NoWay})
+		return
+	}
+	context.AfterFunc(ctx, func() { _ = back.Close() })
+	underlay.Splice(conn, back, io.Copy) // the leaf's answer is the first byte
+}
+
+// admitSplice checks a call, and takes a place for its connection.
+func (n *Node) admitSplice(call wire.Call) (release func(), err error) {
+	if call.Meet != n.name || !n.record(n.key).Home {
+		return nil, errors.New("this node is not the home that it names")
+	}
+	if err := n.checkOwnRole(); err != nil {
+		return nil, err
+	}
+	if err := n.acceptCall(call); err != nil {
+		return nil, err
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	s := &n.splices
+	if s.all >= maxSplices || s.byName[call.From] >= maxSplicesOfName {
+		return nil, fmt.Errorf("this home copies %d connections, %d of them for that node", s.all, s.byName[call.From])
+	}
+	s.all++
+	s.byName[call.From]++
+	return func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		s.all--
+		if s.byName[call.From]--; s.byName[call.From] == 0 {
+			delete(s.byName, call.From)
+		}
+	}, nil
+}

@@ -1,0 +1,109 @@
+package cluster
+
+import (
+	"context"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// A member keeps a tether to each live home. It learns the home's leaves there, and sends them frames.
+
+// homeWatch is a member's interest in one instance that is a home. Node.mu guards it.
+type homeWatch struct {
+	stop   context.CancelFunc
+	source *source // nil between two tethers
+	failed bool    // an attempt has
+}
+
+// updateWatch starts or ends the watch of an instance after its record has changed. n.mu is held.
+func (n *Node) updateWatch(r *roster.Record) {
+	w := n.watches[r.Key]
+	switch wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.self.Leaf; {
+	case wanted && w == nil:
+		ctx, stop := context.WithCancel(n.ctx)
+		w = &homeWatch{stop: stop}
+		n.watches[r.Key] = w
+		n.spawn(func() { n.watchHome(ctx, r.Key, w) })
+	case !wanted && w != nil:
+		w.stop()
+		delete(n.watches, r.Key)
+	}
+}
+
+// watchHome keeps a tether to the instance key until ctx ends.
+func (n *Node) watchHome(ctx context.Context, key string, w *homeWatch) {
+	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: n.beat()}
+	for {
+		begun := time.Now()
+		err := n.runWatch(ctx, key, w)
+		n.mu.Lock()
+		w.failed = true
+		n.homes.changed.Ring()
+		n.mu.Unlock()
+		n.log.Debug("the watch of a home has ended", "peer", key, "err", err)
+		if time.Since(begun) > 4*n.beat() {
+			pauses.Reset()
+		}
+		if !await.Sleep(ctx, pauses.Next()-time.Since(begun)) {
+			return
+		}
+	}
+}
+
+// runWatch serves one tether to a home.
+func (n *Node) runWatch(ctx context.Context, key string, w *homeWatch) error {
+	home := n.record(key)
+	if home == nil || !n.mayBeHome(home) {
+		await.Sleep(ctx, reloadInterval) // the policy may change
+		return ErrRefused
+	}
+	dialing, cancel := mlnet.WithinTrips(ctx, n.scaled(attemptTime), exchangeTrips)
+	defer cancel()
+	s, _, err := n.sayHello(dialing, home.Addr, func() { mlnet.Prolong(dialing, n.untuned.TCPTimeout) })
+	if err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, s.conn.Close)()
+	n.mu.Lock()
+	w.source, n.sources = s, append(n.sources, s)
+	n.mu.Unlock()
+	s.conn.Send(wire.NoteFollow, nil)
+	err = s.conn.Run(tether.Handler{
+		Note: func(kind byte, body []byte) error { return n.handleNoteFromHome(s, kind, body) },
+		Late: func() {},
+	})
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	w.source = nil
+	n.dropSource(s)
+	return err
+}
+
+// awaitWatches completes a join: it waits until the homes have sent their leaves. A home that is silent holds it up
+// only for a moment, since every leaf has another.
+func (n *Node) awaitWatches(ctx context.Context) {
+	limit, begun := n.settings.profile.joinGrace, time.Now()
+	for {
+		n.mu.RLock()
+		changed, waiting := n.homes.changed.Next(), false
+		for _, w := range n.watches {
+			waiting = waiting || !w.failed && (w.source == nil || !w.source.listed)
+		}
+		n.mu.RUnlock()
+		if !waiting {
+			return
+		}
+		select {
+		case <-changed:
+		case <-time.After(max(limit, 6*mlnet.RoundTripOf(ctx)) - time.Since(begun)):
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}

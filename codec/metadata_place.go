@@ -1,0 +1,52 @@
+package codec
+
+import "net/netip"
+
+// The tags that carry Metadata.Home and Metadata.At; format.go has the layout.
+const (
+	homeTag   = "parley/home"
+	homeValue = "leaves"
+	atTag     = "parley/at"
+)
+
+// parseAt returns the address in a value of atTag, if it is one in its usual form.
+func parseAt(value string) (netip.Addr, bool) {
+	ip, err := netip.ParseAddr(value)
+	return ip, err == nil && ip.Zone() == "" && ip.Unmap().String() == value
+}
+
+// putPlace adds Home and At to the tags that are written.
+func (m *Metadata) putPlace(tags map[string]string) error {
+	inTheWay := func(key string) error {
+		return &NameError{What: "tag", Value: key + "=" + tags[key], Reason: "has a key that Parley uses itself", Allowed: "any other key"}
+	}
+	if value, taken := tags[homeTag]; value == homeValue || taken && m.Home {
+		return inTheWay(homeTag)
+	}
+	value, taken := tags[atTag]
+	if _, isAddr := parseAt(value); isAddr || taken && m.At.IsValid() {
+		return inTheWay(atTag)
+	}
+	if m.Home {
+		tags[homeTag] = homeValue
+	}
+	if m.At.IsValid() {
+		tags[atTag] = m.At.Unmap().WithZone("").String()
+	}
+	return nil
+}
+
+// takePlace moves Home and At from the tags to their fields.
+func (m *Metadata) takePlace() {
+	if m.Tags[homeTag] == homeValue {
+		m.Home = true
+		delete(m.Tags, homeTag)
+	}
+	if at, ok := parseAt(m.Tags[atTag]); ok {
+		m.At = at
+		delete(m.Tags, atTag)
+	}
+	if len(m.Tags) == 0 {
+		m.Tags = nil
+	}
+}

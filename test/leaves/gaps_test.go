@@ -1,0 +1,217 @@
+package leaves
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/simnet"
+)
+
+// site has two leaves whose homes are hub0 and hub1, and a member that is no home.
+type site struct{ home, member, a, b *node }
+
+func noHome(cfg *parley.Config) { cfg.Cluster.MaxLeaves = -1 }
+
+func (w *world) site() site {
+	s := site{home: w.members(2)[0], member: w.member("server", noHome), a: w.leaf("a"), b: w.leaf("b")}
+	w.settle()
+	return s
+}
+
+func (s site) pairs() [][2]*node {
+	return [][2]*node{{s.a, s.member}, {s.member, s.a}, {s.a, s.b}, {s.b, s.a}}
+}
+
+func wantGaps(t *testing.T, pairs [][2]*node, event func(), limits ...time.Duration) {
+	t.Helper()
+	for i, gap := range longestGap(t, pairs, event) {
+		limit := limits[min(i, len(limits)-1)]
+		t.Logf("%s to %s: %v", pairs[i][0].Name(), pairs[i][1].Name(), gap)
+		if gap > limit {
+			t.Errorf("%s to %s: a gap of %v, want at most %v", pairs[i][0].Name(), pairs[i][1].Name(), gap, limit)
+		}
+	}
+}
+
+func wantNoFailureOf(t *testing.T, leaf string, viewers ...*node) {
+	t.Helper()
+	for _, n := range viewers {
+		if strings.Contains(n.log.String(), `msg="member failed" node=`+n.Name()+" peer="+leaf+" ") {
+			t.Errorf("%s has listed %s as failed", n.Name(), leaf)
+		}
+	}
+}
+
+const noGap = 200 * time.Millisecond
+
+func TestHomeIsKilled(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		wantGaps(t, s.pairs(), s.home.process.Kill, noGap, noGap, time.Second)
+		wantNoFailureOf(t, "a", s.member, s.b)
+		if m, _ := s.b.Cluster.Member("a"); !slices.Equal(m.Homes, []string{"hub1"}) {
+			t.Errorf("the homes of a are %v", m.Homes)
+		}
+	})
+}
+
+func TestHomeGoesSilent(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		wantGaps(t, s.pairs(), func() { w.cut(s.home) }, noGap, noGap, 6*time.Second)
+		wantNoFailureOf(t, "a", s.member, s.b)
+	})
+}
+
+func TestBothHomesGo(t *testing.T) {
+	for name, end := range map[string]func(*world, *node){
+		"killed": func(_ *world, n *node) { n.process.Kill() },
+		"silent": func(w *world, n *node) { w.cut(n) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				w.members(5)
+				leaf := w.leaf("a")
+				w.settle()
+				homes := leaf.Cluster.Reach().Homes
+				for _, home := range homes {
+					end(w, w.named(home))
+				}
+				w.within(8*time.Second, "two other homes", func() bool {
+					now := leaf.Cluster.Reach().Homes
+					return len(now) == 2 && !slices.Contains(now, homes[0]) && !slices.Contains(now, homes[1])
+				})
+				must(t, w.named(leaf.Cluster.Reach().Homes[0]).Mail.Send(t.Context(), "a", "", nil))
+			})
+		})
+	}
+}
+
+func TestLeafMoves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		to := w.newAddress(true)
+		wantGaps(t, s.pairs(), func() { s.a.process.Move(to) }, 3*time.Second)
+		wantNoFailureOf(t, "a", s.member, s.b)
+		if m, _ := s.member.Cluster.Member("a"); m.Addr != to.String()+":7946" || s.a.Cluster.Reach().Moves != 1 {
+			t.Errorf("listed at %s, after %d moves", m.Addr, s.a.Cluster.Reach().Moves)
+		}
+	})
+}
+
+func TestLeafWakesElsewhere(t *testing.T) {
+	for name, moves := range map[string]bool{"elsewhere": true, "in place": false} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				s := w.site()
+				wantGaps(t, s.pairs(), func() {
+					heal := w.cut(s.a)
+					s.a.process.Stall(time.Minute + 300*time.Millisecond)
+					if moves {
+						s.a.process.Move(w.newAddress(true))
+					}
+					heal()
+				}, 3*time.Second)
+			})
+		})
+	}
+}
+
+func TestMemberMoves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		pairs := [][2]*node{{s.home, s.member}, {s.member, s.home}, {s.a, s.member}, {s.member, s.a}}
+		for range 2 {
+			wantGaps(t, pairs, func() { s.member.process.Move(w.newAddress(false)) }, 3*time.Second)
+		}
+		time.Sleep(time.Minute)
+		wantNoFailureOf(t, "server", s.home, s.a)
+		if s.member.Cluster.Reach().Leaf {
+			t.Error("it has become a leaf")
+		}
+		late := w.member("late")
+		must(t, late.Mail.Send(t.Context(), "server", "", nil))
+	})
+}
+
+func TestMemberWithoutIdentityMoves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		open := func(cfg *parley.Config) { cfg.Cluster.Security = nil }
+		a, b := w.member("a", open), w.member("b", open)
+		w.member("c", open)
+		wantGaps(t, [][2]*node{{a, b}, {b, a}}, func() { b.process.Move(w.newAddress(false)) }, 3*time.Second)
+		wantNoFailureOf(t, "b", a)
+	})
+}
+
+func TestHomeMoves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		wantGaps(t, s.pairs(), func() { s.home.process.Move(w.newAddress(false)) }, noGap, noGap, 3*time.Second)
+		if homes := s.a.Cluster.Reach().Homes; len(homes) != 2 {
+			t.Errorf("the homes are %v", homes)
+		}
+	})
+}
+
+func TestMemberMovesBehindNAT(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		to := w.newAddress(true)
+		var open func()
+		wantGaps(t, [][2]*node{{s.home, s.member}, {s.member, s.home}}, func() {
+			s.member.process.Move(to)
+			open = w.net.Firewall(to, nil)
+		}, 3*time.Second)
+		time.Sleep(time.Minute)
+		if m, _ := s.a.Cluster.Member("server"); !m.Leaf || m.Status != cluster.Alive {
+			t.Errorf("listed as %+v", m)
+		}
+		must(t, s.a.Mail.Send(t.Context(), "server", "", nil))
+		open()
+		w.until("it is a member again", func() bool { return !s.a.Cluster.IsLeaf("server") })
+		time.Sleep(time.Minute)
+		w.settle()
+		wantNoFailureOf(t, "server", s.home, s.a)
+		s.member.process.Kill()
+		w.within(15*time.Second, "it has failed", func() bool { return list(w.running(), []*node{s.member}, cluster.Failed) })
+	})
+}
+
+func TestSilentLeafFails(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		heal := w.cut(s.a)
+		w.within(10*time.Second, "failed", func() bool { return list([]*node{s.home, s.member, s.b}, []*node{s.a}, cluster.Failed) })
+		w.within(2*time.Second, "it lists the others as failed", func() bool { return list([]*node{s.a}, []*node{s.home, s.member, s.b}, cluster.Failed) })
+		time.Sleep(2 * time.Minute)
+		heal()
+		w.within(3*time.Second, "back", func() bool { return list(w.nodes, w.nodes, cluster.Alive) })
+	})
+}
+
+func TestSlowLeafIsNotDead(t *testing.T) {
+	for name, link := range map[string]simnet.Fault{
+		"thin":  {Rate: 250_000, Buffer: 2 * time.Second},
+		"far":   {Latency: 300 * time.Millisecond},
+		"lossy": {Loss: 0.05, Jitter: 200 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				link.Hits = func(a, b netip.Addr) bool { return isFar(a) && a.As4()[3] == 4 || isFar(b) && b.As4()[3] == 4 }
+				w.net.Add(link)
+				s := w.site()
+				body := make([]byte, 900<<10)
+				for _, pair := range append(s.pairs(), [2]*node{s.a, s.home}, [2]*node{s.home, s.a}) {
+					must(t, pair[0].Mail.Send(t.Context(), pair[1].Name(), "large", body))
+				}
+				wantNoFailureOf(t, "a", s.member, s.b, s.home)
+			})
+		})
+	}
+}

@@ -1,0 +1,283 @@
+package leaves
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// exchangeEverything sends each kind of traffic from one node to another.
+func exchangeEverything(w *world, from, to *node) {
+	t, ctx, name := w.t, w.t.Context(), from.Name()+"-"+to.Name()
+	body := []byte(name)
+	if reply, err := from.Mail.Request(ctx, to.Name(), "request", body); err != nil || string(reply) != to.Name() {
+		t.Fatalf("%s: request: %q, %v", name, reply, err)
+	}
+	must(t, from.Mail.Push(ctx, to.Name(), "push", body))
+	must(t, from.Broadcast.BestEffort("gossip", body))
+	receipt, err := from.Broadcast.Reliable(ctx, "reliable", body)
+	if err != nil {
+		t.Fatalf("%s: %+v, %v", name, receipt, err)
+	}
+	_, err = from.Outbox.Put(ctx, to.Name(), "stored", body, outbox.Options{})
+	must(t, err)
+
+	for i := range 8 { // more than the metadata holds
+		must(t, to.Enter(fmt.Sprint(name, i)))
+	}
+	must(t, from.Cluster.WaitForNode(ctx, "@"+name+"7"))
+	must(t, from.Mail.Send(ctx, "@"+name+"7", "job", body))
+
+	_, err = to.Topics.Subscribe(name, pubsub.Handler(func(ctx context.Context, m pubsub.Message) error {
+		_, err := to.handle(ctx, unicast.Message{Topic: "published", Body: m.Body})
+		return err
+	}))
+	must(t, err)
+	time.Sleep(2 * time.Second)
+	_, err = from.Topics.Publish(ctx, name, body)
+	must(t, err)
+
+	replier, err := sp.NewReplier(func(context.Context, sp.Inbound) []byte { return body }, to.sp())
+	must(t, err)
+	defer replier.Close()
+	_, err = replier.Offer(to.Cluster, name)
+	must(t, err)
+	requester, err := sp.NewRequester(from.sp())
+	must(t, err)
+	defer requester.Close()
+	must(t, requester.Follow(from.Cluster, name))
+	limited, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	if reply, err := requester.Request(limited, nil); err != nil || !bytes.Equal(reply, body) {
+		t.Fatalf("%s: SP: %q, %v", name, reply, err)
+	}
+
+	for _, topic := range []string{"request", "push", "gossip", "reliable", "stored", "job", "published"} {
+		w.within(3*time.Second, name+": "+topic, func() bool { return to.has(topic + " " + name) })
+	}
+}
+
+func TestLeafSendsAndReceivesEverything(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		stored := func(cfg *parley.Config) { cfg.DataDir = t.TempDir() }
+		home := w.member("home", stored)
+		member, a, b := w.member("server", stored, noHome), w.leaf("a", stored), w.leaf("b", stored)
+		w.settle()
+		for _, pair := range [][2]*node{{a, member}, {member, a}, {a, b}, {b, a}, {home, a}, {a, home}} {
+			exchangeEverything(w, pair[0], pair[1])
+		}
+		_, report, err := a.Keys.Rotate(t.Context())
+		if err != nil {
+			t.Fatalf("%+v, %v", report, err)
+		}
+		c := w.leaf("c", func(cfg *parley.Config) {
+			must(t, cfg.Cluster.Security.Keys.Replace(a.Cluster.Keys().Since(), a.Cluster.Keys().Secrets()...))
+		})
+		must(t, c.Mail.Send(t.Context(), "b", "", nil))
+	})
+}
+
+func TestOnlyTheGossipPortIsOpen(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		stored := func(cfg *parley.Config) { cfg.DataDir = t.TempDir() }
+		a, b := w.prepare("a", false, stored), w.prepare("b", false, stored)
+		for _, n := range w.nodes {
+			w.net.Firewall(n.process.Addr(), func(port uint16, _ bool) bool { return port == cluster.DefaultPort })
+			must(t, n.Join(t.Context()))
+		}
+		exchangeEverything(w, a, b)
+		exchangeEverything(w, b, a)
+		if a.Cluster.IsLeaf("b") || a.Mail.Stats().Relay != (unicast.Stats{}).Relay {
+			t.Errorf("b is a leaf, or relays were used: %+v", a.Mail.Stats().Relay)
+		}
+	})
+}
+
+func TestPathIsDirectUnlessBothAreLeaves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		spliced := func() int {
+			return s.home.Cluster.Stats().Leaves.Spliced + w.named("hub1").Cluster.Stats().Leaves.Spliced
+		}
+		trips := func(from, to *node, trip time.Duration) float64 {
+			return float64(timed(func() { must(t, from.Mail.Send(t.Context(), to.Name(), "", nil)) })) / float64(trip)
+		}
+		toMember, toLeaf := trips(s.a, s.member, leafTrip), trips(s.member, s.a, leafTrip)
+		if spliced() != 0 {
+			t.Errorf("%d connections pass through homes", spliced())
+		}
+		between := trips(s.a, s.b, 2*leafTrip)
+		if spliced() != 1 {
+			t.Errorf("%d connections pass through homes, want 1", spliced())
+		}
+		t.Logf("round trips of the first request: to a member %.1f, to a leaf %.1f, between leaves %.1f", toMember, toLeaf, between)
+		if max(toLeaf, between) > toMember+1.2 {
+			t.Errorf("more than one round trip more")
+		}
+	})
+}
+
+func TestLeafSaysSoOnce(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		time.Sleep(3 * time.Minute)
+		log := s.a.log.String()
+		if strings.Count(log, "this node is a leaf: hub0 cannot dial it at "+s.a.Addr()) != 1 || strings.Contains(log, "level=WARN") {
+			t.Error("want one line, and no warning")
+		}
+		for _, n := range w.nodes {
+			if m, _ := n.Cluster.Member("a"); !m.Leaf || !slices.Equal(m.Homes, []string{"hub0", "hub1"}) {
+				t.Errorf("%s lists %+v", n.Name(), m)
+			}
+		}
+	})
+}
+
+func TestBusyMomentMakesNoLeafForGood(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		late := w.leaf("late")
+		late.open()
+		w.within(5*time.Second, "it is a member", func() bool {
+			return !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.Cluster.IsLeaf("late") })
+		})
+		time.Sleep(time.Minute)
+		w.settle()
+		wantNoFailureOf(t, "late", s.home, s.member, s.a)
+		wantNoFailureOf(t, "a", late)
+		must(t, late.Mail.Send(t.Context(), "a", "", nil))
+		must(t, s.a.Mail.Send(t.Context(), "late", "", nil))
+		if stats := late.Cluster.Stats(); stats.Leaves.Homes != 0 || late.Cluster.RoundTrips()["server"].Samples == 0 {
+			t.Errorf("it has homes, or does not probe: %+v", stats)
+		}
+	})
+}
+
+func TestNodeThatCannotBeALeafIsToldWhy(t *testing.T) {
+	open := func(cfg *parley.Config) { cfg.Cluster.Security = nil }
+	for name, c := range map[string]struct {
+		seed, joiner func(*parley.Config)
+		want         error
+		text         string
+	}{
+		"no identity": {open, open, cluster.ErrLeafNeedsIdentity, "give the node an identity"},
+		"forbidden": {func(*parley.Config) {}, func(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafNever },
+			cluster.ErrLeafForbidden, "open that TCP port"},
+		"no home": {noHome, func(*parley.Config) {}, cluster.ErrUnreachableFrom, "hub: it is configured to take no leaves"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				hub := w.member("hub", c.seed)
+				err := w.prepare("edge", true, c.joiner).Join(t.Context())
+				if !errors.Is(err, c.want) || !errors.As(err, new(*cluster.DialBackError)) || !strings.Contains(err.Error(), c.text) {
+					t.Errorf("got %v", err)
+				}
+				t.Log(err)
+				time.Sleep(time.Minute)
+				if _, listed := hub.Cluster.Member("edge"); listed {
+					t.Error("it has joined, and is deaf")
+				}
+			})
+		})
+	}
+}
+
+func TestForcedLeafStaysOne(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hub := w.member("hub")
+		w.member("edge", func(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafAlways })
+		time.Sleep(3 * time.Minute)
+		must(t, hub.Mail.Send(t.Context(), "edge", "", nil))
+		if !hub.Cluster.IsLeaf("edge") {
+			t.Error("it is no leaf")
+		}
+	})
+}
+
+func TestSeedNamesOtherHomes(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		seed := w.member("seed", noHome)
+		w.member("small", func(cfg *parley.Config) { cfg.Cluster.MaxLeaves = 1 })
+		w.member("large")
+		w.settle()
+		a, b := w.leaf("a"), w.leaf("b")
+		w.settle()
+		if homes := slices.Concat(a.Cluster.Reach().Homes, b.Cluster.Reach().Homes); len(homes) != 3 || slices.Contains(homes, "seed") {
+			t.Errorf("the homes are %v", homes)
+		}
+		must(t, seed.Mail.Send(t.Context(), "b", "", nil))
+	})
+}
+
+func TestLeafLeavesAndRestarts(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		must(t, s.a.Shutdown(t.Context()))
+		s.a.process.Kill()
+		w.within(time.Second, "left", func() bool { return list(w.running(), []*node{s.a}, cluster.Left) })
+		again := w.leaf("a")
+		must(t, s.b.Mail.Send(t.Context(), "a", "", nil))
+		w.cut(again)
+		again.process.Kill()
+		w.leaf("a")
+		must(t, s.b.Mail.Send(t.Context(), "a", "", nil, unicast.Idempotent))
+		must(t, s.home.Shutdown(t.Context()))
+		s.home.process.Kill()
+		w.settle()
+		if !list(w.running(), []*node{s.home}, cluster.Left) {
+			t.Error("the home has not left")
+		}
+	})
+}
+
+func TestOlderLeafOfOneNameStops(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		newer := w.leaf("a")
+		w.within(10*time.Second, "the older one stops", func() bool { return errors.Is(s.a.Cluster.Err(), cluster.ErrNameTaken) })
+		s.a.process.Kill()
+		w.settle()
+		must(t, s.b.Mail.Send(t.Context(), "a", "to", []byte("newer")))
+		if !newer.has("to newer") {
+			t.Error("the newer one has no message")
+		}
+	})
+}
+
+func TestNewcomersReachLeavesAtOnce(t *testing.T) {
+	observer := func(cfg *parley.Config) { cfg.Cluster.Observer, cfg.Handler = true, nil }
+	forced := func(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafAlways }
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		for i := range 8 {
+			must(t, s.a.Enter(fmt.Sprint("workers", i)))
+		}
+		for name, start := range map[string]func(string) *node{
+			"member":        func(name string) *node { return w.member(name) },
+			"leaf":          func(name string) *node { return w.leaf(name) },
+			"observer":      func(name string) *node { return w.member(name, observer) },
+			"leaf-observer": func(name string) *node { return w.start(name, true, observer, forced) },
+		} {
+			time.Sleep(5 * time.Second)
+			n := start(name)
+			for _, to := range []string{"@workers7", "b"} {
+				var err error
+				if took := timed(func() { err = n.Mail.Send(t.Context(), to, "", nil) }); err != nil || took > 1500*time.Millisecond {
+					t.Errorf("%s to %s: %v after %v", name, to, err, took)
+				}
+			}
+		}
+	})
+}
