@@ -47,7 +47,7 @@ type Member struct {
 	Leaf     bool      // it cannot be dialed; Addr and the hosts of its services are those of its own network
 	Homes    []string  // of a leaf: the members that it keeps connections to, sorted
 	OnePort  bool      // its release takes all traffic at the gossip port, and knows leaves
-	Since    time.Time // when Status began, by the local clock
+	Since    time.Time // when Status began or Leaf changed, by the local clock
 }
 
 // newMember returns the public copy of a record. A field that peers tell each other travels in codec.Metadata, which

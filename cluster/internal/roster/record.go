@@ -115,7 +115,7 @@ func (r Record) WithStay(stay wire.Stay) *Record {
 
 // Inherit returns a copy of r with the local knowledge of the instance's previous record.
 func (r Record) Inherit(previous *Record) *Record {
-	if r.Status == previous.Status {
+	if r.Status == previous.Status && r.Leaf == previous.Leaf {
 		r.Since = previous.Since
 	}
 	r.Forgotten = previous.Forgotten && r.Status != Alive
