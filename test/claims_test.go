@@ -111,6 +111,7 @@ var securityClaims = map[string][]string{
 	"Other doors": {
 		"cmd/parley.TestSecuredOffersNothingElse",
 	},
+	"One port": {"test/attack.TestOnlySharedPortsAreOpen"},
 	"On the network path": {
 		"identity.TestNamesAreProven", "cluster.TestSeal", "cluster.TestForgedPackets",
 		"unicast.TestWrongNode", "cluster.TestForgedAlive", "test/attack.TestReplay",
