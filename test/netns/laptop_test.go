@@ -1,0 +1,61 @@
+//go:build linux
+
+package netns
+
+import (
+	"crypto/rand"
+	"io/fs"
+	"path/filepath"
+	"syscall"
+	"testing"
+)
+
+// A laptop works in a group and receives a large file from another laptop. Meanwhile it sleeps, wakes
+// with another address, and has lost one of the two servers.
+func TestLaptopSleepsDuringAFile(t *testing.T) {
+	t.Parallel()
+	w := newInternet(t, 6)
+	laptop, nat := w.behindNAT("edge")
+	laptop2, _ := w.behindNAT("edge2")
+	hub, hub2 := w.hubs()
+	edge, edge2 := laptop.start("--join", seed), laptop2.start("--join", seed)
+	meet(hub, hub2, edge, edge2)
+	edge2.asks("@at-edge", "job before", "--wait")
+
+	// The router lets only a quarter of the file in, so the sleep begins in the middle of it.
+	content := make([]byte, 200<<20)
+	rand.Read(content)
+	writeFile(t, filepath.Join(edge2.dir, "large"), string(content))
+	nat.iptables("-I FORWARD -o to-edge -m connbytes --connbytes %d --connbytes-dir reply --connbytes-mode bytes -j DROP", len(content)/4)
+	cp := edge2.Parley("cp", "--retry", "2m", "large", "edge:")
+	cp.Until("a part of the file has arrived", func() bool { return bytesBelow(filepath.Join(edge.dir, "files")) > 1<<20 })
+
+	edge.Signal(syscall.SIGSTOP)
+	nat.iptables("-R FORWARD 1 -j DROP")
+	edge2.WaitStatus("failed", "edge")
+	hub.Kill()
+	laptop.renumber("192.168.1.9", nat)
+	nat.renumber("10.77.11.9", w.router)
+	nat.iptables("-D FORWARD 1")
+	edge.Signal(syscall.SIGCONT)
+
+	cp.End(0)
+	if readFile(t, filepath.Join(edge.dir, "files", "large")) != string(content) {
+		t.Fatal("the file has changed on its way")
+	}
+	edge2.asks("@at-edge", "job after", "--wait")
+	bothWays(edge, hub2)
+}
+
+func bytesBelow(dir string) (total int64) {
+	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return nil // it was renamed meanwhile
+		}
+		if info, err := entry.Info(); err == nil {
+			total += info.Size()
+		}
+		return nil
+	})
+	return total
+}
