@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -44,7 +45,8 @@ type world struct {
 	authority *identity.Authority
 	hosts     int
 	nodes     []*node
-	quiet     bool // no logs are kept
+	quiet     bool          // no logs are kept
+	meter     *atomic.Int64 // not nil: counts the bytes of the far nodes
 }
 
 type node struct {
@@ -148,6 +150,9 @@ func (w *world) prepare(name string, far bool, changes ...func(*parley.Config)) 
 		change(&cfg)
 	}
 	underlay.Cluster(&cfg.Cluster, n.process)
+	if far && w.meter != nil {
+		underlay.Cluster(&cfg.Cluster, meteredNetwork{n.process, w.meter})
+	}
 	underlay.Unicast(&cfg.Mail, n.process)
 	var err error
 	n.Node, err = parley.Start(cfg)

@@ -1,0 +1,132 @@
+package leaves
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// meteredNetwork counts the bytes of the connections that a process dials, without headers.
+type meteredNetwork struct {
+	*simnet.Process
+	bytes *atomic.Int64
+}
+
+func (m meteredNetwork) DialContext(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := m.Process.DialContext(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	return meteredConn{conn, m.bytes}, nil
+}
+
+type meteredConn struct {
+	net.Conn
+	bytes *atomic.Int64
+}
+
+func (c meteredConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.bytes.Add(int64(n))
+	return n, err
+}
+
+func (c meteredConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	c.bytes.Add(int64(n))
+	return n, err
+}
+
+// crowdFigures are what a crowd of leaves costs.
+type crowdFigures struct {
+	idle, comeBack, homeKilled int64         // bytes for each leaf; idle in a second
+	tag, crash                 time.Duration // until all members know, while the leaves are away
+	failed, back               time.Duration
+}
+
+func aliveAt(viewers []*node, want int) bool {
+	return !slices.ContainsFunc(viewers, func(n *node) bool { return n.Cluster.Stats().Alive != want })
+}
+
+// measureCrowd lets all leaves vanish and return.
+func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.quiet, w.meter = true, new(atomic.Int64)
+		members := w.members(memberCount)
+		var leaves []*node
+		var joins sync.WaitGroup
+		for i := range leafCount {
+			leaf := w.prepare(fmt.Sprint("leaf", i), true)
+			leaves = append(leaves, leaf)
+			joins.Go(func() {
+				if err := leaf.Join(t.Context()); err != nil {
+					t.Error(err)
+				}
+			})
+			time.Sleep(20 * time.Millisecond)
+		}
+		joins.Wait()
+		time.Sleep(30 * time.Second)
+		w.until("all list all", func() bool { return aliveAt(w.nodes, len(w.nodes)) })
+		perLeaf := func(phase func()) int64 {
+			before := w.meter.Load()
+			phase()
+			return (w.meter.Load() - before) / int64(max(leafCount, 1))
+		}
+		f.idle = perLeaf(func() { time.Sleep(10 * time.Second) }) / 10
+
+		heal := w.net.Add(simnet.Fault{Hits: anyFar, Cut: true})
+		f.failed = w.until("the leaves have failed", func() bool { return aliveAt(members, memberCount) })
+		must(t, members[1].Cluster.SetTags(map[string]string{"new": "tag"}))
+		f.tag = w.until("the tag is known", func() bool {
+			return !slices.ContainsFunc(members, func(n *node) bool {
+				m, _ := n.Cluster.Member("hub1")
+				return m.Tags["new"] == ""
+			})
+		})
+		time.Sleep(time.Minute)
+		f.comeBack = perLeaf(func() {
+			heal()
+			f.back = w.until("all are back", func() bool { return aliveAt(w.nodes, len(w.nodes)) })
+			time.Sleep(30*time.Second - f.back)
+		})
+		if !aliveAt(w.nodes, len(w.nodes)) {
+			t.Error("some have failed again")
+		}
+
+		f.homeKilled = perLeaf(func() {
+			members[2].process.Kill()
+			members = slices.Delete(members, 2, 3)
+			f.crash = w.until("the crash is known", func() bool { return list(members, []*node{w.named("hub2")}, cluster.Failed) })
+			time.Sleep(30*time.Second - f.crash)
+		})
+		if !aliveAt(w.running(), len(w.nodes)-1) {
+			t.Error("leaves have failed with their home")
+		}
+		for _, leaf := range leaves[:min(leafCount, 20)] {
+			must(t, members[0].Mail.Send(t.Context(), leaf.Name(), "", nil))
+		}
+	})
+	t.Logf("%d leaves on %d members: %+v", leafCount, memberCount, f)
+	return f
+}
+
+func TestCrowdVanishesAndReturns(t *testing.T) {
+	few, many := testwait.Size(20, 100), testwait.Size(60, 1000)
+	small, large := measureCrowd(t, 10, few), measureCrowd(t, 10, many)
+	if large.failed > 10*time.Second || large.back > 30*time.Second {
+		t.Errorf("failed after %v, back after %v", large.failed, large.back)
+	}
+	if large.comeBack > small.comeBack*3/2 {
+		t.Errorf("the return costs each of %d leaves %d bytes, and each of %d leaves %d", few, small.comeBack, many, large.comeBack)
+	}
+}
