@@ -118,6 +118,10 @@ type Config struct {
 	// MaxLeaves limits the leaves that this node is a home to. Default 1024; negative: none.
 	MaxLeaves int
 
+	// LeafRate limits the bytes a second that this node, as a home, copies for the connections of one leaf to others.
+	// Default 0: no limit.
+	LeafRate int
+
 	// Logger receives the lines of the node and of memberlist. It is never called under a lock of the node. While it
 	// blocks, up to 4,096 lines wait; more are dropped and counted. Default slog.Default().
 	Logger *slog.Logger
@@ -215,6 +219,9 @@ func (c Config) check() (*settings, error) {
 	}
 	if c.Leaf == LeafAlways && s.identity == nil {
 		return fault("Leaf", fmt.Errorf("%w; %s", ErrLeafNeedsIdentity, adviceIdentity))
+	}
+	if c.LeafRate < 0 {
+		return fault("LeafRate", fmt.Errorf("is %d; give bytes a second, or 0 for no limit", c.LeafRate))
 	}
 	s.MaxLeaves = cmp.Or(c.MaxLeaves, DefaultMaxLeaves)
 	s.MaxMembers = cmp.Or(c.MaxMembers, DefaultMaxMembers)

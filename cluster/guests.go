@@ -28,6 +28,7 @@ const (
 	// The tethers of one name. Observers share names, and a restart leaves a silent tether behind.
 	maxTethersOfName     = 4
 	maxTethersOfObserver = 64
+	maxWatchesOfObserver = 512
 
 	// The beats that a dialer may announce. A longer one would keep a dead leaf listed.
 	minBeat = 100 * time.Millisecond
@@ -105,7 +106,7 @@ func (n *Node) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte, 
 		Note: func(kind byte, body []byte) error { return n.handleNoteOfFollower(stream.Context, f, kind, body) },
 		More: func(b []byte) []byte { return n.appendEntries(b, f) },
 	})
-	if err == errGuestLeft {
+	if err == errHangUp {
 		return nil
 	}
 	return err
@@ -133,7 +134,7 @@ func (n *Node) admitFollower(f *follower) *wire.Refusal {
 		return &wire.Refusal{Cause: wire.RefusedForGood, Text: err.Error()}
 	}
 	r := f.record
-	if !n.limiter.Allow("hello "+r.Name, instanceRate) {
+	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // each is news for all members
 		return forNow("that name connects too often")
 	}
 	if refusal := n.checkReleases(r); refusal != nil {
@@ -182,8 +183,11 @@ func countTethers(all map[string]*follower, like *roster.Record) (count int) {
 }
 
 func tethersAllowed(r *roster.Record) int {
-	if r.Observer {
+	switch {
+	case r.Observer && r.Leaf:
 		return maxTethersOfObserver
+	case r.Observer:
+		return maxWatchesOfObserver
 	}
 	return maxTethersOfName
 }
@@ -281,8 +285,8 @@ func (n *Node) dropGuests() {
 	}
 }
 
-// errGuestLeft ends the tether of a leaf that has said goodbye, which tells it that it was heard.
-var errGuestLeft = errors.New("the leaf has left")
+// errHangUp ends a tether that has done nothing wrong.
+var errHangUp = errors.New("the home hangs up")
 
 // handleNoteOfFollower takes a note from a leaf or a watcher. ctx ends with the tether.
 func (n *Node) handleNoteOfFollower(ctx context.Context, f *follower, kind byte, body []byte) error {
@@ -324,7 +328,7 @@ func (n *Node) handleNoteOfFollower(ctx context.Context, f *follower, kind byte,
 func (n *Node) takeGuestRecord(f *follower, raw []byte) error {
 	r, err := n.parseRecord(raw, netip.AddrPort{})
 	if isUnknownCertificate(err) { // it was renewed; the handshake of the next tether brings it
-		return errGuestLeft
+		return errHangUp
 	}
 	if err != nil || r.Key != f.record.Key {
 		return cmp.Or(err, errors.New("it has sent the record of another instance"))
@@ -335,8 +339,8 @@ func (n *Node) takeGuestRecord(f *follower, raw []byte) error {
 		n.vouch(r)
 		n.tellWatchers(r.Key)
 	}
-	if r.Leaving {
-		return errGuestLeft
+	if r.Leaving { // so the leaf learns that it was heard
+		return errHangUp
 	}
 	return nil
 }

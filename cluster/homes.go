@@ -46,6 +46,8 @@ type homes struct {
 	places   map[string]place  // where each home has last seen this leaf
 	lastWord map[string]bool   // the instances that were alive when the last home was lost
 	skew     time.Duration     // of the homes' clock against this node's
+	signer   []byte            // the certificate that the Stay is signed with
+	joining  int               // calls of lodgeAtSeed under way
 	lodged   bool              // a home has taken this node since it became a leaf
 	changed  await.Bell        // a lodging has begun, progressed or ended
 	wake     chan struct{}     // buffered: wakes keepHomes
@@ -81,6 +83,10 @@ func (n *Node) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	if n.hasBeenLodged() && slices.ContainsFunc(candidates, func(r *roster.Record) bool { return r.Addr == seed }) {
 		return n.awaitList(ctx, nil) // keepHomes dials it, when its turn has come
 	}
+	n.mu.Lock()
+	n.homes.joining++
+	n.mu.Unlock()
+	defer n.endLodgeAtSeed()
 	var l *lodging
 	err := tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
 		mlnet.Prolong(ctx, attemptTime)
@@ -95,8 +101,20 @@ func (n *Node) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	}
 	if err == nil {
 		n.spreadFromSeed(l)
+		n.noteLodged()
 	}
 	return err
+}
+
+// endLodgeAtSeed makes a member again of a node that no seed has taken as a leaf. Its next join begins with a check.
+func (n *Node) endLodgeAtSeed() {
+	_ = n.updateSelf("cease to be a leaf", func() error { // fails only if the node is stopping
+		n.homes.joining--
+		if n.homes.joining > 0 || n.homes.lodged || n.settings.Leaf == LeafAlways {
+			return nil
+		}
+		return n.setLeaf(false)
+	})
 }
 
 var errSeedKnowsNoLeaves = &hungUpError{"hung up on a leaf: if it is of an earlier release, upgrade all members; else it belongs to another cluster, or is still starting"}
@@ -140,8 +158,6 @@ func (n *Node) spreadFromSeed(l *lodging) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l.makeshift = rank >= wantedHomes && !n.settings.Observer
-	n.homes.lodged = true
-	trySend(n.homes.wake, struct{}{})
 }
 
 // homeCandidates returns the members that may be homes, in the order of this node's preference: the live ones of the
@@ -189,8 +205,13 @@ func (n *Node) keepHomes() {
 func (n *Node) seekHomes() {
 	attempts, cancel := context.WithCancel(n.ctx)
 	defer cancel() // a late home may have answered after all
+	var candidates []*roster.Record
+	var generation uint64 // of candidates
 	for round := 0; n.lacksHomes() && !n.stopping(); {
-		if n.startAttempts(attempts, round) {
+		if now := n.generation.Load(); now != generation || round%homePool == 0 { // the policy may change, too
+			candidates, generation = n.homeCandidates(), now
+		}
+		if n.startAttempts(attempts, slices.Clone(candidates), round) {
 			round++
 		}
 		select {
@@ -201,7 +222,8 @@ func (n *Node) seekHomes() {
 	}
 }
 
-// lacksHomes reports whether this node is a leaf with too few good homes. With enough, it leaves the others.
+// lacksHomes reports whether this node is a leaf with too few good homes, or a late one. With enough, it leaves the
+// others. A late one is left to answer or to fall silent, which decides whether the splices there are given up.
 func (n *Node) lacksHomes() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -212,13 +234,16 @@ func (n *Node) lacksHomes() bool {
 	if len(kept) < n.homesWanted() {
 		return true
 	}
+	late := false
 	for _, l := range n.homes.lodgings {
-		if !slices.Contains(kept[:n.homesWanted()], l) {
+		if l.conn.IsLate() {
+			late = true
+		} else if !slices.Contains(kept[:n.homesWanted()], l) {
 			l.conn.Close()
 		}
 	}
 	clear(n.homes.tried)
-	return false
+	return late
 }
 
 // isGood reports whether the leaf is content with a lodging. n.mu is held.
@@ -228,8 +253,7 @@ func (n *Node) isGood(l *lodging) bool {
 }
 
 // startAttempts dials as many candidates as homes are missing, and reports whether it has dialed one.
-func (n *Node) startAttempts(ctx context.Context, round int) (started bool) {
-	candidates := n.homeCandidates()
+func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record, round int) (started bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	h, missing, connected := &n.homes, n.homesWanted(), make(map[string]bool)

@@ -37,6 +37,7 @@ func (n *Node) lodge(ctx context.Context, addr netip.AddrPort, connected func())
 		n.count(&n.stats.Strangers.ForeignPackets)
 	}
 	l := &lodging{source: s, addr: addr, place: place{addrPortOf(s.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}}
+	n.homeTrip.Store(int64(s.conn.RoundTrip()))
 	state := n.consumerState()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -106,7 +107,7 @@ func (n *Node) runLodging(l *lodging) {
 	if n.stopping() {
 		return
 	}
-	if errors.Is(err, tether.ErrSilent) || l.conn.IsLate() { // else its splices end by themselves, or go on
+	if errors.Is(err, tether.ErrSilent) { // else its splices end by themselves, or go on
 		n.closeConns(func(way conns.Way) bool { return way.Home == l.name })
 	}
 	if len(n.homes.lodgings) == 0 {
@@ -128,8 +129,8 @@ func (n *Node) dropLodging(l *lodging) {
 	trySend(n.homes.wake, struct{}{})
 }
 
-// updateStay signs and sends a new Stay if the homes have changed or the leaf has moved, and reports whether it has.
-// A lost home stays in it until it is replaced or given up. n.mu is held.
+// updateStay signs and sends a new Stay if the homes or the certificate have changed or the leaf has moved, and reports
+// whether it has. A lost home stays in it until it is replaced or given up. n.mu is held.
 func (n *Node) updateStay(moved bool) bool {
 	own := *n.table.Get(n.key)
 	var names []string
@@ -144,7 +145,8 @@ func (n *Node) updateStay(moved bool) bool {
 		}
 	}
 	slices.Sort(names)
-	if !own.Leaf || !moved && slices.Equal(names, own.Stay.Homes) {
+	unchanged := !moved && slices.Equal(names, own.Stay.Homes) && bytes.Equal(n.homes.signer, n.signer)
+	if unchanged || !own.Leaf || len(names) == 0 {
 		return false
 	}
 	stay := wire.Stay{Number: uint64(time.Now().UnixMilli()), Moves: uint32(n.reach.moves), Homes: names}
@@ -154,7 +156,7 @@ func (n *Node) updateStay(moved bool) bool {
 		n.quiet.Warn("cannot sign the list of this leaf's homes", "err", err)
 		return false
 	}
-	own.Stay = stay
+	own.Stay, n.homes.signer = stay, n.signer
 	n.store(&own)
 	for _, l := range n.homes.lodgings {
 		l.conn.Send(wire.NoteStay, stay.Append(nil))
@@ -169,6 +171,7 @@ func (n *Node) tellHomes() {
 	for _, l := range n.homes.lodgings {
 		n.sendOwnRecord(l)
 	}
+	n.updateStay(false)
 }
 
 // sendOwnRecord does nothing if the home has the record. n.mu is held.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"net/netip"
 	"slices"
 	"time"
@@ -33,11 +34,14 @@ func (n *Node) locate(key, addr string) string {
 
 // watchAddress runs while the node does.
 func (n *Node) watchAddress() {
+	stopCheck := func() {}
 	for await.Sleep(n.ctx, addressPoll) {
-		if ip, moved := n.newAddress(); moved {
-			n.moveTo(ip)
+		if ip, moved := n.newAddress(); moved && n.moveTo(ip) {
+			stopCheck()
+			stopCheck = n.startCheckAfterMove()
 		}
 	}
+	stopCheck()
 }
 
 // newAddress returns the address that the node should have in place of its present one, if any.
@@ -57,8 +61,8 @@ func (n *Node) newAddress() (_ netip.Addr, moved bool) {
 	return ip, !slices.Contains(seeds.LocalAddrs(), present) // a VPN that takes the default route moves nothing
 }
 
-// moveTo makes ip this node's address.
-func (n *Node) moveTo(ip netip.Addr) {
+// moveTo makes ip this node's address, and reports whether it could.
+func (n *Node) moveTo(ip netip.Addr) bool {
 	from := n.address()
 	err := n.updateSelf("move", func() error {
 		at := ip
@@ -81,19 +85,31 @@ func (n *Node) moveTo(ip netip.Addr) {
 	})
 	if err != nil {
 		n.quiet.Warn("this node's address is gone, and it cannot announce the new one; restart it", "addr", from.String(), "new", ip.String(), "err", err)
-		return
+		return false
 	}
-	if n.isLeaf() {
-		return
+	if !n.isLeaf() {
+		n.log.Info("this node has another address", "advertise", n.Addr(), "before", from.String())
+		n.announceRecord()
+		n.wakeRejoin()
 	}
-	n.log.Info("this node has another address", "advertise", n.Addr(), "before", from.String())
-	n.announceRecord()
-	n.wakeRejoin()
+	return true
+}
+
+// startCheckAfterMove has members dial back until that has worked, or this node has become a leaf.
+func (n *Node) startCheckAfterMove() (stop func()) {
+	ctx, stop := context.WithCancel(n.ctx)
 	n.spawn(func() {
-		if err := n.checkAtMember(n.ctx); err != nil && !n.stopping() {
-			n.log.Warn("this node receives nothing at its new address", "err", err)
+		pauses := await.Backoff{Min: time.Second, Max: recheckMax}
+		for n.isUnchecked() && !n.settings.Observer {
+			if err := n.checkAtMember(ctx); err != nil && ctx.Err() == nil {
+				n.log.Warn("this node receives nothing at its new address; retrying", "err", err)
+			}
+			if !pauses.Sleep(ctx) {
+				return
+			}
 		}
 	})
+	return stop
 }
 
 // noteMove closes this node's connections, which all come from an address that it has lost. n.mu is held.

@@ -94,6 +94,7 @@ type Node struct {
 	callBacks chan struct{} // a token for each that is being dialed
 	guards    sync.Map      // func() error by *tether.Conn
 	moved     await.Bell
+	homeTrip  atomic.Int64 // of a leaf: the round trip to its latest home
 
 	// Views of the table that need no lock.
 	members    atomic.Int64  // live instances that gossip
@@ -199,7 +200,7 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	}
 	n.homes = homes{tried: make(map[string]*trial), places: make(map[string]place), wake: make(chan struct{}, 1)}
 	n.guests = guests{byKey: make(map[string]*follower), watchers: make(map[string]*follower)}
-	n.splices.byName = make(map[string]int)
+	n.splices.byName = make(map[string]*spliceShare)
 	n.watches, n.unvouched = make(map[string]*homeWatch), make(map[string]int)
 	n.callBacks = make(chan struct{}, maxCallBacks)
 	if s.Leaf == LeafAlways {

@@ -42,11 +42,16 @@ func (n *Node) noteLateAck(key string, took time.Duration) {
 
 // answerTime returns how long an instance may take to answer a packet. r may be nil.
 func (n *Node) answerTime(r *roster.Record) time.Duration {
-	var roundTrip time.Duration
-	if r != nil && r.Key != n.key {
+	answer, roundTrip := n.settings.profile.answer, time.Duration(0)
+	if n.isLeaf() {
+		roundTrip = time.Duration(n.homeTrip.Load())
+	} else if r != nil && r.Key != n.key {
 		roundTrip, _ = n.transport.RoundTrip(r.Key)
 	}
-	return max(n.settings.profile.answer, 2*roundTrip)
+	if r != nil && r.Leaf { // only its homes know how far it is
+		return 2*answer + 2*roundTrip
+	}
+	return max(answer, 2*roundTrip)
 }
 
 // RoundTrips returns the round trips to live members, by name. They come from the probes of failure

@@ -125,12 +125,20 @@ func (n *Node) joinAt(ctx context.Context, addr netip.AddrPort) error {
 	return n.exchangeAndAwaitLeaves(ctx, addr)
 }
 
-// needsCheck reports whether it is still open if the node at addr can dial this one.
+// needsCheck reports whether it is still open if the node at addr can dial this one. A node that others have joined
+// is dialable, unless it has moved since.
 func (n *Node) needsCheck(addr netip.AddrPort) bool {
 	n.mu.RLock()
+	joined := n.table.Live > 1 && n.reach.moves == 0
+	n.mu.RUnlock()
+	return !joined && n.isUnchecked() && addr.Addr() != n.address().Addr()
+}
+
+// isUnchecked reports whether this node counts as a member, and none has dialed it back.
+func (n *Node) isUnchecked() bool {
+	n.mu.RLock()
 	defer n.mu.RUnlock()
-	sameHost := addr.Addr() == n.table.Get(n.key).Addr.Addr()
-	return !n.reach.dialable && !sameHost && (n.table.Live < 2 || n.reach.moves > 0)
+	return !n.reach.dialable && !n.self.Leaf
 }
 
 func (n *Node) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort) error {
@@ -155,8 +163,8 @@ func (n *Node) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
 // checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
 func (n *Node) checkAtMember(ctx context.Context) error {
 	for _, addr := range pick(n.checkers(), 3) {
-		if !n.needsCheckAgain(addr) {
-			continue
+		if !n.isUnchecked() {
+			break
 		}
 		if verdict, err := n.checkDialBack(ctx, addr, n.address(), n.dialBackPatience()); err == nil {
 			return n.applyVerdict(ctx, addr, verdict)
@@ -165,16 +173,11 @@ func (n *Node) checkAtMember(ctx context.Context) error {
 	return nil
 }
 
-func (n *Node) needsCheckAgain(addr netip.AddrPort) bool {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return !n.reach.dialable && !n.self.Leaf && addr.Addr() != n.table.Get(n.key).Addr.Addr()
-}
-
-// checkers returns the addresses of the live members that can dial back.
+// checkers returns the addresses of the live members on other hosts that can dial back.
 func (n *Node) checkers() (addrs []netip.AddrPort) {
+	own := n.address().Addr()
 	for _, r := range n.live() {
-		if r.Key != n.key && !r.Leaf && wire.HasOnePort(r.Instance) {
+		if r.Addr.Addr() != own && !r.Leaf && wire.HasOnePort(r.Instance) {
 			addrs = append(addrs, r.Addr)
 		}
 	}
@@ -216,16 +219,14 @@ func (n *Node) applyVerdict(ctx context.Context, addr netip.AddrPort, verdict *D
 	if verdict.NoLeaf = n.whyNoLeaf(); verdict.NoLeaf != nil {
 		return verdict
 	}
-	if err := n.setLeaf(true); err != nil {
-		return err
-	}
-	err := n.lodgeAtSeed(ctx, addr)
+	err := n.updateSelf("become a leaf", func() error {
+		if !n.self.Leaf {
+			n.reach.reason, n.reach.judge = verdict.Reason(), verdict.Member
+		}
+		return n.setLeaf(true)
+	})
 	if err == nil {
-		n.noteLeaf(verdict)
-		return nil
-	}
-	if !n.hasBeenLodged() {
-		_ = n.setLeaf(false) // the next attempt begins with a check again
+		err = n.lodgeAtSeed(ctx, addr)
 	}
 	if refused, ok := errors.AsType[*refusedError](err); ok && refused.isLasting() {
 		verdict.NoLeaf = refused
@@ -234,47 +235,49 @@ func (n *Node) applyVerdict(ctx context.Context, addr netip.AddrPort, verdict *D
 	return err
 }
 
-// noteLeaf says once that the node has become a leaf, and starts the checks that may end that.
-func (n *Node) noteLeaf(verdict *DialBackError) {
+// noteLodged follows a join as a leaf. The first one says so, and starts the checks that may make a member of it.
+func (n *Node) noteLodged() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.reach.reason != "" || !n.self.Leaf {
-		return
-	}
-	n.reach.reason, n.reach.judge = verdict.Reason(), verdict.Member
-	if n.settings.Observer {
+	first := !n.homes.lodged && n.self.Leaf
+	n.homes.lodged = n.self.Leaf
+	trySend(n.homes.wake, struct{}{})
+	switch {
+	case !first || n.settings.Leaf == LeafAlways:
+	case n.settings.Observer:
 		n.log.Debug("this node is a leaf: " + n.reach.reason)
-		return
+	default:
+		n.log.Info("this node is a leaf: " + n.reach.reason + "; it sends and receives everything through connections of its own")
+		n.spawn(n.awaitDialable)
 	}
-	n.log.Info("this node is a leaf: " + n.reach.reason + "; it sends and receives everything through connections of its own")
-	n.spawn(n.awaitDialable)
 }
 
 // setLeaf changes this node's record, and hands the question of who is alive to the homes or to memberlist.
+// n.mu is held.
 func (n *Node) setLeaf(leaf bool) error {
-	return n.updateSelf("change between leaf and member", func() error {
-		if n.self.Leaf == leaf {
-			return nil
-		}
-		if err := n.fitSelf(func(md *codec.Metadata) { md.Leaf, md.Home = leaf, false }); err != nil {
-			return err
-		}
-		n.transport.Leaf.Store(leaf)
-		n.reach.reason, n.homes.lodged = "", false
-		n.dropGuests()
-		n.dropSources()
-		for _, r := range slices.Collect(n.table.All()) {
-			n.updateWatch(r)
-			if n.isVouchedFor(r) {
-				n.stopChecks(r)
-				n.failUnlessVouched(r.Key)
-			} else {
-				n.checkOrFail(r.Key)
-			}
-		}
-		trySend(n.homes.wake, struct{}{})
+	if n.self.Leaf == leaf {
 		return nil
-	})
+	}
+	if err := n.fitSelf(func(md *codec.Metadata) { md.Leaf, md.Home = leaf, false }); err != nil {
+		return err
+	}
+	n.transport.Leaf.Store(leaf)
+	n.homes.lodged = false
+	if !leaf {
+		n.reach.reason = ""
+	}
+	n.dropGuests()
+	n.dropSources()
+	for _, r := range slices.Collect(n.table.All()) {
+		n.updateWatch(r)
+		if n.isVouchedFor(r) {
+			n.stopChecks(r)
+			n.failUnlessVouched(r.Key)
+		} else {
+			n.checkOrFail(r.Key)
+		}
+	}
+	return nil
 }
 
 // The pauses between the checks of a leaf. The first is short, since a busy moment may have made it one.
@@ -322,10 +325,11 @@ func (n *Node) isDialableAgain() (home netip.AddrPort, ok bool) {
 }
 
 func (n *Node) becomeMember(home netip.AddrPort) {
-	n.mu.Lock()
-	n.reach.dialable = true
-	n.mu.Unlock()
-	if err := n.setLeaf(false); err != nil {
+	err := n.updateSelf("become a member", func() error {
+		n.reach.dialable = true
+		return n.setLeaf(false)
+	})
+	if err != nil {
 		return // the node is stopping
 	}
 	n.log.Info("this node can be dialed now, and is no longer a leaf")

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"net"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/underlay"
@@ -24,7 +26,13 @@ const (
 // splices counts them. Node.mu guards it.
 type splices struct {
 	all    int
-	byName map[string]int // of the caller
+	byName map[string]*spliceShare // of the caller
+}
+
+// spliceShare is what the splices of one caller use together.
+type spliceShare struct {
+	count int
+	bytes pace.Meter
 }
 
 // serveSplice answers a wire.PreambleSplice. It closes conn, with ctx at the latest.
@@ -38,7 +46,7 @@ func (n *Node) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
 		n.count(&n.stats.StreamsRefused)
 		return
 	}
-	release, err := n.admitSplice(call)
+	share, release, err := n.admitSplice(call)
 	if err != nil {
 		n.rejectCall(call, err)
 		_, _ = conn.Write([]byte{wire.HomeBusy})
@@ -59,33 +67,40 @@ func (n *Node) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
 		return
 	}
 	context.AfterFunc(ctx, func() { _ = back.Close() })
-	underlay.Splice(conn, back, io.Copy) // the leaf's answer is the first byte
+	underlay.Splice(conn, back, func(to io.Writer, from io.Reader) (int64, error) { // the leaf's answer is the first byte
+		if rate := n.settings.LeafRate; rate > 0 {
+			from = share.bytes.Reader(ctx, from, rate)
+		}
+		return io.Copy(to, from)
+	})
 }
 
 // admitSplice checks a call, and takes a place for its connection.
-func (n *Node) admitSplice(call wire.Call) (release func(), err error) {
+func (n *Node) admitSplice(call wire.Call) (_ *spliceShare, release func(), _ error) {
 	if call.Meet != n.name || !n.record(n.key).Home {
-		return nil, errors.New("this node is not the home that it names")
+		return nil, nil, errors.New("this node is not the home that it names")
 	}
 	if err := n.checkOwnRole(); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if err := n.acceptCall(call); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s := &n.splices
-	if s.all >= maxSplices || s.byName[call.From] >= maxSplicesOfName {
-		return nil, fmt.Errorf("this home copies %d connections, %d of them for that node", s.all, s.byName[call.From])
+	share := cmp.Or(s.byName[call.From], new(spliceShare))
+	if s.all >= maxSplices || share.count >= maxSplicesOfName {
+		return nil, nil, fmt.Errorf("this home copies %d connections, %d of them for that node", s.all, share.count)
 	}
+	s.byName[call.From] = share
 	s.all++
-	s.byName[call.From]++
-	return func() {
+	share.count++
+	return share, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		s.all--
-		if s.byName[call.From]--; s.byName[call.From] == 0 {
+		if share.count--; share.count == 0 {
 			delete(s.byName, call.From)
 		}
 	}, nil

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/sp"
@@ -279,5 +282,54 @@ func TestNewcomersReachLeavesAtOnce(t *testing.T) {
 				}
 			}
 		}
+	})
+}
+
+func TestHomeLimitsTheRateOfALeaf(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		const rate, size = 100_000, 1_000_000
+		home := w.member("home", func(cfg *parley.Config) { cfg.Cluster.LeafRate = rate })
+		a, _ := w.leaf("a"), w.leaf("b")
+		w.settle()
+		send := func(from *node) time.Duration {
+			return timed(func() { must(t, from.Mail.Send(t.Context(), "b", "large", make([]byte, size))) })
+		}
+		if took := send(a); took < size/rate*time.Second*9/10 || took > size/rate*time.Second*12/10 {
+			t.Errorf("through the home it took %v", took)
+		}
+		if took := send(home); took > time.Second {
+			t.Errorf("from the home it took %v", took)
+		}
+	})
+}
+
+func TestSeedsThatRefuseDoNotDisturbOneThatAccepts(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		lone := func(cfg *parley.Config) { cfg.Seeds = nil }
+		refusing, home := w.member("refusing", noHome), w.member("home", lone)
+		leaf := w.leaf("a", func(cfg *parley.Config) { cfg.Seeds = []string{refusing.Addr(), home.Addr()} })
+		must(t, home.Mail.Send(t.Context(), "a", "", nil))
+		if reach := leaf.Cluster.Reach(); reach.Reason == "" || !slices.Equal(reach.Homes, []string{"home"}) {
+			t.Errorf("%+v", reach)
+		}
+	})
+}
+
+func TestLeafRenewsItsCertificate(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		id := s.a.Cluster.Identity()
+		old := id.Certificate().SerialNumber.Text(16)
+		_, err := w.authority.Issue(id.Dir(), "a", identity.Leaf{})
+		must(t, err)
+		time.Sleep(15 * time.Second)
+		line, err := identity.RevokedLine("serial:" + old)
+		must(t, err)
+		late := w.prepare("late", false)
+		must(t, os.WriteFile(filepath.Join(late.Cluster.Identity().Dir(), identity.FileRevoked), []byte(line+"\n"), 0o600))
+		must(t, late.Cluster.ReloadIdentity())
+		must(t, late.Join(t.Context()))
+		must(t, late.Mail.Send(t.Context(), "a", "", nil))
+		wantNoFailureOf(t, "a", s.member, s.b)
 	})
 }
