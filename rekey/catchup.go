@@ -32,18 +32,22 @@ const (
 // leafKnower is a Directory that tells leaves from members; *cluster.Node is one.
 type leafKnower interface{ IsLeaf(name string) bool }
 
+func (k *Keys) isLeaf(name string) bool {
+	dir, ok := k.dir.(leafKnower)
+	return ok && dir.IsLeaf(name)
+}
+
 // chooseWitnesses returns some nodes with a mailbox, other than but. Members come before leaves, which may be asleep
 // or on a metered link, and which another leaf reaches only through a home.
-func (k *Keys) chooseWitnesses(but string) []string {
+func (k *Keys) chooseWitnesses(but string, withLeaves bool) []string {
 	var members, leaves []string
-	dir, knowsLeaves := k.dir.(leafKnower)
 	for name, can := range k.dir.Recipients(service) { // in no order
 		switch {
 		case !can || name == but:
-		case knowsLeaves && dir.IsLeaf(name):
-			leaves = append(leaves, name)
-		default:
+		case !k.isLeaf(name):
 			members = append(members, name)
+		case withLeaves:
+			leaves = append(leaves, name)
 		}
 	}
 	if len(members) >= leastWitnesses {
@@ -52,8 +56,8 @@ func (k *Keys) chooseWitnesses(but string) []string {
 	return append(members, leaves[:min(len(leaves), leastWitnesses-len(members))]...)
 }
 
-// witness asks some nodes what their keys are, all but one. The error is that of who did not say, and is still there.
-func (k *Keys) witness(ctx context.Context, but string) (answers []answer, err error) {
+// witness asks nodes what their keys are. The error is that of who did not say, and is still there.
+func (k *Keys) witness(ctx context.Context, nodes []string) (answers []answer, err error) {
 	ctx, cancel := context.WithTimeout(ctx, witnessing)
 	defer cancel()
 	var (
@@ -61,7 +65,7 @@ func (k *Keys) witness(ctx context.Context, but string) (answers []answer, err e
 		wg sync.WaitGroup
 	)
 	silent := make(map[string]error)
-	for _, name := range k.chooseWitnesses(but) {
+	for _, name := range nodes {
 		wg.Go(func() {
 			a, failed := k.ask(ctx, name, call{Op: opFetch})
 			mu.Lock()
@@ -99,7 +103,7 @@ func (k *Keys) confirm(ctx context.Context, from string, c call) error {
 		return err // nil: the ring will say that there is none
 	}
 	key := own.Keys[at]
-	answers, err := k.witness(ctx, from)
+	answers, err := k.witness(ctx, k.chooseWitnesses(from, true))
 	if len(answers) == 0 {
 		return err // nil: there is nobody else
 	}
@@ -133,7 +137,8 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	votes, err := k.witness(ctx, "")
+	// A leaf needs the present key to reach another leaf.
+	votes, err := k.witness(ctx, k.chooseWitnesses("", !k.isLeaf(k.dir.Name())))
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.next = nil

@@ -22,5 +22,5 @@
 // all rotations. Package parley opens one.
 //
 // Leaves take part like members, and may start a rotation. They are asked as witnesses only where
-// there are fewer than three other members.
+// there are fewer than three other members, and never by a leaf that catches up.
 package rekey

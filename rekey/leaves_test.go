@@ -10,15 +10,17 @@ func TestLeavesAreWitnessesOnlyForLackOfMembers(t *testing.T) {
 		members     []string
 		askedLeaves int
 	}{
-		{[]string{"a", "b", "c"}, 0},
-		{[]string{"a", "b"}, 1},
-		{[]string{"a"}, 2},
+		{[]string{"a", "b", "c", "d"}, 0},
+		{[]string{"a", "b", "c"}, 1},
+		{[]string{"a"}, 3},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			leaves := []string{"leaf1", "leaf2", "leaf3", "leaf4", "leaf5", "leaf6"}
 			w := newWorld(t, append(c.members, leaves...)...)
-			if _, err := w.nodes["leaf1"].keys.CatchUp(t.Context()); err != nil {
-				t.Fatal(err)
+			for _, name := range []string{"a", "leaf1"} { // the leaf asks no other
+				if _, err := w.nodes[name].keys.CatchUp(t.Context()); err != nil {
+					t.Fatal(err)
+				}
 			}
 			asked := 0
 			for _, name := range leaves {
