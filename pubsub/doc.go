@@ -26,12 +26,14 @@
 // A node's interest is the set of its patterns, with a revision. Its metadata says only that it has one; see
 // [Service]. A node that publishes fetches the interest of those members, which registers it there. They notify
 // it of new revisions, and it fetches the changes. So a change costs two calls for each publisher, and no gossip.
-// In a cluster of up to 16 members, a publisher registers with all.
+// In a cluster of up to 16 members without leaves, a publisher registers with all.
 //
 // Gossip cannot tell when all publishers have heard of a new subscriber. Therefore publishers also register with
 // up to six witnesses, which each node derives from its member list. The first [Subscription.Known] of a node
 // calls the witnesses. They name the publishers, and name the subscriber to those that register later.
 // If nearly all witnesses have just failed, appeared or lack this package, a node calls all members instead.
+// Leaves are no witnesses, so that also happens where only one node is no leaf. Otherwise a leaf that neither
+// subscribes nor publishes gets no call.
 //
 // An observer cannot be notified. It uses fetched interest for a second, or for four round trips if that
 // is longer. Known waits that out.

@@ -47,7 +47,7 @@ type publisher struct {
 	stats    Stats
 
 	started bool    // witnesses have been chosen
-	digest  uint64  // of the live members when the witnesses were chosen
+	digest  uint64  // of the live members, without leaves, when the witnesses were chosen
 	relied  []*peer // the steady witnesses of the first choice; nil if it fetched from all members
 }
 
@@ -176,15 +176,20 @@ func (x *publisher) reconcile() {
 
 // findPeers adds the members that subscribe, and the witnesses. live has the other live members.
 func (x *publisher) findPeers(live map[string]bool, departures bool) {
-	if len(live) < smallCluster {
+	var digest uint64
+	hasLeaves := false
+	for name := range live {
+		if x.isLeaf(name) {
+			hasLeaves = true
+		} else {
+			digest += hashOf(name)
+		}
+	}
+	if len(live) < smallCluster && !hasLeaves { // a leaf without subscriptions is left alone
 		x.addPeers(unicast.ServiceRep)
 		return
 	}
 	x.addPeers(Service)
-	var digest uint64
-	for name := range live {
-		digest += hashOf(name)
-	}
 	if x.started && !departures && digest == x.digest {
 		return // the witnesses are the same, and choosing them copies the member list
 	}
@@ -200,6 +205,12 @@ func (x *publisher) findPeers(live map[string]bool, departures bool) {
 		x.started = true
 		x.relyOn(steady)
 	}
+}
+
+// isLeaf asks a Directory that knows leaves, as *cluster.Node does.
+func (t *Topics) isLeaf(name string) bool {
+	node, ok := t.node.(interface{ IsLeaf(name string) bool })
+	return ok && node.IsLeaf(name)
 }
 
 // addPeers adds the live members that offer service.

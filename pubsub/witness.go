@@ -17,6 +17,8 @@ import (
 // Gossip tells publishers which members subscribe, but not when all of them have heard. Witnesses bridge that
 // time. Publishers and new subscribers call the same few members, and whichever of two nodes calls a witness
 // later learns of the other. A node that cannot rely on the witnesses calls all members instead.
+//
+// Leaves are no witnesses: they may sleep, and nodes of earlier releases, which must choose the same ones, do not list them.
 
 const (
 	witnessesPerRank = 3
@@ -51,7 +53,7 @@ func (t *Topics) witnesses() (steady map[instance]bool) {
 		*cluster.Member
 		key uint64
 	}
-	members := t.node.Members()
+	members := slices.DeleteFunc(t.node.Members(), func(m cluster.Member) bool { return m.Leaf })
 	order := make([]ranked, len(members))
 	steady = make(map[instance]bool)
 	self := t.self()

@@ -1,0 +1,137 @@
+package leaves
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/pubsub"
+)
+
+func subscribe(t *testing.T, n *node, topic string) {
+	t.Helper()
+	s, err := n.Topics.Subscribe(topic, func(context.Context, pubsub.Message) error { return nil })
+	must(t, err)
+	must(t, s.Known(t.Context()))
+}
+
+func wantHandled(t *testing.T, from *node, topic string, want int) {
+	t.Helper()
+	if r, err := from.Topics.Publish(t.Context(), topic, nil, pubsub.Acked); err != nil || len(r.Handled) != want {
+		t.Errorf("%s has published %s: %+v, %v; want %d handlers", from.Name(), topic, r, err, want)
+	}
+}
+
+// Leaves would be the first witnesses by hash here, and some are older than a member.
+func TestIdleLeavesAreLeftAlone(t *testing.T) {
+	for _, count := range []int{3, 12} { // a small cluster, and a large one
+		t.Run(fmt.Sprint(count), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				stored := func(cfg *parley.Config) { cfg.DataDir = t.TempDir() }
+				hubs := w.members(2)
+				var idle []*node
+				for i := range count {
+					idle = append(idle, w.leaf(fmt.Sprint("idle", i), stored))
+				}
+				server, a, b := w.member("server"), w.leaf("a"), w.leaf("b")
+				w.settle()
+				time.Sleep(time.Minute)
+
+				wantHandled(t, a, "news", 0)
+				subscribe(t, b, "news")
+				wantHandled(t, a, "news", 1)
+				subscribe(t, server, "news")
+				wantHandled(t, hubs[0], "news", 2)
+				time.Sleep(3 * time.Minute)
+				for _, n := range idle {
+					if stats := n.Mail.Stats(); n.Cluster.Stats().Leaves.CallBacks > 0 || stats.Dials > 0 {
+						t.Errorf("%s was called, or has called: %+v", n.Name(), stats)
+					}
+				}
+			})
+		})
+	}
+}
+
+// Known holds from its return on, whichever of two leaves comes first, also without a quorum of witnesses.
+func TestLeavesMeetAtTheMembers(t *testing.T) {
+	for members := 1; members <= 3; members++ {
+		for _, age := range []time.Duration{0, time.Minute} {
+			t.Run(fmt.Sprint(members, " members, ", age), func(t *testing.T) {
+				simulate(t, func(t *testing.T, w *world) {
+					w.members(members)
+					time.Sleep(age)
+					early := w.leaf("early")
+					wantHandled(t, early, "news", 0)
+					subscribe(t, w.leaf("reader"), "news")
+					wantHandled(t, early, "news", 1)
+					wantHandled(t, w.leaf("late"), "news", 1)
+				})
+			})
+		}
+	}
+}
+
+func TestLeafCatchesUpWithARotation(t *testing.T) {
+	for members := 1; members <= 3; members++ {
+		for _, starter := range []string{"hub0", "awake"} {
+			t.Run(fmt.Sprint(members, " members, by ", starter), func(t *testing.T) {
+				simulate(t, func(t *testing.T, w *world) {
+					w.members(members)
+					awake, asleep := w.leaf("awake"), w.leaf("asleep")
+					w.leaf("other")
+					w.settle()
+					heal := w.cut(asleep)
+					var id string
+					for range 2 { // the first begins while the leaf is still listed as alive
+						var err error
+						id, _, err = w.named(starter).Keys.Rotate(t.Context())
+						must(t, err)
+					}
+					heal()
+					w.within(10*time.Second, "all have the new key alone", func() bool {
+						return !slices.ContainsFunc(w.nodes, func(n *node) bool { return !slices.Equal(n.Cluster.Keys().IDs(), []string{id}) })
+					})
+					w.settle()
+					must(t, asleep.Mail.Send(t.Context(), awake.Name(), "", nil))
+				})
+			})
+		}
+	}
+}
+
+// A node that goes silent is the same to the others, whether it is a leaf or a member.
+func TestSleepingLeafIsLikeAFailedMember(t *testing.T) {
+	for _, subscribes := range []bool{false, true} {
+		var outcomes [2][]string
+		for i, isLeaf := range []bool{false, true} {
+			simulate(t, func(t *testing.T, w *world) {
+				s := w.site()
+				sleeper := w.start("sleeper", isLeaf)
+				if subscribes {
+					subscribe(t, sleeper, "news")
+				}
+				time.Sleep(time.Minute)
+				w.cut(sleeper)
+				w.until("it has failed", func() bool { return list([]*node{s.member, s.a}, []*node{sleeper}, cluster.Failed) })
+				for _, from := range []*node{s.member, s.a} {
+					ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+					defer cancel()
+					_, published := from.Topics.Publish(ctx, "news", nil, pubsub.Acked)
+					_, broadcast := from.Broadcast.Reliable(ctx, "news", nil)
+					_, _, rotated := from.Keys.Rotate(ctx)
+					subscription, err := from.Topics.Subscribe("other", func(context.Context, pubsub.Message) error { return nil })
+					must(t, err)
+					outcomes[i] = append(outcomes[i], fmt.Sprint(published, broadcast, rotated, subscription.Known(ctx)))
+				}
+			})
+		}
+		if !slices.Equal(outcomes[0], outcomes[1]) {
+			t.Errorf("beside a failed member: %q\nbeside a sleeping leaf: %q", outcomes[0], outcomes[1])
+		}
+	}
+}
