@@ -13,6 +13,9 @@
 // nodes must list exactly the live ones within fifteen seconds (P14), and the validators
 // of package history judge all that was sent.
 //
+// Every third seed has identities, and three of its eight nodes cannot be dialed, so they are
+// leaves. Running nodes of those seeds also take other addresses. The flag -leaves makes all seeds so.
+//
 // A test run does some seeds, counting from PARLEY_TEST_SEED, for one round. The long form does
 // a thousand seeds of ten minutes, and prints a table:
 //

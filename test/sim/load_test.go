@@ -80,7 +80,7 @@ func deadline(ctx context.Context, rnd *rand.Rand) (_ context.Context, end time.
 
 // call sends and asks, one after the other, until the node is ended.
 func (n *node) call(number int) {
-	rnd := n.w.chance("caller %s %d %d", n.name, n.w.slots[n.slot].moves, number)
+	rnd := n.w.chance("caller %s %d %d", n.name, n.life, number)
 	type source struct {
 		to      string
 		kind    history.Kind
@@ -153,7 +153,7 @@ func (n *node) returned(s *history.Sender, m *history.Message, end time.Time, re
 
 // push sends one way, until the node is ended.
 func (n *node) push() {
-	rnd := n.w.chance("pusher %s %d", n.name, n.w.slots[n.slot].moves)
+	rnd := n.w.chance("pusher %s %d", n.name, n.life)
 	senders := make(map[string]*history.Sender)
 	for rest(n.ctx, pause(rnd, pushEvery)) == nil {
 		to := n.one(rnd)

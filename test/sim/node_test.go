@@ -27,6 +27,7 @@ type node struct {
 	*parley.Node
 	w       *world
 	slot    int
+	life    int // the moves of its slot at its start
 	name    string
 	process *simnet.Process
 	record  *history.Node
@@ -41,13 +42,21 @@ func (n *node) instance() uint64 { return n.Cluster.Instance() }
 
 // startNode starts a node and lets it join. Its callers begin to send at once.
 // Of four seeds in a row, two have a gossip key and two the settings of the agent.
+// A seed with leaves has identities instead of the key.
 func startNode(w *world, slot int) (*node, error) {
-	n := &node{w: w, slot: slot, name: w.slots[slot].name, process: w.net.Start(w.address(slot))}
+	n := &node{w: w, slot: slot, life: w.slots[slot].moves, name: w.slots[slot].name, process: w.net.Start(w.address(slot))}
 	cfg := parley.Config{
 		Name: n.name, Bind: fmt.Sprintf("%v:%d", w.address(slot), gossipPort), Seeds: w.seeds(),
-		Handler: unicast.HandlerFunc(n.handle), Logger: w.log.With("life", w.slots[slot].moves),
+		Handler: unicast.HandlerFunc(n.handle), Logger: w.log.With("life", n.life),
 	}
-	if w.seed%2 == 1 {
+	if w.behindNAT(slot) {
+		w.net.Firewall(w.address(slot), nil)
+	}
+	switch {
+	case w.leaves > 0:
+		cfg.Identity = w.slots[slot].identity
+		cfg.Bind = fmt.Sprint("0.0.0.0:", gossipPort) // so that the node follows a move
+	case w.seed%2 == 1:
 		cfg.Cluster.Key = []byte("0123456789abcdef")
 	}
 	if w.seed%4 < 2 {

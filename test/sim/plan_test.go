@@ -25,10 +25,13 @@ type step struct {
 	do func()
 }
 
-// kinds of faults, each with how often one is chosen. A fault returns what ends it.
+// beginFault begins a fault, and returns what ends it.
+type beginFault func(*world, *rand.Rand) (what string, lasts time.Duration, end func())
+
+// kinds of faults, each with how often one is chosen.
 var kinds = []struct {
 	weight int
-	begin  func(*world, *rand.Rand) (what string, lasts time.Duration, end func())
+	begin  beginFault
 }{
 	{4, cutPair}, {3, cutOneWay}, {3, isolate}, {3, split}, {3, lossy}, {2, slow}, {3, thin}, {3, resets},
 	{6, kill}, {3, powerOff}, {3, leave},
@@ -41,18 +44,27 @@ func (w *world) plan(round int) []step {
 	for range 4 + rnd.IntN(6) {
 		at := upTo(rnd, storm-5*time.Second)
 		kind := choose(rnd)
-		own := w.chance("fault %d", rnd.Uint64())
-		steps = append(steps, step{at, func() {
-			what, lasts, end := kinds[kind].begin(w, own)
-			if end == nil {
-				return // it could not be done
-			}
-			w.done.faults[what]++
-			w.insert(step{min(at+lasts, storm), end})
-		}})
+		steps = append(steps, w.faultStep(at, kinds[kind].begin, rnd))
+	}
+	for range min(w.leaves, 3) {
+		at := upTo(rnd, storm-5*time.Second)
+		steps = append(steps, w.faultStep(at, move, rnd))
 	}
 	slices.SortStableFunc(steps, func(a, b step) int { return int(a.at - b.at) })
 	return steps
+}
+
+// faultStep returns the step that begins a fault, and plans its end.
+func (w *world) faultStep(at time.Duration, begin beginFault, rnd *rand.Rand) step {
+	own := w.chance("fault %d", rnd.Uint64())
+	return step{at, func() {
+		what, lasts, end := begin(w, own)
+		if end == nil {
+			return // it could not be done
+		}
+		w.done.faults[what]++
+		w.insert(step{min(at+lasts, storm), end})
+	}}
 }
 
 func choose(rnd *rand.Rand) int {

@@ -50,8 +50,13 @@ type outcome struct {
 func simulate(t *testing.T, seed uint64, rounds int, log *slog.Logger) (out outcome) {
 	begun := time.Now()
 	out.seed = seed
-	synctest.Test(t, func(*testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(seed, log)
+		if w.leaves > 0 {
+			if err := w.issueIdentities(t.TempDir()); err != nil {
+				t.Fatal(err)
+			}
+		}
 		w.run(rounds)
 		out.virtual = time.Since(w.began)
 		out.report = w.h.Check()
@@ -73,6 +78,7 @@ func (w *world) run(rounds int) {
 	for round := range rounds {
 		w.round(round)
 	}
+	w.checkRoles()
 	for i := range nodes {
 		if w.slots[i].there() {
 			w.end(i, "leaves", (*node).leave)

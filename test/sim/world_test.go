@@ -33,15 +33,16 @@ const (
 // world is one simulation. Its methods are called by the driver, one goroutine, unless
 // they say otherwise.
 type world struct {
-	seed  uint64
-	net   *simnet.Network
-	h     *history.History
-	log   *slog.Logger
-	wg    sync.WaitGroup // what goes on beside the driver, in a round
-	later sync.WaitGroup // and beyond
-	slots []slot
-	steps []step // of the round that is going on, to come
-	done  counts
+	seed   uint64
+	leaves int // nodes that cannot be dialed; if there are any, all nodes have identities
+	net    *simnet.Network
+	h      *history.History
+	log    *slog.Logger
+	wg     sync.WaitGroup // what goes on beside the driver, in a round
+	later  sync.WaitGroup // and beyond
+	slots  []slot
+	steps  []step // of the round that is going on, to come
+	done   counts
 
 	mu     sync.Mutex
 	cuts   map[way]int // faults on a way between nodes
@@ -52,10 +53,11 @@ type world struct {
 
 // slot is where a node is, or was, or will be.
 type slot struct {
-	name  string
-	moves int           // how often it came back at another address
-	node  *node         // nil: nobody is there
-	gone  chan struct{} // closed when the node has ended; nil: it is not being ended
+	name     string
+	identity string        // its directory; "": the node has none
+	moves    int           // how often it took another address
+	node     *node         // nil: nobody is there
+	gone     chan struct{} // closed when the node has ended; nil: it is not being ended
 }
 
 // there reports whether a node is there that is not being ended.
@@ -73,7 +75,7 @@ type counts struct {
 
 func newWorld(seed uint64, log *slog.Logger) *world {
 	w := &world{
-		seed: seed, net: simnet.New(seed), h: history.New(history.Bounds{}), log: log, slots: make([]slot, nodes),
+		seed: seed, leaves: leavesOf(seed), net: simnet.New(seed), h: history.New(history.Bounds{}), log: log, slots: make([]slot, nodes),
 		cuts: make(map[way]int), began: time.Now(), done: counts{faults: make(map[string]int)},
 	}
 	for i := range w.slots {
@@ -118,7 +120,7 @@ func slotOf(ip netip.Addr) int { return int(ip.As4()[3]) - 1 }
 // seeds are where the first nodes are, or were last, as somebody has it who looks after the cluster. With
 // the addresses that they had at first, a node would find nobody when all had moved.
 func (w *world) seeds() (all []string) {
-	for i := range min(nodes, maxSeeds) {
+	for i := range min(nodes-w.leaves, maxSeeds) {
 		all = append(all, fmt.Sprintf("%v:%d", w.address(i), gossipPort))
 	}
 	return all
@@ -184,13 +186,14 @@ func (w *world) reap() {
 func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func()) {
 	f.Hits = func(from, to netip.Addr) bool { return hits(slotOf(from), slotOf(to)) }
 	heal := w.net.Add(f)
-	w.each(hits, func(by way, from, to string) {
+	affected := w.throughHomes(hits)
+	w.each(affected, func(by way, from, to string) {
 		if w.cuts[by]++; w.cuts[by] == 1 {
 			w.h.Cut(from, to)
 		}
 	})
 	healed := func() {
-		w.each(hits, func(by way, from, to string) {
+		w.each(affected, func(by way, from, to string) {
 			if w.cuts[by]--; w.cuts[by] == 0 {
 				w.h.Heal(from, to)
 			}
