@@ -11,10 +11,10 @@ import (
 	"go.nanomsg.org/mangos/v3"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/tcp"
 	"github.com/parley-mesh/parley/sp/internal/wire"
-	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // listener accepts connections. Handshakes run beside the accept loop, so a silent peer delays no other.

@@ -1,0 +1,102 @@
+package tether
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+const beat = 2 * time.Second
+
+func newEnd(conn net.Conn) *Conn { return New(conn, func() { _ = conn.Close() }, beat, 0) }
+
+func ignore(byte, []byte) error { return nil }
+
+func run(c *Conn, h Handler) <-chan error {
+	ended := make(chan error, 1)
+	go func() { ended <- c.Run(h) }()
+	return ended
+}
+
+func TestBeatsKeepBothEndsAlive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := net.Pipe()
+		leaf := newEnd(a)
+		leafEnded := run(leaf, Handler{Note: ignore, Late: func() { t.Error("an echo is late") }})
+		homeEnded := run(newEnd(b), Handler{Note: ignore})
+		time.Sleep(time.Hour)
+		if len(leafEnded)+len(homeEnded) > 0 {
+			t.Fatal("an end has given up")
+		}
+		leaf.Close()
+		<-leafEnded
+		if err := <-homeEnded; err != io.EOF {
+			t.Errorf("the home's end: %v", err)
+		}
+	})
+}
+
+func TestSilentHomeIsLateAndThenGone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := net.Pipe()
+		go func() { _, _ = io.Copy(io.Discard, b) }()
+		begun, late := time.Now(), make(chan time.Duration, 8)
+		err := newEnd(a).Run(Handler{Note: ignore, Late: func() { late <- time.Since(begun) }})
+		if first := <-late; first != beat/4 || !errors.Is(err, ErrSilent) || time.Since(begun) != 5*beat/2 {
+			t.Errorf("late after %v, and after %v: %v", first, time.Since(begun), err)
+		}
+	})
+}
+
+func TestNoteThatCrawlsIsNoSilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := net.Pipe()
+		go func() {
+			for _, next := range AppendNote(nil, wire.NoteState, make([]byte, 100)) {
+				time.Sleep(2 * beat)
+				_, _ = b.Write([]byte{next})
+			}
+		}()
+		if kind, body, err := newEnd(a).Read(); kind != wire.NoteState || len(body) != 100 {
+			t.Errorf("kind %d, %d bytes, %v", kind, len(body), err)
+		}
+	})
+}
+
+func TestQueueIsBounded(t *testing.T) {
+	c, sent := newEnd(nil), 0
+	for c.Send(wire.NoteFrame, make([]byte, 1000)) {
+		if sent += 1000; sent > 2*maxQueued {
+			t.Fatal("it takes notes without end")
+		}
+	}
+}
+
+// replay is a connection that brings some bytes.
+type replay struct {
+	net.Conn
+	io.Reader
+}
+
+func (r replay) Read(b []byte) (int, error)    { return r.Reader.Read(b) }
+func (replay) SetReadDeadline(time.Time) error { return nil }
+
+func FuzzRead(f *testing.F) {
+	fuzzing.Add(f, AppendNote(nil, wire.NoteBeat, wire.Beat(time.Second)))
+	fuzzing.Add(f, []byte{0, 0xff, 0xff, 0xff, wire.NoteState})
+	fuzzing.Add(f, wire.Message(wire.KindError, "Error", "no"))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		read := func() (byte, []byte, error) { return newEnd(replay{Reader: bytes.NewReader(b)}).Read() }
+		fuzzing.AllocsWithin(t, wire.MaxNote+64<<10, func() { _, _, _ = read() })
+		if kind, body, err := read(); err == nil && !bytes.HasPrefix(b, AppendNote(nil, kind, body)) {
+			t.Errorf("%x is read as kind %d: %x", b, kind, body)
+		}
+	})
+}

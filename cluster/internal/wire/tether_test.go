@@ -1,0 +1,123 @@
+package wire
+
+import (
+	"bytes"
+	"encoding/hex"
+	"maps"
+	"net/netip"
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+type encoder interface{ Append([]byte) []byte }
+
+// format is a body with its bytes, which nodes of later releases must go on reading.
+type format struct {
+	value encoder
+	parse func([]byte) (encoder, error)
+	hex   string // "": too long to show
+}
+
+func parser[T encoder](parse func([]byte) (T, error)) func([]byte) (encoder, error) {
+	return func(b []byte) (encoder, error) { return parse(b) }
+}
+
+func formats() map[string]format {
+	addr, token, at := netip.MustParseAddrPort("10.0.0.1:7946"), Token{0: 0xaa, 15: 0xbb}, time.UnixMilli(0x0102)
+	const addrHex, tokenHex, atHex = "040a0000011f0a", "aa0000000000000000000000000000bb", "0000000000000102"
+	port := Port{Instance: 7, Number: 258, Confirm: true}
+	const portHex = "0000000000000007" + "0102" + "01"
+	return map[string]format{
+		"port":    {port, parser(ParsePort), portHex},
+		"check":   {Check{addr, token, time.Second}, parser(ParseCheck), addrHex + tokenHex + "03e8"},
+		"checked": {Checked{"a", addr, PortRefused}, parser(ParseChecked), "0161" + addrHex + "03"},
+		"hello":   {Hello{2 * time.Second, []byte("r")}, parser(ParseHello), "07d0" + "000172"},
+		"welcome": {Welcome{addr, at, "k"}, parser(ParseWelcome), addrHex + atHex + "016b"},
+		"refusal": {Refusal{RefusedForNow, "t", []netip.AddrPort{addr}}, parser(ParseRefusal), "01" + "000174" + "01" + addrHex},
+		"stay":    {Stay{1, 2, []string{"a", "b"}, []byte("s")}, parser(ParseStay), "0000000000000001" + "00000002" + "0201610162" + "000173"},
+		"follow":  {&Follow{Sums: [Buckets]Sum{{1, 2}, 63: {3, 4}}, Failed: []uint64{5, 6}}, parser(ParseFollow), ""},
+		"entry": {Entry{"k", true, []string{"a"}, []byte("r"), []byte("c"), []byte("s")}, parser(ParseEntry),
+			"016b" + "01" + "010161" + "000172" + "000163" + "000173"},
+		"call": {Call{"l", port, "f", "m", token, at, []byte("s")}, parser(ParseCall),
+			"016c" + portHex + "0166" + "016d" + tokenHex + atHex + "000173"},
+	}
+}
+
+func TestFormatsOfTethers(t *testing.T) {
+	for name, f := range formats() {
+		b := f.value.Append(nil)
+		if got := hex.EncodeToString(b); f.hex != "" && got != f.hex {
+			t.Errorf("%s is written as %s, want %s", name, got, f.hex)
+		}
+		if got, err := f.parse(append(b, "a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
+			t.Errorf("%s is read as %+v, %v", name, got, err)
+		}
+		for n := 1; n < len(b); n++ {
+			if _, err := f.parse(b[:n]); err == nil {
+				t.Errorf("%d of %d bytes of %s are accepted", n, len(b), name)
+			}
+		}
+	}
+}
+
+func FuzzNotes(f *testing.F) {
+	all := formats()
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		fuzzing.Add(f, all[name].value.Append(nil))
+	}
+	fuzzing.Add(f, Message(KindError, "Error", "a reason"))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		for name, format := range all {
+			fuzzing.AllocsWithin(t, 64<<10+8*len(b), func() { _, _ = format.parse(b) })
+			value, err := format.parse(b)
+			if err != nil {
+				continue
+			}
+			written := value.Append(nil)
+			if again, err := format.parse(written); err != nil || !bytes.Equal(again.Append(nil), written) {
+				t.Errorf("%s: %x became %x, and then %+v, %v", name, b, written, again, err)
+			}
+		}
+		if body, err := ReadPreamble(bytes.NewReader(b)); err == nil && !bytes.HasPrefix(b, Sized(body)) {
+			t.Errorf("%x has the preamble %x", b, body)
+		}
+		if key, frame := CutAddressed(b); key != "" && !bytes.Equal(Addressed(key, frame), b) {
+			t.Errorf("%x is for %q: %x", b, key, frame)
+		}
+		if text := ErrorText(b); !bytes.HasSuffix(b, []byte(text)) {
+			t.Errorf("%x has the text %q", b, text)
+		}
+	})
+}
+
+func TestErrorText(t *testing.T) {
+	for _, text := range []string{"short", "a reason that has more than thirty-one bytes"} {
+		if got := ErrorText(Message(KindError, "Error", text)); got != text {
+			t.Errorf("got %q, want %q", got, text)
+		}
+	}
+}
+
+func TestInstancesTellOfOnePort(t *testing.T) {
+	seen := make(map[uint64]bool)
+	for i := range uint64(1000) {
+		instance := NewInstance()
+		if !HasOnePort(instance) || HasOnePort(instance^1) || instance == 0 {
+			t.Fatalf("%016x", instance)
+		}
+		seen[instance%Buckets] = true
+		if HasOnePort(i + 1) {
+			t.Errorf("%d, such as a test may choose, has one port", i+1)
+		}
+	}
+	if len(seen) < Buckets/2 {
+		t.Errorf("the instances fall into %d buckets", len(seen))
+	}
+	if known := uint64(0x0000000001_3c6ef3); !HasOnePort(known) {
+		t.Errorf("the checksum has changed: %016x", withCheck(known>>checkBits))
+	}
+}
