@@ -189,7 +189,7 @@ func (n *Node) dialSplice(ctx context.Context, home, leaf *roster.Record, port u
 		return nil, err
 	}
 	begun := time.Now()
-	conn, err := n.dialWithPreamble(ctx, home.Addr, wire.Preamble(wire.PreambleSplice, n.transport.Keys().Encrypt(call.Append(nil))))
+	conn, err := n.dialWithPreamble(ctx, n.dialAddr(home), wire.Preamble(wire.PreambleSplice, n.transport.Keys().Encrypt(call.Append(nil))))
 	if err != nil {
 		return nil, err
 	}
@@ -265,7 +265,7 @@ func (n *Node) handleCall(payload []byte) {
 func (n *Node) callBack(call wire.Call, meet *roster.Record) {
 	ctx, proof := n.transport.Context(), call.Token.Proof()
 	dialing, cancel := context.WithTimeout(ctx, callTime)
-	conn, err := n.dialWithPreamble(dialing, meet.Addr, wire.Preamble(wire.PreambleToken, proof[:]))
+	conn, err := n.dialWithPreamble(dialing, n.dialAddr(meet), wire.Preamble(wire.PreambleToken, proof[:]))
 	cancel()
 	<-n.callBacks
 	if err != nil {

@@ -68,7 +68,8 @@ func (n *Node) sendPacket(r *roster.Record, frame []byte) error {
 func (n *Node) sendStream(ctx context.Context, r *roster.Record, frame []byte) error {
 	c, end := n.transport.Begin(n.withDialOf(ctx, r))
 	defer end()
-	to := &memberlist.Node{Name: c.Name, Addr: r.Addr.Addr().AsSlice(), Port: r.Addr.Port()}
+	addr := n.dialAddr(r)
+	to := &memberlist.Node{Name: c.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
 	return n.explainHandshake(n.ml.SendReliable(to, frame))
 }
 

@@ -80,7 +80,7 @@ func (n *Node) homesWanted() int {
 // lodgeAtSeed is a leaf's state exchange. It returns when the leaf has the member list.
 func (n *Node) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	candidates := n.homeCandidates()
-	if n.hasBeenLodged() && slices.ContainsFunc(candidates, func(r *roster.Record) bool { return r.Addr == seed }) {
+	if n.hasBeenLodged() && slices.ContainsFunc(candidates, func(r *roster.Record) bool { return n.dialAddr(r) == seed }) {
 		return n.awaitList(ctx, nil) // keepHomes dials it, when its turn has come
 	}
 	n.mu.Lock()
@@ -102,6 +102,7 @@ func (n *Node) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	if err == nil {
 		n.spreadFromSeed(l)
 		n.noteLodged()
+		n.spawn(func() { n.checkAlias(l) })
 	}
 	return err
 }
@@ -312,7 +313,7 @@ func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial) {
 	dialing, cancel := mlnet.WithinTrips(ctx, attemptTime, exchangeTrips)
 	defer cancel()
 	connected := false
-	_, err := n.lodge(dialing, r.Addr, func() {
+	_, err := n.lodge(dialing, n.dialAddr(r), func() {
 		mlnet.Prolong(dialing, n.untuned.TCPTimeout)
 		n.mu.Lock()
 		defer n.mu.Unlock()

@@ -93,6 +93,7 @@ type Node struct {
 	callsSeen callsSeen
 	callBacks chan struct{} // a token for each that is being dialed
 	guards    sync.Map      // func() error by *tether.Conn
+	aliases   sync.Map      // alias by the member's name
 	moved     await.Bell
 	homeTrip  atomic.Int64 // of a leaf: the round trip to its latest home
 

@@ -86,7 +86,7 @@ func (n *Node) dialPort(ctx context.Context, r *roster.Record, port wire.Port) (
 	if r.Leaf {
 		return n.dialLeaf(ctx, r, port.Number)
 	}
-	conn, err := n.dialWithPreamble(ctx, r.Addr, wire.Preamble(wire.PreamblePort, port.Append(nil)))
+	conn, err := n.dialWithPreamble(ctx, n.dialAddr(r), wire.Preamble(wire.PreamblePort, port.Append(nil)))
 	if err != nil {
 		return nil, err
 	}

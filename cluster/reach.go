@@ -19,7 +19,7 @@ import (
 //
 //	reach.go     whether this node is a leaf, and the change in both directions
 //	dialback.go  the check that decides it
-//	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them
+//	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them, alias.go one at another address
 //	guests.go    a home admits and serves its leaves
 //	feed.go      a home tells its leaves the member list, and the members its leaves
 //	vouching.go  what a node makes of that; watching.go connects a member to the homes

@@ -152,7 +152,7 @@ func (n *Node) census() (failed map[netip.AddrPort]*roster.Record, alive map[net
 			continue // it is not dialed, and its address may be that of another node
 		}
 		if r.Alive() {
-			alive[r.Addr] = true
+			alive[r.Addr], alive[n.dialAddr(r)] = true, true
 			if r.Key != n.key {
 				others++
 			}

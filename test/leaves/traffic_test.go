@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/sp"
@@ -331,5 +333,33 @@ func TestLeafRenewsItsCertificate(t *testing.T) {
 		must(t, late.Join(t.Context()))
 		must(t, late.Mail.Send(t.Context(), "a", "", nil))
 		wantNoFailureOf(t, "a", s.member, s.b)
+	})
+}
+
+// The servers of a cloud advertise addresses that only they can dial. One of them is also a seed at a public address.
+func TestLeafUsesTheAddressOfItsSeed(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		public := netip.MustParseAddrPort("10.9.0.1:7946")
+		gateway, inner := w.member("gateway"), w.member("inner")
+		w.net.Add(simnet.Fault{Hits: func(_, to netip.Addr) bool { return to.As4()[1] == 9 }, Cut: true})
+		outside := func(cfg *parley.Config) { cfg.Seeds = []string{public.String()} }
+		w.redirect = func(address string) string {
+			if address == public.String() {
+				return gateway.Addr()
+			}
+			return "10.9.9.9:7946"
+		}
+		a, b := w.leaf("a", outside), w.leaf("b", outside)
+		w.settle()
+		for _, pair := range [][2]*node{{a, gateway}, {gateway, a}, {a, b}, {a, inner}, {inner, a}} {
+			must(t, pair[0].Mail.Send(t.Context(), pair[1].Name(), "", nil))
+		}
+		heal := w.cut(a)
+		time.Sleep(time.Minute)
+		heal()
+		w.within(5*time.Second, "back", func() bool { return list(w.nodes, w.nodes, cluster.Alive) })
+		if strings.Count(a.log.String(), "let it advertise that one") != 1 {
+			t.Error("want one warning")
+		}
 	})
 }

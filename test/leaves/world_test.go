@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/netip"
 	"path/filepath"
 	"slices"
@@ -47,6 +48,8 @@ type world struct {
 	nodes     []*node
 	quiet     bool          // no logs are kept
 	meter     *atomic.Int64 // not nil: counts the bytes of the far nodes
+
+	redirect func(address string) string // not nil: changes what far nodes dial
 }
 
 type node struct {
@@ -57,6 +60,15 @@ type node struct {
 
 	mu  sync.Mutex
 	got []string // "TOPIC BODY" of each message
+}
+
+type redirectedNetwork struct {
+	*simnet.Process
+	redirect func(address string) string
+}
+
+func (r redirectedNetwork) DialContext(ctx context.Context, address string) (net.Conn, error) {
+	return r.Process.DialContext(ctx, r.redirect(address))
 }
 
 type logBuffer struct {
@@ -152,6 +164,9 @@ func (w *world) prepare(name string, far bool, changes ...func(*parley.Config)) 
 	underlay.Cluster(&cfg.Cluster, n.process)
 	if far && w.meter != nil {
 		underlay.Cluster(&cfg.Cluster, meteredNetwork{n.process, w.meter})
+	}
+	if far && w.redirect != nil {
+		underlay.Cluster(&cfg.Cluster, redirectedNetwork{n.process, w.redirect})
 	}
 	underlay.Unicast(&cfg.Mail, n.process)
 	var err error
