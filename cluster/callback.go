@@ -210,6 +210,9 @@ func (n *Node) acceptCall(call wire.Call) error {
 	if age := n.clusterTime().Sub(call.Time); age.Abs() > maxCallAge {
 		return fmt.Errorf("its time is off by %v; set the clocks of the members", age.Round(time.Second))
 	}
+	if n.callsSeen.has(call.Token) { // first, or copies would use up the caller's rate
+		return errCallSeen
+	}
 	if !n.limiter.Allow("call "+call.From, callRate) {
 		return errors.New("that node calls too often")
 	}
@@ -240,7 +243,7 @@ func (n *Node) handleCall(payload []byte) {
 	if !meet.Alive() {
 		return // it has just joined, and repeats the call
 	}
-	if meet.Leaf || call.Meet != call.From && !meet.Home {
+	if meet.Leaf || call.Meet != call.From && !(meet.Home && n.mayBeHome(meet)) {
 		n.rejectCall(call, fmt.Errorf("it names %s, which is neither the caller nor a home", call.Meet))
 		return
 	}

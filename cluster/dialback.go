@@ -29,6 +29,9 @@ const (
 // dialBackRate limits the dials to one host, which a node could have named to trouble it.
 var dialBackRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 64}
 
+// checkRate limits the dials for one name at other hosts than its own, since their outcomes show which ports are open.
+var checkRate = pace.Rate{Every: recheckMin / 2, Burst: 16}
+
 // Why a dial back has failed.
 var (
 	errNoAnswer    = errors.New("no answer")
@@ -182,7 +185,7 @@ func (n *Node) checkOverTether(home *tether.Conn) bool {
 }
 
 // serveCheck answers a stream that begins with a NoteCheck.
-func (n *Node) serveCheck(conn *tether.Conn, body []byte) error {
+func (n *Node) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte) error {
 	check, err := wire.ParseCheck(body)
 	if err != nil {
 		return err
@@ -190,7 +193,17 @@ func (n *Node) serveCheck(conn *tether.Conn, body []byte) error {
 	if n.isLeaf() {
 		return n.refuse(conn, wire.RefusedForGood, "it is a leaf")
 	}
-	outcome, allowed := n.dialBack(check, addrPortOf(conn.RemoteAddr()).Addr())
+	from := addrPortOf(conn.RemoteAddr()).Addr()
+	if n.identity != nil && check.Addr.IsValid() && check.Addr.Addr() != from {
+		peer, err := n.identity.Peer(stream.TLS)
+		if err != nil {
+			return err
+		}
+		if !n.limiter.Allow("check "+peer.Name, checkRate) {
+			return n.refuse(conn, wire.RefusedForNow, "that name asks it too often to dial other hosts")
+		}
+	}
+	outcome, allowed := n.dialBack(check, from)
 	if !allowed {
 		return n.refuse(conn, wire.RefusedForNow, "too many nodes ask it to dial that host")
 	}
@@ -200,7 +213,7 @@ func (n *Node) serveCheck(conn *tether.Conn, body []byte) error {
 // dialBack executes the check of a node at the host from.
 func (n *Node) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowed bool) {
 	host := check.Addr.Addr()
-	if seeds.CheckHost(host) != nil || host.IsLoopback() && !from.IsLoopback() {
+	if seeds.CheckHost(host) != nil || host.IsLoopback() && !from.IsLoopback() || host.IsLinkLocalUnicast() && !from.IsLinkLocalUnicast() {
 		return wire.NoAnswer, true
 	}
 	if !n.limiter.Allow("dial back "+host.String(), dialBackRate) {

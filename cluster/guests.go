@@ -58,7 +58,7 @@ func (n *Node) serveTether(stream *mlnet.Tether, release func()) {
 	switch {
 	case err != nil:
 	case kind == wire.NoteCheck:
-		err = n.serveCheck(conn, body)
+		err = n.serveCheck(conn, stream, body)
 	case kind == wire.NoteHello && n.identity != nil:
 		err = n.serveHello(conn, stream, body, release)
 	default:
@@ -316,7 +316,7 @@ func (n *Node) handleNoteOfFollower(ctx context.Context, f *follower, kind byte,
 		n.mergeConsumerState(body)
 	case kind == wire.NoteCheck:
 		check, err := wire.ParseCheck(body)
-		if err == nil && n.limiter.Allow("check "+f.record.Key, pace.Rate{Every: recheckMin / 2, Burst: 2}) {
+		if err == nil && n.limiter.Allow("check "+f.record.Name, checkRate) {
 			n.spawn(func() { n.dialBack(check, addrPortOf(f.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
 		}
 		return err

@@ -58,6 +58,9 @@ func (n *Node) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
 		_, _ = conn.Write([]byte{wire.NoWay})
 		return
 	}
+	s := &splice{cancel}
+	n.guards.Store(s, func() error { return n.checkSplice(call, leaf.Key) })
+	defer n.guards.Delete(s)
 	n.conns.Add(conn, conns.Way{Peer: call.From})
 	waiting, stop := context.WithTimeout(ctx, callTime)
 	defer stop()
@@ -73,6 +76,24 @@ func (n *Node) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
 		}
 		return io.Copy(to, from)
 	})
+}
+
+// splice is a copied connection among Node.guards.
+type splice struct{ cancel context.CancelFunc }
+
+func (s *splice) Close() { s.cancel() }
+
+// checkSplice returns why this home may no longer copy between the caller and the leaf key, or nil.
+func (n *Node) checkSplice(call wire.Call, key string) error {
+	if _, err := n.identity.Sealer(call.Seal); err != nil {
+		return err
+	}
+	if leaf := n.record(key); leaf != nil {
+		if err := n.certificateError(leaf); err != nil && !isUnknownCertificate(err) {
+			return err
+		}
+	}
+	return n.checkOwnRole()
 }
 
 // admitSplice checks a call, and takes a place for its connection.

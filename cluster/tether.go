@@ -153,7 +153,7 @@ func (n *Node) guard(conn *tether.Conn, stream *mlnet.Tether, check func() error
 func (n *Node) checkGuards() {
 	for conn, check := range n.guards.Range {
 		if check.(func() error)() != nil {
-			conn.(*tether.Conn).Close()
+			conn.(interface{ Close() }).Close()
 		}
 	}
 }

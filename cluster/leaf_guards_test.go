@@ -1,0 +1,640 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// These tests hold the claims of SECURITY.md about leaves and homes for which a test must speak their protocol.
+// All nodes and bystanders are on a network in memory.
+
+// guardSite has two leaves, their two homes, and a member that is no home.
+type guardSite struct {
+	t                          *testing.T
+	pki                        *pki
+	hosts                      int
+	home1, home2, server, a, b *Node
+}
+
+func forcedLeaf(c *Config) { c.Leaf = LeafAlways }
+
+func takesLeaves(count int) option { return func(c *Config) { c.MaxLeaves = count } }
+
+func withGuardSite(t *testing.T, test func(*testing.T, *guardSite)) {
+	simulated(t, func(t *testing.T) {
+		s := &guardSite{t: t, pki: newPKI(t)}
+		s.home1 = s.start("home1")
+		s.home2, s.server = s.join("home2"), s.join("server", takesLeaves(-1))
+		s.a, s.b = s.join("a", forcedLeaf), s.join("b", forcedLeaf)
+		time.Sleep(5 * time.Second)
+		s.wantHomes(s.a, "home1", "home2")
+		s.wantHomes(s.b, "home1", "home2")
+		test(t, s)
+	})
+}
+
+func (s *guardSite) newAddress() string {
+	s.hosts++
+	return fmt.Sprintf("10.0.0.%d:7946", s.hosts)
+}
+
+func (s *guardSite) start(name string, options ...option) *Node {
+	s.t.Helper()
+	return s.pki.start(s.t, name, append(options, withBind(s.newAddress()), onLAN)...)
+}
+
+func (s *guardSite) join(name string, options ...option) *Node {
+	s.t.Helper()
+	n := s.start(name, options...)
+	_, err := n.Join(s.t.Context(), s.home1.Addr())
+	must(s.t, err)
+	return n
+}
+
+func (s *guardSite) wantHomes(leaf *Node, names ...string) {
+	s.t.Helper()
+	testwait.For(s.t, fmt.Sprint("the homes of ", leaf.name, " are ", names), func() bool { return slices.Equal(leaf.Reach().Homes, names) })
+}
+
+func (s *guardSite) wantStatus(viewer *Node, name string, want Status) {
+	s.t.Helper()
+	if m, _ := viewer.Member(name); m.Status != want {
+		s.t.Errorf("%s lists %s as %v, want %v", viewer.name, name, m.Status, want)
+	}
+}
+
+// setFile changes a file of the nodes' identities, and has them read it.
+func (s *guardSite) setFile(name, text string, nodes ...*Node) {
+	s.t.Helper()
+	for _, n := range nodes {
+		must(s.t, os.WriteFile(filepath.Join(n.identity.Dir(), name), []byte(text), 0o600))
+		must(s.t, n.ReloadIdentity())
+	}
+}
+
+// call returns a good call of from for the gossip port of the leaf a.
+func (s *guardSite) call(from *Node, meet string) wire.Call {
+	s.t.Helper()
+	call, err := from.newCall(s.a.record(s.a.key), 0, meet)
+	must(s.t, err)
+	return call
+}
+
+func (s *guardSite) sealedBy(n *Node, call wire.Call) wire.Call {
+	s.t.Helper()
+	var err error
+	call.Seal, err = n.identity.Seal(purposeCall, call.Signed())
+	must(s.t, err)
+	return call
+}
+
+// callBacksAfter has a home bring calls to the leaf a, and returns how many connections that makes.
+func (s *guardSite) callBacksAfter(calls ...wire.Call) int {
+	s.t.Helper()
+	before := s.a.Stats().Leaves.CallBacks
+	for _, call := range calls {
+		must(s.t, s.home1.sendByHome(s.a.record(s.a.key), wire.Frame(wire.FrameCall, call.Append(nil))))
+	}
+	time.Sleep(100 * time.Millisecond)
+	return int(s.a.Stats().Leaves.CallBacks - before)
+}
+
+// serve has n offer a service that keeps its connections open.
+func (s *guardSite) serve(n *Node, service string, port int, shared bool) {
+	s.t.Helper()
+	ln := listenAt(s.t, fmt.Sprint(n.address().Addr(), ":", port))
+	if shared {
+		ln = n.Router().Share(ln)
+	}
+	acceptAll(s.t, ln, func(net.Conn, []byte) {})
+	must(s.t, n.Advertise(service, fmt.Sprint(":", port)))
+	time.Sleep(2 * time.Second)
+}
+
+// acceptAll reads each connection to its end, until the test ends.
+func acceptAll(t *testing.T, ln net.Listener, ended func(conn net.Conn, got []byte)) {
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		for {
+			conn, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			serving.Go(func() {
+				defer conn.Close()
+				defer context.AfterFunc(t.Context(), func() { _ = conn.Close() })()
+				got, _ := io.ReadAll(conn)
+				ended(conn, got)
+			})
+		}
+	})
+	t.Cleanup(func() {
+		_ = ln.Close()
+		serving.Wait()
+	})
+}
+
+// bystander listens at addr. The result returns what each connection from the host of n has brought.
+func (s *guardSite) bystander(addr string, n *Node) func() [][]byte {
+	var mu sync.Mutex
+	var all [][]byte
+	acceptAll(s.t, listenAt(s.t, addr), func(conn net.Conn, got []byte) {
+		mu.Lock()
+		defer mu.Unlock()
+		if addrPortOf(conn.RemoteAddr()).Addr() == n.address().Addr() {
+			all = append(all, got)
+		}
+	})
+	return func() [][]byte {
+		mu.Lock()
+		defer mu.Unlock()
+		return slices.Clone(all)
+	}
+}
+
+func (s *guardSite) dial(from *Node, to, service string) net.Conn {
+	s.t.Helper()
+	conn, err := from.DialService(s.t.Context(), to, service)
+	must(s.t, err)
+	s.t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
+func endsSoon(conn net.Conn) bool {
+	_ = conn.SetReadDeadline(time.Now().Add(time.Second))
+	_, err := conn.Read(make([]byte, 1))
+	return !errors.Is(err, os.ErrDeadlineExceeded)
+}
+
+func TestCallsAreSignedFreshAndTakenOnce(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		good := s.call(s.server, "server")
+		if got := s.callBacksAfter(good); got != 1 {
+			t.Fatalf("a good call has drawn %d connections", got)
+		}
+		stranger := newPKI(t).start(t, "server", withBind(s.newAddress()))
+		for name, spoil := range map[string]func(c wire.Call) wire.Call{
+			"a copy":               func(wire.Call) wire.Call { return good },
+			"no seal":              func(c wire.Call) wire.Call { c.Seal = nil; return c },
+			"the seal of the home": func(c wire.Call) wire.Call { return s.sealedBy(s.home1, c) },
+			"another authority":    func(c wire.Call) wire.Call { return s.sealedBy(stranger, c) },
+			"a new token":          func(c wire.Call) wire.Call { c.Token = wire.NewToken(); return c },
+			"another port":         func(c wire.Call) wire.Call { c.Port.Number = 22; return c },
+			"another place":        func(c wire.Call) wire.Call { c.Meet = "home1"; return c },
+			"a new time":           func(c wire.Call) wire.Call { c.Time = c.Time.Add(time.Second); return c },
+			"an old one":           func(c wire.Call) wire.Call { c.Time = c.Time.Add(-6 * time.Minute); return s.sealedBy(s.server, c) },
+			"one from the future":  func(c wire.Call) wire.Call { c.Time = c.Time.Add(6 * time.Minute); return s.sealedBy(s.server, c) },
+			"one for another leaf": func(c wire.Call) wire.Call { c.Leaf = "b"; return s.sealedBy(s.server, c) },
+			"an earlier instance":  func(c wire.Call) wire.Call { c.Port.Instance++; return s.sealedBy(s.server, c) },
+		} {
+			if got := s.callBacksAfter(spoil(s.call(s.server, "server"))); got != 0 {
+				t.Errorf("%s has drawn %d connections", name, got)
+			}
+		}
+		for range 3 { // until the leaf has forgotten the token
+			time.Sleep(maxCallAge - time.Second)
+			if got := s.callBacksAfter(s.call(s.server, "server"), good); got != 1 {
+				t.Errorf("a new call and a copy have drawn %d connections", got)
+			}
+		}
+	})
+}
+
+func TestCallsNameNoThirdParty(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		s.setFile(identity.FilePolicy, "node:home1 home *", s.a)
+		for meet, what := range map[string]string{
+			"server": "a member that is no home", "b": "a leaf", "home2": "a home that the policy excludes", "10.0.0.99": "an address",
+		} {
+			if got := s.callBacksAfter(s.call(s.b, meet)); got != 0 {
+				t.Errorf("a call that names %s has drawn %d connections", what, got)
+			}
+		}
+		if got := s.callBacksAfter(s.call(s.b, "home1")); got != 1 {
+			t.Errorf("a call that names a home has drawn %d connections", got)
+		}
+	})
+}
+
+// A member's signed address may be a bystander's. Its calls then draw few connections there, with bytes that it cannot choose.
+func TestCallBacksOfOneNameAreLimited(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		mallory := s.join("mallory", takesLeaves(-1))
+		time.Sleep(2 * time.Second)
+		calls := make([]wire.Call, 5*callRate.Burst)
+		for i := range calls {
+			calls[i] = s.call(mallory, "mallory")
+		}
+		must(t, mallory.Close())
+		received := s.bystander(mallory.Addr(), s.a)
+		if got := s.callBacksAfter(calls...); got == 0 || got > callRate.Burst+2 {
+			t.Errorf("%d calls have drawn %d connections", len(calls), got)
+		}
+		if got := s.callBacksAfter(s.call(s.server, "server")); got != 1 {
+			t.Error("the calls of one name have used up those of another")
+		}
+		time.Sleep(time.Minute)
+		if len(received()) == 0 {
+			t.Error("the bystander has seen nothing")
+		}
+		for _, got := range received() {
+			if len(got) == 0 || !wire.IsPreamble(got[0]) {
+				continue // an attempt to reach the failed member
+			}
+			if !slices.ContainsFunc(calls, func(c wire.Call) bool {
+				proof := c.Token.Proof()
+				return bytes.Equal(got, append(wire.Preamble(wire.PreambleToken, proof[:]), wire.Accepted))
+			}) {
+				t.Errorf("the bystander got %x", got)
+			}
+		}
+	})
+}
+
+// A request for a splice is opaque, and can be recorded and repeated without any key.
+func TestCopiesOfASpliceCostItsCallerNothing(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		recorded := func() []byte {
+			return wire.Preamble(wire.PreambleSplice, s.b.transport.Keys().Encrypt(s.call(s.b, "home1").Append(nil)))
+		}
+		send := func(to *Node, preamble []byte) error {
+			conn, err := s.b.dialWithPreamble(t.Context(), to.address(), preamble)
+			must(t, err)
+			defer conn.Close()
+			return awaitAccepted(t.Context(), conn)
+		}
+		first := recorded()
+		must(t, send(s.home1, first))
+		for range 2 * callRate.Burst {
+			if err := send(s.home1, first); err != errHomeBusy {
+				t.Fatalf("a copy: %v", err)
+			}
+		}
+		must(t, send(s.home1, recorded()))
+		if err := send(s.home2, recorded()); err != errHomeBusy {
+			t.Errorf("at another home than it names: %v", err)
+		}
+	})
+}
+
+func TestDialBacksAtOtherHostsAreLimited(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		ask := func(from *Node, addr string) error {
+			_, err := from.askToDialBack(t.Context(), s.server.address(), netip.MustParseAddrPort(addr), time.Millisecond)
+			return err
+		}
+		linkLocal := s.bystander("169.254.7.7:80", s.server)
+		must(t, ask(s.b, "169.254.7.7:80"))
+		answered := 0
+		for i := range 4 * checkRate.Burst {
+			if ask(s.a, fmt.Sprintf("10.0.1.%d:22", 1+i)) == nil {
+				answered++
+			}
+		}
+		if answered == 0 || answered > checkRate.Burst+1 || len(linkLocal()) > 0 {
+			t.Errorf("%d hosts were dialed for one name, and a link-local one %d times", answered, len(linkLocal()))
+		}
+		must(t, ask(s.a, s.a.Addr()))
+		must(t, ask(s.b, "10.0.1.1:22"))
+	})
+}
+
+func TestHomeIsNoOpenRelay(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		frame := wire.Frame(wire.FrameGossip, make([]byte, 1100)) // larger than any gossip here
+		gone := s.join("gone", takesLeaves(-1))
+		time.Sleep(2 * time.Second)
+		must(t, gone.Close())
+		time.Sleep(100 * time.Millisecond) // its tethers end
+		bystander, err := process(t, gone.Addr()).ListenPacket(gone.address())
+		must(t, err)
+		large := make(chan struct{}, 100)
+		var reading sync.WaitGroup
+		defer reading.Wait()
+		defer bystander.Close()
+		reading.Go(func() {
+			for b := make([]byte, 64<<10); ; {
+				n, _, err := bystander.ReadFromUDPAddrPort(b)
+				if err != nil {
+					return
+				}
+				if n > len(frame) {
+					trySend(large, struct{}{})
+				}
+			}
+		})
+		passed := func(frame []byte) int {
+			before := len(large)
+			must(t, s.a.sendByHome(gone.record(gone.key), frame))
+			time.Sleep(10 * time.Millisecond)
+			return len(large) - before
+		}
+		if got := passed(frame); got != 1 {
+			t.Errorf("%d frames were passed on to a member that is listed as alive", got)
+		}
+		if got := passed(append(frame, make([]byte, wire.MaxPacket)...)); got != 0 {
+			t.Error("a frame was passed on that is larger than a packet")
+		}
+		time.Sleep(time.Minute)
+		if got := passed(frame); got != 0 {
+			t.Error("a frame was passed on to a failed member's address")
+		}
+	})
+}
+
+// tellAs has n take an entry as the word of a home.
+func (s *guardSite) tellAs(home string, n *Node, entry wire.Entry) {
+	s.t.Helper()
+	n.mu.RLock()
+	at := slices.IndexFunc(n.sources, func(from *source) bool { return from.name == home })
+	from := n.sources[at]
+	n.mu.RUnlock()
+	n.takeEntry(from, entry)
+}
+
+// entryAt returns what a home tells members about its leaf.
+func entryAt(home, leaf *Node) wire.Entry {
+	home.mu.RLock()
+	defer home.mu.RUnlock()
+	return home.entryForWatcher(leaf.key)
+}
+
+func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		former := entryAt(s.home2, s.a)
+		s.setFile(identity.FilePolicy, "node:home1 home *", s.a)
+		testwait.For(t, "the leaf names one home", func() bool {
+			m, _ := s.server.Member("a")
+			return slices.Equal(m.Homes, []string{"home1"})
+		})
+		present := entryAt(s.home1, s.a)
+		must(t, s.a.Close())
+		time.Sleep(10 * time.Second)
+
+		stay := wire.Stay{Number: 1 << 62, Homes: []string{"home2"}}
+		var err error
+		stay.Seal, err = s.home2.identity.Seal(purposeStay, []byte(s.a.key), stay.Signed())
+		must(t, err)
+		forged := present
+		forged.Stay = stay.Append(nil)
+		for _, entry := range []wire.Entry{former, present, forged, {Key: s.a.key, Alive: true}} {
+			s.tellAs("home2", s.server, entry)
+			s.wantStatus(s.server, "a", Failed)
+		}
+		s.tellAs("home1", s.server, present) // what a named home can still do
+		s.wantStatus(s.server, "a", Alive)
+	})
+}
+
+func TestHomeChangesNoRecord(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		r := s.a.record(s.a.key)
+		md := r.Metadata
+		md.Tags = map[string]string{"role": "admin"}
+		envelope := codec.Record{Addr: r.Addr, Stamp: r.Stamp + 1}
+		var err error
+		envelope.Metadata, err = md.Append(nil)
+		must(t, err)
+		homesSeal, err := s.home1.identity.Seal(purposeRecord, envelope.Signed(nil))
+		must(t, err)
+		for _, seal := range [][]byte{r.Seal, homesSeal} {
+			entry := entryAt(s.home1, s.a)
+			entry.Record = append(envelope.Signed(nil), seal...)
+			for _, viewer := range []*Node{s.server, s.b} {
+				before := viewer.Stats().Rejected.Proof
+				s.tellAs("home1", viewer, entry)
+				if m, _ := viewer.Member("a"); len(m.Tags) > 0 || m.Status != Alive || viewer.Stats().Rejected.Proof == before {
+					t.Errorf("%s lists %+v, or has rejected nothing", viewer.name, m)
+				}
+			}
+		}
+	})
+}
+
+func TestOneHomeFailsNobody(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		s.tellAs("home1", s.a, wire.Entry{Key: s.server.key})
+		s.tellAs("home1", s.server, wire.Entry{Key: s.a.key})
+		s.tellAs("home1", s.server, wire.Entry{Key: s.home2.key})
+
+		// home1 tells the leaf of no further change.
+		s.home1.mu.Lock()
+		s.home1.guests.byKey[s.a.key].pending = nil
+		s.home1.mu.Unlock()
+		s.join("newcomer", takesLeaves(-1))
+		time.Sleep(time.Minute)
+		s.wantStatus(s.a, "server", Alive)
+		s.wantStatus(s.a, "newcomer", Alive)
+		s.wantStatus(s.server, "a", Alive)
+		s.wantStatus(s.server, "home2", Alive)
+
+		s.tellAs("home2", s.a, wire.Entry{Key: s.server.key})
+		s.wantStatus(s.a, "server", Failed)
+	})
+}
+
+func TestLeafOpensOnlySharedPorts(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		s.serve(s.a, "shared", 7001, true)
+		s.serve(s.a, "plain", 7002, false)
+		unadvertised := s.bystander(fmt.Sprint(s.a.address().Addr(), ":22"), s.a)
+		for _, from := range []*Node{s.server, s.b} {
+			s.dial(from, "a", "shared")
+			for _, port := range []uint16{7002, 22, 7946} {
+				if _, err := from.dialLeaf(t.Context(), from.record(s.a.key), port); err == nil || !strings.Contains(err.Error(), "does not share") {
+					t.Errorf("%s has dialed port %d: %v", from.name, port, err)
+				}
+			}
+		}
+		if got := unadvertised(); len(got) > 0 {
+			t.Errorf("the other port had %d connections", len(got))
+		}
+	})
+}
+
+// hello opens a tether of from that shows a record.
+func (s *guardSite) hello(from, home *Node, record []byte) (*tether.Conn, error) {
+	s.t.Helper()
+	conn, _, err := from.openTether(s.t.Context(), home.address(), func() {})
+	must(s.t, err)
+	s.t.Cleanup(conn.Close)
+	hello := wire.Hello{Beat: maxBeat, Record: record}
+	_, err = from.greet(s.t.Context(), conn, home.address(), wire.NoteHello, hello.Append(nil), wire.NoteWelcome)
+	return conn, err
+}
+
+func TestLeafTakesNoTetherOfAnother(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		guest := func() *follower {
+			s.home1.mu.RLock()
+			defer s.home1.mu.RUnlock()
+			return s.home1.guests.byKey[s.a.key]
+		}
+		before := guest()
+		if _, err := s.hello(s.b, s.home1, recordOf(s.a)); err == nil || guest() != before {
+			t.Errorf("b has shown the record of a: %v", err)
+		}
+	})
+}
+
+func TestQuotasOfAHome(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		s.setFile(identity.FilePolicy, "node:home* home *", s.a, s.b) // they stay away
+		small := s.join("small", takesLeaves(maxTethersOfName+1))
+		admitted := func(name string, instances int) (count int) {
+			n := s.start(name, forcedLeaf)
+			for i := range uint64(instances) {
+				md := codec.Metadata{Name: name, Instance: 1 + i, Epoch: 1, Leaf: true}
+				if _, err := s.hello(n, small, signed(t, n.settings.Security, md, n.address())); err == nil {
+					count++
+				}
+				time.Sleep(time.Second)
+			}
+			return count
+		}
+		if got := admitted("mallory", 8); got != maxTethersOfName {
+			t.Errorf("one name has got %d tethers", got)
+		}
+		if got := admitted("other", 3); got != 1 {
+			t.Errorf("another name has got %d tethers, and one place was left", got)
+		}
+	})
+}
+
+func TestSplicesOfOneNameAreLimited(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		s.serve(s.a, "shared", 7001, true)
+		c := s.join("c", forcedLeaf)
+		splice := func(from *Node) error {
+			time.Sleep(callRate.Every)
+			conn, err := from.dialSplice(t.Context(), from.record(s.home1.key), from.record(s.a.key), 7001)
+			if err == nil {
+				t.Cleanup(func() { _ = conn.Close() })
+			}
+			return err
+		}
+		for range maxSplicesOfName {
+			must(t, splice(s.b))
+		}
+		if err := splice(s.b); err != errHomeBusy {
+			t.Errorf("one more: %v", err)
+		}
+		must(t, splice(c))
+	})
+}
+
+func TestLeafRateBoundsAllSplicesOfAName(t *testing.T) {
+	const rate, size = 100 << 10, 1 << 20
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		metered := s.join("metered", func(c *Config) { c.LeafRate = rate })
+		c := s.start("c", forcedLeaf)
+		s.setFile(identity.FilePolicy, "node:metered home *", c)
+		_, err := c.Join(t.Context(), metered.Addr())
+		must(t, err)
+		arrived := make(chan struct{}, 2)
+		acceptAll(t, s.a.Router().Share(listenAt(t, fmt.Sprint(s.a.address().Addr(), ":7001"))), func(_ net.Conn, got []byte) {
+			if len(got) == size {
+				arrived <- struct{}{}
+			}
+		})
+		begun := time.Now()
+		var sending sync.WaitGroup
+		defer sending.Wait()
+		for range cap(arrived) {
+			conn, err := c.dialLeaf(t.Context(), c.record(s.a.key), 7001)
+			must(t, err)
+			sending.Go(func() {
+				defer conn.Close()
+				_, _ = conn.Write(make([]byte, size))
+			})
+		}
+		for range cap(arrived) {
+			testwait.Receive(t, "the bytes arrive", arrived)
+		}
+		if took, least := time.Since(begun), 18*time.Second; took < least {
+			t.Errorf("two connections have carried %d bytes each in %v, want at least %v", size, took, least)
+		}
+	})
+}
+
+// The lists of the homes are enough to cut a leaf off from other leaves, and that of a member to cut it off from that.
+func TestRevocationEndsALeafsConnections(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		s.serve(s.a, "shared", 7001, true)
+		s.serve(s.b, "shared", 7001, true)
+		c := s.join("c", forcedLeaf)
+		from, to, unrelated := s.dial(s.a, "b", "shared"), s.dial(s.b, "a", "shared"), s.dial(c, "b", "shared")
+
+		s.setFile(identity.FileRevoked, "node:a", s.server)
+		s.wantStatus(s.server, "a", Failed)
+		s.tellAs("home1", s.server, entryAt(s.home1, s.a))
+		s.wantStatus(s.server, "a", Failed)
+
+		s.setFile(identity.FileRevoked, "node:a", s.home1, s.home2)
+		if !endsSoon(from) || !endsSoon(to) || endsSoon(unrelated) {
+			t.Errorf("ended: from it %v, to it %v, of others %v", endsSoon(from), endsSoon(to), endsSoon(unrelated))
+		}
+		time.Sleep(time.Minute)
+		s.wantHomes(s.a)
+		s.wantStatus(s.b, "a", Failed)
+		if _, err := s.a.dialSplice(t.Context(), s.a.record(s.home1.key), s.a.record(s.b.key), 7001); err != errHomeBusy {
+			t.Errorf("a new splice: %v", err)
+		}
+	})
+}
+
+func TestPolicySaysWhoIsAHome(t *testing.T) {
+	const onlyHome1 = "node:home1 home *"
+	t.Run("at the leaf", func(t *testing.T) {
+		withGuardSite(t, func(t *testing.T, s *guardSite) {
+			s.setFile(identity.FilePolicy, onlyHome1, s.a)
+			time.Sleep(time.Minute)
+			s.wantHomes(s.a, "home1")
+			if _, err := s.a.lodge(t.Context(), s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
+				t.Errorf("lodging at home2: %v", err)
+			}
+		})
+	})
+	t.Run("at the home", func(t *testing.T) {
+		withGuardSite(t, func(t *testing.T, s *guardSite) {
+			s.serve(s.a, "shared", 7001, true)
+			conn, err := s.b.dialSplice(t.Context(), s.b.record(s.home2.key), s.b.record(s.a.key), 7001)
+			must(t, err)
+			defer conn.Close()
+			s.setFile(identity.FilePolicy, onlyHome1, s.home2)
+			if !endsSoon(conn) {
+				t.Error("home2 goes on copying")
+			}
+			time.Sleep(time.Minute)
+			s.wantHomes(s.a, "home1")
+		})
+	})
+	t.Run("at a member", func(t *testing.T) {
+		withGuardSite(t, func(t *testing.T, s *guardSite) {
+			s.setFile(identity.FilePolicy, "node:nobody home *", s.server)
+			time.Sleep(time.Minute)
+			s.wantStatus(s.server, "a", Failed)
+			s.setFile(identity.FilePolicy, onlyHome1, s.server)
+			time.Sleep(time.Minute)
+			s.wantStatus(s.server, "a", Alive)
+		})
+	})
+}
