@@ -173,6 +173,21 @@ var securityClaims = map[string][]string{
 		"cmd/internal/server.TestConnectionsAreBounded", "cmd/internal/server.TestStreamsAreBounded", "cmd/internal/server.TestBodiesAreBounded",
 		"cmd/internal/server.TestSlowRequests",
 	},
+	"What a home sees": {"test/attack.TestHomeReadsNothing", "cluster.TestHomeChangesNoRecord"},
+	"Requests to call back": {
+		"cluster.TestCallsAreSignedFreshAndTakenOnce", "cluster.TestCallBacksOfOneNameAreLimited", "cluster.TestCopiesOfASpliceCostItsCallerNothing",
+	},
+	"Where a leaf dials": {"cluster.TestCallsNameNoThirdParty", "cluster.TestCallBacksOfOneNameAreLimited"},
+	"Dial-backs":         {"cluster.TestDialBacksAtOtherHostsAreLimited"},
+	"No open relay":      {"cluster.TestHomeIsNoOpenRelay"},
+	"A home's word":      {"cluster.TestOnlyItsPresentHomesKeepALeafListed", "cluster.TestOneHomeFailsNobody"},
+	"A leaf's ports":     {"cluster.TestLeafOpensOnlySharedPorts"},
+	"Quotas of a home": {
+		"cluster.TestLeafTakesNoTetherOfAnother", "cluster.TestQuotasOfAHome", "cluster.TestSplicesOfOneNameAreLimited",
+		"cluster.TestLeafRateBoundsAllSplicesOfAName",
+	},
+	"Who is a home": {"cluster.TestPolicySaysWhoIsAHome", "identity.TestMayBeHome"},
+	"A stolen leaf": {"cluster.TestRevocationEndsALeafsConnections"},
 	"Clusters without identities": {
 		"cmd/parley.TestListenersKnowWhatIsProven", "cmd/parley.TestKeys",
 	},

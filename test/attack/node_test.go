@@ -24,8 +24,9 @@ type nodeSpec struct {
 	Bind      string // default: a free port of loopback
 	Advertise string
 	Profile   cluster.Profile // that of its cluster
-	Seed      string          // whom it joins; "" for the first one
-	Asks      string          // a node that it asks about a thousand times a second
+	Leaf      cluster.LeafMode
+	Seed      string // whom it joins; "" for the first one
+	Asks      string // a node that it asks about a thousand times a second
 }
 
 // nodeReport is what a node says of itself.
@@ -70,7 +71,7 @@ func runNode(spec nodeSpec) error {
 	if spec.Bind == "" {
 		spec.Bind = "127.0.0.1:0"
 	}
-	node, err := cluster.Start(cluster.Config{Security: security, Bind: spec.Bind, Advertise: spec.Advertise, Profile: spec.Profile, Logger: log})
+	node, err := cluster.Start(cluster.Config{Security: security, Bind: spec.Bind, Advertise: spec.Advertise, Profile: spec.Profile, Leaf: spec.Leaf, Logger: log})
 	if err != nil {
 		return err
 	}
