@@ -10,5 +10,5 @@
 // asking node may send to all topics of that handler.
 //
 // A node causes no traffic until it is asked.
-// It then checks the ports of at most 24 members, at most once a second.
+// It then checks the ports of at most 24 members, at most once a second. A leaf checks six, and no node checks a leaf.
 package status

@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -16,92 +17,106 @@ import (
 )
 
 const (
-	maxAlive  = 16 // live members that one node checks
-	maxFailed = 8  // failed members that one node checks
+	maxAlive  = 16 // live members that one member checks
+	maxFailed = 8  // failed members that one node checks, and failed leaves that it lists
+
+	// leafSample is how many live members a leaf checks beside its homes. No node checks leaves:
+	// they have no open port, and their answer to the status query shows that they are reached.
+	leafSample = 2
 
 	maxProbing = 4 // probes on request, so that queries cannot multiply into packets
 
 	portTimeout = 2 * time.Second // allows for one lost SYN; a far member gets two round trips more
-	freshRound  = time.Second
-	staleRound  = 10 * time.Second
 )
 
-// round is one check of links. All queries that arrive meanwhile share it.
-type round struct {
-	done  chan struct{} // closed when the fields below are set
-	ended time.Time
-	links []Link
-}
-
-func (r *round) olderThan(age time.Duration) bool {
-	select {
-	case <-r.done:
-		return time.Since(r.ended) >= age
-	default:
-		return false
+// checkNetwork adds the results of recent checks to a report, and starts those that are due.
+func (r *Reporter) checkNetwork(ctx context.Context, q Query, out *Report) error {
+	linkRound := recentRound(r, &r.linkRound, q.Fresh, staleRound, r.checkLinks)
+	if q.DialBack {
+		dialBack, err := recentRound(r, &r.dialBackRound, q.Fresh, staleDialBack, r.checkDialBack).wait(ctx)
+		if err != nil {
+			return err
+		}
+		if dialBack != nil {
+			out.Reach.DialBack = new(*dialBack)
+		}
 	}
-}
-
-// links returns the result of a recent round, and starts one if there is none.
-func (r *Reporter) links(ctx context.Context, fresh bool) ([]Link, error) {
-	r.mu.Lock()
-	if r.ctx.Err() != nil {
-		r.mu.Unlock()
-		return nil, net.ErrClosed
-	}
-	changed := r.round != nil && len(r.events) > 0 && r.round.olderThan(time.Since(r.events[len(r.events)-1].Time))
-	if r.round == nil || r.round.olderThan(staleRound) || (fresh || changed) && r.round.olderThan(freshRound) {
-		next := &round{done: make(chan struct{})}
-		r.round = next
-		r.wg.Go(func() {
-			defer close(next.done)
-			next.links = r.checkLinks()
-			next.ended = time.Now()
-		})
-	}
-	current := r.round
-	r.mu.Unlock()
-	select {
-	case <-current.done:
-		return slices.Clone(current.links), r.ctx.Err()
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
-	}
+	links, err := linkRound.wait(ctx)
+	out.Links = slices.Clone(links)
+	return cmp.Or(err, r.ctx.Err())
 }
 
 func (r *Reporter) checkLinks() []Link {
 	node := r.parts.Cluster
-	members := node.Members()
-	peers := append(choose(members, node.Name(), cluster.Alive, maxAlive), choose(members, node.Name(), cluster.Failed, maxFailed)...)
+	own := node.Reach()
+	peers := peersToCheck(node.Members(), node.Name(), own)
 	trips := node.RoundTrips()
 	links := make([]Link, len(peers))
 	var wg sync.WaitGroup
 	for i, m := range peers {
-		wg.Go(func() { links[i] = r.checkLink(m, trips[m.Name]) })
+		wg.Go(func() { links[i] = r.checkLink(m, own.Leaf, trips[m.Name]) })
 	}
 	wg.Wait()
+
 	trips = node.RoundTrips()
+	var longest time.Duration
 	for i := range links {
-		links[i].setRoundTrip(trips[links[i].Peer])
+		if trip, ok := trips[links[i].Peer]; ok {
+			links[i].setRoundTrip(trip)
+		}
+		longest = max(longest, links[i].Median)
 	}
+	r.longestLink.Store(int64(longest))
 	return links
 }
 
-// checkLink checks the ports of a member. known is its round trip so far.
-func (r *Reporter) checkLink(m cluster.Member, known cluster.RoundTrip) Link {
+// peersToCheck samples the other nodes, so that the checks of a cluster grow only with its size.
+func peersToCheck(all []cluster.Member, self string, own cluster.Reach) []cluster.Member {
+	var homes, members, leaves []cluster.Member
+	for _, m := range all {
+		switch {
+		case m.Leaf:
+			leaves = append(leaves, m)
+		case slices.Contains(own.Homes, m.Name):
+			homes = append(homes, m)
+		default:
+			members = append(members, m)
+		}
+	}
+	if own.Leaf {
+		return slices.Concat(homes, choose(members, self, cluster.Alive, leafSample), choose(members, self, cluster.Failed, leafSample))
+	}
+	return slices.Concat(choose(members, self, cluster.Alive, maxAlive), choose(members, self, cluster.Failed, maxFailed),
+		choose(leaves, self, cluster.Failed, maxFailed))
+}
+
+// checkLink checks the ports that this node uses at a member. known is its round trip so far.
+func (r *Reporter) checkLink(m cluster.Member, fromLeaf bool, known cluster.RoundTrip) Link {
+	l := Link{Peer: m.Name, Addr: m.Addr, Instance: m.Instance, Leaf: m.Leaf}
+	alive := m.Status != cluster.Failed
+	if !alive {
+		l.Failed = m.Since
+	}
+	if m.Leaf {
+		return l
+	}
+
 	node := r.parts.Cluster
 	ctx, cancel := context.WithTimeout(r.ctx, portTimeout+2*known.Median)
 	defer cancel()
-	l := Link{Peer: m.Name, Addr: m.Addr, Instance: m.Instance}
 	var wg sync.WaitGroup
-	wg.Go(func() { l.Gossip = portOf(node.ProbeTCP(ctx, m.Name, "")) })
-	if m.Status == cluster.Failed {
-		l.Failed = m.Since
-	} else {
-		if !m.OnePort {
-			wg.Go(func() { l.Rep = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServiceRep)) })
-			wg.Go(func() { l.Pull = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServicePull)) })
+	wg.Go(func() {
+		took, err := r.timeConnection(ctx, m.Name)
+		l.Gossip = portOf(err)
+		if err == nil && alive && fromLeaf {
+			l.setRoundTrip(r.connectionTrip(m.Name, took))
 		}
+	})
+	if alive && !m.OnePort {
+		wg.Go(func() { l.Rep = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServiceRep)) })
+		wg.Go(func() { l.Pull = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServicePull)) })
+	}
+	if alive && !fromLeaf {
 		l.UDP = portOf(node.ProbeUDP(ctx, m.Name))
 	}
 	if l.UDP == Open {
@@ -111,8 +126,30 @@ func (r *Reporter) checkLink(m cluster.Member, known cluster.RoundTrip) Link {
 	return l
 }
 
-// LongestRoundTrip returns the median round trip to the farthest member that has one.
-func (r *Reporter) LongestRoundTrip() (longest time.Duration) {
+// timeConnection connects to the gossip port of a member.
+func (r *Reporter) timeConnection(ctx context.Context, member string) (time.Duration, error) {
+	begun := time.Now()
+	err := r.parts.Cluster.ProbeTCP(ctx, member, "")
+	return max(time.Since(begun), time.Microsecond), err
+}
+
+// connectionTrip is the round trip of a leaf, which has no UDP, from the time that a connection took.
+// A slow one is repeated, since it may have lost its SYN.
+func (r *Reporter) connectionTrip(member string, took time.Duration) cluster.RoundTrip {
+	const slow = 200 * time.Millisecond
+	if took > slow {
+		ctx, cancel := context.WithTimeout(r.ctx, took)
+		defer cancel()
+		if again, err := r.timeConnection(ctx, member); err == nil {
+			took = min(took, again)
+		}
+	}
+	return cluster.RoundTrip{Last: took, Median: took, Samples: 1}
+}
+
+// LongestRoundTrip returns the round trip to the farthest member, or 0 if none was measured yet.
+func (r *Reporter) LongestRoundTrip() time.Duration {
+	longest := time.Duration(r.longestLink.Load())
 	for _, trip := range r.parts.Cluster.RoundTrips() {
 		longest = max(longest, trip.Median)
 	}
@@ -151,21 +188,41 @@ func portOf(err error) Port {
 // roundTrip returns the link to peer with only its round trip. It probes a peer that has no recent one.
 func (r *Reporter) roundTrip(ctx context.Context, peer string) []Link {
 	node := r.parts.Cluster
-	if time.Since(node.RoundTrips()[peer].Time) > staleRound {
-		ctx, cancel := context.WithTimeout(ctx, portTimeout)
-		defer cancel()
-		select {
-		case r.probing <- struct{}{}:
-			defer func() { <-r.probing }()
-		case <-ctx.Done():
-			return nil
-		}
-		if node.ProbeUDP(ctx, peer) != nil {
+	trip := node.RoundTrips()[peer]
+	if time.Since(trip.Time) > staleRound {
+		var err error
+		if trip, err = r.measure(ctx, peer); err != nil {
 			return nil
 		}
 	}
 	m, _ := node.Member(peer)
-	l := Link{Peer: peer, Addr: m.Addr, Instance: m.Instance}
-	l.setRoundTrip(node.RoundTrips()[peer])
+	l := Link{Peer: peer, Addr: m.Addr, Instance: m.Instance, Leaf: m.Leaf}
+	l.setRoundTrip(trip)
 	return []Link{l}
+}
+
+// measure probes a peer by UDP, or by the mailbox if either node is a leaf.
+func (r *Reporter) measure(ctx context.Context, peer string) (cluster.RoundTrip, error) {
+	node := r.parts.Cluster
+	hasUDP := !node.IsLeaf(peer) && !node.Reach().Leaf
+	if hasUDP { // the mailbox has a timeout of its own
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, portTimeout)
+		defer cancel()
+	}
+	select {
+	case r.probing <- struct{}{}:
+		defer func() { <-r.probing }()
+	case <-ctx.Done():
+		return cluster.RoundTrip{}, ctx.Err()
+	}
+	if hasUDP {
+		err := node.ProbeUDP(ctx, peer)
+		return node.RoundTrips()[peer], err
+	}
+	if _, err := r.parts.Mail.Ping(ctx, peer); err != nil { // this one may have to connect first
+		return cluster.RoundTrip{}, err
+	}
+	took, err := r.parts.Mail.Ping(ctx, peer)
+	return cluster.RoundTrip{Last: took, Median: took, Samples: 1}, err
 }

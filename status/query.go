@@ -21,6 +21,10 @@ type Query struct {
 	// Fresh asks for checks of ports that are at most one second old, instead of ten.
 	Fresh bool `json:"fresh,omitempty"`
 
+	// DialBack makes the node ask up to two members to dial it. That takes four seconds if they cannot.
+	// Without Fresh the result may be a minute old.
+	DialBack bool `json:"dial_back,omitempty"`
+
 	// Peer asks only for the round trip to that member. Links is empty if none was measured.
 	Peer string `json:"peer,omitempty"`
 }

@@ -30,6 +30,7 @@ type Report struct {
 	Reload       Reload    `json:"reload,omitzero"`
 	DeadLetters  uint64    `json:"dead_letters,omitempty"` // in the outbox
 	Disk         Disk      `json:"disk,omitzero"`
+	Reach        *Reach    `json:"reach,omitempty"`
 
 	Expires  time.Time `json:"expires,omitzero"`  // the end of the certificate, if the node has one
 	Conflict Conflict  `json:"conflict,omitzero"` // the latest, within the last 15 minutes
@@ -73,12 +74,14 @@ const (
 // Closed reports whether the port was checked and is not open.
 func (p Port) Closed() bool { return p == Refused || p == Silent }
 
-// Link is a node's view of one member. Of a failed member only Gossip is checked.
+// Link is a node's view of one member. Of a failed member only Gossip is checked, and of a leaf nothing.
+// A leaf checks no UDP. Rep and Pull are checked only at earlier releases, since others take all traffic at Gossip.
 type Link struct {
 	Peer     string    `json:"peer"`            // the member's name
 	Addr     string    `json:"addr"`            // its gossip address
 	Instance uint64    `json:"instance,string"` // the instance that was checked
 	Failed   time.Time `json:"failed,omitzero"` // since when it is listed as failed
+	Leaf     bool      `json:"leaf,omitempty"`  // the member is a leaf
 
 	UDP    Port `json:"udp,omitempty"`    // the gossip port, there and back
 	Gossip Port `json:"gossip,omitempty"` // the gossip port by TCP
@@ -155,6 +158,9 @@ func parseReport(b []byte) (*Report, error) {
 	}
 	for i, h := range r.Handlers {
 		r.Handlers[i].Topics, r.Handlers[i].Groups = first(maxScope, h.Topics), first(maxScope, h.Groups)
+	}
+	if r.Reach != nil {
+		r.Reach.Homes = first(maxList, r.Reach.Homes)
 	}
 	// Values that decode but do not encode, such as a zone of +24:00, would spoil what the caller writes.
 	if _, err := json.Marshal(r); err != nil {

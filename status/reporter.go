@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/broadcast"
@@ -36,6 +37,8 @@ type Reporter struct {
 	wg      sync.WaitGroup
 	probing chan struct{} // slots of roundTrip
 
+	longestLink atomic.Int64 // the longest round trip in the latest check of links
+
 	mu       sync.Mutex
 	steps    []sample  // one for each Step, the oldest first
 	latest   [2]sample // the last two, for Rates
@@ -43,7 +46,9 @@ type Reporter struct {
 	conflict Conflict
 	unheard  []Unheard // the most recent last
 	listens  func(topic string) (ok bool, near string)
-	round    *round // the latest check of links
+
+	linkRound     *round[[]Link]    // the latest
+	dialBackRound *round[*DialBack] // the latest
 
 	forbidden    []Forbidden // the most recent last
 	readHandlers func() []Handler
@@ -84,11 +89,11 @@ func (r *Reporter) Report(ctx context.Context, q Query) (*Report, error) {
 }
 
 // report returns the report for a reader that may not know the hidden topics of handlers.
-func (r *Reporter) report(ctx context.Context, q Query, hidden func(topic string) bool) (_ *Report, err error) {
-	out := &Report{Version: version(), Begun: time.Now()}
+func (r *Reporter) report(ctx context.Context, q Query, hidden func(topic string) bool) (*Report, error) {
+	out := &Report{Version: version(), Begun: time.Now(), Reach: r.reach()}
 	if q.Peer != "" {
 		out.Links = r.roundTrip(ctx, q.Peer)
-	} else if out.Links, err = r.links(ctx, q.Fresh); err != nil {
+	} else if err := r.checkNetwork(ctx, q, out); err != nil {
 		return nil, fmt.Errorf("status: check of ports: %w", err)
 	}
 	out.Rates, out.Files, out.Unheard = r.rates(), files(), r.recentUnheard()

@@ -29,6 +29,23 @@ func TestEveryMemberIsCheckedEquallyOften(t *testing.T) {
 	}
 }
 
+func TestChecksDoNotGrowWithLeaves(t *testing.T) {
+	var all []cluster.Member
+	for i := range 1000 {
+		all = append(all, cluster.Member{Name: fmt.Sprintf("leaf%03d", i), Status: cluster.Alive, Leaf: true})
+	}
+	for i := range 10 {
+		all = append(all, cluster.Member{Name: fmt.Sprint("node", i), Status: cluster.Alive})
+	}
+	if peers := peersToCheck(all, "node3", cluster.Reach{}); len(peers) != 9 {
+		t.Errorf("a member checks %d nodes", len(peers))
+	}
+	peers := peersToCheck(all, "leaf007", cluster.Reach{Leaf: true, Homes: []string{"node4", "node8"}})
+	if len(peers) != 2+leafSample || peers[0].Name != "node4" || peers[1].Name != "node8" || peers[2].Leaf || peers[3].Leaf {
+		t.Errorf("a leaf checks %v", peers)
+	}
+}
+
 func TestUnheardTopicsAreBounded(t *testing.T) {
 	var r Reporter
 	for i := range 1000 {
@@ -90,6 +107,7 @@ func FuzzReport(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"version":"v1.0.0","begun":"2026-01-02T03:04:05Z","links":[{"peer":"a","instance":"7","udp":"open"}],"later":1}`))
 	fuzzing.Add(f, []byte(`{"begun":"2026-01-02T03:04:05+24:00"}`))
 	fuzzing.Add(f, []byte(`{"handlers":[{"topics":["a"],"trouble":"later","failing_since":"2026-01-02T03:04:05Z"}],"disk":{"free":1},"reload":{"refused":true}}`))
+	fuzzing.Add(f, []byte(`{"reach":{"addr":"10.0.0.1:1","bound":"","leaf":true,"homes":["a"],"dial_back":{"seen_as":"fe80::1%eth0"}}}`))
 	fuzzing.Add(f, []byte(`null`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, err := parseReport(b)

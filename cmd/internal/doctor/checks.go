@@ -45,8 +45,11 @@ type check struct {
 // checks run in this order, causes before their symptoms. docs/troubleshooting.md lists the codes.
 var checks = []check{
 	{"certificate_refused", "No certificate was rejected", refusedCertificates, nil},
+	{"leaf_upgrade", "All members know leaves", membersBeforeLeaves, hasLeaves},
 	{"gossip_key", "No peer came with another gossip key", otherKeys, nil},
 	{"name_twice", "No two nodes had one name", namesTwice, nil},
+	{"unreachable", "No member reports that it cannot be dialed", undialableMembers, hasLinks},
+	{"leaf_homes", "Each leaf has two homes", leavesShortOfHomes, hasLeaves},
 	{"node_failed", "No node has crashed or gone silent", failedNodes, nil},
 	{"cut_off", "No nodes are cut off from each other", cutLinks, hasLinks},
 	{"data_port", "The data ports are open", closedDataPorts, hasLinks},
@@ -55,6 +58,7 @@ var checks = []check{
 	{"mtu", "Full packets get through", smallMTUs, hasLinks},
 	{"long_link", "No round trip is over 400 ms", longLinks, hasLinks},
 	{"no_report", "No report is missing without a known cause", missingReports, nil},
+	{"leaf", "No node is a leaf", describeLeaves, nil},
 	{"revocation", "No reported revocation lists differ", differingRevocations, hasCertificates},
 	{"protection", "No node reports a protection that cannot work", idleProtections, nil},
 	{"policy", "No policy rejects messages", policyRejections, hasCertificates},

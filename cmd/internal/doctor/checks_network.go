@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/status"
@@ -41,10 +42,14 @@ func (n *node) gossipPort() status.Port {
 // failedNodes tells dead processes from silent hosts by what their gossip ports answer.
 func failedNodes(e *evidence) (found []Finding) {
 	groups, up := make(map[status.Port][]*node), 0
+	var leaves []*node
 	for _, n := range e.nodes {
-		if n.down() && !e.explained[n.Name] {
+		switch down := n.down() && !e.explained[n.Name]; {
+		case down && n.Leaf:
+			leaves = append(leaves, n)
+		case down:
 			groups[n.gossipPort()] = append(groups[n.gossipPort()], n)
-		} else if n.alive() {
+		case n.alive():
 			up++
 		}
 	}
@@ -70,17 +75,31 @@ func failedNodes(e *evidence) (found []Finding) {
 				f.Title, f.Peers = name(e.self)+" is cut off from "+names(f.Nodes), []string{e.self}
 			}
 			f.Why = "Neither UDP nor TCP gets any answer from " + names(addrs) + ". The other side may still be running." + e.sharedTag(group)
-			f.Do, f.Command = "Check power, routes and firewalls. The nodes rejoin by themselves.", command("traceroute %s", hostOf(addrs[0]))
-			if len(group) == 1 && group[0].alive() {
-				f.Title = name(f.Nodes[0]) + " is listed as alive, and cannot be dialed"
-				f.Why = "Neither UDP nor TCP gets any answer from " + names(addrs) + ". If it stays listed, it runs and makes connections of its own: " +
+			f.Do, f.Command = `Check power, routes and firewalls; "parley doctor" on that side tells more. The nodes rejoin by themselves.`, command("traceroute %s", hostOf(addrs[0]))
+			if len(group) == 1 && (group[0].alive() || e.keepsReturning(group[0])) {
+				f.Title = name(f.Nodes[0]) + " cannot be dialed"
+				f.Why = "Neither UDP nor TCP gets any answer from " + names(addrs) + ". If it stays listed as alive or keeps returning, it runs and makes connections of its own: " +
 					"a firewall or NAT hides it, or its address has changed. Otherwise it has just been cut off or powered down."
 				f.Do, f.Command = "Only that host can tell which. Run on "+name(f.Nodes[0])+":", command("parley doctor --agent %s", f.Nodes[0])
 			}
 		}
 		found = append(found, f)
 	}
+	if len(leaves) > 0 {
+		found = append(found, e.failedLeaves(leaves))
+	}
 	return found
+}
+
+// keepsReturning reports whether n was listed as failed twice within a short time.
+func (e *evidence) keepsReturning(n *node) bool {
+	failures := 0
+	for _, event := range e.events {
+		if event.Node == n.Name && event.Type == cluster.EventFailed && e.now.Sub(event.Time) < 2*time.Minute {
+			failures++
+		}
+	}
+	return failures > 1
 }
 
 // sharedTag returns a sentence about a tag that exactly the nodes of group have, or "".

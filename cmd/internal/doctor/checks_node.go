@@ -104,6 +104,8 @@ func fullLimits(e *evidence) (found []Finding) {
 			switch {
 			case strings.HasPrefix(l.Name, "outbox"):
 				do, show = "Bring the receivers back or remove messages", "outbox ls"
+			case l.Name == "leaves":
+				do = "Add members, or raise --max-leaves"
 			case strings.HasPrefix(l.Name, "dead_letter"):
 				do, show = "Retry or remove dead letters", "outbox ls --dead"
 			}
@@ -128,13 +130,17 @@ const (
 )
 
 func fewFiles(e *evidence) (found []Finding) {
-	needed := filesBase
+	members := 0
 	for _, n := range e.nodes {
-		if n.alive() {
-			needed += filesPerPeer
+		if n.alive() && !n.Leaf {
+			members++
 		}
 	}
 	for n := range e.reporters {
+		needed := filesBase + filesPerPeer*members
+		if n.Reach != nil {
+			needed += filesPerPeer * min(max(n.Reach.Guests, 0), len(e.nodes))
+		}
 		full := 100*float64(n.Files.Open) > fullPercent*float64(n.Files.Max)
 		if n.Files.Max == 0 || n.Files.Max >= needed && !full {
 			continue

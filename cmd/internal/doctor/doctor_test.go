@@ -40,6 +40,14 @@ func far(roundTrip time.Duration) func(*site) {
 	}
 }
 
+// withLeaf starts two members and the leaf node3.
+func withLeaf(s *site) {
+	s.up(2, s.secured)
+	s.hide(3)
+	s.start(3, s.secured)
+	time.Sleep(10 * time.Second)
+}
+
 func otherKey(s *site) { s.up(3, keyed, on(3, func(c *parley.Config) { c.Cluster.Key = key(2) })) }
 
 func otherAuthority(s *site) {
@@ -100,6 +108,22 @@ var faults = []struct {
 		s.kill(3)
 		time.Sleep(time.Second)
 	}, `FAIL node_failed node3 has failed`},
+	{"leaf", 0, withLeaf, `NOTE leaf node3 is a leaf: a firewall blocks its port .* through node[12] and node[12].* iptables -I INPUT -p tcp --dport 7946`},
+	{"leaf, from inside", 3, withLeaf, `NOTE leaf node3 is a leaf: a firewall`},
+	{"failed leaf", 0, func(s *site) { withLeaf(s); s.cut(3) }, `FAIL node_failed node3 has failed . No home hears`},
+	{"failed leaf, seen by a temporary node", 4, func(s *site) {
+		withLeaf(s)
+		s.kill(3)
+		time.Sleep(time.Minute)
+		s.start(4, s.secured, on(4, func(c *parley.Config) { c.Cluster.Observer = true }))
+	}, `FAIL node_failed node3 has failed . No home hears`},
+	{"leaf without a home", 3, func(s *site) { withLeaf(s); s.cut(3) }, `FAIL leaf_homes The leaf node3 has no home`},
+	{"earlier release beside a leaf", 0, func(s *site) { withLeaf(s); s.earlier = "node2" },
+		`FAIL leaf_upgrade node2 runs an earlier release, which does not know leaves .* node3`},
+	{"member behind a firewall", 0, func(s *site) { s.up(3, s.secured); s.hide(3); time.Sleep(time.Minute) },
+		`FAIL node_failed node3 cannot be dialed .* parley doctor --agent node3`},
+	{"member behind a firewall, from inside", 3, func(s *site) { s.up(3, s.secured); s.hide(3); time.Sleep(time.Minute) },
+		`FAIL unreachable node3 cannot be dialed: a firewall blocks its port . node1 and node2 could not dial`},
 	{"just killed", 0, func(s *site) { s.up(5); s.kill(4) }, `FAIL node_failed node4 has failed .* the process has ended`},
 	{"killed, seen by a temporary node", 6, func(s *site) {
 		s.up(5)
@@ -409,6 +433,30 @@ func TestLargeCluster(t *testing.T) {
 		v := x.Examine(s.Context(), Query{Gather: true})
 		if len(v.Reports) != size || len(v.Reports["node2"].Links) != 16 || len(v.Findings) != 1 || v.Findings[0].Nodes[0] != "node7" {
 			s.Errorf("%s\n%s", v.Summary, rows(v))
+		}
+	})
+}
+
+// Many leaves are one row, and cost each a few connections.
+func TestManyLeaves(t *testing.T) {
+	simulate(t, func(s *site) {
+		const members = 3
+		last := members + testwait.Size(maxDialBacks+2, 200)
+		s.up(members, s.secured)
+		for i := members + 1; i <= last; i++ {
+			s.hide(byte(i))
+			s.start(i, s.secured)
+		}
+		time.Sleep(10 * time.Second)
+		begun, before := time.Now(), s.net.Counts().Dials
+		v := s.examine(1, Query{})
+		took, dials := time.Since(begun), s.net.Counts().Dials-before
+		s.Logf("%d nodes: %v, %d dials", last, took, dials)
+		if len(v.Findings) > 0 || len(v.Notes) != 1 || len(v.Notes[0].Nodes) != last-members || took > time.Second || dials > 8*last {
+			s.Errorf("%s\n%s", v.Summary, rows(v))
+		}
+		if v := s.examine(1, Query{Node: "node9"}); len(v.Notes) != 1 || !strings.Contains(rows(v), "node9 is a leaf: a firewall") {
+			s.Errorf("about one leaf: %s", rows(v))
 		}
 	})
 }

@@ -15,6 +15,7 @@ import (
 type evidence struct {
 	now    time.Time
 	self   string
+	focus  string  // the node that was asked about, if any
 	nodes  []*node // sorted by name
 	events []status.Event
 
@@ -86,7 +87,7 @@ func (e *evidence) index() {
 			l := &from.Links[i]
 			to := e.byName[l.Peer]
 			if to == nil && observer && !l.Failed.IsZero() { // a temporary node has not seen the failure itself
-				to = &node{Member: cluster.Member{Name: l.Peer, Addr: l.Addr, Instance: l.Instance, Status: cluster.Failed, Since: e.local(from, l.Failed)}}
+				to = &node{Member: cluster.Member{Name: l.Peer, Addr: l.Addr, Instance: l.Instance, Leaf: l.Leaf, Status: cluster.Failed, Since: e.local(from, l.Failed)}}
 				e.byName[to.Name], e.nodes = to, append(e.nodes, to)
 			}
 			if to != nil && to != from && to.Instance == l.Instance && to.Status != cluster.Left {

@@ -39,6 +39,12 @@ const (
 	askTrips   = 10
 	maxAskTime = 25 * time.Second
 
+	// blindTime is added where the round trip is unknown: for a leaf, and at a node that has measured none.
+	blindTime = 8 * time.Second
+
+	// maxDialBacks is how many leaves are asked for a dial-back, which takes seconds each and keeps members busy.
+	maxDialBacks = 32
+
 	// However many viewers there are, live views ask liveBatch nodes per liveInterval.
 	liveBatch    = 16
 	liveInterval = 1500 * time.Millisecond
@@ -72,8 +78,9 @@ type entry struct {
 // result is the outcome of a query. It is zero before the first one ends.
 type result struct {
 	status.Answer
-	err error
-	via string
+	err  error
+	via  string
+	ping time.Duration // over the connection of the query
 }
 
 // timedOut reports whether the query got no answer.
@@ -97,25 +104,38 @@ func (x *Examiner) Close() {
 // Examine asks the nodes and returns the diagnosis. When ctx ends first, it
 // diagnoses the reports that it has, and View.Pending counts the others.
 func (x *Examiner) Examine(ctx context.Context, q Query) View {
+	e := x.collect(ctx, q)
+	e.index()
+	v := e.view(q)
+	v.Cluster, v.Flows = x.cluster, x.node.Status.Flows()
+	return v
+}
+
+// collect returns the members with their reports.
+func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	if q.Live {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, liveWait)
 		defer cancel()
 	}
 	begun := time.Now()
-	for _, done := range x.renew(q.Live) {
+	for _, done := range x.renew(q) {
 		select {
 		case <-done:
 		case <-ctx.Done():
 		}
 	}
-	e := &evidence{now: time.Now(), self: x.node.Name(), events: x.node.Status.Events()}
+	e := &evidence{now: time.Now(), self: x.node.Name(), focus: q.Node, events: x.node.Status.Events()}
 	members, trips := x.node.Cluster.Members(), x.node.Cluster.RoundTrips()
+	selfIsLeaf := x.node.Cluster.Reach().Leaf
 	x.mu.Lock()
 	for _, m := range members {
 		n := &node{Member: m, trip: trips[m.Name], self: m.Instance == x.node.Cluster.Instance()}
 		if known := x.entries[m.Name]; known != nil && known.instance == m.Instance && n.alive() && (q.Live || !known.ended.Before(begun)) {
 			n.result = known.result
+		}
+		if n.trip.Samples == 0 && !n.self && (m.Leaf || selfIsLeaf) { // a leaf has no probes
+			n.trip = cluster.RoundTrip{Last: n.ping, Median: n.ping}
 		}
 		if q.Gather {
 			n.Tags = nil
@@ -126,10 +146,7 @@ func (x *Examiner) Examine(ctx context.Context, q Query) View {
 		e.nodes = append(e.nodes, n)
 	}
 	x.mu.Unlock()
-	e.index()
-	v := e.view(q)
-	v.Cluster, v.Flows = x.cluster, x.node.Status.Flows()
-	return v
+	return e
 }
 
 // Report asks one node, and returns a View that has only this member and its report.
@@ -142,12 +159,13 @@ func (x *Examiner) Report(ctx context.Context, name string) (View, error) {
 	m, _ := x.node.Cluster.Member(name)
 	return View{
 		Now: time.Now(), Node: x.node.Name(), Cluster: x.cluster, Reports: map[string]status.Answer{name: answer},
-		Members: []Member{{Name: name, Addr: m.Addr, Status: m.Status, Since: m.Since, Tags: m.Tags}},
+		Members: []Member{{Name: name, Addr: m.Addr, Status: m.Status, Since: m.Since, Tags: m.Tags, Leaf: m.Leaf, Homes: m.Homes}},
 	}, nil
 }
 
 // renew starts the queries that are due, and returns channels that are closed as they end.
-func (x *Examiner) renew(live bool) (waits []chan struct{}) {
+func (x *Examiner) renew(q Query) (waits []chan struct{}) {
+	live := q.Live
 	members := slices.DeleteFunc(x.node.Cluster.Members(), func(m cluster.Member) bool { return m.Status != cluster.Alive })
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -164,6 +182,7 @@ func (x *Examiner) renew(live bool) (waits []chan struct{}) {
 		}
 		x.entries[m.Name] = e
 	}
+	manyLeaves := len(slices.DeleteFunc(slices.Clone(members), func(m cluster.Member) bool { return !m.Leaf })) > maxDialBacks
 	slices.SortStableFunc(members, func(a, b cluster.Member) int { return x.entries[a.Name].ended.Compare(x.entries[b.Name].ended) })
 	for _, m := range members {
 		e := x.entries[m.Name]
@@ -176,8 +195,9 @@ func (x *Examiner) renew(live bool) (waits []chan struct{}) {
 		}
 		if e.done == nil {
 			e.done = make(chan struct{})
+			dialBack := !m.Leaf || !manyLeaves || m.Name == q.Node || m.Name == x.node.Name()
 			x.wg.Go(func() {
-				r := x.ask(m.Name, status.Query{Fresh: !live})
+				r := x.ask(m.Name, status.Query{Fresh: !live, DialBack: dialBack})
 				x.mu.Lock()
 				defer x.mu.Unlock()
 				close(e.done)
@@ -192,19 +212,24 @@ func (x *Examiner) renew(live bool) (waits []chan struct{}) {
 func (x *Examiner) ask(name string, q status.Query) result {
 	x.slots <- struct{}{}
 	defer func() { <-x.slots }()
-	limit := x.askTime()
+	limit := x.askTime(name)
 	r := x.askWithin(limit, name, q)
 
 	// A node that has just joined learns only now that members are far.
-	if longer := x.askTime(); r.timedOut() && longer > limit+askTrips*longTrip {
+	if longer := x.askTime(name); r.timedOut() && longer > limit+askTrips*longTrip {
 		r = x.askWithin(longer, name, q)
 	}
 	return r
 }
 
-// askTime returns the time that a query gets.
-func (x *Examiner) askTime() time.Duration {
-	return min(askTimeout+askTrips*x.node.Status.LongestRoundTrip(), maxAskTime)
+// askTime returns the time that a query to a node gets.
+func (x *Examiner) askTime(name string) time.Duration {
+	longest := x.node.Status.LongestRoundTrip()
+	limit := askTimeout + askTrips*longest
+	if longest == 0 || x.node.Cluster.IsLeaf(name) {
+		limit += blindTime
+	}
+	return min(limit, maxAskTime)
 }
 
 func (x *Examiner) askWithin(limit time.Duration, name string, q status.Query) (r result) {
@@ -212,7 +237,7 @@ func (x *Examiner) askWithin(limit time.Duration, name string, q status.Query) (
 	defer cancel()
 	r.Answer, r.err = x.node.Status.Ask(ctx, name, q)
 	if r.err == nil {
-		_, _ = x.node.Mail.Ping(ctx, name, unicast.ReportVia(&r.via))
+		r.ping, _ = x.node.Mail.Ping(ctx, name, unicast.ReportVia(&r.via))
 	}
 	return r
 }

@@ -64,6 +64,10 @@ func story(t *testing.T) map[string]View {
 		v.Members[1].Name, v.Members[1].Tags = hostile, map[string]string{"note": hostile} // gossip would reject the name
 		views["hostile"] = v
 	})
+	simulate(t, func(s *site) {
+		withLeaf(s)
+		views["leaf"] = s.examine(1, Query{})
+	})
 	e := &evidence{now: time.Now(), self: "node0"}
 	for i := range 600 {
 		rtt := time.Duration(300+i%17*i%23*20) * time.Microsecond << (i % 3 * 4)
@@ -122,6 +126,9 @@ func TestPageInChromium(t *testing.T) {
 	if b.Eval(`document.images.length > 0 || /[\x1b\u202e]/.test(document.documentElement.textContent)`) != false {
 		t.Error("text of another node became markup or control characters")
 	}
+	becomes("leaf", "All 3 nodes are well")
+	b.Shows("#list", "leaf at node")
+	b.Shows("#todo", "node3 is a leaf")
 	becomes("large", "node77 has failed")
 	b.Shows("#list", "Show all 600")
 

@@ -32,6 +32,7 @@ type site struct {
 	hosts     map[int]host
 	firewall  atomic.Pointer[rule]
 	narrow    atomic.Int32 // the host to and from which UDP packets over tunnelMTU are dropped
+	earlier   string       // a node that the doctor takes for one of an earlier release
 	authority *identity.Authority
 }
 
@@ -148,6 +149,9 @@ func (s *site) cut(i byte) {
 	time.Sleep(time.Minute)
 }
 
+// hide drops all that other hosts begin to send to node i.
+func (s *site) hide(i byte) { s.net.Firewall(netip.AddrFrom4([4]byte{127, 1, 0, i}), nil) }
+
 // degrade applies a fault to all traffic to and from node i.
 func (s *site) degrade(i byte, f simnet.Fault) {
 	f.Hits = func(a, b netip.Addr) bool { return a != b && (a.As4()[3] == i || b.As4()[3] == i) }
@@ -207,5 +211,11 @@ func (s *site) mute(i int) {
 func (s *site) examine(i int, q Query) View {
 	x := NewExaminer(s.nodes[i], "shop")
 	defer x.Close()
-	return x.Examine(s.Context(), q)
+	if s.earlier == "" {
+		return x.Examine(s.Context(), q)
+	}
+	e := x.collect(s.Context(), q)
+	e.index()
+	e.byName[s.earlier].OnePort = false
+	return e.view(q)
 }

@@ -51,6 +51,8 @@ type Member struct {
 	Since   time.Time         `json:"since"`
 	Tags    map[string]string `json:"tags,omitempty"`
 	Self    bool              `json:"self,omitempty"`
+	Leaf    bool              `json:"leaf,omitempty"`
+	Homes   []string          `json:"homes,omitempty"`   // of a leaf
 	Finding string            `json:"finding,omitempty"` // the code of the worst finding that the node is the subject of
 	Result  Result            `json:"result,omitempty"`  // of that finding
 
@@ -132,6 +134,7 @@ func (e *evidence) view(q Query) View {
 func (e *evidence) member(n *node) Member {
 	m := Member{
 		Name: n.Name, Addr: n.Addr, Status: n.Status, Since: n.Since, Tags: n.Tags, Self: n.self, Via: n.via, Version: n.version(),
+		Leaf: n.Leaf, Homes: n.homes(),
 		RTT: float64(n.trip.Last.Microseconds()) / 1000, Median: float64(n.trip.Median.Microseconds()) / 1000,
 	}
 	if n.Report == nil {

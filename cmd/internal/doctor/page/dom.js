@@ -84,6 +84,9 @@ export function kindOf(m) {
   return m.result ?? (m.via ? 'relay' : m.rtt_ms > 20 && m.rtt_ms > 3 * m.rtt_median_ms ? 'slow' : 'well');
 }
 
+export const isLeaf = m => m.leaf && m.status === 'alive';
+export const homesOf = m => m.homes?.length ? m.homes.map((home, i) => [i > 0 && ', ', name(home)]) : 'no home';
+
 const urgency = Object.keys(kinds);
 export const byUrgency = (a, b) => urgency.indexOf(kindOf(a)) - urgency.indexOf(kindOf(b));
 

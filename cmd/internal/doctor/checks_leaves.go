@@ -1,0 +1,186 @@
+package doctor
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/status"
+)
+
+func hasLeaves(e *evidence) bool {
+	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Leaf && n.Status != cluster.Left })
+}
+
+// reportsLeaf reports whether n says that it is a leaf.
+func (n *node) reportsLeaf() bool { return n.Report != nil && n.Reach != nil && n.Reach.Leaf }
+
+// homes returns those that a leaf is connected to, or without its report those that its record names.
+func (n *node) homes() []string {
+	if n.reportsLeaf() {
+		return n.Reach.Homes
+	}
+	return n.Homes
+}
+
+// membersBeforeLeaves finds members whose release does not know leaves.
+func membersBeforeLeaves(e *evidence) []Finding {
+	f := Finding{Result: Fail}
+	for _, n := range e.nodes {
+		switch {
+		case n.Leaf && n.Status != cluster.Left:
+			f.Peers = append(f.Peers, n.Name)
+		case n.alive() && !n.OnePort:
+			f.Nodes = append(f.Nodes, n.Name)
+		}
+	}
+	if len(f.Nodes) == 0 {
+		return nil
+	}
+	for _, involved := range slices.Concat(f.Nodes, f.Peers) {
+		e.explained[involved] = true
+	}
+	f.Title = subject(f.Nodes, "runs", "run") + " an earlier release, which does not know leaves"
+	f.Why = "It does not list " + names(f.Peers) + " and cannot send there. Subscriptions, reliable broadcasts and key rotations miss nodes."
+	f.Do = "Install this release on " + names(f.Nodes) + " and restart the agent. With systemd:"
+	f.Command = "systemctl restart parley"
+	return []Finding{f}
+}
+
+// leavesShortOfHomes finds the leaves that have one home, or none.
+func leavesShortOfHomes(e *evidence) (found []Finding) {
+	var members []string
+	single := make(map[string][]string) // the leaves of each home that is their only one
+	for _, n := range e.nodes {
+		switch {
+		case n.alive() && !n.Leaf && n.OnePort:
+			members = append(members, n.Name)
+		case !n.reportsLeaf():
+		case len(n.Reach.Homes) == 0:
+			found = append(found, e.homeless(n))
+		case len(n.Reach.Homes) == 1:
+			single[n.Reach.Homes[0]] = append(single[n.Reach.Homes[0]], n.Name)
+		}
+	}
+	for home, leaves := range sorted(single) {
+		f := Finding{
+			Result: Note, Nodes: leaves, Peers: []string{home}, Title: subject(leaves, "has", "have") + " only one home, " + name(home),
+			Why: "No other member is alive. While that one is down, a leaf is cut off.",
+			Do:  "Start a second member, on a host that leaves can dial:",
+		}
+		f.Command = "parley agent --identity DIRECTORY --bind 0.0.0.0:7946 --join HOST:PORT"
+		if m := e.byName[home]; m != nil {
+			f.Command = command("parley agent --identity DIRECTORY --bind 0.0.0.0:7946 --join %s", m.Addr)
+		}
+		if others := slices.DeleteFunc(slices.Clone(members), func(m string) bool { return m == home }); len(others) > 0 {
+			f.Result = Warn
+			f.Why = "While that one is down, a leaf is cut off. It is not connected to " + names(others) + ": the gossip port is closed to it, " +
+				"--max-leaves is reached, or the policy does not let that member be a home."
+			f.Do, f.Command = "Open the port or raise the limit. This shows the leaves of a member:", command("parley info %s", others[0])
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// homeless describes a leaf without a home. Such a leaf lists all others as failed, which is no further finding.
+func (e *evidence) homeless(leaf *node) Finding {
+	f := Finding{
+		Result: Fail, Nodes: []string{leaf.Name}, Title: "The leaf " + name(leaf.Name) + " has no home",
+		Why: "No member answers it, so nothing can reach it. It keeps trying.",
+		Do:  "Check its network, and that TCP to the gossip port of a member gets out. This shows the last attempt at each seed:",
+	}
+	f.Command = command("parley info --agent %s", leaf.Name)
+	for _, l := range e.links {
+		if l.from == leaf && l.Gossip == status.Open {
+			f.Peers = append(f.Peers, l.to.Name)
+		}
+	}
+	if len(f.Peers) > 0 {
+		f.Why = "It can connect to " + names(f.Peers) + ", but no member has accepted it, so nothing can reach it. It keeps trying."
+		f.Do = "Check --max-leaves of the members, and that the policy lets them be homes. Its log has their answers, and this shows its seeds:"
+	}
+	e.explained[leaf.Name] = true
+	if leaf.self {
+		for _, n := range e.nodes {
+			e.explained[n.Name] = true
+		}
+	}
+	return f
+}
+
+// failedLeaves describes leaves that no home hears from. They have no port that could tell more.
+func (e *evidence) failedLeaves(leaves []*node) Finding {
+	f := Finding{Result: Fail, Nodes: namesOf(leaves)}
+	for _, n := range leaves {
+		e.explained[n.Name] = true
+		f.Since = earlier(f.Since, n.Since)
+	}
+	f.Title = subject(f.Nodes, "has", "have") + " failed"
+	f.Why = "No home hears from such a leaf: it sleeps, is offline, or has ended without a goodbye."
+	f.Do, f.Command = "It returns by itself. If it is gone for good:", command("parley members --forget --name %s", f.Nodes[0])
+	return f
+}
+
+// fewLeaves is how many leaves with one obstacle get a row each.
+const fewLeaves = 3
+
+// describeLeaves notes why each leaf is one, and what would make it a member.
+func describeLeaves(e *evidence) (found []Finding) {
+	alike := make(map[string][]*node)
+	for n := range e.reporters {
+		if n.reportsLeaf() && !e.explained[n.Name] {
+			kind := obstacleOf(n).kind
+			alike[kind] = append(alike[kind], n)
+		}
+	}
+	for kind, leaves := range sorted(alike) {
+		var others []string
+		for _, n := range leaves {
+			if len(leaves) <= fewLeaves || n.self || n.Name == e.focus {
+				found = append(found, describeLeaf(n))
+			} else {
+				others = append(others, n.Name)
+			}
+		}
+		if len(others) > 0 {
+			found = append(found, Finding{
+				Result: Note, Nodes: others, Title: subject(others, "is a leaf", "are leaves") + kind,
+				Why: "Leaves send and receive all that members do.",
+				Do:  "To see why one of them is a leaf:", Command: command("parley doctor %s", others[0]),
+			})
+		}
+	}
+	return found
+}
+
+func describeLeaf(n *node) Finding {
+	o := obstacleOf(n)
+	return Finding{
+		Result: Note, Nodes: []string{n.Name}, Title: name(n.Name) + " is a leaf" + o.kind,
+		Why:     fmt.Sprintf("%s It is reached through %s, and sends and receives all that a member does.", o.why, names(n.Reach.Homes)),
+		Do:      "Nothing needs to be done. To make it a member, " + o.do,
+		Command: o.command,
+	}
+}
+
+// undialableMembers finds the members that others have failed to dial back.
+func undialableMembers(e *evidence) (found []Finding) {
+	for n := range e.reporters {
+		if n.Reach == nil || n.Reach.Leaf || n.Reach.DialBack == nil || n.Reach.DialBack.Reached || e.explained[n.Name] {
+			continue
+		}
+		if slices.ContainsFunc(n.seen, func(l link) bool { return l.Gossip == status.Open }) {
+			continue // only some links are blocked, and other checks name them
+		}
+		e.explained[n.Name] = true
+		o := obstacleOf(n)
+		found = append(found, Finding{
+			Result: Fail, Nodes: []string{n.Name}, Peers: n.Reach.DialBack.By, Title: name(n.Name) + " cannot be dialed" + o.kind,
+			Why:     o.why + " Its own connections keep it listed as alive, but messages for it do not arrive.",
+			Do:      "With --leaf it would need no open port. To keep it a member, " + o.do,
+			Command: o.command,
+		})
+	}
+	return found
+}

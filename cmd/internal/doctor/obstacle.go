@@ -1,0 +1,120 @@
+package doctor
+
+import (
+	"fmt"
+	"net/netip"
+
+	"github.com/parley-mesh/parley/status"
+)
+
+// obstacle is why other nodes do not dial a node, and how to remove it. A leaf and a member get the same diagnosis.
+type obstacle struct {
+	kind    string // completes "NODE is a leaf" and "NODE cannot be dialed"
+	why     string
+	do      string // begins in lower case
+	command string
+}
+
+// obstacleOf compares what a node listens on, what it advertises, and where a member saw it come from. n has a Reach.
+func obstacleOf(n *node) obstacle {
+	r, back := n.Reach, n.Reach.DialBack
+	switch {
+	case r.Forced:
+		return obstacle{" by choice", "It was started with --leaf.", "restart it with:", "parley agent --leaf=auto"}
+	case r.Bound.Addr().IsLoopback() && (back == nil || !back.SeenAs.IsLoopback()):
+		return obstacle{
+			": it listens only on loopback", "Other machines cannot connect to " + name(r.Bound.String()) + ".",
+			"restart it with:", "parley agent --bind 0.0.0.0:7946",
+		}
+	case back == nil:
+		return obstacle{"", "The reason: " + text(r.Reason) + ".", "see what keeps members from dialing it:", command("parley doctor %s", n.Name)}
+	case back.Reached:
+		return obstacle{
+			" that can be dialed again", names(back.By) + " has just reached it at " + name(r.Addr.String()) + ".",
+			"wait up to ten minutes for its next check, or restart it with:", "parley agent --leaf=false",
+		}
+	}
+
+	var o obstacle
+	switch {
+	case back.Instead.IsValid(), !back.Translated && back.SeenAs != r.Addr.Addr():
+		o = wrongAddress(r)
+	case back.Translated:
+		o = behindNAT(r)
+	default:
+		o = behindFirewall(n)
+	}
+	o.why = fmt.Sprintf("%s could not dial %s: %s. %s", names(back.By), name(r.Addr.String()), text(back.Error), o.why)
+	return o
+}
+
+// wrongAddress is for a node that should advertise another address.
+func wrongAddress(r *status.Reach) obstacle {
+	back := r.DialBack
+	right := netip.AddrPortFrom(back.SeenAs, r.Bound.Port())
+	o := obstacle{
+		kind: ": it advertises the wrong address", why: "Its connections come from " + name(back.SeenAs.String()) + ".",
+		do: "restart it with:", command: "parley agent --advertise " + addressWord(right),
+	}
+	switch {
+	case back.Translated:
+		o.kind = ": it does not advertise its published port"
+	case r.Foreign:
+		o.kind = ": no interface has its address"
+	}
+	if back.Instead.IsValid() {
+		o.why += " A dial to " + name(back.Instead.String()) + " has succeeded."
+	} else if !r.Bound.Addr().IsUnspecified() {
+		o.command = "parley agent --bind " + addressWord(right) + " --advertise " + addressWord(right)
+	}
+	return o
+}
+
+// behindNAT is for a node whose connections come from a router. Only its operator knows the number of a forwarded port.
+func behindNAT(r *status.Reach) obstacle {
+	router := r.DialBack.SeenAs
+	o := obstacle{
+		kind: ": it is behind NAT", why: "Its connections come from " + name(router.String()) + ", which none of its interfaces has.",
+		do:      fmt.Sprintf("publish its port %d there, TCP and UDP. If that is done, under any number, restart it with that number as PORT:", r.Bound.Port()),
+		command: "parley agent --advertise " + hostWord(router) + ":PORT",
+	}
+	if r.Addr.Addr() == router {
+		o.kind = ": its port is not published under the advertised number"
+		o.why = fmt.Sprintf("The address is right: it is that of the router or container host. But port %d there does not lead to it.", r.Addr.Port())
+	}
+	return o
+}
+
+// behindFirewall is for a node that advertises an address of its own, from which its connections come.
+func behindFirewall(n *node) obstacle {
+	r := n.Reach
+	program := "iptables"
+	if r.Addr.Addr().Is6() {
+		program = "ip6tables"
+	}
+	o := obstacle{
+		kind:    ": a firewall blocks its port",
+		why:     "The address is right and no NAT is between them, so a firewall on that host or in front of it filters what arrives.",
+		do:      fmt.Sprintf("open port %d, TCP and UDP. With iptables, on %s:", r.Bound.Port(), name(n.Name)),
+		command: fmt.Sprintf("%s -I INPUT -p tcp --dport %d -j ACCEPT && %[1]s -I INPUT -p udp --dport %[2]d -j ACCEPT", program, r.Bound.Port()),
+	}
+	if r.Addr.Port() != r.Bound.Port() {
+		o.why += fmt.Sprintf(" It also advertises port %d, and listens on %d.", r.Addr.Port(), r.Bound.Port())
+	}
+	return o
+}
+
+// hostWord writes an IP address for a shell, ready for a port. A zone is text of another node, and is left out.
+func hostWord(ip netip.Addr) string {
+	switch {
+	case ip.Is6():
+		return "'[" + ip.WithZone("").String() + "]'"
+	case ip.Is4():
+		return ip.String()
+	}
+	return "HOST"
+}
+
+func addressWord(addr netip.AddrPort) string {
+	return fmt.Sprint(hostWord(addr.Addr()), ":", addr.Port())
+}

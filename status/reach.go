@@ -1,0 +1,147 @@
+package status
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+)
+
+// Reach says how other nodes reach the reporting node.
+type Reach struct {
+	Addr    netip.AddrPort `json:"addr"`              // advertised
+	Bound   netip.AddrPort `json:"bound"`             // listened on
+	Foreign bool           `json:"foreign,omitempty"` // no interface of the host has the IP of Addr
+
+	Leaf   bool     `json:"leaf,omitempty"`
+	Forced bool     `json:"forced,omitempty"` // it is a leaf by its configuration
+	Reason string   `json:"reason,omitempty"` // why it is a leaf
+	Homes  []string `json:"homes,omitempty"`  // connected now
+	Guests int      `json:"guests,omitempty"` // leaves that it is a home to
+
+	// DialBack is nil without [Query.DialBack], for a forced leaf, and if no member on another host could be asked.
+	DialBack *DialBack `json:"dial_back,omitempty"`
+}
+
+// DialBack is the result of asking members to dial the reporting node's advertised address.
+type DialBack struct {
+	By      []string `json:"by"` // the members that had this result
+	Reached bool     `json:"reached"`
+	Error   string   `json:"error,omitempty"` // why not
+
+	// SeenAs is where the node's connections come from, as the first member sees it.
+	// Translated means that no interface of the host has that address.
+	SeenAs     netip.Addr `json:"seen_as"`
+	Translated bool       `json:"translated,omitempty"`
+
+	// Instead is another address at which the node was reached, if the advertised one has failed.
+	Instead netip.AddrPort `json:"instead,omitzero"`
+}
+
+const (
+	// dialBackTime bounds one request to dial back. A far member gets dialBackTrips round trips more.
+	dialBackTime  = 3 * time.Second
+	dialBackTrips = 8
+
+	staleDialBack = time.Minute
+)
+
+// reach describes how the node is reached, without a dial-back.
+func (r *Reporter) reach() *Reach {
+	own := r.parts.Cluster.Reach()
+	out := &Reach{Leaf: own.Leaf, Forced: own.Forced, Reason: fmt.Sprintf("%.300s", own.Reason), Homes: own.Homes, Guests: own.Guests}
+	out.Addr, _ = netip.ParseAddrPort(r.parts.Cluster.Addr()) // both come from an AddrPort
+	out.Bound, _ = netip.ParseAddrPort(own.Bound)
+	out.Foreign = isForeign(out.Addr.Addr())
+	return out
+}
+
+// isForeign reports whether the system lists its interfaces, and none has ip.
+func isForeign(ip netip.Addr) bool {
+	addrs, err := net.InterfaceAddrs()
+	if err != nil || ip.IsLoopback() {
+		return false
+	}
+	return !slices.ContainsFunc(addrs, func(a net.Addr) bool {
+		prefix, _ := netip.ParsePrefix(a.String())
+		return prefix.Addr().Unmap() == ip.Unmap().WithZone("")
+	})
+}
+
+// checkDialBack asks two members to dial this node, since one may be blocked itself, or be on the node's own network.
+// A member counts as reached if either succeeds. A leaf stays one unless both do.
+func (r *Reporter) checkDialBack() *DialBack {
+	own := r.reach()
+	if own.Forced {
+		return nil
+	}
+	helpers := r.dialBackHelpers(own.Addr.Addr())
+	results := make([]*DialBack, len(helpers))
+	var wg sync.WaitGroup
+	for i, member := range helpers {
+		wg.Go(func() { results[i] = r.dialBackBy(member, own) })
+	}
+	wg.Wait()
+
+	var reached, failed *DialBack
+	for _, result := range results {
+		switch {
+		case result == nil:
+		case result.Reached:
+			reached = result
+		case failed == nil:
+			failed = result
+		default:
+			failed.By = append(failed.By, result.By...)
+		}
+	}
+	if own.Leaf {
+		return cmp.Or(failed, reached)
+	}
+	return cmp.Or(reached, failed)
+}
+
+// dialBackBy asks one member, and returns nil if that fails. If the advertised address does not answer, the member
+// also tries the bound port at the address that it has seen.
+func (r *Reporter) dialBackBy(member string, own *Reach) *DialBack {
+	back, err := r.askToDial(member, netip.AddrPort{})
+	if err != nil {
+		return nil
+	}
+	out := &DialBack{By: []string{member}, Reached: back.Err == nil, SeenAs: back.SeenAs, Translated: isForeign(back.SeenAs)}
+	if out.Reached {
+		return out
+	}
+	out.Error = fmt.Sprintf("%.200s", back.Err)
+	if seen := netip.AddrPortFrom(back.SeenAs, own.Bound.Port()); seen != own.Addr && !own.Bound.Addr().IsLoopback() {
+		if other, err := r.askToDial(member, seen); err == nil && other.Err == nil {
+			out.Instead = seen
+		}
+	}
+	return out
+}
+
+// dialBackHelpers returns up to two members that can dial back. Those on the node's own host would prove nothing.
+func (r *Reporter) dialBackHelpers(host netip.Addr) (names []string) {
+	node := r.parts.Cluster
+	members := slices.DeleteFunc(node.Members(), func(m cluster.Member) bool {
+		addr, _ := netip.ParseAddrPort(m.Addr)
+		return m.Leaf || !m.OnePort || addr.Addr() == host
+	})
+	for _, m := range choose(members, node.Name(), cluster.Alive, 2) {
+		names = append(names, m.Name)
+	}
+	return names
+}
+
+func (r *Reporter) askToDial(member string, addr netip.AddrPort) (cluster.DialBack, error) {
+	ctx, cancel := context.WithTimeout(r.ctx, dialBackTime+dialBackTrips*r.LongestRoundTrip())
+	defer cancel()
+	return r.parts.Cluster.CheckDialBack(ctx, member, addr)
+}
