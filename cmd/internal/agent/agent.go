@@ -187,10 +187,11 @@ func (a *Agent) Info(context.Context) (api.Info, error) {
 		stats["http"] = snake(a.gateway.Stats())
 	}
 	configured, attached := a.describeHandlers()
+	reach := a.Cluster.Reach()
 	return api.Info{
 		Name: m.Name, Cluster: a.cfg.Cluster.Cluster, Instance: m.Instance, Addr: a.Cluster.Addr(), BindHost: a.Cluster.BindHost(), Services: m.Services,
 		Socket: a.ports.control.Current(), Profile: string(profile), Encrypted: len(a.cfg.Cluster.Key) > 0 || a.cfg.Cluster.Security != nil,
-		Identity: a.identity(), Insecure: a.insecure(),
+		Identity: a.identity(), Insecure: a.insecure(), Leaf: describeLeaf(reach), Guests: reach.Guests,
 		Members: &api.MemberCounts{Alive: membership.Alive, Left: membership.Left, Failed: membership.Failed},
 		Tags:    m.Tags, PID: os.Getpid(), Started: a.started, Version: a.cfg.Version,
 		Limits:    api.Limits{Message: api.MaxMessage, Gossip: broadcast.MaxGossip},

@@ -51,6 +51,7 @@ type Config struct {
 
 	Say     func(format string, args ...any) // writes a note for people; required
 	Started func(api.Info)                   // optional; called when the node runs, before its handlers do
+	Joined  func(api.Info)                   // optional; called when the seeds were tried, before the agent is ready
 }
 
 // Settings are the part of a Config that a reload changes.

@@ -89,7 +89,7 @@ func (n *Node) RoundTrip(ctx context.Context, between api.Pair) (status.Link, er
 	case err != nil:
 		err = fault(ctx, n.Cluster.Name(), "status query", api.Target{Node: from}, err)
 	case len(answer.Links) == 0:
-		err = api.NewFault(api.CodeNoReply, "", fmt.Sprintf(`%s does not answer the UDP probes of %s; "parley doctor %[1]s" looks for the cause`, q.Peer, from), nil)
+		err = api.NewFault(api.CodeNoReply, "", fmt.Sprintf(`%s does not answer the probes of %s; "parley doctor %[1]s" looks for the cause`, q.Peer, from), nil)
 	default:
 		return answer.Links[0], nil
 	}

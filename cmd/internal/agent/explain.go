@@ -251,6 +251,7 @@ func explainJoin(ctx context.Context, err error) (code api.Code, why, next strin
 		join *cluster.JoinError
 		addr *cluster.AddressError
 		cert *cluster.CertificateError
+		back *cluster.DialBackError
 	)
 	why = err.Error()
 	if errors.As(err, &join) {
@@ -272,8 +273,13 @@ func explainJoin(ctx context.Context, err error) (code api.Code, why, next strin
 		code, next = api.CodeRefused, "run the same version of parley on both"
 	case errors.Is(err, cluster.ErrSelf):
 		code, next = api.CodeUsage, "name another node"
+	case errors.As(err, &back):
+		code = api.CodeUsage
+		why, next = explainDialBack(back)
+	case errors.Is(err, cluster.ErrNeedsUpgrade):
+		code, next = api.CodeRefused, "upgrade that member, or open this node's port and omit --leaf"
 	case errors.Is(err, cluster.ErrUnreachableFrom):
-		code, next = api.CodeUsage, "start this node with a --bind or --advertise that the seed can reach"
+		code, next = api.CodeUsage, "--bind 0.0.0.0:7946 opens it to other machines, and --advertise names its address"
 	case errors.Is(err, cluster.ErrClosed):
 		code, next = api.CodeUnreachable, "\"parley agent\" starts it again"
 	case ctx.Err() != nil && !errors.Is(ctx.Err(), context.DeadlineExceeded):

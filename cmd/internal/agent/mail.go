@@ -87,6 +87,6 @@ func (n *Node) member(m cluster.Member) api.Member {
 	return api.Member{
 		Name: m.Name, Addr: m.Addr, Status: string(m.Status), Tags: tags, Services: services,
 		Instance: strconv.FormatUint(m.Instance, 16), Epoch: m.Epoch, Since: m.Since,
-		Self: m.Instance == n.Cluster.Instance(), Stale: m.Stale,
+		Self: m.Instance == n.Cluster.Instance(), Stale: m.Stale, Leaf: m.Leaf, Homes: m.Homes,
 	}
 }

@@ -60,6 +60,10 @@ func (a *Agent) runUntilStop(ctx context.Context, reloads <-chan os.Signal) erro
 			if err != nil {
 				return err
 			}
+			if a.cfg.Joined != nil {
+				info, _ := a.Info(ctx) // it cannot fail
+				a.cfg.Joined(info)
+			}
 			close(a.ready)
 			if err := a.readyFile.write(a); err != nil {
 				return readyFileFault(a.cfg.ReadyFile, err)

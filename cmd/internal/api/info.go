@@ -16,6 +16,8 @@ type Info struct {
 	Identity  *Identity         `json:"identity,omitempty"`
 	Insecure  bool              `json:"insecure,omitempty"` // other machines reach it, and nothing proves who they are
 	Members   *MemberCounts     `json:"members,omitempty"`  // nil from an agent that predates it
+	Leaf      *Leaf             `json:"leaf,omitempty"`     // nil for a member
+	Guests    int               `json:"guests,omitempty"`   // leaves that it is a home to
 	Tags      map[string]string `json:"tags"`
 	PID       int               `json:"pid"`
 	Started   time.Time         `json:"started"`
@@ -34,6 +36,12 @@ type Info struct {
 	DataDir   string            `json:"data_dir,omitempty"`
 	Outbox    *OutboxInfo       `json:"outbox,omitempty"` // nil without a data directory
 	Stats     any               `json:"stats"`
+}
+
+// Leaf describes an agent that other nodes reach through its homes.
+type Leaf struct {
+	Homes  []string `json:"homes"`  // connected now; never nil
+	Reason string   `json:"reason"` // why it is a leaf, for people
 }
 
 // Seed is an address that the agent joins through.

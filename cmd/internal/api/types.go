@@ -49,6 +49,8 @@ type Member struct {
 	Since    time.Time         `json:"since"`           // when Status began, as this node saw it
 	Self     bool              `json:"self,omitempty"`  // the node that answered the call
 	Stale    bool              `json:"stale,omitempty"` // the node has changed its services since they were fetched
+	Leaf     bool              `json:"leaf,omitempty"`  // it cannot be dialed at Addr, and is reached through its homes
+	Homes    []string          `json:"homes,omitempty"` // of a leaf
 }
 
 // Pong is the answer to a ping.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
@@ -23,8 +24,12 @@ and they count as handled. A message with a topic is rejected (exit code 7 at th
 sender). A message of an outbox waits there, unless it has no topic and standard output
 is a terminal. --print on prints and acknowledges all of these, --print off none.
 
-Only this machine can reach the agent unless --bind says otherwise. Then it needs an
+Only this machine can dial the agent unless --bind says otherwise. Then it needs an
 --identity, which "parley ca init" and "parley ca issue NAME" make.
+
+An agent with an identity that its seed cannot dial, as behind NAT or without --bind,
+becomes a leaf. It keeps connections to two members, its homes, and sends and receives
+all that a member does. "parley doctor" says why a node is a leaf.
 
 Programs that speak SP (nngcat, nanocat, pynng, mangos) can send it plain messages;
 "parley addr" shows where. With an identity or a gossip key that needs --plain on.
@@ -65,6 +70,7 @@ $ parley agent --name web --http 127.0.0.1:8080 &
 $ parley agent --name worker --data-dir data --print off --ready-file worker.ready &
 $ parley agent --bind 0.0.0.0:7946 --identity node3 --retry-join 10.0.0.5:7946 # until Ctrl-C`,
 		Headings: []string{"Cluster", "Network", "Security", "Plain SP", "HTTP", "Process"},
+		Rewrite:  bareLeaf,
 		Options:  command.New[agentOptions],
 	}
 }
@@ -77,7 +83,8 @@ type agentOptions struct {
 	join, retryJoin, endpoints []string
 	tag, group                 []string
 	tagFrom                    command.Source
-	mtu                        int
+	leaf, leafRate             string
+	mtu, maxLeaves             int
 
 	repPort, pullPort, plainRepPort, plainPullPort int
 	plain, relay, print                            string
@@ -93,9 +100,14 @@ type agentOptions struct {
 
 func (o *agentOptions) Flags(f *command.Flags) {
 	f.String(&o.name, "name", "`NAME` of the node, unique in the cluster (default: the host's name)").Alias("n")
-	f.String(&o.bind, "bind", "`ADDRESS` to listen on for gossip, TCP and UDP (default: 127.0.0.1:7946, or a free port there if that one is taken)").
+	f.String(&o.bind, "bind", "`ADDRESS` to listen on for other nodes, TCP and UDP (default: 127.0.0.1:7946, or a free port there if that one is taken)").
 		Alias("b").Heading("Network")
 	f.String(&o.advertise, "advertise", "`ADDRESS` that other nodes connect to (default: that of --bind, or of the default route)").
+		Heading("Network")
+	f.String(&o.leaf, "leaf", "be reached through other members, and need no open port: `auto|on|off`; auto does so if the seed cannot dial this node, and a bare --leaf means on").
+		Default("auto").OnOff().Choices("auto", "on", "off").Heading("Network")
+	f.Int(&o.maxLeaves, "max-leaves", "be a home to at most `N` leaves; 0: to none").Default(cluster.DefaultMaxLeaves).Heading("Network")
+	f.String(&o.leafRate, "leaf-rate", "as a home, pass on at most this `SIZE` a second for the connections of one leaf to others, such as 2MiB (default: no limit)").
 		Heading("Network")
 	f.Int(&o.mtu, "mtu", "limit gossip to IP packets of so many `BYTES`, for a tunnel that drops fragments; give it to all nodes (default: 1453)").
 		Heading("Network")
@@ -114,8 +126,8 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Source(&o.retryForFrom)
 	f.Duration(&o.groupRetryFor, "group-retry-for", "the same `TIME` for a message to a group, which holds up no other (default: 1h)").
 		Source(&o.groupRetryForFrom)
-	f.Int(&o.repPort, "rep-port", "TCP `PORT` for sends and requests; 0: any free one").Heading("Network")
-	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for pushes; 0: any free one").Heading("Network")
+	f.Int(&o.repPort, "rep-port", "TCP `PORT` for sends and requests of earlier releases; 0: any free one").Heading("Network")
+	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for pushes of earlier releases; 0: any free one").Heading("Network")
 	f.String(&o.plain, "plain", "accept unauthenticated messages of programs that speak SP: `on|off` (default: on, and off with an --identity or a key)").
 		OnOff().Choices("on", "off").Heading("Plain SP")
 	f.Int(&o.plainRepPort, "plain-rep-port", "TCP `PORT` for plain requests; 0: any free one").Heading("Plain SP")

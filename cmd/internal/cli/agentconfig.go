@@ -31,6 +31,7 @@ func (o *agentOptions) agentConfig(c *command.Call) (cfg agent.Config, err error
 		return cfg, err
 	}
 	cfg.Started = func(info api.Info) { o.banner(c, info, log) }
+	cfg.Joined = func(info api.Info) { o.bannerAfterJoin(c, info) }
 	if err := o.readCluster(c, &cfg, log); err != nil {
 		return cfg, err
 	}
@@ -90,7 +91,7 @@ func (o *agentOptions) readCluster(c *command.Call, cfg *agent.Config, log *slog
 		}
 		cfg.Cluster.Endpoints = append(cfg.Cluster.Endpoints, prefix)
 	}
-	return nil
+	return o.readLeaves(&cfg.Cluster)
 }
 
 // nodeName returns the name of the identity, of --name, or of the host.

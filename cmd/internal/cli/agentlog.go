@@ -57,27 +57,17 @@ func (w recordWriter) Write(p []byte) (int, error) {
 	return len(p), w.handler.Handle(context.Background(), slog.NewRecord(time.Now(), level, text, 0))
 }
 
-// banner shows the node's name and addresses, and how another node joins it.
+// banner shows the node's name and addresses, and if that is known by now, how another node joins it.
 func (o *agentOptions) banner(c *command.Call, info api.Info, log *slog.Logger) {
 	if o.logsJSON() {
 		info.Stats = nil
 		log.Info("agent started", "node", info.Name, "agent", info)
 		return
 	}
-	naming, flag := "--name NAME", ""
-	switch {
-	case info.Identity != nil:
-		naming = "--identity DIRECTORY"
-	case info.Encrypted:
-		naming += " --key-file FILE"
-	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "parley agent %s\n", info.Name)
 	if info.Cluster != "" {
 		fmt.Fprintf(&b, "  %-13s %s\n", "cluster", info.Cluster)
-		if info.Identity == nil {
-			flag += " --cluster " + info.Cluster
-		}
 	}
 	for _, kv := range [][2]string{
 		{"gossip", fmt.Sprintf("%s (profile %s)", info.Addr, info.Profile)},
@@ -106,7 +96,39 @@ func (o *agentOptions) banner(c *command.Call, info api.Info, log *slog.Logger) 
 	if info.Insecure {
 		fmt.Fprintf(&b, "  %-13s %s\n", "INSECURE", insecureText)
 	}
-	join := info.Addr
+	if !o.mayBecomeLeaf(info) {
+		b.WriteString(invitation(info))
+	}
+	fmt.Fprint(c.Stderr, b.String())
+}
+
+// mayBecomeLeaf reports whether only the join will show if other nodes can dial the agent.
+func (o *agentOptions) mayBecomeLeaf(info api.Info) bool {
+	return info.Identity != nil && len(o.join)+len(o.retryJoin) > 0
+}
+
+// bannerAfterJoin adds what banner could not know yet.
+func (o *agentOptions) bannerAfterJoin(c *command.Call, info api.Info) {
+	if !o.logsJSON() && o.mayBecomeLeaf(info) {
+		fmt.Fprint(c.Stderr, invitation(info))
+	}
+}
+
+// invitation says how another node joins the agent.
+func invitation(info api.Info) string {
+	if info.Leaf != nil {
+		return "Other nodes cannot join at a leaf; give them the address of a member.\n"
+	}
+	naming, flag := "--name NAME", ""
+	switch {
+	case info.Identity != nil:
+		naming = "--identity DIRECTORY"
+	case info.Encrypted:
+		naming += " --key-file FILE"
+	}
+	if info.Cluster != "" && info.Identity == nil {
+		flag += " --cluster " + info.Cluster
+	}
 	if info.Profile != string(cluster.LAN) {
 		flag += " --profile " + info.Profile
 	}
@@ -117,9 +139,9 @@ func (o *agentOptions) banner(c *command.Call, info api.Info, log *slog.Logger) 
 	if info.Insecure {
 		flag += " --insecure"
 	}
-	fmt.Fprintf(&b, "Another node joins with:\n  parley agent %s --join %s%s\n", naming, join, flag)
+	text := fmt.Sprintf("Another node joins with:\n  parley agent %s --join %s%s\n", naming, info.Addr, flag)
 	if local {
-		b.WriteString("Only this machine can reach it; --bind 0.0.0.0:7946 opens it to others, with an --identity.\n")
+		text += "Only this machine can reach it; --bind 0.0.0.0:7946 opens it to others, with an --identity.\n"
 	}
-	fmt.Fprint(c.Stderr, b.String())
+	return text
 }

@@ -23,7 +23,7 @@ func doctorCommand() *command.Command {
 		Description: `Every node reports on itself and checks the ports of its peers. Each row has a result (FAIL,
 WARN, PASS or SKIP) and a stable code. A finding also has its evidence and a command. With NODE,
 only findings that involve that node count. The exit code is 6 with findings.
-A NOTE, such as a worker that is still starting, is no finding.
+A NOTE, such as why a node is a leaf, is no finding.
 
 --gather writes all reports and the agent's counters to a file. It has names, addresses and
 topics, but no keys, tokens, tag values or message bodies.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -126,6 +127,7 @@ func infoRows(info api.Info) [][]cell {
 		{{"name", faint}, {info.Name, bold}},
 		{{"gossip", faint}, {info.Addr, plain}},
 	}
+	rows = append(rows, leafRows(info.Leaf, info.Guests)...)
 	if info.Cluster != "" {
 		rows = append(rows, []cell{{"cluster", faint}, {info.Cluster, plain}})
 	}
@@ -182,6 +184,21 @@ func infoRows(info api.Info) [][]cell {
 		rows = append(rows, []cell{{kv[0], faint}, {kv[1], plain}})
 	}
 	return rows
+}
+
+// leafRows describes a leaf, or a home of leaves. leaf is nil for a member.
+func leafRows(leaf *api.Leaf, guests int) [][]cell {
+	switch {
+	case leaf != nil:
+		homes := cell{strings.Join(leaf.Homes, ", "), plain}
+		if len(leaf.Homes) == 0 {
+			homes = cell{"none, so nothing reaches this node", red}
+		}
+		return [][]cell{{{"leaf", faint}, {leaf.Reason, plain}}, {{"homes", faint}, homes}}
+	case guests > 0:
+		return [][]cell{{{"leaves", faint}, {sprintf("%d at this home", guests), plain}}}
+	}
+	return nil
 }
 
 func seedCell(s api.Seed) cell {

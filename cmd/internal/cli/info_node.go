@@ -75,6 +75,11 @@ func nodeRows(n nodeInfo) (rows [][]cell) {
 	ago := func(t time.Time) string { return age(t.Add(-n.Ahead)) }
 	add("name", bold, "%s", n.Name)
 	add("gossip", plain, "%s", n.Addr)
+	if r := n.Reach; r != nil && r.Leaf {
+		rows = append(rows, leafRows(&api.Leaf{Homes: r.Homes, Reason: r.Reason}, 0)...)
+	} else if r != nil {
+		rows = append(rows, leafRows(nil, r.Guests)...)
+	}
 	for _, h := range n.Handlers {
 		rows = append(rows, []cell{{"handler", faint}, reportedHandlerCell(h)})
 	}

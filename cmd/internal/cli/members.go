@@ -18,6 +18,7 @@ func membersCommand() *command.Command {
 		Summary: "list the nodes of the cluster",
 		Description: `A node is alive, left (it said goodbye) or failed (it did not). With several
 filters a node must match all of them; a repeated --status means either.
+A leaf cannot be dialed, so its address is shown as leaf@HOME,HOME: the members that it is reached through.
 
 --forget removes the matching nodes that have left or failed from the local agent's list,
 and prints them. Other agents keep their lists. A node that comes back is listed again.`,
@@ -122,12 +123,24 @@ func (o *membersOptions) rows(members []api.Member) [][]cell {
 		if len(o.Join) > 0 {
 			since = "-" // a node that came a moment ago has not seen it
 		}
+		addr := m.Addr
+		if m.Leaf {
+			addr = leafWord(m.Homes)
+		}
 		rows = append(rows, []cell{
-			{m.Name, bold}, {m.Addr, plain}, {m.Status, statusColour(m.Status)},
+			{m.Name, bold}, {addr, plain}, {m.Status, statusColour(m.Status)},
 			{since, plain}, {tagText(m.Tags), plain},
 		})
 	}
 	return rows
+}
+
+// leafWord describes a leaf in one word, so that scripts can still split a table at white space.
+func leafWord(homes []string) string {
+	if len(homes) == 0 {
+		return "leaf"
+	}
+	return "leaf@" + strings.Join(homes, ",")
 }
 
 func statusColour(status string) string {

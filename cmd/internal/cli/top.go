@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
@@ -17,7 +18,8 @@ func topCommand() *command.Command {
 		Name: "top", Category: "Cluster",
 		Summary: "watch findings, round trips and traffic of all nodes",
 		Description: `The findings are those of "parley doctor". Nodes with a finding come first, then the busiest.
-RTT is the median round trip of the local node's probes. Rates cover the last five to ten seconds.
+RTT is the median round trip of the local node's probes, or for a leaf that of one ping. A leaf's STATUS
+names its homes. Rates cover the last five to ten seconds.
 LIMIT is the limit that a node is closest to. Below an --interval of 10s each update asks 16
 nodes, so in a large cluster some rows are older.
 A terminal is redrawn; a file or pipe gets one table after another.`,
@@ -95,6 +97,9 @@ func topText(c *command.Call, view doctor.View) string {
 
 func topRow(m doctor.Member) []cell {
 	state, rtt, figures := string(m.Status), "-", slices.Repeat([]cell{{"-", plain}}, 5)
+	if m.Leaf && m.Status == cluster.Alive {
+		state = leafWord(m.Homes)
+	}
 	if m.Via != "" {
 		state = "via " + m.Via
 	}

@@ -1,0 +1,64 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cluster"
+)
+
+func TestBareLeaf(t *testing.T) {
+	for line, want := range map[string]string{
+		"agent --leaf":            "agent --leaf=on",
+		"agent --leaf --join hub": "agent --leaf=on --join hub",
+		"agent --leaf off":        "agent --leaf off",
+		"agent --leaf auto":       "agent --leaf auto",
+		"agent --leaf=false":      "agent --leaf=false",
+		"agent -- --leaf":         "agent -- --leaf",
+	} {
+		if got := strings.Join(bareLeaf(strings.Fields(line), nil), " "); got != want {
+			t.Errorf("%s: %s, want %s", line, got, want)
+		}
+	}
+}
+
+func TestParseSize(t *testing.T) {
+	for text, want := range map[string]int{"0": 0, "500000": 500_000, "500kB": 500_000, "1.5 MiB": 3 << 19, "0.1": 1} {
+		if got, ok := parseSize(text); !ok || got != want {
+			t.Errorf("%q: %d, %v; want %d", text, got, ok, want)
+		}
+	}
+	for _, text := range []string{"", "MiB", "-1", "2Mbit", "NaN", "Inf ", "1e30"} {
+		if got, ok := parseSize(text); ok {
+			t.Errorf("%q is accepted as %d", text, got)
+		}
+	}
+}
+
+func TestLeafFlags(t *testing.T) {
+	secured := new(cluster.Security)
+	for _, c := range []struct {
+		options agentOptions
+		want    cluster.Config
+	}{
+		{agentOptions{leaf: "auto", maxLeaves: 5}, cluster.Config{MaxLeaves: 5}},
+		{agentOptions{leaf: "on", leafRate: "1KiB"}, cluster.Config{Leaf: cluster.LeafAlways, MaxLeaves: -1, LeafRate: 1024}},
+		{agentOptions{leaf: "off", maxLeaves: 1}, cluster.Config{Leaf: cluster.LeafNever, MaxLeaves: 1}},
+	} {
+		got := cluster.Config{Security: secured}
+		err := c.options.readLeaves(&got)
+		if err != nil || got.Leaf != c.want.Leaf || got.MaxLeaves != c.want.MaxLeaves || got.LeafRate != c.want.LeafRate {
+			t.Errorf("--leaf %s: %+v, %v", c.options.leaf, got, err)
+		}
+	}
+	for want, options := range map[string]agentOptions{
+		"--identity":   {leaf: "on"},
+		"auto, on or":  {leaf: "maybe"},
+		"--max-leaves": {leaf: "auto", maxLeaves: -1},
+		"--leaf-rate":  {leaf: "auto", leafRate: "fast"},
+	} {
+		if err := options.readLeaves(new(cluster.Config)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v, want an error with %q", err, want)
+		}
+	}
+}
