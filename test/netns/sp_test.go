@@ -15,17 +15,16 @@ func openOnly(t *testing.T, h *host, ports ...string) {
 		rules = append(rules, "-p tcp --dport "+port+" -j ACCEPT", "-p udp --dport "+port+" -j ACCEPT")
 	}
 	for _, rule := range append(rules, "-j DROP") {
-		if out, err := h.Command("iptables", strings.Fields("-w -A INPUT "+rule)...).CombinedOutput(); err != nil {
-			t.Skipf("no such firewall here: %v: %s", err, out)
-		}
+		h.iptables(t, strings.Fields("-A INPUT "+rule)...)
 	}
 }
 
-// The commands for SP sockets run beside their agents, and still need no port but the agent's.
+// The commands for SP sockets run beside their agents, and still need no port but the agent's, or none at a leaf.
 func TestSPCommandsBehindFirewalls(t *testing.T) {
 	t.Parallel()
 	for name, open := range map[string][][]string{ // the open ports of each host
 		"one port": {{"7946"}, {"7946"}},
+		"leaves":   {{"7946"}, {}, {}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
