@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -49,13 +51,16 @@ func (c meteredConn) Write(b []byte) (int, error) {
 // crowdFigures are what a crowd of leaves costs.
 type crowdFigures struct {
 	idle, comeBack, homeKilled int64         // bytes for each leaf; idle in a second
-	tag, crash                 time.Duration // until all members know, while the leaves are away
+	tag, crash                 time.Duration // until all members know; the mean of some tags, while the leaves are away
+	gossip                     int           // packets of the members in a minute, while the leaves are away
 	failed, back               time.Duration
 }
 
 func aliveAt(viewers []*node, want int) bool {
 	return !slices.ContainsFunc(viewers, func(n *node) bool { return n.Cluster.Stats().Alive != want })
 }
+
+const tagRounds = 20
 
 // measureCrowd lets all leaves vanish and return.
 func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
@@ -86,14 +91,20 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 
 		heal := w.net.Add(simnet.Fault{Hits: anyFar, Cut: true})
 		f.failed = w.until("the leaves have failed", func() bool { return aliveAt(members, memberCount) })
-		must(t, members[1].Cluster.SetTags(map[string]string{"new": "tag"}))
-		f.tag = w.until("the tag is known", func() bool {
-			return !slices.ContainsFunc(members, func(n *node) bool {
-				m, _ := n.Cluster.Member("hub1")
-				return m.Tags["new"] == ""
+		packets := w.net.Counts().Packets
+		for i := range tagRounds {
+			value := fmt.Sprint("v", i)
+			must(t, members[1].Cluster.SetTags(map[string]string{"tag": value}))
+			took := w.until("the tag is known", func() bool {
+				return !slices.ContainsFunc(members, func(n *node) bool {
+					m, _ := n.Cluster.Member("hub1")
+					return m.Tags["tag"] != value
+				})
 			})
-		})
-		time.Sleep(time.Minute)
+			f.tag += took / tagRounds
+			time.Sleep(time.Minute/tagRounds - took)
+		}
+		f.gossip = w.net.Counts().Packets - packets
 		f.comeBack = perLeaf(func() {
 			heal()
 			f.back = w.until("all are back", func() bool { return aliveAt(w.nodes, len(w.nodes)) })
@@ -120,13 +131,21 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 	return f
 }
 
+// PARLEY_TEST_LEAVES sets the size of the large crowd. A thousand take about 10 GB and a quarter of an hour, since
+// each of them verifies every other's certificate.
 func TestCrowdVanishesAndReturns(t *testing.T) {
-	few, many := testwait.Size(20, 100), testwait.Size(60, 1000)
-	small, large := measureCrowd(t, 10, few), measureCrowd(t, 10, many)
+	members, few, many := testwait.Size(4, 10), testwait.Size(20, 30), testwait.Size(40, 150)
+	if size, err := strconv.Atoi(os.Getenv("PARLEY_TEST_LEAVES")); err == nil {
+		members, few, many = 10, size/10, size
+	}
+	none, small, large := measureCrowd(t, members, 0), measureCrowd(t, members, few), measureCrowd(t, members, many)
 	if large.failed > 10*time.Second || large.back > 30*time.Second {
 		t.Errorf("failed after %v, back after %v", large.failed, large.back)
 	}
 	if large.comeBack > small.comeBack*3/2 {
 		t.Errorf("the return costs each of %d leaves %d bytes, and each of %d leaves %d", few, small.comeBack, many, large.comeBack)
+	}
+	if large.gossip > none.gossip*6/5 || large.tag > none.tag+time.Second {
+		t.Errorf("without leaves the members have %+v", none)
 	}
 }
