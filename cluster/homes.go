@@ -33,7 +33,8 @@ const (
 	// longer pauses, so a fresh one finds sooner that the network is back.
 	attemptGap    = time.Second
 	maxAttemptGap = 16 * time.Second
-	attemptTime   = 3 * time.Second // for a dial, beside its round trips
+	maxSpareGap   = 10 * time.Minute // between attempts at one member, while another is a home
+	attemptTime   = 3 * time.Second  // for a dial, beside its round trips
 )
 
 // attemptRate bounds the attempts while every one fails at once, as without a route.
@@ -55,7 +56,8 @@ type homes struct {
 
 // trial holds the attempts to lodge at one member.
 type trial struct {
-	next     time.Time // not before
+	member   *roster.Record // as it was last
+	next     time.Time      // not before
 	failures int
 	begun    time.Time // of the latest attempt that has no TCP connection yet
 	greeting int       // attempts that have one
@@ -207,16 +209,22 @@ func (n *Node) seekHomes() {
 	attempts, cancel := context.WithCancel(n.ctx)
 	defer cancel() // a late home may have answered after all
 	var candidates []*roster.Record
-	var generation uint64 // of candidates
+	var listed time.Time
+	var generation uint64
 	for round := 0; n.lacksHomes() && !n.stopping(); {
-		if now := n.generation.Load(); now != generation || round%homePool == 0 { // the policy may change, too
-			candidates, generation = n.homeCandidates(), now
+		if now := n.generation.Load(); now != generation || time.Since(listed) > reloadInterval {
+			candidates, listed, generation = n.homeCandidates(), time.Now(), now
 		}
-		if n.startAttempts(attempts, slices.Clone(candidates), round) {
+		started, urgent := n.startAttempts(attempts, slices.Clone(candidates), round)
+		if started {
 			round++
 		}
+		pause := attemptRate.Every
+		if !urgent {
+			pause = n.beat()
+		}
 		select {
-		case <-time.After(attemptRate.Every):
+		case <-time.After(pause):
 		case <-n.homes.wake:
 		case <-n.ctx.Done():
 		}
@@ -253,23 +261,36 @@ func (n *Node) isGood(l *lodging) bool {
 	return !l.makeshift && !l.conn.IsLate() && (home == nil || home.Status != roster.Left)
 }
 
-// startAttempts dials as many candidates as homes are missing, and reports whether it has dialed one.
-func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record, round int) (started bool) {
+// isOnline reports whether some home answers. n.mu is held.
+func (h *homes) isOnline() bool {
+	return slices.ContainsFunc(h.lodgings, func(l *lodging) bool { return !l.conn.IsLate() })
+}
+
+// missingHomes returns how many further attempts the leaf should make now. n.mu is held.
+func (n *Node) missingHomes() (missing int, underWay bool) {
+	missing = n.homesWanted()
+	for _, l := range n.homes.lodgings {
+		if n.isGood(l) {
+			missing--
+		}
+	}
+	for _, t := range n.homes.tried {
+		if t.isUnderWay() {
+			missing, underWay = missing-1, true
+		}
+	}
+	return missing, underWay
+}
+
+// startAttempts dials as many candidates as homes are missing. It is not urgent to call it again if a home answers
+// and no member is worth an attempt.
+func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record, round int) (started, urgent bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	h, missing, connected := &n.homes, n.homesWanted(), make(map[string]bool)
-	for _, l := range h.lodgings {
-		if connected[l.name] = !l.conn.IsLate(); n.isGood(l) {
-			missing--
-		}
-	}
-	online := slices.Contains(slices.Collect(maps.Values(connected)), true)
+	h, online := &n.homes, n.homes.isOnline()
 	maps.DeleteFunc(h.tried, func(name string, _ *trial) bool { return n.table.Current(name) == nil })
-	for _, t := range h.tried {
-		if t.isUnderWay() {
-			missing--
-		}
-	}
+	missing, underWay := n.missingHomes()
+
 	// Without any home, the network is the likely cause. But both homes may have gone, so others get some rounds.
 	othersFirst := !online && isOthersRound(round)
 	former := n.table.Get(n.key).Stay.Homes
@@ -277,12 +298,13 @@ func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record, r
 		return compareBool(slices.Contains(former, a.Name) == othersFirst, slices.Contains(former, b.Name) == othersFirst)
 	})
 	for _, r := range candidates {
-		t := cmp.Or(h.tried[r.Name], new(trial))
-		if missing <= 0 || connected[r.Name] || t.isUnderWay() || time.Now().Before(t.next) {
+		t := h.trialOf(r)
+		connected := slices.ContainsFunc(h.lodgings, func(l *lodging) bool { return l.name == r.Name && !l.conn.IsLate() })
+		if missing <= 0 || connected || t.isUnderWay() || time.Now().Before(t.next) {
 			continue
 		}
 		if !n.limiter.Allow("lodge", attemptRate) {
-			break
+			return started, true
 		}
 		h.tried[r.Name], t.begun = t, time.Now()
 		if online { // so the next turn is another member's
@@ -291,7 +313,23 @@ func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record, r
 		n.spawn(func() { n.tryHome(ctx, r, t) })
 		missing, started = missing-1, true
 	}
-	return started
+	if started || underWay || !online {
+		return started, true
+	}
+	for _, l := range h.lodgings {
+		l.makeshift = l.makeshift && missing <= 0 // no better member takes this leaf
+	}
+	return false, false
+}
+
+// trialOf returns the attempts at a member. Its earlier failures do not count once it has restarted, moved or come back.
+func (h *homes) trialOf(r *roster.Record) *trial {
+	t := cmp.Or(h.tried[r.Name], &trial{member: r})
+	if r.Key != t.member.Key || r.Addr != t.member.Addr || r.Alive() && !t.member.Alive() {
+		t.next, t.failures = time.Time{}, 0
+	}
+	t.member = r
+	return t
 }
 
 // isOthersRound is true for the rounds 2, 4, 8 and 16, and then for every 16th.
@@ -331,12 +369,16 @@ func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial) {
 		return
 	}
 	answered := connected || sockerr.Refused(err)
-	online := slices.ContainsFunc(n.homes.lodgings, func(l *lodging) bool { return !l.conn.IsLate() })
+	online := n.homes.isOnline()
 	if answered {
 		t.begun = time.Time{}
 	}
 	if answered || online {
-		t.next = time.Now().Add(await.Backoff{Min: attemptGap, Max: maxAttemptGap}.After(t.failures))
+		pauses := await.Backoff{Min: attemptGap, Max: maxAttemptGap}
+		if online {
+			pauses.Max = maxSpareGap
+		}
+		t.next = time.Now().Add(pauses.After(t.failures))
 		t.failures++
 		t.giveUp = true
 		n.updateStay(false)

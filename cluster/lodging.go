@@ -72,9 +72,8 @@ func (n *Node) lodge(ctx context.Context, addr netip.AddrPort, connected func())
 func (n *Node) notePlace(l *lodging) (moved bool) {
 	h := &n.homes
 	before, known := h.places[l.name]
-	alone := !slices.ContainsFunc(h.lodgings, func(other *lodging) bool { return !other.conn.IsLate() })
 	moved = known && before != l.place ||
-		!known && alone && len(h.places) > 0 && !slices.Contains(slices.Collect(maps.Values(h.places)), l.place)
+		!known && !h.isOnline() && len(h.places) > 0 && !slices.Contains(slices.Collect(maps.Values(h.places)), l.place)
 	if moved || len(h.places) > homePool {
 		clear(h.places)
 	}
@@ -111,6 +110,9 @@ func (n *Node) runLodging(l *lodging) {
 		n.closeConns(func(way conns.Way) bool { return way.Home == l.name })
 	}
 	if len(n.homes.lodgings) == 0 {
+		for _, t := range n.homes.tried {
+			t.next, t.failures = time.Now().Add(min(time.Until(t.next), attemptGap)), 0
+		}
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", l.name, "err", err)
 	} else {
 		n.log.Debug("a home is lost", "peer", l.name, "err", err)

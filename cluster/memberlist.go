@@ -214,8 +214,8 @@ func (n *Node) store(r *roster.Record) {
 	n.tellGuests(previous, r)
 	n.updateWatch(r)
 	n.closeStranded(previous, r)
-	if n.self.Leaf && r.Status == roster.Left {
-		trySend(n.homes.wake, struct{}{}) // it may be a home
+	if n.self.Leaf && !r.Leaf {
+		trySend(n.homes.wake, struct{}{}) // a home may have left, or a member have come that can be one
 	}
 	if r.Observer && !r.Alive() && r.Key != n.key {
 		n.table.Remove(r.Key)

@@ -149,3 +149,29 @@ func TestCrowdVanishesAndReturns(t *testing.T) {
 		t.Errorf("without leaves the members have %+v", none)
 	}
 }
+
+// Members that take no leaves, or that have failed, are not asked again and again.
+func TestIdleLeafIsQuiet(t *testing.T) {
+	for _, homes := range []int{1, 2} {
+		t.Run(fmt.Sprint(homes, " homes"), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				w.meter = new(atomic.Int64)
+				w.members(homes)
+				w.member("server1", noHome)
+				w.member("server2", noHome)
+				w.member("gone").process.Kill()
+				leaves := []*node{w.leaf("a"), w.leaf("b"), w.leaf("c")}
+				time.Sleep(2 * time.Minute)
+				before := w.meter.Load()
+				time.Sleep(2 * time.Minute)
+				if rate := (w.meter.Load() - before) / 120 / int64(len(leaves)); rate > 150 {
+					t.Errorf("%d bytes a second", rate)
+				}
+				late := w.member("late")
+				w.within(3*time.Second, "a new member is the second home", func() bool {
+					return homes == 2 || late.Cluster.Reach().Guests == len(leaves)
+				})
+			})
+		})
+	}
+}
