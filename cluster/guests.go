@@ -104,7 +104,14 @@ func (n *Node) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte, 
 	}
 	err = conn.Run(tether.Handler{
 		Note: func(kind byte, body []byte) error { return n.handleNoteOfFollower(stream.Context, f, kind, body) },
-		More: func(b []byte) []byte { return n.appendEntries(b, f) },
+		More: func(b []byte) []byte { // also after each beat
+			// A rotation passes a leaf by if it is started on a node that does not list it.
+			if id := n.Keys().IDs()[0]; r.Leaf && id != welcome.KeyID {
+				welcome.KeyID = id
+				b = tether.AppendNote(b, wire.NoteKey, []byte(id))
+			}
+			return n.appendEntries(b, f)
+		},
 	})
 	if err == errHangUp {
 		return nil

@@ -33,9 +33,7 @@ func (n *Node) lodge(ctx context.Context, addr netip.AddrPort, connected func())
 	if err != nil {
 		return nil, err
 	}
-	if !slices.Contains(n.Keys().IDs(), welcome.KeyID) { // package rekey watches this counter
-		n.count(&n.stats.Strangers.ForeignPackets)
-	}
+	n.noteKeyOfHome(welcome.KeyID)
 	l := &lodging{source: s, addr: addr, place: place{addrPortOf(s.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}}
 	n.homeTrip.Store(int64(s.conn.RoundTrip()))
 	state := n.consumerState()
@@ -63,6 +61,13 @@ func (n *Node) lodge(ctx context.Context, addr netip.AddrPort, connected func())
 	s.conn.Send(wire.NoteFollow, n.follow(s).Append(nil))
 	s.conn.Send(wire.NoteState, state)
 	return l, nil
+}
+
+// noteKeyOfHome counts a gossip key that this leaf lacks as a foreign packet. Package rekey watches that counter.
+func (n *Node) noteKeyOfHome(id string) {
+	if !slices.Contains(n.Keys().IDs(), id) {
+		n.count(&n.stats.Strangers.ForeignPackets)
+	}
 }
 
 // notePlace reports whether a new lodging shows that the leaf or its router has another address. It then closes the

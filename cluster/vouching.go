@@ -61,6 +61,8 @@ func (n *Node) handleNoteFromHome(s *source, kind byte, body []byte) error {
 		n.takeEntry(s, entry)
 	case wire.NoteListed:
 		n.takeListed(s, wire.ParseListed(body))
+	case wire.NoteKey:
+		n.noteKeyOfHome(string(body))
 	case wire.NoteState:
 		n.mergeConsumerState(body[:min(len(body), MaxGossipState)])
 	}

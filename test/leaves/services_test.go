@@ -1,6 +1,7 @@
 package leaves
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"slices"
@@ -102,6 +103,21 @@ func TestLeafCatchesUpWithARotation(t *testing.T) {
 			})
 		}
 	}
+}
+
+// A node of an earlier release lists no leaves, so its rotation reaches only the members.
+func TestLeafFollowsARotationThatPassedItBy(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		key := bytes.Repeat([]byte{7}, 32)
+		for _, n := range w.nodes[:3] {
+			must(t, n.Cluster.Keys().Replace(time.Now(), key))
+		}
+		w.within(10*time.Second, "the leaves have the new key", func() bool {
+			return s.a.Cluster.Keys().IDs()[0] == cluster.KeyID(key) && s.b.Cluster.Keys().IDs()[0] == cluster.KeyID(key)
+		})
+		must(t, s.a.Mail.Send(t.Context(), "b", "", nil))
+	})
 }
 
 // A node that goes silent is the same to the others, whether it is a leaf or a member.

@@ -33,6 +33,7 @@ const (
 	NoteRecord  = 12 // the leaf's new record
 	NoteFrame   = 13 // the short key of the receiver, then a frame
 	NoteState   = 14 // the state of the gossip consumer
+	NoteKey     = 15 // the ID of the gossip key that the home uses now
 )
 
 // MaxNote limits the body of a note.
