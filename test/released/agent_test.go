@@ -19,8 +19,9 @@ func newMachine(t *testing.T, cluster string) *harness.Machine {
 // agent is a running agent of any version.
 type agent struct {
 	*harness.Process
-	machine             *harness.Machine
-	program, name, addr string
+	machine       *harness.Machine
+	program, name string
+	addr          string // where others join it; for a leaf, its home
 }
 
 // startAgent starts a node with the identity NAME and the data directory NAME.data.

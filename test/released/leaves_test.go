@@ -1,0 +1,63 @@
+package released
+
+import (
+	"testing"
+
+	"github.com/parley-mesh/parley/test/harness"
+)
+
+// A leaf does not join beside a node that could not list it, and its error says which.
+func TestLeafNamesTheReleasedMember(t *testing.T) {
+	needHistory(t)
+	eachRelease(t, func(t *testing.T, r release) {
+		m, current := newMachine(t, "shop"), harness.Build(t)
+		m.Start(current, "ca", "init").End(0)
+		m.Start(current, "ca", "issue", "hub", "old", "edge").End(0)
+		hub := startMember(t, m, current, "hub")
+		old := startMember(t, m, r.build(t), "old", "--join", hub.addr)
+		hub.awaitMembers(`"old"`)
+		for seed, want := range map[*agent]string{
+			hub: `leaves need all members upgraded, and "old" is not`,
+			old: "upgrade all members",
+		} {
+			edge := m.Start(current, "agent", "--identity", "edge", "--bind", "127.0.0.1:0", "--leaf=on", "--join", seed.addr)
+			if edge.Wait() == 0 {
+				t.Error("the leaf has ended without an error")
+			}
+			contains(t, edge.Err(), want)
+		}
+
+		old.verb("leave").End(0)
+		hub.awaitMembers(`"left"`)
+		edge := startMember(t, m, current, "edge", "--leaf=on", "--join", hub.addr)
+		hub.verb("ping", "--count", "1", edge.name).End(0)
+	})
+}
+
+// A released node that joins a cluster with leaves does not list them. Everything else goes on.
+func TestReleasedNodeJoinsBesideLeaves(t *testing.T) {
+	needHistory(t)
+	eachRelease(t, func(t *testing.T, r release) {
+		m, current := newMachine(t, "shop"), harness.Build(t)
+		m.Start(current, "ca", "init").End(0)
+		m.Start(current, "ca", "issue", "hub", "old", "a", "b").End(0)
+		hub := startMember(t, m, current, "hub")
+		a := startMember(t, m, current, "a", "--leaf=on", "--join", hub.addr)
+		b := startMember(t, m, current, "b", "--leaf=on", "--join", hub.addr)
+		a.addr, b.addr = hub.addr, hub.addr
+		old := startMember(t, m, r.build(t), "old", "--join", hub.addr)
+		a.awaitMembers(`"old"`)
+
+		for _, pair := range [][2]*agent{{a, b}, {hub, a}, {b, hub}} {
+			exchange(t, pair[0], pair[1])
+			exchangeTopics(t, pair[0], pair[1])
+		}
+		exchange(t, hub, old)
+
+		// Its rotation passes the leaves by. They are the home's only witnesses here, so the home does not follow.
+		old.verb("keys", "rotate").End(8)
+		old.verb("send", "hub", "after its rotation").End(0)
+		exchange(t, b, a)
+		exchange(t, hub, old)
+	})
+}
