@@ -46,6 +46,12 @@
 // Set [Config.Cluster] where clusters share hosts or address ranges. Otherwise a node that dials a failed member
 // may find another cluster at that address, and the two clusters merge.
 //
+// # One port, and leaves
+//
+// Package unicast and the sockets of package sp reach other nodes through their gossip port; see [Node.DialService].
+// At its join a node has the seed dial back. If that fails, a node with [Config.Security] becomes a leaf: it keeps
+// connections to two other members, its homes, and dials whoever asks for it there. See [Config.Leaf] and [Node.Reach].
+//
 // # Groups
 //
 // "@workers" stands for the nodes that called [Node.Enter] with that name, and "@role=web" for the nodes with that
@@ -70,6 +76,7 @@
 //
 // These names are exported for Parley's other packages; applications rarely need them: [Node.AttachGossip],
 // [Node.Gossip], [Node.MaxGossip], [Node.SendReliable], [Node.Recipients], [Node.Expected], [Node.AllowsMember],
-// [Node.GroupsChanged], [Node.ForeignPackets], [Node.BindHost], [MaxReliable] and [MaxGossipState].
-// No other package imports hashicorp/memberlist. To read the source, begin with memberlist.go, self.go and liveness.go.
+// [Node.GroupsChanged], [Node.ForeignPackets], [Node.BindHost], [Node.Router], [MaxReliable] and [MaxGossipState].
+// No other package imports hashicorp/memberlist. To read the source, begin with memberlist.go, self.go and liveness.go,
+// and for leaves with reach.go.
 package cluster

@@ -73,6 +73,7 @@ func (n *Node) moveTo(ip netip.Addr) bool {
 			return err
 		}
 		n.reach.dialable = false
+		n.stopResponders()
 		n.dropGuests()
 		for _, s := range n.sources {
 			s.conn.Close()

@@ -112,7 +112,7 @@ type Node struct {
 
 	// Joining and staying together.
 	seeds         seeds.Book
-	responders    sync.Map            // the names that the node answers mDNS queries for
+	responders    sync.Map            // a CancelFunc for each name that the node answers mDNS queries for
 	rejoinNow     chan struct{}       // buffered: wakes rejoin
 	exchangeNow   chan netip.AddrPort // buffered: the peer for the next exchange of rejoin
 	selfExchanges atomic.Uint64       // state exchanges that reached this node itself

@@ -108,10 +108,10 @@ func (n *Node) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error
 	return usable, nil
 }
 
-// answerMulticast makes the node answer mDNS queries for name until it stops. A responder that fails is replaced
-// when the seed is next used.
+// answerMulticast makes the node answer mDNS queries for name until it stops. A responder that fails or
+// is stopped is replaced when the seed is next used.
 func (n *Node) answerMulticast(name string) error {
-	if _, ok := n.responders.LoadOrStore(name, true); ok {
+	if _, ok := n.responders.LoadOrStore(name, context.CancelFunc(func() {})); ok {
 		return nil
 	}
 	opened := make(chan error, 1)
@@ -119,10 +119,20 @@ func (n *Node) answerMulticast(name string) error {
 		defer n.responders.Delete(name)
 		r, err := discover.Listen(name, n.instance, n.address())
 		if opened <- err; err == nil {
-			r.Serve(n.ctx)
+			ctx, stop := context.WithCancel(n.ctx)
+			defer stop()
+			n.responders.Store(name, stop)
+			r.Serve(ctx)
 		}
 	}) {
 		return ErrClosed
 	}
 	return <-opened
+}
+
+// stopResponders ends the answers to mDNS queries, which have an address that is no longer of use.
+func (n *Node) stopResponders() {
+	for _, stop := range n.responders.Range {
+		stop.(context.CancelFunc)()
+	}
 }

@@ -28,6 +28,7 @@ var tours = []struct {
 	{[]string{"docs/topics.md", "docs/groups.md", "docs/handlers.md", "docs/sp.md"}, true},
 	{[]string{"docs/troubleshooting.md", "docs/outbox.md", "docs/operating.md", "docs/monitoring.md"}, true},
 	{[]string{"docs/security.md"}, false},
+	{[]string{"docs/anywhere.md"}, false},
 }
 
 // runElsewhere matches the commands that test/embed (go install), test/compose and .ci/run execute.

@@ -104,6 +104,7 @@
 // # Connections
 //
 // A Messenger advertises [ServiceRep] and [ServicePull] in its Directory and finds its peers there.
+// With a *cluster.Node, its connections pass through the peer's gossip port, or are made by a peer that is a leaf.
 // It keeps one connection of each kind per peer, dialed at first use. Large messages, streams and the
 // batches of other packages each get a further one, so that small calls do not wait behind them.
 // A connection is closed when it is idle, or when the peer is gone or has moved.
