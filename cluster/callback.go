@@ -29,7 +29,8 @@ const (
 	// callRepeat is the pause before a call is sent again. The tether that took it may have been replaced.
 	callRepeat = 500 * time.Millisecond
 
-	// maxCallAge is by how much the time in a call may differ from the receiver's. Leaves go by the clock of their homes.
+	// maxCallAge is by how much the time in a call may differ from the receiver's. The clock of a laptop may
+	// be far off, so leaves go by those of their homes.
 	maxCallAge = 5 * time.Minute
 
 	maxCallsSeen = 1 << 16
@@ -70,14 +71,15 @@ func (c *callsSeen) add(token wire.Token) bool {
 	return true
 }
 
-// clusterTime returns the time by the members' clocks. That of a laptop may be far off.
-func (n *Node) clusterTime() time.Time {
+// callAge returns how old a call is by the clock that favours it: this node's or, at a leaf, that of a home.
+func (n *Node) callAge(call wire.Call) time.Duration {
+	age := time.Since(call.Time).Abs()
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	if n.self.Leaf {
-		return time.Now().Add(n.homes.skew)
+	for _, l := range n.homes.lodgings {
+		age = min(age, l.now().Sub(call.Time).Abs())
 	}
-	return time.Now()
+	return age
 }
 
 // dialLeaf connects to a port of a leaf. Port 0 is gossip.
@@ -96,17 +98,17 @@ func (n *Node) dialLeaf(ctx context.Context, leaf *roster.Record, port uint16) (
 	return conn, err
 }
 
-func (n *Node) newCall(leaf *roster.Record, port uint16, meet string) (call wire.Call, err error) {
+func (n *Node) newCall(leaf *roster.Record, port uint16, meet string, now time.Time) (call wire.Call, err error) {
 	call = wire.Call{
 		Leaf: leaf.Name, Port: wire.Port{Instance: leaf.Instance, Number: port, Confirm: true},
-		From: n.name, Meet: meet, Token: wire.NewToken(), Time: n.clusterTime(),
+		From: n.name, Meet: meet, Token: wire.NewToken(), Time: now,
 	}
 	call.Seal, err = n.identity.Seal(purposeCall, call.Signed()) // in full: the leaf may not know an observer
 	return call, err
 }
 
 func (n *Node) dialByCallBack(ctx context.Context, leaf *roster.Record, port uint16) (net.Conn, error) {
-	call, err := n.newCall(leaf, port, n.name)
+	call, err := n.newCall(leaf, port, n.name, time.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -163,38 +165,33 @@ func (n *Node) dialThroughHome(ctx context.Context, leaf *roster.Record, port ui
 		if conn, err = n.dialSplice(ctx, home, leaf, port); err == nil || err == underlay.ErrDirect || ctx.Err() != nil {
 			return conn, err
 		}
-		err = fmt.Errorf("through %s: %v", home.Name, err) // a home's refused port says nothing about the leaf
+		err = fmt.Errorf("through %s: %v", home.name, err) // a home's refused port says nothing about the leaf
 	}
 	return nil, err
 }
 
 // splicers returns the homes that can connect this node to a leaf, at random, and those that are late last.
-func (n *Node) splicers(leaf *roster.Record) (homes []*roster.Record) {
+func (n *Node) splicers(leaf *roster.Record) []*source {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	sources := slices.Clone(n.sources)
-	rand.Shuffle(len(sources), func(i, j int) { sources[i], sources[j] = sources[j], sources[i] })
-	slices.SortStableFunc(sources, func(a, b *source) int { return compareBool(a.conn.IsLate(), b.conn.IsLate()) })
-	for _, s := range sources {
-		if home := n.table.Current(s.name); home != nil && (n.self.Leaf || s.vouches[leaf.Key]) {
-			homes = append(homes, home)
-		}
-	}
+	homes := slices.DeleteFunc(slices.Clone(n.sources), func(s *source) bool { return !n.self.Leaf && !s.vouches[leaf.Key] })
+	rand.Shuffle(len(homes), func(i, j int) { homes[i], homes[j] = homes[j], homes[i] })
+	slices.SortStableFunc(homes, func(a, b *source) int { return compareBool(a.conn.IsLate(), b.conn.IsLate()) })
 	return homes
 }
 
-func (n *Node) dialSplice(ctx context.Context, home, leaf *roster.Record, port uint16) (net.Conn, error) {
-	call, err := n.newCall(leaf, port, home.Name)
+func (n *Node) dialSplice(ctx context.Context, home *source, leaf *roster.Record, port uint16) (net.Conn, error) {
+	call, err := n.newCall(leaf, port, home.name, home.now())
 	if err != nil {
 		return nil, err
 	}
 	begun := time.Now()
-	conn, err := n.dialWithPreamble(ctx, n.dialAddr(home), wire.Preamble(wire.PreambleSplice, n.transport.Keys().Encrypt(call.Append(nil))))
+	conn, err := n.dialWithPreamble(ctx, home.addr, wire.Preamble(wire.PreambleSplice, n.transport.Keys().Encrypt(call.Append(nil))))
 	if err != nil {
 		return nil, err
 	}
 	toHome := time.Since(begun)
-	n.conns.Add(conn, conns.Way{Peer: leaf.Name, Home: home.Name})
+	n.conns.Add(conn, conns.Way{Peer: leaf.Name, Home: home.name})
 	if err := awaitAccepted(ctx, conn); err != nil {
 		return nil, err
 	}
@@ -207,7 +204,7 @@ func (n *Node) acceptCall(call wire.Call) error {
 	if err := n.verifySeal(call.From, call.Seal, purposeCall, call.Signed()); err != nil {
 		return err
 	}
-	if age := n.clusterTime().Sub(call.Time); age.Abs() > maxCallAge {
+	if age := n.callAge(call); age > maxCallAge {
 		return fmt.Errorf("its time is off by %v; set the clocks of the members", age.Round(time.Second))
 	}
 	if n.callsSeen.has(call.Token) { // first, or copies would use up the caller's rate

@@ -117,16 +117,7 @@ func (n *Node) advertisesLoopbackTo(addr netip.AddrPort) bool {
 }
 
 // checkDialBack has the node at member dial own, if that is not zero. The Cause of the verdict is nil after a success.
-// A member that is a leaf names others, which are then asked.
-func (n *Node) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (verdict *DialBackError, err error) {
-	err = tryWithOthers(ctx, member, func(addr netip.AddrPort) (err error) {
-		verdict, err = n.askToDialBack(ctx, addr, own, patience)
-		return err
-	})
-	return verdict, err
-}
-
-func (n *Node) askToDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*DialBackError, error) {
+func (n *Node) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*DialBackError, error) {
 	conn, _, err := n.openTether(ctx, member, func() {})
 	if err != nil {
 		return nil, err

@@ -46,7 +46,6 @@ type homes struct {
 	tried    map[string]*trial // by the member's name
 	places   map[string]place  // where each home has last seen this leaf
 	lastWord map[string]bool   // the instances that were alive when the last home was lost
-	skew     time.Duration     // of the homes' clock against this node's
 	signer   []byte            // the certificate that the Stay is signed with
 	joining  int               // calls of lodgeAtSeed under way
 	lodged   bool              // a home has taken this node since it became a leaf
@@ -61,7 +60,6 @@ type trial struct {
 	failures int
 	begun    time.Time // of the latest attempt that has no TCP connection yet
 	greeting int       // attempts that have one
-	giveUp   bool      // an attempt has failed while another home was reachable
 }
 
 func (t *trial) isUnderWay() bool { return t.greeting > 0 || time.Since(t.begun) < attemptGap }
@@ -319,6 +317,7 @@ func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record, r
 	for _, l := range h.lodgings {
 		l.makeshift = l.makeshift && missing <= 0 // no better member takes this leaf
 	}
+	n.updateStay(stayWithoutLost)
 	return false, false
 }
 
@@ -380,8 +379,6 @@ func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial) {
 		}
 		t.next = time.Now().Add(pauses.After(t.failures))
 		t.failures++
-		t.giveUp = true
-		n.updateStay(false)
 	}
 	if connected {
 		n.rejoinLog.Line("home "+r.Name, slog.LevelInfo, "a member is no home for this leaf; retrying", "peer", r.Name, "err", err)

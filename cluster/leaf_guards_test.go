@@ -93,7 +93,7 @@ func (s *guardSite) setFile(name, text string, nodes ...*Node) {
 // call returns a good call of from for the gossip port of the leaf a.
 func (s *guardSite) call(from *Node, meet string) wire.Call {
 	s.t.Helper()
-	call, err := from.newCall(s.a.record(s.a.key), 0, meet)
+	call, err := from.newCall(s.a.record(s.a.key), 0, meet, time.Now())
 	must(s.t, err)
 	return call
 }
@@ -298,7 +298,7 @@ func TestCopiesOfASpliceCostItsCallerNothing(t *testing.T) {
 func TestDialBacksAtOtherHostsAreLimited(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		ask := func(from *Node, addr string) error {
-			_, err := from.askToDialBack(t.Context(), s.server.address(), netip.MustParseAddrPort(addr), time.Millisecond)
+			_, err := from.checkDialBack(t.Context(), s.server.address(), netip.MustParseAddrPort(addr), time.Millisecond)
 			return err
 		}
 		linkLocal := s.bystander("169.254.7.7:80", s.server)
@@ -525,7 +525,7 @@ func TestSplicesOfOneNameAreLimited(t *testing.T) {
 		c := s.join("c", forcedLeaf)
 		splice := func(from *Node) error {
 			time.Sleep(callRate.Every)
-			conn, err := from.dialSplice(t.Context(), from.record(s.home1.key), from.record(s.a.key), 7001)
+			conn, err := from.dialSplice(t.Context(), sourceAt(s.home1), from.record(s.a.key), 7001)
 			if err == nil {
 				t.Cleanup(func() { _ = conn.Close() })
 			}
@@ -595,7 +595,7 @@ func TestRevocationEndsALeafsConnections(t *testing.T) {
 		time.Sleep(time.Minute)
 		s.wantHomes(s.a)
 		s.wantStatus(s.b, "a", Failed)
-		if _, err := s.a.dialSplice(t.Context(), s.a.record(s.home1.key), s.a.record(s.b.key), 7001); err != errHomeBusy {
+		if _, err := s.a.dialSplice(t.Context(), sourceAt(s.home1), s.a.record(s.b.key), 7001); err != errHomeBusy {
 			t.Errorf("a new splice: %v", err)
 		}
 	})
@@ -616,7 +616,7 @@ func TestPolicySaysWhoIsAHome(t *testing.T) {
 	t.Run("at the home", func(t *testing.T) {
 		withGuardSite(t, func(t *testing.T, s *guardSite) {
 			s.serve(s.a, "shared", 7001, true)
-			conn, err := s.b.dialSplice(t.Context(), s.b.record(s.home2.key), s.b.record(s.a.key), 7001)
+			conn, err := s.b.dialSplice(t.Context(), sourceAt(s.home2), s.b.record(s.a.key), 7001)
 			must(t, err)
 			defer conn.Close()
 			s.setFile(identity.FilePolicy, onlyHome1, s.home2)
@@ -637,4 +637,9 @@ func TestPolicySaysWhoIsAHome(t *testing.T) {
 			s.wantStatus(s.server, "a", Alive)
 		})
 	})
+}
+
+// sourceAt is what a node knows about a home for a splice.
+func sourceAt(home *Node) *source {
+	return &source{name: home.name, addr: home.address(), now: time.Now}
 }

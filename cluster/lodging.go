@@ -18,7 +18,6 @@ import (
 // lodging is a leaf's tether to one home. Node.mu guards its fields.
 type lodging struct {
 	*source
-	addr      netip.AddrPort
 	place     place
 	record    []byte // this node's, as the home has it
 	makeshift bool   // see spreadFromSeed
@@ -34,7 +33,7 @@ func (n *Node) lodge(ctx context.Context, addr netip.AddrPort, connected func())
 		return nil, err
 	}
 	n.noteKeyOfHome(welcome.KeyID)
-	l := &lodging{source: s, addr: addr, place: place{addrPortOf(s.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}}
+	l := &lodging{source: s, place: place{addrPortOf(s.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}}
 	n.homeTrip.Store(int64(s.conn.RoundTrip()))
 	state := n.consumerState()
 	n.mu.Lock()
@@ -43,19 +42,15 @@ func (n *Node) lodge(ctx context.Context, addr netip.AddrPort, connected func())
 		s.conn.Close()
 		return nil, errors.New("this node has ceased to be a leaf")
 	}
-	moved := n.notePlace(l)
+	n.notePlace(l)
 	for _, old := range slices.Clone(n.homes.lodgings) {
 		if old.name == l.name || len(n.homes.lodgings) >= wire.MaxHomes {
 			n.dropLodging(old)
 		}
 	}
-	n.homes.skew = time.Until(welcome.Time)
 	n.homes.lodgings, n.sources = append(n.homes.lodgings, l), append(n.sources, s)
-	if t := n.homes.tried[l.name]; t != nil {
-		t.giveUp = false
-	}
 	n.sendOwnRecord(l)
-	if !n.updateStay(moved) {
+	if !n.updateStay(stayWithLost) {
 		s.conn.Send(wire.NoteStay, n.table.Get(n.key).Stay.Append(nil))
 	}
 	s.conn.Send(wire.NoteFollow, n.follow(s).Append(nil))
@@ -70,21 +65,21 @@ func (n *Node) noteKeyOfHome(id string) {
 	}
 }
 
-// notePlace reports whether a new lodging shows that the leaf or its router has another address. It then closes the
+// notePlace finds out whether a new lodging shows that the leaf or its router has another address. It then closes the
 // connections from the old one. n.mu is held.
 //
 // Homes may see a leaf at different addresses for good, so a new home says something only while no other answers.
-func (n *Node) notePlace(l *lodging) (moved bool) {
+func (n *Node) notePlace(l *lodging) {
 	h := &n.homes
 	before, known := h.places[l.name]
-	moved = known && before != l.place ||
+	moved := known && before != l.place ||
 		!known && !h.isOnline() && len(h.places) > 0 && !slices.Contains(slices.Collect(maps.Values(h.places)), l.place)
 	if moved || len(h.places) > homePool {
 		clear(h.places)
 	}
 	h.places[l.name] = l.place
 	if !moved {
-		return false
+		return
 	}
 	for _, old := range slices.Clone(h.lodgings) {
 		if old.place != l.place {
@@ -93,7 +88,6 @@ func (n *Node) notePlace(l *lodging) (moved bool) {
 	}
 	n.log.Info("this leaf has another address; its connections are made anew", "local", l.place.local, "seen_as", l.place.seenAs)
 	n.noteMove()
-	return true
 }
 
 // runLodging serves a tether until it ends.
@@ -121,7 +115,7 @@ func (n *Node) runLodging(l *lodging) {
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", l.name, "err", err)
 	} else {
 		n.log.Debug("a home is lost", "peer", l.name, "err", err)
-		n.updateStay(false)
+		n.updateStay(stayWithLost)
 	}
 }
 
@@ -136,23 +130,27 @@ func (n *Node) dropLodging(l *lodging) {
 	trySend(n.homes.wake, struct{}{})
 }
 
+// Whether a Stay goes on naming a lost home. It does while the leaf may return there, which then is no news to anybody.
+const (
+	stayWithLost    = true
+	stayWithoutLost = false
+)
+
 // updateStay signs and sends a new Stay if the homes or the certificate have changed or the leaf has moved, and reports
-// whether it has. A lost home stays in it until it is replaced or given up. n.mu is held.
-func (n *Node) updateStay(moved bool) bool {
+// whether it has. n.mu is held.
+func (n *Node) updateStay(withLost bool) bool {
 	own := *n.table.Get(n.key)
 	var names []string
 	for _, l := range n.homes.lodgings {
 		names = append(names, l.name)
 	}
 	for _, name := range own.Stay.Homes {
-		t := n.homes.tried[name]
-		hoped := len(n.homes.lodgings) == 0 || t == nil || !t.giveUp
-		if hoped && len(names) < n.homesWanted() && !slices.Contains(names, name) {
+		if withLost && len(names) < n.homesWanted() && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
 	slices.Sort(names)
-	unchanged := !moved && slices.Equal(names, own.Stay.Homes) && bytes.Equal(n.homes.signer, n.signer)
+	unchanged := own.Stay.Moves == uint32(n.reach.moves) && slices.Equal(names, own.Stay.Homes) && bytes.Equal(n.homes.signer, n.signer)
 	if unchanged || !own.Leaf || len(names) == 0 {
 		return false
 	}
@@ -178,7 +176,7 @@ func (n *Node) tellHomes() {
 	for _, l := range n.homes.lodgings {
 		n.sendOwnRecord(l)
 	}
-	n.updateStay(false)
+	n.updateStay(stayWithLost)
 }
 
 // sendOwnRecord does nothing if the home has the record. n.mu is held.

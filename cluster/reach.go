@@ -102,8 +102,20 @@ func (n *Node) whyNoLeaf() error {
 }
 
 // joinAt joins the cluster of the node at addr: as a leaf if this node is one or turns out to be one, else by a
-// state exchange.
+// state exchange. A leaf cannot be joined, and names members instead.
 func (n *Node) joinAt(ctx context.Context, addr netip.AddrPort) error {
+	return tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
+		err := n.joinAtMember(ctx, addr)
+		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
+			if _, why := n.checkDialBack(ctx, addr, netip.AddrPort{}, 0); isRefusal(why) {
+				return why
+			}
+		}
+		return err
+	})
+}
+
+func (n *Node) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
 	switch {
 	case n.isLeaf():
 		return n.lodgeAtSeed(ctx, addr)

@@ -83,21 +83,29 @@ func (e *refusedError) Is(target error) bool {
 // isLasting reports whether the refusal lasts until a configuration changes.
 func (e *refusedError) isLasting() bool { return e.Cause != wire.RefusedForNow }
 
-// tryWithOthers calls try for addr, and after a refusal for the members that this names.
+// isRefusal reports whether err itself is a refusal, and does not only wrap one.
+func isRefusal(err error) bool {
+	_, is := err.(*refusedError)
+	return is
+}
+
+// tryWithOthers calls try for addr, and after a refusal for the members that this names. Its error names no further ones.
 func tryWithOthers(ctx context.Context, addr netip.AddrPort, try func(netip.AddrPort) error) error {
 	err := try(addr)
-	refused, ok := errors.AsType[*refusedError](err)
-	if !ok {
+	if !isRefusal(err) {
 		return err
 	}
-	for _, other := range refused.Others {
+	for _, other := range err.(*refusedError).Others {
 		if seeds.CheckHost(other.Addr()) != nil || ctx.Err() != nil {
 			continue
 		}
-		err = try(other)
-		if again, ok := errors.AsType[*refusedError](err); err == nil || ok && again.Cause == wire.RefusedForRelease {
+		mlnet.Prolong(ctx, attemptTime)
+		if err = try(other); err == nil || permanent(err) {
 			break
 		}
+	}
+	if isRefusal(err) {
+		err.(*refusedError).Others = nil
 	}
 	return err
 }
@@ -130,7 +138,9 @@ func (n *Node) sayHello(ctx context.Context, addr netip.AddrPort, connected func
 		_, err := n.checkHome(stream)
 		return err
 	})
-	return &source{name: home.Name, conn: conn, vouches: make(map[string]bool)}, welcome, nil
+	welcomed := time.Now()
+	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // setting this host's clock changes nothing
+	return &source{name: home.Name, addr: addr, conn: conn, now: now, vouches: make(map[string]bool)}, welcome, nil
 }
 
 // checkHome returns the node at the end of a tether, if its certificate is valid and may be that of a home.

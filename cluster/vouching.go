@@ -19,10 +19,12 @@ import (
 // that word only about leaves, and only from a home that the leaf's newest Stay names. A leaf takes it about all
 // instances, from either of its homes, so one of them can neither hide a member nor call it failed.
 
-// source is a tether to a home, of a leaf or of a watching member. Node.mu guards its fields, but for the first two.
+// source is a tether to a home, of a leaf or of a watching member. Node.mu guards its fields, but for the first block.
 type source struct {
 	name string
+	addr netip.AddrPort
 	conn *tether.Conn
+	now  func() time.Time // by the home's clock
 
 	vouches map[string]bool           // by key
 	claimed map[string]*roster.Record // what the leaf held to be alive at its NoteFollow, and has had no entry since

@@ -363,3 +363,18 @@ func TestLeafUsesTheAddressOfItsSeed(t *testing.T) {
 		}
 	})
 }
+
+func TestLeafAsSeedNamesMembers(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		edge := w.member("edge", func(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafAlways })
+		atEdge := func(cfg *parley.Config) { cfg.Seeds = []string{edge.Addr()} }
+		observer := func(cfg *parley.Config) { cfg.Cluster.Observer, cfg.Handler = true, nil }
+		for _, n := range []*node{w.member("member", atEdge), w.leaf("leaf", atEdge), w.member("observer", atEdge, observer)} {
+			must(t, n.Mail.Send(t.Context(), s.a.Name(), "", nil))
+		}
+		if strings.Contains(edge.log.String(), "level=WARN") {
+			t.Error("the leaf has warned")
+		}
+	})
+}

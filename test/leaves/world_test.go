@@ -40,14 +40,15 @@ func isFar(ip netip.Addr) bool { return ip.As4()[1] == 2 }
 func anyFar(a, b netip.Addr) bool { return isFar(a) || isFar(b) }
 
 type world struct {
-	t         *testing.T
-	net       *simnet.Network
-	dir       string
-	authority *identity.Authority
-	hosts     int
-	nodes     []*node
-	quiet     bool          // no logs are kept
-	meter     *atomic.Int64 // not nil: counts the bytes of the far nodes
+	t           *testing.T
+	net         *simnet.Network
+	dir         string
+	authority   *identity.Authority
+	certificate identity.Leaf
+	hosts       int
+	nodes       []*node
+	quiet       bool          // no logs are kept
+	meter       *atomic.Int64 // not nil: counts the bytes of the far nodes
 
 	redirect func(address string) string // not nil: changes what far nodes dial
 }
@@ -55,6 +56,7 @@ type world struct {
 type node struct {
 	*parley.Node
 	process *simnet.Process
+	first   netip.Addr // its address at the start
 	log     *logBuffer
 	open    func() // ends the firewall
 
@@ -129,7 +131,7 @@ func (w *world) newAddress(far bool) netip.Addr {
 
 func (w *world) security(name string) *cluster.Security {
 	dir := filepath.Join(w.dir, fmt.Sprint(name, "-", w.hosts))
-	_, err := w.authority.Issue(dir, name, identity.Leaf{})
+	_, err := w.authority.Issue(dir, name, w.certificate)
 	must(w.t, err)
 	id, err := identity.Load(dir)
 	must(w.t, err)
@@ -141,7 +143,7 @@ func (w *world) security(name string) *cluster.Security {
 // prepare starts a node with the agent's settings, which has not joined yet. A far one is behind a firewall.
 func (w *world) prepare(name string, far bool, changes ...func(*parley.Config)) *node {
 	ip := w.newAddress(far)
-	n := &node{process: w.net.Start(ip), log: new(logBuffer)}
+	n := &node{process: w.net.Start(ip), first: ip, log: new(logBuffer)}
 	if far {
 		n.open = w.net.Firewall(ip, nil)
 	}

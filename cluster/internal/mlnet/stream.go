@@ -47,8 +47,6 @@ var (
 	errStreams    = errors.New("too many streams")
 	errMemory     = errors.New("the open streams together announce too many bytes")
 	errLonger     = errors.New("the stream is longer than announced")
-
-	errLeafExchange = errors.New("this node is a leaf, and cannot be a seed")
 )
 
 // Slots is a limit that source addresses share.
@@ -201,7 +199,8 @@ func (s *stream) checkHeader() error {
 		}
 	}
 	if s.entries > 0 && s.t.Leaf.Load() {
-		return errLeafExchange
+		s.err = io.ErrUnexpectedEOF // no fault: the peer then asks which members it can join
+		return nil
 	}
 	s.left = size + smallStream
 	for began := time.Now(); memory > smallStream && !s.t.Memory.Acquire(s.ctx, s.RemoteAddr(), memory); {
