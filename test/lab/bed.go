@@ -11,6 +11,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,6 +30,8 @@ type bed struct {
 	link    link
 	dir     string
 	running []*exec.Cmd
+	agents  [len(hostNames)]*exec.Cmd
+	victim  string // the node that the measurement takes away
 	err     error
 }
 
@@ -46,7 +50,7 @@ func newBed(ctx context.Context, l link, dir string) (*bed, error) {
 	}
 	b := &bed{network: n, link: l, dir: dir}
 	b.ctx, b.stop = context.WithCancel(ctx)
-	b.parley(near, "ca", "issue", "--init", "near", "far", "third", visitor)
+	b.parley(near, "ca", "issue", "--init", "near", "far", "third", "other", visitor)
 	return b, nil
 }
 
@@ -85,7 +89,8 @@ func (b *bed) sleep(what string, d time.Duration) {
 
 // environment keeps the program away from the user's own agents and settings.
 func (b *bed) environment() []string {
-	return []string{"PARLEY_SOCKET_DIR=" + filepath.Join(b.dir, "sockets"), "XDG_CONFIG_HOME=" + b.dir, "HOME=" + b.dir}
+	return []string{"PARLEY_SOCKET_DIR=" + filepath.Join(b.dir, "sockets"), "XDG_CONFIG_HOME=" + b.dir, "HOME=" + b.dir,
+		"PARLEY_HTTP_TOKEN=" + gatewayToken}
 }
 
 func (b *bed) command(program string, args ...string) *exec.Cmd {
@@ -116,11 +121,25 @@ func (b *bed) spawn(host int, cmd *exec.Cmd) {
 
 func (b *bed) logOf(host int) string { return filepath.Join(b.dir, hostNames[host]+".log") }
 
-// listedAsFailed reports whether any node has listed another as failed.
+func (b *bed) log(host int) string {
+	log, _ := os.ReadFile(b.logOf(host)) // a host without processes has none
+	return string(log)
+}
+
+var failureLine = regexp.MustCompile(`member failed.* peer=(\w+)`)
+
+// failedAt returns the nodes that the node of a host has ever listed as failed.
+func (b *bed) failedAt(host int) (names []string) {
+	for _, match := range failureLine.FindAllStringSubmatch(b.log(host), -1) {
+		names = append(names, match[1])
+	}
+	return names
+}
+
+// listedAsFailed reports whether any node has listed another as failed. The victim counts as neither.
 func (b *bed) listedAsFailed() bool {
-	for host := range b.hosts {
-		log, _ := os.ReadFile(b.logOf(host)) // a host without processes has none
-		if bytes.Contains(log, []byte("member failed")) {
+	for host, name := range hostNames {
+		if name != b.victim && slices.ContainsFunc(b.failedAt(host), func(failed string) bool { return failed != b.victim }) {
 			return true
 		}
 	}
@@ -159,12 +178,13 @@ func (b *bed) profile() cluster.Profile {
 // agent starts an agent and waits until it has joined far.
 func (b *bed) agent(host int) {
 	name := hostNames[host]
-	args := []string{"agent", "--identity", name, "--bind", gossipAddress(host), "--profile", string(b.profile()),
-		"--ready-file", name + ".ready", "--files", "incoming"}
+	args := []string{"agent", "--identity", name, "--bind", "0.0.0.0:7946", "--profile", string(b.profile()),
+		"--ready-file", name + ".ready", "--files", "incoming", "--http", gatewayAddress}
 	if host != far {
 		args = append(args, "--join", gossipAddress(far))
 	}
-	b.spawn(host, b.command(*program, args...))
+	b.agents[host] = b.command(*program, args...)
+	b.spawn(host, b.agents[host])
 	b.until("start the agent "+name, func() bool {
 		_, err := os.Stat(filepath.Join(b.dir, name+".ready"))
 		return err == nil

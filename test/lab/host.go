@@ -1,12 +1,14 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
 	"os"
 	"os/exec"
 	"runtime"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -20,7 +22,20 @@ type host struct {
 	device int // the descriptor of the TUN device
 	thread int
 	work   chan func()
+	link   *duplex // nil: it is next to the others
+
+	// The last bytes of its address, and of its NAT's. Without a NAT, public is 0.
+	own, public atomic.Uint32
+
+	silent    atomic.Bool  // nothing passes from or to it
+	fromLinks atomic.Int64 // packets that hosts behind links have sent to it
 }
+
+// A host's addresses are its first plus a multiple of addressStep. Those of NATs begin at firstPublic.
+const (
+	addressStep = 10
+	firstPublic = 100
+)
 
 // The main thread cannot end, so it must not become a host's.
 func init() { runtime.LockOSThread() }
@@ -29,6 +44,7 @@ func address(host int) netip.Addr { return netip.AddrFrom4([4]byte{10, 77, 0, by
 
 func newHost(index int, congestion string) (*host, error) {
 	h := &host{device: -1, work: make(chan func())}
+	h.own.Store(uint32(index + 1))
 	go func() {
 		runtime.LockOSThread() // for good: the thread ends when close ends this goroutine
 		for f := range h.work {
@@ -52,6 +68,26 @@ func (h *host) do(f func() error) error {
 func (h *host) start(cmd *exec.Cmd) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return h.do(cmd.Start)
+}
+
+func (h *host) receive(p packet) {
+	_, _ = unix.Write(h.device, p) // an error is a lost packet
+}
+
+// outerAddress returns the last byte of the address at which the others reach the host.
+func (h *host) outerAddress() byte { return byte(cmp.Or(h.public.Load(), h.own.Load())) }
+
+// takePublicAddress puts the host behind NAT, or gives its NAT another address.
+func (h *host) takePublicAddress() {
+	if !h.public.CompareAndSwap(0, firstPublic+h.own.Load()) {
+		h.public.Add(addressStep)
+	}
+}
+
+// move gives the host another address.
+func (h *host) move() error {
+	last := byte(h.own.Add(addressStep))
+	return h.do(func() error { return configure(netip.AddrFrom4([4]byte{10, 77, 0, last})) })
 }
 
 // namespace returns the file that nsenter takes.
@@ -85,14 +121,21 @@ func (h *host) setUp(addr netip.Addr, congestion string) error {
 		return err
 	}
 	h.device = device
+	return errors.Join(
+		setInterface(device, "wan", unix.TUNSETIFF, uint16(unix.IFF_TUN|unix.IFF_NO_PI|unix.IFF_VNET_HDR)),
+		unix.IoctlSetInt(device, unix.TUNSETOFFLOAD, unix.TUN_F_CSUM|unix.TUN_F_TSO4),
+		configure(addr),
+	)
+}
+
+// configure brings the interfaces of the thread's namespace up, with addr in place of an earlier address.
+func configure(addr netip.Addr) error {
 	socket, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(socket)
 	return errors.Join(
-		setInterface(device, "wan", unix.TUNSETIFF, uint16(unix.IFF_TUN|unix.IFF_NO_PI|unix.IFF_VNET_HDR)),
-		unix.IoctlSetInt(device, unix.TUNSETOFFLOAD, unix.TUN_F_CSUM|unix.TUN_F_TSO4),
 		setInterface(socket, "wan", unix.SIOCSIFADDR, addr.AsSlice()),
 		setInterface(socket, "wan", unix.SIOCSIFNETMASK, []byte{255, 255, 255, 0}),
 		setInterface(socket, "wan", unix.SIOCSIFTXQLEN, uint32(10000)), // only the link drops packets

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A link is the path between the host near and all other hosts. Both directions are alike.
+// A link is the path between a host, near or other, and all the rest. Both directions are alike.
 type link struct {
 	name       string
 	rtt        time.Duration // of the idle link
@@ -26,6 +26,7 @@ var links = []link{
 	{name: "1M", rtt: 60 * time.Millisecond, mbit: 1, buffer: time.Second, congestion: "reno"},
 	{name: "2M", rtt: 40 * time.Millisecond, mbit: 2, buffer: 2 * time.Second, congestion: "reno"},
 	{name: "10M", rtt: 30 * time.Millisecond, mbit: 10, buffer: 50 * time.Millisecond},
+	{name: "100M", rtt: 30 * time.Millisecond, mbit: 100, buffer: 50 * time.Millisecond},
 	{name: "1500ms", rtt: 1500 * time.Millisecond, mbit: 10, buffer: 500 * time.Millisecond},
 }
 

@@ -62,7 +62,7 @@ func (s *Station) newLoad(name string) (load, error) {
 			return err
 		}}, err
 	case "stream":
-		stream, err := s.node.Mail.Stream(ctx, "far", "count")
+		stream, err := s.node.Mail.Stream(ctx, s.peer, "count")
 		return load{1, func() error { return stream.Send(ctx, large) }}, err
 	case "push":
 		return load{1, func() error { return s.node.Mail.Push(ctx, "far", "count", small) }}, nil

@@ -31,7 +31,7 @@ var (
 	congestionFlag = flag.String("congestion", "", "replace TCP's `algorithm`, such as reno or bbr")
 
 	warmUpFlag = flag.Duration("warm", 0, "time before a load is measured (default: 1.5 s and 15 round trips)")
-	spanFlag   = flag.Duration("span", 0, "time for which it is measured (default: 3 or 5 s)")
+	spanFlag   = flag.Duration("span", 0, "time for which it is measured, or a leaf sleeps (default: from 3 s to a minute)")
 	program    = flag.String("parley", "", "`path` of the program for cp and send (default: built from this checkout)")
 	keepFlag   = flag.Bool("keep", false, "keep the directory with the nodes' logs")
 	openFlag   = flag.Bool("open", false, "measure nothing: open the hosts of one link for your own commands")
@@ -193,12 +193,16 @@ func (s *sheet) measure(ctx context.Context, dir string) (failures int) {
 	}
 	var wg sync.WaitGroup
 	var mu sync.Mutex
+	places := make(chan struct{}, max(s.table.atOnce, 1))
 	for j, l := range s.links {
 		for i, row := range s.rows {
+			places <- struct{}{}
 			if ctx.Err() != nil {
+				<-places
 				break
 			}
 			wg.Go(func() {
+				defer func() { <-places }()
 				r := measureCell(ctx, row, l, filepath.Join(dir, fmt.Sprintf("%s-%d", row.name, j+1)))
 				mu.Lock()
 				defer mu.Unlock()
@@ -210,11 +214,7 @@ func (s *sheet) measure(ctx context.Context, dir string) (failures int) {
 				}
 				log.Printf("%s at %s: %s", row.name, l.name, s.cell(i, j))
 			})
-			if s.table.parallel {
-				time.Sleep(200 * time.Millisecond) // starting nodes does need CPU
-			} else {
-				wg.Wait()
-			}
+			time.Sleep(200 * time.Millisecond) // starting nodes does need CPU
 		}
 	}
 	wg.Wait()
@@ -222,7 +222,7 @@ func (s *sheet) measure(ctx context.Context, dir string) (failures int) {
 }
 
 func measureCell(ctx context.Context, row row, l link, dir string) result {
-	limit := (time.Minute + 2*l.timeFor(hugeBody) + *warmUpFlag + *spanFlag).Round(time.Second)
+	limit := (2*time.Minute + 2*l.timeFor(hugeBody) + *warmUpFlag + *spanFlag).Round(time.Second)
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("not done after %v", limit))
 	defer cancel()
 	if !*keepFlag {
@@ -251,7 +251,7 @@ func open(ctx context.Context, l link, dir string) error {
 	if b.err != nil {
 		return b.err
 	}
-	fmt.Printf("# near is behind a link of %v. Paste this into a shell:\n", l)
+	fmt.Printf("# near and other are each behind a link of %v. Paste this into a shell:\n", l)
 	fmt.Printf("cd %s; export %s PATH=%s:$PATH\n", dir, b.environment()[0], filepath.Dir(*program))
 	for i, h := range b.hosts {
 		fmt.Printf("%s='nsenter --net=%s' # %v\n", hostNames[i], h.namespace(), address(i))
@@ -267,9 +267,9 @@ func open(ctx context.Context, l link, dir string) error {
 				log.Print("type cut, indirect or mend")
 				continue
 			}
-			b.cut.Store(word == "cut")
+			b.hosts[near].silent.Store(word == "cut")
 			b.indirect.Store(word == "indirect")
-			log.Printf("near has sent %d bytes so far", b.up.offered.Load())
+			log.Printf("near has sent %d bytes so far", b.hosts[near].link.up.offered.Load())
 		}
 	}()
 	<-b.ctx.Done()

@@ -9,10 +9,12 @@ import (
 // A result is what one cell has measured. Each table reads the fields that its rows fill.
 type result struct {
 	mbit      float64 // of payload, counted at the receiver
-	perSecond float64 // messages
+	perSecond float64 // messages, or bytes of an idle node
 	took      time.Duration
 	overhead  float64 // bytes that near has sent, for each byte of payload
 	failed    bool    // a live node was listed as failed
+	lost      int     // sends that failed
+	firstLoss error
 	err       error
 }
 
@@ -134,12 +136,12 @@ func mebibyte(t transfer) measurement {
 
 func (b *bed) measureTransfer(t transfer, size int) result {
 	move := t(b, size)
-	before := b.up.offered.Load()
+	before := b.hosts[near].link.up.offered.Load()
 	took := move()
 	return result{
 		took:     took,
 		mbit:     float64(size) * 8 / 1e6 / took.Seconds(),
-		overhead: float64(b.up.offered.Load()-before) / float64(size),
+		overhead: float64(b.hosts[near].link.up.offered.Load()-before) / float64(size),
 	}
 }
 

@@ -3,39 +3,38 @@ package main
 import (
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// The hosts of a network. far and third are next to each other, and near is behind the link.
+// The hosts of a network. far and third are next to each other. near and other are each behind a link.
 const (
 	near = iota
 	far
 	third
+	other
 )
 
-var hostNames = [...]string{near: "near", far: "far", third: "third"}
+var hostNames = [...]string{near: "near", far: "far", third: "third", other: "other"}
 
-// A network is three hosts and the emulator that carries all packets between them.
+// A network is four hosts and the emulator that carries all packets between them.
 // No packet can leave it.
 type network struct {
-	hosts    [len(hostNames)]*host
-	up, down wire // from and to near
+	hosts [len(hostNames)]*host
 
-	cut      atomic.Bool // nothing passes the link
 	indirect atomic.Bool // nothing passes between near and far
 	closing  atomic.Bool
 	done     chan struct{}
 }
 
+// A duplex is the wires from and to a host.
+type duplex struct{ up, down wire }
+
 func newNetwork(l link) (*network, error) {
 	n := &network{done: make(chan struct{})}
-	for i, w := range []*wire{&n.up, &n.down} {
-		w.link = l
-		w.random = rand.New(rand.NewPCG(1, uint64(i)))
-	}
 	for i := range n.hosts {
 		h, err := newHost(i, l.congestion)
 		if err != nil {
@@ -45,6 +44,12 @@ func newNetwork(l link) (*network, error) {
 			return nil, err
 		}
 		n.hosts[i] = h
+	}
+	for _, i := range []uint64{near, other} {
+		n.hosts[i].link = &duplex{
+			up:   wire{link: l, random: rand.New(rand.NewPCG(1, 2*i))},
+			down: wire{link: l, random: rand.New(rand.NewPCG(1, 2*i+1))},
+		}
 	}
 	go n.emulate() // close ends it and waits
 	return n, nil
@@ -74,8 +79,14 @@ func (n *network) emulate() {
 	buffer := make([]byte, maxPacket)
 	for !n.closing.Load() {
 		now := time.Now()
-		wait := n.up.deliver(now, 50*time.Millisecond, n.write)
-		wait = n.down.deliver(now, wait, n.write)
+		wait := 50 * time.Millisecond
+		// All wires up come first, since they can put packets on a wire down.
+		for _, i := range []int{near, other} {
+			wait = n.hosts[i].link.up.deliver(now, wait, func(p packet) { n.forward(i, p) })
+		}
+		for _, i := range []int{near, other} {
+			wait = n.hosts[i].link.down.deliver(now, wait, n.hosts[i].receive)
+		}
 		timeout := unix.NsecToTimespec(int64(max(wait-time.Since(now), 0)))
 		if _, err := unix.Ppoll(devices, &timeout, nil); err != nil {
 			continue // a signal
@@ -99,25 +110,44 @@ func (n *network) read(from int, buffer []byte) {
 	}
 }
 
+// route takes a packet from a host, through its NAT and its link if it has them.
 func (n *network) route(from int, p packet) {
-	if !p.isIPv4() {
+	h := n.hosts[from]
+	if !p.isIPv4() || h.silent.Load() || p.source() != byte(h.own.Load()) {
 		return
 	}
-	to := p.destination() - 1
-	switch {
-	case to < 0 || to >= len(n.hosts):
-		// There is no such host.
-	case from != near && to != near:
-		n.write(p)
-	case n.cut.Load(), n.indirect.Load() && (from == far || to == far):
-		// The packet is lost.
-	case from == near:
-		n.up.send(p, time.Now())
-	default:
-		n.down.send(p, time.Now())
+	if public := h.public.Load(); public != 0 {
+		p.translate(sourceAt, byte(public))
 	}
+	if h.link == nil {
+		n.forward(from, p)
+		return
+	}
+	h.link.up.send(p, time.Now())
 }
 
-func (n *network) write(p packet) {
-	_, _ = unix.Write(n.hosts[p.destination()-1].device, p) // an error is a lost packet
+// forward takes a packet to the host that has its destination, through that host's NAT and link.
+func (n *network) forward(from int, p packet) {
+	to := slices.IndexFunc(n.hosts[:], func(h *host) bool { return h.outerAddress() == p.destination() })
+	if to < 0 {
+		return
+	}
+	h := n.hosts[to]
+	if h.silent.Load() || n.indirect.Load() && min(from, to) == near && max(from, to) == far {
+		return
+	}
+	if h.public.Load() != 0 {
+		if !p.passesNAT() {
+			return
+		}
+		p.translate(destinationAt, byte(h.own.Load()))
+	}
+	if n.hosts[from].link != nil {
+		h.fromLinks.Add(1)
+	}
+	if h.link == nil {
+		h.receive(p)
+		return
+	}
+	h.link.down.send(p, time.Now())
 }

@@ -21,8 +21,9 @@ const (
 
 func (p packet) isIPv4() bool { return len(p) >= vnetHeader+20 && p[vnetHeader]>>4 == 4 }
 
-// destination returns the last byte of the destination address.
-func (p packet) destination() int { return int(p[vnetHeader+19]) }
+// source and destination return the last byte of an address.
+func (p packet) source() byte      { return p[vnetHeader+sourceAt+3] }
+func (p packet) destination() byte { return p[vnetHeader+destinationAt+3] }
 
 func (p packet) ipHeader() int { return int(p[vnetHeader]&0x0f) * 4 }
 

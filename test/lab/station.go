@@ -29,6 +29,7 @@ import (
 type Station struct {
 	node *parley.Node
 	nats *nats.Conn
+	peer string // the receiver of streams
 
 	messages, bytes atomic.Int64 // that have arrived
 	failure         atomic.Pointer[error]
@@ -122,7 +123,13 @@ func (s *Station) StartNode(o NodeOptions, _ *time.Duration) error {
 	if err := s.node.Join(context.Background()); err != nil {
 		return err
 	}
-	return s.node.Cluster.WaitForNode(context.Background(), "far")
+	return s.SetPeer(far, nil)
+}
+
+// SetPeer makes the node of a host the receiver of streams, and waits until it is known.
+func (s *Station) SetPeer(host int, _ *time.Duration) error {
+	s.peer = hostNames[host]
+	return s.node.Cluster.WaitForNode(context.Background(), s.peer)
 }
 
 func (s *Station) routes() (*unicast.Mux, error) {

@@ -11,7 +11,7 @@ import (
 type table struct {
 	name, title, legend string
 	links               []string // unless -links names others
-	parallel            bool     // its cells need little CPU, and run side by side
+	atOnce              int      // cells that run side by side, if they need little CPU; default 1
 	rows                []row
 }
 
@@ -46,11 +46,11 @@ var tables = []table{
 		},
 	},
 	{
-		name:     "thin",
-		title:    "1 MiB over a thin link",
-		legend:   "The time, in brackets as a multiple of plain TCP's; then the bytes sent for each byte of payload, with headers, repeats and gossip.",
-		links:    []string{"200k", "250k", "1M", "2M"},
-		parallel: true,
+		name:   "thin",
+		title:  "1 MiB over a thin link",
+		legend: "The time, in brackets as a multiple of plain TCP's; then the bytes sent for each byte of payload, with headers, repeats and gossip.",
+		links:  []string{"200k", "250k", "1M", "2M"},
+		atOnce: 16,
 		rows: []row{
 			{"thin-tcp", "plain TCP", mebibyte(fileByTCP), cost, ""},
 			{"thin-message", "one request", mebibyte(oneMessage), cost, "thin-tcp"},
@@ -59,11 +59,11 @@ var tables = []table{
 		},
 	},
 	{
-		name:     "beside",
-		title:    "A small request beside bulk to the same node",
-		legend:   "The median time, in brackets as a multiple of that beside plain TCP.",
-		links:    []string{"10M"},
-		parallel: true,
+		name:   "beside",
+		title:  "A small request beside bulk to the same node",
+		legend: "The median time, in brackets as a multiple of that beside plain TCP.",
+		links:  []string{"10M"},
+		atOnce: 16,
 		rows: []row{
 			{"beside-tcp", "plain TCP", beside("tcp"), latency, ""},
 			{"beside-stream", "a stream", beside("stream"), latency, "beside-tcp"},
@@ -82,6 +82,43 @@ var tables = []table{
 			{"first", "first request to a member", firstRequest, roundTrips, ""},
 			{"join", "`parley send --join`", sendWithJoin, roundTrips, ""},
 		},
+	},
+	{
+		name:   "leaves",
+		title:  "Leaves",
+		legend: "First messages in round trips of one link; between near and other lie two. Bytes have their headers, and count both directions.",
+		links:  []string{"120ms"},
+		atOnce: 2,
+		rows: []row{
+			{"first-member", "first message to a member behind the link", firstSend(third, near, false), roundTrips, ""},
+			{"first-in", "to a leaf there", firstSend(third, near, true), roundTrips, ""},
+			{"first-out", "from that leaf to a member", firstSend(near, third, true), roundTrips, ""},
+			{"first-members", "between members behind two links", firstSend(other, near, false), roundTrips, ""},
+			{"first-across", "between leaves there", firstSend(other, near, true), roundTrips, ""},
+			{"idle", "an idle leaf", idleLeaf, bytesPerSecond, ""},
+			{"idle-used", "in the minute after a message to and one from a member", usedLeaf, bytesPerSecond, ""},
+			{"silent", "until all list a silent leaf as failed", silentLeaf, gap, ""},
+		},
+	},
+	{
+		name:   "home",
+		title:  "Rates through a home",
+		legend: "Mbit/s of payload from leaf to leaf, and in brackets the share of plain TCP on one of their two links.",
+		links:  []string{"10M", "100M"},
+		rows: []row{
+			{"home-tcp", "plain TCP", rate("tcp"), share, ""},
+			{"home-stream", "stream", streamThroughHome, share, "home-tcp"},
+			{"home-file", "a file over plain TCP", large(fileByTCP), share, ""},
+			{"home-cp", "`cp` of that file", large(fileThroughHome), share, "home-file"},
+		},
+	},
+	{
+		name:   "gaps",
+		title:  "Gaps",
+		legend: "The longest time without an answer after the event, while a send begins every 0.1 s.",
+		links:  []string{"100M"},
+		atOnce: 5,
+		rows:   gapRows(),
 	},
 }
 
@@ -161,11 +198,14 @@ func (s *sheet) print(w io.Writer) {
 			if r.err != nil {
 				notes = append(notes, fmt.Sprintf("%s failed at %s: %s", row.name, s.links[j].name, oneLine(r.err)))
 			}
+			if r.firstLoss != nil {
+				notes = append(notes, fmt.Sprintf("The first failed send of %s at %s: %s", row.name, s.links[j].name, oneLine(r.firstLoss)))
+			}
 		}
 		fmt.Fprintln(w)
 	}
 	if !anyListed {
-		notes = append(notes, "No node was listed as failed.")
+		notes = append(notes, "No live node was listed as failed.")
 	}
 	fmt.Fprintf(w, "\n- %s\n\n", strings.Join(notes, "\n- "))
 }
