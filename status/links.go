@@ -1,7 +1,6 @@
 package status
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -31,19 +30,15 @@ const (
 
 // checkNetwork adds the results of recent checks to a report, and starts those that are due.
 func (r *Reporter) checkNetwork(ctx context.Context, q Query, out *Report) error {
-	linkRound := recentRound(r, &r.linkRound, q.Fresh, staleRound, r.checkLinks)
-	if q.DialBack {
-		dialBack, err := recentRound(r, &r.dialBackRound, q.Fresh, staleDialBack, r.checkDialBack).wait(ctx)
-		if err != nil {
-			return err
-		}
-		if dialBack != nil {
-			out.Reach.DialBack = new(*dialBack)
-		}
+	links, err := recentRound(r, &r.linkRound, q.Fresh, staleRound, r.checkLinks).wait(ctx)
+	if err != nil {
+		return err
 	}
-	links, err := linkRound.wait(ctx)
 	out.Links = slices.Clone(links)
-	return cmp.Or(err, r.ctx.Err())
+	if q.DialBack {
+		out.Reach.DialBack = r.recentDialBack(ctx, q.Fresh, links)
+	}
+	return r.ctx.Err()
 }
 
 func (r *Reporter) checkLinks() []Link {

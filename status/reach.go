@@ -25,7 +25,8 @@ type Reach struct {
 	Homes  []string `json:"homes,omitempty"`  // connected now
 	Guests int      `json:"guests,omitempty"` // leaves that it is a home to
 
-	// DialBack is nil without [Query.DialBack], for a forced leaf, and if no member on another host could be asked.
+	// DialBack is nil without [Query.DialBack], for a forced leaf, and if no member on another
+	// host has answered in time.
 	DialBack *DialBack `json:"dial_back,omitempty"`
 }
 
@@ -50,6 +51,8 @@ const (
 	dialBackTrips = 8
 
 	staleDialBack = time.Minute
+
+	replyTime = 500 * time.Millisecond // of a query, kept for its reply
 )
 
 // reach describes how the node is reached, without a dial-back.
@@ -74,14 +77,30 @@ func isForeign(ip netip.Addr) bool {
 	})
 }
 
+// recentDialBack returns the result of a recent check, or nil. On a far link a check can take longer than
+// the query, which then gets its report without it.
+func (r *Reporter) recentDialBack(ctx context.Context, fresh bool, links []Link) *DialBack {
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-replyTime-2*r.LongestRoundTrip()))
+		defer cancel()
+	}
+	check := func() *DialBack { return r.checkDialBack(links) }
+	shared, _ := recentRound(r, &r.dialBackRound, fresh, staleDialBack, check).wait(ctx)
+	if shared == nil {
+		return nil
+	}
+	return new(*shared)
+}
+
 // checkDialBack asks two members to dial this node, since one may be blocked itself, or be on the node's own network.
 // A member counts as reached if either succeeds. A leaf stays one unless both do.
-func (r *Reporter) checkDialBack() *DialBack {
+func (r *Reporter) checkDialBack(links []Link) *DialBack {
 	own := r.reach()
 	if own.Forced {
 		return nil
 	}
-	helpers := r.dialBackHelpers(own.Addr.Addr())
+	helpers := r.dialBackHelpers(own.Addr.Addr(), links)
 	results := make([]*DialBack, len(helpers))
 	var wg sync.WaitGroup
 	for i, member := range helpers {
@@ -127,17 +146,16 @@ func (r *Reporter) dialBackBy(member string, own *Reach) *DialBack {
 	return out
 }
 
-// dialBackHelpers returns up to two members that can dial back. Those on the node's own host would prove nothing.
-func (r *Reporter) dialBackHelpers(host netip.Addr) (names []string) {
-	node := r.parts.Cluster
-	members := slices.DeleteFunc(node.Members(), func(m cluster.Member) bool {
+// dialBackHelpers returns up to two members that this node can ask to dial back. Those on its own host would prove nothing.
+func (r *Reporter) dialBackHelpers(host netip.Addr, links []Link) (names []string) {
+	for _, l := range links {
+		m, _ := r.parts.Cluster.Member(l.Peer)
 		addr, _ := netip.ParseAddrPort(m.Addr)
-		return m.Leaf || !m.OnePort || addr.Addr() == host
-	})
-	for _, m := range choose(members, node.Name(), cluster.Alive, 2) {
-		names = append(names, m.Name)
+		if l.Gossip == Open && m.Status == cluster.Alive && m.OnePort && addr.Addr() != host {
+			names = append(names, m.Name)
+		}
 	}
-	return names
+	return first(2, names)
 }
 
 func (r *Reporter) askToDial(member string, addr netip.AddrPort) (cluster.DialBack, error) {

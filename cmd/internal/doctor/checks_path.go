@@ -62,10 +62,18 @@ func (l link) distance() time.Duration { return min(l.RTT, l.Median) }
 func longLinks(e *evidence) []Finding {
 	var longest time.Duration
 	f := Finding{Result: Note}
-	for _, b := range e.blame(func(l link) bool { return l.distance() >= longTrip }) {
-		f.Nodes, f.Peers = append(f.Nodes, b.Name), append(f.Peers, namesOf(b.peers())...)
-		for _, l := range b.links() {
+	note := func(far *node, peers []*node, links []link) {
+		f.Nodes, f.Peers = append(f.Nodes, far.Name), append(f.Peers, namesOf(peers)...)
+		for _, l := range links {
 			longest = max(longest, min(l.distance(), time.Minute))
+		}
+	}
+	for _, b := range e.blame(func(l link) bool { return l.distance() >= longTrip && !l.from.Leaf }) {
+		note(b.node, b.peers(), b.links())
+	}
+	for _, l := range e.links { // blame would name the few members that many far leaves share
+		if l.distance() >= longTrip && l.from.Leaf && !slices.Contains(f.Nodes, l.to.Name) {
+			note(l.from, []*node{l.to}, []link{l})
 		}
 	}
 	if len(f.Nodes) == 0 {

@@ -437,11 +437,31 @@ func TestLargeCluster(t *testing.T) {
 	})
 }
 
+func TestFarLeaf(t *testing.T) {
+	for _, roundTrip := range []time.Duration{600 * time.Millisecond, 1500 * time.Millisecond} {
+		simulate(t, func(s *site) {
+			s.degrade(3, simnet.Fault{Latency: roundTrip / 2})
+			withLeaf(s)
+			for _, from := range []int{1, 3} {
+				v := s.examine(from, Query{Node: "node3"})
+				want := fmt.Sprintf(`^NOTE long_link node3 is far .* takes %v .*\nNOTE leaf node3 is a leaf: a firewall .*\n$`, roundTrip)
+				if !regexp.MustCompile(want).MatchString(rows(v)) {
+					s.Errorf("from node%d, at %v:\n%s", from, roundTrip, rows(v))
+				}
+			}
+			time.Sleep(2 * time.Minute)
+			if v := s.examine(2, Query{}); len(v.Findings) > 0 || len(v.Notes) != 2 {
+				s.Errorf("of the whole cluster, at %v:\n%s", roundTrip, rows(v))
+			}
+		})
+	}
+}
+
 // Many leaves are one row, and cost each a few connections.
 func TestManyLeaves(t *testing.T) {
 	simulate(t, func(s *site) {
 		const members = 3
-		last := members + testwait.Size(maxDialBacks+2, 200)
+		last := members + testwait.Size(maxDialBacks+2, 100)
 		s.up(members, s.secured)
 		for i := members + 1; i <= last; i++ {
 			s.hide(byte(i))
@@ -454,6 +474,9 @@ func TestManyLeaves(t *testing.T) {
 		s.Logf("%d nodes: %v, %d dials", last, took, dials)
 		if len(v.Findings) > 0 || len(v.Notes) != 1 || len(v.Notes[0].Nodes) != last-members || took > time.Second || dials > 8*last {
 			s.Errorf("%s\n%s", v.Summary, rows(v))
+		}
+		if v := s.examine(last, Query{}); len(v.Findings) > 0 || len(v.Notes) != 2 || v.Pending > 0 || !strings.Contains(v.Summary, "not asked") {
+			s.Errorf("from a leaf: %s\n%s", v.Summary, rows(v))
 		}
 		if v := s.examine(1, Query{Node: "node9"}); len(v.Notes) != 1 || !strings.Contains(rows(v), "node9 is a leaf: a firewall") {
 			s.Errorf("about one leaf: %s", rows(v))

@@ -45,6 +45,9 @@ const (
 	// maxDialBacks is how many leaves are asked for a dial-back, which takes seconds each and keeps members busy.
 	maxDialBacks = 32
 
+	// maxSpliced is how many other leaves a leaf asks. Each takes one of the few connections that its homes copy for it.
+	maxSpliced = 32
+
 	// However many viewers there are, live views ask liveBatch nodes per liveInterval.
 	liveBatch    = 16
 	liveInterval = 1500 * time.Millisecond
@@ -81,6 +84,8 @@ type result struct {
 	err  error
 	via  string
 	ping time.Duration // over the connection of the query
+
+	skipped bool // the node was not asked
 }
 
 // timedOut reports whether the query got no answer.
@@ -182,7 +187,8 @@ func (x *Examiner) renew(q Query) (waits []chan struct{}) {
 		}
 		x.entries[m.Name] = e
 	}
-	manyLeaves := len(slices.DeleteFunc(slices.Clone(members), func(m cluster.Member) bool { return !m.Leaf })) > maxDialBacks
+	manyLeaves := countLeaves(members) > maxDialBacks
+	members = x.skipSurplusLeaves(members, q.Node)
 	slices.SortStableFunc(members, func(a, b cluster.Member) int { return x.entries[a.Name].ended.Compare(x.entries[b.Name].ended) })
 	for _, m := range members {
 		e := x.entries[m.Name]
@@ -195,9 +201,10 @@ func (x *Examiner) renew(q Query) (waits []chan struct{}) {
 		}
 		if e.done == nil {
 			e.done = make(chan struct{})
-			dialBack := !m.Leaf || !manyLeaves || m.Name == q.Node || m.Name == x.node.Name()
+			chosen := m.Name == q.Node || m.Name == x.node.Name()
+			query := status.Query{Fresh: !live, DialBack: chosen || !m.Leaf || !manyLeaves}
 			x.wg.Go(func() {
-				r := x.ask(m.Name, status.Query{Fresh: !live, DialBack: dialBack})
+				r := x.ask(m.Name, query, chosen && m.Leaf)
 				x.mu.Lock()
 				defer x.mu.Unlock()
 				close(e.done)
@@ -209,9 +216,39 @@ func (x *Examiner) renew(q Query) (waits []chan struct{}) {
 	return waits
 }
 
-func (x *Examiner) ask(name string, q status.Query) result {
+func countLeaves(members []cluster.Member) (n int) {
+	for _, m := range members {
+		if m.Leaf {
+			n++
+		}
+	}
+	return n
+}
+
+// skipSurplusLeaves returns the members that are to be asked, and marks the others as skipped. x.mu is held.
+func (x *Examiner) skipSurplusLeaves(members []cluster.Member, focus string) (asked []cluster.Member) {
+	selfIsLeaf, spliced := x.node.Cluster.Reach().Leaf, 0
+	for _, m := range members {
+		needsSplice := selfIsLeaf && m.Leaf && m.Name != x.node.Name() && m.Name != focus
+		if needsSplice {
+			spliced++
+		}
+		if needsSplice && spliced > maxSpliced {
+			x.entries[m.Name].result, x.entries[m.Name].ended = result{skipped: true}, time.Now()
+		} else {
+			asked = append(asked, m)
+		}
+	}
+	return asked
+}
+
+// ask makes one query. A patient one leaves time for a dial-back on a far link.
+func (x *Examiner) ask(name string, q status.Query, patient bool) result {
 	x.slots <- struct{}{}
 	defer func() { <-x.slots }()
+	if patient {
+		return x.askWithin(maxAskTime, name, q)
+	}
 	limit := x.askTime(name)
 	r := x.askWithin(limit, name, q)
 

@@ -83,7 +83,7 @@ func (e *evidence) view(q Query) View {
 			worst[name] = f
 		}
 	}
-	states, reported := make(map[cluster.Status]int), 0
+	states, reported, skipped := make(map[cluster.Status]int), 0, 0
 	for _, n := range e.nodes {
 		m := e.member(n)
 		m.Finding, m.Result = worst[n.Name].Code, worst[n.Name].Result
@@ -95,6 +95,8 @@ func (e *evidence) view(q Query) View {
 			if m.Self {
 				v.Waiting, v.DeadLetters, v.Limits = n.Waiting, n.DeadLetters, n.Limits
 			}
+		case n.skipped:
+			skipped++
 		case n.alive() && n.err == nil:
 			v.Pending++
 		}
@@ -115,6 +117,9 @@ func (e *evidence) view(q Query) View {
 	if v.Pending > 0 {
 		v.Summary += fmt.Sprintf(", %d to come", v.Pending)
 	}
+	if skipped > 0 {
+		v.Summary += fmt.Sprintf(", %d not asked: only a member asks all leaves", skipped)
+	}
 	v.Summary += "."
 	switch {
 	case len(v.Findings) > 0:
@@ -123,6 +128,8 @@ func (e *evidence) view(q Query) View {
 		v.Verdict = "Nothing found so far"
 	case q.Node != "":
 		v.Verdict = "Nothing found about " + name(q.Node)
+	case skipped > 0:
+		v.Verdict = "Nothing found"
 	case states[cluster.Alive] == 1:
 		v.Verdict = "One node runs, and is well"
 	default:
