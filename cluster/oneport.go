@@ -54,6 +54,14 @@ type router struct{ n *Node }
 
 func (x router) Share(ln net.Listener) net.Listener { return x.n.ports.Share(ln) }
 
+// Substitute implements underlay.Substituter.
+func (x router) Substitute(conn, standIn net.Conn) {
+	if s, ok := conn.(*underlay.Spliced); ok {
+		conn = s.Conn
+	}
+	x.n.conns.Substitute(conn, standIn)
+}
+
 func (x router) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
 	n := x.n
 	n.mu.RLock()

@@ -25,6 +25,12 @@ type Router interface {
 	Share(ln net.Listener) net.Listener
 }
 
+// Substituter is a Router that closes the connections it has dialed when their way is lost, as after a change of address.
+type Substituter interface {
+	// Substitute makes it close standIn instead of conn, which has gone to another process.
+	Substitute(conn, standIn net.Conn)
+}
+
 // ErrDirect means that a service is reached only at its own port.
 var ErrDirect = errors.New("the service is not shared through the gossip port")
 
@@ -57,6 +63,8 @@ func CloseWrite(conn net.Conn) error {
 // A connection that cannot tell counts as closed.
 func IsClosed(conn net.Conn) bool {
 	switch c := conn.(type) {
+	case *Spliced:
+		return IsClosed(c.Conn)
 	case interface{ IsClosed() bool }:
 		return c.IsClosed()
 	case syscall.Conn:

@@ -5,6 +5,7 @@ package netns
 import (
 	"strings"
 	"testing"
+	"time"
 )
 
 // openOnly makes the host's firewall drop new connections and datagrams from other hosts, except to these ports.
@@ -71,5 +72,26 @@ func useSPCommands(t *testing.T, agents []*agent) {
 		if got := strings.Count(answers, "answer of"); got != len(agents) {
 			t.Errorf("the survey of %s has %d answers:\n%s", from.Name, got, answers)
 		}
+	}
+}
+
+// A connection that the agent has passed to a command ends with the agent's address, long before TCP's keep-alive notices.
+func TestSPCommandFollowsAMove(t *testing.T) {
+	t.Parallel()
+	hosts := newNetwork(t, 2)
+	openOnly(t, hosts[1])
+	server := hosts[0].start(t, "server", "--bind", "0.0.0.0:7946")
+	laptop := hosts[1].start(t, "laptop", "--bind", "0.0.0.0:7946", "--join", server.IP)
+	server.Parley("sp", "pub", "--listen", "ticks", "--data", "tick", "--interval", "50ms")
+	reader := laptop.Parley("sp", "sub", "--dial", "ticks")
+	reader.Await("tick")
+
+	laptop.Move("10.77.0.44")
+	moved, before := time.Now(), strings.Count(reader.Out(), "tick")
+	reader.Until("the ticks go on", func() bool { return strings.Count(reader.Out(), "tick") > before+10 })
+	gap := time.Since(moved)
+	t.Logf("ten more ticks after %v", gap)
+	if gap > 15*time.Second {
+		t.Error("that is no faster than keep-alive")
 	}
 }

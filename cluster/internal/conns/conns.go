@@ -40,6 +40,16 @@ func (o *Open) Add(conn net.Conn, way Way) {
 	o.ways[conn] = way
 }
 
+// Substitute remembers standIn in the place of conn.
+func (o *Open) Substitute(conn, standIn net.Conn) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if way, known := o.ways[conn]; known {
+		delete(o.ways, conn)
+		o.ways[standIn] = way
+	}
+}
+
 // Take forgets and returns the connections whose way is chosen.
 func (o *Open) Take(chosen func(Way) bool) (taken []net.Conn) {
 	o.mu.Lock()

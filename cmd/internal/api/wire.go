@@ -43,6 +43,7 @@ const (
 	// PathDial connects the caller to a service of a node, and PathAccept passes it the connections that come
 	// to the gossip port for its own port. Both answer 101 with the protocol that follows, or 200 if the caller
 	// is to do without the agent. After 101 the agent waits for one byte, so that no reader of HTTP takes what follows.
+	// A byte behind the descriptor of a dialed connection says that its way is lost.
 	PathDial   = "/v1/dial"
 	PathAccept = "/v1/accept"
 )

@@ -101,7 +101,9 @@ func (d *Directory) Identity() *identity.Identity { return d.identity }
 // Close withdraws all services and ends the sequences of Providers. It returns nil and
 // may be called again.
 func (d *Directory) Close() error {
+	d.mu.Lock() // orders additions to running
 	d.cancel()
+	d.mu.Unlock()
 	d.running.Wait()
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"os"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -29,17 +30,17 @@ func (r router) Dial(ctx context.Context, node, service, address string) (net.Co
 		q.Set(api.ParamTimeout, max(time.Until(deadline), 0).String())
 	}
 	if !socket.PassesDescriptors {
-		return r.d.client.dialService(ctx, q, api.UpgradeBytes)
+		return r.d.dialService(ctx, q, api.UpgradeBytes)
 	}
-	conn, err := r.d.client.dialService(ctx, q, api.UpgradeDescriptors)
+	conn, err := r.d.dialService(ctx, q, api.UpgradeDescriptors)
 	if errors.Is(err, socket.ErrNoDescriptor) {
-		return r.d.client.dialService(ctx, q, api.UpgradeBytes)
+		return r.d.dialService(ctx, q, api.UpgradeBytes)
 	}
 	return conn, err
 }
 
-func (c *Client) dialService(ctx context.Context, q url.Values, protocol string) (net.Conn, error) {
-	control, header, err := c.upgrade(ctx, api.PathDial, q, protocol)
+func (d *Directory) dialService(ctx context.Context, q url.Values, protocol string) (net.Conn, error) {
+	control, header, err := d.client.upgrade(ctx, api.PathDial, q, protocol)
 	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeNoReply {
 		return nil, errors.New(f.Message) // the provider's fault, not the agent's
 	}
@@ -52,13 +53,39 @@ func (c *Client) dialService(ctx context.Context, q url.Values, protocol string)
 		remote, _ := netip.ParseAddrPort(header.Get(api.HeaderRemote))
 		return &copiedConn{control, net.TCPAddrFromAddrPort(remote)}, nil
 	}
-	defer control.Close()
 	defer context.AfterFunc(ctx, func() { _ = control.Close() })()
 	conn, err := socket.Take(control)
 	if err != nil {
-		return nil, fmt.Errorf("taking the connection from the agent at %s: %w", c.path, err)
+		_ = control.Close()
+		return nil, fmt.Errorf("taking the connection from the agent at %s: %w", d.client.path, err)
 	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.ctx.Err() != nil {
+		_ = control.Close()
+		return conn, nil
+	}
+	d.running.Go(func() { d.closeWhenLost(conn, control) })
 	return conn, nil
+}
+
+// closedEvery is how often a passed connection is checked for its end. It is not wrapped, so nothing reports that.
+const closedEvery = 2 * time.Second
+
+// closeWhenLost closes conn if the agent says that its way is lost. It ends with conn, the agent or the Directory.
+func (d *Directory) closeWhenLost(conn, control net.Conn) {
+	defer control.Close()
+	defer context.AfterFunc(d.ctx, func() { _ = control.Close() })()
+	for !underlay.IsClosed(conn) {
+		_ = control.SetReadDeadline(time.Now().Add(closedEvery))
+		_, err := control.Read(make([]byte, 1))
+		if err == nil {
+			_ = conn.Close()
+		}
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			return
+		}
+	}
 }
 
 // copiedConn is a connection to a peer whose bytes the agent copies.

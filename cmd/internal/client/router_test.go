@@ -24,8 +24,9 @@ import (
 // routing is an agent with a Router. The node's name says what a dial does.
 type routing struct {
 	*registry
-	peer   net.Listener      // where dials end
-	shared chan net.Listener // stand for the gossip port, one for each call of Share
+	peer     net.Listener      // where dials end
+	shared   chan net.Listener // stand for the gossip port, one for each call of Share
+	standIns chan net.Conn     // of the first dials
 }
 
 func (r *routing) Router() underlay.Router { return r }
@@ -49,6 +50,8 @@ func (r *routing) Dial(_ context.Context, node, _, _ string) (net.Conn, error) {
 	return conn, nil
 }
 
+func (r *routing) Substitute(_, standIn net.Conn) { r.standIns <- standIn }
+
 func (r *routing) Share(net.Listener) net.Listener {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -70,7 +73,7 @@ func listen(t *testing.T, network, address string) net.Listener {
 
 func startRouting(t *testing.T, path string) (r *routing, stop func()) {
 	t.Helper()
-	r = &routing{newRegistry(), listen(t, "tcp", "127.0.0.1:0"), make(chan net.Listener, 1)}
+	r = &routing{newRegistry(), listen(t, "tcp", "127.0.0.1:0"), make(chan net.Listener, 1), make(chan net.Conn, 8)}
 	s, err := socket.Listen(path)
 	if err != nil {
 		t.Fatal(err)
@@ -135,6 +138,31 @@ func TestDialedConnectionsOutliveTheAgent(t *testing.T) {
 	}
 	exchange(t, plain, r.peer)
 	exchange(t, spliced, r.peer)
+}
+
+func TestDialedConnectionEndsWithItsWay(t *testing.T) {
+	needDescriptors(t)
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	r, _ := startRouting(t, path)
+	d, _ := openDirectory(t, path)
+	for _, node := range []string{"member", "spliced"} {
+		conn := dialThrough(t, d, node)
+		_ = testwait.Receive(t, "the stand-in", r.standIns).Close()
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("%s: %v", node, err)
+		}
+	}
+}
+
+func TestStandInEndsWithItsConnection(t *testing.T) {
+	needDescriptors(t)
+	t.Parallel()
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	r, _ := startRouting(t, path)
+	d, _ := openDirectory(t, path)
+	exchange(t, dialThrough(t, d, "member"), r.peer)
+	standIn := testwait.Receive(t, "the stand-in", r.standIns)
+	testwait.For(t, "the agent has let go", func() bool { return underlay.IsClosed(standIn) })
 }
 
 func TestAgentCopiesWhatItCannotPass(t *testing.T) {

@@ -43,11 +43,29 @@ func (c *call) dial(ctx context.Context) (any, error) {
 	header := http.Header{"Upgrade": {api.UpgradeBytes}, api.HeaderRemote: {conn.RemoteAddr().String()}}
 	if c.r.Header.Get("Upgrade") == api.UpgradeDescriptors && socket.CanPass(conn) {
 		header.Set("Upgrade", api.UpgradeDescriptors)
-		return nil, c.upgrade(ctx, header, func(control net.Conn) {
-			_ = socket.Pass(control, conn) // the caller sees the failure
-		})
+		return nil, c.upgrade(ctx, header, func(control net.Conn) { passDialed(router, control, conn) })
 	}
 	return nil, c.upgrade(ctx, header, func(control net.Conn) { underlay.Splice(control, conn, io.Copy) })
+}
+
+// passDialed passes conn, and returns when the caller hangs up or the node has lost the way of conn.
+func passDialed(router underlay.Router, control, conn net.Conn) {
+	node, ok := router.(underlay.Substituter)
+	if socket.Pass(control, conn) != nil || !ok { // the caller sees a failure
+		return
+	}
+	node.Substitute(conn, &passedConn{control.(*net.UnixConn)})
+	_ = conn.Close()
+	_, _ = io.Copy(io.Discard, control)
+}
+
+// passedConn stands for a connection of another process, which is at the other end of the embedded one.
+type passedConn struct{ *net.UnixConn }
+
+// Close tells that process to close its connection. Without the byte it would take the end for the agent's.
+func (p *passedConn) Close() error {
+	_, _ = p.Write([]byte{0}) // fails if it has gone
+	return p.UnixConn.Close()
 }
 
 // acceptFor passes the caller the connections that come to the gossip port for a port of the caller's, until it hangs up.
