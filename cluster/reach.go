@@ -19,6 +19,7 @@ import (
 //
 //	reach.go     whether this node is a leaf, and the change in both directions
 //	dialback.go  the check that decides it
+//	leafjoin.go  the join of a leaf
 //	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them, alias.go one at another address
 //	guests.go    a home admits and serves its leaves
 //	feed.go      a home tells its leaves the member list, and the members its leaves
@@ -247,15 +248,12 @@ func (n *Node) applyVerdict(ctx context.Context, addr netip.AddrPort, verdict *D
 	return err
 }
 
-// noteLodged follows a join as a leaf. The first one says so, and starts the checks that may make a member of it.
+// noteLodged follows the first member list of a leaf. It says so, and starts the checks that may make a member of it.
+// n.mu is held.
 func (n *Node) noteLodged() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	first := !n.homes.lodged && n.self.Leaf
-	n.homes.lodged = n.self.Leaf
-	trySend(n.homes.wake, struct{}{})
+	n.homes.lodged = true
 	switch {
-	case !first || n.settings.Leaf == LeafAlways:
+	case n.settings.Leaf == LeafAlways: // Start has said it
 	case n.settings.Observer:
 		n.log.Debug("this node is a leaf: " + n.reach.reason)
 	default:

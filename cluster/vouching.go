@@ -184,6 +184,9 @@ func (n *Node) takeListed(s *source, equal uint64) {
 		}
 	}
 	s.claimed, s.listed, n.homes.lastWord = nil, true, nil
+	if n.self.Leaf && !n.homes.lodged {
+		n.noteLodged()
+	}
 	n.homes.changed.Ring()
 	trySend(n.homes.wake, struct{}{})
 }
