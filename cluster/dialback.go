@@ -104,11 +104,19 @@ func (n *Node) CheckDialBack(ctx context.Context, member string, addr netip.Addr
 	return DialBack{Err: verdict.Cause, SeenAs: verdict.SeenAs}, nil
 }
 
-func (n *Node) dialBackPatience() time.Duration {
+// checkOwnAddress is checkDialBack for the address that this node has when the result comes.
+func (n *Node) checkOwnAddress(ctx context.Context, member netip.AddrPort) (*DialBackError, error) {
+	patience := quickDialBack
 	if n.whyNoLeaf() != nil {
-		return patientDialBack
+		patience = patientDialBack
 	}
-	return quickDialBack
+	for {
+		own := n.address()
+		verdict, err := n.checkDialBack(ctx, member, own, patience)
+		if own == n.address() || ctx.Err() != nil {
+			return verdict, err
+		}
+	}
 }
 
 // advertisesLoopbackTo reports whether the node at addr is on another host, and this node's address is of no use there.

@@ -125,7 +125,7 @@ func (n *Node) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
 	case n.settings.Observer:
 		return n.joinAsObserver(ctx, addr)
 	}
-	verdict, err := n.checkDialBack(ctx, addr, n.address(), n.dialBackPatience())
+	verdict, err := n.checkOwnAddress(ctx, addr)
 	if errors.Is(err, ErrHungUp) { // as an earlier release does
 		return n.joinUnchecked(ctx, addr)
 	}
@@ -179,7 +179,7 @@ func (n *Node) checkAtMember(ctx context.Context) error {
 		if !n.isUnchecked() {
 			break
 		}
-		if verdict, err := n.checkDialBack(ctx, addr, n.address(), n.dialBackPatience()); err == nil {
+		if verdict, err := n.checkOwnAddress(ctx, addr); err == nil {
 			return n.applyVerdict(ctx, addr, verdict)
 		}
 	}
@@ -330,7 +330,7 @@ func (n *Node) isDialableAgain() (home netip.AddrPort, ok bool) {
 	if !home.IsValid() || !judge.Alive() || slices.ContainsFunc(lodgings, func(l *lodging) bool { return l.name == judge.Name }) {
 		return home, home.IsValid()
 	}
-	verdict, err := n.checkDialBack(n.ctx, judge.Addr, n.address(), n.dialBackPatience())
+	verdict, err := n.checkOwnAddress(n.ctx, judge.Addr)
 	return home, err == nil && verdict.Cause == nil
 }
 

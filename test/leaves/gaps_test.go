@@ -215,3 +215,15 @@ func TestSlowLeafIsNotDead(t *testing.T) {
 		})
 	}
 }
+
+func TestMoveDuringTheJoinMakesNoLeaf(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.member("hub")
+		n := w.prepare("mover", false)
+		n.process.Move(w.newAddress(false)) // which it has not noticed when it asks for the dial back
+		must(t, n.Join(t.Context()))
+		if strings.Contains(n.log.String(), "is a leaf") {
+			t.Error("it has become a leaf")
+		}
+	})
+}
