@@ -34,7 +34,6 @@ var checkRate = pace.Rate{Every: recheckMin / 2, Burst: 16}
 
 // Why a dial back has failed.
 var (
-	errNoAnswer    = errors.New("no answer")
 	errPortRefused = errors.New("the connection is refused")
 	errOtherAnswer = errors.New("another program answers there")
 	errLoopback    = errors.New("only this host can reach that address")
@@ -155,7 +154,7 @@ func (n *Node) checkDialBack(ctx context.Context, member, own netip.AddrPort, pa
 	case checked.Outcome == wire.PortRefused:
 		verdict.Cause = errPortRefused
 	case checked.Outcome != wire.Connected:
-		verdict.Cause = errNoAnswer
+		verdict.Cause = mlnet.ErrNoAnswer
 	case !awaitArrival(ctx, arrived, check.Patience):
 		verdict.Cause = errOtherAnswer
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -40,15 +41,18 @@ var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 
 // homes is a leaf's side. Node.mu guards it.
 type homes struct {
-	lodgings []*lodging
-	tried    map[string]*trial // by the member's name
-	places   map[string]place  // where each home has last seen this leaf
-	lastWord map[string]bool   // the instances that were alive when the last home was lost
-	signer   []byte            // the certificate that the Stay is signed with
-	joining  int               // calls of lodgeAtSeed under way
-	lodged   bool              // a home has taken this node since it became a leaf
-	changed  await.Bell        // a lodging has begun, progressed or ended
-	wake     chan struct{}     // buffered: wakes keepHomes
+	lodgings    []*lodging
+	tried       map[string]*trial // by the member's name
+	places      map[string]place  // where each home has last seen this leaf
+	lastWord    map[string]bool   // the instances that were alive when the last home was lost
+	signer      []byte            // the certificate that the Stay is signed with
+	joining     int               // calls of lodgeAtSeed under way
+	round       int               // how often attempts have begun since homes are lacking
+	offline     bool              // no home answers, and an attempt at another member got no answer either
+	formersTurn time.Time         // until when only former homes are taken, after the network has come back
+	lodged      bool              // a home has taken this node since it became a leaf
+	changed     await.Bell        // a lodging has begun, progressed or ended
+	wake        chan struct{}     // buffered: wakes keepHomes
 }
 
 // trial holds the attempts to lodge at one member.
@@ -123,17 +127,13 @@ func (n *Node) seekHomes() {
 	var candidates []*roster.Record
 	var listed time.Time
 	var generation uint64
-	for round := 0; n.lacksHomes() && !n.stopping(); {
+	for n.lacksHomes() && !n.stopping() {
 		if now := n.generation.Load(); now != generation || time.Since(listed) > reloadInterval {
 			candidates, listed, generation = n.homeCandidates(), time.Now(), now
 		}
-		started, urgent := n.startAttempts(attempts, slices.Clone(candidates), round)
-		if started {
-			round++
-		}
-		pause := attemptRate.Every
-		if !urgent {
-			pause = n.beat()
+		pause := n.beat()
+		if urgent := n.startAttempts(attempts, slices.Clone(candidates)); urgent {
+			pause = attemptRate.Every
 		}
 		select {
 		case <-time.After(pause):
@@ -196,19 +196,23 @@ func (n *Node) missingHomes() (missing int, underWay bool) {
 
 // startAttempts dials as many candidates as homes are missing. It is not urgent to call it again if a home answers
 // and no member is worth an attempt.
-func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record, round int) (started, urgent bool) {
+func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record) (urgent bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	h, online := &n.homes, n.homes.isOnline()
 	maps.DeleteFunc(h.tried, func(name string, _ *trial) bool { return n.table.Current(name) == nil })
 	missing, underWay := n.missingHomes()
+	if online {
+		h.round = 0
+	}
 
 	// Without any home, the network is the likely cause. But both homes may have gone, so others get some rounds.
-	othersFirst := !online && isOthersRound(round)
+	othersFirst := h.round%3 == 2
 	former := n.table.Get(n.key).Stay.Homes
 	slices.SortStableFunc(candidates, func(a, b *roster.Record) int {
 		return compareBool(slices.Contains(former, a.Name) == othersFirst, slices.Contains(former, b.Name) == othersFirst)
 	})
+	started := false
 	for _, r := range candidates {
 		t := h.trialOf(r)
 		connected := slices.ContainsFunc(h.lodgings, func(l *lodging) bool { return l.name == r.Name && !l.conn.IsLate() })
@@ -216,23 +220,26 @@ func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record, r
 			continue
 		}
 		if !n.limiter.Allow("lodge", attemptRate) {
-			return started, true
+			return true
 		}
 		h.tried[r.Name], t.begun = t, time.Now()
 		if online { // so the next turn is another member's
 			t.next = time.Now().Add(2 * attemptGap)
 		}
-		n.spawn(func() { n.tryHome(ctx, r, t) })
+		n.spawn(func() { n.tryHome(ctx, r, t, online) })
 		missing, started = missing-1, true
 	}
+	if started {
+		h.round++
+	}
 	if started || underWay || !online {
-		return started, true
+		return true
 	}
 	for _, l := range h.lodgings {
 		l.makeshift = l.makeshift && missing <= 0 // no better member takes this leaf
 	}
 	n.updateStay(stayWithoutLost)
-	return false, false
+	return false
 }
 
 // trialOf returns the attempts at a member. Its earlier failures do not count once it has restarted, moved or come back.
@@ -245,9 +252,6 @@ func (h *homes) trialOf(r *roster.Record) *trial {
 	return t
 }
 
-// isOthersRound is true for the rounds 2, 4, 8 and 16, and then for every 16th.
-func isOthersRound(round int) bool { return round > 1 && (round&(round-1) == 0 || round%16 == 0) }
-
 // compareBool sorts false before true.
 func compareBool(a, b bool) int {
 	switch {
@@ -259,15 +263,24 @@ func compareBool(a, b bool) int {
 	return -1
 }
 
-// tryHome makes one attempt to lodge at r, and records its result in t.
-func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial) {
+// tryHome makes one attempt to lodge at r, and records its result in t. online says whether another home answers.
+func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial, online bool) {
 	dialing, cancel := mlnet.WithinTrips(ctx, attemptTime, exchangeTrips)
 	defer cancel()
-	connected := false
+	connected, isFormer := false, slices.Contains(n.record(n.key).Stay.Homes, r.Name)
 	_, err := n.lodge(dialing, n.dialAddr(r), func() {
 		mlnet.Prolong(dialing, n.untuned.TCPTimeout)
 		n.mu.Lock()
 		defer n.mu.Unlock()
+		h := &n.homes
+		if h.offline {
+			h.offline, h.round, h.formersTurn = false, 0, time.Now().Add(2*attemptGap)
+		}
+		if !isFormer && time.Now().Before(h.formersTurn) { // it has only shown that the network is back
+			t.begun = time.Time{}
+			cancel()
+			return
+		}
 		connected, t.begun = true, time.Time{}
 		t.greeting++
 	})
@@ -277,14 +290,17 @@ func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial) {
 	if connected {
 		t.greeting--
 	}
-	if err == nil || ctx.Err() != nil {
+	if err == nil || errors.Is(err, context.Canceled) {
 		t.next = time.Now().Add(attemptGap) // should the home hang up at once
 		return
 	}
 	answered := connected || sockerr.Refused(err)
-	online := n.homes.isOnline()
+	isOnline := n.homes.isOnline()
+	online = online && isOnline // else the silence may have been that of the network
 	if answered {
 		t.begun = time.Time{}
+	} else if !isOnline && !isFormer && errors.Is(err, mlnet.ErrNoAnswer) {
+		n.homes.offline = true
 	}
 	if answered || online {
 		pauses := await.Backoff{Min: attemptGap, Max: maxAttemptGap}

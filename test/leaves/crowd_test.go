@@ -52,12 +52,20 @@ func (c meteredConn) Write(b []byte) (int, error) {
 type crowdFigures struct {
 	idle, comeBack, homeKilled int64         // bytes for each leaf; idle in a second
 	tag, crash                 time.Duration // until all members know; the mean of some tags, while the leaves are away
+	rehomed                    int           // leaves that have returned to other homes, which is news for all
 	gossip                     int           // packets of the members in a minute, while the leaves are away
 	failed, back               time.Duration
 }
 
 func aliveAt(viewers []*node, want int) bool {
 	return !slices.ContainsFunc(viewers, func(n *node) bool { return n.Cluster.Stats().Alive != want })
+}
+
+func homesOf(leaves []*node) (homes []string) {
+	for _, leaf := range leaves {
+		homes = append(homes, fmt.Sprint(leaf.Cluster.Reach().Homes))
+	}
+	return homes
 }
 
 const tagRounds = 20
@@ -89,6 +97,7 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 		}
 		f.idle = perLeaf(func() { time.Sleep(10 * time.Second) }) / 10
 
+		homes := homesOf(leaves)
 		heal := w.net.Add(simnet.Fault{Hits: anyFar, Cut: true})
 		f.failed = w.until("the leaves have failed", func() bool { return aliveAt(members, memberCount) })
 		packets := w.net.Counts().Packets
@@ -112,6 +121,11 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 		})
 		if !aliveAt(w.nodes, len(w.nodes)) {
 			t.Error("some have failed again")
+		}
+		for i, now := range homesOf(leaves) {
+			if now != homes[i] {
+				f.rehomed++
+			}
 		}
 
 		f.homeKilled = perLeaf(func() {
@@ -144,6 +158,9 @@ func TestCrowdVanishesAndReturns(t *testing.T) {
 	}
 	if large.comeBack > small.comeBack*3/2 {
 		t.Errorf("the return costs each of %d leaves %d bytes, and each of %d leaves %d", few, small.comeBack, many, large.comeBack)
+	}
+	if large.rehomed > many/20 {
+		t.Errorf("%d leaves have changed their homes", large.rehomed)
 	}
 	if large.gossip > none.gossip*6/5 || large.tag > none.tag+time.Second {
 		t.Errorf("without leaves the members have %+v", none)

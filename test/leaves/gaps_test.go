@@ -227,3 +227,18 @@ func TestMoveDuringTheJoinMakesNoLeaf(t *testing.T) {
 		}
 	})
 }
+
+func TestHomesGoWhileTheLeafIsAway(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(5)
+		leaf := w.leaf("a")
+		w.settle()
+		homes, heal := leaf.Cluster.Reach().Homes, w.cut(leaf)
+		for _, home := range homes {
+			w.cut(w.named(home))
+		}
+		time.Sleep(time.Minute)
+		heal()
+		w.within(8*time.Second, "two other homes", func() bool { return len(leaf.Cluster.Reach().Homes) == 2 })
+	})
+}

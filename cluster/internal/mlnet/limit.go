@@ -2,6 +2,7 @@ package mlnet
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -20,6 +21,9 @@ type timeLimit struct {
 
 type limitKey struct{}
 
+// ErrNoAnswer is in the cause of such a context when its time is up.
+var ErrNoAnswer = errors.New("no answer")
+
 // WithinTrips returns a context that ends after limit, or after so many round trips of a stream that it has
 // dialed, whichever is later. Its cause says so.
 func WithinTrips(ctx context.Context, limit time.Duration, trips int) (context.Context, context.CancelFunc) {
@@ -28,7 +32,7 @@ func WithinTrips(ctx context.Context, limit time.Duration, trips int) (context.C
 	l.timer = time.AfterFunc(limit, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		cancel(fmt.Errorf("no answer within %v", l.limit.Round(100*time.Millisecond)))
+		cancel(fmt.Errorf("%w within %v", ErrNoAnswer, l.limit.Round(100*time.Millisecond)))
 	})
 	return context.WithValue(ctx, limitKey{}, l), func() {
 		l.timer.Stop()
