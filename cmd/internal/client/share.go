@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // shareTime is how long Share waits for the agent. Until that has answered, it copies the bytes of connections.
@@ -20,10 +21,10 @@ const shareTime = time.Second
 // Share makes the offers at ln's port reachable through the agent's gossip port. Where the system can, the agent
 // passes those connections to the result. Otherwise it connects to ln and copies their bytes.
 func (r router) Share(ln net.Listener) net.Listener {
-	l := &sharedListener{Listener: ln, d: r.d, port: strconv.Itoa(ln.Addr().(*net.TCPAddr).Port), accepted: make(chan accepted)}
+	l := &sharedListener{d: r.d, port: strconv.Itoa(ln.Addr().(*net.TCPAddr).Port)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
+	l.Shared = underlay.Share(ln, l.stop)
 	r.d.shared.Store(l.port, l)
-	l.running.Go(l.acceptOwn)
 	if socket.PassesDescriptors {
 		answered := make(chan struct{})
 		l.running.Go(func() { l.acceptPassed(sync.OnceFunc(func() { close(answered) })) })
@@ -43,26 +44,13 @@ func (d *Directory) isShared(endpoint string) bool {
 
 // sharedListener accepts the connections of its own port, and those that the agent passes.
 type sharedListener struct {
-	net.Listener
-	d        *Directory
-	port     string
-	accepted chan accepted
+	*underlay.Shared
+	d    *Directory
+	port string
 
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-}
-
-type accepted struct {
-	conn net.Conn
-	err  error
-}
-
-// acceptOwn passes errors on too. The caller of Accept pauses after one, and thereby this loop.
-func (l *sharedListener) acceptOwn() {
-	for l.ctx.Err() == nil {
-		l.give(l.Listener.Accept())
-	}
 }
 
 // acceptPassed takes connections from the agent, across its restarts. It returns at Close, or if the agent passes none.
@@ -82,35 +70,14 @@ func (l *sharedListener) acceptPassed(answered func()) {
 			if err != nil {
 				return !errors.Is(err, socket.ErrNoDescriptor), nil
 			}
-			l.give(conn, nil)
+			l.Give(conn, nil)
 		}
 	})
 }
 
-// give waits for Accept or Close.
-func (l *sharedListener) give(conn net.Conn, err error) {
-	select {
-	case l.accepted <- accepted{conn, err}:
-	case <-l.ctx.Done():
-		if err == nil {
-			_ = conn.Close()
-		}
-	}
-}
-
-func (l *sharedListener) Accept() (net.Conn, error) {
-	select {
-	case a := <-l.accepted:
-		return a.conn, a.err
-	case <-l.ctx.Done():
-		return nil, net.ErrClosed
-	}
-}
-
-func (l *sharedListener) Close() error {
+// stop is the part of Close that ends the sharing.
+func (l *sharedListener) stop() {
 	l.d.shared.CompareAndDelete(l.port, l)
 	l.cancel()
-	err := l.Listener.Close()
 	l.running.Wait()
-	return err
 }

@@ -1,0 +1,76 @@
+package underlay
+
+import (
+	"errors"
+	"net"
+	"sync"
+)
+
+// Shared is a listener that accepts the connections of its own port, and those that it is given.
+type Shared struct {
+	net.Listener
+	accepted  chan accepted
+	closed    chan struct{}
+	end       func()
+	accepting sync.WaitGroup
+}
+
+type accepted struct {
+	conn net.Conn
+	err  error
+}
+
+// Share takes over ln. The first Close calls onClose, before it closes ln.
+func Share(ln net.Listener, onClose func()) *Shared {
+	l := &Shared{Listener: ln, accepted: make(chan accepted), closed: make(chan struct{})}
+	l.end = sync.OnceFunc(func() {
+		close(l.closed)
+		onClose()
+	})
+	l.accepting.Go(l.acceptOwn)
+	return l
+}
+
+// acceptOwn passes errors on too. The caller of Accept pauses after one, and thereby this loop.
+func (l *Shared) acceptOwn() {
+	for {
+		conn, err := l.Listener.Accept()
+		if !l.pass(accepted{conn, err}, nil) || errors.Is(err, net.ErrClosed) {
+			return
+		}
+	}
+}
+
+// Give waits until conn is accepted. It closes conn if l or stop is closed first.
+func (l *Shared) Give(conn net.Conn, stop <-chan struct{}) { l.pass(accepted{conn: conn}, stop) }
+
+func (l *Shared) pass(a accepted, stop <-chan struct{}) bool {
+	select {
+	case l.accepted <- a:
+		return true
+	case <-l.closed:
+	case <-stop:
+	}
+	if a.err == nil {
+		_ = a.conn.Close()
+	}
+	return false
+}
+
+// Accept returns the next connection of either origin.
+func (l *Shared) Accept() (net.Conn, error) {
+	select {
+	case a := <-l.accepted:
+		return a.conn, a.err
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+// Close closes the port.
+func (l *Shared) Close() error {
+	l.end()
+	err := l.Listener.Close()
+	l.accepting.Wait()
+	return err
+}
