@@ -96,12 +96,12 @@ func (n *Node) moveTo(ip netip.Addr) bool {
 	return true
 }
 
-// startCheckAfterMove has members dial back until that has worked, or this node has become a leaf.
+// startCheckAfterMove has members dial back until that has worked, or a home has taken this node as a leaf.
 func (n *Node) startCheckAfterMove() (stop func()) {
 	ctx, stop := context.WithCancel(n.ctx)
 	n.spawn(func() {
 		pauses := await.Backoff{Min: time.Second, Max: recheckMax}
-		for n.isUnchecked() && !n.settings.Observer {
+		for !n.isReachable() && !n.settings.Observer {
 			if err := n.checkAtMember(ctx); err != nil && ctx.Err() == nil {
 				n.log.Warn("this node receives nothing at its new address; retrying", "err", err)
 			}
@@ -111,6 +111,14 @@ func (n *Node) startCheckAfterMove() (stop func()) {
 		}
 	})
 	return stop
+}
+
+// isReachable reports whether a member has dialed back, or a home has taken this node. A leaf that none has taken
+// yet may become a member again.
+func (n *Node) isReachable() bool {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.reach.dialable || n.homes.lodged
 }
 
 // noteMove closes this node's connections, which all come from an address that it has lost. n.mu is held.

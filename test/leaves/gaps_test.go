@@ -242,3 +242,17 @@ func TestHomesGoWhileTheLeafIsAway(t *testing.T) {
 		w.within(8*time.Second, "two other homes", func() bool { return len(leaf.Cluster.Reach().Homes) == 2 })
 	})
 }
+
+// The second move cuts off the search for a first home.
+func TestMemberMovesTwiceBehindNAT(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)
+		laptop := w.member("laptop")
+		w.settle()
+		w.net.Firewall(laptop.first, nil)
+		laptop.process.Move(w.newAddress(true))
+		w.until("it is a leaf", func() bool { return laptop.Cluster.Reach().Leaf })
+		laptop.process.Move(w.newAddress(true))
+		w.within(10*time.Second, "it has homes", func() bool { return len(laptop.Cluster.Reach().Homes) == 2 })
+	})
+}
