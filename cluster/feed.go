@@ -146,6 +146,9 @@ func (n *Node) tellGuests(previous, r *roster.Record) {
 	if before == now {
 		return
 	}
+	if previous != nil && previous.Forgotten { // a leaf that has come since lacks the record
+		before.stamp = 0
+	}
 	for key, f := range n.guests.byKey {
 		if believed, isHeld := f.held[r.Key]; isHeld && before.stamp != now.stamp {
 			f.pending[r.Key] = believed

@@ -256,3 +256,21 @@ func TestMemberMovesTwiceBehindNAT(t *testing.T) {
 		w.within(10*time.Second, "it has homes", func() bool { return len(laptop.Cluster.Reach().Homes) == 2 })
 	})
 }
+
+// Homes do not feed a new leaf what they have forgotten.
+func TestForgottenNodeReturnsToNewLeaves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hubs, sleeper := w.members(2), w.leaf("sleeper")
+		w.settle()
+		heal := w.cut(sleeper)
+		w.until("it has failed", func() bool { return list(hubs, []*node{sleeper}, cluster.Failed) })
+		for _, hub := range hubs {
+			_, err := hub.Cluster.Forget("sleeper")
+			must(t, err)
+		}
+		w.leaf("newcomer")
+		time.Sleep(5 * time.Second)
+		heal()
+		w.within(10*time.Second, "all list all", func() bool { return list(w.nodes, w.nodes, cluster.Alive) })
+	})
+}
