@@ -327,7 +327,7 @@ func (n *Node) isDialableAgain() (home netip.AddrPort, ok bool) {
 		}
 		home = l.addr
 	}
-	if !home.IsValid() || !judge.Alive() || slices.ContainsFunc(lodgings, func(l *lodging) bool { return l.name == judge.Name }) {
+	if !home.IsValid() || !judge.Alive() || judge.Leaf || slices.ContainsFunc(lodgings, func(l *lodging) bool { return l.name == judge.Name }) {
 		return home, home.IsValid()
 	}
 	verdict, err := n.checkOwnAddress(n.ctx, judge.Addr)

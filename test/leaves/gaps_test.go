@@ -274,3 +274,16 @@ func TestForgottenNodeReturnsToNewLeaves(t *testing.T) {
 		w.within(10*time.Second, "all list all", func() bool { return list(w.nodes, w.nodes, cluster.Alive) })
 	})
 }
+
+func TestLeafBecomesAMemberThoughItsSeedIsALeafNow(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		seed := w.member("seed", noHome)
+		w.members(2)
+		a := w.leaf("a")
+		w.net.Firewall(seed.first, nil)
+		seed.process.Move(w.newAddress(true))
+		w.until("the seed is a leaf", func() bool { return a.Cluster.IsLeaf("seed") })
+		a.open()
+		w.until("a is a member", func() bool { return !a.Cluster.Reach().Leaf })
+	})
+}
