@@ -15,9 +15,8 @@ import (
 
 // lodgeAtSeed is a leaf's state exchange. It returns when the leaf has the member list.
 func (n *Node) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
-	candidates := n.homeCandidates()
-	if n.hasBeenLodged() && slices.ContainsFunc(candidates, func(r *roster.Record) bool { return n.dialAddr(r) == seed }) {
-		return n.awaitList(ctx, nil) // keepHomes dials it, when its turn has come
+	if n.hasBeenLodged() && len(n.candidatesAt(seed)) > 0 {
+		return n.awaitKnownSeed(ctx, seed)
 	}
 	n.mu.Lock()
 	n.homes.joining++
@@ -40,6 +39,21 @@ func (n *Node) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 		n.spawn(func() { n.checkAlias(l) })
 	}
 	return err
+}
+
+func (n *Node) candidatesAt(addr netip.AddrPort) []*roster.Record {
+	return slices.DeleteFunc(n.homeCandidates(), func(r *roster.Record) bool { return n.dialAddr(r) != addr })
+}
+
+// awaitKnownSeed is the join at a seed that is listed. keepHomes dials it, when its turn has come.
+func (n *Node) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
+	if err := n.awaitList(ctx, nil); err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(n.candidatesAt(seed), (*roster.Record).Alive) {
+		return errors.New("this leaf's homes do not list it as alive")
+	}
+	return nil
 }
 
 // endLodgeAtSeed makes a member again of a node that no seed has taken as a leaf. Its next join begins with a check.

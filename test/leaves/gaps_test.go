@@ -287,3 +287,16 @@ func TestLeafBecomesAMemberThoughItsSeedIsALeafNow(t *testing.T) {
 		w.until("a is a member", func() bool { return !a.Cluster.Reach().Leaf })
 	})
 }
+
+func TestLeafDoesNotRejoinADeadSeed(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		before := len(s.a.log.String())
+		s.home.process.Kill()
+		_ = s.home.Close()
+		time.Sleep(11 * time.Minute)
+		if count := strings.Count(s.a.log.String()[before:], "rejoined"); count > 0 {
+			t.Errorf("the leaf says %d times that it has rejoined", count)
+		}
+	})
+}
