@@ -124,9 +124,11 @@ func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, b
 
 // logEvent logs the event of a peer. The lines are limited by name, since a node can restart as often as it likes.
 func (n *Node) logEvent(kind EventType, r *roster.Record) {
-	line := func(level slog.Level, msg string) {
-		n.memberLog.Line(r.Name, level, msg, "peer", r.Name, "addr", r.Addr.String())
+	attrs := []any{"peer", r.Name, "addr", r.Addr.String()}
+	if r.Leaf { // which explains an address such as 127.0.0.1
+		attrs = append(attrs, "leaf", true)
 	}
+	line := func(level slog.Level, msg string) { n.memberLog.Line(r.Name, level, msg, attrs...) }
 	switch {
 	case r.Key == n.key:
 	case kind == EventJoined:
@@ -139,6 +141,6 @@ func (n *Node) logEvent(kind EventType, r *roster.Record) {
 	case kind == EventFailed:
 		line(slog.LevelWarn, "member failed")
 	case kind == EventUpdated:
-		n.log.Debug("member updated", "peer", r.Name, "addr", r.Addr.String())
+		n.log.Debug("member updated", attrs...)
 	}
 }

@@ -378,3 +378,10 @@ func TestLeafAsSeedNamesMembers(t *testing.T) {
 		}
 	})
 }
+
+func TestLogsSayWhichMemberIsALeaf(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hub, a := w.member("hub"), w.leaf("a")
+		w.until("the hub says so", func() bool { return strings.Contains(hub.log.String(), "peer=a addr="+a.Addr()+" leaf=true") })
+	})
+}
