@@ -157,6 +157,7 @@ type LookupError struct {
 	Since     time.Time // ErrLeft, ErrFailed, ErrUnproven: since when, by the local clock
 	Instance  uint64    // ErrLeft, ErrFailed, ErrUnproven, ErrNoService: the instance of the node that this is about
 	Refusal   Refusal   // ErrFailed: peers reject this node's certificate, which is the likely cause
+	NoHome    bool      // ErrFailed: this node is a leaf without a home, and so lists all others as failed
 	Similar   []string  // ErrUnknownNode, ErrEmptyGroup: live nodes and groups with a similar name, the nearest first
 	Elsewhere string    // ErrNoService: where the node offers it, if Config.Endpoints does not allow that
 	Offers    []string  // ErrNoService: what the node is known to offer instead, sorted, at most 16 of it
@@ -184,6 +185,8 @@ func (e *LookupError) Reason() string {
 		reason := fmt.Sprintf("%v (%v ago, at %s)", e.Err, ago, e.Since.Format(time.TimeOnly))
 		if e.Refusal.Node != "" {
 			reason += fmt.Sprintf(", and %s %s", e.Refusal.Node, e.Refusal.Reason)
+		} else if e.NoHome {
+			reason += ", or seems so because " + errNoHome.Error()
 		}
 		return reason
 	case len(e.Similar) > 0:

@@ -74,6 +74,7 @@ func (n *Node) lookupError(node string, services ...string) error {
 			e.Err = ErrLeft
 		} else if r.CertificateErr == nil && (why.Node == node || n.table.Live-n.table.Observers <= 1) {
 			e.Refusal = why // while other members answer, it may simply have crashed
+			e.NoHome = n.self.Leaf && len(n.homes.lodgings) == 0
 		}
 		return e
 	}

@@ -300,3 +300,14 @@ func TestLeafDoesNotRejoinADeadSeed(t *testing.T) {
 		}
 	})
 }
+
+func TestLeafWithoutAHomeBlamesNoPeer(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hub, a := w.member("hub"), w.leaf("a")
+		w.cut(a)
+		w.until("it is alone", func() bool { return list([]*node{a}, []*node{hub}, cluster.Failed) })
+		if err := a.Mail.Send(t.Context(), "hub", "", nil); err == nil || !strings.Contains(err.Error(), "has no home") {
+			t.Errorf("got %v", err)
+		}
+	})
+}

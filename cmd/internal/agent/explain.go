@@ -83,6 +83,9 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		return api.CodeNodeLeft, "it left the cluster" + ago(err), api.Advise("start it again, or wait for it with %s", api.OptionWait)
 	case refusal(err).Node != "":
 		return api.CodeRefused, unanswered(refusal(err)), api.Advise("%s", refusal(err).Remedy)
+	case lacksHome(err):
+		next = api.Advise("check this machine's network and the members, or wait for a home with %s", api.OptionWait)
+		return api.CodeNodeFailed, "this node is a leaf that reaches no home, so it lists all others as failed", next
 	case errors.Is(err, cluster.ErrFailed):
 		return api.CodeNodeFailed, "it has failed" + ago(err), api.Advise("look at its machine and its log, or wait for it with %s", api.OptionWait)
 	case errors.Is(err, cluster.ErrUnproven):
@@ -208,6 +211,12 @@ func refusal(err error) cluster.Refusal {
 		return lookup.Refusal
 	}
 	return cluster.Refusal{}
+}
+
+// lacksHome reports whether a node is listed as failed by a leaf that has no home.
+func lacksHome(err error) bool {
+	lookup, ok := errors.AsType[*cluster.LookupError](err)
+	return ok && lookup.NoHome
 }
 
 // unanswered says why a node seems to have failed while others refuse this one.
