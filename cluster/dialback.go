@@ -52,6 +52,9 @@ type DialBackError struct {
 
 func (e *DialBackError) Error() string {
 	advice := "open that TCP port and advertise the address that leads to it"
+	if e.Cause == errLoopback {
+		advice = "give it an address of this host to bind or to advertise"
+	}
 	if e.NoLeaf == ErrLeafNeedsIdentity {
 		advice += ", or " + adviceIdentity
 	}

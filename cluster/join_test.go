@@ -84,7 +84,8 @@ func TestJoinErrors(t *testing.T) {
 		{"unknown host", n, []string{"nowhere.example"}, nil, "no such host"},
 		{"itself", n, []string{n.Addr()}, ErrSelf, "is this node itself"},
 		{"itself by wildcard", wild, []string{"127.0.0.77:" + wildPort}, ErrSelf, "is this node itself"},
-		{"from loopback outwards", n, []string{"192.0.2.1:7946"}, ErrUnreachableFrom, "advertises " + n.Addr()},
+		{"from loopback outwards", n, []string{"192.0.2.1:7946"}, ErrUnreachableFrom, "at " + n.Addr()},
+		{"from loopback as no leaf", n, []string{"192.0.2.1:7946"}, ErrLeafNeedsIdentity, "to bind or to advertise, or give the node an identity"},
 		{"no gossip", n, []string{greeter.Addr().String()}, nil, "not as a node"},
 		{"none", n, nil, nil, "no seeds"},
 	} {

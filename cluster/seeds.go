@@ -97,7 +97,7 @@ func (n *Node) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error
 		case n.isSelf(addr):
 			err = ErrSelf
 		case n.advertisesLoopbackTo(addr) && n.whyNoLeaf() != nil:
-			err = fmt.Errorf("%w, which advertises %s; give it an address of this host to bind or to advertise", ErrUnreachableFrom, n.Addr())
+			err = &DialBackError{Addr: n.address(), Cause: errLoopback, NoLeaf: n.whyNoLeaf()}
 		default:
 			usable = append(usable, addr)
 		}
