@@ -172,6 +172,9 @@ func Start(cfg Config) (*Node, error) {
 		n.spawn(n.watchIdentity)
 		n.spawn(n.keepHomes)
 	}
+	if !s.Observer {
+		n.spawn(n.watchInbound)
+	}
 	if guess != "" {
 		n.spawn(n.watchAddress)
 	}

@@ -18,7 +18,7 @@ import (
 // a crowd of absent leaves would use up. It keeps a tether to two homes instead. These files have the parts:
 //
 //	reach.go     whether this node is a leaf, and the change in both directions
-//	dialback.go  the check that decides it
+//	dialback.go  the check that decides it; deaf.go repeats it for a member that nobody dials
 //	leafjoin.go  the join of a leaf
 //	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them, alias.go one at another address
 //	guests.go    a home admits and serves its leaves

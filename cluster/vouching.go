@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -71,6 +72,9 @@ func (n *Node) handleNoteFromHome(s *source, kind byte, body []byte) error {
 	return nil
 }
 
+// listAgainRate limits the new tethers for a missing record, which this node may also have rejected.
+var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
+
 // takeEntry verifies and applies a home's word about one instance.
 func (n *Node) takeEntry(s *source, entry wire.Entry) {
 	r, stay, err := n.verifyEntry(entry)
@@ -85,7 +89,11 @@ func (n *Node) takeEntry(s *source, entry wire.Entry) {
 	}
 	delete(s.claimed, entry.Key)
 	delete(s.vouches, entry.Key)
-	if r = cmp.Or(r, n.table.Get(entry.Key)); r == nil || !n.isVouchedFor(r) {
+	r = cmp.Or(r, n.table.Get(entry.Key))
+	if r == nil && entry.Alive && n.limiter.Allow("list again "+s.name, listAgainRate) {
+		s.conn.Close() // this node has forgotten the record sooner than the home; the next tether compares the lists
+	}
+	if r == nil || !n.isVouchedFor(r) {
 		return
 	}
 	n.noteOwnName(r)

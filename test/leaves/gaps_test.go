@@ -1,6 +1,7 @@
 package leaves
 
 import (
+	"context"
 	"net/netip"
 	"slices"
 	"strings"
@@ -307,6 +308,30 @@ func TestLeafWithoutAHomeBlamesNoPeer(t *testing.T) {
 		w.cut(a)
 		w.until("it is alone", func() bool { return list([]*node{a}, []*node{hub}, cluster.Failed) })
 		if err := a.Mail.Send(t.Context(), "hub", "", nil); err == nil || !strings.Contains(err.Error(), "has no home") {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
+func TestMemberBehindANewFirewallBecomesALeaf(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		w.net.Firewall(s.member.process.Addr(), nil)
+		w.within(125*time.Second, "it is a leaf", func() bool { return s.a.Cluster.IsLeaf("server") })
+		w.settle()
+		must(t, s.home.Mail.Send(t.Context(), "server", "", nil))
+		must(t, s.a.Mail.Send(t.Context(), "server", "", nil))
+	})
+}
+
+func TestErrorSaysThatALeafHasNotCalledBack(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		w.cut(s.a)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		err := s.member.Mail.Send(ctx, "a", "", nil)
+		if err == nil || !strings.Contains(err.Error(), "has not called back") || !strings.Contains(err.Error(), "NOT DELIVERED") {
 			t.Errorf("got %v", err)
 		}
 	})

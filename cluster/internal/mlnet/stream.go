@@ -81,6 +81,7 @@ func (s *Slots) Used() int {
 
 // serve hands an authenticated stream to memberlist or to OnTether, or answers its request for certificates.
 func (t *Transport) serve(s *stream) {
+	t.Admitted.Add(1)
 	slot, release := context.WithCancel(s.ctx)
 	if !t.Streams.Acquire(slot, s.RemoteAddr(), 1) {
 		t.OnReject(s.RemoteAddr(), errStreams)

@@ -67,6 +67,8 @@ type Transport struct {
 	Leaf   atomic.Bool // while set, memberlist neither sends nor receives by itself
 	Late   atomic.Bool // while set, most probes are skipped
 
+	Admitted atomic.Uint64 // inbound streams that have passed the handshake
+
 	Handshakes Slots // inbound, not yet authenticated
 	Streams    Slots // inbound, authenticated
 	Memory     Slots // bytes that large streams have announced

@@ -58,7 +58,7 @@ var checks = []check{
 	{"mtu", "Full packets get through", smallMTUs, hasLinks},
 	{"long_link", "No round trip is over 400 ms", longLinks, hasLinks},
 	{"no_report", "No report is missing without a known cause", missingReports, nil},
-	{"leaf", "No node is a leaf", describeLeaves, nil},
+	{"leaf", "No node is a leaf", describeLeaves, mayDescribeLeaves},
 	{"revocation", "No reported revocation lists differ", differingRevocations, hasCertificates},
 	{"protection", "No node reports a protection that cannot work", idleProtections, nil},
 	{"policy", "No policy rejects messages", policyRejections, hasCertificates},

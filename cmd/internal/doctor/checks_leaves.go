@@ -125,6 +125,18 @@ func (e *evidence) failedLeaves(leaves []*node) Finding {
 // fewLeaves is how many leaves with one obstacle get a row each.
 const fewLeaves = 3
 
+// mayDescribeLeaves is false if all leaves have findings of other checks. No note is due then, and a pass would be untrue.
+func mayDescribeLeaves(e *evidence) bool {
+	explained := false
+	for n := range e.reporters {
+		if n.reportsLeaf() && !e.explained[n.Name] {
+			return true
+		}
+		explained = explained || n.reportsLeaf()
+	}
+	return !explained
+}
+
 // describeLeaves notes why each leaf is one, and what would make it a member.
 func describeLeaves(e *evidence) (found []Finding) {
 	alike := make(map[string][]*node)

@@ -216,6 +216,9 @@ func (l *Link) dialDirect(ctx context.Context, forUse bool, overdue func()) dial
 // noteFailure records a failed attempt. A final one, with no relay left to wait for, wakes the users.
 func (l *Link) noteFailure(err, relayErr error, final bool) {
 	p, n := l.pool, l.peer
+	if err == errNoConnection && p.isLeaf(n.name) {
+		err = fmt.Errorf("%w: the node is a leaf, which is not dialed there, and has not called back yet; its link may be slow or cut", err)
+	}
 	if relayErr != nil {
 		err = fmt.Errorf("%w; %v", err, relayErr) // a relay's claim must not decide about retries
 	}
