@@ -53,7 +53,15 @@ func toldOf(r *roster.Record) told {
 	return told{r.Stamp, r.Alive(), strings.Join(r.Stay.Homes, " ")}
 }
 
-func bucketOf(r *roster.Record) int { return int(r.Instance % wire.Buckets) }
+// bucketOf keeps members and leaves apart. A bucket that differs is sent whole, and every returning leaf has missed the
+// same changes of members.
+func bucketOf(r *roster.Record) int {
+	bucket := int(r.Instance % (wire.Buckets / 2))
+	if r.Leaf {
+		return wire.Buckets/2 + bucket
+	}
+	return bucket
+}
 
 // isFed reports whether a record is part of the member list that a home and the leaf key compare.
 func isFed(r *roster.Record, key string) bool { return !r.Observer && !r.Forgotten && r.Key != key }

@@ -242,7 +242,8 @@ func ParseStay(b []byte) (Stay, error) {
 	return result(r, Stay{Number: r.number(8), Moves: uint32(r.number(4)), Homes: r.homes(), Seal: r.sized(2)})
 }
 
-// Buckets is into how many parts a Follow divides the member list.
+// Buckets is into how many parts a Follow divides the member list. An instance is in the one of its number
+// modulo half of them; a leaf in the upper half.
 const Buckets = 64
 
 // Sum describes the instances of one bucket, whether they are alive or failed.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/outbox"
@@ -41,6 +42,13 @@ func far(roundTrip time.Duration) func(*site) {
 }
 
 // withLeaf starts two members and the leaf node3.
+// withHiddenMember puts node3 behind a firewall. It may not become a leaf, which would mend that.
+func withHiddenMember(s *site) {
+	s.up(3, s.secured, on(3, func(c *parley.Config) { c.Cluster.Leaf = cluster.LeafNever }))
+	s.hide(3)
+	time.Sleep(time.Minute)
+}
+
 func withLeaf(s *site) {
 	s.up(2, s.secured)
 	s.hide(3)
@@ -120,9 +128,9 @@ var faults = []struct {
 	{"leaf without a home", 3, func(s *site) { withLeaf(s); s.cut(3) }, `FAIL leaf_homes The leaf node3 has no home`},
 	{"earlier release beside a leaf", 0, func(s *site) { withLeaf(s); s.earlier = "node2" },
 		`FAIL leaf_upgrade node2 runs an earlier release, which does not know leaves .* node3`},
-	{"member behind a firewall", 0, func(s *site) { s.up(3, s.secured); s.hide(3); time.Sleep(time.Minute) },
+	{"member behind a firewall", 0, withHiddenMember,
 		`FAIL node_failed node3 cannot be dialed .* parley doctor --agent node3`},
-	{"member behind a firewall, from inside", 3, func(s *site) { s.up(3, s.secured); s.hide(3); time.Sleep(time.Minute) },
+	{"member behind a firewall, from inside", 3, withHiddenMember,
 		`FAIL unreachable node3 cannot be dialed: a firewall blocks its port . node1 and node2 could not dial`},
 	{"just killed", 0, func(s *site) { s.up(5); s.kill(4) }, `FAIL node_failed node4 has failed .* the process has ended`},
 	{"killed, seen by a temporary node", 6, func(s *site) {
