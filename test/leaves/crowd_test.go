@@ -145,7 +145,7 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 	return f
 }
 
-// PARLEY_TEST_LEAVES sets the size of the large crowd. A thousand take about 10 GB and a quarter of an hour, since
+// PARLEY_TEST_LEAVES sets the size of the large crowd. A thousand take about 15 GB and twenty minutes, since
 // each of them verifies every other's certificate.
 func TestCrowdVanishesAndReturns(t *testing.T) {
 	members, few, many := testwait.Size(4, 10), testwait.Size(20, 30), testwait.Size(40, 150)
