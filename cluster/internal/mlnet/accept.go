@@ -16,7 +16,7 @@ import (
 // While all slots for handshakes are taken, a connection still gets a moment to show a preamble. Otherwise a crowd
 // that joins, or of mute strangers, would keep every mailbox from connecting.
 const (
-	maxSurplus  = 1024
+	maxSurplus  = 256
 	surplusTime = 250 * time.Millisecond
 )
 
