@@ -157,7 +157,7 @@ type LookupError struct {
 	Since     time.Time // ErrLeft, ErrFailed, ErrUnproven: since when, by the local clock
 	Instance  uint64    // ErrLeft, ErrFailed, ErrUnproven, ErrNoService: the instance of the node that this is about
 	Refusal   Refusal   // ErrFailed: peers reject this node's certificate, which is the likely cause
-	NoHome    bool      // ErrFailed: this node is a leaf without a home, and so lists all others as failed
+	NoHome    bool      // ErrFailed, ErrEmptyGroup: this node is a leaf without a home, and so lists all others as failed
 	Similar   []string  // ErrUnknownNode, ErrEmptyGroup: live nodes and groups with a similar name, the nearest first
 	Elsewhere string    // ErrNoService: where the node offers it, if Config.Endpoints does not allow that
 	Offers    []string  // ErrNoService: what the node is known to offer instead, sorted, at most 16 of it
@@ -189,6 +189,8 @@ func (e *LookupError) Reason() string {
 			reason += ", or seems so because " + errNoHome.Error()
 		}
 		return reason
+	case e.NoHome:
+		return fmt.Sprintf("%v, or seems so because %v", e.Err, errNoHome)
 	case len(e.Similar) > 0:
 		return fmt.Sprintf("%v (did you mean %s?)", e.Err, strings.Join(e.Similar, " or "))
 	case e.Elsewhere != "":

@@ -133,11 +133,19 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	case missing != nil && (len(names) == 0 || time.Now().Before(due)):
 		return names, missing
 	case len(claiming) == 0:
-		return nil, &LookupError{Node: group, Similar: n.similarTargets(group), Err: ErrEmptyGroup}
+		return nil, n.emptyGroupError(group)
 	case len(names) == 0:
 		return nil, &LookupError{Node: group, Err: fmt.Errorf("%w: this node's policy does not let %s enter it", ErrEmptyGroup, claiming[0].Name)}
 	}
 	return names, nil
+}
+
+// emptyGroupError says why no live node claims group.
+func (n *Node) emptyGroupError(group string) error {
+	n.mu.RLock()
+	noHome := n.lacksHome()
+	n.mu.RUnlock()
+	return &LookupError{Node: group, Similar: n.similarTargets(group), NoHome: noHome, Err: ErrEmptyGroup}
 }
 
 // similarTargets returns the groups, tags and nodes that a typist could have meant by group.

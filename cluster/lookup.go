@@ -62,6 +62,9 @@ func (n *Node) withSuggestions(err error) error {
 	return e
 }
 
+// lacksHome reports whether this node is a leaf that hears of no other node. n.mu is held.
+func (n *Node) lacksHome() bool { return n.self.Leaf && len(n.homes.lodgings) == 0 }
+
 // lookupError returns nil if node is alive and offers all the services, else the reason. n.mu is held.
 func (n *Node) lookupError(node string, services ...string) error {
 	r := n.find(node)
@@ -74,7 +77,7 @@ func (n *Node) lookupError(node string, services ...string) error {
 			e.Err = ErrLeft
 		} else if r.CertificateErr == nil && (why.Node == node || n.table.Live-n.table.Observers <= 1) {
 			e.Refusal = why // while other members answer, it may simply have crashed
-			e.NoHome = n.self.Leaf && len(n.homes.lodgings) == 0
+			e.NoHome = n.lacksHome()
 		}
 		return e
 	}

@@ -307,8 +307,10 @@ func TestLeafWithoutAHomeBlamesNoPeer(t *testing.T) {
 		hub, a := w.member("hub"), w.leaf("a")
 		w.cut(a)
 		w.until("it is alone", func() bool { return list([]*node{a}, []*node{hub}, cluster.Failed) })
-		if err := a.Mail.Send(t.Context(), "hub", "", nil); err == nil || !strings.Contains(err.Error(), "has no home") {
-			t.Errorf("got %v", err)
+		for _, target := range []string{"hub", "@workers"} {
+			if err := a.Mail.Send(t.Context(), target, "", nil); err == nil || !strings.Contains(err.Error(), "has no home") {
+				t.Errorf("%s: got %v", target, err)
+			}
 		}
 	})
 }

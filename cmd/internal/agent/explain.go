@@ -85,7 +85,7 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		return api.CodeRefused, unanswered(refusal(err)), api.Advise("%s", refusal(err).Remedy)
 	case lacksHome(err):
 		next = api.Advise("check this machine's network and the members, or wait for a home with %s", api.OptionWait)
-		return api.CodeNodeFailed, "this node is a leaf that reaches no home, so it lists all others as failed", next
+		return api.CodeNodeFailed, whyNoHome, next
 	case errors.Is(err, cluster.ErrFailed):
 		return api.CodeNodeFailed, "it has failed" + ago(err), api.Advise("look at its machine and its log, or wait for it with %s", api.OptionWait)
 	case errors.Is(err, cluster.ErrUnproven):
@@ -213,7 +213,9 @@ func refusal(err error) cluster.Refusal {
 	return cluster.Refusal{}
 }
 
-// lacksHome reports whether a node is listed as failed by a leaf that has no home.
+const whyNoHome = "this node is a leaf that reaches no home, so it lists all others as failed"
+
+// lacksHome reports whether a leaf that has no home lists a node as failed, or a group as empty.
 func lacksHome(err error) bool {
 	lookup, ok := errors.AsType[*cluster.LookupError](err)
 	return ok && lookup.NoHome

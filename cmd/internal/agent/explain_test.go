@@ -46,6 +46,8 @@ func testFaults(t *testing.T) {
 			api.CodeNodeFailed, api.NotDelivered, []string{"has failed"}},
 		{"no home", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrFailed, Since: time.Now(), NoHome: true})),
 			api.CodeNodeFailed, api.NotDelivered, []string{"reaches no home", "this machine's network"}},
+		{"group without a home", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrEmptyGroup, NoHome: true})),
+			api.CodeEmptyGroup, api.NotDelivered, []string{"reaches no home", "this machine's network"}},
 		{"unproven", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: fmt.Errorf("%w: %w", cluster.ErrUnproven, identity.ErrExpired), Since: time.Now()})),
 			api.CodeRefused, api.NotDelivered, []string{"has expired", "parley ca issue n2"}},
 		{"refused by others", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrFailed, Since: time.Now(), Refusal: cluster.Refusal{Node: "n3", Reason: "refuses this node's certificate", Remedy: "make a new one"}})),

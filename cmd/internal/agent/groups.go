@@ -123,6 +123,9 @@ func explainEmptyGroup(op string, err error) (code api.Code, why string, next ap
 	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
 		why = lookup.Err.Error() // it may name the policy
 	}
+	if lacksHome(err) {
+		why, next = whyNoHome, api.Advise("check this machine's network and the members")
+	}
 	if op != "groups" && op != api.KindBroadcast {
 		next = api.Advise("%s, and %s waits for a member", next, api.OptionWait)
 	}
