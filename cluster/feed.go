@@ -63,6 +63,10 @@ func bucketOf(r *roster.Record) int {
 	return bucket
 }
 
+// twinOf returns the bucket that an instance was in before it became a leaf or a member. A goodbye is in no sum, so only
+// that one differs if a follower has missed both the change and the goodbye.
+func twinOf(bucket int) int { return (bucket + wire.Buckets/2) % wire.Buckets }
+
 // isFed reports whether a record is part of the member list that a home and the leaf key compare.
 func isFed(r *roster.Record, key string) bool { return !r.Observer && !r.Forgotten && r.Key != key }
 
@@ -115,7 +119,7 @@ func (n *Node) startFeed(f *follower, follow *wire.Follow) {
 		}
 		switch {
 		case !isFed(r, f.record.Key):
-		case equal&(1<<bucket) == 0:
+		case equal&(1<<bucket) == 0, r.Status == roster.Left && equal&(1<<twinOf(bucket)) == 0:
 			f.pending[r.Key] = told{}
 		case r.Status == roster.Left, believed == toldOf(r):
 		case r.Leaf && believed.alive && !r.Alive():

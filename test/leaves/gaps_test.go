@@ -338,3 +338,17 @@ func TestErrorSaysThatALeafHasNotCalledBack(t *testing.T) {
 		}
 	})
 }
+
+// The leaf has the old record in one half of the buckets, and its homes have the goodbye in the other.
+func TestLeafLearnsTheGoodbyeOfAFormerLeaf(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		heal := w.cut(s.a)
+		w.until("a is away", func() bool { return list([]*node{s.home}, []*node{s.a}, cluster.Failed) })
+		s.b.open()
+		w.until("b is a member", func() bool { return !s.home.Cluster.IsLeaf("b") })
+		must(t, s.b.Cluster.Leave(t.Context()))
+		heal()
+		w.within(5*time.Second, "a lists b as left", func() bool { return list([]*node{s.a}, []*node{s.b}, cluster.Left) })
+	})
+}
