@@ -1,13 +1,21 @@
 package cluster
 
-import "github.com/parley-mesh/parley/internal/await"
+import (
+	"net/netip"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
 
 // A member can become undialable and keep its address: a firewall goes up, or a laptop gets the same address behind
 // another router. Its own exchanges refute every suspicion, so it would stay listed as alive, and deaf.
 
 // quietExchanges is for how many intervals of state exchanges no stream may arrive before a member doubts that it
-// can be dialed. On average one arrives in each.
+// can be dialed. On average one arrives in each. Beyond 32 members memberlist exchanges less often, and healthy ones
+// doubt now and then.
 const quietExchanges = 12
+
+// deafChecks is how many dial backs a member asks for before it becomes a leaf, which sends its own leaves away.
+const deafChecks = 3
 
 // watchInbound has a member dial back when no node has dialed this one for a while.
 func (n *Node) watchInbound() {
@@ -22,11 +30,36 @@ func (n *Node) watchInbound() {
 			pauses.Reset()
 			continue
 		}
-		n.mu.Lock()
-		n.reach.dialable = false
-		n.mu.Unlock()
-		if err := n.checkAtMember(n.ctx); err != nil && !n.stopping() {
+		if err := n.checkInbound(before); err != nil && !n.stopping() {
 			n.log.Warn("this node receives nothing any more; retrying", "err", err)
 		}
 	}
+}
+
+// checkInbound makes a leaf of this member if no dial back arrives, and the count of inbound streams stays at admitted.
+// It asks different members as far as there are any. It is no error if none can be asked.
+func (n *Node) checkInbound(admitted uint64) error {
+	var failed *DialBackError
+	var judge netip.AddrPort
+	checkers := pick(n.checkers(), deafChecks)
+	for i := 0; i < deafChecks && len(checkers) > 0; i++ {
+		addr := checkers[i%len(checkers)]
+		verdict, err := n.checkOwnAddress(n.ctx, addr)
+		switch {
+		case n.transport.Admitted.Load() != admitted || n.isLeaf():
+			return nil
+		case err != nil:
+		case verdict.Cause == nil:
+			return n.applyVerdict(n.ctx, addr, verdict)
+		default:
+			failed, judge = verdict, addr
+		}
+	}
+	if failed == nil {
+		return nil
+	}
+	n.mu.Lock()
+	n.reach.dialable = false
+	n.mu.Unlock()
+	return n.applyVerdict(n.ctx, judge, failed)
 }
