@@ -81,7 +81,9 @@ func (s *Slots) Used() int {
 
 // serve hands an authenticated stream to memberlist or to OnTether, or answers its request for certificates.
 func (t *Transport) serve(s *stream) {
-	t.Admitted.Add(1)
+	if !isFromOwnHost(s) {
+		t.Admitted.Add(1)
+	}
 	slot, release := context.WithCancel(s.ctx)
 	if !t.Streams.Acquire(slot, s.RemoteAddr(), 1) {
 		t.OnReject(s.RemoteAddr(), errStreams)
@@ -91,6 +93,13 @@ func (t *Transport) serve(s *stream) {
 	}
 	release()
 	_ = s.Close()
+}
+
+// isFromOwnHost reports whether both ends of a connection have the same IP address.
+func isFromOwnHost(conn net.Conn) bool {
+	local, _ := conn.LocalAddr().(*net.TCPAddr)
+	remote, _ := conn.RemoteAddr().(*net.TCPAddr)
+	return local != nil && remote != nil && local.IP.Equal(remote.IP)
 }
 
 // dispatch reports whether memberlist has taken the stream. Otherwise it has been served.

@@ -67,7 +67,7 @@ type Transport struct {
 	Leaf   atomic.Bool // while set, memberlist neither sends nor receives by itself
 	Late   atomic.Bool // while set, most probes are skipped
 
-	Admitted atomic.Uint64 // inbound streams that have passed the handshake
+	Admitted atomic.Uint64 // inbound streams of other hosts that have passed the handshake
 
 	Handshakes Slots // inbound, not yet authenticated
 	Streams    Slots // inbound, authenticated
