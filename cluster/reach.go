@@ -105,7 +105,7 @@ func (n *Node) whyNoLeaf() error {
 // joinAt joins the cluster of the node at addr: as a leaf if this node is one or turns out to be one, else by a
 // state exchange. A leaf cannot be joined, and names members instead.
 func (n *Node) joinAt(ctx context.Context, addr netip.AddrPort) error {
-	return tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
+	return n.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
 		err := n.joinAtMember(ctx, addr)
 		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
 			if _, why := n.checkDialBack(ctx, addr, netip.AddrPort{}, 0); isRefusal(why) {

@@ -90,13 +90,13 @@ func isRefusal(err error) bool {
 }
 
 // tryWithOthers calls try for addr, and after a refusal for the members that this names. Its error names no further ones.
-func tryWithOthers(ctx context.Context, addr netip.AddrPort, try func(netip.AddrPort) error) error {
+func (n *Node) tryWithOthers(ctx context.Context, addr netip.AddrPort, try func(netip.AddrPort) error) error {
 	err := try(addr)
 	if !isRefusal(err) {
 		return err
 	}
 	for _, other := range err.(*refusedError).Others {
-		if seeds.CheckHost(other.Addr()) != nil || ctx.Err() != nil {
+		if seeds.CheckHost(other.Addr()) != nil || other == n.address() || ctx.Err() != nil {
 			continue
 		}
 		mlnet.Prolong(ctx, attemptTime)

@@ -352,3 +352,17 @@ func TestLeafLearnsTheGoodbyeOfAFormerLeaf(t *testing.T) {
 		w.within(5*time.Second, "a lists b as left", func() bool { return list([]*node{s.a}, []*node{s.b}, cluster.Left) })
 	})
 }
+
+// A refusal names other members, and among them the one that has asked.
+func TestMemberDoesNotAskItselfToBeItsHome(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.member("hub", noHome)
+		server := w.member("server")
+		w.settle()
+		w.net.Firewall(server.first, nil)
+		w.until("it warns", func() bool { return strings.Contains(server.log.String(), "receives nothing any more") })
+		if !strings.Contains(server.log.String(), "hub: it is configured to take no leaves") {
+			t.Error("the warning does not say why the hub is no home")
+		}
+	})
+}
