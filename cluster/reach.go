@@ -300,6 +300,10 @@ const (
 func (n *Node) awaitDialable() {
 	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
 	for {
+		stranded, admitted := n.isStranded(), n.transport.Admitted.Load()
+		if stranded {
+			pauses.Reset()
+		}
 		select {
 		case <-time.After(pauses.Next()):
 		case <-n.moved.Next():
@@ -312,8 +316,16 @@ func (n *Node) awaitDialable() {
 			n.becomeMember(home)
 			return
 		}
+		if stranded && n.transport.Admitted.Load() != admitted && n.isStranded() {
+			n.becomeMember(netip.AddrPort{})
+			return
+		}
 	}
 }
+
+// isStranded reports whether all members that could be homes have left. None can dial this leaf back then, and it could
+// name none to a node that joins it. So the dial of such a node has to do.
+func (n *Node) isStranded() bool { return len(n.Reach().Homes) == 0 && len(n.homeCandidates()) == 0 }
 
 // isDialableAgain reports whether all homes can dial this leaf, and also the member that could not. A home may be
 // in the same network as the leaf. It returns the address of a home.
@@ -334,9 +346,10 @@ func (n *Node) isDialableAgain() (home netip.AddrPort, ok bool) {
 	return home, err == nil && verdict.Cause == nil
 }
 
+// becomeMember ends this node's time as a leaf. home is zero if no member has dialed back.
 func (n *Node) becomeMember(home netip.AddrPort) {
 	err := n.updateSelf("become a member", func() error {
-		n.reach.dialable = true
+		n.reach.dialable = home.IsValid()
 		return n.setLeaf(false)
 	})
 	if err != nil {
@@ -344,7 +357,9 @@ func (n *Node) becomeMember(home netip.AddrPort) {
 	}
 	n.log.Info("this node can be dialed now, and is no longer a leaf")
 	n.announceRecord()
-	_ = n.attempt(n.ctx, home) // after a failure, liveness checks ask for further exchanges
+	if home.IsValid() {
+		_ = n.attempt(n.ctx, home) // after a failure, liveness checks ask for further exchanges
+	}
 }
 
 // announceRecord sends this node's record to all members, for news that should not wait for gossip.

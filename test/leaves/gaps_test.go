@@ -366,3 +366,22 @@ func TestMemberDoesNotAskItselfToBeItsHome(t *testing.T) {
 		}
 	})
 }
+
+// The seed has no seeds of its own, and no home is left that could dial it back.
+func TestSeedThatIsALeafCanBeJoinedAfterAllMembersHaveLeft(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		seed, other := w.member("seed"), w.member("other")
+		w.settle()
+		open := w.net.Firewall(seed.first, nil)
+		w.until("the seed is a leaf", func() bool { return len(seed.Cluster.Reach().Homes) > 0 })
+		must(t, other.Cluster.Leave(t.Context()))
+		time.Sleep(time.Minute)
+		if !seed.Cluster.Reach().Leaf {
+			t.Error("it is a member, though nobody has dialed it")
+		}
+		open()
+		both := []*node{seed, w.member("other")}
+		w.within(20*time.Second, "they list each other", func() bool { return list(both, both, cluster.Alive) })
+		must(t, both[1].Mail.Send(t.Context(), "seed", "", nil))
+	})
+}
