@@ -323,9 +323,13 @@ func (n *Node) awaitDialable() {
 	}
 }
 
-// isStranded reports whether all members that could be homes have left. None can dial this leaf back then, and it could
-// name none to a node that joins it. So the dial of such a node has to do.
-func (n *Node) isStranded() bool { return len(n.Reach().Homes) == 0 && len(n.homeCandidates()) == 0 }
+// isStranded reports whether all members that could be homes have left, and no seed can come back. None can dial this
+// leaf back then, and it could name none to a node that joins it. So the dial of such a node has to do, though it may
+// come from behind the same router.
+func (n *Node) isStranded() bool {
+	hasSeed := slices.ContainsFunc(n.Seeds(), func(s SeedStatus) bool { return !errors.Is(s.Err, ErrSelf) })
+	return !hasSeed && len(n.Reach().Homes) == 0 && len(n.homeCandidates()) == 0
+}
 
 // isDialableAgain reports whether all homes can dial this leaf, and also the member that could not. A home may be
 // in the same network as the leaf. It returns the address of a home.

@@ -385,3 +385,20 @@ func TestSeedThatIsALeafCanBeJoinedAfterAllMembersHaveLeft(t *testing.T) {
 		must(t, both[1].Mail.Send(t.Context(), "seed", "", nil))
 	})
 }
+
+// A neighbour behind the same router can dial it, which says nothing about the seed.
+func TestLeafWaitsForItsSeedThoughANeighbourDialsIt(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hub, a := w.member("hub"), w.leaf("a")
+		must(t, hub.Cluster.Leave(t.Context()))
+		a.open()
+		w.prepare("neighbour", true, func(c *parley.Config) { c.Seeds = []string{a.Addr()} }).open()
+		for range 20 {
+			_, _ = w.named("neighbour").Cluster.Join(t.Context(), a.Addr()) // it is refused
+			time.Sleep(3 * time.Second)
+		}
+		if !a.Cluster.Reach().Leaf {
+			t.Error("it has become a member")
+		}
+	})
+}
