@@ -73,7 +73,7 @@ func (e *refusedError) Error() string {
 	if e.Cause == wire.RefusedForRelease {
 		return fmt.Sprintf("%v, and %.64q is not", ErrNeedsUpgrade, e.Text)
 	}
-	return fmt.Sprintf("no member that was asked is a home for it; the last one says %.200q", e.Text)
+	return fmt.Sprintf("no node that was asked takes it; the last one says %.200q", e.Text)
 }
 
 func (e *refusedError) Is(target error) bool {
