@@ -21,6 +21,13 @@ import (
 // addressPoll is how often the address is looked at. That usually takes one lookup of a route.
 const addressPoll = 500 * time.Millisecond
 
+// A host may have its new address before the network carries its packets, so a member repeats the news. A longer
+// outage is a partition, which rejoin mends.
+const (
+	moveRepeatGap = time.Second
+	moveRepeats   = 30
+)
+
 // address returns where this node is dialed now.
 func (n *Node) address() netip.AddrPort { return n.record(n.key).Addr }
 
@@ -97,8 +104,10 @@ func (n *Node) moveTo(ip netip.Addr) bool {
 }
 
 // startCheckAfterMove has members dial back until that has worked, or a home has taken this node as a leaf.
+// For that time the move is announced again.
 func (n *Node) startCheckAfterMove() (stop func()) {
 	ctx, stop := context.WithCancel(n.ctx)
+	n.spawn(func() { n.repeatMove(ctx) })
 	n.spawn(func() {
 		pauses := await.Backoff{Min: time.Second, Max: recheckMax}
 		for !n.isReachable() && !n.settings.Observer {
@@ -111,6 +120,21 @@ func (n *Node) startCheckAfterMove() (stop func()) {
 		}
 	})
 	return stop
+}
+
+// repeatMove announces a member's address until it has done so once after a dial back, which shows that the network works.
+func (n *Node) repeatMove(ctx context.Context) {
+	for range moveRepeats {
+		if !await.Sleep(ctx, moveRepeatGap) || n.isLeaf() {
+			return
+		}
+		reachable := n.isReachable()
+		n.gossipAgain()
+		n.announceRecord()
+		if reachable {
+			return
+		}
+	}
 }
 
 // isReachable reports whether a member has dialed back, or a home has taken this node. A leaf that none has taken

@@ -154,6 +154,13 @@ func (n *Node) flush() {
 	}
 }
 
+// gossipAgain has memberlist spread this node's record anew. It transmits news only a few times, also into a dead link.
+func (n *Node) gossipAgain() {
+	n.publishing <- struct{}{}
+	defer func() { <-n.publishing }()
+	_ = n.ml.UpdateNode(time.Nanosecond) // as in flush
+}
+
 // isPublished reports whether memberlist has this node's latest record.
 func (n *Node) isPublished() bool { return bytes.Equal(*n.published.Load(), n.record(n.key).Raw) }
 

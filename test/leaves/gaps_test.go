@@ -150,6 +150,32 @@ func TestMemberWithoutIdentityMoves(t *testing.T) {
 	})
 }
 
+// A host may have its new address some seconds before its switch forwards anything.
+func TestMemberMovesBeforeTheNetworkWorks(t *testing.T) {
+	for name, change := range map[string]func(*parley.Config){
+		"with identities": func(*parley.Config) {},
+		"without":         func(cfg *parley.Config) { cfg.Cluster.Security = nil },
+	} {
+		for offline := 2 * time.Second; offline <= 5*time.Second; offline += time.Second {
+			t.Run(name+"/"+offline.String(), func(t *testing.T) {
+				simulate(t, func(t *testing.T, w *world) {
+					a, b, mover := w.member("a", change), w.member("b", change), w.member("mover", change)
+					for _, name := range []string{"c", "d", "e"} {
+						w.member(name, change)
+					}
+					w.settle()
+					wantGaps(t, [][2]*node{{a, mover}, {b, mover}, {mover, a}}, func() {
+						mover.process.Move(w.newAddress(false))
+						heal := w.cut(mover)
+						time.Sleep(offline)
+						heal()
+					}, 3*time.Second)
+				})
+			})
+		}
+	}
+}
+
 func TestHomeMoves(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
