@@ -78,6 +78,21 @@ func deadline(ctx context.Context, rnd *rand.Rand) (_ context.Context, end time.
 	return ctx, end, cancel
 }
 
+// renewedEnd returns the latest end of a call that got the default timeout, which would end it at end. That begins anew
+// while a slow link carries the call, and for three retries of such a call.
+func (w *world) renewedEnd(end time.Time) time.Time {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	slowUntil := w.slowUntil
+	if w.slowLinks > 0 {
+		slowUntil = time.Now()
+	}
+	if slowUntil.Before(end.Add(-defaultTimeout)) {
+		return end
+	}
+	return slowUntil.Add(4 * defaultTimeout)
+}
+
 // call sends and asks, one after the other, until the node is ended.
 func (n *node) call(number int) {
 	rnd := n.w.chance("caller %s %d %d", n.name, n.life, number)
@@ -116,6 +131,9 @@ func (n *node) exchange(ctx context.Context, s *history.Sender, end time.Time, s
 		reply, err = n.Mail.Request(ctx, s.Config().To, "sim", body, options...)
 	} else {
 		err = n.Mail.Send(ctx, s.Config().To, "sim", body, options...)
+	}
+	if _, bounded := ctx.Deadline(); !bounded {
+		end = n.w.renewedEnd(end)
 	}
 	n.returned(s, m, end, reply, err)
 	return err

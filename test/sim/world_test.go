@@ -49,6 +49,9 @@ type world struct {
 	trace  []string    // of the plan
 	probes int
 	began  time.Time
+
+	slowLinks int       // faults that make ways slow, thin or lossy now; mu guards it
+	slowUntil time.Time // when that number last changed
 }
 
 // slot is where a node is, or was, or will be.
@@ -199,8 +202,15 @@ func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func())
 			}
 		})
 	}
+	slows := f.Rate > 0 || f.Latency > 0 || f.Loss > 0
+	if slows {
+		w.countSlowLinks(1)
+	}
 	return func() {
 		heal()
+		if slows {
+			w.countSlowLinks(-1)
+		}
 		if f.Cut {
 			healed()
 			return
@@ -210,6 +220,13 @@ func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func())
 			healed()
 		})
 	}
+}
+
+func (w *world) countSlowLinks(change int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.slowLinks += change
+	w.slowUntil = time.Now()
 }
 
 // repeats is how long what was lost may take to be repeated.
