@@ -122,7 +122,7 @@ func (n *Node) startCheckAfterMove() (stop func()) {
 	return stop
 }
 
-// repeatMove announces a member's address until it has done so once after a dial back, which shows that the network works.
+// repeatMove gossips a member's address until it has done so once after a dial back, which shows that the network works.
 func (n *Node) repeatMove(ctx context.Context) {
 	for range moveRepeats {
 		if !await.Sleep(ctx, moveRepeatGap) || n.isLeaf() {
@@ -130,7 +130,6 @@ func (n *Node) repeatMove(ctx context.Context) {
 		}
 		reachable := n.isReachable()
 		n.gossipAgain()
-		n.announceRecord()
 		if reachable {
 			return
 		}
