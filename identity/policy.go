@@ -12,7 +12,7 @@ import (
 
 // kinds are the kinds of message that a policy tells apart. Pings are always allowed. With sp it is about
 // the names that package sp offers, which stand where topics do.
-var kinds = []string{"push", "send", "request", "stream", "broadcast", "outbox", "sp", offer, enter, "publish", "subscribe", home}
+var kinds = []string{"push", "send", "request", "stream", "broadcast", "outbox", "sp", offer, enter, "publish", "subscribe", home, "dial", "write"}
 
 // offer is the kind of lines that say who else may offer a name, see MayOffer.
 const offer = "offer"
@@ -139,7 +139,8 @@ func validPattern(s string) bool {
 // Allows reports whether the policy lets p send that kind of message on topic. Without a policy
 // everything is allowed.
 //
-// The kinds are push, send, request, stream, broadcast, outbox, publish, subscribe and sp. For sp, topic is the
+// The kinds are push, send, request, stream, broadcast, outbox, publish, subscribe, sp, dial and write. For dial, topic
+// is the name of a listener, and for write that of a shared state. For sp, topic is the
 // offered name that p connects to. With subscribe, p may receive what this node publishes on topic.
 func (id *Identity) Allows(p *Peer, kind, topic string) bool {
 	policy := id.current.Load().policy
