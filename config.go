@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
@@ -71,6 +72,12 @@ type Config struct {
 	Topics    pubsub.Config      // limits of Node.Topics
 	Outbox    outbox.Config      // limits of Node.Outbox
 	Inbox     outbox.InboxConfig // limits of Node.Inbox
+
+	started func(node any) // tells parleytest of a node that the code under test starts
+}
+
+func init() {
+	underlay.OnStart = func(config any, started func(node any)) { config.(*Config).started = started }
 }
 
 const defaultGrace = 8 * time.Second

@@ -31,8 +31,9 @@ type Node struct {
 
 	moreLimits limitSources
 
-	shutdown *ending
-	close    *ending
+	mainLoops mainLoops
+	shutdown  *ending
+	close     *ending
 }
 
 // Part names a part of a node in a [StartError].
@@ -85,6 +86,9 @@ func Start(cfg Config) (*Node, error) {
 			_ = n.Close() // err is the one to act on
 			return nil, &StartError{Part: step.part, Err: err}
 		}
+	}
+	if cfg.started != nil {
+		cfg.started(n)
 	}
 	return n, nil
 }

@@ -3,7 +3,6 @@ package parley
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"os/signal"
 	"syscall"
@@ -23,8 +22,9 @@ import (
 // that was called. It adds to the error what could not be finished.
 //
 // ready may be nil. It may return nil at once, or be the main loop of the
-// service. Its context ends when the node is to stop. The node keeps working
-// until ready returns, for at most half of the grace time.
+// service. Its context ends when the node is to stop. Whatever stops the node,
+// it keeps working until ready returns, for at most half of the shutdown's time.
+// So ready can hand its state to other nodes at its end.
 func (n *Node) Run(ctx context.Context, ready func(context.Context) error) error {
 	if !n.cfg.IgnoreSignals {
 		var release context.CancelFunc
@@ -34,13 +34,13 @@ func (n *Node) Run(ctx context.Context, ready func(context.Context) error) error
 	serving, stop := context.WithCancel(ctx)
 	defer stop()
 	served := make(chan error, 1)
-	go func() {
+	go n.mainLoops.run(func() {
 		err := n.serve(serving, ready)
 		if err != nil {
 			stop()
 		}
 		served <- err
-	}()
+	})
 	select {
 	case <-serving.Done():
 	case <-n.shutdown.begun:
@@ -50,17 +50,30 @@ func (n *Node) Run(ctx context.Context, ready func(context.Context) error) error
 
 	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.cfg.Grace)
 	defer cancel()
+	n.beginShutdown(grace)
+	unfinished := n.shutdown.wait(context.WithoutCancel(ctx))
 	var err error
 	select {
 	case err = <-served:
-	case <-time.After(n.cfg.Grace / 2):
-		err = fmt.Errorf("parley: the function given to Run did not return within %v after its context ended", n.cfg.Grace/2)
+	default:
+		if !errors.As(unfinished, new(mainLoopError)) { // ready has called Shutdown itself
+			err = receiveResult(served, n.cfg.Grace/2)
+		}
 	}
 	if lost := n.Cluster.Err(); lost != nil && !errors.Is(err, cluster.ErrNameTaken) {
 		err = errors.Join(lost, err)
 	}
-	n.beginShutdown(grace)
-	return errors.Join(err, n.shutdown.wait(context.WithoutCancel(ctx)))
+	return errors.Join(err, unfinished)
+}
+
+// receiveResult waits for the result of a main loop.
+func receiveResult(served <-chan error, limit time.Duration) error {
+	select {
+	case err := <-served:
+		return err
+	case <-time.After(limit):
+		return mainLoopError{waited: limit}
+	}
 }
 
 // serve joins and calls ready. It is no error when either is interrupted by the end of ctx.

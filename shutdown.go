@@ -15,21 +15,35 @@ import (
 
 // Shutdown ends the node in order:
 //
-//  1. The outbox stops delivering. Subscriptions end and handle their queues,
+//  1. The context of the function given to [Node.Run] ends. The node keeps working until that function
+//     returns, for at most half of ctx's time, or half of [Config.Grace] if ctx has no deadline.
+//  2. The outbox stops delivering. Subscriptions end and handle their queues,
 //     and the broadcasts that have arrived are handled.
-//  2. The mailbox rejects new messages. Their senders wait for the next instance.
-//  3. Running handlers, calls and streams finish. Handlers can still call other
+//  3. The mailbox rejects new messages. Their senders wait for the next instance.
+//  4. Running handlers, calls and streams finish. Handlers can still call other
 //     nodes and put messages into the outbox. The senders of stored messages learn
 //     the results. Such a message that is cut off goes to another member, and uses no attempt.
-//  4. The node leaves the cluster, for which a quarter of ctx's time is reserved.
-//  5. Broadcasts that came by gossip meanwhile are handled. Their calls fail.
-//  6. All parts close. Messages in the outbox stay there for the next instance.
+//  5. The node leaves the cluster, for which a quarter of ctx's time is reserved.
+//  6. Broadcasts that came by gossip meanwhile are handled. Their calls fail.
+//  7. All parts close. Messages in the outbox stay there for the next instance.
 //
 // It returns nil if all work was finished. When ctx ends first, the node closes
 // at once and the error says what was cut off. If that includes running handlers, it
 // is a [*ShutdownError]. A further call only waits for the
 // first, within its own context, and returns its result.
+//
+// The function given to Run may call Shutdown itself, which then does not wait for it. Since the shutdown
+// cancels that function's context, such a call is limited only by the deadline of ctx, or else by Config.Grace.
 func (n *Node) Shutdown(ctx context.Context) error {
+	if n.mainLoops.releaseCaller() && ctx.Done() != nil {
+		deadline, ok := ctx.Deadline()
+		if !ok {
+			deadline = time.Now().Add(n.cfg.Grace)
+		}
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(context.WithoutCancel(ctx), deadline)
+		defer cancel()
+	}
 	if n.beginShutdown(ctx) {
 		ctx = context.WithoutCancel(ctx) // the shutdown itself ends with ctx
 	}
@@ -39,11 +53,12 @@ func (n *Node) Shutdown(ctx context.Context) error {
 // beginShutdown starts a shutdown within ctx. It reports false if one has begun already.
 func (n *Node) beginShutdown(ctx context.Context) bool {
 	return n.shutdown.start(func() error {
+		late := n.mainLoops.wait(ctx, n.cfg.Grace)
 		drain := newEnding()
 		drain.start(func() error { return n.drainAndLeave(ctx) })
 		drained := drain.wait(ctx)
 		n.close.start(n.closeParts)
-		return countHandlers(errors.Join(drained, n.close.wait(ctx)))
+		return countHandlers(errors.Join(late, drained, n.close.wait(ctx)))
 	})
 }
 

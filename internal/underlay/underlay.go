@@ -67,3 +67,6 @@ var (
 	SP      func(config any, network Network)
 	Unicast func(config any, network Network)
 )
+
+// OnStart has parley.Start call started with the *parley.Node that it makes of config, a *parley.Config.
+var OnStart func(config any, started func(node any))

@@ -1,0 +1,104 @@
+package parley
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// mainLoops are the running functions that were given to [Node.Run]. A shutdown waits for them first.
+type mainLoops struct {
+	mu      sync.Mutex
+	running map[string]*mainLoop // by goroutine
+}
+
+type mainLoop struct {
+	released chan struct{} // closed when a shutdown need not wait any longer
+	release  func()
+}
+
+// run calls f as a main loop.
+func (m *mainLoops) run(f func()) {
+	id := goroutineID()
+	loop := &mainLoop{released: make(chan struct{})}
+	loop.release = sync.OnceFunc(func() { close(loop.released) })
+	m.mu.Lock()
+	if m.running == nil {
+		m.running = make(map[string]*mainLoop)
+	}
+	m.running[id] = loop
+	m.mu.Unlock()
+
+	defer func() {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		delete(m.running, id)
+		loop.release()
+	}()
+	f()
+}
+
+// releaseCaller reports whether its caller is a main loop. No shutdown waits for that one from then on.
+func (m *mainLoops) releaseCaller() bool {
+	id := goroutineID()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	loop := m.running[id]
+	if loop != nil {
+		loop.release()
+	}
+	return loop != nil
+}
+
+// wait waits for the main loops for half of the time of ctx, or half of grace if ctx has no deadline.
+func (m *mainLoops) wait(ctx context.Context, grace time.Duration) error {
+	m.mu.Lock()
+	loops := slices.Collect(maps.Values(m.running))
+	m.mu.Unlock()
+
+	began := time.Now()
+	ctx, cancel := withDefaultDeadline(ctx, grace)
+	defer cancel()
+	half, cancelHalf := await.Share(ctx, 0.5)
+	defer cancelHalf()
+	for _, loop := range loops {
+		select {
+		case <-loop.released:
+		case <-half.Done():
+			return mainLoopError{waited: time.Since(began)}
+		}
+	}
+	return nil
+}
+
+// mainLoopError says that a main loop has outlasted its time.
+type mainLoopError struct{ waited time.Duration }
+
+func (e mainLoopError) Error() string {
+	return fmt.Sprintf("parley: the function given to Run did not return within %v after its context ended; "+
+		"make it return sooner, or give the shutdown more time", e.waited.Round(time.Millisecond))
+}
+
+// withDefaultDeadline gives ctx the timeout unless it has a deadline.
+func withDefaultDeadline(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	if _, ok := ctx.Deadline(); ok {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, timeout)
+}
+
+// goroutineID identifies the calling goroutine. A value in the context cannot tell who calls Shutdown:
+// a main loop may pass context.Background(), and may lend its own context to goroutines that it does not wait for.
+func goroutineID() string {
+	var buf [64]byte
+	head := string(buf[:runtime.Stack(buf[:], false)]) // "goroutine 7 [running]:"
+	id, _, _ := strings.Cut(strings.TrimPrefix(head, "goroutine "), " ")
+	return id
+}
