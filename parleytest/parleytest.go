@@ -13,12 +13,18 @@
 //		err := shop.Mail.Send(t.Context(), "billing", "invoice", nil) // matches cluster.ErrFailed
 //	})
 //
+// A service that starts its node itself gets its configuration from [Cluster.Config]:
+//
+//	go billing.Run(t.Context(), c.Config(parley.Config{Name: "billing"}))
+//	c.Converge() // it has started and joined
+//	c.Stop("billing")
+//
+// For programs that use package cluster alone, there are [Cluster.StartBare] and [Cluster.BareConfig].
+//
 // The nodes of [NewSecured] have identities, and [Cluster.SetDialable] puts one behind NAT.
 package parleytest
 
 import (
-	"context"
-	"fmt"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -27,8 +33,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
@@ -50,33 +54,6 @@ type Cluster struct {
 	authority *authority // nil unless NewSecured made the cluster
 }
 
-type host struct {
-	ip      netip.Addr
-	process *simnet.Process
-	node    *parley.Node // the latest instance that Start made
-
-	endFirewall func() // nil: it can be dialed
-}
-
-func (h *host) gossipAddr() string { return netip.AddrPortFrom(h.ip, cluster.DefaultPort).String() }
-
-func (h *host) running() bool {
-	if h.node == nil {
-		return false
-	}
-	select {
-	case <-h.node.Cluster.Done():
-		return false
-	default:
-		return true
-	}
-}
-
-// mayRun is like running, but also true for a node of Config that was not killed.
-func (h *host) mayRun() bool {
-	return h.process != nil && !h.process.Killed() && (h.node == nil || h.running())
-}
-
 type cut struct {
 	separates func(a, b netip.Addr) bool
 	partition bool // no third node reaches both sides
@@ -87,71 +64,27 @@ type cut struct {
 // warnings to the test's output, unless they have a logger of their own.
 func New(t testing.TB) *Cluster {
 	out := &output{t: t}
+	log := slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	c := &Cluster{t: t, net: simnet.New(1), log: log, hosts: make(map[string]*host), links: make(map[[2]string]func())}
 	t.Cleanup(func() {
 		out.close()
-		// memberlist's goroutines end by timers, and a bubble's clock, which
-		// starts in 2000, stops when its test ends.
-		if time.Now().Year() < 2020 {
-			time.Sleep(hangTime)
+		passSimulatedTime() // for services that end with the test's context
+		for _, h := range c.hosts {
+			if h.instance != nil {
+				h.instance.kill()
+			}
 		}
+		passSimulatedTime()
 	})
-	log := slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelWarn}))
-	return &Cluster{t: t, net: simnet.New(1), log: log, hosts: make(map[string]*host), links: make(map[[2]string]func())}
+	return c
 }
 
-// Start starts a node and returns when it and the nodes that it can reach know
-// each other. It sets Bind and Seeds; Name is required. To restart a node, start
-// its name again after [Cluster.Kill] or [Cluster.Stop].
-func (c *Cluster) Start(cfg parley.Config) *parley.Node {
-	c.t.Helper()
-	node, err := parley.Start(c.Config(cfg))
-	if err != nil {
-		c.t.Fatalf("parleytest: node %s: %v", cfg.Name, err)
+// passSimulatedTime lets goroutines end that wait for timers, as those of memberlist do. A bubble's clock,
+// which starts in 2000, stops when its test ends.
+func passSimulatedTime() {
+	if time.Now().Year() < 2020 {
+		time.Sleep(hangTime)
 	}
-	c.t.Cleanup(func() {
-		if err := node.Close(); err != nil {
-			c.t.Errorf("parleytest: close %s: %v", cfg.Name, err)
-		}
-	})
-	started := c.hosts[cfg.Name]
-	started.node = node
-	ctx, cancel := context.WithTimeout(context.Background(), hangTime)
-	defer cancel()
-	if err := node.Join(ctx); err != nil {
-		c.t.Fatalf("parleytest: node %s: %v", cfg.Name, err)
-	}
-	c.waitForViews(func(a, b *host) bool { return (a == started || b == started) && c.reaches(a, b) })
-	return node
-}
-
-// Config returns cfg placed on the simulated network, for code under test that
-// calls [parley.Start] itself. That code ends the node, too. Kill and Cut work
-// on such a node, but Converge does not wait for it.
-func (c *Cluster) Config(cfg parley.Config) parley.Config {
-	c.t.Helper()
-	if cfg.Name == "" {
-		c.t.Fatal("parleytest: Config.Name is required, also with an identity")
-	}
-	h := c.placeHost(cfg.Name)
-	if h.running() {
-		c.t.Fatalf("parleytest: %s is running; Kill or Stop it first", cfg.Name)
-	}
-	if c.authority != nil && cfg.Identity == "" && cfg.Cluster.Security == nil {
-		dir, err := c.authority.identityOf(cfg.Name)
-		if err != nil {
-			c.t.Fatalf("parleytest: issue the identity of %s: %v", cfg.Name, err)
-		}
-		cfg.Identity = dir
-	}
-	h.process, h.node = c.net.Start(h.ip), nil
-	cfg.Bind, cfg.Seeds = h.gossipAddr(), c.seedsFor(h)
-	cfg.IgnoreSignals = true // os/signal does not work in a bubble
-	if cfg.Logger == nil && cfg.Cluster.Logger == nil {
-		cfg.Logger = c.log
-	}
-	underlay.Cluster(&cfg.Cluster, h.process)
-	underlay.Unicast(&cfg.Mail, h.process)
-	return cfg
 }
 
 // placeHost returns the host of a node, and makes it at the first call.
@@ -170,7 +103,7 @@ func (c *Cluster) placeHost(name string) *host {
 // SP returns cfg placed on the host of the named node, for sockets of package sp.
 func (c *Cluster) SP(name string, cfg sp.Config) sp.Config {
 	c.t.Helper()
-	underlay.SP(&cfg, c.startedHost(name).process)
+	underlay.SP(&cfg, c.instanceOf(name).process)
 	return cfg
 }
 
@@ -189,32 +122,6 @@ func (c *Cluster) seedsFor(h *host) (seeds []string) {
 		}
 	}
 	return seeds
-}
-
-// Kill ends a node as kill -9 does: its connections are reset, and the other
-// nodes list it as failed some seconds later. Kill waits for the node's
-// handlers, whose contexts it cancels.
-func (c *Cluster) Kill(name string) {
-	c.t.Helper()
-	h := c.startedHost(name)
-	h.process.Kill()
-	if h.node != nil {
-		_ = h.node.Close() // reported at the end of the test
-	}
-}
-
-// Stop ends a node as SIGTERM does, by [parley.Node.Shutdown].
-func (c *Cluster) Stop(name string) {
-	c.t.Helper()
-	h := c.host(name)
-	if h.node == nil {
-		c.t.Fatalf("parleytest: %s was not started by Start; shut it down where it was", name)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), hangTime)
-	defer cancel()
-	if err := h.node.Shutdown(ctx); err != nil {
-		c.t.Fatalf("parleytest: stop %s: %v", name, err)
-	}
 }
 
 // Cut partitions the network: the named nodes reach each other, and no other
@@ -247,52 +154,6 @@ func (c *Cluster) Heal() {
 	c.cuts = nil
 }
 
-// Converge waits until each running node lists as alive exactly the running nodes
-// of its partition, with their present tags and services. Nodes that fetch
-// services on demand are made to fetch them.
-func (c *Cluster) Converge() {
-	c.t.Helper()
-	c.waitForViews(func(_, _ *host) bool { return true })
-}
-
-// waitForViews waits until, for each chosen pair, a's view of b is true.
-func (c *Cluster) waitForViews(chosen func(a, b *host) bool) {
-	c.t.Helper()
-	for end := time.Now().Add(hangTime); ; time.Sleep(10 * time.Millisecond) {
-		wrong := c.wrongView(chosen)
-		if wrong == "" {
-			return
-		}
-		if time.Now().After(end) {
-			c.t.Fatalf("parleytest: after %v %s", hangTime, wrong)
-		}
-	}
-}
-
-func (c *Cluster) wrongView(chosen func(a, b *host) bool) string {
-	for viewer, a := range c.hosts {
-		for name, b := range c.hosts {
-			if a == b || !a.running() || b.node == nil || !chosen(a, b) {
-				continue
-			}
-			truth, _ := b.node.Cluster.Member(name)
-			_ = a.node.Cluster.FetchServices(context.Background(), name, "") // a failure leaves the record outdated
-			seen, listed := a.node.Cluster.Member(name)
-			alive := listed && seen.Status == cluster.Alive
-			switch reached := c.reaches(a, b); {
-			case truth.Observer: // observers are not listed
-			case alive && !reached:
-				return fmt.Sprintf("%s still lists %s as alive", viewer, name)
-			case !alive && reached:
-				return fmt.Sprintf("%s does not list %s as alive", viewer, name)
-			case alive && (seen.Instance != truth.Instance || !maps.Equal(seen.Tags, truth.Tags) || !maps.Equal(seen.Services, truth.Services)):
-				return fmt.Sprintf("%s has an outdated record of %s", viewer, name)
-			}
-		}
-	}
-	return ""
-}
-
 func (c *Cluster) reaches(a, b *host) bool {
 	return b.running() && !c.partitioned(a, b) && c.hasHome(b)
 }
@@ -312,14 +173,14 @@ func (c *Cluster) host(name string) *host {
 	return h
 }
 
-// startedHost is like host, but rejects a name that only SetDialable has seen.
-func (c *Cluster) startedHost(name string) *host {
+// instanceOf returns the latest instance of a node. It rejects a name that only SetDialable has seen.
+func (c *Cluster) instanceOf(name string) *instance {
 	c.t.Helper()
 	h := c.host(name)
-	if h.process == nil {
+	if h.instance == nil {
 		c.t.Fatalf("parleytest: %s was never started; call Start or Config first", name)
 	}
-	return h
+	return h.instance
 }
 
 // output writes to a test until it ends. memberlist may log after its node has closed.

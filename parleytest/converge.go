@@ -1,0 +1,90 @@
+package parleytest
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+)
+
+const (
+	pollTime = 10 * time.Millisecond
+	joinTime = 10 * time.Second // for the code under test to start and join its node
+)
+
+// Converge waits until each running node lists as alive exactly the running nodes
+// of its partition, with their present tags and services. Nodes that fetch
+// services on demand are made to fetch them.
+//
+// The code under test gets ten seconds to start and join the nodes of [Cluster.Config].
+// After that, Converge goes on without those that have met no other node.
+func (c *Cluster) Converge() {
+	c.t.Helper()
+	for end := time.Now().Add(joinTime); c.awaitsJoin() && time.Now().Before(end); {
+		time.Sleep(pollTime)
+	}
+	c.waitForViews(func(a, b *host) bool { return a.hasJoined() && (b.hasJoined() || !b.running()) })
+}
+
+// awaitsJoin reports whether the code under test has yet to start a node, or to join it to one that it can reach.
+func (c *Cluster) awaitsJoin() bool {
+	hosts := slices.Collect(maps.Values(c.hosts))
+	return slices.ContainsFunc(hosts, func(h *host) bool {
+		switch {
+		case !h.mayRun() || h.hasJoined():
+			return false
+		case h.node() == nil:
+			return !h.instance.bare
+		}
+		return slices.ContainsFunc(hosts, func(other *host) bool { return other != h && c.reaches(h, other) })
+	})
+}
+
+// hasJoined reports whether the latest instance was joined by this package, or has met another node.
+func (h *host) hasJoined() bool {
+	n := h.node()
+	return n != nil && (h.instance.joins || slices.ContainsFunc(n.gossip.Members(), func(m cluster.Member) bool {
+		return m.Name != n.gossip.Name()
+	}))
+}
+
+// waitForViews waits until, for each chosen pair, a's view of b is true.
+func (c *Cluster) waitForViews(chosen func(a, b *host) bool) {
+	c.t.Helper()
+	for end := time.Now().Add(hangTime); ; time.Sleep(pollTime) {
+		wrong := c.wrongView(chosen)
+		if wrong == "" {
+			return
+		}
+		if time.Now().After(end) {
+			c.t.Fatalf("parleytest: after %v %s", hangTime, wrong)
+		}
+	}
+}
+
+func (c *Cluster) wrongView(chosen func(a, b *host) bool) string {
+	for viewer, a := range c.hosts {
+		for name, b := range c.hosts {
+			if a == b || !a.running() || b.node() == nil || b.node().gossip.Name() != name || !chosen(a, b) {
+				continue
+			}
+			truth, _ := b.node().gossip.Member(name)
+			_ = a.node().gossip.FetchServices(context.Background(), name, "") // a failure leaves the record outdated
+			seen, listed := a.node().gossip.Member(name)
+			alive := listed && seen.Status == cluster.Alive
+			switch reached := c.reaches(a, b); {
+			case truth.Observer: // observers are not listed
+			case alive && !reached:
+				return fmt.Sprintf("%s still lists %s as alive", viewer, name)
+			case !alive && reached:
+				return fmt.Sprintf("%s does not list %s as alive", viewer, name)
+			case alive && (seen.Instance != truth.Instance || !maps.Equal(seen.Tags, truth.Tags) || !maps.Equal(seen.Services, truth.Services)):
+				return fmt.Sprintf("%s has an outdated record of %s", viewer, name)
+			}
+		}
+	}
+	return ""
+}

@@ -1,0 +1,100 @@
+package parleytest
+
+import (
+	"context"
+	"net/netip"
+	"sync"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/simnet"
+)
+
+// host is the simulated machine of one name.
+type host struct {
+	ip       netip.Addr
+	instance *instance // the latest; nil before the first
+
+	endFirewall func() // nil: it can be dialed
+}
+
+func (h *host) gossipAddr() string { return netip.AddrPortFrom(h.ip, cluster.DefaultPort).String() }
+
+// node returns the node of the latest instance, or nil if that has not started.
+func (h *host) node() *node {
+	if h.instance == nil {
+		return nil
+	}
+	return h.instance.started()
+}
+
+func (h *host) running() bool {
+	n := h.node()
+	if n == nil {
+		return false
+	}
+	select {
+	case <-n.gossip.Done():
+		return false
+	default:
+		return true
+	}
+}
+
+// mayRun is like running, but also true for an instance that may still start.
+func (h *host) mayRun() bool {
+	return h.instance != nil && !h.instance.process.Killed() && (h.node() == nil || h.running())
+}
+
+// instance is one run of a node, from the making of its configuration.
+type instance struct {
+	process *simnet.Process
+	bare    bool // its node is known only after Adopt
+	joins   bool // Start or StartBare joins it; the code under test may never do so
+
+	mu   sync.Mutex // the code under test starts the node on a goroutine of its own
+	node *node
+}
+
+// node is a parley.Node or a bare cluster.Node.
+type node struct {
+	gossip *cluster.Node
+	whole  *parley.Node // nil if it is bare
+}
+
+func (n *node) shutdown(ctx context.Context) error {
+	if n.whole != nil {
+		return n.whole.Shutdown(ctx)
+	}
+	return n.gossip.Leave(ctx)
+}
+
+func (n *node) close() error {
+	if n.whole != nil {
+		return n.whole.Close()
+	}
+	return n.gossip.Close()
+}
+
+func (i *instance) started() *node {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.node
+}
+
+// adopt makes n the instance's node. It closes a node that was killed while it started.
+func (i *instance) adopt(n *node) {
+	i.mu.Lock()
+	i.node = n
+	i.mu.Unlock()
+	if i.process.Killed() {
+		_ = n.close() // as in kill
+	}
+}
+
+func (i *instance) kill() {
+	i.process.Kill()
+	if n := i.started(); n != nil {
+		_ = n.close() // a further Close returns the error to the node's owner
+	}
+}

@@ -1,0 +1,137 @@
+package parleytest
+
+import (
+	"context"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// Start starts a node and returns when it and the nodes that it can reach know
+// each other. It sets Bind and Seeds; Name is required. To restart a node, start
+// its name again after [Cluster.Kill] or [Cluster.Stop].
+func (c *Cluster) Start(cfg parley.Config) *parley.Node {
+	c.t.Helper()
+	node, err := parley.Start(c.Config(cfg))
+	if err != nil {
+		c.t.Fatalf("parleytest: node %s: %v", cfg.Name, err)
+	}
+	c.join(cfg.Name)
+	return node
+}
+
+// join joins the node that was just started, and closes it at the end of the test.
+func (c *Cluster) join(name string) {
+	c.t.Helper()
+	started := c.hosts[name]
+	started.instance.joins = true
+	node := started.node()
+	c.t.Cleanup(func() {
+		if err := node.close(); err != nil {
+			c.t.Errorf("parleytest: close %s: %v", name, err)
+		}
+	})
+	ctx, cancel := context.WithTimeout(context.Background(), hangTime)
+	defer cancel()
+	if _, err := node.gossip.Bootstrap(ctx); err != nil {
+		c.t.Fatalf("parleytest: node %s: %v", name, err)
+	}
+	c.waitForViews(func(a, b *host) bool {
+		return (a == started || b == started) && a.hasJoined() && b.hasJoined() && c.reaches(a, b)
+	})
+}
+
+// Config returns cfg placed on the simulated network, for code under test that
+// calls [parley.Start] itself, on any goroutine. Each result is for one Start.
+// All methods of the Cluster work on that node, and it ends with the test.
+func (c *Cluster) Config(cfg parley.Config) parley.Config {
+	c.t.Helper()
+	h := c.newInstance(cfg.Name)
+	if cfg.Identity == "" && cfg.Cluster.Security == nil {
+		cfg.Identity = c.identityOf(cfg.Name)
+	}
+	cfg.Bind, cfg.Seeds = h.gossipAddr(), c.seedsFor(h)
+	cfg.IgnoreSignals = true // os/signal does not work in a bubble
+	if cfg.Logger == nil && cfg.Cluster.Logger == nil {
+		cfg.Logger = c.log
+	}
+	instance := h.instance
+	underlay.Cluster(&cfg.Cluster, instance.process)
+	underlay.Unicast(&cfg.Mail, instance.process)
+	underlay.OnStart(&cfg, func(started any) {
+		whole := started.(*parley.Node)
+		instance.adopt(&node{gossip: whole.Cluster, whole: whole})
+	})
+	return cfg
+}
+
+// newInstance gives the host of a node a new instance, which has not started yet.
+func (c *Cluster) newInstance(name string) *host {
+	c.t.Helper()
+	if name == "" {
+		c.t.Fatal("parleytest: Config.Name is required, also with an identity")
+	}
+	h := c.placeHost(name)
+	if h.running() {
+		c.t.Fatalf("parleytest: %s is running; Kill or Stop it first", name)
+	}
+	h.instance = &instance{process: c.net.Start(h.ip)}
+	return h
+}
+
+// identityOf returns the identity directory of a node, or "" if the cluster is not secured.
+func (c *Cluster) identityOf(name string) string {
+	c.t.Helper()
+	if c.authority == nil {
+		return ""
+	}
+	dir, err := c.authority.identityOf(name)
+	if err != nil {
+		c.t.Fatalf("parleytest: issue the identity of %s: %v", name, err)
+	}
+	return dir
+}
+
+// Node returns the latest instance of the named node. It waits until the code under test has started it.
+func (c *Cluster) Node(name string) *parley.Node {
+	c.t.Helper()
+	if c.instanceOf(name).bare {
+		c.t.Fatalf("parleytest: %s is a bare node; use the result of StartBare or cluster.Start", name)
+	}
+	return c.awaitStart(name).whole
+}
+
+func (c *Cluster) awaitStart(name string) *node {
+	c.t.Helper()
+	instance := c.instanceOf(name)
+	for end := time.Now().Add(hangTime); instance.started() == nil; time.Sleep(pollTime) {
+		if instance.bare {
+			c.t.Fatalf("parleytest: the bare node %s is not known; pass it to Adopt first", name)
+		}
+		if time.Now().After(end) {
+			c.t.Fatalf("parleytest: %s has not started after %v; pass the result of Config to parley.Start, and check its error", name, hangTime)
+		}
+	}
+	return instance.started()
+}
+
+// Kill ends a node as kill -9 does: its connections are reset, and the other
+// nodes list it as failed some seconds later. Kill waits for the node's
+// handlers, whose contexts it cancels. The node's [parley.Node.Run] returns soon after.
+func (c *Cluster) Kill(name string) {
+	c.t.Helper()
+	c.instanceOf(name).kill()
+}
+
+// Stop ends a node in the same order as SIGTERM does, by [parley.Node.Shutdown] with two minutes of time.
+// So it waits for the function given to Run. A bare node leaves the cluster.
+func (c *Cluster) Stop(name string) {
+	c.t.Helper()
+	node := c.awaitStart(name)
+	ctx, cancel := context.WithTimeout(context.Background(), hangTime)
+	defer cancel()
+	if err := node.shutdown(ctx); err != nil {
+		c.t.Fatalf("parleytest: stop %s: %v", name, err)
+	}
+}
