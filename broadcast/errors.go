@@ -8,13 +8,15 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/pattern"
 )
 
 var (
 	// ErrClosed says that the Broadcaster is closed. It matches net.ErrClosed too.
 	ErrClosed error = closedError{}
 	// ErrReservedTopic says that the topic begins with '$', which only Parley itself uses.
-	ErrReservedTopic = errors.New("topics that begin with '$' are reserved")
+	// It is unicast.ErrReservedTopic.
+	ErrReservedTopic = pattern.ErrReserved
 	// ErrNoSender says that Open was given no Sender, so there is no Reliable.
 	ErrNoSender = errors.New("opened without a sender, best effort only")
 	// ErrListedDown is the error in Receipt.Unreached for a member that an observer knows of

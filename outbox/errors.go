@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -37,8 +38,8 @@ var (
 	// ErrOtherNode means that the directory was created under another node name.
 	ErrOtherNode = errors.New("the directory belongs to a node with another name")
 
-	// ErrReservedTopic rejects a topic that begins with '$'.
-	ErrReservedTopic = errors.New("topics that begin with '$' are reserved")
+	// ErrReservedTopic rejects a topic that begins with '$'. It is unicast.ErrReservedTopic.
+	ErrReservedTopic = pattern.ErrReserved
 
 	// ErrNoGroup rejects Options.Once for a node.
 	ErrNoGroup = errors.New("the option Once needs a group as the receiver")
@@ -49,7 +50,7 @@ var (
 	// ErrTxOver means that a Tx was used after its function returned.
 	ErrTxOver = errors.New("the transaction is over")
 
-	errForbidden = errors.New("its policy does not allow this node to send that") // said by an Inbox
+	errForbidden = unicast.ErrForbidden // said by an Inbox
 
 	// ErrClosed means that the Outbox or Inbox is closed. It also matches net.ErrClosed.
 	ErrClosed = store.ErrClosed

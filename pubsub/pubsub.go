@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
@@ -78,13 +79,20 @@ const (
 
 // Causes, for errors.Is.
 var (
-	ErrClosed        = errors.New("closed")                            // the Topics or the Subscription has ended
 	ErrInvalid       = errors.New("not valid")                         // a topic, pattern, group or option
 	ErrQuota         = errors.New("quota reached")                     // see MaxPatterns, MaxKept and MaxKeptBytes
 	ErrNoSubscribers = errors.New("no subscribers")                    // see RequireSubscribers
 	ErrIncomplete    = errors.New("not handled everywhere")            // see Acked and Topics.Publish
 	ErrLagged        = errors.New("dropped because its queue is full") // in Receipt.Failed
 )
+
+// ErrClosed means that the Topics or the Subscription has ended. It also matches net.ErrClosed.
+var ErrClosed error = closedError{}
+
+type closedError struct{}
+
+func (closedError) Error() string        { return "closed" }
+func (closedError) Is(target error) bool { return target == net.ErrClosed }
 
 // Topics publishes and subscribes for one node. All methods may be called concurrently.
 type Topics struct {

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -99,7 +100,9 @@ var (
 	ErrForgotten     = errors.New("the node no longer remembers the outcome")         // a retry came after the peer's record of the message was evicted
 	ErrExpired       = errors.New("its time to live has expired")                     // see TTL
 	ErrForbidden     = errors.New("its policy does not allow this node to send that") // by the peer's policy
-	ErrReservedTopic = errors.New("topics that begin with '$' are reserved")
+
+	// ErrReservedTopic means that the topic begins with '$'. Packages broadcast and outbox have the same value.
+	ErrReservedTopic = pattern.ErrReserved
 
 	// ErrKeyReused means that the message's idempotency key belongs to an earlier message with
 	// another kind, topic or body. The error's text says what became of that message. See [Key].

@@ -13,6 +13,9 @@ import (
 	"strings"
 )
 
+// ErrReserved is the ErrReservedTopic of all packages that take a topic.
+var ErrReserved = errors.New("topics that begin with '$' are reserved")
+
 // Check returns an error if a star of p is misplaced.
 func Check(p string) error {
 	for i := range len(p) - 1 {
