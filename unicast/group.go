@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -17,6 +18,7 @@ type groups struct {
 	m      *Messenger
 	dir    groupDirectory // nil: the Directory has no groups
 	sender *jobs.Sender
+	cache  groupCache
 
 	serving     context.Context // ends when Shutdown begins
 	stopServing context.CancelFunc
@@ -43,6 +45,9 @@ var (
 func (g *groups) init(m *Messenger) {
 	g.m = m
 	g.dir, _ = m.dir.(groupDirectory)
+	if d, ok := m.dir.(interface{ Generation(any) *atomic.Uint64 }); ok {
+		g.cache.enabled = g.dir != nil && d.Generation(d) != nil
+	}
 	// Tickets are open calls. They leave most of Config.InFlight and Config.MaxConnections to messages.
 	g.tickets.each = m.cfg.InFlight / 4
 	g.sender = jobs.NewSender(jobs.Config{
@@ -72,21 +77,9 @@ func Owner(key string) CallOption {
 	return option(func(o *callOptions) { o.owner, o.owned = key, true })
 }
 
-// OwnerOf returns the member of group that key belongs to now; see [Owner]. Use it with Push and Stream,
-// which take no options. The errors are those of a call to an empty or invalid group, and
-// cluster.ErrNotFetched, since OwnerOf does not wait.
-func (m *Messenger) OwnerOf(group, key string) (string, error) {
-	members, err := m.groups.list(group, nil)
-	var owner string
-	if err == nil {
-		owner = members[jobs.Owner(members, key)].Name
-		err = jobs.OwnerInDoubt(owner, await.Overdue(m.groups.dir, group), key)
-	}
-	if err != nil {
-		return "", &Error{Op: "send", Node: group, Group: group, Err: err}
-	}
-	return owner, nil
-}
+// OwnerOf returns the member of group that key belongs to now: it is [Group.Owner] of [Messenger.Group].
+// Use it with Push and Stream, which take no options.
+func (m *Messenger) OwnerOf(group, key string) (string, error) { return m.Group(group).Owner(key) }
 
 // list returns the members of group that have a mailbox, in random order, or why there is none.
 // names, if there are any, replace those of the Directory. With await.ErrNotFetched there may be more members.

@@ -272,10 +272,10 @@ func detach(in *sp.Inbound) {
 	}
 }
 
-// DrainGroup waits until no handler runs for a message to group, such as "@workers".
+// DrainGroup waits until no handler runs for a message to group, given as "workers" or "@workers".
 // Call it after the node has left the group, and not from such a handler.
 func (m *Messenger) DrainGroup(ctx context.Context, group string) error {
-	count := m.groups.countersOf(&codec.Job{Group: group})
+	count := m.groups.countersOf(&codec.Job{Group: withAt(group)})
 	pause := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
 	for count.active.Load() > 0 {
 		if !pause.Sleep(ctx) {

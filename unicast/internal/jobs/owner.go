@@ -24,14 +24,21 @@ func OwnerInDoubt(owner string, overdue map[string]error, key string) error {
 	highest := weigh(hash, owner)
 	for name, err := range overdue {
 		if weigh(hash, name) > highest {
-			return fmt.Errorf("the key's owner is not known: %w", err)
+			return ownerUnknown(err)
 		}
 	}
 	return nil
 }
 
+func ownerUnknown(overdue error) error {
+	return fmt.Errorf("the key's owner is not known: %w", overdue)
+}
+
 // weigh returns the weight of a node for the hash of a key.
-func weigh(key uint64, node string) uint64 { return mix(key ^ mix(hashText(node))) }
+func weigh(key uint64, node string) uint64 { return mix(key ^ seedOf(node)) }
+
+// seedOf returns the part of a node's weights that is the same for all keys.
+func seedOf(node string) uint64 { return mix(hashText(node)) }
 
 // hashText is FNV-1a, and mix the finalizer of SplitMix64. All releases must agree on both.
 func hashText(s string) uint64 {

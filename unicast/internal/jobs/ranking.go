@@ -1,0 +1,79 @@
+package jobs
+
+import "slices"
+
+// Ranking orders a fixed set of members for each key, by the weights of [Owner]. It is immutable.
+type Ranking struct {
+	members []ranked
+	overdue []ranked // nodes that may be members
+}
+
+type ranked struct {
+	name    string
+	seed    uint64
+	overdue error
+}
+
+// NewRanking returns the Ranking of members. overdue is as for [OwnerInDoubt].
+func NewRanking(members []Member, overdue map[string]error) Ranking {
+	var r Ranking
+	for _, m := range members {
+		r.members = append(r.members, ranked{name: m.Name, seed: seedOf(m.Name)})
+	}
+	for name, err := range overdue {
+		r.overdue = append(r.overdue, ranked{name: name, seed: seedOf(name), overdue: err})
+	}
+	return r
+}
+
+// AppendOwners appends the n members with the highest weights for key, in that order.
+// It leaves out those that an overdue node would precede.
+func (r Ranking) AppendOwners(owners []string, key string, n int) []string {
+	if n <= 0 {
+		return owners
+	}
+	type candidate struct {
+		weight uint64
+		member int
+	}
+	hash := hashText(key)
+	_, floor := highest(r.overdue, hash)
+	best := make([]candidate, 0, 8)
+	for i := range r.members {
+		weight := mix(hash ^ r.members[i].seed)
+		if weight < floor {
+			continue
+		}
+		place := len(best)
+		for place > 0 && best[place-1].weight < weight {
+			place--
+		}
+		if place < n {
+			best = slices.Insert(best[:min(len(best), n-1)], place, candidate{weight, i})
+		}
+	}
+	for _, c := range best {
+		owners = append(owners, r.members[c.member].name)
+	}
+	return owners
+}
+
+// Owner returns the member with the highest weight for key, or the error of [OwnerInDoubt]. r has members.
+func (r Ranking) Owner(key string) (string, error) {
+	hash := hashText(key)
+	owner, weight := highest(r.members, hash)
+	if rival, rivalWeight := highest(r.overdue, hash); rivalWeight > weight {
+		return "", ownerUnknown(rival.overdue)
+	}
+	return owner.name, nil
+}
+
+// highest returns the node with the highest weight for the hash of a key, or nil and 0.
+func highest(nodes []ranked, hash uint64) (node *ranked, weight uint64) {
+	for i := range nodes {
+		if w := mix(hash ^ nodes[i].seed); node == nil || w > weight {
+			node, weight = &nodes[i], w
+		}
+	}
+	return node, weight
+}
