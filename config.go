@@ -38,7 +38,7 @@ type Config struct {
 	// no outbox, and its inbox is a temporary file.
 	DataDir string
 
-	// Handler handles all messages for this node, usually a [unicast.Mux].
+	// Handler handles all messages for this node, usually a [Mux].
 	// That includes broadcasts and messages from outboxes, unless those have
 	// handlers of their own below. A message from an outbox can arrive again
 	// after a crash; see [Durable].
@@ -51,6 +51,11 @@ type Config struct {
 
 	// InboxHandler handles messages from outboxes in place of Handler.
 	InboxHandler outbox.Handler
+
+	// Intercept surrounds each call that sends a message: those of this package and of the node's parts, but not
+	// pings or Parley's own calls. Use it for traces, metrics and headers. For what arrives, there are
+	// Mux.Use and Node.Topics.Use. Default none, which costs nothing.
+	Intercept Interceptor
 
 	// Grace is the time that [Node.Run] takes at most to end the node.
 	// Default 8 s, which is within the 10 s of "docker stop".
@@ -97,6 +102,7 @@ func (c *Config) complete() (err error) {
 	c.Cluster.DataDir = cmp.Or(c.DataDir, c.Cluster.DataDir)
 	c.Cluster.RetryJoin = slices.Concat(c.Seeds, c.Cluster.RetryJoin)
 	c.Cluster.Hidden = true
+	c.installInterceptor()
 	if c.Identity == "" {
 		return nil
 	}

@@ -2,12 +2,14 @@ package broadcast
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/callhook"
 )
 
 // BestEffort queues a small message for gossip. nil means queued; no node acknowledges it. body
@@ -25,6 +27,16 @@ import (
 //   - cluster.ErrGossipBusy: the gossip budget is spent; retry later.
 //   - ErrClosed.
 func (b *Broadcaster) BestEffort(topic string, body []byte) error {
+	if b.cfg.hook == nil {
+		return b.gossipAndCount(topic, body)
+	}
+	_, err := b.intercept(context.Background(), callhook.Call{Op: "gossip", Topic: topic, Size: len(body)}, func(context.Context) (Receipt, error) {
+		return Receipt{}, b.gossipAndCount(topic, body)
+	})
+	return err
+}
+
+func (b *Broadcaster) gossipAndCount(topic string, body []byte) error {
 	err := b.bestEffort(topic, body)
 	if err != nil {
 		b.count(&b.stats.GossipRefused, 1)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/quiet"
 )
 
@@ -78,6 +79,8 @@ type Config struct {
 	MaxGossip  int          // largest body of BestEffort, in bytes; default and maximum 1 KiB
 	Fanout     int          // concurrent sends of one Reliable call; default 32
 	Logger     *slog.Logger // nil: slog.Default()
+
+	hook *callhook.Hook // nil: calls are not intercepted
 }
 
 // Limits of the formats and the defaults.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/callhook"
 )
 
 // groupRoster is a Gossip that knows groups; *cluster.Node is one.
@@ -24,6 +25,15 @@ type groupRoster interface {
 // Further errors, after which nothing was sent: *codec.NameError, cluster.ErrEmptyGroup
 // if no member is alive, and cluster.ErrNotFetched if the members are not known yet.
 func (b *Broadcaster) To(ctx context.Context, group, topic string, body []byte) (Receipt, error) {
+	if b.cfg.hook == nil {
+		return b.toGroup(ctx, group, topic, body)
+	}
+	return b.intercept(ctx, callhook.Call{Op: "broadcast", To: group, Topic: topic, Size: len(body)}, func(ctx context.Context) (Receipt, error) {
+		return b.toGroup(ctx, group, topic, body)
+	})
+}
+
+func (b *Broadcaster) toGroup(ctx context.Context, group, topic string, body []byte) (Receipt, error) {
 	to, err := b.audienceOf(ctx, group)
 	if err != nil {
 		b.count(&b.stats.ReliableRefused, 1)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/callhook"
 )
 
 // writeTimeout bounds the write to a member without a mailbox when the caller's
@@ -71,6 +72,15 @@ func (r Receipt) Complete() error {
 // answered are then Failed, but may still handle the message. Without a deadline in ctx,
 // each send has ten seconds.
 func (b *Broadcaster) Reliable(ctx context.Context, topic string, body []byte) (Receipt, error) {
+	if b.cfg.hook == nil {
+		return b.toAll(ctx, topic, body)
+	}
+	return b.intercept(ctx, callhook.Call{Op: "broadcast", Topic: topic, Size: len(body)}, func(ctx context.Context) (Receipt, error) {
+		return b.toAll(ctx, topic, body)
+	})
+}
+
+func (b *Broadcaster) toAll(ctx context.Context, topic string, body []byte) (Receipt, error) {
 	live, unreached := b.members()
 	return b.reliable(ctx, audience{"", live, unreached}, topic, body)
 }

@@ -27,7 +27,9 @@ const (
 const headersVersion = 4
 
 // Headers are named values that travel beside a body, such as a W3C traceparent.
-// They are immutable and comparable. The zero value has none.
+// They are comparable, and a copy never changes with its original. The zero value has none.
+//
+// A *Headers is a TextMapCarrier of OpenTelemetry.
 type Headers struct{ entries string } // as on the wire
 
 // NewHeaders returns the headers for alternating names and values.
@@ -104,6 +106,29 @@ func (h Headers) Get(name string) string {
 		}
 	}
 	return ""
+}
+
+// Set gives name a value, in place of an earlier one. If the result would break the rules of [NewHeaders],
+// h stays as it is: a carrier cannot fail, and a message should not for the sake of its trace.
+func (h *Headers) Set(name, value string) {
+	pairs := []string{name, value}
+	for other, value := range h.All() {
+		if !strings.EqualFold(other, name) {
+			pairs = append(pairs, other, value)
+		}
+	}
+	if changed, err := NewHeaders(pairs...); err == nil {
+		*h = changed
+	}
+}
+
+// Keys returns the sorted names.
+func (h Headers) Keys() []string {
+	var names []string
+	for name := range h.All() {
+		names = append(names, name)
+	}
+	return names
 }
 
 // Map returns a copy of the headers.

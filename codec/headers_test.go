@@ -98,3 +98,19 @@ func FuzzShortFrames(f *testing.F) {
 		}
 	})
 }
+
+func TestHeadersAsCarrier(t *testing.T) {
+	var h Headers
+	h.Set("Traceparent", "old")
+	before := h
+	h.Set("TRACEPARENT", "new")
+	h.Set("baggage", "user=ann")
+	h.Set("no name", "x")
+	h.Set("baggage", strings.Repeat("x", MaxHeaderBytes))
+	if want, _ := NewHeaders("traceparent", "new", "baggage", "user=ann"); h != want || before.Get("traceparent") != "old" {
+		t.Errorf("got %v, and the copy has become %v", h, before)
+	}
+	if keys := strings.Join(h.Keys(), " "); keys != "baggage traceparent" {
+		t.Errorf("keys: %s", keys)
+	}
+}

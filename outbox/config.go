@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/timeout"
 )
 
@@ -46,6 +47,8 @@ type Config struct {
 
 	// Logger receives the log. Default slog.Default().
 	Logger *slog.Logger
+
+	hook *callhook.Hook // nil: calls are not intercepted
 
 	nodeAttempts, groupAttempts int64 // failures that make a dead letter
 

@@ -46,10 +46,21 @@ type Options struct {
 //   - *StoreError, which may wrap ErrDiskFull or ErrUncertain
 //   - the error of ctx, with ErrUncertain if the write had begun
 func (o *Outbox) Put(ctx context.Context, node, topic string, body []byte, opts Options) (ID, error) {
+	if o.cfg.hook != nil {
+		return o.interceptPut(ctx, node, topic, body, opts)
+	}
+	return o.putAndCount(ctx, node, topic, body, opts)
+}
+
+func putError(node string, err error) error {
+	return fmt.Errorf("outbox: put for %s: %w", shown(node), err)
+}
+
+func (o *Outbox) putAndCount(ctx context.Context, node, topic string, body []byte, opts Options) (ID, error) {
 	id, err := o.put(ctx, node, topic, body, opts)
 	if err != nil {
 		o.count(&o.stats.PutsFailed, 1)
-		return ID{}, fmt.Errorf("outbox: put for %s: %w", shown(node), err)
+		return ID{}, putError(node, err)
 	}
 	o.count(&o.stats.Puts, 1)
 	return id, nil

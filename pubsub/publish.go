@@ -99,6 +99,14 @@ func (t *Topics) Publish(ctx context.Context, topic string, body []byte, options
 	for _, option := range options {
 		o |= option
 	}
+	if t.cfg.hook != nil {
+		return t.interceptPublish(ctx, topic, body, o)
+	}
+	return t.publishAndWait(ctx, topic, body, o)
+}
+
+// publishAndWait queues a message, and waits for the outcomes that o asks for.
+func (t *Topics) publishAndWait(ctx context.Context, topic string, body []byte, o PublishOption) (r Receipt, err error) {
 	h := codec.TopicHead{Topic: topic, Headers: codec.HeadersFrom(ctx)}
 	pending, err := t.pub.publish(ctx, &h, body, o, &r)
 	awaited := pending.release != nil

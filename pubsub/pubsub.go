@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -65,6 +67,8 @@ type Config struct {
 	GroupWait time.Duration
 
 	Logger *slog.Logger // nil: slog.Default()
+
+	hook *callhook.Hook // nil: calls are not intercepted
 }
 
 // The quotas of one node.
@@ -102,6 +106,8 @@ type Topics struct {
 	log    *quiet.Log // writes to lines, so it may be used under any lock
 	lines  *quiet.Queue
 	opened time.Time
+
+	middleware atomic.Pointer[layer] // the first; see Use
 
 	// Each of the three has a lock. A goroutine takes them in this order.
 	sub      subscriber

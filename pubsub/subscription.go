@@ -351,6 +351,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byt
 			s.t.log.Error("a subscription's handler panicked", "topic", r.Topic, "err", err, "stack", string(debug.Stack()))
 		}
 	}()
+	handler := s.handlerWithMiddleware()
 	m := Message{From: r.from, Topic: r.Topic, Headers: r.Headers, Kept: r.Kind == codec.TopicReplay}
 	for ; len(*rest) > 0; handled++ {
 		if s.ctx.Err() != nil {
@@ -360,7 +361,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byt
 		if r.loan != nil && !s.borrows {
 			m.Body = bytes.Clone(m.Body)
 		}
-		switch err := s.handler(ctx, m); {
+		switch err := handler(ctx, m); {
 		case err == nil:
 		case s.ctx.Err() != nil && errors.Is(err, context.Canceled):
 			return fmt.Errorf("%w: the subscription was closed while its handler ran", unicast.ErrNoResult)

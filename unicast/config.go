@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
@@ -92,6 +93,7 @@ type Config struct {
 
 	identity        *identity.Identity // the Directory's; nil: names are claims
 	network         underlay.Network   // nil: the system's
+	hook            *callhook.Hook     // nil: calls are not intercepted
 	fitWindow       bool               // InFlight was not set
 	fitStreamWindow bool               // StreamWindow was not set
 	level           int                // the protocol level to answer with; tests pose as earlier releases

@@ -24,6 +24,13 @@ import (
 // Config.IdleTimeout. Both nodes count and log the pushes that they lose or reject.
 // Pushes already written to a connection that breaks may be lost unnoticed.
 func (m *Messenger) Push(ctx context.Context, node, topic string, body []byte) error {
+	if m.cfg.hook != nil {
+		return m.interceptPush(ctx, node, topic, body)
+	}
+	return m.queuePush(ctx, node, topic, body)
+}
+
+func (m *Messenger) queuePush(ctx context.Context, node, topic string, body []byte) error {
 	if len(body) <= m.cfg.MaxMessage && !m.calls.IsShut() && ctx.Err() == nil && codec.HeadersFrom(ctx).IsZero() && m.pool.TryPush(node, topic, body) {
 		return nil
 	}

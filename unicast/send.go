@@ -32,7 +32,7 @@ import (
 //   - From the peer: [*RemoteError], [ErrNoListener], [ErrBusy], [ErrWrongNode], [ErrClosing],
 //     [ErrNotUnderstood], [ErrForgotten], [ErrIdentity], [ErrForbidden], [ErrKeyReused], [ErrNoResult].
 func (m *Messenger) Send(ctx context.Context, node, topic string, body []byte, options ...CallOption) error {
-	_, err := m.call(ctx, codec.KindSend, node, topic, body, nil, options)
+	_, err := m.callOfUser(ctx, codec.KindSend, node, topic, body, nil, options)
 	return err
 }
 
@@ -43,14 +43,14 @@ func (m *Messenger) Send(ctx context.Context, node, topic string, body []byte, o
 //   - A reply over this node's MaxMessage ends the connection; the calls on it are Unknown.
 //   - A reply over 8 MiB is not kept for retries. If its connection breaks, the call is Unknown.
 func (m *Messenger) Request(ctx context.Context, node, topic string, body []byte, options ...CallOption) ([]byte, error) {
-	return m.call(ctx, codec.KindRequest, node, topic, body, nil, options)
+	return m.callOfUser(ctx, codec.KindRequest, node, topic, body, nil, options)
 }
 
 // RequestInto is [Messenger.Request], but appends the reply to dst and returns the result. A caller
 // that passes its last reply[:0] saves an allocation. The capacity of dst must not overlap body.
 // On error dst is returned.
 func (m *Messenger) RequestInto(ctx context.Context, node, topic string, body, dst []byte, options ...CallOption) ([]byte, error) {
-	reply, err := m.call(ctx, codec.KindRequest, node, topic, body, dst[len(dst):], options)
+	reply, err := m.callOfUser(ctx, codec.KindRequest, node, topic, body, dst[len(dst):], options)
 	if len(reply) > 0 && cap(dst)-len(dst) < len(reply)+replyHead {
 		dst = slices.Grow(dst, len(reply)+replyHead) // so that the next reply fits with its head
 	}

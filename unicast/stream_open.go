@@ -20,6 +20,13 @@ import (
 // Its errors are those of [Messenger.Send]. [ErrBusy] means that either node is at Config.MaxStreams
 // or Config.StreamBytes. Like Send, Stream waits up to Config.RestartWait for a node that restarts.
 func (m *Messenger) Stream(ctx context.Context, node, topic string) (*Stream, error) {
+	if m.cfg.hook != nil {
+		return m.interceptStream(ctx, node, topic)
+	}
+	return m.openStream(ctx, node, topic)
+}
+
+func (m *Messenger) openStream(ctx context.Context, node, topic string) (*Stream, error) {
 	s, failure := m.streams.open(ctx, node, topic, m.cfg.RestartWait)
 	if failure != nil {
 		m.streams.count(func(n *StreamStats) { n.NotOpened++ })

@@ -1,0 +1,153 @@
+package parley_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+// notes collects lines from several goroutines.
+type notes struct {
+	mu    sync.Mutex
+	lines []string
+}
+
+func (n *notes) add(format string, args ...any) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.lines = append(n.lines, fmt.Sprintf(format, args...))
+}
+
+// want compares the lines, in any order.
+func (n *notes) want(t *testing.T, lines ...string) {
+	t.Helper()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	slices.Sort(n.lines)
+	slices.Sort(lines)
+	if !slices.Equal(n.lines, lines) {
+		t.Errorf("got:\n%s\nwant:\n%s", strings.Join(n.lines, "\n"), strings.Join(lines, "\n"))
+	}
+}
+
+// startReceiver starts the node "a" in the group "all". It notes the headers of whatever arrives.
+func startReceiver(t *testing.T, c *parleytest.Cluster) *notes {
+	arrived := new(notes)
+	mux := parley.NewMux()
+	parley.Receive(mux, "t", func(_ context.Context, m parley.Message, _ any) error {
+		arrived.add("%s/%s", m.Headers.Get("op"), m.Headers.Get("user"))
+		return nil
+	})
+	must(t, mux.RouteStream("t", parley.StreamHandlerFunc(func(_ context.Context, s *parley.Stream) error {
+		arrived.add("%s/%s", s.Headers().Get("op"), s.Headers().Get("user"))
+		return nil
+	})))
+	a := c.Start(parley.Config{Name: "a", Handler: mux})
+	must(t, a.Enter("all"))
+	_, err := parley.Subscribe(a, "t", func(_ context.Context, m parley.Published, _ any) error {
+		arrived.add("%s/%s", m.Headers.Get("op"), m.Headers.Get("user"))
+		return nil
+	})
+	must(t, err)
+	return arrived
+}
+
+func TestInterceptSeesEachCallOnce(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		arrived := startReceiver(t, c)
+		var seen notes
+		b := c.Start(parley.Config{Name: "b", DataDir: t.TempDir(),
+			Intercept: func(ctx context.Context, call *parley.Call, next func(context.Context) error) error {
+				seen.add("%s to %q on %s", call.Op, call.To, call.Topic)
+				call.Headers.Set("op", call.Op)
+				return next(ctx)
+			}})
+		c.Converge()
+		headers, err := parley.NewHeaders("user", "ann")
+		must(t, err)
+		for call, err := range callsWithTopic(parley.WithHeaders(t.Context(), headers), b, "t") {
+			if err != nil {
+				t.Errorf("%s: %v", call, err)
+			}
+		}
+		must(t, errorOf(b.Mail.Ping(t.Context(), "a")))
+		time.Sleep(time.Minute)
+		seen.want(t, `send to "a" on t`, `request to "a" on t`, `push to "a" on t`, `stream to "a" on t`, `put to "a" on t`,
+			`broadcast to "" on t`, `broadcast to "@all" on t`, `gossip to "" on t`, `publish to "" on t`)
+		arrived.want(t, "send/ann", "request/ann", "push/ann", "stream/ann", "put/ann", "broadcast/ann", "broadcast/ann", "/", "publish/ann")
+	})
+}
+
+func TestInterceptSeesTheFastWay(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		c.Start(parley.Config{Name: "a", Handler: acceptAll})
+		bytes := 0
+		b := c.Start(parley.Config{Name: "b", Intercept: func(ctx context.Context, call *parley.Call, next func(context.Context) error) error {
+			bytes += call.Size
+			return next(ctx)
+		}})
+		for range 5 {
+			must(t, b.Mail.Send(t.Context(), "a", "t", []byte("1")))
+			must(t, b.Mail.Push(t.Context(), "a", "t", []byte("1")))
+			must(t, errorOf(b.Mail.RequestInto(t.Context(), "a", "t", []byte("1"), nil)))
+		}
+		if bytes != 15 {
+			t.Errorf("it saw %d of 15 bytes", bytes)
+		}
+	})
+}
+
+func TestInterceptRejects(t *testing.T) {
+	for _, reason := range []error{errors.New("over budget"), nil} {
+		simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+			arrived := startReceiver(t, c)
+			var late func(context.Context) error
+			b := c.Start(parley.Config{Name: "b", DataDir: t.TempDir(),
+				Intercept: func(_ context.Context, _ *parley.Call, next func(context.Context) error) error {
+					late = next
+					return reason
+				}})
+			c.Converge()
+			calls := callsWithTopic(t.Context(), b, "t")
+			delete(calls, "Subscribe")
+			for call, err := range calls {
+				if err == nil || !strings.Contains(err.Error(), "rejected by Config.Intercept") || reason != nil && !errors.Is(err, reason) {
+					t.Errorf("%s: %v", call, err)
+				}
+			}
+			if failure, ok := calls["Send"].(*parley.Error); !ok || failure.Outcome != parley.NotDelivered {
+				t.Errorf("Send: %v", calls["Send"])
+			}
+			if late(t.Context()) == nil {
+				t.Error("next has worked after its call was rejected")
+			}
+			time.Sleep(time.Minute)
+			arrived.want(t)
+		})
+	}
+}
+
+func TestInterceptCannotFalsifyAnOutcome(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		arrived := startReceiver(t, c)
+		b := c.Start(parley.Config{Name: "b", Intercept: func(ctx context.Context, _ *parley.Call, next func(context.Context) error) error {
+			if next(ctx) != nil {
+				return nil
+			}
+			return next(ctx)
+		}})
+		must(t, parley.Send(t.Context(), b, "a", "t", nil))
+		arrived.want(t, "/")
+		if err := parley.Send(t.Context(), b, "a", "unrouted", nil); !errors.Is(err, parley.ErrNoListener) {
+			t.Error(err)
+		}
+	})
+}

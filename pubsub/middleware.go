@@ -1,0 +1,72 @@
+package pubsub
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Use adds middleware for all subscriptions, whether they begin before or after. It takes the same functions as
+// [unicast.Mux.Use], so one of them serves both. The middleware added first runs first. Each function is
+// called once, by Use.
+//
+// Middleware sees a published message with the Kind codec.KindPush, without an ID or Remote, and with the Group of
+// its subscription. It must not change the bytes of Body, which subscriptions share, but may pass on another Body.
+// It passes on its context, or one derived from it. A reply is ignored.
+func (t *Topics) Use(middleware ...func(next unicast.Handler) unicast.Handler) {
+	for _, wrap := range middleware {
+		l := new(layer)
+		l.handler = wrap(unicast.HandlerFunc(l.passOn))
+		for list := &t.middleware; !list.CompareAndSwap(nil, l); {
+			list = &list.Load().next
+		}
+	}
+}
+
+// layer is one middleware in a list that only grows.
+type layer struct {
+	handler unicast.Handler
+	next    atomic.Pointer[layer]
+}
+
+// delivery is what a unicast.Message lacks to reach its subscription. It travels in the context.
+type delivery struct {
+	handler Handler
+	kept    bool
+}
+
+type deliveryKey struct{}
+
+var errForeignContext = errors.New("middleware passed on an unrelated context; derive it from the one that it got")
+
+// passOn calls the next layer, or after the last one the subscription's handler.
+func (l *layer) passOn(ctx context.Context, m unicast.Message) ([]byte, error) {
+	if next := l.next.Load(); next != nil {
+		return next.handler.Handle(ctx, m)
+	}
+	d, ok := ctx.Value(deliveryKey{}).(delivery)
+	if !ok {
+		return nil, errForeignContext
+	}
+	return nil, d.handler(ctx, Message{From: m.From, Topic: m.Topic, Body: m.Body, Headers: m.Headers, Kept: d.kept})
+}
+
+// handlerWithMiddleware returns the subscription's handler, behind the middleware if there is any.
+func (s *Subscription) handlerWithMiddleware() Handler {
+	if s.t.middleware.Load() == nil {
+		return s.handler
+	}
+	return s.enterMiddleware
+}
+
+func (s *Subscription) enterMiddleware(ctx context.Context, m Message) error {
+	first := s.t.middleware.Load()
+	proven := s.t.node.Identity() != nil || m.From == s.t.node.Name()
+	_, err := first.handler.Handle(context.WithValue(ctx, deliveryKey{}, delivery{s.handler, m.Kept}), unicast.Message{
+		Kind: codec.KindPush, From: m.From, Proven: proven, Group: s.group, Topic: m.Topic, Body: m.Body, Headers: m.Headers,
+	})
+	return err
+}
