@@ -76,9 +76,9 @@ import "encoding/binary"
 //
 //	offset  size  field
 //	     0     1  version, 1
-//	     1     1  operation, 1 to 5, in the order of the SpliceOp constants
+//	     1     1  operation, 1 to 6, in the order of the SpliceOp constants
 //	     2     4  operations 1 and 2: the most data in a frame, 512 to 65,536; else ignored
-//	     6     8  operations 1 and 2: instance of the receiver; else ignored
+//	     6     8  operations 1, 2 and 6: instance of the receiver; else ignored
 //	    14     …  data, to the end
 //
 // # Tunnel
@@ -86,6 +86,28 @@ import "encoding/binary"
 // At a relay of level 3 a splice needs no frames. The sender connects to the relay's endpoint for calls, and both
 // name protocol 0xfff0 in their SP headers. Then come the ping that opens the splice and its reply, each behind its
 // length in 2 bytes. After a successful reply the relay copies the bytes of both directions.
+// After operation 6 those bytes bypass the TLS of the tunnel.
+//
+// # Connection to a listener
+//
+// The dialer asks the gossip port for port 1. With identities TLS follows, whose ALPN protocol is "parley/connection".
+// Then come a request and its answer, each behind its length in 2 bytes, and after status 0 the bytes of the programs.
+//
+//	offset  size  request
+//	     0     1  version, 1
+//	     1     1  flags: 1 spliced
+//	     2     8  instance of the dialer
+//	    10    16  token
+//	    26     …  the dialer's name, the listener's, and the group or nothing, each behind its length in 1 byte
+//
+//	offset  size  answer
+//	     0     1  version, 1
+//	     1     1  status, 0 to 6, in the order of the DialStatus constants
+//	     2    16  token
+//	    18     …  text, to the end
+//
+// An instance always gives the same token to one authenticated name, and another to each other name.
+// Without identities tokens are 0.
 //
 // # Bulk connections
 //

@@ -7,11 +7,12 @@ type SpliceOp uint8
 
 // The numbers are those on the wire.
 const (
-	SpliceCalls  SpliceOp = iota + 1 // connect to the endpoint for calls of the node that Data names
-	SplicePushes                     // the same for pushes
-	SpliceWrite                      // write Data
-	SpliceRead                       // answer with the next Data; none means the end
-	SpliceEnd                        // close the writing direction
+	SpliceCalls     SpliceOp = iota + 1 // connect to the endpoint for calls of the node that Data names
+	SplicePushes                        // the same for pushes
+	SpliceWrite                         // write Data
+	SpliceRead                          // answer with the next Data; none means the end
+	SpliceEnd                           // close the writing direction
+	SpliceListeners                     // connect to the listeners of the node that Data names; only in a tunnel
 )
 
 // SpliceFrame is a request to a relay that splices a connection, or the relay's answer; see [Version].
@@ -23,7 +24,9 @@ type SpliceFrame struct {
 }
 
 // Opens reports whether f asks for a connection.
-func (f SpliceFrame) Opens() bool { return f.Op == SpliceCalls || f.Op == SplicePushes }
+func (f SpliceFrame) Opens() bool {
+	return f.Op == SpliceCalls || f.Op == SplicePushes || f.Op == SpliceListeners
+}
 
 // Append appends the encoding to dst.
 func (f SpliceFrame) Append(dst []byte) []byte {
@@ -35,7 +38,7 @@ func (f SpliceFrame) Append(dst []byte) []byte {
 func ParseSpliceFrame(b []byte) (SpliceFrame, error) {
 	r := newReader("splice frame", b)
 	f := SpliceFrame{SpliceOp(r.uint(1)), uint32(r.uint(4)), r.uint(8), r.rest()}
-	if f.Op < SpliceCalls || f.Op > SpliceEnd {
+	if f.Op < SpliceCalls || f.Op > SpliceListeners {
 		r.check("operation", ErrKind)
 	}
 	return parsed(&r, f)

@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 
 	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/tcp"
 	"github.com/parley-mesh/parley/sp/internal/wire"
@@ -19,10 +21,10 @@ type Tunnel struct {
 	net.Conn
 	Peer, Node string // as in Inbound
 
-	closed  chan struct{}
-	closing sync.Once
-	guard   sync.WaitGroup
-	release func() // the listener's slot, or the dialer's watch
+	closing  sync.Once
+	endGuard func()      // stops watching the peer's certificate, and waits for that
+	stripped atomic.Bool // see Strip
+	release  func()      // the listener's slot, or the dialer's watch
 }
 
 // DialTunnel connects to a listener that has Overlay.OnTunnel. Time limits and errors are those of [DialRequestConn].
@@ -50,16 +52,39 @@ func DialTunnel(ctx context.Context, url string, cfg Config) (*Tunnel, error) {
 }
 
 func newTunnel(conn net.Conn, peer peerInfo, set *settings, release func()) *Tunnel {
-	t := &Tunnel{Conn: conn, Peer: peer.name, Node: peer.node, closed: make(chan struct{}), release: release}
+	var guard sync.WaitGroup
+	ended := make(chan struct{})
 	if set.Identity != nil {
-		t.guard.Go(func() {
-			if set.awaitDistrust(peer.tls, t.closed) != nil {
+		guard.Go(func() {
+			if set.awaitDistrust(peer.tls, ended) != nil {
 				_ = conn.Close()
 			}
 		})
 	}
-	return t
+	endGuard := sync.OnceFunc(func() {
+		close(ended)
+		guard.Wait()
+	})
+	return &Tunnel{Conn: conn, Peer: peer.name, Node: peer.node, endGuard: endGuard, release: release}
 }
+
+// Strip returns the connection below TLS, for bytes that have their own TLS from end to end. Both ends must call it
+// at a point where nothing is under way. From then on the peer's certificate does not matter.
+// Closing the result closes t.
+func (t *Tunnel) Strip() net.Conn {
+	t.endGuard()
+	t.stripped.Store(true)
+	return strippedTunnel{stream.Underlying(t.Conn), t}
+}
+
+type strippedTunnel struct {
+	net.Conn
+	tunnel *Tunnel
+}
+
+func (s strippedTunnel) Progress() (_ Progress, known bool) { return s.tunnel.Progress() }
+func (s strippedTunnel) CloseWrite() error                  { return underlay.CloseWrite(s.Conn) }
+func (s strippedTunnel) Close() error                       { return s.tunnel.Close() }
 
 // Progress returns the state of the bytes that were written.
 func (t *Tunnel) Progress() (_ Progress, known bool) { return tcp.Progress(stream.Underlying(t.Conn)) }
@@ -75,9 +100,11 @@ func (t *Tunnel) CloseWrite() error {
 // Close ends the connection. It returns nil and may be called again.
 func (t *Tunnel) Close() error {
 	t.closing.Do(func() {
+		if t.stripped.Load() {
+			_ = stream.Underlying(t.Conn).Close() // first, or TLS would write its goodbye among the bytes
+		}
 		_ = t.Conn.Close()
-		close(t.closed)
-		t.guard.Wait()
+		t.endGuard()
 		t.release()
 	})
 	return nil

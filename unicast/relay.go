@@ -10,6 +10,21 @@ import (
 
 // This file has what a relay and the receiver behind it do. The sender's side is in package peer.
 
+// Relays returns the few nodes that are most likely to reach node; none with RelayOff.
+// It is for Parley's own packages.
+func (m *Messenger) Relays(node string) []string {
+	if m.cfg.Relay != RelayOn {
+		return nil
+	}
+	return m.pool.Relays(node)
+}
+
+// DialThrough has relay connect to the listeners of an instance of node, and returns the bare connection.
+// It is for Parley's own packages.
+func (m *Messenger) DialThrough(ctx context.Context, relay, node string, instance uint64) (net.Conn, error) {
+	return m.pool.SpliceListeners(ctx, relay, node, instance)
+}
+
 // onTunnel takes a connection that a node wants spliced. After one request to splice it carries bare bytes.
 func (m *Messenger) onTunnel(t *sp.Tunnel) {
 	started := m.crew.Start(func() {

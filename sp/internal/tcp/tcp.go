@@ -40,6 +40,13 @@ func Watch(conn net.Conn, limit time.Duration, vanished func()) (stop func()) {
 	return func() { stopped.Store(true); timer.Stop() }
 }
 
+// SetKeepAlive configures the socket under conn, if there is one.
+func SetKeepAlive(conn net.Conn, config net.KeepAliveConfig) {
+	if socket := socketOf(conn); socket != nil {
+		_ = socket.SetKeepAliveConfig(config) // options that fail keep their values
+	}
+}
+
 // Progress returns what is known about the bytes that were written to conn.
 func Progress(conn net.Conn) (_ underlay.Progress, known bool) {
 	switch c := conn.(type) {

@@ -30,8 +30,8 @@ var (
 	errOldRelay = errors.New("its release does not splice connections")
 )
 
-// relays returns the relay that last reached node, then recently heard peers, then others, at random.
-func (p *Pool) relays(node string) []string {
+// Relays returns the relay that last reached node, then recently heard peers, then others, at random.
+func (p *Pool) Relays(node string) []string {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	var ranks [3][]string
@@ -85,7 +85,7 @@ func (l *Link) dialRelays(ctx context.Context) dialed {
 	p, node := l.pool, l.peer.name
 	r := newRace(ctx)
 	defer r.end()
-	results, relays, last := make(chan dialed), p.relays(node), errNoRelay
+	results, relays, last := make(chan dialed), p.Relays(node), errNoRelay
 	for pending := 0; pending+len(relays) > 0 && ctx.Err() == nil; {
 		if len(relays) > 0 {
 			relay := relays[0]
@@ -122,7 +122,7 @@ func (p *Pool) dialThrough(ctx context.Context, relay string, kind Kind, node st
 		calls.conn.Close()
 	}
 	begun := time.Now()
-	t, err := p.openTunnel(ctx, relay, kind.endpoint(), node, ep.Instance)
+	t, err := p.openTunnel(ctx, relay, codec.SpliceCalls+codec.SpliceOp(kind.endpoint()), node, ep.Instance)
 	if err != nil {
 		return dialed{via: relay, err: err}
 	}

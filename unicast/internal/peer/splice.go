@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// MaxSplices is how many connections a node relays at once. One sender may have an eighth.
+	// MaxSplices is how many connections a node relays at once to mailboxes, and how many to listeners.
+	// One sender may have an eighth of each.
 	MaxSplices = 256
 
 	minChunk, maxChunk = 512, 64 << 10 // a reserved topic takes 1 KiB beyond any MaxMessage
@@ -34,6 +35,8 @@ type Splice struct {
 	conn net.Conn
 	to   uint64 // the instance at the end of conn
 	buf  []byte
+
+	toListeners bool // and not to the mailbox
 
 	reading sync.Mutex // for the content of buf
 }
@@ -66,9 +69,13 @@ func (p *Pool) ServeSplice(ctx context.Context, s *Splice, from string, f codec.
 	return answer.Append(nil), err
 }
 
-// openSplice dials a member's mailbox, and never an address that the sender names.
+// openSplice dials a member's mailbox or listeners, and never an address that the sender names.
 func (p *Pool) openSplice(ctx context.Context, s *Splice, from string, f codec.SpliceFrame) error {
-	node, kind := string(f.Data), Kind(f.Op-codec.SpliceCalls)
+	node, kind := string(f.Data), Calls
+	if f.Op == codec.SplicePushes {
+		kind = Pushes
+	}
+	toListeners := f.Op == codec.SpliceListeners
 	ep, err := p.Directory.Lookup(node, kind.service())
 	switch {
 	case !p.Relay:
@@ -80,18 +87,17 @@ func (p *Pool) openSplice(ctx context.Context, s *Splice, from string, f codec.S
 	case ep.Instance != f.Instance:
 		return ErrReplaced
 	}
-	if err := p.admitSplice(s, from); err != nil {
+	if err := p.admitSplice(s, from, toListeners); err != nil {
 		return err
 	}
 	context.AfterFunc(ctx, func() { p.closeSplices(func(other *Splice) bool { return other == s }) })
 	limit := p.TimeFor(node, dialTrips, max(DialTimeout, dialTrips*p.splicedRoundTrip(ep.Instance)))
-	// A member can advertise the port of another program. Only a mailbox passes this node's own handshake.
-	probe, err := p.handshake(ctx, handshake{kind: kind, node: node, ep: ep, limit: limit})
-	if err != nil {
-		return err
+	var conn net.Conn
+	if toListeners {
+		conn, err = p.dialListeners(ctx, node, ep, limit)
+	} else {
+		conn, err = p.dialMailbox(ctx, node, kind, ep, limit)
 	}
-	probe.Close()
-	conn, err := p.dialTCP(ctx, node, kind, ep.URL, limit)
 	if err != nil {
 		return err
 	}
@@ -105,11 +111,25 @@ func (p *Pool) openSplice(ctx context.Context, s *Splice, from string, f codec.S
 	return nil
 }
 
-func (p *Pool) admitSplice(s *Splice, from string) error {
+func (p *Pool) dialMailbox(ctx context.Context, node string, kind Kind, ep codec.Endpoint, limit time.Duration) (net.Conn, error) {
+	// A member can advertise the port of another program. Only a mailbox passes this node's own handshake.
+	probe, err := p.handshake(ctx, handshake{kind: kind, node: node, ep: ep, limit: limit})
+	if err != nil {
+		return nil, err
+	}
+	probe.Close()
+	return p.dialTCP(ctx, node, kind, ep.URL, limit)
+}
+
+func (p *Pool) admitSplice(s *Splice, from string, toListeners bool) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	own := 0
+	all, own := 0, 0
 	for other := range p.splices {
+		if other.toListeners != toListeners {
+			continue
+		}
+		all++
 		if other.from == from {
 			own++
 		}
@@ -119,10 +139,10 @@ func (p *Pool) admitSplice(s *Splice, from string) error {
 		return errSpliceState
 	case p.draining.Load() || p.IsClosing():
 		return ErrClosed
-	case len(p.splices) >= MaxSplices || own >= MaxSplices/8:
-		return fmt.Errorf("%w: %d connections are being relayed, %d of them for %s", ErrBusy, len(p.splices), own, from)
+	case all >= MaxSplices || own >= MaxSplices/8:
+		return fmt.Errorf("%w: %d connections are being relayed, %d of them for %s", ErrBusy, all, own, from)
 	}
-	s.from, p.splices[s] = from, struct{}{}
+	s.from, s.toListeners, p.splices[s] = from, toListeners, struct{}{}
 	return nil
 }
 

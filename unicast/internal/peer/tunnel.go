@@ -34,7 +34,7 @@ type tunnelNetwork struct {
 func (n tunnelNetwork) DialContext(context.Context, string) (net.Conn, error) { return n.tunnel, nil }
 
 // openTunnel asks relay to connect to one endpoint of node.
-func (p *Pool) openTunnel(ctx context.Context, relay string, kind Kind, node string, instance uint64) (net.Conn, error) {
+func (p *Pool) openTunnel(ctx context.Context, relay string, op codec.SpliceOp, node string, instance uint64) (net.Conn, error) {
 	// This node dials the relay twice, and so does the relay with the node. The time can be generous: each dial has
 	// a limit of its own, and a relay answers when its dial has failed.
 	ctx, cancel := context.WithTimeout(ctx, p.TimeFor(relay, 2*dialTrips, DialTimeout)+p.TimeFor(node, 2*dialTrips, 2*DialTimeout)+unseenTime)
@@ -47,11 +47,11 @@ func (p *Pool) openTunnel(ctx context.Context, relay string, kind Kind, node str
 	if err != nil {
 		return nil, err
 	}
-	open := codec.SpliceFrame{Op: codec.SpliceCalls + codec.SpliceOp(kind), Chunk: p.spliceChunk(math.MaxUint32), Instance: instance, Data: []byte(node)}
-	switch level {
-	case 1:
+	open := codec.SpliceFrame{Op: op, Chunk: p.spliceChunk(math.MaxUint32), Instance: instance, Data: []byte(node)}
+	switch {
+	case level == 1, level == 2 && op == codec.SpliceListeners:
 		return nil, errOldRelay
-	case 2:
+	case level == 2:
 		return p.openFramedTunnel(ctx, relay, ep, open)
 	}
 	// Earlier splices to node may have filled the way to the relay, and then know its round trip best.
@@ -130,12 +130,17 @@ func (p *Pool) ServeTunnel(t *sp.Tunnel, s *Splice, answer func(request []byte) 
 	}
 	_ = t.SetReadDeadline(time.Time{})
 	p.mu.RLock()
-	receiver := s.conn
+	receiver, toListeners := s.conn, s.toListeners
 	p.mu.RUnlock()
 	if receiver == nil {
 		return
 	}
-	underlay.Splice(t, receiver, func(to io.Writer, from io.Reader) (int64, error) {
+	var sender net.Conn = t
+	if toListeners { // nothing else watches the receiver's host: such a connection has no heartbeat
+		sender = t.Strip()
+		defer sp.WatchHost(receiver, func() { _ = receiver.Close() })()
+	}
+	underlay.Splice(sender, receiver, func(to io.Writer, from io.Reader) (int64, error) {
 		// The structs hide ReadFrom and WriteTo, which would not use the buffer.
 		return io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, copyBytes))
 	})

@@ -1,0 +1,92 @@
+package codec
+
+import (
+	"encoding/binary"
+	"fmt"
+)
+
+// MaxDialFrame is the largest size of a DialRequest or DialAnswer, in bytes.
+const MaxDialFrame = 32 + MaxText
+
+// DialToken is a secret by which a node shows that it is the same party as on an earlier connection.
+type DialToken = [16]byte
+
+// DialRequest begins a connection to a listener; see [Version].
+type DialRequest struct {
+	Spliced  bool   // a relay or a home copies the bytes
+	Instance uint64 // of the dialer
+	Token    DialToken
+	From     string
+	Listener string // "": the dialer only wants to see the present certificate
+	Group    string // that was dialed, with '@'; "": the node was dialed by name
+}
+
+// Append appends the encoding to dst. The names must be valid.
+func (d DialRequest) Append(dst []byte) []byte {
+	var flags byte
+	if d.Spliced {
+		flags = 1
+	}
+	dst = binary.BigEndian.AppendUint64(append(dst, Version, flags), d.Instance)
+	dst = append(dst, d.Token[:]...)
+	for _, name := range []string{d.From, d.Listener, d.Group} {
+		dst = append(append(dst, byte(len(name))), name...)
+	}
+	return dst
+}
+
+// ParseDialRequest decodes b. Errors: *VersionError, *FormatError.
+func ParseDialRequest(b []byte) (DialRequest, error) {
+	r := newReader("dial request", b)
+	d := DialRequest{r.flags("flags", r.uint(1), 1) == 1, r.uint(8), r.id(), r.shortText(), r.shortText(), r.shortText()}
+	r.check("from", ValidName(d.From))
+	if d.Listener != "" {
+		r.check("listener", ValidListener(d.Listener))
+	}
+	if d.Group != "" {
+		r.check("group", ValidGroup(d.Group))
+	}
+	return parsed(&r, d)
+}
+
+// ValidListener reports whether s can name a listener: 1 to 63 bytes of
+// a-z A-Z 0-9 . _ - /, beginning with a letter or digit. nil or *NameError.
+func ValidListener(s string) error { return validWord("listener name", s, MaxService, true) }
+
+// DialStatus says whether a connection was accepted.
+type DialStatus uint8
+
+// The numbers are those on the wire.
+const (
+	DialAccepted   DialStatus = iota
+	DialNoListener            // the text names the listeners that the dialer may use
+	DialNotInGroup
+	DialForbidden
+	DialBusy // the text names the limit
+	DialClosing
+	DialMalformed // the text has the reason
+)
+
+// DialAnswer answers a DialRequest; see [Version].
+type DialAnswer struct {
+	Status DialStatus
+	Token  DialToken
+	Text   string
+}
+
+// Append appends the encoding to dst. It shortens the text to MaxText.
+func (a DialAnswer) Append(dst []byte) []byte {
+	dst = append(append(dst, Version, byte(a.Status)), a.Token[:]...)
+	return append(dst, wireText(a.Text)...)
+}
+
+// ParseDialAnswer decodes b. Errors: *VersionError, *FormatError.
+func ParseDialAnswer(b []byte) (DialAnswer, error) {
+	r := newReader("dial answer", b)
+	a := DialAnswer{Status: DialStatus(r.uint(1)), Token: r.id()}
+	a.Text = r.text(uint64(len(r.b)))
+	if a.Status > DialMalformed {
+		r.check("status", fmt.Errorf("%w %d", ErrKind, a.Status))
+	}
+	return parsed(&r, a)
+}

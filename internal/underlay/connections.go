@@ -1,0 +1,41 @@
+package underlay
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync"
+)
+
+// PortConnections is the number under which the gossip port takes the connections of package netconn. No socket is
+// bound to it and nothing advertises it, so a listener can be dialed from the moment that it exists.
+const PortConnections = 1
+
+// DialConnections connects to PortConnections of node, whose present address is host.
+// ErrDirect means that the node does not take such connections.
+func DialConnections(ctx context.Context, router Router, node string, host netip.Addr) (net.Conn, error) {
+	return router.Dial(ctx, node, "", netip.AddrPortFrom(host, PortConnections).String())
+}
+
+// ListenConnections accepts what DialConnections dials.
+func ListenConnections(router Router) net.Listener {
+	return router.Share(&unbound{closed: make(chan struct{})})
+}
+
+// unbound is a listener without a socket.
+type unbound struct {
+	closed  chan struct{}
+	closing sync.Once
+}
+
+func (*unbound) Addr() net.Addr { return &net.TCPAddr{Port: PortConnections} }
+
+func (l *unbound) Accept() (net.Conn, error) {
+	<-l.closed
+	return nil, net.ErrClosed
+}
+
+func (l *unbound) Close() error {
+	l.closing.Do(func() { close(l.closed) })
+	return nil
+}

@@ -1,0 +1,15 @@
+package sp
+
+import (
+	"net"
+
+	"github.com/parley-mesh/parley/sp/internal/tcp"
+)
+
+// WatchHost makes a bare connection notice within about half a minute that the host at its other end has vanished.
+// An idle one then fails by keep-alive; for one with unacknowledged bytes, vanished is called. stop ends the watch.
+// It is for Parley's own packages.
+func WatchHost(conn net.Conn, vanished func()) (stop func()) {
+	tcp.SetKeepAlive(conn, tcp.KeepAlive)
+	return tcp.Watch(conn, tcp.VanishTime, vanished)
+}
