@@ -95,6 +95,10 @@ func (n *Network) Counts() Counts {
 func (n *Network) Add(f Fault) (end func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	for _, s := range n.streams { // a cut must not hold back the acknowledgements that have arrived before it
+		s.countAcks(time.Now())
+		s.peer.countAcks(time.Now())
+	}
 	p := &f
 	n.faults = append(n.faults, p)
 	n.recompute()
