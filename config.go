@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
@@ -75,6 +76,7 @@ type Config struct {
 	Mail      unicast.Config     // ports, timeouts and limits of Node.Mail
 	Broadcast broadcast.Config   // limits of Node.Broadcast
 	Topics    pubsub.Config      // limits of Node.Topics
+	Net       netconn.Config     // limits of Node.Net
 	Outbox    outbox.Config      // limits of Node.Outbox
 	Inbox     outbox.InboxConfig // limits of Node.Inbox
 
@@ -94,7 +96,7 @@ func (c *Config) complete() (err error) {
 	}
 	c.Grace = cmp.Or(c.Grace, defaultGrace)
 	c.Logger = cmp.Or(c.Logger, c.Cluster.Logger, slog.Default())
-	for _, log := range []**slog.Logger{&c.Cluster.Logger, &c.Mail.Logger, &c.Broadcast.Logger, &c.Topics.Logger, &c.Outbox.Logger, &c.Inbox.Logger} {
+	for _, log := range []**slog.Logger{&c.Cluster.Logger, &c.Mail.Logger, &c.Broadcast.Logger, &c.Topics.Logger, &c.Net.Logger, &c.Outbox.Logger, &c.Inbox.Logger} {
 		*log = cmp.Or(*log, c.Logger)
 	}
 	c.Cluster.Name = cmp.Or(c.Name, c.Cluster.Name)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/rekey"
@@ -22,6 +23,7 @@ type Node struct {
 	Mail      *unicast.Messenger     // messages to one node
 	Broadcast *broadcast.Broadcaster // messages to all nodes
 	Topics    *pubsub.Topics         // messages to the subscribers of a topic
+	Net       *netconn.Network       // connections and listeners
 	Keys      *rekey.Keys            // gossip keys; nil without an identity
 	Outbox    *outbox.Outbox         // durable messages to send; nil without a data directory
 	Inbox     *outbox.Inbox          // durable messages received; nil without a handler or a place for its file
@@ -46,6 +48,7 @@ const (
 	PartMail      Part = "mailbox"
 	PartBroadcast Part = "broadcasts"
 	PartTopics    Part = "topics"
+	PartNet       Part = "connections"
 	PartKeys      Part = "gossip keys"
 	PartInbox     Part = "inbox"
 	PartOutbox    Part = "outbox"
@@ -77,6 +80,7 @@ func Start(cfg Config) (*Node, error) {
 		{PartMail, n.openMail},
 		{PartBroadcast, n.openBroadcast},
 		{PartTopics, n.openTopics},
+		{PartNet, n.openNet},
 		{PartKeys, n.openKeys},
 		{PartInbox, n.openInbox},
 		{PartOutbox, n.openOutbox},
@@ -124,6 +128,11 @@ func (n *Node) openBroadcast() (err error) {
 
 func (n *Node) openTopics() (err error) {
 	n.Topics, err = pubsub.Open(n.Cluster, n.Mail, n.cfg.Topics)
+	return err
+}
+
+func (n *Node) openNet() (err error) {
+	n.Net, err = netconn.Open(n.Cluster, n.Mail, n.cfg.Net)
 	return err
 }
 

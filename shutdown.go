@@ -17,15 +17,16 @@ import (
 //
 //  1. The context of the function given to [Node.Run] ends. The node keeps working until that function
 //     returns, for at most half of ctx's time, or half of [Config.Grace] if ctx has no deadline.
-//  2. The outbox stops delivering. Subscriptions end and handle their queues,
+//  2. Listeners close. The outbox stops delivering. Subscriptions end and handle their queues,
 //     and the broadcasts that have arrived are handled.
 //  3. The mailbox rejects new messages. Their senders wait for the next instance.
 //  4. Running handlers, calls and streams finish. Handlers can still call other
 //     nodes and put messages into the outbox. The senders of stored messages learn
 //     the results. Such a message that is cut off goes to another member, and uses no attempt.
-//  5. The node leaves the cluster, for which a quarter of ctx's time is reserved.
-//  6. Broadcasts that came by gossip meanwhile are handled. Their calls fail.
-//  7. All parts close. Messages in the outbox stay there for the next instance.
+//  5. The connections of [Node.Dial] and [Node.Listen] close, and deliver what was written to them.
+//  6. The node leaves the cluster, for which a quarter of ctx's time is reserved.
+//  7. Broadcasts that came by gossip meanwhile are handled. Their calls fail.
+//  8. All parts close. Messages in the outbox stay there for the next instance.
 //
 // It returns nil if all work was finished. When ctx ends first, the node closes
 // at once and the error says what was cut off. If that includes running handlers, it
@@ -98,6 +99,7 @@ func (n *Node) Close() error {
 
 func (n *Node) drainAndLeave(ctx context.Context) error {
 	_ = n.Status.Close() // a check of silent ports would hold up the mailbox
+	n.Net.StopListening()
 	if n.Outbox != nil {
 		n.Outbox.StopDelivery()
 	}
@@ -108,7 +110,7 @@ func (n *Node) drainAndLeave(ctx context.Context) error {
 	topics := n.Topics.Drain(forTopics)
 	_ = n.Broadcast.Flush(forTopics) // while their handler can call other nodes; the second Flush reports what is left
 	// The goodbye is last: streams and nested calls need the node to be a member.
-	err := errors.Join(n.Mail.Shutdown(forMail), n.Cluster.Leave(ctx))
+	err := errors.Join(n.Mail.Shutdown(forMail), n.Net.Shutdown(forMail), n.Cluster.Leave(ctx))
 	// Broadcasts by gossip arrive until the node has left.
 	return errors.Join(unflushed(topics), err, unflushed(n.Broadcast.Flush(ctx)))
 }
@@ -128,6 +130,7 @@ func unflushed(err error) error {
 // closeParts closes the parts that are open.
 func (n *Node) closeParts() error {
 	_ = closePart(n.Status) // it cannot fail
+	_ = closePart(n.Net)    // nor can this; handlers may be waiting for a connection
 	// Gossip goes first, or closing the mailbox would announce a withdrawal.
 	gossip := closePart(n.Cluster)
 	// Each of these waits for its handlers, which may wait for one another.

@@ -39,6 +39,7 @@ func Collector(node *parley.Node) prometheus.Collector {
 	c.addStatus(node.Status)
 	addStats(c, "parley_broadcast_", broadcastRows, node.Broadcast.Stats)
 	addStats(c, "parley_topic_", topicRows, node.Topics.Stats)
+	addStats(c, "parley_net_", netRows, node.Net.Stats)
 	if node.Outbox != nil {
 		c.addOutbox(node.Outbox)
 	}

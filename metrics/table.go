@@ -157,6 +157,18 @@ var broadcastRows = []statstable.Row{
 	{excused, "{MaxMessage,MaxGossip,Fanout}", "Settings of one call, which have no present use."},
 }
 
+// netRows export netconn.Stats as parley_net_*.
+var netRows = []statstable.Row{
+	{"listeners", "Listeners", "Open listeners of Node.Listen."},
+	{"connections", "{direction:Outgoing=out,Incoming=in}", "Connections of Node.Dial and Node.Listen."},
+	{"dials_total", "{outcome:Dialed=ok,DialFailed=failed}", "Dials to the listener of a node or group."},
+	{"relayed_total", "Relayed", "Dials that succeeded through a relay."},
+	{"passed_over_total", "PassedOver", "Members of a group that refused or were too slow, in dials that another member took."},
+	{"accepted_total", "Accepted", "Incoming connections that reached a listener."},
+	{"refused_total", "Refused.{reason:NoListener,NotInGroup,Forbidden,Busy,Closing,Handshake}", "Incoming connections that were refused."},
+	{"cut_total", "{reason:Lost,Revoked,Abandoned}", "Connections that this node ended because the peer was gone, was no longer trusted, or did not read the last bytes."},
+}
+
 // topicRows export pubsub.Stats as parley_topic_*.
 var topicRows = []statstable.Row{
 	{"published_total", "Published", "Messages published by this node."},

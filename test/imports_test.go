@@ -50,6 +50,7 @@ var layers = map[string][]string{
 	"outbox":    {"unicast", "codec", "internal"},
 	"status":    {"cluster", "unicast", "broadcast", "outbox", "internal"},
 	"pubsub":    {"cluster", "unicast", "identity", "codec", "internal"},
+	"netconn":   {"cluster", "unicast", "sp", "identity", "codec", "internal"},
 	"rekey":     {"codec", "internal"},
 }
 
@@ -58,9 +59,12 @@ var layers = map[string][]string{
 //   - an external test (package x_test) uses a layer as its users do, and may import every layer;
 //   - test/ may import the dependencies of testImporters, to test interoperability and to measure them.
 var (
-	testOnly      = []string{"go.uber.org/goleak", "pgregory.net/rapid", module + "/internal/fuzzing", module + "/internal/testwait"}
+	testOnly      = []string{"go.uber.org/goleak", "pgregory.net/rapid", "golang.org/x/net/nettest", module + "/internal/fuzzing", module + "/internal/testwait"}
 	testImporters = map[string][]string{"go.nanomsg.org/mangos/v3": {"test"}, "github.com/miekg/dns": {"test"}, "github.com/hashicorp/memberlist": {"test"}}
 )
+
+// otherModules have dependencies that the library does not.
+var otherModules = []string{"test/bench", "test/lab", "examples/grpc", "examples/raft"}
 
 // goFile holds the imports of one file.
 type goFile struct {
@@ -138,7 +142,7 @@ func files(t *testing.T, root string) (all []goFile) {
 			if p != root && (strings.HasPrefix(name, ".") || name == "testdata" || name == "bin") {
 				return filepath.SkipDir
 			}
-			if p == filepath.Join(root, "test", "bench") || p == filepath.Join(root, "test", "lab") {
+			if slices.Contains(otherModules, filepath.ToSlash(strings.TrimPrefix(p, root+string(filepath.Separator)))) {
 				return filepath.SkipDir // a module of its own, with other dependencies
 			}
 			return nil

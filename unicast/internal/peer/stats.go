@@ -32,7 +32,13 @@ func (p *Pool) Usage() Usage {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	u := p.closed
-	u.Splices = len(p.splices)
+	toListeners := 0
+	for s := range p.splices {
+		if s.toListeners {
+			toListeners++
+		}
+	}
+	u.Splices = max(toListeners, len(p.splices)-toListeners) // each kind has MaxSplices
 	for _, n := range p.peers {
 		s := State{Node: n.name, Unresponsive: n.silent}
 		for _, l := range n.links {

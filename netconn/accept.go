@@ -1,0 +1,164 @@
+package netconn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/places"
+	"github.com/parley-mesh/parley/internal/sockerr"
+)
+
+// maxHandshakes limits the incoming connections that have not been answered yet. Further ones are closed.
+const maxHandshakes = 1024
+
+// acceptLoop starts the handshake of each connection that the gossip port passes on. It ends with Close.
+func (n *Network) acceptLoop() {
+	for {
+		socket, err := n.port.Accept()
+		if err != nil {
+			return
+		}
+		if !n.startHandshake(socket) {
+			_ = socket.Close()
+		}
+	}
+}
+
+func (n *Network) startHandshake(socket net.Conn) bool {
+	owner := places.Owner(socket.RemoteAddr())
+	n.mu.Lock()
+	fits := n.handshakes.Fits(owner, 1)
+	if fits {
+		n.handshakes.Take(owner, 1)
+	} else {
+		n.stats.Refused.Busy++
+	}
+	n.mu.Unlock()
+	if !fits {
+		n.log.Warn("refused a connection: too many handshakes are under way", "addr", socket.RemoteAddr().String(), "limit", maxHandshakes)
+		return false
+	}
+	return n.crew.Start(func() {
+		n.serveHandshake(socket)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.handshakes.Give(owner, 1)
+	})
+}
+
+// serveHandshake answers a dialer, and passes the connection to its listener or closes it.
+func (n *Network) serveHandshake(socket net.Conn) {
+	ctx, cancel := context.WithTimeoutCause(n.ctx, n.cfg.DialTimeout, fmt.Errorf("no request within %v", n.cfg.DialTimeout))
+	defer cancel()
+	c := n.newConn(socket, false)
+	stop := context.AfterFunc(ctx, func() { _ = socket.Close() })
+	defer stop()
+
+	request, err := c.readRequest()
+	if err != nil {
+		n.noteFailedHandshake(ctx, socket, err)
+		c.closeSocket()
+		return
+	}
+	l, answer := n.admit(c, request)
+	answer.Token = n.tokenFor(c.remote.Node)
+	err = writeFrame(c.stream, answer.Append(nil))
+	if l == nil {
+		c.closeSocket()
+		return
+	}
+	l.settle(c, stop() && err == nil)
+}
+
+// noteFailedHandshake is silent about a dialer that has hung up, as one does that has found a better way.
+func (n *Network) noteFailedHandshake(ctx context.Context, socket net.Conn, err error) {
+	switch {
+	case n.ctx.Err() != nil:
+		return
+	case ctx.Err() != nil:
+		err = context.Cause(ctx)
+	case hungUp(err):
+		return
+	}
+	n.count(&n.stats.Refused.Handshake)
+	n.log.Warn("refused a connection: its handshake failed", "addr", socket.RemoteAddr().String(), "err", err)
+}
+
+func hungUp(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, errCut) || sockerr.Reset(err) || sockerr.SaysBroken(err.Error())
+}
+
+// admit decides on a request. If it returns a listener, that has promised c a place in its backlog.
+func (n *Network) admit(c *Conn, request codec.DialRequest) (*listener, codec.DialAnswer) {
+	if request.Listener == "" {
+		return nil, codec.DialAnswer{Status: codec.DialNoListener}
+	}
+	peer := c.certified()
+	if !n.mayDial(peer, request.Listener) {
+		n.count(&n.stats.Refused.Forbidden)
+		n.mail.NoteForbidden(peer.Name, "dial", request.Listener)
+		n.log.Warn("connection rejected by the policy", "peer", peer.Name, "listener", request.Listener)
+		return nil, codec.DialAnswer{Status: codec.DialForbidden}
+	}
+	if request.Group != "" && !n.node.InGroup(request.Group) {
+		n.count(&n.stats.Refused.NotInGroup)
+		return nil, codec.DialAnswer{Status: codec.DialNotInGroup}
+	}
+	l, answer := n.promisePlace(c)
+	switch answer.Status {
+	case codec.DialNoListener:
+		answer.Text = strings.Join(n.listenersFor(peer), ", ")
+	case codec.DialBusy:
+		n.log.Warn("refused a connection", "peer", c.remote.Node, "listener", request.Listener, "reason", answer.Text)
+	}
+	return l, answer
+}
+
+// promisePlace takes a place in the backlog of c's listener, if there is one and c is within the limits.
+func (n *Network) promisePlace(c *Conn) (*listener, codec.DialAnswer) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	busy := func(format string, args ...any) (*listener, codec.DialAnswer) {
+		n.stats.Refused.Busy++
+		return nil, codec.DialAnswer{Status: codec.DialBusy, Text: fmt.Sprintf(format, args...)}
+	}
+	l := n.listeners[c.remote.Listener]
+	switch {
+	case n.refusing:
+		n.stats.Refused.Closing++
+		return nil, codec.DialAnswer{Status: codec.DialClosing}
+	case l == nil:
+		n.stats.Refused.NoListener++
+		return nil, codec.DialAnswer{Status: codec.DialNoListener}
+	case len(l.backlog)+l.promised >= n.cfg.Backlog:
+		return busy("%d connections wait for Accept, which is its Backlog", n.cfg.Backlog)
+	case n.incoming.all >= n.cfg.MaxAccepted:
+		return busy("it has %d connections, which is its MaxAccepted", n.incoming.all)
+	case n.incoming.byNode[c.remote.Node] >= n.cfg.maxOfPeer():
+		return busy("it has %d connections of %s, which is a quarter of its MaxAccepted", n.cfg.maxOfPeer(), c.remote.Node)
+	}
+	l.promised++
+	n.addLocked(c)
+	return l, codec.DialAnswer{Status: codec.DialAccepted}
+}
+
+// mayDial reports whether the policy lets peer dial a listener. peer is nil without identities.
+func (n *Network) mayDial(peer *identity.Peer, listener string) bool {
+	return peer == nil || peer.Name == n.node.Name() || n.identity.Allows(peer, "dial", listener)
+}
+
+// listenersFor returns the sorted names of the listeners that peer may dial.
+func (n *Network) listenersFor(peer *identity.Peer) []string {
+	n.mu.Lock()
+	names := slices.Sorted(maps.Keys(n.listeners))
+	n.mu.Unlock()
+	return slices.DeleteFunc(names, func(name string) bool { return !n.mayDial(peer, name) })
+}

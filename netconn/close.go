@@ -1,0 +1,83 @@
+package netconn
+
+import "net"
+
+// Close ends the connection, and makes calls under way return. It does not wait: the bytes that were written are
+// delivered in the background, even if the peer is slow or still sends. See [Config.Linger].
+func (c *Conn) Close() error {
+	if !c.closeFor(net.ErrClosed) {
+		return c.opError("close", net.ErrClosed)
+	}
+	return nil
+}
+
+// closeFor closes c for the program (net.ErrClosed) or for Shutdown (ErrClosed). It reports false if c was closed.
+func (c *Conn) closeFor(reason error) bool {
+	c.mu.Lock()
+	first, intact := !c.closed, c.ended.Load() == nil
+	if first {
+		c.closed = true
+		c.endLocked(&ending{err: reason})
+	}
+	c.mu.Unlock()
+	switch {
+	case !first:
+	case !intact:
+		c.reset(reason)
+	case !c.network.crew.Start(func() { c.linger(reason == net.ErrClosed) }):
+		c.abort(reason)
+	}
+	return first
+}
+
+// endLocked makes calls return, now and from now on. c.mu is held.
+func (c *Conn) endLocked(e *ending) {
+	c.ended.Store(e)
+	_ = c.socket.SetDeadline(interrupt)
+	c.changed.Ring()
+}
+
+// lose ends a connection whose peer is gone.
+func (c *Conn) lose(reason error) {
+	if c.endReadably(lost(reason)) {
+		c.network.count(&c.network.stats.Lost)
+	}
+}
+
+// endReadably ends c, but leaves the bytes that have arrived to be read. It reports false if c had ended.
+func (c *Conn) endReadably(err error) bool {
+	c.mu.Lock()
+	open, closed := c.ended.Load() == nil, c.closed
+	if open {
+		c.endLocked(&ending{err: err, readable: true})
+	}
+	c.mu.Unlock()
+	if closed {
+		c.abort(err) // nobody will take what it lingers for
+	}
+	return open
+}
+
+// abort ends c and closes its socket.
+func (c *Conn) abort(err error) {
+	c.mu.Lock()
+	if e := c.ended.Load(); e == nil || e.readable {
+		c.endLocked(&ending{err: err})
+	}
+	c.mu.Unlock()
+	c.closeSocket()
+	c.network.remove(c)
+}
+
+// reset is abort, and drops the bytes that have not left. So even without TLS the peer sees no orderly end.
+func (c *Conn) reset(err error) {
+	if socket, ok := c.socket.(*net.TCPConn); ok {
+		_ = socket.SetLinger(0)
+	}
+	c.abort(err)
+}
+
+func (c *Conn) closeSocket() {
+	c.unwatch()
+	_ = c.socket.Close()
+}

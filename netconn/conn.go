@@ -1,0 +1,208 @@
+package netconn
+
+import (
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// Conn is a connection between two nodes. It behaves like a *net.TCPConn: all methods may be called concurrently,
+// it can be used again after a deadline has passed, and it must be closed.
+//
+// Errors other than io.EOF are of type *net.OpError. They match [ErrLost] if the peer was killed, has restarted,
+// has vanished, or is no longer trusted. Except in the last case, Read first returns the bytes that have arrived.
+// Without identities nothing marks an orderly end, so as with TCP a killed peer may look like io.EOF.
+type Conn struct {
+	network *Network
+	socket  net.Conn
+	tls     *tls.Conn // nil without identities
+	records *records  // between tls and socket
+	stream  net.Conn  // tls, or else socket
+	unwatch func()    // see sp.WatchHost
+
+	// These are fixed after the handshake.
+	local   localAddr
+	remote  Addr
+	group   string // that was dialed, or ""
+	dialed  bool
+	spliced bool // a relay or a home copies the bytes
+	relayed bool // it is a relay; only the dialer knows
+
+	proof proof
+	life  life
+
+	// Each of these holds a token while a goroutine uses that direction. Unlike a mutex, the wait can be given up.
+	reading, writing chan struct{}
+	wroteEnd         bool // guarded by writing
+
+	received atomic.Uint64          // bytes that Read has returned
+	ended    atomic.Pointer[ending] // set under mu
+	changed  await.Bell             // rings when ended or writeDeadline changes
+
+	mu                          sync.Mutex
+	readDeadline, writeDeadline time.Time
+	flushing                    bool // see releaseWriting
+	closed                      bool // by the program or by Shutdown
+	delivery                    delivery
+}
+
+// ending says why a Conn cannot be used any more.
+type ending struct {
+	err      error
+	readable bool // Read returns what has arrived before it returns err
+}
+
+// lastBytesTime is how long a Read waits for more from a peer that is gone. Its kernel may still be sending.
+const lastBytesTime = time.Second
+
+// interrupt is a deadline that has passed.
+var interrupt = time.Unix(1, 0)
+
+func (n *Network) newConn(socket net.Conn, dialed bool) *Conn {
+	c := &Conn{
+		network: n,
+		socket:  socket,
+		stream:  socket,
+		records: &records{Conn: socket},
+		dialed:  dialed,
+		reading: make(chan struct{}, 1),
+		writing: make(chan struct{}, 1),
+	}
+	if n.tls != nil {
+		side := tls.Server
+		if dialed {
+			side = tls.Client
+		}
+		c.tls = side(c.records, n.tls)
+		c.stream = c.tls
+	}
+	c.unwatch = sp.WatchHost(socket, func() { c.lose(errors.New("the peer's host acknowledges nothing")) })
+	return c
+}
+
+// LocalAddr returns an address whose text is this node's name.
+func (c *Conn) LocalAddr() net.Addr { return &c.local }
+
+// RemoteAddr returns the peer, as an [*Addr].
+func (c *Conn) RemoteAddr() net.Addr { return &c.remote }
+
+// Read implements net.Conn.
+func (c *Conn) Read(b []byte) (int, error) {
+	if err := c.takeReading(); err != nil {
+		return 0, c.opError("read", err)
+	}
+	defer func() { <-c.reading }()
+	for {
+		before := c.ended.Load()
+		if before != nil && !c.awaitLastBytes() {
+			return 0, c.opError("read", c.ended.Load().err)
+		}
+		n, err := c.stream.Read(b)
+		c.received.Add(uint64(n))
+		if err == nil || err == io.EOF {
+			return n, err
+		}
+		if n > 0 || before != nil || c.ended.Load() == nil {
+			return n, c.opError("read", c.explain(err))
+		}
+		// The ending has interrupted this read.
+	}
+}
+
+// takeReading waits for another Read to return, which the same deadline bounds.
+func (c *Conn) takeReading() error {
+	select {
+	case c.reading <- struct{}{}:
+		return nil
+	default:
+	}
+	for {
+		changed := c.changed.Next()
+		if e := c.ended.Load(); e != nil && !e.readable {
+			return e.err
+		}
+		select {
+		case c.reading <- struct{}{}:
+			return nil
+		case <-changed:
+		}
+	}
+}
+
+// awaitLastBytes prepares a read on a Conn that has ended, and reports whether it may be made.
+func (c *Conn) awaitLastBytes() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.ended.Load().readable {
+		return false
+	}
+	deadline := time.Now().Add(lastBytesTime)
+	if !c.readDeadline.IsZero() && c.readDeadline.Before(deadline) {
+		deadline = c.readDeadline
+	}
+	_ = c.socket.SetReadDeadline(deadline)
+	return true
+}
+
+// explain returns the reason for an error of the socket or of TLS.
+func (c *Conn) explain(err error) error {
+	if e := c.ended.Load(); e != nil {
+		return e.err
+	}
+	switch {
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		return os.ErrDeadlineExceeded
+	case errors.Is(err, net.ErrClosed): // by package cluster
+		return lost(errors.New("a node on its way has moved, or a leaf has lost its home"))
+	}
+	return lost(cause(err))
+}
+
+func (c *Conn) opError(op string, err error) error {
+	return &net.OpError{Op: op, Net: network, Source: &c.local, Addr: &c.remote, Err: err}
+}
+
+// SetDeadline implements net.Conn.
+func (c *Conn) SetDeadline(t time.Time) error {
+	if err := c.SetReadDeadline(t); err != nil {
+		return err
+	}
+	return c.SetWriteDeadline(t)
+}
+
+// SetReadDeadline implements net.Conn.
+func (c *Conn) SetReadDeadline(t time.Time) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return c.opError("set", c.ended.Load().err)
+	}
+	c.readDeadline = t
+	if c.ended.Load() == nil {
+		_ = c.socket.SetReadDeadline(t) // a broken socket shows at the next Read
+	}
+	return nil
+}
+
+// SetWriteDeadline implements net.Conn.
+func (c *Conn) SetWriteDeadline(t time.Time) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return c.opError("set", c.ended.Load().err)
+	}
+	c.writeDeadline = t
+	if c.ended.Load() == nil && !c.flushing {
+		_ = c.socket.SetWriteDeadline(t) // a broken socket shows at the next Write
+	}
+	c.changed.Ring()
+	return nil
+}

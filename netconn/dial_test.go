@@ -1,0 +1,130 @@
+package netconn_test
+
+import (
+	"context"
+	"errors"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/netconn"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+// refused fails unless a dial ends at once with that error.
+func refused(t *testing.T, from *parley.Node, target, listener string, want error, texts ...string) {
+	t.Helper()
+	var conn net.Conn
+	var err error
+	within(t, 50*time.Millisecond, func() { conn, err = from.Dial(t.Context(), target, listener) })
+	wantError(t, err, want, append(texts, "dial "+listener+" of "+target)...)
+	if _, ok := errors.AsType[*netconn.DialError](err); !ok || conn != nil {
+		t.Errorf("got %v and a %T", conn, err)
+	}
+}
+
+func TestRefusalsAreQuickAndClear(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, _ := start(c, "a"), start(c, "billing"), start(c, "m")
+		refused(t, a, "billing", "http", netconn.ErrNoListener, `call Listen("http") there`)
+		listen(t, b, "raft")
+		listen(t, b, "grpc")
+		refused(t, a, "billing", "http", netconn.ErrNoListener, "it has grpc, raft")
+		refused(t, a, "biling", "grpc", cluster.ErrUnknownNode, "did you mean billing?")
+		refused(t, a, "@api", "grpc", cluster.ErrEmptyGroup)
+		refused(t, a, "billing", "no good", nil, "listener name")
+		refused(t, a, "billing:80", "grpc", nil, "node name")
+
+		b.Net.StopListening()
+		refused(t, a, "billing", "grpc", netconn.ErrClosing)
+		b.Net.Close()
+		refused(t, a, "billing", "grpc", netconn.ErrUnsupported)
+		c.Kill("billing")
+		refused(t, a, "billing", "grpc", nil, "connection refused")
+		c.Converge()
+		refused(t, a, "billing", "grpc", cluster.ErrFailed)
+		if s := b.Net.Stats(); s.Refused != (netconn.Refused{NoListener: 2, Closing: 1}) {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestFullBacklog(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		b := c.Start(parley.Config{Name: "b", Net: netconn.Config{Backlog: 2}})
+		ln := listen(t, b, "slow")
+		first, second := dial(t, a, "b", "slow"), dial(t, a, "b", "slow")
+		refused(t, a, "b", "slow", netconn.ErrBusy, "2 connections wait for Accept")
+		accepted, err := ln.Accept()
+		must(t, err)
+		dial(t, a, "b", "slow")
+
+		must(t, ln.Close())
+		_, err = ln.Accept()
+		wantError(t, err, net.ErrClosed)
+		wantError(t, readError(second), nil)
+		pass(t, first, accepted)
+		if s := b.Net.Stats(); s.Incoming != 1 || s.Accepted != 3 || s.Listeners != 0 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestOneNodeCannotTakeAllConnections(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		b := c.Start(parley.Config{Name: "b", Net: netconn.Config{MaxAccepted: 4}})
+		serveEcho(t, b, "echo")
+		var conn net.Conn
+		for _, name := range []string{"n1", "n2", "n3"} {
+			node := start(c, name)
+			conn = dial(t, node, "b", "echo")
+			refused(t, node, "b", "echo", netconn.ErrBusy, "connections of "+name)
+		}
+		dial(t, start(c, "n4"), "b", "echo")
+		last := start(c, "n5")
+		refused(t, last, "b", "echo", netconn.ErrBusy, "it has 4 connections, which is its MaxAccepted")
+		conn.Close()
+		time.Sleep(time.Second)
+		dial(t, last, "b", "echo")
+	})
+}
+
+func TestListenErrors(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		first := listen(t, a, "http")
+		_, err := a.Listen("http")
+		wantError(t, err, netconn.ErrInUse, `listen "http"`)
+		_, err = a.Listen(":8080")
+		wantError(t, err, nil, "listener name")
+		first.Close()
+		listen(t, a, "http")
+		first.Close() // again, which must not touch its successor
+		if s := a.Net.Stats(); s.Listeners != 1 {
+			t.Errorf("%+v", s)
+		}
+		_, err = parley.Start(c.Config(parley.Config{Name: "b", Net: netconn.Config{Backlog: -1}}))
+		wantError(t, err, nil, "connections", "Backlog is -1")
+	})
+}
+
+func TestContextBoundsOnlyTheDial(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
+		serveEcho(t, b, "echo")
+		ctx, cancel := context.WithCancel(t.Context())
+		conn, err := a.Dial(ctx, "b", "echo")
+		must(t, err)
+		cancel()
+		pass(t, conn, conn)
+
+		c.Cut("b")
+		ctx, cancel = context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		within(t, 2*time.Second, func() { _, err = a.Dial(ctx, "b", "echo") })
+		wantError(t, err, context.DeadlineExceeded)
+	})
+}

@@ -1,0 +1,112 @@
+package netconn
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Errors to compare with errors.Is. The first six come in a [*DialError].
+var (
+	// ErrNoListener means that the node has no listener of that name.
+	ErrNoListener = errors.New("it has no such listener")
+
+	// ErrNotInGroup means that the node has left the group since this node last heard of it.
+	ErrNotInGroup = errors.New("it is no longer a member of the group")
+
+	// ErrForbidden means that a policy does not allow the connection. It also ends open ones.
+	ErrForbidden = errors.New("the policy does not allow it")
+
+	// ErrBusy means that the node is at its Config.Backlog or Config.MaxAccepted.
+	ErrBusy = errors.New("it is busy")
+
+	// ErrClosing means that the node is shutting down.
+	ErrClosing = errors.New("it is shutting down")
+
+	// ErrUnsupported means that the node runs a release without connections, or has no Network.
+	ErrUnsupported = errors.New("it takes no connections")
+
+	// ErrLost is in the error of a Read or Write on a connection that neither end has closed in order.
+	ErrLost = errors.New("connection lost")
+
+	// ErrInUse means that this node already has a listener of that name.
+	ErrInUse = errors.New("this node already has that listener")
+
+	// ErrClosed means that this node has stopped. It also matches net.ErrClosed.
+	ErrClosed error = closedError{}
+)
+
+type closedError struct{}
+
+func (closedError) Error() string        { return "node is closed" }
+func (closedError) Is(target error) bool { return target == net.ErrClosed }
+
+// DialError is the error of a dial. The program's bytes have gone nowhere.
+type DialError struct {
+	Target   string // the node or group
+	Listener string
+
+	// Err is the reason. For a group it wraps the errors of all members that were tried.
+	Err error
+}
+
+func (e *DialError) Error() string {
+	return fmt.Sprintf("netconn: dial %s of %s: %v", e.Listener, e.Target, e.Err)
+}
+
+func (e *DialError) Unwrap() error { return e.Err }
+
+// groupError says why no member took a connection. Each error begins with a member's name.
+type groupError []error
+
+// membersNamed is how many members the text of a groupError names.
+const membersNamed = 4
+
+func (e groupError) Error() string {
+	var texts []string
+	for _, err := range e[:min(len(e), membersNamed)] {
+		texts = append(texts, err.Error())
+	}
+	if len(e) > membersNamed {
+		texts = append(texts, fmt.Sprintf("and %d more", len(e)-membersNamed))
+	}
+	return "no member took the connection: " + strings.Join(texts, "; ")
+}
+
+func (e groupError) Unwrap() []error { return e }
+
+// refusal returns the error that an answer stands for, or nil.
+func refusal(request codec.DialRequest, answer codec.DialAnswer) error {
+	switch answer.Status {
+	case codec.DialAccepted:
+		return nil
+	case codec.DialNoListener:
+		if answer.Text == "" {
+			return fmt.Errorf("%w (call Listen(%q) there)", ErrNoListener, request.Listener)
+		}
+		return fmt.Errorf("%w (it has %s)", ErrNoListener, answer.Text)
+	case codec.DialNotInGroup:
+		return ErrNotInGroup
+	case codec.DialForbidden:
+		return fmt.Errorf(`%w (that node's policy needs a line such as "node:%s dial %s")`, ErrForbidden, request.From, request.Listener)
+	case codec.DialBusy:
+		return fmt.Errorf("%w: %s (try again later)", ErrBusy, answer.Text)
+	case codec.DialClosing:
+		return ErrClosing
+	}
+	return fmt.Errorf("it does not understand the request: %s", answer.Text)
+}
+
+// lost returns the error of a connection that has ended for reason.
+func lost(reason error) error { return fmt.Errorf("%w: %w", ErrLost, reason) }
+
+// cause strips the operation and the addresses from an error of package net. The caller's error names the node.
+func cause(err error) error {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Net == "tcp" && op.Error() == err.Error() {
+		return op.Err
+	}
+	return err
+}

@@ -1,0 +1,49 @@
+package netconn
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// dialGroup connects to the first member that takes the connection.
+func (n *Network) dialGroup(ctx context.Context, group, listener, first string) (*Conn, error) {
+	members, err := n.candidates(ctx, group, listener)
+	if err != nil {
+		return nil, err
+	}
+	if i := slices.Index(members, first); i > 0 {
+		members[0], members[i] = members[i], members[0]
+	}
+	attempts := make([]attempt[*Conn], len(members))
+	for i, member := range members {
+		attempts[i].patience = n.peers.patience(member)
+		attempts[i].run = func(ctx context.Context) (*Conn, error) { return n.dialNode(ctx, member, listener, group) }
+	}
+	c, winner, errs := race(ctx, attempts)
+	if winner < 0 {
+		for i, err := range errs {
+			errs[i] = fmt.Errorf("%s: %w", members[i], err)
+		}
+		return nil, groupError(errs)
+	}
+	for _, member := range members[:winner] {
+		n.peers.avoid(member, listener)
+		n.count(&n.stats.PassedOver)
+	}
+	return c, nil
+}
+
+// candidates returns the live members that the policy accepts, at random, and those that were passed over last.
+func (n *Network) candidates(ctx context.Context, group, listener string) ([]string, error) {
+	members, err := await.Fetched(ctx, n.node, group, func() ([]string, error) { return n.node.GroupMembers(group) })
+	if len(members) == 0 {
+		return nil, err
+	}
+	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
+	preferred, avoided := n.peers.splitAvoided(members, listener)
+	return append(preferred, avoided...), nil
+}

@@ -1,0 +1,86 @@
+package netconn_test
+
+import (
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/netconn"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+// startMembers starts members of @api with the listener "echo".
+func startMembers(t *testing.T, c *parleytest.Cluster, names ...string) map[string]*parley.Node {
+	members := make(map[string]*parley.Node)
+	for _, name := range names {
+		members[name] = start(c, name)
+		serveEcho(t, members[name], "echo")
+		must(t, members[name].Enter("api"))
+	}
+	c.Converge()
+	return members
+}
+
+// reached dials a group 60 times, and returns the sorted names of those who took a connection.
+func reached(t *testing.T, from *parley.Node, group string) []string {
+	t.Helper()
+	names := make(map[string]bool)
+	for range 60 {
+		conn := dial(t, from, group, "echo")
+		names[conn.RemoteAddr().String()] = true
+		conn.Close()
+	}
+	return slices.Sorted(maps.Keys(names))
+}
+
+func wantNames(t *testing.T, got []string, want ...string) {
+	t.Helper()
+	if !slices.Equal(got, want) {
+		t.Errorf("reached %q, want %q", got, want)
+	}
+}
+
+func TestGroupSpreadsAndPassesOver(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := c.Start(parley.Config{Name: "a", Cluster: cluster.Config{FetchOnDemand: true}})
+		must(t, start(c, "deaf").Enter("api"))
+		members := startMembers(t, c, "ok1", "ok2", "killed", "vanished", "exited")
+		c.Kill("killed")
+		c.Cut("vanished")
+		must(t, members["exited"].Cluster.Exit("api"))
+
+		// The one silent member costs a quarter of a second, once.
+		within(t, time.Second, func() { wantNames(t, reached(t, a, "@api"), "ok1", "ok2") })
+		if s := a.Net.Stats(); s.PassedOver < 3 || s.PassedOver > 4 || s.DialFailed != 0 {
+			t.Errorf("%+v", s)
+		}
+
+		c.Heal()
+		c.Converge()
+		time.Sleep(5 * time.Second)
+		wantNames(t, reached(t, a, "@api"), "ok1", "ok2", "vanished")
+	})
+}
+
+func TestGroupOfATag(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		members := startMembers(t, c, "web", "db")
+		must(t, members["web"].Cluster.SetTags(map[string]string{"role": "web"}))
+		c.Converge()
+		wantNames(t, reached(t, a, "@role=web"), "web")
+	})
+}
+
+func TestErrorOfAGroupNamesItsMembers(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		members := startMembers(t, c, "m1", "m2", "m3")
+		c.Kill("m2")
+		must(t, members["m3"].Cluster.Exit("api"))
+		refused(t, a, "@api", "http", netconn.ErrNoListener, "m1: it has no such listener (it has echo)", "m2: at ", "connection refused")
+	})
+}

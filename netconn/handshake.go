@@ -1,0 +1,130 @@
+package netconn
+
+import (
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// A connection begins with TLS, if the nodes have identities. Then the dialer sends a request, and gets an answer.
+
+// protocol is the ALPN protocol, so that no other TLS connection of a node can be taken for one of these.
+const protocol = "parley/connection"
+
+func tlsConfig(id *identity.Identity) *tls.Config {
+	config := id.TLS()
+	config.NextProtos = []string{protocol}
+	config.DynamicRecordSizingDisabled = true // Conn.Write relies on one record for each call
+	return config
+}
+
+// authenticate runs the handshake of TLS, if c has it, and notes who the peer is.
+func (c *Conn) authenticate() error {
+	if c.tls == nil {
+		return nil
+	}
+	if err := c.tls.Handshake(); err != nil {
+		return err
+	}
+	state := c.tls.ConnectionState()
+	if state.NegotiatedProtocol != protocol {
+		return errors.New("the peer speaks another protocol")
+	}
+	certificate := state.PeerCertificates[0]
+	_, peer, err := identity.PeerOf(certificate) // the handshake has verified it
+	if err != nil {
+		return err
+	}
+	c.proof.first = peer
+	c.proof.latest.Store(&credentials{peer, certificate})
+	c.remote.Proven, c.remote.Tags = true, peer.Tags
+	return nil
+}
+
+// readRequest is the first half of the listener's handshake.
+func (c *Conn) readRequest() (request codec.DialRequest, err error) {
+	if err := c.authenticate(); err != nil {
+		return request, err
+	}
+	frame, err := readFrame(c.stream)
+	if err != nil {
+		return request, err
+	}
+	request, err = codec.ParseDialRequest(frame)
+	if peer := c.certified(); err == nil && peer != nil && peer.Name != request.From {
+		err = fmt.Errorf("it is from %s, and says that it is from %s", peer.Name, request.From)
+	}
+	if err != nil {
+		_ = writeFrame(c.stream, codec.DialAnswer{Status: codec.DialMalformed, Text: err.Error()}.Append(nil))
+		return request, err
+	}
+	c.describe(request.From, request.Instance, request)
+	c.proof.token = request.Token
+	if listed, _ := c.network.node.Member(request.From); listed.Instance != request.Instance {
+		c.life.predecessor = listed.Instance
+	}
+	return request, nil
+}
+
+// ask is the dialer's handshake with an instance of node.
+func (c *Conn) ask(node string, instance uint64, request codec.DialRequest) error {
+	c.describe(node, instance, request)
+	if err := c.authenticate(); err != nil {
+		return err
+	}
+	if peer := c.certified(); peer != nil && peer.Name != node {
+		return &identity.PeerError{Name: peer.Name, Err: fmt.Errorf("%w: %s was", identity.ErrNotMeant, node)}
+	}
+	if err := c.checkPolicy(); err != nil {
+		return err
+	}
+	if err := writeFrame(c.stream, request.Append(nil)); err != nil {
+		return err
+	}
+	frame, err := readFrame(c.stream)
+	if err != nil {
+		return err
+	}
+	answer, err := codec.ParseDialAnswer(frame)
+	if err != nil {
+		return err
+	}
+	c.proof.token = answer.Token
+	if request.Listener == "" && answer.Status == codec.DialNoListener {
+		return nil
+	}
+	return refusal(request, answer)
+}
+
+// describe notes what c is for, and which instance is at its other end.
+func (c *Conn) describe(node string, instance uint64, request codec.DialRequest) {
+	c.remote.Node, c.remote.Listener = node, request.Listener
+	c.local = localAddr{c.network.ownAddr(request.Listener), &c.remote}
+	c.group, c.spliced = request.Group, request.Spliced
+	c.life.instance = instance
+}
+
+func writeFrame(w io.Writer, frame []byte) error {
+	_, err := w.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(frame))), frame...))
+	return err
+}
+
+// readFrame reads no byte beyond the frame.
+func readFrame(r io.Reader) ([]byte, error) {
+	var head [2]byte
+	if _, err := io.ReadFull(r, head[:]); err != nil {
+		return nil, err
+	}
+	size := int(binary.BigEndian.Uint16(head[:]))
+	if size > codec.MaxDialFrame {
+		return nil, &codec.LimitError{What: "handshake", Size: size, Limit: codec.MaxDialFrame}
+	}
+	frame := make([]byte, size)
+	_, err := io.ReadFull(r, frame)
+	return frame, err
+}

@@ -1,0 +1,104 @@
+package netconn_test
+
+import (
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/netconn"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+// dialBare connects to the listeners of a node, and begins no handshake.
+func dialBare(t *testing.T, from *parley.Node, to string) net.Conn {
+	member, _ := from.Cluster.Member(to)
+	conn, err := underlay.DialConnections(t.Context(), from.Cluster.Router(), to, netip.MustParseAddrPort(member.Addr).Addr())
+	must(t, err)
+	return conn
+}
+
+func tlsOf(id *identity.Identity) *tls.Config {
+	config := id.TLS()
+	config.NextProtos = []string{"parley/connection"}
+	return config
+}
+
+// handMade dials the listener "test" with the certificate and instance of from, and claims a name.
+func handMade(t *testing.T, from *parley.Node, to, claimed string) error {
+	conn := tls.Client(dialBare(t, from, to), tlsOf(from.Cluster.Identity()))
+	request := codec.DialRequest{From: claimed, Instance: from.Cluster.Instance(), Listener: "test"}.Append(nil)
+	conn.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(request))), request...))
+	frame := make([]byte, 2+codec.MaxDialFrame)
+	n, err := conn.Read(frame)
+	must(t, err)
+	answer, err := codec.ParseDialAnswer(frame[2:n])
+	must(t, err)
+	if answer.Status != codec.DialAccepted {
+		return errors.New(answer.Text)
+	}
+	return nil
+}
+
+func TestDialerCannotClaimAnotherName(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "b")
+		listen(t, b, "test")
+		wantError(t, handMade(t, a, "b", "admin"), nil, "it is from a, and says that it is from admin")
+	})
+}
+
+// The certificate of m answers at the port of b.
+func TestListenerMustBeTheNamedNode(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, m := start(c, "a"), start(c, "b"), start(c, "m")
+		b.Net.Close()
+		port := underlay.ListenConnections(b.Cluster.Router())
+		defer port.Close()
+		go func() {
+			conn, _ := port.Accept()
+			defer conn.Close()
+			if n, _ := io.Copy(io.Discard, tls.Server(conn, tlsOf(m.Cluster.Identity()))); n > 0 {
+				t.Errorf("the wrong node has got %d bytes", n)
+			}
+		}()
+		refused(t, a, "b", "test", identity.ErrNotMeant)
+	})
+}
+
+func TestMuteAndMalformedDialersAreDropped(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "b")
+		mute, malformed := dialBare(t, a, "b"), dialBare(t, a, "b")
+		io.WriteString(malformed, "GET / HTTP/1.1\r\n\r\n")
+		within(t, 10*time.Millisecond, func() {
+			io.Copy(io.Discard, malformed)
+			connect(t, a, b)
+		})
+		within(t, 10*time.Second, func() { io.Copy(io.Discard, mute) })
+		if s := b.Net.Stats(); s.Refused != (netconn.Refused{Handshake: 2}) {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestHandshakesAreBounded(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, other := start(c, "a"), start(c, "b"), start(c, "other")
+		for range 520 {
+			dialBare(t, a, "b")
+		}
+		connect(t, other, b)
+		if s := b.Net.Stats(); s.Refused.Busy != 8 {
+			t.Errorf("%+v", s)
+		}
+	})
+}

@@ -1,0 +1,150 @@
+package netconn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// groupMark stands for '@' in the host of a URL, where '@' would end a user's name. No node's name begins with it.
+const groupMark = "~"
+
+const (
+	maxIdlePerNode = 256
+	idleTime       = 90 * time.Second
+)
+
+// Caller returns who has sent a request that a listener of this package accepted, and nil for any other request.
+func Caller(r *http.Request) *Addr {
+	if local, ok := r.Context().Value(http.LocalAddrContextKey).(*localAddr); ok {
+		return local.remote
+	}
+	return nil
+}
+
+// HTTPTransport returns the transport for requests to the listeners of that name. The host of a URL names a node,
+// as in http://node2/orders, or a group with '~' in place of '@', as in http://~api/orders.
+//
+// Each request to a group goes to a member at random, on a connection that is kept for further requests. A member that
+// takes no connection is passed over, as by [Network.Dial]. A request that may have arrived is repeated only where
+// http.Transport does so.
+//
+// Calls with the same name return the same transport. It keeps up to 256 idle connections to a node for 90 s.
+func (n *Network) HTTPTransport(listener string) http.RoundTripper {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	t := n.transports[listener]
+	if t == nil {
+		t = &transport{network: n, listener: listener}
+		t.pool = &http.Transport{DialContext: t.dial, MaxIdleConnsPerHost: maxIdlePerNode, IdleConnTimeout: idleTime}
+		n.transports[listener] = t
+	}
+	return t
+}
+
+// transport chooses the node of each request. Its pool knows the connections by a host that stands for a route.
+type transport struct {
+	network  *Network
+	listener string
+	pool     *http.Transport
+}
+
+type routeKey struct{}
+
+// host is distinct for each route, and plain enough for package http.
+func (r route) host() string { return fmt.Sprintf("%x.%x", r.target, r.member) }
+
+// otherMember is the error of a dial that another member than the chosen one has taken.
+type otherMember struct{ name string }
+
+func (e *otherMember) Error() string { return "only " + e.name + " took a connection" }
+
+// RoundTrip implements http.RoundTripper.
+func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) {
+	body := holdBody(req)
+	defer body.release()
+	r, err := t.routeOf(req)
+	if err != nil {
+		body.discard()
+		return nil, err
+	}
+	for {
+		routed := req.WithContext(context.WithValue(req.Context(), routeKey{}, r))
+		routed.URL = new(*req.URL)
+		routed.URL.Host = r.host()
+		if routed.Host == "" {
+			routed.Host = req.URL.Host
+		}
+		routed.Body = body.forAttempt()
+		resp, err := t.pool.RoundTrip(routed)
+		if err == nil {
+			resp.Request = req
+			return resp, nil
+		}
+		other, ok := errors.AsType[*otherMember](err)
+		if !ok {
+			return nil, err
+		}
+		if !body.rewind() {
+			return nil, t.network.dialFailed(r.target, t.listener, fmt.Errorf("%s was passed over, and the request cannot be sent again", r.member))
+		}
+		r.member, r.alone = other.name, true
+	}
+}
+
+func (t *transport) routeOf(req *http.Request) (r route, err error) {
+	if r.target, err = targetOf(req.URL); err != nil {
+		return r, fmt.Errorf("netconn: %w", err)
+	}
+	if !codec.IsGroup(r.target) {
+		return r, nil
+	}
+	members, err := t.network.candidates(req.Context(), r.target, t.listener)
+	if err != nil {
+		return r, t.network.dialFailed(r.target, t.listener, err)
+	}
+	r.member = members[0]
+	return r, nil
+}
+
+// targetOf returns the node or group that u names.
+func targetOf(u *url.URL) (string, error) {
+	switch {
+	case u.Scheme != "http":
+		return "", fmt.Errorf("the scheme is %q; write http://, which identities secure", u.Scheme)
+	case u.Port() != "":
+		return "", fmt.Errorf("%s has a port; leave it out, and choose another listener by HTTPTransport", u.Host)
+	case u.User != nil && u.User.String() == "":
+		return "", fmt.Errorf("a URL has no place for '@'; write http://%s%s for that group", groupMark, u.Host)
+	}
+	target := u.Host
+	if group, ok := strings.CutPrefix(target, groupMark); ok {
+		target = "@" + group
+	}
+	return target, codec.ValidTarget(target)
+}
+
+// dial makes a connection for the route in ctx. The pool would keep one to another member under the wrong
+// route, where it would take the chosen member's requests even after that has recovered.
+func (t *transport) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+	r := ctx.Value(routeKey{}).(route)
+	c, err := t.network.dial(ctx, r, t.listener)
+	if err != nil {
+		return nil, err
+	}
+	if r.member != "" && c.remote.Node != r.member {
+		_ = c.Close()
+		return nil, &otherMember{c.remote.Node}
+	}
+	return c, nil
+}
+
+// CloseIdleConnections serves http.Client.CloseIdleConnections.
+func (t *transport) CloseIdleConnections() { t.pool.CloseIdleConnections() }

@@ -1,0 +1,208 @@
+package netconn_test
+
+import (
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/netconn"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+func get(t testing.TB, client *http.Client, url string) string {
+	t.Helper()
+	resp, err := client.Get(url)
+	must(t, err)
+	return bodyOf(t, resp)
+}
+
+func bodyOf(t testing.TB, resp *http.Response) string {
+	t.Helper()
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	must(t, err)
+	return string(body)
+}
+
+// startWeb starts a member of @api that answers with its name and the body of the request.
+func startWeb(t *testing.T, c *parleytest.Cluster, name string) *parley.Node {
+	node := start(c, name)
+	go http.Serve(listen(t, node, "http"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		fmt.Fprintf(w, "%s%s", name, body)
+	}))
+	must(t, node.Enter("api"))
+	c.Converge()
+	return node
+}
+
+// answering returns the sorted names of those who answer 60 requests to @api.
+func answering(t *testing.T, client *http.Client) []string {
+	t.Helper()
+	names := make(map[string]bool)
+	for range 60 {
+		names[get(t, client, "http://~api/")] = true
+	}
+	return slices.Sorted(maps.Keys(names))
+}
+
+// All requests are in their handlers at the same time, so each has a connection.
+func TestThousandConcurrentRequests(t *testing.T) {
+	const requests = 1000
+	onLoopback(t, func(t *testing.T, a, b *parley.Node) {
+		var arrived sync.WaitGroup
+		arrived.Add(requests)
+		go http.Serve(listen(t, b, "http"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			arrived.Done()
+			arrived.Wait()
+			io.WriteString(w, r.URL.Path)
+		}))
+		var clients sync.WaitGroup
+		for i := range requests {
+			clients.Go(func() {
+				path := fmt.Sprint("/", i)
+				resp, err := a.HTTPClient().Get("http://b" + path)
+				if err != nil {
+					t.Error(err)
+					arrived.Done()
+					return
+				}
+				defer resp.Body.Close()
+				if got, err := io.ReadAll(resp.Body); string(got) != path {
+					t.Errorf("got %q, %v; want %q", got, err, path)
+				}
+			})
+		}
+		clients.Wait()
+	})
+}
+
+func TestHandlerLearnsWhoCalls(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "Node_2")
+		go http.Serve(listen(t, b, "admin"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			caller := parley.Caller(r)
+			fmt.Fprint(w, caller.Node, " ", caller.Proven, " ", r.RemoteAddr, " ", r.Host)
+		}))
+		got := get(t, &http.Client{Transport: a.Net.HTTPTransport("admin")}, "http://Node_2/")
+		if want := fmt.Sprint("a ", a.Cluster.Identity() != nil, " a Node_2"); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	})
+	if caller := parley.Caller(httptest.NewRequest("GET", "/", nil)); caller != nil {
+		t.Errorf("another request is from %v", caller)
+	}
+}
+
+func TestRequestsFollowTheGroup(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		client := a.HTTPClient()
+		w1 := startWeb(t, c, "w1")
+		startWeb(t, c, "w2")
+		wantNames(t, answering(t, client), "w1", "w2")
+		if s := a.Net.Stats(); s.Dialed != 2 {
+			t.Errorf("the connections are not kept: %+v", s)
+		}
+
+		c.Kill("w2")
+		time.Sleep(10 * time.Millisecond)
+		within(t, time.Second, func() { wantNames(t, answering(t, client), "w1") })
+		startWeb(t, c, "w2")
+		time.Sleep(5 * time.Second)
+		wantNames(t, answering(t, client), "w1", "w2")
+
+		must(t, w1.Cluster.Exit("api"))
+		c.Converge()
+		wantNames(t, answering(t, client), "w2")
+	})
+}
+
+// onceBody cannot be read again, nor after Close.
+type onceBody struct {
+	io.Reader
+	closes atomic.Int32
+}
+
+func (b *onceBody) Read(p []byte) (int, error) {
+	if b.closes.Load() > 0 {
+		return 0, io.ErrClosedPipe
+	}
+	return b.Reader.Read(p)
+}
+
+func (b *onceBody) Close() error {
+	b.closes.Add(1)
+	return nil
+}
+
+func TestBodyGoesToTheMemberThatTakesTheRequest(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		must(t, start(c, "deaf").Enter("api"))
+		startWeb(t, c, "w1")
+		post := func(url string) (*http.Response, error) {
+			body := &onceBody{Reader: strings.NewReader(" has it")}
+			resp, err := a.HTTPClient().Post(url, "text/plain", body)
+			time.Sleep(6 * time.Second) // after which no member is avoided
+			if body.closes.Load() != 1 {
+				t.Errorf("the body was closed %d times", body.closes.Load())
+			}
+			return resp, err
+		}
+		for a.Net.Stats().PassedOver < 2 {
+			resp, err := post("http://~api/")
+			must(t, err)
+			if got := bodyOf(t, resp); got != "w1 has it" {
+				t.Errorf("got %q", got)
+			}
+		}
+		_, err := post("http://deaf/")
+		wantError(t, err, netconn.ErrNoListener)
+		_, err = post("http://~nobody/")
+		wantError(t, err, cluster.ErrEmptyGroup)
+	})
+}
+
+func TestURLs(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		client := start(c, "a").HTTPClient()
+		must(t, startWeb(t, c, "w1").Cluster.SetTags(map[string]string{"role": "web"}))
+		c.Converge()
+		for _, url := range []string{"http://w1", "http://~api/x?y", "http://~role=web/", "http://user:secret@w1/"} {
+			if got := get(t, client, url); got != "w1" {
+				t.Errorf("%s: got %q", url, got)
+			}
+		}
+		for url, advice := range map[string]string{
+			"http://@api/":    "write http://~api",
+			"http://api/":     "did you mean @api",
+			"https://w1/":     "write http://",
+			"http://w1:8080/": "HTTPTransport",
+			"http://~/":       "group name",
+		} {
+			_, err := client.Get(url)
+			wantError(t, err, nil, advice)
+		}
+
+		proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: "~api"})
+		proxy.Transport = client.Transport
+		recorder := httptest.NewRecorder()
+		proxy.ServeHTTP(recorder, httptest.NewRequest("GET", "/", nil))
+		if got := recorder.Body.String(); got != "w1" {
+			t.Errorf("through a proxy: got %q", got)
+		}
+	})
+}

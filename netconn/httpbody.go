@@ -1,0 +1,95 @@
+package netconn
+
+import (
+	"io"
+	"net/http"
+	"sync"
+)
+
+// heldBody is the body of a request that may go to a second member. http.Transport closes a body when its dial
+// fails, so heldBody puts off a Close that comes before the first Read. A nil *heldBody stands for no body.
+type heldBody struct {
+	again func() (io.ReadCloser, error) // http.Request.GetBody
+
+	mu       sync.Mutex
+	body     io.ReadCloser
+	begun    bool
+	closeDue bool
+	released bool
+}
+
+func holdBody(req *http.Request) *heldBody {
+	if req.Body == nil || req.Body == http.NoBody {
+		return nil
+	}
+	return &heldBody{body: req.Body, again: req.GetBody}
+}
+
+// forAttempt returns the Body for the next attempt.
+func (h *heldBody) forAttempt() io.ReadCloser {
+	if h == nil {
+		return nil
+	}
+	return h
+}
+
+func (h *heldBody) Read(b []byte) (int, error) {
+	h.mu.Lock()
+	h.begun = true
+	body := h.body
+	h.mu.Unlock()
+	return body.Read(b)
+}
+
+func (h *heldBody) Close() error {
+	h.mu.Lock()
+	h.closeDue = !h.begun && !h.released
+	body, putOff := h.body, h.closeDue
+	h.mu.Unlock()
+	if putOff {
+		return nil
+	}
+	return body.Close()
+}
+
+// rewind prepares another attempt, and reports whether there can be one.
+func (h *heldBody) rewind() bool {
+	if h == nil {
+		return true
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.closeDue = false
+	if !h.begun {
+		return true
+	}
+	if h.again == nil {
+		return false
+	}
+	body, err := h.again()
+	if err == nil {
+		h.body, h.begun = body, false
+	}
+	return err == nil
+}
+
+// discard closes a body that no attempt has got.
+func (h *heldBody) discard() {
+	if h != nil {
+		_ = h.Close()
+	}
+}
+
+// release says that no attempt follows.
+func (h *heldBody) release() {
+	if h == nil {
+		return
+	}
+	h.mu.Lock()
+	h.released = true
+	body, due := h.body, h.closeDue
+	h.mu.Unlock()
+	if due {
+		_ = body.Close()
+	}
+}

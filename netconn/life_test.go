@@ -1,0 +1,123 @@
+package netconn_test
+
+import (
+	"bytes"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/conntest"
+	"github.com/parley-mesh/parley/netconn"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+func TestConnectionEndsWhenThePeerIsKilled(t *testing.T) {
+	eachWay(t, func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node) {
+		near, _ := connect(t, a, b)
+		c.Kill("b")
+		want := netconn.ErrLost
+		if a.Cluster.Identity() == nil {
+			want = io.EOF
+		}
+		within(t, 10*time.Millisecond, func() { wantError(t, readError(near), want) })
+	})
+}
+
+func TestConnectionEndsWhenThePeerVanishes(t *testing.T) {
+	eachWay(t, func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node) {
+		near, far := connect(t, a, b)
+		time.Sleep(time.Second)
+		c.Cut("b")
+		within(t, 30*time.Second, func() {
+			_, err := near.Write(make([]byte, 8<<20))
+			wantError(t, err, netconn.ErrLost, "a->b")
+			_, err = io.ReadAll(near)
+			wantError(t, err, netconn.ErrLost)
+			wantError(t, readError(far), netconn.ErrLost)
+		})
+	})
+}
+
+func TestBytesThatArrivedAreReadBeforeTheLoss(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		near, far := connect(t, a, start(c, "b"))
+		io.WriteString(far, "last words")
+		time.Sleep(time.Second)
+		c.Cut("b")
+		time.Sleep(time.Minute)
+		got, err := io.ReadAll(near)
+		wantError(t, err, cluster.ErrFailed, "nothing has moved for 10s")
+		if string(got) != "last words" {
+			t.Errorf("read %q", got)
+		}
+		if s := a.Net.Stats(); s.Lost != 1 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+// The host loses power, so nothing tells the other end.
+func TestConnectionEndsWhenThePeerRestarts(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := c.Start(parley.Config{Name: "a", Net: netconn.Config{LostAfter: time.Hour}})
+		b, _ := start(c, "b"), start(c, "m")
+		dialed, _ := connect(t, a, b)
+		_, accepted := connect(t, b, a)
+		c.CutLink("a", "b")
+		c.Kill("b")
+		start(c, "b")
+		within(t, 3*time.Second, func() {
+			wantError(t, readError(dialed), netconn.ErrLost, "the node has restarted")
+			wantError(t, readError(accepted), netconn.ErrLost, "the node has restarted")
+		})
+	})
+}
+
+func TestConnectionOutlastsAShortPartition(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
+		near, far := connect(t, a, b)
+		c.Cut("b")
+		for member, _ := a.Cluster.Member("b"); member.Status == cluster.Alive; member, _ = a.Cluster.Member("b") {
+			time.Sleep(100 * time.Millisecond)
+		}
+		c.Heal()
+		time.Sleep(time.Minute)
+		pass(t, near, far)
+		pass(t, far, near)
+	})
+}
+
+func TestSlowIsNotDead(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "b")
+		near, far := connect(t, a, b)
+		c.SetLink("a", "b", parleytest.Link{Rate: 64_000, RoundTrip: 300 * time.Millisecond, Buffer: 2 * time.Second})
+		data := conntest.Pattern(2 << 20)
+		go func() {
+			near.Write(data)
+			near.Close()
+		}()
+		time.Sleep(10 * time.Minute) // a reader that is busy
+		if got, err := io.ReadAll(far); err != nil || !bytes.Equal(got, data) {
+			t.Errorf("read %d of %d bytes, then %v", len(got), len(data), err)
+		}
+	})
+}
+
+// The node has left the member list, and its process goes on.
+func TestMovingBytesOutweighTheMemberList(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "b")
+		near, far := connect(t, a, b)
+		must(t, b.Cluster.Leave(t.Context()))
+		for range 20 {
+			time.Sleep(5 * time.Second)
+			pass(t, far, near)
+		}
+		within(t, 13*time.Second, func() { wantError(t, readError(near), cluster.ErrLeft) })
+	})
+}

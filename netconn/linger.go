@@ -1,0 +1,138 @@
+package netconn
+
+import (
+	"errors"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/sp"
+)
+
+// A socket that is closed answers further bytes with a reset, and then drops its own unsent ones. So a closed Conn
+// keeps its socket, and discards what arrives, until the peer has closed too or has all bytes.
+
+const (
+	// The pause between two looks at the socket doubles from the first of these to the second.
+	lingerPollMin = 2 * time.Millisecond
+	lingerPollMax = 250 * time.Millisecond
+
+	// The end itself adds to the unacknowledged bytes: a FIN, and with TLS a close_notify.
+	finSize         = 1
+	closeNotifySize = 24
+
+	// A node that splices acknowledges bytes before the peer has them, so then only the peer's close is proof.
+	// A peer that sends more than splicedDiscard instead has to be told. A shutdown waits splicedShutdownTime.
+	splicedDiscard      = 1 << 20
+	splicedShutdownTime = time.Second
+)
+
+// delivery is the state of a closed Conn's last bytes. Conn.mu guards it.
+type delivery struct {
+	written bool // the kernel has all of them, and the end
+	endSize int  // of the unacknowledged bytes, so many are not the program's
+}
+
+// linger delivers the last bytes, and closes the socket. orderly says that the program has closed c.
+// It ends early when the socket is closed.
+func (c *Conn) linger(orderly bool) {
+	c.reading <- struct{}{} // the ending has interrupted the calls that hold these
+	c.writing <- struct{}{}
+	_ = c.socket.SetWriteDeadline(time.Time{})
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	written := make(chan struct{})
+	writer.Go(func() {
+		defer close(written)
+		c.writeLastBytes(orderly)
+	})
+	if c.awaitDelivery(orderly, written) {
+		c.abort(net.ErrClosed)
+		return
+	}
+	n := c.network
+	n.count(&n.stats.Abandoned)
+	n.log.Warn("gave up a closed connection whose peer does not read its last bytes",
+		"peer", c.remote.Node, "listener", c.remote.Listener, "after", n.cfg.Linger)
+	c.reset(net.ErrClosed)
+}
+
+func (c *Conn) writeLastBytes(orderly bool) {
+	size := finSize
+	if c.tls != nil && (orderly || c.wroteEnd) {
+		size += closeNotifySize
+	}
+	_ = c.writeEnd(orderly) // a broken socket shows in awaitDelivery
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.delivery = delivery{written: true, endSize: size}
+}
+
+// hasUndelivered reports whether bytes of a closed Conn are known not to have reached the next host.
+func (c *Conn) hasUndelivered() bool {
+	c.mu.Lock()
+	d := c.delivery
+	c.mu.Unlock()
+	return !d.written || sp.ProgressOf(c.socket).Pending > d.endSize
+}
+
+// awaitDelivery discards what arrives until the socket can be closed without loss, or is broken.
+// It reports false if the peer has taken nothing for Config.Linger.
+func (c *Conn) awaitDelivery(orderly bool, written <-chan struct{}) bool {
+	var (
+		progress  = sp.ProgressOf(c.socket)
+		moved     = time.Now()
+		discarded int // since the next host has all bytes
+	)
+	// Where the kernel does not tell what was acknowledged, the peer's close is the only proof, too.
+	needsProof := orderly && (c.spliced || progress == sp.Progress{})
+	for pause := lingerPollMin; ; pause = min(2*pause, lingerPollMax) {
+		n, peerEnded := c.discard(pause)
+		if peerEnded { // it sends no more, so the kernel can deliver the remainder alone
+			select {
+			case <-written:
+				return true
+			case <-time.After(pause):
+			}
+		}
+		if now := sp.ProgressOf(c.socket); now.Acknowledged != progress.Acknowledged {
+			progress, moved = now, time.Now()
+		}
+		still := time.Since(moved)
+		if c.hasUndelivered() {
+			if still >= c.network.cfg.Linger {
+				return false
+			}
+			continue
+		}
+		discarded += n
+		if !needsProof || discarded > splicedDiscard || still >= c.proofTime() {
+			return true
+		}
+	}
+}
+
+// proofTime returns how long a closed Conn waits for the peer's close.
+func (c *Conn) proofTime() time.Duration {
+	if c.network.isStopping() {
+		return splicedShutdownTime
+	}
+	return c.network.cfg.Linger
+}
+
+// discard reads for d, and returns how much that was, and whether the peer's direction has ended.
+func (c *Conn) discard(d time.Duration) (discarded int, ended bool) {
+	_ = c.socket.SetReadDeadline(time.Now().Add(d))
+	buf := make([]byte, 512)
+	for {
+		n, err := c.socket.Read(buf)
+		discarded += n
+		if err != nil {
+			return discarded, !errors.Is(err, os.ErrDeadlineExceeded)
+		}
+		if n == len(buf) && n < maxRecord {
+			buf = make([]byte, maxRecord)
+		}
+	}
+}

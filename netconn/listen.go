@@ -1,0 +1,100 @@
+package netconn
+
+import (
+	"fmt"
+	"net"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// Listen returns a listener that other nodes, and this one, dial by name. Its connections are of type [*Conn].
+// Closing it frees the name, and leaves the accepted connections open.
+//
+// Errors: [*codec.NameError], [ErrInUse], [ErrClosed].
+func (n *Network) Listen(name string) (net.Listener, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	err := codec.ValidListener(name)
+	switch {
+	case err != nil:
+	case n.refusing:
+		err = ErrClosed
+	case n.listeners[name] != nil:
+		err = ErrInUse
+	default:
+		l := &listener{network: n, addr: n.ownAddr(name)}
+		n.listeners[name] = l
+		return l, nil
+	}
+	return nil, fmt.Errorf("netconn: listen %q: %w", name, err)
+}
+
+func (n *Network) ownAddr(listener string) Addr {
+	return Addr{Node: n.node.Name(), Listener: listener, Proven: n.identity != nil}
+}
+
+type listener struct {
+	network *Network
+	addr    Addr
+
+	// network.mu guards these.
+	backlog  []*Conn // while it is full, dials are refused
+	promised int     // places in the backlog for connections whose answer is being written
+	closed   error
+	changed  await.Bell
+}
+
+func (l *listener) Addr() net.Addr { return &l.addr }
+
+func (l *listener) Accept() (net.Conn, error) {
+	mu := &l.network.mu
+	mu.Lock()
+	defer mu.Unlock()
+	l.changed.Await(mu, nil, nil, func() bool { return l.closed != nil || len(l.backlog) > 0 })
+	if l.closed != nil {
+		return nil, &net.OpError{Op: "accept", Net: network, Addr: &l.addr, Err: l.closed}
+	}
+	c := l.backlog[0]
+	l.backlog[0] = nil
+	l.backlog = l.backlog[1:]
+	return c, nil
+}
+
+func (l *listener) Close() error {
+	l.closeFor(net.ErrClosed)
+	return nil
+}
+
+// closeFor makes Accept fail with reason, and ends the connections that were not accepted.
+func (l *listener) closeFor(reason error) {
+	n := l.network
+	n.mu.Lock()
+	backlog := l.backlog
+	if l.closed == nil {
+		l.closed, l.backlog = reason, nil
+		delete(n.listeners, l.addr.Listener)
+		l.changed.Ring()
+	}
+	n.mu.Unlock()
+	for _, c := range backlog {
+		c.reset(reason)
+	}
+}
+
+// settle uses a promised place: c joins the backlog if its dialer has been answered, and ends otherwise.
+func (l *listener) settle(c *Conn, answered bool) {
+	n := l.network
+	n.mu.Lock()
+	l.promised--
+	queued := answered && l.closed == nil
+	if queued {
+		l.backlog = append(l.backlog, c)
+		n.stats.Accepted++
+		l.changed.Ring()
+	}
+	n.mu.Unlock()
+	if !queued {
+		c.reset(net.ErrClosed)
+	}
+}

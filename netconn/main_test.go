@@ -1,0 +1,210 @@
+package netconn_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/netconn"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+var silent = slog.New(slog.DiscardHandler)
+
+// simulate runs test in simulated time, once without identities and once with them.
+func simulate(t *testing.T, test func(*testing.T, *parleytest.Cluster)) {
+	t.Run("plain", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) { test(t, parleytest.New(t)) })
+	})
+	t.Run("secured", func(t *testing.T) { simulateSecured(t, test) })
+}
+
+func simulateSecured(t *testing.T, test func(*testing.T, *parleytest.Cluster)) {
+	synctest.Test(t, func(t *testing.T) { test(t, parleytest.NewSecured(t)) })
+}
+
+func start(c *parleytest.Cluster, name string) *parley.Node {
+	return c.Start(parley.Config{Name: name})
+}
+
+// authority issues identities whose files a test can change.
+type authority struct {
+	t      testing.TB
+	signer *identity.Authority
+	dir    string
+}
+
+func newAuthority(t testing.TB) *authority {
+	signer, err := identity.NewAuthority("test", identity.AuthorityConfig{})
+	must(t, err)
+	return &authority{t, signer, t.TempDir()}
+}
+
+// issue makes or renews the identity of a node, and returns its Config.
+func (a *authority) issue(name string, leaf identity.Leaf) parley.Config {
+	dir := filepath.Join(a.dir, name)
+	_, err := a.signer.Issue(dir, name, leaf)
+	must(a.t, err)
+	a.write(name, identity.FileGossipKeys, strings.Repeat("A", 43)+"=")
+	return parley.Config{Name: name, Identity: dir}
+}
+
+func (a *authority) write(name, file, text string) {
+	must(a.t, identity.Replace(filepath.Join(a.dir, name, file), 0o600, []byte(text+"\n")))
+}
+
+// change writes a file of a running node, which reloads it.
+func (a *authority) change(node *parley.Node, file, text string) {
+	a.write(node.Name(), file, text)
+	must(a.t, node.Cluster.ReloadIdentity())
+}
+
+// startReal starts the nodes a and b on loopback.
+func startReal(t testing.TB, secured bool) (a, b *parley.Node) {
+	ca := newAuthority(t)
+	start := func(name string, seeds ...string) *parley.Node {
+		cfg := parley.Config{Name: name}
+		if secured {
+			cfg = ca.issue(name, identity.Leaf{})
+		}
+		cfg.Bind, cfg.Seeds, cfg.Logger = "127.0.0.1:0", seeds, silent
+		node, err := parley.Start(cfg)
+		must(t, err)
+		t.Cleanup(func() { node.Close() })
+		must(t, node.Join(t.Context()))
+		return node
+	}
+	a = start("a")
+	b = start("b", a.Addr())
+	must(t, a.Cluster.WaitForNode(t.Context(), "b"))
+	must(t, b.Cluster.WaitForNode(t.Context(), "a"))
+	return a, b
+}
+
+// onLoopback runs test with real sockets, once without identities and once with them.
+func onLoopback(t *testing.T, test func(t *testing.T, a, b *parley.Node)) {
+	for name, secured := range map[string]bool{"plain": false, "secured": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a, b := startReal(t, secured)
+			test(t, a, b)
+		})
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// wantError fails unless err matches target, which may be nil, and has all the texts.
+func wantError(t testing.TB, err, target error, texts ...string) {
+	t.Helper()
+	if err == nil || target != nil && !errors.Is(err, target) {
+		t.Fatalf("the error is %v, want %v", err, target)
+	}
+	for _, text := range texts {
+		if !strings.Contains(err.Error(), text) {
+			t.Errorf("the error lacks %q: %v", text, err)
+		}
+	}
+}
+
+// within fails if f takes more simulated time than limit.
+func within(t *testing.T, limit time.Duration, f func()) {
+	t.Helper()
+	begun := time.Now()
+	f()
+	if took := time.Since(begun); took > limit {
+		t.Errorf("it took %v, want at most %v", took, limit)
+	}
+}
+
+func listen(t testing.TB, node *parley.Node, name string) net.Listener {
+	t.Helper()
+	ln, err := node.Listen(name)
+	must(t, err)
+	return ln
+}
+
+func dial(t testing.TB, node *parley.Node, target, listener string) *netconn.Conn {
+	t.Helper()
+	conn, err := node.Dial(t.Context(), target, listener)
+	must(t, err)
+	return conn.(*netconn.Conn)
+}
+
+// connect returns the two ends of a new connection.
+func connect(t testing.TB, from, to *parley.Node) (dialed, accepted *netconn.Conn) {
+	t.Helper()
+	ln := listen(t, to, "test")
+	defer ln.Close()
+	dialed = dial(t, from, to.Name(), "test")
+	conn, err := ln.Accept()
+	must(t, err)
+	return dialed, conn.(*netconn.Conn)
+}
+
+// serveEcho returns all bytes to their senders, until the node ends.
+func serveEcho(t testing.TB, node *parley.Node, name string) {
+	ln := listen(t, node, name)
+	go func() {
+		for {
+			conn, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer conn.Close()
+				io.Copy(conn, conn)
+			}()
+		}
+	}()
+}
+
+// pass sends a few bytes from one end, and reads them at the other.
+func pass(t testing.TB, from, to net.Conn) {
+	t.Helper()
+	_, err := io.WriteString(from, "hello")
+	must(t, err)
+	got := make([]byte, 5)
+	if _, err := io.ReadFull(to, got); err != nil || string(got) != "hello" {
+		t.Fatalf("read %q, %v", got, err)
+	}
+}
+
+func readError(conn net.Conn) error {
+	_, err := conn.Read(make([]byte, 1))
+	return err
+}
+
+// fill writes until conn takes no more, and returns how much that was.
+func fill(t testing.TB, conn net.Conn, data []byte) int {
+	t.Helper()
+	must(t, conn.SetWriteDeadline(time.Now().Add(time.Second)))
+	n, err := conn.Write(data)
+	wantError(t, err, os.ErrDeadlineExceeded)
+	return n
+}
+
+func shutdown(node *parley.Node, limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	return node.Shutdown(ctx)
+}

@@ -1,0 +1,120 @@
+package netconn
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/places"
+	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Network dials and listens by name. A node has one. All methods may be called concurrently.
+type Network struct {
+	node     *cluster.Node
+	mail     *unicast.Messenger // knows the relays
+	cfg      Config
+	log      *quiet.Log
+	identity *identity.Identity // nil: no TLS, and names are claims
+	tls      *tls.Config
+	secret   [32]byte     // of this instance's tokens
+	port     net.Listener // what the gossip port passes on
+	peers    peers
+
+	ctx    context.Context // ends with Close
+	cancel context.CancelCauseFunc
+	crew   await.Crew // all goroutines; Close ends them and waits
+
+	mu         sync.Mutex
+	listeners  map[string]*listener
+	conns      map[*Conn]struct{} // from the handshake until the socket is closed
+	removed    await.Bell         // rings when conns shrinks
+	incoming   quota
+	handshakes places.Places // incoming
+	transports map[string]*transport
+	watching   bool // the goroutine of watch runs
+	refusing   bool // since StopListening
+	stopping   bool // since Shutdown or Close
+	stats      Stats
+}
+
+// quota counts incoming connections.
+type quota struct {
+	all    int
+	byNode map[string]int
+}
+
+// Open starts to take connections at the gossip port of node. mail is the node's mailbox, whose relays are used.
+// It fails only for an invalid Config.
+func Open(node *cluster.Node, mail *unicast.Messenger, cfg Config) (*Network, error) {
+	cfg, err := cfg.withDefaults()
+	if err != nil {
+		return nil, err
+	}
+	n := &Network{
+		node:       node,
+		mail:       mail,
+		cfg:        cfg,
+		log:        quiet.New(cfg.Logger.With("node", node.Name())),
+		identity:   node.Identity(),
+		port:       underlay.ListenConnections(node.Router()),
+		listeners:  make(map[string]*listener),
+		conns:      make(map[*Conn]struct{}),
+		incoming:   quota{byNode: make(map[string]int)},
+		handshakes: places.New(maxHandshakes),
+		transports: make(map[string]*transport),
+	}
+	if n.identity != nil {
+		n.tls = tlsConfig(n.identity)
+		rand.Read(n.secret[:])
+	}
+	n.ctx, n.cancel = context.WithCancelCause(context.Background())
+	n.crew.Start(n.acceptLoop)
+	return n, nil
+}
+
+// addLocked makes n the owner of c's socket, until remove. n.mu is held, and n is not stopping.
+func (n *Network) addLocked(c *Conn) {
+	n.conns[c] = struct{}{}
+	if !c.dialed {
+		n.incoming.all++
+		n.incoming.byNode[c.remote.Node]++
+	}
+	if !n.watching {
+		n.watching = n.crew.Start(n.watch)
+	}
+}
+
+// remove forgets a connection whose socket is closed.
+func (n *Network) remove(c *Conn) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if _, known := n.conns[c]; !known {
+		return
+	}
+	delete(n.conns, c)
+	n.removed.Ring()
+	if c.dialed {
+		return
+	}
+	n.incoming.all--
+	n.incoming.byNode[c.remote.Node]--
+	if n.incoming.byNode[c.remote.Node] == 0 {
+		delete(n.incoming.byNode, c.remote.Node)
+	}
+}
+
+func (n *Network) allConns() []*Conn {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Collect(maps.Keys(n.conns))
+}

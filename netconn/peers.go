@@ -1,0 +1,163 @@
+package netconn
+
+import (
+	"context"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+const (
+	// maxDials limits the dials under way to one node. Further ones wait, where its gossip port would drop them.
+	maxDials = 64
+
+	// Package cluster allows 64 calls to leaves at once, and then one in 50 ms. Dials leave some to the mailbox.
+	leafBurst = 48
+	leafEvery = 60 * time.Millisecond
+
+	// leastPatience is the wait for a near node before another member or relay is tried beside it.
+	leastPatience = 250 * time.Millisecond
+
+	// directPatience is the wait before relays are tried. A connection keeps its way for life, so this outlasts
+	// the second after which a lost SYN is repeated.
+	directPatience = 1500 * time.Millisecond
+
+	avoidTime    = 5 * time.Second // for a member that was passed over
+	rememberTime = time.Minute     // for all else
+)
+
+// peers is what dials have learnt about other nodes. The zero value is ready for concurrent use.
+type peers struct {
+	mu     sync.Mutex
+	byName map[string]*peer
+	pruned time.Time
+}
+
+type peer struct {
+	turns   chan struct{} // a token for each dial under way
+	dialers int           // that have a turn or wait for one
+	used    time.Time
+
+	paced   time.Time            // when the dials to a leaf have been paid off
+	took    time.Duration        // by the latest dial that succeeded
+	relayed bool                 // that dial needed a relay
+	avoided map[string]time.Time // until when, by listener
+}
+
+// use returns the entry of node, and forgets those that are not used any more. p.mu is held.
+func (p *peers) use(node string) *peer {
+	now := time.Now()
+	if now.Sub(p.pruned) > rememberTime {
+		p.pruned = now
+		maps.DeleteFunc(p.byName, func(_ string, e *peer) bool { return e.dialers == 0 && now.Sub(e.used) > rememberTime })
+	}
+	if p.byName == nil {
+		p.byName = make(map[string]*peer)
+	}
+	e := p.byName[node]
+	if e == nil {
+		e = &peer{turns: make(chan struct{}, maxDials), avoided: make(map[string]time.Time)}
+		p.byName[node] = e
+	}
+	e.used = now
+	return e
+}
+
+// awaitTurn waits until another dial to node may begin. pacer is the result of Network.pacerFor.
+func (p *peers) awaitTurn(ctx context.Context, node, pacer string) (done func(), _ error) {
+	p.mu.Lock()
+	e := p.use(node)
+	e.dialers++
+	p.mu.Unlock()
+	leave := func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		e.dialers--
+	}
+	select {
+	case e.turns <- struct{}{}:
+	case <-ctx.Done():
+		leave()
+		return nil, await.Cause(ctx)
+	}
+	done = func() {
+		<-e.turns
+		leave()
+	}
+	if pacer != "" && !await.Sleep(ctx, p.pace(pacer)) {
+		done()
+		return nil, await.Cause(ctx)
+	}
+	return done, nil
+}
+
+// pace books a dial to a leaf, and returns how long it has to wait.
+func (p *peers) pace(pacer string) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	e := p.use(pacer)
+	debt := max(0, time.Until(e.paced)) + leafEvery
+	e.paced = time.Now().Add(debt)
+	return max(0, debt-leafBurst*leafEvery)
+}
+
+// noteConnected records a dial that has succeeded: how long it took, and how long its handshake.
+func (p *peers) noteConnected(node string, relayed bool, took, handshake time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	e := p.use(node)
+	e.took, e.relayed = took, relayed
+	if relayed {
+		e.took = 3 * handshake // without the wait for the direct way
+	}
+}
+
+// patience returns how long a dial to node may take before it counts as slow.
+func (p *peers) patience(node string) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e := p.byName[node]; e != nil {
+		return max(leastPatience, 2*e.took)
+	}
+	return leastPatience
+}
+
+// patienceForDirect returns how long the direct way to node is tried alone.
+func (p *peers) patienceForDirect(node string) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch e := p.byName[node]; {
+	case e == nil:
+		return directPatience
+	case e.relayed:
+		return e.took // a direct way that works again should win
+	default:
+		return max(directPatience, 2*e.took)
+	}
+}
+
+// avoid makes node come last among the members that have listener, for a while.
+func (p *peers) avoid(node, listener string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	e := p.use(node)
+	maps.DeleteFunc(e.avoided, func(_ string, until time.Time) bool { return e.used.After(until) })
+	e.avoided[listener] = e.used.Add(avoidTime)
+}
+
+// splitAvoided keeps the order of members.
+func (p *peers) splitAvoided(members []string, listener string) (preferred, avoided []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	for _, member := range members {
+		if e := p.byName[member]; e != nil && now.Before(e.avoided[listener]) {
+			avoided = append(avoided, member)
+		} else {
+			preferred = append(preferred, member)
+		}
+	}
+	return preferred, avoided
+}

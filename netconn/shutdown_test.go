@@ -1,0 +1,152 @@
+package netconn_test
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/conntest"
+	"github.com/parley-mesh/parley/netconn"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func TestIdleConnectionsDoNotHoldUpShutdown(t *testing.T) {
+	eachWay(t, func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node) {
+		near, far := connect(t, a, b)
+		back, _ := connect(t, b, a)
+		pass(t, near, far)
+		pass(t, far, near)
+		ln := listen(t, b, "other")
+		time.Sleep(time.Second)
+		c.Cut("a") // so not even the end is acknowledged
+
+		within(t, 10*time.Millisecond, func() { must(t, b.Net.Shutdown(context.Background())) })
+		_, err := ln.Accept()
+		wantError(t, err, netconn.ErrClosed)
+		wantError(t, readError(far), net.ErrClosed)
+		wantError(t, readError(back), netconn.ErrClosed)
+		_, err = b.Listen("late")
+		wantError(t, err, netconn.ErrClosed)
+		refused(t, b, "a", "test", netconn.ErrClosed)
+	})
+}
+
+func TestShutdownDeliversWrittenBytes(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "b")
+		closed, closedPeer := connect(t, a, b)
+		open, openPeer := connect(t, a, b)
+		data := conntest.Pattern(2 << 20)
+		inClosed, inOpen := fill(t, closed, data), fill(t, open, data)
+		closed.Close()
+		result := make(chan error)
+		go func() { result <- shutdown(a, time.Minute) }()
+
+		if got, err := readAndChatter(closedPeer, 100*time.Millisecond); err != io.EOF || !bytes.Equal(got, data[:inClosed]) {
+			t.Errorf("read %d of %d bytes, then %v", len(got), inClosed, err)
+		}
+		got, err := readAndChatter(openPeer, 100*time.Millisecond)
+		if !bytes.Equal(got, data[:inOpen]) {
+			t.Errorf("read %d of %d bytes, then %v", len(got), inOpen, err)
+		}
+		if a.Cluster.Identity() != nil {
+			wantError(t, err, netconn.ErrLost) // the program has not said that this was all
+		}
+		must(t, <-result)
+	})
+}
+
+func TestShutdownReportsUndeliveredBytes(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		near, _ := connect(t, a, start(c, "b"))
+		fill(t, near, make([]byte, 2<<20))
+		within(t, 4*time.Second, func() {
+			wantError(t, shutdown(a, 4*time.Second), context.DeadlineExceeded, "the peers of 1 connections have not taken all bytes")
+		})
+	})
+}
+
+func TestHandlerDialsDuringShutdown(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		serveEcho(t, a, "echo")
+		var b *parley.Node
+		b = c.Start(parley.Config{Name: "b", Handler: unicast.HandlerFunc(func(ctx context.Context, _ unicast.Message) ([]byte, error) {
+			time.Sleep(2 * time.Second)
+			_, err := b.Dial(ctx, "a", "echo")
+			return nil, err
+		})})
+		serveEcho(t, b, "echo")
+		sent, stopped := make(chan error), make(chan error)
+		go func() { sent <- a.Mail.Send(t.Context(), "b", "work", nil) }()
+		time.Sleep(time.Second)
+		go func() { stopped <- shutdown(b, time.Minute) }()
+		refused(t, a, "b", "echo", netconn.ErrClosing)
+		must(t, <-sent)
+		must(t, <-stopped)
+	})
+}
+
+func TestServerStoppedInRunFinishesItsRequests(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "b")
+		ln := listen(t, b, "http")
+		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			time.Sleep(2 * time.Second)
+			io.WriteString(w, "done")
+		})}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		result := make(chan error)
+		go func() {
+			result <- b.Run(ctx, func(ctx context.Context) error {
+				go server.Serve(ln)
+				<-ctx.Done()
+				return server.Shutdown(context.Background())
+			})
+		}()
+		if got := get(t, a.HTTPClient(), "http://b/"); got != "done" {
+			t.Errorf("got %q", got)
+		}
+		must(t, <-result)
+	})
+}
+
+func TestCloseEndsEverythingAtOnce(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, _ := start(c, "a"), start(c, "b"), start(c, "silent")
+		near, _ := connect(t, a, b)
+		lingering, _ := connect(t, a, b)
+		fill(t, lingering, make([]byte, 2<<20))
+		lingering.Close()
+		ln := listen(t, a, "http")
+		c.Cut("silent")
+		calls := []func() error{
+			func() error { return readError(near) },
+			func() error { _, err := near.Write(make([]byte, 2<<20)); return err },
+			func() error { _, err := ln.Accept(); return err },
+			func() error { _, err := a.Dial(t.Context(), "silent", "http"); return err },
+		}
+		results := make(chan error)
+		for _, call := range calls {
+			go func() { results <- call() }()
+		}
+		time.Sleep(time.Second)
+		within(t, 0, func() {
+			must(t, a.Close())
+			for range calls {
+				wantError(t, <-results, netconn.ErrClosed)
+			}
+		})
+		if s := a.Net.Stats(); s.Outgoing+s.Listeners != 0 {
+			t.Errorf("%+v", s)
+		}
+	})
+}

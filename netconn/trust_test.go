@@ -1,0 +1,141 @@
+package netconn_test
+
+import (
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/netconn"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+func withAuthority(t *testing.T, test func(*testing.T, *parleytest.Cluster, *authority)) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) { test(t, c, newAuthority(t)) })
+}
+
+func TestPolicySaysWhoMayDial(t *testing.T) {
+	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
+		admin := c.Start(ca.issue("alice", identity.Leaf{Tags: map[string]string{"role": "admin"}}))
+		guest := c.Start(ca.issue("guest", identity.Leaf{}))
+		b := c.Start(ca.issue("b", identity.Leaf{}))
+		ca.change(b, identity.FilePolicy, "tag:role=admin dial *\nnode:* dial public*")
+		serveEcho(t, b, "public")
+		serveEcho(t, b, "secret")
+
+		near, far := connect(t, admin, b)
+		if tags := far.RemoteAddr().(*netconn.Addr).Tags; tags["role"] != "admin" {
+			t.Errorf("the tags are %v", tags)
+		}
+		public := dial(t, guest, "b", "public")
+		refused(t, guest, "b", "secret", netconn.ErrForbidden, `"node:guest dial secret"`)
+		refused(t, guest, "b", "absent", netconn.ErrForbidden)
+		refused(t, guest, "b", "public2", netconn.ErrNoListener, "(it has public)")
+
+		ca.change(b, identity.FilePolicy, "node:* dial public")
+		within(t, 10*time.Millisecond, func() {
+			wantError(t, readError(far), netconn.ErrForbidden, "alice may not dial test")
+			wantError(t, readError(near), netconn.ErrLost)
+		})
+		pass(t, public, public)
+		if s := b.Net.Stats(); s.Refused.Forbidden != 2 || s.Revoked != 1 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestPolicySaysWhoMayAnswerForAGroup(t *testing.T) {
+	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
+		a := c.Start(ca.issue("a", identity.Leaf{}))
+		for _, name := range []string{"api-1", "rogue"} {
+			member := c.Start(ca.issue(name, identity.Leaf{}))
+			serveEcho(t, member, "echo")
+			must(t, member.Enter("api"))
+		}
+		c.Converge()
+		ca.change(a, identity.FilePolicy, "node:rogue enter api")
+		byGroup, byName := dial(t, a, "@api", "echo"), dial(t, a, "rogue", "echo")
+
+		ca.change(a, identity.FilePolicy, "node:api-* enter api")
+		wantError(t, readError(byGroup), netconn.ErrForbidden, "rogue may not enter @api")
+		pass(t, byName, byName)
+		wantNames(t, reached(t, a, "@api"), "api-1")
+	})
+}
+
+func TestRevocationClosesConnections(t *testing.T) {
+	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
+		a, b := c.Start(ca.issue("a", identity.Leaf{})), c.Start(ca.issue("b", identity.Leaf{}))
+		dialed, _ := connect(t, a, b)
+		theirs, accepted := connect(t, b, a)
+		io.WriteString(theirs, "never read")
+		serveEcho(t, a, "echo")
+		time.Sleep(100 * time.Millisecond)
+
+		line, err := identity.RevokedLine("b")
+		must(t, err)
+		ca.change(a, identity.FileRevoked, line)
+		synctest.Wait()
+		wantError(t, readError(dialed), identity.ErrRevoked)
+		wantError(t, readError(accepted), identity.ErrRevoked)
+		refused(t, b, "a", "echo", nil, "certificate")
+	})
+}
+
+func TestRenewalKeepsConnectionsAndExpiryEndsThem(t *testing.T) {
+	short := identity.Leaf{Lifetime: 5 * time.Minute}
+	for _, way := range []string{"direct", "relay"} {
+		t.Run(way, func(t *testing.T) {
+			withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
+				m := c.Start(ca.issue("m", short))
+				c.SetDialable("a", way != "leaves")
+				c.SetDialable("b", way != "leaves")
+				a, b := c.Start(ca.issue("a", short)), c.Start(ca.issue("b", short))
+				if way == "relay" {
+					c.CutLink("a", "b")
+				}
+				near, far := connect(t, a, b)
+				renew := func(nodes ...*parley.Node) {
+					time.Sleep(3 * time.Minute)
+					for _, node := range nodes {
+						ca.issue(node.Name(), short)
+						must(t, node.Cluster.ReloadIdentity())
+					}
+				}
+				for range 3 {
+					renew(a, b, m)
+					pass(t, near, far)
+					pass(t, far, near)
+				}
+				renew(b, m)
+				within(t, 2*time.Minute+2*time.Second, func() { wantError(t, readError(far), netconn.ErrLost) })
+			})
+		})
+	}
+}
+
+// Somebody has the old key of a, and claims a's instance. The renewal of the real node must not prove that.
+func TestRenewalDoesNotProveAnotherHolderOfTheOldKey(t *testing.T) {
+	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
+		a := c.Start(ca.issue("a", identity.Leaf{Lifetime: 5 * time.Minute}))
+		b := c.Start(ca.issue("b", identity.Leaf{}))
+		ln := listen(t, b, "test")
+		accept := func() net.Conn {
+			conn, err := ln.Accept()
+			must(t, err)
+			return conn
+		}
+		near, far := dial(t, a, "b", "test"), accept()
+		must(t, handMade(t, a, "b", "a"))
+		forged := accept()
+
+		ca.issue("a", identity.Leaf{})
+		must(t, a.Cluster.ReloadIdentity())
+		wantError(t, readError(forged), identity.ErrExpired)
+		time.Sleep(time.Minute)
+		pass(t, near, far)
+	})
+}

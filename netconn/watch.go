@@ -1,0 +1,108 @@
+package netconn
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// A connection has no heartbeat, since all its bytes are the programs'. The member list stands in for one.
+
+// watchInterval is the time between two checks of all connections.
+const watchInterval = time.Second
+
+// life is what watch knows about the instance at the other end of a Conn. Only watch uses it after the handshake.
+type life struct {
+	instance    uint64
+	predecessor uint64 // that was still listed when the instance dialed; 0: none
+	wasListed   bool
+
+	received, acknowledged uint64    // at the last check
+	silentSince            time.Time // the instance is not listed as alive, and no bytes have moved; zero: not so
+}
+
+// watch ends the connections whose peers are gone or no longer trusted. It runs while there are connections,
+// until Close.
+func (n *Network) watch() {
+	ticker := time.NewTicker(watchInterval)
+	defer ticker.Stop()
+	trust := trust{network: n, asked: make(map[string]time.Time)}
+	for {
+		trust.check()
+		select {
+		case <-ticker.C:
+		case <-trust.changed:
+		case <-n.ctx.Done():
+			return
+		}
+		if n.stopWatchingIfEmpty() {
+			return
+		}
+		n.checkLives()
+	}
+}
+
+func (n *Network) stopWatchingIfEmpty() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.watching = len(n.conns) > 0
+	return !n.watching
+}
+
+func (n *Network) checkLives() {
+	members := make(map[string]cluster.Member)
+	for _, c := range n.allConns() {
+		member, known := members[c.remote.Node]
+		if !known {
+			member, _ = n.node.Member(c.remote.Node)
+			members[c.remote.Node] = member
+		}
+		if err := c.checkLife(member); err != nil {
+			c.lose(err)
+		}
+	}
+}
+
+// checkLife returns why the peer counts as gone, or nil. member is zero if its name is not listed.
+func (c *Conn) checkLife(member cluster.Member) error {
+	l := &c.life
+	if member.Instance == l.instance {
+		l.wasListed, l.predecessor = true, 0
+	}
+	var gone error
+	switch {
+	case member.Instance == l.instance && member.Status == cluster.Alive:
+	case member.Instance == l.instance && member.Status == cluster.Left:
+		gone = cluster.ErrLeft
+	case member.Instance == l.instance:
+		gone = cluster.ErrFailed
+	case member.Instance != 0 && member.Instance != l.predecessor:
+		return errors.New("the node has restarted")
+	case l.wasListed:
+		gone = cluster.ErrUnknownNode
+	}
+	if gone == nil {
+		l.silentSince = time.Time{}
+		return nil
+	}
+	if c.hasMoved() || l.silentSince.IsZero() {
+		l.silentSince = time.Now()
+	}
+	if limit := c.network.cfg.LostAfter; time.Since(l.silentSince) >= limit {
+		return fmt.Errorf("%w, and nothing has moved for %v", gone, limit)
+	}
+	return nil
+}
+
+// hasMoved reports whether the peer has shown life since the last call. Acknowledgements count only while more bytes
+// wait for them, since the kernel of a frozen process acknowledges too.
+func (c *Conn) hasMoved() bool {
+	l := &c.life
+	received, progress := c.received.Load(), sp.ProgressOf(c.socket)
+	moved := received != l.received || progress.Acknowledged != l.acknowledged && progress.Pending > 0
+	l.received, l.acknowledged = received, progress.Acknowledged
+	return moved
+}

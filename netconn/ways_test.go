@@ -1,0 +1,138 @@
+package netconn_test
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/netconn"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// eachWay runs test for each way from a node a to a node b. The third node is m.
+func eachWay(t *testing.T, test func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node)) {
+	way := func(cut bool, leaves ...string) func(*testing.T, *parleytest.Cluster) {
+		return func(t *testing.T, c *parleytest.Cluster) {
+			start(c, "m")
+			for _, leaf := range leaves {
+				c.SetDialable(leaf, false)
+			}
+			a, b := start(c, "a"), start(c, "b")
+			if cut {
+				c.CutLink("a", "b")
+			}
+			test(t, c, a, b)
+		}
+	}
+	t.Run("direct", func(t *testing.T) { simulate(t, way(false)) })
+	t.Run("relay", func(t *testing.T) { simulate(t, way(true)) })
+	t.Run("from leaf", func(t *testing.T) { simulateSecured(t, way(false, "a")) })
+	t.Run("to leaf", func(t *testing.T) { simulateSecured(t, way(false, "b")) })
+	t.Run("leaf to leaf", func(t *testing.T) { simulateSecured(t, way(false, "a", "b")) })
+}
+
+func TestBothEndsKnowTheOther(t *testing.T) {
+	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
+		near, far := connect(t, a, b)
+		pass(t, near, far)
+		pass(t, far, near)
+		for name, conn := range map[string]*netconn.Conn{"b": near, "a": far} {
+			peer := conn.RemoteAddr().(*netconn.Addr)
+			if peer.String() != name || peer.Listener != "test" || peer.Proven != (a.Cluster.Identity() != nil) {
+				t.Errorf("the peer is %+v, want %s", *peer, name)
+			}
+		}
+		if near.LocalAddr().String() != "a" {
+			t.Errorf("the local address is %v", near.LocalAddr())
+		}
+	})
+}
+
+func TestRelayIsUsedOnlyWhileItIsNeeded(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
+		serveEcho(t, b, "echo")
+		c.CutLink("a", "b")
+		within(t, 2*time.Second, func() { dial(t, a, "b", "echo") })
+		within(t, 100*time.Millisecond, func() { dial(t, a, "b", "echo") })
+		c.Heal()
+		dial(t, a, "b", "echo")
+		if s := a.Net.Stats(); s.Dialed != 3 || s.Relayed != 2 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestRelayOff(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "b")
+		c.Start(parley.Config{Name: "m", Mail: unicast.Config{Relay: unicast.RelayOff}})
+		serveEcho(t, b, "echo")
+		c.CutLink("a", "b")
+		_, err := a.Dial(t.Context(), "b", "echo")
+		wantError(t, err, nil, "dial echo of b", "no answer within 10s", "via m: relaying is turned off")
+	})
+}
+
+func TestRelayedConnectionsLeaveRoomForMessages(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
+		serveEcho(t, b, "echo")
+		c.CutLink("a", "b")
+		for range 32 {
+			dial(t, a, "b", "echo")
+		}
+		_, err := a.Dial(t.Context(), "b", "echo")
+		wantError(t, err, nil, "via m", "32 of them for a")
+		_, err = a.Mail.Ping(t.Context(), "b")
+		must(t, err)
+	})
+}
+
+// Leaves and homes limit the rate of calls, so a burst has to be paced.
+func TestBurstOfDialsToALeaf(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		m := start(c, "m")
+		c.SetDialable("a", false)
+		c.SetDialable("b", false)
+		a, b := start(c, "a"), start(c, "b")
+		serveEcho(t, b, "echo")
+		var dials sync.WaitGroup
+		for i := range 200 {
+			from := []*parley.Node{a, m}[i%2]
+			dials.Go(func() {
+				if _, err := from.Dial(t.Context(), "b", "echo"); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		dials.Wait()
+		if rejected := m.Cluster.Stats().Leaves.CallsRejected + b.Cluster.Stats().Leaves.CallsRejected; rejected > 0 {
+			t.Errorf("%d calls were rejected", rejected)
+		}
+	})
+}
+
+func TestObserverDials(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		b := start(c, "b")
+		near, far := connect(t, c.Start(parley.Config{Name: "a", Cluster: cluster.Config{Observer: true}}), b)
+		time.Sleep(5 * time.Minute)
+		pass(t, near, far)
+		pass(t, far, near)
+	})
+}
+
+func TestFarLink(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
+		c.SetLinks(parleytest.Link{RoundTrip: 600 * time.Millisecond})
+		within(t, 4*610*time.Millisecond, func() { connect(t, a, b) })
+		if s := a.Net.Stats(); s.Relayed != 0 {
+			t.Errorf("%+v", s)
+		}
+	})
+}

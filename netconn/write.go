@@ -1,0 +1,161 @@
+package netconn
+
+import (
+	"errors"
+	"os"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+var errWroteEnd = errors.New("CloseWrite has been called")
+
+// Write implements net.Conn. The bytes that it counts are sent, also if the deadline has passed.
+func (c *Conn) Write(b []byte) (int, error) {
+	if err := c.takeWriting(); err != nil {
+		return 0, c.opError("write", err)
+	}
+	defer c.releaseWriting()
+	if c.wroteEnd {
+		return 0, c.opError("write", errWroteEnd)
+	}
+	n, err := c.write(b)
+	if err != nil {
+		return n, c.opError("write", c.explain(err))
+	}
+	return n, nil
+}
+
+func (c *Conn) write(b []byte) (written int, _ error) {
+	if c.tls == nil {
+		return c.socket.Write(b)
+	}
+	for written < len(b) {
+		if c.records.holding.Load() {
+			return written, os.ErrDeadlineExceeded
+		}
+		n, err := c.tls.Write(b[written:min(len(b), written+maxRecord)])
+		written += n
+		if err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}
+
+// CloseWrite ends the sending direction: the peer reads the remaining bytes, and then io.EOF.
+// It may have to wait for a peer that does not read, up to the deadline for writes, and can then be called again.
+func (c *Conn) CloseWrite() error {
+	if err := c.takeWriting(); err != nil {
+		return c.opError("close", err)
+	}
+	defer c.releaseWriting()
+	if err := c.writeEnd(true); err != nil {
+		return c.opError("close", c.explain(err))
+	}
+	return nil
+}
+
+// writeEnd ends the sending direction behind all held bytes. Only an orderly end is io.EOF to a peer with TLS.
+// The caller has c.writing.
+func (c *Conn) writeEnd(orderly bool) error {
+	c.wroteEnd = true
+	if c.tls != nil && orderly {
+		if err := c.tls.CloseWrite(); err != nil { // a second call sends nothing
+			return err
+		}
+	}
+	if err := c.records.flush(); err != nil {
+		return err
+	}
+	_ = underlay.CloseWrite(c.socket) // it fails for a peer that has closed already
+	return nil
+}
+
+// takeWriting waits until the caller may write, unless the Conn has ended or the deadline has passed.
+func (c *Conn) takeWriting() error {
+	select {
+	case c.writing <- struct{}{}:
+	default:
+		if err := c.awaitWriting(); err != nil {
+			return err
+		}
+	}
+	if _, err := c.writeTimeLeft(); err != nil {
+		<-c.writing
+		return err
+	}
+	return nil
+}
+
+func (c *Conn) awaitWriting() error {
+	for {
+		changed := c.changed.Next()
+		left, err := c.writeTimeLeft()
+		if err != nil {
+			return err
+		}
+		var due <-chan time.Time
+		if left > 0 {
+			due = time.After(left)
+		}
+		select {
+		case c.writing <- struct{}{}:
+			return nil
+		case <-changed:
+		case <-due:
+		}
+	}
+}
+
+// writeTimeLeft returns the time until the deadline, 0 without one, or why no write may begin.
+func (c *Conn) writeTimeLeft() (time.Duration, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e := c.ended.Load(); e != nil {
+		return 0, e.err
+	}
+	if c.writeDeadline.IsZero() {
+		return 0, nil
+	}
+	if left := time.Until(c.writeDeadline); left > 0 {
+		return left, nil
+	}
+	return 0, os.ErrDeadlineExceeded
+}
+
+// releaseWriting undoes takeWriting. If the deadline has cut a record in two, a goroutine first writes the
+// remainder: those bytes were counted, and the program may never write again. It ends with the Conn at the latest.
+func (c *Conn) releaseWriting() {
+	if c.records.holding.Load() && c.network.crew.Start(c.flushAndRelease) {
+		return
+	}
+	<-c.writing
+}
+
+func (c *Conn) flushAndRelease() {
+	defer func() { <-c.writing }()
+	if !c.setFlushing(true) {
+		return
+	}
+	err := c.records.flush()
+	if c.setFlushing(false) && err != nil {
+		c.endReadably(c.explain(err))
+	}
+}
+
+// setFlushing lifts or restores the socket's deadline for writes. It reports false if the Conn has ended.
+func (c *Conn) setFlushing(flushing bool) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ended.Load() != nil {
+		return false
+	}
+	c.flushing = flushing
+	if flushing {
+		_ = c.socket.SetWriteDeadline(time.Time{})
+	} else {
+		_ = c.socket.SetWriteDeadline(c.writeDeadline)
+	}
+	return true
+}
