@@ -78,7 +78,7 @@ func (n *Node) resolveConflict(other *roster.Record, running bool) error {
 	n.mu.Lock()
 	if running {
 		n.count(&n.stats.Conflicts)
-		n.emit(EventConflict, other)
+		n.view.emit(EventConflict, other)
 	} else {
 		n.markFailed(other.Key)
 		n.declareLeftAfter(other.Key, spreadIntervals) // so that the members need not detect its crash

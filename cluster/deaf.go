@@ -23,7 +23,7 @@ func (n *Node) watchInbound() {
 	pauses := await.Backoff{Min: quiet, Max: max(quiet, recheckMax)}
 	for {
 		before := n.transport.Admitted.Load()
-		if !await.Sleep(n.ctx, n.scaled(pauses.Next())) {
+		if !await.Sleep(n.ctx, n.timing.scaled(pauses.Next())) {
 			return
 		}
 		if n.transport.Admitted.Load() != before || n.isLeaf() || len(n.checkers()) == 0 {

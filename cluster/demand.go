@@ -20,12 +20,12 @@ import (
 //
 // Errors: a [*LookupError] with [ErrNotFetched] that names a missing member, together with the cause of ctx; [ErrClosed].
 func (n *Node) FetchServices(ctx context.Context, target, service string) error {
-	changed := n.changed.Next()
+	changed := n.view.nextChange()
 	due, missing := n.demandAll(target, service)
 	for overdue := time.After(time.Until(due)); missing != nil; _, missing = n.demandAll(target, service) {
 		select {
 		case <-changed:
-			changed = n.changed.Next()
+			changed = n.view.nextChange()
 		case <-overdue:
 			return missing
 		case <-ctx.Done():

@@ -142,7 +142,7 @@ func (n *Node) checkDialBack(ctx context.Context, member, own netip.AddrPort, pa
 	arrived, done := n.expected.Expect(check.Token)
 	defer done()
 	mlnet.Prolong(ctx, check.Patience+n.settings.profile.dial)
-	conn.SetBeat(check.Patience + n.beat()) // no beats flow, so this is the time for the answer
+	conn.SetBeat(check.Patience + n.timing.beat()) // no beats flow, so this is the time for the answer
 	body, err := n.greet(ctx, conn, member, wire.NoteCheck, check.Append(nil), wire.NoteChecked)
 	if err != nil {
 		return nil, err

@@ -47,7 +47,7 @@ func (n *Node) ackPayload() []byte {
 
 // handleAck compares a peer's digest with this node's.
 func (n *Node) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
-	n.noteRoundTrip(other.Name, took)
+	n.timing.noteRoundTrip(other.Name, took)
 	if len(payload) < digestSize || payload[0] != digestVersion || (len(payload) > digestSize) != (n.identity != nil) {
 		return // not a Parley node, or an unknown version
 	}
@@ -64,7 +64,7 @@ func (n *Node) handleAck(other *memberlist.Node, took time.Duration, payload []b
 
 // repairDelay is the time that gossip gets before a difference counts.
 func (n *Node) repairDelay() time.Duration {
-	return n.scaled(digestIntervals * n.config.GossipInterval)
+	return n.timing.scaled(digestIntervals * n.timing.gossipInterval())
 }
 
 // repairDue records a comparison of member lists and reports whether to exchange states now. That is so after
@@ -97,10 +97,10 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, most time.Durati
 // repair exchanges states with a member whose list differs, or that has to refute a verdict.
 func (n *Node) repair(addr netip.AddrPort) {
 	n.count(&n.stats.Repairs)
-	before := n.generation.Load()
+	before := n.view.version()
 	err := n.attempt(n.ctx, addr)[0]
 	n.log.Debug("exchanged states to repair a member list", "addr", addr.String(), "err", err)
-	if c := n.comparison; n.generation.Load() != before { // it helped, so the pause does not grow
+	if c := n.comparison; n.view.version() != before { // it helped, so the pause does not grow
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.pause, c.next = 0, time.Now().Add(n.repairDelay())

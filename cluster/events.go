@@ -52,15 +52,7 @@ const eventQueue = 1024
 // Up to 1,024 events are queued until then, even if the loop never runs. A slower reader loses the oldest and
 // gets an [EventLagged].
 func (n *Node) Events(ctx context.Context) iter.Seq[Event] {
-	sub := new(subscription)
-	n.mu.Lock()
-	n.subscribers[sub] = struct{}{}
-	n.mu.Unlock()
-	unsubscribe := func() {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		delete(n.subscribers, sub)
-	}
+	sub, unsubscribe := n.view.subscribe()
 	stop := context.AfterFunc(ctx, unsubscribe)
 	return func(yield func(Event) bool) {
 		if !stop() {
@@ -90,13 +82,28 @@ type change struct {
 	time   time.Time
 }
 
-// emit logs an event and queues it for every subscriber. n.mu is held.
-func (n *Node) emit(kind EventType, r *roster.Record) {
+// subscribe returns a queue that gets all events until unsubscribe is called.
+func (v *view) subscribe() (_ *subscription, unsubscribe func()) {
+	n := v.node
+	sub := new(subscription)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	v.subscribers[sub] = struct{}{}
+	return sub, func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(v.subscribers, sub)
+	}
+}
+
+// emit logs an event and queues it for every subscriber. Node.mu is held.
+func (v *view) emit(kind EventType, r *roster.Record) {
+	n := v.node
 	if n.ended.Load() {
 		return
 	}
-	n.logEvent(kind, r)
-	for s := range n.subscribers {
+	v.logEvent(kind, r)
+	for s := range v.subscribers {
 		s.mu.Lock()
 		if s.queue = append(s.queue, change{kind, r, time.Now()}); len(s.queue) > eventQueue {
 			s.queue, s.lost = s.queue[1:], s.lost+1
@@ -123,7 +130,8 @@ func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, b
 }
 
 // logEvent logs the event of a peer. The lines are limited by name, since a node can restart as often as it likes.
-func (n *Node) logEvent(kind EventType, r *roster.Record) {
+func (v *view) logEvent(kind EventType, r *roster.Record) {
+	n := v.node
 	attrs := []any{"peer", r.Name, "addr", r.Addr.String()}
 	if r.Leaf { // which explains an address such as 127.0.0.1
 		attrs = append(attrs, "leaf", true)

@@ -31,7 +31,7 @@ func TestEventsBeginWithTheCall(t *testing.T) {
 			t.Error("the event was not a copy")
 		}
 		n.mu.RLock()
-		left := len(n.subscribers)
+		left := len(n.view.subscribers)
 		n.mu.RUnlock()
 		if left != 0 {
 			t.Errorf("%d subscriptions are left", left)
@@ -44,7 +44,7 @@ func TestEventsBeginWithTheCall(t *testing.T) {
 		testwait.For(t, "a subscription that nobody read ends with its context", func() bool {
 			n.mu.RLock()
 			defer n.mu.RUnlock()
-			return len(n.subscribers) == 0
+			return len(n.view.subscribers) == 0
 		})
 	})
 }
@@ -56,7 +56,7 @@ func TestEventsLag(t *testing.T) {
 		const more = 300
 		n.mu.Lock()
 		for i := range eventQueue + more {
-			n.emit(EventUpdated, testRecord(fmt.Sprint(i), 1, 1, Alive))
+			n.view.emit(EventUpdated, testRecord(fmt.Sprint(i), 1, 1, Alive))
 		}
 		n.mu.Unlock()
 		_ = n.Close() // what is queued is still delivered
@@ -84,11 +84,11 @@ func TestEventsLag(t *testing.T) {
 // TestEventQueue mixes reading and overrunning.
 func TestEventQueue(t *testing.T) {
 	n, s := isolated(t), new(subscription)
-	n.subscribers[s] = struct{}{}
+	n.view.subscribers[s] = struct{}{}
 	sent, read, lost := 0, 0, 0
 	for round := range 20 {
 		for range 100 + 137*round {
-			n.emit(EventConflict, &roster.Record{Metadata: codec.Metadata{Epoch: uint64(sent)}})
+			n.view.emit(EventConflict, &roster.Record{Metadata: codec.Metadata{Epoch: uint64(sent)}})
 			sent++
 		}
 		for range 61 * round {

@@ -34,7 +34,7 @@ func (n *Node) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	if err == nil {
 		// memberlist replies first, then merges, then closes the connection.
 		c.AwaitClose(n.settings.profile.retryDial)
-		if n.selfExchanges.Load() != withSelf && n.isAlone() {
+		if n.selfExchanges.Load() != withSelf && n.view.isAlone() {
 			return ErrSelf // addr is an alias, such as a forwarded port
 		}
 		return nil

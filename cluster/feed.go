@@ -133,7 +133,7 @@ func (n *Node) startFeed(f *follower, follow *wire.Follow) {
 		return
 	}
 	n.spawn(func() {
-		await.Sleep(n.ctx, holdBeats*n.beat())
+		await.Sleep(n.ctx, holdBeats*n.timing.beat())
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		f.release()

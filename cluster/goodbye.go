@@ -54,9 +54,9 @@ func (n *Node) sayGoodbye(ctx context.Context) bool {
 		return true
 	}
 	n.flush()
-	await.Sleep(ctx, metadataIntervals*n.config.GossipInterval)
+	await.Sleep(ctx, metadataIntervals*n.timing.gossipInterval())
 	_ = n.ml.Leave(time.Nanosecond) // only queues the message; its own wait cannot be interrupted
-	return await.Sleep(ctx, leaveIntervals*n.config.GossipInterval)
+	return await.Sleep(ctx, leaveIntervals*n.timing.gossipInterval())
 }
 
 // livePeers returns the other live instances, observers included.
@@ -71,7 +71,7 @@ func (n *Node) retireEarlierInstances(ctx context.Context) {
 		for _, r := range earlier {
 			n.declareLeft(r.Key)
 		}
-		await.Sleep(ctx, spreadIntervals*n.config.GossipInterval)
+		await.Sleep(ctx, spreadIntervals*n.timing.gossipInterval())
 	}
 }
 
@@ -114,7 +114,7 @@ func (n *Node) noteGoodbye(key string) {
 // declareLeftAfter calls declareLeft after some gossip intervals.
 func (n *Node) declareLeftAfter(key string, intervals time.Duration) {
 	n.spawn(func() {
-		if await.Sleep(n.ctx, intervals*n.config.GossipInterval) {
+		if await.Sleep(n.ctx, intervals*n.timing.gossipInterval()) {
 			n.declareLeft(key)
 		}
 	})

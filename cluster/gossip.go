@@ -122,11 +122,11 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 		return fmt.Errorf("cluster: gossip: %w", ErrEmpty)
 	case len(payload) > g.limit():
 		return fmt.Errorf("cluster: gossip: %w", &codec.LimitError{What: "gossip payload", Size: len(payload), Limit: g.limit()})
-	case n.isAlone():
+	case n.view.isAlone():
 		n.count(&n.stats.GossipAlone)
 		return nil
 	}
-	dropped, busy := g.enqueue(payload, relay, !n.isLeaf() && n.members.Load() > 1, time.Now())
+	dropped, busy := g.enqueue(payload, relay, !n.isLeaf() && n.view.gossiping() > 1, time.Now())
 	if busy != nil {
 		return n.counted(&n.stats.GossipBusy, busy)
 	}

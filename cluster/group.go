@@ -188,4 +188,4 @@ func (n *Node) Groups() map[string][]string {
 // node stops. Call it before [Node.GroupMembers].
 //
 // It is exported for package unicast.
-func (n *Node) GroupsChanged() <-chan struct{} { return n.changed.Next() }
+func (n *Node) GroupsChanged() <-chan struct{} { return n.view.nextChange() }

@@ -53,7 +53,7 @@ type guests struct {
 
 // serveTether takes an inbound tether, and returns when it has ended.
 func (n *Node) serveTether(stream *mlnet.Tether, release func()) {
-	conn := tether.New(stream, stream.End, n.untuned.TCPTimeout/2, 0)
+	conn := tether.New(stream, stream.End, n.timing.streamTimeout()/2, 0)
 	kind, body, err := conn.Read()
 	switch {
 	case err != nil:

@@ -128,10 +128,10 @@ func (n *Node) seekHomes() {
 	var listed time.Time
 	var generation uint64
 	for n.lacksHomes() && !n.stopping() {
-		if now := n.generation.Load(); now != generation || time.Since(listed) > reloadInterval {
+		if now := n.view.version(); now != generation || time.Since(listed) > reloadInterval {
 			candidates, listed, generation = n.homeCandidates(), time.Now(), now
 		}
-		pause := n.beat()
+		pause := n.timing.beat()
 		if urgent := n.startAttempts(attempts, slices.Clone(candidates)); urgent {
 			pause = attemptRate.Every
 		}
@@ -269,7 +269,7 @@ func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial, online b
 	defer cancel()
 	connected, isFormer := false, slices.Contains(n.record(n.key).Stay.Homes, r.Name)
 	_, err := n.lodge(dialing, n.dialAddr(r), func() {
-		mlnet.Prolong(dialing, n.untuned.TCPTimeout)
+		mlnet.Prolong(dialing, n.timing.streamTimeout())
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		h := &n.homes

@@ -180,7 +180,7 @@ func (n *Node) join(ctx context.Context, seeds []seed) (joined int, err error) {
 	var failed []*SeedError
 	for i, s := range seeds {
 		err := errs[i]
-		if err == nil && n.isAlone() {
+		if err == nil && n.view.isAlone() {
 			err = ErrRefused // the seed answered and is not listed
 		}
 		if err == nil {

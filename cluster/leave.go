@@ -59,7 +59,7 @@ func (n *Node) surrender(cause error) {
 	n.log.Error("stopping", "err", cause)
 	go func() { // Close and Leave wait for it by n.done
 		// Members that hear of the winner first see a conflict, not a node that left.
-		await.Sleep(n.goodbye, leaveIntervals*n.config.GossipInterval)
+		await.Sleep(n.goodbye, leaveIntervals*n.timing.gossipInterval())
 		n.sayGoodbye(n.goodbye)
 		n.tearDown()
 	}()
@@ -75,15 +75,13 @@ func (n *Node) stop(cause error) bool {
 	return first
 }
 
-func (n *Node) stopping() bool { return n.ctx.Err() != nil }
-
 // tearDown closes the ports, wakes all waiting calls, and waits for the goroutines.
 func (n *Node) tearDown() {
 	n.adapter.muted.Store(true)
 	_ = n.ml.Shutdown()
 	n.ended.Store(true)
-	n.generation.Add(1)
-	n.changed.Ring()
+	n.view.advance()
+	n.view.noteChange()
 	if c := n.consumer.Load(); c != nil {
 		c.detach()
 	}
@@ -91,6 +89,3 @@ func (n *Node) tearDown() {
 	n.logQueue.Close()
 	close(n.done)
 }
-
-// spawn runs f on a goroutine that the node waits for, unless it is stopping. n.mu may be held.
-func (n *Node) spawn(f func()) bool { return n.crew.Start(f) }

@@ -88,9 +88,9 @@ func (n *Node) stopChecks(r *roster.Record) {
 
 // runChecks checks an instance until stopChecks ends ctx.
 func (n *Node) runChecks(ctx context.Context, r *roster.Record) {
-	pause := rand.N(time.Duration(n.members.Load()+1) * firstCheckSpread)
-	if n.overloaded.Load() {
-		pause += n.patience() // the refutation may be waiting in this node's queues
+	pause := rand.N(time.Duration(n.view.gossiping()+1) * firstCheckSpread)
+	if n.timing.isOverloaded() {
+		pause += n.timing.patience() // the refutation may be waiting in this node's queues
 	}
 	for await.Sleep(ctx, pause) {
 		select {
@@ -101,17 +101,17 @@ func (n *Node) runChecks(ctx context.Context, r *roster.Record) {
 		running := n.checkLiveness(ctx, r, n.checkTimeout())
 		<-n.checkSlots
 		n.applyCheck(ctx, r, running)
-		if running && rand.Int64N(n.members.Load()+1) < diallersPerCluster {
+		if running && rand.Int64N(n.view.gossiping()+1) < diallersPerCluster {
 			n.requestExchange(r.Addr) // the exchange makes the instance refute the verdict
 		}
-		pause = pace.Jitter(max(2*n.config.ProbeInterval, time.Duration(n.members.Load())*checkPause))
+		pause = pace.Jitter(max(2*n.timing.probeInterval(), time.Duration(n.view.gossiping())*checkPause))
 	}
 }
 
 func (n *Node) checkTimeout() time.Duration {
 	switch p := n.settings.profile; {
-	case n.overloaded.Load():
-		return p.retryDial + 4*n.patience()
+	case n.timing.isOverloaded():
+		return p.retryDial + 4*n.timing.patience()
 	case n.identity != nil:
 		return p.retryDial // against a forged verdict, the check is the only evidence
 	default:

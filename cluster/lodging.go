@@ -193,7 +193,7 @@ func (n *Node) sendOwnRecord(l *lodging) {
 func (n *Node) sayGoodbyeToHomes(ctx context.Context) bool {
 	n.tellHomes()
 	n.mu.RLock()
-	told, changed, limit := len(n.homes.lodgings), n.homes.changed.Next(), spreadIntervals*n.config.GossipInterval
+	told, changed, limit := len(n.homes.lodgings), n.homes.changed.Next(), spreadIntervals*n.timing.gossipInterval()
 	for _, l := range n.homes.lodgings {
 		limit = max(limit, 2*l.conn.RoundTrip())
 	}

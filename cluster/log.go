@@ -21,6 +21,28 @@ const logInterval = 10 * time.Second
 // memberLines is how many lines about the coming and going of one name are logged per logInterval.
 const memberLines = 10
 
+// logs are a node's ways to Config.Logger. None of them blocks, so they may be used under any lock.
+type logs struct {
+	log       *slog.Logger
+	quiet     *quiet.Log // limited by message, for lines that peers can cause
+	memberLog *quiet.Log // limited by member
+	rejoinLog *quiet.Log // limited by address or seed
+	adapter   *logAdapter
+	logQueue  *quiet.Queue // behind all others; its To is Config.Logger itself, which may block
+}
+
+func newLogs(queue *quiet.Queue) logs {
+	log := queue.Logger()
+	return logs{
+		log:       log,
+		quiet:     quiet.NewLimited(log, 1, logInterval),
+		memberLog: quiet.NewLimited(log, memberLines, logInterval),
+		rejoinLog: quiet.NewLimited(log, 1, time.Hour),
+		adapter:   newLogAdapter(log),
+		logQueue:  queue,
+	}
+}
+
 // logAdapter takes memberlist's lines and gives them to slog.
 type logAdapter struct {
 	log   *slog.Logger

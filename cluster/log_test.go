@@ -72,17 +72,18 @@ func TestLogIsRateLimited(t *testing.T) {
 func TestMemberThatComesAndGoes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{}
-		n := &Node{memberLog: quiet.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)}
+		n := &Node{logs: logs{memberLog: quiet.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)}}
+		n.view = newView(n)
 		for i := range uint64(100) {
-			n.emit(EventJoined, testRecord("mallory", i+1, i, Alive))
-			n.emit(EventLeft, testRecord("mallory", i+1, i, Left))
+			n.view.emit(EventJoined, testRecord("mallory", i+1, i, Alive))
+			n.view.emit(EventLeft, testRecord("mallory", i+1, i, Left))
 		}
-		n.emit(EventJoined, testRecord("b", 1, 1, Alive))
+		n.view.emit(EventJoined, testRecord("b", 1, 1, Alive))
 		if len(r.lines) != memberLines+1 || !r.has("member joined", "peer=b") {
 			t.Errorf("%d lines: %q", len(r.lines), r.lines)
 		}
 		time.Sleep(logInterval)
-		n.emit(EventFailed, testRecord("mallory", 100, 100, Failed))
+		n.view.emit(EventFailed, testRecord("mallory", 100, 100, Failed))
 		if !r.has("member failed", "suppressed=190") {
 			t.Errorf("what was held back is not told: %q", r.lines[len(r.lines)-1])
 		}

@@ -40,7 +40,7 @@ func (n *Node) Generation(directory any) *atomic.Uint64 {
 	if directory != any(n) {
 		return nil
 	}
-	return &n.generation
+	return &n.view.generation
 }
 
 // withSuggestions adds similar names to the error for an unknown node. It compares them without holding n.mu.

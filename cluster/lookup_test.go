@@ -321,7 +321,7 @@ func (d *dropOnce) NotifyAlive(peer *memberlist.Node) error {
 func TestDroppedUpdateIsRepeated(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a, b := start(t, "a"), start(t, "b")
-		a.config.Alive = &dropOnce{AliveDelegate: a.config.Alive}
+		a.timing.config.Alive = &dropOnce{AliveDelegate: a.timing.config.Alive}
 		must(t, a.Advertise("mail", ":1"))
 		join(t, b, a)
 		must(t, b.WaitForNode(testContext(t), "a", "mail"))

@@ -86,7 +86,7 @@ const memberlistProtocol = memberlist.ProtocolVersion2Compatible
 func (n *Node) admit(r *roster.Record) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.tune() // a change of n.overloaded can be applied only under the node lock
+	n.timing.tune() // a change of n.overloaded can be applied only under the node lock
 	known, rejected := n.table.Get(r.Key), &n.stats.Rejected
 	if n.isVouchedFor(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
 		return errLeafRecord
@@ -164,7 +164,7 @@ func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n.table.InMemberlist[r.Key] = r.Stamp
 	n.stopChecks(r)
 	n.apply(r)
-	n.tune()
+	n.timing.tune()
 }
 
 // apply combines a peer's valid record with what is known about the instance, and stores the result. n.mu is held.
@@ -220,25 +220,25 @@ func (n *Node) store(r *roster.Record) {
 	if r.Observer && !r.Alive() && r.Key != n.key {
 		n.table.Remove(r.Key)
 	}
-	n.countMembers()
-	n.generation.Add(1)
+	n.view.countMembers()
+	n.view.advance()
 	if before == after {
 		return
 	}
 	switch {
 	case after.Alive() && before.Alive() && before.Key == after.Key:
-		n.emit(EventUpdated, after)
+		n.view.emit(EventUpdated, after)
 	case after.Alive():
-		n.emit(EventJoined, after)
+		n.view.emit(EventJoined, after)
 	case before == nil, after == nil: // never seen alive, or no longer listed
 	case before.Key == after.Key && before.Status == after.Status:
 	case after.Status == roster.Left:
-		n.emit(EventLeft, after)
+		n.view.emit(EventLeft, after)
 	default:
-		n.emit(EventFailed, after)
+		n.view.emit(EventFailed, after)
 	}
 	n.fetcher.Update(n.ctx, r.Name, after, n.table.Live, !n.settings.FetchOnDemand)
-	n.changed.Ring()
+	n.view.noteChange()
 	for w := range n.watchers {
 		if n.updateWatcher(w, r.Name, after) {
 			w.Ring()
@@ -246,14 +246,15 @@ func (n *Node) store(r *roster.Record) {
 	}
 }
 
-// countMembers updates the counts that need no lock. n.mu is held.
-func (n *Node) countMembers() {
-	n.members.Store(int64(max(n.table.Gossiping(), 1)))
-	n.alive.Store(int64(n.table.Live))
+// expire removes the members that departed long ago.
+func (n *Node) expire() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.table.Expire(time.Now(), LeftRetention, FailedRetention) {
+		n.view.advance()
+	}
+	n.timing.forgetExpired()
 }
-
-// isAlone reports whether no other instance is alive.
-func (n *Node) isAlone() bool { return n.alive.Load() < 2 }
 
 // NotifyLeave is memberlist's verdict that an instance is gone, after a goodbye and after a crash alike. A goodbye
 // has already changed the record, or will correct it. So a live instance has failed, unless it passes liveness checks.
@@ -263,7 +264,7 @@ func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 	defer n.mu.Unlock()
 	delete(n.table.InMemberlist, peer.Name)
 	n.checkOrFail(peer.Name)
-	n.tune()
+	n.timing.tune()
 }
 
 // checkOrFail starts the liveness checks of a live peer that memberlist does not hold, or else fails it. n.mu is held.

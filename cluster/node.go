@@ -3,9 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"log/slog"
 	"net/netip"
 	"slices"
 	"sync"
@@ -24,7 +22,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/meter"
 	"github.com/parley-mesh/parley/internal/quiet"
 )
 
@@ -40,27 +37,10 @@ type Node struct {
 	identity  *identity.Identity // nil without certificates
 	transport *mlnet.Transport
 	ml        *memberlist.Memberlist
-	config    *memberlist.Config // read-only, except in tune
 
-	untuned    memberlist.Config // config as the profile has it
-	overloaded atomic.Bool       // see watchLoad
-
-	// Logs, none of which blocks (log.go).
-	log       *slog.Logger
-	quiet     *quiet.Log // limited by message, for lines that peers can cause
-	memberLog *quiet.Log // limited by member
-	rejoinLog *quiet.Log // limited by address or seed
-	adapter   *logAdapter
-	logQueue  *quiet.Queue
-
-	// The node's end (leave.go).
-	ctx        context.Context // ends, with the cause, when the node begins to stop
-	cancel     context.CancelCauseFunc
-	goodbye    context.Context // ends when the goodbye is cut short
-	cutGoodbye context.CancelFunc
-	crew       await.Crew
-	done       chan struct{}
-	ended      atomic.Bool // the goodbye is over, and lookups fail
+	lifetime
+	logs
+	counters
 
 	// mu guards this block. memberlist.go has the order of locks.
 	mu           sync.RWMutex
@@ -71,9 +51,7 @@ type Node struct {
 	signer       []byte // the certificate that this node's record is signed with
 	checks       map[checkKey]checked
 	requestsSeen map[string]uint64                  // the latest number, by kind and instance
-	trips        map[string]tripSamples             // by instance
 	missing      map[identity.Fingerprint]time.Time // see noteMissing
-	subscribers  map[*subscription]struct{}
 	watchers     map[*watcher]struct{}
 
 	// Leaves and homes; reach.go is the map. mu guards this block, too.
@@ -96,12 +74,6 @@ type Node struct {
 	aliases   sync.Map      // alias by the member's name
 	moved     await.Bell
 	homeTrip  atomic.Int64 // of a leaf: the round trip to its latest home
-
-	// Views of the table that need no lock.
-	members    atomic.Int64  // live instances that gossip
-	alive      atomic.Int64  // those and the leaves
-	generation atomic.Uint64 // see Generation
-	changed    await.Bell    // see GroupsChanged
 
 	// Publishing this node's record (self.go, certificates.go).
 	publishing        chan struct{}          // the lock of flush
@@ -131,11 +103,11 @@ type Node struct {
 	offeredOpenly atomic.Bool // see warnOfKeyAlone
 
 	// Reports.
-	statsMu     sync.Mutex
-	stats       Stats       // the counters, guarded by statsMu; see count
 	rejections  []Rejection // the latest last; guarded by statsMu
-	gossipAges  meter.Histogram
 	lastRefusal atomic.Pointer[certificateRefusal]
+
+	view   *view
+	timing *timing
 }
 
 // Start checks cfg, opens the gossip port and returns a cluster of one node; see [Node.Join].
@@ -167,7 +139,7 @@ func Start(cfg Config) (*Node, error) {
 	n.transport.Start() // not earlier: the callbacks use n.ml
 	n.spawn(n.watchConflicts)
 	n.spawn(n.rejoin)
-	n.spawn(n.watchLoad)
+	n.spawn(n.timing.watchLoad)
 	if n.identity != nil {
 		n.spawn(n.watchIdentity)
 		n.spawn(n.keepHomes)
@@ -183,17 +155,11 @@ func Start(cfg Config) (*Node, error) {
 
 // newNode returns a node without ports and without a record.
 func newNode(s *settings, queue *quiet.Queue) *Node {
-	log := queue.Logger()
 	n := &Node{
 		settings: s, name: s.Name, instance: s.metadata.Instance, identity: s.identity,
-		log: log, quiet: quiet.NewLimited(log, 1, logInterval), adapter: newLogAdapter(log), logQueue: queue,
-		memberLog:    quiet.NewLimited(log, memberLines, logInterval),
-		rejoinLog:    quiet.NewLimited(log, 1, time.Hour),
-		done:         make(chan struct{}),
+		logs:         newLogs(queue),
 		checks:       make(map[checkKey]checked),
 		requestsSeen: make(map[string]uint64),
-		trips:        make(map[string]tripSamples),
-		subscribers:  make(map[*subscription]struct{}),
 		watchers:     make(map[*watcher]struct{}),
 		publishing:   make(chan struct{}, 1),
 		rejoinNow:    make(chan struct{}, 1),
@@ -213,11 +179,10 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.key = roster.Key(n.name, n.instance)
 	n.table = roster.NewTable(n.key, s.MaxMembers)
 	n.self = s.metadata
-	n.ctx, n.cancel = context.WithCancelCause(context.Background())
-	n.goodbye, n.cutGoodbye = context.WithCancel(context.Background())
-	n.fetcher = &servicesync.Fetcher{Send: n.sendQuery, Store: n.storeAnswer, Spawn: n.spawn, Timeout: n.answerTime}
-	n.config = n.memberlistConfig()
-	n.untuned = *n.config
+	n.lifetime.begin()
+	n.view = newView(n)
+	n.timing = newTiming(n, n.memberlistConfig())
+	n.fetcher = &servicesync.Fetcher{Send: n.sendQuery, Store: n.storeAnswer, Spawn: n.spawn, Timeout: n.timing.answerTime}
 	_ = n.seeds.Add(s.seeds) // check has bounded them
 	return n
 }
@@ -227,9 +192,9 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 	s := n.settings
 	n.transport, err = mlnet.Listen(bind, mlnet.Config{
 		Security:  mlnet.Security{Identity: s.identity, Keys: s.keys.all},
-		Advertise: advertise, Label: s.Cluster, StreamTimeout: n.config.TCPTimeout, Log: n.log,
-		Name: n.key, ProbeTimeout: n.config.ProbeInterval - n.config.ProbeTimeout, Patience: n.patience,
-		AckTimeout: n.config.ProbeTimeout, OnLateAck: n.noteLateAck,
+		Advertise: advertise, Label: s.Cluster, StreamTimeout: n.timing.streamTimeout(), Log: n.log,
+		Name: n.key, ProbeTimeout: n.timing.config.ProbeInterval - n.timing.config.ProbeTimeout, Patience: n.timing.patience,
+		AckTimeout: n.timing.config.ProbeTimeout, OnLateAck: n.timing.noteLateAck,
 		IsMember: n.isMember, OnReject: n.noteRejection, Network: s.hooks.network,
 		OnPreamble: n.handlePreamble, OnTether: n.serveTether, Locate: n.locate,
 	})
@@ -241,8 +206,8 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		_ = n.transport.Shutdown()
 		return &ConfigError{Field: "Tags", Err: err}
 	}
-	n.config.Transport, n.gossip = n.transport, newGossip(&n.untuned, &n.members)
-	if n.ml, err = memberlist.Create(n.config); err != nil {
+	n.timing.config.Transport, n.gossip = n.transport, newGossip(&n.timing.untuned, &n.view.members)
+	if n.ml, err = memberlist.Create(n.timing.config); err != nil {
 		_ = n.transport.Shutdown()
 		return fmt.Errorf("cluster: start: %w", err)
 	}
@@ -313,14 +278,6 @@ func (n *Node) Err() error {
 	default:
 	}
 	return nil
-}
-
-// closedError is what methods return when the node has stopped or is about to.
-func (n *Node) closedError(op string) error {
-	if cause := context.Cause(n.ctx); errors.Is(cause, ErrNameTaken) {
-		return fmt.Errorf("cluster: %s: %w (%w)", op, ErrClosed, cause)
-	}
-	return fmt.Errorf("cluster: %s: %w", op, ErrClosed)
 }
 
 // isSelf reports whether addr is where this node listens.

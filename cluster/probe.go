@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"time"
@@ -26,22 +27,42 @@ type tripSamples struct {
 }
 
 // noteRoundTrip records an answered probe of the instance key.
-func (n *Node) noteRoundTrip(key string, took time.Duration) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (t *timing) noteRoundTrip(key string, took time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	// memberlist reads its clock after sending, so a fast answer can seem to precede the probe.
-	all := append(n.trips[key].took, max(took, time.Microsecond))
-	n.trips[key] = tripSamples{slices.Delete(all, 0, max(0, len(all)-15)), time.Now()}
+	all := append(t.trips[key].took, max(took, time.Microsecond))
+	t.trips[key] = tripSamples{slices.Delete(all, 0, max(0, len(all)-15)), time.Now()}
 }
 
 // noteLateAck records a probe whose ack came after memberlist had stopped waiting for it.
-func (n *Node) noteLateAck(key string, took time.Duration) {
-	n.adapter.lateAck.Store(new(time.Now()))
-	n.noteRoundTrip(key, took)
+func (t *timing) noteLateAck(key string, took time.Duration) {
+	t.node.adapter.lateAck.Store(new(time.Now()))
+	t.noteRoundTrip(key, took)
+}
+
+// roundTrip summarizes the answered probes of the instance key, if there are any.
+func (t *timing) roundTrip(key string) (RoundTrip, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s, ok := t.trips[key]
+	if !ok {
+		return RoundTrip{}, false
+	}
+	count, sorted := len(s.took), slices.Sorted(slices.Values(s.took))
+	return RoundTrip{Last: s.took[count-1], Median: sorted[count/2], Samples: count, Time: s.time}, true
+}
+
+// forgetExpired drops the round trips to the instances that the table no longer has. Node.mu is held.
+func (t *timing) forgetExpired() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.trips, func(key string, _ tripSamples) bool { return t.node.table.Get(key) == nil })
 }
 
 // answerTime returns how long an instance may take to answer a packet. r may be nil.
-func (n *Node) answerTime(r *roster.Record) time.Duration {
+func (t *timing) answerTime(r *roster.Record) time.Duration {
+	n := t.node
 	answer, roundTrip := n.settings.profile.answer, time.Duration(0)
 	if n.isLeaf() {
 		roundTrip = time.Duration(n.homeTrip.Load())
@@ -57,13 +78,10 @@ func (n *Node) answerTime(r *roster.Record) time.Duration {
 // RoundTrips returns the round trips to live members, by name. They come from the probes of failure
 // detection and cost no traffic. A node probes about one member a second, so a new member may be missing.
 func (n *Node) RoundTrips() map[string]RoundTrip {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	all := make(map[string]RoundTrip, len(n.trips))
-	for r := range n.table.Listed() {
-		if s, ok := n.trips[r.Key]; ok && r.Alive() {
-			count := len(s.took)
-			all[r.Name] = RoundTrip{Last: s.took[count-1], Median: slices.Sorted(slices.Values(s.took))[count/2], Samples: count, Time: s.time}
+	all := make(map[string]RoundTrip)
+	for _, r := range n.live() {
+		if trip, ok := n.timing.roundTrip(r.Key); ok {
+			all[r.Name] = trip
 		}
 	}
 	return all
@@ -92,7 +110,7 @@ func (n *Node) ProbeUDP(ctx context.Context, name string) error {
 		go func() { // memberlist takes no context; its probe timeout ends this
 			took, err := n.ml.Ping(r.Key, net.UDPAddrFromAddrPort(r.Addr))
 			if err == nil {
-				n.noteRoundTrip(r.Key, took)
+				n.timing.noteRoundTrip(r.Key, took)
 			}
 			result <- err
 		}()

@@ -41,7 +41,7 @@ func (n *Node) rejoin() {
 		select {
 		case <-time.After(p.rejoinMin):
 		case <-n.rejoinNow:
-			pauses = await.Backoff{Min: n.scaled(p.rejoinMin), Max: p.rejoinMax}
+			pauses = await.Backoff{Min: n.timing.scaled(p.rejoinMin), Max: p.rejoinMax}
 			if soon := time.Now().Add(pauses.Next()); soon.Before(next) {
 				next = soon
 			}
@@ -53,12 +53,7 @@ func (n *Node) rejoin() {
 		if time.Now().Before(next) || n.transport.Hidden.Load() {
 			continue
 		}
-		n.mu.Lock()
-		if n.table.Expire(time.Now(), LeftRetention, FailedRetention) {
-			n.generation.Add(1)
-		}
-		maps.DeleteFunc(n.trips, func(key string, _ tripSamples) bool { return n.table.Get(key) == nil })
-		n.mu.Unlock()
+		n.expire()
 		failed, alive, peers := n.census()
 		if peers > others {
 			n.seeds.RetryFailed() // the new member may be a seed, whose error would be stale
@@ -198,7 +193,7 @@ func (n *Node) seedAddresses(ctx context.Context, urgent bool, alive map[netip.A
 
 // attempt exchanges states with addrs and returns the result of each.
 func (n *Node) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
-	limit := n.scaled(n.settings.profile.retryDial)
+	limit := n.timing.scaled(n.settings.profile.retryDial)
 	return n.staggered(ctx, len(addrs), limit, func(ctx context.Context, i int) error {
 		n.count(&n.stats.RejoinAttempts)
 		ctx, cancel := mlnet.WithinTrips(ctx, limit, exchangeTrips)

@@ -3,49 +3,76 @@ package cluster
 import (
 	"math"
 	"runtime"
+	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/hashicorp/memberlist"
 
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// This file fits a node's timings to the number of members and to its own load. A profile describes only the network.
+// timing fits a node's intervals to the number of members, to its own load and to the round trips of its probes.
+// A profile describes only the network.
+type timing struct {
+	node       *Node
+	config     *memberlist.Config // the one that memberlist reads; only tune changes it
+	untuned    memberlist.Config  // config as the profile has it; read-only
+	overloaded atomic.Bool        // see watchLoad
+
+	mu    sync.Mutex
+	trips map[string]tripSamples // by instance; guarded by mu
+}
+
+func newTiming(n *Node, config *memberlist.Config) *timing {
+	return &timing{node: n, config: config, untuned: *config, trips: make(map[string]tripSamples)}
+}
 
 const (
 	smallCluster = 32  // members up to which the profile's values hold
 	largeCluster = 100 // members from which intervals grow
 )
 
+// These intervals are the profile's, whatever the size and the load.
+func (t *timing) gossipInterval() time.Duration { return t.untuned.GossipInterval }
+func (t *timing) probeInterval() time.Duration  { return t.untuned.ProbeInterval }
+func (t *timing) streamTimeout() time.Duration  { return t.untuned.TCPTimeout }
+
+// isOverloaded reports whether this process is short of CPU; see watchLoad.
+func (t *timing) isOverloaded() bool { return t.overloaded.Load() }
+
 // scaled lengthens an interval for a large cluster: twice at 400 members, three times at 900. Overload
 // doubles it again.
-func (n *Node) scaled(d time.Duration) time.Duration {
-	if n.overloaded.Load() {
+func (t *timing) scaled(d time.Duration) time.Duration {
+	if t.overloaded.Load() {
 		d *= 2
 	}
-	return time.Duration(float64(d) * max(1, math.Sqrt(float64(n.members.Load())/largeCluster)))
+	return time.Duration(float64(d) * max(1, math.Sqrt(float64(t.node.view.gossiping())/largeCluster)))
 }
 
 // patience returns how long a probe waits for a process that exists and does not answer. On a LAN that is nothing
 // up to 10 members, 4 s at 100 and 8 s at 1,000: the more members, the more a false suspicion costs.
-func (n *Node) patience() time.Duration {
-	return time.Duration(float64(4*n.config.ProbeInterval) * max(0, math.Log10(float64(n.members.Load()))-1))
+func (t *timing) patience() time.Duration {
+	return time.Duration(float64(4*t.config.ProbeInterval) * max(0, math.Log10(float64(t.node.view.gossiping()))-1))
 }
 
 // watchLoad measures how late this process runs, until n.ctx ends. An overloaded node of a larger cluster doubts
 // itself first: it gossips less, and gives suspicions and liveness checks more time. If it is too late to see
 // an ack in time, it also skips most probes.
-func (n *Node) watchLoad() {
+func (t *timing) watchLoad() {
+	n := t.node
 	p, recent := n.settings.profile, time.Duration(0)
 	for {
-		due := time.Now().Add(n.untuned.ProbeInterval)
-		if !await.Sleep(n.ctx, n.untuned.ProbeInterval) {
+		due := time.Now().Add(t.untuned.ProbeInterval)
+		if !await.Sleep(n.ctx, t.untuned.ProbeInterval) {
 			return
 		}
 		runtime.Gosched()                                     // a timer skips the run queue
 		lag := max(time.Since(due), time.Since(due.Round(0))) // the monotonic clock stops while a machine sleeps
 		recent = max(min(lag, p.asleep), recent/2)
-		overloaded := n.members.Load() > smallCluster && recent > n.untuned.ProbeTimeout/8
-		n.transport.Late.Store(overloaded && recent > n.untuned.ProbeTimeout)
-		if was := n.overloaded.Swap(overloaded); overloaded && !was {
+		overloaded := n.view.gossiping() > smallCluster && recent > t.untuned.ProbeTimeout/8
+		n.transport.Late.Store(overloaded && recent > t.untuned.ProbeTimeout)
+		if was := t.overloaded.Swap(overloaded); overloaded && !was {
 			n.quiet.Warn("this process is short of CPU; it gossips less and detects failures later", "lag", lag.Round(time.Millisecond))
 		}
 		if lag > p.asleep {
@@ -55,31 +82,32 @@ func (n *Node) watchLoad() {
 	}
 }
 
-// tune sets suspicion and fan-out. n.mu is held, and so is memberlist's node lock: memberlist reads these settings
+// tune sets suspicion and fan-out. Node.mu is held, and so is memberlist's node lock: memberlist reads these settings
 // only under that lock.
 //
 // A suspicion lasts SuspicionMult × log10(members) probe intervals once SuspicionMult-2 members have confirmed it,
 // and SuspicionMaxTimeoutMult times as long without them.
-func (n *Node) tune() {
-	suspicion, unconfirmed, fanout := n.untuned.SuspicionMult, n.untuned.SuspicionMaxTimeoutMult, n.untuned.GossipNodes
+func (t *timing) tune() {
+	suspicion, unconfirmed, fanout := t.untuned.SuspicionMult, t.untuned.SuspicionMaxTimeoutMult, t.untuned.GossipNodes
 	switch {
-	case n.overloaded.Load():
+	case t.overloaded.Load():
 		// SuspicionMult stays the profile's: each further confirmation would be gossip that adds to the load.
 		unconfirmed, fanout = 2*unconfirmed, 1
-	case n.table.Gossiping() > smallCluster:
+	case t.node.table.Gossiping() > smallCluster:
 		// The probe has been patient, and each confirmation is news for all.
 		suspicion, unconfirmed = suspicion-1, 2
-		if n.table.Gossiping() > 2*largeCluster {
+		if t.node.table.Gossiping() > 2*largeCluster {
 			fanout++
 		}
-	case !n.hasProbers(suspicion - 1):
+	case !t.hasProbers(suspicion - 1):
 		unconfirmed = 1 // memberlist would wait for departed nodes and observers to confirm
 	}
-	n.config.SuspicionMult, n.config.SuspicionMaxTimeoutMult, n.config.GossipNodes = suspicion, unconfirmed, fanout
+	t.config.SuspicionMult, t.config.SuspicionMaxTimeoutMult, t.config.GossipNodes = suspicion, unconfirmed, fanout
 }
 
 // hasProbers reports whether memberlist holds at least count other members alive, observers excluded.
-func (n *Node) hasProbers(count int) bool {
+func (t *timing) hasProbers(count int) bool {
+	n := t.node
 	for r := range n.table.Listed() {
 		if r.Alive() && r.Name != n.name && n.table.MemberlistHolds(r.Key) {
 			if count--; count <= 0 {
@@ -89,3 +117,6 @@ func (n *Node) hasProbers(count int) bool {
 	}
 	return false
 }
+
+// beat is the time between the beats of this node's tethers. Two and a half without a byte end one.
+func (t *timing) beat() time.Duration { return 2 * t.untuned.ProbeInterval }

@@ -55,7 +55,8 @@ func TestDepartedDoNotDelayDetection(t *testing.T) {
 func TestSuspicionFollowsClusterSize(t *testing.T) {
 	p, _ := profiles(LAN)
 	for nodes, want := range map[int][3]int{2: {4, 1, 3}, 3: {4, 1, 3}, 4: {4, 3, 3}, 32: {4, 3, 3}, 100: {3, 2, 3}, 999: {3, 2, 4}} {
-		n := &Node{config: new(p.memberlist), untuned: p.memberlist, table: roster.NewTable("", DefaultMaxMembers)}
+		n := &Node{table: roster.NewTable("", DefaultMaxMembers)}
+		n.timing = newTiming(n, new(p.memberlist))
 		for i := range nodes {
 			r := testRecord(fmt.Sprint("node", i), 1, 1, Alive)
 			n.table.Put(r)
@@ -64,11 +65,11 @@ func TestSuspicionFollowsClusterSize(t *testing.T) {
 			}
 		}
 		for _, overloaded := range []bool{false, true} {
-			if n.overloaded.Store(overloaded); overloaded {
+			if n.timing.overloaded.Store(overloaded); overloaded {
 				want = [3]int{4, 6, 1}
 			}
-			n.tune()
-			if got := [3]int{n.config.SuspicionMult, n.config.SuspicionMaxTimeoutMult, n.config.GossipNodes}; got != want {
+			n.timing.tune()
+			if got := [3]int{n.timing.config.SuspicionMult, n.timing.config.SuspicionMaxTimeoutMult, n.timing.config.GossipNodes}; got != want {
 				t.Errorf("%d nodes, overloaded %v: %v, want %v", nodes, overloaded, got, want)
 			}
 		}
@@ -96,8 +97,8 @@ func TestStarvedNodeIsNotSuspected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a, b := start(t, "a", onLAN), start(t, "b", onLAN)
 		join(t, b, a)
-		a.members.Store(1000)
-		b.members.Store(1000)
+		a.view.members.Store(1000)
+		b.view.members.Store(1000)
 		starved := b.settings.hooks.network.(*simnet.Process)
 		starved.Stall(8 * time.Second)
 		time.Sleep(time.Minute)

@@ -100,7 +100,7 @@ func (n *Node) AllowsMember(name, kind, topic string) bool {
 
 // ForeignPackets returns [Strangers.ForeignPackets]. A rising count may mean that this node missed a key
 // rotation.
-func (n *Node) ForeignPackets() uint64 { return n.counters().Strangers.ForeignPackets }
+func (n *Node) ForeignPackets() uint64 { return n.counts().Strangers.ForeignPackets }
 
 // certificateError returns why the certificate of a signed record is no longer valid, or nil.
 func (n *Node) certificateError(r *roster.Record) (err error) {
@@ -113,7 +113,7 @@ func (n *Node) certificateError(r *roster.Record) (err error) {
 // checkCertificates fails the members whose certificates have expired or were revoked, and reverses that if they are
 // valid again.
 func (n *Node) checkCertificates() {
-	n.changed.Ring() // the policy may have changed
+	n.view.noteChange() // the policy may have changed
 	n.checkGuards()
 	for _, r := range n.collect(n.table.All) {
 		err := n.certificateError(r) // slow after a change

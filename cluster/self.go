@@ -36,7 +36,7 @@ func (n *Node) updateSelf(op string, change func() error) (err error) {
 		return err
 	}
 	n.spreadCertificate()
-	if n.isAlone() || n.limiter.Allow("publish", pace.Rate{Every: n.scaled(n.settings.profile.publishGap), Burst: publishBurst}) {
+	if n.view.isAlone() || n.limiter.Allow("publish", pace.Rate{Every: n.timing.scaled(n.settings.profile.publishGap), Burst: publishBurst}) {
 		n.flush()
 	} else {
 		n.flushLater()
@@ -168,7 +168,7 @@ func (n *Node) isPublished() bool { return bytes.Equal(*n.published.Load(), n.re
 func (n *Node) flushLater() {
 	if !n.flushPending.Swap(true) {
 		n.spawn(func() {
-			if await.Sleep(n.ctx, n.scaled(n.settings.profile.publishGap)) {
+			if await.Sleep(n.ctx, n.timing.scaled(n.settings.profile.publishGap)) {
 				n.flushPending.Store(false)
 				n.flush()
 			}

@@ -96,7 +96,7 @@ func (n *Node) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream bool) 
 	switch {
 	case err != nil:
 	case stream: // half of the peer's timeout is for the connection, half for the largest set
-		half := 2 * n.answerTime(to)
+		half := 2 * n.timing.answerTime(to)
 		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(frame))/codec.MaxServiceSet)
 		defer cancel()
 		err = n.sendStream(ctx, to, frame)

@@ -38,13 +38,13 @@ func FuzzReceive(f *testing.F) {
 			n.handleFrame(b)
 			pop()
 		})
-		before := n.counters().Malformed
+		before := n.counts().Malformed
 		n.handleFrame(b)
 		payload, delivered := pop()
 		if delivered && (len(b) < 3 || !bytes.Equal(payload, b[2:])) {
 			t.Errorf("%x was delivered as %x", b, payload)
 		}
-		if malformed := n.counters().Malformed != before; malformed && delivered {
+		if malformed := n.counts().Malformed != before; malformed && delivered {
 			t.Errorf("%x was delivered and refused", b)
 		}
 	})

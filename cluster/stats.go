@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"sync"
+
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
@@ -119,31 +121,38 @@ type Rejected struct {
 	Certificate uint64 // the node's large certificate had not arrived yet; ordinary during joins
 }
 
-// count increments a counter in n.stats.
-func (n *Node) count(counter *uint64) { n.add(counter, 1) }
+// counters holds the figures that only grow. They may be counted under any other lock.
+type counters struct {
+	statsMu    sync.Mutex
+	stats      Stats // guarded by statsMu; a caller only names a field, as in count(&n.stats.Malformed)
+	gossipAges meter.Histogram
+}
 
-// counted increments a counter in n.stats and returns err.
-func (n *Node) counted(counter *uint64, err error) error {
-	n.count(counter)
+// count increments a field of c.stats.
+func (c *counters) count(counter *uint64) { c.add(counter, 1) }
+
+// counted increments a field of c.stats and returns err.
+func (c *counters) counted(counter *uint64, err error) error {
+	c.count(counter)
 	return err
 }
 
-func (n *Node) add(counter *uint64, delta int) {
-	n.statsMu.Lock()
-	defer n.statsMu.Unlock()
+func (c *counters) add(counter *uint64, delta int) {
+	c.statsMu.Lock()
+	defer c.statsMu.Unlock()
 	*counter += uint64(delta)
 }
 
-// counters returns the fields of Stats that only grow.
-func (n *Node) counters() Stats {
-	n.statsMu.Lock()
-	defer n.statsMu.Unlock()
-	return n.stats
+// counts returns a copy of c.stats.
+func (c *counters) counts() Stats {
+	c.statsMu.Lock()
+	defer c.statsMu.Unlock()
+	return c.stats
 }
 
 // Stats returns the current figures. It also works after Close.
 func (n *Node) Stats() Stats {
-	s := n.counters()
+	s := n.counts()
 	s.HealthScore = n.ml.GetHealthScore()
 	s.LogDropped = n.logQueue.Dropped.Load()
 	s.GossipQueued = n.gossip.queue.NumQueued()

@@ -17,9 +17,6 @@ import (
 
 // This file has what all tethers share: their beginning, their end with a certificate, and the frames that they carry.
 
-// beat is the time between the beats of this node's tethers. Two and a half without a byte end one.
-func (n *Node) beat() time.Duration { return 2 * n.untuned.ProbeInterval }
-
 // openTether connects to the node at addr, and returns its certificate's owner if there are certificates.
 func (n *Node) openTether(ctx context.Context, addr netip.AddrPort, connected func()) (*tether.Conn, *mlnet.Tether, error) {
 	stream, err := n.transport.OpenTether(ctx, addr, connected)
@@ -29,7 +26,7 @@ func (n *Node) openTether(ctx context.Context, addr netip.AddrPort, connected fu
 		}
 		return nil, nil, mlnet.Cause(n.explainHandshake(err))
 	}
-	return tether.New(stream, stream.End, n.beat(), stream.RoundTrip), stream, nil
+	return tether.New(stream, stream.End, n.timing.beat(), stream.RoundTrip), stream, nil
 }
 
 // greet sends the first note to the node at addr, and returns the body of the expected answer.
@@ -117,7 +114,7 @@ func (n *Node) sayHello(ctx context.Context, addr netip.AddrPort, connected func
 		return nil, wire.Welcome{}, err
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
-	hello := wire.Hello{Beat: n.beat(), Record: n.record(n.key).Raw}
+	hello := wire.Hello{Beat: n.timing.beat(), Record: n.record(n.key).Raw}
 	var welcome wire.Welcome
 	var home *identity.Peer
 	body, err := n.greet(ctx, conn, addr, wire.NoteHello, hello.Append(nil), wire.NoteWelcome)

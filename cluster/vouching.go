@@ -33,7 +33,7 @@ type source struct {
 }
 
 // vouchGrace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
-func (n *Node) vouchGrace() time.Duration { return 3 * n.beat() / 2 }
+func (n *Node) vouchGrace() time.Duration { return 3 * n.timing.beat() / 2 }
 
 // follow returns the NoteFollow of a leaf. n.mu is held.
 func (n *Node) follow(s *source) *wire.Follow {

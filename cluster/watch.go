@@ -18,7 +18,7 @@ import (
 // Errors: the cause of ctx, together with the [*LookupError] for what was missing; [ErrClosed].
 func (n *Node) WaitForNode(ctx context.Context, node string, services ...string) error {
 	for {
-		changed, names, err := n.changed.Next(), []string{node}, error(nil)
+		changed, names, err := n.view.nextChange(), []string{node}, error(nil)
 		if codec.IsGroup(node) {
 			names, err = n.GroupMembers(node)
 		}
@@ -61,7 +61,7 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 			n.mu.RLock()
 			set, changed, ended := maps.Clone(w.providers), w.Next(), n.ended.Load()
 			n.mu.RUnlock()
-			gap := n.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond) // or a mass start copies the set for each join
+			gap := n.timing.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond) // or a mass start copies the set for each join
 			if ended || !yield(set) || gap > 0 && !await.Sleep(ctx, gap) {
 				return
 			}

@@ -37,7 +37,7 @@ func (n *Node) updateWatch(r *roster.Record) {
 
 // watchHome keeps a tether to the instance key until ctx ends.
 func (n *Node) watchHome(ctx context.Context, key string, w *homeWatch) {
-	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: n.beat()}
+	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: n.timing.beat()}
 	for {
 		begun := time.Now()
 		err := n.runWatch(ctx, key, w)
@@ -46,7 +46,7 @@ func (n *Node) watchHome(ctx context.Context, key string, w *homeWatch) {
 		n.homes.changed.Ring()
 		n.mu.Unlock()
 		n.log.Debug("the watch of a home has ended", "peer", key, "err", err)
-		if time.Since(begun) > 4*n.beat() {
+		if time.Since(begun) > 4*n.timing.beat() {
 			pauses.Reset()
 		}
 		if !await.Sleep(ctx, pauses.Next()-time.Since(begun)) {
@@ -62,9 +62,9 @@ func (n *Node) runWatch(ctx context.Context, key string, w *homeWatch) error {
 		await.Sleep(ctx, reloadInterval) // the policy may change
 		return ErrRefused
 	}
-	dialing, cancel := mlnet.WithinTrips(ctx, n.scaled(attemptTime), exchangeTrips)
+	dialing, cancel := mlnet.WithinTrips(ctx, n.timing.scaled(attemptTime), exchangeTrips)
 	defer cancel()
-	s, _, err := n.sayHello(dialing, home.Addr, func() { mlnet.Prolong(dialing, n.untuned.TCPTimeout) })
+	s, _, err := n.sayHello(dialing, home.Addr, func() { mlnet.Prolong(dialing, n.timing.streamTimeout()) })
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,47 @@
+package cluster
+
+import (
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// view is what readers learn about the member table without holding its lock: two counts, that it has changed, and
+// the events of events.go. Node.store keeps it up to date.
+type view struct {
+	node       *Node
+	members    atomic.Int64  // live instances that gossip
+	alive      atomic.Int64  // those and the leaves
+	generation atomic.Uint64 // see Node.Generation
+	changed    await.Bell    // see Node.GroupsChanged
+
+	subscribers map[*subscription]struct{} // guarded by Node.mu
+}
+
+func newView(n *Node) *view {
+	return &view{node: n, subscribers: make(map[*subscription]struct{})}
+}
+
+// gossiping returns the number of live instances that gossip, which is at least 1.
+func (v *view) gossiping() int64 { return v.members.Load() }
+
+// isAlone reports whether no other instance is alive.
+func (v *view) isAlone() bool { return v.alive.Load() < 2 }
+
+// countMembers updates the counts that need no lock. Node.mu is held.
+func (v *view) countMembers() {
+	v.members.Store(int64(max(v.node.table.Gossiping(), 1)))
+	v.alive.Store(int64(v.node.table.Live))
+}
+
+// version returns a number that grows whenever the table changes.
+func (v *view) version() uint64 { return v.generation.Load() }
+
+// advance makes version grow.
+func (v *view) advance() { v.generation.Add(1) }
+
+// nextChange returns a channel that the next call of noteChange closes.
+func (v *view) nextChange() <-chan struct{} { return v.changed.Next() }
+
+// noteChange wakes the readers that wait for a change of a member or of the policy.
+func (v *view) noteChange() { v.changed.Ring() }
