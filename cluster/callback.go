@@ -174,7 +174,7 @@ func (n *Node) dialThroughHome(ctx context.Context, leaf *roster.Record, port ui
 func (n *Node) splicers(leaf *roster.Record) []*source {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	homes := slices.DeleteFunc(slices.Clone(n.sources), func(s *source) bool { return !n.self.Leaf && !s.vouches[leaf.Key] })
+	homes := slices.DeleteFunc(slices.Clone(n.sources), func(s *source) bool { return !n.publisher.saysLeaf() && !s.vouches[leaf.Key] })
 	rand.Shuffle(len(homes), func(i, j int) { homes[i], homes[j] = homes[j], homes[i] })
 	slices.SortStableFunc(homes, func(a, b *source) int { return compareBool(a.conn.IsLate(), b.conn.IsLate()) })
 	return homes
@@ -201,7 +201,7 @@ func (n *Node) dialSplice(ctx context.Context, home *source, leaf *roster.Record
 
 // acceptCall returns nil if a call is authentic, fresh, no copy, and within its caller's rate.
 func (n *Node) acceptCall(call wire.Call) error {
-	if err := n.verifySeal(call.From, call.Seal, purposeCall, call.Signed()); err != nil {
+	if err := n.verifier.verifySeal(call.From, call.Seal, purposeCall, call.Signed()); err != nil {
 		return err
 	}
 	if age := n.callAge(call); age > maxCallAge {
@@ -240,7 +240,7 @@ func (n *Node) handleCall(payload []byte) {
 	if !meet.Alive() {
 		return // it has just joined, and repeats the call
 	}
-	if meet.Leaf || call.Meet != call.From && !(meet.Home && n.mayBeHome(meet)) {
+	if meet.Leaf || call.Meet != call.From && !(meet.Home && n.verifier.mayBeHome(meet)) {
 		n.rejectCall(call, fmt.Errorf("it names %s, which is neither the caller nor a home", call.Meet))
 		return
 	}

@@ -31,13 +31,13 @@ import (
 const largeSeal = 320
 
 // noteMissing records when a record named an unknown certificate.
-func (n *Node) noteMissing(f identity.Fingerprint) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.missing == nil || len(n.missing) >= mlnet.MaxFingerprints {
-		n.missing = make(map[identity.Fingerprint]time.Time)
+func (v *verifier) noteMissing(f identity.Fingerprint) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.missing == nil || len(v.missing) >= mlnet.MaxFingerprints {
+		v.missing = make(map[identity.Fingerprint]time.Time)
 	}
-	n.missing[f] = time.Now()
+	v.missing[f] = time.Now()
 }
 
 func isUnknownCertificate(err error) bool {
@@ -45,20 +45,21 @@ func isUnknownCertificate(err error) bool {
 }
 
 // newSeal signs a message with the form of seal that this node's record has.
-func (n *Node) newSeal(purpose string, message ...[]byte) ([]byte, error) {
-	if n.shortSeals.Load() {
-		return n.identity.ShortSeal(purpose, message...)
+func (p *publisher) newSeal(purpose string, message ...[]byte) ([]byte, error) {
+	if p.shortSeals.Load() {
+		return p.node.identity.ShortSeal(purpose, message...)
 	}
-	return n.identity.Seal(purpose, message...)
+	return p.node.identity.Seal(purpose, message...)
 }
 
 // certificatePacket carries this node's certificate, compressed in a full seal.
 type certificatePacket struct{ certificate, frame []byte }
 
 // spreadCertificate sends the certificate to all members, if the node uses short seals and has not sent it yet.
-func (n *Node) spreadCertificate() {
-	certificate, sent := n.certificate(), n.certificatePacket.Load()
-	if !n.shortSeals.Load() || sent != nil && bytes.Equal(sent.certificate, certificate) {
+func (p *publisher) spreadCertificate() {
+	n := p.node
+	certificate, sent := n.certificate(), p.certificatePacket.Load()
+	if !p.shortSeals.Load() || sent != nil && bytes.Equal(sent.certificate, certificate) {
 		return
 	}
 	seal, err := n.identity.Seal("certificate")
@@ -66,21 +67,22 @@ func (n *Node) spreadCertificate() {
 		n.quiet.Warn("cannot send the certificate", "err", err)
 		return
 	}
-	n.certificatePacket.Store(&certificatePacket{certificate, wire.Frame(wire.FrameCertificate, seal)})
+	p.certificatePacket.Store(&certificatePacket{certificate, wire.Frame(wire.FrameCertificate, seal)})
 	for _, r := range n.livePeers() {
-		n.sendCertificate(r)
+		p.sendCertificate(r)
 	}
 }
 
 // sendCertificate sends the certificate to r, if the node uses short seals.
-func (n *Node) sendCertificate(r *roster.Record) {
-	if p := n.certificatePacket.Load(); p != nil && !r.Leaf { // a home sends it with the record
-		_ = n.sendPacket(r, p.frame)
+func (p *publisher) sendCertificate(r *roster.Record) {
+	if packet := p.certificatePacket.Load(); packet != nil && !r.Leaf { // a home sends it with the record
+		_ = p.node.sendPacket(r, packet.frame)
 	}
 }
 
 // handleCertificate handles a wire.FrameCertificate.
-func (n *Node) handleCertificate(seal []byte) {
+func (v *verifier) handleCertificate(seal []byte) {
+	n := v.node
 	if n.identity == nil {
 		n.count(&n.stats.Rejected.Unsigned)
 	} else if _, err := n.identity.Sealer(seal); err != nil { // which remembers a valid one
@@ -91,10 +93,11 @@ func (n *Node) handleCertificate(seal []byte) {
 
 // fetchCertificates requests the certificates that records have named since began from the node at addr. It reports
 // whether any of them is known afterwards.
-func (n *Node) fetchCertificates(ctx context.Context, addr netip.AddrPort, began time.Time) bool {
-	n.mu.RLock()
-	wanted := slices.DeleteFunc(slices.Collect(maps.Keys(n.missing)), func(f identity.Fingerprint) bool { return n.missing[f].Before(began) })
-	n.mu.RUnlock()
+func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, began time.Time) bool {
+	n := v.node
+	v.mu.Lock()
+	wanted := slices.DeleteFunc(slices.Collect(maps.Keys(v.missing)), func(f identity.Fingerprint) bool { return v.missing[f].Before(began) })
+	v.mu.Unlock()
 	known := func(f identity.Fingerprint) bool { return n.identity.Remembered(f) != nil }
 	if unknown := slices.DeleteFunc(slices.Clone(wanted), known); len(unknown) > 0 {
 		if err := n.transport.FetchCertificates(ctx, addr, unknown); err != nil && ctx.Err() == nil {

@@ -110,8 +110,8 @@ func (n *Node) raiseEpoch(over uint64) error {
 		n.log.Warn("the raised epoch cannot be kept", "epoch", over+1, "err", err)
 		epoch = over + 1
 	}
-	return n.updateSelf("raise the epoch", func() error {
-		return n.setSelf(n.own, func(md *codec.Metadata) { md.Epoch = epoch })
+	return n.publisher.update("raise the epoch", func() error {
+		return n.publisher.set(func(md *codec.Metadata) { md.Epoch = epoch })
 	})
 }
 

@@ -19,14 +19,14 @@ const exchangeTrips = 12
 func (n *Node) exchange(ctx context.Context, addr netip.AddrPort) error {
 	began := time.Now()
 	err := n.pushPull(ctx, addr)
-	if err == nil && n.fetchCertificates(ctx, addr, began) {
+	if err == nil && n.verifier.fetchCertificates(ctx, addr, began) {
 		err = n.pushPull(ctx, addr) // memberlist has dropped the records that could not be verified
 	}
 	return err
 }
 
 func (n *Node) pushPull(ctx context.Context, addr netip.AddrPort) error {
-	n.flush()
+	n.publisher.flush()
 	c, end := n.transport.Begin(ctx)
 	defer end()
 	certificate, withSelf := n.certificate(), n.selfExchanges.Load()
@@ -42,9 +42,9 @@ func (n *Node) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	if cause := ended(ctx); cause != nil {
 		return cause
 	}
-	err = explainExchange(n.explainHandshake(c.DialErr), err)
+	err = explainExchange(n.verifier.explainHandshake(c.DialErr), err)
 	if rejected, ok := errors.AsType[*CertificateError](err); ok && c.DialErr == nil && certificate != nil {
-		n.noteRefusal(addr, certificate, rejected) // with a DialErr it is this node that rejects the peer
+		n.verifier.noteRefusal(addr, certificate, rejected) // with a DialErr it is this node that rejects the peer
 	}
 	return err
 }
@@ -110,7 +110,7 @@ func (n *Node) mergeState(b []byte) {
 		return
 	}
 	n.transport.NoteExchange(roster.Key(s.From.Name, s.From.ID))
-	n.lastRefusal.Store(nil) // the peer has accepted this node's certificate
+	n.verifier.noteAccepted()
 	for _, id := range s.Departed {
 		n.applyGoodbye(roster.Key(id.Name, id.ID))
 	}

@@ -75,7 +75,7 @@ func remedy(err error) string {
 }
 
 // explainHandshake puts a *mlnet.HandshakeError into an operator's words. Other errors pass unchanged.
-func (n *Node) explainHandshake(err error) error {
+func (v *verifier) explainHandshake(err error) error {
 	handshake, ok := err.(*mlnet.HandshakeError)
 	if !ok {
 		return err
@@ -86,11 +86,11 @@ func (n *Node) explainHandshake(err error) error {
 	switch {
 	case rejected:
 		return &CertificateError{Reason: "answered, but " + peer.Error(), Remedy: remedy(err), Err: err}
-	case header.RecordHeader[0] == wire.KindError && n.identity != nil:
+	case header.RecordHeader[0] == wire.KindError && v.node.identity != nil:
 		return &CertificateError{Reason: "answered, but its gossip is not encrypted, and this node's is", Remedy: issue + " makes a certificate for it"}
 	case header.RecordHeader[0] == wire.KindError:
 		return fmt.Errorf("answered but %w: it has none", ErrKeyMismatch)
-	case mlnet.IsAlert(err, mlnet.AlertOtherKind) && n.identity != nil:
+	case mlnet.IsAlert(err, mlnet.AlertOtherKind) && v.node.identity != nil:
 		return &CertificateError{Reason: "answered, but has a gossip key and no certificate", Remedy: issue + " makes one for it"}
 	case mlnet.IsAlert(err, mlnet.AlertOtherKind):
 		return &CertificateError{Reason: "answered but wants a certificate, and this node has only a gossip key", Remedy: issue + " makes one"}

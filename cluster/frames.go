@@ -31,7 +31,7 @@ func (n *Node) handleFrame(frame []byte) {
 	case wire.FrameRecord:
 		n.mergeRecord(payload)
 	case wire.FrameCertificate:
-		n.handleCertificate(payload)
+		n.verifier.handleCertificate(payload)
 	case wire.FrameCheck:
 		n.handleCheck(payload)
 	case wire.FrameFull:
@@ -70,7 +70,7 @@ func (n *Node) sendStream(ctx context.Context, r *roster.Record, frame []byte) e
 	defer end()
 	addr := n.dialAddr(r)
 	to := &memberlist.Node{Name: c.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
-	return n.explainHandshake(n.ml.SendReliable(to, frame))
+	return n.verifier.explainHandshake(n.ml.SendReliable(to, frame))
 }
 
 // withDialOf returns a context whose streams reach r also if it is a leaf.

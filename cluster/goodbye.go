@@ -27,9 +27,10 @@ const (
 const hastyGoodbyes = 64
 
 // sayGoodbye announces that this node leaves. It reports false if ctx cut that short.
-func (n *Node) sayGoodbye(ctx context.Context) bool {
+func (p *publisher) sayGoodbye(ctx context.Context) bool {
+	n := p.node
 	n.mu.Lock()
-	if err := n.setSelf(n.own, func(md *codec.Metadata) { md.Leaving = true }); err != nil {
+	if err := p.set(func(md *codec.Metadata) { md.Leaving = true }); err != nil {
 		n.log.Error("cannot sign the goodbye; the members will list this node as failed", "err", err)
 	}
 	n.mu.Unlock()
@@ -53,7 +54,7 @@ func (n *Node) sayGoodbye(ctx context.Context) bool {
 		// No member lists an observer. Each that gets the packet gossips its end, so there is nothing to wait for.
 		return true
 	}
-	n.flush()
+	p.flush()
 	await.Sleep(ctx, metadataIntervals*n.timing.gossipInterval())
 	_ = n.ml.Leave(time.Nanosecond) // only queues the message; its own wait cannot be interrupted
 	return await.Sleep(ctx, leaveIntervals*n.timing.gossipInterval())

@@ -33,7 +33,7 @@ const GroupService = "group/"
 func (n *Node) Enter(group string) error {
 	name, invalid := groupName(group)
 	allowed := n.MayEnter(n.name, name)
-	return n.updateSelf(fmt.Sprintf("enter %q", group), func() error {
+	return n.publisher.update(fmt.Sprintf("enter %q", group), func() error {
 		switch {
 		case invalid != nil:
 			return invalid
@@ -42,19 +42,19 @@ func (n *Node) Enter(group string) error {
 		case !allowed:
 			return ErrMayNotEnter
 		}
-		return n.offer(GroupService+name, fmt.Sprint(":", n.transport.Advertise.Port()))
+		return n.publisher.offer(GroupService+name, fmt.Sprint(":", n.transport.Advertise.Port()))
 	})
 }
 
 // Exit ends this node's membership of group, if it has one. From then on its mailbox rejects the group's
 // messages, and their senders choose other members. Errors: [*codec.NameError], [ErrClosed].
 func (n *Node) Exit(group string) error {
-	return n.updateSelf(fmt.Sprintf("exit %q", group), func() error {
+	return n.publisher.update(fmt.Sprintf("exit %q", group), func() error {
 		name, err := groupName(group)
 		if err != nil {
 			return err
 		}
-		return n.retract(GroupService + name)
+		return n.publisher.retract(GroupService + name)
 	})
 }
 

@@ -76,7 +76,7 @@ func (n *Node) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte, 
 	if err != nil {
 		return err
 	}
-	r, err := n.parseRecord(hello.Record, netip.AddrPort{})
+	r, err := n.verifier.parseRecord(hello.Record, netip.AddrPort{})
 	if err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func (n *Node) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte, 
 	}
 	defer n.dropFollower(f)
 	release()
-	n.guard(conn, stream, func() error { return cmp.Or(checkPeer(), n.checkOwnRole()) })
+	n.verifier.guardTether(conn, stream, func() error { return cmp.Or(checkPeer(), n.checkOwnRole()) })
 	conn.SetBeat(min(max(hello.Beat, minBeat), maxBeat))
 	welcome := wire.Welcome{SeenAs: addrPortOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
 	if err := conn.Write(wire.NoteWelcome, welcome.Append(nil)); err != nil {
@@ -128,7 +128,7 @@ func (n *Node) checkOwnRole() error {
 		return errors.New("it is an observer")
 	case n.settings.MaxLeaves < 0:
 		return errors.New("it is configured to take no leaves")
-	case !n.mayBeHome(own):
+	case !n.verifier.mayBeHome(own):
 		return errors.New(`its policy has no "home" line for it`)
 	}
 	return nil
@@ -160,7 +160,7 @@ func (n *Node) admitFollower(f *follower) *wire.Refusal {
 	}
 	earlier := all[r.Key]
 	switch {
-	case n.stopping() || n.self.Leaf:
+	case n.stopping() || n.publisher.saysLeaf():
 		return forNow("it is leaving")
 	case n.table.HasLeft(r.Key):
 		return forNow(errDeparted.Error())
@@ -246,25 +246,25 @@ func (n *Node) refuse(conn *tether.Conn, cause byte, reason string) error {
 func (n *Node) becomeHome() error {
 	n.mu.Lock()
 	n.guests.left = time.Now() // keeps retireAsHome away
-	was := n.self.Home
+	was := n.publisher.saysHome()
 	n.mu.Unlock()
 	if was {
 		return nil
 	}
-	err := n.updateSelf("become a home", func() error { return n.fitSelf(func(md *codec.Metadata) { md.Home = !md.Leaf }) })
+	err := n.publisher.update("become a home", func() error { return n.publisher.fit(func(md *codec.Metadata) { md.Home = !md.Leaf }) })
 	if err == nil {
-		n.announceRecord()
+		n.publisher.announceRecord()
 	}
 	return err
 }
 
 // retireAsHome lets the members end their watches when no leaf has come for a while.
 func (n *Node) retireAsHome() {
-	_ = n.updateSelf("cease to be a home", func() error { // after an error it stays one
-		if !n.self.Home || len(n.guests.byKey) > 0 || time.Since(n.guests.left) < homeLinger {
+	_ = n.publisher.update("cease to be a home", func() error { // after an error it stays one
+		if !n.publisher.saysHome() || len(n.guests.byKey) > 0 || time.Since(n.guests.left) < homeLinger {
 			return nil
 		}
-		return n.setSelf(n.own, func(md *codec.Metadata) { md.Home = false })
+		return n.publisher.set(func(md *codec.Metadata) { md.Home = false })
 	})
 }
 
@@ -333,7 +333,7 @@ func (n *Node) handleNoteOfFollower(ctx context.Context, f *follower, kind byte,
 
 // takeGuestRecord applies a leaf's new record.
 func (n *Node) takeGuestRecord(f *follower, raw []byte) error {
-	r, err := n.parseRecord(raw, netip.AddrPort{})
+	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
 	if isUnknownCertificate(err) { // it was renewed; the handshake of the next tether brings it
 		return errHangUp
 	}
@@ -354,7 +354,7 @@ func (n *Node) takeGuestRecord(f *follower, raw []byte) error {
 
 // takeGuestStay begins to vouch for a leaf that has named this node as a home.
 func (n *Node) takeGuestStay(f *follower, body []byte) error {
-	stay, err := n.parseStay(f.record, body)
+	stay, err := n.verifier.parseStay(f.record, body)
 	if err != nil {
 		return err
 	}

@@ -83,7 +83,7 @@ func (n *Node) homesWanted() int {
 // pool, the other live ones, and the failed ones.
 func (n *Node) homeCandidates() []*roster.Record {
 	candidates := slices.DeleteFunc(n.collect(n.table.Listed), func(r *roster.Record) bool {
-		return r.Leaf || r.Key == n.key || r.Status == roster.Left || !wire.HasOnePort(r.Instance) || !n.mayBeHome(r)
+		return r.Leaf || r.Key == n.key || r.Status == roster.Left || !wire.HasOnePort(r.Instance) || !n.verifier.mayBeHome(r)
 	})
 	sortByHash(candidates, "")
 	slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return cmp.Compare(a.Status, b.Status) }) // alive, failed
@@ -100,12 +100,6 @@ func sortByHash(records []*roster.Record, salt string) {
 		hashes[r] = binary.BigEndian.Uint64(sum[:])
 	}
 	slices.SortFunc(records, func(a, b *roster.Record) int { return cmp.Compare(hashes[a], hashes[b]) })
-}
-
-// mayBeHome may verify a certificate, so n.mu is not held.
-func (n *Node) mayBeHome(r *roster.Record) bool {
-	p, err := n.identity.Sealer(r.Seal)
-	return err == nil && n.identity.MayBeHome(p)
 }
 
 // keepHomes replaces the homes that are lost or late, until the node stops.
@@ -148,7 +142,7 @@ func (n *Node) seekHomes() {
 func (n *Node) lacksHomes() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.self.Leaf || !n.homes.lodged {
+	if !n.publisher.saysLeaf() || !n.homes.lodged {
 		return false
 	}
 	kept := slices.DeleteFunc(slices.Clone(n.homes.lodgings), func(l *lodging) bool { return !n.isGood(l) || !l.listed })

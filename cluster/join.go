@@ -149,7 +149,7 @@ func (n *Node) prepareJoin(seeds []string) ([]seed, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cluster: join: %w", err)
 	}
-	n.flush() // peers see the node together with its services
+	n.publisher.flush() // peers see the node together with its services
 	n.transport.Hidden.Store(false)
 	return parsed, nil
 }

@@ -58,7 +58,7 @@ func (n *Node) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
 
 // endLodgeAtSeed makes a member again of a node that no seed has taken as a leaf. Its next join begins with a check.
 func (n *Node) endLodgeAtSeed() {
-	_ = n.updateSelf("cease to be a leaf", func() error { // fails only if the node is stopping
+	_ = n.publisher.update("cease to be a leaf", func() error { // fails only if the node is stopping
 		n.homes.joining--
 		if n.homes.joining > 0 || n.homes.lodged || n.settings.Leaf == LeafAlways {
 			return nil

@@ -31,7 +31,7 @@ func (n *Node) Leave(ctx context.Context) error {
 	}
 	defer context.AfterFunc(ctx, n.cutGoodbye)()
 	n.retireEarlierInstances(n.goodbye)
-	if !n.sayGoodbye(n.goodbye) && ctx.Err() != nil {
+	if !n.publisher.sayGoodbye(n.goodbye) && ctx.Err() != nil {
 		return fmt.Errorf("cluster: leave: %w", context.Cause(ctx))
 	}
 	return nil
@@ -60,14 +60,14 @@ func (n *Node) surrender(cause error) {
 	go func() { // Close and Leave wait for it by n.done
 		// Members that hear of the winner first see a conflict, not a node that left.
 		await.Sleep(n.goodbye, leaveIntervals*n.timing.gossipInterval())
-		n.sayGoodbye(n.goodbye)
+		n.publisher.sayGoodbye(n.goodbye)
 		n.tearDown()
 	}()
 }
 
 // stop ends n.ctx. It reports true to the first caller, who must call tearDown.
 func (n *Node) stop(cause error) bool {
-	n.mu.Lock() // no updateSelf follows
+	n.mu.Lock() // no publisher.update follows
 	defer n.mu.Unlock()
 	first := !n.stopping()
 	n.cancel(cause)

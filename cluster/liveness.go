@@ -168,7 +168,7 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 		n.count(&n.stats.Rejected.Unsigned)
 		return nil
 	}
-	r, err := n.parseRecord(raw, netip.AddrPort{})
+	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
 	if err != nil && !isUnknownCertificate(err) {
 		n.quiet.Warn("rejected a record", "err", err)
 	}
@@ -205,7 +205,7 @@ func (n *Node) noteOwnName(r *roster.Record) bool {
 
 // handleCheck answers the signed packet that nodes of the first release send as their liveness check.
 func (n *Node) handleCheck(payload []byte) {
-	q := n.parseRequest(wire.FrameCheck, payload)
+	q := n.verifier.parseRequest(wire.FrameCheck, payload)
 	if n.identity == nil || len(q.Body) < 16 {
 		n.count(&n.stats.Malformed)
 		return
@@ -214,8 +214,8 @@ func (n *Node) handleCheck(payload []byte) {
 	if target != n.instance {
 		return // for an earlier instance at this address
 	}
-	if from := n.mergeRecord(q.Body[16:]); from != nil && n.acceptRequest(q, from) {
-		if seal, err := n.newSeal(purposeAlive, token, own); err == nil {
+	if from := n.mergeRecord(q.Body[16:]); from != nil && n.verifier.acceptRequest(q, from) {
+		if seal, err := n.publisher.newSeal(purposeAlive, token, own); err == nil {
 			_ = n.sendPacket(from, wire.Frame(wire.FrameCheckReply, token, wire.Sized(seal), own))
 		}
 	}

@@ -31,7 +31,7 @@ func FuzzSignedFrames(f *testing.F) {
 		f.Fatal(err)
 	}
 	alive := binary.BigEndian.AppendUint16(check[:8:8], uint16(len(seal)))
-	request, err := other.signRequest(wire.FrameCheck, check)
+	request, err := other.verifier.signRequest(wire.FrameCheck, check)
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -38,7 +38,7 @@ func (n *Node) lodge(ctx context.Context, addr netip.AddrPort, connected func())
 	state := n.consumerState()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.self.Leaf || !n.spawn(func() { n.runLodging(l) }) {
+	if !n.publisher.saysLeaf() || !n.spawn(func() { n.runLodging(l) }) {
 		s.conn.Close()
 		return nil, errors.New("this node has ceased to be a leaf")
 	}
@@ -150,18 +150,18 @@ func (n *Node) updateStay(withLost bool) bool {
 		}
 	}
 	slices.Sort(names)
-	unchanged := own.Stay.Moves == uint32(n.reach.moves) && slices.Equal(names, own.Stay.Homes) && bytes.Equal(n.homes.signer, n.signer)
+	unchanged := own.Stay.Moves == uint32(n.reach.moves) && slices.Equal(names, own.Stay.Homes) && bytes.Equal(n.homes.signer, n.publisher.signedWith())
 	if unchanged || !own.Leaf || len(names) == 0 {
 		return false
 	}
 	stay := wire.Stay{Number: uint64(time.Now().UnixMilli()), Moves: uint32(n.reach.moves), Homes: names}
 	stay.Number = max(stay.Number, own.Stay.Number+1)
 	var err error
-	if stay.Seal, err = n.newSeal(purposeStay, []byte(n.key), stay.Signed()); err != nil {
+	if stay.Seal, err = n.publisher.newSeal(purposeStay, []byte(n.key), stay.Signed()); err != nil {
 		n.quiet.Warn("cannot sign the list of this leaf's homes", "err", err)
 		return false
 	}
-	own.Stay, n.homes.signer = stay, n.signer
+	own.Stay, n.homes.signer = stay, n.publisher.signedWith()
 	n.store(&own)
 	for _, l := range n.homes.lodgings {
 		l.conn.Send(wire.NoteStay, stay.Append(nil))

@@ -63,7 +63,7 @@ func (n *Node) withSuggestions(err error) error {
 }
 
 // lacksHome reports whether this node is a leaf that hears of no other node. n.mu is held.
-func (n *Node) lacksHome() bool { return n.self.Leaf && len(n.homes.lodgings) == 0 }
+func (n *Node) lacksHome() bool { return n.publisher.saysLeaf() && len(n.homes.lodgings) == 0 }
 
 // lookupError returns nil if node is alive and offers all the services, else the reason. n.mu is held.
 func (n *Node) lookupError(node string, services ...string) error {
@@ -73,7 +73,7 @@ func (n *Node) lookupError(node string, services ...string) error {
 	}
 	if !r.Alive() {
 		e := &LookupError{Node: node, Since: r.Since, Instance: r.Instance, Err: cmp.Or(r.CertificateErr, ErrFailed)}
-		if why := n.refusal(); r.Status == roster.Left {
+		if why := n.verifier.refusal(); r.Status == roster.Left {
 			e.Err = ErrLeft
 		} else if r.CertificateErr == nil && (why.Node == node || n.table.Live-n.table.Observers <= 1) {
 			e.Refusal = why // while other members answer, it may simply have crashed

@@ -164,11 +164,11 @@ func TestPublicationsAreSpaced(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := startCluster(t, "a", "b")[0]
 		for i := range 2 * publishBurst {
-			if advertise(t, n, "mail", fmt.Sprint(":", i+1)); n.isPublished() != (i < publishBurst) {
-				t.Errorf("change %d is published at once: %t", i, n.isPublished())
+			if advertise(t, n, "mail", fmt.Sprint(":", i+1)); n.publisher.isPublished() != (i < publishBurst) {
+				t.Errorf("change %d is published at once: %t", i, n.publisher.isPublished())
 			}
 		}
-		testwait.For(t, "the last change is published", n.isPublished)
+		testwait.For(t, "the last change is published", n.publisher.isPublished)
 	})
 }
 

@@ -41,7 +41,7 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 	if peer.Name == n.key {
 		return nil // memberlist itself refutes what peers say about this node
 	}
-	if d.admitted, err = n.parseAlive(peer); err == nil {
+	if d.admitted, err = n.verifier.parseAlive(peer); err == nil {
 		err = n.admit(d.admitted)
 		n.tellRejected(d.admitted, err)
 	}
@@ -52,11 +52,12 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 }
 
 // parseAlive returns the record in an alive message, if it agrees with memberlist's unsigned fields around it.
-func (n *Node) parseAlive(peer *memberlist.Node) (*roster.Record, error) {
+func (v *verifier) parseAlive(peer *memberlist.Node) (*roster.Record, error) {
+	n := v.node
 	addr, rejected := peerAddr(peer), &n.stats.Rejected
 	r, err := n.record(peer.Name), error(nil) // most messages repeat the stored record
 	if unchanged := r.Alive() && r.FirstAddr == addr && bytes.Equal(r.Raw, peer.Meta); !unchanged {
-		r, err = n.parseRecord(peer.Meta, addr) // signed.go, for unsigned records too
+		r, err = v.parseRecord(peer.Meta, addr) // signed.go, for unsigned records too
 	}
 	switch {
 	case err != nil:
@@ -126,7 +127,7 @@ var instanceRate = pace.Rate{Every: 500 * time.Millisecond, Burst: 64}
 // this node's own name are left to conflict.go. n.mu is held.
 func (n *Node) isStale(r *roster.Record) bool {
 	current := n.table.Current(r.Name)
-	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && n.certificateError(current) == nil
+	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && n.verifier.certificateError(current) == nil
 }
 
 // tellRejected sends an instance the reason why admit rejected it, where that helps.
@@ -148,7 +149,7 @@ func (n *Node) tellRejected(r *roster.Record, err error) {
 func (d *delegate) NotifyJoin(peer *memberlist.Node) {
 	d.NotifyUpdate(peer)
 	if peer.Name != d.n.key {
-		d.n.sendCertificate(d.admitted)
+		d.n.publisher.sendCertificate(d.admitted)
 	}
 }
 
@@ -156,7 +157,7 @@ func (d *delegate) NotifyJoin(peer *memberlist.Node) {
 func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n, r := d.n, d.admitted
 	if peer.Name == n.key {
-		n.published.Store(new(peer.Meta)) // for flush; setSelf has already stored the record
+		n.publisher.notePublished(peer.Meta) // the table has the record already
 		return
 	}
 	n.mu.Lock()
@@ -191,8 +192,8 @@ func (n *Node) apply(r *roster.Record) {
 	}
 	if r.Leaving {
 		n.noteGoodbye(r.Key)
-	} else if err := n.certificateError(r); err != nil { // revoked or expired since it was parsed
-		r = n.withInvalidCertificate(r, err)
+	} else if err := n.verifier.certificateError(r); err != nil { // revoked or expired since it was parsed
+		r = n.verifier.withInvalidCertificate(r, err)
 	}
 	n.store(r)
 	if n.isVouchedFor(r) {
@@ -214,7 +215,7 @@ func (n *Node) store(r *roster.Record) {
 	n.tellGuests(previous, r)
 	n.updateWatch(r)
 	n.closeStranded(previous, r)
-	if n.self.Leaf && !r.Leaf {
+	if n.publisher.saysLeaf() && !r.Leaf {
 		trySend(n.homes.wake, struct{}{}) // a home may have left, or a member have come that can be one
 	}
 	if r.Observer && !r.Alive() && r.Key != n.key {

@@ -71,12 +71,12 @@ func (n *Node) newAddress() (_ netip.Addr, moved bool) {
 // moveTo makes ip this node's address, and reports whether it could.
 func (n *Node) moveTo(ip netip.Addr) bool {
 	from := n.address()
-	err := n.updateSelf("move", func() error {
+	err := n.publisher.update("move", func() error {
 		at := ip
 		if ip == n.transport.Advertise.Addr() {
 			at = netip.Addr{}
 		}
-		if err := n.fitSelf(func(md *codec.Metadata) { md.At = at }); err != nil {
+		if err := n.publisher.fit(func(md *codec.Metadata) { md.At = at }); err != nil {
 			return err
 		}
 		n.reach.dialable = false
@@ -86,7 +86,7 @@ func (n *Node) moveTo(ip netip.Addr) bool {
 			s.conn.Close()
 		}
 		clear(n.homes.tried)
-		if !n.self.Leaf { // a leaf does so when a home has confirmed it
+		if !n.publisher.saysLeaf() { // a leaf does so when a home has confirmed it
 			n.noteMove()
 		}
 		return nil
@@ -97,7 +97,7 @@ func (n *Node) moveTo(ip netip.Addr) bool {
 	}
 	if !n.isLeaf() {
 		n.log.Info("this node has another address", "advertise", n.Addr(), "before", from.String())
-		n.announceRecord()
+		n.publisher.announceRecord()
 		n.wakeRejoin()
 	}
 	return true
@@ -129,7 +129,7 @@ func (n *Node) repeatMove(ctx context.Context) {
 			return
 		}
 		reachable := n.isReachable()
-		n.gossipAgain()
+		n.publisher.gossipAgain()
 		if reachable {
 			return
 		}
@@ -158,7 +158,7 @@ func (n *Node) closeStranded(previous, r *roster.Record) {
 		return
 	}
 	moved := !r.Leaf && r.Addr != previous.Addr
-	lostLeaf := r.Leaf && !n.self.Leaf && previous.Alive() && r.Status == roster.Failed
+	lostLeaf := r.Leaf && !n.publisher.saysLeaf() && previous.Alive() && r.Status == roster.Failed
 	if !moved && !lostLeaf {
 		return
 	}

@@ -43,16 +43,10 @@ type Node struct {
 	counters
 
 	// mu guards this block. memberlist.go has the order of locks.
-	mu           sync.RWMutex
-	table        *roster.Table
-	self         codec.Metadata
-	own          servicesync.Own
-	encoded      []byte // self
-	signer       []byte // the certificate that this node's record is signed with
-	checks       map[checkKey]checked
-	requestsSeen map[string]uint64                  // the latest number, by kind and instance
-	missing      map[identity.Fingerprint]time.Time // see noteMissing
-	watchers     map[*watcher]struct{}
+	mu       sync.RWMutex
+	table    *roster.Table
+	checks   map[checkKey]checked
+	watchers map[*watcher]struct{}
 
 	// Leaves and homes; reach.go is the map. mu guards this block, too.
 	reach     reachState
@@ -70,17 +64,9 @@ type Node struct {
 	expected  conns.Expected
 	callsSeen callsSeen
 	callBacks chan struct{} // a token for each that is being dialed
-	guards    sync.Map      // func() error by *tether.Conn
 	aliases   sync.Map      // alias by the member's name
 	moved     await.Bell
 	homeTrip  atomic.Int64 // of a leaf: the round trip to its latest home
-
-	// Publishing this node's record (self.go, certificates.go).
-	publishing        chan struct{}          // the lock of flush
-	published         atomic.Pointer[[]byte] // memberlist's copy
-	flushPending      atomic.Bool
-	shortSeals        atomic.Bool
-	certificatePacket atomic.Pointer[certificatePacket]
 
 	// Joining and staying together.
 	seeds         seeds.Book
@@ -93,21 +79,16 @@ type Node struct {
 	checkSlots    chan struct{}
 
 	// Frames.
-	gossip       *gossip
-	consumer     atomic.Pointer[consumer]
-	merged       atomic.Bool // a peer's state was merged
-	fetcher      *servicesync.Fetcher
-	requestsSent atomic.Uint64
-	limiter      pace.Limiter // all rate limits; a key begins with its purpose
+	gossip   *gossip
+	consumer atomic.Pointer[consumer]
+	merged   atomic.Bool // a peer's state was merged
+	fetcher  *servicesync.Fetcher
+	limiter  pace.Limiter // all rate limits; a key begins with its purpose
 
-	offeredOpenly atomic.Bool // see warnOfKeyAlone
-
-	// Reports.
-	rejections  []Rejection // the latest last; guarded by statsMu
-	lastRefusal atomic.Pointer[certificateRefusal]
-
-	view   *view
-	timing *timing
+	view      *view
+	timing    *timing
+	publisher *publisher
+	verifier  *verifier
 }
 
 // Start checks cfg, opens the gossip port and returns a cluster of one node; see [Node.Join].
@@ -134,14 +115,14 @@ func Start(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n.logStart(guess)
-	n.spreadCertificate()
+	n.publisher.spreadCertificate()
 	n.transport.Hidden.Store(s.Hidden)
 	n.transport.Start() // not earlier: the callbacks use n.ml
 	n.spawn(n.watchConflicts)
 	n.spawn(n.rejoin)
 	n.spawn(n.timing.watchLoad)
 	if n.identity != nil {
-		n.spawn(n.watchIdentity)
+		n.spawn(n.verifier.watchIdentity)
 		n.spawn(n.keepHomes)
 	}
 	if !s.Observer {
@@ -157,16 +138,14 @@ func Start(cfg Config) (*Node, error) {
 func newNode(s *settings, queue *quiet.Queue) *Node {
 	n := &Node{
 		settings: s, name: s.Name, instance: s.metadata.Instance, identity: s.identity,
-		logs:         newLogs(queue),
-		checks:       make(map[checkKey]checked),
-		requestsSeen: make(map[string]uint64),
-		watchers:     make(map[*watcher]struct{}),
-		publishing:   make(chan struct{}, 1),
-		rejoinNow:    make(chan struct{}, 1),
-		exchangeNow:  make(chan netip.AddrPort, 1),
-		comparison:   &comparison{agreed: time.Now()},
-		conflicts:    conflicts{resolving: make(chan struct{}, 1), resolved: make(map[string]uint64)},
-		checkSlots:   make(chan struct{}, maxChecks),
+		logs:        newLogs(queue),
+		checks:      make(map[checkKey]checked),
+		watchers:    make(map[*watcher]struct{}),
+		rejoinNow:   make(chan struct{}, 1),
+		exchangeNow: make(chan netip.AddrPort, 1),
+		comparison:  &comparison{agreed: time.Now()},
+		conflicts:   conflicts{resolving: make(chan struct{}, 1), resolved: make(map[string]uint64)},
+		checkSlots:  make(chan struct{}, maxChecks),
 	}
 	n.homes = homes{tried: make(map[string]*trial), places: make(map[string]place), wake: make(chan struct{}, 1)}
 	n.guests = guests{byKey: make(map[string]*follower), watchers: make(map[string]*follower)}
@@ -178,12 +157,13 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	}
 	n.key = roster.Key(n.name, n.instance)
 	n.table = roster.NewTable(n.key, s.MaxMembers)
-	n.self = s.metadata
 	n.lifetime.begin()
 	n.view = newView(n)
 	n.timing = newTiming(n, n.memberlistConfig())
 	n.fetcher = &servicesync.Fetcher{Send: n.sendQuery, Store: n.storeAnswer, Spawn: n.spawn, Timeout: n.timing.answerTime}
 	_ = n.seeds.Add(s.seeds) // check has bounded them
+	n.publisher = newPublisher(n)
+	n.verifier = newVerifier(n)
 	return n
 }
 
@@ -195,14 +175,14 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		Advertise: advertise, Label: s.Cluster, StreamTimeout: n.timing.streamTimeout(), Log: n.log,
 		Name: n.key, ProbeTimeout: n.timing.config.ProbeInterval - n.timing.config.ProbeTimeout, Patience: n.timing.patience,
 		AckTimeout: n.timing.config.ProbeTimeout, OnLateAck: n.timing.noteLateAck,
-		IsMember: n.isMember, OnReject: n.noteRejection, Network: s.hooks.network,
+		IsMember: n.isMember, OnReject: n.verifier.noteRejection, Network: s.hooks.network,
 		OnPreamble: n.handlePreamble, OnTether: n.serveTether, Locate: n.locate,
 	})
 	if err != nil {
 		return err
 	}
-	n.transport.Leaf.Store(n.self.Leaf)
-	if err := n.fitSelf(func(*codec.Metadata) {}); err != nil { // no lock: n is not shared yet
+	n.transport.Leaf.Store(n.publisher.saysLeaf())
+	if err := n.publisher.fit(func(*codec.Metadata) {}); err != nil { // no lock: n is not shared yet
 		_ = n.transport.Shutdown()
 		return &ConfigError{Field: "Tags", Err: err}
 	}
@@ -217,7 +197,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 func (n *Node) logStart(guess string) {
 	log, advertise := n.logQueue.To, n.transport.Advertise // written before Start returns
 	log.Info("gossip started", "bind", n.transport.Bound.String(), "advertise", advertise.String(),
-		"epoch", n.self.Epoch, "encrypted", n.Keys() != nil, "certified", n.Identity() != nil)
+		"epoch", n.Epoch(), "encrypted", n.Keys() != nil, "certified", n.Identity() != nil)
 	if n.Keys() == nil && !n.transport.Bound.Addr().IsLoopback() {
 		log.Warn("gossip is open: any host that reaches this address can join under any name; "+adviceIdentity,
 			"bind", n.transport.Bound.String())

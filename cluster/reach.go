@@ -67,7 +67,7 @@ func (n *Node) Reach() Reach {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	r := Reach{
-		Leaf: n.self.Leaf, Forced: n.settings.Leaf == LeafAlways, Reason: n.reach.reason,
+		Leaf: n.publisher.saysLeaf(), Forced: n.settings.Leaf == LeafAlways, Reason: n.reach.reason,
 		Guests: len(n.guests.byKey), Bound: n.transport.Bound.String(), Moves: n.reach.moves,
 	}
 	for _, l := range n.homes.lodgings {
@@ -89,7 +89,9 @@ func (n *Node) isLeaf() bool { return n.transport.Leaf.Load() }
 
 // isVouchedFor reports whether homes tell this node if r is alive, and not memberlist and liveness checks.
 // n.mu is held.
-func (n *Node) isVouchedFor(r *roster.Record) bool { return (r.Leaf || n.self.Leaf) && r.Key != n.key }
+func (n *Node) isVouchedFor(r *roster.Record) bool {
+	return (r.Leaf || n.publisher.saysLeaf()) && r.Key != n.key
+}
 
 // whyNoLeaf returns why this node's configuration keeps it from being a leaf, or nil.
 func (n *Node) whyNoLeaf() error {
@@ -151,7 +153,7 @@ func (n *Node) needsCheck(addr netip.AddrPort) bool {
 func (n *Node) isUnchecked() bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return !n.reach.dialable && !n.self.Leaf
+	return !n.reach.dialable && !n.publisher.saysLeaf()
 }
 
 func (n *Node) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort) error {
@@ -232,8 +234,8 @@ func (n *Node) applyVerdict(ctx context.Context, addr netip.AddrPort, verdict *D
 	if verdict.NoLeaf = n.whyNoLeaf(); verdict.NoLeaf != nil {
 		return verdict
 	}
-	err := n.updateSelf("become a leaf", func() error {
-		if !n.self.Leaf {
+	err := n.publisher.update("become a leaf", func() error {
+		if !n.publisher.saysLeaf() {
 			n.reach.reason, n.reach.judge = verdict.Reason(), verdict.Member
 		}
 		return n.setLeaf(true)
@@ -265,10 +267,10 @@ func (n *Node) noteLodged() {
 // setLeaf changes this node's record, and hands the question of who is alive to the homes or to memberlist.
 // n.mu is held.
 func (n *Node) setLeaf(leaf bool) error {
-	if n.self.Leaf == leaf {
+	if n.publisher.saysLeaf() == leaf {
 		return nil
 	}
-	if err := n.fitSelf(func(md *codec.Metadata) { md.Leaf, md.Home = leaf, false }); err != nil {
+	if err := n.publisher.fit(func(md *codec.Metadata) { md.Leaf, md.Home = leaf, false }); err != nil {
 		return err
 	}
 	n.transport.Leaf.Store(leaf)
@@ -352,7 +354,7 @@ func (n *Node) isDialableAgain() (home netip.AddrPort, ok bool) {
 
 // becomeMember ends this node's time as a leaf. home is zero if no member has dialed back.
 func (n *Node) becomeMember(home netip.AddrPort) {
-	err := n.updateSelf("become a member", func() error {
+	err := n.publisher.update("become a member", func() error {
 		n.reach.dialable = home.IsValid()
 		return n.setLeaf(false)
 	})
@@ -360,22 +362,8 @@ func (n *Node) becomeMember(home netip.AddrPort) {
 		return // the node is stopping
 	}
 	n.log.Info("this node can be dialed now, and is no longer a leaf")
-	n.announceRecord()
+	n.publisher.announceRecord()
 	if home.IsValid() {
 		_ = n.attempt(n.ctx, home) // after a failure, liveness checks ask for further exchanges
-	}
-}
-
-// announceRecord sends this node's record to all members, for news that should not wait for gossip.
-func (n *Node) announceRecord() {
-	n.flush()
-	if n.identity == nil { // only memberlist orders unsigned records
-		return
-	}
-	frame := wire.Frame(wire.FrameRecord, n.record(n.key).Raw)
-	for _, r := range n.livePeers() {
-		if !r.Leaf {
-			_ = n.sendPacket(r, frame)
-		}
 	}
 }

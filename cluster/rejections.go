@@ -35,7 +35,8 @@ type Rejection struct {
 const maxRejections = 32
 
 // noteRejection counts, lists and logs a packet or stream that the transport has dropped.
-func (n *Node) noteRejection(peer net.Addr, err error) {
+func (v *verifier) noteRejection(peer net.Addr, err error) {
+	n := v.node
 	handshake, inHandshake := err.(*mlnet.HandshakeError)
 	if inHandshake {
 		err = handshake.Err
@@ -76,27 +77,27 @@ func (n *Node) noteRejection(peer net.Addr, err error) {
 		return
 	}
 	if r.Cause != "" {
-		n.listRejection(peer, r)
+		v.listRejection(peer, r)
 	}
 	n.quiet.Warn("rejected a "+what+" at the gossip port", "from", peer.String(), "err", err)
 }
 
 // listRejection adds a failure of authentication to Rejections.
-func (n *Node) listRejection(from net.Addr, r Rejection) {
+func (v *verifier) listRejection(from net.Addr, r Rejection) {
 	r.Addr, r.Last = from.String(), time.Now()
 	if tcp, ok := from.(*net.TCPAddr); ok {
 		r.Addr = tcp.IP.String() // the source port of a stream says nothing
 	}
 	r.First = r.Last
-	n.statsMu.Lock()
-	defer n.statsMu.Unlock()
-	if i := slices.IndexFunc(n.rejections, func(o Rejection) bool { return o.Addr == r.Addr && o.Name == r.Name && o.Cause == r.Cause }); i >= 0 {
-		r.First = n.rejections[i].First
-		n.rejections = slices.Delete(n.rejections, i, i+1)
-	} else if len(n.rejections) == maxRejections {
-		n.rejections = slices.Delete(n.rejections, 0, 1)
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if i := slices.IndexFunc(v.rejections, func(o Rejection) bool { return o.Addr == r.Addr && o.Name == r.Name && o.Cause == r.Cause }); i >= 0 {
+		r.First = v.rejections[i].First
+		v.rejections = slices.Delete(v.rejections, i, i+1)
+	} else if len(v.rejections) == maxRejections {
+		v.rejections = slices.Delete(v.rejections, 0, 1)
 	}
-	n.rejections = append(n.rejections, r)
+	v.rejections = append(v.rejections, r)
 }
 
 // Rejections returns the members whose certificates are no longer valid, and then the latest 32 peers
@@ -107,9 +108,14 @@ func (n *Node) Rejections() (all []Rejection) {
 			all = append(all, Rejection{Addr: r.Addr.String(), Name: r.Name, Cause: CauseCertificate, Reason: mlnet.ReasonOf(r.CertificateErr), First: r.Since, Last: time.Now()})
 		}
 	}
-	n.statsMu.Lock()
-	defer n.statsMu.Unlock()
-	return append(all, n.rejections...)
+	return append(all, n.verifier.latestRejections()...)
+}
+
+// latestRejections returns a copy of what listRejection has listed.
+func (v *verifier) latestRejections() []Rejection {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return slices.Clone(v.rejections)
 }
 
 // Refusal reports that a peer rejects this node's certificate. Such peers stop answering, so this node lists
@@ -128,20 +134,23 @@ type certificateRefusal struct {
 }
 
 // noteRefusal records that the peer at addr rejects this node's certificate.
-func (n *Node) noteRefusal(addr netip.AddrPort, certificate []byte, err *CertificateError) {
+func (v *verifier) noteRefusal(addr netip.AddrPort, certificate []byte, err *CertificateError) {
 	r := &certificateRefusal{Refusal{Node: addr.String(), Time: time.Now(), Reason: err.Reason, Remedy: err.Remedy}, certificate}
-	for _, other := range n.records() {
+	for _, other := range v.node.records() {
 		if other.Addr == addr {
 			r.Node = other.Name
 		}
 	}
-	n.lastRefusal.Store(r)
+	v.lastRefusal.Store(r)
 }
 
+// noteAccepted records that a peer has accepted this node's certificate.
+func (v *verifier) noteAccepted() { v.lastRefusal.Store(nil) }
+
 // refusal returns the latest Refusal, unless the certificate has since been accepted or renewed.
-func (n *Node) refusal() Refusal {
-	r := n.lastRefusal.Load()
-	if r == nil || !bytes.Equal(r.certificate, n.certificate()) {
+func (v *verifier) refusal() Refusal {
+	r := v.lastRefusal.Load()
+	if r == nil || !bytes.Equal(r.certificate, v.node.certificate()) {
 		return Refusal{}
 	}
 	return r.Refusal

@@ -152,7 +152,7 @@ func (n *Node) census() (failed map[netip.AddrPort]*roster.Record, alive map[net
 				others++
 			}
 			delete(failed, r.Addr)
-		} else if r.Status == roster.Failed && r.CertificateErr == nil && !alive[r.Addr] && !n.self.Leaf {
+		} else if r.Status == roster.Failed && r.CertificateErr == nil && !alive[r.Addr] && !n.publisher.saysLeaf() {
 			failed[r.Addr] = r
 		}
 	}

@@ -2,12 +2,16 @@ package cluster
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"log/slog"
 	"path/filepath"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/fileerr"
@@ -42,15 +46,16 @@ func LoadSecurity(dir string) (*Security, error) {
 const reloadInterval = 10 * time.Second
 
 // watchIdentity reloads the identity, signs this node's record with a renewed certificate, and checks the members.
-func (n *Node) watchIdentity() {
+func (v *verifier) watchIdentity() {
+	n := v.node
 	ticker := time.NewTicker(reloadInterval)
 	defer ticker.Stop()
 	for {
 		reloaded := n.identity.Changed()
-		if err := n.updateSelf("renew", func() error { return n.fitSelf(func(*codec.Metadata) {}) }); err != nil && n.ctx.Err() == nil {
+		if err := n.publisher.update("renew", func() error { return n.publisher.fit(func(*codec.Metadata) {}) }); err != nil && n.ctx.Err() == nil {
 			n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 		}
-		n.checkCertificates()
+		v.checkCertificates()
 		n.retireAsHome()
 		select {
 		case <-reloaded: // reloaded by another caller
@@ -80,7 +85,7 @@ func (n *Node) ReloadIdentity() error {
 		return nil
 	}
 	_, err := n.identity.Reload()
-	n.checkCertificates() // also if another caller has just reloaded the files
+	n.verifier.checkCertificates() // also if another caller has just reloaded the files
 	return err
 }
 
@@ -103,20 +108,21 @@ func (n *Node) AllowsMember(name, kind, topic string) bool {
 func (n *Node) ForeignPackets() uint64 { return n.counts().Strangers.ForeignPackets }
 
 // certificateError returns why the certificate of a signed record is no longer valid, or nil.
-func (n *Node) certificateError(r *roster.Record) (err error) {
+func (v *verifier) certificateError(r *roster.Record) (err error) {
 	if r.Signed() {
-		_, err = n.identity.Sealer(r.Seal)
+		_, err = v.node.identity.Sealer(r.Seal)
 	}
 	return err
 }
 
 // checkCertificates fails the members whose certificates have expired or were revoked, and reverses that if they are
 // valid again.
-func (n *Node) checkCertificates() {
+func (v *verifier) checkCertificates() {
+	n := v.node
 	n.view.noteChange() // the policy may have changed
-	n.checkGuards()
+	v.checkGuards()
 	for _, r := range n.collect(n.table.All) {
-		err := n.certificateError(r) // slow after a change
+		err := v.certificateError(r) // slow after a change
 		switch {
 		case r.Key == n.key && err != nil:
 			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
@@ -127,7 +133,7 @@ func (n *Node) checkCertificates() {
 			switch {
 			case now == nil || !bytes.Equal(now.Seal, r.Seal): // apply has checked the newer record
 			case err != nil && now.Alive():
-				n.store(n.withInvalidCertificate(now, err))
+				n.store(v.withInvalidCertificate(now, err))
 			case err == nil && now.CertificateErr != nil:
 				n.store(now.With(roster.Failed))
 				n.startChecks(now) // valid again, and perhaps still running
@@ -141,10 +147,51 @@ func (n *Node) checkCertificates() {
 }
 
 // withInvalidCertificate logs that the certificate of r is no longer valid, and returns its record as failed.
-func (n *Node) withInvalidCertificate(r *roster.Record, err error) *roster.Record {
+func (v *verifier) withInvalidCertificate(r *roster.Record, err error) *roster.Record {
 	const msg = "a member's certificate is no longer valid"
-	n.quiet.Line(msg+r.Name, slog.LevelWarn, msg, "peer", r.Name, "err", err) // one line each, if many were revoked
+	v.node.quiet.Line(msg+r.Name, slog.LevelWarn, msg, "peer", r.Name, "err", err) // one line each, if many were revoked
 	failed := r.With(roster.Failed)
 	failed.CertificateErr = fmt.Errorf("%w: %w", ErrUnproven, err)
 	return failed
+}
+
+// closer is a tether or a splice.
+type closer interface{ Close() }
+
+// guard closes conn when check fails: after a revocation, an expiry or a change of the policy. It does so until
+// release is called.
+func (v *verifier) guard(conn closer, check func() error) (release func()) {
+	v.guards.Store(conn, check)
+	return func() { v.guards.Delete(conn) }
+}
+
+// guardTether is guard for as long as the stream of a tether lasts.
+func (v *verifier) guardTether(conn *tether.Conn, stream *mlnet.Tether, check func() error) {
+	context.AfterFunc(stream.Context, v.guard(conn, check))
+}
+
+// checkGuards follows a reload of the identity.
+func (v *verifier) checkGuards() {
+	for conn, check := range v.guards.Range {
+		if check.(func() error)() != nil {
+			conn.(closer).Close()
+		}
+	}
+}
+
+// mayBeHome may verify a certificate, so Node.mu is not held.
+func (v *verifier) mayBeHome(r *roster.Record) bool {
+	p, err := v.node.identity.Sealer(r.Seal)
+	return err == nil && v.node.identity.MayBeHome(p)
+}
+
+// checkHome returns the node at the end of a tether, if its certificate is valid and may be that of a home.
+func (v *verifier) checkHome(stream *mlnet.Tether) (*identity.Peer, error) {
+	n := v.node
+	home, err := n.identity.Peer(stream.TLS)
+	if err == nil && !n.identity.MayBeHome(home) {
+		text := fmt.Sprintf("the policy of %s does not let %s be a home", n.name, home.Name)
+		err = &refusedError{wire.Refusal{Cause: wire.RefusedForGood, Text: text}}
+	}
+	return home, err
 }

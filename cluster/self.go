@@ -7,24 +7,63 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	servicesync "github.com/parley-mesh/parley/cluster/internal/sync"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// This file follows a change of this node's own record from the caller to memberlist.
+// publisher keeps this node's own record: it changes it, signs it, and hands it to memberlist and to the homes.
+// This file follows a change from the caller to memberlist. services.go, certificates.go and goodbye.go have the rest.
+type publisher struct {
+	node *Node
+
+	// Node.mu guards this block, which changes together with the record in the table.
+	metadata codec.Metadata
+	own      servicesync.Own // the services outside the metadata
+	encoded  []byte          // metadata
+	signer   []byte          // the certificate that the record is signed with
+
+	publishing        chan struct{}          // the lock of flush
+	published         atomic.Pointer[[]byte] // memberlist's copy of the record
+	flushPending      atomic.Bool
+	shortSeals        atomic.Bool // see certificates.go
+	certificatePacket atomic.Pointer[certificatePacket]
+	offeredOpenly     atomic.Bool // see warnOfKeyAlone
+}
+
+func newPublisher(n *Node) *publisher {
+	return &publisher{node: n, metadata: n.settings.metadata, publishing: make(chan struct{}, 1)}
+}
+
+// saysLeaf reports whether the record is that of a leaf. Node.mu is held; Node.isLeaf needs no lock.
+func (p *publisher) saysLeaf() bool { return p.metadata.Leaf }
+
+// saysHome reports whether the record is that of a home. Node.mu is held.
+func (p *publisher) saysHome() bool { return p.metadata.Home }
+
+// signedWith returns the certificate that the record is signed with, or nil. Node.mu is held.
+func (p *publisher) signedWith() []byte { return p.signer }
+
+// furtherServices returns the services outside the metadata. Node.mu is held.
+func (p *publisher) furtherServices() servicesync.Own { return p.own }
+
+// serviceCount returns the number of all services. Node.mu is held.
+func (p *publisher) serviceCount() int { return len(p.metadata.Services) + p.own.Len() }
 
 // publishBurst is how many changes in a row are published at once. Later ones are batched, one batch per publishGap.
 const publishBurst = 8
 
-// updateSelf runs change with n.mu held, and publishes the result. Within the rate limit it does so before it returns,
+// update runs change with Node.mu held, and publishes the result. Within the rate limit it does so before it returns,
 // so that nodes which join through this one see the change. An error names op.
-func (n *Node) updateSelf(op string, change func() error) (err error) {
+func (p *publisher) update(op string, change func() error) (err error) {
+	n := p.node
 	n.mu.Lock()
 	if n.stopping() {
 		err = n.closedError(op)
@@ -32,37 +71,38 @@ func (n *Node) updateSelf(op string, change func() error) (err error) {
 		err = fmt.Errorf("cluster: %s: %w", op, err)
 	}
 	n.mu.Unlock()
-	if n.stopping() || n.isPublished() {
+	if n.stopping() || p.isPublished() {
 		return err
 	}
-	n.spreadCertificate()
+	p.spreadCertificate()
 	if n.view.isAlone() || n.limiter.Allow("publish", pace.Rate{Every: n.timing.scaled(n.settings.profile.publishGap), Burst: publishBurst}) {
-		n.flush()
+		p.flush()
 	} else {
-		n.flushLater()
+		p.flushLater()
 	}
 	return err
 }
 
-// fitSelf is setSelf for changes that may overfill signed metadata. It then moves the services out of the metadata,
-// and after them a large certificate. n.mu is held.
-func (n *Node) fitSelf(change func(*codec.Metadata)) error {
-	err := n.setSelf(n.own, change)
+// fit is set for changes that may overfill signed metadata. It then moves the services out of the metadata,
+// and after them a large certificate. Node.mu is held.
+func (p *publisher) fit(change func(*codec.Metadata)) error {
+	n := p.node
+	err := p.set(change)
 	if n.identity == nil || !overLimit(err) {
 		return err
 	}
 	var moved []codec.Service
-	for name, endpoint := range n.self.Services {
+	for name, endpoint := range p.metadata.Services {
 		moved = append(moved, codec.Service{Name: name, Endpoint: endpoint})
 	}
-	if len(moved) > 0 && n.changeOwn(moved...) == nil {
-		return n.fitSelf(change)
+	if len(moved) > 0 && p.changeOwn(moved...) == nil {
+		return p.fit(change)
 	}
-	if n.identity.SealSize() > largeSeal && !n.shortSeals.Swap(true) {
-		if err = n.fitSelf(change); err == nil {
+	if n.identity.SealSize() > largeSeal && !p.shortSeals.Swap(true) {
+		if err = p.fit(change); err == nil {
 			n.log.Info("the certificate does not fit the gossip metadata and is sent separately")
 		}
-		n.shortSeals.Store(err == nil)
+		p.shortSeals.Store(err == nil)
 	}
 	return err
 }
@@ -72,25 +112,29 @@ func overLimit(err error) bool { return errors.As(err, new(*codec.LimitError)) }
 // anyHost lets this node see all of its own services.
 var anyHost = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
 
-// setSelf changes the metadata and the services outside it, and stores this node's new record. A new certificate
-// alone is a change too. After an error nothing has changed. n.mu is held.
-func (n *Node) setSelf(own servicesync.Own, change func(*codec.Metadata)) error {
-	md, signer := n.self, n.certificate()
+// set changes the metadata, and stores this node's new record. Node.mu is held.
+func (p *publisher) set(change func(*codec.Metadata)) error { return p.setWith(p.own, change) }
+
+// setWith changes the metadata and the services outside it, and stores this node's new record. A new certificate
+// alone is a change too. After an error nothing has changed. Node.mu is held.
+func (p *publisher) setWith(own servicesync.Own, change func(*codec.Metadata)) error {
+	n := p.node
+	md, signer := p.metadata, n.certificate()
 	md.Services = maps.Clone(md.Services)
 	change(&md)
 	if n.settings.FetchOnDemand {
-		md.SetFilter(own.All, own.Len(), codec.MaxMetadata-n.signingOverhead())
+		md.SetFilter(own.All, own.Len(), codec.MaxMetadata-p.signingOverhead())
 	}
 	encoded, err := md.Append(nil)
-	if err != nil || bytes.Equal(encoded, n.encoded) && bytes.Equal(signer, n.signer) {
+	if err != nil || bytes.Equal(encoded, p.encoded) && bytes.Equal(signer, p.signer) {
 		return err
 	}
 	previous := cmp.Or(n.table.Get(n.key), new(roster.Record))
-	raw, err := n.sign(encoded, md.Revision != 0, previous.Stamp)
+	raw, err := p.sign(encoded, md.Revision != 0, previous.Stamp)
 	if err != nil {
 		return err
 	}
-	n.self, n.own, n.encoded, n.signer = md, own, encoded, signer
+	p.metadata, p.own, p.encoded, p.signer = md, own, encoded, signer
 	r := roster.New(n.transport.Advertise, raw, md, anyHost).Inherit(previous)
 	r.Fetched = own.Services
 	n.store(r)
@@ -101,11 +145,12 @@ func (n *Node) setSelf(own servicesync.Own, change func(*codec.Metadata)) error 
 const revisionSize = 36
 
 // signingOverhead returns the bytes that sign adds at most.
-func (n *Node) signingOverhead() int {
+func (p *publisher) signingOverhead() int {
+	n := p.node
 	switch addr := n.transport.Advertise.Addr(); {
 	case n.identity == nil:
 		return 0
-	case n.shortSeals.Load():
+	case p.shortSeals.Load():
 		return codec.RecordSize(addr, 0, identity.MaxShortSeal)
 	default:
 		return codec.RecordSize(addr, 0, n.identity.SealSize())
@@ -113,12 +158,12 @@ func (n *Node) signingOverhead() int {
 }
 
 // sign wraps encoded metadata in a signed record, if the node has a certificate.
-func (n *Node) sign(encoded []byte, hasRevision bool, lastStamp uint64) ([]byte, error) {
-	if n.identity == nil {
+func (p *publisher) sign(encoded []byte, hasRevision bool, lastStamp uint64) ([]byte, error) {
+	if p.node.identity == nil {
 		return encoded, nil
 	}
-	r := codec.Record{Addr: n.transport.Advertise, Stamp: max(lastStamp+1, uint64(time.Now().UnixMilli())), Metadata: encoded}
-	size := len(encoded) + n.signingOverhead()
+	r := codec.Record{Addr: p.node.transport.Advertise, Stamp: max(lastStamp+1, uint64(time.Now().UnixMilli())), Metadata: encoded}
+	size := len(encoded) + p.signingOverhead()
 	if !hasRevision {
 		size += revisionSize
 	}
@@ -126,7 +171,7 @@ func (n *Node) sign(encoded []byte, hasRevision bool, lastStamp uint64) ([]byte,
 		return nil, &codec.LimitError{What: "signed metadata", Size: size, Limit: codec.MaxMetadata}
 	}
 	var err error
-	if r.Seal, err = n.newSeal(purposeRecord, r.Signed(nil)); err != nil {
+	if r.Seal, err = p.newSeal(purposeRecord, r.Signed(nil)); err != nil {
 		return nil, fmt.Errorf("sign: %w", err)
 	}
 	return r.Append(nil)
@@ -137,41 +182,62 @@ func (n *Node) sign(encoded []byte, hasRevision bool, lastStamp uint64) ([]byte,
 //
 // The lock is a channel because flush waits for a timer, and simulated time stands still while a goroutine waits
 // for a mutex.
-func (n *Node) flush() {
-	n.publishing <- struct{}{}
-	defer func() { <-n.publishing }()
-	if n.isPublished() {
+func (p *publisher) flush() {
+	p.publishing <- struct{}{}
+	defer func() { <-p.publishing }()
+	if p.isPublished() {
 		return
 	}
-	n.tellHomes()
+	p.node.tellHomes()
 	// UpdateNode queues the news and then waits for their last transmission,
 	// which is of no interest; only a timeout above 0 ends that.
-	_ = n.ml.UpdateNode(time.Nanosecond)
+	_ = p.node.ml.UpdateNode(time.Nanosecond)
 
 	// UpdateNode drops the update without an error if a refutation takes the next incarnation meanwhile.
-	if !n.isPublished() {
-		n.flushLater()
+	if !p.isPublished() {
+		p.flushLater()
 	}
 }
 
 // gossipAgain has memberlist spread this node's record anew. It transmits news only a few times, also into a dead link.
-func (n *Node) gossipAgain() {
-	n.publishing <- struct{}{}
-	defer func() { <-n.publishing }()
-	_ = n.ml.UpdateNode(time.Nanosecond) // as in flush
+func (p *publisher) gossipAgain() {
+	p.publishing <- struct{}{}
+	defer func() { <-p.publishing }()
+	_ = p.node.ml.UpdateNode(time.Nanosecond) // as in flush
 }
 
+// notePublished records memberlist's copy of this node's record.
+func (p *publisher) notePublished(raw []byte) { p.published.Store(&raw) }
+
 // isPublished reports whether memberlist has this node's latest record.
-func (n *Node) isPublished() bool { return bytes.Equal(*n.published.Load(), n.record(n.key).Raw) }
+func (p *publisher) isPublished() bool {
+	return bytes.Equal(*p.published.Load(), p.node.record(p.node.key).Raw)
+}
 
 // flushLater calls flush after publishGap, unless such a call is pending.
-func (n *Node) flushLater() {
-	if !n.flushPending.Swap(true) {
+func (p *publisher) flushLater() {
+	n := p.node
+	if !p.flushPending.Swap(true) {
 		n.spawn(func() {
 			if await.Sleep(n.ctx, n.timing.scaled(n.settings.profile.publishGap)) {
-				n.flushPending.Store(false)
-				n.flush()
+				p.flushPending.Store(false)
+				p.flush()
 			}
 		})
+	}
+}
+
+// announceRecord sends this node's record to all members, for news that should not wait for gossip.
+func (p *publisher) announceRecord() {
+	n := p.node
+	p.flush()
+	if n.identity == nil { // only memberlist orders unsigned records
+		return
+	}
+	frame := wire.Frame(wire.FrameRecord, n.record(n.key).Raw)
+	for _, r := range n.livePeers() {
+		if !r.Leaf {
+			_ = n.sendPacket(r, frame)
+		}
 	}
 }

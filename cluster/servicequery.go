@@ -23,7 +23,7 @@ func (n *Node) sendQuery(ctx context.Context, owner *roster.Record, q codec.Serv
 	q.From, q.FromInstance = n.name, n.instance
 	payload, err := q.Append(nil)
 	if err == nil && n.identity != nil {
-		payload, err = n.signRequest(wire.FrameQuery, payload)
+		payload, err = n.verifier.signRequest(wire.FrameQuery, payload)
 	}
 	switch {
 	case err != nil:
@@ -44,7 +44,7 @@ func (n *Node) sendQuery(ctx context.Context, owner *roster.Record, q codec.Serv
 // handleQuery answers a service query without blocking. The answer goes to the address in the sender's record, so a
 // query in another node's name gains nothing. guest is the record that came with the query, if any.
 func (n *Node) handleQuery(guest, payload []byte) {
-	request := n.parseRequest(wire.FrameQuery, payload)
+	request := n.verifier.parseRequest(wire.FrameQuery, payload)
 	q, err := codec.ParseServiceQuery(request.Body)
 	if err != nil || guest != nil && !q.Stream && !n.isLeaf() { // a packet would go wherever the record says; a home knows better
 		n.count(&n.stats.Malformed)
@@ -58,7 +58,7 @@ func (n *Node) handleQuery(guest, payload []byte) {
 	switch {
 	case !from.Alive() || from.Key != key || key == n.key || q.Owner != n.instance:
 		n.count(&n.stats.Services.FromStrangers)
-	case !n.acceptRequest(request, from):
+	case !n.verifier.acceptRequest(request, from):
 		n.count(&n.stats.Services.Busy)
 	case !q.Stream && n.sendAnswer(from, q, false):
 	case !n.limiter.Allow("stream "+key, streamAnswerRate) || !n.limiter.Allow("streams "+from.Name, nameAnswerRate) || !n.startStreamAnswer(from, q):
@@ -84,12 +84,12 @@ func (n *Node) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) bool {
 // sendAnswer answers q. It reports false, and sends nothing, if the answer needs a stream and may not use one.
 func (n *Node) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream bool) bool {
 	n.mu.RLock()
-	own := n.own
+	own := n.publisher.furtherServices()
 	n.mu.RUnlock()
 	answer, err := own.Answer(q)
 	var seal []byte
 	if err == nil && n.identity != nil {
-		seal, err = n.newSeal(purposeServices, answer) // it covers the token, so it cannot be replayed
+		seal, err = n.publisher.newSeal(purposeServices, answer) // it covers the token, so it cannot be replayed
 		seal = wire.Sized(seal)
 	}
 	frame := wire.Frame(wire.FrameAnswer, seal, answer)
@@ -133,7 +133,7 @@ func (n *Node) storeAnswer(owner *roster.Record, a *servicesync.Answer) error {
 	if a == nil {
 		return n.counted(&n.stats.Services.Lost, context.DeadlineExceeded)
 	}
-	err := n.verifySeal(owner.Name, a.Seal, purposeServices, a.Body)
+	err := n.verifier.verifySeal(owner.Name, a.Seal, purposeServices, a.Body)
 	if err == nil {
 		err = n.storeServices(owner, a)
 	}

@@ -76,8 +76,8 @@ func TestManyServices(t *testing.T) {
 				advertise(t, a, "unicast-rep", ":4000")
 				advertiseMany(t, a, 1000)
 				advertise(t, a, "unicast-pull", ":4001") // late, and still in the metadata
-				if _, ok := a.self.Services["unicast-pull"]; !ok || len(a.self.Services) > 12 || a.Stats().MetadataBytes > 200 {
-					t.Errorf("the metadata of %d bytes has %v", a.Stats().MetadataBytes, a.self.Services)
+				if _, ok := a.publisher.metadata.Services["unicast-pull"]; !ok || len(a.publisher.metadata.Services) > 12 || a.Stats().MetadataBytes > 200 {
+					t.Errorf("the metadata of %d bytes has %v", a.Stats().MetadataBytes, a.publisher.metadata.Services)
 				}
 				events := watch(t, b)
 				join(t, b, a)
@@ -116,8 +116,8 @@ func TestManyServices(t *testing.T) {
 					}
 				}
 				agree(t, a, b)
-				if got := offers(b, "node1"); len(got) != 2 || a.self.Revision != 0 {
-					t.Errorf("left are %v, the revision is %d", got, a.self.Revision)
+				if got := offers(b, "node1"); len(got) != 2 || a.publisher.metadata.Revision != 0 {
+					t.Errorf("left are %v, the revision is %d", got, a.publisher.metadata.Revision)
 				}
 				// And again: revisions go on.
 				advertiseMany(t, a, 40)
@@ -384,7 +384,7 @@ func TestQueriesGetLost(t *testing.T) {
 		w.set(true)
 		advertise(t, owner, "name-0040/pub", ":1")
 		owner.mu.RLock()
-		md := owner.self
+		md := owner.publisher.metadata
 		owner.mu.RUnlock()
 		peer := aliveOf(t, &md) // gossip comes by another way
 		peer.Port = owner.transport.Advertise.Port()
@@ -550,7 +550,7 @@ func TestServicesLimit(t *testing.T) {
 		if s := n.Stats().Services; s.Own != count || count < codec.MaxServices {
 			t.Errorf("%d of %d services are there", s.Own, count)
 		}
-		revision := n.own.Revision
+		revision := n.publisher.own.Revision
 		advertise(t, n, "name-4000/pub", ":2") // no new one
 		for i := 0; ; i++ {
 			err := n.Advertise(fmt.Sprintf("name-%04d/pub", 3999-i), "tls+tcp://[2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff]:12345")
@@ -560,8 +560,8 @@ func TestServicesLimit(t *testing.T) {
 			if !errors.As(err, &limit) || limit.Limit != codec.MaxServiceSet || limit.Size <= limit.Limit {
 				t.Fatalf("error is %v", err)
 			}
-			if e, _ := n.Lookup("node1", fmt.Sprintf("name-%04d/pub", 3999-i)); e.URL != "tcp://127.0.0.1:1" || i < 1000 || n.own.Revision != revision+uint64(i)+1 {
-				t.Errorf("what was there is %v, the revision went from %d to %d", e, revision, n.own.Revision)
+			if e, _ := n.Lookup("node1", fmt.Sprintf("name-%04d/pub", 3999-i)); e.URL != "tcp://127.0.0.1:1" || i < 1000 || n.publisher.own.Revision != revision+uint64(i)+1 {
+				t.Errorf("what was there is %v, the revision went from %d to %d", e, revision, n.publisher.own.Revision)
 			}
 			break
 		}
@@ -590,7 +590,7 @@ func TestInstancesShareLimits(t *testing.T) {
 		began, answers := time.Now(), 0
 		for range 20 {
 			for _, peer := range peers {
-				if n.acceptRequest(wire.Request{}, n.record(peer.Name)) {
+				if n.verifier.acceptRequest(wire.Request{}, n.record(peer.Name)) {
 					answers++
 				}
 			}
@@ -646,7 +646,7 @@ func TestServing(t *testing.T) {
 			}
 			n.handleFrame(frame)
 		}
-		good := codec.ServiceQuery{Token: 1, Owner: n.Instance(), From: "node2", FromInstance: 7, Since: n.own.Revision}
+		good := codec.ServiceQuery{Token: 1, Owner: n.Instance(), From: "node2", FromInstance: 7, Since: n.publisher.own.Revision}
 		for _, change := range []func(*codec.ServiceQuery){
 			func(q *codec.ServiceQuery) { q.Owner++ },
 			func(q *codec.ServiceQuery) { q.From = "node3" },
@@ -765,15 +765,15 @@ func TestChangesAreShort(t *testing.T) {
 		advertiseMany(t, n, 1000)
 		parse := func(since uint64) codec.ServiceAnswer {
 			t.Helper()
-			b, _ := n.own.Answer(codec.ServiceQuery{Token: 1, Owner: 1, Since: since})
+			b, _ := n.publisher.own.Answer(codec.ServiceQuery{Token: 1, Owner: 1, Since: since})
 			a, err := codec.ParseServiceAnswer(b)
 			if err != nil {
 				t.Fatal(err)
 			}
 			return a
 		}
-		revision := n.own.Revision
-		if a := parse(0); a.Base != 0 || len(a.Services) != n.own.Len() || a.Revision != revision {
+		revision := n.publisher.own.Revision
+		if a := parse(0); a.Base != 0 || len(a.Services) != n.publisher.own.Len() || a.Revision != revision {
 			t.Errorf("all is %d services upon %d", len(a.Services), a.Base)
 		}
 		for i := range 10 {
@@ -783,7 +783,7 @@ func TestChangesAreShort(t *testing.T) {
 			t.Fatal(err)
 		}
 		want := []codec.Service{{Name: "name-0500/pub", Endpoint: ":10"}, {Name: "name-0501/pub"}}
-		if a := parse(revision); a.Base != revision || !slices.Equal(a.Services, want) || a.Total != n.own.Len() || a.Revision != revision+11 {
+		if a := parse(revision); a.Base != revision || !slices.Equal(a.Services, want) || a.Total != n.publisher.own.Len() || a.Revision != revision+11 {
 			t.Errorf("the changes are %+v", a)
 		}
 		if a := parse(revision + 11); a.Base != revision+11 || len(a.Services) != 0 {

@@ -27,13 +27,14 @@ import (
 //   - [*codec.LimitError] for too many services, or if tags fill the 512 bytes of metadata.
 //   - [ErrClosed].
 func (n *Node) Advertise(service, endpoint string) error {
-	n.warnOfKeyAlone()
-	endpoint = n.atOwnAddress(endpoint)
-	return n.updateSelf("advertise "+service, func() error { return n.offer(service, endpoint) })
+	n.publisher.warnOfKeyAlone()
+	endpoint = n.publisher.atOwnAddress(endpoint)
+	return n.publisher.update("advertise "+service, func() error { return n.publisher.offer(service, endpoint) })
 }
 
 // atOwnAddress replaces the host 0.0.0.0 or [::] with this node's address.
-func (n *Node) atOwnAddress(endpoint string) string {
+func (p *publisher) atOwnAddress(endpoint string) string {
+	n := p.node
 	scheme, hostport, _ := strings.Cut(endpoint, "://")
 	at, err := netip.ParseAddrPort(hostport)
 	if err != nil || !at.Addr().IsUnspecified() { // the first address stands for the present one
@@ -47,7 +48,7 @@ func (n *Node) atOwnAddress(endpoint string) string {
 
 // Withdraw ends the offer of service, if there is one. The only error is [ErrClosed].
 func (n *Node) Withdraw(service string) error {
-	return n.updateSelf("withdraw "+service, func() error { return n.retract(service) })
+	return n.publisher.update("withdraw "+service, func() error { return n.publisher.retract(service) })
 }
 
 // SetTags replaces this node's tags. A key has 1 to 63 bytes of a-z A-Z 0-9 . _ - /, and "parley/services" is
@@ -58,39 +59,39 @@ func (n *Node) Withdraw(service string) error {
 //
 // Errors, after which the old tags stay: [*codec.NameError], [*codec.LimitError], [ErrClosed].
 func (n *Node) SetTags(tags map[string]string) error {
-	return n.updateSelf("set tags", func() error {
-		return n.fitSelf(func(md *codec.Metadata) { md.Tags = maps.Clone(tags) })
+	return n.publisher.update("set tags", func() error {
+		return n.publisher.fit(func(md *codec.Metadata) { md.Tags = maps.Clone(tags) })
 	})
 }
 
-// offer puts a service into the metadata if it fits there, else into n.own. n.mu is held.
-func (n *Node) offer(service, endpoint string) error {
-	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || n.own.Get(service) == endpoint {
+// offer puts a service into the metadata if it fits there, else into n.own. Node.mu is held.
+func (p *publisher) offer(service, endpoint string) error {
+	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
 		return err
 	}
-	if n.self.Services[service] != "" || n.own.Get(service) == "" && n.fitsMetadata(service, endpoint) {
-		if err := n.setSelf(n.own, func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
+	if p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadata(service, endpoint) {
+		if err := p.set(func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
 			return err
 		}
 	}
-	return n.changeOwn(codec.Service{Name: service, Endpoint: endpoint})
+	return p.changeOwn(codec.Service{Name: service, Endpoint: endpoint})
 }
 
-// retract is the opposite of offer. n.mu is held.
-func (n *Node) retract(service string) error {
-	if n.own.Get(service) != "" {
-		return n.changeOwn(codec.Service{Name: service})
+// retract is the opposite of offer. Node.mu is held.
+func (p *publisher) retract(service string) error {
+	if p.own.Get(service) != "" {
+		return p.changeOwn(codec.Service{Name: service})
 	}
-	return n.setSelf(n.own, func(md *codec.Metadata) { delete(md.Services, service) })
+	return p.set(func(md *codec.Metadata) { delete(md.Services, service) })
 }
 
-// changeOwn changes services outside the metadata. After an error nothing has changed. n.mu is held.
-func (n *Node) changeOwn(changes ...codec.Service) error {
-	own, err := n.own.Change(changes...)
+// changeOwn changes services outside the metadata. After an error nothing has changed. Node.mu is held.
+func (p *publisher) changeOwn(changes ...codec.Service) error {
+	own, err := p.own.Change(changes...)
 	if err != nil {
 		return err
 	}
-	return n.setSelf(own, func(md *codec.Metadata) {
+	return p.setWith(own, func(md *codec.Metadata) {
 		for _, c := range changes {
 			delete(md.Services, c.Name)
 		}
@@ -102,10 +103,10 @@ func (n *Node) changeOwn(changes ...codec.Service) error {
 
 // fitsMetadata reports whether a new service is within the metadata's budget, which is small because every alive
 // message carries it. Names with a slash, as package sp gives to users' services, get only a part: the remainder is
-// for the node's mailbox. n.mu is held.
-func (n *Node) fitsMetadata(service, endpoint string) bool {
+// for the node's mailbox. Node.mu is held.
+func (p *publisher) fitsMetadata(service, endpoint string) bool {
 	all, withSlash := 192, 96 // bytes
-	if n.identity != nil {
+	if p.node.identity != nil {
 		all, withSlash = 96, 32 // the seal takes more than half of the metadata
 	}
 	spend := func(service, endpoint string) {
@@ -118,7 +119,7 @@ func (n *Node) fitsMetadata(service, endpoint string) bool {
 		}
 	}
 	spend(service, endpoint)
-	for service, endpoint := range n.self.Services {
+	for service, endpoint := range p.metadata.Services {
 		spend(service, endpoint)
 	}
 	return all >= 0 && withSlash >= 0

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -19,6 +21,24 @@ import (
 
 // With certificates, a node accepts only what a peer has signed about itself. A holder of the gossip key can replay
 // signed messages, so each has a growing number or a token that the receiver chose.
+
+// verifier decides what this node believes: it checks the records, seals and requests of peers, and checks again
+// when the identity's files change (security.go). It also remembers who failed authentication (rejections.go).
+type verifier struct {
+	node         *Node
+	requestsSent atomic.Uint64
+	requestsSeen map[string]uint64 // the latest number, by kind and instance; guarded by Node.mu
+	guards       sync.Map          // func() error by closer; see guard
+	lastRefusal  atomic.Pointer[certificateRefusal]
+
+	mu         sync.Mutex                         // guards this block
+	missing    map[identity.Fingerprint]time.Time // see noteMissing
+	rejections []Rejection                        // the latest last
+}
+
+func newVerifier(n *Node) *verifier {
+	return &verifier{node: n, requestsSeen: make(map[string]uint64)}
+}
 
 // The purposes of seals. Their values are part of the wire format.
 const (
@@ -45,7 +65,8 @@ var (
 
 // parseRecord decodes and verifies what an instance says about itself, and counts a rejection. A signed record
 // includes its address; an unsigned one gets addr.
-func (n *Node) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, err error) {
+func (v *verifier) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, err error) {
+	n := v.node
 	rejected, signed := &n.stats.Rejected, codec.IsRecord(raw)
 	envelope := codec.Record{Addr: addr, Metadata: raw}
 	if signed {
@@ -69,7 +90,7 @@ func (n *Node) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, e
 		if known := n.record(roster.Key(md.Name, md.Instance)); known != nil && known.Status != roster.Failed && bytes.Equal(known.Raw, raw) {
 			break // verified before
 		}
-		if err := n.verifySeal(md.Name, envelope.Seal, purposeRecord, envelope.Signed(nil)); err != nil {
+		if err := v.verifySeal(md.Name, envelope.Seal, purposeRecord, envelope.Signed(nil)); err != nil {
 			return nil, err
 		}
 	}
@@ -77,14 +98,15 @@ func (n *Node) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, e
 }
 
 // verifySeal returns nil if the named node has sealed the message, or if the cluster has no certificates.
-func (n *Node) verifySeal(name string, seal []byte, purpose string, message ...[]byte) error {
+func (v *verifier) verifySeal(name string, seal []byte, purpose string, message ...[]byte) error {
+	n := v.node
 	if n.identity == nil {
 		return nil
 	}
 	signer, err := n.identity.Open(seal, purpose, message...)
 	switch unknown, ok := errors.AsType[*identity.UnknownCertificateError](err); {
 	case ok:
-		n.noteMissing(unknown.Fingerprint)
+		v.noteMissing(unknown.Fingerprint)
 		return n.counted(&n.stats.Rejected.Certificate, err)
 	case err != nil:
 		return n.counted(&n.stats.Rejected.Proof, err)
@@ -99,36 +121,37 @@ var replyRate = pace.Rate{Every: 40 * time.Millisecond, Burst: 1}
 
 // signRequest returns the payload of a signed request. A holder of the gossip key could otherwise use up this node's
 // replyRate.
-func (n *Node) signRequest(kind byte, body []byte) (_ []byte, err error) {
-	q := wire.Request{Kind: kind, Number: n.requestsSent.Add(1), Body: body}
-	q.Seal, err = n.newSeal(purposeRequest, q.Signed()...)
+func (v *verifier) signRequest(kind byte, body []byte) (_ []byte, err error) {
+	q := wire.Request{Kind: kind, Number: v.requestsSent.Add(1), Body: body}
+	q.Seal, err = v.node.publisher.newSeal(purposeRequest, q.Signed()...)
 	return q.Payload(), err
 }
 
 // parseRequest returns a request without verifying it. Without certificates, the payload is the body.
-func (n *Node) parseRequest(kind byte, payload []byte) wire.Request {
-	if n.identity == nil {
+func (v *verifier) parseRequest(kind byte, payload []byte) wire.Request {
+	if v.node.identity == nil {
 		return wire.Request{Kind: kind, Body: payload}
 	}
 	return wire.ParseRequest(kind, payload)
 }
 
 // acceptRequest reports whether q is authentic, is no replay, and is within replyRate.
-func (n *Node) acceptRequest(q wire.Request, from *roster.Record) bool {
-	if n.verifySeal(from.Name, q.Seal, purposeRequest, q.Signed()...) != nil {
+func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
+	n := v.node
+	if v.verifySeal(from.Name, q.Seal, purposeRequest, q.Signed()...) != nil {
 		return false
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	key := fmt.Sprintf("%02x%s", q.Kind, from.Key)
 	if n.identity != nil {
-		if q.Number <= n.requestsSeen[key] {
+		if q.Number <= v.requestsSeen[key] {
 			return false
 		}
-		if len(n.requestsSeen) > 4*n.table.Live+1024 {
-			maps.DeleteFunc(n.requestsSeen, func(key string, _ uint64) bool { return !n.table.Get(key[2:]).Alive() })
+		if len(v.requestsSeen) > 4*n.table.Live+1024 {
+			maps.DeleteFunc(v.requestsSeen, func(key string, _ uint64) bool { return !n.table.Get(key[2:]).Alive() })
 		}
-		n.requestsSeen[key] = q.Number
+		v.requestsSeen[key] = q.Number
 	}
 	if current := n.table.Current(from.Name); current != nil && current.Key == from.Key {
 		return n.limiter.Allow(key, replyRate)
@@ -136,4 +159,16 @@ func (n *Node) acceptRequest(q wire.Request, from *roster.Record) bool {
 	// The other instances of a name share one limit, or many of them could aim the replies at a third party.
 	// The burst is for observers that share a certificate.
 	return n.limiter.Allow(key[:2]+from.Name, pace.Rate{Every: replyRate.Every, Burst: 8})
+}
+
+// parseStay decodes and verifies the Stay of a leaf.
+func (v *verifier) parseStay(leaf *roster.Record, b []byte) (wire.Stay, error) {
+	stay, err := wire.ParseStay(b)
+	if err != nil {
+		return stay, err
+	}
+	if known := v.node.record(leaf.Key); known != nil && bytes.Equal(known.Stay.Append(nil), b) && known.Stay.Seal != nil {
+		return known.Stay, nil // verified before
+	}
+	return stay, v.verifySeal(leaf.Name, stay.Seal, purposeStay, []byte(leaf.Key), stay.Signed())
 }

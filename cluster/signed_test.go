@@ -155,7 +155,7 @@ func TestForgedRequests(t *testing.T) {
 		var frames [][]byte
 		for kind, request := range map[byte][]byte{wire.FrameCheck: alive, wire.FrameQuery: services} {
 			for _, from := range []*Node{a, evil} {
-				frame, err := from.signRequest(kind, request)
+				frame, err := from.verifier.signRequest(kind, request)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -283,7 +283,7 @@ func TestSignedRoom(t *testing.T) {
 			}
 		}
 		advertise(0)
-		if len(b.self.Services) == 0 {
+		if len(b.publisher.metadata.Services) == 0 {
 			t.Error("nothing is in the metadata")
 		}
 		tags, length := map[string]string{}, 0
@@ -740,7 +740,7 @@ func TestInstanceCannotMove(t *testing.T) {
 		r.Addr, r.Stamp = netip.MustParseAddrPort("127.0.0.9:9"), r.Stamp+1
 		seal, err := b.identity.Seal(purposeRecord, r.Signed(nil))
 		must(t, err)
-		peer := aliveOf(t, &b.self)
+		peer := aliveOf(t, &b.publisher.metadata)
 		peer.Addr, peer.Port, peer.Meta = r.Addr.Addr().AsSlice(), r.Addr.Port(), append(r.Signed(nil), seal...)
 		a.mergeRecord(peer.Meta)
 		if m, _ := a.Member("b"); m.Addr != b.Addr() || hear(a, peer) == nil {

@@ -58,9 +58,8 @@ func (n *Node) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
 		_, _ = conn.Write([]byte{wire.NoWay})
 		return
 	}
-	s := &splice{cancel}
-	n.guards.Store(s, func() error { return n.checkSplice(call, leaf.Key) })
-	defer n.guards.Delete(s)
+	unguard := n.verifier.guard(&splice{cancel}, func() error { return n.checkSplice(call, leaf.Key) })
+	defer unguard()
 	n.conns.Add(conn, conns.Way{Peer: call.From})
 	waiting, stop := context.WithTimeout(ctx, callTime)
 	defer stop()
@@ -78,7 +77,7 @@ func (n *Node) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
 	})
 }
 
-// splice is a copied connection among Node.guards.
+// splice is a copied connection, as verifier.guard closes it.
 type splice struct{ cancel context.CancelFunc }
 
 func (s *splice) Close() { s.cancel() }
@@ -89,7 +88,7 @@ func (n *Node) checkSplice(call wire.Call, key string) error {
 		return err
 	}
 	if leaf := n.record(key); leaf != nil {
-		if err := n.certificateError(leaf); err != nil && !isUnknownCertificate(err) {
+		if err := n.verifier.certificateError(leaf); err != nil && !isUnknownCertificate(err) {
 			return err
 		}
 	}

@@ -158,14 +158,14 @@ func (n *Node) Stats() Stats {
 	s.GossipQueued = n.gossip.queue.NumQueued()
 	s.InboundQueued = n.inboundQueued()
 	s.Strangers.Pending = n.transport.Handshakes.Used()
-	s.Refusal = n.refusal()
+	s.Refusal = n.verifier.refusal()
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	s.MetadataBytes = len(n.table.Get(n.key).Raw)
 	s.Observers = n.table.Observers
 	s.Leaves.Alive, s.Leaves.Homes, s.Leaves.Guests = n.table.Leaves, len(n.homes.lodgings), len(n.guests.byKey)
 	s.Leaves.Spliced, s.Leaves.Moves = n.splices.all, uint64(n.reach.moves)
-	s.Services.Own = len(n.self.Services) + n.own.Len()
+	s.Services.Own = n.publisher.serviceCount()
 	s.Services.Known, s.Services.Bytes = n.table.Fetched, n.table.Weight
 	for r := range n.table.Listed() {
 		switch r.Status {
@@ -187,7 +187,7 @@ func (n *Node) GossipAges() meter.Reading { return n.gossipAges.Read() }
 // Usage returns the limits at which the node rejects or drops something. It is for Parley's own packages.
 func (n *Node) Usage() []meter.Limit {
 	n.mu.RLock()
-	members, services, fetched := n.table.Used(), n.own.Len(), n.table.Weight
+	members, services, fetched := n.table.Used(), n.publisher.furtherServices().Len(), n.table.Weight
 	guests, spliced := len(n.guests.byKey), n.splices.all
 	n.mu.RUnlock()
 	return []meter.Limit{

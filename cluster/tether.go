@@ -24,7 +24,7 @@ func (n *Node) openTether(ctx context.Context, addr netip.AddrPort, connected fu
 		if cause := ended(ctx); cause != nil {
 			return nil, nil, cause
 		}
-		return nil, nil, mlnet.Cause(n.explainHandshake(err))
+		return nil, nil, mlnet.Cause(n.verifier.explainHandshake(err))
 	}
 	return tether.New(stream, stream.End, n.timing.beat(), stream.RoundTrip), stream, nil
 }
@@ -41,14 +41,14 @@ func (n *Node) greet(ctx context.Context, conn *tether.Conn, addr netip.AddrPort
 	rejected, isRejected := errors.AsType[*tether.RejectedError](err)
 	switch {
 	case err == nil && kind == expected:
-		n.lastRefusal.Store(nil)
+		n.verifier.noteAccepted()
 		return body, nil
 	case ended(ctx) != nil:
 		return nil, ended(ctx)
 	case isRejected:
 		err = explainRejection(wire.ErrorText([]byte(rejected.Text)))
 		if why, ok := errors.AsType[*CertificateError](err); ok && certificate != nil {
-			n.noteRefusal(addr, certificate, why)
+			n.verifier.noteRefusal(addr, certificate, why)
 		}
 		return nil, err
 	case mlnet.HungUp(err):
@@ -122,7 +122,7 @@ func (n *Node) sayHello(ctx context.Context, addr netip.AddrPort, connected func
 		welcome, err = wire.ParseWelcome(body)
 	}
 	if err == nil {
-		home, err = n.checkHome(stream)
+		home, err = n.verifier.checkHome(stream)
 	}
 	if !stop() && err == nil {
 		err = context.Cause(ctx)
@@ -131,38 +131,13 @@ func (n *Node) sayHello(ctx context.Context, addr netip.AddrPort, connected func
 		conn.Close()
 		return nil, welcome, err
 	}
-	n.guard(conn, stream, func() error {
-		_, err := n.checkHome(stream)
+	n.verifier.guardTether(conn, stream, func() error {
+		_, err := n.verifier.checkHome(stream)
 		return err
 	})
 	welcomed := time.Now()
 	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // setting this host's clock changes nothing
 	return &source{name: home.Name, addr: addr, conn: conn, now: now, vouches: make(map[string]bool)}, welcome, nil
-}
-
-// checkHome returns the node at the end of a tether, if its certificate is valid and may be that of a home.
-func (n *Node) checkHome(stream *mlnet.Tether) (*identity.Peer, error) {
-	home, err := n.identity.Peer(stream.TLS)
-	if err == nil && !n.identity.MayBeHome(home) {
-		text := fmt.Sprintf("the policy of %s does not let %s be a home", n.name, home.Name)
-		err = &refusedError{wire.Refusal{Cause: wire.RefusedForGood, Text: text}}
-	}
-	return home, err
-}
-
-// guard closes a tether when check fails: after a revocation, an expiry or a change of the policy.
-func (n *Node) guard(conn *tether.Conn, stream *mlnet.Tether, check func() error) {
-	n.guards.Store(conn, check)
-	context.AfterFunc(stream.Context, func() { n.guards.Delete(conn) })
-}
-
-// checkGuards follows a reload of the identity.
-func (n *Node) checkGuards() {
-	for conn, check := range n.guards.Range {
-		if check.(func() error)() != nil {
-			conn.(interface{ Close() }).Close()
-		}
-	}
 }
 
 var errNoHome = errors.New("this node is a leaf, and has no home now")
@@ -172,7 +147,7 @@ func (n *Node) sendByHome(to *roster.Record, frame []byte) error {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	ways := n.waysTo(to)
-	if len(ways) == 0 && n.self.Leaf {
+	if len(ways) == 0 && n.publisher.saysLeaf() {
 		return errNoHome
 	}
 	if len(ways) == 0 {
@@ -190,7 +165,7 @@ func (n *Node) waysTo(to *roster.Record) []*tether.Conn {
 	}
 	for _, s := range n.sources {
 		switch {
-		case !n.self.Leaf && !s.vouches[to.Key]:
+		case !n.publisher.saysLeaf() && !s.vouches[to.Key]:
 		case s.conn.IsLate():
 			late = append(late, s.conn)
 		default:

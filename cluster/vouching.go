@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"net/netip"
@@ -97,7 +96,7 @@ func (n *Node) takeEntry(s *source, entry wire.Entry) {
 		return
 	}
 	n.noteOwnName(r)
-	if n.self.Leaf {
+	if n.publisher.saysLeaf() {
 		n.takeEntryAsLeaf(s, r, entry)
 	} else {
 		n.takeEntryAsMember(s, r, entry.Alive, stay)
@@ -115,29 +114,17 @@ func (n *Node) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.Stay, 
 	if len(entry.Certificate) > 0 {
 		_ = n.identity.Remember(entry.Certificate) // the record's seal then fails, with the same reason
 	}
-	r, err = n.parseRecord(entry.Record, netip.AddrPort{})
+	r, err = n.verifier.parseRecord(entry.Record, netip.AddrPort{})
 	if err == nil && r.Key != entry.Key {
 		err = errors.New("the record is that of another instance")
 	}
 	if err == nil && len(entry.Stay) > 0 {
-		stay, err = n.parseStay(r, entry.Stay)
+		stay, err = n.verifier.parseStay(r, entry.Stay)
 	}
 	if err != nil {
 		return nil, wire.Stay{}, err
 	}
 	return r, stay, nil
-}
-
-// parseStay decodes and verifies the Stay of a leaf.
-func (n *Node) parseStay(leaf *roster.Record, b []byte) (wire.Stay, error) {
-	stay, err := wire.ParseStay(b)
-	if err != nil {
-		return stay, err
-	}
-	if known := n.record(leaf.Key); known != nil && bytes.Equal(known.Stay.Append(nil), b) && known.Stay.Seal != nil {
-		return known.Stay, nil // verified before
-	}
-	return stay, n.verifySeal(leaf.Name, stay.Seal, purposeStay, []byte(leaf.Key), stay.Signed())
 }
 
 // takeEntryAsMember applies a home's word about its guest r. n.mu is held.
@@ -192,7 +179,7 @@ func (n *Node) takeListed(s *source, equal uint64) {
 		}
 	}
 	s.claimed, s.listed, n.homes.lastWord = nil, true, nil
-	if n.self.Leaf && !n.homes.lodged {
+	if n.publisher.saysLeaf() && !n.homes.lodged {
 		n.noteLodged()
 	}
 	n.homes.changed.Ring()

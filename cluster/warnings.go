@@ -17,7 +17,7 @@ func (n *Node) Warnings() []identity.Warning {
 	switch {
 	case n.identity != nil:
 		return n.identity.Warnings()
-	case n.offeredOpenly.Load():
+	case n.publisher.hasOfferedOpenly():
 		return []identity.Warning{keyAlone}
 	}
 	return nil
@@ -34,11 +34,15 @@ func (n *Node) Revocations() (entries int, digest string) {
 }
 
 // warnOfKeyAlone is called for each offer, and warns once. A node that offers nothing has only gossip to protect.
-func (n *Node) warnOfKeyAlone() {
+func (p *publisher) warnOfKeyAlone() {
+	n := p.node
 	if n.identity != nil || n.Keys() == nil || n.transport.Bound.Addr().IsLoopback() {
 		return
 	}
-	if n.offeredOpenly.CompareAndSwap(false, true) {
+	if p.offeredOpenly.CompareAndSwap(false, true) {
 		n.logQueue.To.Warn(keyAlone.String(), "bind", n.transport.Bound.String()) // written before Advertise returns
 	}
 }
+
+// hasOfferedOpenly reports whether warnOfKeyAlone has warned.
+func (p *publisher) hasOfferedOpenly() bool { return p.offeredOpenly.Load() }

@@ -23,7 +23,7 @@ type homeWatch struct {
 // updateWatch starts or ends the watch of an instance after its record has changed. n.mu is held.
 func (n *Node) updateWatch(r *roster.Record) {
 	w := n.watches[r.Key]
-	switch wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.self.Leaf; {
+	switch wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.publisher.saysLeaf(); {
 	case wanted && w == nil:
 		ctx, stop := context.WithCancel(n.ctx)
 		w = &homeWatch{stop: stop}
@@ -58,7 +58,7 @@ func (n *Node) watchHome(ctx context.Context, key string, w *homeWatch) {
 // runWatch serves one tether to a home.
 func (n *Node) runWatch(ctx context.Context, key string, w *homeWatch) error {
 	home := n.record(key)
-	if home == nil || !n.mayBeHome(home) {
+	if home == nil || !n.verifier.mayBeHome(home) {
 		await.Sleep(ctx, reloadInterval) // the policy may change
 		return ErrRefused
 	}
