@@ -152,7 +152,7 @@ func TestJoinRetriesAfterHangUp(t *testing.T) {
 func TestJoinAfterMeetingItself(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a")
-		if err := n.exchange(t.Context(), n.transport.Bound); !errors.Is(err, ErrSelf) { // as through an alias
+		if err := n.joiner.exchange(t.Context(), n.transport.Bound); !errors.Is(err, ErrSelf) { // as through an alias
 			t.Errorf("itself: %v", err)
 		}
 		unfit := start(t, "b", withEpoch(maxEpoch+1))

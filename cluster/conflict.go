@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 // Such an instance may run by mistake; then the one of lower rank has to stop. Or it is an earlier instance of this
 // node whose crash has not been detected yet. Gossip cannot tell the two apart, so a liveness check does.
 type conflicts struct {
+	node    *Node
 	seen    await.Bell     // rings when such an instance appears
 	highest *roster.Record // of the signed records, goodbyes included, that outranked this node; guarded by Node.mu
 
@@ -25,15 +27,20 @@ type conflicts struct {
 	raises    int
 }
 
+func newConflicts(n *Node) *conflicts {
+	return &conflicts{node: n, resolving: make(chan struct{}, 1), resolved: make(map[string]uint64)}
+}
+
 // maxRaises bounds how often a node raises its epoch. Two nodes that cannot reach each other would otherwise outbid
 // each other for ever.
 const maxRaises = 8
 
-// watchConflicts calls resolveConflicts whenever an instance of this node's name appears.
-func (n *Node) watchConflicts() {
+// watch calls conflicts.resolveAll whenever an instance of this node's name appears.
+func (c *conflicts) watch() {
+	n := c.node
 	for !n.stopping() {
-		seen := n.conflicts.seen.Next()
-		_ = n.resolveConflicts(n.ctx)
+		seen := c.seen.Next()
+		_ = c.resolveAll(n.ctx)
 		select {
 		case <-seen:
 		case <-n.ctx.Done():
@@ -41,9 +48,12 @@ func (n *Node) watchConflicts() {
 	}
 }
 
-// resolveConflicts checks each new instance of this node's name. It returns the cause if the node has stopped.
-func (n *Node) resolveConflicts(ctx context.Context) error {
-	c := &n.conflicts
+// wake tells watch that an instance of this node's name has appeared.
+func (c *conflicts) wake() { c.seen.Ring() }
+
+// resolveAll checks each new instance of this node's name. It returns the cause if the node has stopped.
+func (c *conflicts) resolveAll(ctx context.Context) error {
+	n := c.node
 	select {
 	case c.resolving <- struct{}{}:
 		defer func() { <-c.resolving }()
@@ -51,7 +61,7 @@ func (n *Node) resolveConflicts(ctx context.Context) error {
 		return context.Cause(ctx)
 	}
 	maps.DeleteFunc(c.resolved, func(key string, _ uint64) bool { return !n.record(key).Alive() })
-	for _, other := range n.otherInstances() {
+	for _, other := range c.otherInstances() {
 		if epoch, ok := c.resolved[other.Key]; ok && epoch == other.Epoch || n.stopping() {
 			continue
 		}
@@ -59,12 +69,12 @@ func (n *Node) resolveConflicts(ctx context.Context) error {
 		if other.Outranks(n.record(n.key)) {
 			timeout = n.settings.profile.dial // if it is only slow, it would lose its name
 		}
-		running := other.Alive() && (other.Leaf || !n.isSelf(other.Addr)) && n.checkLiveness(ctx, other, timeout)
+		running := other.Alive() && (other.Leaf || !n.isSelf(other.Addr)) && n.liveness.isRunning(ctx, other, timeout)
 		if ctx.Err() != nil {
-			return context.Cause(ctx) // watchConflicts will decide
+			return context.Cause(ctx) // conflicts.watch will decide
 		}
 		c.resolved[other.Key] = other.Epoch
-		if reason := n.resolveConflict(other, running); reason != nil {
+		if reason := c.resolve(other, running); reason != nil {
 			n.surrender(fmt.Errorf("cluster: %w: %s belongs to the node at %v with epoch %d, this one at %s has epoch %d (%v); give one of them another name",
 				ErrNameTaken, n.name, other.Addr, other.Epoch, n.Addr(), n.Epoch(), reason))
 		}
@@ -72,8 +82,9 @@ func (n *Node) resolveConflicts(ctx context.Context) error {
 	return context.Cause(n.ctx)
 }
 
-// resolveConflict acts on the result of a check. It returns why this node has to stop, or nil.
-func (n *Node) resolveConflict(other *roster.Record, running bool) error {
+// resolve acts on the result of a check. It returns why this node has to stop, or nil.
+func (c *conflicts) resolve(other *roster.Record, running bool) error {
+	n := c.node
 	outranked, addr := other.Outranks(n.record(n.key)), other.Addr.String()
 	n.mu.Lock()
 	if running {
@@ -91,19 +102,20 @@ func (n *Node) resolveConflict(other *roster.Record, running bool) error {
 		n.log.Warn("took over the name from an older node that still runs; it will stop", "addr", addr, "epoch", other.Epoch)
 	case !outranked:
 		n.log.Info("took over the name from an earlier instance, which does not answer", "addr", addr, "epoch", other.Epoch)
-	case n.conflicts.raises == maxRaises, other.Epoch == maxEpoch:
+	case c.raises == maxRaises, other.Epoch == maxEpoch:
 		return errors.New("it does not answer, but others hold it alive")
 	default:
-		n.conflicts.raises++
+		c.raises++
 		n.log.Warn("an earlier instance under this name had a clock that was ahead, and does not answer; raised the epoch over it",
 			"addr", addr, "epoch", other.Epoch+1)
-		return n.raiseEpoch(other.Epoch)
+		return c.raiseEpoch(other.Epoch)
 	}
 	return nil
 }
 
 // raiseEpoch puts this node above a stale record.
-func (n *Node) raiseEpoch(over uint64) error {
+func (c *conflicts) raiseEpoch(over uint64) error {
+	n := c.node
 	epoch, err := nextEpoch(n.settings.DataDir, over+1, n.log)
 	if err != nil {
 		// The file is for the next instance; it must not cost this one its name.
@@ -117,17 +129,41 @@ func (n *Node) raiseEpoch(over uint64) error {
 
 // otherInstances returns the other live instances of this node's name, and one for which peers reject this node
 // as stale. An observer has none.
-func (n *Node) otherInstances() []*roster.Record {
+func (c *conflicts) otherInstances() []*roster.Record {
+	n := c.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	others := slices.DeleteFunc(n.table.Instances(n.name), func(r *roster.Record) bool { return !r.Alive() || r.Key == n.key || n.settings.Observer })
-	if r := n.conflicts.highest; r != nil && r.Outranks(n.table.Get(n.key)) {
+	if r := c.highest; r != nil && r.Outranks(n.table.Get(n.key)) {
 		others = append(others, r)
 	}
 	return others
 }
 
 // outranked reports whether one of them ranks above this node.
-func (n *Node) outranked() bool {
-	return slices.ContainsFunc(n.otherInstances(), func(r *roster.Record) bool { return r.Outranks(n.record(n.key)) })
+func (c *conflicts) outranked() bool {
+	return slices.ContainsFunc(c.otherInstances(), func(r *roster.Record) bool { return r.Outranks(c.node.record(c.node.key)) })
+}
+
+// noteOwnName reports whether a signed record is of another instance of this node's name, and remembers the highest.
+// Node.mu is held.
+func (c *conflicts) noteOwnName(r *roster.Record) bool {
+	n := c.node
+	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
+	if ownName && r.Outranks(cmp.Or(c.highest, n.table.Get(n.key))) {
+		c.highest = r
+		c.seen.Ring()
+	}
+	return ownName
+}
+
+// retireEarlierInstances precedes a goodbye. An earlier instance that is still listed as alive would otherwise
+// stand for the name again, until its failure is detected.
+func (c *conflicts) retireEarlierInstances(ctx context.Context) {
+	if earlier := c.otherInstances(); len(earlier) > 0 && !c.outranked() {
+		for _, r := range earlier {
+			c.node.declareLeft(r.Key)
+		}
+		await.Sleep(ctx, spreadIntervals*c.node.timing.gossipInterval())
+	}
 }

@@ -115,7 +115,7 @@ func TestRaiseIsBounded(t *testing.T) {
 		n := start(t, "node1", withEpoch(1000))
 		for i := range maxRaises + 1 {
 			other := testRecord("node1", uint64(i+1), uint64(2000+1000*i), Alive)
-			cause := n.resolveConflict(other, false)
+			cause := n.conflicts.resolve(other, false)
 			if stays := cause == nil; stays != (i < maxRaises) {
 				t.Errorf("%d: decide says %v", i, cause)
 			}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/parley-mesh/parley/internal/await"
 )
@@ -29,23 +30,35 @@ const (
 //
 // Errors: [ErrAttached], [ErrClosed].
 func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, merge func(state []byte, fresh bool)) (detach func(), err error) {
+	return n.inbox.attach(receive, &consumer{state: state, merge: merge})
+}
+
+// inbox hands payloads and states of peers to the gossip consumer. The consumer has the locks.
+type inbox struct {
+	node     *Node
+	consumer atomic.Pointer[consumer] // nil while none is attached
+	merged   atomic.Bool              // a peer's state was merged
+}
+
+// attach makes c the consumer, and calls receive for its payloads.
+func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(), err error) {
+	n := in.node
 	ctx, stop := context.WithCancel(context.Background())
 	var receiving sync.WaitGroup
-	c := &consumer{state: state, merge: merge}
 	c.detach = func() {
 		stop()
 		receiving.Wait()
 		c.calling.Lock()
 		defer c.calling.Unlock()
 		c.state, c.merge = nil, nil
-		n.consumer.CompareAndSwap(c, nil)
+		in.consumer.CompareAndSwap(c, nil)
 	}
 	n.mu.Lock() // against stop, so that tearDown finds the consumer
 	defer n.mu.Unlock()
 	if n.stopping() {
 		return nil, n.closedError("attach")
 	}
-	if !n.consumer.CompareAndSwap(nil, c) {
+	if !in.consumer.CompareAndSwap(nil, c) {
 		return nil, fmt.Errorf("cluster: attach: %w", ErrAttached)
 	}
 	receiving.Go(func() {
@@ -55,6 +68,13 @@ func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, m
 		}
 	})
 	return c.detach, nil
+}
+
+// detach detaches the consumer, if there is one.
+func (in *inbox) detach() {
+	if c := in.consumer.Load(); c != nil {
+		c.detach()
+	}
 }
 
 // consumer holds the callbacks of AttachGossip and the payloads that wait for them.
@@ -72,8 +92,9 @@ type consumer struct {
 }
 
 // deliver queues a copy of payload for the consumer.
-func (n *Node) deliver(payload []byte) {
-	c := n.consumer.Load()
+func (in *inbox) deliver(payload []byte) {
+	n := in.node
+	c := in.consumer.Load()
 	if c == nil {
 		n.count(&n.stats.InboundIgnored)
 		return
@@ -101,16 +122,17 @@ func (c *consumer) next(ctx context.Context) []byte {
 	return payload
 }
 
-func (n *Node) inboundQueued() int {
-	c := cmp.Or(n.consumer.Load(), new(consumer))
+func (in *inbox) queued() int {
+	c := cmp.Or(in.consumer.Load(), new(consumer))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.queue)
 }
 
-// consumerState returns the consumer's part of a state exchange.
-func (n *Node) consumerState() (state []byte) {
-	c := cmp.Or(n.consumer.Load(), new(consumer))
+// state returns the consumer's part of a state exchange.
+func (in *inbox) state() (state []byte) {
+	n := in.node
+	c := cmp.Or(in.consumer.Load(), new(consumer))
 	c.calling.RLock()
 	defer c.calling.RUnlock()
 	if c.state != nil {
@@ -124,12 +146,12 @@ func (n *Node) consumerState() (state []byte) {
 	return state
 }
 
-// mergeConsumerState passes a peer's part to the consumer. The first exchange is merged before any other.
-func (n *Node) mergeConsumerState(state []byte) {
-	c := cmp.Or(n.consumer.Load(), new(consumer))
+// mergeState passes a peer's part to the consumer. The first exchange is merged before any other.
+func (in *inbox) mergeState(state []byte) {
+	c := cmp.Or(in.consumer.Load(), new(consumer))
 	c.calling.Lock()
 	defer c.calling.Unlock()
-	if fresh := !n.merged.Swap(true); c.merge != nil && len(state) > 0 {
+	if fresh := !in.merged.Swap(true); c.merge != nil && len(state) > 0 {
 		c.merge(bytes.Clone(state), fresh)
 	}
 }

@@ -21,8 +21,8 @@ import (
 // Errors: a [*LookupError] with [ErrNotFetched] that names a missing member, together with the cause of ctx; [ErrClosed].
 func (n *Node) FetchServices(ctx context.Context, target, service string) error {
 	changed := n.view.nextChange()
-	due, missing := n.demandAll(target, service)
-	for overdue := time.After(time.Until(due)); missing != nil; _, missing = n.demandAll(target, service) {
+	due, missing := n.catalog.demandAll(target, service)
+	for overdue := time.After(time.Until(due)); missing != nil; _, missing = n.catalog.demandAll(target, service) {
 		select {
 		case <-changed:
 			changed = n.view.nextChange()
@@ -51,7 +51,7 @@ func (n *Node) Overdue(service string) map[string]error {
 	var late []*roster.Record
 	n.mu.RLock()
 	for r := range n.table.Listed() {
-		if isPast(n.demand(r, service)) {
+		if isPast(n.catalog.demand(r, service)) {
 			late = append(late, r)
 		}
 	}
@@ -69,7 +69,8 @@ func (n *Node) Overdue(service string) map[string]error {
 func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due) }
 
 // demandAll is demand for a target of FetchServices. It returns the error of the fetch that is due last.
-func (n *Node) demandAll(target, service string) (last time.Time, missing error) {
+func (c *catalog) demandAll(target, service string) (last time.Time, missing error) {
+	n := c.node
 	if codec.IsGroup(target) {
 		if target, service = "", groupService(target); service == "" {
 			return last, nil // tags are in the metadata
@@ -82,7 +83,7 @@ func (n *Node) demandAll(target, service string) (last time.Time, missing error)
 	defer n.mu.RUnlock()
 	for r := range n.table.Listed() {
 		if target == "" || target == r.Name {
-			if due := n.demand(r, service); due.After(last) {
+			if due := c.demand(r, service); due.After(last) {
 				missing, last = notFetchedError(r), due
 			}
 		}
@@ -91,22 +92,22 @@ func (n *Node) demandAll(target, service string) (last time.Time, missing error)
 }
 
 // demand fetches the services of r if that is needed to know service, or all services if it is empty. It returns
-// when the fetch is due, or zero if none is needed. r is the current record of its name, and n.mu is held.
-func (n *Node) demand(r *roster.Record, service string) (due time.Time) {
-	if r.Alive() && n.unfetched(r, service) {
-		return n.fetcher.Update(n.ctx, r.Name, r, n.table.Live, true)
+// when the fetch is due, or zero if none is needed. r is the current record of its name, and Node.mu is held.
+func (c *catalog) demand(r *roster.Record, service string) (due time.Time) {
+	if r.Alive() && c.unfetched(r, service) {
+		return c.fetcher.Update(c.node.ctx, r.Name, r, c.node.table.Live, true)
 	}
 	return due
 }
 
 // unfetched reports whether a lookup of service in r needs a fetch. Without FetchOnDemand the previous copy answers.
-func (n *Node) unfetched(r *roster.Record, service string) bool {
-	return n.settings.FetchOnDemand && r.Behind() && (service == "" || r.Services[service] == "" && r.Filter.MayHave(service))
+func (c *catalog) unfetched(r *roster.Record, service string) bool {
+	return c.node.settings.FetchOnDemand && r.Behind() && (service == "" || r.Services[service] == "" && r.Filter.MayHave(service))
 }
 
 // follows reports whether a watcher lists r as a provider of service. Lookup then uses the previous copy during a fetch.
-func (n *Node) follows(r *roster.Record, service string) bool {
-	for w := range n.watchers {
+func (c *catalog) follows(r *roster.Record, service string) bool {
+	for w := range c.watchers {
 		if w.service == service && w.providers[r.Name] == r.Endpoint(service) {
 			return r.Offer(service) != ""
 		}

@@ -137,7 +137,7 @@ func TestWithdrawalFromMetadataNeedsNoFetch(t *testing.T) {
 		join(t, n, owner)
 		f := follow(t, n, "first")
 		f.expect(t, 5*time.Second, "owner:4000")
-		n.fetcher.Send = func(context.Context, *roster.Record, codec.ServiceQuery) {} // queries are lost
+		n.catalog.fetcher.Send = func(context.Context, *roster.Record, codec.ServiceQuery) {} // queries are lost
 		must(t, owner.Withdraw("first"))
 		f.expect(t, 5*time.Second, "")
 	})

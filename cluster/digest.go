@@ -35,7 +35,8 @@ type comparison struct {
 }
 
 // ackPayload returns what this node adds to the ack of a probe.
-func (n *Node) ackPayload() []byte {
+func (j *joiner) ackPayload() []byte {
+	n := j.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	b := binary.BigEndian.AppendUint64([]byte{digestVersion}, n.table.Digest)
@@ -46,7 +47,8 @@ func (n *Node) ackPayload() []byte {
 }
 
 // handleAck compares a peer's digest with this node's.
-func (n *Node) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
+func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
+	n := j.node
 	n.timing.noteRoundTrip(other.Name, took)
 	if len(payload) < digestSize || payload[0] != digestVersion || (len(payload) > digestSize) != (n.identity != nil) {
 		return // not a Parley node, or an unknown version
@@ -57,14 +59,14 @@ func (n *Node) handleAck(other *memberlist.Node, took time.Duration, payload []b
 	n.mu.RLock()
 	same := n.table.Digest == binary.BigEndian.Uint64(payload[1:digestSize])
 	n.mu.RUnlock()
-	if n.comparison.repairDue(same, time.Now(), n.repairDelay(), n.settings.profile.recheck) {
-		n.requestExchange(peerAddr(other))
+	if j.comparison.repairDue(same, time.Now(), j.repairDelay(), n.settings.profile.recheck) {
+		j.requestExchange(peerAddr(other))
 	}
 }
 
 // repairDelay is the time that gossip gets before a difference counts.
-func (n *Node) repairDelay() time.Duration {
-	return n.timing.scaled(digestIntervals * n.timing.gossipInterval())
+func (j *joiner) repairDelay() time.Duration {
+	return j.node.timing.scaled(digestIntervals * j.node.timing.gossipInterval())
 }
 
 // repairDue records a comparison of member lists and reports whether to exchange states now. That is so after
@@ -95,14 +97,21 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, most time.Durati
 }
 
 // repair exchanges states with a member whose list differs, or that has to refute a verdict.
-func (n *Node) repair(addr netip.AddrPort) {
+func (j *joiner) repair(addr netip.AddrPort) {
+	n := j.node
 	n.count(&n.stats.Repairs)
 	before := n.view.version()
-	err := n.attempt(n.ctx, addr)[0]
+	err := j.attempt(n.ctx, addr)[0]
 	n.log.Debug("exchanged states to repair a member list", "addr", addr.String(), "err", err)
-	if c := n.comparison; n.view.version() != before { // it helped, so the pause does not grow
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.pause, c.next = 0, time.Now().Add(n.repairDelay())
+	if n.view.version() != before {
+		j.comparison.noteHelped(time.Now().Add(j.repairDelay()))
 	}
+}
+
+// noteHelped follows a repair that has changed the member list. The pause does not grow, and ends at next.
+func (c *comparison) noteHelped(next time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.pause = 0
+	c.next = next
 }

@@ -16,25 +16,26 @@ const exchangeTrips = 12
 
 // exchange swaps states with the node at addr, which memberlist calls both a join and a push/pull.
 // After a nil error this node has the peer's list, and the peer lists this node unless it is very slow.
-func (n *Node) exchange(ctx context.Context, addr netip.AddrPort) error {
+func (j *joiner) exchange(ctx context.Context, addr netip.AddrPort) error {
 	began := time.Now()
-	err := n.pushPull(ctx, addr)
-	if err == nil && n.verifier.fetchCertificates(ctx, addr, began) {
-		err = n.pushPull(ctx, addr) // memberlist has dropped the records that could not be verified
+	err := j.pushPull(ctx, addr)
+	if err == nil && j.node.verifier.fetchCertificates(ctx, addr, began) {
+		err = j.pushPull(ctx, addr) // memberlist has dropped the records that could not be verified
 	}
 	return err
 }
 
-func (n *Node) pushPull(ctx context.Context, addr netip.AddrPort) error {
+func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
+	n := j.node
 	n.publisher.flush()
 	c, end := n.transport.Begin(ctx)
 	defer end()
-	certificate, withSelf := n.certificate(), n.selfExchanges.Load()
+	certificate, withSelf := n.certificate(), j.selfExchanges.Load()
 	_, err := n.ml.Join([]string{c.Name + "/" + addr.String()})
 	if err == nil {
 		// memberlist replies first, then merges, then closes the connection.
 		c.AwaitClose(n.settings.profile.retryDial)
-		if n.selfExchanges.Load() != withSelf && n.view.isAlone() {
+		if j.selfExchanges.Load() != withSelf && n.view.isAlone() {
 			return ErrSelf // addr is an alias, such as a forwarded port
 		}
 		return nil
@@ -63,8 +64,9 @@ func ended(ctx context.Context) error {
 const MaxGossipState = 192 << 10
 
 // localState returns this node's part of a state exchange.
-func (n *Node) localState() []byte {
-	s := wire.State{From: wire.Instance{Name: n.name, ID: n.instance}, Signed: n.identity != nil, Consumer: n.consumerState()}
+func (j *joiner) localState() []byte {
+	n := j.node
+	s := wire.State{From: wire.Instance{Name: n.name, ID: n.instance}, Signed: n.identity != nil, Consumer: n.inbox.state()}
 	var left []*roster.Record
 	n.mu.RLock()
 	records := []*roster.Record{n.table.Get(n.key)}
@@ -93,7 +95,8 @@ func (n *Node) localState() []byte {
 }
 
 // mergeState applies a peer's part of a state exchange.
-func (n *Node) mergeState(b []byte) {
+func (j *joiner) mergeState(b []byte) {
+	n := j.node
 	s, err := wire.ParseState(b)
 	if err == nil && s.Signed != (n.identity != nil) {
 		if err = errUnsigned; s.Signed {
@@ -106,7 +109,7 @@ func (n *Node) mergeState(b []byte) {
 		return
 	}
 	if s.From.ID == n.instance {
-		n.selfExchanges.Add(1)
+		j.selfExchanges.Add(1)
 		return
 	}
 	n.transport.NoteExchange(roster.Key(s.From.Name, s.From.ID))
@@ -117,5 +120,5 @@ func (n *Node) mergeState(b []byte) {
 	for _, r := range s.Records {
 		n.mergeRecord(r)
 	}
-	n.mergeConsumerState(s.Consumer)
+	n.inbox.mergeState(s.Consumer)
 }

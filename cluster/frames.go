@@ -21,7 +21,7 @@ func (n *Node) handleFrame(frame []byte) {
 	}
 	switch payload := frame[wire.FrameHeader:]; frame[1] {
 	case wire.FrameGossip, wire.FrameDirect:
-		n.deliver(payload)
+		n.inbox.deliver(payload)
 	case wire.FrameGoodbye:
 		if len(payload) < 8 || len(payload) > 8+codec.MaxName {
 			n.count(&n.stats.Malformed)
@@ -33,7 +33,7 @@ func (n *Node) handleFrame(frame []byte) {
 	case wire.FrameCertificate:
 		n.verifier.handleCertificate(payload)
 	case wire.FrameCheck:
-		n.handleCheck(payload)
+		n.liveness.handleCheck(payload)
 	case wire.FrameFull:
 		err := errFull
 		if payload[0] == wire.FullName {
@@ -43,11 +43,11 @@ func (n *Node) handleFrame(frame []byte) {
 			n.quiet.Warn("another node does not list this one; retrying with the next state exchange", "err", err)
 		}
 	case wire.FrameQuery:
-		n.handleQuery(nil, payload)
+		n.catalog.handleQuery(nil, payload)
 	case wire.FrameGuestQuery:
-		n.handleQuery(wire.CutSized(payload))
+		n.catalog.handleQuery(wire.CutSized(payload))
 	case wire.FrameAnswer:
-		n.handleAnswer(payload)
+		n.catalog.handleAnswer(payload)
 	case wire.FrameCall:
 		n.handleCall(payload)
 	default:

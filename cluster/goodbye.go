@@ -65,17 +65,6 @@ func (n *Node) livePeers() []*roster.Record {
 	return slices.DeleteFunc(n.collect(n.table.All), func(r *roster.Record) bool { return !r.Alive() || r.Key == n.key })
 }
 
-// retireEarlierInstances precedes a goodbye. An earlier instance that is still listed as alive would otherwise
-// stand for the name again, until its failure is detected.
-func (n *Node) retireEarlierInstances(ctx context.Context) {
-	if earlier := n.otherInstances(); len(earlier) > 0 && !n.outranked() {
-		for _, r := range earlier {
-			n.declareLeft(r.Key)
-		}
-		await.Sleep(ctx, spreadIntervals*n.timing.gossipInterval())
-	}
-}
-
 // applyGoodbye applies a peer's unsigned goodbye. It may correct Failed to Left.
 func (n *Node) applyGoodbye(key string) {
 	n.mu.Lock()
@@ -98,7 +87,7 @@ func (n *Node) noteGoodbye(key string) {
 		return
 	}
 	r := n.table.Get(key)
-	n.stopChecks(r)
+	n.liveness.stop(r)
 	if winner := n.table.Current(r.Name); !r.Observer && r.Name != n.name && winner.Addr != r.Addr {
 		n.quiet.Line("conflict "+r.Name, slog.LevelWarn, "two nodes ran under the same name, and the older one has stopped; give each node its own name",
 			"peer", r.Name, "addr", winner.Addr.String(), "stopped", r.Addr.String())

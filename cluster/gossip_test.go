@@ -271,9 +271,9 @@ func TestInboxIsBounded(t *testing.T) {
 
 		n = start(t, "node2")
 		c := &consumer{detach: func() {}}
-		n.consumer.Store(c)
-		n.deliver(make([]byte, inboxBytes+1))
-		n.deliver(make([]byte, 1))
+		n.inbox.consumer.Store(c)
+		n.inbox.deliver(make([]byte, inboxBytes+1))
+		n.inbox.deliver(make([]byte, 1))
 		if size := len(c.next(t.Context())); size != inboxBytes+1 || c.bytes != 0 || n.Stats().InboundDropped != 1 {
 			t.Errorf("got %d bytes, %d are still counted", size, c.bytes)
 		}

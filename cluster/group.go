@@ -118,7 +118,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	if err := codec.ValidGroup(group); err != nil {
 		return nil, err
 	}
-	due, missing := n.demandAll(group, "")
+	due, missing := n.catalog.demandAll(group, "")
 	claiming := slices.DeleteFunc(n.live(), func(r *roster.Record) bool { return !claimsGroup(r, group) })
 	var names []string
 	for _, r := range claiming {

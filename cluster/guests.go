@@ -319,8 +319,8 @@ func (n *Node) handleNoteOfFollower(ctx context.Context, f *follower, kind byte,
 		return n.takeGuestStay(f, body)
 	case kind == wire.NoteState && len(body) <= MaxGossipState && !f.merged:
 		f.merged = true
-		f.conn.Send(wire.NoteState, n.consumerState())
-		n.mergeConsumerState(body)
+		f.conn.Send(wire.NoteState, n.inbox.state())
+		n.inbox.mergeState(body)
 	case kind == wire.NoteCheck:
 		check, err := wire.ParseCheck(body)
 		if err == nil && n.limiter.Allow("check "+f.record.Name, checkRate) {

@@ -240,7 +240,7 @@ func TestKeysAreReplacedUnderTraffic(t *testing.T) {
 						return
 					default:
 					}
-					if err := n.exchange(testContext(t), next.transport.Advertise); err != nil {
+					if err := n.joiner.exchange(testContext(t), next.transport.Advertise); err != nil {
 						t.Errorf("%s and %s: %v", n.Name(), next.Name(), err)
 						return
 					}

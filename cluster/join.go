@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -28,6 +29,30 @@ const (
 	// seedPause is how long a seed that answered is not checked again, unless no other member is alive.
 	seedPause = 10 * time.Minute
 )
+
+// joiner makes this node part of a cluster, and keeps it one. It joins at seeds (this file), exchanges states
+// (exchange.go), dials missing seeds and failed members (rejoin.go), and repairs lists that differ (digest.go).
+// Each of its fields is safe for concurrent use by itself.
+type joiner struct {
+	node          *Node
+	seeds         seeds.Book
+	responders    sync.Map            // a CancelFunc for each name that the node answers mDNS queries for
+	rejoinNow     chan struct{}       // buffered: wakes rejoin
+	exchangeNow   chan netip.AddrPort // buffered: the peer for the next exchange of rejoin
+	selfExchanges atomic.Uint64       // state exchanges that reached this node itself
+	comparison    comparison
+}
+
+func newJoiner(n *Node) *joiner {
+	j := &joiner{
+		node:        n,
+		rejoinNow:   make(chan struct{}, 1),
+		exchangeNow: make(chan netip.AddrPort, 1),
+		comparison:  comparison{agreed: time.Now()},
+	}
+	_ = j.seeds.Add(n.settings.seeds) // Config.check has bounded them
+	return j
+}
 
 // Join makes one attempt to join the cluster of the seeds and returns how many seeds admitted this node.
 // Those seeds list this node by then. For nodes that start together, see [Node.Bootstrap] and [Node.JoinWait].
@@ -56,11 +81,11 @@ const (
 //   - [ErrNameTaken] if the cluster has a newer instance of this name. This node then stops.
 //   - [ErrClosed].
 func (n *Node) Join(ctx context.Context, seeds ...string) (joined int, err error) {
-	parsed, err := n.prepareJoin(seeds)
+	parsed, err := n.joiner.prepare(seeds)
 	if err != nil {
 		return 0, err
 	}
-	return n.join(ctx, parsed)
+	return n.joiner.join(ctx, parsed)
 }
 
 // JoinWait repeats [Node.Join] until a seed admits this node. If this node is one of the seeds, JoinWait also
@@ -69,7 +94,7 @@ func (n *Node) Join(ctx context.Context, seeds ...string) (joined int, err error
 // JoinWait returns the errors of Join that waiting does not cure. A [*JoinError] means that ctx ended, that no
 // seeds were given, or that a seed failed with [ErrKeyMismatch], [ErrUnreachableFrom] or a [*CertificateError].
 func (n *Node) JoinWait(ctx context.Context, seeds ...string) error {
-	parsed, err := n.prepareJoin(seeds)
+	parsed, err := n.joiner.prepare(seeds)
 	if err != nil {
 		return err
 	}
@@ -77,7 +102,7 @@ func (n *Node) JoinWait(ctx context.Context, seeds ...string) error {
 	var last *JoinError
 	retry := await.Backoff{Min: p.rejoinMin / 4, Max: p.rejoinMax / 4}
 	for {
-		_, err := n.join(ctx, parsed)
+		_, err := n.joiner.join(ctx, parsed)
 		failed, ok := errors.AsType[*JoinError](err)
 		switch {
 		case !ok || permanent(err):
@@ -114,11 +139,11 @@ func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err 
 	if err := n.RetryJoin(seeds...); err != nil {
 		return 0, err
 	}
-	all := n.seeds.Due(true, time.Now(), 0)
+	all := n.joiner.allSeeds()
 	if len(all) == 0 {
 		return 0, nil
 	}
-	joined, err = n.join(ctx, all)
+	joined, err = n.joiner.join(ctx, all)
 	if failed, ok := errors.AsType[*JoinError](err); ok && failed.Cause == nil && !permanent(err) {
 		return 0, nil
 	}
@@ -129,19 +154,28 @@ func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err 
 //
 // Errors: [*AddressError], [ErrClosed], or that the node would have more than 128 seeds.
 func (n *Node) RetryJoin(seeds ...string) error {
-	parsed, err := n.prepareJoin(seeds)
+	parsed, err := n.joiner.prepare(seeds)
 	if err != nil {
 		return err
 	}
-	if err := n.seeds.Add(parsed); err != nil {
+	return n.joiner.addSeeds(parsed)
+}
+
+// addSeeds has rejoin try the seeds from now on.
+func (j *joiner) addSeeds(seeds []seed) error {
+	if err := j.seeds.Add(seeds); err != nil {
 		return fmt.Errorf("cluster: join: %w", err)
 	}
-	n.wakeRejoin()
+	j.wakeRejoin()
 	return nil
 }
 
-// prepareJoin parses the seeds and ends Config.Hidden.
-func (n *Node) prepareJoin(seeds []string) ([]seed, error) {
+// allSeeds returns the seeds of rejoin, whether they are due or not.
+func (j *joiner) allSeeds() []seed { return j.seeds.Due(true, time.Now(), 0) }
+
+// prepare parses the seeds and ends Config.Hidden.
+func (j *joiner) prepare(seeds []string) ([]seed, error) {
+	n := j.node
 	if n.stopping() {
 		return nil, n.closedError("join")
 	}
@@ -161,16 +195,17 @@ func permanent(err error) bool {
 	return certificate || errors.Is(err, ErrNeedsUpgrade) || errors.Is(err, ErrKeyMismatch) || errors.Is(err, ErrUnreachableFrom)
 }
 
-func (n *Node) join(ctx context.Context, seeds []seed) (joined int, err error) {
+func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error) {
+	n := j.node
 	if len(seeds) == 0 {
 		return 0, &JoinError{Cause: errors.New("no seeds were given")}
 	}
 	slots := make(chan struct{}, joinParallel)
-	errs := n.staggered(ctx, len(seeds), n.settings.profile.joinGrace, func(ctx context.Context, i int) error {
-		return n.trySeed(ctx, seeds[i], slots)
+	errs := j.staggered(ctx, len(seeds), n.settings.profile.joinGrace, func(ctx context.Context, i int) error {
+		return j.trySeed(ctx, seeds[i], slots)
 	})
-	if slices.Contains(errs, nil) && n.outranked() {
-		if err := n.resolveConflicts(ctx); errors.Is(err, ErrNameTaken) {
+	if slices.Contains(errs, nil) && n.conflicts.outranked() {
+		if err := n.conflicts.resolveAll(ctx); errors.Is(err, ErrNameTaken) {
 			return 0, err
 		}
 	}
@@ -184,12 +219,12 @@ func (n *Node) join(ctx context.Context, seeds []seed) (joined int, err error) {
 			err = ErrRefused // the seed answered and is not listed
 		}
 		if err == nil {
-			n.seeds.Answered(s, time.Now().Add(seedPause))
+			j.seeds.Answered(s, time.Now().Add(seedPause))
 			joined++
 			continue
 		}
 		if ctx.Err() == nil {
-			n.seeds.Failed(s, err)
+			j.seeds.Failed(s, err)
 		}
 		failed = append(failed, &SeedError{Seed: s.Text, Err: err})
 	}
@@ -207,16 +242,16 @@ func (n *Node) join(ctx context.Context, seeds []seed) (joined int, err error) {
 // staggered runs count attempts concurrently and returns their results. A few go first, and their number doubles
 // after each short delay. The rest follow the first success: the member list is then known, and not fetched again.
 // Attempts end with the node, and grace after the first success.
-func (n *Node) staggered(ctx context.Context, count int, grace time.Duration, try func(context.Context, int) error) []error {
+func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, try func(context.Context, int) error) []error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })()
+	defer context.AfterFunc(j.node.ctx, func() { cancel(ErrClosed) })()
 	untilSuccess, end := context.WithCancel(ctx)
 	defer end()
 	var wg sync.WaitGroup
 	errs, started := make([]error, count), firstAddresses
 	for i := range errs {
-		if i == started && await.Sleep(untilSuccess, n.settings.profile.joinGrace/4) {
+		if i == started && await.Sleep(untilSuccess, j.node.settings.profile.joinGrace/4) {
 			started *= 2
 		}
 		wg.Go(func() {
@@ -234,22 +269,22 @@ func (n *Node) staggered(ctx context.Context, count int, grace time.Duration, tr
 
 // trySeed exchanges states with the addresses of s and returns nil if one answered.
 // It skips the addresses that an earlier answer listed. The others are tried, so nodes that started apart meet.
-func (n *Node) trySeed(ctx context.Context, s seed, slots chan struct{}) error {
-	limit, grace := n.settings.profile.dial, n.settings.profile.joinGrace/4
-	addrs, err := n.resolveSeed(ctx, s) // it has time limits of its own
+func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}) error {
+	limit, grace := j.node.settings.profile.dial, j.node.settings.profile.joinGrace/4
+	addrs, err := j.resolveSeed(ctx, s) // it has time limits of its own
 	if err != nil {
 		return err
 	}
 	ctx, stop := mlnet.WithinTrips(ctx, limit, exchangeTrips)
 	defer stop()
 	var listed atomic.Pointer[map[netip.AddrPort]bool]
-	errs := n.staggered(ctx, len(addrs), grace, func(ctx context.Context, i int) error {
+	errs := j.staggered(ctx, len(addrs), grace, func(ctx context.Context, i int) error {
 		if members := listed.Load(); members != nil && (*members)[addrs[i]] {
 			return nil
 		}
-		err := n.tryAddress(ctx, addrs[i], slots)
+		err := j.tryAddress(ctx, addrs[i], slots)
 		if err == nil {
-			_, members, _ := n.census()
+			_, members, _ := j.census()
 			listed.Store(&members)
 		}
 		return err
@@ -261,18 +296,120 @@ func (n *Node) trySeed(ctx context.Context, s seed, slots chan struct{}) error {
 }
 
 // tryAddress exchanges states with addr when one of the slots is free.
-func (n *Node) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan struct{}) error {
+func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan struct{}) error {
 	select {
 	case slots <- struct{}{}:
 		defer func() { <-slots }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	pause := await.Backoff{Min: n.settings.profile.rejoinMin / 4, Max: n.settings.profile.rejoinMax}
+	pause := await.Backoff{Min: j.node.settings.profile.rejoinMin / 4, Max: j.node.settings.profile.rejoinMax}
 	for retry := 0; ; retry++ {
-		err := n.joinAt(ctx, addr)
+		err := j.joinAt(ctx, addr)
 		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !pause.Sleep(ctx) {
 			return err
 		}
 	}
+}
+
+// joinAt joins the cluster of the node at addr: as a leaf if this node is one or turns out to be one, else by a
+// state exchange. A leaf cannot be joined, and names members instead.
+func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
+	n := j.node
+	return j.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
+		err := j.joinAtMember(ctx, addr)
+		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
+			if _, why := n.checkDialBack(ctx, addr, netip.AddrPort{}, 0); isRefusal(why) {
+				return why
+			}
+		}
+		return err
+	})
+}
+
+func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
+	n := j.node
+	switch {
+	case n.isLeaf():
+		return n.lodgeAtSeed(ctx, addr)
+	case !n.needsCheck(addr):
+		return j.exchangeAndAwaitLeaves(ctx, addr)
+	case n.settings.Observer:
+		return j.joinAsObserver(ctx, addr)
+	}
+	verdict, err := n.checkOwnAddress(ctx, addr)
+	if errors.Is(err, ErrHungUp) { // as an earlier release does
+		return j.joinUnchecked(ctx, addr)
+	}
+	if err == nil {
+		err = n.applyVerdict(ctx, addr, verdict)
+	}
+	if err != nil || n.isLeaf() {
+		return err
+	}
+	return j.exchangeAndAwaitLeaves(ctx, addr)
+}
+
+func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort) error {
+	err := j.exchange(ctx, addr)
+	if err == nil {
+		j.node.awaitWatches(ctx)
+	}
+	return err
+}
+
+// joinUnchecked joins at a seed that makes no check, and then asks a member that does, if there is one.
+func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
+	n := j.node
+	if n.advertisesLoopbackTo(seed) {
+		return fmt.Errorf("%w, which advertises %s, and makes no leaf of it; upgrade the seed, or give this node an address of this host to bind", ErrUnreachableFrom, n.Addr())
+	}
+	if err := j.exchangeAndAwaitLeaves(ctx, seed); err != nil {
+		return err
+	}
+	return n.checkAtMember(ctx)
+}
+
+// joinAsObserver spends no time on a dial back, since an observer is dialed only for the answers to its queries.
+// It asks beside the exchange where it is seen, and becomes a leaf behind NAT.
+func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error {
+	n := j.node
+	if n.advertisesLoopbackTo(addr) {
+		return n.applyVerdict(ctx, addr, &DialBackError{Addr: n.address(), Cause: errLoopback})
+	}
+	if n.whyNoLeaf() != nil {
+		return j.exchangeAndAwaitLeaves(ctx, addr)
+	}
+	checked := make(chan *DialBackError, 1)
+	go func() { // received below
+		verdict, _ := n.checkDialBack(ctx, addr, netip.AddrPort{}, 0)
+		checked <- verdict
+	}()
+	err := j.exchangeAndAwaitLeaves(ctx, addr)
+	if verdict := <-checked; err == nil && verdict != nil && verdict.SeenAs != n.address().Addr() {
+		verdict.Addr, verdict.Cause = n.address(), errNotTried
+		_ = n.applyVerdict(ctx, addr, verdict) // it can send without a home, too
+	}
+	return err
+}
+
+// tryWithOthers calls try for addr, and after a refusal for the members that this names. Its error names no further ones.
+func (j *joiner) tryWithOthers(ctx context.Context, addr netip.AddrPort, try func(netip.AddrPort) error) error {
+	err := try(addr)
+	if !isRefusal(err) {
+		return err
+	}
+	for _, other := range err.(*refusedError).Others {
+		if seeds.CheckHost(other.Addr()) != nil || other == j.node.address() || ctx.Err() != nil {
+			continue
+		}
+		mlnet.Prolong(ctx, attemptTime)
+		if err = try(other); err == nil || permanent(err) {
+			break
+		}
+	}
+	if isRefusal(err) {
+		err.(*refusedError).Others = nil
+	}
+	return err
 }

@@ -287,10 +287,10 @@ func TestRejoinIsQuiet(t *testing.T) {
 		a := start(t, "node1")
 		b := start(t, "node2", func(c *Config) { c.RetryJoin = []string{a.Addr()} })
 		converge(t, a, b)
-		testwait.For(t, "the seed answered", func() bool { return !b.seeds.Waiting() })
+		testwait.For(t, "the seed answered", func() bool { return !b.joiner.seeds.Waiting() })
 		before := b.Stats().RejoinAttempts
 		for range 20 {
-			if failed, alive, others := b.census(); b.dialMissing(b.ctx, failed, alive, others) {
+			if failed, alive, others := b.joiner.census(); b.joiner.dialMissing(b.ctx, failed, alive, others) {
 				t.Fatal("something is missing")
 			}
 		}

@@ -23,7 +23,7 @@ func (n *Node) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n.mu.Unlock()
 	defer n.endLodgeAtSeed()
 	var l *lodging
-	err := n.tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
+	err := n.joiner.tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
 		mlnet.Prolong(ctx, attemptTime)
 		l, err = n.lodge(ctx, addr, func() {})
 		return err

@@ -30,7 +30,7 @@ func (n *Node) Leave(ctx context.Context) error {
 		n.cutGoodbye()
 	}
 	defer context.AfterFunc(ctx, n.cutGoodbye)()
-	n.retireEarlierInstances(n.goodbye)
+	n.conflicts.retireEarlierInstances(n.goodbye)
 	if !n.publisher.sayGoodbye(n.goodbye) && ctx.Err() != nil {
 		return fmt.Errorf("cluster: leave: %w", context.Cause(ctx))
 	}
@@ -82,9 +82,7 @@ func (n *Node) tearDown() {
 	n.ended.Store(true)
 	n.view.advance()
 	n.view.noteChange()
-	if c := n.consumer.Load(); c != nil {
-		c.detach()
-	}
+	n.inbox.detach()
 	n.crew.Wait()
 	n.logQueue.Close()
 	close(n.done)

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"math/rand/v2"
@@ -36,6 +35,17 @@ const (
 	checkPause       = 10 * time.Millisecond
 )
 
+// liveness runs the liveness checks.
+type liveness struct {
+	node   *Node
+	checks map[checkKey]checked // guarded by Node.mu
+	slots  chan struct{}        // a token for each probe under way
+}
+
+func newLiveness(n *Node) *liveness {
+	return &liveness{node: n, checks: make(map[checkKey]checked), slots: make(chan struct{}, maxChecks)}
+}
+
 // checked is an instance that gets liveness checks.
 type checked struct {
 	*roster.Record
@@ -49,14 +59,15 @@ type checkKey struct {
 	listedAlive bool
 }
 
-// startChecks reports whether the instance gets liveness checks from now on. Only the newest instance of a name does,
-// so a restart causes none. n.mu is held.
-func (n *Node) startChecks(r *roster.Record) bool {
+// start reports whether the instance gets liveness checks from now on. Only the newest instance of a name does,
+// so a restart causes none. Node.mu is held.
+func (l *liveness) start(r *roster.Record) bool {
+	n := l.node
 	if r.Observer || n.isReplaced(r) || n.isVouchedFor(r) {
 		return false
 	}
 	key := checkKey{r.Name, n.table.Get(r.Key).Alive()}
-	switch other, busy := n.checks[key]; {
+	switch other, busy := l.checks[key]; {
 	case !busy:
 	case !r.Outranks(other.Record):
 		return other.Key == r.Key
@@ -66,8 +77,8 @@ func (n *Node) startChecks(r *roster.Record) bool {
 		}
 	}
 	ctx, stop := context.WithCancel(n.ctx)
-	n.checks[key] = checked{r, stop}
-	return n.spawn(func() { n.runChecks(ctx, r) })
+	l.checks[key] = checked{r, stop}
+	return n.spawn(func() { l.run(ctx, r) })
 }
 
 // isReplaced reports whether a newer instance of the name is alive. n.mu is held.
@@ -76,39 +87,44 @@ func (n *Node) isReplaced(r *roster.Record) bool {
 	return current.Alive() && current.Key != r.Key && current.Outranks(r)
 }
 
-// stopChecks ends the liveness checks of an instance, if it gets any. n.mu is held.
-func (n *Node) stopChecks(r *roster.Record) {
+// hasRoom reports whether a further candidate may get checks. Node.mu is held.
+func (l *liveness) hasRoom() bool { return len(l.checks) < l.node.settings.MaxMembers }
+
+// stop ends the liveness checks of an instance, if it gets any. Node.mu is held.
+func (l *liveness) stop(r *roster.Record) {
 	for _, key := range []checkKey{{r.Name, true}, {r.Name, false}} {
-		if c, ok := n.checks[key]; ok && c.Key == r.Key {
+		if c, ok := l.checks[key]; ok && c.Key == r.Key {
 			c.stop()
-			delete(n.checks, key)
+			delete(l.checks, key)
 		}
 	}
 }
 
-// runChecks checks an instance until stopChecks ends ctx.
-func (n *Node) runChecks(ctx context.Context, r *roster.Record) {
+// run checks an instance until liveness.stop ends ctx.
+func (l *liveness) run(ctx context.Context, r *roster.Record) {
+	n := l.node
 	pause := rand.N(time.Duration(n.view.gossiping()+1) * firstCheckSpread)
 	if n.timing.isOverloaded() {
 		pause += n.timing.patience() // the refutation may be waiting in this node's queues
 	}
 	for await.Sleep(ctx, pause) {
 		select {
-		case n.checkSlots <- struct{}{}:
+		case l.slots <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
-		running := n.checkLiveness(ctx, r, n.checkTimeout())
-		<-n.checkSlots
-		n.applyCheck(ctx, r, running)
+		running := l.isRunning(ctx, r, l.timeout())
+		<-l.slots
+		l.applyCheck(ctx, r, running)
 		if running && rand.Int64N(n.view.gossiping()+1) < diallersPerCluster {
-			n.requestExchange(r.Addr) // the exchange makes the instance refute the verdict
+			n.joiner.requestExchange(r.Addr) // the exchange makes the instance refute the verdict
 		}
 		pause = pace.Jitter(max(2*n.timing.probeInterval(), time.Duration(n.view.gossiping())*checkPause))
 	}
 }
 
-func (n *Node) checkTimeout() time.Duration {
+func (l *liveness) timeout() time.Duration {
+	n := l.node
 	switch p := n.settings.profile; {
 	case n.timing.isOverloaded():
 		return p.retryDial + 4*n.timing.patience()
@@ -119,10 +135,11 @@ func (n *Node) checkTimeout() time.Duration {
 	}
 }
 
-// checkLiveness reports whether the instance runs. It probes until the result is certain or the timeout has passed.
+// isRunning reports whether the instance runs. It probes until the result is certain or the timeout has passed.
 //
 // An instance chooses the address it announces, which could be a third party's. So unlisted instances have a rate limit.
-func (n *Node) checkLiveness(ctx context.Context, r *roster.Record, timeout time.Duration) bool {
+func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time.Duration) bool {
+	n := l.node
 	rate := pace.Rate{Every: n.settings.profile.answer / 4, Burst: 8}
 	for deadline := time.Now().Add(timeout); ; {
 		if n.record(r.Key).Alive() || n.limiter.Allow("check "+r.Name, rate) {
@@ -143,7 +160,8 @@ func (n *Node) checkLiveness(ctx context.Context, r *roster.Record, timeout time
 
 // applyCheck applies the result of a check. A live member that has passed needs no change.
 // The checks go on only while they keep the instance a member.
-func (n *Node) applyCheck(ctx context.Context, r *roster.Record, running bool) {
+func (l *liveness) applyCheck(ctx context.Context, r *roster.Record, running bool) {
+	n := l.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
@@ -152,12 +170,12 @@ func (n *Node) applyCheck(ctx context.Context, r *roster.Record, running bool) {
 	case !running || n.isReplaced(r):
 		n.markFailed(r.Key)
 	case !n.table.Get(r.Key).Alive() && !n.table.HasLeft(r.Key) && n.table.MayList(r.Name):
-		n.stopChecks(r) // a candidate becomes a member, and its checks restart under that checkKey
+		l.stop(r) // a candidate becomes a member, and its checks restart under that checkKey
 		n.apply(r.With(roster.Alive))
-		n.checkOrFail(r.Key)
+		l.checkOrFail(r.Key)
 	}
 	if !n.table.Get(r.Key).Alive() || n.table.MemberlistHolds(r.Key) {
-		n.stopChecks(r)
+		l.stop(r)
 	}
 }
 
@@ -177,7 +195,7 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	ownName := n.noteOwnName(r)
+	ownName := n.conflicts.noteOwnName(r)
 	switch known := n.table.Get(r.Key); {
 	case known.Alive(), known != nil && r.Leaving:
 		n.apply(r)
@@ -186,25 +204,15 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	case n.table.HasLeft(r.Key), ownName:
 	case n.isStale(r):
 		n.count(&n.stats.Rejected.Stale)
-	case n.table.MayList(r.Name) && len(n.checks) < n.settings.MaxMembers:
-		n.startChecks(r) // the record alone could be a replay
+	case n.table.MayList(r.Name) && n.liveness.hasRoom():
+		n.liveness.start(r) // the record alone could be a replay
 	}
 	return r
 }
 
-// noteOwnName reports whether a signed record is of another instance of this node's name, and remembers the highest.
-// n.mu is held.
-func (n *Node) noteOwnName(r *roster.Record) bool {
-	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
-	if ownName && r.Outranks(cmp.Or(n.conflicts.highest, n.table.Get(n.key))) {
-		n.conflicts.highest = r
-		n.conflicts.seen.Ring()
-	}
-	return ownName
-}
-
 // handleCheck answers the signed packet that nodes of the first release send as their liveness check.
-func (n *Node) handleCheck(payload []byte) {
+func (l *liveness) handleCheck(payload []byte) {
+	n := l.node
 	q := n.verifier.parseRequest(wire.FrameCheck, payload)
 	if n.identity == nil || len(q.Body) < 16 {
 		n.count(&n.stats.Malformed)
@@ -218,5 +226,13 @@ func (n *Node) handleCheck(payload []byte) {
 		if seal, err := n.publisher.newSeal(purposeAlive, token, own); err == nil {
 			_ = n.sendPacket(from, wire.Frame(wire.FrameCheckReply, token, wire.Sized(seal), own))
 		}
+	}
+}
+
+// checkOrFail starts the liveness checks of a live peer that memberlist does not hold, or else fails it. Node.mu is held.
+func (l *liveness) checkOrFail(key string) {
+	n := l.node
+	if r := n.table.Get(key); r.Alive() && key != n.key && !n.isVouchedFor(r) && !n.table.MemberlistHolds(key) && !l.start(r) {
+		n.markFailed(key)
 	}
 }

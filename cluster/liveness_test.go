@@ -99,7 +99,7 @@ func TestCheckProvesNameAndInstance(t *testing.T) {
 			want      bool
 		}{{"b", b.key, true}, {"b", roster.Key("b", 1), false}, {"c", b.key, false}} {
 			r := *b.record(b.key)
-			if r.Name, r.Key = c.name, c.key; a.checkLiveness(t.Context(), &r, time.Second) != c.want {
+			if r.Name, r.Key = c.name, c.key; a.liveness.isRunning(t.Context(), &r, time.Second) != c.want {
 				t.Errorf("%+v", c)
 			}
 		}

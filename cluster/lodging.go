@@ -35,7 +35,7 @@ func (n *Node) lodge(ctx context.Context, addr netip.AddrPort, connected func())
 	n.noteKeyOfHome(welcome.KeyID)
 	l := &lodging{source: s, place: place{addrPortOf(s.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}}
 	n.homeTrip.Store(int64(s.conn.RoundTrip()))
-	state := n.consumerState()
+	state := n.inbox.state()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.publisher.saysLeaf() || !n.spawn(func() { n.runLodging(l) }) {

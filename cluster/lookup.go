@@ -82,7 +82,7 @@ func (n *Node) lookupError(node string, services ...string) error {
 		return e
 	}
 	for _, service := range services {
-		if !n.demand(r, service).IsZero() && !n.follows(r, service) {
+		if !n.catalog.demand(r, service).IsZero() && !n.catalog.follows(r, service) {
 			return notFetchedError(r)
 		} else if r.Offer(service) == "" {
 			return noServiceError(r, service)

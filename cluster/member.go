@@ -135,7 +135,7 @@ func (n *Node) Recipients(service string) map[string]bool {
 	defer n.mu.RUnlock()
 	for r := range n.table.Listed() {
 		if r.Alive() && (r.Name != n.name || n.settings.Observer) {
-			out[r.Name] = service != "" && (!n.demand(r, service).IsZero() || r.Offer(service) != "")
+			out[r.Name] = service != "" && (!n.catalog.demand(r, service).IsZero() || r.Offer(service) != "")
 		}
 	}
 	return out
@@ -150,7 +150,7 @@ func (n *Node) Recipients(service string) map[string]bool {
 func (n *Node) Expected(group string, leftWithin time.Duration) map[string]error {
 	expected, service := make(map[string]error), groupService(group)
 	for _, r := range n.collect(n.table.Listed) {
-		unsure := group != "" && service != "" && n.unfetched(r, service) && !claimsGroup(r, group)
+		unsure := group != "" && service != "" && n.catalog.unfetched(r, service) && !claimsGroup(r, group)
 		inGroup := group == "" || (unsure || claimsGroup(r, group)) && n.mayEnter(r, group)
 		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
 			n.mu.RLock()

@@ -90,7 +90,7 @@ func TestGoodbyeComesLate(t *testing.T) {
 		"packet":   func(n *Node) { n.handleFrame(wire.Goodbye("node2", 7)) },
 		"state": func(n *Node) {
 			s := wire.State{From: wire.Instance{Name: "node3", ID: 9}, Departed: []wire.Instance{{Name: "node2", ID: 7}}}
-			n.mergeState(s.Append(nil))
+			n.joiner.mergeState(s.Append(nil))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -110,7 +110,7 @@ func TestGoodbyeComesLate(t *testing.T) {
 					t.Errorf("after the goodbye the status is %s", status(n, "node2"))
 				}
 				// It tells others with the next state exchange.
-				state, err := wire.ParseState(n.localState())
+				state, err := wire.ParseState(n.joiner.localState())
 				if err != nil || !slices.Contains(state.Departed, wire.Instance{Name: "node2", ID: 7}) {
 					t.Errorf("its state says %+v, %v", state, err)
 				}

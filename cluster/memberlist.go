@@ -21,7 +21,7 @@ import (
 // memberlist's Node.Name is the key of an instance, "name~instance". memberlist_test.go tests each rule below.
 //
 // Locks are taken in this order: memberlist's node lock, Node.mu, then any other lock of this package.
-// The exceptions come before all of these: the locks of resolveConflicts, flush and the gossip consumer's callbacks.
+// The exceptions come before all of these: the locks of conflicts.resolveAll, flush and the gossip consumer's callbacks.
 //
 //   - NotifyAlive, NotifyJoin, NotifyUpdate and NotifyLeave run under the node lock, so one at a time. Their only
 //     call into memberlist is sendPacket, which does not take that lock.
@@ -163,7 +163,7 @@ func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.table.InMemberlist[r.Key] = r.Stamp
-	n.stopChecks(r)
+	n.liveness.stop(r)
 	n.apply(r)
 	n.timing.tune()
 }
@@ -188,7 +188,7 @@ func (n *Node) apply(r *roster.Record) {
 		r = known.With(roster.Alive) // a failed instance is back, with a signed record that is not newer
 	}
 	for service, endpoint := range r.Services {
-		n.noteIfDisallowed(r, service, endpoint)
+		n.catalog.noteIfDisallowed(r, service, endpoint)
 	}
 	if r.Leaving {
 		n.noteGoodbye(r.Key)
@@ -197,13 +197,13 @@ func (n *Node) apply(r *roster.Record) {
 	}
 	n.store(r)
 	if n.isVouchedFor(r) {
-		n.stopChecks(r)
+		n.liveness.stop(r)
 		n.failUnlessVouched(r.Key)
 	} else if known != nil && known.Leaf {
-		n.checkOrFail(r.Key)
+		n.liveness.checkOrFail(r.Key)
 	}
 	if r.Alive() && r.Name == n.name {
-		n.conflicts.seen.Ring()
+		n.conflicts.wake()
 	}
 }
 
@@ -238,13 +238,9 @@ func (n *Node) store(r *roster.Record) {
 	default:
 		n.view.emit(EventFailed, after)
 	}
-	n.fetcher.Update(n.ctx, r.Name, after, n.table.Live, !n.settings.FetchOnDemand)
+	n.catalog.updateFetch(r.Name, after)
 	n.view.noteChange()
-	for w := range n.watchers {
-		if n.updateWatcher(w, r.Name, after) {
-			w.Ring()
-		}
-	}
+	n.catalog.updateWatchers(r.Name, after)
 }
 
 // expire removes the members that departed long ago.
@@ -264,22 +260,15 @@ func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.table.InMemberlist, peer.Name)
-	n.checkOrFail(peer.Name)
+	n.liveness.checkOrFail(peer.Name)
 	n.timing.tune()
-}
-
-// checkOrFail starts the liveness checks of a live peer that memberlist does not hold, or else fails it. n.mu is held.
-func (n *Node) checkOrFail(key string) {
-	if r := n.table.Get(key); r.Alive() && key != n.key && !n.isVouchedFor(r) && !n.table.MemberlistHolds(key) && !n.startChecks(r) {
-		n.markFailed(key)
-	}
 }
 
 // markFailed lists a live instance as failed, unless memberlist holds it alive. n.mu is held.
 func (n *Node) markFailed(key string) {
 	if r := n.table.Get(key); r.Alive() && (n.isVouchedFor(r) || !n.table.MemberlistHolds(key)) {
 		n.store(r.With(roster.Failed))
-		n.wakeRejoin()
+		n.joiner.wakeRejoin()
 	}
 }
 
@@ -295,13 +284,13 @@ func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 }
 
 // LocalState and MergeRemoteState carry a wire.State. memberlist merges its own list of nodes first.
-func (d *delegate) LocalState(bool) []byte            { return d.n.localState() }
-func (d *delegate) MergeRemoteState(b []byte, _ bool) { d.n.mergeState(b) }
+func (d *delegate) LocalState(bool) []byte            { return d.n.joiner.localState() }
+func (d *delegate) MergeRemoteState(b []byte, _ bool) { d.n.joiner.mergeState(b) }
 
 // AckPayload and NotifyPingComplete carry the digest of the member list in the acks of probes.
-func (d *delegate) AckPayload() []byte { return d.n.ackPayload() }
+func (d *delegate) AckPayload() []byte { return d.n.joiner.ackPayload() }
 func (d *delegate) NotifyPingComplete(peer *memberlist.Node, took time.Duration, payload []byte) {
-	d.n.handleAck(peer, took, payload)
+	d.n.joiner.handleAck(peer, took, payload)
 }
 
 // memberlistConfig returns the configuration, without the transport.

@@ -247,7 +247,7 @@ func TestMemberlistGossipsOnlyWhatItAccepts(t *testing.T) {
 	})
 }
 
-// startChecks and declareLeft.
+// liveness.start and declareLeft.
 func TestMemberlistVerdicts(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("dead", 1, ""), aliveMessage("left", 1, ""), verdict(wire.KindDead, "dead", "x", lastIncarnation), verdict(wire.KindDead, "left", "left", 1<<30))

@@ -80,7 +80,7 @@ func (n *Node) moveTo(ip netip.Addr) bool {
 			return err
 		}
 		n.reach.dialable = false
-		n.stopResponders()
+		n.joiner.stopResponders()
 		n.dropGuests()
 		for _, s := range n.sources {
 			s.conn.Close()
@@ -98,7 +98,7 @@ func (n *Node) moveTo(ip netip.Addr) bool {
 	if !n.isLeaf() {
 		n.log.Info("this node has another address", "advertise", n.Addr(), "before", from.String())
 		n.publisher.announceRecord()
-		n.wakeRejoin()
+		n.joiner.wakeRejoin()
 	}
 	return true
 }

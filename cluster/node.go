@@ -18,7 +18,6 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/ports"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
-	servicesync "github.com/parley-mesh/parley/cluster/internal/sync"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
@@ -43,10 +42,8 @@ type Node struct {
 	counters
 
 	// mu guards this block. memberlist.go has the order of locks.
-	mu       sync.RWMutex
-	table    *roster.Table
-	checks   map[checkKey]checked
-	watchers map[*watcher]struct{}
+	mu    sync.RWMutex
+	table *roster.Table
 
 	// Leaves and homes; reach.go is the map. mu guards this block, too.
 	reach     reachState
@@ -68,27 +65,19 @@ type Node struct {
 	moved     await.Bell
 	homeTrip  atomic.Int64 // of a leaf: the round trip to its latest home
 
-	// Joining and staying together.
-	seeds         seeds.Book
-	responders    sync.Map            // a CancelFunc for each name that the node answers mDNS queries for
-	rejoinNow     chan struct{}       // buffered: wakes rejoin
-	exchangeNow   chan netip.AddrPort // buffered: the peer for the next exchange of rejoin
-	selfExchanges atomic.Uint64       // state exchanges that reached this node itself
-	comparison    *comparison
-	conflicts     conflicts
-	checkSlots    chan struct{}
-
 	// Frames.
-	gossip   *gossip
-	consumer atomic.Pointer[consumer]
-	merged   atomic.Bool // a peer's state was merged
-	fetcher  *servicesync.Fetcher
-	limiter  pace.Limiter // all rate limits; a key begins with its purpose
+	gossip  *gossip
+	limiter pace.Limiter // all rate limits; a key begins with its purpose
 
 	view      *view
 	timing    *timing
 	publisher *publisher
 	verifier  *verifier
+	joiner    *joiner
+	liveness  *liveness
+	conflicts *conflicts
+	catalog   *catalog
+	inbox     *inbox
 }
 
 // Start checks cfg, opens the gossip port and returns a cluster of one node; see [Node.Join].
@@ -118,8 +107,8 @@ func Start(cfg Config) (*Node, error) {
 	n.publisher.spreadCertificate()
 	n.transport.Hidden.Store(s.Hidden)
 	n.transport.Start() // not earlier: the callbacks use n.ml
-	n.spawn(n.watchConflicts)
-	n.spawn(n.rejoin)
+	n.spawn(n.conflicts.watch)
+	n.spawn(n.joiner.rejoin)
 	n.spawn(n.timing.watchLoad)
 	if n.identity != nil {
 		n.spawn(n.verifier.watchIdentity)
@@ -138,14 +127,7 @@ func Start(cfg Config) (*Node, error) {
 func newNode(s *settings, queue *quiet.Queue) *Node {
 	n := &Node{
 		settings: s, name: s.Name, instance: s.metadata.Instance, identity: s.identity,
-		logs:        newLogs(queue),
-		checks:      make(map[checkKey]checked),
-		watchers:    make(map[*watcher]struct{}),
-		rejoinNow:   make(chan struct{}, 1),
-		exchangeNow: make(chan netip.AddrPort, 1),
-		comparison:  &comparison{agreed: time.Now()},
-		conflicts:   conflicts{resolving: make(chan struct{}, 1), resolved: make(map[string]uint64)},
-		checkSlots:  make(chan struct{}, maxChecks),
+		logs: newLogs(queue),
 	}
 	n.homes = homes{tried: make(map[string]*trial), places: make(map[string]place), wake: make(chan struct{}, 1)}
 	n.guests = guests{byKey: make(map[string]*follower), watchers: make(map[string]*follower)}
@@ -160,10 +142,13 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.lifetime.begin()
 	n.view = newView(n)
 	n.timing = newTiming(n, n.memberlistConfig())
-	n.fetcher = &servicesync.Fetcher{Send: n.sendQuery, Store: n.storeAnswer, Spawn: n.spawn, Timeout: n.timing.answerTime}
-	_ = n.seeds.Add(s.seeds) // check has bounded them
 	n.publisher = newPublisher(n)
 	n.verifier = newVerifier(n)
+	n.joiner = newJoiner(n)
+	n.liveness = newLiveness(n)
+	n.conflicts = newConflicts(n)
+	n.catalog = newCatalog(n)
+	n.inbox = &inbox{node: n}
 	return n
 }
 

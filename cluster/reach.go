@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/netip"
 	"slices"
 	"time"
@@ -104,42 +103,6 @@ func (n *Node) whyNoLeaf() error {
 	return nil
 }
 
-// joinAt joins the cluster of the node at addr: as a leaf if this node is one or turns out to be one, else by a
-// state exchange. A leaf cannot be joined, and names members instead.
-func (n *Node) joinAt(ctx context.Context, addr netip.AddrPort) error {
-	return n.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
-		err := n.joinAtMember(ctx, addr)
-		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
-			if _, why := n.checkDialBack(ctx, addr, netip.AddrPort{}, 0); isRefusal(why) {
-				return why
-			}
-		}
-		return err
-	})
-}
-
-func (n *Node) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
-	switch {
-	case n.isLeaf():
-		return n.lodgeAtSeed(ctx, addr)
-	case !n.needsCheck(addr):
-		return n.exchangeAndAwaitLeaves(ctx, addr)
-	case n.settings.Observer:
-		return n.joinAsObserver(ctx, addr)
-	}
-	verdict, err := n.checkOwnAddress(ctx, addr)
-	if errors.Is(err, ErrHungUp) { // as an earlier release does
-		return n.joinUnchecked(ctx, addr)
-	}
-	if err == nil {
-		err = n.applyVerdict(ctx, addr, verdict)
-	}
-	if err != nil || n.isLeaf() {
-		return err
-	}
-	return n.exchangeAndAwaitLeaves(ctx, addr)
-}
-
 // needsCheck reports whether it is still open if the node at addr can dial this one. A node that others have joined
 // is dialable, unless it has moved since.
 func (n *Node) needsCheck(addr netip.AddrPort) bool {
@@ -154,25 +117,6 @@ func (n *Node) isUnchecked() bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	return !n.reach.dialable && !n.publisher.saysLeaf()
-}
-
-func (n *Node) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort) error {
-	err := n.exchange(ctx, addr)
-	if err == nil {
-		n.awaitWatches(ctx)
-	}
-	return err
-}
-
-// joinUnchecked joins at a seed that makes no check, and then asks a member that does, if there is one.
-func (n *Node) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
-	if n.advertisesLoopbackTo(seed) {
-		return fmt.Errorf("%w, which advertises %s, and makes no leaf of it; upgrade the seed, or give this node an address of this host to bind", ErrUnreachableFrom, n.Addr())
-	}
-	if err := n.exchangeAndAwaitLeaves(ctx, seed); err != nil {
-		return err
-	}
-	return n.checkAtMember(ctx)
 }
 
 // checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
@@ -197,28 +141,6 @@ func (n *Node) checkers() (addrs []netip.AddrPort) {
 		}
 	}
 	return addrs
-}
-
-// joinAsObserver spends no time on a dial back, since an observer is dialed only for the answers to its queries.
-// It asks beside the exchange where it is seen, and becomes a leaf behind NAT.
-func (n *Node) joinAsObserver(ctx context.Context, addr netip.AddrPort) error {
-	if n.advertisesLoopbackTo(addr) {
-		return n.applyVerdict(ctx, addr, &DialBackError{Addr: n.address(), Cause: errLoopback})
-	}
-	if n.whyNoLeaf() != nil {
-		return n.exchangeAndAwaitLeaves(ctx, addr)
-	}
-	checked := make(chan *DialBackError, 1)
-	go func() { // received below
-		verdict, _ := n.checkDialBack(ctx, addr, netip.AddrPort{}, 0)
-		checked <- verdict
-	}()
-	err := n.exchangeAndAwaitLeaves(ctx, addr)
-	if verdict := <-checked; err == nil && verdict != nil && verdict.SeenAs != n.address().Addr() {
-		verdict.Addr, verdict.Cause = n.address(), errNotTried
-		_ = n.applyVerdict(ctx, addr, verdict) // it can send without a home, too
-	}
-	return err
 }
 
 // applyVerdict acts on the result of a check at addr. It returns the verdict if the node neither can be dialed nor
@@ -283,10 +205,10 @@ func (n *Node) setLeaf(leaf bool) error {
 	for _, r := range slices.Collect(n.table.All()) {
 		n.updateWatch(r)
 		if n.isVouchedFor(r) {
-			n.stopChecks(r)
+			n.liveness.stop(r)
 			n.failUnlessVouched(r.Key)
 		} else {
-			n.checkOrFail(r.Key)
+			n.liveness.checkOrFail(r.Key)
 		}
 	}
 	return nil
@@ -364,6 +286,6 @@ func (n *Node) becomeMember(home netip.AddrPort) {
 	n.log.Info("this node can be dialed now, and is no longer a leaf")
 	n.publisher.announceRecord()
 	if home.IsValid() {
-		_ = n.attempt(n.ctx, home) // after a failure, liveness checks ask for further exchanges
+		_ = n.joiner.attempt(n.ctx, home) // after a failure, liveness checks ask for further exchanges
 	}
 }

@@ -32,7 +32,8 @@ const (
 // something is missing.
 //
 // The same goroutine serves requestExchange and expires departed members.
-func (n *Node) rejoin() {
+func (j *joiner) rejoin() {
+	n := j.node
 	p := n.settings.profile
 	var others int // live peers in the latest round
 	pauses := await.Backoff{Min: p.rejoinMin, Max: p.rejoinMax}
@@ -40,13 +41,13 @@ func (n *Node) rejoin() {
 	for {
 		select {
 		case <-time.After(p.rejoinMin):
-		case <-n.rejoinNow:
+		case <-j.rejoinNow:
 			pauses = await.Backoff{Min: n.timing.scaled(p.rejoinMin), Max: p.rejoinMax}
 			if soon := time.Now().Add(pauses.Next()); soon.Before(next) {
 				next = soon
 			}
-		case addr := <-n.exchangeNow:
-			n.repair(addr)
+		case addr := <-j.exchangeNow:
+			j.repair(addr)
 		case <-n.ctx.Done():
 			return
 		}
@@ -54,12 +55,12 @@ func (n *Node) rejoin() {
 			continue
 		}
 		n.expire()
-		failed, alive, peers := n.census()
+		failed, alive, peers := j.census()
 		if peers > others {
-			n.seeds.RetryFailed() // the new member may be a seed, whose error would be stale
+			j.seeds.RetryFailed() // the new member may be a seed, whose error would be stale
 		}
 		others = peers
-		missing := n.dialMissing(n.ctx, failed, alive, others)
+		missing := j.dialMissing(n.ctx, failed, alive, others)
 		if !missing && others <= smallCluster { // a large census is costly, and a failure rings rejoinNow
 			pauses.Reset()
 		}
@@ -67,10 +68,10 @@ func (n *Node) rejoin() {
 	}
 }
 
-func (n *Node) wakeRejoin() { trySend(n.rejoinNow, struct{}{}) }
+func (j *joiner) wakeRejoin() { trySend(j.rejoinNow, struct{}{}) }
 
 // requestExchange has rejoin exchange states with addr, unless a request is pending.
-func (n *Node) requestExchange(addr netip.AddrPort) { trySend(n.exchangeNow, addr) }
+func (j *joiner) requestExchange(addr netip.AddrPort) { trySend(j.exchangeNow, addr) }
 
 // trySend sends v unless c is full.
 func trySend[T any](c chan T, v T) {
@@ -81,9 +82,9 @@ func trySend[T any](c chan T, v T) {
 }
 
 // dialMissing tries some of the seeds and members that a census lacks, and reports whether it lacks any.
-func (n *Node) dialMissing(ctx context.Context, failed map[netip.AddrPort]*roster.Record, alive map[netip.AddrPort]bool, others int) bool {
-	urgent := others == 0 || n.seeds.Waiting()
-	seeds, reached, anyDue := n.seedAddresses(ctx, urgent, alive)
+func (j *joiner) dialMissing(ctx context.Context, failed map[netip.AddrPort]*roster.Record, alive map[netip.AddrPort]bool, others int) bool {
+	urgent := others == 0 || j.seeds.Waiting()
+	seeds, reached, anyDue := j.seedAddresses(ctx, urgent, alive)
 	if len(failed)+len(seeds) == 0 {
 		return urgent && anyDue
 	}
@@ -108,7 +109,7 @@ func (n *Node) dialMissing(ctx context.Context, failed map[netip.AddrPort]*roste
 		return rand.IntN(others+1) >= diallersPerCluster
 	})
 	chosen = append(chosen, pick(share, max(1, rejoinPicks-others/largeCluster))...)
-	for i, err := range n.attempt(ctx, chosen...) {
+	for i, err := range j.attempt(ctx, chosen...) {
 		addr := chosen[i]
 		s, isSeed := seeds[addr]
 		attrs := []any{"addr", addr.String()}
@@ -120,25 +121,26 @@ func (n *Node) dialMissing(ctx context.Context, failed map[netip.AddrPort]*roste
 		if err == nil {
 			if isSeed {
 				reached[s] = true
-				n.seeds.Answered(s, time.Now().Add(seedPause))
+				j.seeds.Answered(s, time.Now().Add(seedPause))
 			}
 			if isSeed || others == 0 {
-				n.log.Info("rejoined", attrs...)
+				j.node.log.Info("rejoined", attrs...)
 			}
 			continue
 		}
 		if isSeed && !reached[s] {
-			n.seeds.Failed(s, err)
+			j.seeds.Failed(s, err)
 		}
 		if ctx.Err() == nil && !errors.Is(err, ErrSelf) {
-			n.rejoinLog.Line(addr.String(), slog.LevelInfo, "cannot reach a node; retrying", append(attrs, "err", err)...)
+			j.node.rejoinLog.Line(addr.String(), slog.LevelInfo, "cannot reach a node; retrying", append(attrs, "err", err)...)
 		}
 	}
 	return true
 }
 
 // census returns the failed members by address, the addresses of live members, and the number of live peers.
-func (n *Node) census() (failed map[netip.AddrPort]*roster.Record, alive map[netip.AddrPort]bool, others int) {
+func (j *joiner) census() (failed map[netip.AddrPort]*roster.Record, alive map[netip.AddrPort]bool, others int) {
+	n := j.node
 	failed, alive = make(map[netip.AddrPort]*roster.Record), make(map[netip.AddrPort]bool)
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -161,19 +163,20 @@ func (n *Node) census() (failed map[netip.AddrPort]*roster.Record, alive map[net
 
 // seedAddresses resolves the seeds that are due and returns the addresses that
 // are no live members. reached has the seeds with a live member; anyDue reports whether any seed was due.
-func (n *Node) seedAddresses(ctx context.Context, urgent bool, alive map[netip.AddrPort]bool) (missing map[netip.AddrPort]seed, reached map[seed]bool, anyDue bool) {
+func (j *joiner) seedAddresses(ctx context.Context, urgent bool, alive map[netip.AddrPort]bool) (missing map[netip.AddrPort]seed, reached map[seed]bool, anyDue bool) {
+	n := j.node
 	now := time.Now()
-	due := n.seeds.Due(urgent, now, n.settings.profile.recheck)
+	due := j.seeds.Due(urgent, now, n.settings.profile.recheck)
 	addrs, errs := make([][]netip.AddrPort, len(due)), make([]error, len(due))
 	var wg sync.WaitGroup
 	for i, s := range due {
-		wg.Go(func() { addrs[i], errs[i] = n.resolveSeed(ctx, s) })
+		wg.Go(func() { addrs[i], errs[i] = j.resolveSeed(ctx, s) })
 	}
 	wg.Wait()
 	missing, reached = make(map[netip.AddrPort]seed), make(map[seed]bool)
 	for i, s := range due {
 		if err := errs[i]; err != nil {
-			n.seeds.Failed(s, err)
+			j.seeds.Failed(s, err)
 			if !errors.Is(err, ErrSelf) && ctx.Err() == nil {
 				n.rejoinLog.Line("seed "+s.Text, slog.LevelInfo, "cannot use a seed; retrying", "seed", s.Text, "err", err)
 			}
@@ -182,7 +185,7 @@ func (n *Node) seedAddresses(ctx context.Context, urgent bool, alive map[netip.A
 		for _, addr := range addrs[i] {
 			if alive[addr] {
 				reached[s] = true
-				n.seeds.Answered(s, now.Add(n.settings.profile.recheck))
+				j.seeds.Answered(s, now.Add(n.settings.profile.recheck))
 			} else {
 				missing[addr] = s
 			}
@@ -192,13 +195,14 @@ func (n *Node) seedAddresses(ctx context.Context, urgent bool, alive map[netip.A
 }
 
 // attempt exchanges states with addrs and returns the result of each.
-func (n *Node) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
+func (j *joiner) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
+	n := j.node
 	limit := n.timing.scaled(n.settings.profile.retryDial)
-	return n.staggered(ctx, len(addrs), limit, func(ctx context.Context, i int) error {
+	return j.staggered(ctx, len(addrs), limit, func(ctx context.Context, i int) error {
 		n.count(&n.stats.RejoinAttempts)
 		ctx, cancel := mlnet.WithinTrips(ctx, limit, exchangeTrips)
 		defer cancel()
-		err := n.joinAt(ctx, addrs[i])
+		err := j.joinAt(ctx, addrs[i])
 		if err == nil {
 			n.count(&n.stats.RejoinSuccesses)
 		}

@@ -21,7 +21,7 @@ func TestRejoinUnderNews(t *testing.T) {
 		defer tick.Stop()
 		testwait.For(t, "three rounds were made", func() bool {
 			<-tick.C
-			n.wakeRejoin()
+			n.joiner.wakeRejoin()
 			return n.Stats().RejoinAttempts >= 3
 		})
 	})

@@ -42,7 +42,7 @@ func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (e
 		return err
 	}
 	if r.Key == n.key {
-		n.deliver(payload)
+		n.inbox.deliver(payload)
 		n.count(&n.stats.ReliableSent)
 		return nil
 	}

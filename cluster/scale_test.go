@@ -129,7 +129,7 @@ func TestSlowSeedsAreTriedInWaves(t *testing.T) {
 		n := start(t, "node1")
 		var early atomic.Int32
 		began, slow := time.Now(), n.settings.profile.joinGrace*3/8 // between the first two delays
-		n.staggered(t.Context(), 30, time.Minute, func(context.Context, int) error {
+		n.joiner.staggered(t.Context(), 30, time.Minute, func(context.Context, int) error {
 			if time.Since(began) < slow {
 				early.Add(1)
 			}

@@ -136,7 +136,7 @@ func (v *verifier) checkCertificates() {
 				n.store(v.withInvalidCertificate(now, err))
 			case err == nil && now.CertificateErr != nil:
 				n.store(now.With(roster.Failed))
-				n.startChecks(now) // valid again, and perhaps still running
+				n.liveness.start(now) // valid again, and perhaps still running
 				if n.hasVoucher(now.Key) {
 					n.vouch(n.table.Get(now.Key))
 				}

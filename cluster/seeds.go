@@ -46,9 +46,11 @@ type SeedStatus struct {
 
 // Seeds returns the seeds that the node tries in the background, in the order they were added. They come from
 // [Config.RetryJoin], [Node.RetryJoin], [Node.Bootstrap] and successful joins.
-func (n *Node) Seeds() []SeedStatus {
+func (n *Node) Seeds() []SeedStatus { return n.joiner.seedStatus() }
+
+func (j *joiner) seedStatus() []SeedStatus {
 	var out []SeedStatus
-	for _, k := range n.seeds.Entries() {
+	for _, k := range j.seeds.Entries() {
 		out = append(out, SeedStatus{Seed: k.Text, Tried: k.Tried, Err: k.Err})
 	}
 	return out
@@ -81,9 +83,10 @@ func (c *Config) parseSeeds(texts []string) (parsed []seed, err error) {
 }
 
 // resolveSeed returns the addresses of s, without those of this node and those that could not answer it.
-func (n *Node) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error) {
+func (j *joiner) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error) {
+	n := j.node
 	if s.Source.Kind == discover.MDNS && !n.settings.Observer && !n.isLeaf() {
-		if err := n.answerMulticast(s.Source.Arg); err != nil {
+		if err := j.answerMulticast(s.Source.Arg); err != nil {
 			return nil, err
 		}
 	}
@@ -110,18 +113,19 @@ func (n *Node) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error
 
 // answerMulticast makes the node answer mDNS queries for name until it stops. A responder that fails or
 // is stopped is replaced when the seed is next used.
-func (n *Node) answerMulticast(name string) error {
-	if _, ok := n.responders.LoadOrStore(name, context.CancelFunc(func() {})); ok {
+func (j *joiner) answerMulticast(name string) error {
+	n := j.node
+	if _, ok := j.responders.LoadOrStore(name, context.CancelFunc(func() {})); ok {
 		return nil
 	}
 	opened := make(chan error, 1)
 	if !n.spawn(func() {
-		defer n.responders.Delete(name)
+		defer j.responders.Delete(name)
 		r, err := discover.Listen(name, n.instance, n.address())
 		if opened <- err; err == nil {
 			ctx, stop := context.WithCancel(n.ctx)
 			defer stop()
-			n.responders.Store(name, stop)
+			j.responders.Store(name, stop)
 			r.Serve(ctx)
 		}
 	}) {
@@ -131,8 +135,8 @@ func (n *Node) answerMulticast(name string) error {
 }
 
 // stopResponders ends the answers to mDNS queries, which have an address that is no longer of use.
-func (n *Node) stopResponders() {
-	for _, stop := range n.responders.Range {
+func (j *joiner) stopResponders() {
+	for _, stop := range j.responders.Range {
 		stop.(context.CancelFunc)()
 	}
 }

@@ -12,13 +12,32 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// This file connects package sync, which copies the services outside the metadata, with the node.
+// catalog keeps the services that do not fit the metadata of members. It fetches those of peers and answers their
+// queries, by package sync. It decides when a fetch is needed (demand.go), and follows providers (watch.go).
+type catalog struct {
+	node     *Node
+	fetcher  *servicesync.Fetcher
+	watchers map[*watcher]struct{} // guarded by Node.mu
+}
+
+func newCatalog(n *Node) *catalog {
+	c := &catalog{node: n, watchers: make(map[*watcher]struct{})}
+	c.fetcher = &servicesync.Fetcher{Send: c.sendQuery, Store: c.storeAnswer, Spawn: n.spawn, Timeout: n.timing.answerTime}
+	return c
+}
+
+// updateFetch starts or ends the fetch from a name that now stands for r, which may be nil. Node.mu is held.
+func (c *catalog) updateFetch(name string, r *roster.Record) {
+	n := c.node
+	c.fetcher.Update(n.ctx, name, r, n.table.Live, !n.settings.FetchOnDemand)
+}
 
 var streamAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1} // of answers over streams, per instance
 var nameAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 8}   // the same per name, whose instances may be on many hosts
 
 // sendQuery requests the services of owner.
-func (n *Node) sendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) {
+func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) {
+	n := c.node
 	n.count(&n.stats.Services.Asked)
 	q.From, q.FromInstance = n.name, n.instance
 	payload, err := q.Append(nil)
@@ -43,7 +62,8 @@ func (n *Node) sendQuery(ctx context.Context, owner *roster.Record, q codec.Serv
 
 // handleQuery answers a service query without blocking. The answer goes to the address in the sender's record, so a
 // query in another node's name gains nothing. guest is the record that came with the query, if any.
-func (n *Node) handleQuery(guest, payload []byte) {
+func (c *catalog) handleQuery(guest, payload []byte) {
+	n := c.node
 	request := n.verifier.parseRequest(wire.FrameQuery, payload)
 	q, err := codec.ParseServiceQuery(request.Body)
 	if err != nil || guest != nil && !q.Stream && !n.isLeaf() { // a packet would go wherever the record says; a home knows better
@@ -60,15 +80,16 @@ func (n *Node) handleQuery(guest, payload []byte) {
 		n.count(&n.stats.Services.FromStrangers)
 	case !n.verifier.acceptRequest(request, from):
 		n.count(&n.stats.Services.Busy)
-	case !q.Stream && n.sendAnswer(from, q, false):
-	case !n.limiter.Allow("stream "+key, streamAnswerRate) || !n.limiter.Allow("streams "+from.Name, nameAnswerRate) || !n.startStreamAnswer(from, q):
+	case !q.Stream && c.sendAnswer(from, q, false):
+	case !n.limiter.Allow("stream "+key, streamAnswerRate) || !n.limiter.Allow("streams "+from.Name, nameAnswerRate) || !c.startStreamAnswer(from, q):
 		n.count(&n.stats.Services.Busy)
 	}
 }
 
 // startStreamAnswer reports false if there is no memory for the answer. Hosts share it, so a slow reader delays only
 // itself, under however many names it queries.
-func (n *Node) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) bool {
+func (c *catalog) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) bool {
+	n := c.node
 	const connection = 64 << 10 // bytes
 	ctx, release := context.WithCancel(n.ctx)
 	if !n.transport.Answers.Acquire(ctx, net.TCPAddrFromAddrPort(to.Addr), connection+n.record(n.key).Fetched.Bytes) {
@@ -77,12 +98,13 @@ func (n *Node) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) bool {
 	}
 	return n.spawn(func() {
 		defer release()
-		n.sendAnswer(to, q, true)
+		c.sendAnswer(to, q, true)
 	})
 }
 
 // sendAnswer answers q. It reports false, and sends nothing, if the answer needs a stream and may not use one.
-func (n *Node) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream bool) bool {
+func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream bool) bool {
+	n := c.node
 	n.mu.RLock()
 	own := n.publisher.furtherServices()
 	n.mu.RUnlock()
@@ -116,26 +138,28 @@ func (n *Node) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream bool) 
 }
 
 // handleAnswer passes an answer to the fetcher, which then calls storeAnswer.
-func (n *Node) handleAnswer(payload []byte) {
+func (c *catalog) handleAnswer(payload []byte) {
+	n := c.node
 	var seal []byte
 	if n.identity != nil {
 		seal, payload = wire.CutSized(payload)
 	}
 	if token, ok := codec.ServiceAnswerToken(payload); !ok {
 		n.count(&n.stats.Malformed)
-	} else if !n.fetcher.Deliver(token, seal, payload) {
+	} else if !c.fetcher.Deliver(token, seal, payload) {
 		n.count(&n.stats.Services.Unasked)
 	}
 }
 
 // storeAnswer verifies, applies and counts the answer of owner, which is nil if none came.
-func (n *Node) storeAnswer(owner *roster.Record, a *servicesync.Answer) error {
+func (c *catalog) storeAnswer(owner *roster.Record, a *servicesync.Answer) error {
+	n := c.node
 	if a == nil {
 		return n.counted(&n.stats.Services.Lost, context.DeadlineExceeded)
 	}
 	err := n.verifier.verifySeal(owner.Name, a.Seal, purposeServices, a.Body)
 	if err == nil {
-		err = n.storeServices(owner, a)
+		err = c.storeServices(owner, a)
 	}
 	if err != nil {
 		n.quiet.Warn("rejected a node's services", "peer", owner.Name, "err", err)
@@ -147,7 +171,8 @@ func (n *Node) storeAnswer(owner *roster.Record, a *servicesync.Answer) error {
 }
 
 // storeServices puts the set of an authentic answer into the owner's record.
-func (n *Node) storeServices(owner *roster.Record, a *servicesync.Answer) error {
+func (c *catalog) storeServices(owner *roster.Record, a *servicesync.Answer) error {
+	n := c.node
 	set, changes, err := a.Apply(owner)
 	if err != nil {
 		return err
@@ -162,7 +187,7 @@ func (n *Node) storeServices(owner *roster.Record, a *servicesync.Answer) error 
 		return err
 	}
 	for _, s := range changes {
-		n.noteIfDisallowed(r, s.Name, s.Endpoint)
+		c.noteIfDisallowed(r, s.Name, s.Endpoint)
 	}
 	next := *r
 	next.Fetched = set
@@ -171,7 +196,8 @@ func (n *Node) storeServices(owner *roster.Record, a *servicesync.Answer) error 
 }
 
 // noteIfDisallowed counts and logs a service whose host is not allowed.
-func (n *Node) noteIfDisallowed(r *roster.Record, service, endpoint string) {
+func (c *catalog) noteIfDisallowed(r *roster.Record, service, endpoint string) {
+	n := c.node
 	if !r.Allows(endpoint) {
 		n.count(&n.stats.Services.Elsewhere)
 		n.quiet.Warn("ignored a service: its host is neither the member's address nor in Config.Endpoints", "peer", r.Name, "service", service, "endpoint", endpoint)

@@ -161,7 +161,7 @@ func TestManyServicesAreFound(t *testing.T) {
 		testwait.For(t, "nobody is watching any more", func() bool {
 			nodes[1].mu.RLock()
 			defer nodes[1].mu.RUnlock()
-			return len(nodes[1].watchers) == 0
+			return len(nodes[1].catalog.watchers) == 0
 		})
 	})
 }
@@ -177,7 +177,7 @@ func TestOnlyFollowersAreWoken(t *testing.T) {
 		for i := range 1000 {
 			name := fmt.Sprintf("name-%04d/pub", i)
 			w := &watcher{service: name}
-			defer b.watch(w)()
+			defer b.catalog.watch(w)()
 			watched[name] = w.Next()
 		}
 		if err := a.SetTags(map[string]string{"no": "news"}); err != nil {
@@ -404,7 +404,7 @@ func tapQueries(n *Node) <-chan codec.ServiceQuery {
 	queries := make(chan codec.ServiceQuery)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.fetcher.Send = func(ctx context.Context, _ *roster.Record, q codec.ServiceQuery) {
+	n.catalog.fetcher.Send = func(ctx context.Context, _ *roster.Record, q codec.ServiceQuery) {
 		select {
 		case queries <- q:
 		case <-ctx.Done():

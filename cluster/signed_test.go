@@ -490,7 +490,7 @@ func TestRefusalIsKnown(t *testing.T) {
 		known := func(want bool) {
 			t.Helper()
 			testwait.For(t, fmt.Sprintf("a refusal is known: %t", want), func() bool {
-				_ = b.exchange(testContext(t), a.transport.Advertise)
+				_ = b.joiner.exchange(testContext(t), a.transport.Advertise)
 				r := b.Stats().Refusal
 				return want == (r.Node == "a" && strings.Contains(r.Reason, "it is revoked") && strings.Contains(r.Remedy, "parley ca issue") && !r.Time.IsZero()) &&
 					want == (r != Refusal{})
@@ -627,7 +627,7 @@ func TestShortLivedInstances(t *testing.T) {
 			t.Error("nothing is counted")
 		}
 		a.mu.RLock()
-		if checked := len(a.checks); checked > 1 {
+		if checked := len(a.liveness.checks); checked > 1 {
 			t.Errorf("%d starts wait to be checked whether they live", checked)
 		}
 		a.mu.RUnlock()

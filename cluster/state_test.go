@@ -26,7 +26,7 @@ func FuzzReceive(f *testing.F) {
 		fuzzing.Add(f, b)
 	}
 	n, c := isolated(f), &consumer{detach: func() {}}
-	n.consumer.Store(c)
+	n.inbox.consumer.Store(c)
 	pop := func() ([]byte, bool) {
 		if len(c.queue) == 0 {
 			return nil, false

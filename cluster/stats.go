@@ -156,7 +156,7 @@ func (n *Node) Stats() Stats {
 	s.HealthScore = n.ml.GetHealthScore()
 	s.LogDropped = n.logQueue.Dropped.Load()
 	s.GossipQueued = n.gossip.queue.NumQueued()
-	s.InboundQueued = n.inboundQueued()
+	s.InboundQueued = n.inbox.queued()
 	s.Strangers.Pending = n.transport.Handshakes.Used()
 	s.Refusal = n.verifier.refusal()
 	n.mu.RLock()
@@ -197,7 +197,7 @@ func (n *Node) Usage() []meter.Limit {
 		meter.Count("services", services, codec.MaxServices, ""),
 		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),
 		meter.Count("gossip_queue", n.gossip.queue.NumQueued(), gossipQueue, ""),
-		meter.Count("gossip_inbound_queue", n.inboundQueued(), inboxMessages, ""),
+		meter.Count("gossip_inbound_queue", n.inbox.queued(), inboxMessages, ""),
 		meter.Count("gossip_handshakes", n.transport.Handshakes.Used(), mlnet.MaxHandshakes, ""),
 	}
 }

@@ -150,7 +150,7 @@ func testMuteStrangers(t *testing.T) {
 		}
 		most = max(most, n.Stats().Strangers.Pending)
 		if i%1000 == 999 {
-			if err := other.exchange(testContext(t), n.transport.Advertise); err != nil {
+			if err := other.joiner.exchange(testContext(t), n.transport.Advertise); err != nil {
 				t.Errorf("a node does not get in: %v", err)
 			}
 		}

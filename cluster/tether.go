@@ -9,7 +9,6 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
@@ -84,27 +83,6 @@ func (e *refusedError) isLasting() bool { return e.Cause != wire.RefusedForNow }
 func isRefusal(err error) bool {
 	_, is := err.(*refusedError)
 	return is
-}
-
-// tryWithOthers calls try for addr, and after a refusal for the members that this names. Its error names no further ones.
-func (n *Node) tryWithOthers(ctx context.Context, addr netip.AddrPort, try func(netip.AddrPort) error) error {
-	err := try(addr)
-	if !isRefusal(err) {
-		return err
-	}
-	for _, other := range err.(*refusedError).Others {
-		if seeds.CheckHost(other.Addr()) != nil || other == n.address() || ctx.Err() != nil {
-			continue
-		}
-		mlnet.Prolong(ctx, attemptTime)
-		if err = try(other); err == nil || permanent(err) {
-			break
-		}
-	}
-	if isRefusal(err) {
-		err.(*refusedError).Others = nil
-	}
-	return err
 }
 
 // sayHello connects to a home, as its leaf or to watch it. It returns the home's name.

@@ -66,7 +66,7 @@ func (n *Node) handleNoteFromHome(s *source, kind byte, body []byte) error {
 	case wire.NoteKey:
 		n.noteKeyOfHome(string(body))
 	case wire.NoteState:
-		n.mergeConsumerState(body[:min(len(body), MaxGossipState)])
+		n.inbox.mergeState(body[:min(len(body), MaxGossipState)])
 	}
 	return nil
 }
@@ -95,7 +95,7 @@ func (n *Node) takeEntry(s *source, entry wire.Entry) {
 	if r == nil || !n.isVouchedFor(r) {
 		return
 	}
-	n.noteOwnName(r)
+	n.conflicts.noteOwnName(r)
 	if n.publisher.saysLeaf() {
 		n.takeEntryAsLeaf(s, r, entry)
 	} else {

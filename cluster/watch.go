@@ -55,7 +55,7 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[string]Endpoint] {
 	return func(yield func(map[string]Endpoint) bool) {
 		w := &watcher{service: service}
-		defer n.watch(w)()
+		defer n.catalog.watch(w)()
 		_ = n.FetchServices(ctx, "", service) // a member that answers late is in a later set
 		for ctx.Err() == nil {
 			n.mu.RLock()
@@ -82,10 +82,19 @@ type watcher struct {
 	await.Bell
 }
 
+// updateWatchers wakes the watchers for which it matters that name now stands for r. Node.mu is held.
+func (c *catalog) updateWatchers(name string, r *roster.Record) {
+	for w := range c.watchers {
+		if c.updateWatcher(w, name, r) {
+			w.Ring()
+		}
+	}
+}
+
 // updateWatcher gives w the current record of name, and reports whether the providers have changed or an overdue
-// fetch has ended. n.mu is held.
-func (n *Node) updateWatcher(w *watcher, name string, r *roster.Record) bool {
-	due := n.demand(r, w.service)
+// fetch has ended. Node.mu is held.
+func (c *catalog) updateWatcher(w *watcher, name string, r *roster.Record) bool {
+	due := c.demand(r, w.service)
 	noLongerOverdue := isPast(w.due[name]) && !isPast(due)
 	if due.IsZero() {
 		delete(w.due, name)
@@ -110,17 +119,18 @@ func (n *Node) updateWatcher(w *watcher, name string, r *roster.Record) bool {
 }
 
 // watch makes w ring when the providers change, until stop is called.
-func (n *Node) watch(w *watcher) (stop func()) {
+func (c *catalog) watch(w *watcher) (stop func()) {
+	n := c.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.watchers[w] = struct{}{}
+	c.watchers[w] = struct{}{}
 	w.providers, w.due = make(map[string]Endpoint), make(map[string]time.Time)
 	for r := range n.table.Listed() {
-		n.updateWatcher(w, r.Name, r)
+		c.updateWatcher(w, r.Name, r)
 	}
 	return func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		delete(n.watchers, w)
+		delete(c.watchers, w)
 	}
 }
