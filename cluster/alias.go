@@ -14,8 +14,8 @@ import (
 type alias struct{ advertised, reached netip.AddrPort }
 
 // dialAddr returns where this node dials the gossip port of r, which is no leaf.
-func (n *Node) dialAddr(r *roster.Record) netip.AddrPort {
-	if a, ok := n.aliases.Load(r.Name); ok && a.(alias).advertised == r.Addr && n.isLeaf() {
+func (w *ways) dialAddr(r *roster.Record) netip.AddrPort {
+	if a, ok := w.aliases.Load(r.Name); ok && a.(alias).advertised == r.Addr && w.node.isLeaf() {
 		return a.(alias).reached
 	}
 	return r.Addr
@@ -23,7 +23,8 @@ func (n *Node) dialAddr(r *roster.Record) netip.AddrPort {
 
 // checkAlias follows a lodging at a seed. The advertised address stays in use if it works, since the seed's may be
 // that of a load balancer.
-func (n *Node) checkAlias(l *lodging) {
+func (w *ways) checkAlias(l *lodging) {
+	n := w.node
 	home := n.current(l.name)
 	if home == nil || home.Addr == l.addr {
 		return
@@ -32,10 +33,10 @@ func (n *Node) checkAlias(l *lodging) {
 	defer cancel()
 	err := n.transport.Ping(ctx, home.Addr, home.Name, home.Key, n.settings.profile.dial)
 	if err == nil || n.stopping() {
-		n.aliases.Delete(home.Name)
+		w.aliases.Delete(home.Name)
 		return
 	}
-	if before, _ := n.aliases.Swap(home.Name, alias{home.Addr, l.addr}); before == nil {
+	if before, _ := w.aliases.Swap(home.Name, alias{home.Addr, l.addr}); before == nil {
 		n.log.Warn("a member advertises an address that this leaf cannot dial, so the seed's is used; let it advertise that one",
 			"peer", home.Name, "advertised", home.Addr.String(), "seed", l.addr.String())
 	}

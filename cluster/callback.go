@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"net"
-	"slices"
 	"sync"
 	"time"
 
@@ -71,26 +69,16 @@ func (c *callsSeen) add(token wire.Token) bool {
 	return true
 }
 
-// callAge returns how old a call is by the clock that favours it: this node's or, at a leaf, that of a home.
-func (n *Node) callAge(call wire.Call) time.Duration {
-	age := time.Since(call.Time).Abs()
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	for _, l := range n.homes.lodgings {
-		age = min(age, l.now().Sub(call.Time).Abs())
-	}
-	return age
-}
-
 // dialLeaf connects to a port of a leaf. Port 0 is gossip.
-func (n *Node) dialLeaf(ctx context.Context, leaf *roster.Record, port uint16) (conn net.Conn, err error) {
+func (w *ways) dialLeaf(ctx context.Context, leaf *roster.Record, port uint16) (conn net.Conn, err error) {
+	n := w.node
 	ctx, cancel := context.WithTimeoutCause(ctx, callTime, fmt.Errorf("the leaf has not called back within %v", callTime))
 	defer cancel()
 	defer context.AfterFunc(n.transport.Context(), cancel)()
 	if n.isLeaf() || n.settings.Observer {
-		conn, err = n.dialThroughHome(ctx, leaf, port)
+		conn, err = w.dialThroughHome(ctx, leaf, port)
 	} else {
-		conn, err = n.dialByCallBack(ctx, leaf, port)
+		conn, err = w.dialByCallBack(ctx, leaf, port)
 	}
 	if err == underlay.ErrDirect {
 		err = errors.New("the node is a leaf, and does not share that service; plain endpoints of a leaf cannot be reached")
@@ -98,21 +86,21 @@ func (n *Node) dialLeaf(ctx context.Context, leaf *roster.Record, port uint16) (
 	return conn, err
 }
 
-func (n *Node) newCall(leaf *roster.Record, port uint16, meet string, now time.Time) (call wire.Call, err error) {
+func (w *ways) newCall(leaf *roster.Record, port uint16, meet string, now time.Time) (call wire.Call, err error) {
 	call = wire.Call{
 		Leaf: leaf.Name, Port: wire.Port{Instance: leaf.Instance, Number: port, Confirm: true},
-		From: n.name, Meet: meet, Token: wire.NewToken(), Time: now,
+		From: w.node.name, Meet: meet, Token: wire.NewToken(), Time: now,
 	}
-	call.Seal, err = n.identity.Seal(purposeCall, call.Signed()) // in full: the leaf may not know an observer
+	call.Seal, err = w.node.identity.Seal(purposeCall, call.Signed()) // in full: the leaf may not know an observer
 	return call, err
 }
 
-func (n *Node) dialByCallBack(ctx context.Context, leaf *roster.Record, port uint16) (net.Conn, error) {
-	call, err := n.newCall(leaf, port, n.name, time.Now())
+func (w *ways) dialByCallBack(ctx context.Context, leaf *roster.Record, port uint16) (net.Conn, error) {
+	call, err := w.newCall(leaf, port, w.node.name, time.Now())
 	if err != nil {
 		return nil, err
 	}
-	conn, err := n.awaitCallBack(ctx, leaf, call)
+	conn, err := w.awaitCallBack(ctx, leaf, call)
 	if err == nil {
 		err = awaitAccepted(ctx, conn)
 	}
@@ -123,23 +111,24 @@ func (n *Node) dialByCallBack(ctx context.Context, leaf *roster.Record, port uin
 }
 
 // awaitCallBack sends a call through all homes of a leaf, and returns the leaf's connection.
-func (n *Node) awaitCallBack(ctx context.Context, leaf *roster.Record, call wire.Call) (net.Conn, error) {
-	arrived, done := n.expected.Expect(call.Token)
+func (w *ways) awaitCallBack(ctx context.Context, leaf *roster.Record, call wire.Call) (net.Conn, error) {
+	n := w.node
+	arrived, done := w.expected.Expect(call.Token)
 	defer done()
 	note := wire.Addressed(leaf.Key, wire.Frame(wire.FrameCall, call.Append(nil)))
 	for pause := callRepeat; ; pause += callRepeat {
 		n.mu.RLock()
-		ways, alive := n.waysTo(leaf), n.table.Get(leaf.Key).Alive()
+		tethers, alive := w.tethersTo(leaf), n.table.Get(leaf.Key).Alive()
 		n.mu.RUnlock()
-		if len(ways) == 0 && !alive {
+		if len(tethers) == 0 && !alive {
 			return nil, errNoWay
 		}
-		for _, way := range ways {
-			way.Send(wire.NoteFrame, note)
+		for _, conn := range tethers {
+			conn.Send(wire.NoteFrame, note)
 		}
 		select {
 		case conn := <-arrived:
-			n.conns.Add(conn, conns.Way{Peer: leaf.Name})
+			w.conns.Add(conn, conns.Way{Peer: leaf.Name})
 			return conn, nil
 		case <-time.After(pause):
 		case <-ctx.Done():
@@ -155,14 +144,14 @@ var (
 )
 
 // dialThroughHome has a home splice a connection to a leaf.
-func (n *Node) dialThroughHome(ctx context.Context, leaf *roster.Record, port uint16) (net.Conn, error) {
+func (w *ways) dialThroughHome(ctx context.Context, leaf *roster.Record, port uint16) (net.Conn, error) {
 	err := errNoWay
-	if n.isLeaf() {
+	if w.node.isLeaf() {
 		err = errNoHome
 	}
-	for _, home := range n.splicers(leaf) {
+	for _, home := range w.node.vouching.splicers(leaf) {
 		var conn net.Conn
-		if conn, err = n.dialSplice(ctx, home, leaf, port); err == nil || err == underlay.ErrDirect || ctx.Err() != nil {
+		if conn, err = w.dialSplice(ctx, home, leaf, port); err == nil || err == underlay.ErrDirect || ctx.Err() != nil {
 			return conn, err
 		}
 		err = fmt.Errorf("through %s: %v", home.name, err) // a home's refused port says nothing about the leaf
@@ -170,28 +159,18 @@ func (n *Node) dialThroughHome(ctx context.Context, leaf *roster.Record, port ui
 	return nil, err
 }
 
-// splicers returns the homes that can connect this node to a leaf, at random, and those that are late last.
-func (n *Node) splicers(leaf *roster.Record) []*source {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	homes := slices.DeleteFunc(slices.Clone(n.sources), func(s *source) bool { return !n.publisher.saysLeaf() && !s.vouches[leaf.Key] })
-	rand.Shuffle(len(homes), func(i, j int) { homes[i], homes[j] = homes[j], homes[i] })
-	slices.SortStableFunc(homes, func(a, b *source) int { return compareBool(a.conn.IsLate(), b.conn.IsLate()) })
-	return homes
-}
-
-func (n *Node) dialSplice(ctx context.Context, home *source, leaf *roster.Record, port uint16) (net.Conn, error) {
-	call, err := n.newCall(leaf, port, home.name, home.now())
+func (w *ways) dialSplice(ctx context.Context, home *source, leaf *roster.Record, port uint16) (net.Conn, error) {
+	call, err := w.newCall(leaf, port, home.name, home.now())
 	if err != nil {
 		return nil, err
 	}
 	begun := time.Now()
-	conn, err := n.dialWithPreamble(ctx, home.addr, wire.Preamble(wire.PreambleSplice, n.transport.Keys().Encrypt(call.Append(nil))))
+	conn, err := w.dialWithPreamble(ctx, home.addr, wire.Preamble(wire.PreambleSplice, w.node.transport.Keys().Encrypt(call.Append(nil))))
 	if err != nil {
 		return nil, err
 	}
 	toHome := time.Since(begun)
-	n.conns.Add(conn, conns.Way{Peer: leaf.Name, Home: home.name})
+	w.conns.Add(conn, conns.Way{Peer: leaf.Name, Home: home.name})
 	if err := awaitAccepted(ctx, conn); err != nil {
 		return nil, err
 	}
@@ -200,20 +179,20 @@ func (n *Node) dialSplice(ctx context.Context, home *source, leaf *roster.Record
 }
 
 // acceptCall returns nil if a call is authentic, fresh, no copy, and within its caller's rate.
-func (n *Node) acceptCall(call wire.Call) error {
-	if err := n.verifier.verifySeal(call.From, call.Seal, purposeCall, call.Signed()); err != nil {
+func (w *ways) acceptCall(call wire.Call) error {
+	if err := w.node.verifier.verifySeal(call.From, call.Seal, purposeCall, call.Signed()); err != nil {
 		return err
 	}
-	if age := n.callAge(call); age > maxCallAge {
+	if age := w.node.homes.ageOf(call.Time); age > maxCallAge {
 		return fmt.Errorf("its time is off by %v; set the clocks of the members", age.Round(time.Second))
 	}
-	if n.callsSeen.has(call.Token) { // first, or copies would use up the caller's rate
+	if w.callsSeen.has(call.Token) { // first, or copies would use up the caller's rate
 		return errCallSeen
 	}
-	if !n.limiter.Allow("call "+call.From, callRate) {
+	if !w.node.limiter.Allow("call "+call.From, callRate) {
 		return errors.New("that node calls too often")
 	}
-	if !n.callsSeen.add(call.Token) {
+	if !w.callsSeen.add(call.Token) {
 		return errCallSeen
 	}
 	return nil
@@ -221,19 +200,21 @@ func (n *Node) acceptCall(call wire.Call) error {
 
 var errCallSeen = errors.New("it is a copy, or too many calls have come")
 
-func (n *Node) rejectCall(call wire.Call, err error) {
+func (w *ways) rejectCall(call wire.Call, err error) {
+	n := w.node
 	n.count(&n.stats.Leaves.CallsRejected)
 	n.quiet.Warn("rejected a request to connect to a leaf", "from", call.From, "leaf", call.Leaf, "err", err)
 }
 
 // handleCall answers a wire.FrameCall.
-func (n *Node) handleCall(payload []byte) {
+func (w *ways) handleCall(payload []byte) {
+	n := w.node
 	call, err := wire.ParseCall(payload)
 	if err != nil || n.identity == nil {
 		n.count(&n.stats.Malformed)
 		return
 	}
-	if !n.isLeaf() || call.Leaf != n.name || call.Port.Instance != n.instance || n.callsSeen.has(call.Token) {
+	if !n.isLeaf() || call.Leaf != n.name || call.Port.Instance != n.instance || w.callsSeen.has(call.Token) {
 		return // each home brings a copy
 	}
 	meet := n.current(call.Meet)
@@ -241,33 +222,34 @@ func (n *Node) handleCall(payload []byte) {
 		return // it has just joined, and repeats the call
 	}
 	if meet.Leaf || call.Meet != call.From && !(meet.Home && n.verifier.mayBeHome(meet)) {
-		n.rejectCall(call, fmt.Errorf("it names %s, which is neither the caller nor a home", call.Meet))
+		w.rejectCall(call, fmt.Errorf("it names %s, which is neither the caller nor a home", call.Meet))
 		return
 	}
-	if err := n.acceptCall(call); err != nil {
-		if err != errCallSeen || !n.callsSeen.has(call.Token) {
-			n.rejectCall(call, err)
+	if err := w.acceptCall(call); err != nil {
+		if err != errCallSeen || !w.callsSeen.has(call.Token) {
+			w.rejectCall(call, err)
 		}
 		return
 	}
 	select {
-	case n.callBacks <- struct{}{}:
+	case w.callBacks <- struct{}{}:
 	default:
-		n.rejectCall(call, fmt.Errorf("%d are being answered", maxCallBacks))
+		w.rejectCall(call, fmt.Errorf("%d are being answered", maxCallBacks))
 		return
 	}
-	if !n.transport.Go(func() { n.callBack(call, meet) }) {
-		<-n.callBacks
+	if !n.transport.Go(func() { w.callBack(call, meet) }) {
+		<-w.callBacks
 	}
 }
 
 // callBack connects to meet, and serves the connection as if it had come to the gossip port.
-func (n *Node) callBack(call wire.Call, meet *roster.Record) {
+func (w *ways) callBack(call wire.Call, meet *roster.Record) {
+	n := w.node
 	ctx, proof := n.transport.Context(), call.Token.Proof()
 	dialing, cancel := context.WithTimeout(ctx, callTime)
-	conn, err := n.dialWithPreamble(dialing, n.dialAddr(meet), wire.Preamble(wire.PreambleToken, proof[:]))
+	conn, err := w.dialWithPreamble(dialing, w.dialAddr(meet), wire.Preamble(wire.PreambleToken, proof[:]))
 	cancel()
-	<-n.callBacks
+	<-w.callBacks
 	if err != nil {
 		if ctx.Err() == nil {
 			n.quiet.Warn("this leaf cannot call a member back", "peer", meet.Name, "addr", meet.Addr.String(), "err", err)
@@ -279,9 +261,9 @@ func (n *Node) callBack(call wire.Call, meet *roster.Record) {
 	if call.Meet != call.From {
 		way.Home = call.Meet
 	}
-	n.conns.Add(conn, way)
+	w.conns.Add(conn, way)
 	if call.Port.Number != 0 {
-		n.servePort(ctx, conn, call.Port)
+		w.servePort(ctx, conn, call.Port)
 		return
 	}
 	_, _ = conn.Write([]byte{wire.Accepted}) // a failure shows at the next read

@@ -18,7 +18,8 @@ const quietExchanges = 12
 const deafChecks = 3
 
 // watchInbound has a member dial back when no node has dialed this one for a while.
-func (n *Node) watchInbound() {
+func (re *reach) watchInbound() {
+	n := re.node
 	quiet := quietExchanges * n.settings.profile.memberlist.PushPullInterval
 	pauses := await.Backoff{Min: quiet, Max: max(quiet, recheckMax)}
 	for {
@@ -26,11 +27,11 @@ func (n *Node) watchInbound() {
 		if !await.Sleep(n.ctx, n.timing.scaled(pauses.Next())) {
 			return
 		}
-		if n.transport.Admitted.Load() != before || n.isLeaf() || len(n.checkers()) == 0 {
+		if n.transport.Admitted.Load() != before || n.isLeaf() || len(re.checkers()) == 0 {
 			pauses.Reset()
 			continue
 		}
-		if err := n.checkInbound(before); err != nil && !n.stopping() {
+		if err := re.checkInbound(before); err != nil && !n.stopping() {
 			n.log.Warn("this node receives nothing any more; retrying", "err", err)
 		}
 	}
@@ -38,19 +39,20 @@ func (n *Node) watchInbound() {
 
 // checkInbound makes a leaf of this member if no dial back arrives, and the count of inbound streams stays at admitted.
 // It asks different members as far as there are any. It is no error if none can be asked.
-func (n *Node) checkInbound(admitted uint64) error {
+func (re *reach) checkInbound(admitted uint64) error {
+	n := re.node
 	var failed *DialBackError
 	var judge netip.AddrPort
-	checkers := pick(n.checkers(), deafChecks)
+	checkers := pick(re.checkers(), deafChecks)
 	for i := 0; i < deafChecks && len(checkers) > 0; i++ {
 		addr := checkers[i%len(checkers)]
-		verdict, err := n.checkOwnAddress(n.ctx, addr)
+		verdict, err := re.checkOwnAddress(n.ctx, addr)
 		switch {
 		case n.transport.Admitted.Load() != admitted || n.isLeaf():
 			return nil
 		case err != nil:
 		case verdict.Cause == nil:
-			return n.applyVerdict(n.ctx, addr, verdict)
+			return re.applyVerdict(n.ctx, addr, verdict)
 		default:
 			failed, judge = verdict, addr
 		}
@@ -59,7 +61,7 @@ func (n *Node) checkInbound(admitted uint64) error {
 		return nil
 	}
 	n.mu.Lock()
-	n.reach.dialable = false
+	re.dialable = false
 	n.mu.Unlock()
-	return n.applyVerdict(n.ctx, judge, failed)
+	return re.applyVerdict(n.ctx, judge, failed)
 }

@@ -99,7 +99,7 @@ func (n *Node) CheckDialBack(ctx context.Context, member string, addr netip.Addr
 	if !addr.IsValid() {
 		addr = n.address()
 	}
-	verdict, err := n.checkDialBack(ctx, r.Addr, addr, quickDialBack)
+	verdict, err := n.reach.checkDialBack(ctx, r.Addr, addr, quickDialBack)
 	if err != nil {
 		return DialBack{}, fmt.Errorf("cluster: ask %s to dial back: %w", member, err)
 	}
@@ -107,28 +107,29 @@ func (n *Node) CheckDialBack(ctx context.Context, member string, addr netip.Addr
 }
 
 // checkOwnAddress is checkDialBack for the address that this node has when the result comes.
-func (n *Node) checkOwnAddress(ctx context.Context, member netip.AddrPort) (*DialBackError, error) {
+func (re *reach) checkOwnAddress(ctx context.Context, member netip.AddrPort) (*DialBackError, error) {
 	patience := quickDialBack
-	if n.whyNoLeaf() != nil {
+	if re.whyNoLeaf() != nil {
 		patience = patientDialBack
 	}
 	for {
-		own := n.address()
-		verdict, err := n.checkDialBack(ctx, member, own, patience)
-		if own == n.address() || ctx.Err() != nil {
+		own := re.node.address()
+		verdict, err := re.checkDialBack(ctx, member, own, patience)
+		if own == re.node.address() || ctx.Err() != nil {
 			return verdict, err
 		}
 	}
 }
 
 // advertisesLoopbackTo reports whether the node at addr is on another host, and this node's address is of no use there.
-func (n *Node) advertisesLoopbackTo(addr netip.AddrPort) bool {
-	return n.address().Addr().IsLoopback() && !addr.Addr().IsLoopback()
+func (re *reach) advertisesLoopbackTo(addr netip.AddrPort) bool {
+	return re.node.address().Addr().IsLoopback() && !addr.Addr().IsLoopback()
 }
 
 // checkDialBack has the node at member dial own, if that is not zero. The Cause of the verdict is nil after a success.
-func (n *Node) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*DialBackError, error) {
-	conn, _, err := n.openTether(ctx, member, func() {})
+func (re *reach) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*DialBackError, error) {
+	n := re.node
+	conn, _, err := n.ways.openTether(ctx, member, func() {})
 	if err != nil {
 		return nil, err
 	}
@@ -139,11 +140,11 @@ func (n *Node) checkDialBack(ctx context.Context, member, own netip.AddrPort, pa
 	if own.Addr().IsLoopback() && !member.Addr().IsLoopback() {
 		check.Addr, verdict.Cause = netip.AddrPort{}, errLoopback
 	}
-	arrived, done := n.expected.Expect(check.Token)
+	arrived, done := n.ways.expect(check.Token)
 	defer done()
 	mlnet.Prolong(ctx, check.Patience+n.settings.profile.dial)
 	conn.SetBeat(check.Patience + n.timing.beat()) // no beats flow, so this is the time for the answer
-	body, err := n.greet(ctx, conn, member, wire.NoteCheck, check.Append(nil), wire.NoteChecked)
+	body, err := n.ways.greet(ctx, conn, member, wire.NoteCheck, check.Append(nil), wire.NoteChecked)
 	if err != nil {
 		return nil, err
 	}
@@ -178,21 +179,23 @@ func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration)
 }
 
 // checkOverTether reports whether a home can dial this leaf.
-func (n *Node) checkOverTether(home *tether.Conn) bool {
+func (re *reach) checkOverTether(home *tether.Conn) bool {
+	n := re.node
 	check := wire.Check{Addr: n.address(), Token: wire.NewToken(), Patience: quickDialBack + 3*home.RoundTrip()}
-	arrived, done := n.expected.Expect(check.Token)
+	arrived, done := n.ways.expect(check.Token)
 	defer done()
 	return home.Send(wire.NoteCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Patience+2*home.RoundTrip())
 }
 
 // serveCheck answers a stream that begins with a NoteCheck.
-func (n *Node) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte) error {
+func (re *reach) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte) error {
+	n := re.node
 	check, err := wire.ParseCheck(body)
 	if err != nil {
 		return err
 	}
 	if n.isLeaf() {
-		return n.refuse(conn, wire.RefusedForGood, "it is a leaf")
+		return n.guests.refuse(conn, wire.RefusedForGood, "it is a leaf")
 	}
 	from := addrPortOf(conn.RemoteAddr()).Addr()
 	if n.identity != nil && check.Addr.IsValid() && check.Addr.Addr() != from {
@@ -201,18 +204,19 @@ func (n *Node) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte) 
 			return err
 		}
 		if !n.limiter.Allow("check "+peer.Name, checkRate) {
-			return n.refuse(conn, wire.RefusedForNow, "that name asks it too often to dial other hosts")
+			return n.guests.refuse(conn, wire.RefusedForNow, "that name asks it too often to dial other hosts")
 		}
 	}
-	outcome, allowed := n.dialBack(check, from)
+	outcome, allowed := re.dialBack(check, from)
 	if !allowed {
-		return n.refuse(conn, wire.RefusedForNow, "too many nodes ask it to dial that host")
+		return n.guests.refuse(conn, wire.RefusedForNow, "too many nodes ask it to dial that host")
 	}
 	return conn.Write(wire.NoteChecked, wire.Checked{Member: n.name, SeenAs: addrPortOf(conn.RemoteAddr()), Outcome: outcome}.Append(nil))
 }
 
 // dialBack executes the check of a node at the host from.
-func (n *Node) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowed bool) {
+func (re *reach) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowed bool) {
+	n := re.node
 	host := check.Addr.Addr()
 	if seeds.CheckHost(host) != nil || host.IsLoopback() && !from.IsLoopback() || host.IsLinkLocalUnicast() && !from.IsLinkLocalUnicast() {
 		return wire.NoAnswer, true
@@ -223,7 +227,7 @@ func (n *Node) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowe
 	ctx, cancel := context.WithTimeout(n.ctx, min(check.Patience, maxDialBack))
 	defer cancel()
 	proof := check.Token.Proof()
-	conn, err := n.dialWithPreamble(ctx, check.Addr, wire.Preamble(wire.PreambleToken, proof[:]))
+	conn, err := n.ways.dialWithPreamble(ctx, check.Addr, wire.Preamble(wire.PreambleToken, proof[:]))
 	switch {
 	case err == nil:
 		_ = conn.Close()

@@ -70,10 +70,10 @@ func twinOf(bucket int) int { return (bucket + wire.Buckets/2) % wire.Buckets }
 // isFed reports whether a record is part of the member list that a home and the leaf key compare.
 func isFed(r *roster.Record, key string) bool { return !r.Observer && !r.Forgotten && r.Key != key }
 
-// sums returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
-// n.mu is held.
-func (n *Node) sums(key string) (sums [wire.Buckets]wire.Sum) {
-	for r := range n.table.All() {
+// bucketSums returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
+// Node.mu is held.
+func bucketSums(table *roster.Table, key string) (sums [wire.Buckets]wire.Sum) {
+	for r := range table.All() {
 		if isFed(r, key) && r.Status != roster.Left {
 			sum := &sums[bucketOf(r)]
 			sum.Records ^= r.Digest()
@@ -84,7 +84,8 @@ func (n *Node) sums(key string) (sums [wire.Buckets]wire.Sum) {
 }
 
 // startFeed finds out what a follower lacks.
-func (n *Node) startFeed(f *follower, follow *wire.Follow) {
+func (g *guests) startFeed(f *follower, follow *wire.Follow) {
+	n := g.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if f.pending != nil {
@@ -93,13 +94,13 @@ func (n *Node) startFeed(f *follower, follow *wire.Follow) {
 	defer f.conn.Wake()
 	f.pending = make(map[string]told)
 	if !f.record.Leaf {
-		for key := range n.guests.byKey {
+		for key := range g.byKey {
 			f.pending[key] = told{}
 		}
 		f.listed = wire.Listed(0)
 		return
 	}
-	sums, failed := n.sums(f.record.Key), make(map[uint64]bool)
+	sums, failed := bucketSums(n.table, f.record.Key), make(map[uint64]bool)
 	for _, instance := range follow.Failed {
 		failed[instance] = true
 	}
@@ -149,9 +150,9 @@ func (f *follower) release() {
 	f.conn.Wake()
 }
 
-// tellGuests follows each change of the table. previous is the instance's record before r, or nil. n.mu is held.
-func (n *Node) tellGuests(previous, r *roster.Record) {
-	if len(n.guests.byKey) == 0 || r.Observer {
+// tell follows each change of the table. previous is the instance's record before r, or nil. Node.mu is held.
+func (g *guests) tell(previous, r *roster.Record) {
+	if len(g.byKey) == 0 || r.Observer {
 		return
 	}
 	before, now := toldOf(previous), toldOf(r)
@@ -161,7 +162,7 @@ func (n *Node) tellGuests(previous, r *roster.Record) {
 	if previous != nil && previous.Forgotten { // a leaf that has come since lacks the record
 		before.stamp = 0
 	}
-	for key, f := range n.guests.byKey {
+	for key, f := range g.byKey {
 		if believed, isHeld := f.held[r.Key]; isHeld && before.stamp != now.stamp {
 			f.pending[r.Key] = believed
 			delete(f.held, r.Key)
@@ -174,9 +175,9 @@ func (n *Node) tellGuests(previous, r *roster.Record) {
 	}
 }
 
-// tellWatchers follows a change of a guest. n.mu is held.
-func (n *Node) tellWatchers(key string) {
-	for _, f := range n.guests.watchers {
+// tellWatchers follows a change of a guest. Node.mu is held.
+func (g *guests) tellWatchers(key string) {
+	for _, f := range g.watchers {
 		if f.pending != nil {
 			f.pending[key] = told{}
 			f.conn.Wake()
@@ -185,17 +186,17 @@ func (n *Node) tellWatchers(key string) {
 }
 
 // appendEntries appends the next batch for a follower.
-func (n *Node) appendEntries(b []byte, f *follower) []byte {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (g *guests) appendEntries(b []byte, f *follower) []byte {
+	g.node.mu.Lock()
+	defer g.node.mu.Unlock()
 	for key, believed := range f.pending {
 		if len(b) >= feedBatch {
 			return b
 		}
 		delete(f.pending, key)
-		entry, isNews := n.entryForWatcher(key), true
+		entry, isNews := g.entryForWatcher(key), true
 		if f.record.Leaf {
-			entry, isNews = n.entryForLeaf(key, believed)
+			entry, isNews = g.entryForLeaf(key, believed)
 		}
 		if isNews {
 			b = tether.AppendNote(b, wire.NoteEntry, entry.Append(nil))
@@ -208,22 +209,23 @@ func (n *Node) appendEntries(b []byte, f *follower) []byte {
 	return b
 }
 
-// entryForLeaf returns what a leaf lacks about an instance, if anything. n.mu is held.
-func (n *Node) entryForLeaf(key string, believed told) (_ wire.Entry, isNews bool) {
-	r := n.table.Get(key)
+// entryForLeaf returns what a leaf lacks about an instance, if anything. Node.mu is held.
+func (g *guests) entryForLeaf(key string, believed told) (_ wire.Entry, isNews bool) {
+	r := g.node.table.Get(key)
 	if r == nil { // a newer instance has replaced it
 		return wire.Entry{Key: key}, believed.alive
 	}
 	entry := wire.Entry{Key: key, Alive: r.Alive(), Homes: r.Stay.Homes}
 	if r.Stamp != believed.stamp {
-		entry.Record, entry.Certificate = r.Raw, n.identity.CertificateOf(r.Seal)
+		entry.Record, entry.Certificate = r.Raw, g.node.identity.CertificateOf(r.Seal)
 	}
 	return entry, believed != toldOf(r)
 }
 
-// entryForWatcher returns the whole state of a present or former guest. n.mu is held.
-func (n *Node) entryForWatcher(key string) wire.Entry {
-	r, guest := n.table.Get(key), n.guests.byKey[key]
+// entryForWatcher returns the whole state of a present or former guest. Node.mu is held.
+func (g *guests) entryForWatcher(key string) wire.Entry {
+	n := g.node
+	r, guest := n.table.Get(key), g.byKey[key]
 	entry := wire.Entry{Key: key, Alive: r.Alive() && guest != nil && guest.vouched && slices.Contains(r.Stay.Homes, n.name)}
 	if entry.Alive || r != nil && r.Status == roster.Left {
 		entry.Record, entry.Certificate = r.Raw, n.identity.CertificateOf(r.Seal)

@@ -49,7 +49,7 @@ func (n *Node) handleFrame(frame []byte) {
 	case wire.FrameAnswer:
 		n.catalog.handleAnswer(payload)
 	case wire.FrameCall:
-		n.handleCall(payload)
+		n.ways.handleCall(payload)
 	default:
 		n.count(&n.stats.Malformed)
 	}
@@ -58,7 +58,7 @@ func (n *Node) handleFrame(frame []byte) {
 // sendPacket sends a frame in one packet, which may get lost. It does not wait.
 func (n *Node) sendPacket(r *roster.Record, frame []byte) error {
 	if r.Leaf || n.isLeaf() {
-		return n.sendByHome(r, frame)
+		return n.ways.sendByHome(r, frame)
 	}
 	to := &memberlist.Node{Name: r.Key, Addr: r.Addr.Addr().AsSlice(), Port: r.Addr.Port()}
 	return n.ml.SendBestEffort(to, frame)
@@ -66,17 +66,17 @@ func (n *Node) sendPacket(r *roster.Record, frame []byte) error {
 
 // sendStream writes a frame over a new connection, which ends with ctx.
 func (n *Node) sendStream(ctx context.Context, r *roster.Record, frame []byte) error {
-	c, end := n.transport.Begin(n.withDialOf(ctx, r))
+	c, end := n.transport.Begin(n.ways.withDialOf(ctx, r))
 	defer end()
-	addr := n.dialAddr(r)
+	addr := n.ways.dialAddr(r)
 	to := &memberlist.Node{Name: c.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
 	return n.verifier.explainHandshake(n.ml.SendReliable(to, frame))
 }
 
 // withDialOf returns a context whose streams reach r also if it is a leaf.
-func (n *Node) withDialOf(ctx context.Context, r *roster.Record) context.Context {
+func (w *ways) withDialOf(ctx context.Context, r *roster.Record) context.Context {
 	if !r.Leaf {
 		return ctx
 	}
-	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return n.dialLeaf(ctx, r, 0) })
+	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return w.dialLeaf(ctx, r, 0) })
 }

@@ -35,7 +35,7 @@ func (p *publisher) sayGoodbye(ctx context.Context) bool {
 	}
 	n.mu.Unlock()
 	if n.isLeaf() {
-		return n.sayGoodbyeToHomes(ctx)
+		return n.homes.sayGoodbye(ctx)
 	}
 	goodbye := wire.Goodbye(n.name, n.instance)
 	if n.identity != nil {

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -45,10 +44,10 @@ type gossip struct {
 	last   time.Time
 }
 
-func newGossip(c *memberlist.Config, members *atomic.Int64) *gossip {
+func newGossip(c *memberlist.Config, members func() int64) *gossip {
 	g := &gossip{config: c, packet: c.UDPBufferSize - packetHeader - len(wire.Labeled(c.Label, nil))}
 	g.queue.RetransmitMult = c.RetransmitMult
-	g.queue.NumNodes = func() int { return int(members.Load()) } // memberlist's own count would take its node lock
+	g.queue.NumNodes = func() int { return int(members()) } // memberlist's own count would take its node lock
 	return g
 }
 
@@ -95,6 +94,12 @@ func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (d
 	return full, nil
 }
 
+// next returns the frames for one packet of limit bytes, each of which costs overhead.
+func (g *gossip) next(overhead, limit int) [][]byte { return g.queue.GetBroadcasts(overhead, limit) }
+
+// queued returns the number of messages being transmitted.
+func (g *gossip) queued() int { return g.queue.NumQueued() }
+
 // frame is a message on memberlist's queue.
 type frame []byte
 
@@ -131,9 +136,9 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 		return n.counted(&n.stats.GossipBusy, busy)
 	}
 	if !relay {
-		n.gossipToHomes(wire.Frame(wire.FrameGossip, payload))
+		n.homes.gossip(wire.Frame(wire.FrameGossip, payload))
 	}
-	if missed := n.gossipToGuests(wire.Frame(wire.FrameGossip, payload)); missed > 0 {
+	if missed := n.guests.gossip(wire.Frame(wire.FrameGossip, payload)); missed > 0 {
 		n.count(&n.stats.GossipDropped)
 		n.quiet.Warn("gossip not passed on to some leaves: their connections are full", "leaves", missed)
 	}

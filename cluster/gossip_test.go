@@ -105,7 +105,7 @@ func TestGossipLaw(t *testing.T) {
 		cfg := &memberlist.Config{GossipNodes: c.nodes, GossipInterval: time.Duration(c.interval) * time.Millisecond, UDPBufferSize: c.udp, RetransmitMult: 4}
 		var members atomic.Int64
 		members.Store(int64(c.members))
-		g := newGossip(cfg, &members)
+		g := newGossip(cfg, members.Load)
 		if got := g.rate(c.members) * float64(g.perPacket(200-wire.FrameHeader)); math.Abs(got-c.want) > 0.02*c.want {
 			t.Errorf("%+v: %.2f a second", c, got)
 		}
@@ -115,7 +115,7 @@ func TestGossipLaw(t *testing.T) {
 func TestGossipBudget(t *testing.T) {
 	var members atomic.Int64
 	members.Store(50)
-	g := newGossip(lanConfig(), &members)
+	g := newGossip(lanConfig(), members.Load)
 	now := time.Now()
 	payload := make([]byte, 200-wire.FrameHeader)
 	send := func(relay bool) *GossipBusyError {
@@ -163,7 +163,7 @@ func TestGossipBudget(t *testing.T) {
 func TestGossipQueueIsBounded(t *testing.T) {
 	var members atomic.Int64
 	members.Store(50)
-	g := newGossip(lanConfig(), &members)
+	g := newGossip(lanConfig(), members.Load)
 	now := time.Now()
 	dropped := 0
 	for range gossipQueue + 100 {

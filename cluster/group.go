@@ -143,7 +143,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 // emptyGroupError says why no live node claims group.
 func (n *Node) emptyGroupError(group string) error {
 	n.mu.RLock()
-	noHome := n.lacksHome()
+	noHome := n.homes.isHomeless()
 	n.mu.RUnlock()
 	return &LookupError{Node: group, Similar: n.similarTargets(group), NoHome: noHome, Err: ErrEmptyGroup}
 }

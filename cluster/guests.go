@@ -19,8 +19,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// This file is a home's side of its tethers: those of its leaves, the guests, and those of the members that watch it.
-
 // DefaultMaxLeaves is Config.MaxLeaves when it is 0.
 const DefaultMaxLeaves = 1024
 
@@ -44,23 +42,55 @@ var (
 	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
 )
 
-// guests is a home's side. Node.mu guards it.
+// guests is a home's side of its tethers: those of its leaves, the guests, and those of the members that watch it.
+// It admits and serves them (this file), feeds them (feed.go), and connects leaves to each other (splice.go).
 type guests struct {
+	node    *Node
+	splices splices
+
+	// Node.mu guards this block.
 	byKey    map[string]*follower // its leaves
 	watchers map[string]*follower
 	left     time.Time // when a leaf last went
 }
 
+func newGuests(n *Node) *guests {
+	return &guests{
+		node:     n,
+		splices:  splices{byName: make(map[string]*spliceShare)},
+		byKey:    make(map[string]*follower),
+		watchers: make(map[string]*follower),
+	}
+}
+
+// count returns the number of leaves that this node is a home to. Node.mu is held.
+func (g *guests) count() int { return len(g.byKey) }
+
+// vouchesFor reports whether a guest has named this node as a home. Node.mu is held.
+func (g *guests) vouchesFor(key string) bool {
+	guest := g.byKey[key]
+	return guest != nil && guest.vouched
+}
+
+// tetherOf returns the tether of a guest, or nil. Node.mu is held.
+func (g *guests) tetherOf(key string) *tether.Conn {
+	if guest := g.byKey[key]; guest != nil {
+		return guest.conn
+	}
+	return nil
+}
+
 // serveTether takes an inbound tether, and returns when it has ended.
-func (n *Node) serveTether(stream *mlnet.Tether, release func()) {
+func (g *guests) serveTether(stream *mlnet.Tether, release func()) {
+	n := g.node
 	conn := tether.New(stream, stream.End, n.timing.streamTimeout()/2, 0)
 	kind, body, err := conn.Read()
 	switch {
 	case err != nil:
 	case kind == wire.NoteCheck:
-		err = n.serveCheck(conn, stream, body)
+		err = n.reach.serveCheck(conn, stream, body)
 	case kind == wire.NoteHello && n.identity != nil:
-		err = n.serveHello(conn, stream, body, release)
+		err = g.serveHello(conn, stream, body, release)
 	default:
 		err = errors.New("it begins with no check, and with no hello of a node that has a certificate")
 	}
@@ -71,7 +101,8 @@ func (n *Node) serveTether(stream *mlnet.Tether, release func()) {
 }
 
 // serveHello admits a leaf or a watcher, and serves it.
-func (n *Node) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte, release func()) error {
+func (g *guests) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte, release func()) error {
+	n := g.node
 	hello, err := wire.ParseHello(body)
 	if err != nil {
 		return err
@@ -91,26 +122,26 @@ func (n *Node) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte, 
 		return err
 	}
 	f := &follower{conn: conn, record: r}
-	if refusal := n.admitFollower(f); refusal != nil {
-		return n.refuseHello(conn, r, refusal)
+	if refusal := g.admitFollower(f); refusal != nil {
+		return g.refuseHello(conn, r, refusal)
 	}
-	defer n.dropFollower(f)
+	defer g.dropFollower(f)
 	release()
-	n.verifier.guardTether(conn, stream, func() error { return cmp.Or(checkPeer(), n.checkOwnRole()) })
+	n.verifier.guardTether(conn, stream, func() error { return cmp.Or(checkPeer(), g.checkOwnRole()) })
 	conn.SetBeat(min(max(hello.Beat, minBeat), maxBeat))
 	welcome := wire.Welcome{SeenAs: addrPortOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
 	if err := conn.Write(wire.NoteWelcome, welcome.Append(nil)); err != nil {
 		return err
 	}
 	err = conn.Run(tether.Handler{
-		Note: func(kind byte, body []byte) error { return n.handleNoteOfFollower(stream.Context, f, kind, body) },
+		Note: func(kind byte, body []byte) error { return g.handleNote(stream.Context, f, kind, body) },
 		More: func(b []byte) []byte { // also after each beat
 			// A rotation passes a leaf by if it is started on a node that does not list it.
 			if id := n.Keys().IDs()[0]; r.Leaf && id != welcome.KeyID {
 				welcome.KeyID = id
 				b = tether.AppendNote(b, wire.NoteKey, []byte(id))
 			}
-			return n.appendEntries(b, f)
+			return g.appendEntries(b, f)
 		},
 	})
 	if err == errHangUp {
@@ -120,7 +151,8 @@ func (n *Node) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte, 
 }
 
 // checkOwnRole returns why this node may not be a home, or nil.
-func (n *Node) checkOwnRole() error {
+func (g *guests) checkOwnRole() error {
+	n := g.node
 	switch own := n.record(n.key); {
 	case own.Leaf:
 		return errors.New("it is a leaf")
@@ -135,28 +167,29 @@ func (n *Node) checkOwnRole() error {
 }
 
 // admitFollower registers f, in place of an earlier tether of its instance, or returns why not.
-func (n *Node) admitFollower(f *follower) *wire.Refusal {
+func (g *guests) admitFollower(f *follower) *wire.Refusal {
+	n := g.node
 	forNow := func(text string) *wire.Refusal { return &wire.Refusal{Cause: wire.RefusedForNow, Text: text} }
-	if err := n.checkOwnRole(); err != nil {
+	if err := g.checkOwnRole(); err != nil {
 		return &wire.Refusal{Cause: wire.RefusedForGood, Text: err.Error()}
 	}
 	r := f.record
 	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // each is news for all members
 		return forNow("that name connects too often")
 	}
-	if refusal := n.checkReleases(r); refusal != nil {
+	if refusal := g.checkReleases(r); refusal != nil {
 		return refusal
 	}
 	if r.Leaf {
-		if err := n.becomeHome(); err != nil {
+		if err := g.becomeHome(); err != nil {
 			return forNow(err.Error())
 		}
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	all, limit := n.guests.watchers, n.settings.MaxMembers
+	all, limit := g.watchers, n.settings.MaxMembers
 	if r.Leaf {
-		all, limit = n.guests.byKey, n.settings.MaxLeaves
+		all, limit = g.byKey, n.settings.MaxLeaves
 	}
 	earlier := all[r.Key]
 	switch {
@@ -200,11 +233,11 @@ func tethersAllowed(r *roster.Record) int {
 }
 
 // checkReleases refuses a new leaf while a member could not list it. Leaves that were there first stay.
-func (n *Node) checkReleases(leaf *roster.Record) *wire.Refusal {
-	if known := n.record(leaf.Key); !leaf.Leaf || known != nil && known.Leaf {
+func (g *guests) checkReleases(leaf *roster.Record) *wire.Refusal {
+	if known := g.node.record(leaf.Key); !leaf.Leaf || known != nil && known.Leaf {
 		return nil
 	}
-	for _, r := range n.records() {
+	for _, r := range g.node.records() {
 		if r.Alive() && !wire.HasOnePort(r.Instance) {
 			return &wire.Refusal{Cause: wire.RefusedForRelease, Text: r.Name}
 		}
@@ -213,7 +246,8 @@ func (n *Node) checkReleases(leaf *roster.Record) *wire.Refusal {
 }
 
 // refuseHello tells a leaf why it is not admitted. A stale one may have a clock that went back, and then raises its epoch.
-func (n *Node) refuseHello(conn *tether.Conn, r *roster.Record, refusal *wire.Refusal) error {
+func (g *guests) refuseHello(conn *tether.Conn, r *roster.Record, refusal *wire.Refusal) error {
+	n := g.node
 	n.count(&n.stats.Leaves.Refused)
 	if current := n.current(r.Name); refusal.Text == errStale.Error() && current != nil {
 		_ = conn.Write(wire.NoteRecord, current.Raw) // the refusal fails too
@@ -225,14 +259,15 @@ func (n *Node) refuseHello(conn *tether.Conn, r *roster.Record, refusal *wire.Re
 	if refusal.Cause == wire.RefusedForNow {
 		n.quiet.Warn("refused a leaf, or a member that watches leaves", "peer", r.Name, "reason", refusal.Text)
 	}
-	return n.refuse(conn, refusal.Cause, refusal.Text)
+	return g.refuse(conn, refusal.Cause, refusal.Text)
 }
 
 // refuse sends a refusal that names other members.
-func (n *Node) refuse(conn *tether.Conn, cause byte, reason string) error {
+func (g *guests) refuse(conn *tether.Conn, cause byte, reason string) error {
+	n := g.node
 	refusal := wire.Refusal{Cause: cause, Text: n.name + ": " + reason}
 	if n.identity != nil {
-		others := slices.DeleteFunc(n.homeCandidates(), func(r *roster.Record) bool { return !r.Alive() })
+		others := slices.DeleteFunc(n.homes.candidates(), func(r *roster.Record) bool { return !r.Alive() })
 		pool := others[:min(len(others), 2*homePool)]
 		rand.Shuffle(len(pool), func(i, j int) { pool[i], pool[j] = pool[j], pool[i] })
 		for _, r := range pool[:min(len(pool), wire.MaxOthers)] {
@@ -243,9 +278,10 @@ func (n *Node) refuse(conn *tether.Conn, cause byte, reason string) error {
 }
 
 // becomeHome tells the members, once, that they have to watch this node.
-func (n *Node) becomeHome() error {
+func (g *guests) becomeHome() error {
+	n := g.node
 	n.mu.Lock()
-	n.guests.left = time.Now() // keeps retireAsHome away
+	g.left = time.Now() // keeps retireAsHome away
 	was := n.publisher.saysHome()
 	n.mu.Unlock()
 	if was {
@@ -259,9 +295,10 @@ func (n *Node) becomeHome() error {
 }
 
 // retireAsHome lets the members end their watches when no leaf has come for a while.
-func (n *Node) retireAsHome() {
+func (g *guests) retireAsHome() {
+	n := g.node
 	_ = n.publisher.update("cease to be a home", func() error { // after an error it stays one
-		if !n.publisher.saysHome() || len(n.guests.byKey) > 0 || time.Since(n.guests.left) < homeLinger {
+		if !n.publisher.saysHome() || len(g.byKey) > 0 || time.Since(g.left) < homeLinger {
 			return nil
 		}
 		return n.publisher.set(func(md *codec.Metadata) { md.Home = false })
@@ -269,23 +306,24 @@ func (n *Node) retireAsHome() {
 }
 
 // dropFollower forgets f after its tether has ended, unless a newer one has taken its place.
-func (n *Node) dropFollower(f *follower) {
+func (g *guests) dropFollower(f *follower) {
+	n := g.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch key := f.record.Key; f {
-	case n.guests.watchers[key]:
-		delete(n.guests.watchers, key)
-	case n.guests.byKey[key]:
-		delete(n.guests.byKey, key)
-		n.guests.left = time.Now()
-		n.tellWatchers(key)
-		n.failUnlessVouched(key)
+	case g.watchers[key]:
+		delete(g.watchers, key)
+	case g.byKey[key]:
+		delete(g.byKey, key)
+		g.left = time.Now()
+		g.tellWatchers(key)
+		n.vouching.failUnlessVouched(key)
 	}
 }
 
-// dropGuests closes the tethers to this node. n.mu is held.
-func (n *Node) dropGuests() {
-	for _, all := range []map[string]*follower{n.guests.byKey, n.guests.watchers} {
+// dropAll closes the tethers to this node. Node.mu is held.
+func (g *guests) dropAll() {
+	for _, all := range []map[string]*follower{g.byKey, g.watchers} {
 		for _, f := range all {
 			f.conn.Close()
 		}
@@ -295,8 +333,9 @@ func (n *Node) dropGuests() {
 // errHangUp ends a tether that has done nothing wrong.
 var errHangUp = errors.New("the home hangs up")
 
-// handleNoteOfFollower takes a note from a leaf or a watcher. ctx ends with the tether.
-func (n *Node) handleNoteOfFollower(ctx context.Context, f *follower, kind byte, body []byte) error {
+// handleNote takes a note from a leaf or a watcher. ctx ends with the tether.
+func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []byte) error {
+	n := g.node
 	limit, rate := "notes "+f.record.Key, otherRate
 	if kind == wire.NoteFrame {
 		limit, rate = "frames "+f.record.Key, frameRate
@@ -305,18 +344,18 @@ func (n *Node) handleNoteOfFollower(ctx context.Context, f *follower, kind byte,
 	}
 	switch {
 	case kind == wire.NoteFrame:
-		n.passFrameOn(f, body)
+		g.passFrameOn(f, body)
 	case kind == wire.NoteFollow:
 		follow, err := wire.ParseFollow(body)
 		if err != nil {
 			return err
 		}
-		n.startFeed(f, follow)
+		g.startFeed(f, follow)
 	case !f.record.Leaf:
 	case kind == wire.NoteRecord:
-		return n.takeGuestRecord(f, body)
+		return g.takeRecord(f, body)
 	case kind == wire.NoteStay:
-		return n.takeGuestStay(f, body)
+		return g.takeStay(f, body)
 	case kind == wire.NoteState && len(body) <= MaxGossipState && !f.merged:
 		f.merged = true
 		f.conn.Send(wire.NoteState, n.inbox.state())
@@ -324,15 +363,16 @@ func (n *Node) handleNoteOfFollower(ctx context.Context, f *follower, kind byte,
 	case kind == wire.NoteCheck:
 		check, err := wire.ParseCheck(body)
 		if err == nil && n.limiter.Allow("check "+f.record.Name, checkRate) {
-			n.spawn(func() { n.dialBack(check, addrPortOf(f.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
+			n.spawn(func() { n.reach.dialBack(check, addrPortOf(f.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
 		}
 		return err
 	}
 	return nil
 }
 
-// takeGuestRecord applies a leaf's new record.
-func (n *Node) takeGuestRecord(f *follower, raw []byte) error {
+// takeRecord applies a leaf's new record.
+func (g *guests) takeRecord(f *follower, raw []byte) error {
+	n := g.node
 	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
 	if isUnknownCertificate(err) { // it was renewed; the handshake of the next tether brings it
 		return errHangUp
@@ -343,8 +383,8 @@ func (n *Node) takeGuestRecord(f *follower, raw []byte) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if f.latest = r; f.vouched {
-		n.vouch(r)
-		n.tellWatchers(r.Key)
+		n.vouching.vouch(r)
+		g.tellWatchers(r.Key)
 	}
 	if r.Leaving { // so the leaf learns that it was heard
 		return errHangUp
@@ -352,8 +392,9 @@ func (n *Node) takeGuestRecord(f *follower, raw []byte) error {
 	return nil
 }
 
-// takeGuestStay begins to vouch for a leaf that has named this node as a home.
-func (n *Node) takeGuestStay(f *follower, body []byte) error {
+// takeStay begins to vouch for a leaf that has named this node as a home.
+func (g *guests) takeStay(f *follower, body []byte) error {
+	n := g.node
 	stay, err := n.verifier.parseStay(f.record, body)
 	if err != nil {
 		return err
@@ -365,23 +406,24 @@ func (n *Node) takeGuestStay(f *follower, body []byte) error {
 	defer n.mu.Unlock()
 	r := cmp.Or(f.latest, f.record)
 	f.vouched = true
-	n.vouch(r.WithStay(stay))
-	n.applyStay(r.Key, stay)
-	n.tellWatchers(r.Key)
+	n.vouching.vouch(r.WithStay(stay))
+	n.vouching.applyStay(r.Key, stay)
+	g.tellWatchers(r.Key)
 	return nil
 }
 
 // passFrameOn takes a NoteFrame one step further. A leaf's goes to any live instance, and a watcher's only to a guest.
-func (n *Node) passFrameOn(from *follower, body []byte) {
+func (g *guests) passFrameOn(from *follower, body []byte) {
+	n := g.node
 	key, frame := wire.CutAddressed(body)
 	if key == n.key {
 		n.handleFrame(frame)
 		return
 	}
 	n.mu.RLock()
-	to, next := n.table.Get(key), n.guests.byKey[key]
+	to, next := n.table.Get(key), g.byKey[key]
 	if next == nil && from.record.Leaf {
-		next = n.guests.watchers[key]
+		next = g.watchers[key]
 	}
 	n.mu.RUnlock()
 	switch {
@@ -394,11 +436,11 @@ func (n *Node) passFrameOn(from *follower, body []byte) {
 	}
 }
 
-// gossipToGuests passes a payload of Gossip on to this home's leaves, and reports how many could not take it.
-func (n *Node) gossipToGuests(frame []byte) (dropped int) {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	for key, f := range n.guests.byKey {
+// gossip passes a payload of Gossip on to this home's leaves, and reports how many could not take it.
+func (g *guests) gossip(frame []byte) (dropped int) {
+	g.node.mu.RLock()
+	defer g.node.mu.RUnlock()
+	for key, f := range g.byKey {
 		if !f.record.Observer && !f.conn.Send(wire.NoteFrame, wire.Addressed(key, frame)) {
 			dropped++
 		}

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
@@ -39,8 +40,13 @@ const (
 // attemptRate bounds the attempts while every one fails at once, as without a route.
 var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 
-// homes is a leaf's side. Node.mu guards it.
+// homes is a leaf's side of its tethers. It chooses the homes (this file), lodges at them (lodging.go), and joins
+// through them (leafjoin.go). Node.mu guards its fields, but for the first block.
 type homes struct {
+	node       *Node
+	wakeKeep   chan struct{} // buffered: wakes keep
+	latestTrip atomic.Int64  // the round trip to the latest home
+
 	lodgings    []*lodging
 	tried       map[string]*trial // by the member's name
 	places      map[string]place  // where each home has last seen this leaf
@@ -51,8 +57,67 @@ type homes struct {
 	offline     bool              // no home answers, and an attempt at another member got no answer either
 	formersTurn time.Time         // until when only former homes are taken, after the network has come back
 	lodged      bool              // a home has taken this node since it became a leaf
-	changed     await.Bell        // a lodging has begun, progressed or ended
-	wake        chan struct{}     // buffered: wakes keepHomes
+}
+
+func newHomes(n *Node) *homes {
+	return &homes{node: n, wakeKeep: make(chan struct{}, 1), tried: make(map[string]*trial), places: make(map[string]place)}
+}
+
+// wake has keep look at the homes again.
+func (h *homes) wake() { trySend(h.wakeKeep, struct{}{}) }
+
+// roundTrip returns the round trip to the latest home.
+func (h *homes) roundTrip() time.Duration { return time.Duration(h.latestTrip.Load()) }
+
+// all returns the lodgings. Node.mu is held.
+func (h *homes) all() []*lodging { return slices.Clone(h.lodgings) }
+
+// count returns the number of lodgings. Node.mu is held.
+func (h *homes) count() int { return len(h.lodgings) }
+
+// names returns the sorted names of the homes that this leaf is connected to. Node.mu is held.
+func (h *homes) names() (names []string) {
+	for _, l := range h.lodgings {
+		names = append(names, l.name)
+	}
+	slices.Sort(names)
+	return names
+}
+
+// isLodged reports whether a home has taken this node since it became a leaf. Node.mu is held.
+func (h *homes) isLodged() bool { return h.lodged }
+
+// wasLastAlive reports whether an instance was alive when the last home was lost. Node.mu is held.
+func (h *homes) wasLastAlive(key string) bool { return h.lastWord[key] }
+
+// noteListed follows the whole list of a home. Node.mu is held.
+func (h *homes) noteListed() {
+	h.lastWord = nil
+	if h.node.publisher.saysLeaf() && !h.lodged {
+		h.lodged = true
+		h.node.reach.noteLodged()
+	}
+	h.wake()
+}
+
+// reset forgets the lodgings when this node becomes a leaf or a member. The caller closes them. Node.mu is held.
+func (h *homes) reset() {
+	h.lodged = false
+	h.lodgings = nil
+}
+
+// forgetTrials makes every member worth an attempt again. Node.mu is held.
+func (h *homes) forgetTrials() { clear(h.tried) }
+
+// ageOf returns how far t is from now, by the clock that favours it: this node's or, at a leaf, that of a home.
+func (h *homes) ageOf(t time.Time) time.Duration {
+	age := time.Since(t).Abs()
+	h.node.mu.RLock()
+	defer h.node.mu.RUnlock()
+	for _, l := range h.lodgings {
+		age = min(age, l.now().Sub(t).Abs())
+	}
+	return age
 }
 
 // trial holds the attempts to lodge at one member.
@@ -66,22 +131,17 @@ type trial struct {
 
 func (t *trial) isUnderWay() bool { return t.greeting > 0 || time.Since(t.begun) < attemptGap }
 
-func (n *Node) hasBeenLodged() bool {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return n.homes.lodged
-}
-
-func (n *Node) homesWanted() int {
-	if n.settings.Observer {
+func (h *homes) wanted() int {
+	if h.node.settings.Observer {
 		return 1
 	}
 	return wantedHomes
 }
 
-// homeCandidates returns the members that may be homes, in the order of this node's preference: the live ones of the
+// candidates returns the members that may be homes, in the order of this node's preference: the live ones of the
 // pool, the other live ones, and the failed ones.
-func (n *Node) homeCandidates() []*roster.Record {
+func (h *homes) candidates() []*roster.Record {
+	n := h.node
 	candidates := slices.DeleteFunc(n.collect(n.table.Listed), func(r *roster.Record) bool {
 		return r.Leaf || r.Key == n.key || r.Status == roster.Left || !wire.HasOnePort(r.Instance) || !n.verifier.mayBeHome(r)
 	})
@@ -102,68 +162,70 @@ func sortByHash(records []*roster.Record, salt string) {
 	slices.SortFunc(records, func(a, b *roster.Record) int { return cmp.Compare(hashes[a], hashes[b]) })
 }
 
-// keepHomes replaces the homes that are lost or late, until the node stops.
-func (n *Node) keepHomes() {
+// keep replaces the homes that are lost or late, until the node stops.
+func (h *homes) keep() {
 	for {
-		n.seekHomes()
+		h.seek()
 		select {
-		case <-n.homes.wake:
-		case <-n.ctx.Done():
+		case <-h.wakeKeep:
+		case <-h.node.ctx.Done():
 			return
 		}
 	}
 }
 
-// seekHomes makes attempts for as long as homes are lacking.
-func (n *Node) seekHomes() {
+// seek makes attempts for as long as homes are lacking.
+func (h *homes) seek() {
+	n := h.node
 	attempts, cancel := context.WithCancel(n.ctx)
 	defer cancel() // a late home may have answered after all
 	var candidates []*roster.Record
 	var listed time.Time
 	var generation uint64
-	for n.lacksHomes() && !n.stopping() {
+	for h.areLacking() && !n.stopping() {
 		if now := n.view.version(); now != generation || time.Since(listed) > reloadInterval {
-			candidates, listed, generation = n.homeCandidates(), time.Now(), now
+			candidates, listed, generation = h.candidates(), time.Now(), now
 		}
 		pause := n.timing.beat()
-		if urgent := n.startAttempts(attempts, slices.Clone(candidates)); urgent {
+		if urgent := h.startAttempts(attempts, slices.Clone(candidates)); urgent {
 			pause = attemptRate.Every
 		}
 		select {
 		case <-time.After(pause):
-		case <-n.homes.wake:
+		case <-h.wakeKeep:
 		case <-n.ctx.Done():
 		}
 	}
 }
 
-// lacksHomes reports whether this node is a leaf with too few good homes, or a late one. With enough, it leaves the
+// areLacking reports whether this node is a leaf with too few good homes, or a late one. With enough, it leaves the
 // others. A late one is left to answer or to fall silent, which decides whether the splices there are given up.
-func (n *Node) lacksHomes() bool {
+func (h *homes) areLacking() bool {
+	n := h.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.publisher.saysLeaf() || !n.homes.lodged {
+	if !n.publisher.saysLeaf() || !h.lodged {
 		return false
 	}
-	kept := slices.DeleteFunc(slices.Clone(n.homes.lodgings), func(l *lodging) bool { return !n.isGood(l) || !l.listed })
-	if len(kept) < n.homesWanted() {
+	kept := slices.DeleteFunc(slices.Clone(h.lodgings), func(l *lodging) bool { return !h.isGood(l) || !l.listed })
+	if len(kept) < h.wanted() {
 		return true
 	}
 	late := false
-	for _, l := range n.homes.lodgings {
+	for _, l := range h.lodgings {
 		if l.conn.IsLate() {
 			late = true
-		} else if !slices.Contains(kept[:n.homesWanted()], l) {
+		} else if !slices.Contains(kept[:h.wanted()], l) {
 			l.conn.Close()
 		}
 	}
-	clear(n.homes.tried)
+	clear(h.tried)
 	return late
 }
 
-// isGood reports whether the leaf is content with a lodging. n.mu is held.
-func (n *Node) isGood(l *lodging) bool {
-	home := n.table.Current(l.name)
+// isGood reports whether the leaf is content with a lodging. Node.mu is held.
+func (h *homes) isGood(l *lodging) bool {
+	home := h.node.table.Current(l.name)
 	return !l.makeshift && !l.conn.IsLate() && (home == nil || home.Status != roster.Left)
 }
 
@@ -172,15 +234,15 @@ func (h *homes) isOnline() bool {
 	return slices.ContainsFunc(h.lodgings, func(l *lodging) bool { return !l.conn.IsLate() })
 }
 
-// missingHomes returns how many further attempts the leaf should make now. n.mu is held.
-func (n *Node) missingHomes() (missing int, underWay bool) {
-	missing = n.homesWanted()
-	for _, l := range n.homes.lodgings {
-		if n.isGood(l) {
+// missing returns how many further attempts the leaf should make now. Node.mu is held.
+func (h *homes) missing() (missing int, underWay bool) {
+	missing = h.wanted()
+	for _, l := range h.lodgings {
+		if h.isGood(l) {
 			missing--
 		}
 	}
-	for _, t := range n.homes.tried {
+	for _, t := range h.tried {
 		if t.isUnderWay() {
 			missing, underWay = missing-1, true
 		}
@@ -190,12 +252,13 @@ func (n *Node) missingHomes() (missing int, underWay bool) {
 
 // startAttempts dials as many candidates as homes are missing. It is not urgent to call it again if a home answers
 // and no member is worth an attempt.
-func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record) (urgent bool) {
+func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) (urgent bool) {
+	n := h.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	h, online := &n.homes, n.homes.isOnline()
+	online := h.isOnline()
 	maps.DeleteFunc(h.tried, func(name string, _ *trial) bool { return n.table.Current(name) == nil })
-	missing, underWay := n.missingHomes()
+	missing, underWay := h.missing()
 	if online {
 		h.round = 0
 	}
@@ -220,7 +283,7 @@ func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record) (
 		if online { // so the next turn is another member's
 			t.next = time.Now().Add(2 * attemptGap)
 		}
-		n.spawn(func() { n.tryHome(ctx, r, t, online) })
+		n.spawn(func() { h.tryHome(ctx, r, t, online) })
 		missing, started = missing-1, true
 	}
 	if started {
@@ -232,7 +295,7 @@ func (n *Node) startAttempts(ctx context.Context, candidates []*roster.Record) (
 	for _, l := range h.lodgings {
 		l.makeshift = l.makeshift && missing <= 0 // no better member takes this leaf
 	}
-	n.updateStay(stayWithoutLost)
+	h.updateStay(stayWithoutLost)
 	return false
 }
 
@@ -258,15 +321,15 @@ func compareBool(a, b bool) int {
 }
 
 // tryHome makes one attempt to lodge at r, and records its result in t. online says whether another home answers.
-func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial, online bool) {
+func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online bool) {
+	n := h.node
 	dialing, cancel := mlnet.WithinTrips(ctx, attemptTime, exchangeTrips)
 	defer cancel()
 	connected, isFormer := false, slices.Contains(n.record(n.key).Stay.Homes, r.Name)
-	_, err := n.lodge(dialing, n.dialAddr(r), func() {
+	_, err := h.lodge(dialing, n.ways.dialAddr(r), func() {
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		h := &n.homes
 		if h.offline {
 			h.offline, h.round, h.formersTurn = false, 0, time.Now().Add(2*attemptGap)
 		}
@@ -280,7 +343,7 @@ func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial, online b
 	})
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	defer trySend(n.homes.wake, struct{}{})
+	defer h.wake()
 	if connected {
 		t.greeting--
 	}
@@ -289,12 +352,12 @@ func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial, online b
 		return
 	}
 	answered := connected || sockerr.Refused(err)
-	isOnline := n.homes.isOnline()
+	isOnline := h.isOnline()
 	online = online && isOnline // else the silence may have been that of the network
 	if answered {
 		t.begun = time.Time{}
 	} else if !isOnline && !isFormer && errors.Is(err, mlnet.ErrNoAnswer) {
-		n.homes.offline = true
+		h.offline = true
 	}
 	if answered || online {
 		pauses := await.Backoff{Min: attemptGap, Max: maxAttemptGap}
@@ -308,3 +371,6 @@ func (n *Node) tryHome(ctx context.Context, r *roster.Record, t *trial, online b
 		n.rejoinLog.Line("home "+r.Name, slog.LevelInfo, "a member is no home for this leaf; retrying", "peer", r.Name, "err", err)
 	}
 }
+
+// isHomeless reports whether this node is a leaf that hears of no other node. Node.mu is held.
+func (h *homes) isHomeless() bool { return h.node.publisher.saysLeaf() && len(h.lodgings) == 0 }

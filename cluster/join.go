@@ -319,7 +319,7 @@ func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
 	return j.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
 		err := j.joinAtMember(ctx, addr)
 		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
-			if _, why := n.checkDialBack(ctx, addr, netip.AddrPort{}, 0); isRefusal(why) {
+			if _, why := n.reach.checkDialBack(ctx, addr, netip.AddrPort{}, 0); isRefusal(why) {
 				return why
 			}
 		}
@@ -331,18 +331,18 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	switch {
 	case n.isLeaf():
-		return n.lodgeAtSeed(ctx, addr)
-	case !n.needsCheck(addr):
+		return n.homes.lodgeAtSeed(ctx, addr)
+	case !n.reach.needsCheck(addr):
 		return j.exchangeAndAwaitLeaves(ctx, addr)
 	case n.settings.Observer:
 		return j.joinAsObserver(ctx, addr)
 	}
-	verdict, err := n.checkOwnAddress(ctx, addr)
+	verdict, err := n.reach.checkOwnAddress(ctx, addr)
 	if errors.Is(err, ErrHungUp) { // as an earlier release does
 		return j.joinUnchecked(ctx, addr)
 	}
 	if err == nil {
-		err = n.applyVerdict(ctx, addr, verdict)
+		err = n.reach.applyVerdict(ctx, addr, verdict)
 	}
 	if err != nil || n.isLeaf() {
 		return err
@@ -353,7 +353,7 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
 func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort) error {
 	err := j.exchange(ctx, addr)
 	if err == nil {
-		j.node.awaitWatches(ctx)
+		j.node.vouching.awaitWatches(ctx)
 	}
 	return err
 }
@@ -361,34 +361,34 @@ func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort
 // joinUnchecked joins at a seed that makes no check, and then asks a member that does, if there is one.
 func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
 	n := j.node
-	if n.advertisesLoopbackTo(seed) {
+	if n.reach.advertisesLoopbackTo(seed) {
 		return fmt.Errorf("%w, which advertises %s, and makes no leaf of it; upgrade the seed, or give this node an address of this host to bind", ErrUnreachableFrom, n.Addr())
 	}
 	if err := j.exchangeAndAwaitLeaves(ctx, seed); err != nil {
 		return err
 	}
-	return n.checkAtMember(ctx)
+	return n.reach.checkAtMember(ctx)
 }
 
 // joinAsObserver spends no time on a dial back, since an observer is dialed only for the answers to its queries.
 // It asks beside the exchange where it is seen, and becomes a leaf behind NAT.
 func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
-	if n.advertisesLoopbackTo(addr) {
-		return n.applyVerdict(ctx, addr, &DialBackError{Addr: n.address(), Cause: errLoopback})
+	if n.reach.advertisesLoopbackTo(addr) {
+		return n.reach.applyVerdict(ctx, addr, &DialBackError{Addr: n.address(), Cause: errLoopback})
 	}
-	if n.whyNoLeaf() != nil {
+	if n.reach.whyNoLeaf() != nil {
 		return j.exchangeAndAwaitLeaves(ctx, addr)
 	}
 	checked := make(chan *DialBackError, 1)
 	go func() { // received below
-		verdict, _ := n.checkDialBack(ctx, addr, netip.AddrPort{}, 0)
+		verdict, _ := n.reach.checkDialBack(ctx, addr, netip.AddrPort{}, 0)
 		checked <- verdict
 	}()
 	err := j.exchangeAndAwaitLeaves(ctx, addr)
 	if verdict := <-checked; err == nil && verdict != nil && verdict.SeenAs != n.address().Addr() {
 		verdict.Addr, verdict.Cause = n.address(), errNotTried
-		_ = n.applyVerdict(ctx, addr, verdict) // it can send without a home, too
+		_ = n.reach.applyVerdict(ctx, addr, verdict) // it can send without a home, too
 	}
 	return err
 }

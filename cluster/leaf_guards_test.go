@@ -93,7 +93,7 @@ func (s *guardSite) setFile(name, text string, nodes ...*Node) {
 // call returns a good call of from for the gossip port of the leaf a.
 func (s *guardSite) call(from *Node, meet string) wire.Call {
 	s.t.Helper()
-	call, err := from.newCall(s.a.record(s.a.key), 0, meet, time.Now())
+	call, err := from.ways.newCall(s.a.record(s.a.key), 0, meet, time.Now())
 	must(s.t, err)
 	return call
 }
@@ -111,7 +111,7 @@ func (s *guardSite) callBacksAfter(calls ...wire.Call) int {
 	s.t.Helper()
 	before := s.a.Stats().Leaves.CallBacks
 	for _, call := range calls {
-		must(s.t, s.home1.sendByHome(s.a.record(s.a.key), wire.Frame(wire.FrameCall, call.Append(nil))))
+		must(s.t, s.home1.ways.sendByHome(s.a.record(s.a.key), wire.Frame(wire.FrameCall, call.Append(nil))))
 	}
 	time.Sleep(100 * time.Millisecond)
 	return int(s.a.Stats().Leaves.CallBacks - before)
@@ -276,7 +276,7 @@ func TestCopiesOfASpliceCostItsCallerNothing(t *testing.T) {
 			return wire.Preamble(wire.PreambleSplice, s.b.transport.Keys().Encrypt(s.call(s.b, "home1").Append(nil)))
 		}
 		send := func(to *Node, preamble []byte) error {
-			conn, err := s.b.dialWithPreamble(t.Context(), to.address(), preamble)
+			conn, err := s.b.ways.dialWithPreamble(t.Context(), to.address(), preamble)
 			must(t, err)
 			defer conn.Close()
 			return awaitAccepted(t.Context(), conn)
@@ -298,7 +298,7 @@ func TestCopiesOfASpliceCostItsCallerNothing(t *testing.T) {
 func TestDialBacksAtOtherHostsAreLimited(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		ask := func(from *Node, addr string) error {
-			_, err := from.checkDialBack(t.Context(), s.server.address(), netip.MustParseAddrPort(addr), time.Millisecond)
+			_, err := from.reach.checkDialBack(t.Context(), s.server.address(), netip.MustParseAddrPort(addr), time.Millisecond)
 			return err
 		}
 		linkLocal := s.bystander("169.254.7.7:80", s.server)
@@ -343,7 +343,7 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 		})
 		passed := func(frame []byte) int {
 			before := len(large)
-			must(t, s.a.sendByHome(gone.record(gone.key), frame))
+			must(t, s.a.ways.sendByHome(gone.record(gone.key), frame))
 			time.Sleep(10 * time.Millisecond)
 			return len(large) - before
 		}
@@ -364,17 +364,17 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 func (s *guardSite) tellAs(home string, n *Node, entry wire.Entry) {
 	s.t.Helper()
 	n.mu.RLock()
-	at := slices.IndexFunc(n.sources, func(from *source) bool { return from.name == home })
-	from := n.sources[at]
+	at := slices.IndexFunc(n.vouching.sources, func(from *source) bool { return from.name == home })
+	from := n.vouching.sources[at]
 	n.mu.RUnlock()
-	n.takeEntry(from, entry)
+	n.vouching.takeEntry(from, entry)
 }
 
 // entryAt returns what a home tells members about its leaf.
 func entryAt(home, leaf *Node) wire.Entry {
 	home.mu.RLock()
 	defer home.mu.RUnlock()
-	return home.entryForWatcher(leaf.key)
+	return home.guests.entryForWatcher(leaf.key)
 }
 
 func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
@@ -459,7 +459,7 @@ func TestLeafOpensOnlySharedPorts(t *testing.T) {
 		for _, from := range []*Node{s.server, s.b} {
 			s.dial(from, "a", "shared")
 			for _, port := range []uint16{7002, 22, 7946} {
-				if _, err := from.dialLeaf(t.Context(), from.record(s.a.key), port); err == nil || !strings.Contains(err.Error(), "does not share") {
+				if _, err := from.ways.dialLeaf(t.Context(), from.record(s.a.key), port); err == nil || !strings.Contains(err.Error(), "does not share") {
 					t.Errorf("%s has dialed port %d: %v", from.name, port, err)
 				}
 			}
@@ -473,11 +473,11 @@ func TestLeafOpensOnlySharedPorts(t *testing.T) {
 // hello opens a tether of from that shows a record.
 func (s *guardSite) hello(from, home *Node, record []byte) (*tether.Conn, error) {
 	s.t.Helper()
-	conn, _, err := from.openTether(s.t.Context(), home.address(), func() {})
+	conn, _, err := from.ways.openTether(s.t.Context(), home.address(), func() {})
 	must(s.t, err)
 	s.t.Cleanup(conn.Close)
 	hello := wire.Hello{Beat: maxBeat, Record: record}
-	_, err = from.greet(s.t.Context(), conn, home.address(), wire.NoteHello, hello.Append(nil), wire.NoteWelcome)
+	_, err = from.ways.greet(s.t.Context(), conn, home.address(), wire.NoteHello, hello.Append(nil), wire.NoteWelcome)
 	return conn, err
 }
 
@@ -525,7 +525,7 @@ func TestSplicesOfOneNameAreLimited(t *testing.T) {
 		c := s.join("c", forcedLeaf)
 		splice := func(from *Node) error {
 			time.Sleep(callRate.Every)
-			conn, err := from.dialSplice(t.Context(), sourceAt(s.home1), from.record(s.a.key), 7001)
+			conn, err := from.ways.dialSplice(t.Context(), sourceAt(s.home1), from.record(s.a.key), 7001)
 			if err == nil {
 				t.Cleanup(func() { _ = conn.Close() })
 			}
@@ -559,7 +559,7 @@ func TestLeafRateBoundsAllSplicesOfAName(t *testing.T) {
 		var sending sync.WaitGroup
 		defer sending.Wait()
 		for range cap(arrived) {
-			conn, err := c.dialLeaf(t.Context(), c.record(s.a.key), 7001)
+			conn, err := c.ways.dialLeaf(t.Context(), c.record(s.a.key), 7001)
 			must(t, err)
 			sending.Go(func() {
 				defer conn.Close()
@@ -595,7 +595,7 @@ func TestRevocationEndsALeafsConnections(t *testing.T) {
 		time.Sleep(time.Minute)
 		s.wantHomes(s.a)
 		s.wantStatus(s.b, "a", Failed)
-		if _, err := s.a.dialSplice(t.Context(), sourceAt(s.home1), s.a.record(s.b.key), 7001); err != errHomeBusy {
+		if _, err := s.a.ways.dialSplice(t.Context(), sourceAt(s.home1), s.a.record(s.b.key), 7001); err != errHomeBusy {
 			t.Errorf("a new splice: %v", err)
 		}
 	})
@@ -608,7 +608,7 @@ func TestPolicySaysWhoIsAHome(t *testing.T) {
 			s.setFile(identity.FilePolicy, onlyHome1, s.a)
 			time.Sleep(time.Minute)
 			s.wantHomes(s.a, "home1")
-			if _, err := s.a.lodge(t.Context(), s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
+			if _, err := s.a.homes.lodge(t.Context(), s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
 				t.Errorf("lodging at home2: %v", err)
 			}
 		})
@@ -616,7 +616,7 @@ func TestPolicySaysWhoIsAHome(t *testing.T) {
 	t.Run("at the home", func(t *testing.T) {
 		withGuardSite(t, func(t *testing.T, s *guardSite) {
 			s.serve(s.a, "shared", 7001, true)
-			conn, err := s.b.dialSplice(t.Context(), sourceAt(s.home2), s.b.record(s.a.key), 7001)
+			conn, err := s.b.ways.dialSplice(t.Context(), sourceAt(s.home2), s.b.record(s.a.key), 7001)
 			must(t, err)
 			defer conn.Close()
 			s.setFile(identity.FilePolicy, onlyHome1, s.home2)

@@ -14,56 +14,61 @@ import (
 // This file is the join of a leaf: its first home is a seed, or a member that the seed names.
 
 // lodgeAtSeed is a leaf's state exchange. It returns when the leaf has the member list.
-func (n *Node) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
-	if n.hasBeenLodged() && len(n.candidatesAt(seed)) > 0 {
-		return n.awaitKnownSeed(ctx, seed)
+func (h *homes) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
+	n := h.node
+	n.mu.RLock()
+	lodged := h.lodged
+	n.mu.RUnlock()
+	if lodged && len(h.candidatesAt(seed)) > 0 {
+		return h.awaitKnownSeed(ctx, seed)
 	}
 	n.mu.Lock()
-	n.homes.joining++
+	h.joining++
 	n.mu.Unlock()
-	defer n.endLodgeAtSeed()
+	defer h.endLodgeAtSeed()
 	var l *lodging
 	err := n.joiner.tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
 		mlnet.Prolong(ctx, attemptTime)
-		l, err = n.lodge(ctx, addr, func() {})
+		l, err = h.lodge(ctx, addr, func() {})
 		return err
 	})
 	if errors.Is(err, ErrHungUp) {
 		return errSeedKnowsNoLeaves
 	}
 	if err == nil {
-		err = n.awaitList(ctx, l)
+		err = h.awaitList(ctx, l)
 	}
 	if err == nil {
-		n.spreadFromSeed(l)
-		n.spawn(func() { n.checkAlias(l) })
+		h.spreadFromSeed(l)
+		n.spawn(func() { n.ways.checkAlias(l) })
 	}
 	return err
 }
 
-func (n *Node) candidatesAt(addr netip.AddrPort) []*roster.Record {
-	return slices.DeleteFunc(n.homeCandidates(), func(r *roster.Record) bool { return n.dialAddr(r) != addr })
+func (h *homes) candidatesAt(addr netip.AddrPort) []*roster.Record {
+	return slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return h.node.ways.dialAddr(r) != addr })
 }
 
-// awaitKnownSeed is the join at a seed that is listed. keepHomes dials it, when its turn has come.
-func (n *Node) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
-	if err := n.awaitList(ctx, nil); err != nil {
+// awaitKnownSeed is the join at a seed that is listed. homes.keep dials it, when its turn has come.
+func (h *homes) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
+	if err := h.awaitList(ctx, nil); err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(n.candidatesAt(seed), (*roster.Record).Alive) {
+	if !slices.ContainsFunc(h.candidatesAt(seed), (*roster.Record).Alive) {
 		return errors.New("this leaf's homes do not list it as alive")
 	}
 	return nil
 }
 
 // endLodgeAtSeed makes a member again of a node that no seed has taken as a leaf. Its next join begins with a check.
-func (n *Node) endLodgeAtSeed() {
+func (h *homes) endLodgeAtSeed() {
+	n := h.node
 	_ = n.publisher.update("cease to be a leaf", func() error { // fails only if the node is stopping
-		n.homes.joining--
-		if n.homes.joining > 0 || n.homes.lodged || n.settings.Leaf == LeafAlways {
+		h.joining--
+		if h.joining > 0 || h.lodged || n.settings.Leaf == LeafAlways {
 			return nil
 		}
-		return n.setLeaf(false)
+		return n.reach.setLeaf(false)
 	})
 }
 
@@ -76,13 +81,13 @@ func (e *hungUpError) Error() string { return e.text }
 func (e *hungUpError) Unwrap() error { return ErrHungUp }
 
 // awaitList waits until some home has sent the whole member list, and for as long as the list of l keeps coming.
-func (n *Node) awaitList(ctx context.Context, l *lodging) error {
+func (h *homes) awaitList(ctx context.Context, l *lodging) error {
 	for {
-		n.mu.RLock()
-		changed := n.homes.changed.Next()
-		listed := slices.ContainsFunc(n.homes.lodgings, func(l *lodging) bool { return l.listed })
-		lost := l != nil && len(n.homes.lodgings) == 0
-		n.mu.RUnlock()
+		h.node.mu.RLock()
+		changed := h.node.vouching.nextChange()
+		listed := slices.ContainsFunc(h.lodgings, func(l *lodging) bool { return l.listed })
+		lost := l != nil && len(h.lodgings) == 0
+		h.node.mu.RUnlock()
 		switch {
 		case listed:
 			return nil
@@ -102,11 +107,12 @@ func (n *Node) awaitList(ctx context.Context, l *lodging) error {
 
 // spreadFromSeed marks the lodging at a seed for replacement, unless the leaf would have chosen it anyway. Otherwise
 // the seed would be a home of all leaves.
-func (n *Node) spreadFromSeed(l *lodging) {
-	candidates := slices.DeleteFunc(n.homeCandidates(), func(r *roster.Record) bool { return !r.Alive() })
+func (h *homes) spreadFromSeed(l *lodging) {
+	n := h.node
+	candidates := slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return !r.Alive() })
 	rank := slices.IndexFunc(candidates, func(r *roster.Record) bool { return r.Name == l.name })
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l.makeshift = rank >= wantedHomes && !n.settings.Observer
-	trySend(n.homes.wake, struct{}{})
+	h.wake()
 }

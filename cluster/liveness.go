@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"math/rand/v2"
-	"net/netip"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
@@ -63,7 +62,7 @@ type checkKey struct {
 // so a restart causes none. Node.mu is held.
 func (l *liveness) start(r *roster.Record) bool {
 	n := l.node
-	if r.Observer || n.isReplaced(r) || n.isVouchedFor(r) {
+	if r.Observer || n.isReplaced(r) || n.vouching.isVouchedFor(r) {
 		return false
 	}
 	key := checkKey{r.Name, n.table.Get(r.Key).Alive()}
@@ -79,12 +78,6 @@ func (l *liveness) start(r *roster.Record) bool {
 	ctx, stop := context.WithCancel(n.ctx)
 	l.checks[key] = checked{r, stop}
 	return n.spawn(func() { l.run(ctx, r) })
-}
-
-// isReplaced reports whether a newer instance of the name is alive. n.mu is held.
-func (n *Node) isReplaced(r *roster.Record) bool {
-	current := n.table.Current(r.Name)
-	return current.Alive() && current.Key != r.Key && current.Outranks(r)
 }
 
 // hasRoom reports whether a further candidate may get checks. Node.mu is held.
@@ -147,7 +140,7 @@ func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time
 			if known := n.record(r.Key); known != nil && known.Stamp >= r.Stamp {
 				r = known // it may have moved
 			}
-			err := n.transport.Ping(n.withDialOf(ctx, r), r.Addr, r.Name, r.Key, time.Until(deadline))
+			err := n.transport.Ping(n.ways.withDialOf(ctx, r), r.Addr, r.Name, r.Key, time.Until(deadline))
 			if err == nil || err == mlnet.ErrOtherInstance || sockerr.Refused(err) {
 				return err == nil
 			}
@@ -179,37 +172,6 @@ func (l *liveness) applyCheck(ctx context.Context, r *roster.Record, running boo
 	}
 }
 
-// mergeRecord takes a signed record from an ack, a state exchange or a frame. These ways bypass memberlist, whose
-// alive messages a forged incarnation can block. It returns the record, or nil if it is invalid or this node's own.
-func (n *Node) mergeRecord(raw []byte) *roster.Record {
-	if n.identity == nil {
-		n.count(&n.stats.Rejected.Unsigned)
-		return nil
-	}
-	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
-	if err != nil && !isUnknownCertificate(err) {
-		n.quiet.Warn("rejected a record", "err", err)
-	}
-	if err != nil || r.Key == n.key {
-		return nil
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	ownName := n.conflicts.noteOwnName(r)
-	switch known := n.table.Get(r.Key); {
-	case known.Alive(), known != nil && r.Leaving:
-		n.apply(r)
-	case r.Leaving:
-		n.noteGoodbye(r.Key)
-	case n.table.HasLeft(r.Key), ownName:
-	case n.isStale(r):
-		n.count(&n.stats.Rejected.Stale)
-	case n.table.MayList(r.Name) && n.liveness.hasRoom():
-		n.liveness.start(r) // the record alone could be a replay
-	}
-	return r
-}
-
 // handleCheck answers the signed packet that nodes of the first release send as their liveness check.
 func (l *liveness) handleCheck(payload []byte) {
 	n := l.node
@@ -232,7 +194,7 @@ func (l *liveness) handleCheck(payload []byte) {
 // checkOrFail starts the liveness checks of a live peer that memberlist does not hold, or else fails it. Node.mu is held.
 func (l *liveness) checkOrFail(key string) {
 	n := l.node
-	if r := n.table.Get(key); r.Alive() && key != n.key && !n.isVouchedFor(r) && !n.table.MemberlistHolds(key) && !l.start(r) {
+	if r := n.table.Get(key); r.Alive() && key != n.key && !n.vouching.isVouchedFor(r) && !n.table.MemberlistHolds(key) && !l.start(r) {
 		n.markFailed(key)
 	}
 }

@@ -40,7 +40,7 @@ func (n *Node) Generation(directory any) *atomic.Uint64 {
 	if directory != any(n) {
 		return nil
 	}
-	return &n.view.generation
+	return n.view.counter()
 }
 
 // withSuggestions adds similar names to the error for an unknown node. It compares them without holding n.mu.
@@ -62,9 +62,6 @@ func (n *Node) withSuggestions(err error) error {
 	return e
 }
 
-// lacksHome reports whether this node is a leaf that hears of no other node. n.mu is held.
-func (n *Node) lacksHome() bool { return n.publisher.saysLeaf() && len(n.homes.lodgings) == 0 }
-
 // lookupError returns nil if node is alive and offers all the services, else the reason. n.mu is held.
 func (n *Node) lookupError(node string, services ...string) error {
 	r := n.find(node)
@@ -77,7 +74,7 @@ func (n *Node) lookupError(node string, services ...string) error {
 			e.Err = ErrLeft
 		} else if r.CertificateErr == nil && (why.Node == node || n.table.Live-n.table.Observers <= 1) {
 			e.Refusal = why // while other members answer, it may simply have crashed
-			e.NoHome = n.lacksHome()
+			e.NoHome = n.homes.isHomeless()
 		}
 		return e
 	}

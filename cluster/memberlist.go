@@ -89,7 +89,7 @@ func (n *Node) admit(r *roster.Record) error {
 	defer n.mu.Unlock()
 	n.timing.tune() // a change of n.overloaded can be applied only under the node lock
 	known, rejected := n.table.Get(r.Key), &n.stats.Rejected
-	if n.isVouchedFor(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
+	if n.vouching.isVouchedFor(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
 		return errLeafRecord
 	}
 	if known != nil && r.Leaving {
@@ -196,9 +196,9 @@ func (n *Node) apply(r *roster.Record) {
 		r = n.verifier.withInvalidCertificate(r, err)
 	}
 	n.store(r)
-	if n.isVouchedFor(r) {
+	if n.vouching.isVouchedFor(r) {
 		n.liveness.stop(r)
-		n.failUnlessVouched(r.Key)
+		n.vouching.failUnlessVouched(r.Key)
 	} else if known != nil && known.Leaf {
 		n.liveness.checkOrFail(r.Key)
 	}
@@ -207,16 +207,53 @@ func (n *Node) apply(r *roster.Record) {
 	}
 }
 
+// mergeRecord takes a signed record from an ack, a state exchange or a frame. These ways bypass memberlist, whose
+// alive messages a forged incarnation can block. It returns the record, or nil if it is invalid or this node's own.
+func (n *Node) mergeRecord(raw []byte) *roster.Record {
+	if n.identity == nil {
+		n.count(&n.stats.Rejected.Unsigned)
+		return nil
+	}
+	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
+	if err != nil && !isUnknownCertificate(err) {
+		n.quiet.Warn("rejected a record", "err", err)
+	}
+	if err != nil || r.Key == n.key {
+		return nil
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	ownName := n.conflicts.noteOwnName(r)
+	switch known := n.table.Get(r.Key); {
+	case known.Alive(), known != nil && r.Leaving:
+		n.apply(r)
+	case r.Leaving:
+		n.noteGoodbye(r.Key)
+	case n.table.HasLeft(r.Key), ownName:
+	case n.isStale(r):
+		n.count(&n.stats.Rejected.Stale)
+	case n.table.MayList(r.Name) && n.liveness.hasRoom():
+		n.liveness.start(r) // the record alone could be a replay
+	}
+	return r
+}
+
+// isReplaced reports whether a newer instance of the name is alive. n.mu is held.
+func (n *Node) isReplaced(r *roster.Record) bool {
+	current := n.table.Current(r.Name)
+	return current.Alive() && current.Key != r.Key && current.Outranks(r)
+}
+
 // store puts a record into the table. If its name then stands for another record, store emits the event and wakes
 // the watchers. Every change of the member list, expiry aside, passes through here. n.mu is held.
 func (n *Node) store(r *roster.Record) {
 	previous := n.table.Get(r.Key)
 	before, after := n.table.Put(r)
-	n.tellGuests(previous, r)
-	n.updateWatch(r)
-	n.closeStranded(previous, r)
+	n.guests.tell(previous, r)
+	n.vouching.updateWatch(r)
+	n.ways.closeStranded(previous, r)
 	if n.publisher.saysLeaf() && !r.Leaf {
-		trySend(n.homes.wake, struct{}{}) // a home may have left, or a member have come that can be one
+		n.homes.wake() // a home may have left, or a member have come that can be one
 	}
 	if r.Observer && !r.Alive() && r.Key != n.key {
 		n.table.Remove(r.Key)
@@ -266,7 +303,7 @@ func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 
 // markFailed lists a live instance as failed, unless memberlist holds it alive. n.mu is held.
 func (n *Node) markFailed(key string) {
-	if r := n.table.Get(key); r.Alive() && (n.isVouchedFor(r) || !n.table.MemberlistHolds(key)) {
+	if r := n.table.Get(key); r.Alive() && (n.vouching.isVouchedFor(r) || !n.table.MemberlistHolds(key)) {
 		n.store(r.With(roster.Failed))
 		n.joiner.wakeRejoin()
 	}
@@ -280,7 +317,7 @@ func (d *delegate) NotifyMsg(frame []byte) { d.n.handleFrame(frame) }
 
 // GetBroadcasts fills a packet with frames of Node.Gossip.
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
-	return d.n.gossip.queue.GetBroadcasts(overhead, limit)
+	return d.n.gossip.next(overhead, limit)
 }
 
 // LocalState and MergeRemoteState carry a wire.State. memberlist merges its own list of nodes first.

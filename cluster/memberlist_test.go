@@ -332,7 +332,7 @@ func TestMemberlistGossipBudget(t *testing.T) {
 	withRig(t, func(r *rig) {
 		var members atomic.Int64
 		members.Store(100)
-		g, offered := newGossip(r.config, &members), atomic.Bool{}
+		g, offered := newGossip(r.config, members.Load), atomic.Bool{}
 		r.on(fmt.Sprint("Broadcasts", messageHeader, g.packet), func() error { offered.Store(true); return nil })
 		r.receive(aliveMessage("a", 1, ""))
 		time.Sleep(5 * time.Second)

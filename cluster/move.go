@@ -40,19 +40,20 @@ func (n *Node) locate(key, addr string) string {
 }
 
 // watchAddress runs while the node does.
-func (n *Node) watchAddress() {
+func (re *reach) watchAddress() {
 	stopCheck := func() {}
-	for await.Sleep(n.ctx, addressPoll) {
-		if ip, moved := n.newAddress(); moved && n.moveTo(ip) {
+	for await.Sleep(re.node.ctx, addressPoll) {
+		if ip, moved := re.newAddress(); moved && re.moveTo(ip) {
 			stopCheck()
-			stopCheck = n.startCheckAfterMove()
+			stopCheck = re.startCheckAfterMove()
 		}
 	}
 	stopCheck()
 }
 
 // newAddress returns the address that the node should have in place of its present one, if any.
-func (n *Node) newAddress() (_ netip.Addr, moved bool) {
+func (re *reach) newAddress() (_ netip.Addr, moved bool) {
+	n := re.node
 	own := n.record(n.key)
 	present := own.Addr.Addr()
 	if host, simulated := n.transport.Network.(underlay.Host); simulated {
@@ -69,7 +70,8 @@ func (n *Node) newAddress() (_ netip.Addr, moved bool) {
 }
 
 // moveTo makes ip this node's address, and reports whether it could.
-func (n *Node) moveTo(ip netip.Addr) bool {
+func (re *reach) moveTo(ip netip.Addr) bool {
+	n := re.node
 	from := n.address()
 	err := n.publisher.update("move", func() error {
 		at := ip
@@ -79,15 +81,13 @@ func (n *Node) moveTo(ip netip.Addr) bool {
 		if err := n.publisher.fit(func(md *codec.Metadata) { md.At = at }); err != nil {
 			return err
 		}
-		n.reach.dialable = false
+		re.dialable = false
 		n.joiner.stopResponders()
-		n.dropGuests()
-		for _, s := range n.sources {
-			s.conn.Close()
-		}
-		clear(n.homes.tried)
+		n.guests.dropAll()
+		n.vouching.hangUp()
+		n.homes.forgetTrials()
 		if !n.publisher.saysLeaf() { // a leaf does so when a home has confirmed it
-			n.noteMove()
+			re.noteMove()
 		}
 		return nil
 	})
@@ -105,13 +105,14 @@ func (n *Node) moveTo(ip netip.Addr) bool {
 
 // startCheckAfterMove has members dial back until that has worked, or a home has taken this node as a leaf.
 // For that time the move is announced again.
-func (n *Node) startCheckAfterMove() (stop func()) {
+func (re *reach) startCheckAfterMove() (stop func()) {
+	n := re.node
 	ctx, stop := context.WithCancel(n.ctx)
-	n.spawn(func() { n.repeatMove(ctx) })
+	n.spawn(func() { re.repeatMove(ctx) })
 	n.spawn(func() {
 		pauses := await.Backoff{Min: time.Second, Max: recheckMax}
-		for !n.isReachable() && !n.settings.Observer {
-			if err := n.checkAtMember(ctx); err != nil && ctx.Err() == nil {
+		for !re.isReachable() && !n.settings.Observer {
+			if err := re.checkAtMember(ctx); err != nil && ctx.Err() == nil {
 				n.log.Warn("this node receives nothing at its new address; retrying", "err", err)
 			}
 			if !pauses.Sleep(ctx) {
@@ -123,13 +124,13 @@ func (n *Node) startCheckAfterMove() (stop func()) {
 }
 
 // repeatMove gossips a member's address until it has done so once after a dial back, which shows that the network works.
-func (n *Node) repeatMove(ctx context.Context) {
+func (re *reach) repeatMove(ctx context.Context) {
 	for range moveRepeats {
-		if !await.Sleep(ctx, moveRepeatGap) || n.isLeaf() {
+		if !await.Sleep(ctx, moveRepeatGap) || re.node.isLeaf() {
 			return
 		}
-		reachable := n.isReachable()
-		n.publisher.gossipAgain()
+		reachable := re.isReachable()
+		re.node.publisher.gossipAgain()
 		if reachable {
 			return
 		}
@@ -138,22 +139,24 @@ func (n *Node) repeatMove(ctx context.Context) {
 
 // isReachable reports whether a member has dialed back, or a home has taken this node. A leaf that none has taken
 // yet may become a member again.
-func (n *Node) isReachable() bool {
+func (re *reach) isReachable() bool {
+	n := re.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return n.reach.dialable || n.homes.lodged
+	return re.dialable || n.homes.isLodged()
 }
 
-// noteMove closes this node's connections, which all come from an address that it has lost. n.mu is held.
-func (n *Node) noteMove() {
-	n.reach.moves++
-	n.moved.Ring()
-	n.closeConns(func(conns.Way) bool { return true })
+// noteMove closes this node's connections, which all come from an address that it has lost. Node.mu is held.
+func (re *reach) noteMove() {
+	re.moves++
+	re.moved.Ring()
+	re.node.ways.closeConns(func(conns.Way) bool { return true })
 }
 
 // closeStranded closes the connections to an instance that has moved, and those of a leaf that has failed.
-// previous is the instance's record before r, or nil. n.mu is held.
-func (n *Node) closeStranded(previous, r *roster.Record) {
+// previous is the instance's record before r, or nil. Node.mu is held.
+func (w *ways) closeStranded(previous, r *roster.Record) {
+	n := w.node
 	if previous == nil || r.Key == n.key || r.Observer || n.isReplaced(r) {
 		return
 	}
@@ -162,21 +165,6 @@ func (n *Node) closeStranded(previous, r *roster.Record) {
 	if !moved && !lostLeaf {
 		return
 	}
-	n.closeConns(func(way conns.Way) bool { return way.Peer == r.Name || way.Home == r.Name })
-	for _, s := range n.sources {
-		if s.name == r.Name {
-			s.conn.Close()
-		}
-	}
-}
-
-// closeConns closes the chosen connections of mailboxes and sockets, whose users then dial again. n.mu may be held.
-func (n *Node) closeConns(chosen func(conns.Way) bool) {
-	if taken := n.conns.Take(chosen); len(taken) > 0 {
-		n.spawn(func() { // Close waits for reads and writes under way
-			for _, conn := range taken {
-				_ = conn.Close()
-			}
-		})
-	}
+	w.closeConns(func(way conns.Way) bool { return way.Peer == r.Name || way.Home == r.Name })
+	n.vouching.hangUpOn(r.Name)
 }

@@ -7,20 +7,16 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
-	"github.com/parley-mesh/parley/cluster/internal/ports"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/quiet"
 )
 
@@ -37,47 +33,35 @@ type Node struct {
 	transport *mlnet.Transport
 	ml        *memberlist.Memberlist
 
+	// What all parts use.
 	lifetime
 	logs
 	counters
+	limiter pace.Limiter // all rate limits; a key begins with its purpose
 
-	// mu guards this block. memberlist.go has the order of locks.
+	// mu guards the table, and those fields of the parts that change together with it.
+	// memberlist.go has the order of locks, and the methods that change the table.
 	mu    sync.RWMutex
 	table *roster.Table
 
-	// Leaves and homes; reach.go is the map. mu guards this block, too.
-	reach     reachState
-	homes     homes
-	guests    guests
-	splices   splices
-	sources   []*source
-	watches   map[string]*homeWatch // by the home's key
-	unvouched map[string]int        // the instances in their grace time, and how many steps of it have passed
-	failing   bool                  // failUnvouched runs
+	// The parts. Each is used through its methods.
+	view      *view      // counts and events of the table
+	timing    *timing    // intervals and round trips
+	publisher *publisher // this node's record
+	verifier  *verifier  // the records, seals and certificates of peers
+	joiner    *joiner    // seeds and state exchanges
+	liveness  *liveness  // checks of memberlist's verdicts
+	conflicts *conflicts // other instances of this node's name
+	catalog   *catalog   // the services outside the metadata
+	gossip    *gossip    // the consumer's messages on their way out
+	inbox     *inbox     // and on their way in
+	ways      *ways      // connections from and to other nodes
 
-	// Connections of mailboxes and sockets.
-	ports     ports.Table
-	conns     conns.Open
-	expected  conns.Expected
-	callsSeen callsSeen
-	callBacks chan struct{} // a token for each that is being dialed
-	aliases   sync.Map      // alias by the member's name
-	moved     await.Bell
-	homeTrip  atomic.Int64 // of a leaf: the round trip to its latest home
-
-	// Frames.
-	gossip  *gossip
-	limiter pace.Limiter // all rate limits; a key begins with its purpose
-
-	view      *view
-	timing    *timing
-	publisher *publisher
-	verifier  *verifier
-	joiner    *joiner
-	liveness  *liveness
-	conflicts *conflicts
-	catalog   *catalog
-	inbox     *inbox
+	// The parts for leaves; reach.go is their map.
+	reach    *reach    // whether this node can be dialed
+	homes    *homes    // this node as a leaf
+	guests   *guests   // this node as a home
+	vouching *vouching // the word of homes on who is alive
 }
 
 // Start checks cfg, opens the gossip port and returns a cluster of one node; see [Node.Join].
@@ -112,13 +96,13 @@ func Start(cfg Config) (*Node, error) {
 	n.spawn(n.timing.watchLoad)
 	if n.identity != nil {
 		n.spawn(n.verifier.watchIdentity)
-		n.spawn(n.keepHomes)
+		n.spawn(n.homes.keep)
 	}
 	if !s.Observer {
-		n.spawn(n.watchInbound)
+		n.spawn(n.reach.watchInbound)
 	}
 	if guess != "" {
-		n.spawn(n.watchAddress)
+		n.spawn(n.reach.watchAddress)
 	}
 	return n, nil
 }
@@ -126,22 +110,19 @@ func Start(cfg Config) (*Node, error) {
 // newNode returns a node without ports and without a record.
 func newNode(s *settings, queue *quiet.Queue) *Node {
 	n := &Node{
-		settings: s, name: s.Name, instance: s.metadata.Instance, identity: s.identity,
-		logs: newLogs(queue),
+		settings: s,
+		name:     s.Name,
+		instance: s.metadata.Instance,
+		key:      roster.Key(s.Name, s.metadata.Instance),
+		identity: s.identity,
+		logs:     newLogs(queue),
 	}
-	n.homes = homes{tried: make(map[string]*trial), places: make(map[string]place), wake: make(chan struct{}, 1)}
-	n.guests = guests{byKey: make(map[string]*follower), watchers: make(map[string]*follower)}
-	n.splices.byName = make(map[string]*spliceShare)
-	n.watches, n.unvouched = make(map[string]*homeWatch), make(map[string]int)
-	n.callBacks = make(chan struct{}, maxCallBacks)
-	if s.Leaf == LeafAlways {
-		n.reach.reason = "it is configured to be one"
-	}
-	n.key = roster.Key(n.name, n.instance)
-	n.table = roster.NewTable(n.key, s.MaxMembers)
 	n.lifetime.begin()
+	n.table = roster.NewTable(n.key, s.MaxMembers)
 	n.view = newView(n)
-	n.timing = newTiming(n, n.memberlistConfig())
+	config := n.memberlistConfig()
+	n.timing = newTiming(n, config)
+	n.gossip = newGossip(new(*config), n.view.gossiping) // a copy, which timing does not tune
 	n.publisher = newPublisher(n)
 	n.verifier = newVerifier(n)
 	n.joiner = newJoiner(n)
@@ -149,19 +130,36 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.conflicts = newConflicts(n)
 	n.catalog = newCatalog(n)
 	n.inbox = &inbox{node: n}
+	n.ways = newWays(n)
+	n.reach = newReach(n)
+	n.homes = newHomes(n)
+	n.guests = newGuests(n)
+	n.vouching = newVouching(n)
 	return n
 }
 
 // listen opens the ports, stores the node's first record and creates memberlist.
 func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
-	s := n.settings
+	s, config := n.settings, n.timing.tuned()
 	n.transport, err = mlnet.Listen(bind, mlnet.Config{
+		Name:      n.key,
+		Label:     s.Cluster,
+		Advertise: advertise,
+		Network:   s.hooks.network,
 		Security:  mlnet.Security{Identity: s.identity, Keys: s.keys.all},
-		Advertise: advertise, Label: s.Cluster, StreamTimeout: n.timing.streamTimeout(), Log: n.log,
-		Name: n.key, ProbeTimeout: n.timing.config.ProbeInterval - n.timing.config.ProbeTimeout, Patience: n.timing.patience,
-		AckTimeout: n.timing.config.ProbeTimeout, OnLateAck: n.timing.noteLateAck,
-		IsMember: n.isMember, OnReject: n.verifier.noteRejection, Network: s.hooks.network,
-		OnPreamble: n.handlePreamble, OnTether: n.serveTether, Locate: n.locate,
+		Log:       n.log,
+
+		StreamTimeout: config.TCPTimeout,
+		ProbeTimeout:  config.ProbeInterval - config.ProbeTimeout,
+		AckTimeout:    config.ProbeTimeout,
+		Patience:      n.timing.patience,
+
+		IsMember:   n.isMember,
+		Locate:     n.locate,
+		OnLateAck:  n.timing.noteLateAck,
+		OnReject:   n.verifier.noteRejection,
+		OnPreamble: n.ways.handlePreamble,
+		OnTether:   n.guests.serveTether,
 	})
 	if err != nil {
 		return err
@@ -171,8 +169,9 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		_ = n.transport.Shutdown()
 		return &ConfigError{Field: "Tags", Err: err}
 	}
-	n.timing.config.Transport, n.gossip = n.transport, newGossip(&n.timing.untuned, &n.view.members)
-	if n.ml, err = memberlist.Create(n.timing.config); err != nil {
+	config.Transport = n.transport
+	n.ml, err = memberlist.Create(config)
+	if err != nil {
 		_ = n.transport.Shutdown()
 		return fmt.Errorf("cluster: start: %w", err)
 	}
@@ -193,7 +192,7 @@ func (n *Node) logStart(guess string) {
 	loopback := advertise.Addr().IsLoopback()
 	switch {
 	case n.isLeaf():
-		log.Info("this node is a leaf: " + n.reach.reason)
+		log.Info("this node is a leaf: " + n.Reach().Reason)
 	case guess != "" && loopback:
 		log.Warn("other hosts cannot reach this node: "+guess+"; set the address to advertise", "advertise", advertise.String())
 	case guess != "":

@@ -8,18 +8,35 @@ import (
 	"net"
 	"net/netip"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/ports"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
-// This file carries the connections to services through the gossip port. A dial names the instance and the
-// advertised port in a preamble. The mailbox is always shared, so its dials wait for no answer and cost no round trip.
+// ways makes and accepts the connections between nodes that are not memberlist's: to services (this file), to
+// leaves (callback.go), and tethers (tether.go). It is the node's underlay.Router. Each of its fields is safe for
+// concurrent use by itself.
+//
+// Connections to services pass through the gossip port. A dial names the instance and the advertised port in a
+// preamble. The mailbox is always shared, so its dials wait for no answer and cost no round trip.
+type ways struct {
+	node      *Node
+	ports     ports.Table
+	conns     conns.Open     // of mailboxes and sockets
+	expected  conns.Expected // call-backs and dial backs
+	callsSeen callsSeen
+	callBacks chan struct{} // a token for each that is being dialed
+	aliases   sync.Map      // alias by the member's name
+}
+
+func newWays(n *Node) *ways { return &ways{node: n, callBacks: make(chan struct{}, maxCallBacks)} }
 
 // DialService connects to a service of a live member by the best way: through its gossip port, by a call-back
 // if it is a leaf, or else at the advertised address. The result carries the service's bare bytes; TLS and SP are up to
@@ -31,7 +48,7 @@ func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn,
 	if err != nil {
 		return nil, err
 	}
-	conn, err := router{n}.Dial(ctx, node, service, hostPortOf(at.URL))
+	conn, err := n.ways.Dial(ctx, node, service, hostPortOf(at.URL))
 	if err == underlay.ErrDirect {
 		conn, err = n.transport.Network.DialContext(ctx, hostPortOf(at.URL))
 	}
@@ -45,25 +62,36 @@ func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn,
 // services that another process serves at [Node.BindHost]; sockets of package sp share what they offer by themselves.
 //
 // A firewall that hides the port does not protect it any more, so share only services that authenticate their peers.
-func (n *Node) SharePort(port uint16) (stop func()) { return n.ports.ShareForeign(port) }
+func (n *Node) SharePort(port uint16) (stop func()) { return n.ways.shareForeign(port) }
 
 // Router returns the ways to the services of other nodes. It is for Parley's own packages.
-func (n *Node) Router() underlay.Router { return router{n} }
+func (n *Node) Router() underlay.Router { return n.ways }
 
-type router struct{ n *Node }
+// shareForeign shares a port that another process serves.
+func (w *ways) shareForeign(port uint16) (stop func()) { return w.ports.ShareForeign(port) }
 
-func (x router) Share(ln net.Listener) net.Listener { return x.n.ports.Share(ln) }
+// expect returns the connection that will bring the proof of token, unless done is called first.
+func (w *ways) expect(token wire.Token) (arrived <-chan net.Conn, done func()) {
+	return w.expected.Expect(token)
+}
+
+// track lets closeConns find a connection.
+func (w *ways) track(conn net.Conn, way conns.Way) { w.conns.Add(conn, way) }
+
+// Share implements underlay.Router.
+func (w *ways) Share(ln net.Listener) net.Listener { return w.ports.Share(ln) }
 
 // Substitute implements underlay.Substituter.
-func (x router) Substitute(conn, standIn net.Conn) {
+func (w *ways) Substitute(conn, standIn net.Conn) {
 	if s, ok := conn.(*underlay.Spliced); ok {
 		conn = s.Conn
 	}
-	x.n.conns.Substitute(conn, standIn)
+	w.conns.Substitute(conn, standIn)
 }
 
-func (x router) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
-	n := x.n
+// Dial implements underlay.Router.
+func (w *ways) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
+	n := w.node
 	n.mu.RLock()
 	r := n.find(node)
 	n.mu.RUnlock()
@@ -75,9 +103,9 @@ func (x router) Dial(ctx context.Context, node, service, address string) (net.Co
 		return nil, underlay.ErrDirect // a Directory around this node has its own idea
 	}
 	if r.Key == n.key {
-		return n.dialOwnPort(ctx, to.Port())
+		return w.dialOwnPort(ctx, to.Port())
 	}
-	return n.dialPort(ctx, r, wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: !isMailbox(service)})
+	return w.dialPort(ctx, r, wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: !isMailbox(service)})
 }
 
 func isMailbox(service string) bool {
@@ -90,15 +118,15 @@ func hostPortOf(url string) string {
 }
 
 // dialPort connects to a port of another instance.
-func (n *Node) dialPort(ctx context.Context, r *roster.Record, port wire.Port) (net.Conn, error) {
+func (w *ways) dialPort(ctx context.Context, r *roster.Record, port wire.Port) (net.Conn, error) {
 	if r.Leaf {
-		return n.dialLeaf(ctx, r, port.Number)
+		return w.dialLeaf(ctx, r, port.Number)
 	}
-	conn, err := n.dialWithPreamble(ctx, n.dialAddr(r), wire.Preamble(wire.PreamblePort, port.Append(nil)))
+	conn, err := w.dialWithPreamble(ctx, w.dialAddr(r), wire.Preamble(wire.PreamblePort, port.Append(nil)))
 	if err != nil {
 		return nil, err
 	}
-	n.conns.Add(conn, conns.Way{Peer: r.Name})
+	w.conns.Add(conn, conns.Way{Peer: r.Name})
 	if !port.Confirm {
 		return conn, nil
 	}
@@ -109,8 +137,8 @@ func (n *Node) dialPort(ctx context.Context, r *roster.Record, port wire.Port) (
 }
 
 // dialWithPreamble connects to a gossip address, and waits for no answer.
-func (n *Node) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamble []byte) (net.Conn, error) {
-	conn, err := n.transport.Network.DialContext(ctx, addr.String())
+func (w *ways) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamble []byte) (net.Conn, error) {
+	conn, err := w.node.transport.Network.DialContext(ctx, addr.String())
 	if err != nil {
 		return nil, err
 	}
@@ -147,28 +175,29 @@ func awaitAccepted(ctx context.Context, conn net.Conn) error {
 }
 
 // dialOwnPort connects to a port of this host. The advertised address may lead there only from outside.
-func (n *Node) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {
-	host := n.transport.Bound.Addr()
+func (w *ways) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {
+	host := w.node.transport.Bound.Addr()
 	if host.IsUnspecified() {
 		host = netip.AddrFrom4([4]byte{127, 0, 0, 1}) // a wildcard of IPv6 takes IPv4 too
 	}
-	return n.transport.Network.DialContext(ctx, netip.AddrPortFrom(host, port).String())
+	return w.node.transport.Network.DialContext(ctx, netip.AddrPortFrom(host, port).String())
 }
 
 // handlePreamble takes a connection to the gossip port that is not for gossip. ctx ends with the transport.
-func (n *Node) handlePreamble(ctx context.Context, conn net.Conn, kind byte, body []byte) {
+func (w *ways) handlePreamble(ctx context.Context, conn net.Conn, kind byte, body []byte) {
+	n := w.node
 	switch kind {
 	case wire.PreambleSplice:
-		n.serveSplice(ctx, conn, body)
+		n.guests.serveSplice(ctx, conn, body)
 		return
 	case wire.PreambleToken:
-		if n.expected.Arrive(body, conn) {
+		if w.expected.Arrive(body, conn) {
 			return
 		}
 	case wire.PreamblePort:
 		if port, err := wire.ParsePort(body); err == nil {
-			n.conns.Add(conn, conns.Way{})
-			n.servePort(ctx, conn, port)
+			w.conns.Add(conn, conns.Way{})
+			w.servePort(ctx, conn, port)
 			return
 		}
 		n.count(&n.stats.StreamsRefused)
@@ -177,13 +206,13 @@ func (n *Node) handlePreamble(ctx context.Context, conn net.Conn, kind byte, bod
 }
 
 // servePort passes conn to a shared port of this node, or closes it.
-func (n *Node) servePort(ctx context.Context, conn net.Conn, port wire.Port) {
-	if port.Instance != n.instance { // for an earlier instance at this address
+func (w *ways) servePort(ctx context.Context, conn net.Conn, port wire.Port) {
+	if port.Instance != w.node.instance { // for an earlier instance at this address
 		_ = conn.Close()
 		return
 	}
-	listener, foreign := n.ports.Find(port.Number)
-	shared := listener != nil || foreign || n.isMailboxPort(port.Number)
+	listener, foreign := w.ports.Find(port.Number)
+	shared := listener != nil || foreign || w.isMailboxPort(port.Number)
 	if port.Confirm {
 		answer := byte(wire.NotShared)
 		if shared {
@@ -195,7 +224,7 @@ func (n *Node) servePort(ctx context.Context, conn net.Conn, port wire.Port) {
 	case listener != nil:
 		listener.Give(conn, ctx.Done())
 	case shared:
-		n.forward(ctx, conn, port.Number)
+		w.forward(ctx, conn, port.Number)
 	default:
 		_ = conn.Close()
 	}
@@ -203,8 +232,8 @@ func (n *Node) servePort(ctx context.Context, conn net.Conn, port wire.Port) {
 
 // isMailboxPort reports whether the mailbox is advertised at a port of this host. A mailbox whose Directory hides
 // Node.Router has not shared it, and peers come through the gossip port all the same.
-func (n *Node) isMailboxPort(port uint16) bool {
-	own := n.record(n.key)
+func (w *ways) isMailboxPort(port uint16) bool {
+	own := w.node.record(w.node.key)
 	at := netip.AddrPortFrom(own.Addr.Addr(), port).String()
 	return hostPortOf(own.Endpoint(underlay.ServiceCalls).URL) == at || hostPortOf(own.Endpoint(underlay.ServicePushes).URL) == at
 }
@@ -213,7 +242,8 @@ func (n *Node) isMailboxPort(port uint16) bool {
 const forwardTime = 10 * time.Second
 
 // forward copies between conn and a port that another process serves, until either ends. It closes conn.
-func (n *Node) forward(ctx context.Context, conn net.Conn, port uint16) {
+func (w *ways) forward(ctx context.Context, conn net.Conn, port uint16) {
+	n := w.node
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
@@ -223,11 +253,22 @@ func (n *Node) forward(ctx context.Context, conn net.Conn, port uint16) {
 	}
 	dialing, stop := context.WithTimeout(ctx, forwardTime)
 	defer stop()
-	local, err := n.dialOwnPort(dialing, port)
+	local, err := w.dialOwnPort(dialing, port)
 	if err != nil {
 		n.quiet.Warn("cannot pass a connection on to a shared port", "port", port, "err", err)
 		return
 	}
 	context.AfterFunc(ctx, func() { _ = local.Close() })
 	underlay.Splice(conn, local, io.Copy)
+}
+
+// closeConns closes the chosen connections of mailboxes and sockets, whose users then dial again. Node.mu may be held.
+func (w *ways) closeConns(chosen func(conns.Way) bool) {
+	if taken := w.conns.Take(chosen); len(taken) > 0 {
+		w.node.spawn(func() { // Close waits for reads and writes under way
+			for _, conn := range taken {
+				_ = conn.Close()
+			}
+		})
+	}
 }

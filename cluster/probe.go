@@ -65,7 +65,7 @@ func (t *timing) answerTime(r *roster.Record) time.Duration {
 	n := t.node
 	answer, roundTrip := n.settings.profile.answer, time.Duration(0)
 	if n.isLeaf() {
-		roundTrip = time.Duration(n.homeTrip.Load())
+		roundTrip = n.homes.roundTrip()
 	} else if r != nil && r.Key != n.key {
 		roundTrip, _ = n.transport.RoundTrip(r.Key)
 	}
@@ -133,14 +133,15 @@ func (n *Node) ProbeUDP(ctx context.Context, name string) error {
 //
 // Errors: [*LookupError], network errors.
 func (n *Node) ProbeTCP(ctx context.Context, name, service string) error {
-	conn, err := n.dialForProbe(ctx, name, service)
+	conn, err := n.ways.dialForProbe(ctx, name, service)
 	if err == nil {
 		_ = conn.Close()
 	}
 	return err
 }
 
-func (n *Node) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
+func (w *ways) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
+	n := w.node
 	n.mu.RLock()
 	r := n.find(name)
 	n.mu.RUnlock()
@@ -150,7 +151,7 @@ func (n *Node) dialForProbe(ctx context.Context, name, service string) (net.Conn
 	var conn net.Conn
 	var err error
 	if r.Leaf && r.Key != n.key {
-		conn, err = n.dialLeaf(ctx, r, 0)
+		conn, err = w.dialLeaf(ctx, r, 0)
 	} else {
 		conn, err = n.transport.Network.DialContext(ctx, r.Addr.String())
 	}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
@@ -53,27 +52,44 @@ type Reach struct {
 	Moves  int      // changes of its address, or of its router's
 }
 
-// reachState is guarded by Node.mu.
-type reachState struct {
+// reach finds out whether this node can be dialed, makes a leaf or a member of it, and follows its host to another
+// address. Node.mu guards its fields.
+type reach struct {
+	node     *Node
 	dialable bool   // a member has dialed back since the latest move
 	reason   string // why the node is a leaf
 	judge    string // the member that could not dial back
 	moves    int
+	moved    await.Bell
 }
+
+func newReach(n *Node) *reach {
+	re := &reach{node: n}
+	if n.settings.Leaf == LeafAlways {
+		re.reason = "it is configured to be one"
+	}
+	return re
+}
+
+// whyLeaf returns why this node is a leaf, if it is one. Node.mu is held.
+func (re *reach) whyLeaf() string { return re.reason }
+
+// moveCount returns how often this node's address, or its router's, has changed. Node.mu is held.
+func (re *reach) moveCount() int { return re.moves }
 
 // Reach returns how other nodes reach this one.
 func (n *Node) Reach() Reach {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	r := Reach{
-		Leaf: n.publisher.saysLeaf(), Forced: n.settings.Leaf == LeafAlways, Reason: n.reach.reason,
-		Guests: len(n.guests.byKey), Bound: n.transport.Bound.String(), Moves: n.reach.moves,
+	return Reach{
+		Leaf:   n.publisher.saysLeaf(),
+		Forced: n.settings.Leaf == LeafAlways,
+		Reason: n.reach.whyLeaf(),
+		Homes:  n.homes.names(),
+		Guests: n.guests.count(),
+		Bound:  n.transport.Bound.String(),
+		Moves:  n.reach.moveCount(),
 	}
-	for _, l := range n.homes.lodgings {
-		r.Homes = append(r.Homes, l.name)
-	}
-	slices.Sort(r.Homes)
-	return r
 }
 
 // IsLeaf reports whether the member of that name is a leaf.
@@ -86,18 +102,12 @@ func (n *Node) IsLeaf(name string) bool {
 
 func (n *Node) isLeaf() bool { return n.transport.Leaf.Load() }
 
-// isVouchedFor reports whether homes tell this node if r is alive, and not memberlist and liveness checks.
-// n.mu is held.
-func (n *Node) isVouchedFor(r *roster.Record) bool {
-	return (r.Leaf || n.publisher.saysLeaf()) && r.Key != n.key
-}
-
 // whyNoLeaf returns why this node's configuration keeps it from being a leaf, or nil.
-func (n *Node) whyNoLeaf() error {
+func (re *reach) whyNoLeaf() error {
 	switch {
-	case n.settings.Leaf == LeafNever:
+	case re.node.settings.Leaf == LeafNever:
 		return ErrLeafForbidden
-	case n.identity == nil:
+	case re.node.identity == nil:
 		return ErrLeafNeedsIdentity
 	}
 	return nil
@@ -105,37 +115,39 @@ func (n *Node) whyNoLeaf() error {
 
 // needsCheck reports whether it is still open if the node at addr can dial this one. A node that others have joined
 // is dialable, unless it has moved since.
-func (n *Node) needsCheck(addr netip.AddrPort) bool {
+func (re *reach) needsCheck(addr netip.AddrPort) bool {
+	n := re.node
 	n.mu.RLock()
-	joined := n.table.Live > 1 && n.reach.moves == 0
+	joined := n.table.Live > 1 && re.moves == 0
 	n.mu.RUnlock()
-	return !joined && n.isUnchecked() && addr.Addr() != n.address().Addr()
+	return !joined && re.isUnchecked() && addr.Addr() != n.address().Addr()
 }
 
 // isUnchecked reports whether this node counts as a member, and none has dialed it back.
-func (n *Node) isUnchecked() bool {
+func (re *reach) isUnchecked() bool {
+	n := re.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return !n.reach.dialable && !n.publisher.saysLeaf()
+	return !re.dialable && !n.publisher.saysLeaf()
 }
 
 // checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
-func (n *Node) checkAtMember(ctx context.Context) error {
-	for _, addr := range pick(n.checkers(), 3) {
-		if !n.isUnchecked() {
+func (re *reach) checkAtMember(ctx context.Context) error {
+	for _, addr := range pick(re.checkers(), 3) {
+		if !re.isUnchecked() {
 			break
 		}
-		if verdict, err := n.checkOwnAddress(ctx, addr); err == nil {
-			return n.applyVerdict(ctx, addr, verdict)
+		if verdict, err := re.checkOwnAddress(ctx, addr); err == nil {
+			return re.applyVerdict(ctx, addr, verdict)
 		}
 	}
 	return nil
 }
 
 // checkers returns the addresses of the live members on other hosts that can dial back.
-func (n *Node) checkers() (addrs []netip.AddrPort) {
-	own := n.address().Addr()
-	for _, r := range n.live() {
+func (re *reach) checkers() (addrs []netip.AddrPort) {
+	own := re.node.address().Addr()
+	for _, r := range re.node.live() {
 		if r.Addr.Addr() != own && !r.Leaf && wire.HasOnePort(r.Instance) {
 			addrs = append(addrs, r.Addr)
 		}
@@ -145,25 +157,26 @@ func (n *Node) checkers() (addrs []netip.AddrPort) {
 
 // applyVerdict acts on the result of a check at addr. It returns the verdict if the node neither can be dialed nor
 // has become a leaf.
-func (n *Node) applyVerdict(ctx context.Context, addr netip.AddrPort, verdict *DialBackError) error {
+func (re *reach) applyVerdict(ctx context.Context, addr netip.AddrPort, verdict *DialBackError) error {
+	n := re.node
 	n.mu.Lock()
-	n.reach.dialable = n.reach.dialable || verdict.Cause == nil
-	dialable := n.reach.dialable // also if another seed has got through meanwhile
+	re.dialable = re.dialable || verdict.Cause == nil
+	dialable := re.dialable // also if another seed has got through meanwhile
 	n.mu.Unlock()
 	if dialable {
 		return nil
 	}
-	if verdict.NoLeaf = n.whyNoLeaf(); verdict.NoLeaf != nil {
+	if verdict.NoLeaf = re.whyNoLeaf(); verdict.NoLeaf != nil {
 		return verdict
 	}
 	err := n.publisher.update("become a leaf", func() error {
 		if !n.publisher.saysLeaf() {
-			n.reach.reason, n.reach.judge = verdict.Reason(), verdict.Member
+			re.reason, re.judge = verdict.Reason(), verdict.Member
 		}
-		return n.setLeaf(true)
+		return re.setLeaf(true)
 	})
 	if err == nil {
-		err = n.lodgeAtSeed(ctx, addr)
+		err = n.homes.lodgeAtSeed(ctx, addr)
 	}
 	if refused, ok := errors.AsType[*refusedError](err); ok && refused.isLasting() {
 		verdict.NoLeaf = refused
@@ -173,22 +186,23 @@ func (n *Node) applyVerdict(ctx context.Context, addr netip.AddrPort, verdict *D
 }
 
 // noteLodged follows the first member list of a leaf. It says so, and starts the checks that may make a member of it.
-// n.mu is held.
-func (n *Node) noteLodged() {
-	n.homes.lodged = true
+// Node.mu is held.
+func (re *reach) noteLodged() {
+	n := re.node
 	switch {
 	case n.settings.Leaf == LeafAlways: // Start has said it
 	case n.settings.Observer:
-		n.log.Debug("this node is a leaf: " + n.reach.reason)
+		n.log.Debug("this node is a leaf: " + re.reason)
 	default:
-		n.log.Info("this node is a leaf: " + n.reach.reason + "; it sends and receives everything through connections of its own")
-		n.spawn(n.awaitDialable)
+		n.log.Info("this node is a leaf: " + re.reason + "; it sends and receives everything through connections of its own")
+		n.spawn(re.awaitDialable)
 	}
 }
 
 // setLeaf changes this node's record, and hands the question of who is alive to the homes or to memberlist.
-// n.mu is held.
-func (n *Node) setLeaf(leaf bool) error {
+// Node.mu is held.
+func (re *reach) setLeaf(leaf bool) error {
+	n := re.node
 	if n.publisher.saysLeaf() == leaf {
 		return nil
 	}
@@ -196,17 +210,17 @@ func (n *Node) setLeaf(leaf bool) error {
 		return err
 	}
 	n.transport.Leaf.Store(leaf)
-	n.homes.lodged = false
 	if !leaf {
-		n.reach.reason = ""
+		re.reason = ""
 	}
-	n.dropGuests()
-	n.dropSources()
+	n.guests.dropAll()
+	n.homes.reset()
+	n.vouching.dropSources()
 	for _, r := range slices.Collect(n.table.All()) {
-		n.updateWatch(r)
-		if n.isVouchedFor(r) {
+		n.vouching.updateWatch(r)
+		if n.vouching.isVouchedFor(r) {
 			n.liveness.stop(r)
-			n.failUnlessVouched(r.Key)
+			n.vouching.failUnlessVouched(r.Key)
 		} else {
 			n.liveness.checkOrFail(r.Key)
 		}
@@ -221,27 +235,28 @@ const (
 )
 
 // awaitDialable makes a member of this leaf when it can be dialed.
-func (n *Node) awaitDialable() {
+func (re *reach) awaitDialable() {
+	n := re.node
 	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
 	for {
-		stranded, admitted := n.isStranded(), n.transport.Admitted.Load()
+		stranded, admitted := re.isStranded(), n.transport.Admitted.Load()
 		if stranded {
 			pauses.Reset()
 		}
 		select {
 		case <-time.After(pauses.Next()):
-		case <-n.moved.Next():
+		case <-re.moved.Next():
 			pauses.Reset()
 			continue
 		case <-n.ctx.Done():
 			return
 		}
-		if home, ok := n.isDialableAgain(); ok {
-			n.becomeMember(home)
+		if home, ok := re.isDialableAgain(); ok {
+			re.becomeMember(home)
 			return
 		}
-		if stranded && n.transport.Admitted.Load() != admitted && n.isStranded() {
-			n.becomeMember(netip.AddrPort{})
+		if stranded && n.transport.Admitted.Load() != admitted && re.isStranded() {
+			re.becomeMember(netip.AddrPort{})
 			return
 		}
 	}
@@ -250,19 +265,21 @@ func (n *Node) awaitDialable() {
 // isStranded reports whether all members that could be homes have left, and no seed can come back. None can dial this
 // leaf back then, and it could name none to a node that joins it. So the dial of such a node has to do, though it may
 // come from behind the same router.
-func (n *Node) isStranded() bool {
+func (re *reach) isStranded() bool {
+	n := re.node
 	hasSeed := slices.ContainsFunc(n.Seeds(), func(s SeedStatus) bool { return !errors.Is(s.Err, ErrSelf) })
-	return !hasSeed && len(n.Reach().Homes) == 0 && len(n.homeCandidates()) == 0
+	return !hasSeed && len(n.Reach().Homes) == 0 && len(n.homes.candidates()) == 0
 }
 
 // isDialableAgain reports whether all homes can dial this leaf, and also the member that could not. A home may be
 // in the same network as the leaf. It returns the address of a home.
-func (n *Node) isDialableAgain() (home netip.AddrPort, ok bool) {
+func (re *reach) isDialableAgain() (home netip.AddrPort, ok bool) {
+	n := re.node
 	n.mu.RLock()
-	lodgings, judge := slices.Clone(n.homes.lodgings), n.table.Current(n.reach.judge)
+	lodgings, judge := n.homes.all(), n.table.Current(re.judge)
 	n.mu.RUnlock()
 	for _, l := range lodgings {
-		if n.advertisesLoopbackTo(l.addr) || !n.checkOverTether(l.conn) {
+		if re.advertisesLoopbackTo(l.addr) || !re.checkOverTether(l.conn) {
 			return home, false
 		}
 		home = l.addr
@@ -270,15 +287,16 @@ func (n *Node) isDialableAgain() (home netip.AddrPort, ok bool) {
 	if !home.IsValid() || !judge.Alive() || judge.Leaf || slices.ContainsFunc(lodgings, func(l *lodging) bool { return l.name == judge.Name }) {
 		return home, home.IsValid()
 	}
-	verdict, err := n.checkOwnAddress(n.ctx, judge.Addr)
+	verdict, err := re.checkOwnAddress(n.ctx, judge.Addr)
 	return home, err == nil && verdict.Cause == nil
 }
 
 // becomeMember ends this node's time as a leaf. home is zero if no member has dialed back.
-func (n *Node) becomeMember(home netip.AddrPort) {
+func (re *reach) becomeMember(home netip.AddrPort) {
+	n := re.node
 	err := n.publisher.update("become a member", func() error {
-		n.reach.dialable = home.IsValid()
-		return n.setLeaf(false)
+		re.dialable = home.IsValid()
+		return re.setLeaf(false)
 	})
 	if err != nil {
 		return // the node is stopping

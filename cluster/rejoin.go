@@ -149,7 +149,7 @@ func (j *joiner) census() (failed map[netip.AddrPort]*roster.Record, alive map[n
 			continue // it is not dialed, and its address may be that of another node
 		}
 		if r.Alive() {
-			alive[r.Addr], alive[n.dialAddr(r)] = true, true
+			alive[r.Addr], alive[n.ways.dialAddr(r)] = true, true
 			if r.Key != n.key {
 				others++
 			}

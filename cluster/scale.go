@@ -33,10 +33,16 @@ const (
 	largeCluster = 100 // members from which intervals grow
 )
 
+// tuned returns the configuration to create memberlist with.
+func (t *timing) tuned() *memberlist.Config { return t.config }
+
 // These intervals are the profile's, whatever the size and the load.
 func (t *timing) gossipInterval() time.Duration { return t.untuned.GossipInterval }
 func (t *timing) probeInterval() time.Duration  { return t.untuned.ProbeInterval }
 func (t *timing) streamTimeout() time.Duration  { return t.untuned.TCPTimeout }
+
+// packetSize returns the bytes that memberlist puts into a packet at most.
+func (t *timing) packetSize() int { return t.untuned.UDPBufferSize }
 
 // isOverloaded reports whether this process is short of CPU; see watchLoad.
 func (t *timing) isOverloaded() bool { return t.overloaded.Load() }

@@ -56,7 +56,7 @@ func (v *verifier) watchIdentity() {
 			n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 		}
 		v.checkCertificates()
-		n.retireAsHome()
+		n.guests.retireAsHome()
 		select {
 		case <-reloaded: // reloaded by another caller
 		case <-ticker.C:
@@ -137,8 +137,8 @@ func (v *verifier) checkCertificates() {
 			case err == nil && now.CertificateErr != nil:
 				n.store(now.With(roster.Failed))
 				n.liveness.start(now) // valid again, and perhaps still running
-				if n.hasVoucher(now.Key) {
-					n.vouch(n.table.Get(now.Key))
+				if n.vouching.hasVoucher(now.Key) {
+					n.vouching.vouch(n.table.Get(now.Key))
 				}
 			}
 			n.mu.Unlock()

@@ -99,8 +99,8 @@ func (j *joiner) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, err
 		switch {
 		case n.isSelf(addr):
 			err = ErrSelf
-		case n.advertisesLoopbackTo(addr) && n.whyNoLeaf() != nil:
-			err = &DialBackError{Addr: n.address(), Cause: errLoopback, NoLeaf: n.whyNoLeaf()}
+		case n.reach.advertisesLoopbackTo(addr) && n.reach.whyNoLeaf() != nil:
+			err = &DialBackError{Addr: n.address(), Cause: errLoopback, NoLeaf: n.reach.whyNoLeaf()}
 		default:
 			usable = append(usable, addr)
 		}

@@ -188,7 +188,7 @@ func (p *publisher) flush() {
 	if p.isPublished() {
 		return
 	}
-	p.node.tellHomes()
+	p.node.homes.sendRecord()
 	// UpdateNode queues the news and then waits for their last transmission,
 	// which is of no interest; only a timeout above 0 ends that.
 	_ = p.node.ml.UpdateNode(time.Nanosecond)

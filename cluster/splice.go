@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"sync"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -23,8 +24,9 @@ const (
 	maxSplicesOfName = 256
 )
 
-// splices counts them. Node.mu guards it.
+// splices counts them.
 type splices struct {
+	mu     sync.Mutex // guards the fields, and the counts of the shares
 	all    int
 	byName map[string]*spliceShare // of the caller
 }
@@ -36,7 +38,8 @@ type spliceShare struct {
 }
 
 // serveSplice answers a wire.PreambleSplice. It closes conn, with ctx at the latest.
-func (n *Node) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
+func (g *guests) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
+	n := g.node
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
@@ -46,9 +49,9 @@ func (n *Node) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
 		n.count(&n.stats.StreamsRefused)
 		return
 	}
-	share, release, err := n.admitSplice(call)
+	share, release, err := g.admitSplice(call)
 	if err != nil {
-		n.rejectCall(call, err)
+		n.ways.rejectCall(call, err)
 		_, _ = conn.Write([]byte{wire.HomeBusy})
 		return
 	}
@@ -58,12 +61,12 @@ func (n *Node) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) {
 		_, _ = conn.Write([]byte{wire.NoWay})
 		return
 	}
-	unguard := n.verifier.guard(&splice{cancel}, func() error { return n.checkSplice(call, leaf.Key) })
+	unguard := n.verifier.guard(&splice{cancel}, func() error { return g.checkSplice(call, leaf.Key) })
 	defer unguard()
-	n.conns.Add(conn, conns.Way{Peer: call.From})
+	n.ways.track(conn, conns.Way{Peer: call.From})
 	waiting, stop := context.WithTimeout(ctx, callTime)
 	defer stop()
-	back, err := n.awaitCallBack(waiting, leaf, call)
+	back, err := n.ways.awaitCallBack(waiting, leaf, call)
 	if err != nil {
 		_, _ = conn.Write([]byte{wire.NoWay})
 		return
@@ -83,7 +86,8 @@ type splice struct{ cancel context.CancelFunc }
 func (s *splice) Close() { s.cancel() }
 
 // checkSplice returns why this home may no longer copy between the caller and the leaf key, or nil.
-func (n *Node) checkSplice(call wire.Call, key string) error {
+func (g *guests) checkSplice(call wire.Call, key string) error {
+	n := g.node
 	if _, err := n.identity.Sealer(call.Seal); err != nil {
 		return err
 	}
@@ -92,36 +96,51 @@ func (n *Node) checkSplice(call wire.Call, key string) error {
 			return err
 		}
 	}
-	return n.checkOwnRole()
+	return g.checkOwnRole()
 }
 
 // admitSplice checks a call, and takes a place for its connection.
-func (n *Node) admitSplice(call wire.Call) (_ *spliceShare, release func(), _ error) {
+func (g *guests) admitSplice(call wire.Call) (_ *spliceShare, release func(), _ error) {
+	n := g.node
 	if call.Meet != n.name || !n.record(n.key).Home {
 		return nil, nil, errors.New("this node is not the home that it names")
 	}
-	if err := n.checkOwnRole(); err != nil {
+	if err := g.checkOwnRole(); err != nil {
 		return nil, nil, err
 	}
-	if err := n.acceptCall(call); err != nil {
+	if err := n.ways.acceptCall(call); err != nil {
 		return nil, nil, err
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	s := &n.splices
-	share := cmp.Or(s.byName[call.From], new(spliceShare))
+	return g.splices.take(call.From)
+}
+
+// spliceCount returns the number of connections that this home copies.
+func (g *guests) spliceCount() int { return g.splices.count() }
+
+// take takes a place for a connection of the named caller, if one is free.
+func (s *splices) take(name string) (_ *spliceShare, release func(), _ error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	share := cmp.Or(s.byName[name], new(spliceShare))
 	if s.all >= maxSplices || share.count >= maxSplicesOfName {
 		return nil, nil, fmt.Errorf("this home copies %d connections, %d of them for that node", s.all, share.count)
 	}
-	s.byName[call.From] = share
+	s.byName[name] = share
 	s.all++
 	share.count++
 	return share, func() {
-		n.mu.Lock()
-		defer n.mu.Unlock()
+		s.mu.Lock()
+		defer s.mu.Unlock()
 		s.all--
-		if share.count--; share.count == 0 {
-			delete(s.byName, call.From)
+		share.count--
+		if share.count == 0 {
+			delete(s.byName, name)
 		}
 	}, nil
+}
+
+func (s *splices) count() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.all
 }

@@ -155,7 +155,7 @@ func (n *Node) Stats() Stats {
 	s := n.counts()
 	s.HealthScore = n.ml.GetHealthScore()
 	s.LogDropped = n.logQueue.Dropped.Load()
-	s.GossipQueued = n.gossip.queue.NumQueued()
+	s.GossipQueued = n.gossip.queued()
 	s.InboundQueued = n.inbox.queued()
 	s.Strangers.Pending = n.transport.Handshakes.Used()
 	s.Refusal = n.verifier.refusal()
@@ -163,8 +163,8 @@ func (n *Node) Stats() Stats {
 	defer n.mu.RUnlock()
 	s.MetadataBytes = len(n.table.Get(n.key).Raw)
 	s.Observers = n.table.Observers
-	s.Leaves.Alive, s.Leaves.Homes, s.Leaves.Guests = n.table.Leaves, len(n.homes.lodgings), len(n.guests.byKey)
-	s.Leaves.Spliced, s.Leaves.Moves = n.splices.all, uint64(n.reach.moves)
+	s.Leaves.Alive, s.Leaves.Homes, s.Leaves.Guests = n.table.Leaves, n.homes.count(), n.guests.count()
+	s.Leaves.Spliced, s.Leaves.Moves = n.guests.spliceCount(), uint64(n.reach.moveCount())
 	s.Services.Own = n.publisher.serviceCount()
 	s.Services.Known, s.Services.Bytes = n.table.Fetched, n.table.Weight
 	for r := range n.table.Listed() {
@@ -188,7 +188,7 @@ func (n *Node) GossipAges() meter.Reading { return n.gossipAges.Read() }
 func (n *Node) Usage() []meter.Limit {
 	n.mu.RLock()
 	members, services, fetched := n.table.Used(), n.publisher.furtherServices().Len(), n.table.Weight
-	guests, spliced := len(n.guests.byKey), n.splices.all
+	guests, spliced := n.guests.count(), n.guests.spliceCount()
 	n.mu.RUnlock()
 	return []meter.Limit{
 		meter.Count("members", members, n.settings.MaxMembers, "Config.Cluster.MaxMembers"),
@@ -196,7 +196,7 @@ func (n *Node) Usage() []meter.Limit {
 		meter.Count("leaf_splices", spliced, maxSplices, ""),
 		meter.Count("services", services, codec.MaxServices, ""),
 		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),
-		meter.Count("gossip_queue", n.gossip.queue.NumQueued(), gossipQueue, ""),
+		meter.Count("gossip_queue", n.gossip.queued(), gossipQueue, ""),
 		meter.Count("gossip_inbound_queue", n.inbox.queued(), inboxMessages, ""),
 		meter.Count("gossip_handshakes", n.transport.Handshakes.Used(), mlnet.MaxHandshakes, ""),
 	}

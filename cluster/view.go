@@ -37,6 +37,9 @@ func (v *view) countMembers() {
 // version returns a number that grows whenever the table changes.
 func (v *view) version() uint64 { return v.generation.Load() }
 
+// counter returns the counter behind version, for Node.Generation.
+func (v *view) counter() *atomic.Uint64 { return &v.generation }
+
 // advance makes version grow.
 func (v *view) advance() { v.generation.Add(1) }
 

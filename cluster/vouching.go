@@ -2,7 +2,9 @@ package cluster
 
 import (
 	"cmp"
+	"context"
 	"errors"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"time"
@@ -12,12 +14,34 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
+// vouching keeps the tethers that this node has dialed, and applies what the homes say there. A member's tethers are
+// in watching.go. Node.mu guards its fields.
+//
 // An instance that memberlist does not watch for this node is alive while some home vouches for it. A member takes
 // that word only about leaves, and only from a home that the leaf's newest Stay names. A leaf takes it about all
 // instances, from either of its homes, so one of them can neither hide a member nor call it failed.
+type vouching struct {
+	node      *Node
+	sources   []*source
+	watches   map[string]*homeWatch // by the home's key
+	unvouched map[string]int        // the instances in their grace time, and how many steps of it have passed
+	failing   bool                  // failUnvouched runs
+	changed   await.Bell            // a source has sent its list, or has ended
+}
+
+func newVouching(n *Node) *vouching {
+	return &vouching{node: n, watches: make(map[string]*homeWatch), unvouched: make(map[string]int)}
+}
+
+// nextChange returns a channel that is closed when a source has sent its list, or has ended.
+func (v *vouching) nextChange() <-chan struct{} { return v.changed.Next() }
+
+// noteChange closes that channel.
+func (v *vouching) noteChange() { v.changed.Ring() }
 
 // source is a tether to a home, of a leaf or of a watching member. Node.mu guards its fields, but for the first block.
 type source struct {
@@ -31,17 +55,18 @@ type source struct {
 	listed  bool                      // the whole list has arrived
 }
 
-// vouchGrace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
-func (n *Node) vouchGrace() time.Duration { return 3 * n.timing.beat() / 2 }
+// grace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
+func (v *vouching) grace() time.Duration { return 3 * v.node.timing.beat() / 2 }
 
-// follow returns the NoteFollow of a leaf. n.mu is held.
-func (n *Node) follow(s *source) *wire.Follow {
-	follow := &wire.Follow{Sums: n.sums(n.key)}
+// follow returns the NoteFollow of a leaf. Node.mu is held.
+func (v *vouching) follow(s *source) *wire.Follow {
+	n := v.node
+	follow := &wire.Follow{Sums: bucketSums(n.table, n.key)}
 	s.claimed = make(map[string]*roster.Record)
 	for r := range n.table.All() {
 		switch {
 		case !isFed(r, n.key) || r.Status == roster.Left:
-		case r.Alive() || n.homes.lastWord[r.Key] && r.CertificateErr == nil:
+		case r.Alive() || n.homes.wasLastAlive(r.Key) && r.CertificateErr == nil:
 			s.claimed[r.Key] = r
 		default:
 			follow.Failed = append(follow.Failed, r.Instance)
@@ -50,23 +75,23 @@ func (n *Node) follow(s *source) *wire.Follow {
 	return follow
 }
 
-// handleNoteFromHome takes a note on a tether that this node has dialed.
-func (n *Node) handleNoteFromHome(s *source, kind byte, body []byte) error {
+// handleNote takes a note on a tether that this node has dialed.
+func (v *vouching) handleNote(s *source, kind byte, body []byte) error {
 	switch kind {
 	case wire.NoteFrame:
-		n.handleFrameFromHome(body)
+		v.handleFrame(body)
 	case wire.NoteEntry:
 		entry, err := wire.ParseEntry(body)
 		if err != nil {
 			return err
 		}
-		n.takeEntry(s, entry)
+		v.takeEntry(s, entry)
 	case wire.NoteListed:
-		n.takeListed(s, wire.ParseListed(body))
+		v.takeListed(s, wire.ParseListed(body))
 	case wire.NoteKey:
-		n.noteKeyOfHome(string(body))
+		v.node.homes.noteKey(string(body))
 	case wire.NoteState:
-		n.inbox.mergeState(body[:min(len(body), MaxGossipState)])
+		v.node.inbox.mergeState(body[:min(len(body), MaxGossipState)])
 	}
 	return nil
 }
@@ -75,15 +100,16 @@ func (n *Node) handleNoteFromHome(s *source, kind byte, body []byte) error {
 var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 
 // takeEntry verifies and applies a home's word about one instance.
-func (n *Node) takeEntry(s *source, entry wire.Entry) {
-	r, stay, err := n.verifyEntry(entry)
+func (v *vouching) takeEntry(s *source, entry wire.Entry) {
+	n := v.node
+	r, stay, err := v.verifyEntry(entry)
 	if err != nil {
 		n.quiet.Warn("rejected what a home says about a node", "home", s.name, "err", err)
 		entry.Alive = false
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !slices.Contains(n.sources, s) || entry.Key == n.key {
+	if !slices.Contains(v.sources, s) || entry.Key == n.key {
 		return
 	}
 	delete(s.claimed, entry.Key)
@@ -92,14 +118,14 @@ func (n *Node) takeEntry(s *source, entry wire.Entry) {
 	if r == nil && entry.Alive && n.limiter.Allow("list again "+s.name, listAgainRate) {
 		s.conn.Close() // this node has forgotten the record sooner than the home; the next tether compares the lists
 	}
-	if r == nil || !n.isVouchedFor(r) {
+	if r == nil || !v.isVouchedFor(r) {
 		return
 	}
 	n.conflicts.noteOwnName(r)
 	if n.publisher.saysLeaf() {
-		n.takeEntryAsLeaf(s, r, entry)
+		v.takeEntryAsLeaf(s, r, entry)
 	} else {
-		n.takeEntryAsMember(s, r, entry.Alive, stay)
+		v.takeEntryAsMember(s, r, entry.Alive, stay)
 	}
 	if !n.table.Get(r.Key).Alive() { // also if it was rejected, so that a home cannot fill the map
 		delete(s.vouches, r.Key)
@@ -107,7 +133,8 @@ func (n *Node) takeEntry(s *source, entry wire.Entry) {
 }
 
 // verifyEntry returns the record and the Stay of an entry, where it has them.
-func (n *Node) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.Stay, err error) {
+func (v *vouching) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.Stay, err error) {
+	n := v.node
 	if len(entry.Record) == 0 {
 		return nil, stay, nil
 	}
@@ -127,38 +154,39 @@ func (n *Node) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.Stay, 
 	return r, stay, nil
 }
 
-// takeEntryAsMember applies a home's word about its guest r. n.mu is held.
-func (n *Node) takeEntryAsMember(s *source, r *roster.Record, alive bool, stay wire.Stay) {
-	if known := n.table.Get(r.Key); known != nil && known.Stay.Number > stay.Number {
+// takeEntryAsMember applies a home's word about its guest r. Node.mu is held.
+func (v *vouching) takeEntryAsMember(s *source, r *roster.Record, alive bool, stay wire.Stay) {
+	if known := v.node.table.Get(r.Key); known != nil && known.Stay.Number > stay.Number {
 		stay = known.Stay
 	}
 	switch {
 	case r.Leaving:
-		n.vouch(r)
+		v.vouch(r)
 	case alive && slices.Contains(stay.Homes, s.name):
 		s.vouches[r.Key] = true
-		n.vouch(r.WithStay(stay))
-		n.applyStay(r.Key, stay)
+		v.vouch(r.WithStay(stay))
+		v.applyStay(r.Key, stay)
 	default:
-		n.failUnlessVouched(r.Key)
+		v.failUnlessVouched(r.Key)
 	}
 }
 
-// takeEntryAsLeaf applies a home's word about r. The home has waited for the grace time already. n.mu is held.
-func (n *Node) takeEntryAsLeaf(s *source, r *roster.Record, entry wire.Entry) {
+// takeEntryAsLeaf applies a home's word about r. The home has waited for the grace time already. Node.mu is held.
+func (v *vouching) takeEntryAsLeaf(s *source, r *roster.Record, entry wire.Entry) {
+	n := v.node
 	stay := wire.Stay{Homes: entry.Homes}
 	switch known := n.table.Get(r.Key); {
 	case entry.Alive || r.Leaving:
 		s.vouches[r.Key] = true
-		n.vouch(r.WithStay(stay))
-	case n.hasVoucher(r.Key):
+		v.vouch(r.WithStay(stay))
+	case v.hasVoucher(r.Key):
 		return
 	case known == nil && !n.isStale(r) && n.table.MayList(r.Name):
 		n.store(r.With(roster.Failed))
 	case known != nil && known.Status != roster.Left && r.Stamp > known.Stamp && !r.Contradicts(known):
 		n.store(r.With(roster.Failed).Inherit(known))
 	default:
-		n.failUnheard(r.Key)
+		v.failUnheard(r.Key)
 	}
 	if now := n.table.Get(r.Key); now != nil && now.Leaf && !slices.Equal(now.Stay.Homes, stay.Homes) {
 		n.store(now.WithStay(stay))
@@ -166,28 +194,28 @@ func (n *Node) takeEntryAsLeaf(s *source, r *roster.Record, entry wire.Entry) {
 }
 
 // takeListed follows the last entry of the whole list. The home agrees with the leaf's claims in the equal buckets.
-func (n *Node) takeListed(s *source, equal uint64) {
+func (v *vouching) takeListed(s *source, equal uint64) {
+	n := v.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if s.listed || !slices.Contains(n.sources, s) {
+	if s.listed || !slices.Contains(v.sources, s) {
 		return
 	}
 	for key, r := range s.claimed {
 		if now := n.table.Get(key); now != nil && equal&(1<<bucketOf(r)) != 0 {
 			s.vouches[key] = true
-			n.vouch(now)
+			v.vouch(now)
 		}
 	}
-	s.claimed, s.listed, n.homes.lastWord = nil, true, nil
-	if n.publisher.saysLeaf() && !n.homes.lodged {
-		n.noteLodged()
-	}
-	n.homes.changed.Ring()
-	trySend(n.homes.wake, struct{}{})
+	s.claimed = nil
+	s.listed = true
+	n.homes.noteListed()
+	v.changed.Ring()
 }
 
-// vouch applies the record of an instance that a home has vouched for, or whose goodbye it has passed on. n.mu is held.
-func (n *Node) vouch(r *roster.Record) {
+// vouch applies the record of an instance that a home has vouched for, or whose goodbye it has passed on. Node.mu is held.
+func (v *vouching) vouch(r *roster.Record) {
+	n := v.node
 	known := n.table.Get(r.Key)
 	switch {
 	case n.table.HasLeft(r.Key), r.CertificateErr != nil:
@@ -195,68 +223,67 @@ func (n *Node) vouch(r *roster.Record) {
 		n.count(&n.stats.Rejected.Stale)
 	case known == nil && !n.table.MayList(r.Name):
 		n.count(&n.stats.Rejected.Members)
-	case known != nil && !n.isVouchedFor(known) && r.Stamp <= known.Stamp: // it has become a member since
+	case known != nil && !v.isVouchedFor(known) && r.Stamp <= known.Stamp: // it has become a member since
 	case r.Leaving:
 		n.apply(r)
 	default:
-		delete(n.unvouched, r.Key)
+		delete(v.unvouched, r.Key)
 		n.apply(r.With(roster.Alive))
 	}
 }
 
-// applyStay stores a leaf's verified Stay if it is the newest, and draws the consequences. n.mu is held.
-func (n *Node) applyStay(key string, stay wire.Stay) {
+// applyStay stores a leaf's verified Stay if it is the newest, and draws the consequences. Node.mu is held.
+func (v *vouching) applyStay(key string, stay wire.Stay) {
+	n := v.node
 	known := n.table.Get(key)
 	if known == nil || !known.Leaf || stay.Number <= known.Stay.Number {
 		return
 	}
 	n.store(known.WithStay(stay))
-	for _, s := range n.sources {
+	for _, s := range v.sources {
 		if !slices.Contains(stay.Homes, s.name) {
 			delete(s.vouches, key)
 		}
 	}
 	if stay.Moves != known.Stay.Moves && known.Stay.Number != 0 && !known.Observer {
-		n.closeConns(func(way conns.Way) bool { return way.Peer == known.Name })
+		n.ways.closeConns(func(way conns.Way) bool { return way.Peer == known.Name })
 	}
 }
 
-// hasVoucher reports whether some home vouches for an instance now. n.mu is held.
-func (n *Node) hasVoucher(key string) bool {
-	if guest := n.guests.byKey[key]; guest != nil && guest.vouched {
-		return true
-	}
-	return slices.ContainsFunc(n.sources, func(s *source) bool { return s.vouches[key] })
+// hasVoucher reports whether some home vouches for an instance now. Node.mu is held.
+func (v *vouching) hasVoucher(key string) bool {
+	return v.node.guests.vouchesFor(key) || slices.ContainsFunc(v.sources, func(s *source) bool { return s.vouches[key] })
 }
 
 // failUnlessVouched lists a live instance as failed after the grace time, unless a home vouches for it by then.
-// n.mu is held.
-func (n *Node) failUnlessVouched(key string) {
-	if _, waits := n.unvouched[key]; waits || !n.table.Get(key).Alive() || n.hasVoucher(key) {
+// Node.mu is held.
+func (v *vouching) failUnlessVouched(key string) {
+	if _, waits := v.unvouched[key]; waits || !v.node.table.Get(key).Alive() || v.hasVoucher(key) {
 		return
 	}
-	n.unvouched[key] = 0
-	if !n.failing {
-		n.failing = n.spawn(n.failUnvouched)
+	v.unvouched[key] = 0
+	if !v.failing {
+		v.failing = v.node.spawn(v.failUnvouched)
 	}
 }
 
 // failUnvouched runs while instances are in their grace time.
-func (n *Node) failUnvouched() {
+func (v *vouching) failUnvouched() {
+	n := v.node
 	const steps = 12 // a stall of this process uses up only one
-	for await.Sleep(n.ctx, n.vouchGrace()/steps) {
+	for await.Sleep(n.ctx, v.grace()/steps) {
 		n.mu.Lock()
-		for key := range n.unvouched {
-			n.unvouched[key]++
-			if n.hasVoucher(key) {
-				delete(n.unvouched, key)
-			} else if n.unvouched[key] > steps {
-				delete(n.unvouched, key)
-				n.failUnheard(key)
+		for key := range v.unvouched {
+			v.unvouched[key]++
+			if v.hasVoucher(key) {
+				delete(v.unvouched, key)
+			} else if v.unvouched[key] > steps {
+				delete(v.unvouched, key)
+				v.failUnheard(key)
 			}
 		}
-		n.failing = len(n.unvouched) > 0
-		done := !n.failing
+		v.failing = len(v.unvouched) > 0
+		done := !v.failing
 		n.mu.Unlock()
 		if done {
 			return
@@ -264,27 +291,119 @@ func (n *Node) failUnvouched() {
 	}
 }
 
-// failUnheard lists an instance as failed, if it is alive by the word of homes. n.mu is held.
-func (n *Node) failUnheard(key string) {
-	if r := n.table.Get(key); r.Alive() && n.isVouchedFor(r) {
-		n.store(r.With(roster.Failed))
+// failUnheard lists an instance as failed, if it is alive by the word of homes. Node.mu is held.
+func (v *vouching) failUnheard(key string) {
+	if r := v.node.table.Get(key); r.Alive() && v.isVouchedFor(r) {
+		v.node.store(r.With(roster.Failed))
 	}
 }
 
-// dropSource closes a tether, and ends its word. n.mu is held.
-func (n *Node) dropSource(s *source) {
+// addSource begins to take the word of a home. Node.mu is held.
+func (v *vouching) addSource(s *source) { v.sources = append(v.sources, s) }
+
+// tethersTo returns the tethers to the homes that can pass a frame on to an instance, the late ones last.
+// Node.mu is held.
+func (v *vouching) tethersTo(key string) []*tether.Conn {
+	var prompt, late []*tether.Conn
+	for _, s := range v.sources {
+		switch {
+		case !v.node.publisher.saysLeaf() && !s.vouches[key]:
+		case s.conn.IsLate():
+			late = append(late, s.conn)
+		default:
+			prompt = append(prompt, s.conn)
+		}
+	}
+	return append(prompt, late...)
+}
+
+// hangUp closes the tethers to all homes, which their owners then make anew. Node.mu is held.
+func (v *vouching) hangUp() {
+	for _, s := range v.sources {
+		s.conn.Close()
+	}
+}
+
+// hangUpOn is hangUp for one home.
+func (v *vouching) hangUpOn(name string) {
+	for _, s := range v.sources {
+		if s.name == name {
+			s.conn.Close()
+		}
+	}
+}
+
+// dropSource closes a tether, and ends its word. Node.mu is held.
+func (v *vouching) dropSource(s *source) {
 	s.conn.Close()
-	n.sources = slices.DeleteFunc(n.sources, func(other *source) bool { return other == s })
+	v.sources = slices.DeleteFunc(v.sources, func(other *source) bool { return other == s })
 	for key := range s.vouches {
-		n.failUnlessVouched(key)
+		v.failUnlessVouched(key)
 	}
 }
 
-// dropSources closes all tethers that this node has dialed. n.mu is held.
-func (n *Node) dropSources() {
-	n.homes.lodgings = nil
-	for _, s := range slices.Clone(n.sources) {
-		n.dropSource(s)
+// dropSources closes all tethers that this node has dialed. Node.mu is held.
+func (v *vouching) dropSources() {
+	for _, s := range slices.Clone(v.sources) {
+		v.dropSource(s)
 	}
-	n.homes.changed.Ring()
+	v.changed.Ring()
+}
+
+// splicers returns the homes that can connect this node to a leaf, at random, and those that are late last.
+func (v *vouching) splicers(leaf *roster.Record) []*source {
+	n := v.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	homes := slices.DeleteFunc(slices.Clone(v.sources), func(s *source) bool { return !n.publisher.saysLeaf() && !s.vouches[leaf.Key] })
+	rand.Shuffle(len(homes), func(i, j int) { homes[i], homes[j] = homes[j], homes[i] })
+	slices.SortStableFunc(homes, func(a, b *source) int { return compareBool(a.conn.IsLate(), b.conn.IsLate()) })
+	return homes
+}
+
+// sayHello connects to a home, as its leaf or to watch it. It returns the home's name.
+func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected func()) (*source, wire.Welcome, error) {
+	n := v.node
+	conn, stream, err := n.ways.openTether(ctx, addr, connected)
+	if err != nil {
+		return nil, wire.Welcome{}, err
+	}
+	stop := context.AfterFunc(ctx, conn.Close)
+	hello := wire.Hello{Beat: n.timing.beat(), Record: n.record(n.key).Raw}
+	var welcome wire.Welcome
+	var home *identity.Peer
+	body, err := n.ways.greet(ctx, conn, addr, wire.NoteHello, hello.Append(nil), wire.NoteWelcome)
+	if err == nil {
+		welcome, err = wire.ParseWelcome(body)
+	}
+	if err == nil {
+		home, err = n.verifier.checkHome(stream)
+	}
+	if !stop() && err == nil {
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		conn.Close()
+		return nil, welcome, err
+	}
+	n.verifier.guardTether(conn, stream, func() error {
+		_, err := n.verifier.checkHome(stream)
+		return err
+	})
+	welcomed := time.Now()
+	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // setting this host's clock changes nothing
+	return &source{name: home.Name, addr: addr, conn: conn, now: now, vouches: make(map[string]bool)}, welcome, nil
+}
+
+// handleFrame takes a NoteFrame at the end of its way.
+func (v *vouching) handleFrame(body []byte) {
+	if key, frame := wire.CutAddressed(body); key == v.node.key {
+		v.node.handleFrame(frame)
+	}
+}
+
+// isVouchedFor reports whether homes tell this node if r is alive, and not memberlist and liveness checks.
+// Node.mu is held.
+func (v *vouching) isVouchedFor(r *roster.Record) bool {
+	return (r.Leaf || v.node.publisher.saysLeaf()) && r.Key != v.node.key
 }

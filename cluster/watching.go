@@ -20,30 +20,32 @@ type homeWatch struct {
 	failed bool    // an attempt has
 }
 
-// updateWatch starts or ends the watch of an instance after its record has changed. n.mu is held.
-func (n *Node) updateWatch(r *roster.Record) {
-	w := n.watches[r.Key]
+// updateWatch starts or ends the watch of an instance after its record has changed. Node.mu is held.
+func (v *vouching) updateWatch(r *roster.Record) {
+	n := v.node
+	w := v.watches[r.Key]
 	switch wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.publisher.saysLeaf(); {
 	case wanted && w == nil:
 		ctx, stop := context.WithCancel(n.ctx)
 		w = &homeWatch{stop: stop}
-		n.watches[r.Key] = w
-		n.spawn(func() { n.watchHome(ctx, r.Key, w) })
+		v.watches[r.Key] = w
+		n.spawn(func() { v.watchHome(ctx, r.Key, w) })
 	case !wanted && w != nil:
 		w.stop()
-		delete(n.watches, r.Key)
+		delete(v.watches, r.Key)
 	}
 }
 
 // watchHome keeps a tether to the instance key until ctx ends.
-func (n *Node) watchHome(ctx context.Context, key string, w *homeWatch) {
+func (v *vouching) watchHome(ctx context.Context, key string, w *homeWatch) {
+	n := v.node
 	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: n.timing.beat()}
 	for {
 		begun := time.Now()
-		err := n.runWatch(ctx, key, w)
+		err := v.runWatch(ctx, key, w)
 		n.mu.Lock()
 		w.failed = true
-		n.homes.changed.Ring()
+		v.changed.Ring()
 		n.mu.Unlock()
 		n.log.Debug("the watch of a home has ended", "peer", key, "err", err)
 		if time.Since(begun) > 4*n.timing.beat() {
@@ -56,7 +58,8 @@ func (n *Node) watchHome(ctx context.Context, key string, w *homeWatch) {
 }
 
 // runWatch serves one tether to a home.
-func (n *Node) runWatch(ctx context.Context, key string, w *homeWatch) error {
+func (v *vouching) runWatch(ctx context.Context, key string, w *homeWatch) error {
+	n := v.node
 	home := n.record(key)
 	if home == nil || !n.verifier.mayBeHome(home) {
 		await.Sleep(ctx, reloadInterval) // the policy may change
@@ -64,34 +67,36 @@ func (n *Node) runWatch(ctx context.Context, key string, w *homeWatch) error {
 	}
 	dialing, cancel := mlnet.WithinTrips(ctx, n.timing.scaled(attemptTime), exchangeTrips)
 	defer cancel()
-	s, _, err := n.sayHello(dialing, home.Addr, func() { mlnet.Prolong(dialing, n.timing.streamTimeout()) })
+	s, _, err := v.sayHello(dialing, home.Addr, func() { mlnet.Prolong(dialing, n.timing.streamTimeout()) })
 	if err != nil {
 		return err
 	}
 	defer context.AfterFunc(ctx, s.conn.Close)()
 	n.mu.Lock()
-	w.source, n.sources = s, append(n.sources, s)
+	w.source = s
+	v.addSource(s)
 	n.mu.Unlock()
 	s.conn.Send(wire.NoteFollow, nil)
 	err = s.conn.Run(tether.Handler{
-		Note: func(kind byte, body []byte) error { return n.handleNoteFromHome(s, kind, body) },
+		Note: func(kind byte, body []byte) error { return v.handleNote(s, kind, body) },
 		Late: func() {},
 	})
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	w.source = nil
-	n.dropSource(s)
+	v.dropSource(s)
 	return err
 }
 
 // awaitWatches completes a join: it waits until the homes have sent their leaves. A home that is silent holds it up
 // only for a moment, since every leaf has another.
-func (n *Node) awaitWatches(ctx context.Context) {
+func (v *vouching) awaitWatches(ctx context.Context) {
+	n := v.node
 	limit, begun := n.settings.profile.joinGrace, time.Now()
 	for {
 		n.mu.RLock()
-		changed, waiting := n.homes.changed.Next(), false
-		for _, w := range n.watches {
+		changed, waiting := v.changed.Next(), false
+		for _, w := range v.watches {
 			waiting = waiting || !w.failed && (w.source == nil || !w.source.listed)
 		}
 		n.mu.RUnlock()
