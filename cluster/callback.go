@@ -118,7 +118,8 @@ func (w *ways) awaitCallBack(ctx context.Context, leaf *roster.Record, call wire
 	note := wire.Addressed(leaf.Key, wire.Frame(wire.FrameCall, call.Append(nil)))
 	for pause := callRepeat; ; pause += callRepeat {
 		n.mu.RLock()
-		tethers, alive := w.tethersTo(leaf), n.table.Get(leaf.Key).Alive()
+		tethers := w.tethersTo(leaf)
+		alive := n.table.Get(leaf.Key).Alive()
 		n.mu.RUnlock()
 		if len(tethers) == 0 && !alive {
 			return nil, errNoWay
@@ -151,7 +152,8 @@ func (w *ways) dialThroughHome(ctx context.Context, leaf *roster.Record, port ui
 	}
 	for _, home := range w.node.vouching.splicers(leaf) {
 		var conn net.Conn
-		if conn, err = w.dialSplice(ctx, home, leaf, port); err == nil || err == underlay.ErrDirect || ctx.Err() != nil {
+		conn, err = w.dialSplice(ctx, home, leaf, port)
+		if err == nil || err == underlay.ErrDirect || ctx.Err() != nil {
 			return conn, err
 		}
 		err = fmt.Errorf("through %s: %v", home.name, err) // a home's refused port says nothing about the leaf
@@ -245,7 +247,8 @@ func (w *ways) handleCall(payload []byte) {
 // callBack connects to meet, and serves the connection as if it had come to the gossip port.
 func (w *ways) callBack(call wire.Call, meet *roster.Record) {
 	n := w.node
-	ctx, proof := n.transport.Context(), call.Token.Proof()
+	ctx := n.transport.Context()
+	proof := call.Token.Proof()
 	dialing, cancel := context.WithTimeout(ctx, callTime)
 	conn, err := w.dialWithPreamble(dialing, w.dialAddr(meet), wire.Preamble(wire.PreambleToken, proof[:]))
 	cancel()

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -58,7 +57,8 @@ type certificatePacket struct{ certificate, frame []byte }
 // spreadCertificate sends the certificate to all members, if the node uses short seals and has not sent it yet.
 func (p *publisher) spreadCertificate() {
 	n := p.node
-	certificate, sent := n.certificate(), p.certificatePacket.Load()
+	certificate := n.certificate()
+	sent := p.certificatePacket.Load()
 	if !p.shortSeals.Load() || sent != nil && bytes.Equal(sent.certificate, certificate) {
 		return
 	}
@@ -96,7 +96,12 @@ func (v *verifier) handleCertificate(seal []byte) {
 func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, began time.Time) bool {
 	n := v.node
 	v.mu.Lock()
-	wanted := slices.DeleteFunc(slices.Collect(maps.Keys(v.missing)), func(f identity.Fingerprint) bool { return v.missing[f].Before(began) })
+	var wanted []identity.Fingerprint
+	for f, named := range v.missing {
+		if !named.Before(began) {
+			wanted = append(wanted, f)
+		}
+	}
 	v.mu.Unlock()
 	known := func(f identity.Fingerprint) bool { return n.identity.Remembered(f) != nil }
 	if unknown := slices.DeleteFunc(slices.Clone(wanted), known); len(unknown) > 0 {

@@ -187,7 +187,10 @@ func (c Config) check() (*settings, error) {
 	default:
 		const differs = "is %q, and the certificate in %s is for %q; leave it out, or have a certificate made for it"
 		id := c.Security.Identity
-		s.identity, s.keys, s.Name, s.Cluster = id, c.Security.Keys, id.Name(), id.Cluster()
+		s.identity = id
+		s.keys = c.Security.Keys
+		s.Name = id.Name()
+		s.Cluster = id.Cluster()
 		if c.Name != "" && c.Name != s.Name {
 			return fault("Name", fmt.Errorf(differs, c.Name, id.Dir(), s.Name))
 		}
@@ -195,7 +198,9 @@ func (c Config) check() (*settings, error) {
 			return fault("Cluster", fmt.Errorf(differs, c.Cluster, id.Dir(), s.Cluster))
 		}
 	}
-	s.Tags, s.Key, s.RetryJoin = maps.Clone(c.Tags), nil, nil
+	s.Tags = maps.Clone(c.Tags)
+	s.Key = nil
+	s.RetryJoin = nil
 	if err := codec.ValidName(s.Name); err != nil {
 		return fault("Name", err)
 	}
@@ -237,8 +242,15 @@ func (c Config) check() (*settings, error) {
 		return fault("RetryJoin", err)
 	}
 	// Start sets the epoch; none has a longer encoding.
-	s.metadata = codec.Metadata{Name: s.Name, Instance: wire.NewInstance(), Epoch: maxEpoch, Observer: c.Observer, Tags: s.Tags, Services: map[string]string{}}
-	s.metadata.Leaf = c.Leaf == LeafAlways
+	s.metadata = codec.Metadata{
+		Name:     s.Name,
+		Instance: wire.NewInstance(),
+		Epoch:    maxEpoch,
+		Observer: c.Observer,
+		Leaf:     c.Leaf == LeafAlways,
+		Tags:     s.Tags,
+		Services: map[string]string{},
+	}
 	if _, err := s.metadata.Append(nil); err != nil {
 		return fault("Tags", err)
 	}

@@ -35,7 +35,7 @@ func newConflicts(n *Node) *conflicts {
 // each other for ever.
 const maxRaises = 8
 
-// watch calls conflicts.resolveAll whenever an instance of this node's name appears.
+// watch calls resolveAll whenever an instance of this node's name appears.
 func (c *conflicts) watch() {
 	n := c.node
 	for !n.stopping() {
@@ -71,7 +71,7 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 		}
 		running := other.Alive() && (other.Leaf || !n.isSelf(other.Addr)) && n.liveness.isRunning(ctx, other, timeout)
 		if ctx.Err() != nil {
-			return context.Cause(ctx) // conflicts.watch will decide
+			return context.Cause(ctx) // watch will decide
 		}
 		c.resolved[other.Key] = other.Epoch
 		if reason := c.resolve(other, running); reason != nil {
@@ -85,7 +85,8 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 // resolve acts on the result of a check. It returns why this node has to stop, or nil.
 func (c *conflicts) resolve(other *roster.Record, running bool) error {
 	n := c.node
-	outranked, addr := other.Outranks(n.record(n.key)), other.Addr.String()
+	outranked := other.Outranks(n.record(n.key))
+	addr := other.Addr.String()
 	n.mu.Lock()
 	if running {
 		n.count(&n.stats.Conflicts)
@@ -133,7 +134,9 @@ func (c *conflicts) otherInstances() []*roster.Record {
 	n := c.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	others := slices.DeleteFunc(n.table.Instances(n.name), func(r *roster.Record) bool { return !r.Alive() || r.Key == n.key || n.settings.Observer })
+	others := slices.DeleteFunc(n.table.Instances(n.name), func(r *roster.Record) bool {
+		return !r.Alive() || r.Key == n.key || n.settings.Observer
+	})
 	if r := c.highest; r != nil && r.Outranks(n.table.Get(n.key)) {
 		others = append(others, r)
 	}

@@ -106,7 +106,8 @@ func (in *inbox) deliver(payload []byte) {
 		n.quiet.Warn("gossip dropped: the consumer is too slow", "messages", inboxMessages, "bytes", inboxBytes)
 		return
 	}
-	c.queue, c.bytes = append(c.queue, bytes.Clone(payload)), c.bytes+len(payload)
+	c.queue = append(c.queue, bytes.Clone(payload))
+	c.bytes += len(payload)
 	c.queued.Ring()
 }
 
@@ -114,11 +115,14 @@ func (in *inbox) deliver(payload []byte) {
 func (c *consumer) next(ctx context.Context) []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.queued.Await(&c.mu, ctx.Done(), nil, func() bool { return len(c.queue) > 0 }); ctx.Err() != nil {
+	c.queued.Await(&c.mu, ctx.Done(), nil, func() bool { return len(c.queue) > 0 })
+	if ctx.Err() != nil {
 		return nil
 	}
 	payload := c.queue[0]
-	c.queue[0], c.queue, c.bytes = nil, c.queue[1:], c.bytes-len(payload)
+	c.queue[0] = nil
+	c.queue = c.queue[1:]
+	c.bytes -= len(payload)
 	return payload
 }
 
@@ -151,7 +155,8 @@ func (in *inbox) mergeState(state []byte) {
 	c := cmp.Or(in.consumer.Load(), new(consumer))
 	c.calling.Lock()
 	defer c.calling.Unlock()
-	if fresh := !in.merged.Swap(true); c.merge != nil && len(state) > 0 {
+	fresh := !in.merged.Swap(true)
+	if c.merge != nil && len(state) > 0 {
 		c.merge(bytes.Clone(state), fresh)
 	}
 }

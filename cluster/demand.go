@@ -22,7 +22,8 @@ import (
 func (n *Node) FetchServices(ctx context.Context, target, service string) error {
 	changed := n.view.nextChange()
 	due, missing := n.catalog.demandAll(target, service)
-	for overdue := time.After(time.Until(due)); missing != nil; _, missing = n.catalog.demandAll(target, service) {
+	overdue := time.After(time.Until(due))
+	for missing != nil {
 		select {
 		case <-changed:
 			changed = n.view.nextChange()
@@ -33,6 +34,7 @@ func (n *Node) FetchServices(ctx context.Context, target, service string) error 
 		case <-n.done:
 			return n.closedError("fetch services")
 		}
+		_, missing = n.catalog.demandAll(target, service)
 	}
 	return nil
 }
@@ -72,7 +74,9 @@ func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due
 func (c *catalog) demandAll(target, service string) (last time.Time, missing error) {
 	n := c.node
 	if codec.IsGroup(target) {
-		if target, service = "", groupService(target); service == "" {
+		service = groupService(target)
+		target = ""
+		if service == "" {
 			return last, nil // tags are in the metadata
 		}
 	}

@@ -138,7 +138,8 @@ func (re *reach) checkDialBack(ctx context.Context, member, own netip.AddrPort, 
 	verdict := &DialBackError{Addr: own}
 	check := wire.Check{Addr: own, Token: wire.NewToken(), Patience: patience + 3*conn.RoundTrip()}
 	if own.Addr().IsLoopback() && !member.Addr().IsLoopback() {
-		check.Addr, verdict.Cause = netip.AddrPort{}, errLoopback
+		check.Addr = netip.AddrPort{}
+		verdict.Cause = errLoopback
 	}
 	arrived, done := n.ways.expect(check.Token)
 	defer done()
@@ -152,7 +153,8 @@ func (re *reach) checkDialBack(ctx context.Context, member, own netip.AddrPort, 
 	if err != nil {
 		return nil, fmt.Errorf("answered, but not as a node: %w", err)
 	}
-	verdict.Member, verdict.SeenAs = checked.Member, checked.SeenAs.Addr()
+	verdict.Member = checked.Member
+	verdict.SeenAs = checked.SeenAs.Addr()
 	switch {
 	case !check.Addr.IsValid():
 	case checked.Outcome == wire.PortRefused:

@@ -79,7 +79,8 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, most time.Durati
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if same {
-		c.misses, c.agreed = 0, now
+		c.misses = 0
+		c.agreed = now
 		return false
 	}
 	c.misses++

@@ -77,6 +77,6 @@
 // These names are exported for Parley's other packages; applications rarely need them: [Node.AttachGossip],
 // [Node.Gossip], [Node.MaxGossip], [Node.SendReliable], [Node.Recipients], [Node.Expected], [Node.AllowsMember],
 // [Node.GroupsChanged], [Node.ForeignPackets], [Node.BindHost], [Node.Router], [MaxReliable] and [MaxGossipState].
-// No other package imports hashicorp/memberlist. To read the source, begin with memberlist.go, self.go and liveness.go,
-// and for leaves with reach.go.
+// No other package imports hashicorp/memberlist. To read the source, begin with the parts of a Node in node.go. Go on
+// with memberlist.go, self.go and liveness.go, and for leaves with reach.go.
 package cluster

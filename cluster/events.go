@@ -105,8 +105,10 @@ func (v *view) emit(kind EventType, r *roster.Record) {
 	v.logEvent(kind, r)
 	for s := range v.subscribers {
 		s.mu.Lock()
-		if s.queue = append(s.queue, change{kind, r, time.Now()}); len(s.queue) > eventQueue {
-			s.queue, s.lost = s.queue[1:], s.lost+1
+		s.queue = append(s.queue, change{kind, r, time.Now()})
+		if len(s.queue) > eventQueue {
+			s.queue = s.queue[1:]
+			s.lost++
 			n.count(&n.stats.EventsDropped)
 		}
 		s.mu.Unlock()
@@ -124,7 +126,8 @@ func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, b
 		return Event{Type: EventLagged, Lost: lost, Time: time.Now()}, lost > 0
 	}
 	c := s.queue[0]
-	s.queue[0], s.queue = change{}, s.queue[1:]
+	s.queue[0] = change{}
+	s.queue = s.queue[1:]
 	s.mu.Unlock()
 	return Event{Type: c.kind, Member: newMember(c.record), Time: c.time}, true
 }

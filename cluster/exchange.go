@@ -30,7 +30,8 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	n.publisher.flush()
 	c, end := n.transport.Begin(ctx)
 	defer end()
-	certificate, withSelf := n.certificate(), j.selfExchanges.Load()
+	certificate := n.certificate()
+	withSelf := j.selfExchanges.Load()
 	_, err := n.ml.Join([]string{c.Name + "/" + addr.String()})
 	if err == nil {
 		// memberlist replies first, then merges, then closes the connection.
@@ -82,7 +83,8 @@ func (j *joiner) localState() []byte {
 	}
 	n.mu.RUnlock()
 	slices.SortFunc(left, func(a, b *roster.Record) int { return b.Since.Compare(a.Since) })
-	if records = append(records, left...); s.Signed {
+	records = append(records, left...)
+	if s.Signed {
 		for _, r := range records[:min(len(records), wire.MaxRecords)] {
 			s.Records = append(s.Records, r.Raw)
 		}
@@ -99,7 +101,8 @@ func (j *joiner) mergeState(b []byte) {
 	n := j.node
 	s, err := wire.ParseState(b)
 	if err == nil && s.Signed != (n.identity != nil) {
-		if err = errUnsigned; s.Signed {
+		err = errUnsigned
+		if s.Signed {
 			err = errSigned
 		}
 	}

@@ -100,7 +100,8 @@ func (g *guests) startFeed(f *follower, follow *wire.Follow) {
 		f.listed = wire.Listed(0)
 		return
 	}
-	sums, failed := bucketSums(n.table, f.record.Key), make(map[uint64]bool)
+	sums := bucketSums(n.table, f.record.Key)
+	failed := make(map[uint64]bool)
 	for _, instance := range follow.Failed {
 		failed[instance] = true
 	}
@@ -113,7 +114,8 @@ func (g *guests) startFeed(f *follower, follow *wire.Follow) {
 	f.listed = wire.Listed(equal)
 	absent := make(map[string]told)
 	for r := range n.table.All() {
-		bucket, believed := bucketOf(r), toldOf(r)
+		bucket := bucketOf(r)
+		believed := toldOf(r)
 		believed.alive = !failed[r.Instance]
 		if sums[bucket].Homes != follow.Sums[bucket].Homes && r.Leaf {
 			believed.homes = "?"
@@ -129,7 +131,8 @@ func (g *guests) startFeed(f *follower, follow *wire.Follow) {
 			f.pending[r.Key] = believed
 		}
 	}
-	if f.held = absent; len(absent) <= crowd {
+	f.held = absent
+	if len(absent) <= crowd {
 		f.release()
 		return
 	}
@@ -163,12 +166,15 @@ func (g *guests) tell(previous, r *roster.Record) {
 		before.stamp = 0
 	}
 	for key, f := range g.byKey {
-		if believed, isHeld := f.held[r.Key]; isHeld && before.stamp != now.stamp {
+		believed, isHeld := f.held[r.Key]
+		_, noted := f.pending[r.Key]
+		switch {
+		case isHeld && before.stamp != now.stamp:
 			f.pending[r.Key] = believed
 			delete(f.held, r.Key)
-		} else if _, noted := f.pending[r.Key]; isHeld || noted || f.pending == nil || key == r.Key {
+		case isHeld, noted, f.pending == nil, key == r.Key:
 			continue
-		} else {
+		default:
 			f.pending[r.Key] = before
 		}
 		f.conn.Wake()
@@ -204,7 +210,8 @@ func (g *guests) appendEntries(b []byte, f *follower) []byte {
 	}
 	if f.listed != nil {
 		b = tether.AppendNote(b, wire.NoteListed, f.listed)
-		f.listed, f.pending = nil, make(map[string]told) // a map keeps the room of the whole list
+		f.listed = nil
+		f.pending = make(map[string]told) // a map keeps the room of the whole list
 	}
 	return b
 }
@@ -217,7 +224,8 @@ func (g *guests) entryForLeaf(key string, believed told) (_ wire.Entry, isNews b
 	}
 	entry := wire.Entry{Key: key, Alive: r.Alive(), Homes: r.Stay.Homes}
 	if r.Stamp != believed.stamp {
-		entry.Record, entry.Certificate = r.Raw, g.node.identity.CertificateOf(r.Seal)
+		entry.Record = r.Raw
+		entry.Certificate = g.node.identity.CertificateOf(r.Seal)
 	}
 	return entry, believed != toldOf(r)
 }
@@ -225,10 +233,12 @@ func (g *guests) entryForLeaf(key string, believed told) (_ wire.Entry, isNews b
 // entryForWatcher returns the whole state of a present or former guest. Node.mu is held.
 func (g *guests) entryForWatcher(key string) wire.Entry {
 	n := g.node
-	r, guest := n.table.Get(key), g.byKey[key]
+	r := n.table.Get(key)
+	guest := g.byKey[key]
 	entry := wire.Entry{Key: key, Alive: r.Alive() && guest != nil && guest.vouched && slices.Contains(r.Stay.Homes, n.name)}
 	if entry.Alive || r != nil && r.Status == roster.Left {
-		entry.Record, entry.Certificate = r.Raw, n.identity.CertificateOf(r.Seal)
+		entry.Record = r.Raw
+		entry.Certificate = n.identity.CertificateOf(r.Seal)
 	}
 	if entry.Alive {
 		entry.Stay = r.Stay.Append(nil)

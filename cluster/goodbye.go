@@ -69,7 +69,8 @@ func (n *Node) livePeers() []*roster.Record {
 func (n *Node) applyGoodbye(key string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	switch r := n.table.Get(key); {
+	r := n.table.Get(key)
+	switch {
 	case key == n.key:
 	case n.identity != nil: // only the instance's signed record counts
 		n.count(&n.stats.Rejected.Unsigned)

@@ -71,8 +71,10 @@ func (g *gossip) perPacket(size int) int {
 func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (dropped bool, busy *GossipBusyError) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	members, full := g.queue.NumNodes(), g.queue.NumQueued() >= gossipQueue
-	rate, cost := g.rate(members), 1/float64(g.perPacket(len(payload)))
+	members := g.queue.NumNodes()
+	full := g.queue.NumQueued() >= gossipQueue
+	rate := g.rate(members)
+	cost := 1 / float64(g.perPacket(len(payload)))
 	g.tokens = min(g.tokens+now.Sub(g.last).Seconds()*rate, max(gossipBurstPackets, gossipBurst.Seconds()*rate))
 	g.last = now
 	missing := cost - g.tokens

@@ -153,7 +153,8 @@ func (g *guests) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte
 // checkOwnRole returns why this node may not be a home, or nil.
 func (g *guests) checkOwnRole() error {
 	n := g.node
-	switch own := n.record(n.key); {
+	own := n.record(n.key)
+	switch {
 	case own.Leaf:
 		return errors.New("it is a leaf")
 	case own.Observer:
@@ -310,7 +311,8 @@ func (g *guests) dropFollower(f *follower) {
 	n := g.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	switch key := f.record.Key; f {
+	key := f.record.Key
+	switch f {
 	case g.watchers[key]:
 		delete(g.watchers, key)
 	case g.byKey[key]:
@@ -340,7 +342,10 @@ func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []
 	if kind == wire.NoteFrame {
 		limit, rate = "frames "+f.record.Key, frameRate
 	}
-	for !n.limiter.Allow(limit, rate) && await.Sleep(ctx, rate.Every) {
+	for !n.limiter.Allow(limit, rate) {
+		if !await.Sleep(ctx, rate.Every) {
+			break
+		}
 	}
 	switch {
 	case kind == wire.NoteFrame:
@@ -382,7 +387,8 @@ func (g *guests) takeRecord(f *follower, raw []byte) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if f.latest = r; f.vouched {
+	f.latest = r
+	if f.vouched {
 		n.vouching.vouch(r)
 		g.tellWatchers(r.Key)
 	}
@@ -421,7 +427,8 @@ func (g *guests) passFrameOn(from *follower, body []byte) {
 		return
 	}
 	n.mu.RLock()
-	to, next := n.table.Get(key), g.byKey[key]
+	to := n.table.Get(key)
+	next := g.byKey[key]
 	if next == nil && from.record.Leaf {
 		next = g.watchers[key]
 	}

@@ -147,7 +147,10 @@ func (h *homes) candidates() []*roster.Record {
 	})
 	sortByHash(candidates, "")
 	slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return cmp.Compare(a.Status, b.Status) }) // alive, failed
-	alive := slices.IndexFunc(append(candidates, nil), func(r *roster.Record) bool { return !r.Alive() })
+	alive := slices.IndexFunc(candidates, func(r *roster.Record) bool { return !r.Alive() })
+	if alive < 0 {
+		alive = len(candidates)
+	}
 	sortByHash(candidates[:min(alive, homePool)], n.name)
 	return candidates
 }
@@ -184,7 +187,9 @@ func (h *homes) seek() {
 	var generation uint64
 	for h.areLacking() && !n.stopping() {
 		if now := n.view.version(); now != generation || time.Since(listed) > reloadInterval {
-			candidates, listed, generation = h.candidates(), time.Now(), now
+			candidates = h.candidates()
+			listed = time.Now()
+			generation = now
 		}
 		pause := n.timing.beat()
 		if urgent := h.startAttempts(attempts, slices.Clone(candidates)); urgent {
@@ -244,7 +249,8 @@ func (h *homes) missing() (missing int, underWay bool) {
 	}
 	for _, t := range h.tried {
 		if t.isUnderWay() {
-			missing, underWay = missing-1, true
+			missing--
+			underWay = true
 		}
 	}
 	return missing, underWay
@@ -279,12 +285,14 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 		if !n.limiter.Allow("lodge", attemptRate) {
 			return true
 		}
-		h.tried[r.Name], t.begun = t, time.Now()
+		h.tried[r.Name] = t
+		t.begun = time.Now()
 		if online { // so the next turn is another member's
 			t.next = time.Now().Add(2 * attemptGap)
 		}
 		n.spawn(func() { h.tryHome(ctx, r, t, online) })
-		missing, started = missing-1, true
+		missing--
+		started = true
 	}
 	if started {
 		h.round++
@@ -292,8 +300,10 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	if started || underWay || !online {
 		return true
 	}
-	for _, l := range h.lodgings {
-		l.makeshift = l.makeshift && missing <= 0 // no better member takes this leaf
+	if missing > 0 { // no better member takes this leaf
+		for _, l := range h.lodgings {
+			l.makeshift = false
+		}
 	}
 	h.updateStay(stayWithoutLost)
 	return false
@@ -303,7 +313,8 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 func (h *homes) trialOf(r *roster.Record) *trial {
 	t := cmp.Or(h.tried[r.Name], &trial{member: r})
 	if r.Key != t.member.Key || r.Addr != t.member.Addr || r.Alive() && !t.member.Alive() {
-		t.next, t.failures = time.Time{}, 0
+		t.next = time.Time{}
+		t.failures = 0
 	}
 	t.member = r
 	return t
@@ -325,20 +336,24 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 	n := h.node
 	dialing, cancel := mlnet.WithinTrips(ctx, attemptTime, exchangeTrips)
 	defer cancel()
-	connected, isFormer := false, slices.Contains(n.record(n.key).Stay.Homes, r.Name)
+	connected := false
+	isFormer := slices.Contains(n.record(n.key).Stay.Homes, r.Name)
 	_, err := h.lodge(dialing, n.ways.dialAddr(r), func() {
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		if h.offline {
-			h.offline, h.round, h.formersTurn = false, 0, time.Now().Add(2*attemptGap)
+			h.offline = false
+			h.round = 0
+			h.formersTurn = time.Now().Add(2 * attemptGap)
 		}
 		if !isFormer && time.Now().Before(h.formersTurn) { // it has only shown that the network is back
 			t.begun = time.Time{}
 			cancel()
 			return
 		}
-		connected, t.begun = true, time.Time{}
+		connected = true
+		t.begun = time.Time{}
 		t.greeting++
 	})
 	n.mu.Lock()

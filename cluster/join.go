@@ -249,7 +249,8 @@ func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, 
 	untilSuccess, end := context.WithCancel(ctx)
 	defer end()
 	var wg sync.WaitGroup
-	errs, started := make([]error, count), firstAddresses
+	errs := make([]error, count)
+	started := firstAddresses
 	for i := range errs {
 		if i == started && await.Sleep(untilSuccess, j.node.settings.profile.joinGrace/4) {
 			started *= 2
@@ -270,7 +271,8 @@ func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, 
 // trySeed exchanges states with the addresses of s and returns nil if one answered.
 // It skips the addresses that an earlier answer listed. The others are tried, so nodes that started apart meet.
 func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}) error {
-	limit, grace := j.node.settings.profile.dial, j.node.settings.profile.joinGrace/4
+	limit := j.node.settings.profile.dial
+	grace := j.node.settings.profile.joinGrace / 4
 	addrs, err := j.resolveSeed(ctx, s) // it has time limits of its own
 	if err != nil {
 		return err
@@ -292,7 +294,10 @@ func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}) error
 	if slices.Contains(errs, nil) {
 		return nil
 	}
-	return errs[max(0, slices.IndexFunc(errs, permanent))]
+	if i := slices.IndexFunc(errs, permanent); i >= 0 {
+		return errs[i]
+	}
+	return errs[0]
 }
 
 // tryAddress exchanges states with addr when one of the slots is free.
@@ -387,7 +392,8 @@ func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error 
 	}()
 	err := j.exchangeAndAwaitLeaves(ctx, addr)
 	if verdict := <-checked; err == nil && verdict != nil && verdict.SeenAs != n.address().Addr() {
-		verdict.Addr, verdict.Cause = n.address(), errNotTried
+		verdict.Addr = n.address()
+		verdict.Cause = errNotTried
 		_ = n.reach.applyVerdict(ctx, addr, verdict) // it can send without a home, too
 	}
 	return err
@@ -404,7 +410,8 @@ func (j *joiner) tryWithOthers(ctx context.Context, addr netip.AddrPort, try fun
 			continue
 		}
 		mlnet.Prolong(ctx, attemptTime)
-		if err = try(other); err == nil || permanent(err) {
+		err = try(other)
+		if err == nil || permanent(err) {
 			break
 		}
 	}

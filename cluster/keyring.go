@@ -171,7 +171,8 @@ func (k *Keyring) Use(id string, since time.Time) error {
 		if i < 0 {
 			return fmt.Errorf("%w: %s", ErrUnknownKey, id)
 		}
-		s.keys, s.since = slices.Concat(s.keys[i:i+1], s.keys[:i], s.keys[i+1:]), since
+		s.keys = slices.Concat(s.keys[i:i+1], s.keys[:i], s.keys[i+1:])
+		s.since = since
 		return nil
 	})
 }
@@ -193,9 +194,11 @@ func (k *Keyring) Replace(since time.Time, secrets ...[]byte) error {
 // Remove removes a key if the ring has it. For the primary key it returns [ErrKeyInUse].
 func (k *Keyring) Remove(id string) error {
 	return k.change(func(s *keyState) error {
-		if i := s.index(id); i == 0 {
+		i := s.index(id)
+		if i == 0 {
 			return fmt.Errorf("%w: %s", ErrKeyInUse, id)
-		} else if i > 0 {
+		}
+		if i > 0 {
 			s.keys = slices.Delete(s.keys, i, i+1)
 		}
 		return nil

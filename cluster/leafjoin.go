@@ -49,7 +49,7 @@ func (h *homes) candidatesAt(addr netip.AddrPort) []*roster.Record {
 	return slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return h.node.ways.dialAddr(r) != addr })
 }
 
-// awaitKnownSeed is the join at a seed that is listed. homes.keep dials it, when its turn has come.
+// awaitKnownSeed is the join at a seed that is listed. keep dials it, when its turn has come.
 func (h *homes) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
 	if err := h.awaitList(ctx, nil); err != nil {
 		return err

@@ -66,18 +66,33 @@ func (l *liveness) start(r *roster.Record) bool {
 		return false
 	}
 	key := checkKey{r.Name, n.table.Get(r.Key).Alive()}
-	switch other, busy := l.checks[key]; {
+	other, busy := l.checks[key]
+	switch {
 	case !busy:
 	case !r.Outranks(other.Record):
 		return other.Key == r.Key
 	default:
-		if other.stop(); other.Key != r.Key {
+		other.stop()
+		if other.Key != r.Key {
 			n.markFailed(other.Key)
 		}
 	}
 	ctx, stop := context.WithCancel(n.ctx)
 	l.checks[key] = checked{r, stop}
 	return n.spawn(func() { l.run(ctx, r) })
+}
+
+// checkOrFail starts the liveness checks of a live peer that memberlist does not hold, or else fails it.
+// Node.mu is held.
+func (l *liveness) checkOrFail(key string) {
+	n := l.node
+	r := n.table.Get(key)
+	if !r.Alive() || key == n.key || n.vouching.isVouchedFor(r) || n.table.MemberlistHolds(key) {
+		return
+	}
+	if !l.start(r) {
+		n.markFailed(key)
+	}
 }
 
 // hasRoom reports whether a further candidate may get checks. Node.mu is held.
@@ -93,7 +108,7 @@ func (l *liveness) stop(r *roster.Record) {
 	}
 }
 
-// run checks an instance until liveness.stop ends ctx.
+// run checks an instance until stop ends ctx.
 func (l *liveness) run(ctx context.Context, r *roster.Record) {
 	n := l.node
 	pause := rand.N(time.Duration(n.view.gossiping()+1) * firstCheckSpread)
@@ -118,7 +133,8 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 
 func (l *liveness) timeout() time.Duration {
 	n := l.node
-	switch p := n.settings.profile; {
+	p := n.settings.profile
+	switch {
 	case n.timing.isOverloaded():
 		return p.retryDial + 4*n.timing.patience()
 	case n.identity != nil:
@@ -134,7 +150,8 @@ func (l *liveness) timeout() time.Duration {
 func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time.Duration) bool {
 	n := l.node
 	rate := pace.Rate{Every: n.settings.profile.answer / 4, Burst: 8}
-	for deadline := time.Now().Add(timeout); ; {
+	deadline := time.Now().Add(timeout)
+	for {
 		if n.record(r.Key).Alive() || n.limiter.Allow("check "+r.Name, rate) {
 			n.count(&n.stats.Asked)
 			if known := n.record(r.Key); known != nil && known.Stamp >= r.Stamp {
@@ -180,7 +197,9 @@ func (l *liveness) handleCheck(payload []byte) {
 		n.count(&n.stats.Malformed)
 		return
 	}
-	token, target, own := q.Body[:8], binary.BigEndian.Uint64(q.Body[8:]), n.record(n.key).Raw
+	token := q.Body[:8]
+	target := binary.BigEndian.Uint64(q.Body[8:])
+	own := n.record(n.key).Raw
 	if target != n.instance {
 		return // for an earlier instance at this address
 	}
@@ -188,13 +207,5 @@ func (l *liveness) handleCheck(payload []byte) {
 		if seal, err := n.publisher.newSeal(purposeAlive, token, own); err == nil {
 			_ = n.sendPacket(from, wire.Frame(wire.FrameCheckReply, token, wire.Sized(seal), own))
 		}
-	}
-}
-
-// checkOrFail starts the liveness checks of a live peer that memberlist does not hold, or else fails it. Node.mu is held.
-func (l *liveness) checkOrFail(key string) {
-	n := l.node
-	if r := n.table.Get(key); r.Alive() && key != n.key && !n.vouching.isVouchedFor(r) && !n.table.MemberlistHolds(key) && !l.start(r) {
-		n.markFailed(key)
 	}
 }

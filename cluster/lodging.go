@@ -74,8 +74,13 @@ func (h *homes) noteKey(id string) {
 // Homes may see a leaf at different addresses for good, so a new home says something only while no other answers.
 func (h *homes) notePlace(l *lodging) {
 	before, known := h.places[l.name]
-	moved := known && before != l.place ||
-		!known && !h.isOnline() && len(h.places) > 0 && !slices.Contains(slices.Collect(maps.Values(h.places)), l.place)
+	var moved bool
+	switch {
+	case known:
+		moved = before != l.place
+	case !h.isOnline() && len(h.places) > 0:
+		moved = !slices.Contains(slices.Collect(maps.Values(h.places)), l.place)
+	}
 	if moved || len(h.places) > homePool {
 		clear(h.places)
 	}
@@ -113,7 +118,8 @@ func (h *homes) runLodging(l *lodging) {
 	}
 	if len(h.lodgings) == 0 {
 		for _, t := range h.tried {
-			t.next, t.failures = time.Now().Add(min(time.Until(t.next), attemptGap)), 0
+			t.next = time.Now().Add(min(time.Until(t.next), attemptGap))
+			t.failures = 0
 		}
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", l.name, "err", err)
 	} else {
@@ -165,7 +171,8 @@ func (h *homes) updateStay(withLost bool) bool {
 		n.quiet.Warn("cannot sign the list of this leaf's homes", "err", err)
 		return false
 	}
-	own.Stay, h.signer = stay, n.publisher.signedWith()
+	own.Stay = stay
+	h.signer = n.publisher.signedWith()
 	n.store(&own)
 	for _, l := range h.lodgings {
 		l.conn.Send(wire.NoteStay, stay.Append(nil))
@@ -198,7 +205,9 @@ func (h *homes) sayGoodbye(ctx context.Context) bool {
 	n := h.node
 	h.sendRecord()
 	n.mu.RLock()
-	told, changed, limit := len(h.lodgings), n.vouching.nextChange(), spreadIntervals*n.timing.gossipInterval()
+	told := len(h.lodgings)
+	changed := n.vouching.nextChange()
+	limit := spreadIntervals * n.timing.gossipInterval()
 	for _, l := range h.lodgings {
 		limit = max(limit, 2*l.conn.RoundTrip())
 	}

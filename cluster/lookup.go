@@ -24,7 +24,8 @@ func (n *Node) Lookup(node, service string) (Endpoint, error) {
 // liveMember returns the record of a live member that offers the services, or the error of Lookup.
 func (n *Node) liveMember(name string, services ...string) (r *roster.Record, err error) {
 	n.mu.RLock()
-	if r = n.find(name); n.ended.Load() {
+	r = n.find(name)
+	if n.ended.Load() {
 		err = n.closedError("lookup " + name)
 	} else {
 		err = n.lookupError(name, services...)
@@ -51,9 +52,13 @@ func (n *Node) withSuggestions(err error) error {
 	}
 	live := n.live()
 	names := make([]string, len(live))
-	asGroup, isGroup := GroupService+e.Node, false // the '@' was forgotten
+	asGroup := GroupService + e.Node // the '@' was forgotten
+	isGroup := false
 	for i, r := range live {
-		names[i], isGroup = r.Name, isGroup || r.Offer(asGroup) != ""
+		names[i] = r.Name
+		if r.Offer(asGroup) != "" {
+			isGroup = true
+		}
 	}
 	e.Similar = nearest.Words(e.Node, names)
 	if isGroup {
@@ -70,7 +75,8 @@ func (n *Node) lookupError(node string, services ...string) error {
 	}
 	if !r.Alive() {
 		e := &LookupError{Node: node, Since: r.Since, Instance: r.Instance, Err: cmp.Or(r.CertificateErr, ErrFailed)}
-		if why := n.verifier.refusal(); r.Status == roster.Left {
+		why := n.verifier.refusal()
+		if r.Status == roster.Left {
 			e.Err = ErrLeft
 		} else if r.CertificateErr == nil && (why.Node == node || n.table.Live-n.table.Observers <= 1) {
 			e.Refusal = why // while other members answer, it may simply have crashed
@@ -81,7 +87,8 @@ func (n *Node) lookupError(node string, services ...string) error {
 	for _, service := range services {
 		if !n.catalog.demand(r, service).IsZero() && !n.catalog.follows(r, service) {
 			return notFetchedError(r)
-		} else if r.Offer(service) == "" {
+		}
+		if r.Offer(service) == "" {
 			return noServiceError(r, service)
 		}
 	}
@@ -95,7 +102,8 @@ const maxOffers = 16
 func noServiceError(r *roster.Record, service string) *LookupError {
 	e := &LookupError{Node: r.Name, Service: service, Instance: r.Instance, Elsewhere: r.Advertised(service), Err: ErrNoService}
 	for name := range r.ServiceNames {
-		if e.More++; e.More <= len(r.Services)+maxOffers { // the rest sorts behind these
+		e.More++
+		if e.More <= len(r.Services)+maxOffers { // the rest sorts behind these
 			e.Offers = append(e.Offers, name)
 		}
 	}

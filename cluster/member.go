@@ -108,9 +108,11 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 		return nil, n.closedError("forget")
 	}
 	for _, name := range names {
-		if r := n.find(name); r == nil {
+		r := n.find(name)
+		if r == nil {
 			return nil, fmt.Errorf("cluster: forget %s: %w", name, ErrUnknownNode)
-		} else if r.Alive() {
+		}
+		if r.Alive() {
 			return nil, fmt.Errorf("cluster: forget %s: %w; only left and failed members can be forgotten", name, ErrAlive)
 		}
 	}
@@ -148,13 +150,15 @@ func (n *Node) Recipients(service string) map[string]bool {
 //
 // It is exported for package broadcast.
 func (n *Node) Expected(group string, leftWithin time.Duration) map[string]error {
-	expected, service := make(map[string]error), groupService(group)
+	expected := make(map[string]error)
+	service := groupService(group)
 	for _, r := range n.collect(n.table.Listed) {
 		unsure := group != "" && service != "" && n.catalog.unfetched(r, service) && !claimsGroup(r, group)
 		inGroup := group == "" || (unsure || claimsGroup(r, group)) && n.mayEnter(r, group)
 		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
 			n.mu.RLock()
-			if expected[r.Name] = n.lookupError(r.Name); unsure && expected[r.Name] == nil {
+			expected[r.Name] = n.lookupError(r.Name)
+			if unsure && expected[r.Name] == nil {
 				expected[r.Name] = notFetchedError(r)
 			}
 			n.mu.RUnlock()

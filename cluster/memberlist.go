@@ -21,7 +21,8 @@ import (
 // memberlist's Node.Name is the key of an instance, "name~instance". memberlist_test.go tests each rule below.
 //
 // Locks are taken in this order: memberlist's node lock, Node.mu, then any other lock of this package.
-// The exceptions come before all of these: the locks of conflicts.resolveAll, flush and the gossip consumer's callbacks.
+// The exceptions come before all of these: the locks of conflicts.resolveAll, publisher.flush and the gossip
+// consumer's callbacks.
 //
 //   - NotifyAlive, NotifyJoin, NotifyUpdate and NotifyLeave run under the node lock, so one at a time. Their only
 //     call into memberlist is sendPacket, which does not take that lock.
@@ -41,7 +42,8 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 	if peer.Name == n.key {
 		return nil // memberlist itself refutes what peers say about this node
 	}
-	if d.admitted, err = n.verifier.parseAlive(peer); err == nil {
+	d.admitted, err = n.verifier.parseAlive(peer)
+	if err == nil {
 		err = n.admit(d.admitted)
 		n.tellRejected(d.admitted, err)
 	}
@@ -54,8 +56,10 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 // parseAlive returns the record in an alive message, if it agrees with memberlist's unsigned fields around it.
 func (v *verifier) parseAlive(peer *memberlist.Node) (*roster.Record, error) {
 	n := v.node
-	addr, rejected := peerAddr(peer), &n.stats.Rejected
-	r, err := n.record(peer.Name), error(nil) // most messages repeat the stored record
+	addr := peerAddr(peer)
+	rejected := &n.stats.Rejected
+	var err error
+	r := n.record(peer.Name) // most messages repeat the stored record
 	if unchanged := r.Alive() && r.FirstAddr == addr && bytes.Equal(r.Raw, peer.Meta); !unchanged {
 		r, err = v.parseRecord(peer.Meta, addr) // signed.go, for unsigned records too
 	}
@@ -87,15 +91,17 @@ const memberlistProtocol = memberlist.ProtocolVersion2Compatible
 func (n *Node) admit(r *roster.Record) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.timing.tune() // a change of n.overloaded can be applied only under the node lock
-	known, rejected := n.table.Get(r.Key), &n.stats.Rejected
+	n.timing.tune() // a change of the load can be applied only under the node lock
+	known := n.table.Get(r.Key)
+	rejected := &n.stats.Rejected
 	if n.vouching.isVouchedFor(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
 		return errLeafRecord
 	}
 	if known != nil && r.Leaving {
 		n.apply(r)
 	}
-	switch stale := known == nil && n.isStale(r); {
+	stale := known == nil && n.isStale(r)
+	switch {
 	case n.table.HasLeft(r.Key) && (!r.Leaving || stale): // the goodbye itself passes, for memberlist to gossip it
 		return n.counted(&rejected.Departed, errDeparted)
 	case r.Contradicts(known):
@@ -135,7 +141,8 @@ func (n *Node) tellRejected(r *roster.Record, err error) {
 	if err == nil || err == errDeparted || err == errLeafRecord || !n.limiter.Allow("rejected "+r.Name, replyRate) {
 		return
 	}
-	switch current := n.current(r.Name); {
+	current := n.current(r.Name)
+	switch {
 	case err == errStale && current != nil: // if its clock went back, it raises its epoch
 		_ = n.sendPacket(r, wire.Frame(wire.FrameRecord, current.Raw))
 	case err == errFull: // for its log
@@ -155,7 +162,8 @@ func (d *delegate) NotifyJoin(peer *memberlist.Node) {
 
 // NotifyUpdate applies the admitted record of an instance whose metadata has changed, or, for NotifyJoin, that joined.
 func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
-	n, r := d.n, d.admitted
+	n := d.n
+	r := d.admitted
 	if peer.Name == n.key {
 		n.publisher.notePublished(peer.Meta) // the table has the record already
 		return
@@ -224,7 +232,8 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	ownName := n.conflicts.noteOwnName(r)
-	switch known := n.table.Get(r.Key); {
+	known := n.table.Get(r.Key)
+	switch {
 	case known.Alive(), known != nil && r.Leaving:
 		n.apply(r)
 	case r.Leaving:
@@ -336,7 +345,9 @@ func (n *Node) memberlistConfig() *memberlist.Config {
 	if n.settings.hooks.memberlist != nil {
 		n.settings.hooks.memberlist(c)
 	}
-	c.Name, c.Label, c.ProtocolVersion = n.key, n.settings.Cluster, memberlistProtocol
+	c.Name = n.key
+	c.Label = n.settings.Cluster
+	c.ProtocolVersion = memberlistProtocol
 	c.UDPBufferSize = n.settings.fitMTU(c.UDPBufferSize)
 	if n.Keys() != nil {
 		c.UDPBufferSize -= mlnet.EncryptionOverhead

@@ -43,7 +43,11 @@ func (n *Node) locate(key, addr string) string {
 func (re *reach) watchAddress() {
 	stopCheck := func() {}
 	for await.Sleep(re.node.ctx, addressPoll) {
-		if ip, moved := re.newAddress(); moved && re.moveTo(ip) {
+		ip, moved := re.newAddress()
+		if !moved {
+			continue
+		}
+		if re.moveTo(ip) {
 			stopCheck()
 			stopCheck = re.startCheckAfterMove()
 		}

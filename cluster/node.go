@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/quiet"
 )
@@ -140,7 +139,8 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 
 // listen opens the ports, stores the node's first record and creates memberlist.
 func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
-	s, config := n.settings, n.timing.tuned()
+	s := n.settings
+	config := n.timing.tuned()
 	n.transport, err = mlnet.Listen(bind, mlnet.Config{
 		Name:      n.key,
 		Label:     s.Cluster,
@@ -165,7 +165,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		return err
 	}
 	n.transport.Leaf.Store(n.publisher.saysLeaf())
-	if err := n.publisher.fit(func(*codec.Metadata) {}); err != nil { // no lock: n is not shared yet
+	if err := n.publisher.signAnew(); err != nil { // no lock: n is not shared yet
 		_ = n.transport.Shutdown()
 		return &ConfigError{Field: "Tags", Err: err}
 	}
@@ -179,7 +179,8 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 }
 
 func (n *Node) logStart(guess string) {
-	log, advertise := n.logQueue.To, n.transport.Advertise // written before Start returns
+	log := n.logQueue.To // written before Start returns
+	advertise := n.transport.Advertise
 	log.Info("gossip started", "bind", n.transport.Bound.String(), "advertise", advertise.String(),
 		"epoch", n.Epoch(), "encrypted", n.Keys() != nil, "certified", n.Identity() != nil)
 	if n.Keys() == nil && !n.transport.Bound.Addr().IsLoopback() {

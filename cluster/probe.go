@@ -49,7 +49,8 @@ func (t *timing) roundTrip(key string) (RoundTrip, bool) {
 	if !ok {
 		return RoundTrip{}, false
 	}
-	count, sorted := len(s.took), slices.Sorted(slices.Values(s.took))
+	count := len(s.took)
+	sorted := slices.Sorted(slices.Values(s.took))
 	return RoundTrip{Last: s.took[count-1], Median: sorted[count/2], Samples: count, Time: s.time}, true
 }
 
@@ -63,7 +64,8 @@ func (t *timing) forgetExpired() {
 // answerTime returns how long an instance may take to answer a packet. r may be nil.
 func (t *timing) answerTime(r *roster.Record) time.Duration {
 	n := t.node
-	answer, roundTrip := n.settings.profile.answer, time.Duration(0)
+	answer := n.settings.profile.answer
+	var roundTrip time.Duration
 	if n.isLeaf() {
 		roundTrip = n.homes.roundTrip()
 	} else if r != nil && r.Key != n.key {

@@ -44,7 +44,8 @@ func profiles(name Profile) (p profile, ok bool) {
 	c := memberlist.DefaultLANConfig()
 	switch name {
 	case LAN, "":
-		c.PushPullInterval, c.SuspicionMaxTimeoutMult = 5*time.Second, 3
+		c.PushPullInterval = 5 * time.Second
+		c.SuspicionMaxTimeoutMult = 3
 		p = profile{
 			publishGap: time.Second,
 			answer:     time.Second,
@@ -58,7 +59,8 @@ func profiles(name Profile) (p profile, ok bool) {
 		}
 	case WAN:
 		c = memberlist.DefaultWANConfig()
-		c.PushPullInterval, c.SuspicionMaxTimeoutMult = 30*time.Second, 3
+		c.PushPullInterval = 30 * time.Second
+		c.SuspicionMaxTimeoutMult = 3
 		p = profile{
 			publishGap: 2 * time.Second,
 			answer:     3 * time.Second,
@@ -73,9 +75,12 @@ func profiles(name Profile) (p profile, ok bool) {
 	case Local:
 		// Not memberlist's own "local": that one halves the retransmissions,
 		// which loses broadcasts, and its TCPTimeout of 1 s fails on a busy machine.
-		c.PushPullInterval, c.SuspicionMaxTimeoutMult = 5*time.Second, 2
-		c.ProbeInterval, c.ProbeTimeout = 500*time.Millisecond, 300*time.Millisecond
-		c.GossipInterval, c.GossipToTheDeadTime = 100*time.Millisecond, 15*time.Second
+		c.PushPullInterval = 5 * time.Second
+		c.SuspicionMaxTimeoutMult = 2
+		c.ProbeInterval = 500 * time.Millisecond
+		c.ProbeTimeout = 300 * time.Millisecond
+		c.GossipInterval = 100 * time.Millisecond
+		c.GossipToTheDeadTime = 15 * time.Second
 		c.AwarenessMaxMultiplier = 4 // a probe, and memberlist's end with it, takes at most 2 s
 		p = profile{
 			publishGap: 200 * time.Millisecond,
@@ -91,7 +96,8 @@ func profiles(name Profile) (p profile, ok bool) {
 	default:
 		return p, false
 	}
-	c.EnableCompression, c.HandoffQueueDepth = false, 8192
+	c.EnableCompression = false
+	c.HandoffQueueDepth = 8192
 	p.memberlist = *c
 	return p, true
 }

@@ -160,18 +160,22 @@ func (re *reach) checkers() (addrs []netip.AddrPort) {
 func (re *reach) applyVerdict(ctx context.Context, addr netip.AddrPort, verdict *DialBackError) error {
 	n := re.node
 	n.mu.Lock()
-	re.dialable = re.dialable || verdict.Cause == nil
+	if verdict.Cause == nil {
+		re.dialable = true
+	}
 	dialable := re.dialable // also if another seed has got through meanwhile
 	n.mu.Unlock()
 	if dialable {
 		return nil
 	}
-	if verdict.NoLeaf = re.whyNoLeaf(); verdict.NoLeaf != nil {
+	verdict.NoLeaf = re.whyNoLeaf()
+	if verdict.NoLeaf != nil {
 		return verdict
 	}
 	err := n.publisher.update("become a leaf", func() error {
 		if !n.publisher.saysLeaf() {
-			re.reason, re.judge = verdict.Reason(), verdict.Member
+			re.reason = verdict.Reason()
+			re.judge = verdict.Member
 		}
 		return re.setLeaf(true)
 	})
@@ -206,7 +210,11 @@ func (re *reach) setLeaf(leaf bool) error {
 	if n.publisher.saysLeaf() == leaf {
 		return nil
 	}
-	if err := n.publisher.fit(func(md *codec.Metadata) { md.Leaf, md.Home = leaf, false }); err != nil {
+	change := func(md *codec.Metadata) {
+		md.Leaf = leaf
+		md.Home = false
+	}
+	if err := n.publisher.fit(change); err != nil {
 		return err
 	}
 	n.transport.Leaf.Store(leaf)
@@ -239,7 +247,8 @@ func (re *reach) awaitDialable() {
 	n := re.node
 	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
 	for {
-		stranded, admitted := re.isStranded(), n.transport.Admitted.Load()
+		stranded := re.isStranded()
+		admitted := n.transport.Admitted.Load()
 		if stranded {
 			pauses.Reset()
 		}
@@ -276,7 +285,8 @@ func (re *reach) isStranded() bool {
 func (re *reach) isDialableAgain() (home netip.AddrPort, ok bool) {
 	n := re.node
 	n.mu.RLock()
-	lodgings, judge := n.homes.all(), n.table.Current(re.judge)
+	lodgings := n.homes.all()
+	judge := n.table.Current(re.judge)
 	n.mu.RUnlock()
 	for _, l := range lodgings {
 		if re.advertisesLoopbackTo(l.addr) || !re.checkOverTether(l.conn) {

@@ -43,7 +43,8 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	}
 	s := &n.stats.Strangers
 	what, counter, r := "foreign stream", &s.ForeignStreams, Rejection{}
-	switch rejected, certified := errors.AsType[*identity.PeerError](err); {
+	rejected, certified := errors.AsType[*identity.PeerError](err)
+	switch {
 	case err == mlnet.ErrPlainPacket:
 		what, counter, r.Cause = "plain packet", &s.PlainPackets, CauseNoKey
 	case err == mlnet.ErrSealedPacket:
@@ -63,9 +64,12 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	case err == mlnet.ErrTLSStream:
 		what, counter, r.Cause = "plain stream", &s.PlainStreams, CauseOtherKey
 	case certified:
-		r.Cause, r.Name, r.Reason = CauseCertificate, rejected.Name, rejected.Err.Error()
+		r.Cause = CauseCertificate
+		r.Name = rejected.Name
+		r.Reason = rejected.Err.Error()
 	case errors.Is(err, mlnet.ErrOtherKind):
-		r.Cause, r.Reason = CauseCertificate, mlnet.ErrOtherKind.Error()
+		r.Cause = CauseCertificate
+		r.Reason = mlnet.ErrOtherKind.Error()
 	case err == mlnet.ErrOwnCertificate:
 		r.Cause = CauseOwnCertificate
 	case errors.Is(err, mlnet.ErrForeignKey):
@@ -84,14 +88,16 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 
 // listRejection adds a failure of authentication to Rejections.
 func (v *verifier) listRejection(from net.Addr, r Rejection) {
-	r.Addr, r.Last = from.String(), time.Now()
+	r.Addr = from.String()
+	r.Last = time.Now()
 	if tcp, ok := from.(*net.TCPAddr); ok {
 		r.Addr = tcp.IP.String() // the source port of a stream says nothing
 	}
 	r.First = r.Last
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if i := slices.IndexFunc(v.rejections, func(o Rejection) bool { return o.Addr == r.Addr && o.Name == r.Name && o.Cause == r.Cause }); i >= 0 {
+	same := func(o Rejection) bool { return o.Addr == r.Addr && o.Name == r.Name && o.Cause == r.Cause }
+	if i := slices.IndexFunc(v.rejections, same); i >= 0 {
 		r.First = v.rejections[i].First
 		v.rejections = slices.Delete(v.rejections, i, i+1)
 	} else if len(v.rejections) == maxRejections {
@@ -105,7 +111,14 @@ func (v *verifier) listRejection(from net.Addr, r Rejection) {
 func (n *Node) Rejections() (all []Rejection) {
 	for _, r := range n.records() {
 		if r.CertificateErr != nil {
-			all = append(all, Rejection{Addr: r.Addr.String(), Name: r.Name, Cause: CauseCertificate, Reason: mlnet.ReasonOf(r.CertificateErr), First: r.Since, Last: time.Now()})
+			all = append(all, Rejection{
+				Addr:   r.Addr.String(),
+				Name:   r.Name,
+				Cause:  CauseCertificate,
+				Reason: mlnet.ReasonOf(r.CertificateErr),
+				First:  r.Since,
+				Last:   time.Now(),
+			})
 		}
 	}
 	return append(all, n.verifier.latestRejections()...)

@@ -27,7 +27,7 @@ const (
 	recentFailure      = 10 * time.Minute
 )
 
-// rejoin dials missing seeds and failed members until n.ctx ends. memberlist never dials a dead node, so the
+// rejoin dials missing seeds and failed members until the node stops. memberlist never dials a dead node, so the
 // halves of a partition would stay apart. The pause between rounds doubles from rejoinMin to rejoinMax while
 // something is missing.
 //
@@ -141,7 +141,8 @@ func (j *joiner) dialMissing(ctx context.Context, failed map[netip.AddrPort]*ros
 // census returns the failed members by address, the addresses of live members, and the number of live peers.
 func (j *joiner) census() (failed map[netip.AddrPort]*roster.Record, alive map[netip.AddrPort]bool, others int) {
 	n := j.node
-	failed, alive = make(map[netip.AddrPort]*roster.Record), make(map[netip.AddrPort]bool)
+	failed = make(map[netip.AddrPort]*roster.Record)
+	alive = make(map[netip.AddrPort]bool)
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	for r := range n.table.Listed() {
@@ -167,13 +168,15 @@ func (j *joiner) seedAddresses(ctx context.Context, urgent bool, alive map[netip
 	n := j.node
 	now := time.Now()
 	due := j.seeds.Due(urgent, now, n.settings.profile.recheck)
-	addrs, errs := make([][]netip.AddrPort, len(due)), make([]error, len(due))
+	addrs := make([][]netip.AddrPort, len(due))
+	errs := make([]error, len(due))
 	var wg sync.WaitGroup
 	for i, s := range due {
 		wg.Go(func() { addrs[i], errs[i] = j.resolveSeed(ctx, s) })
 	}
 	wg.Wait()
-	missing, reached = make(map[netip.AddrPort]seed), make(map[seed]bool)
+	missing = make(map[netip.AddrPort]seed)
+	reached = make(map[seed]bool)
 	for i, s := range due {
 		if err := errs[i]; err != nil {
 			j.seeds.Failed(s, err)

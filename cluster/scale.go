@@ -62,12 +62,13 @@ func (t *timing) patience() time.Duration {
 	return time.Duration(float64(4*t.config.ProbeInterval) * max(0, math.Log10(float64(t.node.view.gossiping()))-1))
 }
 
-// watchLoad measures how late this process runs, until n.ctx ends. An overloaded node of a larger cluster doubts
+// watchLoad measures how late this process runs, until the node stops. An overloaded node of a larger cluster doubts
 // itself first: it gossips less, and gives suspicions and liveness checks more time. If it is too late to see
 // an ack in time, it also skips most probes.
 func (t *timing) watchLoad() {
 	n := t.node
-	p, recent := n.settings.profile, time.Duration(0)
+	p := n.settings.profile
+	var recent time.Duration
 	for {
 		due := time.Now().Add(t.untuned.ProbeInterval)
 		if !await.Sleep(n.ctx, t.untuned.ProbeInterval) {
@@ -78,7 +79,8 @@ func (t *timing) watchLoad() {
 		recent = max(min(lag, p.asleep), recent/2)
 		overloaded := n.view.gossiping() > smallCluster && recent > t.untuned.ProbeTimeout/8
 		n.transport.Late.Store(overloaded && recent > t.untuned.ProbeTimeout)
-		if was := t.overloaded.Swap(overloaded); overloaded && !was {
+		was := t.overloaded.Swap(overloaded)
+		if overloaded && !was {
 			n.quiet.Warn("this process is short of CPU; it gossips less and detects failures later", "lag", lag.Round(time.Millisecond))
 		}
 		if lag > p.asleep {
@@ -94,21 +96,27 @@ func (t *timing) watchLoad() {
 // A suspicion lasts SuspicionMult × log10(members) probe intervals once SuspicionMult-2 members have confirmed it,
 // and SuspicionMaxTimeoutMult times as long without them.
 func (t *timing) tune() {
-	suspicion, unconfirmed, fanout := t.untuned.SuspicionMult, t.untuned.SuspicionMaxTimeoutMult, t.untuned.GossipNodes
+	suspicion := t.untuned.SuspicionMult
+	unconfirmed := t.untuned.SuspicionMaxTimeoutMult
+	fanout := t.untuned.GossipNodes
 	switch {
 	case t.overloaded.Load():
 		// SuspicionMult stays the profile's: each further confirmation would be gossip that adds to the load.
-		unconfirmed, fanout = 2*unconfirmed, 1
+		unconfirmed = 2 * unconfirmed
+		fanout = 1
 	case t.node.table.Gossiping() > smallCluster:
 		// The probe has been patient, and each confirmation is news for all.
-		suspicion, unconfirmed = suspicion-1, 2
+		suspicion--
+		unconfirmed = 2
 		if t.node.table.Gossiping() > 2*largeCluster {
 			fanout++
 		}
 	case !t.hasProbers(suspicion - 1):
 		unconfirmed = 1 // memberlist would wait for departed nodes and observers to confirm
 	}
-	t.config.SuspicionMult, t.config.SuspicionMaxTimeoutMult, t.config.GossipNodes = suspicion, unconfirmed, fanout
+	t.config.SuspicionMult = suspicion
+	t.config.SuspicionMaxTimeoutMult = unconfirmed
+	t.config.GossipNodes = fanout
 }
 
 // hasProbers reports whether memberlist holds at least count other members alive, observers excluded.
@@ -116,7 +124,8 @@ func (t *timing) hasProbers(count int) bool {
 	n := t.node
 	for r := range n.table.Listed() {
 		if r.Alive() && r.Name != n.name && n.table.MemberlistHolds(r.Key) {
-			if count--; count <= 0 {
+			count--
+			if count <= 0 {
 				return true
 			}
 		}

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/fileerr"
 )
@@ -52,7 +51,8 @@ func (v *verifier) watchIdentity() {
 	defer ticker.Stop()
 	for {
 		reloaded := n.identity.Changed()
-		if err := n.publisher.update("renew", func() error { return n.publisher.fit(func(*codec.Metadata) {}) }); err != nil && n.ctx.Err() == nil {
+		err := n.publisher.update("renew", n.publisher.signAnew)
+		if err != nil && n.ctx.Err() == nil {
 			n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 		}
 		v.checkCertificates()

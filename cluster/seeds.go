@@ -70,7 +70,8 @@ func (c *Config) parseSeeds(texts []string) (parsed []seed, err error) {
 		return nil, fmt.Errorf("%d seeds are too many, the limit is %d", len(texts), seeds.MaxSeeds)
 	}
 	for _, text := range texts {
-		switch s, err := seeds.Parse(text, DefaultPort); {
+		s, err := seeds.Parse(text, DefaultPort)
+		switch {
 		case err != nil:
 			return nil, addressError(text, err)
 		case s.Source.Kind == discover.Exec && c.SeedCommand == nil:
@@ -119,16 +120,18 @@ func (j *joiner) answerMulticast(name string) error {
 		return nil
 	}
 	opened := make(chan error, 1)
-	if !n.spawn(func() {
+	started := n.spawn(func() {
 		defer j.responders.Delete(name)
 		r, err := discover.Listen(name, n.instance, n.address())
-		if opened <- err; err == nil {
+		opened <- err
+		if err == nil {
 			ctx, stop := context.WithCancel(n.ctx)
 			defer stop()
 			j.responders.Store(name, stop)
 			r.Serve(ctx)
 		}
-	}) {
+	})
+	if !started {
 		return ErrClosed
 	}
 	return <-opened

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/netip"
 	"sync/atomic"
 	"time"
 
@@ -67,8 +66,8 @@ func (p *publisher) update(op string, change func() error) (err error) {
 	n.mu.Lock()
 	if n.stopping() {
 		err = n.closedError(op)
-	} else if err = change(); err != nil {
-		err = fmt.Errorf("cluster: %s: %w", op, err)
+	} else if cause := change(); cause != nil {
+		err = fmt.Errorf("cluster: %s: %w", op, cause)
 	}
 	n.mu.Unlock()
 	if n.stopping() || p.isPublished() {
@@ -99,7 +98,8 @@ func (p *publisher) fit(change func(*codec.Metadata)) error {
 		return p.fit(change)
 	}
 	if n.identity.SealSize() > largeSeal && !p.shortSeals.Swap(true) {
-		if err = p.fit(change); err == nil {
+		err = p.fit(change)
+		if err == nil {
 			n.log.Info("the certificate does not fit the gossip metadata and is sent separately")
 		}
 		p.shortSeals.Store(err == nil)
@@ -107,10 +107,10 @@ func (p *publisher) fit(change func(*codec.Metadata)) error {
 	return err
 }
 
-func overLimit(err error) bool { return errors.As(err, new(*codec.LimitError)) }
+// signAnew stores a new record if there is none yet, or the certificate has changed. Node.mu is held.
+func (p *publisher) signAnew() error { return p.fit(func(*codec.Metadata) {}) }
 
-// anyHost lets this node see all of its own services.
-var anyHost = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
+func overLimit(err error) bool { return errors.As(err, new(*codec.LimitError)) }
 
 // set changes the metadata, and stores this node's new record. Node.mu is held.
 func (p *publisher) set(change func(*codec.Metadata)) error { return p.setWith(p.own, change) }
@@ -119,7 +119,8 @@ func (p *publisher) set(change func(*codec.Metadata)) error { return p.setWith(p
 // alone is a change too. After an error nothing has changed. Node.mu is held.
 func (p *publisher) setWith(own servicesync.Own, change func(*codec.Metadata)) error {
 	n := p.node
-	md, signer := p.metadata, n.certificate()
+	md := p.metadata
+	signer := n.certificate()
 	md.Services = maps.Clone(md.Services)
 	change(&md)
 	if n.settings.FetchOnDemand {
@@ -134,7 +135,10 @@ func (p *publisher) setWith(own servicesync.Own, change func(*codec.Metadata)) e
 	if err != nil {
 		return err
 	}
-	p.metadata, p.own, p.encoded, p.signer = md, own, encoded, signer
+	p.metadata = md
+	p.own = own
+	p.encoded = encoded
+	p.signer = signer
 	r := roster.New(n.transport.Advertise, raw, md, anyHost).Inherit(previous)
 	r.Fetched = own.Services
 	n.store(r)
@@ -147,7 +151,8 @@ const revisionSize = 36
 // signingOverhead returns the bytes that sign adds at most.
 func (p *publisher) signingOverhead() int {
 	n := p.node
-	switch addr := n.transport.Advertise.Addr(); {
+	addr := n.transport.Advertise.Addr()
+	switch {
 	case n.identity == nil:
 		return 0
 	case p.shortSeals.Load():

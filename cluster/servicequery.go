@@ -80,10 +80,21 @@ func (c *catalog) handleQuery(guest, payload []byte) {
 		n.count(&n.stats.Services.FromStrangers)
 	case !n.verifier.acceptRequest(request, from):
 		n.count(&n.stats.Services.Busy)
-	case !q.Stream && c.sendAnswer(from, q, false):
-	case !n.limiter.Allow("stream "+key, streamAnswerRate) || !n.limiter.Allow("streams "+from.Name, nameAnswerRate) || !c.startStreamAnswer(from, q):
+	case !c.answer(from, q):
 		n.count(&n.stats.Services.Busy)
 	}
+}
+
+// answer answers q in a packet if it can, else over a stream. It reports false if a limit forbids that stream.
+func (c *catalog) answer(to *roster.Record, q codec.ServiceQuery) bool {
+	if !q.Stream && c.sendAnswer(to, q, false) {
+		return true
+	}
+	limiter := &c.node.limiter
+	if !limiter.Allow("stream "+to.Key, streamAnswerRate) || !limiter.Allow("streams "+to.Name, nameAnswerRate) {
+		return false
+	}
+	return c.startStreamAnswer(to, q)
 }
 
 // startStreamAnswer reports false if there is no memory for the answer. Hosts share it, so a slow reader delays only

@@ -32,6 +32,9 @@ func (n *Node) Advertise(service, endpoint string) error {
 	return n.publisher.update("advertise "+service, func() error { return n.publisher.offer(service, endpoint) })
 }
 
+// anyHost lets this node see all of its own services.
+var anyHost = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
+
 // atOwnAddress replaces the host 0.0.0.0 or [::] with this node's address.
 func (p *publisher) atOwnAddress(endpoint string) string {
 	n := p.node
@@ -64,7 +67,7 @@ func (n *Node) SetTags(tags map[string]string) error {
 	})
 }
 
-// offer puts a service into the metadata if it fits there, else into n.own. Node.mu is held.
+// offer puts a service into the metadata if it fits there, else into p.own. Node.mu is held.
 func (p *publisher) offer(service, endpoint string) error {
 	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
 		return err
@@ -95,7 +98,8 @@ func (p *publisher) changeOwn(changes ...codec.Service) error {
 		for _, c := range changes {
 			delete(md.Services, c.Name)
 		}
-		if md.Revision = own.Revision; own.Len() == 0 {
+		md.Revision = own.Revision
+		if own.Len() == 0 {
 			md.Revision = 0
 		}
 	})
@@ -114,7 +118,8 @@ func (p *publisher) fitsMetadata(service, endpoint string) bool {
 		if strings.HasPrefix(endpoint, ":") {
 			size = 2 + len(service) + 3
 		}
-		if all -= size; strings.Contains(service, "/") {
+		all -= size
+		if strings.Contains(service, "/") {
 			withSlash -= size
 		}
 	}

@@ -67,13 +67,15 @@ var (
 // includes its address; an unsigned one gets addr.
 func (v *verifier) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, err error) {
 	n := v.node
-	rejected, signed := &n.stats.Rejected, codec.IsRecord(raw)
+	rejected := &n.stats.Rejected
+	signed := codec.IsRecord(raw)
 	envelope := codec.Record{Addr: addr, Metadata: raw}
 	if signed {
 		envelope, err = codec.ParseRecord(raw)
 	}
 	md, invalid := codec.ParseMetadata(envelope.Metadata)
-	switch fault := cmp.Or(seeds.CheckHost(envelope.Addr.Addr()), seeds.CheckHost(cmp.Or(md.At, envelope.Addr.Addr()))); {
+	fault := cmp.Or(seeds.CheckHost(envelope.Addr.Addr()), seeds.CheckHost(cmp.Or(md.At, envelope.Addr.Addr())))
+	switch {
 	case signed && n.identity == nil:
 		return nil, n.counted(&rejected.Unsigned, errSigned)
 	case err != nil || invalid != nil:
@@ -104,7 +106,8 @@ func (v *verifier) verifySeal(name string, seal []byte, purpose string, message 
 		return nil
 	}
 	signer, err := n.identity.Open(seal, purpose, message...)
-	switch unknown, ok := errors.AsType[*identity.UnknownCertificateError](err); {
+	unknown, ok := errors.AsType[*identity.UnknownCertificateError](err)
+	switch {
 	case ok:
 		v.noteMissing(unknown.Fingerprint)
 		return n.counted(&n.stats.Rejected.Certificate, err)

@@ -163,10 +163,14 @@ func (n *Node) Stats() Stats {
 	defer n.mu.RUnlock()
 	s.MetadataBytes = len(n.table.Get(n.key).Raw)
 	s.Observers = n.table.Observers
-	s.Leaves.Alive, s.Leaves.Homes, s.Leaves.Guests = n.table.Leaves, n.homes.count(), n.guests.count()
-	s.Leaves.Spliced, s.Leaves.Moves = n.guests.spliceCount(), uint64(n.reach.moveCount())
+	s.Leaves.Alive = n.table.Leaves
+	s.Leaves.Homes = n.homes.count()
+	s.Leaves.Guests = n.guests.count()
+	s.Leaves.Spliced = n.guests.spliceCount()
+	s.Leaves.Moves = uint64(n.reach.moveCount())
 	s.Services.Own = n.publisher.serviceCount()
-	s.Services.Known, s.Services.Bytes = n.table.Fetched, n.table.Weight
+	s.Services.Known = n.table.Fetched
+	s.Services.Bytes = n.table.Weight
 	for r := range n.table.Listed() {
 		switch r.Status {
 		case roster.Alive:
@@ -187,8 +191,11 @@ func (n *Node) GossipAges() meter.Reading { return n.gossipAges.Read() }
 // Usage returns the limits at which the node rejects or drops something. It is for Parley's own packages.
 func (n *Node) Usage() []meter.Limit {
 	n.mu.RLock()
-	members, services, fetched := n.table.Used(), n.publisher.furtherServices().Len(), n.table.Weight
-	guests, spliced := n.guests.count(), n.guests.spliceCount()
+	members := n.table.Used()
+	services := n.publisher.furtherServices().Len()
+	fetched := n.table.Weight
+	guests := n.guests.count()
+	spliced := n.guests.spliceCount()
 	n.mu.RUnlock()
 	return []meter.Limit{
 		meter.Count("members", members, n.settings.MaxMembers, "Config.Cluster.MaxMembers"),

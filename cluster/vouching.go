@@ -175,7 +175,8 @@ func (v *vouching) takeEntryAsMember(s *source, r *roster.Record, alive bool, st
 func (v *vouching) takeEntryAsLeaf(s *source, r *roster.Record, entry wire.Entry) {
 	n := v.node
 	stay := wire.Stay{Homes: entry.Homes}
-	switch known := n.table.Get(r.Key); {
+	known := n.table.Get(r.Key)
+	switch {
 	case entry.Alive || r.Leaving:
 		s.vouches[r.Key] = true
 		v.vouch(r.WithStay(stay))
@@ -213,7 +214,8 @@ func (v *vouching) takeListed(s *source, equal uint64) {
 	v.changed.Ring()
 }
 
-// vouch applies the record of an instance that a home has vouched for, or whose goodbye it has passed on. Node.mu is held.
+// vouch applies the record of an instance that a home has vouched for, or whose goodbye it has passed on.
+// Node.mu is held.
 func (v *vouching) vouch(r *roster.Record) {
 	n := v.node
 	known := n.table.Get(r.Key)

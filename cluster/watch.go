@@ -18,13 +18,16 @@ import (
 // Errors: the cause of ctx, together with the [*LookupError] for what was missing; [ErrClosed].
 func (n *Node) WaitForNode(ctx context.Context, node string, services ...string) error {
 	for {
-		changed, names, err := n.view.nextChange(), []string{node}, error(nil)
+		changed := n.view.nextChange()
+		names := []string{node}
+		var err error
 		if codec.IsGroup(node) {
 			names, err = n.GroupMembers(node)
 		}
 		n.mu.RLock()
 		for _, name := range names {
-			if err = n.lookupError(name, services...); err == nil {
+			err = n.lookupError(name, services...)
+			if err == nil {
 				break
 			}
 		}
@@ -59,10 +62,15 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 		_ = n.FetchServices(ctx, "", service) // a member that answers late is in a later set
 		for ctx.Err() == nil {
 			n.mu.RLock()
-			set, changed, ended := maps.Clone(w.providers), w.Next(), n.ended.Load()
+			set := maps.Clone(w.providers)
+			changed := w.Next()
+			ended := n.ended.Load()
 			n.mu.RUnlock()
 			gap := n.timing.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond) // or a mass start copies the set for each join
-			if ended || !yield(set) || gap > 0 && !await.Sleep(ctx, gap) {
+			if ended || !yield(set) {
+				return
+			}
+			if gap > 0 && !await.Sleep(ctx, gap) {
 				return
 			}
 			select {
@@ -124,7 +132,8 @@ func (c *catalog) watch(w *watcher) (stop func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c.watchers[w] = struct{}{}
-	w.providers, w.due = make(map[string]Endpoint), make(map[string]time.Time)
+	w.providers = make(map[string]Endpoint)
+	w.due = make(map[string]time.Time)
 	for r := range n.table.Listed() {
 		c.updateWatcher(w, r.Name, r)
 	}

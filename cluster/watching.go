@@ -24,7 +24,8 @@ type homeWatch struct {
 func (v *vouching) updateWatch(r *roster.Record) {
 	n := v.node
 	w := v.watches[r.Key]
-	switch wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.publisher.saysLeaf(); {
+	wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.publisher.saysLeaf()
+	switch {
 	case wanted && w == nil:
 		ctx, stop := context.WithCancel(n.ctx)
 		w = &homeWatch{stop: stop}
@@ -92,12 +93,16 @@ func (v *vouching) runWatch(ctx context.Context, key string, w *homeWatch) error
 // only for a moment, since every leaf has another.
 func (v *vouching) awaitWatches(ctx context.Context) {
 	n := v.node
-	limit, begun := n.settings.profile.joinGrace, time.Now()
+	limit := n.settings.profile.joinGrace
+	begun := time.Now()
 	for {
 		n.mu.RLock()
-		changed, waiting := v.changed.Next(), false
+		changed := v.changed.Next()
+		waiting := false
 		for _, w := range v.watches {
-			waiting = waiting || !w.failed && (w.source == nil || !w.source.listed)
+			if !w.failed && (w.source == nil || !w.source.listed) {
+				waiting = true
+			}
 		}
 		n.mu.RUnlock()
 		if !waiting {
