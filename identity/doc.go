@@ -26,6 +26,7 @@
 //	node.key    its private key, unencrypted and not accessible to other users
 //	gossip.key  optional: the gossip keys, see package cluster
 //	revoked     optional: nodes and certificates to reject
+//	revoked.signed  optional: more of those, from Authority.SignRevoked; a node stores what the cluster has
 //	policy      optional: which nodes may send what; without it, everything is allowed
 //
 // Replace files by renaming, so that no node reads half of one. If revoked or policy is empty,

@@ -22,6 +22,7 @@ const (
 	FileKey          = "node.key"
 	FileGossipKeys   = "gossip.key"
 	FileRevoked      = "revoked"
+	FilePublished    = "revoked.signed"
 	FilePolicy       = "policy"
 )
 

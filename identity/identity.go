@@ -32,24 +32,33 @@ type Identity struct {
 	certificates recent[Fingerprint, []byte] // in DER, for short seals; survives Reload
 }
 
-// state is what one reading of the directory gave. It is never changed, but for its caches.
+// state is what is in force between two changes. It is never changed, but for its caches.
 type state struct {
+	contents
+	replaced chan struct{} // closed when the next state is installed
+
+	// See published.go.
+	published     published
+	signed        []byte  // published, encoded
+	revoked       revoked // by the file or by a published list
+	revokedDigest string  // see Revocations
+
+	peers  recent[string, *Peer]              // by their String
+	leaves recent[[sha256.Size]byte, checked] // by their hash
+}
+
+// contents is what one reading of the directory gave.
+type contents struct {
 	cluster     string
 	self        *Peer
 	chain       tls.Certificate
 	leaf        *x509.Certificate
 	authorities []*x509.Certificate
 	roots       *x509.CertPool
-	compact     []byte // leaf, as seals carry it
-	revoked     revoked
+	compact     []byte  // leaf, as seals carry it
+	listed      revoked // in the file
 	policy      *policy
 	warnings    []Warning
-	replaced    chan struct{} // closed when Reload installs the next state
-
-	revokedDigest string // see Revocations
-
-	peers  recent[string, *Peer]              // by their String
-	leaves recent[[sha256.Size]byte, checked] // by their hash
 }
 
 // Load reads an identity directory, as Authority.Issue writes it. An error names the file and
@@ -86,7 +95,7 @@ func (id *Identity) reload() (changed bool, err error) {
 		return false, fmt.Errorf("identity: %w", err)
 	}
 	old := id.current.Load()
-	if old != nil && files == id.files {
+	if old != nil && files == id.files && bytes.Equal(s.signed, old.signed) {
 		id.reloadErr.Store(nil)
 		return false, nil
 	}
@@ -103,7 +112,7 @@ func (id *Identity) reload() (changed bool, err error) {
 	return true, nil
 }
 
-// Changed returns a channel that is closed when Reload next finds a change.
+// Changed returns a channel that is closed when Reload next finds a change, or AcceptPublished makes one.
 func (id *Identity) Changed() <-chan struct{} { return id.current.Load().replaced }
 
 // Dir returns the directory given to Load.
@@ -128,7 +137,7 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 	fault := func(name string, err error) (*state, [sha256.Size]byte, error) {
 		return nil, [sha256.Size]byte{}, fileerr.In(name, fmt.Errorf("%s: %w", filepath.Join(id.dir, name), err))
 	}
-	s := &state{roots: x509.NewCertPool(), replaced: make(chan struct{})}
+	s := &state{contents: contents{roots: x509.NewCertPool()}, replaced: make(chan struct{})}
 	var err error
 	if s.authorities, err = readAuthorities(id.dir); err != nil {
 		return nil, [sha256.Size]byte{}, fileerr.In(FileAuthority, err)
@@ -164,22 +173,21 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 		return fault(FileCertificate, err)
 	}
 	old := id.current.Load()
-	if text, err = note(id.readList(FileRevoked, old != nil && old.revoked.isThere())); err != nil {
+	if text, err = note(id.readList(FileRevoked, old != nil && old.listed.isThere())); err != nil {
 		return nil, [sha256.Size]byte{}, fileerr.In(FileRevoked, err)
 	}
 	if text == nil {
 		s.warnings = misnamed(id.dir, FileRevoked)
-	} else if s.revoked, s.warnings, err = parseLines(FileRevoked, text, parseRevoked); err != nil {
+	} else if s.listed, s.warnings, err = parseLines(FileRevoked, text, parseRevoked); err != nil {
 		return fault(FileRevoked, err)
 	}
-	s.revokedDigest = s.revoked.digest()
+	s.revoked = s.listed
 	if text, err = note(id.readList(FilePolicy, old != nil && old.policy != nil)); err != nil {
 		return nil, [sha256.Size]byte{}, fileerr.In(FilePolicy, err)
 	}
 	if err := s.setPolicy(id.dir, text); err != nil {
 		return fault(FilePolicy, err)
 	}
-	fmt.Fprint(sum, s.warnings) // a misnamed file is a change, too
 	// What others would refuse must not be found out by their refusals. A clock that is wrong
 	// here is named as well as a certificate that is old. One that is in use already, and has expired or is revoked, does
 	// not keep this node from hearing who else is revoked.
@@ -194,6 +202,9 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 	if s.compact, err = id.pack(s); err != nil {
 		return fault(FileCertificate, err)
 	}
+	// Only now: a node that a stored list rejects must be able to start, or it would never hear that this was lifted.
+	s.readPublished(id.dir, old)
+	fmt.Fprint(sum, s.warnings) // a misnamed file is a change, too
 	return s, [sha256.Size]byte(sum.Sum(nil)), nil
 }
 

@@ -21,13 +21,36 @@ func (r revoked) isThere() bool { return r.nodes != nil }
 
 func (r revoked) has(p *Peer) bool { return r.nodes[p.Name] || r.serials[p.Serial] }
 
+// union returns the entries of both lists.
+func (r revoked) union(other revoked) revoked {
+	both := revoked{nodes: make(map[string]bool), serials: make(map[string]bool)}
+	for _, list := range []revoked{r, other} {
+		maps.Copy(both.nodes, list.nodes)
+		maps.Copy(both.serials, list.serials)
+	}
+	return both
+}
+
+// lines returns the entries as sorted lines of the file.
+func (r revoked) lines() (lines []string) {
+	for name := range r.nodes {
+		lines = append(lines, "node:"+name)
+	}
+	for serial := range r.serials {
+		lines = append(lines, "serial:"+serial)
+	}
+	slices.Sort(lines)
+	return lines
+}
+
 // digest identifies the entries, whatever their order, spelling and comments.
 func (r revoked) digest() string {
 	sum := sha256.Sum256(fmt.Append(nil, slices.Sorted(maps.Keys(r.nodes)), slices.Sorted(maps.Keys(r.serials))))
 	return hex.EncodeToString(sum[:16])
 }
 
-// Revocations returns the length and a digest of the revocation list in force. Nodes that reject the same names
+// Revocations returns the length and a digest of the entries in force, from the file and from published lists.
+// Nodes that reject the same names
 // and serials have the same digest, which is never empty.
 func (id *Identity) Revocations() (entries int, digest string) {
 	s := id.current.Load()

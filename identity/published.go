@@ -1,0 +1,236 @@
+package identity
+
+import (
+	"bytes"
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/binary"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/boundedfile"
+)
+
+// A published list is a revocation list that an authority has signed, so that nodes can take it from anybody. It is
+// a PEM block whose bytes are, with numbers in big endian:
+//
+//	 1  the version, 1
+//	32  the SHA-256 of the authority's public key, as its certificate has that
+//	 8  the list's number; of two lists of one authority, the higher one applies
+//	 2  S, the length of the signature
+//	 S  the signature of the other fields and of the name of the cluster
+//	    the entries, as lines of the file "revoked"
+//
+// X.509 has lists of its own, but they revoke serials and not names.
+const (
+	pemPublished     = "PARLEY REVOCATION LIST"
+	publishedVersion = 1
+	publishedHead    = 1 + sha256.Size + 8
+	purposePublished = "revocation list"
+
+	// MaxPublished limits the published lists of all authorities together, in bytes.
+	MaxPublished = 8 * boundedfile.MiB
+)
+
+// ErrNotSigned means that no authority in ca.crt has signed a published list for this cluster.
+var ErrNotSigned = errors.New("no authority in " + FileAuthority + " has signed the revocation list")
+
+// signedList is one published list.
+type signedList struct {
+	raw     []byte
+	number  uint64
+	revoked revoked
+}
+
+// published has the latest list of each authority, by the hash of its key. It is never changed.
+type published map[[sha256.Size]byte]signedList
+
+func keyHash(authority *x509.Certificate) [sha256.Size]byte {
+	return sha256.Sum256(authority.RawSubjectPublicKeyInfo)
+}
+
+// SignRevoked returns a list for publishing, given the text of a file "revoked". It replaces this authority's earlier
+// lists: those of an earlier time, and whatever the clock says, those in earlier.
+func (a *Authority) SignRevoked(text []byte, earlier ...[]byte) ([]byte, error) {
+	list, _, err := parseLines(FileRevoked, bytes.TrimPrefix(text, []byte("\ufeff")), parseRevoked)
+	if err != nil {
+		return nil, err
+	}
+	number := uint64(max(0, time.Now().UnixMilli()))
+	for _, signed := range earlier {
+		number = max(number, a.latestIn(signed).number+1)
+	}
+	key := keyHash(a.cert)
+	head := binary.BigEndian.AppendUint64(append([]byte{publishedVersion}, key[:]...), number)
+	var entries []byte
+	for _, line := range list.lines() {
+		entries = append(entries, line+"\n"...)
+	}
+	signature, err := signWith(a.key, sealed(a.cluster, purposePublished, [][]byte{head, entries}))
+	if err != nil {
+		return nil, err
+	}
+	size := binary.BigEndian.AppendUint16(nil, uint16(len(signature)))
+	return encodePEM(pemPublished, slices.Concat(head, size, signature, entries)), nil
+}
+
+// Revoked returns the entries of this authority's list among published ones, as lines of the file "revoked".
+func (a *Authority) Revoked(signed []byte) []string { return a.latestIn(signed).revoked.lines() }
+
+func (a *Authority) latestIn(signed []byte) signedList {
+	lists, _ := published{}.with(signed, a.cluster, []*x509.Certificate{a.cert}) // others' lists do not matter
+	return lists[keyHash(a.cert)]
+}
+
+// signWith signs a digest that sealed has made.
+func signWith(key crypto.Signer, digest []byte) ([]byte, error) {
+	options := crypto.SignerOpts(crypto.SHA256)
+	if algorithmOf(key.Public()) == x509.PureEd25519 {
+		options = crypto.Hash(0)
+	} else {
+		hashed := sha256.Sum256(digest) // as x509's CheckSignature does, which knows RSA too
+		digest = hashed[:]
+	}
+	return key.Sign(rand.Reader, digest, options)
+}
+
+func algorithmOf(key crypto.PublicKey) x509.SignatureAlgorithm {
+	switch key.(type) {
+	case *ecdsa.PublicKey:
+		return x509.ECDSAWithSHA256
+	case *rsa.PublicKey:
+		return x509.SHA256WithRSA
+	}
+	return x509.PureEd25519
+}
+
+// openList verifies the bytes of a published list, and returns it with the hash of its authority's key.
+func openList(raw []byte, cluster string, authorities []*x509.Certificate) (key [sha256.Size]byte, list signedList, err error) {
+	if len(raw) < publishedHead+2 || raw[0] != publishedVersion {
+		return key, list, errors.New("the revocation list is damaged, or of a later version")
+	}
+	head, rest := raw[:publishedHead], raw[publishedHead+2:]
+	size := min(int(binary.BigEndian.Uint16(raw[publishedHead:])), len(rest))
+	signature, entries := rest[:size], rest[size:]
+	key = [sha256.Size]byte(head[1:])
+	i := slices.IndexFunc(authorities, func(a *x509.Certificate) bool { return keyHash(a) == key })
+	if i < 0 {
+		return key, list, ErrNotSigned
+	}
+	digest := sealed(cluster, purposePublished, [][]byte{head, entries})
+	if a := authorities[i]; a.CheckSignature(algorithmOf(a.PublicKey), digest, signature) != nil {
+		return key, list, ErrNotSigned
+	}
+	list = signedList{raw: raw, number: binary.BigEndian.Uint64(head[1+sha256.Size:])}
+	list.revoked, err = parseRevoked(entries)
+	return key, list, err
+}
+
+// with returns p with those lists in signed that are genuine and later. The error is about one that is not genuine.
+func (p published) with(signed []byte, cluster string, authorities []*x509.Certificate) (published, error) {
+	all := blocks(bytes.TrimPrefix(signed, []byte("\ufeff")), pemPublished)
+	if len(signed) > MaxPublished || len(all) > maxAuthorities {
+		return p, fmt.Errorf("the revocation lists are more than %d, or have more than %d bytes", maxAuthorities, MaxPublished)
+	}
+	if len(all) == 0 && len(signed) > 0 {
+		return p, notPEM("revocation list", signed)
+	}
+	result := make(published)
+	maps.Copy(result, p)
+	var failure error
+	for _, raw := range all {
+		key, list, err := openList(raw, cluster, authorities)
+		known := result[key]
+		switch {
+		case err != nil:
+			failure = err
+		case list.number > known.number, list.number == known.number && bytes.Compare(raw, known.raw) > 0:
+			result[key] = list
+		}
+	}
+	return result, failure
+}
+
+// encode returns all lists. Equal ones give equal bytes.
+func (p published) encode() (signed []byte) {
+	keys := slices.SortedFunc(maps.Keys(p), func(a, b [sha256.Size]byte) int { return bytes.Compare(a[:], b[:]) })
+	for _, key := range keys {
+		signed = append(signed, pem.EncodeToMemory(&pem.Block{Type: pemPublished, Bytes: p[key].raw})...)
+	}
+	return signed
+}
+
+// setPublished puts lists in force beside the file "revoked". s is not in use yet.
+func (s *state) setPublished(lists published) {
+	s.published, s.signed = lists, lists.encode()
+	s.revoked = s.listed
+	for _, list := range lists {
+		s.revoked = s.revoked.union(list.revoked)
+	}
+	s.revokedDigest = s.revoked.digest()
+}
+
+// readPublished sets the lists of the state before, which may be nil, and of the directory. A list never goes back,
+// whatever happens to the file, but it ends with the trust in its authority.
+func (s *state) readPublished(dir string, before *state) {
+	var lists published
+	if before != nil {
+		lists, _ = lists.with(before.signed, s.cluster, s.authorities)
+	}
+	path := filepath.Join(dir, FilePublished)
+	signed, err := boundedfile.ReadRegular(path, MaxPublished)
+	if err == nil {
+		lists, err = lists.with(signed, s.cluster, s.authorities)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && len(lists) == 0 {
+		s.warnings = append(s.warnings, Warning{
+			FilePublished + " cannot be used",
+			fmt.Sprintf("%v; delete %s, and the node fetches the list that the cluster has", err, path),
+		})
+	}
+	s.setPublished(lists)
+}
+
+// HasPublished reports whether lists, as [Identity.Published] returns them, contain all those in signed.
+// It verifies nothing.
+func HasPublished(lists, signed []byte) bool {
+	has, wanted := blocks(lists, pemPublished), blocks(signed, pemPublished)
+	for _, raw := range wanted {
+		if !slices.ContainsFunc(has, func(other []byte) bool { return bytes.Equal(other, raw) }) {
+			return false
+		}
+	}
+	return len(wanted) > 0
+}
+
+// Published returns the published revocation lists that are in force, or nil. The caller must not modify them.
+func (id *Identity) Published() []byte { return id.current.Load().signed }
+
+// AcceptPublished puts lists of [Authority.SignRevoked] in force, unless later ones are, and reports whether it has.
+// It counts as a change, as of [Identity.Reload], and writes no file.
+//
+// Errors: [ErrNotSigned], or that a list is malformed. The genuine lists beside it apply all the same.
+func (id *Identity) AcceptPublished(signed []byte) (changed bool, err error) {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	old := id.current.Load()
+	lists, err := old.published.with(signed, old.cluster, old.authorities)
+	if bytes.Equal(lists.encode(), old.signed) {
+		return false, err
+	}
+	s := &state{contents: old.contents, replaced: make(chan struct{})}
+	s.setPublished(lists)
+	id.current.Store(s)
+	close(old.replaced)
+	return true, err
+}

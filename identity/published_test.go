@@ -1,0 +1,176 @@
+package identity
+
+import (
+	"bytes"
+	"crypto"
+	"crypto/x509"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+func signed(t testing.TB, a *Authority, text string, earlier ...[]byte) []byte {
+	t.Helper()
+	list, err := a.SignRevoked([]byte(text), earlier...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return list
+}
+
+// wantRejected checks which of the nodes b and c an identity rejects.
+func wantRejected(t *testing.T, id *Identity, want ...string) {
+	t.Helper()
+	var got []string
+	for _, name := range []string{"b", "c"} {
+		if _, err := id.Known(name + " 1"); errors.Is(err, ErrRevoked) {
+			got = append(got, name)
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("it rejects %v, want %v", got, want)
+	}
+}
+
+func putFile(t *testing.T, dir, name string, b []byte) {
+	t.Helper()
+	if err := Replace(filepath.Join(dir, name), 0o644, b); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func mustReload(t *testing.T, id *Identity) (changed bool) {
+	t.Helper()
+	changed, err := id.Reload()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return changed
+}
+
+func TestPublishedListNeverGoesBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // the clock stands still
+		a, dirs := town(t, "shop", "a")
+		id := load(t, dirs["a"])
+		first := signed(t, a, "\ufeff# lost\r\nnode:b\r\n")
+		second := signed(t, a, "node:c", first)
+		news := id.Changed()
+		for i, step := range []struct {
+			list    []byte
+			changes bool
+			want    string
+		}{{first, true, "b"}, {first, false, "b"}, {second, true, "c"}, {first, false, "c"}, {nil, false, "c"}} {
+			if changed, err := id.AcceptPublished(step.list); changed != step.changes || err != nil {
+				t.Errorf("step %d: %v, %v", i, changed, err)
+			}
+			wantRejected(t, id, step.want)
+		}
+		<-news
+		putFile(t, dirs["a"], FilePublished, first)
+		if mustReload(t, id) || !HasPublished(id.Published(), second) || HasPublished(id.Published(), first) {
+			t.Error("an earlier file has changed the list")
+		}
+		if got := a.Revoked(id.Published()); !slices.Equal(got, []string{"node:c"}) {
+			t.Errorf("the entries are %q", got)
+		}
+	})
+}
+
+func TestPublishedListCannotBeForged(t *testing.T) {
+	for _, kind := range []KeyType{Ed25519, P256} {
+		a, err := NewAuthority("shop", AuthorityConfig{Key: kind})
+		if err != nil {
+			t.Fatal(err)
+		}
+		dir := t.TempDir()
+		if _, err := a.Issue(dir, "a", Leaf{}); err != nil {
+			t.Fatal(err)
+		}
+		id := load(t, dir)
+		stranger, _ := town(t, "shop")
+		member := &Authority{cluster: "shop", cert: a.cert, key: id.current.Load().chain.PrivateKey.(crypto.Signer)}
+		ofOtherCluster := &Authority{cluster: "other", cert: a.cert, key: a.key}
+		for _, forger := range []*Authority{stranger, member, ofOtherCluster} {
+			if changed, err := id.AcceptPublished(signed(t, forger, "node:b")); changed || !errors.Is(err, ErrNotSigned) {
+				t.Errorf("%s: %v, %v", kind, changed, err)
+			}
+		}
+		genuine := signed(t, a, "node:b")
+		raw := blocks(genuine, pemPublished)[0]
+		for i := range raw {
+			altered := bytes.Clone(raw)
+			altered[i] ^= 1
+			if changed, err := id.AcceptPublished(encodePEM(pemPublished, altered)); changed || err == nil {
+				t.Fatalf("%s: a change of byte %d passes", kind, i)
+			}
+		}
+		if _, err := id.AcceptPublished(genuine); err != nil {
+			t.Error(err)
+		}
+		wantRejected(t, id, "b")
+	}
+}
+
+func TestFileAndPublishedListsAddUp(t *testing.T) {
+	a, dirs := town(t, "shop", "a", "b", "c")
+	putFile(t, dirs["a"], FileRevoked, []byte("node:c\n"))
+	list := bytes.ReplaceAll(signed(t, a, "node:b"), []byte("\n"), []byte("\r\n"))
+	putFile(t, dirs["a"], FilePublished, append([]byte("\ufeff"), list...))
+	both := load(t, dirs["a"])
+	wantRejected(t, both, "b", "c")
+
+	putFile(t, dirs["b"], FilePublished, signed(t, a, "node:c\nnode:b")) // b starts all the same
+	entries, digest := load(t, dirs["b"]).Revocations()
+	if _, want := both.Revocations(); entries != 2 || digest != want {
+		t.Errorf("%d entries with the digest %s, want %s", entries, digest, want)
+	}
+
+	putFile(t, dirs["c"], FilePublished, []byte("node:b\n"))
+	if w := load(t, dirs["c"]).Warnings(); len(w) != 1 || !strings.Contains(w[0].String(), "revoked.signed cannot be used") {
+		t.Errorf("the warnings of a file that is not signed: %v", w)
+	}
+}
+
+func TestEachAuthorityHasItsOwnList(t *testing.T) {
+	old, _ := town(t, "shop")
+	next, dirs := town(t, "shop", "a")
+	trusted, err := os.ReadFile(filepath.Join(dirs["a"], FileAuthority))
+	if err != nil {
+		t.Fatal(err)
+	}
+	putFile(t, dirs["a"], FileAuthority, append(encodePEM(pemCertificate, old.cert.Raw), trusted...))
+	id := load(t, dirs["a"])
+	if _, err := id.AcceptPublished(append(signed(t, old, "node:b"), signed(t, next, "node:c")...)); err != nil {
+		t.Fatal(err)
+	}
+	wantRejected(t, id, "b", "c")
+	putFile(t, dirs["a"], FilePublished, id.Published())
+	putFile(t, dirs["a"], FileAuthority, trusted)
+	mustReload(t, id)
+	wantRejected(t, id, "c")
+	if w := id.Warnings(); len(w) > 0 {
+		t.Error(w)
+	}
+}
+
+func FuzzPublishedList(f *testing.F) {
+	a, err := NewAuthority("shop", AuthorityConfig{})
+	if err != nil {
+		f.Fatal(err)
+	}
+	genuine := blocks(signed(f, a, "node:b\nserial:4f"), pemPublished)[0]
+	fuzzing.Add(f, genuine)
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		var err error
+		fuzzing.Allocs(t, len(raw), func() { _, _, err = openList(raw, "shop", []*x509.Certificate{a.cert}) })
+		if (err == nil) != bytes.Equal(raw, genuine) {
+			t.Errorf("%x: %v", raw, err)
+		}
+	})
+}
