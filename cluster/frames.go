@@ -50,6 +50,10 @@ func (n *Node) handleFrame(frame []byte) {
 		n.catalog.handleAnswer(payload)
 	case wire.FrameCall:
 		n.ways.handleCall(payload)
+	case wire.FrameDigests:
+		if n.sharing.HandleDigests(payload) != nil {
+			n.count(&n.stats.Malformed)
+		}
 	default:
 		n.count(&n.stats.Malformed)
 	}

@@ -87,6 +87,8 @@ func (g *guests) serveTether(stream *mlnet.Tether, release func()) {
 	kind, body, err := conn.Read()
 	switch {
 	case err != nil:
+	case kind == wire.NoteShare:
+		n.sharing.serve(conn, stream, release)
 	case kind == wire.NoteCheck:
 		err = n.reach.serveCheck(conn, stream, body)
 	case kind == wire.NoteHello && n.identity != nil:

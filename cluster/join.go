@@ -81,6 +81,7 @@ func newJoiner(n *Node) *joiner {
 //   - [ErrNameTaken] if the cluster has a newer instance of this name. This node then stops.
 //   - [ErrClosed].
 func (n *Node) Join(ctx context.Context, seeds ...string) (joined int, err error) {
+	defer n.sharing.beginJoin()()
 	parsed, err := n.joiner.prepare(seeds)
 	if err != nil {
 		return 0, err
@@ -94,6 +95,7 @@ func (n *Node) Join(ctx context.Context, seeds ...string) (joined int, err error
 // JoinWait returns the errors of Join that waiting does not cure. A [*JoinError] means that ctx ended, that no
 // seeds were given, or that a seed failed with [ErrKeyMismatch], [ErrUnreachableFrom] or a [*CertificateError].
 func (n *Node) JoinWait(ctx context.Context, seeds ...string) error {
+	defer n.sharing.beginJoin()()
 	parsed, err := n.joiner.prepare(seeds)
 	if err != nil {
 		return err
@@ -136,6 +138,7 @@ func (n *Node) JoinWait(ctx context.Context, seeds ...string) error {
 //
 // The errors are those of [Node.JoinWait]. The background attempts continue after a [*JoinError].
 func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err error) {
+	defer n.sharing.beginJoin()()
 	if err := n.RetryJoin(seeds...); err != nil {
 		return 0, err
 	}
@@ -185,6 +188,7 @@ func (j *joiner) prepare(seeds []string) ([]seed, error) {
 	}
 	n.publisher.flush() // peers see the node together with its services
 	n.transport.Hidden.Store(false)
+	j.node.view.noteChange() // for shared states, which wait for that
 	return parsed, nil
 }
 

@@ -10,13 +10,15 @@ import (
 // Leave says goodbye and closes the node. The members list it as [Left] at once. Shut the mailbox down first
 // (unicast.Messenger.Shutdown), since calls under way need the cluster.
 //
-// Leave takes five gossip intervals: 1 s with LAN, 2.5 s with WAN, 0.5 s with Local. It returns at once for an
+// Leave first lets the next nodes take the latest changes of shared states, for up to half of ctx's time.
+// The goodbye then takes five gossip intervals: 1 s with LAN, 2.5 s with WAN, 0.5 s with Local. It returns at once for an
 // observer, and if no other member is alive. Calling it again, or after Close, is no error.
 // In the first seconds after a restart from a crash, Leave takes up to twice as long.
 //
 // Close or the end of ctx cuts the goodbye short; in the latter case Leave returns the cause of ctx. The node is
 // closed either way. Some members may then list it as [Failed] until their next state exchange.
 func (n *Node) Leave(ctx context.Context) error {
+	n.sharing.drain(ctx)
 	if !n.stop(ErrClosed) {
 		select {
 		case <-n.done:
@@ -83,6 +85,7 @@ func (n *Node) tearDown() {
 	n.view.advance()
 	n.view.noteChange()
 	n.inbox.detach()
+	n.sharing.Close()
 	n.crew.Wait()
 	n.logQueue.Close()
 	close(n.done)

@@ -56,6 +56,10 @@ type Node struct {
 	inbox     *inbox     // and on their way in
 	ways      *ways      // connections from and to other nodes
 
+	// The parts for shared states.
+	sharing     *sharing     // all of them
+	revocations *revocations // the one that Parley has itself
+
 	// The parts for leaves; reach.go is their map.
 	reach    *reach    // whether this node can be dialed
 	homes    *homes    // this node as a leaf
@@ -89,6 +93,9 @@ func Start(cfg Config) (*Node, error) {
 	n.logStart(guess)
 	n.publisher.spreadCertificate()
 	n.transport.Hidden.Store(s.Hidden)
+	if n.identity != nil {
+		n.revocations.start()
+	}
 	n.transport.Start() // not earlier: the callbacks use n.ml
 	n.spawn(n.conflicts.watch)
 	n.spawn(n.joiner.rejoin)
@@ -134,6 +141,8 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.homes = newHomes(n)
 	n.guests = newGuests(n)
 	n.vouching = newVouching(n)
+	n.sharing = newSharing(n)
+	n.revocations = &revocations{node: n}
 	return n
 }
 

@@ -56,6 +56,21 @@ type Stats struct {
 
 	Services ServiceStats
 	Leaves   LeafStats
+	Shared   SharedStats
+}
+
+// SharedStats has the figures of all shared states together; see [Node.Share].
+type SharedStats struct {
+	States      int // that this node shares, Parley's own included
+	QueuedBytes int // of the changes on their way to the next nodes
+	Links       int // connections to those
+
+	Sent        uint64 // changes made at this node
+	Received    uint64 // changes merged from other nodes
+	Dropped     uint64 // batches of changes that a next node did not take; it fetches what it lacks
+	Rejected    uint64 // batches that the policy forbade, and what a state could not merge
+	Repairs     uint64 // fetches because a peer's digest differed
+	RepairBytes uint64 // that they brought
 }
 
 // LeafStats has the figures of leaves and homes.
@@ -159,6 +174,7 @@ func (n *Node) Stats() Stats {
 	s.InboundQueued = n.inbox.queued()
 	s.Strangers.Pending = n.transport.Handshakes.Used()
 	s.Refusal = n.verifier.refusal()
+	s.Shared = SharedStats(n.sharing.Figures())
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	s.MetadataBytes = len(n.table.Get(n.key).Raw)

@@ -16,7 +16,7 @@ const adviceIdentity = "give the node an identity (parley.Config.Identity, clust
 func (n *Node) Warnings() []identity.Warning {
 	switch {
 	case n.identity != nil:
-		return n.identity.Warnings()
+		return append(n.identity.Warnings(), n.revocations.warnings()...)
 	case n.publisher.hasOfferedOpenly():
 		return []identity.Warning{keyAlone}
 	}

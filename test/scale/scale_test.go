@@ -36,6 +36,10 @@ var rows = []struct{ key, title, goals string }{
 	{"restart", "a tenth restarts in a minute: longest absence from a list", "5, 10, 30 s"},
 	{"cut", "cut in halves for two minutes, until healed", "10, 15, 30 s"},
 	{"broadcast", "reliable broadcast of 1 KiB (p99)", "50, 200, 500 ms"},
+	{"state", "a key of a shared map changes, until a node has it (p99)", "1, 3, 3 s"},
+	{"state cut", "halves of that map agree, after their members do", "5 s"},
+	{"state idle", "idle map: a node's traffic", ""},
+	{"state change", "a change of 100 B: a node's traffic", ""},
 }
 
 func TestScale(t *testing.T) {

@@ -29,6 +29,7 @@ var scenarios = []struct {
 	{"idle", (*world).idle, false},
 	{"change", (*world).change, false},
 	{"broadcast", (*world).broadcast, false},
+	{"state", (*world).shareState, false},
 	{"starve", (*world).starve, true},
 	{"restart", (*world).restart, true},
 	{"kill", (*world).killSome, false},

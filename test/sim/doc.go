@@ -13,6 +13,9 @@
 // nodes must list exactly the live ones within fifteen seconds (P14), and the validators
 // of package history judge all that was sent.
 //
+// All nodes also set and delete the keys of a shared map. Each read must be a write that was made, and none
+// older than what that node has read before. Five seconds after the members agree, each must have what any had.
+//
 // Every third seed has identities, and three of its eight nodes cannot be dialed, so they are
 // leaves. Running nodes of those seeds also take other addresses. The flag -leaves makes all seeds so.
 //

@@ -26,6 +26,8 @@ func (n *node) load() {
 		n.wg.Go(func() { n.call(i) })
 	}
 	n.wg.Go(n.push)
+	n.wg.Go(n.replica.write)
+	n.wg.Go(n.replica.watch)
 }
 
 // sender makes a source of messages of this life.

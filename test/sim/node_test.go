@@ -31,6 +31,7 @@ type node struct {
 	name    string
 	process *simnet.Process
 	record  *history.Node
+	replica *replica
 	late    atomic.Int32 // handlers that still ran when the node began its goodbye
 
 	ctx  context.Context // of those who send
@@ -67,6 +68,9 @@ func startNode(w *world, slot int) (*node, error) {
 	var err error
 	if n.Node, err = parley.Start(cfg); err != nil {
 		return nil, err
+	}
+	if n.replica, err = shareMap(n); err != nil {
+		return nil, errors.Join(err, n.Close())
 	}
 	n.record = w.h.Node(n.name, n.instance())
 	n.ctx, n.stop = context.WithCancel(context.Background())

@@ -107,6 +107,7 @@ func (w *world) round(number int) {
 	w.note("round %d: the faults are over", number)
 	begun = time.Now()
 	w.agree()
+	w.agreeOnState()
 	time.Sleep(calm - time.Since(begun))
 	rnd := w.chance("return %d", number)
 	begun = time.Now()
@@ -116,6 +117,7 @@ func (w *world) round(number int) {
 		}
 	}
 	w.agree()
+	w.agreeOnState()
 	time.Sleep(returns - time.Since(begun))
 }
 

@@ -43,6 +43,7 @@ type outcome struct {
 	wrong   []string
 	trace   []string
 	counts  counts
+	reads   int // of the shared map, that were checked
 	net     simnet.Counts
 }
 
@@ -61,6 +62,7 @@ func simulate(t *testing.T, seed uint64, rounds int, log *slog.Logger) (out outc
 		out.virtual = time.Since(w.began)
 		out.report = w.h.Check()
 		out.wrong = out.report.Violations()
+		out.reads = w.writes.checked
 		out.counts, out.net, out.trace = w.done, w.net.Counts(), w.trace
 		time.Sleep(2 * time.Minute) // memberlist's goroutines go by themselves
 	})
@@ -152,6 +154,9 @@ func (o *outcome) judge(t *testing.T) {
 	floor := history.Floor{Handled: 500 * minutes, OK: 300 * minutes, Checked: map[history.Promise]int{history.Drained: 1}}
 	for _, short := range o.report.Short(floor) {
 		t.Errorf("the run proves nothing: %s", short)
+	}
+	if o.reads < 100*minutes {
+		t.Errorf("the run proves nothing: %d reads of the shared map", o.reads)
 	}
 	if t.Failed() {
 		t.Logf("to see it again: %s=%d", envSeed, o.seed)

@@ -43,6 +43,7 @@ type world struct {
 	slots  []slot
 	steps  []step // of the round that is going on, to come
 	done   counts
+	writes writes // of the shared map
 
 	mu     sync.Mutex
 	cuts   map[way]int // faults on a way between nodes

@@ -1,0 +1,197 @@
+// Package share keeps named states equal among the nodes that share them. It never looks into a state.
+//
+// Gossip would be the obvious way, but a large cluster gossips only a few changes a second, and needs them for joins
+// and failures. So there are three other ways:
+//
+//	spread.go  a change goes down a tree of connections; ring.go makes the tree, and link.go is one branch
+//	digest.go  a packet of digests to a random peer finds what the tree has missed
+//	repair.go  the node then asks that peer for what it lacks; sync.go does so for a new state
+//
+// serve.go is the other end of both kinds of connection, and channel.go what all ends have in common. leave.go
+// sees to it that a node takes nothing with it when it leaves.
+//
+// Nothing is signed. A node takes bytes only from a peer that may write the state, which could as well make them up.
+package share
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/quiet"
+)
+
+const (
+	// MaxState is the size at which a state takes no more changes from this node.
+	MaxState = 16 << 20
+
+	// MaxMerged is the size up to which a state still travels. The parts of a partition may each have filled theirs.
+	MaxMerged = 4 * MaxState
+)
+
+// Errors of a Sharer and its states.
+var (
+	ErrClosed      = errors.New("the state is closed")
+	ErrShared      = errors.New("this node already shares a state of that name")
+	ErrMayNotWrite = errors.New(`the policy does not let this node write it; add a "write" line for it on all nodes`)
+)
+
+// Peer is another live instance, as one state sees it.
+type Peer struct {
+	Name     string
+	Instance uint64
+	Epoch    uint64
+	Leaf     bool
+	Writes   bool // this node's policy lets it write the state
+}
+
+// Conn is an authenticated tether behind its NoteShare.
+type Conn struct {
+	Tether *tether.Conn
+	Peer   string // for messages
+
+	// Writes reports whether the peer may write a state. It fails once the peer's certificate is invalid.
+	Writes func(state string) (bool, error)
+}
+
+// Cluster is what a Sharer needs of its node. No method is called under a lock of this package.
+type Cluster interface {
+	// Self returns this node.
+	Self(state string) Peer
+
+	// Changed returns a channel that is closed at the next change of a member, of the policy, or of IsJoining.
+	Changed() <-chan struct{}
+
+	// Peers returns the other live members that share a state, and perhaps a few that do not.
+	Peers(state string) []Peer
+
+	// Find returns a live instance, whatever it shares. An observer does not write: nobody can ask it.
+	Find(state string, who wire.Instance) (Peer, bool)
+
+	// IsJoining reports whether the node has yet to learn who the members are.
+	IsJoining() bool
+
+	// Dial connects to a peer. It has a time limit of its own.
+	Dial(ctx context.Context, to Peer) (Conn, error)
+
+	// SendPacket sends a frame that may get lost.
+	SendPacket(to wire.Instance, frame []byte)
+}
+
+// Figures has the fields of cluster.SharedStats.
+type Figures struct {
+	States      int
+	QueuedBytes int
+	Links       int
+
+	Sent        uint64
+	Received    uint64
+	Dropped     uint64
+	Rejected    uint64
+	Repairs     uint64
+	RepairBytes uint64
+}
+
+// Sharer has all shared states of a node.
+type Sharer struct {
+	cluster  Cluster
+	self     wire.Instance
+	interval time.Duration // between two rounds of digests
+	log      *quiet.Log
+
+	ctx    context.Context
+	cancel context.CancelFunc
+	crew   await.Crew
+
+	comparing sync.Once         // starts compareRegularly
+	arrived   chan wire.Digests // digests that wait for it
+	telling   chan struct{}     // held while an answer is made
+
+	spreader spreader
+
+	mu       sync.Mutex
+	states   map[uint64]*Shared // by ID
+	accepted int                // connections
+	pieces   int                // bytes of the notes that have arrived in part
+	answers  int                // bytes of the answers that are being written
+	draining bool
+	stats    Figures
+}
+
+// New returns a Sharer without states, which has no goroutines yet.
+func New(cluster Cluster, self wire.Instance, interval time.Duration, log *quiet.Log) *Sharer {
+	s := &Sharer{
+		cluster: cluster, self: self, interval: interval, log: log,
+		arrived: make(chan wire.Digests, maxArrived),
+		telling: make(chan struct{}, 1),
+		states:  make(map[uint64]*Shared),
+	}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.spreader.init(s)
+	return s
+}
+
+// Names returns the names of the states, without the reserved ones.
+func (s *Sharer) Names() (names []string) {
+	for _, state := range s.all() {
+		if !IsReserved(state.name) {
+			names = append(names, state.name)
+		}
+	}
+	return names
+}
+
+// IsReserved reports whether a state is one of Parley's own. All nodes share it and may pass it on, so its Merge
+// must verify what it gets.
+func IsReserved(state string) bool { return strings.HasPrefix(state, wire.ReservedState) }
+
+// Figures returns the present figures.
+func (s *Sharer) Figures() Figures {
+	s.mu.Lock()
+	stats := s.stats
+	stats.States = len(s.states)
+	s.mu.Unlock()
+	stats.Links, stats.QueuedBytes = s.spreader.load()
+	return stats
+}
+
+// count adds to a counter in s.stats.
+func (s *Sharer) count(counter *uint64, n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	*counter += uint64(n)
+}
+
+// reserve adds n to a gauge of s, unless it would pass the limit. A negative n always succeeds.
+func (s *Sharer) reserve(gauge *int, n, limit int) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if n > 0 && *gauge+n > limit {
+		return false
+	}
+	*gauge += n
+	return true
+}
+
+func (s *Sharer) all() []*Shared {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.states))
+}
+
+// byID returns a state, or nil.
+func (s *Sharer) byID(id uint64) *Shared {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.states[id]
+}
+
+// byName returns a state, or nil.
+func (s *Sharer) byName(name string) *Shared { return s.byID(wire.DigestOf([]byte(name))) }

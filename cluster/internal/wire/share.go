@@ -1,0 +1,185 @@
+package wire
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"iter"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Shared states travel over tethers that begin with NoteShare. Both ends beat.
+//
+//	dialer                acceptor
+//	NoteChanges …         a NoteTaken for each, in order
+//	NoteAsk               NoteTell
+//
+// A long body is cut up. All pieces but the last are NotePieces, and the last has the kind of the whole.
+const (
+	NoteShare   = 16 // empty
+	NotePiece   = 17 // a piece of the next note of another kind
+	NoteChanges = 18 // Changes
+	NoteTaken   = 19 // 1 if the changes were taken, 0 if the policy forbids them (1)
+	NoteAsk     = 20 // an Ask
+	NoteTell    = 21 // a Tell
+)
+
+// FrameDigests is the kind of frame that has Digests. Only instances with HasOnePort get it.
+const FrameDigests = 13
+
+// ReservedState begins the names of Parley's own states, which all nodes with a certificate share.
+const ReservedState = "$"
+
+// stateName reads the name of a shared state.
+func (r *reader) stateName() string {
+	name := string(r.sized(1))
+	plain := name
+	if name != "" && name[:1] == ReservedState {
+		plain = name[1:]
+	}
+	r.malformed = r.malformed || codec.ValidService(plain) != nil
+	return name
+}
+
+// Changes are some changes of one state: short name, Origin (8), Span (8), List.
+type Changes struct {
+	State  string
+	Origin uint64 // the instance that made them
+	Span   uint64 // the receiver passes them on to the instances whose number is up to so much above its own, modulo 2^64
+	List   []byte // each change has its length in front, in 4 bytes
+}
+
+// AppendChange adds a change to the List of Changes.
+func AppendChange(list, change []byte) []byte {
+	return append(binary.BigEndian.AppendUint32(list, uint32(len(change))), change...)
+}
+
+// Head returns the encoding of all that precedes the List.
+func (c Changes) Head() []byte {
+	b := appendShort(nil, c.State)
+	b = binary.BigEndian.AppendUint64(b, c.Origin)
+	return binary.BigEndian.AppendUint64(b, c.Span)
+}
+
+// ParseChanges decodes the body of a NoteChanges. The result aliases it.
+func ParseChanges(body []byte) (Changes, error) {
+	r := &reader{b: body}
+	c := Changes{State: r.stateName(), Origin: r.number(8), Span: r.number(8)}
+	c.List = r.b
+	for len(r.b) > 0 {
+		r.sized(4)
+	}
+	return result(r, c)
+}
+
+// All yields the changes in the List.
+func (c Changes) All() iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		r := reader{b: c.List}
+		for len(r.b) > 0 {
+			change := r.sized(4)
+			if !yield(change[:len(change):len(change)]) {
+				return
+			}
+		}
+	}
+}
+
+// Ask is a request for what the asker lacks of a state: short name, Digest (8), Summary.
+type Ask struct {
+	State   string
+	Digest  uint64
+	Summary []byte // empty: the asker wants a snapshot
+}
+
+// Head returns the encoding of all that precedes the Summary.
+func (a Ask) Head() []byte {
+	return binary.BigEndian.AppendUint64(appendShort(nil, a.State), a.Digest)
+}
+
+// ParseAsk decodes the body of a NoteAsk. The result aliases it.
+func ParseAsk(body []byte) (Ask, error) {
+	r := &reader{b: body}
+	a := Ask{State: r.stateName(), Digest: r.number(8)}
+	a.Summary = r.b
+	return result(r, a)
+}
+
+// Tell answers an Ask: Status (1), Digest (8), Lacking.
+type Tell struct {
+	Status  byte
+	Digest  uint64 // of the teller's state, before it made Lacking
+	Lacking []byte
+}
+
+// The values of Tell.Status.
+const (
+	TellSynced    = 1 // the teller has caught up with the cluster
+	TellUnsynced  = 2 // it is still catching up, or has been alone
+	TellNotShared = 3
+	TellBusy      = 4 // its memory for answers is used up
+	TellTooLarge  = 5
+)
+
+// Head returns the encoding of all that precedes Lacking.
+func (t Tell) Head() []byte { return binary.BigEndian.AppendUint64([]byte{t.Status}, t.Digest) }
+
+// ParseTell decodes the body of a NoteTell. The result aliases it.
+func ParseTell(body []byte) (Tell, error) {
+	r := &reader{b: body}
+	t := Tell{Status: byte(r.number(1)), Digest: r.number(8)}
+	t.Lacking = r.b
+	r.malformed = t.Status < TellSynced || t.Status > TellTooLarge
+	return result(r, t)
+}
+
+// Digests describe some states of an instance: its short name, its number (8), 1 for a reply or else 0 (1), and for
+// each state its ID (8) and its digest (8).
+type Digests struct {
+	From    Instance
+	IsReply bool
+	States  []Digest
+}
+
+// Digest describes one state.
+type Digest struct {
+	ID  uint64 // DigestOf its name
+	Sum uint64 // DigestOf its summary, or else of its snapshot
+}
+
+// MaxDigests limits Digests.States, so that the frame fits the smallest packet.
+const MaxDigests = 20
+
+// DigestOf returns the first 8 bytes of b's SHA-256, or 0 for no bytes.
+func DigestOf(b []byte) uint64 {
+	if len(b) == 0 {
+		return 0
+	}
+	sum := sha256.Sum256(b)
+	return binary.BigEndian.Uint64(sum[:])
+}
+
+// Append appends the encoding of d.
+func (d Digests) Append(b []byte) []byte {
+	b = binary.BigEndian.AppendUint64(appendShort(b, d.From.Name), d.From.ID)
+	if d.IsReply {
+		b = append(b, 1)
+	} else {
+		b = append(b, 0)
+	}
+	for _, s := range d.States {
+		b = binary.BigEndian.AppendUint64(b, s.ID)
+		b = binary.BigEndian.AppendUint64(b, s.Sum)
+	}
+	return b
+}
+
+// ParseDigests decodes the payload of a FrameDigests.
+func ParseDigests(payload []byte) (Digests, error) {
+	r := &reader{b: payload}
+	d := Digests{From: Instance{Name: r.name(), ID: r.number(8)}, IsReply: r.number(1) != 0}
+	for len(r.b) > 0 && len(d.States) < MaxDigests {
+		d.States = append(d.States, Digest{ID: r.number(8), Sum: r.number(8)})
+	}
+	return result(r, d)
+}

@@ -1,0 +1,68 @@
+package wire
+
+import (
+	"bytes"
+	"encoding/hex"
+	"reflect"
+	"slices"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+var (
+	someChanges = Changes{State: "f", Origin: 1, Span: 2, List: AppendChange(AppendChange(nil, []byte("ab")), nil)}
+	someAsk     = Ask{State: "$r", Digest: 3, Summary: []byte("s")}
+	someTell    = Tell{Status: TellSynced, Digest: 4, Lacking: []byte("l")}
+	someDigests = Digests{From: Instance{Name: "n", ID: 5}, IsReply: true, States: []Digest{{ID: 6, Sum: 7}}}
+)
+
+func (c Changes) bytes() []byte { return append(c.Head(), c.List...) }
+func (a Ask) bytes() []byte     { return append(a.Head(), a.Summary...) }
+func (t Tell) bytes() []byte    { return append(t.Head(), t.Lacking...) }
+func (d Digests) bytes() []byte { return d.Append(nil) }
+
+func wantFormat[T interface{ bytes() []byte }](t *testing.T, value T, parse func([]byte) (T, error), want string) {
+	t.Helper()
+	if got := hex.EncodeToString(value.bytes()); got != want {
+		t.Errorf("%T is %s, want %s", value, got, want)
+	}
+	if got, err := parse(value.bytes()); err != nil || !reflect.DeepEqual(got, value) {
+		t.Errorf("read %+v, %v, want %+v", got, err, value)
+	}
+}
+
+func TestFormatsOfSharedStates(t *testing.T) {
+	wantFormat(t, someChanges, ParseChanges, "0166"+"0000000000000001"+"0000000000000002"+"000000026162"+"00000000")
+	wantFormat(t, someAsk, ParseAsk, "022472"+"0000000000000003"+"73")
+	wantFormat(t, someTell, ParseTell, "01"+"0000000000000004"+"6c")
+	wantFormat(t, someDigests, ParseDigests, "016e"+"0000000000000005"+"01"+"0000000000000006"+"0000000000000007")
+	if got := slices.Collect(someChanges.All()); len(got) != 2 || string(got[0]) != "ab" || len(got[1]) != 0 {
+		t.Errorf("the changes are %q", got)
+	}
+}
+
+// reparse checks that what parse accepts has one meaning.
+func reparse[T interface{ bytes() []byte }](t *testing.T, b []byte, parse func([]byte) (T, error)) {
+	var value T
+	var err error
+	fuzzing.Allocs(t, len(b), func() { value, err = parse(b) })
+	if err != nil {
+		return
+	}
+	if again, err := parse(value.bytes()); err != nil || !bytes.Equal(again.bytes(), value.bytes()) {
+		t.Errorf("%+v is read as %+v, %v", value, again, err)
+	}
+}
+
+func FuzzSharedStates(f *testing.F) {
+	for _, b := range [][]byte{someChanges.bytes(), someAsk.bytes(), someTell.bytes(), someDigests.bytes()} {
+		fuzzing.Add(f, b)
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		reparse(t, b, ParseChanges)
+		reparse(t, b, ParseAsk)
+		reparse(t, b, ParseTell)
+		reparse(t, b, ParseDigests)
+	})
+}

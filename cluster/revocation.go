@@ -1,0 +1,197 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/boundedfile"
+)
+
+// revocations is the part of a node with an identity that shares the published revocation lists. It is a State.
+// Package identity verifies and orders the lists, so any node may pass them on.
+type revocations struct {
+	node   *Node
+	shared *share.Shared
+
+	storing  sync.Mutex
+	unstored atomic.Pointer[identity.Warning] // why the lists in force are on no disk
+}
+
+const revocationsState = wire.ReservedState + "revoked"
+
+// start loads the lists of the data directory and shares them. The node accepts no peer yet.
+func (v *revocations) start() {
+	n := v.node
+	if dir := n.settings.DataDir; dir != "" {
+		path := filepath.Join(dir, identity.FilePublished)
+		signed, err := boundedfile.ReadRegular(path, identity.MaxPublished)
+		if err == nil {
+			_, err = n.identity.AcceptPublished(signed)
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			n.log.Warn("cannot use a stored revocation list; the node fetches the one that the cluster has", "file", path, "err", err)
+		}
+	}
+	v.shared, _ = n.sharing.Add(revocationsState, v) // it is the first state, and within the limit
+}
+
+func (v *revocations) Snapshot() []byte { return v.node.identity.Published() }
+
+// Merge returns when new lists are stored, and no member that they reject is listed as alive.
+func (v *revocations) Merge(signed []byte) error {
+	changed, err := v.node.identity.AcceptPublished(signed)
+	if changed {
+		entries, _ := v.node.identity.Revocations()
+		v.node.log.Info("a published revocation list is in force", "entries", entries)
+		v.node.verifier.checkCertificates()
+		v.store()
+	}
+	return err
+}
+
+// store writes the lists to the identity's directory, or else to the data directory.
+func (v *revocations) store() {
+	v.storing.Lock()
+	defer v.storing.Unlock()
+	n, signed := v.node, v.Snapshot()
+	err := identity.Replace(filepath.Join(n.identity.Dir(), identity.FilePublished), 0o644, signed)
+	if dir := n.settings.DataDir; err != nil && dir != "" {
+		err = identity.Replace(filepath.Join(dir, identity.FilePublished), 0o644, signed)
+	}
+	if err == nil {
+		v.unstored.Store(nil)
+		return
+	}
+	warning := identity.Warning{
+		Problem: "the published revocation list cannot be stored, so after a restart it applies only once a peer has sent it",
+		Detail:  fmt.Sprintf("%v; let the node write to its identity directory, or give it a data directory", err),
+	}
+	v.unstored.Store(&warning)
+	n.log.Warn(warning.String())
+}
+
+// warnings returns the warning of store, if it still holds.
+func (v *revocations) warnings() []identity.Warning {
+	if w := v.unstored.Load(); w != nil {
+		return []identity.Warning{*w}
+	}
+	return nil
+}
+
+// Why a member lacks a published revocation list; see [Node.PublishRevocations].
+var (
+	ErrTakesNoList  = errors.New(`its release takes no published list; copy the file "revoked" to it`)
+	errKeepsItsList = errors.New("it does not take the list; is the authority in its " + identity.FileAuthority + "?")
+)
+
+var errNoIdentity = errors.New("this node has no identity, so it rejects no certificate")
+
+// PublishedRevocations returns the revocation lists that were published in the cluster, or nil. It first asks a
+// few members, since a node that has just joined may lack them. The caller must not modify the result.
+func (n *Node) PublishedRevocations(ctx context.Context) ([]byte, error) {
+	if n.identity == nil {
+		return nil, fmt.Errorf("cluster: published revocations: %w", errNoIdentity)
+	}
+	const asked = 3
+	ctx, cancel := context.WithTimeout(ctx, n.timing.answerTime(nil)*2)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, peer := range n.revocations.shared.SomeWriters(asked) {
+		wg.Go(func() { _, _, _ = n.revocations.shared.Ask(ctx, peer) }) // one that does not answer adds nothing
+	}
+	wg.Wait()
+	return n.identity.Published(), nil
+}
+
+// PublishRevocations puts a list of [identity.Authority.SignRevoked] in force at all nodes. Each stores it, and passes
+// it on to nodes that join or return. No node can change the list, or bring back an earlier one.
+//
+// The result has the other members, except those that have left or whose certificate is invalid. The value is nil if
+// the member has the list, and otherwise [ErrFailed], [ErrTakesNoList] or why it could not be asked. Asking takes up to
+// 5 s (15 s with WAN) for a member that does not answer, within ctx.
+//
+// Errors, after which nothing is sent: [identity.ErrNotSigned], [ErrClosed], that the node has no identity, or
+// that a later list is in force.
+func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[string]error, error) {
+	const op = "publish revocations"
+	if n.identity == nil {
+		return nil, fmt.Errorf("cluster: %s: %w", op, errNoIdentity)
+	}
+	v := n.revocations
+	err := v.shared.Write(func() ([]byte, error) {
+		if err := v.Merge(signed); err != nil {
+			return nil, err
+		}
+		if !identity.HasPublished(v.Snapshot(), signed) {
+			return nil, errors.New("a later list of that authority is in force; sign the list anew")
+		}
+		return signed, nil
+	})
+	if errors.Is(err, share.ErrClosed) {
+		return nil, n.closedError(op)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cluster: %s: %w", op, err)
+	}
+	return v.confirmAll(ctx, signed), nil
+}
+
+// confirmParallel bounds the members that are asked at once.
+const confirmParallel = 64
+
+func (v *revocations) confirmAll(ctx context.Context, signed []byte) map[string]error {
+	n := v.node
+	results := make(map[string]error)
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, confirmParallel)
+	for _, r := range n.records() {
+		if r.Key == n.key || r.Status == roster.Left || n.verifier.certificateError(r) != nil {
+			continue
+		}
+		slots <- struct{}{} // each is given back soon after ctx has ended
+		wg.Go(func() {
+			defer func() { <-slots }()
+			err := v.confirm(ctx, r, signed)
+			mu.Lock()
+			defer mu.Unlock()
+			results[r.Name] = err
+		})
+	}
+	wg.Wait()
+	return results
+}
+
+// confirm asks a member until it has the list.
+func (v *revocations) confirm(ctx context.Context, r *roster.Record, signed []byte) error {
+	switch {
+	case !wire.HasOnePort(r.Instance):
+		return ErrTakesNoList
+	case !r.Alive():
+		return ErrFailed
+	}
+	pauses := await.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
+	for begun := time.Now(); ; {
+		theirs, same, err := v.shared.Ask(ctx, v.node.sharing.peerOf(r, revocationsState))
+		if same || identity.HasPublished(theirs, signed) {
+			return nil
+		}
+		if err == nil {
+			err = errKeepsItsList
+		}
+		if time.Since(begun) >= v.node.settings.profile.dial || !pauses.Sleep(ctx) {
+			return err
+		}
+	}
+}

@@ -1,0 +1,155 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// sharing is the part of a node that has its shared states. Package share keeps them equal, and this is the
+// share.Cluster that gives it members, policy and connections.
+type sharing struct {
+	*share.Sharer
+	node  *Node
+	joins atomic.Int32 // calls of Join and its kin that are under way
+}
+
+// maxDigestInterval lets a healed partition agree within seconds also under WAN, whose probes are rarer.
+const maxDigestInterval = time.Second
+
+func newSharing(n *Node) *sharing {
+	s := &sharing{node: n}
+	s.Sharer = share.New(s, wire.Instance{Name: n.name, ID: n.instance}, min(n.timing.probeInterval(), maxDigestInterval), n.quiet)
+	return s
+}
+
+// announce puts the names of the states into the node's record. An error names op.
+func (s *sharing) announce(op string) error {
+	n := s.node
+	return n.publisher.update(op, func() error {
+		return n.publisher.fit(func(md *codec.Metadata) {
+			md.SetStates(s.Names(), codec.MaxMetadata-n.publisher.signingOverhead()-revisionSize)
+		})
+	})
+}
+
+// beginJoin keeps states from counting as synced until end is called.
+func (s *sharing) beginJoin() (end func()) {
+	s.joins.Add(1)
+	return func() {
+		s.joins.Add(-1)
+		s.node.view.noteChange()
+	}
+}
+
+// drain precedes a goodbye. It gives the changes on their way up to half of ctx's time.
+func (s *sharing) drain(ctx context.Context) {
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	if !s.Drain(ctx) && ctx.Err() != nil {
+		s.node.log.Warn("leaving before all next nodes have taken the latest changes of shared states; they can fetch them from those that have")
+	}
+}
+
+func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
+
+func (s *sharing) IsJoining() bool { return s.joins.Load() > 0 || s.node.transport.Hidden.Load() }
+
+func (s *sharing) Self(state string) share.Peer { return s.peerOf(s.node.record(s.node.key), state) }
+
+func (s *sharing) Peers(state string) (peers []share.Peer) {
+	has := make(map[codec.ServiceFilter]bool) // most nodes have the same filter
+	for _, r := range s.node.live() {
+		if _, known := has[r.States]; !known {
+			has[r.States] = share.IsReserved(state) || r.States != "" && r.States.MayHave(state)
+		}
+		if has[r.States] && r.Name != s.node.name && wire.HasOnePort(r.Instance) {
+			peers = append(peers, s.peerOf(r, state))
+		}
+	}
+	return peers
+}
+
+func (s *sharing) Find(state string, who wire.Instance) (share.Peer, bool) {
+	r := s.node.record(roster.Key(who.Name, who.ID))
+	if !r.Alive() || r.Observer || r.Key == s.node.key {
+		return share.Peer{}, false
+	}
+	return s.peerOf(r, state), true
+}
+
+// peerOf may verify a certificate, so n.mu is not held.
+func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
+	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, Writes: true}
+	if id := s.node.identity; id != nil && !share.IsReserved(state) {
+		certified, err := id.Sealer(r.Seal)
+		peer.Writes = err == nil && id.Allows(certified, writeKind, state)
+	}
+	return peer
+}
+
+// writeKind is the word of policies for writing a shared state.
+const writeKind = "write"
+
+func (s *sharing) SendPacket(to wire.Instance, frame []byte) {
+	if r := s.node.record(roster.Key(to.Name, to.ID)); r.Alive() && wire.HasOnePort(r.Instance) && !s.node.stopping() {
+		_ = s.node.sendPacket(r, frame) // an error is a lost packet
+	}
+}
+
+func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
+	n := s.node
+	r := n.record(roster.Key(to.Name, to.Instance))
+	if !r.Alive() {
+		return share.Conn{}, errors.New("it is no longer a live member")
+	}
+	ctx, stop := mlnet.WithinTrips(ctx, n.settings.profile.dial, exchangeTrips)
+	defer stop()
+	stream, err := n.transport.OpenTether(n.ways.withDialOf(ctx, r), n.ways.dialAddr(r), func() {})
+	if err != nil {
+		return share.Conn{}, mlnet.Cause(n.verifier.explainHandshake(err))
+	}
+	conn := s.connOf(tether.New(stream, stream.End, share.Beat, stream.RoundTrip), stream)
+	if n.identity != nil && conn.Peer != r.Name {
+		stream.End()
+		return share.Conn{}, fmt.Errorf("%s has answered at its address", conn.Peer)
+	}
+	_ = conn.Tether.Write(wire.NoteShare, nil) // a failure shows at the first read
+	return conn, nil
+}
+
+// serve serves a tether that has begun with NoteShare. release frees its slot among the gossip streams.
+func (s *sharing) serve(conn *tether.Conn, stream *mlnet.Tether, release func()) {
+	release()
+	conn.SetBeat(share.Beat)
+	c := s.connOf(conn, stream)
+	if err := s.Serve(c); err != nil && !mlnet.HungUp(err) && !errors.Is(err, tether.ErrSilent) && !s.node.stopping() {
+		s.node.quiet.Warn("closed a connection for shared states", "peer", c.Peer, "err", err)
+	}
+}
+
+func (s *sharing) connOf(conn *tether.Conn, stream *mlnet.Tether) share.Conn {
+	c := share.Conn{Tether: conn, Peer: stream.RemoteAddr().String(), Writes: func(string) (bool, error) { return true, nil }}
+	id := s.node.identity
+	if id == nil {
+		return c
+	}
+	if peer, err := id.Peer(stream.TLS); err == nil {
+		c.Peer = peer.Name
+	}
+	c.Writes = func(state string) (bool, error) {
+		peer, err := id.Peer(stream.TLS) // anew, for revocation and expiry
+		return err == nil && (share.IsReserved(state) || id.Allows(peer, writeKind, state)), err
+	}
+	return c
+}

@@ -1,0 +1,52 @@
+package codec
+
+import (
+	"encoding/base64"
+	"slices"
+)
+
+// statesTag carries Metadata.States; format.go has the layout.
+const statesTag = "parley/states"
+
+// minStatesFilter is the size of a filter of up to four names, in bytes.
+const minStatesFilter = 8
+
+// SetStates sets States for the shared states of these names. It takes two bytes a name and at most 32, or less so
+// that the encoding of m stays within room bytes, but at least 8.
+func (m *Metadata) SetStates(names []string, room int) {
+	const overhead = 1 + len(statesTag) + 2 + len(filterVersion) + 2 // as in SetFilter
+	m.States = ""
+	if len(names) == 0 {
+		return
+	}
+	without, _ := m.Append(nil) // the caller's Append fails likewise
+	size := min(2*len(names), maxFilter, base64.RawURLEncoding.DecodedLen(room-len(without)-overhead))
+	services := make([]Service, len(names))
+	for i, name := range names {
+		services[i].Name = name
+	}
+	m.States = newServiceFilter(slices.Values(services), max(size, minStatesFilter))
+}
+
+// putStates adds States to the tags that are written.
+func (m *Metadata) putStates(tags map[string]string) error {
+	if value, taken := tags[statesTag]; parseFilter(value) != "" || taken && m.States != "" {
+		return &NameError{What: "tag", Value: statesTag + "=" + value, Reason: "has a key that Parley uses itself", Allowed: "any other key"}
+	}
+	if m.States == "" {
+		return nil
+	}
+	value := m.States.tagValue()
+	if len(value) > MaxTagValue {
+		return &LimitError{What: "filter of shared states", Size: len(value), Limit: MaxTagValue}
+	}
+	tags[statesTag] = value
+	return nil
+}
+
+// takeStates moves States from the tags to its field.
+func (m *Metadata) takeStates() {
+	if m.States = parseFilter(m.Tags[statesTag]); m.States != "" {
+		delete(m.Tags, statesTag)
+	}
+}

@@ -1,0 +1,68 @@
+package state
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+)
+
+const adminsWrite = "node:admin* write flags\nnode:* write other\n"
+
+func TestPolicySaysWhoMayWrite(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure(adminsWrite)
+		readers := w.startAll(12)
+		if err := readers[0].flags.Set("k", "mine"); !errors.Is(err, cluster.ErrMayNotWrite) || len(readers[0].all()) > 0 {
+			t.Errorf("a reader's write: %v, and it has %v", err, readers[0].all())
+		}
+		if err := readers[0].flags.Synced(w.timeout(time.Minute)); err == nil || !strings.Contains(err.Error(), "no node that may") {
+			t.Errorf("without a writer: %v", err)
+		}
+
+		admin := w.start("admin")
+		must(t, readers[0].flags.Synced(w.timeout(5*time.Second)))
+		must(t, admin.flags.Set("k", "v"))
+		w.within(100*time.Millisecond, "all readers have the change", have(readers, "k", "v"))
+
+		late := w.start("late")
+		must(t, late.flags.Synced(t.Context()))
+		if late.all()["k"] != "v" {
+			t.Errorf("a late reader has %v", late.all())
+		}
+
+		other, err := parley.ShareMap[int](readers[0].Node, "other")
+		must(t, err)
+		must(t, other.Set("k", 1))
+	})
+}
+
+// A node decides by its own policy, so one that ignores the others' gets nothing past them.
+func TestNodeWithoutThePolicyWritesOnlyForItself(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure(adminsWrite)
+		nodes := []node{w.start("admin"), w.start("reader")}
+		w.policy = ""
+		rogue := w.start("rogue")
+		time.Sleep(5 * time.Second)
+		must(t, rogue.flags.Set("k", "forged"))
+		time.Sleep(time.Minute)
+		if !have(nodes, "k", "")() || nodes[0].stats().Rejected == 0 {
+			t.Errorf("the admin has %v, and %+v", nodes[0].all(), nodes[0].stats())
+		}
+		for _, line := range []string{"rejected a change of a shared state", "a peer's policy does not let this node write", "has reached no other node"} {
+			if !w.log.has(line)() {
+				t.Errorf("no log has %q", line)
+			}
+		}
+		w.policy = adminsWrite
+		late := w.start("late")
+		must(t, late.flags.Synced(t.Context()))
+		if len(late.all()) > 0 {
+			t.Errorf("a joiner has %v", late.all())
+		}
+	})
+}

@@ -1,0 +1,165 @@
+package state
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
+)
+
+func (w *world) sign(text string, earlier ...[]byte) []byte {
+	signed, err := w.authority.SignRevoked([]byte(text), earlier...)
+	must(w.t, err)
+	return signed
+}
+
+func revoke(entries int, nodes ...*parley.Node) func() bool {
+	return func() bool {
+		return !slices.ContainsFunc(nodes, func(n *parley.Node) bool {
+			got, _ := n.Cluster.Identity().Revocations()
+			return got != entries
+		})
+	}
+}
+
+func TestRevocationSpreadsByItself(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("node:* request *\n") // nobody may write a state
+		a, b, away, thief := w.bare("a"), w.bare("b"), w.bare("away"), w.bare("thief")
+		w.SetDialable("laptop", false)
+		laptop := w.bare("laptop")
+		w.Cut("away")
+		w.Converge()
+
+		first := w.sign("node:thief")
+		results, err := laptop.Cluster.PublishRevocations(t.Context(), first)
+		must(t, err)
+		if len(results) != 3 || results["a"] != nil || results["b"] != nil || !errors.Is(results["away"], cluster.ErrFailed) {
+			t.Errorf("the results are %v", results)
+		}
+		w.within(time.Second, "all reject the thief", func() bool {
+			return !slices.ContainsFunc([]*parley.Node{a, b, laptop}, func(n *parley.Node) bool {
+				m, _ := n.Cluster.Member("thief")
+				return m.Status == cluster.Alive
+			})
+		})
+		if _, err := thief.Mail.Request(w.timeout(5*time.Second), "b", "topic", nil); err == nil || strings.Contains(err.Error(), "listen") {
+			t.Errorf("the thief's request: %v", err)
+		}
+
+		w.Heal()
+		w.within(20*time.Second, "the node that was away has the list", revoke(1, away))
+		joiner := w.prepareSecured("joiner")
+		must(t, joiner.Join(t.Context()))
+		w.within(2*time.Second, "a joiner has the list", revoke(1, joiner))
+
+		_, err = a.Cluster.PublishRevocations(t.Context(), w.sign("# nobody", first))
+		must(t, err)
+		if !revoke(0, a, b, away, laptop, joiner)() {
+			t.Error("the revocation is not lifted everywhere")
+		}
+		w.within(time.Minute, "the node is back", func() bool {
+			m, _ := b.Cluster.Member("thief")
+			return m.Status == cluster.Alive && revoke(0, thief)()
+		})
+		if _, err := b.Cluster.PublishRevocations(t.Context(), first); err == nil || !strings.Contains(err.Error(), "a later list") {
+			t.Errorf("the earlier list again: %v", err)
+		}
+	})
+}
+
+func (w *world) prepareSecured(name string) *parley.Node {
+	cfg := parley.Config{Name: name}
+	cfg.Cluster.Security = w.security(name)
+	n, err := parley.Start(w.Config(cfg))
+	must(w.t, err)
+	w.t.Cleanup(func() { _ = n.Close() })
+	return n
+}
+
+// A member that trusts an authority of its own can publish that one's lists, and no other node takes them.
+func TestMemberCannotForgeARevocation(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		a, b, forger := w.bare("a"), w.bare("b"), w.bare("forger")
+		own, err := identity.NewAuthority("sim", identity.AuthorityConfig{})
+		must(t, err)
+		forged, err := own.SignRevoked([]byte("node:b"))
+		must(t, err)
+		if _, err := forger.Cluster.PublishRevocations(t.Context(), forged); !errors.Is(err, identity.ErrNotSigned) {
+			t.Errorf("a list of a stranger: %v", err)
+		}
+
+		must(t, own.Save(filepath.Join(w.dir, "own")))
+		trusted := filepath.Join(forger.Cluster.Identity().Dir(), identity.FileAuthority)
+		must(t, os.WriteFile(trusted, append(readFile(t, trusted), readFile(t, filepath.Join(w.dir, "own", identity.FileAuthority))...), 0o644))
+		must(t, forger.Cluster.ReloadIdentity())
+		results, err := forger.Cluster.PublishRevocations(t.Context(), forged)
+		must(t, err)
+		time.Sleep(time.Minute)
+		if results["a"] == nil || !strings.Contains(results["a"].Error(), "does not take the list") || !revoke(0, a, b)() {
+			t.Errorf("the results are %v", results)
+		}
+	})
+}
+
+func readFile(t *testing.T, path string) []byte {
+	b, err := os.ReadFile(path)
+	must(t, err)
+	return b
+}
+
+func TestRevocationOutlastsARestart(t *testing.T) {
+	for _, c := range []struct {
+		name                      string
+		writable, hasData, stored bool
+	}{{"identity", true, false, true}, {"data directory", false, true, true}, {"nowhere", false, false, false}} {
+		t.Run(c.name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				w.secure("")
+				dir := w.security("a").Identity.Dir()
+				if !c.writable { // also for root
+					must(t, os.MkdirAll(filepath.Join(dir, identity.FilePublished, "in the way"), 0o700))
+				}
+				start := func() *parley.Node {
+					security := w.security("a")
+					var err error
+					security.Identity, err = identity.Load(dir)
+					must(t, err)
+					cfg := parley.Config{Name: "a", Logger: slog.New(slog.DiscardHandler)}
+					cfg.Cluster.Security = security
+					if c.hasData {
+						cfg.Cluster.DataDir = filepath.Join(w.dir, "data")
+					}
+					return w.Start(cfg)
+				}
+				a := start()
+				_, err := a.Cluster.PublishRevocations(t.Context(), w.sign("node:thief"))
+				must(t, err)
+				warned := strings.Contains(fmt.Sprint(a.Cluster.Warnings()), "cannot be stored")
+				w.Kill("a")
+				if kept := revoke(1, start())(); kept != c.stored || warned == c.stored {
+					t.Errorf("kept: %v, warned: %v", kept, warned)
+				}
+			})
+		})
+	}
+}
+
+func TestCopiedSignedListSpreads(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		a, b, c := w.bare("a"), w.bare("b"), w.bare("c")
+		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), identity.FilePublished), w.sign("node:thief"), 0o644))
+		w.within(13*time.Second, "all have the list", revoke(1, a, b, c))
+	})
+}

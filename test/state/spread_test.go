@@ -1,0 +1,238 @@
+package state
+
+import (
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+func TestChangeReachesAllNodesOnceWithoutRepair(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(24)
+		for i, writer := range nodes[:3] {
+			must(t, writer.flags.Set("k", fmt.Sprint(i)))
+			w.within(time.Second, "all have the change", have(nodes, "k", fmt.Sprint(i)))
+		}
+		time.Sleep(time.Minute)
+		for i, n := range nodes {
+			if s := n.stats(); s.Sent+s.Received != 3 || s.RepairBytes != 0 || s.Links != 0 || s.QueuedBytes != 0 {
+				t.Errorf("n%d: %+v", i, s)
+			}
+		}
+	})
+}
+
+func TestChangeGoesAroundDeadNodes(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(24)
+		for _, n := range nodes[16:20] {
+			w.Kill(n.Name())
+		}
+		must(t, nodes[0].flags.Set("k", "killed"))
+		w.within(time.Second, "a change passes killed nodes", have(nodes[:16], "k", "killed"))
+
+		w.Cut("n20", "n21", "n22", "n23")
+		must(t, nodes[1].flags.Set("k", "vanished"))
+		w.within(7*time.Second, "a change passes vanished nodes", have(nodes[:16], "k", "vanished"))
+	})
+}
+
+func TestHalvesAgreeAfterAPartition(t *testing.T) {
+	for _, apart := range []int{1, 8} {
+		t.Run(fmt.Sprint(apart, " of 16"), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				nodes := w.startAll(16)
+				must(t, nodes[0].flags.Set("gone", "old"))
+				w.within(time.Second, "all have the key", have(nodes, "gone", "old"))
+				var names []string
+				for _, n := range nodes[16-apart:] {
+					names = append(names, n.Name())
+				}
+				w.Cut(names...)
+				time.Sleep(time.Minute)
+				must(t, nodes[15].flags.Set("right", "r"))
+				must(t, nodes[15].flags.Set("both", "earlier"))
+				time.Sleep(time.Second)
+				must(t, nodes[0].flags.Set("both", "later"))
+				must(t, nodes[0].flags.Delete("gone"))
+				time.Sleep(time.Minute)
+
+				w.Heal()
+				w.Converge()
+				want := map[string]string{"right": "r", "both": "later"}
+				w.within(5*time.Second, "all agree", func() bool {
+					for _, n := range nodes {
+						if !maps.Equal(n.all(), want) {
+							return false
+						}
+					}
+					return true
+				})
+			})
+		})
+	}
+}
+
+func TestIdleStateCostsOnlyADigest(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(4)
+		for i := range 1000 {
+			must(t, nodes[i%4].flags.Set(fmt.Sprint(i), strings.Repeat("x", 1000)))
+		}
+		traffic := func() int {
+			time.Sleep(time.Minute)
+			before := w.Traffic()
+			time.Sleep(5 * time.Minute)
+			return (w.Traffic() - before) / 300 / len(nodes)
+		}
+		sharing := traffic()
+		for _, n := range nodes {
+			must(t, n.flags.Close())
+		}
+		if cost := sharing - traffic(); cost < 20 || cost > 100 {
+			t.Errorf("an idle map of 1 MB makes a node send %d bytes a second", cost)
+		}
+	})
+}
+
+func TestMissedChangeOfALargeMapIsCheap(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(2)
+		for i := range 20_000 {
+			must(t, nodes[0].flags.Set(fmt.Sprint(i), strings.Repeat("x", 100)))
+		}
+		time.Sleep(10 * time.Second)
+		w.Cut("n1")
+		w.Converge()
+		must(t, nodes[0].flags.Set("missed", "1"))
+		_, before := repairs(nodes)
+		w.Heal()
+		w.Converge()
+		w.within(5*time.Second, "the change is repaired", have(nodes, "missed", "1"))
+		if _, after := repairs(nodes); after-before > 20_000 {
+			t.Errorf("the repair took %d bytes", after-before)
+		}
+	})
+}
+
+func TestLeaveDeliversTheLastChanges(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(3)
+		w.SetLinks(parleytest.Link{RoundTrip: 400 * time.Millisecond, Rate: 8 << 20})
+		for i := range 1000 {
+			must(t, nodes[0].flags.Set(fmt.Sprint(i), strings.Repeat("x", 1000)))
+		}
+		must(t, nodes[0].Shutdown(w.timeout(time.Minute)))
+		if got := len(nodes[1].all()) + len(nodes[2].all()); got != 2000 {
+			t.Errorf("%d of 2000 changes have arrived", got)
+		}
+	})
+}
+
+func TestSlowPeerHoldsNobodyUpAndCatchesUp(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(3)
+		for _, other := range []string{"n0", "n1"} {
+			w.SetLink(other, "n2", parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 2 << 20, Buffer: 100 * time.Millisecond})
+		}
+		value := strings.Repeat("x", 200<<10)
+		for range 400 { // 80 MiB
+			must(t, nodes[0].flags.Set("big", value))
+			time.Sleep(5 * time.Millisecond)
+			if queued := nodes[0].stats().QueuedBytes; queued > 65<<20 {
+				t.Fatalf("%d bytes are queued", queued)
+			}
+		}
+		must(t, nodes[0].flags.Set("last", "1"))
+		w.within(time.Second, "the quick peer has the last change", have(nodes[:2], "last", "1"))
+		w.within(30*time.Second, "the slow peer has it", have(nodes, "last", "1"))
+		if !w.log.has("too slowly")() || nodes[0].stats().Dropped == 0 {
+			t.Error("nothing says that changes were dropped")
+		}
+	})
+}
+
+func TestManyStatesWithDifferentNodes(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		const count, states = 5, 100
+		var nodes []*parley.Node
+		for i := range count {
+			nodes = append(nodes, w.bare(fmt.Sprint("n", i)))
+		}
+		var pairs [states][2]*parley.Map[int]
+		for s := range pairs {
+			for i := range pairs[s] {
+				var err error
+				pairs[s][i], err = parley.ShareMap[int](nodes[(s+i)%count], fmt.Sprint("state", s))
+				must(t, err)
+			}
+		}
+		time.Sleep(10 * time.Second)
+		write := func(key string) (arrived func() bool) {
+			for s, pair := range pairs {
+				must(t, pair[0].Set(key, s))
+			}
+			return func() bool {
+				for s, pair := range pairs {
+					if got, ok := pair[1].Get(key); !ok || got != s {
+						return false
+					}
+				}
+				return true
+			}
+		}
+		w.within(time.Second, "each state has its change", write("sent"))
+		w.Cut("n0")
+		w.Converge()
+		arrived := write("missed")
+		w.Heal()
+		w.Converge()
+		w.within(5*time.Second, "each state is repaired", arrived)
+	})
+}
+
+func TestLeavesReadAndWrite(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		nodes := w.startAll(2)
+		must(t, nodes[0].flags.Set("first", "1"))
+		for _, name := range []string{"laptop1", "laptop2"} {
+			w.SetDialable(name, false)
+			leaf := w.start(name)
+			must(t, leaf.flags.Synced(t.Context()))
+			if !leaf.Cluster.Reach().Leaf || leaf.all()["first"] != "1" {
+				t.Fatalf("%s is no leaf, or has only %v", name, leaf.all())
+			}
+			nodes = append(nodes, leaf)
+		}
+		time.Sleep(10 * time.Second)
+		for _, writer := range nodes {
+			must(t, writer.flags.Set("k", writer.Name()))
+			w.within(100*time.Millisecond, "all have the change", have(nodes, "k", writer.Name()))
+		}
+		if links := nodes[2].stats().Links; links != 1 {
+			t.Errorf("a leaf has sent its change %d times", links)
+		}
+
+		w.Cut("laptop1")
+		time.Sleep(time.Minute)
+		must(t, nodes[2].flags.Set("offline", "1"))
+		must(t, nodes[0].flags.Delete("first"))
+		time.Sleep(time.Minute)
+		w.Heal()
+		w.Converge()
+		w.within(5*time.Second, "all agree", func() bool { return have(nodes, "offline", "1")() && have(nodes, "first", "")() })
+
+		for _, member := range nodes[:2] {
+			must(t, member.flags.Close())
+		}
+		time.Sleep(5 * time.Second)
+		must(t, nodes[3].flags.Set("k", "among leaves"))
+		w.within(time.Second, "the other leaf has the change", have(nodes[2:], "k", "among leaves"))
+	})
+}

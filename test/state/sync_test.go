@@ -1,0 +1,108 @@
+package state
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+// prepare starts a node with the map, as a service does before it joins.
+func (w *world) prepare(name string) node {
+	started, err := parley.Start(w.Config(parley.Config{Name: name, IgnoreSignals: true}))
+	must(w.t, err)
+	w.t.Cleanup(func() { _ = started.Close() })
+	n := node{Node: started}
+	n.flags, err = parley.ShareMap[string](started, "flags")
+	must(w.t, err)
+	return n
+}
+
+func TestJoinersHaveEverythingWhenSyncedReturns(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		first := w.start("first")
+		must(t, first.flags.Synced(t.Context()))
+		for i := range 1000 {
+			must(t, first.flags.Set(fmt.Sprint(i), "x"))
+		}
+		w.SetLinks(parleytest.Link{RoundTrip: 50 * time.Millisecond})
+		var wg sync.WaitGroup
+		for i := range 20 { // they meet each other before any has the keys
+			n := w.prepare(fmt.Sprint("n", i))
+			wg.Go(func() {
+				if err := n.Join(t.Context()); err != nil {
+					t.Error(err)
+				}
+			})
+			wg.Go(func() {
+				if err := n.flags.Synced(t.Context()); err != nil || len(n.all()) != 1000 {
+					t.Errorf("%s has %d keys: %v", n.Name(), len(n.all()), err)
+				}
+			})
+		}
+		wg.Wait()
+	})
+}
+
+func TestSyncedSaysWhatItWaitsFor(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(2)
+		must(t, nodes[0].flags.Set("k", "v"))
+		n := w.prepare("late")
+		err := n.flags.Synced(w.timeout(time.Minute))
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "has not joined") {
+			t.Errorf("before the join: %v", err)
+		}
+		w.Kill("n1") // it is still listed
+		must(t, n.Join(t.Context()))
+		must(t, n.flags.Synced(w.timeout(time.Second)))
+		if n.all()["k"] != "v" {
+			t.Errorf("it has %v", n.all())
+		}
+	})
+}
+
+func TestSyncOverAThinLinkTakesItsTime(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		first := w.start("first")
+		for i := range 2000 {
+			must(t, first.flags.Set(fmt.Sprint(i), strings.Repeat("x", 1000)))
+		}
+		w.SetLinks(parleytest.Link{RoundTrip: 600 * time.Millisecond, Rate: 250_000, Buffer: time.Second})
+		far := w.prepare("far")
+		must(t, far.Join(t.Context()))
+		before := w.Traffic()
+		must(t, far.flags.Synced(w.timeout(90*time.Second))) // the bytes alone take 66 s
+		if got, bytes := len(far.all()), w.Traffic()-before; got != 2000 || bytes > 2_300_000 {
+			t.Errorf("it has %d keys, after %d bytes", got, bytes)
+		}
+	})
+}
+
+func TestWhatAJoinerBringsAlongSpreads(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(6)
+		n := w.prepare("late")
+		must(t, n.flags.Set("own", "1"))
+		must(t, n.Join(t.Context()))
+		w.within(5*time.Second, "all have the joiner's key", have(nodes, "own", "1"))
+	})
+}
+
+func TestShortLivedWriterLosesNothing(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(3)
+		n := w.prepare("job")
+		must(t, n.flags.Set("before", "1"))
+		must(t, n.Join(t.Context()))
+		must(t, n.flags.Set("after", "1"))
+		must(t, n.Shutdown(t.Context()))
+		w.within(5*time.Second, "all have both keys", func() bool { return have(nodes, "before", "1")() && have(nodes, "after", "1")() })
+	})
+}
