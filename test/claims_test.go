@@ -153,7 +153,12 @@ var securityClaims = map[string][]string{
 	"Status reports": {
 		"cmd/internal/doctor.TestReportsRespectThePolicy", "cmd/internal/doctor.TestTextOfOthersStaysText", "cmd/internal/doctor.TestPageInChromium",
 	},
+	"Shared state": {
+		"test/state.TestPolicySaysWhoMayWrite", "test/state.TestNodeWithoutThePolicyWritesOnlyForItself",
+	},
 	"Revocation": {
+		"identity.TestPublishedListCannotBeForged", "identity.TestPublishedListNeverGoesBack",
+		"test/state.TestMemberCannotForgeARevocation", "cmd/parley.TestRevokePublishesTheList",
 		"cmd/parley.TestRotateNamesDifferingLists",
 		"unicast.TestRevoked", "cluster.TestRevoked", "cmd/parley.TestGossipKeys",
 	},

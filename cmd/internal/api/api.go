@@ -51,6 +51,8 @@ type Agent interface {
 	Tags(ctx context.Context, change TagChange) (map[string]string, error)
 	// Keys changes or lists the gossip keys of all nodes.
 	Keys(ctx context.Context, change KeyChange) (KeyReport, error)
+	// Revocations publishes a signed revocation list, or returns the published ones.
+	Revocations(ctx context.Context, p Publication) (PublicationReport, error)
 
 	// Events yields the cluster's changes. It subscribes when called, before the loop begins.
 	Events(ctx context.Context) iter.Seq2[Event, error]

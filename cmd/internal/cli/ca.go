@@ -56,12 +56,16 @@ $ parley ca issue --days 30 --out identities node1`,
 				Options: command.New[caIssueOptions],
 			},
 			{
-				Name: "revoke", Summary: "revoke a node's name or one certificate", Args: "NAME|serial:SERIAL...", MinArgs: 1, MaxArgs: command.Many,
+				Name: "revoke", Summary: "revoke a node's name or one certificate", Args: "[NAME|serial:SERIAL]...", MaxArgs: command.Many,
 				Description: `A revoked NAME is rejected with any certificate. If only a key was stolen, revoke the
 serial that "parley ca show" prints and issue a new certificate.
 
-The entry goes into the file "revoked" in the authority's directory. It takes effect
-at each node that gets a copy of that file.`,
+The entry goes into the file "revoked" in the authority's directory. With --agent, --join
+or a context, the command signs that list and publishes it. Every node stores it, and
+passes it on to those that join or return. The command names the nodes that lack it.
+Without a way to the cluster, the list takes effect at each node that gets a copy.
+
+To accept a node again, delete its line and publish the list without a NAME.`,
 				Examples: `
 $ parley ca revoke node7
 $ parley ca revoke serial:4f2ac10b93d5e677`,
@@ -294,35 +298,4 @@ func sameFile(a, b string) bool {
 	}
 	second, err := os.Stat(b)
 	return err == nil && os.SameFile(first, second)
-}
-
-type caRevokeOptions struct{ ca string }
-
-func (o *caRevokeOptions) Flags(f *command.Flags) {
-	f.Config()
-	authorityFlag(f, &o.ca)
-}
-
-func (o *caRevokeOptions) Run(_ context.Context, c *command.Call) error {
-	path := filepath.Join(o.ca, identity.FileRevoked)
-	if _, err := os.Stat(filepath.Join(o.ca, identity.FileAuthority)); err != nil {
-		return usage("there is no authority in %s: %v; --ca says where it is", o.ca, err)
-	}
-	b, err := readIdentityFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return usage("%v", err)
-	}
-	for _, subject := range c.Args {
-		line, err := identity.RevokedLine(subject)
-		if err != nil {
-			return usage("%v; it is written NAME, or serial:SERIAL as \"parley ca show\" prints it", err)
-		}
-		b = withRevoked(b, []byte(line))
-	}
-	if err := writeIdentityFile(path, 0o644, b); err != nil {
-		return usage("nothing was revoked: %v", err)
-	}
-	c.Say("copy %s to every node's identity directory under another name, then rename it to %s; agents reload it within ten seconds",
-		path, identity.FileRevoked)
-	return nil
 }

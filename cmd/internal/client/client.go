@@ -113,6 +113,11 @@ func (c *Client) Keys(ctx context.Context, change api.KeyChange) (api.KeyReport,
 	return postJSON[api.KeyReport](ctx, c, api.PathKeys, change)
 }
 
+// Revocations publishes a signed revocation list, or returns the published ones.
+func (c *Client) Revocations(ctx context.Context, p api.Publication) (api.PublicationReport, error) {
+	return postJSON[api.PublicationReport](ctx, c, api.PathRevocations, p)
+}
+
 // Events yields the changes of the cluster until ctx ends.
 func (c *Client) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	return streamOf[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)

@@ -16,6 +16,8 @@ type Cluster interface {
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 	// RoundTrip returns what the probes between two nodes have measured.
 	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
+	// Revocations publishes a signed revocation list, or returns the published ones.
+	Revocations(ctx context.Context, p api.Publication) (api.PublicationReport, error)
 }
 
 // Examine returns the agent's diagnosis of the cluster.

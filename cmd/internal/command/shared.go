@@ -131,14 +131,15 @@ func (o *GossipOptions) FlagsUnder(f *Flags, security, cluster string) {
 
 // JoinOptions let a command work without a local agent, as a temporary node.
 type JoinOptions struct {
-	Join    []string // seeds; none: use the local agent
-	Verbose bool
+	Join     []string // seeds; none: use the local agent
+	JoinFrom Source
+	Verbose  bool
 	GossipOptions
 }
 
 // Flags declares --join, --verbose, --insecure and the flags of GossipOptions.
 func (o *JoinOptions) Flags(f *Flags) {
-	f.join(&o.Join)
+	f.join(&o.Join).Source(&o.JoinFrom)
 	f.Bool(&o.Verbose, "verbose", "with --join: show the log of the temporary node")
 	f.insecure(&o.Insecure)
 	o.FlagsUnder(f, JoinHeading, JoinHeading)

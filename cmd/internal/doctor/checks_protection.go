@@ -47,7 +47,7 @@ func differingRevocations(e *evidence) (found []Finding) {
 			Result: Fail, Nodes: c.Differing, Peers: c.Longest,
 			Title: subject(c.Differing, "has", "have") + " another revocation list than " + names(c.Longest),
 			Why:   longest + ". A node that lacks an entry still serves the revoked node, and gives it new gossip keys.",
-			Do:    "Copy the authority's file " + name(identity.FileRevoked) + " to each identity directory. When the lists agree, rotate the key:", Command: "parley keys rotate",
+			Do:    "Publish the authority's list with " + name("parley ca revoke") + ", or copy its file " + name(identity.FileRevoked) + " to each identity directory. When the lists agree, rotate the key:", Command: "parley keys rotate",
 		})
 	}
 	if len(c.Unreported) > 0 && c.Entries > 0 {

@@ -15,9 +15,14 @@ import (
 
 // withJSON makes a handler of a method whose argument is the request's JSON body.
 func withJSON[In, Out any](method func(Backend, context.Context, In) (Out, error)) func(*call, context.Context) (any, error) {
+	return withJSONUpTo(api.MaxJSON, method)
+}
+
+// withJSONUpTo is withJSON for a body of up to limit bytes.
+func withJSONUpTo[In, Out any](limit int64, method func(Backend, context.Context, In) (Out, error)) func(*call, context.Context) (any, error) {
 	return func(c *call, ctx context.Context) (any, error) {
 		var in In
-		if err := decodeStrictly(http.MaxBytesReader(c.w, c.r.Body, api.MaxJSON), &in); err != nil {
+		if err := decodeStrictly(http.MaxBytesReader(c.w, c.r.Body, limit), &in); err != nil {
 			return nil, usage("the call's JSON could not be read: %v", err)
 		}
 		return method(c.agent, ctx, in)

@@ -1,0 +1,84 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/status"
+)
+
+// Revocations publishes a signed revocation list. Without one it returns those that the cluster has.
+func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.PublicationReport, err error) {
+	if n.Cluster.Identity() == nil {
+		return r, api.NewFault(api.CodeUsage, "", "revocation needs identities, and the node that was to publish the list has none; give it --identity", nil)
+	}
+	if p.Signed == "" {
+		signed, err := n.Cluster.PublishedRevocations(ctx)
+		return api.PublicationReport{Signed: string(signed)}, err
+	}
+	ctx, cancel := await.Share(ctx, 0.9) // the rest is for the report
+	defer cancel()
+	var failed []string
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	if n.Cluster.IsObserver() {
+		asking.Go(func() { failed = n.failedElsewhere(ctx) })
+	}
+	results, err := n.Cluster.PublishRevocations(ctx, []byte(p.Signed))
+	if errors.Is(err, identity.ErrNotSigned) {
+		return r, api.NewFault(api.CodeRefused, "", n.Cluster.Name()+" does not trust this authority; --ca says where the cluster's own is", err)
+	}
+	if err != nil {
+		return r, api.NewFault(api.CodeRefused, "", err.Error(), err)
+	}
+	for _, m := range n.Cluster.Members() {
+		err, asked := results[m.Name]
+		row := api.NodeList{Node: m.Name, Status: string(m.Status)}
+		switch {
+		case !asked && m.Name != n.Cluster.Name():
+			r.Unasked = append(r.Unasked, m.Name)
+			continue
+		case errors.Is(err, cluster.ErrFailed):
+			row.Error = isAway
+		case err != nil:
+			row.Error = reason(err)
+		}
+		r.Nodes = append(r.Nodes, row)
+	}
+	asking.Wait()
+	for _, name := range failed {
+		r.Nodes = append(r.Nodes, api.NodeList{Node: name, Status: string(cluster.Failed), Error: isAway})
+	}
+	slices.SortFunc(r.Nodes, func(a, b api.NodeList) int { return strings.Compare(a.Node, b.Node) })
+	return r, nil
+}
+
+const isAway = "it is down or cut off, and fetches the list when it is back"
+
+// failedElsewhere returns the nodes that had failed before this one joined, as far as the oldest member reports them.
+func (n *Node) failedElsewhere(ctx context.Context) (names []string) {
+	members := slices.DeleteFunc(n.Cluster.Members(), func(m cluster.Member) bool { return m.Status != cluster.Alive || m.Observer })
+	slices.SortFunc(members, func(a, b cluster.Member) int { return cmp.Compare(a.Epoch, b.Epoch) })
+	for _, m := range members[:min(len(members), 3)] {
+		answer, err := n.parts.Status.Ask(ctx, m.Name, status.Query{})
+		if err != nil {
+			continue
+		}
+		for _, link := range answer.Links {
+			if _, listed := n.Cluster.Member(link.Peer); !listed && !link.Failed.IsZero() && codec.ValidName(link.Peer) == nil {
+				names = append(names, link.Peer)
+			}
+		}
+		break
+	}
+	return names
+}

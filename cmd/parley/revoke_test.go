@@ -1,0 +1,81 @@
+//go:build unix
+
+package main
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// says runs a command that must end with the code, and must print the words.
+func (h *host) says(code int, words []string, args ...string) {
+	h.t.Helper()
+	r := h.do(args...)
+	for _, word := range words {
+		if r.code != code || !strings.Contains(r.out+r.err, word) {
+			h.t.Fatalf("%v: want code %d and %q: %+v", args, code, word, r)
+		}
+	}
+}
+
+func TestRevokePublishesTheList(t *testing.T) {
+	h := newHost(t)
+	one, two, three := h.securedTrio()
+	h.issued("admin")
+	h.becomes("node1", "node3", "alive")
+	h.says(0, []string{"1 revocation,", "at 2 of 2 nodes", "keys rotate"}, "ca", "revoke", "node3", "--agent", "node1", "--timeout", "1m")
+	h.becomes("node2", "node3", "failed")
+	h.must("keys", "rotate", "--agent", "node2", "--timeout", "1m")
+
+	// The list outlasts a restart without a peer, and a node that is down is named.
+	two.kill()
+	h.becomes("node1", "node2", "failed")
+	h.identityFile("admin", "gossip.key", h.gossipKey("node1"))
+	h.says(6, []string{"at 1 of 2 nodes", "not confirmed by node2", "when it is back", "no member nodr4"},
+		"ca", "revoke", "nodr4", "--join", one.addr, "--identity", "admin", "--timeout", "1m")
+	h.identityFile("node3", "gossip.key", h.gossipKey("node1"))
+	two = h.secured("node2")
+	h.says(8, []string{"revoked"}, "send", "--join", two.addr, "--identity", "node3", "node2", "hello")
+	two.kill()
+
+	// Another copy of the authority lifts nothing unseen.
+	if err := os.CopyFS(filepath.Join(h.dir, "copy"), os.DirFS(filepath.Join(h.dir, "ca"))); err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(os.Remove(filepath.Join(h.dir, "copy", "revoked.signed")), os.Chmod(filepath.Join(h.dir, "copy", "ca.key"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	h.identityFile("copy", "revoked", "# stale\n")
+	h.secured("node2", "--join", one.addr)
+	h.says(0, []string{"also has node:node3, node:nodr4", "3 revocations"}, "ca", "revoke", "serial:4f", "--ca", "copy", "--agent", "node1", "--timeout", "1m")
+
+	// A deleted line is lifted.
+	three.kill()
+	h.identityFile("copy", "revoked", "# nobody\n")
+	h.do("ca", "revoke", "--ca", "copy", "--agent", "node1", "--timeout", "1m") // node3 is a failed member again
+	h.secured("node3", "--join", one.addr)
+	h.becomes("node2", "node3", "alive")
+}
+
+func TestRevokeWithoutAWayToTheCluster(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1")
+	h.secured("node1")
+	h.says(0, []string{"no node has the list yet", "--agent", "ca/revoked.signed"}, "ca", "revoke", "node2")
+	h.says(1, []string{"revoke whom?"}, "ca", "revoke")
+	if _, err := os.Stat(filepath.Join(h.dir, "node1", "revoked.signed")); err == nil {
+		t.Error("an agent that nobody named has got the list")
+	}
+
+	h.must("ca", "init", "--dir", "other")
+	h.says(8, []string{"node1 does not trust this authority"}, "ca", "revoke", "node2", "--ca", "other", "--agent", "node1")
+	if r := h.do("ca", "revoke", "node3", "--agent", "nobody"); r.code == 0 || !strings.Contains(r.err, "no node is known to have them") {
+		t.Errorf("with an agent that is not there: %+v", r)
+	}
+	h.runners = nil
+	h.env = append(h.env, "PARLEY_AGENT=nobody") // as a script may have it that copies the file
+	h.says(0, []string{"warning: ", "copy ca/revoked"}, "ca", "revoke", "node4")
+}
