@@ -3,6 +3,7 @@
 package examples
 
 import (
+	"regexp"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -10,7 +11,6 @@ import (
 	"runtime"
 	"runtime/debug"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 
@@ -44,7 +44,7 @@ func (e *example) Run(args ...string) *harness.Process {
 	return e.Start(e.path, append([]string{e.dir}, args...)...)
 }
 
-var programs = []string{"chat", "chatserver", "orders", "outbox", "peer/client", "peer/server", "pingpong", "pipeline", "prices", "reqrep", "star", "survey", "workers"}
+var programs = []string{"chat", "chatserver", "counters", "orders", "outbox", "peer/client", "peer/server", "pingpong", "pipeline", "prices", "reqrep", "star", "survey", "workers"}
 
 var built struct {
 	sync.Mutex
@@ -66,6 +66,8 @@ func build(t *testing.T) string {
 	return built.path
 }
 
+var mainClause = regexp.MustCompile(`(?m)^package main$`)
+
 // overlay returns a file for the go command's -overlay flag. It makes each example an
 // importable package and adds the main package "all".
 func overlay(t *testing.T) string {
@@ -79,11 +81,21 @@ func overlay(t *testing.T) string {
 	replace := make(map[string]string)
 	var imports, mains string
 	for i, dir := range programs {
-		source, err := os.ReadFile(dir + "/main.go")
+		files, err := filepath.Glob(dir + "/*.go")
 		if err != nil {
 			t.Fatal(err)
 		}
-		replace[dir+"/main.go"] = write(strings.Replace(string(source), "\npackage main", "\npackage example", 1) + "func Main() { main() }")
+		for _, file := range files {
+			source, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			text := mainClause.ReplaceAllString(string(source), "package example")
+			if filepath.Base(file) == "main.go" {
+				text += "func Main() { main() }"
+			}
+			replace[file] = write(text)
+		}
 		imports += fmt.Sprintf("import p%d %q;", i, "github.com/parley-mesh/parley/examples/"+dir)
 		mains += fmt.Sprintf("%q: p%d.Main,", dir, i)
 	}

@@ -1,0 +1,45 @@
+// Command counters spreads counters over the members of a group, and hands them over when members come and go.
+package main
+
+import (
+	"context"
+	"log"
+	"os"
+
+	"github.com/parley-mesh/parley"
+)
+
+func main() {
+	if len(os.Args) < 3 {
+		log.Fatal("usage: counters NAME BIND [SEED...]")
+	}
+	if err := run(context.Background(), parley.Config{Name: os.Args[1], Bind: os.Args[2], Seeds: os.Args[3:]}); err != nil {
+		log.Fatal(err)
+	}
+}
+
+// run serves until SIGTERM or the end of ctx.
+func run(ctx context.Context, cfg parley.Config) (err error) {
+	c := &counters{counts: make(map[string]int)}
+	mux := parley.NewMux()
+	parley.Handle(mux, "hit", c.hit)
+	parley.Handle(mux, "fetch", c.fetch)
+	parley.Receive(mux, "merge", func(_ context.Context, _ parley.Message, part map[string]int) error {
+		c.merge(part)
+		return nil
+	})
+	cfg.Handler = mux
+	cfg.Mail.RestartWait = -1 // a member that returns has no counts, so nothing waits for it
+	if c.node, err = parley.Start(cfg); err != nil {
+		return err
+	}
+	return c.node.Run(ctx, func(ctx context.Context) error {
+		c.settle(c.node.Group(group)) // the members before this one
+		if err := c.node.Enter(group); err != nil {
+			return err
+		}
+		log.Print(c.node.Name(), " counts on ", c.node.Addr())
+		c.follow(ctx)
+		return c.leave(context.WithoutCancel(ctx)) // the node works until this function returns
+	})
+}
