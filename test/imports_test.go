@@ -29,6 +29,7 @@ var importers = map[string][]string{
 	"github.com/prometheus/client_golang": {"metrics", "internal", "cmd"},
 	"github.com/miekg/dns":                {"internal"},
 	"golang.org/x/net/ipv4":               {"internal"},
+	"go.opentelemetry.io/otel":            {"examples/embed"},
 	"golang.org/x/term":                   {"cmd"},
 	"golang.org/x/sys/windows":            {"cmd"},
 	"golang.org/x/sys/unix":               {"cmd"},
