@@ -3,8 +3,8 @@
 // Nodes find each other by gossip and send to each other directly, by name.
 // Every call reports what became of its message.
 //
-//	mux := unicast.NewMux()
-//	parley.Handle(mux, "greet", func(_ context.Context, m unicast.Message, name string) (string, error) {
+//	mux := parley.NewMux()
+//	parley.Handle(mux, "greet", func(_ context.Context, m parley.Message, name string) (string, error) {
 //		return "hello " + name, nil
 //	})
 //	node, err := parley.Start(parley.Config{Name: "alice", Seeds: seeds, Handler: mux})
@@ -21,6 +21,22 @@
 // ends the node in order on SIGTERM or SIGINT, when its context ends, and when
 // a later instance takes the name. A program with a life cycle of its own calls
 // [Node.Join] and [Node.Shutdown] instead.
+//
+// # Messages
+//
+// Ordinary services need only this package. Its calls carry Go values as JSON:
+//
+//   - [Ask] and [Handle]: a request and its reply.
+//   - [Send], [Push], [Broadcast] and, through the outbox, [Put]: messages for [Receive].
+//   - [Publish] and [Subscribe]: topics.
+//
+// [Config.Intercept] sees all outgoing calls, for traces and metrics.
+//
+// # Groups
+//
+// After [Node.Enter], a node gets its share of the messages for "@name": any that
+// it is free for, or with [Owner] those of its keys. [Node.Watch] yields the members
+// after each change, as a [Group] that tells the owners of each key.
 //
 // # Packages
 //

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 func Example() {
@@ -17,8 +16,8 @@ func Example() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 
-	mux := unicast.NewMux()
-	parley.Handle(mux, "greet", func(_ context.Context, m unicast.Message, name string) (string, error) {
+	mux := parley.NewMux()
+	parley.Handle(mux, "greet", func(_ context.Context, m parley.Message, name string) (string, error) {
 		return "hello " + name + " at " + m.From, nil
 	})
 	node, err := parley.Start(parley.Config{Name: "alice", Bind: "127.0.0.1:0", Seeds: seeds, Handler: mux})

@@ -150,6 +150,7 @@ var (
 	ErrBusy          = unicast.ErrBusy         // this node or the peer is at a limit
 	ErrForbidden     = unicast.ErrForbidden    // the peer's policy does not allow the message
 	ErrNoSubscribers = pubsub.ErrNoSubscribers // see RequireSubscribers
+	ErrIncomplete    = pubsub.ErrIncomplete    // see Acked
 	ErrClosed        = net.ErrClosed           // the ErrClosed of each part matches it
 )
 

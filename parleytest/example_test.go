@@ -11,7 +11,6 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/parleytest"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // A laptop behind NAT becomes a leaf, and the server still reaches it by name.
@@ -22,7 +21,7 @@ func ExampleCluster_SetDialable() {
 	c := parleytest.NewSecured(t)
 	server := c.Start(parley.Config{Name: "server"})
 	c.SetDialable("laptop", false)
-	c.Start(parley.Config{Name: "laptop", Handler: unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
+	c.Start(parley.Config{Name: "laptop", Handler: parley.HandlerFunc(func(_ context.Context, m parley.Message) ([]byte, error) {
 		return []byte("hello, " + m.From), nil
 	})})
 

@@ -10,7 +10,7 @@
 //		c.Start(parley.Config{Name: "billing", Handler: mux})
 //		c.Kill("billing")
 //		c.Converge()
-//		err := shop.Mail.Send(t.Context(), "billing", "invoice", nil) // matches cluster.ErrFailed
+//		err := parley.Send(t.Context(), shop, "billing", "invoice", 7) // matches parley.ErrFailed
 //	})
 //
 // A service that starts its node itself gets its configuration from [Cluster.Config]:

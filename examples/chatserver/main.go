@@ -16,7 +16,6 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/pubsub"
 )
 
 var lines atomic.Uint64
@@ -54,7 +53,7 @@ func serve(ctx context.Context, node *parley.Node, addr string) error {
 		go func() {
 			defer conn.Close()
 			defer context.AfterFunc(ctx, func() { conn.Close() })()
-			if err := chat(ctx, node.Topics, conn, fmt.Sprint("chat.to.", node.Name(), ".", n)); err != nil {
+			if err := chat(ctx, node, conn, fmt.Sprint("chat.to.", node.Name(), ".", n)); err != nil {
 				fmt.Fprintln(conn, err)
 			}
 		}()
@@ -62,29 +61,29 @@ func serve(ctx context.Context, node *parley.Node, addr string) error {
 }
 
 // chat serves one person. Answers to "/who" come on the topic inbox.
-func chat(ctx context.Context, topics *pubsub.Topics, conn net.Conn, inbox string) error {
+func chat(ctx context.Context, node *parley.Node, conn net.Conn, inbox string) error {
 	in := bufio.NewScanner(conn)
 	if fmt.Fprintln(conn, "your name?"); !in.Scan() {
 		return in.Err()
 	}
 	name := in.Text()
-	sub, err := topics.Subscribe("chat.*", func(ctx context.Context, m pubsub.Message) (err error) {
+	sub, err := node.Topics.Subscribe("chat.*", func(ctx context.Context, m parley.Published) (err error) {
 		if m.Topic == "chat.who" {
-			_, err = topics.Publish(ctx, string(m.Body), fmt.Appendf(nil, "%q is here", name))
+			_, err = node.Topics.Publish(ctx, string(m.Body), fmt.Appendf(nil, "%q is here", name))
 		} else if m.Topic == inbox || strings.HasPrefix(m.Topic, "chat.line.") {
 			_, err = fmt.Fprintf(conn, "%s\n", m.Body)
 		}
 		return err
-	}, pubsub.OnLagged(func(n int) { fmt.Fprintln(conn, n, "messages missed") }))
+	}, parley.OnLagged(func(n int) { fmt.Fprintln(conn, n, "messages missed") }))
 	if err != nil {
 		return err
 	}
 	defer sub.Close()
 	for err = sub.Known(ctx); err == nil && in.Scan(); {
 		if in.Text() == "/who" {
-			_, err = topics.Publish(ctx, "chat.who", []byte(inbox))
+			_, err = node.Topics.Publish(ctx, "chat.who", []byte(inbox))
 		} else { // 50 kept topics are a ring of lines
-			_, err = topics.Publish(ctx, fmt.Sprint("chat.line.", lines.Add(1)%50), fmt.Appendf(nil, "%q: %q", name, in.Text()), pubsub.Keep)
+			_, err = node.Topics.Publish(ctx, fmt.Sprint("chat.line.", lines.Add(1)%50), fmt.Appendf(nil, "%q: %q", name, in.Text()), parley.Keep)
 		}
 	}
 	return err

@@ -7,15 +7,14 @@ import (
 	"os"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 func main() {
 	if len(os.Args) < 3 {
 		log.Fatal("usage: embed NAME BIND [SEED...]")
 	}
-	mux := unicast.NewMux()
-	parley.Handle(mux, "greet", func(_ context.Context, m unicast.Message, name string) (string, error) {
+	mux := parley.NewMux()
+	parley.Handle(mux, "greet", func(_ context.Context, m parley.Message, name string) (string, error) {
 		return "hello " + name + " at " + m.From, nil
 	})
 	node, err := parley.Start(parley.Config{Name: os.Args[1], Bind: os.Args[2], Seeds: os.Args[3:], Handler: mux})

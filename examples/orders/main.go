@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/pubsub"
 )
 
 var roles = map[string]func(context.Context, *parley.Node) error{"shop": shop, "billing": billing, "audit": audit}
@@ -47,8 +46,8 @@ func main() {
 func shop(ctx context.Context, node *parley.Node) error {
 	for n := 1; ; n++ {
 		order := fmt.Sprint("order ", n)
-		receipt, err := node.Topics.Publish(ctx, "orders.new", []byte(order), pubsub.Acked)
-		if errors.Is(err, pubsub.ErrIncomplete) {
+		receipt, err := node.Topics.Publish(ctx, "orders.new", []byte(order), parley.Acked)
+		if errors.Is(err, parley.ErrIncomplete) {
 			log.Print(err)
 		} else if err != nil {
 			return err
@@ -63,15 +62,15 @@ func shop(ctx context.Context, node *parley.Node) error {
 }
 
 func billing(ctx context.Context, node *parley.Node) error {
-	return subscribe(ctx, node, "orders.new", "charged", pubsub.Group("billing"))
+	return subscribe(ctx, node, "orders.new", "charged", parley.InGroup("billing"))
 }
 
 func audit(ctx context.Context, node *parley.Node) error {
-	return subscribe(ctx, node, "orders.*", "saw", pubsub.OnLagged(func(n int) { fmt.Println("missed", n) }))
+	return subscribe(ctx, node, "orders.*", "saw", parley.OnLagged(func(n int) { fmt.Println("missed", n) }))
 }
 
-func subscribe(ctx context.Context, node *parley.Node, pattern, verb string, option pubsub.SubscribeOption) error {
-	sub, err := node.Topics.Subscribe(pattern, func(_ context.Context, m pubsub.Message) error {
+func subscribe(ctx context.Context, node *parley.Node, pattern, verb string, option parley.SubscribeOption) error {
+	sub, err := node.Topics.Subscribe(pattern, func(_ context.Context, m parley.Published) error {
 		_, err := fmt.Printf("%s %q of %s\n", verb, m.Body, m.From)
 		return err
 	}, option)

@@ -21,9 +21,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 var (
@@ -56,13 +54,13 @@ func main() {
 
 func run(name string) error {
 	// Direct messages and broadcasts share one queue. While it is full, senders get ErrBusy.
-	received := make(chan unicast.Message, 64)
-	enqueue := unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
+	received := make(chan parley.Message, 64)
+	enqueue := parley.HandlerFunc(func(_ context.Context, m parley.Message) ([]byte, error) {
 		select {
 		case received <- m:
 			return nil, nil
 		default:
-			return nil, unicast.ErrBusy
+			return nil, parley.ErrBusy
 		}
 	})
 	cfg := parley.Config{
@@ -96,12 +94,12 @@ func run(name string) error {
 type player struct{ *parley.Node }
 
 // play sends pings or answers them, until ctx ends or --count is reached.
-func (p player) play(ctx context.Context, received <-chan unicast.Message) error {
+func (p player) play(ctx context.Context, received <-chan parley.Message) error {
 	var tick <-chan time.Time // of the node that pings
 	if *join == "" {
 		p.say("listens on %s", p.Addr())
 	} else {
-		if err := p.Cluster.WaitForNode(ctx, *to, unicast.ServiceRep); err != nil {
+		if err := p.Cluster.WaitForNode(ctx, *to); err != nil {
 			return err
 		}
 		p.say("joined %s", *join)
@@ -149,7 +147,7 @@ func (p player) send(ctx context.Context, to, topic string, value int) {
 		err = p.Mail.Send(ctx, to, topic, body)
 	case "reliable": // the receipt names the nodes that handled it
 		p.say("-> all  %s %d", topic, value)
-		var receipt broadcast.Receipt
+		var receipt parley.BroadcastReceipt
 		receipt, err = p.Broadcast.Reliable(ctx, topic, body)
 		p.say("   %s %d handled by %v", topic, value, receipt.Handled)
 	case "gossip": // nil: queued; delivery is likely but not confirmed

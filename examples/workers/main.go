@@ -8,14 +8,13 @@ import (
 	"os"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 func main() {
 	if len(os.Args) < 3 {
 		log.Fatal("usage: workers NAME SEED...")
 	}
-	work := unicast.Limit(4, unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
+	work := parley.Limit(4, parley.HandlerFunc(func(_ context.Context, m parley.Message) ([]byte, error) {
 		return bytes.ToUpper(m.Body), nil // while four of these run, jobs go to other members
 	}))
 	node, err := parley.Start(parley.Config{Name: os.Args[1], Bind: "127.0.0.1:0", Seeds: os.Args[2:], Handler: work})

@@ -1,0 +1,192 @@
+package parley_test
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"path/filepath"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// join starts a node on a free port of this machine, and joins it to its seeds.
+func join(cfg parley.Config) *parley.Node {
+	cfg.Bind = "127.0.0.1:0"
+	node, err := parley.Start(cfg)
+	check(err)
+	check(node.Join(context.Background()))
+	return node
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// An error says what became of the message, and a Failure gives the caller a code.
+func ExampleSend() {
+	ctx := context.Background()
+	type Order struct{ Item string }
+
+	mux := parley.NewMux()
+	parley.Receive(mux, "order", func(_ context.Context, m parley.Message, order Order) error {
+		return &parley.Failure{Code: "sold_out", Text: "no " + order.Item + " is left"}
+	})
+	node := join(parley.Config{Name: "shop", Handler: mux})
+	defer node.Close()
+
+	err := parley.Send(ctx, node, "shop", "order", Order{Item: "tea"})
+	var failure *parley.Failure
+	if errors.As(err, &failure) {
+		fmt.Println(failure.Code)
+	}
+	var e *parley.Error
+	if errors.As(err, &e) && e.Outcome == parley.NotDelivered {
+		fmt.Println("safe to repeat")
+	}
+	// Output: sold_out
+}
+
+// The previous Group tells a member where the keys were that it has gained.
+func ExampleNode_Watch() {
+	ctx := context.Background()
+	node := join(parley.Config{Name: "a"})
+	defer node.Close()
+	b := join(parley.Config{Name: "b", Seeds: []string{node.Addr()}})
+	defer b.Close()
+	check(node.Enter("cache"))
+
+	// The example goes on after each hand-over: b enters, and then the watch ends.
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	handOver := func(key string, from, to []string) {
+		fmt.Println(key, "moves from", from, "to", to)
+		if len(to) == 2 {
+			stop()
+		}
+		check(b.Enter("cache"))
+	}
+
+	var previous parley.Group
+	for group := range node.Watch(ctx, "@cache") {
+		handOver("tea", previous.Owners("tea", 2), group.Owners("tea", 2))
+		previous = group
+	}
+	// Output:
+	// tea moves from [] to [a]
+	// tea moves from [a] to [a b]
+}
+
+// Owner sends all messages for one key to the same member.
+func ExampleOwner() {
+	ctx := context.Background()
+	mux := parley.NewMux()
+	parley.Handle(mux, "price", func(context.Context, parley.Message, string) (float64, error) { return 3.2, nil })
+	node := join(parley.Config{Name: "a", Handler: parley.Limit(4, mux)})
+	defer node.Close()
+	check(node.Enter("cache"))
+
+	var member string
+	price, err := parley.Ask[float64](ctx, node, "@cache", "price", "tea", parley.Owner("tea"), parley.ReportNode(&member))
+	check(err)
+	fmt.Println(member, "says", price)
+	// Output: a says 3.2
+}
+
+func ExampleSubscribe() {
+	ctx := context.Background()
+	type Order struct{ Item string }
+	shop := join(parley.Config{Name: "shop"})
+	defer shop.Close()
+	billing := join(parley.Config{Name: "billing", Seeds: []string{shop.Addr()}})
+	defer billing.Close()
+
+	sub, err := parley.Subscribe(billing, "orders.*", func(_ context.Context, m parley.Published, order Order) error {
+		fmt.Println(m.From, "has sold", order.Item)
+		return nil
+	})
+	check(err)
+	check(sub.Known(ctx)) // from now on all publishers send to it
+
+	check(shop.Cluster.WaitForNode(ctx, "billing"))
+	receipt, err := parley.Publish(ctx, shop, "orders.new", Order{Item: "tea"}, parley.Acked)
+	check(err)
+	fmt.Println("handled by", receipt.Handled)
+	// Output:
+	// shop has sold tea
+	// handled by [billing]
+}
+
+// One hook sees all outgoing calls, and one middleware both routes and subscriptions.
+func ExampleInterceptor() {
+	ctx := context.Background()
+	addTenant := func(ctx context.Context, call *parley.Call, next func(context.Context) error) error {
+		call.Headers.Set("tenant", "acme")
+		err := next(ctx)
+		fmt.Println(call.Op, "on", call.Topic, "returned", err)
+		return err
+	}
+	logTenant := func(next parley.Handler) parley.Handler {
+		return parley.HandlerFunc(func(ctx context.Context, m parley.Message) ([]byte, error) {
+			fmt.Println(m.Topic, "is for", m.Headers.Get("tenant"))
+			return next.Handle(ctx, m)
+		})
+	}
+
+	mux := parley.NewMux()
+	mux.Use(logTenant)
+	node := join(parley.Config{Name: "shop", Handler: mux, Intercept: addTenant})
+	defer node.Close()
+	node.Topics.Use(logTenant)
+
+	parley.Receive(mux, "order", func(context.Context, parley.Message, string) error { return nil })
+	_, err := parley.Subscribe(node, "news", func(context.Context, parley.Published, string) error { return nil })
+	check(err)
+	check(parley.Send(ctx, node, "shop", "order", "tea"))
+	_, err = parley.Publish(ctx, node, "news", "more tea", parley.Acked)
+	check(err)
+	// Output:
+	// order is for acme
+	// send on order returned <nil>
+	// news is for acme
+	// publish on news returned <nil>
+}
+
+// With identities, a handler can trust the name of its caller.
+func Example_identities() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "identities")
+	check(err)
+	defer os.RemoveAll(dir)
+
+	// As "parley ca" does: one authority and one gossip key, and a directory for each node.
+	authority, err := identity.NewAuthority("town", identity.AuthorityConfig{})
+	check(err)
+	gossipKey := make([]byte, 32)
+	rand.Read(gossipKey)
+	issue := func(name string) string {
+		own := filepath.Join(dir, name)
+		_, err := authority.Issue(own, name, identity.Leaf{})
+		check(err)
+		check(os.WriteFile(filepath.Join(own, identity.FileGossipKeys), base64.StdEncoding.AppendEncode(nil, gossipKey), 0o600))
+		return own
+	}
+
+	mux := parley.NewMux()
+	parley.Receive(mux, "hello", func(_ context.Context, m parley.Message, _ string) error {
+		fmt.Println("from", m.From, "proven:", m.Proven)
+		return nil
+	})
+	alice := join(parley.Config{Identity: issue("alice"), Handler: mux})
+	defer alice.Close()
+	bob := join(parley.Config{Identity: issue("bob"), Seeds: []string{alice.Addr()}})
+	defer bob.Close()
+	check(parley.Send(ctx, bob, "alice", "hello", "it is me"))
+	// Output: from bob proven: true
+}
