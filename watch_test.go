@@ -67,6 +67,7 @@ func TestWatchYieldsEachChange(t *testing.T) {
 
 		must(t, a.Exit(t.Context(), "cache"))
 		next("b")
+		time.Sleep(time.Minute) // until its failure is detected, b's earlier instance would stand for the name again
 		c.Kill("b")
 		next()
 		if _, isMember := first.Instance("b"); isMember || !slices.Equal(first.Members(), []string{"a"}) {
