@@ -17,7 +17,9 @@ const (
 	// maxArrived bounds the packets of digests that wait. More are dropped, as by a network.
 	maxArrived = 256
 
-	// emptyRounds is the number of rounds for which a reserved state keeps quiet while it is empty.
+	// An empty reserved state is shown in the first eagerRounds that find a peer, since a peer answers only a joiner
+	// that it lists. After that it is shown once in emptyRounds.
+	eagerRounds = 10
 	emptyRounds = 20
 
 	// nudges is the number of peers that a node shows its digest to when a repair has brought news. Those that lack
@@ -41,16 +43,17 @@ func (s *Sharer) HandleDigests(payload []byte) error {
 func (s *Sharer) compareRegularly() {
 	next := time.NewTimer(rand.N(s.interval))
 	defer next.Stop()
-	quiet := 0 // rounds until empty reserved states are compared again
+	rounds := 0 // without those that have found no peer
 	for {
 		select {
 		case d := <-s.arrived:
 			s.compare(d)
 		case <-next.C:
-			if s.showAll(quiet == 0) && quiet == 0 {
-				quiet = emptyRounds
+			withEmpty := rounds < eagerRounds || rounds%emptyRounds == 0
+			sent := s.showAll(withEmpty)
+			if sent || !withEmpty {
+				rounds++
 			}
-			quiet = max(0, quiet-1)
 			next.Reset(s.pause())
 		case <-s.ctx.Done():
 			return
