@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -99,18 +100,23 @@ var errNoIdentity = errors.New("this node has no identity, so it rejects no cert
 
 // PublishedRevocations returns the revocation lists that were published in the cluster, or nil. It first asks a
 // few members, since a node that has just joined may lack them. The caller must not modify the result.
+//
+// If none answers within ctx, a member returns the lists that it has. An observer fails, since it has only just come.
 func (n *Node) PublishedRevocations(ctx context.Context) ([]byte, error) {
 	if n.identity == nil {
 		return nil, fmt.Errorf("cluster: published revocations: %w", errNoIdentity)
 	}
 	const asked = 3
-	ctx, cancel := context.WithTimeout(ctx, n.timing.answerTime(nil)*2)
-	defer cancel()
+	peers := n.revocations.shared.SomeWriters(asked)
+	errs := make([]error, len(peers))
 	var wg sync.WaitGroup
-	for _, peer := range n.revocations.shared.SomeWriters(asked) {
-		wg.Go(func() { _, _, _ = n.revocations.shared.Ask(ctx, peer) }) // one that does not answer adds nothing
+	for i, peer := range peers {
+		wg.Go(func() { _, _, errs[i] = n.revocations.shared.Ask(ctx, peer) })
 	}
 	wg.Wait()
+	if n.settings.Observer && len(peers) > 0 && !slices.Contains(errs, nil) {
+		return nil, fmt.Errorf("cluster: published revocations: ask %s: %w", peers[0].Name, errs[0])
+	}
 	return n.identity.Published(), nil
 }
 

@@ -46,7 +46,8 @@ func (m *Metadata) putStates(tags map[string]string) error {
 
 // takeStates moves States from the tags to its field.
 func (m *Metadata) takeStates() {
-	if m.States = parseFilter(m.Tags[statesTag]); m.States != "" {
+	m.States = parseFilter(m.Tags[statesTag])
+	if m.States != "" {
 		delete(m.Tags, statesTag)
 	}
 }

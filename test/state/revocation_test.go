@@ -1,6 +1,7 @@
 package state
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/parleytest"
 )
 
 func (w *world) sign(text string, earlier ...[]byte) []byte {
@@ -161,5 +163,34 @@ func TestCopiedSignedListSpreads(t *testing.T) {
 		a, b, c := w.bare("a"), w.bare("b"), w.bare("c")
 		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), identity.FilePublished), w.sign("node:thief"), 0o644))
 		w.within(13*time.Second, "all have the list", revoke(1, a, b, c))
+	})
+}
+
+// Whoever signs the next list must know the present one, or would lift its entries.
+func TestObserverLearnsTheListOrFails(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		var text strings.Builder
+		for serial := range 10_000 {
+			fmt.Fprintf(&text, "serial:%016x\n", serial+1)
+		}
+		signed := w.sign(text.String())
+		_, err := w.bare("a").Cluster.PublishRevocations(t.Context(), signed)
+		must(t, err)
+
+		w.SetLinks(parleytest.Link{RoundTrip: 600 * time.Millisecond, Rate: 250_000, Buffer: time.Second})
+		cfg := parley.Config{Name: "admin"}
+		cfg.Cluster.Security, cfg.Cluster.Observer = w.security("admin"), true
+		admin, err := parley.Start(w.Config(cfg))
+		must(t, err)
+		defer admin.Close()
+		must(t, admin.Join(t.Context()))
+
+		if _, err := admin.Cluster.PublishedRevocations(w.timeout(time.Second)); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("with too little time: %v", err)
+		}
+		if got, err := admin.Cluster.PublishedRevocations(t.Context()); err != nil || !identity.HasPublished(got, signed) {
+			t.Errorf("with enough time: %d bytes, %v", len(got), err)
+		}
 	})
 }

@@ -22,8 +22,13 @@ func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.Public
 		return r, api.NewFault(api.CodeUsage, "", "revocation needs identities, and the node that was to publish the list has none; give it --identity", nil)
 	}
 	if p.Signed == "" {
+		ctx, cancel := await.Share(ctx, 0.5) // the rest is for the publication that follows
+		defer cancel()
 		signed, err := n.Cluster.PublishedRevocations(ctx)
-		return api.PublicationReport{Signed: string(signed)}, err
+		if err != nil {
+			return r, api.NewFault(api.CodeNoReply, "", err.Error()+"; a slow link needs a longer --timeout", err)
+		}
+		return api.PublicationReport{Signed: string(signed)}, nil
 	}
 	ctx, cancel := await.Share(ctx, 0.9) // the rest is for the report
 	defer cancel()

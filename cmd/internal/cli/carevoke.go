@@ -204,8 +204,9 @@ func (o *caRevokeOptions) report(c *command.Call, r api.PublicationReport, entri
 	}
 	c.Say("the list has %s, and is in force at %d of %s", display.Count(len(entries), "revocation"),
 		len(nodes)-len(lacking), display.Count(len(nodes), "node"))
-	for _, name := range c.Args {
-		if name = strings.TrimPrefix(name, "node:"); !strings.HasPrefix(name, "serial:") && !lists(r, name) {
+	for _, subject := range c.Args {
+		name := strings.TrimPrefix(subject, "node:")
+		if !strings.HasPrefix(name, "serial:") && !lists(r, name) {
 			c.Say("the cluster lists no member %s; if that is a typo, delete its line in %s", name, o.file(identity.FileRevoked))
 		}
 	}
