@@ -102,10 +102,14 @@ func (w *ways) Dial(ctx context.Context, node, service, address string) (net.Con
 	if url := r.Endpoint(service).URL; url != "" && hostPortOf(url) != address {
 		return nil, underlay.ErrDirect // a Directory around this node has its own idea
 	}
-	if r.Key == n.key {
-		return w.dialOwnPort(ctx, to.Port())
+	port := wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: !isMailbox(service)}
+	switch {
+	case r.Key != n.key:
+		return w.dialPort(ctx, r, port)
+	case port.Number == underlay.PortConnections: // no socket is bound to it
+		return w.dialOwnGossipPort(ctx, port)
 	}
-	return w.dialPort(ctx, r, wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: !isMailbox(service)})
+	return w.dialOwnPort(ctx, port.Number)
 }
 
 func isMailbox(service string) bool {
@@ -174,13 +178,31 @@ func awaitAccepted(ctx context.Context, conn net.Conn) error {
 	return err
 }
 
-// dialOwnPort connects to a port of this host. The advertised address may lead there only from outside.
+// dialOwnPort connects to a port of this host.
 func (w *ways) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {
+	return w.node.transport.Network.DialContext(ctx, w.ownAddr(port).String())
+}
+
+// dialOwnGossipPort connects to a shared port of this node as another node would. port.Confirm is set.
+func (w *ways) dialOwnGossipPort(ctx context.Context, port wire.Port) (net.Conn, error) {
+	gossip := w.ownAddr(w.node.transport.Bound.Port())
+	conn, err := w.dialWithPreamble(ctx, gossip, wire.Preamble(wire.PreamblePort, port.Append(nil)))
+	if err != nil {
+		return nil, err
+	}
+	if err := awaitAccepted(ctx, conn); err != nil {
+		return nil, err
+	}
+	return conn, nil
+}
+
+// ownAddr returns where this node reaches a port of its host. The advertised address may lead there only from outside.
+func (w *ways) ownAddr(port uint16) netip.AddrPort {
 	host := w.node.transport.Bound.Addr()
 	if host.IsUnspecified() {
 		host = netip.AddrFrom4([4]byte{127, 0, 0, 1}) // a wildcard of IPv6 takes IPv4 too
 	}
-	return w.node.transport.Network.DialContext(ctx, netip.AddrPortFrom(host, port).String())
+	return netip.AddrPortFrom(host, port)
 }
 
 // handlePreamble takes a connection to the gossip port that is not for gossip. ctx ends with the transport.

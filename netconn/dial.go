@@ -150,9 +150,6 @@ func (n *Network) lookup(node string) (cluster.Member, error) {
 		_, err := n.node.Lookup(node, underlay.ServiceCalls)
 		return member, cmp.Or(err, cluster.ErrUnknownNode) // it has appeared in between
 	}
-	if node == n.node.Name() {
-		return member, errors.New("a node cannot dial itself")
-	}
 	if !member.OnePort {
 		return member, fmt.Errorf("%w: it runs an earlier release (upgrade it)", ErrUnsupported)
 	}
