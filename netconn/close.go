@@ -52,8 +52,11 @@ func (c *Conn) endReadably(err error) bool {
 		c.endLocked(&ending{err: err, readable: true})
 	}
 	c.mu.Unlock()
-	if closed {
-		c.abort(err) // nobody will take what it lingers for
+	if closed { // nobody will take what it lingers for
+		if c.hasUndelivered() {
+			c.noteAbandoned()
+		}
+		c.abort(err)
 	}
 	return open
 }

@@ -37,22 +37,37 @@ type route struct {
 	target string // the node or group
 	member string // of that group, to try first; "": any
 	alone  bool   // the member has just taken a connection, so no other is tried beside it
+
+	// unneeded is closed when nobody waits for the connection any more; it may be nil. A dial that still waits for
+	// its turn then gives up. One that has begun goes on, so that the next request finds its connection.
+	unneeded <-chan struct{}
+}
+
+// group returns the group that is dialed, or "".
+func (r route) group() string {
+	if codec.IsGroup(r.target) {
+		return r.target
+	}
+	return ""
 }
 
 func (n *Network) dial(ctx context.Context, r route, listener string) (c *Conn, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })()
+	defer context.AfterFunc(n.dialing, func() { cancel(ErrClosed) })()
 	switch err = cmp.Or(codec.ValidTarget(r.target), codec.ValidListener(listener)); {
 	case err != nil:
 	case n.isStopping():
 		err = ErrClosed
 	case r.alone:
-		c, err = n.dialNode(ctx, r.member, listener, r.target)
+		c, err = n.dialNode(ctx, r.member, listener, r)
 	case codec.IsGroup(r.target):
-		c, err = n.dialGroup(ctx, r.target, listener, r.member)
+		c, err = n.dialGroup(ctx, r, listener)
 	default:
-		c, err = n.dialNode(ctx, r.target, listener, "")
+		c, err = n.dialNode(ctx, r.target, listener, r)
+	}
+	if errors.Is(err, errUnneeded) {
+		return nil, err // nobody sees it, so it is not counted
 	}
 	if err != nil && r.alone {
 		err = fmt.Errorf("%s: %w", r.member, err)
@@ -72,9 +87,9 @@ func (n *Network) dialFailed(target, listener string, err error) error {
 	return &DialError{Target: target, Listener: listener, Err: err}
 }
 
-// dialNode connects to one node. group is the one that it was chosen from, or "".
-func (n *Network) dialNode(ctx context.Context, node, listener, group string) (*Conn, error) {
-	c, err := n.connect(ctx, node, listener, group)
+// dialNode connects to one node, which is the target of r or a member of it.
+func (n *Network) dialNode(ctx context.Context, node, listener string, r route) (*Conn, error) {
+	c, err := n.connect(ctx, node, listener, r)
 	if err != nil {
 		return nil, err
 	}
@@ -92,12 +107,12 @@ func (n *Network) dialNode(ctx context.Context, node, listener, group string) (*
 }
 
 // connect returns a connection that has passed its handshake. The caller owns its socket.
-func (n *Network) connect(ctx context.Context, node, listener, group string) (*Conn, error) {
+func (n *Network) connect(ctx context.Context, node, listener string, r route) (*Conn, error) {
 	member, err := n.lookup(node)
 	if err != nil {
 		return nil, err
 	}
-	done, err := n.peers.awaitTurn(ctx, node, n.pacerFor(member))
+	done, err := n.peers.awaitTurn(ctx, node, n.pacerFor(member), r.unneeded)
 	if err != nil {
 		return nil, fmt.Errorf("waiting for other dials to that node: %w", err)
 	}
@@ -124,7 +139,7 @@ func (n *Network) connect(ctx context.Context, node, listener, group string) (*C
 		Token:    n.tokenFor(node),
 		From:     n.node.Name(),
 		Listener: listener,
-		Group:    group,
+		Group:    r.group(),
 	})
 	switch {
 	case !stop():

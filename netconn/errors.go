@@ -1,6 +1,7 @@
 package netconn
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -58,6 +59,9 @@ func (e *DialError) Error() string {
 }
 
 func (e *DialError) Unwrap() error { return e.Err }
+
+// Timeout reports whether time ran out: [Config.DialTimeout] for a node that was tried, or the deadline of the context.
+func (e *DialError) Timeout() bool { return errors.Is(e.Err, context.DeadlineExceeded) }
 
 // groupError says why no member took a connection. Each error begins with a member's name.
 type groupError []error

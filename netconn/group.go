@@ -2,6 +2,7 @@ package netconn
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -10,18 +11,18 @@ import (
 )
 
 // dialGroup connects to the first member that takes the connection.
-func (n *Network) dialGroup(ctx context.Context, group, listener, first string) (*Conn, error) {
-	members, err := n.candidates(ctx, group, listener)
+func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Conn, error) {
+	members, err := n.candidates(ctx, r.target, listener)
 	if err != nil {
 		return nil, err
 	}
-	if i := slices.Index(members, first); i > 0 {
+	if i := slices.Index(members, r.member); i > 0 {
 		members[0], members[i] = members[i], members[0]
 	}
 	attempts := make([]attempt[*Conn], len(members))
 	for i, member := range members {
 		attempts[i].patience = n.peers.patience(member)
-		attempts[i].run = func(ctx context.Context) (*Conn, error) { return n.dialNode(ctx, member, listener, group) }
+		attempts[i].run = func(ctx context.Context) (*Conn, error) { return n.dialNode(ctx, member, listener, r) }
 	}
 	c, winner, errs := race(ctx, attempts)
 	if winner < 0 {
@@ -30,7 +31,10 @@ func (n *Network) dialGroup(ctx context.Context, group, listener, first string) 
 		}
 		return nil, groupError(errs)
 	}
-	for _, member := range members[:winner] {
+	for i, member := range members[:winner] {
+		if errors.Is(errs[i], errUnneeded) {
+			continue // it was not tried
+		}
 		n.peers.avoid(member, listener)
 		n.count(&n.stats.PassedOver)
 	}

@@ -65,15 +65,15 @@ func (c *Conn) readRequest() (request codec.DialRequest, err error) {
 	}
 	c.describe(request.From, request.Instance, request)
 	c.proof.token = request.Token
-	if listed, _ := c.network.node.Member(request.From); listed.Instance != request.Instance {
-		c.life.predecessor = listed.Instance
-	}
+	listed, _ := c.network.node.Member(request.From)
+	c.life.wasListed = listed.Instance == request.Instance
 	return request, nil
 }
 
 // ask is the dialer's handshake with an instance of node.
 func (c *Conn) ask(node string, instance uint64, request codec.DialRequest) error {
 	c.describe(node, instance, request)
+	c.life.wasListed = true
 	if err := c.authenticate(); err != nil {
 		return err
 	}

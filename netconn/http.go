@@ -75,6 +75,10 @@ func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		body.discard()
 		return nil, err
 	}
+	// Package http does not cancel a dial with its request, so those to a silent node would pile up.
+	ended := make(chan struct{})
+	defer close(ended)
+	r.unneeded = ended
 	for {
 		routed := req.WithContext(context.WithValue(req.Context(), routeKey{}, r))
 		routed.URL = new(*req.URL)

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +20,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 func get(t testing.TB, client *http.Client, url string) string {
@@ -203,6 +205,43 @@ func TestURLs(t *testing.T) {
 		proxy.ServeHTTP(recorder, httptest.NewRequest("GET", "/", nil))
 		if got := recorder.Body.String(); got != "w1" {
 			t.Errorf("through a proxy: got %q", got)
+		}
+	})
+}
+
+// Package http lets a dial outlive its request. Those of a busy client must not pile up before a silent node.
+func TestRequestsThatHaveEndedLeaveNoWaitingDials(t *testing.T) {
+	const requests, underWay = 500, 64
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := c.Start(parley.Config{Name: "a", Mail: unicast.Config{Relay: unicast.RelayOff}})
+		startWeb(t, c, "b")
+		start(c, "m")
+		c.CutLink("a", "b")
+		client := a.HTTPClient()
+		client.Timeout = time.Second
+		var clients sync.WaitGroup
+		for range requests {
+			clients.Go(func() { client.Get("http://b/") })
+		}
+		clients.Wait()
+		c.Heal()
+		time.Sleep(time.Minute)
+		if s := a.Net.Stats(); s.Dialed > underWay {
+			t.Errorf("%d connections were made for requests that had ended", s.Dialed)
+		}
+	})
+}
+
+func TestSilentNodeIsATimeout(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, _ := start(c, "a"), start(c, "b")
+		_, err := a.HTTPClient().Get("http://b/")
+		if os.IsTimeout(err) {
+			t.Errorf("a refusal counts as a timeout: %v", err)
+		}
+		c.Cut("b")
+		if _, err = a.HTTPClient().Get("http://b/"); !os.IsTimeout(err) {
+			t.Errorf("it does not count as a timeout: %v", err)
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley"
@@ -119,5 +120,24 @@ func TestMovingBytesOutweighTheMemberList(t *testing.T) {
 			pass(t, far, near)
 		}
 		within(t, 13*time.Second, func() { wantError(t, readError(near), cluster.ErrLeft) })
+	})
+}
+
+// A tool may join as an observer under the name of a member. That member's instances say nothing about the tool.
+func TestObserverOutlivesTheMemberOfItsName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := parleytest.New(t)
+		b, _ := start(c, "b"), start(c, "a")
+		cfg := c.Config(parley.Config{Name: "tool", Cluster: cluster.Config{Observer: true}})
+		cfg.Name = "a"
+		tool, err := parley.Start(cfg)
+		must(t, err)
+		defer tool.Close()
+		must(t, tool.Join(t.Context()))
+		near, far := connect(t, tool, b)
+		c.Kill("a")
+		start(c, "a")
+		time.Sleep(time.Minute)
+		pass(t, far, near)
 	})
 }

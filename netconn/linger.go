@@ -32,6 +32,8 @@ const (
 type delivery struct {
 	written bool // the kernel has all of them, and the end
 	endSize int  // of the unacknowledged bytes, so many are not the program's
+
+	abandoned bool // the socket was closed although the peer lacked some
 }
 
 // linger delivers the last bytes, and closes the socket. orderly says that the program has closed c.
@@ -52,7 +54,7 @@ func (c *Conn) linger(orderly bool) {
 		return
 	}
 	n := c.network
-	n.count(&n.stats.Abandoned)
+	c.noteAbandoned()
 	n.log.Warn("gave up a closed connection whose peer does not read its last bytes",
 		"peer", c.remote.Node, "listener", c.remote.Listener, "after", n.cfg.Linger)
 	c.reset(net.ErrClosed)
@@ -63,18 +65,40 @@ func (c *Conn) writeLastBytes(orderly bool) {
 	if c.tls != nil && (orderly || c.wroteEnd) {
 		size += closeNotifySize
 	}
-	_ = c.writeEnd(orderly) // a broken socket shows in awaitDelivery
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.delivery = delivery{written: true, endSize: size}
+	c.delivery.endSize = size
+	c.mu.Unlock()
+
+	_ = c.writeEnd(orderly) // a broken socket shows in awaitDelivery
+
+	c.mu.Lock()
+	c.delivery.written = true
+	c.mu.Unlock()
 }
 
-// hasUndelivered reports whether bytes of a closed Conn are known not to have reached the next host.
-func (c *Conn) hasUndelivered() bool {
+// noteAbandoned counts c, once, as given up before the peer had taken all bytes.
+func (c *Conn) noteAbandoned() {
 	c.mu.Lock()
-	d := c.delivery
+	first := !c.delivery.abandoned
+	c.delivery.abandoned = true
 	c.mu.Unlock()
-	return !d.written || sp.ProgressOf(c.socket).Pending > d.endSize
+	if first {
+		c.network.count(&c.network.stats.Abandoned)
+	}
+}
+
+func (c *Conn) deliveryState() delivery {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.delivery
+}
+
+// hasUndelivered reports whether bytes that the program wrote to a closed Conn are known not to have reached
+// the next host.
+func (c *Conn) hasUndelivered() bool {
+	pending := sp.ProgressOf(c.socket).Pending // first: if it includes the end, endSize is set
+	d := c.deliveryState()
+	return d.abandoned || c.records.holding.Load() || pending > d.endSize
 }
 
 // awaitDelivery discards what arrives until the socket can be closed without loss, or is broken.
@@ -100,7 +124,7 @@ func (c *Conn) awaitDelivery(orderly bool, written <-chan struct{}) bool {
 			progress, moved = now, time.Now()
 		}
 		still := time.Since(moved)
-		if c.hasUndelivered() {
+		if !c.deliveryState().written || c.hasUndelivered() {
 			if still >= c.network.cfg.Linger {
 				return false
 			}

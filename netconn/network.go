@@ -34,6 +34,9 @@ type Network struct {
 	cancel context.CancelCauseFunc
 	crew   await.Crew // all goroutines; Close ends them and waits
 
+	dialing     context.Context // ends with Shutdown or Close
+	stopDialing context.CancelFunc
+
 	mu         sync.Mutex
 	listeners  map[string]*listener
 	conns      map[*Conn]struct{} // from the handshake until the socket is closed
@@ -78,6 +81,7 @@ func Open(node *cluster.Node, mail *unicast.Messenger, cfg Config) (*Network, er
 		rand.Read(n.secret[:])
 	}
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
+	n.dialing, n.stopDialing = context.WithCancel(n.ctx)
 	n.crew.Start(n.acceptLoop)
 	return n, nil
 }

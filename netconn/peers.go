@@ -2,6 +2,7 @@ package netconn
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"sync"
 	"time"
@@ -65,8 +66,12 @@ func (p *peers) use(node string) *peer {
 	return e
 }
 
+// errUnneeded ends the dial for a request that has ended, or has got another connection.
+var errUnneeded = errors.New("the request needs no connection any more")
+
 // awaitTurn waits until another dial to node may begin. pacer is the result of Network.pacerFor.
-func (p *peers) awaitTurn(ctx context.Context, node, pacer string) (done func(), _ error) {
+// It gives up with errUnneeded when unneeded, which may be nil, is closed.
+func (p *peers) awaitTurn(ctx context.Context, node, pacer string, unneeded <-chan struct{}) (done func(), _ error) {
 	p.mu.Lock()
 	e := p.use(node)
 	e.dialers++
@@ -78,6 +83,9 @@ func (p *peers) awaitTurn(ctx context.Context, node, pacer string) (done func(),
 	}
 	select {
 	case e.turns <- struct{}{}:
+	case <-unneeded:
+		leave()
+		return nil, errUnneeded
 	case <-ctx.Done():
 		leave()
 		return nil, await.Cause(ctx)
@@ -87,6 +95,7 @@ func (p *peers) awaitTurn(ctx context.Context, node, pacer string) (done func(),
 		leave()
 	}
 	if pacer != "" && !await.Sleep(ctx, p.pace(pacer)) {
+		p.refund(pacer)
 		done()
 		return nil, await.Cause(ctx)
 	}
@@ -101,6 +110,14 @@ func (p *peers) pace(pacer string) time.Duration {
 	debt := max(0, time.Until(e.paced)) + leafEvery
 	e.paced = time.Now().Add(debt)
 	return max(0, debt-leafBurst*leafEvery)
+}
+
+// refund undoes pace for a dial that has given up before its call.
+func (p *peers) refund(pacer string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	e := p.use(pacer)
+	e.paced = e.paced.Add(-leafEvery)
 }
 
 // noteConnected records a dial that has succeeded: how long it took, and how long its handshake.

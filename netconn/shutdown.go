@@ -1,7 +1,9 @@
 package netconn
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -25,26 +27,34 @@ func (n *Network) StopListening() {
 //
 // With identities, the peer of a connection that was still open reads all bytes and then [ErrLost], not io.EOF.
 //
-// When ctx ends first, the error counts the connections that still had bytes to deliver.
+// Dials under way fail with [ErrClosed]. The error counts the connections whose bytes were not delivered: because ctx
+// ended first, the peer vanished, or it read nothing for [Config.Linger].
 func (n *Network) Shutdown(ctx context.Context) error {
 	defer n.Close()
 	n.stop()
-	for _, c := range n.allConns() {
+	conns := n.allConns()
+	for _, c := range conns {
 		c.closeFor(ErrClosed)
 	}
 	n.mu.Lock()
 	n.removed.Await(&n.mu, ctx.Done(), nil, func() bool { return len(n.conns) == 0 })
+	remaining := maps.Clone(n.conns)
 	n.mu.Unlock()
-	undelivered := 0
-	for _, c := range n.allConns() {
-		if c.hasUndelivered() {
-			undelivered++
+
+	var undelivered []*Conn
+	for _, c := range conns {
+		_, lingers := remaining[c]
+		if c.deliveryState().abandoned || lingers && c.hasUndelivered() {
+			undelivered = append(undelivered, c)
 		}
 	}
-	if undelivered > 0 {
-		return fmt.Errorf("netconn: shutdown: the peers of %d connections have not taken all bytes: %w", undelivered, context.Cause(ctx))
+	if len(undelivered) == 0 {
+		return nil
 	}
-	return nil
+	reason := cmp.Or(context.Cause(ctx), errors.New("they have vanished or do not read"))
+	example := undelivered[0].remote
+	return fmt.Errorf("netconn: shutdown: peers have not taken all bytes on %d of %d connections, such as %q with %s: %w",
+		len(undelivered), len(conns), example.Listener, example.Node, reason)
 }
 
 // Close closes all listeners and connections at once, as the end of the process would. Their calls return
@@ -61,9 +71,10 @@ func (n *Network) Close() error {
 	return nil
 }
 
-// stop admits no further connections in either direction.
+// stop admits no further connections in either direction, and ends the dials under way.
 func (n *Network) stop() {
 	n.StopListening()
+	n.stopDialing()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.stopping = true

@@ -68,7 +68,7 @@ func TestShutdownReportsUndeliveredBytes(t *testing.T) {
 		near, _ := connect(t, a, start(c, "b"))
 		fill(t, near, make([]byte, 2<<20))
 		within(t, 4*time.Second, func() {
-			wantError(t, shutdown(a, 4*time.Second), context.DeadlineExceeded, "the peers of 1 connections have not taken all bytes")
+			wantError(t, shutdown(a, 4*time.Second), context.DeadlineExceeded, "have not taken all bytes", `"test" with b`)
 		})
 	})
 }
@@ -148,5 +148,81 @@ func TestCloseEndsEverythingAtOnce(t *testing.T) {
 		if s := a.Net.Stats(); s.Outgoing+s.Listeners != 0 {
 			t.Errorf("%+v", s)
 		}
+	})
+}
+
+func TestShutdownDeliversOnEachWay(t *testing.T) {
+	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
+		near, far := connect(t, a, b)
+		data := conntest.Pattern(8 << 20)
+		written := fill(t, near, data)
+		near.Close()
+		result := make(chan error)
+		go func() { result <- shutdown(a, 10*time.Minute) }()
+		if got, err := readAndChatter(far, 10*time.Millisecond); err != io.EOF || !bytes.Equal(got, data[:written]) {
+			t.Errorf("read %d of %d bytes, then %v", len(got), written, err)
+		}
+		far.Close()
+		must(t, <-result)
+	})
+}
+
+func TestShutdownReportsBytesThatItGivesUp(t *testing.T) {
+	for name, vanishes := range map[string]bool{"the peer does not read": false, "the peer vanishes": true} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+				a := start(c, "a")
+				near, _ := connect(t, a, start(c, "b"))
+				fill(t, near, make([]byte, 2<<20))
+				if vanishes {
+					c.Cut("b")
+				}
+				wantError(t, a.Net.Shutdown(context.Background()), nil, "have not taken all bytes", `"test" with b`)
+				if s := a.Net.Stats(); s.Abandoned != 1 {
+					t.Errorf("%+v", s)
+				}
+			})
+		})
+	}
+}
+
+// Other parts of the node may have used up the time.
+func TestLateShutdownDoesNotBlameIdleConnections(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "b")
+		for range 10 {
+			connect(t, a, b)
+		}
+		time.Sleep(time.Second)
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		must(t, a.Net.Shutdown(ctx))
+	})
+}
+
+func TestShutdownEndsDialsAtOnce(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "b")
+		must(t, start(c, "silent").Enter("api"))
+		c.Converge()
+		undelivered, _ := connect(t, a, b)
+		fill(t, undelivered, make([]byte, 2<<20))
+		c.Cut("silent")
+		targets := []string{"silent", "@api"}
+		dialed, stopped := make(chan error, len(targets)), make(chan error, 1)
+		for _, target := range targets {
+			go func() {
+				_, err := a.Dial(t.Context(), target, "http")
+				dialed <- err
+			}()
+		}
+		time.Sleep(time.Second)
+		go func() { stopped <- shutdown(a, 8*time.Second) }()
+		within(t, 100*time.Millisecond, func() {
+			for range targets {
+				wantError(t, <-dialed, netconn.ErrClosed)
+			}
+		})
+		<-stopped
 	})
 }

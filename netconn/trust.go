@@ -127,7 +127,7 @@ func (c *Conn) checkTrust(verdicts map[string]error) error {
 // askForRenewal gives the present certificate of node to the connections that it proves.
 // It ends within Config.DialTimeout, or with Close.
 func (n *Network) askForRenewal(node string) {
-	probe, err := n.connect(n.ctx, node, "", "")
+	probe, err := n.connect(n.ctx, node, "", route{target: node})
 	if err != nil {
 		return // it is asked again, and the error of an expired connection says enough
 	}

@@ -16,9 +16,11 @@ const watchInterval = time.Second
 
 // life is what watch knows about the instance at the other end of a Conn. Only watch uses it after the handshake.
 type life struct {
-	instance    uint64
-	predecessor uint64 // that was still listed when the instance dialed; 0: none
-	wasListed   bool
+	instance uint64
+
+	// wasListed is false for an observer, and for a member that has dialed before gossip has brought its record.
+	// Other instances of the name then say nothing about this one.
+	wasListed bool
 
 	received, acknowledged uint64    // at the last check
 	silentSince            time.Time // the instance is not listed as alive, and no bytes have moved; zero: not so
@@ -70,18 +72,19 @@ func (n *Network) checkLives() {
 func (c *Conn) checkLife(member cluster.Member) error {
 	l := &c.life
 	if member.Instance == l.instance {
-		l.wasListed, l.predecessor = true, 0
+		l.wasListed = true
 	}
 	var gone error
 	switch {
+	case !l.wasListed, l.instance == c.network.node.Instance():
 	case member.Instance == l.instance && member.Status == cluster.Alive:
 	case member.Instance == l.instance && member.Status == cluster.Left:
 		gone = cluster.ErrLeft
 	case member.Instance == l.instance:
 		gone = cluster.ErrFailed
-	case member.Instance != 0 && member.Instance != l.predecessor:
+	case member.Instance != 0:
 		return errors.New("the node has restarted")
-	case l.wasListed:
+	default:
 		gone = cluster.ErrUnknownNode
 	}
 	if gone == nil {

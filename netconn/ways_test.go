@@ -1,6 +1,7 @@
 package netconn_test
 
 import (
+	"context"
 	"sync"
 	"testing"
 	"time"
@@ -135,4 +136,46 @@ func TestFarLink(t *testing.T) {
 			t.Errorf("%+v", s)
 		}
 	})
+}
+
+// A dial that gives up while it is paced makes no call, so later dials must not wait for it.
+func TestAbandonedDialsToALeafDelayNoOthers(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		c.SetDialable("b", false)
+		serveEcho(t, start(c, "b"), "echo")
+		for range 20 {
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			var dials sync.WaitGroup
+			for range 60 {
+				dials.Go(func() { a.Dial(ctx, "b", "echo") })
+			}
+			dials.Wait()
+			cancel()
+		}
+		within(t, time.Second, func() { dial(t, a, "b", "echo") })
+	})
+}
+
+func TestConnectionEndsWithTheNodeThatCopiesIt(t *testing.T) {
+	ends := map[string]func(*parleytest.Cluster, string){"stop": (*parleytest.Cluster).Stop, "kill": (*parleytest.Cluster).Kill}
+	for name, end := range ends {
+		for _, role := range []string{"relay", "home"} {
+			t.Run(name+" "+role, func(t *testing.T) {
+				simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+					start(c, "m")
+					c.SetDialable("a", role == "relay")
+					c.SetDialable("b", role == "relay")
+					a, b := start(c, "a"), start(c, "b")
+					c.CutLink("a", "b")
+					near, far := connect(t, a, b)
+					within(t, 5*time.Second, func() {
+						end(c, "m")
+						wantError(t, readError(near), netconn.ErrLost)
+						wantError(t, readError(far), netconn.ErrLost)
+					})
+				})
+			})
+		}
+	}
 }
