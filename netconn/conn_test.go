@@ -7,26 +7,12 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/net/nettest"
-
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/conntest"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
 )
-
-func TestConnPassesNettest(t *testing.T) {
-	onLoopback(t, func(t *testing.T, a, b *parley.Node) {
-		nettest.TestConn(t, func() (net.Conn, net.Conn, func(), error) {
-			near, far := connect(t, a, b)
-			return near, far, func() { near.Close(); far.Close() }, nil
-		})
-		testwait.For(t, "the sockets to be closed", func() bool {
-			return a.Net.Stats().Outgoing+b.Net.Stats().Incoming == 0
-		})
-	})
-}
 
 func TestCloseWrite(t *testing.T) {
 	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {

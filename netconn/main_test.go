@@ -16,6 +16,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
@@ -73,26 +74,42 @@ func (a *authority) change(node *parley.Node, file, text string) {
 	must(a.t, node.Cluster.ReloadIdentity())
 }
 
-// startReal starts the nodes a and b on loopback.
-func startReal(t testing.TB, secured bool) (a, b *parley.Node) {
-	ca := newAuthority(t)
-	start := func(name string, seeds ...string) *parley.Node {
-		cfg := parley.Config{Name: name}
-		if secured {
-			cfg = ca.issue(name, identity.Leaf{})
-		}
-		cfg.Bind, cfg.Seeds, cfg.Logger = "127.0.0.1:0", seeds, silent
-		node, err := parley.Start(cfg)
-		must(t, err)
-		t.Cleanup(func() { node.Close() })
-		must(t, node.Join(t.Context()))
-		return node
+// loopback is a cluster with real sockets.
+type loopback struct {
+	t     testing.TB
+	ca    *authority // nil: no identities
+	nodes []*parley.Node
+}
+
+func newLoopback(t testing.TB, secured bool) *loopback {
+	l := &loopback{t: t}
+	if secured {
+		l.ca = newAuthority(t)
 	}
-	a = start("a")
-	b = start("b", a.Addr())
-	must(t, a.Cluster.WaitForNode(t.Context(), "b"))
-	must(t, b.Cluster.WaitForNode(t.Context(), "a"))
-	return a, b
+	return l
+}
+
+// start joins a node to the first one, and returns when all know each other.
+func (l *loopback) start(name string, gossip cluster.Config) *parley.Node {
+	t := l.t
+	cfg := parley.Config{Name: name}
+	if l.ca != nil {
+		cfg = l.ca.issue(name, identity.Leaf{})
+	}
+	cfg.Bind, cfg.Cluster, cfg.Logger = "127.0.0.1:0", gossip, silent
+	if len(l.nodes) > 0 {
+		cfg.Seeds = []string{l.nodes[0].Addr()}
+	}
+	node, err := parley.Start(cfg)
+	must(t, err)
+	t.Cleanup(func() { node.Close() })
+	must(t, node.Join(t.Context()))
+	for _, other := range l.nodes {
+		must(t, other.Cluster.WaitForNode(t.Context(), name))
+		must(t, node.Cluster.WaitForNode(t.Context(), other.Name()))
+	}
+	l.nodes = append(l.nodes, node)
+	return node
 }
 
 // onLoopback runs test with real sockets, once without identities and once with them.
@@ -100,8 +117,8 @@ func onLoopback(t *testing.T, test func(t *testing.T, a, b *parley.Node)) {
 	for name, secured := range map[string]bool{"plain": false, "secured": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			a, b := startReal(t, secured)
-			test(t, a, b)
+			nodes := newLoopback(t, secured)
+			test(t, nodes.start("a", cluster.Config{}), nodes.start("b", cluster.Config{}))
 		})
 	}
 }

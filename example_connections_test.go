@@ -1,0 +1,62 @@
+package parley_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+
+	"github.com/parley-mesh/parley"
+)
+
+// A connection is made by the names of a node and of its listener. The other end learns who has dialed.
+func ExampleNode_Dial() {
+	ctx := context.Background()
+	shop := join(parley.Config{Name: "shop"})
+	defer shop.Close()
+	ln, err := shop.Listen("greeter")
+	check(err)
+	go func() {
+		conn, err := ln.Accept()
+		check(err)
+		defer conn.Close()
+		fmt.Fprintf(conn, "hello, %s", conn.RemoteAddr())
+	}()
+
+	billing := join(parley.Config{Name: "billing", Seeds: []string{shop.Addr()}})
+	defer billing.Close()
+	conn, err := billing.Dial(ctx, "shop", "greeter")
+	check(err)
+	defer conn.Close()
+	greeting, err := io.ReadAll(conn)
+	check(err)
+	fmt.Println(string(greeting))
+	// Output: hello, billing
+}
+
+// An HTTP server needs no port of its own. In a URL, ~api stands for the group @api.
+func ExampleNode_Listen() {
+	shop := join(parley.Config{Name: "shop"})
+	defer shop.Close()
+	ln, err := shop.Listen("http")
+	check(err)
+	go http.Serve(ln, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintf(w, "%s for %s", r.URL.Path, parley.Caller(r).Node)
+	}))
+	check(shop.Enter("api"))
+
+	billing := join(parley.Config{Name: "billing", Seeds: []string{shop.Addr()}})
+	defer billing.Close()
+	for group := range billing.Watch(context.Background(), "@api") {
+		if len(group.Members()) > 0 {
+			break
+		}
+	}
+	resp, err := billing.HTTPClient().Get("http://~api/orders")
+	check(err)
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	check(err)
+	fmt.Println(string(body))
+	// Output: /orders for billing
+}
