@@ -59,12 +59,27 @@ func (w *world) shareState() {
 	busy := w.bytesPerNode(write)
 	w.cells["state change"] = fmt.Sprintf("%.1f KB", (busy-idle)/1000/changes)
 	s.reportArrivals(changes)
+	w.t.Logf("before the cut: %q", w.cells)
 	s.cutAndHeal()
 }
 
-// awaitQuiet waits for the end of the gossip about a change at every node.
+// awaitQuiet waits for the end of the gossip about a change at every node. That takes minutes in a large cluster.
 func (w *world) awaitQuiet() {
-	time.Sleep(20*time.Second + time.Duration(len(w.slots))*65*time.Millisecond)
+	const window = 10 * time.Second
+	const quiet = 1500 // bytes a second and node: over twice an idle cluster's, and far below that of gossip
+	time.Sleep(2 * window)
+	if w.net == nil {
+		time.Sleep(time.Duration(len(w.slots)) * 65 * time.Millisecond)
+		return
+	}
+	began := time.Now()
+	for w.bytesPerNode(func() { time.Sleep(window) }) > quiet*window.Seconds() {
+		if time.Since(began) > 20*time.Minute {
+			w.t.Fatal("the cluster does not come to rest")
+		}
+	}
+	w.t.Logf("gossip went on for %v more", time.Since(began)-window)
+	time.Sleep(2 * window)
 }
 
 // bytesPerNode returns a node's traffic during f, in and out.
