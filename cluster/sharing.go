@@ -63,7 +63,8 @@ func (s *sharing) drain(ctx context.Context) {
 
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
 
-func (s *sharing) IsJoining() bool { return s.joins.Load() > 0 || s.node.transport.Hidden.Load() }
+// IsJoining reads Hidden first, since a join is counted before it ends that.
+func (s *sharing) IsJoining() bool { return s.node.transport.Hidden.Load() || s.joins.Load() > 0 }
 
 func (s *sharing) Self(state string) share.Peer { return s.peerOf(s.node.record(s.node.key), state) }
 

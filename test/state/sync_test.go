@@ -50,6 +50,32 @@ func TestJoinersHaveEverythingWhenSyncedReturns(t *testing.T) {
 	})
 }
 
+func TestSyncedLooksBeyondASeedThatIsJoiningItself(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		first := w.start("first")
+		must(t, first.flags.Set("k", "v"))
+		middle, last := w.prepare("middle"), w.prepare("last")
+		w.Cut("first")
+		var wg sync.WaitGroup
+		wg.Go(func() { middle.joinAndSync(t, first) })
+		wg.Go(func() { last.joinAndSync(t, middle) })
+		time.Sleep(3 * time.Second)
+		w.Heal()
+		wg.Wait()
+	})
+}
+
+// joinAndSync joins at one seed, and must then get the key k.
+func (n node) joinAndSync(t *testing.T, seed node) {
+	err := n.Cluster.JoinWait(t.Context(), seed.Addr())
+	if err == nil {
+		err = n.flags.Synced(t.Context())
+	}
+	if err != nil || n.all()["k"] != "v" {
+		t.Errorf("%s has %v: %v", n.Name(), n.all(), err)
+	}
+}
+
 func TestSyncedSaysWhatItWaitsFor(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(2)

@@ -161,7 +161,8 @@ func (sh *Shared) fetch(ctx context.Context, peer Peer) (tell wire.Tell, err err
 		return tell, ErrClosed
 	}
 	c := &channel{Conn: conn, sharer: sh.sharer}
-	c.send(wire.NoteAsk, wire.Ask{State: sh.name, Digest: m.digest}.Head(), m.summary)
+	ask := wire.Ask{State: sh.name, From: sh.sharer.self.ID, Others: sh.peers().writersBesides(peer.Instance), Digest: m.digest}
+	c.send(wire.NoteAsk, ask.Head(), m.summary)
 	var answer []byte
 	err = c.run(ctx, func(kind byte, body []byte) error {
 		if kind != wire.NoteTell {

@@ -96,6 +96,16 @@ func (r ring) anyWriter() (Peer, bool) {
 	return Peer{}, false
 }
 
+// writersBesides counts the peers that may write, without one instance.
+func (r ring) writersBesides(instance uint64) (count uint32) {
+	for _, p := range r {
+		if p.Writes && p.Instance != instance {
+			count++
+		}
+	}
+	return count
+}
+
 func (r ring) hasWriter(instance uint64) bool {
 	found := r.within(arc{from: instance - 1, span: 1})
 	return len(found) > 0 && found[0].Writes

@@ -130,10 +130,7 @@ func (s *Sharer) answer(c *channel, body []byte) (held int, err error) {
 
 // tell returns what an asker lacks. Status and digest are taken first, so that the bytes include what they claim.
 func (sh *Shared) tell(ask wire.Ask) wire.Tell {
-	tell := wire.Tell{Status: wire.TellUnsynced}
-	if sh.isSynced() {
-		tell.Status = wire.TellSynced
-	}
+	tell := wire.Tell{Status: sh.statusFor(ask)}
 	m, ok := sh.measure()
 	if !ok || !sh.callers.Enter() {
 		return wire.Tell{Status: wire.TellNotShared}

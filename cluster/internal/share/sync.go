@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -13,9 +14,9 @@ import (
 )
 
 // A state is synced when it includes that of a synced peer. Where none is, as at the start of a cluster, it is synced
-// when it includes those of all writers, or of enoughWriters with the oldest among them. Being alone syncs nothing:
-// the node may yet meet a cluster.
-const enoughWriters = 8
+// when it includes those of all writers: any one of them may be the only one with the data. A node may not know all
+// writers yet, so it also waits while one of them knows more, or is still joining. The one that knows most never
+// waits, and the others then catch up with it. Being alone syncs nothing: the node may yet meet a cluster.
 
 var (
 	errJoining  = errors.New("the node has not joined yet")
@@ -98,36 +99,72 @@ func (sh *Shared) catchUp() {
 
 // askWriters asks the writers that have not answered yet, until the state is synced. It returns the last failure.
 func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
-	writers := sh.peers().writers()
-	if len(writers) == 0 {
-		return nil
-	}
-	oldest := slices.MinFunc(writers, func(a, b Peer) int { return cmp.Compare(a.Epoch, b.Epoch) })
-	for _, peer := range slices.Insert(writers, 1, oldest) { // not first, or all joiners would ask the same node
-		if _, done := asked[peer.Instance]; done || sh.ctx.Err() != nil {
-			continue
-		}
-		tell, err := sh.ask(sh.ctx, peer)
-		if err != nil && !errors.Is(err, errNotShared) {
-			failure = err
-			sh.noteSync(false, err)
-			continue
-		}
-		asked[peer.Instance] = err == nil
-		_, hasOldest := asked[oldest.Instance]
-		if tell.Status == wire.TellSynced || hasOldest && countTrue(asked) >= enoughWriters {
-			sh.noteSync(true, nil)
+	for failure == nil && sh.ctx.Err() == nil { // again for those that have appeared meanwhile
+		writers := sh.unaskedWriters(asked)
+		if len(writers) == 0 {
+			sh.concludeFrom(asked)
 			return nil
 		}
+		for _, peer := range writers {
+			tell, err := sh.ask(sh.ctx, peer)
+			if err == nil && tell.Status == wire.TellMoreToAsk {
+				err = fmt.Errorf("%s is still joining, or knows writers that this node does not yet", peer.Name)
+			}
+			switch {
+			case sh.ctx.Err() != nil:
+				return nil
+			case errors.Is(err, errNotShared):
+				asked[peer.Instance] = false
+			case err != nil:
+				failure = err
+				sh.noteSync(false, err)
+			case tell.Status == wire.TellSynced:
+				sh.noteSync(true, nil)
+				return nil
+			default:
+				asked[peer.Instance] = true
+			}
+		}
 	}
+	return failure
+}
+
+// unaskedWriters returns the writers to ask, in random order. The second is the oldest, which is the likeliest to be
+// synced. As the first, it would be asked by all joiners.
+func (sh *Shared) unaskedWriters(asked map[uint64]bool) []Peer {
+	writers := slices.DeleteFunc(sh.peers().writers(), func(p Peer) bool {
+		_, done := asked[p.Instance]
+		return done
+	})
+	for i := 2; i < len(writers); i++ {
+		if writers[i].Epoch < writers[1].Epoch {
+			writers[1], writers[i] = writers[i], writers[1]
+		}
+	}
+	return writers
+}
+
+// concludeFrom follows the answers of all writers, none of which was synced.
+func (sh *Shared) concludeFrom(asked map[uint64]bool) {
+	anyHadIt := slices.Contains(slices.Collect(maps.Values(asked)), true)
 	switch {
-	case failure != nil || sh.ctx.Err() != nil:
-	case countTrue(asked) > 0 || sh.sharer.cluster.Self(sh.name).Writes:
+	case len(asked) == 0 || sh.sharer.cluster.IsJoining():
+	case anyHadIt || sh.sharer.cluster.Self(sh.name).Writes:
 		sh.noteSync(true, nil)
 	default:
 		sh.noteSync(false, errNoWriter)
 	}
-	return failure
+}
+
+// statusFor tells an asker how far this node's state can be relied on.
+func (sh *Shared) statusFor(ask wire.Ask) byte {
+	switch {
+	case sh.isSynced():
+		return wire.TellSynced
+	case sh.sharer.cluster.IsJoining() || sh.peers().writersBesides(ask.From) > ask.Others:
+		return wire.TellMoreToAsk
+	}
+	return wire.TellUnsynced
 }
 
 func (sh *Shared) noteSync(synced bool, err error) {
@@ -135,13 +172,4 @@ func (sh *Shared) noteSync(synced bool, err error) {
 	defer sh.mu.Unlock()
 	sh.synced, sh.syncErr = synced, err
 	sh.changed.Ring()
-}
-
-func countTrue(m map[uint64]bool) (count int) {
-	for _, is := range m {
-		if is {
-			count++
-		}
-	}
-	return count
 }

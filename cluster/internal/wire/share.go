@@ -85,22 +85,26 @@ func (c Changes) All() iter.Seq[[]byte] {
 	}
 }
 
-// Ask is a request for what the asker lacks of a state: short name, Digest (8), Summary.
+// Ask is a request for what the asker lacks of a state: short name, From (8), Others (4), Digest (8), Summary.
 type Ask struct {
 	State   string
+	From    uint64 // the asker's instance
+	Others  uint32 // the writers that it knows besides itself and the teller
 	Digest  uint64
 	Summary []byte // empty: the asker wants a snapshot
 }
 
 // Head returns the encoding of all that precedes the Summary.
 func (a Ask) Head() []byte {
-	return binary.BigEndian.AppendUint64(appendShort(nil, a.State), a.Digest)
+	b := binary.BigEndian.AppendUint64(appendShort(nil, a.State), a.From)
+	b = binary.BigEndian.AppendUint32(b, a.Others)
+	return binary.BigEndian.AppendUint64(b, a.Digest)
 }
 
 // ParseAsk decodes the body of a NoteAsk. The result aliases it.
 func ParseAsk(body []byte) (Ask, error) {
 	r := &reader{b: body}
-	a := Ask{State: r.stateName(), Digest: r.number(8)}
+	a := Ask{State: r.stateName(), From: r.number(8), Others: uint32(r.number(4)), Digest: r.number(8)}
 	a.Summary = r.b
 	return result(r, a)
 }
@@ -119,6 +123,7 @@ const (
 	TellNotShared = 3
 	TellBusy      = 4 // its memory for answers is used up
 	TellTooLarge  = 5
+	TellMoreToAsk = 6 // it is unsynced, and is still joining or knows more writers than the asker
 )
 
 // Head returns the encoding of all that precedes Lacking.
@@ -129,7 +134,7 @@ func ParseTell(body []byte) (Tell, error) {
 	r := &reader{b: body}
 	t := Tell{Status: byte(r.number(1)), Digest: r.number(8)}
 	t.Lacking = r.b
-	r.malformed = t.Status < TellSynced || t.Status > TellTooLarge
+	r.malformed = t.Status < TellSynced || t.Status > TellMoreToAsk
 	return result(r, t)
 }
 

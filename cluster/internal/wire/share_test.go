@@ -12,7 +12,7 @@ import (
 
 var (
 	someChanges = Changes{State: "f", Origin: 1, Span: 2, List: AppendChange(AppendChange(nil, []byte("ab")), nil)}
-	someAsk     = Ask{State: "$r", Digest: 3, Summary: []byte("s")}
+	someAsk     = Ask{State: "$r", From: 1, Others: 2, Digest: 3, Summary: []byte("s")}
 	someTell    = Tell{Status: TellSynced, Digest: 4, Lacking: []byte("l")}
 	someDigests = Digests{From: Instance{Name: "n", ID: 5}, IsReply: true, States: []Digest{{ID: 6, Sum: 7}}}
 )
@@ -34,7 +34,7 @@ func wantFormat[T interface{ bytes() []byte }](t *testing.T, value T, parse func
 
 func TestFormatsOfSharedStates(t *testing.T) {
 	wantFormat(t, someChanges, ParseChanges, "0166"+"0000000000000001"+"0000000000000002"+"000000026162"+"00000000")
-	wantFormat(t, someAsk, ParseAsk, "022472"+"0000000000000003"+"73")
+	wantFormat(t, someAsk, ParseAsk, "022472"+"0000000000000001"+"00000002"+"0000000000000003"+"73")
 	wantFormat(t, someTell, ParseTell, "01"+"0000000000000004"+"6c")
 	wantFormat(t, someDigests, ParseDigests, "016e"+"0000000000000005"+"01"+"0000000000000006"+"0000000000000007")
 	if got := slices.Collect(someChanges.All()); len(got) != 2 || string(got[0]) != "ab" || len(got[1]) != 0 {
