@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -26,6 +25,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/test/harness"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -57,7 +57,7 @@ type node struct {
 	*parley.Node
 	process *simnet.Process
 	first   netip.Addr // its address at the start
-	log     *logBuffer
+	log     *harness.Buffer
 	open    func() // ends the firewall
 
 	mu  sync.Mutex
@@ -71,23 +71,6 @@ type redirectedNetwork struct {
 
 func (r redirectedNetwork) DialContext(ctx context.Context, address string) (net.Conn, error) {
 	return r.Process.DialContext(ctx, r.redirect(address))
-}
-
-type logBuffer struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (l *logBuffer) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(b)
-}
-
-func (l *logBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
 }
 
 func simulate(t *testing.T, test func(*testing.T, *world)) {
@@ -143,7 +126,7 @@ func (w *world) security(name string) *cluster.Security {
 // prepare starts a node with the agent's settings, which has not joined yet. A far one is behind a firewall.
 func (w *world) prepare(name string, far bool, changes ...func(*parley.Config)) *node {
 	ip := w.newAddress(far)
-	n := &node{process: w.net.Start(ip), first: ip, log: new(logBuffer)}
+	n := &node{process: w.net.Start(ip), first: ip, log: new(harness.Buffer)}
 	if far {
 		n.open = w.net.Firewall(ip, nil)
 	}

@@ -90,7 +90,7 @@ func TestUnsortedSnapshotsAreReportedAndSlowedDown(t *testing.T) {
 		w.shareWords(a, &words{unsorted: true}, strings.Join(many, " "))
 		w.shareWords(w.bare("b"), &words{unsorted: true}, "")
 		time.Sleep(5 * time.Minute)
-		if count := a.Cluster.Stats().Shared.Repairs; count > 40 || !w.log.has("make Snapshot sort")() {
+		if count := a.Cluster.Stats().Shared.Repairs; count > 40 || !w.hasLogged("make Snapshot sort")() {
 			t.Errorf("%d repairs in five minutes", count)
 		}
 	})
@@ -105,7 +105,7 @@ func TestStatesOfDifferentKindsUnderOneName(t *testing.T) {
 		if err := shared.Synced(w.timeout(time.Minute)); err == nil || !strings.Contains(err.Error(), "ask a: no capitals") {
 			t.Errorf("Synced: %v", err)
 		}
-		if count := a.stats().Repairs; count > 15 || !w.log.has("cannot merge what a peer has")() || len(a.all()) != 1 {
+		if count := a.stats().Repairs; count > 15 || !w.hasLogged("cannot merge what a peer has")() || len(a.all()) != 1 {
 			t.Errorf("after %d repairs the map has %v", count, a.all())
 		}
 
@@ -113,7 +113,7 @@ func TestStatesOfDifferentKindsUnderOneName(t *testing.T) {
 		must(t, err)
 		w.within(time.Minute, "a value of another type is logged", func() bool {
 			_, ok := numbers.Get("KEY")
-			return !ok && w.log.has("a value of another type")()
+			return !ok && w.hasLogged("a value of another type")()
 		})
 	})
 }

@@ -54,7 +54,7 @@ func TestNodeWithoutThePolicyWritesOnlyForItself(t *testing.T) {
 			t.Errorf("the admin has %v, and %+v", nodes[0].all(), nodes[0].stats())
 		}
 		for _, line := range []string{"rejected a change of a shared state", "a peer's policy does not let this node write", "has reached no other node"} {
-			if !w.log.has(line)() {
+			if !w.hasLogged(line)() {
 				t.Errorf("no log has %q", line)
 			}
 		}

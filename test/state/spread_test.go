@@ -151,7 +151,7 @@ func TestSlowPeerHoldsNobodyUpAndCatchesUp(t *testing.T) {
 		must(t, nodes[0].flags.Set("last", "1"))
 		w.within(time.Second, "the quick peer has the last change", have(nodes[:2], "last", "1"))
 		w.within(30*time.Second, "the slow peer has it", have(nodes, "last", "1"))
-		if !w.log.has("too slowly")() || nodes[0].stats().Dropped == 0 {
+		if !w.hasLogged("too slowly")() || nodes[0].stats().Dropped == 0 {
 			t.Error("nothing says that changes were dropped")
 		}
 	})

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/test/harness"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -30,7 +30,7 @@ type world struct {
 	dir       string
 	authority *identity.Authority // nil: nodes have no identity
 	policy    string              // of the nodes that start from now on
-	log       *logBuffer
+	log       *harness.Buffer
 }
 
 // node has a map of the name "flags".
@@ -43,7 +43,7 @@ func simulate(t *testing.T, test func(*testing.T, *world)) {
 	t.Parallel()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{Cluster: parleytest.New(t), t: t, dir: dir, log: new(logBuffer)}
+		w := &world{Cluster: parleytest.New(t), t: t, dir: dir, log: new(harness.Buffer)}
 		test(t, w)
 		if t.Failed() {
 			t.Logf("%.20000s", w.log.String())
@@ -149,23 +149,6 @@ func must(t *testing.T, err error) {
 	}
 }
 
-type logBuffer struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (l *logBuffer) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(b)
-}
-
-func (l *logBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
-}
-
-func (l *logBuffer) has(text string) func() bool {
-	return func() bool { return strings.Contains(l.String(), text) }
+func (w *world) hasLogged(text string) func() bool {
+	return func() bool { return strings.Contains(w.log.String(), text) }
 }
