@@ -41,6 +41,7 @@ type row struct {
 
 func main() {
 	rounds := flag.Int("rounds", 101, "how often each measurement is made")
+	only := flag.String("only", "", `take only the measurements whose title contains this, such as "1 KiB"`)
 	profile := flag.String("cpuprofile", "", "write a CPU profile of the dialer to this file")
 	flag.Parse()
 	if *rounds < 1 {
@@ -59,7 +60,9 @@ func main() {
 	var rows []*row
 	for _, p := range connectTo(server, dir) {
 		for _, m := range measurements {
-			rows = append(rows, &row{pair: p, measurement: m})
+			if strings.Contains(m.title, *only) {
+				rows = append(rows, &row{pair: p, measurement: m})
+			}
 		}
 	}
 	if *profile != "" {

@@ -53,6 +53,13 @@ func tlsOf(node *parley.Node) *tls.Config {
 	return config
 }
 
+// listenBare listens as the gossip port does, without Multipath TCP.
+func listenBare() net.Listener {
+	var config net.ListenConfig
+	config.SetMultipathTCP(false)
+	return must(config.Listen(context.Background(), "tcp", anyPort))
+}
+
 // spawnServer runs runServer in another process.
 func spawnServer(dir string) (server addresses, stop func()) {
 	cmd := exec.Command(must(os.Executable()), "server", dir)
@@ -70,8 +77,8 @@ func spawnServer(dir string) (server addresses, stop func()) {
 func runServer(dir string) {
 	plain := startNode(parley.Config{Name: "server"})
 	secured := startNode(parley.Config{Identity: filepath.Join(dir, "server")})
-	bareTCP := must(net.Listen("tcp", anyPort))
-	bareTLS := must(tls.Listen("tcp", anyPort, tlsOf(secured)))
+	bareTCP := listenBare()
+	bareTLS := tls.NewListener(listenBare(), tlsOf(secured))
 	for _, ln := range []net.Listener{bareTCP, bareTLS, must(plain.Listen(listener)), must(secured.Listen(listener))} {
 		go func() {
 			for {
