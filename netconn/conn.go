@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -161,9 +162,17 @@ func (c *Conn) explain(err error) error {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return os.ErrDeadlineExceeded
 	case errors.Is(err, net.ErrClosed): // by package cluster
-		return lost(errors.New("a node on its way has moved, or a leaf has lost its home"))
+		return lost(c.whyStranded())
 	}
 	return lost(cause(err))
+}
+
+// whyStranded returns why package cluster has closed the socket.
+func (c *Conn) whyStranded() error {
+	if member, listed := c.network.node.Member(c.remote.Node); listed && member.Status == cluster.Failed {
+		return cluster.ErrFailed
+	}
+	return errors.New("a node on its way has moved, or a leaf has lost its home")
 }
 
 func (c *Conn) opError(op string, err error) error {

@@ -141,3 +141,13 @@ func TestObserverOutlivesTheMemberOfItsName(t *testing.T) {
 		pass(t, far, near)
 	})
 }
+
+func TestErrorSaysThatALeafHasFailed(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		c.SetDialable("b", false)
+		near, _ := connect(t, a, start(c, "b"))
+		c.Cut("b")
+		wantError(t, readError(near), cluster.ErrFailed, "connection lost")
+	})
+}

@@ -20,7 +20,7 @@ const (
 )
 
 // errCut is the end of a TLS connection without close_notify. Package tls would report it as io.EOF.
-var errCut = errors.New("it ended, and the peer has not closed it")
+var errCut = errors.New("the peer, or a node on the way, has stopped or dropped it")
 
 // records is the socket as package tls sees it. A write that times out ends a tls.Conn for good. So records
 // reports success instead, and holds the remainder until flush.
