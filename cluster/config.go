@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
@@ -92,6 +93,10 @@ type Config struct {
 	// are counted and ignored. Default none, so a member cannot direct this node's messages at an unrelated host.
 	Endpoints []netip.Prefix
 
+	// EndpointDomains is Endpoints for offers whose host is a DNS name. "example.com" allows that name and all below
+	// it. Names are compared, not resolved. Default none.
+	EndpointDomains []string
+
 	// FetchOnDemand makes the node fetch a member's further services (see Node.Advertise) only when a call needs
 	// them. By default it fetches those of all members, so N nodes that start with such services send N² queries.
 	//
@@ -165,6 +170,7 @@ type settings struct {
 	bind      seeds.HostPort
 	advertise seeds.HostPort // Host is "" and Port -1 when none was given
 	seeds     []seed
+	hosts     roster.Hosts // Endpoints and EndpointDomains
 }
 
 // check returns *ConfigError for what can be seen without touching the system.
@@ -255,11 +261,23 @@ func (c Config) check() (*settings, error) {
 		return fault("Tags", err)
 	}
 	s.Logger = cmp.Or(c.Logger, slog.Default())
-	s.Endpoints = slices.Clone(c.Endpoints)
+	for _, domain := range c.EndpointDomains {
+		if !isDomain(domain) {
+			return fault("EndpointDomains", fmt.Errorf("%q is no DNS name; give one such as example.com, and networks in Endpoints", domain))
+		}
+	}
+	s.hosts = roster.Hosts{Networks: slices.Clone(c.Endpoints), Domains: slices.Clone(c.EndpointDomains)}
 	if s.hooks.lookup == nil {
 		s.hooks.lookup = net.DefaultResolver.LookupNetIP
 	}
 	return s, nil
+}
+
+// isDomain reports whether s is a DNS name that an endpoint can have as its host.
+func isDomain(s string) bool {
+	e := Endpoint{URL: s + ":1"}
+	_, notAnAddress := netip.ParseAddr(s)
+	return notAnAddress != nil && s != "" && e.Host() == s && codec.ValidEndpoint(e.URL) == nil
 }
 
 // addresses resolves what Bind and Advertise say. The advertised port is 0 when

@@ -159,7 +159,7 @@ type LookupError struct {
 	Refusal   Refusal   // ErrFailed: peers reject this node's certificate, which is the likely cause
 	NoHome    bool      // ErrFailed, ErrEmptyGroup: this node is a leaf without a home, and so lists all others as failed
 	Similar   []string  // ErrUnknownNode, ErrEmptyGroup: live nodes and groups with a similar name, the nearest first
-	Elsewhere string    // ErrNoService: where the node offers it, if Config.Endpoints does not allow that
+	Elsewhere string    // ErrNoService: where the node offers it, if Config.Endpoints and EndpointDomains do not allow that
 	Offers    []string  // ErrNoService: what the node is known to offer instead, sorted, at most 16 of it
 	More      int       // ErrNoService: how much more it offers
 	Err       error
@@ -194,7 +194,7 @@ func (e *LookupError) Reason() string {
 	case len(e.Similar) > 0:
 		return fmt.Sprintf("%v (did you mean %s?)", e.Err, strings.Join(e.Similar, " or "))
 	case e.Elsewhere != "":
-		return fmt.Sprintf("%v: %s is offered at %s, which is not the node's own address, and Config.Endpoints does not allow it", e.Err, e.Service, e.Elsewhere)
+		return fmt.Sprintf("%v: %s is offered at %s, which is not the node's own address, and Config.Endpoints does not allow it (for a DNS name, Config.EndpointDomains)", e.Err, e.Service, e.Elsewhere)
 	case e.Service != "" && e.More > 0:
 		return fmt.Sprintf("%v: %s (it offers %s and %d more)", e.Err, e.Service, strings.Join(e.Offers, ", "), e.More)
 	case e.Service != "" && len(e.Offers) > 0:

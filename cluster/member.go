@@ -30,7 +30,8 @@ const (
 	FailedRetention = 24 * time.Hour
 )
 
-// Endpoint is where a node offers a service.
+// Endpoint is where a node offers a service. Its URL is what the node gave to [Node.Advertise], with the host filled in.
+// [codec.Endpoint.HostPort] returns the address for net.Dial.
 type Endpoint = codec.Endpoint
 
 // Member is a snapshot of a node.

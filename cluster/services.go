@@ -14,13 +14,19 @@ import (
 // Advertise tells the cluster that this node offers service at endpoint, replacing an earlier offer. This node
 // sees the change at once, the members within about a second.
 //
-// The endpoint is ":PORT" on the node's advertised address, or a URL such as tcp://10.0.0.5:41234. Host 0.0.0.0
-// also means the advertised address. A member accepts other hosts only within its [Config.Endpoints]. With
-// [Config.Security], ":PORT" means TLS, so a plain service needs a URL.
+// The endpoint is one of these; [codec.ValidEndpoint] has the details:
+//   - ":PORT", which members see as tcp://ADDRESS:PORT, or with [Config.Security] as tls+tcp://ADDRESS:PORT;
+//   - a URL of any scheme, such as tcp://10.0.0.5:41234, grpc://0.0.0.0:9000 or https://10.0.0.5/api;
+//   - "HOST:PORT".
 //
-// The first few services travel in the node's metadata, and a peer sees them as soon as it sees the node. Peers
-// fetch the others a moment later, or with [Config.FetchOnDemand] when they need them. Those are limited to 4,096
-// services and 256 KiB of names and endpoints.
+// Host 0.0.0.0 or [::] stands for the node's advertised address. A member accepts other hosts only within its
+// [Config.Endpoints] and [Config.EndpointDomains]. Every member can read the endpoint: a URL with a user or a password
+// is invalid, and its path and query should hold no secret.
+//
+// The first few services with ":PORT", tcp:// or tls+tcp:// travel in the node's metadata, and a peer sees them as
+// soon as it sees the node. Peers fetch the others a moment later, or with [Config.FetchOnDemand] when they need them;
+// [Node.WaitForNode] and [Node.Providers] wait for that. Those are limited to 4,096 services and 256 KiB of names and
+// endpoints. Nodes of earlier releases see only the services with ":PORT", tcp:// or tls+tcp://.
 //
 // Errors, after which the earlier offers stay:
 //   - [*codec.NameError] for an invalid service or endpoint.
@@ -33,20 +39,21 @@ func (n *Node) Advertise(service, endpoint string) error {
 }
 
 // anyHost lets this node see all of its own services.
-var anyHost = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
+var anyHost = &roster.Hosts{Any: true}
 
 // atOwnAddress replaces the host 0.0.0.0 or [::] with this node's address.
 func (p *publisher) atOwnAddress(endpoint string) string {
 	n := p.node
-	scheme, hostport, _ := strings.Cut(endpoint, "://")
-	at, err := netip.ParseAddrPort(hostport)
-	if err != nil || !at.Addr().IsUnspecified() { // the first address stands for the present one
-		return roster.Rehost(endpoint, n.address().Addr(), n.transport.Advertise.Addr())
+	first := n.transport.Advertise.Addr() // it stands for the present address
+	host, err := netip.ParseAddr(Endpoint{URL: endpoint}.Host())
+	if err != nil || !host.IsUnspecified() {
+		return roster.Rehost(endpoint, n.address().Addr(), first)
 	}
-	if n.identity == nil && scheme == "tcp" {
+	hostport, isTCP := strings.CutPrefix(endpoint, "tcp://")
+	if at, err := netip.ParseAddrPort(hostport); err == nil && isTCP && n.identity == nil {
 		return fmt.Sprint(":", at.Port())
 	}
-	return scheme + "://" + netip.AddrPortFrom(n.transport.Advertise.Addr(), at.Port()).String()
+	return roster.Rehost(endpoint, host, first)
 }
 
 // Withdraw ends the offer of service, if there is one. The only error is [ErrClosed].
@@ -72,7 +79,9 @@ func (p *publisher) offer(service, endpoint string) error {
 	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
 		return err
 	}
-	if p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadata(service, endpoint) {
+	hasRoom := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadata(service, endpoint)
+	// An earlier release would reject this node for any other endpoint in its metadata.
+	if hasRoom && (Endpoint{URL: endpoint}).IsSP() {
 		if err := p.set(func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
 			return err
 		}

@@ -96,7 +96,7 @@ func (v *verifier) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Recor
 			return nil, err
 		}
 	}
-	return roster.New(envelope.Addr, bytes.Clone(raw), md, n.settings.Endpoints), nil
+	return roster.New(envelope.Addr, bytes.Clone(raw), md, &n.settings.hosts), nil
 }
 
 // verifySeal returns nil if the named node has sealed the message, or if the cluster has no certificates.

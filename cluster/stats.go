@@ -116,7 +116,7 @@ type ServiceStats struct {
 	Unasked       uint64 // late, duplicate or unsolicited answers
 	Served        uint64 // answers sent
 	ServedBytes   uint64 // bytes of the sent answers
-	Elsewhere     uint64 // services offered at a host that Config.Endpoints does not allow
+	Elsewhere     uint64 // services offered at a host that Config.Endpoints and EndpointDomains do not allow
 	Unsent        uint64 // answers that could not be sent
 	Busy          uint64 // queries dropped by a limit
 	FromStrangers uint64 // queries from a non-member, or for another instance

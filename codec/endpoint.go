@@ -1,58 +1,188 @@
 package codec
 
 import (
+	"cmp"
 	"fmt"
+	"net"
 	"net/netip"
+	"net/url"
 	"strconv"
 	"strings"
 )
 
 // Endpoint is where a node offers a service.
 type Endpoint struct {
-	URL      string // such as tcp://10.0.0.5:41234
+	URL      string // such as tcp://10.0.0.5:41234, https://10.0.0.5/api or 10.0.0.5:8080; see ValidEndpoint
 	Instance uint64 // of the node that offers it; changes when that node restarts
 }
 
-const endpointAllowed = `":PORT" or "tcp://IP:PORT" or "tls+tcp://IP:PORT", the port from 1 to 65535 and the IP ` +
-	"a literal address of one host, in all at most 128 bytes"
+// Host returns the endpoint's IP address or DNS name, without brackets and port.
+func (e Endpoint) Host() string { return splitEndpoint(e.URL).host }
 
-// ValidEndpoint reports whether s can be advertised for a service: ":PORT" on
-// the member's own host, or a URL of a scheme that members know, with a literal
-// address (no DNS name, and neither the unspecified, the broadcast, a multicast
-// nor a link-local address) and a port. nil or *NameError.
+// HostPort returns the host and the port in the form that net.Dial takes, such as "10.0.0.5:8080".
+//
+// A URL without a port has port 80 for http and ws, and 443 for https and wss. For other schemes the result
+// then has no port either.
+func (e Endpoint) HostPort() string {
+	parts := splitEndpoint(e.URL)
+	if port := defaultPorts[parts.scheme]; port != "" && !parts.hasPort {
+		return net.JoinHostPort(parts.host, port)
+	}
+	return parts.authority
+}
+
+var defaultPorts = map[string]string{"http": "80", "ws": "80", "https": "443", "wss": "443"}
+
+// IsSP reports whether the endpoint has a form that SP sockets and mailboxes advertise: ":PORT", or a URL of the
+// scheme tcp or tls+tcp. Nodes of earlier releases see only such endpoints.
+func (e Endpoint) IsSP() bool {
+	return strings.HasPrefix(e.URL, ":") || strings.HasPrefix(e.URL, "tcp://") || strings.HasPrefix(e.URL, "tls+tcp://")
+}
+
+// endpointParts is "scheme://authority/rest" taken apart, but not validated.
+type endpointParts struct {
+	isURL     bool // it has "://"
+	scheme    string
+	authority string // host and port
+	host      string // without brackets
+	bracketed bool
+	hasPort   bool
+	port      string
+	rest      string // path, query and fragment
+}
+
+func splitEndpoint(s string) endpointParts {
+	p := endpointParts{authority: s}
+	if scheme, after, isURL := strings.Cut(s, "://"); isURL {
+		p = endpointParts{isURL: true, scheme: scheme, authority: after}
+	}
+	if end := strings.IndexAny(p.authority, "/?#"); end >= 0 {
+		p.authority, p.rest = p.authority[:end], p.authority[end:]
+	}
+	p.host = p.authority
+	if colon := strings.LastIndexByte(p.host, ':'); colon > strings.LastIndexByte(p.host, ']') {
+		p.hasPort = true
+		p.host, p.port = p.authority[:colon], p.authority[colon+1:]
+	}
+	if strings.HasPrefix(p.host, "[") && strings.HasSuffix(p.host, "]") {
+		p.bracketed = true
+		p.host = p.host[1 : len(p.host)-1]
+	}
+	return p
+}
+
+const (
+	endpointAllowed = `":PORT", "HOST:PORT" or "SCHEME://HOST[:PORT][/PATH]" without credentials, ` +
+		"in at most 128 bytes of ASCII without spaces"
+	spEndpointAllowed = `":PORT" or "tcp://IP:PORT" or "tls+tcp://IP:PORT", the port from 1 to 65535 and the IP ` +
+		"a literal address of one host, in all at most 128 bytes"
+)
+
+// ValidEndpoint reports whether s can be advertised for a service. It returns nil or a *NameError. The forms are:
+//   - ":PORT", on the member's own host;
+//   - "tcp://IP:PORT" and "tls+tcp://IP:PORT";
+//   - "HOST:PORT";
+//   - a URL of any other scheme with a host. Port, path, query and fragment are optional.
+//
+// HOST is a DNS name or an IP address. An address must be that of one host: neither the unspecified, the broadcast,
+// a multicast nor a link-local address. An endpoint is printable ASCII without spaces, at most [MaxURL] bytes.
+//
+// A URL with a user or a password is invalid, since every member reads it. The error does not repeat them.
 func ValidEndpoint(s string) error {
+	reason := endpointFault(s)
+	if reason == "" {
+		return nil
+	}
+	err := &NameError{What: "endpoint", Value: maskCredentials(s), Reason: reason, Allowed: endpointAllowed}
+	if (Endpoint{URL: s}).IsSP() {
+		err.Allowed = spEndpointAllowed
+	}
 	if len(s) > MaxURL {
-		return &NameError{What: "endpoint", Value: s, Reason: lengthReason(s), Allowed: endpointAllowed, limit: MaxURL}
+		err.limit = MaxURL
 	}
-	if reason := endpointFault(s); reason != "" {
-		return &NameError{What: "endpoint", Value: s, Reason: reason, Allowed: endpointAllowed}
+	return err
+}
+
+// validSPEndpoint is ValidEndpoint for metadata. An earlier release rejects a member whose metadata has another form.
+func validSPEndpoint(s string) error {
+	if err := ValidEndpoint(s); err != nil || (Endpoint{URL: s}).IsSP() {
+		return err
 	}
-	return nil
+	return &NameError{What: "endpoint", Value: s, Reason: "cannot travel in metadata", Allowed: spEndpointAllowed}
+}
+
+// maskCredentials overwrites all between the scheme and the last '@', since a password may contain any delimiter.
+func maskCredentials(s string) string {
+	end := strings.LastIndexByte(s, '@')
+	if end < 0 {
+		return s
+	}
+	start := 0
+	if scheme, _, isURL := strings.Cut(s[:end], "://"); isURL && isScheme(scheme) {
+		start = len(scheme) + len("://")
+	}
+	return s[:start] + strings.Repeat("*", end-start) + s[end:]
 }
 
 // endpointFault returns what is wrong with s, or "".
 func endpointFault(s string) string {
+	if len(s) > MaxURL {
+		return lengthReason(s)
+	}
 	if strings.HasPrefix(s, ":") {
 		if _, ok := ownPort(s); !ok {
 			return "has no valid port"
 		}
 		return ""
 	}
-	scheme, rest, found := strings.Cut(s, "://")
-	if !found {
-		return "is neither a port nor a URL"
+	if i := strings.IndexFunc(s, func(r rune) bool { return r <= ' ' || r > '~' }); i >= 0 {
+		return fmt.Sprintf("has a space, a control character or a character outside ASCII at byte %d", i)
 	}
-	if scheme != "tcp" && scheme != "tls+tcp" {
-		return "has an unknown scheme"
-	}
-	hostport, err := netip.ParseAddrPort(rest)
-	if err != nil {
-		return "has no literal address and port after the scheme"
-	}
-	host := hostport.Addr().Unmap()
+	parts := splitEndpoint(s)
 	switch {
+	case strings.Contains(parts.authority, "@"):
+		return "has credentials, which every member could read"
+	case (Endpoint{URL: s}).IsSP():
+		return spFault(parts)
+	case !parts.isURL && (!parts.hasPort || parts.rest != ""):
+		return "is neither a port, a host with a port, nor a URL"
+	case !parts.isURL:
+		return cmp.Or(hostFault(parts), portFault(parts))
+	case !isScheme(parts.scheme):
+		return "has no valid scheme in lower case"
+	}
+	return cmp.Or(hostFault(parts), portFault(parts), escapeFault(parts))
+}
+
+func spFault(parts endpointParts) string {
+	hostport, err := netip.ParseAddrPort(parts.authority)
+	switch {
+	case err != nil || parts.rest != "":
+		return "has no literal address and port after the scheme"
 	case hostport.Port() == 0:
 		return "has port 0"
+	}
+	return addressFault(hostport.Addr())
+}
+
+func hostFault(parts endpointParts) string {
+	addr, err := netip.ParseAddr(parts.host)
+	switch {
+	case parts.host == "":
+		return "has no host (0.0.0.0 stands for the node's own)"
+	case err == nil && addr.Is6() != parts.bracketed:
+		return "needs brackets around an IPv6 address, and only there"
+	case err == nil:
+		return addressFault(addr)
+	case parts.bracketed || !isDNSName(parts.host):
+		return "has a host that is neither an IP address nor a DNS name"
+	}
+	return ""
+}
+
+func addressFault(addr netip.Addr) string {
+	host := addr.Unmap()
+	switch {
 	case host.Zone() != "":
 		return "has a zone, which means nothing on another host"
 	case host.IsUnspecified():
@@ -65,6 +195,44 @@ func endpointFault(s string) string {
 	return ""
 }
 
+func portFault(parts endpointParts) string {
+	if _, ok := ownPort(":" + parts.port); parts.hasPort && !ok {
+		return "has no valid port"
+	}
+	return ""
+}
+
+func escapeFault(parts endpointParts) string {
+	if _, err := url.PathUnescape(parts.rest); err != nil {
+		return "has a '%' without two hexadecimal digits"
+	}
+	return ""
+}
+
+const (
+	lowerLetters = "abcdefghijklmnopqrstuvwxyz"
+	letters      = lowerLetters + "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
+	decimals     = "0123456789"
+)
+
+func consistsOf(s, set string) bool { return s != "" && strings.Trim(s, set) == "" }
+
+func isScheme(s string) bool {
+	return consistsOf(s, lowerLetters+decimals+"+-.") && consistsOf(s[:1], lowerLetters)
+}
+
+// isDNSName demands that the last label begins with a letter, since resolvers read 0x7f.1 as an address.
+func isDNSName(s string) bool {
+	var last string
+	for label := range strings.SplitSeq(strings.TrimSuffix(s, "."), ".") {
+		if !consistsOf(label, letters+decimals+"-_") {
+			return false
+		}
+		last = label
+	}
+	return consistsOf(last[:1], letters)
+}
+
 // ownPort reads ":PORT" in its only spelling, without leading zeros.
 func ownPort(s string) (uint16, bool) {
 	if len(s) < 2 || s[0] != ':' || s[1] < '1' || s[1] > '9' {
@@ -74,12 +242,12 @@ func ownPort(s string) (uint16, bool) {
 	return uint16(port), err == nil
 }
 
-// url reads an endpoint of n bytes. A bare port travels as a number instead.
-func (r *reader) url(n uint64) string {
-	url := string(r.bytes(n))
-	if _, own := ownPort(url); own {
+// url reads an endpoint of n bytes that valid accepts. A bare port travels as a number instead.
+func (r *reader) url(n uint64, valid func(string) error) string {
+	endpoint := string(r.bytes(n))
+	if _, own := ownPort(endpoint); own {
 		r.check("", fmt.Errorf("%w: a port as a string", ErrType))
 	}
-	r.check("", ValidEndpoint(url))
-	return url
+	r.check("", valid(endpoint))
+	return endpoint
 }

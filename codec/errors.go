@@ -77,7 +77,7 @@ func (e *LimitError) Error() string {
 // It wraps a *LimitError if the value is too long.
 type NameError struct {
 	What    string // "node name", "service name", "topic", "tag key", "tag value" or "endpoint"
-	Value   string // as given
+	Value   string // as given; credentials in an endpoint are masked
 	Reason  string // what is wrong with it
 	Allowed string // what would be right
 

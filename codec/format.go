@@ -179,7 +179,7 @@ import "encoding/binary"
 //	4  epoch, an integer from 0 to 2^64-1
 //	5  tags, a map from string to string
 //	6  services, a map from string to an integer (a port on the member's own
-//	   host, 1 to 65535) or a string (a URL such as "tcp://10.0.0.5:41234")
+//	   host, 1 to 65535) or a string ("tcp://IP:PORT" or "tls+tcp://IP:PORT")
 //
 // The writer sorts the keys and takes the shortest form of every integer and
 // length, so equal values give equal bytes. A reader accepts any order and any
@@ -255,7 +255,11 @@ import "encoding/binary"
 //	1+S     2  port on the member's own host, 1 to 65535; 0: a URL follows
 //	3+S     1  only after port 0: U, length of URL, at most 128; 0: offered no
 //	           more, which no entry of a whole set says
-//	4+S     U  URL, never a port
+//	4+S     U  URL or HOST:PORT, never a port alone; see ValidEndpoint
+//
+// Releases that do not take all traffic at the gossip port reject an answer with an
+// endpoint that metadata could not hold. Their answers describe the set without
+// those services, under the same revision.
 //
 // Both travel as messages between the gossip ports, so the cluster's name and
 // key hold for them. The answer goes to where the asker's metadata came from,

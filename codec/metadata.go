@@ -19,7 +19,7 @@ type Metadata struct {
 	Leaving  bool              // set before a graceful leave
 	Observer bool              // a short-lived client that does not count as a member
 	Tags     map[string]string // see ValidTag; nil when empty, after ParseMetadata
-	Services map[string]string // service name -> ":PORT" (host is the member's own) or a URL; nil when empty, after ParseMetadata
+	Services map[string]string // service name -> ":PORT" (host is the member's own) or a URL, see Endpoint.IsSP; nil when empty, after ParseMetadata
 	Revision uint64            // of the further services, which a ServiceQuery fetches; 0: there are none
 	Filter   ServiceFilter     // of their names; left out without a Revision, or if Tags has its key
 
@@ -87,7 +87,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 	}
 	services := make(map[string]any, len(m.Services))
 	for name, endpoint := range m.Services {
-		if err := cmp.Or(ValidService(name), ValidEndpoint(endpoint)); err != nil {
+		if err := cmp.Or(ValidService(name), validSPEndpoint(endpoint)); err != nil {
 			return dst, err
 		}
 		if port, ok := ownPort(endpoint); ok {
@@ -170,7 +170,7 @@ func (r *reader) serviceValue(name string) string {
 	kind, n := r.msgpackHead()
 	switch {
 	case kind == mpString:
-		return r.url(n)
+		return r.url(n, validSPEndpoint)
 	case kind != mpUint:
 		r.check("", fmt.Errorf("%s: %w: %s instead of a port", name, ErrType, kind))
 	case n == 0 || n > 65535:

@@ -11,7 +11,7 @@ import (
 // Endpoint of "" says that it is offered no more.
 type Service struct {
 	Name     string // see ValidService
-	Endpoint string // ":PORT" or a URL, see ValidEndpoint
+	Endpoint string // see ValidEndpoint
 }
 
 // ServiceQuery asks a node for the services that do not fit its metadata.
@@ -202,7 +202,7 @@ func ParseServiceAnswer(b []byte) (ServiceAnswer, error) {
 		if port := r.uint(2); port > 0 {
 			s.Endpoint = ":" + strconv.FormatUint(port, 10)
 		} else if n := r.uint(1); n > 0 {
-			s.Endpoint = r.url(n)
+			s.Endpoint = r.url(n, ValidEndpoint)
 		}
 		r.check(s.Name, a.checkEntry(i))
 	}

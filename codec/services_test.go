@@ -167,7 +167,7 @@ func TestParseServicesRefuse(t *testing.T) {
 		"name":              {changes("01200001"), new(*NameError), "service name"},
 		"empty name":        {changes("000001 00"), new(*NameError), "is empty"},
 		"port as a string":  {changes("01610000 033a3830"), ErrType, "a port as a string"},
-		"URL":               {changes("01610000 0a68747470733a2f2f7878"), new(*NameError), "unknown scheme"},
+		"URL":               {changes("01610000 0a68747470733a2f2f4078"), new(*NameError), "has credentials"},
 		"order":             {whole("00000002", "00000002", "01620001 01610001"), new(*FormatError), `not in order: "a" after "b"`},
 		"trailing":          {whole("00000001", "00000001", "01610001 00"), ErrTrailing, "1 after the end"},
 		"more than allowed": {append(whole("00000001", "00000001", "01610001"), make([]byte, MaxServiceSet)...), new(*LimitError), "262148 bytes"},
@@ -250,6 +250,14 @@ func FuzzParseServiceAnswer(f *testing.F) {
 	for _, b := range goldenFiles(f, "answer-") {
 		fuzzing.Add(f, b)
 		fuzzing.Add(f, b[:len(b)-1])
+	}
+	for _, row := range validEndpoints {
+		a := ServiceAnswer{Token: 1, Owner: 1, Revision: 1, Total: 1, Services: []Service{{"api", row.url}}}
+		b, err := a.Append(nil)
+		if err != nil {
+			f.Fatal(err)
+		}
+		fuzzing.Add(f, b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.AllocsWithin(t, answerMemory+2*len(b)+64<<10, func() { _, _ = ParseServiceAnswer(b) })

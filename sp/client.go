@@ -30,6 +30,9 @@ func dial(ctx context.Context, url string, info wire.Protocol, headerRoom int, c
 		return nil, err
 	}
 	addr, err := parseURL(url, false, cfg.TLS)
+	if cfg.service != "" {
+		addr, err = parseOffered(url, cfg.TLS)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("sp: dial: %w", err)
 	}

@@ -30,7 +30,8 @@ type following struct {
 //
 // A provider that fails or restarts is disconnected at once. One that leaves, moves or
 // withdraws the name gets no new messages and may finish its work. When the directory ends, the
-// last providers remain. A name that has no provider for ten seconds is logged.
+// last providers remain. A name that has no provider for ten seconds is logged. So is a member of a
+// cluster that advertises the name at another URL than tcp:// or tls+tcp://; it is not dialed.
 //
 // Errors: *codec.NameError, ErrClosed.
 func (s *Socket) Follow(dir Directory, name string) error { return s.follow(dir, "", "", name) }
@@ -142,6 +143,9 @@ func (known providers) reconcile(wanted map[string]codec.Endpoint, dial func(str
 
 func (f *following) dial(node string, where codec.Endpoint) (drop func()) {
 	addr, err := parseURL(where.URL, false, f.cfg.TLS)
+	if _, inCluster := f.dir.(Node); inCluster || f.cfg.Identity != nil { // any other Directory may list any transport
+		addr, err = parseOffered(where.URL, f.cfg.TLS)
+	}
 	if err != nil && f.cfg.Identity != nil && strings.HasPrefix(where.URL, schemeTCP+"://") {
 		err = &URLError{where.URL, "the provider offers it without TLS and cannot be authenticated; to connect anyway, dial the address itself"}
 	}

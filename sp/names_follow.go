@@ -149,12 +149,9 @@ func (f *followedName) connect(ctx context.Context, node string, at codec.Endpoi
 		return nil, err
 	}
 	set.Node, set.followed, set.service = node, f.root.name, f.service
-	addr, err := parseURL(at.URL, false, set.TLS)
+	addr, err := parseOffered(at.URL, set.TLS)
 	if err != nil {
 		return nil, err
-	}
-	if addr.foreign {
-		return nil, &URLError{URL: at.URL, Reason: "not tcp or tls+tcp"}
 	}
 	return set.connect(ctx, addr)
 }

@@ -12,6 +12,8 @@ import (
 	"syscall"
 
 	"go.nanomsg.org/mangos/v3/transport"
+
+	"github.com/parley-mesh/parley/codec"
 )
 
 // The schemes of TCP addresses as users write them.
@@ -163,6 +165,16 @@ func (cfg Config) scheme() string {
 		return schemeTLSTCP
 	}
 	return schemeTCP
+}
+
+// parseOffered is parseURL for the endpoint of a member. A member can advertise any URL, so one of another
+// transport, such as ws://, says neither that SP is spoken there nor that the member can be authenticated.
+func parseOffered(url string, tlsConfig *tls.Config) (address, error) {
+	addr, err := parseURL(url, false, tlsConfig)
+	if (err != nil || addr.foreign) && !(codec.Endpoint{URL: url}).IsSP() {
+		return address{}, badURL(url, "the provider advertises it for another protocol; an SP socket is offered at tcp:// or tls+tcp://")
+	}
+	return addr, err
 }
 
 func badURL(url, reason string) error {

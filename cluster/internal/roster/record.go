@@ -16,7 +16,6 @@ import (
 	"maps"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
@@ -56,12 +55,12 @@ type Record struct {
 	Forgotten      bool      // see cluster.Node.Forget
 	Stay           wire.Stay // of a leaf: the newest. A leaf knows only the Homes of others
 
-	networks []netip.Prefix // the allowed hosts of services, beside Addr
+	hosts *Hosts // of services, beside Addr; nil allows none
 }
 
 // New returns the record of an instance that is alive, or is leaving. md is the parsed form of raw.
-func New(addr netip.AddrPort, raw []byte, md codec.Metadata, networks []netip.Prefix) *Record {
-	r := &Record{Metadata: md, Key: Key(md.Name, md.Instance), Addr: addr, FirstAddr: addr, Raw: raw, Status: Alive, Since: time.Now(), networks: networks}
+func New(addr netip.AddrPort, raw []byte, md codec.Metadata, hosts *Hosts) *Record {
+	r := &Record{Metadata: md, Key: Key(md.Name, md.Instance), Addr: addr, FirstAddr: addr, Raw: raw, Status: Alive, Since: time.Now(), hosts: hosts}
 	if md.At.IsValid() {
 		r.Addr = netip.AddrPortFrom(md.At, addr.Port())
 	}
@@ -174,17 +173,6 @@ func (r *Record) ServiceNames(yield func(string) bool) {
 	}
 }
 
-// Allows reports whether the host of endpoint is the instance's own, or lies in one of the allowed networks.
-func (r *Record) Allows(endpoint string) bool {
-	_, hostport, isURL := strings.Cut(endpoint, "://")
-	if !isURL {
-		return true
-	}
-	at, _ := netip.ParseAddrPort(hostport)
-	host := at.Addr().Unmap()
-	return host == r.FirstAddr.Addr() || host == r.Addr.Addr() || slices.ContainsFunc(r.networks, func(p netip.Prefix) bool { return p.Contains(host) })
-}
-
 // url completes ":PORT" with the instance's present host. An instance that signs its record listens with TLS.
 func (r *Record) url(endpoint string) string {
 	port, own := strings.CutPrefix(endpoint, ":")
@@ -197,13 +185,4 @@ func (r *Record) url(endpoint string) string {
 		return "tls+tcp://" + net.JoinHostPort(r.Addr.Addr().String(), port)
 	}
 	return "tcp://" + net.JoinHostPort(r.Addr.Addr().String(), port)
-}
-
-// Rehost returns the endpoint with another host, if it is a URL at from.
-func Rehost(endpoint string, from, to netip.Addr) string {
-	scheme, hostport, _ := strings.Cut(endpoint, "://")
-	if at, err := netip.ParseAddrPort(hostport); err == nil && at.Addr() == from {
-		return scheme + "://" + netip.AddrPortFrom(to, at.Port()).String()
-	}
-	return endpoint
 }

@@ -114,7 +114,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.Bool(&o.Insecure, "insecure", "allow other machines without an --identity: any of them can read messages and claim any name").Heading("Security")
 	f.Seeds(&o.join, "join", "join the cluster at `HOST:PORT`, and fail if no seed answers; repeatable").Heading("Cluster")
 	f.Seeds(&o.retryJoin, "retry-join", "join the cluster at `HOST:PORT`, and keep trying; repeatable").Heading("Cluster")
-	f.List(&o.endpoints, "endpoints", "accept services that nodes offer at hosts of `NETWORK`, such as 10.1.0.0/16, beside their own address; repeatable").
+	f.List(&o.endpoints, "endpoints", "accept services that nodes offer at hosts of `NETWORK`, such as 10.1.0.0/16 or the domain example.com, beside their own address; repeatable").
 		Heading("Network")
 	f.List(&o.tag, "tag", "a `KEY=VALUE` that all nodes know about this one; repeatable").Source(&o.tagFrom)
 	f.List(&o.group, "group", "be a member of this `GROUP` while the agent runs, with all its listeners; repeatable")

@@ -86,10 +86,15 @@ func (o *agentOptions) readCluster(c *command.Call, cfg *agent.Config, log *slog
 	}
 	for _, network := range o.endpoints {
 		prefix, err := netip.ParsePrefix(network)
-		if err != nil {
-			return usage("--endpoints %s: it is written ADDRESS/BITS, such as 10.1.0.0/16", quote(network))
+		asDomain := cluster.Config{Name: "any", EndpointDomains: []string{network}}
+		switch {
+		case err == nil:
+			cfg.Cluster.Endpoints = append(cfg.Cluster.Endpoints, prefix)
+		case strings.Contains(network, ".") && asDomain.Check() == nil:
+			cfg.Cluster.EndpointDomains = append(cfg.Cluster.EndpointDomains, network)
+		default:
+			return usage("--endpoints %s: it is written ADDRESS/BITS, such as 10.1.0.0/16, or is a domain with a dot, such as example.com", quote(network))
 		}
-		cfg.Cluster.Endpoints = append(cfg.Cluster.Endpoints, prefix)
 	}
 	return o.readLeaves(&cfg.Cluster)
 }

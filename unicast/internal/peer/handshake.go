@@ -55,6 +55,8 @@ func (p *Pool) DialConfig(node string, kind Kind) sp.Config {
 func (p *Pool) withinDialTime(ctx context.Context, h handshake, dial func(context.Context, sp.Config) error) error {
 	cfg := p.DialConfig(h.node, h.kind)
 	switch secure := strings.HasPrefix(h.ep.URL, "tls+tcp://"); {
+	case !h.ep.IsSP():
+		return &sp.URLError{URL: h.ep.URL, Reason: "the peer advertises it in place of its mailbox, which is at tcp:// or tls+tcp://"}
 	case secure && cfg.Identity == nil:
 		return fmt.Errorf("%w: the peer requires a certificate, and this node has none", sp.ErrIdentity)
 	case !secure && cfg.Identity != nil:

@@ -1,0 +1,69 @@
+package roster
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Hosts says where an instance may offer services, beside its own address.
+type Hosts struct {
+	Any      bool
+	Networks []netip.Prefix
+	Domains  []string
+}
+
+// Allows reports whether the host of endpoint is the instance's own, or one of the allowed hosts.
+func (r *Record) Allows(endpoint string) bool {
+	if endpoint == "" || endpoint[0] == ':' {
+		return true
+	}
+	host := codec.Endpoint{URL: endpoint}.Host()
+	addr, err := netip.ParseAddr(host)
+	if err != nil {
+		return r.hosts.allowsName(host)
+	}
+	addr = addr.Unmap()
+	return addr == r.FirstAddr.Addr() || addr == r.Addr.Addr() || r.hosts.allowsAddr(addr)
+}
+
+func (h *Hosts) allowsAddr(addr netip.Addr) bool {
+	return h != nil && (h.Any || slices.ContainsFunc(h.Networks, func(p netip.Prefix) bool { return p.Contains(addr) }))
+}
+
+func (h *Hosts) allowsName(name string) bool {
+	return h != nil && (h.Any || slices.ContainsFunc(h.Domains, func(domain string) bool { return inDomain(name, domain) }))
+}
+
+// inDomain reports whether name is domain, or a name below it.
+func inDomain(name, domain string) bool {
+	canonical := func(s string) string { return "." + strings.ToLower(strings.TrimSuffix(s, ".")) }
+	return strings.HasSuffix(canonical(name), canonical(domain))
+}
+
+// Rehost returns the endpoint with the host to, if its host is from. The rest of it stays as it is.
+func Rehost(endpoint string, from, to netip.Addr) string {
+	host := codec.Endpoint{URL: endpoint}.Host()
+	if addr, err := netip.ParseAddr(host); err != nil || addr != from {
+		return endpoint
+	}
+	start := 0
+	if scheme, _, isURL := strings.Cut(endpoint, "://"); isURL {
+		start = len(scheme) + len("://")
+	}
+	rest, found := strings.CutPrefix(endpoint[start:], inBrackets(host))
+	if !found {
+		return endpoint // it is not valid
+	}
+	return endpoint[:start] + inBrackets(to.String()) + rest
+}
+
+// inBrackets returns an IP address as a URL has it.
+func inBrackets(addr string) string {
+	if strings.Contains(addr, ":") {
+		return "[" + addr + "]"
+	}
+	return addr
+}

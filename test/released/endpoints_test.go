@@ -1,0 +1,66 @@
+package released
+
+import (
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/test/harness"
+)
+
+// The releases reject metadata, and whole sets of services, that have a URL of another scheme than tcp or tls+tcp.
+// So they are shown neither, and see the rest.
+func TestAnyURLBesideAReleasedNode(t *testing.T) {
+	needHistory(t)
+	eachRelease(t, func(t *testing.T, r release) {
+		m, program := newMachine(t, "shop"), r.build(t)
+		m.Start(program, "ca", "init").End(0)
+		m.Start(program, "ca", "issue", "old", "new", "service").End(0)
+		old := startAgent(m, program, "old")
+		today := startAgent(m, harness.Build(t), "new", "--join", old.addr, "--endpoints", "example.com")
+
+		node, err := parley.Start(parley.Config{
+			Name: "service", Bind: "127.0.0.1:0", Identity: filepath.Join(m.Dir, "service"),
+			Logger: slog.New(slog.DiscardHandler), Cluster: cluster.Config{Cluster: "shop"},
+		})
+		check(t, err)
+		defer node.Close()
+		advertise := func(service, endpoint string) { check(t, node.Cluster.Advertise(service, endpoint)) }
+		// awaitView waits until the released node lists one text and not the other.
+		awaitView := func(has, lacks string) {
+			old.Until("it lists "+has+" and not "+lacks, harness.Paced(func() bool {
+				members := old.verb("members", "--json").End(0)
+				return strings.Contains(members, has) && !strings.Contains(members, lacks)
+			}))
+		}
+
+		// At first the released node gets an empty set.
+		advertise("web", "https://0.0.0.0/v1")
+		advertise("db", "0.0.0.0:5432")
+		advertise("site", "https://www.example.com")
+		check(t, node.Cluster.JoinWait(t.Context(), old.addr))
+		awaitView(`"service"`, `"web"`)
+		old.verb("ping", "--wait", "--count", "1", "service").End(0)
+
+		// These names are too long for the metadata, so they share the set with the URLs.
+		kept, changing := strings.Repeat("k", 60)+"/x", strings.Repeat("c", 60)+"/x"
+		advertise(kept, "tcp://0.0.0.0:7001")
+		advertise(changing, "tcp://0.0.0.0:7002")
+		awaitView("tcp://127.0.0.1:7002", `"web"`)
+		advertise(changing, "grpc://0.0.0.0:7002")
+		awaitView("tcp://127.0.0.1:7001", changing)
+		advertise("web", "tcp://0.0.0.0:7003")
+		awaitView("tcp://127.0.0.1:7003", changing)
+		old.verb("ping", "--count", "1", "service").End(0)
+		if strings.Contains(old.Err(), "WARN") {
+			t.Errorf("the released node warns:\n%s", old.Err())
+		}
+
+		today.awaitMembers("grpc://127.0.0.1:7002")
+		contains(t, today.verb("addr", "service", "db").End(0), "127.0.0.1:5432")
+		contains(t, today.verb("addr", "service", "site").End(0), "https://www.example.com")
+	})
+}
