@@ -42,6 +42,8 @@ func newWays(n *Node) *ways { return &ways{node: n, callBacks: make(chan struct{
 // if it is a leaf, or else at the advertised address. The result carries the service's bare bytes; TLS and SP are up to
 // the caller. ctx bounds only the dial.
 //
+// The service's endpoint must be ":PORT" or SCHEME://IP:PORT. For any other, dial its [codec.Endpoint.HostPort].
+//
 // Errors: [*LookupError], [ErrClosed], network errors, the cause of ctx.
 func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn, error) {
 	at, err := await.Fetched(ctx, n, node, func() (Endpoint, error) { return n.Lookup(node, service) })
@@ -64,7 +66,10 @@ func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn,
 // A firewall that hides the port does not protect it any more, so share only services that authenticate their peers.
 func (n *Node) SharePort(port uint16) (stop func()) { return n.ways.shareForeign(port) }
 
-// Router returns the ways to the services of other nodes. It is for Parley's own packages.
+// Router returns the ways to the services of other nodes.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Dial and Listen of a parley.Node, or [Node.DialService].
 func (n *Node) Router() underlay.Router { return n.ways }
 
 // shareForeign shares a port that another process serves.

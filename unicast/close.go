@@ -110,7 +110,10 @@ func (m *Messenger) enterCall() *wait.Gate {
 
 // Hold admits work that takes several calls, as one call would be admitted. Until release, Shutdown
 // waits and calls succeed. ok is false if the Messenger accepts no further work.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Finish your calls before [Messenger.Shutdown], as the function given to Run of a
+// parley.Node does.
 func (m *Messenger) Hold() (release func(), ok bool) {
 	if m.calls.IsShut() && !m.handlerRuns() || !m.holds.Enter() {
 		return nil, false

@@ -8,7 +8,10 @@ import (
 )
 
 // Lingerer is a part of the node whose handlers outlast the calls that began them. Their senders must still
-// find the node and get answers while it shuts down. It is for Parley's own packages.
+// find the node and get answers while it shuts down.
+//
+// Deprecated:
+// It is for Parley's own packages. Use a [Handler]; [Messenger.Shutdown] waits for those that run.
 type Lingerer interface {
 	// Topics returns the reserved topics that are served until Drain has returned.
 	Topics() []string
@@ -22,7 +25,9 @@ type Lingerer interface {
 }
 
 // Linger makes Shutdown drain l before it withdraws the endpoints. A nil l undoes that.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use a [Handler]; [Messenger.Shutdown] waits for those that run.
 func (m *Messenger) Linger(l Lingerer) {
 	if l == nil {
 		m.lingerer.Store(nil)
