@@ -29,6 +29,9 @@ const (
 // Leave or detach. No callback runs after detach has returned or the node has closed.
 //
 // Errors: [ErrAttached], [ErrClosed].
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
 func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, merge func(state []byte, fresh bool)) (detach func(), err error) {
 	return n.inbox.attach(receive, &consumer{state: state, merge: merge})
 }

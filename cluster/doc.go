@@ -74,9 +74,9 @@
 //
 // # For sibling packages
 //
-// These names are exported for Parley's other packages; applications rarely need them: [Node.AttachGossip],
-// [Node.Gossip], [Node.MaxGossip], [Node.SendReliable], [Node.Recipients], [Node.Expected], [Node.AllowsMember],
-// [Node.GroupsChanged], [Node.ForeignPackets], [Node.BindHost], [Node.Router], [MaxReliable] and [MaxGossipState].
+// Names that are marked as deprecated exist for Parley's other packages. They keep working, and each says what
+// a program uses in its place.
+//
 // No other package imports hashicorp/memberlist. To read the source, begin with the parts of a Node in node.go. Go on
 // with memberlist.go, self.go and liveness.go, and for leaves with reach.go.
 package cluster

@@ -168,10 +168,16 @@ type LookupError struct {
 func (e *LookupError) Error() string { return "cluster: lookup " + e.Node + ": " + e.Reason() }
 func (e *LookupError) Unwrap() error { return e.Err }
 
-// GoneSince returns when the node left or failed, if it did. It serves packages that do not import this one.
+// GoneSince returns when the node left or failed, if it did.
+//
+// Deprecated:
+// It is for Parley's own packages. Use the field Since.
 func (e *LookupError) GoneSince() (time.Time, bool) { return e.Since, !e.Since.IsZero() }
 
 // NodeInstance is the instance of the node that the error is about, or 0.
+//
+// Deprecated:
+// It is for Parley's own packages. Use the field Instance.
 func (e *LookupError) NodeInstance() uint64 { return e.Instance }
 
 // Reason returns the text of Error without the operation, such as "unknown node (did you mean node2?)".

@@ -62,6 +62,9 @@ func ended(ctx context.Context) error {
 
 // MaxGossipState limits the gossip consumer's part of a state exchange, in bytes. A larger part is left out and
 // counted.
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
 const MaxGossipState = 192 << 10
 
 // localState returns this node's part of a state exchange.

@@ -120,6 +120,9 @@ func (f frame) UniqueBroadcast()                      {}
 // is counted.
 //
 // Errors: [*codec.LimitError] above [Node.MaxGossip], [*GossipBusyError], [ErrEmpty], [ErrClosed].
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
 func (n *Node) Gossip(payload []byte, relay bool) error {
 	g := n.gossip
 	switch {
@@ -157,4 +160,7 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 }
 
 // MaxGossip returns the largest payload of [Node.Gossip] in bytes, which fills one packet.
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
 func (n *Node) MaxGossip() int { return n.gossip.limit() }

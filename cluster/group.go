@@ -73,6 +73,9 @@ func (n *Node) InGroup(group string) bool {
 }
 
 // MayEnter reports whether this node's policy accepts node as a member of group.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Node.GroupMembers], which applies the policy.
 func (n *Node) MayEnter(node, group string) bool {
 	n.mu.RLock()
 	r := n.find(node)
@@ -187,5 +190,6 @@ func (n *Node) Groups() map[string][]string {
 // GroupsChanged returns a channel that is closed at the next change of any member or of the policy, and when the
 // node stops. Call it before [Node.GroupMembers].
 //
-// It is exported for package unicast.
+// Deprecated:
+// It is for Parley's own packages. Use Watch of a parley.Node, or [Node.Events].
 func (n *Node) GroupsChanged() <-chan struct{} { return n.view.nextChange() }

@@ -36,7 +36,10 @@ func (n *Node) liveMember(name string, services ...string) (r *roster.Record, er
 
 // Generation returns a counter that grows whenever a result of Lookup may have changed. It returns nil
 // unless directory is n itself, because a type that embeds a Node may have a Lookup of its own.
-// It is for Parley's own packages, which only read the counter.
+// The caller only reads the counter.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Node.Providers] to follow a service.
 func (n *Node) Generation(directory any) *atomic.Uint64 {
 	if directory != any(n) {
 		return nil

@@ -132,6 +132,9 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 
 // Recipients returns every live member but this node and observers, and
 // whether it offers service, or may do so in services that are not fetched yet.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Node.Members] or [Node.Providers].
 func (n *Node) Recipients(service string) map[string]bool {
 	out := make(map[string]bool)
 	n.mu.RLock()
@@ -149,7 +152,8 @@ func (n *Node) Recipients(service string) map[string]bool {
 // live member, else the error of [Node.Lookup]. A node also counts if its unfetched services may include the group;
 // the value of a live one is then [ErrNotFetched].
 //
-// It is exported for package broadcast.
+// Deprecated:
+// It is for Parley's own packages. Use [Node.Members] or [Node.GroupMembers].
 func (n *Node) Expected(group string, leftWithin time.Duration) map[string]error {
 	expected := make(map[string]error)
 	service := groupService(group)

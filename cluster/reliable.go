@@ -11,6 +11,9 @@ import (
 )
 
 // MaxReliable is the largest payload of [Node.SendReliable] in bytes: the largest message and its envelope.
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
 const MaxReliable = 16<<20 + codec.EnvelopeOverhead
 
 // reliableTimeout bounds SendReliable for a context without a deadline.
@@ -25,6 +28,9 @@ const reliableTimeout = 30 * time.Second
 // Errors:
 //   - [*LookupError], [*codec.LimitError] above [MaxReliable], [ErrEmpty], [ErrClosed].
 //   - The cause of ctx, or a network error. The payload may still have arrived.
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
 func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (err error) {
 	op := "send to " + node
 	switch {

@@ -91,6 +91,9 @@ func (n *Node) ReloadIdentity() error {
 
 // AllowsMember reports whether name is a live member that this node's policy allows to send that kind of message
 // to topic.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [identity.Identity.Allows] to ask the policy.
 func (n *Node) AllowsMember(name, kind, topic string) bool {
 	r := n.current(name)
 	if !r.Alive() {
@@ -105,6 +108,9 @@ func (n *Node) AllowsMember(name, kind, topic string) bool {
 
 // ForeignPackets returns [Strangers.ForeignPackets]. A rising count may mean that this node missed a key
 // rotation.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Node.Stats].
 func (n *Node) ForeignPackets() uint64 { return n.counts().Strangers.ForeignPackets }
 
 // certificateError returns why the certificate of a signed record is no longer valid, or nil.

@@ -201,10 +201,16 @@ func (n *Node) Stats() Stats {
 }
 
 // GossipAges returns how old the changes of members' records were when they arrived. Only signed records have a
-// time, and it is by the member's clock. It is for Parley's own packages.
+// time, and it is by the member's clock.
+//
+// Deprecated:
+// It is for Parley's own packages. Use package metrics.
 func (n *Node) GossipAges() meter.Reading { return n.gossipAges.Read() }
 
-// Usage returns the limits at which the node rejects or drops something. It is for Parley's own packages.
+// Usage returns the limits at which the node rejects or drops something.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Limits of a parley.Node.
 func (n *Node) Usage() []meter.Limit {
 	n.mu.RLock()
 	members := n.table.Used()

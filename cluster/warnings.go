@@ -25,7 +25,8 @@ func (n *Node) Warnings() []identity.Warning {
 
 // Revocations returns [identity.Identity.Revocations]. The digest is empty without an identity.
 //
-// It is exported for packages rekey and status.
+// Deprecated:
+// It is for Parley's own packages. Use [identity.Identity.Revocations].
 func (n *Node) Revocations() (entries int, digest string) {
 	if n.identity == nil {
 		return 0, ""

@@ -273,4 +273,7 @@ func encodeKey(key crypto.Signer) ([]byte, error) {
 
 // Replace writes a file atomically: readers see the old or the new contents, also after a
 // crash.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Authority.Issue] and [Authority.Save] to write the files of an identity.
 func Replace(path string, mode fs.FileMode, b []byte) error { return durable.WriteFile(path, mode, b) }

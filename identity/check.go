@@ -59,6 +59,9 @@ func (s *state) inTime(leaf *x509.Certificate, now time.Time) error {
 // connection's owner must.
 //
 // Errors: *PeerError.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Identity.Peer].
 func (id *Identity) Known(text string) (*Peer, error) {
 	s := id.current.Load()
 	p, ok := s.peers.get(text)

@@ -39,6 +39,8 @@
 // # For sibling packages
 //
 // This package only answers questions about keys and names. Package sp enforces the answers
-// for connections, cluster for gossip, and unicast for messages. Known, Sealer, SealSize,
-// ParsePeer, ReadSecret and Replace are exported for them.
+// for connections, cluster for gossip, and unicast for messages.
+//
+// Names that are marked as deprecated exist for Parley's other packages. They keep working, and each says what
+// a program uses in its place.
 package identity

@@ -58,6 +58,9 @@ func (id *Identity) readList(name string, wasThere bool) ([]byte, error) {
 // ReadSecret reads a file that only its owner and group may access. If other users can, the
 // error gives the command that corrects the mode. Windows is not checked. The file may be a pipe,
 // and may have 1 MiB.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Load] to read the files of an identity.
 func ReadSecret(path string) ([]byte, error) {
 	if err := checkSecret(path); err != nil {
 		return nil, err

@@ -35,6 +35,9 @@ func (p *Peer) String() string {
 }
 
 // ParsePeer is the reverse of String.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Identity.Peer].
 func ParsePeer(s string) (*Peer, error) {
 	fields := strings.Split(s, " ")
 	if len(fields) < 2 || codec.ValidName(fields[0]) != nil {

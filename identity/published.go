@@ -203,6 +203,10 @@ func (s *state) readPublished(dir string, before *state) {
 
 // HasPublished reports whether lists, as [Identity.Published] returns them, contain all those in signed.
 // It verifies nothing.
+//
+// Deprecated:
+// It is for Parley's own packages. Use PublishRevocations of a cluster.Node, which reports the members that lack a
+// list.
 func HasPublished(lists, signed []byte) bool {
 	has, wanted := blocks(lists, pemPublished), blocks(signed, pemPublished)
 	for _, raw := range wanted {
@@ -214,12 +218,18 @@ func HasPublished(lists, signed []byte) bool {
 }
 
 // Published returns the published revocation lists that are in force, or nil. The caller must not modify them.
+//
+// Deprecated:
+// It is for Parley's own packages. Use PublishedRevocations of a cluster.Node.
 func (id *Identity) Published() []byte { return id.current.Load().signed }
 
 // AcceptPublished puts lists of [Authority.SignRevoked] in force, unless later ones are, and reports whether it has.
 // It counts as a change, as of [Identity.Reload], and writes no file.
 //
 // Errors: [ErrNotSigned], or that a list is malformed. The genuine lists beside it apply all the same.
+//
+// Deprecated:
+// It is for Parley's own packages. Use PublishRevocations of a cluster.Node.
 func (id *Identity) AcceptPublished(signed []byte) (changed bool, err error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()

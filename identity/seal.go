@@ -68,6 +68,9 @@ func (id *Identity) Open(seal []byte, purpose string, message ...[]byte) (*Peer,
 }
 
 // SealSize returns the largest size of a full seal with the current certificate, in bytes.
+//
+// Deprecated:
+// It is for Parley's own packages. Use the length of what [Identity.Seal] returns.
 func (id *Identity) SealSize() int {
 	s := id.current.Load()
 	signature := ed25519.SignatureSize
@@ -84,6 +87,9 @@ const maxECDSA = 72
 // It is the cheap way to check that a seal which passed [Identity.Open] is still valid.
 //
 // Errors: [*PeerError].
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Identity.Open].
 func (id *Identity) Sealer(seal []byte) (*Peer, error) {
 	s := id.current.Load()
 	c, _, err := id.sealer(s, seal)

@@ -37,7 +37,9 @@ func (o *Outbox) Oldest() (put time.Time, err error) {
 }
 
 // Usage returns the limits at which the Outbox rejects messages or drops dead letters.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Limits of a parley.Node.
 func (o *Outbox) Usage() []meter.Limit {
 	s := o.Stats()
 	return []meter.Limit{
@@ -48,7 +50,9 @@ func (o *Outbox) Usage() []meter.Limit {
 }
 
 // Usage returns the limits at which the Inbox makes senders wait.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Limits of a parley.Node.
 func (b *Inbox) Usage() []meter.Limit {
 	s := b.Stats()
 	return []meter.Limit{

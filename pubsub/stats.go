@@ -50,7 +50,10 @@ func (t *Topics) Stats() Stats {
 	return s
 }
 
-// Usage returns the bounds and their use; of the queues, that of the fullest. It is for Parley's own packages.
+// Usage returns the bounds and their use; of the queues, that of the fullest.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Limits of a parley.Node.
 func (t *Topics) Usage() []meter.Limit {
 	_, patternBytes := t.interest.size()
 	t.sub.mu.Lock()

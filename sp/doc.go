@@ -100,7 +100,6 @@
 //
 // # For sibling packages
 //
-// [Advertised], [Socket.LetGo], [Socket.StopListening], [RequestConn.Renew], [PushConn.Renew] and
-// the methods marked as for Parley's own packages are exported for package unicast.
-// Other programs rarely need them.
+// Names that are marked as deprecated exist for Parley's other packages. They keep working, and each says what
+// a program uses in its place.
 package sp

@@ -70,5 +70,7 @@ func (l listenerEnd) Read(b []byte) (int, error) {
 }
 
 // Admitted reports whether the listener has completed the handshake. Without Overlay.Early it always has.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [DialRequestConn], which returns an admitted connection.
 func (r *RequestConn) Admitted() bool { return r.c.pipe.peer.headerDue.IsZero() || r.admitted.Load() }

@@ -134,6 +134,9 @@ func (set *settings) checkPolicy(p *identity.Peer) error {
 
 // Advertised returns the endpoint to advertise in dir for a bound address. That is a bare port
 // if the address has the cluster's usual scheme: TLS with identities, and plain TCP without.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Socket.Offer].
 func Advertised(dir Directory, bound string) string {
 	scheme, hostport, _ := strings.Cut(bound, "://")
 	host, port, err := net.SplitHostPort(hostport)

@@ -10,21 +10,29 @@ import (
 
 // Offer queues head and body as one message, if that needs no waiting and the message is small.
 // False means that nothing was queued; Send then waits, or says why.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [PushConn.Send].
 func (p *PushConn) Offer(head [2]byte, body []byte) bool {
 	return len(head)+len(body) <= p.c.cfg.MaxMessage && p.c.pipe.out.OfferSmall(head, body, true)
 }
 
 // Offered returns how many messages Offer has queued, and the size of their bodies.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [PushConn.Stats].
 func (p *PushConn) Offered() (messages, bytes uint64) { return p.c.pipe.out.Offered() }
 
 // Shut rejects further messages. Queued ones are still written.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [PushConn.Shutdown].
 func (p *PushConn) Shut() { p.c.pipe.out.Shut() }
 
 // Session returns a variable that lives as long as the message's connection, or nil without one.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use the fields of [Inbound], and keep other state in the handler.
 func (in *Inbound) Session() *atomic.Value {
 	if in.run == nil {
 		return nil
@@ -34,7 +42,9 @@ func (in *Inbound) Session() *atomic.Value {
 
 // Next replaces Body by the Puller's next message, if that has arrived, is small and begins with
 // head. The handler must then handle it. After false, Body is unchanged.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Return from the handler, which is then called with the next message.
 func (in *Inbound) Next(head [2]byte) bool {
 	if in.Done == nil || in.run == nil || in.run.own || in.run.link.s.isClosing() {
 		return false
@@ -44,7 +54,9 @@ func (in *Inbound) Next(head [2]byte) bool {
 
 // Attach makes tail the end of the reply that a Replier's handler is about to return, which saves
 // copying it. After false the handler must append it itself.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Return the whole reply from the handler.
 func (in *Inbound) Attach(tail []byte) bool {
 	if in.IsInline() {
 		in.run.tail = tail
@@ -54,16 +66,22 @@ func (in *Inbound) Attach(tail []byte) bool {
 
 // IsInline reports whether a Replier's handler was called by the goroutine that read the request.
 // A connection's inline calls never overlap, even if they become slow.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. A handler may simply wait: another goroutine then reads the connection.
 func (in *Inbound) IsInline() bool { return in.run != nil && in.run.turn != 0 }
 
 // ReadAt returns when an inline request was read, without asking the clock.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use time.Now.
 func (in *Inbound) ReadAt() time.Time { return in.run.readAt }
 
 // Detach announces that a Replier's handler is about to wait, so another goroutine reads the
 // connection at once. Only the handler's goroutine may call it.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. A handler may simply wait: another goroutine then reads the connection.
 func (in *Inbound) Detach() {
 	if in.IsInline() {
 		in.run.link.takeOver(in.run.turn)
@@ -74,7 +92,9 @@ func (in *Inbound) Detach() {
 func (r *RequestConn) RTT() time.Duration { return r.c.pipe.rtt() }
 
 // Overlay holds the settings of a mailbox's sockets.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use the fields of [Config].
 type Overlay struct {
 	// AnyPace treats all peers as StallTimeout treats authenticated ones.
 	AnyPace bool
@@ -94,7 +114,9 @@ type Overlay struct {
 }
 
 // WithOverlay returns cfg with o.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use the fields of [Config].
 func (cfg Config) WithOverlay(o Overlay) Config {
 	cfg.overlay = o
 	return cfg
@@ -102,7 +124,9 @@ func (cfg Config) WithOverlay(o Overlay) Config {
 
 // WithRouter returns cfg for a listener that router shares, or for a dial of the service of cfg.Node. A nil router
 // means the address alone.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Socket.Offer] and [Socket.Follow], which find the way by themselves.
 func (cfg Config) WithRouter(router underlay.Router, service string) Config {
 	cfg.router, cfg.service = router, service
 	return cfg

@@ -7,7 +7,9 @@ import (
 
 // Pending is a request that [RequestConn.Start] has queued. One goroutine at a time may use it, and must
 // call Result once.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [RequestConn.Do], from several goroutines if requests shall overlap.
 type Pending struct {
 	conn *RequestConn
 	call call
@@ -16,7 +18,9 @@ type Pending struct {
 
 // Start queues a request behind the earlier ones, and does not wait for its reply. ctx bounds only the wait
 // for room. The body must not change until Result. An error matches ErrNotSent.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [RequestConn.Do], from several goroutines if requests shall overlap.
 func (r *RequestConn) Start(ctx context.Context, head, body []byte) (*Pending, error) {
 	p, _, err := r.start(ctx, &Exchange{Head: head, Body: body})
 	if err != nil {
@@ -28,7 +32,9 @@ func (r *RequestConn) Start(ctx context.Context, head, body []byte) (*Pending, e
 
 // Run is Start, but returns only when the request is done or ctx has ended. The caller of a lone request
 // reads the reply itself, which saves a wake-up.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [RequestConn.Do], from several goroutines if requests shall overlap.
 func (r *RequestConn) Run(ctx context.Context, head, body []byte) (*Pending, error) {
 	p, alone, err := r.start(ctx, &Exchange{Head: head, Body: body})
 	if err != nil {

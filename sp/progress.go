@@ -12,22 +12,31 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/tcp"
 )
 
-// Progress says how far the bytes of a connection have got. It is for Parley's own packages.
+// Progress says how far the bytes of a connection have got.
 //
 // Acknowledged grows when the peer's kernel acknowledges bytes; where that is unknown, when this node's kernel
 // accepts them. Pending counts the bytes that were queued and are not acknowledged.
+//
+// Deprecated:
+// It is for Parley's own packages. Use the Stats of a socket or connection.
 type Progress = underlay.Progress
 
 // Progress returns the state of the requests' bytes.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [RequestConn.Stats].
 func (r *RequestConn) Progress() Progress { return r.c.pipe.progress() }
 
 // Progress returns the state of the pushes' bytes.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [PushConn.Stats].
 func (p *PushConn) Progress() Progress { return p.c.pipe.progress() }
 
 // ProgressOf returns the state of the bytes of a TCP connection, or the zero value if that is unknown.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use the Stats of a socket or connection.
 func ProgressOf(conn net.Conn) Progress {
 	progress, _ := tcp.Progress(conn)
 	return progress

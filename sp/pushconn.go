@@ -145,6 +145,9 @@ func (p *PushConn) Lost() (messages, bytes uint64) {
 func (p *PushConn) Done() <-chan struct{} { return p.c.done }
 
 // Renew returns when to replace the connection; see [RequestConn.Renew].
+//
+// Deprecated:
+// It is for Parley's own packages. Use a [Pusher], which replaces its connections by itself.
 func (p *PushConn) Renew() time.Time { return p.c.pipe.peer.renew }
 
 // Shutdown rejects new messages, writes the queued ones, and waits for the peer to close the

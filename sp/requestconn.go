@@ -116,10 +116,16 @@ type Exchange struct {
 	Deadline time.Time
 
 	// Patience, if not 0, moves Deadline while a slow link carries the request or a large reply: Do then
-	// gives up no sooner than Patience after the last such byte. It is for Parley's own packages.
+	// gives up no sooner than Patience after the last such byte.
+	//
+	// Deprecated:
+	// It is for Parley's own packages. Use Deadline alone.
 	Patience time.Duration
 
-	// Extended is set by a failed Do if Patience had moved the deadline. It is for Parley's own packages.
+	// Extended is set by a failed Do if Patience had moved the deadline.
+	//
+	// Deprecated:
+	// It is for Parley's own packages. Without Patience it stays false.
 	Extended bool
 
 	// A successful Do sets these.
@@ -443,6 +449,9 @@ func (r *RequestConn) LastRead() time.Time { return r.c.pipe.in.LastRead() }
 
 // Renew returns when the owner should replace the connection, which ends when either side's
 // certificate expires. It is zero without Config.Identity.
+//
+// Deprecated:
+// It is for Parley's own packages. Use a [Requester], which replaces its connections by itself.
 func (r *RequestConn) Renew() time.Time { return r.c.pipe.peer.renew }
 
 // Close ends the connection and every call. It returns nil and may be called again.

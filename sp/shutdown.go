@@ -58,6 +58,9 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 
 // StopListening closes the TCP and TLS listeners. Existing connections go on, so a server can
 // wait for its last clients.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Socket.Shutdown] or [Socket.Unlisten].
 func (s *Socket) StopListening() {
 	for _, l := range s.listening() {
 		if !l.foreign {
@@ -71,6 +74,9 @@ const goodbyeTime = 2 * time.Second
 
 // LetGo calls StopListening and waits until the accepted connections have ended. It returns
 // after at most two seconds or half of ctx's time, or when the socket closes.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Socket.Shutdown] or [Socket.Unlisten].
 func (s *Socket) LetGo(ctx context.Context) {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()

@@ -16,7 +16,9 @@ import (
 
 // Tunnel is a connection that has passed a listener's handshake and then carries bare bytes, not messages.
 // Like any connection it counts against the listener's limits, and ends when its peer is revoked.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Dial and Listen of a parley.Node.
 type Tunnel struct {
 	net.Conn
 	Peer, Node string // as in Inbound
@@ -28,7 +30,9 @@ type Tunnel struct {
 }
 
 // DialTunnel connects to a listener that has Overlay.OnTunnel. Time limits and errors are those of [DialRequestConn].
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Dial and Listen of a parley.Node.
 func DialTunnel(ctx context.Context, url string, cfg Config) (*Tunnel, error) {
 	cfg, err := cfg.normalized()
 	if err != nil {

@@ -128,9 +128,8 @@
 //
 // # For Parley's own packages
 //
-// Packages broadcast, outbox and rekey use topics that begin with '$'. These names are exported
-// for them: [ReservedFunc], [Messenger.Reserve], [Messenger.SendReserved], [Messenger.RequestReserved],
-// [Messenger.Pipeline], [Messenger.Budget], [Messenger.RoundTrip], [Messenger.LastProgress],
-// [Messenger.MaxReserved], [Messenger.ReadsHeaders], [Messenger.Allows] and [Messenger.AllowsSome].
-// For groups there are [Job], [GroupOf], [Messenger.Dispatch], [Messenger.Slots] and [Messenger.ReserveSlots].
+// Packages broadcast, outbox and rekey use topics that begin with '$'.
+//
+// Names that are marked as deprecated exist for Parley's other packages. They keep working, and each says what
+// a program uses in its place.
 package unicast

@@ -110,7 +110,10 @@ func handlerError(node, topic, text string) *RemoteError {
 }
 
 // EncodeHandlerError returns the status and the text with which a reply would report a handler's error.
-// A rejection counts as a failure. It is for Parley's own packages that report many results in one reply.
+// A rejection counts as a failure.
+//
+// Deprecated:
+// It is for Parley's own packages. Return a [*Failure] from the handler, and find it with errors.As at the sender.
 func EncodeHandlerError(err error) (codec.Status, string) {
 	if IsRejection(err) || !errors.Is(err, ErrNoResult) {
 		return codec.StatusHandlerError, errorText(err)
@@ -119,7 +122,9 @@ func EncodeHandlerError(err error) (codec.Status, string) {
 }
 
 // DecodeHandlerError returns the outcome and the cause that [EncodeHandlerError] has encoded on node.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Return a [*Failure] from the handler, and find it with errors.As at the sender.
 func DecodeHandlerError(node, topic string, status codec.Status, text string) (Outcome, error) {
 	if status != codec.StatusHandlerError && status != codec.StatusTimeout {
 		status = codec.StatusForgotten // the handler has seen the message, so no status may say NOT DELIVERED

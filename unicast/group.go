@@ -117,7 +117,10 @@ func (g *groups) awaitList(ctx context.Context, group string) ([]jobs.Member, er
 	return members, nil
 }
 
-// Job is a request to a reserved topic at one free member of a group. It is for Parley's own packages.
+// Job is a request to a reserved topic at one free member of a group.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Request] with a group, such as "@workers".
 type Job struct {
 	Group    string // such as "@workers"
 	Topic    string // the user's topic, which selects the member's slots
@@ -147,7 +150,9 @@ type Job struct {
 }
 
 // Dispatch sends j as [Messenger.Request] sends to a group. member is as for [ReportNode].
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Request] with a group, such as "@workers".
 func (m *Messenger) Dispatch(ctx context.Context, j Job, options ...CallOption) (reply []byte, member string, err error) {
 	if err := errors.Join(checkReserved(j.Reserved), userTopic(j.Topic), codec.ValidGroup(j.Group)); err != nil {
 		return nil, "", &Error{Op: "request", Node: j.Group, Group: j.Group, Err: err}
@@ -158,7 +163,9 @@ func (m *Messenger) Dispatch(ctx context.Context, j Job, options ...CallOption) 
 }
 
 // UpdateMembers gives j.Members, which is not empty, to the waiting jobs with the group and topics of j.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Request] with a group, such as "@workers".
 func (m *Messenger) UpdateMembers(j Job) {
 	q := m.groups.sender.Queue(j.key())
 	defer q.Release()

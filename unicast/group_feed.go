@@ -13,7 +13,10 @@ import (
 // noDeadline is the time of a claimed job whose context has no deadline. The envelope must state one.
 const noDeadline = 40 * 24 * time.Hour
 
-// FeedConfig describes the jobs of a [Feed]. It is for Parley's own packages.
+// FeedConfig describes the jobs of a [Feed].
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Send] with a group, or package outbox for a backlog.
 type FeedConfig struct {
 	Group, Topic, Reserved string // as in [Job]; they must be valid
 
@@ -45,14 +48,19 @@ type FeedConfig struct {
 // goroutine and no call. Up to 1,024 jobs of a Feed are at members at once.
 //
 // Methods may be called concurrently, also under a lock that Pull takes. They do not wait.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Send] with a group, or package outbox for a backlog.
 type Feed struct {
 	m    *Messenger
 	cfg  FeedConfig
 	feed *jobs.Feed
 }
 
-// Feed returns a Feed without jobs. Its Close must follow. It is for Parley's own packages.
+// Feed returns a Feed without jobs. Its Close must follow.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Send] with a group, or package outbox for a backlog.
 func (m *Messenger) Feed(cfg FeedConfig) *Feed {
 	spec := Job{Group: cfg.Group, Topic: cfg.Topic, Reserved: cfg.Reserved, Members: cfg.Members}
 	key := spec.key()
@@ -82,7 +90,10 @@ func (f *Feed) pull(a jobs.Attempt) {
 	claim.finish(&jobs.Result{Verdict: jobs.Unsent, SlotUnused: true})
 }
 
-// Claim is the right to send one job to one member. It is valid until Pull returns. It is for Parley's own packages.
+// Claim is the right to send one job to one member. It is valid until Pull returns.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Send] with a group, or package outbox for a backlog.
 type Claim struct {
 	feed     *Feed
 	attempt  jobs.Attempt

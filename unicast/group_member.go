@@ -40,14 +40,22 @@ func jobOf(ctx context.Context) runningJob {
 	return runningJob{}
 }
 
-// GroupOf returns the group that a handler's message was sent to, or "". It is for Parley's own packages.
+// GroupOf returns the group that a handler's message was sent to, or "".
+//
+// Deprecated:
+// It is for Parley's own packages. Use the field Group of [Message].
 func GroupOf(ctx context.Context) string { return jobOf(ctx).group }
 
 // RoundTripOf returns the round trip to the sender of a handler's job, or 0 if the message was not sent to a group.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Ping].
 func RoundTripOf(ctx context.Context) time.Duration { return jobOf(ctx).roundTrip }
 
-// Slots returns the Handler's slots for a message on topic to group, or nil. It is for Parley's own packages.
+// Slots returns the Handler's slots for a message on topic to group, or nil.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Limit], or a [Limiter] as the Handler.
 func (m *Messenger) Slots(group, topic string) *Slots {
 	for h := m.handler; ; {
 		if l, ok := h.(Limiter); ok {
@@ -67,7 +75,10 @@ func (m *Messenger) Slots(group, topic string) *Slots {
 }
 
 // ReserveSlots makes the jobs to a reserved topic use the slots of l in place of the Handler's.
-// A nil l undoes that. It is for Parley's own packages.
+// A nil l undoes that.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Limit], or a [Limiter] as the Handler.
 func (m *Messenger) ReserveSlots(topic string, l Limiter) {
 	if l == nil {
 		m.groups.limiters.Delete(topic)

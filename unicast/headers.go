@@ -22,7 +22,10 @@ func WithHeaders(ctx context.Context, h codec.Headers) context.Context {
 }
 
 // ReadsHeaders reports whether the release of node has headers. It asks once for each instance.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [WithHeaders] with any node; one that reads no headers gets the message without
+// them.
 func (m *Messenger) ReadsHeaders(ctx context.Context, node string) (bool, error) {
 	if node == m.name {
 		return true, nil

@@ -13,14 +13,18 @@ type timings struct {
 
 // Timings returns the durations of calls and of handlers for one kind of message, without
 // reserved topics. Timing begins with the first call of Timings. Calls of Push are not timed.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use package metrics.
 func (m *Messenger) Timings(kind codec.Kind) (calls, handlers meter.Reading) {
 	return m.timings.calls[kind].Read(), m.timings.handlers[kind].Read()
 }
 
 // Usage returns the limits at which the Messenger makes callers wait, or rejects work. A limit
 // for each peer or endpoint shows the fullest one.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Limits of a parley.Node.
 func (m *Messenger) Usage() []meter.Limit {
 	u := m.pool.Usage()
 	var incoming, handshakes int

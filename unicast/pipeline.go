@@ -15,7 +15,6 @@ import (
 
 // Pipeline sends requests on one reserved topic to one instance of a node, in order and several at a time.
 // Its window follows the link. One goroutine at a time may use it, and Close must follow.
-// It is for Parley's own packages.
 //
 // A Pipeline has no clock and repeats nothing. When its connection ends, the calls in flight fail and so do all
 // later ones. The owner then opens another, and goes back to its first unanswered request.
@@ -27,6 +26,9 @@ import (
 // An idle Pipeline holds no connection. Small requests share the connection for calls, and volume moves to a
 // bulk connection. Each request costs a call, so an owner with a choice sends a batch below BatchSize only
 // while few are in flight.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Stream], or concurrent calls of [Messenger.Request].
 type Pipeline struct {
 	m        *Messenger
 	node     string
@@ -72,7 +74,9 @@ const (
 
 // Pipeline connects to node and asks for its protocol, within ctx or else Config.Timeout. It gives up after one
 // failed dial and the relays, and does not wait for a node that is gone. Its error is an [*Error].
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Stream], or concurrent calls of [Messenger.Request].
 func (m *Messenger) Pipeline(ctx context.Context, node, topic string) (*Pipeline, error) {
 	p := &Pipeline{m: m, node: node, topic: topic, class: peer.ClassOf(topic, false), instance: m.instance, protocol: codec.LinksProtocol}
 	if err := checkReserved(topic); err != nil {

@@ -64,14 +64,18 @@ type peerKey struct{}
 
 // Allows reports whether this node's policy lets a sender use topic for a kind of message, such as
 // "broadcast" or "outbox". ctx is that of the ReservedFunc. Without a policy everything is allowed.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. A [Handler] needs no check: it gets only messages that the policy allows.
 func (m *Messenger) Allows(ctx context.Context, kind, topic string) bool {
 	peer, _ := ctx.Value(peerKey{}).(string)
 	return m.allows(peer, kind, topic)
 }
 
 // AllowsSome reports whether Allows is true for any topic.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. A [Handler] needs no check: it gets only messages that the policy allows.
 func (m *Messenger) AllowsSome(ctx context.Context, kind string) bool {
 	peer, _ := ctx.Value(peerKey{}).(string)
 	if m.cfg.identity == nil || peer == "" {

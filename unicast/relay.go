@@ -11,7 +11,9 @@ import (
 // This file has what a relay and the receiver behind it do. The sender's side is in package peer.
 
 // Relays returns the few nodes that are most likely to reach node; none with RelayOff.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Dial of a parley.Node, which finds a relay by itself.
 func (m *Messenger) Relays(node string) []string {
 	if m.cfg.Relay != RelayOn {
 		return nil
@@ -20,7 +22,9 @@ func (m *Messenger) Relays(node string) []string {
 }
 
 // DialThrough has relay connect to the listeners of an instance of node, and returns the bare connection.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Dial of a parley.Node, which finds a relay by itself.
 func (m *Messenger) DialThrough(ctx context.Context, relay, node string, instance uint64) (net.Conn, error) {
 	return m.pool.SpliceListeners(ctx, relay, node, instance)
 }

@@ -13,18 +13,24 @@ import (
 
 // ReservedFunc handles messages to a reserved topic and owns body. If its error has a method
 // ReplyStatus() codec.Status that returns a known failure, that status is the answer.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use a [Mux] and a topic of your own.
 type ReservedFunc = func(ctx context.Context, from string, body []byte) ([]byte, error)
 
 // Reserve routes topic, which must begin with '$', to fn instead of the Handler. A nil fn ends the
 // reservation without waiting for running calls. An invalid or already reserved topic is an error.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use a [Mux] and a topic of your own.
 func (m *Messenger) Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error {
 	return m.reserve(topic, reservation{fn: fn})
 }
 
 // ReserveBorrowing is Reserve for an fn that does not use body after it returns, nor replies with it.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use a [Mux] and a topic of your own.
 func (m *Messenger) ReserveBorrowing(topic string, fn ReservedFunc) error {
 	return m.reserve(topic, reservation{fn: fn, borrows: true})
 }
@@ -48,7 +54,9 @@ func (m *Messenger) reserve(topic string, r reservation) error {
 
 // SendReserved is Send to a reserved topic. It does not wait for a node that is gone, and its
 // body is limited by MaxReserved.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Send].
 func (m *Messenger) SendReserved(ctx context.Context, node, topic string, body []byte) error {
 	if err := checkReserved(topic); err != nil {
 		_, err := m.account(codec.KindSend, node, body, nil, notDelivered("", err))
@@ -59,7 +67,9 @@ func (m *Messenger) SendReserved(ctx context.Context, node, topic string, body [
 }
 
 // RequestReserved is SendReserved, and returns the reply of the peer's ReservedFunc.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Request].
 func (m *Messenger) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
 	if err := checkReserved(topic); err != nil {
 		return m.account(codec.KindRequest, node, body, nil, notDelivered("", err))
@@ -68,11 +78,15 @@ func (m *Messenger) RequestReserved(ctx context.Context, node, topic string, bod
 }
 
 // MaxReserved returns the largest body for a reserved topic: Config.MaxMessage plus about 2 KiB, at most 16 MiB.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Config.MaxMessage, the limit for your own topics.
 func (m *Messenger) MaxReserved() int { return m.cfg.maxReserved() }
 
 // Budget returns the node's memory, Config.MemoryBytes.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Limits of a parley.Node.
 func (m *Messenger) Budget() *budget.Budget { return m.budget }
 
 func checkReserved(topic string) error {

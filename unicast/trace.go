@@ -40,7 +40,9 @@ const statusTopic = "$status"
 
 // OnNoListener sets a function that is called for each message of a node that finds no listener.
 // The function must not block or keep its arguments.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Stats], which counts such messages.
 func (m *Messenger) OnNoListener(f func(from, topic string)) { m.onNoListener.Store(&f) }
 
 func (m *Messenger) noteNoListener(env *codec.Envelope) {
@@ -51,10 +53,15 @@ func (m *Messenger) noteNoListener(env *codec.Envelope) {
 
 // OnForbidden sets a function that is called for each message that the policy rejects.
 // The function must not block or keep its arguments.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Stats], which counts such messages.
 func (m *Messenger) OnForbidden(f func(from, kind, topic string)) { m.onForbidden.Store(&f) }
 
-// NoteForbidden calls the function of OnForbidden. It is for Parley's own packages.
+// NoteForbidden calls the function of OnForbidden.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Stats], which counts such messages.
 func (m *Messenger) NoteForbidden(from, kind, topic string) {
 	if f := m.onForbidden.Load(); f != nil {
 		(*f)(from, kind, topic)
@@ -62,11 +69,15 @@ func (m *Messenger) NoteForbidden(from, kind, topic string) {
 }
 
 // Failing returns the table in which all parts of the node record the results of their handlers.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Mux.Use] to see the results of handlers.
 func (m *Messenger) Failing() *failing.Table { return &m.failing }
 
 // NoteHandled records the result of a handler that another part has called. A rejection does not count.
-// It is for Parley's own packages.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Mux.Use] to see the results of handlers.
 func (m *Messenger) NoteHandled(topic string, err error) {
 	switch {
 	case err == nil:
