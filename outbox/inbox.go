@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/durable"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
@@ -139,7 +140,7 @@ type Inbox struct {
 
 	wake    chan struct{} // buffered
 	worker  sync.WaitGroup
-	closing sync.Once
+	closing await.Once
 }
 
 // inboxOp is a batch, or an Update.

@@ -95,7 +95,7 @@ type Outbox struct {
 	reserved int64      // bytes of Puts that are not yet in a queue
 	changed  await.Bell // rung after each commit
 
-	closing sync.Once
+	closing await.Once
 }
 
 // Buckets of the file.

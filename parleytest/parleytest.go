@@ -22,6 +22,11 @@
 // For programs that use package cluster alone, there are [Cluster.StartBare] and [Cluster.BareConfig].
 //
 // The nodes of [NewSecured] have identities, and [Cluster.SetDialable] puts one behind NAT.
+//
+// Simulated time stands still while a goroutine waits for a [sync.Mutex] or a [sync.Once]. So a test hangs if the
+// code under test holds a contended one during a call that takes time. Besides calls that use the network, those are
+// the calls that change what a node announces: entering or exiting a group, setting tags, subscribing, and offering
+// a service. Make them outside the lock, or use a channel as the lock.
 package parleytest
 
 import (

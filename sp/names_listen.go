@@ -4,9 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"sync"
 
 	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // namesListener is a listener on any free port of the node's host, which is advertised
@@ -15,7 +16,7 @@ type namesListener struct {
 	*mangosListener
 	name string
 
-	state  sync.Mutex // held while it begins and ends
+	state  await.Mutex // held while it begins and ends
 	over   bool
 	offers *offer // nil: nothing is advertised
 }

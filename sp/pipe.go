@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/tcp"
 	"github.com/parley-mesh/parley/sp/internal/wire"
@@ -25,7 +26,7 @@ type pipe struct {
 	peer   peerInfo
 
 	cause     atomic.Pointer[error]
-	closeOnce sync.Once
+	closeOnce await.Once
 	closed    chan struct{}
 	onClose   func() // nil, or the last step of Close: at first newPipe's freeSlot
 	unwatch   func() // nil: TCP_USER_TIMEOUT notices a vanished host

@@ -31,10 +31,10 @@ type Socket struct {
 
 	ctx         context.Context // the handlers'; ends with Close
 	cancel      context.CancelCauseFunc
-	drainOnce   sync.Once
+	drainOnce   await.Once
 	draining    chan struct{} // closed by Shutdown and Close
 	drains      atomic.Bool   // it is, or is about to be
-	closeOnce   sync.Once
+	closeOnce   await.Once
 	closing     chan struct{}  // closed by Close
 	closes      atomic.Bool    // it is, or is about to be
 	cutOff      atomic.Int32   // Puller: connections that Shutdown closed with messages unread
@@ -42,7 +42,7 @@ type Socket struct {
 	dialCtx     context.Context
 	stopDialing context.CancelFunc // ends work: dialings and followings; with draining
 
-	endpoints sync.Mutex // held while a listener, dialing or offer is added or removed
+	endpoints await.Mutex // held while a listener, dialing or offer is added or removed
 
 	mu         sync.Mutex
 	listeners  []*listener

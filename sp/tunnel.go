@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
@@ -23,7 +24,7 @@ type Tunnel struct {
 	net.Conn
 	Peer, Node string // as in Inbound
 
-	closing  sync.Once
+	closing  await.Once
 	endGuard func()      // stops watching the peer's certificate, and waits for that
 	stripped atomic.Bool // see Strip
 	release  func()      // the listener's slot, or the dialer's watch

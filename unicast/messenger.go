@@ -81,7 +81,7 @@ type Messenger struct {
 	lateHandlers wait.Gate  // messages of this node to itself that are handled during Shutdown
 	crew         await.Crew // the Messenger's goroutines; the pool has a crew of its own
 	closing      sync.Once
-	withdrawn    sync.Once
+	withdrawn    await.Once
 	advertised   []string      // services, that withdraw takes back
 	done         chan struct{} // closed when Close has finished
 }
