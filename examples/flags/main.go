@@ -3,13 +3,10 @@
 package main
 
 import (
-	"bufio"
 	"context"
-	"fmt"
 	"io"
 	"log"
 	"os"
-	"strings"
 
 	"github.com/parley-mesh/parley"
 )
@@ -28,32 +25,7 @@ func run(cfg parley.Config, in io.Reader, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	flags, err := parley.ShareMap[string](node, "flags")
-	if err != nil {
-		return err
-	}
 	return node.Run(context.Background(), func(ctx context.Context) error {
-		if err := flags.Synced(ctx); err != nil {
-			return err
-		}
-		go edit(flags, in)
-		for change := range flags.Watch(ctx) {
-			fmt.Fprintf(out, "%q is %q\n", change.Key, change.Value)
-		}
-		return nil
+		return share(ctx, node, in, out)
 	})
-}
-
-func edit(flags *parley.Map[string], in io.Reader) {
-	for lines := bufio.NewScanner(in); lines.Scan(); {
-		var err error
-		if name, value, ok := strings.Cut(strings.TrimSpace(lines.Text()), " "); ok {
-			err = flags.Set(name, value)
-		} else {
-			err = flags.Delete(name)
-		}
-		if err != nil {
-			log.Print(err)
-		}
-	}
 }
