@@ -1,0 +1,42 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/parley-mesh/parley"
+)
+
+// serve answers requests as a member of @api until ctx ends. It then finishes those that have begun.
+func serve(ctx context.Context, node *parley.Node) error {
+	listener, err := node.Listen("http")
+	if err != nil {
+		return err
+	}
+	if err := node.Enter("@api"); err != nil {
+		return err
+	}
+	greet := func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintf(w, "%s greets %s", node.Name(), parley.Caller(r).Node)
+	}
+	server := &http.Server{Handler: http.HandlerFunc(greet)}
+	go server.Serve(listener)
+	<-ctx.Done()
+	return server.Shutdown(context.WithoutCancel(ctx)) // the node works until serve returns
+}
+
+// ask sends a request to one member of @api. A URL has '~' in place of '@'.
+func ask(node *parley.Node) (string, error) {
+	client := node.HTTPClient()
+	client.Timeout = 5 * time.Second
+	response, err := client.Get("http://~api/")
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	return string(body), err
+}
