@@ -1,0 +1,71 @@
+package main
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/test/harness"
+)
+
+// start runs a node as main does, and returns its output.
+func start(c *parleytest.Cluster, name string, work role) *harness.Buffer {
+	out := new(harness.Buffer)
+	go run(c.Config(parley.Config{Name: name}), work, out)
+	c.Converge()
+	return out
+}
+
+// awaitLines waits until out has count copies of lines.
+func awaitLines(t *testing.T, out *harness.Buffer, count int, lines string) {
+	t.Helper()
+	testwait.For(t, lines, func() bool { return strings.Count(out.String(), lines) == count })
+}
+
+const (
+	called   = "client checks\nclient watches\n"
+	answered = "check: SERVING\nwatch: SERVING\n"
+)
+
+func TestClientFollowsTheGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := parleytest.NewSecured(t)
+		client := start(c, "client", watch) // it waits for a server
+		awaitLines(t, start(c, "a", serve), 1, called)
+		awaitLines(t, client, 1, answered)
+
+		c.Kill("a")
+		awaitLines(t, client, 1, "lost: rpc error: code = Unavailable")
+		awaitLines(t, start(c, "a", serve), 1, called)
+		awaitLines(t, client, 2, answered)
+
+		b := start(c, "b", serve)
+		c.Stop("a")
+		awaitLines(t, b, 1, called)
+		awaitLines(t, client, 3, answered)
+	})
+}
+
+func TestCallByName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := parleytest.New(t)
+		a, b := start(c, "a", serve), start(c, "b", serve)
+		conn, err := connect(c.Start(parley.Config{Name: "client"}), "b")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		answer, err := healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{})
+		if err != nil || answer.Status != healthpb.HealthCheckResponse_SERVING {
+			t.Fatalf("got %v, %v", answer, err)
+		}
+		if a.String() != "" || b.String() != "client checks\n" {
+			t.Errorf("a has printed %q, and b %q", a, b)
+		}
+	})
+}
