@@ -40,12 +40,12 @@ type Conn struct {
 	proof proof
 	life  life
 
-	// Each of these holds a token while a goroutine uses that direction. Unlike a mutex, the wait can be given up.
-	reading, writing chan struct{}
+	reading, writing turn
 	wroteEnd         bool // guarded by writing
 
 	received atomic.Uint64          // bytes that Read has returned
 	ended    atomic.Pointer[ending] // set under mu
+	timed    atomic.Bool            // writeDeadline is not zero; set under mu
 	changed  await.Bell             // rings when ended or writeDeadline changes
 
 	mu                          sync.Mutex
@@ -74,8 +74,6 @@ func (n *Network) newConn(socket net.Conn, dialed bool) *Conn {
 		stream:  socket,
 		records: &records{Conn: socket},
 		dialed:  dialed,
-		reading: make(chan struct{}, 1),
-		writing: make(chan struct{}, 1),
 	}
 	if n.tls != nil {
 		side := tls.Server
@@ -100,7 +98,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if err := c.takeReading(); err != nil {
 		return 0, c.opError("read", err)
 	}
-	defer func() { <-c.reading }()
+	defer c.reading.release()
 	for {
 		before := c.ended.Load()
 		if before != nil && !c.awaitLastBytes() {
@@ -120,20 +118,16 @@ func (c *Conn) Read(b []byte) (int, error) {
 
 // takeReading waits for another Read to return, which the same deadline bounds.
 func (c *Conn) takeReading() error {
-	select {
-	case c.reading <- struct{}{}:
+	if c.reading.tryTake() {
 		return nil
-	default:
 	}
 	for {
 		changed := c.changed.Next()
 		if e := c.ended.Load(); e != nil && !e.readable {
 			return e.err
 		}
-		select {
-		case c.reading <- struct{}{}:
+		if c.reading.take(changed, nil) {
 			return nil
-		case <-changed:
 		}
 	}
 }
@@ -209,6 +203,7 @@ func (c *Conn) SetWriteDeadline(t time.Time) error {
 		return c.opError("set", c.ended.Load().err)
 	}
 	c.writeDeadline = t
+	c.timed.Store(!t.IsZero())
 	if c.ended.Load() == nil && !c.flushing {
 		_ = c.socket.SetWriteDeadline(t) // a broken socket shows at the next Write
 	}

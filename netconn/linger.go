@@ -39,8 +39,8 @@ type delivery struct {
 // linger delivers the last bytes, and closes the socket. orderly says that the program has closed c.
 // It ends early when the socket is closed.
 func (c *Conn) linger(orderly bool) {
-	c.reading <- struct{}{} // the ending has interrupted the calls that hold these
-	c.writing <- struct{}{}
+	c.reading.take(nil, nil) // the ending has interrupted the calls that have these
+	c.writing.take(nil, nil)
 	_ = c.socket.SetWriteDeadline(time.Time{})
 	var writer sync.WaitGroup
 	defer writer.Wait()

@@ -74,15 +74,13 @@ func (c *Conn) writeEnd(orderly bool) error {
 
 // takeWriting waits until the caller may write, unless the Conn has ended or the deadline has passed.
 func (c *Conn) takeWriting() error {
-	select {
-	case c.writing <- struct{}{}:
-	default:
+	if !c.writing.tryTake() {
 		if err := c.awaitWriting(); err != nil {
 			return err
 		}
 	}
 	if _, err := c.writeTimeLeft(); err != nil {
-		<-c.writing
+		c.writing.release()
 		return err
 	}
 	return nil
@@ -99,17 +97,17 @@ func (c *Conn) awaitWriting() error {
 		if left > 0 {
 			due = time.After(left)
 		}
-		select {
-		case c.writing <- struct{}{}:
+		if c.writing.take(changed, due) {
 			return nil
-		case <-changed:
-		case <-due:
 		}
 	}
 }
 
 // writeTimeLeft returns the time until the deadline, 0 without one, or why no write may begin.
 func (c *Conn) writeTimeLeft() (time.Duration, error) {
+	if c.ended.Load() == nil && !c.timed.Load() {
+		return 0, nil // the usual case needs no lock
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e := c.ended.Load(); e != nil {
@@ -130,11 +128,11 @@ func (c *Conn) releaseWriting() {
 	if c.records.holding.Load() && c.network.crew.Start(c.flushAndRelease) {
 		return
 	}
-	<-c.writing
+	c.writing.release()
 }
 
 func (c *Conn) flushAndRelease() {
-	defer func() { <-c.writing }()
+	defer c.writing.release()
 	if !c.setFlushing(true) {
 		return
 	}

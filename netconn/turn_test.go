@@ -1,0 +1,64 @@
+package netconn
+
+import (
+	"runtime"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestTurnsGoInOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var direction turn
+		direction.tryTake()
+		var order []int
+		var callers sync.WaitGroup
+		for i, patience := range []time.Duration{time.Hour, time.Second, time.Hour} {
+			callers.Go(func() {
+				if direction.take(nil, time.After(patience)) {
+					order = append(order, i)
+					direction.release()
+				}
+			})
+			synctest.Wait()
+		}
+		time.Sleep(time.Minute)
+		direction.release()
+		callers.Wait()
+		if !slices.Equal(order, []int{0, 2}) || !direction.tryTake() {
+			t.Errorf("the turn went to %v, and its state is %d", order, direction.state.Load())
+		}
+	})
+}
+
+// Half of the callers give up at once, which races with the hand-over.
+func TestTurnIsNeitherSharedNorLost(t *testing.T) {
+	var direction turn
+	stopped := make(chan struct{})
+	close(stopped)
+	holders := 0
+	var callers sync.WaitGroup
+	for i := range 8 {
+		stop := []chan struct{}{nil, stopped}[i%2]
+		callers.Go(func() {
+			for range 2000 {
+				if !direction.tryTake() && !direction.take(stop, nil) {
+					continue
+				}
+				holders++
+				runtime.Gosched()
+				if holders != 1 {
+					t.Errorf("%d goroutines have the turn", holders)
+				}
+				holders--
+				direction.release()
+			}
+		})
+	}
+	callers.Wait()
+	if !direction.tryTake() {
+		t.Error("the turn is not free")
+	}
+}
