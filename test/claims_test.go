@@ -120,6 +120,7 @@ var securityClaims = map[string][]string{
 	"At the ports": {
 		"cluster.TestMuteStrangers", "test/attack.TestMuteConnectionsTLS", "cluster.TestStrangersAnnounce",
 		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestCrowd", "cluster.TestTransportLimitsStreams",
+		"netconn.TestMuteAndMalformedDialersAreDropped", "netconn.TestHandshakesAreBounded",
 	},
 	"With the gossip key": {
 		"cluster.TestCertifiedNodes", "cluster.TestForgedAlive", "cluster.TestForgedDead",
@@ -152,6 +153,12 @@ var securityClaims = map[string][]string{
 	"Topics": {"pubsub.TestPolicyLimitsPublishersAndSubscribers", "pubsub.TestOneNameGetsOnlyItsShare"},
 	"Status reports": {
 		"cmd/internal/doctor.TestReportsRespectThePolicy", "cmd/internal/doctor.TestTextOfOthersStaysText", "cmd/internal/doctor.TestPageInChromium",
+	},
+	"Connections": {
+		"netconn.TestDialerCannotClaimAnotherName", "netconn.TestListenerMustBeTheNamedNode", "netconn.TestPolicySaysWhoMayDial",
+		"netconn.TestPolicySaysWhoMayAnswerForAGroup", "netconn.TestOneNodeCannotTakeAllConnections",
+		"netconn.TestRevocationClosesConnections", "netconn.TestRenewalKeepsConnectionsAndExpiryEndsThem",
+		"netconn.TestRenewalDoesNotProveAnotherHolderOfTheOldKey",
 	},
 	"Shared state": {
 		"test/state.TestPolicySaysWhoMayWrite", "test/state.TestNodeWithoutThePolicyWritesOnlyForItself",
