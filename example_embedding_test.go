@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/identity"
@@ -27,6 +28,24 @@ func check(err error) {
 	if err != nil {
 		log.Fatal(err)
 	}
+}
+
+// A service with a port of its own advertises its URL, and the others find it.
+func Example_advertise() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	server := join(parley.Config{Name: "api-1"})
+	defer server.Close()
+	client := join(parley.Config{Name: "shop", Seeds: []string{server.Addr()}})
+	defer client.Close()
+
+	check(server.Cluster.Advertise("api", "https://0.0.0.0:8443/v1"))
+
+	check(client.Cluster.WaitForNode(ctx, "api-1", "api"))
+	endpoint, err := client.Cluster.Lookup("api-1", "api")
+	check(err)
+	fmt.Println(endpoint.URL, endpoint.HostPort())
+	// Output: https://127.0.0.1:8443/v1 127.0.0.1:8443
 }
 
 // An error says what became of the message, and a Failure gives the caller a code.

@@ -233,7 +233,7 @@ func TestMetadataLimit(t *testing.T) {
 		}
 		var name *codec.NameError
 		for _, err := range []error{
-			b.Advertise("no spaces", ":1"), b.Advertise("mail", ":0"), b.Advertise("mail", "host:1"),
+			b.Advertise("no spaces", ":1"), b.Advertise("mail", ":0"), b.Advertise("mail", "host"),
 			b.Advertise("mail", "tcp://host:1"), b.SetTags(map[string]string{"": "x"}), b.SetTags(map[string]string{"parley/services": "x"}),
 		} {
 			if !errors.As(err, &name) {

@@ -130,7 +130,7 @@ func TestNamesThroughAnAgent(t *testing.T) {
 	if err := d1.Advertise("no name", ":1"); !errors.As(err, &f) || f.Code != api.CodeUsage {
 		t.Errorf("no name: %v", err)
 	}
-	if err := d1.Advertise("x/rep", "http://10.1.2.3:1"); !errors.As(err, &f) || f.Code != api.CodeUsage {
+	if err := d1.Advertise("x/rep", "http://user@10.1.2.3:1"); !errors.As(err, &f) || f.Code != api.CodeUsage {
 		t.Errorf("no endpoint: %v", err)
 	}
 
