@@ -2,6 +2,7 @@ package released
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"path/filepath"
@@ -21,17 +22,7 @@ func TestDialOfAReleasedNode(t *testing.T) {
 		m.Start(current, "ca", "init").End(0)
 		m.Start(current, "ca", "issue", "old", "today").End(0)
 		old := startMember(t, m, r.build(t), "old", "--tag", "role=web")
-		today, err := parley.Start(parley.Config{
-			Identity: filepath.Join(m.Dir, "today"),
-			Bind:     "127.0.0.1:0",
-			Seeds:    []string{old.addr},
-			Logger:   slog.New(slog.DiscardHandler),
-		})
-		check(t, err)
-		defer today.Close()
-		check(t, today.Join(t.Context()))
-		check(t, today.Cluster.WaitForNode(t.Context(), "old"))
-		old.awaitMembers(`"today"`)
+		today := embedBeside(t, old, "today")
 
 		for _, target := range []string{"old", "@role=web"} {
 			_, err := today.Dial(t.Context(), target, "http")
@@ -52,14 +43,50 @@ func TestDialOfAReleasedNode(t *testing.T) {
 			return today.Net.Stats().PassedOver > 0
 		})
 
-		check(t, today.Mail.Send(t.Context(), "old", "", []byte("after the dials")))
-		old.Await("after the dials")
-		for _, complaint := range []string{"WARN", "ERROR"} {
-			if log := old.Err(); strings.Contains(log, complaint) {
-				t.Errorf("the released node complains:\n%s", log)
-			}
-		}
+		wantUndisturbed(t, old, today)
 	})
+}
+
+// A dial that fails directly tries relays. A released node cannot be one, and the error says so.
+func TestReleasedNodeIsNoRelayForConnections(t *testing.T) {
+	needHistory(t)
+	eachRelease(t, func(t *testing.T, r release) {
+		m, current := newMachine(t, "shop"), harness.Build(t)
+		m.Start(current, "ca", "init").End(0)
+		m.Start(current, "ca", "issue", "old", "today", "gone").End(0)
+		old := startMember(t, m, r.build(t), "old")
+		today, gone := embedBeside(t, old, "today"), embedBeside(t, old, "gone")
+		check(t, today.Cluster.WaitForNode(t.Context(), "gone"))
+		check(t, gone.Close())
+
+		_, err := today.Dial(t.Context(), "gone", "http")
+		contains(t, fmt.Sprint(err), "dial http of gone", "via old: its release does not splice connections")
+	})
+}
+
+// embedBeside starts a node in this process, and returns when it and the agent know each other.
+func embedBeside(t *testing.T, a *agent, name string) *parley.Node {
+	node, err := parley.Start(parley.Config{
+		Identity: filepath.Join(a.machine.Dir, name),
+		Bind:     "127.0.0.1:0",
+		Seeds:    []string{a.addr},
+		Logger:   slog.New(slog.DiscardHandler),
+	})
+	check(t, err)
+	t.Cleanup(func() { node.Close() })
+	check(t, node.Join(t.Context()))
+	check(t, node.Cluster.WaitForNode(t.Context(), a.name))
+	a.awaitMembers(`"` + name + `"`)
+	return node
+}
+
+// wantUndisturbed fails unless the agent takes a message, and has logged no complaint.
+func wantUndisturbed(t *testing.T, a *agent, from *parley.Node) {
+	check(t, from.Mail.Send(t.Context(), a.name, "", []byte("after the dials")))
+	a.Await("after the dials")
+	if log := a.Err(); strings.Contains(log, "WARN") || strings.Contains(log, "ERROR") {
+		t.Errorf("the released node complains:\n%s", log)
+	}
 }
 
 func hangUpOnAll(ln net.Listener) {
