@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"strings"
 	"sync"
 	"time"
 
@@ -42,17 +41,15 @@ func newWays(n *Node) *ways { return &ways{node: n, callBacks: make(chan struct{
 // if it is a leaf, or else at the advertised address. The result carries the service's bare bytes; TLS and SP are up to
 // the caller. ctx bounds only the dial.
 //
-// The service's endpoint must be ":PORT" or SCHEME://IP:PORT. For any other, dial its [codec.Endpoint.HostPort].
-//
 // Errors: [*LookupError], [ErrClosed], network errors, the cause of ctx.
 func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn, error) {
 	at, err := await.Fetched(ctx, n, node, func() (Endpoint, error) { return n.Lookup(node, service) })
 	if err != nil {
 		return nil, err
 	}
-	conn, err := n.ways.Dial(ctx, node, service, hostPortOf(at.URL))
+	conn, err := n.ways.Dial(ctx, node, service, at.HostPort())
 	if err == underlay.ErrDirect {
-		conn, err = n.transport.Network.DialContext(ctx, hostPortOf(at.URL))
+		conn, err = n.transport.Network.DialContext(ctx, at.HostPort())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cluster: dial %s of %s: %w", service, node, err)
@@ -104,7 +101,7 @@ func (w *ways) Dial(ctx context.Context, node, service, address string) (net.Con
 	if r == nil || !wire.HasOnePort(r.Instance) || to.Addr() != r.Addr.Addr() {
 		return nil, underlay.ErrDirect
 	}
-	if url := r.Endpoint(service).URL; url != "" && hostPortOf(url) != address {
+	if at := r.Endpoint(service); at.URL != "" && at.HostPort() != address {
 		return nil, underlay.ErrDirect // a Directory around this node has its own idea
 	}
 	port := wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: !isMailbox(service)}
@@ -119,11 +116,6 @@ func (w *ways) Dial(ctx context.Context, node, service, address string) (net.Con
 
 func isMailbox(service string) bool {
 	return service == underlay.ServiceCalls || service == underlay.ServicePushes
-}
-
-func hostPortOf(url string) string {
-	_, hostport, _ := strings.Cut(url, "://")
-	return hostport
 }
 
 // dialPort connects to a port of another instance.

@@ -3,6 +3,8 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"reflect"
 	"strings"
 	"testing"
@@ -37,6 +39,42 @@ func TestAdvertiseAnyURL(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestDialServiceTakesEachFormOfEndpoint(t *testing.T) {
+	a, b := start(t, "node1"), start(t, "node2")
+	join(t, b, a)
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	go func() {
+		for {
+			conn, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			_, _ = io.WriteString(conn, "hello")
+			conn.Close()
+		}
+	}()
+	for i, form := range []string{":%d", "0.0.0.0:%d", "grpc://0.0.0.0:%d", "http://0.0.0.0:%d/api?v=1"} {
+		service := fmt.Sprint("s", i)
+		advertise(t, b, service, fmt.Sprintf(form, ln.Addr().(*net.TCPAddr).Port))
+		if err := a.WaitForNode(testContext(t), "node2", service); err != nil {
+			t.Fatal(err)
+		}
+		conn, err := a.DialService(testContext(t), "node2", service)
+		if err != nil {
+			t.Errorf("%s: %v", form, err)
+			continue
+		}
+		if got, err := io.ReadAll(conn); string(got) != "hello" {
+			t.Errorf("%s: read %q, %v", form, got, err)
+		}
+		conn.Close()
+	}
 }
 
 func TestOffersAtOtherHostsNeedPermission(t *testing.T) {
