@@ -29,6 +29,7 @@ type cluster struct {
 	mu      sync.Mutex
 	runs    map[int64]string // the node that did each
 	runners []string         // the same nodes, in order
+	lastRun time.Time
 }
 
 func simulate(t *testing.T, test func(*cluster)) {
@@ -54,6 +55,7 @@ func (c *cluster) start(name string) {
 		}
 		c.runs[run] = name
 		c.runners = append(c.runners, name)
+		c.lastRun = time.Now()
 	}
 	s := scheduler{voters: voters, dir: filepath.Join(c.dir, name), log: io.Discard, job: job}
 	cfg := c.Config(parley.Config{Name: name})
@@ -95,6 +97,18 @@ func (c *cluster) leader() string {
 	return ""
 }
 
+// approachRun waits until just before the next run. A leader that is cut off then still believes that it leads
+// when the run is due.
+func (c *cluster) approachRun() {
+	c.mu.Lock()
+	due := c.lastRun.Add(time.Second)
+	c.mu.Unlock()
+	if time.Until(due) < 100*time.Millisecond {
+		due = due.Add(time.Second)
+	}
+	time.Sleep(time.Until(due) - 100*time.Millisecond)
+}
+
 func TestAnotherNodeTakesOver(t *testing.T) {
 	simulate(t, func(c *cluster) {
 		// Each round after the first needs the vote of the node that was restarted.
@@ -116,8 +130,8 @@ func TestAnotherNodeTakesOver(t *testing.T) {
 func TestLeaderThatIsCutOffDoesNoRun(t *testing.T) {
 	simulate(t, func(c *cluster) {
 		leader := c.leader()
+		c.approachRun()
 		c.Cut(leader)
-		time.Sleep(100 * time.Millisecond) // for a claim that was stored before the cut
 		runners := c.record()
 		c.leader()
 		time.Sleep(20 * time.Second)
@@ -137,9 +151,9 @@ func TestLeaderThatIsCutOffDoesNoRun(t *testing.T) {
 func TestNoRunWithoutAMajority(t *testing.T) {
 	simulate(t, func(c *cluster) {
 		c.leader()
+		c.approachRun()
 		c.Cut("a")
 		c.Cut("b")
-		time.Sleep(100 * time.Millisecond) // for a claim that was stored before the cuts
 		runners := c.record()
 		time.Sleep(20 * time.Second)
 		if got := runners(); len(got) > 0 {
