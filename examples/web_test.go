@@ -18,7 +18,7 @@ func TestWebOutlivesAMember(t *testing.T) {
 	b.Until("an answer of the remaining member", func() bool { return strings.Contains(b.Out()[before:], "b greets b") })
 
 	before = len(b.Out())
-	a = e.Run(commands[0]...) // it has no seeds, but b retries its own
+	a = e.Run("a", "127.0.0.1:0", commands[1][1]) // on another port, with b as its seed
 	b.Until("an answer of the restarted member", func() bool { return strings.Contains(b.Out()[before:], "a greets b") })
 	a.Interrupt()
 	a.End(0)
