@@ -254,7 +254,7 @@ func (w *ways) servePort(ctx context.Context, conn net.Conn, port wire.Port) {
 func (w *ways) isMailboxPort(port uint16) bool {
 	own := w.node.record(w.node.key)
 	at := netip.AddrPortFrom(own.Addr.Addr(), port).String()
-	return hostPortOf(own.Endpoint(underlay.ServiceCalls).URL) == at || hostPortOf(own.Endpoint(underlay.ServicePushes).URL) == at
+	return own.Endpoint(underlay.ServiceCalls).HostPort() == at || own.Endpoint(underlay.ServicePushes).HostPort() == at
 }
 
 // forwardTime bounds the dial of a port on this host.
