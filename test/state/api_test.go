@@ -70,6 +70,7 @@ func TestStateOfOnesOwn(t *testing.T) {
 		}
 		w.within(5*time.Second, "a has what b began with", a.is("disk from mine"))
 
+		time.Sleep(time.Second) // gossip tells a that b shares the state
 		must(t, sharedA.Send([]byte("sent")))
 		w.within(100*time.Millisecond, "b has the change", b.is("disk from mine sent"))
 		if err := sharedA.Send([]byte("LOUD")); !errors.Is(err, errShouting) {

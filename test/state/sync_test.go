@@ -132,3 +132,42 @@ func TestShortLivedWriterLosesNothing(t *testing.T) {
 		w.within(5*time.Second, "all have both keys", func() bool { return have(nodes, "before", "1")() && have(nodes, "after", "1")() })
 	})
 }
+
+// a cannot ask b, so it can only catch up with c, once c has asked both.
+func TestSyncedAsksAgainWhileAWriterIsOutOfReach(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a, b, c := w.bare("a"), w.bare("b"), w.bare("c")
+		w.CutLink("a", "b")
+		w.SetLink("b", "c", parleytest.Link{RoundTrip: 50 * time.Millisecond, Rate: 1_000_000, Buffer: 100 * time.Millisecond})
+		var atA words
+		large := strings.Repeat("x", 2<<20)
+		w.shareWords(b, new(words), large)
+		time.Sleep(2 * time.Second)
+		shared := w.shareWords(a, &atA, "")
+		w.shareWords(c, new(words), "")
+		time.Sleep(2 * time.Second)
+		must(t, shared.Synced(w.timeout(2*time.Minute)))
+		if !atA.is(large)() {
+			t.Errorf("it has %d bytes", len(atA.Snapshot()))
+		}
+	})
+}
+
+func TestNodeThatWaitsForASeedStillRepairs(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		gone := w.bare("gone")
+		w.Kill("gone")
+		a, b := w.prepare("a"), w.prepare("b")
+		var joining sync.WaitGroup
+		defer joining.Wait()
+		joining.Go(func() { _ = a.Cluster.JoinWait(w.timeout(time.Minute), gone.Addr()) })
+		must(t, b.flags.Set("k", "v"))
+		must(t, b.Cluster.JoinWait(t.Context(), a.Addr()))
+		w.within(5*time.Second, "a has what b began with", have([]node{a}, "k", "v"))
+
+		if err := b.flags.Synced(w.timeout(time.Second)); err == nil || !strings.Contains(err.Error(), "a is still joining") {
+			t.Errorf("beside a writer that waits for its seed: %v", err)
+		}
+		must(t, b.flags.Synced(w.timeout(2*time.Minute)))
+	})
+}

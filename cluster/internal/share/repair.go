@@ -45,13 +45,26 @@ func (sh *Shared) suggest(r rumour) {
 // keepEqual catches up, and then repairs the state until the sharing ends.
 func (sh *Shared) keepEqual() {
 	sh.catchUp()
-	var limiter pace.Limiter
+	sh.repairUntil(nil)
+}
+
+// repairUntil follows rumours until stop is closed or the sharing ends. A repair that is under way is finished.
+func (sh *Shared) repairUntil(stop <-chan struct{}) {
+	rate := pace.Rate{Every: sh.sharer.interval, Burst: repairBurst}
 	for {
+		source := sh.source
+		if sh.resting != nil {
+			source = nil
+		}
 		select {
-		case r := <-sh.source:
-			if limiter.Allow("", pace.Rate{Every: sh.sharer.interval, Burst: repairBurst}) && await.Sleep(sh.ctx, settleTime) {
-				await.Sleep(sh.ctx, sh.repair(r))
+		case r := <-source:
+			if sh.repairs.Allow("", rate) && await.Sleep(sh.ctx, settleTime) {
+				sh.resting = time.After(sh.repair(r))
 			}
+		case <-sh.resting:
+			sh.resting = nil
+		case <-stop:
+			return
 		case <-sh.ctx.Done():
 			return
 		}
@@ -71,6 +84,9 @@ func (sh *Shared) repair(r rumour) time.Duration {
 	pause := repairTime * time.Duration(len(tell.Lacking)) >> 20
 	if err != nil {
 		s.log.Debug("cannot repair a shared state", "state", sh.name, "err", err)
+		if len(tell.Lacking) > 0 { // the state has rejected it, and will do so again
+			pause += futileRounds * s.interval
+		}
 		return pause
 	}
 	if len(tell.Lacking) == 0 {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
@@ -38,6 +39,10 @@ type Shared struct {
 
 	source  chan rumour // holds the peer to ask next
 	changed await.Bell  // of synced
+
+	// Only keepEqual uses this block.
+	repairs pace.Limiter
+	resting <-chan time.Time // ends the pause after a repair; nil outside it
 
 	mu       sync.Mutex
 	ring     ring

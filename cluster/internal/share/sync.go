@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -71,7 +72,11 @@ func (sh *Shared) isSynced() bool {
 	return sh.synced
 }
 
-// catchUp asks writers until the state is synced, or the sharing ends.
+// askedAgain is the number of writers that are asked again after a failure. They may have caught up meanwhile, through
+// a writer that this node cannot reach. To ask all would cost a large cluster too much.
+const askedAgain = 3
+
+// catchUp asks writers until the state is synced, or the sharing ends. That may take long, so it repairs meanwhile.
 func (sh *Shared) catchUp() {
 	asked := make(map[uint64]bool) // by instance: whether it had the state
 	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
@@ -83,17 +88,25 @@ func (sh *Shared) catchUp() {
 		}
 		switch {
 		case err != nil:
-			pauses.Sleep(sh.ctx)
+			pause, end := context.WithTimeout(sh.ctx, pauses.Next())
+			sh.repairUntil(pause.Done())
+			end()
+			forgetSome(asked, askedAgain)
 		case !sh.isSynced():
-			select {
-			case <-members:
-			case <-sh.ctx.Done():
-			}
+			sh.repairUntil(members)
 			clear(asked) // those without the state may have it now
 		}
 	}
 	if m, ok := sh.measure(); ok && m.digest != 0 && !IsReserved(sh.name) {
 		sh.nudge(m.digest) // for what this node has brought along
+	}
+}
+
+// forgetSome deletes up to count random answers.
+func forgetSome(asked map[uint64]bool, count int) {
+	instances := slices.Collect(maps.Keys(asked))
+	for _, i := range rand.Perm(len(instances))[:min(count, len(instances))] {
+		delete(asked, instances[i])
 	}
 }
 
