@@ -142,6 +142,7 @@ func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err 
 	if err := n.RetryJoin(seeds...); err != nil {
 		return 0, err
 	}
+	n.sharing.setUntried(false)
 	all := n.joiner.allSeeds()
 	if len(all) == 0 {
 		return 0, nil
@@ -157,6 +158,7 @@ func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err 
 //
 // Errors: [*AddressError], [ErrClosed], or that the node would have more than 128 seeds.
 func (n *Node) RetryJoin(seeds ...string) error {
+	defer n.sharing.beginJoin()()
 	parsed, err := n.joiner.prepare(seeds)
 	if err != nil {
 		return err
@@ -168,6 +170,9 @@ func (n *Node) RetryJoin(seeds ...string) error {
 func (j *joiner) addSeeds(seeds []seed) error {
 	if err := j.seeds.Add(seeds); err != nil {
 		return fmt.Errorf("cluster: join: %w", err)
+	}
+	if len(seeds) > 0 && j.node.view.isAlone() {
+		j.node.sharing.setUntried(true)
 	}
 	j.wakeRejoin()
 	return nil
@@ -235,6 +240,7 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	if joined == 0 {
 		return 0, &JoinError{Seeds: failed, Cause: context.Cause(ctx)}
 	}
+	n.sharing.setUntried(false)
 	for _, f := range failed {
 		if !errors.Is(f.Err, ErrSelf) {
 			n.logQueue.To.Warn("a seed did not answer", "seed", f.Seed, "err", f.Err)

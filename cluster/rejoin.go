@@ -55,12 +55,14 @@ func (j *joiner) rejoin() {
 			continue
 		}
 		n.expire()
+		endRetry := n.sharing.beginRetry()
 		failed, alive, peers := j.census()
 		if peers > others {
 			j.seeds.RetryFailed() // the new member may be a seed, whose error would be stale
 		}
 		others = peers
 		missing := j.dialMissing(n.ctx, failed, alive, others)
+		endRetry()
 		if !missing && others <= smallCluster { // a large census is costly, and a failure rings rejoinNow
 			pauses.Reset()
 		}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
@@ -20,15 +20,18 @@ import (
 // share.Cluster that gives it members, policy and connections.
 type sharing struct {
 	*share.Sharer
-	node  *Node
-	joins atomic.Int32 // calls of Join and its kin that are under way
+	node *Node
+
+	mu      sync.Mutex
+	joins   int  // calls of Join and its kin that are under way
+	untried bool // RetryJoin has seeds whose first attempt has not begun
 }
 
 // maxDigestInterval lets a healed partition agree within seconds also under WAN, whose probes are rarer.
 const maxDigestInterval = time.Second
 
 func newSharing(n *Node) *sharing {
-	s := &sharing{node: n}
+	s := &sharing{node: n, untried: len(n.settings.seeds) > 0}
 	s.Sharer = share.New(s, wire.Instance{Name: n.name, ID: n.instance}, min(n.timing.probeInterval(), maxDigestInterval), n.quiet)
 	return s
 }
@@ -45,11 +48,36 @@ func (s *sharing) announce(op string) error {
 
 // beginJoin keeps states from counting as synced until end is called.
 func (s *sharing) beginJoin() (end func()) {
-	s.joins.Add(1)
-	return func() {
-		s.joins.Add(-1)
-		s.node.view.noteChange()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.joins++
+	return s.endJoin
+}
+
+// beginRetry is beginJoin for a round of attempts in the background. Only the first one after new seeds counts.
+func (s *sharing) beginRetry() (end func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.untried {
+		return func() {}
 	}
+	s.untried = false
+	s.joins++
+	return s.endJoin
+}
+
+func (s *sharing) endJoin() {
+	s.mu.Lock()
+	s.joins--
+	s.mu.Unlock()
+	s.node.view.noteChange()
+}
+
+// setUntried says whether states wait for the next round in the background. It is called within a join.
+func (s *sharing) setUntried(untried bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.untried = untried
 }
 
 // drain precedes a goodbye. It gives the changes on their way up to half of ctx's time.
@@ -64,7 +92,14 @@ func (s *sharing) drain(ctx context.Context) {
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
 
 // IsJoining reads Hidden first, since a join is counted before it ends that.
-func (s *sharing) IsJoining() bool { return s.node.transport.Hidden.Load() || s.joins.Load() > 0 }
+func (s *sharing) IsJoining() bool {
+	if s.node.transport.Hidden.Load() {
+		return true
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.joins > 0 || s.untried
+}
 
 func (s *sharing) Self(state string) share.Peer { return s.peerOf(s.node.record(s.node.key), state) }
 

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -169,5 +171,36 @@ func TestNodeThatWaitsForASeedStillRepairs(t *testing.T) {
 			t.Errorf("beside a writer that waits for its seed: %v", err)
 		}
 		must(t, b.flags.Synced(w.timeout(2*time.Minute)))
+	})
+}
+
+func TestSyncedWaitsForTheFirstAttemptOfRetryJoin(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		first := w.start("first")
+		must(t, first.flags.Set("k", "v"))
+		wantKeys := func(want int, name string, configured bool) {
+			t.Helper()
+			cfg := w.BareConfig(cluster.Config{Name: name, Hidden: !configured})
+			cfg.RetryJoin = nil
+			if configured {
+				cfg.RetryJoin = []string{first.Addr()}
+			}
+			n, err := cluster.Start(cfg)
+			must(t, err)
+			defer func() { must(t, n.Leave(t.Context())) }()
+			flags, err := cluster.ShareMap[string](n, "flags")
+			must(t, err)
+			if !configured {
+				must(t, n.RetryJoin(first.Addr()))
+			}
+			must(t, flags.Synced(w.timeout(time.Minute)))
+			if got := maps.Collect(flags.All()); len(got) != want {
+				t.Errorf("%s has %v", name, got)
+			}
+		}
+		wantKeys(1, "configured", true)
+		wantKeys(1, "called", false)
+		w.Kill("first")
+		wantKeys(0, "alone", true)
 	})
 }
