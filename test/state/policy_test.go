@@ -66,3 +66,34 @@ func TestNodeWithoutThePolicyWritesOnlyForItself(t *testing.T) {
 		}
 	})
 }
+
+// Readers pass nothing on, so a change that only they have would end with its writer.
+func TestLeavingWriterHandsOverWhatOnlyReadersHave(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure(adminsWrite)
+		one, two, reader := w.start("admin1"), w.start("admin2"), w.start("reader")
+		time.Sleep(10 * time.Second)
+		w.CutLink("admin1", "admin2")
+		must(t, one.flags.Set("k", "v"))
+		time.Sleep(20 * time.Second)
+		if !have([]node{reader}, "k", "v")() || !have([]node{two}, "k", "")() {
+			t.Fatalf("the reader has %v, and the other writer %v", reader.all(), two.all())
+		}
+		w.Heal()
+		w.Stop("admin1")
+		w.within(5*time.Second, "the other writer has the change", have([]node{two}, "k", "v"))
+	})
+}
+
+func TestOnlyWriterLeavesWithoutASnapshot(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure(adminsWrite)
+		admin, reader := w.start("admin"), w.start("reader")
+		time.Sleep(10 * time.Second)
+		must(t, admin.flags.Set("k", "v"))
+		w.Stop("admin")
+		if got := reader.stats().Received; got != 1 {
+			t.Errorf("the reader has got %d changes", got)
+		}
+	})
+}

@@ -115,7 +115,7 @@ func (s *Sharer) compare(d wire.Digests) {
 			continue
 		}
 		if m.digest == theirs.Sum {
-			sh.noteEqual(m)
+			sh.noteEqual(m, sh.peers().hasWriter(d.From.ID))
 			continue
 		}
 		differing = append(differing, wire.Digest{ID: sh.id, Sum: m.digest})

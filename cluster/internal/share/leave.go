@@ -4,22 +4,47 @@ import "context"
 
 // Digests repair a state only while the node that has the news runs. So a state that may have something unique, which
 // no peer has, is sent whole at its end. That is rare: it takes a change that reached nobody, or a state that began
-// with data, and no equal digest since.
+// with data, and no equal digest since. Readers pass nothing on, so where there is another writer, they do not count.
 
-// noteUnique says that the present state may have what no peer has.
-func (sh *Shared) noteUnique() {
+// doubt says that some peers may lack a part of a state. Shared.mu guards it.
+type doubt struct {
+	holds bool
+	since uint64 // a version
+}
+
+// dispel ends the doubt if it is no later than a version that such a peer has.
+func (d *doubt) dispel(version uint64) { d.holds = d.holds && version < d.since }
+
+// noteUnique says that the present state may have what no other writer has, and unless atReader, no peer at all.
+func (sh *Shared) noteUnique(atReader bool) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	sh.unique, sh.uniqueSince = true, sh.version
+	sh.writersLack = doubt{holds: true, since: sh.version}
+	if !atReader {
+		sh.allLack = sh.writersLack
+	}
 }
 
 // noteEqual says that a peer has the state that was measured.
-func (sh *Shared) noteEqual(m measurement) {
+func (sh *Shared) noteEqual(m measurement, peerWrites bool) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	if m.version >= sh.uniqueSince {
-		sh.unique = false
+	sh.allLack.dispel(m.version)
+	if peerWrites {
+		sh.writersLack.dispel(m.version)
 	}
+}
+
+// takeUnique reports whether the present peers may lack something that they could not get from each other.
+// It does so once.
+func (sh *Shared) takeUnique() bool {
+	peers := sh.peers()
+	_, hasWriter := peers.anyWriter()
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	unique := sh.allLack.holds && len(peers) > 0 || sh.writersLack.holds && hasWriter
+	sh.allLack, sh.writersLack = doubt{}, doubt{}
+	return unique
 }
 
 // endWriting waits for the writes under way, and makes later ones fail.
@@ -30,11 +55,7 @@ func (sh *Shared) endWriting() {
 
 // handOver spreads a snapshot if the state is unique.
 func (sh *Shared) handOver() {
-	sh.mu.Lock()
-	unique := sh.unique
-	sh.unique = false
-	sh.mu.Unlock()
-	if !unique || IsReserved(sh.name) || len(sh.peers()) == 0 || !sh.sharer.cluster.Self(sh.name).Writes || !sh.callers.Enter() {
+	if IsReserved(sh.name) || !sh.takeUnique() || !sh.sharer.cluster.Self(sh.name).Writes || !sh.callers.Enter() {
 		return
 	}
 	defer sh.callers.Leave()

@@ -23,8 +23,9 @@ type link struct {
 
 // delivery is a batch in a link.
 type delivery struct {
-	batch *batch
-	span  uint64
+	batch    *batch
+	span     uint64
+	toWriter bool // of the batch's state; a link serves all states
 }
 
 func (d delivery) size() int { return len(d.batch.changes.List) + deliveryCost }
@@ -45,7 +46,7 @@ func (p *spreader) deliver(b *batch, h hop) {
 		p.sharer.count(&p.sharer.stats.Dropped, 1)
 		return
 	}
-	d := delivery{b, h.span}
+	d := delivery{batch: b, span: h.span, toWriter: h.to.Writes}
 	b.holders++
 	p.queued += deliveryCost
 	l.open = append(l.open, d)
@@ -125,6 +126,7 @@ func (p *spreader) handleTaken(l *link, kind byte, body []byte) error {
 	l.idle.Reset(idleTime)
 	p.queued -= deliveryCost
 	d.batch.taken = true
+	d.batch.kept = d.batch.kept || d.toWriter
 	p.release(d.batch)
 	return nil
 }

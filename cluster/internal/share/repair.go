@@ -160,7 +160,7 @@ func (sh *Shared) ask(ctx context.Context, peer Peer) (wire.Tell, error) {
 	}
 	sh.noteIncluded(tell.Digest)
 	if m, ok := sh.measure(); ok && m.digest == tell.Digest {
-		sh.noteEqual(m)
+		sh.noteEqual(m, peer.Writes)
 	}
 	return tell, nil
 }

@@ -54,8 +54,7 @@ type Shared struct {
 	synced   bool
 	syncErr  error // why it is not
 
-	unique      bool   // see leave.go
-	uniqueSince uint64 // a version
+	allLack, writersLack doubt // see leave.go
 }
 
 // Add begins to share a state. Errors: ErrShared, ErrClosed, *codec.LimitError.
@@ -64,7 +63,9 @@ func (s *Sharer) Add(name string, state State) (*Shared, error) {
 	sh.differ, _ = state.(Differ)
 	sh.synced = IsReserved(name) // it is nearly always empty, which a digest shows for less
 	sh.size = len(state.Snapshot())
-	sh.unique = sh.size > 0
+	if sh.size > 0 {
+		sh.noteUnique(false)
+	}
 	if sh.size > MaxState {
 		return nil, &codec.LimitError{What: "state", Size: sh.size, Limit: MaxState}
 	}

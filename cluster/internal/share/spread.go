@@ -48,6 +48,7 @@ type batch struct {
 	holders int          // deliveries, and calls of route
 	sent    bool         // a peer was to get it
 	taken   bool         // one has
+	kept    bool         // one that may write has
 }
 
 func (p *spreader) init(s *Sharer) {
@@ -82,13 +83,13 @@ func (p *spreader) release(b *batch) {
 	p.queued -= len(b.changes.List)
 	p.settled.Ring()
 	s := p.sharer
-	if b.changes.Origin != s.self.ID || b.taken {
+	if b.changes.Origin != s.self.ID || b.kept {
 		return
 	}
 	if sh := s.byName(b.changes.State); sh != nil {
-		sh.noteUnique()
+		sh.noteUnique(b.taken)
 	}
-	if b.sent && s.ctx.Err() == nil {
+	if b.sent && !b.taken && s.ctx.Err() == nil {
 		s.log.Warn("a change of a shared state has reached no other node yet; they can fetch it while this node runs", "state", b.changes.State)
 	}
 }
