@@ -204,3 +204,35 @@ func TestSyncedWaitsForTheFirstAttemptOfRetryJoin(t *testing.T) {
 		wantKeys(0, "alone", true)
 	})
 }
+
+func TestJoinerWithManyStatesDoesNotFloodItsPeer(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		const count = 300
+		shareAll := func(n node) (all []*parley.Map[int]) {
+			for i := range count {
+				m, err := parley.ShareMap[int](n.Node, fmt.Sprint("s", i))
+				must(t, err)
+				all = append(all, m)
+			}
+			return all
+		}
+		w.secure("")
+		for _, m := range shareAll(node{Node: w.bare("first")}) {
+			must(t, m.Set("k", 1))
+		}
+		w.SetLinks(parleytest.Link{RoundTrip: 20 * time.Millisecond})
+		shareAll(node{Node: w.bare("gone")})
+		joiner := w.prepareSecured("joiner")
+		all := shareAll(node{Node: joiner})
+		time.Sleep(10 * time.Second)
+		w.Cut("gone") // it is still listed, and holds up all states for one dial only
+		must(t, joiner.Join(t.Context()))
+		ctx := w.timeout(10 * time.Second)
+		for _, m := range all {
+			must(t, m.Synced(ctx))
+		}
+		if w.hasLogged("surplus stream")() {
+			t.Error("the peer has had to reject connections")
+		}
+	})
+}

@@ -167,8 +167,19 @@ func (sh *Shared) ask(ctx context.Context, peer Peer) (wire.Tell, error) {
 
 // fetch asks a peer over a connection of its own, so that changes do not wait behind the answer.
 func (sh *Shared) fetch(ctx context.Context, peer Peer) (tell wire.Tell, err error) {
+	var dialErr error
+	if !IsReserved(sh.name) { // a revocation does not wait behind large states
+		endTurn, err := sh.sharer.turns.take(ctx, peer)
+		if err != nil {
+			return tell, err
+		}
+		defer func() { endTurn(dialErr) }()
+	}
 	conn, err := sh.sharer.cluster.Dial(ctx, peer)
 	if err != nil {
+		if ctx.Err() == nil {
+			dialErr = err
+		}
 		return tell, err
 	}
 	m, ok := sh.measure()

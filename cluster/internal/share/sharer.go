@@ -115,6 +115,7 @@ type Sharer struct {
 	telling   chan struct{}     // held while an answer is made
 
 	spreader spreader
+	turns    turns
 
 	mu       sync.Mutex
 	states   map[uint64]*Shared // by ID
@@ -131,6 +132,7 @@ func New(cluster Cluster, self wire.Instance, interval time.Duration, log *quiet
 		cluster: cluster, self: self, interval: interval, log: log,
 		arrived: make(chan wire.Digests, maxArrived),
 		telling: make(chan struct{}, 1),
+		turns:   turns{queues: make(map[uint64]*queue)},
 		states:  make(map[uint64]*Shared),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
