@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -56,30 +57,61 @@ func (v *revocations) Merge(signed []byte) error {
 		entries, _ := v.node.identity.Revocations()
 		v.node.log.Info("a published revocation list is in force", "entries", entries)
 		v.node.verifier.checkCertificates()
-		v.store()
+		_, _ = v.store()
 	}
 	return err
 }
 
-// store writes the lists to the identity's directory, or else to the data directory.
-func (v *revocations) store() {
+// store writes the lists to the identity's directory, or else to the data directory, unless one of them has the lists.
+// It reports whether it has written them, and why it could not use what the identity's directory had.
+func (v *revocations) store() (written bool, unusable error) {
 	v.storing.Lock()
 	defer v.storing.Unlock()
-	n, signed := v.node, v.Snapshot()
-	err := identity.Replace(filepath.Join(n.identity.Dir(), identity.FilePublished), 0o644, signed)
-	if dir := n.settings.DataDir; err != nil && dir != "" {
-		err = identity.Replace(filepath.Join(dir, identity.FilePublished), 0o644, signed)
+	n := v.node
+	paths := []string{filepath.Join(n.identity.Dir(), identity.FilePublished)}
+	if dir := n.settings.DataDir; dir != "" {
+		paths = append(paths, filepath.Join(dir, identity.FilePublished))
 	}
-	if err == nil {
+	var stored []byte
+	for i, path := range paths {
+		signed, _ := boundedfile.ReadRegular(path, identity.MaxPublished) // as if there were none
+		stored = slices.Concat(stored, signed, []byte("\n"))
+		if i == 0 && !bytes.Equal(signed, v.Snapshot()) { // it may be a later one, which has just been copied
+			_, unusable = n.identity.AcceptPublished(signed)
+		}
+	}
+	signed := v.Snapshot()
+	if len(signed) == 0 || identity.HasPublished(stored, signed) {
 		v.unstored.Store(nil)
-		return
+		return false, unusable
+	}
+
+	var err error
+	for _, path := range paths {
+		if err = identity.Replace(path, 0o644, signed); err == nil {
+			v.unstored.Store(nil)
+			return true, unusable
+		}
 	}
 	warning := identity.Warning{
 		Problem: "the published revocation list cannot be stored, so after a restart it applies only once a peer has sent it",
 		Detail:  fmt.Sprintf("%v; let the node write to its identity directory, or give it a data directory", err),
 	}
-	v.unstored.Store(&warning)
-	n.log.Warn(warning.String())
+	if v.unstored.Swap(&warning) == nil {
+		n.log.Warn(warning.String())
+	}
+	return false, unusable
+}
+
+// restore follows a reload. A file that was deleted or put back would take effect at the next start.
+func (v *revocations) restore() {
+	const text = identity.FilePublished + " lacked the revocation list that is in force, and was written anew"
+	switch written, unusable := v.store(); {
+	case written && unusable != nil:
+		v.node.log.Warn(text, "err", unusable)
+	case written:
+		v.node.log.Warn(text)
+	}
 }
 
 // warnings returns the warning of store, if it still holds.

@@ -63,6 +63,7 @@ func (v *verifier) watchIdentity() {
 			if _, err := n.identity.Reload(); err != nil {
 				n.quiet.Warn("the identity was not read again, and the old one stays", "identity", n.identity.Dir(), "err", err)
 			}
+			n.revocations.restore()
 		case <-n.ctx.Done():
 			return
 		}
@@ -85,6 +86,7 @@ func (n *Node) ReloadIdentity() error {
 		return nil
 	}
 	_, err := n.identity.Reload()
+	n.revocations.restore()
 	n.verifier.checkCertificates() // also if another caller has just reloaded the files
 	return err
 }

@@ -208,7 +208,7 @@ func (s *state) readPublished(dir string, before *state) {
 // It is for Parley's own packages. Use PublishRevocations of a cluster.Node, which reports the members that lack a
 // list.
 func HasPublished(lists, signed []byte) bool {
-	has, wanted := blocks(lists, pemPublished), blocks(signed, pemPublished)
+	has, wanted := blocks(bytes.TrimPrefix(lists, []byte("\ufeff")), pemPublished), blocks(signed, pemPublished)
 	for _, raw := range wanted {
 		if !slices.ContainsFunc(has, func(other []byte) bool { return bytes.Equal(other, raw) }) {
 			return false

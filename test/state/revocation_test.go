@@ -194,3 +194,44 @@ func TestObserverLearnsTheListOrFails(t *testing.T) {
 		}
 	})
 }
+
+func TestListThatWasPutBackIsStoredAnew(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		a := w.bare("a")
+		path := filepath.Join(a.Cluster.Identity().Dir(), identity.FilePublished)
+		old := w.sign("# nobody")
+		latest := w.sign("node:thief", old)
+		_, err := a.Cluster.PublishRevocations(t.Context(), latest)
+		must(t, err)
+		isStored := func() bool {
+			stored, _ := os.ReadFile(path)
+			return identity.HasPublished(stored, latest)
+		}
+
+		must(t, os.WriteFile(path, old, 0o644))
+		w.within(11*time.Second, "the earlier list is replaced", isStored)
+		must(t, os.Remove(path))
+		w.within(11*time.Second, "the missing list is replaced", isStored)
+		must(t, os.WriteFile(path, []byte("node:thief\n"), 0o644))
+		must(t, a.Cluster.ReloadIdentity())
+		if !isStored() {
+			t.Error("a file that is no signed list has stayed")
+		}
+		w.within(time.Second, "the log says what was wrong with it", w.hasLogged("no revocation list in PEM form"))
+	})
+}
+
+func TestArrivingListDoesNotOverwriteALaterCopy(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		a, b := w.bare("a"), w.bare("b")
+		first := w.sign("node:thief")
+		later := w.sign("node:thief\nnode:other", first)
+		asFromWindows := "\ufeff" + strings.ReplaceAll(string(later), "\n", "\r\n")
+		must(t, os.WriteFile(filepath.Join(b.Cluster.Identity().Dir(), identity.FilePublished), []byte(asFromWindows), 0o644))
+		_, err := a.Cluster.PublishRevocations(t.Context(), first)
+		must(t, err)
+		w.within(time.Minute, "all have the later list", revoke(2, a, b))
+	})
+}
