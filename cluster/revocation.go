@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/share"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -227,6 +228,8 @@ func (v *revocations) confirm(ctx context.Context, r *roster.Record, signed []by
 		}
 		if err == nil {
 			err = errKeepsItsList
+		} else if cause := ended(ctx); cause != nil {
+			err = fmt.Errorf("%w in time: %w", mlnet.ErrNoAnswer, cause)
 		}
 		if time.Since(begun) >= v.node.settings.profile.dial || !pauses.Sleep(ctx) {
 			return err

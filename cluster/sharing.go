@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -153,7 +154,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	defer stop()
 	stream, err := n.transport.OpenTether(n.ways.withDialOf(ctx, r), n.ways.dialAddr(r), func() {})
 	if err != nil {
-		return share.Conn{}, mlnet.Cause(n.verifier.explainHandshake(err))
+		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(n.verifier.explainHandshake(err)))
 	}
 	conn := s.connOf(tether.New(stream, stream.End, share.Beat, stream.RoundTrip), stream)
 	if n.identity != nil && conn.Peer != r.Name {
@@ -162,6 +163,13 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	}
 	_ = conn.Tether.Write(wire.NoteShare, nil) // a failure shows at the first read
 	return conn, nil
+}
+
+func (s *sharing) Explain(err error) error {
+	if rejected, ok := errors.AsType[*tether.RejectedError](err); ok {
+		return explainRejection(wire.ErrorText([]byte(rejected.Text)))
+	}
+	return err
 }
 
 // serve serves a tether that has begun with NoteShare. release frees its slot among the gossip streams.

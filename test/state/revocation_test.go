@@ -235,3 +235,36 @@ func TestArrivingListDoesNotOverwriteALaterCopy(t *testing.T) {
 		w.within(time.Minute, "all have the later list", revoke(2, a, b))
 	})
 }
+
+func TestSilentMemberIsReportedAsSuch(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		a := w.bare("a")
+		w.bare("b")
+		w.bare("c")
+		w.CutLink("a", "b")
+		for _, limit := range []time.Duration{time.Second, time.Minute} {
+			results, err := a.Cluster.PublishRevocations(w.timeout(limit), w.sign("node:thief", a.Cluster.Identity().Published()))
+			must(t, err)
+			if results["b"] == nil || !strings.Contains(results["b"].Error(), "no answer") {
+				t.Errorf("within %v: %v", limit, results)
+			}
+		}
+	})
+}
+
+func TestSyncedSaysThatAPeerRejectsTheCertificate(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		a, b := w.start("a"), w.bare("b")
+		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), identity.FileRevoked), []byte("node:b\n"), 0o644))
+		time.Sleep(time.Second)
+		must(t, a.Cluster.ReloadIdentity())
+		flags, err := parley.ShareMap[string](b, "flags")
+		must(t, err)
+		err = flags.Synced(w.timeout(50 * time.Millisecond))
+		if err == nil || !strings.Contains(err.Error(), "ask a: refuses this node's certificate") {
+			t.Errorf("got %q", err)
+		}
+	})
+}

@@ -81,6 +81,7 @@ func (p *spreader) runLink(ctx context.Context, l *link) {
 		}
 		p.mu.Unlock()
 		err = c.run(ctx, func(kind byte, body []byte) error { return p.handleTaken(l, kind, body) })
+		err = p.sharer.cluster.Explain(err)
 	}
 
 	failed := ctx.Err() == nil

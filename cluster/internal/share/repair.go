@@ -199,7 +199,7 @@ func (sh *Shared) fetch(ctx context.Context, peer Peer) (tell wire.Tell, err err
 		return errTold
 	})
 	if err != errTold {
-		return tell, cmp.Or(context.Cause(ctx), err)
+		return tell, cmp.Or(context.Cause(ctx), sh.sharer.cluster.Explain(err))
 	}
 	allowed, err := conn.Writes(sh.name)
 	if err != nil {

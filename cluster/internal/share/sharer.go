@@ -81,6 +81,9 @@ type Cluster interface {
 	// Dial connects to a peer. It has a time limit of its own.
 	Dial(ctx context.Context, to Peer) (Conn, error)
 
+	// Explain puts the error that has ended a dialed connection into an operator's words.
+	Explain(err error) error
+
 	// SendPacket sends a frame that may get lost.
 	SendPacket(to wire.Instance, frame []byte)
 }
