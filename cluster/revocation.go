@@ -161,7 +161,8 @@ func (n *Node) PublishedRevocations(ctx context.Context) ([]byte, error) {
 // 5 s (15 s with WAN) for a member that does not answer, within ctx.
 //
 // Errors, after which nothing is sent: [identity.ErrNotSigned], [ErrClosed], that the node has no identity, or
-// that a later list is in force.
+// that a later list is in force. A list that revokes this node itself is sent, but members then no longer answer the
+// node; the error matches [identity.ErrRevoked].
 func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[string]error, error) {
 	const op = "publish revocations"
 	if n.identity == nil {
@@ -182,6 +183,11 @@ func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[strin
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cluster: %s: %w", op, err)
+	}
+	if errors.Is(n.verifier.certificateError(n.record(n.key)), identity.ErrRevoked) {
+		n.sharing.Flush(ctx)
+		return nil, fmt.Errorf("cluster: %s: %s has sent the list, but cannot ask who has it, since %w itself; "+
+			"publish it again through another node or identity", op, n.name, identity.ErrRevoked)
 	}
 	return v.confirmAll(ctx, signed), nil
 }

@@ -268,3 +268,16 @@ func TestSyncedSaysThatAPeerRejectsTheCertificate(t *testing.T) {
 		}
 	})
 }
+
+func TestPublisherThatRevokesItselfSaysSo(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		a, b, c := w.bare("a"), w.bare("b"), w.bare("c")
+		results, err := a.Cluster.PublishRevocations(t.Context(), w.sign("node:a"))
+		if !errors.Is(err, identity.ErrRevoked) || !strings.Contains(err.Error(), "another node") {
+			t.Errorf("got %v, %v", results, err)
+		}
+		w.Kill("a")
+		w.within(time.Second, "the others have the list", revoke(1, b, c))
+	})
+}

@@ -79,6 +79,9 @@ func (sh *Shared) Close() {
 	sh.callers.Wait()
 }
 
+// Flush waits until the next nodes have taken the changes that are on their way, or cannot, or ctx ends.
+func (s *Sharer) Flush(ctx context.Context) { s.spreader.flush(ctx) }
+
 // Drain ends all writing, and waits until the next nodes have taken what this one has for them, or cannot.
 // It reports false if ctx ends first.
 func (s *Sharer) Drain(ctx context.Context) bool {
