@@ -84,7 +84,7 @@ func (a *Authority) SignRevoked(text []byte, earlier ...[]byte) ([]byte, error) 
 	return encodePEM(pemPublished, slices.Concat(head, size, signature, entries)), nil
 }
 
-// Revoked returns the entries of this authority's list among published ones, as lines of the file "revoked".
+// Revoked returns the entries of this authority's list among published ones, as sorted lines of the file "revoked".
 func (a *Authority) Revoked(signed []byte) []string { return a.latestIn(signed).revoked.lines() }
 
 func (a *Authority) latestIn(signed []byte) signedList {

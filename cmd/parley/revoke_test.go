@@ -79,3 +79,23 @@ func TestRevokeWithoutAWayToTheCluster(t *testing.T) {
 	h.env = append(h.env, "PARLEY_AGENT=nobody") // as a script may have it that copies the file
 	h.says(0, []string{"warning: ", "copy ca/revoked"}, "ca", "revoke", "node4")
 }
+
+func TestRevokeLiftsNothingUnseen(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1")
+	h.secured("node1")
+	publish := []string{"ca", "revoke", "--agent", "node1", "--timeout", "1m"}
+	h.must(append(publish, "a", "b")...)
+
+	if err := os.Remove(filepath.Join(h.dir, "ca", "revoked")); err != nil {
+		t.Fatal(err)
+	}
+	h.says(0, []string{"gets node:a, node:b back", "3 revocations"}, append(publish, "c")...)
+	h.identityFile("ca", "revoked", "")
+	h.says(0, []string{"gets node:a, node:b, node:c back"}, "ca", "revoke", "d")
+
+	h.identityFile("ca", "revoked", "node:a\nnode:b\nnode:c\n")
+	h.says(0, []string{"accepts node:d again"}, "ca", "revoke", "e")
+	h.identityFile("ca", "revoked", "node:a\n")
+	h.says(0, []string{"accepts node:b, node:c again", "2 revocations"}, append(publish, "f")...)
+}

@@ -49,6 +49,9 @@ func (o *caRevokeOptions) Run(ctx context.Context, c *command.Call) error {
 		}
 		lines = append(lines, line)
 	}
+	if len(lines) > 0 {
+		lines = append(o.lostEntries(c), lines...)
+	}
 	if _, err := o.addToList(lines); err != nil {
 		return usage("nothing was revoked: %v", err)
 	}
@@ -77,6 +80,36 @@ func (o *caRevokeOptions) addToList(lines []string) ([]byte, error) {
 	}
 	text = withRevoked(text, []byte(strings.Join(lines, "\n")))
 	return text, writeIdentityFile(path, 0o644, text)
+}
+
+// lostEntries returns those of the last signed list if the file "revoked" is missing or empty. A new file with only
+// the present names would lift them all.
+func (o *caRevokeOptions) lostEntries(c *command.Call) []string {
+	path := o.file(identity.FileRevoked)
+	if text, err := readIdentityFile(path); len(text) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	authority, err := identity.OpenAuthority(o.ca, o.Cluster)
+	if err != nil {
+		return nil // nothing is signed without it
+	}
+	lines := authority.Revoked(o.lastSigned())
+	if len(lines) > 0 {
+		c.Say("%s is missing or empty, and gets %s back from %s", path, someOf(lines), o.file(identity.FilePublished))
+	}
+	return lines
+}
+
+// sayLifted names the entries of an earlier list that the signed one lacks. An old copy of the file lifts them too.
+func (o *caRevokeOptions) sayLifted(c *command.Call, authority *identity.Authority, earlier, signed []byte) {
+	kept := authority.Revoked(signed)
+	lifted := slices.DeleteFunc(authority.Revoked(earlier), func(line string) bool {
+		_, found := slices.BinarySearch(kept, line)
+		return found
+	})
+	if len(lifted) > 0 {
+		c.Say("the list accepts %s again, which %s no longer has", someOf(lifted), o.file(identity.FileRevoked))
+	}
 }
 
 // lastSigned returns the list that was last signed in this directory, or nil.
@@ -108,6 +141,7 @@ func (o *caRevokeOptions) signForCopying(c *command.Call) {
 	}
 	signed, err := o.sign(authority, nil, nil)
 	if err == nil {
+		o.sayLifted(c, authority, o.lastSigned(), signed)
 		err = identity.Replace(o.file(identity.FilePublished), 0o644, signed)
 	}
 	if err != nil {
@@ -138,6 +172,7 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Call) error {
 		if err != nil {
 			return err
 		}
+		o.sayLifted(c, authority, []byte(present.Signed), signed)
 		report, err := nodes.Revocations(ctx, api.Publication{Signed: string(signed)})
 		if err != nil {
 			return err
