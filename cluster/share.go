@@ -95,6 +95,9 @@ func (s *Shared) Send(change []byte) error {
 // has, as in a new cluster, the nodes merge each other's. A node that finds no other has nothing to wait for, unless
 // it may not write: it then waits for one that may.
 //
+// The seeds of [Config.RetryJoin] get one attempt first. A node without those or [Config.Hidden] counts as joined
+// until it calls [Node.Join].
+//
 // Errors: [ErrClosed], or the cause of ctx together with what was missing.
 func (s *Shared) Synced(ctx context.Context) error {
 	return s.explain("sync", s.state.Synced(ctx))
