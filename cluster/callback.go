@@ -80,7 +80,8 @@ func (w *ways) dialLeaf(ctx context.Context, leaf *roster.Record, port uint16) (
 	} else {
 		conn, err = w.dialByCallBack(ctx, leaf, port)
 	}
-	if err == underlay.ErrDirect {
+	// After ErrDirect a caller would dial the leaf's own address. Connections have none, so there it is final.
+	if err == underlay.ErrDirect && port != underlay.PortConnections {
 		err = errors.New("the node is a leaf, and does not share that service; plain endpoints of a leaf cannot be reached")
 	}
 	return conn, err

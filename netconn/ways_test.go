@@ -179,3 +179,14 @@ func TestConnectionEndsWithTheNodeThatCopiesIt(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeThatTakesNoConnectionsSaysSoOnEachWay(t *testing.T) {
+	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
+		must(t, b.Net.Close())
+		_, err := a.Dial(t.Context(), "b", "http")
+		wantError(t, err, nil, "takes no connections")
+		if b.Cluster.Reach().Leaf { // what a relay says is only text
+			wantError(t, err, netconn.ErrUnsupported)
+		}
+	})
+}
