@@ -7,11 +7,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
 
 // A socket that is closed answers further bytes with a reset, and then drops its own unsent ones. So a closed Conn
-// keeps its socket, and discards what arrives, until the peer has closed too or has all bytes.
+// keeps its socket, and discards what arrives, until the peer has all bytes or has reset the connection.
 
 const (
 	// The pause between two looks at the socket doubles from the first of these to the second.
@@ -113,12 +114,8 @@ func (c *Conn) awaitDelivery(orderly bool, written <-chan struct{}) bool {
 	needsProof := orderly && (c.spliced || progress == sp.Progress{})
 	for pause := lingerPollMin; ; pause = min(2*pause, lingerPollMax) {
 		n, peerEnded := c.discard(pause)
-		if peerEnded { // it sends no more, so the kernel can deliver the remainder alone
-			select {
-			case <-written:
-				return true
-			case <-time.After(pause):
-			}
+		if peerEnded && c.awaitEndedPeer(written, pause) {
+			return true
 		}
 		if now := sp.ProgressOf(c.socket); now.Acknowledged != progress.Acknowledged {
 			progress, moved = now, time.Now()
@@ -134,6 +131,30 @@ func (c *Conn) awaitDelivery(orderly bool, written <-chan struct{}) bool {
 		if !needsProof || discarded > splicedDiscard || still >= c.proofTime() {
 			return true
 		}
+	}
+}
+
+// awaitEndedPeer takes the place of discard once the peer sends no more. It reports true if the next host has all
+// bytes, or the socket is broken, and else false after pause.
+//
+// The kernel could deliver the remainder alone, but not once its host or container has stopped.
+// So a shutdown has to wait for a peer that has called CloseWrite as for any other.
+func (c *Conn) awaitEndedPeer(written <-chan struct{}, pause time.Duration) (done bool) {
+	paused := time.After(pause)
+	select {
+	case <-written:
+	case <-paused:
+		return false
+	}
+	// After the peer's end, reads do not show a reset. Ending our direction again sends nothing, and does show it.
+	if !c.hasUndelivered() || underlay.CloseWrite(c.socket) != nil {
+		return true
+	}
+	select {
+	case <-paused:
+		return false
+	case <-c.network.ctx.Done():
+		return true
 	}
 }
 

@@ -28,7 +28,8 @@ func (n *Network) StopListening() {
 // With identities, the peer of a connection that was still open reads all bytes and then [ErrLost], not io.EOF.
 //
 // Dials under way fail with [ErrClosed]. The error counts the connections whose bytes were not delivered: because ctx
-// ended first, the peer vanished, or it read nothing for [Config.Linger].
+// ended first, the peer vanished, or it read nothing for [Config.Linger]. As with TCP, a peer that closes or resets the
+// connection before it has read all is no error.
 func (n *Network) Shutdown(ctx context.Context) error {
 	defer n.Close()
 	n.stop()

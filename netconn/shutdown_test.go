@@ -226,3 +226,44 @@ func TestShutdownEndsDialsAtOnce(t *testing.T) {
 		<-stopped
 	})
 }
+
+// A client that has ended its request with CloseWrite still waits for the answer.
+func TestShutdownWaitsForAPeerThatHasEndedItsDirection(t *testing.T) {
+	check := func(t *testing.T, a, b *parley.Node) {
+		near, far := connect(t, a, b)
+		must(t, far.CloseWrite())
+		fill(t, near, make([]byte, 32<<20))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		wantError(t, a.Net.Shutdown(ctx), context.DeadlineExceeded, "have not taken all bytes")
+	}
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) { check(t, start(c, "a"), start(c, "b")) })
+	t.Run("loopback", func(t *testing.T) { onLoopback(t, check) })
+}
+
+func TestShutdownEndsWhenAHalfClosedPeerIsDone(t *testing.T) {
+	ends := map[string]func(t *testing.T, peer net.Conn, written int){
+		"it reads all": func(t *testing.T, peer net.Conn, written int) {
+			if n, err := io.Copy(io.Discard, peer); err != nil || int(n) != written {
+				t.Errorf("read %d of %d bytes, then %v", n, written, err)
+			}
+		},
+		"it hangs up": func(t *testing.T, peer net.Conn, _ int) { must(t, peer.Close()) },
+	}
+	for name, end := range ends {
+		check := func(t *testing.T, a, b *parley.Node) {
+			near, far := connect(t, a, b)
+			must(t, far.CloseWrite())
+			written := fill(t, near, make([]byte, 32<<20))
+			must(t, near.Close())
+			result := make(chan error, 1)
+			go func() { result <- a.Net.Shutdown(context.Background()) }()
+			end(t, far, written)
+			must(t, <-result)
+		}
+		t.Run(name, func(t *testing.T) {
+			eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) { check(t, a, b) })
+			t.Run("loopback", func(t *testing.T) { onLoopback(t, check) })
+		})
+	}
+}
