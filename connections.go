@@ -9,14 +9,14 @@ import (
 )
 
 // Listen returns a listener that nodes reach by [Node.Dial] under that name, such as "http". It needs no port of
-// its own. The RemoteAddr of its connections is a [*netconn.Addr], which says who has dialed.
+// its own. The RemoteAddr of its connections is a [*Addr], which says who has dialed.
 //
 // [Node.Shutdown] closes listeners and connections without waiting for their servers. To let requests finish, stop
 // the server in the function given to [Node.Run]. The errors are those of [netconn.Network.Listen].
 func (n *Node) Listen(name string) (net.Listener, error) { return n.Net.Listen(name) }
 
 // Dial connects to a listener of a node, or of one member of a group such as "@api". ctx bounds only the dial.
-// The connection is a [*netconn.Conn], and an error a [*netconn.DialError].
+// The connection is a [*Conn], and an error a [*DialError].
 func (n *Node) Dial(ctx context.Context, target, listener string) (net.Conn, error) {
 	return n.Net.Dial(ctx, target, listener)
 }
@@ -30,4 +30,4 @@ func (n *Node) HTTPClient() *http.Client {
 }
 
 // Caller returns the node that has sent r, or nil if r did not come through a listener of [Node.Listen].
-func Caller(r *http.Request) *netconn.Addr { return netconn.Caller(r) }
+func Caller(r *http.Request) *Addr { return netconn.Caller(r) }

@@ -38,6 +38,11 @@
 // it is free for, or with [Owner] those of its keys. [Node.Watch] yields the members
 // after each change, as a [Group] that tells the owners of each key.
 //
+// # Connections
+//
+// [Node.Listen] and [Node.Dial] give a net.Listener and a net.Conn by the name of a node
+// or group, for net/http, gRPC or raft. [Node.HTTPClient] makes requests over them.
+//
 // # Packages
 //
 // The parts of a [Node] are its fields:
@@ -47,6 +52,7 @@
 //     stream to one node; routing by topic, middleware, outcomes and error codes.
 //   - Broadcast, [github.com/parley-mesh/parley/broadcast]: one message to all nodes.
 //   - Topics, [github.com/parley-mesh/parley/pubsub]: publish to the subscribers of a topic.
+//   - Net, [github.com/parley-mesh/parley/netconn]: connections and listeners by name.
 //   - Outbox and Inbox, [github.com/parley-mesh/parley/outbox]: messages on
 //     disk, for nodes that may be down.
 //   - Keys, [github.com/parley-mesh/parley/rekey]: rotation of gossip keys.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/pubsub"
@@ -58,4 +59,36 @@ func TestErrorsMatchAcrossParts(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestErrorsOfConnectionsMatchTheRootsNames(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := c.Start(parley.Config{Name: "a"})
+		b := c.Start(parley.Config{Name: "b", Net: netconn.Config{Backlog: 1}})
+		_, err := b.Listen("slow")
+		must(t, err)
+		conn, err := a.Dial(t.Context(), "b", "slow")
+		must(t, err)
+		defer conn.Close()
+		if peer := conn.(*parley.Conn).RemoteAddr().(*parley.Addr); peer.Node != "b" {
+			t.Errorf("the peer is %v", peer)
+		}
+
+		for listener, want := range map[string]error{"none": parley.ErrNoListener, "slow": parley.ErrBusy} {
+			_, err := a.Dial(t.Context(), "b", listener)
+			if !errors.Is(err, want) || !errors.As(err, new(*parley.DialError)) {
+				t.Errorf("a dial of %s: %v does not match %q", listener, err, want)
+			}
+		}
+
+		c.Cut("b")
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, parley.ErrLost) {
+			t.Errorf("a read from a node that is cut off: %v", err)
+		}
+	})
+	for err, want := range map[error]error{netconn.ErrForbidden: parley.ErrForbidden, netconn.ErrClosing: unicast.ErrClosing} {
+		if !errors.Is(err, want) {
+			t.Errorf("%q does not match %q", err, want)
+		}
+	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
@@ -64,6 +65,15 @@ const (
 
 // Group is the members of a group at one moment, and the owners of each key among them: [unicast.Group].
 type Group = unicast.Group
+
+// Conn is a connection of [Node.Dial] or [Node.Listen]: [netconn.Conn].
+type Conn = netconn.Conn
+
+// Addr is the RemoteAddr of a [Conn], and says who is at the other end: [netconn.Addr].
+type Addr = netconn.Addr
+
+// DialError is the error of [Node.Dial]: [netconn.DialError].
+type DialError = netconn.DialError
 
 // CallOption changes one [Send] or [Ask].
 type CallOption = unicast.CallOption
@@ -146,11 +156,12 @@ var (
 	ErrFailed        = cluster.ErrFailed       // the node has crashed, or is cut off
 	ErrEmptyGroup    = cluster.ErrEmptyGroup   // the group has no live member
 	ErrNameTaken     = cluster.ErrNameTaken    // a later instance has this node's name
-	ErrNoListener    = unicast.ErrNoListener   // the peer has no handler for the topic
+	ErrNoListener    = unicast.ErrNoListener   // the peer has no handler for the topic, or no listener of the name
 	ErrBusy          = unicast.ErrBusy         // this node or the peer is at a limit
-	ErrForbidden     = unicast.ErrForbidden    // the peer's policy does not allow the message
+	ErrForbidden     = unicast.ErrForbidden    // the peer's policy does not allow the message or connection
 	ErrNoSubscribers = pubsub.ErrNoSubscribers // see RequireSubscribers
 	ErrIncomplete    = pubsub.ErrIncomplete    // see Acked
+	ErrLost          = netconn.ErrLost         // a connection has ended, and neither end has closed it
 	ErrClosed        = net.ErrClosed           // the ErrClosed of each part matches it
 )
 

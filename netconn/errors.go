@@ -8,24 +8,26 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // Errors to compare with errors.Is. The first six come in a [*DialError].
+// Those whose name package unicast has too also match that error, and so the one of package parley.
 var (
 	// ErrNoListener means that the node has no listener of that name.
-	ErrNoListener = errors.New("it has no such listener")
+	ErrNoListener error = &sharedError{"it has no such listener", unicast.ErrNoListener}
 
 	// ErrNotInGroup means that the node has left the group since this node last heard of it.
 	ErrNotInGroup = errors.New("it is no longer a member of the group")
 
 	// ErrForbidden means that a policy does not allow the connection. It also ends open ones.
-	ErrForbidden = errors.New("the policy does not allow it")
+	ErrForbidden error = &sharedError{"the policy does not allow it", unicast.ErrForbidden}
 
 	// ErrBusy means that the node is at its Config.Backlog or Config.MaxAccepted.
-	ErrBusy = errors.New("it is busy")
+	ErrBusy error = &sharedError{"it is busy", unicast.ErrBusy}
 
 	// ErrClosing means that the node is shutting down.
-	ErrClosing = errors.New("it is shutting down")
+	ErrClosing error = &sharedError{"it is shutting down", unicast.ErrClosing}
 
 	// ErrUnsupported means that the node runs a release without connections, or has no Network.
 	ErrUnsupported = errors.New("it takes no connections")
@@ -39,6 +41,15 @@ var (
 	// ErrClosed means that this node has stopped. It also matches net.ErrClosed.
 	ErrClosed error = closedError{}
 )
+
+// sharedError is a cause that messages have too, in the words of connections.
+type sharedError struct {
+	text       string
+	ofMessages error
+}
+
+func (e *sharedError) Error() string        { return e.text }
+func (e *sharedError) Is(target error) bool { return target == e.ofMessages }
 
 type closedError struct{}
 
