@@ -2,6 +2,7 @@ package parleytest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -17,7 +18,7 @@ const (
 
 // Converge waits until each running node lists as alive exactly the running nodes
 // of its partition, with their present tags and services. Nodes that fetch
-// services on demand are made to fetch them.
+// services on demand are made to fetch them. An offer at a host that a node does not allow is not waited for.
 //
 // The code under test gets ten seconds to start and join the nodes of [Cluster.Config].
 // After that, Converge goes on without those that have met no other node.
@@ -81,10 +82,24 @@ func (c *Cluster) wrongView(chosen func(a, b *host) bool) string {
 				return fmt.Sprintf("%s still lists %s as alive", viewer, name)
 			case !alive && reached:
 				return fmt.Sprintf("%s does not list %s as alive", viewer, name)
-			case alive && (seen.Instance != truth.Instance || !maps.Equal(seen.Tags, truth.Tags) || !maps.Equal(seen.Services, truth.Services)):
+			case alive && (seen.Instance != truth.Instance || !maps.Equal(seen.Tags, truth.Tags) || !hasServices(a.node().gossip, seen, truth)):
 				return fmt.Sprintf("%s has an outdated record of %s", viewer, name)
 			}
 		}
 	}
 	return ""
+}
+
+// hasServices reports whether viewer, whose record of a node is seen, has all of its services that viewer allows.
+func hasServices(viewer *cluster.Node, seen, truth cluster.Member) bool {
+	allowed := maps.Clone(truth.Services)
+	maps.DeleteFunc(allowed, func(service string, at cluster.Endpoint) bool {
+		if _, listed := seen.Services[service]; listed {
+			return false
+		}
+		_, err := viewer.Lookup(truth.Name, service)
+		ignored, ok := errors.AsType[*cluster.LookupError](err)
+		return ok && ignored.Elsewhere == at.URL
+	})
+	return maps.Equal(seen.Services, allowed)
 }

@@ -111,3 +111,21 @@ func TestBareNodes(t *testing.T) {
 		})
 	}
 }
+
+func TestConvergeDoesNotWaitForOffersThatANodeIgnores(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := parleytest.New(t)
+		c.Start(parley.Config{Name: "strict"})
+		trusting := c.Start(parley.Config{Name: "trusting", Cluster: cluster.Config{EndpointDomains: []string{"example.com"}}})
+		server := c.Start(parley.Config{Name: "server"})
+		for service, endpoint := range map[string]string{"web": "https://api.example.com", "feed": "tcp://192.0.2.1:9000"} {
+			if err := server.Cluster.Advertise(service, endpoint); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c.Converge()
+		if _, err := trusting.Cluster.Lookup("server", "web"); err != nil {
+			t.Error(err)
+		}
+	})
+}
