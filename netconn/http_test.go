@@ -1,6 +1,8 @@
 package netconn_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -243,5 +245,54 @@ func TestSilentNodeIsATimeout(t *testing.T) {
 		if _, err = a.HTTPClient().Get("http://b/"); !os.IsTimeout(err) {
 			t.Errorf("it does not count as a timeout: %v", err)
 		}
+	})
+}
+
+// This is the order that docs/connections.md gives. A POST that meets the close of a kept connection is not repeated.
+func TestMemberThatExitsFirstLosesNoRequest(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, leaving := start(c, "a"), start(c, "leaving")
+		startWeb(t, c, "staying")
+		ln := listen(t, leaving, "http")
+		server := &http.Server{Handler: http.NotFoundHandler(), ReadHeaderTimeout: 2 * time.Second}
+		must(t, leaving.Enter("api"))
+		c.Converge()
+		c.SetLink("a", "leaving", parleytest.Link{RoundTrip: 20 * time.Millisecond})
+		defer dial(t, a, "leaving", "http").Close() // a client's pool may have one that it has never used
+
+		ended := make(chan struct{})
+		var clients sync.WaitGroup
+		for range 8 {
+			clients.Go(func() {
+				for {
+					select {
+					case <-ended:
+						return
+					default:
+					}
+					resp, err := a.HTTPClient().Post("http://~api/", "text/plain", strings.NewReader("order"))
+					if err != nil {
+						t.Error(err)
+						return
+					}
+					io.Copy(io.Discard, resp.Body)
+					resp.Body.Close()
+					time.Sleep(5 * time.Millisecond)
+				}
+			})
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		defer cancel()
+		err := leaving.Run(ctx, func(ctx context.Context) error {
+			go server.Serve(ln)
+			<-ctx.Done()
+			ctx = context.WithoutCancel(ctx)
+			err := leaving.Exit(ctx, "api")
+			time.Sleep(time.Second)
+			return errors.Join(err, server.Shutdown(ctx))
+		})
+		close(ended)
+		clients.Wait()
+		must(t, err)
 	})
 }
