@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -10,7 +11,8 @@ import (
 	"github.com/parley-mesh/parley"
 )
 
-// serve answers requests as a member of @api until ctx ends. It then finishes those that have begun.
+// serve answers requests as a member of @api until ctx ends. It then exits the group, and finishes those that
+// have begun.
 func serve(ctx context.Context, node *parley.Node) error {
 	listener, err := node.Listen("http")
 	if err != nil {
@@ -22,10 +24,14 @@ func serve(ctx context.Context, node *parley.Node) error {
 	greet := func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "%s greets %s", node.Name(), parley.Caller(r).Node)
 	}
-	server := &http.Server{Handler: http.HandlerFunc(greet)}
+	server := &http.Server{Handler: http.HandlerFunc(greet), ReadHeaderTimeout: 2 * time.Second}
 	go server.Serve(listener)
 	<-ctx.Done()
-	return server.Shutdown(context.WithoutCancel(ctx)) // the node works until serve returns
+
+	ctx = context.WithoutCancel(ctx) // the node works until serve returns
+	err = node.Exit(ctx, "@api")
+	time.Sleep(time.Second) // until the clients have heard of it
+	return errors.Join(err, server.Shutdown(ctx))
 }
 
 // ask sends a request to one member of @api. A URL has '~' in place of '@'.
