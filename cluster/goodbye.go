@@ -26,6 +26,17 @@ const (
 // hastyGoodbyes is how many members get a packet even when there is no time left. They tell the others.
 const hastyGoodbyes = 64
 
+// goodbyeTime returns how long sayGoodbye takes at most. A leaf waits for the answer of a home, which may be far.
+func (n *Node) goodbyeTime() time.Duration {
+	limit := spreadIntervals * n.timing.gossipInterval()
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for _, l := range n.homes.lodgings {
+		limit = max(limit, 2*l.conn.RoundTrip())
+	}
+	return limit
+}
+
 // sayGoodbye announces that this node leaves. It reports false if ctx cut that short.
 func (p *publisher) sayGoodbye(ctx context.Context) bool {
 	n := p.node

@@ -10,7 +10,8 @@ import (
 // Leave says goodbye and closes the node. The members list it as [Left] at once. Shut the mailbox down first
 // (unicast.Messenger.Shutdown), since calls under way need the cluster.
 //
-// Leave first lets the next nodes take the latest changes of shared states, for up to half of ctx's time.
+// Leave first lets the next nodes take the latest changes of shared states, for up to half of ctx's time, or less
+// if the goodbye needs the rest. It logs a warning if they have not.
 // The goodbye then takes five gossip intervals: 1 s with LAN, 2.5 s with WAN, 0.5 s with Local. It returns at once for an
 // observer, and if no other member is alive. Calling it again, or after Close, is no error.
 // In the first seconds after a restart from a crash, Leave takes up to twice as long.

@@ -207,17 +207,13 @@ func (h *homes) sayGoodbye(ctx context.Context) bool {
 	n.mu.RLock()
 	told := len(h.lodgings)
 	changed := n.vouching.nextChange()
-	limit := spreadIntervals * n.timing.gossipInterval()
-	for _, l := range h.lodgings {
-		limit = max(limit, 2*l.conn.RoundTrip())
-	}
 	n.mu.RUnlock()
 	if told == 0 || n.settings.Observer && ctx.Err() != nil {
 		return true
 	}
 	select {
 	case <-changed:
-	case <-time.After(limit):
+	case <-time.After(n.goodbyeTime()):
 	case <-ctx.Done():
 		return false
 	}

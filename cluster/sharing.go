@@ -81,13 +81,25 @@ func (s *sharing) setUntried(untried bool) {
 	s.untried = untried
 }
 
-// drain precedes a goodbye. It gives the changes on their way up to half of ctx's time.
+// drain precedes a goodbye. It waits for the changes on their way.
 func (s *sharing) drain(ctx context.Context) {
-	ctx, cancel := await.Share(ctx, 0.5)
+	ctx, cancel := await.Share(ctx, s.drainShare(ctx))
 	defer cancel()
 	if !s.Drain(ctx) && ctx.Err() != nil {
 		s.node.log.Warn("leaving before all next nodes have taken the latest changes of shared states; they can fetch them from those that have")
 	}
+}
+
+// drainShare returns drain's share of ctx's time: what the goodbye can spare, between a tenth and a half.
+func (s *sharing) drainShare(ctx context.Context) float64 {
+	const least, most = 0.1, 0.5
+	end, _ := ctx.Deadline()
+	left := time.Until(end)
+	if left <= 0 { // any share of no deadline, or of no time, is the same
+		return most
+	}
+	spare := left - s.node.goodbyeTime() - s.node.timing.gossipInterval()
+	return min(max(float64(spare)/float64(left), least), most)
 }
 
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }

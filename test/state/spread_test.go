@@ -236,3 +236,20 @@ func TestLeavesReadAndWrite(t *testing.T) {
 		w.within(time.Second, "the other leaf has the change", have(nodes[2:], "k", "among leaves"))
 	})
 }
+
+func TestUndeliveredChangeLeavesTheGoodbyeItsTime(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		w.startAll(2)
+		w.SetDialable("laptop", false)
+		leaf := w.start("laptop")
+		w.SetLinks(parleytest.Link{RoundTrip: 1500 * time.Millisecond}) // the goodbye waits for two
+		time.Sleep(30 * time.Second)
+		w.Cut("laptop")
+		must(t, leaf.flags.Set("k", "v"))
+		must(t, leaf.Shutdown(w.timeout(4*time.Second)))
+		if !w.hasLogged("latest changes of shared states")() {
+			t.Error("the change was given up without a word")
+		}
+	})
+}
