@@ -10,7 +10,7 @@ import (
 
 // Config holds the limits of a [Network]. The zero value works.
 type Config struct {
-	// DialTimeout bounds the attempt to connect to one node, and the wait for a dialer's handshake. Default 10 s.
+	// DialTimeout bounds each step of a dial: reaching one node, and then the handshake, at both ends. Default 10 s.
 	DialTimeout time.Duration
 
 	// LostAfter ends a connection whose peer has been listed as failed or left for this long, if no bytes have moved

@@ -120,8 +120,6 @@ func (n *Network) connect(ctx context.Context, node, listener string, r route) (
 	if member, err = n.lookup(node); err != nil { // the wait may have been long
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, n.cfg.DialTimeout, n.timeoutError())
-	defer cancel()
 
 	begun := time.Now()
 	socket, relayed, err := n.reach(ctx, member)
@@ -129,6 +127,8 @@ func (n *Network) connect(ctx context.Context, node, listener string, r route) (
 		return nil, err
 	}
 	reached := time.Now()
+	ctx, cancel := n.withDialTimeout(ctx) // anew, since the node has answered
+	defer cancel()
 	_, spliced := socket.(*underlay.Spliced)
 	c := n.newConn(socket, true)
 	c.relayed = relayed
@@ -154,8 +154,10 @@ func (n *Network) connect(ctx context.Context, node, listener string, r route) (
 	return nil, cause(err)
 }
 
-func (n *Network) timeoutError() error {
-	return fmt.Errorf(`no answer within %v ("parley doctor" checks the way): %w`, n.cfg.DialTimeout, os.ErrDeadlineExceeded)
+// withDialTimeout bounds one step of a dial.
+func (n *Network) withDialTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	late := fmt.Errorf(`no answer within %v ("parley doctor" checks the way): %w`, n.cfg.DialTimeout, os.ErrDeadlineExceeded)
+	return context.WithTimeoutCause(ctx, n.cfg.DialTimeout, late)
 }
 
 // lookup returns a live member that may take connections.
@@ -173,6 +175,8 @@ func (n *Network) lookup(node string) (cluster.Member, error) {
 
 // reach returns a bare connection to member: a direct one if that is quick, or else the first of any way.
 func (n *Network) reach(ctx context.Context, member cluster.Member) (_ net.Conn, relayed bool, _ error) {
+	ctx, cancel := n.withDialTimeout(ctx)
+	defer cancel()
 	direct := func(ctx context.Context) (net.Conn, error) { return n.reachDirectly(ctx, member) }
 	throughRelay := func(ctx context.Context) (net.Conn, error) { return n.reachThroughRelay(ctx, member) }
 	socket, winner, errs := race(ctx, []attempt[net.Conn]{

@@ -3,6 +3,7 @@ package netconn_test
 import (
 	"bytes"
 	"io"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -149,5 +150,24 @@ func TestErrorSaysThatALeafHasFailed(t *testing.T) {
 		near, _ := connect(t, a, start(c, "b"))
 		c.Cut("b")
 		wantError(t, readError(near), cluster.ErrFailed, "connection lost")
+	})
+}
+
+func TestDialBesideATransferThatFillsAThinLink(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b := start(c, "a"), start(c, "b")
+		serveEcho(t, b, "echo")
+		c.SetLinks(parleytest.Link{Rate: 250_000, RoundTrip: 600 * time.Millisecond, Buffer: 2 * time.Second})
+		sender, receiver := connect(t, a, b)
+		var transfer sync.WaitGroup
+		transfer.Go(func() { _, _ = sender.Write(make([]byte, 8<<20)) })
+		transfer.Go(func() { _, _ = io.Copy(io.Discard, receiver) })
+		defer transfer.Wait()
+		defer receiver.Close()
+		defer sender.Close()
+
+		time.Sleep(2 * time.Minute) // the buffer fills
+		conn := dial(t, a, "b", "echo")
+		pass(t, conn, conn)
 	})
 }

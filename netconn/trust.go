@@ -125,7 +125,7 @@ func (c *Conn) checkTrust(verdicts map[string]error) error {
 }
 
 // askForRenewal gives the present certificate of node to the connections that it proves.
-// It ends within Config.DialTimeout, or with Close.
+// It ends within twice Config.DialTimeout, or with Close.
 func (n *Network) askForRenewal(node string) {
 	probe, err := n.connect(n.ctx, node, "", route{target: node})
 	if err != nil {
