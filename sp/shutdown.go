@@ -31,10 +31,11 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 	if s.role.serves && s.withdraw(s.listening) {
 		s.LetGo(ctx) // until the followers have heard of it
 	}
-	s.beginShutdown()
+	s.beginDraining()
 	for _, l := range s.snapshot() {
-		l.in.Interrupt()
+		l.in.Interrupt() // a reader that waits would take one more message
 	}
+	s.closeListeners()
 	for _, l := range s.snapshot() {
 		select {
 		case <-l.done:
@@ -101,6 +102,11 @@ func (s *Socket) goUnlessDraining(f func()) bool {
 
 // beginShutdown stops dialing, accepting and new messages.
 func (s *Socket) beginShutdown() {
+	s.beginDraining()
+	s.closeListeners()
+}
+
+func (s *Socket) beginDraining() {
 	s.drainOnce.Do(func() {
 		s.mu.Lock() // see goUnlessDraining
 		s.drains.Store(true)
@@ -111,6 +117,9 @@ func (s *Socket) beginShutdown() {
 			s.role.onShutdown()
 		}
 	})
+}
+
+func (s *Socket) closeListeners() {
 	s.withdraw(s.listening) // waits for a Listen that is under way
 	for _, l := range s.listening() {
 		l.close()
