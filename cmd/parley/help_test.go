@@ -196,6 +196,11 @@ func (s *stage) prepare(command string) string {
 	for _, m := range regexp.MustCompile(`(?:--file |parley cp |tar c |< ?|\./)(\w[\w.-]*)`).FindAllStringSubmatch(command, -1) {
 		s.script(m[1], "#!/bin/sh\ncat\n")
 	}
+	for _, name := range regexp.MustCompile(`\w+\.log\b`).FindAllString(command, -1) {
+		if strings.HasPrefix(command, "parley cp ") {
+			s.script(name, "a line\n")
+		}
+	}
 	messageID, keyID := regexp.MustCompile(`node\d/\d+`), regexp.MustCompile(`\b[0-9a-f]{8}\b`)
 	if strings.Contains(command, "--dead") {
 		s.must("send", "--outbox", "--ttl", "1ms", "node8", "late")

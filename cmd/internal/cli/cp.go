@@ -8,21 +8,25 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/files"
-	"github.com/parley-mesh/parley/codec"
 )
 
 func cpCommand() *command.Command {
 	return &command.Command{
-		Name: "cp", Category: "Messages", Args: "FILE NODE:[NAME]", MinArgs: 2, MaxArgs: 2,
-		Summary: "send a file of any size to a node, or to all members of a group",
+		Name: "cp", Category: "Messages", Args: "FILE... NODE:[NAME]", MinArgs: 2, MaxArgs: command.Many,
+		Summary: "send files of any size to a node, or to all members of a group",
 		Description: `The agent at NODE must run with --files DIRECTORY. The file appears there as NAME, or
 under its own name, once it is complete, verified by SHA-256 and synced: then the exit code
 is 0. Until then it is a hidden partial file. It keeps its permissions, but is never setuid
 or writable by all.
+
+--preserve also keeps the time of the last modification. If the node cannot keep it, as one
+of an earlier release, the file is copied all the same and the exit code is 6.
+
+Several files go one after another, under their own names. A file that the node rejects does
+not stop the others. The error names the files that are missing, and the exit code is 6 if
+others have arrived.
 
 A terminal shows the rate and the remaining time. However slow the link is, the transfer
 goes on while the receiver reports progress.
@@ -35,20 +39,23 @@ With a group as NODE, such as @web, every member gets the file and has a line in
 The exit code is 6 if one is missing, also if it has failed or left in the last 30 seconds.`,
 		Examples: `
 $ parley cp backup.tar node2:
-$ parley cp backup.tar node2:today.tar --retry 10m`,
+$ parley cp backup.tar node2:today.tar --retry 10m
+$ parley cp --preserve monday.log tuesday.log node2:`,
 		Options: command.New[cpOptions],
 	}
 }
 
 type cpOptions struct {
 	localOptions
-	retry time.Duration
-	alive bool
-	json  bool
+	retry    time.Duration
+	preserve bool
+	alive    bool
+	json     bool
 }
 
 func (o *cpOptions) Flags(f *command.Flags) {
 	f.Duration(&o.retry, "retry", "give up after this `TIME` without progress").Alias("r").Default(5 * time.Minute)
+	f.Bool(&o.preserve, "preserve", "keep the time of each file's last modification").Alias("p")
 	f.Bool(&o.wait, "wait", "wait for the local agent and the node, within --timeout").Alias("w")
 	f.Bool(&o.alive, "alive", "with a group: ignore members that have failed or just left")
 	f.JSON(&o.json)
@@ -56,7 +63,7 @@ func (o *cpOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeDestination)
 }
 
-// completeDestination completes the second argument. The shell completes the file.
+// completeDestination completes a node after the first file. The shell completes files.
 func (o *cpOptions) completeDestination(ctx context.Context, c *command.Call) (all []string) {
 	if len(c.Args) == 0 {
 		return nil
@@ -69,44 +76,34 @@ func (o *cpOptions) completeDestination(ctx context.Context, c *command.Call) (a
 
 // copied is the JSON result of cp.
 type copied struct {
-	File    string  `json:"file"`
-	Node    string  `json:"node"`
-	Path    string  `json:"path"` // at the receiver
-	Bytes   int64   `json:"bytes"`
-	SHA256  string  `json:"sha256"`
-	Resumed int     `json:"resumed"` // attempts after the first
-	Millis  float64 `json:"time_ms"`
+	File     string  `json:"file"`
+	Node     string  `json:"node"`
+	Outcome  string  `json:"outcome"`
+	Path     string  `json:"path"` // at the receiver
+	Size     int64   `json:"size"`
+	Bytes    int64   `json:"bytes"` // the released name of Size
+	SHA256   string  `json:"sha256"`
+	TimeKept *bool   `json:"time_kept,omitempty"` // with --preserve
+	Resumed  int     `json:"resumed"`             // attempts after the first
+	Millis   float64 `json:"time_ms"`
 }
 
+const outcomeCopied = "copied"
+
 func (o *cpOptions) Run(ctx context.Context, c *command.Call) error {
-	path := c.Arg(0)
-	node, name, ok := strings.Cut(c.Arg(1), ":")
+	paths, destination := c.Args[:len(c.Args)-1], c.Args[len(c.Args)-1]
+	node, name, ok := strings.Cut(destination, ":")
 	if !ok {
-		return usage("%s names no node; write NODE: or NODE:NAME (files are sent to a node, not fetched from one)", quote(c.Arg(1)))
+		return usage("%s names no node; write NODE: or NODE:NAME (files are sent to a node, not fetched from one)", quote(destination))
 	}
 	if err := checkReceiver(node); err != nil {
 		return err
 	}
-	info, err := os.Stat(path)
-	switch {
-	case err == nil && info.IsDir():
-		return usage("%s is a directory; \"tar c %s | parley pipe %s\" sends it to a pipe there", path, path, node)
-	case err == nil && !info.Mode().IsRegular(), path == "-":
-		return usage("%s is not a file, which can be read again when the node goes away; \"parley pipe %s\" sends standard input to a pipe there", path, node)
-	case err != nil:
-		return usage("the file could not be read: %v", err)
+	senders, err := o.senders(paths, node, name)
+	if err != nil {
+		return err
 	}
-	if name == "" {
-		name = filepath.Base(path)
-	}
-	s := &files.Sender{
-		Path: path, Header: files.NewHeader(name, info),
-		Wait: o.wait, Timeout: o.timeout, Retry: o.retry,
-	}
-	if err := s.Header.Check(); err != nil {
-		return usage("%v; give another NAME after the colon", err)
-	}
-	if s.Timeout <= 0 || s.Retry < 0 {
+	if o.timeout <= 0 || o.retry < 0 {
 		return usage("--timeout must be positive, and --retry must not be negative")
 	}
 	a, err := o.agent(ctx, c)
@@ -114,67 +111,49 @@ func (o *cpOptions) Run(ctx context.Context, c *command.Call) error {
 		return err
 	}
 	defer a.Close()
-	s.Agent = a
-	line := o.showProgress(c, s)
-	return command.Interruptible(ctx, func(ctx context.Context) error {
-		if codec.IsGroup(node) {
-			return o.copyToGroup(ctx, c, s, line, node)
+	for _, s := range senders {
+		s.Agent = a
+	}
+	run := &copying{cpOptions: o, call: c, node: node, several: len(senders) > 1}
+	return command.Interruptible(ctx, func(ctx context.Context) error { return run.copyAll(ctx, senders) })
+}
+
+// senders checks all files before the first is sent.
+func (o *cpOptions) senders(paths []string, node, name string) (all []*files.Sender, err error) {
+	if len(paths) > 1 && name != "" {
+		return nil, usage("%d files cannot all be called %s; write %s: without a name", len(paths), quote(name), node)
+	}
+	pathOf := make(map[string]string) // by the name at the receiver
+	for _, path := range paths {
+		info, err := regularFile(path, node)
+		if err != nil {
+			return nil, err
 		}
-		return o.copyToNode(ctx, c, s, line, node)
-	})
+		header := files.NewHeader(cmp.Or(name, filepath.Base(path)), info)
+		header.KeepTime = o.preserve
+		if err := header.Check(); err != nil && len(paths) > 1 {
+			return nil, usage("%v; send it alone, with another NAME after the colon", err)
+		} else if err != nil {
+			return nil, usage("%v; give another NAME after the colon", err)
+		}
+		if other, taken := pathOf[header.Name]; taken {
+			return nil, usage("%s would replace %s at %s; send it alone, with another NAME after the colon", quote(path), quote(other), node)
+		}
+		pathOf[header.Name] = path
+		all = append(all, &files.Sender{Path: path, Header: header, Wait: o.wait, Timeout: o.timeout, Retry: o.retry})
+	}
+	return all, nil
 }
 
-// showProgress makes s say why it waits or retries. It returns the line that a terminal also gets, or nil.
-func (o *cpOptions) showProgress(c *command.Call, s *files.Sender) (line *progressLine) {
-	if display.IsTerminal(c.Stderr) && !o.json {
-		line = newProgressLine(c.Stderr, s.Header.Name, s.Header.Size)
-		s.Progress = line.update
+func regularFile(path, node string) (os.FileInfo, error) {
+	info, err := os.Stat(path)
+	switch {
+	case err == nil && info.IsDir():
+		return nil, usage("%s is a directory; \"tar c %s | parley pipe %s\" sends it to a pipe there", path, path, node)
+	case err == nil && !info.Mode().IsRegular(), path == "-":
+		return nil, usage("%s is not a file, which can be read again when the node goes away; \"parley pipe %s\" sends standard input to a pipe there", path, node)
+	case err != nil:
+		return nil, usage("the file could not be read: %v", err)
 	}
-	s.Retrying = func(reason string, left time.Duration) {
-		line.without(func() { c.Say("%s; trying again for up to %v", display.Line(reason), left.Round(time.Second)) })
-	}
-	s.Waiting = func(reason string) { line.without(func() { c.Say("%s; still waiting", display.Line(reason)) }) }
-	return line
-}
-
-func (o *cpOptions) copyToNode(ctx context.Context, c *command.Call, s *files.Sender, line *progressLine, node string) error {
-	start := time.Now()
-	r, err := s.Send(ctx, node)
-	line.erase()
-	if err != nil {
-		return err
-	}
-	took := time.Since(start)
-	if o.json {
-		return c.PrintJSON(copied{File: s.Path, Node: node, Path: r.Path, Bytes: s.Header.Size, SHA256: r.SHA256, Resumed: r.Resumed, Millis: millis(took)})
-	}
-	c.Say("%s is at %s: %s, verified, in %s", s.Header.Name, node, amount(s.Header.Size), short(took))
-	return nil
-}
-
-// copyToGroup prints a line for each member.
-func (o *cpOptions) copyToGroup(ctx context.Context, c *command.Call, s *files.Sender, line *progressLine, group string) error {
-	start := time.Now()
-	r, err := s.SendToGroup(ctx, group)
-	line.erase()
-	if err != nil {
-		return err
-	}
-	lines := append(failureLines(r.Failed), failureLines(api.Missed(r.Unreached, o.alive))...)
-	missed := len(lines)
-	for member, done := range r.Copied {
-		lines = append(lines, receiptLine{Node: member, Outcome: "copied", Path: done.Path, SHA256: done.SHA256})
-	}
-	if err := cmp.Or(printReceipt(c, lines, o.json), context.Cause(ctx)); err != nil {
-		return err
-	}
-	members := counted(len(lines), "member") + " of " + group
-	if missed > 0 {
-		advice := api.Advise("%s, and %s ignores members that are down", api.SeeReceipt{}, api.OptionAlive)
-		return api.Explain(api.CodePartial, "", sprintf("cp failed for %d of %s", missed, members), advice, nil)
-	}
-	if !o.json {
-		c.Say("%s is at %s: %s, verified, in %s", s.Header.Name, members, amount(s.Header.Size), short(time.Since(start)))
-	}
-	return nil
+	return info, nil
 }

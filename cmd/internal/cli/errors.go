@@ -18,6 +18,17 @@ func refused(cause error, format string, args ...any) *api.Fault {
 	return api.NewFault(api.CodeRefused, "", sprintf(format, args...), cause)
 }
 
+// faultOf returns the fault that err is or wraps, or makes one.
+func faultOf(err error) *api.Fault {
+	if f, ok := errors.AsType[*api.Fault](err); ok {
+		return f
+	}
+	if errors.Is(err, context.Canceled) {
+		return api.NewFault(api.CodeCanceled, "", err.Error(), err)
+	}
+	return api.NewFault(api.CodeInternal, "", err.Error(), err)
+}
+
 // reportJSON writes err to standard output as {"error": FAULT} if the call has
 // --json and has written no record. Records that were written tell the result
 // themselves, and their reader expects no line of another shape after them.
@@ -25,12 +36,8 @@ func reportJSON(c *command.Console, err error, exit int) {
 	if err == nil || !c.AwaitsJSON() {
 		return
 	}
-	out := api.Fault{Code: api.CodeInternal, Exit: exit, Message: err.Error()}
-	if f, ok := errors.AsType[*api.Fault](err); ok {
-		out.Code, out.Outcome = f.Code, f.Outcome
-	} else if errors.Is(err, context.Canceled) {
-		out.Code = api.CodeCanceled
-	}
+	f := faultOf(err)
+	out := api.Fault{Code: f.Code, Exit: exit, Message: err.Error(), Outcome: f.Outcome}
 	_ = c.PrintJSON(map[string]api.Fault{"error": out}) // standard error has it too
 }
 

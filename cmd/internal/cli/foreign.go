@@ -44,7 +44,7 @@ var foreignFlags = []struct{ commands, flags, advice string }{
 	{"subscribe", "translate dump", "pipe --raw or --json into a command, or run one for each message with --exec"},
 	{"request", "replies reply-timeout", `a request has one reply; "parley survey" collects many`},
 	{"request", "r raw translate", "the output is the bare reply, which you can pipe into a command"},
-	{"cp", "r R recursive", `cp sends one file, and "tar c DIRECTORY | parley pipe NODE" sends a directory to a pipe there`},
+	{"cp", "r R recursive", `cp sends only files, and "tar c DIRECTORY | parley pipe NODE" sends a directory to a pipe there`},
 	{"listen", "queue", "write --group"},
 	{"listen", "command echo", "write --exec COMMAND, such as --exec cat"},
 }

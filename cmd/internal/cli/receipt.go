@@ -14,8 +14,11 @@ type receiptLine struct {
 	Outcome string   `json:"outcome"` // handled, written, copied, NOT DELIVERED, UNKNOWN or HANDLER FAILED
 	Error   string   `json:"error,omitempty"`
 	Code    api.Code `json:"code,omitempty"`
-	Path    string   `json:"path,omitempty"` // of the file there
-	SHA256  string   `json:"sha256,omitempty"`
+
+	File     string `json:"file,omitempty"` // on this machine
+	Path     string `json:"path,omitempty"` // of the file there
+	SHA256   string `json:"sha256,omitempty"`
+	TimeKept *bool  `json:"time_kept,omitempty"` // with --preserve
 }
 
 func failureLines(missed map[string]api.Failure) (lines []receiptLine) {

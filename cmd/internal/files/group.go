@@ -40,7 +40,7 @@ func (s *Sender) SendToGroup(ctx context.Context, group string) (GroupResult, er
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				all.Failed[member] = failure(r, err)
+				all.Failed[member] = r.Failure(err)
 				return
 			}
 			all.Copied[member] = r.Done
@@ -50,7 +50,8 @@ func (s *Sender) SendToGroup(ctx context.Context, group string) (GroupResult, er
 	return all, nil
 }
 
-func failure(r Result, err error) api.Failure {
+// Failure describes the error with which the transfer has ended.
+func (r Result) Failure(err error) api.Failure {
 	f := api.Failure{Outcome: api.NotDelivered, Error: err.Error()}
 	if r.Begun {
 		f.Outcome = api.Unknown

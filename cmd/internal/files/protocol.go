@@ -29,7 +29,9 @@ type Header struct {
 	Mode       fs.FileMode `json:"mode,omitempty"`        // permission bits; 0 means 0600
 	CanCompare bool        `json:"can_compare,omitempty"` // the sender understands Offset.Compare
 
-	WantsReports bool `json:"wants_reports,omitempty"` // receivers of earlier releases ignore it
+	// Receivers of earlier releases ignore these.
+	WantsReports bool `json:"wants_reports,omitempty"`
+	KeepTime     bool `json:"keep_time,omitempty"` // the file gets Modified as its time of modification
 }
 
 // Offset tells the sender where to resume.
@@ -70,6 +72,8 @@ type answer struct {
 type Done struct {
 	Path   string `json:"path"`   // at the receiver
 	SHA256 string `json:"sha256"` // in hexadecimal
+
+	TimeKept bool `json:"time_kept,omitempty"` // the Header has KeepTime, and the file has that time
 }
 
 // maxFileName leaves room for the additions to the name of a partial file.

@@ -105,11 +105,28 @@ func (r *Receiver) serve(ctx context.Context, cancel context.CancelCauseFunc, pe
 	_ = durable.SyncDir(r.dir) // makes the rename durable, on the systems that can
 	r.remember(part, path)
 	r.log.Info("file received", "peer", peer, "file", file.Name, "bytes", file.Size, "sha256", sum)
-	return WriteLine(out, Done{Path: path, SHA256: sum})
+	return WriteLine(out, Done{Path: path, SHA256: sum, TimeKept: file.KeepTime && hasTime(path, file.Modified)})
 }
 
 // receivedMode is the sender's mode, but never setuid, setgid, sticky or writable by all.
 func receivedMode(file Header) os.FileMode { return cmp.Or(file.Mode&0o775, 0o600) }
+
+// receivedTime is the time of modification for a file that is complete now.
+func receivedTime(file Header) time.Time {
+	if file.KeepTime {
+		return file.Modified
+	}
+	return time.Now()
+}
+
+// timePrecision is that of the coarsest file system, FAT.
+const timePrecision = 2 * time.Second
+
+// hasTime reports whether the file at path was modified at t. A file system may clamp a time without an error.
+func hasTime(path string, t time.Time) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.ModTime().Sub(t).Abs() <= timePrecision
+}
 
 // confirmExisting completes the transfer without its bytes if path already has them, as
 // when only the last answer of an earlier attempt was lost. Otherwise checksum is empty.
@@ -136,7 +153,7 @@ func (r *Receiver) confirmExisting(ctx context.Context, in io.Reader, out io.Wri
 	switch err := readChecksum(in, sum); {
 	case err != nil && err != errChecksum:
 		return "", err
-	case err != nil, readErr != nil, existing.Chmod(receivedMode(file)) != nil, os.Chtimes(path, time.Time{}, time.Now()) != nil:
+	case err != nil, readErr != nil, existing.Chmod(receivedMode(file)) != nil, os.Chtimes(path, time.Time{}, receivedTime(file)) != nil:
 		return "", nil
 	}
 	if err := WriteLine(out, Offset{Offset: file.Size, Reports: file.WantsReports}); err != nil {
@@ -211,6 +228,11 @@ func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, fil
 	}
 	if err := w.Chmod(receivedMode(file)); err != nil { // not every file system has modes
 		r.log.Warn("could not set the mode of a received file", "file", file.Name, "err", err)
+	}
+	if file.KeepTime {
+		if err := os.Chtimes(part, time.Time{}, file.Modified); err != nil {
+			r.log.Warn("could not set the time of a received file", "file", file.Name, "err", err)
+		}
 	}
 	if err := errors.Join(w.Sync(), w.Close()); err != nil {
 		return "", err

@@ -26,7 +26,7 @@ type link struct {
 	delay    time.Duration // before a break is noticed
 	rate     int           // bytes a second; 0: no limit
 	stallAt  int64         // not 0: nothing moves after so many bytes
-	earlier  bool          // the receiver is of a release without Reports
+	earlier  bool          // the receiver is of a release without Reports and KeepTime
 	mute     bool          // nothing of the receiver arrives
 	carried  int64         // bytes, in all streams
 	progress []Progress    // given to Progress
@@ -72,6 +72,7 @@ func (l *linkReader) Read(b []byte) (int, error) {
 	n, err := l.r.Read(b[:min(len(b), 8<<10)])
 	if l.earlier {
 		copy(b, bytes.Replace(b[:n], []byte("wants_reports"), []byte("unknown_field"), 1))
+		copy(b, bytes.Replace(b[:n], []byte("keep_time"), []byte("some_flag"), 1))
 	}
 	if l.rate > 0 {
 		time.Sleep(time.Duration(n) * time.Second / time.Duration(l.rate))
@@ -256,5 +257,30 @@ func TestSendToGroup(t *testing.T) {
 	wantCopy(t, r.Copied["b"])
 	if f := r.Failed["away"]; f.Outcome != api.NotDelivered || f.Code != api.CodeNodeFailed {
 		t.Errorf("a member that accepts no stream: %+v", f)
+	}
+}
+
+func TestTimeIsKeptOnlyIfTheReceiverSaysSo(t *testing.T) {
+	past := time.Date(1999, 2, 3, 4, 5, 6, 0, time.UTC)
+	for name, c := range map[string]struct {
+		modified             time.Time
+		asked, earlier, kept bool
+	}{
+		"asked":               {modified: past, asked: true, kept: true},
+		"not asked":           {modified: past},
+		"an earlier release":  {modified: past, asked: true, earlier: true},
+		"beyond the system's": {modified: past.AddDate(7000, 0, 0), asked: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSender(t, &link{earlier: c.earlier})
+			s.Header.Modified, s.Header.KeepTime = c.modified, c.asked
+			for range 2 { // the second time the receiver finds the file
+				r, err := s.Send(t.Context(), "b")
+				if err != nil || r.TimeKept != c.kept || hasTime(r.Path, c.modified) != c.kept {
+					t.Fatalf("%+v, %v", r, err)
+				}
+				wantCopy(t, r.Done)
+			}
+		})
 	}
 }

@@ -1,0 +1,172 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/files"
+	"github.com/parley-mesh/parley/codec"
+)
+
+// copying is one run of cp.
+type copying struct {
+	*cpOptions
+	call    *command.Call
+	node    string // or group
+	several bool   // files
+
+	arrived     bool     // some node has got some file
+	withoutTime []string // nodes that have not kept the time of a file
+}
+
+// copyAll sends the files in turn. It stops at a failure that the later files would meet too.
+func (r *copying) copyAll(ctx context.Context, senders []*files.Sender) error {
+	var missing []string
+	var first, stop error
+	for _, s := range senders {
+		if stop != nil {
+			missing = append(missing, display.Word(s.Path))
+			r.printFailure(s, api.Failure{Outcome: api.NotDelivered, Code: faultOf(stop).Code, Error: "not tried: " + stop.Error()})
+			continue
+		}
+		err := r.copyOne(ctx, s)
+		if err == nil {
+			continue
+		}
+		if !r.several {
+			return err
+		}
+		r.call.Say("%s: %s", display.Word(s.Path), display.Line(err.Error()))
+		missing = append(missing, display.Word(s.Path))
+		first = cmp.Or(first, err)
+		if ctx.Err() != nil || !concernsOneFile(err) {
+			stop = err
+		}
+	}
+	if first == nil {
+		return r.timeFault()
+	}
+	if err := r.timeFault(); err != nil {
+		r.call.Say("%s", display.Line(err.Error()))
+	}
+	code := api.CodePartial
+	if !r.arrived {
+		code = faultOf(first).Code
+	}
+	return api.NewFault(code, "", sprintf("cp to %s failed for %d of %d files; send these again: %s", r.node, len(missing), len(senders), strings.Join(missing, " ")), first)
+}
+
+// concernsOneFile reports whether another file may succeed after err.
+func concernsOneFile(err error) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && (f.Code == api.CodeHandlerFailed || f.Code == api.CodeUsage || f.Code == api.CodePartial)
+}
+
+// timeFault returns the fault for copies that lack the time of their original, or nil.
+func (r *copying) timeFault() error {
+	if len(r.withoutTime) == 0 {
+		return nil
+	}
+	slices.Sort(r.withoutTime)
+	return api.NewFault(api.CodePartial, "", sprintf(
+		"copied, but without the time at %s: the agent is of an earlier release, or its file system cannot hold that time; upgrade it, or leave out --preserve",
+		strings.Join(r.withoutTime, ", ")), nil)
+}
+
+// noteCopy records that node has a file. It returns whether the time was kept, or nil without --preserve.
+func (r *copying) noteCopy(node string, done files.Done) (timeKept *bool) {
+	r.arrived = true
+	if !r.preserve {
+		return nil
+	}
+	if !done.TimeKept && !slices.Contains(r.withoutTime, node) {
+		r.withoutTime = append(r.withoutTime, node)
+	}
+	return &done.TimeKept
+}
+
+// printFailure gives a failed file its record among those of the others.
+func (r *copying) printFailure(s *files.Sender, f api.Failure) {
+	if r.json && r.several {
+		_ = r.call.PrintJSON(receiptLine{File: s.Path, Node: r.node, Outcome: f.Outcome, Code: f.Code, Error: f.Error}) // standard error has it too
+	}
+}
+
+func (r *copying) copyOne(ctx context.Context, s *files.Sender) error {
+	line := r.showProgress(s)
+	if codec.IsGroup(r.node) {
+		return r.copyToGroup(ctx, s, line)
+	}
+	return r.copyToNode(ctx, s, line)
+}
+
+// showProgress makes s say why it waits or retries. It returns the line that a terminal also gets, or nil.
+func (r *copying) showProgress(s *files.Sender) (line *progressLine) {
+	c := r.call
+	if display.IsTerminal(c.Stderr) && !r.json {
+		line = newProgressLine(c.Stderr, s.Header.Name, s.Header.Size)
+		s.Progress = line.update
+	}
+	s.Retrying = func(reason string, left time.Duration) {
+		line.without(func() { c.Say("%s; trying again for up to %v", display.Line(reason), left.Round(time.Second)) })
+	}
+	s.Waiting = func(reason string) { line.without(func() { c.Say("%s; still waiting", display.Line(reason)) }) }
+	return line
+}
+
+func (r *copying) copyToNode(ctx context.Context, s *files.Sender, line *progressLine) error {
+	start := time.Now()
+	result, err := s.Send(ctx, r.node)
+	line.erase()
+	if err != nil {
+		r.printFailure(s, result.Failure(err))
+		return err
+	}
+	took, timeKept := time.Since(start), r.noteCopy(r.node, result.Done)
+	if r.json {
+		return r.call.PrintJSON(copied{
+			File: s.Path, Node: r.node, Outcome: outcomeCopied, Path: result.Path, Size: s.Header.Size, Bytes: s.Header.Size,
+			SHA256: result.SHA256, TimeKept: timeKept, Resumed: result.Resumed, Millis: millis(took),
+		})
+	}
+	r.call.Say("%s is at %s: %s, verified, in %s", s.Header.Name, r.node, amount(s.Header.Size), short(took))
+	return nil
+}
+
+// copyToGroup prints a line for each member.
+func (r *copying) copyToGroup(ctx context.Context, s *files.Sender, line *progressLine) error {
+	start := time.Now()
+	result, err := s.SendToGroup(ctx, r.node)
+	line.erase()
+	if err != nil {
+		r.printFailure(s, files.Result{}.Failure(err))
+		return err
+	}
+	lines := append(failureLines(result.Failed), failureLines(api.Missed(result.Unreached, r.alive))...)
+	missed := len(lines)
+	for member, done := range result.Copied {
+		lines = append(lines, receiptLine{Node: member, Outcome: outcomeCopied, Path: done.Path, SHA256: done.SHA256, TimeKept: r.noteCopy(member, done)})
+	}
+	for i := range lines {
+		lines[i].File = s.Path
+	}
+	if err := cmp.Or(printReceipt(r.call, lines, r.json), context.Cause(ctx)); err != nil {
+		return err
+	}
+	members := counted(len(lines), "member") + " of " + r.node
+	if missed > 0 {
+		advice := api.Advise("%s, and %s ignores members that are down", api.SeeReceipt{}, api.OptionAlive)
+		return api.Explain(api.CodePartial, "", sprintf("cp failed for %d of %s", missed, members), advice, nil)
+	}
+	if !r.json {
+		r.call.Say("%s is at %s: %s, verified, in %s", s.Header.Name, members, amount(s.Header.Size), short(time.Since(start)))
+	}
+	return nil
+}
