@@ -38,7 +38,7 @@ func newProgram() *command.Program {
 			membersCommand(), groupsCommand(), addrCommand(), eventsCommand(), infoCommand(),
 			tagsCommand(), joinCommand(), leaveCommand(), reloadCommand(),
 			doctorCommand(), topCommand(), rttCommand(), traceCommand(),
-			spcat.SPCommand(spHost{}), spcat.SurveyCommand(spHost{}), spcat.ExposeCommand(spHost{}), spcat.BridgeCommand(spHost{}),
+			spCommand(), spcat.SurveyCommand(spHost{}), spcat.ExposeCommand(spHost{}), spcat.BridgeCommand(spHost{}),
 			caCommand(), keysCommand(), keygenCommand(),
 			contextCommand(), versionCommand(),
 			command.CompletionCommand(), command.ManCommand(v.Version, date), command.HelpCommand(),

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -24,11 +25,14 @@ to the topic. Members that are listed as failed, or left in the last 30 seconds 
 restarting, count as not reached. --alive ignores them.
 
 --to sends to the members of a group only, and implies --reliable. The sending node gets the
-message too if it is a member.`,
+message too if it is a member.
+
+--wait waits for the first receiver, not for all. It never sends a message twice.`,
 		Examples: `
 $ parley broadcast "tea is ready"
 $ parley broadcast --reliable --topic config.new --file config.json
-$ parley broadcast --reliable --alive --json "are you there?"`,
+$ parley broadcast --reliable --alive --json "are you there?"
+$ parley broadcast --acked --wait --receipt "as soon as a node listens"`,
 		Options: command.New[broadcastOptions],
 	}
 }
@@ -36,16 +40,19 @@ $ parley broadcast --reliable --alive --json "are you there?"`,
 type broadcastOptions struct {
 	messageOptions
 	groupFrom command.Source
+	receipt   bool
 }
 
 func (o *broadcastOptions) Flags(f *command.Flags) {
 	o.topicFlag(f)
 	o.fileFlag(f)
-	f.Bool(&o.to.Reliable, "reliable", "send to each member and wait for its acknowledgement; --header implies it").Alias("r")
+	f.Bool(&o.to.Reliable, "reliable", "send to each member and wait for its acknowledgement; --header implies it").Alias("r", "acked")
 	f.String(&o.to.Node, "to", "send only to the members of `GROUP`, such as @web or @role=web").Source(&o.groupFrom).Complete(o.completeGroups)
 	f.Bool(&o.to.Alive, "alive", "with --reliable: ignore members that have failed or just left")
 	o.headerFlag(f)
+	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent, another node or a member of the group and, with --reliable, a listener").Alias("w")
 	f.JSON(&o.json)
+	f.Bool(&o.receipt, "receipt", "write the receipt as one JSON object, as the HTTP API does")
 	o.clusterOptions.Flags(f)
 }
 
@@ -62,10 +69,12 @@ func (o *broadcastOptions) Run(ctx context.Context, c *command.Call) error {
 	}
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
 		start := time.Now()
-		r, err := m.Deliver(ctx, d)
+		r, err := o.deliver(ctx, m, d)
 		switch {
 		case err != nil:
 			return err
+		case o.receipt:
+			return cmp.Or(c.PrintJSON(r.Receipt), d.Check(r))
 		case !d.IsGossip():
 			return o.report(c, d, r, time.Since(start))
 		case o.json:
@@ -74,6 +83,37 @@ func (o *broadcastOptions) Run(ctx context.Context, c *command.Call) error {
 		c.Say("gossiped; %s should hear it", counted(r.Receipt.Members, "other node"))
 		return nil
 	})
+}
+
+// deliver sends d. With --wait it does so again for as long as no node has had it.
+func (o *broadcastOptions) deliver(ctx context.Context, m client.Cluster, d api.Delivery) (api.Result, error) {
+	if o.wait && d.Node == "" {
+		if err := awaitOtherNode(ctx, m); err != nil {
+			return api.Result{}, err
+		}
+	}
+	for {
+		r, err := m.Deliver(ctx, d)
+		if !o.wait || !foundNoReceiver(cmp.Or(err, d.Check(r))) || !pauseBeforeRepeat(ctx) {
+			return r, err
+		}
+	}
+}
+
+// awaitOtherNode waits until the cluster has a second live member.
+func awaitOtherNode(ctx context.Context, m client.Cluster) error {
+	for {
+		members, err := m.Members(ctx)
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(members, func(m api.Member) bool { return !m.Self && m.Status == "alive" }) {
+			return nil
+		}
+		if !pauseBeforeRepeat(ctx) {
+			return api.NewFault(api.CodeEmptyGroup, api.NotDelivered, `broadcast failed (NOT DELIVERED): no other node is alive; see "parley members"`, nil)
+		}
+	}
 }
 
 // report prints the receipt of a reliable broadcast, node by node, and returns its fault.

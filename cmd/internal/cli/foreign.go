@@ -28,7 +28,7 @@ var foreignFlags = []struct{ commands, flags, advice string }{
 	{"agent context", "server", "there is no server: --join takes the address of any node"},
 	{"", "server", noServer},
 	{"", "creds user password nkey tlscert tlskey tlsca", `nodes authenticate by certificates; see "parley help ca"`},
-	{"publish subscribe", "t topic m message", `write "parley publish TOPIC BODY" or "parley subscribe PATTERN"`},
+	{"publish", "m message", `write "parley publish TOPIC BODY"`},
 	{"publish", "count sleep", "repeat it in the shell: for i in $(seq 10); do parley publish TOPIC $i; done"},
 	{"request", "count", "repeat it in the shell: for i in $(seq 10); do parley request NODE $i; done"},
 	{"publish", "q quiet", "the summary goes to standard error; --json prints the receipt instead"},

@@ -20,7 +20,7 @@ to read the gossip. Pass it with --key-file or PARLEY_KEY.`,
 		Examples: `
 $ parley keygen --out cluster.key
 $ parley agent --name node3 --key-file cluster.key  # until Ctrl-C
-$ export PARLEY_KEY=$(parley keygen)`,
+$ export PARLEY_KEY=$(parley keys generate)`,
 		Options: command.New[keygenOptions],
 	}
 }

@@ -45,7 +45,8 @@ func (o *messageOptions) keyFlag(f *command.Flags) {
 }
 
 func (o *messageOptions) idempotentFlag(f *command.Flags) {
-	f.Bool(&o.to.Idempotent, "idempotent", "the message may be handled twice: after UNKNOWN, repeat it at another member or at the restarted node")
+	f.Bool(&o.to.Idempotent, "idempotent", "the message may be handled twice: after UNKNOWN, repeat it at another member or at the restarted node").
+		Alias("may-repeat")
 }
 
 func (o *messageOptions) ownerFlag(f *command.Flags) {
@@ -93,6 +94,16 @@ func checkTopicFlag(topic string) error {
 
 // message returns a message with the headers of --header. Its body is the argument at position bodyAt; see messageBody.
 func (o *messageOptions) message(c *command.Call, kind string, to api.Target, bodyAt int) (api.Delivery, error) {
+	d, err := o.emptyMessage(kind, to)
+	if err != nil {
+		return d, err
+	}
+	d.Body, err = messageBody(c, bodyAt, o.file)
+	return d, err
+}
+
+// emptyMessage is message without a body.
+func (o *messageOptions) emptyMessage(kind string, to api.Target) (api.Delivery, error) {
 	var lines []string
 	for _, line := range o.headers {
 		// A name has no blanks, and a value no line end, such as that of a file with CRLF.
@@ -102,8 +113,7 @@ func (o *messageOptions) message(c *command.Call, kind string, to api.Target, bo
 	if err != nil {
 		return api.Delivery{}, usage("--header: %v", err)
 	}
-	body, err := messageBody(c, bodyAt, o.file)
-	return api.Delivery{Kind: kind, Target: to, Headers: headers, Body: body}, err
+	return api.Delivery{Kind: kind, Target: to, Headers: headers}, nil
 }
 
 // messageBody returns the message's body: the argument at position at, --file, or standard

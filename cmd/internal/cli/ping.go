@@ -19,10 +19,15 @@ func pingCommand() *command.Command {
 		Summary: "measure round trips to a node",
 		Description: `A ping uses the same connection as messages. The node itself answers, so it needs no
 listener. A relayed ping names its relay. Pinging ends at --count or an interrupt. The
-exit code is 0 when at least one reply arrived. With @GROUP for NODE, any member answers.`,
+exit code is 0 when at least one reply arrived. With @GROUP for NODE, any member answers.
+
+--probes sends no ping. It shows what the probes of the failure detector have measured, as
+"parley rtt" does. With --from that is the round trip between two other nodes.`,
 		Examples: `
 $ parley ping node2  # until Ctrl-C
 $ parley ping node2 -c 5 -i 200ms
+$ parley ping node2 --probes
+$ parley ping node1 --from node2
 $ parley ping --join 10.0.0.5:7946 --identity alice node2 -c 1`,
 		Options: command.New[pingOptions],
 	}
@@ -32,11 +37,17 @@ type pingOptions struct {
 	messageOptions
 	count    int
 	interval time.Duration
+	probes   bool
+	from     string
+
+	countFrom, intervalFrom command.Source
 }
 
 func (o *pingOptions) Flags(f *command.Flags) {
-	f.Int(&o.count, "count", "stop after `N` pings; 0: never").Alias("c")
-	f.Duration(&o.interval, "interval", "`TIME` between pings").Alias("i").Default(time.Second)
+	f.Int(&o.count, "count", "stop after `N` pings; 0: never").Alias("c").Source(&o.countFrom)
+	f.Duration(&o.interval, "interval", "`TIME` between pings").Alias("i").Default(time.Second).Source(&o.intervalFrom)
+	f.Bool(&o.probes, "probes", "show the round trip that the failure detector has measured, once")
+	f.String(&o.from, "from", "show the probes of this `NODE`, not of the local one; implies --probes").Complete(o.completeFrom)
 	o.ownerFlag(f)
 	o.waitFlag(f)
 	f.JSON(&o.json)
@@ -59,12 +70,27 @@ func (o *pingOptions) Run(ctx context.Context, c *command.Call) error {
 	if err != nil {
 		return err
 	}
+	if o.probes || o.from != "" {
+		return o.showProbes(ctx, c, to)
+	}
 	if o.count < 0 || o.interval <= 0 || o.timeout <= 0 {
 		return usage("--count must be at least 0, --interval and --timeout greater than 0")
 	}
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		return o.connect(ctx, c, func(ctx context.Context, m client.Cluster) error { return o.pingAll(ctx, c, m, to) })
 	})
+}
+
+func (o *pingOptions) completeFrom(ctx context.Context, c *command.Call) []string {
+	return o.fromMembers(ctx, c, targetsOf)
+}
+
+func (o *pingOptions) showProbes(ctx context.Context, c *command.Call, to api.Target) error {
+	if max(o.countFrom, o.intervalFrom, o.ownerFrom) == command.FromFlag {
+		return usage("--probes and --from show one measurement and send no ping; leave out --count, --interval and --owner")
+	}
+	rtt := rttOptions{o.clusterOptions, o.json}
+	return rtt.show(ctx, c, api.Pair{From: o.from, To: to.Node})
 }
 
 // pingAll pings until --count or an interrupt, and prints the statistics.

@@ -4,21 +4,16 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// subscriberPoll is how often publish --wait tries again.
-const subscriberPoll = 100 * time.Millisecond
-
 func publishCommand() *command.Command {
 	return &command.Command{
-		Name: "publish", Aliases: []string{"pub"}, Category: "Messages", Args: "TOPIC [BODY]", MinArgs: 1, MaxArgs: 2,
+		Name: "publish", Aliases: []string{"pub"}, Category: "Messages", Args: "TOPIC [BODY]", MaxArgs: 2,
 		Summary: "send a message to the subscribers of a topic, on any node",
 		Description: `Each node with a matching "parley subscribe" gets one copy, and so does one member of each
 group. The output says how many those are. Exit code 0 means queued, even for none.
@@ -33,16 +28,21 @@ A group's command is stopped when the publishing node ends, so --join waits for 
 		Examples: `
 $ parley publish orders.new '{"id":7}'
 $ parley publish --acked config.new --file config.json
+$ parley publish --topic orders.new '{"id":8}'
 $ parley publish --keep price.tea 3.20`,
 		Options: command.New[publishOptions],
 	}
 }
 
-type publishOptions struct{ messageOptions }
+type publishOptions struct {
+	messageOptions
+	topicFrom command.Source
+}
 
 func (o *publishOptions) Flags(f *command.Flags) {
+	f.String(&o.to.Topic, "topic", "`TOPIC` of the message, in place of the argument").Alias("t").CommandLineOnly().Source(&o.topicFrom)
 	o.fileFlag(f)
-	f.Bool(&o.to.Acked, "acked", "wait until the subscribers have handled it")
+	f.Bool(&o.to.Acked, "acked", "wait until the subscribers have handled it").Alias("reliable")
 	f.Bool(&o.to.Keep, "keep", "keep it for later subscribers")
 	f.Bool(&o.to.Require, "require", "fail if there is no subscriber")
 	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent and a subscriber").Alias("w")
@@ -55,8 +55,17 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Call) error {
 	if err := rejectServer(c, o.Socket); err != nil {
 		return err
 	}
-	to := o.to
-	to.Topic, to.Wait = c.Arg(0), o.wait
+	to, bodyAt := o.to, 0
+	switch {
+	case o.topicFrom.Given() && len(c.Args) > 1:
+		return usage("with --topic, publish takes only a BODY, and %s is one too many; a body of several words goes in quotes", quote(c.Arg(1)))
+	case o.topicFrom.Given():
+	case len(c.Args) == 0:
+		return usage(`publish needs TOPIC [BODY]; "parley help publish" has examples`)
+	default:
+		to.Topic, bodyAt = c.Arg(0), 1
+	}
+	to.Wait = o.wait
 	to.Require = to.Require || to.Wait
 	if err := pubsub.CheckTopic(to.Topic); err != nil {
 		return usage("the %v", err)
@@ -64,14 +73,13 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Call) error {
 	if to.Keep && to.Wait {
 		return usage("--keep gives the message to later subscribers anyway; leave out --wait")
 	}
-	d, err := o.message(c, api.KindPublish, to, 1)
+	d, err := o.message(c, api.KindPublish, to, bodyAt)
 	if err != nil {
 		return err
 	}
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
 		r, err := m.Deliver(ctx, d)
-		for err == nil && d.Wait && r.Published.Nodes+r.Published.Groups == 0 && remaining(ctx) > 2*subscriberPoll {
-			await.Sleep(ctx, subscriberPoll) // after an interrupt the next call fails
+		for err == nil && d.Wait && r.Published.Nodes+r.Published.Groups == 0 && pauseBeforeRepeat(ctx) {
 			r, err = m.Deliver(ctx, d)
 		}
 		if err != nil {

@@ -62,7 +62,7 @@ func (o *pushOptions) Run(ctx context.Context, c *command.Call) error {
 			}
 			bytes += len(d.Body)
 			if o.json {
-				if err := c.PrintJSON(api.Sent{Node: to.Node, Topic: to.Topic, Bytes: len(d.Body), Outcome: "queued", Millis: millis(time.Since(start))}); err != nil {
+				if err := c.PrintJSON(sentOf(d, api.Result{}, time.Since(start))); err != nil {
 					return err
 				}
 			}

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
@@ -19,16 +20,23 @@ characters escaped and a final newline.
 The reply comes from "parley listen --exec COMMAND" at the node, or from a program that
 embeds Parley. Without either, the exit code is 7.
 
-NODE may be a group, such as @workers: one free member replies, and standard error names it.`,
+NODE may be a group, such as @workers: one free member replies, and standard error names it.
+
+--json prints one object, with the reply as "body", or as "body_base64" when it is not text.
+PARLEY_JSON and the key "json" leave a single reply bare, and print only a failure as JSON.`,
 		Examples: `
 $ parley request node2 "what time is it?"
 $ parley request node2 --topic thumbnail --file cat.jpg > cat-small.jpg
+$ parley request node2 --json status
 $ parley request --join 10.0.0.5:7946 --identity alice node2 status`,
 		Options: command.New[requestOptions],
 	}
 }
 
-type requestOptions struct{ messageOptions }
+type requestOptions struct {
+	messageOptions
+	jsonFrom command.Source
+}
 
 func (o *requestOptions) Flags(f *command.Flags) {
 	o.topicFlag(f)
@@ -39,6 +47,7 @@ func (o *requestOptions) Flags(f *command.Flags) {
 	o.idempotentFlag(f)
 	o.headerFlag(f)
 	o.waitFlag(f)
+	f.JSON(&o.json).Source(&o.jsonFrom)
 	o.clusterOptions.Flags(f)
 	f.CompleteArgs(o.completeNodes)
 }
@@ -56,9 +65,14 @@ func (o *requestOptions) Run(ctx context.Context, c *command.Call) error {
 		return err
 	}
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		start := time.Now()
 		r, err := m.Deliver(ctx, d)
 		if err != nil {
 			return err
+		}
+		// Released scripts set PARLEY_JSON for other commands, and read the bare reply here.
+		if o.json && o.jsonFrom == command.FromFlag {
+			return c.PrintJSON(sentOf(d, r, time.Since(start)))
 		}
 		if to.Group() != "" {
 			c.Say("handled by %s", cmp.Or(r.Member, to.Node))

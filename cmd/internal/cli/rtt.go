@@ -29,6 +29,10 @@ type roundTrip struct {
 	Median float64 `json:"rtt_median_ms"`
 	Last   float64 `json:"rtt_ms"`
 	Probes int     `json:"probes"`
+
+	// To and Last again, under the names that the other commands have.
+	Node   string  `json:"node"`
+	Millis float64 `json:"time_ms"`
 }
 
 type rttOptions struct {
@@ -47,6 +51,10 @@ func (o *rttOptions) Run(ctx context.Context, c *command.Call) error {
 	if len(c.Args) == 2 {
 		between.From = c.Arg(0)
 	}
+	return o.show(ctx, c, between)
+}
+
+func (o *rttOptions) show(ctx context.Context, c *command.Call, between api.Pair) error {
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) (err error) {
 		for _, end := range []*string{&between.From, &between.To} {
 			*end, err = oneNode(ctx, c, m, *end)
@@ -59,7 +67,10 @@ func (o *rttOptions) Run(ctx context.Context, c *command.Call) error {
 			return err
 		}
 		if o.json {
-			return c.PrintJSON(roundTrip{between, millis(l.Median), millis(l.RTT), l.Samples})
+			return c.PrintJSON(roundTrip{
+				Pair: between, Median: millis(l.Median), Last: millis(l.RTT), Probes: l.Samples,
+				Node: between.To, Millis: millis(l.RTT),
+			})
 		}
 		return c.Print(sprintf("%s from %s to %s (median of %s, the latest %s)\n",
 			short(l.Median), cmp.Or(between.From, "here"), between.To, counted(l.Samples, "probe"), short(l.RTT)))

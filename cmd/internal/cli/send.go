@@ -97,7 +97,7 @@ func (o *sendOptions) Run(ctx context.Context, c *command.Call) error {
 		}
 		took, node := time.Since(start), cmp.Or(r.Member, to.Node)
 		if o.json {
-			return c.PrintJSON(api.Sent{Node: node, Group: to.Group(), Topic: to.Topic, Bytes: len(d.Body), Outcome: api.OutcomeHandled, Millis: millis(took)})
+			return c.PrintJSON(sentOf(d, r, took))
 		}
 		c.Say("handled by %s in %s", node, short(took))
 		return nil

@@ -10,6 +10,15 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
+// spCommand returns "sp", with the other commands for SP sockets folded into it.
+func spCommand() *command.Command {
+	c := spcat.SPCommand(spHost{})
+	for _, verb := range []string{"addr", "survey", "expose", "bridge"} {
+		c.Folded = append(c.Folded, command.Fold{Name: verb, Verb: verb})
+	}
+	return c
+}
+
 // spHost gives the commands of package spcat their way to the cluster.
 type spHost struct{}
 

@@ -40,10 +40,7 @@ func (o *sendOptions) store(ctx context.Context, c *command.Call, d api.Delivery
 			}
 		}
 		if o.json {
-			return c.PrintJSON(struct {
-				api.Sent
-				api.Stored
-			}{api.Sent{Node: d.Node, Topic: d.Topic, Bytes: len(d.Body), Outcome: "stored", Millis: millis(took)}, s})
+			return c.PrintJSON(sentOf(d, api.Result{Stored: s}, took))
 		}
 		c.Say("stored as %s%s", s.ID, display.Line(receiverText(d.Node, s)))
 		if s.Warning != "" {

@@ -38,6 +38,7 @@ func (o *traceOptions) Flags(f *command.Flags) {
 	f.Bool(&o.dryRun, "dry-run", "check the way and the listener, and deliver nothing")
 	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent and the node").Alias("w")
 	o.ownerFlag(f)
+	o.headerFlag(f)
 	f.JSON(&o.json)
 	o.clusterOptions.Flags(f)
 	f.CompleteArgs(o.completeNodes)
@@ -48,7 +49,11 @@ func (o *traceOptions) Run(ctx context.Context, c *command.Call) error {
 	if err != nil {
 		return err
 	}
-	d := api.Delivery{Kind: api.KindSend, Target: to, Trace: true, DryRun: o.dryRun}
+	d, err := o.emptyMessage(api.KindSend, to)
+	if err != nil {
+		return err
+	}
+	d.Trace, d.DryRun = true, o.dryRun
 	if len(c.Args) > 1 || o.file != "" {
 		d.Body, err = messageBody(c, 1, o.file)
 		if err != nil {

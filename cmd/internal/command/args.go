@@ -25,6 +25,7 @@ func (p *Program) arrange(args []string) ([]string, error) {
 	if len(args) > 0 && slices.Contains([]string{"-v", "-version", "--version"}, args[0]) {
 		args = append([]string{"version"}, args[1:]...)
 	}
+	args = p.unfold(args)
 	c, err := p.findCommand(args)
 	if c != nil && c.top().Rewrite != nil {
 		takesValue := make(map[string]bool)
@@ -51,7 +52,7 @@ func (p *Program) arrange(args []string) ([]string, error) {
 	words = words[min(len(path), len(words)):]
 	if len(words) > 0 && len(c.Subcommands) > 0 && c.Args == "" {
 		return nil, Usage("there is no \"parley %s %s\"%s", c.Name, words[0],
-			nearest.Hint(words[0], names(c.Subcommands), "\"parley help "+c.Name+"\" lists its verbs"))
+			nearest.Hint(words[0], c.verbs(), "\"parley help "+c.Name+"\" lists its verbs"))
 	}
 	if err == errHelp {
 		return slices.Concat(out, []string{"help"}, path), nil
@@ -68,6 +69,27 @@ func (p *Program) arrange(args []string) ([]string, error) {
 		out = append(out, spelt...)
 	}
 	return slices.Concat(out, []string{"--"}, words), nil
+}
+
+// unfold replaces the two words of a folded command, such as "sp survey", by its own name.
+func (p *Program) unfold(args []string) []string {
+	known := allFlagsByName(p.Commands...)
+	var at []int // of the first two words
+	for i := 0; i < len(args) && len(at) < 2; i++ {
+		if words, _, _ := scan(args[:i+1], known); len(words) == len(at) {
+			continue
+		}
+		at = append(at, i)
+		outer := find(p.Commands, args[at[0]])
+		if outer == nil || len(outer.Folded) == 0 {
+			return args
+		}
+		known = allFlagsByName(outer)
+		if inner := outer.folded[args[i]]; inner != nil && len(at) == 2 {
+			return slices.Concat(args[:at[0]], []string{inner.Name}, args[at[0]+1:i], args[i+1:])
+		}
+	}
+	return args
 }
 
 func isDirectory(path string) bool {

@@ -29,6 +29,9 @@ type Command struct {
 	Options     func() Options
 	Subcommands []*Command
 
+	// Folded are top-level commands that can be typed as subcommands too. They keep their variables and keys.
+	Folded []Fold
+
 	// TopLevel puts the keys of all flags at the top of the configuration file, as for global flags.
 	TopLevel bool
 
@@ -40,8 +43,12 @@ type Command struct {
 	Rewrite func(args []string, takesValue map[string]bool) []string
 
 	parent *Command
-	flags  []*flag // bound to options that never run
+	folded map[string]*Command // by Fold.Name
+	flags  []*flag             // bound to options that never run
 }
+
+// Fold makes Name, after a command, another spelling of the top-level command Verb.
+type Fold struct{ Name, Verb string }
 
 // Many is the MaxArgs of a command that takes any number of arguments.
 const Many = -1
@@ -71,6 +78,15 @@ func (c *Command) Path() string {
 
 // Subcommand returns the subcommand of that name, or nil.
 func (c *Command) Subcommand(name string) *Command { return find(c.Subcommands, name) }
+
+// verbs returns the words that may follow c and select a command.
+func (c *Command) verbs() []string {
+	all := names(c.Subcommands)
+	for _, f := range c.Folded {
+		all = append(all, f.Name)
+	}
+	return all
+}
 
 // HasFlag reports whether c has a flag of that name.
 func (c *Command) HasFlag(name string) bool { return flagsByName(c)[name] != nil }

@@ -63,6 +63,7 @@ func (p *Program) complete(ctx context.Context, console *Console, before []strin
 func (p *Program) candidates(ctx context.Context, c *Call, before []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, completionTime)
 	defer cancel()
+	before = p.unfold(before)
 	c.Command, _ = p.findCommand(before)
 	known := allFlagsByName(p.Commands...)
 	if c.Command != nil {
@@ -100,7 +101,7 @@ func (p *Program) candidates(ctx context.Context, c *Call, before []string) []st
 	case flags.completeArgs != nil:
 		return flags.completeArgs(ctx, c)
 	case len(c.Args) == 0:
-		return names(c.Command.Subcommands)
+		return c.Command.verbs()
 	}
 	return nil
 }
@@ -134,5 +135,5 @@ func completeCommands(_ context.Context, c *Call) []string {
 	if err != nil {
 		return nil
 	}
-	return names(found.Subcommands)
+	return found.verbs()
 }

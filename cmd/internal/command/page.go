@@ -62,6 +62,9 @@ func (c *Command) page() []Section {
 	for _, sub := range c.Subcommands {
 		page = addEntry(page, "Verbs", Entry{sub.Name, sub.Summary})
 	}
+	for _, f := range c.Folded {
+		page = addEntry(page, "Verbs", Entry{f.Name, c.foldSummary(f)})
+	}
 	if examples := strings.TrimSpace(c.Examples); examples != "" {
 		page = append(page, Section{Title: "Examples", Code: examples})
 	}
@@ -77,6 +80,10 @@ func (c *Command) page() []Section {
 		page = append(page, Section{Title: "Environment", Prose: strings.Join(variables, ", ")})
 	}
 	return page
+}
+
+func (c *Command) foldSummary(f Fold) string {
+	return c.folded[f.Name].Summary + `; the same as "parley ` + f.Verb + `"`
 }
 
 func (c *Command) synopsis() string {

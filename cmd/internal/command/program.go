@@ -83,6 +83,10 @@ func (p *Program) prepare() {
 		for _, sub := range c.Subcommands {
 			sub.parent = c
 		}
+		c.folded = make(map[string]*Command)
+		for _, f := range c.Folded {
+			c.folded[f.Name] = find(p.Commands, f.Verb)
+		}
 		if c.flags == nil {
 			c.flags = flagsOf(c.Options()).all
 		}
@@ -103,6 +107,11 @@ func (p *Program) Check() error {
 				seen[name] = true
 			}
 		}
+		for _, f := range c.Folded {
+			if c.folded[f.Name] == nil || c.Subcommand(f.Name) != nil {
+				mistakes = append(mistakes, fmt.Errorf("%s %s cannot stand for %s", c.Path(), f.Name, f.Verb))
+			}
+		}
 		if c.ArgumentFlag != "" && !seen[c.ArgumentFlag] {
 			mistakes = append(mistakes, fmt.Errorf("%s lacks its ArgumentFlag %s", c.Path(), c.ArgumentFlag))
 		}
@@ -120,9 +129,12 @@ func (p *Program) Check() error {
 func (p *Program) lookup(path []string) (c *Command, err error) {
 	commands := p.Commands
 	for i, word := range path {
-		c = find(commands, word)
-		if c != nil {
-			commands = c.Subcommands
+		next := find(commands, word)
+		if next == nil && c != nil {
+			next = c.folded[word]
+		}
+		if next != nil {
+			c, commands = next, next.Subcommands
 			continue
 		}
 		if ours := p.ForeignCommands[word]; ours != "" && i == 0 {

@@ -89,6 +89,9 @@ func (p *Program) Reference(updateCommand, model string, shared map[string][]str
 	m.header("Verb", "Purpose", "Shared flags")
 	for _, c := range withSubcommands(p.Commands...) {
 		m.row(inCode(strings.TrimSpace(c.Path()+" "+c.Args)), c.Summary, sharedFlags(c, sets))
+		for _, f := range c.Folded {
+			m.row(inCode(c.Name+" "+f.Name), c.foldSummary(f), "")
+		}
 	}
 	m.WriteString("\n## Shared flags\n\nVERB stands for the name of the verb, as in `PARLEY_SEND_TOPIC` and `send.topic`.\n")
 	m.header("Set", "Flag", "Meaning", "Variable", "Key")
