@@ -24,7 +24,8 @@ type inlineHandler struct {
 	seen         uint64         // turn at the last check
 	slow         atomic.Int32   // so many quick handlers in goroutines of their own, and they run here again
 	running      atomic.Int32   // handlers in goroutines of their own
-	handlers     sync.WaitGroup // the same
+	owed         atomic.Int32   // replies; see Later
+	handlers     sync.WaitGroup // running and owed
 	slots        chan struct{}  // the same as running, to wait for
 
 	mu       sync.Mutex

@@ -66,6 +66,7 @@ type reading struct {
 	turn    uint64    // of the handler that it runs; 0: none, or a Puller's
 	size    int       // of that request, bytes
 	readAt  time.Time // of that request
+	header  []byte    // of the request at Overlay.Intake
 	pulling bool      // in a Puller's handler
 	taken   bool      // by Inbound.Take
 	tail    []byte    // by Inbound.Attach
@@ -256,7 +257,7 @@ func (l *link) drop() {
 
 // handling is the number of messages being handled.
 func (l *link) handling() int {
-	n := int(l.running.Load())
+	n := int(l.running.Load() + l.owed.Load())
 	if l.busy.Load() || l.turn.Load()%2 == 1 {
 		n++
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -71,7 +72,7 @@ func (in *Inbound) Attach(tail []byte) bool {
 // It is for Parley's own packages. A handler may simply wait: another goroutine then reads the connection.
 func (in *Inbound) IsInline() bool { return in.run != nil && in.run.turn != 0 }
 
-// ReadAt returns when an inline request was read, without asking the clock.
+// ReadAt returns when an inline request or one of Overlay.Intake was read, without asking the clock.
 //
 // Deprecated:
 // It is for Parley's own packages. Use time.Now.
@@ -111,6 +112,10 @@ type Overlay struct {
 
 	// OnTunnel, if not nil, makes a listener accept [DialTunnel]. It owns the Tunnel, and must not block.
 	OnTunnel func(*Tunnel)
+
+	// Intake, if not nil, sees each request of a Replier before the handler, always on the goroutine that reads
+	// the connection. It must not block or keep in. True means that it answers by [Inbound.Later].
+	Intake func(in *Inbound, b *flush.Batch) bool
 }
 
 // WithOverlay returns cfg with o.

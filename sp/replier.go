@@ -57,12 +57,15 @@ type handler = func(context.Context, Inbound) []byte
 // readRequests dispatches requests until the connection ends or is interrupted. It returns false when
 // another goroutine has taken over.
 func (l *link) readRequests(g *reading, handle handler) bool {
+	var taken intake
+	defer taken.batch.Flush()
 	for {
 		if l.s.isDraining() {
 			l.dropReady()
 			return true
 		}
 		if !l.in.Ready() {
+			taken.batch.Flush()
 			l.out.Flush() // the replies to all requests that came together leave together
 		}
 		frame, own, err := l.in.Next()
@@ -87,6 +90,7 @@ func (l *link) readRequests(g *reading, handle handler) bool {
 			l.out.Flush()
 			l.readFailed(err)
 			return true
+		case taken.offer(l, header, body):
 		case l.slow.Load() > 0 || l.running.Load() > 0 || l.s.slots != nil:
 			l.out.Flush() // handleAsync may wait
 			l.handleAsync(handle, frame, len(header), own)
@@ -204,9 +208,13 @@ func (l *link) reply(u stream.Urgency, header, reply, tail []byte) {
 		return
 	}
 	if _, err := l.out.Send(l.ctx, time.Time{}, u, header, reply, tail); err != nil {
-		l.s.stats.repliesLost.Add(1)
-		l.s.log.Debug("sp: reply lost", "peer", l.remote, "err", err)
+		l.loseReply(err)
 	}
+}
+
+func (l *link) loseReply(err error) {
+	l.s.stats.repliesLost.Add(1)
+	l.s.log.Debug("sp: reply lost", "peer", l.remote, "err", err)
 }
 
 // dropReady drops what was read and not handled.

@@ -13,7 +13,7 @@ import (
 
 // One goroutine at a time reads a RequestConn's replies: the holder of the read token. The caller of a
 // lone request holds it until its reply arrives. Otherwise the background reader does, while requests
-// are outstanding, and again after idleTime to notice the connection's end.
+// are outstanding, and again after idleTime to notice the connection's end. After Begin it stays.
 
 // A connection goes unread for one to two idleTime at most.
 const idleTime = 50 * time.Millisecond
@@ -165,7 +165,11 @@ func (r *RequestConn) readBatch() error {
 			err = r.deliver(frame, own, r.chain.enabled)
 		}
 	}
-	r.chain.run()
+	r.batch.Flush()
+	if r.answeredCaller {
+		r.answeredCaller = false
+		r.chain.run()
+	}
 	out.Collecting.Store(false)
 	out.Flush()
 	return err
@@ -175,7 +179,7 @@ func (r *RequestConn) readBatch() error {
 func (r *RequestConn) parkReader() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.inFlight > 0 || r.awaitsNotice {
+	if r.inFlight > 0 || r.awaitsNotice || r.staysReading {
 		return false
 	}
 	r.c.pipe.in.ReleaseBuffers()
@@ -192,7 +196,9 @@ func (r *RequestConn) readOne() error {
 	if err != nil {
 		return err
 	}
-	return r.deliver(frame, own, false)
+	err = r.deliver(frame, own, false)
+	r.batch.Flush()
+	return err
 }
 
 // deliver gives a reply to its call.
@@ -220,6 +226,11 @@ func (r *RequestConn) complete(id uint32, reply []byte, own, chained bool) (kept
 	r.remove(c)
 	r.mu.Unlock()
 	// No other goroutine can finish c now.
+	if c.begun != nil {
+		c.begun.replied(reply)
+		return false
+	}
+	r.answeredCaller = true
 	if kept = own && cap(c.reply) == 0; kept {
 		c.reply = reply
 	} else {

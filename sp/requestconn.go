@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/sp/internal/queue"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
@@ -44,11 +45,17 @@ type RequestConn struct {
 
 	admitted, rejected atomic.Bool // by the listener; see Overlay.Early
 
+	answeredCaller bool // since the chain ran; of the goroutine that holds the read token
+
 	chain      wakeChain
 	readToken  chan struct{} // passes the token to the background reader
 	callerRead atomic.Bool   // a caller has read since the idle timer ran
 	idle       *time.Timer
 	idleArmed  atomic.Bool // the idle timer runs
+
+	// Of the requests of Begin.
+	staysReading bool        // under mu: the background reader waits for the next reply, which saves waking it
+	batch        flush.Batch // of the goroutine that holds the read token
 
 	// Of a Requester's connection; see announceID.
 	onCapacity   func(n int)    // nil: the connection takes no notices
@@ -74,6 +81,7 @@ type call struct {
 	err        error
 	done       chan struct{} // holds one when reply and err are set
 	next       *call         // see wakeChain
+	begun      *Begun        // nil: it has done
 }
 
 // DialRequestConn connects to a replier within ctx. Connecting takes at most 10 s, and the
@@ -222,6 +230,19 @@ func (r *RequestConn) open(ctx context.Context, c *call) (alone bool, err error)
 		r.releaseSlot()
 		return false, r.c.unsent(ctx)
 	}
+	r.register(c)
+	if c.due < r.due {
+		r.expireAt(c.due)
+	}
+	if c.patience > 0 {
+		r.startSampling()
+	}
+	r.staysReading = false
+	return r.inFlight == 1, nil
+}
+
+// register gives c, which has a slot, an id. The caller holds mu.
+func (r *RequestConn) register(c *call) {
 	if 2*r.inFlight > len(r.calls) {
 		r.grow()
 	}
@@ -241,13 +262,6 @@ func (r *RequestConn) open(ctx context.Context, c *call) (alone bool, err error)
 		r.announcing.Add(1)
 	}
 	r.calls[c.id&mask] = c
-	if c.due < r.due {
-		r.expireAt(c.due)
-	}
-	if c.patience > 0 {
-		r.startSampling()
-	}
-	return r.inFlight == 1, nil
 }
 
 // write hands the request to the connection. A large body is lent, not copied.
@@ -425,11 +439,14 @@ func (r *RequestConn) lossError(c *call) error {
 // finish wakes the caller of a removed call.
 func (r *RequestConn) finish(c *call, err error) {
 	c.err = err
-	if c.unattended {
+	switch {
+	case c.begun != nil:
+		c.begun.to.Failed()
+	case c.unattended:
 		close(c.done)
-		return
+	default:
+		c.done <- struct{}{}
 	}
-	c.done <- struct{}{}
 }
 
 // Done is closed when the connection is lost, also when nothing is outstanding, or

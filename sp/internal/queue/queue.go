@@ -74,6 +74,13 @@ func (b *Budget) Acquire(n int, stop1, stop2 <-chan struct{}) bool {
 	return b.waiting.Await(b.waiting.Join(0, n), &b.mu, time.Time{}, stop1, stop2)
 }
 
+// TryAcquire takes n bytes, if that needs no waiting.
+func (b *Budget) TryAcquire(n int) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.waiting) == 0 && b.take(n)
+}
+
 // Take takes n bytes at once, even over the limit.
 func (b *Budget) Take(n int) { b.Release(-n) }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -181,6 +182,41 @@ func (w *Writer) OfferAt(u Urgency, head []byte, parts ...[]byte) (at uint64, er
 		w.begin(u)
 	}
 	return at, nil
+}
+
+// TryLend is Lend of a Deferred message, if that needs no waiting. at is 0 if nothing was queued.
+func (w *Writer) TryLend(id, head, body []byte) (at uint64, lent bool) {
+	size := wire.LengthSize + len(id) + len(head) + len(body)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err != nil || w.isShut || len(w.claims) > 0 || !w.fits(size) {
+		return 0, false
+	}
+	lent = w.addCall(size, id, head, body, false)
+	return w.accepted, lent
+}
+
+// OfferCopy is Offer of a Deferred message whose parts are the caller's again when it returns.
+func (w *Writer) OfferCopy(id, head, body []byte) (ok bool, err error) {
+	size := wire.LengthSize + len(id) + len(head) + len(body)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case w.err != nil || w.isShut:
+		return false, cmp.Or(w.err, ErrShut)
+	case len(w.claims) > 0 || !w.fits(size):
+		return false, nil
+	case len(body) > InPlace:
+		body = slices.Clone(body)
+	}
+	w.addCall(size, id, head, body, true)
+	return true, nil
+}
+
+// addCall is add for a request or reply. Its head is always copied, so it may be on the caller's stack.
+func (w *Writer) addCall(size int, id, head, body []byte, constant bool) (lent bool) {
+	var memory [256]byte
+	return w.add(size, append(append(memory[:0], id...), head...), [][]byte{body}, constant)
 }
 
 // Restore queues another Writer's unsent messages as Deferred. They exceed the limit by one message at

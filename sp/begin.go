@@ -1,0 +1,103 @@
+package sp
+
+import (
+	"encoding/binary"
+	"math"
+
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/sp/internal/wire"
+)
+
+// Recipient is told once what became of a request that [RequestConn.Begin] has queued. Its methods must not block.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [RequestConn.Do].
+type Recipient interface {
+	// Replied is called by the goroutine that reads the connection, which flushes b. It must not keep reply.
+	Replied(reply []byte, b *flush.Batch)
+
+	// Failed is called under the connection's lock. [Begun.Err] must follow, outside of Failed.
+	Failed()
+}
+
+// Begun is the memory of a request that no goroutine waits for. It may be used again after Replied or Err.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [RequestConn.Do].
+type Begun struct {
+	conn *RequestConn
+	call call
+	to   Recipient
+	size int  // of the body
+	lent bool // the connection uses the memory of the body
+}
+
+// Begin queues a request without a deadline, if that needs no waiting. False means that nothing was done.
+// head is small and is copied. body must not change until q may be used again. The caller must flush r.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [RequestConn.Do].
+func (r *RequestConn) Begin(q *Begun, head, body []byte, to Recipient) bool {
+	if len(head)+len(body) > r.c.cfg.MaxMessage {
+		return false
+	}
+	r.mu.Lock() // until q is complete, since its reply may come at once
+	defer r.mu.Unlock()
+	if r.ended.Load() || r.c.ended() || r.inFlight >= r.c.cfg.InFlight || r.onCapacity != nil {
+		return false
+	}
+	c := &q.call
+	q.conn, q.to, q.size = r, to, len(body)
+	c.begun, c.due, c.err = q, math.MaxInt64, nil
+	r.inFlight++
+	r.register(c)
+
+	var id [wire.WordSize]byte
+	binary.BigEndian.PutUint32(id[:], c.id)
+	end, lent := r.c.pipe.out.TryLend(id[:], head, body)
+	if end == 0 {
+		r.remove(c)
+		return false
+	}
+	c.endOffset.Store(end)
+	q.lent, r.staysReading = lent, true
+	if !r.reading {
+		r.reading = true
+		r.readToken <- struct{}{}
+	}
+	return true
+}
+
+// Flush writes the requests that Begin has queued. It never waits for the peer.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [RequestConn.Do].
+func (r *RequestConn) Flush() { r.c.pipe.out.Flush() }
+
+// Abandon fails the request with cause, unless it has ended. Its reply is then dropped.
+func (q *Begun) Abandon(cause error) {
+	r := q.conn
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.remove(&q.call) {
+		r.finish(&q.call, cause)
+	}
+}
+
+// Err takes back the body of a failed request, and returns an error of [RequestConn.Request].
+func (q *Begun) Err() error {
+	q.reclaim()
+	return &callError{"request to", q.conn.c.url, q.conn.withTransit(q.call.err, &q.call, q.size)}
+}
+
+// replied passes on the reply. The caller holds the read token.
+func (q *Begun) replied(reply []byte) {
+	q.reclaim()
+	q.to.Replied(reply, &q.conn.batch)
+}
+
+func (q *Begun) reclaim() {
+	if q.lent {
+		q.conn.c.pipe.out.Reclaim(q.call.endOffset.Load(), 0)
+	}
+}
