@@ -1,6 +1,7 @@
 package unicast_test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testwait"
@@ -68,5 +69,24 @@ func BenchmarkPush(b *testing.B) {
 			}
 			testwait.For(b, "all arrive", func() bool { return there.Stats().Push.Handled >= uint64(b.N) })
 		})
+	}
+}
+
+func BenchmarkStart(b *testing.B) {
+	for world, node := range worlds(b) {
+		there, here := grouped{node("w1")}, grouped{node("front")}
+		for _, to := range []string{"w1", "@workers"} {
+			for _, outstanding := range []int{1, 64, 1024} {
+				b.Run(fmt.Sprint(world, " ", to, " ", outstanding), func(b *testing.B) {
+					listen(b, there, echoing(unicast.NewSlots(256)), unicast.Config{})
+					m := listen(b, here, nil, unicast.Config{})
+					f := newFlood(b, m, to, outstanding, 64)
+					b.ReportAllocs()
+					b.ResetTimer()
+					f.run(b.N)
+					b.ReportMetric(float64(unicast.HandedOver(m))/float64(b.N), "general/op")
+				})
+			}
+		}
 	}
 }

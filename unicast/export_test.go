@@ -11,3 +11,10 @@ func Level2(cfg Config) Config {
 	cfg.level = 2
 	return cfg
 }
+
+// HandedOver returns how many calls of Start have continued on the general way.
+func HandedOver(m *Messenger) uint64 {
+	m.unattended.mu.Lock()
+	defer m.unattended.mu.Unlock()
+	return m.unattended.handedOver
+}

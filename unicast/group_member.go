@@ -237,16 +237,7 @@ func (g *groups) run(ctx context.Context, job *runningJob, begun time.Time, coun
 	count.running.Add(1)
 	defer func() {
 		count.running.Add(-1)
-		var took time.Duration // a quick failure says nothing about the next job
-		switch s {
-		case codec.StatusOK:
-			count.handled.Add(1)
-			took = max(time.Since(begun), time.Microsecond)
-		case codec.StatusBusy, codec.StatusNoHandler, codec.StatusClosing, codec.StatusForbidden:
-			count.rejected.Add(1)
-		default:
-			count.failed.Add(1)
-		}
+		took := count.note(s, time.Since(begun))
 		if job.slots != nil {
 			job.slots.Finish(took)
 		}

@@ -97,6 +97,11 @@ func (g *groups) call(c *call, env codec.Envelope) (reply []byte, failure *Error
 	default:
 		reply, failure = g.dispatch(c, &env)
 	}
+	return g.report(c, group, &env, reply, failure)
+}
+
+// report completes the results of a call to group, whose last member is env.To.
+func (g *groups) report(c *call, group string, env *codec.Envelope, reply []byte, failure *Error) ([]byte, *Error) {
 	if failure != nil {
 		failure.Group = group
 		if failure.Outcome != NotDelivered {
@@ -134,19 +139,25 @@ func (g *groups) dispatch(c *call, env *codec.Envelope) ([]byte, *Error) {
 	if o.idempotent {
 		loss = askOnce
 	}
-	// An attempt concerns one instance of one member. Only this loop goes on to another.
+	// An attempt concerns one instance of one member. Only tryMembers goes on to another.
 	o.idempotent, o.restartWait = false, 0
+	return g.tryMembers(c, env, spec, q, &j, loss, nil)
+}
 
+// tryMembers is the loop of dispatch. made, if not nil, is what came of j.Attempt.
+func (g *groups) tryMembers(c *call, env *codec.Envelope, spec *Job, q *jobs.Queue, j *jobs.Job, loss afterLoss, made *memberCall) ([]byte, *Error) {
 	var unknown []*Error
-	for {
-		if err := q.Next(&j, c.waiting); err != nil {
-			return nil, afterUnknown(unknown, waitFailure(err))
-		}
-		a := &j.Attempt
+	for a := &j.Attempt; ; made = nil {
 		r := memberCall{afterLoss: loss}
-		g.attempt(c, env, spec, a, &r)
+		if made != nil {
+			r = *made
+		} else if err := q.Next(j, c.waiting); err != nil {
+			return nil, afterUnknown(unknown, waitFailure(err))
+		} else {
+			g.attempt(c, env, spec, a, &r)
+		}
 		result := r.result(a)
-		result.SlotUnused = result.SlotUnused || o.extras.Key != "" // a repeated key is answered without a slot
+		result.SlotUnused = result.SlotUnused || c.options.extras.Key != "" // a repeated key is answered without a slot
 		q.Finish(a, &result)
 
 		failure := r.failure
@@ -189,8 +200,13 @@ func (g *groups) attempt(c *call, env *codec.Envelope, spec *Job, a *jobs.Attemp
 	} else {
 		g.send(c, env, r)
 	}
+	r.blame(env.To)
+}
+
+// blame names member in the failure, if there is one.
+func (r *memberCall) blame(member string) {
 	if r.failure != nil {
-		r.failure.Node = env.To
+		r.failure.Node = member
 	}
 }
 
@@ -251,12 +267,16 @@ func (g *groups) send(c *call, env *codec.Envelope, r *memberCall) {
 		r.unreachable = r.failure != nil
 		return
 	}
-	class := g.sendOnce(c, env, r)
+	g.followUp(c, env, r, g.sendOnce(c, env, r))
+}
+
+// followUp asks again for a job whose first exchange was lost, and tells the member of a cancelled one.
+func (g *groups) followUp(c *call, env *codec.Envelope, r *memberCall, class retryClass) {
 	if class == lost && env.Kind != codec.KindPing && r.afterLoss != askNever {
 		g.askAgain(c, env, r)
 	}
 	if r.failure != nil && r.failure.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
-		m.pool.Cancel(env.To, env.ID)
+		g.m.pool.Cancel(env.To, env.ID)
 	}
 }
 
@@ -302,11 +322,16 @@ func (g *groups) exchangeOn(c *call, l *peer.Link, env *codec.Envelope, r *membe
 	}
 	c.note = replyNote{}
 	r.body, r.failure, class = g.m.exchangeOn(c, l, env)
-	r.room = int(c.note.room) - 1
-	r.unreachable = class != final
-	r.Legacy = r.Legacy || c.note.unknownVersion
-	r.unsent = r.failure != nil && r.failure.Outcome == NotDelivered && errors.Is(r.failure, sp.ErrTooLarge)
+	r.learn(c.note, class)
 	return class
+}
+
+// learn completes r after an exchange.
+func (r *memberCall) learn(note replyNote, class retryClass) {
+	r.room = int(note.room) - 1
+	r.unreachable = class != final
+	r.Legacy = r.Legacy || note.unknownVersion
+	r.unsent = r.failure != nil && r.failure.Outcome == NotDelivered && errors.Is(r.failure, sp.ErrTooLarge)
 }
 
 // roundTripOf returns the round trip by which a member admits jobs ahead and holds slots. It is the shortest that

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 )
@@ -28,6 +29,20 @@ type GroupStats struct {
 type groupCounters struct {
 	active, running           atomic.Int64 // active includes jobs that are being admitted
 	handled, failed, rejected atomic.Uint64
+}
+
+// note counts the result of a handler, and returns the time that its slots learn.
+func (c *groupCounters) note(s codec.Status, took time.Duration) time.Duration {
+	switch s {
+	case codec.StatusOK:
+		c.handled.Add(1)
+		return max(took, time.Microsecond)
+	case codec.StatusBusy, codec.StatusNoHandler, codec.StatusClosing, codec.StatusForbidden:
+		c.rejected.Add(1)
+	default:
+		c.failed.Add(1)
+	}
+	return 0 // a quick failure says nothing about the next job
 }
 
 // countersOf returns the counters for j. They are kept only for groups that this node has been in,

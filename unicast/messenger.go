@@ -58,11 +58,13 @@ type Messenger struct {
 	watch     chan struct{} // buffered: a check by cancelOrphans is due
 
 	firstHandled atomic.Pointer[time.Time] // see noteHandler
+	hasStarter   atomic.Bool               // a message has gone to one
 
 	plainRequests chan struct{} // a token for each that is at the Handler
 	plainPushes   chan struct{}
 
-	idleCalls sync.Pool // of *call
+	idleCalls  sync.Pool // of *call
+	unattended unattended
 
 	failing      failing.Table
 	onForbidden  atomic.Pointer[func(from, kind, topic string)]
@@ -138,6 +140,7 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	m.accepted = backlogs{m: m, senders: make(map[string]*backlog)}
 	m.streams.init(m)
 	m.groups.init(m)
+	m.unattended.init(m)
 
 	if h != nil {
 		if err := m.listen(); err != nil {
@@ -165,6 +168,7 @@ func (m *Messenger) listen() error {
 	if m.cfg.level >= codec.LinksProtocol {
 		overlay.OnTunnel = m.onTunnel
 	}
+	overlay.Intake = m.onIntake
 	rep, _ := sp.NewReplier(m.onRequest, cfg.WithOverlay(overlay))
 	err := cmp.Or(m.listenAt(ServiceRep, "requests", rep.Socket, m.cfg.RepPort), m.listenAt(ServicePull, "pushes", pull.Socket, m.cfg.PullPort))
 	if err == nil && m.cfg.Plain == PlainOn {

@@ -15,7 +15,8 @@ import (
 // notAnswered says what an error of RequestConn.Do means.
 func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Time, err error) ([]byte, *Error, retryClass) {
 	text := err
-	if cause := l.Err(); cause != nil && ctx.Err() == nil && !errors.Is(err, cause) {
+	// A link that has finished without being cut off has context.Canceled.
+	if cause := l.Err(); cause != nil && cause != context.Canceled && ctx.Err() == nil && !errors.Is(err, cause) {
 		text = fmt.Errorf("%w: %w", cause, err) // that is why the connection ended
 	}
 	f := final

@@ -50,6 +50,16 @@ func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, st
 	return m.countResult(env, codec.StatusForbidden), ""
 }
 
+// isProven reports whether prove would accept env, a user's call. It counts nothing.
+func (m *Messenger) isProven(env *codec.Envelope, in *sp.Inbound) bool {
+	id := m.cfg.identity
+	if id == nil {
+		return true
+	}
+	p, err := id.Known(in.Peer)
+	return err == nil && p.Name == env.From && id.Allows(p, env.Kind.String(), env.Topic)
+}
+
 // allows reports whether the policy lets peer, named as a connection is, send such a thing. "" is this node itself.
 func (m *Messenger) allows(peer, kind, topic string) bool {
 	if m.cfg.identity == nil || peer == "" {

@@ -33,6 +33,8 @@ type session struct {
 	base     uint64 // see codec.Definition
 	shorts   uint64 // short frames so far
 	block    []byte // see own
+
+	intake *intake // nil: not needed yet
 }
 
 func sessionOf(in *sp.Inbound) *session {
@@ -51,11 +53,8 @@ func sessionOf(in *sp.Inbound) *session {
 // Only the call waits, so the connection is read on and other classes of traffic pass it. The wait counts
 // against the time of env. After true, endTurn must follow.
 func (m *Messenger) awaitTurn(ctx context.Context, s *session, env *codec.Envelope, in *sp.Inbound) bool {
-	s.makeHandlers.Do(func() { s.handlers = make(chan struct{}, m.cfg.InFlight) })
-	select {
-	case s.handlers <- struct{}{}:
+	if s.tryTurn(m.cfg.InFlight) {
 		return true
-	default:
 	}
 	in.Detach()
 	due := time.Now().Add(m.handlingTime(env.Timeout))
@@ -69,6 +68,17 @@ func (m *Messenger) awaitTurn(ctx context.Context, s *session, env *codec.Envelo
 	case <-ctx.Done():
 	}
 	return false
+}
+
+// tryTurn is awaitTurn without waiting.
+func (s *session) tryTurn(inFlight int) bool {
+	s.makeHandlers.Do(func() { s.handlers = make(chan struct{}, inFlight) })
+	select {
+	case s.handlers <- struct{}{}:
+		return true
+	default:
+		return false
+	}
 }
 
 func (s *session) endTurn() { <-s.handlers }
@@ -105,6 +115,9 @@ const maxCallRoutes = 16
 // certificate, the policy and the receiver, and has handled it.
 func (m *Messenger) addCallRoute(s *session, env *codec.Envelope, in *sp.Inbound, checked rules) {
 	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || env.Extras != (codec.Extras{}) || !env.Headers.IsZero() || s.relayed.Load() != nil {
+		return
+	}
+	if h, _ := find(m.handler, env.Topic); isStarter(h) { // it has a startRoute, and its Handle must not run inline
 		return
 	}
 	s.calls = slices.DeleteFunc(s.calls, func(r *knownRoute) bool {

@@ -5,7 +5,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/jobs"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 // Completion gets the result of a call that [Messenger.Start] began.
@@ -13,7 +18,8 @@ import (
 // Deprecated:
 // It is for Parley's own packages. Use [Messenger.Request].
 type Completion interface {
-	// Complete is called once. It must not block or keep reply. member is the node that a group chose. b may be nil.
+	// Complete is called once, and no lock of the Messenger is held. It must not block or keep reply.
+	// member is as for [ReportNode] if the call went to a group, and "" otherwise. b may be nil.
 	Complete(reply []byte, member string, err error, b *flush.Batch)
 }
 
@@ -21,20 +27,288 @@ type Completion interface {
 //
 // Deprecated:
 // It is for Parley's own packages. Use [Messenger.Request].
-type Call struct{}
+type Call struct {
+	// A late Cancel reads these two.
+	m     *Messenger
+	stage stage
+
+	startedCall
+}
+
+// startedCall is the state of a Call. unattended.mu guards it until its reply has come or a goroutine has taken over.
+type startedCall struct {
+	ctx      context.Context
+	env      codec.Envelope // To is the member, once a job has one
+	deadline time.Duration  // after Messenger.started
+	then     Completion
+	span     meter.Span
+
+	canceled   bool
+	stop       context.CancelFunc // of the general way
+	prev, next *Call              // in unattended
+
+	link    *peer.Link // for calls; nil: not yet entered
+	carrier *peer.Link // link, or the bulk connection beside it; nil: the message was not queued
+	waiter  peer.Waiter
+	request sp.Begun
+	sent    time.Duration // after Messenger.started
+
+	// Of a job.
+	group string
+	queue *jobs.Queue
+	job   jobs.Job
+	route jobs.Route
+}
+
+// stage is how far a Call has got.
+type stage uint8
+
+const (
+	idle         stage = iota // it is not started, or complete
+	awaitsMember              // in its group's queue
+	awaitsSlot                // in line for one of Config.InFlight
+	awaitsReply
+	handedOver // to the general way
+)
 
 // Start begins a Send or Request that no goroutine waits for. It never blocks, and never calls then itself.
 // False means that nothing was done, and that the caller must use Send or Request.
 //
-// ctx has no deadline. Its headers go with the message, and its end cancels the call within some milliseconds.
-// body must not change until Complete. The message leaves when b is flushed.
+// ctx has no deadline. Its headers go with the message, and its end cancels the call within 25 ms.
+// body must not change until Complete. The message leaves when b is flushed, or when it has its member and slot.
 // The results are those of Send or Request with that timeout.
 //
 // Deprecated:
 // It is for Parley's own packages. Use [Messenger.Request].
 func (m *Messenger) Start(ctx context.Context, c *Call, kind codec.Kind, node, topic string, body []byte, timeout time.Duration, then Completion, b *flush.Batch) bool {
-	return false
+	if _, limited := ctx.Deadline(); limited || ctx.Err() != nil || timeout <= 0 || !m.mayStart(kind, topic, body) || !m.calls.Enter() {
+		return false
+	}
+	u, now := &m.unattended, time.Since(m.started)
+	c.m, c.ctx, c.then, c.deadline = m, ctx, then, now+min(timeout, maxStartTimeout)
+	c.env = codec.Envelope{Kind: kind, From: m.name, To: node, Topic: topic, Body: body, Headers: codec.HeadersFrom(ctx)}
+
+	u.mu.Lock()
+	var conn *sp.RequestConn
+	accepted := u.isServing() && c.findWay()
+	if accepted {
+		c.span = m.timings.calls[kind].Start(u.add(c, now))
+		if c.stage == idle {
+			conn = c.advance(now)
+		}
+	}
+	u.mu.Unlock()
+
+	if !accepted {
+		c.startedCall = startedCall{}
+		m.calls.Leave()
+	} else if conn != nil {
+		b.Add(conn)
+	}
+	return accepted
 }
 
-// Cancel is like cancelling the context of Send or Request. It may race with the completion, but not with the next Start of c.
-func (c *Call) Cancel() {}
+// maxStartTimeout keeps a deadline from overflowing.
+const maxStartTimeout = 100 * 365 * 24 * time.Hour
+
+// mayStart reports whether a message needs neither an interceptor nor an error.
+func (m *Messenger) mayStart(kind codec.Kind, topic string, body []byte) bool {
+	return m.cfg.hook == nil && (kind == codec.KindSend || kind == codec.KindRequest) && len(body) <= m.cfg.MaxMessage && userTopic(topic) == nil
+}
+
+// findWay enters the link to the node of c, or the queue of its group. False means that nothing was done.
+func (c *Call) findWay() bool {
+	m, env := c.m, &c.env
+	if !codec.IsGroup(env.To) {
+		return c.enterLink()
+	}
+	c.group, c.queue = env.To, m.groups.sender.Queue(jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind})
+	c.job.Size, c.job.Grace = len(env.Body), m.cfg.RestartWait
+	waits, ok := c.queue.Submit(&c.job, (*listener)(c))
+	if !ok {
+		c.queue.Release()
+	} else if waits {
+		c.stage = awaitsMember
+	}
+	return ok
+}
+
+// enterLink enters the link to env.To, if that is open and direct and the peer is known to read the message.
+func (c *Call) enterLink() bool {
+	if c.m.groups.isSelf(c.env.To) {
+		return false
+	}
+	l := c.m.pool.Enter(peer.Calls, c.env.To)
+	if l == nil {
+		return false
+	}
+	if l.Via != "" || !c.env.Headers.IsZero() && l.KnownProtocol() < 2 {
+		l.Release()
+		return false
+	}
+	c.link = l
+	return true
+}
+
+// advance takes a call that is new, or whose wait has ended, to its next wait. It returns the connection to flush, or nil.
+func (c *Call) advance(now time.Duration) *sp.RequestConn {
+	if c.stage == awaitsReply || c.link == nil && !c.addressMember() {
+		c.handOver(nil)
+		return nil
+	}
+	if c.stage != awaitsSlot && !c.link.RequestSlot(&c.waiter, c.class(), len(c.env.Body), (*listener)(c)) {
+		c.stage = awaitsSlot
+		return nil
+	}
+	if !c.waiter.HasSlot() || c.cause(now) != nil || c.link.IsRetired() || !c.send(now) {
+		c.handOver(nil)
+		return nil
+	}
+	c.stage = awaitsReply
+	return c.carrier.Conn
+}
+
+// addressMember addresses a job to the member that its queue has chosen, and enters the link.
+func (c *Call) addressMember() bool {
+	a := &c.job.Attempt
+	if c.job.Err() != nil || a.Legacy {
+		return false
+	}
+	c.env.To, c.route = a.Member(), a.Route
+	if !c.enterLink() {
+		return false
+	}
+	if c.route.RTT == 0 {
+		c.route.RTT = roundTripOf(c.link)
+	}
+	c.env.Extras.Job = codec.Job{Group: c.group, RTT: c.route.RTT, Ticket: a.Ticket()}
+	return true
+}
+
+func (c *Call) class() peer.Class {
+	if c.queue != nil {
+		return peer.Jobs
+	}
+	return peer.User
+}
+
+// send queues the message of a call that has its slot, if that needs no dial and no waiting.
+func (c *Call) send(now time.Duration) bool {
+	l, env, e := c.link, &c.env, &c.m.unattended.encoder
+	if l.WantsBulk(c.class(), env.Topic, len(env.Body)) {
+		if l = l.OpenBulk(c.class()); l == nil {
+			return false
+		}
+	}
+	env.ID, env.ToInstance = codec.NewID(c.m.instance, l.NextNumber()), l.Endpoint.Instance
+	env.Timeout = max(c.deadline-now, time.Millisecond)
+	c.carrier, c.sent, e.Head = l, now, e.Head[:0]
+	if l.Spliced {
+		l.EnterRelay(len(env.Body)) // for the time of other calls; this one has a deadline
+	}
+	if l.Via != "" || e.Append(env) != nil || !l.Conn.Begin(&c.request, e.Head, env.Body, (*listener)(c)) {
+		c.leaveCarrier()
+		return false
+	}
+	return true
+}
+
+// leaveCarrier undoes what send took.
+func (c *Call) leaveCarrier() {
+	if c.carrier.Spliced {
+		c.carrier.LeaveRelay(len(c.env.Body))
+	}
+	if c.carrier != c.link {
+		c.carrier.Release()
+	}
+	c.carrier = nil
+}
+
+// listener is a Call as its queue, its line and its connection see it.
+type listener Call
+
+func (l *listener) Ready()  { l.m.unattended.wake((*Call)(l)) }
+func (l *listener) Failed() { l.Ready() }
+
+// Replied completes the call after plain success, and hands it over otherwise.
+func (l *listener) Replied(frame []byte, b *flush.Batch) {
+	c, m := (*Call)(l), l.m
+	reply, err := codec.ParseReply(frame, m.cfg.MaxMessage)
+	m.unattended.mu.Lock()
+	c.carrier.NoteReply(c.env.Topic, len(frame))
+	if err != nil || reply.Status != codec.StatusOK || reply.ID != c.env.ID {
+		c.handOver(append([]byte{}, frame...))
+		m.unattended.mu.Unlock()
+		return
+	}
+	m.unattended.remove(c)
+	m.unattended.mu.Unlock()
+
+	c.waiter.Release()
+	c.leaveCarrier()
+	c.link.Release()
+	member := ""
+	if c.queue != nil {
+		member = c.env.To
+		c.queue.Finish(&c.job.Attempt, &jobs.Result{Route: c.route, Verdict: jobs.Answered, Room: int(reply.Room) - 1})
+	}
+	if c.env.Kind != codec.KindRequest {
+		reply.Body = nil
+	}
+	c.complete(reply.Body, member, nil, b)
+}
+
+// complete counts the result of a call that has left unattended, and passes it on.
+func (c *Call) complete(reply []byte, member string, failure *Error, b *flush.Batch) {
+	m, then, to := c.m, c.then, c.env.To
+	if c.queue != nil {
+		to = c.group
+		c.queue.Release()
+	}
+	m.timings.calls[c.env.Kind].Stop(c.span)
+	reply, err := m.account(c.env.Kind, to, c.env.Body, reply, failure)
+	c.startedCall = startedCall{}
+	then.Complete(reply, member, err, b)
+	m.calls.Leave() // Shutdown waits for this
+}
+
+// Cancel is like cancelling the context of Send or Request, and does not call Complete itself.
+// It may race with the completion, but not with the next Start of c.
+func (c *Call) Cancel() {
+	if c.m == nil {
+		return
+	}
+	c.m.unattended.mu.Lock()
+	defer c.m.unattended.mu.Unlock()
+	if c.stage != idle {
+		c.canceled = true
+		c.interrupt(context.Canceled)
+	}
+}
+
+// cause returns why the context of Send or Request would have ended by now, or nil.
+func (c *Call) cause(now time.Duration) error {
+	switch {
+	case c.canceled:
+		return context.Canceled
+	case c.ctx.Err() != nil:
+		return await.Cause(c.ctx)
+	case now >= c.deadline:
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
+// interrupt ends the present wait, unless it has just ended. Its listener is told in either case.
+func (c *Call) interrupt(cause error) {
+	switch c.stage {
+	case awaitsMember:
+		c.queue.Withdraw(&c.job, cause)
+	case awaitsSlot:
+		c.waiter.Withdraw()
+	case awaitsReply:
+		c.request.Abandon(cause)
+	case handedOver:
+		c.stop()
+	}
+}

@@ -1,9 +1,20 @@
 package unicast
 
-import "github.com/parley-mesh/parley/internal/flush"
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/jobs"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
 
 // Starter is a [Handler] that can answer later, without a goroutine that waits. Its Handle may wait for long,
 // so it never runs on the goroutine that reads a connection.
+//
+// Handle gets the Messenger's first message, and all that have options, need to wait, or come from this node or
+// through a relay. A Starter behind middleware or another wrapper is a plain Handler.
 //
 // Deprecated:
 // It is for Parley's own packages. Use a [Handler].
@@ -13,16 +24,136 @@ type Starter interface {
 	Start(p *Pending, m *Message, b *flush.Batch) bool
 }
 
-// Pending is a message that a [Starter] has yet to answer.
-//
-// Deprecated:
-// It is for Parley's own packages. Use a [Handler].
-type Pending struct{}
+// startRoute is what a connection's messages of one kind and topic have in common; see knownRoute.
+type startRoute struct {
+	rules   rules
+	env     codec.Envelope // only kind, sender and topic
+	handler Handler
+	starter Starter // nil: the messages take the general way
+}
 
-// Finish answers as the results of Handle do. It must be called exactly once, on any goroutine, and p must not
-// be used afterwards. It never blocks, and does not keep reply. The answer leaves when b is flushed.
-func (p *Pending) Finish(reply []byte, err error, b *flush.Batch) {}
+// intake is the state of a session for a Starter. Only the goroutine that reads the connection uses it.
+type intake struct {
+	routes [maxCallRoutes]*startRoute
+	added  int // routes, ever
+	env    codec.Envelope
+	msg    Message
+}
 
-// Err returns the cause with which the context of Handle would have ended by now, or nil.
-// It takes no lock that is held around Start.
-func (p *Pending) Err() error { return nil }
+// makeWay lets the connection be read on, if env takes the general way to a handler that waits for other processes.
+// Those are a Starter, and what the same program has for outboxes, broadcasts and the groups of topics.
+func (m *Messenger) makeWay(env *codec.Envelope, in *sp.Inbound) {
+	switch class := peer.ClassOf(env.Topic, isJob(env)); {
+	case env.Kind == codec.KindPing:
+	case !reservedTopic(env.Topic):
+		if h, _ := find(m.handler, env.Topic); isStarter(h) {
+			m.hasStarter.Store(true)
+			in.Detach()
+		}
+	case m.hasStarter.Load() && (class == peer.Jobs || class == peer.Outbox || class == peer.Broadcast):
+		in.Detach()
+	}
+}
+
+func isStarter(h Handler) bool {
+	_, ok := h.(Starter)
+	return ok
+}
+
+// onIntake gives a message to its Starter, if it passes all checks and needs no waiting. It runs on the goroutine
+// that reads the connection. After false nothing has been counted or recorded, and onRequest gets the message.
+func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
+	if !m.hasStarter.Load() {
+		return false
+	}
+	s := sessionOf(in)
+	if s.intake == nil {
+		s.intake = new(intake)
+	}
+	env, msg := &s.intake.env, &s.intake.msg
+	defer func() { env.Body, *msg = nil, Message{} }()
+	if m.read(env, in) != nil || !m.isStartable(env) || s.relayed.Load() != nil {
+		return false
+	}
+	r := m.startRouteFor(s.intake, env, in)
+	if r.starter == nil {
+		return false
+	}
+	p := &Pending{m: m, route: r, id: env.ID}
+	if !p.admit(s, env, in) {
+		return false
+	}
+	msg.fill(env, in)
+	p.start(msg, b)
+	return true
+}
+
+// isStartable reports whether env is the first copy of a user's call to this instance, without options.
+func (m *Messenger) isStartable(env *codec.Envelope) bool {
+	return (env.Kind == codec.KindSend || env.Kind == codec.KindRequest) && !reservedTopic(env.Topic) &&
+		env.Extras == codec.Extras{Job: env.Extras.Job} && m.isReceiver(env) && !m.exceedsLimit(env.Timeout)
+}
+
+// startRouteFor returns the route of env. A new one replaces the oldest.
+func (m *Messenger) startRouteFor(t *intake, env *codec.Envelope, in *sp.Inbound) *startRoute {
+	rules := m.rules()
+	for _, r := range t.routes {
+		if r != nil && r.env.Topic == env.Topic && r.env.Kind == env.Kind && r.env.From == env.From && r.rules == rules {
+			return r
+		}
+	}
+	r := &startRoute{rules: rules, env: codec.Envelope{Kind: env.Kind, From: env.From, Topic: env.Topic}}
+	if m.isProven(env, in) {
+		r.handler, _ = find(m.handler, env.Topic)
+		r.starter, _ = r.handler.(Starter)
+	}
+	t.routes[t.added%len(t.routes)] = r
+	t.added++
+	return r
+}
+
+// admit takes all that the general way takes for a handler, or nothing.
+func (p *Pending) admit(s *session, env *codec.Envelope, in *sp.Inbound) (ok bool) {
+	m := p.m
+	p.later, ok = in.Later()
+	if !ok {
+		return false
+	}
+	if !m.handlers.Enter() {
+		p.later.Drop()
+		return false
+	}
+	p.ctx.Parent, p.ctx.Until, p.ctx.run.Context = m.ctx, in.ReadAt().Add(m.handlingTime(env.Timeout)), &p.ctx.Lazy
+	if isJob(env) {
+		ok = p.takeSlot(env)
+	} else if ok = s.tryTurn(m.cfg.InFlight); ok {
+		p.turn = s
+	}
+	if ok && m.seen.BeginNew(&p.ctx.run, env, env.ID.Seq(), len(env.Body)) {
+		return true
+	}
+	if ok {
+		p.release(0)
+	}
+	m.handlers.Leave()
+	p.later.Drop()
+	return false
+}
+
+// takeSlot admits a job if this node is a member and has a free slot.
+func (p *Pending) takeSlot(env *codec.Envelope) bool {
+	g, j := &p.m.groups, &env.Extras.Job
+	count := g.countersOf(j)
+	count.active.Add(1) // before the membership is checked, or DrainGroup could miss the job
+	if g.serves(j, env.Topic) {
+		slots := g.slotsFor(j, env.Topic)
+		if slots == nil || slots.AdmitNow(jobs.TicketID{From: env.From, Number: j.Ticket}, j.RTT) {
+			count.running.Add(1)
+			p.job, p.count, p.begun = runningJob{j.Group, jobs.BoundRTT(j.RTT), slots}, count, time.Since(p.m.started)
+			p.ctx.job = &p.job
+			return true
+		}
+	}
+	count.active.Add(-1)
+	return false
+}

@@ -40,6 +40,8 @@ type Job struct {
 	since time.Time
 	ready chan struct{} // closed when Attempt or err is set
 	err   error
+
+	listener interface{ Ready() } // stands for ready; see Submit
 }
 
 // Attempt is a job's assignment to a member.
@@ -165,13 +167,11 @@ func (q *Queue) await(j *Job, wait WaitFunc, now time.Time) {
 	if j.entry == nil {
 		return
 	}
-	now = time.Now()
 	if ctx.Err() == nil {
-		q.fail(j, peer.ErrClosed)
+		q.giveUp(j, nil)
 	} else {
-		q.fail(j, fmt.Errorf("%w: %w", q.whyWaiting(j, now), await.Cause(ctx)))
+		q.giveUp(j, await.Cause(ctx))
 	}
-	q.schedule(now)
 }
 
 // sleep releases s.mu until event is closed, ctx ends or the mailbox closes.

@@ -326,7 +326,9 @@ func (q *Queue) remove(j *Job) {
 	q.count(j, -j.copies)
 	q.waiting.Remove(j.entry)
 	j.entry = nil
-	if j.feed == nil {
+	if j.listener != nil {
+		j.listener.Ready()
+	} else if j.feed == nil {
 		close(j.ready)
 	}
 }

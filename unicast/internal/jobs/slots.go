@@ -116,6 +116,21 @@ type Admission struct {
 func (s *Slots) Admit(id TicketID, rtt time.Duration) (a Admission, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return s.admit(id, rtt)
+}
+
+// AdmitNow is Admit for a job that does not wait for its turn. False means that nothing was done.
+func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.running < s.size {
+		_, ok = s.admit(id, rtt)
+	}
+	return ok
+}
+
+// admit is Admit with s.mu held.
+func (s *Slots) admit(id TicketID, rtt time.Duration) (a Admission, ok bool) {
 	if h := s.holds[id]; h != nil {
 		a.Late = h.lapsed
 		s.unreserve(id, 1)

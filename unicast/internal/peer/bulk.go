@@ -89,6 +89,16 @@ func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 	return bulk
 }
 
+// OpenBulk is Bulk without a dial.
+func (l *Link) OpenBulk(class Class) *Link {
+	bulk := l.pool.Enter(bulkKind(class), l.peer.name)
+	if bulk != nil && bulk.Endpoint != l.Endpoint {
+		bulk.Release()
+		return nil
+	}
+	return bulk
+}
+
 // AwaitBulk waits until the peer of l has acknowledged the bytes that are queued now on the bulk connection
 // of a class, but for the last spare ones. It also returns when that connection or ctx ends.
 func (l *Link) AwaitBulk(ctx context.Context, class Class, spare int) {

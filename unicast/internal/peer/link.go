@@ -100,6 +100,9 @@ func isDone(conn connection) bool {
 
 func (l *Link) isOpen() bool { return l.open.Load() }
 
+// IsRetired reports whether l admits no new users.
+func (l *Link) IsRetired() bool { return l.users.IsShut() }
+
 // Err returns why l was cut off, or nil.
 func (l *Link) Err() error { return context.Cause(l.ctx) }
 

@@ -33,7 +33,7 @@ type slots struct {
 	answered atomic.Uint64 // while at least half of Config.InFlight were taken
 
 	mu       sync.Mutex
-	line     list.List // of chan struct{}, closed when the call has its slot
+	line     list.List // of chan struct{}, closed when the call has its slot, and of *Waiter
 	window   int       // 0: Config.InFlight
 	fitted   time.Time // when window was last computed
 	nextFit  time.Time
@@ -136,10 +136,16 @@ func (s *slots) grant(l *Link) {
 		if taken >= limit {
 			return
 		}
-		if s.taken.CompareAndSwap(taken, taken+1) {
-			close(s.line.Remove(s.line.Front()).(chan struct{}))
-			s.waiting.Add(-1)
+		if !s.taken.CompareAndSwap(taken, taken+1) {
+			continue
 		}
+		switch first := s.line.Remove(s.line.Front()).(type) {
+		case chan struct{}:
+			close(first)
+		case *Waiter:
+			first.leave(true)
+		}
+		s.waiting.Add(-1)
 	}
 }
 

@@ -1,0 +1,131 @@
+package unicast
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/once"
+)
+
+// Pending is a message that a [Starter] has yet to answer. It counts as a running handler: Shutdown and Close wait for it.
+//
+// Deprecated:
+// It is for Parley's own packages. Use a [Handler].
+type Pending struct {
+	m        *Messenger
+	route    *startRoute
+	id       codec.ID
+	ctx      execution
+	later    sp.Later
+	span     meter.Span
+	answered atomic.Bool // a Start that panics may have passed p on
+
+	turn *session // of a message that names this node
+
+	// Of a job.
+	job   runningJob
+	count *groupCounters
+	begun time.Duration // after Messenger.started
+}
+
+// Finish answers as the results of Handle do. It must be called exactly once, on any goroutine, and p must not
+// be used afterwards. It never blocks, calls no method of the Handler, and does not keep reply.
+// The answer leaves when b is flushed.
+func (p *Pending) Finish(reply []byte, err error, b *flush.Batch) {
+	if p.answered.Swap(true) {
+		return
+	}
+	env := &p.route.env
+	p.m.timings.handlers[env.Kind].Stop(p.span)
+	if len(reply) == 0 {
+		reply = nil // its record takes only a bit
+	}
+	status, text, body := p.m.answerFor(&p.ctx, env, nil, reply, err)
+	p.answer(once.Answer{Status: status, Text: text, Body: body}, b)
+}
+
+// Err returns the cause with which the context of Handle would have ended by now, or nil.
+// It takes no lock that is held around Start.
+func (p *Pending) Err() error {
+	if p.ctx.Err() == nil {
+		return nil
+	}
+	return context.Cause(&p.ctx)
+}
+
+// start gives an admitted message to the Starter, or else to its Handle.
+func (p *Pending) start(msg *Message, b *flush.Batch) {
+	m := p.m
+	m.watchSenders()
+	p.span = m.timings.handlers[msg.Kind].Start(p.id.Seq())
+	returned := false
+	defer p.survive(&returned)
+	if !p.route.starter.Start(p, msg, b) {
+		own := *msg
+		own.Body = copied(msg.Body)
+		go p.handle(own) // the connection waits for it, by p.later
+	}
+	returned = true
+}
+
+func (p *Pending) handle(msg Message) {
+	returned := false
+	defer p.survive(&returned)
+	reply, err := p.route.handler.Handle(&p.ctx, msg)
+	returned = true
+	p.Finish(reply, err, nil)
+}
+
+// survive answers for a handler that has not returned. It must be deferred.
+func (p *Pending) survive(returned *bool) {
+	if *returned {
+		return
+	}
+	text := p.m.reportPanic(&p.route.env, nil, recover())
+	if !p.answered.Swap(true) {
+		p.answer(once.Answer{Status: codec.StatusHandlerPanic, Text: text}, nil)
+	}
+}
+
+// answer counts and records a, frees what admit took, and queues the reply.
+func (p *Pending) answer(a once.Answer, b *flush.Batch) {
+	m := p.m
+	r := codec.Reply{ID: p.id, Status: a.Status, Text: a.Text, Body: a.Body}
+	if a.Status != codec.StatusOK {
+		m.countResult(&p.route.env, a.Status)
+	}
+	p.ctx.Stop()
+	if p.count == nil {
+		p.release(0)
+	} else {
+		p.release(p.count.note(a.Status, time.Since(m.started)-p.begun))
+		r.Room = uint16(1 + p.job.slots.Room(p.job.roundTrip))
+	}
+	m.seen.Finish(&p.ctx.run, a, true)
+	m.handlers.Leave()
+	if m.wasCutOff(a.Status) {
+		p.later.Drop()
+		return
+	}
+	var memory [replyHead]byte
+	head, _ := r.AppendHead(memory[:0]) // answerFor keeps it within the bounds of the format
+	p.later.Reply(head, a.Body, b)
+}
+
+// release frees the turn or the slot. took is as for jobs.Slots.Finish.
+func (p *Pending) release(took time.Duration) {
+	if p.count == nil {
+		p.turn.endTurn()
+		return
+	}
+	p.count.running.Add(-1)
+	if p.job.slots != nil {
+		p.job.slots.Finish(took)
+	}
+	p.count.active.Add(-1)
+}

@@ -1,0 +1,82 @@
+package unicast
+
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// handOver continues c on the general way, in a goroutine. frame is its reply, or nil. unattended.mu is held.
+func (c *Call) handOver(frame []byte) {
+	m, u := c.m, &c.m.unattended
+	ctx, stop := context.WithDeadline(c.ctx, m.started.Add(c.deadline))
+	if c.canceled {
+		stop()
+	}
+	c.stage, c.stop = handedOver, stop
+	u.handedOver++
+	u.general.Go(func() {
+		reply, member, failure := c.resume(ctx, frame)
+		stop()
+		u.mu.Lock()
+		u.remove(c)
+		u.mu.Unlock()
+		c.complete(reply, member, failure, nil)
+	})
+}
+
+// resume is the rest of Send or Request, from where c has got to.
+func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member string, failure *Error) {
+	m, env := c.m, c.env
+	general := m.begin(ctx)
+	defer m.end(general)
+	general.options.restartWait, general.used = m.cfg.RestartWait, true
+	c.waiter.Release()
+	if c.queue == nil {
+		reply, failure, class := c.attempt(general, &env, frame)
+		if failure != nil {
+			reply, failure = m.retryAfter(general, &env, class, failure)
+		}
+		return reply, "", failure
+	}
+	general.options.node, general.options.restartWait = &member, 0 // as in dispatch
+	reply, failure = c.resumeJob(general, &env, frame)
+	reply, failure = m.groups.report(general, c.group, &env, reply, failure)
+	return reply, member, failure
+}
+
+// attempt returns the result of the message that c has queued, or else sends it. It releases the links.
+func (c *Call) attempt(general *call, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
+	m, l := c.m, c.carrier
+	defer c.link.Release()
+	if l == nil {
+		return m.exchangeOn(general, c.link, env)
+	}
+	defer c.leaveCarrier()
+	general.retry = retry{addressed: true, instance: l.Endpoint.Instance, first: m.started.Add(c.sent)}
+	if frame == nil {
+		return m.notAnswered(general.ctx, l, general.retry.first, peer.Cause(c.request.Err()))
+	}
+	return m.decodeReply(general, l, env, frame)
+}
+
+// resumeJob is the rest of dispatch.
+func (c *Call) resumeJob(general *call, env *codec.Envelope, frame []byte) ([]byte, *Error) {
+	g, spec := &c.m.groups, &Job{Group: c.group}
+	if err := c.queue.Refusal(&c.job); err != nil {
+		return nil, waitFailure(err)
+	}
+	first := memberCall{afterLoss: askUntilAnswered}
+	if c.link == nil {
+		g.attempt(general, env, spec, &c.job.Attempt, &first)
+	} else {
+		var class retryClass
+		first.Route, general.note = c.route, replyNote{}
+		first.body, first.failure, class = c.attempt(general, env, frame)
+		first.learn(general.note, class)
+		g.followUp(general, env, &first, class)
+		first.blame(env.To)
+	}
+	return g.tryMembers(general, env, spec, c.queue, &c.job, askUntilAnswered, &first)
+}

@@ -1,0 +1,486 @@
+package unicast_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// scene is a sender, and a receiver w1 behind a proxy that does what each body says.
+type scene struct {
+	t           *testing.T
+	w           *world
+	here, there *unicast.Messenger
+	proxy       *proxy
+	slots       *unicast.Slots
+	to          string
+	way         way
+
+	arrived chan struct{} // for each message that waits
+	let     chan struct{}
+	mu      sync.Mutex
+	log     []string // of the handler
+}
+
+func (s *scene) Handle(ctx context.Context, m unicast.Message) (reply []byte, err error) {
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.log = append(s.log, fmt.Sprint(m.From, m.Group, m.Topic, m.Headers, string(m.Body), ": ", err))
+	}()
+	switch string(m.Body) {
+	case "fail":
+		return nil, errors.New("no")
+	case "busy":
+		return nil, unicast.ErrBusy
+	case "nobody":
+		return nil, unicast.ErrNoListener
+	case "large":
+		return make([]byte, 9), nil
+	case "wait":
+		s.arrived <- struct{}{}
+		select {
+		case <-s.let:
+		case <-ctx.Done():
+			time.Sleep(time.Millisecond) // the caller gives up first
+			return nil, context.Cause(ctx)
+		}
+	}
+	return m.Body, nil
+}
+
+func (s *scene) call(body string) (completions, func()) {
+	return s.way(s.t, s.t.Context(), s.here, s.to, body, time.Minute)
+}
+
+// hold begins a call and waits until it is at the handler.
+func (s *scene) hold() (completions, func()) {
+	result, cancel := s.call("wait")
+	testwait.Receive(s.t, "it arrives", s.arrived)
+	return result, cancel
+}
+
+// behind begins a call that must wait for a slot at the sender, or for the slot of a member.
+func (s *scene) behind(timeout time.Duration) (completions, func()) {
+	s.hold()
+	if s.to == "w1" {
+		for range 3 {
+			s.hold()
+		}
+	}
+	s.slots.Resize(0) // or the member would admit the job ahead
+	result, cancel := s.way(s.t, s.t.Context(), s.here, s.to, "ok", timeout)
+	testwait.For(s.t, "it is in line", func() bool { return s.to == "w1" || s.there.GroupStats()[s.to].Waiting == 1 })
+	synctest.Wait()
+	return result, cancel
+}
+
+func answered(body string) func(*scene) completions {
+	return func(s *scene) completions {
+		result, _ := s.way(s.t, s.t.Context(), s.here, s.to, body, 10*time.Second)
+		return result
+	}
+}
+
+// stories each end with the result of one call. Its text has want.
+var stories = []struct {
+	name, want string
+	play       func(*scene) completions
+}{
+	{"success", "ok", answered("ok")},
+	{"empty", "<nil>", answered("")},
+	{"error", "handler failed", answered("fail")},
+	{"no listener", "not delivered", answered("nobody")},
+	{"large reply", "handler failed", answered("large")},
+	{"timeout", "deadline exceeded", answered("wait")},
+	{"headers", "ok", func(s *scene) completions {
+		h, _ := codec.NewHeaders("a", "b")
+		ctx := codec.WithHeaders(s.t.Context(), h)
+		first, _ := byRequest(s.t, ctx, s.here, s.to, "ok", time.Minute) // it asks for the peer's protocol
+		<-first
+		result, _ := s.way(s.t, ctx, s.here, s.to, "ok", time.Minute)
+		return result
+	}},
+	{"cancel", "canceled", func(s *scene) completions {
+		result, cancel := s.hold()
+		cancel()
+		return result
+	}},
+	{"context ends", "gone", func(s *scene) completions {
+		ctx, cancel := context.WithCancelCause(s.t.Context())
+		result, _ := s.way(s.t, ctx, s.here, s.to, "wait", time.Minute)
+		<-s.arrived
+		cancel(errors.New("gone"))
+		return result
+	}},
+	{"copy waits for the answer", "wait", func(s *scene) completions {
+		result, _ := s.hold()
+		s.proxy.kill()
+		testwait.For(s.t, "a copy arrives", func() bool { return s.there.Stats().Request.Received == 3 })
+		close(s.let)
+		return result
+	}},
+	{"copy finds the answer", "wait", func(s *scene) completions {
+		result, _ := s.hold()
+		s.proxy.pause()
+		close(s.let)
+		synctest.Wait()
+		s.proxy.kill()
+		s.proxy.resume()
+		return result
+	}},
+	{"cancel of a copy", "canceled", func(s *scene) completions {
+		result, cancel := s.hold()
+		s.proxy.kill()
+		testwait.For(s.t, "a copy arrives", func() bool { return s.there.Stats().Request.Received == 3 })
+		cancel()
+		return result
+	}},
+	{"receiver shuts down", "wait", func(s *scene) completions {
+		result, _ := s.hold()
+		ended := make(chan error, 1)
+		go func() { ended <- s.there.Shutdown(within(s.t)) }()
+		synctest.Wait()
+		close(s.let)
+		if err := <-ended; err != nil {
+			s.t.Error(err)
+		}
+		return result
+	}},
+	{"receiver dies", "unknown", func(s *scene) completions {
+		result, _ := s.hold()
+		s.proxy.pause()
+		s.there.Close()
+		s.w.change("w1", func(p *place) { p.err = errFailed })
+		synctest.Wait()
+		s.proxy.resume()
+		return result
+	}},
+	{"sender shuts down", "wait", func(s *scene) completions {
+		result, _ := s.hold()
+		ended := make(chan error, 1)
+		go func() { ended <- s.here.Shutdown(within(s.t)) }()
+		synctest.Wait()
+		close(s.let)
+		if err := <-ended; err != nil {
+			s.t.Error(err)
+		}
+		return result
+	}},
+	{"sender closes", "unknown", func(s *scene) completions {
+		result, _ := s.hold()
+		s.here.Close()
+		return result
+	}},
+	{"slot comes free", "ok", func(s *scene) completions {
+		result, _ := s.behind(time.Minute)
+		close(s.let)
+		testwait.For(s.t, "the others are done", func() bool { return s.here.Stats().InFlight <= 1 })
+		s.slots.Resize(1)
+		return result
+	}},
+	{"no slot in time", "busy", func(s *scene) completions {
+		result, _ := s.behind(time.Second)
+		return result
+	}},
+	{"cancel without a slot", "not delivered", func(s *scene) completions {
+		result, cancel := s.behind(time.Minute)
+		cancel()
+		return result
+	}},
+	{"close without a slot", "not delivered", func(s *scene) completions {
+		result, _ := s.behind(time.Minute)
+		s.here.Close()
+		return result
+	}},
+}
+
+// varying is what differs between runs of a story: ports, and who notices first that a connection or node has ended.
+var varying = regexp.MustCompile(`127\.0\.0\.1:\d+|(connection lost|not sent)[^\n]*`)
+
+// tell plays a story, and returns all that both nodes can say of it.
+func tell(t *testing.T, to string, way way, starts bool, play func(*scene) completions) string {
+	s := &scene{t: t, w: newWorld(), to: to, way: way, slots: unicast.NewSlots(1), arrived: make(chan struct{}, 8), let: make(chan struct{})}
+	var h unicast.Handler = slotted{s, s.slots}
+	fast := polling(slotted{s, s.slots})
+	if starts {
+		h = fast
+	}
+	s.there = listen(t, grouped{s.w.node("w1")}, h, unicast.Config{MaxMessage: 8})
+	s.proxy = newProxy(t, s.w.url("w1", unicast.ServiceRep)[len("tcp://"):])
+	s.w.change("w1", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + s.proxy.addr })
+	s.here = listen(t, grouped{s.w.node("front")}, nil, unicast.Config{InFlight: 4})
+	if _, err := s.here.Request(within(t), to, "t", nil); err != nil {
+		t.Fatal(err)
+	}
+	r := testwait.Receive(t, "the result", play(s))
+	testwait.For(t, "all is quiet", func() bool { return s.there.Stats().Handling+s.here.Stats().InFlight == 0 })
+	synctest.Wait()
+	if starts && fast.started.Load() == 0 {
+		t.Error("Start was not called")
+	}
+	outcome := ""
+	if failure, ok := errors.AsType[*unicast.Error](r.err); ok {
+		outcome = fmt.Sprint(failure.Outcome, " at ", failure.Node, failure.Group)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	slices.Sort(s.log)
+	return varying.ReplaceAllString(fmt.Sprintf("%q of %q, %s: %v;\nhandler %q;\nsender %+v\nreceiver %+v\n%+v", r.reply, r.member, outcome, r.err,
+		s.log, s.here.Stats().Request, s.there.Stats().Request, s.there.GroupStats()), "…")
+}
+
+// Start and a Starter end each story as Request and Handle do.
+func TestStartEndsAlike(t *testing.T) {
+	for _, to := range []string{"w1", "@workers"} {
+		for _, story := range stories {
+			t.Run(to+" "+story.name, func(t *testing.T) {
+				var general, fast string
+				simulated(t, func(t *testing.T) { general = tell(t, to, byRequest, false, story.play) })
+				simulated(t, func(t *testing.T) { fast = tell(t, to, byStart, true, story.play) })
+				if result, _, _ := strings.Cut(fast, "\n"); fast != general || !strings.Contains(strings.ToLower(result), story.want) {
+					t.Errorf("want %q\nfast    %s\ngeneral %s", story.want, fast, general)
+				}
+			})
+		}
+	}
+}
+
+// A job that a member rejects goes to another one.
+func TestStartedJobLeavesABusyMember(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		busy := on(func(context.Context, unicast.Message) ([]byte, error) { return nil, unicast.ErrBusy })
+		there := listen(t, grouped{w.node("w1")}, polling(slotted{busy, nil}), unicast.Config{})
+		listen(t, grouped{w.node("w2")}, echoing(nil), unicast.Config{})
+		m := listen(t, grouped{w.node("front")}, nil, unicast.Config{})
+		testwait.For(t, "w1 has rejected three jobs", func() bool {
+			result, _ := byStart(t, t.Context(), m, "@workers", "ok", time.Minute)
+			if r := <-result; r != (completed{"ok", "w2", nil}) {
+				t.Fatalf("%+v", r)
+			}
+			return there.GroupStats()["@workers"].Rejected >= 3
+		})
+	})
+}
+
+func TestStartDeclines(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		w.listen(t, "node2", echo, unicast.Config{})
+		m := w.listen(t, "node1", echo, unicast.Config{MaxMessage: 8})
+		declines := func(why string, ctx context.Context, to, topic string, size int) {
+			before := m.Stats()
+			if m.Start(ctx, new(unicast.Call), codec.KindSend, to, topic, make([]byte, size), time.Second, make(completions, 1), nil) {
+				t.Errorf("it has begun a call %s", why)
+			} else if s := m.Stats(); s.Send != before.Send || s.InFlight != 0 {
+				t.Errorf("a call %s is counted: %+v", why, s)
+			}
+		}
+		ctx := t.Context()
+		declines("without a connection", ctx, "node2", "t", 0)
+		if err := m.Send(ctx, "node2", "t", nil); err != nil {
+			t.Fatal(err)
+		}
+		declines("to this node", ctx, "node1", "t", 0)
+		declines("to an empty group", ctx, "@workers", "t", 0)
+		declines("to a reserved topic", ctx, "node2", "$t", 0)
+		declines("over the limit", ctx, "node2", "t", 9)
+		declines("with a deadline", within(t), "node2", "t", 0)
+		m.Close()
+		declines("after Close", ctx, "node2", "t", 0)
+	})
+}
+
+// Calls beyond the slots of the peer and of the member need no goroutine either.
+func TestFloodTakesTheFastWay(t *testing.T) {
+	secured := newSecured(t)
+	for _, to := range []string{"w1", "@workers"} {
+		for _, size := range []int{64, 20 << 10} {
+			t.Run(fmt.Sprint(to, " ", size), func(t *testing.T) {
+				h := echoing(unicast.NewSlots(256))
+				there := listen(t, grouped{secured.node(t, "w1")}, h, unicast.Config{})
+				m := listen(t, grouped{secured.node(t, "front")}, nil, unicast.Config{})
+				const n = 3000
+				newFlood(t, m, to, 1024, size).run(n)
+				if handed, handled := unicast.HandedOver(m), h.handled.Load(); handed > n/10 || handled > n/10 {
+					t.Errorf("of %d calls, %d took the sender's general way and %d the receiver's", n, handed, handled)
+				}
+				if here, there := m.Stats().Request, there.Stats().Request; here.OK != n+2 || there.Handled != n+2 {
+					t.Errorf("sender %+v\nreceiver %+v", here, there)
+				}
+			})
+		}
+	}
+}
+
+// Each call is completed once and frees all that it took, whenever it is cancelled.
+func TestCancelRacesWithCompletion(t *testing.T) {
+	for _, to := range []string{"w1", "@workers"} {
+		t.Run(to, func(t *testing.T) {
+			w := newWorld()
+			there := listen(t, grouped{w.node("w1")}, echoing(unicast.NewSlots(2)), unicast.Config{})
+			m := listen(t, grouped{w.node("front")}, nil, unicast.Config{InFlight: 4})
+			after := newFlood(t, m, to, 8, 1)
+			var callers sync.WaitGroup
+			for range 16 {
+				callers.Go(func() {
+					c := new(unicast.Call)
+					for i := range 50 {
+						result := make(completions, 1)
+						if !m.Start(t.Context(), c, codec.KindRequest, to, "t", []byte("ok"), patience, result, nil) {
+							t.Error("Start has declined")
+							return
+						}
+						for range i % 8 {
+							runtime.Gosched()
+						}
+						c.Cancel()
+						if r := <-result; r.reply != "ok" && !errors.Is(r.err, context.Canceled) {
+							t.Errorf("%+v", r)
+						}
+					}
+				})
+			}
+			callers.Wait()
+			after.run(100)
+			if err := errors.Join(m.Shutdown(within(t)), there.Shutdown(within(t))); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
+
+// What Start declines, or panics at, is answered all the same.
+func TestStarterThatDoesNotStart(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newWorld()
+		there := w.listen(t, "node2", &starter{slotted: slotted{echo, nil}, start: func(_ *unicast.Pending, m *unicast.Message, _ *flush.Batch) bool {
+			switch string(m.Body) {
+			case "panic":
+				panic("no")
+			case "exit":
+				runtime.Goexit()
+			}
+			return false
+		}}, unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		for _, body := range []string{"ok", "ok", "panic", "exit", "ok"} {
+			reply, err := m.Request(t.Context(), "node2", "t", []byte(body))
+			if remote, _ := errors.AsType[*unicast.RemoteError](err); string(reply) != "ok" && (body == "ok" || remote == nil || !remote.Panic) {
+				t.Errorf("%s: %q, %v", body, reply, err)
+			}
+		}
+		if s := there.Stats(); s.Request.Received != 5 || s.Request.Handled != 3 || s.Handling != 0 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+// A message that waits in Handle delays none behind it, and those go to Start.
+func TestHandleOfStarterHoldsUpNothing(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w, h, waits := newWorld(), echoing(nil), newBlock()
+		h.Handler = waits
+		w.listen(t, "node2", h, unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		first, _ := byRequest(t, t.Context(), m, "node2", "first", time.Minute)
+		<-waits.arrived
+		begun := time.Now()
+		if _, err := m.Request(t.Context(), "node2", "t", nil); err != nil || time.Since(begun) >= 5*time.Millisecond { // sp's watchdog takes 10
+			t.Errorf("%v after %v", err, time.Since(begun))
+		}
+		close(waits.let)
+		<-first
+	})
+}
+
+// Beyond Config.InFlight, the messages of a connection wait for their turn.
+func TestStarterKeepsInFlight(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w, waits := newWorld(), newBlock()
+		there := w.listen(t, "node2", polling(slotted{waits, nil}), unicast.Config{InFlight: 3})
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		var results []completions
+		for range 6 {
+			result, _ := byRequest(t, t.Context(), m, "node2", "ok", time.Minute)
+			results = append(results, result)
+		}
+		testwait.For(t, "all are sent", func() bool { return len(waits.arrived) >= 3 && m.Stats().InFlight == 6 })
+		synctest.Wait()
+		if n := there.Stats().Handling; n != 3 {
+			t.Errorf("%d are being handled", n)
+		}
+		close(waits.let)
+		for _, result := range results {
+			if r := <-result; r.err != nil {
+				t.Error(r.err)
+			}
+		}
+	})
+}
+
+// A change of the policy or the Mux holds for the very next message, and options keep their meaning.
+func TestStarterFollowsTheRules(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w, mux, h := newSecured(t), unicast.NewMux(), echoing(nil)
+		d := w.node(t, "node2")
+		listen(t, d, mux, unicast.Config{HandleTimeout: time.Minute})
+		m := w.listen(t, "node1", nil, unicast.Config{})
+		expect := func(ctx context.Context, want error, started, handled int64, options ...unicast.CallOption) {
+			t.Helper()
+			for range 3 {
+				if err := m.Send(ctx, "node2", "t", nil, options...); !errors.Is(err, want) {
+					t.Fatalf("%v, want %v", err, want)
+				}
+			}
+			if s, h := h.started.Swap(0), h.handled.Swap(0); s != started || h != handled {
+				t.Errorf("%d started and %d handled, want %d and %d", s, h, started, handled)
+			}
+		}
+		ctx := t.Context()
+		mux.Route("t", h)
+		expect(ctx, nil, 2, 1)
+		expect(ctx, nil, 0, 1, unicast.Key("k"))
+		expect(within(t), nil, 0, 3) // HandleTimeout comes first
+		mux.Unroute("t")
+		expect(ctx, unicast.ErrNoListener, 0, 0)
+		mux.Route("t", h)
+		expect(ctx, nil, 3, 0)
+
+		policy := func(text string) {
+			write(t, filepath.Join(d.id.Dir(), identity.FilePolicy), text)
+			if _, err := d.id.Reload(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		policy("node:* request t\n")
+		expect(ctx, unicast.ErrForbidden, 0, 0)
+		policy("node:* send t\n")
+		expect(ctx, nil, 3, 0)
+
+		var seen atomic.Int64
+		mux.Use(func(next unicast.Handler) unicast.Handler {
+			return on(func(ctx context.Context, m unicast.Message) ([]byte, error) { seen.Add(1); return next.Handle(ctx, m) })
+		})
+		if expect(ctx, nil, 0, 3); seen.Load() != 3 {
+			t.Errorf("the middleware has seen %d", seen.Load())
+		}
+	})
+}

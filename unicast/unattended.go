@@ -1,0 +1,168 @@
+package unicast
+
+import (
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// sweepPeriod is how often the contexts and links of unattended calls are looked at.
+const sweepPeriod = 25 * time.Millisecond
+
+// unattended is the calls of [Messenger.Start]. One goroutine, run, does for all of them what each caller of Send does
+// for its own: it goes on when a wait has ended, and watches the deadline and the context.
+// Their number is bounded by their callers, whose memory they are.
+type unattended struct {
+	m *Messenger
+
+	// mu guards the calls too. It comes before the locks of queues, lines and connections.
+	mu      sync.Mutex
+	first   *Call // of a list
+	count   uint64
+	encoder peer.Encoder
+	alarm   *time.Timer   // nil: run has not been started
+	due     time.Duration // of the alarm, after Messenger.started; 0: it is not set
+
+	handedOver uint64         // calls, ever; under mu
+	general    sync.WaitGroup // their goroutines
+
+	readyMu sync.Mutex // comes after all other locks
+	ready   []*Call    // whose wait has ended
+	news    chan struct{}
+}
+
+func (u *unattended) init(m *Messenger) { u.m, u.news = m, make(chan struct{}, 1) }
+
+// isServing reports whether run will see to a further call. u.mu is held.
+func (u *unattended) isServing() bool {
+	if u.alarm == nil && u.m.crew.Start(u.run) {
+		u.alarm = time.NewTimer(sweepPeriod)
+	}
+	return u.alarm != nil && u.m.ctx.Err() == nil
+}
+
+// add lists c, and returns how many calls there have been. u.mu is held.
+func (u *unattended) add(c *Call, now time.Duration) uint64 {
+	c.next, u.first = u.first, c
+	if c.next != nil {
+		c.next.prev = c
+	}
+	u.sweepBy(c.deadline, now)
+	u.count++
+	return u.count
+}
+
+// remove takes c off the list. From then on only the caller uses it. u.mu is held.
+func (u *unattended) remove(c *Call) {
+	if c.prev == nil {
+		u.first = c.next
+	} else {
+		c.prev.next = c.next
+	}
+	if c.next != nil {
+		c.next.prev = c.prev
+	}
+	c.stage = idle
+	if u.first == nil && u.m.ctx.Err() != nil {
+		u.ring()
+	}
+}
+
+// sweepBy sets the alarm for a deadline or the next period, unless it is set for sooner. u.mu is held.
+func (u *unattended) sweepBy(deadline, now time.Duration) {
+	if due := min(deadline, now+sweepPeriod); u.due == 0 || due < u.due {
+		u.due = due
+		u.alarm.Reset(due - now)
+	}
+}
+
+// wake has run advance c, whose wait has ended.
+func (u *unattended) wake(c *Call) {
+	u.readyMu.Lock()
+	u.ready = append(u.ready, c)
+	first := len(u.ready) == 1
+	u.readyMu.Unlock()
+	if first {
+		u.ring()
+	}
+}
+
+func (u *unattended) ring() {
+	select {
+	case u.news <- struct{}{}:
+	default:
+	}
+}
+
+// run ends when the Messenger is closed and all calls are complete.
+func (u *unattended) run() {
+	defer u.general.Wait()
+	u.mu.Lock()
+	alarm, closed := u.alarm, u.m.ctx.Done()
+	u.mu.Unlock()
+	defer alarm.Stop()
+	var spare []*Call
+	var b flush.Batch
+	for closed != nil || !u.isEmpty() {
+		select {
+		case <-u.news:
+			spare = u.advanceReady(spare, &b)
+			b.Flush()
+		case <-alarm.C:
+			u.sweep()
+		case <-closed:
+			closed = nil
+			u.sweep()
+		}
+	}
+}
+
+func (u *unattended) isEmpty() bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.first == nil
+}
+
+// advanceReady advances the calls whose wait has ended. spare is memory for the next ones, and so is the result.
+func (u *unattended) advanceReady(spare []*Call, b *flush.Batch) []*Call {
+	u.readyMu.Lock()
+	ready := u.ready
+	u.ready = spare
+	u.readyMu.Unlock()
+
+	now := time.Since(u.m.started)
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, c := range ready {
+		if conn := c.advance(now); conn != nil {
+			b.Add(conn)
+		}
+	}
+	clear(ready)
+	return ready[:0]
+}
+
+// sweep interrupts the calls whose wait would have ended in Send. A closed connection fails its requests itself.
+func (u *unattended) sweep() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	now, closed := time.Since(u.m.started), u.m.ctx.Err() != nil
+	next := now + sweepPeriod
+	for c := u.first; c != nil; c = c.next {
+		switch cause := c.cause(now); {
+		case c.stage == handedOver:
+		case cause != nil:
+			c.interrupt(cause)
+		case c.stage == awaitsMember && closed, c.stage == awaitsSlot && c.link.IsRetired():
+			c.interrupt(nil)
+		default:
+			next = min(next, c.deadline)
+		}
+	}
+	u.due = 0
+	if u.first != nil {
+		u.sweepBy(max(next, now+time.Millisecond), now)
+	}
+}
