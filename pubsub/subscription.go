@@ -22,6 +22,7 @@ type Message struct {
 	Body    []byte        // shared by this node's subscriptions: a handler must not change it, and may keep it unless it uses Borrow
 	Headers codec.Headers // those of the publisher's context
 	Kept    bool          // it is replayed: the publisher did not know of the subscription, or could not reach it; see Keep
+	Acked   bool          // outside of groups: the publisher waits for the handler's result; see the option Acked
 }
 
 // Handler handles a subscription's messages, one at a time unless it is [Parallel]. ctx ends when the
@@ -352,7 +353,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byt
 		}
 	}()
 	handler := s.handlerWithMiddleware()
-	m := Message{From: r.from, Topic: r.Topic, Headers: r.Headers, Kept: r.Kind == codec.TopicReplay}
+	m := Message{From: r.from, Topic: r.Topic, Headers: r.Headers, Kept: r.Kind == codec.TopicReplay, Acked: r.Ack != 0}
 	for ; len(*rest) > 0; handled++ {
 		if s.ctx.Err() != nil {
 			return errUnsubscribed

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"os"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -144,6 +145,11 @@ func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 			yield(api.Event{}, api.Stopping("", hub.ErrStopping))
 		}
 	}
+}
+
+// Self implements server.Backend.
+func (a *Agent) Self() (name, instance string) {
+	return a.Cluster.Name(), strconv.FormatUint(a.Cluster.Instance(), 16)
 }
 
 // Listen attaches a listener.

@@ -75,7 +75,7 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		next = api.Advise("%s lists the nodes, and %s waits for one to join", api.Command("members"), api.OptionWait)
 		if near := similar(err); near != "" {
 			next = api.Advise("did you mean %s? (%s)", near, next)
-		} else if to.Topic == hub.DefaultTopic && (op == api.KindRequest || op == api.KindSend && strings.Contains(to.Node, ".")) {
+		} else if to.Topic == api.DefaultTopic && (op == api.KindRequest || op == api.KindSend && strings.Contains(to.Node, ".")) {
 			next = api.Advise("%s; if it is a topic, write %s or name a @GROUP", next, api.Command(op+" --topic "+to.Node+" NODE"))
 		}
 		return api.CodeUnknownNode, "no node of that name is known here", next

@@ -16,7 +16,6 @@ import (
 
 // publish sends to the subscribers of the topic.
 func (n *Node) publish(ctx context.Context, d api.Delivery) (api.Published, error) {
-	topic := d.Topic
 	var options pubsub.PublishOption
 	if d.Acked {
 		options |= pubsub.Acked
@@ -27,7 +26,13 @@ func (n *Node) publish(ctx context.Context, d api.Delivery) (api.Published, erro
 	if d.Require {
 		options |= pubsub.RequireSubscribers
 	}
-	r, err := n.parts.Topics.Publish(ctx, topic, d.Body, options)
+	r, err := n.parts.Topics.Publish(ctx, d.Topic, d.Body, options)
+	return n.receiptOf(ctx, d.Target, r, err)
+}
+
+// receiptOf converts the results of pubsub.Topics.Publish.
+func (n *Node) receiptOf(ctx context.Context, to api.Target, r pubsub.Receipt, err error) (api.Published, error) {
+	topic := to.Topic
 	if errors.Is(err, pubsub.ErrNoSubscribers) {
 		err = nil // api.Delivery.Check reports it
 	}
@@ -49,7 +54,7 @@ func (n *Node) publish(ctx context.Context, d api.Delivery) (api.Published, erro
 		}
 		p.Failed[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code}
 	}
-	if err != nil && !d.Acked {
+	if err != nil && !to.Acked {
 		return p, droppedWhileStopping(p, err)
 	}
 	if r.Nodes+r.Groups == 0 {

@@ -51,8 +51,26 @@ func (d Delivery) Check(r Result) error {
 	return nil
 }
 
-// OutcomeHandled is the outcome of a message that was handled.
-const OutcomeHandled = "handled"
+// Outcomes of a message that has not failed.
+const (
+	OutcomeHandled = "handled"
+	OutcomeQueued  = "queued"
+	OutcomeStored  = "stored"
+)
+
+// Outcome returns what the success of d means.
+func (d Delivery) Outcome() string {
+	switch {
+	case d.Kind == KindOutbox:
+		return OutcomeStored
+	case d.Kind == KindPush, d.Kind == KindPublish && !d.Acked, d.IsGossip():
+		return OutcomeQueued
+	}
+	return OutcomeHandled
+}
+
+// DefaultTopic is the topic of a message that was sent without one.
+const DefaultTopic = "default"
 
 // Sent is the JSON result of a send, at the gateway and on the command line.
 type Sent struct {
@@ -60,7 +78,7 @@ type Sent struct {
 	Group   string  `json:"group,omitempty"`
 	Topic   string  `json:"topic"`
 	Bytes   int     `json:"bytes"`
-	Outcome string  `json:"outcome"` // handled; on the command line also queued or stored
+	Outcome string  `json:"outcome"` // handled, queued or stored
 	Millis  float64 `json:"time_ms"`
 }
 

@@ -12,6 +12,9 @@ const SeqDrain = 0
 // MaxSlots bounds how many messages one listener answers at a time.
 const MaxSlots = 1024
 
+// MaxReason bounds the error text of an Answer, in bytes.
+const MaxReason = 4 << 10
+
 // ListenOptions configures a listener.
 type ListenOptions struct {
 	Topics []string // patterns of unicast.Mux; none means all
@@ -21,6 +24,10 @@ type ListenOptions struct {
 	Limit  int      // messages in all; 0: no limit
 	Watch  bool     // the listener gets copies, which never count as handled
 	Groups []string // as "@workers"; the node is a member while the listener is attached
+
+	// Sink may get messages in place of the sequence of records. It cannot cross the socket.
+	// With it, a subscription without Answer and Groups streams: only messages with a Seq are answered.
+	Sink Sink
 }
 
 // Record is one line of a listener's stream.

@@ -8,6 +8,22 @@ import (
 	"github.com/parley-mesh/parley/internal/pattern"
 )
 
+// maxTopics bounds the patterns of one listener.
+const maxTopics = 64
+
+// CheckTopics returns the fault of a listener that has too many patterns, or a wrong one.
+func CheckTopics(topics []string) error {
+	if len(topics) > maxTopics {
+		return NewFault(CodeUsage, "", fmt.Sprintf("%d topics are more than %d", len(topics), maxTopics), nil)
+	}
+	for _, t := range topics {
+		if err := CheckPattern(t); err != nil {
+			return NewFault(CodeUsage, "", fmt.Sprintf("the topic %v", err), nil)
+		}
+	}
+	return nil
+}
+
 // CheckPattern returns an error if a listener's pattern would not match what its author means.
 // The grammar is that of unicast.Mux. For a wildcard of NATS, MQTT or AMQP the error names the form that works.
 func CheckPattern(p string) error {

@@ -33,44 +33,49 @@ type Target struct {
 	Require bool // publish: fail if there is no subscriber
 }
 
-// Option declares an option of a call. Its name is that of the query parameter and of the websocket field.
+// Option declares an option of a call. Its name is that of the query parameter and of the frame's field.
 type Option struct {
 	Name   string
 	Header string // the HTTP header that carries it at the gateway, in place of the parameter
 
 	long   string            // its name on the command line, if that differs
-	public []string          // kinds of messages for which the gateway accepts it
+	public []string          // kinds of messages for which the gateway and sessions accept it
 	field  func(*Target) any // returns a *bool, *string or *time.Duration
 }
 
-var acknowledged = []string{KindSend, KindRequest}
+// Kinds of messages that have options in common.
+var (
+	acknowledged = []string{KindSend, KindRequest}
+	direct       = []string{KindSend, KindRequest, KindPush}
+	remembered   = []string{KindSend, KindRequest, KindOutbox}
+)
 
 // Options that advice names.
 var (
 	OptionTopic   = Option{Name: ParamTopic}
 	OptionTimeout = Option{Name: ParamTimeout}
 
-	OptionWait     = Option{Name: "wait", public: acknowledged, field: func(t *Target) any { return &t.Wait }}
-	OptionTTL      = Option{Name: "ttl", field: func(t *Target) any { return &t.TTL }}
-	OptionKey      = Option{Name: "key", Header: "Idempotency-Key", long: "idempotency-key", public: acknowledged, field: func(t *Target) any { return &t.Key }}
-	OptionOwner    = Option{Name: "owner", public: acknowledged, field: func(t *Target) any { return &t.Owner }}
+	OptionWait     = Option{Name: "wait", public: direct, field: func(t *Target) any { return &t.Wait }}
+	OptionTTL      = Option{Name: "ttl", public: remembered, field: func(t *Target) any { return &t.TTL }}
+	OptionKey      = Option{Name: "key", Header: "Idempotency-Key", long: "idempotency-key", public: remembered, field: func(t *Target) any { return &t.Key }}
+	OptionOwner    = Option{Name: "owner", public: direct, field: func(t *Target) any { return &t.Owner }}
 	OptionReliable = Option{Name: "reliable", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Reliable }}
-	OptionForce    = Option{Name: "force", field: func(t *Target) any { return &t.Force }}
+	OptionForce    = Option{Name: "force", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Force }}
 	OptionAcked    = Option{Name: "acked", public: []string{KindPublish}, field: func(t *Target) any { return &t.Acked }}
 	OptionAlive    = Option{Name: "alive", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Alive }}
 )
 
-// options are the options of a Target. The client, the control socket, the gateway and the websocket
+// options are the options of a Target. The client, the control socket, the gateway and sessions
 // all read this list. An agent of an earlier release ignores an option that it does not know.
 var options = []Option{
 	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive, OptionForce, OptionAcked,
 	{Name: "idempotent", public: acknowledged, field: func(t *Target) any { return &t.Idempotent }},
-	{Name: "once", field: func(t *Target) any { return &t.Once }},
+	{Name: "once", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Once }},
 	{Name: "keep", public: []string{KindPublish}, field: func(t *Target) any { return &t.Keep }},
 	{Name: "require", public: []string{KindPublish}, field: func(t *Target) any { return &t.Require }},
 }
 
-// PublicOptions returns the options that the gateway and the websocket accept for a kind of message.
+// PublicOptions returns the options that the gateway and sessions accept for a kind of message.
 func PublicOptions(kind string) []Option {
 	return slices.DeleteFunc(slices.Clone(options), func(o Option) bool { return !slices.Contains(o.public, kind) })
 }
@@ -83,6 +88,9 @@ func (o Option) IsSwitch() bool {
 	_, isBool := o.field(new(Target)).(*bool)
 	return isBool
 }
+
+// In returns the option's field of t: a *bool, *string or *time.Duration.
+func (o Option) In(t *Target) any { return o.field(t) }
 
 func (o Option) longName() string { return cmp.Or(o.long, o.Name) }
 

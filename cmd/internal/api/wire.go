@@ -34,6 +34,9 @@ const (
 	PathTrace       = "/v1/trace"
 	PathDryRun      = "/v1/dry-run"
 
+	// PathSession answers 101 with UpgradeSession. Frames may follow the request at once.
+	PathSession = "/v1/session"
+
 	// PathBroadcastTo is a path of its own, because an older agent would ignore ParamTo and send to all nodes.
 	PathBroadcastTo = PathBroadcast + "/group"
 
@@ -54,6 +57,9 @@ const (
 	UpgradeDescriptors = "parley-descriptors" // see socket.Pass
 	UpgradeBytes       = "parley-bytes"       // those of one connection, which the agent copies
 )
+
+// UpgradeSession is the protocol after PathSession; see package frame.
+const UpgradeSession = "parley"
 
 // Names of query parameters.
 const (

@@ -40,7 +40,7 @@ func (a *activity) apply(r api.ListenerReport) {
 }
 
 // count records the answer to m.
-func (a *activity) count(m api.Message, answer api.Answer) {
+func (a *activity) count(m *api.Message, answer api.Answer) {
 	c := &a.counts
 	never := answer.Never && m.Kind == api.KindOutbox // it shows as a dead letter
 	switch {
@@ -68,7 +68,7 @@ func (a *activity) count(m api.Message, answer api.Answer) {
 }
 
 // jobID identifies a stored job of a group, and is empty for any other message.
-func jobID(m api.Message) string {
+func jobID(m *api.Message) string {
 	if m.Kind != api.KindOutbox || m.Group == "" {
 		return ""
 	}

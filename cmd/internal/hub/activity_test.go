@@ -26,10 +26,10 @@ func TestFailuresInARow(t *testing.T) {
 		"never, for any other": {failed: []api.Message{request}, never: true, inARow: 1},
 	} {
 		var a activity
-		a.count(job("earlier"), api.Answer{Err: "failed"})
-		a.count(request, api.Answer{})
+		a.count(new(job("earlier")), api.Answer{Err: "failed"})
+		a.count(new(request), api.Answer{})
 		for _, m := range c.failed {
-			a.count(m, api.Answer{Err: "failed", Never: c.never})
+			a.count(new(m), api.Answer{Err: "failed", Never: c.never})
 		}
 		if a.counts.FailedInARow != c.inARow || a.counts.FewJobs != c.few {
 			t.Errorf("%s: got %+v", name, a.counts)

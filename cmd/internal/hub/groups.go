@@ -47,15 +47,23 @@ func (h *Hub) Slots(group, topic string) *unicast.Slots {
 	return nil
 }
 
+// poolOf returns the pool of which m takes a slot, or nil if m names no group.
+func (h *Hub) poolOf(m *api.Message) *pool {
+	if m.Group == "" {
+		return nil
+	}
+	return h.poolFor(m.Group, m.Topic)
+}
+
 // poolFor returns the pool of a group's messages on topic, or nil if no listener answers them.
 func (h *Hub) poolFor(group, topic string) *pool {
-	var set []*listener
+	set := make([]*listener, 0, 8) // seldom leaves the stack
 	for _, l := range h.listeners {
 		if l.opts.Answer && l.wants(topic) && h.serves(l, group) {
 			set = append(set, l)
 		}
 	}
-	if set == nil {
+	if len(set) == 0 {
 		return nil
 	}
 	slices.SortFunc(set, func(a, b *listener) int { return strings.Compare(a.session, b.session) })
@@ -64,7 +72,7 @@ func (h *Hub) poolFor(group, topic string) *pool {
 			return p
 		}
 	}
-	p := &pool{set, unicast.NewSlots(0)}
+	p := &pool{slices.Clone(set), unicast.NewSlots(0)}
 	p.resize()
 	h.pools = append(h.pools, p)
 	return p

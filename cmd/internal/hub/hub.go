@@ -47,13 +47,18 @@ type Hub struct {
 	mu        sync.Mutex
 	listeners []*listener   // in the order of their turns
 	queued    int           // bytes of unconfirmed copies
-	changed   chan struct{} // closed and replaced when a listener attaches, answers or detaches
+	changed   chan struct{} // closed when a listener attaches, answers or detaches; nil while nothing waits
 	closed    bool
 	waiting   map[string]int     // messages of nodes that wait for a slot, by topic
 	retried   map[string]*copies // of each sender's outbox message that is not handled yet
 	patterns  []string           // that listeners have had, the latest last
 	pools     []*pool
 	reserved  [][]string // patterns of each configured handler; none means all
+
+	// Of the fast way.
+	offered api.Message // here so that it is not allocated each time
+	remote  addrText
+	sweeps  bool // a sweep is due
 
 	subscribers sync.Map // *subscriber by session
 
@@ -96,7 +101,7 @@ type Config struct {
 // New returns a Hub without listeners.
 func New(cfg Config) *Hub {
 	h := &Hub{
-		node: cfg.Node, mode: cfg.Mode, print: cfg.Print, proven: cfg.Proven, groups: cfg.Groups, changed: make(chan struct{}),
+		node: cfg.Node, mode: cfg.Mode, print: cfg.Print, proven: cfg.Proven, groups: cfg.Groups,
 		waiting: make(map[string]int), retried: make(map[string]*copies),
 	}
 	h.draining, h.drain = context.WithCancel(context.Background())
@@ -211,7 +216,7 @@ func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r r
 		}
 		r := h.awaitAnswer(ctx, d)
 		if why, ok := errors.AsType[notStartedError](r.err); ok {
-			return result{err: &NoListenerError{Topic: m.Topic, detail: " (" + why.Error() + ")"}}, true
+			return result{err: why.rejection(m.Topic)}, true
 		}
 		switch {
 		case r.attempted:
@@ -325,25 +330,39 @@ func notBegun(ctx context.Context, m api.Message) error {
 // assign queues m for the answering listener whose turn it is. busy means that the topic has
 // answering listeners and none has a free slot.
 func (h *Hub) assign(m api.Message) (d *delivery, busy bool) {
-	for i, l := range h.listeners {
+	l, busy := h.nextFree(&m)
+	if l == nil {
+		return nil, busy
+	}
+	d = &delivery{to: l, msg: m, done: make(chan result, 1), pool: h.poolOf(&m)}
+	l.push(d)
+	h.occupy(d)
+	return d, false
+}
+
+// nextFree returns the answering listener whose turn it is to get m. See assign for busy.
+func (h *Hub) nextFree(m *api.Message) (_ *listener, busy bool) {
+	for _, l := range h.listeners {
 		if !l.opts.Answer || !l.wants(m.Topic) || !h.serves(l, m.Group) {
 			continue
 		}
-		if l.load() >= l.slots || m.Plain && h.nodeWaitsFor(l) {
-			busy = true
-			continue
+		if l.load() < l.slots && !(m.Plain && h.nodeWaitsFor(l)) {
+			return l, false
 		}
-		d := &delivery{to: l, msg: m, done: make(chan result, 1)}
-		if m.Group != "" {
-			d.pool = h.poolFor(m.Group, m.Topic)
-			l.jobs[d.pool]++
-		}
-		l.push(d)
-		h.resizePools()
-		h.listeners = append(slices.Delete(h.listeners, i, i+1), l)
-		return d, false
+		busy = true
 	}
 	return nil, busy
+}
+
+// occupy records that d holds a slot of its listener, whose turn is then the last.
+func (h *Hub) occupy(d *delivery) {
+	l := d.to
+	if d.pool != nil {
+		l.jobs[d.pool]++
+	}
+	h.resizePools()
+	i := slices.Index(h.listeners, l)
+	h.listeners = append(slices.Delete(h.listeners, i, i+1), l)
 }
 
 // nodeWaitsFor reports whether a node's message waits for a slot that l could provide.
@@ -393,6 +412,9 @@ func (h *Hub) awaitAnswer(ctx context.Context, d *delivery) result {
 
 // awaitChange releases h.mu until the next notify or the end of ctx.
 func (h *Hub) awaitChange(ctx context.Context) error {
+	if h.changed == nil {
+		h.changed = make(chan struct{})
+	}
 	changed := h.changed
 	h.mu.Unlock()
 	defer h.mu.Lock()
@@ -405,8 +427,10 @@ func (h *Hub) awaitChange(ctx context.Context) error {
 
 func (h *Hub) notify() {
 	h.resizePools()
-	close(h.changed)
-	h.changed = make(chan struct{})
+	if h.changed != nil {
+		close(h.changed)
+		h.changed = nil
+	}
 }
 
 // Drain rejects further messages of outboxes. Their senders keep them, so they need not delay the end of the agent.

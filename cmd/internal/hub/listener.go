@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // Bounds on unconfirmed copies. A listener beyond them misses messages and is told how many.
@@ -31,7 +32,7 @@ type listener struct {
 	wake     chan struct{} // has an element when there may be a new record
 }
 
-// delivery is one message for one listener. It has either done or copies.
+// delivery is one message for one listener. It has done or copies, or is on the fast way.
 type delivery struct {
 	to     *listener
 	seq    uint64
@@ -39,6 +40,8 @@ type delivery struct {
 	done   chan result // for an answering listener; buffered
 	copies *copies     // for a printing or watching listener
 	pool   *pool       // of which a group's message holds a slot
+
+	pending *unicast.Pending // on the fast way, until its sender is answered; msg then has no body
 }
 
 func (d *delivery) size() int { return len(d.msg.Body) + copyBytes }
@@ -127,12 +130,17 @@ func (l *listener) offer(m api.Message, c *copies, full bool) {
 }
 
 func (l *listener) push(d *delivery) {
+	l.number(d)
+	l.queue = append(l.queue, d)
+	l.signal()
+}
+
+// number makes d the listener's next message.
+func (l *listener) number(d *delivery) {
 	l.seq++
 	l.taken++
 	d.seq = l.seq
-	l.queue = append(l.queue, d)
 	l.bytes += d.size()
-	l.signal()
 }
 
 // pop removes and returns the listener's next record.
@@ -158,28 +166,29 @@ func (l *listener) pop() (rec api.Record, ok bool) {
 	return api.Record{Type: api.RecordMessage, Seq: d.seq, Message: &msg}, true
 }
 
-// answer finishes the delivered message seq and reports whether there was one.
-func (l *listener) answer(seq uint64, r result) bool {
-	d, ok := l.given[seq]
-	if ok {
-		delete(l.given, seq)
-		if !r.attempted {
-			l.taken--
-		}
-		l.finish(d, r)
+// answer finishes the delivered message d.
+func (l *listener) answer(d *delivery, r result) {
+	delete(l.given, d.seq)
+	if !r.attempted {
+		l.taken--
 	}
-	return ok
+	l.finish(d, r)
 }
 
 func (l *listener) finish(d *delivery, r result) {
 	l.bytes -= d.size()
 	l.leavePool(d)
-	if d.copies != nil {
+	switch {
+	case d.copies != nil:
 		d.copies.finish(l, r)
-	} else {
+	case d.done != nil:
 		d.done <- r
+	case d.pending != nil:
+		finishPending(d.takePending(), d.msg.Topic, r, nil)
 	}
-	l.signal()
+	if l.finished() {
+		l.signal()
+	}
 }
 
 // leavePool records that the mailbox frees the slot of d.

@@ -1,6 +1,7 @@
 package hub
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -8,8 +9,10 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // attach adds a listener and enters its groups. Its errors are *api.Faults.
@@ -108,6 +111,11 @@ const NotStartedText = "its command could not start: "
 
 func (e notStartedError) Error() string { return NotStartedText + e.why }
 
+// rejection is what the sender of a message on topic is told.
+func (e notStartedError) rejection(topic string) error {
+	return &NoListenerError{Topic: topic, detail: " (" + e.Error() + ")"}
+}
+
 // verdictError is a listener's failure that tells an outbox what to do next.
 type verdictError struct {
 	text    string
@@ -136,15 +144,18 @@ func errorOf(a api.Answer) error {
 
 // Answer records the answer of a listener or subscriber. An answer that comes too late is ignored.
 // An answer to api.SeqDrain says that the listener wants no further messages.
-func (h *Hub) Answer(session string, seq uint64, a api.Answer) {
-	if s, ok := h.subscribers.Load(session); ok {
-		s.(*subscriber).answer(seq, a)
-		return
-	}
+func (h *Hub) Answer(session string, seq uint64, a api.Answer) { h.AnswerNow(session, seq, a, nil) }
+
+// AnswerNow is Answer on a goroutine that reads a connection. It does not keep a.Reply.
+func (h *Hub) AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch) {
 	h.mu.Lock()
-	defer h.mu.Unlock()
 	l := h.find(session)
 	if l == nil {
+		h.mu.Unlock()
+		if s, ok := h.subscribers.Load(session); ok {
+			a.Reply = nil // a published message has none
+			s.(*subscriber).answer(seq, a)
+		}
 		return
 	}
 	if seq == api.SeqDrain || a.Declined {
@@ -152,11 +163,21 @@ func (h *Hub) Answer(session string, seq uint64, a api.Answer) {
 		h.exitUnserved(l.opts.Groups)
 	}
 	err := errorOf(a)
+	r := result{reply: a.Reply, err: err, attempted: err != errUnseen}
+	var pending *unicast.Pending
 	d := l.given[seq]
-	if l.answer(seq, result{reply: a.Reply, err: err, attempted: err != errUnseen}) {
-		l.count(d.msg, a)
+	if d != nil {
+		if pending = d.takePending(); pending == nil {
+			r.reply = bytes.Clone(r.reply)
+		}
+		l.answer(d, r)
+		l.count(&d.msg, a)
 	}
 	h.notify()
+	h.mu.Unlock()
+	if pending != nil {
+		finishPending(pending, d.msg.Topic, r, b)
+	}
 }
 
 // Report changes the slots and the state of a listener or subscriber. While the command of a

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,15 +24,19 @@ const knownTime = 10 * time.Second
 // subscriber passes the messages of a subscription to a client, as the records of a listener.
 // The subscription lasts as long as the client's session, whatever becomes of its commands.
 type subscriber struct {
-	ctx      context.Context // of the client
-	stopping <-chan struct{} // closed when the agent begins to stop
-	session  string
-	group    string
-	proven   bool
-	opts     api.ListenOptions
-	records  chan api.Record
-	changed  await.Bell    // rung after a report and after retire
-	messages atomic.Uint64 // numbers their IDs
+	ctx       context.Context // of the client
+	stopping  <-chan struct{} // closed when the agent begins to stop
+	session   string
+	group     string
+	proven    bool
+	opts      api.ListenOptions
+	records   chan api.Record
+	announced chan struct{} // closed when the client has the first record
+	changed   await.Bell    // rung after a report, after retire, and when a mark is answered
+	stream    stream
+	messages  atomic.Uint64 // numbers their IDs
+
+	isAnnounced atomic.Bool // a quicker look at announced
 
 	mu sync.Mutex
 	activity
@@ -63,6 +68,9 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 			rec.Warning = fmt.Sprintf(`messages may be missed: %v; run "parley doctor"`, err)
 		}
 		for yield(rec, nil) && rec.Type != api.RecordEnd {
+			if rec.Type == api.RecordAttached {
+				close(s.announced)
+			}
 			select {
 			case rec = <-s.records:
 			case <-s.sub.Done():
@@ -84,16 +92,23 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 	s = &subscriber{
 		ctx: ctx, session: rand.Text(), group: strings.Join(opts.Groups, ""), proven: h.proven, opts: opts,
 		stopping: h.draining.Done(), activity: newActivity(opts),
-		records: make(chan api.Record), pending: make(map[uint64]chan api.Answer),
+		records: make(chan api.Record), announced: make(chan struct{}), pending: make(map[uint64]chan api.Answer),
 	}
 	parallel := s.slots
 	if s.group == "" {
 		parallel = max(parallel, 1) // it waits for its slot in handle
 	}
+	handle := s.handle
+	options := []pubsub.SubscribeOption{
+		pubsub.Group(s.group), pubsub.Parallel(parallel),
+		pubsub.OnLagged(func(n int) { s.emit(h.draining, api.Record{Type: api.RecordLagged, Lost: n}) }),
+	}
+	if isStream(opts) {
+		handle, options = s.pass, append(options, pubsub.Borrow())
+	}
 	s.mu.Lock() // a handler may run at once
 	defer s.mu.Unlock()
-	s.sub, err = h.pubsub.Subscribe(opts.Topics[0], s.handle, pubsub.Group(s.group), pubsub.Parallel(parallel),
-		pubsub.OnLagged(func(n int) { s.emit(h.draining, api.Record{Type: api.RecordLagged, Lost: n}) }))
+	s.sub, err = h.pubsub.Subscribe(opts.Topics[0], handle, options...)
 	if err != nil {
 		return nil, subscribeFault(err)
 	}
@@ -111,7 +126,11 @@ func subscribeFault(err error) *api.Fault {
 	return api.NewFault(code, "", fmt.Sprintf("cannot subscribe: %v", cmp.Or(errors.Unwrap(err), err)), err)
 }
 
+// emit passes a record to the client, and reports whether that was done before ctx ended.
 func (s *subscriber) emit(ctx context.Context, rec api.Record) bool {
+	if s.opts.Sink != nil {
+		return s.awaitAnnounced(ctx) && s.opts.Sink.Put(ctx, rec)
+	}
 	select {
 	case s.records <- rec:
 		return true
@@ -119,6 +138,30 @@ func (s *subscriber) emit(ctx context.Context, rec api.Record) bool {
 	case <-s.ctx.Done():
 	}
 	return false
+}
+
+func (s *subscriber) awaitAnnounced(ctx context.Context) bool {
+	if s.isAnnounced.Load() {
+		return true
+	}
+	select {
+	case <-s.announced:
+		s.isAnnounced.Store(true)
+		return true
+	case <-ctx.Done():
+	case <-s.ctx.Done():
+	}
+	return false
+}
+
+// fill sets the fields of msg that come from m.
+func (s *subscriber) fill(msg *api.Message, m *pubsub.Message) {
+	msg.Kind = api.KindPublish
+	if m.Kept {
+		msg.Kind = api.KindKept
+	}
+	msg.From, msg.Proven, msg.Group = m.From, s.proven, s.group
+	msg.Topic, msg.Headers, msg.Body = m.Topic, m.Headers, m.Body
 }
 
 // handle gives a message to the client and waits for its answer. A message that the client returns
@@ -170,13 +213,8 @@ func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (ap
 		return api.Answer{}, pubsub.ErrSkip
 	}
 	defer s.forget(seq)
-	msg := &api.Message{
-		Time: time.Now(), Kind: api.KindPublish, ID: id, From: m.From, Topic: m.Topic,
-		Body: m.Body, Headers: m.Headers, Group: s.group, Proven: s.proven,
-	}
-	if m.Kept {
-		msg.Kind = api.KindKept
-	}
+	msg := &api.Message{Time: time.Now(), ID: id}
+	s.fill(msg, &m)
 	if !s.emit(ctx, api.Record{Type: api.RecordMessage, Seq: seq, Message: msg}) {
 		return api.Answer{}, pubsub.ErrSkip
 	}
@@ -244,6 +282,10 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 	if seq == api.SeqDrain || a.Declined && s.opts.Answer {
 		s.retire()
 	}
+	if i := slices.Index(s.stream.marks, seq); i >= 0 {
+		s.stream.marks = slices.Delete(s.stream.marks, i, i+1)
+		s.changed.Ring()
+	}
 	answered := s.pending[seq]
 	if answered == nil {
 		return
@@ -253,7 +295,7 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 		s.taken--
 		s.resize()
 	}
-	s.count(api.Message{Kind: api.KindPublish}, a)
+	s.count(&api.Message{Kind: api.KindPublish}, a)
 	answered <- a
 }
 

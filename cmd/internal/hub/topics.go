@@ -24,15 +24,12 @@ const (
 	PrintOff                   // no messages
 )
 
-// DefaultTopic is the topic of a message that was sent without one.
-const DefaultTopic = "default"
-
 func (p Print) covers(kind, topic string) bool {
 	switch {
 	case kind == api.KindRequest, p == PrintOff, p == PrintLog && kind == api.KindOutbox:
 		return false
 	}
-	return p == PrintOn || topic == "" || topic == DefaultTopic
+	return p == PrintOn || topic == "" || topic == api.DefaultTopic
 }
 
 // String returns the value of --print that selects the mode.

@@ -24,7 +24,7 @@ func TestPrintModes(t *testing.T) {
 		w := newWorld()
 		w.mode = mode
 		var handled []string
-		for _, topic := range []string{DefaultTopic, "t"} {
+		for _, topic := range []string{api.DefaultTopic, "t"} {
 			for _, kind := range []string{api.KindSend, api.KindRequest, api.KindPush, api.KindBroadcast, api.KindOutbox} {
 				err := w.deliver(t.Context(), api.Message{Kind: kind, Topic: topic, Body: []byte(topic)}).err
 				if err == nil {

@@ -17,6 +17,8 @@ import (
 type Backend interface {
 	api.Agent
 
+	// Self returns the node's name, and its instance in hexadecimal.
+	Self() (name, instance string)
 	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 	// RoundTrip returns what the probes between two nodes have measured.

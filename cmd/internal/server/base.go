@@ -20,6 +20,8 @@ type base struct {
 	stop    context.CancelFunc // cancels the calls in progress
 	closing chan struct{}      // closed when Close begins
 	serving sync.WaitGroup
+
+	sessions sync.WaitGroup // at the control socket
 }
 
 func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerBytes int) *base {

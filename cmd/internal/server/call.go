@@ -51,7 +51,7 @@ func (c *call) run() (err error) {
 	if err := c.parse(); err != nil {
 		return err
 	}
-	if c.route.message {
+	if c.route.isMessage() {
 		if c.gateway != nil {
 			release, err := c.gateway.reserveBody(c.r.ContentLength)
 			if err != nil {

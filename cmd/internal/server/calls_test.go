@@ -77,7 +77,7 @@ func TestParameters(t *testing.T) {
 			t.Errorf("%s: the outcome is %q", path, f.Outcome)
 		}
 	}
-	for _, path := range []string{"/v1/members?x", "/v1/events?topic=a", "/v1/messages?topic=a*b", "/v1/messages?" + strings.Repeat("topic=a&", maxTopics+1), "/v1/openapi.json?x=y"} {
+	for _, path := range []string{"/v1/members?x", "/v1/events?topic=a", "/v1/messages?topic=a*b", "/v1/messages?" + strings.Repeat("topic=a&", 64+1), "/v1/openapi.json?x=y"} {
 		if got := r.do("GET", path, ""); got.status != 400 {
 			t.Errorf("%s: %d %s", path, got.status, got.body)
 		}

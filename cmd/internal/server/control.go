@@ -63,7 +63,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		err = usage("the agent has no %.20s %.80s and may be of another version; compare \"parley version\" with \"parley info\"", r.Method, r.URL.Path)
 	}
 	if err != nil {
-		f := asFault(err, c.route.message)
+		f := asFault(err, c.route.isMessage())
 		_ = c.respond(httpStatus(err, f), f)
 	}
 }
@@ -78,6 +78,7 @@ func (s *Server) Close() error {
 	if err != nil {
 		err = s.http.Close()
 	}
+	s.sessions.Wait() // within the same time
 	s.stop()
 	s.serving.Wait()
 	return errors.Join(err, s.socket.Close())

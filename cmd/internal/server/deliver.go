@@ -35,36 +35,34 @@ func (c *call) message(kind string) api.Delivery {
 	return d
 }
 
-// deliverAs returns the handler for messages of one kind.
-func deliverAs(kind string) func(*call, context.Context) (any, error) {
-	return func(c *call, ctx context.Context) (any, error) {
-		d := c.message(kind)
-		start := time.Now()
-		r, err := c.deliver(ctx, d)
-		c.nameMember(r.Member)
-		if err != nil {
+// deliverBody sends the request's body as a message of the route's kind.
+func (c *call) deliverBody(ctx context.Context) (any, error) {
+	d := c.message(c.route.kind)
+	start := time.Now()
+	r, err := c.deliver(ctx, d)
+	c.nameMember(r.Member)
+	if err != nil {
+		return nil, err
+	}
+	// The control socket returns every receipt as a success: the commands of all releases call Check themselves.
+	if c.gateway != nil {
+		if err := d.Check(r); err != nil {
 			return nil, err
 		}
-		// The control socket returns every receipt as a success: the commands of all releases call Check themselves.
-		if c.gateway != nil {
-			if err := d.Check(r); err != nil {
-				return nil, err
-			}
-			if d.IsGossip() || d.Kind == api.KindPublish && !d.Acked {
-				c.status = http.StatusAccepted
-			}
+		if d.Outcome() != api.OutcomeHandled {
+			c.status = http.StatusAccepted
 		}
-		return responseTo(d, r, time.Since(start)), nil
 	}
+	return responseTo(d, r, time.Since(start)), nil
 }
 
 // responseTo returns the part of r that belongs to the kind of d.
 func responseTo(d api.Delivery, r api.Result, took time.Duration) any {
 	switch d.Kind {
-	case api.KindSend:
+	case api.KindSend, api.KindPush:
 		return api.Sent{
 			Node: cmp.Or(r.Member, d.Node), Group: d.Group(), Topic: d.Topic, Bytes: len(d.Body),
-			Outcome: api.OutcomeHandled, Millis: float64(took.Microseconds()) / 1000,
+			Outcome: d.Outcome(), Millis: float64(took.Microseconds()) / 1000,
 		}
 	case api.KindRequest:
 		return r.Reply

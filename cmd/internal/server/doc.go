@@ -8,6 +8,8 @@
 // The control socket and the gateway share the routes (routes.go), their parameters (params.go) and
 // the handlers (handlers.go). Message bodies travel raw; all other bodies are JSON.
 //
+// Each also has a door to the client protocol of package session: an upgrade (session.go) and a websocket.
+//
 // At the gateway a request first passes the connection limit (conns.go) and the checks of host
 // name, origin and token (guard.go). Memory, streams and times are bounded (limits.go), and
 // api.HTTPStats counts the rejections. Tests compare openapi.json with every response of the gateway.

@@ -184,7 +184,7 @@ func (g *HTTPServer) messageContext(client context.Context, to api.Target) conte
 }
 
 func (g *HTTPServer) writeFault(c *call, err error) {
-	f := g.publicFault(err, c.route.message, queryWording)
+	f := g.publicFault(err, c.route.isMessage(), queryWording)
 	h, status := c.w.Header(), httpStatus(err, f)
 	if status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable {
 		h.Set("Retry-After", "1")
@@ -197,14 +197,9 @@ func (g *HTTPServer) writeFault(c *call, err error) {
 	_ = c.respond(status, f)
 }
 
-// publicFault is asFault for a client that has no command line. It counts CodeBusy.
+// publicFault is programFault at the gateway. It counts CodeBusy.
 func (g *HTTPServer) publicFault(err error, message bool, w api.Wording) *api.Fault {
-	f := asFault(err, message)
-	f.Message = strings.ToValidUTF8(f.MessageIn(w), "\uFFFD")
-	f.Exit, f.Reason = 0, ""
-	if !message {
-		f.Outcome = ""
-	}
+	f := programFault(err, message, w)
 	if f.Code == api.CodeBusy {
 		g.stats.busy.Add(1)
 	}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"log/slog"
 	"net/http/httptest"
-	"reflect"
 	"strings"
 	"testing"
 
@@ -69,48 +68,6 @@ func FuzzGatewayRequest(f *testing.F) {
 			t.Errorf("not given back: %d streams, %d bytes", g.limits.streams-g.streams.left, g.limits.bodies-g.bodies.left)
 		}
 	})
-}
-
-func FuzzFrame(f *testing.F) {
-	for _, frame := range []string{
-		`{"type":"send","ref":"1","node":"n","topic":"","timeout":"1s","wait":true,"body":"x"}`,
-		`{"type":"request","wait":"yes","owner":7,"key":null}`,
-		`{"type":"broadcast","reliable":true,"body_base64":"/w=="}`,
-		`{"type":"listen","topics":["a.*"],"answer":true,"slots":3}`,
-		`{"type":"answer","seq":18446744073709551615,"error":"no"}`,
-		`{"type":"answer","seq":-1}`, `{"TYPE":"send","type":null}`, `[]`, `{"x":` + strings.Repeat("[", 3000), `{"type":"listen","topics":[` + strings.Repeat(`"",`, 3000) + `""]}`, "{\"type\":\"send\",\"body\":\"\\ud800\xff\"}",
-	} {
-		fuzzing.Add(f, []byte(frame))
-	}
-	f.Fuzz(func(t *testing.T, data []byte) {
-		fuzzing.LibraryAllocs(t, len(data), func() { _, _ = readFrame(data) })
-		frame, err := readFrame(data)
-		if len(frame.Ref) > maxRef {
-			t.Errorf("a ref of %d bytes", len(frame.Ref))
-		}
-		if err != nil {
-			return
-		}
-		if _, err := frame.bytes(); err != nil {
-			return
-		}
-		again, err := json.Marshal(frame)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if second, err := readFrame(again); err != nil || !reflect.DeepEqual(normal(frame), normal(second)) {
-			t.Errorf("%s is read as %+v, and then as %+v (%v)", data, frame, second, err)
-		}
-	})
-}
-
-// normal drops empty lists, and the options, which json.Marshal does not write.
-func normal(f clientFrame) clientFrame {
-	f.options = nil
-	if len(f.Topics) == 0 {
-		f.Topics = nil
-	}
-	return f
 }
 
 func FuzzHost(f *testing.F) {

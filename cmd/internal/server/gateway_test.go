@@ -100,14 +100,18 @@ func (s *puppet) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err
 		r.Member = "w2"
 	}
 	r.Reply = s.reply
+	r.Stored = api.Stored{ID: d.Node + "/1", Receiver: api.ReceiverUnknown, Similar: []string{"node3"}, Warning: "why"}
 	return r, s.note(ctx, "%s {Node:%s Topic:%s Wait:%v} %q%s", d.Kind, d.Node, d.Topic, d.Wait, d.Body, d.Key)
 }
+
+func (s *puppet) Self() (name, instance string) { return "node1", "1f" }
 
 func (s *puppet) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	return fromChannel(ctx, s, s.events)
 }
 
 func (s *puppet) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+	opts.Sink = nil
 	_ = s.note(context.Background(), "listen %+v", opts)
 	s.mu.Lock()
 	rest := fromChannel(ctx, s, s.records)

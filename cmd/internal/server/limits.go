@@ -7,21 +7,23 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
-// limits of a server. The control socket has only header, idle, and those from drain on.
+// limits of a server. The control socket has only header, idle, and those from inFlight on.
 type limits struct {
-	conns    int           // connections
-	streams  int           // event streams and websockets
-	bodies   int           // bytes of bodies in memory
-	inFlight int           // calls of one websocket
-	tickets  int           // unused tickets
-	header   time.Duration // for a request's header
-	body     time.Duration // for its body
-	write    time.Duration // for a response, or one event
-	idle     time.Duration // between requests
-	alive    time.Duration // between keepalives of a stream
-	ticket   time.Duration // until an unused ticket expires
-	resume   time.Duration // how long a feed outlives its connection
-	history  int           // bytes of a feed's latest events
+	conns   int           // connections
+	streams int           // event streams and websockets
+	bodies  int           // bytes of bodies in memory
+	tickets int           // unused tickets
+	header  time.Duration // for a request's header
+	body    time.Duration // for its body
+	write   time.Duration // for a response, or one event
+	idle    time.Duration // between requests
+	alive   time.Duration // between keepalives of a stream
+	ticket  time.Duration // until an unused ticket expires
+	resume  time.Duration // how long a feed outlives its connection
+	history int           // bytes of a feed's latest events
+
+	inFlight int // calls of one session
+	window   int // bytes of their bodies
 
 	drain      time.Duration // for calls in progress when a server closes
 	closeGrace time.Duration // for canceled calls to write their error
@@ -30,10 +32,11 @@ type limits struct {
 
 func defaultLimits() limits {
 	return limits{
-		conns: 256, streams: 64, bodies: 64 << 20, inFlight: 32, tickets: 256,
+		conns: 256, streams: 64, bodies: 64 << 20, tickets: 256,
 		header: 5 * time.Second, body: 20 * time.Second, write: 10 * time.Second,
 		idle:  90 * time.Second, // proxies reuse a connection for 60 s, and must be the side that closes it
 		alive: 15 * time.Second, ticket: 30 * time.Second, resume: 30 * time.Second, history: 2 << 20,
+		inFlight: 1024, window: 16 << 20,
 		drain: 500 * time.Millisecond, closeGrace: 500 * time.Millisecond, restore: time.Second,
 	}
 }
@@ -43,9 +46,6 @@ const (
 	maxHeader      = 16 << 10        // bytes of a header at the gateway
 	maxTimeout     = 24 * time.Hour  // the longest timeout that a call may ask for
 	callTime       = 5 * time.Second // the default timeout of a call
-	maxFrameSlots  = 256             // messages that a websocket answers at a time
-	maxTopics      = 64              // patterns of one listener
-	maxReason      = 4 << 10         // bytes of an answer's error text
 	bodyCost       = 1 << 10         // bytes of overhead that each body is charged
 )
 
@@ -79,12 +79,24 @@ func (g *HTTPServer) reserveBody(size int64) (release func(), err error) {
 	if size < 0 || size > api.MaxMessage {
 		size = api.MaxMessage
 	}
-	cost := int(size) + bodyCost
-	if !g.bodies.take(cost) {
-		return nil, reject(api.CodeBusy, "the gateway has too many messages in progress; try again in a moment")
+	bodies := bodyBudget{g}
+	if err := bodies.Take(int(size)); err != nil {
+		return nil, err
 	}
-	return func() { g.bodies.give(cost) }, nil
+	return func() { bodies.Give(int(size)) }, nil
 }
+
+// bodyBudget is the gateway's memory for bodies.
+type bodyBudget struct{ g *HTTPServer }
+
+func (b bodyBudget) Take(size int) error {
+	if !b.g.bodies.take(size + bodyCost) {
+		return reject(api.CodeBusy, "the gateway has too many messages in progress; try again in a moment")
+	}
+	return nil
+}
+
+func (b bodyBudget) Give(size int) { b.g.bodies.give(size + bodyCost) }
 
 // enterStream reserves a slot for an event stream or a websocket.
 func (g *HTTPServer) enterStream() (leave func(), err error) {

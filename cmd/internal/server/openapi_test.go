@@ -1,7 +1,6 @@
 package server
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
@@ -78,11 +78,11 @@ func TestOpenAPIRoutes(t *testing.T) {
 		if has := slices.Contains(params["path"], "node"); has != strings.Contains(rt.public, "{node}") || len(params["path"]) > 1 {
 			t.Errorf("%s: parameters of the path: %v", name, params["path"])
 		}
-		if _, body := op["requestBody"]; body != rt.message {
+		if _, body := op["requestBody"]; body != rt.isMessage() {
 			t.Errorf("%s: that it has a body is %v", name, body)
 		}
 		events := strings.Contains(fmt.Sprint(op["responses"]), "text/event-stream")
-		if slices.Contains(params["header"], headerTopic) != (rt.message && rt.public != pathTopic) || slices.Contains(params["header"], "Last-Event-ID") != events {
+		if slices.Contains(params["header"], headerTopic) != (rt.isMessage() && rt.public != pathTopic) || slices.Contains(params["header"], "Last-Event-ID") != events {
 			t.Errorf("%s: headers: %v", name, params["header"])
 		}
 		// What it takes, it takes, and nothing else.
@@ -111,8 +111,7 @@ var foreign = map[api.Code]string{
 	api.CodeAmbiguous:    "the command line chooses among agents",
 	api.CodeNameConflict: "it ends the agent",
 	api.CodeTaken:        "the gateway offers nothing",
-	api.CodeNoOutbox:     "the gateway stores nothing", api.CodeNoMessage: "the same",
-	api.CodeDiskFull: "the same", api.CodeStorage: "the same",
+	api.CodeNoMessage:    "the gateway does not show the outbox",
 }
 
 func TestOpenAPICodes(t *testing.T) {
@@ -131,9 +130,8 @@ func TestOpenAPICodes(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("described are %q, and there are %q", got, want)
 	}
-	for kind, known := range map[string][]string{frameSend: nil, frameRequest: nil, frameBroadcast: nil, frameListen: nil, frameAnswer: nil} {
-		known = append(frameFields(kind), "type")
-		slices.Sort(known)
+	for _, kind := range frame.ClientTypes() {
+		known := frame.Fields(kind)
 		found := false
 		for _, s := range d.at("components", "schemas", "ClientFrame", "oneOf").([]any) {
 			properties := s.(map[string]any)["properties"].(map[string]any)
@@ -210,13 +208,16 @@ func TestOpenAPIResponses(t *testing.T) {
 	w := &witness{document: d, rig: r, ops: d.operations(), seen: make(map[string]bool)}
 	a := r.agent
 	const send, request, broadcast = "POST /v1/nodes/{node}/send", "POST /v1/nodes/{node}/request", "POST /v1/broadcast"
-	messages := []string{send, request, broadcast, "POST " + pathTopic}
+	const push, outbox = "POST /v1/nodes/{node}/push", "POST /v1/nodes/{node}/outbox"
+	messages := []string{send, request, push, outbox, broadcast, "POST " + pathTopic}
 
 	// What succeeds.
 	a.reply = []byte("re\xff")
 	w.call(send, 200, "?topic=t&timeout=1m&wait=true", "x")
 	w.saw(send, w.do("POST", "/v1/nodes/@workers/send?owner=k&idempotent=true", "x"))
 	w.call(request, 200, "", "x", "Parley-Topic: t")
+	w.call(push, 202, "?wait=true", "x")
+	w.call(outbox, 202, "?ttl=1h&force=true", "x", "Idempotency-Key: k")
 	a.receipt = api.Receipt{Members: 1}
 	w.call(broadcast, 202, "", "x")
 	a.receipt = api.Receipt{ID: "1", Reliable: true, Members: 2, Handled: []string{"a"}, Written: []string{"b"}}
@@ -258,8 +259,10 @@ func TestOpenAPIResponses(t *testing.T) {
 			continue // and of one that is canceled the caller is gone
 		}
 		for _, op := range messages {
-			if !strings.Contains(op, "{node}") && (statusOf(code) == 404 || statusOf(code) == 410 || code == api.CodeKeyReused) {
-				continue // it is for nobody by name, and has no key
+			needsNode, hasKey := op == send || op == request || op == push, op == send || op == request || op == outbox
+			switch status := statusOf(code); {
+			case !needsNode && (status == 404 || status == 410), !hasKey && code == api.CodeKeyReused, op != outbox && code == api.CodeDiskFull:
+				continue
 			}
 			w.call(op, statusOf(code), "", "x")
 		}
@@ -375,70 +378,4 @@ func (w *witness) event(s seenStream, name string) {
 	for _, bad := range w.check(schema, decodeJSON(w.rig.t, []byte(e.data)), s.op, "") {
 		w.rig.t.Errorf("%s, in %s", bad, e.data)
 	}
-}
-
-// frames has every kind of frame said and heard over a websocket.
-func (w *witness) frames() {
-	t, a := w.rig.t, w.agent
-	t.Helper()
-	resp := w.response("GET /v1/ws", http.StatusSwitchingProtocols)
-	if frames := fmt.Sprint(resp["x-frames"]); !strings.Contains(frames, "ClientFrame") || !strings.Contains(frames, "ServerFrame") {
-		t.Errorf("frames: %s", frames)
-	}
-	c := w.dial("/v1/ws")
-	say := func(frame string) {
-		t.Helper()
-		w.valid("ClientFrame", []byte(frame))
-		c.say(frame)
-	}
-	hear := func(kind string) {
-		t.Helper()
-		_, data, err := c.Read(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
-		w.valid("ServerFrame", data)
-		var f serverFrame
-		if err := json.Unmarshal(data, &f); err != nil || f.Type != kind {
-			t.Errorf("%s, want %s", data, kind)
-		}
-	}
-	for _, kind := range []string{"send", "request"} {
-		for _, body := range []string{`"body":"x"`, `"body_base64":"/w=="`} {
-			say(`{"type":"` + kind + `","ref":"1","node":"@g","owner":"o","idempotent":true,"topic":"t","headers":{"a":"b"},"timeout":"1s","wait":true,"key":"k",` + body + `}`)
-			hear("result")
-		}
-	}
-	a.reply = []byte("text")
-	say(`{"type":"request","node":"n"}`)
-	hear("result")
-	for _, body := range []string{`"body":"x"`, `"body_base64":"/w=="`} {
-		say(`{"type":"broadcast","ref":"1","topic":"t","headers":{"a":"b"},"timeout":"1s","reliable":true,"alive":true,"to":"@web",` + body + `}`)
-		hear("result")
-	}
-	a.say(api.NewFault(api.CodeNoReply, api.Unknown, "why", nil))
-	say(`{"type":"send","ref":"1","node":"n"}`)
-	hear("fault")
-	a.say(nil)
-	say(`{"type":"listen","ref":"1","topics":["t.*"],"answer":true,"watch":false,"slots":3}`)
-	hear("attached")
-	// The stream beside it takes records too, so they go to whoever is ready.
-	records := make(chan api.Record)
-	others := a.feed(records)
-	defer a.feed(others)
-	first := c
-	c = w.dial("/v1/ws")
-	say(`{"type":"listen","answer":true}`)
-	hear("attached")
-	records <- message(1, "x")
-	hear("message")
-	say(`{"type":"answer","ref":"1","seq":1,"body":"x"}`)
-	say(`{"type":"answer","seq":1,"body_base64":"/w=="}`)
-	say(`{"type":"answer","seq":1,"error":"no"}`)
-	records <- api.Record{Type: api.RecordCancel, Seq: 1}
-	hear("cancel")
-	records <- api.Record{Type: api.RecordLagged, Lost: 1}
-	hear("lagged")
-	first.CloseNow()
-	c.CloseNow()
 }

@@ -24,10 +24,7 @@ const (
 	headerLastEventID = "Last-Event-ID"
 )
 
-// defaultTopic is the topic of a message that names none, as on the command line.
-const defaultTopic = "default"
-
-// args are the typed parameters of a request or a websocket frame.
+// args are the typed parameters of a request.
 type args struct {
 	to       api.Target
 	group    string // of a broadcast
@@ -89,32 +86,28 @@ func parseParam[T bool | int | time.Duration](p url.Values, name string, into *T
 	return nil
 }
 
-// parsePublicMessage is parseArgs with the gateway's defaults and limits for a message.
-// A message without the parameter node is broadcast or published.
-func parsePublicMessage(p url.Values) (args, error) {
-	a, err := parseArgs(p)
-	if err != nil {
-		return a, err
+// checkMessage rejects a message of a program that names no valid topic or receiver, and shortens its key.
+// The commands check theirs before they call.
+func checkMessage(d *api.Delivery, _ time.Duration) error {
+	toAll := d.Kind == api.KindBroadcast || d.Kind == api.KindPublish
+	if err := codec.ValidTopic(d.Topic); err != nil {
+		return usage("invalid topic: %v", err)
 	}
-	if a.timeout == 0 || a.timeout > maxTimeout {
-		return a, usage("timeout is %v; write a duration such as 500ms or 5s, up to %v", a.timeout, maxTimeout)
+	if err := codec.ValidTarget(d.Node); err != nil && !toAll {
+		return usage("invalid node: %v", err)
 	}
-	if !p.Has(api.ParamTopic) {
-		a.to.Topic = defaultTopic
+	switch {
+	case d.Key != "" && toAll:
+		return usage("a repeated broadcast or publish is handled again, even with an %s; remove the header, or send to each node", api.OptionKey.Header)
+	case d.Key != "" && d.Kind == api.KindPush:
+		return usage("a repeated push is handled again, even with an %s; remove the header, or use send", api.OptionKey.Header)
+	case d.Once && d.Group() == "":
+		return usage("once needs a group such as @workers, whose members could each get the message")
 	}
-	if err := codec.ValidTopic(a.to.Topic); err != nil {
-		return a, usage("invalid topic: %v", err)
+	if codec.ValidKey(d.Key) != nil { // HTTP clients make longer keys than a message can carry
+		d.Key = fmt.Sprintf("%x", sha256.Sum256([]byte(d.Key)))
 	}
-	if err := codec.ValidTarget(a.to.Node); err != nil && p.Has(api.ParamNode) {
-		return a, usage("invalid node: %v", err)
-	}
-	if a.to.Key != "" && a.to.Node == "" {
-		return a, usage("a repeated broadcast or publish is handled again, even with an %s; remove the header, or send to each node", api.OptionKey.Header)
-	}
-	if codec.ValidKey(a.to.Key) != nil { // HTTP clients make longer keys than a message can carry
-		a.to.Key = fmt.Sprintf("%x", sha256.Sum256([]byte(a.to.Key)))
-	}
-	return a, nil
+	return nil
 }
 
 // parse completes c.params from the query and the headers, and sets c.args.
@@ -123,21 +116,29 @@ func (c *call) parse() error {
 	if err != nil {
 		return usage("the query cannot be read: %v", err)
 	}
-	parse := parseArgs
+	isPublicMessage := c.gateway != nil && c.route.isMessage()
 	if c.gateway != nil {
 		if err := c.route.checkQuery(query); err != nil {
 			return err
 		}
-		if c.route.message {
-			parse = parsePublicMessage
-			if err := c.addHeaders(query); err != nil {
-				return err
-			}
+	}
+	if isPublicMessage {
+		if err := c.addHeaders(query); err != nil {
+			return err
 		}
 	}
 	maps.Copy(query, c.params)
 	c.params = query
-	c.args, err = parse(query)
+	c.args, err = parseArgs(query)
+	if err != nil || !isPublicMessage {
+		return err
+	}
+	if !query.Has(api.ParamTopic) {
+		c.to.Topic = api.DefaultTopic
+	}
+	d := c.delivery(c.route.kind, nil)
+	err = checkPublicMessage(&d, c.timeout)
+	c.to.Key = d.Key
 	return err
 }
 

@@ -52,3 +52,14 @@ func asFault(err error, message bool) *api.Fault {
 	f.Message = strings.ToValidUTF8(f.Message, "\uFFFD")
 	return f
 }
+
+// programFault is asFault for a client that has no command line.
+func programFault(err error, message bool, w api.Wording) *api.Fault {
+	f := asFault(err, message)
+	f.Message = strings.ToValidUTF8(f.MessageIn(w), "\uFFFD")
+	f.Exit, f.Reason = 0, ""
+	if !message {
+		f.Outcome = ""
+	}
+	return f
+}

@@ -13,18 +13,20 @@ const pathTopic = "/v1/topics/{topic}"
 
 // route is one call of the API. A segment "{name}" of a path is the parameter name.
 type route struct {
-	method  string
-	local   string   // path at the control socket; empty: not served there
-	public  string   // path at the gateway; empty: not served there
-	query   []string // parameters that the gateway accepts
-	message bool     // the body is a message, so faults report its outcome
-	joined  bool     // it needs the member list, so it waits for an agent that is joining; see also deliver
-	stream  bool     // runs without a timeout; the gateway accepts a ticket for it
+	method string
+	local  string   // path at the control socket; empty: not served there
+	public string   // path at the gateway; empty: not served there
+	query  []string // parameters that the gateway accepts
+	kind   string   // of the message that is its body, if it has one; faults then report its outcome
+	joined bool     // it needs the member list, so it waits for an agent that is joining; see also deliver
+	stream bool     // runs without a timeout; the gateway accepts a ticket for it
 
 	// handle returns the response: a []byte as it is, nil if it has written the
 	// response itself, and any other value as JSON.
 	handle func(*call, context.Context) (any, error)
 }
+
+func (rt route) isMessage() bool { return rt.kind != "" }
 
 // messageQuery returns the parameters that the gateway accepts for a kind of message: the given
 // ones, the kind's options, and headers.
@@ -46,13 +48,17 @@ var streamQuery = []string{paramTicket, paramLastEventID}
 // on any machine: it must also be listed in TestPublicRoutes and in openapi.json.
 var routes = []route{
 	// The control socket and the gateway.
-	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", message: true, handle: deliverAs(api.KindSend),
+	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", kind: api.KindSend, handle: (*call).deliverBody,
 		query: messageQuery(api.KindSend, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathRequest, public: "/v1/nodes/{node}/request", message: true, handle: deliverAs(api.KindRequest),
+	{method: "POST", local: api.PathRequest, public: "/v1/nodes/{node}/request", kind: api.KindRequest, handle: (*call).deliverBody,
 		query: messageQuery(api.KindRequest, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathBroadcast, public: api.PathBroadcast, message: true, handle: deliverAs(api.KindBroadcast),
+	{method: "POST", local: api.PathPush, public: "/v1/nodes/{node}/push", kind: api.KindPush, handle: (*call).deliverBody,
+		query: messageQuery(api.KindPush, api.ParamTopic, api.ParamTimeout)},
+	{method: "POST", local: api.PathOutbox, public: "/v1/nodes/{node}/outbox", kind: api.KindOutbox, handle: (*call).deliverBody,
+		query: messageQuery(api.KindOutbox, api.ParamTopic, api.ParamTimeout)},
+	{method: "POST", local: api.PathBroadcast, public: api.PathBroadcast, kind: api.KindBroadcast, handle: (*call).deliverBody,
 		query: messageQuery(api.KindBroadcast, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathPublish, public: pathTopic, message: true, handle: deliverAs(api.KindPublish),
+	{method: "POST", local: api.PathPublish, public: pathTopic, kind: api.KindPublish, handle: (*call).deliverBody,
 		query: messageQuery(api.KindPublish, api.ParamTimeout)},
 	{method: "GET", local: api.PathMembers, public: api.PathMembers, handle: (*call).members},
 	{method: "GET", local: api.PathEvents, public: api.PathEvents, query: streamQuery, stream: true, handle: (*call).events},
@@ -74,14 +80,14 @@ var routes = []route{
 	{method: "POST", local: api.PathRevocations, joined: true, handle: withJSONUpTo(api.MaxPublication, Backend.Revocations)},
 	{method: "POST", local: api.PathLeave, handle: (*call).leave},
 	{method: "POST", local: api.PathReload, stream: true, handle: withJSON(Backend.Reload)},
-	{method: "POST", local: api.PathPush, message: true, handle: deliverAs(api.KindPush)},
-	{method: "POST", local: api.PathBroadcastTo, message: true, handle: deliverAs(api.KindBroadcast)},
+	{method: "GET", local: api.PathSession, stream: true, handle: (*call).session},
+	{method: "POST", local: api.PathBroadcastTo, kind: api.KindBroadcast, handle: (*call).deliverBody},
 	{method: "GET", local: api.PathRecipients, joined: true, handle: (*call).recipients},
 	{method: "POST", local: api.PathPing, joined: true, handle: (*call).ping},
 	{method: "POST", local: api.PathExamine, handle: withJSON(Backend.Examine)},
 	{method: "POST", local: api.PathRoundTrip, joined: true, handle: withJSON(Backend.RoundTrip)},
-	{method: "POST", local: api.PathTrace, message: true, handle: (*call).trace},
-	{method: "POST", local: api.PathTraceOwner, message: true, handle: (*call).trace},
+	{method: "POST", local: api.PathTrace, kind: api.KindSend, handle: (*call).trace},
+	{method: "POST", local: api.PathTraceOwner, kind: api.KindSend, handle: (*call).trace},
 	{method: "POST", local: api.PathDryRun, handle: (*call).dryRun},
 	{method: "POST", local: api.PathDryRunOwner, handle: (*call).dryRun},
 	{method: "GET", local: api.PathListen, stream: true, handle: (*call).listen},
@@ -96,7 +102,6 @@ var routes = []route{
 	{method: "POST", local: api.PathDial, stream: true, joined: true, handle: (*call).dial},
 	{method: "POST", local: api.PathAccept, stream: true, handle: (*call).acceptFor},
 	{method: "POST", local: api.PathPipe, stream: true, joined: true, handle: (*call).pipe},
-	{method: "POST", local: api.PathOutbox, message: true, handle: deliverAs(api.KindOutbox)},
 	{method: "GET", local: api.PathOutbox, stream: true, handle: (*call).outboxList},
 	{method: "GET", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxShow)},
 	{method: "DELETE", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxRemove)},

@@ -19,7 +19,8 @@ var fillPath = strings.NewReplacer("{node}", "n", "{session}", "s", "{seq}", "1"
 // A holder of the token can send and receive, but not administer the agent.
 func TestPublicRoutes(t *testing.T) {
 	want := []string{
-		"POST /v1/nodes/{node}/send", "POST /v1/nodes/{node}/request", "POST /v1/broadcast", "POST /v1/topics/{topic}", "GET /v1/members",
+		"POST /v1/nodes/{node}/send", "POST /v1/nodes/{node}/request", "POST /v1/nodes/{node}/push", "POST /v1/nodes/{node}/outbox",
+		"POST /v1/broadcast", "POST /v1/topics/{topic}", "GET /v1/members",
 		"GET /v1/events", "GET /v1/messages", "GET /v1/topics/{topic}", "GET /v1/ws", "POST /v1/tickets", "GET /v1/openapi.json",
 	}
 	r := newRig(t, nil)

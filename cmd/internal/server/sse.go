@@ -39,7 +39,7 @@ func (s *sse) clusterEvent(e api.Event) error {
 // messages streams the messages that arrive at the node. A message counts as handled
 // once it is written to the stream.
 func (c *call) messages(ctx context.Context) (any, error) {
-	if err := checkTopics(c.listener.Topics); err != nil {
+	if err := api.CheckTopics(c.listener.Topics); err != nil {
 		return nil, err
 	}
 	listen := func(ctx context.Context) iter.Seq2[api.Record, error] { return c.agent.Listen(ctx, c.listener) }
@@ -58,18 +58,6 @@ func (c *call) messages(ctx context.Context) (any, error) {
 		}
 		return nil
 	})
-}
-
-func checkTopics(topics []string) error {
-	if len(topics) > maxTopics {
-		return usage("%d topics are more than %d", len(topics), maxTopics)
-	}
-	for _, t := range topics {
-		if err := api.CheckPattern(t); err != nil {
-			return usage("the topic %v", err)
-		}
-	}
-	return nil
 }
 
 // streamEvents writes server-sent events until the source ends or the client leaves or stops

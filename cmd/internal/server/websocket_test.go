@@ -9,10 +9,29 @@ import (
 
 	"github.com/coder/websocket"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
-// client is a websocket of a test.
+// serverFrame is what a client of the first releases reads of a frame.
+type serverFrame struct {
+	Type    string       `json:"type"`
+	Ref     string       `json:"ref,omitempty"`
+	Outcome string       `json:"outcome,omitempty"`
+	Body    *string      `json:"body,omitempty"`
+	Base64  *string      `json:"body_base64,omitempty"`
+	Receipt *api.Receipt `json:"receipt,omitempty"`
+	Error   *api.Fault   `json:"error,omitempty"`
+	Node    string       `json:"node,omitempty"`
+	Seq     uint64       `json:"seq,omitempty"`
+	Message *api.Heard   `json:"message,omitempty"`
+	Lost    int          `json:"lost,omitempty"`
+}
+
+// maxRef bounds a ref, in bytes.
+const maxRef = 128
+
+// wsClient is a websocket of a test.
 type wsClient struct {
 	*websocket.Conn
 	t *testing.T
@@ -65,8 +84,8 @@ func TestWebsocketCalls(t *testing.T) {
 		`{"type":"send","ref":"1","node":"node2","body":"hello"}`:                                         {`send {Node:node2 Topic:default Wait:false} "hello"`, `{"type":"result","ref":"1","outcome":"handled"}`},
 		`{"type":"send","node":"node2","topic":"orders","wait":true,"timeout":"1m","body_base64":"/w=="}`: {`send {Node:node2 Topic:orders Wait:true} "\xff"`, `{"type":"result","outcome":"handled"}`},
 		`{"type":"request","ref":"2","node":"node2"}`:                                                     {`request {Node:node2 Topic:default Wait:false} ""`, `{"type":"result","ref":"2","outcome":"handled","body":"re"}`},
-		`{"type":"broadcast","ref":"3","topic":"t","body":"x"}`:                                           {`broadcast t false "x"`, `{"type":"result","ref":"3","receipt":{"id":"1","reliable":false,"members":2}}`},
-		`{"type":"broadcast","ref":"4","reliable":true}`:                                                  {`broadcast default true ""`, `{"type":"result","ref":"4","receipt":{"id":"1","reliable":false,"members":2}}`},
+		`{"type":"broadcast","ref":"3","topic":"t","body":"x"}`:                                           {`broadcast t false "x"`, `{"type":"result","ref":"3","outcome":"queued","receipt":{"id":"1","reliable":false,"members":2}}`},
+		`{"type":"broadcast","ref":"4","reliable":true}`:                                                  {`broadcast default true ""`, `{"type":"result","ref":"4","outcome":"handled","receipt":{"id":"1","reliable":false,"members":2}}`},
 		`{"type":"send","ref":"5","node":"node2","body":"` + strings.Repeat(`\u0000`, 10) + `"}`:          {`send {Node:node2 Topic:default Wait:false} "` + strings.Repeat(`\x00`, 10) + `"`, `{"type":"result","ref":"5","outcome":"handled"}`},
 	} {
 		before := len(r.agent.wasAsked())
@@ -138,7 +157,7 @@ func TestWebsocketAnswers(t *testing.T) {
 	c := r.dial("/v1/ws")
 	c.say(`{"type":"listen","answer":true,"slots":4}`)
 	c.hear()
-	if got := r.agent.wasAsked()[0]; got != "listen {Topics:[] Answer:true Slots:4 Paused:false Limit:0 Watch:false Groups:[]}" {
+	if got := r.agent.wasAsked()[0]; got != "listen {Topics:[] Answer:true Slots:4 Paused:false Limit:0 Watch:false Groups:[] Sink:<nil>}" {
 		t.Errorf("the agent was asked %s", got)
 	}
 	for i, test := range []struct{ frame, answer string }{
@@ -146,7 +165,7 @@ func TestWebsocketAnswers(t *testing.T) {
 		{`"body_base64":"/w=="`, `"\xff" ""`},
 		{`"error":"no"`, `"" "no"`},
 		{`"ref":"x"`, `"" ""`},
-		{`"error":"` + strings.Repeat("x", maxReason+1) + `"`, `"" "` + strings.Repeat("x", maxReason) + `"`},
+		{`"error":"` + strings.Repeat("x", api.MaxReason+1) + `"`, `"" "` + strings.Repeat("x", api.MaxReason) + `"`},
 	} {
 		r.agent.records <- message(uint64(i+1), "hello")
 		if got := c.hear(); got.Seq != uint64(i+1) {
@@ -173,7 +192,7 @@ func TestBadFrames(t *testing.T) {
 	r := newRig(t, nil)
 	c := r.dial("/v1/ws")
 	for frame, words := range map[string]string{
-		`{"type":"shout","ref":"r"}`:                                           "send, request",
+		`{"type":"shout","ref":"r"}`:                                           "request, send",
 		`{"type":"send","ref":"r","nod":"x"}`:                                  "nod",
 		`{"type":"send","ref":"r","node":"n","seq":1}`:                         "seq",
 		`{"type":"send","ref":"r","node":"n","reliable":true}`:                 "reliable",
@@ -184,7 +203,7 @@ func TestBadFrames(t *testing.T) {
 		`{"type":"send","node":"n"} {}`:                                        "after",
 		`{"type":"listen","ref":"r","topics":["a*b"]}`:                         "matches nothing",
 		`{"type":"listen","ref":"r","slots":1}`:                                "slots",
-		`{"type":"listen","ref":"r","answer":true,"slots":257}`:                "slots",
+		`{"type":"listen","ref":"r","answer":true,"slots":1025}`:               "slots",
 		`{"type":"listen","ref":"r","answer":true,"slots":-1}`:                 "slots",
 		`[]`: "is invalid", `null`: "type", `{`: "is invalid", ``: "is invalid",
 		"{\"type\":\"send\",\"body\":\"\xff\"}":           "UTF-8",
@@ -235,7 +254,7 @@ func TestWebsocketLimits(t *testing.T) {
 	}
 
 	// More than a frame can be, or another kind of it, ends the websocket.
-	c.say(`{"type":"send","body":"` + strings.Repeat("x", maxFrame) + `"}`)
+	c.say(`{"type":"send","body":"` + strings.Repeat("x", frame.MaxLine) + `"}`)
 	if _, _, err := c.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
 		t.Errorf("too big: %v", err)
 	}

@@ -17,7 +17,7 @@ var queryWording = publicWording(func(o api.Option) string {
 	return o.Name
 })
 
-// frameWording words advice for a websocket frame.
+// frameWording words advice for a frame of a session.
 var frameWording = publicWording(func(o api.Option) string {
 	if o.IsSwitch() {
 		return strconv.Quote(o.Name) + ":true"

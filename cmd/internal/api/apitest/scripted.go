@@ -213,6 +213,8 @@ func (s *Scripted) RoundTrip(ctx context.Context, between api.Pair) (status.Link
 	return status.Link{}, s.note(ctx, "round trip %+v", between)
 }
 
+func (*Scripted) Self() (name, instance string) { return "n1", "7" }
+
 func (*Scripted) AwaitJoin(context.Context) error { return nil }
 
 func (*Scripted) CheckJoined() error { return nil }

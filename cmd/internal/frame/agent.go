@@ -1,0 +1,173 @@
+package frame
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// Agent is a frame from the agent. Its type says which fields it has.
+type Agent struct {
+	Type    string `json:"type"`
+	Ref     Ref    `json:"ref,omitzero"`
+	Version int    `json:"version,omitempty"` // welcome
+
+	Outcome string `json:"outcome,omitempty"` // result
+	Node    string `json:"node,omitempty"`    // welcome and attached: the agent; result and fault: the member of a group
+
+	Instance string `json:"instance,omitempty"` // welcome
+	Limits   Limits `json:"limits,omitzero"`    // welcome
+
+	Stored    *api.Stored    `json:"stored,omitempty"`    // result of outbox
+	Receipt   *api.Receipt   `json:"receipt,omitempty"`   // result of broadcast
+	Published *api.Published `json:"published,omitempty"` // result of publish
+
+	Number uint64     `json:"number,omitempty"` // fault: of a quiet message, from 1
+	Error  *api.Fault `json:"error,omitempty"`  // fault, end
+
+	Warning string `json:"warning,omitempty"` // attached
+	Seq     uint64 `json:"seq,omitempty"`     // message, cancel
+	Reason  string `json:"reason,omitempty"`  // cancel
+	Lost    int    `json:"lost,omitempty"`    // lagged
+
+	// Only reading sets these. [AppendReply] and [AppendMessage] write the frames that have them.
+	Reply   []byte      `json:"-"` // result of request
+	Message api.Message `json:"-"` // message
+}
+
+// Limits are those of a session.
+type Limits struct {
+	Message int `json:"message_bytes"` // of a body
+	Calls   int `json:"calls"`         // without a result
+	Window  int `json:"window_bytes"`  // of the messages under way, each with Overhead
+}
+
+// Append appends a frame that has no body.
+func (f *Agent) Append(b []byte) []byte { return append(appendJSON(b, f), '\n') }
+
+func beginHandled(b []byte, ref Ref, member string) []byte {
+	b = append(begin(b, TypeResult, ref), `,"outcome":"`+api.OutcomeHandled+`"`...)
+	return appendText(b, `,"node":`, member)
+}
+
+// AppendHandled appends the result of a send. member may be empty.
+func AppendHandled(b []byte, ref Ref, member string) []byte { return end(beginHandled(b, ref, member)) }
+
+// AppendReply appends the result of a request.
+func AppendReply(b []byte, ref Ref, member string, reply []byte, raw bool) []byte {
+	b = beginHandled(b, ref, member)
+	if raw {
+		return endWithRaw(b, reply)
+	}
+	return end(appendBody(b, reply))
+}
+
+// AppendMessage appends a frame of TypeMessage, whose object has the fields of api.Heard. It leaves out
+// a seq of 0, and the time and ID of a message that has none.
+func AppendMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byte {
+	b = appendNumber(begin(b, TypeMessage, ref), `,"seq":`, seq)
+	b = append(b, `,"message":{`...)
+	if !m.Time.IsZero() {
+		b = m.Time.AppendFormat(append(b, `"time":"`...), time.RFC3339Nano)
+		b = append(b, `",`...)
+	}
+	b = appendString(append(b, `"kind":`...), m.Kind)
+	b = appendText(b, `,"id":`, m.ID)
+	b = appendString(append(b, `,"from":`...), m.From)
+	if m.Proven {
+		b = append(b, `,"proven":true`...)
+	}
+	if m.Plain {
+		b = append(b, `,"plain":true`...)
+	}
+	b = appendText(b, `,"remote":`, m.Remote)
+	b = appendText(b, `,"group":`, m.Group)
+	b = appendString(append(b, `,"topic":`...), m.Topic)
+	if !m.Headers.IsZero() {
+		b = appendJSON(append(b, `,"headers":`...), m.Headers)
+	}
+	if raw {
+		return endWithRaw(append(b, '}'), m.Body)
+	}
+	b = strconv.AppendInt(append(b, `,"size":`...), int64(len(m.Body)), 10)
+	return end(append(appendBody(b, m.Body), '}'))
+}
+
+// repeat is the latest line from the agent, and what it means. A stream of published messages repeats one line.
+type repeat struct {
+	line  []byte
+	frame Agent
+	size  int64
+}
+
+// ReadAgent reads the agent's next frame. f.Reply and f.Message.Body are valid until the next call.
+// No frame can be read after an error.
+func (r *Reader) ReadAgent(f *Agent) error {
+	line, err := r.line()
+	if err != nil {
+		return err
+	}
+	last := &r.repeat
+	if !bytes.Equal(line, last.line) {
+		last.line = last.line[:0]
+		if last.size, err = parseAgent(line, &last.frame); err != nil {
+			return fmt.Errorf("the agent has sent a frame that cannot be read: %w", err)
+		}
+		last.line = append(last.line, line...)
+	}
+	*f = last.frame
+	if last.size == noSize {
+		return nil
+	}
+	body, err := r.raw(int(last.size))
+	if f.Type == TypeMessage {
+		f.Message.Body = body
+	} else {
+		f.Reply = body
+	}
+	return err
+}
+
+// parseAgent reads the line of a frame, and returns the size of the raw body that follows it.
+func parseAgent(line []byte, f *Agent) (size int64, err error) {
+	*f = Agent{}
+	whole := struct {
+		*Agent
+		Size    int64     `json:"size"`
+		Text    *string   `json:"body"`
+		Base64  *string   `json:"body_base64"`
+		Message api.Heard `json:"message"`
+	}{Agent: f, Size: noSize}
+	if err := json.Unmarshal(line, &whole); err != nil {
+		return noSize, err
+	}
+	if whole.Size < noSize || whole.Size > api.MaxMessage {
+		return noSize, fmt.Errorf("its size is %d", whole.Size)
+	}
+	if f.Type != TypeMessage {
+		f.Reply, err = decodeBody(whole.Text, whole.Base64)
+		return whole.Size, err
+	}
+	h := whole.Message
+	f.Message = api.Message{
+		Time: h.Time, Kind: h.Kind, ID: h.ID, From: h.From, Topic: h.Topic,
+		Group: h.Group, Proven: h.Proven, Plain: h.Plain, Remote: h.Remote, Headers: h.Headers,
+	}
+	f.Message.Body, err = decodeBody(h.Body, h.Base64)
+	return whole.Size, err
+}
+
+func decodeBody(text, encoded *string) ([]byte, error) {
+	switch {
+	case text != nil:
+		return []byte(*text), nil
+	case encoded != nil:
+		return base64.StdEncoding.DecodeString(*encoded)
+	}
+	return nil, nil
+}

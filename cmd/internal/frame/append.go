@@ -1,0 +1,85 @@
+package frame
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"unicode/utf8"
+)
+
+// These functions append the parts of a frame. A name comes with its punctuation, as in `,"topic":`.
+
+// begin opens a frame with its type, and its ref if it has one.
+func begin(b []byte, kind string, ref Ref) []byte {
+	b = append(b, `{"type":"`...)
+	b = append(b, kind...)
+	b = append(b, '"')
+	if ref.IsZero() {
+		return b
+	}
+	return ref.append(append(b, `,"ref":`...))
+}
+
+// end closes a frame that has no raw body.
+func end(b []byte) []byte { return append(b, '}', '\n') }
+
+// endWithRaw closes a frame and appends its raw body.
+func endWithRaw(b, body []byte) []byte {
+	b = strconv.AppendInt(append(b, `,"size":`...), int64(len(body)), 10)
+	b = append(end(b), body...)
+	return append(b, '\n')
+}
+
+// appendBody appends the field body, or body_base64 if it is no text.
+func appendBody(b, body []byte) []byte {
+	if utf8.Valid(body) {
+		return appendString(append(b, `,"body":`...), string(body))
+	}
+	b = base64.StdEncoding.AppendEncode(append(b, `,"body_base64":"`...), body)
+	return append(b, '"')
+}
+
+// appendText appends a field unless its text is empty.
+func appendText(b []byte, name, text string) []byte {
+	if text == "" {
+		return b
+	}
+	return appendString(append(b, name...), text)
+}
+
+// appendNumber appends a field unless it is 0.
+func appendNumber(b []byte, name string, n uint64) []byte {
+	if n == 0 {
+		return b
+	}
+	return strconv.AppendUint(append(b, name...), n, 10)
+}
+
+func appendString(b []byte, s string) []byte {
+	for i := range len(s) {
+		if !isPlain[s[i]] {
+			return appendJSON(b, s)
+		}
+	}
+	b = append(b, '"')
+	b = append(b, s...)
+	return append(b, '"')
+}
+
+// isPlain marks the ASCII characters that stand for themselves in a string of JSON.
+var isPlain = func() (plain [256]bool) {
+	for c := ' '; c < 0x7f; c++ {
+		plain[c] = c != '"' && c != '\\'
+	}
+	return plain
+}()
+
+// appendJSON appends v, which is of a type that JSON can always express.
+func appendJSON(b []byte, v any) []byte {
+	text, err := json.Marshal(v)
+	if err != nil {
+		panic(fmt.Sprintf("frame: a %T cannot be encoded: %v", v, err))
+	}
+	return append(b, text...)
+}

@@ -1,0 +1,121 @@
+package frame
+
+import (
+	"encoding/json"
+	"reflect"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Client is a frame from a client. Its type says which fields it has.
+type Client struct {
+	Type string
+	Ref  Ref
+	Body []byte // of a message or an answer
+
+	// Of a message. Node is the field "to" of a broadcast.
+	api.Target
+	Headers codec.Headers
+	Timeout time.Duration // 0: the default
+
+	Listener api.ListenOptions // of listen and subscribe
+
+	Seq    uint64     // of an answer
+	Answer api.Answer // without Reply, which is Body
+
+	Raw bool // of hello
+
+	// Only the commands of the program use these, like Listener.Paused and the Answer's
+	// Declined, NotStarted and Returned.
+	Wording string              // of hello: WordingCommand, or empty
+	Report  *api.ListenerReport // of report
+}
+
+// WordingCommand asks for faults as the control socket's routes give them: with Exit and Reason,
+// and with advice that names flags.
+const WordingCommand = "command"
+
+// Message returns a frame that sends d.
+func Message(ref Ref, d api.Delivery, timeout time.Duration) Client {
+	return Client{Type: d.Kind, Ref: ref, Body: d.Body, Target: d.Target, Headers: d.Headers, Timeout: timeout}
+}
+
+// IsMessage reports whether f has a message for other nodes.
+func (f *Client) IsMessage() bool {
+	switch f.Type {
+	case api.KindSend, api.KindRequest, api.KindPush, api.KindOutbox, api.KindBroadcast, api.KindPublish:
+		return true
+	}
+	return false
+}
+
+// IsQuiet reports whether f is a message that gets no result.
+func (f *Client) IsQuiet() bool {
+	return f.Ref.IsZero() && (f.Type == api.KindPush || f.Type == api.KindPublish && !f.Acked)
+}
+
+// IsPlain reports whether the message f has neither options nor headers.
+func (f *Client) IsPlain() bool {
+	return f.Target == api.Target{Node: f.Node, Topic: f.Topic} && f.Headers.IsZero()
+}
+
+// IsForCommands reports whether f uses what only the commands of the program may.
+func (f *Client) IsForCommands() bool {
+	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || f.Answer.Declined || f.Answer.NotStarted || f.Answer.Returned
+}
+
+// Delivery returns the message of f, which shares its Body.
+func (f *Client) Delivery() api.Delivery {
+	return api.Delivery{Kind: f.Type, Target: f.Target, Headers: f.Headers, Body: f.Body}
+}
+
+// Append appends f to b, with its body raw. It leaves out the fields that its type does not have.
+func (f *Client) Append(b []byte) []byte {
+	b = begin(b, f.Type, f.Ref)
+	layout := layouts[f.Type]
+	for _, field := range layout.fields {
+		b = appendField(b, field.name, field.in(f))
+	}
+	if !layout.hasBody || len(f.Body) == 0 {
+		return end(b)
+	}
+	return endWithRaw(b, f.Body)
+}
+
+// appendField appends the field that value points to, unless it is zero.
+func appendField(b []byte, name string, value any) []byte {
+	if isZero(value) {
+		return b
+	}
+	b = append(appendString(append(b, ','), name), ':')
+	switch v := value.(type) {
+	case *string:
+		return appendString(b, *v)
+	case *time.Duration:
+		return appendString(b, v.String())
+	case single:
+		return appendString(b, (*v.list)[0])
+	}
+	return appendJSON(b, value)
+}
+
+func isZero(value any) bool {
+	if v, ok := value.(single); ok {
+		return len(*v.list) == 0
+	}
+	return reflect.ValueOf(value).Elem().IsZero()
+}
+
+// single is a field with one string, which is kept as a list.
+type single struct{ list *[]string }
+
+func (s single) decode(data []byte) error {
+	var text string
+	err := json.Unmarshal(data, &text)
+	if text != "" {
+		*s.list = []string{text}
+	}
+	return err
+}

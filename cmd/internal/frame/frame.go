@@ -1,0 +1,54 @@
+// Package frame reads and writes the frames of the client protocol, which docs/protocol.md specifies.
+//
+// A [Client] is a frame from a client, and an [Agent] one from the agent. A [Reader] cuts either from a
+// stream of bytes. Errors in frames are *api.Faults, so the agent can report them as they are.
+package frame
+
+import (
+	"fmt"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// Version is that of the protocol. It grows with each addition that a client may want to check for.
+const Version = 1
+
+// Types of a [Client], beside the kinds of messages: api.KindSend and so on.
+const (
+	TypeHello     = "hello"
+	TypeFlush     = "flush"
+	TypeListen    = "listen"
+	TypeSubscribe = "subscribe"
+	TypeAnswer    = "answer"
+	TypeReport    = "report"
+	TypeDrain     = "drain"
+	TypeCancel    = "cancel" // also of an Agent
+)
+
+// Types of an [Agent]. Those about a listener equal the types of an api.Record.
+const (
+	TypeWelcome  = "welcome"
+	TypeResult   = "result"
+	TypeFault    = "fault"
+	TypeAttached = api.RecordAttached
+	TypeMessage  = api.RecordMessage
+	TypeLagged   = api.RecordLagged
+	TypeEnd      = api.RecordEnd
+)
+
+const (
+	// MaxLine holds the largest body in base64 and the other fields, in bytes.
+	MaxLine = (api.MaxMessage+2)/3*4 + 16<<10
+
+	// Overhead is what a message counts in the window beside its body, in bytes.
+	Overhead = 128
+)
+
+func usage(format string, args ...any) *api.Fault {
+	return api.NewFault(api.CodeUsage, "", fmt.Sprintf(format, args...), nil)
+}
+
+// BrokenError is a frame after which the start of the next one is unknown.
+type BrokenError struct{ *api.Fault }
+
+func (e BrokenError) Unwrap() error { return e.Fault }

@@ -1,0 +1,112 @@
+package frame
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// layout is what a type of Client may have beside its type and ref.
+type layout struct {
+	fields  []field
+	hasBody bool
+}
+
+type field struct {
+	name        string
+	in          func(*Client) any // returns a pointer to the value, or a single
+	forCommands bool
+}
+
+// Names of the fields that have a body.
+const (
+	fieldSize   = "size"
+	fieldText   = "body"
+	fieldBase64 = "body_base64"
+)
+
+var (
+	fieldAnswers = field{name: "answer", in: func(f *Client) any { return &f.Listener.Answer }}
+	fieldSlots   = field{name: "slots", in: func(f *Client) any { return &f.Listener.Slots }}
+	fieldLimit   = field{name: "limit", in: func(f *Client) any { return &f.Listener.Limit }}
+	fieldPaused  = field{name: "paused", forCommands: true, in: func(f *Client) any { return &f.Listener.Paused }}
+)
+
+// layouts declares the frames of clients, for reading and writing.
+var layouts = map[string]layout{
+	api.KindSend:      messageLayout(api.KindSend, api.ParamNode),
+	api.KindRequest:   messageLayout(api.KindRequest, api.ParamNode),
+	api.KindPush:      messageLayout(api.KindPush, api.ParamNode),
+	api.KindOutbox:    messageLayout(api.KindOutbox, api.ParamNode),
+	api.KindBroadcast: messageLayout(api.KindBroadcast, api.ParamTo),
+	api.KindPublish:   messageLayout(api.KindPublish, ""),
+
+	TypeHello: {fields: []field{
+		{name: "raw", in: func(f *Client) any { return &f.Raw }},
+		{name: "wording", forCommands: true, in: func(f *Client) any { return &f.Wording }},
+	}},
+	TypeListen: {fields: []field{
+		{name: "topics", in: func(f *Client) any { return &f.Listener.Topics }},
+		{name: "groups", in: func(f *Client) any { return &f.Listener.Groups }},
+		{name: "watch", in: func(f *Client) any { return &f.Listener.Watch }},
+		fieldAnswers, fieldSlots, fieldLimit, fieldPaused,
+	}},
+	TypeSubscribe: {fields: []field{
+		{name: "topic", in: func(f *Client) any { return single{&f.Listener.Topics} }},
+		{name: "group", in: func(f *Client) any { return single{&f.Listener.Groups} }},
+		fieldAnswers, fieldSlots, fieldLimit, fieldPaused,
+	}},
+	TypeAnswer: {hasBody: true, fields: []field{
+		{name: "seq", in: func(f *Client) any { return &f.Seq }},
+		{name: "error", in: func(f *Client) any { return &f.Answer.Err }},
+		{name: "not_now", in: func(f *Client) any { return &f.Answer.NotNow }},
+		{name: "never", in: func(f *Client) any { return &f.Answer.Never }},
+		{name: "declined", forCommands: true, in: func(f *Client) any { return &f.Answer.Declined }},
+		{name: "not_started", forCommands: true, in: func(f *Client) any { return &f.Answer.NotStarted }},
+		{name: "returned", forCommands: true, in: func(f *Client) any { return &f.Answer.Returned }},
+	}},
+	TypeReport: {fields: []field{
+		{name: "report", forCommands: true, in: func(f *Client) any { return &f.Report }},
+	}},
+	TypeFlush:  {},
+	TypeDrain:  {},
+	TypeCancel: {},
+}
+
+// messageLayout returns the layout of a kind of message. receiver is the field that names its node or group, if it has one.
+func messageLayout(kind, receiver string) layout {
+	var fields []field
+	if receiver != "" {
+		fields = append(fields, field{name: receiver, in: func(f *Client) any { return &f.Node }})
+	}
+	fields = append(fields,
+		field{name: api.ParamTopic, in: func(f *Client) any { return &f.Topic }},
+		field{name: api.ParamTimeout, in: func(f *Client) any { return &f.Timeout }},
+		field{name: "headers", in: func(f *Client) any { return &f.Headers }},
+	)
+	for _, o := range api.PublicOptions(kind) {
+		fields = append(fields, field{name: o.Name, in: func(f *Client) any { return o.In(&f.Target) }})
+	}
+	return layout{fields: fields, hasBody: true}
+}
+
+// ClientTypes returns the types of frames that all clients may send, sorted.
+func ClientTypes() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(layouts)), func(kind string) bool { return kind == TypeReport })
+}
+
+// Fields returns the fields that all clients may give a type of frame in a text message, sorted.
+func Fields(kind string) []string {
+	names := []string{"type", "ref"}
+	for _, field := range layouts[kind].fields {
+		if !field.forCommands {
+			names = append(names, field.name)
+		}
+	}
+	if layouts[kind].hasBody {
+		names = append(names, fieldText, fieldBase64)
+	}
+	slices.Sort(names)
+	return names
+}

@@ -1,0 +1,59 @@
+package frame
+
+import (
+	"encoding/json"
+	"fmt"
+	"strconv"
+)
+
+// Limits of a Ref.
+const (
+	maxRefText   = 128     // bytes
+	maxRefNumber = 1 << 53 // JavaScript has no larger integers
+)
+
+// Ref is a client's name for a call or a listener: a number or a string. Refs are comparable,
+// and the zero value is none.
+type Ref struct {
+	next uint64 // the number plus one
+	text string
+}
+
+// NumberRef returns the Ref n, which is at most 2^53.
+func NumberRef(n uint64) Ref { return Ref{next: n + 1} }
+
+// TextRef returns the Ref text. An empty text is none.
+func TextRef(text string) Ref { return Ref{text: text} }
+
+// Number returns the number of r, if it is one.
+func (r Ref) Number() (n uint64, ok bool) { return r.next - 1, r.next != 0 }
+
+// IsZero reports whether r is none.
+func (r Ref) IsZero() bool { return r.next == 0 && r.text == "" }
+
+// String returns r as JSON.
+func (r Ref) String() string { return string(r.append(nil)) }
+
+func (r Ref) append(b []byte) []byte {
+	if n, ok := r.Number(); ok {
+		return strconv.AppendUint(b, n, 10)
+	}
+	return appendString(b, r.text)
+}
+
+// MarshalJSON encodes r as a number or a string.
+func (r Ref) MarshalJSON() ([]byte, error) { return r.append(nil), nil }
+
+// UnmarshalJSON decodes a number or a string within the limits. null is none.
+func (r *Ref) UnmarshalJSON(data []byte) error {
+	if n, err := strconv.ParseUint(string(data), 10, 64); err == nil && n <= maxRefNumber {
+		*r = NumberRef(n)
+		return nil
+	}
+	var text string
+	if json.Unmarshal(data, &text) != nil || len(text) > maxRefText {
+		return fmt.Errorf("it must be an integer from 0 to 2^53, or a string of up to %d bytes", maxRefText)
+	}
+	*r = TextRef(text)
+	return nil
+}

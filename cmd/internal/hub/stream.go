@@ -1,0 +1,90 @@
+package hub
+
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/pubsub"
+)
+
+// A stream asks for an answer after so many messages or bytes. Such a message is a mark. It stops
+// while maxMarks are unanswered, so a slow client holds up its subscription as a slow handler would.
+const (
+	markMessages = 256
+	markBytes    = 64 << 10
+	maxMarks     = 32
+)
+
+// stream is the state of a subscriber that does not wait for the answer to each message.
+type stream struct {
+	marks []uint64 // the seq of each unanswered mark; guarded by subscriber.mu
+
+	// Only the subscription's handler uses these.
+	messages, bytes int // since the latest mark
+	message         api.Message
+}
+
+// isStream reports whether a subscriber with these options streams.
+func isStream(opts api.ListenOptions) bool {
+	return opts.Sink != nil && !opts.Answer && len(opts.Groups) == 0
+}
+
+// pass is handle for a stream. It waits for the answer only if the publisher does.
+func (s *subscriber) pass(ctx context.Context, m pubsub.Message) error {
+	if m.Acked {
+		return s.handle(ctx, m)
+	}
+	if s.opts.Limit > 0 {
+		if !s.countToLimit() {
+			return pubsub.ErrSkip
+		}
+		defer s.forget(0)
+	}
+	rec := api.Record{Type: api.RecordMessage, Message: &s.stream.message}
+	s.stream.messages++
+	s.stream.bytes += len(m.Body)
+	if s.stream.messages >= markMessages || s.stream.bytes >= markBytes {
+		s.stream.messages, s.stream.bytes = 0, 0
+		if rec.Seq = s.mark(ctx); rec.Seq == 0 {
+			return pubsub.ErrSkip
+		}
+	}
+	s.fill(rec.Message, &m)
+	if !s.emit(ctx, rec) {
+		return pubsub.ErrSkip
+	}
+	return nil
+}
+
+// countToLimit counts a message, unless it is beyond the limit.
+func (s *subscriber) countToLimit() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.taken == s.opts.Limit {
+		return false
+	}
+	s.taken++
+	return true
+}
+
+// mark numbers a mark as soon as another is allowed. It returns 0 if ctx ends first.
+func (s *subscriber) mark(ctx context.Context) (seq uint64) {
+	for {
+		changed := s.changed.Next()
+		s.mu.Lock()
+		if len(s.stream.marks) < maxMarks {
+			s.seq++
+			seq = s.seq
+			s.stream.marks = append(s.stream.marks, seq)
+		}
+		s.mu.Unlock()
+		if seq != 0 {
+			return seq
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return 0
+		}
+	}
+}

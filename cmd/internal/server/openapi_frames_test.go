@@ -1,0 +1,90 @@
+package server
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// frames has every kind of frame said and heard over a websocket.
+func (w *witness) frames() {
+	t, a := w.rig.t, w.agent
+	t.Helper()
+	resp := w.response("GET /v1/ws", http.StatusSwitchingProtocols)
+	if frames := fmt.Sprint(resp["x-frames"]); !strings.Contains(frames, "ClientFrame") || !strings.Contains(frames, "ServerFrame") {
+		t.Errorf("frames: %s", frames)
+	}
+	c := w.dial("/v1/ws")
+	defer c.CloseNow()
+	say := func(frame string) {
+		t.Helper()
+		w.valid("ClientFrame", []byte(frame))
+		c.say(frame)
+	}
+	hear := func(kind string) {
+		t.Helper()
+		_, data, err := c.Read(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.valid("ServerFrame", data)
+		var f struct{ Type string }
+		if err := json.Unmarshal(data, &f); err != nil || f.Type != kind {
+			t.Errorf("%s, want %s", data, kind)
+		}
+	}
+	say(`{"type":"hello","ref":0,"raw":false}`)
+	hear("welcome")
+
+	const acknowledged = `"node":"@g","owner":"o","idempotent":true,"wait":true,"key":"k","ttl":"1m"`
+	for kind, options := range map[string]string{
+		"send": acknowledged, "request": acknowledged,
+		"push":      `"node":"@g","owner":"o","wait":true`,
+		"outbox":    `"node":"@g","key":"k","ttl":"1m","once":true,"force":true`,
+		"broadcast": `"reliable":true,"alive":true,"to":"@web"`,
+		"publish":   `"acked":true,"keep":true,"require":true`,
+	} {
+		for _, body := range []string{`"body":"x"`, `"body_base64":"/w=="`} {
+			say(`{"type":"` + kind + `","ref":"1","topic":"t","headers":{"a":"b"},"timeout":"1s",` + options + "," + body + `}`)
+			hear("result")
+		}
+	}
+	a.reply = []byte("text")
+	say(`{"type":"request","node":"n"}`)
+	hear("result")
+	a.say(api.NewFault(api.CodeNoReply, api.Unknown, "why", nil))
+	say(`{"type":"send","ref":1,"node":"@g"}`)
+	hear("fault")
+	say(`{"type":"push","node":"n"}`)
+	say(`{"type":"flush","ref":2}`)
+	hear("fault")
+	hear("result")
+	a.say(nil)
+
+	// The stream beside it takes records too, so the listeners get their own.
+	records := make(chan api.Record)
+	defer a.feed(a.feed(records))
+	say(`{"type":"subscribe","ref":3,"topic":"t.*","group":"@g","answer":true,"slots":3,"limit":9}`)
+	hear("attached")
+	say(`{"type":"drain","ref":3}`)
+	say(`{"type":"cancel","ref":3}`)
+	hear("end")
+	say(`{"type":"listen","ref":4,"topics":["t.*"],"groups":["@g"],"answer":true,"watch":false,"slots":3,"limit":9}`)
+	hear("attached")
+	records <- api.Record{Type: api.RecordAttached, Session: "session", Agent: "node1", Warning: "why"}
+	hear("attached")
+	records <- message(1, "x")
+	hear("message")
+	say(`{"type":"answer","ref":4,"seq":1,"body":"x"}`)
+	say(`{"type":"answer","ref":4,"seq":1,"body_base64":"/w=="}`)
+	say(`{"type":"answer","ref":4,"seq":1,"error":"no","not_now":true,"never":false}`)
+	records <- api.Record{Type: api.RecordCancel, Seq: 1, Reason: "why"}
+	hear("cancel")
+	records <- api.Record{Type: api.RecordLagged, Lost: 1}
+	hear("lagged")
+	close(records)
+	hear("end")
+}

@@ -1,0 +1,79 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/session"
+)
+
+const sessionResponse = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + api.UpgradeSession + "\r\n\r\n"
+
+// session serves the client protocol on a connection to the control socket.
+func (c *call) session(ctx context.Context) (any, error) {
+	if !strings.EqualFold(c.r.Header.Get("Upgrade"), api.UpgradeSession) {
+		return nil, usage(`a session needs the header "Upgrade: %s"`, api.UpgradeSession).withStatus(http.StatusUpgradeRequired)
+	}
+	c.sessions.Add(1) // package http does not wait for a hijacked connection
+	defer c.sessions.Done()
+	conn, buffered, err := http.NewResponseController(c.w).Hijack()
+	if err != nil {
+		return nil, fmt.Errorf("the connection cannot leave HTTP: %w", err)
+	}
+	defer conn.Close()
+	defer context.AfterFunc(c.base.ctx, func() { _ = conn.SetDeadline(time.Now().Add(c.limits.closeGrace)) })()
+	if _, err := conn.Write([]byte(sessionResponse)); err != nil {
+		return nil, nil // the client is gone
+	}
+	early, _ := buffered.Peek(buffered.Reader.Buffered())
+	cfg := c.sessionConfig()
+	cfg.IsLocal = true
+	cfg.Check = checkMessage
+	cfg.Fault = func(err error, isMessage, forCommand bool) *api.Fault {
+		if forCommand {
+			return asFault(err, isMessage)
+		}
+		return programFault(err, isMessage, frameWording)
+	}
+	cfg.Lost = func(int) {}
+	// Not ctx: it ends as soon as a client that has written its frames closes the connection.
+	session.Serve(c.base.ctx, session.NewSocketConn(conn, early), cfg)
+	return nil, nil
+}
+
+// sessionConfig returns what the sessions of the control socket and the gateway have in common.
+func (b *base) sessionConfig() session.Config {
+	direct, _ := b.agent.(session.Direct)
+	return session.Config{
+		Agent: joinedAgent{b.agent, b}, Direct: direct, Log: b.log,
+		Calls: b.limits.inFlight, Window: b.limits.window, Timeout: callTime,
+		Detached: b.ctx, Closing: b.closing,
+	}
+}
+
+// joinedAgent is a Backend whose calls wait for its join, as the routes do.
+type joinedAgent struct {
+	Backend
+	base *base
+}
+
+func (a joinedAgent) Deliver(ctx context.Context, d api.Delivery) (api.Result, error) {
+	return a.base.deliver(ctx, d)
+}
+
+func (a joinedAgent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+	return func(yield func(api.Record, error) bool) {
+		if err := a.AwaitJoin(ctx); err != nil {
+			if ctx.Err() == nil {
+				yield(api.Record{}, err)
+			}
+			return
+		}
+		a.Backend.Subscribe(ctx, opts)(yield)
+	}
+}

@@ -1,0 +1,209 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/coder/websocket"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/cmd/internal/session"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// websocketPiece is the most that one read or write moves, in bytes. Time limits apply to a piece,
+// so they end no transfer that progresses.
+const websocketPiece = 32 << 10
+
+var errWebsocketForm = errors.New("the client has sent a message that the websocket does not take")
+
+// websocketConn is a session.Conn. The client's first message says whether all are binary, and carry a
+// stream of bytes, or text, with one frame each.
+type websocketConn struct {
+	ws     *websocket.Conn
+	limits limits
+	cutOff func() // counts a client that does not read or answer
+	ctx    context.Context
+	cancel context.CancelFunc
+
+	isBinary atomic.Bool
+	waiting  atomic.Bool // the session waits for the client's bytes, so it would see the answer to a ping
+	moved    atomic.Bool // the client has sent bytes, or taken some that had to wait, since keepAlive last looked
+
+	// Only the reading goroutine uses these.
+	idle    func()
+	form    websocket.MessageType // 0 before the first message
+	message io.Reader             // nil between messages
+	stream  *frame.Reader
+}
+
+func newWebsocketConn(ws *websocket.Conn, lim limits, cutOff func()) *websocketConn {
+	ws.SetReadLimit(-1) // a binary message is not held in memory, and readText has a limit
+	ctx, cancel := context.WithCancel(context.Background())
+	return &websocketConn{ws: ws, limits: lim, cutOff: cutOff, ctx: ctx, cancel: cancel}
+}
+
+func (c *websocketConn) Frames(idle func()) session.Source {
+	c.idle, c.stream = idle, frame.NewReader(c)
+	return c
+}
+
+func (c *websocketConn) CarriesRaw() bool { return c.isBinary.Load() }
+
+func (c *websocketConn) ReadClient(f *frame.Client) error {
+	if c.form != websocket.MessageBinary {
+		c.idle()
+		if err := c.nextMessage(); err != nil {
+			return err
+		}
+	}
+	if c.form == websocket.MessageBinary {
+		return c.stream.ReadClient(f)
+	}
+	text, err := c.readText()
+	if err != nil {
+		return err
+	}
+	return frame.ParseText(text, f)
+}
+
+func (c *websocketConn) nextMessage() error {
+	c.waiting.Store(true)
+	form, message, err := c.ws.Reader(context.Background()) // Close ends it
+	c.waiting.Store(false)
+	if err != nil {
+		return err
+	}
+	if c.form != 0 && form != c.form {
+		_ = c.ws.Close(websocket.StatusUnsupportedData, "all messages must be text, or all binary")
+		return errWebsocketForm
+	}
+	c.form, c.message = form, message
+	c.isBinary.Store(form == websocket.MessageBinary)
+	return nil
+}
+
+// readPiece reads from the present message, and sets c.message to nil at its end.
+func (c *websocketConn) readPiece(b []byte) (int, error) {
+	c.waiting.Store(true)
+	n, err := c.message.Read(b[:min(len(b), websocketPiece)])
+	c.waiting.Store(false)
+	c.moved.Store(true)
+	if err == io.EOF {
+		c.message, err = nil, nil
+	}
+	return n, err
+}
+
+func (c *websocketConn) readText() (text []byte, err error) {
+	for c.message != nil {
+		text = slices.Grow(text, 512)
+		n, err := c.readPiece(text[len(text):cap(text)])
+		if err != nil {
+			return nil, err
+		}
+		if text = text[:len(text)+n]; len(text) > frame.MaxLine {
+			_ = c.ws.Close(websocket.StatusMessageTooBig, "the frame is over the limit")
+			return nil, errWebsocketForm
+		}
+	}
+	return text, nil
+}
+
+// Read reads the stream of the binary messages.
+func (c *websocketConn) Read(b []byte) (n int, err error) {
+	c.idle()
+	for n == 0 && err == nil {
+		if c.message == nil {
+			err = c.nextMessage()
+		} else {
+			n, err = c.readPiece(b)
+		}
+	}
+	return n, err
+}
+
+func (c *websocketConn) TryWrite([]byte) int { return 0 }
+
+// Write writes one message from the start of b.
+func (c *websocketConn) Write(b []byte) (int, error) {
+	ctx, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	stalled := time.AfterFunc(c.limits.write, func() {
+		c.cutOff()
+		cancel()
+	})
+	defer stalled.Stop()
+	if c.isBinary.Load() {
+		piece := b[:min(len(b), websocketPiece)]
+		return len(piece), c.timed(stalled, func() error { return c.ws.Write(ctx, websocket.MessageBinary, piece) })
+	}
+	line, _, _ := bytes.Cut(b, []byte{'\n'})
+	return len(line) + 1, c.writeText(ctx, stalled, line)
+}
+
+func (c *websocketConn) writeText(ctx context.Context, stalled *time.Timer, text []byte) error {
+	if len(text) <= websocketPiece {
+		return c.timed(stalled, func() error { return c.ws.Write(ctx, websocket.MessageText, text) })
+	}
+	w, err := c.ws.Writer(ctx, websocket.MessageText)
+	if err != nil {
+		return err
+	}
+	for piece := range slices.Chunk(text, websocketPiece) {
+		err := c.timed(stalled, func() error {
+			_, err := w.Write(piece)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return w.Close()
+}
+
+// timed writes one piece, and gives the next its own time. A write that had to wait shows that the client reads.
+func (c *websocketConn) timed(stalled *time.Timer, write func() error) error {
+	const waited = 100 * time.Millisecond
+	begun := time.Now()
+	err := write()
+	if time.Since(begun) > waited {
+		c.moved.Store(true)
+	}
+	stalled.Reset(c.limits.write)
+	return err
+}
+
+// keepAlive pings a silent client until Close. On a thin link an answer may wait behind other bytes,
+// so those count as well.
+func (c *websocketConn) keepAlive() {
+	for await.Sleep(c.ctx, c.limits.alive) {
+		if c.moved.Swap(false) {
+			continue
+		}
+		ctx, cancel := context.WithTimeout(c.ctx, c.limits.write)
+		err := c.ws.Ping(ctx)
+		cancel()
+		if errors.Is(err, context.DeadlineExceeded) && c.waiting.Load() && !c.moved.Load() {
+			c.cutOff()
+			_ = c.Close()
+		}
+	}
+}
+
+func (c *websocketConn) End(stopping bool) {
+	if stopping {
+		_ = c.ws.Close(websocket.StatusGoingAway, "the agent is stopping")
+	} else {
+		_ = c.ws.Close(websocket.StatusInvalidFramePayloadData, "a frame is broken")
+	}
+}
+
+func (c *websocketConn) Close() error {
+	c.cancel()
+	return c.ws.CloseNow() // after a close handshake this does nothing
+}

@@ -1,0 +1,297 @@
+package session
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/flush"
+)
+
+// maxAttachments bounds the listeners and subscriptions of one session.
+const maxAttachments = 256
+
+var errCancelled = errors.New("the client has cancelled it")
+
+// attachment is a listener or subscription of a session. It is the api.Sink of its messages.
+type attachment struct {
+	*session
+	ref    frame.Ref
+	cancel context.CancelCauseFunc
+
+	confirmsItself bool                   // the client does not answer: a message is handled once it is queued
+	name           atomic.Pointer[string] // at the agent; set once it is attached
+	isAnnounced    atomic.Bool            // the frame "attached" is queued
+}
+
+// attachments are those of one session.
+type attachments struct {
+	mu    sync.Mutex
+	byRef map[frame.Ref]*attachment
+}
+
+// attach begins a listener or subscription.
+func (s *session) attach(f *frame.Client) error {
+	opts, isSubscription := f.Listener, f.Type == frame.TypeSubscribe
+	if err := checkAttachment(&opts, isSubscription); err != nil {
+		return err
+	}
+	if s.greeted && f.Ref.IsZero() {
+		return usage("a frame of type %s needs a ref, which its messages will have", f.Type)
+	}
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	a := &attachment{session: s, ref: f.Ref, cancel: cancel, confirmsItself: !s.greeted && !isSubscription && !opts.Answer}
+	if err := s.attachments.add(a); err != nil {
+		cancel(nil)
+		return err
+	}
+	opts.Sink = a
+	open := s.Agent.Listen
+	if isSubscription {
+		open = s.Agent.Subscribe
+	}
+	records := open(ctx, opts)
+	go func() { // ends with ctx, as a piece of the session's work
+		defer s.work.done()
+		var failure error
+		for rec, err := range records {
+			if failure = err; err != nil || rec.Type == api.RecordEnd || !a.Put(ctx, rec) {
+				break
+			}
+		}
+		if failure == nil && ctx.Err() != nil {
+			failure = context.Cause(ctx)
+		}
+		cancel(nil)
+		a.finish(failure)
+	}()
+	return nil
+}
+
+// checkAttachment rejects options that do not go together, and completes the others.
+func checkAttachment(o *api.ListenOptions, isSubscription bool) error {
+	hasGroup := len(o.Groups) > 0
+	switch {
+	case o.Slots < 0 || o.Slots > api.MaxSlots:
+		return usage("slots is %d; it can be from 1 to %d", o.Slots, api.MaxSlots)
+	case o.Limit < 0:
+		return usage("limit is %d; leave it out for no limit", o.Limit)
+	case isSubscription && len(o.Topics) == 0:
+		return usage(`a subscription needs a topic, or a pattern such as "orders.*"`)
+	case isSubscription && o.Slots > 1 && !hasGroup:
+		return usage("slots needs a group: other subscriptions get their messages in order, one at a time")
+	case isSubscription:
+		o.Answer = o.Answer || hasGroup
+		return nil
+	case o.Watch && (o.Answer || hasGroup):
+		return usage("a listener that only watches cannot answer or enter groups; leave out watch, or the others")
+	case o.Slots > 0 && !o.Answer:
+		return usage("slots needs answer: other listeners get copies of all messages")
+	}
+	return api.CheckTopics(o.Topics)
+}
+
+// add registers a, as a piece of its session's work.
+func (as *attachments) add(a *attachment) error {
+	as.mu.Lock()
+	defer as.mu.Unlock()
+	switch {
+	case !a.greeted && len(as.byRef) > 0:
+		return usage("this connection listens already; begin a connection with hello for several listeners")
+	case as.byRef[a.key(a.ref)] != nil:
+		return usage("the ref %s belongs to another listener or subscription", a.ref)
+	case len(as.byRef) >= maxAttachments:
+		return busy("this connection has %d listeners and subscriptions; end one, or use patterns", maxAttachments)
+	}
+	if err := a.work.begin(); err != nil {
+		return err
+	}
+	if as.byRef == nil {
+		as.byRef = make(map[frame.Ref]*attachment)
+	}
+	as.byRef[a.key(a.ref)] = a
+	return nil
+}
+
+// key returns the key of ref among the attachments. Without hello there is only one, whatever its ref.
+func (s *session) key(ref frame.Ref) frame.Ref {
+	if !s.greeted {
+		return frame.Ref{}
+	}
+	return ref
+}
+
+// find returns the attachment of ref, or nil.
+func (s *session) find(ref frame.Ref) *attachment {
+	s.attachments.mu.Lock()
+	defer s.attachments.mu.Unlock()
+	return s.attachments.byRef[s.key(ref)]
+}
+
+// findAttached returns the agent's name for the attachment of ref, unless it has ended or is still to be attached.
+func (s *session) findAttached(ref frame.Ref) (a *attachment, name string) {
+	if a = s.find(ref); a != nil {
+		if name := a.name.Load(); name != nil {
+			return a, *name
+		}
+	}
+	return nil, ""
+}
+
+func (as *attachments) endAll(why error) {
+	as.mu.Lock()
+	defer as.mu.Unlock()
+	for _, a := range as.byRef {
+		a.cancel(why)
+	}
+}
+
+// finish sends the last frame of a. err is nil if it has reached its limit or was drained.
+func (a *attachment) finish(err error) {
+	a.isAnnounced.Store(false)
+	last := frame.Agent{Type: frame.TypeEnd, Ref: a.ref}
+	isRefused := err != nil && err != errCancelled && a.name.Load() == nil
+	if err != nil && err != errCancelled {
+		last.Error = a.fault(err, false)
+	}
+	switch {
+	case isRefused:
+		last.Type = frame.TypeFault
+	case last.Error != nil && !a.greeted:
+		last.Type, last.Ref = frame.TypeFault, frame.Ref{}
+	}
+	a.attachments.mu.Lock()
+	delete(a.attachments.byRef, a.key(a.ref))
+	a.attachments.mu.Unlock()
+	a.send(last)
+}
+
+// Offer implements api.Sink.
+func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
+	if !a.out.lockIfRoom(messageBacklog) {
+		return false
+	}
+	if !a.isAnnounced.Load() { // judged under the lock, so that no message follows "end"
+		a.out.unlock()
+		return false
+	}
+	a.out.buf = frame.AppendMessage(a.out.buf, a.ref, seq, m, a.raw)
+	a.out.unlock()
+	b.Add(a.out)
+	return true
+}
+
+// Put implements api.Sink. It also takes the records that the agent yields.
+func (a *attachment) Put(ctx context.Context, rec api.Record) bool {
+	if rec.Type != api.RecordMessage {
+		return a.putNote(ctx, rec)
+	}
+	if a.out.lockWhenRoom(ctx, messageBacklog) != nil {
+		return false
+	}
+	if !a.isAnnounced.Load() {
+		a.out.unlock()
+		return false
+	}
+	a.out.buf = frame.AppendMessage(a.out.buf, a.ref, rec.Seq, rec.Message, a.raw)
+	if rec.Message.ID == "" { // it streams, so more are likely to follow
+		a.out.unlockAndFlushSoon()
+		return true
+	}
+	a.out.unlock()
+	a.out.Flush()
+	if !a.confirmsItself {
+		return true
+	}
+	if a.out.awaitRoom(1) != nil {
+		return false
+	}
+	_ = a.Agent.Answer(ctx, *a.name.Load(), rec.Seq, api.Answer{}) // the sender may have given up
+	return true
+}
+
+// putNote is Put for a record without a message.
+func (a *attachment) putNote(ctx context.Context, rec api.Record) bool {
+	if a.out.lockWhenRoom(ctx, readBacklog) != nil {
+		return false
+	}
+	defer a.out.Flush()
+	defer a.out.unlock()
+	if rec.Type == api.RecordAttached {
+		a.name.Store(&rec.Session)
+		a.isAnnounced.Store(true)
+	}
+	if !a.isAnnounced.Load() {
+		return false
+	}
+	a.Lost(rec.Lost)
+	note := frame.Agent{Type: rec.Type, Ref: a.ref, Node: rec.Agent, Warning: rec.Warning, Seq: rec.Seq, Reason: rec.Reason, Lost: rec.Lost}
+	a.out.buf = note.Append(a.out.buf)
+	return true
+}
+
+// answer passes the client's answer to the agent. With hello, one for a listener that has ended is merely late.
+func (s *session) answer(f *frame.Client) error {
+	a, name := s.findAttached(f.Ref)
+	switch {
+	case s.greeted && f.Ref.IsZero():
+		return usage("an answer needs the ref and the seq of its message")
+	case !s.greeted && (a == nil || a.confirmsItself):
+		return usage("this connection gets no messages to answer; send a listen frame with answer first")
+	case f.Seq == 0:
+		return usage("an answer needs the seq of its message")
+	case f.Answer.Err == "" && (f.Answer.NotNow || f.Answer.Never):
+		return usage("not_now and never need an error that says why")
+	case a == nil:
+		return nil
+	}
+	answer := f.Answer
+	answer.Reply, answer.Err = f.Body, answer.Err[:min(len(answer.Err), api.MaxReason)]
+	if s.Direct != nil {
+		s.Direct.AnswerNow(name, f.Seq, answer, &s.batch)
+		return nil
+	}
+	answer.Reply = bytes.Clone(answer.Reply)
+	return s.Agent.Answer(s.ctx, name, f.Seq, answer)
+}
+
+// failAnswer fails the message whose answer was rejected, since its client will not answer again.
+// A client without hello may.
+func (s *session) failAnswer(f *frame.Client, why error) {
+	if a, name := s.findAttached(f.Ref); a != nil && s.greeted && f.Seq != 0 {
+		reason := "its answer was rejected: " + why.Error()
+		if fault, ok := errors.AsType[*api.Fault](why); ok && fault.Code == api.CodeTooLarge {
+			reason = "its reply is over the limit of a message" // the fault's own outcome would mislead the sender
+		}
+		_ = s.Agent.Answer(s.ctx, name, f.Seq, api.Answer{Err: reason}) // the sender may have given up
+	}
+}
+
+func (s *session) report(f *frame.Client) error {
+	a, name := s.findAttached(f.Ref)
+	if a == nil || f.Report == nil {
+		return nil
+	}
+	return s.Agent.Report(s.ctx, name, *f.Report)
+}
+
+// drain ends a listener or subscription after its accepted messages.
+func (s *session) drain(ref frame.Ref) error {
+	if a, name := s.findAttached(ref); a != nil {
+		return s.Agent.Answer(s.ctx, name, api.SeqDrain, api.Answer{})
+	}
+	if s.find(ref) != nil {
+		return usage("drain must wait for attached; cancel ends it at once")
+	}
+	return nil
+}
+
+func (s *session) cancelAttachment(ref frame.Ref) {
+	if a := s.find(ref); a != nil && a.ref == ref {
+		a.cancel(errCancelled)
+	}
+}

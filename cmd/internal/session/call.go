@@ -1,0 +1,204 @@
+package session
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// call is a frame that awaits its result.
+type call struct {
+	*session
+	ref   frame.Ref
+	kind  string
+	size  int // of its body
+	index int // in calls.open
+
+	// How it is given up. Only the reading goroutine uses these.
+	cancel    context.CancelFunc
+	isStarted bool
+
+	// On the fast way.
+	fast     unicast.Call
+	delivery api.Delivery
+	body     *[]byte // from bodies
+}
+
+// bodies has the memory for the bodies of calls on the fast way.
+var bodies = sync.Pool{New: func() any { return new([]byte) }}
+
+// deliver passes on a message. The error says that it was rejected.
+func (s *session) deliver(f *frame.Client) error {
+	if f.IsQuiet() {
+		return s.deliverQuiet(f)
+	}
+	c, err := s.openCall(f.Ref, f.Type, len(f.Body))
+	if err != nil {
+		return err
+	}
+	timeout := cmp.Or(f.Timeout, s.Timeout)
+	if c.start(f, timeout) {
+		return nil
+	}
+	d := f.Delivery()
+	if err := s.Check(&d, timeout); err != nil {
+		s.calls.remove(c)
+		s.work.done()
+		return err
+	}
+	d.Body = bytes.Clone(d.Body)
+	parent := s.ctx
+	if d.Key != "" { // or a lost connection would cancel the handler, and the retry would find that failure under the key
+		parent = s.Detached
+	}
+	ctx, cancel := context.WithTimeout(parent, timeout)
+	c.cancel = cancel
+	switch d.Kind {
+	case api.KindPublish, api.KindPush, api.KindOutbox:
+		c.awaitTurn(ctx, cancel, d)
+	default:
+		go c.run(ctx, cancel, d) // ends with ctx
+	}
+	return nil
+}
+
+// start begins the call on the fast way, if that takes it.
+func (c *call) start(f *frame.Client, timeout time.Duration) bool {
+	isAwaited := f.Type == api.KindRequest || f.Type == api.KindSend
+	if c.Direct == nil || !isAwaited || !f.IsPlain() || timeout > time.Hour { // Check limits a long timeout
+		return false
+	}
+	c.body = bodies.Get().(*[]byte)
+	*c.body = append((*c.body)[:0], f.Body...)
+	c.delivery = f.Delivery()
+	c.delivery.Body = *c.body
+	c.isStarted = c.Direct.StartCall(c.ctx, &c.fast, &c.delivery, timeout, c, &c.batch)
+	if !c.isStarted {
+		bodies.Put(c.takeBody())
+	}
+	return c.isStarted
+}
+
+func (c *call) takeBody() (body *[]byte) {
+	body, c.body, c.delivery.Body = c.body, nil, nil
+	return body
+}
+
+// Complete ends a call on the fast way.
+func (c *call) Complete(reply []byte, member string, err error, b *flush.Batch) {
+	body := c.takeBody()
+	if err != nil { // the body may still be in a queue
+		c.fail(member, c.Direct.ExplainCall(c.kind, c.delivery.Target, err))
+		return
+	}
+	c.handled(member, reply, b)
+	bodies.Put(body)
+}
+
+// awaitTurn runs the call when the earlier messages of its lane have left.
+func (c *call) awaitTurn(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
+	waiting := &d
+	claim := context.AfterFunc(ctx, func() {
+		waiting.Body = nil // the lane holds the rest until its turn
+		c.fail("", notBegun(ctx, d.Kind))
+	})
+	c.lanes.addJob(laneOf(d.Kind, d.Node), 0, func() {
+		switch {
+		case !claim():
+		case waiting.Acked: // it waits for handlers, which must not hold up the lane
+			go c.run(ctx, cancel, *waiting)
+		default:
+			c.run(ctx, cancel, *waiting)
+		}
+	})
+}
+
+// notBegun is the fault of a message whose context ended while it waited in its lane.
+func notBegun(ctx context.Context, kind string) error {
+	code, why := api.CodeCanceled, "it was cancelled"
+	if ctx.Err() == context.DeadlineExceeded {
+		code, why = api.CodeTimeout, "its time ended"
+	}
+	reason := fmt.Sprintf("%s failed (%s): %s while it waited behind earlier messages of this connection", kind, api.NotDelivered, why)
+	return api.Explain(code, api.NotDelivered, reason, api.Advise("send it again, with a longer %s or fewer at a time", api.OptionTimeout), ctx.Err())
+}
+
+// run makes the call on the general way.
+func (c *call) run(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
+	defer cancel()
+	r, err := c.deliverNow(ctx, d)
+	if err != nil {
+		c.fail(r.Member, err)
+		return
+	}
+	result := frame.Agent{Type: frame.TypeResult, Outcome: d.Outcome()}
+	switch d.Kind {
+	case api.KindSend, api.KindRequest:
+		c.handled(r.Member, r.Reply, nil)
+		return
+	case api.KindOutbox:
+		result.Stored = &r.Stored
+	case api.KindBroadcast:
+		result.Receipt = &r.Receipt
+	case api.KindPublish:
+		result.Published = &r.Published
+	}
+	c.finish(result)
+}
+
+// deliverNow sends a message and judges its receipt.
+func (s *session) deliverNow(ctx context.Context, d api.Delivery) (r api.Result, err error) {
+	defer s.recoverPanic(&err)
+	r, err = s.Agent.Deliver(ctx, d)
+	if err != nil {
+		return r, err
+	}
+	return r, d.Check(r)
+}
+
+// handled ends a send or request that has succeeded.
+func (c *call) handled(member string, reply []byte, b *flush.Batch) {
+	s, ref, isRequest := c.session, c.ref, c.kind == api.KindRequest
+	defer s.work.done()
+	s.calls.remove(c) // before the client can see the result, and use its place
+	if len(reply) == 0 {
+		s.out.lock()
+	} else if !s.out.lockIfRoom(replyBacklog) {
+		s.queue(frame.Agent{Type: frame.TypeFault, Ref: ref, Node: member, Error: s.fault(replyDropped(), true)})
+		return // the writer is at work, or the connection has ended
+	}
+	if isRequest {
+		s.out.buf = frame.AppendReply(s.out.buf, ref, member, reply, s.raw)
+	} else {
+		s.out.buf = frame.AppendHandled(s.out.buf, ref, member)
+	}
+	s.out.unlock()
+	b.Add(s.out)
+}
+
+func replyDropped() error {
+	return api.NewFault(api.CodeBusy, api.Unknown, fmt.Sprintf(
+		"the request was handled and its reply dropped (%s): this connection has not read %d MiB; read faster, or make fewer requests at a time",
+		api.Unknown, replyBacklog>>20), nil)
+}
+
+func (c *call) fail(member string, err error) {
+	c.finish(frame.Agent{Type: frame.TypeFault, Node: member, Error: c.fault(err, true)})
+}
+
+// finish ends the call with a frame that has no body.
+func (c *call) finish(f frame.Agent) {
+	s := c.session
+	defer s.work.done()
+	f.Ref = c.ref
+	s.calls.remove(c)
+	s.send(f)
+}

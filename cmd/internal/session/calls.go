@@ -1,0 +1,85 @@
+package session
+
+import (
+	"slices"
+	"sync"
+
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+)
+
+// calls is the window of a session: the calls that have no result yet.
+type calls struct {
+	mu    sync.Mutex
+	open  []*call // in no order; each knows its index
+	bytes int
+	idle  []*call // to be used again; only the reading goroutine takes one
+}
+
+// openCall returns a call with a body of that size, if the window has room for it. The call must be closed.
+func (s *session) openCall(ref frame.Ref, kind string, size int) (*call, error) {
+	if err := s.work.begin(); err != nil {
+		return nil, err
+	}
+	c, err := s.calls.add(s, ref, size)
+	if err != nil {
+		s.work.done()
+		return nil, err
+	}
+	c.kind = kind
+	return c, nil
+}
+
+func (w *calls) add(s *session, ref frame.Ref, size int) (c *call, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case len(w.open) >= s.Calls:
+		return nil, busy("%d calls of this connection are under way; wait for a result", s.Calls)
+	case size > 0 && w.bytes+size > s.Window:
+		return nil, busy("the calls of this connection have %d bytes under way, and the window is %d; wait for a result", w.bytes, s.Window)
+	}
+	if s.Bodies != nil {
+		if err := s.Bodies.Take(size); err != nil {
+			return nil, err
+		}
+	}
+	if last := len(w.idle) - 1; last >= 0 {
+		c, w.idle = w.idle[last], w.idle[:last]
+	} else {
+		c = &call{session: s}
+	}
+	c.ref, c.size, c.index = ref, size, len(w.open)
+	c.cancel, c.isStarted = nil, false
+	w.open = append(w.open, c)
+	w.bytes += size
+	return c, nil
+}
+
+// remove frees the place of c, which must not be used afterwards.
+func (w *calls) remove(c *call) {
+	if c.Bodies != nil {
+		c.Bodies.Give(c.size)
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	last := w.open[len(w.open)-1]
+	last.index, w.open[c.index] = c.index, last
+	w.open = w.open[:len(w.open)-1]
+	w.bytes -= c.size
+	w.idle = append(w.idle, c)
+}
+
+// cancel gives up the calls of ref. Only the reading goroutine calls it, so none of them is used again meanwhile.
+func (w *calls) cancel(ref frame.Ref) {
+	w.mu.Lock()
+	found := slices.DeleteFunc(slices.Clone(w.open), func(c *call) bool { return c.ref != ref })
+	w.mu.Unlock()
+	for _, c := range found {
+		switch {
+		case c.isStarted:
+			c.fast.Cancel()
+		case c.cancel != nil:
+			c.cancel()
+		}
+	}
+}

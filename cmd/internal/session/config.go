@@ -1,0 +1,92 @@
+package session
+
+import (
+	"context"
+	"io"
+	"iter"
+	"log/slog"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Config is what a session needs of its server. All fields must be set, unless they say otherwise.
+type Config struct {
+	Agent  Agent
+	Direct Direct // nil: all takes the general way
+	Log    *slog.Logger
+
+	Calls   int           // at a time
+	Window  int           // bytes of calls, and again of the messages in lanes
+	Timeout time.Duration // of a message that names none
+
+	IsLocal bool   // the client may use what only the commands do
+	Bodies  Budget // that the bodies of calls share with other sessions; may be nil
+
+	// Check completes a message, or rejects it.
+	Check func(d *api.Delivery, timeout time.Duration) error
+	// Fault words an error for the client. isMessage says that the fault needs an outcome.
+	Fault func(err error, isMessage, forCommand bool) *api.Fault
+	// Lost counts messages that a listener has missed.
+	Lost func(n int)
+
+	Detached context.Context // of the messages that outlive their session
+	Closing  <-chan struct{} // closed when the server begins to close
+}
+
+// Agent is the general way. Its methods are those of api.Agent.
+type Agent interface {
+	Deliver(ctx context.Context, d api.Delivery) (api.Result, error)
+	Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error]
+	Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error]
+	Answer(ctx context.Context, session string, seq uint64, a api.Answer) error
+	Report(ctx context.Context, session string, r api.ListenerReport) error
+
+	// Self returns the node's name, and its instance in hexadecimal.
+	Self() (name, instance string)
+}
+
+// Direct is the fast way, for messages without options and headers.
+type Direct interface {
+	// StartCall begins a send or request as unicast.Messenger.Start does. False means that it has done nothing.
+	StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery, timeout time.Duration, then unicast.Completion, b *flush.Batch) bool
+	// ExplainCall returns the fault that Deliver has for the error of such a call.
+	ExplainCall(kind string, to api.Target, err error) error
+
+	// PublishPlain is Deliver for a publish whose receipt nobody reads. It does not keep body.
+	// False means that it has done nothing.
+	PublishPlain(ctx context.Context, topic string, body []byte) (done bool, err error)
+
+	// AnswerNow is Answer that does not keep a.Reply. The reply leaves when b is flushed.
+	AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch)
+}
+
+// Budget bounds the memory of bodies.
+type Budget interface {
+	Take(size int) error
+	Give(size int)
+}
+
+// Conn is a connection to a client.
+type Conn interface {
+	// Frames returns the source of the client's frames, which calls idle before it waits for more.
+	Frames(idle func()) Source
+	// CarriesRaw reports whether raw bodies can be sent. It is known once a frame was read.
+	CarriesRaw() bool
+
+	// Write waits until it has written some of b, which ends with a frame, and returns how much.
+	Write(b []byte) (int, error)
+	// TryWrite writes what the connection takes without waiting, which may be nothing.
+	TryWrite(b []byte) int
+
+	// End closes the connection after the last Write, because the agent stops or the client's frames are broken.
+	End(stopping bool)
+	// Close ends the connection at once. It interrupts reading and writing.
+	io.Closer
+}
+
+// Source yields frames in the manner of frame.Reader.
+type Source interface{ ReadClient(f *frame.Client) error }

@@ -1,0 +1,14 @@
+// Package session is the agent's side of the client protocol, which docs/protocol.md specifies.
+//
+// One goroutine reads a session's frames and never waits for a call, since answers share the stream with calls.
+// It passes each frame on:
+//
+//   - a send, request or broadcast to a call, which runs beside the others (call.go)
+//   - a publish, push or message for the outbox to a lane, which keeps their order (lane.go)
+//   - the frames of listeners and subscriptions to their attachments (attachment.go)
+//
+// All frames for the client go through one buffer (output.go).
+//
+// The fast way needs no goroutine for a message: see [Direct]. It serves only plain success.
+// Everything else takes the general way, Agent.Deliver and the records of a listener, like an HTTP request.
+package session

@@ -1,0 +1,281 @@
+package session
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+)
+
+// lanes keep the order of a session's messages where that is promised. A lane has the publishes, or the pushes to
+// one node, or the stored messages for one node. So a node that is slow holds up no other.
+//
+// Only the reading goroutine adds to them. It waits while they hold a window of bytes, or are as many as calls may be.
+type lanes struct {
+	s *session
+
+	mu    sync.Mutex
+	room  sync.Cond // on mu
+	all   map[laneKey]*lane
+	bytes int
+
+	publishes *lane // it stays in all, with its memory
+
+	lost      int // quiet messages that failed when the client had gone
+	firstLoss error
+}
+
+type laneKey struct{ kind, node string }
+
+func laneOf(kind, node string) laneKey { return laneKey{kind, node} }
+
+// lane is messages that leave one after the other. Its goroutine runs only while it has some.
+type lane struct {
+	*lanes
+	key laneKey
+
+	// Guarded by lanes.mu.
+	waiting, spare turns
+	state          laneState
+}
+
+type laneState int
+
+const (
+	laneIdle    laneState = iota
+	laneDue               // it is in the reader's batch
+	laneRunning           // its goroutine runs
+)
+
+// turns are the items that a lane takes on at once.
+type turns struct {
+	items  []item
+	bodies []byte // of the plain publishes, one after the other
+}
+
+// item is a job, or else a quiet publish without options and headers.
+type item struct {
+	job    func()
+	topic  string
+	size   int
+	number uint64
+}
+
+func (ls *lanes) init(s *session) {
+	ls.s = s
+	ls.room.L = &ls.mu
+	ls.publishes = &lane{lanes: ls, key: laneOf(api.KindPublish, "")}
+	ls.all = map[laneKey]*lane{ls.publishes.key: ls.publishes}
+}
+
+// deliverQuiet queues a message that gets no result.
+func (s *session) deliverQuiet(f *frame.Client) error {
+	if f.Type == api.KindPublish && f.Timeout == 0 && f.IsPlain() {
+		return s.lanes.addPublish(f.Topic, f.Body, s.quiet)
+	}
+	d, timeout, number := f.Delivery(), cmp.Or(f.Timeout, s.Timeout), s.quiet
+	if err := s.Check(&d, timeout); err != nil {
+		return err
+	}
+	if err := s.work.begin(); err != nil {
+		return err
+	}
+	defer s.work.done() // the lane is counted by then
+	d.Body = bytes.Clone(d.Body)
+	s.lanes.addJob(laneOf(d.Kind, d.Node), len(d.Body), func() { s.sendQuiet(d, timeout, number) })
+	return nil
+}
+
+// sendQuiet sends a quiet message on the general way.
+func (s *session) sendQuiet(d api.Delivery, timeout time.Duration, number uint64) {
+	ctx, cancel := context.WithTimeout(s.Detached, timeout)
+	defer cancel()
+	if _, err := s.deliverNow(ctx, d); err != nil {
+		s.failQuiet(number, err)
+	}
+}
+
+// publish sends a quiet publish without options and headers. body is only lent.
+func (s *session) publish(topic string, body []byte, number uint64) {
+	done, err := false, error(nil)
+	if s.Direct != nil {
+		done, err = s.Direct.PublishPlain(s.Detached, topic, body)
+	}
+	if !done {
+		d := api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: topic}, Body: bytes.Clone(body)}
+		if err = s.Check(&d, s.Timeout); err == nil {
+			s.sendQuiet(d, s.Timeout, number)
+		}
+	}
+	if err != nil {
+		s.failQuiet(number, err)
+	}
+}
+
+// failQuiet reports the failure of a quiet message to the client, or else for the log.
+func (s *session) failQuiet(number uint64, err error) {
+	fault := frame.Agent{Type: frame.TypeFault, Number: number, Error: s.fault(err, true)}
+	if s.out.lockWhenRoom(s.ctx, readBacklog) == nil {
+		s.out.buf = fault.Append(s.out.buf)
+		s.out.unlockAndFlushSoon()
+		return
+	}
+	s.lanes.mu.Lock()
+	defer s.lanes.mu.Unlock()
+	s.lanes.lost++
+	s.lanes.firstLoss = cmp.Or(s.lanes.firstLoss, err)
+}
+
+// logLosses is called when all lanes have ended.
+func (ls *lanes) logLosses() {
+	if ls.lost > 0 {
+		ls.s.Log.Warn("messages failed after their client had disconnected without a flush", "messages", ls.lost, "err", ls.firstLoss)
+	}
+}
+
+// flush gets its result when each lane has reached its present end.
+func (s *session) flush(ref frame.Ref) error {
+	c, err := s.openCall(ref, frame.TypeFlush, 0)
+	if err != nil {
+		return err
+	}
+	var left atomic.Int64
+	arrive := func() {
+		if left.Add(-1) == 0 {
+			c.finish(frame.Agent{Type: frame.TypeResult})
+		}
+	}
+	left.Add(1)
+	s.lanes.mu.Lock()
+	for _, l := range s.lanes.all {
+		if l.state != laneIdle && l.key.kind != api.KindOutbox {
+			left.Add(1)
+			l.add(item{job: arrive})
+		}
+	}
+	s.lanes.mu.Unlock()
+	arrive()
+	return nil
+}
+
+// addJob queues a job that holds size bytes. The caller has begun a piece of work.
+func (ls *lanes) addJob(key laneKey, size int, job func()) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	for !ls.hasRoom() || ls.all[key] == nil && len(ls.all) > ls.s.Calls {
+		ls.await()
+	}
+	l := ls.all[key]
+	if l == nil {
+		l = &lane{lanes: ls, key: key}
+		ls.all[key] = l
+	}
+	if l.state == laneIdle {
+		ls.s.work.extend()
+		l.setDue()
+	}
+	l.add(item{job: job, size: size})
+}
+
+// addPublish queues a plain publish.
+func (ls *lanes) addPublish(topic string, body []byte, number uint64) error {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	for !ls.hasRoom() {
+		ls.await()
+	}
+	l := ls.publishes
+	if l.state == laneIdle {
+		if err := ls.s.work.begin(); err != nil {
+			return err
+		}
+		l.setDue()
+	}
+	l.waiting.bodies = append(l.waiting.bodies, body...)
+	l.add(item{topic: topic, size: len(body), number: number})
+	return nil
+}
+
+func (ls *lanes) hasRoom() bool { return ls.bytes < ls.s.Window }
+
+// await releases ls.mu until a lane has made room.
+func (ls *lanes) await() {
+	bytes, count := ls.bytes, len(ls.all)
+	ls.mu.Unlock()
+	ls.s.batch.Flush()
+	ls.mu.Lock()
+	if ls.bytes == bytes && len(ls.all) == count {
+		ls.room.Wait()
+	}
+}
+
+// setDue makes an idle lane begin when the reader's input has run dry, so it takes on all that has come together.
+func (l *lane) setDue() {
+	l.state = laneDue
+	l.s.batch.Add(l)
+}
+
+func (l *lane) add(it item) {
+	l.waiting.items = append(l.waiting.items, it)
+	l.bytes += it.size + frame.Overhead
+}
+
+// Flush starts a lane that is due.
+func (l *lane) Flush() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.state = laneRunning
+	go l.run() // ends when the lane is empty, as a piece of the session's work
+}
+
+func (l *lane) run() {
+	defer l.s.work.done()
+	for t, ok := l.next(turns{}); ok; t, ok = l.next(t) {
+		bodies, finished := t.bodies, 0
+		for _, it := range t.items {
+			finished += it.size + frame.Overhead
+			if it.job == nil {
+				l.s.publish(it.topic, bodies[:it.size], it.number)
+				bodies = bodies[it.size:]
+				continue
+			}
+			l.free(finished) // before the result of a flush can tell the client so
+			finished = 0
+			it.job()
+		}
+		l.free(finished)
+	}
+}
+
+// next exchanges the turns that are done for those that wait. Without any, the lane is idle.
+func (l *lane) next(done turns) (t turns, ok bool) {
+	const keptItems = 32 << 10
+	clear(done.items)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if cap(done.items) > 0 && cap(done.items) <= keptItems && cap(done.bodies) <= 2*keptBuffer {
+		l.spare = turns{done.items[:0], done.bodies[:0]}
+	}
+	if len(l.waiting.items) > 0 {
+		t, l.waiting, l.spare = l.waiting, l.spare, turns{}
+		return t, true
+	}
+	l.state = laneIdle
+	if l != l.publishes {
+		delete(l.all, l.key)
+		l.room.Signal()
+	}
+	return t, false
+}
+
+func (ls *lanes) free(bytes int) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	ls.bytes -= bytes
+	ls.room.Signal()
+}

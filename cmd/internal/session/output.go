@@ -1,0 +1,197 @@
+package session
+
+import (
+	"context"
+	"errors"
+	"sync"
+)
+
+// Bounds on the bytes that a client has not read.
+const (
+	messageBacklog = 1 << 20  // beyond it, messages wait in the queues of their listeners
+	readBacklog    = 8 << 20  // beyond it, the client's frames wait in the connection
+	replyBacklog   = 64 << 20 // beyond it, replies are dropped
+)
+
+// keptBuffer is the capacity up to which a buffer is used again, in bytes.
+const keptBuffer = 2 << 20
+
+var errOutputClosed = errors.New("the connection to the client has ended")
+
+// output is the frames on their way to a client. Those that queue during one write leave together in the next.
+//
+// To queue frames, call lock or one of its variants, append to buf, and call unlock. Then call Flush or flushSoon.
+type output struct {
+	conn Conn
+	wake chan struct{} // for run; buffered
+
+	mu      sync.Mutex
+	room    sync.Cond // on mu: unread has fallen, or closed is set
+	buf     []byte
+	spare   []byte
+	taken   []byte // the buffer that is being written
+	rest    []byte // what is left of it
+	writing bool   // a goroutine has taken on buf
+	closed  bool
+}
+
+func newOutput(conn Conn) *output {
+	o := &output{conn: conn, wake: make(chan struct{}, 1)}
+	o.room.L = &o.mu
+	return o
+}
+
+func (o *output) unread() int { return len(o.buf) + len(o.rest) }
+
+func (o *output) lock() { o.mu.Lock() }
+
+func (o *output) unlock() {
+	if o.closed {
+		o.buf = o.buf[:0]
+	}
+	o.mu.Unlock()
+}
+
+// lockIfRoom locks o if fewer than limit bytes are unread.
+func (o *output) lockIfRoom(limit int) bool {
+	o.mu.Lock()
+	if o.closed || o.unread() >= limit {
+		o.mu.Unlock()
+		return false
+	}
+	return true
+}
+
+// lockWhenRoom locks o as soon as fewer than limit bytes are unread. With an error o is not locked.
+func (o *output) lockWhenRoom(ctx context.Context, limit int) error {
+	if o.lockIfRoom(limit) {
+		return nil
+	}
+	defer context.AfterFunc(ctx, o.ring)()
+	o.flushSoon()
+	o.mu.Lock()
+	for !o.closed && o.unread() >= limit && ctx.Err() == nil {
+		o.room.Wait()
+	}
+	err := ctx.Err()
+	if o.closed {
+		err = errOutputClosed
+	}
+	if err != nil {
+		o.mu.Unlock()
+	}
+	return err
+}
+
+// awaitRoom waits until fewer than limit bytes are unread.
+func (o *output) awaitRoom(limit int) error {
+	if err := o.lockWhenRoom(context.Background(), limit); err != nil {
+		return err
+	}
+	o.unlock()
+	return nil
+}
+
+func (o *output) ring() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.room.Broadcast()
+}
+
+// Flush writes what the connection takes now, and leaves the rest to run.
+func (o *output) Flush() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.writing || len(o.buf) == 0 {
+		return
+	}
+	o.writing = true
+	o.take()
+	o.mu.Unlock()
+	n := o.conn.TryWrite(o.rest)
+	o.mu.Lock()
+	o.advance(n)
+	if o.unread() == 0 {
+		o.writing = false
+		return
+	}
+	o.handOver()
+}
+
+// flushSoon leaves the writing to run, which finds more to write if the caller is quick.
+func (o *output) flushSoon() {
+	o.mu.Lock()
+	o.unlockAndFlushSoon()
+}
+
+func (o *output) unlockAndFlushSoon() {
+	if !o.writing && len(o.buf) > 0 {
+		o.writing = true
+		o.handOver()
+	}
+	o.unlock()
+}
+
+func (o *output) handOver() {
+	select {
+	case o.wake <- struct{}{}:
+	default:
+	}
+}
+
+// take begins the writing of buf.
+func (o *output) take() {
+	o.taken, o.rest = o.buf, o.buf
+	o.buf, o.spare = o.spare[:0], nil
+}
+
+// advance records that n bytes were written.
+func (o *output) advance(n int) {
+	o.rest = o.rest[n:]
+	if len(o.rest) == 0 {
+		if cap(o.taken) <= keptBuffer {
+			o.spare = o.taken
+		}
+		o.taken, o.rest = nil, nil
+	}
+	o.room.Broadcast()
+}
+
+// run writes what was handed over, until close or a failed write.
+func (o *output) run() {
+	for range o.wake {
+		if !o.writeAll() {
+			o.close()
+			return
+		}
+	}
+}
+
+func (o *output) writeAll() (ok bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for !o.closed && o.unread() > 0 {
+		if len(o.rest) == 0 {
+			o.take()
+		}
+		o.mu.Unlock()
+		n, err := o.conn.Write(o.rest)
+		o.mu.Lock()
+		if err != nil {
+			return false
+		}
+		o.advance(n)
+	}
+	o.writing = o.closed
+	return !o.closed
+}
+
+// close discards all later frames, and ends run.
+func (o *output) close() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.closed = true
+	o.buf = nil
+	o.room.Broadcast()
+	o.handOver()
+}

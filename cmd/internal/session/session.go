@@ -1,0 +1,215 @@
+package session
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"sync"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/flush"
+)
+
+// session is one connection of a client.
+type session struct {
+	Config
+	ctx  context.Context // ends with the connection
+	conn Conn
+	out  *output
+
+	// The first frame sets these.
+	greeted    bool // it was hello
+	raw        bool
+	forCommand bool
+
+	// Only the reading goroutine uses these.
+	begun bool // a frame was read
+	batch flush.Batch
+	quiet uint64 // the number of the latest quiet message
+
+	calls       calls
+	lanes       lanes
+	attachments attachments
+
+	work work
+}
+
+// Serve speaks the protocol on conn until the client leaves or the server closes, and closes conn.
+// It returns when the session's calls have ended. The end of ctx cancels them.
+func Serve(ctx context.Context, conn Conn, cfg Config) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	s := &session{Config: cfg, ctx: ctx, conn: conn, out: newOutput(conn)}
+	s.lanes.init(s)
+
+	var helpers sync.WaitGroup
+	defer helpers.Wait()
+	ended := make(chan struct{})
+	helpers.Go(s.out.run) // ends with s.out.close
+	helpers.Go(func() {
+		select {
+		case <-s.Closing:
+			s.stop()
+		case <-ended:
+		}
+	})
+
+	broken := s.read()
+	s.batch.Flush()
+	cancel()
+	if broken != nil {
+		s.send(frame.Agent{Type: frame.TypeFault, Error: s.fault(broken, false)})
+		s.end(false)
+	}
+	s.out.close()
+	_ = conn.Close()
+	close(ended)
+	s.work.close()
+	s.work.await()
+	s.lanes.logLosses()
+}
+
+// read dispatches frames until the connection ends. The error is that of a broken frame.
+func (s *session) read() (broken error) {
+	defer s.recoverPanic(&broken)
+	source := s.conn.Frames(s.idle)
+	var f frame.Client
+	for {
+		err := source.ReadClient(&f)
+		if err != nil && !errors.As(err, new(*api.Fault)) {
+			return nil
+		}
+		if err != nil && errors.As(err, new(frame.BrokenError)) {
+			return err
+		}
+		if f.IsQuiet() {
+			s.quiet++
+		}
+		if err == nil {
+			err = s.dispatch(&f)
+		}
+		if err != nil {
+			s.reject(&f, err)
+		}
+		s.begun = true
+	}
+}
+
+// recoverPanic keeps a fault of one session from ending the agent.
+func (s *session) recoverPanic(err *error) {
+	if p := recover(); p != nil {
+		s.Log.Error("a session panicked", "panic", p, "stack", string(debug.Stack()))
+		*err = errors.New("the agent failed during this call; see its log")
+	}
+}
+
+// idle is called when the client's frames have run dry.
+func (s *session) idle() {
+	s.batch.Flush()
+	_ = s.out.awaitRoom(readBacklog) // a client that has gone may have left frames to read
+}
+
+func (s *session) dispatch(f *frame.Client) error {
+	if !s.IsLocal && f.IsForCommands() {
+		return usage(`this frame has what only "parley listen" may send, at the agent's unix socket`)
+	}
+	if f.IsMessage() {
+		return s.deliver(f)
+	}
+	switch f.Type {
+	case frame.TypeAnswer:
+		return s.answer(f)
+	case frame.TypeHello:
+		return s.hello(f)
+	case frame.TypeFlush:
+		return s.flush(f.Ref)
+	case frame.TypeListen, frame.TypeSubscribe:
+		return s.attach(f)
+	case frame.TypeReport:
+		return s.report(f)
+	case frame.TypeDrain:
+		return s.drain(f.Ref)
+	case frame.TypeCancel:
+		s.calls.cancel(f.Ref)
+		s.cancelAttachment(f.Ref)
+	}
+	return nil
+}
+
+// hello answers with welcome. Only as the first frame does it change the session.
+func (s *session) hello(f *frame.Client) error {
+	if !s.begun {
+		s.greeted, s.raw, s.forCommand = true, f.Raw && s.conn.CarriesRaw(), f.Wording == frame.WordingCommand
+	}
+	if !s.greeted {
+		return usage("hello must be the first frame")
+	}
+	node, instance := s.Agent.Self()
+	s.send(frame.Agent{
+		Type: frame.TypeWelcome, Ref: f.Ref, Version: frame.Version, Node: node, Instance: instance,
+		Limits: frame.Limits{Message: api.MaxMessage, Calls: s.Calls, Window: s.Window},
+	})
+	return nil
+}
+
+// reject reports a frame that was not carried out.
+func (s *session) reject(f *frame.Client, err error) {
+	if f.Type == frame.TypeAnswer {
+		s.failAnswer(f, err)
+	}
+	if known, ok := errors.AsType[*api.Fault](err); ok && f.IsMessage() {
+		rejected := *known
+		rejected.Outcome = api.NotDelivered
+		err = &rejected
+	}
+	fault := frame.Agent{Type: frame.TypeFault, Ref: f.Ref, Error: s.fault(err, f.IsMessage())}
+	if f.IsQuiet() {
+		fault.Number = s.quiet
+	}
+	s.queue(fault)
+	s.batch.Add(s.out)
+}
+
+func (s *session) fault(err error, isMessage bool) *api.Fault {
+	return s.Fault(err, isMessage, s.forCommand)
+}
+
+// queue adds a frame without a body to the output.
+func (s *session) queue(f frame.Agent) {
+	s.out.lock()
+	defer s.out.unlock()
+	s.out.buf = f.Append(s.out.buf)
+}
+
+// send queues and flushes a frame without a body.
+func (s *session) send(f frame.Agent) {
+	s.queue(f)
+	s.out.Flush()
+}
+
+// stop ends the session because the agent stops. The server ends the context and the connection
+// if that takes too long.
+func (s *session) stop() {
+	s.work.close()
+	s.attachments.endAll(api.Stopping("", nil))
+	s.work.await()
+	s.end(true)
+}
+
+// end closes the connection when the client has been sent all frames.
+func (s *session) end(stopping bool) {
+	if s.out.awaitRoom(1) == nil {
+		s.conn.End(stopping)
+	}
+	_ = s.conn.Close()
+}
+
+func usage(format string, args ...any) *api.Fault {
+	return api.NewFault(api.CodeUsage, "", fmt.Sprintf(format, args...), nil)
+}
+
+func busy(format string, args ...any) *api.Fault {
+	return api.NewFault(api.CodeBusy, "", fmt.Sprintf(format, args...), nil)
+}

@@ -1,0 +1,64 @@
+package session
+
+import (
+	"sync"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// work counts what a session has begun: its calls, running lanes and attachments. The zero value is open.
+type work struct {
+	mu     sync.Mutex
+	count  int
+	closed bool
+	idle   chan struct{} // made by await, and closed when count falls to 0
+}
+
+// begin counts a new piece of work, which done ends. It fails once the session stops.
+func (w *work) begin() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.closed {
+		return api.Stopping(api.NotDelivered, nil)
+	}
+	w.count++
+	return nil
+}
+
+// extend is begin for a piece that carries on accepted work.
+func (w *work) extend() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.count++
+}
+
+func (w *work) done() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.count--; w.count == 0 && w.idle != nil {
+		close(w.idle)
+		w.idle = nil
+	}
+}
+
+// close rejects new work.
+func (w *work) close() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.closed = true
+}
+
+// await waits until no work is left.
+func (w *work) await() {
+	w.mu.Lock()
+	if w.count == 0 {
+		w.mu.Unlock()
+		return
+	}
+	if w.idle == nil {
+		w.idle = make(chan struct{})
+	}
+	idle := w.idle
+	w.mu.Unlock()
+	<-idle
+}
