@@ -26,6 +26,7 @@ var tours = []struct {
 }{
 	{[]string{"README.md", "docs/files.md", "docs/http.md"}, false},
 	{[]string{"docs/topics.md", "docs/groups.md", "docs/handlers.md", "docs/sp.md"}, true},
+	{[]string{"docs/lines.md"}, true},
 	{[]string{"docs/troubleshooting.md", "docs/outbox.md", "docs/operating.md", "docs/monitoring.md"}, true},
 	{[]string{"docs/security.md"}, false},
 	{[]string{"docs/anywhere.md"}, false},

@@ -107,9 +107,14 @@ func (o *clusterOptions) connect(ctx context.Context, c *command.Call, do func(c
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), max(closeTime, remaining(ctx)))
 	defer cancel()
 	if err := node.Close(ctx); done == nil && err != nil {
-		return api.NewFault(api.CodeNoReply, api.Unknown, "leaving the cluster failed, so some messages may be lost (UNKNOWN): "+err.Error(), err)
+		return leaveFault(err)
 	}
 	return done
+}
+
+// leaveFault is the fault for a temporary node that could not end in good order.
+func leaveFault(err error) error {
+	return api.NewFault(api.CodeNoReply, api.Unknown, "leaving the cluster failed, so some messages may be lost (UNKNOWN): "+err.Error(), err)
 }
 
 // dial starts a temporary node and joins the seeds of --join.

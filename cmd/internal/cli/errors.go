@@ -39,6 +39,7 @@ func reportJSON(c *command.Console, err error, exit int) {
 	f := faultOf(err)
 	out := api.Fault{Code: f.Code, Exit: exit, Message: err.Error(), Outcome: f.Outcome}
 	_ = c.PrintJSON(map[string]api.Fault{"error": out}) // standard error has it too
+	_ = c.Flush()
 }
 
 // exitCodes explains the exit codes, by index.

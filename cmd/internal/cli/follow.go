@@ -26,22 +26,45 @@ const defaultGrace = 8 * time.Second
 type followOptions struct {
 	handlerOptions
 	command.AgentOptions
-	count      int
-	grace      time.Duration
-	wait, json bool
+	count           int
+	grace           time.Duration
+	wait, json, raw bool
+
+	jsonFrom, rawFrom command.Source
 }
 
 // Flags declares the flags that both commands word alike.
 func (o *followOptions) Flags(f *command.Flags) {
 	f.Bool(&o.wait, "wait", "if the agent does not run yet, wait for it").Alias("w")
-	f.JSON(&o.json)
+	f.Bool(&o.raw, "raw", "print only the bodies, each followed by a newline").Alias("r").Source(&o.rawFrom)
+	f.JSON(&o.json).Source(&o.jsonFrom)
 	o.AgentOptions.Flags(f)
 }
 
+// printer returns a function that writes a message to standard output. Of --raw and --json the stronger source wins.
+func (o *followOptions) printer(c *command.Call) (func(api.Message) error, error) {
+	switch {
+	case o.raw && o.json && o.rawFrom == o.jsonFrom:
+		return nil, usage("--raw and --json are two formats; give one of them")
+	case o.raw && (!o.json || o.rawFrom > o.jsonFrom):
+		return func(m api.Message) error { return c.PrintBodyLine(m.Body) }, nil
+	}
+	return messagePrinter(c, o.json), nil
+}
+
 // follow runs spec at each instance of the local agent, until a signal or the end of --count.
-func (o *followOptions) follow(ctx context.Context, c *command.Call, spec runner.Spec, print func(api.Message) error, announce func(agent string)) error {
+func (o *followOptions) follow(ctx context.Context, c *command.Call, spec runner.Spec, announce func(agent string)) error {
 	if o.count < 0 {
 		return usage("--count must be at least 0")
+	}
+	print, err := o.printer(c)
+	if err != nil {
+		return err
+	}
+	var flush func() error
+	if spec.Line == "" {
+		c.BufferOutput()
+		flush = c.Flush
 	}
 	spec.Limit, spec.Patience = o.count, o.grace
 	return command.Interruptible(ctx, func(ctx context.Context) error {
@@ -55,7 +78,7 @@ func (o *followOptions) follow(ctx context.Context, c *command.Call, spec runner
 		}
 		f := &follower{followOptions: o, call: c}
 		r := runner.Start(spec, runner.Config{
-			Env: o.agentVariables(c), Print: print,
+			Env: o.agentVariables(c), Print: print, Flush: flush,
 			Grace: max(o.grace, time.Nanosecond), // to the runner, 0 means no limit
 			Attached: func(agent string) {
 				f.name, f.attached = agent, true
@@ -172,7 +195,7 @@ func (f *follower) attach(ctx context.Context, r *runner.Runner) error {
 	}
 	defer agent.Close()
 	f.path = agent.Path()
-	return r.Serve(ctx, agent)
+	return r.Serve(ctx, agent.Receiver())
 }
 
 // findAgent returns the agent to attach to. After the first time that is the agent of the

@@ -59,10 +59,11 @@ as from plain@ADDRESS. Only a command answers their requests. SP has no error re
 a failed command leaves such a request unanswered.
 
 A line shows the first 256 bytes of a body. --json has all of it, as "body", or as
-"body_base64" when it is not text.`,
+"body_base64" when it is not text. --raw prints the whole body and nothing else.`,
 		Examples: `
 $ parley listen # until Ctrl-C
 $ parley listen --topic 'orders.*' --topic alerts --json # until Ctrl-C
+$ parley listen --topic log --raw >> all.log &
 $ parley listen --topic time --exec date &
 $ parley listen --topic shout --exec 'tr a-z A-Z' &
 $ parley listen --group workers --parallel 2 --topic hash --exec sha256sum &
@@ -114,7 +115,7 @@ func (o *listenOptions) Run(ctx context.Context, c *command.Call) error {
 	if spec.Watch && (spec.Line != "" || len(spec.Groups) > 0) {
 		return usage("--watch and --exec, --worker or --group do not go together: a watcher handles no messages")
 	}
-	return o.follow(ctx, c, spec, messagePrinter(c, o.json), func(agent string) {
+	return o.follow(ctx, c, spec, func(agent string) {
 		c.Say("listening at %s to %s", agent, spec.Scope)
 	})
 }

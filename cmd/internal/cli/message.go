@@ -20,6 +20,7 @@ type messageOptions struct {
 	file    string
 	headers []string
 	json    bool
+	lines   linesOptions
 
 	ownerFrom, ttlFrom command.Source
 }
@@ -61,7 +62,7 @@ func (o *messageOptions) waitFlag(f *command.Flags) {
 func (o *messageOptions) target(c *command.Call) (api.Target, error) {
 	to := o.to
 	to.Node, to.Wait = c.Arg(0), o.wait
-	if err := cmp.Or(checkReceiver(to.Node), checkTopicFlag(to.Topic)); err != nil {
+	if err := cmp.Or(checkReceiver(to.Node), checkTopicFlag(to.Topic), o.lines.check()); err != nil {
 		return to, err
 	}
 	switch {

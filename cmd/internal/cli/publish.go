@@ -24,12 +24,14 @@ handle the message. With --require or --wait the exit code is 7 if there is no s
 With --keep the local agent gives the message to later subscribers too, until the next --keep
 on that topic at any node, or the agent's end. An empty body ends the keeping.
 
-A group's command is stopped when the publishing node ends, so --join waits for it.`,
+A group's command is stopped when the publishing node ends, so --join waits for it.` + linesHelp + `
+Lines keep their order; with --acked that needs --parallel 1.`,
 		Examples: `
 $ parley publish orders.new '{"id":7}'
 $ parley publish --acked config.new --file config.json
 $ parley publish --topic orders.new '{"id":8}'
-$ parley publish --keep price.tea 3.20`,
+$ parley publish --keep price.tea 3.20
+$ seq 100000 | parley publish --lines numbers`,
 		Options: command.New[publishOptions],
 	}
 }
@@ -48,6 +50,7 @@ func (o *publishOptions) Flags(f *command.Flags) {
 	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent and a subscriber").Alias("w")
 	o.headerFlag(f)
 	f.JSON(&o.json)
+	o.lines.Flags(f)
 	o.clusterOptions.Flags(f)
 }
 
@@ -73,15 +76,18 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Call) error {
 	if to.Keep && to.Wait {
 		return usage("--keep gives the message to later subscribers anyway; leave out --wait")
 	}
+	if err := o.lines.check(); err != nil {
+		return err
+	}
+	if o.lines.enabled {
+		return o.sendLines(ctx, c, api.KindPublish, to, bodyAt)
+	}
 	d, err := o.message(c, api.KindPublish, to, bodyAt)
 	if err != nil {
 		return err
 	}
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
-		r, err := m.Deliver(ctx, d)
-		for err == nil && d.Wait && r.Published.Nodes+r.Published.Groups == 0 && pauseBeforeRepeat(ctx) {
-			r, err = m.Deliver(ctx, d)
-		}
+		r, err := awaitingSubscriber(m)(ctx, d)
 		if err != nil {
 			return err
 		}

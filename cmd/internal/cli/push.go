@@ -16,11 +16,12 @@ func pushCommand() *command.Command {
 		Summary: "push messages to a node, without an acknowledgement",
 		Description: `Each BODY is one message. The exit code is 0 when all are queued for the node, and 7
 when the topic has no listener there. A queued message can still be lost; "parley send"
-waits until its message is handled. With @GROUP for NODE, each message waits for a free member.`,
+waits until its message is handled. With @GROUP for NODE, each message waits for a free member.` + linesHelp,
 		Examples: `
 $ parley push node2 "temperature 21.5"
 $ parley push node2 one two three
-$ parley push node2 --topic log --file today.log`,
+$ parley push node2 --topic log --file today.log
+$ parley push node2 --topic log --lines --file today.log`,
 		Options: command.New[pushOptions],
 	}
 }
@@ -34,6 +35,7 @@ func (o *pushOptions) Flags(f *command.Flags) {
 	o.headerFlag(f)
 	o.waitFlag(f)
 	f.JSON(&o.json)
+	o.lines.Flags(f)
 	o.clusterOptions.Flags(f)
 	f.CompleteArgs(o.completeNodes)
 }
@@ -42,6 +44,9 @@ func (o *pushOptions) Run(ctx context.Context, c *command.Call) error {
 	to, err := o.target(c)
 	if err != nil {
 		return err
+	}
+	if o.lines.enabled {
+		return o.sendLines(ctx, c, api.KindPush, to, 1)
 	}
 	var messages []api.Delivery
 	for i := 1; i < max(len(c.Args), 2); i++ {

@@ -23,11 +23,13 @@ embeds Parley. Without either, the exit code is 7.
 NODE may be a group, such as @workers: one free member replies, and standard error names it.
 
 --json prints one object, with the reply as "body", or as "body_base64" when it is not text.
-PARLEY_JSON and the key "json" leave a single reply bare, and print only a failure as JSON.`,
+PARLEY_JSON and the key "json" leave a single reply bare, and print only a failure as JSON.` + linesHelp + linesOrderHelp + `
+Each reply is printed as one line, with \n for a newline within it. A failed line gets an empty one.`,
 		Examples: `
 $ parley request node2 "what time is it?"
 $ parley request node2 --topic thumbnail --file cat.jpg > cat-small.jpg
 $ parley request node2 --json status
+$ seq 100 | parley request --lines node2
 $ parley request --join 10.0.0.5:7946 --identity alice node2 status`,
 		Options: command.New[requestOptions],
 	}
@@ -48,6 +50,7 @@ func (o *requestOptions) Flags(f *command.Flags) {
 	o.headerFlag(f)
 	o.waitFlag(f)
 	f.JSON(&o.json).Source(&o.jsonFrom)
+	o.lines.Flags(f)
 	o.clusterOptions.Flags(f)
 	f.CompleteArgs(o.completeNodes)
 }
@@ -59,6 +62,9 @@ func (o *requestOptions) Run(ctx context.Context, c *command.Call) error {
 	to, err := o.target(c)
 	if err != nil {
 		return err
+	}
+	if o.lines.enabled {
+		return o.sendLines(ctx, c, api.KindRequest, to, 1)
 	}
 	d, err := o.message(c, api.KindRequest, to, 1)
 	if err != nil {

@@ -36,7 +36,8 @@ repeat without handling it. The outbox ignores repeats for an hour. The same key
 another topic or body is refused with exit code 8.
 
 The body is BODY, --file or standard input; "-" names standard input. A body that
-begins with "-" goes after "--".`,
+begins with "-" goes after "--".` + linesHelp + linesOrderHelp + `
+With --outbox the order is kept anyway. Line N has the idempotency key KEY/N.`,
 		Examples: `
 $ parley send node2 "hello"
 $ parley send node2 --topic backup.done --file report.json
@@ -46,6 +47,8 @@ $ parley send --idempotency-key invoice-9 node2 --file invoice.json
 $ parley send --outbox --ttl 24h node3 "for when you are back"
 $ parley send --outbox --idempotency-key order-17 node3 --file order.json
 $ parley send --outbox @workers "for a free worker"
+$ seq 100 | parley send --lines node2
+$ parley send --lines --outbox --idempotency-key monday node3 --file jobs.txt
 $ parley send --join 10.0.0.5:7946 --identity alice node2 "without an agent"`,
 		Options: command.New[sendOptions],
 	}
@@ -69,6 +72,7 @@ func (o *sendOptions) Flags(f *command.Flags) {
 	o.headerFlag(f)
 	o.waitFlag(f)
 	f.JSON(&o.json)
+	o.lines.Flags(f)
 	o.clusterOptions.Flags(f)
 	f.CompleteArgs(o.completeNodes)
 }
@@ -81,12 +85,18 @@ func (o *sendOptions) Run(ctx context.Context, c *command.Call) error {
 	if err := o.checkOutbox(to); err != nil {
 		return err
 	}
-	d, err := o.message(c, api.KindSend, to, 1)
+	kind := api.KindSend
+	if o.outbox {
+		kind = api.KindOutbox
+	}
+	if o.lines.enabled {
+		return o.sendLines(ctx, c, kind, to, 1)
+	}
+	d, err := o.message(c, kind, to, 1)
 	if err != nil {
 		return err
 	}
 	if o.outbox {
-		d.Kind = api.KindOutbox
 		return o.store(ctx, c, d)
 	}
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {

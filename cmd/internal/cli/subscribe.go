@@ -2,23 +2,29 @@ package cli
 
 import (
 	"context"
+	"os"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/pubsub"
 )
 
 func subscribeCommand() *command.Command {
 	return &command.Command{
-		Name: "subscribe", Aliases: []string{"sub"}, Category: "Messages", Args: "PATTERN", MinArgs: 1, MaxArgs: command.Many,
+		Name: "subscribe", Aliases: []string{"sub"}, Category: "Messages", Args: "PATTERN...", MaxArgs: command.Many,
 		Summary: "print or handle what any node publishes on matching topics",
 		Description: `A final star matches the rest of a topic, like > in NATS: 'orders.*'. Any other star matches
 one token: 'orders.*.new'. Quote the pattern, or the shell may expand it.
 
 Once "subscribed" is printed, all publishers know. Each one's messages come in order. A
 subscriber that is 8 MiB behind loses the oldest, and is told how many.
+
+A subscriber that only prints may have several patterns. A message that matches more than one
+is printed once, and the order holds within each pattern.
 
 With --group, each message goes to one member of the group that is free.
 
@@ -29,6 +35,7 @@ in between.`,
 		Examples: `
 $ parley subscribe 'orders.*' # until Ctrl-C
 $ parley subscribe 'orders.*.new' --json # until Ctrl-C
+$ parley subscribe --raw 'orders.*' alerts # until Ctrl-C
 $ parley subscribe orders.new --group billing --exec 'cat >> orders.log' &`,
 		Options: command.New[subscribeOptions],
 	}
@@ -36,10 +43,11 @@ $ parley subscribe orders.new --group billing --exec 'cat >> orders.log' &`,
 
 type subscribeOptions struct {
 	followOptions
-	raw bool
+	patterns []string // of --topic
 }
 
 func (o *subscribeOptions) Flags(f *command.Flags) {
+	f.List(&o.patterns, "topic", "`TOPIC` or pattern, in place of an argument; repeatable").Alias("t").CommandLineOnly()
 	f.List(&o.groups, "group", "share the messages with the other subscribers in this `GROUP`").Alias("g", "queue")
 	f.String(&o.exec, "exec", "run this shell `COMMAND` for each message").Alias("e").Verbatim()
 	f.String(&o.worker, "worker", "pass the messages to this long-lived shell `COMMAND` as lines of JSON").Verbatim()
@@ -48,7 +56,6 @@ func (o *subscribeOptions) Flags(f *command.Flags) {
 	o.timeoutFlag(f)
 	f.Int(&o.count, "count", "end after `N` messages; 0: never").Alias("c")
 	f.Duration(&o.grace, "grace", "after SIGTERM, handle the queued messages within this `TIME`").Default(defaultGrace)
-	f.Bool(&o.raw, "raw", "print only the bodies, each followed by a newline").Alias("r")
 	o.followOptions.Flags(f)
 }
 
@@ -60,10 +67,6 @@ func (o *subscribeOptions) Run(ctx context.Context, c *command.Call) error {
 	switch {
 	case len(c.Args) > 1 && o.wait && slices.ContainsFunc(c.Args, isDuration):
 		return usage("--wait takes no time, it waits for the agent; %s", endAfter)
-	case len(c.Args) > 1:
-		return usage("subscribe takes one PATTERN and got %d; put a star in quotes, and run one subscribe for each pattern", len(c.Args))
-	case o.raw && o.json:
-		return usage("--raw and --json are two formats; give one of them")
 	case o.limitsNoCommand():
 		return usage("--timeout limits the command of --exec or --worker, and there is none; %s", endAfter)
 	}
@@ -71,19 +74,47 @@ func (o *subscribeOptions) Run(ctx context.Context, c *command.Call) error {
 	if err != nil {
 		return usage("--%v", err)
 	}
-	if err := o.subscribeTo(&spec, c.Arg(0)); err != nil {
-		return usage("%v", err)
+	if err := o.subscribeToAll(&spec, c.Args); err != nil {
+		return err
 	}
-	print := messagePrinter(c, o.json)
-	if o.raw {
-		print = func(m api.Message) error { return c.PrintBody(append(m.Body, '\n')) }
-	}
-	return o.follow(ctx, c, spec, print, func(agent string) {
+	return o.follow(ctx, c, spec, func(agent string) {
 		note := ""
-		if strings.HasSuffix(spec.Topics[0], "*") { // in NATS it is one token
+		if slices.ContainsFunc(spec.Topics, func(p string) bool { return strings.HasSuffix(p, "*") }) { // in NATS it is one token
 			note = " (the final * matches dots too)"
 		}
 		c.Say("subscribed at %s to %s%s", agent, spec.Scope, note)
+	})
+}
+
+// subscribeToAll makes s a subscription to the patterns of args and --topic.
+func (o *subscribeOptions) subscribeToAll(s *runner.Spec, args []string) error {
+	patterns := slices.Concat(args, o.patterns)
+	switch {
+	case len(patterns) == 0:
+		return usage(`subscribe needs PATTERN; "parley help subscribe" has examples`)
+	case len(args) > 1 && areFiles(args):
+		return usage("the %d patterns are names of files, as if the shell had expanded a star; put it in quotes, or give each with --topic", len(args))
+	case len(patterns) > 1 && (s.Line != "" || len(s.Groups) > 0):
+		return usage("with --exec, --worker or --group, subscribe takes one PATTERN and got %d; run one subscribe for each pattern", len(patterns))
+	case len(patterns) > client.MaxPatterns:
+		return usage("subscribe takes up to %d patterns and got %d; a star matches many topics", client.MaxPatterns, len(patterns))
+	}
+	if err := o.subscribeTo(s, patterns[0]); err != nil {
+		return usage("%v", err)
+	}
+	for _, p := range patterns[1:] {
+		if err := pubsub.CheckPattern(p); err != nil {
+			return usage("%v", err)
+		}
+	}
+	s.Topics = patterns
+	return nil
+}
+
+func areFiles(paths []string) bool {
+	return !slices.ContainsFunc(paths, func(path string) bool {
+		_, err := os.Lstat(path)
+		return err != nil
 	})
 }
 

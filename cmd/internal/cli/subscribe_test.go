@@ -10,7 +10,8 @@ func TestCommandsOfNATSGetAdvice(t *testing.T) {
 	for command, advice := range map[string]string{
 		"sub orders.>":                    `write "orders.*"`,
 		"sub >":                           `write "*"`,
-		"sub a b":                         "one subscribe for each",
+		"sub a b --queue q":               "one subscribe for each",
+		"sub app.go doc.go":               "in quotes",
 		"sub a --last":                    "publish --keep",
 		"sub a --durable d":               "send --outbox",
 		"sub a --parallel 2":              "needs a group",
@@ -27,7 +28,7 @@ func TestCommandsOfNATSGetAdvice(t *testing.T) {
 		"sub a --headers-only":            "--json",
 		"pub a --force-stdin":             `"-"`,
 		"pub a x -q":                      "--json",
-		"pub a --send-on newline":         "while read",
+		"pub a --send-on newline":         "--lines",
 		"pub a x --queue g":               "subscribe --group",
 		"sub a --timeout 5s":              "timeout 5s",
 		"sub a --ignore-subject b":        "--json",

@@ -23,6 +23,19 @@ func pauseBeforeRepeat(ctx context.Context) bool {
 	return true
 }
 
+// awaitingSubscriber returns m.Deliver, except that it repeats a publish with Wait until there is a subscriber.
+func awaitingSubscriber(m api.Mail) func(context.Context, api.Delivery) (api.Result, error) {
+	return func(ctx context.Context, d api.Delivery) (api.Result, error) {
+		for {
+			r, err := m.Deliver(ctx, d)
+			waits := err == nil && d.Kind == api.KindPublish && d.Wait && r.Published.Nodes+r.Published.Groups == 0
+			if !waits || !pauseBeforeRepeat(ctx) {
+				return r, err
+			}
+		}
+	}
+}
+
 // foundNoReceiver reports whether err says that a message went to nobody, for lack of a member or listener.
 func foundNoReceiver(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)

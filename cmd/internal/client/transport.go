@@ -143,14 +143,23 @@ func (c *Client) unreachable(ctx context.Context, err error, outcome string) *ap
 			"no agent answers at %s%s: %v; start one with \"parley agent\", or name another with --socket or --agent",
 			c.path, inParens(notDeliveredIf(outcome)), op.Err), err)
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return api.NewFault(api.CodeUnreachable, outcome, fmt.Sprintf(
-			"the agent at %s does not answer%s: it may be stopped or overloaded; its log tells more",
-			c.path, inParens(outcome)), err)
+		return c.frozen(err, outcome)
 	case ctx.Err() != nil:
 		return api.NewFault(api.CodeCanceled, outcome, "interrupted"+inParens(outcome), ctx.Err())
 	}
 	return api.NewFault(api.CodeUnreachable, outcome, fmt.Sprintf(
 		"the agent at %s went away before it answered%s; \"parley agent\" starts it again", c.path, inParens(outcome)), err)
+}
+
+// frozen returns the fault for an agent that keeps its connection and does not answer.
+func (c *Client) frozen(err error, outcome string) *api.Fault {
+	return api.NewFault(api.CodeUnreachable, outcome, fmt.Sprintf(
+		"the agent at %s does not answer%s: it may be stopped or overloaded; its log tells more", c.path, inParens(outcome)), err)
+}
+
+// ended returns the fault for a stream that has broken.
+func (c *Client) ended(err error) *api.Fault {
+	return api.NewFault(api.CodeUnreachable, "", fmt.Sprintf("the agent at %s ended; \"parley agent\" starts it again", c.path), err)
 }
 
 func notDeliveredIf(outcome string) string {
@@ -175,7 +184,11 @@ func (c *Client) fault(resp *http.Response, outcome string) *api.Fault {
 		return api.NewFault(api.CodeInternal, outcome, fmt.Sprintf(
 			"the program at %s answered %s and does not seem to be a parley agent; check --socket", c.path, resp.Status), err)
 	}
-	// An agent of another version may know codes that this program does not.
+	return withExitCode(f)
+}
+
+// withExitCode sets the exit code of the agent's fault. An agent of another version may know codes that this program does not.
+func withExitCode(f *api.Fault) *api.Fault {
 	if slices.Contains(api.Codes(), f.Code) {
 		f.Exit = api.ExitCode(f.Code)
 	} else if f.Exit < 1 || f.Exit > 125 {
@@ -210,8 +223,7 @@ func streamOf[T any](ctx context.Context, c *Client, method, path string, q url.
 				yield(zero, f)
 				return
 			case err != nil:
-				yield(zero, api.NewFault(api.CodeUnreachable, "", fmt.Sprintf(
-					"the agent at %s ended; \"parley agent\" starts it again", c.path), err))
+				yield(zero, c.ended(err))
 				return
 			}
 			if !yield(v, nil) {

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/json"
 	"fmt"
@@ -20,6 +21,37 @@ type Console struct {
 
 	json      bool // the call has --json
 	wroteJSON atomic.Bool
+
+	buffer   *bufio.Writer // of Stdout, after BufferOutput
+	terminal bool          // Stdout is one; set with buffer
+}
+
+// BufferOutput makes the Print methods keep their output until Flush, or until much is waiting.
+// They must then not be called concurrently.
+func (c *Console) BufferOutput() {
+	c.buffer, c.terminal = bufio.NewWriterSize(c.Stdout, 64<<10), display.IsTerminal(c.Stdout)
+}
+
+// Flush writes the buffered output.
+func (c *Console) Flush() error {
+	if c.buffer == nil {
+		return nil
+	}
+	return c.buffer.Flush()
+}
+
+func (c *Console) output() io.Writer {
+	if c.buffer != nil {
+		return c.buffer
+	}
+	return c.Stdout
+}
+
+func (c *Console) printsToTerminal() bool {
+	if c.buffer != nil {
+		return c.terminal
+	}
+	return display.IsTerminal(c.Stdout)
 }
 
 // Getenv returns the value of a variable, or "".
@@ -35,7 +67,7 @@ func (c *Console) Say(format string, args ...any) {
 
 // Print writes s to standard output as it is.
 func (c *Console) Print(s string) error {
-	_, err := io.WriteString(c.Stdout, s)
+	_, err := io.WriteString(c.output(), s)
 	return err
 }
 
@@ -48,19 +80,28 @@ func (c *Console) PrintJSON(v any) error {
 		return err
 	}
 	c.wroteJSON.Store(true)
-	_, err := c.Stdout.Write(display.JSON(b.Bytes()))
+	_, err := c.output().Write(display.JSON(b.Bytes()))
 	return err
 }
 
 // PrintBody writes a message's body to standard output. A file or pipe gets the
 // exact bytes. A terminal gets them escaped, and ending in a newline.
 func (c *Console) PrintBody(body []byte) error {
-	if display.IsTerminal(c.Stdout) && len(body) > 0 {
+	if c.printsToTerminal() && len(body) > 0 {
 		body = bytes.ReplaceAll(body, []byte("\r\n"), []byte("\n"))
 		body = append(display.AppendText(nil, bytes.TrimSuffix(body, []byte("\n"))), '\n')
 	}
-	_, err := c.Stdout.Write(body)
+	_, err := c.output().Write(body)
 	return err
+}
+
+// PrintBodyLine is PrintBody for body and a newline.
+func (c *Console) PrintBodyLine(body []byte) error {
+	if c.buffer == nil || c.terminal {
+		return c.PrintBody(append(body[:len(body):len(body)], '\n'))
+	}
+	_, _ = c.buffer.Write(body) // the next write fails too
+	return c.buffer.WriteByte('\n')
 }
 
 // AwaitsJSON reports whether the call has --json and has printed no record yet.

@@ -23,7 +23,7 @@ type Source interface {
 	Report(ctx context.Context, session string, r api.ListenerReport) error
 }
 
-// Config has the settings that last as long as a Runner. All functions are required, and may be
+// Config has the settings that last as long as a Runner. All functions but Flush are required, and may be
 // called concurrently.
 type Config struct {
 	Env        []string      // for commands, in addition to the environment of this process
@@ -35,6 +35,10 @@ type Config struct {
 	Output   func(line string)                    // a line that a command has logged
 	Failed   func(err error, pause time.Duration) // a command cannot run or a worker has failed, and is started again after pause
 	Warn     func(text string)
+
+	// Flush lets Print buffer its output, for a Runner without a command. Printed messages are then
+	// answered after the next Flush, which each api.RecordIdle of the Source causes.
+	Flush func() error
 }
 
 // Runner handles the messages of one Spec.

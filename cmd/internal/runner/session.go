@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +29,8 @@ type session struct {
 	name     string
 	reports  bool // the agent knows reports; with an older one, messages wait here for a slot
 	tasks    sync.WaitGroup
+
+	unflushed []uint64 // printed messages that are answered after the next flush; the agent's window bounds them
 
 	reporting sync.Mutex // keeps the reports in order
 	reported  *api.ListenerReport
@@ -67,13 +70,13 @@ func (s *session) serve(ctx context.Context, opts api.ListenOptions) (err error)
 	}
 	for rec, err := range attach(stream, opts) {
 		if err != nil || rec.Type == api.RecordEnd {
-			return err
+			return cmp.Or(s.flush(stream), err)
 		}
 		if err := s.handleRecord(stream, rec); err != nil {
 			return err
 		}
 	}
-	return nil
+	return s.flush(stream)
 }
 
 // drain asks the agent for no further messages, and waits until the agent ends the stream.
@@ -125,6 +128,12 @@ func (s *session) handleRecord(ctx context.Context, rec api.Record) error {
 		s.warn("%s missed: this listener was too slow or out of reach", display.Count(rec.Lost, "message"))
 	case rec.Type == api.RecordCancel:
 		s.cancel(rec)
+	case rec.Type == api.RecordWarning:
+		s.warn("%s", display.Line(rec.Warning))
+	case rec.Type == api.RecordIdle:
+		return s.flush(ctx)
+	case rec.Type == api.RecordMessage && s.pool == nil:
+		return s.print(ctx, rec.Seq, *rec.Message)
 	case rec.Type == api.RecordMessage:
 		return s.accept(ctx, rec.Seq, *rec.Message)
 	}
@@ -202,13 +211,9 @@ func (s *session) cancel(rec api.Record) {
 	}
 }
 
-// accept prints a message and begins to handle it. The error says that it could not be printed.
+// accept prints a message and gives it to a command. The error says that it could not be printed.
 func (s *session) accept(ctx context.Context, seq uint64, m api.Message) error {
-	var room slot
-	var reserved bool
-	if s.pool != nil {
-		room, reserved = s.pool.take()
-	}
+	room, reserved := s.pool.take()
 	if s.reports && !reserved { // the last report is still on its way
 		s.tasks.Go(func() { s.answer(ctx, seq, s.answerFor(m, nil, errUnseen)) })
 		return nil
@@ -217,12 +222,8 @@ func (s *session) accept(ctx context.Context, seq uint64, m api.Message) error {
 		if reserved {
 			s.pool.release(room)
 		}
-		_ = s.send(ctx, seq, api.Answer{Err: "the listener could not print it: " + err.Error()}) // the stream ends
+		_ = s.send(ctx, seq, notPrinted(err)) // the stream ends
 		return err
-	}
-	if s.pool == nil {
-		s.answer(ctx, seq, api.Answer{})
-		return nil
 	}
 
 	work, stop := context.WithCancelCause(ctx)

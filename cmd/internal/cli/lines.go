@@ -1,0 +1,140 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/lines"
+	"github.com/parley-mesh/parley/codec"
+)
+
+// linesHelp ends the description of each command that has --lines.
+const linesHelp = `
+
+With --lines each line of standard input or --file is a message, and leaves as soon as it is
+read. --timeout is for each message. After a failed line no further one begins, unless you give
+--keep-going. The error names the failed lines by outcome, and the last line that was sent. The
+exit code is 0 if all lines succeeded, that of the failure if all failed alike, and otherwise 6.`
+
+// linesOrderHelp follows linesHelp for messages that wait for their handler.
+const linesOrderHelp = `
+Results come in order, but lines are handled concurrently; --parallel 1 keeps their order.`
+
+const linesHeading = "One message for each line"
+
+// maxLinesKey leaves room in an idempotency key for the number of a line.
+const maxLinesKey = codec.MaxKey - 16
+
+// linesOptions are --lines and the flags that go with it.
+type linesOptions struct {
+	enabled   bool
+	parallel  int
+	keepGoing bool
+	fromLine  int
+
+	parallelFrom, keepGoingFrom, fromLineFrom command.Source
+}
+
+func (o *linesOptions) Flags(f *command.Flags) {
+	f.Bool(&o.enabled, "lines", "send each line of the input as a message").Alias("l").Heading(linesHeading).CommandLineOnly()
+	f.Int(&o.parallel, "parallel", "have up to `N` lines under way; 1 keeps their order (default: as many as finish well within --timeout)").
+		Alias("p").Heading(linesHeading).Source(&o.parallelFrom)
+	f.Bool(&o.keepGoing, "keep-going", "go on after a line has failed").Heading(linesHeading).Source(&o.keepGoingFrom)
+	f.Int(&o.fromLine, "from-line", "skip the lines before line `N`, to resume").Default(1).
+		Heading(linesHeading).CommandLineOnly().Source(&o.fromLineFrom)
+}
+
+func (o *linesOptions) check() error {
+	switch {
+	case !o.enabled && max(o.parallelFrom, o.keepGoingFrom, o.fromLineFrom) == command.FromFlag:
+		return usage("--parallel, --keep-going and --from-line need --lines")
+	case !o.enabled:
+	case o.parallelFrom.Given() && (o.parallel < 1 || o.parallel > client.MaxCalls):
+		return usage("--parallel is %d; it must be between 1 and %d", o.parallel, client.MaxCalls)
+	case o.fromLine < 1:
+		return usage("--from-line is %d; the first line is 1", o.fromLine)
+	}
+	return nil
+}
+
+// sendLines sends a message for each line of the input. A BODY would be the argument at position bodyAt.
+func (o *messageOptions) sendLines(ctx context.Context, c *command.Call, kind string, to api.Target, bodyAt int) error {
+	d, err := o.emptyMessage(kind, to)
+	switch {
+	case err != nil:
+		return err
+	case o.timeout <= 0:
+		return usage("--timeout is %v; it must be greater than 0", o.timeout)
+	case len(d.Key) > maxLinesKey:
+		return usage("--idempotency-key has %d bytes; with --lines the limit is %d, since each line adds its number", len(d.Key), maxLinesKey)
+	}
+	in, err := o.openLines(c, c.Args[bodyAt:])
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+
+	// A closed standard output must not end the program before it has said which lines were sent.
+	pipe := make(chan os.Signal, 1)
+	signal.Notify(pipe, syscall.SIGPIPE)
+	defer signal.Stop(pipe)
+	c.BufferOutput()
+
+	report := &linesReport{call: c, message: d, json: o.json, keepGoing: o.lines.keepGoing}
+	cfg := lines.Config{
+		Message: d, Skip: int64(o.lines.fromLine - 1), Timeout: o.timeout, Parallel: o.lines.parallel, KeepGoing: o.lines.keepGoing,
+		Brief: !o.json, Report: report.line, Idle: report.idle,
+	}
+	return command.Interruptible(ctx, func(ctx context.Context) error {
+		if len(o.Join) > 0 {
+			return o.sendLinesAsNode(ctx, c, in, cfg, report)
+		}
+		a, err := o.agent(ctx, c)
+		if err != nil {
+			return err
+		}
+		defer a.Close()
+		cfg.Deliver, cfg.Open = awaitingSubscriber(a), a.OpenPipeline
+		return report.summary(lines.Send(ctx, in, cfg))
+	})
+}
+
+// sendLinesAsNode sends the lines from a temporary node. Joining and leaving each have the time of --timeout.
+func (o *messageOptions) sendLinesAsNode(ctx context.Context, c *command.Call, in io.Reader, cfg lines.Config, report *linesReport) error {
+	joining, cancel := context.WithTimeout(ctx, o.timeout)
+	defer cancel()
+	node, err := o.dial(joining, c)
+	if err != nil {
+		return err
+	}
+	cfg.Deliver = awaitingSubscriber(node)
+	summary := lines.Send(ctx, in, cfg)
+	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), max(o.timeout, closeTime))
+	defer cancel()
+	if err := node.Close(leaving); err != nil {
+		summary.Stop = cmp.Or(summary.Stop, leaveFault(err))
+	}
+	return report.summary(summary)
+}
+
+// openLines returns --file or standard input. bodies are the arguments in the place of a BODY.
+func (o *messageOptions) openLines(c *command.Call, bodies []string) (io.ReadCloser, error) {
+	switch {
+	case len(bodies) > 1, len(bodies) == 1 && (bodies[0] != "-" || o.file != ""):
+		return nil, usage("--lines reads standard input or --file, and takes no BODY; for a file write --file %s", quote(bodies[0]))
+	case o.file == "", o.file == "-":
+		return io.NopCloser(c.Stdin), nil
+	}
+	f, err := os.Open(o.file)
+	if err != nil {
+		return nil, usage("the lines could not be read: %v", err)
+	}
+	return f, nil
+}

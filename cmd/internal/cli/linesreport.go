@@ -1,0 +1,205 @@
+package cli
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/lines"
+)
+
+// linesReport prints the results of --lines.
+type linesReport struct {
+	call      *command.Call
+	message   api.Delivery
+	json      bool
+	keepGoing bool
+
+	failed     lines.Range // consecutive lines that have failed alike, and are not yet named on standard error
+	failure    error       // of the first of them
+	blanks     int         // empty lines that stand for failed requests, and are not yet printed
+	succeeded  bool        // some line has
+	escaped    bool        // a line end in a reply was
+	outputLost error
+}
+
+// The JSON results of a line.
+type (
+	sentLine struct {
+		Line int64 `json:"line"`
+		sent
+	}
+	publishedLine struct {
+		Line    int64  `json:"line"`
+		Outcome string `json:"outcome"`
+		Size    int64  `json:"size"`
+		api.Published
+	}
+	failedLine struct {
+		Line    int64                  `json:"line"`
+		Outcome string                 `json:"outcome"`
+		Code    api.Code               `json:"code"`
+		Error   string                 `json:"error"`
+		Node    string                 `json:"node,omitempty"`   // the member of a group that had the message
+		Failed  map[string]api.Failure `json:"failed,omitempty"` // receivers of a publish
+	}
+)
+
+// line prints the result of one line.
+func (r *linesReport) line(l lines.Result) error {
+	if l.Err != nil {
+		r.noteFailure(l)
+	} else {
+		r.noteSuccess(l)
+	}
+	switch {
+	case r.json:
+		return r.output(r.call.PrintJSON(r.record(l)))
+	case r.message.Kind == api.KindRequest:
+		return r.output(r.printReply(l))
+	}
+	return nil
+}
+
+func (r *linesReport) record(l lines.Result) any {
+	switch {
+	case l.Err != nil:
+		code, outcome := lines.Classify(l.Err)
+		return failedLine{Line: l.Line, Outcome: outcome, Code: code, Error: l.Err.Error(), Node: l.Member, Failed: l.Published.Failed}
+	case r.message.Kind == api.KindPublish:
+		return publishedLine{Line: l.Line, Outcome: successOf(r.message), Size: l.Size, Published: l.Published}
+	}
+	s := sentOf(r.message, l.Result, l.Took)
+	s.Size, s.Bytes = int(l.Size), int(l.Size)
+	return sentLine{l.Line, s}
+}
+
+// printReply prints one line for each request, so that the output lines up with the input.
+func (r *linesReport) printReply(l lines.Result) error {
+	if l.Err != nil && !r.keepGoing {
+		r.blanks++ // they are needed only before a later reply
+		return nil
+	}
+	reply := l.Reply
+	if line, ends := bytes.CutSuffix(reply, []byte("\n")); ends {
+		reply = bytes.TrimSuffix(line, []byte("\r"))
+	}
+	if bytes.Contains(reply, []byte("\n")) {
+		reply = bytes.ReplaceAll(reply, []byte("\n"), []byte(`\n`))
+		if !r.escaped {
+			r.call.Say(`the reply to line %d has several lines, which are joined by \n; --json has the exact bytes`, l.Line)
+		}
+		r.escaped = true
+	}
+	if err := r.call.Print(strings.Repeat("\n", r.blanks)); err != nil {
+		return err
+	}
+	r.blanks = 0
+	return r.call.PrintBodyLine(reply)
+}
+
+// noteSuccess warns if the first message that succeeds has no receiver yet.
+func (r *linesReport) noteSuccess(l lines.Result) {
+	r.sayFailure()
+	if r.succeeded {
+		return
+	}
+	r.succeeded = true
+	switch p := l.Published; {
+	case r.json:
+	case r.message.Kind == api.KindOutbox:
+		r.call.Say("line %d is stored as %s%s", l.Line, l.Stored.ID, display.Line(receiverText(r.message.Node, l.Stored)))
+		if l.Stored.Warning != "" {
+			r.call.Say("%s", l.Stored.Warning)
+		}
+	case r.message.Kind == api.KindPublish && p.Nodes+p.Groups == 0 && !r.message.Keep:
+		r.call.Say("line %d went to no subscriber%s", l.Line, p.Hint())
+	}
+}
+
+// noteFailure joins l to the failed lines before it, if it has failed for the same reason.
+func (r *linesReport) noteFailure(l lines.Result) {
+	err := l.Err
+	for _, f := range failureLines(l.Published.Failed) {
+		err = fmt.Errorf("%w; %s (%s): %s", err, f.Node, f.Outcome, f.Error)
+	}
+	if r.failure != nil && r.failed.Last == l.Line-1 && r.failure.Error() == err.Error() {
+		r.failed.Last = l.Line
+		return
+	}
+	r.sayFailure()
+	r.failed, r.failure = lines.Range{First: l.Line, Last: l.Line}, err
+}
+
+func (r *linesReport) sayFailure() {
+	if r.failure == nil {
+		return
+	}
+	noun := "lines"
+	if r.failed.First == r.failed.Last {
+		noun = "line"
+	}
+	r.call.Say("%s %s: %s", noun, r.failed, display.Line(r.failure.Error()))
+	r.failure = nil
+}
+
+func (r *linesReport) idle(settled bool) error {
+	err := r.output(r.call.Flush())
+	if settled {
+		r.sayFailure()
+	}
+	return err
+}
+
+// output words the error of a write to standard output.
+func (r *linesReport) output(err error) error {
+	if err != nil && r.outputLost == nil {
+		r.outputLost = fmt.Errorf("results could not be printed: %w", err)
+	}
+	return r.outputLost
+}
+
+// summary says what became of all lines, as a note or as the error.
+func (r *linesReport) summary(s lines.Summary) error {
+	d := r.message
+	what := d.Kind + " to " + d.Node
+	switch d.Kind {
+	case api.KindPublish:
+		what = "publish to " + quote(d.Topic)
+	case api.KindOutbox:
+		what = "send to " + d.Node
+	}
+	total := counted(int(s.Lines), "line")
+	if s.Succeeded == s.Lines && s.Stop == nil {
+		if !r.json && d.Kind != api.KindRequest {
+			r.call.Say("%s: %s %s, %s", what, total, successOf(d), counted(int(s.Bytes), "byte"))
+		}
+		return nil
+	}
+
+	parts := append([]string{sprintf("%s: %d of %s %s", what, s.Succeeded, total, successOf(d))}, s.Failures()...)
+	switch {
+	case s.Stop == nil:
+	case s.Lines == 0:
+		parts = []string{what + ": no line was sent"}
+	default:
+		parts = append(parts, sprintf("nothing after line %d was sent", s.Last()))
+	}
+	if errors.Is(s.Stop, lines.ErrFailed) {
+		parts = append(parts, sprintf("--from-line %d resumes there, and --keep-going goes on after a failure", s.Last()+1))
+	} else if s.Stop != nil {
+		parts = append(parts, s.Stop.Error())
+	}
+	if r.outputLost != nil && r.outputLost != s.Stop {
+		parts = append(parts, r.outputLost.Error())
+	}
+	code := s.Code()
+	if code == "" {
+		code = faultOf(s.Stop).Code
+	}
+	return api.NewFault(code, s.Outcome(), strings.Join(parts, "; "), s.Stop)
+}

@@ -1,0 +1,174 @@
+package lines
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+var (
+	errRejected = api.NewFault(api.CodeHandlerFailed, api.HandlerFailed, "rejected", nil)
+	errTimeout  = api.NewFault(api.CodeTimeout, api.Unknown, "timeout", nil)
+)
+
+// numbers returns the lines 1 to n.
+func numbers(n int) io.Reader {
+	var b strings.Builder
+	for i := range n {
+		fmt.Fprintln(&b, i+1)
+	}
+	return strings.NewReader(b.String())
+}
+
+// receiver handles the lines of numbers, and records what it sees.
+type receiver struct {
+	handle func(ctx context.Context, n int) error
+
+	mu            sync.Mutex
+	running, most int
+	keys          []string
+	reported      []int64
+}
+
+func (r *receiver) config() Config {
+	return Config{
+		Message: api.Delivery{Kind: api.KindSend}, Timeout: 5 * time.Second, Deliver: r.deliver,
+		Idle: func(bool) error { return nil },
+		Report: func(result Result) error {
+			r.reported = append(r.reported, result.Line)
+			return nil
+		},
+	}
+}
+
+func (r *receiver) deliver(ctx context.Context, d api.Delivery) (api.Result, error) {
+	r.mu.Lock()
+	r.running++
+	r.most = max(r.most, r.running)
+	r.keys = append(r.keys, d.Key)
+	r.mu.Unlock()
+	n, _ := strconv.Atoi(string(d.Body))
+	err := r.handle(ctx, n)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.running--
+	return api.Result{}, err
+}
+
+func TestResultsComeInOrder(t *testing.T) {
+	for _, c := range []struct {
+		kind           string
+		parallel, most int
+	}{{api.KindSend, 0, MaxAutomatic}, {api.KindSend, 1, 1}, {api.KindRequest, 200, 200}, {api.KindPush, 0, 1}, {api.KindOutbox, 8, 1}} {
+		synctest.Test(t, func(t *testing.T) {
+			r := &receiver{handle: func(_ context.Context, n int) error {
+				time.Sleep(time.Duration(10-n%10) * time.Millisecond)
+				return nil
+			}}
+			cfg := r.config()
+			cfg.Message.Kind, cfg.Parallel = c.kind, c.parallel
+			s := Send(t.Context(), numbers(1000), cfg)
+			if s.Succeeded != 1000 || s.Stop != nil || len(r.reported) != 1000 || !slices.IsSorted(r.reported) || r.most != c.most {
+				t.Errorf("%+v: %+v with %d at once", c, s, r.most)
+			}
+		})
+	}
+}
+
+// Lines that wait for one slow handler must not use up their timeout.
+func TestSlowHandlerGetsFewLines(t *testing.T) {
+	for _, each := range []time.Duration{50 * time.Millisecond, 600 * time.Millisecond, 4 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			slot := make(chan struct{}, 1)
+			r := &receiver{handle: func(ctx context.Context, _ int) error {
+				slot <- struct{}{}
+				time.Sleep(each)
+				<-slot
+				return ctx.Err()
+			}}
+			if s := Send(t.Context(), numbers(300), r.config()); s.Succeeded != 300 {
+				t.Errorf("%v for each: %+v", each, s)
+			}
+		})
+	}
+}
+
+func TestFailures(t *testing.T) {
+	for name, c := range map[string]struct {
+		keepGoing bool
+		failing   map[int]error
+		lines     int64
+		code      api.Code
+		failures  string
+	}{
+		"the first line": {false, map[int]error{1: errRejected}, 1, api.CodeHandlerFailed, "HANDLER FAILED: line 1"},
+		"a later line":   {false, map[int]error{3: errTimeout}, 3, api.CodePartial, "UNKNOWN: line 3"},
+		"going on": {
+			true, map[int]error{1: errRejected, 2: errRejected, 3: errTimeout, 5: errRejected},
+			6, api.CodePartial, "HANDLER FAILED: lines 1-2, 5; UNKNOWN: line 3",
+		},
+	} {
+		r := &receiver{handle: func(_ context.Context, n int) error { return c.failing[n] }}
+		cfg := r.config()
+		cfg.Parallel, cfg.KeepGoing = 1, c.keepGoing
+		s := Send(t.Context(), numbers(6), cfg)
+		failures := strings.Join(s.Failures(), "; ")
+		if s.Lines != c.lines || len(r.keys) != int(c.lines) || s.Code() != c.code || failures != c.failures || (s.Stop == nil) != c.keepGoing {
+			t.Errorf("%s: %+v, %s", name, s, failures)
+		}
+	}
+}
+
+func TestSummaryIsBounded(t *testing.T) {
+	var s Summary
+	for range maxRanges + 7 {
+		s.add(1, errTimeout)
+		s.add(1, errRejected)
+	}
+	if got := s.Failures(); len(got) != 2 || !strings.Contains(got[0], " 99 and 7 more") || s.Code() != api.CodePartial || s.Outcome() != "" {
+		t.Errorf("%q, %s, %s", got, s.Code(), s.Outcome())
+	}
+}
+
+func TestSkippedLinesKeepTheirNumbers(t *testing.T) {
+	r := &receiver{handle: func(context.Context, int) error { return nil }}
+	cfg := r.config()
+	cfg.Message.Key, cfg.Skip, cfg.Parallel = "k", 20_000, 1
+	s := Send(t.Context(), numbers(20_002), cfg)
+	if !slices.Equal(r.keys, []string{"k/20001", "k/20002"}) || !slices.Equal(r.reported, []int64{20_001, 20_002}) || s.Last() != 20_002 {
+		t.Errorf("%q, %v, %+v", r.keys, r.reported, s)
+	}
+}
+
+func TestInterruptLetsQuickLinesFinish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, interrupt := context.WithTimeout(t.Context(), time.Millisecond)
+		defer interrupt()
+		r := &receiver{handle: func(ctx context.Context, n int) error {
+			switch n {
+			case 2:
+				time.Sleep(patience / 2)
+			case 3:
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		}}
+		cfg := r.config()
+		cfg.Parallel, cfg.Timeout = 2, time.Hour
+		start := time.Now()
+		s := Send(ctx, numbers(9), cfg)
+		if s.Lines != 3 || s.Succeeded != 2 || !errors.Is(s.Stop, ctx.Err()) || time.Since(start) > 2*patience {
+			t.Errorf("%+v after %v", s, time.Since(start))
+		}
+	})
+}

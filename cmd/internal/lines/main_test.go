@@ -1,0 +1,13 @@
+package lines
+
+import (
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"go.uber.org/goleak"
+)
+
+func TestMain(m *testing.M) {
+	testwait.Overlap(8)
+	goleak.VerifyTestMain(m)
+}

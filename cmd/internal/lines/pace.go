@@ -1,0 +1,49 @@
+package lines
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
+)
+
+// MaxAutomatic bounds the messages that wait for a handler at a time, unless Config.Parallel is set.
+const MaxAutomatic = 64
+
+// pace decides how many calls may be under way.
+//
+// A message's timeout also runs while it waits for a busy handler. So the window begins at one, grows
+// while calls take a small part of the timeout, and shrinks when they take more.
+type pace struct {
+	window, most int
+	fixed        bool
+	timeout      time.Duration
+}
+
+func newPace(cfg Config) pace {
+	switch {
+	case cfg.Parallel > 0:
+		return pace{window: cfg.Parallel, fixed: true}
+	case isOrdered(cfg.Message):
+		return pace{window: 1, most: client.MaxCalls, timeout: cfg.Timeout}
+	}
+	return pace{window: 1, most: MaxAutomatic, timeout: cfg.Timeout}
+}
+
+// isOrdered reports whether a session keeps messages like d in order. They wait for no handler.
+func isOrdered(d api.Delivery) bool { return d.Kind == api.KindOutbox || mayBeQuiet(d) }
+
+func mayBeQuiet(d api.Delivery) bool {
+	return d.Kind == api.KindPush || d.Kind == api.KindPublish && !d.Acked
+}
+
+// finished records the time of a call.
+func (p *pace) finished(took time.Duration) {
+	switch {
+	case p.fixed:
+	case took < p.timeout/8:
+		p.window = min(p.window+1, p.most)
+	case took > p.timeout/4:
+		p.window = max(p.window-1, 1)
+	}
+}

@@ -1,0 +1,142 @@
+package lines
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// maxRanges bounds the ranges of lines that a Summary names for one outcome.
+const maxRanges = 50
+
+// Summary is what became of all lines.
+type Summary struct {
+	Lines     int64 // that have a result; no later line was sent
+	Succeeded int64
+	Bytes     int64 // of the lines that succeeded
+
+	// Stop is why the sending ended before the input did, or nil. It is ErrFailed, the cause of
+	// the context, or an error of the input, Open, Report or Idle.
+	Stop error
+
+	skipped  int64
+	failures []failures // in the order of their first lines
+	code     api.Code   // of all failures, or CodePartial
+}
+
+// ErrFailed says that the sending has stopped at a failed line.
+var ErrFailed = errors.New("a line has failed")
+
+// Last returns the number of the last line that has a result.
+func (s Summary) Last() int64 { return s.skipped + s.Lines }
+
+// failures are the lines with one outcome.
+type failures struct {
+	outcome string
+	ranges  []Range
+	unnamed int64 // lines beyond maxRanges
+}
+
+// Range is the lines from First to Last.
+type Range struct{ First, Last int64 }
+
+func (r Range) String() string {
+	if r.First == r.Last {
+		return strconv.FormatInt(r.First, 10)
+	}
+	return fmt.Sprintf("%d-%d", r.First, r.Last)
+}
+
+// OutcomePartial is the outcome of a publish that only some of its receivers have handled.
+const OutcomePartial = "PARTIAL"
+
+// Classify returns the code and the outcome of a line's error. The outcome is never empty.
+func Classify(err error) (code api.Code, outcome string) {
+	f, ok := errors.AsType[*api.Fault](err)
+	switch {
+	case !ok:
+		return api.CodeInternal, api.Unknown
+	case f.Code == api.CodePartial:
+		return f.Code, cmp.Or(f.Outcome, OutcomePartial)
+	case f.Code == api.CodeUsage:
+		return f.Code, cmp.Or(f.Outcome, api.NotDelivered)
+	}
+	return f.Code, cmp.Or(f.Outcome, api.Unknown)
+}
+
+// add counts the next line.
+func (s *Summary) add(size int64, err error) {
+	s.Lines++
+	if err == nil {
+		s.Succeeded++
+		s.Bytes += size
+		return
+	}
+	code, outcome := Classify(err)
+	if s.code != "" && s.code != code {
+		code = api.CodePartial
+	}
+	s.code = code
+	i := slices.IndexFunc(s.failures, func(f failures) bool { return f.outcome == outcome })
+	if i < 0 {
+		i = len(s.failures)
+		s.failures = append(s.failures, failures{outcome: outcome})
+	}
+	s.failures[i].add(s.Last())
+}
+
+func (f *failures) add(line int64) {
+	switch last := len(f.ranges) - 1; {
+	case last >= 0 && f.ranges[last].Last == line-1:
+		f.ranges[last].Last = line
+	case len(f.ranges) < maxRanges:
+		f.ranges = append(f.ranges, Range{line, line})
+	default:
+		f.unnamed++
+	}
+}
+
+// Code returns the code that is true of all lines: CodePartial, unless each has failed in the same way.
+// It is empty if there were no lines.
+func (s Summary) Code() api.Code {
+	if s.Succeeded > 0 {
+		return api.CodePartial
+	}
+	return s.code
+}
+
+// Outcome returns the outcome that all lines have failed with, or "".
+func (s Summary) Outcome() string {
+	if s.Lines == 0 {
+		return api.NotDelivered
+	}
+	if s.Succeeded > 0 || len(s.failures) != 1 || s.failures[0].outcome == OutcomePartial {
+		return ""
+	}
+	return s.failures[0].outcome
+}
+
+// Failures names the failed lines, with one text for each outcome: "NOT DELIVERED: lines 3-7, 12".
+func (s Summary) Failures() (texts []string) {
+	for _, f := range s.failures {
+		var names []string
+		for _, r := range f.ranges {
+			names = append(names, r.String())
+		}
+		noun := "lines"
+		if len(f.ranges) == 1 && f.ranges[0].First == f.ranges[0].Last {
+			noun = "line"
+		}
+		text := f.outcome + ": " + noun + " " + strings.Join(names, ", ")
+		if f.unnamed > 0 {
+			text += fmt.Sprintf(" and %d more, which are named above", f.unnamed)
+		}
+		texts = append(texts, text)
+	}
+	return texts
+}

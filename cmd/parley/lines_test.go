@@ -1,0 +1,284 @@
+//go:build unix
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// numbered returns the lines first to last.
+func numbered(first, last int) string {
+	var b strings.Builder
+	for i := first; i <= last; i++ {
+		fmt.Fprintln(&b, i)
+	}
+	return b.String()
+}
+
+// linesHost returns a host whose commands go to node1, and have time for a busy machine.
+func linesHost(t *testing.T) *host {
+	h := newHost(t)
+	h.env = append(h.env, "PARLEY_AGENT=node1", "PARLEY_PRINT=off", "PARLEY_TIMEOUT="+patience.String())
+	return h
+}
+
+// subscribe starts a subscriber and waits until the publishers know of it.
+func (h *host) subscribe(args ...string) *process {
+	h.t.Helper()
+	p := h.start("", append([]string{"subscribe"}, args...)...)
+	p.says("subscribed at")
+	return p
+}
+
+// startOpen starts parley with an input that stays open, as behind tail -f.
+func (h *host) startOpen(args ...string) (p *process, write func(string)) {
+	h.t.Helper()
+	in, keyboard, err := os.Pipe()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	defer in.Close()
+	h.t.Cleanup(func() { keyboard.Close() })
+	p = &process{t: h.t, name: strings.Join(args, " "), cmd: exec.Command(os.Args[0], args...)}
+	p.cmd.Dir, p.cmd.Env, p.cmd.Stdin = h.dir, h.env, in
+	p.run()
+	return p, func(text string) {
+		h.t.Helper()
+		if _, err := io.WriteString(keyboard, text); err != nil {
+			h.t.Fatal(err)
+		}
+	}
+}
+
+// withoutSessions returns a socket that leads to an agent, and rejects sessions as earlier releases do.
+func (h *host) withoutSessions(agent string) (socket string) {
+	socket = filepath.Join(h.dir, "earlier")
+	ln, err := net.Listen("unix", socket)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	transport := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(h.dir, "parley", agent+".sock"))
+	}}
+	routes := http.NewServeMux()
+	routes.HandleFunc("/v1/session", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadRequest) })
+	routes.Handle("/", &httputil.ReverseProxy{Transport: transport, FlushInterval: -1, Rewrite: func(r *httputil.ProxyRequest) {
+		r.Out.URL.Scheme, r.Out.URL.Host = "http", "parley"
+		r.Out.Header.Del("Expect")
+	}})
+	server := &http.Server{Handler: routes}
+	go server.Serve(ln)
+	h.t.Cleanup(func() {
+		server.Close()
+		transport.CloseIdleConnections()
+	})
+	return socket
+}
+
+// ended checks the exit code, and that standard error has the texts.
+func (r result) ended(t *testing.T, code int, texts ...string) {
+	t.Helper()
+	if r.code != code {
+		t.Errorf("exit code %d, want %d: %s", r.code, code, r.err)
+	}
+	for _, text := range texts {
+		if !strings.Contains(r.err, text) {
+			t.Errorf("%q is not in %s", text, r.err)
+		}
+	}
+}
+
+func TestLinesArriveInOrder(t *testing.T) {
+	h := linesHost(t)
+	one := h.agent("node1", "--data-dir", "data")
+	h.agent("node2", "--join", one.addr)
+	earlier := h.withoutSessions("node1")
+	for i, c := range []struct {
+		command string
+		lines   int
+	}{
+		{"publish", 20_000}, {"publish --json", 2000}, {"publish --acked --parallel 1", 50},
+		{"push node2", 2000}, {"send --parallel 1 node2", 50}, {"send --outbox node2", 200},
+		{"publish --socket " + earlier, 50}, {"push node2 --socket " + earlier, 50},
+		{"publish --wait --join " + one.addr, 50}, {"push node2 --join " + one.addr, 50},
+	} {
+		topic, input := fmt.Sprint("topic", i), numbered(1, c.lines)
+		receive := h.subscribe
+		if !strings.HasPrefix(c.command, "publish") {
+			receive = func(args ...string) *process { return h.listen("node2", args...) }
+		}
+		receiver := receive("-a", "node2", "--raw", "--topic", topic, "--count", fmt.Sprint(c.lines))
+		h.feed(input, append(strings.Fields(c.command), "--lines", "--topic", topic)...).ended(t, 0)
+		receiver.ends(0)
+		if got := receiver.out.String(); got != input {
+			t.Errorf("%s: %d bytes of %d arrived: %.200q", c.command, len(got), len(input), got)
+		}
+	}
+}
+
+func TestRequestLines(t *testing.T) {
+	h := linesHost(t)
+	h.agent("node1")
+	h.listen("node1", "--topic", "default", "--exec", "cat")
+	h.listen("node1", "--topic", "odd", "--exec", `read n; [ $((n % 2)) = 1 ] && printf '%s\nis odd\r\n' $n`)
+
+	for _, agent := range []string{"--agent=node1", "--socket=" + h.withoutSessions("node1")} {
+		r := h.feed("\ufeffa\r\n\n\xff\x00\n"+numbered(1, 30)+"last", "request", "--lines", agent, "node1")
+		if r.code != 0 || r.out != "a\n\n\xff\x00\n"+numbered(1, 30)+"last\n" {
+			t.Errorf("%s: %+v", agent, r)
+		}
+	}
+
+	r := h.feed(numbered(1, 4), "request", "--lines", "--keep-going", "-t", "odd", "node1")
+	r.ended(t, 6, "2 of 4 lines handled; HANDLER FAILED: lines 2, 4\n", "line 2: request to node1 failed", "several lines")
+	if r.out != "1\\nis odd\n\n3\\nis odd\n\n" {
+		t.Errorf("the replies are %q", r.out)
+	}
+
+	r = h.feed(numbered(1, 4), "request", "--lines", "--json", "--parallel", "1", "-t", "odd", "node1")
+	r.ended(t, 6, "HANDLER FAILED: line 2; nothing after line 2 was sent; --from-line 3")
+	wantField(t, r.out, "line", "1", "2")
+	wantField(t, r.out, "body", `1\nis odd\r\n`, "")
+	wantField(t, r.out, "code", "", "handler_failed")
+}
+
+func TestLinesThatFail(t *testing.T) {
+	h := linesHost(t)
+	h.agent("node1")
+	h.listen("node1", "--topic", "default", "--raw")
+	three := numbered(1, 3)
+
+	h.feed("", "send", "--lines", "node1").ended(t, 0, "0 lines")
+	h.feed(three, "send", "--lines", "nobody").ended(t, 3, "NOT DELIVERED: line 1; nothing after line 1")
+	h.feed(three, "push", "--lines", "--keep-going", "-t", "unheard", "node1").ended(t, 7, "NOT DELIVERED: lines 1-3\n")
+	h.feed(three, "publish", "--lines", "--keep-going", "--require", "unheard").ended(t, 7, "NOT DELIVERED: lines 1-3\n")
+	h.feed(three, "publish", "--lines", "unheard").ended(t, 0, "line 1 went to no subscriber", "3 lines queued")
+	h.feed("\xff\xfea\x00", "send", "--lines", "node1").ended(t, 1, "no line was sent", "UTF-16")
+	h.fails(1, []string{"--file"}, "send", "--lines", "node1", "jobs.txt")
+	h.fails(1, []string{"need --lines"}, "send", "--parallel", "1", "node1", "x")
+	h.fails(1, []string{"could not be read"}, "send", "--lines", "--file", ".", "node1")
+
+	largest := strings.Repeat("x", api.MaxMessage)
+	for _, verb := range []string{"send", "push"} {
+		r := h.feed("a\n"+largest+"\r\n"+largest+"x\nb\n", verb, "--lines", "--keep-going", "node1")
+		r.ended(t, 6, "line 3: the line is too large", "3 of 4 lines", "NOT DELIVERED: line 3\n")
+	}
+
+	h.subscribe("jobs", "--exec", `[ "$(cat)" != 2 ]`)
+	h.feed(three, "publish", "--lines", "--acked", "--keep-going", "jobs").ended(t, 6, "PARTIAL: line 2\n", "node1 (HANDLER FAILED)")
+}
+
+func TestLinesWithAKeyAreHandledOnce(t *testing.T) {
+	h := linesHost(t)
+	h.agent("node1")
+	listener := h.listen("node1", "--raw")
+	send := []string{"send", "--lines", "--parallel", "1", "--idempotency-key", "k", "node1"}
+	h.feed(numbered(1, 3), send...).ended(t, 0)
+	h.feed(numbered(1, 5), append(send, "--from-line", "2")...).ended(t, 0, "4 lines handled")
+	h.feed(numbered(2, 3), send...).ended(t, 8, "NOT DELIVERED: line 1")
+	listener.prints("5\n")
+	if got := listener.out.String(); got != numbered(1, 5) {
+		t.Errorf("the listener got %q", got)
+	}
+}
+
+func TestOpenInputOutlastsTheAgent(t *testing.T) {
+	h := linesHost(t)
+	one := h.agent("node1")
+	subscriber := h.subscribe("--raw", "log")
+	publisher, write := h.startOpen("publish", "--lines", "--json", "--keep-going", "log")
+	for i := 1; i <= 3; i++ {
+		write(numbered(i, i))
+		subscriber.prints(numbered(1, i))
+		publisher.prints(fmt.Sprintf(`"line":%d`, i))
+	}
+	one.kill()
+	h.agent("node1")
+	subscriber.Until("it has subscribed again", func() bool { return strings.Count(subscriber.Err(), "subscribed at") == 2 })
+	write("4\n")
+	subscriber.prints(numbered(1, 4))
+	publisher.signal(syscall.SIGINT)
+	publisher.ends(130)
+	publisher.says("4 of 4 lines queued; nothing after line 4 was sent")
+}
+
+func TestLinesUnderWayAreUnknown(t *testing.T) {
+	for name, code := range map[string]int{"kill": 6, "interrupt": 130} {
+		t.Run(name, func(t *testing.T) {
+			h := linesHost(t)
+			one := h.agent("node1")
+			listener := h.listen("node1", "--raw", "--exec", `[ "$(cat)" = 1 ] || exec sleep 600`)
+			sender := h.start(numbered(1, 9), "send", "--lines", "--parallel", "2", "node1")
+			listener.prints("2\n")
+			listener.prints("3\n")
+			if name == "kill" {
+				one.kill()
+			} else {
+				sender.signal(syscall.SIGINT)
+			}
+			sender.ends(code)
+			sender.says("1 of 3 lines handled; UNKNOWN: lines 2-3; nothing after line 3 was sent")
+		})
+	}
+}
+
+func TestLinesStopAtAClosedOutput(t *testing.T) {
+	h := linesHost(t)
+	h.agent("node1")
+	h.listen("node1", "--exec", "cat")
+	reader, out, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	reader.Close()
+	defer out.Close()
+	p := h.launch(numbered(1, 1000), out, "request", "--lines", "node1")
+	p.ends(6)
+	p.says("was sent; results could not be printed")
+}
+
+func TestSubscribeToSeveralPatterns(t *testing.T) {
+	h := linesHost(t)
+	h.agent("node1")
+	subscriber := h.subscribe("--json", "--count", "3", "orders.*", "*.new", "--topic", "alerts")
+	for _, topic := range []string{"orders.new", "other", "users.new"} {
+		h.must("publish", "--acked", topic, "x")
+	}
+	h.must("publish", "alerts", "x")
+	subscriber.ends(0)
+	wantField(t, subscriber.out.String(), "topic", "orders.new", "users.new", "alerts")
+	if ids := fieldOfEach(t, subscriber.out.String(), "id"); len(ids) != 3 || ids[1] == ids[2] || ids[2] == "" {
+		t.Errorf("the IDs are %q", ids)
+	}
+
+	draining := h.subscribe("a", "b")
+	draining.signal(syscall.SIGTERM)
+	draining.ends(0)
+}
+
+func TestListenersAtAnAgentWithoutSessions(t *testing.T) {
+	h := linesHost(t)
+	h.agent("node1")
+	earlier := h.withoutSessions("node1")
+	subscriber := h.subscribe("--socket", earlier, "--raw", "news")
+	h.start("", "listen", "--socket", earlier, "--exec", "tr a-z A-Z").says("listening")
+	h.must("publish", "--acked", "news", "first")
+	subscriber.prints("first\n")
+	if got := h.must("request", "node1", "shout"); got != "SHOUT" {
+		t.Errorf("the reply is %q", got)
+	}
+	h.fails(1, []string{"earlier release"}, "subscribe", "--socket", earlier, "a", "b")
+}
