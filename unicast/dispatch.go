@@ -43,6 +43,10 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	if h == nil {
 		return nil, noListener(env.Topic)
 	}
+	if isStarter(h) {
+		m.hasStarter.Store(true)
+		detach(in)
+	}
 	var msg Message
 	msg.fill(env, in)
 	if !borrows {

@@ -35,7 +35,9 @@ func (m *Messenger) receiveCall(ctx context.Context, s *session, in *sp.Inbound)
 		r.Status, r.Text, r.Body = m.onControl(ctx, s, &env, in)
 	default:
 		m.noteRelay(s, in)
-		m.makeWay(&env, in)
+		if m.hasStarter.Load() {
+			makeWay(&env, in)
+		}
 		if env.Kind != codec.KindPing && peer.ClassOf(env.Topic, isJob(&env)) == peer.User {
 			if !m.awaitTurn(ctx, s, &env, in) {
 				return nil // not "busy": this may be the copy of a call that was handled

@@ -117,8 +117,10 @@ func (m *Messenger) addCallRoute(s *session, env *codec.Envelope, in *sp.Inbound
 	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || env.Extras != (codec.Extras{}) || !env.Headers.IsZero() || s.relayed.Load() != nil {
 		return
 	}
-	if h, _ := find(m.handler, env.Topic); isStarter(h) { // it has a startRoute, and its Handle must not run inline
-		return
+	if m.hasStarter.Load() {
+		if h, _ := find(m.handler, env.Topic); isStarter(h) { // it has a startRoute, and its Handle must not run inline
+			return
+		}
 	}
 	s.calls = slices.DeleteFunc(s.calls, func(r *knownRoute) bool {
 		return r.rules != checked || r.env.Kind == env.Kind && r.env.Topic == env.Topic

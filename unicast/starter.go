@@ -40,17 +40,11 @@ type intake struct {
 	msg    Message
 }
 
-// makeWay lets the connection be read on, if env takes the general way to a handler that waits for other processes.
-// Those are a Starter, and what the same program has for outboxes, broadcasts and the groups of topics.
-func (m *Messenger) makeWay(env *codec.Envelope, in *sp.Inbound) {
-	switch class := peer.ClassOf(env.Topic, isJob(env)); {
-	case env.Kind == codec.KindPing:
-	case !reservedTopic(env.Topic):
-		if h, _ := find(m.handler, env.Topic); isStarter(h) {
-			m.hasStarter.Store(true)
-			in.Detach()
-		}
-	case m.hasStarter.Load() && (class == peer.Jobs || class == peer.Outbox || class == peer.Broadcast):
+// makeWay lets the connection be read on for a Starter's messages, if env may wait for another process before or
+// without its Handle: for the answer to a first copy, or at the handlers of outboxes, broadcasts and topics' groups.
+func makeWay(env *codec.Envelope, in *sp.Inbound) {
+	class := peer.ClassOf(env.Topic, isJob(env))
+	if env.Extras.Resent || env.Extras.Key != "" || class == peer.Outbox || class == peer.Broadcast || class == peer.Jobs && reservedTopic(env.Topic) {
 		in.Detach()
 	}
 }

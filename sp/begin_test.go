@@ -1,0 +1,131 @@
+package sp_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// recipient gets a copy of the reply, or nil after a failure.
+type recipient chan []byte
+
+func (r recipient) Replied(reply []byte, _ *flush.Batch) { r <- append([]byte{}, reply...) }
+func (r recipient) Failed()                              { r <- nil }
+
+func begin(t *testing.T, conn *sp.RequestConn, body []byte) (*sp.Begun, recipient) {
+	t.Helper()
+	q, result := new(sp.Begun), make(recipient, 2)
+	if !conn.Begin(q, nil, body, result) {
+		t.Fatal("Begin has declined")
+	}
+	return q, result
+}
+
+// owing returns a Replier that leaves the answers to the test. What it cannot admit is answered with "handler".
+func owing(t *testing.T, cfg sp.Config) (*sp.Replier, chan sp.Later) {
+	owed := make(chan sp.Later, 64)
+	intake := func(in *sp.Inbound, _ *flush.Batch) bool {
+		later, ok := in.Later()
+		if ok {
+			owed <- later
+		}
+		return ok
+	}
+	return newReplier(t, func(context.Context, sp.Inbound) []byte { return []byte("handler") }, cfg.WithOverlay(sp.Overlay{Intake: intake})), owed
+}
+
+// Replies that find the queue full wait for room, and none keeps its caller's memory.
+func TestLaterRepliesBeyondTheQueue(t *testing.T) {
+	cfg := quiet(sp.Config{QueueBytes: 64 << 10})
+	rep, owed := owing(t, cfg)
+	conn := newRequester(t, rep.URL(), cfg)
+	var results []recipient
+	var duties []sp.Later
+	for range 20 {
+		_, result := begin(t, conn, nil)
+		conn.Flush()
+		results, duties = append(results, result), append(duties, testwait.Receive(t, "it arrives", owed))
+	}
+	var b flush.Batch
+	body := make([]byte, 40<<10)
+	for i, later := range duties {
+		body[len(body)-1] = byte(i)
+		later.Reply([]byte("h"), body, &b)
+	}
+	b.Flush()
+	for i, result := range results {
+		if reply := testwait.Receive(t, "the reply", result); len(reply) != 1+len(body) || reply[len(body)] != byte(i) {
+			t.Errorf("reply %d is wrong", i)
+		}
+	}
+	testwait.For(t, "nothing is owed", func() bool { return rep.Stats().Handling == 0 })
+}
+
+// An owed reply counts against InFlight, and Shutdown waits for it.
+func TestLaterCountsAsAHandler(t *testing.T) {
+	rep, owed := owing(t, quiet(sp.Config{InFlight: 1}))
+	conn := newRequester(t, rep.URL(), quiet(sp.Config{}))
+	_, result := begin(t, conn, nil)
+	conn.Flush()
+	later := testwait.Receive(t, "it arrives", owed)
+	if reply, err := conn.Request(within(t, soon), nil); string(reply) != "handler" {
+		t.Errorf("beyond InFlight: %q, %v", reply, err)
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- rep.Shutdown(within(t, soon)) }()
+	testwait.For(t, "it listens no more", func() bool {
+		other, err := sp.DialRequestConn(t.Context(), rep.URL(), quiet(sp.Config{}))
+		if err == nil {
+			other.Close()
+		}
+		return err != nil
+	})
+	later.Reply([]byte("late"), nil, nil)
+	if reply, err := testwait.Receive(t, "the reply", result), <-ended; string(reply) != "late" || err != nil {
+		t.Errorf("%q, and Shutdown returned %v", reply, err)
+	}
+}
+
+// After Err the connection uses the body no more, although it has yet to write it.
+func TestAbandonedRequestReturnsItsBody(t *testing.T) {
+	cfg, arrived := quiet(sp.Config{}), make(chan []byte, 1)
+	rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte { arrived <- in.Take(); return nil }, cfg)
+	conn := newRequester(t, rep.URL(), cfg)
+	body := bytes.Repeat([]byte("a"), 100<<10)
+	q, result := begin(t, conn, body)
+	q.Abandon(context.Canceled)
+	q.Abandon(context.DeadlineExceeded)
+	if <-result; !errors.Is(q.Err(), context.Canceled) || len(result) > 0 {
+		t.Errorf("%v, and %d more results", q.Err(), len(result))
+	}
+	clear(body)
+	conn.Flush()
+	if got := testwait.Receive(t, "it arrives", arrived); bytes.Count(got, []byte("a")) != len(body) {
+		t.Error("the body has changed")
+	}
+}
+
+func TestBegunRequestKnowsWhetherItWasWritten(t *testing.T) {
+	cfg := quiet(sp.Config{})
+	rep, owed := owing(t, cfg)
+	conn := newRequester(t, rep.URL(), cfg)
+	written, first := begin(t, conn, nil)
+	conn.Flush()
+	defer testwait.Receive(t, "it arrives", owed).Drop()
+	queued, second := begin(t, conn, nil)
+	conn.Close()
+	if <-first; !errors.Is(written.Err(), sp.ErrConnectionLost) {
+		t.Errorf("written: %v", written.Err())
+	}
+	if <-second; !errors.Is(queued.Err(), sp.ErrNotSent) {
+		t.Errorf("queued: %v", queued.Err())
+	}
+	if conn.Begin(written, nil, nil, first) {
+		t.Error("a closed connection has begun a request")
+	}
+}
