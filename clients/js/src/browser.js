@@ -1,0 +1,84 @@
+// The entry point for browsers, which reach a gateway with a ticket and a WebSocket.
+
+import { openClient } from "./client.js";
+import { ParleyError, UNREACHABLE, rejection, tooOld } from "./errors.js";
+import { MESSAGE_BYTES, UNSUPPORTED_DATA, authorization, gatewayBase } from "./gateway.js";
+
+export { HANDLER_FAILED, NOT_DELIVERED, Never, NotNow, ParleyError, UNKNOWN } from "./errors.js";
+
+/** @type {typeof import("./api.js").connect} */
+export async function connect(options = {}) {
+  const base = gatewayBase(options);
+  return openClient({
+    async dial(events, signal) {
+      const ticket = await (options.ticket ? options.ticket() : fetchTicket(base, options.token, signal));
+      return openWebSocket(`${base.replace(/^http/, "ws")}/v1/ws?ticket=${encodeURIComponent(ticket)}`, events, signal);
+    },
+    defer,
+    onStopSignal: () => () => {},
+    onExit: () => () => {},
+  }, options);
+}
+
+/**
+ * @param {string} base
+ * @param {string | undefined} token
+ * @param {AbortSignal} signal
+ * @returns {Promise<string>}
+ */
+async function fetchTicket(base, token, signal) {
+  const response = await fetch(`${base}/v1/tickets`, { method: "POST", headers: authorization(token), signal }).catch(() => {
+    throw new ParleyError(UNREACHABLE, `no gateway answers at ${base}, or its --http-origin lacks this page`);
+  });
+  if (!response.ok) throw rejection(response.status, await response.text());
+  return (await response.json()).ticket;
+}
+
+/**
+ * @param {string} url
+ * @param {import("./session.js").LinkEvents} events
+ * @param {AbortSignal} signal
+ * @returns {Promise<import("./session.js").Link>}
+ */
+function openWebSocket(url, events, signal) {
+  return new Promise((resolve, reject) => {
+    if (signal.aborted) throw signal.reason;
+    const socket = new WebSocket(url);
+    signal.addEventListener("abort", () => socket.close());
+    socket.binaryType = "arraybuffer";
+    socket.onmessage = ({ data }) => {
+      if (typeof data === "string") events.lost("it sent text", tooOld());
+      else events.data(new Uint8Array(data));
+    };
+    socket.onclose = ({ code }) => {
+      reject(new ParleyError(UNREACHABLE, "the gateway did not accept the websocket"));
+      events.lost(`the websocket closed with the code ${code}`, code === UNSUPPORTED_DATA ? tooOld() : undefined);
+    };
+    socket.onopen = () => resolve({
+      write(data) {
+        if (socket.readyState !== WebSocket.OPEN) return false;
+        for (let start = 0; start < data.length; start += MESSAGE_BYTES) socket.send(data.subarray(start, start + MESSAGE_BYTES));
+        return true;
+      },
+      close: () => socket.close(),
+    });
+  });
+}
+
+/** @type {MessageChannel | undefined} */
+let channel;
+/** @type {(() => void)[]} */
+const deferred = [];
+
+/**
+ * Runs a task in a later turn of the event loop. A timer would be slowed to one a second in a hidden tab.
+ * @param {() => void} task
+ */
+function defer(task) {
+  if (!channel) {
+    channel = new MessageChannel();
+    channel.port1.onmessage = () => deferred.shift()?.();
+  }
+  deferred.push(task);
+  channel.port2.postMessage(null);
+}

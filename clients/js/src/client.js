@@ -1,0 +1,268 @@
+// The client. api.d.ts describes its methods.
+
+import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
+import { NOT_DELIVERED, ParleyError } from "./errors.js";
+import { duration, groupName } from "./frames.js";
+import { NO_BYTES, Reply, encodeBody } from "./messages.js";
+import { Listener, Receiver, Subscription } from "./receivers.js";
+import { Deferred, waitAtMost } from "./waiting.js";
+
+/** @typedef {import("./api.js").Client} PublicClient */
+/** @typedef {import("./api.js").Handler} Handler */
+/** @typedef {import("./frames.js").Frame} Frame */
+/** @typedef {import("./session.js").Platform} Platform */
+
+const CLEANUP_TIME = 1000; // for cancelled handlers
+
+/**
+ * @param {Platform} platform
+ * @param {import("./api.js").ConnectOptions} options
+ * @returns {Promise<PublicClient>}
+ */
+export async function openClient(platform, { agent, socket, url, token, ticket, wait = 0, onError, ...unknown }) {
+  rejectUnknown("connect", unknown);
+  if (url && (agent || socket) || !url && (token || ticket)) {
+    throw new ParleyError("usage", "connect takes a url with its token or ticket, or else an agent or a socket");
+  }
+  const connection = new Connection(platform, onError);
+  await connection.open(wait);
+  return new Client(platform, connection, onError !== undefined);
+}
+
+/** @implements {PublicClient} */
+class Client {
+  #platform;
+  #connection;
+  #hasOnError;
+  /** @type {Map<Receiver, Listener | Subscription>} */
+  #receivers = new Map();
+  /** @type {ParleyError | undefined} */
+  #receiverError;
+  #stops = 0;
+  /** @type {Deferred<void> | undefined} */
+  #stopped; // of serve
+  /** @type {Deferred<void>} */
+  #cancelled = new Deferred(); // by a second stop
+
+  /**
+   * @param {Platform} platform
+   * @param {Connection} connection
+   * @param {boolean} hasOnError
+   */
+  constructor(platform, connection, hasOnError) {
+    this.#platform = platform;
+    this.#connection = connection;
+    this.#hasOnError = hasOnError;
+  }
+
+  get node() {
+    return this.#connection.node;
+  }
+
+  get connected() {
+    return this.#connection.session !== undefined;
+  }
+
+  /** @type {PublicClient["send"]} */
+  async send(node, topic, body, options) {
+    const result = await this.#connection.call(outgoing({ type: "send", node, topic }, body, options));
+    return result.node ?? node;
+  }
+
+  /** @type {PublicClient["request"]} */
+  async request(node, topic, body, options) {
+    const result = await this.#connection.call(outgoing({ type: "request", node, topic }, body, options));
+    return new Reply(result.node ?? node, result.body);
+  }
+
+  /** @type {PublicClient["outbox"]} */
+  async outbox(node, topic, body, options) {
+    const { stored } = await this.#connection.call(outgoing({ type: "outbox", node, topic }, body, options));
+    return stored;
+  }
+
+  /** @type {PublicClient["broadcast"]} */
+  async broadcast(topic, body, options) {
+    const { to, ...others } = options ?? {};
+    const { receipt } = await this.#connection.call(outgoing({ type: "broadcast", topic, to: to && groupName(to) }, body, others));
+    return { members: receipt.members, handled: receipt.handled ?? [] };
+  }
+
+  /** @type {PublicClient["push"]} */
+  async push(node, topic, body, options) {
+    const { confirm, ...others } = options ?? {};
+    const message = outgoing({ type: "push", node, topic }, body, others);
+    await (confirm ? this.#connection.call(message) : this.#connection.sendQuiet(message));
+  }
+
+  /**
+   * @param {string} topic
+   * @param {unknown} [body]
+   * @param {import("./api.js").PublishOptions} [options]
+   * @returns {Promise<any>}
+   */
+  async publish(topic, body, options) {
+    const { confirm, ...others } = options ?? {};
+    const message = outgoing({ type: "publish", topic }, body, others);
+    if (!confirm && !others.acked && !others.require) return this.#connection.sendQuiet(message);
+    const { published } = await this.#connection.call(message);
+    return { nodes: published.nodes, groups: published.groups, handled: published.handled ?? [] };
+  }
+
+  async flush() {
+    await this.#confirmAll();
+    this.#connection.throwQuietFailure();
+  }
+
+  async #confirmAll() {
+    await this.#connection.waitForLine();
+    await this.#connection.session?.flush();
+  }
+
+  /**
+   * @param {string | string[] | null} topics
+   * @param {import("./api.js").ListenOptions | Handler} options
+   * @param {Handler} [handler]
+   * @returns {Promise<Listener>}
+   */
+  async listen(topics, options, handler) {
+    if (typeof options === "function" && handler === undefined) return this.listen(topics, {}, options);
+    if (typeof options === "function" || typeof handler !== "function") throw new ParleyError("usage", "the last argument of listen is its handler");
+    const { group = [], watch, answer = !watch, slots = answer ? 1 : undefined, limit, onLagged, ...unknown } = options;
+    rejectUnknown("listen", unknown);
+    const groups = [group].flat().map(groupName);
+    const fields = setFields({ type: "listen", topics: topics && [topics].flat(), groups: groups.length > 0 && groups, answer, slots, watch, limit });
+    return this.#begin(fields, onLagged, (receiver) => new Listener(receiver, handler, slots ?? 1));
+  }
+
+  /**
+   * @param {string} topic
+   * @param {import("./api.js").SubscribeOptions | Handler} [options]
+   * @param {Handler} [handler]
+   * @returns {Promise<any>}
+   */
+  async subscribe(topic, options = {}, handler = undefined) {
+    if (typeof options === "function" && handler === undefined) return this.subscribe(topic, {}, options);
+    if (typeof options === "function") throw new ParleyError("usage", "the options of subscribe come before its handler");
+    const { group, slots = group ? 1 : undefined, limit, onLagged, ...unknown } = options;
+    rejectUnknown("subscribe", unknown);
+    const fields = setFields({ type: "subscribe", topic, group: group && groupName(group), slots, limit });
+    return this.#begin(fields, onLagged, (receiver) => handler ? new Listener(receiver, handler, slots ?? 1) : new Subscription(receiver));
+  }
+
+  /**
+   * @template {Listener | Subscription} T
+   * @param {Frame} fields
+   * @param {((lost: number | undefined) => void) | undefined} onLagged
+   * @param {(receiver: Receiver) => T} consume
+   */
+  async #begin(fields, onLagged, consume) {
+    const connection = this.#connection;
+    const receiver = new Receiver({ connection, fields, onLagged, onEnd: (ended, error) => this.#receiverEnded(ended, error) });
+    const consumer = consume(receiver);
+    const attaching = { fields, body: NO_BYTES, timeout: DEFAULT_TIMEOUT };
+    await connection.withRoom(attaching, performance.now() + DEFAULT_TIMEOUT, true, (session) => {
+      this.#receivers.set(receiver, consumer);
+      return receiver.begin(session);
+    });
+    return consumer;
+  }
+
+  /**
+   * @param {Receiver} receiver
+   * @param {ParleyError | undefined} error
+   */
+  #receiverEnded(receiver, error) {
+    this.#receivers.delete(receiver);
+    if (error) {
+      this.#receiverError = error;
+      this.#connection.report(error);
+    }
+    if (error || this.#receivers.size === 0) this.#stopped?.resolve();
+  }
+
+  /** @type {PublicClient["serve"]} */
+  async serve(options) {
+    this.#stopped ??= new Deferred();
+    const restoreSignals = this.#platform.onStopSignal(() => this.stop());
+    try {
+      if (this.#receivers.size > 0 && this.#stops === 0 && !this.#receiverError) await this.#stopped.promise;
+      await this.drain(options);
+    } finally {
+      restoreSignals();
+    }
+    await this.close({ grace: 0 });
+    if (this.#receiverError) throw this.#receiverError;
+  }
+
+  stop() {
+    this.#stops++;
+    this.#stopped?.resolve();
+    if (this.#stops > 1) this.#cancelled.resolve();
+  }
+
+  /** @type {PublicClient["drain"]} */
+  async drain({ grace = Infinity } = {}) {
+    const receivers = [...this.#receivers.keys()];
+    const allEnded = Promise.all(receivers.map((receiver) => receiver.ended.promise));
+    for (const receiver of receivers) receiver.beginDrain();
+    await waitAtMost(Promise.race([allEnded, this.#cancelled.promise]), grace);
+    for (const receiver of receivers) receiver.cancel();
+    await waitAtMost(allEnded, CLEANUP_TIME);
+    for (const receiver of receivers) this.#receivers.delete(receiver);
+  }
+
+  /** @type {PublicClient["close"]} */
+  async close(options) {
+    for (const [receiver, consumer] of this.#receivers) {
+      if (consumer instanceof Subscription) {
+        receiver.inProgress.clear();
+        receiver.cancel();
+      }
+    }
+    try {
+      await this.drain(options);
+      await this.#confirmAll();
+    } finally {
+      await this.#connection.close();
+    }
+    if (!this.#hasOnError) this.#connection.throwQuietFailure();
+  }
+}
+
+/**
+ * Returns a message to send. The agent checks the names of its options.
+ * @param {Frame} fields
+ * @param {unknown} body
+ * @param {import("./api.js").SendOptions} [options]
+ * @returns {import("./connection.js").Outgoing}
+ */
+function outgoing(fields, body, options) {
+  const { timeout = DEFAULT_TIMEOUT, signal, ttl, ...others } = options ?? {};
+  if (!(timeout > 0 && timeout < Infinity)) {
+    throw new ParleyError("usage", `the timeout is ${timeout}, not a number of milliseconds`, NOT_DELIVERED);
+  }
+  return { fields: Object.assign(fields, setFields({ ...others, ttl: ttl && duration(ttl) })), body: encodeBody(body), timeout, signal };
+}
+
+/**
+ * Returns the fields that are set.
+ * @param {Frame} fields
+ */
+function setFields(fields) {
+  /** @type {Frame} */
+  const set = {};
+  for (const name in fields) {
+    if (fields[name]) set[name] = fields[name];
+  }
+  return set;
+}
+
+/**
+ * @param {string} method
+ * @param {object} unknown options
+ */
+function rejectUnknown(method, unknown) {
+  const [name] = Object.keys(unknown);
+  if (name) throw new ParleyError("usage", `${method} has no option "${name}"`);
+}

@@ -1,0 +1,335 @@
+// The succession of sessions: reconnecting, waiting for room, and repeating a call where that is safe.
+
+import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, errorLog, failure, textOf } from "./errors.js";
+import { duration } from "./frames.js";
+import { Lost, Session } from "./session.js";
+import { Deferred, Queue, waitAtMost } from "./waiting.js";
+
+/** @typedef {import("./frames.js").Frame} Frame */
+
+/**
+ * A listener or subscription, which outlives sessions.
+ * @typedef {object} Attachment
+ * @property {(session: Session) => void} attach
+ * @property {(session: Session) => void} sessionEnded
+ */
+
+/**
+ * A message to send.
+ * @typedef {object} Outgoing
+ * @property {Frame} fields
+ * @property {Uint8Array} body
+ * @property {number} timeout
+ * @property {AbortSignal} [signal]
+ */
+
+export const DEFAULT_TIMEOUT = 5000;
+
+const DIAL_TIME = 10000;
+const FIRST_PAUSE = 50;
+const LONGEST_PAUSE = 1000;
+
+/** A caller that waits for a session or for room. */
+class Waiter {
+  /** @type {Deferred<void>} */
+  woken = new Deferred();
+  hasLeft = false;
+}
+
+/** Keeps a session with one agent, from open until close. */
+export class Connection {
+  /** @type {Session | undefined} */
+  session;
+  /** @type {Set<Attachment>} */
+  attachments = new Set();
+  node = "";
+  isClosed = false;
+
+  #platform;
+  #onError;
+  #outage = "";
+  #dialing = new AbortController();
+  /** @type {Deferred<void>} */
+  #interrupted = new Deferred(); // by the end of the session, or by close
+  #keeper = Promise.resolve();
+  #forgetExit = () => {};
+  /** @type {Queue<Waiter>} */
+  #line = new Queue();
+  /** @type {Set<Waiter>} */
+  #waiters = new Set();
+  /** @type {{first: ParleyError, count: number, outcome: import("./api.js").Outcome} | undefined} */
+  #quietFailures;
+
+  /**
+   * @param {import("./session.js").Platform} platform
+   * @param {((error: ParleyError) => void) | undefined} onError
+   */
+  constructor(platform, onError) {
+    this.#platform = platform;
+    this.#onError = onError ?? errorLog();
+  }
+
+  /** @param {number} wait how long to try again while there is no agent */
+  async open(wait) {
+    const deadline = performance.now() + wait;
+    for (let error = await this.#dial(); error; error = await this.#dial()) {
+      if (error.code !== UNREACHABLE || performance.now() >= deadline) throw error;
+      await this.#pause(2 * FIRST_PAUSE);
+    }
+    this.#forgetExit = this.#platform.onExit(() => this.#end("the program exits"));
+    this.#keeper = this.#keep();
+  }
+
+  async close() {
+    this.#end("the client was closed");
+    await this.#keeper;
+  }
+
+  /** @param {string} reason */
+  #end(reason) {
+    this.isClosed = true;
+    this.#forgetExit();
+    this.session?.writeNow();
+    this.session?.end(reason);
+    this.#dialing.abort(reason);
+    this.#interrupted.resolve();
+    this.#wakeAll();
+  }
+
+  /** Begins a session, or returns why it could not. */
+  async #dial() {
+    const session = new Session(this, this.#platform);
+    const dialing = new AbortController();
+    const timer = setTimeout(() => dialing.abort(`it has not answered within ${DIAL_TIME / 1000} s`), DIAL_TIME);
+    this.#dialing = dialing;
+    try {
+      await session.open(dialing.signal);
+    } catch (e) {
+      return e instanceof ParleyError ? e : new ParleyError(UNREACHABLE, `no agent answers: ${textOf(dialing.signal.reason ?? e)}`);
+    } finally {
+      clearTimeout(timer);
+    }
+    this.session = session;
+    this.node = session.node;
+    for (const attachment of this.attachments) attachment.attach(session);
+    this.roomFreed();
+    return undefined;
+  }
+
+  async #keep() {
+    for (await this.#interrupted.promise; !this.isClosed; await this.#interrupted.promise) {
+      this.#interrupted = new Deferred();
+      this.report(new ParleyError(UNREACHABLE, `${this.#outage}; connecting again`));
+      await this.#redial();
+    }
+  }
+
+  async #redial() {
+    let reported = UNREACHABLE;
+    for (let pause = FIRST_PAUSE; ; pause = Math.min(2 * pause, LONGEST_PAUSE)) {
+      await this.#pause(pause);
+      const error = this.isClosed ? undefined : await this.#dial();
+      if (!error) return;
+      this.#outage = error.message;
+      if (error.code !== reported && error.code !== UNREACHABLE) {
+        reported = error.code;
+        this.report(error);
+      }
+    }
+  }
+
+  /** @param {number} milliseconds */
+  #pause(milliseconds) {
+    return waitAtMost(this.#interrupted.promise, milliseconds);
+  }
+
+  // What a session reports.
+
+  /**
+   * @param {Session} session
+   * @param {string} reason
+   */
+  sessionEnded(session, reason) {
+    if (session !== this.session) return;
+    this.session = undefined;
+    this.#outage = `the connection to the agent ended: ${reason}`;
+    for (const attachment of this.attachments) attachment.sessionEnded(session);
+    this.#interrupted.resolve();
+    this.#wakeAll();
+  }
+
+  roomFreed() {
+    while (this.#line.first?.hasLeft) this.#line.shift();
+    this.#line.first?.woken.resolve();
+  }
+
+  /** @param {ParleyError} error */
+  report(error) {
+    try {
+      this.#onError(error);
+    } catch (e) {
+      console.error("parley: onError threw an exception", e);
+    }
+  }
+
+  /**
+   * @param {ParleyError} error
+   * @param {number} count
+   */
+  quietFailed(error, count) {
+    this.#quietFailures ??= { first: error, count: 0, outcome: NOT_DELIVERED };
+    this.#quietFailures.count += count;
+    if (error.outcome !== NOT_DELIVERED) this.#quietFailures.outcome = UNKNOWN;
+    this.report(error);
+  }
+
+  /** Throws an error for the quiet messages that have failed since the last time. */
+  throwQuietFailure() {
+    if (!this.#quietFailures) return;
+    const { first, count, outcome } = this.#quietFailures;
+    this.#quietFailures = undefined;
+    if (count === 1) throw first;
+    throw new ParleyError(first.code, `up to ${count} pushes and publishes failed (${outcome}); the first error: ${first.message}`, outcome);
+  }
+
+  // Sending.
+
+  /**
+   * Calls write with a session that has room for a message, in the order of the callers, and returns its result.
+   * A quiet message has a deadline only while there is no session.
+   * @template T
+   * @param {Outgoing} message
+   * @param {number} deadline
+   * @param {boolean} quiet
+   * @param {(session: Session, hasWaited: boolean) => T} write
+   * @returns {T | Promise<T>}
+   */
+  withRoom(message, deadline, quiet, write) {
+    if (this.#waiters.size === 0 && this.session?.hasRoom(message.body.length, quiet) && !message.signal?.aborted) {
+      return write(this.session, false);
+    }
+    return this.#waitForRoom(message, deadline, quiet, write);
+  }
+
+  /**
+   * @template T
+   * @param {Outgoing} message
+   * @param {number} deadline
+   * @param {boolean} quiet
+   * @param {(session: Session, hasWaited: boolean) => T} write
+   */
+  async #waitForRoom({ fields, body, signal }, deadline, quiet, write) {
+    /** @type {(code: string, reason: string) => ParleyError} */
+    const refusal = (code, reason) => failure(code, describe(fields), NOT_DELIVERED, reason);
+    if (this.isClosed) throw refusal("usage", "the client is closed");
+    const waiter = new Waiter();
+    const wake = () => waiter.woken.resolve();
+    this.#line.push(waiter);
+    this.#waiters.add(waiter);
+    signal?.addEventListener("abort", wake);
+    try {
+      while (true) {
+        const session = this.session;
+        const left = deadline - performance.now();
+        if (this.isClosed) throw refusal("canceled", "the client was closed");
+        if (signal?.aborted) throw refusal("canceled", "its signal has aborted");
+        if (session && body.length > session.messageBytes) {
+          throw refusal("too_large", `${body.length} bytes are too large; the limit is ${session.messageBytes}`);
+        }
+        if (left <= 0 && !session) throw refusal(UNREACHABLE, this.#outage);
+        if (left <= 0 && !quiet) throw refusal("timeout", "earlier calls filled the window until its timeout");
+        if (this.#line.first === waiter && session?.hasRoom(body.length, quiet)) return write(session, true);
+        waiter.woken = new Deferred();
+        await waitAtMost(waiter.woken.promise, quiet && session ? Infinity : left);
+      }
+    } finally {
+      signal?.removeEventListener("abort", wake);
+      waiter.hasLeft = true;
+      this.#waiters.delete(waiter);
+      this.roomFreed();
+    }
+  }
+
+  #wakeAll() {
+    for (const waiter of this.#waiters) waiter.woken.resolve();
+  }
+
+  /** Waits until the callers that are in line now have left it, so that a flush covers the publishes that nobody awaits. */
+  async waitForLine() {
+    if (this.#waiters.size === 0) return;
+    const marker = { fields: { type: "flush" }, body: new Uint8Array(0), timeout: DEFAULT_TIMEOUT };
+    await this.#waitForRoom(marker, performance.now() + DEFAULT_TIMEOUT, true, () => {}).catch(() => {}); // each caller gets its own error
+  }
+
+  /** @param {Outgoing} message */
+  sendQuiet(message) {
+    const { fields, body, timeout } = message;
+    return this.withRoom(message, performance.now() + timeout, true, (session) => session.sendQuiet(withTimeout(fields, timeout), body));
+  }
+
+  /**
+   * Makes a call, by the rules for a connection that ends, and returns its result.
+   * @param {Outgoing} message
+   */
+  async call(message) {
+    const { fields, body, timeout, signal } = message;
+    const deadline = performance.now() + timeout;
+    let instance = ""; // of the agent that got the latest attempt
+    let maybeHandledBy = ""; // the instance that got an attempt and gave no answer
+    for (let isRepeat = false; ; isRepeat = true) {
+      try {
+        return await this.withRoom(message, deadline, false, (session, hasWaited) => {
+          instance = session.instance;
+          if (maybeHandledBy && !mayRepeat(fields, maybeHandledBy === instance)) {
+            throw failure(UNREACHABLE, describe(fields), UNKNOWN, "the agent has restarted, and no longer knows the key");
+          }
+          const left = hasWaited || isRepeat ? deadline - performance.now() : timeout;
+          const { ref, result } = session.call(withTimeout(fields, left), body, deadline);
+          return signal ? cancelOnAbort(session, ref, result, signal) : result;
+        });
+      } catch (e) {
+        if (e instanceof Lost) {
+          if (e.written && !mayRepeat(fields, true)) throw failure(UNREACHABLE, describe(fields), UNKNOWN, this.#outage);
+          if (e.written) maybeHandledBy = instance;
+        } else if (!(e instanceof ParleyError) || e.outcome !== NOT_DELIVERED) {
+          throw e;
+        } else if (e.code === UNREACHABLE && performance.now() + 2 * FIRST_PAUSE < deadline) {
+          await this.#pause(FIRST_PAUSE); // the agent is stopping, so the call waits for its successor
+        } else if (maybeHandledBy) {
+          const reason = `it had no answer when the connection to the agent ended, and could not be repeated (${e.code})`;
+          throw failure(e.code, describe(fields), UNKNOWN, reason);
+        } else {
+          throw e;
+        }
+        if (this.isClosed && !maybeHandledBy) throw failure("canceled", describe(fields), NOT_DELIVERED, "the client was closed");
+      }
+    }
+  }
+}
+
+/**
+ * @param {Session} session
+ * @param {number} ref
+ * @param {Promise<Frame>} result
+ * @param {AbortSignal} signal
+ */
+function cancelOnAbort(session, ref, result, signal) {
+  const cancel = () => session.write({ type: "cancel", ref });
+  signal.addEventListener("abort", cancel);
+  return result.finally(() => signal.removeEventListener("abort", cancel));
+}
+
+/**
+ * Returns whether a call that may have been handled can be written again.
+ * @param {Frame} fields
+ * @param {boolean} sameInstance
+ */
+function mayRepeat(fields, sameInstance) {
+  return Boolean(fields.idempotent || fields.key && (sameInstance || fields.type === "outbox"));
+}
+
+/** @type {(fields: Frame, timeout: number) => Frame} */
+const withTimeout = (fields, timeout) => timeout === DEFAULT_TIMEOUT ? fields : { ...fields, timeout: duration(timeout) };
+
+/** @type {(fields: Frame) => string} */
+const describe = ({ type, node, topic }) => node ? `${type} to ${node}` : topic ? `${type} on ${topic}` : type;

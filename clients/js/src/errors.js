@@ -1,0 +1,99 @@
+// Errors, and the log that gets those without a caller.
+
+/** @typedef {import("./api.js").Outcome} Outcome */
+
+export const NOT_DELIVERED = "NOT DELIVERED";
+export const HANDLER_FAILED = "HANDLER FAILED";
+export const UNKNOWN = "UNKNOWN";
+
+export const UNREACHABLE = "agent_unreachable";
+
+export class ParleyError extends Error {
+  /** @override */
+  name = "ParleyError";
+  /** @type {string | undefined} */
+  node;
+  /** @type {Record<string, ParleyError>} */
+  failed = {};
+
+  /**
+   * @param {string} code
+   * @param {string} message
+   * @param {Outcome} [outcome]
+   */
+  constructor(code, message, outcome) {
+    super(message);
+    this.code = code;
+    this.outcome = outcome;
+  }
+}
+
+export class NotNow extends Error {}
+
+export class Never extends Error {}
+
+/**
+ * Returns the error of a message, worded like those of the agent.
+ * @type {(code: string, what: string, outcome: Outcome, reason: string) => ParleyError}
+ */
+export const failure = (code, what, outcome, reason) => new ParleyError(code, `${what} failed (${outcome}): ${reason}`, outcome);
+
+export const tooOld = () => new ParleyError("agent_too_old", "the agent is too old for this client; upgrade it");
+
+/** @type {(thrown: unknown) => string} */
+export const textOf = (thrown) => thrown instanceof Error ? thrown.message : String(thrown);
+
+/**
+ * Returns the ParleyError for an error object of the protocol.
+ * @param {any} fields
+ * @param {string} [node]
+ */
+export function decodeError(fields, node) {
+  const error = new ParleyError(fields.code ?? "internal", fields.message ?? "", fields.outcome);
+  const receipt = fields.receipt ?? fields.published ?? {};
+  const failures = Object.entries({ ...receipt.unreached, ...receipt.failed });
+  error.failed = Object.fromEntries(failures.map(([name, f]) => [name, new ParleyError(f.code ?? "internal", f.error, f.outcome)]));
+  error.node = node;
+  return error;
+}
+
+/**
+ * Returns the error of an HTTP response that is not the expected one.
+ * @param {number | undefined} status
+ * @param {string} body
+ */
+export function rejection(status, body) {
+  try {
+    const fields = JSON.parse(body);
+    if (fields.code) return decodeError(fields);
+  } catch {
+    // A proxy or another program has answered.
+  }
+  return new ParleyError(UNREACHABLE, `no agent answered, but something else, with the status ${status}`);
+}
+
+const LOG_BURST = 10;
+
+/** Returns the default onError. It logs up to LOG_BURST errors a second, since a million pushes can fail as fast as one. */
+export function errorLog() {
+  let second = 0;
+  let count = 0;
+  return (/** @type {ParleyError} */ error) => {
+    const now = Math.floor(performance.now() / 1000);
+    count = now === second ? count + 1 : 1;
+    second = now;
+    if (count <= LOG_BURST) {
+      console.warn("parley: %s", printable(error.message), ...(error.cause ? [error.cause] : []));
+    } else if (count === LOG_BURST + 1) {
+      console.warn("parley: further errors of this second are not logged");
+    }
+  };
+}
+
+/**
+ * Escapes control characters, which an error may quote from another program.
+ * @param {string} text
+ */
+function printable(text) {
+  return text.replace(/\p{C}/gu, (c) => `\\u{${c.codePointAt(0)?.toString(16)}}`);
+}

@@ -1,0 +1,405 @@
+// Listeners and subscriptions: they attach to each session, queue their messages, and answer them.
+
+import { HANDLER_FAILED, Never, NotNow, ParleyError, UNREACHABLE, decodeError, textOf } from "./errors.js";
+import { Delivery, NO_BYTES, encodeBody } from "./messages.js";
+import { Deferred, Queue } from "./waiting.js";
+
+/** @typedef {import("./frames.js").Frame} Frame */
+/** @typedef {import("./session.js").Session} Session */
+/** @typedef {import("./api.js").Listener} PublicListener */
+/** @typedef {import("./api.js").Subscription} PublicSubscription */
+
+/**
+ * @typedef {object} Settings
+ * @property {import("./connection.js").Connection} connection
+ * @property {Frame} fields of the frame that attaches it
+ * @property {((lost: number | undefined) => void) | undefined} onLagged
+ * @property {(receiver: Receiver, error: ParleyError | undefined) => void} onEnd
+ */
+
+const RETRY_PAUSE = 250;
+const ERROR_CHARACTERS = 2000;
+
+/** The place of missed messages in a queue. */
+class Gap {
+  /** @param {number | undefined} lost undefined if the number is unknown */
+  constructor(lost) {
+    this.lost = lost;
+  }
+}
+
+/** What listeners and subscriptions share. The agent's window bounds the queue. */
+export class Receiver {
+  /** @type {Deferred<void>} */
+  ended = new Deferred();
+  /** @type {ParleyError | undefined} */
+  error;
+  /** @type {Set<Delivery>} */
+  inProgress = new Set();
+  /** Tells the consumer that take may have something. */
+  wake = () => {};
+  isExhausted = false; // no more messages will come
+
+  #settings;
+  #name;
+  #hasJobs; // a job is worthless once its sender or its session is gone
+  /** @type {Session | undefined} */
+  #session;
+  #ref = 0;
+  #isAttached = false;
+  #isDraining = false;
+  #hasEnded = false;
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #retry;
+  /** @type {Deferred<void> | undefined} */
+  #beginning;
+  /** @type {Queue<Delivery | Gap>} */
+  #queue = new Queue();
+  #received = 0;
+
+  /** @param {Settings} settings */
+  constructor(settings) {
+    const { type, topic, topics, slots } = settings.fields;
+    this.#settings = settings;
+    this.#name = `${type} on ${topic ?? topics?.join(", ") ?? "all topics"}`;
+    this.#hasJobs = slots !== undefined;
+  }
+
+  /** @param {Session} session */
+  begin(session) {
+    this.#beginning = new Deferred();
+    this.attach(session);
+    this.#settings.connection.attachments.add(this);
+    return this.#beginning.promise;
+  }
+
+  cancel() {
+    this.#session?.write({ type: "cancel", ref: this.#ref });
+    this.#queue = new Queue();
+    this.#detach();
+    this.#interrupt("it was cancelled", () => true);
+    this.#exhaust(undefined);
+  }
+
+  beginDrain() {
+    if (this.#isDraining) return;
+    this.#isDraining = true;
+    if (!this.#session) this.#exhaust(undefined);
+    else if (this.#isAttached) this.#session.write({ type: "drain", ref: this.#ref });
+  }
+
+  // What the connection and the session report.
+
+  /** @param {Session} session */
+  attach(session) {
+    if (this.#session || this.isExhausted || session.hasEnded) return;
+    const { fields } = this.#settings;
+    this.#ref = session.attach(this, fields.limit ? { ...fields, limit: fields.limit - this.#received } : fields);
+    this.#session = session;
+  }
+
+  /** @param {Session} session */
+  sessionEnded(session) {
+    // What a subscription got stays valid. What is left from an earlier session goes, so that one window bounds the queue.
+    this.#queue.remove((item) => item instanceof Delivery && (this.#hasJobs || item.session !== session));
+    this.#loseAttachment();
+    if (this.#hasJobs) this.#interrupt("the connection to the agent ended", () => true);
+  }
+
+  /** @param {Delivery} delivery */
+  onMessage(delivery) {
+    this.#queue.push(delivery);
+    this.#received++;
+    this.wake();
+  }
+
+  /** @param {Frame} frame */
+  onFrame(frame) {
+    const error = frame.error && decodeError(frame.error);
+    const session = this.#session;
+    if (frame.type === "attached") {
+      this.#attached(frame.warning);
+    } else if (frame.type === "lagged") {
+      this.#addGap(frame.lost);
+    } else if (frame.type === "cancel" && this.#hasJobs) {
+      this.#cancelJob(frame.seq, frame.reason);
+    } else if (frame.type === "fault" && this.#isAttached) {
+      this.#settings.connection.report(error);
+    } else if (session && error?.code === UNREACHABLE) {
+      this.#loseAttachment();
+      if (!this.isExhausted) this.#retry = setTimeout(() => this.attach(session), RETRY_PAUSE);
+    } else if (frame.type === "end" || frame.type === "fault") {
+      this.#exhaust(error);
+    }
+  }
+
+  /** @param {string | undefined} warning */
+  #attached(warning) {
+    this.#isAttached = true;
+    if (warning) this.#settings.connection.report(new ParleyError("timeout", `${this.#name}: ${warning}`));
+    if (this.#isDraining) this.#session?.write({ type: "drain", ref: this.#ref });
+    this.#beginning?.resolve();
+    this.#beginning = undefined;
+  }
+
+  #loseAttachment() {
+    const { connection, fields } = this.#settings;
+    const mayHaveMissed = this.#isAttached && (fields.type === "subscribe" || !this.#hasJobs) && !connection.isClosed;
+    this.#detach();
+    if (mayHaveMissed) this.#addGap(undefined);
+    if (this.#isDraining || connection.isClosed || this.#received >= (fields.limit ?? Infinity)) this.#exhaust(undefined);
+  }
+
+  #detach() {
+    clearTimeout(this.#retry);
+    this.#session?.detach(this.#ref);
+    this.#session = undefined;
+    this.#isAttached = false;
+  }
+
+  /** @param {ParleyError | undefined} error */
+  #exhaust(error) {
+    if (!this.isExhausted) {
+      this.isExhausted = true;
+      this.#detach();
+      this.#settings.connection.attachments.delete(this);
+      if (this.#beginning) this.#beginning.reject(error ?? new ParleyError("canceled", `${this.#name} ended before it began`));
+      else this.error = error;
+    }
+    this.wake();
+    this.#endIfDone();
+  }
+
+  #endIfDone() {
+    if (this.isExhausted && !this.#hasEnded && this.#queue.length === 0 && this.inProgress.size === 0) {
+      this.#hasEnded = true;
+      this.ended.resolve();
+      this.#settings.onEnd(this, this.error);
+    }
+  }
+
+  /** @param {number | undefined} lost */
+  #addGap(lost) {
+    const last = this.#queue.last;
+    if (last instanceof Gap) {
+      last.lost = last.lost === undefined || lost === undefined ? undefined : last.lost + lost;
+    } else {
+      this.#queue.push(new Gap(lost));
+      this.wake();
+    }
+  }
+
+  /**
+   * @param {number} seq
+   * @param {string | undefined} reason
+   */
+  #cancelJob(seq, reason) {
+    const [waiting] = this.#queue.remove((item) => item instanceof Delivery && item.seq === seq);
+    if (waiting instanceof Delivery) this.#answer(waiting, { error: "it was cancelled before its handler began", not_now: true });
+    this.#interrupt(reason ?? "the sender no longer waits", (job) => job.seq === seq && job.session === this.#session);
+  }
+
+  /**
+   * @param {string} reason
+   * @param {(delivery: Delivery) => boolean} matches
+   */
+  #interrupt(reason, matches) {
+    for (const delivery of this.inProgress) {
+      if (matches(delivery)) delivery.controller.abort(new ParleyError("canceled", reason));
+    }
+  }
+
+  // For the consumer of the queue.
+
+  /** Returns the next message, for which succeed or fail must follow. It reports the gaps before that message. */
+  take() {
+    for (let item = this.#queue.shift(); item; item = this.#queue.shift()) {
+      if (item instanceof Delivery) {
+        this.inProgress.add(item);
+        return item;
+      }
+      this.#reportGap(item.lost);
+    }
+    this.#endIfDone();
+    return undefined;
+  }
+
+  /**
+   * @param {Delivery} delivery
+   * @param {Uint8Array} reply
+   */
+  succeed(delivery, reply) {
+    const limit = this.#session?.messageBytes ?? Infinity;
+    if (reply.length <= limit) {
+      this.#answer(delivery, {}, reply);
+      return;
+    }
+    const problem = `the reply of ${reply.length} bytes is too large; the limit is ${limit}`;
+    this.#answer(delivery, { error: problem });
+    this.#settings.connection.report(new ParleyError("too_large", `${this.#name}: ${problem}`, HANDLER_FAILED));
+  }
+
+  /**
+   * @param {Delivery} delivery
+   * @param {unknown} thrown
+   */
+  fail(delivery, thrown) {
+    const error = textOf(thrown).slice(0, ERROR_CHARACTERS) || "the handler failed";
+    if (thrown instanceof NotNow) {
+      this.#answer(delivery, { error, not_now: true });
+    } else if (thrown instanceof Never) {
+      this.#answer(delivery, { error, never: true });
+    } else {
+      this.#answer(delivery, { error });
+      if (!delivery.isCancelled) this.#reportException("the handler", thrown);
+    }
+  }
+
+  /**
+   * @param {Delivery} delivery
+   * @param {Frame} fields
+   * @param {Uint8Array} [body]
+   */
+  #answer(delivery, fields, body) {
+    if (delivery.seq !== undefined && delivery.session === this.#session) {
+      this.#session.write({ type: "answer", ref: this.#ref, seq: delivery.seq, ...fields }, body);
+    }
+    this.inProgress.delete(delivery);
+    this.#endIfDone();
+  }
+
+  /** @param {number | undefined} lost */
+  #reportGap(lost) {
+    const { connection, onLagged } = this.#settings;
+    if (!onLagged) {
+      const count = lost === undefined ? "may have missed messages" : `missed ${lost} of its messages`;
+      connection.report(new ParleyError("lagged", `${this.#name} ${count}`));
+      return;
+    }
+    try {
+      onLagged(lost);
+    } catch (e) {
+      this.#reportException("onLagged", e);
+    }
+  }
+
+  /**
+   * @param {string} source
+   * @param {unknown} thrown
+   */
+  #reportException(source, thrown) {
+    const error = new ParleyError("handler_failed", `${source} of ${this.#name} threw: ${textOf(thrown)}`, HANDLER_FAILED);
+    error.cause = thrown;
+    this.#settings.connection.report(error);
+  }
+}
+
+/** @implements {PublicListener} */
+export class Listener {
+  #receiver;
+  #handler;
+  #freeSlots;
+  #isStarting = false;
+
+  /**
+   * @param {Receiver} receiver
+   * @param {import("./api.js").Handler} handler
+   * @param {number} slots
+   */
+  constructor(receiver, handler, slots) {
+    this.#receiver = receiver;
+    this.#handler = handler;
+    this.#freeSlots = slots;
+    receiver.wake = () => this.#wake();
+  }
+
+  drain() {
+    this.#receiver.beginDrain();
+    return this.wait();
+  }
+
+  cancel() {
+    this.#receiver.cancel();
+  }
+
+  async wait() {
+    await this.#receiver.ended.promise;
+    if (this.#receiver.error) throw this.#receiver.error;
+  }
+
+  /** Handlers start after the frames at hand are read, so none runs inside the session's reader. */
+  #wake() {
+    if (this.#isStarting || this.#freeSlots === 0) return;
+    this.#isStarting = true;
+    queueMicrotask(() => {
+      this.#isStarting = false;
+      this.#startHandlers();
+    });
+  }
+
+  #startHandlers() {
+    while (this.#freeSlots > 0) {
+      const delivery = this.#receiver.take();
+      if (!delivery) return;
+      this.#handle(delivery);
+    }
+  }
+
+  /** @param {Delivery} delivery */
+  async #handle(delivery) {
+    this.#freeSlots--;
+    try {
+      const result = await this.#handler(delivery.message);
+      this.#receiver.succeed(delivery, delivery.message.kind === "request" ? encodeBody(result) : NO_BYTES);
+    } catch (e) {
+      this.#receiver.fail(delivery, e);
+    }
+    this.#freeSlots++;
+    this.#wake();
+  }
+}
+
+/** @implements {PublicSubscription} */
+export class Subscription {
+  #receiver;
+  #hasLoop = false;
+
+  /** @param {Receiver} receiver */
+  constructor(receiver) {
+    this.#receiver = receiver;
+  }
+
+  drain() {
+    this.#receiver.beginDrain();
+  }
+
+  cancel() {
+    this.#receiver.cancel();
+  }
+
+  async *[Symbol.asyncIterator]() {
+    if (this.#hasLoop) throw new ParleyError("usage", "a subscription serves one loop");
+    this.#hasLoop = true;
+    const receiver = this.#receiver;
+    try {
+      while (true) {
+        const delivery = receiver.take();
+        if (delivery) {
+          yield delivery.message;
+          receiver.succeed(delivery, NO_BYTES);
+        } else if (receiver.isExhausted) {
+          break;
+        } else {
+          await new Promise((resolve) => {
+            receiver.wake = () => resolve(undefined);
+          });
+        }
+      }
+    } finally {
+      // A break looks like an exception from here, so the last message gets no answer.
+      receiver.inProgress.clear();
+      receiver.cancel();
+    }
+    if (receiver.error) throw receiver.error;
+  }
+}

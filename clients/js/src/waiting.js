@@ -1,0 +1,85 @@
+// Small tools for code that waits.
+
+/** The most that setTimeout takes. */
+const LONGEST_TIMER = 2 ** 31 - 1;
+
+/**
+ * A promise with its two functions.
+ * @template T
+ */
+export class Deferred {
+  /** @type {(value: T) => void} */
+  resolve = () => {};
+  /** @type {(error: unknown) => void} */
+  reject = () => {};
+  /** @type {Promise<T>} */
+  promise = new Promise((resolve, reject) => {
+    this.resolve = resolve;
+    this.reject = reject;
+  });
+}
+
+/**
+ * Waits until a promise is fulfilled, or for a time at most.
+ * @param {Promise<unknown>} promise
+ * @param {number} milliseconds
+ */
+export async function waitAtMost(promise, milliseconds) {
+  /** @type {Deferred<void>} */
+  const elapsed = new Deferred();
+  const timer = milliseconds === Infinity ? undefined : setTimeout(elapsed.resolve, Math.min(milliseconds, LONGEST_TIMER));
+  try {
+    await Promise.race([promise, elapsed.promise]);
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/**
+ * A queue whose shift takes constant time, which that of a long array does not.
+ * @template T
+ */
+export class Queue {
+  /** @type {(T | undefined)[]} */
+  #items = [];
+  #start = 0;
+
+  get length() {
+    return this.#items.length - this.#start;
+  }
+
+  get first() {
+    return this.#items[this.#start];
+  }
+
+  get last() {
+    return this.#items.at(-1);
+  }
+
+  /** @param {T} item */
+  push(item) {
+    this.#items.push(item);
+  }
+
+  shift() {
+    const item = this.first;
+    if (item === undefined) return undefined;
+    this.#items[this.#start++] = undefined;
+    if (2 * this.#start >= this.#items.length) {
+      this.#items = this.#items.slice(this.#start);
+      this.#start = 0;
+    }
+    return item;
+  }
+
+  /**
+   * Removes the matching items, and returns them.
+   * @param {(item: T) => boolean} matches
+   */
+  remove(matches) {
+    const items = /** @type {T[]} */ (this.#items.slice(this.#start));
+    this.#items = items.filter((item) => !matches(item));
+    this.#start = 0;
+    return items.filter(matches);
+  }
+}

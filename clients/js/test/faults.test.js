@@ -1,0 +1,178 @@
+// Agents that are absent, old, killed, stopped or frozen, and programs that get signals.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import fs from "node:fs";
+import net from "node:net";
+import path from "node:path";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+import { NOT_DELIVERED, UNKNOWN, connect } from "parley-mesh";
+import { Gate, LIMIT, MIB, Machine, collect, fails, range, until } from "./agents.js";
+
+const timeout = LIMIT;
+
+async function agentAndClient(t) {
+  const machine = Machine.of(t);
+  const agent = await machine.agent("a");
+  const client = await machine.connect();
+  const ask = (body, options) => client.request("a", "job", body, { wait: true, timeout, ...options });
+  return { machine, agent, client, ask };
+}
+
+test("without an agent", async (t) => {
+  const machine = Machine.of(t);
+  assert.ok((await fails(connect(), "agent_unreachable")).message.includes(machine.dir));
+  await fails(connect({ socket: path.join(machine.dir, "none.sock") }), "agent_unreachable");
+  const [client] = await Promise.all([machine.connect({ wait: LIMIT }), machine.agent("late")]);
+  assert.equal(client.node, "late");
+});
+
+test("the choice among agents", async (t) => {
+  const { machine, client, agent } = await agentAndClient(t);
+  const b = await machine.agent("b");
+  await fails(connect(), "agent_ambiguous");
+  for (const variables of [{ PARLEY_AGENT: "b" }, { PARLEY_AGENT: "a", PARLEY_SOCKET: b.socket }]) {
+    Object.assign(process.env, variables);
+    assert.equal((await machine.connect()).node, "b");
+    assert.equal((await machine.connect({ agent: "a" })).node, "a");
+    for (const name in variables) delete process.env[name];
+  }
+  await agent.kill(); // its socket stays
+  assert.equal((await machine.connect()).node, "b");
+  await until(() => !client.connected);
+  await fails(client.send("b", "job", "it stays with its node", { timeout: 300 }), "agent_unreachable", NOT_DELIVERED);
+  fs.chmodSync(machine.dir, 0o777);
+  await fails(connect(), "agent_unreachable");
+});
+
+test("other answers than a welcome", async (t) => {
+  const socket = path.join(Machine.of(t).dir, "other");
+  const upgrade = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n";
+  for (const [response, code] of [
+    ['HTTP/1.1 400 Bad Request\r\nContent-Length: 16\r\n\r\n{"code":"usage"}', "agent_too_old"],
+    ['HTTP/1.1 403 Forbidden\r\nContent-Length: 18\r\n\r\n{"code":"refused"}', "refused"],
+    ["SSH-2.0\r\n", "agent_unreachable"],
+    [`${upgrade}no JSON\n`, "agent_unreachable"],
+    [`${upgrade}{"type":"news","size":-30}\n`, "agent_unreachable"],
+  ]) {
+    const server = net.createServer((peer) => peer.on("error", () => {}).once("data", () => peer.end(response))).listen(socket);
+    await once(server, "listening");
+    await fails(connect({ socket }), code).finally(() => new Promise((resolve) => server.close(resolve)));
+  }
+});
+
+test("the outcomes of a crash", async (t) => {
+  const { agent, client, ask } = await agentAndClient(t);
+  const gate = new Gate();
+  await client.listen("job", { slots: 3 }, gate.handler);
+  const plain = fails(ask("plain"), "agent_unreachable", UNKNOWN);
+  const keyed = fails(ask("keyed", { key: "k" }), "agent_unreachable", UNKNOWN);
+  const idempotent = ask("idempotent", { idempotent: true });
+  await until(() => gate.began.length === 3);
+  await agent.kill();
+  await plain;
+  await until(() => gate.cancelled.length === 3);
+  gate.open();
+  await fails(ask("in vain", { timeout: 50 }), "agent_unreachable", NOT_DELIVERED);
+  await fails(client.publish("news", "", { timeout: 50 }), "agent_unreachable", NOT_DELIVERED);
+  await Promise.all([ask("waiting"), keyed, idempotent, agent.start()]);
+  assert.deepEqual(gate.began.slice(3).map((m) => m.text).sort(), ["idempotent", "waiting"]);
+});
+
+test("a repeat never ends as not delivered", async (t) => {
+  const { agent, client, ask } = await agentAndClient(t);
+  const gate = new Gate();
+  const listener = await client.listen("job", gate.handler);
+  const failing = fails(ask("tea", { idempotent: true, wait: false }), "no_listener", UNKNOWN);
+  await until(() => gate.began.length > 0);
+  await agent.kill();
+  listener.cancel();
+  await Promise.all([failing, agent.start()]);
+});
+
+test("an outbox call with a key is repeated", async (t) => {
+  const { agent, client } = await agentAndClient(t);
+  await agent.freeze();
+  const storing = client.outbox("away", "job", "", { key: "k", force: true, timeout });
+  await sleep(10);
+  await agent.kill();
+  await agent.start();
+  assert.equal((await storing).id, "away/1");
+});
+
+test("listeners and subscriptions return", async (t) => {
+  const { agent, client } = await agentAndClient(t);
+  const events = [];
+  await client.listen("job", { group: "workers" }, (m) => m.body);
+  const subscriber = await client.subscribe("news", { limit: 2, onLagged: (lost) => events.push(lost) }, (m) => events.push(m.text));
+  for (const signal of ["SIGKILL", "SIGTERM"]) {
+    await agent.kill(signal);
+    await until(() => !client.connected);
+    await agent.start();
+    assert.equal((await client.request("@workers", "job", "tea", { wait: true, timeout })).text, "tea");
+    await client.publish("news", signal, { keep: true, timeout });
+    await until(() => events.includes(signal));
+  }
+  await subscriber.wait();
+  assert.deepEqual(events, [undefined, "SIGKILL", undefined, "SIGTERM"]);
+});
+
+test("a publisher waits for room, and hears of the loss", async (t) => {
+  const { agent, client } = await agentAndClient(t);
+  let published = 0;
+  await agent.freeze();
+  const publishing = fails((async () => {
+    for (; published < 20; published++) await client.publish("news", new Uint8Array(MIB), { timeout: 10 });
+  })(), "agent_unreachable", NOT_DELIVERED);
+  await until(() => published === 15);
+  assert.deepEqual([await Promise.race([publishing, sleep(50, "waits")]), published], ["waits", 15]);
+  await agent.kill();
+  await publishing;
+  assert.match((await fails(client.flush(), "agent_unreachable", UNKNOWN)).message, /15/);
+});
+
+test("a call gives up a frozen agent", async (t) => {
+  const { agent, ask } = await agentAndClient(t);
+  await agent.freeze();
+  const call = ask("tea", { timeout: 10 });
+  const now = performance.now.bind(performance);
+  t.mock.method(performance, "now", () => now() + 5000);
+  await fails(call, "timeout", UNKNOWN);
+});
+
+/** Starts a program that imports the installed package. */
+function run(machine, source) {
+  const cwd = path.dirname(fileURLToPath(import.meta.url));
+  return machine.spawn(process.execPath, ["--input-type=module", "-e", `import { connect } from "parley-mesh"; ${source}`], { cwd });
+}
+
+const WORKER = `
+const p = await connect();
+await p.listen("job", { group: "workers" }, () => new Promise((resolve) => {
+  process.once("SIGUSR2", resolve);
+  setImmediate(console.log, "began"); // by then serve has the signals
+}));
+await p.serve();`;
+
+for (const [second, outcome] of [["SIGUSR2", undefined], ["SIGINT", UNKNOWN]]) {
+  test(`SIGTERM drains, and ${second} then ${outcome ? "cancels" : "ends"} the job`, async (t) => {
+    const { machine, agent, client } = await agentAndClient(t);
+    const worker = run(machine, WORKER);
+    const call = client.send("@workers", "job", "", { wait: true, timeout }).then(() => undefined, (error) => error.outcome);
+    await once(worker.stdout, "data");
+    worker.kill("SIGTERM");
+    await until(() => !agent.run("groups", "--json").includes("workers"));
+    worker.kill(second);
+    assert.deepEqual([await call, await worker.ended], [outcome, [0, null]]);
+  });
+}
+
+test("an exit without close is not silent", async (t) => {
+  const { machine, client } = await agentAndClient(t);
+  const news = await client.subscribe("news", { limit: 3 });
+  const program = run(machine, `const p = await connect(); for (const i of [0, 1, 2]) await p.publish("news", i); process.exit();`);
+  assert.match(String(await once(program.stderr, "data")), /last 3 .* may be lost/);
+  assert.deepEqual((await collect(news)).map((m) => m.json()), range(3));
+});

@@ -1,0 +1,12 @@
+// A user's program, which tsc checks against the types of the installed package.
+
+import { Message, NOT_DELIVERED, ParleyError, connect } from "parley-mesh";
+
+const p = await connect({ onError: (error) => console.log(error.code) });
+const listener = await p.listen("price", { group: "pricing", slots: 8 }, (m: Message) => ({ eur: m.text.length }));
+const handled: string[] = (await p.publish("news", "tea", { acked: true })).handled;
+for await (const m of await p.subscribe("news", { limit: 1 })) console.log(m.sender, m.signal.aborted, handled);
+await p.request("@pricing", "price", { item: "tea" }).catch((e) => e instanceof ParleyError && e.outcome === NOT_DELIVERED);
+// @ts-expect-error: a send cannot be acked.
+await p.send("billing", "invoice", "", { acked: true });
+await listener.drain();

@@ -1,0 +1,317 @@
+"""The asyncio client."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import threading
+from typing import Any, Callable, Generator, Iterable, Iterator, Mapping, overload
+
+from ._connection import Connection
+from ._errors import Error
+from ._frames import DEFAULT_TIMEOUT, duration, encode_body, group_name, options, plain_template, template
+from ._link import Gateway, LocalAgent
+from ._messages import Published, Receipt, Reply, Stored
+from ._receivers import CLEANUP_SECONDS, Handler, Listener, OnLagged, Receiver, Subscription
+from ._session import Frame
+
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+
+
+def connect(*, agent: str | None = None, socket: str | None = None, url: str | None = None, token: str | None = None,
+            wait: float = 0, on_error: Callable[[Error], object] | None = None) -> Client:
+    """Return a client, which connects in "async with" or when it is awaited. From then on it reconnects by itself.
+
+    It uses the gateway at url, or the given socket, or the local agent of that name, or else finds the agent as the commands do.
+    While there is no agent, it keeps trying for wait seconds.
+
+    on_error gets the errors that have no caller, such as a failed publish or the exception of a handler. By default they are logged.
+    """
+    return Client(Gateway(url, token) if url else LocalAgent(agent, socket), wait, on_error)
+
+
+class Client:
+    """A connection to an agent, for the tasks of one event loop. See connect.
+
+    A node may be a group, such as "@workers". A body is bytes, text, None, or any other value, which is sent as JSON.
+    Times are in seconds. Options work like the flags of the same name. A call that fails raises Error.
+    """
+
+    def __init__(self, agent: LocalAgent | Gateway, wait: float, on_error: Callable[[Error], object] | None) -> None:
+        self._connection = Connection(agent, on_error)
+        self._wait = wait
+        self._has_on_error = on_error is not None
+        self._receivers: set[Receiver] = set()
+        self._receiver_error: Error | None = None
+        self._stops = 0
+        self._stopped: asyncio.Event | None = None  # of serve
+
+    def __await__(self) -> Generator[Any, None, Client]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Client:
+        if not self._connection.is_open:
+            await self._connection.open(self._wait)
+        return self
+
+    async def __aexit__(self, exception_type: object, *_: object) -> None:
+        if exception_type is None:
+            await self.close()
+        else:
+            await self._abort()
+
+    @property
+    def node(self) -> str:
+        """The name of the agent's node."""
+        return self._connection.node
+
+    @property
+    def connected(self) -> bool:
+        """Whether the client has a connection at this moment."""
+        return self._connection.session is not None
+
+    async def send(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
+                   headers: Mapping[str, str] | None = None, wait: bool = False, ttl: float | None = None,
+                   key: str | None = None, owner: str | None = None, idempotent: bool = False) -> str:
+        """Send a message, and wait until it is handled. Return the node that handled it."""
+        more = None
+        if headers or wait or ttl or key or owner or idempotent:
+            more = _options(headers, ttl, wait=wait, key=key, owner=owner, idempotent=idempotent)
+        result = await self._connection.call("send", node, topic, encode_body(body), timeout, more)
+        return str(result.get("node", node))
+
+    async def request(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
+                      headers: Mapping[str, str] | None = None, wait: bool = False, ttl: float | None = None,
+                      key: str | None = None, owner: str | None = None, idempotent: bool = False) -> Reply:
+        """Send a message, and return the reply of its handler."""
+        more = None
+        if headers or wait or ttl or key or owner or idempotent:
+            more = _options(headers, ttl, wait=wait, key=key, owner=owner, idempotent=idempotent)
+        result = await self._connection.call("request", node, topic, encode_body(body), timeout, more)
+        return Reply(result.get("node", node), result["body"])
+
+    async def outbox(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
+                     headers: Mapping[str, str] | None = None, ttl: float | None = None, key: str | None = None,
+                     once: bool = False, force: bool = False) -> Stored:
+        """Store a message on the agent's disk. The agent delivers it when the node is there, and retries."""
+        more = _options(headers, ttl, key=key, once=once, force=force)
+        stored = (await self._connection.call("outbox", node, topic, encode_body(body), timeout, more))["stored"]
+        return Stored(stored["id"], stored["receiver"], stored.get("warning"))
+
+    async def broadcast(self, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
+                        headers: Mapping[str, str] | None = None, to: str | None = None, reliable: bool = False,
+                        alive: bool = False) -> Receipt:
+        """Send a message to all other nodes, or to the group to. With reliable, to or headers, wait until all have handled it."""
+        more = _options(headers, None, to=to and group_name(to), reliable=reliable, alive=alive)
+        receipt = (await self._connection.call("broadcast", None, topic, encode_body(body), timeout, more))["receipt"]
+        return Receipt(receipt["members"], receipt.get("handled", []))
+
+    async def push(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
+                   headers: Mapping[str, str] | None = None, wait: bool = False, owner: str | None = None,
+                   confirm: bool = False) -> None:
+        """Queue a one-way message. It waits only for room; a later failure goes to on_error and to flush.
+
+        With confirm, it waits until the agent has queued the message for the node, and raises that failure itself.
+        """
+        more = _options(headers, None, wait=wait, owner=owner) if headers or wait or owner else None
+        if confirm:
+            await self._connection.call("push", node, topic, encode_body(body), timeout, more)
+        else:
+            await self._send_quiet("push", node, topic, encode_body(body), timeout, more)
+
+    async def publish(self, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
+                      headers: Mapping[str, str] | None = None, keep: bool = False, acked: bool = False,
+                      require: bool = False, confirm: bool = False) -> Published | None:
+        """Queue a message for the subscribers of a topic. It waits only for room; a later failure goes to on_error and to flush.
+
+        With confirm or require, it waits until the agent has queued the message. With acked, it waits until all have handled it.
+        Then it raises a failure itself, and returns a receipt.
+        """
+        data = body if type(body) is bytes else encode_body(body)
+        if acked or require or confirm:
+            more = _options(headers, None, keep=keep, acked=acked, require=require)
+            published = (await self._connection.call("publish", None, topic, data, timeout, more))["published"]
+            return Published(published["nodes"], published["groups"], published.get("handled", []))
+        if headers or keep:
+            await self._send_quiet("publish", None, topic, data, timeout, _options(headers, None, keep=keep))
+        elif not (session := self._connection.session_with_room(len(data))):
+            await self._send_quiet("publish", None, topic, data, timeout, None)
+        elif session.send_quiet(plain_template("publish", None, topic, timeout, True), data):
+            await asyncio.sleep(0)
+        return None
+
+    async def _send_quiet(self, kind: str, node: str | None, topic: str, body: bytes, timeout: float, more: Frame | None) -> None:
+        form = template(kind, node, topic, timeout, True, more) if more else plain_template(kind, node, topic, timeout, True)
+        session = self._connection.session_with_room(len(body))
+        if session is None:
+            session = await self._connection.wait_for_room(f"{kind} on {topic}", len(body), _after(timeout), quiet=True)
+        if session.send_quiet(form, body):
+            await asyncio.sleep(0)
+
+    async def flush(self) -> None:
+        """Wait until the agent has queued the earlier pushes and publishes. Raise Error if any failed since the last flush."""
+        if session := self._connection.session:
+            await session.flush()
+        self._connection.raise_quiet_failure()
+
+    async def listen(self, topics: str | Iterable[str] | None, handler: Handler, *, group: str | Iterable[str] = (), slots: int = 1,
+                     answer: bool = True, watch: bool = False, limit: int | None = None, on_lagged: OnLagged | None = None) -> Listener:
+        """Call handler with the messages for this node on some topics or patterns, or on all with None.
+
+        The handler is a function or a coroutine function, and up to slots of them run at once. Its result is the reply to a request.
+        An exception fails the message; see also NotNow and Never. The handler is cancelled when its sender gives up.
+
+        The node is a member of each group while the listener lasts. It ends after limit messages.
+        With answer=False it gets copies of all but requests. With watch it gets copies of all, which never count as handled.
+        """
+        answer = answer and not watch
+        fields = options(
+            topics=None if topics is None else _as_list(topics), groups=[group_name(g) for g in _as_list(group)] or None,
+            answer=answer, slots=slots if answer else None, watch=watch, limit=limit,
+        )
+        listener = Listener(self._connection, "listen", fields, on_lagged, self._receiver_ended, handler)
+        await self._begin(listener)
+        return listener
+
+    @overload
+    async def subscribe(self, topic: str, handler: None = None, *, group: str | None = None, slots: int = 1,
+                        limit: int | None = None, on_lagged: OnLagged | None = None) -> Subscription:
+        ...
+
+    @overload
+    async def subscribe(self, topic: str, handler: Handler, *, group: str | None = None, slots: int = 1,
+                        limit: int | None = None, on_lagged: OnLagged | None = None) -> Listener:
+        ...
+
+    async def subscribe(self, topic: str, handler: Handler | None = None, *, group: str | None = None, slots: int = 1,
+                        limit: int | None = None, on_lagged: OnLagged | None = None) -> Subscription | Listener:
+        """Receive what is published on a topic or pattern, with a handler or by "async for". It returns when the publishers know.
+
+        Messages come one at a time, in each publisher's order. In a group, each goes to one subscriber, with up to slots at once.
+        on_lagged gets the number of missed messages, or None if that is unknown. Without it, on_error is told.
+        """
+        fields = options(topic=topic, group=group and group_name(group), slots=slots if group or slots != 1 else None, limit=limit)
+        receiver: Subscription | Listener
+        if handler is None:
+            receiver = Subscription(self._connection, "subscribe", fields, on_lagged, self._receiver_ended)
+        else:
+            receiver = Listener(self._connection, "subscribe", fields, on_lagged, self._receiver_ended, handler)
+        await self._begin(receiver)
+        return receiver
+
+    async def _begin(self, receiver: Receiver) -> None:
+        session = self._connection.session or await self._connection.wait_for_room(receiver._name, 0, _after(DEFAULT_TIMEOUT), quiet=True)
+        self._receivers.add(receiver)
+        await receiver._begin(session)
+
+    def _receiver_ended(self, receiver: Receiver, error: Error | None) -> None:
+        self._receivers.discard(receiver)
+        if error:
+            self._receiver_error = error
+            self._connection.report(error)
+        if self._stopped and (error or not self._receivers):
+            self._stopped.set()
+
+    async def serve(self, grace: float | None = None) -> None:
+        """Serve until SIGTERM, Ctrl-C or stop, and then drain. A second of those cancels the handlers, as does the end of grace.
+
+        It also returns when no listener or subscription is left. It raises the error of one that the agent has ended for good.
+        """
+        self._forbid_in_handler("serve")
+        self._stopped = asyncio.Event()
+        try:
+            with self._stop_on_signals():
+                if self._receivers and not self._stops and not self._receiver_error:
+                    await self._stopped.wait()
+                await self.drain(grace)
+        finally:
+            self._stopped = None
+            self._stops = 0
+        error, self._receiver_error = self._receiver_error, None
+        if error:
+            raise error
+
+    def stop(self) -> None:
+        """Do to serve what SIGTERM does. A handler may call it."""
+        self._stops += 1
+        if self._stopped:
+            self._stopped.set()
+        if self._stops > 1:
+            self._cancel(self._receivers)
+
+    @contextlib.contextmanager
+    def _stop_on_signals(self) -> Iterator[None]:
+        loop = asyncio.get_running_loop()
+        with contextlib.ExitStack() as restore:
+            if threading.current_thread() is threading.main_thread():
+                for number in STOP_SIGNALS:
+                    previous = signal.signal(number, lambda *_: loop.call_soon_threadsafe(self.stop))
+                    restore.callback(signal.signal, number, previous)
+            yield
+
+    async def drain(self, grace: float | None = None) -> None:
+        """Drain all listeners and subscriptions, and wait for their end. Those that take longer than grace are cancelled."""
+        self._forbid_in_handler("drain")
+        receivers = set(self._receivers)
+        for receiver in receivers:
+            receiver.begin_drain()
+        await _wait_for_end(receivers, grace)
+        self._cancel(receivers)
+        await _wait_for_end(receivers, None)
+
+    async def close(self, grace: float | None = None) -> None:
+        """Drain the handlers, flush, and disconnect. Subscriptions without a handler are cancelled, and so are calls under way.
+
+        Without on_error, it raises what flush would.
+        """
+        self._forbid_in_handler("close")
+        try:
+            self._cancel(r for r in self._receivers if isinstance(r, Subscription))
+            await self.drain(grace)
+            await self._confirm_all()
+        finally:
+            self._cancel(self._receivers)
+            await self._connection.close()
+        if not self._has_on_error:
+            self._connection.raise_quiet_failure()
+
+    async def _abort(self) -> None:
+        """Close without waiting for handlers, and without an error that would hide the program's own."""
+        try:
+            self._cancel(self._receivers)
+            await _wait_for_end(self._receivers, None)
+            with contextlib.suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(self._confirm_all(), CLEANUP_SECONDS)
+        finally:
+            await self._connection.close()
+
+    async def _confirm_all(self) -> None:
+        if session := self._connection.session:
+            await session.flush()
+
+    def _cancel(self, receivers: Iterable[Receiver]) -> None:
+        for receiver in list(receivers):
+            receiver.cancel()
+
+    def _forbid_in_handler(self, method: str) -> None:
+        if any(isinstance(r, Listener) and r._is_calling() for r in self._receivers):
+            raise Error("usage", f"{method} would wait for the handler that calls it; call stop instead")
+
+
+async def _wait_for_end(receivers: set[Receiver], timeout: float | None) -> None:
+    if receivers:
+        await asyncio.wait([receiver._ended for receiver in receivers], timeout=timeout)
+
+
+def _after(seconds: float) -> float:
+    return asyncio.get_running_loop().time() + seconds
+
+
+def _as_list(names: str | Iterable[str]) -> list[str]:
+    return [names] if isinstance(names, str) else list(names)
+
+
+def _options(headers: Mapping[str, str] | None, ttl: float | None, **fields: Any) -> Frame:
+    set_fields = {name: value for name, value in fields.items() if value}
+    return {**options(headers=dict(headers) if headers else None, ttl=duration(ttl) if ttl else None), **set_fields}

@@ -1,0 +1,252 @@
+"""The succession of sessions: reconnecting, waiting for room, and repeating a call where that is safe."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Any, Callable, Protocol
+
+from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log
+from ._frames import plain_template, template
+from ._link import Gateway, LocalAgent
+from ._session import OVERHEAD, Frame, Lost, Session
+
+_DIAL_SECONDS = 10.0
+_FIRST_PAUSE = 0.05
+_LONGEST_PAUSE = 1.0
+
+
+class Attachment(Protocol):
+    """A listener or subscription, which outlives sessions."""
+
+    def attach(self, session: Session) -> None:
+        """Begin in a new session."""
+
+    def session_ended(self, session: Session) -> None:
+        """The session takes no more answers."""
+
+
+class Connection:
+    """Keeps a session with one agent, from open until close."""
+
+    def __init__(self, agent: LocalAgent | Gateway, on_error: Callable[[Error], object] | None) -> None:
+        self._agent = agent
+        self._on_error = on_error or ErrorLog()
+        self._keeper: asyncio.Task[None] | None = None
+        self._line: deque[asyncio.Event] = deque()  # the callers that wait for a session or for room
+        self._closed = False
+        self._outage = "the client is not connected yet"
+        self._first_quiet_error: Error | None = None
+        self._quiet_outcome = NOT_DELIVERED
+        self._quiet_failures = 0
+        self.session: Session | None = None
+        self.attachments: list[Attachment] = []
+        self.node = ""
+
+    @property
+    def is_open(self) -> bool:
+        return self._keeper is not None and not self._closed
+
+    async def open(self, wait: float) -> None:
+        """Connect, and try again for wait seconds while there is no agent."""
+        self._loop = asyncio.get_running_loop()
+        deadline = self._loop.time() + wait
+        while True:
+            try:
+                session = await self._dial()
+                break
+            except Error as e:
+                if e.code != UNREACHABLE or self._loop.time() >= deadline:
+                    raise
+            await asyncio.sleep(2 * _FIRST_PAUSE)
+        self._keeper = self._loop.create_task(self._keep(session), name="parley connection")
+
+    async def close(self) -> None:
+        self._end()
+        if self._keeper:
+            self._keeper.cancel()
+            await asyncio.wait([self._keeper])
+
+    def _end(self) -> None:
+        self._closed = True
+        if self.session:
+            self.session.write_now()
+            self.session.end("the client was closed")
+        self._wake_all()
+
+    async def _dial(self) -> Session:
+        session = Session(self)
+        opening = self._loop.create_task(session.open(self._agent))
+        try:
+            await asyncio.wait([opening], timeout=_DIAL_SECONDS)
+            if not opening.done():
+                raise Error(UNREACHABLE, f"the agent has not answered within {_DIAL_SECONDS:.0f} s")
+            opening.result()
+        except BaseException:
+            opening.cancel()
+            session.end("the client gave up")
+            await asyncio.gather(opening, return_exceptions=True)
+            raise
+        if not session.ended.done():
+            self.session = session
+            self.node = session.node
+            for attachment in self.attachments:
+                attachment.attach(session)
+            self.room_freed()
+        return session
+
+    async def _keep(self, session: Session) -> None:
+        try:
+            while True:
+                while not session.ended.done():
+                    await asyncio.wait([session.ended], timeout=1)
+                    session.tick()
+                self.report(Error(UNREACHABLE, f"{self._outage}; connecting again"))
+                session = await self._redial()
+        finally:
+            self._end()  # also when the event loop ends before close
+
+    async def _redial(self) -> Session:
+        pause, reported = _FIRST_PAUSE, UNREACHABLE
+        while True:
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LONGEST_PAUSE)
+            try:
+                return await self._dial()
+            except Error as e:
+                self._outage = e.message
+                if e.code not in (reported, UNREACHABLE):
+                    reported = e.code
+                    self.report(e)
+
+    # What a session reports.
+
+    def session_ended(self, session: Session) -> None:
+        if session is not self.session:
+            return
+        self.session = None
+        self._outage = f"the connection to the agent ended: {session.ended.result()}"
+        for attachment in list(self.attachments):
+            attachment.session_ended(session)
+        self._wake_all()
+
+    def room_freed(self) -> None:
+        if self._line:
+            self._line[0].set()
+
+    def report(self, error: Error) -> None:
+        try:
+            self._on_error(error)
+        except Exception:
+            log.exception("parley: on_error raised an exception")
+
+    def quiet_failed(self, error: Error, count: int) -> None:
+        self._first_quiet_error = self._first_quiet_error or error
+        self._quiet_failures += count
+        if error.outcome != NOT_DELIVERED:
+            self._quiet_outcome = UNKNOWN
+        self.report(error)
+
+    def raise_quiet_failure(self) -> None:
+        """Raise an error for the quiet messages that have failed since the last time."""
+        first, count, outcome = self._first_quiet_error, self._quiet_failures, self._quiet_outcome
+        self._first_quiet_error = None
+        self._quiet_failures = 0
+        self._quiet_outcome = NOT_DELIVERED
+        if first is None:
+            return
+        if count == 1:
+            raise first
+        raise Error(first.code, f"up to {count} pushes and publishes failed ({outcome}); the first error: {first}", outcome)
+
+    # Sending.
+
+    def session_with_room(self, size: int) -> Session | None:
+        """Return the session if a message can be written to it at once."""
+        session = self.session
+        if session and size <= session.message_bytes and size + OVERHEAD <= session.free_bytes and not self._line:
+            return session
+        return None
+
+    async def wait_for_room(self, what: str, size: int, deadline: float, quiet: bool) -> Session:
+        """Wait in line for a session with room. A quiet message has a deadline only while there is no session."""
+        woken = asyncio.Event()
+        self._line.append(woken)
+        timer = None
+        try:
+            if not self.is_open:
+                raise failure("usage", what, NOT_DELIVERED, "the client is closed" if self._closed else self._outage)
+            timer = self._loop.call_at(deadline + 0.001, woken.set)
+            while not self._closed:
+                session = self.session
+                if session and size > session.message_bytes:
+                    raise failure("too_large", what, NOT_DELIVERED, f"{size} bytes are too large; the limit is {session.message_bytes}")
+                if self._loop.time() >= deadline:
+                    if not session:
+                        raise failure(UNREACHABLE, what, NOT_DELIVERED, self._outage)
+                    if not quiet:
+                        raise failure("timeout", what, NOT_DELIVERED, "earlier calls filled the window until its timeout")
+                if session and self._line[0] is woken and size + OVERHEAD <= session.free_bytes and (quiet or session.free_calls > 0):
+                    return session
+                woken.clear()
+                await woken.wait()
+            raise failure("canceled", what, NOT_DELIVERED, "the client was closed")
+        finally:
+            if timer:
+                timer.cancel()
+            self._line.remove(woken)
+            self.room_freed()
+
+    def _wake_all(self) -> None:
+        for woken in self._line:
+            woken.set()
+
+    async def call(self, kind: str, node: str | None, topic: str, body: bytes, timeout: float, more: dict[str, Any] | None) -> Frame:
+        """Make a call, by the rules for a connection that ends, and return its result."""
+        deadline = asyncio.get_running_loop().time() + timeout
+        session = self.session_with_room(len(body))
+        maybe_handled_by = None  # the instance of the agent that got the call and gave no answer
+        while True:
+            try:
+                if session is None or session.free_calls <= 0:
+                    session = await self.wait_for_room(_describe(kind, node, topic), len(body), deadline, quiet=False)
+                    timeout = deadline - self._loop.time()
+                    more = more or {}  # keeps this timeout out of the cache
+                if maybe_handled_by and not _may_repeat(kind, more, maybe_handled_by == session.instance):
+                    raise Error(UNREACHABLE, "the agent has restarted, and no longer knows the key", NOT_DELIVERED)
+                if more is None:
+                    ref, answer = session.call(plain_template(kind, node, topic, timeout, False), body, deadline)
+                else:
+                    ref, answer = session.call(template(kind, node, topic, timeout, False, more), body, deadline)
+                try:
+                    return await answer
+                except asyncio.CancelledError:
+                    session.cancel(ref)
+                    raise
+                except Error as e:
+                    if e.code != UNREACHABLE or e.outcome != NOT_DELIVERED or self._loop.time() + 2 * _FIRST_PAUSE >= deadline:
+                        raise
+                    # The agent is stopping, so the call waits for its successor.
+                    await asyncio.wait([session.ended], timeout=_FIRST_PAUSE)
+                except Lost as lost:
+                    if lost.written and not _may_repeat(kind, more, True):
+                        raise failure(UNREACHABLE, _describe(kind, node, topic), UNKNOWN, self._outage) from None
+                    if lost.written:
+                        maybe_handled_by = session.instance
+                session = None
+            except Error as e:
+                if maybe_handled_by and e.outcome == NOT_DELIVERED:
+                    reason = f"it had no answer when the connection to the agent ended, and could not be repeated ({e.code})"
+                    raise failure(e.code, _describe(kind, node, topic), UNKNOWN, reason) from e
+                raise
+
+
+def _may_repeat(kind: str, more: dict[str, Any] | None, same_instance: bool) -> bool:
+    """Return whether a call that may have been handled can be written again."""
+    if not more:
+        return False
+    return "idempotent" in more or "key" in more and (same_instance or kind == "outbox")
+
+
+def _describe(kind: str, node: str | None, topic: str) -> str:
+    return f"{kind} to {node}" if node else f"{kind} on {topic}"

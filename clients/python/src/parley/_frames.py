@@ -1,0 +1,55 @@
+"""Encoding of the frames that the client writes. Heads are compact and begin with the type, as the agent's fast parser needs."""
+
+from __future__ import annotations
+
+import functools
+import json
+import math
+from typing import Any
+
+DEFAULT_TIMEOUT = 5.0
+
+_to_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
+
+
+def encode_body(body: object) -> bytes:
+    """Return bytes as they are, text as UTF-8, None as no bytes, and any other value as JSON."""
+    if isinstance(body, (bytes, bytearray, memoryview)):
+        return bytes(body)
+    if isinstance(body, str):
+        return body.encode()
+    if body is None:
+        return b""
+    return _to_json(body).encode()
+
+
+def duration(seconds: float) -> str:
+    return f"{max(1, math.ceil(seconds * 1000))}ms"
+
+
+def group_name(group: str) -> str:
+    return group if group.startswith("@") else "@" + group
+
+
+def options(**fields: Any) -> dict[str, Any]:
+    """Return the fields that are set."""
+    return {name: value for name, value in fields.items() if value is not None and value is not False}
+
+
+def frame(kind: str, **fields: Any) -> bytes:
+    """Return a frame without a body."""
+    return _to_json({"type": kind, **fields}).encode() + b"\n"
+
+
+def template(kind: str, node: str | None, topic: str, timeout: float, quiet: bool, more: dict[str, Any] | None = None) -> bytes:
+    """Return the frame of a message as a format for (ref, size, body), or for (size, body) if it is quiet."""
+    fields = options(type=kind, node=node, topic=topic)
+    if timeout != DEFAULT_TIMEOUT:
+        fields["timeout"] = duration(timeout)
+    fields.update(more or ())
+    head = _to_json(fields).encode()[:-1].replace(b"%", b"%%")
+    return head + (b"" if quiet else b',"ref":%d') + b',"size":%d}\n%b\n'
+
+
+plain_template = functools.lru_cache(maxsize=1024)(template)
+"""template for the messages without options, of which a program has few kinds."""

@@ -1,0 +1,409 @@
+"""Listeners and subscriptions: they attach to each session, queue their messages, and answer them."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections import deque
+from typing import Any, AsyncIterator, Callable, Optional, Union
+
+from ._connection import Connection
+from ._errors import HANDLER_FAILED, UNREACHABLE, Error, Never, NotNow, decode_error
+from ._frames import encode_body, frame
+from ._messages import Head, Message
+from ._session import Frame, Session
+
+Handler = Callable[[Message], object]
+OnLagged = Callable[[Optional[int]], object]
+
+CLEANUP_SECONDS = 1.0  # for cancelled handlers, and for the last flush after an exception
+
+_RETRY_SECONDS = 0.25
+_ERROR_CHARACTERS = 2000
+
+
+class Gap:
+    """The place of missed messages in a queue. Their number is None if it is unknown."""
+
+    __slots__ = ("lost",)
+
+    def __init__(self, lost: int | None) -> None:
+        self.lost = lost
+
+
+class Receiver:
+    """What a Listener and a Subscription share. The agent's window bounds the queue."""
+
+    def __init__(self, connection: Connection, kind: str, fields: Frame, on_lagged: OnLagged | None,
+                 on_end: Callable[[Receiver, Error | None], None]) -> None:
+        self._connection = connection
+        self._kind = kind
+        self._fields = fields
+        self._on_lagged = on_lagged
+        self._on_end = on_end
+        self._loop = asyncio.get_running_loop()
+        self._name = f"{kind} on {fields.get('topic') or ', '.join(fields.get('topics', ['all topics']))}"
+        self._has_jobs = "slots" in fields  # a job is worthless once its sender or its session is gone
+
+        self._session: Session | None = None
+        self._ref = 0
+        self._is_attached = False
+        self._retry: asyncio.TimerHandle | None = None
+        self._abandon: asyncio.TimerHandle | None = None
+        self._began: asyncio.Future[None] = self._loop.create_future()
+        self._ended: asyncio.Future[None] = self._loop.create_future()
+        self._draining = False
+        self._exhausted = False  # no more messages will come
+        self._error: Error | None = None
+
+        self._queue: deque[Union[Message, Gap]] = deque()
+        self._received = 0
+        self._is_idle = True  # the consumer needs _wake to notice the next message
+
+    async def wait(self) -> None:
+        """Wait until it has ended. Raise the error if the agent ended it for good."""
+        await asyncio.shield(self._ended)
+        if self._error:
+            raise self._error
+
+    def cancel(self) -> None:
+        """End at once. Handlers are cancelled, and the senders of unanswered messages get UNKNOWN.
+
+        A handler that goes on all the same is waited for one second.
+        """
+        if self._session:
+            self._session.cancel(self._ref)
+        self._queue.clear()
+        self._interrupt(lambda head: True)
+        self._exhaust(None)
+        if not self._ended.done() and not self._abandon:
+            self._abandon = self._loop.call_later(CLEANUP_SECONDS, self._end)
+
+    def begin_drain(self) -> None:
+        """Take no new messages, and end after those that the agent has accepted."""
+        if self._draining:
+            return
+        self._draining = True
+        if not self._session:
+            self._exhaust(None)
+        elif self._is_attached:
+            self._session.write(frame("drain", ref=self._ref))
+
+    async def _begin(self, session: Session) -> None:
+        self._connection.attachments.append(self)
+        try:
+            self.attach(session)
+            await self._began
+        except BaseException:
+            self.cancel()
+            raise
+
+    # What the connection and the session report.
+
+    def attach(self, session: Session) -> None:
+        if self._session or self._exhausted or session.ended.done():
+            return
+        fields = self._fields
+        if "limit" in fields:
+            fields = {**fields, "limit": fields["limit"] - self._received}
+        self._ref = session.attach(self, self._kind, fields)
+        self._session = session
+
+    def session_ended(self, session: Session) -> None:
+        if self._has_jobs:
+            self._queue.clear()
+            self._interrupt(lambda head: True)
+        else:
+            # What arrived stays valid. What is left from an earlier session goes, so that one window bounds the queue.
+            kept = [item for item in self._queue if isinstance(item, Gap) or item._head.session is session]
+            self._queue.clear()
+            self._queue.extend(kept)
+        self._lose_attachment()
+
+    def on_message(self, message: Message) -> None:
+        self._queue.append(message)
+        self._received += 1
+        if self._is_idle:
+            self._wake()
+
+    def on_frame(self, fields: Frame) -> None:
+        kind = fields["type"]
+        error = decode_error(fields["error"]) if "error" in fields else None
+        if kind == "attached":
+            self._attached(fields.get("warning"))
+        elif kind == "lagged":
+            self._add_gap(fields.get("lost"))
+        elif kind == "cancel" and self._has_jobs:
+            self._cancel_job(fields["seq"])
+        elif kind == "fault" and error and self._is_attached:
+            self._connection.report(error)
+        elif kind in ("end", "fault"):
+            if error and error.code == UNREACHABLE and (session := self._session):
+                self._lose_attachment()
+                self._retry = self._loop.call_later(_RETRY_SECONDS, self.attach, session)
+            else:
+                self._exhaust(error)
+
+    def _attached(self, warning: str | None) -> None:
+        self._is_attached = True
+        if warning:
+            self._connection.report(Error("timeout", f"{self._name}: {warning}"))
+        if self._draining and self._session:
+            self._session.write(frame("drain", ref=self._ref))
+        if not self._began.done():
+            self._began.set_result(None)
+
+    def _lose_attachment(self) -> None:
+        if self._is_attached and (self._kind == "subscribe" or not self._has_jobs) and self._connection.is_open:
+            self._add_gap(None)
+        self._detach()
+        if self._draining or not self._connection.is_open or self._received >= self._fields.get("limit", float("inf")):
+            self._exhaust(None)
+
+    def _detach(self) -> None:
+        if self._retry:
+            self._retry.cancel()
+        if self._session:
+            self._session.detach(self._ref)
+        self._session = None
+        self._is_attached = False
+
+    def _exhaust(self, error: Error | None) -> None:
+        if not self._exhausted:
+            self._exhausted = True
+            self._detach()
+            self._connection.attachments.remove(self)
+            if self._began.done():
+                self._error = error
+            else:
+                self._began.set_exception(error or Error("canceled", f"{self._name} ended before it began"))
+        self._wake()
+
+    def _end(self) -> None:
+        if self._abandon:
+            self._abandon.cancel()
+        if not self._ended.done():
+            self._ended.set_result(None)
+            self._on_end(self, self._error)
+
+    def _add_gap(self, lost: int | None) -> None:
+        last = self._queue[-1] if self._queue else None
+        if isinstance(last, Gap):
+            last.lost = None if last.lost is None or lost is None else last.lost + lost
+        else:
+            self._queue.append(Gap(lost))
+            self._wake()
+
+    def _cancel_job(self, seq: int) -> None:
+        for item in self._queue:
+            if isinstance(item, Message) and item._head.seq == seq:
+                self._queue.remove(item)
+                self._answer_error(item._head, "it was cancelled before its handler began", not_now=True)
+                return
+        self._interrupt(lambda head: head.seq == seq and head.session is self._session)
+
+    # For the consumer of the queue.
+
+    def _wake(self) -> None:
+        """Have the consumer look at the queue, and at _exhausted."""
+        raise NotImplementedError
+
+    def _interrupt(self, matches: Callable[[Head], bool]) -> None:
+        """Cancel the work on the matching messages."""
+        raise NotImplementedError
+
+    def _report_gap(self, gap: Gap) -> None:
+        if self._on_lagged is None:
+            count = "may have missed messages" if gap.lost is None else f"missed {gap.lost} of its messages"
+            self._connection.report(Error("lagged", f"{self._name} {count}"))
+            return
+        try:
+            self._on_lagged(gap.lost)
+        except Exception as e:
+            self._report_exception("on_lagged", e)
+
+    def _report_exception(self, source: str, exception: BaseException) -> None:
+        error = Error("handler_failed", f"{source} of {self._name} raised {exception!r}", HANDLER_FAILED)
+        error.__cause__ = exception
+        self._connection.report(error)
+
+    def _answer(self, head: Head, body: bytes) -> None:
+        session = self._session
+        if head.seq is None or session is None or head.session is not session:
+            return
+        if len(body) <= session.message_bytes:
+            session.write(b'{"type":"answer","ref":%d,"seq":%d,"size":%d}\n%b\n' % (self._ref, head.seq, len(body), body))
+            return
+        problem = f"the reply of {len(body)} bytes is too large; the limit is {session.message_bytes}"
+        self._answer_error(head, problem)
+        self._connection.report(Error("too_large", f"{self._name}: {problem}", HANDLER_FAILED))
+
+    def _answer_error(self, head: Head, text: str, **flags: bool) -> None:
+        if head.seq is not None and self._session and head.session is self._session:
+            text = text[:_ERROR_CHARACTERS].encode(errors="replace").decode()
+            self._session.write(frame("answer", ref=self._ref, seq=head.seq, error=text, **flags))
+
+
+class Listener(Receiver):
+    """A listener or subscription that calls a handler."""
+
+    def __init__(self, connection: Connection, kind: str, fields: Frame, on_lagged: OnLagged | None,
+                 on_end: Callable[[Receiver, Error | None], None], handler: Handler) -> None:
+        super().__init__(connection, kind, fields, on_lagged, on_end)
+        self._handler = handler
+        self._slots: int = fields.get("slots", 1)
+        self._workers: dict[asyncio.Task[None], Head | None] = {}  # with the message that each one handles
+        self._starting: asyncio.Task[None] | None = None  # a worker that has not run yet
+
+    async def drain(self) -> None:
+        """Leave the groups, handle the messages that the agent has accepted, and end. Nothing is lost.
+
+        In one of its own handlers, it returns without waiting for the end.
+        """
+        self.begin_drain()
+        if not self._is_calling():
+            await self.wait()
+
+    def _is_calling(self) -> bool:
+        return asyncio.current_task() in self._workers
+
+    def _wake(self) -> None:
+        if not self._queue:
+            self._is_idle = True
+            if self._exhausted and not self._workers:
+                self._end()
+            return
+        self._is_idle = False
+        if self._starting is None and len(self._workers) < self._slots:
+            self._starting = self._loop.create_task(self._work(), name=f"parley {self._name}")
+            self._workers[self._starting] = None
+
+    async def _work(self) -> None:
+        """Handle messages until the queue is empty.
+
+        One further worker is always about to start while messages wait, in case this handler suspends.
+        So handlers that never suspend need two tasks for a whole batch.
+        """
+        worker, queue, workers = self._starting, self._queue, self._workers
+        assert worker
+        self._starting = None
+        try:
+            while queue:
+                message = queue.popleft()
+                if isinstance(message, Gap):
+                    self._report_gap(message)
+                    continue
+                if not queue:
+                    self._is_idle = True
+                elif self._starting is None and len(workers) < self._slots:
+                    self._wake()
+                head = workers[worker] = message._head
+                try:
+                    result = self._handler(message)
+                    if result is not None and type(result) is not bytes and inspect.isawaitable(result):
+                        result = await result
+                    if head.seq is not None:
+                        self._answer(head, encode_body(result) if head.fields["kind"] == "request" else b"")
+                except asyncio.CancelledError:
+                    self._answer_error(head, "the handler was cancelled")
+                    raise
+                except Exception as e:
+                    self._fail(head, e)
+                if head.cancelled:
+                    return  # the cancellation of this task must not reach another message
+        finally:
+            del workers[worker]
+            self._wake()
+            if not workers and self._session:
+                self._session.write_now()
+
+    def _fail(self, head: Head, exception: Exception) -> None:
+        if isinstance(exception, NotNow):
+            self._answer_error(head, str(exception) or "not now", not_now=True)
+        elif isinstance(exception, Never):
+            self._answer_error(head, str(exception) or "never", never=True)
+        else:
+            self._answer_error(head, f"{type(exception).__name__}: {exception}")
+            self._report_exception("the handler", exception)
+
+    def _interrupt(self, matches: Callable[[Head], bool]) -> None:
+        for worker, head in self._workers.items():
+            if head and matches(head) and not head.cancelled:
+                head.cancelled = True
+                worker.cancel()
+
+
+class Subscription(Receiver):
+    """A subscription to iterate over, from one task.
+
+    A message counts as handled when the loop asks for the next one, or when "async with" ends without an exception.
+    """
+
+    _held: Head | None = None  # of the message that the program has, if it needs an answer
+    _arrival: asyncio.Future[None] | None = None
+
+    def drain(self) -> None:
+        """Take no new messages. The loop ends after those that the agent has accepted, so nothing is lost."""
+        self.begin_drain()
+
+    async def __aenter__(self) -> Subscription:
+        return self
+
+    async def __aexit__(self, exception_type: object, *_: Any) -> None:
+        if exception_type is None:
+            self._release()
+        self.cancel()
+
+    def __aiter__(self) -> AsyncIterator[Message]:
+        return self
+
+    async def __anext__(self) -> Message:
+        if self._held:
+            self._release()
+        while True:
+            if not self._queue:
+                await self._wait_for_queue()
+            message = self._queue.popleft()
+            if isinstance(message, Message):
+                if message._head.seq is not None:
+                    self._held = message._head
+                return message
+            self._report_gap(message)
+
+    def _take_unanswered(self) -> list[Message]:
+        """Take the queued messages up to the first that needs an answer, unless the program holds such a one."""
+        taken = []
+        while not self._held and self._queue and isinstance(message := self._queue[0], Message) and message._head.seq is None:
+            taken.append(message)
+            self._queue.popleft()
+        return taken
+
+    async def _wait_for_queue(self) -> None:
+        while not self._queue:
+            if self._exhausted:
+                self._end()
+                raise self._error or StopAsyncIteration
+            if self._arrival:
+                raise RuntimeError("another task already waits for this subscription")
+            self._is_idle = True
+            self._arrival = self._loop.create_future()
+            try:
+                await self._arrival
+            finally:
+                self._arrival = None
+
+    def _release(self) -> None:
+        if self._held:
+            self._answer(self._held, b"")
+            self._held = None
+
+    def _wake(self) -> None:
+        self._is_idle = False
+        if self._arrival and not self._arrival.done():
+            self._arrival.set_result(None)
+        if self._exhausted and not self._queue:
+            self._end()
+
+    def _interrupt(self, matches: Callable[[Head], bool]) -> None:
+        if self._held and matches(self._held):
+            self._held.cancelled = True

@@ -1,0 +1,347 @@
+"""One session of the protocol: its frames in both directions, its calls and its window."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import deque
+from typing import Any, Callable, Protocol
+
+from ._errors import UNKNOWN, UNREACHABLE, Error, decode_error
+from ._frames import frame
+from ._link import Gateway, Link, LocalAgent
+from ._messages import Head, Message
+
+OVERHEAD = 128  # of each message in the window, in bytes
+
+_FLUSHES = 8  # under way at most; the window keeps room for them
+_FLUSH_DELAY = 0.05  # after which a quiet message is confirmed, in seconds
+_BATCH_BYTES = 32 << 10  # after which a publisher lets the event loop run
+_CACHED_HEADS = 1024
+_FROZEN_SECONDS = 5  # after its timeout, a call no longer waits for the agent
+_TICKS_TO_PROBE = 15
+_TICKS_TO_GIVE_UP = 60
+
+_parse = json.JSONDecoder().raw_decode
+
+Frame = dict[str, Any]
+
+
+class Lost(Exception):
+    """The session ended before a call had its answer."""
+
+    def __init__(self, written: bool) -> None:
+        self.written = written
+
+
+class Owner(Protocol):
+    """What a Session reports to."""
+
+    def room_freed(self) -> None:
+        """The window has more room."""
+
+    def quiet_failed(self, error: Error, count: int) -> None:
+        """So many quiet messages have failed, or may have."""
+
+    def report(self, error: Error) -> None:
+        """An error has no caller."""
+
+    def session_ended(self, session: Session) -> None:
+        """The session takes no more frames."""
+
+
+class Receiver(Protocol):
+    """A listener or subscription, as a Session sees it."""
+
+    def on_message(self, message: Message) -> None:
+        """Take a message."""
+
+    def on_frame(self, fields: Frame) -> None:
+        """Take any other frame with the receiver's ref."""
+
+
+class Session:
+    """A connection to the agent, from hello until it is lost. The windows bound its buffers."""
+
+    _link: Link
+
+    def __init__(self, owner: Owner) -> None:
+        self._owner = owner
+        self._loop = asyncio.get_running_loop()
+        self._greeted = asyncio.Event()  # by the welcome, or by the end
+        self.ended: asyncio.Future[str] = self._loop.create_future()  # with the reason
+        self.node = ""
+        self.instance = ""
+        self.message_bytes = 0
+        self.free_calls = 0
+        self.free_bytes = 0
+
+        self._output: list[bytes] = []
+        self._last_ref = 0
+        self._written_ref = 0  # frames with a higher ref have not left
+        self._calls: dict[int, tuple[asyncio.Future[Frame], int, float]] = {}  # by ref: the answer, the cost, the deadline
+        self._receivers: dict[int, Receiver] = {}
+
+        self._partial = bytearray()  # the beginning of a frame
+        self._needed = 0  # the size of that frame, if its head is complete
+        self._heads: dict[bytes, tuple[Callable[[Message], None], Head, int]] = {}
+        self._silent_ticks = 0
+
+        self._quiet_sent = 0
+        self._quiet_confirmed = 0
+        self._unflushed_bytes = 0  # of the quiet messages after the last flush
+        self._check_bytes = 0  # the value of _unflushed_bytes at which send_quiet looks up
+        self._flush_bytes = 0  # a quarter of the window
+        self._flushes: dict[int, tuple[int, int]] = {}  # by ref: _quiet_sent then, the bytes that it frees
+        self._flush_is_due = False
+        self._flush_timer: asyncio.TimerHandle | None = None
+        self._flush_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
+
+    async def open(self, agent: LocalAgent | Gateway) -> None:
+        """Connect, and wait for the welcome."""
+        self._link = await agent.dial(self._read, self.end)
+        try:
+            self._link.write(frame("hello", raw=True))
+            await self._greeted.wait()
+        finally:
+            if not self.instance:
+                self._link.abort()
+        if self.ended.done():
+            raise self._link.rejection() or Error(UNREACHABLE, f"the connection to the agent ended at once: {self.ended.result()}")
+
+    def end(self, reason: str) -> None:
+        """Close the connection, and fail what is under way."""
+        if self.ended.done():
+            return
+        self.ended.set_result(reason)
+        self._greeted.set()
+        if not self.instance:
+            return  # nothing is under way, and open closes the link
+        self._link.abort()
+        if self._flush_timer:
+            self._flush_timer.cancel()
+        self._owner.session_ended(self)
+        for ref, (answer, _, _) in self._calls.items():
+            if not answer.done():
+                answer.set_exception(Lost(ref <= self._written_ref))
+        self._calls.clear()
+        self._confirm(self._quiet_sent, f"the connection to the agent ended: {reason}")
+
+    def tick(self) -> None:
+        """Notice an agent that is frozen or cut off. The owner calls it once a second.
+
+        Silence is counted in ticks, so that a program that blocks its own event loop does not blame the agent.
+        """
+        overdue = self._loop.time() - _FROZEN_SECONDS
+        for answer, _, deadline in self._calls.values():
+            if deadline < overdue and not answer.done():
+                answer.set_exception(Error("timeout", f"the agent has not answered a call within its timeout ({UNKNOWN})", UNKNOWN))
+        self._silent_ticks += 1
+        if self._silent_ticks == _TICKS_TO_PROBE:
+            self.write(frame("hello", raw=True))
+        elif self._silent_ticks >= _TICKS_TO_GIVE_UP:
+            self.end(f"it was silent for {_TICKS_TO_GIVE_UP} s")
+
+    # Writing.
+
+    def write(self, data: bytes) -> None:
+        """Queue a frame. The frames of one turn of the event loop leave together."""
+        if not self._output:
+            self._loop.call_soon(self.write_now)
+        self._output.append(data)
+
+    def write_now(self) -> None:
+        if self._output:
+            data = b"".join(self._output)
+            self._output.clear()
+            if self._link.write(data):
+                self._written_ref = self._last_ref
+
+    def call(self, template: bytes, body: bytes, deadline: float) -> tuple[int, asyncio.Future[Frame]]:
+        """Begin a call that fits the window. Return its ref, and the future of its result."""
+        size = len(body)
+        ref = self._last_ref + 1
+        self._last_ref = ref
+        self.free_calls -= 1
+        self.free_bytes -= size + OVERHEAD
+        answer = self._loop.create_future()
+        if self._calls or self._output:
+            self.write(template % (ref, size, body))
+        elif self._link.write(template % (ref, size, body)):  # a lone call saves a turn of the event loop
+            self._written_ref = ref
+        self._calls[ref] = (answer, size + OVERHEAD, deadline)
+        return ref, answer
+
+    def cancel(self, ref: int) -> None:
+        self.write(frame("cancel", ref=ref))
+
+    def attach(self, receiver: Receiver, kind: str, fields: Frame) -> int:
+        """Begin a listener or subscription, and return its ref."""
+        self._last_ref += 1
+        self.write(frame(kind, ref=self._last_ref, **fields))
+        self._receivers[self._last_ref] = receiver
+        return self._last_ref
+
+    def detach(self, ref: int) -> None:
+        """Ignore further frames for a listener or subscription."""
+        self._receivers.pop(ref, None)
+        self._heads.clear()
+
+    # Quiet messages.
+
+    def send_quiet(self, template: bytes, body: bytes) -> bool:
+        """Queue a quiet message that fits the window. True asks the caller to let the event loop run."""
+        size = len(body)
+        if not self._output:
+            self._loop.call_soon(self.write_now)
+        self._output.append(template % (size, body))
+        self._quiet_sent += 1
+        self.free_bytes -= size + OVERHEAD
+        self._unflushed_bytes += size + OVERHEAD
+        return self._unflushed_bytes > self._check_bytes and self._check_quiet()
+
+    def _check_quiet(self) -> bool:
+        """Arrange for the flush. It runs for the first quiet message after a flush, and then once for each batch."""
+        batch_is_full = self._unflushed_bytes > _BATCH_BYTES
+        self._check_bytes = self._unflushed_bytes + _BATCH_BYTES
+        if self._unflushed_bytes >= self._flush_bytes:
+            self._flush()
+        elif self._flush_timer is None:
+            self._flush_timer = self._loop.call_later(_FLUSH_DELAY, self._flush)
+        return batch_is_full
+
+    async def flush(self) -> None:
+        """Wait until the quiet messages so far are confirmed, or reported to the owner."""
+        if self._quiet_confirmed < self._quiet_sent:
+            confirmed = self._loop.create_future()
+            self._flush_waiters.append((self._quiet_sent, confirmed))
+            self._flush()
+            await confirmed
+
+    def _flush(self) -> None:
+        if self._flush_timer:
+            self._flush_timer.cancel()
+            self._flush_timer = None
+        self._flush_is_due = len(self._flushes) >= _FLUSHES
+        if self._flush_is_due or not self._unflushed_bytes:
+            return
+        self._last_ref += 1
+        self._flushes[self._last_ref] = (self._quiet_sent, self._unflushed_bytes)
+        self._unflushed_bytes = 0
+        self._check_bytes = 0
+        self.write(frame("flush", ref=self._last_ref))
+
+    def _flushed(self, fields: Frame) -> None:
+        sent, size = self._flushes.pop(fields["ref"])
+        self.free_bytes += size
+        self._confirm(sent, decode_error(fields["error"]).message if "error" in fields else None)
+        if self._flush_is_due:
+            self._flush()
+
+    def _confirm(self, sent: int, doubt: str | None) -> None:
+        """Settle the quiet messages up to number sent. With a doubt, they may be lost."""
+        count = sent - self._quiet_confirmed
+        if count <= 0:
+            return
+        self._quiet_confirmed = sent
+        if doubt is not None:
+            message = f"the last {count} of the pushes and publishes may be lost ({UNKNOWN}): {doubt}"
+            self._owner.quiet_failed(Error(UNREACHABLE, message, UNKNOWN), count)
+        while self._flush_waiters and self._flush_waiters[0][0] <= sent:
+            _, confirmed = self._flush_waiters.popleft()
+            if not confirmed.done():
+                confirmed.set_result(None)
+
+    # Reading.
+
+    def _read(self, data: bytes) -> None:
+        self._silent_ticks = 0
+        if self._partial:
+            self._partial += data
+            if len(self._partial) < self._needed:
+                return
+            data = bytes(self._partial)
+            self._partial.clear()
+        try:
+            used = self._read_frames(data)
+        except (ValueError, LookupError, TypeError, AttributeError) as e:
+            self.end(f"it sent an invalid frame: {e!r}")
+            return
+        self._partial += data[used:]
+        self._owner.room_freed()
+
+    def _read_frames(self, data: bytes) -> int:
+        """Dispatch the complete frames, and return how many bytes they have."""
+        find, known_head, total = data.find, self._heads.get, len(data)
+        start = 0
+        while (newline := find(b"\n", start)) >= 0:
+            line = data[start:newline]
+            body_start = newline + 1
+            if known := known_head(line):
+                on_message, head, size = known
+                end = body_start + size
+                if end >= total:
+                    self._needed = end + 1 - start
+                    return start
+                on_message(Message(head, data[body_start:end]))
+            elif line:
+                fields = _parse(line.decode())[0]
+                end = body_start + fields["size"] if "size" in fields else newline
+                if end < newline:
+                    raise ValueError("a negative size")
+                if end >= total:
+                    self._needed = end + 1 - start
+                    return start
+                self._dispatch(line, fields, data[body_start:end])
+            else:
+                end = newline
+            start = end + 1
+        self._needed = 0
+        return start
+
+    def _dispatch(self, line: bytes, fields: Frame, body: bytes) -> None:
+        kind, ref = fields["type"], fields.get("ref", -1)
+        if receiver := self._receivers.get(ref):
+            if kind != "message":
+                receiver.on_frame(fields)
+                return
+            head = Head(fields["message"], fields.get("seq"), self)
+            if head.seq is None and "size" in fields:
+                # The heads of a streaming subscription repeat byte for byte.
+                if len(self._heads) >= _CACHED_HEADS:
+                    self._heads.clear()
+                self._heads[line] = (receiver.on_message, head, len(body))
+            receiver.on_message(Message(head, body))
+        elif kind == "result" or kind == "fault":
+            if ref in self._calls:
+                self._answered(fields, body)
+            elif ref in self._flushes:
+                self._flushed(fields)
+            elif "number" in fields:
+                self._owner.quiet_failed(decode_error(fields["error"]), 1)
+            elif "ref" not in fields:
+                self._owner.report(decode_error(fields["error"]))
+        elif kind == "welcome" and not self._greeted.is_set():
+            self._welcome(fields)
+
+    def _answered(self, fields: Frame, body: bytes) -> None:
+        answer, cost, _ = self._calls.pop(fields["ref"])
+        self.free_calls += 1
+        self.free_bytes += cost
+        if answer.done():
+            return
+        if "error" in fields:
+            answer.set_exception(decode_error(fields["error"], fields.get("node")))
+        else:
+            fields["body"] = body
+            answer.set_result(fields)
+
+    def _welcome(self, fields: Frame) -> None:
+        limits = fields["limits"]
+        self.node = fields["node"]
+        self.instance = fields["instance"]
+        self.message_bytes = limits["message_bytes"]
+        self.free_calls = limits["calls"] - _FLUSHES
+        self.free_bytes = limits["window_bytes"] - _FLUSHES * OVERHEAD
+        self._flush_bytes = limits["window_bytes"] // 4
+        self._greeted.set()

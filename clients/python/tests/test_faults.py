@@ -1,0 +1,155 @@
+"""Agents that are absent, old, killed, stopped or frozen."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from typing import Any
+from unittest import mock
+
+import parley
+from agents import LIMIT, AsyncCase, Gate, Machine, until
+from parley import NOT_DELIVERED, UNKNOWN
+
+
+class Finding(AsyncCase):
+    def setUp(self) -> None:
+        self.machine = Machine(self.addCleanup)
+
+    async def test_no_agent(self) -> None:
+        error = await self.fails(parley.connect(), "agent_unreachable", None)
+        self.assertIn(str(self.machine.dir), str(error))
+        await self.fails(parley.connect(socket=str(self.machine.dir / "none.sock")), "agent_unreachable", None)
+
+    async def test_waiting_for_the_agent(self) -> None:
+        connecting = asyncio.create_task(self.connect(wait=LIMIT))
+        await asyncio.sleep(0.01)
+        self.machine.agent("late")
+        self.assertEqual((await connecting).node, "late")
+
+    async def test_choice(self) -> None:
+        a, b = self.machine.agent("a"), self.machine.agent("b")
+        await self.fails(parley.connect(), "agent_ambiguous", None)
+        for variables in [{"PARLEY_AGENT": "b"}, {"PARLEY_AGENT": "a", "PARLEY_SOCKET": b.socket}]:
+            with mock.patch.dict(os.environ, variables):
+                self.assertEqual((await self.connect()).node, "b")
+                self.assertEqual((await self.connect(agent="a")).node, "a")
+        b.kill()  # its socket stays
+        self.assertEqual((await self.connect()).node, a.name)
+        self.machine.dir.chmod(0o777)
+        await self.fails(parley.connect(), "agent_unreachable", None)
+
+    async def test_client_stays_with_its_node(self) -> None:
+        a = self.machine.agent("a")
+        client = await self.connect()
+        self.machine.agent("b")
+        a.kill()
+        await until(lambda: not client.connected)
+        await self.fails(client.send("b", "job", timeout=0.3), "agent_unreachable", NOT_DELIVERED)
+
+    async def test_other_answers(self) -> None:
+        upgrade = b"HTTP/1.1 101 Switching Protocols\r\n\r\n"
+        for number, (response, code) in enumerate([
+            (b'HTTP/1.1 400 Bad Request\r\nContent-Length: 16\r\n\r\n{"code":"usage"}', "agent_too_old"),
+            (b'HTTP/1.1 403 Forbidden\r\nContent-Length: 18\r\n\r\n{"code":"refused"}', "refused"),
+            (b"SSH-2.0\r\n", "agent_unreachable"),
+            (upgrade + b"no JSON\n", "agent_unreachable"),
+            (upgrade + b'{"type":"news","size":-30}\n', "agent_unreachable"),
+        ]):
+            async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+                await reader.readuntil(b"}\n")
+                writer.write(response)
+                writer.close()
+
+            path = str(self.machine.dir / str(number))
+            async with await asyncio.start_unix_server(respond, path):
+                await self.fails(parley.connect(socket=path), code, None)
+
+
+class Restarts(AsyncCase):
+    def setUp(self) -> None:
+        self.agent = Machine(self.addCleanup).agent("a")
+
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.client = await self.connect()
+
+    def ask(self, body: str, **options: Any) -> asyncio.Task[parley.Reply]:
+        options = {"wait": True, "timeout": LIMIT, **options}
+        return asyncio.create_task(self.client.request("a", "job", body, **options))
+
+    async def test_outcomes_of_a_crash(self) -> None:
+        gate = Gate()
+        await self.client.listen("job", gate, slots=3)
+        plain, keyed, idempotent = self.ask("plain"), self.ask("keyed", key="k"), self.ask("idempotent", idempotent=True)
+        await until(lambda: len(gate.began) == 3)
+        self.agent.kill()
+        await self.fails(plain, "agent_unreachable", UNKNOWN)
+        await until(lambda: len(gate.cancelled) == 3)
+        gate.opened.set()
+        await self.fails(self.ask("in vain", timeout=0.05), "agent_unreachable", NOT_DELIVERED)
+        await self.fails(self.client.publish("news", timeout=0.05), "agent_unreachable", NOT_DELIVERED)
+        waiting = self.ask("waiting")
+        self.agent.start()
+        await self.fails(keyed, "agent_unreachable", UNKNOWN)
+        await asyncio.gather(idempotent, waiting)
+        self.assertEqual(sorted(m.text for m in gate.began[3:]), ["idempotent", "waiting"])
+
+    async def test_repeat_never_ends_as_not_delivered(self) -> None:
+        gate = Gate()
+        listener = await self.client.listen("job", gate)
+        call = self.ask("tea", idempotent=True, wait=False)
+        await until(lambda: gate.began)
+        self.agent.kill()
+        listener.cancel()
+        self.agent.start()
+        await self.fails(call, "no_listener", UNKNOWN)
+
+    async def test_outbox_with_a_key_is_repeated(self) -> None:
+        self.agent.freeze()
+        storing = asyncio.create_task(self.client.outbox("away", "job", key="k", force=True, timeout=LIMIT))
+        await asyncio.sleep(0.01)
+        self.agent.kill()
+        self.agent.start()
+        self.assertEqual((await storing).id, "away/1")
+
+    async def test_receivers_return(self) -> None:
+        lost: list[int | None] = []
+        await self.client.listen("job", lambda m: m.body, group="workers")
+        subscription = await self.client.subscribe("news", on_lagged=lost.append, limit=2)
+        for number, end in enumerate([self.agent.kill, self.agent.stop]):
+            await asyncio.to_thread(end)
+            await until(lambda: not self.client.connected)
+            self.agent.start()
+            self.assertEqual((await self.client.request("@workers", "job", "tea", wait=True, timeout=LIMIT)).text, "tea")
+            await self.client.publish("news", number, keep=True, confirm=True, timeout=LIMIT)
+            self.assertEqual((await subscription.__anext__()).json(), number)
+        self.assertEqual([m async for m in subscription], [])
+        self.assertEqual(lost, [None, None])
+
+    async def test_publisher_waits_for_room_and_hears_of_the_loss(self) -> None:
+        published = 0
+
+        async def publish() -> None:
+            nonlocal published
+            for _ in range(20):
+                await self.client.publish("news", bytes(1 << 20), timeout=0.01)
+                published += 1
+
+        self.agent.freeze()
+        publishing = asyncio.create_task(publish())
+        await until(lambda: published == 15)
+        await asyncio.sleep(0.05)
+        self.assertEqual((published, publishing.done()), (15, False))
+        self.agent.kill()
+        await self.fails(publishing, "agent_unreachable", NOT_DELIVERED)
+        error = await self.fails(self.client.flush(), "agent_unreachable", UNKNOWN)
+        self.assertIn("15", str(error))
+
+    async def test_frozen_agent(self) -> None:
+        self.agent.freeze()
+        with mock.patch.multiple("parley._session", _FROZEN_SECONDS=0, _TICKS_TO_GIVE_UP=2):
+            await self.fails(self.ask("tea", timeout=0.01), "timeout", UNKNOWN)
+            await until(lambda: not self.client.connected)
+        self.agent.thaw()
+        await until(lambda: self.client.connected)

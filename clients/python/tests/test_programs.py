@@ -1,0 +1,163 @@
+"""The blocking form, and whole programs with their signals and their exit."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+import threading
+import unittest
+from concurrent.futures import Future, ThreadPoolExecutor
+
+import parley
+import parley.blocking
+from agents import LIMIT, Machine, wait_for
+
+ASYNC_WORKER = """
+import asyncio, os, parley, sys
+
+async def job(message):
+    print("began", flush=True)
+    while not os.path.exists(message.text):
+        await asyncio.sleep(0.005)
+
+async def main():
+    async with parley.connect() as p:
+        await p.listen("job", job, group="workers")
+        await (p.serve() if sys.argv[1] == "serve" else asyncio.Event().wait())
+
+asyncio.run(main())
+"""
+
+BLOCKING_WORKER = """
+import os, parley.blocking, sys, time
+
+def job(message):
+    while sys.argv[1] == "serve" and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        time.sleep(0.005)
+    print("began", flush=True)
+    while not os.path.exists(message.text):
+        time.sleep(0.005)
+
+with parley.blocking.connect() as p:
+    listener = p.listen("job", job, group="workers")
+    p.serve() if sys.argv[1] == "serve" else listener.wait()
+"""
+
+
+class Case(unittest.TestCase):
+    def setUp(self) -> None:
+        self.machine = Machine(self.addCleanup)
+        self.agent = self.machine.agent("a")
+        self.threads = ThreadPoolExecutor(4)
+        self.addCleanup(self.threads.shutdown)
+        self.errors: list[parley.Error] = []
+        self.client = parley.blocking.connect(on_error=self.errors.append)
+        self.addCleanup(self.client.close, 0)
+
+    def outcome(self, call: Future[object]) -> str | None:
+        error = call.exception(LIMIT)
+        assert error is None or isinstance(error, parley.Error), error
+        return error.outcome if error else "handled"
+
+
+class Blocking(Case):
+    def test_handlers_run_at_once_and_use_the_client(self) -> None:
+        both = threading.Barrier(2, timeout=LIMIT)
+
+        def outer(message: parley.Message) -> bytes:
+            both.wait()
+            return self.client.request("a", "inner", message.body, timeout=LIMIT).body
+
+        self.client.listen("inner", lambda m: m.text.upper())
+        self.client.listen("outer", outer, slots=2)
+        replies = self.threads.map(lambda text: self.client.request("a", "outer", text, timeout=LIMIT).text, ["tea", "cake"])
+        self.assertEqual(list(replies), ["TEA", "CAKE"])
+
+    def test_handler_that_raises(self) -> None:
+        self.client.listen("job", lambda m: sys.exit() if m.body else next(iter(())))
+        for body in ["exit", ""]:
+            self.assertEqual(self.outcome(self.threads.submit(self.client.send, "a", "job", body, timeout=LIMIT)), parley.HANDLER_FAILED)
+
+    def test_iteration(self) -> None:
+        with self.client.subscribe("news", limit=300) as news:
+            for i in range(300):
+                self.client.publish("news", i, timeout=LIMIT)
+            self.assertEqual([m.json() for m in news], list(range(300)))
+
+    def test_handler_sees_its_cancellation(self) -> None:
+        began, ended = threading.Event(), threading.Event()
+
+        def job(message: parley.Message) -> None:
+            began.set()
+            wait_for(lambda: message.cancelled)
+            ended.set()
+
+        self.client.listen("job", job)
+        call: Future[object] = self.threads.submit(self.client.send, "a", "job", timeout=LIMIT)
+        self.assertTrue(began.wait(LIMIT))
+        self.agent.kill()
+        self.assertEqual(self.outcome(call), parley.UNKNOWN)
+        self.assertTrue(ended.wait(LIMIT))
+
+    def test_close_ends_threads_and_loops(self) -> None:
+        self.client.subscribe("news", lambda m: None)
+        self.client.publish("news", acked=True, timeout=LIMIT)
+        other = self.client.subscribe("other")
+        loop = self.threads.submit(lambda: list(other))
+        self.client.close()
+        self.assertEqual(loop.result(LIMIT), [])
+        wait_for(lambda: not any(thread.name.startswith("parley") for thread in threading.enumerate()))
+        self.assertRaises(parley.Error, self.client.flush)
+
+
+class Programs(Case):
+    def begin_job(self, source: str, mode: str) -> tuple[subprocess.Popen[str], Future[object]]:
+        """Start a worker, and give it a job that lasts until the file "done" exists."""
+        done = self.machine.dir / "done"
+        done.unlink(missing_ok=True)
+        # A shell makes its background jobs ignore SIGINT.
+        source = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)" + source
+        worker = self.enter(subprocess.Popen([sys.executable, "-c", source, mode], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True))
+        call: Future[object] = self.threads.submit(self.client.send, "@workers", "job", str(done), wait=True, timeout=LIMIT)
+        assert worker.stdout
+        self.assertEqual(worker.stdout.readline(), "began\n")
+        return worker, call
+
+    def enter(self, process: subprocess.Popen[str]) -> subprocess.Popen[str]:
+        self.addCleanup(process.__exit__, None, None, None)
+        self.addCleanup(process.kill)
+        return process
+
+    def has_left_the_group(self) -> bool:
+        return "workers" not in self.agent.run("groups", "--json")
+
+    def test_sigterm_drains(self) -> None:
+        for source in [ASYNC_WORKER, BLOCKING_WORKER]:
+            worker, call = self.begin_job(source, "serve")
+            worker.terminate()
+            wait_for(self.has_left_the_group)
+            (self.machine.dir / "done").touch()
+            self.assertEqual((self.outcome(call), worker.wait(LIMIT)), ("handled", 0))
+
+    def test_second_signal_cancels(self) -> None:
+        for source in [ASYNC_WORKER, BLOCKING_WORKER]:
+            worker, call = self.begin_job(source, "serve")
+            worker.send_signal(signal.SIGINT)
+            wait_for(self.has_left_the_group)
+            worker.send_signal(signal.SIGINT)
+            self.assertEqual((self.outcome(call), worker.wait(LIMIT)), (parley.UNKNOWN, 0))
+
+    def test_ctrl_c_without_serve(self) -> None:
+        for source in [ASYNC_WORKER, BLOCKING_WORKER]:
+            worker, call = self.begin_job(source, "wait")
+            worker.send_signal(signal.SIGINT)
+            self.assertEqual((self.outcome(call), worker.wait(LIMIT)), (parley.UNKNOWN, -signal.SIGINT))
+
+    def test_exit_without_close(self) -> None:
+        news = self.client.subscribe("news", limit=2)
+        subprocess.run([sys.executable, "-c", "import parley.blocking; parley.blocking.connect().publish('news', 1)"], check=True)
+        source = "import asyncio, parley\nasync def main(): await (await parley.connect()).publish('news', 2)\nasyncio.run(main())"
+        ended = subprocess.run([sys.executable, "-c", source], check=True, capture_output=True, text=True)
+        self.assertIn("may be lost", ended.stderr)
+        self.assertEqual(sorted(m.json() for m in news), [1, 2])
