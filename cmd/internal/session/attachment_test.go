@@ -1,0 +1,156 @@
+package session_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+func TestListenersOfOneSession(t *testing.T) {
+	a, b := startPair(t)
+	caller, service := a.connect(), b.connect()
+	serve(caller, service, "b", 1)
+	service.say(`{"type":"listen","ref":"watcher","watch":true,"limit":1}`)
+	service.hear(frame.TypeAttached)
+	caller.call(1, api.KindRequest, "b", "t", nil)
+	messages := []frame.Agent{service.hear(frame.TypeMessage), service.hear(frame.TypeMessage)}
+	service.say(`{"type":"drain","ref":1}`)
+	service.sync() // neither ends before its answer
+	for _, m := range messages {
+		service.answer(m, []byte(m.Ref.String()))
+		if got := service.hear(frame.TypeEnd); got.Ref != m.Ref {
+			t.Errorf("%s has ended, and not %s", got.Ref, m.Ref)
+		}
+	}
+	if got := caller.hear(frame.TypeResult); string(got.Reply) != "1" {
+		t.Errorf("the reply is %q", got.Reply)
+	}
+}
+
+// A copy counts as handled when the program says so, not when it is written.
+func TestCopiesAreAnswered(t *testing.T) {
+	t.Parallel()
+	p := startAgent(t, "a").connect()
+	p.say(`{"type":"listen","ref":1,"topics":["t"]}`)
+	p.hear(frame.TypeAttached)
+	p.call(2, api.KindSend, "a", "t", nil)
+	m := p.hear(frame.TypeMessage)
+	p.sync()
+	p.answer(m, nil)
+	p.hear(frame.TypeResult)
+}
+
+func TestMembershipEndsWithItsListener(t *testing.T) {
+	a, b := startPair(t)
+	caller := a.connect()
+	for _, end := range []func(*peer){
+		func(p *peer) { p.say(`{"type":"drain","ref":1}`) },
+		func(p *peer) { p.say(`{"type":"cancel","ref":1}`) },
+		func(p *peer) { p.conn.Close() },
+	} {
+		service := b.connect()
+		serve(caller, service, "@g", 1)
+		end(service)
+		testwait.For(t, "the group is empty", func() bool {
+			caller.call(1, api.KindSend, "@g", "other", nil)
+			return caller.hear(frame.TypeFault).Error.Code == api.CodeEmptyGroup
+		})
+	}
+}
+
+func TestWrongAttachments(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a")
+	p := a.connectWebsocket()
+	p.say(`{"type":"listen","ref":1}`)
+	p.hear(frame.TypeAttached)
+	for line, words := range map[string]string{
+		`{"type":"listen"}`:                                    "needs a ref",
+		`{"type":"listen","ref":1}`:                            "belongs to another",
+		`{"type":"listen","ref":2,"groups":["g"]}`:             "entering g failed",
+		`{"type":"listen","ref":2,"watch":true,"answer":true}`: "only watches",
+		`{"type":"listen","ref":2,"paused":true}`:              "unix socket",
+		`{"type":"subscribe","ref":2}`:                         "needs a topic",
+		`{"type":"subscribe","ref":2,"topic":"a.>"}`:           "cannot subscribe",
+		`{"type":"subscribe","ref":2,"topic":"a","slots":2}`:   "needs a group",
+		`{"type":"answer","seq":1}`:                            "needs the ref",
+		`{"type":"answer","ref":1,"seq":1,"never":true}`:       "need an error",
+	} {
+		p.say(line)
+		if got := p.hearFault(api.CodeUsage, ""); !strings.Contains(got.Error.Message, words) {
+			t.Errorf("%s: %s", line, got.Error.Message)
+		}
+	}
+}
+
+func publishNumbers(p *peer, from, to int) {
+	var frames []byte
+	for i := from; i < to; i++ {
+		f := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: "n"}, Body: fmt.Append(nil, i)}, 0)
+		frames = f.Append(frames)
+	}
+	p.write(frames)
+}
+
+// A stream stops while its client answers nothing, and then goes on in order.
+func TestStreamWaitsForAnswers(t *testing.T) {
+	a, b := startPair(t)
+	publisher, subscriber := a.connect(), b.connect()
+	subscriber.say(`{"type":"subscribe","ref":1,"topic":"n"}`)
+	subscriber.hear(frame.TypeAttached)
+	const window, count = 8192 + 255, 20_000
+	publishNumbers(publisher, 0, count)
+	publisher.conn.Close() // without a flush
+	var marks []frame.Agent
+	for i := range count {
+		if i == window {
+			subscriber.sync()
+		}
+		for ; i >= window && len(marks) > 0; marks = marks[1:] {
+			subscriber.answer(marks[0], nil)
+		}
+		m := subscriber.hear(frame.TypeMessage)
+		if string(m.Message.Body) != fmt.Sprint(i) {
+			t.Fatalf("message %d is %+v", i, m)
+		}
+		if m.Seq != 0 {
+			marks = append(marks, m)
+		}
+	}
+}
+
+func TestAckedPublishWaitsForTheProgram(t *testing.T) {
+	a, b := startPair(t)
+	publisher, subscriber := a.connect(), b.connect()
+	for i, group := range []string{"", "@g"} {
+		subscriber.say(`{"type":"subscribe","ref":1,"topic":"n%d","group":%q}`, i, group)
+		subscriber.hear(frame.TypeAttached)
+		publisher.say(`{"type":"publish","ref":1,"topic":"n%d","acked":true,"timeout":%q}`, i, testwait.Limit)
+		m := subscriber.hear(frame.TypeMessage)
+		publisher.sync()
+		subscriber.say(`{"type":"answer","ref":1,"seq":%d,"error":"no tea"}`, m.Seq)
+		if got := publisher.hearFault(api.CodePartial, ""); !strings.Contains(fmt.Sprint(got.Error.Published.Failed), api.HandlerFailed) {
+			t.Errorf("%+v", got.Error.Published)
+		}
+		subscriber.say(`{"type":"drain","ref":1}`)
+		subscriber.hear(frame.TypeEnd)
+	}
+}
+
+func TestStreamEndsAtItsLimit(t *testing.T) {
+	t.Parallel()
+	p := startAgent(t, "a").connect()
+	p.say(`{"type":"subscribe","ref":1,"topic":"n","limit":3}`)
+	p.hear(frame.TypeAttached)
+	publishNumbers(p, 0, 5)
+	for range 3 {
+		p.hear(frame.TypeMessage)
+	}
+	if got := p.hear(frame.TypeEnd); got.Error != nil {
+		t.Errorf("%+v", got.Error)
+	}
+}

@@ -1,0 +1,193 @@
+package session_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/cmd/internal/session"
+)
+
+// These tests have a made-up agent and simulated time, so they can tell that a session waits.
+
+type deliverFunc func(context.Context, api.Delivery) (api.Result, error)
+
+type fakeAgent struct {
+	session.Agent
+	deliver deliverFunc
+}
+
+func (a fakeAgent) Deliver(ctx context.Context, d api.Delivery) (api.Result, error) {
+	return a.deliver(ctx, d)
+}
+
+func (fakeAgent) Self() (name, instance string) { return "a", "1" }
+
+const fakeWindow = 64 << 10
+
+// serveFake serves a session over a connection without a buffer. The result of end is its log.
+func serveFake(t *testing.T, deliver deliverFunc) (p *peer, end func() string) {
+	ours, theirs := net.Pipe()
+	var log strings.Builder
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		session.Serve(context.Background(), session.NewSocketConn(theirs, nil), session.Config{
+			Agent: fakeAgent{deliver: deliver}, Log: slog.New(slog.NewTextHandler(&log, nil)),
+			Calls: 100, Window: fakeWindow, Timeout: time.Hour, Detached: context.Background(),
+			Check: func(*api.Delivery, time.Duration) error { return nil },
+			Fault: func(err error, _, _ bool) *api.Fault {
+				if f, ok := errors.AsType[*api.Fault](err); ok {
+					return f
+				}
+				return api.NewFault(api.CodeInternal, "", err.Error(), err)
+			},
+		})
+	}()
+	p = newPeer(t, ours, ours)
+	p.sync()
+	end = func() string {
+		ours.Close()
+		<-ended
+		return log.String()
+	}
+	t.Cleanup(func() { end() })
+	return p, end
+}
+
+// stuckAt delivers at once, but holds the messages for node until release is closed.
+func stuckAt(node string, release chan struct{}) deliverFunc {
+	return func(_ context.Context, d api.Delivery) (api.Result, error) {
+		if d.Node == node {
+			<-release
+		}
+		return api.Result{}, nil
+	}
+}
+
+// flood writes a line again and again, and returns how many bytes were taken when the session has come to rest.
+func (p *peer) flood(line string) (taken int64) {
+	var count atomic.Int64
+	p.conn.SetWriteDeadline(time.Time{})
+	go func() {
+		for count.Load() < 100<<20 {
+			n, err := p.conn.Write([]byte(line + "\n"))
+			if count.Add(int64(n)); err != nil {
+				return
+			}
+		}
+	}()
+	synctest.Wait()
+	return count.Load()
+}
+
+func TestQuietMessagesAreHeldBackByTheWindow(t *testing.T) {
+	for _, fields := range []string{`"type":"publish","topic":"t"`, `"type":"push"`} {
+		synctest.Test(t, func(t *testing.T) {
+			release := make(chan struct{})
+			defer close(release)
+			p, _ := serveFake(t, stuckAt("", release))
+			defer p.conn.Close()
+			if taken := p.flood(`{` + fields + `,"body":"` + strings.Repeat("x", 1000) + `"}`); taken > 2*fakeWindow {
+				t.Errorf("%s: it has taken %d bytes", fields, taken)
+			}
+		})
+	}
+}
+
+func TestClientThatDoesNotReadIsNotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := serveFake(t, nil)
+		line := `{"type":"wrong","ref":"` + strings.Repeat("r", 128) + `"}`
+		if taken := p.flood(strings.Repeat(line+"\n", 100)); taken > 8<<20 {
+			t.Errorf("it has taken %d bytes", taken)
+		}
+	})
+}
+
+func TestUnreadRepliesAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		release := make(chan struct{})
+		reply := make([]byte, api.MaxMessage)
+		p, _ := serveFake(t, func(context.Context, api.Delivery) (api.Result, error) {
+			<-release
+			return api.Result{Reply: reply}, nil
+		})
+		for i := range uint64(70) {
+			p.call(i, api.KindRequest, "n", "t", nil)
+		}
+		close(release)
+		synctest.Wait()
+		for range 64 {
+			p.hear(frame.TypeResult)
+		}
+		for range 6 {
+			p.hearFault(api.CodeBusy, api.Unknown)
+		}
+	})
+}
+
+func TestCallsBeyondTheWindowOfBytes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		release := make(chan struct{})
+		p, _ := serveFake(t, stuckAt("n", release))
+		p.call(1, api.KindSend, "n", "t", make([]byte, fakeWindow))
+		p.call(2, api.KindSend, "n", "t", []byte("x"))
+		p.hearFault(api.CodeBusy, api.NotDelivered)
+		close(release)
+		p.hear(frame.TypeResult)
+		p.call(3, api.KindSend, "n", "t", make([]byte, fakeWindow))
+		p.hear(frame.TypeResult)
+	})
+}
+
+func TestSlowNodeHoldsUpOnlyItsLane(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		release := make(chan struct{})
+		p, _ := serveFake(t, stuckAt("slow", release))
+		p.say(`{"type":"push","node":"slow"}`)
+		p.say(`{"type":"flush","ref":"flush"}`)
+		p.say(`{"type":"push","ref":"hasty","node":"slow","timeout":"1s"}`)
+		p.say(`{"type":"push","ref":"unwanted","node":"slow"}`)
+		p.say(`{"type":"push","ref":"other","node":"quick"}`)
+		refs := []frame.Ref{p.hear(frame.TypeResult).Ref}
+		p.say(`{"type":"cancel","ref":"unwanted"}`)
+		refs = append(refs, p.hearFault(api.CodeCanceled, api.NotDelivered).Ref, p.hearFault(api.CodeTimeout, api.NotDelivered).Ref)
+		close(release)
+		refs = append(refs, p.hear(frame.TypeResult).Ref)
+		if got, want := fmt.Sprint(refs), `["other" "unwanted" "hasty" "flush"]`; got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	})
+}
+
+func TestLossAfterTheClientHasGoneIsLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, end := serveFake(t, func(context.Context, api.Delivery) (api.Result, error) {
+			time.Sleep(time.Second)
+			return api.Result{}, errors.New("no way")
+		})
+		p.say(`{"type":"push","node":"n"}` + "\n" + `{"type":"publish","topic":"t"}`)
+		if log := end(); !strings.Contains(log, `messages=2 err="no way"`) {
+			t.Errorf("the log is %q", log)
+		}
+	})
+}
+
+func TestPanicFailsOnlyItsCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := serveFake(t, func(context.Context, api.Delivery) (api.Result, error) { panic("a bug") })
+		p.call(1, api.KindSend, "n", "t", nil)
+		p.hearFault(api.CodeInternal, "")
+		p.sync()
+	})
+}
