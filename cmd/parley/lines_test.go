@@ -264,6 +264,15 @@ func TestSubscribeToSeveralPatterns(t *testing.T) {
 		t.Errorf("the IDs are %q", ids)
 	}
 
+	handler := h.subscribe("--count", "20", "--exec", "mkdir running && cat >> handled && rmdir running", "jobs.*", "*.a", "chores")
+	for _, topic := range []string{"jobs.a", "chores"} {
+		h.feed(strings.Repeat("x\n", 15), "publish", "--lines", topic).ended(t, 0)
+	}
+	handler.ends(0)
+	if got, err := os.ReadFile(filepath.Join(h.dir, "handled")); len(got) != 20 {
+		t.Errorf("the commands have handled %q, %v: %s", got, err, handler.Err())
+	}
+
 	draining := h.subscribe("a", "b")
 	draining.signal(syscall.SIGTERM)
 	draining.ends(0)

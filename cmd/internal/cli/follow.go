@@ -211,13 +211,3 @@ func (f *follower) findAgent(ctx context.Context) (*client.Client, error) {
 	}
 	return client.New(f.path), nil
 }
-
-// messagePrinter returns a function that writes a message to standard output.
-func messagePrinter(c *command.Call, asJSON bool) func(api.Message) error {
-	return func(m api.Message) error {
-		if asJSON {
-			return c.PrintJSON(m.Heard())
-		}
-		return c.Print(m.Line() + "\n")
-	}
-}

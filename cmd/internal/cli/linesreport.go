@@ -189,10 +189,10 @@ func (r *linesReport) summary(s lines.Summary) error {
 	default:
 		parts = append(parts, sprintf("nothing after line %d was sent", s.Last()))
 	}
-	if errors.Is(s.Stop, lines.ErrFailed) {
-		parts = append(parts, sprintf("--from-line %d resumes there, and --keep-going goes on after a failure", s.Last()+1))
-	} else if s.Stop != nil {
+	if s.Stop != nil && !errors.Is(s.Stop, lines.ErrFailed) {
 		parts = append(parts, s.Stop.Error())
+	} else if s.Stop != nil && s.Outcome() != api.NotDelivered {
+		parts = append(parts, sprintf("--from-line %d sends the rest, and --keep-going goes on after a failure", s.Resume()))
 	}
 	if r.outputLost != nil && r.outputLost != s.Stop {
 		parts = append(parts, r.outputLost.Error())

@@ -23,8 +23,8 @@ one token: 'orders.*.new'. Quote the pattern, or the shell may expand it.
 Once "subscribed" is printed, all publishers know. Each one's messages come in order. A
 subscriber that is 8 MiB behind loses the oldest, and is told how many.
 
-A subscriber that only prints may have several patterns. A message that matches more than one
-is printed once, and the order holds within each pattern.
+Without --group there may be several patterns. A message that matches more than one comes
+once, and the order holds within each pattern.
 
 With --group, each message goes to one member of the group that is free.
 
@@ -94,8 +94,8 @@ func (o *subscribeOptions) subscribeToAll(s *runner.Spec, args []string) error {
 		return usage(`subscribe needs PATTERN; "parley help subscribe" has examples`)
 	case len(args) > 1 && areFiles(args):
 		return usage("the %d patterns are names of files, as if the shell had expanded a star; put it in quotes, or give each with --topic", len(args))
-	case len(patterns) > 1 && (s.Line != "" || len(s.Groups) > 0):
-		return usage("with --exec, --worker or --group, subscribe takes one PATTERN and got %d; run one subscribe for each pattern", len(patterns))
+	case len(patterns) > 1 && len(s.Groups) > 0:
+		return usage("with --group, subscribe takes one PATTERN and got %d; run one subscribe for each pattern", len(patterns))
 	case len(patterns) > client.MaxPatterns:
 		return usage("subscribe takes up to %d patterns and got %d; a star matches many topics", client.MaxPatterns, len(patterns))
 	}

@@ -17,30 +17,32 @@ import (
 // attachment turns the frames of a session into the records of one listener.
 //
 // A subscription has a ref for each pattern, which is the pattern's index. Each ref numbers its own
-// messages, so the Seq of a record holds both: seq*MaxPatterns + ref.
+// messages, so the Seq of a record holds both: seq*MaxPatterns + ref. The refs cannot share the slots of
+// a report, so several get no reports, and their messages wait at the reader.
 type attachment struct {
 	session  *session
 	refs     int
 	patterns []string // of a subscription with several
-	keeps    bool     // the reader keeps messages beyond the next record
+	answers  bool     // the reader answers at any time, and keeps the messages until then
 	limit    int      // of messages, if it is counted here; 0: none
 	name     string   // begins the IDs that are made here
 
-	attached, ended int // refs
+	attached, ended int  // refs
+	draining        bool // at the limit
 	warning         string
 	messages        int
-	message         api.Message // of the latest record, unless keeps
+	message         api.Message // of the latest record, unless answers
 }
 
 // attach asks for a listener or a subscription.
 func attach(s *session, kind string, opts api.ListenOptions) *attachment {
-	a := &attachment{session: s, refs: 1, keeps: opts.Answer, name: rand.Text()[:8]}
+	a := &attachment{session: s, refs: 1, answers: opts.Answer, name: rand.Text()[:8]}
 	if !opts.Answer {
 		opts.Slots = 0
 	}
 	if kind == frame.TypeSubscribe && len(opts.Topics) > 1 {
 		a.refs, a.patterns, a.limit = len(opts.Topics), opts.Topics, opts.Limit
-		opts.Limit = 0
+		opts.Limit, opts.Paused = 0, false
 	}
 	for ref := range a.refs {
 		if a.patterns != nil {
@@ -77,7 +79,11 @@ func (a *attachment) run(ctx context.Context, yield func(api.Record) bool) error
 		return s.in.Read(b)
 	}))
 	var f frame.Agent
-	for a.limit == 0 || a.messages < a.limit {
+	for !a.isFull() || a.answers {
+		if a.isFull() && a.attached == a.refs && !a.draining {
+			a.draining = true
+			a.answer(api.SeqDrain, api.Answer{}) // the agent's end follows the last answer
+		}
 		err := frames.ReadAgent(&f)
 		if errors.Is(err, errUnwanted) || ctx.Err() != nil {
 			return nil
@@ -99,6 +105,8 @@ func (a *attachment) run(ctx context.Context, yield func(api.Record) bool) error
 	return nil
 }
 
+func (a *attachment) isFull() bool { return a.limit > 0 && a.messages == a.limit }
+
 // record returns the record for f. It has no Type if there is none.
 func (a *attachment) record(f *frame.Agent) (rec api.Record, err error) {
 	ref, _ := f.Ref.Number()
@@ -109,7 +117,7 @@ func (a *attachment) record(f *frame.Agent) (rec api.Record, err error) {
 			a.warning = f.Warning
 		}
 		if a.attached == a.refs {
-			rec = api.Record{Type: api.RecordAttached, Session: a.name, Agent: f.Node, Warning: a.warning, Reports: true}
+			rec = api.Record{Type: api.RecordAttached, Session: a.name, Agent: f.Node, Warning: a.warning, Reports: a.refs == 1}
 		}
 	case frame.TypeMessage:
 		rec = a.messageRecord(ref, f)
@@ -150,9 +158,13 @@ func (a *attachment) messageRecord(ref uint64, f *frame.Agent) api.Record {
 		}
 		return api.Record{}
 	}
+	if a.isFull() {
+		a.answer(seq, api.Answer{Err: "the subscriber has had all messages of its --count", NotStarted: true})
+		return api.Record{}
+	}
 	a.messages++
 	m := &a.message
-	if a.keeps {
+	if a.answers {
 		m = new(api.Message)
 		f.Message.Body = bytes.Clone(f.Message.Body)
 	}

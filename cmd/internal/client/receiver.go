@@ -33,7 +33,7 @@ func (r *Receiver) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2
 	return r.records(ctx, frame.TypeListen, opts)
 }
 
-// Subscribe yields the records of a subscription until ctx ends. Without opts.Answer and a group it
+// Subscribe yields the records of a subscription until ctx ends. Without a group it
 // may have several patterns. A message that matches more than one of them comes once.
 func (r *Receiver) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
 	return r.records(ctx, frame.TypeSubscribe, opts)

@@ -79,8 +79,13 @@ func (c *Console) PrintJSON(v any) error {
 	if err := enc.Encode(v); err != nil {
 		return err
 	}
+	return c.PrintEncoded(display.JSON(b.Bytes()))
+}
+
+// PrintEncoded writes a line of JSON that has only printable characters.
+func (c *Console) PrintEncoded(line []byte) error {
 	c.wroteJSON.Store(true)
-	_, err := c.output().Write(display.JSON(b.Bytes()))
+	_, err := c.output().Write(line)
 	return err
 }
 

@@ -140,6 +140,20 @@ func TestSummaryIsBounded(t *testing.T) {
 	}
 }
 
+func TestRestBeginsAtTheLinesThatNoHandlerHasSeen(t *testing.T) {
+	away := api.Stopping(api.NotDelivered, nil)
+	var s Summary
+	for _, c := range []struct {
+		err    error
+		resume int64
+	}{{away, 1}, {nil, 3}, {errTimeout, 4}, {away, 4}, {away, 4}, {api.TooLarge("the line", "2 MiB"), 7}} {
+		s.add(1, c.err)
+		if s.Resume() != c.resume {
+			t.Errorf("after line %d the rest begins at %d, want %d", s.Lines, s.Resume(), c.resume)
+		}
+	}
+}
+
 func TestSkippedLinesKeepTheirNumbers(t *testing.T) {
 	r := &receiver{handle: func(context.Context, int) error { return nil }}
 	cfg := r.config()

@@ -25,12 +25,16 @@ type Summary struct {
 	Stop error
 
 	skipped  int64
+	unsent   int64      // lines at the end that can be sent again as they are
 	failures []failures // in the order of their first lines
 	code     api.Code   // of all failures, or CodePartial
 }
 
 // ErrFailed says that the sending has stopped at a failed line.
 var ErrFailed = errors.New("a line has failed")
+
+// Resume returns the first line of the rest of the input: no handler has seen it or any later one.
+func (s Summary) Resume() int64 { return s.Last() - s.unsent + 1 }
 
 // Last returns the number of the last line that has a result.
 func (s Summary) Last() int64 { return s.skipped + s.Lines }
@@ -75,9 +79,14 @@ func (s *Summary) add(size int64, err error) {
 	if err == nil {
 		s.Succeeded++
 		s.Bytes += size
+		s.unsent = 0
 		return
 	}
 	code, outcome := Classify(err)
+	s.unsent++
+	if outcome != api.NotDelivered || code == api.CodeTooLarge || code == api.CodeKeyReused {
+		s.unsent = 0
+	}
 	if s.code != "" && s.code != code {
 		code = api.CodePartial
 	}

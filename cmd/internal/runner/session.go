@@ -34,6 +34,8 @@ type session struct {
 
 	reporting sync.Mutex // keeps the reports in order
 	reported  *api.ListenerReport
+	rejected  chan struct{} // has an element after the agent has rejected a frame, which may be a report
+	rejection string        // the latest reason, which is logged once
 
 	mu      sync.Mutex
 	running map[uint64]task
@@ -47,7 +49,10 @@ type task struct {
 }
 
 func newSession(r *Runner, source Source) *session {
-	return &session{Runner: r, source: source, attached: make(chan struct{}), running: make(map[uint64]task), printed: make(map[string]bool)}
+	return &session{
+		Runner: r, source: source, attached: make(chan struct{}), rejected: make(chan struct{}, 1),
+		running: make(map[uint64]task), printed: make(map[string]bool),
+	}
 }
 
 func (s *session) serve(ctx context.Context, opts api.ListenOptions) (err error) {
@@ -129,7 +134,7 @@ func (s *session) handleRecord(ctx context.Context, rec api.Record) error {
 	case rec.Type == api.RecordCancel:
 		s.cancel(rec)
 	case rec.Type == api.RecordWarning:
-		s.warn("%s", display.Line(rec.Warning))
+		s.noteRejection(rec.Warning)
 	case rec.Type == api.RecordIdle:
 		return s.flush(ctx)
 	case rec.Type == api.RecordMessage && s.pool == nil:
@@ -161,9 +166,31 @@ func (s *session) keepReporting(ctx context.Context) {
 		s.retry(ctx, "the state of the command", s.report)
 		select {
 		case <-changed:
+		case <-s.rejected:
+			s.forgetReport()
+			await.Sleep(ctx, time.Second)
 		case <-ctx.Done():
 		}
 	}
+}
+
+// noteRejection has the state of the pool reported again. A Source that does not wait for the agent
+// learns only later that a report has failed.
+func (s *session) noteRejection(reason string) {
+	if reason != s.rejection {
+		s.warn("%s", display.Line(reason))
+	}
+	s.rejection = reason
+	select {
+	case s.rejected <- struct{}{}:
+	default:
+	}
+}
+
+func (s *session) forgetReport() {
+	s.reporting.Lock()
+	defer s.reporting.Unlock()
+	s.reported = nil
 }
 
 // report sends the state of the pool, unless the agent has it.

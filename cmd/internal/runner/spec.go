@@ -17,7 +17,7 @@ type Spec struct {
 type Scope struct {
 	Topics     []string // patterns; none means all
 	Groups     []string // as "@workers"
-	Subscribes bool     // Topics are subscribed to; with a command or a group there is one
+	Subscribes bool     // Topics are subscribed to; with a group there is one
 	Watch      bool     // the messages are copies, which do not count as handled
 	Limit      int      // messages in all; 0: no limit
 }

@@ -1,0 +1,75 @@
+package cli
+
+import (
+	"strconv"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+)
+
+// messagePrinter returns a function that writes a message to standard output.
+func messagePrinter(c *command.Call, asJSON bool) func(api.Message) error {
+	if !asJSON {
+		return func(m api.Message) error { return c.Print(m.Line() + "\n") }
+	}
+	return func(m api.Message) error {
+		line, ok := appendPlainJSON(make([]byte, 0, 256), &m)
+		if !ok {
+			return c.PrintJSON(m.Heard())
+		}
+		return c.PrintEncoded(line)
+	}
+}
+
+// appendPlainJSON appends the line that PrintJSON prints for m.Heard(), several times as fast.
+// It gives up at headers, and at any byte that is not printable ASCII.
+func appendPlainJSON(b []byte, m *api.Message) (_ []byte, ok bool) {
+	if !m.Headers.IsZero() || m.Plain || !isPrintableASCII(m.Body) {
+		return b, false
+	}
+	for _, text := range []string{m.Kind, m.ID, m.From, m.Remote, m.Group, m.Topic} {
+		if !isPrintableASCII(text) {
+			return b, false
+		}
+	}
+	b = m.Time.AppendFormat(append(b, `{"time":"`...), time.RFC3339Nano)
+	b = appendQuoted(append(b, `","kind":`...), m.Kind)
+	b = appendQuoted(append(b, `,"id":`...), m.ID)
+	b = appendQuoted(append(b, `,"from":`...), m.From)
+	if m.Proven {
+		b = append(b, `,"proven":true`...)
+	}
+	if m.Remote != "" {
+		b = appendQuoted(append(b, `,"remote":`...), m.Remote)
+	}
+	if m.Group != "" {
+		b = appendQuoted(append(b, `,"group":`...), m.Group)
+	}
+	b = appendQuoted(append(b, `,"topic":`...), m.Topic)
+	b = strconv.AppendInt(append(b, `,"size":`...), int64(len(m.Body)), 10)
+	b = appendQuoted(append(b, `,"body":`...), m.Body)
+	return append(b, "}\n"...), true
+}
+
+func isPrintableASCII[T string | []byte](text T) bool {
+	for i := range len(text) {
+		if text[i] < ' ' || text[i] > '~' {
+			return false
+		}
+	}
+	return true
+}
+
+// appendQuoted appends printable ASCII as a string of JSON.
+func appendQuoted[T string | []byte](b []byte, text T) []byte {
+	b = append(b, '"')
+	start := 0
+	for i := range len(text) {
+		if text[i] == '"' || text[i] == '\\' {
+			b = append(append(b, text[start:i]...), '\\')
+			start = i
+		}
+	}
+	return append(append(b, text[start:]...), '"')
+}

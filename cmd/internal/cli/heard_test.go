@@ -1,0 +1,38 @@
+package cli
+
+import (
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+func TestPlainJSONKnowsEachField(t *testing.T) {
+	if n := reflect.TypeFor[api.Heard]().NumField(); n != 13 {
+		t.Errorf("api.Heard has %d fields; teach appendPlainJSON the new ones", n)
+	}
+}
+
+// FuzzPlainJSON compares the fast way to print a message with the general one.
+func FuzzPlainJSON(f *testing.F) {
+	fuzzing.Add(f, []byte(`publish|7|node1|10.0.0.5:1|@g|a.b|{"x":"\\ <&>"}`))
+	fuzzing.Add(f, []byte("||||||"))
+	fuzzing.Add(f, []byte("send|\"|n|||t|\x7f\u202e\n"))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		p := strings.SplitN(string(b)+"||||||", "|", 7)
+		m := api.Message{
+			Time: time.Unix(1e9, int64(len(b)%3)*1000), Proven: len(b)%2 == 0, Plain: len(b)%7 == 0,
+			Kind: p[0], ID: p[1], From: p[2], Remote: p[3], Group: p[4], Topic: p[5], Body: []byte(strings.TrimRight(p[6], "|")),
+		}
+		var got, want strings.Builder
+		_ = messagePrinter(&command.Call{Console: &command.Console{Stdout: &got}}, true)(m)
+		_ = (&command.Console{Stdout: &want}).PrintJSON(m.Heard())
+		if got.String() != want.String() {
+			t.Errorf("got  %swant %s", &got, &want)
+		}
+	})
+}

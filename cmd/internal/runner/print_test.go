@@ -1,0 +1,93 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// script is a Source that yields fixed records, and notes the answers.
+type script struct {
+	Source
+	records []api.Record
+	steps   []string
+	reports atomic.Int32
+}
+
+func (s *script) Listen(context.Context, api.ListenOptions) iter.Seq2[api.Record, error] {
+	return func(yield func(api.Record, error) bool) {
+		for _, rec := range s.records {
+			if !yield(rec, nil) {
+				return
+			}
+		}
+	}
+}
+
+func (s *script) Answer(_ context.Context, _ string, seq uint64, a api.Answer) error {
+	s.steps = append(s.steps, fmt.Sprint("answer ", seq, " ", a.Err == ""))
+	return nil
+}
+
+func (s *script) Report(context.Context, string, api.ListenerReport) error {
+	s.reports.Add(1)
+	return nil
+}
+
+func TestPrintedMessagesAreAnsweredAfterTheFlush(t *testing.T) {
+	message := func(seq uint64) api.Record {
+		return api.Record{Type: api.RecordMessage, Seq: seq, Message: new(api.Message)}
+	}
+	records := []api.Record{{Type: api.RecordAttached}, message(1), message(0), {Type: api.RecordIdle}, message(0), {Type: api.RecordEnd}}
+	for failure, want := range map[error][]string{
+		nil:                     {"print", "print", "flush", "answer 1 true", "print", "flush"},
+		errors.New("disk full"): {"print", "print", "flush", "answer 1 false"},
+	} {
+		s := &script{records: records}
+		step := func(name string, err error) error {
+			s.steps = append(s.steps, name)
+			return err
+		}
+		r := Start(Spec{}, Config{
+			Attached: func(string) {},
+			Print:    func(api.Message) error { return step("print", nil) },
+			Flush:    func() error { return step("flush", failure) },
+		})
+		if err := r.Serve(t.Context(), s); err != failure || !slices.Equal(s.steps, want) {
+			t.Errorf("%v after %q, want %q", err, s.steps, want)
+		}
+	}
+}
+
+func TestRejectedReportIsSentAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rejection := api.Record{Type: api.RecordWarning, Warning: "too many groups"}
+		source := &script{}
+		var warnings atomic.Int32
+		r := &Runner{cfg: Config{Attached: func(string) {}, Warn: func(string) { warnings.Add(1) }}}
+		r.pool = newPool(r.cfg, nil)
+		defer r.Close()
+		s := newSession(r, source)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer s.tasks.Wait()
+		defer cancel()
+		for i, rec := range []api.Record{{Type: api.RecordAttached, Reports: true}, rejection, rejection} {
+			_ = s.handleRecord(ctx, rec)
+			time.Sleep(time.Minute)
+			if got := source.reports.Load(); int(got) != i+1 {
+				t.Errorf("%d reports after record %d", got, i)
+			}
+		}
+		if warnings.Load() != 1 {
+			t.Errorf("%d warnings", warnings.Load())
+		}
+	})
+}
