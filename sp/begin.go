@@ -93,6 +93,7 @@ func (q *Begun) Err() error {
 // replied passes on the reply. The caller holds the read token.
 func (q *Begun) replied(reply []byte) {
 	q.reclaim()
+	q.conn.c.pipe.in.Widen()
 	q.to.Replied(reply, &q.conn.batch)
 }
 

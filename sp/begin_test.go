@@ -129,3 +129,31 @@ func TestBegunRequestKnowsWhetherItWasWritten(t *testing.T) {
 		t.Error("a closed connection has begun a request")
 	}
 }
+
+// Messages of about half a chunk are read in place, wherever in the chunk they begin.
+func TestBegunRequestsOfMediumSize(t *testing.T) {
+	cfg := quiet(sp.Config{})
+	rep := newReplier(t, echo, cfg.WithOverlay(sp.Overlay{Intake: func(in *sp.Inbound, b *flush.Batch) bool {
+		later, ok := in.Later()
+		if ok {
+			later.Reply(nil, in.Body, b)
+		}
+		return ok
+	}}))
+	conn := newRequester(t, rep.URL(), cfg)
+	var bodies [][]byte
+	var results []recipient
+	for i := range 32 {
+		for _, size := range []int{32<<10 - i, i, 16<<10 - i} {
+			body := bytes.Repeat([]byte{byte(i)}, size)
+			_, result := begin(t, conn, body)
+			bodies, results = append(bodies, body), append(results, result)
+		}
+	}
+	conn.Flush()
+	for i, result := range results {
+		if reply := testwait.Receive(t, "the reply", result); !bytes.Equal(reply, bodies[i]) {
+			t.Errorf("a reply of %d bytes differs from its request of %d", len(reply), len(bodies[i]))
+		}
+	}
+}

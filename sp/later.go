@@ -28,7 +28,9 @@ func (t *intake) offer(l *link, header, body []byte) bool {
 	t.in.Body, t.run.header, t.run.readAt = body, header, l.in.ReadAt
 	taken := take(&t.in, &t.batch)
 	t.in.Body, t.run.header = nil, nil
-	if !taken {
+	if taken {
+		l.in.Widen()
+	} else {
 		t.batch.Flush()
 	}
 	return taken

@@ -76,11 +76,11 @@ func BenchmarkStart(b *testing.B) {
 	for world, node := range worlds(b) {
 		there, here := grouped{node("w1")}, grouped{node("front")}
 		for _, to := range []string{"w1", "@workers"} {
-			for _, outstanding := range []int{1, 64, 1024} {
-				b.Run(fmt.Sprint(world, " ", to, " ", outstanding), func(b *testing.B) {
+			for _, load := range []struct{ outstanding, size int }{{1, 64}, {64, 64}, {1024, 64}, {64, 16 << 10}} {
+				b.Run(fmt.Sprintf("%s %s %dx%d", world, to, load.outstanding, load.size), func(b *testing.B) {
 					listen(b, there, echoing(unicast.NewSlots(256)), unicast.Config{})
 					m := listen(b, here, nil, unicast.Config{})
-					f := newFlood(b, m, to, outstanding, 64)
+					f := newFlood(b, m, to, load.outstanding, load.size)
 					b.ReportAllocs()
 					b.ResetTimer()
 					f.run(b.N)

@@ -28,6 +28,7 @@ type Reader struct {
 	step  int // bytes that must arrive within stall
 	stats *Counters
 
+	inPlace     int // the largest message that is returned in chunk
 	chunk       *Chunk
 	scratch     *Chunk    // for replies, of a handler that works on what is in chunk
 	r, w        int       // the bytes of it that are not consumed
@@ -60,7 +61,7 @@ var ErrInterrupted = errors.New("interrupted")
 
 // NewReader returns a reader of messages up to limit bytes. raw may be nil.
 func NewReader(conn net.Conn, raw syscall.RawConn, limit int, stall, poll time.Duration, stats *Counters) *Reader {
-	r := &Reader{conn: conn, raw: raw, max: limit, stall: stall, step: StallStep, stats: stats, begun: time.Now()}
+	r := &Reader{conn: conn, raw: raw, max: limit, inPlace: InPlace, stall: stall, step: StallStep, stats: stats, begun: time.Now()}
 	r.poll.limit = poll
 	if c, ok := conn.(*tlsConn); ok && raw != nil {
 		r.tls = c
@@ -86,7 +87,7 @@ func (r *Reader) Next() (message []byte, own bool, err error) {
 		return nil, false, wire.Oversized(size, r.max)
 	}
 	n := int(size)
-	if n > InPlace {
+	if n > r.inPlace {
 		r.r += wire.LengthSize
 		r.beginLarge(n)
 		return r.finishLarge()
@@ -122,6 +123,10 @@ func (r *Reader) flushCounters() {
 		r.messages, r.bytes = 0, 0
 	}
 }
+
+// Widen returns messages of up to half a chunk in place from now on, so one system call reads several of them.
+// That pays for a user who takes no message's memory.
+func (r *Reader) Widen() { r.inPlace = ChunkSize/2 - wire.LengthSize }
 
 // Ready reports whether Next would not have to wait for a small message.
 func (r *Reader) Ready() bool {
