@@ -312,7 +312,7 @@ func TestStartDeclines(t *testing.T) {
 func TestFloodTakesTheFastWay(t *testing.T) {
 	secured := newSecured(t)
 	for _, to := range []string{"w1", "@workers"} {
-		for _, size := range []int{64, 40 << 10} {
+		for _, size := range []int{64, 20 << 10} { // 256 of them fit Config.QueueBytes
 			t.Run(fmt.Sprint(to, " ", size), func(t *testing.T) {
 				h := echoing(unicast.NewSlots(256))
 				there := listen(t, grouped{secured.node(t, "w1")}, h, unicast.Config{})
