@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -106,7 +107,12 @@ func (o *Outbox) put(ctx context.Context, node, topic string, body []byte, opts 
 		}
 		return err
 	}}
-	switch err := o.doOp(ctx, p); {
+	err := o.submit(p)
+	if err == nil {
+		callhook.Queued(ctx)
+		err = o.awaitOp(ctx, p)
+	}
+	switch {
 	case err == nil:
 		return id, nil
 	case opts.Key != "" && (errors.As(err, new(*FullError)) || errors.Is(err, ErrDiskFull)):

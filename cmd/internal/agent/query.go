@@ -108,6 +108,8 @@ type routeState struct {
 	instance uint64
 	until    time.Time // that instance is not asked again before
 	listened bool      // some instance had a listener
+
+	missing *hub.NoListenerError // the answer until then; nil unless it was "no"
 }
 
 func (c *routeCache) get(r route) routeState {
@@ -135,7 +137,7 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *h
 	r := route{to.Node, kind, to.Topic}
 	state := n.routes.get(r)
 	if !to.Wait && state.instance == peer.Instance && time.Now().Before(state.until) {
-		return nil
+		return state.missing
 	}
 	full := max(queryTimeout, queryTrips*n.Mail.RoundTrip(to.Node))
 	timeout := full
@@ -144,20 +146,24 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *h
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	begun := time.Now()
 	reply, err := n.Mail.RequestReserved(ctx, to.Node, queryTopic, queryBody(kind, to.Topic, ""))
 	if missing := parseQueryReply(to.Topic, reply); missing != nil {
 		if state.listened {
 			missing.Near = nil // the peer has restarted and forgotten the topic
 		}
+		if kind == api.KindOutbox && len(missing.Near) == 0 { // it only warns, and must not cost each message a round trip
+			n.routes.set(r, routeState{peer.Instance, time.Now().Add(min(time.Since(begun), trustYes)), state.listened, missing})
+		}
 		return missing
 	}
 	switch {
 	case string(reply) == "yes":
-		n.routes.set(r, routeState{peer.Instance, time.Now().Add(trustYes), true})
+		n.routes.set(r, routeState{peer.Instance, time.Now().Add(trustYes), true, nil})
 	case errors.Is(err, context.Canceled), ctx.Err() != nil && timeout < full:
 		// One caller's haste says nothing about the peer.
 	default:
-		n.routes.set(r, routeState{peer.Instance, time.Now().Add(trustSilence), state.listened})
+		n.routes.set(r, routeState{peer.Instance, time.Now().Add(trustSilence), state.listened, nil})
 	}
 	return nil
 }

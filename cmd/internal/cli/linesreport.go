@@ -71,7 +71,7 @@ func (r *linesReport) record(l lines.Result) any {
 		code, outcome := lines.Classify(l.Err)
 		return failedLine{Line: l.Line, Outcome: outcome, Code: code, Error: l.Err.Error(), Node: l.Member, Failed: l.Published.Failed}
 	case r.message.Kind == api.KindPublish:
-		return publishedLine{Line: l.Line, Outcome: successOf(r.message), Size: l.Size, Published: l.Published}
+		return publishedLine{Line: l.Line, Outcome: r.message.Outcome(), Size: l.Size, Published: l.Published}
 	}
 	s := sentOf(r.message, l.Result, l.Took)
 	s.Size, s.Bytes = int(l.Size), int(l.Size)
@@ -176,12 +176,12 @@ func (r *linesReport) summary(s lines.Summary) error {
 	total := counted(int(s.Lines), "line")
 	if s.Succeeded == s.Lines && s.Stop == nil {
 		if !r.json && d.Kind != api.KindRequest {
-			r.call.Say("%s: %s %s, %s", what, total, successOf(d), counted(int(s.Bytes), "byte"))
+			r.call.Say("%s: %s %s, %s", what, total, d.Outcome(), counted(int(s.Bytes), "byte"))
 		}
 		return nil
 	}
 
-	parts := append([]string{sprintf("%s: %d of %s %s", what, s.Succeeded, total, successOf(d))}, s.Failures()...)
+	parts := append([]string{sprintf("%s: %d of %s %s", what, s.Succeeded, total, d.Outcome())}, s.Failures()...)
 	switch {
 	case s.Stop == nil:
 	case s.Lines == 0:

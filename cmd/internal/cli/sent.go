@@ -22,7 +22,7 @@ type sent struct {
 // sentOf describes a message that has succeeded.
 func sentOf(d api.Delivery, r api.Result, took time.Duration) sent {
 	s := sent{Size: len(d.Body)}
-	s.Sent = api.Sent{Node: cmp.Or(r.Member, d.Node), Topic: d.Topic, Bytes: len(d.Body), Outcome: successOf(d), Millis: millis(took)}
+	s.Sent = api.Sent{Node: cmp.Or(r.Member, d.Node), Topic: d.Topic, Bytes: len(d.Body), Outcome: d.Outcome(), Millis: millis(took)}
 	switch d.Kind {
 	case api.KindSend:
 		s.Group = d.Group()
@@ -33,15 +33,4 @@ func sentOf(d api.Delivery, r api.Result, took time.Duration) sent {
 		s.Stored = &r.Stored
 	}
 	return s
-}
-
-// successOf returns the outcome that d has if it succeeds.
-func successOf(d api.Delivery) string {
-	switch {
-	case d.Kind == api.KindOutbox:
-		return "stored"
-	case d.Kind == api.KindPush, d.Kind == api.KindPublish && !d.Acked:
-		return "queued"
-	}
-	return api.OutcomeHandled
 }

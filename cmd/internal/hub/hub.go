@@ -201,6 +201,9 @@ func (h *Hub) deliver(ctx context.Context, m api.Message) result {
 
 // askListeners offers m to the listeners. If none of them decides, the result says why.
 func (h *Hub) askListeners(ctx context.Context, m api.Message, oneWay bool) (r result, decided bool) {
+	if m.Kind == api.KindPush {
+		h.awaitCopyRoom(ctx, &m)
+	}
 	c, fresh := h.offerCopies(m)
 	for {
 		d, err := h.awaitSlot(ctx, m)

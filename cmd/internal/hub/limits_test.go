@@ -235,7 +235,7 @@ func TestSlowPrintingListener(t *testing.T) {
 	})
 }
 
-// A printing listener that has stopped holds up no push and no gossip, and what
+// A printing listener that has stopped holds up pushes only once and gossip never, and what
 // waits for it is bounded even when the messages are empty.
 func TestStoppedListenerHoldsUpNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -256,6 +256,7 @@ func TestStoppedListenerHoldsUpNobody(t *testing.T) {
 				_ = w.HandleBroadcast(t.Context(), broadcast.Message{From: "n2"})
 			}
 		}()
+		time.Sleep(stallTime)
 		synctest.Wait()
 		select {
 		case <-returned:
@@ -264,6 +265,31 @@ func TestStoppedListenerHoldsUpNobody(t *testing.T) {
 		}
 		if len(w.hasPrinted()) == 0 {
 			t.Error("its queue takes any number of empty messages")
+		}
+	})
+}
+
+// A printing listener that works slows a flood of pushes down, and misses none.
+func TestPushesWaitForListenerThatWorks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		ctx, cancel := context.WithCancel(t.Context())
+		const pushes = 40
+		got := 0
+		gone := w.attach(ctx, api.ListenOptions{}, func(r api.Record) *api.Answer {
+			if r.Type == api.RecordMessage {
+				got++
+				time.Sleep(stallTime / 2)
+			}
+			return &api.Answer{}
+		})
+		for range pushes {
+			_, _ = w.Handle(ctx, message(codec.KindPush, "", strings.Repeat("x", api.MaxMessage)))
+		}
+		time.Sleep(pushes * stallTime)
+		cancel()
+		if <-gone; got != pushes {
+			t.Errorf("it got %d of %d", got, pushes)
 		}
 	})
 }

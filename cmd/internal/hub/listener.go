@@ -27,6 +27,7 @@ type listener struct {
 	cancels  []api.Record         // for given messages whose senders gave up
 	taken    int                  // messages that count toward opts.Limit
 	lost     int                  // copies missed since the last RecordLagged
+	stalled  bool                 // a push has waited for it in vain, and it has confirmed nothing since
 	draining bool
 	gone     bool
 	wake     chan struct{} // has an element when there may be a new record
@@ -113,11 +114,14 @@ func (l *listener) load() int { return len(l.queue) + len(l.given) }
 // finished reports whether the listener has answered its last message.
 func (l *listener) finished() bool { return !l.accepting() && l.load() == 0 }
 
+// isFull reports whether the listener's own queue has no room for a copy with a body of that size.
+func (l *listener) isFull(size int) bool { return l.bytes > 0 && l.bytes+size+copyBytes > queueBytes }
+
 // offer queues a copy of m unless the listener is too far behind.
 // When the queues of all listeners are full, one unconfirmed copy is too far.
 func (l *listener) offer(m api.Message, c *copies, full bool) {
 	d := &delivery{to: l, msg: m, copies: c}
-	if l.bytes > 0 && (full || l.bytes+d.size() > queueBytes) {
+	if l.bytes > 0 && full || l.isFull(len(m.Body)) {
 		l.lost++
 		l.signal()
 		if !l.opts.Watch {
@@ -169,6 +173,7 @@ func (l *listener) pop() (rec api.Record, ok bool) {
 // answer finishes the delivered message d.
 func (l *listener) answer(d *delivery, r result) {
 	delete(l.given, d.seq)
+	l.stalled = false
 	if !r.attempted {
 		l.taken--
 	}

@@ -2,26 +2,47 @@ package hub
 
 import (
 	"context"
+	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
 // A stream asks for an answer after so many messages or bytes. Such a message is a mark. It stops
-// while maxMarks are unanswered, so a slow client holds up its subscription as a slow handler would.
+// while maxMarks are unanswered, or their messages have streamBytes, so a slow client holds up its subscription as a slow handler would.
 const (
 	markMessages = 256
 	markBytes    = 64 << 10
 	maxMarks     = 32
+	streamBytes  = maxMarks * markBytes
 )
 
 // stream is the state of a subscriber that does not wait for the answer to each message.
 type stream struct {
-	marks []uint64 // the seq of each unanswered mark; guarded by subscriber.mu
+	// Guarded by subscriber.mu.
+	marks       []mark // unanswered
+	markedBytes int
 
 	// Only the subscription's handler uses these.
 	messages, bytes int // since the latest mark
 	message         api.Message
+}
+
+// mark stands for itself and the messages since the one before.
+type mark struct {
+	seq   uint64
+	bytes int
+}
+
+// release records the answer to seq, and reports whether that was a mark.
+func (s *stream) release(seq uint64) bool {
+	i := slices.IndexFunc(s.marks, func(m mark) bool { return m.seq == seq })
+	if i < 0 {
+		return false
+	}
+	s.markedBytes -= s.marks[i].bytes
+	s.marks = slices.Delete(s.marks, i, i+1)
+	return true
 }
 
 // isStream reports whether a subscriber with these options streams.
@@ -44,10 +65,10 @@ func (s *subscriber) pass(ctx context.Context, m pubsub.Message) error {
 	s.stream.messages++
 	s.stream.bytes += len(m.Body)
 	if s.stream.messages >= markMessages || s.stream.bytes >= markBytes {
-		s.stream.messages, s.stream.bytes = 0, 0
 		if rec.Seq = s.mark(ctx); rec.Seq == 0 {
 			return pubsub.ErrSkip
 		}
+		s.stream.messages, s.stream.bytes = 0, 0
 	}
 	s.fill(rec.Message, &m)
 	if !s.emit(ctx, rec) {
@@ -72,10 +93,11 @@ func (s *subscriber) mark(ctx context.Context) (seq uint64) {
 	for {
 		changed := s.changed.Next()
 		s.mu.Lock()
-		if len(s.stream.marks) < maxMarks {
+		if len(s.stream.marks) < maxMarks && s.stream.markedBytes < streamBytes {
 			s.seq++
 			seq = s.seq
-			s.stream.marks = append(s.stream.marks, seq)
+			s.stream.marks = append(s.stream.marks, mark{seq, s.stream.bytes})
+			s.stream.markedBytes += s.stream.bytes
 		}
 		s.mu.Unlock()
 		if seq != 0 {

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -282,8 +281,7 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 	if seq == api.SeqDrain || a.Declined && s.opts.Answer {
 		s.retire()
 	}
-	if i := slices.Index(s.stream.marks, seq); i >= 0 {
-		s.stream.marks = slices.Delete(s.stream.marks, i, i+1)
+	if s.stream.release(seq) {
 		s.changed.Ring()
 	}
 	answered := s.pending[seq]

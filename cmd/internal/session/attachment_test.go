@@ -2,10 +2,12 @@ package session_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
@@ -46,7 +48,8 @@ func TestCopiesAreAnswered(t *testing.T) {
 
 func TestMembershipEndsWithItsListener(t *testing.T) {
 	a, b := startPair(t)
-	caller := a.connect()
+	caller, control := a.connect(), client.New(a.info.Socket)
+	defer control.Close()
 	for _, end := range []func(*peer){
 		func(p *peer) { p.say(`{"type":"drain","ref":1}`) },
 		func(p *peer) { p.say(`{"type":"cancel","ref":1}`) },
@@ -56,8 +59,8 @@ func TestMembershipEndsWithItsListener(t *testing.T) {
 		serve(caller, service, "@g", 1)
 		end(service)
 		testwait.For(t, "the group is empty", func() bool {
-			caller.call(1, api.KindSend, "@g", "other", nil)
-			return caller.hear(frame.TypeFault).Error.Code == api.CodeEmptyGroup
+			members, err := control.Groups(t.Context(), "@g")
+			return len(members) == 0 && (err == nil || strings.Contains(err.Error(), "no members"))
 		})
 	}
 }
@@ -121,6 +124,19 @@ func TestStreamWaitsForAnswers(t *testing.T) {
 			marks = append(marks, m)
 		}
 	}
+}
+
+func TestStreamOfLargeMessagesWaitsSooner(t *testing.T) {
+	t.Parallel()
+	p := startAgent(t, "a").connect()
+	p.say(`{"type":"subscribe","ref":1,"topic":"n"}`)
+	p.hear(frame.TypeAttached)
+	large := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: "n"}, Body: make([]byte, api.MaxMessage)}, 0)
+	p.write(slices.Repeat(large.Append(nil), 3))
+	first, _ := p.hear(frame.TypeMessage), p.hear(frame.TypeMessage)
+	p.sync()
+	p.answer(first, nil)
+	p.hear(frame.TypeMessage)
 }
 
 func TestAckedPublishWaitsForTheProgram(t *testing.T) {

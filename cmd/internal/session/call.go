@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -115,10 +116,23 @@ func (c *call) awaitTurn(ctx context.Context, cancel context.CancelFunc, d api.D
 		case !claim():
 		case waiting.Acked: // it waits for handlers, which must not hold up the lane
 			go c.run(ctx, cancel, *waiting)
+		case waiting.Kind == api.KindOutbox:
+			c.store(ctx, cancel, *waiting)
 		default:
 			c.run(ctx, cancel, *waiting)
 		}
 	})
+}
+
+// store runs the call, and returns as soon as its message has its place in the outbox. So many share one write to disk.
+func (c *call) store(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
+	placed := make(chan struct{})
+	place := sync.OnceFunc(func() { close(placed) })
+	go func() { // ends with ctx
+		defer place()
+		c.run(callhook.OnQueued(ctx, place), cancel, d)
+	}()
+	<-placed
 }
 
 // notBegun is the fault of a message whose context ended while it waited in its lane.

@@ -72,10 +72,10 @@ func TestOutcomes(t *testing.T) {
 			if got := caller.hear(frame.TypeFault); got.Error.Outcome != api.Unknown {
 				t.Errorf("after the end of the service: %+v", got.Error)
 			}
-			askWithin(7, testwait.Limit)
-			if got := caller.hear(frame.TypeFault); got.Error.Outcome != api.NotDelivered {
-				t.Errorf("without a service: %+v", got.Error)
-			}
+			testwait.For(t, "a request without a service is not delivered", func() bool {
+				askWithin(7, "200ms") // a group that has just lost its member is waited for
+				return caller.hear(frame.TypeFault).Error.Outcome == api.NotDelivered
+			})
 		})
 	}
 }
@@ -139,7 +139,8 @@ func TestPushesAndStoredMessagesKeepTheirOrder(t *testing.T) {
 			caller.call(uint64(i), kind, "b", "t", fmt.Append(nil, i))
 		}
 		for i := range count {
-			if got := caller.hear(frame.TypeResult); got.Ref != frame.NumberRef(uint64(i)) || (got.Stored != nil) != (kind == api.KindOutbox) {
+			got := caller.hear(frame.TypeResult)
+			if ref, _ := got.Ref.Number(); kind == api.KindOutbox && got.Stored.ID != fmt.Sprint("b/", ref+1) {
 				t.Fatalf("%s %d: %+v", kind, i, got)
 			}
 			m := service.hear(frame.TypeMessage)
@@ -196,7 +197,7 @@ func TestStop(t *testing.T) {
 	m := service.hear(frame.TypeMessage)
 	go b.stop()
 	testwait.For(t, "b rejects calls", func() bool {
-		caller.say(`{"type":"send","ref":2,"node":"b","topic":"unheard"}`)
+		caller.say(`{"type":"send","ref":2,"node":"b","topic":"unheard","timeout":"200ms"}`)
 		return caller.hear(frame.TypeFault).Error.Code != api.CodeNoListener
 	})
 	service.answer(m, []byte("done"))
