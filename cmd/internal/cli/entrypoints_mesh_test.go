@@ -26,7 +26,7 @@ const handlerError = "usage: tool --timeout N --wait"
 
 // mesh is a cluster of agents in this process:
 //
-//	a     sends, and has the gateway
+//	a     sends, and has the gateway and an outbox
 //	b     role=web; listens to ok, fails and hangs, and in @pair to job; subscribes to news and fails
 //	c     listens in @pair to job and only-c
 //	gone  role=web; has left
@@ -57,7 +57,7 @@ func startMesh(t *testing.T) *mesh {
 			agent.Close()
 		}
 	})
-	m.info = m.startAgent("a", "--http", "127.0.0.1:0")
+	m.info = m.startAgent("a", "--http", "127.0.0.1:0", "--data-dir", filepath.Join(m.dir, "data"))
 	token, err := os.ReadFile(m.info.HTTP.TokenFile)
 	if err != nil {
 		t.Fatal(err)

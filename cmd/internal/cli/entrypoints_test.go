@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -20,6 +21,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/clients"
 )
 
 // deliveryCase is a message, and what every entry point must report of it.
@@ -38,7 +40,7 @@ type deliveryCase struct {
 }
 
 func deliveryCases(m *mesh) []deliveryCase {
-	const broadcast, publish = api.KindBroadcast, api.KindPublish
+	const broadcast, publish, push, outbox = api.KindBroadcast, api.KindPublish, api.KindPush, api.KindOutbox
 	const shortTimeout = 150 * time.Millisecond
 	listenLate := func(m *mesh, to api.Target) {
 		m.listen("c", api.ListenOptions{Topics: []string{to.Topic}, Groups: []string{to.Node}})
@@ -68,6 +70,17 @@ func deliveryCases(m *mesh) []deliveryCase {
 		{name: "request", kind: api.KindRequest, to: api.Target{Node: "@pair", Topic: "only-c"}, ran: "c"},
 		{name: "request that fails", kind: api.KindRequest, to: api.Target{Node: "b", Topic: "fails"}, code: api.CodeHandlerFailed, outcome: api.HandlerFailed, words: handlerError, ran: "b"},
 
+		{name: "push", kind: push, to: api.Target{Node: "b", Topic: "ok"}, ran: "b"},
+		{name: "push whose handler fails", kind: push, to: api.Target{Node: "b", Topic: "fails"}, ran: "b"},
+		{name: "push to an owner", kind: push, to: api.Target{Node: "@pair", Topic: "job", Owner: m.keyOwnedBy("c")}, ran: "c"},
+		{name: "push to an unknown node", kind: push, to: api.Target{Node: "nobody", Topic: "ok"}, code: api.CodeUnknownNode, outcome: api.NotDelivered},
+		{name: "push too large", kind: push, to: api.Target{Node: "b", Topic: "ok"}, tooLarge: true, code: api.CodeTooLarge, outcome: api.NotDelivered, words: "too large"},
+
+		{name: "outbox", kind: outbox, to: api.Target{Node: "b", Topic: "ok"}, ran: "b"},
+		{name: "outbox for a group", kind: outbox, to: api.Target{Node: "@pair", Topic: "only-c", Once: true}, ran: "c"},
+		{name: "outbox for an absent node", kind: outbox, to: api.Target{Node: "away", Topic: "ok"}},
+		{name: "outbox with a reserved topic", kind: outbox, to: api.Target{Node: "b", Topic: "$x"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "reserved"},
+
 		{name: "broadcast", kind: broadcast, to: api.Target{Node: "@pair", Topic: "job"}, ran: "b c"},
 		{name: "broadcast that one misses", kind: broadcast, to: api.Target{Node: "@pair", Topic: "only-c"}, code: api.CodePartial, words: "1 of 2 nodes", ran: "c"},
 		{name: "broadcast that one misses, alive", kind: broadcast, to: api.Target{Node: "@pair", Topic: "only-c", Alive: true}, code: api.CodePartial, words: "1 of 2 nodes", ran: "c"},
@@ -96,19 +109,41 @@ type entryPoint struct {
 	deliver func(d api.Delivery, timeout time.Duration) report
 }
 
+// allKinds has send first, and last the outbox, which a temporary node lacks.
+var allKinds = []string{api.KindSend, api.KindRequest, api.KindBroadcast, api.KindPublish, api.KindPush, api.KindOutbox}
+
 // The same message has the same outcome, and reaches the same listeners, whichever way it takes.
 func TestEntryPointsAgree(t *testing.T) {
 	m := startMesh(t)
-	all := []string{api.KindSend, api.KindRequest, api.KindBroadcast, api.KindPublish}
-	entries := []entryPoint{
+	all := allKinds
+	checkCases(t, m, []entryPoint{
 		{name: "command", kinds: all, deliver: m.command("", "--socket", m.info.Socket)},
-		{name: "join", kinds: all, deliver: m.command("", "--join", m.info.Addr)},
+		{name: "join", kinds: all[:5], deliver: m.command("", "--join", m.info.Addr)},
 		{name: "gateway", kinds: all, deliver: m.gateway},
-		{name: "websocket", kinds: all[:3], deliver: m.websocket},
+		{name: "websocket", kinds: all, deliver: m.websocket},
 		{name: "trace", kinds: all[:1], deliver: m.command("trace", "--socket", m.info.Socket)},
 		{name: "trace-join", kinds: all[:1], deliver: m.command("trace", "--join", m.info.Addr)},
 		{name: "dry-run", kinds: all[:1], dryRun: true, deliver: m.command("trace", "--dry-run", "--socket", m.info.Socket)},
+	})
+}
+
+// So it does through each client, by the socket and by the gateway.
+func TestClientsAgreeWithEntryPoints(t *testing.T) {
+	clients.Dir(t)
+	for _, language := range []clients.Language{clients.Python, clients.JavaScript} {
+		t.Run(string(language), func(t *testing.T) {
+			m := startMesh(t)
+			local := clients.StartCaller(t, language, clients.Address{Socket: m.info.Socket})
+			remote := clients.StartCaller(t, language, clients.Address{URL: m.info.HTTP.URL, Token: m.token})
+			checkCases(t, m, []entryPoint{
+				{name: "socket", kinds: allKinds, deliver: throughClient(local)},
+				{name: "gateway", kinds: allKinds, deliver: throughClient(remote)},
+			})
+		})
 	}
+}
+
+func checkCases(t *testing.T, m *mesh, entries []entryPoint) {
 	// The calls mostly wait, so more of them run at once than t.Parallel would allow.
 	var calls sync.WaitGroup
 	defer calls.Wait()
@@ -153,6 +188,9 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 	}
 	timeout := cmp.Or(c.timeout, testwait.Limit)
 	got := e.deliver(d, timeout)
+	if (d.Kind == api.KindPush || d.Kind == api.KindOutbox) && c.ran != "" && got.exit == 0 {
+		testwait.For(t, "the message arrives", func() bool { return m.receivers(d.Body) != "" })
+	}
 	// On a starved machine a short timeout can end before the step that the case is about.
 	for c.timeout > 0 && !matches(got) && timeout < testwait.Limit/2 {
 		timeout *= 4
@@ -178,6 +216,10 @@ func options(d api.Delivery) url.Values {
 func (m *mesh) command(name string, flags ...string) func(api.Delivery, time.Duration) report {
 	return func(d api.Delivery, timeout time.Duration) report {
 		args := append([]string{"parley", cmp.Or(name, d.Kind), "--timeout", timeout.String(), "--file", "-"}, flags...)
+		if d.Kind == api.KindOutbox {
+			args[1] = api.KindSend
+			args = append(args, "--outbox")
+		}
 		for option, value := range options(d) {
 			args = append(args, "--"+option+"="+value[0])
 		}
@@ -239,18 +281,42 @@ func (m *mesh) gateway(d api.Delivery, timeout time.Duration) report {
 	return reportOf(&f)
 }
 
-func (m *mesh) websocket(d api.Delivery, timeout time.Duration) report {
-	frame := map[string]any{"type": d.Kind, "topic": d.Topic, "timeout": timeout.String(), "body_base64": d.Body}
-	if d.Kind == api.KindBroadcast {
-		frame["to"] = d.Node
-	} else {
-		frame["node"] = d.Node
-	}
+// fields returns the node and the options of d as frames and clients take them.
+func fields(d api.Delivery) (node string, set map[string]any) {
+	set = make(map[string]any)
 	for name, value := range options(d) {
-		frame[name] = value[0]
+		set[name] = value[0]
 		if value[0] == "true" {
-			frame[name] = true
+			set[name] = true
 		}
+	}
+	if d.Kind == api.KindBroadcast {
+		set["to"] = d.Node
+		return "", set
+	}
+	return d.Node, set
+}
+
+func throughClient(c *clients.Caller) func(api.Delivery, time.Duration) report {
+	return func(d api.Delivery, timeout time.Duration) report {
+		call := clients.Call{Method: d.Kind, Topic: d.Topic, Body: d.Body, Timeout: timeout}
+		call.Node, call.Options = fields(d)
+		result, err := c.Do(call)
+		switch {
+		case err != nil:
+			return brokenTest(err)
+		case result.Code == "":
+			return report{}
+		}
+		return reportOf(&api.Fault{Code: api.Code(result.Code), Outcome: result.Outcome, Message: result.Message})
+	}
+}
+
+func (m *mesh) websocket(d api.Delivery, timeout time.Duration) report {
+	node, frame := fields(d)
+	maps.Copy(frame, map[string]any{"type": d.Kind, "ref": 1, "topic": d.Topic, "timeout": timeout.String(), "body_base64": d.Body})
+	if node != "" {
+		frame["node"] = node
 	}
 	var answer struct{ Error *api.Fault }
 	if err := m.exchangeFrame(frame, &answer); err != nil {

@@ -1,0 +1,42 @@
+// Package clients runs programs that use the Python and JavaScript clients, as ".ci/clients install DIR" has installed them.
+// A test that needs one skips unless PARLEY_TEST_CLIENTS names that directory.
+package clients
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+// Language is a client and its interpreter.
+type Language string
+
+// The languages, by the names of their pages in the manual.
+const (
+	Python     Language = "python"
+	JavaScript Language = "javascript"
+)
+
+// Dir returns the directory of the installation, or skips the test.
+func Dir(t testing.TB) string {
+	t.Helper()
+	dir := os.Getenv("PARLEY_TEST_CLIENTS")
+	if dir == "" {
+		t.Skip(`PARLEY_TEST_CLIENTS is not set; "bash .ci/run clients" runs this test`)
+	}
+	return dir
+}
+
+// Command returns a command that runs source code, which can import the installed client.
+func (l Language) Command(t testing.TB, source string, args ...string) *exec.Cmd {
+	t.Helper()
+	if l == Python {
+		cmd := exec.Command(filepath.Join(Dir(t), "python", "bin", "python"), append([]string{"-u", "-c", source}, args...)...)
+		cmd.Dir = filepath.Join(Dir(t), "python")
+		return cmd
+	}
+	cmd := exec.Command("node", append([]string{"--input-type=module", "-e", source, "--"}, args...)...)
+	cmd.Dir = filepath.Join(Dir(t), "js")
+	return cmd
+}
