@@ -87,6 +87,7 @@ func (o *broadcastOptions) Run(ctx context.Context, c *command.Call) error {
 
 // deliver sends d. With --wait it does so again for as long as no node has had it.
 func (o *broadcastOptions) deliver(ctx context.Context, m client.Cluster, d api.Delivery) (api.Result, error) {
+	d.Wait = o.wait
 	if o.wait && d.Node == "" {
 		if err := awaitOtherNode(ctx, m); err != nil {
 			return api.Result{}, err
@@ -104,6 +105,9 @@ func (o *broadcastOptions) deliver(ctx context.Context, m client.Cluster, d api.
 func awaitOtherNode(ctx context.Context, m client.Cluster) error {
 	for {
 		members, err := m.Members(ctx)
+		if err != nil && faultOf(err).Code == api.CodeUnreachable && pauseBeforeRepeat(ctx) {
+			continue // the agent may still be starting
+		}
 		if err != nil {
 			return err
 		}
