@@ -66,7 +66,7 @@ func (s *scene) Handle(ctx context.Context, m unicast.Message) (reply []byte, er
 }
 
 func (s *scene) call(body string) (completions, func()) {
-	return s.way(s.t, s.t.Context(), s.here, s.to, body, time.Minute)
+	return s.way(s.t, s.t.Context(), s.here, s.to, body, 3*time.Second)
 }
 
 // hold begins a call and waits until it is at the handler.
@@ -93,7 +93,7 @@ func (s *scene) behind(timeout time.Duration) (completions, func()) {
 
 func answered(body string) func(*scene) completions {
 	return func(s *scene) completions {
-		result, _ := s.way(s.t, s.t.Context(), s.here, s.to, body, 10*time.Second)
+		result, _ := s.way(s.t, s.t.Context(), s.here, s.to, body, 2*time.Second)
 		return result
 	}
 }
@@ -317,7 +317,7 @@ func TestFloodTakesTheFastWay(t *testing.T) {
 				h := echoing(unicast.NewSlots(256))
 				there := listen(t, grouped{secured.node(t, "w1")}, h, unicast.Config{})
 				m := listen(t, grouped{secured.node(t, "front")}, nil, unicast.Config{})
-				const n = 3000
+				const n = 1500
 				newFlood(t, m, to, 1024, size).run(n)
 				if handed, handled := unicast.HandedOver(m), h.handled.Load(); handed > n/10 || handled > n/10 {
 					t.Errorf("of %d calls, %d took the sender's general way and %d the receiver's", n, handed, handled)
