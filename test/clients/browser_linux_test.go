@@ -12,8 +12,6 @@ import (
 	"github.com/parley-mesh/parley/test/harness"
 )
 
-const token = "a-token-for-the-tests"
-
 // page has the manual's example, and goes on with its client.
 const page = `<pre id=orders></pre><pre id=log></pre><script>const url = %q, token = %q;</script>
 <script type="module">

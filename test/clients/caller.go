@@ -4,6 +4,7 @@ import (
 	_ "embed"
 	"encoding/json"
 	"errors"
+	"os/exec"
 	"sync"
 	"testing"
 	"time"
@@ -60,8 +61,7 @@ type Caller struct {
 func StartCaller(t testing.TB, l Language, address Address) *Caller {
 	t.Helper()
 	c := &Caller{waiting: make(map[int]chan Result)}
-	options, _ := json.Marshal(address) // strings cannot fail
-	cmd := l.Command(t, map[Language]string{Python: pythonCaller, JavaScript: javaScriptCaller}[l], string(options))
+	cmd := l.callerCommand(t, address)
 	cmd.Stdout = harness.Lines(func(line string) {
 		var answer struct {
 			ID int
@@ -79,6 +79,14 @@ func StartCaller(t testing.TB, l Language, address Address) *Caller {
 	c.Process = harness.Launch(t, cmd)
 	c.Await("^connected$")
 	return c
+}
+
+func (l Language) callerCommand(t testing.TB, address Address) *exec.Cmd {
+	options, _ := json.Marshal(address) // strings cannot fail
+	if l == Python {
+		return l.Command(t, pythonCaller, string(options))
+	}
+	return l.Command(t, javaScriptCaller, string(options))
 }
 
 // Do makes a call. It is safe for concurrent use.

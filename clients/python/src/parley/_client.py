@@ -10,7 +10,7 @@ from typing import Any, Callable, Generator, Iterable, Iterator, Mapping, overlo
 
 from ._connection import Connection
 from ._errors import Error
-from ._frames import DEFAULT_TIMEOUT, duration, encode_body, group_name, options, plain_template, template
+from ._frames import DEFAULT_TIMEOUT, duration, encode_body, group_name, options, plain_template, publish_template, template
 from ._link import Gateway, LocalAgent
 from ._messages import Published, Receipt, Reply, Stored
 from ._receivers import CLEANUP_SECONDS, Handler, Listener, OnLagged, Receiver, Subscription
@@ -78,7 +78,7 @@ class Client:
         more = None
         if headers or wait or ttl or key or owner or idempotent:
             more = _options(headers, ttl, wait=wait, key=key, owner=owner, idempotent=idempotent)
-        result = await self._connection.call("send", node, topic, encode_body(body), timeout, more)
+        result, _ = await self._connection.call("send", node, topic, encode_body(body), timeout, more)
         return str(result.get("node", node))
 
     async def request(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
@@ -88,15 +88,16 @@ class Client:
         more = None
         if headers or wait or ttl or key or owner or idempotent:
             more = _options(headers, ttl, wait=wait, key=key, owner=owner, idempotent=idempotent)
-        result = await self._connection.call("request", node, topic, encode_body(body), timeout, more)
-        return Reply(result.get("node", node), result["body"])
+        result, reply = await self._connection.call("request", node, topic, encode_body(body), timeout, more)
+        return Reply(result.get("node", node), reply)
 
     async def outbox(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
                      headers: Mapping[str, str] | None = None, ttl: float | None = None, key: str | None = None,
                      once: bool = False, force: bool = False) -> Stored:
         """Store a message on the agent's disk. The agent delivers it when the node is there, and retries."""
         more = _options(headers, ttl, key=key, once=once, force=force)
-        stored = (await self._connection.call("outbox", node, topic, encode_body(body), timeout, more))["stored"]
+        result, _ = await self._connection.call("outbox", node, topic, encode_body(body), timeout, more)
+        stored = result["stored"]
         return Stored(stored["id"], stored["receiver"], stored.get("warning"))
 
     async def broadcast(self, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
@@ -104,7 +105,8 @@ class Client:
                         alive: bool = False) -> Receipt:
         """Send a message to all other nodes, or to the group to. With reliable, to or headers, wait until all have handled it."""
         more = _options(headers, None, to=to and group_name(to), reliable=reliable, alive=alive)
-        receipt = (await self._connection.call("broadcast", None, topic, encode_body(body), timeout, more))["receipt"]
+        result, _ = await self._connection.call("broadcast", None, topic, encode_body(body), timeout, more)
+        receipt = result["receipt"]
         return Receipt(receipt["members"], receipt.get("handled", []))
 
     async def push(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
@@ -131,13 +133,14 @@ class Client:
         data = body if type(body) is bytes else encode_body(body)
         if acked or require or confirm:
             more = _options(headers, None, keep=keep, acked=acked, require=require)
-            published = (await self._connection.call("publish", None, topic, data, timeout, more))["published"]
+            result, _ = await self._connection.call("publish", None, topic, data, timeout, more)
+            published = result["published"]
             return Published(published["nodes"], published["groups"], published.get("handled", []))
         if headers or keep:
             await self._send_quiet("publish", None, topic, data, timeout, _options(headers, None, keep=keep))
-        elif not (session := self._connection.session_with_room(len(data))):
+        elif timeout != DEFAULT_TIMEOUT or not (session := self._connection.session_with_room(len(data))):
             await self._send_quiet("publish", None, topic, data, timeout, None)
-        elif session.send_quiet(plain_template("publish", None, topic, timeout, True), data):
+        elif session.send_quiet(publish_template(topic), data):
             await asyncio.sleep(0)
         return None
 

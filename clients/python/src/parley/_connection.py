@@ -9,7 +9,7 @@ from typing import Any, Callable, Protocol
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log
 from ._frames import plain_template, template
 from ._link import Gateway, LocalAgent
-from ._session import OVERHEAD, Frame, Lost, Session
+from ._session import OVERHEAD, Lost, Result, Session
 
 _DIAL_SECONDS = 10.0
 _FIRST_PAUSE = 0.05
@@ -201,7 +201,7 @@ class Connection:
         for woken in self._line:
             woken.set()
 
-    async def call(self, kind: str, node: str | None, topic: str, body: bytes, timeout: float, more: dict[str, Any] | None) -> Frame:
+    async def call(self, kind: str, node: str | None, topic: str, body: bytes, timeout: float, more: dict[str, Any] | None) -> Result:
         """Make a call, by the rules for a connection that ends, and return its result."""
         deadline = asyncio.get_running_loop().time() + timeout
         session = self.session_with_room(len(body))

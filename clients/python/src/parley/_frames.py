@@ -14,10 +14,12 @@ _to_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan
 
 def encode_body(body: object) -> bytes:
     """Return bytes as they are, text as UTF-8, None as no bytes, and any other value as JSON."""
-    if isinstance(body, (bytes, bytearray, memoryview)):
-        return bytes(body)
+    if isinstance(body, bytes):
+        return body
     if isinstance(body, str):
         return body.encode()
+    if isinstance(body, (bytearray, memoryview)):
+        return bytes(body)
     if body is None:
         return b""
     return _to_json(body).encode()
@@ -53,3 +55,9 @@ def template(kind: str, node: str | None, topic: str, timeout: float, quiet: boo
 
 plain_template = functools.lru_cache(maxsize=1024)(template)
 """template for the messages without options, of which a program has few kinds."""
+
+
+@functools.lru_cache(maxsize=1024)
+def publish_template(topic: str) -> bytes:
+    """Return the template of the most frequent message. A cache with one string as its key is the quickest."""
+    return template("publish", None, topic, DEFAULT_TIMEOUT, True)

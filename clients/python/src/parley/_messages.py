@@ -38,13 +38,23 @@ class Reply(_Body):
 class Head:
     """What a message frame says besides the body. Messages without a seq share equal heads."""
 
-    __slots__ = ("fields", "seq", "session", "cancelled")
+    __slots__ = ("_fields", "seq", "is_request", "session", "cancelled")
 
-    def __init__(self, fields: dict[str, Any], seq: int | None, session: object) -> None:
-        self.fields = fields
+    def __init__(self, fields: dict[str, Any] | bytes, seq: int | None, is_request: bool, session: object) -> None:
+        """fields is the frame's object "message", or the frame's whole line, which is parsed on demand."""
+        self._fields = fields
         self.seq = seq
+        self.is_request = is_request
         self.session = session
         self.cancelled = False
+
+    @property
+    def fields(self) -> dict[str, Any]:
+        fields = self._fields
+        if isinstance(fields, bytes):
+            fields = dict(json.loads(fields)["message"])
+            self._fields = fields
+        return fields
 
 
 class Message(_Body):

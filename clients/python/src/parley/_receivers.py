@@ -303,7 +303,7 @@ class Listener(Receiver):
                     if result is not None and type(result) is not bytes and inspect.isawaitable(result):
                         result = await result
                     if head.seq is not None:
-                        self._answer(head, encode_body(result) if head.fields["kind"] == "request" else b"")
+                        self._answer(head, encode_body(result) if head.is_request else b"")
                 except asyncio.CancelledError:
                     self._answer_error(head, "the handler was cancelled")
                     raise

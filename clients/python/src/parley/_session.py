@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections import deque
 from typing import Any, Callable, Protocol
 
@@ -23,8 +24,13 @@ _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
 
 _parse = json.JSONDecoder().raw_decode
+_match_reply = re.compile(rb'{"type":"result","ref":(\d+),"outcome":"handled"(?:,"node":"([\w.-]+)")?,"size":(\d+)}').fullmatch
+_match_request = re.compile(
+    rb'{"type":"message","ref":(\d+),"seq":(\d+),"message":{"time":"[^"]*","kind":"request",.*},"size":(\d+)}'
+).fullmatch
 
 Frame = dict[str, Any]
+Result = tuple[Frame, bytes]  # the fields and the body
 
 
 class Lost(Exception):
@@ -79,7 +85,7 @@ class Session:
         self._output: list[bytes] = []
         self._last_ref = 0
         self._written_ref = 0  # frames with a higher ref have not left
-        self._calls: dict[int, tuple[asyncio.Future[Frame], int, float]] = {}  # by ref: the answer, the cost, the deadline
+        self._calls: dict[int, tuple[asyncio.Future[Result], int, float]] = {}  # by ref: the answer, the cost, the deadline
         self._receivers: dict[int, Receiver] = {}
 
         self._partial = bytearray()  # the beginning of a frame
@@ -157,18 +163,15 @@ class Session:
             if self._link.write(data):
                 self._written_ref = self._last_ref
 
-    def call(self, template: bytes, body: bytes, deadline: float) -> tuple[int, asyncio.Future[Frame]]:
+    def call(self, template: bytes, body: bytes, deadline: float) -> tuple[int, asyncio.Future[Result]]:
         """Begin a call that fits the window. Return its ref, and the future of its result."""
         size = len(body)
         ref = self._last_ref + 1
         self._last_ref = ref
         self.free_calls -= 1
         self.free_bytes -= size + OVERHEAD
-        answer = self._loop.create_future()
-        if self._calls or self._output:
-            self.write(template % (ref, size, body))
-        elif self._link.write(template % (ref, size, body)):  # a lone call saves a turn of the event loop
-            self._written_ref = ref
+        answer: asyncio.Future[Result] = asyncio.Future(loop=self._loop)
+        self.write(template % (ref, size, body))
         self._calls[ref] = (answer, size + OVERHEAD, deadline)
         return ref, answer
 
@@ -196,8 +199,9 @@ class Session:
             self._loop.call_soon(self.write_now)
         self._output.append(template % (size, body))
         self._quiet_sent += 1
-        self.free_bytes -= size + OVERHEAD
-        self._unflushed_bytes += size + OVERHEAD
+        cost = size + OVERHEAD
+        self.free_bytes -= cost
+        self._unflushed_bytes += cost
         return self._unflushed_bytes > self._check_bytes and self._check_quiet()
 
     def _check_quiet(self) -> bool:
@@ -271,7 +275,10 @@ class Session:
         self._owner.room_freed()
 
     def _read_frames(self, data: bytes) -> int:
-        """Dispatch the complete frames, and return how many bytes they have."""
+        """Dispatch the complete frames, and return how many bytes they have.
+
+        The three frequent frames are recognized without parsing their JSON. Any other spelling of them takes the general way.
+        """
         find, known_head, total = data.find, self._heads.get, len(data)
         start = 0
         while (newline := find(b"\n", start)) >= 0:
@@ -279,24 +286,30 @@ class Session:
             body_start = newline + 1
             if known := known_head(line):
                 on_message, head, size = known
-                end = body_start + size
-                if end >= total:
-                    self._needed = end + 1 - start
-                    return start
+                if (end := body_start + size) >= total:
+                    break
                 on_message(Message(head, data[body_start:end]))
-            elif line:
-                fields = _parse(line.decode())[0]
-                end = body_start + fields["size"] if "size" in fields else newline
+            elif reply := _match_reply(line):
+                ref, node, digits = reply.groups()
+                if (end := body_start + int(digits)) >= total:
+                    break
+                if answer := self._finish_call(int(ref)):
+                    answer.set_result(({"node": node.decode()} if node else {}, data[body_start:end]))
+            elif request := _match_request(line):
+                ref, seq, digits = request.groups()
+                if (end := body_start + int(digits)) >= total:
+                    break
+                if receiver := self._receivers.get(int(ref)):
+                    receiver.on_message(Message(Head(line, int(seq), True, self), data[body_start:end]))
+            else:
+                fields = _parse(line.decode())[0] if line else {"type": None}
+                if (end := body_start + fields.get("size", -1)) >= total:
+                    break
                 if end < newline:
                     raise ValueError("a negative size")
-                if end >= total:
-                    self._needed = end + 1 - start
-                    return start
                 self._dispatch(line, fields, data[body_start:end])
-            else:
-                end = newline
             start = end + 1
-        self._needed = 0
+        self._needed = end + 1 - start if newline >= 0 else 0
         return start
 
     def _dispatch(self, line: bytes, fields: Frame, body: bytes) -> None:
@@ -305,7 +318,7 @@ class Session:
             if kind != "message":
                 receiver.on_frame(fields)
                 return
-            head = Head(fields["message"], fields.get("seq"), self)
+            head = Head(fields["message"], fields.get("seq"), fields["message"]["kind"] == "request", self)
             if head.seq is None and "size" in fields:
                 # The heads of a streaming subscription repeat byte for byte.
                 if len(self._heads) >= _CACHED_HEADS:
@@ -313,28 +326,33 @@ class Session:
                 self._heads[line] = (receiver.on_message, head, len(body))
             receiver.on_message(Message(head, body))
         elif kind == "result" or kind == "fault":
-            if ref in self._calls:
-                self._answered(fields, body)
-            elif ref in self._flushes:
-                self._flushed(fields)
-            elif "number" in fields:
-                self._owner.quiet_failed(decode_error(fields["error"]), 1)
-            elif "ref" not in fields:
-                self._owner.report(decode_error(fields["error"]))
+            self._answered(fields, body)
         elif kind == "welcome" and not self._greeted.is_set():
             self._welcome(fields)
 
     def _answered(self, fields: Frame, body: bytes) -> None:
-        answer, cost, _ = self._calls.pop(fields["ref"])
+        ref = fields.get("ref")
+        if "number" in fields:
+            self._owner.quiet_failed(decode_error(fields["error"]), 1)
+        elif ref is None:
+            self._owner.report(decode_error(fields["error"]))
+        elif ref in self._flushes:
+            self._flushed(fields)
+        elif answer := self._finish_call(ref):
+            if "error" in fields:
+                answer.set_exception(decode_error(fields["error"], fields.get("node")))
+            else:
+                answer.set_result((fields, body))
+
+    def _finish_call(self, ref: int) -> asyncio.Future[Result] | None:
+        """Free the room of a call, and return its future if the caller still waits."""
+        call = self._calls.pop(ref, None)
+        if call is None:
+            return None
+        answer, cost, _ = call
         self.free_calls += 1
         self.free_bytes += cost
-        if answer.done():
-            return
-        if "error" in fields:
-            answer.set_exception(decode_error(fields["error"], fields.get("node")))
-        else:
-            fields["body"] = body
-            answer.set_result(fields)
+        return None if answer.done() else answer
 
     def _welcome(self, fields: Frame) -> None:
         limits = fields["limits"]
