@@ -1,21 +1,54 @@
 package session
 
 import (
+	"io"
 	"net"
+	"syscall"
 
 	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/nonblock"
 )
+
+// socketBuffer is how much the system is asked to hold for a client, in bytes. It may grant less.
+const socketBuffer = 1 << 20
+
+// socketConn is a Conn whose stream is a socket.
+type socketConn struct {
+	net.Conn
+	raw   syscall.RawConn // nil where package nonblock cannot be used
+	early []byte
+	idle  func()
+
+	reading, writing transfer
+}
+
+// transfer is one direction's callback for syscall.RawConn, with its arguments and results.
+// It is made once, so that no call allocates.
+type transfer struct {
+	run func(fd uintptr) (done bool)
+	b   []byte
+	n   int
+	err error
+}
 
 // NewSocketConn returns the Conn for a stream socket. early has the bytes that were read from it already.
 func NewSocketConn(conn net.Conn, early []byte) Conn {
-	return &socketConn{Conn: conn, early: early, socket: newSocket(conn)}
-}
-
-type socketConn struct {
-	net.Conn
-	socket *socket
-	early  []byte
-	idle   func()
+	c := &socketConn{Conn: conn, early: early}
+	if unix, ok := conn.(*net.UnixConn); ok && nonblock.Supported {
+		c.raw, _ = unix.SyscallConn()         // fails only for a closed connection
+		_ = unix.SetWriteBuffer(socketBuffer) // for speed only
+	}
+	c.reading.run = func(fd uintptr) bool {
+		t := &c.reading
+		t.n, t.err = nonblock.Read(int(fd), t.b)
+		return t.err == nil || !nonblock.WouldBlock(t.err)
+	}
+	c.writing.run = func(fd uintptr) bool {
+		t := &c.writing
+		t.n, _ = nonblock.Write(int(fd), t.b) // Write meets the error again
+		return true
+	}
+	return c
 }
 
 func (c *socketConn) Frames(idle func()) Source {
@@ -30,10 +63,37 @@ func (c *socketConn) Read(b []byte) (int, error) {
 		return n, nil
 	}
 	c.idle()
-	return c.socket.read(b)
+	if c.raw == nil {
+		return c.Conn.Read(b)
+	}
+	t := &c.reading
+	t.b = b
+	if err := c.raw.Read(t.run); err != nil {
+		return 0, err
+	}
+	if t.n == 0 && t.err == nil {
+		return 0, io.EOF
+	}
+	return t.n, t.err
 }
 
-func (c *socketConn) TryWrite(b []byte) int { return c.socket.tryWrite(b) }
+func (c *socketConn) TryWrite(b []byte) int {
+	if c.raw == nil {
+		return 0
+	}
+	t := &c.writing
+	t.b, t.n = b, 0
+	_ = c.raw.Write(t.run) // Write meets the error again
+	t.b = nil
+	return t.n
+}
+
+func (c *socketConn) Write(b []byte) (int, error) {
+	if n := c.TryWrite(b); n > 0 {
+		return n, nil
+	}
+	return c.Conn.Write(b)
+}
 
 func (c *socketConn) CarriesRaw() bool { return true }
 

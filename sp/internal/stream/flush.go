@@ -6,6 +6,8 @@ import (
 	"os"
 	"runtime"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/nonblock"
 )
 
 // spawn starts the writer's goroutine, which ends when the queue is empty or the connection fails.
@@ -76,12 +78,12 @@ func (w *Writer) write(fd uintptr) (full bool) {
 	v, total := w.next(math.MaxInt)
 	w.inCall = true
 	w.mu.Unlock()
-	n, err := writeVector(int(fd), v)
+	n, err := nonblock.WriteVector(int(fd), v)
 	w.mu.Lock()
 	w.inCall = false
 	w.returned.Broadcast()
 	clear(v)
-	full = err == nil && n < total || wouldBlock(err)
+	full = err == nil && n < total || nonblock.WouldBlock(err)
 	if n > 0 {
 		w.advance(n)
 	}
@@ -98,7 +100,7 @@ func (w *Writer) next(limit int) (v [][]byte, total int) {
 	v = w.vector[:0]
 	skip := w.partial
 	for i := range w.segments {
-		if len(v) == maxVector || total == limit {
+		if len(v) == nonblock.MaxVector || total == limit {
 			break
 		}
 		b := w.segments[i].buf

@@ -1,6 +1,10 @@
 package stream
 
-import "time"
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/internal/nonblock"
+)
 
 // poller retries a read briefly before its goroutine parks, because a wake-up takes longer than a
 // quick answer. It polls only while messages come one at a time. Each miss lowers the score, and at
@@ -26,7 +30,7 @@ func (p *poller) try(r *Reader, fd uintptr) bool {
 		return false
 	}
 	for end := time.Now().Add(p.limit); ; {
-		if r.readNow(fd); !wouldBlock(r.err) {
+		if r.readNow(fd); !nonblock.WouldBlock(r.err) {
 			p.score = min(p.score+1, pollScore)
 			return true
 		}

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/nonblock"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -284,7 +285,7 @@ func (r *Reader) target() []byte {
 
 // readRaw reads as a callback of RawConn.Read. It returns false to wait for the socket.
 func (r *Reader) readRaw(fd uintptr) bool {
-	if r.readNow(fd); !wouldBlock(r.err) {
+	if r.readNow(fd); !nonblock.WouldBlock(r.err) {
 		return true
 	}
 	if r.poll.limit > 0 && r.poll.try(r, fd) {
@@ -301,7 +302,7 @@ func (r *Reader) readNow(fd uintptr) {
 	if r.tls != nil {
 		r.n, r.err = r.tls.readInto(int(fd), r.target())
 	} else {
-		r.n, r.err = readInto(int(fd), r.target())
+		r.n, r.err = nonblock.Read(int(fd), r.target())
 	}
 }
 

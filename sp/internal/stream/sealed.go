@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+
+	"github.com/parley-mesh/parley/internal/nonblock"
 )
 
 // TLS is written in two steps: crypto/tls seals records into memory without blocking, and one system
@@ -112,9 +114,9 @@ func (s *sealer) write(fd uintptr) bool {
 		if len(s.vector[0]) == 0 {
 			return true
 		}
-		n, err := writeVector(int(fd), s.vector[:])
+		n, err := nonblock.WriteVector(int(fd), s.vector[:])
 		h.advance(n)
-		if wouldBlock(err) {
+		if nonblock.WouldBlock(err) {
 			return !s.wait
 		}
 		if err != nil {
@@ -124,7 +126,7 @@ func (s *sealer) write(fd uintptr) bool {
 	}
 }
 
-// readInto is the function of that name by way of TLS: it returns what one system call brought, as far
+// readInto is nonblock.Read by way of TLS: it returns what one system call brought, as far
 // as that is whole records; EAGAIN when nothing is.
 func (c *tlsConn) readInto(fd int, b []byte) (n int, err error) {
 	if err, c.pendingErr = c.pendingErr, nil; err != nil {
@@ -141,7 +143,7 @@ func (c *tlsConn) readInto(fd int, b []byte) (n int, err error) {
 	}
 	u.now, u.dry = false, false
 	if n > 0 {
-		if !wouldBlock(err) {
+		if !nonblock.WouldBlock(err) {
 			c.pendingErr = err // crypto/tls does not repeat every error
 		}
 		err = nil
@@ -154,7 +156,7 @@ func (u *underTLS) readNow(b []byte) (int, error) {
 	if u.dry {
 		return 0, syscall.EAGAIN
 	}
-	n, err := readInto(u.fd, b)
+	n, err := nonblock.Read(u.fd, b)
 	if n == 0 && err == nil {
 		err = io.EOF
 	}
@@ -169,13 +171,13 @@ var errUnread = errors.New("the peer asks for new keys and does not read")
 // its write lock meanwhile, so a record that does not fit ends the connection.
 func (u *underTLS) writeControl(b []byte) (n int, err error) {
 	failed := u.raw.Write(func(fd uintptr) bool {
-		n, err = writeVector(int(fd), [][]byte{b})
+		n, err = nonblock.WriteVector(int(fd), [][]byte{b})
 		return true
 	})
 	switch {
 	case failed != nil:
 		return 0, failed
-	case wouldBlock(err) || err == nil && n < len(b):
+	case nonblock.WouldBlock(err) || err == nil && n < len(b):
 		return n, errUnread
 	}
 	return n, err

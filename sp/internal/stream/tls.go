@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/nonblock"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -101,7 +102,7 @@ func (c *tlsConn) Read(b []byte) (int, error) {
 	switch {
 	case err == io.EOF && c.under.ended.Load():
 		err = ErrTruncated
-	case err != nil && !wouldBlock(err) && c.under.unread.Load(): // which crypto/tls takes for a forgery
+	case err != nil && !nonblock.WouldBlock(err) && c.under.unread.Load(): // which crypto/tls takes for a forgery
 		err = errUnread
 	}
 	return n, err

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/nonblock"
 	"github.com/parley-mesh/parley/sp/internal/queue"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
@@ -43,9 +44,6 @@ var (
 	lastLone atomic.Int64
 	epoch    = time.Now()
 )
-
-// maxVector is how many pieces of memory one system call writes.
-const maxVector = 16
 
 // Writer sends a connection's messages in order, each once. It keeps the messages that were not wholly
 // written when the connection ends. It is safe for concurrent use.
@@ -97,7 +95,7 @@ type Writer struct {
 	streams      bool               // a Streaming message was sent
 	stallWatch
 	room
-	vector [maxVector][]byte
+	vector [nonblock.MaxVector][]byte
 	wg     sync.WaitGroup
 
 	offered, offeredBytes uint64 // see Offered

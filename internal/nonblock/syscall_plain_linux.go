@@ -1,6 +1,6 @@
 //go:build race || msan || asan || 386 || parley_plainsyscalls
 
-package stream
+package nonblock
 
 import (
 	"syscall"
