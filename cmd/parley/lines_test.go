@@ -210,6 +210,7 @@ func TestOpenInputOutlastsTheAgent(t *testing.T) {
 	subscriber.Until("it has subscribed again", func() bool { return strings.Count(subscriber.Err(), "subscribed at") == 2 })
 	write("4\n")
 	subscriber.prints(numbered(1, 4))
+	publisher.prints(`"line":4`)
 	publisher.signal(syscall.SIGINT)
 	publisher.ends(130)
 	publisher.says("4 of 4 lines queued; nothing after line 4 was sent")
