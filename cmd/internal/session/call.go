@@ -95,13 +95,12 @@ func (c *call) takeBody() (body *[]byte) {
 
 // Complete ends a call on the fast way.
 func (c *call) Complete(reply []byte, member string, err error, b *flush.Batch) {
-	body := c.takeBody()
-	if err != nil { // the body may still be in a queue
+	bodies.Put(c.takeBody())
+	if err != nil {
 		c.fail(member, c.Direct.ExplainCall(c.kind, c.delivery.Target, err))
 		return
 	}
 	c.handled(member, reply, b)
-	bodies.Put(body)
 }
 
 // awaitTurn runs the call when the earlier messages of its lane have left.
