@@ -167,7 +167,9 @@ func (a *attachment) finish(err error) {
 	a.attachments.mu.Lock()
 	delete(a.attachments.byRef, a.key(a.ref))
 	a.attachments.mu.Unlock()
-	a.send(last)
+	if err != context.Canceled { // which is the end of the whole session
+		a.send(last)
+	}
 }
 
 // Offer implements api.Sink.

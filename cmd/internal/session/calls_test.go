@@ -180,6 +180,8 @@ func TestBrokenFrameEndsTheSession(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	for _, p := range []*peer{a.connect(), a.connectWebsocket()} {
+		p.say(`{"type":"listen","ref":1}`)
+		p.hear(frame.TypeAttached)
 		p.say(`{"type":"send","size":1}` + "\nmore than one")
 		p.hearFault(api.CodeUsage, "")
 		if f, err := p.read(); err == nil {
