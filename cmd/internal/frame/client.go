@@ -78,6 +78,9 @@ func (f *Client) Append(b []byte) []byte {
 	for _, field := range layout.fields {
 		b = appendField(b, field.name, field.in(f))
 	}
+	if f.IsMessage() && f.Topic == "" { // without the field it would have the default topic
+		b = append(b, `,"topic":""`...)
+	}
 	if !layout.hasBody || len(f.Body) == 0 {
 		return end(b)
 	}

@@ -53,7 +53,7 @@ func FuzzText(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte) {
 		var first, second Client
 		fuzzing.LibraryAllocs(t, len(text), func() { _ = ParseText(text, &first) })
-		if ParseText(text, &first) != nil || first.IsMessage() && first.Topic == "" { // an empty topic is not written
+		if ParseText(text, &first) != nil {
 			return
 		}
 		written := first.Append(nil)

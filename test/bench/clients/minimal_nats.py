@@ -19,12 +19,13 @@ class Message:
 Receiver = Callable[[list[bytes], bytes], None]
 
 
-class Client(asyncio.Protocol):
-    """One connection, which writes once in each turn of the loop."""
+class Client(asyncio.BufferedProtocol):
+    """One connection, which reads into one buffer and writes once in each turn of the loop, as Parley's client does."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
+        self._buffer = memoryview(bytearray(256 << 10))
         self._unread = b""
         self._unwritten: list[bytes] = []
         self._receivers: dict[bytes, Receiver] = {}
@@ -37,8 +38,11 @@ class Client(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         self._put(b'CONNECT {"verbose":false}\r\n')
 
-    def data_received(self, data: bytes) -> None:
-        data = self._unread + data
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        data = self._unread + self._buffer[:nbytes].tobytes()
         start = 0
         while (end := data.find(b"\r\n", start)) >= 0:
             words = data[start:end].split()
