@@ -100,6 +100,8 @@ async def publish(protocol: str, address: str, other_address: str, size: str, se
     await flood()
     rate = await flood()
     print(sent, rate)
+    if isinstance(publisher, parley.Client):
+        await publisher.close()
 
 
 async def main(role: str, *args: str) -> None:
