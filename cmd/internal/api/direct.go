@@ -13,4 +13,7 @@ type Sink interface {
 	Offer(seq uint64, m *Message, b *flush.Batch) bool
 	// Put queues a record as soon as there is room. It returns false if ctx or the connection ends first.
 	Put(ctx context.Context, rec Record) bool
+	// AwaitWritten waits until all that is queued has left the agent, or the connection has ended.
+	// It returns false if ctx ends first.
+	AwaitWritten(ctx context.Context) bool
 }

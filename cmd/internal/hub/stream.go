@@ -110,3 +110,14 @@ func (s *subscriber) mark(ctx context.Context) (seq uint64) {
 		}
 	}
 }
+
+// AwaitStreams waits until the messages of all streams have left the agent. A subscription regards them as handled
+// once they are queued for the client. It returns how many streams still have some when ctx ends.
+func (h *Hub) AwaitStreams(ctx context.Context) (unfinished int) {
+	for _, value := range h.subscribers.Range {
+		if s := value.(*subscriber); isStream(s.opts) && !s.opts.Sink.AwaitWritten(ctx) {
+			unfinished++
+		}
+	}
+	return unfinished
+}

@@ -73,6 +73,9 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 			select {
 			case rec = <-s.records:
 			case <-s.sub.Done():
+				if isStream(opts) && !opts.Sink.AwaitWritten(ctx) { // AwaitStreams must find it until then
+					return
+				}
 				if rec = (api.Record{Type: api.RecordEnd}); !s.isRetired() {
 					yield(api.Record{}, api.Stopping("", ErrStopping))
 					return

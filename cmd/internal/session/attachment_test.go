@@ -1,10 +1,12 @@
 package session_test
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
@@ -168,5 +170,47 @@ func TestStreamEndsAtItsLimit(t *testing.T) {
 	}
 	if got := p.hear(frame.TypeEnd); got.Error != nil {
 		t.Errorf("%+v", got.Error)
+	}
+}
+
+// The messages of a stream count as handled while they wait for its client, so the agent must not end without a word.
+func TestStoppingAgentWaitsForTheReaderOfAStream(t *testing.T) {
+	const messages = 2
+	// As base64 they are more than a socket holds.
+	body := bytes.Repeat([]byte{0xff}, api.MaxMessage)
+	for _, reads := range []bool{true, false} {
+		t.Run(fmt.Sprint("reads=", reads), func(t *testing.T) {
+			t.Parallel()
+			grace := 300 * time.Millisecond
+			if reads {
+				grace = testwait.Limit
+			}
+			a := startAgent(t, "a", "--grace", grace.String())
+			publisher, subscriber := a.connect(), a.connectWith(`{"type":"hello"}`)
+			subscriber.say(`{"type":"subscribe","ref":1,"topic":"t"}`)
+			subscriber.hear(frame.TypeAttached)
+			for i := range uint64(messages) {
+				publisher.call(i, api.KindPublish, "", "t", body)
+				publisher.hear(frame.TypeResult)
+			}
+			// A later message shows that these have reached their subscription.
+			publisher.say(`{"type":"subscribe","ref":"later","topic":"later"}`)
+			publisher.hear(frame.TypeAttached)
+			publisher.say(`{"type":"publish","topic":"later"}`)
+			publisher.hear(frame.TypeMessage)
+			control := client.New(a.info.Socket)
+			defer control.Close()
+			left := make(chan error, 1)
+			go func() { left <- control.Leave(t.Context()) }()
+			if reads {
+				for range messages {
+					subscriber.hear(frame.TypeMessage)
+				}
+				subscriber.hear(frame.TypeEnd)
+			}
+			if err := <-left; (err == nil) != reads {
+				t.Errorf("the agent has left with %v", err)
+			}
+		})
 	}
 }

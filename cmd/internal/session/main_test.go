@@ -74,7 +74,9 @@ type peer struct {
 const hello = `{"type":"hello","raw":true}`
 
 // connect opens a session at the unix socket, with its first frame right behind the request.
-func (a *agent) connect() *peer {
+func (a *agent) connect() *peer { return a.connectWith(hello) }
+
+func (a *agent) connectWith(hello string) *peer {
 	conn, err := net.Dial("unix", a.info.Socket)
 	if err != nil {
 		a.t.Fatal(err)

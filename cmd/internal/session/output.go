@@ -31,6 +31,7 @@ type output struct {
 	spare   []byte
 	taken   []byte // the buffer that is being written
 	rest    []byte // what is left of it
+	written uint64 // bytes, ever
 	writing bool   // a goroutine has taken on buf
 	closed  bool
 }
@@ -92,6 +93,20 @@ func (o *output) awaitRoom(limit int) error {
 	return nil
 }
 
+// awaitWritten waits until the frames that are queued now are written or discarded. It returns false if ctx ends first.
+func (o *output) awaitWritten(ctx context.Context) bool {
+	defer context.AfterFunc(ctx, o.ring)()
+	o.flushSoon()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for end := o.written + uint64(o.unread()); !o.closed && o.written < end; o.room.Wait() {
+		if ctx.Err() != nil {
+			return false
+		}
+	}
+	return true
+}
+
 func (o *output) ring() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -148,6 +163,7 @@ func (o *output) take() {
 // advance records that n bytes were written.
 func (o *output) advance(n int) {
 	o.rest = o.rest[n:]
+	o.written += uint64(n)
 	if len(o.rest) == 0 {
 		if cap(o.taken) <= keptBuffer {
 			o.spare = o.taken
