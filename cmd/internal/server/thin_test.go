@@ -1,0 +1,56 @@
+package server
+
+import (
+	"encoding/binary"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// A link of 250 kbit/s moves thinPiece bytes in thinPause.
+const (
+	thinPiece = 3125
+	thinPause = 100 * time.Millisecond
+)
+
+// writeThinly writes a long message of that kind, masked with zeros.
+func writeThinly(t *testing.T, c net.Conn, kind byte, text string) {
+	head := binary.BigEndian.AppendUint64([]byte{0x80 | kind, 0x80 | 127}, uint64(len(text)))
+	for piece := range slices.Chunk(append(append(head, 0, 0, 0, 0), text...), thinPiece) {
+		time.Sleep(thinPause)
+		if _, err := c.Write(piece); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// The largest request and its reply each take half a minute there, which is longer than any limit of a websocket.
+func TestWebsocketOnThinLink(t *testing.T) {
+	const text, bytes = 1, 2
+	for _, kind := range []byte{text, bytes} {
+		synctest.Test(t, func(t *testing.T) {
+			a := newPuppet()
+			body := strings.Repeat("x", api.MaxMessage)
+			a.reply = []byte(body)
+			g, c := simulate(t, a, openWebsocket)
+			readSome(c)
+			writeThinly(t, c, kind, `{"type":"request","node":"n","body":"`+body+`"}`+"\n")
+			for got, piece := 0, make([]byte, thinPiece); got < len(body); {
+				n, err := c.Read(piece)
+				if err != nil {
+					t.Fatalf("kind %d, after %d bytes: %v", kind, got, err)
+				}
+				got += n
+				time.Sleep(thinPause * time.Duration(n) / thinPiece)
+			}
+			if cut := g.Stats().StreamsCutOff; cut > 0 {
+				t.Errorf("kind %d: %d cut off", kind, cut)
+			}
+		})
+	}
+}
