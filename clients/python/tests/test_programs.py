@@ -44,6 +44,56 @@ with parley.blocking.connect() as p:
     p.serve() if sys.argv[1] == "serve" else listener.wait()
 """
 
+FORKING_CALLER = """
+import asyncio, os, parley.blocking, signal, sys
+
+def fork(call):
+    if os.fork() == 0:
+        signal.alarm(int(sys.argv[1]))
+        try:
+            call()
+        except parley.Error as e:
+            print(e.code, e.outcome, flush=True)
+        sys.exit()
+    print(os.wait()[1], flush=True)
+
+loop = asyncio.new_event_loop()
+client = loop.run_until_complete(parley.connect())
+fork(lambda: asyncio.run(client.publish("news")))
+loop.run_until_complete(client.send("a", "job"))
+loop.run_until_complete(client.close())
+with parley.blocking.connect() as p:
+    fork(lambda: p.publish("news"))
+    p.send("a", "job")
+"""
+
+FORKING_WORKER = """
+import asyncio, multiprocessing, os, parley, sys, time
+
+def child(began):
+    began.set()
+    while os.path.exists(sys.argv[1]):
+        time.sleep(0.005)
+
+def job(message):
+    forking = multiprocessing.get_context("fork")
+    began = forking.Event()
+    process = forking.Process(target=child, args=[began])
+    process.start()
+    began.wait()
+    if message.text == "terminate":
+        process.terminate()
+        process.join()
+    return process.exitcode
+
+async def main():
+    async with parley.connect() as p:
+        await p.listen("job", job, group="workers")
+        await p.serve()
+
+asyncio.run(main())
+"""
+
 
 class Case(unittest.TestCase):
     def setUp(self) -> None:
@@ -161,3 +211,16 @@ class Programs(Case):
         ended = subprocess.run([sys.executable, "-c", source], check=True, capture_output=True, text=True)
         self.assertIn("may be lost", ended.stderr)
         self.assertEqual(sorted(m.json() for m in news), [1, 2])
+
+    def test_forked_process_cannot_use_the_client(self) -> None:
+        self.client.listen("job", lambda m: None)
+        command = [sys.executable, "-c", FORKING_CALLER, str(int(LIMIT))]
+        ended = subprocess.run(command, check=True, capture_output=True, text=True)
+        self.assertEqual(ended.stdout, "usage NOT DELIVERED\n0\n" * 2)
+
+    def test_forked_process_has_neither_the_signals_nor_the_connection(self) -> None:
+        worker = self.enter(subprocess.Popen([sys.executable, "-c", FORKING_WORKER, str(self.machine.dir)], text=True))
+        self.assertEqual(self.client.request("@workers", "job", "terminate", wait=True, timeout=LIMIT).json(), -signal.SIGTERM)
+        self.client.request("@workers", "job", "stay", timeout=LIMIT)
+        worker.kill()
+        wait_for(self.has_left_the_group)

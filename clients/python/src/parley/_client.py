@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
 import threading
 from typing import Any, Callable, Generator, Iterable, Iterator, Mapping, overload
@@ -16,7 +17,7 @@ from ._messages import Published, Receipt, Reply, Stored
 from ._receivers import CLEANUP_SECONDS, Handler, Listener, OnLagged, Receiver, Subscription
 from ._session import Frame
 
-STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 def connect(*, agent: str | None = None, socket: str | None = None, url: str | None = None, token: str | None = None,
@@ -223,8 +224,9 @@ class Client:
         """
         self._forbid_in_handler("serve")
         self._stopped = asyncio.Event()
+        loop = asyncio.get_running_loop()
         try:
-            with self._stop_on_signals():
+            with stop_on_signals(lambda: loop.call_soon_threadsafe(self.stop)):
                 if self._receivers and not self._stops and not self._receiver_error:
                     await self._stopped.wait()
                 await self.drain(grace)
@@ -243,16 +245,6 @@ class Client:
         if self._stops > 1:
             self._cancel(self._receivers)
 
-    @contextlib.contextmanager
-    def _stop_on_signals(self) -> Iterator[None]:
-        loop = asyncio.get_running_loop()
-        with contextlib.ExitStack() as restore:
-            if threading.current_thread() is threading.main_thread():
-                for number in STOP_SIGNALS:
-                    previous = signal.signal(number, lambda *_: loop.call_soon_threadsafe(self.stop))
-                    restore.callback(signal.signal, number, previous)
-            yield
-
     async def drain(self, grace: float | None = None) -> None:
         """Drain all listeners and subscriptions, and wait for their end. Those that take longer than grace are cancelled."""
         self._forbid_in_handler("drain")
@@ -268,6 +260,8 @@ class Client:
 
         Without on_error, it raises what flush would.
         """
+        if self._connection.is_forked:
+            return
         self._forbid_in_handler("close")
         try:
             self._cancel(r for r in self._receivers if isinstance(r, Subscription))
@@ -281,6 +275,8 @@ class Client:
 
     async def _abort(self) -> None:
         """Close without waiting for handlers, and without an error that would hide the program's own."""
+        if self._connection.is_forked:
+            return
         try:
             self._cancel(self._receivers)
             await _wait_for_end(self._receivers, None)
@@ -300,6 +296,32 @@ class Client:
     def _forbid_in_handler(self, method: str) -> None:
         if any(isinstance(r, Listener) and r._is_calling() for r in self._receivers):
             raise Error("usage", f"{method} would wait for the handler that calls it; call stop instead")
+
+
+@contextlib.contextmanager
+def stop_on_signals(stop: Callable[[], object]) -> Iterator[None]:
+    """Call stop at SIGINT and SIGTERM, if this is the main thread. A forked process reacts to them as it would without this."""
+    pid = os.getpid()
+    previous: dict[int, Any] = {}
+
+    def restore() -> None:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
+
+    def handle(number: int, _: object) -> None:
+        if os.getpid() == pid:
+            stop()
+        else:
+            restore()
+            signal.raise_signal(number)
+
+    try:
+        if threading.current_thread() is threading.main_thread():
+            for number in _STOP_SIGNALS:
+                previous[number] = signal.signal(number, handle)
+        yield
+    finally:
+        restore()
 
 
 async def _wait_for_end(receivers: set[Receiver], timeout: float | None) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import weakref
 from collections import deque
 from typing import Any, Callable, Protocol
 
@@ -10,6 +12,8 @@ from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failu
 from ._frames import plain_template, template
 from ._link import Gateway, LocalAgent
 from ._session import OVERHEAD, Lost, Result, Session
+
+FORKED = "the client belongs to the process that this one was forked from; connect after the fork"
 
 _DIAL_SECONDS = 10.0
 _FIRST_PAUSE = 0.05
@@ -42,6 +46,7 @@ class Connection:
         self.session: Session | None = None
         self.attachments: list[Attachment] = []
         self.node = ""
+        self.is_forked = False
 
     @property
     def is_open(self) -> bool:
@@ -60,6 +65,7 @@ class Connection:
                     raise
             await asyncio.sleep(2 * _FIRST_PAUSE)
         self._keeper = self._loop.create_task(self._keep(session), name="parley connection")
+        _opened.add(self)
 
     async def close(self) -> None:
         self._end()
@@ -73,6 +79,14 @@ class Connection:
             self.session.write_now()
             self.session.end("the client was closed")
         self._wake_all()
+
+    def disown(self) -> None:
+        """Close in a forked process. Its copy of the socket would keep the listeners attached after the parent has died."""
+        self.is_forked = True
+        self._closed = True
+        if self.session:
+            self.session.disown()
+            self.session = None
 
     async def _dial(self) -> Session:
         session = Session(self)
@@ -174,6 +188,8 @@ class Connection:
         self._line.append(woken)
         timer = None
         try:
+            if self.is_forked:
+                raise failure("usage", what, NOT_DELIVERED, FORKED)
             if not self.is_open:
                 raise failure("usage", what, NOT_DELIVERED, "the client is closed" if self._closed else self._outage)
             timer = self._loop.call_at(deadline + 0.001, woken.set)
@@ -239,6 +255,18 @@ class Connection:
                     reason = f"it had no answer when the connection to the agent ended, and could not be repeated ({e.code})"
                     raise failure(e.code, _describe(kind, node, topic), UNKNOWN, reason) from e
                 raise
+
+
+_opened: weakref.WeakSet[Connection] = weakref.WeakSet()
+
+
+def _disown_all() -> None:
+    for connection in _opened:
+        connection.disown()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_disown_all)
 
 
 def _may_repeat(kind: str, more: dict[str, Any] | None, same_instance: bool) -> bool:

@@ -39,6 +39,13 @@ class Link(asyncio.BufferedProtocol):
     def abort(self) -> None:
         self._transport.abort()
 
+    def disown(self) -> None:
+        """Let go of the socket in a forked process, without a word to the agent or to the event loop."""
+        socket = self._transport.get_extra_info("socket")
+        if socket and socket.fileno() >= 0:
+            with open(os.devnull, "rb") as nothing:
+                os.dup2(nothing.fileno(), socket.fileno(), inheritable=False)
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.write(self._request().encode())

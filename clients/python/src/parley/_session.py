@@ -133,6 +133,10 @@ class Session:
         self._calls.clear()
         self._confirm(self._quiet_sent, f"the connection to the agent ended: {reason}")
 
+    def disown(self) -> None:
+        """Leave the connection to the process that this one was forked from."""
+        self._link.disown()
+
     def tick(self) -> None:
         """Notice an agent that is frozen or cut off. The owner calls it once a second.
 

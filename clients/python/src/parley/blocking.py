@@ -9,14 +9,15 @@ import asyncio
 import atexit
 import contextlib
 import functools
+import os
 import queue
-import signal
 import threading
 from collections import deque
 from typing import TYPE_CHECKING, Any, Callable, Coroutine, Iterable, Iterator, TypeVar, overload
 
 import parley
-from ._client import STOP_SIGNALS
+from ._client import stop_on_signals
+from ._connection import FORKED
 from ._errors import NOT_DELIVERED, Error
 from ._messages import Message
 from ._receivers import Handler, OnLagged
@@ -46,8 +47,14 @@ class _LoopThread:
         self._loop = asyncio.new_event_loop()
         self._lock = threading.Lock()  # keeps work from being handed to a loop that has stopped
         self.is_stopped = False
+        self._pid = os.getpid()
         self._thread = threading.Thread(target=self._serve, name="parley", daemon=True)
         self._thread.start()
+
+    @property
+    def is_forked(self) -> bool:
+        """Whether this process is a fork, which lacks the thread."""
+        return os.getpid() != self._pid
 
     def _serve(self) -> None:
         self._loop.run_forever()
@@ -64,6 +71,9 @@ class _LoopThread:
 
     def run(self, work: Coroutine[Any, Any, _T]) -> _T:
         """Run work in the loop, and wait for it. An exception in this thread, such as that of Ctrl-C, cancels it."""
+        if self.is_forked:
+            work.close()
+            raise Error("usage", FORKED, NOT_DELIVERED)
         with self._lock:
             if self.is_stopped or threading.current_thread() is self._thread:
                 work.close()
@@ -227,10 +237,7 @@ class Client:
     def serve(self, grace: float | None = None) -> None:
         """See parley.Client.serve. Only the main thread gets signals."""
         self._forbid_in_handler("serve")
-        with contextlib.ExitStack() as restore:
-            if threading.current_thread() is threading.main_thread():
-                for number in STOP_SIGNALS:
-                    restore.callback(signal.signal, number, signal.signal(number, lambda *_: self.stop()))
+        with stop_on_signals(self.stop):
             self._loop.run(self._client.serve(grace))
 
     def stop(self) -> None:
@@ -252,7 +259,7 @@ class Client:
 
     def _end(self, closing: Coroutine[Any, Any, None]) -> None:
         atexit.unregister(self._abort)
-        if self._loop.is_stopped:
+        if self._loop.is_stopped or self._loop.is_forked:
             closing.close()
             return
         try:
