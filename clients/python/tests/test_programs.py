@@ -224,3 +224,9 @@ class Programs(Case):
         self.client.request("@workers", "job", "stay", timeout=LIMIT)
         worker.kill()
         wait_for(self.has_left_the_group)
+
+    def test_exit_waits_for_a_slow_agent(self) -> None:
+        start = "import parley._client, parley.blocking, sys; parley._client.CLEANUP_SECONDS = 0; p = parley.blocking.connect()\n"
+        for rest in ["p.publish('news')", "with p: p.publish('news'); sys.exit()"]:
+            ended = subprocess.run([sys.executable, "-c", start + rest], check=True, capture_output=True, text=True)
+            self.assertEqual(ended.stderr, "")

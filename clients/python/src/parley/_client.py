@@ -60,7 +60,7 @@ class Client:
         if exception_type is None:
             await self.close()
         else:
-            await self._abort()
+            await self._abort(is_failure=exception_type is not SystemExit)
 
     @property
     def node(self) -> str:
@@ -273,15 +273,15 @@ class Client:
         if not self._has_on_error:
             self._connection.raise_quiet_failure()
 
-    async def _abort(self) -> None:
-        """Close without waiting for handlers, and without an error that would hide the program's own."""
+    async def _abort(self, is_failure: bool) -> None:
+        """Close without waiting for handlers, and without an error that would hide the program's own. After a failure the flush is brief."""
         if self._connection.is_forked:
             return
         try:
             self._cancel(self._receivers)
             await _wait_for_end(self._receivers, None)
             with contextlib.suppress(asyncio.TimeoutError):
-                await asyncio.wait_for(self._confirm_all(), CLEANUP_SECONDS)
+                await asyncio.wait_for(self._confirm_all(), CLEANUP_SECONDS if is_failure else None)
         finally:
             await self._connection.close()
 

@@ -11,6 +11,7 @@ import contextlib
 import functools
 import os
 import queue
+import sys
 import threading
 from collections import deque
 from typing import TYPE_CHECKING, Any, Callable, Coroutine, Iterable, Iterator, TypeVar, overload
@@ -170,7 +171,7 @@ class Client:
         except BaseException:
             self._loop.stop()
             raise
-        atexit.register(self._abort)
+        atexit.register(self._at_exit)
 
     def __enter__(self) -> Client:
         return self
@@ -179,7 +180,7 @@ class Client:
         if exception_type is None:
             self.close()
         else:
-            self._abort()
+            self._end(self._client._abort(is_failure=exception_type is not SystemExit))
 
     @property
     def node(self) -> str:
@@ -254,11 +255,11 @@ class Client:
         self._forbid_in_handler("close")
         self._end(self._client.close(grace))
 
-    def _abort(self) -> None:
-        self._end(self._client._abort())
+    def _at_exit(self) -> None:
+        self._end(self._client._abort(is_failure=hasattr(sys, "last_value")))  # an uncaught exception sets it
 
     def _end(self, closing: Coroutine[Any, Any, None]) -> None:
-        atexit.unregister(self._abort)
+        atexit.unregister(self._at_exit)
         if self._loop.is_stopped or self._loop.is_forked:
             closing.close()
             return
