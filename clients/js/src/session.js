@@ -52,6 +52,8 @@ const FROZEN_TIME = 5000; // after its timeout, a call no longer waits for the a
 const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
+const PROBE_BYTES = 128 << 10; // of output, after which the agent is asked for a sign of life
+const HELLO = { type: "hello", raw: true };
 
 /** The session ended before a call had its answer. */
 export class Lost {
@@ -76,12 +78,14 @@ export class Session {
   #greeted = new Deferred(); // by the welcome, or by the end
   /** @type {ReturnType<typeof setInterval> | undefined} */
   #ticker;
+  #ticks = 0;
   #silentTicks = 0;
   #freeCalls = 0;
   #freeBytes = 0;
 
   #reader = new FrameReader();
   #output = new ByteBuffer();
+  #unprobedBytes = 0;
   #lastRef = 0;
   #writtenRef = 0; // frames with a higher ref have not left
   /** @type {Map<number, {answer: Deferred<Frame>, cost: number, deadline: number}>} */
@@ -117,7 +121,7 @@ export class Session {
   async open(signal) {
     signal.addEventListener("abort", () => this.end(textOf(signal.reason)));
     this.#link = await this.#platform.dial({ data: (data) => this.#read(data), lost: (reason, error) => this.end(reason, error) }, signal);
-    this.write({ type: "hello", raw: true });
+    this.write(HELLO);
     const error = await this.#greeted.promise;
     if (error || this.hasEnded) {
       this.#link.close();
@@ -154,7 +158,7 @@ export class Session {
       }
     }
     this.#silentTicks++;
-    if (this.#silentTicks === TICKS_TO_PROBE) this.write({ type: "hello", raw: true });
+    if (++this.#ticks % TICKS_TO_PROBE === 0) this.write(HELLO); // also while a backlog arrives, behind which the ping of a gateway waits
     if (this.#silentTicks === TICKS_TO_GIVE_UP) this.end(`it was silent for ${TICKS_TO_GIVE_UP} s`);
   }
 
@@ -174,8 +178,15 @@ export class Session {
    * @param {Uint8Array} [body]
    */
   write(fields, body) {
-    if (this.#output.length === 0) this.#platform.defer(() => this.writeNow());
+    const before = this.#output.length;
+    if (before === 0) this.#platform.defer(() => this.writeNow());
     appendFrame(this.#output, fields, body);
+    this.#unprobedBytes += this.#output.length - before;
+    if (this.#unprobedBytes >= PROBE_BYTES) {
+      // On a thin link, the answers to these show that a long backlog moves.
+      this.#unprobedBytes = 0;
+      appendFrame(this.#output, HELLO);
+    }
   }
 
   writeNow() {

@@ -1,10 +1,11 @@
-// The readers of frames and of websocket messages, which the package does not export.
+// The session and the readers of frames and of websocket messages, which the package does not export.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
 const source = new URL("./node_modules/parley-mesh/src/", import.meta.url);
 const { FrameReader } = await import(new URL("frames.js", source));
+const { Session } = await import(new URL("session.js", source));
 const { WebSocketLink } = await import(new URL("websocket.js", source));
 
 /** Yields the bytes one by one, and then in two pieces with each cut. */
@@ -31,4 +32,42 @@ test("any split of the websocket messages", () => {
     for (const piece of pieces) link.read(piece);
     assert.deepEqual(got, [7, 0x8a, 8, 9]); // 0x8a is the pong
   }
+});
+
+/** Returns a session without an agent, whose clock the test moves. */
+async function openSession(t) {
+  const written = [];
+  const reader = new FrameReader();
+  const link = { write: (data) => reader.read(data, (frame) => written.push(frame.type)), close() {} };
+  const made = {};
+  const dial = async (events) => {
+    made.feed = (frame) => events.data(new TextEncoder().encode(`${JSON.stringify(frame)}\n`));
+    made.feed({ type: "welcome", node: "a", instance: "1", limits: { message_bytes: 99, calls: 99, window_bytes: 9999 } });
+    return link;
+  };
+  t.mock.method(global, "setInterval", (tick) => {
+    made.tick = tick;
+  });
+  const session = new Session({ roomFreed() {} }, { dial, defer() {} });
+  await session.open(new AbortController().signal);
+  const types = () => {
+    session.writeNow();
+    return written.slice(1);
+  };
+  return { session, types, ...made };
+}
+
+test("a backlog to the agent asks for signs of life", async (t) => {
+  const { session, types } = await openSession(t);
+  for (let i = 0; i < 4; i++) session.call({ type: "send" }, new Uint8Array(100000), 0);
+  assert.deepEqual(types(), ["send", "send", "hello", "send", "send", "hello"]);
+});
+
+test("a client that only reads gives signs of life", async (t) => {
+  const { feed, tick, types } = await openSession(t);
+  for (let i = 0; i < 30; i++) {
+    feed({ type: "news" });
+    tick();
+  }
+  assert.deepEqual(types(), ["hello", "hello"]);
 });

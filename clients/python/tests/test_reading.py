@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from typing import Any, Callable
 from unittest import mock
 
@@ -43,7 +44,7 @@ class Reading(AsyncCase):
         async def dial(on_data: Callable[[bytes], None], _: object) -> Any:
             feeds.append(on_data)
             asyncio.get_running_loop().call_soon(on_data, WELCOME)
-            return mock.NonCallableMock()
+            return mock.NonCallableMock(probe_bytes=1 << 20)
 
         session = Session(mock.NonCallableMock())
         await session.open(mock.NonCallableMock(dial=dial))
@@ -58,3 +59,33 @@ class Reading(AsyncCase):
         )
         self.assertEqual(got[0].headers, {"x": '},"size":9}'})
         self.assertEqual([(fields["node"], body) for fields, body in (call.result() for call in calls)], [("w-1", b""), ("ü", b"5")])
+
+
+class Probing(AsyncCase):
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.written = bytearray()
+
+        async def dial(on_data: Callable[[bytes], None], _: object) -> Any:
+            self.feed = on_data
+            asyncio.get_running_loop().call_soon(on_data, WELCOME)
+            return mock.NonCallableMock(write=self.written.extend, probe_bytes=128 << 10)
+
+        self.session = Session(mock.NonCallableMock())
+        await self.session.open(mock.NonCallableMock(dial=dial))
+        self.written.clear()
+
+    def types(self) -> list[bytes]:
+        self.session.write_now()
+        return re.findall(rb'"type":"(\w+)"', self.written)
+
+    async def test_backlog_to_the_agent_asks_for_signs_of_life(self) -> None:
+        for _ in range(4):
+            self.session.call(b'{"type":"send","ref":%d,"size":%d}\n%b\n', bytes(100_000), 0)
+        self.assertEqual(self.types(), [b"send", b"send", b"hello"] * 2)
+
+    async def test_client_that_only_reads_gives_signs_of_life(self) -> None:
+        for _ in range(30):
+            self.feed(b"\n")
+            self.session.tick()
+        self.assertEqual(self.types(), [b"hello"] * 2)

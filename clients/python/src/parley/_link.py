@@ -21,6 +21,8 @@ _RESPONSE_BYTES = 64 << 10
 class Link(asyncio.BufferedProtocol):
     """A connection that is upgraded, and then passes on what it reads."""
 
+    probe_bytes = 1 << 20  # of output, after which the session asks for a sign of life
+
     _transport: asyncio.Transport
 
     def __init__(self, on_data: Callable[[bytes], None], on_lost: Callable[[str], None]) -> None:
@@ -104,6 +106,8 @@ def too_old() -> Error:
 
 class WebSocket(Link):
     """A Link that carries the stream in the binary messages of RFC 6455."""
+
+    probe_bytes = 128 << 10
 
     _CONTINUATION, _TEXT, _BINARY, _CLOSE, _PING, _PONG = 0, 1, 2, 8, 9, 10
     _MESSAGE_BYTES = 0xFFFF  # the most that a length of 16 bits announces

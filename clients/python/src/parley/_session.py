@@ -22,6 +22,7 @@ _CACHED_HEADS = 1024
 _FROZEN_SECONDS = 5  # after its timeout, a call no longer waits for the agent
 _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
+_HELLO = frame("hello", raw=True)
 
 _parse = json.JSONDecoder().raw_decode
 _match_reply = re.compile(rb'{"type":"result","ref":(\d+),"outcome":"handled"(?:,"node":"([\w.-]+)")?,"size":(\d+)}').fullmatch
@@ -83,6 +84,7 @@ class Session:
         self.free_bytes = 0
 
         self._output: list[bytes] = []
+        self._unprobed_bytes = 0
         self._last_ref = 0
         self._written_ref = 0  # frames with a higher ref have not left
         self._calls: dict[int, tuple[asyncio.Future[Result], int, float]] = {}  # by ref: the answer, the cost, the deadline
@@ -91,6 +93,7 @@ class Session:
         self._partial = bytearray()  # the beginning of a frame
         self._needed = 0  # the size of that frame, if its head is complete
         self._heads: dict[bytes, tuple[Callable[[Message], None], Head, int]] = {}
+        self._ticks = 0
         self._silent_ticks = 0
 
         self._quiet_sent = 0
@@ -107,7 +110,7 @@ class Session:
         """Connect, and wait for the welcome."""
         self._link = await agent.dial(self._read, self.end)
         try:
-            self._link.write(frame("hello", raw=True))
+            self._link.write(_HELLO)
             await self._greeted.wait()
         finally:
             if not self.instance:
@@ -147,9 +150,10 @@ class Session:
             if deadline < overdue and not answer.done():
                 answer.set_exception(Error("timeout", f"the agent has not answered a call within its timeout ({UNKNOWN})", UNKNOWN))
         self._silent_ticks += 1
-        if self._silent_ticks == _TICKS_TO_PROBE:
-            self.write(frame("hello", raw=True))
-        elif self._silent_ticks >= _TICKS_TO_GIVE_UP:
+        self._ticks += 1
+        if self._ticks % _TICKS_TO_PROBE == 0:
+            self.write(_HELLO)  # also while a backlog arrives, behind which the ping of a gateway waits
+        if self._silent_ticks >= _TICKS_TO_GIVE_UP:
             self.end(f"it was silent for {_TICKS_TO_GIVE_UP} s")
 
     # Writing.
@@ -163,9 +167,24 @@ class Session:
     def write_now(self) -> None:
         if self._output:
             data = b"".join(self._output)
+            if self._unprobed_bytes + len(data) < self._link.probe_bytes:
+                self._unprobed_bytes += len(data)
+            else:
+                data = self._output_with_probes()
             self._output.clear()
             if self._link.write(data):
                 self._written_ref = self._last_ref
+
+    def _output_with_probes(self) -> bytes:
+        """Put a hello between the frames now and then. On a thin link, its answers show that a long backlog moves."""
+        frames = []
+        for data in self._output:
+            frames.append(data)
+            self._unprobed_bytes += len(data)
+            if self._unprobed_bytes >= self._link.probe_bytes:
+                self._unprobed_bytes = 0
+                frames.append(_HELLO)
+        return b"".join(frames)
 
     def call(self, template: bytes, body: bytes, deadline: float) -> tuple[int, asyncio.Future[Result]]:
         """Begin a call that fits the window. Return its ref, and the future of its result."""
