@@ -109,6 +109,10 @@ export class Connection {
     } finally {
       clearTimeout(timer);
     }
+    if (this.node && session.node !== this.node) {
+      session.end("it is another node");
+      return new ParleyError("usage", `the agent at this address is now "${session.node}", and the client waits for "${this.node}"`);
+    }
     this.session = session;
     this.node = session.node;
     for (const attachment of this.attachments) attachment.attach(session);

@@ -96,6 +96,8 @@ class Connection:
             if not opening.done():
                 raise Error(UNREACHABLE, f"the agent has not answered within {_DIAL_SECONDS:.0f} s")
             opening.result()
+            if self.node and session.node != self.node:
+                raise Error("usage", f'the agent at this address is now "{session.node}", and the client waits for "{self.node}"')
         except BaseException:
             opening.cancel()
             session.end("the client gave up")
