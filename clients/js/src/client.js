@@ -110,8 +110,11 @@ class Client {
   }
 
   async flush() {
+    const connection = this.#connection;
+    const thrownBefore = connection.thrownQuietFailure;
     await this.#confirmAll();
-    this.#connection.throwQuietFailure();
+    connection.throwQuietFailure();
+    if (connection.thrownQuietFailure !== thrownBefore) throw connection.thrownQuietFailure; // by a concurrent flush
   }
 
   async #confirmAll() {

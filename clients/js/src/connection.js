@@ -44,6 +44,8 @@ export class Connection {
   attachments = new Set();
   node = "";
   isClosed = false;
+  /** @type {ParleyError | undefined} */
+  thrownQuietFailure; // the latest
 
   #platform;
   #onError;
@@ -192,8 +194,9 @@ export class Connection {
     if (!this.#quietFailures) return;
     const { first, count, outcome } = this.#quietFailures;
     this.#quietFailures = undefined;
-    if (count === 1) throw first;
-    throw new ParleyError(first.code, `up to ${count} pushes and publishes failed (${outcome}); the first error: ${first.message}`, outcome);
+    const message = `up to ${count} pushes and publishes failed (${outcome}); the first error: ${first.message}`;
+    this.thrownQuietFailure = count === 1 ? first : new ParleyError(first.code, message, outcome);
+    throw this.thrownQuietFailure;
   }
 
   // Sending.

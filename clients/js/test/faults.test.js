@@ -186,3 +186,11 @@ test("a client refuses another node at its address", async (t) => {
   await until(() => machine.codes.includes("usage") || client.node !== "a");
   assert.deepEqual([client.node, client.connected], ["a", false]);
 });
+
+test("concurrent flushes all hear of the loss", async (t) => {
+  const { agent, client } = await agentAndClient(t);
+  await agent.freeze();
+  await client.publish("news");
+  await Promise.all([...range(2).map(() => fails(client.flush(), "agent_unreachable", UNKNOWN)), agent.kill()]);
+  await client.flush();
+});

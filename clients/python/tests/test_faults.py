@@ -154,6 +154,16 @@ class Restarts(AsyncCase):
         error = await self.fails(self.client.flush(), "agent_unreachable", UNKNOWN)
         self.assertIn("15", str(error))
 
+    async def test_concurrent_flushes_all_hear_of_the_loss(self) -> None:
+        self.agent.freeze()
+        await self.client.publish("news")
+        flushes = [asyncio.create_task(self.client.flush()) for _ in range(2)]
+        await asyncio.sleep(0)
+        self.agent.kill()
+        for flush in flushes:
+            await self.fails(flush, "agent_unreachable", UNKNOWN)
+        await self.client.flush()
+
     async def test_frozen_agent(self) -> None:
         self.agent.freeze()
         with mock.patch.multiple("parley._session", _FROZEN_SECONDS=0, _TICKS_TO_GIVE_UP=2):

@@ -155,9 +155,7 @@ class Client:
 
     async def flush(self) -> None:
         """Wait until the agent has queued the earlier pushes and publishes. Raise Error if any failed since the last flush."""
-        if session := self._connection.session:
-            await session.flush()
-        self._connection.raise_quiet_failure()
+        await self._connection.flush()
 
     async def listen(self, topics: str | Iterable[str] | None, handler: Handler, *, group: str | Iterable[str] = (), slots: int = 1,
                      answer: bool = True, watch: bool = False, limit: int | None = None, on_lagged: OnLagged | None = None) -> Listener:

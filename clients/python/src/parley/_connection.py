@@ -43,6 +43,7 @@ class Connection:
         self._first_quiet_error: Error | None = None
         self._quiet_outcome = NOT_DELIVERED
         self._quiet_failures = 0
+        self._raised_quiet_error: Error | None = None  # the latest
         self.session: Session | None = None
         self.attachments: list[Attachment] = []
         self.node = ""
@@ -171,9 +172,19 @@ class Connection:
         self._quiet_outcome = NOT_DELIVERED
         if first is None:
             return
-        if count == 1:
-            raise first
-        raise Error(first.code, f"up to {count} pushes and publishes failed ({outcome}); the first error: {first}", outcome)
+        if count > 1:
+            first = Error(first.code, f"up to {count} pushes and publishes failed ({outcome}); the first error: {first}", outcome)
+        self._raised_quiet_error = first
+        raise first
+
+    async def flush(self) -> None:
+        """Wait for the quiet messages, and raise their failure, also if another flush has raised it meanwhile."""
+        raised_before = self._raised_quiet_error
+        if self.session:
+            await self.session.flush()
+        self.raise_quiet_failure()
+        if self._raised_quiet_error and self._raised_quiet_error is not raised_before:
+            raise self._raised_quiet_error
 
     # Sending.
 
