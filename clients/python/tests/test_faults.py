@@ -164,6 +164,14 @@ class Restarts(AsyncCase):
             await self.fails(flush, "agent_unreachable", UNKNOWN)
         await self.client.flush()
 
+    async def test_busy_group_subscriber_hears_of_a_stop(self) -> None:
+        lost: list[int | None] = []
+        subscription = await self.client.subscribe("news", group="readers", on_lagged=lost.append)
+        await asyncio.to_thread(self.agent.stop)
+        await until(lambda: not self.client.connected)
+        subscription.drain()
+        self.assertEqual(([m async for m in subscription], lost), ([], [None]))
+
     async def test_frozen_agent(self) -> None:
         self.agent.freeze()
         with mock.patch.multiple("parley._session", _FROZEN_SECONDS=0, _TICKS_TO_GIVE_UP=2):

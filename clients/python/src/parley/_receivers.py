@@ -110,14 +110,12 @@ class Receiver:
         self._session = session
 
     def session_ended(self, session: Session) -> None:
+        # What arrived stays valid, unless it is a job. What is left from an earlier session goes, so that one window bounds the queue.
+        kept = [item for item in self._queue if isinstance(item, Gap) or not self._has_jobs and item._head.session is session]
+        self._queue.clear()
+        self._queue.extend(kept)
         if self._has_jobs:
-            self._queue.clear()
             self._interrupt(lambda head: True)
-        else:
-            # What arrived stays valid. What is left from an earlier session goes, so that one window bounds the queue.
-            kept = [item for item in self._queue if isinstance(item, Gap) or item._head.session is session]
-            self._queue.clear()
-            self._queue.extend(kept)
         self._lose_attachment()
 
     def on_message(self, message: Message) -> None:
