@@ -3,7 +3,7 @@
 import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
 import { NOT_DELIVERED, ParleyError } from "./errors.js";
 import { duration, groupName } from "./frames.js";
-import { NO_BYTES, Reply, encodeBody } from "./messages.js";
+import { NO_BYTES, Reply, encodeBody, isOpaque } from "./messages.js";
 import { Listener, Receiver, Subscription } from "./receivers.js";
 import { Deferred, waitAtMost } from "./waiting.js";
 
@@ -21,6 +21,7 @@ const CLEANUP_TIME = 1000; // for cancelled handlers
  */
 export async function openClient(platform, { agent, socket, url, token, ticket, wait = 0, onError, ...unknown }) {
   rejectUnknown("connect", unknown);
+  if (typeof wait !== "number" || Number.isNaN(wait)) throw new ParleyError("usage", "the wait of connect is a number of milliseconds");
   if (url && (agent || socket) || !url && (token || ticket)) {
     throw new ParleyError("usage", "connect takes a url with its token or ticket, or else an agent or a socket");
   }
@@ -133,6 +134,8 @@ class Client {
     if (typeof options === "function" || typeof handler !== "function") throw new ParleyError("usage", "the last argument of listen is its handler");
     const { group = [], watch, answer = !watch, slots = answer ? 1 : undefined, limit, onLagged, ...unknown } = options;
     rejectUnknown("listen", unknown);
+    rejectZero({ slots, limit });
+    if (topics?.length === 0) throw new ParleyError("usage", "the topics are empty; null stands for all topics");
     const groups = [group].flat().map(groupName);
     const fields = setFields({ type: "listen", topics: topics && [topics].flat(), groups: groups.length > 0 && groups, answer, slots, watch, limit });
     return this.#begin(fields, onLagged, (receiver) => new Listener(receiver, handler, slots ?? 1));
@@ -149,6 +152,7 @@ class Client {
     if (typeof options === "function") throw new ParleyError("usage", "the options of subscribe come before its handler");
     const { group, slots = group ? 1 : undefined, limit, onLagged, ...unknown } = options;
     rejectUnknown("subscribe", unknown);
+    rejectZero({ slots, limit });
     const fields = setFields({ type: "subscribe", topic, group: group && groupName(group), slots, limit });
     return this.#begin(fields, onLagged, (receiver) => handler ? new Listener(receiver, handler, slots ?? 1) : new Subscription(receiver));
   }
@@ -165,8 +169,9 @@ class Client {
     const consumer = consume(receiver);
     const attaching = { fields, body: NO_BYTES, timeout: DEFAULT_TIMEOUT };
     await connection.withRoom(attaching, performance.now() + DEFAULT_TIMEOUT, true, (session) => {
+      const beginning = receiver.begin(session);
       this.#receivers.set(receiver, consumer);
-      return receiver.begin(session);
+      return beginning;
     });
     return consumer;
   }
@@ -242,9 +247,11 @@ class Client {
  */
 function outgoing(fields, body, options) {
   const { timeout = DEFAULT_TIMEOUT, signal, ttl, ...others } = options ?? {};
-  if (!(timeout > 0 && timeout < Infinity)) {
-    throw new ParleyError("usage", `the timeout is ${timeout}, not a number of milliseconds`, NOT_DELIVERED);
+  if (!(Number.isFinite(timeout) && timeout > 0)) {
+    throw new ParleyError("usage", `the timeout is the ${typeof timeout} ${timeout}, not a number of milliseconds above 0`, NOT_DELIVERED);
   }
+  if (signal && !signal.addEventListener) throw new ParleyError("usage", "the signal is no AbortSignal", NOT_DELIVERED);
+  if (others.headers && isOpaque(others.headers)) throw new ParleyError("usage", "the headers are no plain object", NOT_DELIVERED);
   return { fields: Object.assign(fields, setFields({ ...others, ttl: ttl && duration(ttl) })), body: encodeBody(body), timeout, signal };
 }
 
@@ -268,4 +275,11 @@ function setFields(fields) {
 function rejectUnknown(method, unknown) {
   const [name] = Object.keys(unknown);
   if (name) throw new ParleyError("usage", `${method} has no option "${name}"`);
+}
+
+/** @param {Record<string, number | undefined>} counts */
+function rejectZero(counts) {
+  for (const [name, count] of Object.entries(counts)) {
+    if (count !== undefined && !count) throw new ParleyError("usage", `${name} is ${count}; it must be at least 1`);
+  }
 }

@@ -40,8 +40,14 @@ export const failure = (code, what, outcome, reason) => new ParleyError(code, `$
 
 export const tooOld = () => new ParleyError("agent_too_old", "the agent is too old for this client; upgrade it");
 
-/** @type {(thrown: unknown) => string} */
-export const textOf = (thrown) => thrown instanceof Error ? thrown.message : String(thrown);
+/** @param {unknown} thrown */
+export function textOf(thrown) {
+  try {
+    return String(thrown instanceof Error ? thrown.message : thrown);
+  } catch {
+    return "a value without a text";
+  }
+}
 
 /**
  * Returns the ParleyError for an error object of the protocol.

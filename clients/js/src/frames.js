@@ -1,9 +1,12 @@
 // The byte form of frames.
 
+import { NOT_DELIVERED, ParleyError } from "./errors.js";
+
 /** @typedef {Record<string, any>} Frame */
 
 const NEWLINE = 10;
 const SMALLEST_BUFFER = 4096;
+const HEAD_CHARACTERS = 400000; // in UTF-8 more could be a line at which the agent closes the connection
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
@@ -60,6 +63,7 @@ const BODY_END = Uint8Array.of(NEWLINE);
  */
 export function appendFrame(output, fields, body) {
   const head = JSON.stringify(fields);
+  if (head.length > HEAD_CHARACTERS) throw new ParleyError("usage", `the names and options of this ${fields.type} are far too long`, NOT_DELIVERED);
   if (body) {
     output.appendText(`${head.slice(0, -1)},"size":${body.length}}\n`);
     output.append(body);

@@ -19,8 +19,15 @@ export function encodeBody(body) {
   if (ArrayBuffer.isView(body)) return new Uint8Array(body.buffer, body.byteOffset, body.byteLength).slice();
   const json = JSON.stringify(body);
   if (json === undefined) throw new TypeError(`a ${typeof body} cannot be a body`);
+  if (json === "{}" && isOpaque(body)) throw new TypeError(`${Object.prototype.toString.call(body)} has no JSON form, so it cannot be a body`);
   return encoder.encode(json);
 }
+
+/**
+ * Returns whether JSON would leave out the content of a value, as of a Promise, a Blob or a Map.
+ * @param {any} value
+ */
+export const isOpaque = (value) => value[Symbol.toStringTag] !== undefined && !value.toJSON && Object.keys(value).length === 0;
 
 class Content {
   /** @param {Uint8Array} body */

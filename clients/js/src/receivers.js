@@ -67,8 +67,8 @@ export class Receiver {
 
   /** @param {Session} session */
   begin(session) {
-    this.#beginning = new Deferred();
     this.attach(session);
+    this.#beginning = new Deferred();
     this.#settings.connection.attachments.add(this);
     return this.#beginning.promise;
   }

@@ -30,6 +30,26 @@ for (const way of ["socket", "gateway"]) {
 
     const ask = (body, node = "b", options = {}) => a.request(node, topic, body, { wait: true, timeout, ...options });
 
+    it("refuses arguments that would do harm", async () => {
+      for (const topics of [[], ""]) await fails(b.listen(topics, () => {}), "usage");
+      await fails(b.listen(topic, { slots: 0 }, () => {}), "usage");
+      await fails(b.subscribe(topic, { limit: 0 }), "usage");
+      await fails(connect({ ...addresses.a, wait: "1" }), "usage");
+      for (const options of [{ timeout: "60000" }, { signal: new AbortController() }, { headers: new Map([["a", "b"]]) }]) {
+        await fails(ask("", "b", options), "usage", NOT_DELIVERED);
+      }
+      for (const body of [Promise.resolve("tea"), new Blob(["tea"]), new Set(["tea"])]) await assert.rejects(b.publish(topic, body), TypeError);
+      await fails(b.send("a", "x".repeat(2 * MIB)), "usage", NOT_DELIVERED);
+      await fails(b.subscribe("x".repeat(2 * MIB)), "usage", NOT_DELIVERED);
+      assert.deepEqual(machine.errors, []);
+    });
+
+    it("fails a message whatever its handler throws", async () => {
+      const thrown = [Object.create(null), Object.assign(new Error(), { message: { status: 500 } })];
+      await b.listen(topic, (m) => Promise.reject(thrown[m.json()]));
+      for (const i of [0, 1]) await fails(ask(i), "handler_failed", HANDLER_FAILED);
+    });
+
     it("carries each kind of body", async () => {
       await b.listen(topic, (m) => m.body);
       const binary = Uint8Array.from(range(MIB));

@@ -34,6 +34,16 @@ class OverSocket(AsyncCase):
     def ask(self, body: object = None, node: str = "b") -> asyncio.Task[parley.Reply]:
         return asyncio.create_task(self.a.request(node, self.topic, body, wait=True, timeout=LIMIT))
 
+    async def test_arguments_that_would_do_harm(self) -> None:
+        await self.fails(self.b.listen([], Gate()), "usage", None)
+        await self.fails(self.b.listen(self.topic, Gate(), slots=0), "usage", None)
+        await self.fails(self.b.subscribe(self.topic, limit=0), "usage", None)
+        await self.fails(self.b.subscribe(self.topic, on_lagged=self.b.publish), "usage", None)  # type: ignore[arg-type]
+        self.assertRaises(parley.Error, parley.connect, on_error=self.b.publish)
+        await self.fails(self.b.send("a", "x" * 2 * MIB), "usage", NOT_DELIVERED)
+        await self.fails(self.b.subscribe("x" * 2 * MIB), "usage", NOT_DELIVERED)
+        self.assertEqual(self.errors, [])
+
     async def test_bodies(self) -> None:
         await self.b.listen(self.topic, lambda m: m.body)
         binary = bytes(range(256)) * (MIB // 256)

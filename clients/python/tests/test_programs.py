@@ -129,6 +129,14 @@ class Blocking(Case):
         for body in ["exit", ""]:
             self.assertEqual(self.outcome(self.threads.submit(self.client.send, "a", "job", body, timeout=LIMIT)), parley.HANDLER_FAILED)
 
+    def test_coroutine_is_no_handler(self) -> None:
+        async def job(message: parley.Message) -> None:
+            pass
+
+        self.assertRaises(parley.Error, self.client.listen, "job", job)
+        self.client.listen("job", lambda m: job(m))
+        self.assertEqual(self.outcome(self.threads.submit(self.client.send, "a", "job", timeout=LIMIT)), parley.HANDLER_FAILED)
+
     def test_iteration(self) -> None:
         with self.client.subscribe("news", limit=300) as news:
             for i in range(300):

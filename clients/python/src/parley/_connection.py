@@ -8,7 +8,7 @@ import weakref
 from collections import deque
 from typing import Any, Callable, Protocol
 
-from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log
+from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log, require_plain
 from ._frames import plain_template, template
 from ._link import Gateway, LocalAgent
 from ._session import OVERHEAD, Lost, Result, Session
@@ -34,6 +34,7 @@ class Connection:
     """Keeps a session with one agent, from open until close."""
 
     def __init__(self, agent: LocalAgent | Gateway, on_error: Callable[[Error], object] | None) -> None:
+        require_plain("on_error", on_error)
         self._agent = agent
         self._on_error = on_error or ErrorLog()
         self._keeper: asyncio.Task[None] | None = None

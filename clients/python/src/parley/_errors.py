@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
 import time
 from typing import Any
@@ -50,6 +51,12 @@ class Never(Exception):
 def failure(code: str, what: str, outcome: str, reason: object) -> Error:
     """Return the error of a message, worded like those of the agent."""
     return Error(code, f"{what} failed ({outcome}): {reason}", outcome)
+
+
+def require_plain(name: str, function: object) -> None:
+    """Refuse a coroutine function where nothing would await it."""
+    if inspect.iscoroutinefunction(function):
+        raise Error("usage", f"{name} must be a plain function, not a coroutine function")
 
 
 def decode_error(fields: dict[str, Any], node: str | None = None) -> Error:

@@ -7,7 +7,11 @@ import json
 import math
 from typing import Any
 
+from ._errors import NOT_DELIVERED, Error
+
 DEFAULT_TIMEOUT = 5.0
+
+_HEAD_BYTES = 1 << 20  # at a line that is much longer, the agent closes the connection
 
 _to_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
 
@@ -38,9 +42,16 @@ def options(**fields: Any) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None and value is not False}
 
 
+def _encode_head(fields: dict[str, Any]) -> bytes:
+    head = _to_json(fields).encode()
+    if len(head) > _HEAD_BYTES:
+        raise Error("usage", f"the names and options of this {fields['type']} are far too long", NOT_DELIVERED)
+    return head
+
+
 def frame(kind: str, **fields: Any) -> bytes:
     """Return a frame without a body."""
-    return _to_json({"type": kind, **fields}).encode() + b"\n"
+    return _encode_head({"type": kind, **fields}) + b"\n"
 
 
 def template(kind: str, node: str | None, topic: str, timeout: float, quiet: bool, more: dict[str, Any] | None = None) -> bytes:
@@ -49,7 +60,7 @@ def template(kind: str, node: str | None, topic: str, timeout: float, quiet: boo
     if timeout != DEFAULT_TIMEOUT:
         fields["timeout"] = duration(timeout)
     fields.update(more or ())
-    head = _to_json(fields).encode()[:-1].replace(b"%", b"%%")
+    head = _encode_head(fields)[:-1].replace(b"%", b"%%")
     return head + (b"" if quiet else b',"ref":%d') + b',"size":%d}\n%b\n'
 
 

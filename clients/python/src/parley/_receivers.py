@@ -8,7 +8,7 @@ from collections import deque
 from typing import Any, AsyncIterator, Callable, Optional, Union
 
 from ._connection import Connection
-from ._errors import HANDLER_FAILED, UNREACHABLE, Error, Never, NotNow, decode_error
+from ._errors import HANDLER_FAILED, UNREACHABLE, Error, Never, NotNow, decode_error, require_plain
 from ._frames import encode_body, frame
 from ._messages import Head, Message
 from ._session import Frame, Session
@@ -36,6 +36,12 @@ class Receiver:
 
     def __init__(self, connection: Connection, kind: str, fields: Frame, on_lagged: OnLagged | None,
                  on_end: Callable[[Receiver, Error | None], None]) -> None:
+        for name in ("slots", "limit"):
+            if fields.get(name) == 0:
+                raise Error("usage", f"{name} is 0; it must be at least 1")
+        if fields.get("topics") == []:
+            raise Error("usage", "the list of topics is empty; None stands for all topics")
+        require_plain("on_lagged", on_lagged)
         self._connection = connection
         self._kind = kind
         self._fields = fields
@@ -95,6 +101,7 @@ class Receiver:
             self.attach(session)
             await self._began
         except BaseException:
+            self._began.cancel()
             self.cancel()
             raise
 

@@ -9,6 +9,7 @@ import asyncio
 import atexit
 import contextlib
 import functools
+import inspect
 import os
 import queue
 import sys
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Callable, Coroutine, Iterable, Iterator, 
 import parley
 from ._client import stop_on_signals
 from ._connection import FORKED
-from ._errors import NOT_DELIVERED, Error
+from ._errors import NOT_DELIVERED, Error, require_plain
 from ._messages import Message
 from ._receivers import Handler, OnLagged
 
@@ -106,6 +107,7 @@ class _HandlerThreads:
     """
 
     def __init__(self, loop: _LoopThread, handler: Handler) -> None:
+        require_plain("a handler of parley.blocking", handler)
         self.loop = loop
         self._handler = handler
         self._jobs: queue.SimpleQueue[tuple[Message, asyncio.Future[object]] | None] = queue.SimpleQueue()
@@ -132,7 +134,11 @@ class _HandlerThreads:
         while job := self._jobs.get():
             message, result = job
             try:
-                self.loop.soon(functools.partial(_settle, result, self._handler(message), None))
+                value = self._handler(message)
+                if inspect.iscoroutine(value):
+                    value.close()
+                    raise TypeError("a handler of parley.blocking returned a coroutine, which nothing would run")
+                self.loop.soon(functools.partial(_settle, result, value, None))
             except BaseException as e:
                 # A future cannot carry StopIteration, and SystemExit would end the event loop.
                 fits = isinstance(e, Exception) and not isinstance(e, StopIteration)
