@@ -120,7 +120,11 @@ export class Session {
    */
   async open(signal) {
     signal.addEventListener("abort", () => this.end(textOf(signal.reason)));
-    this.#link = await this.#platform.dial({ data: (data) => this.#read(data), lost: (reason, error) => this.end(reason, error) }, signal);
+    const dialing = this.#platform.dial({ data: (data) => this.#read(data), lost: (reason, error) => this.end(reason, error) }, signal);
+    // A dial may wait for the program's ticket function, which does not know the signal.
+    /** @type {Promise<never>} */
+    const aborted = new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
+    this.#link = await Promise.race([dialing, aborted]);
     this.write(HELLO);
     const error = await this.#greeted.promise;
     if (error || this.hasEnded) {

@@ -9,7 +9,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { NOT_DELIVERED, UNKNOWN, connect } from "parley-mesh";
-import { Gate, LIMIT, MIB, Machine, collect, fails, range, until } from "./agents.js";
+import { Gate, LIMIT, MIB, Machine, TOKEN, collect, fails, range, until } from "./agents.js";
 
 const timeout = LIMIT;
 
@@ -193,4 +193,16 @@ test("concurrent flushes all hear of the loss", async (t) => {
   await client.publish("news");
   await Promise.all([...range(2).map(() => fails(client.flush(), "agent_unreachable", UNKNOWN)), agent.kill()]);
   await client.flush();
+});
+
+test("a ticket that never comes does not hold up the client", { timeout }, async (t) => {
+  const machine = Machine.of(t);
+  const agent = await machine.agent("a");
+  const { url } = agent.info.http;
+  const first = await fetch(`${url}/v1/tickets`, { method: "POST", headers: { Authorization: `Bearer ${TOKEN}` } });
+  const tickets = [(await first.json()).ticket, new Promise(() => {})];
+  const client = await machine.connect({ url, ticket: async () => tickets.shift() });
+  await agent.kill();
+  await until(() => tickets.length === 0);
+  await client.close();
 });
