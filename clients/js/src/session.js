@@ -48,7 +48,7 @@ const OVERHEAD = 128; // of each message in the window, in bytes
 const FLUSHES = 8; // under way at most; the window keeps room for them
 const FLUSH_DELAY = 50; // after which a quiet message is confirmed
 const BATCH_BYTES = 64 << 10; // after which a publisher lets the event loop run
-const FROZEN_TIME = 5000; // after its timeout, a call no longer waits for the agent
+const FROZEN_TIME = 4000; // and a tick after its timeout, a call no longer waits for the agent
 const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
@@ -79,6 +79,7 @@ export class Session {
   /** @type {ReturnType<typeof setInterval> | undefined} */
   #ticker;
   #ticks = 0;
+  #lastTick = -Infinity;
   #silentTicks = 0;
   #freeCalls = 0;
   #freeBytes = 0;
@@ -154,7 +155,8 @@ export class Session {
 
   /** Notices an agent that is frozen or cut off. Silence is counted in ticks, so that a blocked program does not blame the agent. */
   #tick() {
-    const overdue = performance.now() - FROZEN_TIME;
+    const overdue = this.#lastTick - FROZEN_TIME; // timers run before input, so an answer may have waited since that tick
+    this.#lastTick = performance.now();
     for (const call of this.#calls.values()) {
       if (call.deadline < overdue && this.#silentTicks > 0) {
         call.deadline = Infinity;

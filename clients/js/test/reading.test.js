@@ -71,3 +71,15 @@ test("a client that only reads gives signs of life", async (t) => {
   }
   assert.deepEqual(types(), ["hello", "hello"]);
 });
+
+test("a program that was blocked gets the answer that has waited", async (t) => {
+  const { session, feed, tick } = await openSession(t);
+  let now = 0;
+  t.mock.method(performance, "now", () => now);
+  tick();
+  const { ref, result } = session.call({ type: "send" }, new Uint8Array(0), 5000);
+  now = 60000;
+  tick();
+  feed({ type: "result", ref, outcome: "handled" });
+  assert.equal((await result).outcome, "handled");
+});
