@@ -170,6 +170,42 @@ func TestSlowNodeHoldsUpOnlyItsLane(t *testing.T) {
 	})
 }
 
+func TestQuietPushesOfAStuckLaneShareTheirWait(t *testing.T) {
+	const pushes, timeout = 100, 5 * time.Second
+	synctest.Test(t, func(t *testing.T) {
+		var isStuck atomic.Bool
+		p, _ := serveFake(t, func(ctx context.Context, _ api.Delivery) (api.Result, error) {
+			if isStuck.Load() {
+				<-ctx.Done()
+			} else {
+				time.Sleep(timeout - time.Second)
+			}
+			if ctx.Err() != nil {
+				return api.Result{}, api.NewFault(api.CodeTimeout, api.NotDelivered, "no room", nil)
+			}
+			return api.Result{}, nil
+		})
+		send := func(n int) {
+			p.say("%s"+`{"type":"flush","ref":1}`, strings.Repeat(`{"type":"push","node":"n","timeout":"5s"}`+"\n", n))
+		}
+		isStuck.Store(true)
+		send(pushes)
+		start := time.Now()
+		for range pushes {
+			p.hearFault(api.CodeTimeout, api.NotDelivered)
+		}
+		p.hear(frame.TypeResult)
+		if took := time.Since(start); took != timeout {
+			t.Errorf("they have failed after %v", took)
+		}
+
+		// In a lane that moves, each has its whole time.
+		isStuck.Store(false)
+		send(3)
+		p.hear(frame.TypeResult)
+	})
+}
+
 func TestLossAfterTheClientHasGoneIsLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, end := serveFake(t, func(context.Context, api.Delivery) (api.Result, error) {

@@ -108,9 +108,9 @@ func (c *call) awaitTurn(ctx context.Context, cancel context.CancelFunc, d api.D
 	waiting := &d
 	claim := context.AfterFunc(ctx, func() {
 		waiting.Body = nil // the lane holds the rest until its turn
-		c.fail("", notBegun(ctx, d.Kind))
+		c.fail("", notBegun(ctx.Err(), d.Kind))
 	})
-	c.lanes.addJob(laneOf(d.Kind, d.Node), 0, func() {
+	c.lanes.addJob(laneOf(d.Kind, d.Node), 0, func(*lane) {
 		switch {
 		case !claim():
 		case waiting.Acked: // it waits for handlers, which must not hold up the lane
@@ -134,14 +134,14 @@ func (c *call) store(ctx context.Context, cancel context.CancelFunc, d api.Deliv
 	<-placed
 }
 
-// notBegun is the fault of a message whose context ended while it waited in its lane.
-func notBegun(ctx context.Context, kind string) error {
+// notBegun is the fault of a message whose context ended with err while it waited in its lane.
+func notBegun(err error, kind string) error {
 	code, why := api.CodeCanceled, "it was cancelled"
-	if ctx.Err() == context.DeadlineExceeded {
+	if err == context.DeadlineExceeded {
 		code, why = api.CodeTimeout, "its time ended"
 	}
 	reason := fmt.Sprintf("%s failed (%s): %s while it waited behind earlier messages of this connection", kind, api.NotDelivered, why)
-	return api.Explain(code, api.NotDelivered, reason, api.Advise("send it again, with a longer %s or fewer at a time", api.OptionTimeout), ctx.Err())
+	return api.Explain(code, api.NotDelivered, reason, api.Advise("send it again, with a longer %s or fewer at a time", api.OptionTimeout), err)
 }
 
 // run makes the call on the general way.

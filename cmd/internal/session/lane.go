@@ -42,6 +42,10 @@ type lane struct {
 	// Guarded by lanes.mu.
 	waiting, spare turns
 	state          laneState
+
+	// stuckSince is when the turn of a quiet push began that has used up its time, if no later one has got through.
+	// Only the lane's goroutine uses it.
+	stuckSince time.Time
 }
 
 type laneState int
@@ -60,7 +64,7 @@ type turns struct {
 
 // item is a job, or else a quiet publish without options and headers.
 type item struct {
-	job    func()
+	job    func(*lane)
 	topic  string
 	size   int
 	number uint64
@@ -87,17 +91,45 @@ func (s *session) deliverQuiet(f *frame.Client) error {
 	}
 	defer s.work.done() // the lane is counted by then
 	d.Body = bytes.Clone(d.Body)
-	s.lanes.addJob(laneOf(d.Kind, d.Node), len(d.Body), func() { s.sendQuiet(d, timeout, number) })
+	read := time.Now()
+	s.lanes.addJob(laneOf(d.Kind, d.Node), len(d.Body), func(l *lane) {
+		if d.Kind == api.KindPush {
+			l.push(d, read, timeout, number)
+		} else {
+			s.sendQuiet(d, timeout, number)
+		}
+	})
 	return nil
 }
 
+// push sends a quiet push. Its time counts from its turn, but also while it waits in a lane that is stuck.
+// Otherwise a window of pushes for a node that takes none would fail one by one, for hours.
+func (l *lane) push(d api.Delivery, read time.Time, timeout time.Duration, number uint64) {
+	turn := time.Now()
+	if !l.stuckSince.IsZero() {
+		timeout -= min(turn.Sub(read), turn.Sub(l.stuckSince))
+	}
+	if timeout <= 0 {
+		l.s.failQuiet(number, notBegun(context.DeadlineExceeded, d.Kind))
+		return
+	}
+	if timedOut := l.s.sendQuiet(d, timeout, number); !timedOut {
+		l.stuckSince = time.Time{}
+	} else if l.stuckSince.IsZero() {
+		l.stuckSince = turn
+	}
+}
+
 // sendQuiet sends a quiet message on the general way.
-func (s *session) sendQuiet(d api.Delivery, timeout time.Duration, number uint64) {
+func (s *session) sendQuiet(d api.Delivery, timeout time.Duration, number uint64) (timedOut bool) {
 	ctx, cancel := context.WithTimeout(s.Detached, timeout)
 	defer cancel()
 	if _, err := s.deliverNow(ctx, d); err != nil {
+		deadline, _ := ctx.Deadline()
+		timedOut = time.Until(deadline) <= 0
 		s.failQuiet(number, err)
 	}
+	return timedOut
 }
 
 // publish sends a quiet publish without options and headers. body is only lent.
@@ -145,7 +177,7 @@ func (s *session) flush(ref frame.Ref) error {
 		return err
 	}
 	var left atomic.Int64
-	arrive := func() {
+	arrive := func(*lane) {
 		if left.Add(-1) == 0 {
 			c.finish(frame.Agent{Type: frame.TypeResult})
 		}
@@ -159,12 +191,12 @@ func (s *session) flush(ref frame.Ref) error {
 		}
 	}
 	s.lanes.mu.Unlock()
-	arrive()
+	arrive(nil)
 	return nil
 }
 
 // addJob queues a job that holds size bytes. The caller has begun a piece of work.
-func (ls *lanes) addJob(key laneKey, size int, job func()) {
+func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for !ls.hasRoom() || ls.all[key] == nil && len(ls.all) > ls.s.Calls {
@@ -246,7 +278,7 @@ func (l *lane) run() {
 			}
 			l.free(finished) // before the result of a flush can tell the client so
 			finished = 0
-			it.job()
+			it.job(l)
 		}
 		l.free(finished)
 	}
