@@ -36,6 +36,11 @@ const fakeWindow = 64 << 10
 
 // serveFake serves a session over a connection without a buffer. The result of end is its log.
 func serveFake(t *testing.T, deliver deliverFunc) (p *peer, end func() string) {
+	return serveFakeUntil(t, deliver, nil)
+}
+
+// serveFakeUntil is serveFake for a server that begins to close with closing.
+func serveFakeUntil(t *testing.T, deliver deliverFunc, closing <-chan struct{}) (p *peer, end func() string) {
 	ours, theirs := net.Pipe()
 	var log strings.Builder
 	ended := make(chan struct{})
@@ -43,7 +48,7 @@ func serveFake(t *testing.T, deliver deliverFunc) (p *peer, end func() string) {
 		defer close(ended)
 		session.Serve(context.Background(), session.NewSocketConn(theirs, nil), session.Config{
 			Agent: fakeAgent{deliver: deliver}, Log: slog.New(slog.NewTextHandler(&log, nil)),
-			Calls: 100, Window: fakeWindow, Timeout: time.Hour, Detached: context.Background(),
+			Calls: 100, Window: fakeWindow, Timeout: time.Hour, Detached: context.Background(), Closing: closing,
 			Check: func(*api.Delivery, time.Duration) error { return nil },
 			Fault: func(err error, _, _ bool) *api.Fault {
 				if f, ok := errors.AsType[*api.Fault](err); ok {
@@ -202,6 +207,22 @@ func TestQuietPushesOfAStuckLaneShareTheirWait(t *testing.T) {
 		// In a lane that moves, each has its whole time.
 		isStuck.Store(false)
 		send(3)
+		p.hear(frame.TypeResult)
+	})
+}
+
+// NOT DELIVERED would be untrue of the messages before the flush.
+func TestStoppingSessionAnswersAFlush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		release, closing := make(chan struct{}), make(chan struct{})
+		p, _ := serveFakeUntil(t, stuckAt("slow", release), closing)
+		p.say(`{"type":"push","node":"slow"}`)
+		synctest.Wait()
+		close(closing)
+		synctest.Wait()
+		p.say(`{"type":"flush","ref":1}`)
+		synctest.Wait()
+		close(release)
 		p.hear(frame.TypeResult)
 	})
 }

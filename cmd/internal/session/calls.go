@@ -17,7 +17,9 @@ type calls struct {
 
 // openCall returns a call with a body of that size, if the window has room for it. The call must be closed.
 func (s *session) openCall(ref frame.Ref, kind string, size int) (*call, error) {
-	if err := s.work.begin(); err != nil {
+	if kind == frame.TypeFlush { // also while the session stops, since it reports on accepted messages
+		s.work.extend()
+	} else if err := s.work.begin(); err != nil {
 		return nil, err
 	}
 	c, err := s.calls.add(s, ref, size)
