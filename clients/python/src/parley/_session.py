@@ -70,6 +70,14 @@ class Receiver(Protocol):
 class Session:
     """A connection to the agent, from hello until it is lost. The windows bound its buffers."""
 
+    # Without slots, CPython is slower at each attribute of an object that has this many.
+    __slots__ = (
+        "_link", "_owner", "_loop", "_greeted", "ended", "node", "instance", "message_bytes", "free_calls", "free_bytes", "_output",
+        "_unprobed_bytes", "_last_ref", "_written_ref", "_calls", "_receivers", "_partial", "_needed", "_heads", "_ticks", "_silent_ticks",
+        "_quiet_sent", "_quiet_confirmed", "_unflushed_bytes", "_check_bytes", "_flush_bytes", "_flushes", "_flush_is_due", "_flush_timer",
+        "_flush_waiters",
+    )
+
     _link: Link
 
     def __init__(self, owner: Owner) -> None:
