@@ -83,6 +83,7 @@ func (h *Hub) sweep() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.sweeps = false
+	changed := false
 	for _, l := range h.listeners {
 		for _, d := range l.given {
 			if d.pending == nil {
@@ -94,9 +95,12 @@ func (h *Hub) sweep() {
 				continue
 			}
 			l.cancel(d, "")
-			h.notify()
+			changed = true
 			d.takePending().Finish(nil, err, &b)
 		}
+	}
+	if changed {
+		h.notify()
 	}
 }
 

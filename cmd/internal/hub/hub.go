@@ -28,8 +28,8 @@ import (
 // Otherwise the message is rejected with unicast.ErrNoListener. Only an answering listener
 // handles a request. Watching listeners get copies and never decide.
 //
-// A message waits while all slots of the answering listeners are in use. Messages of nodes
-// get a free slot before plain messages, which have the empty topic. When a listener detaches,
+// A message waits while all slots of the answering listeners are in use. The oldest gets a free slot,
+// but those of nodes go before plain messages, which have the empty topic. When a listener detaches,
 // its queued messages go to another listener. Those already delivered to it end without a result,
 // since it may have acted on them.
 //
@@ -49,7 +49,8 @@ type Hub struct {
 	queued    int           // bytes of unconfirmed copies
 	changed   chan struct{} // closed when a listener attaches, answers or detaches; nil while nothing waits
 	closed    bool
-	waiting   map[string]int     // messages of nodes that wait for a slot, by topic
+	line      []*waiter          // messages that wait for a slot, the oldest first
+	waiting   map[string]int     // how many of them are of nodes, by topic
 	retried   map[string]*copies // of each sender's outbox message that is not handled yet
 	patterns  []string           // that listeners have had, the latest last
 	pools     []*pool
@@ -290,23 +291,7 @@ func (h *Hub) awaitSlot(ctx context.Context, m api.Message) (*delivery, error) {
 	}
 	if busy {
 		defer timeout.Pause(ctx)() // it counts as waiting, not as running
-	}
-	if busy && !m.Plain {
-		h.waiting[m.Topic]++
-		defer func() {
-			if h.waiting[m.Topic]--; h.waiting[m.Topic] == 0 {
-				delete(h.waiting, m.Topic)
-				h.notify() // plain messages may go now
-			}
-		}()
-	}
-	for ; busy; d, busy = h.assign(m) {
-		if m.Kind == api.KindOutbox && h.draining.Err() != nil {
-			return nil, ErrStopping
-		}
-		if h.awaitChange(ctx) != nil {
-			return nil, notBegun(ctx, m)
-		}
+		return h.awaitTurn(ctx, m)
 	}
 	if h.closed {
 		return nil, ErrStopping
@@ -428,7 +413,9 @@ func (h *Hub) awaitChange(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
+// notify follows each change of the listeners. It may change their order.
 func (h *Hub) notify() {
+	h.serveLine()
 	h.resizePools()
 	if h.changed != nil {
 		close(h.changed)

@@ -232,3 +232,35 @@ func TestAnswerIsAnError(t *testing.T) {
 		}
 	})
 }
+
+// Otherwise a stream of messages lets some wait until their time ends.
+func TestWaitingMessagesKeepTheirOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const messages = 50
+		w := newWorld()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		release := make(chan struct{})
+		var got, want []string
+		gone := w.attach(ctx, api.ListenOptions{Answer: true}, func(r api.Record) *api.Answer {
+			if r.Message != nil {
+				<-release
+				got = append(got, string(r.Message.Body))
+			}
+			return &api.Answer{}
+		})
+		var senders sync.WaitGroup
+		for i := range messages {
+			want = append(want, fmt.Sprint(i))
+			senders.Go(func() { w.Handle(ctx, message(codec.KindRequest, fmt.Sprint("t", i%2), fmt.Sprint(i))) })
+			synctest.Wait()
+		}
+		close(release)
+		senders.Wait()
+		cancel()
+		<-gone
+		if !slices.Equal(got, want) {
+			t.Errorf("the order is %v", got)
+		}
+	})
+}
