@@ -37,3 +37,36 @@ func (h *Hub) awaitProgress(ctx context.Context, l *listener) {
 		}
 	}
 }
+
+// AwaitPushes waits until the printing listeners have confirmed their pushes, which count as handled once they are
+// queued here. It returns how many listeners still have some when ctx ends.
+func (h *Hub) AwaitPushes(ctx context.Context) (unfinished int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for {
+		unfinished = 0
+		for _, l := range h.listeners {
+			if l.holdsPush() {
+				unfinished++
+			}
+		}
+		if unfinished == 0 || ctx.Err() != nil {
+			return unfinished
+		}
+		_ = h.awaitChange(ctx)
+	}
+}
+
+// holdsPush reports whether l prints, and has a push that no listener has confirmed.
+func (l *listener) holdsPush() bool {
+	if l.opts.Answer || l.opts.Watch {
+		return false
+	}
+	isOpen := func(d *delivery) bool { return d.msg.Kind == api.KindPush && !d.copies.confirmed }
+	for _, d := range l.given {
+		if isOpen(d) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(l.queue, isOpen)
+}

@@ -286,7 +286,9 @@ func TestPushesWaitForListenerThatWorks(t *testing.T) {
 		for range pushes {
 			_, _ = w.Handle(ctx, message(codec.KindPush, "", strings.Repeat("x", api.MaxMessage)))
 		}
-		time.Sleep(pushes * stallTime)
+		if w.AwaitPushes(ctx) != 0 {
+			t.Error("pushes are left")
+		}
 		cancel()
 		if <-gone; got != pushes {
 			t.Errorf("it got %d of %d", got, pushes)

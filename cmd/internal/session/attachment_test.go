@@ -214,3 +214,18 @@ func TestStoppingAgentWaitsForTheReaderOfAStream(t *testing.T) {
 		})
 	}
 }
+
+func TestStoppingAgentSaysThatPushesWereNotRead(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a", "--grace", "300ms")
+	p := a.connect()
+	p.say(`{"type":"listen","ref":1}`)
+	p.hear(frame.TypeAttached)
+	p.say(`{"type":"push","node":"a"}`)
+	p.hear(frame.TypeMessage)
+	control := client.New(a.info.Socket)
+	defer control.Close()
+	if err := control.Leave(t.Context()); err == nil || !strings.Contains(err.Error(), "1 listener had not read all pushes") {
+		t.Errorf("the agent has left with %v", err)
+	}
+}
