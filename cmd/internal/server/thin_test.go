@@ -54,3 +54,22 @@ func TestWebsocketOnThinLink(t *testing.T) {
 		})
 	}
 }
+
+// Behind a proxy with large buffers, a client that reads takes nothing from the gateway for a long time.
+func TestWebsocketThatWritesIsNotCutOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, c := simulate(t, newPuppet(), openWebsocket)
+		readSome(c)
+		for range 20 {
+			writeFrame(c, `{"type":"hello"}`)
+			time.Sleep(15 * time.Second)
+		}
+		if cut := g.Stats().StreamsCutOff; cut > 0 {
+			t.Fatal("it was cut off")
+		}
+		time.Sleep(time.Minute)
+		if s := g.Stats(); s.StreamsCutOff != 1 || s.Streams != 0 {
+			t.Errorf("after a minute of silence: %+v", s)
+		}
+	})
+}

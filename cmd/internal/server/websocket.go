@@ -29,7 +29,7 @@ func (c *call) websocket(ctx context.Context) (any, error) {
 		}
 		return nil, usage("this path is for websockets, and the request is not a websocket handshake").withStatus(up.status)
 	}
-	conn := newWebsocketConn(ws, g.limits, sync.OnceFunc(func() { g.stats.streamsCutOff.Add(1) }))
+	conn := newWebsocketConn(ws, g.limits, func() { g.stats.streamsCutOff.Add(1) })
 	var pinging sync.WaitGroup
 	defer pinging.Wait()
 	pinging.Go(conn.keepAlive) // ends when Serve closes conn

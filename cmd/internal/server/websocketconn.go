@@ -15,8 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// websocketPiece is the most that one read or write moves, in bytes. Time limits apply to a piece,
-// so they end no transfer that progresses.
+// websocketPiece is the most that one read or write moves, in bytes. Each is a sign of life.
 const websocketPiece = 32 << 10
 
 var errWebsocketForm = errors.New("the client has sent a message that the websocket does not take")
@@ -32,6 +31,7 @@ type websocketConn struct {
 
 	isBinary atomic.Bool
 	waiting  atomic.Bool // the session waits for the client's bytes, so it would see the answer to a ping
+	writing  atomic.Bool
 	moved    atomic.Bool // the client has sent bytes, or taken some that had to wait, since keepAlive last looked
 
 	// Only the reading goroutine uses these.
@@ -129,33 +129,26 @@ func (c *websocketConn) Read(b []byte) (n int, err error) {
 
 func (c *websocketConn) TryWrite([]byte) int { return 0 }
 
-// Write writes one message from the start of b.
+// Write writes one message from the start of b. It has no time limit; see keepAlive.
 func (c *websocketConn) Write(b []byte) (int, error) {
-	ctx, cancel := context.WithCancel(c.ctx)
-	defer cancel()
-	stalled := time.AfterFunc(c.limits.write, func() {
-		c.cutOff()
-		cancel()
-	})
-	defer stalled.Stop()
 	if c.isBinary.Load() {
 		piece := b[:min(len(b), websocketPiece)]
-		return len(piece), c.timed(stalled, func() error { return c.ws.Write(ctx, websocket.MessageBinary, piece) })
+		return len(piece), c.watch(func() error { return c.ws.Write(context.Background(), websocket.MessageBinary, piece) })
 	}
 	line, _, _ := bytes.Cut(b, []byte{'\n'})
-	return len(line) + 1, c.writeText(ctx, stalled, line)
+	return len(line) + 1, c.writeText(line)
 }
 
-func (c *websocketConn) writeText(ctx context.Context, stalled *time.Timer, text []byte) error {
+func (c *websocketConn) writeText(text []byte) error {
 	if len(text) <= websocketPiece {
-		return c.timed(stalled, func() error { return c.ws.Write(ctx, websocket.MessageText, text) })
+		return c.watch(func() error { return c.ws.Write(context.Background(), websocket.MessageText, text) })
 	}
-	w, err := c.ws.Writer(ctx, websocket.MessageText)
+	w, err := c.ws.Writer(context.Background(), websocket.MessageText)
 	if err != nil {
 		return err
 	}
 	for piece := range slices.Chunk(text, websocketPiece) {
-		err := c.timed(stalled, func() error {
+		err := c.watch(func() error {
 			_, err := w.Write(piece)
 			return err
 		})
@@ -163,36 +156,46 @@ func (c *websocketConn) writeText(ctx context.Context, stalled *time.Timer, text
 			return err
 		}
 	}
-	return w.Close()
+	return c.watch(w.Close)
 }
 
-// timed writes one piece, and gives the next its own time. A write that had to wait shows that the client reads.
-func (c *websocketConn) timed(stalled *time.Timer, write func() error) error {
+// watch writes one piece. A write that had to wait shows that the client reads.
+func (c *websocketConn) watch(write func() error) error {
 	const waited = 100 * time.Millisecond
 	begun := time.Now()
+	c.writing.Store(true)
 	err := write()
+	c.writing.Store(false)
 	if time.Since(begun) > waited {
 		c.moved.Store(true)
 	}
-	stalled.Reset(c.limits.write)
 	return err
 }
 
-// keepAlive pings a silent client until Close. On a thin link an answer may wait behind other bytes,
-// so those count as well.
+// keepAlive closes the websocket of a client that shows no sign of life. On a thin link a ping or a write may wait
+// long behind buffered bytes, so whatever the client sends or takes counts as a sign. It runs until Close.
 func (c *websocketConn) keepAlive() {
 	for await.Sleep(c.ctx, c.limits.alive) {
-		if c.moved.Swap(false) {
+		if c.moved.Swap(false) || c.answersPing() {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(c.ctx, c.limits.write)
-		err := c.ws.Ping(ctx)
-		cancel()
-		if errors.Is(err, context.DeadlineExceeded) && c.waiting.Load() && !c.moved.Load() {
+		isAtFault := c.waiting.Load() || c.writing.Load() // or else the session is busy, and has not looked
+		if isAtFault && !c.moved.Load() && c.ctx.Err() == nil {
 			c.cutOff()
 			_ = c.Close()
 		}
 	}
+}
+
+// answersPing gives the client its whole time, also if the ping could not be written.
+func (c *websocketConn) answersPing() bool {
+	ctx, cancel := context.WithTimeout(c.ctx, c.limits.write)
+	defer cancel()
+	if c.ws.Ping(ctx) == nil {
+		return true
+	}
+	<-ctx.Done()
+	return false
 }
 
 func (c *websocketConn) End(stopping bool) {
