@@ -320,3 +320,13 @@ func (t *Topics) Flush(ctx context.Context) error {
 		x.await(ctx, time.Minute)
 	}
 }
+
+// flushToSelf waits until the messages published so far are in the queues of this node's subscriptions, or ctx ends.
+func (x *publisher) flushToSelf(ctx context.Context) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	self, last := x.peers[x.self()], x.number
+	for self != nil && self.holds(last) && !x.closed && ctx.Err() == nil {
+		x.await(ctx, time.Minute)
+	}
+}

@@ -148,10 +148,11 @@ func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) 
 	return t, nil
 }
 
-// Drain prepares the end of the node; call it before the mailbox shuts down. It drains all subscriptions
-// and then calls [Topics.Flush]. Afterwards Subscribe fails, and each Publish waits for its message to leave.
+// Drain prepares the end of the node; call it before the mailbox shuts down. It drains all subscriptions,
+// with what this node has published for them, and then calls [Topics.Flush]. Afterwards Subscribe fails, and each Publish waits for its message to leave.
 func (t *Topics) Drain(ctx context.Context) error {
 	defer t.interest.stopNotifying()
+	t.pub.flushToSelf(ctx)
 	err := t.sub.drain(ctx)
 	t.pub.draining.Store(true)
 	return errors.Join(err, t.Flush(ctx))

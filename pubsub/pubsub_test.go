@@ -303,3 +303,17 @@ func TestPolicyLimitsPublishersAndSubscribers(t *testing.T) {
 		w.equal("bodies", []any{atBank.all(), atGuest.all()}, "[[kept:0 1 1] []]")
 	})
 }
+
+func TestDrainHandlesWhatTheNodeHasJustPublished(t *testing.T) {
+	simulate(t, func(w *world) {
+		const messages = 100
+		n := w.node("a")
+		var got recorder
+		w.subscribe(n, "t", got.handle)
+		for range messages {
+			w.publish(n, "t", "x")
+		}
+		w.must(n.Topics.Drain(w.within(time.Minute)))
+		w.equal("handled", len(got.all()), messages)
+	})
+}

@@ -91,6 +91,9 @@ type Answer struct {
 	// or member, or waits until this listener reports a free slot.
 	Returned bool
 
+	// Skipped says that a subscriber leaves the message to another subscription of its own. It does not count as handled.
+	Skipped bool
+
 	// NotNow and Never, with Err, tell an outbox to try again without counting an attempt, or to
 	// give up. For other messages they are ordinary failures.
 	NotNow, Never bool

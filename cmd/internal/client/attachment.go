@@ -153,8 +153,8 @@ func (a *attachment) messageRecord(ref uint64, f *frame.Agent) api.Record {
 	seq := joinSeq(ref, f.Seq)
 	earlier := a.patterns[:min(ref, uint64(len(a.patterns)))]
 	if slices.ContainsFunc(earlier, func(p string) bool { return pattern.Match(p, f.Message.Topic) }) {
-		if seq != 0 { // a publisher that waits also waits for the copy of the earlier pattern
-			a.answer(seq, api.Answer{})
+		if seq != 0 { // only the copy of the earlier pattern counts, and at the start or the end there may be none
+			a.answer(seq, api.Answer{Skipped: true})
 		}
 		return api.Record{}
 	}

@@ -28,7 +28,7 @@ type Client struct {
 	Raw bool // of hello
 
 	// Only the commands of the program use these, like Listener.Paused and the Answer's
-	// Declined, NotStarted and Returned.
+	// Declined, NotStarted, Returned and Skipped.
 	Wording string              // of hello: WordingCommand, or empty
 	Report  *api.ListenerReport // of report
 }
@@ -63,7 +63,8 @@ func (f *Client) IsPlain() bool {
 
 // IsForCommands reports whether f uses what only the commands of the program may.
 func (f *Client) IsForCommands() bool {
-	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || f.Answer.Declined || f.Answer.NotStarted || f.Answer.Returned
+	a := &f.Answer
+	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || a.Declined || a.NotStarted || a.Returned || a.Skipped
 }
 
 // Delivery returns the message of f, which shares its Body.

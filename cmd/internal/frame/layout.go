@@ -65,6 +65,7 @@ var layouts = map[string]layout{
 		{name: "declined", forCommands: true, in: func(f *Client) any { return &f.Answer.Declined }},
 		{name: "not_started", forCommands: true, in: func(f *Client) any { return &f.Answer.NotStarted }},
 		{name: "returned", forCommands: true, in: func(f *Client) any { return &f.Answer.Returned }},
+		{name: "skipped", forCommands: true, in: func(f *Client) any { return &f.Answer.Skipped }},
 	}},
 	TypeReport: {fields: []field{
 		{name: "report", forCommands: true, in: func(f *Client) any { return &f.Report }},

@@ -44,7 +44,7 @@ func (a *activity) count(m *api.Message, answer api.Answer) {
 	c := &a.counts
 	never := answer.Never && m.Kind == api.KindOutbox // it shows as a dead letter
 	switch {
-	case answer.Declined, answer.Returned:
+	case answer.Declined, answer.Returned, answer.Skipped:
 		return
 	case answer.Err == "":
 		c.Handled++

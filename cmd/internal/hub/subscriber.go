@@ -242,7 +242,7 @@ func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (ap
 
 func (s *subscriber) result(a api.Answer) error {
 	switch {
-	case (a.Declined || a.Returned) && s.group != "":
+	case a.Skipped, (a.Declined || a.Returned) && s.group != "":
 		return pubsub.ErrSkip
 	case a.Declined && !s.opts.Answer: // an event stream has stored it for its client's return
 		return pubsub.ErrDeferred

@@ -159,6 +159,16 @@ func TestAckedPublishWaitsForTheProgram(t *testing.T) {
 	}
 }
 
+func TestSkippedMessageIsNotHandled(t *testing.T) {
+	t.Parallel()
+	p := startAgent(t, "a").connect()
+	p.say(`{"type":"subscribe","ref":1,"topic":"n"}`)
+	p.hear(frame.TypeAttached)
+	p.say(`{"type":"publish","ref":2,"topic":"n","acked":true,"require":true,"timeout":%q}`, testwait.Limit)
+	p.say(`{"type":"answer","ref":1,"seq":%d,"skipped":true}`, p.hear(frame.TypeMessage).Seq)
+	p.hearFault(api.CodeNoListener, api.NotDelivered)
+}
+
 func TestStreamEndsAtItsLimit(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a").connect()
