@@ -6,6 +6,8 @@ import asyncio
 import os
 from typing import Callable, cast
 
+BATCH_FRAMES = 32  # after which requests and answers leave
+
 
 class Message:
     """A reply or a published message."""
@@ -20,7 +22,7 @@ Receiver = Callable[[list[bytes], bytes], None]
 
 
 class Client(asyncio.BufferedProtocol):
-    """One connection, which reads into one buffer and writes once in each turn of the loop, as Parley's client does."""
+    """One connection, which reads into one buffer and writes in batches, as Parley's client does."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -85,7 +87,9 @@ class Client(asyncio.BufferedProtocol):
 
     async def publish(self, subject: str, body: bytes) -> None:
         """Queue a message."""
-        self._put(b"PUB %s %d\r\n%s\r\n" % (subject.encode(), len(body), body))
+        if not self._unwritten:
+            self._loop.call_soon(self._flush)
+        self._unwritten.append(b"PUB %s %d\r\n%s\r\n" % (subject.encode(), len(body), body))
 
     async def _subscribe(self, subject: bytes, receiver: Receiver) -> None:
         number = b"%d" % (len(self._receivers) + 1)
@@ -96,13 +100,17 @@ class Client(asyncio.BufferedProtocol):
         await asyncio.sleep(0.1)  # nothing says when the other server knows
 
     def _put(self, frame: bytes) -> None:
-        if not self._unwritten:
+        unwritten = self._unwritten
+        unwritten.append(frame)
+        if len(unwritten) == 1:
             self._loop.call_soon(self._flush)
-        self._unwritten.append(frame)
+        elif len(unwritten) >= BATCH_FRAMES:
+            self._flush()
 
     def _flush(self) -> None:
         assert self._transport
-        self._transport.write(b"".join(self._unwritten))
+        if self._unwritten:
+            self._transport.write(b"".join(self._unwritten))
         self._unwritten.clear()
 
 

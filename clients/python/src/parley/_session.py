@@ -18,6 +18,7 @@ OVERHEAD = 128  # of each message in the window, in bytes
 _FLUSHES = 8  # under way at most; the window keeps room for them
 _FLUSH_DELAY = 0.05  # after which a quiet message is confirmed, in seconds
 _BATCH_BYTES = 32 << 10  # after which a publisher lets the event loop run
+_BATCH_FRAMES = 32  # after which calls and answers leave, so that the agents work while the program makes more
 _CACHED_HEADS = 1024
 _FROZEN_SECONDS = 5  # after its timeout, a call no longer waits for the agent
 _TICKS_TO_PROBE = 15
@@ -167,10 +168,13 @@ class Session:
     # Writing.
 
     def write(self, data: bytes) -> None:
-        """Queue a frame. The frames of one turn of the event loop leave together."""
-        if not self._output:
+        """Queue a frame. The frames of one turn of the event loop leave together, unless they are many."""
+        output = self._output
+        output.append(data)
+        if len(output) == 1:
             self._loop.call_soon(self.write_now)
-        self._output.append(data)
+        elif len(output) >= _BATCH_FRAMES:
+            self.write_now()
 
     def write_now(self) -> None:
         if self._output:
