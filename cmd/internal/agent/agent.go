@@ -152,6 +152,9 @@ func (a *Agent) Self() (name, instance string) {
 	return a.Cluster.Name(), strconv.FormatUint(a.Cluster.Instance(), 16)
 }
 
+// LinkIsFull implements server.Backend.
+func (a *Agent) LinkIsFull(node string) bool { return a.Mail.LinkIsFull(node) }
+
 // Listen attaches a listener.
 func (a *Agent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
 	return a.hub.Listen(ctx, a.Cluster.Name(), opts)

@@ -19,6 +19,8 @@ type Backend interface {
 
 	// Self returns the node's name, and its instance in hexadecimal.
 	Self() (name, instance string)
+	// LinkIsFull reports whether bytes for node wait for a link that carries them.
+	LinkIsFull(node string) bool
 	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 	// RoundTrip returns what the probes between two nodes have measured.

@@ -32,6 +32,8 @@ func (a fakeAgent) Deliver(ctx context.Context, d api.Delivery) (api.Result, err
 
 func (fakeAgent) Self() (name, instance string) { return "a", "1" }
 
+func (fakeAgent) LinkIsFull(node string) bool { return node == "far" }
+
 const fakeWindow = 64 << 10
 
 // serveFake serves a session over a connection without a buffer. The result of end is its log.
@@ -208,6 +210,31 @@ func TestQuietPushesOfAStuckLaneShareTheirWait(t *testing.T) {
 		isStuck.Store(false)
 		send(3)
 		p.hear(frame.TypeResult)
+	})
+}
+
+func TestQuietPushWaitsWhileItsLinkMoves(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		room := time.After(time.Minute)
+		p, _ := serveFake(t, func(ctx context.Context, _ api.Delivery) (api.Result, error) {
+			select {
+			case <-room:
+				return api.Result{}, nil
+			case <-ctx.Done():
+				return api.Result{}, api.NewFault(api.CodeBusy, api.NotDelivered, "no room", nil)
+			}
+		})
+		p.say(`{"type":"push","node":"far","timeout":"7s"}`)
+		p.say(`{"type":"push","node":"stuck","timeout":"7s"}`)
+		p.say(`{"type":"flush","ref":1}`)
+		if got := p.hearFault(api.CodeBusy, api.NotDelivered); got.Number != 2 {
+			t.Errorf("%+v", got)
+		}
+		p.conn.SetReadDeadline(time.Time{})
+		var got frame.Agent
+		if err := p.frames.ReadAgent(&got); err != nil || got.Type != frame.TypeResult {
+			t.Errorf("%+v, %v", got, err)
+		}
 	})
 }
 

@@ -47,6 +47,8 @@ type Agent interface {
 
 	// Self returns the node's name, and its instance in hexadecimal.
 	Self() (name, instance string)
+	// LinkIsFull reports whether bytes for node wait for a link that carries them.
+	LinkIsFull(node string) bool
 }
 
 // Direct is the fast way, for messages without options and headers.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -122,14 +123,27 @@ func (l *lane) push(d api.Delivery, read time.Time, timeout time.Duration, numbe
 
 // sendQuiet sends a quiet message on the general way.
 func (s *session) sendQuiet(d api.Delivery, timeout time.Duration, number uint64) (timedOut bool) {
-	ctx, cancel := context.WithTimeout(s.Detached, timeout)
-	defer cancel()
-	if _, err := s.deliverNow(ctx, d); err != nil {
-		deadline, _ := ctx.Deadline()
+	for {
+		deadline := time.Now().Add(timeout)
+		ctx, cancel := context.WithDeadline(s.Detached, deadline)
+		_, err := s.deliverNow(ctx, d)
+		cancel()
+		if err == nil {
+			return false
+		}
 		timedOut = time.Until(deadline) <= 0
-		s.failQuiet(number, err)
+		if !timedOut || !s.waitsForLink(d, err) {
+			s.failQuiet(number, err)
+			return timedOut
+		}
 	}
-	return timedOut
+}
+
+// waitsForLink reports whether a push has found no room only because its link is thin. Room comes in large
+// steps, between which such a link can need more than any timeout.
+func (s *session) waitsForLink(d api.Delivery, err error) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && d.Kind == api.KindPush && f.Code == api.CodeBusy && f.Outcome == api.NotDelivered && s.Agent.LinkIsFull(d.Node)
 }
 
 // publish sends a quiet publish without options and headers. body is only lent.
