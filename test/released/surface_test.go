@@ -95,12 +95,17 @@ func TestHTTPRoutes(t *testing.T) {
 		check(t, json.Unmarshal(r.file(t, "openapi.json"), &old))
 		want := surface(old)
 		for _, name := range slices.Sorted(maps.Keys(want)) {
-			if !have[name] {
+			if !have[name] && !have[raised[name]] {
 				t.Errorf("lost:%s", name)
 			}
 		}
 		t.Logf("compared %d names", len(want))
 	})
+}
+
+// raised has the released limits on what a client may ask for that are higher now.
+var raised = map[string]string{
+	" schemas ClientFrame oneOf properties slots maximum 256": " schemas ClientFrame oneOf properties slots maximum 1024",
 }
 
 // surface lists the routes, parameters, JSON keys, types and codes of an OpenAPI document.

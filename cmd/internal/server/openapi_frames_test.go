@@ -52,6 +52,8 @@ func (w *witness) frames() {
 			hear("result")
 		}
 	}
+	say(`{"type":"publish","ref":1,"topic":"t"}`)
+	hear("result")
 	a.reply = []byte("text")
 	say(`{"type":"request","node":"n"}`)
 	hear("result")
@@ -69,6 +71,12 @@ func (w *witness) frames() {
 	defer a.feed(a.feed(records))
 	say(`{"type":"subscribe","ref":3,"topic":"t.*","group":"@g","answer":true,"slots":3,"limit":9}`)
 	hear("attached")
+	headers, _ := api.ParseHeaders([]string{"a=b"})
+	for seq, body := range []string{"text", "\xff"} {
+		streamed := api.Message{Kind: api.KindPublish, From: "node2", Proven: true, Topic: "t.1", Headers: headers, Body: []byte(body)}
+		records <- api.Record{Type: api.RecordMessage, Seq: uint64(seq), Message: &streamed}
+		hear("message")
+	}
 	say(`{"type":"drain","ref":3}`)
 	say(`{"type":"cancel","ref":3}`)
 	hear("end")

@@ -217,6 +217,7 @@ func TestOpenAPIResponses(t *testing.T) {
 	w.saw(send, w.do("POST", "/v1/nodes/@workers/send?owner=k&idempotent=true", "x"))
 	w.call(request, 200, "", "x", "Parley-Topic: t")
 	w.call(push, 202, "?wait=true", "x")
+	w.saw(push, w.do("POST", "/v1/nodes/@workers/push", "x"))
 	w.call(outbox, 202, "?ttl=1h&force=true", "x", "Idempotency-Key: k")
 	a.receipt = api.Receipt{Members: 1}
 	w.call(broadcast, 202, "", "x")

@@ -80,7 +80,11 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 		switch keyword {
 		case "description", "default", "contentMediaType":
 		case "type":
-			if !isType(arg.(string), v) {
+			names, several := arg.([]any)
+			if !several {
+				names = []any{arg}
+			}
+			if !slices.ContainsFunc(names, func(name any) bool { return isType(name.(string), v) }) {
 				no("%v is no %s", v, arg)
 			}
 		case "const":
