@@ -139,7 +139,8 @@ func TestDescriptors(t *testing.T) {
 	t.Parallel()
 	n, _ := cycles(t, 1)
 	plan := chaos.Plan{}
-	w := newScenario(t, 3, func(w *scenario) { w.plan, w.files = &plan, 64 })
+	// After the resets it may relay for the others. Each such connection has two sockets and two pipes.
+	w := newScenario(t, 3, func(w *scenario) { w.plan, w.files = &plan, 256 })
 	for cycle := range n {
 		w.all[0].tell("hoard")
 		resets := 0
