@@ -64,10 +64,10 @@ mixed:
 	PARLEY_TEST_LONG=1 PARLEY_TEST_RELEASED=1 go test -count=1 -v -timeout 1h -run TestMixedFaults ./test/released
 
 sim:
-	PARLEY_TEST_SIM=$(SEEDS) go test -count=1 -v -timeout 8h -run TestSeeds ./test/sim -nodes $(NODES) -rounds $(ROUNDS)
+	PARLEY_TEST_SIM=$(SEEDS) go test -count=1 -v -timeout 8h -run TestSeeds ./test/sim/seeds -nodes $(NODES) -rounds $(ROUNDS)
 
 scale:
-	go test -count=1 -v -timeout 8h -run TestScale ./test/scale -columns $(CLUSTERS) -idle $(IDLE)
+	go test -count=1 -v -timeout 8h -run TestScale ./test/sim/scale -columns $(CLUSTERS) -idle $(IDLE)
 
 # An input that fails stays in testdata/fuzz of its package.
 fuzz:
@@ -77,19 +77,19 @@ timed:
 	$(TIMED) ./...
 
 chaos:
-	PARLEY_TEST_CHAOS=$(CHAOS) $(TIMED) ./test/chaos
+	PARLEY_TEST_CHAOS=$(CHAOS) $(TIMED) ./test/faults/chaos ./test/tools/chaos
 
 faults:
-	PARLEY_TEST_CYCLES=$(CYCLES) $(TIMED) -run 'RollingRestart|Kill|Suspend|Partition|Descriptors' ./test/faults
+	PARLEY_TEST_CYCLES=$(CYCLES) $(TIMED) -run 'RollingRestart|Kill|Suspend|Partition|Descriptors' ./test/faults/processes
 
 resets:
-	PARLEY_TEST_CHAOS=$(RESETS) $(TIMED) -run 'Resets|Loss|Slow' ./test/faults
+	PARLEY_TEST_CHAOS=$(RESETS) $(TIMED) -run 'Resets|Loss|Slow' ./test/faults/processes
 
 soak:
-	PARLEY_TEST_SOAK=$(SOAK) $(TIMED) -run Soak ./test/faults
+	PARLEY_TEST_SOAK=$(SOAK) $(TIMED) -run Soak ./test/faults/processes
 
 kills:
 	PARLEY_TEST_OUTBOX_KILLS=$(KILLS) $(TIMED) -run Kill ./outbox
 
 links:
-	PARLEY_TEST_LINKS=$(LINKS) $(TIMED) -run LinkCycles ./test/netns
+	PARLEY_TEST_LINKS=$(LINKS) $(TIMED) -run LinkCycles ./test/faults/netns

@@ -10,7 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // Under load, joins and SIGTERM lose no count. kill -9 loses only the counts of that member.

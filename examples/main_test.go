@@ -16,7 +16,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m, func() error { return goleak.Find() })) }

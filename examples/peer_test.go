@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // The server answers two clients. The second is nngcat, where it is installed.

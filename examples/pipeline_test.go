@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // Workers come, and go in good order: every job is done, and done once.

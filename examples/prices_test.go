@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // only fails when out has a message of another topic.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/freeport"
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 const answered = "first: FIRST\nsecond: SECOND\nthird: THIRD\n"

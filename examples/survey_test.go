@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 func TestSurvey(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 func TestOrders(t *testing.T) {

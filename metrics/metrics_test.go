@@ -57,7 +57,7 @@ func TestEveryFieldIsExportedOrExcused(t *testing.T) {
 	})
 	declaration := regexp.MustCompile(`(?m)^type ((?:[A-Z]\w*)?Stats) struct`)
 	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() && path != ".." && (d.Name()[0] == '.' || slices.Contains([]string{"test", "testdata", "examples"}, d.Name())) {
+		if err == nil && d.IsDir() && path != ".." && (d.Name()[0] == '.' || slices.Contains([]string{"test", "testdata", "examples", "bench"}, d.Name())) {
 			return fs.SkipDir
 		}
 		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {

@@ -70,7 +70,7 @@ var patterns = []pattern{
 // Every role exchanges messages with the cats, whoever listens. The test runs alone: until its exec, a
 // cat holds the listeners of other tests, which then cannot listen again at the same address.
 func TestExchangeWithCats(t *testing.T) {
-	testwait.LongOnly(t) // test/interop has the short form
+	testwait.LongOnly(t) // test/interop/matrix has the short form
 	eachCat(t, func(t *testing.T, c cat) {
 		for _, p := range patterns {
 			flag, ok := p.cats[c.name]
@@ -126,7 +126,7 @@ func TestExchangeWithCats(t *testing.T) {
 
 // And with mangos, over mangos' tcp and, with RegisterTransport, over ours.
 func TestExchangeWithMangos(t *testing.T) {
-	testwait.LongOnly(t) // test/interop has the short form
+	testwait.LongOnly(t) // test/interop/matrix has the short form
 	t.Parallel()
 	sp.RegisterTransport()
 	for _, p := range patterns {

@@ -446,7 +446,7 @@ func TestPatternsMaxRecvSize(t *testing.T) {
 // Every pattern that the programs of NNG and nanomsg have, each of our roles and
 // theirs, listening and dialing.
 func TestPatternsWithForeignPrograms(t *testing.T) {
-	testwait.LongOnly(t) // test/interop has the short form
+	testwait.LongOnly(t) // test/interop/matrix has the short form
 	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
 		for _, r := range roles {

@@ -12,7 +12,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/parley-mesh/parley/test/chaos"
+	"github.com/parley-mesh/parley/test/tools/chaos"
 	"github.com/parley-mesh/parley/unicast"
 )
 

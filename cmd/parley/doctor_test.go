@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // The checks themselves are tested in package doctor. A loaded machine can add

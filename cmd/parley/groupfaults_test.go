@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/history"
+	"github.com/parley-mesh/parley/test/tools/history"
 )
 
 // playWorker makes the test binary the long-lived worker of the node that it names.

@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // patience bounds how long a test waits for what should come at once, on a

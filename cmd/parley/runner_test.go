@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/cli"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // A runner is a process that runs verbs one after another, each with an environment and

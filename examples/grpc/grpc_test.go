@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/parleytest"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // start runs a node as main does, and returns its output.

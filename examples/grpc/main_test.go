@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/examples/internal/readme"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // asProgram is the variable that makes the test binary run main, which saves linking the program.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/examples/internal/readme"
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // asProgram is the variable that makes the test binary run main, which saves linking the program.

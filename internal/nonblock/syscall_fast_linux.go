@@ -19,7 +19,7 @@ import (
 //
 // A sleeping monitor preempts no goroutine, but it wakes for the next timer. So raw calls are
 // made only while a timer, the pulse, is pending. A long computation is then preempted at most
-// one pulsePeriod later than usual; test/bench/computing measures that. The pulse stops with the traffic.
+// one pulsePeriod later than usual; bench/computing measures that. The pulse stops with the traffic.
 
 const pulsePeriod = 10 * time.Millisecond
 

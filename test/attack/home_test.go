@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/freeport"
 	"github.com/parley-mesh/parley/internal/underlay"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // tap stands before a node's gossip port, and records all that the node receives and sends over TCP.

@@ -14,7 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 func TestMain(m *testing.M) {

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // What a gossip port answers to a request for another port of its host.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // soon bounds what should take milliseconds, on a machine that is busy.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/netconn"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // A released node takes no connections. The dialer says so, passes it over in a group, and leaves it in peace.

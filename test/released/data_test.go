@@ -22,7 +22,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 	"github.com/parley-mesh/parley/unicast"
 )
 

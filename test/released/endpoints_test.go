@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // The releases reject metadata, and whole sets of services, that have a URL of another scheme than tcp or tls+tcp.

@@ -3,7 +3,7 @@ package released
 import (
 	"testing"
 
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // A leaf does not join beside a node that could not list it, and its error says which.

@@ -27,7 +27,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // release is a commit that users run.

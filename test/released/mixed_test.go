@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/harness"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // TestMixedCluster forms one secured cluster of today's node and a node of each release. The node
@@ -115,16 +115,16 @@ func degrade(t *testing.T, today, old *agent) {
 	}
 }
 
-// TestMixedFaults checks the histories of test/faults with workers of a release among today's.
+// TestMixedFaults checks the histories of test/faults/processes with workers of a release among today's.
 func TestMixedFaults(t *testing.T) {
 	needHistory(t)
 	testwait.LongOnly(t)
 	for _, r := range releases {
 		t.Run(r.commit, func(t *testing.T) {
 			worker := filepath.Join(t.TempDir(), "worker.exe")
-			tool(t, r.source(t), "go", "test", "-c", "-buildvcs=false", "-o", worker, "./test/faults")
+			tool(t, r.source(t), "go", "test", "-c", "-buildvcs=false", "-o", worker, "./test/faults") // its place in the releases
 			t.Setenv("PARLEY_TEST_RELEASED_WORKER", worker)
-			out := tool(t, root, "go", "test", "-count=1", "-v", "-run", "^Test(RollingRestart|Kill|Suspend|Partition|Loss|Resets)$", "./test/faults")
+			out := tool(t, root, "go", "test", "-count=1", "-v", "-run", "^Test(RollingRestart|Kill|Suspend|Partition|Loss|Resets)$", "./test/faults/processes")
 			contains(t, string(out), "runs the release")
 			t.Logf("%s", out)
 		})

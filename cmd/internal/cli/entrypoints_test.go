@@ -21,7 +21,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/clients"
+	"github.com/parley-mesh/parley/test/interop/clients"
 )
 
 // deliveryCase is a message, and what every entry point must report of it.

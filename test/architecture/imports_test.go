@@ -1,0 +1,272 @@
+// Package architecture checks the rules of ARCHITECTURE.md: which package may import which, and that the layers fit together.
+package architecture
+
+import (
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+const module = "github.com/parley-mesh/parley"
+
+// importers lists, for each dependency, the directories that may import it. A dependency
+// that is not listed is forbidden.
+var importers = map[string][]string{
+	"github.com/hashicorp/memberlist":     {"cluster"},
+	"github.com/google/btree":             {"cluster"},
+	"go.nanomsg.org/mangos/v3":            {"sp"},
+	"github.com/hashicorp/go-msgpack":     {"codec"},
+	"github.com/urfave/cli/v2":            {"cmd/internal/command"},
+	"github.com/BurntSushi/toml":          {"cmd/internal/command"},
+	"github.com/coder/websocket":          {"cmd"},
+	"go.etcd.io/bbolt":                    {"outbox"},
+	"github.com/prometheus/client_golang": {"metrics", "internal", "cmd"},
+	"github.com/miekg/dns":                {"internal"},
+	"golang.org/x/net/ipv4":               {"internal"},
+	"go.opentelemetry.io/otel":            {"examples/embed"},
+	"golang.org/x/term":                   {"cmd"},
+	"golang.org/x/sys/windows":            {"cmd"},
+	"golang.org/x/sys/unix":               {"cmd"},
+}
+
+// flagUsers are the only packages that know about flags.
+var flagUsers = []string{"cmd/internal/cli", "cmd/internal/command", "cmd/internal/spcat"}
+
+// layers lists the layers that each layer of the library may import. The others (the
+// program, the examples, the tests) may import every layer.
+var layers = map[string][]string{
+	"internal":  {},
+	"codec":     {},
+	"identity":  {"codec", "internal"},
+	"sp":        {"identity", "codec", "internal"},
+	"cluster":   {"identity", "codec", "internal"},
+	"unicast":   {"identity", "sp", "codec", "internal"},
+	"broadcast": {"identity", "codec", "internal"},
+	"outbox":    {"unicast", "codec", "internal"},
+	"status":    {"cluster", "unicast", "broadcast", "outbox", "internal"},
+	"pubsub":    {"cluster", "unicast", "identity", "codec", "internal"},
+	"netconn":   {"cluster", "unicast", "sp", "identity", "codec", "internal"},
+	"rekey":     {"codec", "internal"},
+}
+
+// Test files have three exceptions:
+//   - all may import the packages of testOnly;
+//   - an external test (package x_test) uses a layer as its users do, and may import every layer;
+//   - test/ may import the dependencies of testImporters, to test interoperability and to measure them.
+var (
+	testOnly      = []string{"go.uber.org/goleak", "pgregory.net/rapid", "golang.org/x/net/nettest", module + "/internal/fuzzing", module + "/internal/testwait"}
+	testImporters = map[string][]string{"go.nanomsg.org/mangos/v3": {"test"}, "github.com/miekg/dns": {"test"}, "github.com/hashicorp/memberlist": {"test"}}
+)
+
+// otherModules have dependencies that the library does not.
+var otherModules = []string{"bench", "examples/grpc", "examples/raft"}
+
+// goFile holds the imports of one file.
+type goFile struct {
+	path     string // slash-separated, from the module's root
+	pkg      string // the name in its package clause
+	imports  []string
+	testFile bool
+}
+
+func (f goFile) layer() string { return layerOf(f.path) }
+
+// within reports whether the file is below one of dirs.
+func (f goFile) within(dirs []string) bool {
+	return slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(f.path, dir+"/") })
+}
+
+// layerOf returns the first element of a path. internal/preset configures a whole node, so it
+// counts as a part of the program.
+func layerOf(path string) string {
+	if strings.HasPrefix(path, "internal/preset/") {
+		return "cmd"
+	}
+	return strings.Split(path, "/")[0]
+}
+
+// violations returns the forbidden imports of a file.
+func violations(f goFile) (bad []string) {
+	external := f.testFile && strings.HasSuffix(f.pkg, "_test")
+	for _, imp := range f.imports {
+		if f.testFile && slices.Contains(testOnly, imp) {
+			continue
+		}
+		if imp == module+"/cmd/internal/command" && !f.within(flagUsers) {
+			bad = append(bad, f.path+" imports "+imp+"; only "+strings.Join(flagUsers, ", ")+" may know about flags")
+			continue
+		}
+		if own, ok := strings.CutPrefix(imp+"/", module+"/"); ok {
+			allowed, layered := layers[f.layer()]
+			target := layerOf(own)
+			if layered && !external && target != f.layer() && !slices.Contains(allowed, target) {
+				bad = append(bad, f.path+" imports "+imp+"; "+f.layer()+" may import only "+strings.Join(allowed, ", "))
+			}
+			continue
+		}
+		if first, _, _ := strings.Cut(imp, "/"); !strings.Contains(first, ".") {
+			continue // the standard library
+		}
+		allowed, owners := false, ""
+		for lib, dirs := range importers {
+			if imp != lib && !strings.HasPrefix(imp, lib+"/") {
+				continue
+			}
+			owners = strings.Join(dirs, ", ")
+			allowed = f.within(dirs) || f.testFile && f.within(testImporters[lib])
+		}
+		switch {
+		case owners == "":
+			bad = append(bad, f.path+" imports "+imp+", which is not a listed dependency")
+		case !allowed:
+			bad = append(bad, f.path+" imports "+imp+"; only "+owners+" may")
+		}
+	}
+	return bad
+}
+
+// files reads the import clauses of every Go file under root.
+func files(t *testing.T, root string) (all []goFile) {
+	t.Helper()
+	err := filepath.WalkDir(root, func(p string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		name := d.Name()
+		if d.IsDir() {
+			if p != root && (strings.HasPrefix(name, ".") || name == "testdata" || name == "bin") {
+				return filepath.SkipDir
+			}
+			if slices.Contains(otherModules, filepath.ToSlash(strings.TrimPrefix(p, root+string(filepath.Separator)))) {
+				return filepath.SkipDir // a module of its own, with other dependencies
+			}
+			return nil
+		}
+		if !strings.HasSuffix(name, ".go") {
+			return nil
+		}
+		parsed, err := parser.ParseFile(token.NewFileSet(), p, nil, parser.ImportsOnly)
+		if err != nil {
+			return err
+		}
+		rel, err := filepath.Rel(root, p)
+		if err != nil {
+			return err
+		}
+		f := goFile{path: filepath.ToSlash(rel), pkg: parsed.Name.Name, testFile: strings.HasSuffix(name, "_test.go")}
+		for _, spec := range parsed.Imports {
+			imp, err := strconv.Unquote(spec.Path.Value)
+			if err != nil {
+				return err
+			}
+			f.imports = append(f.imports, imp)
+		}
+		all = append(all, f)
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+func TestImports(t *testing.T) {
+	root := filepath.Join("..", "..")
+	if mod, err := os.ReadFile(filepath.Join(root, "go.mod")); err != nil || !strings.HasPrefix(string(mod), "module "+module+"\n") {
+		t.Fatalf("%s is not the root of the module: %v", root, err)
+	}
+	seen := make(map[string]bool)
+	used := make(map[string]bool)
+	for _, f := range files(t, root) {
+		seen[f.layer()] = true
+		for lib, dirs := range importers {
+			if f.within(dirs) && slices.ContainsFunc(f.imports, func(imp string) bool {
+				return imp == lib || strings.HasPrefix(imp, lib+"/")
+			}) {
+				used[lib] = true
+			}
+		}
+		for _, v := range violations(f) {
+			t.Error(v)
+		}
+	}
+	// A rule for a layer or a dependency that is gone must go too.
+	for layer := range layers {
+		if !seen[layer] {
+			t.Errorf("there is no package %s", layer)
+		}
+	}
+	for lib := range importers {
+		if !used[lib] {
+			t.Errorf("nobody imports %s", lib)
+		}
+	}
+}
+
+func TestImportRules(t *testing.T) {
+	tests := []struct {
+		file, pkg, imports string
+		allowed            bool
+	}{
+		{"cluster/node.go", "cluster", "github.com/hashicorp/memberlist", true},
+		{"unicast/send.go", "unicast", "github.com/hashicorp/memberlist", false},
+		{"cluster/node_test.go", "cluster_test", "github.com/hashicorp/memberlist", true},
+		{"unicast/x_test.go", "unicast", "github.com/hashicorp/memberlist", false},
+		{"sp/dial.go", "sp", "go.nanomsg.org/mangos/v3/protocol/req", true},
+		{"unicast/send.go", "unicast", "go.nanomsg.org/mangos/v3", false},
+		{"unicast/send_test.go", "unicast", "go.nanomsg.org/mangos/v3", false},
+		{"test/interop/matrix/mangos_test.go", "matrix", "go.nanomsg.org/mangos/v3/protocol/req", true},
+		{"test/tools/harness/x.go", "harness", "go.nanomsg.org/mangos/v3", false},
+		{"codec/msgpack.go", "codec", "github.com/hashicorp/go-msgpack/v2/codec", true},
+		{"cluster/meta.go", "cluster", "github.com/hashicorp/go-msgpack/v2/codec", false},
+		{"cmd/internal/command/parser.go", "command", "github.com/urfave/cli/v2", true},
+		{"cmd/internal/cli/send.go", "cli", "github.com/urfave/cli/v2", false},
+		{"cmd/internal/spcat/sp.go", "spcat", module + "/cmd/internal/command", true},
+		{"cmd/internal/agent/agent.go", "agent", module + "/cmd/internal/command", false},
+		{"examples/pingpong/main.go", "main", "github.com/urfave/cli/v2", false},
+		{"cluster/config.go", "cluster", "github.com/BurntSushi/toml", false},
+		{"sp/ws.go", "sp", "github.com/coder/websocket", false},
+		{"codec/x.go", "codec", "github.com/google/uuid", false},
+		{"cluster/main_test.go", "cluster", "go.uber.org/goleak", true},
+		{"cluster/main.go", "cluster", "go.uber.org/goleak", false},
+		{"unicast/stream_flow_test.go", "unicast", "pgregory.net/rapid", true},
+		{"unicast/stream_in.go", "unicast", "pgregory.net/rapid", false},
+		{"codec/x.go", "codec", module + "/cluster", false},
+		{"sp/x.go", "sp", module + "/codec", true},
+		{"sp/x.go", "sp", module, false},
+		{"cmd/x.go", "main", module, true},
+		{"sp/x.go", "sp", module + "/internal/underlay", true},
+		{"internal/x/x.go", "x", module + "/codec", false},
+		{"internal/preset/x.go", "preset", module, true},
+		{"sp/x.go", "sp", module + "/internal/preset", false},
+		{"sp/x.go", "sp", module + "/cluster", false},
+		{"cluster/x.go", "cluster", module + "/codec", true},
+		{"cluster/x.go", "cluster", module + "/unicast", false},
+		{"unicast/x.go", "unicast", module + "/cluster", false},
+		{"unicast/x_test.go", "unicast", module + "/cluster", false},
+		{"unicast/x.go", "unicast", module + "/sp", true},
+		{"unicast/example_test.go", "unicast_test", module + "/cluster", true},
+		{"broadcast/x.go", "broadcast", module + "/unicast", false},
+		{"broadcast/x.go", "broadcast", module + "/sp", false},
+		{"cmd/parley/x.go", "main", module + "/broadcast", true},
+		{"broadcast/x.go", "broadcast", "encoding/json", true},
+		{"outbox/store.go", "outbox", "go.etcd.io/bbolt", true},
+		{"unicast/x.go", "unicast", "go.etcd.io/bbolt", false},
+		{"outbox/x.go", "outbox", module + "/cluster", false},
+		{"outbox/x_test.go", "outbox", "pgregory.net/rapid", true},
+		{"outbox/x.go", "outbox", "pgregory.net/rapid", false},
+	}
+	for _, tt := range tests {
+		f := goFile{path: tt.file, pkg: tt.pkg, imports: []string{tt.imports}, testFile: strings.HasSuffix(path.Base(tt.file), "_test.go")}
+		if bad := violations(f); (len(bad) == 0) != tt.allowed {
+			t.Errorf("%s (package %s) with %s: allowed %v, want %v: %q", tt.file, tt.pkg, tt.imports, len(bad) == 0, tt.allowed, bad)
+		}
+	}
+}

@@ -1,0 +1,44 @@
+package chaos_test
+
+import (
+	"sync"
+	"testing"
+
+	"github.com/parley-mesh/parley/test/tools/chaos"
+	"github.com/parley-mesh/parley/test/tools/history"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Two nodes whose connections break in every way, all the time, and whose callers have
+// time: every call is answered, and every message handled, once.
+func TestUnicastIsAnswered(t *testing.T) {
+	t.Parallel()
+	r := newRun(t)
+	w := newRegistry(func(node, service, hostport string) string {
+		return r.listen(node+" "+service, chaos.Config{Target: hostport, Plan: chaos.Rough(), Buffer: socketBuffer}).Addr()
+	})
+	a := newMail(r, w, "a", "b", history.AnyOrder, 8, 0, unicast.Config{})
+	b := newMail(r, w, "b", "a", history.AnyOrder, 8, 0, unicast.Config{InFlight: 4})
+	a.soon, b.soon = [2]int{}, [2]int{} // what fails then is a violation
+	var wg sync.WaitGroup
+	a.work(&wg, "b", r.over)
+	b.work(&wg, "a", r.over)
+	resent := func() bool { return a.m.Stats().Send.Resent > 0 }
+	r.watch(floor{cuts: 5, resets: 5, halfCloses: 5, blackHoles: 2, handled: 200, also: resent})
+	wg.Wait()
+	r.h.Settle()
+	tally := a.callTally().Add(b.callTally())
+	if tally.OK+tally.Failed != tally.Sent || tally.Handled != tally.Sent || tally.Repeated != 0 {
+		t.Errorf("calls: %v", tally)
+	}
+	again := uint64(0)
+	for _, n := range []*mail{a, b} {
+		st := n.m.Stats()
+		again += st.Send.Resent + st.Request.Resent
+		if st.Send.Forgotten+st.Request.Forgotten > 0 {
+			t.Errorf("%s has forgotten what became of messages: %+v", n.name, st)
+		}
+	}
+	t.Logf("%d messages were sent again", again)
+	r.report()
+}

@@ -1,0 +1,50 @@
+// Package chaos_test checks the promises of sp and unicast while the proxy of test/tools/chaos breaks their connections.
+package chaos_test
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/chaos"
+)
+
+func TestMain(m *testing.M) {
+	testwait.Overlap(4)
+	goleak.VerifyTestMain(m)
+}
+
+// patience bounds what must happen; nothing is asserted about how fast it does.
+const patience = testwait.Limit / 2
+
+var silent = slog.New(slog.DiscardHandler)
+
+func within(t testing.TB, d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), d)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// listen starts a Proxy that is closed with the test, and shows its last faults
+// when the test has failed.
+func listen(t testing.TB, cfg chaos.Config) *chaos.Proxy {
+	t.Helper()
+	p, err := chaos.Listen(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		p.Close()
+		if t.Failed() {
+			t.Logf("proxy to %s: %v", cfg.Target, p.Counts())
+			for _, line := range p.Trace() {
+				t.Log(line)
+			}
+		}
+	})
+	return p
+}

@@ -1,0 +1,94 @@
+//go:build linux
+
+package netns
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+func TestMain(m *testing.M) {
+	harness.Role("dns", serveHeadless)
+	harness.Role("fetch", fetchLines)
+	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
+}
+
+// host is a network namespace that agents run on.
+type host struct {
+	*harness.Host
+	authority string // directory of the network's certificate authority
+}
+
+func newNetwork(t *testing.T, n int) (hosts []*host) {
+	t.Helper()
+	authority := filepath.Join(t.TempDir(), "ca")
+	for _, h := range harness.Hosts(t, n) {
+		hosts = append(hosts, &host{h, authority})
+	}
+	newMachine(t).Parley("ca", "init", "--dir", authority).End(0)
+	return hosts
+}
+
+// newMachine returns one that leaves the cluster's name to the certificates.
+func newMachine(t *testing.T) *harness.Machine {
+	m := harness.NewMachine(t)
+	m.Env = slices.DeleteFunc(m.Env, func(kv string) bool { return strings.HasPrefix(kv, "PARLEY_CLUSTER=") })
+	m.Env = append(m.Env, "PARLEY_PROFILE=local") // these tests wait for failures, and for the dead to be forgotten
+	return m
+}
+
+// agent is an agent on a host.
+type agent struct {
+	*harness.Agent
+	*host
+	inbox *harness.Process // prints the messages that the agent receives
+}
+
+// start runs an agent with an identity and a listener, and waits until both are ready.
+func (h *host) start(t *testing.T, name string, flags ...string) *agent {
+	t.Helper()
+	m := newMachine(t)
+	m.Parley("ca", "issue", "--ca", h.authority, "--out", m.Dir, name).End(0)
+	m.Host = h.Host
+	a := m.Agent(name, append(flags, "--identity", filepath.Join(m.Dir, name))...)
+	return &agent{a, h, a.Listen()}
+}
+
+// sees waits until a lists all of agents with that status.
+func (a *agent) sees(t *testing.T, status string, agents ...*agent) {
+	t.Helper()
+	var names []string
+	for _, other := range agents {
+		names = append(names, other.Name)
+	}
+	a.WaitStatus(status, names...)
+}
+
+// sends fails unless one call delivers the message.
+func (a *agent) sends(t *testing.T, to *agent, body string) {
+	t.Helper()
+	a.Parley("send", to.Name, body, "--timeout", "1m").End(0)
+	to.inbox.Await(body)
+}
+
+// reaches repeats a message until it is delivered. For some seconds after a cut the
+// kernel may still report that there is no route to the host.
+func (a *agent) reaches(t *testing.T, to *agent, body string) {
+	t.Helper()
+	testwait.For(t, a.Name+" sends to "+to.Name, harness.Paced(func() bool {
+		_, errs, code := a.Run("send", to.Name, body, "--timeout", "1m")
+		if code != 0 && !strings.Contains(errs, "NOT DELIVERED") {
+			t.Fatalf("%s to %s: exit %d: %s", a.Name, to.Name, code, errs)
+		}
+		return code == 0
+	}))
+	to.inbox.Await(body)
+}

@@ -1,0 +1,469 @@
+//go:build linux
+
+package netns
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+	"unsafe"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// These tests plant a fault in the network, expect the one diagnosis of "parley doctor", and apply its command.
+
+// finding is a row of "parley doctor --json" that is neither PASS nor SKIP.
+type finding struct {
+	Code, Result, Title, Why, Do, Command string
+	Nodes                                 []string
+}
+
+func (f finding) String() string {
+	return fmt.Sprintf("%s %s %v %s | %s | %s | %s", f.Result, f.Code, f.Nodes, f.Title, f.Why, f.Do, f.Command)
+}
+
+func parseFindings(t *testing.T, out string) (all []finding) {
+	t.Helper()
+	for line := range strings.Lines(out) {
+		var f finding
+		if err := json.Unmarshal([]byte(line), &f); err != nil {
+			t.Fatalf("%v in %s", err, line)
+		}
+		if f.Result != "PASS" && f.Result != "SKIP" {
+			all = append(all, f)
+		}
+	}
+	return all
+}
+
+// diagnoses waits until the doctor has one row for each pattern, in that order, and no other. It returns the rows.
+func diagnoses(t *testing.T, a *harness.Agent, patterns ...string) []finding {
+	t.Helper()
+	return awaitDiagnosis(t, func() *harness.Process { return a.Parley("doctor", "--json") }, patterns...)
+}
+
+// awaitDiagnosis is diagnoses for any way to run "parley doctor --json".
+func awaitDiagnosis(t *testing.T, doctor func() *harness.Process, patterns ...string) []finding {
+	t.Helper()
+	matches := func(f finding, pattern string) bool { return regexp.MustCompile("^" + pattern).MatchString(f.String()) }
+	const attempts = 8
+	for attempt := 1; ; attempt++ {
+		p := doctor()
+		code := p.Wait()
+		found := parseFindings(t, p.Out())
+		t.Logf("doctor: exit %d: %s%v", code, p.Err(), found)
+		wantCode := 0
+		if slices.ContainsFunc(found, func(f finding) bool { return f.Result != "NOTE" }) {
+			wantCode = 6
+		}
+		if code == wantCode && slices.EqualFunc(found, patterns, matches) {
+			return found
+		}
+		if attempt == attempts {
+			t.Fatalf("want the rows %q", patterns)
+		}
+		time.Sleep(time.Second) // until the nodes check their links anew
+	}
+}
+
+// shell runs a command line on the host.
+func (h *host) shell(t *testing.T, line string) {
+	t.Helper()
+	if out, err := h.Command("sh", "-ec", line).CombinedOutput(); err != nil {
+		t.Fatalf("%s on %s: %v: %s", line, h.Name, err, out)
+	}
+}
+
+// agentFlags returns the flags of a finding's "parley agent" command.
+func (f finding) agentFlags(t *testing.T) []string {
+	t.Helper()
+	flags, ok := strings.CutPrefix(f.Command, "parley agent ")
+	if !ok {
+		t.Fatalf("the command starts no agent: %v", f)
+	}
+	return strings.Fields(flags)
+}
+
+// stop makes the agent leave.
+func (a *agent) stop() {
+	a.inbox.Kill()
+	a.Interrupt()
+	a.End(0)
+}
+
+// A tunnel of 1280 bytes leads to one host. TCP knows of it, and fragments are dropped.
+func TestDoctorOnDroppedFragments(t *testing.T) {
+	t.Parallel()
+	hosts := newNetwork(t, 3)
+	if _, err := exec.LookPath("nft"); err != nil {
+		t.Skipf("no nft here: %v", err)
+	}
+	hosts[2].shell(t, "ip link set eth0 mtu 1280")
+	for _, h := range hosts {
+		if h != hosts[2] {
+			h.shell(t, "ip route add "+hosts[2].IP+" dev eth0 mtu 1280")
+		}
+		h.shell(t, `nft 'add table ip mtu; add chain ip mtu in { type filter hook prerouting priority -500; }
+			add rule ip mtu in ip frag-off & 0x3fff != 0 counter drop'`)
+	}
+	agents := cluster(t, hosts, "0.0.0.0:7946")
+	const want = `WARN mtu \[node3\] Packets over 1280 bytes are lost between node3 and node1 and node2 `
+	diagnoses(t, agents[2].Agent, want)
+	flags := diagnoses(t, agents[0].Agent, want)[0].agentFlags(t)
+
+	for i, a := range agents {
+		a.stop()
+		agents[i] = a.host.start(t, a.Name, append(flags, "--bind", "0.0.0.0:7946", "--join", hosts[(i+1)%len(hosts)].IP)...)
+	}
+	agents[0].sees(t, "alive", agents...)
+	hosts[2].shell(t, "nft flush chain ip mtu in; nft 'add rule ip mtu in ip frag-off & 0x3fff != 0 counter drop'")
+	for i := range 4 {
+		agents[0].Parley("broadcast", fmt.Sprint("burst", i, strings.Repeat("x", 480))).End(0)
+	}
+	agents[2].inbox.Await("burst3")
+	diagnoses(t, agents[0].Agent)
+	if out, _ := hosts[2].Command("nft", "list", "table", "ip", "mtu").Output(); !strings.Contains(string(out), "packets 0 ") {
+		t.Errorf("fragments were sent: %s", out)
+	}
+}
+
+// Packets over 1280 bytes vanish on their way to and from one host, and no ICMP says so.
+func TestDoctorOnBlackHole(t *testing.T) {
+	t.Parallel()
+	hosts := newNetwork(t, 3)
+	for _, h := range hosts {
+		h.shell(t, "ip link set eth0 gso_max_segs 1") // or the firewall sees many segments as one packet
+	}
+	agents := cluster(t, hosts, "0.0.0.0:7946")
+	for _, chain := range []string{"PREROUTING -i", "POSTROUTING -o"} {
+		hosts[2].iptables(t, strings.Fields("-t mangle -A "+chain+" eth0 -m length --length 1281: -j DROP")...)
+	}
+	found := diagnoses(t, agents[0].Agent, `FAIL mtu \[node3\] Packets over 1280 bytes .* interface on node3`)
+	hosts[2].shell(t, strings.Replace(found[0].Command, "DEVICE", "eth0", 1))
+	diagnoses(t, agents[0].Agent, `WARN mtu \[node3\] .* --mtu 1280$`)
+	large := strings.Repeat("large", 1000)
+	agents[0].Parley("send", "node3", large).End(0)
+	agents[2].Parley("send", "node1", large).End(0)
+}
+
+func TestDoctorOnLongLink(t *testing.T) {
+	t.Parallel()
+	for _, roundTrip := range []time.Duration{600 * time.Millisecond, 1500 * time.Millisecond} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			t.Parallel()
+			hosts := newNetwork(t, 3)
+			hosts[2].delay(t, roundTrip)
+			var agents []*agent
+			for i, h := range hosts {
+				flags := []string{"--bind", "0.0.0.0:7946", "--profile", "lan", "--retry-join", hosts[0].IP}
+				agents = append(agents, h.start(t, fmt.Sprint("node", i+1), flags...))
+			}
+			for _, a := range agents {
+				a.sees(t, "alive", agents...)
+			}
+			want := `NOTE long_link \[node3\] node3 is far from node1 and node2: a round trip takes ` + roundTrip.String()
+			diagnoses(t, agents[2].Agent, want)
+			found := diagnoses(t, agents[0].Agent, want)
+
+			m := hosts[2].visitor(t)
+			m.Env = append(m.Env, strings.TrimPrefix(found[0].Command, "export "))
+			m.Parley("send", "--join", hosts[0].IP, "--identity", "alice", "node2", "from-afar").End(0)
+		})
+	}
+}
+
+// visitor returns a machine on the host that has no agent, and the identity "alice".
+func (h *host) visitor(t *testing.T) *harness.Machine {
+	t.Helper()
+	m := newMachine(t)
+	m.Parley("ca", "issue", "--ca", h.authority, "--out", m.Dir, "alice").End(0)
+	m.Host = h.Host
+	m.Env = append(m.Env, "PARLEY_PROFILE=lan")
+	return m
+}
+
+// delay holds back all that the host sends to the others. Not every kernel has netem, so a process does that.
+func (h *host) delay(t *testing.T, by time.Duration) {
+	t.Helper()
+	if _, err := os.Stat(tunDevice); err != nil {
+		t.Skipf("no TUN devices here: %v", err)
+	}
+	harness.Launch(t, harness.Self(t, h.Host, "delay", by)).Await("ready")
+	h.shell(t, `ip link set slow up
+		cd /proc/sys/net/ipv4
+		echo 1 >ip_forward; echo 1 >conf/slow/accept_local; echo 0 >conf/all/rp_filter; echo 0 >conf/slow/rp_filter
+		ip route add 10.77.0.0/24 dev slow src `+h.IP+` table 77
+		ip rule add iif lo lookup 77`)
+}
+
+const tunDevice = "/dev/net/tun"
+
+func init() { harness.Role("delay", delayPackets) }
+
+// delayPackets makes the device "slow", which returns each packet to the kernel after a delay.
+func delayPackets(by time.Duration) error {
+	fd, err := syscall.Open(tunDevice, syscall.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	request := struct {
+		name  [syscall.IFNAMSIZ]byte
+		flags uint16
+		_     [22]byte
+	}{flags: syscall.IFF_TUN | syscall.IFF_NO_PI}
+	copy(request.name[:], "slow")
+	if _, _, errno := syscall.Syscall(syscall.SYS_IOCTL, uintptr(fd), syscall.TUNSETIFF, uintptr(unsafe.Pointer(&request))); errno != 0 {
+		return errno
+	}
+	fmt.Println("ready")
+
+	type packet struct {
+		bytes []byte
+		due   time.Time
+	}
+	queue := make(chan packet, 4096) // when it is full, the kernel drops
+	go func() {                      // ends with the process
+		for p := range queue {
+			time.Sleep(time.Until(p.due))
+			_, _ = syscall.Write(fd, p.bytes) // an error is a lost packet
+		}
+	}()
+	for {
+		buf := make([]byte, 2048)
+		n, err := syscall.Read(fd, buf)
+		if err != nil {
+			return err
+		}
+		queue <- packet{buf[:n], time.Now().Add(by)}
+	}
+}
+
+// edge is an agent that is restarted with the flags that the doctor names.
+type edge struct {
+	*harness.Agent
+	t       *testing.T
+	machine *harness.Machine
+}
+
+// startEdge starts an agent that joins the seed.
+func startEdge(s *station, flags ...string) *edge {
+	s.net.t.Helper()
+	e := &edge{t: s.net.t, machine: s.machine("edge")}
+	e.start(flags...)
+	return e
+}
+
+func (e *edge) start(flags ...string) {
+	e.t.Helper()
+	e.Agent = e.machine.Agent("edge", append([]string{"--identity", "edge", "--bind", "0.0.0.0:7946", "--join", seed}, flags...)...)
+}
+
+// mend restarts the agent as a finding says, and expects a member without any finding.
+func (e *edge) mend(f finding, hub *peer) {
+	e.t.Helper()
+	e.Interrupt()
+	e.End(0)
+	e.start(f.agentFlags(e.t)...)
+	e.Await("Another node joins with")
+	diagnoses(e.t, hub.Agent)
+	diagnoses(e.t, e.Agent)
+}
+
+// seenByBoth expects the same rows at the edge and at the hub, and returns the first.
+func (e *edge) seenByBoth(hub *peer, patterns ...string) finding {
+	e.t.Helper()
+	diagnoses(e.t, hub.Agent, patterns...)
+	return diagnoses(e.t, e.Agent, patterns...)[0]
+}
+
+func (f finding) withPort(port string) finding {
+	f.Command = strings.Replace(f.Command, "PORT", port, 1)
+	return f
+}
+
+func wantOutput(t *testing.T, p *harness.Process, pattern string) {
+	t.Helper()
+	if out := p.End(0); !regexp.MustCompile("(?m)" + pattern).MatchString(out) {
+		t.Errorf("%v: want %s in:\n%s", p, pattern, out)
+	}
+}
+
+func TestDoctorOnNAT(t *testing.T) {
+	t.Parallel()
+	w := newInternet(t, 6)
+	inside, nat := w.behindNAT("edge")
+	elsewhere, _ := w.behindNAT("cafe")
+	hub, _ := w.hubs()
+	for _, s := range []*station{inside, elsewhere} {
+		s.doctorByJoin()
+	}
+
+	e := startEdge(inside)
+	const want = `NOTE leaf \[edge\] edge is a leaf: it is behind NAT .* come from 10.77.11.2.* --advertise 10.77.11.2:PORT$`
+	found := e.seenByBoth(hub, want)
+	for _, s := range []*station{inside, elsewhere} {
+		s.doctorByJoin(want)
+	}
+
+	if strings.Contains(e.Err(), "Another node joins") {
+		t.Errorf("the banner of a leaf invites others:\n%s", e.Err())
+	}
+	const homes = `(hub,hub2|hub2,hub)`
+	wantOutput(t, hub.Parley("members"), `^edge +leaf@`+homes+` +alive`)
+	wantOutput(t, hub.Parley("members", "--json", "--name", "edge"), `"leaf":true,"homes":\["hub2?","hub2?"\]`)
+	wantOutput(t, hub.Parley("top", "--count", "1"), `^edge +leaf@`+homes+` +\d`)
+	wantOutput(t, hub.Parley("info"), `^leaves +1 `)
+	wantOutput(t, hub.Parley("info", "edge"), `^homes +hub2?, hub2?$`)
+	wantOutput(t, e.Parley("info"), `^homes +hub2?, hub2?$`)
+	wantOutput(t, hub.Parley("rtt", "edge"), `\d`)
+	wantOutput(t, hub.Parley("rtt", "edge", "hub2"), `\d`)
+
+	nat.publish("tcp", 17946, inside, 7946)
+	nat.publish("udp", 17946, inside, 7946)
+	e.mend(found.withPort("17946"), hub)
+}
+
+// doctorByJoin runs the doctor on a station without an agent.
+func (s *station) doctorByJoin(patterns ...string) {
+	s.net.t.Helper()
+	m := s.machine("alice")
+	awaitDiagnosis(s.net.t, func() *harness.Process {
+		return m.Parley("doctor", "--json", "--join", seed, "--identity", "alice")
+	}, patterns...)
+}
+
+func TestDoctorOnPublishedPort(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		outer int
+		flags []string
+		want  string
+	}{
+		"not advertised": {7946, nil, `it does not advertise its published port .* --advertise 10.77.11.2:7946$`},
+		"another number": {17946, []string{"--advertise", publicIP}, `its port is not published under the advertised number .* --advertise 10.77.11.2:PORT$`},
+		"wrong number":   {7946, []string{"--advertise", publicIP + ":17946"}, `it does not advertise its published port .* --advertise 10.77.11.2:7946$`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := newInternet(t, 4)
+			container, nat := w.behindNAT("edge")
+			nat.publish("tcp", c.outer, container, 7946)
+			nat.publish("udp", c.outer, container, 7946)
+			hub, _ := w.hubs()
+			e := startEdge(container, c.flags...)
+			found := e.seenByBoth(hub, `NOTE leaf \[edge\] edge is a leaf: `+c.want)
+			e.mend(found.withPort(fmt.Sprint(c.outer)), hub)
+		})
+	}
+}
+
+// closeFirewall lets only answers reach the station.
+func (s *station) closeFirewall() {
+	s.net.t.Helper()
+	s.iptables("-A INPUT -i to-net -p tcp ! --syn -j ACCEPT")
+	s.iptables("-A INPUT -i to-net -j DROP")
+}
+
+func (s *station) shell(line string) {
+	s.net.t.Helper()
+	(&host{Host: s.Host}).shell(s.net.t, line)
+}
+
+func TestDoctorOnFirewallOfLeaf(t *testing.T) {
+	t.Parallel()
+	w := newInternet(t, 3)
+	server := w.open("edge", openIP)
+	server.closeFirewall()
+	hub, _ := w.hubs()
+	e := startEdge(server)
+	server.shell(e.seenByBoth(hub, `NOTE leaf \[edge\] edge is a leaf: a firewall blocks its port .* on edge: \| iptables -I INPUT`).Command)
+
+	hub.Until("edge is a member", harness.Paced(func() bool { return !strings.Contains(hub.Parley("members").End(0), "leaf") }))
+	diagnoses(t, hub.Agent)
+}
+
+func TestDoctorOnFirewallOfMember(t *testing.T) {
+	t.Parallel()
+	w := newInternet(t, 3)
+	server := w.open("edge", openIP)
+	hub, _ := w.hubs()
+	e := startEdge(server, "--leaf=false")
+	server.closeFirewall()
+	diagnoses(t, hub.Agent, `FAIL node_failed \[edge\] edge cannot be dialed .* parley doctor --agent edge$`)
+	found := diagnoses(t, e.Agent, `FAIL unreachable \[edge\] edge cannot be dialed: a firewall blocks its port .* on edge: \| iptables -I INPUT`)
+	server.shell(found[0].Command)
+	diagnoses(t, hub.Agent)
+	diagnoses(t, e.Agent)
+}
+
+func TestDoctorOnVanishedAddress(t *testing.T) {
+	t.Parallel()
+	w := newInternet(t, 3)
+	server := w.open("edge", openIP)
+	hub, _ := w.hubs()
+	e := startEdge(server, "--advertise", openIP, "--leaf=false")
+	server.renumber("10.77.3.9", w.router)
+	found := diagnoses(t, e.Agent, `FAIL unreachable \[edge\] edge cannot be dialed: no interface has its address .* --advertise 10.77.3.9:7946$`)
+	e.mend(found[0], hub)
+}
+
+func TestDoctorOnAgentWithoutBind(t *testing.T) {
+	t.Parallel()
+	w := newInternet(t, 3)
+	hub, _ := w.hubs()
+	e := &edge{t: t, machine: w.open("edge", openIP).machine("edge")}
+	e.Agent = &harness.Agent{Process: e.machine.Parley("agent", "--identity", "edge", "--join", seed)}
+	e.Await("this node is a leaf")
+	e.Await("cannot join at a leaf")
+	hub.Parley("send", "--wait", "edge", "to the laptop").End(0)
+	found := diagnoses(t, hub.Agent, `NOTE leaf \[edge\] edge is a leaf: it listens only on loopback .* --bind 0.0.0.0:7946$`)
+	e.mend(found[0], hub)
+}
+
+func TestDoctorOnHomes(t *testing.T) {
+	t.Parallel()
+	w := newInternet(t, 3)
+	hub := w.open("hub", seed).start()
+	laptop := w.open("edge", openIP)
+	e := startEdge(laptop, "--leaf")
+	const leaf = `NOTE leaf \[edge\] edge is a leaf by choice`
+	e.seenByBoth(hub, `NOTE leaf_homes \[edge\] edge has only one home, hub .* --join 10.77.1.2:7946$`, leaf)
+
+	second := w.open("hub2", "10.77.2.2")
+	full := second.start("--join", seed, "--max-leaves", "0")
+	e.seenByBoth(hub, `WARN leaf_homes \[edge\] edge has only one home, hub .* not connected to hub2.*--max-leaves`, leaf)
+	full.Interrupt()
+	full.End(0)
+	second.start("--join", seed)
+	found := e.seenByBoth(hub, leaf)
+
+	w.router.iptables("-A FORWARD -i to-edge -j DROP")
+	hub.WaitStatus("failed", "edge")
+	diagnoses(t, hub.Agent, `FAIL node_failed \[edge\] edge has failed \| No home hears`)
+	diagnoses(t, e.Agent, `FAIL leaf_homes \[edge\] The leaf edge has no home \| No member answers`)
+	w.router.iptables("-F FORWARD")
+	hub.WaitStatus("alive", "edge")
+	e.mend(found, hub)
+}
+
+// A node that cannot be dialed and may not be a leaf is told so in the words of the command line.
+func TestJoinErrorNamesFlags(t *testing.T) {
+	t.Parallel()
+	w := newInternet(t, 3)
+	inside, _ := w.behindNAT("edge")
+	w.open("hub", seed).start()
+	p := inside.machine("edge").Parley("agent", "--identity", "edge", "--bind", "0.0.0.0:7946", "--join", seed, "--leaf=false")
+	p.End(1)
+	p.Await(`hub cannot dial this node at 192.168.1.2:7946.* --leaf.* --advertise 10.77.11.2:PORT`)
+	if strings.Contains(p.Err(), "Config.") {
+		t.Errorf("the error names a field of Go: %s", p.Err())
+	}
+}

@@ -1,0 +1,129 @@
+//go:build linux
+
+package netns
+
+import (
+	"bytes"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// The addresses of an internet.
+const (
+	seed     = "10.77.1.2"  // of hub
+	openIP   = "10.77.3.2"  // of a host that is not behind NAT
+	publicIP = "10.77.11.2" // of the first NAT
+)
+
+// internet is a router, and hosts that are wired to it directly or through NAT. As on the real one,
+// private addresses lead nowhere.
+type internet struct {
+	t         *testing.T
+	router    *station
+	spare     []*harness.Host
+	authority string
+	nats      int
+}
+
+// station is a host of an internet. Its interface towards another station is named to-OTHER.
+type station struct {
+	*harness.Host
+	net  *internet
+	name string
+}
+
+// newInternet makes one with room for n stations beside the router. Each NAT counts as one.
+func newInternet(t *testing.T, n int) *internet {
+	t.Helper()
+	w := &internet{t: t, spare: harness.Hosts(t, n+1, "iptables", "sysctl"), authority: filepath.Join(t.TempDir(), "ca")}
+	newMachine(t).Parley("ca", "init", "--dir", w.authority).End(0)
+	w.router = w.station("net")
+	w.router.run("ip route add blackhole default")
+	return w
+}
+
+// station returns a new station without a wire.
+func (w *internet) station(name string) *station {
+	w.t.Helper()
+	if len(w.spare) == 0 {
+		w.t.Fatalf("no room for the station %s; ask newInternet for more", name)
+	}
+	s := &station{w.spare[0], w, name}
+	w.spare = w.spare[1:]
+	s.run("ip link del eth0")
+	s.run("sysctl -qw net.ipv4.ip_forward=1")
+	return s
+}
+
+// open returns a new station that all others can dial at ip.
+func (w *internet) open(name, ip string) *station {
+	w.t.Helper()
+	s := w.station(name)
+	s.wire(ip, w.router)
+	return s
+}
+
+// behindNAT returns a new station and its home router. The Nth is at 192.168.N.2, behind 10.77.1N.2.
+func (w *internet) behindNAT(name string) (inside, nat *station) {
+	w.t.Helper()
+	w.nats++
+	nat = w.open(fmt.Sprint("nat", w.nats), fmt.Sprintf("10.77.1%d.2", w.nats))
+	inside = w.station(name)
+	inside.wire(fmt.Sprintf("192.168.%d.2", w.nats), nat)
+	nat.iptables("-t nat -A POSTROUTING -o to-net -j MASQUERADE")
+	nat.iptables("-A INPUT -i to-net -j DROP")
+	nat.iptables("-A FORWARD -m conntrack --ctstate INVALID -j DROP")
+	nat.iptables("-A FORWARD -i to-net -m conntrack --ctstate ESTABLISHED,RELATED,DNAT -j ACCEPT")
+	nat.iptables("-A FORWARD -i to-net -j DROP")
+	return inside, nat
+}
+
+// publish has a NAT forward its port outer to the port inner of a station.
+func (s *station) publish(protocol string, outer int, to *station, inner int) {
+	s.net.t.Helper()
+	s.iptables("-t nat -A PREROUTING -i to-net -p %s --dport %d -j DNAT --to %s:%d", protocol, outer, to.IP, inner)
+}
+
+// wire connects the station at ip to its gateway, which gets the first address of that /24.
+func (s *station) wire(ip string, gateway *station) {
+	s.net.t.Helper()
+	s.IP = ip
+	s.run("ip link add to-%s type veth peer name to-%s netns %s", gateway.name, s.name, gateway.run("ip netns identify"))
+	gateway.run("ip addr add %s/24 dev to-%s", s.gatewayIP(), s.name)
+	gateway.run("ip link set to-%s up", s.name)
+	s.run("ip link set to-%s up", gateway.name)
+	s.renumber(ip, gateway)
+}
+
+func (s *station) gatewayIP() string { return s.IP[:strings.LastIndex(s.IP, ".")] + ".1" }
+
+// renumber gives the station another address in the subnet of its gateway.
+func (s *station) renumber(ip string, gateway *station) {
+	s.net.t.Helper()
+	s.IP = ip
+	s.run("ip -4 addr flush dev to-%s", gateway.name)
+	s.run("ip addr add %s/24 dev to-%s", ip, gateway.name)
+	s.run("ip route replace default via %s", s.gatewayIP())
+}
+
+// run runs a command, whose arguments have no spaces, and returns its output.
+func (s *station) run(format string, args ...any) string {
+	s.net.t.Helper()
+	line := fmt.Sprintf(format, args...)
+	words := strings.Fields(line)
+	out, err := s.Command(words[0], words[1:]...).CombinedOutput()
+	if err != nil {
+		s.net.t.Fatalf("%s on %s: %v: %s", line, s.name, err, bytes.TrimSpace(out))
+	}
+	return string(bytes.TrimSpace(out))
+}
+
+// iptables changes the firewall. The test skips if the kernel lacks a part of it.
+func (s *station) iptables(format string, args ...any) {
+	s.net.t.Helper()
+	(&host{Host: s.Host}).iptables(s.net.t, strings.Fields(fmt.Sprintf(format, args...))...)
+}

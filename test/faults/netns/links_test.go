@@ -1,0 +1,150 @@
+//go:build linux
+
+package netns
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// drop has host h silently drop the TCP that it sends to other; with syn only the packets that begin a
+// connection. Gossip goes on over UDP.
+func (h *host) drop(t *testing.T, other *host, syn bool) {
+	t.Helper()
+	rule := []string{"-A", "OUTPUT", "-d", other.IP, "-p", "tcp"}
+	if syn {
+		rule = append(rule, "--syn")
+	}
+	h.iptables(t, append(rule, "-j", "DROP")...)
+}
+
+// heal ends all that drop began.
+func (h *host) heal(t *testing.T) {
+	t.Helper()
+	h.iptables(t, "-F", "OUTPUT")
+}
+
+func (h *host) iptables(t *testing.T, args ...string) {
+	t.Helper()
+	if _, err := exec.LookPath("iptables"); err != nil {
+		t.Skipf("no iptables here: %v", err)
+	}
+	if out, err := h.Command("iptables", append([]string{"-w"}, args...)...).CombinedOutput(); err != nil {
+		if strings.Contains(string(out), "multiport") || strings.Contains(string(out), "No such file") {
+			t.Skipf("iptables cannot do that here: %s", bytes.TrimSpace(out))
+		}
+		t.Fatalf("iptables %s: %v: %s", strings.Join(args, " "), err, bytes.TrimSpace(out))
+	}
+}
+
+// pings returns through which node a ping goes to another one; false: it does not.
+func (a *agent) pings(t *testing.T, to *agent) (via string, ok bool) {
+	t.Helper()
+	out, _, code := a.Run("ping", to.Name, "-c", "1", "--timeout", "30s", "--json")
+	if code != 0 {
+		return "", false
+	}
+	var pong struct{ Via string }
+	if err := json.Unmarshal([]byte(out), &pong); err != nil {
+		t.Fatalf("%v in %s", err, out)
+	}
+	return pong.Via, true
+}
+
+// A firewall that lets one node begin no connection to another does not stop messages:
+// a third node passes them on, until it is gone.
+func TestOneWayFirewall(t *testing.T) {
+	t.Parallel()
+	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
+	one, two := agents[0], agents[1]
+	one.drop(t, two.host, true)
+	one.sends(t, two, "past-the-firewall")
+	if via, ok := one.pings(t, two); !ok || via != "node3" {
+		t.Errorf("ping: %v, via %q", ok, via)
+	}
+	if via, ok := two.pings(t, one); !ok || via != "" {
+		t.Errorf("the other way: %v, via %q", ok, via)
+	}
+	one.heal(t)
+	testwait.For(t, "node1 reaches node2 directly", harness.Paced(func() bool {
+		via, ok := one.pings(t, two)
+		return ok && via == ""
+	}))
+	one.sends(t, two, "directly")
+}
+
+// Two nodes that can no longer say anything to each other, but by gossip, while they
+// have connections: those are found dead, messages go through the third node, and when
+// the cut ends directly again.
+func TestLinksAreCut(t *testing.T) {
+	t.Parallel()
+	testwait.LongOnly(t)
+	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
+	one, two := agents[0], agents[1]
+	one.sends(t, two, "before")
+	two.sends(t, one, "before-too")
+	one.drop(t, two.host, false)
+	two.drop(t, one.host, false)
+	began := time.Now()
+	if _, errs, code := one.Run("send", "node2", "around", "--timeout", "90s"); code != 0 {
+		t.Errorf("exit %d: %s", code, errs)
+	}
+	t.Logf("the first message got through %v after the cut", time.Since(began).Round(time.Millisecond))
+	if _, errs, code := two.Run("send", "node1", "around-too", "--timeout", "90s"); code != 0 {
+		t.Errorf("exit %d: %s", code, errs)
+	}
+	for _, a := range agents {
+		a.sees(t, "alive", agents...) // gossip sees nothing of it
+	}
+	one.heal(t)
+	two.heal(t)
+	healed := time.Now()
+	for _, pair := range [][2]*agent{{one, two}, {two, one}} {
+		testwait.For(t, fmt.Sprintf("%s reaches %s directly", pair[0].Name, pair[1].Name), harness.Paced(func() bool {
+			via, ok := pair[0].pings(t, pair[1])
+			return ok && via == ""
+		}))
+		t.Logf("%s reaches %s directly %v after the cut", pair[0].Name, pair[1].Name, time.Since(healed).Round(time.Millisecond))
+	}
+}
+
+// Two nodes and nobody else: what is sent during a cut arrives when it ends.
+func TestLinkHeals(t *testing.T) {
+	t.Parallel()
+	testwait.LongOnly(t)
+	agents := cluster(t, newNetwork(t, 2), "0.0.0.0:7946")
+	one, two := agents[0], agents[1]
+	one.sends(t, two, "before")
+	one.drop(t, two.host, false)
+	two.drop(t, one.host, false)
+	sent := make(chan int, 1)
+	go func() {
+		_, _, code := one.Run("send", "node2", "queued", "--timeout", "90s")
+		sent <- code
+	}()
+	time.Sleep(10 * time.Second) // past the heartbeats, and some dials
+	select {
+	case code := <-sent:
+		t.Fatalf("send: exit %d during the cut", code)
+	default:
+	}
+	one.heal(t)
+	two.heal(t)
+	healed := time.Now()
+	if code := <-sent; code != 0 {
+		t.Fatalf("send: exit %d", code)
+	}
+	t.Logf("answered %v after the cut", time.Since(healed).Round(time.Millisecond))
+	two.inbox.Await("queued")
+	if n := strings.Count(two.inbox.Out(), "queued"); n != 1 {
+		t.Errorf("it arrived %d times", n)
+	}
+}

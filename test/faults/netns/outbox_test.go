@@ -1,0 +1,58 @@
+//go:build linux
+
+package netns
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// What an outbox cannot bring to its receiver itself goes through a third node, in order;
+// and directly again later on.
+func TestOutboxThroughAThirdNode(t *testing.T) {
+	t.Parallel()
+	hosts := newNetwork(t, 3)
+	data := filepath.Join(t.TempDir(), "data")
+	one := hosts[0].start(t, "node1", "--bind", "0.0.0.0:7946", "--data-dir", data)
+	two := hosts[1].start(t, "node2", "--bind", "0.0.0.0:7946", "--join", one.IP)
+	three := hosts[2].start(t, "node3", "--bind", "0.0.0.0:7946", "--join", one.IP)
+	for _, a := range []*agent{one, two, three} {
+		a.sees(t, "alive", one, two, three)
+	}
+	one.drop(t, two.host, true)
+	bodies := []string{"first", "second", "third"}
+	for _, body := range bodies {
+		if _, errs, code := one.Run("send", "--outbox", "node2", body); code != 0 || !strings.HasPrefix(errs, "stored as node2/") {
+			t.Fatalf("exit %d: %s", code, errs)
+		}
+	}
+	if via, ok := one.pings(t, two); !ok || via != "node3" {
+		t.Errorf("ping: %v, via %q", ok, via)
+	}
+	delivered := func() bool {
+		out, _, code := one.Run("outbox", "ls", "--json")
+		return code == 0 && out == ""
+	}
+	testwait.For(t, "the outbox is empty", harness.Paced(delivered))
+	two.inbox.Await("third")
+	at := -1
+	for _, body := range bodies {
+		now := strings.Index(two.inbox.Out(), `"`+body+`"`)
+		if now <= at || strings.Count(two.inbox.Out(), `"`+body+`"`) != 1 {
+			t.Errorf("%s is not where it should be", body)
+		}
+		at = now
+	}
+	if via, ok := one.pings(t, two); !ok || via != "node3" {
+		t.Errorf("ping afterwards: %v, via %q", ok, via)
+	}
+	one.heal(t)
+	if _, errs, code := one.Run("send", "--outbox", "node2", "directly"); code != 0 {
+		t.Fatalf("exit %d: %s", code, errs)
+	}
+	testwait.For(t, "the outbox is empty again", harness.Paced(delivered))
+}

@@ -1,0 +1,238 @@
+//go:build unix
+
+package processes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/preset"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// settling is within what followers settle after gossip has told.
+const settling = 2 * time.Second
+
+// follower is a cluster of this process and of providers, and the history of what was asked.
+type follower struct {
+	t       *testing.T
+	cluster string
+	node    *parley.Node
+	work    *sp.Requester
+
+	mu        sync.Mutex
+	done      map[string]int       // by id, how often it was handled
+	withdrawn map[string]time.Time // by provider
+	late      []string             // what reached a provider long after it withdrew
+}
+
+func newFollower(t *testing.T) *follower {
+	log := slog.New(slog.DiscardHandler)
+	w := &follower{
+		t: t, cluster: fmt.Sprintf("names-%d-%d", os.Getpid(), time.Now().UnixNano()),
+		done: make(map[string]int), withdrawn: make(map[string]time.Time),
+	}
+	cfg := parley.Config{
+		Name: "asker", Bind: "127.0.0.1:0", Logger: log,
+		Cluster: cluster.Config{Cluster: w.cluster, Profile: cluster.Local},
+	}
+	preset.Agent(&cfg)
+	var err error
+	w.node, err = parley.Start(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = w.node.Close() })
+	if err := w.node.Join(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	w.work, err = sp.FollowRequester(w.node.Cluster, "work", sp.Config{Logger: log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = w.work.Close() })
+	return w
+}
+
+func (w *follower) withdrew(name string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.withdrawn[name] = time.Now()
+}
+
+func (w *follower) did(name, id string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.done[id]++
+	if since, ok := w.withdrawn[name]; ok && testwait.Timed() && time.Since(since) > settling {
+		w.late = append(w.late, id+" by "+name)
+	}
+}
+
+// handled is how often a request was handled.
+func (w *follower) handled(id string) int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.done[id]
+}
+
+// follows waits until the requester is connected to exactly these providers, for as long
+// as gossip may take and the follower after it.
+func (w *follower) follows(want ...string) {
+	w.t.Helper()
+	testwait.For(w.t, fmt.Sprint("the requester is connected to ", want), func() bool {
+		var have []string
+		for _, p := range w.work.Peers() {
+			if p.Connected {
+				have = append(have, p.Node)
+			}
+		}
+		slices.Sort(have)
+		return slices.Equal(have, want)
+	})
+}
+
+// settles waits until gossip says that name's status is want, and checks that the
+// follower has let it go soon after.
+func (w *follower) settles(name string, want cluster.Status) {
+	w.t.Helper()
+	testwait.For(w.t, fmt.Sprint(name, " is ", want), func() bool {
+		m, ok := w.node.Cluster.Member(name)
+		return ok && m.Status == want
+	})
+	told := time.Now()
+	testwait.For(w.t, name+" is dropped", func() bool {
+		return !slices.ContainsFunc(w.work.Peers(), func(p sp.PeerInfo) bool { return p.Node == name })
+	})
+	if testwait.Timed() && time.Since(told) > settling {
+		w.t.Errorf("%s was %s for %v, and still followed", name, want, settling)
+	}
+	w.t.Logf("%s was let go %v after gossip said that it is %s", name, time.Since(told).Round(time.Millisecond), want)
+}
+
+// load keeps asking until stop is called, which checks the history: no idempotent
+// request failed, every reply was made by somebody who did the work, and no other request
+// was done twice.
+func (w *follower) load(floor int) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	var mu sync.Mutex
+	asked, unknown, failed := 0, 0, 0
+	var once []string
+	for g := range 4 {
+		idempotent := g%2 == 0
+		wg.Go(func() {
+			for i := 0; ctx.Err() == nil; i++ {
+				id := fmt.Sprintf("%d-%d", g, i)
+				var opts []sp.RequestOption
+				if idempotent {
+					opts = append(opts, sp.Resend(100))
+				}
+				one, done := context.WithTimeout(context.Background(), testwait.Limit)
+				reply, err := w.work.Request(one, []byte(id), opts...)
+				done()
+				mu.Lock()
+				asked++
+				switch {
+				case err == nil && len(reply) < len(id), err == nil && string(reply[:len(id)]) != id:
+					w.t.Errorf("%s was answered with %q", id, reply)
+				case err == nil:
+				case idempotent:
+					failed++
+					w.t.Errorf("an idempotent request was lost: %v", err)
+				case errors.Is(err, sp.ErrConnectionLost):
+					unknown++
+				default:
+					w.t.Errorf("%s: %v", id, err)
+				}
+				if !idempotent {
+					once = append(once, id)
+				}
+				mu.Unlock()
+				if failed > 3 {
+					return
+				}
+				time.Sleep(time.Millisecond) // leave some of the machine to the others
+			}
+		})
+	}
+	return func() {
+		w.t.Helper()
+		cancel()
+		wg.Wait()
+		for _, id := range once {
+			if n := w.handled(id); n > 1 {
+				w.t.Errorf("%s was done %d times", id, n)
+			}
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if len(w.late) > 0 {
+			w.t.Errorf("%d requests reached a provider that had withdrawn %v before: %v", len(w.late), settling, w.late[:min(3, len(w.late))])
+		}
+		if asked < floor {
+			w.t.Errorf("%d requests are no load; want %d", asked, floor)
+		}
+		w.t.Logf("%d requests, %d of unknown outcome, %d sent again", asked, unknown, w.work.Stats().Resent)
+	}
+}
+
+// Providers are killed, stopped, started elsewhere, and leave, under load.
+func TestProvidersUnderFire(t *testing.T) {
+	testwait.LongOnly(t)
+	t.Parallel()
+	w := newFollower(t)
+	a, b, c := w.start("a"), w.start("b"), w.start("c")
+	w.follows("a", "b", "c")
+	stop := w.load(50)
+
+	b.Kill()
+	w.settles("b", cluster.Failed)
+	w.follows("a", "c")
+
+	b = w.start("b") // on other ports
+	w.follows("a", "b", "c")
+
+	c.EndOfInput()
+	c.Wait()
+	w.settles("c", cluster.Left)
+	w.follows("a", "b")
+
+	// A process that is stopped keeps its connections open and answers nothing.
+	a.Signal(syscall.SIGSTOP)
+	w.settles("a", cluster.Failed)
+	w.follows("b")
+	a.Signal(syscall.SIGCONT)
+	w.follows("a", "b")
+
+	// Restarted at once, before gossip hears that it died.
+	b.Kill()
+	b = w.start("b")
+	w.follows("a", "b")
+
+	// One that withdraws, and would still answer.
+	c = w.start("c")
+	w.follows("a", "b", "c")
+	c.Signal(syscall.SIGUSR1)
+	w.follows("a", "b")
+
+	// Nobody is left for a while: requests wait.
+	a.Kill()
+	b.Kill()
+	w.settles("a", cluster.Failed)
+	w.settles("b", cluster.Failed)
+	w.start("d")
+	w.follows("d")
+	stop()
+}

@@ -1,0 +1,384 @@
+//go:build unix
+
+package processes
+
+import (
+	"crypto/rand"
+	"fmt"
+	"io"
+	mathrand "math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/chaos"
+	"github.com/parley-mesh/parley/test/tools/harness"
+	"github.com/parley-mesh/parley/test/tools/history"
+)
+
+// envCycles is how many cycles the scenarios have that have any.
+const envCycles = "PARLEY_TEST_CYCLES"
+
+// envReleased names this package's test binary of a release. Every second worker
+// then runs that, and each restart changes a worker's version.
+const envReleased = "PARLEY_TEST_RELEASED_WORKER"
+
+// cycles is what the environment says, or short, and whether it says so.
+func cycles(t *testing.T, short int) (n int, long bool) {
+	t.Helper()
+	v := os.Getenv(envCycles)
+	if v == "" {
+		return short, false
+	}
+	n, err := strconv.Atoi(v)
+	if err != nil || n <= 0 {
+		t.Fatalf("%s=%s is not a number of cycles", envCycles, v)
+	}
+	return n, true
+}
+
+// pace is the time between two calls of a sender. It is long where scenarios share the machine.
+func pace() time.Duration {
+	if testwait.Timed() {
+		return 40 * time.Millisecond
+	}
+	return 200 * time.Millisecond
+}
+
+// scenario is a cluster of workers, and what has happened to them.
+type scenario struct {
+	t       *testing.T
+	random  *mathrand.Rand
+	dir     string
+	cluster string
+	names   []string
+	hosts   []*harness.Host // where they run, one each; nil: all on loopback
+	plan    *chaos.Plan     // of proxies between them; nil: none
+	pace    time.Duration
+	timeout time.Duration       // of calls: short enough for faults to outlast it, where calls may fail
+	files   uint64              // see workerConfig
+	soak    time.Duration       // see workerConfig
+	change  func(*workerConfig) // what is different for some of them
+	pipes   []io.Reader         // of a soak: what the workers record
+	spawned func()              // called when they are, before anyone sends
+	bounds  history.Bounds
+	rec     *history.Log
+	logs    []string
+	all     []*member // by name, the latest life of each
+	marks   int
+
+	mu      sync.Mutex
+	proxies []*chaos.Proxy
+}
+
+// member is one life of a worker.
+type member struct {
+	*harness.Process
+	w    *scenario
+	name string
+	life uint64
+
+	mu      sync.Mutex
+	addr    string
+	sees    string
+	reached map[string]int // by name, the latest mark
+	stopped bool
+	usage   []usage
+	queued  int // times
+}
+
+// usage is what a worker says of itself in a soak.
+type usage struct {
+	resident, calls int
+	p50, p99        time.Duration
+}
+
+// newScenario starts n workers, as the options change it, and has them send when they all
+// see each other.
+func newScenario(t *testing.T, n int, options ...func(*scenario)) *scenario {
+	t.Helper()
+	w := &scenario{t: t, random: testwait.Rand(t.Name()), bounds: history.RealTime(), dir: t.TempDir(), cluster: rand.Text()[:8], pace: pace(), timeout: 3 * time.Second}
+	for i := range n {
+		w.names = append(w.names, fmt.Sprintf("node%d", i+1))
+	}
+	for _, option := range options {
+		option(w)
+	}
+	w.logs = append(w.logs, filepath.Join(w.dir, "parent"))
+	var err error
+	if w.rec, err = history.OpenLog(w.logs[0], "parent"); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		for _, p := range w.proxies {
+			p.Close()
+		}
+	})
+	for i := range n {
+		w.all = append(w.all, w.spawn(i, 1, false))
+	}
+	if w.spawned != nil {
+		w.spawned()
+	}
+	w.converge()
+	for _, m := range w.all {
+		m.tell("go")
+	}
+	w.flow()
+	return w
+}
+
+// patient is the option for scenarios in which no call may fail. On a busy machine a worker can stand still
+// for the 3 s after which cluster.Local lists it as failed, and that ends the calls to it.
+func patient(w *scenario) {
+	w.timeout = testwait.Limit / 2
+	if !testwait.Timed() {
+		w.change = func(cfg *workerConfig) { cfg.RestartWait, cfg.Profile = w.timeout, cluster.LAN }
+	}
+}
+
+// spawn starts a life of a worker, and waits until it is ready.
+func (w *scenario) spawn(i int, life uint64, busy bool) *member {
+	w.t.Helper()
+	m := &member{w: w, name: w.names[i], life: life, reached: make(map[string]int)}
+	cfg := workerConfig{
+		Name: m.name, Life: life, Cluster: w.cluster, Bind: "127.0.0.1:0", Log: filepath.Join(w.dir, m.process()),
+		Reroute: w.plan != nil, Files: w.files, Pace: w.pace, Timeout: w.timeout, Busy: busy, Soak: w.soak,
+		Agent: i%2 == 0,
+	}
+	for j, name := range w.names {
+		if j == i {
+			continue
+		}
+		cfg.Peers = append(cfg.Peers, name)
+		if j < len(w.all) {
+			cfg.Seeds = append(cfg.Seeds, w.all[j].address())
+		}
+	}
+	if w.change != nil {
+		w.change(&cfg)
+	}
+	var host *harness.Host
+	if w.hosts != nil {
+		host = w.hosts[i]
+		cfg.Bind = host.IP + ":7946"
+	}
+	var files []*os.File
+	if w.soak > 0 {
+		cfg.Log = ""
+		r, end, err := os.Pipe()
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		w.t.Cleanup(func() { _ = r.Close() })
+		defer end.Close()
+		w.pipes = append(w.pipes, r)
+		files = []*os.File{end}
+	}
+	cmd := harness.Self(w.t, host, "worker", cfg)
+	if path := os.Getenv(envReleased); path != "" && (uint64(i)+life)%2 == 0 {
+		env := append(cmd.Env, "PARLEY_TEST_FAULTS_WORKER="+cmd.Args[len(cmd.Args)-1])
+		cmd = host.Command(path)
+		cmd.Env = env
+		w.t.Logf("%s runs the release", m.process())
+	}
+	cmd.ExtraFiles, cmd.Stdout = files, harness.Lines(m.handleLine)
+	m.mu.Lock() // handleLine answers through m.Process
+	m.Process = harness.Launch(w.t, cmd)
+	m.mu.Unlock()
+	if cfg.Log != "" {
+		w.logs = append(w.logs, cfg.Log)
+	}
+	m.Until("it is ready", func() bool { return m.address() != "" })
+	return m
+}
+
+func (m *member) process() string { return processName(m.name, m.life) }
+
+// handleLine records a line of the worker's output.
+func (m *member) handleLine(line string) {
+	what, rest, _ := strings.Cut(line, " ")
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch what {
+	case "ready":
+		m.addr = rest
+	case "sees":
+		m.sees = rest
+	case "stopped":
+		m.stopped = true
+	case "usage":
+		var u usage
+		if _, err := fmt.Sscan(rest, &u.resident, (*int64)(&u.p50), (*int64)(&u.p99), &u.calls); err != nil {
+			m.w.rec.Wrong("%s said %q", m.process(), line)
+		}
+		m.usage = append(m.usage, u)
+	case "queued":
+		m.queued++
+	case "reached":
+		mark, name, _ := strings.Cut(rest, " ")
+		n, _ := strconv.Atoi(mark)
+		m.reached[name] = max(m.reached[name], n)
+	case "advertise":
+		_, port, _ := strings.Cut(rest, " ")
+		m.tell("at " + m.w.proxy("127.0.0.1:"+port))
+	default:
+		m.w.rec.Wrong("%s said %q", m.process(), line)
+	}
+}
+
+// proxy starts one, and returns its address.
+func (w *scenario) proxy(target string) string {
+	p, err := chaos.Listen(chaos.Config{Target: target, Plan: *w.plan, Seed: w.random.Uint64()})
+	if err != nil {
+		w.rec.Wrong("%v", err)
+		return target
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.proxies = append(w.proxies, p)
+	return p.Addr()
+}
+
+// waitUsage waits until the worker has said that much of itself, and returns the latest.
+func (m *member) waitUsage(n int) (u usage) {
+	m.w.t.Helper()
+	m.Until("it says what it uses", func() bool {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if len(m.usage) >= n {
+			u = m.usage[n-1]
+		}
+		return len(m.usage) >= n
+	})
+	return u
+}
+
+func (m *member) address() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.addr
+}
+
+// tell sends a command to the worker.
+func (m *member) tell(line string) { m.Type(line + "\n") }
+
+// converge waits until everybody sees all.
+func (w *scenario) converge() {
+	w.t.Helper()
+	all := slices.Sorted(slices.Values(w.names))
+	for _, m := range w.all {
+		m.Until("it sees all", func() bool {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			return m.sees == strings.Join(all, " ")
+		})
+	}
+}
+
+// flow waits until everybody has reached all others by a call that begins now.
+func (w *scenario) flow() {
+	w.t.Helper()
+	w.marks++
+	for _, m := range w.all {
+		m.tell("mark " + strconv.Itoa(w.marks))
+	}
+	for _, m := range w.all {
+		for _, to := range w.names {
+			m.Until("it reaches "+to, func() bool {
+				m.mu.Lock()
+				defer m.mu.Unlock()
+				return to == m.name || m.reached[to] == w.marks
+			})
+		}
+	}
+}
+
+// restart replaces a worker, which has ended, by its next life, which sends at once.
+func (w *scenario) restart(i int) { w.all[i] = w.spawn(i, w.all[i].life+1, true) }
+
+// leave has a worker leave, and waits for its end, which must be a good one.
+func (m *member) leave() {
+	m.w.t.Helper()
+	m.tell("leave")
+	m.End(0)
+}
+
+// check lets the workers send until the floor is reached, stops them and checks all promises.
+func (w *scenario) check(floor history.Floor) history.Report {
+	w.t.Helper()
+	if !testwait.Timed() {
+		floor.PerSecond = 0
+		// The validators skip a fault if the next one follows before its effect is recorded.
+		for _, p := range []history.Promise{history.Heal, history.Restart, history.Membership} {
+			if floor.Checked[p] > 1 {
+				floor.Checked[p] = 1
+			}
+		}
+		for end := time.Now().Add(testwait.Limit); !w.reached(floor) && time.Now().Before(end); {
+			time.Sleep(250 * time.Millisecond)
+		}
+	}
+	w.finish()
+	return w.load().Verify(w.t, floor)
+}
+
+func (w *scenario) reached(floor history.Floor) bool { return w.load().Check().Short(floor) == nil }
+
+// load reads what has been recorded so far.
+func (w *scenario) load() *history.History {
+	w.t.Helper()
+	h, err := history.Load(w.bounds, w.logs...)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return h
+}
+
+// spared fails the test for calls that failed although a retry within their context would
+// have helped: all of them, as whatever happened was over long before their deadlines.
+func (w *scenario) spared(r history.Report) {
+	w.t.Helper()
+	for _, kind := range []history.Kind{history.Send, history.Request} {
+		if t := r.Kinds[kind]; t.OK+t.Failed != t.Sent {
+			w.t.Errorf("errors that nobody needed to see, of %s: %v\n%s", kind, t, strings.Join(r.Errors[kind], "\n"))
+		}
+	}
+}
+
+// finish stops everybody and ends the records.
+func (w *scenario) finish() {
+	w.t.Helper()
+	for _, m := range w.all {
+		m.tell("stop")
+	}
+	for _, m := range w.all {
+		m.Until("it stops", func() bool {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			return m.stopped
+		})
+	}
+	w.converge()
+	if err := w.rec.Close(); err != nil {
+		w.t.Error(err)
+	}
+	for _, m := range w.all {
+		m.Kill()
+	}
+}
+
+// several multiplies how often promises must have been put to the test.
+func several(n int, checked map[history.Promise]int) map[history.Promise]int {
+	for p := range checked {
+		checked[p] *= n
+	}
+	return checked
+}

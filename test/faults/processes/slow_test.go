@@ -1,0 +1,53 @@
+//go:build unix
+
+package processes
+
+import (
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/chaos"
+	"github.com/parley-mesh/parley/test/tools/history"
+)
+
+// One of three nodes takes far less than it is sent. That fills the queue of its sender
+// and no more, calls wait or say why not, and the third node does not feel it.
+func TestSlowReceiver(t *testing.T) {
+	t.Parallel()
+	d := chaos.Time(t, time.Second)
+	w := newScenario(t, 3, func(w *scenario) {
+		w.change = func(cfg *workerConfig) {
+			switch cfg.Name {
+			case "node1":
+				cfg.Flood = "node3"
+			case "node3":
+				cfg.Slow = 10 * time.Millisecond
+			}
+		}
+	})
+	one := w.all[0]
+	time.Sleep(d / 3)
+	one.tell("flood")
+	before := one.waitUsage(1)
+	time.Sleep(d)
+	one.Until("the queue is full for a while", func() bool {
+		one.mu.Lock()
+		defer one.mu.Unlock()
+		return one.queued >= 3
+	})
+	one.tell("usage")
+	during := one.waitUsage(2)
+	w.check(history.Floor{
+		Handled: 100, OK: 50, Checked: map[history.Promise]int{history.Bounded: 3, history.Order: 10},
+	})
+	t.Logf("calls to the third node: median %v and 99%% within %v before, %v and %v while the queue was full; memory %.1f and %.1f MiB",
+		before.p50, before.p99, during.p50, during.p99, float64(before.resident)/(1<<20), float64(during.resident)/(1<<20))
+	if testwait.Timed() && during.p50 > 2*before.p50 {
+		t.Errorf("a slow node makes calls to another one slower: median %v and then %v", before.p50, during.p50)
+	}
+	// The race detector and a starved collector inflate memory. The queue's bytes are checked in any case.
+	if grown := during.resident - before.resident; testwait.Timed() && grown > 32<<20 {
+		t.Errorf("its memory has grown by %d bytes", grown)
+	}
+}

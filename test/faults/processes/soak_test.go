@@ -1,0 +1,86 @@
+//go:build unix
+
+package processes
+
+import (
+	"os"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/history"
+)
+
+// envSoak is how long TestSoak takes, such as 10m.
+const envSoak = "PARLEY_TEST_SOAK"
+
+// Three nodes send acknowledged messages of 1 KiB to each other, 10,000 a second in a
+// long run: none is lost, no node's memory grows by 20 MiB, and of a hundred calls 99
+// take less than 20 ms.
+func TestSoak(t *testing.T) {
+	testwait.LongOnly(t)
+	const nodes = 3
+	d, rate, long := time.Second, 1000, false
+	if v := os.Getenv(envSoak); v != "" {
+		var err error
+		if d, err = time.ParseDuration(v); err != nil || d <= 0 {
+			t.Fatalf("%s=%s is not a duration", envSoak, v)
+		}
+		rate, long = 10_000, true
+	} else {
+		t.Parallel() // a long one has the machine for itself
+	}
+	type followed struct {
+		h   *history.History
+		err error
+	}
+	checked := make(chan followed, 1)
+	w := newScenario(t, nodes, func(w *scenario) {
+		w.soak = time.Second * nodes * (nodes - 1) * soakers / time.Duration(rate)
+		w.timeout = testwait.Limit / 2
+		w.spawned = func() {
+			go func() { // ends with the workers, which the cleanup ends
+				h, err := history.Follow(w.bounds, w.pipes...)
+				checked <- followed{h, err}
+			}()
+		}
+	})
+	const samples = 20
+	begun := time.Now()
+	for i := range samples {
+		time.Sleep(time.Until(begun.Add(d * time.Duration(i+1) / samples)))
+		for _, m := range w.all {
+			m.tell("usage")
+		}
+	}
+	w.finish()
+	f := <-checked
+	if f.err != nil {
+		t.Fatal(f.err)
+	}
+	want := int(d.Seconds() * float64(rate))
+	if !testwait.Timed() {
+		want = nodes * (nodes - 1) // each pair was waited for
+	}
+	report := f.h.Verify(t, history.Floor{
+		Handled: want * 9 / 10, OK: want * 9 / 10, Checked: map[history.Promise]int{history.Answered: want * 9 / 10},
+	})
+	if tally := report.Tally; tally.OK != tally.Sent {
+		t.Errorf("not all were answered well: %v", tally)
+	}
+	for _, m := range w.all {
+		m.mu.Lock()
+		all := m.usage
+		m.mu.Unlock()
+		warm, last := all[len(all)/10], all[len(all)-1]
+		grown := last.resident - warm.resident
+		t.Logf("%s: %d calls, median %v, 99%% within %v; resident %.1f MiB after a tenth of the time, and %+.1f MiB since",
+			m.name, last.calls, last.p50, last.p99, float64(warm.resident)/(1<<20), float64(grown)/(1<<20))
+		if long && grown >= 20<<20 {
+			t.Errorf("%s has grown by %d bytes", m.name, grown)
+		}
+		if testwait.Timed() && last.p99 >= 20*time.Millisecond {
+			t.Errorf("%s: of a hundred calls 99 take up to %v", m.name, last.p99)
+		}
+	}
+}

@@ -1,0 +1,369 @@
+//go:build unix
+
+package processes
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"net/url"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/preset"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/chaos"
+	"github.com/parley-mesh/parley/test/tools/history"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// workerConfig is what a worker is told at its start.
+type workerConfig struct {
+	Name    string
+	Life    uint64 // of its lives, from 1
+	Cluster string
+	Bind    string
+	Seeds   []string // gossip addresses
+	Peers   []string // names of those that it sends to
+	Log     string   // file; empty: the pipe that is its descriptor 3
+	Reroute bool     // whether the parent gives it a proxy for each service
+	Files   uint64   // how many descriptors it may have; 0: as many as it likes
+	Pace    time.Duration
+	Timeout time.Duration // of each call
+	Busy    bool          // it begins to send by itself
+
+	Agent       bool            // it has the settings of the agent, not the library's defaults
+	RestartWait time.Duration   // see unicast.Config
+	Profile     cluster.Profile // default cluster.Local
+
+	Slow  time.Duration // that its handler takes for each message
+	Flood string        // who is sent as many pushes as it takes from "flood" on, and else only what is not a push
+	Soak  time.Duration // between two messages of each of its senders, which then send nothing but messages of 1 KiB
+}
+
+func (c workerConfig) process() string { return processName(c.Name, c.Life) }
+
+func processName(name string, life uint64) string { return fmt.Sprintf("%s#%d", name, life) }
+
+// queueBytes bounds the pushes that wait for one peer.
+const queueBytes = 1 << 20
+
+// maxPush is more than a push has, with its envelope.
+const maxPush = 9 << 10
+
+// worker is a node as a process, that sends to all others when it is told so. It does
+// what it reads line by line until the end of its input:
+//
+//	go        begin to send
+//	mark N    say "reached N NAME" of each peer once when a call that begins from now on
+//	          was handled there
+//	hoard     open files all the time until no more can be opened; release closes them
+//	flood     say what usage does, begin it anew, and flood
+//	usage     say "usage RESIDENT P50 P99 CALLS", bytes and nanoseconds
+//	stop      send no more; says "stopped" when all calls have returned
+//	leave     stop, shut down and end
+//
+// Beside that it says "ready ADDR", "sees NAME…" when that changes, "queued" ten times a second while
+// the queue to whom it floods is more than half full, and, where it is rerouted, "advertise SERVICE PORT" at the start, which is answered with "at HOST:PORT".
+type worker struct {
+	cfg    workerConfig
+	random *rand.Rand
+	log    *history.Log
+	node   *parley.Node
+	me     *history.Node
+	mark   atomic.Int64
+	took   atomic.Pointer[chaos.Times] // by calls, but for those to whom is flooded
+
+	stop    context.CancelFunc
+	ctx     context.Context    // ends with stop
+	release context.CancelFunc // of the latest hoard
+	calls   sync.WaitGroup     // what sends
+	rest    sync.WaitGroup     // what watches; ends with the node and ctx
+
+	mu sync.Mutex // of standard output
+}
+
+// work is the life of a worker.
+func work(cfg workerConfig) error {
+	w := &worker{cfg: cfg, random: testwait.Rand(cfg.process())}
+	w.took.Store(new(chaos.Times))
+	w.ctx, w.stop = context.WithCancel(context.Background())
+	defer w.stop()
+	var err error
+	if w.cfg.Log == "" {
+		w.log = history.NewLog(os.NewFile(3, "log"), w.cfg.process())
+	} else if w.log, err = history.OpenLog(w.cfg.Log, w.cfg.process()); err != nil {
+		return err
+	}
+	defer w.log.Close()
+	if n := w.cfg.Files; n > 0 {
+		if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: n, Max: n}); err != nil {
+			return err
+		}
+	}
+	w.node, err = parley.Start(w.nodeConfig())
+	if err != nil {
+		return err
+	}
+	defer w.node.Close()
+	in := bufio.NewScanner(os.Stdin)
+	if w.cfg.Reroute {
+		if err := w.reroute(in); err != nil {
+			return err
+		}
+	}
+	w.me = w.log.Node(w.cfg.Name, w.cfg.Life) // before the first message
+	if err := w.node.Join(w.ctx); err != nil {
+		return err
+	}
+	w.rest.Go(w.watchMembers)
+	w.rest.Go(w.watchQueues)
+	w.say("ready %s", w.node.Addr())
+	if w.cfg.Busy {
+		w.send()
+	}
+	for in.Scan() {
+		command, rest, _ := strings.Cut(in.Text(), " ")
+		switch command {
+		case "go":
+			w.send()
+		case "mark":
+			var n int64
+			if _, err := fmt.Sscan(rest, &n); err != nil {
+				return err
+			}
+			w.mark.Store(n)
+		case "hoard":
+			ctx, cancel := context.WithCancel(w.ctx)
+			w.release = cancel
+			w.rest.Go(func() { hoard(ctx) })
+		case "release":
+			w.release()
+		case "flood":
+			w.usage()
+			w.took.Store(new(chaos.Times))
+			w.flood()
+		case "usage":
+			w.usage()
+		case "stop":
+			w.stop()
+			w.calls.Wait()
+			w.say("stopped")
+		case "leave":
+			return w.leave()
+		}
+	}
+	return in.Err()
+}
+
+func (w *worker) nodeConfig() parley.Config {
+	cfg := parley.Config{
+		Name: w.cfg.Name, Bind: w.cfg.Bind, Seeds: w.cfg.Seeds,
+		Handler: handlers{w}, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Cluster: cluster.Config{Cluster: w.cfg.Cluster, Profile: cmp.Or(w.cfg.Profile, cluster.Local)},
+		Mail:    unicast.Config{QueueBytes: queueBytes, RestartWait: w.cfg.RestartWait},
+	}
+	if w.cfg.Agent {
+		preset.Agent(&cfg)
+	}
+	return cfg
+}
+
+// leave ends the node as its operator would.
+func (w *worker) leave() error {
+	w.stop()
+	w.calls.Wait()
+	ctx, cancel := context.WithTimeout(context.Background(), testwait.Limit)
+	defer cancel()
+	begun := time.Now()
+	err := w.node.Shutdown(ctx)
+	w.rest.Wait()
+	w.me.Down()
+	w.me.Shutdown(begun, err)
+	return errors.Join(err, w.log.Close())
+}
+
+func (w *worker) say(format string, args ...any) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	fmt.Printf(format+"\n", args...)
+}
+
+// reroute advertises the parent's proxies in place of the node's own ports, before the node joins.
+func (w *worker) reroute(parent *bufio.Scanner) error {
+	for _, service := range []string{unicast.ServiceRep, unicast.ServicePull} {
+		own, err := w.node.Cluster.Lookup(w.cfg.Name, service)
+		if err != nil {
+			return err
+		}
+		address, err := url.Parse(own.URL)
+		if err != nil {
+			return err
+		}
+		w.say("advertise %s %s", service, address.Port())
+		if !parent.Scan() {
+			return errors.New("no proxy")
+		}
+		if err := w.node.Cluster.Advertise(service, "tcp://"+strings.TrimPrefix(parent.Text(), "at ")); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// watchMembers says and records who is seen alive, until the node ends.
+func (w *worker) watchMembers() {
+	events := w.node.Cluster.Events(context.Background())
+	last := ""
+	look := func() {
+		var names []string
+		for _, m := range w.node.Cluster.Members() { // which are sorted
+			if m.Status == cluster.Alive {
+				names = append(names, m.Name)
+			}
+		}
+		if now := strings.Join(names, " "); now != last && w.node.Cluster.Err() == nil {
+			last = now
+			w.me.Sees(names...)
+			w.say("sees %s", now)
+		}
+	}
+	look()
+	for range events {
+		look()
+	}
+}
+
+// watchQueues records how much waits, until the worker stops. A message counts until it is wholly
+// written, and the bytes of it that are written make room for others.
+func (w *worker) watchQueues() {
+	limit := queueBytes + maxPush
+	if w.cfg.Flood == "" {
+		limit *= len(w.cfg.Peers)
+	}
+	for w.ctx.Err() == nil {
+		queued := int(w.node.Mail.Stats().PushesQueuedBytes)
+		w.me.Queue("pushes", int64(queued), int64(limit))
+		if w.cfg.Flood != "" && 2*queued > limit {
+			w.say("queued")
+		}
+		w.pause(100 * time.Millisecond)
+	}
+}
+
+func (w *worker) usage() {
+	took := w.took.Load()
+	p50, _ := took.Quantile(0.5)
+	p99, calls := took.Quantile(0.99)
+	w.say("usage %d %d %d %d", resident(), p50, p99, calls)
+}
+
+// pause waits, or until the worker stops.
+func (w *worker) pause(d time.Duration) {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-w.ctx.Done():
+	}
+}
+
+// handlers is what the mailbox is given.
+type handlers struct{ w *worker }
+
+func (h handlers) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
+	return h.w.handle(ctx, m)
+}
+func (h handlers) HandleStream(ctx context.Context, s *unicast.Stream) error {
+	return h.w.receive(ctx, s)
+}
+
+// receive handles what comes on a stream, one after the other.
+func (w *worker) receive(ctx context.Context, s *unicast.Stream) error {
+	for {
+		msg, err := s.Recv(ctx)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		w.me.Handled(msg)
+	}
+}
+
+var errFails = errors.New("this one fails")
+
+// fails decides, for both ends, which messages the handler does not like.
+func fails(m *history.Message) bool { return m.Sum%32 == 0 }
+
+func (w *worker) handle(ctx context.Context, in unicast.Message) (reply []byte, err error) {
+	m, handling, ok := w.me.Handle(in.Body)
+	if !ok {
+		return nil, nil
+	}
+	defer func() { handling.Done(err) }()
+	if w.cfg.Soak > 0 {
+		return nil, nil
+	}
+	time.Sleep(w.cfg.Slow)
+	if m.Sum%8 == 0 {
+		time.Sleep(time.Duration(m.Sum%2000) * time.Microsecond)
+	}
+	if in.Kind != codec.KindPush && fails(m) {
+		return nil, errFails
+	}
+	return m.Reply(w.cfg.Name, w.size()).Append(nil), nil
+}
+
+// size is the size of a message: most are small.
+func (w *worker) size() int {
+	if w.random.IntN(50) == 0 {
+		return w.random.IntN(64 << 10)
+	}
+	return history.MinSize + w.random.IntN(1<<10)
+}
+
+// hoard leaves no descriptor to anyone until ctx ends, also none that somebody closes.
+func hoard(ctx context.Context) {
+	var held []*os.File
+	defer func() {
+		for _, f := range held {
+			_ = f.Close()
+		}
+	}()
+	for ctx.Err() == nil {
+		f, err := os.Open(os.DevNull)
+		if err != nil {
+			time.Sleep(time.Millisecond)
+			continue
+		}
+		held = append(held, f)
+	}
+}
+
+// resident is how much memory this process has, in bytes; 0 where the system does not
+// say.
+func resident() int {
+	text, err := os.ReadFile("/proc/self/statm")
+	if err != nil {
+		return 0
+	}
+	var size, pages int
+	if _, err := fmt.Sscan(string(text), &size, &pages); err != nil {
+		return 0
+	}
+	return pages * os.Getpagesize()
+}

@@ -1,0 +1,118 @@
+package clients
+
+import (
+	_ "embed"
+	"encoding/json"
+	"errors"
+	"os/exec"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+var (
+	//go:embed testdata/caller.py
+	pythonCaller string
+	//go:embed testdata/caller.js
+	javaScriptCaller string
+)
+
+// Address has the options of the clients' connect.
+type Address struct {
+	Socket string `json:"socket,omitempty"`
+	URL    string `json:"url,omitempty"`
+	Token  string `json:"token,omitempty"`
+}
+
+// Call is a call of a client's method. A flush follows a push or a publish.
+type Call struct {
+	Method  string         `json:"method"`
+	Node    string         `json:"node,omitempty"`
+	Topic   string         `json:"topic"`
+	Body    []byte         `json:"body"`
+	Timeout time.Duration  `json:"timeout"`
+	Options map[string]any `json:"options,omitempty"`
+}
+
+// Result is the reply of a Call, or the fields of its error.
+type Result struct {
+	Node                   string
+	Body                   []byte
+	Code, Outcome, Message string
+}
+
+// ErrEnded means that a Caller ended before it had a result.
+var ErrEnded = errors.New("the caller has ended")
+
+// Caller is a program that makes calls through a client, many at once.
+type Caller struct {
+	*harness.Process
+
+	input   sync.Mutex // keeps lines whole
+	mu      sync.Mutex
+	lastID  int
+	waiting map[int]chan Result
+}
+
+// StartCaller starts a Caller that ends with the test.
+func StartCaller(t testing.TB, l Language, address Address) *Caller {
+	t.Helper()
+	c := &Caller{waiting: make(map[int]chan Result)}
+	cmd := l.callerCommand(t, address)
+	cmd.Stdout = harness.Lines(func(line string) {
+		var answer struct {
+			ID int
+			Result
+		}
+		if err := json.Unmarshal([]byte(line), &answer); err != nil {
+			t.Errorf("the %s caller wrote %q: %v", l, line, err)
+			return
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.waiting[answer.ID] <- answer.Result
+		delete(c.waiting, answer.ID)
+	})
+	c.Process = harness.Launch(t, cmd)
+	c.Await("^connected$")
+	return c
+}
+
+func (l Language) callerCommand(t testing.TB, address Address) *exec.Cmd {
+	options, _ := json.Marshal(address) // strings cannot fail
+	if l == Python {
+		return l.Command(t, pythonCaller, string(options))
+	}
+	return l.Command(t, javaScriptCaller, string(options))
+}
+
+// Do makes a call. It is safe for concurrent use.
+func (c *Caller) Do(call Call) (Result, error) {
+	result := make(chan Result, 1)
+	c.mu.Lock()
+	c.lastID++
+	id := c.lastID
+	c.waiting[id] = result
+	c.mu.Unlock()
+	line, err := json.Marshal(struct {
+		ID int `json:"id"`
+		Call
+	}{id, call})
+	if err != nil {
+		return Result{}, err
+	}
+	c.input.Lock()
+	c.Type(string(line) + "\n")
+	c.input.Unlock()
+	select {
+	case r := <-result:
+		return r, nil
+	case <-c.Done():
+		return Result{}, ErrEnded
+	case <-time.After(call.Timeout + testwait.Limit):
+		return Result{}, errors.New("the call has not returned")
+	}
+}

@@ -1,0 +1,12 @@
+package clients
+
+import (
+	"os"
+	"testing"
+
+	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Main(m, func() error { return goleak.Find() })) }

@@ -1,0 +1,189 @@
+package matrix_test
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+)
+
+// catEnd is nngcat or nanocat, a process for each conversation. It prints what it hears,
+// a line for each message. What it says before somebody is connected may be lost; then
+// it repeats it.
+type catEnd struct {
+	inbox
+	command []string
+	file    string // of what it says
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup
+
+	mu     sync.Mutex
+	stderr bytes.Buffer
+	exited chan struct{}
+}
+
+func openNngcat(s setup) (end, error) {
+	role, where := s.role, []string{"--async", "--dial", s.url} // it tries again
+	if role == "pair" {
+		role = "pair0"
+	}
+	if s.listen {
+		// A client asks a websocket server for the host that it dialed.
+		where = []string{"--listen", strings.Replace(s.url, "wss://127.0.0.1", "wss://localhost", 1)}
+	}
+	args := append(where, "--recv-maxsz", "16777216")
+	switch {
+	case s.tls == nil:
+	case s.listen:
+		args = append(args, "--cert", s.tls.certPEM, "--key", s.tls.keyPEM)
+	default:
+		args = append(args, "--cacert", s.tls.certPEM)
+	}
+	interval := "3600" // seconds: it speaks when somebody is there, and need not repeat it
+	switch role {
+	case "pub", "bus": // what they say while nobody is there is lost
+		interval = "1"
+	case "surveyor":
+		// A survey ends after a second. One that begins at that moment, once in a hundred
+		// times, is the last thing that nngcat does.
+		args, interval = append(args, "--delay", "1"), "2"
+	}
+	return startCat("nngcat", role, args, s, interval)
+}
+
+func openNanocat(s setup) (end, error) {
+	where := []string{"--connect", s.url}
+	if s.listen {
+		where = []string{"--bind", strings.TrimSuffix(s.url, "/sp")} // it takes no path here, and then any
+	}
+	return startCat("nanocat", s.role, where, s, "0.2")
+}
+
+func startCat(name, role string, args []string, s setup, interval string) (end, error) {
+	e := &catEnd{inbox: newInbox(), exited: make(chan struct{})}
+	args = append([]string{"--" + role}, args...)
+	if role != "push" && role != "pub" { // which have nothing to print
+		args = append(args, "--quoted")
+	}
+	said := s.answer
+	if s.begins {
+		said = s.says
+		args = append(args, "--interval", interval)
+	}
+	switch {
+	case said == nil:
+	case len(said) == 0:
+		args = append(args, "--data", "") // nanocat fails with an empty file
+	default:
+		f, err := os.CreateTemp("", "sp")
+		if err != nil {
+			return nil, err
+		}
+		e.file = f.Name()
+		_, err = f.Write(said)
+		if err = errors.Join(err, f.Close()); err != nil {
+			_ = os.Remove(e.file)
+			return nil, err
+		}
+		args = append(args, "--file", e.file)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	e.cancel, e.command = cancel, append([]string{name}, args...)
+	cmd, out, err := e.start(ctx)
+	if err != nil {
+		cancel()
+		_ = os.Remove(e.file)
+		return nil, err
+	}
+	e.wg.Go(func() {
+		defer close(e.exited)
+		for err == nil {
+			e.read(out)
+			_ = cmd.Wait()
+			if !e.wasLate() {
+				return
+			}
+			cmd, out, err = e.start(ctx)
+		}
+	})
+	return e, nil
+}
+
+func (e *catEnd) start(ctx context.Context) (*exec.Cmd, io.Reader, error) {
+	cmd := exec.CommandContext(ctx, e.command[0], e.command[1:]...)
+	cmd.Stderr = (*catErrors)(e)
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	return cmd, out, err
+}
+
+func (e *catEnd) read(out io.Reader) {
+	for r := bufio.NewReader(out); ; {
+		line, err := r.ReadString('\n')
+		if err != nil {
+			return
+		}
+		e.put([]byte(strings.TrimSuffix(strings.TrimPrefix(line, `"`), "\"\n")))
+	}
+}
+
+// wasLate reports whether nngcat ended as version 1.5 does when it is late for the next
+// message of its interval, and takes that back: it is started again.
+func (e *catEnd) wasLate() bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if !strings.Contains(e.stderr.String(), "Cannot set recv timeout") {
+		return false
+	}
+	e.stderr.Reset()
+	return true
+}
+
+// catErrors takes what it prints to standard error.
+type catErrors catEnd
+
+func (e *catErrors) Write(b []byte) (int, error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.stderr.Write(b)
+}
+
+// connected knows nothing: a cat does not tell.
+func (e *catEnd) connected(context.Context) error { return nil }
+
+// say does nothing: it was told at its start.
+func (e *catEnd) say(context.Context, []byte) error { return nil }
+
+func (e *catEnd) hear(ctx context.Context) ([]byte, error) {
+	select {
+	case b := <-e.inbox:
+		return b, nil
+	case <-e.exited:
+		if b, ok := e.heard(); ok { // at last
+			return b, nil
+		}
+		return nil, e.failure("ended and heard nothing")
+	case <-ctx.Done():
+		return nil, e.failure("heard nothing in time")
+	}
+}
+
+func (e *catEnd) failure(what string) error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return fmt.Errorf("%q %s; it says %q", e.command, what, e.stderr.String())
+}
+
+func (e *catEnd) close() {
+	e.cancel()
+	e.wg.Wait()
+	_ = os.Remove(e.file)
+}

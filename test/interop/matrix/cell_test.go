@@ -1,0 +1,238 @@
+package matrix_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// cell is a place in the matrix.
+type cell struct {
+	side    side
+	program program
+	row     row
+	scheme  string
+	listens bool // we do
+}
+
+func (c cell) String() string {
+	who := "they listen"
+	if c.listens {
+		who = "we listen"
+	}
+	return fmt.Sprintf("%s/%s/%s to %s/%s/%s", c.side.name, c.program.name, c.row.ours, c.row.theirs, who, c.scheme)
+}
+
+// sizes of messages. Over the limit is no message at all.
+var sizes = []int{0, 1, 1 << 20, limit, limit + 1}
+
+// patience is what a conversation may take, on a machine that has other things to do.
+const patience = testwait.Limit
+
+// run has all conversations of a cell. The short form tries all sizes with a Requester only.
+func (c cell) run(ctx context.Context, where *addresses, tls *credentials) error {
+	for _, size := range sizes {
+		if size != 1 && !testwait.Long() && (c.row.ours != "req" || !c.side.limits) {
+			continue
+		}
+		if size > limit && !c.side.limits {
+			continue
+		}
+		if size > limit && raceEnabled && c.scheme == "ipc" {
+			continue // who was refused connects again, and mangos' ipc listener has a data race when it is closed in a handshake
+		}
+		for _, begins := range []direction{out, in} {
+			if c.row.data&begins == 0 {
+				continue
+			}
+			if c.tooLarge(begins, size) != "" && size <= limit {
+				continue
+			}
+			for _, t := range c.talks(begins, size) {
+				if err := t.hold(ctx, where, tls); err != nil {
+					return fmt.Errorf("%s: %w", t, err)
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// talk is one conversation: a message, and its answer if there is to be one.
+type talk struct {
+	cell
+	begins               direction
+	message, answer      []byte
+	tooMuch, tooMuchBack bool // the message is over the limit, or the answer
+}
+
+func (t talk) String() string {
+	who := "they begin"
+	if t.begins == out {
+		who = "we begin"
+	}
+	s := fmt.Sprintf("%s with %d bytes", who, len(t.message))
+	if t.answer != nil {
+		s += fmt.Sprintf(", answered with %d", len(t.answer))
+	}
+	return s
+}
+
+// talks are the conversations for messages of a size.
+func (c cell) talks(begins direction, size int) []talk {
+	t := talk{cell: c, begins: begins, message: body(size), tooMuch: size > limit}
+	if !c.row.asks {
+		return []talk{t}
+	}
+	t.answer = body(size)
+	if size <= limit {
+		return []talk{t}
+	}
+	back := t
+	t.answer, back.message = body(1), body(1)
+	back.tooMuch, back.tooMuchBack = false, true
+	return []talk{t, back}
+}
+
+// body is letters, so that cats print it as it is, and each size has its own.
+func body(size int) []byte {
+	b := make([]byte, size)
+	for i, x := 0, uint32(size); i < size; i++ {
+		x = x*1664525 + 1013904223
+		b[i] = 'a' + byte(x>>24)%26
+	}
+	return b
+}
+
+// hold has the conversation, with new ends.
+func (t talk) hold(ctx context.Context, where *addresses, tls *credentials) error {
+	for try := 0; ; try++ {
+		err := t.try(ctx, where, tls)
+		if err == nil || try == 3 || !strings.Contains(strings.ToLower(err.Error()), "in use") {
+			return err
+		}
+	}
+}
+
+func (t talk) try(ctx context.Context, where *addresses, tls *credentials) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	url, err := where.url(t.scheme)
+	if err != nil {
+		return err
+	}
+	if t.scheme != "tls+tcp" && t.scheme != "wss" {
+		tls = nil
+	}
+	we := setup{role: t.row.ours, url: toDial(url), tls: tls}
+	they := setup{role: t.row.theirs, url: toDial(url), tls: tls}
+	if t.begins == out {
+		we.begins, we.says, they.answer = true, t.message, t.answer
+	} else {
+		they.begins, they.says, we.answer = true, t.message, t.answer
+	}
+	var ours, theirs end
+	if t.listens {
+		we.url, we.listen = url, true
+		if ours, err = t.side.open(we); err != nil {
+			return fmt.Errorf("we listen: %w", err)
+		}
+		defer ours.close()
+	}
+	they.listen = !t.listens
+	if they.listen {
+		they.url = url
+	}
+	if theirs, err = t.program.open(they); err != nil {
+		return fmt.Errorf("%s: %w", t.program.name, err)
+	}
+	defer theirs.close()
+	defer func() {
+		if cat, ok := theirs.(*catEnd); ok && err != nil {
+			err = fmt.Errorf("%w; %w", err, cat.failure("was with us"))
+		}
+	}()
+	if !t.listens {
+		if ours, err = t.side.open(we); err != nil {
+			return fmt.Errorf("we dial: %w", err)
+		}
+		defer ours.close()
+	}
+	begin, other := ours, theirs
+	if t.begins == in {
+		begin, other = theirs, ours
+	}
+	// Theirs in any case: mangos has a data race when it is closed in a handshake.
+	if err := errors.Join(begin.connected(ctx), theirs.connected(ctx)); err != nil {
+		return err
+	}
+	switch {
+	case t.tooMuch && t.begins == out:
+		if err := begin.say(ctx, t.message); !errors.Is(err, sp.ErrTooLarge) {
+			return fmt.Errorf("sending it: %v, want %v", err, sp.ErrTooLarge)
+		}
+		return nil
+	case t.tooMuch || t.tooMuchBack:
+		if err := begin.say(ctx, t.message); err != nil {
+			return err
+		}
+		return t.expectRefusal(ctx, ours, begin, other)
+	}
+	if err := begin.say(ctx, t.message); err != nil {
+		return err
+	}
+	if err := expect(ctx, other, t.message, "the message"); err != nil {
+		return err
+	}
+	if t.row.asks {
+		return expect(ctx, begin, t.answer, "the answer")
+	}
+	return nil
+}
+
+func expect(ctx context.Context, e end, want []byte, what string) error {
+	got, err := e.hear(ctx)
+	if err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	if !bytes.Equal(got, want) {
+		return fmt.Errorf("%s: heard %s, want %s", what, describe(got), describe(want))
+	}
+	return nil
+}
+
+// expectRefusal waits until our side has refused what is over the limit, which nobody
+// must have heard.
+func (t talk) expectRefusal(ctx context.Context, ours, begin, other end) error {
+	poll := time.NewTicker(5 * time.Millisecond)
+	defer poll.Stop()
+	arrived := t.tooMuchBack == (t.begins == out)
+	for !ours.(*roleEnd).refused(t.scheme, arrived) {
+		select {
+		case <-poll.C:
+		case <-ctx.Done():
+			return fmt.Errorf("not refused: %+v", ours.(*roleEnd).Stats())
+		}
+	}
+	last, what := other, "message"
+	if t.tooMuchBack {
+		last, what = begin, "answer"
+	}
+	if b, ok := last.heard(); ok {
+		return fmt.Errorf("the %s was heard all the same: %s", what, describe(b))
+	}
+	return nil
+}
+
+func describe(body []byte) string {
+	if len(body) > 20 {
+		return fmt.Sprintf("%d bytes (%q…)", len(body), body[:20])
+	}
+	return fmt.Sprintf("%q", body)
+}

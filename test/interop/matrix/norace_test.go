@@ -1,0 +1,8 @@
+//go:build !race
+
+package matrix_test
+
+const raceEnabled = false
+
+// conversations is how many are held at a time: most of them wait for a cat.
+const conversations = 16

@@ -1,0 +1,194 @@
+package matrix_test
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"sync"
+
+	"github.com/parley-mesh/parley/sp"
+)
+
+// limit is Config.MaxMessage of our roles.
+const limit = sp.DefaultMaxMessage
+
+// roleEnd is a role of ours.
+type roleEnd struct {
+	inbox
+	socket
+	sayIt func(ctx context.Context, body []byte) error // nil: it does not begin
+	ctx   context.Context                              // ends with close
+	end   context.CancelFunc
+	wg    sync.WaitGroup
+}
+
+// socket is what all roles have.
+type socket interface {
+	Listen(url string) (string, error)
+	Dial(url string) error
+	WaitConnected(ctx context.Context, n int) error
+	Stats() sp.Stats
+	Close() error
+}
+
+// roles make each role. What it hears goes to the inbox.
+var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, error){
+	"rep": func(e *roleEnd, cfg sp.Config, answer []byte) (socket, error) {
+		return sp.NewReplier(e.answering(answer), cfg)
+	},
+	"pull": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
+		return sp.NewPuller(func(_ context.Context, in sp.Inbound) { e.put(bytes.Clone(in.Body)) }, cfg)
+	},
+	"surveyor": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
+		v, err := sp.NewSurveyor(cfg)
+		e.sayIt = func(_ context.Context, body []byte) error {
+			survey, err := v.Survey(e.ctx, body)
+			if err != nil {
+				return err
+			}
+			e.wg.Go(func() {
+				for a := range survey.Answers() {
+					e.put(a.Body)
+				}
+			})
+			return nil
+		}
+		return v, err
+	},
+	"respondent": func(e *roleEnd, cfg sp.Config, answer []byte) (socket, error) {
+		return sp.NewRespondent(e.answering(answer), cfg)
+	},
+	"req": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
+		r, err := sp.NewRequester(cfg)
+		e.sayIt = func(ctx context.Context, body []byte) error {
+			if len(body) > limit { // the only error that is not about the answer
+				_, err := r.Request(ctx, body)
+				return err
+			}
+			e.wg.Go(func() {
+				if answer, err := r.Request(e.ctx, body); err == nil {
+					e.put(answer)
+				}
+			})
+			return nil
+		}
+		return r, err
+	},
+	"push": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
+		p, err := sp.NewPusher(cfg)
+		e.sayIt = func(ctx context.Context, body []byte) error { return p.Send(ctx, body) }
+		return p, err
+	},
+	"pub": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
+		p, err := sp.NewPublisher(cfg)
+		e.sayIt = func(_ context.Context, body []byte) error { return p.Send(body) }
+		return p, err
+	},
+	"sub": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
+		s, err := sp.NewSubscriber(cfg)
+		if err == nil {
+			s.Subscribe("")
+			e.receive(s)
+		}
+		return s, err
+	},
+	"pair": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
+		p, err := sp.NewPair(cfg)
+		if err == nil {
+			e.sayIt = func(ctx context.Context, body []byte) error { return p.Send(ctx, body) }
+			e.receive(p)
+		}
+		return p, err
+	},
+	"pair1": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
+		p, err := sp.NewPeer(cfg)
+		if err == nil {
+			e.sayIt = func(ctx context.Context, body []byte) error { return p.Send(ctx, body) }
+			e.receive(p)
+		}
+		return p, err
+	},
+	"bus": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
+		b, err := sp.NewBus(cfg)
+		if err == nil {
+			e.sayIt = func(_ context.Context, body []byte) error { return b.Send(body) }
+			e.receive(b)
+		}
+		return b, err
+	},
+	"star": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
+		s, err := sp.NewStar(cfg)
+		if err == nil {
+			e.sayIt = func(_ context.Context, body []byte) error { return s.Send(body) }
+			e.receive(s)
+		}
+		return s, err
+	},
+}
+
+// receive hears all that comes, until close.
+func (e *roleEnd) receive(from interface {
+	Recv(ctx context.Context) (sp.Message, error)
+}) {
+	e.wg.Go(func() {
+		for {
+			m, err := from.Recv(e.ctx)
+			if err != nil {
+				return
+			}
+			e.put(m.Body)
+		}
+	})
+}
+
+func (e *roleEnd) answering(answer []byte) func(context.Context, sp.Inbound) []byte {
+	return func(_ context.Context, in sp.Inbound) []byte {
+		e.put(bytes.Clone(in.Body))
+		return answer
+	}
+}
+
+func openRole(s setup) (end, error) {
+	cfg := sp.Config{MaxMessage: limit, Logger: slog.New(slog.DiscardHandler)}
+	if s.tls != nil {
+		cfg.TLS = s.tls.config()
+	}
+	e := &roleEnd{inbox: newInbox()}
+	e.ctx, e.end = context.WithCancel(context.Background())
+	var err error
+	if e.socket, err = roles[s.role](e, cfg, s.answer); err != nil {
+		e.end()
+		return nil, err
+	}
+	if s.listen {
+		_, err = e.Listen(s.url)
+	} else {
+		err = e.Dial(s.url)
+	}
+	if err != nil {
+		e.close()
+		return nil, err
+	}
+	return e, nil
+}
+
+func (e *roleEnd) connected(ctx context.Context) error { return e.WaitConnected(ctx, 1) }
+
+func (e *roleEnd) say(ctx context.Context, body []byte) error { return e.sayIt(ctx, body) }
+
+// refused reports whether a message was found to be over the limit. Other transports than
+// ours look after what arrives themselves; then the connection has ended.
+func (e *roleEnd) refused(scheme string, arrived bool) bool {
+	st := e.Stats()
+	if arrived && (scheme == "ipc" || scheme == "ws" || scheme == "wss") {
+		made := st.Accepted + st.Dialed
+		return made > 1 || made == 1 && st.Pipes == 0
+	}
+	return st.TooLarge > 0
+}
+
+func (e *roleEnd) close() {
+	e.end()
+	_ = e.Close()
+	e.wg.Wait()
+}

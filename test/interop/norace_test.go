@@ -1,8 +1,0 @@
-//go:build !race
-
-package interop_test
-
-const raceEnabled = false
-
-// conversations is how many are held at a time: most of them wait for a cat.
-const conversations = 16

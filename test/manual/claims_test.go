@@ -1,0 +1,223 @@
+package manual
+
+// The tests that hold the claims of the manual, each as DIRECTORY.TestName.
+// promises_test.go checks that every claim has an entry and that every test exists.
+
+// noPromise marks a cell that promises nothing.
+const noPromise = "-"
+
+// deliveryClaims follows the table "Under faults" in docs/delivery.md.
+// The columns are Push, Send and Request, Stream, outbox.
+var deliveryClaims = map[string][4]string{
+	"no fault": {
+		"unicast.TestSendRequestPushPing unicast.TestPushesKeepTheirOrder",
+		"unicast.TestSendRequestPushPing",
+		"unicast.TestStream test/faults/chaos.TestStreamBodies",
+		"outbox.TestKill outbox.TestReceiverJoinsLater examples.TestExactlyOnce",
+	},
+	"connections break": {
+		"unicast.TestPushesGoOnOnTheNextConnection unicast.TestPushesSurviveBreaks",
+		"unicast.TestConnectionLostMidRequest test/faults/processes.TestResets test/faults/processes.TestLoss",
+		"test/faults/chaos.TestStreams",
+		"outbox.TestLostAnswers",
+	},
+	"the name is unknown": {
+		"test/sim/cluster.TestSendToWhoIsNotThere",
+		"test/sim/cluster.TestSendToWhoIsNotThere",
+		"unicast.TestStreamsAreRefused",
+		"cmd/parley.TestOutboxOutlivesItsNodes",
+	},
+	"the receiver restarts": {
+		"unicast.TestPushesThatCannotGoOn",
+		"unicast.TestNodeIsAwaited test/faults/processes.TestRollingRestart",
+		"unicast.TestStreamsAndShutdown unicast.TestStreamsOfARestartedNodeAreLost",
+		"outbox.TestReceiverJoinsLater cmd/parley.TestOutboxWaitsForListeners",
+	},
+	"the receiver is killed while handling": {
+		"unicast.TestPushesThatCannotGoOn",
+		"unicast.TestEarlierStartMayHaveHandledIt test/faults/processes.TestKill",
+		"unicast.TestStreamsOfARestartedNodeAreLost unicast.TestStreamEndsWhenPeerIsKilled cmd/parley.TestCopy",
+		"outbox.TestKill cmd/parley.TestOutboxListener",
+	},
+	"the sender is killed": {
+		noPromise,
+		"unicast.TestHandlersOfTheDeadEnd",
+		"unicast.TestStreamEndsWhenPeerIsKilled",
+		"outbox.TestKill",
+	},
+	"a cable is cut and mended": {
+		"unicast.TestUnresponsivePeerOfPushes",
+		"unicast.TestUnresponsivePeer test/faults/processes.TestPartition unicast.TestMutePeers",
+		"unicast.TestStreamOutlivesItsConnections unicast.TestStreamOutlivesAFailureThatIsRefuted unicast.TestStreamTimeout",
+		"outbox.TestMachine",
+	},
+	"only these two nodes are cut off from each other": {
+		noPromise,
+		"test/faults/netns.TestOneWayFirewall unicast.TestRelayOfWhatWasUnderWay",
+		"unicast.TestStreamThroughRelay",
+		"test/faults/netns.TestOutboxThroughAThirdNode",
+	},
+	"the receiver is slow": {
+		"unicast.TestPushesToASlowNodeAreBoundedAndDisturbNobody",
+		"unicast.TestRequestsInFlightAreBounded test/faults/processes.TestSlowReceiver",
+		"unicast.TestStreamBackPressure",
+		"outbox.TestPutRefuses outbox.TestReceiversDoNotWaitForEachOther",
+	},
+	"the handler fails": {
+		"unicast.TestPushesDroppedAreCounted",
+		"unicast.TestHandlerOutcomes",
+		"unicast.TestStreamHandlerEnds",
+		"outbox.TestPoison",
+	},
+	"time runs out": {
+		"unicast.TestPushesToASlowNodeAreBoundedAndDisturbNobody",
+		"unicast.TestGivenUpOnTheWay unicast.TestDeadlineTravels unicast.TestCancelReachesTheHandler unicast.TestTTL",
+		"unicast.TestStreamBackPressure",
+		"outbox.TestExpiry outbox.TestClock outbox.TestExpiredUnknown",
+	},
+	"the caller sends twice": {
+		noPromise,
+		"unicast.TestKey cmd/parley.TestOnce",
+		noPromise,
+		"outbox.TestKeys",
+	},
+	"the sender shuts down": {
+		"unicast.TestShutdownDrainsPushes unicast.TestShutdownTellsOfLostPushes",
+		"unicast.TestShutdownFinishesWhatWasBegun unicast.TestShutdownSaysWhatIsLeft",
+		"unicast.TestStreamsAndShutdown unicast.TestIdleStreamsDoNotHoldShutdown",
+		"cmd/parley.TestOutboxOutlivesItsNodes",
+	},
+	"the disk is full or damaged": {
+		noPromise,
+		noPromise,
+		noPromise,
+		"outbox.TestDiskFull cmd/parley.TestDiskFull outbox.TestAnyByteDamaged cmd/parley.TestDataDirectories",
+	},
+}
+
+// securityClaims follows the list items of SECURITY.md, by their bold titles.
+var securityClaims = map[string][]string{
+	"Loopback": {
+		"cmd/parley.TestPorts", "cmd/parley.TestBadIdentities", "cmd/parley.TestInsecureIsLoud",
+		"unicast.TestWithAndWithout",
+	},
+	"TLS": {
+		"identity.TestNamesAreProven", "cluster.TestCertifiedNodes",
+	},
+	"Policy": {
+		"test/attack.TestCertificates", "unicast.TestPolicy", "broadcast.TestBroadcastPolicy",
+		"outbox.TestPolicy", "sp.TestPolicyOfNames",
+	},
+	"Other doors": {
+		"cmd/parley.TestSecuredOffersNothingElse",
+	},
+	"One port": {"test/attack.TestOnlySharedPortsAreOpen"},
+	"On the network path": {
+		"identity.TestNamesAreProven", "cluster.TestSeal", "cluster.TestForgedPackets",
+		"unicast.TestWrongNode", "cluster.TestForgedAlive", "test/attack.TestReplay",
+		"broadcast.TestKeptGossip",
+	},
+	"At the ports": {
+		"cluster.TestMuteStrangers", "test/attack.TestMuteConnectionsTLS", "cluster.TestStrangersAnnounce",
+		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestCrowd", "cluster.TestTransportLimitsStreams",
+		"netconn.TestMuteAndMalformedDialersAreDropped", "netconn.TestHandshakesAreBounded",
+	},
+	"With the gossip key": {
+		"cluster.TestCertifiedNodes", "cluster.TestForgedAlive", "cluster.TestForgedDead",
+		"cluster.TestForgedDeaths", "cluster.TestRestartInFullCluster", "cluster.TestCheckProvesNameAndInstance",
+		"cluster.TestReplayedInstances", "test/attack.TestReflection",
+		"broadcast.TestForgedGossip", "cmd/parley.TestGossipKeys",
+	},
+	"Impersonation": {
+		"unicast.TestClaimedName", "unicast.TestNumbersOfOthers", "unicast.TestStreamIDsOfOthers",
+		"broadcast.TestForgedGossip", "sp.TestNamesAreProven",
+	},
+	"Groups": {".TestGroupPolicy"},
+	"Fair shares": {
+		"cluster.TestShortLivedInstances", "cluster.TestChecksOfOneNameAreLimited",
+		"cluster.TestInstancesShareLimits", "cluster.TestMemberThatComesAndGoes", "unicast/internal/once.TestKeysOfOthers",
+		"unicast/internal/once.TestStartsOfOthers", "broadcast.TestOneSenderLeavesRoom", "outbox.TestStreamsOfOneSender",
+		"outbox.TestForbiddenSender",
+	},
+	"Relays": {
+		"unicast.TestRelayCannotDowngrade",
+		"unicast.TestNoRelayHelps", "unicast.TestSplicedRelay", "unicast.TestSplicesAreBounded",
+	},
+	"Malformed input": {
+		"test/attack.TestMember", "test/attack.TestEndpointOfAThirdParty", "test/attack.TestMemberAtABystander",
+		"rekey.TestNobodyIsShutOut",
+	},
+	"Remaining powers": {
+		"sp.TestPolicyOfOffers", "cluster.TestGossipBudget",
+	},
+	"Topics": {"pubsub.TestPolicyLimitsPublishersAndSubscribers", "pubsub.TestOneNameGetsOnlyItsShare"},
+	"Status reports": {
+		"cmd/internal/doctor.TestReportsRespectThePolicy", "cmd/internal/doctor.TestTextOfOthersStaysText", "cmd/internal/doctor.TestPageInChromium",
+	},
+	"Connections": {
+		"netconn.TestDialerCannotClaimAnotherName", "netconn.TestListenerMustBeTheNamedNode", "netconn.TestPolicySaysWhoMayDial",
+		"netconn.TestPolicySaysWhoMayAnswerForAGroup", "netconn.TestOneNodeCannotTakeAllConnections",
+		"netconn.TestRevocationClosesConnections", "netconn.TestRenewalKeepsConnectionsAndExpiryEndsThem",
+		"netconn.TestRenewalDoesNotProveAnotherHolderOfTheOldKey",
+	},
+	"Shared state": {
+		"test/sim/state.TestPolicySaysWhoMayWrite", "test/sim/state.TestNodeWithoutThePolicyWritesOnlyForItself",
+	},
+	"Revocation": {
+		"identity.TestPublishedListCannotBeForged", "identity.TestPublishedListNeverGoesBack",
+		"test/sim/state.TestMemberCannotForgeARevocation", "cmd/parley.TestRevokePublishesTheList",
+		"cmd/parley.TestRotateNamesDifferingLists",
+		"unicast.TestRevoked", "cluster.TestRevoked", "cmd/parley.TestGossipKeys",
+	},
+	"Expiry": {
+		"sp.TestExpiredPeersEnd", "unicast.TestRenewedInTime", "sp.TestPushesWhileReplaced",
+	},
+	"On the same machine": {
+		"cmd/internal/socket.TestSocketModes", "cmd/internal/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
+	},
+	"At the monitor": {"cmd/parley.TestMonitor"},
+	"In discovery": {
+		"internal/discover.TestMulticastStaysInItsNetwork", "cluster.TestSeedCommand", "cmd/parley.TestSeedsFromACommand",
+	},
+	"At the HTTP gateway": {
+		"cmd/internal/server.TestToken", "cmd/internal/server.TestSecurityOrder", "cmd/internal/server.TestHost",
+		"cmd/internal/server.TestOrigin", "cmd/internal/server.TestPaths", "cmd/internal/server.TestTickets",
+		"cmd/internal/server.TestConnectionsAreBounded", "cmd/internal/server.TestStreamsAreBounded", "cmd/internal/server.TestBodiesAreBounded",
+		"cmd/internal/server.TestSlowRequests",
+	},
+	"What a home sees": {"test/attack.TestHomeReadsNothing", "cluster.TestHomeChangesNoRecord"},
+	"Requests to call back": {
+		"cluster.TestCallsAreSignedFreshAndTakenOnce", "cluster.TestCallBacksOfOneNameAreLimited", "cluster.TestCopiesOfASpliceCostItsCallerNothing",
+	},
+	"Where a leaf dials": {"cluster.TestCallsNameNoThirdParty", "cluster.TestCallBacksOfOneNameAreLimited"},
+	"Dial-backs":         {"cluster.TestDialBacksAtOtherHostsAreLimited"},
+	"No open relay":      {"cluster.TestHomeIsNoOpenRelay"},
+	"A home's word":      {"cluster.TestOnlyItsPresentHomesKeepALeafListed", "cluster.TestOneHomeFailsNobody"},
+	"A leaf's ports":     {"cluster.TestLeafOpensOnlySharedPorts"},
+	"Quotas of a home": {
+		"cluster.TestLeafTakesNoTetherOfAnother", "cluster.TestQuotasOfAHome", "cluster.TestSplicesOfOneNameAreLimited",
+		"cluster.TestLeafRateBoundsAllSplicesOfAName",
+	},
+	"Who is a home": {"cluster.TestPolicySaysWhoIsAHome", "identity.TestMayBeHome"},
+	"A stolen leaf": {"cluster.TestRevocationEndsALeafsConnections"},
+	"Clusters without identities": {
+		"cmd/parley.TestListenersKnowWhatIsProven", "cmd/parley.TestKeys",
+	},
+	"Plain SP programs": {
+		"unicast.TestPlainIsOnPurpose", "unicast.TestPlainRoutes",
+	},
+	"Gateway traffic": {noPromise},
+	"Files": {
+		"unicast.TestPolicy", "cmd/parley.TestFilesOutOfReach",
+	},
+	"Disks": {
+		"cmd/parley.TestDataDirectories",
+	},
+	"Handlers":      {"cmd/parley.TestHandlersCanReadTheKey"},
+	"The authority": {noPromise},
+	"The network":   {noPromise},
+	"Secrets": {
+		"cmd/parley.TestAuthority", "cmd/internal/cli.TestKey", "cmd/parley.TestHTTPFlags",
+		"cmd/parley.TestSecretsAreNotTold",
+	},
+}

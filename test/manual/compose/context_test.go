@@ -1,0 +1,40 @@
+package compose_test
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// What the program is built from must be in the build context, which .dockerignore
+// keeps small.
+func TestBuildContext(t *testing.T) {
+	const module = "github.com/parley-mesh/parley/"
+	ignore, err := os.ReadFile(filepath.Join("..", "..", "..", ".dockerignore"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	sent := strings.Fields(string(ignore))
+	list := exec.Command("go", "list", "-deps", "./cmd/parley")
+	list.Dir = filepath.Join("..", "..", "..")
+	packages, err := list.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ours := 0
+	for _, p := range strings.Fields(string(packages)) {
+		if own, ok := strings.CutPrefix(p, module); ok {
+			ours++
+			room, _, _ := strings.Cut(own, "/")
+			if !slices.Contains(sent, "!"+room) {
+				t.Errorf("%s is not in the build context: .dockerignore has no !%s", own, room)
+			}
+		}
+	}
+	if ours < 5 {
+		t.Errorf("%d packages of ours: go list said %q", ours, packages)
+	}
+}

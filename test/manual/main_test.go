@@ -1,0 +1,20 @@
+// Package manual checks the pages: it runs their commands, follows their links and finds the tests of their claims.
+package manual
+
+import (
+	"os"
+	"testing"
+
+	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+const (
+	module = "github.com/parley-mesh/parley"
+	root   = "../.." // of the repository
+)
+
+func TestMain(m *testing.M) {
+	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
+}

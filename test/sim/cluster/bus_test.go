@@ -1,0 +1,92 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// Nodes that join a bus by its name through a real cluster hear each other, each message
+// once: from the first, after one crashed, after it came back, and after another left.
+func TestBusJoinsByName(t *testing.T) {
+	harness.Simulate(t, func(t *testing.T) {
+		nodes := harness.Start(t, 4, harness.Options{})
+		buses := make(map[string]*sp.Bus)
+		join := func(n *harness.Node) {
+			t.Helper()
+			bus, err := sp.NewBus(n.SP())
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { _ = bus.Close() })
+			if _, err := bus.Join(n.Cluster, "chat"); err != nil {
+				t.Fatal(err)
+			}
+			buses[n.Name] = bus
+		}
+		// said has everybody say something, which all others hear once. What else they hear is
+		// a message that came twice.
+		round := 0
+		said := func(what string) {
+			t.Helper()
+			round++
+			for name, bus := range buses {
+				testwait.For(t, fmt.Sprintf("%s: %s is connected to the others", what, name), func() bool {
+					peers := bus.Peers()
+					for _, p := range peers {
+						if !p.Connected {
+							return false
+						}
+					}
+					return len(peers) == len(buses)-1
+				})
+			}
+			for name, bus := range buses {
+				if err := bus.Send(fmt.Appendf(nil, "%s %d", name, round)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			for name, bus := range buses {
+				heard := make(map[string]bool)
+				for range len(buses) - 1 {
+					m, err := bus.Recv(within(t))
+					if err != nil {
+						t.Fatalf("%s: %s: %v", what, name, err)
+					}
+					heard[string(m.Body)] = true
+				}
+				for from := range buses {
+					if from != name && !heard[fmt.Sprintf("%s %d", from, round)] {
+						t.Errorf("%s: %s heard %v", what, name, heard)
+					}
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+				if m, err := bus.Recv(ctx); err == nil {
+					t.Errorf("%s: %s heard %q as well", what, name, m.Body)
+				}
+				cancel()
+			}
+		}
+		for _, n := range nodes {
+			join(n)
+		}
+		said("all four")
+
+		nodes[1].Kill()
+		_ = buses["node2"].Close()
+		delete(buses, "node2")
+		said("without node2")
+		join(nodes[1].Restart())
+		said("with node2 again")
+
+		_ = buses["node3"].Close()
+		delete(buses, "node3")
+		nodes[2].Leave()
+		said("without node3")
+	})
+}

@@ -1,0 +1,16 @@
+// Package cluster tests the layers of the library together, in small clusters within one process.
+// Some tests use simulated time, the others loopback sockets.
+package cluster
+
+import (
+	"os"
+	"testing"
+
+	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+func TestMain(m *testing.M) {
+	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
+}

@@ -1,0 +1,113 @@
+package seeds
+
+import (
+	"flag"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/simnet"
+)
+
+var alwaysLeaves = flag.Bool("leaves", false, "give every seed leaves, not only every third")
+
+// promotion is how long a node that can be dialed may stay a leaf after the last fault.
+const promotion = 2 * time.Minute
+
+// leavesOf returns how many nodes of a seed cannot be dialed. They are fewer than half, so a member is always alive.
+func leavesOf(seed uint64) int {
+	if seed%3 == 0 || *alwaysLeaves {
+		return nodes * 3 / 8
+	}
+	return 0
+}
+
+// behindNAT reports whether the node of slot i cannot be dialed. Those are the last slots.
+func (w *world) behindNAT(i int) bool { return i >= nodes-w.leaves }
+
+// issueIdentities gives each slot an identity directory below dir.
+func (w *world) issueIdentities(dir string) error {
+	authority, err := identity.NewAuthority("sim", identity.AuthorityConfig{})
+	if err != nil {
+		return err
+	}
+	for i := range w.slots {
+		p := &w.slots[i]
+		p.identity = filepath.Join(dir, p.name)
+		if _, err := authority.Issue(p.identity, p.name, identity.Leaf{}); err != nil {
+			return err
+		}
+		key := strings.Repeat("A", 43) + "=\n"
+		if err := os.WriteFile(filepath.Join(p.identity, identity.FileGossipKeys), []byte(key), 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// throughHomes adds to the ways that a fault hits those that may depend on them: a connection to or from a leaf
+// needs the ways between its two ends and a home, which can be any member.
+func (w *world) throughHomes(hits func(from, to int) bool) func(from, to int) bool {
+	return func(from, to int) bool {
+		if hits(from, to) {
+			return true
+		}
+		if !w.behindNAT(from) && !w.behindNAT(to) {
+			return false
+		}
+		for home := range nodes - w.leaves {
+			for _, end := range []int{from, to} {
+				if end != home && (hits(end, home) || hits(home, end)) {
+					return true
+				}
+			}
+		}
+		return false
+	}
+}
+
+// move gives a running node another address, mostly a leaf. Before that the node is offline: for a moment,
+// or as long as other faults last.
+func move(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
+	i := nodes - 1 - rnd.IntN(w.leaves)
+	if rnd.IntN(4) == 0 {
+		i = rnd.IntN(nodes - w.leaves)
+	}
+	if !w.free(i) {
+		return "", 0, nil
+	}
+	p := &w.slots[i]
+	what, lasts, online := w.onLinks(rnd, "moving is "+p.name, simnet.Fault{Cut: true},
+		func(from, to int) bool { return (from == i) != (to == i) })
+	if rnd.IntN(2) == 0 {
+		lasts = upTo(rnd, 200*time.Millisecond)
+	}
+	return what, lasts, func() {
+		if p.there() {
+			p.moves++
+			p.node.process.Move(w.address(i))
+			w.note("%s moves to %v", p.name, w.address(i))
+		}
+		online()
+	}
+}
+
+// checkRoles waits until exactly the nodes behind NAT are leaves. A fault can make a leaf of another, but not for good.
+func (w *world) checkRoles() {
+	miscast := func(n *node) bool { return n.Cluster.Reach().Leaf != w.behindNAT(n.slot) }
+	for begun := time.Now(); slices.ContainsFunc(w.live(), miscast); time.Sleep(time.Second) {
+		if time.Since(begun) < promotion {
+			continue
+		}
+		for _, n := range w.live() {
+			if miscast(n) {
+				w.wrong("%v after the faults ended, %s has %+v, and behind NAT is %v", promotion, n.name, n.Cluster.Reach(), w.behindNAT(n.slot))
+			}
+		}
+		return
+	}
+}

@@ -1,0 +1,211 @@
+package seeds
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/parley-mesh/parley/test/tools/history"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const (
+	callers   = 2                      // of each node, with one call at a time
+	callEvery = 700 * time.Millisecond // on average, and the time that it takes
+	pushEvery = 500 * time.Millisecond
+
+	defaultTimeout = 10 * time.Second // of unicast, for calls whose context has no deadline
+	nobody         = "nobody"         // a node that is not there
+)
+
+// load starts those who send from the node.
+func (n *node) load() {
+	for i := range callers {
+		n.wg.Go(func() { n.call(i) })
+	}
+	n.wg.Go(n.push)
+	n.wg.Go(n.replica.write)
+	n.wg.Go(n.replica.watch)
+}
+
+// sender makes a source of messages of this life.
+func (n *node) sender(who, to string, kind history.Kind, seq history.Sequence, repeats bool) *history.Sender {
+	return n.w.h.Sender(history.SenderConfig{
+		Name: fmt.Sprintf("%s.%04x %s to %s", n.name, uint16(n.instance()), who, to),
+		From: n.name, To: to, Kind: kind, Sequence: seq, Repeats: repeats,
+	})
+}
+
+// one chooses a receiver: any of eight nodes, which are spread over a larger cluster.
+func (n *node) one(rnd *rand.Rand) string {
+	if rnd.IntN(200) == 0 {
+		return nobody
+	}
+	return n.w.slots[(n.slot+rnd.IntN(8)*nodes/8)%nodes].name
+}
+
+// pause draws the time to the next message. A large cluster sends as much as sixteen nodes do.
+func pause(rnd *rand.Rand, mean time.Duration) time.Duration {
+	return time.Duration(rnd.ExpFloat64() * float64(mean) * max(1, float64(nodes)/16))
+}
+
+func size(rnd *rand.Rand) int {
+	switch c := rnd.IntN(200); {
+	case c == 0:
+		return rnd.IntN(300 << 10)
+	case c < 5:
+		return rnd.IntN(40 << 10)
+	}
+	return rnd.IntN(500)
+}
+
+// deadline is a context as users have them. The end is when it ends, or a Messenger's
+// own deadline.
+func deadline(ctx context.Context, rnd *rand.Rand) (_ context.Context, end time.Time, _ context.CancelFunc) {
+	var d time.Duration
+	switch c := rnd.IntN(100); {
+	case c < 5:
+		return ctx, time.Now().Add(defaultTimeout), func() {}
+	case c < 15:
+		d = time.Millisecond + upTo(rnd, 150*time.Millisecond)
+	case c < 40:
+		d = 100*time.Millisecond + upTo(rnd, 2*time.Second)
+	default:
+		d = 2*time.Second + upTo(rnd, 3*time.Second)
+	}
+	end = time.Now().Add(d)
+	ctx, cancel := context.WithTimeout(ctx, d)
+	return ctx, end, cancel
+}
+
+// renewedEnd returns the latest end of a call that got the default timeout, which would end it at end. That begins anew
+// while a slow link carries the call, and for three retries of such a call.
+func (w *world) renewedEnd(end time.Time) time.Time {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	slowUntil := w.slowUntil
+	if w.slowLinks > 0 {
+		slowUntil = time.Now()
+	}
+	if slowUntil.Before(end.Add(-defaultTimeout)) {
+		return end
+	}
+	return slowUntil.Add(4 * defaultTimeout)
+}
+
+// call sends and asks, one after the other, until the node is ended.
+func (n *node) call(number int) {
+	rnd := n.w.chance("caller %s %d %d", n.name, n.life, number)
+	type source struct {
+		to      string
+		kind    history.Kind
+		repeats bool
+	}
+	senders := make(map[source]*history.Sender)
+	for rest(n.ctx, pause(rnd, callEvery)) == nil {
+		s := source{n.one(rnd), history.Send, rnd.IntN(4) == 0}
+		if rnd.IntN(2) == 0 {
+			s.kind = history.Request
+		}
+		if senders[s] == nil {
+			senders[s] = n.sender(fmt.Sprintf("caller %d (%s, repeats %v)", number, s.kind, s.repeats), s.to, s.kind, history.AnyOrder, s.repeats)
+		}
+		// The calls in progress are not those of a node that leaves to cancel.
+		ctx, end, cancel := deadline(context.Background(), rnd)
+		n.exchange(ctx, senders[s], end, size(rnd))
+		cancel()
+	}
+}
+
+// exchange is one call.
+func (n *node) exchange(ctx context.Context, s *history.Sender, end time.Time, size int) error {
+	m := s.Next(0, size)
+	body := m.Append(nil)
+	var options []unicast.CallOption
+	if s.Config().Repeats {
+		options = append(options, unicast.Idempotent)
+	}
+	var reply []byte
+	var err error
+	if s.Config().Kind == history.Request {
+		reply, err = n.Mail.Request(ctx, s.Config().To, "sim", body, options...)
+	} else {
+		err = n.Mail.Send(ctx, s.Config().To, "sim", body, options...)
+	}
+	if _, bounded := ctx.Deadline(); !bounded {
+		end = n.w.renewedEnd(end)
+	}
+	n.returned(s, m, end, reply, err)
+	return err
+}
+
+// returned records how a call returned.
+func (n *node) returned(s *history.Sender, m *history.Message, end time.Time, reply []byte, err error) {
+	ret := history.Return{Outcome: history.OK, Reply: reply, Err: err}
+	if !time.Now().Before(end) {
+		ret.Ended = end
+	}
+	if s.Config().Kind == history.Push {
+		ret.Outcome = history.Accepted
+	}
+	if err != nil {
+		var failure *unicast.Error
+		if !errors.As(err, &failure) {
+			n.w.wrong("%s: %v is no *unicast.Error", s.Name(), err)
+			return
+		}
+		switch failure.Outcome {
+		case unicast.NotDelivered:
+			ret.Outcome = history.Refused
+		case unicast.Unknown:
+			ret.Outcome = history.Unknown
+		case unicast.Handled:
+			ret.Outcome = history.Failed
+		}
+	}
+	if n.process.Killed() { // nobody heard
+		ret = history.Return{Outcome: history.Unknown}
+	}
+	s.Return(m, ret)
+}
+
+// push sends one way, until the node is ended.
+func (n *node) push() {
+	rnd := n.w.chance("pusher %s %d", n.name, n.life)
+	senders := make(map[string]*history.Sender)
+	for rest(n.ctx, pause(rnd, pushEvery)) == nil {
+		to := n.one(rnd)
+		if senders[to] == nil {
+			senders[to] = n.sender("pusher", to, history.Push, history.Increasing, false)
+		}
+		s := senders[to]
+		ctx, end, cancel := deadline(context.Background(), rnd)
+		m := s.Next(0, size(rnd))
+		err := n.Mail.Push(ctx, to, "sim", m.Append(nil))
+		cancel()
+		n.returned(s, m, end, nil, err)
+	}
+}
+
+// probe sends to another node, all the time for some seconds, so that it can be told when
+// messages flow there. It runs in the background.
+func (n *node) probe(to string) {
+	n.w.mu.Lock()
+	n.w.probes++
+	number := n.w.probes
+	n.w.mu.Unlock()
+	n.w.wg.Go(func() {
+		s := n.sender(fmt.Sprintf("probe %d", number), to, history.Send, history.AnyOrder, true)
+		for begun := time.Now(); time.Since(begun) < probeTime && n.ctx.Err() == nil; {
+			ctx, cancel := within(time.Second)
+			_ = n.exchange(ctx, s, time.Now().Add(time.Second), 100)
+			cancel()
+			_ = rest(n.ctx, 200*time.Millisecond)
+		}
+	})
+}
+
+// probeTime is more than P6 and P10 allow.
+const probeTime = 8 * time.Second

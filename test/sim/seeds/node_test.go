@@ -1,0 +1,203 @@
+package seeds
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/preset"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/test/tools/history"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const serviceRep = unicast.ServiceRep
+
+// node is one life of a node: a process with its parley.Node, and the callers that send
+// from it.
+type node struct {
+	*parley.Node
+	w       *world
+	slot    int
+	life    int // the moves of its slot at its start
+	name    string
+	process *simnet.Process
+	record  *history.Node
+	replica *replica
+	late    atomic.Int32 // handlers that still ran when the node began its goodbye
+
+	ctx  context.Context // of those who send
+	stop context.CancelFunc
+	wg   sync.WaitGroup
+}
+
+func (n *node) instance() uint64 { return n.Cluster.Instance() }
+
+// startNode starts a node and lets it join. Its callers begin to send at once.
+// Of four seeds in a row, two have a gossip key and two the settings of the agent.
+// A seed with leaves has identities instead of the key.
+func startNode(w *world, slot int) (*node, error) {
+	n := &node{w: w, slot: slot, life: w.slots[slot].moves, name: w.slots[slot].name, process: w.net.Start(w.address(slot))}
+	cfg := parley.Config{
+		Name: n.name, Bind: fmt.Sprintf("%v:%d", w.address(slot), gossipPort), Seeds: w.seeds(),
+		Handler: unicast.HandlerFunc(n.handle), Logger: w.log.With("life", n.life),
+	}
+	if w.behindNAT(slot) {
+		w.net.Firewall(w.address(slot), nil)
+	}
+	switch {
+	case w.leaves > 0:
+		cfg.Identity = w.slots[slot].identity
+		cfg.Bind = fmt.Sprint("0.0.0.0:", gossipPort) // so that the node follows a move
+	case w.seed%2 == 1:
+		cfg.Cluster.Key = []byte("0123456789abcdef")
+	}
+	if w.seed%4 < 2 {
+		preset.Agent(&cfg)
+	}
+	underlay.Cluster(&cfg.Cluster, n.process)
+	underlay.Unicast(&cfg.Mail, n.process)
+	var err error
+	if n.Node, err = parley.Start(cfg); err != nil {
+		return nil, err
+	}
+	if n.replica, err = shareMap(n); err != nil {
+		return nil, errors.Join(err, n.Close())
+	}
+	n.record = w.h.Node(n.name, n.instance())
+	n.ctx, n.stop = context.WithCancel(context.Background())
+	n.wg.Go(n.join)
+	n.wg.Go(n.look)
+	n.load()
+	return n, nil
+}
+
+func (n *node) join() {
+	if err := n.Join(n.ctx); err != nil && n.ctx.Err() == nil {
+		n.w.wrong("%s cannot join: %v", n.name, err)
+	}
+}
+
+// look tells the history whom the node lists. It asks every now and then, beside what
+// the events say, since the promise is about the list.
+func (n *node) look() {
+	news := make(chan struct{}, 1)
+	n.wg.Go(func() {
+		for range n.Cluster.Events(n.ctx) {
+			select {
+			case news <- struct{}{}:
+			default:
+			}
+		}
+	})
+	now := time.NewTicker(time.Second)
+	defer now.Stop()
+	for last := []string(nil); ; {
+		names := slices.AppendSeq([]string{n.name}, maps.Keys(n.Cluster.Recipients("")))
+		slices.Sort(names)
+		if !slices.Equal(names, last) && !n.process.Killed() {
+			n.record.Sees(names...)
+			last = names
+		}
+		select {
+		case <-news:
+			_ = rest(n.ctx, time.Duration(nodes/16)*20*time.Millisecond) // in a large cluster, many events come together
+		case <-now.C:
+		case <-n.ctx.Done():
+			return
+		}
+	}
+}
+
+// kill ends the process without a word.
+func (n *node) kill() {
+	n.record.Down()
+	n.stop()
+	n.process.Kill()
+	_ = n.Close()
+	n.wg.Wait()
+}
+
+// leave ends the node in good order.
+func (n *node) leave() {
+	n.stop()
+	ctx, cancel := within(patience)
+	defer cancel()
+	begun := time.Now()
+	err := n.Shutdown(ctx)
+	n.record.Down()
+	n.record.Shutdown(begun, err)
+	switch {
+	case ctx.Err() != nil: // a quarter of the time is reserved for the goodbye
+		n.w.wrong("%s cannot leave: %v", n.name, err)
+	case err != nil:
+		n.w.note("%s shut down after %v: %v", n.name, time.Since(begun), err)
+	case n.late.Load() > 0:
+		// The history cannot tell: Shutdown closes the node, which ends all handlers, drained or not.
+		n.w.wrong("%s shut down well, but said goodbye while %d handlers ran", n.name, n.late.Load())
+	}
+	n.process.Kill()
+	_ = n.Close()
+	n.wg.Wait()
+}
+
+// saysGoodbye reports whether the node has begun to leave the cluster. From then on it rejects
+// every change of its offers, also one that changes nothing.
+func (n *node) saysGoodbye() bool {
+	return n.ctx.Err() != nil && n.Cluster.Withdraw("never-offered") != nil
+}
+
+// handle takes a message. What is to be done with it follows from its number.
+func (n *node) handle(ctx context.Context, in unicast.Message) (reply []byte, err error) {
+	if n.process.Killed() { // there is nobody who could
+		<-ctx.Done()
+		return nil, context.Cause(ctx)
+	}
+	m, h, ok := n.record.Handle(slices.Clone(in.Body))
+	if !ok {
+		return nil, errors.New("that is no message")
+	}
+	defer func() {
+		if !n.process.Killed() {
+			h.Done(err)
+		}
+		if n.saysGoodbye() {
+			n.late.Add(1)
+		}
+	}()
+	rnd := rand.New(rand.NewPCG(n.w.seed^uint64(m.Sender), m.Seq))
+	switch c := rnd.IntN(100); {
+	case c < 10:
+		err = rest(ctx, upTo(rnd, 200*time.Millisecond))
+	case c < 13:
+		err = rest(ctx, upTo(rnd, 3*time.Second))
+	case c < 16:
+		err = errors.New("no")
+	}
+	if err != nil {
+		return nil, err
+	}
+	return m.Reply(n.name, rnd.IntN(300)).Append(nil), nil
+}
+
+func upTo(rnd *rand.Rand, d time.Duration) time.Duration { return time.Duration(rnd.Int64N(int64(d))) }
+
+// rest waits, and returns why it did not.
+func rest(ctx context.Context, d time.Duration) error {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}

@@ -1,0 +1,224 @@
+package seeds
+
+import (
+	"bytes"
+	"flag"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/history"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+const (
+	shortRounds = 1
+	longRounds  = 6 // of 100 s
+
+	// How many seeds to do for ten minutes each, or which one.
+	envSeeds = "PARLEY_TEST_SIM"
+	envSeed  = "PARLEY_TEST_SIM_SEED"
+)
+
+var seedRounds = flag.Int("rounds", longRounds, "rounds of 100 s for each seed, with "+envSeeds+" or "+envSeed)
+
+// outcome is what came of a seed.
+type outcome struct {
+	seed    uint64
+	took    time.Duration // of real time
+	virtual time.Duration
+	report  history.Report
+	wrong   []string
+	trace   []string
+	counts  counts
+	reads   int // of the shared map, that were checked
+	net     simnet.Counts
+}
+
+// simulate runs one seed.
+func simulate(t *testing.T, seed uint64, rounds int, log *slog.Logger) (out outcome) {
+	begun := time.Now()
+	out.seed = seed
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(seed, log)
+		if w.leaves > 0 {
+			if err := w.issueIdentities(t.TempDir()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		w.run(rounds)
+		out.virtual = time.Since(w.began)
+		out.report = w.h.Check()
+		out.wrong = out.report.Violations()
+		out.reads = w.writes.checked
+		out.counts, out.net, out.trace = w.done, w.net.Counts(), w.trace
+		time.Sleep(2 * time.Minute) // memberlist's goroutines go by themselves
+	})
+	out.took = time.Since(begun)
+	return out
+}
+
+// run is the whole simulation.
+func (w *world) run(rounds int) {
+	for i := range nodes {
+		w.start(i)
+		time.Sleep(upTo(w.chance("start %d", i), 4*time.Second/time.Duration(nodes)))
+	}
+	w.agree()
+	for round := range rounds {
+		w.round(round)
+	}
+	w.checkRoles()
+	for i := range nodes {
+		if w.slots[i].there() {
+			w.end(i, "leaves", (*node).leave)
+		}
+		if i < 8 { // the others of a large cluster leave together
+			w.settle()
+		}
+	}
+	w.settle()
+	w.later.Wait()
+}
+
+// settle waits for what goes on beside the driver.
+func (w *world) settle() {
+	w.wg.Wait()
+	w.reap()
+}
+
+func TestSeeds(t *testing.T) {
+	if s := os.Getenv(envSeed); s != "" {
+		seed, err := strconv.ParseUint(s, 10, 64)
+		if err != nil {
+			t.Fatalf("%s: %v", envSeed, err)
+		}
+		out := simulate(t, seed, *seedRounds, slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug})))
+		out.judge(t)
+		t.Logf("%v\n%s", out.report, table([]outcome{out}))
+		return
+	}
+	seeds, rounds := testwait.Size(6, 40), shortRounds
+	if s := os.Getenv(envSeeds); s != "" {
+		n, err := strconv.Atoi(s)
+		if err != nil {
+			t.Fatalf("%s: %v", envSeeds, err)
+		}
+		seeds, rounds = n, *seedRounds
+	} else {
+		t.Logf("%d seeds of %d round; %s=1000 does a thousand of ten minutes each", seeds, rounds, envSeeds)
+	}
+	var mu sync.Mutex
+	var all []outcome
+	t.Run("seed", func(t *testing.T) {
+		for i := range uint64(seeds) {
+			seed := testwait.Seed() + i
+			t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
+				t.Parallel()
+				var tail logTail
+				out := simulate(t, seed, rounds, slog.New(slog.NewTextHandler(&tail, &slog.HandlerOptions{Level: slog.LevelWarn})))
+				out.judge(t)
+				if t.Failed() {
+					t.Log("the end of what the nodes logged:\n" + tail.b.String())
+				}
+				mu.Lock()
+				all = append(all, out)
+				mu.Unlock()
+			})
+		}
+	})
+	t.Log("\n" + table(all))
+}
+
+// judge fails the test for what is wrong with a seed, and when too little has happened.
+func (o *outcome) judge(t *testing.T) {
+	for _, wrong := range o.wrong {
+		t.Error(wrong)
+	}
+	if len(o.wrong) > 0 {
+		t.Log("the plan:\n" + strings.Join(o.trace, "\n"))
+	}
+	minutes := max(1, int(o.virtual/time.Minute))
+	floor := history.Floor{Handled: 500 * minutes, OK: 300 * minutes, Checked: map[history.Promise]int{history.Drained: 1}}
+	for _, short := range o.report.Short(floor) {
+		t.Errorf("the run proves nothing: %s", short)
+	}
+	if o.reads < 100*minutes {
+		t.Errorf("the run proves nothing: %d reads of the shared map", o.reads)
+	}
+	if t.Failed() {
+		t.Logf("to see it again: %s=%d", envSeed, o.seed)
+	}
+}
+
+// table sums up seeds.
+func table(all []outcome) string {
+	var b strings.Builder
+	var sum history.Tally
+	var net simnet.Counts
+	var took, virtual, converge time.Duration
+	rows := make(map[history.Promise]*history.Row)
+	faults := make(map[string]int)
+	rounds, restarts := 0, 0
+	var failed []uint64
+	for _, o := range all {
+		sum = sum.Add(o.report.Tally)
+		took, virtual, converge = took+o.took, virtual+o.virtual, max(converge, o.counts.converge)
+		rounds, restarts = rounds+o.counts.rounds, restarts+o.counts.restarts
+		for kind, n := range o.counts.faults {
+			faults[kind] += n
+		}
+		for _, r := range o.report.Rows {
+			if rows[r.Promise] == nil {
+				rows[r.Promise] = &history.Row{Promise: r.Promise}
+			}
+			rows[r.Promise].Checked += r.Checked
+			rows[r.Promise].More += r.More + len(r.Violations)
+		}
+		net.Packets, net.PacketsLost = net.Packets+o.net.Packets, net.PacketsLost+o.net.PacketsLost
+		net.Segments, net.Repeated = net.Segments+o.net.Segments, net.Repeated+o.net.Repeated
+		net.Dials, net.Refused = net.Dials+o.net.Dials, net.Refused+o.net.Refused
+		net.Resets, net.GivenUp = net.Resets+o.net.Resets, net.GivenUp+o.net.GivenUp
+		if len(o.wrong) > 0 {
+			failed = append(failed, o.seed)
+		}
+	}
+	slices.Sort(failed)
+	fmt.Fprintf(&b, "%d seeds, %v of virtual time in %v, some at once; %d with violations: %v\n", len(all), virtual.Round(time.Second), took.Round(time.Second), len(failed), failed)
+	fmt.Fprintf(&b, "calls and pushes: %v\n", sum)
+	fmt.Fprintf(&b, "faults: %v, %d restarts; network: %+v\n", faults, restarts, net)
+	fmt.Fprintf(&b, "P14: %d times all agreed, after %v at most\n", rounds, converge)
+	for p := history.Promise(0); int(p) < len(rows); p++ {
+		fmt.Fprintf(&b, "%-4v %-34s %10d checked %6d broken\n", p, p.Text(), rows[p].Checked, rows[p].More)
+	}
+	return b.String()
+}
+
+// logTail keeps the end of what is logged.
+type logTail struct {
+	mu sync.Mutex
+	b  bytes.Buffer
+}
+
+const tailBytes = 64 << 10
+
+func (l *logTail) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.b.Len() > tailBytes {
+		l.b.Next(l.b.Len() - tailBytes/2)
+	}
+	return l.b.Write(b)
+}

@@ -1,0 +1,154 @@
+package state
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+type world struct {
+	*parleytest.Cluster
+	t         *testing.T
+	dir       string
+	authority *identity.Authority // nil: nodes have no identity
+	policy    string              // of the nodes that start from now on
+	log       *harness.Buffer
+}
+
+// node has a map of the name "flags".
+type node struct {
+	*parley.Node
+	flags *parley.Map[string]
+}
+
+func simulate(t *testing.T, test func(*testing.T, *world)) {
+	t.Parallel()
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{Cluster: parleytest.New(t), t: t, dir: dir, log: new(harness.Buffer)}
+		test(t, w)
+		if t.Failed() {
+			t.Logf("%.20000s", w.log.String())
+		}
+	})
+}
+
+// secure gives the nodes identities and, unless it is empty, a policy.
+func (w *world) secure(policy string) {
+	var err error
+	w.authority, err = identity.NewAuthority("sim", identity.AuthorityConfig{})
+	must(w.t, err)
+	w.policy = policy
+}
+
+// bare starts a node that shares nothing.
+func (w *world) bare(name string) *parley.Node {
+	cfg := parley.Config{Name: name, Logger: slog.New(slog.NewTextHandler(w.log, &slog.HandlerOptions{Level: slog.LevelWarn}))}
+	if w.authority != nil {
+		cfg.Cluster.Security = w.security(name)
+	}
+	return w.Start(cfg)
+}
+
+func (w *world) security(name string) *cluster.Security {
+	parent, err := os.MkdirTemp(w.dir, "")
+	must(w.t, err)
+	dir := filepath.Join(parent, name)
+	_, err = w.authority.Issue(dir, name, identity.Leaf{})
+	must(w.t, err)
+	if w.policy != "" {
+		must(w.t, os.WriteFile(filepath.Join(dir, "policy"), []byte(w.policy), 0o600))
+	}
+	id, err := identity.Load(dir)
+	must(w.t, err)
+	keys, err := cluster.NewKeyring(make([]byte, 32))
+	must(w.t, err)
+	return &cluster.Security{Identity: id, Keys: keys}
+}
+
+func (w *world) start(name string) node {
+	n := node{Node: w.bare(name)}
+	var err error
+	n.flags, err = parley.ShareMap[string](n.Node, "flags")
+	must(w.t, err)
+	return n
+}
+
+// startAll starts n0, n1 and so on, and returns when they know that all share the map.
+func (w *world) startAll(count int) (nodes []node) {
+	for i := range count {
+		nodes = append(nodes, w.start(fmt.Sprint("n", i)))
+	}
+	time.Sleep(10 * time.Second)
+	return nodes
+}
+
+func (n node) all() map[string]string { return maps.Collect(n.flags.All()) }
+
+func (n node) stats() cluster.SharedStats { return n.Cluster.Stats().Shared }
+
+// have returns whether all nodes have that value, or for "" none.
+func have(nodes []node, key, want string) func() bool {
+	return func() bool {
+		return !slices.ContainsFunc(nodes, func(n node) bool {
+			got, _ := n.flags.Get(key)
+			return got != want
+		})
+	}
+}
+
+func repairs(nodes []node) (count, bytes uint64) {
+	for _, n := range nodes {
+		count += n.stats().Repairs
+		bytes += n.stats().RepairBytes
+	}
+	return count, bytes
+}
+
+// within fails the test unless ok becomes true in that time.
+func (w *world) within(limit time.Duration, what string, ok func() bool) {
+	w.t.Helper()
+	begun := time.Now()
+	for !ok() {
+		if time.Since(begun) > limit {
+			w.t.Fatalf("not within %v: %s\n%.20000s", limit, what, w.log.String())
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	w.t.Logf("after %v: %s", time.Since(begun), what)
+}
+
+func (w *world) timeout(d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(w.t.Context(), d)
+	w.t.Cleanup(cancel)
+	return ctx
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (w *world) hasLogged(text string) func() bool {
+	return func() bool { return strings.Contains(w.log.String(), text) }
+}

@@ -1,0 +1,736 @@
+package history_test
+
+import (
+	"errors"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/test/tools/history"
+)
+
+// world is what the histories of these tests are made of: a sender on node1 of each
+// kind, and node2.
+type world struct {
+	*history.Recorder
+	node1, node2           *history.Node
+	send, ask, push, quick *history.Sender // quick may repeat
+	stream, outbox         *history.Sender
+}
+
+func newWorld(r *history.Recorder) *world {
+	w := &world{Recorder: r, node1: r.Node("node1", 1), node2: r.Node("node2", 1)}
+	sender := func(kind history.Kind, more ...func(*history.SenderConfig)) *history.Sender {
+		cfg := history.SenderConfig{Name: string(kind), From: "node1", To: "node2", Kind: kind}
+		for _, change := range more {
+			change(&cfg)
+		}
+		return r.Sender(cfg)
+	}
+	w.send, w.ask = sender(history.Send), sender(history.Request)
+	w.push = sender(history.Push, func(c *history.SenderConfig) { c.Sequence = history.Increasing })
+	w.quick = sender(history.Send, func(c *history.SenderConfig) { c.Name, c.Repeats = "quick", true })
+	w.stream = sender(history.Stream, func(c *history.SenderConfig) { c.Sequence = history.NoGaps })
+	w.outbox = sender(history.Outbox, func(c *history.SenderConfig) { c.Sequence = history.NoGaps })
+	return w
+}
+
+// later lets time go by, more than clocks may differ.
+func later() { time.Sleep(100 * time.Millisecond) }
+
+// next is a message and its bytes.
+func next(s *history.Sender) (*history.Message, []byte) {
+	m := s.Next(1, 50)
+	later()
+	return m, m.Append(nil)
+}
+
+// all has the messages of s of a whole life: sent, handled by n, and answered.
+func (w *world) all(s *history.Sender, n *history.Node) {
+	m, b := next(s)
+	n.Handled(b)
+	later()
+	s.Return(m, history.Return{Outcome: history.OK})
+	later()
+}
+
+// keep has s send all the time, for so long; n handles it, unless it is nil.
+func (w *world) keep(s *history.Sender, d time.Duration, n *history.Node) {
+	for end := time.Now().Add(d); time.Now().Before(end); {
+		if n != nil {
+			w.all(s, n)
+			continue
+		}
+		m, _ := next(s)
+		later()
+		s.Return(m, history.Return{Outcome: history.Unknown})
+	}
+}
+
+var errFails = errors.New("it fails")
+
+// Each promise is broken in every way that there is, and only that one is told. Histories
+// in which all promises are kept have no violations, however odd they look. All that
+// holds for histories in memory and for those that were written to files.
+func TestPromises(t *testing.T) {
+	const none = history.Promise(-1)
+	tests := []struct {
+		name   string
+		play   func(*world)
+		broken history.Promise
+		want   string // part of the one violation
+	}{
+		{"good calls", func(w *world) {
+			a, ab := next(w.send)
+			b, bb := next(w.send)
+			c, _ := next(w.send)
+			_, h, _ := w.node2.Handle(bb)
+			w.node2.Handled(ab)
+			h.Done(errFails)
+			w.send.Return(a, history.Return{Outcome: history.OK})
+			w.send.Return(b, history.Return{Outcome: history.Failed, Err: errFails})
+			w.send.Return(c, history.Return{Outcome: history.Unknown, Ended: time.Now().Add(-time.Millisecond)})
+			d, db := next(w.send)
+			w.send.Return(d, history.Return{Outcome: history.Unknown})
+			later()
+			w.node2.Handled(db)
+		}, none, ""},
+		{"good request", func(w *world) {
+			m, b := next(w.ask)
+			got, _ := w.node2.Handled(b)
+			w.ask.Return(m, history.Return{Outcome: history.OK, Reply: got.Reply("node2", 70).Append(nil)})
+		}, none, ""},
+		{"good refusals", func(w *world) {
+			m, _ := next(w.send)
+			w.send.Return(m, history.Return{Outcome: history.Refused})
+			again := w.send.Again(m, 2)
+			later()
+			w.node2.Handled(again.Append(nil))
+			w.send.Return(again, history.Return{Outcome: history.OK})
+		}, none, ""},
+		{"good pushes", func(w *world) {
+			_, a := next(w.push)
+			b, bb := next(w.push)
+			w.push.Returned(1, history.Accepted)
+			w.push.Returned(2, history.Accepted)
+			w.push.Returned(2, history.Unsent)
+			w.node2.Handled(a)
+			w.push.Resend(b.Seq, 2)
+			w.push.Returned(2, history.Accepted)
+			next(w.push)
+			w.push.Returned(3, history.Accepted) // it is lost
+			_, d := next(w.push)
+			w.push.Returned(4, history.Accepted)
+			later()
+			w.node2.Handled(bb)
+			w.node2.Handled(d)
+		}, none, ""},
+		{"good repetition", func(w *world) {
+			m, b := next(w.quick)
+			w.node2.Handled(b)
+			w.node2.Handled(b)
+			w.quick.Return(m, history.Return{Outcome: history.OK})
+		}, none, ""},
+		{"good, by two instances", func(w *world) {
+			m, b := next(w.send)
+			w.node2.Handle(b)
+			later()
+			w.node2.Down()
+			w.Node("node2", 2).Handled(b)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+		}, none, ""},
+		{"good outbox", func(w *world) {
+			_, a := next(w.outbox)
+			w.outbox.Returned(1, history.Accepted)
+			_, h, _ := w.node2.Handle(a)
+			h.Done(errFails) // is tried again
+			w.node2.Handled(a)
+			next(w.outbox)
+			w.outbox.Returned(2, history.Accepted)
+			w.outbox.Returned(2, history.Unsent) // set aside
+			_, c := next(w.outbox)
+			w.outbox.Returned(3, history.Accepted)
+			w.node2.Handled(c)
+		}, none, ""},
+
+		{"altered", func(w *world) {
+			_, b := next(w.push)
+			w.push.Returned(1, history.Accepted)
+			b[40] ^= 1
+			w.node2.Handled(b)
+		}, history.Invention, "checksum"},
+		{"something else", func(w *world) {
+			w.node2.Handled([]byte("something else altogether, and it is long enough for a message"))
+		}, history.Invention, "not the bytes"},
+		{"a reply", func(w *world) {
+			m, b := next(w.send)
+			w.node2.Handled(b)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+			w.node1.Handled(m.Reply("node2", 50).Append(nil))
+		}, history.Invention, "a reply"},
+		{"of nobody", func(w *world) {
+			w.node2.Handled((&history.Message{Sender: 7, Seq: 1}).Append(nil))
+		}, history.Invention, "not known"},
+		{"never sent", func(w *world) {
+			m, _ := next(w.send)
+			w.send.Return(m, history.Return{Outcome: history.Unknown})
+			w.node2.Handled((&history.Message{Sender: m.Sender, Path: 1, Seq: 2}).Append(nil))
+		}, history.Invention, "never sent"},
+		{"of another size", func(w *world) {
+			m, _ := next(w.send)
+			w.node2.Handled((&history.Message{Sender: m.Sender, Path: 1, Seq: 1, Size: 51}).Append(nil))
+			w.send.Return(m, history.Return{Outcome: history.OK})
+		}, history.Invention, "with 51 bytes"},
+		{"at another node", func(w *world) {
+			m, b := next(w.send)
+			w.node1.Handled(b)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+		}, history.Invention, "handled by node1#1"},
+
+		{"answered and not handled", func(w *world) {
+			m, _ := next(w.send)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+		}, history.Answered, "nobody handled it"},
+		{"answered before it was handled", func(w *world) {
+			m, b := next(w.send)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+			later()
+			w.node2.Handled(b)
+		}, history.Answered, `its call said "handled" at 100ms`},
+		{"answered before the handler returned", func(w *world) {
+			m, b := next(w.send)
+			_, h, _ := w.node2.Handle(b)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+			later()
+			h.Done(nil)
+		}, history.Answered, "node2#1 handled it from 100ms to 200ms"},
+		{"answered, and its handler never returned", func(w *world) {
+			m, b := next(w.send)
+			w.node2.Handle(b)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+		}, history.Answered, "is not done"},
+		{"answered, and its handler failed", func(w *world) {
+			m, b := next(w.send)
+			_, h, _ := w.node2.Handle(b)
+			h.Done(errFails)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+		}, history.Answered, "and failed"},
+		{"failed, and its handler did not", func(w *world) {
+			m, b := next(w.send)
+			w.node2.Handled(b)
+			w.send.Return(m, history.Return{Outcome: history.Failed})
+		}, history.Answered, "handler failed"},
+
+		{"doubled", func(w *world) {
+			m, b := next(w.send)
+			w.node2.Handled(b)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+			later()
+			w.node2.Handled(b)
+		}, history.Once, "2 times by node2#1"},
+		{"doubled while it is handled", func(w *world) {
+			m, b := next(w.send)
+			_, one, _ := w.node2.Handle(b)
+			_, two, _ := w.node2.Handle(b)
+			one.Done(nil)
+			two.Done(nil)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+		}, history.Once, "2 times by node2#1"},
+		{"doubled push", func(w *world) {
+			_, b := next(w.push)
+			w.push.Returned(1, history.Accepted)
+			w.node2.Handled(b)
+			w.node2.Handled(b)
+		}, history.Once, "2 times"},
+
+		{"out of order", func(w *world) {
+			_, a := next(w.push)
+			_, b := next(w.push)
+			w.push.Returned(1, history.Accepted)
+			w.push.Returned(2, history.Accepted)
+			w.node2.Handled(b)
+			w.node2.Handled(a)
+		}, history.Order, "after number 2"},
+		{"gap in a stream", func(w *world) {
+			next(w.stream)
+			_, b := next(w.stream)
+			w.stream.Returned(1, history.Accepted)
+			w.stream.Returned(2, history.Accepted)
+			w.node2.Handled(b)
+		}, history.Order, "one before it"},
+		{"gap of one that was given up", func(w *world) {
+			next(w.stream)
+			_, b := next(w.stream)
+			w.stream.Returned(1, history.Accepted)
+			w.stream.Returned(2, history.Accepted)
+			w.node2.Handled(b)
+			w.stream.Returned(1, history.Unsent)
+		}, history.Order, "one before it"},
+		{"good streams, the first of them late", func(w *world) {
+			_, a := next(w.stream)
+			w.stream.Returned(1, history.Accepted)
+			m := w.stream.Next(2, 50)
+			w.stream.Returned(2, history.Accepted)
+			later()
+			w.node2.Handled(m.Append(nil))
+			w.node2.Handled(a)
+		}, none, ""},
+		{"out of order in a stream", func(w *world) {
+			_, a := next(w.stream)
+			_, b := next(w.stream)
+			w.stream.Returned(1, history.Accepted)
+			w.stream.Returned(2, history.Accepted)
+			w.node2.Handled(b)
+			w.node2.Handled(a)
+		}, history.Order, "after number 2"},
+		{"good stream", func(w *world) {
+			_, a := next(w.stream)
+			w.stream.Returned(1, history.Accepted)
+			next(w.stream)
+			w.stream.Returned(2, history.Accepted)
+			w.node2.Handled(a)
+			later()
+			w.stream.Returned(1, history.OK)
+		}, none, ""},
+		{"acknowledged and not handled", func(w *world) {
+			next(w.stream)
+			w.stream.Returned(1, history.Accepted)
+			w.stream.Returned(1, history.OK)
+		}, history.Answered, "nobody handled it"},
+		{"gap on another path", func(w *world) {
+			next(w.stream)
+			m := w.stream.Next(2, 50)
+			w.stream.Returned(1, history.Accepted)
+			w.stream.Returned(2, history.Accepted)
+			later()
+			w.node2.Handled(m.Append(nil))
+		}, none, ""},
+
+		{"refused and handled", func(w *world) {
+			m, b := next(w.send)
+			w.send.Return(m, history.Return{Outcome: history.Refused})
+			later()
+			w.node2.Handled(b)
+		}, history.Refusal, `"not delivered" at 100ms, node2#1 handled it from 200ms`},
+		{"handled and refused", func(w *world) {
+			m, b := next(w.send)
+			w.node2.Handled(b)
+			later()
+			w.send.Return(m, history.Return{Outcome: history.Refused})
+		}, history.Refusal, `"not delivered" at 200ms, node2#1 handled it from 100ms`},
+		{"repeated and refused", func(w *world) {
+			m, b := next(w.quick)
+			w.node2.Handled(b)
+			w.quick.Return(m, history.Return{Outcome: history.Refused})
+		}, history.Refusal, "not delivered"},
+		{"sent again and handled as before", func(w *world) {
+			m, b := next(w.send)
+			w.send.Return(m, history.Return{Outcome: history.Refused})
+			later()
+			again := w.send.Again(m, 2)
+			later()
+			w.node2.Handled(b)
+			w.send.Return(again, history.Return{Outcome: history.Unknown})
+		}, history.Refusal, "as it was sent on path 1"},
+		{"given up and handled", func(w *world) {
+			_, b := next(w.push)
+			w.push.Returned(1, history.Accepted)
+			w.push.Returned(1, history.Unsent)
+			later()
+			w.node2.Handled(b)
+		}, history.Refusal, "given up"},
+
+		{"flows after a cut", func(w *world) {
+			w.Cut("node1", "node2")
+			w.keep(w.send, time.Second, nil)
+			w.Heal("node1", "node2")
+			w.keep(w.send, 2600*time.Millisecond, nil)
+			w.keep(w.send, time.Second, w.node2)
+		}, none, ""},
+		{"nothing after a cut", func(w *world) {
+			w.Cut("node1", "node2")
+			w.keep(w.send, time.Second, nil)
+			w.Heal("node1", "node2")
+			w.keep(w.send, 4*time.Second, nil)
+		}, history.Heal, "nothing was handled any more"},
+		{"late after a cut", func(w *world) {
+			w.Cut("node1", "node2")
+			later()
+			w.Heal("node1", "node2")
+			w.keep(w.send, 4*time.Second, nil)
+			w.keep(w.send, time.Second, w.node2)
+		}, history.Heal, "4.1s later"},
+		{"a handler that is at it since before a cut healed", func(w *world) {
+			w.Cut("node1", "node2")
+			m, b := next(w.send)
+			_, h, _ := w.node2.Handle(b)
+			later()
+			w.Heal("node1", "node2")
+			time.Sleep(4 * time.Second)
+			h.Done(nil)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+		}, none, ""},
+		{"cut again before it could flow", func(w *world) {
+			w.Cut("node1", "node2")
+			later()
+			w.Heal("node1", "node2")
+			w.keep(w.send, time.Second, nil)
+			w.Cut("node2", "node1")
+			w.keep(w.send, 4*time.Second, nil)
+		}, none, ""},
+		{"nobody wants to send after a cut", func(w *world) {
+			w.Cut("node1", "node2")
+			w.Heal("node1", "node2")
+			w.keep(w.send, 500*time.Millisecond, nil)
+			time.Sleep(4 * time.Second)
+		}, none, ""},
+		{"down since before the cut healed", func(w *world) {
+			w.Cut("node1", "node2")
+			w.keep(w.send, time.Second, nil)
+			w.node2.Down()
+			later()
+			w.Heal("node1", "node2")
+			w.keep(w.send, 4*time.Second, nil)
+		}, none, ""},
+		{"another life since the cut", func(w *world) {
+			w.Cut("node1", "node2")
+			w.keep(w.send, time.Second, nil)
+			w.node2.Down()
+			w.Node("node2", 2)
+			w.Heal("node1", "node2")
+			w.keep(w.send, 4*time.Second, nil)
+		}, none, ""},
+		{"not listed after a cut", func(w *world) {
+			w.node1.Sees("node1", "node2")
+			w.Cut("node1", "node2")
+			later()
+			w.node1.Sees("node1")
+			w.Heal("node1", "node2")
+			w.keep(w.send, 4*time.Second, nil)
+			w.node1.Sees("node1", "node2")
+			w.keep(w.send, time.Second, w.node2)
+		}, none, ""},
+		{"listed after a cut, and late", func(w *world) {
+			w.Cut("node1", "node2")
+			later()
+			w.node1.Sees("node1")
+			w.Heal("node1", "node2")
+			w.keep(w.send, time.Second, nil)
+			w.node1.Sees("node1", "node2")
+			w.keep(w.send, 4*time.Second, nil)
+			w.keep(w.send, time.Second, w.node2)
+		}, history.Heal, "4.1s later"},
+
+		{"lost outbox", func(w *world) {
+			next(w.outbox)
+			w.outbox.Returned(1, history.Accepted)
+		}, history.Durable, "is lost"},
+		{"lost outbox of a handler that failed", func(w *world) {
+			_, b := next(w.outbox)
+			w.outbox.Returned(1, history.Accepted)
+			_, h, _ := w.node2.Handle(b)
+			h.Done(errFails)
+		}, history.Durable, "is lost"},
+		{"two effects", func(w *world) {
+			_, b := next(w.outbox)
+			w.outbox.Returned(1, history.Accepted)
+			w.node2.Handled(b)
+			w.node2.Down()
+			w.Node("node2", 2).Handled(b)
+		}, history.Durable, "2 times"},
+		{"two effects of one that may be on disk", func(w *world) {
+			m, b := next(w.outbox)
+			w.outbox.Return(m, history.Return{Outcome: history.Unknown})
+			w.node2.Handled(b)
+			w.node2.Handled(b)
+		}, history.Durable, "2 times"},
+
+		{"queue at its bound", func(w *world) { w.node1.Queue("pushes", 100, 100) }, none, ""},
+		{"queue over its bound", func(w *world) { w.node1.Queue("pushes", 101, 100) }, history.Bounded, "pushes holds 101 bytes, and may hold 100"},
+
+		{"another identity", func(w *world) {
+			m, b := next(w.send)
+			w.NodeAs("node2", 9, "mallory").Handled(b)
+			w.send.Return(m, history.Return{Outcome: history.Unknown})
+		}, history.Identity, "which is mallory"},
+		{"never up", func(w *world) {
+			r := history.New(history.Bounds{}) // the node tells another history that it is up
+			later()
+			stray := r.Node("node2", 9)
+			m, b := next(w.send)
+			w.send.Return(m, history.Return{Outcome: history.Unknown})
+			w.Stray(stray).Handled(b)
+		}, history.Identity, "never came up"},
+		{"a dead instance", func(w *world) {
+			m, b := next(w.send)
+			w.node2.Down()
+			later()
+			w.node2.Handled(b)
+			w.send.Return(m, history.Return{Outcome: history.Unknown})
+		}, history.Identity, "no more since 100ms"},
+
+		{"reached after a restart", func(w *world) {
+			w.keep(w.send, time.Second, w.node2)
+			w.node2.Down()
+			w.keep(w.send, time.Second, nil)
+			again := w.Node("node2", 2)
+			w.keep(w.send, 4*time.Second, nil)
+			w.keep(w.send, 2*time.Second, again)
+		}, none, ""},
+		{"late after a restart", func(w *world) {
+			w.node2.Down()
+			later()
+			again := w.Node("node2", 2)
+			w.keep(w.send, 5500*time.Millisecond, nil)
+			w.keep(w.send, time.Second, again)
+		}, history.Restart, "5.7s later"},
+		{"never after a restart", func(w *world) {
+			later()
+			w.node2.Down()
+			w.Node("node2", 2)
+			w.keep(w.send, 6*time.Second, nil)
+		}, history.Restart, "nothing was handled any more"},
+		{"back to the earlier instance", func(w *world) {
+			later()
+			again := w.Node("node2", 2) // both run
+			w.all(w.send, again)
+			w.all(w.send, w.node2)
+		}, history.Restart, "went to node2#1, and node1 had reached node2#2"},
+
+		{"another's reply", func(w *world) {
+			m, b := next(w.ask)
+			w.node2.Handled(b)
+			other, ob := next(w.ask)
+			w.node2.Handled(ob)
+			w.ask.Return(m, history.Return{Outcome: history.OK, Reply: other.Reply("node2", 50).Append(nil)})
+			w.ask.Return(other, history.Return{Outcome: history.OK, Reply: other.Reply("node2", 50).Append(nil)})
+		}, history.Reply, "its reply is to number 2"},
+		{"its own request as the reply", func(w *world) {
+			m, b := next(w.ask)
+			w.node2.Handled(b)
+			w.ask.Return(m, history.Return{Outcome: history.OK, Reply: b})
+		}, history.Reply, "a reply: false"},
+		{"another node's reply", func(w *world) {
+			m, b := next(w.ask)
+			w.node2.Handled(b)
+			w.ask.Return(m, history.Return{Outcome: history.OK, Reply: m.Reply("node3", 50).Append(nil)})
+		}, history.Reply, "not made by node2"},
+		{"altered reply", func(w *world) {
+			m, b := next(w.ask)
+			w.node2.Handled(b)
+			w.ask.Return(m, history.Return{Outcome: history.OK, Reply: m.Reply("node2", 50).Append(nil)[:49]})
+		}, history.Reply, "not the bytes"},
+
+		{"late", func(w *world) {
+			m, _ := next(w.send)
+			w.send.Return(m, history.Return{Outcome: history.Unknown, Ended: time.Now().Add(-51 * time.Millisecond)})
+		}, history.Late, "51ms after its context had ended"},
+		{"late, as its process was suspended", func(w *world) {
+			m, _ := next(w.send)
+			ended := time.Now()
+			w.Suspended("p")
+			w.Suspended("")
+			later()
+			w.Resumed("p")
+			w.Resumed("")
+			w.send.Return(m, history.Return{Outcome: history.Unknown, Ended: ended})
+		}, none, ""},
+		{"late, although its process was suspended", func(w *world) {
+			m, _ := next(w.send)
+			ended := time.Now()
+			later()
+			w.Suspended("p")
+			w.Suspended("")
+			later()
+			w.Resumed("p")
+			w.Resumed("")
+			w.send.Return(m, history.Return{Outcome: history.Unknown, Ended: ended})
+		}, history.Late, "100ms after its context had ended"},
+		{"never returned", func(w *world) { next(w.send) }, history.Late, "never returned"},
+
+		{"good shutdown", func(w *world) {
+			w.all(w.send, w.node2)
+			begun := time.Now()
+			m, b := next(w.send)
+			p, pb := next(w.push)
+			w.push.Returned(p.Seq, history.Accepted)
+			_, h, _ := w.node2.Handle(b)
+			later()
+			h.Done(nil)
+			w.node2.Handled(pb)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+			w.node2.Shutdown(begun, nil)
+			w.node1.Shutdown(begun, nil)
+			later()
+			m, _ = next(w.send)
+			w.send.Return(m, history.Return{Outcome: history.Refused})
+		}, none, ""},
+		{"shutdown that failed", func(w *world) {
+			m, b := next(w.send)
+			w.node2.Handle(b)
+			w.node2.Shutdown(time.Now(), errFails)
+			w.send.Return(m, history.Return{Outcome: history.Unknown})
+		}, none, ""},
+		{"shutdown before the handler is done", func(w *world) {
+			m, b := next(w.send)
+			_, h, _ := w.node2.Handle(b)
+			w.node2.Shutdown(time.Now(), nil)
+			later()
+			h.Done(nil)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+		}, history.Drained, "node2#1 had shut down well at 100ms"},
+		{"handled after shutdown", func(w *world) {
+			w.node2.Shutdown(time.Now(), nil)
+			w.all(w.send, w.node2)
+		}, history.Drained, "node2#1 had shut down well at 0s"},
+		{"shutdown without an answer", func(w *world) {
+			m, b := next(w.send)
+			begun := time.Now()
+			later()
+			w.node2.Handled(b)
+			w.node2.Shutdown(begun, nil)
+			later()
+			w.send.Return(m, history.Return{Outcome: history.Unknown})
+		}, history.Drained, "does not know what became of number 1"},
+		{"shutdown that loses a push", func(w *world) {
+			m, _ := next(w.push)
+			w.push.Returned(m.Seq, history.Accepted)
+			w.node1.Shutdown(time.Now(), nil)
+		}, history.Drained, "lost number 1 of push"},
+		{"shutdown after a push to who was down already", func(w *world) {
+			w.node2.Down()
+			later()
+			m, _ := next(w.push)
+			w.push.Returned(m.Seq, history.Accepted)
+			w.node1.Shutdown(time.Now(), nil)
+		}, none, ""},
+		{"shutdown before a call returns", func(w *world) {
+			m, b := next(w.send)
+			w.node1.Shutdown(time.Now(), nil)
+			later()
+			w.node2.Handled(b)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+		}, history.Drained, "node1#1 had shut down well"},
+
+		{"good members", func(w *world) {
+			w.node1.Sees("node2", "node1")
+			w.node2.Sees("node2")
+			w.node2.Down()
+			time.Sleep(10 * time.Second)
+			w.node1.Sees("node1")
+		}, none, ""},
+		{"a dead member", func(w *world) {
+			w.node1.Sees("node2", "node1")
+			later()
+			w.node2.Down()
+		}, history.Membership, "the live ones are [node1], and node1#1 lists [node1 node2] since 0s"},
+		{"a goodbye during a shutdown", func(w *world) {
+			w.node1.Sees("node1", "node2")
+			time.Sleep(time.Minute)
+			begun := time.Now()
+			later()
+			w.node1.Sees("node1")
+			later()
+			w.node2.Down()
+			w.node2.Shutdown(begun, nil)
+		}, none, ""},
+		{"given up before its shutdown", func(w *world) {
+			w.node1.Sees("node1", "node2")
+			time.Sleep(time.Minute)
+			w.node1.Sees("node1")
+			later()
+			begun := time.Now()
+			later()
+			w.node2.Down()
+			w.node2.Shutdown(begun, nil)
+		}, history.Membership, "lists [node1] since 1m0s"},
+		{"late members", func(w *world) {
+			w.node1.Sees("node1")
+			w.node2.Sees("node1", "node2")
+			time.Sleep(16 * time.Second)
+			w.node1.Sees("node1", "node2")
+		}, history.Membership, "which is 16s later"},
+		{"late members between two faults", func(w *world) {
+			w.node1.Sees("node1")
+			time.Sleep(16 * time.Second)
+			w.node1.Sees("node1", "node2")
+			later()
+			w.node2.Down()
+			later()
+			w.node1.Sees("node1")
+		}, history.Membership, "which is 16s later"},
+		{"no time for members between two faults", func(w *world) {
+			w.node1.Sees("node1")
+			time.Sleep(14 * time.Second)
+			w.Suspended("p")
+			w.node2.Down()
+			w.Resumed("p")
+			later()
+			w.node1.Sees("node1")
+		}, none, ""},
+		{"faults that have not ended", func(w *world) {
+			w.Cut("node1", "node2")
+			w.node1.Sees("node1")
+		}, none, ""},
+
+		{"found by the run", func(w *world) { w.Wrong("%d wheels", 3) }, history.Recording, "3 wheels"},
+		{"returned twice", func(w *world) {
+			m, b := next(w.send)
+			w.node2.Handled(b)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+			w.send.Return(m, history.Return{Outcome: history.Unknown})
+		}, history.Recording, `became "unknown"`},
+		{"sent again after it was handled", func(w *world) {
+			m, b := next(w.send)
+			w.node2.Handled(b)
+			w.send.Return(m, history.Return{Outcome: history.OK})
+			w.send.Again(m, 2)
+		}, history.Recording, "was not refused"},
+		{"up twice", func(w *world) { w.Node("node2", 1) }, history.Recording, "came up twice"},
+	}
+	for _, tt := range tests {
+		check := func(t *testing.T, h *history.History) {
+			report := h.Check()
+			for _, row := range report.Rows {
+				switch {
+				case row.Promise != tt.broken && len(row.Violations) > 0:
+					t.Errorf("%v is not broken: %q", row.Promise, row.Violations)
+				case row.Promise == tt.broken && (len(row.Violations) != 1 || !strings.Contains(row.Violations[0], tt.want)):
+					t.Errorf("violations of %v are %q, want one with %q", row.Promise, row.Violations, tt.want)
+				case row.Promise == tt.broken && row.Checked == 0 && tt.broken != history.Recording:
+					t.Errorf("%v is broken, and was never put to the test", row.Promise)
+				}
+			}
+			if again := h.Check(); again.String() != report.String() {
+				t.Errorf("another Check says\n%s\nand the first\n%s", again, report)
+			}
+		}
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				h := history.New(history.Bounds{})
+				tt.play(newWorld(h.Recorder))
+				check(t, h)
+			})
+		})
+		t.Run(tt.name+", in a file", func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				path := filepath.Join(t.TempDir(), "log")
+				l, err := history.OpenLog(path, "p")
+				if err != nil {
+					t.Fatal(err)
+				}
+				tt.play(newWorld(l.Recorder))
+				if err := l.Close(); err != nil {
+					t.Fatal(err)
+				}
+				h, err := history.Load(history.Bounds{}, path)
+				if err != nil {
+					t.Fatal(err)
+				}
+				check(t, h)
+			})
+		})
+	}
+}
