@@ -102,6 +102,49 @@ func ExampleNode_Watch() {
 	// tea moves from [a] to [a b]
 }
 
+// Run joins the cluster, calls the service's main loop, and leaves in order.
+func ExampleNode_Run() {
+	ctx, stop := context.WithCancel(context.Background()) // a service is stopped by SIGTERM instead
+	defer stop()
+	var seeds []string
+	mux := parley.NewMux()
+	work := func(ctx context.Context) {
+		stop()
+		<-ctx.Done()
+	}
+
+	node, err := parley.Start(parley.Config{Name: "shop", Bind: "127.0.0.1:0", Seeds: seeds, Handler: mux})
+	check(err)
+	err = node.Run(ctx, func(ctx context.Context) error {
+		fmt.Println(node.Name(), "has joined")
+		work(ctx) // until ctx ends
+		fmt.Println(node.Name(), "can still send")
+		return nil
+	})
+	fmt.Println("Run returned", err)
+	// Output:
+	// shop has joined
+	// shop can still send
+	// Run returned <nil>
+}
+
+// Each node has the list of all members.
+func Example_members() {
+	ctx := context.Background()
+	node := join(parley.Config{Name: "api-1"})
+	defer node.Close()
+	peer := join(parley.Config{Name: "api-2", Seeds: []string{node.Addr()}})
+	defer peer.Close()
+	check(node.Cluster.WaitForNode(ctx, "api-2"))
+
+	for _, member := range node.Cluster.Members() {
+		fmt.Println(member.Name, member.Status)
+	}
+	// Output:
+	// api-1 alive
+	// api-2 alive
+}
+
 // Owner sends all messages for one key to the same member.
 func ExampleOwner() {
 	ctx := context.Background()

@@ -32,24 +32,25 @@ func ExampleShareMap() {
 	first, second := joinedPair()
 	defer first.Close()
 	defer second.Close()
+	ctx := context.Background()
 
+	// At the first node:
 	limits, err := parley.ShareMap[int](first, "limits")
-	if err != nil {
-		log.Fatal(err)
-	}
-	if err := limits.Set("uploads", 20); err != nil {
-		log.Fatal(err)
-	}
+	check(err)
+	check(limits.Synced(ctx))
+	check(limits.Set("uploads", 20))
 
+	// At the second node:
 	copied, err := parley.ShareMap[int](second, "limits")
-	if err != nil {
-		log.Fatal(err)
-	}
-	for change := range copied.Watch(context.Background()) {
-		fmt.Println(change.Key, change.Value)
+	check(err)
+	for change := range copied.Watch(ctx) { // yields every key, then every change
+		fmt.Println(change.Key, "is now", change.Value)
 		break
 	}
-	// Output: uploads 20
+	fmt.Println(copied.Get("uploads"))
+	// Output:
+	// uploads is now 20
+	// 20 true
 }
 
 // highScore is a state whose merge is the maximum, so neither order nor repetition matters.
@@ -75,34 +76,24 @@ func (h *highScore) Merge(b []byte) error {
 }
 
 func ExampleNode_Share() {
-	cfg := parley.Config{Name: "first", Bind: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)}
-	first, err := parley.Start(cfg)
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer first.Close()
-	shared, err := first.Share("score", new(highScore))
-	if err != nil {
-		log.Fatal(err)
-	}
 	ctx := context.Background()
-	if err := errors.Join(first.Join(ctx), shared.Send(binary.BigEndian.AppendUint64(nil, 42))); err != nil {
-		log.Fatal(err)
-	}
-
-	cfg.Name, cfg.Seeds = "second", []string{first.Addr()}
-	second, err := parley.Start(cfg)
-	if err != nil {
-		log.Fatal(err)
-	}
+	first, err := parley.Start(parley.Config{Name: "first", Bind: "127.0.0.1:0"})
+	check(err)
+	defer first.Close()
+	second, err := parley.Start(parley.Config{Name: "second", Bind: "127.0.0.1:0", Seeds: []string{first.Addr()}})
+	check(err)
 	defer second.Close()
+
+	shared, err := first.Share("score", new(highScore))
+	check(err)
+	check(first.Join(ctx))
+	check(shared.Send(binary.BigEndian.AppendUint64(nil, 42))) // merges here, and at all other nodes
+
 	var score highScore
-	if shared, err = second.Share("score", &score); err != nil {
-		log.Fatal(err)
-	}
-	if err := errors.Join(second.Join(ctx), shared.Synced(ctx)); err != nil {
-		log.Fatal(err)
-	}
+	shared, err = second.Share("score", &score)
+	check(err)
+	check(second.Join(ctx))
+	check(shared.Synced(ctx))
 	fmt.Println(binary.BigEndian.Uint64(score.Snapshot()))
 	// Output: 42
 }

@@ -1,26 +1,107 @@
 package manual
 
 import (
+	"go/ast"
+	"go/doc"
+	"go/parser"
+	"go/token"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 )
 
-// goSources are the tests and examples from which docs/embedding.md takes its code.
-var goSources = []string{"example_embedding_test.go", "examples/embed/tracing/tracing.go", "parleytest/billing_test.go"}
+// The pages for Go developers quote their code from files that other tests compile and run.
+// A text block after a line that ends in "prints:" is the output of the code before it.
+var (
+	goPages = []string{"embedding", "go-messaging", "connections", "state", "memberlist"}
 
-var goBlock = regexp.MustCompile("(?s)```go\n(.*?)```")
+	goSources = []string{
+		"example_*_test.go", "parleytest/billing_test.go", "examples/hello/main.go", "examples/embed/tracing/tracing.go",
+		"examples/web/web.go", "examples/grpc/client.go", "examples/raft/transport.go",
+	}
+
+	goCodeOrOutput = regexp.MustCompile("(?s)```go\n(.*?)```|prints:\n\n```text\n(.*?)```")
+)
+
+// goSource is a file or an Example function that a page may quote.
+type goSource struct {
+	code   string // with its white space squeezed
+	output string // what "go test" expects of it, if it is an Example or a main.go with one
+}
 
 func TestGoCodeOfTheManualIsRun(t *testing.T) {
-	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
-	blocks := goBlock.FindAllStringSubmatch(readPage(t, "docs/embedding.md"), -1)
-	if len(blocks) == 0 {
-		t.Fatal("the page has no Go code")
+	sources := readGoSources(t)
+	for _, page := range goPages {
+		t.Run(page, func(t *testing.T) {
+			var code string
+			outputs := 0
+			for _, block := range goCodeOrOutput.FindAllStringSubmatch(goText(t, filepath.Join(root, "docs", page+".md")), -1) {
+				output := block[2]
+				if output == "" {
+					code = block[1]
+				} else {
+					outputs++
+				}
+				if !slices.ContainsFunc(sources, func(s goSource) bool { return s.has(code, output) }) {
+					t.Errorf("none of %v has this code:\n%s\nwith this output, if any:\n%s", goSources, code, output)
+				}
+			}
+			if outputs == 0 {
+				t.Error("the page shows no code with its output")
+			}
+		})
 	}
-	for _, block := range blocks {
-		if !slices.ContainsFunc(goSources, func(file string) bool { return strings.Contains(words(readPage(t, file)), words(block[1])) }) {
-			t.Errorf("none of %v has this code:\n%s", goSources, block[1])
+}
+
+// has reports whether the source contains code and, unless output is empty, prints exactly that.
+func (s goSource) has(code, output string) bool {
+	return code != "" && strings.Contains(s.code, squeezeSpace(code)) && (output == "" || output == s.output)
+}
+
+func squeezeSpace(text string) string { return strings.Join(strings.Fields(text), " ") }
+
+func readGoSources(t *testing.T) (sources []goSource) {
+	for _, pattern := range goSources {
+		for _, path := range glob(t, root+"/"+pattern) {
+			file := goSource{code: squeezeSpace(goText(t, path))}
+			if filepath.Base(path) == "main.go" {
+				file.output = examplesIn(t, strings.TrimSuffix(path, ".go")+"_test.go")[0].output
+			}
+			sources = append(sources, file)
+			sources = append(sources, examplesIn(t, path)...)
 		}
 	}
+	return sources
+}
+
+// examplesIn returns the Example functions of a file.
+func examplesIn(t *testing.T, path string) (examples []goSource) {
+	text, positions := goText(t, path), token.NewFileSet()
+	file, err := parser.ParseFile(positions, path, text, parser.ParseComments)
+	if err != nil {
+		t.Fatal(err)
+	}
+	outputs := make(map[string]string)
+	for _, example := range doc.Examples(file) {
+		outputs["Example"+example.Name] = example.Output
+	}
+	for _, declaration := range file.Decls {
+		if f, ok := declaration.(*ast.FuncDecl); ok && outputs[f.Name.Name] != "" {
+			code := text[positions.Position(f.Pos()).Offset:positions.Position(f.End()).Offset]
+			examples = append(examples, goSource{squeezeSpace(code), outputs[f.Name.Name]})
+		}
+	}
+	return examples
+}
+
+// goText returns a file with the line ends of Unix.
+func goText(t *testing.T, path string) string {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.ReplaceAll(string(text), "\r\n", "\n")
 }

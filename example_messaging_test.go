@@ -1,0 +1,229 @@
+package parley_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley"
+)
+
+// shopAndTill returns two nodes that know each other. The first has the routes of mux.
+func shopAndTill(mux *parley.Mux) (shop, till *parley.Node) {
+	shop = join(parley.Config{Name: "shop", Handler: mux})
+	till = join(parley.Config{Name: "till", Seeds: []string{shop.Addr()}})
+	check(shop.Cluster.WaitForNode(context.Background(), "till"))
+	return shop, till
+}
+
+// Requests and replies are Go values, which travel as JSON.
+func ExampleAsk() {
+	ctx := context.Background()
+	mux := parley.NewMux()
+	shop, till := shopAndTill(mux)
+	defer shop.Close()
+	defer till.Close()
+
+	type Order struct {
+		Item  string
+		Count int
+	}
+	type Bill struct{ Cents int }
+
+	// At the node "shop":
+	parley.Handle(mux, "order", func(_ context.Context, m parley.Message, order Order) (Bill, error) {
+		fmt.Println(m.From, "orders", order.Count, order.Item)
+		return Bill{Cents: order.Count * 320}, nil
+	})
+
+	// At the node "till":
+	bill, err := parley.Ask[Bill](ctx, till, "shop", "order", Order{Item: "teas", Count: 2})
+	fmt.Println(bill.Cents, err)
+	// Output:
+	// till orders 2 teas
+	// 640 <nil>
+}
+
+// The Outcome says whether the handler has run, and errors.Is and errors.As find the cause.
+func ExampleError() {
+	ctx := context.Background()
+	mux := parley.NewMux()
+	shop, till := shopAndTill(mux)
+	defer shop.Close()
+	defer till.Close()
+
+	parley.Receive(mux, "order", func(_ context.Context, _ parley.Message, item string) error {
+		return &parley.Failure{Code: "sold_out", Text: "no " + item + " is left"}
+	})
+
+	var e *parley.Error
+	err := parley.Send(ctx, till, "shop", "refund", "tea")
+	if errors.As(err, &e) && e.Outcome == parley.NotDelivered {
+		fmt.Println("safe to repeat; no handler:", errors.Is(err, parley.ErrNoListener))
+	}
+
+	var failure *parley.Failure
+	err = parley.Send(ctx, till, "shop", "order", "tea")
+	if errors.As(err, &failure) {
+		fmt.Println("the handler says:", failure.Code)
+	}
+	// Output:
+	// safe to repeat; no handler: true
+	// the handler says: sold_out
+}
+
+// A repeat with the same key gets the first result, and the handler does not run again.
+func ExampleKey() {
+	ctx := context.Background()
+	mux := parley.NewMux()
+	shop, till := shopAndTill(mux)
+	defer shop.Close()
+	defer till.Close()
+
+	parley.Receive(mux, "charge", func(_ context.Context, _ parley.Message, cents int) error {
+		fmt.Println("charged", cents)
+		return nil
+	})
+	for range 2 {
+		err := parley.Send(ctx, till, "shop", "charge", 640, parley.Key("order-17"))
+		fmt.Println("Send returned", err)
+	}
+	// Output:
+	// charged 640
+	// Send returned <nil>
+	// Send returned <nil>
+}
+
+func ExampleWithHeaders() {
+	ctx := context.Background()
+	mux := parley.NewMux()
+	shop, till := shopAndTill(mux)
+	defer shop.Close()
+	defer till.Close()
+
+	parley.Receive(mux, "order", func(_ context.Context, m parley.Message, item string) error {
+		fmt.Println(item, "for", m.Headers.Get("tenant"))
+		return nil
+	})
+	headers, err := parley.NewHeaders("tenant", "acme")
+	check(err)
+	check(parley.Send(parley.WithHeaders(ctx, headers), till, "shop", "order", "tea"))
+	// Output: tea for acme
+}
+
+// A message for a group goes to a member that has a free slot.
+func ExampleNode_Enter() {
+	ctx := context.Background()
+	till := join(parley.Config{Name: "till"})
+	defer till.Close()
+	seeds := []string{till.Addr()}
+
+	// A worker handles four jobs at once.
+	mux := parley.NewMux()
+	parley.Handle(mux, "shout", func(_ context.Context, _ parley.Message, text string) (string, error) {
+		return strings.ToUpper(text), nil
+	})
+	worker, err := parley.Start(parley.Config{Name: "worker1", Bind: "127.0.0.1:0", Seeds: seeds, Handler: parley.Limit(4, mux)})
+	check(err)
+	defer worker.Close()
+	check(worker.Enter("workers"))
+	check(worker.Join(ctx))
+
+	// The sender waits for a first member, and then asks the group.
+	for group := range till.Watch(ctx, "@workers") {
+		if len(group.Members()) > 0 {
+			break
+		}
+	}
+	var member string
+	reply, err := parley.Ask[string](ctx, till, "@workers", "shout", "hello", parley.ReportNode(&member))
+	check(err)
+	fmt.Println(member, "says", reply)
+	// Output: worker1 says HELLO
+}
+
+func ExampleBroadcast() {
+	ctx := context.Background()
+	mux := parley.NewMux()
+	shop, till := shopAndTill(mux)
+	defer shop.Close()
+	defer till.Close()
+
+	parley.Receive(mux, "flush", func(_ context.Context, m parley.Message, cache string) error {
+		fmt.Println(m.From, "flushes", cache)
+		return nil
+	})
+	receipt, err := parley.Broadcast(ctx, till, "flush", "prices")
+	check(err)
+	fmt.Println("handled by", receipt.Handled, "and missed by", len(receipt.Unreached))
+	// Output:
+	// till flushes prices
+	// handled by [shop] and missed by 0
+}
+
+// A stored message waits for its receiver, whose writes to the inbox take effect exactly once.
+func ExamplePut() {
+	ctx := context.Background()
+	shopDir, err := os.MkdirTemp("", "shop")
+	check(err)
+	defer os.RemoveAll(shopDir)
+	depotDir, err := os.MkdirTemp("", "depot")
+	check(err)
+	defer os.RemoveAll(depotDir)
+
+	shop := join(parley.Config{Name: "shop", DataDir: shopDir})
+	defer shop.Close()
+	_, err = parley.Put(ctx, shop, "depot", "ship", "order 17", parley.PutOptions{TTL: 24 * time.Hour})
+	check(err)
+	fmt.Println("stored, and depot does not exist yet")
+
+	mux := parley.NewMux()
+	parley.Receive(mux, "ship", func(ctx context.Context, m parley.Message, order string) error {
+		tx := parley.Durable(ctx)
+		if tx == nil {
+			return errors.New("send orders through an outbox")
+		}
+		fmt.Println("depot ships", order, "for", m.From)
+		return tx.Put("shipped", []byte(order), []byte(m.From))
+	})
+	depot := join(parley.Config{Name: "depot", DataDir: depotDir, Seeds: []string{shop.Addr()}, Handler: mux})
+	defer depot.Close()
+
+	check(shop.Outbox.Flush(ctx)) // returns when no message waits
+	// Output:
+	// stored, and depot does not exist yet
+	// depot ships order 17 for shop
+}
+
+// A stream carries a body of any size.
+func ExampleStream() {
+	ctx := context.Background()
+	mux := parley.NewMux()
+	shop, till := shopAndTill(mux)
+	defer shop.Close()
+	defer till.Close()
+	journal := strings.NewReader(strings.Repeat("1 tea\n", 1_000_000))
+
+	check(mux.RouteStream("journal", parley.StreamHandlerFunc(func(ctx context.Context, s *parley.Stream) error {
+		n, err := io.Copy(io.Discard, s.Reader(ctx))
+		if err != nil {
+			return err
+		}
+		return s.Send(ctx, fmt.Appendf(nil, "got %d bytes from %s", n, s.Node()))
+	})))
+
+	stream, err := till.Mail.Stream(ctx, "shop", "journal")
+	check(err)
+	defer stream.Close()
+	_, err = io.Copy(stream.Writer(ctx), journal)
+	check(err)
+	check(stream.CloseWrite(ctx))
+	reply, err := stream.Recv(ctx)
+	check(err)
+	fmt.Println(string(reply))
+	// Output: got 6000000 bytes from till
+}

@@ -1,0 +1,8 @@
+package main
+
+func Example() {
+	main()
+	// Output:
+	// till asks for tea
+	// tea costs 3.20
+}
