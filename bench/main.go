@@ -41,7 +41,7 @@ func main() {
 	which := flag.String("tests", strings.Join(names, ","), "which tests")
 	sizes := flag.String("sizes", "64,1024,65536", "of messages in bytes")
 	flag.StringVar(&b.before, "before", "", "another build of this program, for the peers that end with -before")
-	flag.BoolVar(&b.goalsOnly, "goals", false, "measure only what the goals need")
+	flag.BoolVar(&b.ratiosOnly, "ratios", false, "measure only what the table \"What each layer costs\" needs")
 	flag.Parse()
 
 	err := func() (err error) {

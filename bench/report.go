@@ -183,7 +183,7 @@ func (b *bench) report(w io.Writer) {
 		}
 	}
 	b.identities(w)
-	b.goals(w)
+	b.compare(w)
 	fmt.Fprintf(w, "\nThe whole run took %v.\n", time.Since(b.began).Round(time.Second))
 }
 

@@ -124,7 +124,7 @@ type bench struct {
 	duration time.Duration
 	before   string // a build of this program that another version of Parley is in
 
-	goalsOnly bool
+	ratiosOnly bool
 
 	dir      string              // for what is built
 	commands map[string][]string // to start a process of each peer
@@ -174,7 +174,7 @@ func (b *bench) plan() (keys []key) {
 			}
 		}
 	}
-	return slices.DeleteFunc(keys, func(k key) bool { return b.missing[k.peer] != nil || b.goalsOnly && !hasGoal(k) })
+	return slices.DeleteFunc(keys, func(k key) bool { return b.missing[k.peer] != nil || b.ratiosOnly && !isCompared(k) })
 }
 
 // wide are the measurements of a test that has widths.

@@ -9,7 +9,7 @@
 //	real        the real clock and loopback sockets, without the scenarios that need a faulty network
 //
 // A simulated column of Parley fails if a scenario does not end or a live node is listed as failed. Times are
-// printed beside their goals and not asserted, since gossip is random. For example:
+// printed and not asserted, since gossip is random. For example:
 //
 //	go test ./test/sim/scale -v -columns parley/sim/400,memberlist/sim/400 -scenarios kill,cut
 package scale

@@ -22,24 +22,24 @@ var (
 	limit    = flag.Duration("limit", 3*time.Minute, "how long the nodes may take to agree")
 )
 
-var rows = []struct{ key, title, goals string }{
-	{"start", "all start within 10 s; then until every list is complete", "5, 15, 60 s"},
-	{"change", "a service changes, until a node knows (p99)", "1, 1, 2 s"},
-	{"kill", "`kill -9`, until a node knows (p99)", "12, 15, 25 s"},
-	{"quarter", "a quarter killed at once, until all agree", "20, 30, 60 s"},
-	{"idle", "live nodes listed as failed, idle", "0"},
-	{"starve", "the same with a tenth starved; a node's traffic", "0"},
-	{"failed", "the same in the whole run", "0"},
-	{"cpu", "idle node: share of a core", "0.1, 0.3, 1 %"},
-	{"traffic", "idle node: traffic, in and out", "5, 10, 20 KB/s"},
-	{"memory", "idle node: heap and stacks", "1, 2, 4 MiB"},
-	{"restart", "a tenth restarts in a minute: longest absence from a list", "5, 10, 30 s"},
-	{"cut", "cut in halves for two minutes, until healed", "10, 15, 30 s"},
-	{"broadcast", "reliable broadcast of 1 KiB (p99)", "50, 200, 500 ms"},
-	{"state", "a key of a shared map changes, until a node has it (p99)", "1, 3, 3 s"},
-	{"state cut", "halves of that map agree, after their members do", "5 s"},
-	{"state idle", "idle map: a node's traffic", ""},
-	{"state change", "a change of 100 B: a node's traffic", ""},
+var rows = []struct{ key, title string }{
+	{"start", "all start within 10 s; then until every list is complete"},
+	{"change", "a service changes, until a node knows (p99)"},
+	{"kill", "`kill -9`, until a node knows (p99)"},
+	{"quarter", "a quarter killed at once, until all agree"},
+	{"idle", "live nodes listed as failed, idle"},
+	{"starve", "the same with a tenth starved; a node's traffic"},
+	{"failed", "the same in the whole run"},
+	{"cpu", "idle node: share of a core"},
+	{"traffic", "idle node: traffic, in and out"},
+	{"memory", "idle node: heap and stacks"},
+	{"restart", "a tenth restarts in a minute: longest absence from a list"},
+	{"cut", "cut in halves for two minutes, until healed"},
+	{"broadcast", "reliable broadcast of 1 KiB (p99)"},
+	{"state", "a key of a shared map changes, until a node has it (p99)"},
+	{"state cut", "halves of that map agree, after their members do"},
+	{"state idle", "idle map: a node's traffic"},
+	{"state change", "a change of 100 B: a node's traffic"},
 }
 
 func TestScale(t *testing.T) {
@@ -69,9 +69,9 @@ func TestScale(t *testing.T) {
 			})
 		})
 	}
-	fmt.Printf("| | goal at 100, 400, 1,000 | %s |\n| --- | ---: |%s\n", strings.Join(names, " | "), strings.Repeat(" ---: |", len(names)))
+	fmt.Printf("| | %s |\n| --- |%s\n", strings.Join(names, " | "), strings.Repeat(" ---: |", len(names)))
 	for _, row := range rows {
-		fmt.Printf("| %s | %s |", row.title, row.goals)
+		fmt.Printf("| %s |", row.title)
 		for _, column := range cells {
 			fmt.Printf(" %s |", column[row.key])
 		}
