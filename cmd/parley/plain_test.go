@@ -205,7 +205,7 @@ func TestPlainUnanswered(t *testing.T) {
 func TestPlainOff(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--plain", "off", "--plain-rep-port", "1")
-	if strings.Contains(one.errOut.String(), "rep/rep") {
+	if strings.Contains(one.errOut.String(), "nanomsg/NNG") {
 		t.Errorf("the agent says %s", one.errOut.String())
 	}
 	if r := h.do("addr", "node1"); r.code != 0 || r.out != "" || !strings.Contains(r.err, "--plain off") {

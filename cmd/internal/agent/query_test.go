@@ -152,6 +152,15 @@ func FuzzQueryReply(f *testing.F) {
 	})
 }
 
+func FuzzTopicsReply(f *testing.F) {
+	fuzzing.Add(f, []byte("orders.*\x00\x1b[2J\x00a*b\x00shout\x00"))
+	f.Fuzz(func(t *testing.T, reply []byte) {
+		if got := parseTopicsReply(reply); len(got) > maxNearbyTopics || strings.ContainsAny(strings.Join(got, ""), "\x00\x1b\r\n") {
+			t.Errorf("%q", got)
+		}
+	})
+}
+
 func FuzzQuery(f *testing.F) {
 	fuzzing.Add(f, []byte("send a topic"))
 	fuzzing.Add(f, []byte("send t\x00@role=web"))

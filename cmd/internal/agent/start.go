@@ -114,7 +114,12 @@ func (a *Agent) openNode() (err error) {
 		return errors.Join(err, a.Node.Close())
 	}
 	a.feedReports()
-	if err := errors.Join(a.Mail.Reserve(queryTopic, a.answerQuery), a.Mail.Reserve(groupQueryTopic, a.answerQuery)); err != nil {
+	err = errors.Join(
+		a.Mail.Reserve(queryTopic, a.answerQuery),
+		a.Mail.Reserve(groupQueryTopic, a.answerQuery),
+		a.Mail.Reserve(topicsQueryTopic, a.answerTopicsQuery),
+	)
+	if err != nil {
 		return errors.Join(err, a.Node.Close())
 	}
 	return nil

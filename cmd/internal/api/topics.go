@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
 // Published is a pubsub.Receipt.
@@ -18,14 +20,24 @@ type Published struct {
 	Down     []string           `json:"down,omitempty"`
 	Denied   []string           `json:"denied,omitempty"`
 	Similar  string             `json:"similar,omitempty"` // without subscribers: a near topic that has some, or else a near pattern
+
+	Listener string `json:"-"` // without subscribers: a node that listens to the topic, if the command has looked for one
 }
 
-// Hint names Similar at the end of a sentence. It is empty if the topic has subscribers that are down or denied.
+// HasNoSubscribers reports whether the topic has no subscriber, not even one that is down or denied.
+func (p Published) HasNoSubscribers() bool { return p.Nodes+p.Groups+len(p.Down)+len(p.Denied) == 0 }
+
+// Hint names Listener or Similar at the end of a sentence. It is empty if the topic has subscribers.
 func (p Published) Hint() string {
-	if p.Similar == "" || len(p.Down)+len(p.Denied) > 0 {
+	switch {
+	case !p.HasNoSubscribers():
 		return ""
-	}
-	if strings.Contains(p.Similar, "*") {
+	case p.Listener != "":
+		return fmt.Sprintf(`; %s listens to %s, but a listener gets only what is sent to it: use "parley send --topic %[2]s %[1]s", or run "parley subscribe %[2]s"`,
+			display.Word(p.Listener), display.Word(p.Topic))
+	case p.Similar == "":
+		return ""
+	case strings.Contains(p.Similar, "*"):
 		return fmt.Sprintf("; it does not match %q, which has subscribers", p.Similar)
 	}
 	return fmt.Sprintf("; did you mean %q?", p.Similar)

@@ -34,6 +34,9 @@ const (
 	PathTrace       = "/v1/trace"
 	PathDryRun      = "/v1/dry-run"
 
+	PathSubscriptions = "/v1/subscriptions"
+	PathNearby        = "/v1/nearby"
+
 	// PathSession answers 101 with UpgradeSession. Frames may follow the request at once.
 	PathSession = "/v1/session"
 

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 const insecureText = "any host that reaches this node can read its messages and claim any name"
@@ -76,10 +77,14 @@ func (o *agentOptions) banner(c *command.Call, info api.Info, log *slog.Logger) 
 		fmt.Fprintf(&b, "  %-13s %s\n", kv[0], kv[1])
 	}
 	for _, s := range slices.Sorted(maps.Keys(info.Services)) {
-		label, value := serviceText(s, info.Services[s])
-		fmt.Fprintf(&b, "  %-13s %s\n", label, value)
+		if group, ok := strings.CutPrefix(s, cluster.GroupService); ok {
+			fmt.Fprintf(&b, "  %-13s @%s\n", "group", group)
+		}
 	}
 	fmt.Fprintf(&b, "  %-13s %s\n", "socket", info.Socket)
+	if rep := info.Services[unicast.ServicePlainRep]; rep != "" {
+		fmt.Fprintf(&b, "  %-13s requests at %s, pushes at %s\n", "nanomsg/NNG", rep, info.Services[unicast.ServicePlainPull])
+	}
 	if info.HTTP != nil {
 		fmt.Fprintf(&b, "  %-13s %s\n", "http", httpText(*info.HTTP))
 	}

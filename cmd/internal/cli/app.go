@@ -35,7 +35,7 @@ func newProgram() *command.Program {
 			agentCommand(), demoCommand(),
 			sendCommand(), requestCommand(), pushCommand(), broadcastCommand(), listenCommand(), pingCommand(),
 			publishCommand(), subscribeCommand(), pipeCommand(), cpCommand(), outboxCommand(),
-			membersCommand(), groupsCommand(), addrCommand(), eventsCommand(), infoCommand(),
+			membersCommand(), groupsCommand(), subscriptionsCommand(), addrCommand(), eventsCommand(), infoCommand(),
 			tagsCommand(), joinCommand(), leaveCommand(), reloadCommand(),
 			doctorCommand(), topCommand(), rttCommand(), traceCommand(),
 			spCommand(), spcat.SurveyCommand(spHost{}), spcat.ExposeCommand(spHost{}), spcat.BridgeCommand(spHost{}),

@@ -67,7 +67,7 @@ func (o *broadcastOptions) Run(ctx context.Context, c *command.Call) error {
 	if err != nil {
 		return err
 	}
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withReceiver(ctx, c, d, func(ctx context.Context, m client.Cluster) error {
 		start := time.Now()
 		r, err := o.deliver(ctx, m, d)
 		switch {

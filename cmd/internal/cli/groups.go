@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
 )
 
@@ -20,7 +21,8 @@ func groupsCommand() *command.Command {
 		Description: `A group stands wherever a node's name does, and one free member gets the message.
 @workers are the nodes that entered it, by "parley listen --group workers", a [[handler]]
 or "parley agent --group workers". @role=web are the nodes with that tag; such a group
-is listed only when it is named.
+is listed only when it is named. The groups of "parley subscribe --group" are another
+thing: they get only published messages, and "parley subscriptions" lists them.
 
 BUSY is the running commands and the slots. WAITING counts the senders in line at the
 member. HANDLED and FAILED count the group's messages since the member started.`,
@@ -54,16 +56,25 @@ func (o *groupsOptions) Run(ctx context.Context, c *command.Call) error {
 		members, err := m.Groups(ctx, group)
 		switch {
 		case err != nil:
-			return err
+			return explainMiss(ctx, m, api.Miss{Node: group}, err)
 		case o.json:
 			return printEach(c, members)
 		case len(members) == 0:
-			c.Say(`no node has entered a group; "parley listen --group NAME --exec COMMAND" does`)
+			c.Say("%s", noGroupsText(nearby(ctx, m, api.Miss{}).Subscriber))
 		default:
 			printTable(c, groupRows(members))
 		}
 		return nil
 	})
+}
+
+// noGroupsText explains an empty list. s may be a subscription in a group.
+func noGroupsText(s api.Subscription) string {
+	text := `no node has entered a group; "parley listen --group NAME --exec COMMAND" does`
+	if s.Group != "" {
+		text += sprintf("\n"+`%s is a subscription group, which gets only what is published; "parley subscriptions" lists those`, display.Word(s.Group))
+	}
+	return text
 }
 
 func groupRows(members []api.GroupMember) [][]cell {

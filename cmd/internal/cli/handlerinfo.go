@@ -13,7 +13,7 @@ func handlerCell(h api.Handler) cell {
 	if h.Command != "" {
 		name = quote(h.Command)
 	}
-	scope := runner.Scope{Topics: h.Topics, Groups: h.Groups}
+	scope := runner.Scope{Topics: h.Topics, Groups: h.Groups, Subscribes: h.Subscribes}
 	text := sprintf("%s for %s, %d of %s ready", name, scope, h.Ready, counted(h.Parallel, "slot"))
 	for _, part := range []struct {
 		n    int

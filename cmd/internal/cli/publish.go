@@ -91,6 +91,10 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Call) error {
 		if err != nil {
 			return err
 		}
+		// The receipt in JSON has no hint, so a script that accepts no subscribers does not wait for one.
+		if p := &r.Published; p.HasNoSubscribers() && !d.Keep && (!o.json || d.Require) {
+			p.Listener = nearby(ctx, m, api.Miss{Kind: d.Kind, Topic: d.Topic}).Listener
+		}
 		return o.report(c, d, r)
 	})
 }

@@ -56,7 +56,7 @@ func (o *pushOptions) Run(ctx context.Context, c *command.Call) error {
 		}
 		messages = append(messages, d)
 	}
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withReceiver(ctx, c, messages[0], func(ctx context.Context, m client.Cluster) error {
 		start, bytes := time.Now(), 0
 		for i, d := range messages {
 			if _, err := m.Deliver(ctx, d); err != nil {

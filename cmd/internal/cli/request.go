@@ -70,7 +70,7 @@ func (o *requestOptions) Run(ctx context.Context, c *command.Call) error {
 	if err != nil {
 		return err
 	}
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withReceiver(ctx, c, d, func(ctx context.Context, m client.Cluster) error {
 		start := time.Now()
 		r, err := m.Deliver(ctx, d)
 		if err != nil {

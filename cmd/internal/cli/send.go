@@ -99,7 +99,7 @@ func (o *sendOptions) Run(ctx context.Context, c *command.Call) error {
 	if o.outbox {
 		return o.store(ctx, c, d)
 	}
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withReceiver(ctx, c, d, func(ctx context.Context, m client.Cluster) error {
 		start := time.Now()
 		r, err := m.Deliver(ctx, d)
 		if err != nil {

@@ -60,7 +60,7 @@ func (o *traceOptions) Run(ctx context.Context, c *command.Call) error {
 			return err
 		}
 	}
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withReceiver(ctx, c, d, func(ctx context.Context, m client.Cluster) error {
 		r, err := m.Deliver(ctx, d)
 		if len(r.Steps) == 0 {
 			return err

@@ -16,6 +16,10 @@ type Cluster interface {
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 	// RoundTrip returns what the probes between two nodes have measured.
 	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
+	// Subscriptions lists the subscriptions of all nodes, or those that match topic.
+	Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error)
+	// Nearby looks for the receivers that a message without one may have been meant for.
+	Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error)
 	// Revocations publishes a signed revocation list, or returns the published ones.
 	Revocations(ctx context.Context, p api.Publication) (api.PublicationReport, error)
 }
@@ -28,4 +32,14 @@ func (c *Client) Examine(ctx context.Context, q doctor.Query) (doctor.View, erro
 // RoundTrip returns the measured round trip between two nodes.
 func (c *Client) RoundTrip(ctx context.Context, between api.Pair) (status.Link, error) {
 	return postJSON[status.Link](ctx, c, api.PathRoundTrip, between)
+}
+
+// Subscriptions lists the subscriptions of all nodes, or those that match topic.
+func (c *Client) Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error) {
+	return postJSON[[]api.Subscription](ctx, c, api.PathSubscriptions, topic)
+}
+
+// Nearby looks for the receivers that a message without one may have been meant for.
+func (c *Client) Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error) {
+	return postJSON[api.Nearby](ctx, c, api.PathNearby, miss)
 }

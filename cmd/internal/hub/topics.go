@@ -83,6 +83,23 @@ func (h *Hub) Topics() []string {
 	return slices.Compact(all)
 }
 
+// Served returns the sorted patterns of the listeners that get the messages of group, which may be empty.
+// Unlike Topics it counts configured handlers that are not attached.
+func (h *Hub) Served(group string) (all []string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, l := range h.listeners {
+		if !l.opts.Watch && l.accepting() && h.serves(l, group) {
+			all = append(all, l.opts.Topics...)
+		}
+	}
+	if h.meansNode(group) {
+		all = append(all, slices.Concat(h.reserved...)...)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
 // CheckTopic returns the error that a send to topic would meet for lack of a listener.
 // The mailbox calls it before it acknowledges a message sent as unicast.Accepted.
 func (h *Hub) CheckTopic(topic string) error { return h.CheckGroupTopic("", topic) }

@@ -30,7 +30,11 @@ func (s Scope) Equal(other Scope) bool {
 // String names the messages for people.
 func (s Scope) String() string {
 	text := cmp.Or(strings.Join(s.Topics, ", "), "all topics")
-	if len(s.Groups) > 0 {
+	switch {
+	case len(s.Groups) == 0:
+	case s.Subscribes: // without "@", since no message can be sent to it
+		text += " in the subscription group " + strings.TrimPrefix(s.Groups[0], "@")
+	default:
 		text += " in " + strings.Join(s.Groups, ", ")
 	}
 	return text

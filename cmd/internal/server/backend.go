@@ -25,6 +25,10 @@ type Backend interface {
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 	// RoundTrip returns what the probes between two nodes have measured.
 	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
+	// Subscriptions lists the subscriptions of all nodes, or those that match topic.
+	Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error)
+	// Nearby looks for the receivers that a message without one may have been meant for.
+	Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error)
 
 	// AwaitJoin waits until the agent has tried its seeds. If ctx ends first, or the agent stops,
 	// the fault says so.

@@ -86,6 +86,8 @@ var routes = []route{
 	{method: "POST", local: api.PathPing, joined: true, handle: (*call).ping},
 	{method: "POST", local: api.PathExamine, handle: withJSON(Backend.Examine)},
 	{method: "POST", local: api.PathRoundTrip, joined: true, handle: withJSON(Backend.RoundTrip)},
+	{method: "POST", local: api.PathSubscriptions, joined: true, handle: withJSON(Backend.Subscriptions)},
+	{method: "POST", local: api.PathNearby, handle: withJSON(Backend.Nearby)},
 	{method: "POST", local: api.PathTrace, kind: api.KindSend, handle: (*call).trace},
 	{method: "POST", local: api.PathTraceOwner, kind: api.KindSend, handle: (*call).trace},
 	{method: "POST", local: api.PathDryRun, handle: (*call).dryRun},

@@ -54,6 +54,12 @@ func (s *Scripted) Groups(ctx context.Context, group string) ([]api.GroupMember,
 	return nil, s.note(ctx, "groups %s", group)
 }
 
+func (s *Scripted) Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error) {
+	return nil, s.note(ctx, "subscriptions %s", topic)
+}
+
+func (s *Scripted) Nearby(context.Context, api.Miss) (api.Nearby, error) { return api.Nearby{}, nil }
+
 func (s *Scripted) Info(ctx context.Context) (api.Info, error) {
 	return api.Info{Name: "n1", PID: 7}, s.note(ctx, "info")
 }

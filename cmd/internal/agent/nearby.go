@@ -1,0 +1,192 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// topicsQueryTopic asks an agent which topics it listens to. The request is that of a listener query.
+// The reply is patterns, each before a zero byte.
+const topicsQueryTopic = "$listener.topics"
+
+const (
+	maxNearbyNodes  = 32 // that are asked about one Miss
+	maxNearbyTopics = 16 // in a reply
+)
+
+// Nearby looks for the receivers that a message without one may have been meant for. A command calls it
+// after the failure, so that no delivery pays for it.
+func (n *Node) Nearby(ctx context.Context, miss api.Miss) (near api.Nearby, _ error) {
+	if miss.Kind == api.KindPublish {
+		near.Listener = n.findListener(ctx, miss.Topic)
+		return near, nil
+	}
+	receivers := []string{miss.Node}
+	switch {
+	case codec.IsGroup(miss.Node):
+		receivers, _ = n.Cluster.GroupMembers(miss.Node)
+	case miss.Node == "": // a broadcast
+		receivers = n.sample(unicast.ServiceRep)
+	}
+	if miss.Kind == "" || len(receivers) == 0 {
+		near.Subscriber = n.findSubscriptionGroup(ctx, miss)
+		return near, nil
+	}
+	receivers = receivers[:min(len(receivers), maxNearbyNodes)]
+
+	topics := n.listenedAt(ctx, receivers, miss)
+	if slices.ContainsFunc(topics, func(p string) bool { return pattern.Match(p, miss.Topic) }) {
+		return near, nil // the topic is right, and the error says what its listener lacks
+	}
+	if codec.IsGroup(miss.Node) {
+		near.Topics = topics
+	}
+	if miss.Topic != api.DefaultTopic {
+		near.Subscriber = n.findSubscriber(ctx, miss.Topic, receivers)
+	}
+	return near, nil
+}
+
+// sample returns up to maxNearbyNodes live members: the preferred ones, this node, those that offer service, and others.
+func (n *Node) sample(service string, preferred ...string) []string {
+	nodes := slices.Clone(preferred)
+	add := func(node string) {
+		if len(nodes) < maxNearbyNodes && !slices.Contains(nodes, node) {
+			nodes = append(nodes, node)
+		}
+	}
+	if !n.Cluster.IsObserver() {
+		add(n.Cluster.Name())
+	}
+	offers := n.Cluster.Recipients(service)
+	names := slices.Sorted(maps.Keys(offers))
+	for _, node := range names {
+		if offers[node] {
+			add(node)
+		}
+	}
+	for _, node := range names {
+		add(node)
+	}
+	return nodes
+}
+
+// findListener returns the first node to say that it would accept a send of this node on topic, or "".
+func (n *Node) findListener(ctx context.Context, topic string) string {
+	if topic == api.DefaultTopic {
+		return "" // agents print those without a listener
+	}
+	ctx, cancel := await.Share(ctx, 0.75)
+	defer cancel()
+	nodes := n.sample(unicast.ServiceRep)
+	found := make(chan string, len(nodes))
+	var asking sync.WaitGroup
+	for _, node := range nodes {
+		asking.Go(func() {
+			reply, _ := n.Mail.RequestReserved(ctx, node, queryTopic, queryBody(api.KindSend, topic, ""))
+			if string(reply) == "yes" {
+				found <- node
+				cancel()
+			}
+		})
+	}
+	asking.Wait()
+	close(found)
+	return <-found
+}
+
+// findSubscriber returns a subscription that a publish on topic would reach, if possible at one of the preferred nodes.
+func (n *Node) findSubscriber(ctx context.Context, topic string, preferred []string) (found api.Subscription) {
+	for _, s := range n.subscriptionsAt(ctx, topic, n.sample(pubsub.Service, preferred...)...) {
+		switch {
+		case !isReachable(s):
+		case slices.Contains(preferred, s.Node):
+			return s
+		default:
+			found = cmp.Or(found, s)
+		}
+	}
+	return found
+}
+
+// findSubscriptionGroup returns a subscription whose group has the name of miss.Node, or any name if that is empty.
+// It prefers one that matches the topic.
+func (n *Node) findSubscriptionGroup(ctx context.Context, miss api.Miss) (found api.Subscription) {
+	for _, s := range n.subscriptionsAt(ctx, "", n.sample(pubsub.Service)...) {
+		switch {
+		case !isReachable(s), s.Group == "", miss.Node != "" && miss.Node != "@"+s.Group:
+		case pattern.Match(s.Pattern, miss.Topic):
+			return s
+		default:
+			found = cmp.Or(found, s)
+		}
+	}
+	return found
+}
+
+func isReachable(s api.Subscription) bool {
+	return s.Error == "" && s.Policy != api.PolicyDenied && s.Policy != api.PolicyRejected
+}
+
+// listenedAt returns the sorted patterns that the nodes listen to, for the group of miss if it has one.
+func (n *Node) listenedAt(ctx context.Context, nodes []string, miss api.Miss) []string {
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	body := queryBody(miss.Kind, miss.Topic, api.Target{Node: miss.Node}.Group())
+	replies := make([][]string, len(nodes))
+	var asking sync.WaitGroup
+	for i, node := range nodes {
+		asking.Go(func() {
+			reply, _ := n.Mail.RequestReserved(ctx, node, topicsQueryTopic, body)
+			replies[i] = parseTopicsReply(reply)
+		})
+	}
+	asking.Wait()
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(replies...))))
+}
+
+// answerTopicsQuery names the topic of the query if it has a listener, and else the patterns of all listeners.
+// A peer learns only of topics that the policy allows it.
+func (a *Agent) answerTopicsQuery(ctx context.Context, _ string, body []byte) (reply []byte, _ error) {
+	kind, topic, group, ok := parseQuery(body)
+	if !ok {
+		return nil, nil
+	}
+	var patterns []string
+	for _, p := range a.hub.Served(group) {
+		switch {
+		case pattern.Match(p, topic) && a.Mail.Allows(ctx, kind, topic):
+			return []byte(topic + "\x00"), nil
+		case a.Mail.Allows(ctx, kind, p):
+			patterns = append(patterns, p)
+		}
+	}
+	for _, p := range patterns[:min(len(patterns), maxNearbyTopics)] {
+		reply = append(reply, p+"\x00"...)
+	}
+	return reply, nil
+}
+
+// parseTopicsReply returns the valid patterns of a reply.
+func parseTopicsReply(reply []byte) (patterns []string) {
+	for p := range strings.SplitSeq(string(reply), "\x00") {
+		if len(patterns) == maxNearbyTopics {
+			break
+		}
+		if p != "" && codec.ValidTopic(p) == nil && pattern.Check(p) == nil {
+			patterns = append(patterns, p)
+		}
+	}
+	return patterns
+}

@@ -1,0 +1,73 @@
+package agent
+
+import (
+	"context"
+	"strings"
+	"sync"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/pubsub"
+)
+
+// Subscriptions asks all members for their subscriptions. A topic selects those that match it.
+func (n *Node) Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error) {
+	if err := pubsub.CheckTopic(topic); topic != "" && err != nil {
+		return nil, api.NewFault(api.CodeUsage, "", "the "+err.Error(), err)
+	}
+	return n.subscriptionsAt(ctx, topic), nil
+}
+
+// subscriptionsAt asks the given nodes, or all. Silent nodes take half of the time that ctx has left.
+func (n *Node) subscriptionsAt(ctx context.Context, topic string, nodes ...string) (all []api.Subscription) {
+	asking, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	var silent []api.Subscription
+	for _, e := range n.parts.Topics.Census(asking, topic, nodes...) {
+		s := api.Subscription{Pattern: e.Pattern, Node: e.Node, Group: strings.TrimPrefix(e.Group, "@")}
+		if e.Denied {
+			s.Policy = api.PolicyDenied
+		}
+		if e.Err == nil {
+			all = append(all, s)
+			continue
+		}
+		_, s.Error, _ = explain(asking, n.Cluster.Name(), "ping", api.Target{Node: e.Node}, e.Err)
+		silent = append(silent, s)
+	}
+	if topic != "" && n.Cluster.Identity() != nil {
+		n.addSubscribersPolicies(ctx, topic, all)
+	}
+	return append(all, silent...)
+}
+
+// addSubscribersPolicies marks the subscriptions whose nodes would not accept a publish of this node on topic.
+func (n *Node) addSubscribersPolicies(ctx context.Context, topic string, all []api.Subscription) {
+	ctx, cancel := await.Share(ctx, 0.75)
+	defer cancel()
+	rows := make(map[string][]int) // by node
+	for i, s := range all {
+		isOwn := s.Node == n.Cluster.Name() && !n.Cluster.IsObserver()
+		if s.Policy == "" && !isOwn {
+			rows[s.Node] = append(rows[s.Node], i)
+		}
+	}
+	var asking sync.WaitGroup
+	turns := make(chan struct{}, groupQueries)
+	for node, own := range rows {
+		turns <- struct{}{}
+		asking.Go(func() {
+			defer func() { <-turns }()
+			// An agent's reply to the listener query is empty if its policy rejects the kind and topic.
+			reply, err := n.Mail.RequestReserved(ctx, node, queryTopic, queryBody(api.KindPublish, topic, ""))
+			for _, i := range own {
+				if err != nil {
+					all[i].Policy = api.PolicyUnknown
+				} else if len(reply) == 0 {
+					all[i].Policy = api.PolicyRejected
+				}
+			}
+		})
+	}
+	asking.Wait()
+}

@@ -1,0 +1,32 @@
+package api
+
+// Subscription is a pattern that a node subscribes to. With Error it is a node whose subscriptions are unknown.
+type Subscription struct {
+	Pattern string `json:"pattern,omitempty"`
+	Node    string `json:"node"`
+	Group   string `json:"group,omitempty"`  // the subscription group, without "@"
+	Policy  string `json:"policy,omitempty"` // one of the Policy constants; empty if no policy is in the way
+	Error   string `json:"error,omitempty"`
+}
+
+// What policies do to the messages that this node would publish for a Subscription.
+const (
+	PolicyDenied   = "denied"   // this node's policy excludes the subscriber
+	PolicyRejected = "rejected" // the subscriber's policy rejects them
+	PolicyUnknown  = "unknown"  // the subscriber's node has not said whether its policy accepts them
+)
+
+// Miss is a message that found no receiver. Without a Kind it is a group that was looked for: Node, or any.
+type Miss struct {
+	Kind  string `json:"kind,omitempty"`
+	Node  string `json:"node,omitempty"` // or group
+	Topic string `json:"topic,omitempty"`
+}
+
+// Nearby has the receivers that a Miss may have been meant for. It rests on a sample of the nodes, so an
+// empty field proves nothing.
+type Nearby struct {
+	Subscriber Subscription `json:"subscriber,omitzero"` // of the topic, or in a subscription group of the group's name
+	Listener   string       `json:"listener,omitempty"`  // for a publish: a node that listens to the topic
+	Topics     []string     `json:"topics,omitempty"`    // that the members of the group listen to
+}

@@ -1,0 +1,94 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/pattern"
+)
+
+// This file has the advice for a user who takes a subscriber for a listener, or a subscription group for a @GROUP.
+
+// nearbyTime is the longest that a command looks for other receivers after its message has found none.
+const nearbyTime = time.Second
+
+// nearby returns what m finds in time. An agent that does not know the call finds nothing.
+func nearby(ctx context.Context, m client.Cluster, miss api.Miss) api.Nearby {
+	ctx, cancel := context.WithTimeout(ctx, nearbyTime)
+	defer cancel()
+	near, _ := m.Nearby(ctx, miss)
+	return near
+}
+
+// withReceiver is withCluster for a command that sends d to listeners. If d finds none, the error says where it may belong.
+func (o *clusterOptions) withReceiver(ctx context.Context, c *command.Call, d api.Delivery, do func(context.Context, client.Cluster) error) error {
+	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		return explainMiss(ctx, m, api.Miss{Kind: d.Kind, Node: d.Node, Topic: d.Topic}, do(ctx, m))
+	})
+}
+
+// explainMiss replaces the advice of a fault for lack of a listener or member, if it finds a better one.
+// It returns any other err as it is.
+func explainMiss(ctx context.Context, m client.Cluster, miss api.Miss, err error) error {
+	f, ok := errors.AsType[*api.Fault](err)
+	if !ok || f.Reason == "" || f.Code != api.CodeNoListener && f.Code != api.CodeEmptyGroup {
+		return err
+	}
+	near := nearby(ctx, m, miss)
+	var advice []string
+	if len(near.Topics) > 0 {
+		advice = append(advice, groupTopicsAdvice(miss.Node, near.Topics))
+	}
+	switch {
+	case near.Subscriber.Node == "":
+	case f.Code == api.CodeEmptyGroup:
+		advice = append(advice, subscriptionGroupAdvice(near.Subscriber, miss.Topic))
+	default:
+		advice = append(advice, subscriberAdvice(near.Subscriber, miss))
+	}
+	if len(advice) == 0 {
+		return err
+	}
+	explained := *f
+	explained.Message = f.Reason + "; " + strings.Join(advice, "; ")
+	return &explained
+}
+
+func groupTopicsAdvice(group string, topics []string) string {
+	const most = 5
+	var words []string
+	for _, topic := range topics[:min(len(topics), most)] {
+		words = append(words, display.Word(topic))
+	}
+	list := strings.Join(words, ", ")
+	if len(topics) > most {
+		list += " and more"
+	}
+	if len(topics) == 1 && !strings.Contains(list, "*") {
+		return sprintf("the members of %s listen to the topic %s: use --topic %[2]s", display.Word(group), list)
+	}
+	return sprintf("the members of %s listen to %s: choose a --topic that matches", display.Word(group), list)
+}
+
+func subscriberAdvice(s api.Subscription, miss api.Miss) string {
+	return sprintf(`%s subscribes to %s, but a subscriber gets only what is published: use "parley publish %s", or run "parley listen --topic %[3]s" for a %s`,
+		display.Word(s.Node), display.Word(s.Pattern), display.Word(miss.Topic), miss.Kind)
+}
+
+// subscriptionGroupAdvice says how to reach the group of s. topic may be empty.
+func subscriptionGroupAdvice(s api.Subscription, topic string) string {
+	switch {
+	case !strings.Contains(s.Pattern, "*"):
+		topic = s.Pattern
+	case topic == "" || topic == api.DefaultTopic || !pattern.Match(s.Pattern, topic):
+		topic = "TOPIC"
+	}
+	return sprintf(`%s is a subscription group, which gets only what is published on %s: use "parley publish %s", or make a @GROUP with "parley listen --group %[1]s"`,
+		display.Word(s.Group), display.Word(s.Pattern), display.Word(topic))
+}

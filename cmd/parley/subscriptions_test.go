@@ -1,0 +1,163 @@
+//go:build unix
+
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+func (h *host) subscriber(agent string, args ...string) *process {
+	h.t.Helper()
+	p := h.start("", append([]string{"subscribe", "--agent", agent}, args...)...)
+	p.says("subscribed at " + agent)
+	return p
+}
+
+// lists runs "parley subscriptions" at node1 and compares its lines, whatever the width of the columns.
+func (h *host) lists(want string, args ...string) {
+	h.t.Helper()
+	var lines []string
+	for line := range strings.Lines(h.must(append([]string{"subscriptions", "--agent", "node1", "--timeout", "1m"}, args...)...)) {
+		lines = append(lines, strings.Join(strings.Fields(line), " "))
+	}
+	if got := strings.Join(lines, "\n"); got != want {
+		h.t.Errorf("subscriptions %q prints\n%s\nwant\n%s", args, got, want)
+	}
+}
+
+// hints repeats a command of node1 until it says hint, for which it looks only a second. Each run must have the exit code.
+func (h *host) hints(code int, hint, command string) {
+	h.t.Helper()
+	eventually(h.t, command+" says "+hint, func() bool {
+		r := h.do(append(strings.Fields(command), "--agent", "node1", "--timeout", "1m")...)
+		if r.code != code {
+			h.t.Fatalf("%s: exit code %d, want %d; it says %s", command, r.code, code, r.err)
+		}
+		return strings.Contains(r.err, hint)
+	})
+}
+
+func (h *host) neverSays(words, command string) {
+	h.t.Helper()
+	if r := h.do(append(strings.Fields(command), "--agent", "node1", "--timeout", "1m")...); strings.Contains(r.err, words) {
+		h.t.Errorf("%s says %s", command, r.err)
+	}
+}
+
+func (h *host) awaitGroup(group string) {
+	h.t.Helper()
+	eventually(h.t, "node1 knows "+group, func() bool { return h.do("groups", "--agent", "node1", group).code == 0 })
+}
+
+const subscriptionsHead = "PATTERN NODE SUBSCRIPTION GROUP\n"
+
+func TestSubscriptionsAreListed(t *testing.T) {
+	h := newHost(t)
+	one, two := h.pair()
+	h.hints(0, `no node has a subscription; "parley subscribe PATTERN"`, "subscriptions")
+	h.subscriber("node2", "orders.*", "--group", "billing").says("to orders.* in the subscription group billing")
+	h.subscriber("node1", "orders.new", "alerts\u202e")
+
+	h.lists(subscriptionsHead + `alerts\u202e node1 -` + "\norders.* node2 billing\norders.new node1 -")
+	h.lists(subscriptionsHead+"orders.* node2 billing", "orders.old")
+	const record = `{"pattern":"orders.*","node":"node2","group":"billing"}`
+	h.lists(record, "orders.old", "--json")
+	if got := h.must("subscriptions", "--join", one.addr, "--timeout", "1m", "--json", "orders.old"); got != record+"\n" {
+		t.Errorf("with --join: %s", got)
+	}
+	h.hints(0, `no subscription matches "stock"`, "subscriptions stock")
+	h.fails(1, []string{"wildcards"}, "subscriptions", "--agent", "node1", "orders.*")
+
+	two.suspend()
+	defer two.signal(syscall.SIGCONT)
+	eventually(t, "the silent node is named", func() bool {
+		return strings.Contains(h.do("subscriptions", "--agent", "node1", "--timeout", "1s", "--json").out, `{"node":"node2","error":"`)
+	})
+}
+
+func TestSendingToSubscribersIsExplained(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--print", "auto")
+	h.agent("node2", "--join", one.addr, "--print", "auto")
+	h.subscriber("node2", "orders.*", "--group", "billing")
+
+	const publishIt = `node2 subscribes to orders.*, but a subscriber gets only what is published: use "parley publish orders.new"`
+	for _, command := range []string{"send node2", "request node2", "push node2", "broadcast --reliable", "send node1"} {
+		h.hints(7, publishIt, command+" --topic orders.new x")
+	}
+	h.neverSays("publish", "send node2 --topic stock x")
+	if r := h.do("send", "--agent", "node1", "--json", "--topic", "orders.new", "node2", "x"); !strings.Contains(r.out, `"code":"no_listener","exit":7`) {
+		t.Errorf("with --json: %+v", r)
+	}
+
+	const noGroup = `billing is a subscription group, which gets only what is published`
+	h.hints(3, noGroup+` on orders.*: use "parley publish TOPIC"`, "send @billing x")
+	h.hints(3, noGroup+` on orders.*: use "parley publish orders.new"`, "request @billing --topic orders.new x")
+	h.hints(3, noGroup, "broadcast --to @billing x")
+	h.hints(3, noGroup, "groups @billing")
+	h.hints(0, noGroup, "groups")
+	h.neverSays("subscription", "send @audit x")
+
+	// The listener is there, so the subscriber is not what the sender meant.
+	h.listen("node2", "--topic", "orders.*")
+	h.neverSays("publish", "request node2 --topic orders.new x")
+}
+
+func TestPublishingToListenersIsExplained(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--print", "auto")
+	h.agent("node2", "--join", one.addr, "--print", "auto")
+	h.listen("node2", "--topic", "shout", "--group", "workers", "--exec", "cat")
+
+	const sendIt = `node2 listens to shout, but a listener gets only what is sent to it: use "parley send --topic shout node2"`
+	h.hints(7, sendIt, "publish --require shout x")
+	h.hints(0, sendIt, "publish shout x")
+	h.hints(0, sendIt, "publish --acked shout x")
+	h.hints(0, sendIt, "subscriptions shout")
+	h.neverSays("listens", "publish whisper x")
+	h.neverSays("listens", "publish default x")
+
+	h.awaitGroup("@workers")
+	h.hints(7, "the members of @workers listen to the topic shout: use --topic shout", "send @workers x")
+	h.listen("node2", "--topic", "jobs.*", "--group", "workers")
+	h.listen("node2", "--topic", "not.of.the.group")
+	h.hints(7, "the members of @workers listen to jobs.*, shout: choose a --topic", "request @workers x")
+}
+
+func TestSubscriptionsAndHintsUnderPolicies(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1", "node2", "laptop")
+	for node, policy := range map[string]string{
+		"node1": "node:node2 subscribe orders.*\nnode:laptop subscribe *\n",
+		"node2": "node:node1 publish orders.new stock\nnode:node1 send default open orders.* stock\n",
+	} {
+		if err := os.WriteFile(filepath.Join(h.dir, node, "policy"), []byte(policy), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	one := h.secured("node1", "--print", "auto")
+	h.secured("node2", "--join", one.addr, "--print", "auto")
+	h.secured("laptop", "--join", one.addr, "--print", "auto", "--leaf")
+	h.becomes("node1", "laptop", "alive")
+	h.subscriber("node2", "orders.*", "stock")
+	h.subscriber("laptop", "news")
+	h.listen("node2", "--topic", "open", "--topic", "secret", "--group", "workers", "--exec", "cat")
+
+	h.lists(subscriptionsHead + "news laptop -\norders.* node2 -\nstock node2 -")
+	h.lists(subscriptionsHead+"news laptop -", "news")
+	h.lists(subscriptionsHead+"orders.* node2 -", "orders.new")
+	h.lists(subscriptionsHead+"orders.* node2 - gets nothing: its policy does not let this node publish the topic", "orders.old")
+	h.lists(subscriptionsHead+"stock node2 - gets nothing: this node's policy excludes it", "stock")
+
+	h.hints(7, "parley publish orders.new", "send node2 --topic orders.new x")
+	h.neverSays("publish", "send node2 --topic orders.old x")
+	h.neverSays("publish", "send node2 --topic stock x")
+	h.hints(0, "node2 listens to open", "publish open x")
+	h.neverSays("listens", "publish secret x")
+	h.awaitGroup("@workers")
+	h.hints(7, "listen to the topic open: use", "send @workers x")
+}

@@ -1,0 +1,11 @@
+// Package census has the type by which package pubsub lists a cluster's subscriptions for the parley program.
+package census
+
+// Entry is the subscriptions of one node with one pattern and group, or a node whose subscriptions are unknown.
+type Entry struct {
+	Node    string
+	Pattern string
+	Group   string // with its "@"; empty outside of groups
+	Denied  bool   // the asking node's policy excludes the subscriber
+	Err     error  // why the node did not answer; then only Node is set
+}

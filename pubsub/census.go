@@ -1,0 +1,110 @@
+package pubsub
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/census"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// maxCensusCalls is how many members Census asks at a time.
+const maxCensusCalls = 128
+
+// Census asks nodes for their subscriptions; without nodes, all members. A topic selects the subscriptions that match it.
+// The result is sorted, and has an entry with Err for each node that may subscribe and did not answer within ctx.
+//
+// Deprecated:
+// It is for Parley's own packages. A [Receipt] says where a message went, and "parley subscriptions" lists the cluster's.
+func (t *Topics) Census(ctx context.Context, topic string, nodes ...string) []census.Entry {
+	if len(nodes) == 0 {
+		nodes = t.possibleSubscribers()
+	}
+	results := make([][]census.Entry, len(nodes))
+	var asking sync.WaitGroup
+	turns := make(chan struct{}, maxCensusCalls)
+	for i, node := range nodes {
+		turns <- struct{}{}
+		asking.Go(func() {
+			defer func() { <-turns }()
+			results[i] = t.censusOf(ctx, node, topic)
+		})
+	}
+	asking.Wait()
+	all := slices.Concat(results...)
+	slices.SortFunc(all, func(a, b census.Entry) int {
+		return cmp.Or(cmp.Compare(a.Pattern, b.Pattern), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Node, b.Node))
+	})
+	return all
+}
+
+// possibleSubscribers returns the members that offer Service, also failed ones, and then all other live members:
+// gossip may not have brought the offer of a new subscriber yet.
+func (t *Topics) possibleSubscribers() (nodes []string) {
+	others := make(map[string]bool)
+	for _, m := range t.node.Members() {
+		_, offers := m.Services[Service]
+		switch {
+		case m.Status == cluster.Left:
+		case offers, m.Stale && m.Status == cluster.Failed:
+			nodes = append(nodes, m.Name)
+		case m.Status == cluster.Alive:
+			others[m.Name] = true
+		}
+	}
+	return slices.AppendSeq(nodes, maps.Keys(others))
+}
+
+func (t *Topics) censusOf(ctx context.Context, node, topic string) (entries []census.Entry) {
+	selectors, err := t.selectorsOf(ctx, node)
+	if err != nil {
+		return []census.Entry{{Node: node, Err: err}}
+	}
+	for _, s := range selectors {
+		if topic == "" || pattern.Match(s.Pattern, topic) {
+			entries = append(entries, census.Entry{Node: node, Pattern: s.Pattern, Group: s.Group, Denied: t.excludes(node, s.Group, topic)})
+		}
+	}
+	return entries
+}
+
+// selectorsOf returns the interest of a node. It asks as an observer does, which every release with topics
+// answers and which does not register this node as a publisher.
+func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSelector, error) {
+	if node == t.node.Name() && !t.node.IsObserver() {
+		t.interest.mu.Lock()
+		defer t.interest.mu.Unlock()
+		return t.interest.addedSince(0), nil
+	}
+	mailbox, err := t.node.Lookup(node, unicast.ServiceRep)
+	if errors.Is(err, cluster.ErrNoService) {
+		return nil, nil // it cannot subscribe
+	}
+	if err != nil {
+		return nil, err
+	}
+	reply, err := t.call(ctx, instance{node, mailbox.Instance}, codec.TopicCall{Op: codec.TopicLease})
+	if errors.Is(err, unicast.ErrNoListener) {
+		return nil, nil // it has no topics
+	}
+	if err != nil {
+		return nil, err
+	}
+	in, err := parseInterest(reply)
+	return in.Selectors, err
+}
+
+// excludes reports whether this node's policy keeps a subscriber out of its group, or from topic. Either may be empty.
+func (t *Topics) excludes(node, group, topic string) bool {
+	if t.node.Identity() == nil || node == t.node.Name() {
+		return false
+	}
+	return topic != "" && !t.node.AllowsMember(node, "subscribe", topic) || group != "" && !t.node.MayEnter(node, group)
+}

@@ -1,0 +1,37 @@
+package pubsub_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/pubsub"
+)
+
+// A node that has never published finds a subscriber whose offer gossip has not brought, and stays no publisher.
+func TestCensusOfALargeCluster(t *testing.T) {
+	simulate(t, func(w *world) {
+		asker, first, last := w.node("asker"), w.node("first"), w.node("last")
+		for i := range 20 {
+			w.node(fmt.Sprint("node", i))
+		}
+		time.Sleep(time.Minute)
+		w.subscribe(first, "orders.*", ignore, pubsub.Group("billing"))
+		_, err := last.Topics.Subscribe("alerts", ignore)
+		w.must(err)
+
+		w.equal("all", asker.Topics.Census(w.within(time.Second), ""), "[{last alerts  false <nil>} {first orders.* @billing false <nil>}]")
+		w.equal("one topic", asker.Topics.Census(w.within(time.Second), "alerts"), "[{last alerts  false <nil>}]")
+		w.equal("one node", asker.Topics.Census(w.within(time.Second), "alerts", "first"), "[]")
+
+		time.Sleep(time.Minute)
+		w.equal("fetches", asker.Topics.Stats().Fetches, 0)
+		w.must(last.Close())
+		for _, when := range []string{"silent", "listed as failed"} {
+			if got := asker.Topics.Census(w.within(time.Second), "stock"); len(got) != 1 || got[0].Node != "last" || got[0].Err == nil {
+				w.Errorf("with a subscriber that is %s: %v", when, got)
+			}
+			time.Sleep(time.Minute)
+		}
+	})
+}
