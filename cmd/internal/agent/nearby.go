@@ -82,11 +82,8 @@ func (n *Node) sample(service string, preferred ...string) []string {
 	return nodes
 }
 
-// findListener returns the first node to say that it would accept a send of this node on topic, or "".
+// findListener returns the first node to say that a listener would get a send of this node on topic, or "".
 func (n *Node) findListener(ctx context.Context, topic string) string {
-	if topic == api.DefaultTopic {
-		return "" // agents print those without a listener
-	}
 	ctx, cancel := await.Share(ctx, 0.75)
 	defer cancel()
 	nodes := n.sample(unicast.ServiceRep)
@@ -94,8 +91,8 @@ func (n *Node) findListener(ctx context.Context, topic string) string {
 	var asking sync.WaitGroup
 	for _, node := range nodes {
 		asking.Go(func() {
-			reply, _ := n.Mail.RequestReserved(ctx, node, queryTopic, queryBody(api.KindSend, topic, ""))
-			if string(reply) == "yes" {
+			reply, _ := n.Mail.RequestReserved(ctx, node, topicsQueryTopic, queryBody(api.KindSend, topic, ""))
+			if string(reply) == topic+"\x00" {
 				found <- node
 				cancel()
 			}

@@ -58,13 +58,15 @@ func identityFault(dir string, err error) error {
 	_, noCertificate := os.Stat(filepath.Join(dir, identity.FileCertificate))
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		next = "run the agent as the user that owns the files"
+		next = sprintf("run the agent as the user that owns the files, or give them to this user: chown -R USER: %s", dir)
 	case fileerr.HasCure(err):
 		return refused(err, "the identity in %s cannot be used: %v", dir, err)
 	case errors.Is(err, identity.ErrStranger):
 		next = sprintf("ca.crt must hold the certificate that signed node.crt, also if that is an intermediate; \"parley ca issue %s\" writes both", nodeOf(dir))
 	case file == identity.FileGossipKeys, file == identity.FileAuthority && noCertificate == nil: // "parley ca issue" leaves them as they are
 		next = "the file is the same on all nodes, so copy it from another node"
+	case errors.Is(err, fs.ErrNotExist) && noCertificate != nil && baseOf(dir) == "identity": // the place of a service, not a node's name
+		next = sprintf(`run "parley ca issue NAME" where the authority is ("parley ca init" makes one), copy the directory NAME to %s, and give it to the agent's user`, dir)
 	case errors.Is(err, fs.ErrNotExist):
 		next = sprintf("\"%s\" makes it, after \"parley ca init\" has made an authority", issue)
 	case errors.Is(err, identity.ErrExpired):
