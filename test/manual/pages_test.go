@@ -1,0 +1,103 @@
+package manual
+
+import (
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/freeport"
+)
+
+// firstCluster is the link by which a page says that its commands continue those of the README.
+const firstCluster = "README.md#a-first-cluster"
+
+// ownTests names the test of each page that needs more than one machine with Go.
+var ownTests = map[string]string{
+	"docs/tutorial.md": "test/manual.TestTutorial",
+	"docs/install.md":  "test/manual/packages.TestDeb",
+}
+
+// runElsewhere matches the commands that the tests in the folders beside this file, and .ci/run, execute.
+var runElsewhere = regexp.MustCompile(`^(go (install|get|test|run -C bench)|docker compose|bash \.ci/run|make\b|go run \./cmd/parley demo$)`)
+
+// TestPages follows each page in a directory of its own, and compares the output that the page shows.
+func TestPages(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("the commands are for a POSIX shell")
+	}
+	t.Parallel()
+	for _, page := range allPages(t) {
+		if test := ownTests[page]; test != "" {
+			testsExist(t, page, []string{test})
+			continue
+		}
+		text := readPage(t, page)
+		steps := slices.DeleteFunc(stepsOf(page, text), func(next step) bool { return runElsewhere.MatchString(next.command) })
+		if !slices.ContainsFunc(steps, func(next step) bool { return next.command != "" }) {
+			continue
+		}
+		if strings.Contains(text, firstCluster) {
+			steps = append(firstClusterSteps(t), steps...)
+		}
+		t.Run(path.Base(page), func(t *testing.T) {
+			t.Parallel()
+			s := newLoopbackShell(t)
+			for _, next := range steps {
+				if tool := missingTool(next); tool != "" {
+					t.Skipf("%s needs %s, which is not installed; the steps before it have passed", next.where, tool)
+				}
+				s.follow(next)
+			}
+		})
+	}
+}
+
+// firstClusterSteps returns the README's steps from its first agent to its first look at the members.
+func firstClusterSteps(t *testing.T) []step {
+	t.Helper()
+	steps := stepsOf("README.md", readPage(t, "README.md"))
+	first := slices.IndexFunc(steps, func(next step) bool { return next.command == "parley agent --name node1" })
+	last := slices.IndexFunc(steps, func(next step) bool { return next.command == "parley members" })
+	if first < 0 || last < first {
+		t.Fatal("the README starts no cluster")
+	}
+	return steps[first : last+1]
+}
+
+var (
+	loopbackPort = regexp.MustCompile(`127\.0\.0\.1:\d+`)
+	firstAgent   = regexp.MustCompile(`--join (127\.0\.0\.1(:7946)?|host1)( |$)`)
+)
+
+// newLoopbackShell returns a shell that moves the addresses of a page to free loopback ports.
+// Its directory has the README and the docs, as a clone does, and Python finds the client.
+func newLoopbackShell(t *testing.T) *shell {
+	s := newShell(t)
+	client, err := filepath.Abs(filepath.Join(root, "clients", "python", "src"))
+	s.must(err)
+	s.Env = append(s.Env, "PARLEY_BIND=127.0.0.1:0", "PYTHONPATH="+client, "PYTHONDONTWRITEBYTECODE=1")
+	s.save("README.md", readPage(t, "README.md"))
+	s.must(os.CopyFS(filepath.Join(s.Dir, "docs"), os.DirFS(filepath.Join(root, "docs"))))
+
+	ports := make(map[string]string) // by the address on the page
+	s.localize = func(text string) string {
+		text = firstAgent.ReplaceAllString(text, "--join <seed>$3")
+		text = loopbackPort.ReplaceAllStringFunc(text, func(addr string) string {
+			if ports[addr] == "" {
+				ports[addr] = freeport.Addr(t)
+			}
+			return ports[addr]
+		})
+		return strings.NewReplacer(
+			"<seed>", s.seed,
+			"0.0.0.0:7946", "127.0.0.1:0",
+			"curl ", "curl --silent --show-error --fail-with-body ",
+		).Replace(text)
+	}
+	return s
+}

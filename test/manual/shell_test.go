@@ -1,0 +1,177 @@
+package manual
+
+import (
+	"cmp"
+	"crypto/rand"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+var patience = flag.Duration("patience", testwait.Limit, "how long a step of a page may take to show its output; shorten it while you write")
+
+// foreground matches the commands that keep their terminal. A page marks any other with the comment "keeps running".
+var foreground = regexp.MustCompile(`^(parley (agent|listen|subscribe|events|sp (rep|pull|respondent|expose|bridge)|expose|bridge|pipe --agent)|nngcat --rep|curl -N) `)
+
+// announcesItself matches the foreground commands that print a line when they are ready.
+var announcesItself = regexp.MustCompile(`^parley (listen|subscribe|pipe|(sp )?bridge) `)
+
+// A shell is a reader who follows the steps of a page on one machine.
+type shell struct {
+	*harness.Machine
+	t *testing.T
+
+	localize  func(string) string // adapts the addresses in a command or a file to the test's network
+	seed      string              // the address of the first agent
+	terminals []*harness.Process  // foreground commands
+}
+
+func newShell(t *testing.T) *shell {
+	s := &shell{Machine: harness.NewMachine(t), t: t}
+	s.localize = func(text string) string { return text }
+	s.must(os.Mkdir(filepath.Join(s.Dir, ".bin"), 0o700))
+	s.must(os.Symlink(harness.Build(t), filepath.Join(s.Dir, ".bin", "parley")))
+	s.Env = append(s.Env, "PATH="+filepath.Join(s.Dir, ".bin")+":"+os.Getenv("PATH"))
+	return s
+}
+
+func (s *shell) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *shell) follow(next step) {
+	s.t.Helper()
+	switch {
+	case next.file != "":
+		s.save(next.file, s.localize(strings.Join(next.lines, "\n")+"\n"))
+	case next.command == "":
+		s.look(next)
+	case strings.HasPrefix(next.command, "export "):
+		s.Env = append(s.Env, s.localize(strings.Fields(next.command)[1]))
+	case keepsRunning(next):
+		s.start(next)
+	default:
+		s.finish(next)
+	}
+}
+
+func keepsRunning(next step) bool {
+	if strings.Contains(next.comment, "keeps running") {
+		return true
+	}
+	return foreground.MatchString(next.command+" ") && !strings.Contains(next.command, "--check") && next.exitCode() == 0
+}
+
+func (s *shell) save(name, content string) {
+	s.t.Helper()
+	path := filepath.Join(s.Dir, filepath.FromSlash(name))
+	s.must(os.MkdirAll(filepath.Dir(path), 0o700))
+	s.must(os.WriteFile(path, []byte(content), 0o700))
+}
+
+// await repeats attempt until that finds nothing wrong. A reader types more slowly than gossip
+// and signals travel, so a step may take several attempts here.
+func (s *shell) await(next step, attempt func() (output string, ok bool)) {
+	s.t.Helper()
+	var output string
+	done := harness.Paced(func() (ok bool) {
+		output, ok = attempt()
+		return ok
+	})
+	for end := time.Now().Add(*patience); !done(); {
+		if time.Now().After(end) {
+			s.t.Fatalf("%s: %s\n--- the page shows:\n%s\n--- the run gave:\n%s", next.where, next.command, strings.Join(next.lines, "\n"), output)
+		}
+	}
+}
+
+// finish runs a command until its exit code and its output are those of the page.
+func (s *shell) finish(next step) {
+	s.t.Helper()
+	s.await(next, func() (string, bool) {
+		p := s.Start("sh", "-c", "exec 2>&1; "+s.localize(next.command))
+		p.EndOfInput()
+		code := p.Wait()
+		output := s.asOnThePage(p.Out())
+		if code != next.exitCode() {
+			return fmt.Sprintf("%s\n--- exit code %d, not %d", output, code, next.exitCode()), false
+		}
+		return output, !next.compare || shows(next.lines, output, whole)
+	})
+}
+
+// start runs a command that keeps its terminal, and waits until it is ready.
+func (s *shell) start(next step) {
+	s.t.Helper()
+	command := s.localize(next.command)
+	ready := filepath.Join(s.Dir, "."+rand.Text())
+	isAgent := strings.HasPrefix(command, "parley agent")
+	if isAgent {
+		command += " --ready-file " + ready
+	}
+	p := s.Start("sh", "-c", "exec 2>&1; exec "+command)
+	s.terminals = append(s.terminals, p)
+	s.t.Cleanup(func() {
+		if p.Ended() && p.Wait() != 0 {
+			s.t.Errorf("%s: %s failed: %s", next.where, command, p.Out())
+		}
+	})
+	switch {
+	case isAgent:
+		s.seed = cmp.Or(s.seed, p.AwaitReady(ready))
+	case announcesItself.MatchString(command + " "):
+		p.Await(`.`)
+	}
+	s.await(next, func() (string, bool) {
+		output := s.asOnThePage(p.Out())
+		return output, shows(next.lines, output, beginning)
+	})
+}
+
+// look waits until one of the foreground commands has printed the lines of the step.
+func (s *shell) look(next step) {
+	s.t.Helper()
+	s.await(next, func() (string, bool) {
+		var outputs []string
+		for _, p := range s.terminals {
+			outputs = append(outputs, s.asOnThePage(p.Out()))
+		}
+		found := slices.ContainsFunc(outputs, func(output string) bool { return shows(next.lines, output, part) })
+		return strings.Join(outputs, "\n--- in the next terminal:\n"), found
+	})
+}
+
+// asOnThePage replaces the test's directory and cluster name by those of a reader.
+func (s *shell) asOnThePage(output string) string {
+	return strings.NewReplacer(s.Dir, "/home/me", filepath.Base(s.Dir), "parley").Replace(output)
+}
+
+// optionalTools matches the programs that pages use and that a machine with only Go may lack.
+var optionalTools = regexp.MustCompile(`\b(curl|nngcat|nanocat|jq|python3|uptime|promtool)\b`)
+
+// missingTool returns a program that the step needs and this machine lacks, or "".
+func missingTool(next step) string {
+	text := next.command
+	if next.file != "" {
+		text = strings.Join(next.lines, "\n")
+	}
+	for _, tool := range optionalTools.FindAllString(text, -1) {
+		if _, err := exec.LookPath(tool); err != nil {
+			return tool
+		}
+	}
+	return ""
+}
