@@ -1,5 +1,10 @@
 # "make" lists the targets. A variable can be set on the command line: make sim SEEDS=50
 
+# Empty means the version of the git tag or of a snapshot, and all platforms.
+VERSION =
+PLATFORMS =
+DIST = dist
+
 RUNS = 20
 CHAOS = 1m
 CYCLES = 200
@@ -17,10 +22,11 @@ CLUSTERS = parley/sim/100,memberlist/sim/100,parley/sim/400,memberlist/sim/400,p
 # These runs also check the promised times on the real clock.
 TIMED = PARLEY_TEST_LONG=1 PARLEY_TEST_TIMED=1 go test -count=1 -v -p 1 -parallel 1 -timeout 8h
 
-.PHONY: help build test ci nightly long stress mixed sim scale fuzz timed chaos faults resets soak kills links
+.PHONY: help build release test ci nightly long stress mixed sim scale fuzz timed chaos faults resets soak kills links
 
 help:
 	@echo 'make build    build bin/parley'
+	@echo 'make release  archives, deb and rpm packages and checksums in dist/; VERSION=0.3.0 PLATFORMS=linux/amd64'
 	@echo 'make test     go test ./...'
 	@echo 'make ci       the gate: what must pass before a change lands, with a fixed seed'
 	@echo 'make nightly  the gate and the long runs, with a random seed; PARLEY_TEST_SEED=N repeats one'
@@ -44,6 +50,9 @@ help:
 
 build:
 	go build -o bin/ ./cmd/parley
+
+release:
+	go run ./deploy/release -version '$(VERSION)' -platforms '$(PLATFORMS)' -out '$(DIST)'
 
 test:
 	go test ./...

@@ -14,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/stamp"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -128,6 +129,9 @@ func (r *Reporter) report(ctx context.Context, q Query, hidden func(topic string
 
 // version returns the version of this module, also in a program that embeds it.
 var version = sync.OnceValue(func() string {
+	if stamp.Version != "" {
+		return stamp.Version
+	}
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, m := range append(info.Deps, &info.Main) {
 			if m.Path == "github.com/parley-mesh/parley" {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/stamp"
 )
 
 func versionCommand() *command.Command {
@@ -49,8 +50,24 @@ type build struct {
 }
 
 func version() build {
+	if stamp.Version != "" {
+		return stampedBuild()
+	}
 	info, _ := debug.ReadBuildInfo()
 	return describeBuild(cmp.Or(info, &debug.BuildInfo{}))
+}
+
+// stampedBuild describes a program that "make release" has built.
+func stampedBuild() build {
+	b := build{
+		Version: stamp.Version, Source: "release",
+		Commit: stamp.Commit, Time: stamp.Time, Modified: stamp.Modified == "true",
+		Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH,
+	}
+	if strings.Contains(b.Version, "+snapshot") {
+		b.Source = "checkout"
+	}
+	return b
 }
 
 // pseudoVersion matches the time and commit in the version that Go gives an untagged commit.

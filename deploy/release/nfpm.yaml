@@ -1,0 +1,30 @@
+# The deb and the rpm. packages.go sets the variables, and appends the list of files as "contents".
+name: parley
+version: ${VERSION}
+arch: ${ARCH}
+platform: linux
+section: net
+priority: optional
+maintainer: The Parley authors
+homepage: https://github.com/parley-mesh/parley
+license: Apache-2.0
+description: |-
+  messaging between machines without a broker
+  Parley nodes find each other by gossip and send to each other directly, by name.
+  This package has the parley command and a systemd service that runs a node.
+
+# dpkg passes these scripts a word, and rpm the number of versions that will be installed.
+scripts:
+  postinstall: deploy/release/scripts/postinstall.sh
+  preremove: deploy/release/scripts/preremove.sh
+  postremove: deploy/release/scripts/postremove.sh
+
+rpm:
+  buildhost: localhost # not the name of the machine, so that builds repeat
+
+# For useradd.
+overrides:
+  deb:
+    depends: [passwd]
+  rpm:
+    depends: [/usr/sbin/useradd]

@@ -1,0 +1,42 @@
+#!/bin/sh
+# Makes the system user. An upgrade restarts a running agent; a first install starts nothing,
+# since the agent needs an identity.
+set -e
+
+case "$1" in
+  configure) upgrade=${2:+yes} ;; # dpkg names the previous version
+  1) upgrade= ;;
+  [2-9]) upgrade=yes ;;
+  abort-*) exit 0 ;;
+esac
+
+getent group parley >/dev/null || groupadd --system parley
+getent passwd parley >/dev/null ||
+  useradd --system --gid parley --home-dir /var/lib/parley --no-create-home --shell /usr/sbin/nologin --comment "Parley agent" parley
+
+for file in /usr/local/bin/parley /etc/systemd/system/parley.service; do
+  if [ -f "$file" ]; then
+    echo "parley: $file takes precedence over the package's file; remove it if it is left from a manual install" >&2
+  fi
+done
+
+if [ -d /run/systemd/system ]; then
+  systemctl daemon-reload || true
+  if [ -n "$upgrade" ]; then
+    systemctl try-restart parley.service ||
+      echo 'parley: the agent has not started again; "journalctl -u parley" says why' >&2
+  fi
+fi
+
+if [ ! -e /etc/parley/identity ] && [ -z "$upgrade" ]; then
+  cat <<'END'
+Parley is installed. To run a node as a service:
+  1. Run "parley ca issue NAME" where your cluster's authority is, and copy NAME here.
+     For a new cluster, "parley ca init" makes the authority.
+  2. sudo cp -rT NAME /etc/parley/identity
+     sudo chown -R parley: /etc/parley/identity
+  3. Name some other nodes as retry-join in /etc/parley/agent.toml.
+  4. sudo systemctl enable --now parley
+/usr/share/doc/parley/docs/install.md explains these steps.
+END
+fi

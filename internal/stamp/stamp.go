@@ -1,0 +1,14 @@
+// Package stamp holds what "make release" writes into the program with the linker's flag -X.
+// In every other build the variables are empty, and Go's build information names the version.
+package stamp
+
+var (
+	// Version is that of the release, such as v0.3.0, or of a snapshot, such as v0.3.0+snapshot.20260102030405.g0123456.
+	Version string
+	// Commit is the hash of the commit that was built.
+	Commit string
+	// Time is the time of that commit, in RFC 3339.
+	Time string
+	// Modified is "true" if the sources differed from the commit.
+	Modified string
+)
