@@ -1,0 +1,103 @@
+package packages_test
+
+import "testing"
+
+const (
+	deb     = "parley_0.3.0_linux_amd64.deb"
+	nextDeb = "parley_0.3.1_linux_amd64.deb"
+)
+
+// completeBash prints what the first Tab after "parley mem" offers in a new bash.
+const completeBash = `. /usr/share/bash-completion/bash_completion; __load_completion parley
+COMP_LINE='parley mem' COMP_POINT=10; _parley_complete; echo "${COMPREPLY[@]}"`
+
+func TestDeb(t *testing.T) {
+	need(t, "docker", "debootstrap")
+	machines := startMachines(t, "host1", "host2")
+	host1, host2 := machines["host1"], machines["host2"]
+	dist, next := release(t, "0.3.0", "linux/amd64"), release(t, "0.3.1", "linux/amd64")
+
+	for _, m := range machines {
+		m.put(dist, deb, "SHA256SUMS")
+		follow(t, map[string]*machine{"host1": m}, stepsOf(t, "From a package"))
+	}
+	host1.must("! systemctl is-active parley && ! systemctl is-enabled parley")
+	host1.must("man parley-send && man parley-ca-issue && man parley", "PARLEY-SEND(1)", "PARLEY-CA-ISSUE(1)", "PARLEY(1)")
+	host1.must(completeBash, "members")
+	host1.must("ls /usr/share/zsh/vendor-completions/_parley /usr/share/fish/vendor_completions.d/parley.fish /usr/share/doc/parley/docs/install.md")
+	t.Log("the deb installs, with manual pages and completion")
+
+	host1.must("! sudo systemctl start parley")
+	host1.eventually("sudo journalctl -u parley", `"parley ca issue NAME"`)
+	host1.must("sudo systemctl stop parley")
+	t.Log("without an identity the service fails, and says what to do")
+
+	follow(t, machines, stepsOf(t, "Run it as a service"))
+	host1.must("ps -o user= -p "+host1.agentPID(), "parley")
+	host1.must("! parley members")
+	host1.must("sudo parley agent --check --config /etc/parley/agent.toml", "is valid")
+	host2.must(`sudo sed -i '/^# \[\[handler/,+2s/^# //; /^retry-join/d; 1i retry-join = ["host1", "host2"]' /etc/parley/agent.toml`)
+	host2.must("sudo systemctl reload parley")
+	host1.must("sudo parley request --topic shout node2 hello", "HELLO")
+	t.Log("two services exchange messages, and a reload starts the sample handler")
+
+	host1.must("sudo parley send --outbox node2 --topic nobody-listens kept")
+	before := host1.agentPID()
+	host1.put(next, nextDeb)
+	follow(t, machines, stepsOf(t, "Upgrade a package"))
+	if host1.agentPID() == before {
+		t.Error("the upgrade has not restarted the agent")
+	}
+	host1.must("sudo parley info", "v0.3.1")
+	host1.must("sudo parley doctor || true", "v0.3.0", "v0.3.1")
+	host1.must("systemctl is-enabled parley && grep ^retry-join /etc/parley/agent.toml")
+	host2.must("sudo systemctl stop parley && sudo apt-get install --reinstall ./" + deb + " && ! systemctl is-active parley")
+	host2.must("sudo systemctl start parley")
+	t.Log("an upgrade restarts a running agent, and no stopped one")
+
+	host2.must("sudo apt-get remove -y parley && ! pgrep -x parley && ! command -v parley && ls /etc/parley/agent.toml")
+	host2.must("! ls /etc/systemd/system/*.wants/parley.service")
+	follow(t, machines, stepsOf(t, "Remove a package"))
+	host1.must("! pgrep -x parley && ! ls /etc/parley/agent.toml")
+	host1.must("sudo apt-get install ./" + nextDeb + " && sudo systemctl start parley")
+	host1.must("sudo parley outbox ls", "nobody-listens")
+	t.Log("the identity and a stored message outlive a purge")
+}
+
+func TestArchive(t *testing.T) {
+	need(t, "docker", "debootstrap")
+	machines := startMachines(t, "host3")
+	m := machines["host3"]
+	m.put(release(t, "0.3.0", "linux/amd64"), "parley_0.3.0_linux_amd64.tar.gz", "SHA256SUMS")
+	follow(t, machines, stepsOf(t, "From an archive"))
+	m.must("man parley-send", "PARLEY-SEND(1)")
+	m.must(completeBash, "members")
+	startAlone(m)
+	t.Log("the archive's unit runs the program in /usr/local/bin")
+}
+
+// The rpm's scripts get other arguments than the deb's. Debian's rpm runs them as any other does.
+func TestRPM(t *testing.T) {
+	need(t, "docker", "debootstrap")
+	m := startMachines(t, "host1")["host1"]
+	m.put(release(t, "0.3.0", "linux/amd64"), "parley_0.3.0_linux_amd64.rpm")
+	m.put(release(t, "0.3.1", "linux/amd64"), "parley_0.3.1_linux_amd64.rpm")
+	const rpm = "sudo rpm --force-debian --nodeps " // its database does not know the files of Debian's packages
+
+	m.must(rpm+"-i parley_0.3.0_linux_amd64.rpm", "Parley is installed")
+	startAlone(m)
+	m.must("echo '# mine' | sudo tee -a /etc/parley/agent.toml")
+	m.must(rpm + "-U parley_0.3.1_linux_amd64.rpm")
+	m.must("sudo parley info", "v0.3.1")
+	m.must("systemctl is-enabled parley && grep mine /etc/parley/agent.toml")
+	m.must(rpm+"-e parley", "kept the node's identity", "kept the stored messages")
+	m.must("! pgrep -x parley && ! ls /usr/share/doc/parley && sudo ls /etc/parley/identity/node.key")
+	t.Log("the rpm installs, upgrades a running agent, and goes")
+}
+
+// startAlone starts the service with an identity, and with the configuration as it is shipped.
+func startAlone(m *machine) {
+	m.t.Helper()
+	m.must("parley ca issue --init alone && sudo cp -rT alone /etc/parley/identity && sudo chown -R parley: /etc/parley/identity")
+	m.must("sudo systemctl enable --now parley && sudo parley members", "alone", "alive")
+}

@@ -1,0 +1,131 @@
+package packages_test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// image stays in the engine for the next run. Give it a new number when image.sh changes.
+const image = "parley-test-debian:1"
+
+// boot makes the container's own control groups writable, of version 2 or 1, and becomes systemd.
+const boot = `mount -o remount,bind,rw /sys/fs/cgroup; mount -o remount,bind,rw /sys/fs/cgroup/systemd
+useradd --create-home operator-1 && echo 'operator-1 ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/operator-1
+exec /lib/systemd/systemd`
+
+const (
+	user = "operator-1"
+	home = "/home/" + user
+)
+
+// machine is a container that runs Debian with systemd.
+type machine struct {
+	t         *testing.T
+	container string
+}
+
+// startMachines starts machines with the given host names, on a network that leads nowhere else.
+func startMachines(t *testing.T, hosts ...string) map[string]*machine {
+	t.Helper()
+	if err := exec.Command("docker", "info").Run(); err != nil {
+		t.Skip("no Docker engine answers: ", err)
+	}
+	if os.Geteuid() != 0 {
+		t.Skip("debootstrap needs root")
+	}
+	run(t, ".", "./image.sh", image)
+	network := fmt.Sprintf("parley-packages-%d-%s", os.Getpid(), strings.ToLower(t.Name()))
+	run(t, ".", "docker", "network", "create", "--internal", network)
+	t.Cleanup(func() { run(t, ".", "docker", "network", "rm", network) })
+
+	machines := make(map[string]*machine)
+	for _, host := range hosts {
+		m := &machine{t, network + "-" + host}
+		// systemd needs SYS_ADMIN for the mounts that restrict the service.
+		run(t, ".", "docker", "create", "--name", m.container, "--hostname", host, "--network", network, "--network-alias", host,
+			"--dns", "127.0.0.1", "--cgroupns", "private", "--cap-add", "SYS_ADMIN", "--security-opt", "apparmor=unconfined",
+			"--tmpfs", "/run", "--tmpfs", "/run/lock", "--env", "container=docker", image, "sh", "-c", boot)
+		t.Cleanup(m.remove)
+		run(t, ".", "docker", "start", m.container)
+		machines[host] = m
+	}
+	for _, m := range machines {
+		m.eventually("sudo systemctl is-system-running", "running")
+		m.must("! command -v go")
+	}
+	return machines
+}
+
+func (m *machine) remove() {
+	if m.t.Failed() {
+		journal, _ := m.try("sudo journalctl -u parley -n 40")
+		m.t.Logf("the journal of %s:\n%s", m.container, journal)
+	}
+	run(m.t, ".", "docker", "rm", "--force", m.container)
+}
+
+// try types a command as a user who may use sudo, and returns all that it printed.
+func (m *machine) try(command string) (string, error) {
+	out, err := exec.Command("docker", "exec", "--user", user, "--workdir", home, m.container,
+		"timeout", "300", "bash", "-o", "pipefail", "-c", "exec 2>&1; "+command).CombinedOutput()
+	return strings.ReplaceAll(string(out), "\r", ""), err
+}
+
+// must types a command that must succeed and print each of wants.
+func (m *machine) must(command string, wants ...string) string {
+	m.t.Helper()
+	out, err := m.try(command)
+	if err != nil {
+		m.t.Fatalf("%s: %s: %v\n%s", m.container, command, err, out)
+	}
+	contains(m.t, out, wants...)
+	return out
+}
+
+// eventually repeats a command until it prints want.
+func (m *machine) eventually(command, want string) {
+	m.t.Helper()
+	m.until(command, want, func(out string) bool { return strings.Contains(out, want) })
+}
+
+// until repeats a command until it succeeds and its output is accepted.
+func (m *machine) until(command, want string, accept func(out string) bool) {
+	m.t.Helper()
+	for deadline := time.Now().Add(90 * time.Second); ; time.Sleep(300 * time.Millisecond) {
+		out, err := m.try(command)
+		if err == nil && accept(out) {
+			return
+		}
+		if time.Now().After(deadline) {
+			m.t.Fatalf("%s: %s: %v\n%swant:\n%s", m.container, command, err, out, want)
+		}
+	}
+}
+
+// put copies files or directories from dir on this machine into the user's home.
+func (m *machine) put(dir string, names ...string) {
+	m.t.Helper()
+	for _, name := range names {
+		run(m.t, ".", "docker", "cp", filepath.Join(dir, name), m.container+":"+home)
+		m.must("sudo chown -R " + user + ": " + name)
+	}
+}
+
+// copyTo does what scp would: the machines have no ssh.
+func (m *machine) copyTo(other *machine, name string) {
+	m.t.Helper()
+	dir := m.t.TempDir()
+	run(m.t, ".", "docker", "cp", m.container+":"+home+"/"+name, dir)
+	other.put(dir, name)
+}
+
+// agentPID returns the process id of the service, which is 0 while it is stopped.
+func (m *machine) agentPID() string {
+	m.t.Helper()
+	return strings.TrimSpace(m.must("systemctl show --value -p MainPID parley"))
+}

@@ -1,0 +1,98 @@
+// Package packages_test proves what "make release" builds: the files themselves, and docs/install.md
+// on machines with systemd and without Go. The tests take minutes, so they need PARLEY_TEST_PACKAGES=1.
+package packages_test
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+)
+
+const root = "../../.."
+
+// need skips the test unless it is asked for and this machine has the tools.
+func need(t *testing.T, tools ...string) {
+	t.Helper()
+	if os.Getenv("PARLEY_TEST_PACKAGES") == "" {
+		t.Skip("builds a release and takes minutes: set PARLEY_TEST_PACKAGES=1 to run it")
+	}
+	if runtime.GOOS != "linux" || runtime.GOARCH != "amd64" {
+		t.Skip("the page shows the files for linux/amd64")
+	}
+	for _, tool := range append(tools, "make", "git") {
+		if _, err := exec.LookPath(tool); err != nil {
+			t.Skip(err)
+		}
+	}
+}
+
+// run runs a command in dir on this machine, and returns all that it printed.
+func run(t *testing.T, dir, name string, args ...string) string {
+	t.Helper()
+	cmd := exec.Command(name, args...)
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, out)
+	}
+	return string(out)
+}
+
+// release builds a version, and returns the directory of its files.
+func release(t *testing.T, version, platforms string) string {
+	t.Helper()
+	dist := t.TempDir()
+	run(t, root, "make", "release", "VERSION="+version, "PLATFORMS="+platforms, "DIST="+dist)
+	return dist
+}
+
+func contains(t *testing.T, text string, wants ...string) {
+	t.Helper()
+	for _, want := range wants {
+		if !strings.Contains(text, want) {
+			t.Errorf("%q is missing in:\n%s", want, text)
+		}
+	}
+}
+
+func TestBuildsRepeat(t *testing.T) {
+	need(t, "sha256sum")
+	first, second := release(t, "0.3.0", "linux/amd64"), release(t, "0.3.0", "linux/amd64")
+	out := run(t, second, "sha256sum", "--strict", "-c", filepath.Join(first, "SHA256SUMS"))
+	contains(t, out, ".deb: OK", ".rpm: OK", ".tar.gz: OK")
+}
+
+func TestArchivesOfOtherSystems(t *testing.T) {
+	need(t, "sha256sum", "tar", "unzip")
+	dist := release(t, "0.3.0", "darwin/arm64,windows/amd64")
+	run(t, dist, "sha256sum", "--strict", "-c", "SHA256SUMS")
+	run(t, dist, "tar", "-xzf", "parley_0.3.0_darwin_arm64.tar.gz")
+	run(t, dist, "unzip", "-q", "parley_0.3.0_windows_amd64.zip")
+	for platform, program := range map[string]string{"darwin_arm64": "parley", "windows_amd64": "parley.exe"} {
+		dir := filepath.Join(dist, "parley_0.3.0_"+platform)
+		system, arch, _ := strings.Cut(platform, "_")
+		contains(t, run(t, root, "go", "version", "-m", filepath.Join(dir, program)), "GOOS="+system, "GOARCH="+arch)
+		run(t, dir, "ls", "LICENSE", "THIRD-PARTY-LICENSES", "README.md", "docs/install.md", "man/parley-ca-issue.1", "completions/parley.ps1")
+	}
+}
+
+func TestRPMContents(t *testing.T) {
+	need(t, "rpm")
+	dist := release(t, "0.3.0-rc.1", "linux/amd64")
+	query := func(args ...string) string {
+		return run(t, dist, "rpm", append([]string{"-qp", "parley_0.3.0-rc.1_linux_amd64.rpm"}, args...)...)
+	}
+	contains(t, query(), "parley-0.3.0~rc.1-1.x86_64") // the tilde sorts it before 0.3.0
+	contains(t, query("--queryformat", "[%{FILEMODES:perms} %{FILEUSERNAME} %{FILENAMES} %{FILEFLAGS:fflags}\n]"),
+		"-rwxr-xr-x root /usr/bin/parley ",
+		"-rw-r--r-- root /etc/parley/agent.toml cn\n", // a configuration file that is not replaced
+		"drwxr-xr-x root /etc/parley ",
+		"-rw-r--r-- root /usr/lib/systemd/system/parley.service ",
+		"/usr/share/man/man1/parley.1.gz", "/usr/share/man/man1/parley-outbox-ls.1.gz",
+		"/usr/share/bash-completion/completions/parley", "/usr/share/zsh/site-functions/_parley",
+		"/usr/share/fish/vendor_completions.d/parley.fish", "/usr/share/doc/parley/LICENSE")
+	contains(t, query("--scripts"), "postinstall scriptlet", "preuninstall scriptlet", "postuninstall scriptlet")
+}
