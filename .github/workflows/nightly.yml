@@ -1,0 +1,47 @@
+# "make nightly" each night: the gate and the long runs, with a random seed that the log names.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+    inputs:
+      seed:
+        description: PARLEY_TEST_SEED, to repeat a run
+        required: false
+
+permissions:
+  contents: read
+
+env:
+  PARLEY_TEST_SEED: ${{ inputs.seed }}
+
+jobs:
+  nightly:
+    runs-on: ubuntu-24.04
+    container: # as in gate.yml
+      image: golang:1.26-bookworm
+      options: --privileged --init
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # test/released builds the commits of earlier releases
+          persist-credentials: false
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make nightly
+
+  # These two steps need a Docker engine, so they skip in the container above.
+  containers:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+      - run: sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring
+      - run: sudo env "PATH=$PATH" .ci/run --nightly compose packages

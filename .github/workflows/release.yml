@@ -1,0 +1,63 @@
+# A tag such as v0.3.0 passes the gate, is built, and becomes a GitHub release with its files.
+name: release
+
+on:
+  push:
+    tags: ["v[0-9]*"]
+
+permissions:
+  contents: read
+
+jobs:
+  gate:
+    uses: ./.github/workflows/gate.yml
+
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          check-latest: true
+          cache: false
+      - run: make release VERSION="$GITHUB_REF_NAME"
+      - name: Pack the Python and JavaScript clients
+        run: |
+          pipx run build --outdir dist/clients clients/python
+          npm pack --pack-destination dist/clients ./clients/js
+          (cd dist/clients && sha256sum -- * >>../SHA256SUMS && mv -- * ..)
+          rm -r dist/clients
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist
+          if-no-files-found: error
+
+  # Only this job may write, and it runs none of the repository's code.
+  publish:
+    needs: [gate, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+      - run: sha256sum -c SHA256SUMS
+      - name: Make the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          tag=$GITHUB_REF_NAME
+          pages=$GITHUB_SERVER_URL/$GH_REPO/blob/$tag
+          flags=(--verify-tag --title "Parley ${tag#v}" --notes "[What changed]($pages/CHANGELOG.md), and [how to install]($pages/docs/install.md).")
+          if [[ $tag == *-* ]]; then
+            flags+=(--prerelease)
+          fi
+          gh release create "$tag" "${flags[@]}" ./*
