@@ -55,7 +55,8 @@ func (h *Hub) uncount(w *waiter) bool {
 	if w.msg.Plain {
 		return false
 	}
-	if h.waiting[w.msg.Topic]--; h.waiting[w.msg.Topic] > 0 {
+	h.waiting[w.msg.Topic]--
+	if h.waiting[w.msg.Topic] > 0 {
 		return false
 	}
 	delete(h.waiting, w.msg.Topic)

@@ -62,7 +62,8 @@ type copies struct {
 func (c *copies) add(l *listener) {
 	c.offered = append(c.offered, l)
 	*c.total += copyBytes
-	if c.held++; c.held == 1 {
+	c.held++
+	if c.held == 1 {
 		*c.total += c.size
 	}
 	if !l.opts.Watch {
@@ -72,7 +73,8 @@ func (c *copies) add(l *listener) {
 
 func (c *copies) finish(l *listener, r result) {
 	*c.total -= copyBytes
-	if c.held--; c.held == 0 {
+	c.held--
+	if c.held == 0 {
 		*c.total -= c.size
 	}
 	if l.opts.Watch {
@@ -201,7 +203,8 @@ func (l *listener) leavePool(d *delivery) {
 	if d.pool == nil {
 		return
 	}
-	if l.jobs[d.pool]--; l.jobs[d.pool] == 0 {
+	l.jobs[d.pool]--
+	if l.jobs[d.pool] == 0 {
 		delete(l.jobs, d.pool)
 	}
 	d.pool = nil

@@ -167,7 +167,8 @@ func (h *Hub) AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch
 	var pending *unicast.Pending
 	d := l.given[seq]
 	if d != nil {
-		if pending = d.takePending(); pending == nil {
+		pending = d.takePending()
+		if pending == nil {
 			r.reply = bytes.Clone(r.reply)
 		}
 		l.answer(d, r)

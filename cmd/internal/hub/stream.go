@@ -65,7 +65,8 @@ func (s *subscriber) pass(ctx context.Context, m pubsub.Message) error {
 	s.stream.messages++
 	s.stream.bytes += len(m.Body)
 	if s.stream.messages >= markMessages || s.stream.bytes >= markBytes {
-		if rec.Seq = s.mark(ctx); rec.Seq == 0 {
+		rec.Seq = s.mark(ctx)
+		if rec.Seq == 0 {
 			return pubsub.ErrSkip
 		}
 		s.stream.messages, s.stream.bytes = 0, 0

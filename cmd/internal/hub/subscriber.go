@@ -76,7 +76,8 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 				if isStream(opts) && !opts.Sink.AwaitWritten(ctx) { // AwaitStreams must find it until then
 					return
 				}
-				if rec = (api.Record{Type: api.RecordEnd}); !s.isRetired() {
+				rec = api.Record{Type: api.RecordEnd}
+				if !s.isRetired() {
 					yield(api.Record{}, api.Stopping("", ErrStopping))
 					return
 				}

@@ -106,7 +106,8 @@ func (c *websocketConn) readText() (text []byte, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if text = text[:len(text)+n]; len(text) > frame.MaxLine {
+		text = text[:len(text)+n]
+		if len(text) > frame.MaxLine {
 			_ = c.ws.Close(websocket.StatusMessageTooBig, "the frame is over the limit")
 			return nil, errWebsocketForm
 		}

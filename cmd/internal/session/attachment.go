@@ -59,7 +59,8 @@ func (s *session) attach(f *frame.Client) error {
 		defer s.work.done()
 		var failure error
 		for rec, err := range records {
-			if failure = err; err != nil || rec.Type == api.RecordEnd || !a.Put(ctx, rec) {
+			failure = err
+			if err != nil || rec.Type == api.RecordEnd || !a.Put(ctx, rec) {
 				break
 			}
 		}
@@ -134,7 +135,8 @@ func (s *session) find(ref frame.Ref) *attachment {
 
 // findAttached returns the agent's name for the attachment of ref, unless it has ended or is still to be attached.
 func (s *session) findAttached(ref frame.Ref) (a *attachment, name string) {
-	if a = s.find(ref); a != nil {
+	a = s.find(ref)
+	if a != nil {
 		if name := a.name.Load(); name != nil {
 			return a, *name
 		}

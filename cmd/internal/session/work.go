@@ -35,7 +35,8 @@ func (w *work) extend() {
 func (w *work) done() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.count--; w.count == 0 && w.idle != nil {
+	w.count--
+	if w.count == 0 && w.idle != nil {
 		close(w.idle)
 		w.idle = nil
 	}
