@@ -27,8 +27,8 @@ func TestExportedAPI(t *testing.T) {
 		return file
 	}
 	current := export(t, root)
-	// Packages below test and examples serve this repository only.
-	private := regexp.MustCompile(`^- (\.|package ` + module + `)/(test|examples)/`)
+	// The packages in test and examples serve this repository only.
+	private := regexp.MustCompile(`^- (\.|package ` + module + `)/(test|examples)[/:]`)
 	eachRelease(t, func(t *testing.T, r release) {
 		report := tool(t, root, "go", "run", apidiff, "-m", "-incompatible", export(t, r.source(t)), current)
 		for line := range strings.Lines(string(report)) {
