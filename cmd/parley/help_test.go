@@ -82,7 +82,7 @@ func TestHelpExamples(t *testing.T) {
 
 func TestSampleConfiguration(t *testing.T) {
 	h := newHost(t)
-	_, sample, _ := strings.Cut(strings.Join(helpSection(t, "CONFIGURATION"), "\n"), "\n\n")
+	_, sample, _ := strings.Cut(strings.Join(helpSection(t, "CONFIGURATION", "config"), "\n"), ":\n\n")
 	s := newStage(h, "agent", sample)
 	s.script("parley.toml", s.onLoopback(sample))
 	s.start("", "agent", "--config", "parley.toml")

@@ -131,6 +131,9 @@ func TestSystemdNotifications(t *testing.T) {
 	n.signal(syscall.SIGTERM)
 	expect("STOPPING=1\nSTATUS=")
 	n.ends(0)
+
+	unit.start("", "agent", "--identity", "etc/identity").ends(8)
+	expect(`STATUS=the identity in etc/identity cannot be used: .*"parley ca issue NAME".*`)
 }
 
 func TestSeedsFromACommand(t *testing.T) {

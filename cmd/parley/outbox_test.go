@@ -186,7 +186,7 @@ func TestOutboxWaitsForListeners(t *testing.T) {
 func TestOutboxVerbs(t *testing.T) {
 	h := newHost(t)
 	h.agent("node1", "--data-dir", h.dataDir("node1"))
-	if r := h.do("outbox"); r.code != 0 || r.out != "" || r.err != "nothing is there\n" {
+	if r := h.do("outbox"); r.code != 0 || r.out != "" || r.err != "the outbox is empty\n" {
 		t.Errorf("an empty outbox: %+v", r)
 	}
 	if got := h.must("info"); !strings.Contains(got, "outbox") || !strings.Contains(got, "empty") || !strings.Contains(got, h.dataDir("node1")) {

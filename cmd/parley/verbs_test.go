@@ -296,7 +296,7 @@ func TestProgramVerbs(t *testing.T) {
 		}
 	}
 	h.fails(1, []string{"fish"}, "completion", "tcsh")
-	if got := printedBy(t, "help"); !strings.Contains(got, "EXIT CODES") || !strings.Contains(got, "broadcast") {
+	if got := printedBy(t, "help", "all"); !strings.Contains(got, "EXIT CODES") || !strings.Contains(got, "broadcast") {
 		t.Errorf("help prints\n%s", got)
 	}
 	if got := printedBy(t, "send", "node2", "--help"); !strings.Contains(got, "EXAMPLES") || !strings.Contains(got, "PARLEY_SEND_TOPIC") {

@@ -61,6 +61,9 @@ func TestVerbsFlagsAndVariables(t *testing.T) {
 	for _, verb := range slices.Sorted(maps.Keys(flags)) {
 		t.Run(verb, func(t *testing.T) {
 			help := harness.NewMachine(t).Parley(append(strings.Fields(verb), flags[verb]...)...).End(0)
+			if verb == "" { // the program's own variables have a page of the help
+				help += harness.NewMachine(t).Parley("help", "config").End(0)
+			}
 			words := word.FindAllString(help, -1)
 			for _, name := range variables[verb] {
 				if !slices.Contains(words, name) {

@@ -48,7 +48,7 @@ func (n *Node) reportOf(ctx context.Context, node string) (doctor.View, error) {
 	view, err := n.examiner.Report(ctx, node)
 	switch {
 	case errors.Is(err, status.ErrUnsupported):
-		return view, api.NewFault(api.CodeNoService, "", display.Word(node)+` runs an earlier release, which sends no reports; run "parley info" on its machine`, err)
+		return view, api.NewFault(api.CodeNoService, "", display.Word(node)+` runs an older version of Parley, which sends no reports; run "parley info" on its machine`, err)
 	case err != nil:
 		return view, fault(ctx, n.Cluster.Name(), "status query", api.Target{Node: node}, err)
 	}
@@ -85,7 +85,7 @@ func (n *Node) RoundTrip(ctx context.Context, between api.Pair) (status.Link, er
 	}
 	switch {
 	case errors.Is(err, status.ErrUnsupported):
-		err = api.NewFault(api.CodeNoService, "", fmt.Sprintf(`%s and %s run an earlier release, which keeps no round trips; use "parley ping" there`, q.Peer, from), err)
+		err = api.NewFault(api.CodeNoService, "", fmt.Sprintf(`%s and %s run an older version of Parley, which keeps no round trips; use "parley ping" there`, q.Peer, from), err)
 	case err != nil:
 		err = fault(ctx, n.Cluster.Name(), "status query", api.Target{Node: from}, err)
 	case len(answer.Links) == 0:

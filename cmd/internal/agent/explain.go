@@ -94,7 +94,7 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		lookup, _ := errors.AsType[*cluster.LookupError](err)
 		return api.CodeNoReply, display.Word(lookup.Node) + " has not sent its services yet", api.Advise("try again, or with %s; %s checks its gossip port", api.OptionWait, api.Command("doctor"))
 	case errors.Is(err, cluster.ErrNoService):
-		return api.CodeNoService, "it is alive but has no mailbox", api.Advise("it may be starting (try %s), or run without a mailbox; %s shows what it offers", api.OptionWait, api.Command("addr "+display.Word(to.Node)+" --all"))
+		return api.CodeNoService, "it is alive but accepts no messages", api.Advise("it may be starting (try %s), or be a program that only gossips; %s shows what it offers", api.OptionWait, api.Command("addr "+display.Word(to.Node)+" --all"))
 	case to.Group() == "" && errors.Is(err, unicast.ErrClosing) && outcomeOf(err) == api.NotDelivered:
 		return api.CodeNoService, "it is stopping", api.Advise("send it again when it is back, or wait for it with %s", api.OptionWait)
 	case errors.Is(err, unicast.ErrKeyReused):

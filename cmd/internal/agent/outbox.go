@@ -263,7 +263,7 @@ func (a *Agent) absence(node string) string {
 	case errors.Is(err, cluster.ErrUnproven):
 		return unproven(err)
 	case errors.Is(err, cluster.ErrNoService):
-		return "it is alive but has no mailbox"
+		return "it is alive but accepts no messages"
 	}
 	return ""
 }

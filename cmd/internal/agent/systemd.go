@@ -46,6 +46,17 @@ func newSupervisor(env func(string) (string, bool), log *slog.Logger) *superviso
 	return s
 }
 
+// FailureReporter returns a function that makes "systemctl status" show why the agent has ended.
+// Call it before [Start], which takes systemd's variables out of the environment.
+func FailureReporter() func(error) {
+	s := &supervisor{socket: os.Getenv("NOTIFY_SOCKET"), log: slog.New(slog.DiscardHandler)}
+	return func(err error) {
+		if err != nil {
+			s.send(statusLine(err.Error()))
+		}
+	}
+}
+
 // statusLine sets the text that "systemctl status" shows. An empty text clears it. systemd ignores
 // a message of over 4096 bytes, with the state in it.
 func statusLine(text string) string { return fmt.Sprintf("STATUS=%.900s", display.Line(text)) }

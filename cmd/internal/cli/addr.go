@@ -19,8 +19,9 @@ import (
 func addrCommand() *command.Command {
 	return &command.Command{
 		Name: "addr", Category: "Cluster", Args: "NODE [NAME]", MinArgs: 1, MaxArgs: 2,
-		Summary: "print the URLs of a node's SP endpoints",
-		Description: `Each line has a name and a URL for any SP program, such as nngcat, nanocat, pynng or
+		Summary: "print the URLs at which nanomsg and NNG programs reach a node",
+		Description: `SP, the Scalability Protocols, is what nanomsg and NNG speak. Each line has a name and a
+URL for any SP program, such as nngcat, nanocat, pynng or
 mangos. With NAME, only its URL is printed.
 
 A node's plain endpoints are named by role: rep answers requests and pull receives
@@ -30,7 +31,7 @@ identities or a key the endpoints are off, unless the agent has --plain on.
 Other services are named NAME/ROLE: a subscriber connects to prices/pub. NAME alone is
 enough if the node offers it in one role.
 
---all adds the endpoints between nodes, which need Parley's envelope, and services that
+--all adds the endpoints that only Parley nodes can use, and services that
 do not speak SP.`,
 		Examples: `
 $ parley addr node2

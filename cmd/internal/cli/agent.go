@@ -16,29 +16,36 @@ func agentCommand() *command.Command {
 	return &command.Command{
 		Name: "agent", Category: "Nodes", ArgumentFlag: "name", TopLevel: true,
 		Summary: "run a node",
-		Description: `The agent is a node of the cluster. It delivers messages to "parley listen" and
-logs to standard error.
+		Description: `The agent is a node of the cluster. The other commands on this machine send and receive
+through it. It logs to standard error.
 
-Without a listener, the agent prints messages that have no topic on standard output,
-and they count as handled. A message with a topic is rejected (exit code 7 at the
-sender). A message of an outbox waits there, unless it has no topic and standard output
-is a terminal. --print on prints and acknowledges all of these, --print off none.
+To join a cluster, give the agent a seed: any node that is in it already. A seed of --join
+or --retry-join is HOST:PORT, dns+srv://NAME, mdns://CLUSTER for nodes in one network, or
+exec:COMMAND, which prints addresses.
 
-Only this machine can dial the agent unless --bind says otherwise. Then it needs an
+Only this machine can reach the agent unless --bind says otherwise. Then it needs an
 --identity, which "parley ca init" and "parley ca issue NAME" make.
 
-An agent with an identity that its seed cannot dial, as behind NAT or without --bind,
-becomes a leaf. It keeps connections to two members, its homes, and sends and receives
-all that a member does. "parley doctor" says why a node is a leaf.
+An agent with an identity becomes a leaf if its seed cannot connect back to it, as behind
+NAT or without --bind. A leaf keeps connections to two members, its homes, and sends and
+receives all that a member does. "parley doctor" says why a node is a leaf.
 
-Programs that speak SP (nngcat, nanocat, pynng, mangos) can send it plain messages;
-"parley addr" shows where. With an identity or a gossip key that needs --plain on.
+Messages go to "parley listen". If no listener takes a message, the agent does this:
+
+   without a topic  prints it on standard output, and it counts as handled
+   with a topic     rejects it, and the sender gets exit code 7
+   from an outbox   leaves it in the sender's outbox; at a terminal,
+                    prints it if it has no topic
+
+With --print on the agent prints and acknowledges all three kinds, with --print off none.
 
 With --data-dir the agent keeps the messages of "parley send --outbox" until they are
-handled, and remembers which messages of other outboxes it has handled.
+handled, and remembers which messages of other outboxes it has handled. It also counts
+its starts there, so that the cluster accepts a restart even if the clock went back.
 
-A seed of --join or --retry-join is HOST:PORT, dns+srv://NAME, mdns://CLUSTER for nodes
-in one network, or exec:COMMAND, which prints addresses.
+Programs that use nanomsg or NNG (nngcat, nanocat, pynng, mangos) speak SP, the Scalability
+Protocols. They can send the agent plain messages, which have no sender and no topic;
+"parley addr" shows where. With an identity or a gossip key that needs --plain on.
 
 Each [[handler]] of --config is a listener that the agent runs itself. Its keys are
 the flags topic, group, exec, worker, parallel and timeout of "parley listen":
@@ -48,18 +55,19 @@ the flags topic, group, exec, worker, parallel and timeout of "parley listen":
    group = "workers"
    exec = "./process-order"
 
-A command that cannot run is tried again after a pause that grows to 30 seconds.
+A handler whose command cannot run is tried again after a pause that grows to 30 seconds.
 Meanwhile it gets no messages, and "parley info" says why. Until each handler has come
 up once, /readyz and "parley info --ready --handlers" fail.
 
 The --ready-file appears when a seed has accepted the node, or when each seed of
 --retry-join was tried once and none answered. It is removed when the agent stops.
 
-An interrupt or SIGTERM makes the agent leave the cluster within --grace; a second
-one ends it at once, unless it follows within a moment, as those of timeout(1) do.
-SIGHUP reloads the identity, and the handlers, log level and tags of --config. With nothing
-to reload, or at a terminal without handlers, SIGHUP makes it leave (not under nohup).
-"parley reload" does the same, and says whether it worked.
+An interrupt or SIGTERM makes the agent leave the cluster within --grace. A second signal
+ends it at once. Two signals within a moment, as timeout(1) sends them, count as one.
+
+SIGHUP reloads the identity, and the handlers, log level and tags of --config. "parley reload"
+does that too, and says whether it worked. If there is nothing to reload, or the agent runs
+at a terminal without handlers, SIGHUP makes it leave instead (not under nohup).
 
 Exit code 10 means that another node took the agent's name. Do not restart it then:
 the two would displace each other for ever.`,
@@ -106,28 +114,28 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Heading("Network")
 	f.String(&o.leaf, "leaf", "be reached through other members, and need no open port: `auto|on|off`; auto does so if the seed cannot dial this node, and a bare --leaf means on").
 		Default("auto").OnOff().Choices("auto", "on", "off").Heading("Network")
-	f.Int(&o.maxLeaves, "max-leaves", "be a home to at most `N` leaves; 0: to none").Default(cluster.DefaultMaxLeaves).Heading("Network")
-	f.String(&o.leafRate, "leaf-rate", "as a home, pass on at most this `SIZE` a second for the connections of one leaf to others, such as 2MiB (default: no limit)").
+	f.Int(&o.maxLeaves, "max-leaves", "let at most `N` leaves be reached through this node; 0: none").Default(cluster.DefaultMaxLeaves).Heading("Network")
+	f.String(&o.leafRate, "leaf-rate", "forward at most this `SIZE` a second, such as 2MiB, for the connections of one leaf to other nodes (default: no limit)").
 		Heading("Network")
 	f.Int(&o.mtu, "mtu", "limit gossip to IP packets of so many `BYTES`, for a tunnel that drops fragments; give it to all nodes (default: 1453)").
 		Heading("Network")
 	f.Bool(&o.Insecure, "insecure", "allow other machines without an --identity: any of them can read messages and claim any name").Heading("Security")
 	f.Seeds(&o.join, "join", "join the cluster at `HOST:PORT`, and fail if no seed answers; repeatable").Heading("Cluster")
 	f.Seeds(&o.retryJoin, "retry-join", "join the cluster at `HOST:PORT`, and keep trying; repeatable").Heading("Cluster")
-	f.List(&o.endpoints, "endpoints", "accept services that nodes offer at hosts of `NETWORK`, such as 10.1.0.0/16 or the domain example.com, beside their own address; repeatable").
+	f.List(&o.endpoints, "endpoints", "let other nodes offer services at hosts in `NETWORK`, not only at their own address; such as 10.1.0.0/16 or example.com; repeatable").
 		Heading("Network")
 	f.List(&o.tag, "tag", "a `KEY=VALUE` that all nodes know about this one; repeatable").Source(&o.tagFrom)
 	f.List(&o.group, "group", "be a member of this `GROUP` while the agent runs, with all its listeners; repeatable")
 	f.Duration(&o.grace, "grace", "`TIME` to stop in; running messages get three quarters of it, subscriptions half (default: 5s, and 40s with a [[handler]])").
 		Source(&o.graceFrom).Heading("Process")
 	f.Bool(&o.check, "check", "check the flags and all of --config, and start nothing").CommandLineOnly().Heading("Process")
-	f.String(&o.dataDir, "data-dir", "`DIRECTORY` of this node alone, for its outbox, its inbox and its epoch, by which the newest instance wins even with a wrong clock")
-	f.Duration(&o.retryFor, "retry-for", "least `TIME` for which a failing message of the outbox is tried, before it becomes a dead letter; later ones for its node wait (default: 10m)").
+	f.String(&o.dataDir, "data-dir", "`DIRECTORY` in which this node alone keeps its outbox and what it must remember across restarts")
+	f.Duration(&o.retryFor, "retry-for", "retry a failing message of the outbox for at least this `TIME`, then set it aside as a dead letter; later messages for its node wait meanwhile (default: 10m)").
 		Source(&o.retryForFrom)
-	f.Duration(&o.groupRetryFor, "group-retry-for", "the same `TIME` for a message to a group, which holds up no other (default: 1h)").
+	f.Duration(&o.groupRetryFor, "group-retry-for", "the `TIME` of --retry-for for a message to a group; other messages do not wait for it (default: 1h)").
 		Source(&o.groupRetryForFrom)
-	f.Int(&o.repPort, "rep-port", "TCP `PORT` for sends and requests of earlier releases; 0: any free one").Heading("Network")
-	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for pushes of earlier releases; 0: any free one").Heading("Network")
+	f.Int(&o.repPort, "rep-port", "TCP `PORT` for the sends and requests of nodes that run Parley 0.2 or older; 0: any free one").Heading("Network")
+	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for the pushes of nodes that run Parley 0.2 or older; 0: any free one").Heading("Network")
 	f.String(&o.plain, "plain", "accept unauthenticated messages of programs that speak SP: `on|off` (default: on, and off with an --identity or a key)").
 		OnOff().Choices("on", "off").Heading("Plain SP")
 	f.Int(&o.plainRepPort, "plain-rep-port", "TCP `PORT` for plain requests; 0: any free one").Heading("Plain SP")
@@ -151,6 +159,13 @@ func (o *agentOptions) Flags(f *command.Flags) {
 
 // Run runs a node until it is told to stop.
 func (o *agentOptions) Run(ctx context.Context, c *command.Call) error {
+	report := agent.FailureReporter()
+	err := o.run(ctx, c)
+	report(err)
+	return err
+}
+
+func (o *agentOptions) run(ctx context.Context, c *command.Call) error {
 	stderr := c.Stderr // agentConfig may replace it
 	cfg, err := o.agentConfig(c)
 	if err != nil {

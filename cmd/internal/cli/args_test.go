@@ -116,12 +116,12 @@ func TestArrangeEmptyBody(t *testing.T) {
 func TestArrangeComplains(t *testing.T) {
 	for _, c := range []struct{ in, want string }{
 		{"sned node2 x", "did you mean send?"},
-		{"xyzzy", `there is no verb "xyzzy"; "parley help" lists them`},
+		{"xyzzy", `there is no command "xyzzy"; "parley help" lists them`},
 		{"send node2 x --timout 3s", `there is no flag "--timout"; did you mean --timeout?`},
 		{"send node2 -x", `goes after "--"`},
 		{"send node2 x --timeout", "the flag --timeout needs a value"},
 		{"tags sett a=b", "did you mean set?"},
-		{"--agent n1", "which verb?"},
+		{"--agent n1", "which command?"},
 		{"--nonsense send", `there is no flag "--nonsense"`},
 		{"members --reliable", `there is no flag "--reliable"`},
 	} {

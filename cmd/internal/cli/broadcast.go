@@ -50,7 +50,7 @@ func (o *broadcastOptions) Flags(f *command.Flags) {
 	f.String(&o.to.Node, "to", "send only to the members of `GROUP`, such as @web or @role=web").Source(&o.groupFrom).Complete(o.completeGroups)
 	f.Bool(&o.to.Alive, "alive", "with --reliable: ignore members that have failed or just left")
 	o.headerFlag(f)
-	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent, another node or a member of the group and, with --reliable, a listener").Alias("w")
+	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent and a first receiver; with --reliable also for its listener").Alias("w")
 	f.JSON(&o.json)
 	f.Bool(&o.receipt, "receipt", "write the receipt as one JSON object, as the HTTP API does")
 	o.clusterOptions.Flags(f)

@@ -21,8 +21,8 @@ under its own name, once it is complete, verified by SHA-256 and synced: then th
 is 0. Until then it is a hidden partial file. It keeps its permissions, but is never setuid
 or writable by all.
 
---preserve also keeps the time of the last modification. If the node cannot keep it, as one
-of an earlier release, the file is copied all the same and the exit code is 6.
+--preserve also keeps the time of the last modification. If the node cannot keep it, the
+file is copied all the same and the exit code is 6.
 
 Several files go one after another, under their own names. A file that the node rejects does
 not stop the others. The error names the files that are missing, and the exit code is 6 if

@@ -21,13 +21,12 @@ func doctorCommand() *command.Command {
 		Name: "doctor", Category: "Cluster", Args: "[NODE]", MaxArgs: 1,
 		Summary: "find what is wrong in the cluster, and how to mend it",
 		Description: `Every node reports on itself and checks the ports of its peers. Each row has a result (FAIL,
-WARN, PASS or SKIP) and a stable code. A finding also has its evidence and a command. With NODE,
+WARN, PASS or SKIP) and a stable code. A FAIL or WARN is a finding, and comes with its evidence and a command to try. With NODE,
 only findings that involve that node count. The exit code is 6 with findings.
 A NOTE, such as why a node is a leaf, is no finding.
 
 --gather writes all reports and the agent's counters to a file. It has names, addresses and
-topics, but no keys, tokens, tag values or message bodies.
-With it, the errors of handlers and reloads are left out.`,
+topics, but no keys, tokens, tag values or message bodies, and no errors of handlers or reloads.`,
 		Examples: `
 $ parley doctor
 $ parley doctor node2 --json --gather report.json`,

@@ -24,8 +24,8 @@ or "parley agent --group workers". @role=web are the nodes with that tag; such a
 is listed only when it is named. The groups of "parley subscribe --group" are another
 thing: they get only published messages, and "parley subscriptions" lists them.
 
-BUSY is the running commands and the slots. WAITING counts the senders in line at the
-member. HANDLED and FAILED count the group's messages since the member started.`,
+BUSY shows how many commands run at the member, and how many may. WAITING counts the
+senders that wait for it. HANDLED and FAILED count the group's messages since the member started.`,
 		Examples: `
 $ parley listen --group workers --exec 'tr a-z A-Z' &
 $ parley request --wait @workers hello

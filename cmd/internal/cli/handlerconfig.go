@@ -120,7 +120,7 @@ var handlerTables = command.Table{
 	Keys: func() command.FlagSet { return new(handlerKeys) },
 	Advice: func(key string) string {
 		if slices.Contains([]string{"context", "agent", "json"}, key) {
-			return key + " is for the verbs that call an agent, and has no effect on a handler"
+			return key + " is for the commands that call an agent, and has no effect on a handler"
 		}
 		return ""
 	},

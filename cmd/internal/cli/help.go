@@ -4,41 +4,61 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
-// introSections begin the help of the program.
-func introSections() []command.Section {
-	return []command.Section{
-		{Title: "Usage", Code: "parley VERB [flags] [arguments]"},
-		{Prose: `Nodes find each other by gossip and talk directly, without a broker. "parley agent"
-runs a node. Most other verbs call the local agent over its control socket or, with
---join, join the cluster for one call. "parley help VERB" explains a verb.`},
-		{Title: "Examples", Code: `$ parley demo
-$ parley agent --name node1                        # until Ctrl-C
+// commonCommands lead the help.
+var commonCommands = []string{"agent", "demo", "send", "request", "listen", "publish", "subscribe", "members", "info", "doctor", "outbox", "ca"}
+
+const introduction = `Nodes find each other by gossip and talk directly, without a broker. "parley agent"
+runs a node. Most other commands call that agent over a socket on the same machine.
+With --join they need no agent, and join the cluster for one call.`
+
+const firstExamples = `$ parley agent --name node1                        # until Ctrl-C
 $ parley agent --name node2 --join 127.0.0.1:7946  # until Ctrl-C
-$ parley send --agent node1 node2 "hello"`},
-	}
-}
+$ parley send --agent node1 node2 "hello"`
 
 // globalFlags are the flags that the help names as global.
 var globalFlags = []string{
 	"config", "context", "agent", "socket", "timeout", "json", "identity", "cluster", "key", "key-file", "profile", "log-level", "log-format",
 }
 
-// generalSections describes what all commands have in common.
-func generalSections() []command.Section {
-	exits := command.Section{Title: "Exit codes", Prose: `Data goes to standard output, everything else to standard error. A call with --json
-that fails before its first record prints an object "error" with code, exit, message and outcome.`}
-	for code, meaning := range exitCodes {
-		exits.Entries = append(exits.Entries, command.Entry{Term: strconv.Itoa(code), Meaning: meaning})
+// helpTopics describe what all commands have in common.
+func helpTopics() []command.Topic {
+	return []command.Topic{
+		{Name: "exit-codes", Summary: "what each exit code means", Sections: exitSections()},
+		{Name: "config", Summary: "the configuration file and the environment", Sections: configSections()},
 	}
+}
+
+func exitSections() []command.Section {
+	exits := command.Section{Title: "Exit codes", Prose: `A command writes its data to standard output, and everything else to standard error.`}
+	names := command.Section{Title: "Error codes", Prose: `A command with --json that fails before its first record prints an object "error" with the
+fields code, exit, message and outcome. The code is stable, and belongs to one exit code:`}
+	codes := make(map[int][]string)
+	for _, code := range api.Codes() {
+		exit := api.ExitCode(code)
+		codes[exit] = append(codes[exit], string(code))
+	}
+	for exit, meaning := range exitCodes {
+		exits.Entries = append(exits.Entries, command.Entry{Term: strconv.Itoa(exit), Meaning: meaning})
+		if codes[exit] != nil {
+			names.Entries = append(names.Entries, command.Entry{Term: strconv.Itoa(exit), Meaning: strings.Join(codes[exit], ", ")})
+		}
+	}
+	return []command.Section{exits, names}
+}
+
+func configSections() []command.Section {
 	return []command.Section{
-		exits,
-		{Title: "Configuration", Prose: `A flag wins over its environment variable, and the variable over the configuration
-file (--config FILE, TOML). The file's keys are the names of flags. The agent's flags and
-the global ones come first; the flags of another verb go in a table of its name.
-A TIME is 500ms, 5s, 1h30m or a number of seconds.`, Code: `identity = "node3"
+		{Title: "Configuration", Prose: `A flag can also be set by an environment variable, or by a key in the TOML file of --config.
+The flag wins over the variable, and the variable over the file. A TIME is 500ms, 5s, 1h30m
+or a number of seconds.
+
+A key has the name of its flag. The agent's flags and the global ones stand at the top of the
+file. Any other flag goes in a table with the name of its command, so PARLEY_PING_COUNT is
+"count" in [ping]:`, Code: `identity = "node3"
 bind = "0.0.0.0:7946"
 retry-join = ["10.0.0.5:7946"]
 tag = ["role=web"]
@@ -46,7 +66,7 @@ tag = ["role=web"]
 count = 5`},
 		{Title: "Environment", Entries: []command.Entry{
 			{Term: "PARLEY_FLAG", Meaning: "a flag of the agent, as in PARLEY_DATA_DIR, or a global flag: " + strings.Join(globalFlags, ", ")},
-			{Term: "PARLEY_VERB_FLAG", Meaning: "any other flag, as in PARLEY_SEND_TOPIC; commas separate the values of a repeatable flag"},
+			{Term: "PARLEY_COMMAND_FLAG", Meaning: "any other flag, as in PARLEY_SEND_TOPIC; commas separate the values of a repeatable flag"},
 			{Term: "PARLEY_HTTP_TOKEN", Meaning: "the token of the agent's HTTP API"},
 			{Term: "PARLEY_SOCKET_DIR", Meaning: "the only directory to use for control sockets"},
 			{Term: "XDG_CONFIG_HOME", Meaning: "the directory that holds parley/contexts"},

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"os/exec"
+	"regexp"
 	"runtime/debug"
 	"slices"
 	"strconv"
@@ -46,6 +47,47 @@ func TestHelpNamesTheGlobalFlags(t *testing.T) {
 				t.Errorf("%s has the variable %s", c.Path(), variable)
 			}
 		}
+	}
+}
+
+func TestHelpLeadsWithTheCommonCommands(t *testing.T) {
+	t.Setenv("COLUMNS", "80")
+	help, _, _ := runMain(t, "help")
+	if n := strings.Count(help, "\n"); n > 34 {
+		t.Errorf("the help has %d lines", n)
+	}
+	common, others, _ := strings.Cut(help, "OTHER COMMANDS:")
+	all, _, _ := runMain(t, "help", "all")
+	for _, c := range newProgram().Commands {
+		isCommon := slices.Contains(commonCommands, c.Name)
+		if isCommon != strings.Contains(common, "\n   "+c.Name+" ") || !isCommon && !strings.Contains(others, " "+c.Name) {
+			t.Errorf("%s is not in its place:\n%s", c.Name, help)
+		}
+		if !strings.Contains(all, "\n   "+c.Name+" ") {
+			t.Errorf("help all lacks %s", c.Name)
+		}
+	}
+}
+
+func TestHelpTopics(t *testing.T) {
+	manual, _, _ := runMain(t, "man")
+	for topic, titles := range map[string][]string{"exit-codes": {"EXIT CODES", "ERROR CODES"}, "config": {"CONFIGURATION", "ENVIRONMENT"}} {
+		help, _, code := runMain(t, "help", topic)
+		for _, title := range titles {
+			if code != 0 || !strings.Contains(help, "\n"+title+":\n") || !strings.Contains(manual, "\n.SH "+title+"\n") {
+				t.Errorf("help %s or the manual lacks %s", topic, title)
+			}
+		}
+		if _, said, code := runMain(t, topic); code != 1 || !strings.Contains(said, `"parley help `+topic+`"`) {
+			t.Errorf("parley %s: exit code %d, %s", topic, code, said)
+		}
+	}
+}
+
+func TestHelpHasNoPrivateWords(t *testing.T) {
+	manual, _, _ := runMain(t, "man")
+	if found := regexp.MustCompile(`(?i).*\b(verbs?|mailbox|epoch|earlier releases?)\b.*`).FindAllString(manual, -1); found != nil {
+		t.Errorf("%q", found)
 	}
 }
 

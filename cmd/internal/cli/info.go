@@ -19,8 +19,8 @@ import (
 func infoCommand() *command.Command {
 	return &command.Command{
 		Name: "info", Category: "Cluster", Args: "[NODE]", MaxArgs: 1,
-		Summary: "show the local agent: name, addresses, seeds, handlers, listeners, limits",
-		Description: `Each seed is shown with the result of the last attempt. --json adds the counters of all parts.
+		Summary: "show a node's addresses, handlers, listeners and limits",
+		Description: `Without NODE the command describes the local agent. Each seed is shown with the result of the last attempt. --json adds the counters of all parts.
 
 With NODE it shows the status report of that node instead: its handlers with their errors, its
 last reload, its outbox and its disk. A report has no command lines.`,

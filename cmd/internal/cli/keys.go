@@ -34,7 +34,7 @@ $ parley keys add
 $ parley keys use 5c1fa09e
 $ parley keys remove 77b01d42`,
 		Options: keysCall(api.KeysList),
-		Folded:  []command.Fold{{Name: "generate", Verb: "keygen"}},
+		Folded:  []command.Fold{{Name: "generate", Command: "keygen"}},
 		Subcommands: []*command.Command{
 			sub(api.KeysList, "list each node's keys, the active one first", "", "parley keys list"),
 			sub(api.KeysRotate, "replace the key of all nodes by a new one", "", "parley keys rotate"),

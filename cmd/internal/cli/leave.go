@@ -13,7 +13,7 @@ func leaveCommand() *command.Command {
 		Name: "leave", Category: "Cluster", ArgumentFlag: "agent",
 		Summary: "make the local agent leave the cluster and end",
 		Description: `The agent finishes the messages under way, leaves the cluster and ends with exit
-code 0. Other nodes list it as left, not as failed. When this verb returns, the agent can
+code 0. Other nodes list it as left, not as failed. When this command returns, the agent can
 be started again.`,
 		Examples: `
 $ parley leave

@@ -10,11 +10,14 @@ import (
 func listenCommand() *command.Command {
 	return &command.Command{
 		Name: "listen", Category: "Messages", ArgumentFlag: "topic",
-		Summary: "print or answer the messages that arrive at the local agent",
-		Description: `A listener prints each message of its topics, and a printed message counts as handled.
+		Summary: "print or answer the messages that are sent to this node",
+		Description: `A listener gets what "parley send", request, push and broadcast address to its node or
+group. It does not get what is published: use "parley subscribe" for that.
+
+A listener prints each message of its topics, and a printed message counts as handled.
 With --watch it does not count: use that to look at the messages of a worker. Without
 --topic a listener gets all topics; "orders.*" means all that begin with "orders.".
-A star before the end stands for one token: "orders.*.new".
+A star before the end stands for one part between dots: "orders.*.new".
 
 With --exec, the listeners of a topic share its messages and run COMMAND for each. The
 body is the command's standard input, and its standard output is the reply. An exit
@@ -36,9 +39,9 @@ prints it, and answers with one flushed line:
    {"id":ID,"body":"the reply"}  or "body_base64"; ID is that of the message
    {"id":ID,"error":"why"}
 
-A worker gets messages once it reads its input, however long its start takes. Lines that
-are no answers are logged. It is restarted when it ends, or has not answered --grace
-after the sender gave up. --parallel starts several.
+A worker gets messages once it reads its input, however long its start takes. Its other
+output is logged. It is restarted when it ends, and when it still has not answered after
+its sender gave up and the time of --grace has passed. --parallel starts several workers.
 
 With --group workers, the node is a member of @workers while the listener runs. It gets
 a message of the group only when fewer than --parallel commands run.
@@ -49,13 +52,14 @@ when its sender gives up, after --timeout, when the agent dies, and at an interr
 gets SIGTERM, and SIGKILL five seconds later. After kill -9 of
 the listener only Linux kills the command, and not the command's children.
 
-Messages of one outbox to this node come in order, one at a time. One comes again if the command
-fails, or if listener or agent die before it is acknowledged. When it keeps failing, its
-sender sets it aside ("parley outbox ls"). Exit code 75 means "not now", which is no
-failure, and 65 "never", which sets it aside at once. A worker answers "exit":75 or 65.
+The messages of one sender's outbox come in order, one at a time. A message comes again if
+the command fails, or if the listener or the agent dies before acknowledging it. When it
+keeps failing, its sender sets it aside ("parley outbox ls"). Exit code 75 means "not now":
+the message comes again, and no failure is counted. Exit code 65 means "never": it is set
+aside at once. A worker says the same with "exit":75 or "exit":65.
 
-Plain messages of SP programs ("parley help addr") have the empty topic and are shown
-as from plain@ADDRESS. Only a command answers their requests. SP has no error reply, so
+Plain messages of nanomsg and NNG programs ("parley help addr") have the empty topic and are shown
+as from plain@ADDRESS. Only a command answers their requests. Their protocol has no error reply, so
 a failed command leaves such a request unanswered.
 
 A line shows the first 256 bytes of a body. --json has all of it, as "body", or as

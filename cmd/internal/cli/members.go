@@ -18,7 +18,8 @@ func membersCommand() *command.Command {
 		Summary: "list the nodes of the cluster",
 		Description: `A node is alive, left (it said goodbye) or failed (it did not). With several
 filters a node must match all of them; a repeated --status means either.
-A leaf cannot be dialed, so its address is shown as leaf@HOME,HOME: the members that it is reached through.
+A leaf is a node without an open port, as behind NAT. Its address is shown as leaf@HOME,HOME,
+with the members through which it is reached.
 
 --forget removes the matching nodes that have left or failed from the local agent's list,
 and prints them. Other agents keep their lists. A node that comes back is listed again.`,

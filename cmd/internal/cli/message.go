@@ -46,16 +46,16 @@ func (o *messageOptions) keyFlag(f *command.Flags) {
 }
 
 func (o *messageOptions) idempotentFlag(f *command.Flags) {
-	f.Bool(&o.to.Idempotent, "idempotent", "the message may be handled twice: after UNKNOWN, repeat it at another member or at the restarted node").
+	f.Bool(&o.to.Idempotent, "idempotent", "the message may be handled twice: if its outcome is UNKNOWN, send it again, to another member or to the restarted node").
 		Alias("may-repeat")
 }
 
 func (o *messageOptions) ownerFlag(f *command.Flags) {
-	f.String(&o.to.Owner, "owner", "with @GROUP: choose the member that owns this `KEY`, not any free one").Source(&o.ownerFrom)
+	f.String(&o.to.Owner, "owner", "with @GROUP: send all messages with this `KEY` to the same member, not to any free one").Source(&o.ownerFrom)
 }
 
 func (o *messageOptions) waitFlag(f *command.Flags) {
-	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent, the node or a member of the group and, for a message, its listener").Alias("w")
+	f.Bool(&o.wait, "wait", "if the local agent, the receiver or its listener is not there yet, wait for it up to --timeout").Alias("w")
 }
 
 // target returns the node or group of the first argument, with the checked options.

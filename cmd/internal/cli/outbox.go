@@ -18,7 +18,7 @@ func outboxCommand() *command.Command {
 	ids := "\n" + `IDs are those that "parley send --outbox" and "parley outbox ls" print.`
 	return &command.Command{
 		Name: "outbox", Category: "Messages",
-		Summary: "list, remove or retry the messages in the local agent's outbox",
+		Summary: "list, remove or retry messages stored by send --outbox",
 		Description: `A message of "parley send --outbox" waits in the outbox until its receiver has handled
 it. Each receiver gets its messages in order, so a message without a listener holds up the
 later ones. Start a listener for its topic, or remove it. Messages for a group have no
@@ -28,8 +28,8 @@ A message is set aside as a dead letter if it expires, keeps failing or is damag
 disk. The queue then moves on, and the dead letter is listed until it is removed or retried.
 A failing message is tried for ten minutes, or for an hour in a group; see the agent's
 --retry-for and --group-retry-for.
-The state "unknown" means that it was given up after it was sent to a node that never answered:
-it may have been handled.`,
+A dead letter in the state "unknown" was sent to a node that never answered, so it may have
+been handled.`,
 		Examples: `
 $ parley outbox
 $ parley outbox ls --node node2 --json
@@ -62,7 +62,7 @@ $ parley outbox show node2/17 --json`,
 			{
 				Name: "rm", Summary: "remove messages", Args: "ID...", MinArgs: 1, MaxArgs: command.Many,
 				Description: `A removed message is not delivered, unless it is already in flight. If its handler is
-running, the receiver ends that, and the note says so.` + ids,
+running, the receiver stops the handler, and the output says so.` + ids,
 				Examples: `
 $ parley outbox rm node2/17
 $ parley outbox rm node2/17 node2/18`,
@@ -130,10 +130,24 @@ func (o *outboxListOptions) Run(ctx context.Context, c *command.Call) error {
 		}
 		printTable(c, rows)
 		if n == 0 && !o.json {
-			c.Say("nothing is there")
+			c.Say("%s", o.emptyText())
 		}
 		return nil
 	})
+}
+
+func (o *outboxListOptions) emptyText() string {
+	what := "messages"
+	if o.dead {
+		what = "dead letters"
+	}
+	switch {
+	case o.node != "":
+		return sprintf("the outbox has no %s for %s", what, o.node)
+	case o.dead:
+		return "the outbox has no " + what
+	}
+	return "the outbox is empty"
 }
 
 func outboxHead() (row []cell) {
@@ -161,9 +175,13 @@ func outboxRow(e *api.OutboxEntry) []cell {
 	if e.Topic != "" {
 		topic = e.Topic
 	}
+	attempts := sprintf("%d", e.Attempts)
+	if e.Attempts == 0 && e.State != api.StateWaiting { // the count is not kept with a dead letter
+		attempts = "-"
+	}
 	return []cell{
 		{e.ID, bold}, {state, colour}, {topic, plain}, {sprintf("%d", e.Size), plain},
-		{entryAge(e), plain}, {expires, plain}, {sprintf("%d", e.Attempts), plain}, {why, plain},
+		{entryAge(e), plain}, {expires, plain}, {attempts, plain}, {why, plain},
 	}
 }
 

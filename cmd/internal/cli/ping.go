@@ -96,7 +96,7 @@ func (o *pingOptions) showProbes(ctx context.Context, c *command.Call, to api.Ta
 // pingAll pings until --count or an interrupt, and prints the statistics.
 func (o *pingOptions) pingAll(ctx context.Context, c *command.Call, m client.Cluster, to api.Target) error {
 	if !o.json {
-		c.Say("PING %s over the overlay", to.Node)
+		c.Say("PING %s", to.Node)
 	}
 	var stats pings
 	start := time.Now()

@@ -16,15 +16,17 @@ func publishCommand() *command.Command {
 		Name: "publish", Aliases: []string{"pub"}, Category: "Messages", Args: "TOPIC [BODY]", MaxArgs: 2,
 		Summary: "send a message to the subscribers of a topic, on any node",
 		Description: `Each node with a matching "parley subscribe" gets one copy, and so does one member of each
-group. The output says how many those are. Exit code 0 means queued, even for none.
+subscription group. The output counts them. Exit code 0 means that the copies are queued,
+even if there are none. A "parley listen" gets no copy: use "parley send --topic" for that.
 
 With --acked the output has a line for each receiver, and the exit code is 6 if one did not
 handle the message. With --require or --wait the exit code is 7 if there is no subscriber.
 
 With --keep the local agent gives the message to later subscribers too, until the next --keep
-on that topic at any node, or the agent's end. An empty body ends the keeping.
+on that topic at any node, or the agent's end. --keep with an empty body removes the kept message.
 
-A group's command is stopped when the publishing node ends, so --join waits for it.` + linesHelp + `
+A subscription group stops its command when the publishing node ends. So with --join,
+publish waits until that command has finished.` + linesHelp + `
 Lines keep their order; with --acked that needs --parallel 1.`,
 		Examples: `
 $ parley publish orders.new '{"id":7}'

@@ -17,14 +17,7 @@ const (
 )
 
 func TestReference(t *testing.T) {
-	want := newProgram().Reference(updateCommand, "send", map[string][]string{
-		"A": {"agent", "socket", "context"},
-		"B": {"topic", "file"},
-		"C": {"config"},
-		"G": {"identity", "cluster", "key-file", "key", "profile"},
-		"J": {"join", "verbose", "insecure"},
-		"O": {"ttl", "idempotency-key", "wait", "timeout", "json"},
-	})
+	want := newProgram().Reference(updateCommand)
 	want = strings.ReplaceAll(want, socket.Dir(), "the runtime directory")
 	if *update {
 		if err := os.WriteFile(referencePath, []byte(want), 0o644); err != nil {

@@ -23,7 +23,8 @@ embeds Parley. Without either, the exit code is 7.
 NODE may be a group, such as @workers: one free member replies, and standard error names it.
 
 --json prints one object, with the reply as "body", or as "body_base64" when it is not text.
-PARLEY_JSON and the key "json" leave a single reply bare, and print only a failure as JSON.` + linesHelp + linesOrderHelp + `
+That needs the flag itself: with PARLEY_JSON or the key "json", a single reply is printed as it
+is, and only a failure as JSON.` + linesHelp + linesOrderHelp + `
 Each reply is printed as one line, with \n for a newline within it. A failed line gets an empty one.`,
 		Examples: `
 $ parley request node2 "what time is it?"

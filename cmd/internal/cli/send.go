@@ -14,7 +14,9 @@ func sendCommand() *command.Command {
 	return &command.Command{
 		Name: "send", Category: "Messages", Args: "NODE [BODY]", MinArgs: 1, MaxArgs: 2,
 		Summary: "send a message to a node and wait until it is handled",
-		Description: `The exit code is 0 when a listener at the node has handled the message. A topic without
+		Description: `The message goes to a "parley listen" at NODE. To reach subscribers, use "parley publish".
+
+The exit code is 0 when a listener at the node has handled the message. A topic without
 a listener is exit code 7. A message without a topic also counts as handled when the
 node's agent prints it. Every error names the outcome:
 

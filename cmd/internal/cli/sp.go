@@ -13,8 +13,8 @@ import (
 // spCommand returns "sp", with the other commands for SP sockets folded into it.
 func spCommand() *command.Command {
 	c := spcat.SPCommand(spHost{})
-	for _, verb := range []string{"addr", "survey", "expose", "bridge"} {
-		c.Folded = append(c.Folded, command.Fold{Name: verb, Verb: verb})
+	for _, name := range []string{"addr", "survey", "expose", "bridge"} {
+		c.Folded = append(c.Folded, command.Fold{Name: name, Command: name})
 	}
 	return c
 }

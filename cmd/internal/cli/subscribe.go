@@ -16,17 +16,21 @@ import (
 func subscribeCommand() *command.Command {
 	return &command.Command{
 		Name: "subscribe", Aliases: []string{"sub"}, Category: "Messages", Args: "PATTERN...", MaxArgs: command.Many,
-		Summary: "print or handle what any node publishes on matching topics",
-		Description: `A final star matches the rest of a topic, like > in NATS: 'orders.*'. Any other star matches
-one token: 'orders.*.new'. Quote the pattern, or the shell may expand it.
+		Summary: "print or handle what any node publishes on a topic",
+		Description: `A subscriber gets what "parley publish" publishes. It does not get what is sent to its
+node: use "parley listen" for that.
 
-Once "subscribed" is printed, all publishers know. Each one's messages come in order. A
+A final star matches the rest of a topic, like > in NATS: 'orders.*'. Any other star matches
+one part between dots: 'orders.*.new'. Quote the pattern, or the shell may expand it.
+
+Once "subscribed" is printed, every publisher sends to it. The messages of one publisher come in order. A
 subscriber that is 8 MiB behind loses the oldest, and is told how many.
 
 Without --group there may be several patterns. A message that matches more than one comes
 once, and the order holds within each pattern.
 
-With --group, each message goes to one member of the group that is free.
+With --group, the subscribers of that name form a subscription group, and each message goes
+to one of them that is free. It is not a @GROUP that "parley send" can address.
 
 --exec, --worker and signals work as for "parley listen", but there is no reply. PARLEY_KIND
 is publish, or kept for an earlier message of "parley publish --keep". Messages wait while a
@@ -48,7 +52,7 @@ type subscribeOptions struct {
 
 func (o *subscribeOptions) Flags(f *command.Flags) {
 	f.List(&o.patterns, "topic", "`TOPIC` or pattern, in place of an argument; repeatable").Alias("t").CommandLineOnly()
-	f.List(&o.groups, "group", "share the messages with the other subscribers in this `GROUP`").Alias("g", "queue")
+	f.List(&o.groups, "group", "share the messages with the other subscribers in the subscription group `NAME`").Alias("g", "queue")
 	f.String(&o.exec, "exec", "run this shell `COMMAND` for each message").Alias("e").Verbatim()
 	f.String(&o.worker, "worker", "pass the messages to this long-lived shell `COMMAND` as lines of JSON").Verbatim()
 	f.Int(&o.parallel, "parallel", "with --group: run up to `N` commands at a time (default: 4, and 1 with --worker)").

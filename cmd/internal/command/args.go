@@ -52,7 +52,7 @@ func (p *Program) arrange(args []string) ([]string, error) {
 	words = words[min(len(path), len(words)):]
 	if len(words) > 0 && len(c.Subcommands) > 0 && c.Args == "" {
 		return nil, Usage("there is no \"parley %s %s\"%s", c.Name, words[0],
-			nearest.Hint(words[0], c.verbs(), "\"parley help "+c.Name+"\" lists its verbs"))
+			nearest.Hint(words[0], c.nextWords(), "\"parley help "+c.Name+"\" lists its commands"))
 	}
 	if err == errHelp {
 		return slices.Concat(out, []string{"help"}, path), nil
@@ -107,9 +107,9 @@ func (p *Program) findCommand(args []string) (*Command, error) {
 	case len(args) == 0, err == errHelp:
 		return nil, nil
 	case isUnknown:
-		return nil, Usage("%v; %s", unknown, cmp.Or(p.foreignFlag("", unknown.name), `"parley help" lists the verbs`))
+		return nil, Usage("%v; %s", unknown, cmp.Or(p.foreignFlag("", unknown.name), `"parley help" lists the commands`))
 	default:
-		return nil, Usage("which verb? \"parley help\" lists them")
+		return nil, Usage("which command? \"parley help\" lists them")
 	}
 	c, err := p.lookup(words[:1])
 	if err != nil {

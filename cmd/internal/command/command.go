@@ -47,8 +47,8 @@ type Command struct {
 	flags  []*flag             // bound to options that never run
 }
 
-// Fold makes Name, after a command, another spelling of the top-level command Verb.
-type Fold struct{ Name, Verb string }
+// Fold makes Name, after a command, another spelling of the top-level Command.
+type Fold struct{ Name, Command string }
 
 // Many is the MaxArgs of a command that takes any number of arguments.
 const Many = -1
@@ -79,8 +79,8 @@ func (c *Command) Path() string {
 // Subcommand returns the subcommand of that name, or nil.
 func (c *Command) Subcommand(name string) *Command { return find(c.Subcommands, name) }
 
-// verbs returns the words that may follow c and select a command.
-func (c *Command) verbs() []string {
+// nextWords returns the words that may follow c and select a command.
+func (c *Command) nextWords() []string {
 	all := names(c.Subcommands)
 	for _, f := range c.Folded {
 		all = append(all, f.Name)

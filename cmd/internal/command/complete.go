@@ -101,7 +101,7 @@ func (p *Program) candidates(ctx context.Context, c *Call, before []string) []st
 	case flags.completeArgs != nil:
 		return flags.completeArgs(ctx, c)
 	case len(c.Args) == 0:
-		return c.Command.verbs()
+		return c.Command.nextWords()
 	}
 	return nil
 }
@@ -135,5 +135,5 @@ func completeCommands(_ context.Context, c *Call) []string {
 	if err != nil {
 		return nil
 	}
-	return found.verbs()
+	return found.nextWords()
 }

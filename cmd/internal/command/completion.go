@@ -11,7 +11,7 @@ func CompletionCommand() *Command {
 	return &Command{
 		Name: "completion", Category: "Program", Args: "bash|zsh|fish|powershell", MinArgs: 1, MaxArgs: 1,
 		Summary: "print a shell's completion script",
-		Description: `The script completes verbs, flags, agents, contexts, nodes, groups, offered names, gossip keys
+		Description: `The script completes commands, flags, agents, contexts, nodes, groups, offered names, gossip keys
 and outbox messages. Load it in your shell's startup file:
 
    bash        eval "$(parley completion bash)"

@@ -177,7 +177,7 @@ func (s schema) keyHint(key string) string {
 	for _, known := range keys {
 		owner, ok := strings.CutSuffix(known, "."+key)
 		if ok && !slices.ContainsFunc(s.tables, func(t Table) bool { return t.Name == owner }) {
-			return fmt.Sprintf("; it belongs in the table of a verb, such as [%s]", owner)
+			return fmt.Sprintf("; it belongs in the table of a command, such as [%s]", owner)
 		}
 	}
 	return nearest.Hint(key, keys, `keys are the names of flags, see "parley help"`)

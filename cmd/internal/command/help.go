@@ -13,20 +13,34 @@ import (
 // HelpCommand returns the command "help".
 func HelpCommand() *Command {
 	return &Command{
-		Name: "help", Aliases: []string{"h"}, Category: "Program", Args: "[VERB]", MaxArgs: Many,
-		Summary:  "list the verbs, or explain one",
-		Examples: "$ parley help send\n$ parley help ca issue",
+		Name: "help", Aliases: []string{"h"}, Category: "Program", Args: "[COMMAND]", MaxArgs: Many,
+		Summary: "list the commands, or explain one",
+		Description: `In place of a command, "all" lists every command with its purpose, "exit-codes" explains
+the exit codes, and "config" the configuration file and the environment.`,
+		Examples: "$ parley help send\n$ parley help ca issue\n$ parley help exit-codes",
 		Options:  New[helpOptions],
 	}
 }
 
 type helpOptions struct{}
 
-func (*helpOptions) Flags(f *Flags) { f.CompleteArgs(completeCommands) }
+func (*helpOptions) Flags(f *Flags) {
+	f.CompleteArgs(func(ctx context.Context, c *Call) []string {
+		words := completeCommands(ctx, c)
+		if len(c.Args) == 0 {
+			for _, t := range c.program.topics() {
+				words = append(words, t.Name)
+			}
+		}
+		return words
+	})
+}
 
 func (*helpOptions) Run(_ context.Context, c *Call) error {
-	title, page := "parley - "+c.program.Summary, c.program.page()
-	if len(c.Args) > 0 {
+	title, page := "parley - "+c.program.Summary, c.program.overview()
+	if topic := c.program.topic(c.Arg(0)); topic != nil {
+		title, page = "parley help "+topic.Name+" - "+topic.Summary, topic.Sections
+	} else if len(c.Args) > 0 {
 		command, err := c.program.lookup(c.Args)
 		if err != nil {
 			return err

@@ -44,13 +44,74 @@ func paragraphs(prose string) (all []string) {
 
 func verbatim(line string) bool { return line == "" || line[0] == ' ' || line[0] == '\t' }
 
-// page returns the help of the whole program.
-func (p *Program) page() []Section {
-	page := slices.Clone(p.Intro)
-	for _, c := range p.Commands {
-		page = addEntry(page, c.Category, Entry{c.Name, c.Summary})
+// Topic is a page of the help that belongs to no command.
+type Topic struct {
+	Name, Summary string
+	Sections      []Section
+}
+
+// topics returns the topics of "parley help", the full help first.
+func (p *Program) topics() []Topic {
+	return append([]Topic{{"all", "every command, with a line on each", p.page()}}, p.Topics...)
+}
+
+// topic returns the topic of that name, or nil.
+func (p *Program) topic(name string) *Topic {
+	for _, t := range p.topics() {
+		if t.Name == name {
+			return &t
+		}
 	}
-	return append(page, p.General...)
+	return nil
+}
+
+var programUsage = Section{Title: "Usage", Code: "parley COMMAND [flags] [arguments]"}
+
+// overview returns the short help of the program: the common commands, and the names of the others.
+func (p *Program) overview() []Section {
+	common := Section{Title: "Common commands"}
+	for _, name := range p.Common {
+		common.Entries = append(common.Entries, Entry{name, find(p.Commands, name).Summary})
+	}
+	others := Section{Title: "Other commands"}
+	for _, category := range p.categories() {
+		var names []string
+		for _, e := range category.Entries {
+			if !slices.Contains(p.Common, e.Term) {
+				names = append(names, e.Term)
+			}
+		}
+		if names != nil {
+			others.Entries = append(others.Entries, Entry{category.Title + ":", strings.Join(names, ", ")})
+		}
+	}
+	var topics []string
+	for _, t := range p.topics() {
+		topics = append(topics, t.Name)
+	}
+	more := Section{Prose: `"parley help COMMAND" explains a command. Other help: ` + strings.Join(topics, ", ") + "."}
+	return []Section{programUsage, common, others, {Title: "Examples", Code: p.Examples}, more}
+}
+
+// page returns the full help of the program.
+func (p *Program) page() []Section {
+	intro := []Section{programUsage, {Prose: p.Description}, {Title: "Examples", Code: p.Examples}}
+	return slices.Concat(intro, p.categories(), p.generalSections())
+}
+
+// categories lists the commands under their headings.
+func (p *Program) categories() (sections []Section) {
+	for _, c := range p.Commands {
+		sections = addEntry(sections, c.Category, Entry{c.Name, c.Summary})
+	}
+	return sections
+}
+
+func (p *Program) generalSections() (sections []Section) {
+	for _, t := range p.Topics {
+		sections = append(sections, t.Sections...)
+	}
+	return sections
 }
 
 // page returns the help of one command.
@@ -60,10 +121,10 @@ func (c *Command) page() []Section {
 		page = append(page, Section{Prose: c.Description})
 	}
 	for _, sub := range c.Subcommands {
-		page = addEntry(page, "Verbs", Entry{sub.Name, sub.Summary})
+		page = addEntry(page, "Commands", Entry{sub.Name, sub.Summary})
 	}
 	for _, f := range c.Folded {
-		page = addEntry(page, "Verbs", Entry{f.Name, c.foldSummary(f)})
+		page = addEntry(page, "Commands", Entry{f.Name, c.foldSummary(f)})
 	}
 	if examples := strings.TrimSpace(c.Examples); examples != "" {
 		page = append(page, Section{Title: "Examples", Code: examples})
@@ -83,13 +144,13 @@ func (c *Command) page() []Section {
 }
 
 func (c *Command) foldSummary(f Fold) string {
-	return c.folded[f.Name].Summary + `; the same as "parley ` + f.Verb + `"`
+	return c.folded[f.Name].Summary + `; the same as "parley ` + f.Command + `"`
 }
 
 func (c *Command) synopsis() string {
 	s := c.fullName()
 	if len(c.Subcommands) > 0 {
-		s += " VERB"
+		s += " COMMAND"
 	}
 	if len(c.flags) > 0 {
 		s += " [flags]"

@@ -19,8 +19,10 @@ type Program struct {
 	Summary  string
 	Commands []*Command // must include "help" and "version"
 
-	// Intro and General are the sections before and after the list of commands in the help.
-	Intro, General []Section
+	Common      []string // the commands that lead the help
+	Description string   // of the whole program, in its full help
+	Examples    string   // one "$ COMMAND" a line
+	Topics      []Topic
 
 	// Tables are the arrays of tables that the configuration file may have.
 	Tables []Table
@@ -85,7 +87,7 @@ func (p *Program) prepare() {
 		}
 		c.folded = make(map[string]*Command)
 		for _, f := range c.Folded {
-			c.folded[f.Name] = find(p.Commands, f.Verb)
+			c.folded[f.Name] = find(p.Commands, f.Command)
 		}
 		if c.flags == nil {
 			c.flags = flagsOf(c.Options()).all
@@ -97,6 +99,11 @@ func (p *Program) prepare() {
 func (p *Program) Check() error {
 	p.prepare()
 	var mistakes []error
+	for _, name := range p.Common {
+		if find(p.Commands, name) == nil {
+			mistakes = append(mistakes, fmt.Errorf("the common command %s does not exist", name))
+		}
+	}
 	for _, c := range withSubcommands(p.Commands...) {
 		seen := make(map[string]bool)
 		for _, f := range c.flags {
@@ -109,7 +116,7 @@ func (p *Program) Check() error {
 		}
 		for _, f := range c.Folded {
 			if c.folded[f.Name] == nil || c.Subcommand(f.Name) != nil {
-				mistakes = append(mistakes, fmt.Errorf("%s %s cannot stand for %s", c.Path(), f.Name, f.Verb))
+				mistakes = append(mistakes, fmt.Errorf("%s %s cannot stand for %s", c.Path(), f.Name, f.Command))
 			}
 		}
 		if c.ArgumentFlag != "" && !seen[c.ArgumentFlag] {
@@ -138,10 +145,13 @@ func (p *Program) lookup(path []string) (c *Command, err error) {
 			continue
 		}
 		if ours := p.ForeignCommands[word]; ours != "" && i == 0 {
-			return nil, Usage("there is no verb %q; the closest is \"parley %s\"", word, ours)
+			return nil, Usage("there is no command %q; the closest is \"parley %s\"", word, ours)
 		}
 		help := strings.Join(append([]string{"parley help"}, path[:i]...), " ")
-		return nil, Usage("there is no verb %q%s", word, nearest.Hint(word, names(commands), fmt.Sprintf("%q lists them", help)))
+		if i == 0 && p.topic(word) != nil {
+			return nil, Usage("there is no command %q; \"parley help %s\" shows %s", word, word, p.topic(word).Summary)
+		}
+		return nil, Usage("there is no command %q%s", word, nearest.Hint(word, names(commands), fmt.Sprintf("%q lists them", help)))
 	}
 	return c, nil
 }

@@ -1,157 +1,131 @@
 package command
 
 import (
+	"cmp"
 	"fmt"
-	"maps"
+	"regexp"
 	"slices"
 	"strings"
 )
 
-// flagUse is a flag and the commands that have it with the same meaning.
-type flagUse struct {
-	flag     *flag
-	commands []string
-}
-
-func sameFlag(a, b *flag) bool {
-	return a.synopsis() == b.synopsis() && a.meaning() == b.meaning()
-}
-
-// flagUses lists each distinct flag of commands once.
-func flagUses(commands []*Command) (uses []flagUse) {
-	for _, c := range commands {
-		for _, f := range c.visibleFlags() {
-			i := slices.IndexFunc(uses, func(u flagUse) bool { return sameFlag(u.flag, f) })
-			if i < 0 {
-				i, uses = len(uses), append(uses, flagUse{flag: f})
-			}
-			uses[i].commands = append(uses[i].commands, c.Name)
-		}
-	}
-	return uses
-}
-
-// letteredSet is a letter that stands for shared flags in the table of commands.
-type letteredSet struct {
-	letter string
-	flags  []*flag
-}
-
-type markdown struct{ strings.Builder }
-
-func (m *markdown) row(cells ...string) {
-	for _, c := range cells {
-		if !strings.HasPrefix(c, "`") {
-			c = strings.NewReplacer("*", `\*`, "<", `\<`).Replace(c)
-		}
-		m.WriteString("| " + strings.ReplaceAll(c, "|", `\|`) + " ")
-	}
-	m.WriteString("|\n")
-}
-
-func (m *markdown) header(cells ...string) {
-	m.WriteString("\n")
-	m.row(cells...)
-	m.WriteString(strings.Repeat("| --- ", len(cells)) + "|\n")
-}
-
-func (m *markdown) flag(owner, table string, f *flag) {
-	variable, key := "", ""
-	if !f.commandLineOnly {
-		variable = inCode(f.variable(table))
-		if f.name != configFlag {
-			key = inCode(f.key(table))
-		}
-	}
-	m.row(owner, inCode(f.synopsis()), f.meaning(), variable, key)
-}
-
-func inCode(s string) string { return "`" + s + "`" }
-
 // Reference renders docs/reference.md, which names updateCommand as its source.
-//
-// Shared flags are listed once. shared maps a capital letter to the names of a set of them,
-// and the command called model has them all.
-func (p *Program) Reference(updateCommand, model string, shared map[string][]string) string {
+func (p *Program) Reference(updateCommand string) string {
 	p.prepare()
-	known := flagsByName(find(p.Commands, model))
-	var sets []letteredSet
-	for _, letter := range slices.Sorted(maps.Keys(shared)) {
-		set := letteredSet{letter: letter}
-		for _, name := range shared[letter] {
-			set.flags = append(set.flags, known[name])
-		}
-		sets = append(sets, set)
-	}
 	var m markdown
-	fmt.Fprintf(&m, "# Reference\n\nGenerated from the flags by `%s`.\n`parley help VERB` and `parley man` add descriptions and examples.\n", updateCommand)
-	m.WriteString("\n## Verbs\n\nA capital letter stands for a whole set of [shared flags](#shared-flags).\n")
-	m.header("Verb", "Purpose", "Shared flags")
-	for _, c := range withSubcommands(p.Commands...) {
-		m.row(inCode(strings.TrimSpace(c.Path()+" "+c.Args)), c.Summary, sharedFlags(c, sets))
-		for _, f := range c.Folded {
-			m.row(inCode(c.Name+" "+f.Name), c.foldSummary(f), "")
-		}
+	m.WriteString("# Reference\n\n")
+	m.prose(`This page describes every command of "parley" with its flags. "parley help COMMAND" and "parley man" show the same text.`)
+	m.WriteString("After the commands come the [global flags](#global-flags)")
+	for _, s := range p.generalSections() {
+		fmt.Fprintf(&m, ", [%s](#%s)", strings.ToLower(s.Title), anchor(s.Title))
 	}
-	m.WriteString("\n## Shared flags\n\nVERB stands for the name of the verb, as in `PARLEY_SEND_TOPIC` and `send.topic`.\n")
-	m.header("Set", "Flag", "Meaning", "Variable", "Key")
-	var listed []*flag
-	for _, set := range sets {
-		for _, f := range set.flags {
-			m.flag(set.letter, "VERB", f)
-			listed = append(listed, f)
-		}
-	}
-	m.WriteString("\n## Flags by verb\n")
-	m.header("Verb", "Flag", "Meaning", "Variable", "Key")
-	for _, c := range p.Commands {
-		for _, use := range flagUses(withSubcommands(c)) {
-			owner := c.Name
-			if subcommands := slices.DeleteFunc(use.commands, c.hasName); len(subcommands) < len(c.Subcommands) {
-				owner += " " + strings.Join(subcommands, ", ")
-			}
-			if !hasFlag(listed, use.flag) {
-				m.flag(owner, c.table(), use.flag)
-			}
-		}
-	}
-	for _, s := range p.General {
-		fmt.Fprintf(&m, "\n## %s\n", s.Title)
-		if s.Prose != "" {
-			fmt.Fprintf(&m, "\n%s\n", s.Prose)
-		}
-		if s.Code != "" {
-			fmt.Fprintf(&m, "\n```toml\n%s\n```\n", s.Code)
-		}
-		if s.Entries != nil {
-			m.header("", "Meaning")
-		}
+	m.WriteString(".\n\n")
+	for _, s := range p.categories() {
+		m.header(s.Title, "Purpose")
 		for _, e := range s.Entries {
-			m.row(inCode(e.Term), e.Meaning)
+			m.row(fmt.Sprintf("[%s](#%s)", inCode(e.Term), anchor("parley "+e.Term)), inline(e.Meaning))
 		}
+		m.WriteString("\n")
 	}
+
+	globals := p.globalFlags()
+	for _, c := range withSubcommands(p.Commands...) {
+		m.command(c, globals)
+	}
+	m.WriteString("## Global flags\n\nThese flags choose the agent or the cluster. They mean the same in every command that names them above.\n\n")
+	m.flags("Flag", "", globals)
+	for _, s := range p.generalSections() {
+		m.section(s)
+	}
+	fmt.Fprintf(&m, "<!-- Generated by: %s -->\n", updateCommand)
 	return m.String()
 }
 
-func hasFlag(flags []*flag, f *flag) bool {
-	return slices.ContainsFunc(flags, func(g *flag) bool { return sameFlag(f, g) })
-}
-
-// sharedFlags names the whole sets that c has, and then its other shared flags.
-func sharedFlags(c *Command, sets []letteredSet) string {
-	var whole, single []string
-	for _, set := range sets {
-		var has []string
-		for _, f := range set.flags {
-			if hasFlag(c.visibleFlags(), f) {
-				has = append(has, inCode("--"+f.name))
+// globalFlags returns the flags that lead to an agent or a cluster, and have one variable for all commands.
+func (p *Program) globalFlags() (all []*flag) {
+	for _, c := range withSubcommands(p.Commands...) {
+		for _, f := range c.visibleFlags() {
+			shared := f.heading == AgentHeading || f.heading == JoinHeading
+			if f.global && shared && !slices.ContainsFunc(all, func(g *flag) bool { return g.name == f.name }) {
+				all = append(all, f)
 			}
 		}
-		if len(has) == len(set.flags) {
-			whole = append(whole, set.letter)
-		} else {
-			single = append(single, has...)
+	}
+	return all
+}
+
+func (m *markdown) command(c *Command, globals []*flag) {
+	level := strings.Repeat("#", 1+len(c.words()))
+	fmt.Fprintf(m, "%s %s\n\n", level, c.fullName())
+	m.prose(strings.ToUpper(c.Summary[:1]) + c.Summary[1:] + ".")
+	m.code("text", c.synopsis())
+	for _, alias := range c.Aliases {
+		m.prose(fmt.Sprintf(`"parley %s%s" is the same command.`, strings.TrimSuffix(c.Path(), c.Name), alias))
+	}
+	m.prose(c.Description)
+	if len(c.Subcommands) > 0 {
+		m.header("Command", "Purpose")
+		for _, sub := range c.Subcommands {
+			m.row(fmt.Sprintf("[%s](#%s)", inCode(sub.Path()), anchor(sub.fullName())), inline(sub.Summary))
+		}
+		for _, f := range c.Folded {
+			m.row(fmt.Sprintf("[%s](#%s)", inCode(c.Name+" "+f.Name), anchor("parley "+f.Command)), inline(c.foldSummary(f)))
+		}
+		m.WriteString("\n")
+	}
+	m.WriteString("Examples:\n\n")
+	m.code("text", strings.TrimSpace(c.Examples))
+
+	var shared []string
+	own := make(map[string][]*flag) // by heading
+	for _, f := range c.visibleFlags() {
+		isGlobal := func(g *flag) bool { return f.global && f.synopsis() == g.synopsis() && f.meaning() == g.meaning() }
+		if !c.TopLevel && slices.ContainsFunc(globals, isGlobal) {
+			shared = append(shared, inCode("--"+f.name))
+			continue
+		}
+		heading := cmp.Or(f.heading, defaultHeading)
+		own[heading] = append(own[heading], f)
+	}
+	for _, s := range c.flagSections() {
+		if own[s.Title] != nil {
+			m.flags(s.Title, c.table(), own[s.Title])
 		}
 	}
-	return strings.Join(append(whole, single...), " ")
+	if shared != nil {
+		fmt.Fprintf(m, "[Global flags](#global-flags): %s.\n\n", strings.Join(shared, ", "))
+	}
+}
+
+var trailingDefault = regexp.MustCompile(`^(.*) \(default: (.*)\)$`)
+
+// flags writes a table of flags. table is theirs in the configuration file.
+func (m *markdown) flags(heading, table string, flags []*flag) {
+	m.header(heading, "Meaning", "Default", "Variable")
+	for _, f := range flags {
+		meaning, value, variable := f.meaning(), "", ""
+		if parts := trailingDefault.FindStringSubmatch(meaning); parts != nil {
+			meaning, value = parts[1], parts[2]
+		}
+		if !f.commandLineOnly {
+			variable = inCode(f.variable(table))
+		}
+		m.row(inCode(f.synopsis()), inline(meaning), inline(value), variable)
+	}
+	m.WriteString("\n")
+}
+
+func (m *markdown) section(s Section) {
+	fmt.Fprintf(m, "## %s\n\n", s.Title)
+	m.prose(s.Prose)
+	if s.Code != "" {
+		m.code("toml", s.Code)
+	}
+	if s.Entries == nil {
+		return
+	}
+	m.header("", "Meaning")
+	for _, e := range s.Entries {
+		m.row(inCode(e.Term), inline(e.Meaning))
+	}
+	m.WriteString("\n")
 }

@@ -17,7 +17,7 @@ import (
 // BridgeCommand returns the command "bridge".
 func BridgeCommand(host Host) *command.Command {
 	return &command.Command{
-		Name: "bridge", Category: "SP sockets",
+		Name: "bridge", Category: "nanomsg, NNG",
 		Summary: "forward between two SP addresses or names",
 		Description: `Forwards messages between --listen and --to, each a URL or a name: an SP device.
 So any SP program reaches the providers of a name at one fixed address, and a

@@ -19,7 +19,7 @@ import (
 // ExposeCommand returns the command "expose".
 func ExposeCommand(host Host) *command.Command {
 	return &command.Command{
-		Name: "expose", Category: "SP sockets", Args: "NAME", MinArgs: 1, MaxArgs: 1,
+		Name: "expose", Category: "nanomsg, NNG", Args: "NAME", MinArgs: 1, MaxArgs: 1,
 		Summary: "offer any SP program under a name",
 		Description: `Offers the SP program that listens at --listen under NAME, while this command runs.
 --pattern is the program's role: rep, pull, pub, respondent, pair, bus, push, sub,

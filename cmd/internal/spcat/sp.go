@@ -19,9 +19,10 @@ import (
 // SPCommand returns the command "sp".
 func SPCommand(host Host) *command.Command {
 	cmd := &command.Command{
-		Name: "sp", Category: "SP sockets",
-		Summary: "open a socket of any SP pattern, by address or by name",
-		Description: `Opens one SP socket, as nngcat does. The peer may be any SP program: NNG, nanomsg,
+		Name: "sp", Category: "nanomsg, NNG",
+		Summary: "open a socket of nanomsg and NNG (SP), by address or by name",
+		Description: `SP, the Scalability Protocols, is what nanomsg and NNG speak. The command opens one SP
+socket, as nngcat does. The peer may be any SP program: NNG, nanomsg,
 mangos, pynng or another "parley sp". Either side may start first, and a lost
 connection is dialed again.
 

@@ -17,7 +17,7 @@ import (
 // SurveyCommand returns the command "survey".
 func SurveyCommand(host Host) *command.Command {
 	return &command.Command{
-		Name: "survey", Category: "SP sockets", Args: "NAME [QUESTION]", MinArgs: 1, MaxArgs: 2,
+		Name: "survey", Category: "nanomsg, NNG", Args: "NAME [QUESTION]", MinArgs: 1, MaxArgs: 2,
 		Summary: "ask all providers of a name and list the missing answers",
 		Description: `Sends QUESTION to every respondent that offers NAME and prints each answer on a
 line. Ends when all have answered or died, or after --timeout. Standard error then

@@ -1,0 +1,68 @@
+package command
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// markdown is a page that is being written. Each block ends with an empty line.
+type markdown struct{ strings.Builder }
+
+// prose writes the text of a Section. Its indented lines become blocks of code.
+func (m *markdown) prose(text string) {
+	var block []string
+	endBlock := func() {
+		if block != nil {
+			m.code("text", strings.Join(block, "\n"))
+		}
+		block = nil
+	}
+	for _, paragraph := range paragraphs(text) {
+		if paragraph != "" && verbatim(paragraph) {
+			block = append(block, strings.TrimPrefix(strings.TrimPrefix(paragraph, "  "), " "))
+			continue
+		}
+		endBlock()
+		if paragraph != "" {
+			m.WriteString(inline(paragraph) + "\n\n")
+		}
+	}
+	endBlock()
+}
+
+func (m *markdown) code(language, text string) { fmt.Fprintf(m, "```%s\n%s\n```\n\n", language, text) }
+
+func (m *markdown) header(cells ...string) {
+	m.row(cells...)
+	m.WriteString(strings.Repeat("| --- ", len(cells)) + "|\n")
+}
+
+func (m *markdown) row(cells ...string) {
+	for _, c := range cells {
+		m.WriteString("| " + strings.ReplaceAll(c, "|", `\|`) + " ")
+	}
+	m.WriteString("|\n")
+}
+
+// typed matches what a user types: a command in quotes, a flag, a variable, a group, a table, a URL.
+var typed = regexp.MustCompile(`"parley\b[^"]*"|--[a-z][a-z0-9-]*|PARLEY_[A-Z_]+|\B@[\w=]+|\[\[handler\]\]|[a-z+]+://[\w./:]*[\w/]`)
+
+var escapeMarkdown = strings.NewReplacer("*", `\*`, "<", `\<`, "$", `\$`, "~", `\~`).Replace
+
+// inline returns a line of help as Markdown.
+func inline(text string) string {
+	var b strings.Builder
+	done := 0
+	for _, at := range typed.FindAllStringIndex(text, -1) {
+		b.WriteString(escapeMarkdown(text[done:at[0]]))
+		b.WriteString(inCode(strings.Trim(text[at[0]:at[1]], `"`)))
+		done = at[1]
+	}
+	return b.String() + escapeMarkdown(text[done:])
+}
+
+func inCode(s string) string { return "`" + s + "`" }
+
+// anchor returns the fragment that links to a heading.
+func anchor(heading string) string { return strings.ReplaceAll(strings.ToLower(heading), " ", "-") }
