@@ -42,13 +42,13 @@ func TestJavaScriptInChromium(t *testing.T) {
 	modules := filepath.Join(Dir(t), "js")
 	t.Parallel()
 	b := browsertest.New(t)
-	_, example := examples(t, JavaScript)
+	source := examples(t, JavaScript)[webPage].source
 	gateway := freeport.Addr(t)
 	mux := http.NewServeMux()
 	mux.Handle("/node_modules/", http.FileServer(http.Dir(modules)))
 	mux.HandleFunc("/{$}", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
-		fmt.Fprintf(w, page, "http://"+gateway, token, example)
+		fmt.Fprintf(w, page, "http://"+gateway, token, source)
 	})
 	site := httptest.NewServer(mux)
 	defer site.Close()

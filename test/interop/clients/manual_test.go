@@ -12,20 +12,38 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-var codeBlock = regexp.MustCompile("(?s)```[a-z]+\n(.*?)```")
+var codeBlock = regexp.MustCompile("(?s)```([a-z-]+)\n(.*?)```")
 
-// examples returns the code of a language's page: the service, and a second example.
-func examples(t *testing.T, l Language) (service, second string) {
+// An example is a program of a language's page, and the output that the page shows for it.
+type example struct{ source, output string }
+
+// The examples, in the order of the pages. Only JavaScript has the last.
+const (
+	script = iota
+	service
+	webPage
+)
+
+func examples(t *testing.T, l Language) (all []example) {
 	t.Helper()
 	page, err := os.ReadFile("../../../docs/" + string(l) + ".md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	blocks := codeBlock.FindAllStringSubmatch(string(page), -1)
-	if len(blocks) != 2 {
-		t.Fatalf("the page of %s has %d examples, and the tests run 2", l, len(blocks))
+	runsProgram := regexp.MustCompile(`^\$ .*\b(python3|node) `)
+	for _, block := range codeBlock.FindAllStringSubmatch(string(page), -1) {
+		command, output, _ := strings.Cut(block[2], "\n")
+		switch {
+		case block[1] == "python", block[1] == "js":
+			all = append(all, example{source: block[2]})
+		case runsProgram.MatchString(command):
+			all[len(all)-1].output = output
+		}
 	}
-	return blocks[0][1], blocks[1][1]
+	if want := map[Language]int{Python: 2, JavaScript: 3}[l]; len(all) != want {
+		t.Fatalf("the page of %s has %d examples, and the tests run %d", l, len(all), want)
+	}
+	return all
 }
 
 func start(t *testing.T, m *harness.Machine, l Language, source string) *harness.Process {
@@ -38,16 +56,16 @@ func start(t *testing.T, m *harness.Machine, l Language, source string) *harness
 func TestServiceOfTheManual(t *testing.T) {
 	for _, l := range []Language{Python, JavaScript} {
 		t.Run(string(l), func(t *testing.T) {
-			source, _ := examples(t, l)
-			if lines := strings.Count(source, "\n"); lines > 15 {
+			shown := examples(t, l)[service]
+			if lines := strings.Count(shown.source, "\n"); lines > 15 {
 				t.Errorf("the service has %d lines, over 15", lines)
 			}
 			Dir(t)
 			t.Parallel()
 			m := harness.NewMachine(t)
 			shop := m.Agent("shop", "--data-dir", "shop")
-			service := start(t, m, l, source)
-			service.Await(`^shop orders.new \{"item":"tea","eur":7.2\}$`)
+			service := start(t, m, l, shown.source)
+			service.Await(`orders\.new`)
 
 			billing := m.Agent("billing", "--join", shop.Addr)
 			billing.Listen().Await(`outbox from shop invoice .*7\.2`)
@@ -55,7 +73,9 @@ func TestServiceOfTheManual(t *testing.T) {
 				t.Errorf("the reply is %q", reply)
 			}
 			service.Signal(syscall.SIGTERM)
-			service.End(0)
+			if got := service.End(0); got != shown.output {
+				t.Errorf("the service printed %q, and the page shows %q", got, shown.output)
+			}
 			if service.Err() != "" {
 				t.Errorf("the service logged %q", service.Err())
 			}
@@ -63,13 +83,19 @@ func TestServiceOfTheManual(t *testing.T) {
 	}
 }
 
-func TestBlockingScriptOfTheManual(t *testing.T) {
-	Dir(t)
-	t.Parallel()
-	_, source := examples(t, Python)
-	m := harness.NewMachine(t)
-	m.Agent("shop")
-	if got, want := start(t, m, Python, source).End(0), "0\n1\n2\nunknown_node NOT DELIVERED\n"; got != want {
-		t.Errorf("the script printed %q, want %q", got, want)
+func TestScriptOfTheManual(t *testing.T) {
+	for _, l := range []Language{Python, JavaScript} {
+		t.Run(string(l), func(t *testing.T) {
+			shown := examples(t, l)[script]
+			Dir(t)
+			t.Parallel()
+			m := harness.NewMachine(t)
+			shop := m.Agent("shop")
+			m.Agent("node2", "--join", shop.Addr).Parley("listen", "--topic", "shout", "--exec", "tr a-z A-Z").Await("listening at")
+			shop.Parley("ping", "--wait", "--count", "1", "node2").End(0)
+			if got := start(t, m, l, shown.source).End(0); got != shown.output {
+				t.Errorf("the script printed %q, and the page shows %q", got, shown.output)
+			}
+		})
 	}
 }
