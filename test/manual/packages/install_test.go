@@ -29,6 +29,7 @@ func TestDeb(t *testing.T) {
 
 	host1.must("! sudo systemctl start parley")
 	host1.eventually("sudo journalctl -u parley", `"parley ca issue NAME"`)
+	host1.eventually("systemctl status --full parley || true", `Status: "the identity in /etc/parley/identity cannot be used`)
 	host1.must("sudo systemctl stop parley")
 	t.Log("without an identity the service fails, and says what to do")
 
