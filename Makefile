@@ -52,7 +52,7 @@ build:
 	go build -o bin/ ./cmd/parley
 
 release:
-	go run ./deploy/release -version '$(VERSION)' -platforms '$(PLATFORMS)' -out '$(DIST)'
+	@go run ./deploy/release -version '$(VERSION)' -platforms '$(PLATFORMS)' -out '$(DIST)'
 
 test:
 	go test ./...
