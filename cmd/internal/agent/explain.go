@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"strings"
 	"time"
 
@@ -139,7 +140,7 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 			return api.CodeTimeout, "there was no answer in time", api.Advise("it may be stopped, busy or cut off; %s tells when the cluster notices", api.Command("members"))
 		}
 		if outcomeOf(err) == api.NotDelivered && !isOnly(err, context.DeadlineExceeded) {
-			return api.CodeTimeout, reason(err), api.Advise("it may have just died or be cut off; %s tells when the cluster notices", api.Command("members"))
+			return api.CodeTimeout, reason(err), adviseUnreachable()
 		}
 		return api.CodeTimeout, "there was no answer in time", api.Advise("%s tells whether it is reachable; its handler may need a longer %s", api.Command("ping"), api.OptionTimeout)
 	case errors.Is(err, context.Canceled):
@@ -147,9 +148,13 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 	case errors.Is(err, cluster.ErrClosed), errors.Is(err, unicast.ErrClosed), errors.Is(err, broadcast.ErrClosed):
 		return api.CodeUnreachable, "this agent is stopping", api.Advise("%s starts it again", api.Command("agent"))
 	case errors.As(err, new(*unicast.Error)):
-		return api.CodeNoReply, reason(err), api.Advise("it may have just died or be cut off; %s tells when the cluster notices", api.Command("members"))
+		return api.CodeNoReply, reason(err), adviseUnreachable()
 	}
 	return api.CodeInternal, err.Error(), api.Advise("the agent's log may tell more")
+}
+
+func adviseUnreachable() api.Advice {
+	return api.Advise("it may have just died or be cut off, as by a firewall at its gossip port; %s finds out which", api.Command("doctor"))
 }
 
 // noListenerReason returns the receiver's own text if that names the topic, since it may name near topics, too.
@@ -189,8 +194,9 @@ func reason(err error) string {
 		return err.Error()
 	}
 	s := ue.Err.Error()
-	if ue.URL != "" {
-		s = "at " + ue.URL + ": " + s
+	// The port of the URL would mislead whoever looks at a firewall: the dial goes to the gossip port.
+	if mailbox, err := url.Parse(ue.URL); err == nil && mailbox.Hostname() != "" {
+		s = "at " + mailbox.Hostname() + ": " + s
 	}
 	return s
 }

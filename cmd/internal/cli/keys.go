@@ -114,7 +114,7 @@ func (o *keysOptions) report(c *command.Call, r api.KeyReport) error {
 		c.Say("the new key is %s", r.ID)
 	}
 	if len(away) > 0 && o.action != api.KeysList {
-		c.Say("not alive: %s; a node fetches the current keys when it comes back", strings.Join(away, ", "))
+		c.Say("not alive: %s; unless it is revoked, a node fetches the current keys when it comes back", strings.Join(away, ", "))
 	}
 	for _, w := range r.Warnings {
 		c.Say("%s", w)

@@ -132,7 +132,7 @@ func refusedCertificate(owner string, d dispute) Finding {
 		Do:    "Check the clocks. If the node belongs here, issue a new certificate and copy it to its identity directory:", Command: command("parley ca issue %s", owner),
 	}
 	if strings.Contains(d.reason, identity.ErrRevoked.Error()) {
-		f.Do = `If that is intended, stop the node and forget it ("parley members --forget"). Otherwise delete its line from the files "revoked", publish the list with "parley ca revoke", and issue a new certificate:`
+		f.Do = `If that is intended, the node is shut out: stop it if you can, and forget it ("parley members --forget"). Otherwise delete its line from the files "revoked", publish the list with "parley ca revoke", and issue a new certificate:`
 	}
 	return f
 }
