@@ -37,7 +37,7 @@ func TestDeb(t *testing.T) {
 	host1.must("ps -o user= -p "+host1.agentPID(), "parley")
 	host1.must("! parley members")
 	host1.must("sudo parley agent --check --config /etc/parley/agent.toml", "is valid")
-	host2.must(`sudo sed -i '/^# \[\[handler/,+2s/^# //; /^retry-join/d; 1i retry-join = ["host1", "host2"]' /etc/parley/agent.toml`)
+	host2.must(`sudo sed -i '/^# \[\[handler/,+2s/^# //' /etc/parley/agent.toml`)
 	host2.must("sudo systemctl reload parley")
 	host1.must("sudo parley request --topic shout node2 hello", "HELLO")
 	t.Log("two services exchange messages, and a reload starts the sample handler")
