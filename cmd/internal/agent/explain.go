@@ -81,7 +81,7 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		}
 		return api.CodeUnknownNode, "no node of that name is known here", next
 	case errors.Is(err, cluster.ErrLeft):
-		return api.CodeNodeLeft, "it left the cluster" + ago(err), api.Advise("start it again, or wait for it with %s", api.OptionWait)
+		return api.CodeNodeLeft, "it left the cluster" + ago(err), api.Advise("start that node again, or wait for it with %s", api.OptionWait)
 	case refusal(err).Node != "":
 		return api.CodeRefused, unanswered(refusal(err)), api.Advise("%s", refusal(err).Remedy)
 	case lacksHome(err):

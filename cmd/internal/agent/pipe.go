@@ -200,7 +200,7 @@ func pipeFault(ctx context.Context, own string, to api.Target, err error) *api.F
 	case errors.Is(err, unicast.ErrIdentity):
 		return say(api.CodeRefused, "a certificate is no longer accepted", api.Advise("the logs of both nodes say why"))
 	case errors.Is(err, unicast.ErrClosing):
-		return say(api.CodeNodeLeft, "its node is stopping", api.Advise("start it again, or wait for it with %s", api.OptionWait))
+		return say(api.CodeNodeLeft, "its node is stopping", api.Advise("start that node again, or wait for it with %s", api.OptionWait))
 	case errors.Is(err, errInput), errors.Is(err, context.Canceled):
 		return say(api.CodeCanceled, "interrupted", api.Advise("repeat it if it is still wanted"))
 	}

@@ -17,7 +17,7 @@ var codeBlock = regexp.MustCompile("(?s)```([a-z-]+)\n(.*?)```")
 // An example is a program of a language's page, and the output that the page shows for it.
 type example struct{ source, output string }
 
-// The examples, in the order of the pages. Only JavaScript has the last.
+// The examples, in the order of the pages. Only JavaScript has the last. test/manual runs Python's further ones.
 const (
 	script = iota
 	service
@@ -40,7 +40,7 @@ func examples(t *testing.T, l Language) (all []example) {
 			all[len(all)-1].output = output
 		}
 	}
-	if want := map[Language]int{Python: 2, JavaScript: 3}[l]; len(all) != want {
+	if want := map[Language]int{Python: 4, JavaScript: 3}[l]; len(all) != want {
 		t.Fatalf("the page of %s has %d examples, and the tests run %d", l, len(all), want)
 	}
 	return all
