@@ -161,3 +161,20 @@ func TestSubscriptionsAndHintsUnderPolicies(t *testing.T) {
 	h.awaitGroup("@workers")
 	h.hints(7, "listen to the topic open: use", "send @workers x")
 }
+
+// Whoever runs a listener or subscriber chooses its topic, and somebody else may paste the advice into a shell.
+func TestHintsSuggestOnlyPlainWords(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--print", "auto")
+	h.agent("node2", "--join", one.addr, "--print", "auto")
+	h.subscriber("node2", "--group", "billing", "a;$(id)")
+	h.subscriber("node2", "--group", "audit", "--", "--keep")
+	h.listen("node2", "--topic", "b`id`", "--group", "workers", "--exec", "cat")
+	h.awaitGroup("@workers")
+
+	h.hints(3, `on a;$(id): use "parley publish TOPIC"`, "send @billing x")
+	h.hints(3, `on --keep: use "parley publish TOPIC"`, "send @audit x")
+	h.hints(7, `use "parley publish TOPIC", or run "parley listen --topic TOPIC"`, "send node2 --topic a;$(id) x")
+	h.hints(7, "the topic b`id`: use --topic TOPIC", "send @workers x")
+	h.hints(7, `use "parley send --topic TOPIC node2", or run "parley subscribe TOPIC"`, "publish --require b`id` x")
+}

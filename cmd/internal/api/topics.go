@@ -33,8 +33,8 @@ func (p Published) Hint() string {
 	case !p.HasNoSubscribers():
 		return ""
 	case p.Listener != "":
-		return fmt.Sprintf(`; %s listens to %s, but a listener gets only what is sent to it: use "parley send --topic %[2]s %[1]s", or run "parley subscribe %[2]s"`,
-			display.Word(p.Listener), display.Word(p.Topic))
+		return fmt.Sprintf(`; %s listens to %s, but a listener gets only what is sent to it: use "parley send --topic %s %s", or run "parley subscribe %[3]s"`,
+			display.Word(p.Listener), display.Word(p.Topic), display.Argument(p.Topic, "TOPIC"), display.Argument(p.Listener, "NODE"))
 	case p.Similar == "":
 		return ""
 	case strings.Contains(p.Similar, "*"):

@@ -71,14 +71,14 @@ func groupTopicsAdvice(group string, topics []string) string {
 		list += " and more"
 	}
 	if len(topics) == 1 && !strings.Contains(list, "*") {
-		return sprintf("the members of %s listen to the topic %s: use --topic %[2]s", display.Word(group), list)
+		return sprintf("the members of %s listen to the topic %s: use --topic %s", display.Word(group), list, display.Argument(topics[0], "TOPIC"))
 	}
 	return sprintf("the members of %s listen to %s: choose a --topic that matches", display.Word(group), list)
 }
 
 func subscriberAdvice(s api.Subscription, miss api.Miss) string {
 	return sprintf(`%s subscribes to %s, but a subscriber gets only what is published: use "parley publish %s", or run "parley listen --topic %[3]s" for a %s`,
-		display.Word(s.Node), display.Word(s.Pattern), display.Word(miss.Topic), miss.Kind)
+		display.Word(s.Node), display.Word(s.Pattern), display.Argument(miss.Topic, "TOPIC"), miss.Kind)
 }
 
 // subscriptionGroupAdvice says how to reach the group of s. topic may be empty.
@@ -89,6 +89,6 @@ func subscriptionGroupAdvice(s api.Subscription, topic string) string {
 	case topic == "" || topic == api.DefaultTopic || !pattern.Match(s.Pattern, topic):
 		topic = "TOPIC"
 	}
-	return sprintf(`%s is a subscription group, which gets only what is published on %s: use "parley publish %s", or make a @GROUP with "parley listen --group %[1]s"`,
-		display.Word(s.Group), display.Word(s.Pattern), display.Word(topic))
+	return sprintf(`%s is a subscription group, which gets only what is published on %s: use "parley publish %s", or make a @GROUP with "parley listen --group %s"`,
+		display.Word(s.Group), display.Word(s.Pattern), display.Argument(topic, "TOPIC"), display.Argument(s.Group, "NAME"))
 }

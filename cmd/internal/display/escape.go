@@ -10,6 +10,7 @@ package display
 import (
 	"bytes"
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -28,6 +29,17 @@ func AppendText(dst, text []byte) []byte { return appendEscaped(dst, text, "\n\t
 func Word(s string) string {
 	if s == "" || strings.Contains(s, " ") || Line(s) != s {
 		return strconv.Quote(s)
+	}
+	return s
+}
+
+var plainWord = regexp.MustCompile(`^@?\w[\w.:,/=-]*$`)
+
+// Argument returns s for a command line that a message suggests. It returns the placeholder if a shell
+// or a program could read s as more than a plain word, since other nodes choose their names and topics.
+func Argument(s, placeholder string) string {
+	if !plainWord.MatchString(s) || strings.HasPrefix(s, "exec:") {
+		return placeholder
 	}
 	return s
 }

@@ -2,7 +2,6 @@ package doctor
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -54,16 +53,12 @@ func subject(all []string, singular, plural string) string {
 
 func distinct(all []string) []string { return slices.Compact(slices.Sorted(slices.Values(all))) }
 
-var plainWord = regexp.MustCompile(`^@?\w[\w.:,/=-]*$`)
-
 // command fills arguments into a command line. An argument that a shell or a
 // program could read as more than a plain word becomes the placeholder VALUE.
 func command(format string, args ...string) string {
 	safe := make([]any, len(args))
 	for i, arg := range args {
-		if safe[i] = arg; !plainWord.MatchString(arg) || strings.HasPrefix(arg, "exec:") {
-			safe[i] = "VALUE"
-		}
+		safe[i] = display.Argument(arg, "VALUE")
 	}
 	return fmt.Sprintf(format, safe...)
 }
