@@ -3,10 +3,12 @@ package agent
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
@@ -23,12 +25,20 @@ const topicsQueryTopic = "$listener.topics"
 const (
 	maxNearbyNodes  = 32 // that are asked about one Miss
 	maxNearbyTopics = 16 // in a reply
+
+	trustNoQuery = time.Hour // an instance that does not know the query is asked once in this time
 )
 
 // Nearby looks for the receivers that a message without one may have been meant for. A command calls it
 // after the failure, so that no delivery pays for it.
 func (n *Node) Nearby(ctx context.Context, miss api.Miss) (near api.Nearby, _ error) {
-	if miss.Kind == api.KindPublish {
+	switch {
+	case miss.Accepted && n.Cluster.IsObserver(): // a command with --join cannot know that it runs in a loop
+		return near, nil
+	case miss.Accepted:
+		n.looks.spend(func() { near.Listener = n.findListener(ctx, miss.Topic) })
+		return near, nil
+	case miss.Kind == api.KindPublish:
 		near.Listener = n.findListener(ctx, miss.Topic)
 		return near, nil
 	}
@@ -91,7 +101,7 @@ func (n *Node) findListener(ctx context.Context, topic string) string {
 	var asking sync.WaitGroup
 	for _, node := range nodes {
 		asking.Go(func() {
-			reply, _ := n.Mail.RequestReserved(ctx, node, topicsQueryTopic, queryBody(api.KindSend, topic, ""))
+			reply := n.queryTopics(ctx, node, queryBody(api.KindSend, topic, ""))
 			if string(reply) == topic+"\x00" {
 				found <- node
 				cancel()
@@ -145,12 +155,29 @@ func (n *Node) listenedAt(ctx context.Context, nodes []string, miss api.Miss) []
 	var asking sync.WaitGroup
 	for i, node := range nodes {
 		asking.Go(func() {
-			reply, _ := n.Mail.RequestReserved(ctx, node, topicsQueryTopic, body)
-			replies[i] = parseTopicsReply(reply)
+			replies[i] = parseTopicsReply(n.queryTopics(ctx, node, body))
 		})
 	}
 	asking.Wait()
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(replies...))))
+}
+
+// queryTopics returns the reply of a node to a topics query, or nil. Older agents and services that embed Parley
+// count each query as a message without a listener, on which alerts rest. They are therefore not asked again.
+func (n *Node) queryTopics(ctx context.Context, node string, body []byte) []byte {
+	peer, err := n.Cluster.Lookup(node, unicast.ServiceRep)
+	if err != nil {
+		return nil
+	}
+	r := route{node: node, topic: topicsQueryTopic}
+	if state := n.routes.get(r); state.instance == peer.Instance && time.Now().Before(state.until) {
+		return nil
+	}
+	reply, err := n.Mail.RequestReserved(ctx, node, topicsQueryTopic, body)
+	if errors.Is(err, unicast.ErrNoListener) {
+		n.routes.set(r, routeState{instance: peer.Instance, until: time.Now().Add(trustNoQuery)})
+	}
+	return reply
 }
 
 // answerTopicsQuery names the topic of the query if it has a listener, and else the patterns of all listeners.

@@ -22,6 +22,7 @@ type Node struct {
 
 	parts    *parley.Node
 	routes   routeCache
+	looks    lookBudget
 	examiner *doctor.Examiner
 }
 

@@ -21,6 +21,9 @@ type Miss struct {
 	Kind  string `json:"kind,omitempty"`
 	Node  string `json:"node,omitempty"` // or group
 	Topic string `json:"topic,omitempty"`
+
+	// Accepted marks a publish that has succeeded without subscribers. Scripts do that in loops, so the node looks only now and then.
+	Accepted bool `json:"accepted,omitempty"`
 }
 
 // Nearby has the receivers that a Miss may have been meant for. It rests on a sample of the nodes, so an

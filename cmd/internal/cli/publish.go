@@ -95,7 +95,7 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Call) error {
 		}
 		// The receipt in JSON has no hint, so a script that accepts no subscribers does not wait for one.
 		if p := &r.Published; p.HasNoSubscribers() && !d.Keep && (!o.json || d.Require) {
-			p.Listener = nearby(ctx, m, api.Miss{Kind: d.Kind, Topic: d.Topic}).Listener
+			p.Listener = nearby(ctx, m, api.Miss{Kind: d.Kind, Topic: d.Topic, Accepted: !d.Require}).Listener
 		}
 		return o.report(c, d, r)
 	})
