@@ -198,9 +198,20 @@ func Choose(path, agent string) (string, error) {
 		"%d agents run here: %s; say which one with --agent NAME (or PARLEY_AGENT)", len(found), list), nil)
 }
 
+// isClosed reports whether dir exists and this user may not read it. Tests replace it, since root may read any.
+var isClosed = func(dir string) bool {
+	_, err := os.ReadDir(dir)
+	return errors.Is(err, fs.ErrPermission)
+}
+
 // notFound reports a failed search. It names a socket of another user, if this one can see any.
 func notFound(what, next string) *api.Fault {
 	searched := searchDirs()
+	if slices.Contains(searched, serviceDir()) && isClosed(serviceDir()) {
+		return api.NewFault(api.CodeUnreachable, "", fmt.Sprintf(
+			"%s runs here for this user, who may not look into %s; for the agent of the service, repeat the command with sudo; otherwise: %s",
+			what, serviceDir(), next), nil)
+	}
 	text := fmt.Sprintf("%s runs here (looked in %s); %s; for an agent of another user or directory, set --socket or PARLEY_SOCKET",
 		what, strings.Join(searched, ", "), next)
 	if len(searched) > 1 {

@@ -150,3 +150,23 @@ func TestFilesOfTheNextAgentStay(t *testing.T) {
 		next.Close()
 	}
 }
+
+func TestAUserBesideTheServiceIsToldToUseSudo(t *testing.T) {
+	fakeMachine(t)
+	advisesSudo := func() bool {
+		_, err := Choose("", "")
+		return err != nil && strings.Contains(err.Error(), "repeat the command with sudo")
+	}
+	if advisesSudo() {
+		t.Error("sudo is advised without a service")
+	}
+	defer func(old func(string) bool) { isClosed = old }(isClosed)
+	isClosed = func(dir string) bool { return dir == serviceDir() }
+	if !advisesSudo() {
+		t.Error("sudo is not advised beside the service")
+	}
+	t.Setenv(EnvSocketDir, Dir())
+	if advisesSudo() {
+		t.Error("sudo is advised although the service's directory is not searched")
+	}
+}
