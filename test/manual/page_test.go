@@ -6,6 +6,7 @@ import (
 	"os"
 	"reflect"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -29,6 +30,7 @@ type step struct {
 }
 
 var (
+	fence       = regexp.MustCompile("(?m)^[ \\t]*```")
 	prompt      = regexp.MustCompile(`^(\w*)\$ (.*)`)
 	saveAs      = regexp.MustCompile("as `([^`]+)`:$")
 	onHost      = regexp.MustCompile(`\bon (host\d)\b`)
@@ -182,5 +184,25 @@ $ no command
 	}
 	if got[1].exitCode() != 3 || got[2].exitCode() != 0 {
 		t.Errorf("exit codes %d and %d", got[1].exitCode(), got[2].exitCode())
+	}
+}
+
+// A block of commands under another name than console or sh would never run, and neither would one that is not closed.
+func TestNoCommandsEscapeTheRunner(t *testing.T) {
+	for _, page := range allPages(t) {
+		text := readPage(t, page)
+		blocks := blocksOf(text)
+		if len(fence.FindAllString(text, -1)) != 2*len(blocks) {
+			t.Errorf("%s: a block is not closed", page)
+		}
+		if page == "docs/reference.md" || page == "docs/javascript.md" { // cmd/parley tests the examples of the help, and test/interop/clients those of JavaScript
+			continue
+		}
+		for _, b := range blocks {
+			isShell := slices.Contains([]string{"bash", "shell", "zsh", "shell-session"}, b.language)
+			if isShell || b.language != "console" && slices.ContainsFunc(b.lines, prompt.MatchString) {
+				t.Errorf("%s:%d: no test runs this block; make it a console or an sh block", page, b.first)
+			}
+		}
 	}
 }
