@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -276,7 +277,7 @@ func TestReaderClaims(t *testing.T) {
 			}
 			// Memory doubles, so that all the steps together are twice the last.
 			others := uint64(300 << 10)
-			if in.tls != nil {
+			if strings.HasPrefix(way.name, "tls") {
 				others *= 4 // crypto/tls has buffers at both ends
 			}
 			if got := after.TotalAlloc - before.TotalAlloc; got > uint64(5*came)+others {
