@@ -276,6 +276,16 @@ func (t *task) setSince(since time.Time) {
 // isRunning reports whether a member has the message and answers. o.mu is held.
 func (t *task) isRunning() bool { return !t.since.IsZero() && t.problem == "" }
 
+// putOffTime is how long a member usually takes to put a message off, with the round trip of a far link.
+const putOffTime = 2 * time.Second
+
+// mayBePutOffAgain reports whether the message was put off last time, and its new attempt is too young to mean
+// more. A queue that no member serves would otherwise look busy during each attempt. o.mu is held.
+func (t *task) mayBePutOffAgain() bool {
+	r := t.retries[t.seq]
+	return r != nil && r.putOff && time.Since(t.since) < putOffTime
+}
+
 // queryResult asks the member for the result of an attempt. The member holds the query while its handler runs.
 // An attempt that has not begun there never will.
 func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attempt) (codec.OutboxResult, error) {

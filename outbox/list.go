@@ -84,7 +84,7 @@ func (q *queue) countRunning() (n int) {
 	}
 	if q.pool != nil {
 		for _, t := range q.pool.bound {
-			if t.isRunning() {
+			if t.isRunning() && !t.mayBePutOffAgain() {
 				n++
 			}
 		}
