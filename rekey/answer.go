@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/jsonlimit"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // What a node can be asked to do.
@@ -100,7 +101,11 @@ func read(body []byte, v any) error {
 // forbidden is answered as such, so that the sender gets unicast.ErrForbidden.
 type forbidden struct{}
 
-func (forbidden) Error() string             { return "its policy does not allow this node to change its keys" }
+// Error begins with the words of unicast.ErrForbidden, or else the sender would put them in front.
+func (forbidden) Error() string {
+	return unicast.ErrForbidden.Error() + ": a change of keys is a request on " + Topic
+}
+
 func (forbidden) ReplyStatus() codec.Status { return codec.StatusForbidden }
 
 // do does it with the ring of this node.
