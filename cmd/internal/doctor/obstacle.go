@@ -22,10 +22,7 @@ func obstacleOf(n *node) obstacle {
 	case r.Forced:
 		return obstacle{" by choice", "It was started with --leaf.", "restart it with:", "parley agent --leaf=auto"}
 	case r.Bound.Addr().IsLoopback() && (back == nil || !back.SeenAs.IsLoopback()):
-		return obstacle{
-			": it listens only on loopback", "Other machines cannot connect to " + name(r.Bound.String()) + ".",
-			"restart it with:", "parley agent --bind 0.0.0.0:7946",
-		}
+		return onLoopback(r)
 	case back == nil:
 		return obstacle{"", "The reason: " + text(r.Reason) + ".", "see what keeps members from dialing it:", command("parley doctor %s", n.Name)}
 	case back.Reached:
@@ -45,6 +42,20 @@ func obstacleOf(n *node) obstacle {
 		o = behindFirewall(n)
 	}
 	o.why = fmt.Sprintf("%s could not dial %s: %s. %s", names(back.By), name(r.Addr.String()), text(back.Error), o.why)
+	return o
+}
+
+// onLoopback is for a node that listens only on its own machine, as an agent without --bind does.
+func onLoopback(r *status.Reach) obstacle {
+	o := obstacle{
+		kind: ": it listens only on loopback", why: "Other machines cannot connect to " + name(r.Bound.String()) + ".",
+		do: "restart it with:", command: "parley agent --bind 0.0.0.0:7946",
+	}
+	if back := r.DialBack; back != nil && back.Translated {
+		o.why += " It is also behind NAT: its connections come from " + name(back.SeenAs.String()) + "."
+		o.do = "publish its port 7946 there, TCP and UDP, and restart it with the published number as PORT:"
+		o.command += " --advertise " + hostWord(back.SeenAs) + ":PORT"
+	}
 	return o
 }
 
