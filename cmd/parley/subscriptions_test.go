@@ -48,6 +48,15 @@ func (h *host) neverSays(words, command string) {
 	}
 }
 
+// twoLines returns the flags that send the lines of a small file.
+func (h *host) twoLines() string {
+	h.t.Helper()
+	if err := os.WriteFile(filepath.Join(h.dir, "lines"), []byte("a\nb\n"), 0o600); err != nil {
+		h.t.Fatal(err)
+	}
+	return "--lines --file lines"
+}
+
 func (h *host) awaitGroup(group string) {
 	h.t.Helper()
 	eventually(h.t, "node1 knows "+group, func() bool { return h.do("groups", "--agent", "node1", group).code == 0 })
@@ -69,6 +78,8 @@ func TestSubscriptionsAreListed(t *testing.T) {
 	if got := h.must("subscriptions", "--join", one.addr, "--timeout", "1m", "--json", "orders.old"); got != record+"\n" {
 		t.Errorf("with --join: %s", got)
 	}
+	h.subscriber("node2", "bills", "--group", "audit", "--exec", "cat")
+	h.shows("for bills in the subscription group audit", "info", "--agent", "node1", "node2")
 	h.hints(0, `no subscription matches "stock"`, "subscriptions stock")
 	h.fails(1, []string{"wildcards"}, "subscriptions", "--agent", "node1", "orders.*")
 
@@ -81,7 +92,7 @@ func TestSubscriptionsAreListed(t *testing.T) {
 
 func TestSendingToSubscribersIsExplained(t *testing.T) {
 	h := newHost(t)
-	one := h.agent("node1", "--print", "auto")
+	one := h.agent("node1", "--print", "auto", "--data-dir", filepath.Join(h.dir, "data"))
 	h.agent("node2", "--join", one.addr, "--print", "auto")
 	h.subscriber("node2", "orders.*", "--group", "billing")
 
@@ -89,6 +100,9 @@ func TestSendingToSubscribersIsExplained(t *testing.T) {
 	for _, command := range []string{"send node2", "request node2", "push node2", "broadcast --reliable", "send node1"} {
 		h.hints(7, publishIt, command+" --topic orders.new x")
 	}
+	h.hints(7, publishIt, "send node2 --topic orders.new "+h.twoLines())
+	h.hints(0, publishIt, "send node2 --topic orders.new --outbox x")
+	h.hints(0, publishIt, "send node2 --topic orders.new --outbox "+h.twoLines())
 	h.neverSays("publish", "send node2 --topic stock x")
 	if r := h.do("send", "--agent", "node1", "--json", "--topic", "orders.new", "node2", "x"); !strings.Contains(r.out, `"code":"no_listener","exit":7`) {
 		t.Errorf("with --json: %+v", r)
@@ -98,6 +112,8 @@ func TestSendingToSubscribersIsExplained(t *testing.T) {
 	h.hints(3, noGroup+` on orders.*: use "parley publish TOPIC"`, "send @billing x")
 	h.hints(3, noGroup+` on orders.*: use "parley publish orders.new"`, "request @billing --topic orders.new x")
 	h.hints(3, noGroup, "broadcast --to @billing x")
+	h.hints(3, noGroup, "request @billing "+h.twoLines())
+	h.hints(0, noGroup, "send @billing --outbox x")
 	h.hints(3, noGroup, "groups @billing")
 	h.hints(0, noGroup, "groups")
 	h.neverSays("subscription", "send @audit x")
@@ -117,6 +133,8 @@ func TestPublishingToListenersIsExplained(t *testing.T) {
 	h.hints(7, sendIt, "publish --require shout x")
 	h.hints(0, sendIt, "publish shout x")
 	h.hints(0, sendIt, "publish --acked shout x")
+	h.hints(0, sendIt, "publish shout "+h.twoLines())
+	h.hints(7, sendIt, "publish --require shout "+h.twoLines())
 	h.hints(0, sendIt, "subscriptions shout")
 	h.neverSays("listens", "publish whisper x")
 	h.neverSays("listens", "publish default x")

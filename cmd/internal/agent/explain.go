@@ -112,7 +112,7 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		if failedMember(err) != "" {
 			next = api.Advise("run %s on a member, or choose another %s", api.Command("listen --group NAME --exec COMMAND"), api.OptionTopic)
 		}
-		return api.CodeNoListener, why, next
+		return api.CodeNoListener, why, api.Advise("%s%s", next, api.MixUp{})
 	case errors.As(err, &remote) && !errors.Is(err, context.DeadlineExceeded):
 		return api.CodeHandlerFailed, reason(remote), api.Advise("what it did before it failed is in the log of %s", display.Word(to.Node))
 	case errors.Is(err, unicast.ErrExpired):
@@ -193,12 +193,20 @@ func reason(err error) string {
 	if !errors.As(err, &ue) || ue.Err == nil {
 		return err.Error()
 	}
-	s := ue.Err.Error()
-	// The port of the URL would mislead whoever looks at a firewall: the dial goes to the gossip port.
-	if mailbox, err := url.Parse(ue.URL); err == nil && mailbox.Hostname() != "" {
-		s = "at " + mailbox.Hostname() + ": " + s
+	if host := hostOf(ue.URL); host != "" {
+		return "at " + host + ": " + ue.Err.Error()
 	}
-	return s
+	return ue.Err.Error()
+}
+
+// hostOf returns the host of a mailbox, or "". The port of its URL would mislead whoever looks at a firewall:
+// the dial goes to the gossip port.
+func hostOf(mailbox string) string {
+	u, err := url.Parse(mailbox)
+	if err != nil {
+		return ""
+	}
+	return u.Hostname()
 }
 
 // unproven says why a node's certificate is no longer accepted.

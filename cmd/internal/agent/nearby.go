@@ -33,14 +33,18 @@ const (
 // after the failure, so that no delivery pays for it.
 func (n *Node) Nearby(ctx context.Context, miss api.Miss) (near api.Nearby, _ error) {
 	switch {
-	case miss.Accepted && n.Cluster.IsObserver(): // a command with --join cannot know that it runs in a loop
-		return near, nil
-	case miss.Accepted:
-		n.looks.spend(func() { near.Listener = n.findListener(ctx, miss.Topic) })
-		return near, nil
-	case miss.Kind == api.KindPublish:
+	case !miss.Accepted:
+		near = n.findNearby(ctx, miss)
+	case !n.Cluster.IsObserver(): // a command with --join cannot know that it runs in a loop
+		n.looks.spend(func() { near = n.findNearby(ctx, miss) })
+	}
+	return near, nil
+}
+
+func (n *Node) findNearby(ctx context.Context, miss api.Miss) (near api.Nearby) {
+	if miss.Kind == api.KindPublish {
 		near.Listener = n.findListener(ctx, miss.Topic)
-		return near, nil
+		return near
 	}
 	receivers := []string{miss.Node}
 	switch {
@@ -50,14 +54,14 @@ func (n *Node) Nearby(ctx context.Context, miss api.Miss) (near api.Nearby, _ er
 		receivers = n.sample(unicast.ServiceRep)
 	}
 	if miss.Kind == "" || len(receivers) == 0 {
-		near.Subscriber = n.findSubscriptionGroup(ctx, miss)
-		return near, nil
+		near.Subscriber, near.InPlaceOfGroup = n.findSubscriptionGroup(ctx, miss), true
+		return near
 	}
 	receivers = receivers[:min(len(receivers), maxNearbyNodes)]
 
 	topics := n.listenedAt(ctx, receivers, miss)
 	if slices.ContainsFunc(topics, func(p string) bool { return pattern.Match(p, miss.Topic) }) {
-		return near, nil // the topic is right, and the error says what its listener lacks
+		return near // the topic is right, and the error says what its listener lacks
 	}
 	if codec.IsGroup(miss.Node) {
 		near.Topics = topics
@@ -65,7 +69,7 @@ func (n *Node) Nearby(ctx context.Context, miss api.Miss) (near api.Nearby, _ er
 	if miss.Topic != api.DefaultTopic {
 		near.Subscriber = n.findSubscriber(ctx, miss.Topic, receivers)
 	}
-	return near, nil
+	return near
 }
 
 // sample returns up to maxNearbyNodes live members: the preferred ones, this node, those that offer service, and others.

@@ -12,8 +12,8 @@ type Advice struct {
 	args   []any
 }
 
-// Advise returns advice in the manner of fmt.Sprintf. Arguments of the types Option, Command and
-// SeeReceipt are worded later, by a Wording. An argument may be an Advice itself. All other
+// Advise returns advice in the manner of fmt.Sprintf. Arguments of the types Option, Command, SeeReceipt
+// and MixUp are worded later, by a Wording. An argument may be an Advice itself. All other
 // arguments stay as they are, so text of other programs belongs there.
 func Advise(format string, args ...any) Advice { return Advice{format, args} }
 
@@ -23,11 +23,16 @@ type Command string
 // SeeReceipt refers the caller to the receipt that comes with a Fault.
 type SeeReceipt struct{}
 
+// MixUp ends the advice for a message without a receiver, whose sender may have taken a subscriber for a listener,
+// or the reverse. A command looks whether that is so. A program's call does not wait for that, and is told the rule.
+type MixUp struct{}
+
 // Wording has the words of one entry point.
 type Wording struct {
 	Option     func(Option) string
 	Command    func(Command) string
 	SeeReceipt string
+	MixUp      string
 }
 
 // CommandLine is the Wording of Fault.Message. The control socket sends it, since the commands
@@ -49,6 +54,8 @@ func (a Advice) In(w Wording) string {
 			args[i] = w.Command(arg)
 		case SeeReceipt:
 			args[i] = w.SeeReceipt
+		case MixUp:
+			args[i] = w.MixUp
 		case Advice:
 			args[i] = arg.In(w)
 		}

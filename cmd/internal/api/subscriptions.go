@@ -22,14 +22,15 @@ type Miss struct {
 	Node  string `json:"node,omitempty"` // or group
 	Topic string `json:"topic,omitempty"`
 
-	// Accepted marks a publish that has succeeded without subscribers. Scripts do that in loops, so the node looks only now and then.
+	// Accepted marks a message that was published or stored all the same. Scripts do that in loops, so the node looks only now and then.
 	Accepted bool `json:"accepted,omitempty"`
 }
 
 // Nearby has the receivers that a Miss may have been meant for. It rests on a sample of the nodes, so an
 // empty field proves nothing.
 type Nearby struct {
-	Subscriber Subscription `json:"subscriber,omitzero"` // of the topic, or in a subscription group of the group's name
-	Listener   string       `json:"listener,omitempty"`  // for a publish: a node that listens to the topic
-	Topics     []string     `json:"topics,omitempty"`    // that the members of the group listen to
+	Subscriber     Subscription `json:"subscriber,omitzero"`         // of the topic
+	InPlaceOfGroup bool         `json:"in_place_of_group,omitempty"` // the group has no members, and that of Subscriber has its name
+	Listener       string       `json:"listener,omitempty"`          // for a publish: a node that listens to the topic
+	Topics         []string     `json:"topics,omitempty"`            // that the members of the group listen to
 }

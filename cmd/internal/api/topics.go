@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 
@@ -29,18 +28,30 @@ func (p Published) HasNoSubscribers() bool { return p.Nodes+p.Groups+len(p.Down)
 
 // Hint names Listener or Similar at the end of a sentence. It is empty if the topic has subscribers.
 func (p Published) Hint() string {
+	if advice := p.advice(); advice != "" {
+		return "; " + advice
+	}
+	return ""
+}
+
+func (p Published) advice() string {
 	switch {
 	case !p.HasNoSubscribers():
 		return ""
 	case p.Listener != "":
-		return fmt.Sprintf(`; %s listens to %s, but a listener gets only what is sent to it: use "parley send --topic %s %s", or run "parley subscribe %[3]s"`,
-			display.Word(p.Listener), display.Word(p.Topic), display.Argument(p.Topic, "TOPIC"), display.Argument(p.Listener, "NODE"))
+		return ListenerAdvice(p.Listener, p.Topic)
 	case p.Similar == "":
 		return ""
 	case strings.Contains(p.Similar, "*"):
-		return fmt.Sprintf("; it does not match %q, which has subscribers", p.Similar)
+		return fmt.Sprintf("it does not match %q, which has subscribers", p.Similar)
 	}
-	return fmt.Sprintf("; did you mean %q?", p.Similar)
+	return fmt.Sprintf("did you mean %q?", p.Similar)
+}
+
+// ListenerAdvice is for somebody who publishes on a topic that node listens to.
+func ListenerAdvice(node, topic string) string {
+	return fmt.Sprintf(`%s listens to %s, but a listener gets only what is sent to it: use "parley send --topic %s %s", or run "parley subscribe %[3]s"`,
+		display.Word(node), display.Word(topic), display.Argument(topic, "TOPIC"), display.Argument(node, "NODE"))
 }
 
 // check returns the fault that the receipt amounts to, or nil.
@@ -52,10 +63,11 @@ func (p Published) check(o Target) error {
 	case o.Acked && !p.Complete:
 		f = NewFault(CodePartial, "", fmt.Sprintf(`publish to %q may have missed subscribers at %s, which did not answer; run "parley doctor"`, p.Topic, strings.Join(p.Lacking, ", ")), nil)
 	case o.Require && p.Nodes+p.Groups == 0:
+		why, next := p.whyNobody()
 		if o.Keep {
-			f = NewFault(CodeNoListener, Unknown, fmt.Sprintf("publish to %q reached nobody yet (%s), and is kept for later subscribers: %s", p.Topic, Unknown, p.whyNobody()), nil)
+			f = Explain(CodeNoListener, Unknown, fmt.Sprintf("publish to %q reached nobody yet (%s), and is kept for later subscribers: %s", p.Topic, Unknown, why), next, nil)
 		} else {
-			f = NewFault(CodeNoListener, NotDelivered, fmt.Sprintf("publish to %q failed (%s): %s", p.Topic, NotDelivered, p.whyNobody()), nil)
+			f = Explain(CodeNoListener, NotDelivered, fmt.Sprintf("publish to %q failed (%s): %s", p.Topic, NotDelivered, why), next, nil)
 		}
 	default:
 		return nil
@@ -65,12 +77,14 @@ func (p Published) check(o Target) error {
 }
 
 // whyNobody explains a receipt without nodes and groups.
-func (p Published) whyNobody() string {
+func (p Published) whyNobody() (why string, next Advice) {
 	switch {
 	case len(p.Down) > 0:
-		return `its subscribers are listed as failed; see "parley members"`
+		return "its subscribers are listed as failed", Advise("see %s", Command("members"))
 	case len(p.Denied) > 0:
-		return `this node's policy excludes its subscribers; add a "subscribe" line to the file "policy"`
+		return "this node's policy excludes its subscribers", Advise(`add a "subscribe" line to the file "policy"`)
+	case p.advice() != "":
+		return "it has no subscribers", Advise("%s", p.advice())
 	}
-	return "it has no subscribers" + cmp.Or(p.Hint(), `; run "parley subscribe" on any node`)
+	return "it has no subscribers", Advise("run %s on any node%s", Command("subscribe"), MixUp{})
 }

@@ -36,6 +36,7 @@ type deliveryCase struct {
 	code    api.Code // empty: success
 	outcome string
 	words   string // of the error
+	mixUp   bool   // its sender may have taken a subscriber for a listener, or the reverse
 	ran     string // the nodes whose listeners get the message
 }
 
@@ -54,7 +55,7 @@ func deliveryCases(m *mesh) []deliveryCase {
 		{name: "handled by a member", to: api.Target{Node: "@pair", Topic: "only-c"}, ran: "c"},
 		{name: "unknown node", to: api.Target{Node: "nobody", Topic: "ok"}, code: api.CodeUnknownNode, outcome: api.NotDelivered, words: "no node of that name"},
 		{name: "empty group", to: api.Target{Node: "@nobody", Topic: "ok"}, code: api.CodeEmptyGroup, outcome: api.NotDelivered},
-		{name: "no listener", to: api.Target{Node: "b", Topic: "unheard"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic unheard"},
+		{name: "no listener", to: api.Target{Node: "b", Topic: "unheard"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic unheard", mixUp: true},
 		{name: "listener outside the group", to: api.Target{Node: "@pair", Topic: "ok"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic ok"},
 		{name: "reserved topic", to: api.Target{Node: "b", Topic: "$x"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "reserved"},
 		{name: "handler failed", to: api.Target{Node: "b", Topic: "fails"}, code: api.CodeHandlerFailed, outcome: api.HandlerFailed, words: handlerError, ran: "b"},
@@ -90,7 +91,7 @@ func deliveryCases(m *mesh) []deliveryCase {
 		{name: "publish", kind: publish, to: api.Target{Topic: "news", Acked: true}, ran: "b"},
 		{name: "publish that fails", kind: publish, to: api.Target{Topic: "fails", Acked: true}, code: api.CodePartial, words: "1 of 1", ran: "b"},
 		{name: "publish to nobody", kind: publish, to: api.Target{Topic: "unheard"}},
-		{name: "publish that requires a subscriber", kind: publish, to: api.Target{Topic: "unheard", Require: true}, code: api.CodeNoListener, outcome: api.NotDelivered},
+		{name: "publish that requires a subscriber", kind: publish, to: api.Target{Topic: "unheard", Require: true}, code: api.CodeNoListener, outcome: api.NotDelivered, mixUp: true},
 	}
 }
 
@@ -106,6 +107,7 @@ type entryPoint struct {
 	name    string
 	kinds   []string
 	dryRun  bool
+	program bool // it has no command line
 	deliver func(d api.Delivery, timeout time.Duration) report
 }
 
@@ -119,8 +121,8 @@ func TestEntryPointsAgree(t *testing.T) {
 	checkCases(t, m, []entryPoint{
 		{name: "command", kinds: all, deliver: m.command("", "--socket", m.info.Socket)},
 		{name: "join", kinds: all[:5], deliver: m.command("", "--join", m.info.Addr)},
-		{name: "gateway", kinds: all, deliver: m.gateway},
-		{name: "websocket", kinds: all, deliver: m.websocket},
+		{name: "gateway", kinds: all, program: true, deliver: m.gateway},
+		{name: "websocket", kinds: all, program: true, deliver: m.websocket},
 		{name: "trace", kinds: all[:1], deliver: m.command("trace", "--socket", m.info.Socket)},
 		{name: "trace-join", kinds: all[:1], deliver: m.command("trace", "--join", m.info.Addr)},
 		{name: "dry-run", kinds: all[:1], dryRun: true, deliver: m.command("trace", "--dry-run", "--socket", m.info.Socket)},
@@ -136,8 +138,8 @@ func TestClientsAgreeWithEntryPoints(t *testing.T) {
 			local := clients.StartCaller(t, language, clients.Address{Socket: m.info.Socket})
 			remote := clients.StartCaller(t, language, clients.Address{URL: m.info.HTTP.URL, Token: m.token})
 			checkCases(t, m, []entryPoint{
-				{name: "socket", kinds: allKinds, deliver: throughClient(local)},
-				{name: "gateway", kinds: allKinds, deliver: throughClient(remote)},
+				{name: "socket", kinds: allKinds, program: true, deliver: throughClient(local)},
+				{name: "gateway", kinds: allKinds, program: true, deliver: throughClient(remote)},
 			})
 		})
 	}
@@ -196,6 +198,9 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 		timeout *= 4
 		d.Body = append(d.Body, '+')
 		got = e.deliver(d, timeout)
+	}
+	if c.mixUp && e.program != strings.Contains(got.message, "a subscriber only what is published") {
+		t.Errorf("programs, and only they, are told the rule; the error says %q", got.message)
 	}
 	if !matches(got) {
 		t.Errorf("got %+v, received by %q; want exit %d, outcome %q, %q, received by %q", got, m.receivers(d.Body), exit, c.outcome, c.words, c.ran)

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/status"
 )
@@ -129,9 +130,7 @@ func colourIf(marked bool, colour string) string {
 // reportedHandlerCell is handlerCell for a handler of another node.
 func reportedHandlerCell(h status.Handler) cell {
 	text := "for " + cmp.Or(strings.Join(h.Topics, " "), "topics that this node may not use")
-	if len(h.Groups) > 0 {
-		text += " in " + strings.Join(h.Groups, " ")
-	}
+	text += runner.Scope{Groups: h.Groups, Subscribes: h.Subscribes}.InGroups()
 	if h.Slots > 0 {
 		text += sprintf(", %d of %s ready, %d running, %d handled, %d failed", h.Ready, counted(h.Slots, "slot"), h.Running, h.Handled, h.Failed)
 	}

@@ -102,6 +102,7 @@ func (o *messageOptions) sendLines(ctx context.Context, c *command.Call, kind st
 		}
 		defer a.Close()
 		cfg.Deliver, cfg.Open = awaitingSubscriber(a), a.OpenPipeline
+		report.advise = func(accepted bool) string { return adviseAbout(ctx, a, report.message, accepted) }
 		return report.summary(lines.Send(ctx, in, cfg))
 	})
 }
@@ -115,6 +116,7 @@ func (o *messageOptions) sendLinesAsNode(ctx context.Context, c *command.Call, i
 		return err
 	}
 	cfg.Deliver = awaitingSubscriber(node)
+	report.advise = func(accepted bool) string { return adviseAbout(ctx, node, report.message, accepted) }
 	summary := lines.Send(ctx, in, cfg)
 	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), max(o.timeout, closeTime))
 	defer cancel()

@@ -18,7 +18,9 @@ type linesReport struct {
 	message   api.Delivery
 	json      bool
 	keepGoing bool
+	advise    func(accepted bool) string // adviseAbout for the message
 
+	advised    bool        // the look for other receivers is made only once
 	failed     lines.Range // consecutive lines that have failed alike, and are not yet named on standard error
 	failure    error       // of the first of them
 	blanks     int         // empty lines that stand for failed requests, and are not yet printed
@@ -116,8 +118,25 @@ func (r *linesReport) noteSuccess(l lines.Result) {
 		if l.Stored.Warning != "" {
 			r.call.Say("%s", l.Stored.Warning)
 		}
+		if waitsForMiss(r.message.Node, l.Stored) {
+			r.sayAdvice(true)
+		}
 	case r.message.Kind == api.KindPublish && p.Nodes+p.Groups == 0 && !r.message.Keep:
 		r.call.Say("line %d went to no subscriber%s", l.Line, p.Hint())
+		if p.HasNoSubscribers() {
+			r.sayAdvice(true)
+		}
+	}
+}
+
+// sayAdvice names the receivers that the lines may have been meant for.
+func (r *linesReport) sayAdvice(accepted bool) {
+	if r.advised {
+		return
+	}
+	r.advised = true
+	if advice := r.advise(accepted); advice != "" {
+		r.call.Say("%s", advice)
 	}
 }
 
@@ -144,6 +163,9 @@ func (r *linesReport) sayFailure() {
 		noun = "line"
 	}
 	r.call.Say("%s %s: %s", noun, r.failed, display.Line(r.failure.Error()))
+	if code, _ := lines.Classify(r.failure); isMiss(code) {
+		r.sayAdvice(false)
+	}
 	r.failure = nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/pattern"
 )
 
@@ -33,31 +34,57 @@ func (o *clusterOptions) withReceiver(ctx context.Context, c *command.Call, d ap
 	})
 }
 
+// isMiss reports whether code means that a message has found no listener or member.
+func isMiss(code api.Code) bool { return code == api.CodeNoListener || code == api.CodeEmptyGroup }
+
+// waitsForMiss reports whether a message that is stored for node would have failed so without the outbox.
+func waitsForMiss(node string, s api.Stored) bool {
+	return s.Warning != "" || codec.IsGroup(node) && s.Receiver == api.ReceiverUnknown
+}
+
 // explainMiss replaces the advice of a fault for lack of a listener or member, if it finds a better one.
 // It returns any other err as it is.
 func explainMiss(ctx context.Context, m client.Cluster, miss api.Miss, err error) error {
 	f, ok := errors.AsType[*api.Fault](err)
-	if !ok || f.Reason == "" || f.Code != api.CodeNoListener && f.Code != api.CodeEmptyGroup {
+	if !ok || f.Reason == "" || !isMiss(f.Code) {
 		return err
 	}
-	near := nearby(ctx, m, miss)
+	advice := missAdvice(nearby(ctx, m, miss), miss)
+	if advice == "" {
+		return err
+	}
+	explained := *f
+	explained.Message = f.Reason + "; " + advice
+	return &explained
+}
+
+// adviseAbout looks for the receivers that d may have been meant for, and returns advice or "".
+// accepted is that of api.Miss.
+func adviseAbout(ctx context.Context, m client.Cluster, d api.Delivery, accepted bool) string {
+	miss := api.Miss{Kind: d.Kind, Node: d.Node, Topic: d.Topic, Accepted: accepted}
+	if d.Kind == api.KindOutbox { // the same listeners get it
+		miss.Kind = api.KindSend
+	}
+	return missAdvice(nearby(ctx, m, miss), miss)
+}
+
+// missAdvice says how to reach the receivers in near. It is empty if there are none.
+func missAdvice(near api.Nearby, miss api.Miss) string {
 	var advice []string
+	if near.Listener != "" {
+		advice = append(advice, api.ListenerAdvice(near.Listener, miss.Topic))
+	}
 	if len(near.Topics) > 0 {
 		advice = append(advice, groupTopicsAdvice(miss.Node, near.Topics))
 	}
 	switch {
 	case near.Subscriber.Node == "":
-	case f.Code == api.CodeEmptyGroup:
+	case near.InPlaceOfGroup:
 		advice = append(advice, subscriptionGroupAdvice(near.Subscriber, miss.Topic))
 	default:
 		advice = append(advice, subscriberAdvice(near.Subscriber, miss))
 	}
-	if len(advice) == 0 {
-		return err
-	}
-	explained := *f
-	explained.Message = f.Reason + "; " + strings.Join(advice, "; ")
-	return &explained
+	return strings.Join(advice, "; ")
 }
 
 func groupTopicsAdvice(group string, topics []string) string {

@@ -46,6 +46,12 @@ func (o *sendOptions) store(ctx context.Context, c *command.Call, d api.Delivery
 		if s.Warning != "" {
 			c.Say("%s", s.Warning)
 		}
+		if !waitsForMiss(d.Node, r.Stored) {
+			return nil
+		}
+		if advice := adviseAbout(ctx, a, d, true); advice != "" {
+			c.Say("%s", advice)
+		}
 		return nil
 	})
 }

@@ -29,15 +29,18 @@ func (s Scope) Equal(other Scope) bool {
 
 // String names the messages for people.
 func (s Scope) String() string {
-	text := cmp.Or(strings.Join(s.Topics, ", "), "all topics")
+	return cmp.Or(strings.Join(s.Topics, ", "), "all topics") + s.InGroups()
+}
+
+// InGroups names the groups at the end of a phrase. It is empty without groups.
+func (s Scope) InGroups() string {
 	switch {
 	case len(s.Groups) == 0:
+		return ""
 	case s.Subscribes: // without "@", since no message can be sent to it
-		text += " in the subscription group " + strings.TrimPrefix(s.Groups[0], "@")
-	default:
-		text += " in " + strings.Join(s.Groups, ", ")
+		return " in the subscription group " + strings.TrimPrefix(s.Groups[0], "@")
 	}
-	return text
+	return " in " + strings.Join(s.Groups, ", ")
 }
 
 // Command handles messages.

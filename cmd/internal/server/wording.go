@@ -26,7 +26,12 @@ var frameWording = publicWording(func(o api.Option) string {
 })
 
 func publicWording(option func(api.Option) string) api.Wording {
-	return api.Wording{Option: option, Command: routeOrCommand, SeeReceipt: "the receipt has the reasons"}
+	return api.Wording{
+		Option:     option,
+		Command:    routeOrCommand,
+		SeeReceipt: "the receipt has the reasons",
+		MixUp:      " (a listener gets only what is sent, and a subscriber only what is published)",
+	}
 }
 
 // routeOrCommand names the gateway's route for a command, if it has one.
