@@ -145,10 +145,14 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 
 // emptyGroupError says why no live node claims group.
 func (n *Node) emptyGroupError(group string) error {
+	e := &LookupError{Node: group, Similar: n.similarTargets(group), Err: ErrEmptyGroup}
 	n.mu.RLock()
-	noHome := n.homes.isHomeless()
-	n.mu.RUnlock()
-	return &LookupError{Node: group, Similar: n.similarTargets(group), NoHome: noHome, Err: ErrEmptyGroup}
+	defer n.mu.RUnlock()
+	e.NoHome = n.homes.isHomeless()
+	if n.isAlone() {
+		e.Refusal = n.verifier.refusal()
+	}
+	return e
 }
 
 // similarTargets returns the groups, tags and nodes that a typist could have meant by group.

@@ -81,7 +81,7 @@ func (n *Node) lookupError(node string, services ...string) error {
 		why := n.verifier.refusal()
 		if r.Status == roster.Left {
 			e.Err = ErrLeft
-		} else if r.CertificateErr == nil && (why.Node == node || n.table.Live-n.table.Observers <= 1) {
+		} else if r.CertificateErr == nil && (why.Node == node || n.isAlone()) {
 			e.Refusal = why // while other members answer, it may simply have crashed
 			e.NoHome = n.homes.isHomeless()
 		}
@@ -97,6 +97,9 @@ func (n *Node) lookupError(node string, services ...string) error {
 	}
 	return nil
 }
+
+// isAlone reports whether this node lists no other member as alive. n.mu is held.
+func (n *Node) isAlone() bool { return n.table.Live-n.table.Observers <= 1 }
 
 // maxOffers is how many services an error names.
 const maxOffers = 16

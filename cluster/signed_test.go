@@ -516,6 +516,10 @@ func TestRefusalIsKnown(t *testing.T) {
 		if lookup, ok := errors.AsType[*LookupError](err); !ok || lookup.Refusal.Node != "a" || !errors.Is(err, ErrFailed) || !strings.Contains(err.Error(), "a refuses this node's certificate") {
 			t.Errorf("the lookup of a says %v", err)
 		}
+		_, err = b.GroupMembers("@workers")
+		if !errors.Is(err, ErrEmptyGroup) || !strings.Contains(err.Error(), "a refuses this node's certificate") {
+			t.Errorf("the lookup of a group says %v", err)
+		}
 
 		if _, err := w.authority.Issue(b.identity.Dir(), "b", identity.Leaf{}); err != nil {
 			t.Fatal(err)

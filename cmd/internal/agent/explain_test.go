@@ -52,6 +52,8 @@ func testFaults(t *testing.T) {
 			api.CodeRefused, api.NotDelivered, []string{"has expired", "parley ca issue n2"}},
 		{"refused by others", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrFailed, Since: time.Now(), Refusal: cluster.Refusal{Node: "n3", Reason: "refuses this node's certificate", Remedy: "make a new one"}})),
 			api.CodeRefused, api.NotDelivered, []string{"n3 refuses this node's certificate; make a new one"}},
+		{"group of a refused node", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrEmptyGroup, NoHome: true, Refusal: cluster.Refusal{Node: "n3", Reason: "refuses this node's certificate", Remedy: "make a new one"}})),
+			api.CodeEmptyGroup, api.NotDelivered, []string{"n3 refuses this node's certificate; make a new one"}},
 		{"failed during", "send", wrap(unicast.Unknown, cluster.ErrFailed), api.CodeNodeFailed, api.Unknown, []string{"UNKNOWN"}},
 		{"no mailbox", "send", wrap(unicast.NotDelivered, lookup(cluster.LookupError{Err: cluster.ErrNoService, Service: "unicast-rep"})),
 			api.CodeNoService, api.NotDelivered, []string{"parley addr n2"}},

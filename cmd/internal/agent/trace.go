@@ -31,12 +31,15 @@ var stepDetails = map[string]string{
 }
 
 func (t *tracer) step(name, detail string, err error) {
-	if name == "relay" {
+	switch name {
+	case "relay":
 		detail = "no direct connection, so through " + detail
+	case "connect":
+		detail, err = hostOf(detail), causeOf(err)
 	}
 	s := api.Step{Name: name, End: time.Since(t.begun), Detail: cmp.Or(detail, stepDetails[name])}
 	if err != nil {
-		s.Error = err.Error()
+		s.Error = reason(err)
 	}
 	t.steps = append(t.steps[:min(len(t.steps), maxSteps-1)], s)
 }
