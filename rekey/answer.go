@@ -10,7 +10,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/jsonlimit"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // What a node can be asked to do.
@@ -101,10 +100,8 @@ func read(body []byte, v any) error {
 // forbidden is answered as such, so that the sender gets unicast.ErrForbidden.
 type forbidden struct{}
 
-// Error begins with the words of unicast.ErrForbidden, or else the sender would put them in front.
-func (forbidden) Error() string {
-	return unicast.ErrForbidden.Error() + ": a change of keys is a request on " + Topic
-}
+// Error is only the detail: the sender puts the words of unicast.ErrForbidden in front.
+func (forbidden) Error() string { return "a change of keys is a request on " + Topic }
 
 func (forbidden) ReplyStatus() codec.Status { return codec.StatusForbidden }
 

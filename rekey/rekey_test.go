@@ -278,12 +278,8 @@ func TestPolicy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		w.set(func() { w.nodes["b"].strict = true })
-		_, report, err := w.nodes["a"].keys.Rotate(t.Context())
-		if err == nil || !strings.Contains(err.Error(), "b did not accept") {
+		if _, _, err := w.nodes["a"].keys.Rotate(t.Context()); err == nil || !strings.Contains(err.Error(), "b did not accept") {
 			t.Errorf("rotate: %v", err)
-		}
-		if why := report["b"].Err; why == nil || strings.Count(why.Error(), "does not allow") != 1 {
-			t.Errorf("b says: %v", why)
 		}
 		w.want(t, []string{cluster.KeyID(first())}, "a", "b", "c")
 	})

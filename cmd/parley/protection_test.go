@@ -66,6 +66,27 @@ func TestRotateNamesDifferingLists(t *testing.T) {
 	h.must("keys", "rotate", "--agent", "node3")
 }
 
+// A node whose policy forbids a rotation says so once, and names the topic to allow.
+func TestRotateNamesThePolicy(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1", "node2")
+	h.identityFile("node2", "policy", "node:* send *\n")
+	one := h.secured("node1")
+	h.secured("node2", "--join", one.addr)
+	h.becomes("node1", "node2", "alive")
+	old := h.gossipKey("node1")
+
+	r := h.do("keys", "rotate", "--agent", "node1")
+	const reason = "its policy does not allow this node to send that: a change of keys is a request on $keys"
+	said := r.out + r.err
+	if r.code != 8 || !strings.Contains(said, reason) || strings.Count(said, "does not allow") != strings.Count(said, reason) {
+		t.Errorf("%+v", r)
+	}
+	if h.gossipKey("node1") != old || h.gossipKey("node2") != old {
+		t.Error("a key has changed")
+	}
+}
+
 // A handler has the agent's rights, and --check says so.
 func TestHandlersCanReadTheKey(t *testing.T) {
 	h := newHost(t)
