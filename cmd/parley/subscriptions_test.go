@@ -79,7 +79,8 @@ func TestSubscriptionsAreListed(t *testing.T) {
 		t.Errorf("with --join: %s", got)
 	}
 	h.subscriber("node2", "bills", "--group", "audit", "--exec", "cat")
-	h.shows("for bills in the subscription group audit", "info", "--agent", "node1", "node2")
+	h.shows(`subscriber +for bills in the subscription group audit`, "info", "--agent", "node1", "node2")
+	h.shows(`subscriber +\S*cat\S* for bills in the subscription group audit`, "info", "--agent", "node2")
 	h.hints(0, `no subscription matches "stock"`, "subscriptions stock")
 	h.fails(1, []string{"wildcards"}, "subscriptions", "--agent", "node1", "orders.*")
 
@@ -103,6 +104,8 @@ func TestSendingToSubscribersIsExplained(t *testing.T) {
 	h.hints(7, publishIt, "send node2 --topic orders.new "+h.twoLines())
 	h.hints(0, publishIt, "send node2 --topic orders.new --outbox x")
 	h.hints(0, publishIt, "send node2 --topic orders.new --outbox "+h.twoLines())
+	h.hints(0, `for a send; "parley outbox rm node2/`, "send node2 --topic orders.new --outbox x")
+	h.hints(0, `"parley outbox rm ID" takes one out`, "send node2 --topic orders.new --outbox "+h.twoLines())
 	h.neverSays("publish", "send node2 --topic stock x")
 	if r := h.do("send", "--agent", "node1", "--json", "--topic", "orders.new", "node2", "x"); !strings.Contains(r.out, `"code":"no_listener","exit":7`) {
 		t.Errorf("with --json: %+v", r)

@@ -45,3 +45,11 @@ func checkHandlersUp(info api.Info) error {
 	}
 	return nil
 }
+
+// labelUnlessSubscriber returns the label of a handler's row. That of a subscriber must not suggest that a send reaches it.
+func labelUnlessSubscriber(label string, subscribes bool) string {
+	if subscribes {
+		return "subscriber"
+	}
+	return label
+}

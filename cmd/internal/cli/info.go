@@ -162,7 +162,7 @@ func infoRows(info api.Info) [][]cell {
 		rows = append(rows, []cell{{"handler", faint}, handlerCell(h)})
 	}
 	for _, h := range info.Attached {
-		rows = append(rows, []cell{{"listener", faint}, handlerCell(h)})
+		rows = append(rows, []cell{{labelUnlessSubscriber("listener", h.Subscribes), faint}, handlerCell(h)})
 	}
 	for _, s := range info.Seeds {
 		rows = append(rows, []cell{{"seed", faint}, seedCell(s)})

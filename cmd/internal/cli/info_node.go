@@ -82,7 +82,7 @@ func nodeRows(n nodeInfo) (rows [][]cell) {
 		rows = append(rows, leafRows(nil, r.Guests)...)
 	}
 	for _, h := range n.Handlers {
-		rows = append(rows, []cell{{"handler", faint}, reportedHandlerCell(h)})
+		rows = append(rows, []cell{{labelUnlessSubscriber("handler", h.Subscribes), faint}, reportedHandlerCell(h)})
 	}
 	if n.MoreHandlers > 0 {
 		add("handler", plain, "and %d more", n.MoreHandlers)

@@ -135,7 +135,11 @@ func (r *linesReport) sayAdvice(accepted bool) {
 		return
 	}
 	r.advised = true
-	if advice := r.advise(accepted); advice != "" {
+	switch advice := r.advise(accepted); {
+	case advice == "":
+	case accepted && r.message.Kind == api.KindOutbox:
+		r.call.Say(`%s; "parley outbox ls" lists the stored lines, and "parley outbox rm ID" takes one out`, advice)
+	default:
 		r.call.Say("%s", advice)
 	}
 }

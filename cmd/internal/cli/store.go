@@ -50,7 +50,7 @@ func (o *sendOptions) store(ctx context.Context, c *command.Call, d api.Delivery
 			return nil
 		}
 		if advice := adviseAbout(ctx, a, d, true); advice != "" {
-			c.Say("%s", advice)
+			c.Say(`%s; "parley outbox rm %s" takes this message out`, advice, s.ID)
 		}
 		return nil
 	})

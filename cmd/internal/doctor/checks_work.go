@@ -65,7 +65,11 @@ func handlerName(h status.Handler) string {
 	if len(h.Topics) > 0 {
 		noun += " for " + names(h.Topics)
 	}
-	if len(h.Groups) > 0 {
+	switch {
+	case len(h.Groups) == 0:
+	case h.Subscribes: // without "@", since no message can be sent to it
+		noun += " in the subscription group " + name(strings.TrimPrefix(h.Groups[0], "@"))
+	default:
 		noun += " in " + names(h.Groups)
 	}
 	return noun

@@ -116,6 +116,17 @@ func TestErrorsOfHandlersStayPrivate(t *testing.T) {
 	})
 }
 
+func TestSubscriptionGroupIsNotWrittenAsAGroup(t *testing.T) {
+	h := status.Handler{Topics: []string{"bills"}, Groups: []string{"@audit"}}
+	if got := Plain(handlerName(h)); got != "handler for bills in @audit" {
+		t.Errorf("a listener is called %q", got)
+	}
+	h.Subscribes = true
+	if got := Plain(handlerName(h)); got != "subscriber for bills in the subscription group audit" {
+		t.Errorf("a subscriber is called %q", got)
+	}
+}
+
 func TestProposedRuleAllowsOneTopic(t *testing.T) {
 	simulate(t, func(s *site) {
 		forbiddenSend(s)
