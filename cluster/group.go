@@ -149,9 +149,7 @@ func (n *Node) emptyGroupError(group string) error {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	e.NoHome = n.homes.isHomeless()
-	if n.isAlone() {
-		e.Refusal = n.verifier.refusal()
-	}
+	e.Refusal = n.refusalIfAlone()
 	return e
 }
 

@@ -74,7 +74,7 @@ func (n *Node) withSuggestions(err error) error {
 func (n *Node) lookupError(node string, services ...string) error {
 	r := n.find(node)
 	if r == nil {
-		return &LookupError{Node: node, Err: ErrUnknownNode}
+		return &LookupError{Node: node, Refusal: n.refusalIfAlone(), Err: ErrUnknownNode}
 	}
 	if !r.Alive() {
 		e := &LookupError{Node: node, Since: r.Since, Instance: r.Instance, Err: cmp.Or(r.CertificateErr, ErrFailed)}
@@ -100,6 +100,14 @@ func (n *Node) lookupError(node string, services ...string) error {
 
 // isAlone reports whether this node lists no other member as alive. n.mu is held.
 func (n *Node) isAlone() bool { return n.table.Live-n.table.Observers <= 1 }
+
+// refusalIfAlone returns the Refusal that may be why this node knows no live member. n.mu is held.
+func (n *Node) refusalIfAlone() Refusal {
+	if !n.isAlone() {
+		return Refusal{}
+	}
+	return n.verifier.refusal()
+}
 
 // maxOffers is how many services an error names.
 const maxOffers = 16

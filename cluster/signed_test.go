@@ -520,6 +520,10 @@ func TestRefusalIsKnown(t *testing.T) {
 		if !errors.Is(err, ErrEmptyGroup) || !strings.Contains(err.Error(), "a refuses this node's certificate") {
 			t.Errorf("the lookup of a group says %v", err)
 		}
+		_, err = b.Lookup("c", "mail")
+		if !errors.Is(err, ErrUnknownNode) || !strings.Contains(err.Error(), "a refuses this node's certificate") {
+			t.Errorf("the lookup of an unknown node says %v", err)
+		}
 
 		if _, err := w.authority.Issue(b.identity.Dir(), "b", identity.Leaf{}); err != nil {
 			t.Fatal(err)

@@ -60,6 +60,25 @@ func TestRevokePublishesTheList(t *testing.T) {
 	h.becomes("node2", "node3", "alive")
 }
 
+// A revoked node knows no live member. Whatever it sends, it must not blame the receiver for that.
+func TestRevokedNodeNamesItsObstacle(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1", "node2")
+	h.identityFile("node2", "revoked", "node:node1\n")
+	two := h.secured("node2")
+	h.secured("node1", "--data-dir", filepath.Join(h.dir, "data"))
+
+	const obstacle = "refuses this node's certificate"
+	h.hints(8, obstacle, "join "+two.addr)
+	h.hints(3, obstacle, "send node2 x")
+	h.hints(3, obstacle, "send @workers x")
+	for _, receiver := range []string{"node2", "@workers"} {
+		h.timesOut([]string{obstacle, "parley ca issue"}, "send", "--agent", "node1", "--wait", "--timeout", "100ms", receiver, "x")
+		h.says(0, []string{"stored as", obstacle, "parley ca issue"}, "send", "--agent", "node1", "--outbox", "--timeout", "1m", receiver, "x")
+		h.says(0, []string{obstacle}, "outbox", "ls", "--agent", "node1", "--node", receiver)
+	}
+}
+
 func TestRevokeWithoutAWayToTheCluster(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1")

@@ -72,6 +72,9 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		return api.CodeNoService, "all of its members are starting or stopping", api.Advise("%s waits for one", api.OptionWait)
 	case to.Group() != "" && errors.Is(err, unicast.ErrBusy):
 		return api.CodeBusy, reason(err), api.Advise("give it a longer %s, or add members; %s shows their load", api.OptionTimeout, api.Command("groups"))
+	case errors.Is(err, cluster.ErrUnknownNode) && refusal(err).Node != "":
+		why, next = explainIsolation(err)
+		return api.CodeUnknownNode, why, next
 	case errors.Is(err, cluster.ErrUnknownNode):
 		next = api.Advise("%s lists the nodes, and %s waits for one to join", api.Command("members"), api.OptionWait)
 		if near := similar(err); near != "" {
@@ -83,10 +86,11 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 	case errors.Is(err, cluster.ErrLeft):
 		return api.CodeNodeLeft, "it left the cluster" + ago(err), api.Advise("start that node again, or wait for it with %s", api.OptionWait)
 	case refusal(err).Node != "":
-		return api.CodeRefused, unanswered(refusal(err)), api.Advise("%s", refusal(err).Remedy)
+		why, next = explainIsolation(err)
+		return api.CodeRefused, why, next
 	case lacksHome(err):
-		next = api.Advise("check this machine's network and the members, or wait for a home with %s", api.OptionWait)
-		return api.CodeNodeFailed, whyNoHome, next
+		why, next = explainIsolation(err)
+		return api.CodeNodeFailed, why, api.Advise("%s, or wait for a home with %s", next, api.OptionWait)
 	case errors.Is(err, cluster.ErrFailed):
 		return api.CodeNodeFailed, "it has failed" + ago(err), api.Advise("look at its machine and its log, or wait for it with %s", api.OptionWait)
 	case errors.Is(err, cluster.ErrUnproven):
@@ -216,28 +220,6 @@ func unproven(err error) string {
 		return lookup.Reason()
 	}
 	return err.Error()
-}
-
-// refusal returns a peer's rejection of this node. Nodes listed as failed may be alive then.
-func refusal(err error) cluster.Refusal {
-	var lookup *cluster.LookupError
-	if errors.As(err, &lookup) {
-		return lookup.Refusal
-	}
-	return cluster.Refusal{}
-}
-
-const whyNoHome = "this node is a leaf that reaches no home, so it lists all others as failed"
-
-// lacksHome reports whether a leaf that has no home lists a node as failed, or a group as empty.
-func lacksHome(err error) bool {
-	lookup, ok := errors.AsType[*cluster.LookupError](err)
-	return ok && lookup.NoHome
-}
-
-// unanswered says why a node seems to have failed while others refuse this one.
-func unanswered(r cluster.Refusal) string {
-	return "it does not answer this node, and " + r.Node + " " + r.Reason
 }
 
 // similar names the nodes that were probably meant.

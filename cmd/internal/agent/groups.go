@@ -119,15 +119,16 @@ func failedMember(err error) string {
 
 // explainEmptyGroup is explain for cluster.ErrEmptyGroup.
 func explainEmptyGroup(op string, err error) (code api.Code, why string, next api.Advice) {
-	if r := refusal(err); r.Node != "" {
-		return api.CodeEmptyGroup, "no other node answers this one, and " + r.Node + " " + r.Reason, api.Advise("%s", r.Remedy)
+	if refusal(err).Node != "" {
+		why, next = explainIsolation(err)
+		return api.CodeEmptyGroup, why, next
 	}
 	why, next = cluster.ErrEmptyGroup.Error(), api.Advise("%s lists the groups", api.Command("groups"))
 	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
 		why = lookup.Err.Error() // it may name the policy
 	}
 	if lacksHome(err) {
-		why, next = whyNoHome, api.Advise("check this machine's network and the members")
+		why, next = explainIsolation(err)
 	}
 	if op != "groups" && op != api.KindBroadcast {
 		next = api.Advise("%s, and %s waits for a member", next, api.OptionWait)

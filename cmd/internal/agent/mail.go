@@ -69,7 +69,11 @@ func (n *Node) await(ctx context.Context, op string, to api.Target, service stri
 		if near := similar(lookup); near != "" {
 			next = api.Advise("did you mean %s? (%s)", near, next)
 		}
-		reason := fmt.Sprintf("%s to %s failed (%s): %s within %s", op, display.Word(to.Node), api.NotDelivered, why, display.Duration(time.Since(start)))
+		why += " within " + display.Duration(time.Since(start))
+		if obstacle, remedy := explainIsolation(lookup); obstacle != "" {
+			why, next = why+": "+obstacle, remedy
+		}
+		reason := fmt.Sprintf("%s to %s failed (%s): %s", op, display.Word(to.Node), api.NotDelivered, why)
 		return api.Explain(api.CodeTimeout, api.NotDelivered, reason, next, err)
 	}
 	return fault(ctx, n.Cluster.Name(), op, to, err)

@@ -74,12 +74,16 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.Target, body []byte) (api.
 		return api.Stored{}, putFault(ctx, to, err)
 	}
 	s := api.Stored{ID: id.String()}
-	if missing != nil && codec.IsGroup(to.Node) {
+	absence := a.findReceiver(to.Node)
+	switch why, next := explainIsolation(absence); {
+	case why != "":
+		s.Warning = why + "; " + next.In(api.CommandLine)
+	case missing != nil && codec.IsGroup(to.Node):
 		s.Warning = fmt.Sprintf("%v: this message waits until a member of %s has one", missing, display.Word(to.Node))
-	} else if missing != nil {
+	case missing != nil:
 		s.Warning = fmt.Sprintf("%v: this message and later ones for %s wait until there is one", missing, display.Word(to.Node))
 	}
-	s.Receiver, s.Similar = a.receiver(to.Node)
+	s.Receiver, s.Similar = receiverStatus(absence)
 	return s, nil
 }
 
@@ -113,9 +117,8 @@ func (a *Agent) findReceiver(name string) (err error) {
 	return err
 }
 
-// receiver returns the status of node, and similar names if it is unknown.
-func (a *Agent) receiver(node string) (status string, similar []string) {
-	err := a.findReceiver(node)
+// receiverStatus returns the status of a receiver for which findReceiver gave err, and similar names if it is unknown.
+func receiverStatus(err error) (status string, similar []string) {
 	var lookup *cluster.LookupError
 	switch {
 	case errors.Is(err, cluster.ErrLeft):
@@ -249,6 +252,9 @@ func (a *Agent) entry(e *outbox.Entry, absent map[string]string) api.OutboxEntry
 // absence returns why node cannot receive messages, or "" if it can.
 func (a *Agent) absence(node string) string {
 	err := a.findReceiver(node)
+	if why, _ := explainIsolation(err); why != "" {
+		return why
+	}
 	switch {
 	case errors.Is(err, cluster.ErrEmptyGroup):
 		return cluster.ErrEmptyGroup.Error()
@@ -256,8 +262,6 @@ func (a *Agent) absence(node string) string {
 		return "no node of that name is known here"
 	case errors.Is(err, cluster.ErrLeft):
 		return "it left the cluster" + ago(err)
-	case refusal(err).Node != "":
-		return unanswered(refusal(err))
 	case errors.Is(err, cluster.ErrFailed):
 		return "it has failed" + ago(err)
 	case errors.Is(err, cluster.ErrUnproven):

@@ -1,0 +1,36 @@
+package agent
+
+import (
+	"errors"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// explainIsolation says why this node is cut off from its cluster, if that is why a lookup failed with err.
+// The receiver may well be alive then. Otherwise why is empty.
+func explainIsolation(err error) (why string, next api.Advice) {
+	switch r := refusal(err); {
+	case r.Node != "" && errors.Is(err, cluster.ErrFailed):
+		return "it does not answer this node, and " + r.Node + " " + r.Reason, api.Advise("%s", r.Remedy)
+	case r.Node != "":
+		return "no other node answers this one, and " + r.Node + " " + r.Reason, api.Advise("%s", r.Remedy)
+	case lacksHome(err):
+		return "this node is a leaf that reaches no home, so it lists all others as failed", api.Advise("check this machine's network and the members")
+	}
+	return "", api.Advice{}
+}
+
+// refusal returns a peer's rejection of this node. Nodes listed as failed may be alive then.
+func refusal(err error) cluster.Refusal {
+	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
+		return lookup.Refusal
+	}
+	return cluster.Refusal{}
+}
+
+// lacksHome reports whether a leaf that has no home lists a node as failed, or a group as empty.
+func lacksHome(err error) bool {
+	lookup, ok := errors.AsType[*cluster.LookupError](err)
+	return ok && lookup.NoHome
+}
