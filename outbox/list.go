@@ -47,7 +47,7 @@ type Receiver struct {
 	Present  bool      // the node is alive and has a mailbox, or the group has a member
 	Problem  string    // why the last attempt failed; empty if it did not. For a group: that no member takes a topic
 	RetryAt  time.Time // time of the next attempt; zero unless delivery is backing off
-	Running  int       // messages whose handlers run; see Entry.Running
+	Running  int       // messages whose handlers run (see Entry.Running); one that was put off before counts after two seconds
 	Unheard  bool      // Problem is that the topic has no listener; an earlier release does not say so
 }
 

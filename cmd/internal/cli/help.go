@@ -57,8 +57,9 @@ The flag wins over the variable, and the variable over the file. A TIME is 500ms
 or a number of seconds.
 
 A key has the name of its flag. The agent's flags and the global ones stand at the top of the
-file. Any other flag goes in a table with the name of its command, so PARLEY_PING_COUNT is
-"count" in [ping]:`, Code: `identity = "node3"
+file. Any other flag goes in a table with the name of its command; subcommands share their
+command's table, such as [outbox]. --config has no key, nor has a flag without a variable.
+In this example, "count" in [ping] does what PARLEY_PING_COUNT does:`, Code: `identity = "node3"
 bind = "0.0.0.0:7946"
 retry-join = ["10.0.0.5:7946"]
 tag = ["role=web"]
