@@ -48,6 +48,43 @@ func TestNeverMakesADeadLetterAtOnce(t *testing.T) {
 	})
 }
 
+func TestNoMessageWaitsBehindARemovedOne(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("w1", 1, func(context.Context, unicast.Message) error { return outbox.ErrNotNow })
+		var ids []outbox.ID
+		for range 4 {
+			ids = append(ids, f.put("w1", "job", "x", outbox.Options{}))
+		}
+		remove := func(id outbox.ID) {
+			t.Helper()
+			if _, err := f.front.Remove(t.Context(), id); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(10 * time.Second)
+		remove(ids[0])
+		time.Sleep(10 * time.Second)
+		if e := f.show(ids[2]); e.Behind != ids[1] {
+			t.Errorf("while the receiver answers: %+v", e)
+		}
+
+		f.Cut("w1") // so that it cannot confirm the gap
+		remove(ids[1])
+		hadReason := false
+		for range 1200 { // until it is listed as failed, which ends the attempts
+			time.Sleep(100 * time.Millisecond)
+			e := f.show(ids[3])
+			if e.Behind == ids[1] {
+				t.Fatalf("while the receiver is silent: %+v", e)
+			}
+			hadReason = hadReason || e.Text != ""
+		}
+		if !hadReason {
+			t.Error("the failed attempts were never shown")
+		}
+	})
+}
+
 func TestLongJobRunsOnceAndIsShown(t *testing.T) {
 	toBoth(t, func(t *testing.T, f *farm, to string) {
 		w1 := f.worker("w1", 2, func(ctx context.Context, m unicast.Message) error {

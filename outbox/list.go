@@ -211,7 +211,10 @@ func (o *Outbox) entry(tx *bbolt.Tx, s stored) Entry {
 	case !e.Running.IsZero():
 	case id == head:
 		e.Text = problem
-	case problem != "" && id.Seq > head.Seq:
+	case problem == "" || id.Seq < head.Seq:
+	case q.handling.seq == 0 && queued(tx, head).value == nil: // it is gone, and the receiver has not answered since
+		e.Text = problem
+	default:
 		e.Behind, e.Text = head, fmt.Sprintf("behind %v: %s", head, problem)
 	}
 	return e
