@@ -22,6 +22,7 @@ func TestPublishAndSubscribe(t *testing.T) {
 	}
 	one := h.agent("node1", "--config", config)
 	h.agent("node2", "--join", one.addr)
+	h.shows(`subscriber +"grep -v bad" for orders`, "info", "--agent", "node1")
 	subscribe := func(args ...string) *process {
 		p := h.start("", append([]string{"sub", "--agent", "node2"}, args...)...)
 		p.says("subscribed at node2")

@@ -159,7 +159,7 @@ func infoRows(info api.Info) [][]cell {
 		rows = append(rows, []cell{{"INSECURE", red}, {insecureText + "; give it an --identity", red}})
 	}
 	for _, h := range info.Handlers {
-		rows = append(rows, []cell{{"handler", faint}, handlerCell(h)})
+		rows = append(rows, []cell{{labelUnlessSubscriber("handler", h.Subscribes), faint}, handlerCell(h)})
 	}
 	for _, h := range info.Attached {
 		rows = append(rows, []cell{{labelUnlessSubscriber("listener", h.Subscribes), faint}, handlerCell(h)})
