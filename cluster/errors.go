@@ -157,7 +157,7 @@ type LookupError struct {
 	Since     time.Time // ErrLeft, ErrFailed, ErrUnproven: since when, by the local clock
 	Instance  uint64    // ErrLeft, ErrFailed, ErrUnproven, ErrNoService: the instance of the node that this is about
 	Refusal   Refusal   // ErrUnknownNode, ErrFailed, ErrEmptyGroup: peers reject this node's certificate, which is the likely cause
-	NoHome    bool      // ErrFailed, ErrEmptyGroup: this node is a leaf without a home, and so lists all others as failed
+	NoHome    bool      // ErrUnknownNode, ErrFailed, ErrEmptyGroup: this node is a leaf without a home, and so lists all others as failed
 	Similar   []string  // ErrUnknownNode, ErrEmptyGroup: live nodes and groups with a similar name, the nearest first
 	Elsewhere string    // ErrNoService: where the node offers it, if Config.Endpoints and EndpointDomains do not allow that
 	Offers    []string  // ErrNoService: what the node is known to offer instead, sorted, at most 16 of it

@@ -74,7 +74,7 @@ func (n *Node) withSuggestions(err error) error {
 func (n *Node) lookupError(node string, services ...string) error {
 	r := n.find(node)
 	if r == nil {
-		return &LookupError{Node: node, Refusal: n.refusalIfAlone(), Err: ErrUnknownNode}
+		return &LookupError{Node: node, Refusal: n.refusalIfAlone(), NoHome: n.isAlone() && n.homes.isHomeless(), Err: ErrUnknownNode}
 	}
 	if !r.Alive() {
 		e := &LookupError{Node: node, Since: r.Since, Instance: r.Instance, Err: cmp.Or(r.CertificateErr, ErrFailed)}

@@ -71,12 +71,34 @@ func TestRevokedNodeNamesItsObstacle(t *testing.T) {
 	const obstacle = "refuses this node's certificate"
 	h.hints(8, obstacle, "join "+two.addr)
 	h.hints(3, obstacle, "send node2 x")
+	h.hints(3, "no node of that name is known here", "send node2 x")
 	h.hints(3, obstacle, "send @workers x")
 	for _, receiver := range []string{"node2", "@workers"} {
 		h.timesOut([]string{obstacle, "parley ca issue"}, "send", "--agent", "node1", "--wait", "--timeout", "100ms", receiver, "x")
 		h.says(0, []string{"stored as", obstacle, "parley ca issue"}, "send", "--agent", "node1", "--outbox", "--timeout", "1m", receiver, "x")
 		h.says(0, []string{obstacle}, "outbox", "ls", "--agent", "node1", "--node", receiver)
 	}
+}
+
+// A leaf without a home hears of no node that joins, and cannot tell whether one has failed.
+func TestLeafWithoutHomeNamesItsObstacle(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1", "node2")
+	home := h.secured("node2")
+	h.secured("node1", "--join", home.addr, "--leaf", "--data-dir", filepath.Join(h.dir, "data"))
+	h.neverSays("no home", "send node3 x")
+	home.kill()
+	h.becomes("node1", "node2", "failed")
+
+	const obstacle, unknown = "reaches no home", "no node of that name is known here"
+	h.says(3, []string{unknown, obstacle}, "send", "--agent", "node1", "--timeout", "1m", "node3", "x")
+	for _, receiver := range []string{"node2", "node3", "@workers"} {
+		h.timesOut([]string{obstacle}, "send", "--agent", "node1", "--wait", "--timeout", "100ms", receiver, "x")
+		h.hints(0, obstacle, "send --outbox "+receiver+" x")
+		h.says(0, []string{obstacle}, "outbox", "ls", "--agent", "node1", "--node", receiver)
+	}
+	h.says(0, []string{unknown}, "outbox", "ls", "--agent", "node1", "--node", "node3")
+	h.neverSays("has failed", "send --outbox node2 x")
 }
 
 func TestRevokeWithoutAWayToTheCluster(t *testing.T) {

@@ -72,17 +72,17 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 		return api.CodeNoService, "all of its members are starting or stopping", api.Advise("%s waits for one", api.OptionWait)
 	case to.Group() != "" && errors.Is(err, unicast.ErrBusy):
 		return api.CodeBusy, reason(err), api.Advise("give it a longer %s, or add members; %s shows their load", api.OptionTimeout, api.Command("groups"))
-	case errors.Is(err, cluster.ErrUnknownNode) && refusal(err).Node != "":
-		why, next = explainIsolation(err)
-		return api.CodeUnknownNode, why, next
 	case errors.Is(err, cluster.ErrUnknownNode):
+		if why, next = explainIsolation(err); why != "" {
+			return api.CodeUnknownNode, whyUnknown + "; " + why, next
+		}
 		next = api.Advise("%s lists the nodes, and %s waits for one to join", api.Command("members"), api.OptionWait)
 		if near := similar(err); near != "" {
 			next = api.Advise("did you mean %s? (%s)", near, next)
 		} else if to.Topic == api.DefaultTopic && (op == api.KindRequest || op == api.KindSend && strings.Contains(to.Node, ".")) {
 			next = api.Advise("%s; if it is a topic, write %s or name a @GROUP", next, api.Command(op+" --topic "+to.Node+" NODE"))
 		}
-		return api.CodeUnknownNode, "no node of that name is known here", next
+		return api.CodeUnknownNode, whyUnknown, next
 	case errors.Is(err, cluster.ErrLeft):
 		return api.CodeNodeLeft, "it left the cluster" + ago(err), api.Advise("start that node again, or wait for it with %s", api.OptionWait)
 	case refusal(err).Node != "":
@@ -221,6 +221,8 @@ func unproven(err error) string {
 	}
 	return err.Error()
 }
+
+const whyUnknown = "no node of that name is known here"
 
 // similar names the nodes that were probably meant.
 func similar(err error) string {

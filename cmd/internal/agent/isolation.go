@@ -29,7 +29,7 @@ func refusal(err error) cluster.Refusal {
 	return cluster.Refusal{}
 }
 
-// lacksHome reports whether a leaf that has no home lists a node as failed, or a group as empty.
+// lacksHome reports whether a leaf that has no home finds a node failed or unknown, or a group empty.
 func lacksHome(err error) bool {
 	lookup, ok := errors.AsType[*cluster.LookupError](err)
 	return ok && lookup.NoHome

@@ -252,14 +252,15 @@ func (a *Agent) entry(e *outbox.Entry, absent map[string]string) api.OutboxEntry
 // absence returns why node cannot receive messages, or "" if it can.
 func (a *Agent) absence(node string) string {
 	err := a.findReceiver(node)
-	if why, _ := explainIsolation(err); why != "" {
-		return why
-	}
-	switch {
+	switch obstacle, _ := explainIsolation(err); {
+	case obstacle != "" && errors.Is(err, cluster.ErrUnknownNode): // the name may be misspelt all the same
+		return whyUnknown + "; " + obstacle
+	case obstacle != "":
+		return obstacle
 	case errors.Is(err, cluster.ErrEmptyGroup):
 		return cluster.ErrEmptyGroup.Error()
 	case errors.Is(err, cluster.ErrUnknownNode):
-		return "no node of that name is known here"
+		return whyUnknown
 	case errors.Is(err, cluster.ErrLeft):
 		return "it left the cluster" + ago(err)
 	case errors.Is(err, cluster.ErrFailed):

@@ -71,6 +71,9 @@ func receiverText(node string, s api.Stored) string {
 	case "left":
 		return sprintf("; %s has left, it is delivered when it is back and listens", node)
 	case "failed":
+		if s.Warning != "" { // this node is cut off, so the receiver may be alive
+			return sprintf("; it is delivered when this node reaches %s", node)
+		}
 		return sprintf("; %s has failed, it is delivered when it is back and listens", node)
 	}
 	return ""
