@@ -180,7 +180,7 @@ func (s schema) keyHint(key string) string {
 			return fmt.Sprintf("; it belongs in the table of a command, such as [%s]", owner)
 		}
 	}
-	return nearest.Hint(key, keys, `keys are the names of flags, see "parley help"`)
+	return nearest.Hint(key, keys, `keys are the names of flags, see "parley help config"`)
 }
 
 // takesText reports whether the spelling of the flag's value matters.

@@ -97,7 +97,7 @@ func tomlExcess(value tomlPath, depth, keys int) string {
 	case depth > maxTOMLDepth:
 		return fmt.Sprintf("keys, tables and lists are nested more than %d deep; a setting is key = value, at the top or in one table", maxTOMLDepth)
 	case value.bytes > maxTOMLPath:
-		return fmt.Sprintf(`a key with the name of its table has more than %d bytes; keys are the names of flags, see "parley help"`, maxTOMLPath)
+		return fmt.Sprintf(`a key with the name of its table has more than %d bytes; keys are the names of flags, see "parley help config"`, maxTOMLPath)
 	case keys > maxTOMLKeys:
 		return fmt.Sprintf("the file has more than %d keys, tables and lists", maxTOMLKeys)
 	}
