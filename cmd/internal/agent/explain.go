@@ -73,8 +73,8 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 	case to.Group() != "" && errors.Is(err, unicast.ErrBusy):
 		return api.CodeBusy, reason(err), api.Advise("give it a longer %s, or add members; %s shows their load", api.OptionTimeout, api.Command("groups"))
 	case errors.Is(err, cluster.ErrUnknownNode):
-		if why, next = explainIsolation(err); why != "" {
-			return api.CodeUnknownNode, whyUnknown + "; " + why, next
+		if obstacle, remedy := explainIsolation(err); obstacle != "" {
+			return api.CodeUnknownNode, whyUnknown + "; " + obstacle, remedy
 		}
 		next = api.Advise("%s lists the nodes, and %s waits for one to join", api.Command("members"), api.OptionWait)
 		if near := similar(err); near != "" {
