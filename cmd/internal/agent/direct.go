@@ -46,3 +46,6 @@ func (a *Agent) PublishPlain(ctx context.Context, topic string, body []byte) (do
 func (a *Agent) AnswerNow(session string, seq uint64, ans api.Answer, b *flush.Batch) {
 	a.hub.AnswerNow(session, seq, ans, b)
 }
+
+// SetFrozen implements session.Direct.
+func (a *Agent) SetFrozen(session string, frozen bool) { a.hub.SetFrozen(session, frozen) }

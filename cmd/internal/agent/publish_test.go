@@ -23,7 +23,7 @@ func TestMessageForAnAbsentClientIsNotUndelivered(t *testing.T) {
 			if rec.Type == api.RecordAttached {
 				session = rec.Session
 			} else if rec.Type == api.RecordMessage {
-				_ = a.Answer(ctx, session, rec.Seq, api.Answer{Declined: true})
+				_ = a.Answer(ctx, session, rec.Seq, api.Answer{Verdict: api.Deferred})
 			}
 		}
 	}()

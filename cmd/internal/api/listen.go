@@ -25,6 +25,9 @@ type ListenOptions struct {
 	Watch  bool     // the listener gets copies, which never count as handled
 	Groups []string // as "@workers"; the node is a member while the listener is attached
 
+	// Timeout limits the time for the answer to a message; 0: no limit. A listener that runs commands reports its own.
+	Timeout time.Duration
+
 	// Sink may get messages in place of the sequence of records. It cannot cross the socket.
 	// With it, a subscription without Answer and Groups streams: only messages with a Seq are answered.
 	Sink Sink
@@ -36,7 +39,7 @@ type Record struct {
 	Session string   `json:"session,omitempty"` // attached: identifies the listener in Answer
 	Agent   string   `json:"agent,omitempty"`   // attached: the node's name
 	Warning string   `json:"warning,omitempty"` // attached: a publisher has not confirmed the subscription
-	Reports bool     `json:"reports,omitempty"` // attached: the agent knows ListenerReport and Answer.Returned
+	Reports bool     `json:"reports,omitempty"` // attached: the agent knows ListenerReport and the verdict Returned
 	Reason  string   `json:"reason,omitempty"`  // cancel: why the work is to stop at once; empty if only its sender gave up
 	Seq     uint64   `json:"seq,omitempty"`     // of the message, for Answer
 	Message *Message `json:"message,omitempty"` // set for RecordMessage
@@ -71,32 +74,6 @@ type Message struct {
 	Remote string `json:"remote,omitempty"` // the sender's address; empty for local messages and broadcasts
 
 	Headers codec.Headers `json:"headers,omitzero"` // as sent
-}
-
-// Answer is a listener's result for a message. An empty Err means that it was handled.
-type Answer struct {
-	Reply []byte // to a request
-	Err   string // why handling failed
-
-	// Declined, with Err, says that no command has seen the message. The message goes
-	// to another listener, and this one gets no further messages.
-	// A subscriber without a command may decline one message and go on.
-	Declined bool
-
-	// NotStarted, with Err, says that the command for this message could not be started.
-	// The message is rejected, and the listener goes on.
-	NotStarted bool
-
-	// Returned, with Err, says that no command has seen the message. It goes to another listener
-	// or member, or waits until this listener reports a free slot.
-	Returned bool
-
-	// Skipped says that a subscriber leaves the message to another subscription of its own. It does not count as handled.
-	Skipped bool
-
-	// NotNow and Never, with Err, tell an outbox to try again without counting an attempt, or to
-	// give up. For other messages they are ordinary failures.
-	NotNow, Never bool
 }
 
 // ListenerReport is what a listener that runs commands tells its agent after each change.

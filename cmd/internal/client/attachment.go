@@ -154,12 +154,12 @@ func (a *attachment) messageRecord(ref uint64, f *frame.Agent) api.Record {
 	earlier := a.patterns[:min(ref, uint64(len(a.patterns)))]
 	if slices.ContainsFunc(earlier, func(p string) bool { return pattern.Match(p, f.Message.Topic) }) {
 		if seq != 0 { // only the copy of the earlier pattern counts, and at the start or the end there may be none
-			a.answer(seq, api.Answer{Skipped: true})
+			a.answer(seq, api.Answer{Verdict: api.Skipped})
 		}
 		return api.Record{}
 	}
 	if a.isFull() {
-		a.answer(seq, api.Answer{Err: "the subscriber has had all messages of its --count", NotStarted: true})
+		a.answer(seq, api.Answer{Err: "the subscriber has had all messages of its --count", Verdict: api.NotStarted})
 		return api.Record{}
 	}
 	a.messages++

@@ -41,13 +41,8 @@ func (c *Client) Answer(ctx context.Context, session string, seq uint64, a api.A
 		q.Set(api.ParamError, "true")
 		body = []byte(a.Err)
 	}
-	for param, set := range map[string]bool{
-		api.ParamDeclined: a.Declined, api.ParamNotStarted: a.NotStarted, api.ParamReturned: a.Returned,
-		api.ParamNotNow: a.NotNow, api.ParamNever: a.Never,
-	} {
-		if set {
-			q.Set(param, "true")
-		}
+	if flag := a.Verdict.Flag(); flag != "" {
+		q.Set(flag, "true")
 	}
 	path := api.PathListen + "/" + url.PathEscape(session) + "/" + strconv.FormatUint(seq, 10)
 	return c.call(ctx, "", http.MethodPost, path, q, body, nil)

@@ -27,8 +27,8 @@ type Client struct {
 
 	Raw bool // of hello
 
-	// Only the commands of the program use these, like Listener.Paused and the Answer's
-	// Declined, NotStarted, Returned and Skipped.
+	// Only the commands of the program use these, like Listener.Paused and
+	// the verdicts of a message that has not run.
 	Wording string              // of hello: WordingCommand, or empty
 	Report  *api.ListenerReport // of report
 }
@@ -63,8 +63,7 @@ func (f *Client) IsPlain() bool {
 
 // IsForCommands reports whether f uses what only the commands of the program may.
 func (f *Client) IsForCommands() bool {
-	a := &f.Answer
-	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || a.Declined || a.NotStarted || a.Returned || a.Skipped
+	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || !f.Answer.Verdict.HasRun()
 }
 
 // Delivery returns the message of f, which shares its Body.
@@ -101,13 +100,18 @@ func appendField(b []byte, name string, value any) []byte {
 		return appendString(b, v.String())
 	case single:
 		return appendString(b, (*v.list)[0])
+	case verdictFlag:
+		return append(b, "true"...)
 	}
 	return appendJSON(b, value)
 }
 
 func isZero(value any) bool {
-	if v, ok := value.(single); ok {
+	switch v := value.(type) {
+	case single:
 		return len(*v.list) == 0
+	case verdictFlag:
+		return *v.verdict != v.means
 	}
 	return reflect.ValueOf(value).Elem().IsZero()
 }
@@ -120,6 +124,21 @@ func (s single) decode(data []byte) error {
 	err := json.Unmarshal(data, &text)
 	if text != "" {
 		*s.list = []string{text}
+	}
+	return err
+}
+
+// verdictFlag is a boolean field that stands for one verdict.
+type verdictFlag struct {
+	verdict *api.Verdict
+	means   api.Verdict
+}
+
+func (v verdictFlag) decode(data []byte) error {
+	var isSet bool
+	err := json.Unmarshal(data, &isSet)
+	if isSet {
+		*v.verdict = max(*v.verdict, v.means)
 	}
 	return err
 }

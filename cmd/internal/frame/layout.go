@@ -15,7 +15,7 @@ type layout struct {
 
 type field struct {
 	name        string
-	in          func(*Client) any // returns a pointer to the value, or a single
+	in          func(*Client) any // returns a pointer to the value, a single or a verdictFlag
 	forCommands bool
 }
 
@@ -57,16 +57,7 @@ var layouts = map[string]layout{
 		{name: "group", in: func(f *Client) any { return single{&f.Listener.Groups} }},
 		fieldAnswers, fieldSlots, fieldLimit, fieldPaused,
 	}},
-	TypeAnswer: {hasBody: true, fields: []field{
-		{name: "seq", in: func(f *Client) any { return &f.Seq }},
-		{name: "error", in: func(f *Client) any { return &f.Answer.Err }},
-		{name: "not_now", in: func(f *Client) any { return &f.Answer.NotNow }},
-		{name: "never", in: func(f *Client) any { return &f.Answer.Never }},
-		{name: "declined", forCommands: true, in: func(f *Client) any { return &f.Answer.Declined }},
-		{name: "not_started", forCommands: true, in: func(f *Client) any { return &f.Answer.NotStarted }},
-		{name: "returned", forCommands: true, in: func(f *Client) any { return &f.Answer.Returned }},
-		{name: "skipped", forCommands: true, in: func(f *Client) any { return &f.Answer.Skipped }},
-	}},
+	TypeAnswer: answerLayout(),
 	TypeReport: {fields: []field{
 		{name: "report", forCommands: true, in: func(f *Client) any { return &f.Report }},
 	}},
@@ -88,6 +79,17 @@ func messageLayout(kind, receiver string) layout {
 	)
 	for _, o := range api.PublicOptions(kind) {
 		fields = append(fields, field{name: o.Name, in: func(f *Client) any { return o.In(&f.Target) }})
+	}
+	return layout{fields: fields, hasBody: true}
+}
+
+func answerLayout() layout {
+	fields := []field{
+		{name: "seq", in: func(f *Client) any { return &f.Seq }},
+		{name: "error", in: func(f *Client) any { return &f.Answer.Err }},
+	}
+	for v := range api.FlaggedVerdicts() {
+		fields = append(fields, field{name: v.Flag(), forCommands: !v.HasRun(), in: func(f *Client) any { return verdictFlag{&f.Answer.Verdict, v} }})
 	}
 	return layout{fields: fields, hasBody: true}
 }

@@ -159,6 +159,8 @@ func decode(data []byte, into any) error {
 	switch v := into.(type) {
 	case single:
 		return v.decode(data)
+	case verdictFlag:
+		return v.decode(data)
 	case *time.Duration:
 		var text string
 		if err := json.Unmarshal(data, &text); err != nil || text == "" {
@@ -186,7 +188,7 @@ func parseDuration(text string) (d time.Duration, ok bool) {
 // describe names the JSON that fits into.
 func describe(into any) string {
 	switch into.(type) {
-	case *bool:
+	case *bool, verdictFlag:
 		return "true or false"
 	case *int, *uint64:
 		return "a whole number"

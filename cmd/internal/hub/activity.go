@@ -42,9 +42,9 @@ func (a *activity) apply(r api.ListenerReport) {
 // count records the answer to m.
 func (a *activity) count(m *api.Message, answer api.Answer) {
 	c := &a.counts
-	never := answer.Never && m.Kind == api.KindOutbox // it shows as a dead letter
+	never := answer.Verdict == api.Never && m.Kind == api.KindOutbox // it shows as a dead letter
 	switch {
-	case answer.Declined, answer.Returned, answer.Skipped:
+	case answer.Verdict >= api.Returned:
 		return
 	case answer.Err == "":
 		c.Handled++
@@ -53,7 +53,7 @@ func (a *activity) count(m *api.Message, answer api.Answer) {
 		return
 	case never:
 		c.Failed++
-	case answer.NotNow:
+	case answer.Verdict == api.NotNow:
 		c.NotNowInARow++
 	default:
 		c.Failed++

@@ -13,23 +13,23 @@ func TestFailuresInARow(t *testing.T) {
 	job := func(id string) api.Message { return api.Message{Kind: api.KindOutbox, Group: "@pool", ID: id} }
 	direct, request := api.Message{Kind: api.KindOutbox, ID: "a"}, api.Message{Kind: api.KindRequest}
 	for name, c := range map[string]struct {
-		failed []api.Message
-		never  bool
-		inARow int
-		few    bool
+		failed  []api.Message
+		verdict api.Verdict
+		inARow  int
+		few     bool
 	}{
 		"retries of two jobs":  {failed: []api.Message{job("a"), job("b"), job("a"), job("b")}, inARow: 4, few: true},
 		"three jobs":           {failed: []api.Message{job("a"), job("b"), job("c"), job("a")}, inARow: 4},
 		"a request among them": {failed: []api.Message{job("a"), request, job("a")}, inARow: 3},
 		"the head of a queue":  {failed: []api.Message{direct, direct}, inARow: 2},
-		"never, for a job":     {failed: []api.Message{direct}, never: true},
-		"never, for any other": {failed: []api.Message{request}, never: true, inARow: 1},
+		"never, for a job":     {failed: []api.Message{direct}, verdict: api.Never},
+		"never, for any other": {failed: []api.Message{request}, verdict: api.Never, inARow: 1},
 	} {
 		var a activity
 		a.count(new(job("earlier")), api.Answer{Err: "failed"})
 		a.count(new(request), api.Answer{})
 		for _, m := range c.failed {
-			a.count(new(m), api.Answer{Err: "failed", Never: c.never})
+			a.count(new(m), api.Answer{Err: "failed", Verdict: c.verdict})
 		}
 		if a.counts.FailedInARow != c.inARow || a.counts.FewJobs != c.few {
 			t.Errorf("%s: got %+v", name, a.counts)

@@ -134,7 +134,7 @@ func TestDeclinedMessageIsNotDelivered(t *testing.T) {
 			if !ok {
 				t.Fatalf("listener %d did not get the message", i)
 			}
-			h.Answer(l.session, rec.Seq, api.Answer{Err: "broken", Declined: true})
+			h.Answer(l.session, rec.Seq, api.Answer{Err: "broken", Verdict: api.Declined})
 			synctest.Wait()
 		}
 		if err := <-done; !errors.Is(err, unicast.ErrNoListener) || in["@g"] {

@@ -127,16 +127,17 @@ func (e verdictError) Unwrap() error { return e.verdict }
 
 // errorOf returns the error that a listener's answer stands for, or nil.
 func errorOf(a api.Answer) error {
-	switch {
-	case a.Declined, a.Returned:
+	switch a.Verdict {
+	case api.Declined, api.Returned:
 		return errUnseen
-	case a.NotStarted:
+	case api.NotStarted:
 		return notStartedError{a.Err}
-	case a.NotNow:
+	case api.NotNow:
 		return verdictError{a.Err, outbox.ErrNotNow}
-	case a.Never:
+	case api.Never:
 		return verdictError{a.Err, outbox.ErrNever}
-	case a.Err != "":
+	}
+	if a.Err != "" {
 		return errors.New(a.Err)
 	}
 	return nil
@@ -158,7 +159,7 @@ func (h *Hub) AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch
 		}
 		return
 	}
-	if seq == api.SeqDrain || a.Declined {
+	if seq == api.SeqDrain || a.Verdict == api.Declined {
 		l.drain()
 		h.exitUnserved(l.opts.Groups)
 	}
@@ -206,6 +207,9 @@ func (h *Hub) Report(session string, r api.ListenerReport) error {
 	h.notify()
 	return nil
 }
+
+// SetFrozen says whether the client of a listener or subscriber has stopped reading.
+func (h *Hub) SetFrozen(string, bool) {}
 
 // find returns the listener of a session, or nil.
 func (h *Hub) find(session string) *listener {

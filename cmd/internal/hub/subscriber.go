@@ -178,7 +178,7 @@ func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
 		if err != nil {
 			return err
 		}
-		if !a.Returned || s.group != "" {
+		if a.Verdict != api.Returned || s.group != "" {
 			return s.result(a)
 		}
 	}
@@ -243,11 +243,11 @@ func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (ap
 
 func (s *subscriber) result(a api.Answer) error {
 	switch {
-	case a.Skipped, (a.Declined || a.Returned) && s.group != "":
+	case a.Verdict == api.Skipped, (a.Verdict == api.Declined || a.Verdict == api.Returned) && s.group != "":
 		return pubsub.ErrSkip
-	case a.Declined && !s.opts.Answer: // an event stream has stored it for its client's return
+	case a.Verdict == api.Deferred: // an event stream has stored it for its client's return
 		return pubsub.ErrDeferred
-	case a.Declined || a.NotStarted:
+	case a.Verdict == api.Declined || a.Verdict == api.NotStarted:
 		return fmt.Errorf("%w: %s", pubsub.ErrUnseen, a.Err)
 	}
 	return errorOf(a)
@@ -282,7 +282,7 @@ func (s *subscriber) forget(seq uint64) {
 func (s *subscriber) answer(seq uint64, a api.Answer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if seq == api.SeqDrain || a.Declined && s.opts.Answer {
+	if seq == api.SeqDrain || a.Verdict == api.Declined {
 		s.retire()
 	}
 	if s.stream.release(seq) {
@@ -293,7 +293,7 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 		return
 	}
 	delete(s.pending, seq)
-	if a.Returned {
+	if a.Verdict == api.Returned {
 		s.taken--
 		s.resize()
 	}

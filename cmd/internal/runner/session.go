@@ -288,7 +288,7 @@ func (s *session) endTask(seq uint64, m api.Message, a api.Answer) {
 	if len(s.printed) > MaxParallel {
 		clear(s.printed) // most have gone elsewhere
 	}
-	if a.Returned {
+	if a.Verdict == api.Returned {
 		s.printed[m.ID] = true
 	}
 }
@@ -315,18 +315,18 @@ func (s *session) answerFor(m api.Message, reply []byte, err error) api.Answer {
 	case err == nil:
 		return api.Answer{Reply: reply}
 	case errors.Is(err, errUnseen) && s.reports:
-		return api.Answer{Err: err.Error(), Returned: true}
+		return api.Answer{Err: err.Error(), Verdict: api.Returned}
 	}
 	a := api.Answer{Err: strings.ToValidUTF8(err.Error(), "\uFFFD")}
 	what := "failed"
 	switch {
 	case errors.As(err, new(*shell.StartError)):
-		a.NotStarted, what = true, "was rejected, since the command could not start"
+		a.Verdict, what = api.NotStarted, "was rejected, since the command could not start"
 	case m.Kind != api.KindOutbox, !s.reports: // an older agent counts both exit codes as failures
 	case exitCode(err) == exitNotNow:
-		a.NotNow, what = true, "was put off"
+		a.Verdict, what = api.NotNow, "was put off"
 	case exitCode(err) == exitNever:
-		a.Never, what = true, "failed for good"
+		a.Verdict, what = api.Never, "failed for good"
 	}
 	s.warn("%s from %s on %q %s: %s", m.Kind, m.Sender(), m.Topic, what, display.Line(err.Error()))
 	return a
@@ -338,7 +338,7 @@ func (s *session) answer(ctx context.Context, seq uint64, a api.Answer) {
 	if ctx.Err() != nil {
 		return // the stream has ended, and the agent has failed the message
 	}
-	if !a.Returned {
+	if a.Verdict != api.Returned {
 		s.finished.Add(1)
 	}
 	s.retry(ctx, "the answer", func(ctx context.Context) error { return s.send(ctx, seq, a) })
@@ -346,7 +346,7 @@ func (s *session) answer(ctx context.Context, seq uint64, a api.Answer) {
 
 // send reports before it answers, so that the agent does not fill the slot of a worker that has ended.
 func (s *session) send(ctx context.Context, seq uint64, a api.Answer) error {
-	if err := s.report(ctx); err != nil && a.Returned {
+	if err := s.report(ctx); err != nil && a.Verdict == api.Returned {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTime)

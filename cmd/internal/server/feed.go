@@ -166,7 +166,11 @@ func (f *feed) run(ctx context.Context, g *HTTPServer, records <-chan api.Record
 				f.add(g, rec.Lost, feedEvent{name: rec.Type, data: g.missed(rec.Lost), size: bodyCost})
 			case rec.Type == api.RecordMessage:
 				f.add(g, 1, feedEvent{name: rec.Type, data: rec.Message, size: bodyCost + len(rec.Message.Body)})
-				_ = g.agent.Answer(ctx, attached.Session, rec.Seq, api.Answer{Declined: f.client == nil}) // it cannot fail in this process
+				var answer api.Answer
+				if f.client == nil {
+					answer.Verdict = api.Deferred
+				}
+				_ = g.agent.Answer(ctx, attached.Session, rec.Seq, answer) // it cannot fail in this process
 			}
 		case client := <-clients:
 			client.lost = client.lost || attached.Warning != "" && client.n == 0

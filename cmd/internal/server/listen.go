@@ -30,9 +30,11 @@ func (c *call) answer(ctx context.Context) (any, error) {
 	a := api.Answer{Reply: c.body}
 	if c.failed {
 		a = api.Answer{Err: cmp.Or(string(c.body[:min(len(c.body), api.MaxReason)]), "failed without a reason")}
-		a.Declined, a.NotStarted = c.params.Has(api.ParamDeclined), c.params.Has(api.ParamNotStarted)
-		a.Returned = c.params.Has(api.ParamReturned)
-		a.NotNow, a.Never = c.params.Has(api.ParamNotNow), c.params.Has(api.ParamNever)
+		for v := range api.FlaggedVerdicts() {
+			if c.params.Has(v.Flag()) {
+				a.Verdict = v
+			}
+		}
 	}
 	return struct{}{}, c.agent.Answer(ctx, c.params.Get(api.ParamSession), seq, a)
 }

@@ -251,7 +251,7 @@ func (s *session) answer(f *frame.Client) error {
 		return usage("this connection gets no messages to answer; send a listen frame with answer first")
 	case f.Seq == 0:
 		return usage("an answer needs the seq of its message")
-	case f.Answer.Err == "" && (f.Answer.NotNow || f.Answer.Never):
+	case f.Answer.Err == "" && (f.Answer.Verdict == api.NotNow || f.Answer.Verdict == api.Never):
 		return usage("not_now and never need an error that says why")
 	case a == nil:
 		return nil

@@ -64,6 +64,10 @@ type Direct interface {
 
 	// AnswerNow is Answer that does not keep a.Reply. The reply leaves when b is flushed.
 	AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch)
+
+	// SetFrozen says whether the client of a listener or subscriber has stopped working. A frozen one gets no new
+	// messages, and keeps those that it has.
+	SetFrozen(session string, frozen bool)
 }
 
 // Budget bounds the memory of bodies.
