@@ -14,10 +14,11 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A released node takes no connections. The dialer says so, passes it over in a group, and leaves it in peace.
+// A node before 0.3 takes no connections. The dialer says so, passes it over in a group, and leaves it in peace.
 func TestDialOfAReleasedNode(t *testing.T) {
 	needHistory(t)
-	eachRelease(t, func(t *testing.T, r release) {
+	t.Parallel()
+	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
 		m, current := newMachine(t, "shop"), harness.Build(t)
 		m.Start(current, "ca", "init").End(0)
 		m.Start(current, "ca", "issue", "old", "today").End(0)
@@ -47,10 +48,11 @@ func TestDialOfAReleasedNode(t *testing.T) {
 	})
 }
 
-// A dial that fails directly tries relays. A released node cannot be one, and the error says so.
+// A dial that fails directly tries relays. A node before 0.3 cannot be one, and the error says so.
 func TestReleasedNodeIsNoRelayForConnections(t *testing.T) {
 	needHistory(t)
-	eachRelease(t, func(t *testing.T, r release) {
+	t.Parallel()
+	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
 		m, current := newMachine(t, "shop"), harness.Build(t)
 		m.Start(current, "ca", "init").End(0)
 		m.Start(current, "ca", "issue", "old", "today", "gone").End(0)

@@ -68,6 +68,13 @@ func (r release) unpack(t *testing.T, dir string) {
 	untar(t, dir, archive)
 }
 
+// skipBeforeValidity skips the test on a machine whose clock is earlier than the unpacked certificates.
+func skipBeforeValidity(t *testing.T, m *harness.Machine) {
+	if _, err := identity.Load(filepath.Join(m.Dir, "node1")); errors.Is(err, identity.ErrNotYetValid) {
+		t.Skip(err)
+	}
+}
+
 // Agents start from the stored identities, keys, configuration and data directories.
 func TestStoredFiles(t *testing.T) {
 	t.Parallel()
@@ -75,9 +82,7 @@ func TestStoredFiles(t *testing.T) {
 		c, program := r.contents(t), harness.Build(t)
 		m := newMachine(t, c.Cluster)
 		r.unpack(t, m.Dir)
-		if _, err := identity.Load(filepath.Join(m.Dir, "node1")); errors.Is(err, identity.ErrNotYetValid) {
-			t.Skip(err)
-		}
+		skipBeforeValidity(t, m)
 
 		one := startAgent(m, program, "node1")
 		contains(t, one.verb("keys", "list").End(0), c.GossipKey)

@@ -11,11 +11,12 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// The releases reject metadata, and whole sets of services, that have a URL of another scheme than tcp or tls+tcp.
+// The releases before 0.3 reject metadata, and whole sets of services, that have a URL of another scheme than tcp or tls+tcp.
 // So they are shown neither, and see the rest.
 func TestAnyURLBesideAReleasedNode(t *testing.T) {
 	needHistory(t)
-	eachRelease(t, func(t *testing.T, r release) {
+	t.Parallel()
+	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
 		m, program := newMachine(t, "shop"), r.build(t)
 		m.Start(program, "ca", "init").End(0)
 		m.Start(program, "ca", "issue", "old", "new", "service").End(0)

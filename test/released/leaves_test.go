@@ -9,7 +9,8 @@ import (
 // A leaf does not join beside a node that could not list it, and its error says which.
 func TestLeafNamesTheReleasedMember(t *testing.T) {
 	needHistory(t)
-	eachRelease(t, func(t *testing.T, r release) {
+	t.Parallel()
+	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
 		m, current := newMachine(t, "shop"), harness.Build(t)
 		m.Start(current, "ca", "init").End(0)
 		m.Start(current, "ca", "issue", "hub", "old", "edge").End(0)
@@ -34,10 +35,11 @@ func TestLeafNamesTheReleasedMember(t *testing.T) {
 	})
 }
 
-// A released node that joins a cluster with leaves does not list them. Everything else goes on.
+// A node before 0.3 that joins a cluster with leaves does not list them. Everything else goes on.
 func TestReleasedNodeJoinsBesideLeaves(t *testing.T) {
 	needHistory(t)
-	eachRelease(t, func(t *testing.T, r release) {
+	t.Parallel()
+	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
 		m, current := newMachine(t, "shop"), harness.Build(t)
 		m.Start(current, "ca", "init").End(0)
 		m.Start(current, "ca", "issue", "hub", "old", "a", "b").End(0)
@@ -59,5 +61,31 @@ func TestReleasedNodeJoinsBesideLeaves(t *testing.T) {
 		old.verb("send", "hub", "after its rotation").End(0)
 		exchange(t, b, a)
 		exchange(t, hub, old)
+	})
+}
+
+// Leaves of a release and of today reach each other through a home of either version.
+func TestLeavesOfAReleasedNode(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v03, func(t *testing.T, r release) {
+		released, current := r.build(t), harness.Build(t)
+		for name, program := range map[string]string{"released home": released, "today's home": current} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				m := newMachine(t, "shop")
+				m.Start(current, "ca", "init").End(0)
+				m.Start(current, "ca", "issue", "hub", "old", "today").End(0)
+				hub := startMember(t, m, program, "hub")
+				old := startMember(t, m, released, "old", "--leaf=on", "--join", hub.addr)
+				today := startMember(t, m, current, "today", "--leaf=on", "--join", hub.addr)
+				old.addr, today.addr = hub.addr, hub.addr
+				for _, pair := range [][2]*agent{{old, today}, {today, old}} {
+					exchange(t, pair[0], pair[1])
+					exchangeTopics(t, pair[0], pair[1])
+					exchangeJobs(t, pair[0], pair[1])
+				}
+			})
+		}
 	})
 }

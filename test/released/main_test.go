@@ -5,10 +5,14 @@
 //	verbs.txt      each verb or alias, a colon, its flags (hidden ones too) and the variables of its help
 //	openapi.json   the description that its gateway served
 //	socket.txt     the routes of its control socket; a test of cmd/internal/server reads them
+//	frames.txt     frames of clients, with every field; a test of cmd/internal/frame reads them (since 0.3)
+//	metrics.txt    the series of its metrics; see [metricNames] (since 0.3)
 //	data.tar.gz    the authority, identities and data directories that it wrote
 //	contents.json  what data.tar.gz holds; see [contents]
 //
 // The release wrote these files, so newer code must not regenerate them. Their keys protect nothing.
+//
+// testdata/api.txt is different: it lists today's exported API, and -update rewrites it.
 //
 // Tests that build the releases need the git history and the module proxy. They run only with
 // PARLEY_TEST_RELEASED=1.
@@ -23,6 +27,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -33,20 +39,44 @@ import (
 // release is a commit that users run.
 type release struct {
 	commit  string
+	version version
 	command string // the main package of the program
-	basic   bool   // it has no topics, groups or headers
 }
 
+// version numbers the releases. Each constant names what its release has added.
+type version int
+
+const (
+	v01 version = iota + 1
+	v02         // topics, groups and headers
+	v03         // leaves, connections, URLs of any scheme, published revocations and the clients
+)
+
 var releases = []release{
-	{commit: "f0592bb", command: "./cmd/node", basic: true},
-	{commit: "c7b2abf", command: "./cmd/parley"},
+	{commit: "f0592bb", version: v01, command: "./cmd/node"},
+	{commit: "c7b2abf", version: v02, command: "./cmd/parley"},
+	{commit: "c6aab5e", version: v03, command: "./cmd/parley"},
 }
 
 const root = "../.."
 
 // eachRelease runs test for all releases in parallel.
 func eachRelease(t *testing.T, test func(*testing.T, release)) {
-	for _, r := range releases {
+	eachReleaseSince(t, v01, test)
+}
+
+// eachReleaseSince is eachRelease for the releases that have what v has added.
+func eachReleaseSince(t *testing.T, v version, test func(*testing.T, release)) {
+	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version < v }), test)
+}
+
+// eachReleaseBefore is eachRelease for the releases that lack what v has added.
+func eachReleaseBefore(t *testing.T, v version, test func(*testing.T, release)) {
+	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version >= v }), test)
+}
+
+func eachOf(t *testing.T, some []release, test func(*testing.T, release)) {
+	for _, r := range some {
 		t.Run(r.commit, func(t *testing.T) {
 			t.Parallel()
 			test(t, r)
@@ -74,6 +104,16 @@ func readFile(t *testing.T, path ...string) []byte {
 	b, err := os.ReadFile(filepath.Join(path...))
 	check(t, err)
 	return b
+}
+
+// lines returns the lines of a text that are not empty.
+func lines(text []byte) []string {
+	return strings.FieldsFunc(string(text), func(r rune) bool { return r == '\n' || r == '\r' })
+}
+
+// missing returns the names of want that have lacks.
+func missing(want, have []string) []string {
+	return slices.DeleteFunc(slices.Clone(want), func(name string) bool { return slices.Contains(have, name) })
 }
 
 // tool runs a build tool in dir and returns its standard output.
@@ -118,9 +158,7 @@ func (r release) source(t *testing.T) string {
 
 // build returns the program of the release.
 func (r release) build(t *testing.T) string {
-	program := filepath.Join(t.TempDir(), r.commit+".exe")
-	tool(t, r.source(t), "go", "build", "-buildvcs=false", "-ldflags=-w", "-o", program, r.command)
-	return program
+	return harness.BuildIn(t, r.source(t), r.command, "-buildvcs=false")
 }
 
 // untar extracts the regular files of an archive, with their modes.

@@ -42,14 +42,14 @@ func TestMixedCluster(t *testing.T) {
 			for _, pair := range [][2]*agent{{old, today}, {today, old}} {
 				exchange(t, pair[0], pair[1])
 				exchangeKeyed(t, pair[0], pair[1])
-				if !r.basic {
+				if r.version >= v02 {
 					exchangeHeaders(t, pair[0], pair[1])
 					exchangeTopics(t, pair[0], pair[1])
 					exchangeJobs(t, pair[0], pair[1])
 				}
 			}
 		}
-		if r.basic {
+		if r.version < v02 {
 			degrade(t, today, old)
 		}
 	}
@@ -122,7 +122,11 @@ func TestMixedFaults(t *testing.T) {
 	for _, r := range releases {
 		t.Run(r.commit, func(t *testing.T) {
 			worker := filepath.Join(t.TempDir(), "worker.exe")
-			tool(t, r.source(t), "go", "test", "-c", "-buildvcs=false", "-o", worker, "./test/faults") // its place in the releases
+			faults := "./test/faults/processes"
+			if r.version < v03 {
+				faults = "./test/faults"
+			}
+			tool(t, r.source(t), "go", "test", "-c", "-buildvcs=false", "-o", worker, faults)
 			t.Setenv("PARLEY_TEST_RELEASED_WORKER", worker)
 			out := tool(t, root, "go", "test", "-count=1", "-v", "-run", "^Test(RollingRestart|Kill|Suspend|Partition|Loss|Resets)$", "./test/faults/processes")
 			contains(t, string(out), "runs the release")

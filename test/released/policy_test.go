@@ -8,13 +8,14 @@ import (
 	"testing"
 )
 
-// The releases do with a policy's home line what docs/security.md warns of.
+// The releases before 0.3 do with a policy's home line what docs/security.md warns of.
 func TestHomeLineAtAReleasedNode(t *testing.T) {
 	needHistory(t)
 	if runtime.GOOS == "windows" {
 		t.Skip("no SIGHUP here")
 	}
-	eachRelease(t, func(t *testing.T, r release) {
+	t.Parallel()
+	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
 		m, program := newMachine(t, "shop"), r.build(t)
 		m.Start(program, "ca", "init").End(0)
 		m.Start(program, "ca", "issue", "old", "lost").End(0)

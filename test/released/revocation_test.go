@@ -1,16 +1,19 @@
 package released
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A released node gets no digests and no list, and the command names it.
+// A node before 0.3 gets no digests and no list, and the command names it.
 func TestPublishedRevocationBesideAReleasedNode(t *testing.T) {
 	needHistory(t)
-	eachRelease(t, func(t *testing.T, r release) {
+	t.Parallel()
+	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
 		m, program, today := newMachine(t, "shop"), r.build(t), harness.Build(t)
 		m.Start(program, "ca", "init").End(0)
 		m.Start(program, "ca", "issue", "old", "new1", "new2").End(0)
@@ -25,5 +28,47 @@ func TestPublishedRevocationBesideAReleasedNode(t *testing.T) {
 		if strings.Contains(old.Err(), "WARN") {
 			t.Errorf("the released node warns:\n%s", old.Err())
 		}
+	})
+}
+
+// A list that one version publishes takes effect at the other.
+func TestReleasedNodeTakesAndPublishesRevocations(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v03, func(t *testing.T, r release) {
+		m, program := newMachine(t, "shop"), r.build(t)
+		m.Start(program, "ca", "init").End(0)
+		m.Start(program, "ca", "issue", "old", "today").End(0)
+		old := startAgent(m, program, "old")
+		today := startAgent(m, harness.Build(t), "today", "--join", old.addr)
+		old.awaitMembers(`"today"`)
+
+		for _, pair := range [][2]*agent{{old, today}, {today, old}} {
+			pair[0].verb("ca", "revoke", "lost-by-"+pair[0].name).End(0)
+			contains(t, string(readFile(t, m.Dir, pair[1].name, "revoked.signed")), string(readFile(t, m.Dir, "ca", "revoked.signed")))
+		}
+	})
+}
+
+// The identity "stolen" is on the published list that the release has stored.
+func TestStoredRevocationHolds(t *testing.T) {
+	t.Parallel()
+	eachReleaseSince(t, v03, func(t *testing.T, r release) {
+		m := newMachine(t, r.contents(t).Cluster)
+		r.unpack(t, m.Dir)
+		skipBeforeValidity(t, m)
+		one := startAgent(m, harness.Build(t), "node1")
+		ping := func(name string) *harness.Process {
+			return m.Parley("ping", "--count", "1", "--join", one.addr, "--identity", name, "node1")
+		}
+		ping("node3").End(0)
+
+		// With the present gossip key, only the list keeps it out.
+		check(t, os.WriteFile(filepath.Join(m.Dir, "stolen", "gossip.key"), readFile(t, m.Dir, "node1", "gossip.key"), 0o600))
+		stolen := ping("stolen")
+		if stolen.Wait() == 0 {
+			t.Error("the revoked identity has reached node1")
+		}
+		contains(t, stolen.Err(), "revoked")
 	})
 }

@@ -15,30 +15,6 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-const apidiff = "golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
-
-func TestExportedAPI(t *testing.T) {
-	needHistory(t)
-	t.Parallel()
-	const module = "github.com/parley-mesh/parley"
-	export := func(t *testing.T, source string) string {
-		file := filepath.Join(t.TempDir(), "api")
-		tool(t, source, "go", "run", apidiff, "-m", "-w", file, module)
-		return file
-	}
-	current := export(t, root)
-	// The packages in test and examples serve this repository only.
-	private := regexp.MustCompile(`^- (\.|package ` + module + `)/(test|examples)[/:]`)
-	eachRelease(t, func(t *testing.T, r release) {
-		report := tool(t, root, "go", "run", apidiff, "-m", "-incompatible", export(t, r.source(t)), current)
-		for line := range strings.Lines(string(report)) {
-			if !private.MatchString(line) {
-				t.Error(strings.TrimSpace(line))
-			}
-		}
-	})
-}
-
 // Flags are given to the parser, which rejects an unknown one also beside --help. The help itself
 // proves nothing about them: it omits hidden flags, and its examples may name a flag that is gone.
 func TestVerbsFlagsAndVariables(t *testing.T) {
@@ -108,7 +84,7 @@ func TestHTTPRoutes(t *testing.T) {
 
 // raised has the released limits on what a client may ask for that are higher now.
 var raised = map[string]string{
-	" schemas ClientFrame oneOf properties slots maximum 256": " schemas ClientFrame oneOf properties slots maximum 1024",
+	" schemas ClientFrame oneOf listen properties slots maximum 256": " schemas ClientFrame oneOf listen properties slots maximum 1024",
 }
 
 // surface lists the routes, parameters, JSON keys, types and codes of an OpenAPI document.
@@ -127,7 +103,7 @@ func surface(doc map[string]any) map[string]bool {
 			}
 		case []any:
 			for _, element := range v {
-				walk(path, key, element)
+				walk(path+frameType(element), key, element)
 			}
 		default:
 			names[fmt.Sprint(path, " ", v)] = true
@@ -136,4 +112,17 @@ func surface(doc map[string]any) map[string]bool {
 	walk("", "", doc["paths"])
 	walk("", "", doc["components"])
 	return names
+}
+
+// frameType returns a space and the type of the frame that a schema describes, or "" for another schema.
+// So a field that one type of frame has lost is missed although another type has it.
+func frameType(schema any) string {
+	for _, key := range []string{"properties", "type", "const"} {
+		object, _ := schema.(map[string]any)
+		schema = object[key]
+	}
+	if name, ok := schema.(string); ok {
+		return " " + name
+	}
+	return ""
 }

@@ -49,7 +49,7 @@ func Main(m *testing.M, leaks func() error) int {
 
 var built struct {
 	dir      string
-	programs sync.Map // package to a function that builds it once
+	programs sync.Map // path to a function that builds it once
 }
 
 // Build returns the path of the parley command; see [BuildProgram].
@@ -63,16 +63,22 @@ func Build(t testing.TB) string {
 // first call. TestMain must call [Main], which removes the programs.
 func BuildProgram(t testing.TB, pkg string, flags ...string) string {
 	t.Helper()
+	return BuildIn(t, "", module+"/"+pkg, flags...)
+}
+
+// BuildIn is [BuildProgram] for a package as the go command finds it in dir.
+func BuildIn(t testing.TB, dir, pkg string, flags ...string) string {
+	t.Helper()
 	if built.dir == "" {
 		t.Fatal("building a program needs harness.Main in TestMain")
 	}
-	path := filepath.Join(built.dir, pkg+".exe") // Windows needs the suffix
-	build, _ := built.programs.LoadOrStore(pkg, sync.OnceValues(func() ([]byte, error) {
+	path := filepath.Join(built.dir, filepath.Base(dir), pkg+".exe") // Windows needs the suffix
+	build, _ := built.programs.LoadOrStore(path, sync.OnceValues(func() ([]byte, error) {
 		dependOnSources()
 		// Unlike "go build", "go run" caches the linked program for other packages and later runs.
 		keep := Self(t, nil, "keep", path)
-		cmd := exec.Command("go", slices.Concat([]string{"run", "-exec", `"` + keep.Path + `"`}, flags, []string{module + "/" + pkg})...)
-		cmd.Env = keep.Env
+		cmd := exec.Command("go", slices.Concat([]string{"run", "-exec", `"` + keep.Path + `"`}, flags, []string{pkg})...)
+		cmd.Dir, cmd.Env = dir, keep.Env
 		return cmd.CombinedOutput()
 	}))
 	if out, err := build.(func() ([]byte, error))(); err != nil {

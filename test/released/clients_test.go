@@ -1,0 +1,51 @@
+package released
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// The clients of a release pass their own tests against today's agent. Their tests of reading start no agent.
+func TestReleasedClients(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v03, func(t *testing.T, r release) {
+		clients := filepath.Join(r.source(t), "clients")
+		t.Run("python", func(t *testing.T) {
+			m := clientMachine(t, "python3", filepath.Join(clients, "python", "tests"))
+			m.Env = append(m.Env, "PYTHONPATH="+filepath.Join(clients, "python", "src"), "PYTHONDONTWRITEBYTECODE=1")
+			passes(t, m, "python3", "-m", "unittest", "test_messages", "test_faults", "test_programs")
+		})
+		t.Run("javascript", func(t *testing.T) {
+			m := clientMachine(t, "node", filepath.Join(clients, "js", "test"))
+			check(t, os.CopyFS(filepath.Join(m.Dir, "node_modules", "parley-mesh"), os.DirFS(filepath.Join(clients, "js"))))
+			check(t, os.WriteFile(filepath.Join(m.Dir, "package.json"), []byte(`{"type": "module"}`), 0o600))
+			passes(t, m, "node", "--test", "messages.test.js", "faults.test.js")
+		})
+	})
+}
+
+// clientMachine makes the test parallel, and returns a machine with a copy of a client's tests.
+func clientMachine(t *testing.T, interpreter, tests string) *harness.Machine {
+	if _, err := exec.LookPath(interpreter); err != nil {
+		t.Skip(err)
+	}
+	t.Parallel()
+	m := harness.NewMachine(t)
+	m.Env = append(m.Env, "PARLEY_TEST_PROGRAM="+harness.Build(t))
+	check(t, os.CopyFS(m.Dir, os.DirFS(tests)))
+	return m
+}
+
+// passes runs a suite of tests. On a busy machine that takes longer than the harness waits for a process.
+func passes(t *testing.T, m *harness.Machine, interpreter string, args ...string) {
+	cmd := exec.CommandContext(t.Context(), interpreter, args...)
+	cmd.Dir, cmd.Env = m.Dir, m.Env
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("%v: %v\n%s", cmd, err, out)
+	}
+}

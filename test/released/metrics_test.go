@@ -1,0 +1,77 @@
+package released
+
+import (
+	"io"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/parley-mesh/parley/metrics"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// Dashboards and alerts select series by their names and labels.
+func TestMetricNames(t *testing.T) {
+	t.Parallel()
+	have := metricNames(t)
+	eachReleaseSince(t, v03, func(t *testing.T, r release) {
+		for _, name := range missing(lines(r.file(t, "metrics.txt")), have) {
+			t.Errorf("lost: %s", name)
+		}
+	})
+}
+
+var (
+	// valueOrBuild matches the value of a series, and the labels that differ between builds.
+	valueOrBuild = regexp.MustCompile(` \S+$|\{go=.*`)
+	description  = regexp.MustCompile(`fqName: "(\w+)".*variableLabels: (\{.*\})\}$`)
+)
+
+// metricNames returns the types and series of an idle agent that has every part. The metrics
+// of peers and sockets have no series there, so they come with the names of their labels.
+func metricNames(t *testing.T) (names []string) {
+	m := harness.NewMachine(t)
+	m.Env = append(m.Env, "PARLEY_HTTP_TOKEN="+strings.Repeat("0123456789abcdef", 4))
+	m.Parley("ca", "issue", "--init", "node1").End(0)
+	a := m.Agent("node1", "--identity", "node1", "--data-dir", "data", "--group", "workers", "--http", "127.0.0.1:0", "--monitor", "127.0.0.1:0")
+	for _, line := range lines(get(t, a.Await(`monitor +(http://\S+)\n`)[1]+"/metrics")) {
+		switch {
+		case strings.HasPrefix(line, "# TYPE parley_"):
+			names = append(names, line)
+		case strings.HasPrefix(line, "parley_") && !strings.Contains(line, "_bucket{"):
+			names = append(names, valueOrBuild.ReplaceAllString(line, ""))
+		}
+	}
+
+	descriptions := make(chan *prometheus.Desc)
+	go func() {
+		defer close(descriptions)
+		metrics.PeerCollector(nil).Describe(descriptions)
+		metrics.SocketCollector("", idleSocket{}).Describe(descriptions)
+	}()
+	for d := range descriptions {
+		names = append(names, strings.Join(description.FindStringSubmatch(d.String())[1:], ""))
+	}
+	return slices.Compact(names)
+}
+
+type idleSocket struct{}
+
+func (idleSocket) Stats() sp.Stats { return sp.Stats{} }
+
+func get(t *testing.T, url string) []byte {
+	request, err := http.NewRequestWithContext(t.Context(), "GET", url, nil)
+	check(t, err)
+	request.Close = true
+	response, err := http.DefaultClient.Do(request)
+	check(t, err)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	check(t, err)
+	return body
+}
