@@ -5,6 +5,132 @@ import (
 	"testing"
 )
 
+// What any line allows is allowed, and nothing else. A case is "NODE KIND TOPIC".
+func TestPolicyAllowsAndDenies(t *testing.T) {
+	peers := map[string]*Peer{
+		"web-1":    {Name: "web-1", Tags: map[string]string{"role": "web", "zone": "eu-west"}},
+		"web-12":   {Name: "web-12", Tags: map[string]string{"role": "webmaster"}},
+		"my-web-1": {Name: "my-web-1", Tags: map[string]string{"team": "web"}},
+		"blank":    {Name: "blank", Tags: map[string]string{"role": ""}},
+		"admin":    {Name: "admin"},
+	}
+	for _, c := range []struct {
+		name, policy    string
+		allowed, denied []string
+	}{
+		{
+			name: "no rules", policy: "# node:* * *",
+			allowed: []string{"admin offer pay", "admin enter @workers"},
+			denied:  []string{"admin send a", "admin send "},
+		}, {
+			name: "a whole name", policy: "node:web-1 * *",
+			allowed: []string{"web-1 send a", "web-1 dial a", "web-1 send "},
+			denied:  []string{"web-12 send a", "my-web-1 send a"},
+		}, {
+			name: "the start of a name", policy: "node:web-* * *",
+			allowed: []string{"web-1 send a", "web-12 send a"},
+			denied:  []string{"my-web-1 send a", "admin send a"},
+		}, {
+			name: "the end of a name", policy: "node:*-1 * *",
+			allowed: []string{"web-1 send a", "my-web-1 send a"},
+			denied:  []string{"web-12 send a"},
+		}, {
+			name: "a tag's value", policy: "tag:role=web * *",
+			allowed: []string{"web-1 send a"},
+			denied:  []string{"web-12 send a", "my-web-1 send a", "blank send a", "admin send a"},
+		}, {
+			name: "any value needs the tag", policy: "tag:role=* * *",
+			allowed: []string{"web-1 send a", "web-12 send a", "blank send a"},
+			denied:  []string{"my-web-1 send a", "admin send a"},
+		}, {
+			name: "names are no tags", policy: "tag:role=admin * *\nnode:webmaster * *",
+			denied: []string{"admin send a", "web-12 send a"},
+		}, {
+			name: "kinds", policy: "node:* send,request *",
+			allowed: []string{"admin send a", "admin request a"},
+			denied: []string{"admin push a", "admin stream a", "admin broadcast a", "admin outbox a", "admin sp a",
+				"admin publish a", "admin subscribe a", "admin dial a", "admin write a"},
+		}, {
+			name: "whole topics", policy: "node:* send orders invoices",
+			allowed: []string{"admin send orders", "admin send invoices"},
+			denied:  []string{"admin send orders.new", "admin send order", "admin send Orders", "admin send *", "admin send "},
+		}, {
+			name: "the start of a topic", policy: "node:* send orders.*",
+			allowed: []string{"admin send orders.new", "admin send orders.eu.new", "admin send orders."},
+			denied:  []string{"admin send orders", "admin send ordersXnew", "admin send old.orders.new"},
+		}, {
+			name: "the end of a topic", policy: "node:* send *.read",
+			allowed: []string{"admin send x.read", "admin send x.read.read"},
+			denied:  []string{"admin send x.read.delete", "admin send x.unread", "admin send read"},
+		}, {
+			name: "parts in their order", policy: "node:* send a*b*c*d",
+			allowed: []string{"admin send abcd", "admin send a.c.b.c.d", "admin send a.b.c.b.d"},
+			denied:  []string{"admin send acbd", "admin send abd", "admin send abcde"},
+		}, {
+			name: "parts do not overlap", policy: "node:* send ab*ba *.eu*.eu",
+			allowed: []string{"admin send abba", "admin send x.eu.eu"},
+			denied:  []string{"admin send aba", "admin send x.eu"},
+		}, {
+			name: "lines add up but do not mix", policy: "node:web-1 send orders\nnode:admin push invoices",
+			allowed: []string{"web-1 send orders", "admin push invoices"},
+			denied:  []string{"web-1 push orders", "web-1 send invoices", "admin send orders", "web-1 push invoices"},
+		}, {
+			name: "a comment allows nothing", policy: "node:* send orders # invoices",
+			allowed: []string{"admin send orders"},
+			denied:  []string{"admin send invoices", "admin send #"},
+		}, {
+			name: "offers", policy: "node:web-1 offer pay*\ntag:role=webmaster offer payments",
+			allowed: []string{"web-1 offer payments", "web-12 offer payments", "admin offer other", "admin enter @payments", "admin send a"},
+			denied:  []string{"admin offer payments", "web-12 offer payroll"},
+		}, {
+			name: "groups", policy: "tag:zone=* enter @workers role=web",
+			allowed: []string{"web-1 enter @workers", "web-1 enter @role=web", "admin enter @others", "admin offer workers", "admin send a"},
+			denied:  []string{"admin enter @workers", "web-12 enter @role=web"},
+		}, {
+			name: "a claim allows no message", policy: "node:web-1 offer pay\nnode:web-12 enter pay\nnode:admin send pay",
+			allowed: []string{"admin send pay"},
+			denied:  []string{"web-1 send pay", "web-12 send pay", "admin offer pay", "admin enter @pay"},
+		}, {
+			name: "claims and messages in one line", policy: "node:web-1 offer,enter,send pay",
+			allowed: []string{"web-1 offer pay", "web-1 enter @pay", "web-1 send pay"},
+			denied:  []string{"web-1 push pay", "admin offer pay", "admin enter @pay", "admin send pay"},
+		}, {
+			name: "all kinds are no claim", policy: "node:admin * *\nnode:web-1 offer,enter pay",
+			allowed: []string{"web-1 offer pay", "web-1 offer other", "web-1 enter @other"},
+			denied:  []string{"admin offer pay", "admin enter @pay"},
+		}, {
+			name: "a guess reserves, but never admits", policy: "node:web-1 offer pay\nnode:admin offer pay,tax",
+			allowed: []string{"web-1 offer pay", "admin offer tax"},
+			denied:  []string{"admin offer pay", "web-1 offer tax"},
+		},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			id := withFile(t, FilePolicy, c.policy)
+			permits := func(attempt string) bool {
+				words := strings.Split(attempt, " ")
+				peer, kind, topic := peers[words[0]], words[1], words[2]
+				switch kind {
+				case offer:
+					return id.MayOffer(peer, topic)
+				case enter:
+					return id.MayEnter(peer, topic)
+				}
+				return id.Allows(peer, kind, topic)
+			}
+			for _, attempt := range c.allowed {
+				if !permits(attempt) {
+					t.Errorf("%q denies %q", c.policy, attempt)
+				}
+			}
+			for _, attempt := range c.denied {
+				if permits(attempt) {
+					t.Errorf("%q allows %q", c.policy, attempt)
+				}
+			}
+		})
+	}
+}
+
 // A node is allowed some topic where any line is for it and for that kind.
 func TestAllowsSome(t *testing.T) {
 	peer := &Peer{Name: "node1", Tags: map[string]string{"role": "shop"}}

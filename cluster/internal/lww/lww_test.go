@@ -49,6 +49,34 @@ func merge(m *Map, changes ...[]byte) {
 
 func repair(to, from *Map) { merge(to, from.Diff(to.Summary())) }
 
+// Changed tells of each write that a reader can see, at the writer and at a replica, and of no other.
+func TestChangedTellsWhatReadersSee(t *testing.T) {
+	var changes int
+	config := newClock().config(0)
+	config.Changed = func(string) { changes++ }
+	writer, replica := New(config), New(config)
+	for _, step := range []struct {
+		name    string
+		write   write
+		changes int // of both maps
+	}{
+		{"an unknown key is deleted", write{deleted: true}, 0},
+		{"it appears with an empty value", write{}, 2},
+		{"the empty value is repeated", write{}, 0},
+		{"the empty value is deleted", write{deleted: true}, 2},
+		{"it appears with a value", write{value: "a"}, 2},
+		{"the value is repeated", write{value: "a"}, 0},
+		{"the value changes", write{value: "b"}, 2},
+		{"the value becomes empty", write{}, 2},
+	} {
+		changes = 0
+		merge(replica, must(writer.write("key", step.write)))
+		if changes != step.changes {
+			t.Errorf("%s: the two maps report %d changes, want %d", step.name, changes, step.changes)
+		}
+	}
+}
+
 // Replicas with wrong clocks write, and get each other's changes in any order, twice or never. One round of repairs
 // then makes them equal to a replica that got every change once, in order.
 func TestAnyOrderLossAndDoublingConverges(t *testing.T) {
