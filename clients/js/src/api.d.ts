@@ -152,6 +152,7 @@ export interface Client {
 
   /**
    * Serves until SIGTERM, Ctrl-C or `stop`, and then closes the client. A second of those cancels the handlers, as does the end of `grace`.
+   * Two signals within half a second count as one.
    * It also ends when no listener or subscription is left. It rejects with the error of one that the agent has ended for good.
    */
   serve(options?: StopOptions): Promise<void>;

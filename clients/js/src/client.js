@@ -165,7 +165,9 @@ class Client {
    */
   async #begin(fields, onLagged, consume) {
     const connection = this.#connection;
-    const receiver = new Receiver({ connection, fields, onLagged, onEnd: (ended, error) => this.#receiverEnded(ended, error) });
+    const receiver = new Receiver({
+      connection, fields, onLagged, defer: this.#platform.defer, onEnd: (ended, error) => this.#receiverEnded(ended, error),
+    });
     const consumer = consume(receiver);
     const attaching = { fields, body: NO_BYTES, timeout: DEFAULT_TIMEOUT };
     await connection.withRoom(attaching, performance.now() + DEFAULT_TIMEOUT, true, (session) => {

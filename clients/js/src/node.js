@@ -16,6 +16,7 @@ export { HANDLER_FAILED, NOT_DELIVERED, Never, NotNow, ParleyError, UNKNOWN } fr
 /** @typedef {import("node:stream").Duplex} Socket */
 
 const STOP_SIGNALS = ["SIGINT", "SIGTERM"];
+const ECHO_TIME = 500; // in which a further signal is the same stop: npm and timeout(1) deliver one twice
 const RESPONSE_CHARACTERS = 64 << 10;
 
 /** @type {typeof import("./api.js").connect} */
@@ -126,9 +127,30 @@ function linkTo(socket) {
 
 /** @param {() => void} stop */
 function onStopSignal(stop) {
-  for (const signal of STOP_SIGNALS) process.on(signal, stop);
+  let isServing = true;
+  let awaitsEcho = false;
+
+  function onSignal() {
+    if (awaitsEcho) return;
+    awaitsEcho = true;
+    // Timers run before input, so an echo that has waited behind a busy handler gets one more turn.
+    setTimeout(() => setImmediate(endEchoes), ECHO_TIME).unref();
+    stop();
+  }
+
+  function endEchoes() {
+    awaitsEcho = false;
+    if (!isServing) restore();
+  }
+
+  function restore() {
+    for (const signal of STOP_SIGNALS) process.off(signal, onSignal);
+  }
+
+  for (const signal of STOP_SIGNALS) process.on(signal, onSignal);
   return () => {
-    for (const signal of STOP_SIGNALS) process.off(signal, stop);
+    isServing = false;
+    if (!awaitsEcho) restore(); // a quick drain is over before the echo, which must not end the program while it closes
   };
 }
 

@@ -14,11 +14,14 @@ import { Deferred, Queue } from "./waiting.js";
  * @property {import("./connection.js").Connection} connection
  * @property {Frame} fields of the frame that attaches it
  * @property {((lost: number | undefined) => void) | undefined} onLagged
+ * @property {(task: () => void) => void} defer Runs a task in the next turn of the event loop.
  * @property {(receiver: Receiver, error: ParleyError | undefined) => void} onEnd
  */
 
 const RETRY_PAUSE = 250;
 const ERROR_CHARACTERS = 2000;
+const TURN_TIME = 2; // of work on messages, after which the event loop gets its turn
+const QUICK_REPLIES = 16; // in a row, after which a listener's replies may leave together
 
 /** The place of missed messages in a queue. */
 class Gap {
@@ -56,6 +59,7 @@ export class Receiver {
   /** @type {Queue<Delivery | Gap>} */
   #queue = new Queue();
   #received = 0;
+  #turnEnds = 0;
 
   /** @param {Settings} settings */
   constructor(settings) {
@@ -224,14 +228,26 @@ export class Receiver {
     return undefined;
   }
 
+  /** Whether messages wait, and the work on earlier ones has kept the event loop from the agent for long enough. */
+  get isTurnOver() {
+    return this.#queue.length > 0 && performance.now() > this.#turnEnds;
+  }
+
+  async nextTurn() {
+    const { defer } = this.#settings;
+    await new Promise((resolve) => defer(() => resolve(undefined)));
+    this.#turnEnds = performance.now() + TURN_TIME;
+  }
+
   /**
    * @param {Delivery} delivery
    * @param {Uint8Array} reply
+   * @param {boolean} [mayWait] for the answers to the next messages in the queue
    */
-  succeed(delivery, reply) {
+  succeed(delivery, reply, mayWait) {
     const limit = this.#session?.messageBytes ?? Infinity;
     if (reply.length <= limit) {
-      this.#answer(delivery, {}, reply);
+      this.#answer(delivery, {}, reply, mayWait && this.#queue.length > 0);
       return;
     }
     const problem = `the reply of ${reply.length} bytes is too large; the limit is ${limit}`;
@@ -256,13 +272,16 @@ export class Receiver {
   }
 
   /**
+   * Sends an answer at once, since the program may block the event loop next.
    * @param {Delivery} delivery
    * @param {Frame} fields
    * @param {Uint8Array} [body]
+   * @param {boolean} [mayWait] It leaves with later frames.
    */
-  #answer(delivery, fields, body) {
+  #answer(delivery, fields, body, mayWait) {
     if (delivery.seq !== undefined && delivery.session === this.#session) {
       this.#session.write({ type: "answer", ref: this.#ref, seq: delivery.seq, ...fields }, body);
+      if (!mayWait) this.#session.writeNow();
     }
     this.inProgress.delete(delivery);
     this.#endIfDone();
@@ -300,6 +319,7 @@ export class Listener {
   #handler;
   #freeSlots;
   #isStarting = false;
+  #quickReplies = 0; // since a handler last took longer than a turn
 
   /**
    * @param {Receiver} receiver
@@ -331,26 +351,35 @@ export class Listener {
   #wake() {
     if (this.#isStarting || this.#freeSlots === 0) return;
     this.#isStarting = true;
-    queueMicrotask(() => {
-      this.#isStarting = false;
-      this.#startHandlers();
-    });
+    queueMicrotask(() => this.#startHandlers());
   }
 
-  #startHandlers() {
+  async #startHandlers() {
+    const receiver = this.#receiver;
     while (this.#freeSlots > 0) {
-      const delivery = this.#receiver.take();
-      if (!delivery) return;
+      const delivery = receiver.take();
+      if (!delivery) break;
       this.#handle(delivery);
+      await undefined; // a handler that has returned is answered before the next one begins
+      if (receiver.isTurnOver) await receiver.nextTurn();
     }
+    this.#isStarting = false;
   }
 
   /** @param {Delivery} delivery */
   async #handle(delivery) {
     this.#freeSlots--;
     try {
-      const result = await this.#handler(delivery.message);
-      this.#receiver.succeed(delivery, delivery.message.kind === "request" ? encodeBody(result) : NO_BYTES);
+      if (delivery.message.kind === "request") {
+        const began = performance.now();
+        const reply = encodeBody(await this.#handler(delivery.message));
+        // A write costs more than a quick handler. So after many quick replies, those of one turn share a write.
+        this.#quickReplies = performance.now() - began < TURN_TIME ? this.#quickReplies + 1 : 0;
+        this.#receiver.succeed(delivery, reply, this.#quickReplies > QUICK_REPLIES);
+      } else {
+        await this.#handler(delivery.message);
+        this.#receiver.succeed(delivery, NO_BYTES);
+      }
     } catch (e) {
       this.#receiver.fail(delivery, e);
     }
@@ -387,6 +416,7 @@ export class Subscription {
         if (delivery) {
           yield delivery.message;
           receiver.succeed(delivery, NO_BYTES);
+          if (receiver.isTurnOver) await receiver.nextTurn();
         } else if (receiver.isExhausted) {
           break;
         } else {

@@ -164,8 +164,55 @@ for (const [second, outcome] of [["SIGUSR2", undefined], ["SIGINT", UNKNOWN]]) {
     await once(worker.stdout, "data");
     worker.kill("SIGTERM");
     await until(() => !agent.run("groups", "--json").includes("workers"));
-    worker.kill(second);
-    assert.deepEqual([await call, await worker.ended], [outcome, [0, null]]);
+    const repeating = setInterval(() => worker.kill(second), 100); // the first ones may count as echoes
+    const got = await call;
+    clearInterval(repeating);
+    assert.equal(got, outcome);
+    if (!outcome) assert.deepEqual(await worker.ended, [0, null]);
+  });
+}
+
+test("two signals within a moment are one", async (t) => {
+  const { machine, client } = await agentAndClient(t);
+  const worker = run(machine, `
+    const p = await connect();
+    await p.listen("job", async () => {
+      await new Promise(setImmediate); // by then serve has the signals
+      process.emit("SIGTERM");
+      process.emit("SIGTERM");
+      await p.publish("news", "", { confirm: true, timeout: ${timeout} });
+    });
+    await p.serve();`);
+  await client.send("a", "job", "", { wait: true, timeout });
+  assert.deepEqual(await worker.ended, [0, null]);
+});
+
+for (const kind of ["send", "request"]) {
+  test(`the answer to a ${kind} leaves before the next handler blocks`, async (t) => {
+    const { machine, client, agent } = await agentAndClient(t);
+    const permit = (number) => path.join(machine.dir, `permit${number}`);
+    // It blocks its event loop until three messages wait, and then in each handler.
+    const worker = run(machine, `
+      import fs from "node:fs";
+      let permits = 0;
+      function block() {
+        while (!fs.existsSync("${permit("")}" + permits)) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);
+        permits++;
+      }
+      const p = await connect();
+      await p.listen("job", { group: "workers", slots: 3, limit: 3 }, async () => block());
+      fs.writeSync(1, "listening");
+      block();
+      await p.serve();`);
+    await once(worker.stdout, "data");
+    let finished = 0;
+    const calls = range(3).map(() => client[kind]("@workers", "job", "", { wait: true, timeout }).then(() => finished++));
+    await until(() => /"running": ?3/.test(agent.run("groups", "--json")));
+    for (const number of range(4)) {
+      fs.writeFileSync(permit(number), "");
+      await until(() => finished === number);
+    }
+    await Promise.all(calls);
   });
 }
 

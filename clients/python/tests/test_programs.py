@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 import unittest
 from concurrent.futures import Future, ThreadPoolExecutor
 
@@ -42,6 +43,26 @@ def job(message):
 with parley.blocking.connect() as p:
     listener = p.listen("job", job, group="workers")
     p.serve() if sys.argv[1] == "serve" else listener.wait()
+"""
+
+ECHO = """
+signal.raise_signal(signal.SIGTERM)
+"""
+
+# It begins when three messages wait. Each handler then blocks the event loop until it has read a line.
+BUSY_WORKER = """
+import asyncio, parley, sys
+
+async def main():
+    async with parley.connect() as p:
+        listener = await p.listen("job", lambda m: sys.stdin.readline(), slots=3, limit=3)
+        listener._is_idle = False
+        while len(listener._queue) < 3:
+            await asyncio.sleep(0.005)
+        listener._wake()
+        await p.serve()
+
+asyncio.run(main())
 """
 
 FORKING_CALLER = """
@@ -203,8 +224,35 @@ class Programs(Case):
             worker, call = self.begin_job(source, "serve")
             worker.send_signal(signal.SIGINT)
             wait_for(self.has_left_the_group)
+            time.sleep(parley._client._ECHO_SECONDS)
             worker.send_signal(signal.SIGINT)
             self.assertEqual((self.outcome(call), worker.wait(LIMIT)), (parley.UNKNOWN, 0))
+
+    def test_two_signals_within_a_moment_are_one(self) -> None:
+        for source in [ASYNC_WORKER, BLOCKING_WORKER]:
+            worker, call = self.begin_job(f"\nimport parley; parley._client._ECHO_SECONDS = {LIMIT}" + source + ECHO, "serve")
+            worker.terminate()
+            wait_for(self.has_left_the_group)
+            worker.terminate()
+            (self.machine.dir / "done").touch()
+            self.assertEqual((self.outcome(call), worker.wait(LIMIT)), ("handled", 0))
+
+    def test_signal_after_serve_has_its_former_effect(self) -> None:
+        source = "\nimport parley, time" + BLOCKING_WORKER + "time.sleep(parley._client._ECHO_SECONDS)" + ECHO
+        worker, _ = self.begin_job(source, "serve")
+        (self.machine.dir / "done").touch()
+        worker.terminate()
+        self.assertEqual(worker.wait(LIMIT), -signal.SIGTERM)
+
+    def test_answer_leaves_before_the_next_handler_blocks(self) -> None:
+        for call in [self.client.send, self.client.request]:
+            worker = self.enter(subprocess.Popen([sys.executable, "-c", BUSY_WORKER], stdin=subprocess.PIPE, bufsize=1, text=True))
+            calls: list[Future[object]] = [self.threads.submit(call, "a", "job", wait=True, timeout=LIMIT) for _ in range(3)]
+            assert worker.stdin
+            for finished in range(1, 4):
+                worker.stdin.write("\n")
+                wait_for(lambda: sum(c.done() for c in calls) == finished)
+            self.assertEqual(([self.outcome(c) for c in calls], worker.wait(LIMIT)), (["handled"] * 3, 0))
 
     def test_ctrl_c_without_serve(self) -> None:
         for source in [ASYNC_WORKER, BLOCKING_WORKER]:

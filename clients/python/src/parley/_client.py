@@ -7,6 +7,8 @@ import contextlib
 import os
 import signal
 import threading
+import time
+from types import FrameType
 from typing import Any, Callable, Generator, Iterable, Iterator, Mapping, overload
 
 from ._connection import Connection
@@ -18,6 +20,7 @@ from ._receivers import CLEANUP_SECONDS, Handler, Listener, OnLagged, Receiver, 
 from ._session import Frame
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+_ECHO_SECONDS = 0.5  # in which a further signal is the same stop: npm and timeout(1) deliver one twice
 
 
 def connect(*, agent: str | None = None, socket: str | None = None, url: str | None = None, token: str | None = None,
@@ -218,6 +221,8 @@ class Client:
     async def serve(self, grace: float | None = None) -> None:
         """Serve until SIGTERM, Ctrl-C or stop, and then drain. A second of those cancels the handlers, as does the end of grace.
 
+        Two signals within half a second count as one.
+
         It also returns when no listener or subscription is left. It raises the error of one that the agent has ended for good.
         """
         self._forbid_in_handler("serve")
@@ -301,16 +306,28 @@ def stop_on_signals(stop: Callable[[], object]) -> Iterator[None]:
     """Call stop at SIGINT and SIGTERM, if this is the main thread. A forked process reacts to them as it would without this."""
     pid = os.getpid()
     previous: dict[int, Any] = {}
+    is_serving = True
+    echoes_end = 0.0
 
     def restore() -> None:
         for number, handler in previous.items():
-            signal.signal(number, handler)
+            if signal.getsignal(number) is handle:
+                signal.signal(number, handler)
 
-    def handle(number: int, _: object) -> None:
-        if os.getpid() == pid:
+    def handle(number: int, frame: FrameType | None) -> None:
+        nonlocal echoes_end
+        is_ours = os.getpid() == pid
+        if is_ours and time.monotonic() < echoes_end:
+            return
+        if is_ours and is_serving:
+            echoes_end = time.monotonic() + _ECHO_SECONDS
             stop()
+            return
+        restore()
+        if callable(previous[number]):
+            previous[number](number, frame)
         else:
-            restore()
+            signal.signal(number, previous[number])
             signal.raise_signal(number)
 
     try:
@@ -319,7 +336,10 @@ def stop_on_signals(stop: Callable[[], object]) -> Iterator[None]:
                 previous[number] = signal.signal(number, handle)
         yield
     finally:
-        restore()
+        is_serving = False
+        # A quick drain is over before the echo, which must not end the program while it closes. The next signal then restores.
+        if time.monotonic() >= echoes_end:
+            restore()
 
 
 async def _wait_for_end(receivers: set[Receiver], timeout: float | None) -> None:

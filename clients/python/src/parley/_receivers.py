@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections import deque
+from time import monotonic
 from typing import Any, AsyncIterator, Callable, Optional, Union
 
 from ._connection import Connection
@@ -20,6 +21,8 @@ CLEANUP_SECONDS = 1.0  # for cancelled handlers, and for the last flush after an
 
 _RETRY_SECONDS = 0.25
 _ERROR_CHARACTERS = 2000
+_TURN_SECONDS = 0.002  # of work on messages, after which the event loop gets its turn
+_QUICK_REPLIES = 16  # in a row, after which a listener's replies may leave together
 
 
 class Gap:
@@ -232,12 +235,15 @@ class Receiver:
         error.__cause__ = exception
         self._connection.report(error)
 
-    def _answer(self, head: Head, body: bytes) -> None:
+    def _answer(self, head: Head, body: bytes, may_wait: bool = False) -> None:
+        """Send an answer at once, since the program may block the event loop next. With may_wait it leaves with later frames."""
         session = self._session
         if head.seq is None or session is None or head.session is not session:
             return
         if len(body) <= session.message_bytes:
             session.write(b'{"type":"answer","ref":%d,"seq":%d,"size":%d}\n%b\n' % (self._ref, head.seq, len(body), body))
+            if not may_wait:
+                session.write_now()
             return
         problem = f"the reply of {len(body)} bytes is too large; the limit is {session.message_bytes}"
         self._answer_error(head, problem)
@@ -247,6 +253,7 @@ class Receiver:
         if head.seq is not None and self._session and head.session is self._session:
             text = text[:_ERROR_CHARACTERS].encode(errors="replace").decode()
             self._session.write(frame("answer", ref=self._ref, seq=head.seq, error=text, **flags))
+            self._session.write_now()
 
 
 class Listener(Receiver):
@@ -259,6 +266,7 @@ class Listener(Receiver):
         self._slots: int = fields.get("slots", 1)
         self._workers: dict[asyncio.Task[None], Head | None] = {}  # with the message that each one handles
         self._starting: asyncio.Task[None] | None = None  # a worker that has not run yet
+        self._quick_replies = 0  # since a handler last ran beyond its turn
 
     async def drain(self) -> None:
         """Leave the groups, handle the messages that the agent has accepted, and end. Nothing is lost.
@@ -284,14 +292,17 @@ class Listener(Receiver):
             self._workers[self._starting] = None
 
     async def _work(self) -> None:
-        """Handle messages until the queue is empty.
+        """Handle messages until the queue is empty or the turn is over.
 
         One further worker is always about to start while messages wait, in case this handler suspends.
         So handlers that never suspend need two tasks for a whole batch.
+
+        A write costs more than a quick handler. So after many quick replies, those of one turn share a write.
         """
         worker, queue, workers = self._starting, self._queue, self._workers
         assert worker
         self._starting = None
+        turn_ends = monotonic() + _TURN_SECONDS
         try:
             while queue:
                 message = queue.popleft()
@@ -307,19 +318,25 @@ class Listener(Receiver):
                     result = self._handler(message)
                     if result is not None and type(result) is not bytes and inspect.isawaitable(result):
                         result = await result
-                    if head.seq is not None:
-                        self._answer(head, encode_body(result) if head.is_request else b"")
+                    if head.is_request:
+                        self._quick_replies += 1
+                        self._answer(head, encode_body(result), may_wait=self._quick_replies > _QUICK_REPLIES)
+                    elif head.seq is not None:
+                        self._answer(head, b"")
                 except asyncio.CancelledError:
                     self._answer_error(head, "the handler was cancelled")
                     raise
                 except Exception as e:
                     self._fail(head, e)
+                if monotonic() > turn_ends:
+                    self._quick_replies = 0
+                    return  # the event loop reads cancellations, and another worker goes on
                 if head.cancelled:
                     return  # the cancellation of this task must not reach another message
         finally:
             del workers[worker]
             self._wake()
-            if not workers and self._session:
+            if self._session:
                 self._session.write_now()
 
     def _fail(self, head: Head, exception: Exception) -> None:
@@ -346,6 +363,7 @@ class Subscription(Receiver):
 
     _held: Head | None = None  # of the message that the program has, if it needs an answer
     _arrival: asyncio.Future[None] | None = None
+    _turn_ends = 0.0
 
     def drain(self) -> None:
         """Take no new messages. The loop ends after those that the agent has accepted, so nothing is lost."""
@@ -365,6 +383,9 @@ class Subscription(Receiver):
     async def __anext__(self) -> Message:
         if self._held:
             self._release()
+        if self._queue and monotonic() > self._turn_ends:
+            await asyncio.sleep(0)  # a loop that never suspends would keep the client from the agent for a whole backlog
+            self._turn_ends = monotonic() + _TURN_SECONDS
         while True:
             if not self._queue:
                 await self._wait_for_queue()
