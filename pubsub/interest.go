@@ -85,10 +85,17 @@ func (x *interest) size() (selectors, bytes int) {
 }
 
 // checkQuota returns an error if s cannot be added.
-func (x *interest) checkQuota(s selector) error {
+func (x *interest) checkQuota(selectors ...selector) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.selectors[s] != 0 || len(x.selectors) < MaxPatterns && x.bytes+s.size() <= x.maxBytes() {
+	added, bytes := 0, 0
+	for _, s := range selectors {
+		if x.selectors[s] == 0 {
+			added++
+			bytes += s.size()
+		}
+	}
+	if added == 0 || len(x.selectors)+added <= MaxPatterns && x.bytes+bytes <= x.maxBytes() {
 		return nil
 	}
 	return fmt.Errorf(`%w: %s has %d of %d patterns, in %d of %d bytes; subscribe to a prefix such as "orders.*" instead`,

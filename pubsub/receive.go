@@ -162,7 +162,9 @@ func (x *subscriber) appendMatching(subs []*Subscription, r *run) []*Subscriptio
 			return
 		}
 		for _, s := range e.subs {
-			if r.Through == 0 || r.After < s.revision && s.revision <= r.Through {
+			isMeant := r.Through == 0 || r.After < e.since[s] && e.since[s] <= r.Through
+			hasIt := len(s.further) > 0 && slices.Contains(subs, s)
+			if isMeant && !hasIt {
 				subs = append(subs, s)
 			}
 		}

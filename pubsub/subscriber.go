@@ -37,7 +37,8 @@ type subscriber struct {
 type entry struct {
 	selector
 	subs     []*Subscription
-	slots    *unicast.Slots // of a group
+	since    map[*Subscription]uint64 // the revision of the interest at which each was added
+	slots    *unicast.Slots           // of a group
 	capacity int
 	turn     int
 }
@@ -67,21 +68,25 @@ func (x *subscriber) subscribe(s *Subscription) error {
 func (x *subscriber) add(s *Subscription) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if err := x.interest.checkQuota(s.selector); err != nil {
+	selectors := s.selectors()
+	if err := x.interest.checkQuota(selectors...); err != nil {
 		return err
 	}
 	if x.ended || !x.crew.Start(s.work) {
 		return ErrClosed
 	}
-	e := x.entries[s.selector]
-	if e == nil {
-		e = &entry{selector: s.selector, slots: unicast.NewSlots(0)}
-		x.entries[s.selector] = e
-		x.index.Add(s.pattern, e)
+	for _, sel := range selectors {
+		e := x.entries[sel]
+		if e == nil {
+			e = &entry{selector: sel, slots: unicast.NewSlots(0), since: make(map[*Subscription]uint64)}
+			x.entries[sel] = e
+			x.index.Add(sel.pattern, e)
+		}
+		e.subs = append(e.subs, s)
+		e.resize(s.parallel)
+		s.revision = x.interest.add(sel)
+		e.since[s] = s.revision
 	}
-	e.subs = append(e.subs, s)
-	e.resize(s.parallel)
-	s.revision = x.interest.add(s.selector)
 	return nil
 }
 
@@ -115,13 +120,16 @@ func (x *subscriber) withdraw(s *Subscription) {
 		return
 	}
 	s.wake()
-	e := x.entries[s.selector]
-	e.subs = slices.DeleteFunc(e.subs, func(other *Subscription) bool { return other == s })
-	e.resize(-s.parallel)
-	if len(e.subs) == 0 {
-		delete(x.entries, s.selector)
-		x.index.Remove(s.pattern, e)
-		x.interest.remove(s.selector)
+	for _, sel := range s.selectors() {
+		e := x.entries[sel]
+		e.subs = slices.DeleteFunc(e.subs, func(other *Subscription) bool { return other == s })
+		delete(e.since, s)
+		e.resize(-s.parallel)
+		if len(e.subs) == 0 {
+			delete(x.entries, sel)
+			x.index.Remove(sel.pattern, e)
+			x.interest.remove(sel)
+		}
 	}
 }
 
@@ -130,7 +138,11 @@ func (x *subscriber) withdrawAll() (all []*Subscription) {
 	x.mu.Lock()
 	x.ended = true
 	for _, e := range x.entries {
-		all = append(all, e.subs...)
+		for _, s := range e.subs {
+			if e.selector == s.selector { // and not one of its further patterns
+				all = append(all, s)
+			}
+		}
 	}
 	x.mu.Unlock()
 	for _, s := range all {

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -77,15 +79,22 @@ func Borrow() SubscribeOption { return func(s *Subscription) { s.borrows = true 
 // 1,024 topics. In a group it includes those whose outcome is unknown.
 func OnLagged(f func(missed int)) SubscribeOption { return func(s *Subscription) { s.onLagged = f } }
 
+func init() {
+	pattern.Further = func(patterns []string) any {
+		return SubscribeOption(func(s *Subscription) { s.further = patterns })
+	}
+}
+
 // Subscription is a handler's interest in a pattern. All methods may be called concurrently.
 type Subscription struct {
 	t *Topics
 	selector
+	further  []string // patterns beside that of selector
 	handler  Handler
 	onLagged func(int)
 	parallel int // written with subscriber.mu and mu held
 	borrows  bool
-	revision uint64 // of the interest, when it was added
+	revision uint64 // of the interest, when its last pattern was added
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -134,7 +143,23 @@ func (s *Subscription) check() error {
 	case s.t.node.IsObserver():
 		return fmt.Errorf("%w for an observer, which publishers do not see; subscribe at a member", ErrInvalid)
 	}
+	for _, p := range s.further {
+		if err := CheckPattern(p); err != nil {
+			return err
+		}
+	}
 	return errors.Join(CheckPattern(s.pattern), checkGroup(s.group))
+}
+
+// selectors returns a selector for each of its different patterns.
+func (s *Subscription) selectors() []selector {
+	all := []selector{s.selector}
+	for _, p := range s.further {
+		if next := (selector{pattern: p, group: s.group}); !slices.Contains(all, next) {
+			all = append(all, next)
+		}
+	}
+	return all
 }
 
 const maxParallel = 1 << 16

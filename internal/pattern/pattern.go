@@ -98,7 +98,7 @@ func Widening(p string) string {
 // Index finds values by the topics that their patterns match. The zero value is empty.
 type Index[V comparable] struct {
 	byHead map[string][]item[V] // by the text before the first star
-	heads  [256]uint16          // how many patterns have a head of each length
+	heads  [256]uint32          // how many patterns have a head of each length
 }
 
 type item[V any] struct {
@@ -140,3 +140,7 @@ func (x *Index[V]) Matching(topic string) iter.Seq[V] {
 		}
 	}
 }
+
+// Further returns a pubsub.SubscribeOption that gives a subscription outside of groups further patterns. A message
+// that matches several comes once. Package pubsub sets the variable when it is initialized.
+var Further func(patterns []string) (option any)
