@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/handoff"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/outbox"
@@ -52,6 +53,11 @@ type Config struct {
 
 	// InboxHandler handles messages from outboxes in place of Handler.
 	InboxHandler outbox.Handler
+
+	// OrderByTopic keeps pushes, Accepted sends and broadcasts in order only within each topic, so that a slow
+	// message delays no other topic. The handlers then run concurrently for different topics. By default one
+	// sender's pushes are handled one at a time, and so are all broadcasts.
+	OrderByTopic bool
 
 	// Intercept surrounds each call that sends a message: those of this package and of the node's parts, but not
 	// pings or Parley's own calls. Use it for traces, metrics and headers. For what arrives, there are
@@ -105,6 +111,10 @@ func (c *Config) complete() (err error) {
 	c.Cluster.RetryJoin = slices.Concat(c.Seeds, c.Cluster.RetryJoin)
 	c.Cluster.Hidden = true
 	c.installInterceptor()
+	if c.OrderByTopic {
+		handoff.UnicastByTopic(&c.Mail)
+		handoff.BroadcastByTopic(&c.Broadcast)
+	}
 	if c.Identity == "" {
 		return nil
 	}

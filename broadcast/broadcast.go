@@ -11,7 +11,9 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/callhook"
+	"github.com/parley-mesh/parley/internal/handoff"
 	"github.com/parley-mesh/parley/internal/quiet"
 )
 
@@ -54,7 +56,7 @@ type Message struct {
 }
 
 // Handler handles the broadcasts of other nodes, one at a time and in order of arrival. A slow
-// handler delays later messages.
+// handler delays later messages; with parley.Config.OrderByTopic, only those of its topic.
 //
 // An error for a reliable message goes to the sender. An error for a best-effort message is
 // logged and counted. A panic is recovered, logged with its stack and treated as an error.
@@ -80,7 +82,8 @@ type Config struct {
 	Fanout     int          // concurrent sends of one Reliable call; default 32
 	Logger     *slog.Logger // nil: slog.Default()
 
-	hook *callhook.Hook // nil: calls are not intercepted
+	hook    *callhook.Hook // nil: calls are not intercepted
+	byTopic bool           // see parley.Config.OrderByTopic
 }
 
 // Limits of the formats and the defaults.
@@ -142,7 +145,8 @@ type Broadcaster struct {
 	detach   func() // nil until gossip is attached
 	reserved bool   // the overlay's topic is ours
 
-	queue *queue // to the worker; idle without a handler
+	queue   *queue                 // to the worker; idle without a handler
+	byTopic *handoff.Lanes[string] // from the worker; nil if it runs the handler itself
 
 	mu       sync.Mutex
 	heard    window[struct{}] // gossip seen
@@ -190,6 +194,9 @@ func Open(g Gossip, s Sender, h Handler, cfg Config) (*Broadcaster, error) {
 	}
 	b.log = quiet.New(cfg.Logger.With("node", b.self, "service", "broadcast"))
 	b.ctx, b.cancel = context.WithCancelCause(context.Background())
+	if cfg.byTopic {
+		b.byTopic = handoff.NewLanes[string](budgetOf(s), b.queue.maxBytes)
+	}
 	if h != nil {
 		b.running.Go(b.work) // ended by queue.close, waited for in Close
 	}
@@ -211,6 +218,14 @@ func Open(g Gossip, s Sender, h Handler, cfg Config) (*Broadcaster, error) {
 		}
 	}
 	return b, nil
+}
+
+// budgetOf returns the node's memory budget, or one of its own for a Sender that has none.
+func budgetOf(s Sender) *budget.Budget {
+	if m, ok := s.(interface{ Budget() *budget.Budget }); ok {
+		return m.Budget()
+	}
+	return budget.New(2 * parts * maxQueuedBytes)
 }
 
 // offersMailbox reports whether the other nodes find a mailbox here, now. A Sender
@@ -245,6 +260,7 @@ func (b *Broadcaster) Close() error {
 		b.detach()
 	}
 	b.running.Wait()
+	b.byTopic.Wait()
 	if b.reserved {
 		// After the wait: until here the others are told that we are closing.
 		_ = b.sender.Reserve(reliableTopic, nil)

@@ -8,6 +8,7 @@ import (
 	"runtime/debug"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/handoff"
 )
 
 // work runs the handler, message after message, until the queue is closed.
@@ -19,8 +20,9 @@ func (b *Broadcaster) work() {
 		}
 		if b.begins(j) {
 			b.handle(j)
+		} else {
+			b.queue.finish(j)
 		}
-		b.queue.finish()
 	}
 }
 
@@ -34,16 +36,67 @@ func (b *Broadcaster) Flush(ctx context.Context) error {
 	return fmt.Errorf("broadcast: flush: %d received broadcasts not handled: %w", left, cmp.Or(context.Cause(ctx), ErrClosed))
 }
 
-// handle runs the handler on one message and tells its sender, or the log.
+// taker is a Handler with queues of its own.
+type taker interface {
+	// TakeBroadcast queues m or rejects it, without waiting, and calls done when m has its result.
+	// ctx is that of HandleBroadcast.
+	TakeBroadcast(ctx context.Context, m Message, done handoff.Done)
+}
+
+func init() {
+	handoff.BroadcastByTopic = func(config any) { config.(*Config).byTopic = true }
+}
+
+// handle passes j to the handler. It waits for that only if all broadcasts share one order.
 func (b *Broadcaster) handle(j *job) {
-	ctx := b.ctx
-	if j.ctx != nil {
-		withCause, cancel := context.WithCancelCause(j.ctx)
-		defer cancel(nil)
-		defer context.AfterFunc(b.ctx, func() { cancel(ErrClosed) })()
-		ctx = withCause
+	ctx, release := b.contextFor(j)
+	done := func(err error) {
+		release()
+		b.finish(j, err)
 	}
-	err := b.call(ctx, j.msg)
+	if t, ok := b.handler.(taker); ok {
+		t.TakeBroadcast(ctx, j.msg, done)
+		return
+	}
+	if b.byTopic == nil {
+		done(b.call(ctx, j.msg))
+		return
+	}
+	queued := b.byTopic.TryAdd(j.msg.Topic, j.size(), func() {
+		switch {
+		case b.ctx.Err() != nil:
+			done(errClosing)
+		case ctx.Err() != nil:
+			done(errNotBegun)
+		default:
+			done(b.call(ctx, j.msg))
+		}
+	})
+	if !queued {
+		done(errBusy)
+	}
+}
+
+// contextFor returns the context of the handler of j. release must follow.
+func (b *Broadcaster) contextFor(j *job) (ctx context.Context, release func()) {
+	if j.ctx == nil {
+		return b.ctx, func() {}
+	}
+	ctx, cancel := context.WithCancelCause(j.ctx)
+	stop := context.AfterFunc(b.ctx, func() { cancel(ErrClosed) })
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
+}
+
+// finish counts the result of j, and tells its sender or the log.
+func (b *Broadcaster) finish(j *job, err error) {
+	defer b.queue.finish(j)
+	if err == errClosing || err == errNotBegun || err == errBusy {
+		b.giveUp(j, err)
+		return
+	}
 	b.count(&b.stats.Handled, 1)
 	if err != nil {
 		b.count(&b.stats.HandlerErrors, 1)
@@ -57,6 +110,23 @@ func (b *Broadcaster) handle(j *job) {
 		b.log.Warn("broadcast handler failed", slog.String("peer", j.msg.From),
 			slog.String("topic", j.msg.Topic), slog.Any("err", err))
 	}
+}
+
+// giveUp rejects j, which has left the queue and has not reached the handler.
+func (b *Broadcaster) giveUp(j *job, err error) {
+	switch {
+	case j.ctx == nil: // refuse counts it as dropped
+	case err == errNotBegun:
+		b.count(&b.stats.Expired, 1)
+	case err == errBusy:
+		b.count(&b.stats.Busy, 1)
+	}
+	if j.out != nil {
+		b.mu.Lock()
+		j.out.begun = false
+		b.mu.Unlock()
+	}
+	b.refuse(j, err)
 }
 
 // observedSender is a Sender that collects what a node's status report says of its handlers and

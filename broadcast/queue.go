@@ -30,6 +30,8 @@ type job struct {
 	msg Message
 	ctx context.Context // the sender's patience; nil: it does not wait
 	out *outcome        // where it learns what became of it; nil for gossip
+
+	number int // counts the jobs that the queue has admitted
 }
 
 func (j *job) size() int { return len(j.msg.Topic) + len(j.msg.Body) }
@@ -60,9 +62,13 @@ type queue struct {
 	waiting []*waiter       // in order of arrival
 	closed  bool
 
-	taken, finished int        // jobs, by the worker
-	progress        await.Bell // rung when a job is finished, or the queue is closed
+	admitted, finished int // jobs
+	flushes            []*flush
+	progress           await.Bell // rung when a job is finished, or the queue is closed
 }
+
+// flush waits for the jobs up to a number, which may finish in any order.
+type flush struct{ last, left int }
 
 type waiter struct {
 	job      *job
@@ -161,6 +167,8 @@ func (q *queue) admit() {
 			return
 		}
 		q.waiting = slices.Delete(q.waiting, i, i+1)
+		q.admitted++
+		w.job.number = q.admitted
 		q.items = append(q.items, w.job)
 		q.all.add(w.job)
 		own.add(w.job)
@@ -184,7 +192,6 @@ func (q *queue) take() (*job, bool) {
 	j := q.items[0]
 	q.items[0] = nil
 	q.items = q.items[1:]
-	q.taken++
 	q.all.remove(j)
 	own := q.from[j.msg.From]
 	own.remove(j)
@@ -195,21 +202,28 @@ func (q *queue) take() (*job, bool) {
 	return j, true
 }
 
-// finish records that the worker is done with the job that it took.
-func (q *queue) finish() {
+// finish records that a job that was taken has its result.
+func (q *queue) finish(j *job) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.finished++
+	for _, f := range q.flushes {
+		if j.number <= f.last {
+			f.left--
+		}
+	}
 	q.progress.Ring()
 }
 
-// flush waits until the jobs that are queued now are finished, and returns how many are not.
+// flush waits until the jobs that are admitted by now are finished, and returns how many are not.
 func (q *queue) flush(ctx context.Context) (left int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	last := q.taken + len(q.items)
-	q.progress.Await(&q.mu, ctx.Done(), nil, func() bool { return q.finished >= last || q.closed })
-	return max(last-q.finished, 0)
+	f := &flush{last: q.admitted, left: q.admitted - q.finished}
+	q.flushes = append(q.flushes, f)
+	q.progress.Await(&q.mu, ctx.Done(), nil, func() bool { return f.left == 0 || q.closed })
+	q.flushes = slices.DeleteFunc(q.flushes, func(other *flush) bool { return other == f })
+	return f.left
 }
 
 // close ends the waiting of all and returns what was queued.

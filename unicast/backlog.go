@@ -174,6 +174,9 @@ func (m *Messenger) handlePending(p *pending) {
 			return
 		}
 	}
+	if m.handOff(m.ctx, env, p.in) {
+		return
+	}
 	s, text, _ := m.handle(m.ctx, env, p.in)
 	m.reportPending(env, s, text)
 }

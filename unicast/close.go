@@ -67,6 +67,7 @@ func (m *Messenger) Shutdown(ctx context.Context) error {
 	m.pool.CloseSplices()
 	// Replies may not have been written yet, and received pushes are still being handled.
 	m.shutdownListeners(ctx, &left)
+	m.handedOff.wait(ctx)
 
 	// Only the work that handlers have made remains.
 	m.own.pushing.Shut()
@@ -76,6 +77,8 @@ func (m *Messenger) Shutdown(ctx context.Context) error {
 	}
 	m.lateHandlers.Shut()
 	left.handlers += m.lateHandlers.Wait(ctx)
+	left.received += m.handedOff.pushes.Wait(ctx)
+	left.handlers += m.handedOff.accepted.Wait(ctx)
 	left.streams += m.streams.drain(ctx, true)
 	m.holds.Shut()
 	left.calls += m.holds.Wait(ctx)
@@ -256,6 +259,7 @@ func (m *Messenger) startClose() {
 			}
 			wg.Wait()
 			m.crew.Wait()
+			m.handedOff.byTopic.Wait()
 			m.pool.FlushLog()
 		}()
 	})

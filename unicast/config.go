@@ -96,6 +96,7 @@ type Config struct {
 	hook            *callhook.Hook     // nil: calls are not intercepted
 	fitWindow       bool               // InFlight was not set
 	fitStreamWindow bool               // StreamWindow was not set
+	byTopic         bool               // see parley.Config.OrderByTopic
 	level           int                // the protocol level to answer with; tests pose as earlier releases
 }
 

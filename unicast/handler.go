@@ -45,6 +45,7 @@ type Message struct {
 //   - One sender's pushes run one at a time, in order, also across connections. A push that arrives
 //     too late for that is dropped and counted.
 //   - One sender's [Accepted] messages run one at a time, in order.
+//   - With parley.Config.OrderByTopic, these two orders hold for each topic, and topics do not wait for each other.
 //
 // # Context
 //

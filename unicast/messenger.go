@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/internal/handoff"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
@@ -53,6 +54,7 @@ type Messenger struct {
 	handling  atomic.Int64
 	keys      once.Keys
 	accepted  backlogs
+	handedOff handedOff
 	order     order
 	groups    groups
 	watch     chan struct{} // buffered: a check by cancelOrphans is due
@@ -138,6 +140,9 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	m.own.slots = make(chan struct{}, cfg.InFlight)
 	m.own.pushes = backlogs{m: m, senders: make(map[string]*backlog)}
 	m.accepted = backlogs{m: m, senders: make(map[string]*backlog)}
+	if cfg.byTopic {
+		m.handedOff.byTopic = handoff.NewLanes[senderTopic](m.budget, cfg.QueueBytes)
+	}
 	m.streams.init(m)
 	m.groups.init(m)
 	m.unattended.init(m)

@@ -134,10 +134,13 @@ func (m *Messenger) handleRun(ctx context.Context, s *session, r *knownRoute, in
 		binary.BigEndian.PutUint64(id[8:], s.base+s.shorts+1) // early: copying it right after this store would stall
 		span := timing.Start(s.shorts)
 		_, err := r.handle(ctx, msg)
-		timing.Stop(span)
-		if err == nil {
+		switch err {
+		case nil:
+			timing.Stop(span)
 			handled++
-		} else {
+		case errHandedOff: // give counts and times it
+		default:
+			timing.Stop(span)
 			m.notHandled(&r.env, m.countResult(&r.env, statusOf(ctx, &r.env, err)), errorText(err))
 		}
 		if received == maxPushRun || r.rules != m.rules() || !in.Next(head) {

@@ -124,6 +124,9 @@ func (m *Messenger) admit(ctx context.Context, env *codec.Envelope, in *sp.Inbou
 		return m.countResult(env, codec.StatusBusy), "not begun in time", nil
 	}
 	if env.Kind == codec.KindPush {
+		if m.handOff(ctx, env, in) {
+			return codec.StatusOK, "", nil
+		}
 		return m.handle(ctx, env, in)
 	}
 	g := m.enterHandler(in)

@@ -146,6 +146,13 @@ func (m *Messenger) resolve(r *knownRoute, in *sp.Inbound, checked rules) {
 		f = h.Handle
 	}
 	r.handle, r.borrows = f, borrows
+	if t := m.takerFor(h); t != nil && r.env.Kind == codec.KindPush {
+		r.borrows = false
+		r.handle = func(ctx context.Context, msg Message) ([]byte, error) {
+			m.give(ctx, t, msg)
+			return nil, errHandedOff
+		}
+	}
 }
 
 // find returns the handler to call for topic, and whether it borrows bodies.

@@ -1,0 +1,124 @@
+package handoff
+
+import (
+	"context"
+	"sync"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/budget"
+)
+
+// Memory that is charged beside the bytes of the messages.
+const (
+	taskBytes = 512
+	laneBytes = 8 << 10 // for its goroutine
+)
+
+// Lanes runs the tasks of one key in order, and those of different keys at the same time.
+// All methods may be called concurrently.
+type Lanes[K comparable] struct {
+	limit int // bytes that wait in one lane
+
+	mu     sync.Mutex
+	memory budget.Account // of all lanes
+	lanes  map[K]*lane    // each has a goroutine, which ends when the lane is empty
+	room   await.Bell
+}
+
+type lane struct {
+	waiting []task
+	bytes   int // of waiting
+}
+
+type task struct {
+	run   func()
+	bytes int
+}
+
+// NewLanes returns Lanes in each of which limit bytes may wait. Together they take their memory from b.
+func NewLanes[K comparable](b *budget.Budget, limit int) *Lanes[K] {
+	return &Lanes[K]{limit: limit, memory: b.Account(0), lanes: make(map[K]*lane)}
+}
+
+// Add queues run, which handles a message of that size. It waits for room, and returns false if ctx ends first.
+func (x *Lanes[K]) Add(ctx context.Context, key K, size int, run func()) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.room.Await(&x.mu, ctx.Done(), nil, func() bool { return x.addLocked(key, size, run) })
+}
+
+// TryAdd is Add that does not wait.
+func (x *Lanes[K]) TryAdd(key K, size int, run func()) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.addLocked(key, size, run)
+}
+
+func (x *Lanes[K]) addLocked(key K, size int, run func()) bool {
+	t, l := task{run, size + taskBytes}, x.lanes[key]
+	if l == nil {
+		if !x.memory.Take(laneBytes + t.bytes) {
+			return false
+		}
+		l = new(lane)
+		x.lanes[key] = l
+		go x.work(key, l) // Wait waits for it
+	} else if l.bytes > 0 && l.bytes+t.bytes > x.limit || !x.memory.Take(t.bytes) {
+		return false
+	}
+	l.waiting = append(l.waiting, t)
+	l.bytes += t.bytes
+	return true
+}
+
+// work empties l. If a task ends the goroutine, another one takes over.
+func (x *Lanes[K]) work(key K, l *lane) {
+	for {
+		t, ok := x.next(key, l)
+		if !ok {
+			return
+		}
+		x.run(t, func() { go x.work(key, l) })
+	}
+}
+
+func (x *Lanes[K]) run(t task, takeOver func()) {
+	returned := false
+	defer func() {
+		x.mu.Lock()
+		x.memory.Give(t.bytes)
+		x.mu.Unlock()
+		if !returned {
+			takeOver()
+		}
+	}()
+	t.run()
+	returned = true
+}
+
+// next removes the oldest task of l. False ends the lane.
+func (x *Lanes[K]) next(key K, l *lane) (t task, ok bool) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	defer x.room.Ring()
+	if len(l.waiting) == 0 {
+		delete(x.lanes, key)
+		x.memory.Give(laneBytes)
+		return t, false
+	}
+	t = l.waiting[0]
+	l.waiting[0] = task{}
+	l.waiting = l.waiting[1:]
+	l.bytes -= t.bytes
+	return t, true
+}
+
+// Wait returns when all tasks have ended. A nil Lanes has none.
+func (x *Lanes[K]) Wait() {
+	if x == nil {
+		return
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.room.Await(&x.mu, nil, nil, func() bool { return len(x.lanes) == 0 })
+}

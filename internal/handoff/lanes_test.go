@@ -1,0 +1,51 @@
+package handoff
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/budget"
+)
+
+func TestFullLaneHoldsUpOnlyItself(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, limit = 1000, 10 * (1000 + taskBytes)
+		memory := budget.New(1 << 20)
+		lanes := NewLanes[string](memory, limit)
+		slow := func() { time.Sleep(time.Minute) }
+		lanes.TryAdd("slow", size, slow)
+		synctest.Wait() // it runs
+		waiting := 0
+		for lanes.TryAdd("slow", size, slow) {
+			waiting++
+		}
+		if waiting != 10 || !lanes.TryAdd("other", size, func() {}) {
+			t.Errorf("%d tasks wait in the lane, or another lane has no room", waiting)
+		}
+		brief, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if lanes.Add(brief, "slow", size, slow) || !lanes.Add(t.Context(), "slow", size, slow) {
+			t.Error("Add does not wait for room within its context")
+		}
+		lanes.Wait()
+		if memory.Used() != 0 {
+			t.Errorf("%d bytes stay in use", memory.Used())
+		}
+	})
+}
+
+func TestLanesStayWithinTheBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := budget.New(1 << 20)
+		lanes := NewLanes[int](memory, 1<<20)
+		for key := range 1000 {
+			lanes.TryAdd(key, 0, func() { time.Sleep(time.Second) })
+		}
+		if used := memory.Used(); used == 0 || used > memory.Limit() {
+			t.Errorf("%d bytes are in use", used)
+		}
+		lanes.Wait()
+	})
+}

@@ -1,0 +1,156 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/handoff"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// This file passes pushes and Accepted messages to a handler that queues them itself. Otherwise they wait for
+// the handler one at a time for each sender.
+
+func init() {
+	handoff.UnicastByTopic = func(config any) { config.(*Config).byTopic = true }
+}
+
+// taker is a Handler with queues of its own.
+type taker interface {
+	// Take queues m, whose Body it owns, and calls done when m has its result. While the queue is full
+	// it waits, until ctx ends. One sender's messages come in order.
+	Take(ctx context.Context, m Message, done handoff.Done)
+}
+
+// handedOff counts the messages that takers have.
+type handedOff struct {
+	pushes, accepted handoff.Count
+	byTopic          *handoff.Lanes[senderTopic] // nil without parley.Config.OrderByTopic
+}
+
+type senderTopic struct{ from, topic string }
+
+func (h *handedOff) open() int { return h.pushes.Open() + h.accepted.Open() }
+
+// wait waits until all messages have their results or ctx ends.
+func (h *handedOff) wait(ctx context.Context) {
+	h.pushes.Wait(ctx)
+	h.accepted.Wait(ctx)
+}
+
+// errHandedOff is what the handler of a knownRoute returns for a push that a taker has.
+var errHandedOff = errors.New("the result follows")
+
+// takerFor returns the taker of the messages that h handles, or nil.
+func (m *Messenger) takerFor(h Handler) taker {
+	if t, ok := h.(taker); ok {
+		return t
+	}
+	if h != nil && m.handedOff.byTopic != nil {
+		return topicOrder{m, h}
+	}
+	return nil
+}
+
+// handOff gives a push or an Accepted message to its taker, and reports whether it has one.
+func (m *Messenger) handOff(ctx context.Context, env *codec.Envelope, in *sp.Inbound) bool {
+	if reservedTopic(env.Topic) {
+		return false
+	}
+	h, _ := find(m.handler, env.Topic)
+	t := m.takerFor(h)
+	if t == nil {
+		return false
+	}
+	if in != nil {
+		m.noteHandler()
+	}
+	var msg Message
+	msg.fill(env, in)
+	msg.Body = taken(in, env.Body)
+	m.give(ctx, t, msg)
+	return true
+}
+
+// give passes msg to t, and counts its result when that comes.
+func (m *Messenger) give(ctx context.Context, t taker, msg Message) {
+	count := &m.handedOff.pushes
+	if msg.Kind != codec.KindPush {
+		count = &m.handedOff.accepted
+	}
+	count.Add()
+	kind, from, topic := msg.Kind, msg.From, msg.Topic
+	timing := &m.timings.handlers[kind]
+	span := timing.Start(msg.ID.Seq())
+	t.Take(ctx, msg, func(err error) {
+		defer count.Remove()
+		timing.Stop(span)
+		m.countHandedOff(&codec.Envelope{Kind: kind, From: from, Topic: topic}, err)
+	})
+}
+
+func (m *Messenger) countHandedOff(env *codec.Envelope, err error) {
+	s, text := codec.StatusOK, ""
+	panicked, isPanic := err.(panicError)
+	switch {
+	case err == nil:
+	case err == ErrExpired:
+		m.counters.of(env).expired.Add(1)
+		m.quiet.Warn("accepted message was not handled in time", slog.String("peer", env.From), slog.String("topic", env.Topic))
+		return
+	case isPanic:
+		s, text = codec.StatusHandlerPanic, string(panicked)
+	default:
+		s, text = statusOf(m.ctx, env, err), errorText(err)
+	}
+	m.noteResult(env.Topic, s, err)
+	m.reportPending(env, m.countResult(env, s), text)
+}
+
+// topicOrder is the taker of a Go handler that has asked for order by topic.
+type topicOrder struct {
+	m       *Messenger
+	handler Handler
+}
+
+// panicError is the result of a handler that has not returned. It has been logged.
+type panicError string
+
+func (e panicError) Error() string { return string(e) }
+
+var errNotBegunAtClose = fmt.Errorf("%w: the mailbox was closed before its handler began", ErrBusy)
+
+func (o topicOrder) Take(ctx context.Context, msg Message, done handoff.Done) {
+	size := len(msg.Body) + headerBytes(msg.Headers)
+	if !o.m.handedOff.byTopic.Add(ctx, senderTopic{msg.From, msg.Topic}, size, func() { o.handle(msg, done) }) {
+		done(errNotBegunAtClose)
+	}
+}
+
+func (o topicOrder) handle(msg Message, done handoff.Done) {
+	m := o.m
+	switch {
+	case m.ctx.Err() != nil:
+		done(errNotBegunAtClose)
+		return
+	case !msg.Expires.IsZero() && time.Now().After(msg.Expires):
+		done(ErrExpired)
+		return
+	}
+	var err error
+	returned := false
+	m.handling.Add(1)
+	defer func() {
+		if !returned {
+			err = panicError(m.reportPanic(&codec.Envelope{From: msg.From, Topic: msg.Topic}, nil, recover()))
+		}
+		m.handling.Add(-1)
+		done(err)
+	}()
+	_, err = o.handler.Handle(m.ctx, msg)
+	returned = true
+}
