@@ -84,23 +84,6 @@ func (n *Node) fetchMembership(ctx context.Context, group string) (unknown []str
 	return unknown
 }
 
-// checkGroupOptions rejects options of to that do not fit its kind of receiver.
-func checkGroupOptions(op string, to api.Target) error {
-	var why string
-	var next api.Advice
-	switch group := to.Group() != ""; {
-	case !group && to.Owner != "":
-		why = "it is not a group"
-		next = api.Advise("%s chooses among the members of a group; write the group with its @, as in @workers", api.OptionOwner)
-	case group && to.Key != "" && to.Owner == "":
-		why = "each member remembers only its own idempotency keys"
-		next = api.Advise("add %s with the same key, or name a node", api.OptionOwner)
-	default:
-		return nil
-	}
-	return api.Explain(api.CodeUsage, api.NotDelivered, op+" to "+display.Word(to.Node)+" failed ("+api.NotDelivered+"): "+why, next, nil)
-}
-
 // resolveOwner replaces a group by the owner of to.Owner, for the calls that take no options.
 func (n *Node) resolveOwner(ctx context.Context, to api.Target) (_ api.Target, err error) {
 	if to.Owner != "" {

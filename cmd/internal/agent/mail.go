@@ -51,7 +51,7 @@ func (n *Node) Ping(ctx context.Context, to api.Target) (pong api.Pong, err erro
 
 // await checks the target's options, and waits for the node or a member of the group if to.Wait is set.
 func (n *Node) await(ctx context.Context, op string, to api.Target, service string) error {
-	if err := checkGroupOptions(op, to); err != nil || !to.Wait {
+	if err := to.CheckOptions(op); err != nil || !to.Wait {
 		return err
 	}
 	start := time.Now()

@@ -40,6 +40,7 @@ type Option struct {
 
 	long   string            // its name on the command line, if that differs
 	public []string          // kinds of messages for which the gateway and sessions accept it
+	local  []string          // further kinds for which the commands have it
 	field  func(*Target) any // returns a *bool, *string or *time.Duration
 }
 
@@ -48,6 +49,7 @@ var (
 	acknowledged = []string{KindSend, KindRequest}
 	direct       = []string{KindSend, KindRequest, KindPush}
 	remembered   = []string{KindSend, KindRequest, KindOutbox}
+	allKinds     = []string{KindSend, KindRequest, KindPush, KindOutbox, KindBroadcast, KindPublish}
 )
 
 // Options that advice names.
@@ -55,7 +57,7 @@ var (
 	OptionTopic   = Option{Name: ParamTopic}
 	OptionTimeout = Option{Name: ParamTimeout}
 
-	OptionWait     = Option{Name: "wait", public: direct, field: func(t *Target) any { return &t.Wait }}
+	OptionWait     = Option{Name: "wait", public: direct, local: allKinds, field: func(t *Target) any { return &t.Wait }}
 	OptionTTL      = Option{Name: "ttl", public: remembered, field: func(t *Target) any { return &t.TTL }}
 	OptionKey      = Option{Name: "key", Header: "Idempotency-Key", long: "idempotency-key", public: remembered, field: func(t *Target) any { return &t.Key }}
 	OptionOwner    = Option{Name: "owner", public: direct, field: func(t *Target) any { return &t.Owner }}
@@ -63,14 +65,17 @@ var (
 	OptionForce    = Option{Name: "force", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Force }}
 	OptionAcked    = Option{Name: "acked", public: []string{KindPublish}, field: func(t *Target) any { return &t.Acked }}
 	OptionAlive    = Option{Name: "alive", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Alive }}
+
+	optionOutbox     = Option{Name: "outbox"}
+	optionOnce       = Option{Name: "once", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Once }}
+	optionIdempotent = Option{Name: "idempotent", public: acknowledged, local: []string{KindOutbox}, field: func(t *Target) any { return &t.Idempotent }}
 )
 
 // options are the options of a Target. The client, the control socket, the gateway and sessions
-// all read this list. An agent of an earlier release ignores an option that it does not know.
+// all read this list, and Target.CheckOptions says which go together. An agent rejects an option that
+// it does not know; those up to release 0.3 ignore it at their control socket.
 var options = []Option{
-	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive, OptionForce, OptionAcked,
-	{Name: "idempotent", public: acknowledged, field: func(t *Target) any { return &t.Idempotent }},
-	{Name: "once", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Once }},
+	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive, OptionForce, OptionAcked, optionIdempotent, optionOnce,
 	{Name: "keep", public: []string{KindPublish}, field: func(t *Target) any { return &t.Keep }},
 	{Name: "require", public: []string{KindPublish}, field: func(t *Target) any { return &t.Require }},
 }
@@ -122,6 +127,15 @@ func (t Target) Query() url.Values {
 		}
 	}
 	return q
+}
+
+// TargetParams returns the names of all parameters that Target.Query can have.
+func TargetParams() []string {
+	names := []string{ParamNode, ParamTopic}
+	for _, o := range options {
+		names = append(names, o.Name)
+	}
+	return names
 }
 
 // ParseTarget is the inverse of Target.Query. It ignores other parameters.

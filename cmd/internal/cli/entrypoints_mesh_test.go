@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
@@ -27,7 +28,7 @@ const handlerError = "usage: tool --timeout N --wait"
 // mesh is a cluster of agents in this process:
 //
 //	a     sends, and has the gateway and an outbox
-//	b     role=web; listens to ok, fails and hangs, and in @pair to job; subscribes to news and fails
+//	b     role=web; listens to ok, fails, hangs and held, and in @pair to job; subscribes to news and fails
 //	c     listens in @pair to job and only-c
 //	gone  role=web; has left
 type mesh struct {
@@ -42,6 +43,7 @@ type mesh struct {
 
 	mu       sync.Mutex
 	received map[string][]string // nodes, by body
+	released sync.Map            // the bodies of messages on the topic "held" that may be answered
 }
 
 func startMesh(t *testing.T) *mesh {
@@ -67,7 +69,7 @@ func startMesh(t *testing.T) *mesh {
 	m.startAgent("c", "--join", m.info.Addr)
 	m.startAgent("gone", "--join", m.info.Addr, "--tag", "role=web")
 
-	m.listen("b", api.ListenOptions{Topics: []string{"ok", "fails", "hangs"}})
+	m.listen("b", api.ListenOptions{Topics: []string{"ok", "fails", "hangs", "held"}})
 	m.listen("b", api.ListenOptions{Topics: []string{"job"}, Groups: []string{"@pair"}})
 	m.listen("c", api.ListenOptions{Topics: []string{"job", "only-c"}, Groups: []string{"@pair"}})
 	for _, topic := range []string{"news", "fails"} {
@@ -145,6 +147,8 @@ func (m *mesh) answer(node string, records iter.Seq2[api.Record, error]) {
 			m.mu.Unlock()
 			switch r.Message.Topic {
 			case "hangs":
+			case "held":
+				m.running.Go(func() { m.answerWhenReleased(node, session, r) })
 			case "fails":
 				_ = m.agents[node].Answer(m.ctx, session, r.Seq, api.Answer{Err: handlerError})
 			default:
@@ -152,6 +156,17 @@ func (m *mesh) answer(node string, records iter.Seq2[api.Record, error]) {
 			}
 		}
 	})
+}
+
+func (m *mesh) release(body []byte) { m.released.Store(string(body), true) }
+
+func (m *mesh) answerWhenReleased(node, session string, r api.Record) {
+	for await.Sleep(m.ctx, 5*time.Millisecond) {
+		if _, ok := m.released.Load(string(r.Message.Body)); ok {
+			_ = m.agents[node].Answer(m.ctx, session, r.Seq, api.Answer{})
+			return
+		}
+	}
 }
 
 // receivers names the nodes whose listeners got body, sorted.

@@ -31,6 +31,7 @@ type deliveryCase struct {
 	to       api.Target
 	timeout  time.Duration // default: testwait.Limit
 	tooLarge bool
+	killed   bool                         // its first caller goes away while the handler runs, and the message is sent again
 	meantime func(m *mesh, to api.Target) // runs while the call is under way; to has a topic and group of its own
 
 	code    api.Code // empty: success
@@ -65,6 +66,9 @@ func deliveryCases(m *mesh) []deliveryCase {
 		{name: "owner c", to: api.Target{Node: "@pair", Topic: "job", Owner: m.keyOwnedBy("c")}, ran: "c"},
 		{name: "owner without a listener", to: api.Target{Node: "@pair", Topic: "only-c", Owner: m.keyOwnedBy("b")}, code: api.CodeNoListener, outcome: api.NotDelivered},
 		{name: "owner without a group", to: api.Target{Node: "b", Topic: "ok", Owner: "k"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "not a group"},
+		{name: "key for a group", to: api.Target{Node: "@pair", Topic: "job", Key: "k"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "its own idempotency keys"},
+		{name: "key, killed and repeated", to: api.Target{Node: "b", Topic: "held", Key: "k"}, killed: true, ran: "b"},
+		{name: "request with a key, killed and repeated", kind: api.KindRequest, to: api.Target{Node: "b", Topic: "held", Key: "k"}, killed: true, ran: "b"},
 		{name: "wait for a member", to: api.Target{Wait: true}, meantime: listenLate, ran: "c"},
 		{name: "wait in vain", to: api.Target{Node: "nobody", Topic: "ok", Wait: true}, timeout: shortTimeout, code: api.CodeTimeout, outcome: api.NotDelivered, words: "it was not there"},
 
@@ -104,12 +108,18 @@ type report struct {
 
 // entryPoint is one way into the program.
 type entryPoint struct {
-	name    string
-	kinds   []string
-	dryRun  bool
-	program bool // it has no command line
-	deliver func(d api.Delivery, timeout time.Duration) report
+	name       string
+	kinds      []string
+	dryRun     bool
+	program    bool // it has no command line
+	noKeys     bool
+	onlyKilled bool
+	immortal   bool // its caller cannot be killed
+	deliver    deliverFunc
 }
+
+// deliverFunc sends a message. The end of ctx kills the caller.
+type deliverFunc func(ctx context.Context, d api.Delivery, timeout time.Duration) report
 
 // allKinds has send first, and last the outbox, which a temporary node lacks.
 var allKinds = []string{api.KindSend, api.KindRequest, api.KindBroadcast, api.KindPublish, api.KindPush, api.KindOutbox}
@@ -120,12 +130,13 @@ func TestEntryPointsAgree(t *testing.T) {
 	all := allKinds
 	checkCases(t, m, []entryPoint{
 		{name: "command", kinds: all, deliver: m.command("", "--socket", m.info.Socket)},
-		{name: "join", kinds: all[:5], deliver: m.command("", "--join", m.info.Addr)},
+		{name: "lines", kinds: all[:2], onlyKilled: true, deliver: m.secondLine},
+		{name: "join", kinds: all[:5], noKeys: true, deliver: m.command("", "--join", m.info.Addr)},
 		{name: "gateway", kinds: all, program: true, deliver: m.gateway},
 		{name: "websocket", kinds: all, program: true, deliver: m.websocket},
-		{name: "trace", kinds: all[:1], deliver: m.command("trace", "--socket", m.info.Socket)},
-		{name: "trace-join", kinds: all[:1], deliver: m.command("trace", "--join", m.info.Addr)},
-		{name: "dry-run", kinds: all[:1], dryRun: true, deliver: m.command("trace", "--dry-run", "--socket", m.info.Socket)},
+		{name: "trace", kinds: all[:1], noKeys: true, deliver: m.command("trace", "--socket", m.info.Socket)},
+		{name: "trace-join", kinds: all[:1], noKeys: true, deliver: m.command("trace", "--join", m.info.Addr)},
+		{name: "dry-run", kinds: all[:1], dryRun: true, noKeys: true, deliver: m.command("trace", "--dry-run", "--socket", m.info.Socket)},
 	})
 }
 
@@ -138,8 +149,8 @@ func TestClientsAgreeWithEntryPoints(t *testing.T) {
 			local := clients.StartCaller(t, language, clients.Address{Socket: m.info.Socket})
 			remote := clients.StartCaller(t, language, clients.Address{URL: m.info.HTTP.URL, Token: m.token})
 			checkCases(t, m, []entryPoint{
-				{name: "socket", kinds: allKinds, program: true, deliver: throughClient(local)},
-				{name: "gateway", kinds: allKinds, program: true, deliver: throughClient(remote)},
+				{name: "socket", kinds: allKinds, program: true, immortal: true, deliver: throughClient(local)},
+				{name: "gateway", kinds: allKinds, program: true, immortal: true, deliver: throughClient(remote)},
 			})
 		})
 	}
@@ -152,7 +163,7 @@ func checkCases(t *testing.T, m *mesh, entries []entryPoint) {
 	slots := make(chan struct{}, 32)
 	for _, c := range deliveryCases(m) {
 		for _, e := range entries {
-			if !slices.Contains(e.kinds, cmp.Or(c.kind, api.KindSend)) {
+			if !e.takes(c) {
 				continue
 			}
 			slots <- struct{}{}
@@ -164,10 +175,34 @@ func checkCases(t *testing.T, m *mesh, entries []entryPoint) {
 	}
 }
 
+func (e entryPoint) takes(c deliveryCase) bool {
+	switch {
+	case e.noKeys && c.to.Key != "", e.onlyKilled && !c.killed, e.immortal && c.killed:
+		return false
+	}
+	return slices.Contains(e.kinds, cmp.Or(c.kind, api.KindSend))
+}
+
+// killCaller sends d, and ends the caller while the handler runs. The handler goes on until the caller has gone.
+func (e entryPoint) killCaller(t *testing.T, m *mesh, d api.Delivery) {
+	ctx, kill := context.WithCancel(m.ctx)
+	var caller sync.WaitGroup
+	caller.Go(func() { e.deliver(ctx, d, testwait.Limit) })
+	testwait.For(t, "the handler runs", func() bool { return m.receivers(d.Body) != "" })
+	kill()
+	caller.Wait()
+	time.Sleep(100 * time.Millisecond) // for a wrong cancellation to arrive
+	m.release(d.Body)
+}
+
 func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 	d := api.Delivery{Kind: cmp.Or(c.kind, api.KindSend), Target: c.to, Body: []byte(t.Name())}
 	if c.tooLarge {
 		d.Body = make([]byte, api.MaxMessage+1)
+	}
+	if c.killed {
+		d.Key = d.Kind + "-" + e.name
+		e.killCaller(t, m, d)
 	}
 	if c.meantime != nil {
 		d.Node, d.Topic = "@late-"+e.name, "late-"+e.name
@@ -189,7 +224,7 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 		return got.exit == exit && got.outcome == c.outcome && strings.Contains(got.message, c.words) && m.receivers(d.Body) == c.ran
 	}
 	timeout := cmp.Or(c.timeout, testwait.Limit)
-	got := e.deliver(d, timeout)
+	got := e.deliver(m.ctx, d, timeout)
 	if (d.Kind == api.KindPush || d.Kind == api.KindOutbox) && c.ran != "" && got.exit == 0 {
 		testwait.For(t, "the message arrives", func() bool { return m.receivers(d.Body) != "" })
 	}
@@ -197,7 +232,7 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 	for c.timeout > 0 && !matches(got) && timeout < testwait.Limit/2 {
 		timeout *= 4
 		d.Body = append(d.Body, '+')
-		got = e.deliver(d, timeout)
+		got = e.deliver(m.ctx, d, timeout)
 	}
 	if c.mixUp && e.program != strings.Contains(got.message, "a subscriber only what is published") {
 		t.Errorf("programs, and only they, are told the rule; the error says %q", got.message)
@@ -218,15 +253,15 @@ func options(d api.Delivery) url.Values {
 }
 
 // command returns an entry point that runs the command name, or else that of the message's kind.
-func (m *mesh) command(name string, flags ...string) func(api.Delivery, time.Duration) report {
-	return func(d api.Delivery, timeout time.Duration) report {
+func (m *mesh) command(name string, flags ...string) deliverFunc {
+	return func(ctx context.Context, d api.Delivery, timeout time.Duration) report {
 		args := append([]string{"parley", cmp.Or(name, d.Kind), "--timeout", timeout.String(), "--file", "-"}, flags...)
 		if d.Kind == api.KindOutbox {
 			args[1] = api.KindSend
 			args = append(args, "--outbox")
 		}
 		for option, value := range options(d) {
-			args = append(args, "--"+option+"="+value[0])
+			args = append(args, "--"+strings.Replace(option, "key", "idempotency-key", 1)+"="+value[0])
 		}
 		switch d.Kind {
 		case api.KindPublish:
@@ -237,9 +272,16 @@ func (m *mesh) command(name string, flags ...string) func(api.Delivery, time.Dur
 			args = append(args, "--topic", d.Topic, d.Node)
 		}
 		var stderr strings.Builder
-		exit := cli.Run(m.ctx, args, cli.Streams{Stdin: bytes.NewReader(d.Body), Stdout: io.Discard, Stderr: &stderr})
+		exit := cli.Run(ctx, args, cli.Streams{Stdin: bytes.NewReader(d.Body), Stdout: io.Discard, Stderr: &stderr})
 		return report{exit, outcomeInText.FindString(stderr.String()), stderr.String()}
 	}
+}
+
+// secondLine sends d with --lines. The first line goes by a route, and later ones by a session.
+func (m *mesh) secondLine(ctx context.Context, d api.Delivery, timeout time.Duration) report {
+	m.release([]byte("first"))
+	d.Body = append([]byte("first\n"), d.Body...)
+	return m.command("", "--lines", "--socket", m.info.Socket)(ctx, d, timeout)
 }
 
 func reportOf(f *api.Fault) report {
@@ -251,8 +293,9 @@ func reportOf(f *api.Fault) report {
 
 func brokenTest(err error) report { return report{exit: -1, message: err.Error()} }
 
-func (m *mesh) gateway(d api.Delivery, timeout time.Duration) report {
+func (m *mesh) gateway(ctx context.Context, d api.Delivery, timeout time.Duration) report {
 	q := options(d)
+	q.Del(api.OptionKey.Name)
 	q.Set("timeout", timeout.String())
 	path := "/v1/nodes/" + d.Node + "/" + d.Kind
 	switch d.Kind {
@@ -265,11 +308,14 @@ func (m *mesh) gateway(d api.Delivery, timeout time.Duration) report {
 	default:
 		q.Set("topic", d.Topic)
 	}
-	req, err := http.NewRequestWithContext(m.ctx, http.MethodPost, m.info.HTTP.URL+path+"?"+q.Encode(), bytes.NewReader(d.Body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, m.info.HTTP.URL+path+"?"+q.Encode(), bytes.NewReader(d.Body))
 	if err != nil {
 		return brokenTest(err)
 	}
 	req.Header = m.authorization()
+	if d.Key != "" {
+		req.Header.Set(api.OptionKey.Header, d.Key)
+	}
 	req.Header.Set("Expect", "100-continue") // so that the rejection of a large body is not lost in a reset
 	resp, err := m.http.Do(req)
 	if err != nil {
@@ -302,8 +348,8 @@ func fields(d api.Delivery) (node string, set map[string]any) {
 	return d.Node, set
 }
 
-func throughClient(c *clients.Caller) func(api.Delivery, time.Duration) report {
-	return func(d api.Delivery, timeout time.Duration) report {
+func throughClient(c *clients.Caller) deliverFunc {
+	return func(_ context.Context, d api.Delivery, timeout time.Duration) report {
 		call := clients.Call{Method: d.Kind, Topic: d.Topic, Body: d.Body, Timeout: timeout}
 		call.Node, call.Options = fields(d)
 		result, err := c.Do(call)
@@ -317,21 +363,21 @@ func throughClient(c *clients.Caller) func(api.Delivery, time.Duration) report {
 	}
 }
 
-func (m *mesh) websocket(d api.Delivery, timeout time.Duration) report {
+func (m *mesh) websocket(ctx context.Context, d api.Delivery, timeout time.Duration) report {
 	node, frame := fields(d)
 	maps.Copy(frame, map[string]any{"type": d.Kind, "ref": 1, "topic": d.Topic, "timeout": timeout.String(), "body_base64": d.Body})
 	if node != "" {
 		frame["node"] = node
 	}
 	var answer struct{ Error *api.Fault }
-	if err := m.exchangeFrame(frame, &answer); err != nil {
+	if err := m.exchangeFrame(ctx, frame, &answer); err != nil {
 		return brokenTest(err)
 	}
 	return reportOf(answer.Error)
 }
 
-func (m *mesh) exchangeFrame(frame, answer any) error {
-	ctx, cancel := context.WithTimeout(m.ctx, 2*testwait.Limit)
+func (m *mesh) exchangeFrame(ctx context.Context, frame, answer any) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*testwait.Limit)
 	defer cancel()
 	ws, _, err := websocket.Dial(ctx, m.info.HTTP.URL+"/v1/ws", &websocket.DialOptions{HTTPClient: m.http, HTTPHeader: m.authorization()})
 	if err != nil {

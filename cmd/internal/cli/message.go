@@ -58,8 +58,8 @@ func (o *messageOptions) waitFlag(f *command.Flags) {
 	f.Bool(&o.wait, "wait", "if the local agent, the receiver or its listener is not there yet, wait for it up to --timeout").Alias("w")
 }
 
-// target returns the node or group of the first argument, with the checked options.
-func (o *messageOptions) target(c *command.Call) (api.Target, error) {
+// target returns the node or group of the first argument, with the checked options. op is as for api.Target.CheckOptions.
+func (o *messageOptions) target(c *command.Call, op string) (api.Target, error) {
 	to := o.to
 	to.Node, to.Wait = c.Arg(0), o.wait
 	if err := cmp.Or(checkReceiver(to.Node), checkTopicFlag(to.Topic), o.lines.check()); err != nil {
@@ -72,11 +72,13 @@ func (o *messageOptions) target(c *command.Call) (api.Target, error) {
 		return to, usage("--ttl is %v; it must be positive", to.TTL)
 	case to.Key != "" && len(o.Join) > 0:
 		return to, usage("--idempotency-key and --join do not go together: keys belong to the sending node, and each --join is a new node")
+	case op == api.KindOutbox && len(o.Join) > 0:
+		return to, usage("--outbox and --join do not go together: only an agent that runs keeps messages; start one here with --data-dir")
 	}
 	if err := codec.ValidKey(to.Key); err != nil {
 		return to, usage("--idempotency-key: %v", err)
 	}
-	return to, nil
+	return to, to.CheckOptions(op)
 }
 
 func checkReceiver(name string) error {

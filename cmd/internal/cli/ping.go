@@ -66,7 +66,7 @@ type pong struct {
 }
 
 func (o *pingOptions) Run(ctx context.Context, c *command.Call) error {
-	to, err := o.target(c)
+	to, err := o.target(c, "ping")
 	if err != nil {
 		return err
 	}

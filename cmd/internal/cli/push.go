@@ -41,7 +41,7 @@ func (o *pushOptions) Flags(f *command.Flags) {
 }
 
 func (o *pushOptions) Run(ctx context.Context, c *command.Call) error {
-	to, err := o.target(c)
+	to, err := o.target(c, api.KindPush)
 	if err != nil {
 		return err
 	}

@@ -60,7 +60,7 @@ func (o *requestOptions) Run(ctx context.Context, c *command.Call) error {
 	if err := rejectServer(c, o.Socket); err != nil {
 		return err
 	}
-	to, err := o.target(c)
+	to, err := o.target(c, api.KindRequest)
 	if err != nil {
 		return err
 	}

@@ -58,7 +58,8 @@ $ parley send --join 10.0.0.5:7946 --identity alice node2 "without an agent"`,
 
 type sendOptions struct {
 	messageOptions
-	outbox bool
+	outbox    bool
+	forceFrom command.Source
 }
 
 func (o *sendOptions) Flags(f *command.Flags) {
@@ -67,7 +68,7 @@ func (o *sendOptions) Flags(f *command.Flags) {
 	o.ttlFlag(f)
 	o.keyFlag(f)
 	f.Bool(&o.outbox, "outbox", "store the message on the local agent's disk until the node has handled it").Alias("o")
-	f.Bool(&o.to.Force, "force", "with --outbox: store the message even if its topic looks misspelt")
+	f.Bool(&o.to.Force, "force", "with --outbox: store the message even if its topic looks misspelt").Source(&o.forceFrom)
 	f.Bool(&o.to.Once, "once", "with --outbox and a group: set the message aside rather than run it a second time")
 	o.ownerFlag(f)
 	o.idempotentFlag(f)
@@ -80,16 +81,15 @@ func (o *sendOptions) Flags(f *command.Flags) {
 }
 
 func (o *sendOptions) Run(ctx context.Context, c *command.Call) error {
-	to, err := o.target(c)
-	if err != nil {
-		return err
-	}
-	if err := o.checkOutbox(to); err != nil {
-		return err
-	}
 	kind := api.KindSend
 	if o.outbox {
 		kind = api.KindOutbox
+	} else if o.forceFrom != command.FromFlag { // a variable is a setting for the sends that store
+		o.to.Force = false
+	}
+	to, err := o.target(c, kind)
+	if err != nil {
+		return err
 	}
 	if o.lines.enabled {
 		return o.sendLines(ctx, c, kind, to, 1)

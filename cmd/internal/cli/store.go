@@ -12,19 +12,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// checkOutbox rejects the options that need --outbox, or do not go with it.
-func (o *sendOptions) checkOutbox(to api.Target) error {
-	switch {
-	case to.Once && (!o.outbox || to.Group() == "" || to.Idempotent):
-		return usage("--once needs --outbox and a group such as @workers, and excludes --idempotent")
-	case o.outbox && to.Owner != "":
-		return usage("--outbox and --owner do not go together: a stored message goes to any free member; name a node instead")
-	case o.outbox && len(o.Join) > 0:
-		return usage("--outbox and --join do not go together: only an agent that runs keeps messages; start one here with --data-dir")
-	}
-	return nil
-}
-
 // store puts a message into the agent's outbox.
 func (o *sendOptions) store(ctx context.Context, c *command.Call, d api.Delivery) error {
 	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {

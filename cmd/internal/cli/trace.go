@@ -45,7 +45,7 @@ func (o *traceOptions) Flags(f *command.Flags) {
 }
 
 func (o *traceOptions) Run(ctx context.Context, c *command.Call) error {
-	to, err := o.target(c)
+	to, err := o.target(c, api.KindSend)
 	if err != nil {
 		return err
 	}

@@ -24,7 +24,8 @@ func TestDeliveriesCrossTheSocket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	node := api.Target{Node: "n 2&=?", Topic: "tö/pic", Wait: true, TTL: 90 * time.Second, Key: "k&=?", Force: true}
+	node := api.Target{Node: "n 2&=?", Topic: "tö/pic", Wait: true, TTL: 90 * time.Second, Key: "k&=?"}
+	stored := api.Target{Node: "@w", TTL: time.Hour, Key: "k", Force: true, Once: true}
 	group := api.Target{Node: "@w", Topic: "t"}
 	owned := api.Target{Node: "@w", Topic: "t", Owner: "o"}
 	body := []byte{0, 1, 2, 255, '\n'}
@@ -36,8 +37,8 @@ func TestDeliveriesCrossTheSocket(t *testing.T) {
 		{Kind: api.KindSend, Target: group, Trace: true, DryRun: true},
 		{Kind: api.KindSend, Target: owned, Trace: true, DryRun: true},
 		{Kind: api.KindRequest, Target: owned, Body: body, Headers: headers},
-		{Kind: api.KindPush, Target: node, Body: body, Headers: headers},
-		{Kind: api.KindOutbox, Target: node, Body: body, Headers: headers},
+		{Kind: api.KindPush, Target: owned, Body: body, Headers: headers},
+		{Kind: api.KindOutbox, Target: stored, Body: body, Headers: headers},
 		{Kind: api.KindBroadcast, Target: api.Target{Topic: "t"}, Body: body},
 		{Kind: api.KindBroadcast, Target: api.Target{Node: "@w", Reliable: true, Alive: true}, Body: body, Headers: headers},
 		{Kind: api.KindPublish, Target: api.Target{Topic: "t", Acked: true, Keep: true}, Body: body, Headers: headers},

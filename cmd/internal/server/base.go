@@ -21,12 +21,13 @@ type base struct {
 	closing chan struct{}      // closed when Close begins
 	serving sync.WaitGroup
 
-	sessions sync.WaitGroup // at the control socket
+	sessions  sync.WaitGroup // at the control socket
+	abandoned budget         // for messages with a key whose callers have gone
 }
 
 func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerBytes int) *base {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &base{agent: a, log: log, limits: lim, ctx: ctx, stop: cancel, closing: make(chan struct{}), http: &http.Server{
+	return &base{agent: a, log: log, limits: lim, ctx: ctx, stop: cancel, closing: make(chan struct{}), abandoned: budget{left: lim.abandoned}, http: &http.Server{
 		Handler:                      h,
 		DisableGeneralOptionsHandler: true,
 		ReadHeaderTimeout:            lim.header, // streams have no end, so each call sets the other deadlines

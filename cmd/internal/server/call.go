@@ -64,9 +64,6 @@ func (c *call) run() (err error) {
 		}
 	}
 	ctx := c.r.Context()
-	if c.gateway != nil {
-		ctx = c.gateway.messageContext(ctx, c.to)
-	}
 	if !c.route.stream {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.timeout)

@@ -168,7 +168,10 @@ func TestCallWithKeyOutlivesItsClient(t *testing.T) {
 			synctest.Wait()
 			start := time.Now()
 			c.Close()
-			if g.calls.Wait(); time.Since(start) != test.runs {
+			g.calls.Wait()
+			time.Sleep(test.runs - min(test.runs, time.Millisecond))
+			synctest.Wait()
+			if isRunning := g.abandoned.left < g.limits.abandoned; isRunning != (test.runs > 0) || time.Since(start) > test.runs {
 				t.Errorf("%+v: ran for %v", test, time.Since(start))
 			}
 		})

@@ -12,6 +12,16 @@ import (
 
 // deliver passes a message from any route or frame to the agent.
 func (b *base) deliver(ctx context.Context, d api.Delivery) (api.Result, error) {
+	if err := d.CheckOptions(d.Kind); err != nil {
+		return api.Result{}, err
+	}
+	if d.Key != "" {
+		return b.deliverKeyed(ctx, d)
+	}
+	return b.deliverWhenJoined(ctx, d)
+}
+
+func (b *base) deliverWhenJoined(ctx context.Context, d api.Delivery) (api.Result, error) {
 	if d.Kind != api.KindOutbox { // storing needs no member list
 		toOne := d.Node != "" && d.Kind != api.KindBroadcast && d.Kind != api.KindPublish
 		if err := b.awaitJoin(ctx, toOne); err != nil {

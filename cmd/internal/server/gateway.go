@@ -174,15 +174,6 @@ func (g *HTTPServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// messageContext detaches a message with an idempotency key from its client. Otherwise a lost
-// connection would cancel the handler, and the retry would find that failure under the key.
-func (g *HTTPServer) messageContext(client context.Context, to api.Target) context.Context {
-	if to.Key != "" {
-		return g.ctx
-	}
-	return client
-}
-
 func (g *HTTPServer) writeFault(c *call, err error) {
 	f := g.publicFault(err, c.route.isMessage(), queryWording)
 	h, status := c.w.Header(), httpStatus(err, f)

@@ -38,6 +38,7 @@ func FuzzGatewayRequest(f *testing.F) {
 	}
 	g := serveGateway(l, newPuppet(), slog.New(slog.DiscardHandler), defaultLimits())
 	f.Cleanup(func() { g.Close() })
+	g.abandoned.left = 0 // no call outlives its request
 	gone, cancel := context.WithCancel(context.Background())
 	cancel()
 	f.Fuzz(func(t *testing.T, data []byte) {

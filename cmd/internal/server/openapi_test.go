@@ -87,7 +87,7 @@ func TestOpenAPIRoutes(t *testing.T) {
 		}
 		// What it takes, it takes, and nothing else.
 		for param := range all {
-			err := rt.checkQuery(url.Values{param: {"x"}})
+			err := rt.checkPublicQuery(url.Values{param: {"x"}})
 			if described := slices.Contains(params["query"], param); described != (err == nil) {
 				t.Errorf("%s: that %s is described is %v, and then: %v", name, param, described, err)
 			}

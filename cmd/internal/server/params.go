@@ -44,7 +44,7 @@ func (a args) delivery(kind string, body []byte) api.Delivery {
 	return d
 }
 
-// parseArgs converts parameters. It ignores unknown ones, which a newer command line may send.
+// parseArgs converts the parameters that checkQuery has let pass.
 func parseArgs(p url.Values) (args, error) {
 	a := args{
 		group:    p.Get(api.ParamTo),
@@ -96,14 +96,6 @@ func checkMessage(d *api.Delivery, _ time.Duration) error {
 	if err := codec.ValidTarget(d.Node); err != nil && !toAll {
 		return usage("invalid node: %v", err)
 	}
-	switch {
-	case d.Key != "" && toAll:
-		return usage("a repeated broadcast or publish is handled again, even with an %s; remove the header, or send to each node", api.OptionKey.Header)
-	case d.Key != "" && d.Kind == api.KindPush:
-		return usage("a repeated push is handled again, even with an %s; remove the header, or use send", api.OptionKey.Header)
-	case d.Once && d.Group() == "":
-		return usage("once needs a group such as @workers, whose members could each get the message")
-	}
 	if codec.ValidKey(d.Key) != nil { // HTTP clients make longer keys than a message can carry
 		d.Key = fmt.Sprintf("%x", sha256.Sum256([]byte(d.Key)))
 	}
@@ -117,15 +109,16 @@ func (c *call) parse() error {
 		return usage("the query cannot be read: %v", err)
 	}
 	isPublicMessage := c.gateway != nil && c.route.isMessage()
-	if c.gateway != nil {
-		if err := c.route.checkQuery(query); err != nil {
-			return err
-		}
+	if err := c.checkQuery(query); err != nil {
+		return err
 	}
 	if isPublicMessage {
 		if err := c.addHeaders(query); err != nil {
 			return err
 		}
+	}
+	if c.route.local == api.PathSend {
+		query.Del(api.OptionForce.Name) // the commands up to release 0.3 pass on a --force that has no --outbox
 	}
 	maps.Copy(query, c.params)
 	c.params = query
@@ -160,9 +153,26 @@ func (c *call) addHeaders(query url.Values) error {
 	return nil
 }
 
-// checkQuery rejects unknown and repeated parameters, so that a misspelt "topic" does not
+func (c *call) checkQuery(query url.Values) error {
+	if c.gateway != nil {
+		return c.route.checkPublicQuery(query)
+	}
+	return c.route.checkLocalQuery(query)
+}
+
+// checkLocalQuery rejects unknown parameters, so that the call of a newer command is not taken for another.
+func (rt route) checkLocalQuery(query url.Values) error {
+	for name := range query {
+		if name != api.ParamTimeout && !slices.Contains(rt.localQuery, name) {
+			return usage(`the agent does not know the option %.100q and may be older than this command; compare "parley version" with "parley info"`, name)
+		}
+	}
+	return nil
+}
+
+// checkPublicQuery rejects unknown and repeated parameters, so that a misspelt "topic" does not
 // send a message on the default topic.
-func (rt route) checkQuery(query url.Values) error {
+func (rt route) checkPublicQuery(query url.Values) error {
 	for name, values := range query {
 		if !slices.Contains(rt.query, name) {
 			known := "this call takes " + cmp.Or(strings.Join(rt.query, ", "), "none")

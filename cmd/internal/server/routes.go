@@ -21,6 +21,8 @@ type route struct {
 	joined bool     // it needs the member list, so it waits for an agent that is joining; see also deliver
 	stream bool     // runs without a timeout; the gateway accepts a ticket for it
 
+	localQuery []string // parameters that the control socket accepts, beside the timeout
+
 	// handle returns the response: a []byte as it is, nil if it has written the
 	// response itself, and any other value as JSON.
 	handle func(*call, context.Context) (any, error)
@@ -44,21 +46,38 @@ func messageQuery(kind string, names ...string) []string {
 
 var streamQuery = []string{paramTicket, paramLastEventID}
 
+// Parameters at the control socket.
+var (
+	targetQuery   = api.TargetParams()
+	deliveryQuery = append(api.TargetParams(), api.ParamHeader, api.ParamTo)
+	listenQuery   = []string{api.ParamTopic, api.ParamGroup, api.ParamAnswer, api.ParamWatch, api.ParamPaused, api.ParamSlots, api.ParamLimit}
+	offerQuery    = []string{api.ParamSession, api.ParamService, api.ParamEndpoint, api.ParamShared}
+	dialQuery     = []string{api.ParamNode, api.ParamService, api.ParamEndpoint}
+)
+
+func answerQuery() []string {
+	names := []string{api.ParamError}
+	for v := range api.FlaggedVerdicts() {
+		names = append(names, v.Flag())
+	}
+	return names
+}
+
 // routes is the whole API. A public path exposes a call to every holder of the token,
 // on any machine: it must also be listed in TestPublicRoutes and in openapi.json.
 var routes = []route{
 	// The control socket and the gateway.
-	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", kind: api.KindSend, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", kind: api.KindSend, localQuery: deliveryQuery, handle: (*call).deliverBody,
 		query: messageQuery(api.KindSend, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathRequest, public: "/v1/nodes/{node}/request", kind: api.KindRequest, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathRequest, public: "/v1/nodes/{node}/request", kind: api.KindRequest, localQuery: deliveryQuery, handle: (*call).deliverBody,
 		query: messageQuery(api.KindRequest, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathPush, public: "/v1/nodes/{node}/push", kind: api.KindPush, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathPush, public: "/v1/nodes/{node}/push", kind: api.KindPush, localQuery: deliveryQuery, handle: (*call).deliverBody,
 		query: messageQuery(api.KindPush, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathOutbox, public: "/v1/nodes/{node}/outbox", kind: api.KindOutbox, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathOutbox, public: "/v1/nodes/{node}/outbox", kind: api.KindOutbox, localQuery: deliveryQuery, handle: (*call).deliverBody,
 		query: messageQuery(api.KindOutbox, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathBroadcast, public: api.PathBroadcast, kind: api.KindBroadcast, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathBroadcast, public: api.PathBroadcast, kind: api.KindBroadcast, localQuery: deliveryQuery, handle: (*call).deliverBody,
 		query: messageQuery(api.KindBroadcast, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathPublish, public: pathTopic, kind: api.KindPublish, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathPublish, public: pathTopic, kind: api.KindPublish, localQuery: deliveryQuery, handle: (*call).deliverBody,
 		query: messageQuery(api.KindPublish, api.ParamTimeout)},
 	{method: "GET", local: api.PathMembers, public: api.PathMembers, handle: (*call).members},
 	{method: "GET", local: api.PathEvents, public: api.PathEvents, query: streamQuery, stream: true, handle: (*call).events},
@@ -81,30 +100,30 @@ var routes = []route{
 	{method: "POST", local: api.PathLeave, handle: (*call).leave},
 	{method: "POST", local: api.PathReload, stream: true, handle: withJSON(Backend.Reload)},
 	{method: "GET", local: api.PathSession, stream: true, handle: (*call).session},
-	{method: "POST", local: api.PathBroadcastTo, kind: api.KindBroadcast, handle: (*call).deliverBody},
-	{method: "GET", local: api.PathRecipients, joined: true, handle: (*call).recipients},
-	{method: "POST", local: api.PathPing, joined: true, handle: (*call).ping},
+	{method: "POST", local: api.PathBroadcastTo, kind: api.KindBroadcast, localQuery: deliveryQuery, handle: (*call).deliverBody},
+	{method: "GET", local: api.PathRecipients, joined: true, localQuery: targetQuery, handle: (*call).recipients},
+	{method: "POST", local: api.PathPing, joined: true, localQuery: targetQuery, handle: (*call).ping},
 	{method: "POST", local: api.PathExamine, handle: withJSON(Backend.Examine)},
 	{method: "POST", local: api.PathRoundTrip, joined: true, handle: withJSON(Backend.RoundTrip)},
 	{method: "POST", local: api.PathSubscriptions, joined: true, handle: withJSON(Backend.Subscriptions)},
 	{method: "POST", local: api.PathNearby, handle: withJSON(Backend.Nearby)},
-	{method: "POST", local: api.PathTrace, kind: api.KindSend, handle: (*call).trace},
-	{method: "POST", local: api.PathTraceOwner, kind: api.KindSend, handle: (*call).trace},
-	{method: "POST", local: api.PathDryRun, handle: (*call).dryRun},
-	{method: "POST", local: api.PathDryRunOwner, handle: (*call).dryRun},
-	{method: "GET", local: api.PathListen, stream: true, handle: (*call).listen},
-	{method: "GET", local: api.PathSubscribe, stream: true, joined: true, handle: (*call).subscribe},
-	{method: "GET", local: api.PathWatch, stream: true, handle: (*call).listen},
-	{method: "GET", local: api.PathEnter, stream: true, handle: (*call).listen},
-	{method: "POST", local: api.PathListen + "/{session}/{seq}", handle: (*call).answer},
+	{method: "POST", local: api.PathTrace, kind: api.KindSend, localQuery: deliveryQuery, handle: (*call).trace},
+	{method: "POST", local: api.PathTraceOwner, kind: api.KindSend, localQuery: deliveryQuery, handle: (*call).trace},
+	{method: "POST", local: api.PathDryRun, localQuery: deliveryQuery, handle: (*call).dryRun},
+	{method: "POST", local: api.PathDryRunOwner, localQuery: deliveryQuery, handle: (*call).dryRun},
+	{method: "GET", local: api.PathListen, stream: true, localQuery: listenQuery, handle: (*call).listen},
+	{method: "GET", local: api.PathSubscribe, stream: true, joined: true, localQuery: listenQuery, handle: (*call).subscribe},
+	{method: "GET", local: api.PathWatch, stream: true, localQuery: listenQuery, handle: (*call).listen},
+	{method: "GET", local: api.PathEnter, stream: true, localQuery: listenQuery, handle: (*call).listen},
+	{method: "POST", local: api.PathListen + "/{session}/{seq}", localQuery: answerQuery(), handle: (*call).answer},
 	{method: "POST", local: api.PathListen + "/{session}", handle: (*call).report},
-	{method: "GET", local: api.PathProviders, stream: true, joined: true, handle: (*call).providers},
-	{method: "GET", local: api.PathLookup, joined: true, handle: (*call).lookup},
-	{method: "POST", local: api.PathOffer, stream: true, handle: (*call).offer},
-	{method: "POST", local: api.PathDial, stream: true, joined: true, handle: (*call).dial},
-	{method: "POST", local: api.PathAccept, stream: true, handle: (*call).acceptFor},
-	{method: "POST", local: api.PathPipe, stream: true, joined: true, handle: (*call).pipe},
-	{method: "GET", local: api.PathOutbox, stream: true, handle: (*call).outboxList},
+	{method: "GET", local: api.PathProviders, stream: true, joined: true, localQuery: []string{api.ParamService}, handle: (*call).providers},
+	{method: "GET", local: api.PathLookup, joined: true, localQuery: []string{api.ParamNode, api.ParamService}, handle: (*call).lookup},
+	{method: "POST", local: api.PathOffer, stream: true, localQuery: offerQuery, handle: (*call).offer},
+	{method: "POST", local: api.PathDial, stream: true, joined: true, localQuery: dialQuery, handle: (*call).dial},
+	{method: "POST", local: api.PathAccept, stream: true, localQuery: []string{api.ParamPort}, handle: (*call).acceptFor},
+	{method: "POST", local: api.PathPipe, stream: true, joined: true, localQuery: targetQuery, handle: (*call).pipe},
+	{method: "GET", local: api.PathOutbox, stream: true, localQuery: []string{api.ParamNode, api.ParamDead}, handle: (*call).outboxList},
 	{method: "GET", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxShow)},
 	{method: "DELETE", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxRemove)},
 	{method: "POST", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxRetry)},

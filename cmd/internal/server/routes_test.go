@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 )
 
@@ -55,21 +56,64 @@ func TestPublicRoutes(t *testing.T) {
 	}
 }
 
-// Command lines of other versions send these requests, and parameters that this one lacks.
+// Command lines of other versions send these requests.
 func TestLocalRoutesAreStable(t *testing.T) {
-	gone, cancel := context.WithCancel(t.Context())
-	cancel() // streams end at once
 	for method, paths := range map[string]string{
 		"GET":    "info members events listen providers lookup outbox outbox/n/1",
 		"POST":   "join leave tags keys send request push ping broadcast listen/s/1 offer outbox outbox/n/1",
 		"DELETE": "outbox/n/1",
 	} {
 		for path := range strings.FieldsSeq(paths) {
-			w, srv := httptest.NewRecorder(), &Server{base: &base{agent: &apitest.Scripted{}}}
-			srv.ServeHTTP(w, httptest.NewRequestWithContext(gone, method, "/v1/"+path+"?timeout=24h&future=1", strings.NewReader("null")))
-			if w.Code != 200 {
+			if w := askSocket(t, method, "/v1/"+path+"?timeout=24h"); w.Code != 200 {
 				t.Errorf("%s %s: %d %s", method, path, w.Code, w.Body)
 			}
+		}
+	}
+}
+
+func askSocket(t *testing.T, method, target string) *httptest.ResponseRecorder {
+	gone, cancel := context.WithCancel(t.Context())
+	cancel() // streams end at once
+	w, srv := httptest.NewRecorder(), &Server{base: &base{agent: &apitest.Scripted{}}}
+	srv.ServeHTTP(w, httptest.NewRequestWithContext(gone, method, target, strings.NewReader("null")))
+	return w
+}
+
+// A call of a newer command must not succeed with another meaning.
+func TestSocketRejectsUnknownOptions(t *testing.T) {
+	for _, rt := range routes {
+		if rt.local == "" {
+			continue
+		}
+		w := askSocket(t, rt.method, fillPath(rt.local)+"?delay=1h")
+		if w.Code != 400 || !strings.Contains(w.Body.String(), "delay") || rt.isMessage() != strings.Contains(w.Body.String(), api.NotDelivered) {
+			t.Errorf("%s %s: %d %s", rt.method, rt.local, w.Code, w.Body)
+		}
+	}
+	if w := askSocket(t, "POST", "/v1/send?node=n&topic=t&keep=true"); w.Code != 400 {
+		t.Errorf("an option of another kind of message: %d %s", w.Code, w.Body)
+	}
+}
+
+// The commands of the releases have sent these parameters.
+func TestSocketTakesTheOptionsOfReleases(t *testing.T) {
+	const listener = "?topic=t&group=@g&answer=true&watch=false&paused=false&slots=1&limit=0"
+	for _, request := range []string{
+		"POST send?node=@g&topic=t&wait=false&ttl=1h&owner=o&idempotent=true&header=a=b&force=true",
+		"POST push?node=n&topic=t&wait=true",
+		"POST ping?node=@g&topic=&wait=false&owner=o",
+		"POST outbox?node=n&topic=t&wait=true&ttl=1h&force=true&idempotent=true&once=false",
+		"POST broadcast?node=&topic=t&reliable=false&alive=true",
+		"POST broadcast/group?to=@g&topic=t&reliable=true",
+		"POST publish?node=&topic=t&wait=true&acked=false&keep=false&require=true",
+		"GET listen" + listener, "GET watch" + listener, "GET enter" + listener,
+		"POST listen/s/1?error=true&declined=true&not_started=true&returned=true&not_now=true&never=true",
+		"GET providers?service=s", "GET lookup?node=n&service=s", "POST offer?session=s&service=s&endpoint=e&shared=true",
+		"GET outbox?node=&dead=false",
+	} {
+		method, target, _ := strings.Cut(request, " ")
+		if w := askSocket(t, method, "/v1/"+target); w.Code != 200 {
+			t.Errorf("%s: %d %s", request, w.Code, w.Body)
 		}
 	}
 }

@@ -57,7 +57,7 @@ func (s *session) deliver(f *frame.Client) error {
 	}
 	d.Body = bytes.Clone(d.Body)
 	parent := s.ctx
-	if d.Key != "" { // or a lost connection would cancel the handler, and the retry would find that failure under the key
+	if d.Kind == api.KindOutbox { // what was read is stored, so the end of the connection leaves no holes in the order
 		parent = s.Detached
 	}
 	ctx, cancel := context.WithTimeout(parent, timeout)

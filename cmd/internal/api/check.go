@@ -1,0 +1,63 @@
+package api
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+// CheckOptions returns a fault if the options of t do not go together, or do not fit op. Every entry point uses it.
+//
+// op is the kind of a message, or another call to one receiver, such as "ping", which has the options of a send.
+func (t Target) CheckOptions(op string) error {
+	why, next := t.findConflict(op)
+	if why == "" {
+		return nil
+	}
+	if t.Node != "" {
+		op += " to " + display.Word(t.Node)
+	}
+	return Explain(CodeUsage, NotDelivered, fmt.Sprintf("%s failed (%s): %s", op, NotDelivered, why), next, nil)
+}
+
+// findConflict returns an empty reason if there is none.
+func (t Target) findConflict(kind string) (why string, next Advice) {
+	if !slices.Contains(allKinds, kind) {
+		kind = KindSend
+	}
+	isStored, toGroup := kind == KindOutbox, t.Group() != ""
+	switch {
+	case t.Key != "" && !OptionKey.fits(kind):
+		return "a repeated " + kind + " is handled again, even with a key", Advise("leave out %s, or use send", OptionKey)
+	case t.Owner != "" && isStored:
+		return "a stored message goes to any free member", Advise("leave out %s, or name a node", OptionOwner)
+	case t.Force && !isStored:
+		return "the message is not stored", Advise("%s needs %s", OptionForce, optionOutbox)
+	case t.Once && !isStored:
+		return "the message is not stored", Advise("%s needs %s and a group such as @workers", optionOnce, optionOutbox)
+	}
+	for _, o := range options {
+		if !o.fits(kind) && !reflect.ValueOf(o.field(&t)).Elem().IsZero() {
+			return "an option does not fit this kind of message", Advise("%s is only for %s", o, strings.Join(o.public, ", "))
+		}
+	}
+	switch {
+	case t.Once && !toGroup:
+		return "it is not a group", Advise("%s needs a group such as @workers, whose members could each get the message", optionOnce)
+	case t.Once && t.Idempotent:
+		return "one option forbids a second run, and another allows it", Advise("leave out %s or %s", optionOnce, optionIdempotent)
+	case t.Owner != "" && !toGroup:
+		return "it is not a group", Advise("%s chooses among the members of a group; write the group with its @, as in @workers", OptionOwner)
+	case t.Key != "" && toGroup && t.Owner == "" && !isStored:
+		return "each member remembers only its own idempotency keys", Advise("add %s with the same key, or name a node", OptionOwner)
+	}
+	return "", Advice{}
+}
+
+// fits reports whether a kind of message may have o at any entry point.
+func (o Option) fits(kind string) bool {
+	return slices.Contains(o.public, kind) || slices.Contains(o.local, kind)
+}

@@ -1,0 +1,69 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// abandonedCost is what a message without a caller is charged beside its body, in bytes.
+const abandonedCost = 16 << 10
+
+// deliverKeyed delivers a message with an idempotency key. Such a message goes on until its deadline when its caller
+// is killed, loses its connection or cancels. Otherwise the handler would be cancelled, and every repeat would find
+// that failure under the key.
+func (b *base) deliverKeyed(caller context.Context, d api.Delivery) (api.Result, error) {
+	var result api.Result
+	var err error
+	done := make(chan struct{})
+	abandoned := make(chan bool, 1)
+	cost := len(d.Body) + abandonedCost
+	b.serving.Go(func() { // ends at the deadline, or when the server closes
+		result, err = b.deliverDetached(caller, d)
+		close(done)
+		if <-abandoned {
+			b.abandoned.give(cost)
+		}
+	})
+
+	select {
+	case <-done:
+	case <-caller.Done():
+		// At the deadline the delivery explains itself. Beyond the budget the message keeps the place of its call.
+		if errors.Is(caller.Err(), context.Canceled) && b.ctx.Err() == nil && b.abandoned.take(cost) {
+			abandoned <- true
+			return api.Result{}, goesOn(d, caller.Err())
+		}
+		<-done
+	}
+	abandoned <- false
+	return result, err
+}
+
+// deliverDetached delivers d with the deadline and the values of caller, and ignores its cancellation.
+func (b *base) deliverDetached(caller context.Context, d api.Delivery) (_ api.Result, err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			b.stats.panics.Add(1)
+			b.log.Error("a delivery panicked", "panic", p, "stack", string(debug.Stack()))
+			err = errors.New("the agent failed during this call; see its log")
+		}
+	}()
+	ctx, cancel := context.WithCancel(context.WithoutCancel(caller))
+	defer cancel()
+	defer context.AfterFunc(b.ctx, cancel)()
+	if deadline, ok := caller.Deadline(); ok {
+		var stop context.CancelFunc
+		ctx, stop = context.WithDeadline(ctx, deadline)
+		defer stop()
+	}
+	return b.deliverWhenJoined(ctx, d)
+}
+
+func goesOn(d api.Delivery, cause error) error {
+	reason := fmt.Sprintf("%s to %s was given up (%s): it has a key, so it goes on until its timeout", d.Kind, d.Node, api.Unknown)
+	return api.Explain(api.CodeCanceled, api.Unknown, reason, api.Advise("repeat it with the same %s to get its result", api.OptionKey), cause)
+}

@@ -1,0 +1,64 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// slowAgent delivers each message in a minute, and reports how each delivery has ended.
+type slowAgent struct {
+	*puppet
+	ended chan error
+}
+
+func (a slowAgent) Deliver(ctx context.Context, _ api.Delivery) (api.Result, error) {
+	select {
+	case <-time.After(time.Minute):
+	case <-ctx.Done():
+	}
+	a.ended <- ctx.Err()
+	return api.Result{}, ctx.Err()
+}
+
+func TestOnlyAMessageWithAKeyOutlivesItsCaller(t *testing.T) {
+	for name, c := range map[string]struct {
+		key      string
+		timeout  time.Duration
+		room     int
+		closes   bool
+		waited   time.Duration // by the caller, who gives up after a second
+		delivery error
+	}{
+		"no key":          {"", time.Hour, 1 << 20, false, time.Second, context.Canceled},
+		"a key":           {"k", time.Hour, 1 << 20, false, time.Second, nil},
+		"its timeout":     {"k", 2 * time.Second, 1 << 20, false, time.Second, context.DeadlineExceeded},
+		"no room":         {"k", time.Hour, 0, false, time.Minute, nil},
+		"the agent stops": {"k", time.Hour, 1 << 20, true, time.Second, context.Canceled},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			a := slowAgent{newPuppet(), make(chan error, 1)}
+			b := newBase(nil, a, slog.New(slog.DiscardHandler), limits{abandoned: c.room}, 0)
+			defer b.stop()
+			caller, giveUp := context.WithTimeout(t.Context(), c.timeout)
+			time.AfterFunc(time.Second, giveUp)
+			began := time.Now()
+			_, err := b.deliver(caller, api.Delivery{Kind: api.KindSend, Target: api.Target{Node: "n", Key: c.key}})
+			if waited := time.Since(began); waited != c.waited || errors.Is(err, context.Canceled) != (waited == time.Second) {
+				t.Errorf("%s: the caller got %v after %v", name, err, waited)
+			}
+			if c.closes {
+				b.stop()
+			}
+			b.serving.Wait()
+			if got := <-a.ended; got != c.delivery || b.abandoned.left != c.room {
+				t.Errorf("%s: the delivery ended with %v, and left room for %d bytes", name, got, b.abandoned.left)
+			}
+		})
+	}
+}
