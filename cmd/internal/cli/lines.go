@@ -19,9 +19,10 @@ import (
 const linesHelp = `
 
 With --lines each line of standard input or --file is a message, and leaves as soon as it is
-read. --timeout is for each message. After a failed line no further one begins, unless you give
---keep-going. The error names the failed lines by outcome, and the last line that was sent. The
-exit code is 0 if all lines succeeded, that of the failure if all failed alike, and otherwise 6.`
+read. --timeout is for each message, and begins anew when another line finishes. After a failed
+line no further one begins, unless you give --keep-going. The error names the failed lines by
+outcome, and the last line that was sent. The exit code is 0 if all lines succeeded, that of the
+failure if all failed alike, and otherwise 6.`
 
 // linesOrderHelp follows linesHelp for messages that wait for their handler.
 const linesOrderHelp = `

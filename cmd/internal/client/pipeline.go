@@ -28,7 +28,7 @@ const helloTime = 5 * time.Second
 type Pipeline struct {
 	client  *Client
 	session *session
-	timeout time.Duration // of each message
+	timeout time.Duration // of each quiet message
 	quiet   uint64        // messages so far
 
 	results chan Result
@@ -44,8 +44,8 @@ type Result struct {
 	Err error // an *api.Fault
 }
 
-// OpenPipeline connects to the agent, and waits up to timeout for one that is away. Each message
-// has the same timeout. The caller must call Close.
+// OpenPipeline connects to the agent, and waits up to timeout for one that is away. Each quiet
+// message has the same timeout. The caller must call Close.
 //
 // Errors: ErrNoSessions, *api.Fault.
 func (c *Client) OpenPipeline(ctx context.Context, timeout time.Duration) (*Pipeline, error) {
@@ -76,8 +76,8 @@ func (p *Pipeline) Limits() frame.Limits {
 }
 
 // Call queues a message that gets a Result. It copies the body.
-func (p *Pipeline) Call(ref uint64, d api.Delivery) {
-	f := frame.Message(frame.NumberRef(ref), d, p.timeout)
+func (p *Pipeline) Call(ref uint64, d api.Delivery, timeout time.Duration) {
+	f := frame.Message(frame.NumberRef(ref), d, timeout)
 	p.session.queue(&f)
 }
 

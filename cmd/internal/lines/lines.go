@@ -18,7 +18,7 @@ import (
 type Config struct {
 	Message   api.Delivery  // each line is its Body; see Key
 	Skip      int64         // lines at the start of the input that are not sent; they keep their numbers
-	Timeout   time.Duration // of each message
+	Timeout   time.Duration // of each message, from its beginning or from the latest answer to another
 	Parallel  int           // messages under way, up to client.MaxCalls; 0: as many as finish well within Timeout
 	KeepGoing bool          // after a line has failed
 	Brief     bool          // Report needs no successes after the first line, which makes pushes and publishes cheaper

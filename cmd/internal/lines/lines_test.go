@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 var (
@@ -98,6 +99,64 @@ func TestSlowHandlerGetsFewLines(t *testing.T) {
 			}}
 			if s := Send(t.Context(), numbers(300), r.config()); s.Succeeded != 300 {
 				t.Errorf("%v for each: %+v", each, s)
+			}
+		})
+	}
+}
+
+// oneSlot is a handler that takes one line at a time, in order.
+func oneSlot(timeOf func(n int) time.Duration) *receiver {
+	slot := make(chan struct{}, 1)
+	return &receiver{handle: func(ctx context.Context, n int) error {
+		time.Sleep(time.Duration(n)) // lines that begin together arrive in order
+		outcome := api.NotDelivered
+		select {
+		case slot <- struct{}{}:
+			defer func() { <-slot }()
+			outcome = api.Unknown
+			if await.Sleep(ctx, timeOf(n)) {
+				return nil
+			}
+		case <-ctx.Done():
+		}
+		if ctx.Err() == context.Canceled {
+			return api.NewFault(api.CodeCanceled, outcome, "canceled", nil)
+		}
+		return api.NewFault(api.CodeTimeout, outcome, "timeout", nil)
+	}}
+}
+
+// The first 200 lines are quick, so the window is wide when the others come.
+func TestTimeoutCountsFromTheLatestAnswer(t *testing.T) {
+	const timeout = 5 * time.Second
+	for name, c := range map[string]struct {
+		line201, rest time.Duration
+		succeeded     int64
+		within        time.Duration
+	}{
+		"slower lines":    {4 * time.Second, 4 * time.Second, 230, 121 * time.Second},
+		"one line hangs":  {time.Hour, time.Second, 229, timeout + 30*time.Second},
+		"all others hang": {time.Hour, time.Hour, 200, 2*timeout + time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			cfg := oneSlot(func(n int) time.Duration {
+				switch {
+				case n <= 200:
+					return time.Millisecond
+				case n == 201:
+					return c.line201
+				}
+				return c.rest
+			}).config()
+			cfg.Report = func(r Result) error {
+				if f, ok := errors.AsType[*api.Fault](r.Err); ok && f.Code != api.CodeTimeout {
+					t.Errorf("%s: line %d: %v", name, r.Line, f)
+				}
+				return nil
+			}
+			began := time.Now()
+			if s := Send(t.Context(), numbers(230), cfg); s.Succeeded != c.succeeded || time.Since(began) > c.within {
+				t.Errorf("%s: %d lines have succeeded, after %v", name, s.Succeeded, time.Since(began))
 			}
 		})
 	}

@@ -12,7 +12,7 @@ const MaxAutomatic = 64
 
 // pace decides how many calls may be under way.
 //
-// A message's timeout also runs while it waits for a busy handler. So the window begins at one, grows
+// Lines that wait for a busy handler delay other senders, and are UNKNOWN after a crash. So the window begins at one, grows
 // while calls take a small part of the timeout, and shrinks when they take more.
 type pace struct {
 	window, most int

@@ -16,12 +16,14 @@ func (s *sender) pipelineResults() <-chan client.Result {
 	return s.pipeline.Results()
 }
 
-// takeResults takes the results that the pipeline has ready.
+// takeResults takes the results that are ready.
 func (s *sender) takeResults() {
 	for range client.MaxCalls {
 		select {
 		case r, open := <-s.pipelineResults():
 			s.takeFromPipeline(r, open)
+		case r := <-s.directResults:
+			s.take(r)
 		default:
 			return
 		}
@@ -46,10 +48,14 @@ func (s *sender) take(r client.Result) {
 		return
 	}
 	f := s.flights[i]
+	if f.timing == givenUp {
+		r.Err = s.asTimeout(r.Err)
+	}
 	f.done, f.took, f.result, f.err = true, time.Since(f.began), r.Result, r.Err
 	s.calls--
 	s.hold(f, len(r.Reply))
 	s.pace.finished(f.took)
+	s.progress.record(r.Err)
 	if r.Err != nil {
 		s.failed()
 	}

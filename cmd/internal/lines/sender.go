@@ -26,8 +26,9 @@ const (
 // sender is one run of Send. One goroutine owns it.
 type sender struct {
 	Config
-	summary Summary
-	pace    pace
+	summary  Summary
+	pace     pace
+	progress progress
 
 	input   <-chan batch // nil after its last batch
 	waiting []line       // read, and not begun
@@ -50,9 +51,11 @@ type sender struct {
 
 // flight is a call of one line, or quiet lines with the flush behind them.
 type flight struct {
-	sizes []int64 // of its lines
-	held  int
-	began time.Time
+	sizes  []int64 // of its lines
+	held   int
+	began  time.Time
+	timing timing
+	cancel context.CancelFunc // of a call of Deliver
 
 	done   bool
 	took   time.Duration
@@ -62,6 +65,15 @@ type flight struct {
 	quiet  uint64           // the number of the first quiet message; 0 for a call
 	faults map[uint64]error // of quiet messages, by number
 }
+
+// timing says who ends a flight that takes too long.
+type timing int
+
+const (
+	timedByAgent timing = iota
+	timedHere           // see progress
+	givenUp
+)
 
 func newSender(ctx context.Context, cfg Config, input <-chan batch) *sender {
 	s := &sender{Config: cfg, pace: newPace(cfg), input: input, directResults: make(chan client.Result, client.MaxCalls)}
@@ -111,6 +123,9 @@ func (s *sender) run(ctx context.Context) {
 			s.take(r)
 		case r, open := <-s.pipelineResults():
 			s.takeFromPipeline(r, open)
+		case <-s.progress.due:
+			s.takeResults() // they may have waited for a slow reader of the reports
+			s.giveUpOverdue()
 		case <-interrupt:
 			s.stop(context.Cause(ctx))
 			interrupt, cancel, abandon = nil, time.After(patience), time.After(2*patience)
@@ -142,7 +157,7 @@ func (s *sender) begin(ctx context.Context) {
 			s.beginQuiet()
 		default:
 			ref, l := s.addCall()
-			s.pipeline.Call(ref, s.message(l))
+			s.pipeline.Call(ref, s.message(l), s.timeoutOf(s.latest()))
 		}
 	}
 	if s.pipeline != nil {
@@ -216,6 +231,8 @@ func (s *sender) addCall() (ref uint64, l line) {
 	return ref, s.addLine(f)
 }
 
+func (s *sender) latest() *flight { return s.flights[len(s.flights)-1] }
+
 // message returns the message for the line that was added last.
 func (s *sender) message(l line) api.Delivery {
 	d := s.Message
@@ -228,9 +245,10 @@ func (s *sender) message(l line) api.Delivery {
 
 func (s *sender) beginDirect() {
 	ref, l := s.addCall()
-	d := s.message(l)
+	d, f := s.message(l), s.latest()
+	ctx, cancel := context.WithTimeout(s.directCtx, s.timeoutOf(f))
+	f.cancel = cancel
 	s.direct.Go(func() {
-		ctx, cancel := context.WithTimeout(s.directCtx, s.Timeout)
 		defer cancel()
 		r, err := s.Deliver(ctx, d)
 		if err == nil {
@@ -253,10 +271,18 @@ func (s *sender) beginQuiet() {
 
 // cancelCalls asks for the true outcome of each call now.
 func (s *sender) cancelCalls() {
-	s.cancelDirect()
 	for i, f := range s.flights {
-		if s.pipeline != nil && !f.done && f.quiet == 0 {
-			s.pipeline.Cancel(s.firstRef + uint64(i))
+		if !f.done && f.quiet == 0 {
+			s.cancelCall(i)
 		}
+	}
+}
+
+// cancelCall cancels flights[i], which is a call without a result.
+func (s *sender) cancelCall(i int) {
+	if cancel := s.flights[i].cancel; cancel != nil {
+		cancel()
+	} else {
+		s.pipeline.Cancel(s.firstRef + uint64(i))
 	}
 }
