@@ -106,7 +106,8 @@ export class Receiver {
   sessionEnded(session) {
     // What a subscription got stays valid. What is left from an earlier session goes, so that one window bounds the queue.
     this.#queue.remove((item) => item instanceof Delivery && (this.#hasJobs || item.session !== session));
-    this.#loseAttachment();
+    if (session.refusal && this.#beginning) this.#exhaust(session.refusal); // its own frame may be the cause, and would end the next session too
+    else this.#loseAttachment();
     if (this.#hasJobs) this.#interrupt("the connection to the agent ended", () => true);
   }
 

@@ -69,6 +69,8 @@ export class Session {
   instance = "";
   messageBytes = 0;
   hasEnded = false;
+  /** @type {ParleyError | undefined} */
+  refusal; // of a frame, for which the agent ends the session
 
   #owner;
   #platform;
@@ -346,7 +348,8 @@ export class Session {
     } else if (frame.number !== undefined) {
       this.#owner.quietFailed(decodeError(frame.error), 1);
     } else if (frame.ref === undefined) {
-      this.#owner.report(decodeError(frame.error));
+      this.refusal = decodeError(frame.error);
+      this.#owner.report(this.refusal);
     }
   }
 

@@ -63,6 +63,21 @@ test("other answers than a welcome", async (t) => {
   }
 });
 
+test("a listener whose frame ends the session fails", async (t) => {
+  const machine = Machine.of(t);
+  const socket = path.join(machine.dir, "old");
+  const limits = { message_bytes: 99, calls: 99, window_bytes: 999999 };
+  const welcome = JSON.stringify({ type: "welcome", version: 1, node: "a", instance: "1", limits });
+  const server = net.createServer((peer) => peer.on("error", () => {}).on("data", (data) => {
+    if (data.includes("GET")) peer.write("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n");
+    if (data.includes("hello")) peer.write(`${welcome}\n`);
+    if (data.includes("listen")) peer.end('{"type":"fault","error":{"code":"usage"}}\n');
+  })).listen(socket).unref();
+  await once(server, "listening");
+  await fails((await machine.connect({ socket })).listen("job", () => {}), "usage");
+  server.close();
+});
+
 test("the outcomes of a crash", async (t) => {
   const { agent, client, ask } = await agentAndClient(t);
   const gate = new Gate();

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from typing import Any
 from unittest import mock
@@ -10,6 +11,8 @@ from unittest import mock
 import parley
 from agents import LIMIT, AsyncCase, Gate, Machine, until
 from parley import NOT_DELIVERED, UNKNOWN
+
+WELCOME = b'{"type":"welcome","version":1,"node":"a","instance":"1","limits":{"message_bytes":99,"calls":99,"window_bytes":999999}}\n'
 
 
 class Finding(AsyncCase):
@@ -72,6 +75,19 @@ class Finding(AsyncCase):
             path = str(self.machine.dir / str(number))
             async with await asyncio.start_unix_server(respond, path):
                 await self.fails(parley.connect(socket=path), code, None)
+
+    async def test_listener_whose_frame_ends_the_session_fails(self) -> None:
+        async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            writer.write(b"HTTP/1.1 101 Switching Protocols\r\n\r\n" + WELCOME)
+            with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
+                await reader.readuntil(b'"listen"')
+                writer.write(b'{"type":"fault","error":{"code":"usage"}}\n')
+
+        path = str(self.machine.dir / "old")
+        async with await asyncio.start_unix_server(respond, path):
+            client = await self.connect(socket=path)
+            await self.fails(client.listen("job", print), "usage", None)
+            await client.close()
 
 
 class Restarts(AsyncCase):

@@ -2,6 +2,7 @@ package frame
 
 import (
 	"bytes"
+	"errors"
 	"reflect"
 	"slices"
 	"strings"
@@ -41,6 +42,29 @@ func FuzzScan(f *testing.F) {
 		}
 		if want, err := parse(line, &parsed); err != nil || size != want || !reflect.DeepEqual(scanned, parsed) {
 			t.Errorf("%s is scanned as %+v with %d bytes, and parsed as %+v with %d (%v)", line, scanned, size, parsed, want, err)
+		}
+	})
+}
+
+// FuzzSkim holds the skimmer to the general parser.
+func FuzzSkim(f *testing.F) {
+	for _, line := range lines {
+		fuzzing.Add(f, []byte(line))
+	}
+	f.Fuzz(func(t *testing.T, line []byte) {
+		var skimmed, parsed Client
+		var s skimmer
+		fuzzing.LibraryAllocs(t, len(line), func() {
+			s = skimmer{}
+			s.write(line)
+		})
+		size, why := s.reject(&skimmed, usage("a limit"))
+		want, err := parse(line, &parsed)
+		if err != nil || errors.As(why, new(BrokenError)) && bytes.Contains(line, []byte(`\u00`)) {
+			return
+		}
+		if size != want || skimmed.Type != parsed.Type || skimmed.Ref != parsed.Ref {
+			t.Errorf("%s is skimmed as %+v with %d bytes (%v), and parsed as %+v with %d", line, skimmed, size, why, parsed, want)
 		}
 	})
 }

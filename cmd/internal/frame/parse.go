@@ -38,13 +38,21 @@ func ParseText(data []byte, f *Client) error {
 // The size is valid with any error but a BrokenError.
 func parse(line []byte, f *Client) (size int64, err error) {
 	*f = Client{}
+	if !utf8.Valid(line) {
+		return noSize, BrokenError{usage("the frame is not UTF-8; put binary data into body_base64, or send it raw with size")}
+	}
+	if err := jsonlimit.Check(line); err != nil {
+		var s skimmer
+		s.write(line)
+		return s.reject(f, usage("the frame is invalid: %v; a listener has up to 64 topics, and a message up to 16 headers", err))
+	}
 	given, err := splitFields(line)
 	if err != nil {
 		return noSize, BrokenError{usage("%v", err)}
 	}
-	size = noSize
-	if data, ok := given[fieldSize]; ok && (json.Unmarshal(data, &size) != nil || size < 0) {
-		return noSize, BrokenError{usage("the frame is invalid: size is %.40s, not a number of bytes", data)}
+	size, err = sizeIn(given)
+	if err != nil {
+		return noSize, err
 	}
 	if err := cmp.Or(take(given, "ref", &f.Ref), take(given, "type", &f.Type)); err != nil {
 		return size, err
@@ -57,13 +65,17 @@ func parse(line []byte, f *Client) (size int64, err error) {
 	return size, f.takeFields(layout, given)
 }
 
+// sizeIn returns the size of the raw body that the fields announce.
+func sizeIn(given map[string]json.RawMessage) (size int64, err error) {
+	size = noSize
+	if data, ok := given[fieldSize]; ok && (json.Unmarshal(data, &size) != nil || size < 0) {
+		return noSize, BrokenError{usage("the frame is invalid: size is %.40s, not a number of bytes", data)}
+	}
+	return size, nil
+}
+
 func splitFields(line []byte) (given map[string]json.RawMessage, err error) {
-	if !utf8.Valid(line) {
-		return nil, errors.New("the frame is not UTF-8; put binary data into body_base64, or send it raw with size")
-	}
-	if err = jsonlimit.Check(line); err == nil {
-		err = json.Unmarshal(line, &given)
-	}
+	err = json.Unmarshal(line, &given)
 	if errors.As(err, new(*json.UnmarshalTypeError)) || err == nil && given == nil {
 		err = errors.New("it must be an object with a type")
 	}

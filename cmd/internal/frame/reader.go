@@ -15,6 +15,11 @@ const (
 	bulkBuffer = 256 << 10
 )
 
+// maxSkippedLine is the length at which a line counts as endless, in bytes.
+const maxSkippedLine = 64 << 20
+
+var errLongLine = fmt.Errorf("the line of a frame has more than %d bytes", MaxLine)
+
 // Reader cuts frames from a stream. It reads its source only when it has no whole frame left,
 // which is the moment for its caller to flush what it has written.
 type Reader struct {
@@ -37,17 +42,8 @@ func (r *Reader) Buffered() int { return len(r.unread) }
 //
 // An *api.Fault reports a wrong frame, of which f has the Type, Ref and Seq that were readable. Reading may
 // go on unless it is a [BrokenError]. Any other error is that of the source.
-func (r *Reader) ReadClient(f *Client) error {
-	line, err := r.line()
-	if err != nil {
-		*f = Client{}
-		return err
-	}
-	size, ok := r.scanner.scan(line, f)
-	var wrong error
-	if !ok {
-		size, wrong = parse(line, f)
-	}
+func (r *Reader) ReadClient(f *Client) (err error) {
+	size, wrong := r.readHead(f)
 	if size == noSize {
 		return wrong
 	}
@@ -64,13 +60,49 @@ func (r *Reader) ReadClient(f *Client) error {
 	return wrong
 }
 
+// readHead is parse for the next line. With an error of the source, the size is noSize.
+func (r *Reader) readHead(f *Client) (size int64, err error) {
+	line, err := r.line()
+	if err == errLongLine {
+		return r.skipLongLine(f)
+	}
+	if err != nil {
+		*f = Client{}
+		return noSize, err
+	}
+	if size, ok := r.scanner.scan(line, f); ok {
+		return size, nil
+	}
+	return parse(line, f)
+}
+
+// skipLongLine is readHead for a line of more than MaxLine bytes, which it does not hold in memory.
+func (r *Reader) skipLongLine(f *Client) (size int64, err error) {
+	why := api.NewFault(api.CodeTooLarge, "", fmt.Sprintf("%v; a body has up to %d bytes", errLongLine, api.MaxMessage), nil)
+	var s skimmer
+	for skipped := 0; s.state != skimLost && skipped < maxSkippedLine; {
+		if err := r.fill(1); err != nil {
+			*f = Client{}
+			return noSize, err
+		}
+		piece, rest, isLast := bytes.Cut(r.unread, []byte{'\n'})
+		s.write(piece)
+		skipped += len(piece)
+		r.unread = rest
+		if isLast {
+			return s.reject(f, why)
+		}
+	}
+	*f = Client{}
+	return noSize, BrokenError{why}
+}
+
 // line returns the next line that is not empty, without its end.
 func (r *Reader) line() ([]byte, error) {
 	for searched := 0; ; {
 		i := bytes.IndexByte(r.unread[searched:], '\n')
 		if i < 0 && len(r.unread) > MaxLine || searched+i > MaxLine {
-			return nil, BrokenError{api.NewFault(api.CodeTooLarge, "", fmt.Sprintf(
-				"the line of a frame has more than %d bytes; send a large body raw, with size", MaxLine), nil)}
+			return nil, errLongLine
 		}
 		if i < 0 {
 			searched = len(r.unread)

@@ -176,6 +176,21 @@ func TestQuietMessagesAreNumbered(t *testing.T) {
 	}
 }
 
+func TestFrameBeyondALimitFailsAlone(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a")
+	for _, p := range []*peer{a.connect(), a.connectWebsocket()} {
+		p.say(`{"type":"listen","topics":[%s"t"],"ref":1}`, strings.Repeat(`"t",`, 600))
+		listening := p.hearFault(api.CodeUsage, "")
+		p.say(`{"type":"push","node":"a","body":%q}`, strings.Repeat("x", 2*api.MaxMessage))
+		pushing := p.hearFault(api.CodeTooLarge, api.NotDelivered)
+		if listening.Ref != frame.NumberRef(1) || pushing.Number != 1 {
+			t.Errorf("%+v, %+v", listening, pushing)
+		}
+		p.sync()
+	}
+}
+
 func TestBrokenFrameEndsTheSession(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")

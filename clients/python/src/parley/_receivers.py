@@ -126,7 +126,10 @@ class Receiver:
         self._queue.extend(kept)
         if self._has_jobs:
             self._interrupt(lambda head: True)
-        self._lose_attachment()
+        if session.refusal and not self._began.done():
+            self._exhaust(session.refusal)  # its own frame may be the cause, and would end the next session too
+        else:
+            self._lose_attachment()
 
     def on_message(self, message: Message) -> None:
         self._queue.append(message)

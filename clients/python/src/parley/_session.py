@@ -76,7 +76,7 @@ class Session:
         "_link", "_owner", "_loop", "_greeted", "ended", "node", "instance", "message_bytes", "free_calls", "free_bytes", "_output",
         "_unprobed_bytes", "_last_ref", "_written_ref", "_calls", "_receivers", "_partial", "_needed", "_heads", "_ticks", "_silent_ticks",
         "_quiet_sent", "_quiet_confirmed", "_unflushed_bytes", "_check_bytes", "_flush_bytes", "_flushes", "_flush_is_due", "_flush_timer",
-        "_flush_waiters",
+        "_flush_waiters", "refusal",
     )
 
     _link: Link
@@ -86,6 +86,7 @@ class Session:
         self._loop = asyncio.get_running_loop()
         self._greeted = asyncio.Event()  # by the welcome, or by the end
         self.ended: asyncio.Future[str] = self._loop.create_future()  # with the reason
+        self.refusal: Error | None = None  # of a frame, for which the agent ends the session
         self.node = ""
         self.instance = ""
         self.message_bytes = 0
@@ -370,7 +371,8 @@ class Session:
         if "number" in fields:
             self._owner.quiet_failed(decode_error(fields["error"]), 1)
         elif ref is None:
-            self._owner.report(decode_error(fields["error"]))
+            self.refusal = decode_error(fields["error"])
+            self._owner.report(self.refusal)
         elif ref in self._flushes:
             self._flushed(fields)
         elif answer := self._finish_call(ref):
